@@ -1,6 +1,7 @@
 package daemons
 
 import (
+	"context"
 	"log/slog"
 	"os"
 	"slices"
@@ -256,3 +257,31 @@ func notify(c chan struct{}) {
 	default:
 	}
 }
+
+// AwaitStarted returns when every daemon has been executed or has failed to start, the guardian is down, or ctx is done.
+func (g *Guardian) AwaitStarted(ctx context.Context) {
+	starting := func(s Status) bool { return s.State == protocol.Waiting || s.State == protocol.Starting }
+	for {
+		changed := g.Changed() // before the status is read, so that no change is missed
+		if all := g.Status(); len(all) > 0 && !slices.ContainsFunc(all, starting) {
+			return
+		}
+
+		var assumed <-chan time.Time
+		if len(g.spec.Daemons) == 0 { // such a guardian reports nothing about its start
+			assumed = time.After(typicalStartTime)
+		}
+		select {
+		case <-changed:
+		case <-assumed:
+			return
+		case <-g.down:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// typicalStartTime is about how long a guardian needs to initialize and to execute a hook.
+const typicalStartTime = 30 * time.Millisecond

@@ -150,8 +150,9 @@ func (l *Legion) startWorkload(a lease.Action, n lord.LeaseTiming) {
 		LordHooks: l.cfg.Lord, UnlordHooks: l.cfg.Unlord, HookTimeout: l.cfg.HookTimeout, Ticket: ticket,
 	}
 
+	lordCtx := l.lordCtx.Load().ctx // of this epoch, because DoBecomeLord precedes DoStart
 	r.wg.Go(func() {
-		w, err := l.newWorkload(c)
+		w, err := l.newWorkload(lordCtx, c)
 		l.post(func(now clock.Reading) {
 			if err != nil {
 				l.log.Error("failed to start the lord's daemons and hooks", "epoch", a.Epoch, "err", err)
@@ -165,13 +166,6 @@ func (l *Legion) startWorkload(a lease.Action, n lord.LeaseTiming) {
 			l.watchWorkload(a.Epoch, w)
 		}
 	})
-}
-
-func (l *Legion) newWorkload(c lease.WorkloadSpec) (lease.Workload, error) {
-	if l.deps.Starter == nil {
-		return newNoopWorkload(), nil
-	}
-	return l.deps.Starter.Start(c)
 }
 
 // watchWorkload notifies the holder when the workload begins to stop, and again when all its processes are reaped.

@@ -69,6 +69,7 @@ type Deps struct {
 	Gossip      Gossip
 	Peers       PeerSource
 	Starter     lease.WorkloadStarter // nil if the lord runs no daemons or hooks
+	StartQueue  *StartQueue           // shared by the legions of a node; nil for no bound
 	TicketKey   []byte                // authenticates release tickets; derived from the cluster secret
 	// ClusterKeys replace an empty Config.Secret. They are derived from the legion's name and the cluster secret: first
 	// the current secret, then the old one during a rotation.
@@ -240,6 +241,16 @@ func (l *Legion) Merge(msg []byte) (key string, isNew bool) {
 		l.wake()
 	}
 	return l.gossipKey(sender), isNew
+}
+
+// Recognizes reports whether the header of a sealed announcement names this legion. It authenticates nothing, and is much
+// cheaper than Merge.
+func (l *Legion) Recognizes(msg []byte) bool {
+	if len(msg) < headerSize {
+		return false
+	}
+	_, ok := l.memberSet.opener.keysFor([8]byte(msg[1:9])) // immutable after New
+	return ok
 }
 
 func (l *Legion) gossipKey(sender nodeUUID) string {

@@ -62,7 +62,7 @@ func (n *Node) registerFeatures() {
 		Required: n.cfg.API.RequiredLocks,
 		Group:    n.control, Leases: n.leases, Clock: n.deps.Clock, RaftTimeout: n.cfg.Raft.ControlTimeout,
 		MaxLease: n.cfg.API.MaxLockLease,
-		Draining: n.draining.Load, Upgrading: n.upgrader.pending, GrantsSuspended: n.locksSuspended, Log: n.log.With("component", "lock"),
+		Draining: n.draining.Load, Upgrading: n.upgrader.pending, GrantsSuspended: n.grantsSuspended, Log: n.log.With("component", "lock"),
 	}
 	n.lockService.Register(h)
 	n.crons.scheduler.Register(h)

@@ -3,11 +3,10 @@ package node
 import (
 	"encoding/hex"
 	"fmt"
-	"time"
 
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/health/statedigest"
+	"github.com/cohortd/cohort/legion/lock"
 )
 
 // openDigestChecker connects both raft groups to the comparison of state digests.
@@ -18,7 +17,7 @@ func (n *Node) openDigestChecker() {
 	n.digests = &statedigest.Checker{
 		Version:   fmt.Sprintf("%s protocol %d", n.deps.Version, protocol), // development builds may share a version
 		Replicas:  map[string]statedigest.Replica{"control": digestReplica{n.control}, "cache": digestReplica{n.cache}},
-		LeaseWait: lord.Defaults().ExpiryWait(),
+		LeaseWait: lock.LongestExpiry(n.cfg.Raft.ControlTimeout, n.cfg.API.MaxLockLease),
 	}
 	for _, l := range n.cfg.Legions {
 		n.digests.LeaseWait = max(n.digests.LeaseWait, l.Timing.ExpiryWait())
@@ -34,11 +33,6 @@ func (n *Node) recordRollback(r cachefsm.Rollback) {
 
 // grantsSuspended reports whether this node's lease table is in doubt after a rollback.
 func (n *Node) grantsSuspended() bool { return n.control.UnresolvedRollback() != nil }
-
-// locksSuspended is like grantsSuspended, but also waits for the longer leases that the other history may have granted.
-func (n *Node) locksSuspended(leaseWait time.Duration) bool {
-	return n.grantsSuspended() || (n.digests != nil && n.digests.LeasesDifferedWithin(leaseWait))
-}
 
 // digestReplica adapts a raft group to the interface of the digest checker.
 type digestReplica struct{ *cachefsm.Group }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"net"
 	"path/filepath"
+	"runtime"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm"
@@ -203,6 +204,13 @@ type legionGossip struct{ n *Node }
 
 func (g legionGossip) Merge(msg []byte) (key string, news bool) {
 	for _, l := range g.n.legions {
+		if l.Recognizes(msg) {
+			return l.Merge(msg)
+		}
+	}
+
+	// Each legion counts the message, because its sender may have another secret for it.
+	for _, l := range g.n.legions {
 		if key, news := l.Merge(msg); key != "" {
 			return key, news
 		}
@@ -229,6 +237,9 @@ type legionControl struct {
 	node   *Node
 	legion string
 }
+
+// Applied ignores the commands of locks, which any application can cause at a high rate.
+func (c legionControl) Applied() <-chan struct{} { return c.node.leases.LegionsChanged() }
 
 // Leading reports whether this node should propose lease commands for the legion; see legion.View.ShouldPropose.
 func (c legionControl) Leading() bool {
@@ -265,6 +276,7 @@ func (n *Node) legion(name string) *legion.Legion {
 }
 
 func (n *Node) openLegions(h *upgrade.Handoff) error {
+	starts := legion.NewStartQueue(max(runtime.GOMAXPROCS(0)/2, 1)) // leaves processors for the renewals
 	var guard lease.WorkloadStarter = n.guardians
 	if n.deps.WorkloadStarter != nil {
 		guard = n.deps.WorkloadStarter
@@ -285,6 +297,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			FirstLocalIncarnation: n.id.FirstLocalStart,
 			Hook:                  n.jobs.runLegionHook,
 			Health:                func(epoch uint64) legion.Health { return n.health.monitor.Legion(cfg.Name, epoch).Health() },
+			StartQueue:            starts,
 			AlignRenewals:         len(n.cfg.Legions) > 1,
 			GrantsSuspended:       n.grantsSuspended,
 			JobsRunning:           n.leases.JobsRunning,

@@ -21,6 +21,7 @@ type StateMachine struct {
 	era       uint64
 	eraIndex  uint64
 	observer  func(before, after State, cause string)
+	changed   chan struct{} // see LegionsChanged; nil if no caller waits
 	lockLost  func(Lock)
 }
 
@@ -53,6 +54,26 @@ func (t *StateMachine) get(legion string) State {
 	return s
 }
 
+// LegionsChanged returns a channel that is closed after the next restore, or the next command that is not for a lock. It is
+// safe for concurrent use.
+func (t *StateMachine) LegionsChanged() <-chan struct{} {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.changed == nil {
+		t.changed = make(chan struct{})
+	}
+	return t.changed
+}
+
+func (t *StateMachine) notifyLegions() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.changed != nil {
+		close(t.changed)
+		t.changed = nil
+	}
+}
+
 // Observe makes Apply call f when an existing grant changes: when it is renewed, handed over, revoked, released or
 // expired, and for SetMaintenance. cause is that of WithCause, or "". Observe must be called before Apply.
 func (t *StateMachine) Observe(f func(before, after State, cause string)) { t.observer = f }
@@ -74,6 +95,9 @@ func (t *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Resul
 	}
 
 	kind := r.Byte()
+	if kind != kindLock {
+		defer t.notifyLegions()
+	}
 	switch kind {
 	case kindGrant:
 		return t.grant(index, r)

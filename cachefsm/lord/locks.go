@@ -137,6 +137,13 @@ func (t *StateMachine) Locks() LockTable {
 	return table
 }
 
+// LockTableSize returns the number of locks plus that of their waiters. It is safe for concurrent use.
+func (t *StateMachine) LockTableSize() int {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return len(t.locks) + t.waiters
+}
+
 // Lock returns one lock of this replica, which is vacant if it does not exist. It is safe for concurrent use.
 func (t *StateMachine) Lock(name string) Lock {
 	t.mu.RLock()

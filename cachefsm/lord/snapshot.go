@@ -86,6 +86,7 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	}
 
 	return func() {
+		defer t.notifyLegions()
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		t.legions = legions

@@ -28,7 +28,8 @@ const (
 	benchCache  = "cache2 = name=bench,items=100000,blocksize=8"
 )
 
-// startCohort starts n nodes with the given configuration lines, and waits until they are ready.
+// startCohort starts n nodes with the given configuration lines, and waits until they are ready. NODE_INDEX in a
+// line stands for the node's number.
 func startCohort(e *env, n int, lines ...string) (*cohortCluster, error) {
 	c := &cohortCluster{env: e}
 	for i := range n {
@@ -40,7 +41,8 @@ func startCohort(e *env, n int, lines ...string) (*cohortCluster, error) {
 			config += fmt.Sprintf("cluster = %s\ncluster-join = %s\ncluster-expect = %d\ncluster-secret = %s\n",
 				c.addrs[i], strings.Join(c.addrs, ","), n, benchSecret)
 		}
-		if err := e.startWithConfig(config+strings.Join(lines, "\n"), e.binary, "run"); err != nil {
+		config += strings.ReplaceAll(strings.Join(lines, "\n"), "NODE_INDEX", fmt.Sprint(i))
+		if err := e.startWithConfig(config, e.binary, "run"); err != nil {
 			return nil, err
 		}
 	}

@@ -121,6 +121,13 @@ var otherRows = []row{
 		cohort:     goBenchmark("./cachefsm/ratelimit", "^BenchmarkMillionKeys$/^memory$", "1x", "bytes/key"),
 		fromSource: true, noWarmUp: true,
 	},
+	costRow("leases/legions/10", "Lord of 10 legions killed, until all daemons run", "s", benchreport.Goal{}, legionFailover(10)),
+	costRow("leases/legions/30", "Lord of 30 legions killed, until all daemons run", "s", benchreport.Goal{}, legionFailover(30)),
+	costRow("leases/legions/100", "Lord of 100 legions killed, until all daemons run", "s", benchreport.Goal{}, legionFailover(100)),
+	{
+		id: "leases/locks", title: "Handovers of one of 1,024 held locks", unit: "/s",
+		cohort: lockHandovers, restart: true, noWarmUp: true,
+	},
 	assignmentsRow("plans/speed/assigned", "50,000 keys that are among a million assignments", "key-"),
 	assignmentsRow("plans/speed/unassigned", "50,000 keys beside a million assignments", "other-"),
 	costRow("plans/import", "Import of 100,000 assignments", "s", absolute(30), importTime(100_000)),

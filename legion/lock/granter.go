@@ -14,6 +14,9 @@ import (
 // dropWaitersAfter is how long a node must be down before its waiters lose their places.
 const dropWaitersAfter = 5 * time.Second
 
+// maxGrants is the number of locks that one decision offers. A larger burst of first renewals would delay all others.
+const maxGrants = 32
+
 // grantTiming returns the timing of locks. It is the default of legions, unless the control group's raft timeout is so
 // long that such a lease would not survive an election.
 func grantTiming(raftTimeout time.Duration) lord.LeaseTiming {
@@ -40,6 +43,12 @@ func NewGranter(timing lord.LeaseTiming, maxLease time.Duration) *Granter {
 	longest := timing
 	longest.Lease = max(timing.Lease, maxLease)
 	return &Granter{timing: timing, longest: longest, timers: map[string]*lease.Timer{}}
+}
+
+// LongestExpiry returns how long a lock may stay valid after its last renewal, given the control group's raft timeout and
+// lock-max-lease.
+func LongestExpiry(raftTimeout, maxLease time.Duration) time.Duration {
+	return NewGranter(grantTiming(raftTimeout), maxLease).longest.ExpiryWait()
 }
 
 // proposalKey is the subject of a command: a lock, the waiters of a lost node, an era, or, if it is zero, the local waiters.
@@ -92,6 +101,7 @@ func (g *Granter) Decide(now clock.Reading, table lord.LockTable, members []clus
 		due = append(due, Proposal{key: proposalKey{eraIndex: table.EraIndex}, Cmd: lord.EndEraWait(table.EraIndex)})
 	}
 
+	grants := 0
 	for name, l := range table.Locks {
 		key := proposalKey{lock: name}
 		if l.Phase != lord.Vacant {
@@ -101,7 +111,8 @@ func (g *Granter) Decide(now clock.Reading, table lord.LockTable, members []clus
 			case lease.Revoke:
 				due = append(due, Proposal{key: key, Cmd: lord.ForLock(lord.Revoke(name, l.Epoch))})
 			}
-		} else if w, ok := nextWaiter(l, alive); !g.suspended && ok && !eraWait {
+		} else if w, ok := nextWaiter(l, alive); grants < maxGrants && !g.suspended && ok && !eraWait {
+			grants++
 			due = append(due, Proposal{key: key, Cmd: lord.GrantLock(name, w, g.timing)})
 		}
 		for _, w := range l.Waiters {

@@ -112,6 +112,7 @@ type session struct {
 	refused      bool   // see Result.Refused
 	refusal      string // why the client gave up
 	operatorStop bool   // `cohort locks stop` applies to this holder
+	awaitedSeq   uint64 // of the last renewal sent, until its request ends
 	workload     lease.Workload
 	err          error
 }
@@ -290,20 +291,36 @@ func (s *session) execute(ctx context.Context, actions []lease.Action) {
 	}
 }
 
+// renew sends a renewal. While the last one is in flight, it sends only one retry per renewal interval. A thousand clients
+// that all retried at the full rate would keep a briefly overloaded node overloaded until their leases ended.
 func (s *session) renew(ctx context.Context, r api.RenewLockRequest) {
 	n := s.contender.Holder().Timing()
+	if s.awaitedSeq != 0 && r.Attempt > 0 {
+		stride := max(int(n.Renew/n.Retry), 1)
+		if r.Attempt%stride != 0 {
+			return
+		}
+		r.Attempt = 2*(r.Attempt/stride) - 1 // the next voter (R9), because the node is still trying the leader
+	}
+
+	s.awaitedSeq = r.Seq
 	s.wg.Go(func() {
 		// A confirmation that arrives after this timeout would already be past its soft deadline.
 		limited, cancel := context.WithTimeout(ctx, n.Lease-n.Soft)
 		defer cancel()
-		if a, err := s.client.RenewLock(limited, r); err == nil {
-			s.post(ctx, func(now clock.Reading) {
-				if a.Stopped && s.contender.started {
-					s.operatorStop = true
-				}
-				s.execute(ctx, s.contender.OnRenewalReply(now, r, a.Status))
-			})
-		}
+		a, err := s.client.RenewLock(limited, r)
+		s.post(ctx, func(now clock.Reading) {
+			if s.awaitedSeq == r.Seq {
+				s.awaitedSeq = 0
+			}
+			if err != nil {
+				return
+			}
+			if a.Stopped && s.contender.started {
+				s.operatorStop = true
+			}
+			s.execute(ctx, s.contender.OnRenewalReply(now, r, a.Status))
+		})
 	})
 }
 

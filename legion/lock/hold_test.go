@@ -37,6 +37,7 @@ type holdScript struct {
 	renewal  api.LockStatus
 	startErr error
 	notClean bool
+	hung     int // requests that the paused node has received
 	polls    int // requests to acquire that are in progress
 	acquires []api.AcquireLockRequest
 	releases []api.ReleaseLockRequest
@@ -129,6 +130,7 @@ func (p *holdScript) wantOutcome(want Outcome, at time.Duration) {
 func (p *holdScript) serve(ctx context.Context, call string, do func()) (err error) {
 	time.Sleep(scriptLatency)
 	if p.with(func() { err = p.failure }); errors.Is(err, errNodeHangs) {
+		p.with(func() { p.hung++ })
 		<-ctx.Done()
 		return errNodeDown
 	}
@@ -420,6 +422,18 @@ func TestHoldReleasesWithoutHoldWhenStartFails(t *testing.T) {
 	runHoldScript(t, func(p *holdScript, o *Options) { p.startErr, o.MinHold = failure, time.Minute }, func(p *holdScript) {
 		if <-p.done; !errors.Is(p.err, failure) || p.result.Outcome != NotAcquired || len(p.releases) != 1 || p.releases[0].Hold != 0 {
 			t.Errorf("Hold = %+v, %v with releases %+v", p.result, p.err, p.releases)
+		}
+	})
+}
+
+func TestHoldAddsNoLoadToSlowNode(t *testing.T) {
+	runHoldScript(t, nil, func(p *holdScript) {
+		p.at(900*time.Millisecond, func() { p.failure = errNodeHangs })
+		p.at(2900*time.Millisecond, func() { p.failure = nil })
+		p.at(10*time.Second, p.exit)
+		p.wantOutcome(Finished, 10*time.Second)
+		if p.hung != 4 {
+			t.Errorf("%d renewals in two seconds, want the usual 4", p.hung)
 		}
 	})
 }

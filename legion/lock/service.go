@@ -20,6 +20,10 @@ const (
 	commitTimeout = 2 * time.Second
 	commitRetry   = 100 * time.Millisecond // minimum time until a command is sent again
 
+	// scanPause is the pause after a reconcile, for each lock and waiter in it. A reconcile scans them all, so this bounds its
+	// share of a processor, and the rate of acquisitions. Renewals and releases do not depend on it.
+	scanPause = 50 * time.Microsecond
+
 	// firstHoldSeq is above the sequence numbers of any client. The node's own renewals add the elapsed time to it, so
 	// that they also increase across a reload.
 	firstHoldSeq = 1 << 48
@@ -49,8 +53,7 @@ type Service struct {
 	Upgrading   func() bool // the node is stopping for an upgrade or reload, which keeps locks and waiters
 	Required    []string    // the locks that must always have a running holder
 
-	// GrantsSuspended reports whether this node must not offer a lock, given how long one may stay valid after a renewal.
-	GrantsSuspended func(leaseWait time.Duration) bool
+	GrantsSuspended func() bool // this node must not offer a lock
 
 	host     *host.Host
 	wake     chan struct{}
@@ -111,6 +114,7 @@ func (s *Service) Run(ctx context.Context, ready func()) error {
 		if active {
 			tick = time.After(checkInterval)
 		}
+		time.Sleep(min(time.Duration(s.Leases.LockTableSize())*scanPause, checkInterval))
 		select {
 		case <-done:
 			if s.Upgrading() {
@@ -142,7 +146,7 @@ func (s *Service) reconcile(ctx context.Context) (active, holders bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	s.granter.suspended = s.GrantsSuspended(s.granter.longest.ExpiryWait())
+	s.granter.suspended = s.GrantsSuspended()
 	s.granter.Observe(now, table)
 	timed := len(table.Locks) > 0 || table.EraIndex != 0
 	if leading && timed {

@@ -83,7 +83,7 @@ func (k *daemonRunner) step(g *guardianProcess, now clock.Reading) {
 	case protocol.Stopping, protocol.Stopped:
 		k.stepRestarting(g, now)
 	case protocol.Waiting, protocol.Backoff:
-		if now.Boot >= k.until && g.deadline.MayStart(now) {
+		if now.Boot >= k.until && g.untilNextFork(now) <= 0 && g.deadline.MayStart(now) {
 			k.start(g, now)
 		}
 	case protocol.Starting:
@@ -372,7 +372,7 @@ func (k *daemonRunner) nextWakeup(g *guardianProcess, now clock.Reading) time.Du
 		if !g.deadline.MayStart(now) {
 			return time.Hour // the next renewal wakes the event loop
 		}
-		return k.until - now.Boot
+		return max(k.until-now.Boot, g.untilNextFork(now))
 	case protocol.Stopping, protocol.Stopped:
 		if k.pid == 0 {
 			return pidfilePollInterval // the remaining processes may not be children of the guardian

@@ -132,6 +132,7 @@ type guardianProcess struct {
 	jobs         []*runningJob
 	program      foregroundProgram
 	pendingExecs []*childProcess
+	lastFork     time.Duration // on CLOCK_BOOTTIME
 	pipes        []*outputPipe
 	fds          []unix.PollFd
 	buf          [16 << 10]byte // shared read buffer

@@ -5,12 +5,14 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // childProcess is a forked child of the guardian. It starts as the exec helper and then executes its program.
@@ -84,7 +86,21 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 	}
 	unix.Write(l.barrier, p.encode()) //nolint:errcheck // a dead helper is noticed when it is reaped
 	g.pendingExecs = append(g.pendingExecs, l)
+	g.lastFork = now.Boot
 	return l, nil
+}
+
+// untilNextFork returns how long the next daemon must wait, unless a pending exec finishes first. Exec helpers start with the
+// guardian's priority, so many at once would delay the node's renewals. One that hangs delays the others only briefly.
+func (g *guardianProcess) untilNextFork(now clock.Reading) time.Duration {
+	const (
+		maxPendingExecs = 2
+		maxExecTime     = 200 * time.Millisecond
+	)
+	if len(g.pendingExecs) < maxPendingExecs {
+		return 0
+	}
+	return g.lastFork + maxExecTime - now.Boot
 }
 
 // closeBarrier closes the socket to the exec helper. A helper that is still waiting for its permit then exits.

@@ -67,8 +67,6 @@ type Checker struct {
 	mu       sync.Mutex
 	peers    map[string]report // latest report, by node ID
 	agreeing string            // the nodes with equal control state, as of the latest exchange after a rollback
-
-	leasesDiffered time.Time // the latest resolution.differed of the control group
 }
 
 // Run exchanges digests periodically until ctx is done.

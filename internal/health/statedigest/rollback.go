@@ -109,20 +109,10 @@ func (c *Checker) resolve(group string, reports map[string]report) {
 	}
 	c.mu.Lock()
 	c.agreeing = describeAgreement(fresh, c.host.Name)
-	if group == controlGroup && !s.differed.IsZero() {
-		c.leasesDiffered = s.differed
-	}
 	c.mu.Unlock()
 	if (agree > len(voters)/2 && time.Since(s.differed) > c.LeaseWait) || slices.Equal(voters, []string{self}) {
 		c.Replicas[group].ResolveRollback(s.rollback)
 	}
-}
-
-// LeasesDifferedWithin reports whether, after a rollback, a voter had another control state at most d ago.
-func (c *Checker) LeasesDifferedWithin(d time.Duration) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return time.Since(c.leasesDiffered) <= d
 }
 
 // describeAgreement lists the sets of nodes whose latest common digests are equal, as in "[n1 n3] [n2]". It omits the

@@ -1,0 +1,59 @@
+package legion
+
+import (
+	"context"
+	"time"
+
+	"github.com/cohortd/cohort/legion/lease"
+)
+
+// maxStartTime is the longest time for which a started guardian keeps its place in a StartQueue. A lord hook may take much
+// longer, and must not hold up other legions.
+const maxStartTime = 200 * time.Millisecond
+
+// StartQueue bounds how many workloads of a node start at a time. Guardians have a higher scheduling priority than the node,
+// so many that start at once would delay its renewals until the leases are lost.
+type StartQueue struct{ slots chan struct{} }
+
+// NewStartQueue returns a queue that lets n workloads start at a time.
+func NewStartQueue(n int) *StartQueue { return &StartQueue{slots: make(chan struct{}, n)} }
+
+// StartingWorkload is a workload that is still starting its daemons when lease.WorkloadStarter returns it.
+type StartingWorkload interface {
+	// AwaitStarted returns when no daemon is waiting to be executed, or when ctx is done.
+	AwaitStarted(ctx context.Context)
+}
+
+// newWorkload starts the workload of an epoch when the queue admits it. The lease is renewed meanwhile. If lordCtx is done
+// first, it starts nothing, so that the queue never delays a stop.
+func (l *Legion) newWorkload(lordCtx context.Context, c lease.WorkloadSpec) (lease.Workload, error) {
+	queue := l.deps.StartQueue
+	switch {
+	case l.deps.Starter == nil:
+		return newNoopWorkload(), nil
+	case queue == nil:
+		return l.deps.Starter.Start(c)
+	}
+
+	select {
+	case queue.slots <- struct{}{}:
+	case <-lordCtx.Done():
+		return newNoopWorkload(), nil
+	}
+
+	// The first renewal may have run out during the wait. Any confirmed renewal of the same epoch is a valid start (R8).
+	if held := l.lease.Load(); held != nil && held.Epoch == c.Epoch {
+		c.Since = held.Start
+	}
+	w, err := l.deps.Starter.Start(c)
+
+	l.run.wg.Go(func() {
+		if starting, ok := w.(StartingWorkload); ok {
+			ctx, cancel := context.WithTimeout(lordCtx, maxStartTime)
+			defer cancel()
+			starting.AwaitStarted(ctx)
+		}
+		<-queue.slots
+	})
+	return w, err
+}
