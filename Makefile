@@ -77,6 +77,7 @@ test-simulation: ## simulations of many virtual minutes, and the randomized test
 	$(GO) test -count=1 -timeout 30m -run 'UnderRandomFaults' ./node -seeds=50 -limit.seeds=20 -window.seeds=200
 	$(GO) test -count=1 -timeout 30m -tags simulation -run 'WithAllowancesUnderRandomFaults' ./node -window.seeds=50
 	$(GO) test -count=1 -tags simulation -run 'TestFlappingLink' ./node -flap=10m
+	$(GO) test -count=1 -run 'NeverRefused' ./node -refusal.seeds=30
 	$(GO) test -count=1 -run 'UnderChaos' ./cachefsm -chaos.seeds=100
 	$(GO) test -count=1 -run RandomDamage ./cachefsm/internal/store -damage.seeds=2000
 

@@ -13,19 +13,24 @@ func (n *Node) CheckLimit(ctx context.Context, limits string, r api.LimitCheckRe
 	return withLimiter(n, func(l *limiter.Limiter) (api.LimitDecision, error) { return l.Check(ctx, limits, r) })
 }
 
-// Reserve is like [Node.CheckLimit] for an estimated cost, which r must have. The caller corrects it through the
+// Reserve is like [Node.CheckLimit] for an estimated cost. The caller corrects it through the
 // reservation. A refusal is not an error; see the reservation's field Allowed.
 func (n *Node) Reserve(ctx context.Context, limits string, r api.LimitReserveRequest) (*api.Reservation, error) {
-	return api.NewReservation(r.Cost, func() (api.LimitDecision, error) {
+	return api.NewReservation(func() (api.LimitDecision, error) {
 		return withLimiter(n, func(l *limiter.Limiter) (api.LimitDecision, error) { return l.Reserve(ctx, limits, r) })
-	}, n.Settle)
+	}, n.SettleWith)
 }
 
 // Settle replaces the cost of a reservation from any node with the real cost, as [api.Client.Settle] does.
 func (n *Node) Settle(ctx context.Context, id string, cost int64) (api.Settlement, error) {
+	return n.SettleWith(ctx, id, api.SettleRequest{Cost: &cost})
+}
+
+// SettleWith is like [Node.Settle], but can give each limit its own cost.
+func (n *Node) SettleWith(ctx context.Context, id string, r api.SettleRequest) (api.Settlement, error) {
 	ctx, cancel := context.WithTimeout(ctx, api.LimitTimeout)
 	defer cancel()
-	return withLimiter(n, func(l *limiter.Limiter) (api.Settlement, error) { return l.Settle(ctx, id, cost) })
+	return withLimiter(n, func(l *limiter.Limiter) (api.Settlement, error) { return l.Settle(ctx, id, r) })
 }
 
 func withLimiter[T any](n *Node, f func(*limiter.Limiter) (T, error)) (result T, err error) {

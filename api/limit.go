@@ -99,10 +99,11 @@ type LimitKey struct {
 // LimitCheckRequest is the body of POST /v1/limits/NAME/check.
 type LimitCheckRequest struct {
 	LimitKey
-	Keys map[string]string `json:"keys,omitempty"`    // the key for each limit, by name; Key is for the other limits
-	Plan string            `json:"plan,omitempty"`    // the value of plan=, for the limits that have it
-	Cost *int64            `json:"cost,omitempty"`    // at least 1; by default the limit's constant cost, or 1
-	Wait *time.Duration    `json:"wait_ns,omitempty"` // longest delay until the request fits; by default the limit's wait=
+	Keys  map[string]string `json:"keys,omitempty"`    // the key for each limit, by name; Key is for the other limits
+	Plan  string            `json:"plan,omitempty"`    // the value of plan=, for the limits that have it
+	Cost  *int64            `json:"cost,omitempty"`    // at least 1; by default the limit's constant cost, or 1
+	Costs map[string]int64  `json:"costs,omitempty"`   // the cost for each limit, by name; Cost is for the other limits
+	Wait  *time.Duration    `json:"wait_ns,omitempty"` // longest delay until the request fits; by default the limit's wait=
 }
 
 // Bounds of the times in a [LimitReserveRequest].
@@ -120,12 +121,13 @@ type LimitReserveRequest struct {
 
 // SettleRequest is the body of POST /v1/reservations/ID/settle.
 type SettleRequest struct {
-	Cost *int64 `json:"cost"` // the real cost; required; 0 cancels the reservation
+	Cost  *int64           `json:"cost,omitempty"` // the real cost for the limits that Costs omits; if nil, they keep their estimates
+	Costs map[string]int64 `json:"costs,omitzero"` // by limit; if it is nil, Cost is required
 }
 
 // Settlement is the result of a [SettleRequest].
 type Settlement struct {
-	Cost     int64 `json:"cost"`     // with which the reservation was first settled
+	Cost     int64 `json:"cost"`     // with which the reservation was first settled; the largest, if its limits differ
 	Repeated bool  `json:"repeated"` // it had been settled before, so this request changed nothing
 }
 
@@ -191,6 +193,17 @@ type LimitKeyState struct {
 	Rates       []LimitRateState `json:"rates"`
 	InFlight    int64            `json:"in_flight"`
 	Concurrency int64            `json:"concurrency,omitempty"` // maximum requests in flight
+
+	// Plans is set if each request selects its plan. Rates are then those of a request without one, and Blocked means under
+	// every plan.
+	Plans []LimitPlanState `json:"plans,omitempty"`
+}
+
+// LimitPlanState is the state of one key for the requests that select one plan.
+type LimitPlanState struct {
+	Name        string           `json:"name"`
+	Rates       []LimitRateState `json:"rates"`
+	Concurrency int64            `json:"concurrency,omitempty"`
 }
 
 // LimitRateState is the state of one key under one rate.
@@ -247,10 +260,10 @@ func (c *Client) CheckLimit(ctx context.Context, limits string, r LimitCheckRequ
 	return c.decide(ctx, limits, "check", LimitReserveRequest{LimitCheckRequest: r})
 }
 
-// Reserve is like [Client.CheckLimit] for an estimated cost, which r must have. The caller corrects it through the
+// Reserve is like [Client.CheckLimit] for an estimated cost. The caller corrects it through the
 // reservation. A refusal is not an error; see the reservation's field Allowed.
 func (c *Client) Reserve(ctx context.Context, limits string, r LimitReserveRequest) (*Reservation, error) {
-	return NewReservation(r.Cost, func() (LimitDecision, error) { return c.decide(ctx, limits, "reserve", r) }, c.Settle)
+	return NewReservation(func() (LimitDecision, error) { return c.decide(ctx, limits, "reserve", r) }, c.SettleWith)
 }
 
 func (c *Client) decide(ctx context.Context, limits, verb string, r LimitReserveRequest) (d LimitDecision, err error) {
@@ -266,13 +279,18 @@ func (c *Client) decide(ctx context.Context, limits, verb string, r LimitReserve
 
 // Settle replaces the cost of the reservation id with the real cost; 0 cancels it. Only the first settlement has an
 // effect, so it may be repeated after any error. The kind is [NotFound] if the reservation is unknown or has expired.
-func (c *Client) Settle(ctx context.Context, id string, cost int64) (s Settlement, err error) {
+func (c *Client) Settle(ctx context.Context, id string, cost int64) (Settlement, error) {
+	return c.SettleWith(ctx, id, SettleRequest{Cost: &cost})
+}
+
+// SettleWith is like [Client.Settle], but can give each limit its own cost.
+func (c *Client) SettleWith(ctx context.Context, id string, r SettleRequest) (s Settlement, err error) {
 	if id == "" {
 		return s, &Error{BadRequest, "the ID of the reservation is empty; a refused request has none"}
 	}
 	err = c.call(ctx, request{
 		timeout: LimitTimeout, method: http.MethodPost, path: "/v1/reservations/" + url.PathEscape(id) + "/settle",
-		body: SettleRequest{&cost}, into: &s, idempotent: true, awaitReady: true,
+		body: r, into: &s, idempotent: true, awaitReady: true,
 	})
 	return s, err
 }

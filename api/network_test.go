@@ -211,7 +211,7 @@ func TestCloseSettlesUnlessSettled(t *testing.T) {
 		use   func(context.Context, *Reservation)
 		costs []int
 	}{
-		"unsettled": {"good", func(context.Context, *Reservation) {}, []int{40}},
+		"unsettled": {"good", func(context.Context, *Reservation) {}, nil},
 		"settled":   {"good", func(ctx context.Context, r *Reservation) { r.Settle(ctx, 7) }, []int{7}},
 		"canceled":  {"good", func(ctx context.Context, r *Reservation) { r.Cancel(ctx) }, []int{0}},
 		"failed":    {"fails-second", func(ctx context.Context, r *Reservation) { r.Settle(ctx, 7) }, []int{7, 7}},
@@ -227,6 +227,9 @@ func TestCloseSettlesUnlessSettled(t *testing.T) {
 				want := tt.host + ` {"cost":40}`
 				for _, cost := range tt.costs {
 					want += fmt.Sprintf(`; %s {"cost":%d}`, tt.host, cost)
+				}
+				if tt.costs == nil {
+					want += `; good {"costs":{}}` // keeps every estimate
 				}
 				if err := r.Close(); err != nil || nodes.received() != want {
 					t.Errorf("Close = %v; the node received %s, want %s", err, nodes.received(), want)

@@ -2446,6 +2446,10 @@ components:
           additionalProperties: {type: string}
           description: the key for each limit, by name; key is for the other limits
         plan: {type: string, description: 'the value of plan=, for the limits that have it'}
+        costs:
+          type: object
+          description: the cost for each limit, by name; cost is for the other limits
+          additionalProperties: {type: integer, format: int64, minimum: 1}
         cost:
           type: integer
           format: int64
@@ -2472,6 +2476,10 @@ components:
           additionalProperties: {type: string}
           description: the key for each limit, by name; key is for the other limits
         plan: {type: string, description: 'the value of plan=, for the limits that have it'}
+        costs:
+          type: object
+          description: the cost for each limit, by name; cost is for the other limits
+          additionalProperties: {type: integer, format: int64, minimum: 1}
         cost:
           type: integer
           format: int64
@@ -2488,16 +2496,19 @@ components:
           description: how long after its admission the reservation can be settled; 10 minutes by default, at most an hour
     SettleRequest:
       type: object
-      description: The body of POST /v1/reservations/ID/settle.
-      required: [cost]
+      description: The body of POST /v1/reservations/ID/settle. It needs cost or costs. A limit that has neither keeps its estimate.
       properties:
+        costs:
+          type: object
+          description: the cost for each limit, by name; cost is for the other limits
+          additionalProperties: {type: integer, format: int64, minimum: 0}
         cost: {type: integer, format: int64, minimum: 0, description: the real cost; 0 cancels the reservation}
     Settlement:
       type: object
       description: The result of a SettleRequest.
       required: [cost, repeated]
       properties:
-        cost: {type: integer, format: int64, description: with which the reservation was first settled}
+        cost: {type: integer, format: int64, description: 'with which the reservation was first settled; the largest, if its limits differ'}
         repeated: {type: boolean, description: 'it had been settled before, so this request changed nothing'}
     LimitDecision:
       type: object
@@ -2601,6 +2612,20 @@ components:
           type: integer
           format: int64
           description: maximum requests in flight
+        plans:
+          type: array
+          description: if each request selects its plan; rates are then those without a plan, and blocked means under every plan
+          items: {$ref: '#/components/schemas/LimitPlanState'}
+    LimitPlanState:
+      type: object
+      description: The state of one key for the requests that select one plan.
+      required: [name, rates]
+      properties:
+        name: {type: string}
+        rates:
+          type: array
+          items: {$ref: '#/components/schemas/LimitRateState'}
+        concurrency: {type: integer, format: int64}
     LimitRateState:
       type: object
       description: The state of one key under one rate.

@@ -1,37 +1,42 @@
 package api
 
-import "context"
+import (
+	"context"
+	"errors"
+)
 
 // Reservation is the result of [Client.Reserve]. If Allowed is true, the estimated cost has been charged, and a
 // concurrency slot is held until the reservation is settled or expires. It is not safe for concurrent use.
 type Reservation struct {
 	LimitDecision
-	settle  func(ctx context.Context, id string, cost int64) (Settlement, error)
-	cost    int64 // with which Close settles
+	settle  func(ctx context.Context, id string, r SettleRequest) (Settlement, error)
+	request SettleRequest // with which Close settles
 	settled bool
 }
 
-// NewReservation calls reserve, which must reserve cost, and returns its decision as a Reservation that uses settle.
+// NewReservation calls reserve, and returns its decision as a Reservation that uses settle.
 // It exists for implementations of Reserve, such as that of an embedded node.
 func NewReservation(
-	cost *int64, reserve func() (LimitDecision, error), settle func(context.Context, string, int64) (Settlement, error),
+	reserve func() (LimitDecision, error), settle func(context.Context, string, SettleRequest) (Settlement, error),
 ) (*Reservation, error) {
-	if cost == nil {
-		return nil, &Error{BadRequest, "a reservation requires a cost"}
-	}
 	d, err := reserve()
 	if err != nil {
 		return nil, err
 	}
-	return &Reservation{LimitDecision: d, settle: settle, cost: *cost}, nil
+	return &Reservation{LimitDecision: d, settle: settle, request: SettleRequest{Costs: map[string]int64{}}}, nil
 }
 
 // Settle replaces the estimate with the real cost, as [Client.Settle] does.
 func (r *Reservation) Settle(ctx context.Context, cost int64) error {
-	if cost >= 0 {
-		r.cost = cost
+	return r.SettleWith(ctx, SettleRequest{Cost: &cost})
+}
+
+// SettleWith is like Settle, but can give each limit its own cost.
+func (r *Reservation) SettleWith(ctx context.Context, request SettleRequest) error {
+	_, err := r.settle(ctx, r.ID, request)
+	if e, ok := errors.AsType[*Error](err); !ok || e.Kind != BadRequest {
+		r.request = request
 	}
-	_, err := r.settle(ctx, r.ID, cost)
 	r.settled = r.settled || err == nil
 	return err
 }
@@ -45,5 +50,5 @@ func (r *Reservation) Close() error {
 	if r.settled || !r.Allowed {
 		return nil
 	}
-	return r.Settle(context.Background(), r.cost)
+	return r.SettleWith(context.Background(), r.request)
 }

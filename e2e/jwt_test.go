@@ -3,6 +3,8 @@
 package e2e
 
 import (
+	"crypto/ed25519"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -147,4 +149,32 @@ func TestCheckReportsJWTMistakes(t *testing.T) {
 			t.Errorf("cohort check of\n%s\nprints\n%s\nwant %q", ini, out, want)
 		}
 	}
+}
+
+func TestNestedClaimIsTheKeyAndAMissingOneIsLogged(t *testing.T) {
+	t.Parallel()
+	public, private, _ := ed25519.GenerateKey(nil)
+	encode := base64.RawURLEncoding.EncodeToString
+	keys := t.TempDir() + "/keys"
+	writeFile(t, keys, `{"keys":[{"kty":"OKP","crv":"Ed25519","x":"`+encode(public)+`"}]}`)
+	c := startRolloutCluster(t, plainGateway+"limit = name=org,key=${jwt[org.id]},rate=1/h\n"+
+		"route-run = jwt:iss=i,aud=a,jwks="+keys+"\nroute-run = limit:org\nroute-run = return:200\n", nil)
+	expect := func(node int, org string, status int) {
+		t.Helper()
+		token := encode([]byte(`{"alg":"EdDSA"}`)) + "." + encode([]byte(`{"iss":"i","aud":"a","exp":9999999999,"org":`+org+`}`))
+		req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+c.nodes[node].http, nil) // the URL is valid
+		req.Header.Set("Authorization", "Bearer "+token+"."+encode(ed25519.Sign(private, []byte(token))))
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil || resp.StatusCode != status {
+			t.Fatalf("organization %s: %+v, %v; want %d", org, resp, err, status)
+		}
+		resp.Body.Close()
+	}
+
+	expect(0, `{"id":1}`, 200)
+	expect(1, `{"id":2}`, 200)
+	expect(2, `{"id":1}`, 429)
+	expect(0, `{}`, 200)
+	expect(0, `{}`, 429)
+	waitUntil(t, "one warning", func() bool { return strings.Count(c.nodes[0].log.String(), "claim=org.id") == 1 })
 }

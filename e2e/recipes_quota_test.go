@@ -182,4 +182,10 @@ for key, prompt in [("bob", "500"), ("bob", "fail"), ("bob", "9000"), ("bob", "1
 		t.Errorf("the calls from Python printed %q, want %q", out, want)
 	}
 	c.awaitUsed("llm", "bob", 500+4000+9000)
+	c.awaitUsed("calls", "bob", 3)
+
+	c.routes.HandleFunc("/down", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
+	post("cy", "/down", "1", http.StatusBadGateway).Close()
+	c.awaitUsed("calls", "cy", 1)
+	c.awaitUsed("llm", "cy", 0)
 }

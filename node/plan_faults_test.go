@@ -121,7 +121,7 @@ func (s *planSchedule) request(rng *rand.Rand, l *limiter.Limiter) {
 		time.Sleep(time.Duration(rng.Int64N(int64(s.period))))
 		for range 1 + rng.IntN(2) { // a repeated settlement must return nothing more
 			if node := s.all[rng.IntN(len(s.all))].running(); node != nil {
-				_, err := node.limiter.Settle(context.Background(), d.ID, cost)
+				_, err := node.limiter.Settle(context.Background(), d.ID, api.SettleRequest{Cost: &cost})
 				settled = settled || err == nil
 			}
 		}

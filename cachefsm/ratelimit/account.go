@@ -17,13 +17,23 @@ type account struct {
 	at       time.Duration // the time of the decision
 	applied  time.Duration // the time of the last log entry; Peek decides at a later one
 	cal      calendar
+	reserved int64 // the cost of the key's open reservations
 }
+
+// The longest RetryAfter of a refusal that can end at any moment.
+const (
+	reservedRetryAfter = 30 * time.Second // because a reservation is settled
+	MaxRetryHint       = time.Minute      // because a node or the quorum returns
+)
 
 // account loads a key of the table t, which may be nil, into buf.
 func (s *state) account(buf entries, t *table, key Key, configured []Rate, plans Plans, at time.Duration, cal calendar) account {
 	k := account{table: t, pos: t.find(key), at: at, applied: s.at, cal: cal}
 	k.rates, k.override = t.rates(key, k.pos, configured, plans)
 	k.entries = t.load(buf[:0], k.pos, at).inherit(k.rates, at)
+	if k.pos >= 0 && s.reservations.open > 0 {
+		k.reserved = s.reservations.costByKey[limitKey{t.name, key}]
+	}
 	return k
 }
 
@@ -84,7 +94,7 @@ func (k *account) reserve(r Rate) (sum reserve) {
 
 // status reports whether cost fits in all rates. It appends Status.Rates to buf.
 func (k *account) status(buf []RateStatus, cost int64) Status {
-	st := Status{Rates: buf, Overridden: k.override != nil}
+	st := Status{Rates: buf, Overridden: k.override != nil, reserved: k.reserved > 0}
 	for _, r := range k.rates {
 		used, reset := k.usage(r, k.at, k.cal)
 		reserve := k.reserve(r)
@@ -99,27 +109,45 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 		switch {
 		case r.Kind == Concurrency:
 			st.full = used+k.queuedBefore(k.ticket) >= r.N
+			if st.full {
+				st.Rates[len(st.Rates)-1].Remaining = 0 // any free slots belong to the queue
+			}
 		case cost > r.N:
 			st.Over = true
 			st.CostTooHigh = true
 		case used+cost+reserve.lost > r.N:
 			st.Over = true
-			st.delay = max(st.delay, k.timeToFree(r, used+cost+reserve.lost-r.N))
+			excess := used + cost + reserve.lost - r.N
+			delay := k.timeToFree(r, excess)
+			st.delay = max(st.delay, delay)
+			st.reserved = st.reserved && excess <= k.reserved
+			st.RetryAfter = max(st.RetryAfter, k.retryAfter(delay, excess, reserve.lost))
 		case used+cost+reserve.held > r.N:
 			st.undecided = true
 		}
 	}
 
-	st.RetryAfter = st.delay
 	if st.full {
 		st.Over = true
-		st.RetryAfter = max(st.delay, slotRetryAfter)
+		st.RetryAfter = max(st.RetryAfter, slotRetryAfter)
 	}
 
 	if st.CostTooHigh {
 		st.RetryAfter = 0
 	}
 	return st
+}
+
+// retryAfter returns the RetryAfter of a rate that is over by excess until delay has passed. It is shorter if the open
+// reservations or the allowances that are held back could free that much earlier.
+func (k *account) retryAfter(delay time.Duration, excess, heldBack int64) time.Duration {
+	switch {
+	case excess <= k.reserved:
+		return min(delay, reservedRetryAfter)
+	case excess <= k.reserved+heldBack:
+		return min(delay, MaxRetryHint)
+	}
+	return delay
 }
 
 // earliestBooking returns the time until cost fits beside the allowances that are held, or never if that cannot be booked.

@@ -33,9 +33,17 @@ var (
 // renewInterval is the time between renewals of concurrency slots. A slot survives two renewals that fail.
 const renewInterval = slotTTL / 4
 
-// Group commits an op, applies it at most once, and returns its result. *cachefsm.Group implements it.
+// Group is a raft group. *cachefsm.Group implements it.
 type Group interface {
+	// Do commits an op, applies it at most once, and returns its result.
 	Do(ctx context.Context, o []byte) (op.Result, error)
+}
+
+// ReplicatedGroup is a Group whose local replica can lag behind the leader's. Only its refusals need confirmation.
+type ReplicatedGroup interface {
+	Group
+	Read(ctx context.Context, o []byte, linearizable bool) (op.Result, error)
+	Leader() string // empty if there is none
 }
 
 // Client submits ops to a raft group and reads the local replica. It is safe for concurrent use.
@@ -48,6 +56,9 @@ type Client struct {
 	// relaxed holds, for each hash of a key, the serial number of this client's last op that may have unblocked the key.
 	// A follower receives the result of an op before it applies the op, and must not refuse from memory in between.
 	relaxed [4096]atomic.Uint64
+
+	confirming confirmPool
+	lastCommit atomic.Int64 // nanoseconds that the last debit with a wait took
 
 	mu   sync.Mutex
 	held map[*Receipt]struct{} // unfinished receipts that hold slots or tickets
@@ -168,8 +179,7 @@ func (c *Client) Peek(checks []Check) Decision {
 			st.RetryAfter = 0
 		}
 
-		mayPass := !st.Over || checks[i].Shadow || st.mayFitWithin(checks[i].Wait)
-		d.Allowed = d.Allowed && mayPass
+		d.Allowed = d.Allowed && !checks[i].refuses(st)
 	}
 	return d
 }
@@ -247,6 +257,14 @@ func (c *Client) Finish(ctx context.Context, r *Receipt, costs []int64) error {
 	return nil
 }
 
+func (c *Client) startRenewing(r *Receipt) {
+	if r.HoldsSlots() {
+		c.mu.Lock()
+		c.held[r] = struct{}{}
+		c.mu.Unlock()
+	}
+}
+
 func (c *Client) stopRenewing(r *Receipt) {
 	if r.HoldsSlots() {
 		c.mu.Lock()
@@ -259,14 +277,19 @@ func (c *Client) stopRenewing(r *Receipt) {
 type Settlement struct {
 	Found    bool  // false if the reservation is unknown or has expired
 	Repeated bool  // it had been settled before
-	Cost     int64 // of the first settlement
+	Cost     int64 // the largest of its limits, as first settled
 }
+
+// KeepEstimate is the cost that leaves the reserved cost unchanged in Client.Settle.
+const KeepEstimate = -1
 
 // Settle frees the concurrency slots of a reservation, and replaces its cost in every limit. If cost is lower, the
 // difference returns to the windows and periods that counted it, if they still do. If it is higher, the difference is
 // counted now, even beyond N. Only the first call for a reservation has an effect, so it can be repeated after an error.
-func (c *Client) Settle(ctx context.Context, id ReservationID, cost int64) (Settlement, error) {
-	r, err := c.doSalted(ctx, appendInt(op.AppendBytes(appendHeader(nil, kindSettle), id[:]), cost))
+//
+// byLimit, which may be nil, has the costs of up to MaxChecks limits, by name. cost applies to the others.
+func (c *Client) Settle(ctx context.Context, id ReservationID, cost int64, byLimit map[string]int64) (Settlement, error) {
+	r, err := c.doSalted(ctx, encodeSettle(id, cost, byLimit))
 	d := newDecoder(r.Bytes)
 	switch {
 	case err != nil || r.Code == op.NotFound:
@@ -274,6 +297,8 @@ func (c *Client) Settle(ctx context.Context, id ReservationID, cost int64) (Sett
 	case r.Code == op.Exists:
 		return Settlement{Found: true, Repeated: true, Cost: int64(d.Uvarint())}, nil
 	}
+
+	cost = int64(d.Uvarint())
 	for d.Len() > 0 && d.OK() {
 		c.markRelaxed(d.key(), r)
 	}

@@ -3,6 +3,7 @@ package ratelimit
 import (
 	"bytes"
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/op"
@@ -14,10 +15,12 @@ type verdict struct {
 	delay   time.Duration
 	over    [MaxChecks]bool // the cost does not fit now
 	fence   [MaxChecks]bool // the answer depends on admissions of this key that may be unreported
+	queues  [MaxChecks]bool // the request waits for a slot of this limit, or has done so
+	books   [MaxChecks]bool // a booking must include this limit
 }
 
 // decide decides a debit op without changing its accounts. A limit in shadow mode neither refuses nor delays.
-func decide(items []debitItem, accounts []account, grace time.Duration) (v verdict) {
+func decide(items []debitItem, accounts []account, terms *debitTerms) (v verdict) {
 	var rateBuf [MaxRates]RateStatus
 	var refused, full, blocked, undecided bool
 	for i := range items {
@@ -37,6 +40,8 @@ func decide(items []debitItem, accounts []account, grace time.Duration) (v verdi
 		undecided = undecided || st.undecided
 		v.delay = max(v.delay, st.delay)
 		v.fence[i] = st.undecided
+		v.queues[i] = st.full || (k.ticket != 0 && k.findSlot(k.ticket) >= 0)
+		v.books[i] = st.Over || terms.awaited&(1<<i) != 0
 	}
 
 	switch {
@@ -45,7 +50,7 @@ func decide(items []debitItem, accounts []account, grace time.Duration) (v verdi
 	case full:
 		v.outcome = outcomeQueued
 	case blocked:
-		v.book(items, accounts, grace)
+		v.book(items, accounts, terms.grace)
 	case undecided:
 		v.outcome = outcomeFenced
 	default:
@@ -54,13 +59,13 @@ func decide(items []debitItem, accounts []account, grace time.Duration) (v verdi
 	return v
 }
 
-// book finds the earliest time at which the request fits in all limits. A booking is counted in the current period of a
-// quota, so it cannot be in the next one; such a request is repeated later instead.
+// book finds the earliest time at which the request fits in the limits of v.books. A booking is counted in the current
+// period of a quota, so it cannot be in the next one; such a request is repeated later instead.
 func (v *verdict) book(items []debitItem, accounts []account, grace time.Duration) {
 	var booked time.Duration
 	possible, fenced := true, false
 	for i := range items {
-		if c := &items[i]; !c.shadow {
+		if c := &items[i]; v.books[i] {
 			delay, unacknowledged := accounts[i].earliestBooking(c.cost)
 			v.fence[i] = delay > c.wait && unacknowledged
 			booked = max(booked, delay)
@@ -70,7 +75,7 @@ func (v *verdict) book(items []debitItem, accounts []account, grace time.Duratio
 	}
 
 	for i := range items {
-		possible = possible && (items[i].shadow || !accounts[i].quotaEndsWithin(booked+grace))
+		possible = possible && (!v.books[i] || !accounts[i].quotaEndsWithin(booked+grace))
 	}
 
 	switch {
@@ -87,7 +92,7 @@ func (v *verdict) book(items []debitItem, accounts []account, grace time.Duratio
 // debit checks all limits of the op, and debits them only if none refuses the request.
 func (s *state) debit(d *decoder, serial uint64) op.Result {
 	terms, n := d.debit(&s.items)
-	if !d.done() || (terms.ttl > 0 && s.reservations.has(terms.id)) {
+	if !d.done() || (terms.ttl > 0 && !s.reservations.accepts(&terms, n)) {
 		return op.Result{Code: op.Invalid}
 	}
 
@@ -106,25 +111,31 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 	}
 
 	// All limits are decided before any is changed, so the debit is atomic.
-	v := decide(items, accounts[:n], terms.grace)
+	v := decide(items, accounts[:n], &terms)
 
 	var rateBuf [MaxRates]RateStatus
 	var receipts []byte
 	slot := cmp.Or(terms.ticket, int64(serial))
-	b := appendInt(append(appendInt(make([]byte, 0, 24+64*n), s.at), v.outcome), v.delay)
+	b := appendOutcome(make([]byte, 0, 24+64*n), s.at, v.outcome, v.delay)
 	for i := range items {
 		c := &items[i]
 		k := &accounts[i]
 		var tokenBuf [(2 + MaxRates) * 10]byte
 		token := tokenBuf[:0]
-		admitted := v.outcome == outcomeAllowed && !(c.shadow && v.over[i])
+		deferred := v.outcome == outcomeAllowed && v.delay > 0 && !v.books[i]
+		admitted := v.outcome == outcomeAllowed && !deferred && !(c.shadow && v.over[i])
 		switch {
 		case admitted:
 			token = s.debitLimit(token, c, k, &terms, v.delay, serial)
 			if terms.ttl > 0 {
 				receipts = appendReceipt(append(receipts, c.encoded...), slot, token)
+				receipts = appendInt(receipts, s.at)
 			}
-		case v.outcome == outcomeQueued && !c.shadow:
+		case deferred && v.queues[i]: // the ticket would keep a slot free during the wait
+			k.entries = k.withoutSlot(terms.ticket)
+			s.served = k.appendServed(s.served)
+			s.save(k, c, serial, 0)
+		case v.outcome == outcomeQueued && v.queues[i]:
 			token = s.enqueue(token, c, k, slot, serial)
 		case v.outcome == outcomeFenced && v.fence[i]:
 			k.extendFence(serial, ackWait+debitRetry)
@@ -134,6 +145,7 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 		if admitted || !v.over[i] {
 			st = Status{Overridden: st.Overridden, Rates: st.Rates} // the result describes this request, not the next one
 		}
+		st.deferred = deferred
 		b = op.AppendBytes(appendStatus(b, st), token)
 
 		s.loaded[i] = k.entries
@@ -141,7 +153,7 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 	}
 
 	if terms.ttl > 0 && v.outcome == outcomeAllowed {
-		s.reservations.add(terms.id, reservation{created: s.at, expires: s.at + v.delay + terms.ttl, receipts: receipts})
+		s.reservations.addOrComplete(terms.id, reservation{created: s.at, expires: s.at + v.delay + terms.ttl, receipts: receipts})
 	}
 	return op.Result{Bytes: b}
 }
@@ -187,7 +199,7 @@ func (s *state) debitLimit(token []byte, c *debitItem, k *account, terms *debitT
 }
 
 // enqueue gives a request a ticket in the queue of a limit with a concurrency rate, and appends a token as debitLimit
-// does. A request joins the queues of all its limits in one op, so two requests never wait for each other.
+// does. Every queue is in the order of the tickets, so two requests never wait for each other.
 func (s *state) enqueue(token []byte, c *debitItem, k *account, ticket int64, serial uint64) []byte {
 	for _, r := range k.rates {
 		if r.Kind != Concurrency {
@@ -198,6 +210,8 @@ func (s *state) enqueue(token []byte, c *debitItem, k *account, ticket int64, se
 		place := entry{newSeries(ticketKind, r.N), s.at + slotTTL, ticket}
 		if i := k.findSlot(ticket); i >= 0 {
 			k.entries[i] = place
+		} else if i := slices.IndexFunc(k.entries, func(e entry) bool { return e.isTicket() && e.value > ticket }); i >= 0 {
+			k.entries = slices.Insert(k.entries, i, place)
 		} else {
 			k.entries = append(k.entries, place)
 		}

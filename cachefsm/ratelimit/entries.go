@@ -83,13 +83,10 @@ func (es entries) withoutSlot(id int64) entries {
 	return es
 }
 
-// queuedBefore returns the number of tickets before the given one, or of all tickets if it is not in the queue.
+// queuedBefore returns the number of tickets that are older than the given one, or of all tickets if that is 0.
 func (es entries) queuedBefore(ticket int64) (n int64) {
 	for _, e := range es {
-		if e.isTicket() {
-			if e.value == ticket {
-				break
-			}
+		if e.isTicket() && (ticket == 0 || e.value < ticket) {
 			n++
 		}
 	}

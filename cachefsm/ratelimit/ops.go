@@ -1,7 +1,9 @@
 package ratelimit
 
 import (
+	"maps"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/op"
@@ -11,12 +13,12 @@ import (
 //
 //	op       = kind version body
 //	init     = salt
-//	debit    = instant ticket grace ttl reservation count { check }
+//	debit    = instant completes awaited ticket grace ttl reservation count { check }
 //	finish   = count { receipt cost }
 //	renew    = count { limit key slot }
 //	reset    = limit key
 //	change   = limit field count { key setting }
-//	settle   = reservation cost
+//	settle   = reservation keep cost count { limit cost }
 //	report   = limit max-keys calendar calendar rates plans id seq seen voters final count { key cost }
 //	check    = limit key shadow cost wait max-keys calendar rates plans
 //	receipt  = check slot token
@@ -25,7 +27,7 @@ import (
 //	token    = generation time { series }
 //
 // The result of init has the salt in Bytes. The other results have the op's serial number in Num.
-// A repeated settle has the first cost in Bytes. A debit returns, in Bytes:
+// A settle has its cost and, unless it is repeated, its keys in Bytes. A debit returns, in Bytes:
 //
 //	time outcome delay { flags retry-after delay count { kind n period remaining reset } token }
 //
@@ -66,6 +68,9 @@ const (
 	flagCostTooHigh
 	flagOverridden
 	flagFull
+	flagReserved
+	flagDeferred
+	flagsEnd
 )
 
 func appendHeader(b []byte, kind byte) []byte { return append(b, kind, opVersion) }
@@ -108,10 +113,13 @@ type debitTerms struct {
 	grace   time.Duration // how long after its time a booking may be used
 	ttl     time.Duration // if positive, the debit creates the reservation id
 	id      ReservationID
+
+	completes bool  // the op debits the limits that a booking deferred, and adds them to its reservation
+	awaited   uint8 // bit i is set if a booking must not defer check i
 }
 
 func encodeDebit(checks []Check, t debitTerms) []byte {
-	b := append(appendHeader(make([]byte, 0, 96*len(checks)), kindDebit), bitIf(t.instant, 1))
+	b := append(appendHeader(make([]byte, 0, 96*len(checks)), kindDebit), bitIf(t.instant, 1), bitIf(t.completes, 1), t.awaited)
 	if b = appendInt(appendInt(appendInt(b, t.ticket), t.grace), t.ttl); t.ttl > 0 {
 		b = op.AppendBytes(b, t.id[:])
 	}
@@ -128,8 +136,26 @@ func appendCheck(b []byte, c *Check) []byte {
 	return op.AppendBytes(appendRates(appendCalendar(b, calendarAt(c.Now)), c.Rates), []byte(c.Plans))
 }
 
+func encodeSettle(id ReservationID, cost int64, byLimit map[string]int64) []byte {
+	b := op.AppendBytes(appendHeader(nil, kindSettle), id[:])
+	b = append(b, bitIf(cost == KeepEstimate, 1))
+	b = appendInt(b, max(cost, 0))
+	b = appendInt(b, len(byLimit))
+	for _, limit := range slices.Sorted(maps.Keys(byLimit)) {
+		b = appendInt(op.AppendBytes(b, limit), byLimit[limit])
+	}
+	return b
+}
+
+// appendOutcome appends the start of the result of a debit.
+func appendOutcome(b []byte, at time.Duration, outcome byte, delay time.Duration) []byte {
+	return appendInt(append(appendInt(b, at), outcome), delay)
+}
+
 func appendStatus(b []byte, st Status) []byte {
-	b = append(b, bitIf(st.Over, flagOver)|bitIf(st.CostTooHigh, flagCostTooHigh)|bitIf(st.Overridden, flagOverridden)|bitIf(st.full, flagFull))
+	flags := bitIf(st.Over, flagOver) | bitIf(st.CostTooHigh, flagCostTooHigh) | bitIf(st.Overridden, flagOverridden)
+	flags |= bitIf(st.full, flagFull) | bitIf(st.reserved, flagReserved) | bitIf(st.deferred, flagDeferred)
+	b = append(b, flags)
 	b = appendInt(appendInt(appendInt(b, st.RetryAfter), st.delay), len(st.Rates))
 	for _, r := range st.Rates {
 		b = appendInt(appendInt(appendRate(b, r.Rate), r.Remaining), r.Reset)
@@ -242,6 +268,8 @@ func (d *decoder) check(c *debitItem) {
 // debit decodes the body of a debit op into items, and returns how many it filled.
 func (d *decoder) debit(items *[MaxChecks]debitItem) (t debitTerms, n int) {
 	t.instant = d.int(0, 1) == 1
+	t.completes = d.int(0, 1) == 1
+	t.awaited = d.Byte()
 	t.ticket = d.int(0, math.MaxInt64)
 	t.grace = time.Duration(d.int(0, int64(maxGrace)))
 	t.ttl = time.Duration(d.int(0, int64(MaxTTL)))
@@ -266,6 +294,7 @@ type debited struct {
 	generation uint64
 	at         time.Duration    // the time at which the windows count the request
 	series     [MaxRates]series // the debited series, followed by zeros
+	issued     time.Duration    // in a reservation: the time of the debit op
 }
 
 func appendReceipt(check []byte, slot int64, token []byte) []byte {
@@ -303,9 +332,11 @@ func decodeDebitResult(b []byte, checks int) (r debitResult, ok bool) {
 	r.Allowed = r.outcome == outcomeAllowed
 	r.Limits = make([]Status, checks)
 	for i := range r.Limits {
-		flags := d.int(0, flagFull<<1-1)
+		flags := d.int(0, flagsEnd-1)
 		st := Status{Over: flags&flagOver != 0, CostTooHigh: flags&flagCostTooHigh != 0, Overridden: flags&flagOverridden != 0}
 		st.full = flags&flagFull != 0
+		st.reserved = flags&flagReserved != 0
+		st.deferred = flags&flagDeferred != 0
 		st.RetryAfter = d.duration()
 		st.delay = d.duration()
 		st.Rates = make([]RateStatus, d.int(1, MaxRates))

@@ -43,8 +43,16 @@
 // expire after t, or are in held. The client knows only that the op's timestamp lies between its request and the reply.
 // It therefore measures t from the reply, and t + grace from the request.
 //
+// A booking covers only the limits that the request has to wait for. A second op debits the others at t, and the request is
+// admitted only if its reply arrives before t + grace. The timestamp of that op is then a valid time of admission for all.
+//
 // The time at which a concurrency slot becomes free is unknown, so those requests queue instead. Each holds a ticket, which it
 // renews like a slot, and repeats its debit when the local replica shows that it is next.
+//
+// # Refusals
+//
+// Counts only grow until they expire, so a replica that lags refuses only what the leader would refuse. The exceptions are
+// slots, unsettled costs and refunds, which are given back. [Client.Confirm] checks such a refusal with the leader.
 //
 // # Structure
 //
@@ -161,6 +169,8 @@ type Check struct {
 	MaxKeys int           // number of keys without a Setting, above which a new key evicts another
 	Now     time.Time     // the wall clock in the limit's time zone; always required, because an override may be a quota
 	Shadow  bool          // if the limit is exceeded, it is not debited and does not refuse the request
+
+	Refundable bool // requests of this limit may return a part of their cost with Client.Finish
 }
 
 // calendar returns the calendar periods of c.Now. It saves that work if the key cannot have a quota in the table t.
@@ -186,11 +196,13 @@ type Status struct {
 	Over        bool          // the cost does not fit in at least one rate
 	CostTooHigh bool          // the cost exceeds the N of a rate and can never fit; implies Over
 	Overridden  bool          // Rates come from a plan or include an override
-	RetryAfter  time.Duration // if Over: time until the cost fits in all rates; 0 if CostTooHigh
+	RetryAfter  time.Duration // if Over: time until the cost fits in all rates, or a hint if that is unknown; 0 if CostTooHigh
 	Rates       []RateStatus
 
 	undecided bool          // unless Over: the cost fits only if holders acknowledge a fence
 	full      bool          // no concurrency slot is free
+	reserved  bool          // if Over: the cost would fit in the windows and quotas without the open reservations
+	deferred  bool          // the limit is debited only when the booking in the others is due
 	delay     time.Duration // time until the cost fits in the windows and quotas
 }
 

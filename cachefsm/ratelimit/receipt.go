@@ -32,6 +32,17 @@ func newReceipt(slot int64, checks []Check, result *debitResult) *Receipt {
 	return r
 }
 
+// merge returns a copy of r in which the items of later replace those at the given indexes.
+func (r *Receipt) merge(later *Receipt, indexes []int) *Receipt {
+	merged := &Receipt{debits: slices.Clone(r.debits), issued: r.issued}
+	for j, i := range indexes {
+		item := later.debits[j]
+		item.Now = item.Now.Add(r.issued.Sub(later.issued)) // encodeFinish adds the time since issued
+		merged.debits[i] = item
+	}
+	return merged
+}
+
 // HoldsSlots reports whether the request took a concurrency slot. If so, the caller must call Client.Finish. r may be
 // nil.
 func (r *Receipt) HoldsSlots() bool {

@@ -17,7 +17,7 @@ type Replica struct {
 	state   *state
 	changed chan struct{}           // closed and replaced after a report, a new fence or a restore
 	tickets map[int64]chan struct{} // signals the queued requests of this node
-	clock   clockEstimate           // not replicated; only peek reads it
+	clock   clockEstimate           // not replicated; only peek and Read use it
 }
 
 // NewReplica returns a replica without any state.
@@ -116,9 +116,6 @@ func (r *Replica) sweepAll() {
 		t.sweep(t.len, r.state.at)
 	}
 }
-
-// Read returns op.Invalid, because there are no read-only ops. Use Client.Peek.
-func (r *Replica) Read([]byte) op.Result { return op.Result{Code: op.Invalid} }
 
 // Timed reports whether any key, holder or reservation is stored. The leader's ticks then remove expired ones, and limit the cluster
 // time that a change of leader loses.

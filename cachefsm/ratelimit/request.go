@@ -13,16 +13,9 @@ import (
 	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
-const (
-	// bookingGrace is how long after its time a booking may be used. The commit of the booking uses up a part of it. If
-	// that leaves less than half, the request books again with the time of that commit added, up to maxGrace.
-	bookingGrace = 100 * time.Millisecond
-	maxGrace     = 5 * time.Second
-
-	// cancelDelay is how long an op of a waiting request continues after its context has ended, so that the request
-	// learns what it has to return.
-	cancelDelay = 400 * time.Millisecond
-)
+// cancelDelay is how long an op of a waiting request continues after its context has ended, so that the request learns what
+// it has to return.
+const cancelDelay = 400 * time.Millisecond
 
 // Terms are the options of Client.Debit. The zero value is valid for checks without a Wait.
 type Terms struct {
@@ -38,6 +31,8 @@ type Terms struct {
 	BeginWait func() (end func())
 	// Submit, if set, must call submit, which waits for the result of one op. It can bound that time.
 	Submit func(ctx context.Context, submit func(context.Context) error) error
+	// Confirmation is what remains of the request's budget after a call of Client.Confirm.
+	Confirmation Confirmation
 }
 
 // request is one call of Client.Debit.
@@ -65,7 +60,10 @@ func (c *Client) Debit(ctx context.Context, checks []Check, terms Terms) (Decisi
 	r.op = debitTerms{instant: terms.Instant, ttl: terms.TTL}
 	r.mayWait = slices.ContainsFunc(checks, func(c Check) bool { return c.Wait > 0 })
 	if r.mayWait {
-		r.op.grace = bookingGrace
+		// Anticipate slow commits, because a request that books again loses its place.
+		r.op.grace = baseGrace(checks)
+		commits := min(len(checks), 2)
+		r.fitGrace(time.Duration(c.lastCommit.Load() * int64(commits)))
 	}
 
 	d, err := r.run(ctx)
@@ -83,14 +81,24 @@ func (r *request) run(ctx context.Context) (Decision, error) {
 		if r.mayWait {
 			sent = r.Clock.Now()
 		}
+		began := time.Now()
 		result, serial, err := r.debit(ctx, checks)
 		if err != nil {
 			return Decision{}, err
 		}
+		if r.mayWait {
+			r.lastCommit.Store(int64(min(time.Since(began), bookingGrace)))
+		}
 
 		switch result.outcome {
 		case outcomeRefused:
-			return result.Decision, nil
+			if r.place != nil { // its wait for a slot is over
+				return result.Decision, nil
+			}
+			// The op may have overtaken a release.
+			if d := r.Confirm(ctx, checks, result.Decision, &r.Confirmation); !d.Allowed {
+				return d, nil
+			}
 		case outcomeFenced:
 			r.awaitAcknowledgements(ctx, checks, serial)
 		case outcomeQueued:
@@ -110,12 +118,18 @@ func (r *request) run(ctx context.Context) (Decision, error) {
 			r.op.ticket = 0
 
 			// A debit that is abandoned, or whose booking was missed, is returned before the request ends or is repeated.
-			abandoned := r.returnsUnused() && ctx.Err() != nil
-			if !abandoned && (result.delay == 0 || r.awaitBooking(ctx, sent, result.delay)) {
+			admitted := !r.returnsUnused() || ctx.Err() == nil
+			if admitted && result.delay > 0 {
+				admitted, err = r.useBooking(ctx, sent, &result)
+			}
+			if admitted {
 				return result.Decision, nil
 			}
 			if err := r.cancel(ctx, result.Receipt); err != nil {
 				return Decision{}, fmt.Errorf("return an unused booking: %w", err)
+			}
+			if err != nil || !result.Allowed {
+				return Decision{Limits: result.Limits}, err
 			}
 		}
 		if ctx.Err() != nil {
@@ -136,7 +150,7 @@ func (r *request) remaining() []Check {
 }
 
 // returnsUnused reports whether the request returns its debit if its context ends before it is admitted.
-func (r *request) returnsUnused() bool { return r.mayWait || r.TTL > 0 }
+func (r *request) returnsUnused() bool { return r.mayWait || r.TTL > 0 || r.op.completes }
 
 // submit calls f, which submits one op.
 func (r *request) submit(ctx context.Context, f func(context.Context) error) error {
@@ -154,7 +168,7 @@ func (r *request) submit(ctx context.Context, f func(context.Context) error) err
 
 // debit submits one debit op, and returns its result and its serial number.
 func (r *request) debit(ctx context.Context, checks []Check) (result debitResult, serial int64, err error) {
-	if r.TTL > 0 {
+	if r.TTL > 0 && !r.op.completes {
 		rand.Read(r.op.id[:])
 	}
 
@@ -186,11 +200,7 @@ func (r *request) debit(ctx context.Context, checks []Check) (result debitResult
 func (r *request) replaceReceipt(slot int64, checks []Check, result *debitResult) *Receipt {
 	r.stopRenewing(r.place)
 	receipt := newReceipt(slot, checks, result)
-	if receipt.HoldsSlots() {
-		r.mu.Lock()
-		r.held[receipt] = struct{}{}
-		r.mu.Unlock()
-	}
+	r.startRenewing(receipt)
 	return receipt
 }
 
@@ -203,7 +213,7 @@ func (r *request) cancel(ctx context.Context, receipt *Receipt) error {
 	free := make([]int64, len(r.checks))
 	return r.submit(ctx, func(ctx context.Context) error {
 		if reserved {
-			_, err := c.Settle(ctx, id, 0)
+			_, err := c.Settle(ctx, id, 0, nil)
 			return err
 		}
 		return c.Finish(ctx, receipt, free)
@@ -241,20 +251,8 @@ func (r *request) sleep(ctx context.Context, d time.Duration, wake <-chan struct
 	return false
 }
 
-// awaitBooking waits for the time of a booking whose op was sent at sent. It reports whether the request may be admitted.
-func (r *request) awaitBooking(ctx context.Context, sent clock.Reading, delay time.Duration) bool {
-	if commit := r.Clock.Now().MaxSince(sent); commit > r.op.grace-bookingGrace/2 {
-		r.op.grace = min(commit+bookingGrace, maxGrace)
-		return false
-	}
-
-	// The op was applied between sent and now. The sleep thus cannot end before the booked time, and the time since sent
-	// bounds how late it ends, even if the process pauses.
-	return r.sleep(ctx, delay, nil) && r.Clock.Now().MaxSince(sent) <= delay+r.op.grace
-}
-
-// awaitSlot waits until the replica shows that a queued request can have its concurrency slots, or until the wait for
-// one of them ends. result and serial are those of the op that queued it.
+// awaitSlot waits until the replica shows that a queued request can have the slots for which it has tickets, or until the
+// wait for one of them ends. result and serial are those of the op that queued it.
 func (r *request) awaitSlot(ctx context.Context, checks []Check, result *debitResult, serial int64) {
 	wait := MaxWait
 	for i := range checks {
@@ -269,7 +267,8 @@ func (r *request) awaitSlot(ctx context.Context, checks []Check, result *debitRe
 		limits, applied := r.replica.peek(checks, r.op.ticket)
 		free := applied >= uint64(serial)
 		for i := range limits {
-			free = free && (!limits[i].full || checks[i].Shadow)
+			queued := len(result.tokens[i]) > 0
+			free = free && !(queued && limits[i].full)
 		}
 		if free || r.sleep(ctx, wait-time.Since(r.start), served) {
 			return

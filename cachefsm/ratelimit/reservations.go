@@ -3,6 +3,7 @@ package ratelimit
 import (
 	"maps"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/op"
@@ -23,7 +24,7 @@ type reservation struct {
 	created  time.Duration // or, once it is settled, the time of that op
 	expires  time.Duration // 0 once it is settled
 	cost     int64         // of the settlement
-	receipts []byte        // one for each debited limit; never modified
+	receipts []byte        // a receipt and the time of its op, for each debited limit; never modified
 }
 
 func (r *reservation) isSettled() bool { return r.expires == 0 }
@@ -31,7 +32,9 @@ func (r *reservation) isSettled() bool { return r.expires == 0 }
 func (r *reservation) decode() (receipts []debited, ok bool) {
 	d := newDecoder(r.receipts)
 	for d.Len() > 0 && len(receipts) < MaxChecks {
-		receipts = append(receipts, d.receipt())
+		f := d.receipt()
+		f.issued = d.duration()
+		receipts = append(receipts, f)
 	}
 	return receipts, d.done()
 }
@@ -40,7 +43,13 @@ func (r *reservation) decode() (receipts []debited, ok bool) {
 type reservations struct {
 	byID        map[ReservationID]reservation
 	open        int
-	openByLimit map[string]int // has no zeros
+	openByLimit map[string]int     // has no zeros
+	costByKey   map[limitKey]int64 // of the open ones; has no zeros
+}
+
+type limitKey struct {
+	limit string
+	key   Key
 }
 
 func (rs *reservations) has(id ReservationID) bool {
@@ -52,6 +61,7 @@ func (rs *reservations) add(id ReservationID, r reservation) {
 	if rs.byID == nil {
 		rs.byID = map[ReservationID]reservation{}
 		rs.openByLimit = map[string]int{}
+		rs.costByKey = map[limitKey]int64{}
 	}
 	rs.byID[id] = r
 	if !r.isSettled() {
@@ -59,7 +69,23 @@ func (rs *reservations) add(id ReservationID, r reservation) {
 	}
 }
 
-// countOpen adds delta to the number of open reservations, in total and in each limit of r.
+// accepts reports whether a debit op with n checks may create or complete its reservation.
+func (rs *reservations) accepts(terms *debitTerms, n int) bool {
+	r, exists := rs.byID[terms.id]
+	receipts, _ := r.decode()
+	return !exists || (terms.completes && !r.isSettled() && len(receipts)+n <= MaxChecks)
+}
+
+// addOrComplete is like add, but keeps the receipts of an open reservation with that ID.
+func (rs *reservations) addOrComplete(id ReservationID, r reservation) {
+	if booked, ok := rs.byID[id]; ok {
+		rs.countOpen(booked, -1)
+		r.receipts = slices.Concat(booked.receipts, r.receipts)
+	}
+	rs.add(id, r)
+}
+
+// countOpen adds delta to the number of open reservations, in total and in each limit of r, and updates their costs.
 func (rs *reservations) countOpen(r reservation, delta int) {
 	rs.open += delta
 
@@ -69,6 +95,12 @@ func (rs *reservations) countOpen(r reservation, delta int) {
 		rs.openByLimit[limit] += delta
 		if rs.openByLimit[limit] == 0 {
 			delete(rs.openByLimit, limit)
+		}
+
+		key := limitKey{limit, receipts[i].key}
+		rs.costByKey[key] += int64(delta) * receipts[i].cost
+		if rs.costByKey[key] == 0 {
+			delete(rs.costByKey, key)
 		}
 	}
 }
@@ -95,11 +127,18 @@ func (rs *reservations) sweep(at time.Duration) {
 	})
 }
 
-// settle finishes a reservation with its real cost. The first settlement returns the keys of the reservation in Bytes.
+// settle finishes a reservation with its real cost. The first settlement also returns the keys of the reservation.
 // A later one returns op.Exists.
 func (s *state) settle(d *decoder, serial uint64) (result op.Result) {
 	id := ReservationID(d.key())
-	cost := d.int(0, math.MaxInt64)
+	keepEstimates := d.int(0, 1) == 1
+	defaultCost := d.int(0, math.MaxInt64)
+	byLimit := map[string]int64{}
+	for range d.int(0, MaxChecks) {
+		limit := string(d.limit())
+		byLimit[limit] = d.int(0, math.MaxInt64)
+	}
+
 	r, found := s.reservations.byID[id]
 	switch {
 	case !d.done():
@@ -111,15 +150,28 @@ func (s *state) settle(d *decoder, serial uint64) (result op.Result) {
 	}
 
 	receipts, _ := r.decode()
+	var largest int64
+	var keys []byte
 	for i := range receipts {
 		f := &receipts[i]
-		f.cal = f.cal.after(s.at - r.created)
+		cost, named := byLimit[string(f.limit)]
+		switch {
+		case named:
+		case keepEstimates:
+			cost = f.cost
+		default:
+			cost = defaultCost
+		}
+		largest = max(largest, cost)
+
+		f.cal = f.cal.after(s.at - f.issued)
 		s.finishLimit(f, cost, serial)
-		result.Bytes = op.AppendBytes(result.Bytes, f.key[:])
+		keys = op.AppendBytes(keys, f.key[:])
 	}
+	result.Bytes = append(appendInt(nil, largest), keys...)
 
 	// Dropping the receipts ensures that a repeated settlement cannot refund twice.
-	s.reservations.byID[id] = reservation{created: s.at, cost: cost}
+	s.reservations.byID[id] = reservation{created: s.at, cost: largest}
 	s.reservations.countOpen(r, -1)
 	return result
 }

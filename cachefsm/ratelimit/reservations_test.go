@@ -17,7 +17,7 @@ func (g *testGroup) reserve(ttl time.Duration, checks ...Check) ReservationID {
 
 func (g *testGroup) settle(id ReservationID, cost int64, want Settlement) {
 	g.t.Helper()
-	if got, err := g.Settle(g.t.Context(), id, cost); got != want || err != nil {
+	if got, err := g.Settle(g.t.Context(), id, cost, nil); got != want || err != nil {
 		g.t.Fatalf("settle with %d: %+v, %v; want %+v", cost, got, err, want)
 	}
 }

@@ -52,7 +52,7 @@ func TestReplicasFromSnapshotsStayIdentical(t *testing.T) {
 				c.Wait = 2 * time.Second
 				g.Do(t.Context(), encodeDebit([]Check{c}, debitTerms{grace: bookingGrace, ttl: time.Second, id: ReservationID(testKey(rng.IntN(300)))}))
 			case 8:
-				g.Settle(t.Context(), ReservationID(testKey(rng.IntN(300))), rng.Int64N(3))
+				g.Settle(t.Context(), ReservationID(testKey(rng.IntN(300))), rng.Int64N(3), nil)
 			case 2, 3, 4:
 				if len(open) > 0 {
 					g.finish(open[len(open)-1-rng.IntN(min(len(open), 50))], uint(rng.IntN(2)))
@@ -103,7 +103,7 @@ func goldenGroup(t testing.TB) *testGroup {
 		c.Wait = time.Minute
 		g.Do(t.Context(), encodeDebit([]Check{c}, debitTerms{grace: bookingGrace, ttl: time.Minute, id: ReservationID{id}}))
 	}
-	g.Settle(t.Context(), ReservationID{1}, 20)
+	g.Settle(t.Context(), ReservationID{1}, 20, nil)
 	g.report(7, 1, false, window(64, time.Second))
 	g.report(7, 2, false, window(64, time.Second), 5, 6)
 	g.Do(t.Context(), encodeDebit([]Check{g.check(5, 63, window(64, time.Second))}, debitTerms{})) // creates a fence

@@ -253,3 +253,30 @@ func TestWaitersForTwoLimitsNeverBlockEachOther(t *testing.T) {
 		wg.Wait()
 	})
 }
+
+func TestBookingThatEndsDuringTheSecondDebitIsReturned(t *testing.T) {
+	runCluster(t, []Rate{window(1, time.Second)}, func(c *testCluster) {
+		n := c.node("")
+		n.debit(1, 1)
+		paced := n.checks(1, 1)[0]
+		other := paced
+		paced.Wait = time.Minute
+		other.Limit = "other"
+		other.Rates = []Rate{window(10, time.Hour)}
+
+		start := time.Now()
+		ops := 0
+		delaySecond := func(ctx context.Context, submit func(context.Context) error) error {
+			ops++
+			if ops == 2 {
+				n.wait(1, time.Minute, Terms{}) // it books 2.1 s, less than a period after this op
+				time.Sleep(500 * ms)
+			}
+			return submit(ctx)
+		}
+		d, err := n.Debit(context.Background(), []Check{paced, other}, Terms{Clock: c, Submit: delaySecond})
+		want(c, "admitted", err == nil && d.Allowed, true)
+		want(c, "time", time.Since(start), 3200*ms)
+		want(c, "use of the other limit", n.Peek([]Check{other}).Limits[0].Rates[0].Used, 1)
+	})
+}

@@ -334,15 +334,31 @@ func printLimitKey(w io.Writer, s api.LimitKeyState) {
 	if s.Override {
 		state += "; rates overridden"
 	}
-	fmt.Fprintf(w, "limit %s, key %s: %s\n", s.Limit, s.Key, state)
-	fmt.Fprintln(w, "RATE\tUSED\tREMAINING\tMORE IN")
-	for _, r := range keyUsage(s) {
-		wait := "-"
-		if r.Used > 0 && r.Reset > 0 {
-			wait = formatWait(r.Reset)
-		}
-		fmt.Fprintf(w, "%s\t%d\t%d\t%s\n", r.Rate, r.Used, r.Remaining, wait)
+	if len(s.Plans) > 0 {
+		state += "; each request selects the plan"
 	}
+	fmt.Fprintf(w, "limit %s, key %s: %s\n", s.Limit, s.Key, state)
+
+	printRates := func(prefix string, rates []api.LimitRateState) {
+		for _, r := range rates {
+			wait := "-"
+			if r.Used > 0 && r.Reset > 0 {
+				wait = formatWait(r.Reset)
+			}
+			fmt.Fprintf(w, "%s%s\t%d\t%d\t%s\n", prefix, r.Rate, r.Used, r.Remaining, wait)
+		}
+	}
+	if len(s.Plans) == 0 {
+		fmt.Fprintln(w, "RATE\tUSED\tREMAINING\tMORE IN")
+		printRates("", keyUsage(s))
+	} else {
+		fmt.Fprintln(w, "PLAN\tRATE\tUSED\tREMAINING\tMORE IN")
+		printRates("(none)\t", keyUsage(s))
+	}
+	for _, p := range s.Plans {
+		printRates(p.Name+"\t", keyUsage(api.LimitKeyState{Rates: p.Rates, Concurrency: p.Concurrency, InFlight: s.InFlight}))
+	}
+
 	for _, r := range s.Rates {
 		if r.HeldBack > 0 {
 			fmt.Fprintf(w, "%d of %s is held back for busy nodes that stopped reporting\n", r.HeldBack, r.Rate)

@@ -67,7 +67,7 @@ func (c *cli) stopLockCommand() *cobra.Command {
 		Use: "stop NAME", Short: "Stop the current holder of a lock, and end its --min-hold", Args: exactArgs(1),
 		Long: `Begins a planned stop of the current holder, on whichever node it runs, and ends
 its --min-hold. The holder exits with code 76. The command does not wait for it.
-The next holder starts when all its processes are gone, or its lease has expired.`,
+The next holder starts when its processes are gone, or its lease has expired.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
 			if err != nil {

@@ -98,8 +98,8 @@ nodes with empty data directories, so that they join it.
 
 Nodes of the old and the new cluster reject each other. New epochs are higher
 than all earlier ones, and no lord is elected until all earlier leases have
-expired. No lock is granted until lock-max-lease has passed, so do not lower that
-option before a restore. A cron run since the backup can be repeated.`,
+expired. No lock is granted until lock-max-lease has passed, so do not lower
+that option before a restore. A cron run since the backup can be repeated.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if c.data == "" {
 				return usageError{errors.New("missing --data; usage: cohort restore FILE --data DIR")}

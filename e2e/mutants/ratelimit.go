@@ -44,7 +44,17 @@ func rateLimitMutants() []mutant {
 			one("internal/limiter/limiter.go", "defer l.endWaits()", ""),
 			suite{pkg: "./internal/limiter", run: "TestStopReturnsBookingsAndLetsThemReplicate"},
 		},
-		{"waiting: a late waiter is admitted", one(dir+"request.go", "<= delay+r.op.grace", "<= MaxWait"), unit("TestWaiterThatWakesLateIsDecidedAgain")},
+		{
+			"refusals: a replica's refusal is not confirmed",
+			one(dir+"confirm.go", "if i < 0 || !replicated ||", "if i < 0 || replicated ||"),
+			suite{pkg: "./node", run: "TestClientsWithinTheirLimitsAreNeverRefused"},
+		},
+		{
+			"waiting: a booking that ended during the debit of the other limits is used",
+			one(dir+"booking.go", "within the booking.\n	if !isValid() {", "within the booking.\n	if false {"),
+			unit("TestBookingThatEndsDuringTheSecondDebitIsReturned"),
+		},
+		{"waiting: a late waiter is admitted", one(dir+"booking.go", "<= result.delay+r.op.grace", "<= MaxWait"), unit("TestWaiterThatWakesLateIsDecidedAgain")},
 		{
 			"waiting: a booking ignores the allowances",
 			one(dir+"account.go", "used + cost + reserve.held - r.N", "used + cost - r.N"),
@@ -58,7 +68,7 @@ func rateLimitMutants() []mutant {
 		{"waiting: a newcomer passes the queue", one(dir+"account.go", "used+k.queuedBefore(k.ticket) >=", "used >="), unit("TestQueueForConcurrencySlotsIsServedInOrder")},
 		{
 			"reservations under faults: a repeated settlement returns the difference again",
-			one(dir+"reservations.go", "	s.reservations.byID[id] = reservation{created: s.at, cost: cost}\n	s.reservations.countOpen(r, -1)\n", ""),
+			one(dir+"reservations.go", "	s.reservations.byID[id] = reservation{created: s.at, cost: largest}\n	s.reservations.countOpen(r, -1)\n", ""),
 			withWaiters,
 		},
 		{"reservations: a higher cost is not charged", one(dir+"state.go", "if cost > f.cost {", "if false {"), unit("TestSettlementCorrectsEveryLimitOnceAndFreesItsSlot")},

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,16 +24,43 @@ type templates struct {
 	limit      *limit
 	key        []router.Identifier // the parts of key= around ${REMOTE_ADDR}; nil if the key is the client address
 	cost, plan router.Identifier
+
+	keyClaims map[string]router.Template // the claims in key=, by name
+	issuer    router.Template            // not empty if the request has a verified token
+	log       *slog.Logger
 }
 
-func compileTemplates(lim *limit, s *router.RuleScope) templates {
+var claimPattern = regexp.MustCompile(`\$\{jwt\[([^]]+)\]\}`)
+
+// statusClientClosed is nginx's status for a client that disconnected before the response. It is not a server error.
+const statusClientClosed = 499
+
+func (l *Limiter) compileTemplates(lim *limit, s *router.RuleScope) templates {
 	t := templates{limit: lim, cost: s.ParseIdentifier(lim.CostFrom), plan: s.ParseIdentifier(lim.PlanFrom)}
 	if lim.Key != "" {
 		for part := range strings.SplitSeq(lim.Key, addressVariable) {
 			t.key = append(t.key, s.ParseIdentifier(part))
 		}
 	}
+
+	if s.DeclaredEarlier("jwt[]") {
+		t.log = l.log
+		t.issuer = s.ParseTemplate("${jwt[iss]}")
+		t.keyClaims = map[string]router.Template{}
+		for _, match := range claimPattern.FindAllStringSubmatch(lim.Key, -1) {
+			t.keyClaims[match[1]] = s.ParseTemplate(match[0])
+		}
+	}
 	return t
+}
+
+// warnOfMissingClaim logs a verified token that lacks a claim of key=. Such clients silently share the quota of their address.
+func (t *templates) warnOfMissingClaim(r *router.Request) {
+	for name, claim := range t.keyClaims {
+		if claim.Expand(r) == "" && t.issuer.Expand(r) != "" && t.limit.claimLog.Allow(logInterval) {
+			t.log.Warn("verified token lacks the claim in key=; counting by client address", "limit", t.limit.Name, "claim", name)
+		}
+	}
 }
 
 // appendCharge appends what r costs under the limit, unless the client is exempt.
@@ -72,6 +100,7 @@ func (t *templates) identity(r *router.Request, client identity) identity {
 	for i, part := range t.key {
 		text, complete := part.ExpandComplete(r)
 		if !complete {
+			t.warnOfMissingClaim(r)
 			return client
 		}
 
@@ -97,7 +126,7 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 	var all []templates
 	for _, lim := range limits {
 		lim.routed = true
-		all = append(all, compileTemplates(lim, s))
+		all = append(all, l.compileTemplates(lim, s))
 	}
 
 	if !s.BeforeHandler() {
@@ -123,6 +152,8 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 		switch {
 		case errors.Is(err, ErrInvalid):
 			return respond(r, http.StatusBadRequest, err.Error()+"\n")
+		case err != nil && errors.Is(r.Context().Err(), context.Canceled):
+			return respond(r, statusClientClosed, "")
 		case err != nil:
 			return r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: err})
 		}
@@ -188,7 +219,7 @@ func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rul
 			return nil, err
 		}
 
-		t := compileTemplates(lim, s)
+		t := l.compileTemplates(lim, s)
 		return func(r *router.Request) router.Verdict {
 			if call := callOf(r); slices.Contains(call.limits, lim) {
 				call.charges = t.appendCharge(call.charges, r)

@@ -111,8 +111,27 @@ func (l *Limiter) Show(ctx context.Context, name string, key api.LimitKey) (api.
 	return l.keyState(lim, l.cluster.Counts.Setting(name, id.hash(&salt)), id.label(), time.Now()), nil
 }
 
+// keyState returns the state of a key. If each request selects the plan, it is blocked only if that holds under every plan.
 func (l *Limiter) keyState(lim *limit, setting ratelimit.Setting, shown label, now time.Time) api.LimitKeyState {
-	s := l.cluster.Counts.Peek([]ratelimit.Check{lim.check(setting.Key, now)}).Limits[0]
+	check := lim.check(setting.Key, now)
+	state := l.stateUnder(check, lim, setting, shown)
+	if lim.PlanFrom == "" || lim.plan(setting.Plan) != nil {
+		return state
+	}
+
+	for _, p := range lim.Plans {
+		check.Rates = p.Rates
+		under := l.stateUnder(check, lim, setting, shown)
+		state.Plans = append(state.Plans, api.LimitPlanState{Name: p.Name, Rates: under.Rates, Concurrency: under.Concurrency})
+		state.Blocked = state.Blocked && under.Blocked
+		state.RetryAfter = min(state.RetryAfter, under.RetryAfter)
+	}
+	return state
+}
+
+// stateUnder returns the state of a key for a request with the given check.
+func (l *Limiter) stateUnder(check ratelimit.Check, lim *limit, setting ratelimit.Setting, shown label) api.LimitKeyState {
+	s := l.cluster.Counts.Peek([]ratelimit.Check{check}).Limits[0]
 	state := api.LimitKeyState{
 		Limit: lim.Name, Key: shown.format(setting.Key), ID: hex.EncodeToString(setting.Key[:]), Label: setting.Label,
 		Plan: setting.Plan, UnknownPlan: setting.Plan != "" && lim.plan(setting.Plan) == nil, Override: setting.Override != nil,

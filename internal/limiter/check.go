@@ -59,22 +59,27 @@ func (l *Limiter) Reserve(ctx context.Context, names string, req api.LimitReserv
 
 // Settle gives the real cost of a reservation that any node has made. It can be repeated, but only the first call has
 // an effect.
-func (l *Limiter) Settle(ctx context.Context, id string, cost int64) (api.Settlement, error) {
+func (l *Limiter) Settle(ctx context.Context, id string, req api.SettleRequest) (api.Settlement, error) {
+	if err := l.validateSettlement(req); err != nil {
+		return api.Settlement{}, fmt.Errorf("%w: %v", ErrInvalid, err)
+	}
+	cost := int64(ratelimit.KeepEstimate)
+	if req.Cost != nil {
+		cost = *req.Cost
+	}
+
 	id, local := strings.CutPrefix(id, localPrefix)
 	key, err := parseID(id)
-	switch {
-	case cost < 0:
-		return api.Settlement{}, fmt.Errorf("%w: the cost must not be negative", ErrInvalid)
-	case err != nil:
+	if err != nil {
 		return api.Settlement{}, errUnknownReservation
 	}
 
 	var s ratelimit.Settlement
 	if local {
-		s, err = l.local.Settle(ctx, ratelimit.ReservationID(key), cost)
+		s, err = l.local.Settle(ctx, ratelimit.ReservationID(key), cost, req.Costs)
 	} else {
 		err = l.await(ctx, time.Now(), func(ctx context.Context) (err error) {
-			s, err = l.cluster.Counts.Settle(ctx, ratelimit.ReservationID(key), cost)
+			s, err = l.cluster.Counts.Settle(ctx, ratelimit.ReservationID(key), cost, req.Costs)
 			return err
 		})
 	}
@@ -85,9 +90,33 @@ func (l *Limiter) Settle(ctx context.Context, id string, cost int64) (api.Settle
 	case s.Found:
 		return api.Settlement{Cost: s.Cost, Repeated: s.Repeated}, nil
 	case local:
-		return api.Settlement{Cost: cost}, nil
+		for _, other := range req.Costs {
+			cost = max(cost, other)
+		}
+		return api.Settlement{Cost: max(cost, 0)}, nil
 	}
 	return api.Settlement{}, errUnknownReservation
+}
+
+// validateSettlement accepts any defined limit in req.Costs, because a reservation lacks the limits that did not count it.
+func (l *Limiter) validateSettlement(req api.SettleRequest) error {
+	switch {
+	case req.Cost == nil && req.Costs == nil:
+		return errors.New("cost or costs is required; a cost of 0 cancels the reservation")
+	case req.Cost != nil && *req.Cost < 0:
+		return errors.New("the cost must not be negative")
+	case len(req.Costs) > ratelimit.MaxChecks:
+		return fmt.Errorf("costs can name at most %d limits", ratelimit.MaxChecks)
+	}
+	for name, cost := range req.Costs {
+		if _, err := l.find(name); err != nil {
+			return fmt.Errorf("costs: %w", err)
+		}
+		if cost < 0 {
+			return fmt.Errorf("the cost for limit %s must not be negative", name)
+		}
+	}
+	return nil
 }
 
 func (l *Limiter) findCheckable(names string) ([]*limit, error) {
@@ -126,6 +155,9 @@ func (l *Limiter) decideRequest(ctx context.Context, limits []*limit, req api.Li
 		}
 
 		c := charge{limit: lim, id: id, cost: *cmp.Or(req.Cost, &lim.Cost), wait: *cmp.Or(req.Wait, &lim.Wait)}
+		if cost, ok := req.Costs[lim.Name]; ok {
+			c.cost = cost
+		}
 		if lim.PlanFrom != "" {
 			c.plan = lim.plan(req.Plan)
 		}
@@ -144,6 +176,14 @@ func validateRequest(limits []*limit, req api.LimitCheckRequest) error {
 	for name := range req.Keys {
 		if !slices.ContainsFunc(limits, func(lim *limit) bool { return lim.Name == name }) {
 			return fmt.Errorf("keys has %q, which is not one of the limits in the path", name)
+		}
+	}
+	for name, cost := range req.Costs {
+		if !slices.ContainsFunc(limits, func(lim *limit) bool { return lim.Name == name }) {
+			return fmt.Errorf("costs has %q, which is not one of the limits in the path", name)
+		}
+		if cost < 1 {
+			return fmt.Errorf("invalid cost %d for limit %s: must be at least 1", cost, name)
 		}
 	}
 

@@ -165,7 +165,7 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 		}
 	}
 
-	if result, ok := l.refuseFromMemory(charges, checks); ok {
+	if result, ok := l.refuseFromMemory(ctx, charges, checks, &terms.Confirmation); ok {
 		return l.conclude(charges, checks, result, nil)
 	}
 
@@ -207,11 +207,14 @@ func (l *Limiter) admitFromMemory(charges []charge, checks []ratelimit.Check) (r
 }
 
 // refuseFromMemory decides a request that is over its limits in the local replica. A stale replica is safe here, because
-// the result never admits a request under an enforced limit.
-func (l *Limiter) refuseFromMemory(charges []charge, checks []ratelimit.Check) (result ratelimit.Decision, ok bool) {
+// the result never admits a request under an enforced limit. If the leader does not confirm the refusal, a debit decides.
+func (l *Limiter) refuseFromMemory(
+	ctx context.Context, charges []charge, checks []ratelimit.Check, budget *ratelimit.Confirmation,
+) (result ratelimit.Decision, ok bool) {
 	result = l.cluster.Counts.Peek(checks)
 	if !result.Allowed {
-		return result, true
+		result = l.cluster.Counts.Confirm(ctx, checks, result, budget)
+		return result, !result.Allowed
 	}
 
 	// If only shadow limits apply and all are over, a debit would change nothing either.
@@ -266,16 +269,20 @@ func (c *charge) check(salt *ratelimit.Salt, now time.Time) ratelimit.Check {
 // check returns the check of a key with the limit's own rates and cost, without a wait.
 func (lim *limit) check(key ratelimit.Key, now time.Time) ratelimit.Check {
 	return ratelimit.Check{
-		Limit:   lim.Name,
-		Key:     key,
-		Rates:   lim.Rates,
-		Plans:   lim.plans,
-		Cost:    lim.Cost,
-		MaxKeys: lim.MaxKeys,
-		Now:     now.In(lim.Zone),
-		Shadow:  lim.Shadow,
+		Limit:      lim.Name,
+		Key:        key,
+		Rates:      lim.Rates,
+		Plans:      lim.plans,
+		Cost:       lim.Cost,
+		MaxKeys:    lim.MaxKeys,
+		Now:        now.In(lim.Zone),
+		Shadow:     lim.Shadow,
+		Refundable: lim.correctsCost(),
 	}
 }
+
+// correctsCost reports whether the response can change the cost of a request.
+func (lim *limit) correctsCost() bool { return len(lim.RefundOn) > 0 || lim.Settle != "" }
 
 // await calls op, which waits for the cluster, and cancels it maxWait after start. It returns errNoQuorum as soon as
 // the node has been without a quorum for fallbackAfter. op is never repeated, because that could debit twice.
@@ -399,6 +406,7 @@ func (l *Limiter) fallBack(
 		}
 	}
 
+	d.RetryAfter = min(d.RetryAfter, ratelimit.MaxRetryHint) // the request may fit as soon as the quorum is back
 	d.Fallback = true
 	return d, nil
 }
@@ -466,7 +474,7 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 
 // needsFinish reports whether finish may have something to do.
 func (d *Decision) needsFinish() bool {
-	correctsCost := func(c charge) bool { return len(c.limit.RefundOn) > 0 || c.limit.Settle != "" }
+	correctsCost := func(c charge) bool { return c.limit.correctsCost() }
 	return d.receipt != nil && (d.receipt.HoldsSlots() || slices.ContainsFunc(d.charges, correctsCost))
 }
 

@@ -56,9 +56,9 @@ func (d *Decision) headers() headerValues {
 	}
 
 	ends[0] = len(b)
-	b = d.appendDraft(b, true)
+	b = d.appendDraft(b, true, retryAfter)
 	ends[1] = len(b)
-	b = d.appendDraft(b, false)
+	b = d.appendDraft(b, false, retryAfter)
 	ends[2] = len(b)
 	ends[3] = len(b)
 	ends[4] = len(b)
@@ -87,7 +87,7 @@ func (d *Decision) headers() headerValues {
 }
 
 // appendDraft appends the value of RateLimit-Policy or of RateLimit, with one list member per rate.
-func (d *Decision) appendDraft(b []byte, policy bool) []byte {
+func (d *Decision) appendDraft(b []byte, policy bool, retryAfter int64) []byte {
 	start := len(b)
 	for i := range d.statuses {
 		lim := d.charges[i].limit
@@ -97,6 +97,9 @@ func (d *Decision) appendDraft(b []byte, policy bool) []byte {
 		}
 
 		for _, r := range rates {
+			if !d.describes(i, &r) {
+				continue
+			}
 			if len(b) > start {
 				b = append(b, ", "...)
 			}
@@ -106,7 +109,9 @@ func (d *Decision) appendDraft(b []byte, policy bool) []byte {
 			}
 			if !policy {
 				b = strconv.AppendInt(append(b, `";r=`...), r.Remaining, 10)
-				if r.Kind != ratelimit.Concurrency {
+				if d.refusedBy(i, &r) {
+					b = strconv.AppendInt(append(b, ";t="...), retryAfter, 10)
+				} else if r.Kind != ratelimit.Concurrency {
 					b = strconv.AppendInt(append(b, ";t="...), seconds(r.Reset), 10)
 				}
 				continue
@@ -125,6 +130,21 @@ func (d *Decision) appendDraft(b []byte, policy bool) []byte {
 	return b
 }
 
+// refusedBy reports whether the request was refused and does not fit in r, a rate of its ith limit.
+func (d *Decision) refusedBy(i int, r *ratelimit.RateStatus) bool {
+	needed := d.charges[i].cost
+	if r.Kind == ratelimit.Concurrency {
+		needed = 1
+	}
+	return !d.Allowed && d.statuses[i].Over && !d.charges[i].limit.Shadow && r.Remaining < needed
+}
+
+// describes reports whether the headers include r, a rate of the ith limit. Clients take the headers for their quota, so
+// a concurrency appears only if it caused the refusal, or is all that the limit has.
+func (d *Decision) describes(i int, r *ratelimit.RateStatus) bool {
+	return r.Kind != ratelimit.Concurrency || len(d.statuses[i].Rates) == 1 || d.refusedBy(i, r)
+}
+
 // tightest returns the rate with the smallest remainder among the included limits, or nil. Enforced limits take
 // precedence over those in shadow mode. After a refusal, only the refusing limit counts. If costsOnly is set, the
 // concurrency of a limit counts only if it has no other rate.
@@ -140,7 +160,8 @@ func (d *Decision) tightest(include func(*limit) bool, costsOnly bool) (best *ra
 
 		for j := range d.statuses[i].Rates {
 			r := &d.statuses[i].Rates[j]
-			if costsOnly && r.Kind == ratelimit.Concurrency && len(d.statuses[i].Rates) > 1 {
+			besideRates := r.Kind == ratelimit.Concurrency && len(d.statuses[i].Rates) > 1
+			if (costsOnly && besideRates) || !d.describes(i, r) {
 				continue
 			}
 

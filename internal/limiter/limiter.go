@@ -5,6 +5,7 @@
 //
 //  1. If this node is busy and its allowances cover the request, it is admitted from memory and reported later.
 //  2. The local replica is consulted. If it shows a key as over its limit, the request is refused without a log entry.
+//     If a slot or a cost may have been given back, a read from the leader confirms that first.
 //  3. All limits of the request are debited in one raft operation, which waits through leader elections. With
 //     wait=, that operation can book a later time.
 //  4. If the node has no quorum, each limit's unavailable= policy decides instead. Slowness alone never leads here.
@@ -106,10 +107,10 @@ type limit struct {
 	allowed, allowedFromMemory, refused, refusedFromMemory, shadowRefused, exempt, fallbacks, errors, waited atomic.Uint64
 	waiting                                                                                                  atomic.Int64
 
-	top                  summary
-	history              history
-	differs              atomic.Pointer[[]string]
-	shadowLog, settleLog clock.Throttle
+	top                            summary
+	history                        history
+	differs                        atomic.Pointer[[]string]
+	shadowLog, settleLog, claimLog clock.Throttle
 }
 
 // New returns a Limiter for definitions, whose names must be distinct. Rules can be compiled at once, but no decision

@@ -286,9 +286,9 @@ func TestResponseHeaders(t *testing.T) {
 				t.Errorf("%s:\n got %v %q\nwant %v %q", path, got, resp.Body, want, body)
 			}
 		}
-		const policy = `"a";q=1;w=30, "b/s";q=5;w=1, "b/day";q=9;w=86400, "b/concurrency";q=4;qu="concurrent-requests"`
+		const policy = `"a";q=1;w=30, "b/s";q=5;w=1, "b/day";q=9;w=86400`
 		check("/a,b,c/200", http.Header{
-			headerPolicy: {policy}, headerRateLimit: {`"a";r=0;t=30, "b/s";r=4;t=1, "b/day";r=8;t=86400, "b/concurrency";r=3`},
+			headerPolicy: {policy}, headerRateLimit: {`"a";r=0;t=30, "b/s";r=4;t=1, "b/day";r=8;t=86400`},
 			headerLimit: {"1"}, headerRemaining: {"0"}, headerReset: {"30"},
 		}, "")
 		time.Sleep(12500 * time.Millisecond)

@@ -140,7 +140,7 @@ func TestRequestsWaitAndReserveUnderTheLocalFallback(t *testing.T) {
 				t.Fatalf("got %+v, %v", d, err)
 			}
 			if waited > 0 {
-				f.Settle(t.Context(), d.ID, 0)
+				f.Settle(t.Context(), d.ID, api.SettleRequest{Cost: new(int64(0))})
 			}
 		}
 		if d, err := f.Reserve(t.Context(), "a", req); err != nil || !d.Allowed || d.Waited != 0 {
@@ -183,12 +183,12 @@ func TestReservationIsNeverAdmittedFromMemory(t *testing.T) {
 		}
 		for _, client := range []string{alice, bob} {
 			d, err := f.Reserve(t.Context(), "a", api.LimitReserveRequest{LimitCheckRequest: api.LimitCheckRequest{LimitKey: api.LimitKey{Key: client}}})
-			if _, settleErr := f.Settle(t.Context(), d.ID, 7000); err != nil || settleErr != nil {
+			if _, settleErr := f.Settle(t.Context(), d.ID, api.SettleRequest{Cost: new(int64(7000))}); err != nil || settleErr != nil {
 				t.Fatal(err, settleErr)
 			}
 		}
 		f.want("429", "/a/200", alice)
-		if _, err := f.Settle(t.Context(), strings.Repeat("a", 32), 1); errorKind(err) != api.NotFound {
+		if _, err := f.Settle(t.Context(), strings.Repeat("a", 32), api.SettleRequest{Cost: new(int64(1))}); errorKind(err) != api.NotFound {
 			t.Errorf("unknown reservation: %v", err)
 		}
 	})

@@ -43,10 +43,7 @@ func (l *Limiter) routes() []host.Route {
 			Timeout: timeout,
 			Gated:   true,
 			Handle: host.WithBody(func(r *host.Request, req api.SettleRequest) (any, error) {
-				if req.Cost == nil {
-					return nil, api.Errorf(api.BadRequest, "cost is required; 0 cancels the reservation")
-				}
-				return l.Settle(r.Context(), r.PathValue("id"), *req.Cost)
+				return l.Settle(r.Context(), r.PathValue("id"), req)
 			}),
 		},
 		{Pattern: "/v1/forward-auth/{name}", Scope: use, Timeout: waitTimeout, ForProxies: true, Handle: l.handleForwardAuth},

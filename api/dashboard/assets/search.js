@@ -29,12 +29,13 @@ export function keySearch(cluster, limit, reset) {
         state.plan ? ["Plan ", h("strong", null, state.plan)] : "No plan assigned",
         state.override && " · has rates of its own",
         Boolean(state.label) && [" · ", h("bdi", null, state.label)]),
-      !state.plan && /(^|,)plan=/.test(limit.definition) && hint("Each request names its plan, whose rates may differ from these."),
+      state.plans && hint("Each request names its plan. Without one:"),
       state.unknown_plan && notice("This node does not define that plan, so it has no effect."),
       state.rates.map((r) => h("p", null,
         h("strong", null, number(r.remaining)), ` left of ${r.rate}`,
         h("span.muted", null, ` · ${number(r.used)} used`, r.held_back > 0 && ` · ${number(r.held_back)} held back`,
           r.used > 0 && ` · more in ${age(r.reset_ns / 1e6 + 999)}`))),
+      state.plans?.map((plan) => h("p", null, `Plan ${plan.name}: `, plan.rates.map((r) => `${number(r.remaining)} left of ${r.rate}`).join(", "))),
       state.concurrency > 0 && hint(`${number(state.in_flight)} of ${number(state.concurrency)} requests in flight`)),
   ];
 }

@@ -142,12 +142,27 @@ func claimVar(name string, scope *router.RuleScope) router.VarFunc {
 	}
 	return func(r *router.Request) (text string) {
 		all, _ := r.Value(claimsKey{}).(map[string]json.RawMessage)
-		raw := all[name]
+		raw := findClaim(all, name)
 		if len(raw) == 0 || raw[0] == '[' || raw[0] == '{' || json.Unmarshal(raw, &text) == nil {
 			return text
 		}
 		return string(raw)
 	}
+}
+
+// findClaim returns the claim with exactly the given name, or else the one that its dots select in nested objects. The
+// longest name wins at each level, because names such as URLs contain dots.
+func findClaim(claims map[string]json.RawMessage, name string) json.RawMessage {
+	if raw, ok := claims[name]; ok {
+		return raw
+	}
+	for dot := strings.LastIndexByte(name, '.'); dot > 0; dot = strings.LastIndexByte(name[:dot], '.') {
+		var nested map[string]json.RawMessage
+		if raw, ok := claims[name[:dot]]; ok && json.Unmarshal(raw, &nested) == nil {
+			return findClaim(nested, name[dot+1:])
+		}
+	}
+	return nil
 }
 
 // keySet holds the keys of one file or URL.

@@ -237,3 +237,21 @@ func TestURLIsRefreshed(t *testing.T) {
 		}
 	})
 }
+
+func TestDotsSelectNestedClaims(t *testing.T) {
+	site, err := compile(newService(), "jwt:iss=i,aud=a,jwks="+writeKeys(t, t.TempDir()+"/keys", oldKey.set()), "addheader:Claim: <${jwt[a.b.c]}>")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for claims, want := range map[string]string{
+		`"a":{"b":{"c":7}}`:                 "<7>",
+		`"a":{"b":{"c":7}},"a.b.c":"exact"`: "<exact>",
+		`"a.b":{"c":"x"}`:                   "<x>",
+		`"a":{"b":"text"}`:                  "<>",
+		`"a":null`:                          "<>",
+	} {
+		if w := get(site, http.Header{"Authorization": {oldKey.bearer(validClaims + "," + claims)}}); w.Header().Get("Claim") != want {
+			t.Errorf("%s: %d %v, want %s", claims, w.Code, w.Header(), want)
+		}
+	}
+}

@@ -436,7 +436,17 @@ def i_am_the_lord(legion):
     return False
 
 
-def _decide(verb, name, key, cost, plan, **seconds):
+def _cost_fields(cost, costs):
+    """Return the fields of a request for one cost and a dict of costs by limit. Either may be None."""
+    fields = {}
+    if cost is not None:
+        fields["cost"] = _int64(cost)
+    if costs is not None:
+        fields["costs"] = {_str(name): _int64(value) for name, value in costs.items()}
+    return fields
+
+
+def _decide(verb, name, key, cost, costs, plan, **seconds):
     """Send a check or a reservation. Return the Decision and the ID of the reservation."""
     names = _str(name).split(",")
     if not isinstance(key, (list, tuple)):
@@ -445,8 +455,7 @@ def _decide(verb, name, key, cost, plan, **seconds):
         body = {"keys": {each: _bytes(value).decode() for each, value in zip(names, key)}}
     else:
         raise ValueError("give one key, or a list with one key for each limit")
-    if cost is not None:
-        body["cost"] = _int64(cost)
+    body.update(_cost_fields(cost, costs))
     if plan is not None:
         body["plan"] = _str(plan)
     body.update({field: _int64(round(float(value) * 1e9)) for field, value in seconds.items() if value is not None})
@@ -455,45 +464,48 @@ def _decide(verb, name, key, cost, plan, **seconds):
                     result.get("limit"), result.get("waited_ns", 0) / 1e9), result.get("id")
 
 
-def limit(name, key, cost=None, *, wait=None, plan=None):
+def limit(name, key, cost=None, *, costs=None, wait=None, plan=None):
     """Debit cost from the key's budget in a rate limit, and return a Decision.
 
     name may list several limits, separated by commas; key may then be a list
     with one key for each. The default cost is the limit's constant cost, or 1.
+    costs is a dict with the cost for each limit that does not use cost.
     wait is the longest delay in seconds, by default the limit's wait=.
     """
-    return _decide("check", name, key, cost, plan, wait_ns=wait)[0]
+    return _decide("check", name, key, cost, costs, plan, wait_ns=wait)[0]
 
 
-def reserve(name, key, cost, *, wait=None, ttl=None, plan=None):
+def reserve(name, key, cost=None, *, costs=None, wait=None, ttl=None, plan=None):
     """Debit an estimated cost as limit() does. Return a Reservation, or raise Refused.
 
     The reservation can be settled for ttl seconds, by default 600.
     """
-    decision, reservation_id = _decide("reserve", name, key, _int64(cost), plan, wait_ns=wait, ttl_ns=ttl)
+    decision, reservation_id = _decide("reserve", name, key, cost, costs, plan, wait_ns=wait, ttl_ns=ttl)
     if not decision:
         raise Refused(decision)
-    return Reservation(reservation_id, cost, decision)
+    return Reservation(reservation_id, decision)
 
 
-def settle(reservation_id, cost):
+def settle(reservation_id, cost=None, *, costs=None):
     """Replace the cost of a reservation with the real cost. Return the cost of its first settlement."""
     path = "/v1/reservations/%s/settle" % urllib.parse.quote(_str(reservation_id), safe="")
-    return _cluster.request(path, {"cost": _int64(cost)}, idempotent=True)["cost"]
+    return _cluster.request(path, _cost_fields(cost, costs), idempotent=True)["cost"]
 
 
 class Reservation:
     """The result of reserve(). Leaving its with block settles it, by default with the estimate."""
 
-    def __init__(self, reservation_id, cost, decision):
+    def __init__(self, reservation_id, decision):
         self.id, self.decision = reservation_id, decision
-        self._cost, self._settled = cost, False
+        self._fields = {"costs": {}}  # keeps every estimate
+        self._settled = False
 
-    def settle(self, cost):
+    def settle(self, cost=None, *, costs=None):
         """Replace the estimate with the real cost. Only the first settlement has an effect."""
-        if _int64(cost) >= 0:
-            self._cost = cost  # __exit__ repeats a settlement that failed
-        settle(self.id, cost)
+        fields = _cost_fields(cost, costs)
+        if fields and min([fields.get("cost", 0), *fields.get("costs", {}).values()]) >= 0:
+            self._fields = fields  # __exit__ repeats a settlement that failed
+        settle(self.id, **fields)
         self._settled = True
 
     def cancel(self):
@@ -506,7 +518,7 @@ class Reservation:
     def __exit__(self, *exception):
         try:
             if not self._settled:
-                self.settle(self._cost)
+                self.settle(**self._fields)
         except Error as error:  # it must not replace the block's result; the reservation expires
             _warn("settle", error)
 

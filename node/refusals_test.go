@@ -1,0 +1,397 @@
+package node
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/limiter"
+	"github.com/cohortd/cohort/router"
+)
+
+var refusalSeeds = flag.Int("refusal.seeds", 2, "number of runs of TestClientsWithinTheirLimitsAreNeverRefused")
+
+// startDelayed starts three nodes whose messages take 1 to 3 ms. A definition may be followed by "+" and a plan. The path
+// /NAMES/KEY applies one limit, or all of them. The short Content-Length of its response serves as a real cost.
+func startDelayed(w *simCluster, definitions ...string) []*simMachine {
+	w.rules = func(c *config.Config) {
+		c.Limits, c.Rules = nil, nil
+		var names []string
+		for _, text := range definitions {
+			text, plan, hasPlan := strings.Cut(text, "+")
+			if !strings.Contains(text, "key=") {
+				text += ",key=$1"
+			}
+			d, err := limiter.ParseDefinition(text)
+			if err == nil && hasPlan {
+				err = d.AddPlan(plan)
+			}
+			if err != nil {
+				panic(err)
+			}
+			c.Limits = append(c.Limits, d)
+			names = append(names, d.Name)
+		}
+		for _, list := range slices.Compact(append(names, strings.Join(names, ","))) {
+			c.Rules = append(c.Rules, router.Rule{Chain: "route", Kind: router.KindMatch, Test: "^/" + list + "/(.*)", Action: "limit:" + list})
+		}
+		c.Rules = append(c.Rules, rulesFromActions("return:200")...)
+	}
+	all := w.startReady(3)
+	w.net.Delay(time.Millisecond, 2*time.Millisecond)
+	w.t.Cleanup(func() { time.Sleep(time.Second) }) // for the requests that are still being finished
+	return all
+}
+
+// headerWatcher passes the response on as soon as it starts.
+type headerWatcher struct {
+	*httptest.ResponseRecorder
+	started chan http.Response
+}
+
+func (h headerWatcher) WriteHeader(status int) {
+	h.started <- http.Response{StatusCode: status, Header: h.Header().Clone()}
+}
+
+// respond returns the response to a request as a client receives it: before the node frees its slots and settles its cost.
+func (b *simMachine) respond(ctx context.Context, path string) http.Response {
+	h := headerWatcher{httptest.NewRecorder(), make(chan http.Response, 1)}
+	go b.running().Handler().ServeHTTP(h, httptest.NewRequestWithContext(ctx, "GET", path, nil))
+	return <-h.started
+}
+
+func (b *simMachine) wantResponse(path string, status int) http.Header {
+	b.w.t.Helper()
+	got := b.respond(context.Background(), path)
+	if got.StatusCode != status {
+		b.w.t.Errorf("at %v: %s on %s: status %d, want %d; %v", b.w.now(), path, b.name, got.StatusCode, status, got.Header)
+	}
+	return got.Header
+}
+
+func (b *simMachine) reserveCosts(limits, key string, costs map[string]int64, allowed bool) api.LimitDecision {
+	b.w.t.Helper()
+	check := api.LimitCheckRequest{LimitKey: api.LimitKey{Key: key}, Costs: costs}
+	d, err := b.running().limiter.Reserve(context.Background(), limits, api.LimitReserveRequest{LimitCheckRequest: check})
+	if err != nil || d.Allowed != allowed {
+		b.w.t.Errorf("at %v: reserve %s on %s: %+v, %v; want allowed %t", b.w.now(), limits, b.name, d, err, allowed)
+	}
+	return d
+}
+
+func (b *simMachine) settleCosts(d api.LimitDecision, costs map[string]int64) {
+	b.w.t.Helper()
+	if _, err := b.running().limiter.Settle(context.Background(), d.ID, api.SettleRequest{Costs: costs}); err != nil {
+		b.w.t.Errorf("settle on %s: %v", b.name, err)
+	}
+}
+
+// showKey returns the state of a key once the replica has caught up.
+func (b *simMachine) showKey(limit, key string) api.LimitKeyState {
+	b.w.t.Helper()
+	time.Sleep(200 * time.Millisecond)
+	s, err := b.running().limiter.Show(context.Background(), limit, api.LimitKey{Key: key})
+	if err != nil {
+		b.w.t.Fatal(err)
+	}
+	return s
+}
+
+func (b *simMachine) wantKeyUse(limit, key string, used int64) {
+	b.w.t.Helper()
+	if s := b.showKey(limit, key); s.Rates[0].Used != used || s.InFlight != 0 {
+		b.w.t.Errorf("%s in %s: %+v, want %d used and none in flight", key, limit, s, used)
+	}
+}
+
+func TestRequestAfterAReleaseOnAnotherNodeIsAdmitted(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := startDelayed(w, "name=slot,rate=1000/m,concurrency=1", "name=settled,rate=10000/m,cost=6000,settle=Content-Length",
+			"name=refunded,rate=1/m,refund-on=2xx", "name=reserved,rate=10000/m,cost=6000")
+		for _, limit := range []string{"slot", "settled", "refunded"} {
+			for i := range 30 {
+				all[i%3].wantResponse("/"+limit+"/k", 200)
+			}
+		}
+		for i := range 30 {
+			all[i%3].settleCosts(all[i%3].reserveCosts("reserved", "k", nil, true), map[string]int64{"reserved": 10})
+		}
+
+		all[0].reserveCosts("reserved", "k", nil, true)
+		if d := all[1].reserveCosts("reserved", "k", nil, false); d.RetryAfter > 30*time.Second {
+			w.t.Errorf("Retry-After is %v beside an open reservation", d.RetryAfter)
+		}
+	})
+}
+
+func TestConfirmationsAreBoundedAndWriteNothing(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		startDelayed(w, "name=slot,concurrency=1", "name=plain,rate=1/m")
+		leader := w.leader("cache")
+		b := w.others(leader)[0]
+		b.reserveCosts("slot", "k", nil, true)
+		b.wantResponse("/plain/k", 200)
+		time.Sleep(time.Second)
+		refusalTime := func(path string) time.Duration {
+			start := time.Now()
+			b.wantResponse(path, 429)
+			return time.Since(start)
+		}
+
+		before := leader.running().cache.LastApplied()
+		var wg sync.WaitGroup
+		var immediate atomic.Int64
+		for range 300 {
+			wg.Go(func() {
+				if took := refusalTime("/slot/k"); took == 0 {
+					immediate.Add(1)
+				} else if took > 250*time.Millisecond {
+					w.t.Errorf("a confirmation took %v", took)
+				}
+			})
+		}
+		wg.Wait()
+		if entries := leader.running().cache.LastApplied() - before; entries > 1 || immediate.Load() != 300-256 { // one may be a tick
+			w.t.Errorf("%d log entries, and %d refusals without a confirmation", entries, immediate.Load())
+		}
+
+		w.net.Isolate(b.name)
+		plain := refusalTime("/plain/k")
+		unreachable := refusalTime("/slot/k")
+		time.Sleep(5 * time.Second)
+		if leaderless := refusalTime("/slot/k"); plain != 0 || unreachable > 250*time.Millisecond || leaderless != 0 {
+			w.t.Errorf("refusals took %v for a plain rate, %v on a timeout and %v without a leader", plain, unreachable, leaderless)
+		}
+	})
+}
+
+func TestWaitingRequestUsesNothingOfOtherLimits(t *testing.T) {
+	for _, shared := range []string{"rate=10/s", "concurrency=4"} {
+		for _, delay := range []time.Duration{time.Millisecond, 40 * time.Millisecond} { // the second stands for a slow disk
+			t.Run(fmt.Sprint(shared, ",", delay), func(t *testing.T) {
+				runSim(t, func(w *simCluster) {
+					all := startDelayed(w, "name=user,rate=1/s,wait=60s", "name=all,key=all,"+shared)
+					w.net.Delay(delay, time.Millisecond)
+					var wg sync.WaitGroup
+					for i := range 14 {
+						wg.Go(func() { all[i%3].wantResponse("/user,all/busy", 200) })
+					}
+					time.Sleep(20 * delay)
+					for i := range 8 {
+						start := time.Now()
+						all[i%3].wantResponse(fmt.Sprint("/user,all/other", i), 200)
+						if took := time.Since(start); took > 25*delay {
+							w.t.Errorf("%s: another customer waited for %v", shared, took)
+						}
+					}
+					wg.Wait()
+				})
+			})
+		}
+	}
+}
+
+func TestQueuedRequestHoldsNoSlotOfOtherLimits(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := startDelayed(w, "name=user,concurrency=1,wait=30s", "name=all,key=all,concurrency=2")
+		first := all[0].reserveCosts("user", "busy", nil, true)
+		var wg sync.WaitGroup
+		for i := range 6 {
+			wg.Go(func() { all[i%3].wantResponse("/user,all/busy", 200) })
+		}
+		time.Sleep(time.Second)
+		all[1].wantResponse("/user,all/other", 200)
+		all[2].settleCosts(first, map[string]int64{})
+		wg.Wait()
+	})
+}
+
+func TestRefusalOrDisconnectAfterAWaitUsesNothing(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := startDelayed(w, "name=user,rate=100/h,rate=1/s,wait=30s", "name=all,key=all,rate=2/m")
+		all[0].wantResponse("/user,all/a", 200)
+		ctx, hangUp := context.WithCancel(w.t.Context())
+		time.AfterFunc(100*time.Millisecond, hangUp)
+		if got := all[1].respond(ctx, "/user,all/a"); got.StatusCode != 499 {
+			w.t.Errorf("status after a disconnect is %d, want 499", got.StatusCode)
+		}
+
+		time.AfterFunc(300*time.Millisecond, func() { all[2].wantResponse("/user,all/b", 200) })
+		all[1].wantResponse("/user,all/a", 429)
+		time.Sleep(time.Second)
+		if s := all[0].showKey("user", "a"); s.Rates[0].Used+s.Rates[1].Used != 1 {
+			w.t.Errorf("%+v, want only the first request", s)
+		}
+	})
+}
+
+func TestEachLimitOfAReservationHasItsOwnCost(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := startDelayed(w, "name=rpm,rate=60/m", "name=tpm,rate=100000/m,cost=4000,concurrency=1", "name=pace,rate=1/s,wait=5s")
+		all[1].settleCosts(all[0].reserveCosts("rpm,tpm,pace", "k", nil, true), map[string]int64{"tpm": 1200})
+		all[2].wantKeyUse("rpm", "k", 1)
+		all[2].wantKeyUse("tpm", "k", 1200)
+
+		waited := all[2].reserveCosts("rpm,tpm,pace", "k", map[string]int64{"rpm": 2}, true) // two ops make this reservation
+		if _, err := all[0].running().limiter.Settle(w.t.Context(), waited.ID, api.SettleRequest{Costs: map[string]int64{"tmp": 1}}); err == nil {
+			w.t.Error("a misspelled limit was accepted")
+		}
+		all[0].settleCosts(waited, map[string]int64{"tpm": 300, "pace": 0})
+		all[1].wantKeyUse("pace", "k", 0)
+		all[1].wantKeyUse("rpm", "k", 3)
+		all[1].wantKeyUse("tpm", "k", 1500)
+	})
+}
+
+func TestRetryAfterIsShortIfOnlyAFailureCausesTheRefusal(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		startDelayed(w, "name=quota,rate=100000/month", "name=small,rate=3/month")
+		leader := w.leader("cache")
+		lost := w.others(leader)[0]
+		debit := func(cost int64) api.LimitDecision {
+			d, _ := leader.running().limiter.Check(w.t.Context(), "quota", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "k"}, Cost: &cost})
+			return d
+		}
+		for i := range 100 { // it takes an allowance of 24
+			lost.wantResponse(fmt.Sprint("/quota/", i), 200)
+		}
+		debit(99_000)
+		w.net.Isolate(lost.name)
+		time.Sleep(5 * time.Second)
+		if held, over := debit(1000), debit(1001); held.Allowed || held.RetryAfter != time.Minute || over.RetryAfter < 24*time.Hour {
+			w.t.Errorf("held back: %+v; over the quota: %+v", held, over)
+		}
+
+		lost.wantResponse("/small/k", 200)
+		if h := lost.wantResponse("/small/k", 429); h.Get("Retry-After") != "60" || !strings.HasSuffix(h.Get("RateLimit"), ";t=60") {
+			w.t.Errorf("beyond the local share: %v", h)
+		}
+	})
+}
+
+func TestHeadersAndShowDescribeRatesAndPlans(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := startDelayed(w, "name=a,rate=100/s,rate=1000/month,concurrency=1", "name=p,rate=2/month,plan=${QUERY_STRING}+name=large,rate=100/month")
+		if h := all[0].wantResponse("/a/k", 200); h.Get("X-RateLimit-Limit") != "100" || strings.Contains(h.Get("RateLimit"), "concurrency") {
+			w.t.Errorf("admitted: %v", h)
+		}
+		all[1].reserveCosts("a", "k", nil, true)
+		if h := all[2].wantResponse("/a/k", 429); h.Get("X-RateLimit-Limit") != "1" || !strings.HasSuffix(h.Get("RateLimit"), `concurrency";r=0;t=1`) {
+			w.t.Errorf("refused: %v", h)
+		}
+
+		for i := range 12 {
+			all[i%3].wantResponse("/p/k?large", 200)
+		}
+		if s := all[0].showKey("p", "k"); s.Blocked || s.RetryAfter != 0 || len(s.Plans) != 1 || s.Plans[0].Rates[0].Remaining != 88 {
+			w.t.Errorf("show = %+v", s)
+		}
+	})
+}
+
+func TestWaitersGetMostOfAShortPeriod(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := startDelayed(w, "name=a,rate=1/100ms,wait=30s")
+		start := time.Now()
+		var wg sync.WaitGroup
+		for _, b := range all {
+			wg.Go(func() {
+				for range 30 {
+					b.wantResponse("/a/k", 200)
+				}
+			})
+		}
+		wg.Wait()
+		if share := 8.9 / time.Since(start).Seconds(); share < 0.8 || share > 1 {
+			w.t.Errorf("waiters got %.2f of the rate", share)
+		}
+	})
+}
+
+func TestClientsWithinTheirLimitsAreNeverRefused(t *testing.T) {
+	for seed := range uint64(*refusalSeeds) {
+		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
+			runSim(t, func(w *simCluster) { runObedientClients(w, seed) })
+		})
+	}
+}
+
+// runObedientClients runs clients that use all their slots and reservations, and 90 % of their sliding windows.
+func runObedientClients(w *simCluster, seed uint64) {
+	slots := 1 + int(seed%3)
+	all := startDelayed(w,
+		fmt.Sprint("name=slots,concurrency=", slots),
+		"name=tokens,rate=100000/m,cost=60000,settle=Content-Length",
+		"name=reserved,rate=100000/m,cost=60000",
+		"name=paced,rate=5/s,wait=20s",
+		"name=paced2,rate=7/s,wait=20s",
+		"name=plans,rate=10/2s+name=pro,rate=40/2s,concurrency=1",
+		"name=busy,rate=640/5s")
+	if err := all[0].running().limiter.Assign(w.t.Context(), "plans", []api.LimitAssignment{{LimitKey: api.LimitKey{Key: "pro"}, Plan: "pro"}}, false); err != nil {
+		w.t.Fatal(err)
+	}
+
+	end := time.Now().Add(12 * time.Second)
+	var wg sync.WaitGroup
+	var clients uint64
+	// client repeats do, at most once per interval. If interval is 0, it pauses at random.
+	client := func(interval time.Duration, do func(anyNode func() *simMachine)) {
+		clients++
+		rng := rand.New(rand.NewPCG(seed, clients))
+		wg.Go(func() {
+			for time.Now().Before(end) && !w.t.Failed() {
+				next := time.Now().Add(interval)
+				do(func() *simMachine { return all[rng.IntN(len(all))] })
+				time.Sleep(time.Until(next))
+				if interval == 0 && rng.IntN(2) == 0 {
+					time.Sleep(time.Duration(rng.IntN(200)) * time.Millisecond)
+				}
+			}
+		})
+	}
+	get := func(path string) func(func() *simMachine) {
+		return func(anyNode func() *simMachine) { anyNode().wantResponse(path, 200) }
+	}
+	reserve := func(limits, key string, costs map[string]int64) func(func() *simMachine) {
+		return func(anyNode func() *simMachine) {
+			anyNode().settleCosts(anyNode().reserveCosts(limits, key, nil, true), costs)
+		}
+	}
+
+	for range slots {
+		client(0, get("/slots/k"))
+		client(0, reserve("paced,paced2,slots", "waiter", map[string]int64{}))
+		client(0, get("/paced2/waiter"))
+	}
+	client(0, get("/tokens/k"))
+	client(0, reserve("reserved", "k", map[string]int64{"reserved": 10}))
+	client(2*time.Second/9, get("/plans/free"))
+	client(2*time.Second/36, get("/plans/pro"))
+	for range 4 {
+		client(4*5*time.Second/576, get("/busy/k"))
+	}
+	wg.Wait()
+
+	var fromMemory, waited uint64
+	for _, b := range all {
+		for _, l := range b.running().limiter.List() {
+			fromMemory += l.AllowedFromMemory
+			waited += l.Waited
+		}
+	}
+	if fromMemory == 0 || waited == 0 {
+		w.t.Errorf("%d requests used an allowance and %d waited; want some of each", fromMemory, waited)
+	}
+}
