@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -377,6 +378,11 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 	}
 	defer func() { _, _ = holder.Process.Kill(), holder.Wait() }()
 	b.await(row("locks", lock), "n1")
+	b.await(row("locks", lock), "epoch")
+	width := func(cell string) int { return b.await("#locks "+cell, "").MustProperty("offsetWidth").Int() }
+	if width(`[data-label="Last holder"]`) <= width(".action") {
+		t.Error("the last holder has less room than the button")
+	}
 
 	t.Log("upstreams")
 	b.await(row("upstreams", live), "Not used yet")
@@ -394,6 +400,13 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 	}
 	time.Sleep(3 * time.Second)
 	b.await(row("upstreams", live)+" .badge", "Down")
+	for _, address := range []string{live, dead} { // otherwise, the later steps would see the problem upstream-down
+		listener, err := net.Listen("tcp", address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer listener.Close()
+	}
 
 	t.Log("search for a key whose label is markup")
 	const label = "<hr>Acme Inc."

@@ -84,6 +84,10 @@ func TestShutdownHandsOverLegionsBeforeLockHolderExits(t *testing.T) {
 	for _, p := range []*nodeProcess{other, lord} {
 		p.awaitAdminOutput("status", `(?s)DEGRADED.*node-stopping.*lock\s+slow`)
 	}
+	lord.awaitAdminOutput("status", "node "+lord.name+" +stopping, up")
+	waitUntil(t, "the log names the holder", func() bool {
+		return regexp.MustCompile(`shutdown waits for a lock holder.* lock=slow`).MatchString(lord.log.String())
+	})
 	if job.exited() {
 		t.Error("the holder did not get its stop grace")
 	}

@@ -47,6 +47,32 @@ func TestRequiredLockWithoutRunningHolderDegradesHealth(t *testing.T) {
 	})
 }
 
+// wantNotHeldRemedy checks that b reports lock-not-held with a remedy that contains text.
+func (b *simMachine) wantNotHeldRemedy(text string) {
+	b.w.t.Helper()
+	problems := b.running().clusterHealth.Current().Problems
+	if !slices.ContainsFunc(problems, func(p api.Problem) bool { return p.Kind == "lock-not-held" && strings.Contains(p.Remedy, text) }) {
+		b.w.t.Errorf("problems = %+v, want lock-not-held with the remedy %q", problems, text)
+	}
+}
+
+func TestLockNotHeldRemedyNamesWhatBlocksNextHolder(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		users, _, a, b := startLocks(w, requireJobLock, withLongLeases)
+		time.Sleep(35 * time.Second)
+		b.wantNotHeldRemedy("start the service")
+
+		users.hold(a, "finished", lock.Options{MinHold: 40 * time.Second}).exit()
+		time.Sleep(35 * time.Second)
+		b.wantNotHeldRemedy("cohort locks stop job")
+
+		time.Sleep(10 * time.Second)
+		users.hold(a, "dead", lock.Options{Lease: longLease}).disconnect()
+		time.Sleep(35 * time.Second)
+		b.wantNotHeldRemedy("lease of 2m0s")
+	})
+}
+
 func TestRequiredLockDoesNotBlockDrain(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		b := w.start(2, requireJobLock, func(b *simMachine) { b.cfg.Cluster.Expect = 2 })[0]

@@ -99,7 +99,7 @@ func TestShutdownDoesNotWaitForLongLeaseOfDeadClient(t *testing.T) {
 
 func TestRestoreDelaysLocksOnceByMaxLeaseAndLegionsNot(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		b := w.start(1, withDisk, withLongLeases, func(b *simMachine) { b.standalone = true })[0]
+		b := w.start(1, withDisk, withLongLeases, requireJobLock, func(b *simMachine) { b.standalone = true })[0]
 		w.wantLord(20*time.Second, b)
 		archive := w.backupOf(b)
 		b.stop()
@@ -114,6 +114,7 @@ func TestRestoreDelaysLocksOnceByMaxLeaseAndLegionsNot(t *testing.T) {
 
 		users := &lockUsers{w: w, name: "job"}
 		time.Sleep(longLeaseWait - time.Second - time.Since(start))
+		b.wantNotHeldRemedy("lock-max-lease")
 		early := users.start(b, "early", briefly, lock.Options{Timeout: 900 * time.Millisecond})
 		early.wantOutcome(time.Second, lock.NotAcquired)
 		if !strings.Contains(early.result.Reason, "lock-max-lease") {

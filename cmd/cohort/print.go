@@ -64,6 +64,9 @@ func printNode(w io.Writer, s api.Status) {
 	if s.Draining {
 		state = "draining"
 	}
+	if slices.ContainsFunc(s.Health.Problems, func(p api.Problem) bool { return p.Kind == "node-stopping" && p.Node == s.Node }) {
+		state = "stopping"
+	}
 	fmt.Fprintf(w, "node %s\t%s, up %s, start %d", s.Node, state, s.Uptime.Round(time.Second), s.Incarnation)
 	if s.PID != 0 {
 		fmt.Fprintf(w, ", pid %d", s.PID)

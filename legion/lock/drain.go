@@ -33,9 +33,16 @@ func (s *Service) PrepareDrain(wait time.Duration) {
 func (s *Service) RunShutdownTrigger(ctx context.Context, ready func()) error {
 	ready()
 	<-ctx.Done()
-	if !s.Upgrading() {
-		s.stopping.Store(true)
-		s.wakeUp()
+	if s.Upgrading() {
+		return nil
+	}
+
+	s.stopping.Store(true)
+	s.wakeUp()
+	for _, l := range s.localLocks() {
+		if s.hasClient(l) {
+			s.Log.Info("shutdown waits for a lock holder", "lock", l.Legion, "pid", l.Run.PID, "stop_grace", l.Timing.StopGrace)
+		}
 	}
 	return nil
 }

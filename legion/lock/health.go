@@ -69,7 +69,7 @@ func (s *Service) problems() (problems []host.Problem) {
 				Kind:    NotHeld,
 				Subject: name,
 				Cause:   fmt.Sprintf("required lock %s has had no running holder for %v", name, idle.Round(time.Second)),
-				Remedy:  "see `cohort locks`, and start the service that runs `cohort lock " + name + "` on a node that is not drained",
+				Remedy:  s.notHeldRemedy(name),
 			})
 		}
 		if last := s.Leases.LastExit(name); last.Failures >= lord.FailingAfter {
@@ -86,6 +86,22 @@ func (s *Service) problems() (problems []host.Problem) {
 		problems = append(problems, s.shutdownProblems()...)
 	}
 	return problems
+}
+
+// notHeldRemedy returns the remedy of NotHeld. Starting the service helps only if the lock can be granted.
+func (s *Service) notHeldRemedy(name string) string {
+	table := s.Leases.Locks()
+	l := table.Locks[name]
+	switch state := stateOf(l); {
+	case table.EraIndex != 0:
+		return "wait: " + eraWaitReason
+	case state == api.LockInHold:
+		return "end its --min-hold with `cohort locks stop " + name + "`"
+	case state != api.LockFree:
+		return fmt.Sprintf("the holder on %s is stopping or no longer renews the lock; wait until it exits or its lease of %v expires",
+			s.host.Name(l.Holder), l.Timing.Lease)
+	}
+	return "see `cohort locks`, and start the service that runs `cohort lock " + name + "` on a node that is not drained"
 }
 
 // shutdownProblems returns NodeStopping if a client of this node still holds a lock.

@@ -16,6 +16,8 @@ import (
 // restart of the node.
 const reconnectGrace = 3 * time.Second
 
+const eraWaitReason = "after a recovery or restore, no lock is granted until lock-max-lease has passed"
+
 // LocalQueue matches the replicated waiters of this node with the requests of its clients. It reads no clock.
 type LocalQueue struct {
 	node     string
@@ -113,7 +115,7 @@ func (q *LocalQueue) Respond(now clock.Reading, table lord.LockTable, draining b
 			reply.Status = api.LockBusy
 			reply.Holder = nodeName(l.Holder)
 		case table.EraIndex != 0 && !w.eraWaitSent:
-			reply.err = api.Errorf(api.NotReady, "after a recovery or restore, no lock is granted until lock-max-lease has passed")
+			reply.err = api.Errorf(api.NotReady, eraWaitReason)
 			w.eraWaitSent = true
 			w.Finish(now, reply, false)
 			continue

@@ -85,9 +85,9 @@ function lockState(cluster, { state, since, hold_until: until }) {
   return [badge(state === "running" ? "good" : "warn", capitalize(state)), hint(`acquired ${age(cluster.now - Date.parse(since))} ago`)];
 }
 
-function lockHolder({ holder, state, uid, pid }) {
+function lockHolder({ holder, epoch, state, uid, pid }) {
   if (!holder) return muted("none");
-  return [holder, hint(pid && state !== "min-hold" ? `uid ${uid} · pid ${pid}` : `uid ${uid}`)];
+  return [holder, muted(` · epoch ${epoch}`), hint(pid && state !== "min-hold" ? `uid ${uid} · pid ${pid}` : `uid ${uid}`)];
 }
 
 function lastExit(cluster, exit) {
