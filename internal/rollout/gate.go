@@ -129,11 +129,13 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 			faults = append(faults, &fault{text: fmt.Sprintf("daemon %s on %s has not been replaced", d.Name, s.Node), legion: d.Legion})
 		} else if !isServing(d) {
 			repairing := isUnhealthy(old) && (slices.Contains(n.changes.Daemons, d.Name) || slices.Contains(n.changes.Legions, d.Legion))
+			// The cause of a crash loop may have been fixed outside the configuration, so the next run decides.
+			retrying := isUnhealthy(old) && d.LastExit != "" && endedRuns(d) == endedRuns(old)
 			faults = append(faults, &fault{
 				text:   describeDaemon(s.Node, d),
 				legion: d.Legion,
 				daemon: d.Name,
-				final:  isUnhealthy(d) && !repairing,
+				final:  isUnhealthy(d) && !repairing && !retrying,
 			})
 		}
 	}
@@ -157,6 +159,14 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 		}
 	}
 	return runs, faults
+}
+
+// endedRuns returns how many times the daemon has exited.
+func endedRuns(d api.Daemon) int {
+	if d.State == "backoff" {
+		return d.Restarts + 1
+	}
+	return d.Restarts
 }
 
 func describeDaemon(node string, d api.Daemon) string {

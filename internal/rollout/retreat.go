@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/cohortd/cohort/api"
 )
@@ -37,9 +38,34 @@ func (r *rollout) retreat(ctx context.Context, failure error, old []NodeResult) 
 		l.Lord = to
 		err = r.client.StepDown(ctx, f.legion, to)
 	}
+
+	// A step-down may be the retreat of an earlier rollout, whose change is then still on one of the skipped nodes.
+	hasAlternative := slices.ContainsFunc(l.Candidates, func(name string) bool { return name != l.Lord && isOld(name) })
+	if err == nil && hasAlternative && slices.Contains(r.steppedDown, f.legion) {
+		isLord := func(n NodeResult) bool { return n.Node == l.Lord }
+		if !r.settlesOn(ctx, find(old, isLord).ID, f.legion) && ctx.Err() == nil {
+			return r.retreat(ctx, failure, slices.DeleteFunc(slices.Clone(old), isLord))
+		}
+	}
+
 	result := fmt.Sprintf("legion %s runs on %s, which has the old configuration", f.legion, l.Lord)
 	if err != nil {
 		result = fmt.Sprintf("legion %s could not be moved to a node with the old configuration: %v", f.legion, err)
 	}
 	return fmt.Sprintf("%s\n%s, then `cohort legion clear %s`", result, goBack, f.legion)
+}
+
+// settlesOn reports whether the node id is lord of legion, with healthy daemons, for the settle time. The daemons get
+// startTimeout to start.
+func (r *rollout) settlesOn(ctx context.Context, id, legion string) bool {
+	since := time.Now()
+	_, err := waitForStatus(ctx, r.client, id, startTimeout+r.gate.settle, func(s api.Status) bool {
+		l := find(s.Legions, func(l api.Legion) bool { return l.Name == legion })
+		failing := slices.ContainsFunc(s.Daemons, func(d api.Daemon) bool { return d.Legion == legion && !isServing(d) })
+		if !l.IsLord || failing {
+			since = time.Now()
+		}
+		return time.Since(since) >= r.gate.settle
+	})
+	return err == nil
 }

@@ -115,6 +115,8 @@ type rollout struct {
 	// upgrade is set if the change is a new binary. It affects only the wording.
 	upgrade bool
 	force   bool // see Options.Force
+
+	steppedDown []string // the legions whose lord was chosen by a step-down before this rollout
 }
 
 // done returns the state of a node that has applied the change.
@@ -152,6 +154,9 @@ func (r *rollout) run(ctx context.Context) ([]NodeResult, error) {
 			if err == nil && i < len(nodes)-1 {
 				err = waitForRenewals(ctx, r.client, nodes)
 			}
+			if err != nil && ctx.Err() != nil {
+				err = errors.New("the command was interrupted; this node may already have the change")
+			}
 			if err != nil {
 				n.State = StateFailed
 				n.Error = err.Error()
@@ -187,6 +192,12 @@ func (r *rollout) check(ctx context.Context, nodes []NodeResult) error {
 	}
 	for _, n := range nodes {
 		s, _ := r.client.MemberStatus(ctx, n.ID) // apply reports a node that does not respond
+		for _, l := range s.Legions {
+			if legionMember(l, s.Node).Preferred {
+				r.steppedDown = append(r.steppedDown, l.Name)
+			}
+		}
+
 		if legion, node := failedBefore(s, n.changes, nodes); legion != "" && r.gate.settle > 0 {
 			return fmt.Errorf("no node was %s, because %s has failed as lord of legion %s with its current files\n"+
 				"restore the previous files on every node; if you have fixed the cause, run `cohort legion clear %[3]s` first", r.done(),

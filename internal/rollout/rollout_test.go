@@ -57,6 +57,12 @@ func modelDaemon(name, behavior string, started time.Time) api.Daemon {
 		d.Health, d.HealthError = "unhealthy", "boom"
 	case behavior == "hangs", behavior == "slow" && age < time.Minute:
 		d.Health = "starting"
+	case behavior == "recovers" && age < time.Minute, behavior == "crashes":
+		d.Health = "unhealthy"
+		d.LastExit = "exit status 1"
+		if behavior == "crashes" && age > 5*time.Second {
+			d.State = "backoff"
+		}
 	case behavior == "exits":
 		d.Restarts = int(age / (5 * time.Second))
 	}
@@ -150,6 +156,8 @@ func TestRolloutStopsBadChangeAtOneNode(t *testing.T) {
 	after := func(files modelConfig) func(*modelCluster) { return func(m *modelCluster) { m.rollOut(files, 10*s) } }
 	hungJob := modelConfig{job: "hangs"}
 	hungApp := modelConfig{wsgi: "hangs"}
+	recovers := modelConfig{wsgi: "recovers"}
+	crashes := modelConfig{wsgi: "crashes"}
 	dead := modelConfig{upstream: "dead"}
 	on := func(files modelConfig, names ...string) func(*modelCluster) {
 		return func(m *modelCluster) {
@@ -157,6 +165,15 @@ func TestRolloutStopsBadChangeAtOneNode(t *testing.T) {
 				m.nodes[name].modelConfig = files
 			}
 		}
+	}
+	steppedDown := func(m *modelCluster) {
+		m.elect("n1")
+		m.preferred = "n1"
+		m.best = "n1"
+	}
+	retreated := func(m *modelCluster) {
+		on(hungJob, "n3")(m)
+		steppedDown(m)
 	}
 	brokenApp := func(m *modelCluster) { m.nodes["n2"].wsgi = "fails" }
 	for name, tt := range map[string]struct {
@@ -186,6 +203,10 @@ func TestRolloutStopsBadChangeAtOneNode(t *testing.T) {
 		"hung lord again":    {on(hungJob, "n3"), hungJob, "n3!", "still starting", "n1", 130 * s, 142 * s},
 		"retreat repeated":   {after(hungJob), hungJob, "", "step-down web --to n3", "n1", 0, s},
 		"retreat undone":     {after(hungJob), modelConfig{}, "n1 n2 n3", "", "n1", 10 * s, 12 * s},
+		"second retreat":     {retreated, badJob, "n1!", "runs on n2", "n2", 137 * s, 150 * s},
+		"after a step-down":  {steppedDown, badJob, "n1!", "runs on n3", "n3", 17 * s, 19 * s},
+		"daemon recovers":    {after(recovers), recovers, "n1 n2!", "wsgi on n2", "n3", 69 * s, 72 * s},
+		"next run fails too": {after(crashes), crashes, "n1!", "exit status 1", "n3", 4 * s, 6 * s},
 		"good upstream":      {nil, modelConfig{upstream: "up"}, "n1 n2 n3", "", "n3", 0, 2 * s},
 		"late upstream":      {nil, modelConfig{wsgi: "slow", upstream: "late"}, "n1 n2 n3", "", "n3", 210 * s, 213 * s},
 		"dead upstream":      {nil, dead, "n1!", "upstream dead accepts no connection", "n3", 10 * s, 11 * s},
@@ -233,4 +254,18 @@ func TestSettleGateDoesNotJudgePreviousProcess(t *testing.T) {
 			t.Errorf("previous process is %s: faults = %v, want one that is not final", health, faults)
 		}
 	}
+}
+
+func TestInterruptedRolloutDoesNotBlameNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(100*time.Millisecond, cancel)
+		f := &fakeMembers{t: t, start: time.Now(), reloaded: map[string]time.Time{}}
+		r := rollout{client: f, start: f.ReloadMember, report: func(NodeResult, int) {}}
+
+		nodes, err := r.run(ctx)
+		if err == nil || !strings.Contains(nodes[0].Error, "the command was interrupted") {
+			t.Errorf("run = %+v, %v; want an interruption at the first node", nodes, err)
+		}
+	})
 }
