@@ -116,11 +116,13 @@ func TestNoLeaseIsGrantedUntilMajorityAgreesAfterRollback(t *testing.T) {
 		if exit := n2.wantRebuildExit(30 * time.Second); !strings.Contains(exit.Cause, "rolled back") {
 			w.t.Errorf("n2 exited because %s, want the rollback as the cause", exit.Cause)
 		}
-		w.wantNoLord(3*time.Second, n1, n3) // a lease that only n2 knew of may still be valid
-		w.wantLord(10*time.Second, n3)
-		w.eventually(10*time.Second, "the problem clears", func() bool { return n1.problemOfKind("rollback-unresolved").Kind == "" })
+		exited := time.Now()
+		w.wantNoLord(3*time.Second, n1, n3)
 		w.eventually(20*time.Second, "n1 names the cause", func() bool { return strings.Contains(n1.problemOfKind("state-differs").Cause, "rolled back") })
-		users.wantOrder(0, "") // locks also wait for a long lease that only n2 knew of
+		w.wantNoLord(longLease-time.Since(exited), n1, n3) // a lease that only n2 knew of may still be valid
+		users.wantOrder(0, "")
+		w.wantLord(30*time.Second, n3)
+		w.eventually(10*time.Second, "the problem clears", func() bool { return n1.problemOfKind("rollback-unresolved").Kind == "" })
 		if n1.hasExited() {
 			w.t.Errorf("n1 exited too: %v", n1.err)
 		}
