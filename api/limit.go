@@ -194,10 +194,19 @@ type LimitKeyState struct {
 	InFlight    int64            `json:"in_flight"`
 	Concurrency int64            `json:"concurrency,omitempty"` // maximum requests in flight
 
+	Block     string        `json:"block,omitempty"`         // ManualBlock or AutomaticBlock; empty if Blocked only means over a rate
+	BlockLeft time.Duration `json:"block_left_ns,omitempty"` // 0 if the block lasts until further notice
+
 	// Plans is set if each request selects its plan. Rates are then those of a request without one, and Blocked means under
 	// every plan.
 	Plans []LimitPlanState `json:"plans,omitempty"`
 }
+
+// The kinds of block in a [LimitKeyState].
+const (
+	ManualBlock    = "manual"    // from [Client.BlockLimitKey]
+	AutomaticBlock = "automatic" // from block=
+)
 
 // LimitPlanState is the state of one key for the requests that select one plan.
 type LimitPlanState struct {
@@ -214,6 +223,8 @@ type LimitRateState struct {
 	Remaining int64         `json:"remaining"`
 	HeldBack  int64         `json:"held_back,omitempty"` // neither used nor remaining; see [Limit]
 	Reset     time.Duration `json:"reset_ns"`            // time until the remainder next grows
+	Granted   int64         `json:"granted,omitempty"`   // the part of Limit that is from grants
+	Previous  int64         `json:"previous,omitempty"`  // what the key used in the previous day or month
 }
 
 // LimitTop lists the busiest keys of the cluster, with the most refused first. The counts are approximate.
@@ -302,7 +313,7 @@ func (c *Client) ShowLimitKey(ctx context.Context, limit string, key LimitKey) (
 	return s, err
 }
 
-// ResetLimitKey clears the counts of a key on all nodes. It keeps an override.
+// ResetLimitKey clears the current counts and an automatic block of a key on all nodes. It keeps everything else.
 func (c *Client) ResetLimitKey(ctx context.Context, limit string, key LimitKey) error {
 	return c.postLimit(ctx, limit, "reset", request{body: key}, key.Key)
 }

@@ -213,7 +213,7 @@ paths:
     get:
       operationId: topLimitKeys
       summary: List the busiest keys in the cluster
-      x-scope: admin
+      x-scope: limits
       parameters:
         - name: limit
           in: query
@@ -234,7 +234,7 @@ paths:
     post:
       operationId: showLimitKey
       summary: Get the state of a key without counting a request
-      x-scope: admin
+      x-scope: limits
       parameters:
         - name: name
           in: path
@@ -257,7 +257,7 @@ paths:
     post:
       operationId: resetLimitKey
       summary: Clear the counts of a key
-      x-scope: admin
+      x-scope: limits
       parameters:
         - name: name
           in: path
@@ -280,7 +280,7 @@ paths:
     post:
       operationId: setLimitKey
       summary: Override the rates of a key
-      x-scope: admin
+      x-scope: limits
       parameters:
         - name: name
           in: path
@@ -303,7 +303,99 @@ paths:
     post:
       operationId: unsetLimitKey
       summary: Remove the override of a key
-      x-scope: admin
+      x-scope: limits
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/LimitKey'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/limits/{name}/usage:
+    post:
+      operationId: getLimitUsage
+      summary: List what the keys have used of a calendar quota
+      x-scope: limits
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/LimitUsageRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitUsagePage'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/limits/{name}/grant:
+    post:
+      operationId: grantLimitKey
+      summary: Raise the quota of a key until the period ends
+      x-scope: limits
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/LimitGrantRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/limits/{name}/block:
+    post:
+      operationId: blockLimitKey
+      summary: Refuse every request of a key
+      x-scope: limits
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/LimitBlockRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/limits/{name}/unblock:
+    post:
+      operationId: unblockLimitKey
+      summary: End the block of a key
+      x-scope: limits
       parameters:
         - name: name
           in: path
@@ -326,7 +418,7 @@ paths:
     post:
       operationId: assignLimitKey
       summary: Assign a key to a plan
-      x-scope: admin
+      x-scope: limits
       parameters:
         - name: name
           in: path
@@ -349,7 +441,7 @@ paths:
     post:
       operationId: unassignLimitKey
       summary: Remove the assignment of a key
-      x-scope: admin
+      x-scope: limits
       parameters:
         - name: name
           in: path
@@ -372,7 +464,7 @@ paths:
     post:
       operationId: importLimitKeys
       summary: Assign many keys to plans, all or none
-      x-scope: admin
+      x-scope: limits
       parameters:
         - name: name
           in: path
@@ -395,7 +487,7 @@ paths:
     get:
       operationId: listLimitKeys
       summary: List the keys that have an assignment or an override
-      x-scope: admin
+      x-scope: limits
       parameters:
         - name: name
           in: path
@@ -2078,7 +2170,7 @@ components:
       description: The response of GET /v1/token.
       required: [scope]
       properties:
-        scope: {type: string, description: 'read, use or admin; local on the admin socket, and app on the app socket'}
+        scope: {type: string, description: 'read, use, limits or admin; local on the admin socket, and app on the app socket'}
     DrainResponse:
       type: object
       description: Whether the node is draining.
@@ -2532,6 +2624,70 @@ components:
           description: decided by the unavailable policy instead of the cluster
         waited_ns: {type: integer, format: int64, description: how long the request was delayed}
         id: {type: string, description: of the reservation; only if a LimitReserveRequest was allowed}
+    LimitGrantRequest:
+      type: object
+      description: The body of POST /v1/limits/NAME/grant.
+      required: [amount]
+      properties:
+        key:
+          type: string
+          description: client address, or the value of the limit's key template
+        address:
+          type: boolean
+          description: the key is a client address although the limit has a key template
+        id: {type: string, description: 'instead of key: from a LimitTopKey or a LimitKeyState; not for a check or a reservation'}
+        amount: {type: integer, format: int64, description: at least 1}
+        period: {type: string, enum: [day, month], description: by default the longest quota}
+    LimitBlockRequest:
+      type: object
+      description: The body of POST /v1/limits/NAME/block.
+      properties:
+        key:
+          type: string
+          description: client address, or the value of the limit's key template
+        address:
+          type: boolean
+          description: the key is a client address although the limit has a key template
+        id: {type: string, description: 'instead of key: from a LimitTopKey or a LimitKeyState; not for a check or a reservation'}
+        for_ns: {type: integer, format: int64, description: by default until the key is unblocked}
+    LimitUsageRequest:
+      type: object
+      description: The body of POST /v1/limits/NAME/usage.
+      properties:
+        period: {type: string, enum: [day, month], description: by default the longest quota}
+        previous: {type: boolean, description: the period that ended last}
+        keys:
+          type: array
+          description: list exactly these keys; at most 1000
+          items: {type: string}
+        period_start: {type: string, format: date-time, description: that of the previous page}
+        after: {type: string, description: the next of the previous page; requires period_start}
+    LimitUsagePage:
+      type: object
+      description: The result of a LimitUsageRequest. A page may be empty although it is not the last.
+      required: [keys, period_start]
+      properties:
+        keys:
+          type: array
+          items: {$ref: '#/components/schemas/LimitUsage'}
+        period_start: {type: string, format: date-time}
+        next: {type: string, description: absent on the last page}
+        warnings:
+          type: array
+          description: why the counts may be too low
+          items: {type: string}
+    LimitUsage:
+      type: object
+      description: What one key has used in one period. plan and quota are those at the time of the export.
+      required: [id, label, plan, period_start, used]
+      properties:
+        id: {type: string}
+        label: {type: string}
+        plan: {type: string}
+        period_start: {type: string, format: date-time}
+        used: {type: integer, format: int64}
+        quota: {type: integer, format: int64, description: absent if each request selects the plan}
+        key: {type: string, description: if the request named it}
     LimitSetRequest:
       type: object
       description: The body of POST /v1/limits/NAME/set.
@@ -2616,6 +2772,8 @@ components:
           type: array
           description: if each request selects its plan; rates are then those without a plan, and blocked means under every plan
           items: {$ref: '#/components/schemas/LimitPlanState'}
+        block: {type: string, enum: [manual, automatic]}
+        block_left_ns: {type: integer, format: int64, description: absent if the block lasts until further notice}
     LimitPlanState:
       type: object
       description: The state of one key for the requests that select one plan.
@@ -2643,6 +2801,8 @@ components:
           type: integer
           format: int64
           description: time until the remainder next grows
+        granted: {type: integer, format: int64, description: the part of limit that is from grants}
+        previous: {type: integer, format: int64, description: what the key used in the previous day or month}
     LimitTop:
       type: object
       description: Lists the busiest keys of the cluster, with the most refused first. The counts are approximate.

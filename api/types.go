@@ -305,7 +305,7 @@ type CacheResponse struct {
 
 // TokenResponse is the response of GET /v1/token.
 type TokenResponse struct {
-	Scope string `json:"scope"` // "read", "use" or "admin"; "local" on the admin socket, and "app" on the app socket
+	Scope string `json:"scope"` // "read", "use", "limits" or "admin"; "local" on the admin socket, and "app" on the app socket
 }
 
 // DrainResponse is the response of POST /v1/drain. Draining is true after a drain and false after it is canceled.

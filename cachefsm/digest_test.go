@@ -89,7 +89,7 @@ func cacheWorkload(l *randomLog) (StateMachine, func()) {
 			receipt = d.Receipt
 		case 10:
 			pick(l, func() { client.Set(ctx, name, ratelimit.Setting{Key: limitKey, Override: rates}) }, func() { client.Set(ctx, name, ratelimit.Setting{Key: limitKey}) },
-				func() { client.Reset(ctx, name, limitKey) }, func() { client.Finish(ctx, receipt, []int64{0}) })()
+				func() { client.Reset(ctx, name, limitKey, time.Now()) }, func() { client.Finish(ctx, receipt, []int64{0}) })()
 		default:
 			l.Do(ctx, pick(l, cache.Clear("b"), nil, value))
 		}

@@ -39,7 +39,7 @@ type recipeCluster struct {
 
 // startRecipe starts the nodes with the ini block of the given section. The application echoes the request body. It
 // responds with 401 if the query string is "wrong", and with 403 if it is "forbidden".
-func startRecipe(t *testing.T, section string) *recipeCluster {
+func startRecipe(t *testing.T, section string, beforeStart ...func(*testCluster)) *recipeCluster {
 	t.Helper()
 	c := &recipeCluster{testCluster: newTestCluster(t, 3, "", nil), front: testenv.FreeAddr(t)}
 	app := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -86,6 +86,9 @@ func startRecipe(t *testing.T, section string) *recipeCluster {
 		c.localizer = strings.NewReplacer(append(pairs, `"TOKEN"`, `"`+c.token+`"`)...)
 	}
 	writeFile(t, c.file, "[cohort]\n"+c.block(section, "ini"))
+	for _, prepare := range beforeStart {
+		prepare(c.testCluster)
+	}
 	c.startAll()
 	c.awaitReady()
 	return c

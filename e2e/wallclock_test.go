@@ -95,22 +95,28 @@ var offsetClockBinary = sync.OnceValues(func() (path string, err error) {
 	return path, nil
 })
 
-// useSeparateWallClocks gives each node its own copy of the patched binary, and thus its own wall clock.
 func useSeparateWallClocks(f *faultCluster) {
+	f.separateWallClocks()
+	for _, p := range f.nodes {
+		p.http = testenv.FreeAddr(f.t)
+	}
+}
+
+// separateWallClocks gives each node its own copy of the patched binary, and thus its own wall clock.
+func (c *testCluster) separateWallClocks() {
 	path, err := offsetClockBinary()
 	if err != nil {
-		f.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 	binary, err := os.ReadFile(path)
 	if err != nil {
-		f.t.Fatal(err)
+		c.t.Fatal(err)
 	}
-	for _, p := range f.nodes {
-		p.binary = filepath.Join(f.dir, "cohort-"+p.name)
+	for _, p := range c.nodes {
+		p.binary = filepath.Join(c.dir, "cohort-"+p.name)
 		if err := os.WriteFile(p.binary, binary, 0o700); err != nil {
-			f.t.Fatal(err)
+			c.t.Fatal(err)
 		}
-		p.http = testenv.FreeAddr(f.t)
 		p.setClockOffset(0)
 	}
 }

@@ -25,13 +25,14 @@ import (
 
 const netAPIConfig = `[cohort]
 api-token = admin:admin-secret
+api-token = limits:limits-secret
 api-token = use:use-secret
 api-token = read:read-secret
 trusted-proxies = 10.9.0.0/16
 limit = name=api,rate=10/30s
 limit = name=plan,key=${HTTP_X_API_KEY} ${REQUEST_METHOD} ${PATH_INFO},rate=1/h
 limit-plan = api name=pro,rate=100/30s
-limit = name=strict,rate=10/s,unavailable=closed
+limit = name=strict,rate=10/s,rate=1000/month,unavailable=closed
 limit = name=uploads,concurrency=2
 route = ^/staff basicauth:Staff,joe:welcome
 alarm = ops log
@@ -302,6 +303,12 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		}
 		expect(200, "POST /v1/reservations/"+reserved.ID+"/settle", `{"cost":20}`)
 		expect(404, "POST /v1/reservations/nothing/settle", `{"cost":20}`)
+		expect(200, "POST /v1/limits/strict/grant", `{"key":"192.0.2.1","amount":5,"period":"month"}`)
+		expect(200, "POST /v1/limits/strict/block", `{"key":"192.0.2.1","for_ns":60000000000}`)
+		expect(200, "POST /v1/limits/strict/show", key)
+		expect(200, "POST /v1/limits/strict/unblock", key)
+		expect(200, "POST /v1/limits/strict/usage", `{}`)
+		expect(400, "POST /v1/limits/api/usage", `{}`)
 		expect(200, "GET /v1/limits/api/keys", "")
 		expect(200, "GET /v1/limits/strict/keys", "")
 		expect(200, "POST /v1/limits/api/unassign", `{"key":"192.0.2.2"}`)

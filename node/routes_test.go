@@ -53,14 +53,15 @@ func methodAndPath(rt host.Route) (method, path string) {
 
 // The expected scopes are written out, so that a new or changed route fails until its access has been reviewed.
 func TestEveryRouteRequiresItsScope(t *testing.T) {
-	const read, use, admin, nobody = "read use admin", "use admin", "admin", ""
+	const read, use, limits, admin, nobody = "read use limits admin", "use limits admin", "limits admin", "admin", ""
 	permitted := map[string]string{
 		"/v1/status": read, "/metrics": read, "/livez": read, "/readyz": read, "/v1/limits": read,
 		"/v1/cache": use, "/v1/limits/{name}/check": use, "/v1/forward-auth/{name}": use,
-		"/v1/limits/top": admin, "/v1/limits/{name}/show": admin, "/v1/limits/{name}/reset": admin,
-		"/v1/limits/{name}/set": admin, "/v1/limits/{name}/unset": admin,
+		"/v1/limits/top": limits, "/v1/limits/{name}/show": limits, "/v1/limits/{name}/reset": limits,
+		"/v1/limits/{name}/set": limits, "/v1/limits/{name}/unset": limits,
 		"/v1/limits/{name}/reserve": use, "/v1/reservations/{id}/settle": use,
-		"/v1/limits/{name}/assign": admin, "/v1/limits/{name}/unassign": admin, "/v1/limits/{name}/import": admin, "/v1/limits/{name}/keys": admin,
+		"/v1/limits/{name}/assign": limits, "/v1/limits/{name}/unassign": limits, "/v1/limits/{name}/import": limits, "/v1/limits/{name}/keys": limits,
+		"/v1/limits/{name}/usage": limits, "/v1/limits/{name}/grant": limits, "/v1/limits/{name}/block": limits, "/v1/limits/{name}/unblock": limits,
 		"/v1/drain": admin, "/v1/legions/{name}/step-down": admin, "/v1/members/{name}/forget": admin,
 		"/v1/legions/{name}/clear": admin,
 		"/v1/legions/{name}/stop":  admin, "/v1/legions/{name}/start": admin, "/v1/legions/{name}/pause": admin, "/v1/legions/{name}/resume": admin,
@@ -91,11 +92,11 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		if !ok {
 			t.Errorf("%s is not listed in this test", path)
 		}
-		for _, client := range []string{"anonymous", "wrong", "read", "use", "admin"} {
+		for _, client := range []string{"anonymous", "wrong", "read", "use", "limits", "admin"} {
 			r := httptest.NewRequest(method, strings.Replace(path, "{name}", "x", 1), nil)
 			want := http.StatusUnauthorized
 			switch client {
-			case "read", "use", "admin":
+			case "read", "use", "limits", "admin":
 				want = http.StatusForbidden
 				fallthrough
 			case "wrong":
@@ -176,7 +177,7 @@ func TestOpenAPIListsEveryRouteWithItsScope(t *testing.T) {
 // The client waits slightly longer than these timeouts.
 func TestRoutesHaveTheirTimeoutsAndGates(t *testing.T) {
 	want := map[time.Duration]string{
-		api.LimitTimeout:    "assign import reset set settle show top unassign unset",
+		api.LimitTimeout:    "assign block grant import reset set settle show top unassign unblock unset usage",
 		api.TestTimeout:     "metrics test test",
 		api.HandoverTimeout: "drain drain leave pause reload restart resume start step-down stop upgrade upgrade",
 		api.BackupTimeout:   "backup",

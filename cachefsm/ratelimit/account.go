@@ -11,8 +11,8 @@ type account struct {
 	entries
 	table    *table        // nil if the limit has no state
 	pos      int           // of the key's record, or -1
-	rates    []Rate        // including the plan and the override
-	override []Rate        // the part of rates that differs from the limit's because of those, or nil
+	rates    []Rate        // including the plan, the override and the grants
+	override []Rate        // the part of rates that differs from the limit's because of the first two, or nil
 	ticket   int64         // see debitTerms
 	at       time.Duration // the time of the decision
 	applied  time.Duration // the time of the last log entry; Peek decides at a later one
@@ -31,6 +31,7 @@ func (s *state) account(buf entries, t *table, key Key, configured []Rate, plans
 	k := account{table: t, pos: t.find(key), at: at, applied: s.at, cal: cal}
 	k.rates, k.override = t.rates(key, k.pos, configured, plans)
 	k.entries = t.load(buf[:0], k.pos, at).inherit(k.rates, at)
+	k.rates = k.withGrants(k.rates, cal)
 	if k.pos >= 0 && s.reservations.open > 0 {
 		k.reserved = s.reservations.costByKey[limitKey{t.name, key}]
 	}
@@ -71,6 +72,10 @@ func (k *account) reserve(r Rate) (sum reserve) {
 		return sum
 	}
 
+	if r.N < MaxCount { // otherwise the grant was cut off
+		r.N -= k.granted(r.Kind, k.cal) // a grant does not change the reserve
+	}
+
 	f := k.fence()
 	overdue := f != nil && k.applied-time.Duration(f.value) >= ackWait
 	for i := range k.table.holders {
@@ -102,6 +107,7 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 		st.Rates = append(st.Rates, RateStatus{
 			Rate:      r,
 			Used:      used,
+			Granted:   k.granted(r.Kind, k.cal),
 			Remaining: max(free-reserve.lost, 0),
 			HeldBack:  min(reserve.lost, free),
 			Reset:     reset,
@@ -120,6 +126,7 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 			excess := used + cost + reserve.lost - r.N
 			delay := k.timeToFree(r, excess)
 			st.delay = max(st.delay, delay)
+			st.exceeded = st.exceeded || used+cost > r.N
 			st.reserved = st.reserved && excess <= k.reserved
 			st.RetryAfter = max(st.RetryAfter, k.retryAfter(delay, excess, reserve.lost))
 		case used+cost+reserve.held > r.N:
@@ -130,6 +137,15 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 	if st.full {
 		st.Over = true
 		st.RetryAfter = max(st.RetryAfter, slotRetryAfter)
+	}
+
+	st.BlockedFor, st.ManualBlock = k.blockedFor()
+	if st.BlockedFor > 0 {
+		st.Over = true
+		st.RetryAfter = max(st.RetryAfter, st.BlockedFor)
+	}
+	if st.BlockedFor == Indefinitely {
+		st.RetryAfter = indefiniteRetryAfter
 	}
 
 	if st.CostTooHigh {
@@ -225,6 +241,9 @@ const periodMargin = 500 * time.Millisecond
 
 // permits reports whether h may have admitted requests with a total cost of pending that are not in the replica.
 func (k *account) permits(h *holder, pending int64) bool {
+	if left, _ := k.blockedFor(); left > 0 {
+		return false
+	}
 	covered := pending <= h.allowance(k.override) && k.fence() == nil
 
 	// Other holders may be admitting the same key, so every rate must have room for all allowances.
@@ -239,7 +258,7 @@ func (k *account) permits(h *holder, pending int64) bool {
 
 		// If the holder is lost, its allowance must be reserved in the period that would have counted the request.
 		end := k.cal.end(r.Kind)
-		i := k.findQuota(r.Kind)
+		i := k.findKind(r.Kind)
 		endsSoon := k.cal.until(end) < periodMargin
 		afterLease := end > h.leaseEnd.end(r.Kind)
 		clockBehind := i >= 0 && k.entries[i].series.param() > end

@@ -341,7 +341,7 @@ func TestOverrideScalesTheAllowance(t *testing.T) {
 
 func TestResetAndEvictionRemoveTheFenceButNotTheReserve(t *testing.T) {
 	for name, remove := range map[string]func(*testNode){
-		"reset":    func(n *testNode) { n.Reset(n.t.Context(), "api", testKey(1)) },
+		"reset":    func(n *testNode) { n.Reset(n.t.Context(), "api", testKey(1), time.Now()) },
 		"eviction": func(n *testNode) { n.debit(2, 1) },
 	} {
 		runCluster(t, perMinute, func(c *testCluster) {

@@ -9,19 +9,20 @@ import (
 
 // fill returns a replica with the given number of keys, each debited once, and the heap bytes that it uses per key.
 func fill(keys int, rates ...Rate) (r *Replica, bytesPerKey float64) {
-	heap := func() float64 {
-		var m runtime.MemStats
-		runtime.GC()
-		runtime.ReadMemStats(&m)
-		return float64(m.HeapAlloc)
-	}
-	before := heap()
+	before := heapBytes()
 	r = NewReplica()
 	r.Apply(1, 0, encodeInit(Salt{1}))
 	for key := range keys {
 		r.Apply(2, 0, benchDebit(key, keys, rates...))
 	}
-	return r, (heap() - before) / float64(keys)
+	return r, (heapBytes() - before) / float64(keys)
+}
+
+func heapBytes() float64 {
+	var m runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&m)
+	return float64(m.HeapAlloc)
 }
 
 func benchDebit(key, maxKeys int, rates ...Rate) []byte {
@@ -48,6 +49,24 @@ func BenchmarkMillionKeys(b *testing.B) {
 		for b.Loop() {
 			_, size := fill(keys, rate)
 			b.ReportMetric(size, "bytes/key")
+		}
+	})
+	b.Run("quota", func(b *testing.B) {
+		quota := Rate{Kind: Month, N: 50}
+		nextMonth := PeriodAt(Month, time.Unix(1e9, 0).UTC()).End
+		for b.Loop() {
+			before := heapBytes()
+			r, size := fill(keys, quota)
+			b.ReportMetric(size, "bytes/key")
+			for key := range keys {
+				c := Check{Limit: "api", Key: testKey(key), Rates: []Rate{quota}, Cost: 1, MaxKeys: keys, Now: nextMonth}
+				r.Apply(2, 0, encodeDebit([]Check{c}, debitTerms{}))
+			}
+			b.ReportMetric((heapBytes()-before)/keys, "bytes/key-in-two-periods")
+
+			start := time.Now()
+			NewClient(nil, r, nil).Usage("api", PeriodAt(Month, nextMonth), 0)
+			b.ReportMetric(float64(time.Since(start)), "ns/usage-page")
 		}
 	})
 	b.Run("restore", func(b *testing.B) {

@@ -313,9 +313,20 @@ func (c *Client) doSalted(ctx context.Context, o []byte) (op.Result, error) {
 	return c.do(ctx, o)
 }
 
-// Reset forgets the counts and concurrency slots of a key, and reports whether it had any. It keeps the key's Setting.
-func (c *Client) Reset(ctx context.Context, limit string, key Key) (found bool, err error) {
-	r, err := c.doSalted(ctx, appendTarget(appendHeader(nil, kindReset), limit, key))
+// changeKey submits an operator's op for one key.
+func (c *Client) changeKey(ctx context.Context, key Key, o []byte) error {
+	r, err := c.doSalted(ctx, o)
+	if err == nil {
+		c.markRelaxed(key, r)
+	}
+	return err
+}
+
+// Reset forgets the current counts, concurrency slots and automatic block of a key, and reports whether the key had any
+// state. It keeps previous counts, grants, a block that was set by hand and the Setting. now is as in Check.
+func (c *Client) Reset(ctx context.Context, limit string, key Key, now time.Time) (found bool, err error) {
+	o := appendTarget(appendHeader(nil, kindReset), limit, key)
+	r, err := c.doSalted(ctx, appendCalendar(o, calendarAt(now)))
 	if err != nil {
 		return false, err
 	}

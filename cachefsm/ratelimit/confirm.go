@@ -68,7 +68,7 @@ func doubtfulRefusal(checks []Check, limits []Status) int {
 		}
 
 		onlySlots := st.delay == 0
-		if st.CostTooHigh || !(onlySlots || st.reserved || c.Refundable) {
+		if st.CostTooHigh || st.BlockedFor > 0 || !(onlySlots || st.reserved || c.Refundable) {
 			return -1
 		}
 		doubtful = i
@@ -85,6 +85,9 @@ type Confirmation struct{ deadline time.Time }
 // group sends the reads of all requests in one batch at a time.
 func (c *Client) Confirm(ctx context.Context, checks []Check, refusal Decision, budget *Confirmation) Decision {
 	i := doubtfulRefusal(checks, refusal.Limits)
+	if i < 0 {
+		i = firstNewBlock(checks, refusal.Limits) // the leader may have that block already
+	}
 	group, replicated := c.group.(ReplicatedGroup)
 	if i < 0 || !replicated || group.Leader() == "" || !c.confirming.enter(checks[i].Key) {
 		return refusal
@@ -116,8 +119,12 @@ func (c *Client) Confirm(ctx context.Context, checks []Check, refusal Decision, 
 }
 
 // Read evaluates a debit op without applying it. The outcome is allowed if the request may fit, now or within its wait.
-// Any other op returns op.Invalid.
+// The op kindSerial serves Client.Sync, and any other op returns op.Invalid.
 func (r *Replica) Read(o []byte) op.Result {
+	if slices.Equal(o, appendHeader(nil, kindSerial)) {
+		return op.Result{Num: int64(r.serial())}
+	}
+
 	d := newDecoder(o)
 	d.require(d.Byte() == kindDebit && d.Byte() == opVersion)
 	var items [MaxChecks]debitItem

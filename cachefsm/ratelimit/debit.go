@@ -17,6 +17,7 @@ type verdict struct {
 	fence   [MaxChecks]bool // the answer depends on admissions of this key that may be unreported
 	queues  [MaxChecks]bool // the request waits for a slot of this limit, or has done so
 	books   [MaxChecks]bool // a booking must include this limit
+	blocks  [MaxChecks]bool // the request starts a block, also in shadow mode
 }
 
 // decide decides a debit op without changing its accounts. A limit in shadow mode neither refuses nor delays.
@@ -28,6 +29,7 @@ func decide(items []debitItem, accounts []account, terms *debitTerms) (v verdict
 		k := &accounts[i]
 		st := k.status(rateBuf[:0], c.cost)
 		v.over[i] = st.Over
+		v.blocks[i] = c.wait == 0 && st.startsBlock(c.block)
 		if c.shadow {
 			continue
 		}
@@ -131,6 +133,9 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 				receipts = appendReceipt(append(receipts, c.encoded...), slot, token)
 				receipts = appendInt(receipts, s.at)
 			}
+		case v.blocks[i]:
+			k.entries = append(k.entries, entry{series: series(blockKind), expires: s.at + c.block})
+			s.save(k, c, serial, 0)
 		case deferred && v.queues[i]: // the ticket would keep a slot free during the wait
 			k.entries = k.withoutSlot(terms.ticket)
 			s.served = k.appendServed(s.served)

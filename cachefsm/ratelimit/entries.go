@@ -24,15 +24,26 @@ const (
 	slotSeries      = series(Concurrency)
 	fenceKind  Kind = 5 // see account.fence
 	ticketKind Kind = 6 // a place in the queue for concurrency slots; the parameter is the rate's N
+
+	// The parameter of these is the end of the period; see quotas.go.
+	previousDayKind   Kind = 7
+	previousMonthKind Kind = 8
+	dayGrantKind      Kind = 9
+	monthGrantKind    Kind = 10
+
+	blockKind       Kind = 11 // started by a refusal
+	manualBlockKind Kind = 12
+
+	kindBits = 4
 )
 
-func newSeries(k Kind, param int64) series { return series(param<<3 | int64(k)) }
+func newSeries(k Kind, param int64) series { return series(param<<kindBits | int64(k)) }
 
 func windowSeries(period time.Duration) series { return newSeries(Window, int64(period)) }
 
-func (s series) kind() Kind { return Kind(s & 7) }
+func (s series) kind() Kind { return Kind(s & (1<<kindBits - 1)) }
 
-func (s series) param() int64 { return int64(s >> 3) }
+func (s series) param() int64 { return int64(s >> kindBits) }
 
 func (s series) period() time.Duration { return time.Duration(s.param()) }
 
@@ -41,7 +52,7 @@ func (s series) bucket(at time.Duration) int64 {
 	return int64(at / ((s.period() + windowBuckets - 1) / windowBuckets))
 }
 
-// entry is one bucket of a window, one calendar period, one concurrency slot or ticket, or a fence.
+// entry is one bucket of a window, one calendar period, one concurrency slot or ticket, a fence, a grant or a block.
 type entry struct {
 	series  series
 	expires time.Duration // in cluster time; for a window, one period after the latest request
@@ -63,8 +74,8 @@ func (es entries) findBucket(s series, at time.Duration) int {
 	return slices.IndexFunc(es, func(e entry) bool { return e.series == s && s.bucket(e.latest()) == bucket })
 }
 
-// findQuota returns the index of the entry of a calendar rate, or -1. A key has at most one of each kind.
-func (es entries) findQuota(k Kind) int {
+// findKind returns the index of the first entry of a kind, or -1. Only windows, slots and tickets have several.
+func (es entries) findKind(k Kind) int {
 	return slices.IndexFunc(es, func(e entry) bool { return e.series.kind() == k })
 }
 
@@ -172,9 +183,9 @@ func (es entries) usage(r Rate, at time.Duration, cal calendar) (used int64, res
 		}
 	case Day, Month:
 		reset = cal.until(cal.end(r.Kind))
-		if i := es.findQuota(r.Kind); i >= 0 && cal.left(es[i].series) > 0 {
+		if i := es.findKind(r.Kind); i >= 0 && es[i].quotaLeft(at, cal) > 0 {
 			used = es[i].value
-			reset = min(cal.left(es[i].series), es[i].expires-at)
+			reset = es[i].quotaLeft(at, cal)
 		}
 	case Concurrency:
 		for _, e := range es {
@@ -195,13 +206,13 @@ func (es entries) debit(r Rate, cost int64, at time.Duration, cal calendar) (ent
 
 	end := cal.end(r.Kind)
 	// Cluster time is never faster than real time, so the entry cannot expire before the period ends.
-	current := entry{newSeries(r.Kind, end), at + cal.until(end) + quotaGrace(r.Kind), cost}
-	i := es.findQuota(r.Kind)
+	current := entry{newSeries(r.Kind, end), at + cal.until(end) + quotaGrace(r.Kind) + retention(r.Kind), cost}
+	i := es.findKind(r.Kind)
 	switch {
 	case i < 0:
 		return append(es, current), current.series
-	case cal.left(es[i].series) <= 0:
-		es[i] = current
+	case es[i].quotaLeft(at, cal) <= 0:
+		es = es.startPeriod(i, current)
 	case es[i].series.param() == end:
 		es[i].add(cost)
 		es[i].expires = max(es[i].expires, current.expires)
@@ -214,7 +225,8 @@ func (es entries) debit(r Rate, cost int64, at time.Duration, cal calendar) (ent
 // refund returns cost to the entry of s that was debited at the given time, if that entry still exists.
 func (es entries) refund(s series, debited time.Duration, cost int64) entries {
 	if s.kind() != Window {
-		if i := es.findQuota(s.kind()); i >= 0 && es[i].series == s {
+		previous := newSeries(s.kind().previous(), s.param())
+		if i := slices.IndexFunc(es, func(e entry) bool { return e.series == s || e.series == previous }); i >= 0 {
 			es[i].value = max(es[i].value-cost, 0) // an empty entry still records the period
 		}
 		return es
@@ -237,4 +249,17 @@ func (s series) valid() bool {
 		return s.param() > 0 && s.param() <= maxWallMillis/1000+int64(maxMonthLeft/time.Second)
 	}
 	return false
+}
+
+// valid reports whether e can be an entry of a key.
+func (e entry) valid() bool {
+	switch e.series.kind() {
+	case fenceKind, ticketKind:
+		return true
+	case Concurrency, blockKind, manualBlockKind:
+		return e.series.param() == 0
+	case previousDayKind, previousMonthKind, dayGrantKind, monthGrantKind:
+		return newSeries(Day, e.series.param()).valid() && e.value <= MaxCount
+	}
+	return e.series.valid() && e.value <= MaxCount
 }

@@ -16,11 +16,13 @@ import (
 //	debit    = instant completes awaited ticket grace ttl reservation count { check }
 //	finish   = count { receipt cost }
 //	renew    = count { limit key slot }
-//	reset    = limit key
+//	reset    = limit key calendar
+//	grant    = check kind n
+//	block    = check duration
 //	change   = limit field count { key setting }
 //	settle   = reservation keep cost count { limit cost }
 //	report   = limit max-keys calendar calendar rates plans id seq seen voters final count { key cost }
-//	check    = limit key shadow cost wait max-keys calendar rates plans
+//	check    = limit key shadow cost wait block max-keys calendar rates plans
 //	receipt  = check slot token
 //	calendar = now day-left month-left
 //	rates    = count { kind n period }
@@ -29,7 +31,7 @@ import (
 // The result of init has the salt in Bytes. The other results have the op's serial number in Num.
 // A settle has its cost and, unless it is repeated, its keys in Bytes. A debit returns, in Bytes:
 //
-//	time outcome delay { flags retry-after delay count { kind n period remaining reset } token }
+//	time outcome delay { flags retry-after delay blocked count { kind n period remaining reset } token }
 //
 // The token is empty if the limit was not debited.
 const (
@@ -45,6 +47,10 @@ const (
 	kindChange = 133
 	kindSettle = 134
 	kindReport = 135
+	kindGrant  = 136
+	kindBlock  = 137
+
+	kindSerial = 159 // read-only: returns the serial number of the last op in Num
 
 	// opVersion is the second byte of an op. A replica that receives a later version cannot compute
 	// the same state as its peers, and reports that it has diverged.
@@ -70,6 +76,7 @@ const (
 	flagFull
 	flagReserved
 	flagDeferred
+	flagExceeded
 	flagsEnd
 )
 
@@ -132,7 +139,8 @@ func encodeDebit(checks []Check, t debitTerms) []byte {
 
 func appendCheck(b []byte, c *Check) []byte {
 	b = append(appendTarget(b, c.Limit, c.Key), bitIf(c.Shadow, 1))
-	b = appendInt(appendInt(appendInt(b, c.Cost), c.Wait), c.MaxKeys)
+	b = appendInt(appendInt(b, c.Cost), c.Wait)
+	b = appendInt(appendInt(b, c.Block), c.MaxKeys)
 	return op.AppendBytes(appendRates(appendCalendar(b, calendarAt(c.Now)), c.Rates), []byte(c.Plans))
 }
 
@@ -155,8 +163,10 @@ func appendOutcome(b []byte, at time.Duration, outcome byte, delay time.Duration
 func appendStatus(b []byte, st Status) []byte {
 	flags := bitIf(st.Over, flagOver) | bitIf(st.CostTooHigh, flagCostTooHigh) | bitIf(st.Overridden, flagOverridden)
 	flags |= bitIf(st.full, flagFull) | bitIf(st.reserved, flagReserved) | bitIf(st.deferred, flagDeferred)
+	flags |= bitIf(st.exceeded, flagExceeded)
 	b = append(b, flags)
-	b = appendInt(appendInt(appendInt(b, st.RetryAfter), st.delay), len(st.Rates))
+	b = appendInt(appendInt(b, st.RetryAfter), st.delay)
+	b = appendInt(appendInt(b, st.BlockedFor), len(st.Rates))
 	for _, r := range st.Rates {
 		b = appendInt(appendInt(appendRate(b, r.Rate), r.Remaining), r.Reset)
 	}
@@ -245,6 +255,7 @@ type debitItem struct {
 	shadow  bool
 	cost    int64
 	wait    time.Duration
+	block   time.Duration
 	maxKeys int
 	cal     calendar
 	rates   []Rate
@@ -258,6 +269,7 @@ func (d *decoder) check(c *debitItem) {
 	c.shadow = d.int(0, 1) == 1
 	c.cost = d.int(1, math.MaxInt64)
 	c.wait = time.Duration(d.int(0, int64(MaxWait)))
+	c.block = time.Duration(d.int(0, int64(MaxPeriod)))
 	c.maxKeys = int(d.int(1, MaxKeys))
 	c.cal = d.calendar()
 	c.rates = d.rates(c.rates[:0])
@@ -337,8 +349,10 @@ func decodeDebitResult(b []byte, checks int) (r debitResult, ok bool) {
 		st.full = flags&flagFull != 0
 		st.reserved = flags&flagReserved != 0
 		st.deferred = flags&flagDeferred != 0
+		st.exceeded = flags&flagExceeded != 0
 		st.RetryAfter = d.duration()
 		st.delay = d.duration()
+		st.BlockedFor = d.duration()
 		st.Rates = make([]RateStatus, d.int(1, MaxRates))
 		for j := range st.Rates {
 			st.Rates[j] = RateStatus{Rate: d.rate(), Remaining: d.int(0, MaxCount), Reset: d.duration()}

@@ -170,12 +170,13 @@ type Check struct {
 	Now     time.Time     // the wall clock in the limit's time zone; always required, because an override may be a quota
 	Shadow  bool          // if the limit is exceeded, it is not debited and does not refuse the request
 
-	Refundable bool // requests of this limit may return a part of their cost with Client.Finish
+	Block      time.Duration // if positive, a request that exceeds a window or quota blocks the key for this long
+	Refundable bool          // requests of this limit may return a part of their cost with Client.Finish
 }
 
 // calendar returns the calendar periods of c.Now. It saves that work if the key cannot have a quota in the table t.
 func (c *Check) calendar(t *table) calendar {
-	isQuota := func(r Rate) bool { return r.Kind == Day || r.Kind == Month }
+	isQuota := func(r Rate) bool { return r.Kind.IsQuota() }
 	if slices.ContainsFunc(c.Rates, isQuota) || (t != nil && t.settings.overrides > 0) {
 		return calendarAt(c.Now)
 	}
@@ -199,6 +200,10 @@ type Status struct {
 	RetryAfter  time.Duration // if Over: time until the cost fits in all rates, or a hint if that is unknown; 0 if CostTooHigh
 	Rates       []RateStatus
 
+	BlockedFor  time.Duration // the rest of the key's block, or Indefinitely; if positive, it implies Over
+	ManualBlock bool          // set only by Client.Peek
+
+	exceeded  bool          // the cost does not fit beside the key's own counts, whatever is held back
 	undecided bool          // unless Over: the cost fits only if holders acknowledge a fence
 	full      bool          // no concurrency slot is free
 	reserved  bool          // if Over: the cost would fit in the windows and quotas without the open reservations
@@ -208,13 +213,14 @@ type Status struct {
 
 // mayFitWithin reports whether a request that is over the limit can expect to fit within the given time.
 func (st *Status) mayFitWithin(wait time.Duration) bool {
-	return wait > 0 && !st.CostTooHigh && st.delay <= wait
+	return wait > 0 && !st.CostTooHigh && st.BlockedFor == 0 && st.delay <= wait
 }
 
 // RateStatus is the state of one key in one rate.
 type RateStatus struct {
 	Rate
 	Used      int64 // set only by Client.Peek; can exceed N
+	Granted   int64 // likewise; the part of N that is from grants
 	Remaining int64 // after the debit, if there was one
 	HeldBack  int64 // neither used nor remaining, because nodes were lost with their allowances; 0 after a debit
 	// Reset is the time until the oldest entry of a window expires, or until a calendar period ends. It is 0 for an

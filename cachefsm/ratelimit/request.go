@@ -44,6 +44,7 @@ type request struct {
 	mayWait bool
 	op      debitTerms
 	place   *Receipt      // holds the tickets of a queued request
+	blocked *Decision     // set if a key was blocked while the request waited
 	endWait func()        // nil until the request has waited
 	waited  time.Duration // from the start to the end of the last sleep
 }
@@ -131,6 +132,9 @@ func (r *request) run(ctx context.Context) (Decision, error) {
 			if err != nil || !result.Allowed {
 				return Decision{Limits: result.Limits}, err
 			}
+		}
+		if r.blocked != nil {
+			return *r.blocked, nil
 		}
 		if ctx.Err() != nil {
 			return Decision{}, fmt.Errorf("%w: %w", ErrInterrupted, context.Cause(ctx))
@@ -230,7 +234,8 @@ func (r *request) leaveQueue(ctx context.Context) error {
 	return r.submit(ctx, func(ctx context.Context) error { return c.Finish(ctx, place, nil) })
 }
 
-// sleep waits for the time d, and returns true. It returns false earlier if ctx is done or wake receives a value.
+// sleep waits for the time d, and returns true. It returns false earlier if ctx is done, wake receives a value or a key
+// is blocked.
 func (r *request) sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	if r.endWait == nil {
 		r.endWait = func() {}
@@ -242,13 +247,22 @@ func (r *request) sleep(ctx context.Context, d time.Duration, wake <-chan struct
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	defer func() { r.waited = time.Since(r.start) }()
-	select {
-	case <-timer.C:
-		return ctx.Err() == nil
-	case <-wake:
-	case <-ctx.Done():
+	poll := time.NewTicker(blockPollInterval)
+	defer poll.Stop()
+	for {
+		select {
+		case <-timer.C:
+			return ctx.Err() == nil && !r.noticeBlock()
+		case <-poll.C:
+			if r.noticeBlock() {
+				return false
+			}
+		case <-wake:
+			return false
+		case <-ctx.Done():
+			return false
+		}
 	}
-	return false
 }
 
 // awaitSlot waits until the replica shows that a queued request can have the slots for which it has tickets, or until the
@@ -263,7 +277,7 @@ func (r *request) awaitSlot(ctx context.Context, checks []Check, result *debitRe
 
 	served, stop := r.replica.watchTicket(r.op.ticket)
 	defer stop()
-	for ctx.Err() == nil {
+	for ctx.Err() == nil && r.blocked == nil {
 		limits, applied := r.replica.peek(checks, r.op.ticket)
 		free := applied >= uint64(serial)
 		for i := range limits {

@@ -93,7 +93,7 @@ func TestHigherCostIsChargedAfterAReset(t *testing.T) {
 	g := newTestGroup(t)
 	c := g.check(1, 400, budget...)
 	id := g.reserve(time.Minute, c)
-	g.Reset(t.Context(), "api", c.Key)
+	g.Reset(t.Context(), "api", c.Key, g.wall)
 	g.settle(id, 500, Settlement{Found: true, Cost: 500})
 	g.wantUsed(c, 100, 100, 0)
 }

@@ -17,7 +17,8 @@ import (
 // The encoding of a snapshot, with the conventions of the ops:
 //
 //	snapshot = version diverged time salted serial salt count { table } count { reserved } end
-//	table    = name cursor evictions last-fence count { holder } count { bucket } count { record }
+//	table    = name cursor evictions periods periods last-fence count { holder } count { bucket } count { record }
+//	periods  = count { series }
 //	reserved = id created expires cost receipts
 //	holder   = id seq seen reported expires day-end month-end rates
 //	record   = key generation count { series expires value }
@@ -62,6 +63,8 @@ func (s *state) snapshot() func(io.Writer) error {
 
 func (t *table) write(w *bufio.Writer) {
 	b := op.AppendUvarint(appendInt(op.AppendBytes(nil, t.name), t.cursor), t.evictions)
+	b = appendPeriods(b, t.evictedIn)
+	b = appendPeriods(b, t.resetIn)
 	b = appendInt(op.AppendUvarint(b, t.lastFence), len(t.holders))
 	for _, h := range t.holders {
 		b = appendInt(appendInt(op.AppendUvarint(op.AppendUvarint(op.AppendUvarint(b, h.id), h.seq), h.seen), h.reported), h.expires)
@@ -165,10 +168,29 @@ func (in snapshotReader) rates() []Rate {
 	return rates
 }
 
+func appendPeriods(b []byte, p periodSet) []byte {
+	b = appendInt(b, len(p))
+	for _, s := range p {
+		b = appendInt(b, s)
+	}
+	return b
+}
+
+func (in snapshotReader) periods() (p periodSet) {
+	for range in.Count(2 * maxPeriods) {
+		s := series(in.int())
+		in.require(s.valid() && s.kind().IsQuota())
+		p = append(p, s)
+	}
+	return p
+}
+
 func readTable(in snapshotReader) *table {
 	t := newTable(in.String(MaxName))
 	t.cursor = in.Count(MaxKeys + MaxSettings)
 	t.evictions = in.Uvarint()
+	t.evictedIn = in.periods()
+	t.resetIn = in.periods()
 	t.lastFence = in.Uvarint()
 	for n := in.Count(maxHolders); n > 0 && in.Err() == nil; n-- {
 		h := holder{
@@ -197,9 +219,7 @@ func readTable(in snapshotReader) *table {
 		es = es[:0]
 		for k := in.int(); k > 0 && in.Err() == nil; k-- {
 			e := entry{series(in.int()), time.Duration(in.int()), in.int()}
-			isMarker := e.series.kind() == fenceKind || e.series == slotSeries || e.isTicket()
-			isCount := e.series.valid() && e.value <= MaxCount
-			in.require(isMarker || isCount)
+			in.require(e.valid())
 			es = append(es, e)
 		}
 		in.require(len(es) > 0)

@@ -42,7 +42,7 @@ func TestReplicasFromSnapshotsStayIdentical(t *testing.T) {
 			g.pass(time.Duration(rng.IntN(2000)) * time.Microsecond)
 			switch key := rng.IntN(1 + rng.IntN(3000)); rng.IntN(20) {
 			case 0:
-				g.Reset(t.Context(), "api", testKey(key))
+				g.Reset(t.Context(), "api", testKey(key), g.wall)
 			case 1:
 				g.override(key, definitions[rng.IntN(4)])
 			case 6:
@@ -95,7 +95,7 @@ func goldenGroup(t testing.TB) *testGroup {
 		g.override(key, rates[:2])
 	}
 	g.override(3, nil)
-	g.Reset(t.Context(), "api", testKey(4))
+	g.Reset(t.Context(), "api", testKey(4), g.wall)
 	g.assign(2, "small", "Alice")
 	g.assign(8, "pro", "")
 	for id := range byte(4) { // the last two are queued

@@ -24,6 +24,8 @@ const (
 	maxEvictions = 2
 	// blockedLoad is the load of a key that has used up one of its rates.
 	blockedLoad = 1 << 16
+	// protectedLoad is the load of a key that is never evicted.
+	protectedLoad = math.MaxInt64
 )
 
 // state is the replicated state. It depends only on the applied ops and their timestamps.
@@ -80,7 +82,8 @@ func (s *state) advance(at time.Duration) {
 		t.holders = slices.DeleteFunc(t.holders, func(h holder) bool { return h.expires <= s.at })
 	}
 	s.tables = slices.DeleteFunc(s.tables, func(t *table) bool {
-		return t.len == 0 && t.settings.len == 0 && t.evictions == 0 && len(t.holders) == 0
+		recordsLosses := t.evictions > 0 || len(t.resetIn) > 0
+		return t.len == 0 && t.settings.len == 0 && !recordsLosses && len(t.holders) == 0
 	})
 }
 
@@ -93,7 +96,7 @@ func (s *state) apply(o []byte) op.Result {
 	switch {
 	case version > opVersion:
 		return s.diverge()
-	case !d.OK() || version != opVersion || kind < kindInit || kind > kindReport:
+	case !d.OK() || version != opVersion || kind < kindInit || kind > kindBlock:
 		return op.Result{Code: op.Invalid}
 	case s.diverged:
 		return op.Result{Code: op.Refused}
@@ -115,7 +118,11 @@ func (s *state) apply(o []byte) op.Result {
 	case kindRenew:
 		r.Code = s.renew(&d)
 	case kindReset:
-		r.Code = s.reset(&d)
+		r.Code = s.reset(&d, serial)
+	case kindGrant:
+		r.Code = s.grant(&d, serial)
+	case kindBlock:
+		r.Code = s.block(&d, serial)
 	case kindChange:
 		r.Code = s.change(&d)
 	case kindSettle:
@@ -170,7 +177,7 @@ func (s *state) save(k *account, c *debitItem, serial, n uint64) {
 // key with the lowest load. The sample is a pseudo-random function of seed, so it is the same on every replica.
 func (s *state) evict(t *table, c *debitItem, seed uint64) {
 	victim := 0
-	lowest := int64(math.MaxInt64)
+	lowest := int64(protectedLoad)
 	for i := range min(t.evictable(), maxEvictionSample) {
 		pos := t.pinned + i // a small table is searched completely
 		if t.evictable() > maxEvictionSample {
@@ -191,14 +198,30 @@ func (s *state) evict(t *table, c *debitItem, seed uint64) {
 		}
 	}
 
+	if lowest == protectedLoad {
+		return // the table grows instead
+	}
+	s.scratch = t.load(s.scratch[:0], victim, s.at)
+	t.evictedIn = t.evictedIn.with(s.scratch)
 	t.remove(victim)
 	t.evictions++
 }
 
 // load returns the used share of a key's fullest rate, scaled to blockedLoad. counts is false if the key uses nothing
-// of any rate.
+// of any rate, and has no previous count. A key with a block has a higher load than any other.
 func (s *state) load(t *table, pos int, c *debitItem) (load int64, counts bool) {
 	s.scratch = t.load(s.scratch[:0], pos, s.at).inherit(c.rates, s.at)
+	switch {
+	case s.scratch.isProtected(c.cal):
+		return protectedLoad, true
+	case s.scratch.findKind(blockKind) >= 0:
+		return blockedLoad + 1, true
+	}
+
+	counts = slices.ContainsFunc(s.scratch, func(e entry) bool {
+		period, ok := e.countedPeriod()
+		return ok && e.value > 0 && c.cal.isRetained(period)
+	})
 	for _, r := range c.rates {
 		used, _ := s.scratch.usage(r, s.at, c.cal)
 		load = max(load, min(used, r.N)*blockedLoad/r.N)
@@ -283,9 +306,10 @@ func (s *state) renew(d *decoder) op.Code {
 	return op.OK
 }
 
-// reset forgets the counts of a key.
-func (s *state) reset(d *decoder) op.Code {
+// reset forgets the current counts and the automatic block of a key.
+func (s *state) reset(d *decoder, serial uint64) op.Code {
 	target := d.target()
+	cal := d.calendar()
 	if !d.done() {
 		return op.Invalid
 	}
@@ -294,6 +318,32 @@ func (s *state) reset(d *decoder) op.Code {
 	if pos < 0 || t.expired(pos, s.at) {
 		return op.NotFound
 	}
+
+	var kept, dropped entries
+	for _, e := range t.load(nil, pos, s.at) {
+		if e.survivesReset(s.at, cal) {
+			kept = append(kept, e)
+		} else {
+			dropped = append(dropped, e)
+		}
+	}
+	t.resetIn = t.resetIn.with(dropped)
+
+	// The new record has a new generation, so that the refund of a forgotten request cannot reach it.
 	t.remove(pos)
+	if len(kept) > 0 {
+		t.insert(target.key, serial, kept)
+	}
 	return op.OK
+}
+
+// survivesReset reports whether e is a previous count, a grant or a block that was set by hand.
+func (e entry) survivesReset(at time.Duration, cal calendar) bool {
+	switch e.series.kind() {
+	case Day, Month:
+		return e.quotaLeft(at, cal) <= 0
+	case previousDayKind, previousMonthKind, dayGrantKind, monthGrantKind, manualBlockKind:
+		return true
+	}
+	return false
 }

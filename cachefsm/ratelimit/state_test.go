@@ -161,7 +161,7 @@ func TestRefundDoesNothingOnceItsEntryIsGone(t *testing.T) {
 	g.want(g.check(1, 10, rate), false, 9)
 
 	sameBucket := g.debit(g.check(1, 1, rate))
-	if found, err := g.Reset(t.Context(), "api", testKey(1)); !found || err != nil {
+	if found, err := g.Reset(t.Context(), "api", testKey(1), g.wall); !found || err != nil {
 		t.Fatalf("Reset = %t, %v", found, err)
 	}
 	g.want(g.check(1, 1, rate), true, 9)

@@ -45,6 +45,8 @@ type table struct {
 	settings  settings
 	cursor    int // position at which the sweep continues
 	evictions uint64
+	evictedIn periodSet // the periods that have lost counts by an eviction
+	resetIn   periodSet // likewise, by a reset
 	holders   []holder
 	lastFence uint64 // serial number of the op that created the newest fence
 }
@@ -80,7 +82,12 @@ func (t *table) writablePage(pos int) *page {
 
 // home returns the index slot at which the search for a key starts.
 func (t *table) home(key Key) int {
-	return int(mix(binary.LittleEndian.Uint64(key[:])^mix(binary.LittleEndian.Uint64(key[8:]))) & uint64(len(t.index)-1))
+	return int(hash(key) & uint64(len(t.index)-1))
+}
+
+// hash determines the home slot of a key, and the order of Client.Usage.
+func hash(key Key) uint64 {
+	return mix(binary.LittleEndian.Uint64(key[:]) ^ mix(binary.LittleEndian.Uint64(key[8:])))
 }
 
 // mix is the output function of the SplitMix64 generator. Eviction depends on it, so it must never change.
@@ -303,6 +310,8 @@ func (t *table) freeze() *table {
 		settings:  t.settings.freeze(),
 		cursor:    t.cursor,
 		evictions: t.evictions,
+		evictedIn: t.evictedIn,
+		resetIn:   t.resetIn,
 		holders:   slices.Clone(t.holders),
 		lastFence: t.lastFence,
 	}

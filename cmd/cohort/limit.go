@@ -32,12 +32,13 @@ Exit codes: 0 success, 1 request refused or limit not found, 2 invalid argument,
 3 node unreachable, 4 no quorum.`,
 		Example: `  cohort limit top                       find the clients that are refused
   cohort limit show api 203.0.113.7      see what one client has left
-  cohort limit reset api 203.0.113.7     unblock it
+  cohort limit reset api 203.0.113.7     clear its counts
   cohort limit assign api KEY pro        move an API key to the plan pro`,
 	})
 	cmd.AddCommand(c.limitListCommand(), c.limitTopCommand(), c.limitShowCommand(), c.limitCheckCommand(),
 		c.limitResetCommand(), c.limitSetCommand(), c.limitUnsetCommand(),
-		c.limitAssignCommand(), c.limitUnassignCommand(), c.limitImportCommand(), c.limitKeysCommand())
+		c.limitAssignCommand(), c.limitUnassignCommand(), c.limitImportCommand(), c.limitKeysCommand(),
+		c.limitUsageCommand(), c.limitGrantCommand(), c.limitBlockCommand(), c.limitUnblockCommand())
 	return cmd
 }
 
@@ -192,7 +193,8 @@ KEY for all limits, or one for each.`,
 func (c *cli) limitResetCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "reset LIMIT KEY", Short: "Clear the counts of a key", Args: exactArgs(2),
-		Long: `Clears the counts of a key on all nodes, which unblocks it. An override stays.`,
+		Long: `Clears the current counts of a key on all nodes, and a block from block=. Its
+previous counts, plan, override, grants and a block set by hand stay.`,
 	}
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, _ []string) error {
 		err := node.ResetLimitKey(cmd.Context(), limit, key)
@@ -325,6 +327,14 @@ func printLimitKey(w io.Writer, s api.LimitKeyState) {
 	if s.Blocked {
 		state = "blocked, retry in " + formatWait(s.RetryAfter)
 	}
+	switch {
+	case s.Block == api.AutomaticBlock:
+		state += "; block= ends in " + formatWait(s.BlockLeft)
+	case s.Block == api.ManualBlock && s.BlockLeft > 0:
+		state = "blocked by hand for another " + formatWait(s.BlockLeft)
+	case s.Block == api.ManualBlock:
+		state = "blocked by hand until `cohort limit unblock`"
+	}
 	if s.Label != "" {
 		s.Key += " (" + escapeField(s.Label) + ")"
 	}
@@ -360,6 +370,13 @@ func printLimitKey(w io.Writer, s api.LimitKeyState) {
 	}
 
 	for _, r := range s.Rates {
+		_, period, _ := strings.Cut(r.Rate, "/")
+		if r.Granted > 0 {
+			fmt.Fprintf(w, "%d of %s is granted until the %s ends\n", r.Granted, r.Rate, period)
+		}
+		if r.Previous > 0 {
+			fmt.Fprintf(w, "%d used in the previous %s\n", r.Previous, period)
+		}
 		if r.HeldBack > 0 {
 			fmt.Fprintf(w, "%d of %s is held back for busy nodes that stopped reporting\n", r.HeldBack, r.Rate)
 		}

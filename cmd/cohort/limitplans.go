@@ -28,7 +28,14 @@ func (c *cli) limitAssignCommand() *cobra.Command {
 	label := cmd.Flags().String("label", "", labelHelp)
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, plan []string) error {
 		err := node.AssignLimitKey(cmd.Context(), limit, api.LimitAssignment{LimitKey: key, Plan: plan[0], Label: *label})
-		return c.showLimitChange(cmd, limit, err, "the key is now assigned to plan "+plan[0])
+		if err != nil {
+			return err
+		}
+		if state, _ := node.ShowLimitKey(cmd.Context(), limit, key); state.Override { // after an error, only the warning is missing
+			cmd.PrintErrf("cohort: warning: the key's override still replaces rates of the plan; remove it with `cohort limit unset %s --id %s`\n",
+				limit, state.ID)
+		}
+		return c.showLimitChange(cmd, limit, nil, "the key is now assigned to plan "+plan[0])
 	})
 }
 

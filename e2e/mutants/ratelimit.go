@@ -29,7 +29,7 @@ func rateLimitMutants() []mutant {
 		},
 		{
 			"limits: a calendar period moves backwards",
-			one(dir+"entries.go", "cal.left(es[i].series) > 0 {", "es[i].series.param() == cal.end(r.Kind) {"),
+			one(dir+"entries.go", "es[i].quotaLeft(at, cal) > 0 {", "es[i].series.param() == cal.end(r.Kind) {"),
 			unit("TestQuotaFollowsTheWallClockAndNeverMovesBackwards"),
 		},
 		{

@@ -50,7 +50,8 @@ func (p *apiParser) options() []option {
 		{
 			name: "api-token",
 			help: "SCOPE:TOKEN: a bearer token for the api address. The scope is read (status and metrics), " +
-				"use (also limit checks and cache arithmetic) or admin (everything except upgrades). `cohort secret` generates a token",
+				"use (also limit checks and cache arithmetic), limits (also the commands of `cohort limit`) " +
+				"or admin (everything except upgrades). `cohort secret` generates a token",
 			group: groupNode,
 			kind:  kindList,
 			slot:  "api-token",

@@ -7,19 +7,20 @@ import (
 )
 
 // Scope is a level of access to the API. Each scope includes the smaller ones, except that ScopeApp does not include
-// ScopeAdmin. The zero Scope permits nothing.
+// ScopeLimits or ScopeAdmin. The zero Scope permits nothing.
 type Scope int
 
 // The scopes, from smallest to largest.
 const (
-	ScopeRead  Scope = iota + 1 // status and metrics
-	ScopeUse                    // limit checks and cache arithmetic
-	ScopeAdmin                  // everything except locks and upgrades
-	ScopeApp                    // clients of the app socket: ScopeUse and locks; no token has this scope
-	ScopeLocal                  // clients of the unix socket; no token has this scope
+	ScopeRead   Scope = iota + 1 // status and metrics
+	ScopeUse                     // limit checks and cache arithmetic
+	ScopeLimits                  // the keys of limits: their state, plans, grants and blocks
+	ScopeAdmin                   // everything except locks and upgrades
+	ScopeApp                     // clients of the app socket: ScopeUse and locks; no token has this scope
+	ScopeLocal                   // clients of the unix socket; no token has this scope
 )
 
-var scopeNames = [...]string{"none", "read", "use", "admin", "app", "local"}
+var scopeNames = [...]string{"none", "read", "use", "limits", "admin", "app", "local"}
 
 // String returns the name of the scope, as written in the api-token option.
 func (s Scope) String() string {
@@ -32,7 +33,7 @@ func (s Scope) String() string {
 // Permits reports whether s includes required. Nothing includes the zero Scope, so a route that declares no scope is
 // denied to every client.
 func (s Scope) Permits(required Scope) bool {
-	return required > 0 && s >= required && (s != ScopeApp || required != ScopeAdmin)
+	return required > 0 && s >= required && (s != ScopeApp || required <= ScopeUse || required == ScopeApp)
 }
 
 // Authorize returns an error unless s includes required. what names the operation.

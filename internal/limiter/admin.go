@@ -106,9 +106,14 @@ func (l *Limiter) Show(ctx context.Context, name string, key api.LimitKey) (api.
 	if err != nil {
 		return api.LimitKeyState{}, err
 	}
+	return l.keyState(lim, l.settingOf(ctx, name, id), id.label(), time.Now()), nil
+}
+
+// settingOf returns the setting of a key, once the local replica has this node's changes.
+func (l *Limiter) settingOf(ctx context.Context, name string, id identity) ratelimit.Setting {
 	l.cluster.Counts.CatchUp(ctx)
 	salt, _ := l.cluster.Counts.KnownSalt() // without a salt, no key has been counted yet
-	return l.keyState(lim, l.cluster.Counts.Setting(name, id.hash(&salt)), id.label(), time.Now()), nil
+	return l.cluster.Counts.Setting(name, id.hash(&salt))
 }
 
 // keyState returns the state of a key. If each request selects the plan, it is blocked only if that holds under every plan.
@@ -137,6 +142,15 @@ func (l *Limiter) stateUnder(check ratelimit.Check, lim *limit, setting ratelimi
 		Plan: setting.Plan, UnknownPlan: setting.Plan != "" && lim.plan(setting.Plan) == nil, Override: setting.Override != nil,
 		Blocked: s.Over, RetryAfter: s.RetryAfter, Rates: []api.LimitRateState{},
 	}
+	switch {
+	case s.ManualBlock:
+		state.Block = api.ManualBlock
+	case s.BlockedFor > 0:
+		state.Block = api.AutomaticBlock
+	}
+	if s.BlockedFor != ratelimit.Indefinitely {
+		state.BlockLeft = s.BlockedFor
+	}
 
 	for _, r := range s.Rates {
 		if r.Kind == ratelimit.Concurrency {
@@ -145,6 +159,10 @@ func (l *Limiter) stateUnder(check ratelimit.Check, lim *limit, setting ratelimi
 			continue
 		}
 
+		var previous int64
+		if r.Kind.IsQuota() {
+			previous = l.cluster.Counts.Used(lim.Name, setting.Key, ratelimit.PeriodAt(r.Kind, check.Now).Previous())
+		}
 		state.Rates = append(state.Rates, api.LimitRateState{
 			Rate:      formatRate(r.Rate),
 			Limit:     r.N,
@@ -152,15 +170,17 @@ func (l *Limiter) stateUnder(check ratelimit.Check, lim *limit, setting ratelimi
 			Remaining: r.Remaining,
 			HeldBack:  r.HeldBack,
 			Reset:     r.Reset,
+			Granted:   r.Granted,
+			Previous:  previous,
 		})
 	}
 	return state
 }
 
-// Reset clears the counts of one key on all nodes. It keeps an assignment and an override.
+// Reset clears the current counts and an automatic block of one key on all nodes. It keeps everything else.
 func (l *Limiter) Reset(ctx context.Context, name string, key api.LimitKey) error {
-	return l.updateKey(ctx, "reset", name, key, func(ctx context.Context, s ratelimit.Setting) error {
-		_, err := l.cluster.Counts.Reset(ctx, name, s.Key)
+	return l.updateKey(ctx, "reset", name, key, func(ctx context.Context, c ratelimit.Check) error {
+		_, err := l.cluster.Counts.Reset(ctx, name, c.Key, c.Now)
 		return err
 	})
 }
@@ -180,6 +200,9 @@ func (l *Limiter) Set(ctx context.Context, name string, req api.LimitSetRequest)
 	var override []ratelimit.Rate
 	for _, text := range req.Rates {
 		r, err := parseRate(text)
+		if errors.Is(err, errSignedRate) {
+			return fmt.Errorf("%w: %w; to add to a quota for this period, use `cohort limit grant`", ErrInvalid, err)
+		}
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrInvalid, err)
 		}
@@ -195,18 +218,31 @@ func (l *Limiter) Set(ctx context.Context, name string, req api.LimitSetRequest)
 		return err
 	}
 
-	return l.updateKey(ctx, "set", name, req.LimitKey, func(ctx context.Context, s ratelimit.Setting) error {
-		s.Override = override
-		s.Label = req.Label
-		return l.cluster.Counts.Set(ctx, name, s)
+	return l.updateKey(ctx, "set", name, req.LimitKey, func(ctx context.Context, c ratelimit.Check) error {
+		return l.cluster.Counts.Set(ctx, name, ratelimit.Setting{Key: c.Key, Override: override, Label: req.Label})
 	})
 }
 
 // Unset removes the override of one key, if it has one.
 func (l *Limiter) Unset(ctx context.Context, name string, key api.LimitKey) error {
-	return l.updateKey(ctx, "unset", name, key, func(ctx context.Context, s ratelimit.Setting) error {
-		return l.cluster.Counts.Set(ctx, name, s)
+	return l.updateKey(ctx, "unset", name, key, func(ctx context.Context, c ratelimit.Check) error {
+		return l.cluster.Counts.Set(ctx, name, ratelimit.Setting{Key: c.Key})
 	})
+}
+
+// Block makes a limit refuse every request of one key, on all nodes.
+func (l *Limiter) Block(ctx context.Context, name string, req api.LimitBlockRequest) error {
+	if req.For < 0 || req.For > ratelimit.MaxPeriod {
+		return fmt.Errorf("%w: the duration of a block must be positive and at most %dh", ErrInvalid, ratelimit.MaxPeriod/time.Hour)
+	}
+	return l.updateKey(ctx, "block", name, req.LimitKey, func(ctx context.Context, c ratelimit.Check) error {
+		return l.cluster.Counts.Block(ctx, c, cmp.Or(req.For, ratelimit.Indefinitely))
+	})
+}
+
+// Unblock ends the automatic block of one key and the one that was set by hand.
+func (l *Limiter) Unblock(ctx context.Context, name string, key api.LimitKey) error {
+	return l.updateKey(ctx, "unblock", name, key, l.cluster.Counts.Unblock)
 }
 
 func (l *Limiter) findKey(name string, key api.LimitKey) (*limit, identity, error) {
@@ -220,13 +256,15 @@ func (l *Limiter) findKey(name string, key api.LimitKey) (*limit, identity, erro
 
 // updateKey is update for one key.
 func (l *Limiter) updateKey(
-	ctx context.Context, command, name string, key api.LimitKey, op func(context.Context, ratelimit.Setting) error,
+	ctx context.Context, command, name string, key api.LimitKey, op func(context.Context, ratelimit.Check) error,
 ) error {
-	_, id, err := l.findKey(name, key)
+	lim, id, err := l.findKey(name, key)
 	if err != nil {
 		return err
 	}
-	return l.update(ctx, command, name, []identity{id}, func(ctx context.Context, s []ratelimit.Setting) error { return op(ctx, s[0]) })
+	return l.update(ctx, command, name, []identity{id}, func(ctx context.Context, s []ratelimit.Setting) error {
+		return op(ctx, lim.check(s[0].Key, time.Now()))
+	})
 }
 
 // update runs an operator's change and logs it. op receives an empty setting for each of the keys ids.

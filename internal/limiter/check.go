@@ -155,6 +155,7 @@ func (l *Limiter) decideRequest(ctx context.Context, limits []*limit, req api.Li
 		}
 
 		c := charge{limit: lim, id: id, cost: *cmp.Or(req.Cost, &lim.Cost), wait: *cmp.Or(req.Wait, &lim.Wait)}
+		c.startsNoBlock = c.wait > 0
 		if cost, ok := req.Costs[lim.Name]; ok {
 			c.cost = cost
 		}

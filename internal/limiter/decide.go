@@ -16,11 +16,12 @@ import (
 
 // charge is what one request costs under one limit.
 type charge struct {
-	limit *limit
-	id    identity
-	cost  int64            // below 1 if the request has no valid cost
-	plan  []ratelimit.Rate // selected by plan=, or nil
-	wait  time.Duration
+	limit         *limit
+	id            identity
+	cost          int64            // below 1 if the request has no valid cost
+	plan          []ratelimit.Rate // selected by plan=, or nil
+	wait          time.Duration
+	startsNoBlock bool // the request asked to wait, even if wait has since become 0
 
 	ambiguity error // set if the request has several values for the key, the cost or the plan
 }
@@ -166,6 +167,12 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 	}
 
 	if result, ok := l.refuseFromMemory(ctx, charges, checks, &terms.Confirmation); ok {
+		// Only the state machine starts a block. If it cannot, the refusal stands without one.
+		if err == nil && counts.StartsBlock(checks, result) {
+			if debited, err := l.debitCluster(ctx, checks, terms, start); err == nil {
+				return l.conclude(charges, checks, debited, counts)
+			}
+		}
 		return l.conclude(charges, checks, result, nil)
 	}
 
@@ -260,6 +267,9 @@ func (c *charge) check(salt *ratelimit.Salt, now time.Time) ratelimit.Check {
 	check := c.limit.check(c.id.hash(salt), now)
 	check.Cost = c.cost
 	check.Wait = c.wait
+	if !c.startsNoBlock {
+		check.Block = c.limit.Block
+	}
 	if c.plan != nil {
 		check.Rates = c.plan
 	}
@@ -369,6 +379,7 @@ func (l *Limiter) fallBack(
 		check := checks[i]
 		check.Rates = nil
 		check.Plans = nil
+		check.Block = 0 // the key may be within its real limit
 		check.Wait = c.wait
 		for _, r := range seen.Limits[i].Rates {
 			r.N = share(r.N, voters)
@@ -437,6 +448,9 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 	for i, s := range result.Limits {
 		c := &charges[i]
 		lim := c.limit
+		if s.Over && s.BlockedFor > 0 {
+			exhaust(s.Rates)
+		}
 		switch {
 		case s.Over && lim.Shadow:
 			lim.shadowRefused.Add(1)
@@ -470,6 +484,15 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 		d.Remaining = r.Remaining
 	}
 	return d, nil
+}
+
+// exhaust sets the remainders that the headers show to 0, because a blocked key can use nothing.
+func exhaust(rates []ratelimit.RateStatus) {
+	for i := range rates {
+		if rates[i].Kind != ratelimit.Concurrency || len(rates) == 1 {
+			rates[i].Remaining = 0
+		}
+	}
 }
 
 // needsFinish reports whether finish may have something to do.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -44,6 +45,7 @@ type Definition struct {
 	PlanFrom    string           // template that selects a plan; see AddPlan
 	Plans       []Plan
 	Wait        time.Duration // how long a request may be delayed until it fits
+	Block       time.Duration // how long a key is blocked after a rate has refused it
 	Settle      string        // canonical name of the response header or trailer that has the real cost
 	RefundOn    []string      // status codes ("404") and classes ("2xx")
 	Exempt      []netip.Prefix
@@ -59,7 +61,7 @@ type Definition struct {
 
 var definitionKeys = []string{
 	"name", "rate", "concurrency", "key", "cost", "refund-on", "exempt", "ipv6-prefix", "max-keys", "tz", "unavailable", "headers", "mode",
-	"allowance", "plan", "wait", "settle",
+	"allowance", "plan", "wait", "settle", "block",
 }
 
 // ParseDefinition parses the value of a limit option, such as "name=api,rate=10/30s".
@@ -137,6 +139,11 @@ func (d *Definition) set(key, value string) (err error) {
 		if err != nil || d.Wait < 0 || d.Wait > ratelimit.MaxWait {
 			return fmt.Errorf("%q is not a duration such as 500ms or 5s, of at most %v", value, ratelimit.MaxWait)
 		}
+	case "block":
+		d.Block, err = time.ParseDuration(value)
+		if err != nil || d.Block <= 0 || d.Block > ratelimit.MaxPeriod {
+			return fmt.Errorf("%q is not a duration such as 10m, of at most %dh", value, ratelimit.MaxPeriod/time.Hour)
+		}
 	case "settle":
 		d.Settle = http.CanonicalHeaderKey(value)
 		if !httpguts.ValidHeaderFieldName(value) || strings.Contains(value, "$") {
@@ -184,11 +191,14 @@ func (d *Definition) set(key, value string) (err error) {
 	return err
 }
 
+var captureGroup = regexp.MustCompile(`\$[0-9]`)
+
 func (d *Definition) validate() error {
 	invalid := func(c rune) bool {
 		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'
 	}
 
+	hasRate := slices.ContainsFunc(d.Rates, func(r ratelimit.Rate) bool { return r.Kind != ratelimit.Concurrency })
 	switch {
 	case d.Name == "":
 		return errors.New("name= is required: use name=NAME,rate=N/PERIOD")
@@ -196,8 +206,16 @@ func (d *Definition) validate() error {
 		return fmt.Errorf("name: use at most %d letters, digits, '.', '-' and '_'", ratelimit.MaxName)
 	case len(d.Rates) == 0:
 		return errors.New("rate= or concurrency= is required: use name=NAME,rate=N/PERIOD")
-	case d.Settle != "" && !slices.ContainsFunc(d.Rates, func(r ratelimit.Rate) bool { return r.Kind != ratelimit.Concurrency }):
+	case d.Settle != "" && !hasRate:
 		return errors.New("settle= needs a rate=, because concurrency= counts requests, not costs")
+	case d.Block > 0 && !hasRate:
+		return errors.New("block= needs a rate=, because concurrency= starts no block")
+	case d.Block > 0 && d.Wait > 0:
+		return errors.New("block= cannot be combined with wait=: a request over the rate is either delayed or blocked")
+	case d.Block > 0 && d.Settle != "":
+		return errors.New("block= cannot be combined with settle=, because a mere estimate could then block a key")
+	case d.Block > 0 && d.Key != "" && literalText(d.Key) == d.Key && !captureGroup.MatchString(d.Key):
+		return errors.New("block= cannot be combined with a constant key=, because one client could then block all others")
 	}
 
 	for _, r := range d.Rates {
@@ -223,8 +241,14 @@ func parseNumber(text string, limit int64) (int64, error) {
 	return n, nil
 }
 
+var errSignedRate = errors.New("a rate has no sign")
+
 // parseRate parses N/PERIOD.
 func parseRate(text string) (ratelimit.Rate, error) {
+	if strings.HasPrefix(text, "+") || strings.HasPrefix(text, "-") {
+		return ratelimit.Rate{}, fmt.Errorf("%q: %w", text, errSignedRate)
+	}
+
 	count, period, found := strings.Cut(text, "/")
 	if !found {
 		return ratelimit.Rate{}, fmt.Errorf("%q is not N/PERIOD, such as 10/s, 100/5m or 5000/day", text)
@@ -372,6 +396,7 @@ func (d Definition) String() string {
 	add("cost", d.CostFrom, "")
 	add("plan", d.PlanFrom, "")
 	add("wait", d.Wait, time.Duration(0))
+	add("block", d.Block, time.Duration(0))
 	add("settle", d.Settle, "")
 	add("refund-on", strings.Join(slices.Sorted(slices.Values(d.RefundOn)), ";"), "")
 	add("exempt", strings.Join(slices.Sorted(slices.Values(exempt)), ";"), "")

@@ -122,3 +122,11 @@ func FuzzParseDefinition(f *testing.F) {
 		}
 	})
 }
+
+func TestBlockIsRejectedWhereItWouldBlockClientsWithinTheirLimit(t *testing.T) {
+	for _, other := range []string{"rate=1/s,wait=1s", "rate=1/s,settle=X-Cost", "rate=1/s,key=all", "concurrency=1"} {
+		if _, err := ParseDefinition("name=api,block=10m," + other); err == nil || !strings.Contains(err.Error(), "block=") {
+			t.Errorf("block= with %s: %v", other, err)
+		}
+	}
+}

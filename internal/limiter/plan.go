@@ -135,8 +135,8 @@ func checkLabel(label string) error {
 
 // Unassign removes the assignment of one key, if it has one.
 func (l *Limiter) Unassign(ctx context.Context, name string, key api.LimitKey) error {
-	return l.updateKey(ctx, "unassign", name, key, func(ctx context.Context, s ratelimit.Setting) error {
-		return l.cluster.Counts.Assign(ctx, name, []ratelimit.Setting{s})
+	return l.updateKey(ctx, "unassign", name, key, func(ctx context.Context, c ratelimit.Check) error {
+		return l.cluster.Counts.Assign(ctx, name, []ratelimit.Setting{{Key: c.Key}})
 	})
 }
 

@@ -17,7 +17,7 @@ func (l *Limiter) routes() []host.Route {
 	const (
 		read    = host.ScopeRead
 		use     = host.ScopeUse
-		admin   = host.ScopeAdmin
+		limits  = host.ScopeLimits
 		timeout = api.LimitTimeout
 	)
 	const waitTimeout = api.MaxLimitWait + 2*timeout
@@ -47,18 +47,27 @@ func (l *Limiter) routes() []host.Route {
 			}),
 		},
 		{Pattern: "/v1/forward-auth/{name}", Scope: use, Timeout: waitTimeout, ForProxies: true, Handle: l.handleForwardAuth},
-		{Pattern: "GET /v1/limits/top", Scope: admin, Timeout: timeout, Handle: l.handleTop},
+		{Pattern: "GET /v1/limits/top", Scope: limits, Timeout: timeout, Handle: l.handleTop},
 		{
 			Pattern: "GET /v1/limits/{name}/keys",
-			Scope:   admin,
+			Scope:   limits,
 			Handle:  func(r *host.Request) (any, error) { return l.Keys(r.Context(), r.Name(), r.Query("after")) },
 		},
 		{
-			Pattern: "POST /v1/limits/{name}/show", Scope: admin, Timeout: timeout, MaxBody: host.TextBody,
+			Pattern: "POST /v1/limits/{name}/show", Scope: limits, Timeout: timeout, MaxBody: host.TextBody,
 			Handle: host.WithBody(func(r *host.Request, key api.LimitKey) (any, error) {
 				return l.Show(r.Context(), r.Name(), key)
 			}),
 		},
+		{
+			Pattern: "POST /v1/limits/{name}/usage", Scope: limits, Timeout: timeout, MaxBody: host.BulkBody,
+			Handle: host.WithBody(func(r *host.Request, req api.LimitUsageRequest) (any, error) {
+				return l.Usage(r.Context(), r.Name(), req)
+			}),
+		},
+		changeRoute("grant", l.Grant),
+		changeRoute("block", l.Block),
+		changeRoute("unblock", l.Unblock),
 		changeRoute("reset", l.Reset),
 		changeRoute("set", l.Set),
 		changeRoute("unset", l.Unset),
@@ -83,7 +92,7 @@ func changeRoute[T any](verb string, change func(ctx context.Context, name strin
 	}
 
 	return host.Route{
-		Pattern: "POST /v1/limits/{name}/" + verb, Scope: host.ScopeAdmin, Timeout: api.LimitTimeout, MaxBody: maxBody,
+		Pattern: "POST /v1/limits/{name}/" + verb, Scope: host.ScopeLimits, Timeout: api.LimitTimeout, MaxBody: maxBody,
 		Handle: host.WithBody(handle),
 	}
 }

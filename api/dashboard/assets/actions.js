@@ -14,9 +14,10 @@ let toastTimer;
 //   title, text, done      the question, the consequences, and the message after a success
 //   warning                a consequence that needs attention, if there is one
 //   url, body              the request
+//   permitted              whether the token suffices, if the action needs less than admin
 //   unavailable            why it cannot be used now, if so
 export function actionButton(cluster, action) {
-  if (!cluster.admin) return null;
+  if (!(action.permitted ?? cluster.admin)) return null;
   const unavailable = cluster.lost ? "The connection is lost." : action.unavailable;
   return h("button", {
     "data-action": action.name,

@@ -28,6 +28,10 @@ export class Cluster {
     this.scope = scope;
   }
 
+  get managesLimits() {
+    return this.admin || this.scope === "limits";
+  }
+
   get admin() {
     return this.scope === "admin";
   }
@@ -79,6 +83,8 @@ export class Cluster {
     source("daemons", 1000, () => this.#loadDaemons());
     if (this.admin) {
       source("output", 1500, () => this.#loadEach(this.daemons?.keys() ?? [], (name) => this.#loadOutput(name)));
+    }
+    if (this.managesLimits) {
       source("top", 1500, () => this.#loadEach(this.status?.limits ?? [], ({ name }) => this.#loadTop(name)));
       source("search", 1500, () => this.#loadEach([...this.searches].filter(([, s]) => !s.invalid), ([name, s]) => this.#loadKey(name, s)));
     }

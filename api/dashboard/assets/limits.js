@@ -25,7 +25,7 @@ export function renderLimits(element, cluster) {
       missing("requests", rates.unreachable),
       missing("earlier requests", rates.incomplete.filter((node) => !rates.unreachable.includes(node))),
       limits.map((limit) => card(cluster, limit)),
-      !cluster.admin && hint("Keys identify clients, so the top keys and the search need an admin token."),
+      !cluster.managesLimits && hint("Keys identify clients, so the top keys and the search need a limits or admin token."),
     ]
     : empty("No limits", "To allow each client 100 requests per minute across the cluster, define a limit:", "limit = name=api,rate=100/m"));
 }
@@ -46,7 +46,7 @@ function card(cluster, limit) {
         limit.fallback && notice(`${node} cannot reach a quorum, so it ${fallbacks[limit.unavailable] ?? "applies the fallback policy"}.`),
         limit.differs?.length > 0 && notice(`This limit is defined differently on ${list(limit.differs)}.`),
         Boolean(limit.error) && notice(limit.error)),
-      cluster.admin && h("div.pane", null,
+      cluster.managesLimits && h("div.pane", null,
         h("h4", null, "Top keys"), topKeys(cluster, limit),
         Boolean(limit.definition) && keySearch(cluster, limit, (key) => resetButton(cluster, key)))));
 }
@@ -129,6 +129,7 @@ function keyRow(cluster, key) {
 function resetButton(cluster, key) {
   return actionButton(cluster, {
     name: "reset",
+    permitted: cluster.managesLimits,
     label: "Reset",
     subject: key.key,
     title: `Reset ${key.key}?`,

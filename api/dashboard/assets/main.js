@@ -48,7 +48,7 @@ async function logIn(token, ifRejected) {
 
 // withScopeHint adds advice to the message for a rejected token that was copied from the configuration with its scope.
 function withScopeHint(message, token) {
-  const prefix = token.match(/^(admin|use|read):/)?.[0];
+  const prefix = token.match(/^(admin|limits|use|read):/)?.[0];
   return prefix ? `${message} Leave out the prefix “${prefix}”: the token is only the part after the colon.` : message;
 }
 
@@ -74,7 +74,7 @@ function render(cluster) {
   if (document.title !== title) document.title = title;
   document.body.dataset.connection = lost ? "lost" : "live";
   $("#scope").dataset.scope = cluster.scope;
-  patch($("#scope"), cluster.admin ? "admin" : "read-only");
+  patch($("#scope"), cluster.managesLimits ? cluster.scope : "read-only");
   patch($("#source"), status && [h("span", null, lost ? "Last data from " : "Live from "), h("strong", null, status.node)]);
 
   $("#connection").hidden = !lost;

@@ -26,7 +26,7 @@ func ParseToken(text string) (Token, error) {
 	}
 	switch {
 	case scope == 0:
-		return Token{}, errors.New("expected SCOPE:TOKEN, where SCOPE is read, use or admin")
+		return Token{}, errors.New("expected SCOPE:TOKEN, where SCOPE is read, use, limits or admin")
 	case secret == "":
 		return Token{}, errors.New("the token is empty; generate one with `cohort secret`")
 	case strings.ContainsFunc(secret, func(c rune) bool { return c <= ' ' || c > '~' }):

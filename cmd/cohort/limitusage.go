@@ -1,0 +1,194 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/csv"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cohortd/cohort/api"
+)
+
+const periodHelp = "`day` or month (default: the longest quota)"
+
+func (c *cli) limitUsageCommand() *cobra.Command {
+	var req api.LimitUsageRequest
+	cmd := &cobra.Command{
+		Use: "usage LIMIT", Short: "List what each key has used of a daily or monthly quota", Args: exactArgs(1),
+		Long: `Lists every key that has used a calendar quota, sorted by label. PLAN and QUOTA
+are those at the time of the export. If the counts can be too low, standard
+error says why.
+
+Keys are stored as hashes. To see the keys themselves, give them with --keys.`,
+		Example:           `  cohort limit usage api --previous --csv > last-month.csv`,
+		ValidArgsFunction: c.completeFromStatus(limitNames),
+	}
+	cmd.Flags().BoolVar(&req.Previous, "previous", false, "list the period that ended last")
+	cmd.Flags().StringVar(&req.Period, "period", "", periodHelp)
+	file := cmd.Flags().String("keys", "", "list only the keys in this `file`, one per line; - for standard input")
+	asCSV := cmd.Flags().Bool("csv", false, "print the table as CSV")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if *asCSV && c.json {
+			return usageError{errors.New("give either --csv or --json, not both")}
+		}
+		keys, err := readKeyList(cmd, *file)
+		if err != nil {
+			return usageError{err}
+		}
+		node, err := c.dial()
+		if err != nil {
+			return err
+		}
+
+		usage, warnings, err := exportUsage(cmd.Context(), node, args[0], req, keys)
+		if err != nil {
+			return err
+		}
+		for _, warning := range warnings {
+			cmd.PrintErrln("cohort: warning: the counts can be too low:", warning)
+		}
+
+		if *asCSV { // the writes of a csv.Writer do not end at character boundaries
+			return csv.NewWriter(unescaped(cmd.OutOrStdout())).WriteAll(usageRows(usage, keys != nil))
+		}
+		return c.show(cmd, usage, func(w io.Writer) {
+			rows := usageRows(usage, keys != nil)
+			fmt.Fprintln(w, strings.ToUpper(strings.Join(rows[0], "\t")))
+			for _, row := range rows[1:] {
+				fmt.Fprintln(w, strings.Join(row, "\t"))
+			}
+		})
+	}
+	return cmd
+}
+
+// readKeyList returns the non-empty lines of a file, or nil if its name is empty.
+func readKeyList(cmd *cobra.Command, file string) (keys []string, err error) {
+	var data []byte
+	switch file {
+	case "":
+		return nil, nil
+	case "-":
+		data, err = io.ReadAll(cmd.InOrStdin())
+	default:
+		data, err = os.ReadFile(file)
+	}
+
+	for line := range strings.Lines(strings.TrimPrefix(string(data), "\ufeff")) { // spreadsheets write a byte order mark
+		if key := strings.TrimSpace(line); key != "" {
+			keys = append(keys, key)
+		}
+	}
+	if err == nil && keys == nil {
+		err = fmt.Errorf("--keys %s: the file has no keys", file)
+	}
+	return keys, err
+}
+
+// exportUsage fetches all pages of one period, so that a failure prints no partial export. If keys is nil, it lists all keys.
+func exportUsage(
+	ctx context.Context, node *api.Client, limit string, req api.LimitUsageRequest, keys []string,
+) (usage []api.LimitUsage, warnings []string, err error) {
+	usage = []api.LimitUsage{}
+	for more := true; more; more = req.After != "" || len(keys) > 0 {
+		req.Keys = keys[:min(len(keys), api.MaxUsageKeys)]
+		keys = keys[len(req.Keys):]
+		page, err := node.LimitUsage(ctx, limit, req)
+		if err != nil {
+			return nil, nil, err
+		}
+
+		usage = append(usage, page.Keys...)
+		warnings = page.Warnings // the last page also covers what was lost during the export
+		req.PeriodStart = page.PeriodStart
+		req.After = page.Next
+	}
+
+	slices.SortFunc(usage, func(a, b api.LimitUsage) int { return cmp.Or(cmp.Compare(a.Label, b.Label), cmp.Compare(a.ID, b.ID)) })
+	// A key that the file repeats, in any spelling, must not be billed twice.
+	return slices.CompactFunc(usage, func(a, b api.LimitUsage) bool { return a.ID == b.ID }), warnings, nil
+}
+
+// usageRows returns a header, and a row for each key. Control characters are escaped.
+func usageRows(usage []api.LimitUsage, withKeys bool) [][]string {
+	rows := [][]string{{"id", "label", "plan", "period_start", "used", "quota"}}
+	if withKeys {
+		rows[0] = append(rows[0], "key")
+	}
+
+	escape := func(text string) string { return escapeControls(escapeField(text)) }
+	for _, u := range usage {
+		quota := ""
+		if u.Quota > 0 {
+			quota = fmt.Sprint(u.Quota)
+		}
+		row := []string{u.ID, escape(u.Label), escape(u.Plan), u.PeriodStart.Format(time.RFC3339), fmt.Sprint(u.Used), quota}
+		if withKeys {
+			row = append(row, escape(u.Key))
+		}
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+func (c *cli) limitGrantCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "grant LIMIT KEY N", Short: "Give a key extra quota until the period ends", Args: exactArgs(3),
+		Long: `Raises a key's daily or monthly quota by N until the period ends. It adds to the
+key's plan, its override and earlier grants.`,
+	}
+	period := cmd.Flags().String("period", "", periodHelp)
+	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, rest []string) error {
+		amount, err := strconv.ParseInt(rest[0], 10, 64)
+		if err != nil {
+			return usageError{errors.New("the amount N must be a whole number; select the quota with --period")}
+		}
+		err = node.GrantLimitKey(cmd.Context(), limit, api.LimitGrantRequest{LimitKey: key, Amount: amount, Period: *period})
+		return c.showLimitChange(cmd, limit, err, fmt.Sprintf("the key has %d more until the %s ends", amount, cmp.Or(*period, "period")))
+	})
+}
+
+func (c *cli) limitBlockCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "block LIMIT KEY", Short: "Refuse every request of a key", Args: exactArgs(2),
+		Long: `Suspends a key on all nodes, by default until "cohort limit unblock".`,
+	}
+	duration := cmd.Flags().Duration("for", 0, "end the block after this `time`")
+	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, _ []string) error {
+		text := "the key is blocked until `cohort limit unblock`"
+		if cmd.Flags().Changed("for") {
+			if *duration <= 0 {
+				return usageError{errors.New("--for must be positive")}
+			}
+			text = "the key is blocked for " + duration.String()
+		}
+
+		err := node.BlockLimitKey(cmd.Context(), limit, api.LimitBlockRequest{LimitKey: key, For: *duration})
+		limits, _ := node.Limits(cmd.Context()) // only for the warning
+		if err == nil && slices.ContainsFunc(limits, func(l api.Limit) bool { return l.Name == limit && l.Mode == "shadow" }) {
+			cmd.PrintErrln("cohort: warning: the limit is in shadow mode, so the block is only reported")
+		}
+		return c.showLimitChange(cmd, limit, err, text)
+	})
+}
+
+func (c *cli) limitUnblockCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "unblock LIMIT KEY", Short: "End the block of a key", Args: exactArgs(2),
+		Long: `Ends a block from "cohort limit block" or from block=. The key keeps its counts,
+so block= blocks it again if it is still over a rate; "reset" clears them.`,
+	}
+	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, _ []string) error {
+		err := node.UnblockLimitKey(cmd.Context(), limit, key)
+		return c.showLimitChange(cmd, limit, err, "the key has no block now, and keeps its counts")
+	})
+}

@@ -1,0 +1,117 @@
+//go:build integration
+
+package e2e
+
+import (
+	"encoding/csv"
+	"fmt"
+	"net/http"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+)
+
+func TestRecipeBillingThroughAMonthEnd(t *testing.T) {
+	january := time.Date(time.Now().Year()+1, 1, 1, 0, 0, 0, 0, time.UTC)
+	february := january.AddDate(0, 1, 0)
+	setClocks := func(c *testCluster, to time.Time) {
+		for _, p := range c.nodes {
+			p.setClockOffset(time.Until(to))
+		}
+	}
+	c := startRecipe(t, "Billing", func(c *testCluster) {
+		const password = ":{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n" // "secret"
+		writeFile(t, filepath.Join(c.dir, "accounts"), "acme"+password+"globex"+password)
+		c.separateWallClocks()
+		setClocks(c, february.Add(-time.Hour))
+	})
+	nodes := c.nodes
+	as := func(account string) func(int) *http.Response {
+		return func(i int) *http.Response {
+			return postFrom(t, "127.0.0.1", fmt.Sprintf("http://%s:secret@%s/", account, nodes[i%len(nodes)].http))
+		}
+	}
+	limit := func(wantOutput string, args ...string) {
+		t.Helper()
+		c.expectCommand(0, wantOutput, append([]string{"limit", "--data", nodes[0].data}, args...)...)
+	}
+	awaitQuota := func(quota int64) { // a node refuses from its replica
+		for _, p := range nodes {
+			waitUntil(t, p.name+" has the new quota", func() bool {
+				s, err := api.NewClient(p.data).ShowLimitKey(t.Context(), "api", api.LimitKey{Key: "acme"})
+				return err == nil && s.Rates[0].Limit == quota
+			})
+		}
+	}
+
+	limit("plan pro", "assign", "api", "globex", "pro", "--label", "Globex")
+	expectStatuses(t, "a paid plan", statusCounts{200: 120}, as("globex"))
+	expectStatuses(t, "the free plan", statusCounts{200: 100, 429: 10}, as("acme"))
+	expectStatuses(t, "an invented account", statusCounts{401: 1}, as("invented"))
+	c.shell("Customer support")
+	awaitQuota(105)
+	expectStatuses(t, "the grant", statusCounts{200: 5, 429: 10}, as("acme"))
+
+	limit("", "set", "api", "acme", "101/month")
+	limit("cohort limit unset", "assign", "api", "acme", "pro", "--label", "Acme")
+	limit("", "unset", "api", "acme")
+	awaitQuota(100_005)
+	expectStatuses(t, "the upgrade", statusCounts{200: 20}, as("acme"))
+	inJanuary := c.served.Swap(0)
+
+	leader := c.leader("cache")
+	leader.kill()
+	nodes = c.except(leader)
+	setClocks(c.testCluster, february.Add(time.Minute))
+	waitUntil(t, "the cluster has a new leader", func() bool {
+		_, err := api.NewClient(nodes[0].data).LimitUsage(t.Context(), "api", api.LimitUsageRequest{})
+		return err == nil
+	})
+	expectStatuses(t, "the new month", statusCounts{200: 30}, as("acme"))
+	leader.start()
+	c.awaitReady()
+
+	if warnings := c.shell("Billing", "COHORT_DATA="+leader.data); warnings != "" {
+		t.Errorf("the export printed %s", warnings)
+	}
+	wantExport(t, c.fileText("last-month.csv"), january, 2, inJanuary)
+	wantExport(t, c.fileText("this-month.csv"), february, 1, c.served.Load())
+
+	writeFile(t, filepath.Join(c.dir, "keys"), "acme\n")
+	limit(",Acme,pro,"+january.Format(time.RFC3339)+",125,100000,acme\n", "usage", "api", "--previous", "--csv", "--keys", "keys")
+	limit("125 used in the previous month", "show", "api", "acme")
+	limit("", "reset", "api", "acme")
+	limit("keys were reset", "usage", "api")
+}
+
+// wantExport checks the output of "cohort limit usage --csv".
+func wantExport(t *testing.T, text string, start time.Time, keys int, served int64) {
+	t.Helper()
+	rows, err := csv.NewReader(strings.NewReader(text)).ReadAll()
+	if err != nil || len(rows) != 1+keys || !strings.HasPrefix(text, "id,label,plan,period_start,used,quota\n") {
+		t.Fatalf("want %d keys, got %v:\n%s", keys, err, text)
+	}
+
+	var total int64
+	for _, row := range rows[1:] {
+		used, err := strconv.ParseInt(row[4], 10, 64)
+		if err != nil || row[3] != start.Format(time.RFC3339) {
+			t.Errorf("row %q in the period from %v", row, start)
+		}
+		total += used
+	}
+	if total != served {
+		t.Errorf("the upstream served %d requests, but the export has %d:\n%s", served, total, text)
+	}
+}
+
+func TestRecipeLockouts(t *testing.T) {
+	c := startRecipe(t, "Lockouts")
+	send := func(i int) *http.Response { return postFrom(t, "127.0.0.2", c.nodeURL(i, "/")) }
+	expectStatuses(t, "a flood", statusCounts{200: 100, 429: 40}, send)
+	c.expectCommand(0, "block= ends in", "limit", "show", "api", "127.0.0.2", "--data", c.leader("cache").data)
+}
