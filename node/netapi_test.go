@@ -301,7 +301,9 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		if err := json.Unmarshal(expect(200, "POST /v1/limits/api,uploads/reserve", `{"key":"192.0.2.2","cost":50,"wait_ns":1000}`), &reserved); err != nil {
 			t.Fatal(err)
 		}
+		expect(400, "POST /v1/reservations/"+reserved.ID+"/settle", `{"costs":{"api":null}}`)
 		expect(200, "POST /v1/reservations/"+reserved.ID+"/settle", `{"cost":20}`)
+		expect(200, "POST /v1/reservations/"+reserved.ID+"/settle", `{"costs":{}}`)
 		expect(404, "POST /v1/reservations/nothing/settle", `{"cost":20}`)
 		expect(200, "POST /v1/limits/strict/grant", `{"key":"192.0.2.1","amount":5,"period":"month"}`)
 		expect(200, "POST /v1/limits/strict/block", `{"key":"192.0.2.1","for_ns":60000000000}`)

@@ -395,3 +395,24 @@ func runObedientClients(w *simCluster, seed uint64) {
 		w.t.Errorf("%d requests used an allowance and %d waited; want some of each", fromMemory, waited)
 	}
 }
+
+// The first bookings of the burst are too short. If each request booked again at once, it would queue behind the bookings that
+// the others have yet to return.
+func TestBurstOfWaitersIsServedIfCommitsBecomeSlow(t *testing.T) {
+	for _, limits := range []string{"user,all", "user"} {
+		t.Run(limits, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				all := startDelayed(w, "name=user,rate=1/s,wait=24s", "name=all,key=all,rate=10/s")
+				all[0].wantResponse("/user/other", 200)
+				time.Sleep(time.Second)
+				w.net.Delay(25*time.Millisecond, 5*time.Millisecond)
+
+				var wg sync.WaitGroup
+				for i := range 14 {
+					wg.Go(func() { all[i%3].wantResponse("/"+limits+"/busy", 200) })
+				}
+				wg.Wait()
+			})
+		})
+	}
+}

@@ -16,6 +16,10 @@ const (
 	maxGrace     = 5 * time.Second
 )
 
+// rebookPause is how long a request whose booking is too short waits before it books again. The pause is longer if commits are
+// very slow, and ends at the booked time at the latest.
+const rebookPause = 650 * time.Millisecond
+
 // baseGrace returns the grace of a booking whose commits take no time.
 func baseGrace(checks []Check) time.Duration {
 	grace := bookingGrace
@@ -50,7 +54,14 @@ func (r *request) useBooking(ctx context.Context, sent clock.Reading, result *de
 	if defers {
 		expected += commit
 	}
-	if !r.fitGrace(expected) || !r.sleep(ctx, result.delay, nil) {
+	if !r.fitGrace(expected) {
+		// The other requests of a burst are returning their bookings too. A new booking would come after those, and leave
+		// their time unused. The margin makes a third attempt unlikely.
+		r.notBefore = time.Now().Add(min(max(rebookPause, 2*commit), result.delay))
+		r.op.grace = min(r.op.grace+min(expected, bookingGrace), maxGrace)
+		return false, nil
+	}
+	if !r.sleep(ctx, result.delay, nil) {
 		return false, nil
 	}
 

@@ -47,6 +47,8 @@ type request struct {
 	blocked *Decision     // set if a key was blocked while the request waited
 	endWait func()        // nil until the request has waited
 	waited  time.Duration // from the start to the end of the last sleep
+
+	notBefore time.Time // of the next attempt, after a booking that was too short
 }
 
 // Debit checks and debits all limits in one op, or debits none of them. It waits for a leader until ctx is done, near a
@@ -131,6 +133,9 @@ func (r *request) run(ctx context.Context) (Decision, error) {
 			}
 			if err != nil || !result.Allowed {
 				return Decision{Limits: result.Limits}, err
+			}
+			if pause := time.Until(r.notBefore); pause > 0 {
+				r.sleep(ctx, pause, nil)
 			}
 		}
 		if r.blocked != nil {

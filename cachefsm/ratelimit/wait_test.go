@@ -140,7 +140,7 @@ func TestWaitersAreServedIfCommitsTakeLongerThanTheGrace(t *testing.T) {
 		time.Sleep(time.Second)
 		next := c.node("").wait(1, time.Minute, Terms{})
 		slow.want(c, "slow node", true, 5300*ms)
-		next.want(c, "next waiter", true, 10400*ms)
+		next.want(c, "next waiter", true, 10500*ms)
 	})
 }
 

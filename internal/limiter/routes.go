@@ -42,9 +42,7 @@ func (l *Limiter) routes() []host.Route {
 			Scope:   use,
 			Timeout: timeout,
 			Gated:   true,
-			Handle: host.WithBody(func(r *host.Request, req api.SettleRequest) (any, error) {
-				return l.Settle(r.Context(), r.PathValue("id"), req)
-			}),
+			Handle:  host.WithBody(l.handleSettle),
 		},
 		{Pattern: "/v1/forward-auth/{name}", Scope: use, Timeout: waitTimeout, ForProxies: true, Handle: l.handleForwardAuth},
 		{Pattern: "GET /v1/limits/top", Scope: limits, Timeout: timeout, Handle: l.handleTop},
@@ -135,4 +133,24 @@ func (l *Limiter) handleForwardAuth(r *host.Request) (any, error) {
 			_, _ = io.WriteString(w, body) // fails only if the proxy has disconnected
 		}
 	}), err
+}
+
+// settleBody is an api.SettleRequest that can tell null from 0. JavaScript encodes NaN as null, which must not refund a cost.
+type settleBody struct {
+	Cost  *int64            `json:"cost"`
+	Costs map[string]*int64 `json:"costs"`
+}
+
+func (l *Limiter) handleSettle(r *host.Request, body settleBody) (any, error) {
+	req := api.SettleRequest{Cost: body.Cost}
+	if body.Costs != nil {
+		req.Costs = map[string]int64{}
+	}
+	for name, cost := range body.Costs {
+		if cost == nil {
+			return nil, api.Errorf(api.BadRequest, "the cost for limit %q is null; give a number, or omit the limit", name)
+		}
+		req.Costs[name] = *cost
+	}
+	return l.Settle(r.Context(), r.PathValue("id"), req)
 }

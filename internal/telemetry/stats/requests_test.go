@@ -84,7 +84,8 @@ func TestNonstandardStatusCodesAreGrouped(t *testing.T) {
 	if len(codes) > maxCodes {
 		t.Fatalf("%d codes, want at most %d", len(codes), maxCodes)
 	}
-	for status, want := range map[int]string{200: "200", 404: "404", 504: "504", 299: "2xx", 599: "5xx", 600: "other", 999: "other", 0: "other"} {
+	labels := map[int]string{200: "200", 404: "404", 499: "499", 504: "504", 299: "2xx", 599: "5xx", 600: "other", 999: "other", 0: "other"}
+	for status, want := range labels {
 		if got := codes[codeIndex[status]]; got != want {
 			t.Errorf("%d is counted as %s, want %s", status, got, want)
 		}
