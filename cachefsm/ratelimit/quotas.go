@@ -57,6 +57,9 @@ func (es entries) startPeriod(i int, current entry) entries {
 	ended.series = newSeries(ended.series.kind().previous(), ended.series.param())
 	es[i] = current
 	if j := es.findKind(ended.series.kind()); j >= 0 {
+		if es[j].series == ended.series { // after a reset, a node whose clock is behind has counted in that period again
+			ended.add(es[j].value)
+		}
 		es[j] = ended
 		return es
 	}

@@ -336,3 +336,20 @@ func TestExpiredKeysAreSweptAndTicksStop(t *testing.T) {
 		t.Errorf("after all keys expired: %+v", g.Stats("api"))
 	}
 }
+
+// After a reset, no entry of the new period keeps a node whose clock is behind from counting in the old one.
+func TestLateDebitAfterAResetAddsToThePreviousCount(t *testing.T) {
+	g := newTestGroup(t)
+	quota := Rate{Kind: Month, N: 30}
+	g.debit(g.check(1, 25, quota))
+	g.passToEndOf(Month)
+	g.debit(g.check(1, 1, quota))
+	_, err := g.Reset(t.Context(), "api", testKey(1), g.wall)
+	g.must(err)
+
+	late := g.check(1, 1, quota)
+	late.Now = late.Now.Add(-time.Second)
+	g.debit(late)
+	g.debit(g.check(1, 2, quota))
+	g.wantUsage(1, Month, 26, 2)
+}

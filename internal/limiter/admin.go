@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/api"
@@ -235,6 +236,16 @@ func (l *Limiter) Block(ctx context.Context, name string, req api.LimitBlockRequ
 	if req.For < 0 || req.For > ratelimit.MaxPeriod {
 		return fmt.Errorf("%w: the duration of a block must be positive and at most %dh", ErrInvalid, ratelimit.MaxPeriod/time.Hour)
 	}
+
+	lim, id, err := l.findKey(name, req.LimitKey)
+	if err != nil {
+		return err
+	}
+	coversKey := func(p netip.Prefix) bool { return p.Bits() <= id.prefix.Bits() && p.Contains(id.prefix.Addr()) }
+	if slices.ContainsFunc(lim.Exempt, coversKey) {
+		return fmt.Errorf("%w: the address is in exempt= of limit %s, so a block would have no effect", ErrInvalid, name)
+	}
+
 	return l.updateKey(ctx, "block", name, req.LimitKey, func(ctx context.Context, c ratelimit.Check) error {
 		return l.cluster.Counts.Block(ctx, c, cmp.Or(req.For, ratelimit.Indefinitely))
 	})

@@ -245,7 +245,7 @@ var errSignedRate = errors.New("a rate has no sign")
 
 // parseRate parses N/PERIOD.
 func parseRate(text string) (ratelimit.Rate, error) {
-	if strings.HasPrefix(text, "+") || strings.HasPrefix(text, "-") {
+	if strings.Contains(text, "+") || strings.HasPrefix(text, "-") {
 		return ratelimit.Rate{}, fmt.Errorf("%q: %w", text, errSignedRate)
 	}
 

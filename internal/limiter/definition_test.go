@@ -49,6 +49,7 @@ func TestParseDefinitionExplainsErrors(t *testing.T) {
 		"name=a,rate=1/s,key=a,key=b":           "given twice",
 		"name=a,rate=1/s,refund-on=2x0":         "neither a status",
 		"name=a,rate=1/s,exempt=::1,10.0.0.0/8": "; within a list",
+		"name=a,rate=5/+1m":                     "no sign",
 		"name=a,rate=1/s,exempt=10.0.0.0/33":    "neither an IP address",
 		"name=a,rate=1/day,tz=Local":            "differ between nodes",
 		"name=a,rate=1/day,tz=Nowhere":          "unknown time zone",

@@ -231,6 +231,18 @@ func TestKeyHashIsStable(t *testing.T) {
 	}
 }
 
+func TestBlockOfAnExemptAddressIsAnError(t *testing.T) {
+	runFixture(t, "name=a,rate=1/m,exempt=10.0.0.0/8;2001:db8::", func(t *testing.T, f *fixture) {
+		// The key of an IPv6 address is its /64, which also has clients that are not exempt.
+		for key, want := range map[string]error{"10.1.1.1": ErrInvalid, "192.0.2.1": nil, "2001:db8::": nil, "name": nil} {
+			err := f.Block(t.Context(), "a", api.LimitBlockRequest{LimitKey: api.LimitKey{Key: key}})
+			if !errors.Is(err, want) {
+				t.Errorf("block of %s: %v, want %v", key, err, want)
+			}
+		}
+	})
+}
+
 func TestExemptClientsAreNotCounted(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m,exempt=10.0.0.0/8;"+alice+" name=b,rate=3/m", func(t *testing.T, f *fixture) {
 		f.want("200 200 200 429", "/a,b/200", alice)

@@ -127,6 +127,8 @@ function keyRow(cluster, key) {
 }
 
 function resetButton(cluster, key) {
+  const limit = cluster.status.limits.find(({ name }) => name === key.limit);
+  const hasQuota = /rate=\d+\/(day|month)/.test(limit?.definition);
   return actionButton(cluster, {
     name: "reset",
     permitted: cluster.managesLimits,
@@ -134,7 +136,8 @@ function resetButton(cluster, key) {
     subject: key.key,
     title: `Reset ${key.key}?`,
     text: `This client gets its full budget under the limit ${key.limit} again, on all nodes. The totals of the top keys ` +
-      "are statistics, and do not change.",
+      "are statistics, and do not change. A block set by hand stays.",
+    warning: hasQuota ? "This erases the key's use in the current period, so it cannot be billed. A grant keeps it." : undefined,
     done: `${key.key} was reset.`,
     url: path`v1/limits/${key.limit}/reset`,
     body: { id: key.id },
