@@ -3,9 +3,11 @@
 package e2e
 
 import (
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"testing"
@@ -26,18 +28,37 @@ func TestFloodedAPIUsesBoundedMemory(t *testing.T) {
 	}
 	headers := post + string(fields) + "Content-Length: 100\r\n\r\n"
 	body := post + "Content-Length: 2097152\r\n\r\n" + strings.Repeat(" ", 2<<20-1)
+	trailers := post + "Transfer-Encoding: chunked\r\nTrailer: " + strings.ReplaceAll(string(fields), ":\n", ",") + "\r\n\r\n"
+	pipelined := "GET /livez HTTP/1.1\r\nHost: n\r\n\r\n" + headers
+
+	// Four TLS records of 16,000 bytes, with the start of a ClientHello of 65,535 bytes.
+	hello := strings.Repeat("\x16\x03\x01\x3e\x80\x01\x00\xff\xff"+strings.Repeat("a", 15996), 4)
+	tlsServer := httptest.NewTLSServer(nil)
+	tlsServer.Close()
+	cert, key := writeKeyPair(t, tlsServer.TLS.Certificates[0])
+
+	t.Setenv("GOGC", "100") // the nodes would inherit that of the test run
 
 	for _, tt := range []struct {
 		name, network, text string
 		conns               int
+		tls                 bool
 	}{
 		{name: "api", network: "tcp", text: headers, conns: 600},
+		{name: "api announced trailers", network: "tcp", text: trailers, conns: 600},
+		{name: "api pipelined", network: "tcp", text: pipelined, conns: 600},
+		{name: "api handshakes", network: "tcp", text: hello, conns: 600, tls: true},
 		{name: "app headers", network: "unix", text: headers, conns: 200},
 		{name: "app bodies", network: "unix", text: body, conns: 60},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			addrs := map[string]string{"tcp": testenv.FreeAddr(t), "unix": t.TempDir() + "/s"}
-			c := newTestCluster(t, 1, "[cohort]\napi = "+addrs["tcp"]+"\napi-token = admin:"+token+"\napp-socket = "+addrs["unix"]+"\n", nil)
+			listen := addrs["tcp"]
+			if tt.tls {
+				listen += "," + cert + "," + key
+			}
+
+			c := newTestCluster(t, 1, "[cohort]\napi = "+listen+"\napi-token = admin:"+token+"\napp-socket = "+addrs["unix"]+"\n", nil)
 			c.startAll()
 			c.awaitReady()
 
@@ -52,6 +73,10 @@ func TestFloodedAPIUsesBoundedMemory(t *testing.T) {
 			request := func(network, line, body string) string {
 				conn := dial(network)
 				defer conn.Close()
+				if tt.tls && network == "tcp" {
+					conn = tls.Client(conn, &tls.Config{InsecureSkipVerify: true})
+				}
+
 				fmt.Fprintf(conn, "%s HTTP/1.0\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n%s", line, token, len(body), body)
 				response, _ := io.ReadAll(conn)
 				return string(response)

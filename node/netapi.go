@@ -2,13 +2,13 @@ package node
 
 import (
 	"context"
-	"crypto/tls"
 	"fmt"
 	"net"
 	"os"
 
 	"github.com/cohortd/cohort/api/dashboard"
 	"github.com/cohortd/cohort/internal/host/apiserver"
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/node/upgrade"
 )
 
@@ -34,7 +34,7 @@ func (s *apiServer) run(ctx context.Context, ready func()) error {
 			l.Close()
 			return fmt.Errorf("%s: %w", cfg.API.Listen.Where, err)
 		}
-		l = tls.NewListener(l, config)
+		l = connlimit.NewTLSListener(l, config)
 	}
 	log.Info("listening", "addr", l.Addr().String(), "tls", cfg.API.Listen.TLS != nil)
 	ready()

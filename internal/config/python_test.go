@@ -207,6 +207,16 @@ func TestUWSGISectionDecidesSchemeWhereverModuleIsNamed(t *testing.T) {
 	}
 }
 
+func TestUWSGISectionDecidesSchemeForModuleFromEnvironment(t *testing.T) {
+	c, err := loadWithVariables(t, "data = /d\n", "UWSGI_MODULE=m")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !c.Gateway.WSGIForwardedHTTPS {
+		t.Error("WSGIForwardedHTTPS = false, want true")
+	}
+}
+
 func TestNoticesDescribeEffectOnPythonApplication(t *testing.T) {
 	const cache = "cache2 = name=c,items=9"
 	for _, tt := range []struct {

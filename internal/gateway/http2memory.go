@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"encoding/binary"
+	"strings"
 	"sync"
 
 	"golang.org/x/net/http2/hpack"
@@ -97,7 +98,13 @@ type http2Meter struct {
 
 func newHTTP2Meter(account *connlimit.Account, maxHeaderBytes int) *http2Meter {
 	m := &http2Meter{account: account, streams: map[uint32]int64{}, maxBlock: connlimit.HeaderCost(maxHeaderBytes, maxHeaderBytes/32)}
-	m.decoder = hpack.NewDecoder(hpackTableSize, func(f hpack.HeaderField) { m.block += connlimit.HeaderCost(len(f.Name)+len(f.Value), 1) })
+	m.decoder = hpack.NewDecoder(hpackTableSize, func(f hpack.HeaderField) {
+		fields := 1
+		if f.Name == "trailer" { // each announced name becomes a map entry
+			fields += strings.Count(f.Value, ",")
+		}
+		m.block += connlimit.HeaderCost(len(f.Name)+len(f.Value), fields)
+	})
 	m.decoder.SetMaxStringLength(2*maxHeaderBytes + 1024) // more than net/http accepts
 	return m
 }

@@ -3,6 +3,7 @@ package gateway
 import (
 	"bytes"
 	"encoding/binary"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -77,6 +78,27 @@ func TestHTTP2MeterAssumesLargestHeadersAfterDecodingError(t *testing.T) {
 	m.received(frame(frameHeaders, endHeaders, 3, getHeaders))
 	if m.streams[3] < m.maxBlock {
 		t.Errorf("the next stream costs %d, want at least %d", m.streams[3], m.maxBlock)
+	}
+}
+
+func TestAnnouncedTrailersCostAsMuchAsFields(t *testing.T) {
+	names := strings.Repeat("a,", 50)
+	m := newHTTP2Meter(nil, 64<<10)
+	m.received(frame(frameHeaders, endHeaders, 1, postHeaders+"\x00\x07trailer\x64"+names))
+
+	r := &http.Request{Trailer: http.Header{}}
+	for i := range 50 {
+		r.Trailer[strings.Repeat("a", i+1)] = nil
+	}
+
+	for name, got := range map[string]int64{
+		"HTTP/1":  connlimit.HTTP1Cost([]byte("Trailer: " + names)),
+		"HTTP/2":  m.reported - streamCost,
+		"handler": handlerCost(r),
+	} {
+		if want := connlimit.HeaderCost(0, 50); got < want {
+			t.Errorf("%s: cost = %d, want at least %d", name, got, want)
+		}
 	}
 }
 

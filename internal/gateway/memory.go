@@ -23,7 +23,7 @@ const (
 // upstream, and can outlive its stream or connection.
 func handlerCost(r *http.Request) int64 {
 	size := len(r.Method) + len(r.Host) + len(r.RequestURI)
-	fields := 0
+	fields := len(r.Trailer)
 	for name, values := range r.Header {
 		size = size + len(name)
 		fields = fields + len(values)

@@ -66,7 +66,7 @@ func (f *notFoundFilter) Write(b []byte) (int, error) {
 	return f.ResponseWriter.Write(b)
 }
 
-// ServeNetwork is like [Serve] for a TCP listener, which may be wrapped by [crypto/tls.NewListener]. It serves
+// ServeNetwork is like [Serve] for a TCP listener, which may be wrapped by [connlimit.NewTLSListener]. It serves
 // [NetworkHandler] over HTTP/1.1 on at most maxConns connections. Connection errors are logged at debug level, because
 // anyone who can reach the port can cause them.
 func ServeNetwork(ctx context.Context, l net.Listener, routes []host.Route, access Access, maxConns int, log *slog.Logger) error {

@@ -30,10 +30,14 @@ var errTooManyFields = errors.New("too many header fields")
 func HeaderCost(size, fields int) int64 { return int64(2*size + 192*fields) }
 
 // HTTP1Cost estimates the memory, in bytes, for a part of an HTTP/1 request in which every line may be a field.
-func HTTP1Cost(p []byte) int64 { return HeaderCost(len(p), bytes.Count(p, []byte{'\n'})) }
+// It also counts list elements, because each name in a Trailer field and each query parameter becomes a map entry.
+func HTTP1Cost(p []byte) int64 {
+	elements := bytes.Count(p, []byte{','}) + bytes.Count(p, []byte{'&'})
+	return HeaderCost(len(p), bytes.Count(p, []byte{'\n'})+elements)
+}
 
 // MeterHTTP1 gives srv a memory budget for the headers, bodies and trailers of its requests. It wraps srv.ConnState, and
-// returns the listener that srv must serve, whose connections are of type [*HTTP1Conn]. l may be a TLS listener, but
+// returns the listener that srv must serve, whose connections are of type [*HTTP1Conn]. l may be from [NewTLSListener], but
 // http.Request.TLS is not set.
 func MeterHTTP1(srv *http.Server, l net.Listener, log *slog.Logger) net.Listener {
 	next := srv.ConnState
@@ -72,6 +76,9 @@ func (l *http1Listener) Accept() (net.Conn, error) {
 
 	c := &HTTP1Conn{Conn: conn, socket: socket, anonymous: l.anonymous.Open(socket), authorized: l.authorized.Open(socket)}
 	c.current = c.anonymous
+	if encrypted, ok := socket.(*encryptedConn); ok {
+		encrypted.meter = c
+	}
 	return c, nil
 }
 
@@ -86,6 +93,8 @@ type HTTP1Conn struct {
 	held     int64    // bytes in current
 	buffered int64    // highest cost of one read buffer; stays counted between requests, because they may be pipelined
 	header   headerScanner
+
+	encrypted int // bytes that TLS has received during this request and has not returned
 }
 
 // headerScanner counts the lines before the first empty line of a request.
@@ -126,17 +135,28 @@ func (c *HTTP1Conn) Read(p []byte) (int, error) {
 		return 0, errTooManyFields
 	}
 
-	cost := HTTP1Cost(p[:n])
+	decrypted := min(n, c.encrypted)
+	c.encrypted -= decrypted
 	c.buffered = max(c.buffered, HTTP1Cost(p[:min(n, readAhead)]))
+
+	cost := HTTP1Cost(p[:n]) - int64(tlsByteCost*decrypted)
+	if n > 0 && !c.hold(cost) {
+		return 0, net.ErrClosed
+	}
+	return n, err
+}
+
+// hold adds cost bytes to the current account. If there is no room, it closes the connection and returns false. c.mu must be held.
+func (c *HTTP1Conn) hold(cost int64) bool {
 	c.held += cost
 	c.current.Add(cost)
 
 	// Eviction alone is not a bound: net/http may keep a request for a while after its connection is closed.
-	if n > 0 && !c.current.HasRoom() {
+	if !c.current.HasRoom() {
 		c.Abort()
-		return 0, net.ErrClosed
+		return false
 	}
-	return n, err
+	return true
 }
 
 // CloseWrite half-closes the connection if possible. net/http uses it to deliver a response before an unread body.
@@ -162,6 +182,7 @@ func (c *HTTP1Conn) endRequest(closed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.header = headerScanner{}
+	c.encrypted = 0
 	if closed {
 		c.buffered = 0
 	}
