@@ -47,6 +47,8 @@ func stalledStreams(path string, cookies int) []byte {
 
 // TestUnfinishedRequestsUseBoundedMemory measures the peak resident memory of a node under 200 hostile connections.
 func TestUnfinishedRequestsUseBoundedMemory(t *testing.T) {
+	t.Setenv("GOGC", "100") // the nodes would inherit that of the test run
+
 	tlsServer := httptest.NewTLSServer(nil)
 	tlsServer.Close()
 	cert, key := writeKeyPair(t, tlsServer.TLS.Certificates[0])

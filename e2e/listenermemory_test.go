@@ -20,7 +20,7 @@ import (
 // renewal during the flood.
 func TestFloodedAPIUsesBoundedMemory(t *testing.T) {
 	const token = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFG"
-	const post = "POST /v1/locks/renew HTTP/1.1\r\nHost: n\r\n"
+	const post = "POST /v1/cache HTTP/1.1\r\nHost: n\r\n" // has the largest body limit
 	const letters = "0123456789abcdefghijklmnopqrstuvwxyz"
 	var fields []byte
 	for i := range 12900 {
@@ -88,6 +88,16 @@ func TestFloodedAPIUsesBoundedMemory(t *testing.T) {
 				}
 				return kiB >> 10
 			}
+
+			// The peak of the startup would hide that of the flood.
+			t.Logf("the startup used %d MiB", peakMiB())
+			waitUntil(t, "the node releases the garbage of its startup", func() bool {
+				const resetPeak = "5"
+				if err := os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", c.nodes[0].cmd.Process.Pid), []byte(resetPeak), 0); err != nil {
+					t.Fatal(err)
+				}
+				return peakMiB() < 48
+			})
 
 			var epoch uint64
 			waitUntil(t, "the lock is offered", func() bool {
