@@ -500,8 +500,8 @@ func TestThirtyLockClientsLoseNoIncrement(t *testing.T) {
 	if got := c.fileText("count"); got != fmt.Sprintln(clients*rounds) {
 		t.Errorf("count = %q, want %d", got, clients*rounds)
 	}
-	waitUntil(t, "no lock is left", func() bool {
+	waitUntil(t, "the lock is free", func() bool {
 		list, err := api.NewClient(c.nodes[0].data).Locks(t.Context())
-		return err == nil && len(list.Locks) == 0
+		return err == nil && len(list.Locks) == 1 && list.Locks[0].State == "free" && list.Locks[0].Waiters == 0
 	})
 }

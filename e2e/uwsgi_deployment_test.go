@@ -208,7 +208,7 @@ func TestNodeWarnsAboutFilesThatReloadCannotRead(t *testing.T) {
 	if got := strings.Count(n.log.String(), "reloads will fail"); got != len(files) {
 		t.Errorf("%d warnings, want %d", got, len(files))
 	}
-	if _, err := n.command("reload"); err == nil {
+	if _, err := n.command("reload", "--data", "cohort-data/n1"); err == nil {
 		t.Error("the reload succeeded despite the warnings")
 	}
 	for name := range files { // as the migration guide says
@@ -216,7 +216,7 @@ func TestNodeWarnsAboutFilesThatReloadCannotRead(t *testing.T) {
 			t.Fatal(err, string(out))
 		}
 	}
-	if out, err := n.command("reload"); err != nil {
+	if out, err := n.command("reload", "--data", "cohort-data/n1"); err != nil {
 		t.Errorf("reload: %v: %s", err, out)
 	}
 
