@@ -70,7 +70,12 @@ func (s *planSchedule) run() {
 		})
 	}
 	for range 20 {
-		repeat(s.request)
+		repeat(func(rng *rand.Rand, l *limiter.Limiter) {
+			s.request(rng, l, []api.LimitKey{planKey, steadyKey}[rng.IntN(2)], time.Duration(rng.IntN(4))*s.period)
+		})
+	}
+	for range 6 {
+		repeat(func(rng *rand.Rand, l *limiter.Limiter) { s.request(rng, l, noWaitKey, 0) })
 	}
 	for range 3 {
 		repeat(func(rng *rand.Rand, l *limiter.Limiter) {
@@ -98,10 +103,13 @@ func (s *planSchedule) run() {
 
 var planKey, steadyKey = api.LimitKey{Key: "customer"}, api.LimitKey{Key: "steady"}
 
+// noWaitKey has no bookings, so that what a settlement returns is used at once.
+var noWaitKey = api.LimitKey{Key: "no wait"}
+
 // request sends a check or a reservation, which may wait and may be abandoned.
-func (s *planSchedule) request(rng *rand.Rand, l *limiter.Limiter) {
-	cost, wait := int64(1+rng.IntN(2)*rng.IntN(s.n/2)), time.Duration(rng.IntN(4))*s.period
-	req := api.LimitCheckRequest{LimitKey: []api.LimitKey{planKey, steadyKey}[rng.IntN(2)], Cost: &cost, Wait: &wait}
+func (s *planSchedule) request(rng *rand.Rand, l *limiter.Limiter, key api.LimitKey, wait time.Duration) {
+	cost := int64(1 + rng.IntN(2)*rng.IntN(s.n/2))
+	req := api.LimitCheckRequest{LimitKey: key, Cost: &cost, Wait: &wait}
 	ctx, cancel := context.WithTimeout(context.Background(), []time.Duration{time.Minute, time.Minute, s.period / 2}[rng.IntN(3)])
 	defer cancel()
 	var d api.LimitDecision
@@ -164,6 +172,9 @@ func (s *planSchedule) changePlan(rng *rand.Rand, l *limiter.Limiter) {
 const forever = 1000 * time.Hour
 
 func (s *planSchedule) check() {
+	if most, start := busiestInterval(s.admitted[noWaitKey], s.period); most > s.n || most == 0 {
+		s.t.Errorf("a cost of %d from %v without waiting, but the limit is %d; repeat with -seed %d", most, start, s.n, s.seed)
+	}
 	steady, start := busiestInterval(s.admitted[steadyKey], s.period)
 	if steady > s.n || steady == 0 {
 		s.t.Errorf("a cost of %d from %v, but the limit is %d; repeat with -seed %d", steady, start, s.n, s.seed)
