@@ -9,7 +9,7 @@ SLOWEST  = | $(GO) run ./e2e/slowest
 SHELL    = bash
 .SHELLFLAGS = -o pipefail -c
 
-.PHONY: build dist image run lint lint-workflows vulncheck test test-race-core test-race test-integration test-simulation test-all e2e compose-test mutants bench fuzz tools clean
+.PHONY: build dist image run lint lint-workflows vulncheck test test-race-core test-race test-integration test-simulation soak test-all e2e compose-test mutants bench fuzz tools clean
 
 build: ## the static binary
 	$(BUILD) -o cohort ./cmd/cohort
@@ -74,12 +74,15 @@ test-integration: tools ## real servers, clients, processes and deadlines
 test-simulation: ## simulations of many virtual minutes, and the randomized tests with more seeds than the quick tier
 	bash e2e/tagged.sh simulation -count=1 -timeout 30m
 	$(GO) test -count=1 -run 'TestSimulation$$' ./legion -sim.seeds=2000
-	$(GO) test -count=1 -timeout 30m -run 'UnderRandomFaults' ./node -seeds=50 -limit.seeds=20 -window.seeds=200
-	$(GO) test -count=1 -timeout 30m -tags simulation -run 'WithAllowancesUnderRandomFaults' ./node -window.seeds=50
+	$(GO) test -count=1 -timeout 30m -run 'UnderRandomFaults' ./node -seeds=50
 	$(GO) test -count=1 -tags simulation -run 'TestFlappingLink' ./node -flap=10m
 	$(GO) test -count=1 -run 'NeverRefused' ./node -refusal.seeds=30
 	$(GO) test -count=1 -run 'UnderChaos' ./cachefsm -chaos.seeds=100
 	$(GO) test -count=1 -run RandomDamage ./cachefsm/internal/store -damage.seeds=2000
+
+SOAK ?= 20m
+soak: ## all features under random faults, with fresh seeds for SOAK; prints what occurred
+	cd node && GOGC=400 $(GO) test -timeout 0 -run TestAllFeaturesUnderRandomFaults -soak=$(SOAK)
 
 PARTS = lint test test-race test-integration test-simulation mutants compose-test
 
@@ -94,7 +97,7 @@ e2e: tools ## the long fault tests
 	sh e2e/tools.sh bench
 	$(GO) test -count=1 -p 1 -json -timeout 60m -tags "integration simulation long" ./e2e/... ./internal/gateway/actions/transform ./internal/auth/spnego $(SLOWEST)
 	$(GO) test -count=1 -timeout 30m -tags simulation -run 'Simulation$$|LordStability' ./legion -v -sim.seeds=20000 -sim.hours=6
-	$(GO) test -count=1 -timeout 15m -tags simulation -run 'UnderRandomFaults|Quiet' ./node -v -seeds=50 -limit.seeds=50 -quiet=2h
+	$(GO) test -count=1 -timeout 15m -tags simulation -run 'UnderRandomFaults|Quiet' ./node -v -seeds=50 -quiet=2h
 	$(GO) test -count=1 -timeout 5m -run UnderChaos ./cachefsm -v -chaos.seeds=200
 	RAPID_CHECKS=1000 $(GO) test -count=1 -timeout 15m $$(grep -rl pgregory.net/rapid --include=*_test.go . | xargs dirname | sort -u)
 

@@ -17,6 +17,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/internal/store"
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/testenv/register"
 )
 
 var chaosSeeds = flag.Int("chaos.seeds", 5, "number of 1,000-operation histories to run with partitioned, frozen, slow and restarted nodes")
@@ -180,9 +181,9 @@ func (f *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupin
 	var mu sync.Mutex
 	var all []porcupine.Operation
 	start := time.Now()
-	record := func(client int, in opInput, out opOutput, call time.Duration) {
+	record := func(client int, in register.Input, out register.Output, call time.Duration) {
 		back := time.Since(start)
-		if out.unknown {
+		if out.Unknown {
 			back = 24 * time.Hour
 		}
 		mu.Lock()
@@ -200,9 +201,9 @@ func (f *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupin
 					continue
 				}
 				done++
-				in := opInput{
-					key:  fmt.Sprint("k", client/8*3+random.IntN(3)),
-					kind: []string{"add", "add", "get", "get", "get", "put", "del"}[random.IntN(7)], arg: random.Int64N(1000),
+				in := register.Input{
+					Key:  fmt.Sprint("k", client/8*3+random.IntN(3)),
+					Kind: []string{"add", "add", "get", "get", "get", "put", "del"}[random.IntN(7)], Arg: random.Int64N(1000),
 				}
 				call := time.Since(start)
 				if out, happened := runOp(t, m, in, !stale); happened {
@@ -224,10 +225,10 @@ func (f *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupin
 	f.waitLeader()
 	for _, id := range chaosNodeIDs { // add a final read on every node to the history
 		for k := range 6 {
-			in := opInput{key: fmt.Sprint("k", k), kind: "get"}
+			in := register.Input{Key: fmt.Sprint("k", k), Kind: "get"}
 			call := time.Since(start)
-			res := f.read(id, cache.Get("c", in.key), true)
-			record(clients, in, opOutput{value: res.Num, missing: res.Code == op.NotFound}, call)
+			res := f.read(id, cache.Get("c", in.Key), true)
+			record(clients, in, register.Output{Value: res.Num, Missing: res.Code == op.NotFound}, call)
 		}
 	}
 	f.waitSameIndex()
@@ -271,12 +272,12 @@ func TestHistoriesAreLinearizableUnderChaos(t *testing.T) {
 			})
 			unknown := 0
 			for _, o := range h {
-				if o.Output.(opOutput).unknown {
+				if o.Output.(register.Output).Unknown {
 					unknown++
 				}
 			}
 			t.Logf("%d operations, %d with unknown outcome", len(h), unknown)
-			if got := porcupine.CheckOperationsTimeout(register, h, 2*time.Minute); got != porcupine.Ok {
+			if got := porcupine.CheckOperationsTimeout(register.Model, h, 2*time.Minute); got != porcupine.Ok {
 				t.Errorf("history of %d operations: %s", len(h), got)
 			}
 			if len(h) < 500 {
@@ -295,7 +296,7 @@ func TestChaosCheckerDetectsStaleReads(t *testing.T) {
 	for seed := range uint64(10) {
 		var h []porcupine.Operation
 		synctest.Test(t, func(t *testing.T) { h = newChaosCluster(t, seed).history(t, seed, true) })
-		if porcupine.CheckOperationsTimeout(register, h, 2*time.Minute) == porcupine.Illegal {
+		if porcupine.CheckOperationsTimeout(register.Model, h, 2*time.Minute) == porcupine.Illegal {
 			return
 		}
 	}

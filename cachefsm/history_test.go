@@ -14,56 +14,8 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/testenv/register"
 )
-
-// opInput is the input of one operation in a history. porcupine checks whether some sequential order, with one register
-// per key, explains all outputs.
-type opInput struct {
-	key  string
-	kind string // add, get, put or del
-	arg  int64
-}
-
-type opOutput struct {
-	value   int64
-	missing bool
-	unknown bool // no reply: the op may take effect at any later time, or never
-}
-
-// registerState is the model's state for one key: a number, or absent.
-type registerState struct {
-	value   int64
-	present bool
-}
-
-var register = porcupine.Model{
-	Partition: func(history []porcupine.Operation) [][]porcupine.Operation {
-		keys := map[string][]porcupine.Operation{}
-		for _, o := range history {
-			key := o.Input.(opInput).key
-			keys[key] = append(keys[key], o)
-		}
-		var parts [][]porcupine.Operation
-		for _, part := range keys {
-			parts = append(parts, part)
-		}
-		return parts
-	},
-	Init: func() any { return registerState{} },
-	Step: func(state, input, output any) (bool, any) {
-		now, in, out := state.(registerState), input.(opInput), output.(opOutput)
-		switch in.kind {
-		case "get":
-			return out.missing == !now.present && out.value == now.value, now
-		case "put":
-			return true, registerState{in.arg, true}
-		case "del":
-			return out.unknown || out.missing == !now.present, registerState{}
-		}
-		now = registerState{now.value + in.arg, true}
-		return out.unknown || out.value == now.value, now
-	},
-}
 
 // recordHistory runs clients on all nodes during partitions, leader changes and lost replies. If stale is set, reads
 // are local, which should produce a non-linearizable history.
@@ -80,11 +32,11 @@ func recordHistory(t *testing.T, seed uint64, stale bool) []porcupine.Operation 
 		random := rand.New(rand.NewPCG(seed, uint64(client)+100))
 		running.Go(func() {
 			for range opsEach {
-				in := opInput{key: fmt.Sprint("k", random.IntN(keys)), kind: []string{"add", "get", "get", "put"}[random.IntN(4)], arg: random.Int64N(1000)}
+				in := register.Input{Key: fmt.Sprint("k", random.IntN(keys)), Kind: []string{"add", "get", "get", "put"}[random.IntN(4)], Arg: random.Int64N(1000)}
 				call := time.Since(start)
 				out, happened := runOp(t, m, in, !stale)
 				back := time.Since(start)
-				if out.unknown {
+				if out.Unknown {
 					back = time.Hour
 				}
 				if happened {
@@ -119,26 +71,26 @@ func recordHistory(t *testing.T, seed uint64, stale bool) []porcupine.Operation 
 }
 
 // runOp runs one operation of a history. happened is false if the op was certainly not applied.
-func runOp(t *testing.T, m *testNode, in opInput, fresh bool) (out opOutput, happened bool) {
+func runOp(t *testing.T, m *testNode, in register.Input, fresh bool) (out register.Output, happened bool) {
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 	defer cancel()
 	var res op.Result
 	var err error
-	switch in.kind {
+	switch in.Kind {
 	case "get":
-		res, err = m.g.Read(ctx, cache.Get("c", in.key), fresh)
-		return opOutput{value: res.Num, missing: res.Code == op.NotFound}, err == nil
+		res, err = m.g.Read(ctx, cache.Get("c", in.Key), fresh)
+		return register.Output{Value: res.Num, Missing: res.Code == op.NotFound}, err == nil
 	case "put":
-		res, err = m.g.Do(ctx, cache.Num("c", in.key, in.arg, 0))
+		res, err = m.g.Do(ctx, cache.Num("c", in.Key, in.Arg, 0))
 	case "del":
-		res, err = m.g.Do(ctx, cache.Del("c", in.key))
+		res, err = m.g.Do(ctx, cache.Del("c", in.Key))
 	default:
-		res, err = m.g.Do(ctx, cache.Math("c", in.key, cache.Inc, in.arg, 0))
+		res, err = m.g.Do(ctx, cache.Math("c", in.Key, cache.Inc, in.Arg, 0))
 	}
 	if err != nil {
-		return opOutput{unknown: true}, errors.Is(err, ErrOutcomeUnknown)
+		return register.Output{Unknown: true}, errors.Is(err, ErrOutcomeUnknown)
 	}
-	return opOutput{value: res.Num, missing: res.Code == op.NotFound}, true
+	return register.Output{Value: res.Num, Missing: res.Code == op.NotFound}, true
 }
 
 func TestHistoriesAreLinearizable(t *testing.T) {
@@ -146,7 +98,7 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			var h []porcupine.Operation
 			synctest.Test(t, func(t *testing.T) { h = recordHistory(t, seed, false) })
-			if got := porcupine.CheckOperationsTimeout(register, h, time.Minute); got != porcupine.Ok {
+			if got := porcupine.CheckOperationsTimeout(register.Model, h, time.Minute); got != porcupine.Ok {
 				t.Errorf("history of %d operations: %s", len(h), got)
 			}
 		})
@@ -158,7 +110,7 @@ func TestCheckerFindsStaleReads(t *testing.T) {
 	for seed := range uint64(40) {
 		var h []porcupine.Operation
 		synctest.Test(t, func(t *testing.T) { h = recordHistory(t, seed, true) })
-		if porcupine.CheckOperationsTimeout(register, h, time.Minute) == porcupine.Illegal {
+		if porcupine.CheckOperationsTimeout(register.Model, h, time.Minute) == porcupine.Illegal {
 			return
 		}
 	}

@@ -5,6 +5,7 @@ package daemons
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -361,6 +362,11 @@ func TestSweepHandlesMissingCorruptAndPreRebootState(t *testing.T) {
 	}
 	if _, err := os.Stat(dir + "/x" + stateFileSuffix + ".broken"); err != nil {
 		t.Error(err)
+	}
+	os.WriteFile(dir+"/empty"+stateFileSuffix, nil, 0o600)
+	_, sweepErr := Sweep(t.Context(), dir, 1, "", testLog(t))
+	if left, _ := filepath.Glob(dir + "/empty*"); sweepErr != nil || len(left) > 0 {
+		t.Errorf("Sweep of a file that a power failure emptied = %v, and left %q", sweepErr, left)
 	}
 	// After a reboot the PID belongs to another process, in this case the test itself.
 	self, err := proc.Stat(os.Getpid())

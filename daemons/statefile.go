@@ -62,6 +62,9 @@ func readStateFile(path string) (*stateFile, error) {
 	if err != nil {
 		return nil, err
 	}
+	if len(b) == 0 {
+		return nil, fmt.Errorf("%s: %w", path, errEmptyStateFile)
+	}
 	n := new(stateFile)
 	if err := json.Unmarshal(b, n); err != nil {
 		return nil, fmt.Errorf("%s: %w: %w", path, errInvalidStateFile, err)
@@ -82,9 +85,12 @@ func removeStateFile(path string) error {
 	return nil
 }
 
-// errInvalidStateFile means that a state file is corrupt. A power failure can cause this, because files without unlord
-// hooks are not synced; no process survives it, so nothing is lost.
+// errInvalidStateFile means that a state file is corrupt.
 var errInvalidStateFile = errors.New("daemons: invalid guardian state file")
+
+// errEmptyStateFile is normal after a power failure, because files without unlord hooks are not synced. No process
+// survives that, so nothing is lost.
+var errEmptyStateFile = fmt.Errorf("%w: it is empty", errInvalidStateFile)
 
 // listStateFiles returns the paths of the state files in dir. It skips temporary files: a guardian starts nothing until
 // its state file is complete.

@@ -91,6 +91,8 @@ func (l *sweepEntry) read(incarnation uint64, log *slog.Logger) error {
 	switch {
 	case errors.Is(err, os.ErrNotExist): // the guardian finished and removed the file
 		return nil
+	case errors.Is(err, errEmptyStateFile):
+		return removeStateFile(l.path)
 	case errors.Is(err, errInvalidStateFile):
 		log.Error("invalid guardian state file; renaming it to .broken", "err", err)
 		return os.Rename(l.path, l.path+".broken")

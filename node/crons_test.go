@@ -273,8 +273,12 @@ type outcomeLog struct {
 
 // collect reads the history of b. It fails the test if a time has two records, or if an outcome has changed.
 func (l *outcomeLog) collect(b *simMachine) {
+	runs, _ := callLock[[]api.CronRun](context.Background(), b.lockConn(), "GET /v1/crons/job0/runs", nil) // check reports what is missing
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	seen := map[int64]bool{}
-	for _, r := range b.cronHistory() {
+	for _, r := range runs {
 		for at := r.Scheduled; !at.After(r.Scheduled) || !at.After(r.MissedUntil); at = at.Add(l.apart) {
 			if old, known := l.outcomes[at.Unix()]; seen[at.Unix()] || known && r.Finished && old != r.Outcome {
 				l.t.Errorf("at %v: %s has a second outcome for %v: %+v after %q", l.now(), b.name, at, r, old)
@@ -290,15 +294,13 @@ func (l *outcomeLog) collect(b *simMachine) {
 func (l *outcomeLog) check(first, last time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var all []string
 	for at := first; !at.After(last); at = at.Add(l.apart) {
 		outcome, runs := l.outcomes[at.Unix()], l.runs["job0 "+at.UTC().Format(time.RFC3339)]
 		allowed := map[string][]int{"succeeded": {1}, "interrupted": {1}, "missed": {0}, "unknown": {0, 1}}[outcome]
-		if all = append(all, outcome); !slices.Contains(allowed, len(runs)) {
+		if !slices.Contains(allowed, len(runs)) {
 			l.t.Errorf("%v has the outcome %q and ran %q", at, outcome, runs)
 		}
 	}
-	l.t.Log(all)
 }
 
 func (w *simCluster) stopReceiving(b *simMachine) {
@@ -322,52 +324,4 @@ func TestCronRunOfLordThatStopsReceivingHasOutcome(t *testing.T) {
 			w.t.Errorf("the outcome is %s, but there is no problem", outcome)
 		}
 	})
-}
-
-// Faults hit the lord around the times at which a job starts and exits.
-func TestEveryDueTimeHasOneOutcomeUnderRandomFaults(t *testing.T) {
-	first, last := uint64(1), uint64(*seeds)
-	if *seed > 0 {
-		first, last = *seed, *seed
-	}
-	for s := first; s <= last; s++ {
-		t.Run(fmt.Sprint("seed ", s), func(t *testing.T) {
-			runSim(t, func(w *simCluster) { injectCronFaults(w, rand.New(rand.NewPCG(s, 85))) })
-		})
-	}
-}
-
-func injectCronFaults(w *simCluster, rng *rand.Rand) {
-	l := outcomeLog{w.withJobs("@every 3s x"), 3 * time.Second, map[int64]string{}}
-	l.duration = time.Second
-	all := w.startReady(3, withDisk)
-	first := time.Now().Truncate(l.apart).Add(l.apart)
-	wait := func(d time.Duration) {
-		time.Sleep(d)
-		for _, b := range w.live() {
-			l.collect(b)
-		}
-	}
-	for end := time.Now().Add(*faults); time.Now().Before(end); {
-		w.eventually(time.Minute, "there is a lord", func() bool { return len(w.lords()) == 1 })
-		b := all[slices.IndexFunc(all, (*simMachine).isLord)]
-		offset := time.Duration(rng.IntN(2))*l.duration + time.Duration(rng.NormFloat64()*float64([]time.Duration{time.Millisecond, 100 * time.Millisecond}[rng.IntN(2)]))
-		wait(time.Until(time.Now().Truncate(l.apart).Add(l.apart + offset)))
-		[]func(){
-			b.kill, b.crash, b.stop, func() { b.upgrade(time.Second) }, func() { l.moveLord(rng) },
-			func() { w.stopReceiving(b) }, func() { w.net.Isolate(b.name) },
-			func() { w.net.Isolate(b.name); w.others(b)[0].kill() },
-		}[rng.IntN(8)]()
-		wait(time.Duration(rng.Int64N(int64(12 * time.Second))))
-		w.net.Heal()
-		for _, b := range all {
-			if b.running() == nil {
-				b.start()
-			}
-		}
-	}
-	last := time.Now().Truncate(l.apart)
-	w.eventually(time.Minute, "there is a lord", func() bool { return len(w.lords()) == 1 })
-	wait(20 * time.Second)
-	l.check(first, last)
 }

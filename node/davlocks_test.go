@@ -360,14 +360,9 @@ func TestLocksStayExclusiveUnderRandomFaults(t *testing.T) {
 			runSim(t, func(w *simCluster) {
 				enableWebDAV(w)
 				s := newFaultSchedule(w, s+1)
-				s.net.Seed(s.rng.Uint64())
-				s.all = s.startReady(3, withDisk)
+				s.startCluster(3)
 				h := w.startLockClients(4, s.rng.Uint64())
-				for until := time.Now().Add(*faults); time.Now().Before(until); {
-					s.sleep(0, 3*time.Second)
-					s.injectFault()
-				}
-				s.healAll()
+				s.injectFaults(faultsNamed("kill", "crash", "stop", "pause", "partition", "one-way partition", "delay", "leader transfer"))
 				time.Sleep(10 * time.Second)
 				h.stop()
 			})

@@ -16,6 +16,7 @@ import (
 type simDisk struct {
 	mu      sync.Mutex
 	stalled chan struct{} // nil while the disk works; closed on resume
+	latency time.Duration // of each write
 	writes  int           // synced writes so far, including probes
 }
 
@@ -23,10 +24,19 @@ func (d *simDisk) wait() {
 	d.mu.Lock()
 	d.writes++
 	stalled := d.stalled
+	latency := d.latency
 	d.mu.Unlock()
+
+	time.Sleep(latency)
 	if stalled != nil {
 		<-stalled
 	}
+}
+
+func (d *simDisk) setLatency(latency time.Duration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.latency = latency
 }
 
 // stallDisk blocks all raft writes until resumeDisk is called or the node is stopped.

@@ -56,6 +56,21 @@ func (s *workloadLog) end(d *fakeGuardian) {
 	s.spans = append(s.spans, workloadSpan{d.c.Legion, d.c.Epoch, d.g.b.name, d.started, s.w.now()})
 }
 
+// idleSince returns the time at which the last workload of a legion ended, or the current time if one is running.
+func (s *workloadLog) idleSince(legion string) (since time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.alive[legion]) > 0 {
+		return s.w.now()
+	}
+	for _, span := range s.spans {
+		if span.legion == legion {
+			since = max(since, span.to)
+		}
+	}
+	return since
+}
+
 // epochs returns the number of epochs whose workload has finished.
 func (s *workloadLog) epochs() int {
 	s.mu.Lock()

@@ -79,6 +79,7 @@ type lockUsers struct {
 
 	mu      sync.Mutex
 	current *lockUser
+	exited  time.Duration // when the last command exited
 	epoch   uint64
 	order   []string // of the commands that have started
 }
@@ -127,6 +128,16 @@ func (us *lockUsers) hold(b *simMachine, label string, o lock.Options) *lockUser
 	return u
 }
 
+// idleSince returns the time at which the last command exited, or the current time if one is running.
+func (us *lockUsers) idleSince() time.Duration {
+	us.mu.Lock()
+	defer us.mu.Unlock()
+	if us.current != nil {
+		return us.w.now()
+	}
+	return us.exited
+}
+
 // wantOrder waits until as many commands have started as want lists, and compares them.
 func (us *lockUsers) wantOrder(within time.Duration, want string) {
 	us.w.t.Helper()
@@ -166,6 +177,7 @@ func (u *lockUser) exit() {
 		defer u.users.mu.Unlock()
 		if u.users.current == u {
 			u.users.current = nil
+			u.users.exited = u.users.w.now()
 		}
 		close(u.down)
 	})

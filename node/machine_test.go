@@ -108,6 +108,7 @@ func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 		Log: b.w.log, Network: b.host, Clock: b.pausable, Keys: cmp.Or(b.keys, testKeys()), WorkloadStarter: b.starter, Memory: cfg.Data == "", Handoff: from,
 	}
 	deps.BeforeDiskWrite = b.disk.wait
+	deps.SnapshotEvery = b.w.snapshotEvery
 	if b.w.job != nil {
 		deps.RunJob = func(ctx context.Context, o cron.RunRequest) cron.RunResult { return b.w.job(b, ctx, o) }
 	}
@@ -203,6 +204,14 @@ func (b *simMachine) pause() {
 	}
 }
 
+// responsive returns the machine's node, or nil if it is not running or is paused.
+func (b *simMachine) responsive() *Node {
+	if b.pausable.pausedChan() != nil {
+		return nil
+	}
+	return b.running()
+}
+
 func (b *simMachine) resume() {
 	b.pausable.mu.Lock()
 	defer b.pausable.mu.Unlock()
@@ -237,6 +246,7 @@ func (b *simMachine) kill() {
 	b.host = b.w.net.Host(b.name, b.ip)
 	b.starter.orphan(b.host, voters)
 	b.killed = true
+	b.w.kills.Add(1)
 	b.cancel()
 }
 
@@ -280,6 +290,7 @@ func (b *simMachine) crash() {
 	b.host = nil
 	b.starter.powerOff()
 	b.killed = true
+	b.w.kills.Add(1)
 	b.cancel()
 }
 

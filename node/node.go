@@ -77,6 +77,7 @@ type Deps struct {
 	ID              *cluster.Identity     // nil: read from the data directory
 	Memory          bool                  // keep no state on disk; for tests
 	BeforeDiskWrite func()                // called before each raft write; for tests
+	SnapshotEvery   int                   // log entries between the snapshots of both raft groups; for tests
 	Args            []string              // arguments of `cohort run`; required for upgrades and reloads
 	Handoff         *upgrade.Handoff      // result of upgrade.Inherit; nil on a cold start
 	Process         procsetup.State       // result of procsetup.Apply, if it was called

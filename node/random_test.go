@@ -4,221 +4,266 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"log/slog"
+	"maps"
 	"math/rand/v2"
+	"runtime"
+	"runtime/debug"
 	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/internal/config"
 )
 
 var (
-	seeds  = flag.Int("seeds", 2, "how many random schedules to run")
-	faults = flag.Duration("faults", 30*time.Second, "duration of each schedule, not counting its disk faults")
-	seed   = flag.Uint64("seed", 0, "run this schedule only, and print what it does")
+	seeds        = flag.Int("seeds", 4, "how many random schedules to run")
+	seed         = flag.Uint64("seed", 0, "run only this schedule")
+	onlyWorkload = flag.String("workload", "", "run only this workload in each schedule")
+	soak         = flag.Duration("soak", 0, "run schedules with fresh seeds for this long")
 )
 
-// Random faults are injected into a cluster under load. At all times there is at most one lord, and workloads of
-// different epochs never overlap or run in decreasing order. Afterwards the cluster converges, and no acknowledged increment is missing.
-func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
-	first, last := uint64(1), uint64(*seeds)
-	if *seed > 0 {
-		first, last = *seed, *seed
+// recoveryTime bounds each wait for progress once all faults are repaired.
+const recoveryTime = time.Minute
+
+// workload is the use of one feature during a schedule. Its constructor adds to the configuration.
+type workload interface {
+	// start starts the clients, once the cluster has formed.
+	start()
+	// check runs after the last fault, when the clients have stopped. It verifies their history, and that a new one is served.
+	check()
+}
+
+type workloadKind struct {
+	name string
+	add  func(*faultSchedule) workload
+}
+
+var workloadKinds = []workloadKind{
+	{"legions", addLegions},
+	{"cron", addCron},
+	{"cache", addCache},
+	{"window", addWindow},
+	{"allowances", addAllowances},
+	{"slots", addSlots},
+	{"reservations", addReservations},
+	{"quotas", addQuotas},
+	{"locks", addLocks},
+}
+
+// Each seed runs a random subset of the workloads on whole nodes, under a random subset of the faults. docs/guarantees.md
+// describes what is checked. A seed fixes the choices, but not the interleaving of goroutines.
+func TestAllFeaturesUnderRandomFaults(t *testing.T) {
+	t.Parallel()
+	testKeys()
+	end := time.Now().Add(*soak)
+	var started atomic.Int64
+	nextSeed := func() (uint64, bool) {
+		n := started.Add(1)
+		switch {
+		case *seed > 0:
+			return *seed, n == 1
+		case *soak > 0:
+			return 1 + rand.Uint64N(1e12), time.Now().Before(end)
+		}
+		return uint64(n), n <= int64(*seeds)
 	}
-	for s := first; s <= last; s++ {
-		t.Run(fmt.Sprint("seed ", s), func(t *testing.T) {
-			runSim(t, func(w *simCluster) { newFaultSchedule(w, s).run() })
+
+	total := new(occurrences)
+	var workers sync.WaitGroup
+	for range runtime.GOMAXPROCS(0) {
+		workers.Go(func() {
+			for seed, ok := nextSeed(); ok; seed, ok = nextSeed() {
+				t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+					// Virtual time stops while a goroutine waits for a mutex, so only a real timer detects a deadlock.
+					watchdog := time.AfterFunc(10*time.Minute, func() {
+						debug.SetTraceback("all")
+						panic(t.Name() + " hangs")
+					})
+					defer watchdog.Stop()
+					synctest.Test(t, func(t *testing.T) { runAllFeatures(t, seed, total) })
+				})
+			}
+		})
+	}
+	workers.Wait()
+	total.report(t)
+}
+
+func runAllFeatures(t *testing.T, seed uint64, total *occurrences) {
+	// Virtual time starts at midnight. The day passes before there is a cluster to simulate.
+	midnight := between(rand.New(rand.NewPCG(seed, 9)), 15*time.Second, 40*time.Second)
+	time.Sleep(24*time.Hour - midnight)
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("to repeat: go test ./node -run TestAllFeaturesUnderRandomFaults -count=10 -seed=%d -workload=%s", seed, *onlyWorkload)
+		}
+	})
+
+	s := newFaultSchedule(newSimCluster(t), seed)
+	s.midnight = midnight
+	s.total = total
+	s.log = slog.New(slog.NewMultiHandler(s.log.Handler(), eventCounter{total}))
+	s.snapshotEvery = 20 + s.rng.IntN(21)
+	s.options = []machineOption{func(b *simMachine) { b.cfg.Legions = nil }}
+	voters := oneOf(s.rng, 3, 3, 5)
+	faults := subset(s.rng, faultKinds)
+	s.faultyClocks = slices.ContainsFunc(faults, func(k faultKind) bool { return k.name == "clock rate" })
+	total.add(fmt.Sprintf("schedule: %d voters", voters))
+	s.logf("%d voters, a snapshot every %d entries, midnight at %v", voters, s.snapshotEvery, midnight)
+	workloads := s.addWorkloads()
+
+	s.startCluster(voters)
+	s.watchDigests()
+	for _, w := range workloads {
+		w.start()
+	}
+	s.injectFaults(faults)
+
+	time.Sleep(max(midnight-s.now(), 0) + 2*time.Second)
+	s.awaitHealth(recoveryTime, s.machines(), func(h api.Health) bool { return h.State == api.Healthy && h.FailureTolerance == voters/2 })
+	s.stopClients()
+	for _, w := range workloads {
+		w.check()
+	}
+	s.wantEqualDigests()
+}
+
+func (s *faultSchedule) addWorkloads() (workloads []workload) {
+	kinds := subset(s.rng, workloadKinds)
+	if *onlyWorkload != "" {
+		kinds = slices.DeleteFunc(slices.Clone(workloadKinds), func(k workloadKind) bool { return k.name != *onlyWorkload })
+	}
+	if len(kinds) == 0 {
+		s.t.Fatalf("unknown workload %q", *onlyWorkload)
+	}
+
+	for _, k := range kinds {
+		s.logf("workload %s", k.name)
+		s.total.add("workload: " + k.name)
+		workloads = append(workloads, k.add(s))
+	}
+	s.configure(func(c *config.Config) { c.Rules = append(c.Rules, rulesFromActions("return:200")...) })
+	return workloads
+}
+
+func raftGroups(n *Node) map[string]*cachefsm.Group {
+	return map[string]*cachefsm.Group{"control": n.control, "cache": n.cache}
+}
+
+// watchDigests requests digests of both groups, and fails the test if two replicas differ at the same index.
+func (s *faultSchedule) watchDigests() {
+	for _, group := range []string{"control", "cache"} {
+		seen := map[uint64]cachefsm.Digest{}
+		s.repeat(5*time.Second, func(_ *rand.Rand, _ *simMachine, n *Node) {
+			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			defer cancel()
+			_, _ = raftGroups(n)[group].RequestDigest(ctx) // fails without a quorum
+
+			for b, n := range s.responsiveNodes() {
+				for _, d := range raftGroups(n)[group].Digests() {
+					if other, ok := seen[d.Index]; ok && other != d {
+						s.t.Errorf("at %v: the %s state of %s differs at index %d", s.now(), group, b.name, d.Index)
+					}
+					seen[d.Index] = d
+				}
+			}
 		})
 	}
 }
 
-// faultSchedule is a reproducible random sequence of faults.
-type faultSchedule struct {
-	*simCluster
-	rng     *rand.Rand
-	all     []*simMachine
-	address int
-	seed    uint64
-}
-
-func newFaultSchedule(w *simCluster, seed uint64) *faultSchedule {
-	return &faultSchedule{simCluster: w, seed: seed, rng: rand.New(rand.NewPCG(seed, 7))}
-}
-
-func (s *faultSchedule) run() {
-	n := 3
-	if s.rng.IntN(3) == 0 {
-		n = 5
-	}
-	s.net.Seed(s.rng.Uint64())
-	s.expect, s.legion.Quorum = n, 1+s.rng.IntN(2)
-	s.all = s.startReady(n, withDisk, func(b *simMachine) {
-		b.clock.SetRate(0.99 + 0.02*s.rng.Float64())
-	})
-	stop := s.flood(2*n, "n", s.all...)
-	diskFaults := []func(*simMachine){s.rollBackDisk, s.loseDisk, s.corruptDisk, s.stallDisk}
-	for _, i := range s.rng.Perm(len(diskFaults)) {
-		for until := time.Now().Add(*faults / time.Duration(len(diskFaults))); time.Now().Before(until); {
-			s.sleep(0, 3*time.Second)
-			s.injectFault()
-		}
-		s.waitUntilHealthy() // the cluster tolerates the loss of one disk at a time
-		diskFaults[i](s.victim())
-	}
-	s.healAll()
-	s.eventually(40*time.Second, "one cluster with one lord again", func() bool {
-		return len(s.lords()) == 1 && s.allVote()
-	})
-	time.Sleep(2 * time.Second)
-	t := stop()
-	s.t.Log(t)
-	for _, b := range s.all {
-		t.check(s.simCluster, s.count(b, "n"))
-	}
-	if s.t.Failed() {
-		s.t.Logf("to reproduce: go test ./node -run RandomFaults -seed N -v\n%s", s.state())
-	}
-}
-
-// allVote reports whether the voters of both groups are exactly the machines of the schedule.
-func (s *faultSchedule) allVote() bool {
-	for _, b := range s.all {
-		n := b.running()
-		control, _ := n.control.Members()
-		cache, _ := n.cache.Members()
-		if len(control) != len(s.all) || len(cache) != len(s.all) {
-			return false
-		}
-		for _, o := range s.all {
-			if !slices.Contains(control, o.id) || !slices.Contains(cache, o.id) {
-				return false
-			}
+func (s *faultSchedule) wantEqualDigests() {
+	for name, g := range raftGroups(s.machines()[0].running()) {
+		index, err := g.RequestDigest(s.t.Context())
+		s.wantNoError(err)
+		for b, n := range s.responsiveNodes() {
+			s.eventually(5*time.Second, b.name+" has the same "+name+" state as the first node", func() bool {
+				return slices.ContainsFunc(raftGroups(n)[name].Digests(), func(d cachefsm.Digest) bool {
+					return d.Index >= index && slices.Contains(g.Digests(), d)
+				})
+			})
 		}
 	}
-	return true
 }
 
-// logf logs a step if a single schedule was selected with -seed.
-func (s *faultSchedule) logf(what string, args ...any) {
-	if *seed > 0 {
-		s.t.Logf("at %v: %s", s.now(), fmt.Sprintf(what, args...))
+// occurrences counts the workloads, faults and events of all schedules. It is safe for concurrent use.
+type occurrences struct {
+	mu     sync.Mutex
+	counts map[string]int
+}
+
+func (o *occurrences) add(name string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.counts == nil {
+		o.counts = map[string]int{}
+	}
+	o.counts[name]++
+}
+
+// report logs the counts, including those of the workloads, faults and logged events that never occurred.
+func (o *occurrences) report(t *testing.T) {
+	names := slices.AppendSeq(slices.Collect(maps.Keys(o.counts)), maps.Values(loggedEvents))
+	for _, k := range workloadKinds {
+		names = append(names, "workload: "+k.name)
+	}
+	for _, k := range faultKinds {
+		names = append(names, "fault: "+k.name)
+	}
+	slices.Sort(names)
+
+	var table strings.Builder
+	for _, name := range slices.Compact(names) {
+		fmt.Fprintf(&table, "\n%8d  %s", o.counts[name], name)
+	}
+	if *soak > 0 {
+		fmt.Println(&table) // also without -v, which lists every seed
+	} else if !t.Failed() {
+		t.Log(&table)
 	}
 }
 
-func (s *faultSchedule) sleep(lower, upper time.Duration) {
-	time.Sleep(lower + time.Duration(s.rng.Int64N(int64(upper-lower))))
+// loggedEvents maps log messages to the events that they show.
+var loggedEvents = map[string]string{
+	"raft: Installed remote snapshot": "event: snapshot installed",
+	"raft: snapshot complete up to":   "event: snapshot taken",
+	"raft: election won":              "event: raft leader elected",
+	"raft: clearing log suffix":       "event: conflicting entries deleted",
 }
 
-// victim picks a machine. Half of the time it prefers the lord or the raft leader.
-func (s *faultSchedule) victim() *simMachine {
-	switch s.rng.IntN(4) {
-	case 0:
-		for _, b := range s.all {
-			if b.isLord() {
-				return b
-			}
-		}
-	case 1:
-		if b := s.leader("control"); b != nil {
-			return b
-		}
+// eventCounter is a log handler that counts loggedEvents.
+type eventCounter struct{ total *occurrences }
+
+func (eventCounter) Enabled(context.Context, slog.Level) bool { return true }
+func (c eventCounter) WithAttrs([]slog.Attr) slog.Handler     { return c }
+func (c eventCounter) WithGroup(string) slog.Handler          { return c }
+
+func (c eventCounter) Handle(_ context.Context, r slog.Record) error {
+	if event, ok := loggedEvents[r.Message]; ok {
+		c.total.add(event)
 	}
-	return s.all[s.rng.IntN(len(s.all))]
+	return nil
 }
 
-// injectFault injects or repairs one random fault.
-func (s *faultSchedule) injectFault() {
-	b, other := s.victim(), s.all[s.rng.IntN(len(s.all))]
-	switch k := s.rng.IntN(15); {
-	case b.running() == nil:
-		s.restart(b)
-	case k < 3:
-		s.logf("%s is killed", b.name)
-		b.kill()
-		if s.rng.IntN(2) == 0 {
-			s.sleep(0, 400*time.Millisecond)
-			s.restart(b)
-		}
-	case k < 4:
-		s.logf("%s crashes", b.name)
-		b.crash()
-	case k < 5:
-		s.logf("%s is stopped", b.name)
-		b.stop()
-	case k < 6:
-		s.logf("%s is isolated", b.name)
-		s.net.Isolate(b.name)
-	case k < 7 && other != b:
-		s.logf("%s and %s are partitioned", b.name, other.name)
-		s.net.Cut(b.name, other.name)
-	case k < 9 && other != b:
-		s.logf("packets from %s to %s are dropped", b.name, other.name)
-		s.net.CutOneWay(b.name, other.name)
-	case k < 11:
-		s.logf("all partitions are healed")
-		s.net.Heal()
-	case k < 12:
-		s.pause(b)
-	case k < 13:
-		s.adminAction(b)
-	case k < 14:
-		s.logf("announcements are dropped %t", k%2 == 0)
-		s.dropAnnouncements(s.rng.IntN(2) == 0)
-	default:
-		s.net.Loss(0.3 * s.rng.Float64())
-		s.net.Delay(time.Millisecond, time.Duration(1+s.rng.IntN(20))*time.Millisecond)
+func between(rng *rand.Rand, lower, upper time.Duration) time.Duration {
+	return lower + time.Duration(rng.Int64N(int64(upper-lower)))
+}
+
+func oneOf[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
+
+// subset returns about half of the elements, and at least one.
+func subset[T any](rng *rand.Rand, all []T) (some []T) {
+	for len(some) == 0 {
+		some = slices.DeleteFunc(slices.Clone(all), func(T) bool { return rng.IntN(2) == 0 })
 	}
+	return some
 }
 
-// restart starts a stopped machine, sometimes on a new address.
-func (s *faultSchedule) restart(b *simMachine) {
-	if s.rng.IntN(4) == 0 {
-		s.address++
-		b.unplug()
-		b.ip = fmt.Sprintf("10.1.0.%d", s.address)
-	}
-	s.logf("%s starts at %s", b.name, b.ip)
-	b.start()
-}
-
-// pause freezes a node for a random time while its guardians keep running.
-func (s *faultSchedule) pause(b *simMachine) {
-	s.logf("%s is paused", b.name)
-	b.pause()
-	s.sleep(50*time.Millisecond, 8*time.Second)
-	s.logf("%s resumes", b.name)
-	b.resume()
-}
-
-// adminAction performs a random operator action: a valor change, drain, undrain or step-down.
-func (s *faultSchedule) adminAction(b *simMachine) {
-	n, l := b.running(), b.blue()
-	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
-	defer cancel()
-	switch s.rng.IntN(4) {
-	case 0:
-		s.logf("%s gets another valor", b.name)
-		l.SetValor(int64(s.rng.IntN(60)))
-	case 1:
-		s.logf("%s is drained", b.name)
-		_ = n.Drain(ctx, true) // only the invariants matter
-	case 2:
-		_ = n.Drain(ctx, false)
-	default:
-		s.logf("%s steps down", b.name)
-		_ = n.legionAdmin().StepDown(ctx, "blue", "")
-	}
-}
-
-// healAll repairs all faults.
-func (s *faultSchedule) healAll() {
-	s.logf("all faults are repaired")
-	s.net.Heal()
-	s.net.Loss(0)
-	s.dropAnnouncements(false)
-	for i, b := range s.all {
-		if b.running() == nil {
-			b.start()
-		}
-		_ = b.running().Drain(context.Background(), false) // undraining does not block
-		b.blue().SetValor(int64(10 * (i + 1)))
-	}
-}
+// fork returns an independent source, so that the number of values drawn from it does not affect later choices.
+func fork(rng *rand.Rand) *rand.Rand { return rand.New(rand.NewPCG(rng.Uint64(), 0)) }

@@ -49,7 +49,9 @@ type simCluster struct {
 	runs      sync.WaitGroup
 	disks     []string
 
-	ignoreSIGTERM atomic.Bool // simulated daemons exit only when they are killed
+	ignoreSIGTERM atomic.Bool  // simulated daemons exit only when they are killed
+	kills         atomic.Int64 // nodes that were killed or have crashed
+	snapshotEvery int          // see Deps
 
 	mu    sync.Mutex
 	boxes []*simMachine // machine i is at index i-1; modified only by the test goroutine

@@ -150,6 +150,7 @@ func (n *Node) openGroup(
 	} else {
 		o.SnapshotEvery = controlSnapshotEvery
 	}
+	o.SnapshotEvery = cmp.Or(n.deps.SnapshotEvery, o.SnapshotEvery)
 	if !n.deps.Memory {
 		o.DataDir = n.cfg.Data
 		o.Dir = filepath.Join(n.cfg.Data, name)

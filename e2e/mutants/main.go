@@ -1,7 +1,7 @@
 // Command mutants runs mutation tests. Each mutant disables one safety rule, and the tests named for it must then fail.
 // The source tree is not modified: the compiler receives changed copies of the files through go build -overlay.
 //
-//	go run ./e2e/mutants [-pkg DIR] [-run REGEXP] [-list] [-v]
+//	go run ./e2e/mutants [-pkg DIR] [-run REGEXP] [-workload NAME] [-list] [-v]
 //
 // The same tests must pass without the mutation. It is an error if a mutant survives, does not build, or no longer
 // matches the source, because a test that cannot fail and a mutant that changes nothing prove nothing.
@@ -24,16 +24,17 @@ import (
 func main() {
 	only := flag.String("run", "", "only mutants whose rule matches this regular expression")
 	pkg := flag.String("pkg", "", "only mutants that change this package directory or one below it, such as ./legion")
+	workload := flag.String("workload", "", "run this workload of the random schedule instead of each mutant's own tests")
 	list := flag.Bool("list", false, "print the mutants and the tests that must detect them")
 	verbose := flag.Bool("v", false, "print the test output")
 	flag.Parse()
-	if err := run(*only, *pkg, *list, *verbose); err != nil {
+	if err := run(*only, *pkg, *workload, *list, *verbose); err != nil {
 		fmt.Fprintln(os.Stderr, "mutants:", err)
 		os.Exit(1)
 	}
 }
 
-func run(only, pkg string, list, verbose bool) error {
+func run(only, pkg, workload string, list, verbose bool) error {
 	chosen, err := regexp.Compile(only)
 	if err != nil {
 		return err
@@ -41,6 +42,11 @@ func run(only, pkg string, list, verbose bool) error {
 	todo := slices.DeleteFunc(mutants(), func(m mutant) bool { return !chosen.MatchString(m.rule) || !m.changes(pkg) })
 	if len(todo) == 0 {
 		return fmt.Errorf("no mutant matches package %q and pattern %q", pkg, only)
+	}
+	if workload != "" {
+		for i := range todo {
+			todo[i].killedBy = randomSchedule(workload)
+		}
 	}
 	if list {
 		for _, m := range todo {

@@ -3,8 +3,8 @@ package main
 // rateLimitMutants are the safety rules of the rate limit state machine.
 func rateLimitMutants() []mutant {
 	const dir = "cachefsm/ratelimit/"
-	underFaults := suite{pkg: "./node", run: "TestNoIntervalExceedsTheLimitUnderRandomFaults", flags: "-window.seeds=20"}
-	withWaiters := suite{pkg: "./node", run: "TestNoIntervalExceedsThePlanWithWaitersAndReservationsUnderRandomFaults", flags: "-window.seeds=8"}
+	underFaults := randomSchedule("window")
+	withWaiters := randomSchedule("reservations")
 	unit := func(run string) suite { return suite{pkg: "./" + dir, run: run} }
 	return []mutant{
 		{
@@ -90,7 +90,7 @@ func allowanceMutants() []mutant {
 	fenced := unit("TestAcknowledgedFenceStopsAdmissionsUntilTheReplicaEndsIt")
 	lost := unit("TestLostAllowanceIsHeldBackForOnePeriodEvenAfterARestart")
 	lease := unit("TestLeaseRunsFromTheSendingOfAReport")
-	underFaults := suite{pkg: "./node", run: "TestNoIntervalExceedsTheLimitWithAllowancesUnderRandomFaults", flags: "-window.seeds=4"}
+	underFaults := randomSchedule("allowances")
 	debitIgnores := one(account, "used+cost+reserve.held > r.N", "false")
 	resultRefills := one(reports, "replica.serial() >= uint64(result.Num)", "true")
 	fenceIgnored := one(account, " && k.fence() == nil", "")

@@ -1,0 +1,125 @@
+package node
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/cohortd/cohort/internal/limiter"
+)
+
+// allowanceWorkload has greedy clients of a window and a daily quota, alone and in one action, on nodes that admit
+// requests from memory.
+type allowanceWorkload struct {
+	*limitClients
+	limits map[string]limiter.Definition
+	period time.Duration // of the window
+}
+
+func addAllowances(s *faultSchedule) workload {
+	w := &allowanceWorkload{limitClients: newLimitClients(s), period: time.Duration(1+s.rng.IntN(8)) * time.Second}
+	n := 64 + s.rng.IntN(700) // an allowance of 1 to 11
+	w.limits = map[string]limiter.Definition{
+		"window": s.addLimit(fmt.Sprintf("name=window,rate=%d/%v,cost=$2", n, w.period)),
+		"quota":  s.addLimit(fmt.Sprintf("name=quota,rate=%d/day,cost=$2", 1000+s.rng.IntN(20_000))), // 1 to 5
+	}
+	s.addLimitRule("window,quota")
+	return w
+}
+
+// keepBusy makes all nodes hold allowances, with keys that are far below their limits.
+func (c *limitClients) keepBusy(names string) {
+	c.repeat(80*time.Millisecond, func(rng *rand.Rand, _ *simMachine, _ *Node) {
+		for _, b := range c.machines() {
+			key := fmt.Sprint("cold", rng.IntN(500))
+			c.clients.Go(func() { c.request(b, names, key, 1) })
+		}
+	})
+}
+
+func (w *allowanceWorkload) start() {
+	w.keepBusy("window,quota")
+	for _, b := range w.machines() {
+		w.eventually(recoveryTime, b.name+" admits from memory", func() bool {
+			for _, l := range b.running().limiter.List() {
+				if l.Name == "window" {
+					return l.AllowedFromMemory > 0
+				}
+			}
+			return false
+		})
+	}
+
+	w.repeat(time.Second, func(rng *rand.Rand, _ *simMachine, _ *Node) {
+		rng = fork(rng)
+		w.clients.Go(func() { w.exhaustKey(rng, fmt.Sprint("greedy", rng.Uint32())) })
+	})
+}
+
+// exhaustKey tries to get more than the limit for one key. It alternates between requests that fit in an allowance, on
+// all nodes, and one request for about as much as the client has left.
+func (w *allowanceWorkload) exhaustKey(rng *rand.Rand, key string) {
+	name := oneOf(rng, "window", "quota")
+	d := w.limits[name]
+	n, allowance := int(d.Rates[0].N), int(d.Allowance())
+	send := func(b *simMachine, names string, cost int) { w.clients.Go(func() { w.request(b, names, key, cost) }) }
+	sleep := func(upper ...time.Duration) { time.Sleep(between(rng, 0, oneOf(rng, upper...))) }
+	sendSmall := func() {
+		for range 1 + rng.IntN(4) {
+			for _, b := range w.machines() {
+				send(b, oneOf(rng, name, name, "window,quota"), max(allowance-rng.IntN(2)*rng.IntN(allowance), 1))
+			}
+			sleep(100 * time.Millisecond)
+		}
+	}
+
+	for round := 0; round < 3 && !w.stopping.Load(); round++ {
+		sendSmall()
+		sleep(time.Millisecond, time.Second, w.period)
+		if left := n - w.used(limitedKey{name, key}) + allowance - rng.IntN(3)*rng.IntN(2*allowance+1); left > 0 {
+			send(oneOf(rng, w.machines()...), name, min(left, n))
+		}
+		sleep(10*time.Millisecond, time.Second)
+		sendSmall()
+	}
+}
+
+// used returns the cost that was admitted for a key in the last period of the window, or on the current day.
+func (w *allowanceWorkload) used(k limitedKey) (cost int) {
+	since := w.now() - w.period
+	if k.limit == "quota" {
+		since = 0
+		if w.now() >= w.midnight {
+			since = w.midnight
+		}
+	}
+	w.historyMu.Lock()
+	defer w.historyMu.Unlock()
+	for _, a := range w.admitted[k] {
+		if a.sent >= since {
+			cost += a.cost
+		}
+	}
+	return cost
+}
+
+func (w *allowanceWorkload) check() {
+	for k := range w.admitted {
+		n := int(w.limits[k.limit].Rates[0].N)
+		if k.limit == "window" {
+			w.checkWindow(k, n, w.period)
+			continue
+		}
+		before, after := w.costPerDay(k)
+		w.compare(k, "before midnight", before, n)
+		w.compare(k, "after midnight", after, n)
+	}
+
+	// Only a node that was killed loses its allowance.
+	for _, name := range []string{"window", "quota"} {
+		d := w.limits[name]
+		n := d.Rates[0].N
+		reserve := min(w.kills.Load()*d.Allowance(), max(n/8, int64(len(w.machines()))))
+		w.wantAdmitted(name, int(n-reserve))
+	}
+}

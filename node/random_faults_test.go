@@ -1,0 +1,276 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing/synctest"
+	"time"
+)
+
+// fault is one fault of a schedule. Unless it is over once it has been injected, it sets repair or partition.
+type fault struct {
+	*faultSchedule
+	name     string
+	rng      *rand.Rand
+	target   *simMachine // running and not paused
+	duration time.Duration
+	end      time.Duration
+	skipped  bool
+
+	partition func() // cuts the fault's links again after another fault has healed the network
+	repair    func()
+}
+
+type faultKind struct {
+	name      string
+	inject    func(*fault)
+	losesDisk bool // the cluster tolerates the loss of one disk at a time, so the fault starts from a healthy cluster
+}
+
+var faultKinds = []faultKind{
+	{name: "kill", inject: (*fault).kill},
+	{name: "kill all", inject: (*fault).killAll},
+	{name: "crash", inject: (*fault).crash},
+	{name: "stop", inject: (*fault).stop},
+	{name: "pause", inject: (*fault).pause},
+	{name: "partition", inject: (*fault).partitionBothWays},
+	{name: "one-way partition", inject: (*fault).partitionOneWay},
+	{name: "delay", inject: (*fault).delay},
+	{name: "lost announcements", inject: (*fault).loseAnnouncements},
+	{name: "slow disk", inject: (*fault).slowDisk},
+	{name: "stalled replica", inject: (*fault).stallReplica},
+	{name: "clock rate", inject: (*fault).changeClockRates},
+	{name: "leader transfer", inject: (*fault).transferLeadership},
+	{name: "reload", inject: (*fault).reload},
+	{name: "upgrade", inject: (*fault).upgrade},
+	{name: "drain", inject: (*fault).drain},
+	{name: "leave", inject: (*fault).leave},
+	{name: "forget", inject: (*fault).forget, losesDisk: true},
+	{name: "lost disk", inject: (*fault).damageDisk, losesDisk: true},
+}
+
+func faultsNamed(names ...string) []faultKind {
+	return slices.DeleteFunc(slices.Clone(faultKinds), func(k faultKind) bool { return !slices.Contains(names, k.name) })
+}
+
+// pickTarget prefers the lord or a raft leader. It returns nil if all nodes are down or paused.
+func (f *fault) pickTarget() (target *simMachine) {
+	role := oneOf(f.rng, "lord", "control", "cache", "any", "any")
+	for _, b := range f.shuffled() {
+		n := b.responsive()
+		if n == nil {
+			continue
+		}
+		g := raftGroups(n)[role]
+		if (role == "lord" && b.isLord()) || (g != nil && g.Leader() == b.id) {
+			return b
+		}
+		target = b
+	}
+	return target
+}
+
+// shuffled returns the machines other than the target, in random order.
+func (f *fault) shuffled() []*simMachine {
+	all := slices.DeleteFunc(slices.Clone(f.machines()), func(b *simMachine) bool { return b == f.target })
+	f.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	return all
+}
+
+// skip records that the fault did not occur.
+func (f *fault) skip(reason any) {
+	f.logf("%s is refused: %v", f.name, reason)
+	f.skipped = true
+}
+
+// restart starts the target, sometimes on a new address.
+func (f *fault) restart() {
+	if f.rng.IntN(4) == 0 {
+		f.addresses++
+		f.target.unplug()
+		f.target.ip = fmt.Sprintf("10.1.0.%d", f.addresses)
+		f.logf("%s moves to %s", f.target.name, f.target.ip)
+	}
+	f.target.start()
+}
+
+func (f *fault) kill() {
+	f.target.kill()
+	f.repair = f.restart
+}
+
+func (f *fault) killAll() {
+	killed := f.live()
+	for _, b := range killed {
+		b.kill()
+	}
+	time.Sleep(between(f.rng, 0, time.Second))
+	for _, b := range killed {
+		b.start()
+	}
+}
+
+func (f *fault) crash() {
+	f.target.crash()
+	f.partition = func() { f.net.Isolate(f.target.name) }
+	f.repair = f.restart
+}
+
+func (f *fault) stop() {
+	f.target.stop()
+	f.repair = f.restart
+}
+
+func (f *fault) pause() {
+	f.target.pause()
+	f.repair = f.target.resume
+}
+
+// partitionBothWays isolates the target, alone or with a minority, or cuts only one of its links.
+func (f *fault) partitionBothWays() {
+	others := f.shuffled()
+	companions := f.rng.IntN(len(others) / 2)
+	inside := append([]*simMachine{f.target}, others[:companions]...)
+	outside := oneOf(f.rng, others[companions:], others[companions:], others[len(others)-1:])
+	f.cutLinks(inside, outside, f.net.Cut)
+}
+
+func (f *fault) partitionOneWay() {
+	others := f.shuffled()
+	from := []*simMachine{f.target}
+	to := oneOf(f.rng, others, others[:1])
+	if f.rng.IntN(2) == 0 {
+		from, to = to, from
+	}
+	f.cutLinks(from, to, f.net.CutOneWay)
+}
+
+func (f *fault) cutLinks(from, to []*simMachine, cut func(from, to string)) {
+	var links [][2]string
+	for _, a := range from {
+		for _, b := range to {
+			links = append(links, [2]string{a.name, b.name})
+		}
+	}
+	f.logf("cut links: %v", links)
+
+	f.partition = func() {
+		for _, link := range links {
+			cut(link[0], link[1])
+		}
+	}
+	f.partition()
+}
+
+func (f *fault) delay() {
+	f.net.Loss(0.3 * f.rng.Float64())
+	f.net.Delay(time.Millisecond, oneOf(f.rng, 20*time.Millisecond, 150*time.Millisecond))
+	f.repair = f.setNormalDelay
+}
+
+func (f *fault) loseAnnouncements() {
+	f.dropAnnouncements(true)
+	f.repair = func() { f.dropAnnouncements(false) }
+}
+
+func (f *fault) slowDisk() {
+	f.target.disk.setLatency(between(f.rng, 10*time.Millisecond, 400*time.Millisecond))
+	f.repair = func() { f.target.disk.setLatency(0) }
+}
+
+// stallReplica stalls a disk. The operations of a follower are still committed and answered, but it does not apply them.
+func (f *fault) stallReplica() {
+	f.target.stallDisk()
+	f.repair = f.target.resumeDisk
+}
+
+func (f *fault) changeClockRates() {
+	for _, b := range f.machines() {
+		b.clock.SetRate(oneOf(f.rng, 0.99, 1.01, 0.99+0.02*f.rng.Float64()))
+	}
+}
+
+func (f *fault) transferLeadership() {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	group := oneOf(f.rng, "control", "cache")
+	for b, n := range f.responsiveNodes() {
+		g := raftGroups(n)[group]
+		if g.Leader() == b.id && b != f.target && g.TransferTo(ctx, f.target.id) == nil {
+			return
+		}
+	}
+	f.skip("no other leader has handed over")
+}
+
+func (f *fault) reload()  { f.replaceBinary(true, 300*time.Millisecond) }
+func (f *fault) upgrade() { f.replaceBinary(false, oneOf(f.rng, time.Second, 6*time.Second)) }
+
+// replaceBinary restarts the target in place. A reload changes its valor.
+func (f *fault) replaceBinary(isReload bool, maxGap time.Duration) {
+	f.target.resumeDisk() // a node refuses both while its disk is stalled
+	synctest.Wait()
+	n := f.target.running()
+	if reason := n.upgrader.busyReason(); reason != "" {
+		f.skip(reason)
+		return
+	}
+
+	if cfg := f.target.cfg; isReload && len(cfg.Legions) > 0 {
+		cfg.Legions = slices.Clone(cfg.Legions) // the running node has the original
+		cfg.Legions[0].Valor = 1 + f.rng.Int64N(60)
+	}
+	n.upgrader.reload = isReload
+	f.target.upgrade(between(f.rng, 0, maxGap))
+}
+
+// drain drains the target. Sometimes it drains all nodes for so long that status must report that nothing runs.
+func (f *fault) drain() {
+	nodes := map[*simMachine]*Node{f.target: f.target.running()}
+	if f.rng.IntN(4) == 0 {
+		f.logf("all nodes are drained")
+		nodes = f.responsiveNodes()
+		f.duration += detectionTime
+	}
+
+	for _, n := range nodes {
+		ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
+		_ = n.Drain(ctx, true) // the drain continues after a timeout
+		cancel()
+	}
+	f.repair = f.undrain
+}
+
+func (f *fault) leave() {
+	f.target.resumeDisk() // or the node could not exit
+	f.replacing = true    // after a refusal, it may have to become a voter again
+	if err := f.target.tryLeave(); err != nil {
+		f.skip(err)
+		return
+	}
+	f.repair = f.replaceTarget
+}
+
+func (f *fault) forget() {
+	f.crash()
+	operator := f.shuffled()[0]
+	f.eventually(recoveryTime, f.target.name+" is forgotten", func() bool {
+		time.Sleep(time.Second)
+		return operator.callAPI("POST /v1/members/"+f.target.name+"/forget", new(any)) == nil
+	})
+	f.replacing = true
+	f.repair = f.replaceTarget
+}
+
+// replaceTarget starts a new machine, with its own name and address, in place of the target.
+func (f *fault) replaceTarget() {
+	b := f.add(len(f.all())+1, f.options...)
+	f.logf("%s replaces %s", b.name, f.target.name)
+	b.start()
+
+	members := slices.Clone(f.machines())
+	members[slices.Index(members, f.target)] = b
+	f.members.Store(&members)
+}

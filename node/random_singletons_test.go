@@ -1,0 +1,200 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/legion/lock"
+)
+
+// watchHealth fails the test if a node reports a healthy cluster although work has run nowhere for longer than delay.
+func (s *faultSchedule) watchHealth(work string, delay time.Duration, idleSince func() time.Duration) {
+	s.repeat(time.Second, func(_ *rand.Rand, b *simMachine, n *Node) {
+		if idle := s.now() - idleSince(); idle > delay && b.responsive() == n {
+			s.wantUnhealthy(b, n, work, idle)
+		}
+	})
+}
+
+func (s *faultSchedule) wantUnhealthy(b *simMachine, n *Node, work string, idle time.Duration) {
+	s.total.add("event: status checked while " + work + " ran nowhere")
+	if n.clusterHealth.Current().State == api.Healthy {
+		s.t.Errorf("at %v: %s reports a healthy cluster, but %s has run nowhere for %v", s.now(), b.name, work, idle)
+	}
+}
+
+// addLegion makes every machine a member of a legion, unless it is one already.
+func (s *faultSchedule) addLegion(name string) {
+	rng := fork(s.rng)
+	l := s.legion
+	l.Name = name
+	l.Quorum = 1 + rng.IntN(2)
+	s.configure(func(c *config.Config) {
+		for _, other := range c.Legions {
+			if other.Name == name {
+				return
+			}
+		}
+		l.Valor = 1 + rng.Int64N(60)
+		c.Legions = append(c.Legions, l)
+	})
+}
+
+// legionWorkload runs two legions while an operator moves their lords. simCluster checks that their epochs do not overlap.
+type legionWorkload struct{ *faultSchedule }
+
+var legionNames = []string{"blue", "green"}
+
+func addLegions(s *faultSchedule) workload {
+	for _, name := range legionNames {
+		s.addLegion(name)
+	}
+	s.ignoreSIGTERM.Store(s.rng.IntN(2) == 0)
+	return legionWorkload{s}
+}
+
+func (w legionWorkload) start() {
+	for _, name := range legionNames {
+		w.watchHealth("a legion", detectionTime, func() time.Duration { return w.workloads.idleSince(name) })
+	}
+	w.repeat(time.Second, func(rng *rand.Rand, b *simMachine, n *Node) {
+		if rng.IntN(20) > 0 || b.responsive() == nil {
+			return
+		}
+
+		name := oneOf(rng, legionNames...)
+		if rng.IntN(2) == 0 {
+			n.legion(name).SetValor(1 + rng.Int64N(60))
+			return
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
+		defer cancel()
+		_ = n.legionAdmin().StepDown(ctx, name, "") // only the invariants matter
+	})
+}
+
+func (w legionWorkload) check() {
+	for _, name := range legionNames {
+		w.eventually(recoveryTime, "the legion "+name+" has a lord that runs its daemons", func() bool {
+			isLord := func(b *simMachine) bool { return b.running().legion(name).IsLord() }
+			return slices.ContainsFunc(w.machines(), isLord) && w.workloads.idleSince(name) == w.now()
+		})
+	}
+}
+
+const cronInterval, cronDuration = 3 * time.Second, time.Second
+
+// cronWorkload runs a legion's job. Each due time must have one outcome, which agrees with what was started.
+type cronWorkload struct {
+	*faultSchedule
+	records outcomeLog
+	first   time.Time
+}
+
+func addCron(s *faultSchedule) workload {
+	s.addLegion("blue")
+	s.hasCron = true
+	jobs := s.withJobs(fmt.Sprintf("@every %v x", cronInterval))
+	jobs.duration = cronDuration
+	return &cronWorkload{faultSchedule: s, records: outcomeLog{jobs, cronInterval, map[int64]string{}}}
+}
+
+func (w *cronWorkload) start() {
+	// Outcomes are recorded from the first lord on.
+	w.eventually(recoveryTime, "the job has a record", func() bool { return len(w.box(1).cronHistory()) > 0 })
+	w.first = time.Now().Truncate(cronInterval).Add(cronInterval)
+	w.repeat(2*time.Second, func(_ *rand.Rand, b *simMachine, _ *Node) {
+		if b.responsive() != nil {
+			w.records.collect(b)
+		}
+	})
+}
+
+func (w *cronWorkload) check() {
+	b := w.machines()[0]
+	last := time.Now().Truncate(cronInterval)
+	w.eventually(recoveryTime, "the job succeeds again, and its earlier runs have ended", func() bool {
+		time.Sleep(cronDuration / 2)
+		runs := b.cronHistory()
+		w.records.collect(b)
+		return slices.ContainsFunc(runs, func(r api.CronRun) bool { return r.Success && r.Scheduled.After(last) }) &&
+			!slices.ContainsFunc(runs, func(r api.CronRun) bool { return !r.Finished })
+	})
+
+	w.records.check(w.first, last)
+	for _, outcome := range w.records.outcomes {
+		w.total.add("event: cron outcome " + outcome)
+	}
+}
+
+// lockNotHeldDelay is the documented 30 s, plus the longest time for which a dead holder counts as running.
+const lockNotHeldDelay = 30*time.Second + maxRandomLease + 5*time.Second
+
+const maxRandomLease = 12 * time.Second
+
+// lockWorkload runs clients with different leases that compete for a required lock. lockUsers checks that their commands do
+// not overlap.
+type lockWorkload struct {
+	*faultSchedule
+	users *lockUsers
+}
+
+func addLocks(s *faultSchedule) workload {
+	s.options = append(s.options, requireJobLock, withLongLeases)
+	return lockWorkload{s, &lockUsers{w: s.simCluster, name: "job"}}
+}
+
+func (w lockWorkload) start() {
+	w.watchHealth("a required lock", lockNotHeldDelay, w.users.idleSince)
+	for range 3 {
+		w.repeat(time.Second, func(rng *rand.Rand, b *simMachine, _ *Node) { w.runClient(rng, b) })
+	}
+}
+
+// runClient waits for the lock and runs one command. After the last fault, it must be served within recoveryTime.
+func (w lockWorkload) runClient(rng *rand.Rand, b *simMachine) {
+	o := lock.Options{Lease: oneOf(rng, 0, 0, 8*time.Second, maxRandomLease), StopGrace: between(rng, 0, 2*time.Second)}
+	runFor := between(rng, time.Millisecond, oneOf(rng, time.Second, 15*time.Second))
+	u := w.users.start(b, fmt.Sprintf("the client on %s from %v", b.name, w.now()), runFor, o)
+	disconnects := rng.IntN(8) == 0
+
+	deadline := w.now() + recoveryTime
+	for {
+		select {
+		case <-u.done:
+			if u.result.Outcome == lock.NotAcquired && slices.Contains(w.machines(), b) {
+				w.t.Errorf("at %v: %s was not served: %+v", w.now(), u.label, u.result)
+			}
+			w.total.add(fmt.Sprint("event: lock ", u.result.Outcome))
+			return
+		case <-time.After(250 * time.Millisecond):
+		}
+
+		if !w.stopping.Load() {
+			deadline = w.now() + recoveryTime
+		}
+		switch {
+		case u.running() && w.stopping.Load():
+			u.exit()
+		case u.running() && disconnects:
+			u.disconnect()
+		case w.now() > deadline || !slices.Contains(w.machines(), b):
+			u.cancel()
+		}
+	}
+}
+
+func (w lockWorkload) check() {
+	if w.rng.IntN(4) > 0 { // the wait is as long as the rest of the schedule
+		return
+	}
+	time.Sleep(w.users.idleSince() + lockNotHeldDelay - w.now())
+	for b, n := range w.responsiveNodes() {
+		w.wantUnhealthy(b, n, "a required lock", lockNotHeldDelay)
+	}
+}
