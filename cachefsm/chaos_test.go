@@ -1,6 +1,7 @@
 package cachefsm
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -22,30 +23,42 @@ import (
 
 var chaosSeeds = flag.Int("chaos.seeds", 5, "number of 1,000-operation histories to run with partitioned, frozen, slow and restarted nodes")
 
-// stallableDisk is an in-memory store that survives a restart of its node. While it is stalled, writes block.
+// stallableDisk is an in-memory store that survives a restart of its node. While it is stalled, writes block. A crash
+// discards them.
 type stallableDisk struct {
 	*raft.InmemStore
 	snapshots raft.SnapshotStore
 	mu        sync.Mutex
 	resume    chan struct{} // closed when the stall ends; nil if not stalled
+	crashed   atomic.Bool
 }
 
-func (d *stallableDisk) wait() {
+var errCrashed = errors.New("the machine has crashed")
+
+func (d *stallableDisk) wait() error {
 	d.mu.Lock()
 	resume := d.resume
 	d.mu.Unlock()
 	if resume != nil {
 		<-resume
 	}
+	if d.crashed.Load() {
+		return errCrashed
+	}
+	return nil
 }
 
 func (d *stallableDisk) StoreLogs(ls []*raft.Log) error {
-	d.wait()
+	if err := d.wait(); err != nil {
+		return err
+	}
 	return d.InmemStore.StoreLogs(ls)
 }
 
 func (d *stallableDisk) SetUint64(key []byte, val uint64) error {
-	d.wait()
+	if err := d.wait(); err != nil {
+		return err
+	}
 	return d.InmemStore.SetUint64(key, val)
 }
 
@@ -125,10 +138,20 @@ func (f *chaosCluster) freeze(id string, d time.Duration) {
 	f.w.heal()
 }
 
-// restart kills a node and starts it again with the same disk after d.
-func (f *chaosCluster) restart(id string, d time.Duration) {
+// crash kills a node. Its blocked writes never reach the disk.
+func (f *chaosCluster) crash(id string) {
 	f.set(id, nil)
+	f.w.isolate(id)
+	disk := f.disks[id]
+	disk.crashed.Store(true)
+	disk.setStalled(false)
 	f.kill(id)
+	disk.crashed.Store(false)
+}
+
+// restart crashes a node and starts it again with the same disk after d.
+func (f *chaosCluster) restart(id string, d time.Duration) {
+	f.crash(id)
 	time.Sleep(d)
 	before := f.running.Load()
 	m := f.start(id)
@@ -148,7 +171,7 @@ func (f *chaosCluster) injectFault() {
 	if leader := f.leader(); leader != nil && f.random.IntN(2) == 0 {
 		victim = leader.id
 	}
-	switch f.random.IntN(8) {
+	switch f.random.IntN(9) {
 	case 0:
 		f.w.isolate(victim)
 		time.Sleep(f.randomDuration(0, 3*time.Second))
@@ -169,6 +192,10 @@ func (f *chaosCluster) injectFault() {
 		if leader := f.leader(); leader != nil {
 			_ = leader.g.TransferTo(f.ctx(2*time.Second), victim)
 		}
+	case 8:
+		f.disks[victim].setStalled(true) // a leader replicates an entry that its own log will lack
+		time.Sleep(f.randomDuration(0, time.Second))
+		f.restart(victim, f.randomDuration(0, time.Second))
 	}
 	f.w.setSlowNode("", 0)
 	f.w.heal()

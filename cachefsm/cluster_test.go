@@ -73,7 +73,7 @@ func (r *testCluster) start(id string) *testNode {
 	m := &testNode{id: id, h: r.w.host(id), tab: cache.New(), done: make(chan error, 1)}
 	o := Options{
 		Name: "cache", ID: id, Incarnation: r.boot, Timeout: time.Second, StateMachine: m.tab, Streams: m.h, RPC: m.h, Kinds: kinds,
-		Clock: bubbleClock{time.Now()}, WallStart: func() time.Time { return time.Unix(1_700_000_000, 0) },
+		Clock: bubbleClock{time.Now()}, WallStart: func() time.Time { return time.Unix(1_700_000_000, 0) }, OverlapWrites: true,
 	}
 	if r.configure != nil {
 		r.configure(&o)
@@ -113,7 +113,7 @@ func (r *testCluster) kill(id string) {
 	m := r.nodes[id]
 	delete(r.nodes, id)
 	m.cancel()
-	if m.err = <-m.done; m.err != nil {
+	if m.err = <-m.done; m.err != nil && !errors.Is(m.err, errCrashed) {
 		r.t.Errorf("Run of %s = %v", id, m.err)
 	}
 	r.w.change(func() {

@@ -80,6 +80,9 @@ type Options struct {
 	// DetectLeaderExit makes the followers elect a new leader before the timeout if the leader's process has exited. RPC
 	// must then return an error that wraps syscall.ECONNREFUSED when a node refuses the connection.
 	DetectLeaderExit bool
+	// OverlapWrites makes the leader write entries to its log while it replicates them. Nothing commits before that write
+	// is synced.
+	OverlapWrites bool
 	// RestoreInBackground makes Open return before the latest snapshot is loaded. Ops and reads wait for it. If it
 	// cannot be loaded, Run fails.
 	RestoreInBackground bool

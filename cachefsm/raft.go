@@ -54,11 +54,15 @@ func (g *Group) startRaft() (err error) {
 		trans := newRaftTransport(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Stream: g.layer, MaxPool: maxPooledConns, Timeout: 4 * g.o.Timeout, Logger: logger,
 			// Disable pipelining. A pipeline can deadlock after a follower rejects a request, and the continuing
-			// heartbeats hide it (hashicorp/raft issue 612). Only one batch is in flight anyway.
+			// heartbeats hide it (hashicorp/raft issue 612). Only one batch is in flight anyway. A pipeline would also
+			// bypass raftTransport.AppendEntries, which OverlapWrites relies on.
 			MaxRPCsInFlight: 1,
 		}), g.disk, &g.gate, g.rollback.table)
 		g.trans = trans
 		g.disk.FirstNeededIndex = trans.firstNeededIndex
+		if g.o.OverlapWrites {
+			g.disk.CommitNeedsFollower = trans.commitNeedsFollower
+		}
 		defer func() { trans.raft.Store(g.raft) }()
 	}
 	// Cached entries may be hundreds of kilobytes each, so cache only enough for followers that keep up.

@@ -72,7 +72,7 @@ func (g *Group) HandleNameConflict(_ context.Context, _ string, payload []byte) 
 		return nil, fmt.Errorf("parse name conflict: unsupported version %d", notice.Version)
 	}
 	var last raft.Log
-	if g.disk.LogStore.GetLog(g.raft.LastIndex(), &last) == nil && last.Term > notice.Term {
+	if g.disk.ReadLog(g.raft.LastIndex(), &last) == nil && last.Term > notice.Term {
 		return nil, fmt.Errorf("the notice is from the former leader of term %d", notice.Term)
 	}
 	voters, nonvoters := g.Members()

@@ -286,7 +286,7 @@ func (g *Group) receiveAcks(from string, payload []byte) error {
 		l := localLog{atOpen: d.atOpen, lastIndex: g.raft.LastIndex(), observed: d.table.hasObserved(a.leadership)}
 		// The log can still hold a deposed leader's entries at indexes that an installed snapshot covers.
 		var entry raft.Log
-		if s := g.disk.LatestSnapshot(); (s == nil || s.Index < a.Index) && g.disk.LogStore.GetLog(a.Index, &entry) == nil {
+		if s := g.disk.LatestSnapshot(); (s == nil || s.Index < a.Index) && g.disk.ReadLog(a.Index, &entry) == nil {
 			l.termAt = entry.Term
 		}
 		if l.hasLost(a) && !d.table.hasCommitted(a) {

@@ -36,7 +36,8 @@ var (
 //   - A vote request is retried when its connection turns out to be broken, as a pooled connection is after the voter
 //     restarted.
 //
-// It also records the committed entries that other nodes have, and holds RPCs back while the raftGate is not open.
+// It also records the committed entries that other nodes have, and holds RPCs back while the raftGate is not open. It
+// holds a follower's response until the leader has synced the same entries (see Options.OverlapWrites).
 type raftTransport struct {
 	*raft.NetworkTransport
 	disk *store.Store
@@ -219,11 +220,34 @@ func (t *raftTransport) AppendEntries(
 	t.acks.observeAsLeader(committed)
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
 	t.followers.RecordAppend(id, args, resp, err)
-	if err == nil && resp.Success {
-		t.acks.record(string(id), committed)
-		t.recordReplicated(id, args.PrevLogEntry+uint64(len(args.Entries)))
+	if err != nil || !resp.Success {
+		return err
 	}
-	return err
+
+	t.acks.record(string(id), committed)
+	t.recordReplicated(id, args.PrevLogEntry+uint64(len(args.Entries)))
+	if len(args.Entries) == 0 {
+		return nil // raft commits nothing because of this response
+	}
+
+	// raft has already counted the leader, whose own write may be pending.
+	return t.disk.AwaitDurable(args.Entries[len(args.Entries)-1], t.closed)
+}
+
+// commitNeedsFollower reports whether this node is the leader, and is no majority on its own.
+func (t *raftTransport) commitNeedsFollower() bool {
+	r := t.raft.Load()
+	if r == nil || r.State() != raft.Leader {
+		return false
+	}
+
+	voters := 0
+	for _, s := range r.GetConfiguration().Configuration().Servers {
+		if s.Suffrage == raft.Voter {
+			voters++
+		}
+	}
+	return voters >= 2
 }
 
 // isHeartbeat reports whether a is a heartbeat, using the same test as raft's transport.

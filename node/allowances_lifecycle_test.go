@@ -147,7 +147,7 @@ func TestCrashHoldsBackOneAllowanceForOnePeriod(t *testing.T) {
 		w.makeBusy(all...)
 		b, crashed := w.others(w.leader("cache"))[0], time.Now()
 		b.crash()
-		time.Sleep(2 * time.Second)
+		time.Sleep(3 * time.Second) // 1.5 s of silence, seen in the next of the entries that are a second apart
 		w.wantHeldBack(15)
 
 		w.net.Heal()

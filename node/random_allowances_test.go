@@ -18,7 +18,7 @@ type allowanceWorkload struct {
 
 func addAllowances(s *faultSchedule) workload {
 	w := &allowanceWorkload{limitClients: newLimitClients(s), period: time.Duration(1+s.rng.IntN(8)) * time.Second}
-	n := 64 + s.rng.IntN(700) // an allowance of 1 to 11
+	n := oneOf(s.rng, 10, 10+s.rng.IntN(54), 64+s.rng.IntN(700), 64+s.rng.IntN(700)) // an allowance of 1 to 11
 	w.limits = map[string]limiter.Definition{
 		"window": s.addLimit(fmt.Sprintf("name=window,rate=%d/%v,cost=$2", n, w.period)),
 		"quota":  s.addLimit(fmt.Sprintf("name=quota,rate=%d/day,cost=$2", 1000+s.rng.IntN(20_000))), // 1 to 5
@@ -29,9 +29,9 @@ func addAllowances(s *faultSchedule) workload {
 
 // keepBusy makes all nodes hold allowances, with keys that are far below their limits.
 func (c *limitClients) keepBusy(names string) {
-	c.repeat(80*time.Millisecond, func(rng *rand.Rand, _ *simMachine, _ *Node) {
+	c.repeat(400*time.Millisecond, func(rng *rand.Rand, _ *simMachine, _ *Node) {
 		for _, b := range c.machines() {
-			key := fmt.Sprint("cold", rng.IntN(500))
+			key := fmt.Sprint("cold", rng.Uint32())
 			c.clients.Go(func() { c.request(b, names, key, 1) })
 		}
 	})

@@ -338,6 +338,7 @@ func runObedientClients(w *simCluster, seed uint64) {
 		"name=paced,rate=5/s,wait=20s",
 		"name=paced2,rate=7/s,wait=20s",
 		"name=plans,rate=10/2s+name=pro,rate=40/2s,concurrency=1",
+		"name=burst,rate=10/s,rate=50000/day",
 		"name=busy,rate=640/5s")
 	if err := all[0].running().limiter.Assign(w.t.Context(), "plans", []api.LimitAssignment{{LimitKey: api.LimitKey{Key: "pro"}, Plan: "pro"}}, false); err != nil {
 		w.t.Fatal(err)
@@ -379,20 +380,30 @@ func runObedientClients(w *simCluster, seed uint64) {
 	client(0, reserve("reserved", "k", map[string]int64{"reserved": 10}))
 	client(2*time.Second/9, get("/plans/free"))
 	client(2*time.Second/36, get("/plans/pro"))
+	client(time.Second/9, get("/burst/steady"))
+	client(1300*time.Millisecond, func(anyNode func() *simMachine) {
+		var burst sync.WaitGroup
+		for range 10 {
+			b := anyNode()
+			burst.Go(func() { b.wantResponse("/burst/all-at-once", 200) })
+		}
+		burst.Wait()
+	})
 	for range 4 {
 		client(4*5*time.Second/576, get("/busy/k"))
 	}
 	wg.Wait()
 
-	var fromMemory, waited uint64
+	var waited uint64
+	fromMemory := map[string]uint64{}
 	for _, b := range all {
 		for _, l := range b.running().limiter.List() {
-			fromMemory += l.AllowedFromMemory
+			fromMemory[l.Name] += l.AllowedFromMemory
 			waited += l.Waited
 		}
 	}
-	if fromMemory == 0 || waited == 0 {
-		w.t.Errorf("%d requests used an allowance and %d waited; want some of each", fromMemory, waited)
+	if fromMemory["busy"] == 0 || fromMemory["burst"] == 0 || waited == 0 {
+		w.t.Errorf("%v requests used an allowance and %d waited; want some of each", fromMemory, waited)
 	}
 }
 

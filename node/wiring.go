@@ -142,6 +142,7 @@ func (n *Node) openGroup(
 		if h := n.upgrader.resumed; h != nil {
 			o.LastApplied = h.CacheApplied
 		}
+		o.OverlapWrites = true
 		o.DetectLeaderExit = true // the control group uses release tickets for this (R32)
 		o.PreferredVoters = func() []string {
 			voters, _ := n.control.Members()

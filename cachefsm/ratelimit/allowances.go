@@ -14,9 +14,10 @@ const (
 	admitFor      = allowanceLease * 96 / 100
 	maxReadingAge = time.Millisecond
 
-	// A node is busy from busyAdmissions in one second until it has fewer in quietAfter. Below that rate a report would
-	// hold one request, and save nothing.
-	busyAdmissions = 20
+	// A node is busy from busyAdmissions within busyWindow until it has none for quietAfter. At such a rate a report saves no
+	// write, but the requests no longer wait for the disk.
+	busyAdmissions = 5
+	busyWindow     = 5 * time.Second
 	quietAfter     = 5 * time.Second
 
 	// An allowance of at least minEarlyReport is reported as soon as one key has used half of it.
@@ -60,9 +61,9 @@ type Allowances struct {
 type allowance struct {
 	Limit
 	size     int64
-	admitted atomic.Int64  // requests that were, or could have been, admitted from memory; reset periodically
+	admitted atomic.Int64  // requests that were, or could have been, admitted from memory; awaitDemand resets it
 	refused  atomic.Bool   // the last request for an allowance was refused, because the reserve is full
-	wake     chan struct{} // signals a change of admitted, or that a report is due early
+	wake     chan struct{} // signals that admitted is no longer 0, or that a report is due early
 	current  *holding      // nil while requests cannot be admitted from memory
 }
 
@@ -195,7 +196,7 @@ func (as *Allowances) Debited(checks []Check) {
 	}
 	for i := range checks {
 		a := as.limits[checks[i].Limit]
-		if n := a.admitted.Add(1); n == 1 || n == busyAdmissions {
+		if a.admitted.Add(1) == 1 {
 			a.signal()
 		}
 	}

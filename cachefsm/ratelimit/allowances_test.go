@@ -23,6 +23,12 @@ func TestAllowanceSize(t *testing.T) {
 		want  int64
 	}{
 		{[]Rate{window(63, time.Minute)}, 0},
+		{[]Rate{window(9, time.Second)}, 0},
+		{[]Rate{window(10, 999*time.Millisecond)}, 0},
+		{[]Rate{window(10, time.Second), {Kind: Day, N: 50_000}}, 1},
+		{[]Rate{window(10, time.Second), {Kind: Day, N: 50}}, 0},
+		{[]Rate{window(63, 10*time.Second)}, 1},
+		{[]Rate{window(63, 11*time.Second)}, 0},
 		{[]Rate{window(100, time.Minute)}, 1},
 		{[]Rate{window(1000, time.Second)}, 15},
 		{[]Rate{window(1000, 999*time.Millisecond)}, 0},
@@ -43,7 +49,7 @@ func TestOnlyBusyNodeHoldsAnAllowance(t *testing.T) {
 		for range 100 {
 			n.allowances.Debited(n.checks(0, 1))
 			n.allowances.Debited(n.checks(0, 6)) // above the allowance
-			time.Sleep(time.Second / (busyAdmissions - 2))
+			time.Sleep(1300 * time.Millisecond)  // four within 5 s
 		}
 		want(c, "reports of a quiet node", c.reports(), 0)
 		n.becomeBusy()
@@ -54,7 +60,11 @@ func TestOnlyBusyNodeHoldsAnAllowance(t *testing.T) {
 		if got := c.reports(); got > 22 {
 			t.Errorf("%d reports in one second", got)
 		}
-		time.Sleep(2*quietAfter + 2*heartbeatInterval)
+		for range 3 {
+			time.Sleep(quietAfter - 100*time.Millisecond)
+			want(c, "from memory after a pause", n.fromMemory(1, 1), 1)
+		}
+		time.Sleep(quietAfter + heartbeatInterval + 2*reportInterval)
 		want(c, "holders", c.holders(), 0)
 		want(c, "from memory", n.fromMemory(1, 1), 0)
 		want(c, "remaining", n.peek(499).Remaining, 319)
@@ -377,7 +387,7 @@ func TestChangedDefinitionReservesEachHoldersOwnAllowance(t *testing.T) {
 
 		time.Sleep(allowanceLease)
 		changed.rates = []Rate{window(4, time.Minute)}
-		want(c, "debited under a limit that is below the lost allowance", changed.exhaust(3), 4)
+		want(c, "debited under a limit that is below the lost allowance", changed.exhaust(3), 3)
 	})
 }
 
@@ -457,4 +467,31 @@ func TestReadingIsReusedOnlyWhileRecentOnBothClocks(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestFiveAdmissionsInAnyFiveSecondsTakeAnAllowance(t *testing.T) {
+	runCluster(t, perMinute, func(c *testCluster) {
+		n := c.node("")
+		for _, pause := range []time.Duration{4, 1, 1, 1, 1, 1} {
+			want(c, "holders", c.holders(), 0)
+			n.allowances.Debited(n.checks(0, 1))
+			time.Sleep(pause * time.Second)
+		}
+		want(c, "holders", c.holders(), 1)
+	})
+}
+
+func TestLostAllowanceOfBurstRateStaysReserved(t *testing.T) {
+	runCluster(t, []Rate{window(10, 10*time.Second)}, func(c *testCluster) {
+		a, b := c.node(""), c.busyNode()
+		a.override(2, []Rate{window(200, 10*time.Second)})
+		b.isolate()
+		plain := b.fromMemory(1, unlimited)
+		raised := b.fromMemory(2, unlimited)
+		want(c, "from memory", plain, 1)
+
+		time.Sleep(allowanceLease + time.Second)
+		want(c, "admitted", plain+a.exhaust(1), 10)
+		want(c, "admitted with an override", raised+a.exhaust(2), 200)
+	})
 }

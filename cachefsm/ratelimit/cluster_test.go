@@ -135,7 +135,7 @@ func (c *testCluster) node(file string) *testNode {
 	return n
 }
 
-// busyNode starts a node that asks for an allowance at once, and keeps it for at least twice quietAfter.
+// busyNode starts a node that asks for an allowance at once, and keeps it for at least quietAfter.
 func (c *testCluster) busyNode() *testNode {
 	n := c.node("")
 	n.becomeBusy()

@@ -22,17 +22,27 @@ const (
 	// An allowance is this fraction of N: the first in a window of up to one minute, the second in any other rate.
 	shortDivisor, longDivisor = 64, 4096
 
+	// A burst rate has an allowance of 1, although N is below shortDivisor. With a smaller N or a longer period, the reserve
+	// after a crash would cost a client too much for too long.
+	minBurstCount  = 10
+	maxBurstPeriod = 10 * time.Second
+
 	maxHolders    = 256     // in one limit
 	maxReportKeys = 1 << 15 // keeps a report below op.MaxOp
 )
 
 // AllowanceSize returns the cost per key that one node may admit from memory before it has been committed. It is 0 if
-// a rate is a concurrency, has a period below one second or admits fewer than 64 requests.
+// a rate is a concurrency, has a period below one second or admits fewer than 64 requests. In a window of up to 10 s,
+// 10 requests are enough.
 func AllowanceSize(rates []Rate) int64 {
 	size := int64(MaxCount)
 	for _, r := range rates {
 		switch {
-		case r.Kind == Concurrency || r.N < shortDivisor || (r.Kind == Window && r.Period < time.Second):
+		case r.Kind == Concurrency || (r.Kind == Window && r.Period < time.Second):
+			return 0
+		case r.Kind == Window && r.Period <= maxBurstPeriod && r.N >= minBurstCount:
+			size = min(size, maxAllowance(r.N))
+		case r.N < shortDivisor:
 			return 0
 		case r.Kind == Window && r.Period <= time.Minute:
 			size = min(size, r.N/shortDivisor)
@@ -42,6 +52,9 @@ func AllowanceSize(rates []Rate) int64 {
 	}
 	return size
 }
+
+// maxAllowance returns the largest allowance of a key in a rate of n.
+func maxAllowance(n int64) int64 { return max(1, n/shortDivisor) }
 
 // MaxReserve returns the largest sum of allowances in a rate. A node that would exceed it gets no allowance.
 func MaxReserve(r Rate, voters int64) int64 { return max(r.N/8, voters) }
@@ -59,13 +72,15 @@ type holder struct {
 }
 
 // allowance returns the holder's allowance for a key with the given override, which may be nil. It is scaled by the
-// smallest whole factor by which the override raises a rate, and is 0 if the override lowers a rate or adds one.
+// smallest whole factor by which the override raises a rate, and is 0 if the override lowers a rate or adds one. It
+// stays within maxAllowance, because no more is reserved for a lost holder.
 func (h *holder) allowance(override []Rate) int64 {
 	if override == nil {
 		return h.size
 	}
 
 	factor := int64(MaxCount)
+	largest := int64(MaxCount)
 	matched := 0
 	for _, r := range h.rates {
 		n := r.N
@@ -74,12 +89,13 @@ func (h *holder) allowance(override []Rate) int64 {
 			matched++
 		}
 		factor = min(factor, n/r.N)
+		largest = min(largest, maxAllowance(n))
 	}
 
 	if matched < len(override) {
 		return 0
 	}
-	return factor * h.size
+	return min(factor*h.size, largest)
 }
 
 // reserved returns how much of the rate r must be kept free for the holder's unreported admissions of a key.
@@ -92,7 +108,7 @@ func (h *holder) reserved(r Rate, override []Rate, at time.Duration, cal calenda
 	case h.stillCounts(r, end, at, cal):
 		// The holder is lost, but it may have used its whole allowance up to the end of its lease.
 		// The bound has an effect only if N was lowered since. A lost holder could otherwise block every key.
-		return min(h.allowance(override), r.N/shortDivisor)
+		return min(h.allowance(override), maxAllowance(r.N))
 	}
 	return 0
 }

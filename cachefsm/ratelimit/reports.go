@@ -80,20 +80,23 @@ func (as *Allowances) Resume() { as.suspended.Store(false) }
 
 // awaitDemand waits until the node is busy with the limit. It returns false once ctx is done. An idle limit has no timer.
 func (a *allowance) awaitDemand(ctx context.Context) bool {
-	var second <-chan time.Time
-	for a.admitted.Load() < busyAdmissions && ctx.Err() == nil {
-		if second == nil && a.admitted.Load() > 0 {
-			second = time.After(time.Second)
+	var recent []time.Time // of the admissions within busyWindow
+	for ctx.Err() == nil {
+		now := time.Now()
+		recent = slices.DeleteFunc(recent, func(at time.Time) bool { return now.Sub(at) > busyWindow })
+		for range min(a.admitted.Swap(0), busyAdmissions) {
+			recent = append(recent, now)
 		}
+		if len(recent) >= busyAdmissions {
+			return true
+		}
+
 		select {
 		case <-a.wake:
-		case <-second:
-			a.admitted.Store(0)
-			second = nil
 		case <-ctx.Done():
 		}
 	}
-	return ctx.Err() == nil
+	return false
 }
 
 // hold takes an allowance, and reports its admissions until the node is quiet or the allowance is refused. One report is
@@ -108,7 +111,9 @@ func (as *Allowances) hold(ctx context.Context, a *allowance) (unfinished [][]by
 		return nil
 	}
 
-	for sampled, final := time.Now(), false; ctx.Err() == nil; {
+	admitted := a.admitted.Add(1) // no longer 0, so a debit does not cause an early report
+	lastAdmission := time.Now()
+	for final := false; ctx.Err() == nil; {
 		sent := as.cfg.Clock.Now()
 		sentAt := time.Now()
 		report, seen := as.nextReport(a, own, final)
@@ -146,11 +151,11 @@ func (as *Allowances) hold(ctx context.Context, a *allowance) (unfinished [][]by
 		as.mu.Unlock()
 
 		as.awaitReportDue(ctx, a, seen, sentAt)
-		final = as.suspended.Load()
-		if !final && time.Since(sampled) >= quietAfter {
-			sampled = time.Now()
-			final = a.admitted.Swap(0) < busyAdmissions
+		if now := a.admitted.Load(); now != admitted {
+			admitted = now
+			lastAdmission = time.Now()
 		}
+		final = as.suspended.Load() || time.Since(lastAdmission) >= quietAfter
 	}
 
 	report, _ := as.nextReport(a, own, true)

@@ -23,6 +23,7 @@ type env struct {
 	ctx      context.Context // done when the run is interrupted
 	binary   string          // the cohort binary of this side
 	dir      string          // contains the files "4k" and "3", named after their sizes, and the directory "share"
+	slowDisk bool            // start applies delaySyncs
 	procs    []*exec.Cmd
 	cleanups []func()
 }
@@ -63,6 +64,10 @@ func (e *env) startWithConfig(config string, command ...string) error {
 
 // start runs cmd in its own process group until e is closed.
 func (e *env) start(cmd *exec.Cmd) error {
+	if e.slowDisk {
+		cmd = delaySyncs(cmd)
+	}
+
 	// Output goes to a file, because reading a pipe would cost this process CPU time.
 	log, err := os.OpenFile(e.path("output"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {

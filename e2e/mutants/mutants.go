@@ -8,6 +8,6 @@ func mutants() []mutant {
 		memcachedMutants(),
 		leaseFSMMutants(), holderMutants(), granterMutants(), lockServiceMutants(), alarmMutants(), apiClientMutants(), sealMutants(), guardianMutants(), raftMutants(), clusterMutants(), requestMutants(), authMutants(),
 		gatewayMutants(), webdavMutants(), davLockMutants(), rateLimitMutants(), allowanceMutants(), electionMutants(), uwsgiLegionMutants(),
-		lockClientMutants(), configDiffMutants(), rolloutMutants(), powerCutMutants(),
+		lockClientMutants(), configDiffMutants(), rolloutMutants(), powerCutMutants(), pendingWriteMutants(),
 	)
 }

@@ -445,3 +445,35 @@ func requestMutants() []mutant {
 		},
 	}
 }
+
+// pendingWriteMutants are the rules under which the leader writes while it replicates.
+func pendingWriteMutants() []mutant {
+	const pending, transport = "cachefsm/internal/store/pending.go", "cachefsm/transport.go"
+	waits := storeTest("TestCallsWaitForPendingWriteAndReportItsFailure")
+	return []mutant{
+		{
+			"pending write: a follower returns early",
+			one(transport, " || r.State() != raft.Leader {\n		return false", " {\n		return false"),
+			cacheTest("TestFollowerAcknowledgesOnlySyncedEntries"),
+		},
+		{"pending write: the only voter returns early", one(transport, "voters >= 2", "voters >= 1"), cacheTest("TestOnlyVoterCommitsOnlySyncedEntries")},
+		{
+			"pending write: a configuration returns early",
+			one(pending, "l.Type == raft.LogConfiguration", "false"),
+			storeTest("TestConfigurationIsWrittenSynchronously"),
+		},
+		{"pending write: a second one starts", one(pending, "err := d.awaitWritable();", "err := d.Err();"), waits},
+		{
+			"pending write: a term is stored before it",
+			one(storeFile, "func() error) error {\n	if err := d.awaitWritable();", "func() error) error {\n	if err := d.Err();"),
+			waits,
+		},
+		{"pending write: its failure is forgotten", one(pending, "if w.err == nil {", "if true {"), waits},
+		{"pending write: a held response ignores its result", one(pending, "case <-w.done:\n			return w.err", "case <-w.done:\n			return d.Err()"), waits},
+		{
+			"pending write: a response is not held",
+			one(transport, "if len(args.Entries) == 0 {", "if true {"),
+			cacheTest("TestNothingCommitsWhileOnlyTheLeadersWriteIsBlocked"),
+		},
+	}
+}

@@ -100,6 +100,12 @@ func allowanceMutants() []mutant {
 		{"allowances under faults: the result of a report refills", resultRefills, underFaults},
 		{"allowances under faults: a holder ignores a fence", fenceIgnored, underFaults},
 		{"allowances under faults: a quota forgets a lost holder", quotaForgets, underFaults},
+		{"allowances under faults: a lost one counts as at most N/64", one(holders, "(override), maxAllowance(r.N))", "(override), r.N/64)"), underFaults},
+		{
+			"allowances: an override scales one beyond what stays reserved",
+			one(holders, "min(factor*h.size, largest)", "factor * h.size"),
+			unit("TestLostAllowanceOfBurstRateStaysReserved"),
+		},
 		{"allowances: a debit ignores them", debitIgnores, isolated},
 		{"allowances: sending a report refills", one(allowances, " + own.sent[c.Key]", ""), isolated},
 		{"allowances: the result of a report refills", resultRefills, unit("TestStalledReplicaGetsNoRefill")},

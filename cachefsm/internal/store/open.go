@@ -22,6 +22,7 @@ import (
 func Open(o Options) (*Store, error) {
 	d := &Store{o: o, failed: make(chan struct{}), opened: time.Now(), probeNow: make(chan chan struct{})}
 	d.FirstNeededIndex = func() uint64 { return math.MaxUint64 }
+	d.CommitNeedsFollower = func() bool { return false }
 	if o.Dir == "" {
 		memory := raft.NewInmemStore()
 		d.Backends = Backends{memory, memory, NewMemorySnapshots()}

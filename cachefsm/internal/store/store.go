@@ -45,6 +45,11 @@ type Store struct {
 	Backends                       // a direct call never exits the calling goroutine
 	FirstNeededIndex func() uint64 // returns the first index that compaction must keep; may be set before raft starts
 
+	// CommitNeedsFollower reports whether this node is a leader that commits only with a follower's response, which is held
+	// until AwaitDurable returns. StoreLogs then returns early. It may be set before raft starts.
+	CommitNeedsFollower func() bool
+
+	pending        atomic.Pointer[pendingWrite]
 	o              Options
 	latestSnapshot atomic.Pointer[raft.SnapshotMeta]
 	voteTerm       uint64 // term of the vote that Set is about to store
@@ -72,9 +77,9 @@ func (d *Store) RaftStopping() { d.shuttingDown.Store(true) }
 // LatestSnapshot returns the index and term of the latest snapshot, or nil. Only one that Open found has an ID.
 func (d *Store) LatestSnapshot() *raft.SnapshotMeta { return d.latestSnapshot.Load() }
 
-// Close closes the files.
+// Close waits for the pending write, and closes the files.
 func (d *Store) Close() error {
-	var errs []error
+	errs := []error{d.awaitPending()}
 	for _, f := range d.files {
 		errs = append(errs, f.Close())
 	}
@@ -117,7 +122,7 @@ func (d *Store) Err() error {
 // GetLog implements raft.LogStore. raft panics when it cannot read an entry that it needs, so on a read error GetLog
 // exits the calling goroutine instead and the group shuts down.
 func (d *Store) GetLog(index uint64, l *raft.Log) error {
-	err := d.LogStore.GetLog(index, l)
+	err := d.ReadLog(index, l)
 	if err != nil && !errors.Is(err, raft.ErrLogNotFound) && d.raftStarted.Load() {
 		d.Fail("read raft log", err)
 		runtime.Goexit()
@@ -128,16 +133,27 @@ func (d *Store) GetLog(index uint64, l *raft.Log) error {
 // StoreLog implements raft.LogStore.
 func (d *Store) StoreLog(l *raft.Log) error { return d.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs appends entries and returns once they are synced to disk. If it fails on the leader, the leader steps down.
+const appendAction = "append to raft log"
+
+// StoreLogs appends entries and returns once they are synced to disk, unless they can be a pendingWrite. If it fails on the
+// leader, the leader steps down.
 func (d *Store) StoreLogs(ls []*raft.Log) error {
-	return d.write("append to raft log", func() error { return d.LogStore.StoreLogs(ls) })
+	if d.mayReturnEarly(ls) {
+		return d.startAppend(ls)
+	}
+	return d.write(appendAction, func() error { return d.LogStore.StoreLogs(ls) })
 }
 
-// write runs a store operation that blocks raft's main loop, and records its latency and any failure.
+// write runs a store operation that blocks raft's main loop.
 func (d *Store) write(action string, write func() error) error {
-	if err := d.Err(); err != nil {
+	if err := d.awaitWritable(); err != nil {
 		return err
 	}
+	return d.timedWrite(action, write)
+}
+
+// timedWrite runs a store operation, and records its latency and any failure.
+func (d *Store) timedWrite(action string, write func() error) error {
 	start := max(time.Since(d.opened), 1)
 	d.writeStart.Store(int64(start))
 	if d.o.BeforeWrite != nil {
@@ -152,7 +168,7 @@ func (d *Store) write(action string, write func() error) error {
 
 // DeleteRange deletes entries that a snapshot covers or that conflict with a newer leader's log.
 func (d *Store) DeleteRange(from, to uint64) error {
-	if err := d.Err(); err != nil {
+	if err := d.awaitWritable(); err != nil {
 		return err
 	}
 	from = max(from, 1) // raft passes 0 for an empty log, which makes InmemStore's last index wrap to 2^64-1
@@ -174,9 +190,9 @@ func (d *Store) IsMonotonic() bool {
 		return false
 	}
 	var last raft.Log
-	err := d.LogStore.GetLog(s.Index, &last)
+	err := d.ReadLog(s.Index, &last)
 	if errors.Is(err, raft.ErrLogNotFound) {
-		return errors.Is(d.LogStore.GetLog(s.Index+1, &last), raft.ErrLogNotFound)
+		return errors.Is(d.ReadLog(s.Index+1, &last), raft.ErrLogNotFound)
 	}
 	return err == nil && last.Term != s.Term
 }
