@@ -9,7 +9,7 @@ SLOWEST  = | $(GO) run ./e2e/slowest
 SHELL    = bash
 .SHELLFLAGS = -o pipefail -c
 
-.PHONY: build dist image run lint lint-workflows vulncheck test test-race-core test-race test-integration test-simulation soak test-all e2e compose-test mutants bench fuzz tools clean
+.PHONY: build dist image run lint lint-workflows vulncheck test test-race-core test-race test-integration test-simulation test-all e2e compose-test mutants bench fuzz tools site soak clean
 
 build: ## the static binary
 	$(BUILD) -o cohort ./cmd/cohort
@@ -91,7 +91,7 @@ test-all: ## every part; continues after a failure and lists the failed parts
 	if [ -n "$$failed" ]; then echo "failed:$$failed"; exit 1; fi; echo "passed: $(PARTS)"
 
 tools: ## the Debian packages for the integration tests (as root)
-	sh e2e/tools.sh integration
+	sh e2e/tools.sh integration site
 
 e2e: tools ## the long fault tests
 	sh e2e/tools.sh bench
@@ -118,5 +118,9 @@ FUZZTIME ?= 10s
 fuzz: ## each decoder of untrusted input for FUZZTIME
 	sh e2e/fuzz.sh $(FUZZTIME)
 
+site: ## the documentation as a static site in site/; fails on a broken link
+	sh e2e/tools.sh site
+	mkdocs build
+
 clean:
-	rm -rf cohort cohort-data dist
+	rm -rf cohort cohort-data dist site

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs the Debian packages that the named test tiers need. The quick tier (go test ./...) needs none.
 #
-#	sh e2e/tools.sh integration|compose|bench...
+#	sh e2e/tools.sh integration|compose|bench|site...
 #
 # Without root it only lists what is missing. A test whose tool is missing is skipped, or fails if CI is set.
 set -eu
@@ -81,6 +81,11 @@ for tier in "$@"; do
 		want haproxy haproxy
 		want redis-server redis-server
 		want apache2 apache2-bin
+		;;
+	site)
+		want mkdocs mkdocs
+		[ -d /usr/share/mkdocs/themes/material ] || need="$need mkdocs-material"
+		/usr/bin/python3 -c 'import pymdownx, pygments' 2>/dev/null || need="$need python3-pymdownx python3-pygments"
 		;;
 	*)
 		echo "unknown tier: $tier" >&2
