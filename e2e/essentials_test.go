@@ -37,7 +37,7 @@ func TestEssentials(t *testing.T) {
 	if install == nil || len(scripts) != 4 || len(ini) != 1 {
 		t.Fatalf("found the installation %q, %d scripts and %d files, want one, 4 and 1", install, len(scripts), len(ini))
 	}
-	initialize, reload, runContainer, inspect := scripts[0], scripts[1], scripts[2], scripts[3]
+	initialize, applyChange, runContainer, inspect := scripts[0], scripts[1], scripts[2], scripts[3]
 	nodes := []string{"a", "b", "c"}
 	m := startGuideMachines(t, "dist", append(nodes, "client")...) // runs make dist
 	everywhere := func(script string) {
@@ -62,9 +62,10 @@ func TestEssentials(t *testing.T) {
 			m.expect("a", command[1], "")
 		}
 	}
-	everywhere("sudo tee /etc/cohort/cohort.ini <<'END'\n" + ini[0] + "END")
+	m.expect("a", "sudo tee /etc/cohort/cohort.ini <<'END'\n"+ini[0]+"END", "")
 	m.expect("a", "sudo cohort check /etc/cohort/cohort.ini", "...no errors, 0 notices")
-	t.Log(m.expect("a", reload, ""))
+	t.Log(m.expect("a", applyChange, ""))
+	m.expect("c", "sudo stat -c '%U:%G %a' /etc/cohort/cohort.ini", "root:cohort 640")
 	everywhere(runContainer)
 
 	const requests = `for i in $(seq 40); do for host in a b c; do curl -s -o /dev/null -w '%{http_code}\n' $host:8080; done; done | sort | uniq -c | xargs`

@@ -32,8 +32,7 @@ cohort run cohort.ini --node n2
 ` + "```" + `
 
 - ` + "`cohort check`" + ` and ` + "`cohort run`" + ` report all configuration errors at once, each with its file and line.
-- An unknown option is an error. cohort also reads uWSGI's ` + "`[uwsgi]`" + ` section. There, an unknown option is an error if it
-  appears to be misspelled (see ` + "`strict`" + `), and an [unimplemented one](uwsgi-options.md) produces a notice or an error.
+- An [unknown option](configuration.md#unknown-options) is an error, and an [unimplemented one](uwsgi-options.md) a notice or an error.
 - [configuration.md](configuration.md) describes the syntax, including ` + "`%(name)`, `$(NAME)`, `@(FILE)`, `include`, `if`" + ` and ` +
 	"`for`" + `.
 - Durations take a unit: ` + "`500ms`, `30s`, `2h`" + `. A bare number means seconds. Sizes are written as ` + "`8`, `64K`" + ` or ` +
@@ -46,7 +45,6 @@ const uwsgiOptionsIntro = `# uWSGI options that cohort does not implement
 
 ` + "`cohort options psgi`" + ` explains how cohort treats one uWSGI option, and ` + "`cohort convert uwsgi.ini`" + ` reports on a whole file.
 This page lists these options by reason. [Options](options.md) lists those that cohort implements.
-
 `
 
 func optionsCommand(c *cli) *cobra.Command {

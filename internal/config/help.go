@@ -48,42 +48,90 @@ const lineWidth = 120
 
 // Markdown writes the option reference (docs/options.md) to w: one table per group.
 func Markdown(w io.Writer) {
-	cell := strings.NewReplacer("|", `\|`)
-	group := ""
-	for _, o := range Options() {
-		if o.Group == "" {
-			break
-		}
-		if o.Group != group {
-			if group != "" {
-				fmt.Fprintln(w)
+	fmt.Fprint(w, "If an option is repeated, the last value wins. If it is marked †, all values apply. ‡ means the same, except that\n"+
+		"values on the command line replace those of the file.\n")
+
+	options := newLoader(nil).optionTable
+	for _, group := range Groups() {
+		fmt.Fprintf(w, "\n## %s\n\n| option | value | description |\n| --- | --- | --- |\n", capitalize(group))
+		var variants []string
+		for _, o := range options {
+			switch {
+			case o.group != group:
+			case isChainVariant(o.name):
+				variants = append(variants, o.name)
+			default:
+				writeMarkdownRow(w, o)
 			}
-			group = o.Group
-			fmt.Fprintf(w, "## %s%s\n\n| option | value | default | if repeated | description |\n| --- | --- | --- | --- | --- |\n",
-				strings.ToUpper(group[:1]), group[1:])
 		}
-		name := "`" + strings.Join(append([]string{o.Name}, o.Aliases...), "`, `") + "`"
-		if o.Argument != "" {
-			o.Argument = "`" + o.Argument + "`"
+		if len(variants) > 0 {
+			fmt.Fprint(w, "\nThese work like the `route-` option with the same suffix, in their own [chain](routing.md#rule-chains):")
+			writeMarkdownNames(w, variants)
 		}
-		fmt.Fprintf(w, "| %s | %s | %s | %s | %s |\n", name, cell.Replace(o.Argument), cell.Replace(o.Default), o.Repeat, cell.Replace(o.Help))
 	}
 }
 
+// isChainVariant reports whether an option, such as error-route-host, repeats an option of the route chain.
+func isChainVariant(name string) bool {
+	_, test, found := strings.Cut(name, "-route-")
+	return found && test != "status" // the route chain cannot test the status
+}
+
+var repeatMarks = map[optionKind]string{kindList: "†", kindAddressList: "‡"}
+
+func writeMarkdownRow(w io.Writer, o option) {
+	names := strings.Join(append([]string{o.name}, o.aliases...), "`, `")
+	value, what, _ := o.splitHelp()
+	if o.kind == kindBool {
+		value = "boolean"
+	} else if value != "" {
+		value = "`" + value + "`"
+	}
+	if o.defaultText != "" {
+		what += ". Default: " + o.defaultText
+	}
+
+	cell := strings.NewReplacer("|", `\|`)
+	fmt.Fprintf(w, "| `%s`%s | %s | %s |\n", names, repeatMarks[o.kind], cell.Replace(value), cell.Replace(what))
+}
+
 // UnimplementedMarkdown writes the uWSGI options that cohort does not implement (docs/uwsgi-options.md) to w, grouped by
-// reason.
+// class and then by reason.
 func UnimplementedMarkdown(w io.Writer) {
-	for _, g := range uwsgiGroups {
-		fmt.Fprintf(w, "## %s%s\n\n%s:", strings.ToUpper(g.title[:1]), g.title[1:], g.description())
-		width := lineWidth
-		for _, name := range slices.Sorted(strings.FieldsSeq(g.names)) {
-			blank := " "
-			if width += len(name) + 3; width > lineWidth {
-				blank = "\n"
-				width = len(name) + 2
+	for _, section := range []struct {
+		class           uwsgiClass
+		heading, prefix string
+	}{
+		{classNoOp, "Accepted but not needed", ""},
+		{classPassed, "Passed to uwsgi if it runs the Python application", "otherwise, "},
+		{classIgnored, "Ignored with a notice", ""},
+		{classUnsupported, "Rejected with an error", "each "},
+	} {
+		fmt.Fprintf(w, "\n## %s\n", section.heading)
+		for _, g := range uwsgiGroups {
+			if g.class != section.class {
+				continue
 			}
-			fmt.Fprintf(w, "%s`%s`", blank, name)
+			reason := section.prefix + cmp.Or(g.reason, "the application behaves the same")
+			fmt.Fprintf(w, "\n**%s:** %s.", capitalize(g.title), reason)
+			writeMarkdownNames(w, slices.Sorted(strings.FieldsSeq(g.names)))
 		}
-		fmt.Fprint(w, "\n\n")
 	}
 }
+
+// writeMarkdownNames ends the current line, and writes names as wrapped lines of code spans.
+func writeMarkdownNames(w io.Writer, names []string) {
+	width := lineWidth
+	for _, name := range names {
+		blank := " "
+		width += len(name) + 3
+		if width > lineWidth {
+			blank = "\n"
+			width = len(name) + 2
+		}
+		fmt.Fprintf(w, "%s`%s`", blank, name)
+	}
+	fmt.Fprintln(w)
+}
+
+func capitalize(text string) string { return strings.ToUpper(text[:1]) + text[1:] }

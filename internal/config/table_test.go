@@ -74,8 +74,13 @@ func TestHelpAndMarkdownListAllOptions(t *testing.T) {
 			t.Errorf("Markdown does not have %s", name)
 		}
 	}
-	if !strings.Contains(markdown.String(), "| `cluster-role` | `voter\\|client` | voter |") {
-		t.Error("Markdown does not escape |")
+	for _, want := range []string{
+		"| `cluster-role` | `voter\\|client` | a client does not vote and stores no Raft log. Default: voter |",
+		"| `cluster-join`‡ |", "| `error-route-status`† |", "| `log-json` | boolean |",
+	} {
+		if !strings.Contains(markdown.String(), want) {
+			t.Errorf("Markdown does not have %s", want)
+		}
 	}
 }
 

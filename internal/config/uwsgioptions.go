@@ -1,7 +1,6 @@
 package config
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -372,20 +371,6 @@ var uwsgiGroups = []uwsgiGroup{
 		"binsh daemons-honour-stdin",
 		uwsgiOption{classIgnored, "daemons and commands always run with /bin/sh and read stdin from /dev/null"},
 	},
-}
-
-// description returns the class and reason of the group as a sentence for docs/uwsgi-options.md.
-func (g uwsgiGroup) description() string {
-	switch g.class {
-	case classNoOp:
-		return "Accepted but not needed: " + g.reason
-	case classPassed:
-		return "Passed to uwsgi if it runs the Python application. Without these options, " +
-			cmp.Or(g.reason, "the application behaves the same")
-	case classIgnored:
-		return "Ignored with a notice: " + g.reason
-	}
-	return "Rejected with an error. Each of these options " + g.reason
 }
 
 var uwsgiOptions = sync.OnceValue(func() map[string]uwsgiOption {
