@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/health/statedigest"
 	"github.com/cohortd/cohort/legion/lock"
 )
@@ -15,7 +16,7 @@ func (n *Node) openDigestChecker() {
 		return
 	}
 	n.digests = &statedigest.Checker{
-		Version:   fmt.Sprintf("%s protocol %d", n.deps.Version, protocol), // development builds may share a version
+		Version:   fmt.Sprintf("%s protocol %d", n.deps.Version, cluster.Protocol), // development builds may share a version
 		Replicas:  map[string]statedigest.Replica{"control": digestReplica{n.control}, "cache": digestReplica{n.cache}},
 		LeaseWait: lock.LongestExpiry(n.cfg.Raft.ControlTimeout, n.cfg.API.MaxLockLease),
 	}

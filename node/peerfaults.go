@@ -12,8 +12,8 @@ func (n *Node) openPeerChecks() {
 	clusterhealth.RegisterPeers(n.host, n.cfg.Node, n.cluster, n.legionSecrets)
 }
 
-// runningVoters returns how many of the voters appear to be running. A peer with a different secret does not reveal
-// its ID, and is assumed to be one of them.
+// runningVoters returns how many of the voters appear to be running. A peer with a different secret or an incompatible
+// protocol is not a member, and is assumed to be one of them.
 func (n *Node) runningVoters(voters []string) (count int) {
 	alive := n.aliveMembers()
 	for _, id := range voters {
@@ -25,7 +25,7 @@ func (n *Node) runningVoters(voters []string) (count int) {
 		return count
 	}
 	for _, f := range n.cluster.PeerFaults() {
-		if f.Kind == cluster.SecretMismatch {
+		if f.Kind == cluster.SecretMismatch || f.Kind == cluster.ProtocolMismatch {
 			count++
 		}
 	}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
@@ -105,6 +106,27 @@ func TestPeerFaultIsNamedOnBothSidesAndClears(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestStatusNamesBothVersionsOfIncompatibleProtocol(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3)
+		b := all[2]
+		b.stop()
+		b.unplug()
+		cfg := b.cfg.Cluster
+		cfg.Bind = ":7400"
+		meta := cluster.Meta{Protocol: cluster.Protocol + 2}
+		later, err := cluster.Open(cfg, cluster.NewIdentity(b.id, 2), testKeys(), meta, w.net.Host(b.name, b.ip), nil)
+		w.wantNoError(err)
+		w.runs.Go(func() { _ = later.Run(w.t.Context(), func() {}) })
+
+		want := fmt.Sprintf("cluster protocol %d on n3 is incompatible with protocol %d on n", meta.Protocol, cluster.Protocol)
+		w.awaitHealth(15*time.Second, all[:2], func(h api.Health) bool {
+			return h.State == api.Degraded && len(h.Incidents) == 1 && strings.HasPrefix(h.Incidents[0].Cause, want)
+		})
+		w.mustInc(all[0], "n")
+	})
 }
 
 func TestNewNodeWithWrongClusterSecretNamesItself(t *testing.T) {

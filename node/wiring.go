@@ -35,9 +35,6 @@ const (
 	cacheStream   byte = 'k'
 )
 
-// protocol is the cluster protocol version of this binary. A node interoperates with nodes one version below or above.
-const protocol = 1
-
 // defaultControlTimeout is the default raft timeout of the control group. It is shorter than that of the cache group,
 // because the control group has little traffic and lease renewals wait for its elections.
 const defaultControlTimeout = 500 * time.Millisecond
@@ -48,7 +45,6 @@ func (n *Node) openCluster(h *upgrade.Handoff) error {
 		Draining:  n.draining.Load(),
 		Expect:    n.cfg.Cluster.Expect,
 		ClusterID: n.id.ClusterID,
-		Protocol:  protocol,
 	}
 	network := n.deps.Network
 	if h != nil && h.TCP != 0 {

@@ -7,8 +7,8 @@
 //
 // Guarantees: a peer without the secret is ignored, and unauthenticated connections cannot block members, however many
 // there are. Each node has one [Member] entry, for its latest live incarnation (one start of the node). A node of a
-// different cluster never becomes a member, and of two nodes with the same ID the later one is rejected. No connection
-// or goroutine remains after [Cluster.Run] returns.
+// different cluster or with an incompatible [Protocol] never becomes a member, and of two nodes with the same ID the
+// later one is rejected. No connection or goroutine remains after [Cluster.Run] returns.
 //
 // Limits: failure detection can be wrong in either direction, so code that needs certainty must use a lease. Any holder
 // of the secret can impersonate any node.
@@ -75,7 +75,7 @@ type Cluster struct {
 	handshakes pendingHandshakes
 	counters   portCounters
 
-	unauthenticatedLog, foreignClusterLog rateLimitedLog
+	unauthenticatedLog, foreignClusterLog, protocolLog rateLimitedLog
 
 	addrLostAt     time.Time    // when the machine lost its advertised address; used only by joinLoop
 	lastLocalAddrs []netip.Addr // the machine's addresses when it last had the advertised one; used only by joinLoop
@@ -111,6 +111,7 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 	if meta.ClusterID == "" {
 		meta.ClusterID = id.ClusterID
 	}
+	meta.Protocol = cmp.Or(meta.Protocol, Protocol)
 	if _, err := appendMeta(nil, cfg.Node, meta); err != nil {
 		return nil, err
 	}
@@ -119,13 +120,13 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 		return nil, err
 	}
 	c := &Cluster{
-		cfg: cfg, id: id, log: log, resolver: systemLookup, sealer: newPacketSealer(keys), meta: meta,
+		cfg: cfg, id: id, log: log, resolver: systemLookup, sealer: newPacketSealer(keys, meta.Protocol), meta: meta,
 		metaChanged: make(chan struct{}, 1), rejoin: make(chan struct{}, 1), links: map[string]*peerLink{}, streams: map[byte]*StreamLayer{},
 		handshakes: pendingHandshakes{limit: cmp.Or(cfg.MaxHandshakes, MaxPendingHandshakes)},
 		paths:      pathTable{byAddr: map[string]*peerPath{}, waiting: map[probeNonce]chan probePacket{}},
 	}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
-	c.dialer = peerDialer{net: network, tls: tls, incarnation: id.Incarnation(), cluster: c.clusterID, conns: &c.conns}
+	c.dialer = peerDialer{net: network, tls: tls, protocol: meta.Protocol, incarnation: id.Incarnation(), cluster: c.clusterID, conns: &c.conns}
 	c.transport = newMemberlistTransport(c)
 	c.Handle(kindGossip, c.handleGossipFrame)
 	c.Handle(kindIncarnation, c.handleIncarnation)
@@ -292,6 +293,7 @@ func (c *Cluster) maintenanceLoop() {
 			c.view.update()
 			c.unauthenticatedLog.flush(c.log, "rejected unauthenticated traffic on the cluster port (wrong secret, or not a cohort node)")
 			c.foreignClusterLog.flush(c.log, "rejected a node from a different cluster")
+			c.protocolLog.flush(c.log, "rejected a node with an incompatible cluster protocol")
 		case <-c.ctx.Done():
 			return
 		}

@@ -41,8 +41,8 @@ func (d memberlistDelegate) MergeRemoteState(buf []byte, _ bool) {
 	}
 }
 
-// NotifyAlive rejects nodes that have an invalid name or metadata or belong to a different cluster, whether they joined
-// directly or were learned through gossip.
+// NotifyAlive rejects nodes that have an invalid name or metadata, a different cluster or an incompatible protocol,
+// whether they joined directly or were learned through gossip.
 func (d memberlistDelegate) NotifyAlive(n *memberlist.Node) error {
 	if _, _, ok := parseMemberlistName(n.Name); !ok {
 		return fmt.Errorf("%q is not a cohort member name", n.Name)
@@ -55,6 +55,11 @@ func (d memberlistDelegate) NotifyAlive(n *memberlist.Node) error {
 		err := &ForeignClusterError{Addr: n.Address(), Ours: ours, Theirs: m.ClusterID}
 		d.c.foreignClusterLog.record(&net.TCPAddr{IP: n.Addr, Port: int(n.Port)}, err)
 		d.c.view.markDead(n.Name) // it may have been accepted earlier, before it had a cluster ID
+		return err
+	}
+	if ours := d.c.dialer.protocol; !compatibleProtocols(ours, m.Protocol) {
+		err := &protocolError{ours: ours, theirs: m.Protocol}
+		d.c.protocolLog.record(&net.TCPAddr{IP: n.Addr, Port: int(n.Port)}, err)
 		return err
 	}
 	return nil

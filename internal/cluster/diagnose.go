@@ -32,18 +32,20 @@ type FaultKind int
 
 // The kinds of PeerFault.
 const (
-	noFault         FaultKind = iota
-	SecretMismatch            // the peer has a different cluster secret or cluster name
-	UDPBlocked                // the peer responds over TCP, but not over UDP
-	TCPBlocked                // the peer responds over UDP, but this node cannot connect to it
-	InboundTCPFault           // the peer reports TCPBlocked for this node
+	noFault          FaultKind = iota
+	SecretMismatch             // the peer has a different cluster secret or cluster name
+	UDPBlocked                 // the peer responds over TCP, but not over UDP
+	TCPBlocked                 // the peer responds over UDP, but this node cannot connect to it
+	InboundTCPFault            // the peer reports TCPBlocked for this node
+	ProtocolMismatch           // the peer's protocol is more than one version away
 )
 
 // PeerFault is a persistent fault between this node and a member or join address.
 type PeerFault struct {
-	Kind FaultKind
-	Addr string
-	Name string // "" if no member has this address
+	Kind     FaultKind
+	Addr     string
+	Name     string // "" if no member has this address
+	Protocol uint8  // the peer's version; only for ProtocolMismatch
 }
 
 // PeerFaults returns the current faults, sorted by address. A fault appears within about ten seconds, and disappears
@@ -54,7 +56,7 @@ func (c *Cluster) PeerFaults() []PeerFault {
 	var out []PeerFault
 	for addr, p := range c.paths.byAddr {
 		if kind := p.fault(); kind != noFault {
-			out = append(out, PeerFault{Kind: kind, Addr: addr, Name: p.name})
+			out = append(out, PeerFault{Kind: kind, Addr: addr, Name: p.name, Protocol: p.protocol})
 		}
 	}
 	slices.SortFunc(out, func(a, b PeerFault) int { return strings.Compare(a.Addr, b.Addr) })
@@ -75,6 +77,8 @@ func (r probeResult) classify(member string) FaultKind {
 	switch {
 	case errors.Is(r.tcpErr, ErrSecretMismatch):
 		return SecretMismatch
+	case errors.As(r.tcpErr, new(*protocolError)):
+		return ProtocolMismatch
 	case errors.As(r.tcpErr, &foreign):
 		return noFault // reported by the join loop
 	case r.tcpErr != nil && r.udp:
@@ -92,6 +96,7 @@ type peerPath struct {
 	name       string
 	id         string // the node that last responded at this address
 	dialFailed bool   // the last new connection failed; a firewall may still let established ones pass
+	protocol   uint8  // the peer's version if it is incompatible, or 0
 	last       FaultKind
 	rounds     int // consecutive rounds with the result last
 }
@@ -107,6 +112,8 @@ func (p *peerPath) record(kind FaultKind) {
 func (p *peerPath) fault() FaultKind {
 	switch {
 	case p.rounds >= faultRounds, p.last == SecretMismatch && p.rounds >= mismatchRounds:
+		return p.last
+	case p.last == ProtocolMismatch: // the authenticated peer has reported it
 		return p.last
 	case p.last == InboundTCPFault: // the peer has already waited faultRounds
 		return p.last
@@ -211,6 +218,10 @@ func (c *Cluster) diagnose(target probeTarget) {
 	defer c.paths.mu.Unlock()
 	p := c.paths.byAddr[target.Addr]
 	p.id = r.id
+	p.protocol = 0
+	if mismatch, ok := errors.AsType[*protocolError](r.tcpErr); ok {
+		p.protocol = mismatch.theirs
+	}
 	p.record(r.classify(target.ID))
 }
 

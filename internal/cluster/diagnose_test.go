@@ -152,7 +152,7 @@ func TestUnauthenticatedTrafficCausesNoFault(t *testing.T) {
 		}
 
 		w.node(9, withKeys(otherKeys())).run() // neither a member nor a join address
-		forged := newPacketSealer(otherKeys())
+		forged := newPacketSealer(otherKeys(), Protocol)
 		for i := range 200 {
 			udp, err := w.net.Host(fmt.Sprint("sender", i), fmt.Sprint("10.0.8.", i+1)).ListenPacket(":7400")
 			if err != nil {

@@ -55,7 +55,7 @@ func FuzzHello(f *testing.F) {
 	f.Add([]byte{0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		h, err := readHello(bytes.NewReader(b))
-		if err == nil && b[1] == helloVersion && !bytes.HasPrefix(b, h.append(nil)) {
+		if err == nil && !bytes.HasPrefix(b, h.append(nil)) {
 			t.Fatalf("readHello(%x) = %+v", b, h)
 		}
 	})

@@ -15,11 +15,10 @@ import (
 // with one byte. Only that reply proves that the server accepted the client's certificate, because in TLS 1.3 the
 // client finishes its handshake before the server verifies it.
 //
-//	kind | version | incarnation (8 bytes) | cluster ID length | cluster ID
-const (
-	helloVersion   = 1
-	helloHeaderLen = 11
-)
+//	kind | protocol | incarnation (8 bytes) | cluster ID length | cluster ID
+//
+// Later protocols must keep these fields and the reply helloIncompatible, so that any two nodes can name both versions.
+const helloHeaderLen = 11
 
 // Connection kinds reserved by this package. Users of Cluster.Streams choose their own.
 const (
@@ -29,9 +28,10 @@ const (
 
 // Replies to a hello.
 const (
-	helloAccepted    = 'K'
-	helloForeign     = 'C' // followed by the server's length-prefixed cluster ID
-	helloUnknownKind = 'X' // the server has no listener for this connection kind
+	helloAccepted     = 'K'
+	helloForeign      = 'C' // followed by the server's length-prefixed cluster ID
+	helloUnknownKind  = 'X' // the server has no listener for this connection kind
+	helloIncompatible = 'V' // followed by the server's protocol version
 )
 
 // handshakeTimeout is how long either side waits for the TLS handshake and the hello.
@@ -59,12 +59,13 @@ var (
 // helloMessage is the first message that a client sends after the TLS handshake.
 type helloMessage struct {
 	kind        byte
+	protocol    uint8
 	incarnation uint64
 	cluster     string
 }
 
 func (h helloMessage) append(dst []byte) []byte {
-	dst = append(dst, h.kind, helloVersion)
+	dst = append(dst, h.kind, h.protocol)
 	dst = binary.BigEndian.AppendUint64(dst, h.incarnation)
 	dst = append(dst, byte(len(h.cluster)))
 	return append(dst, h.cluster...)
@@ -76,13 +77,18 @@ func readHello(r io.Reader) (h helloMessage, err error) {
 		return h, err
 	}
 	n := int(b[10])
-	if b[1] < helloVersion || n > maxClusterIDLen {
+	if n > maxClusterIDLen {
 		return h, errMalformedHello
 	}
 	if _, err := io.ReadFull(r, b[helloHeaderLen:helloHeaderLen+n]); err != nil {
 		return h, err
 	}
-	return helloMessage{kind: b[0], incarnation: binary.BigEndian.Uint64(b[2:]), cluster: string(b[helloHeaderLen : helloHeaderLen+n])}, nil
+	return helloMessage{
+		kind:        b[0],
+		protocol:    b[1],
+		incarnation: binary.BigEndian.Uint64(b[2:]),
+		cluster:     string(b[helloHeaderLen : helloHeaderLen+n]),
+	}, nil
 }
 
 // differentClusters reports whether two cluster IDs conflict. A node without a cluster ID may join any cluster.
@@ -92,6 +98,7 @@ func differentClusters(ours, theirs string) bool { return ours != "" && theirs !
 type peerDialer struct {
 	net         Network
 	tls         *tls.Config
+	protocol    uint8
 	incarnation uint64
 	cluster     func() string
 	conns       *connSet // tracks the connections for shutdown; if nil, only their user closes them
@@ -142,7 +149,7 @@ func (d *peerDialer) handshake(raw net.Conn, addr string, kind byte, want string
 		return nil, fmt.Errorf("handshake with %s: peer is node %s, expected %s", addr, id, want)
 	}
 	ours := d.cluster()
-	if _, err := conn.Write(helloMessage{kind: kind, incarnation: d.incarnation, cluster: ours}.append(nil)); err != nil {
+	if _, err := conn.Write(helloMessage{kind: kind, protocol: d.protocol, incarnation: d.incarnation, cluster: ours}.append(nil)); err != nil {
 		return nil, fmt.Errorf("handshake with %s: %w", addr, mapTLSAlert(err))
 	}
 	var reply [1]byte
@@ -158,6 +165,12 @@ func (d *peerDialer) handshake(raw net.Conn, addr string, kind byte, want string
 			return nil, fmt.Errorf("handshake with %s: %w", addr, err)
 		}
 		return nil, &ForeignClusterError{Addr: addr, Ours: ours, Theirs: theirs}
+	case helloIncompatible:
+		var theirs [1]byte
+		if _, err := io.ReadFull(conn, theirs[:]); err != nil {
+			return nil, fmt.Errorf("handshake with %s: %w", addr, err)
+		}
+		return nil, &protocolError{ours: d.protocol, theirs: theirs[0]}
 	case helloUnknownKind:
 		return nil, fmt.Errorf("handshake with %s: %w", addr, errUnknownConnKind)
 	}

@@ -265,7 +265,7 @@ func (j *joinTracker) logResult(c *Cluster, addr string, err error) {
 	switch {
 	case err == nil:
 		c.log.Info("joined", "addr", addr)
-	case errors.As(err, &foreign) || errors.Is(err, ErrSecretMismatch):
+	case errors.As(err, &foreign) || errors.As(err, new(*protocolError)) || errors.Is(err, ErrSecretMismatch):
 		c.log.Warn("peer rejected the join", "addr", addr, "err", err)
 	default:
 		c.log.Info("cannot join peer yet; will retry", "addr", addr, "err", err)

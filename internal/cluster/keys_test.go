@@ -113,8 +113,8 @@ func TestVerifyAcceptsOnlyClusterCertificates(t *testing.T) {
 }
 
 func TestPacketSeal(t *testing.T) {
-	a, b := newPacketSealer(testKeys()), newPacketSealer(testKeys())
-	old := newPacketSealer(mustKeys("another secret, which is long enough too", "a secret of the tests, long enough"))
+	a, b := newPacketSealer(testKeys(), Protocol), newPacketSealer(testKeys(), Protocol)
+	old := newPacketSealer(mustKeys("another secret, which is long enough too", "a secret of the tests, long enough"), Protocol)
 	seen := map[string]bool{}
 	for i := range 1000 {
 		content := bytes.Repeat([]byte{byte(i)}, i)
@@ -138,11 +138,11 @@ func TestPacketSeal(t *testing.T) {
 			}
 		}
 	}
-	if _, err := newPacketSealer(otherKeys()).open(a.seal(nil, []byte("x"))); err == nil {
+	if _, err := newPacketSealer(otherKeys(), Protocol).open(a.seal(nil, []byte("x"))); err == nil {
 		t.Error("another secret opens the packet")
 	}
 	for range 2 * maxCachedCiphers {
-		if _, err := b.open(newPacketSealer(testKeys()).seal(nil, []byte("x"))); err != nil {
+		if _, err := b.open(newPacketSealer(testKeys(), Protocol).seal(nil, []byte("x"))); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -152,12 +152,12 @@ func TestPacketSeal(t *testing.T) {
 }
 
 func FuzzPacketOpen(f *testing.F) {
-	s := newPacketSealer(testKeys())
+	s := newPacketSealer(testKeys(), Protocol)
 	sealed := s.seal(nil, []byte("hello"))
 	f.Add(sealed)
 	f.Add(sealed[:packetHeaderLen])
 	f.Add(s.seal(nil, nil))
-	f.Add([]byte{packetVersion})
+	f.Add([]byte{Protocol})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		got, err := s.open(b)
 		if err == nil && !bytes.Equal(got, []byte("hello")) && len(got) != 0 {
@@ -167,7 +167,7 @@ func FuzzPacketOpen(f *testing.F) {
 }
 
 func BenchmarkPacket(b *testing.B) {
-	from, to := newPacketSealer(testKeys()), newPacketSealer(testKeys())
+	from, to := newPacketSealer(testKeys(), Protocol), newPacketSealer(testKeys(), Protocol)
 	content := make([]byte, 500)
 	b.ReportAllocs()
 	for b.Loop() {
@@ -179,7 +179,7 @@ func BenchmarkPacket(b *testing.B) {
 
 // Measures the cost of rejecting a packet with the wrong secret.
 func BenchmarkPacketRefused(b *testing.B) {
-	to, packet := newPacketSealer(testKeys()), newPacketSealer(otherKeys()).seal(nil, make([]byte, 500))
+	to, packet := newPacketSealer(testKeys(), Protocol), newPacketSealer(otherKeys(), Protocol).seal(nil, make([]byte, 500))
 	b.ReportAllocs()
 	for b.Loop() {
 		if _, err := to.open(packet); err == nil {

@@ -130,7 +130,7 @@ func TestWrongSecretIsRejectedOnRealSockets(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	other := newPacketSealer(otherKeys())
+	other := newPacketSealer(otherKeys(), Protocol)
 	for _, b := range [][]byte{other.seal(nil, []byte("hello")), []byte("junk"), bytes.Repeat([]byte{1}, 1200), {0}} {
 		if _, err := conn.Write(b); err != nil {
 			t.Fatal(err)
@@ -197,7 +197,7 @@ func TestPortSurvivesMalformedInputFromMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := peerDialer{net: systemNetwork{}, tls: tls, cluster: func() string { return "" }}
+	d := peerDialer{net: systemNetwork{}, tls: tls, protocol: Protocol, cluster: func() string { return "" }}
 	junk := make([]byte, 100_000)
 	_, _ = rand.Read(junk)
 	for _, kind := range []byte{kindFrames, kindMemberlist} {

@@ -12,7 +12,7 @@ type Meta struct {
 	Draining     bool   // the node is handing off its work
 	Leaving      bool   // the node is leaving the cluster permanently, so it must not be added to a raft group
 	NoState      bool   // the node has no raft state yet
-	Protocol     uint8  // protocol version
+	Protocol     uint8  // protocol version; Open replaces 0 with the constant Protocol
 	Expect       int    // number of nodes required to bootstrap
 	ClusterID    string // "" until the node belongs to a cluster
 	MemberDigest string // digest of the members that the node sees, before bootstrap

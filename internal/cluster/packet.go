@@ -11,12 +11,11 @@ import (
 	"sync"
 )
 
-// A sealed packet consists of the version, the sender's salt, a counter and the AES-256-GCM ciphertext, with the
+// A sealed packet consists of the sender's protocol version and salt, a counter and the AES-256-GCM ciphertext, with the
 // version and salt as additional data. Each process derives its own key from a random salt and uses the counter as the
 // nonce. A nonce is therefore never reused with a key, however many nodes send for however long. Random nonces under
 // one shared key could not guarantee that.
 const (
-	packetVersion   = 1
 	saltSize        = 16
 	counterSize     = 8
 	packetHeaderLen = 1 + saltSize + counterSize
@@ -30,7 +29,8 @@ var errPacketAuth = errors.New("packet failed authentication")
 
 // packetSealer encrypts outgoing UDP packets, and decrypts incoming ones with the current or the old secret.
 type packetSealer struct {
-	keys *Keys
+	keys     *Keys
+	protocol uint8
 
 	mu      sync.Mutex
 	salt    [saltSize]byte
@@ -39,8 +39,8 @@ type packetSealer struct {
 	ciphers map[[saltSize]byte]cipher.AEAD // ciphers of authenticated senders, by salt
 }
 
-func newPacketSealer(keys *Keys) *packetSealer {
-	s := &packetSealer{keys: keys, ciphers: map[[saltSize]byte]cipher.AEAD{}}
+func newPacketSealer(keys *Keys, protocol uint8) *packetSealer {
+	s := &packetSealer{keys: keys, protocol: protocol, ciphers: map[[saltSize]byte]cipher.AEAD{}}
 	_, _ = rand.Read(s.salt[:])
 	s.own = packetCipher(keys.current, s.salt)
 	return s
@@ -69,7 +69,7 @@ func (s *packetSealer) seal(dst, content []byte) []byte {
 	n := s.counter
 	s.mu.Unlock()
 	start := len(dst)
-	dst = append(dst, packetVersion)
+	dst = append(dst, s.protocol)
 	dst = append(dst, s.salt[:]...)
 	dst = binary.BigEndian.AppendUint64(dst, n)
 	var nonce [12]byte
@@ -80,7 +80,7 @@ func (s *packetSealer) seal(dst, content []byte) []byte {
 // open authenticates and decrypts a packet into a new buffer. Replays are not detected here: memberlist messages and
 // announcements carry their own sequence numbers.
 func (s *packetSealer) open(packet []byte) ([]byte, error) {
-	if len(packet) < packetOverhead || packet[0] != packetVersion {
+	if len(packet) < packetOverhead {
 		return nil, errPacketAuth
 	}
 	salt := [saltSize]byte(packet[1:])

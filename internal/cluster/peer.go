@@ -24,7 +24,7 @@ func dialPeer(ctx context.Context, network Network, addr string, keys *Keys, id 
 	if err != nil {
 		return nil, err
 	}
-	d := peerDialer{net: network, tls: tls, cluster: func() string { return "" }}
+	d := peerDialer{net: network, tls: tls, protocol: Protocol, cluster: func() string { return "" }}
 	conn, err := d.dial(ctx, addr, kindFrames, "")
 	if err != nil {
 		return nil, fmt.Errorf("connect to node: %w", err)

@@ -134,6 +134,10 @@ func (c *Cluster) replyToHello(p *peerConn, h helloMessage) func(*peerConn) {
 		c.foreignClusterLog.record(p.RemoteAddr(), &ForeignClusterError{Addr: p.RemoteAddr().String(), Ours: ours, Theirs: h.cluster})
 		reply = append([]byte{helloForeign, byte(len(ours))}, ours...)
 		handler = nil
+	case !compatibleProtocols(c.dialer.protocol, h.protocol):
+		c.protocolLog.record(p.RemoteAddr(), &protocolError{ours: c.dialer.protocol, theirs: h.protocol})
+		reply = []byte{helloIncompatible, c.dialer.protocol}
+		handler = nil
 	case handler == nil:
 		reply[0] = helloUnknownKind
 	}
@@ -178,6 +182,10 @@ func (c *Cluster) readPackets() {
 		if err != nil {
 			c.counters.packetsRefused.Add(1)
 			c.unauthenticatedLog.record(from, ErrSecretMismatch)
+			continue
+		}
+		if theirs := buf[0]; !compatibleProtocols(c.sealer.protocol, theirs) {
+			c.protocolLog.record(from, &protocolError{ours: c.sealer.protocol, theirs: theirs})
 			continue
 		}
 		if probe, ok := parseProbePacket(content); ok {

@@ -27,7 +27,8 @@ const (
 
 var stages = map[host.ProblemKind]int{
 	ClusterSecretMismatch: stageFault, UDPBlocked: stageFault, TCPBlocked: stageFault, DiskStalled: stageFault, RebuildRequired: stageFault,
-	NodeDown: stageDown, NodeNotReporting: stageSymptom, VoterNotReplicating: stageSymptom,
+	ProtocolMismatch: stageFault,
+	NodeDown:         stageDown, NodeNotReporting: stageSymptom, VoterNotReplicating: stageSymptom,
 	NoQuorum: stageQuorum, NoCluster: stageQuorum, NoLord: stageLord,
 }
 

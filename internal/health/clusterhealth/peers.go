@@ -13,6 +13,8 @@ var (
 	LegionSecretMismatch = host.DefineProblem("legion-secret-mismatch", host.Degrades)
 	// ClusterSecretMismatch means that a member or join address has a different cluster secret or cluster name.
 	ClusterSecretMismatch = host.DefineProblem("cluster-secret-mismatch", host.Degrades)
+	// ProtocolMismatch means that the cluster protocols of two nodes are more than one version apart.
+	ProtocolMismatch = host.DefineProblem("protocol-mismatch", host.Degrades)
 	// UDPBlocked means that a node responds over TCP but not over UDP.
 	UDPBlocked = host.DefineProblem("udp-blocked", host.Degrades)
 	// TCPBlocked means that a node responds over UDP but not over TCP.
@@ -27,13 +29,15 @@ type PeerFault struct {
 	Peers   []string // the names of the affected peers, or their addresses if the names are unknown
 	Working int      // the number of peers that are up and not affected
 	Inbound bool     // the peers cannot reach this node, although this node reaches them
+
+	Protocols map[string]uint8 // the versions of Self and Peers; only ProtocolMismatch uses them
 }
 
 // Problems describes the fault. Both ends observe the same symptom, so it names this node if the fault is inbound, or
 // affects several peers and spares none. Otherwise it names each peer.
 func (f PeerFault) Problems() []host.Problem {
 	if (len(f.Peers) > 0 && f.Inbound) || (len(f.Peers) > 1 && f.Working == 0) {
-		return []host.Problem{f.problem(f.Self, strings.Join(f.Peers, ", "))}
+		return []host.Problem{f.problem(f.Self, f.Peers...)}
 	}
 	var out []host.Problem
 	for _, peer := range f.Peers {
@@ -42,7 +46,8 @@ func (f PeerFault) Problems() []host.Problem {
 	return out
 }
 
-func (f PeerFault) problem(node, others string) host.Problem {
+func (f PeerFault) problem(node string, otherNodes ...string) host.Problem {
+	others := strings.Join(otherNodes, ", ")
 	p := host.Problem{Kind: f.Kind, Node: node, Subject: f.Legion}
 	switch f.Kind {
 	case LegionSecretMismatch:
@@ -52,6 +57,13 @@ func (f PeerFault) problem(node, others string) host.Problem {
 	case ClusterSecretMismatch:
 		p.Cause = fmt.Sprintf("the cluster secret or cluster name of %s differs from that of %s", node, others)
 		p.Remedy = "use the same cluster-secret and cluster-name on all nodes, then restart the node that you changed"
+	case ProtocolMismatch:
+		var versions []string
+		for _, other := range otherNodes {
+			versions = append(versions, fmt.Sprintf("protocol %d on %s", f.Protocols[other], other))
+		}
+		p.Cause = fmt.Sprintf("cluster protocol %d on %s is incompatible with %s", f.Protocols[node], node, strings.Join(versions, ", "))
+		p.Remedy = "install releases whose protocols are at most one version apart; see docs/compatibility.md"
 	case UDPBlocked:
 		p.Cause = fmt.Sprintf("UDP is blocked between %s and %s, although TCP works", node, others)
 		p.Remedy = "allow UDP on the cluster port in both directions"

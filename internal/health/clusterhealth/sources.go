@@ -155,7 +155,7 @@ func LegionSecretSource(self string, c *legion.SecretChecker) func() []host.Prob
 	}
 }
 
-// PeerSource returns the source of wrong cluster secrets and blocked protocols.
+// PeerSource returns the source of wrong cluster secrets, incompatible versions and blocked protocols.
 func PeerSource(c *cluster.Cluster) func() []host.Problem {
 	return func() (problems []host.Problem) {
 		self := c.Self()
@@ -171,14 +171,18 @@ func PeerSource(c *cluster.Cluster) func() []host.Problem {
 			problem host.ProblemKind
 		}{
 			{cluster.SecretMismatch, ClusterSecretMismatch},
+			{cluster.ProtocolMismatch, ProtocolMismatch},
 			{cluster.UDPBlocked, UDPBlocked},
 			{cluster.TCPBlocked, TCPBlocked},
 			{cluster.InboundTCPFault, TCPBlocked},
 		} {
 			f := PeerFault{Kind: k.problem, Self: self.Name, Working: working, Inbound: k.fault == cluster.InboundTCPFault}
+			f.Protocols = map[string]uint8{self.Name: self.Meta.Protocol}
 			for _, fault := range faults {
 				if fault.Kind == k.fault {
-					f.Peers = append(f.Peers, cmp.Or(fault.Name, fault.Addr))
+					peer := cmp.Or(fault.Name, fault.Addr)
+					f.Peers = append(f.Peers, peer)
+					f.Protocols[peer] = fault.Protocol
 				}
 			}
 			problems = append(problems, f.Problems()...)
