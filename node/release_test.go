@@ -1,0 +1,168 @@
+package node
+
+import (
+	"archive/zip"
+	"bytes"
+	"flag"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/certstore"
+	"github.com/cohortd/cohort/internal/limiter"
+	"github.com/cohortd/cohort/legion/lock"
+	"github.com/cohortd/cohort/node/backup"
+	"github.com/cohortd/cohort/router"
+)
+
+// releasesDir has a zip file for each release, with a data directory and a backup that the release wrote. Every later
+// version must read them, so never replace a file after its release.
+const releasesDir = "testdata/releases"
+
+var releaseVersion = flag.String("release", "", "version for which TestWriteReleaseFixture writes a file in "+releasesDir)
+
+// The fixtures have the same state under both of these names. A data directory stores the first in its snapshots, and
+// the second only in its logs.
+const (
+	inSnapshot = "snapshot"
+	inLog      = "log"
+)
+
+// addFixtureMachine adds the only machine of a cluster, with the configuration of the fixtures.
+func addFixtureMachine(w *simCluster) *simMachine {
+	w.expect = 1
+	enableWebDAV(w)
+	b := w.add(1, withDisk)
+	for _, name := range []string{inSnapshot, inLog} {
+		w.wantNoError(os.WriteFile(filepath.Join(b.cfg.WebDAV.Mounts[0].Dir, name), nil, 0o600))
+	}
+
+	limit, err := limiter.ParseDefinition("name=api,rate=10/h,rate=20/month,key=$1")
+	w.wantNoError(err)
+	w.wantNoError(limit.AddPlan("name=pro,rate=15/h,rate=30/month"))
+	b.cfg.Limits = append(b.cfg.Limits, limit)
+	for _, action := range []string{"limit:api", "return:200"} {
+		b.cfg.Rules = append(b.cfg.Rules, router.Rule{Chain: "route", Kind: router.KindMatch, Test: "^/api/(.*)", Action: action})
+	}
+	return b
+}
+
+// writeFixtureState stores something under name in every state machine.
+func (b *simMachine) writeFixtureState(name string) {
+	w, n, ctx := b.w, b.running(), b.w.t.Context()
+	users := &lockUsers{w: w, name: name}
+	users.start(b, name, briefly, lock.Options{}).wantOutcome(lockFailover, lock.Finished)
+	w.mustInc(b, name)
+	w.wantDAV(b, 200, "LOCK /"+name+"\nTimeout: Second-3600\n\n"+lockInfo)
+	_, err := n.cache.Do(ctx, certstore.Put(name, []byte("certificate")))
+	w.wantNoError(err)
+
+	key := api.LimitKey{Key: name}
+	w.wantNoError(n.limiter.Assign(ctx, "api", []api.LimitAssignment{{LimitKey: key, Plan: "pro"}}, false))
+	w.wantNoError(n.limiter.Grant(ctx, "api", api.LimitGrantRequest{LimitKey: key, Amount: 5}))
+	b.wantResponse("/api/"+name, 200)
+	w.wantNoError(n.limiter.Block(ctx, "api", api.LimitBlockRequest{LimitKey: key}))
+	time.Sleep(2 * time.Second) // until the events are recorded
+}
+
+// wantFixtureState checks what writeFixtureState stored.
+func (b *simMachine) wantFixtureState(name string) {
+	w, t := b.w, b.w.t
+	if got := w.count(b, name); got != 1 {
+		t.Errorf("counter %s = %d, want 1", name, got)
+	}
+	if !slices.ContainsFunc(b.eventsOf("lock-acquired"), func(e api.Event) bool { return e.Lock == name }) {
+		t.Errorf("the history lacks the lock %s", name)
+	}
+	if !slices.ContainsFunc(b.lockList().Locks, func(l api.Lock) bool { return l.Name == name }) {
+		t.Errorf("the lock %s is not listed", name)
+	}
+	w.wantDAV(b, 423, "PUT /"+name+"\n\nx")
+	if got, err := b.running().cache.Read(t.Context(), certstore.Get(name), true); string(got.Bytes) != "certificate" {
+		t.Errorf("certificate %s = %+v, %v", name, got, err)
+	}
+	key := b.showKey("api", name)
+	if key.Rates[0].Used != 1 || key.Rates[1].Used != 1 || key.Rates[1].Limit != 35 || key.Block == "" {
+		t.Errorf("limit key %s = %+v, want one request, a quota of 35 and a block", name, key)
+	}
+}
+
+func TestWriteReleaseFixture(t *testing.T) {
+	if *releaseVersion == "" {
+		t.Skip("needs -release VERSION")
+	}
+	runSim(t, func(w *simCluster) {
+		b := addFixtureMachine(w)
+		b.start()
+		w.wantLord(30*time.Second, b)
+		b.writeFixtureState(inSnapshot)
+		b.stop()
+		_, err := backup.Recover(b.cfg.Data, today) // writes a snapshot of each group
+		w.wantNoError(err)
+		b.start()
+		w.wantLord(30*time.Second, b)
+		b.writeFixtureState(inLog)
+
+		dir := w.t.TempDir()
+		w.wantNoError(os.WriteFile(filepath.Join(dir, "backup"), w.backupOf(b), 0o600))
+		w.wantNoError(os.WriteFile(filepath.Join(dir, "epoch"), strconv.AppendUint(nil, b.epoch(), 10), 0o600))
+		b.stop()
+		w.wantNoError(os.CopyFS(filepath.Join(dir, "data"), os.DirFS(b.cfg.Data)))
+
+		file, err := os.OpenFile(filepath.Join(releasesDir, *releaseVersion+".zip"), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+		w.wantNoError(err)
+		archive := zip.NewWriter(file)
+		w.wantNoError(archive.AddFS(os.DirFS(dir)))
+		w.wantNoError(archive.Close())
+		w.wantNoError(file.Close())
+	})
+}
+
+func TestNodeReadsDataOfEveryRelease(t *testing.T) {
+	releases, err := os.ReadDir(releasesDir)
+	if len(releases) == 0 {
+		t.Fatalf("%s has no fixtures: %v", releasesDir, err)
+	}
+	loaders := map[string]func(w *simCluster, fixture fs.FS, dir string){
+		"data directory": func(w *simCluster, fixture fs.FS, dir string) {
+			data, err := fs.Sub(fixture, "data")
+			w.wantNoError(err)
+			w.wantNoError(os.CopyFS(dir, data))
+		},
+		"backup": func(w *simCluster, fixture fs.FS, dir string) {
+			content, err := fs.ReadFile(fixture, "backup")
+			w.wantNoError(err)
+			_, err = backup.Restore(bytes.NewReader(content), dir, today.Add(time.Minute))
+			w.wantNoError(err)
+		},
+	}
+	for _, release := range releases {
+		for name, load := range loaders {
+			t.Run(release.Name()+"/"+name, func(t *testing.T) {
+				runSim(t, func(w *simCluster) {
+					fixture, err := zip.OpenReader(filepath.Join(releasesDir, release.Name()))
+					w.wantNoError(err)
+					defer fixture.Close()
+					time.Sleep(time.Minute) // the fixture was written in the first minute of virtual time
+					b := addFixtureMachine(w)
+					load(w, fixture, b.cfg.Data)
+					b.start()
+					w.wantLord(30*time.Second, b)
+
+					b.wantFixtureState(inSnapshot)
+					b.wantFixtureState(inLog)
+					text, err := fs.ReadFile(fixture, "epoch")
+					w.wantNoError(err)
+					if stored, err := strconv.ParseUint(string(text), 10, 64); err != nil || b.epoch() <= stored {
+						w.t.Errorf("epoch %d, want more than the stored %s", b.epoch(), text)
+					}
+				})
+			})
+		}
+	}
+}
