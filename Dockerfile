@@ -10,6 +10,7 @@ COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
 RUN CGO_ENABLED=0 go build -trimpath -ldflags "-s -w -X main.version=${VERSION}" -o /cohort ./cmd/cohort
+RUN bash packaging/notices.sh "$(go env GOARCH)" >THIRD-PARTY-NOTICES
 
 FROM debian:bookworm-slim
 ARG DEBIAN_FRONTEND=noninteractive
@@ -21,6 +22,7 @@ RUN apt-get update \
  && install -d -m 2755 -o cohort -g cohort-apps /run/cohort \
  && mkdir /data /secret && chown cohort /data /secret && chmod 700 /data /secret
 COPY --from=build /cohort /usr/local/bin/cohort
+COPY --from=build /src/LICENSE /src/THIRD-PARTY-NOTICES /usr/share/doc/cohort/
 USER cohort
 WORKDIR /data
 VOLUME /data

@@ -9,14 +9,20 @@ SLOWEST  = | $(GO) run ./e2e/slowest
 SHELL    = bash
 .SHELLFLAGS = -o pipefail -c
 
-.PHONY: build dist image run lint lint-workflows vulncheck test test-race-core test-race test-integration test-simulation test-all e2e compose-test mutants bench fuzz tools site soak clean
+.PHONY: build dist image run lint lint-workflows cross-api vulncheck test test-race-core test-race test-integration test-simulation test-arm64 test-all e2e compose-test mutants bench fuzz tools site soak clean
+
+ifneq ($(shell uname -s),Linux)
+ifneq ($(filter build run test,$(or $(MAKECMDGOALS),build)),)
+$(error cohort runs only on Linux, so try it with Docker Compose: "docker compose up -d --build")
+endif
+endif
 
 build: ## the static binary
 	$(BUILD) -o cohort ./cmd/cohort
 
 ARCHS ?= amd64 arm64
 DIST  ?= dist
-dist: ## static binaries, .deb and .rpm packages and checksums for ARCHS, in DIST
+dist: ## archives, .deb and .rpm packages and checksums for ARCHS, in DIST
 	GO='$(GO)' bash packaging/dist.sh '$(DIST)' '$(VERSION)' $(ARCHS)
 
 IMAGE ?= cohort
@@ -35,6 +41,10 @@ lint:
 
 lint-workflows: ## the GitHub Actions workflows; separate from lint because it downloads and builds actionlint
 	CGO_ENABLED=0 $(GO) run -trimpath github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 .github/workflows/*.yml
+
+cross-api: ## builds the Go client for macOS and Windows; the quick tier only type-checks it
+	GOOS=darwin GOARCH=arm64 $(GO) build ./api
+	GOOS=windows GOARCH=amd64 $(GO) build ./api
 
 vulncheck: ## known vulnerabilities in the code that the binary calls; needs the internet
 	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./cmd/cohort
@@ -83,6 +93,13 @@ test-simulation: ## simulations of many virtual minutes, and the randomized test
 SOAK ?= 20m
 soak: ## all features under random faults, with fresh seeds for SOAK; prints what occurred
 	cd node && GOGC=400 $(GO) test -timeout 0 -run TestAllFeaturesUnderRandomFaults -soak=$(SOAK)
+
+# QEMU 7.2 of Debian 12 lacks PR_SET_CHILD_SUBREAPER, so no guardian starts. QEMU=FILE selects another emulator.
+test-arm64: ## the arm64 binary under QEMU 10: a cluster, a limit, a lock and a failover
+	dir=$$(mktemp -d) && trap 'rm -r "$$dir"' EXIT && \
+	GOARCH=arm64 $(BUILD) -o "$$dir/cohort" ./cmd/cohort && \
+	COHORT_TEST_BINARY="$$dir/cohort" $(GO) test -count=1 -v -tags integration -exec 'bash arm64.sh' \
+		-run 'TestSmokeLimitAndLordFailover|TestLockServesWaitersInOrderOfArrival' ./e2e
 
 PARTS = lint test test-race test-integration test-simulation mutants compose-test
 

@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"bytes"
+	"debug/buildinfo"
 	"debug/elf"
 	"os"
 	"os/exec"
@@ -80,6 +81,22 @@ func TestPackageScriptsPassShellcheck(t *testing.T) {
 	packagingOutput(t, ".", "shellcheck", scripts...)
 }
 
+func TestMakeOnMacOSPointsToDockerCompose(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "uname"), []byte("#!/bin/sh\necho Darwin\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	t.Setenv("MAKEFLAGS", "")
+	for _, target := range []string{"build", "run", "test"} {
+		out, err := exec.Command("make", "--dry-run", "--no-print-directory", "-C", "..", target).CombinedOutput()
+		if err == nil || !bytes.Contains(out, []byte("docker compose up")) || bytes.Count(out, []byte("\n")) != 1 {
+			t.Errorf("make %s: %v, want a failure with one line about Docker Compose:\n%s", target, err, out)
+		}
+	}
+	packagingOutput(t, "..", "make", "--dry-run", "dist", "image")
+}
+
 func TestWorkflowsPassActionlint(t *testing.T) {
 	packagingOutput(t, "..", "make", "lint-workflows")
 }
@@ -119,7 +136,9 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 	testenv.DependOnSources(t)
 	dist, root := t.TempDir(), t.TempDir()
 	packagingOutput(t, "..", "make", "dist", "DIST="+dist, "VERSION=v1.2.3-rc.1", "ARCHS="+runtime.GOARCH)
-	binary := "cohort_1.2.3-rc.1_linux_" + runtime.GOARCH
+	const binary, notices = "cohort", "THIRD-PARTY-NOTICES"
+	archive := "cohort_1.2.3-rc.1_linux_" + runtime.GOARCH + ".tar.gz"
+	packagingOutput(t, dist, "tar", "-xf", archive, binary, "LICENSE", notices)
 	deb, rpm := "cohort_1.2.3-rc.1_"+runtime.GOARCH+".deb", "cohort_1.2.3-rc.1_"+runtime.GOARCH+".rpm"
 	packagingOutput(t, dist, "dpkg-deb", "--extract", deb, root)
 
@@ -155,7 +174,7 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 	}
 
 	t.Run("checksums", func(t *testing.T) {
-		want := deb + ": OK\n" + rpm + ": OK\n" + binary + ": OK"
+		want := deb + ": OK\n" + rpm + ": OK\n" + archive + ": OK"
 		if got := packagingOutput(t, dist, "sha256sum", "--check", "SHA256SUMS"); got != want {
 			t.Errorf("sha256sum printed\n%s\nwant\n%s", got, want)
 		}
@@ -174,6 +193,23 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 			t.Error("the binary is dynamically linked")
 		}
 	})
+	t.Run("notices", func(t *testing.T) {
+		packagingOutput(t, dist, "cmp", notices, root+"/usr/share/doc/cohort/"+notices)
+		info, err := buildinfo.ReadFile(filepath.Join(dist, binary))
+		if err != nil {
+			t.Fatal(err)
+		}
+		wanted := []string{"Mozilla Public License, version 2.0", "-- NOTICE\n", "-- yescrypt/LICENSE\n"}
+		for _, m := range info.Deps {
+			wanted = append(wanted, "== "+m.Path+"@"+m.Version+"\n")
+		}
+		text := packagingOutput(t, dist, "cat", notices)
+		for _, want := range wanted {
+			if !strings.Contains(text, want) {
+				t.Errorf("the notices lack %q", want)
+			}
+		}
+	})
 	t.Run("deb", func(t *testing.T) {
 		if got, want := packagingOutput(t, dist, "dpkg-deb", "--show", deb), "cohort\t1.2.3~rc.1"; got != want {
 			t.Errorf("the package is %q, want %q", got, want)
@@ -185,7 +221,8 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 				files = append(files, entry+" /"+strings.Trim(f[5], "./"))
 			}
 		}
-		expectFiles(t, files, "-rw-r--r-- root/root /usr/share/zsh/vendor-completions/_cohort", "-rw-r--r-- root/root /usr/share/doc/cohort/copyright")
+		expectFiles(t, files, "-rw-r--r-- root/root /usr/share/zsh/vendor-completions/_cohort", "-rw-r--r-- root/root /usr/share/doc/cohort/copyright",
+			"-rw-r--r-- root/root /usr/share/doc/cohort/"+notices)
 		control := t.TempDir()
 		packagingOutput(t, dist, "dpkg-deb", "--control", deb, control)
 		for name, source := range map[string]string{"preinst": "preinstall", "postinst": "postinstall", "prerm": "preremove", "postrm": "postremove"} {
@@ -200,7 +237,8 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 			t.Errorf("the package is %q, want %q", got, want)
 		}
 		expectFiles(t, strings.Split(query(`[%{FILEMODES:perms} %{FILEUSERNAME}/%{FILEGROUPNAME} %{FILENAMES}\n]`), "\n"),
-			"-rw-r--r-- root/root /usr/share/zsh/site-functions/_cohort", "-rw-r--r-- root/root /usr/share/licenses/cohort/LICENSE")
+			"-rw-r--r-- root/root /usr/share/zsh/site-functions/_cohort", "-rw-r--r-- root/root /usr/share/licenses/cohort/LICENSE",
+			"-rw-r--r-- root/root /usr/share/licenses/cohort/"+notices)
 		for tag, source := range map[string]string{"PREIN": "preinstall", "POSTIN": "postinstall", "PREUN": "preremove", "POSTUN": "postremove"} {
 			if query("%{"+tag+"}") != packagingOutput(t, "../packaging", "cat", source+".sh") {
 				t.Errorf("%s is not %s.sh", tag, source)

@@ -25,7 +25,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// binary and beatd are the paths of the cohort binary and the heartbeat daemon. TestMain builds both.
+// binary and beatd are the paths of the cohort binary and the heartbeat daemon. TestMain builds both, unless
+// COHORT_TEST_BINARY is the absolute path of a file named cohort.
 var binary, beatd string
 
 func TestMain(m *testing.M) {
@@ -38,7 +39,13 @@ func TestMain(m *testing.M) {
 		defer os.RemoveAll(dir)
 		_ = os.Setenv("XDG_STATE_HOME", dir) // a generated cluster secret must not reach the real home directory
 		binary, beatd = filepath.Join(dir, "cohort"), filepath.Join(dir, "beatd")
-		for out, pkg := range map[string]string{binary: "../cmd/cohort", beatd: "./heartbeat/beatd"} {
+		builds := map[string]string{beatd: "./heartbeat/beatd"}
+		if existing := os.Getenv("COHORT_TEST_BINARY"); existing != "" {
+			binary = existing
+		} else {
+			builds[binary] = "../cmd/cohort"
+		}
+		for out, pkg := range builds {
 			if err := testenv.Build(out, pkg); err != nil {
 				fmt.Fprintln(os.Stderr, err)
 				return 1

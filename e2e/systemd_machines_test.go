@@ -35,22 +35,31 @@ type systemdMachine struct {
 	data  string // path of its node's data directory on the host
 }
 
-// bootSystemdMachines boots a machine for each name, and builds the .deb package, whose path it returns.
-func bootSystemdMachines(t *testing.T, names ...string) (c *systemdCluster, deb string) {
-	root := hostOutput(t, "sh", "testdata/systemd/root.sh")
+// packageUnderTest returns the path of the .deb package. It builds one unless COHORT_TEST_DEB is set to an absolute path.
+func packageUnderTest(t *testing.T) string {
+	if deb := os.Getenv("COHORT_TEST_DEB"); deb != "" {
+		return deb
+	}
 	dist := t.TempDir()
 	hostOutput(t, "make", "-C", "..", "dist", "ARCHS="+hostOutput(t, "go", "env", "GOHOSTARCH"), "DIST="+dist)
 	debs, _ := filepath.Glob(filepath.Join(dist, "*.deb")) // the pattern is valid
 	if len(debs) != 1 {
 		t.Fatalf("make dist built %q, want one .deb", debs)
 	}
+	return debs[0]
+}
+
+// bootSystemdMachines boots a machine for each name, and returns the path of the .deb package.
+func bootSystemdMachines(t *testing.T, names ...string) (c *systemdCluster, deb string) {
+	root := hostOutput(t, "sh", "testdata/systemd/root.sh")
+	deb = packageUnderTest(t)
 	c = &systemdCluster{network: newVirtualNetwork(t, len(names))}
 	for i, port := range c.network.ports {
 		m := &systemdMachine{name: names[i], index: i}
 		m.boot(t, root, port)
 		c.machines = append(c.machines, m)
 	}
-	return c, debs[0]
+	return c, deb
 }
 
 // bootSystemdCluster boots three machines, installs the package and runs cohort init. It starts no node.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the files of a release: a static binary, a .deb and an .rpm for each architecture, and their checksums.
-# "make dist" runs it in the root of the repository.
+# Builds the files of a release: an archive of the static binary, a .deb and an .rpm for each architecture, and their checksums.
+# "make dist" runs it in the root of the repository. It runs no Linux binary, and accepts the BSD tools of macOS.
 #
 #	bash packaging/dist.sh DIR VERSION ARCH...
 set -euo pipefail
@@ -14,33 +14,35 @@ PACKAGE_VERSION=$(sh packaging/version.sh "$version")
 # The time of the commit replaces the current time in the packages, which makes them reproducible.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
 export PACKAGE_VERSION SOURCE_DATE_EPOCH CGO_ENABLED=0
+export COPYFILE_DISABLE=1 # keeps the file attributes of macOS out of archives
 name=cohort_${PACKAGE_VERSION/\~/-} # GitHub renames release files that contain a tilde
 
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 mkdir "$stage/out"
-# binary ARCH builds the binary for ARCH, unless it exists.
-binary() {
-	[ -e "$stage/$1" ] || GOOS=linux GOARCH=$1 $go build -trimpath -ldflags "-s -w -X main.version=$version" -o "$stage/$1" ./cmd/cohort
-}
+modified=$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ 2>/dev/null || date -u -r "$SOURCE_DATE_EPOCH" +%FT%TZ)
+case $(tar --version) in
+*GNU*) owner=(--owner 0 --group 0) ;;
+*) owner=(--uid 0 --gid 0) ;;
+esac
+checksum=(sha256sum)
+command -v sha256sum >/dev/null || checksum=(shasum -a 256)
 
-host=$($go env GOHOSTARCH)
-binary "$host"
-for shell in bash zsh fish; do
-	"$stage/$host" completion $shell >"$stage/cohort.$shell"
-done
-"$stage/$host" man-page | gzip -9n >"$stage/cohort.1.gz"
+install -m 644 packaging/generated/* "$stage"
+gzip -9n "$stage/cohort.1"
 install -m 644 LICENSE packaging/cohort.{service,tmpfiles} packaging/nfpm.yaml packaging/{pre,post}{install,remove}.sh "$stage"
 mkdir "$stage/doc" # messages and the pages refer to these files by their paths in the repository
-tar -c --exclude secret --exclude '*.go' ./*.md docs examples api/openapi.yaml | tar -xC "$stage/doc"
+tar -cf - --exclude secret --exclude '*.go' ./*.md docs examples api/openapi.yaml | tar -xf - -C "$stage/doc"
 chmod -R u=rwX,go=rX "$stage/doc"
 find "$stage/doc" -type d -empty -delete
-find "$stage/doc" -exec touch -d "@$SOURCE_DATE_EPOCH" {} +
+find "$stage/doc" -exec touch -d "$modified" {} +
 
 for arch in "$@"; do
-	binary "$arch"
-	cp "$stage/$arch" "$stage/cohort"
-	cp "$stage/$arch" "$stage/out/${name}_linux_$arch"
+	GOOS=linux GOARCH=$arch $go build -trimpath -ldflags "-s -w -X main.version=$version" -o "$stage/cohort" ./cmd/cohort
+	bash packaging/notices.sh "$arch" >"$stage/THIRD-PARTY-NOTICES"
+	touch -d "$modified" "$stage"/{cohort,LICENSE,THIRD-PARTY-NOTICES}
+	tar -cf - --format ustar --numeric-owner "${owner[@]}" -C "$stage" cohort LICENSE THIRD-PARTY-NOTICES |
+		gzip -n >"$stage/out/${name}_linux_$arch.tar.gz"
 	for format in deb rpm; do
 		(cd "$stage" && ARCH=$arch $go run -trimpath $nfpm package --packager $format --target "out/${name}_$arch.$format" >/dev/null)
 	done
@@ -49,4 +51,4 @@ done
 rm -f "$dist"/cohort_*
 mv "$stage"/out/* "$dist"
 cd "$dist"
-sha256sum cohort_* | tee SHA256SUMS
+"${checksum[@]}" cohort_* | tee SHA256SUMS

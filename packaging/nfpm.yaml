@@ -25,6 +25,8 @@ contents:
   - {src: doc, dst: /usr/share/doc/cohort, type: tree}
   - {src: LICENSE, dst: /usr/share/doc/cohort/copyright, packager: deb}
   - {src: LICENSE, dst: /usr/share/licenses/cohort/LICENSE, type: license, packager: rpm}
+  - {src: THIRD-PARTY-NOTICES, dst: /usr/share/doc/cohort/THIRD-PARTY-NOTICES, packager: deb}
+  - {src: THIRD-PARTY-NOTICES, dst: /usr/share/licenses/cohort/THIRD-PARTY-NOTICES, type: license, packager: rpm}
   # The package owns no file in these directories, so removing it keeps the configuration and the data.
   - {dst: /etc/cohort, type: dir, file_info: {owner: root, group: cohort, mode: 0750}}
   - {dst: /var/lib/cohort, type: dir, file_info: {owner: cohort, group: cohort, mode: 0700}}

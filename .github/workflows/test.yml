@@ -23,7 +23,7 @@ jobs:
           - lint lint-workflows
           - test-race-core
           - compose-test COMPOSE_TEST=TestComposeLimitAndFailover
-          - dist
+          - dist cross-api
     steps:
       - uses: actions/checkout@v5
         with:

@@ -16,10 +16,18 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-var update = flag.Bool("update", false, "write docs/options.md and docs/uwsgi-options.md")
+var update = flag.Bool("update", false, "write the files of TestGeneratedFilesAreCurrent")
 
-func TestOptionsPagesAreCurrent(t *testing.T) {
-	for page, command := range map[string]string{"../../docs/options.md": "options --markdown", "../../docs/uwsgi-options.md": "options --markdown uwsgi"} {
+// The man page and the completions are in the repository so that `make dist` does not need to run a Linux binary.
+func TestGeneratedFilesAreCurrent(t *testing.T) {
+	for page, command := range map[string]string{
+		"../../docs/options.md":                 "options --markdown",
+		"../../docs/uwsgi-options.md":           "options --markdown uwsgi",
+		"../../packaging/generated/cohort.1":    "man-page",
+		"../../packaging/generated/cohort.bash": "completion bash",
+		"../../packaging/generated/cohort.fish": "completion fish",
+		"../../packaging/generated/cohort.zsh":  "completion zsh",
+	} {
 		var now bytes.Buffer
 		root := newRootCommand()
 		root.SetArgs(strings.Fields(command))
@@ -33,7 +41,7 @@ func TestOptionsPagesAreCurrent(t *testing.T) {
 			}
 		}
 		if was, err := os.ReadFile(page); err != nil || !bytes.Equal(was, now.Bytes()) {
-			t.Errorf("%s is not what `cohort %s` prints (%v): go test ./cmd/cohort -run OptionsPages -update", page, command, err)
+			t.Errorf("%s is not what `cohort %s` prints (%v): go test ./cmd/cohort -run GeneratedFiles -update", page, command, err)
 		}
 	}
 }

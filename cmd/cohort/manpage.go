@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// manPageCommand prints cohort(1) for the packages. It does not use cobra's generator, which would link a Markdown
+// manPageCommand prints cohort(1) for packaging/generated. It does not use cobra's generator, which would link a Markdown
 // renderer into every node.
 func manPageCommand() *cobra.Command {
 	return &cobra.Command{
@@ -63,7 +63,7 @@ https://github.com/cohortd/cohort
 
 // writeManPage writes the help of root and all its visible subcommands as one page in man(7) format.
 func writeManPage(w io.Writer, root *cobra.Command) {
-	fmt.Fprintf(w, ".TH COHORT 1 \"\" \"cohort %s\"\n", escapeRoff(versionText()))
+	fmt.Fprint(w, ".TH COHORT 1 \"\" cohort\n")
 	fmt.Fprint(w, ".nh\n.ad l\n") // do not hyphenate option names or stretch lines
 	fmt.Fprintf(w, ".SH NAME\ncohort \\- %s\n", escapeRoff(root.Short))
 	fmt.Fprint(w, ".SH SYNOPSIS\n.B cohort\n.I command\n.RI [ flags ]\n.SH DESCRIPTION\n")
