@@ -219,7 +219,7 @@ func (s *faultSchedule) seesAllVote(b *simMachine) bool {
 func (s *faultSchedule) undrain() {
 	for _, n := range s.responsiveNodes() {
 		if n.draining.Load() {
-			s.wantNoError(n.Drain(context.Background(), false))
+			_ = n.Drain(context.Background(), false) // takes effect even if a stalled disk cannot record it
 		}
 	}
 }
