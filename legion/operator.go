@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 )
@@ -105,7 +106,10 @@ func (o Operator) Clear(ctx context.Context) error {
 	return o.commit(ctx, lord.ClearStanding(o.Legion, ""))
 }
 
+// commit has its own timeout, because ctx may allow minutes for the daemons to stop.
 func (o Operator) commit(ctx context.Context, cmd []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, api.DefaultTimeout)
+	defer cancel()
 	res, err := o.Control.Do(ctx, cmd, "")
 	switch {
 	case err != nil:

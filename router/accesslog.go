@@ -2,6 +2,7 @@ package router
 
 import (
 	"fmt"
+	"log/slog"
 	"net/http"
 	"os"
 	"strconv"
@@ -43,6 +44,51 @@ func parseLogFormat(format string) (accessLogFormat, error) {
 const DefaultLogFormat = "[pid: %(pid)|app: -|req: -/-] %(addr) (%(user)) {%(vars) vars in %(pktsize) bytes} [%(ctime)] %(method) %(uri) => " +
 	"generated %(rsize) bytes in %(msecs) msecs (%(proto) %(status)) %(headers) headers in %(hsize) bytes (%(switches) switches on " +
 	"core %(core))"
+
+// RefusedByLogVar is the log variable that names the limit which refused a request. In log-format, %(limit) would be a
+// placeholder for the option of that name.
+const RefusedByLogVar = "refused_by"
+
+// recordHandler returns the destination of request records, or nil if requests are not logged as records.
+func (c Config) recordHandler(log *slog.Logger) slog.Handler {
+	switch {
+	case !c.LogRecords:
+		return nil
+	case c.AccessLog == nil:
+		return log.Handler()
+	case c.LogJSON:
+		return slog.NewJSONHandler(c.AccessLog, nil)
+	}
+	return slog.NewTextHandler(c.AccessLog, nil)
+}
+
+// logRecord returns the request's log record. It omits the query, which can hold keys.
+func (r *Request) logRecord() slog.Record {
+	now := time.Now()
+	took := now.Sub(r.started)
+	record := slog.NewRecord(now, slog.LevelInfo, "request", 0)
+	record.AddAttrs(
+		slog.String("client", clientAddr(r, took)),
+		slog.String("method", r.HTTP.Method),
+		slog.String("host", r.HTTP.Host),
+		slog.String("path", r.loggedPath()),
+		slog.Int("status", r.Status()),
+		slog.Int64("bytes", r.size),
+		slog.Duration("duration", took.Round(time.Microsecond)),
+	)
+	for _, v := range r.logVars {
+		if v.name == RefusedByLogVar {
+			record.AddAttrs(slog.String("limit", v.value))
+		}
+	}
+	return record
+}
+
+// loggedPath returns the path that the client requested, before any rewrite.
+func (r *Request) loggedPath() string {
+	path, _ := splitTarget(r.HTTP.RequestURI)
+	return path
+}
 
 // AddLogVar adds a field to the request's log entry, as logvar: does.
 func (r *Request) AddLogVar(name, value string) { r.logVars = append(r.logVars, variable{name, value}) }

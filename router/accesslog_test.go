@@ -1,6 +1,7 @@
 package router
 
 import (
+	"io"
 	"log/slog"
 	"net/http/httptest"
 	"regexp"
@@ -124,5 +125,27 @@ func TestDefaultLogFormat(t *testing.T) {
 		`GET /a\?b => generated 2 bytes in \d+ msecs \(HTTP/1\.1 200\) 2 headers in \d+ bytes \(0 switches on core 0\)`
 	if !regexp.MustCompile(uwsgis).MatchString(log.String()) {
 		t.Errorf("the line is %s", log.String())
+	}
+}
+
+func BenchmarkRequestLog(b *testing.B) {
+	for name, cfg := range map[string]Config{
+		"uwsgi":                 {LogFormat: DefaultLogFormat},
+		"records":               {LogRecords: true},
+		"uwsgi to req-logger":   {LogFormat: DefaultLogFormat, AccessLog: io.Discard},
+		"records to req-logger": {LogRecords: true, AccessLog: io.Discard},
+	} {
+		b.Run(name, func(b *testing.B) {
+			rt, err := New(nil, cfg, Builtins(), slog.New(slog.NewTextHandler(io.Discard, nil)))
+			if err != nil {
+				b.Fatal(err)
+			}
+			r := new(Request)
+			r.begin(rt, httptest.NewRecorder(), httptest.NewRequest("GET", "/a?b", nil))
+			b.ReportAllocs()
+			for b.Loop() {
+				rt.logRequest(r)
+			}
+		})
 	}
 }

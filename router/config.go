@@ -16,8 +16,10 @@ import (
 // Config holds the router's settings other than the rules. The zero value is valid.
 type Config struct {
 	Headers        []HeaderOption
-	LogFormat      string // access log format (log-format); if empty, requests are logged at debug level only
+	LogFormat      string // access log format (log-format); if empty, LogRecords applies
 	LogWhere       string // file:line of LogFormat
+	LogRecords     bool   // log requests as records with attributes; otherwise they are logged at debug level only
+	LogJSON        bool   // write those records to AccessLog as JSON
 	LogFilter      LogFilter
 	AccessLog      io.Writer // receives each access log line in a single Write; if nil, lines go to the logger
 	Metrics        []MetricSpec
@@ -145,6 +147,7 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 	rt.logFormat = line
 	rt.logFilter = cfg.LogFilter
 	rt.accessLog = cfg.AccessLog
+	rt.records = cfg.recordHandler(rt.log)
 	rt.keepSlashes = cfg.KeepEncodedSlashes
 	rt.metrics = metrics
 	rt.errorPages = cfg.ErrorPages

@@ -38,7 +38,8 @@ import (
 type Router struct {
 	ruleChains
 	headerOptions
-	logFormat            accessLogFormat // log-format; if nil, requests are logged at debug level only
+	logFormat            accessLogFormat // log-format; may be nil
+	records              slog.Handler    // receives requests if logFormat is nil; may be nil
 	logFilter            LogFilter
 	accessLog            io.Writer // destination of access log lines; if nil, they go to log
 	metrics              *Metrics
@@ -175,7 +176,7 @@ func (rt *Router) recoverPanic(r *Request, complete *bool) {
 		return
 	}
 	r.lastError = RequestError{Err: panicError(p), Panic: true, Stack: backtrace(rt.backtraceDepth), Where: r.where}
-	rt.log.Error("panic while serving request", "panic", p, "rule", r.where, "stack", stackText(r.lastError.Stack))
+	rt.log.Error("panic while serving request", "panic", p, r.ruleAttr(), "stack", stackText(r.lastError.Stack))
 	r.discardFilters()
 	if r.headersSent {
 		rt.reportError(r, true)
@@ -204,12 +205,12 @@ func (rt *Router) recordFailure(r *Request, err error) {
 			phase = "during_response"
 		}
 		addr, _ := r.Var("REMOTE_ADDR")
-		rt.log.Warn("request timed out", "reason", timeoutErr, "phase", phase, "err", err, "rule", r.where,
+		rt.log.Warn("request timed out", "reason", timeoutErr, "phase", phase, "err", err, r.ruleAttr(),
 			"uri", redact.URL(r.HTTP.RequestURI), "client", addr, "duration", time.Since(r.started).Round(time.Millisecond))
 		return
 	}
 	if r.Context().Err() != nil { // the client disconnected, which canceled the operation
-		rt.log.Debug("routing rule canceled: client disconnected", "rule", r.where, "err", err)
+		rt.log.Debug("request canceled: client disconnected", r.ruleAttr(), "err", err)
 		return
 	}
 	now := time.Now().Unix()
@@ -218,8 +219,27 @@ func (rt *Router) recordFailure(r *Request, err error) {
 		rt.suppressed.Add(1)
 		return
 	}
-	rt.log.Warn("routing rule failed", "rule", r.where, "err", err,
+	rt.log.Warn(r.failureMessage(err), r.ruleAttr(), "err", err,
 		"uri", redact.URL(r.HTTP.RequestURI), "suppressed", rt.suppressed.Swap(0))
+}
+
+// failureMessage returns the log message for a request that failed with err.
+func (r *Request) failureMessage(err error) string {
+	switch status, _ := statusOf(err); {
+	case status == http.StatusBadGateway:
+		return "upstream request failed"
+	case r.where == "":
+		return "request failed"
+	}
+	return "routing rule failed"
+}
+
+// ruleAttr returns the log attribute that names the running rule. Outside a rule it is empty, so handlers omit it.
+func (r *Request) ruleAttr() slog.Attr {
+	if r.where == "" {
+		return slog.Attr{}
+	}
+	return slog.String("rule", r.where)
 }
 
 func (rt *Router) logRequest(r *Request) {
@@ -232,6 +252,9 @@ func (rt *Router) logRequest(r *Request) {
 		return
 	case rt.logFormat != nil && rt.logFilter.matches(r):
 		rt.log.LogAttrs(ctx, slog.LevelInfo, "request", slog.String("line", rt.logFormat.format(r)))
+		return
+	case rt.records != nil && rt.logFilter.matches(r) && rt.records.Enabled(ctx, slog.LevelInfo):
+		rt.records.Handle(ctx, r.logRecord()) //nolint:errcheck // a log write error must not fail the request
 		return
 	case !rt.log.Enabled(ctx, slog.LevelDebug):
 		return

@@ -60,9 +60,12 @@ func suggestVar(name string, known []string) string {
 	if !found {
 		near, found = suggest.Nearest(upper, known, maxDistance)
 	}
+	spelling, isNginx := suggest.NginxVariable(name)
 	switch prefix, header, _ := strings.Cut(upper, "_"); {
 	case prefix == "HTTP" && baseVar(upper) != nil:
 		near = upper
+	case isNginx:
+		near = spelling
 	case found:
 	case prefix == "X":
 		near = "HTTP_" + upper

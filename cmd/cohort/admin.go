@@ -48,7 +48,7 @@ func redactPasswords(s api.Status) {
 }
 
 func (c *cli) statusCommand() *cobra.Command {
-	var watch bool
+	var watch, verbose bool
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show the state of the node, cluster, legions and daemons", Args: exactArgs(0),
 		Long: `Shows the health of the whole cluster, each problem with its cause and remedy,
@@ -61,9 +61,9 @@ node is unreachable, and then exits with code 0. With --watch and --json, each
 status or error is one JSON object on one line.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if watch {
-				return c.watchStatus(cmd.Context(), cmd.OutOrStdout())
+				return c.watchStatus(cmd.Context(), cmd.OutOrStdout(), verbose)
 			}
-			s, err := c.showStatus(cmd, func(s api.Status) any { return s }, printStatus)
+			s, err := c.showStatus(cmd, func(s api.Status) any { return s }, func(w io.Writer, s api.Status) { printStatus(w, s, verbose) })
 			if err != nil {
 				return err
 			}
@@ -71,6 +71,7 @@ status or error is one JSON object on one line.`,
 		},
 	}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "keep showing the current status")
+	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also show the Raft groups, and the share of limit decisions from memory")
 	return cmd
 }
 
@@ -162,6 +163,14 @@ func leaderProblems(s api.Status) []string {
 	}
 	return []string{
 		fmt.Sprintf("raft groups %s have no leader: a majority of their voters must be running and connected", strings.Join(names, " and ")),
+	}
+}
+
+// warnIfStale prints a warning if the node has no quorum, for a command that has read what from the node's replica.
+func warnIfStale(cmd *cobra.Command, node *api.Client, what string) {
+	s, _ := node.Status(cmd.Context()) // the command has its result, so an error only omits the warning
+	if len(leaderProblems(s)) > 0 {
+		cmd.PrintErrf("cohort: this node has no quorum; its copy of the %s may be out of date\n", what)
 	}
 }
 

@@ -60,22 +60,38 @@ type checkReport struct {
 	upgrade.ConfigProbe // settings that an in-place upgrade must not change
 }
 
-func checkCommand(c *cli) *cobra.Command {
+// serviceConfigFile is the file that packaging/cohort.service runs.
+const serviceConfigFile = serviceConfigDir + "/" + initConfigFile
+
+func checkCommand(c *cli, serviceFile string) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "check FILE.ini [--option value ...]",
+		Use:   "check [FILE.ini] [--verbose] [--option value ...]",
 		Short: "Validate a configuration without starting a node",
 		Long: `Loads a configuration as "cohort run" would. Prints all errors with their file
 and line, notices about ignored options and missing programs, and a summary of
-what the node would do.
+what the node would do. --verbose adds how each limit behaves during failures.
+The default file is that of the service, ` + serviceFile + `.
 
 Exits with code 0 if the node would start, and 2 otherwise. For JSON output, put
 --json before or after the file.`,
 		DisableFlagParsing: true,
 		ValidArgsFunction:  completeConfigFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			var verbose bool
+			args = takeBoolFlag(args, "--verbose", &verbose)
+			if !wantsHelp(args) && !namesConfigFile(takeBoolFlag(args, "--json", &c.json)) {
+				if _, err := os.Stat(serviceFile); errors.Is(err, os.ErrNotExist) {
+					return usageError{fmt.Errorf("missing configuration file: %s does not exist; name a file, or run `cohort init`", serviceFile)}
+				}
+				args = append([]string{serviceFile, "--data", c.fallbackDir}, args...) // as in the unit's ExecStart
+			}
+
 			return c.withConfig(cmd, args, func(args []string, cfg *config.Config, loadErr error) error {
 				file := config.NameOf(args)
 				r, err := checkConfig(file, cfg, loadErr)
+				if r.OK {
+					r.Summary = cfg.Summary(verbose || c.json)
+				}
 				return errors.Join(c.showReport(cmd, file, r), err)
 			})
 		},
@@ -111,7 +127,6 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 	r.Workloads = upgrade.DigestWorkloads(cfg, upstreams) // after node.Check, which completes the command of a Python server
 	if loadErr == nil && err == nil {
 		r.OK = true
-		r.Summary = cfg.Summary()
 		return r, nil
 	}
 	var all []string

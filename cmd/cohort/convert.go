@@ -22,7 +22,7 @@ func convertCommand(c *cli) *cobra.Command {
 file with a [cohort] section. Placeholders, conditions, loops and comments are
 preserved. Options that do not apply to cohort become comments that explain why.
 A Python application becomes an app line. Remarks about individual lines go to
-standard error.
+standard error. Without log-format, the request log changes to cohort's format.
 
 Exits with code 0 if the result passes "cohort check" on this machine and has
 the same options and applications as the input, and 2 otherwise.`,

@@ -73,6 +73,7 @@ latest finished run. For a legion's job, includes runs on all nodes.`,
 			if err != nil {
 				return err
 			}
+			warnIfStale(cmd, node, "history")
 			return c.show(cmd, runs, func(w io.Writer) { printRuns(w, args[0], runs, lines) })
 		},
 	}

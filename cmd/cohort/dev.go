@@ -280,6 +280,9 @@ Try these in another terminal:
   Increment a cluster-wide counter:
       %s cache inc visits --data %s
 
+  Run a command under a cluster-wide lock. A second copy waits for the first.
+      %s lock demo --data %s -- sh -c 'echo locked; sleep 5'
+
   Drain %s: another node takes over %s.
   After the second command, %s takes it back once it has been healthy for 10 s.
       %s drain --data %s
@@ -291,6 +294,7 @@ Try these in another terminal:
 
 `, strings.Join(ports, ","), cohort, daemons.ShellQuote(other.data),
 		cohort, daemons.ShellQuote(other.data), cohort, daemons.ShellQuote(other.data),
+		cohort, daemons.ShellQuote(other.data),
 		lord.name, daemon, lord.name, cohort, daemons.ShellQuote(lord.data), cohort, daemons.ShellQuote(lord.data),
 		daemon, d.restartAfter, daemons.ShellQuote(filepath.Join(d.dir, "lord.pid")))
 	fmt.Fprintf(&b, "Open the dashboard. This link logs you in:\n\n  %s  %s\n\n", d.dashboardURL(other), other.name)
@@ -322,22 +326,13 @@ func (d *devCluster) sweep(ctx context.Context) error {
 }
 
 // devDaemonCommand returns the hidden subcommand that "cohort dev" runs on the lord if memcached is not installed. It
-// only prints a line every minute.
+// only waits for a signal.
 func devDaemonCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "dev-daemon", Hidden: true, Args: exactArgs(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			tick := time.NewTicker(time.Minute)
-			defer tick.Stop()
-			for {
-				fmt.Fprintf(cmd.OutOrStdout(), "placeholder for memcached: legion %s, node %s, epoch %s\n",
-					os.Getenv("COHORT_LEGION"), os.Getenv("COHORT_NODE"), os.Getenv("COHORT_EPOCH"))
-				select {
-				case <-tick.C:
-				case <-cmd.Context().Done():
-					return nil
-				}
-			}
+			<-cmd.Context().Done()
+			return nil
 		},
 	}
 }

@@ -214,10 +214,11 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 			commands = append(commands, command)
 		}
 	}
-	if len(commands) != 7 {
-		t.Fatalf("%d commands to try, want 7: %q", len(commands), commands)
+	if len(commands) != 8 {
+		t.Fatalf("%d commands to try, want 8: %q", len(commands), commands)
 	}
-	flood, top, status, count, drain, drainOff, kill := commands[0], commands[1], commands[2], commands[3], commands[4], commands[5], commands[6]
+	flood, top, status, count := commands[0], commands[1], commands[2], commands[3]
+	lock, drain, drainOff, kill := commands[4], commands[5], commands[6], commands[7]
 	dir := filepath.Dir(strings.Fields(status)[0])
 	// n1 has the highest valor, but on a slow machine another node may be elected first.
 	_, groups := s.waitForLine(`^  (n\d) +\d+ +127.0.0.1:\d+ +http://127.0.0.1:\d+ +\d+ +lord$`)
@@ -248,6 +249,11 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 			t.Errorf("%s: %s, want %d", count, got, i+1)
 		}
 	}
+
+	if got := runShell(t, lock); got != "locked\n" {
+		t.Errorf("%s: %s", lock, got)
+	}
+	s.waitForLine(` \| "started on ` + lord + ` in epoch \d+"`)
 
 	if r, err := api.NewClient(data(lord)).AnnounceRollout(t.Context(), api.RolloutRequest{}); err != nil || len(r.Notices) > 0 {
 		t.Errorf("the nodes' options differ: %v, %v", r.Notices, err)
@@ -283,10 +289,10 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 // The PATH is empty, and SIGINT goes to the whole process group twice, as from an impatient user at a terminal.
 func TestDevWithoutMemcached(t *testing.T) {
 	t.Parallel()
-	s := startDev(t, t.TempDir(), "--log-debug") // the daemon prints its line during startup
+	s := startDev(t, t.TempDir())
 	s.waitForLine("memcached is not installed: the lord runs a placeholder daemon instead")
 	s.waitForLine(`n\d, the lord, runs placeholder-daemon \(pid \d+\)`)
-	s.waitForLine(`placeholder-daemon \| "placeholder for memcached: legion dev, node n\d, epoch \d+"`)
+	s.waitForLine(`placeholder-daemon \| "started on n\d in epoch \d+"`)
 	for range 2 {
 		if err := syscall.Kill(-s.cmd.Process.Pid, syscall.SIGINT); err != nil {
 			t.Fatal(err)
@@ -349,12 +355,12 @@ func TestDevReportsNodeStartupFailure(t *testing.T) {
 	}{
 		"configuration error": {`echo "dev.ini:3: no such option" >&2; exit 2`, `node n\d failed to start: exit status 2: dev.ini:3: no such option`, 2},
 		"exits before it is ready": {
-			`echo '{"time":"2026-01-01T00:00:00Z","level":"INFO","msg":"listening"}' >&2; echo 'cohort: address in use' >&2; exit 1`,
+			`echo 'time=2026-01-01T00:00:00Z level=INFO msg=listening' >&2; echo 'cohort: address in use' >&2; exit 1`,
 			`node n\d failed to start: exit status 1: cohort: address in use`, 1,
 		},
 		"exits with code 0": {`exit 0`, `node n\d failed to start: exit status 0`, 1},
 		"configuration error later": {
-			`test -e "$7.was" && { echo "disk moved" >&2; exit 2; }; : >"$7.was"; echo '{"msg":"node ready"}' >&2; exit 1`,
+			`test -e "$7.was" && { echo "disk moved" >&2; exit 2; }; : >"$7.was"; echo 'time=x level=INFO msg="node ready"' >&2; exit 1`,
 			`node n\d failed to start: exit status 2: disk moved`, 2,
 		},
 	} {

@@ -2,15 +2,14 @@ package main
 
 import (
 	"bytes"
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
-	"unicode"
 )
 
 // console serializes the output of "cohort dev" and optionally colors it. Colors must bypass escapingWriter, so text
@@ -40,7 +39,7 @@ func (s *console) printf(format string, args ...any) {
 	fmt.Fprintf(escapingWriter{s.out}, format, args...)
 }
 
-// logf prints a log line, or keeps it while the logs are held. Warnings, errors and crashes are important.
+// logf prints a log line, or keeps it while the logs are held. Warnings, errors, crashes and daemon output are important.
 func (s *console) logf(important bool, format string, args ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -90,7 +89,7 @@ func (s *console) colorize(color int, text string) string {
 	return fmt.Sprintf("\x1b[%dm%s\x1b[0m", color, text)
 }
 
-// logPrinter is a writer that parses a node's JSON log and prints it in a readable form.
+// logPrinter is a writer that parses a node's log and prints it in a readable form.
 type logPrinter struct {
 	node       string
 	console    *console
@@ -142,11 +141,12 @@ func (f *logPrinter) show(line []byte) {
 		return
 	}
 	f.ready = f.ready || r.message == "node ready"
-	f.console.logf(r.level == "WARN" || r.level == "ERROR", "%s %s  %s\n",
+	important := r.level == "WARN" || r.level == "ERROR" || r.message == "daemon output"
+	f.console.logf(important, "%s %s  %s\n",
 		f.console.colorize(grey, r.clock()), f.console.nodeLabel(f.node), r.format(f.console))
 }
 
-// logRecord is a parsed line of a node's JSON log.
+// logRecord is a parsed line of a node's log.
 type logRecord struct {
 	at             time.Time
 	level, message string
@@ -155,52 +155,32 @@ type logRecord struct {
 
 type logAttr struct{ key, value string }
 
-// parseRecord parses a JSON log line and preserves the order of its attributes. Only the first time, level and msg are
-// treated as slog's built-in keys; later ones are ordinary attributes.
+// attrPattern matches the first attribute of a line from slog's text handler.
+var attrPattern = regexp.MustCompile(`^([^ =]+)=("(?:[^"\\]|\\.)*"|[^ "]*)(?: |$)`)
+
+// parseRecord parses a line from slog's text handler. The attributes after time, level and msg keep their order and quotes.
 func parseRecord(line []byte) (r logRecord, ok bool) {
-	d := json.NewDecoder(bytes.NewReader(line))
-	d.UseNumber()
-	if t, err := d.Token(); err != nil || t != json.Delim('{') {
+	var attrs []logAttr
+	for rest := string(line); rest != ""; {
+		m := attrPattern.FindStringSubmatch(rest)
+		if m == nil {
+			return r, false
+		}
+		attrs = append(attrs, logAttr{escapeControls(m[1]), escapeControls(m[2])})
+		rest = rest[len(m[0]):]
+	}
+	if len(attrs) < 3 || attrs[0].key != "time" || attrs[1].key != "level" || attrs[2].key != "msg" {
 		return r, false
 	}
-	for i := 0; d.More(); i++ {
-		key, err := d.Token()
-		if err != nil {
-			return r, false
-		}
-		var value any
-		if err := d.Decode(&value); err != nil {
-			return r, false
-		}
-		switch text, _ := value.(string); {
-		case key == "time" && i == 0:
-			r.at, _ = time.Parse(time.RFC3339Nano, text) // an invalid time is shown as midnight
-		case key == "level" && r.level == "":
-			r.level = text
-		case key == "msg" && r.message == "":
-			r.message = escapeControls(text)
-		default:
-			r.attrs = append(r.attrs, logAttr{escapeControls(fmt.Sprint(key)), escapeControls(formatAttrValue(value))})
-		}
-	}
-	return r, r.message != ""
-}
 
-func formatAttrValue(value any) string {
-	switch v := value.(type) {
-	case string:
-		if v == "" || strings.ContainsFunc(v, func(r rune) bool { return r == ' ' || r == '"' || !unicode.IsPrint(r) }) {
-			return strconv.Quote(v)
-		}
-		return v
-	case []any:
-		var words []string
-		for _, one := range v {
-			words = append(words, formatAttrValue(one))
-		}
-		return strings.Join(words, ",")
+	r.at, _ = time.Parse(time.RFC3339, attrs[0].value) // an invalid time is shown as midnight
+	r.level = attrs[1].value
+	r.message = attrs[2].value
+	if text, err := strconv.Unquote(r.message); err == nil {
+		r.message = escapeControls(text)
 	}
-	return fmt.Sprint(value)
+	r.attrs = attrs[3:]
+	return r, true
 }
 
 const clockFormat = "15:04:05.000"

@@ -43,7 +43,7 @@ func (d *devCluster) nodeArgs(n *devNode) []string {
 		all = append(all, o.gossip)
 	}
 	args := []string{
-		"run", filepath.Join(d.dir, "dev.ini"), "--log-json", "--node", n.name, "--data", n.data,
+		"run", filepath.Join(d.dir, "dev.ini"), "--node", n.name, "--data", n.data,
 		"--cluster", n.gossip, "--cluster-join", strings.Join(all, ","), "--cluster-secret-file", filepath.Join(d.dir, "secret"),
 		"--http-socket", n.http, "--api", n.api, "--api-token-file", filepath.Join(d.dir, "tokens"),
 		"--legion", fmt.Sprintf("dev %d", n.valor),
@@ -62,17 +62,20 @@ func (d *devCluster) nodeArgs(n *devNode) []string {
 
 // daemonArgs returns the option for the daemon that n runs while it is lord.
 func (d *devCluster) daemonArgs(n *devNode) []string {
-	if d.memcached == "" {
-		// Without name=, the daemon would be named after its program, cohort.
-		program := strings.NewReplacer(`\`, `\\`, ",", `\,`).Replace(daemons.ShellQuote(filepath.Join(d.dir, "cohort")))
-		return []string{"--legion-attach-daemon2", "dev name=placeholder-daemon,cmd=" + program + " dev-daemon"}
+	name := "placeholder-daemon"
+	command := daemons.ShellQuote(filepath.Join(d.dir, "cohort")) + " dev-daemon"
+	if d.memcached != "" {
+		host, port, _ := net.SplitHostPort(n.cache) // the address is valid
+		name = "memcached"
+		command = fmt.Sprintf("%s -l %s -p %s -m 16", daemons.ShellQuote(d.memcached), host, port)
+		if os.Geteuid() == 0 {
+			command += " -u nobody" // memcached refuses to run as root
+		}
 	}
-	host, port, _ := net.SplitHostPort(n.cache) // the address is valid
-	command := fmt.Sprintf("%s -l %s -p %s -m 16", daemons.ShellQuote(d.memcached), host, port)
-	if os.Geteuid() == 0 {
-		command += " -u nobody" // memcached refuses to run as root
-	}
-	return []string{"--legion-attach-daemon", "dev " + command}
+
+	command = "echo started on $COHORT_NODE in epoch $COHORT_EPOCH; exec " + command
+	escaped := strings.NewReplacer(`\`, `\\`, ",", `\,`).Replace(command)
+	return []string{"--legion-attach-daemon2", "dev name=" + name + ",cmd=" + escaped}
 }
 
 // superviseNode runs a node and restarts it after it exits. It returns an error instead if the node exits on its own

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -42,11 +43,8 @@ func TestDevConsoleEscapesNodeOutputButKeepsColors(t *testing.T) {
 	var out strings.Builder
 	c := newConsole(escapingWriter{&out})
 	c.useColor = true
-	record, err := json.Marshal(map[string]any{"msg": hostileText, hostileText: map[string]string{"k": hostileText}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	(&logPrinter{node: "n1", console: c}).Write([]byte(hostileText + "\n" + string(record) + "\n"))
+	record := fmt.Sprintf("time=x level=INFO msg=%q %[1]s=%[1]s", hostileText)
+	(&logPrinter{node: "n1", console: c}).Write([]byte(hostileText + "\n" + record + "\n"))
 	if got := out.String(); strings.Count(got, `\u001b]0;title`) != 4 || !strings.Contains(got, c.nodeLabel("n1")) {
 		t.Errorf("output = %q, want four escaped texts and a colored label", got)
 	}

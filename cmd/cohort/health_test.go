@@ -51,7 +51,7 @@ func TestStatusShowsProblemsNodesAndLegions(t *testing.T) {
 		var out bytes.Buffer
 		cmd := &cobra.Command{}
 		cmd.SetOut(&out)
-		if err := new(cli).show(cmd, s, func(w io.Writer) { printStatus(w, s) }); err != nil {
+		if err := new(cli).show(cmd, s, func(w io.Writer) { printStatus(w, s, false) }); err != nil {
 			t.Fatal(err)
 		}
 		want := strings.ReplaceAll(`health   DEGRADED, 1 problem; no node may fail (the quorum needs n1, n2)

@@ -65,7 +65,7 @@ key because a busy node was lost.`,
 				if len(limits) == 0 {
 					fmt.Fprintln(w, "no limits are configured; add one with limit = name=api,rate=10/s")
 				}
-				printLimits(w, api.Status{Limits: limits})
+				printLimits(w, api.Status{Limits: limits}, true)
 			})
 		},
 	}
@@ -146,6 +146,7 @@ admitted from memory appear after about 100 ms.`,
 		if err != nil {
 			return err
 		}
+		warnIfStale(cmd, node, "counts")
 		return c.show(cmd, s, func(w io.Writer) { printLimitKey(w, s) })
 	})
 }
@@ -249,11 +250,17 @@ func limitNames(s api.Status) (names []string) {
 }
 
 // printLimits prints a table of the limits, followed by a line for each state that needs an operator's attention.
-func printLimits(w io.Writer, s api.Status) {
+func printLimits(w io.Writer, s api.Status, verbose bool) {
 	if len(s.Limits) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "LIMIT\tRATES\tKEY\tMODE\tKEYS\tALLOWED\tREFUSED\tFROM MEMORY")
+	ifVerbose := func(cell string) string {
+		if verbose {
+			return cell
+		}
+		return ""
+	}
+	fmt.Fprintln(w, "LIMIT\tRATES\tKEY\tMODE\tKEYS\tALLOWED\tREFUSED\t"+ifVerbose("FROM MEMORY"))
 	for _, l := range s.Limits {
 		rates := formatRates(l.Rates, l.Concurrency)
 		fromMemory := "-"
@@ -261,12 +268,12 @@ func printLimits(w io.Writer, s api.Status) {
 			fromMemory = fmt.Sprintf("%d%%", 100*(l.AllowedFromMemory+l.RefusedFromMemory)/decided)
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\n",
-			l.Name, rates, cmp.Or(l.Key, "address"), l.Mode, l.Keys, l.Allowed, l.Refused, fromMemory)
+			l.Name, rates, cmp.Or(l.Key, "address"), l.Mode, l.Keys, l.Allowed, l.Refused, ifVerbose(fromMemory))
 		for _, p := range l.Plans {
 			fmt.Fprintf(w, "  plan %s\t%s\t\t\t%d\t\t\t\n", p.Name, formatRates(p.Rates, p.Concurrency), p.Keys)
 		}
 	}
-	fmt.Fprintln(w, "the last three columns count this node only; `cohort limit top` sums all nodes")
+	fmt.Fprintln(w, "ALLOWED and REFUSED count this node only; `cohort limit top` sums all nodes")
 	for _, l := range s.Limits {
 		if l.Waiting > 0 {
 			fmt.Fprintf(w, "limit %s: %s waiting on this node\n", l.Name, pluralize(int(l.Waiting), "request"))
@@ -396,7 +403,7 @@ func formatDecision(d api.LimitDecision) string {
 		text = fmt.Sprintf("allowed, %d remaining", d.Remaining)
 	}
 	if d.Fallback {
-		text += " (decided by unavailable=, not by the cluster)"
+		text += " (the cluster is unavailable, so this node applied the limit's unavailable= policy)"
 	}
 	return text
 }

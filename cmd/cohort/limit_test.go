@@ -16,7 +16,7 @@ func TestStatusReportsLimitProblems(t *testing.T) {
 		{Name: "api", Unavailable: "local", Fallback: true, Differs: []string{"n2", "n3"}, Evictions: 7, MaxKeys: 1000},
 		{Name: "paid", Waiting: 3, UnknownPlans: map[string]int{"gold": 2, "beta": 1}},
 		{Name: "plan", Unavailable: "closed", Fallback: true, Error: "the replica has diverged"},
-	}})
+	}}, false)
 	const want = `
 limit api: applying unavailable=local: this node has no quorum
 limit api: defined differently on n2, n3
@@ -39,12 +39,12 @@ func TestLimitListShowsShareFromMemoryAndHeldBackAllowance(t *testing.T) {
 				Allowed: 150, AllowedFromMemory: 140, Refused: 50, RefusedFromMemory: 40,
 			},
 			{Name: "idle", Rates: []string{"1000/m"}, Mode: "enforce", Allowance: 15},
-		}})
+		}}, true)
 	})
 	const want = `LIMIT  RATES   KEY      MODE     KEYS  ALLOWED  REFUSED  FROM MEMORY
 api    1000/m  address  enforce  0     150      50       90%
 idle   1000/m  address  enforce  0     0        0        -
-the last three columns count this node only; ` + "`cohort limit top`" + ` sums all nodes
+ALLOWED and REFUSED count this node only; ` + "`cohort limit top`" + ` sums all nodes
 limit api: 30 per key is held back for busy nodes that stopped reporting, for up to one period
 limit api: no room for this node's allowance; each admission waits for a commit
 `

@@ -79,7 +79,7 @@ valid. An import can be repeated. Keys that are not in the file do not change.`,
 				return fmt.Errorf("%s: %w; nothing was imported", file, err)
 			}
 			if done, err := sendAssignments(cmd, node, limit, all, false); err != nil {
-				return fmt.Errorf("%s: %w; at least %d of %d assignments were stored, so run the import again", file, err, done, len(all))
+				return fmt.Errorf("%s: %w; %d of %d assignments are confirmed, so run the import again", file, err, done, len(all))
 			}
 			return c.showLimitChange(cmd, limit, nil, "imported "+pluralize(len(all), "assignment"))
 		},
@@ -161,6 +161,7 @@ longer have, pass its ID with --id.`,
 			}
 			keys = append(keys, page.Keys...)
 		}
+		warnIfStale(cmd, node, "keys")
 		slices.SortFunc(keys, func(a, b api.LimitKeyState) int {
 			return cmp.Or(cmp.Compare(a.Label, b.Label), cmp.Compare(a.ID, b.ID))
 		})

@@ -127,7 +127,7 @@ func runLocked(ctx context.Context, client lock.Client, o lock.Options, maxHold 
 	if err := daemons.CheckProc(); err != nil {
 		return err
 	}
-	stderr := logger.Stderr(nil) // a stalled reader of stderr must not delay a renewal or a kill
+	stderr := logger.Stderr(logger.Warning, nil) // a stalled reader of stderr must not delay a renewal or a kill
 	flush := sync.OnceValue(stderr.Close)
 	defer flush()
 	if supervisor := external.FindArgs(args); supervisor != "" {

@@ -27,7 +27,7 @@ type nodeLogs struct {
 
 // openLogs opens the log that the node uses until it has dropped privileges.
 func openLogs(cfg *config.Config, resumed bool) (*nodeLogs, error) {
-	standard := logger.Stderr(cfg.Logs.Files.Dropped)
+	standard := logger.Stderr(logger.Info, cfg.Logs.Files.Dropped)
 	l := &nodeLogs{cfg: cfg, resumed: resumed, Logger: newLogger(standard, cfg), stderr: standard}
 	standard.Warn = l.Warn
 	if o := cfg.Process.Owner; o != nil && os.Getuid() == 0 {

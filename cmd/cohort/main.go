@@ -48,7 +48,7 @@ func run(args []string) int {
 	root.SetArgs(escapeNegativeNumbers(root, args))
 	err := root.ExecuteContext(ctx)
 	if err != nil {
-		stderr := logger.Stderr(nil) // a stalled reader of stderr must not prevent the exit
+		stderr := logger.Stderr(logger.Error, nil) // a stalled reader of stderr must not prevent the exit
 		printError(escapingWriter{stderr}, err)
 		stderr.Close() // never fails
 	}
@@ -135,6 +135,14 @@ under /usr/share/doc/cohort.`,
 	root.PersistentFlags().BoolVar(&c.json, "json", false, "print JSON")
 	_ = root.MarkPersistentFlagDirname("data") // fails only for an unknown flag
 
+	showVersion := root.Flags().Bool("version", false, "print the version of this binary")
+	root.RunE = func(cmd *cobra.Command, args []string) error {
+		if *showVersion {
+			return versionCommand(c).RunE(cmd, args)
+		}
+		return cmd.Help()
+	}
+
 	root.AddGroup(
 		&cobra.Group{ID: groupRun, Title: "Run a node:"}, &cobra.Group{ID: groupInspect, Title: "Inspect:"},
 		&cobra.Group{ID: groupManage, Title: "Manage:"},
@@ -146,7 +154,7 @@ under /usr/share/doc/cohort.`,
 			root.AddCommand(v)
 		}
 	}
-	add(groupRun, devCommand(), initCommand(c), runCommand(), checkCommand(c), showConfigCommand(c), convertCommand(c))
+	add(groupRun, devCommand(), initCommand(c), runCommand(), checkCommand(c, serviceConfigFile), showConfigCommand(c), convertCommand(c))
 	add(groupInspect, c.statusCommand(), c.membersCommand(), c.legionCommand(), c.locksCommand(), c.eventsCommand(), c.daemonsCommand(),
 		c.logsCommand(), c.cronCommand(), c.authCommand(), c.alarmCommand())
 	add(groupManage, c.lockCommand(), c.limitCommand(), c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.leaveCommand(),

@@ -42,12 +42,18 @@ func alignColumns(text func(w io.Writer)) string {
 	return trimmed.String()
 }
 
-func printStatus(w io.Writer, s api.Status) {
+// printStatus prints the output of "cohort status". If verbose is set, it includes the internals of Raft and of the limits.
+func printStatus(w io.Writer, s api.Status, verbose bool) {
+	sections := []func(io.Writer, api.Status){printProblems, printStatusNotices, printNodeHealth, printLegionHealth}
+	if verbose {
+		sections = append(sections, printGroups)
+	}
+	limits := func(w io.Writer, s api.Status) { printLimits(w, s, verbose) }
+	sections = append(sections, printLegions, printDaemons, printCrons, limits, printCertificates, printCaches, printSubscriptions,
+		printAuth, printAuthServers)
+
 	printNode(w, s)
-	for _, part := range []func(io.Writer, api.Status){
-		printProblems, printStatusNotices, printNodeHealth, printLegionHealth, printGroups, printLegions, printDaemons,
-		printCrons, printLimits, printCertificates, printCaches, printSubscriptions, printAuth, printAuthServers,
-	} {
+	for _, part := range sections {
 		var b bytes.Buffer
 		part(&b, s)
 		if b.Len() > 0 {

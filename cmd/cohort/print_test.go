@@ -98,7 +98,7 @@ func TestPrintStatus(t *testing.T) {
 	if err := new(cli).show(cmd, status, func(w io.Writer) {
 		printMembers(w, status)
 		fmt.Fprintln(w)
-		printStatus(w, status)
+		printStatus(w, status, true)
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -156,23 +156,23 @@ AUTH SERVER    STATE  FOR     AUTH    CHALLENGE            ERROR
 func TestLogPrinterFormatsRecords(t *testing.T) {
 	for name, tt := range map[string]struct{ in, want string }{
 		"attributes keep their order": {
-			`{"time":"2026-01-02T03:04:05.678Z","level":"INFO","msg":"lord changed","node":"n1","legion":"dev","lord":"","epoch":5}` + "\n",
+			`time=2026-01-02T03:04:05.678Z level=INFO msg="lord changed" node=n1 legion=dev lord="" epoch=5` + "\n",
 			"03:04:05.678 n1  lord changed  legion=dev  lord=\"\"  epoch=5\n",
 		},
 		"warnings are marked": {
-			`{"time":"2026-01-02T03:04:05Z","level":"WARN","msg":"no quorum","err":"a b"}` + "\n",
+			`time=2026-01-02T03:04:05Z level=WARN msg="no quorum" err="a b"` + "\n",
 			"03:04:05.000 n1  WARN no quorum  err=\"a b\"\n",
 		},
 		"repeated built-in keys are attributes": {
-			`{"time":"2026-01-02T03:04:05Z","level":"INFO","msg":"moved","node":"n1","node":"n2","time":"1s","level":3,"msg":"x"}` + "\n",
+			`time=2026-01-02T03:04:05Z level=INFO msg=moved node=n1 node=n2 time=1s level=3 msg=x` + "\n",
 			"03:04:05.000 n1  moved  node=n2  time=1s  level=3  msg=x\n",
 		},
-		"lists and numbers": {
-			`{"time":"2026-01-02T03:04:05Z","level":"INFO","msg":"a","voters":["n1","n 2"],"big":9223372036854775807,"no":null,"yes":true}` + "\n",
-			"03:04:05.000 n1  a  voters=n1,\"n 2\"  big=9223372036854775807  no=<nil>  yes=true\n",
+		"durations and quotes": {
+			`time=2026-01-02T03:04:05Z level=INFO msg=a took=1.5s err="no \"a b=c\""` + "\n",
+			`03:04:05.000 n1  a  took=1.5s  err="no \"a b=c\""` + "\n",
 		},
 		"output of a daemon": {
-			`{"time":"2026-01-02T03:04:05Z","level":"INFO","msg":"daemon output","legion":"dev","daemon":"memcached","stream":"stderr","line":"\u001b[2J"}` + "\n",
+			`time=2026-01-02T03:04:05Z level=INFO msg="daemon output" legion=dev daemon=memcached stream=stderr line="\x1b[2J"` + "\n",
 			"03:04:05.000 n1  memcached | \"\\x1b[2J\"\n",
 		},
 		"other lines are printed unchanged": {"panic: no\n\n{\n{\"a\":1}\n", "             n1  panic: no\n             n1  {\n             n1  {\"a\":1}\n"},
@@ -251,12 +251,12 @@ func TestConsoleHoldsLogsUntilReleased(t *testing.T) {
 		c := newConsole(&out)
 		log := &logPrinter{node: "n1", console: c}
 		c.holdLogs()
-		log.show([]byte(`{"level":"INFO","msg":"routine"}`))
-		log.show([]byte(`{"level":"WARN","msg":"slow"}`))
+		log.show([]byte(`time=x level=INFO msg=routine`))
+		log.show([]byte(`time=x level=WARN msg=slow`))
 		log.show([]byte("panic"))
 		c.printf("banner\n")
 		c.releaseLogs(all)
-		log.show([]byte(`{"level":"INFO","msg":"later"}`))
+		log.show([]byte(`time=x level=INFO msg=later`))
 		var lastWords []string
 		for line := range strings.Lines(out.String()) {
 			words := strings.Fields(line)

@@ -173,11 +173,16 @@ func wantsHelp(args []string) bool {
 	return slices.Contains(args, "--help") || (len(args) == 1 && (args[0] == "-h" || args[0] == "help"))
 }
 
+func namesConfigFile(args []string) bool {
+	path, _ := config.SplitArgs(args)
+	return (path != "" && !strings.HasPrefix(path, "-")) || config.NamesFile(args)
+}
+
 func loadConfig(cmd *cobra.Command, args []string, texts map[string][]byte) (*config.Config, error) {
-	path, rest := config.SplitArgs(args)
-	if (path == "" || strings.HasPrefix(path, "-")) && !config.NamesFile(args) {
+	if !namesConfigFile(args) {
 		return nil, usageError{fmt.Errorf("missing configuration file; usage: %s", cmd.UseLine())}
 	}
+	path, rest := config.SplitArgs(args)
 	cfg, err := config.Reload(path, rest, os.LookupEnv, texts)
 	if err != nil {
 		return cfg, newConfigErrors(config.NameOf(args), err)

@@ -41,7 +41,7 @@ func (c *cli) withConfig(cmd *cobra.Command, args []string, do func(args []strin
 	if wantsHelp(args) {
 		return cmd.Help()
 	}
-	args = c.takeJSONFlag(args)
+	args = takeBoolFlag(args, "--json", &c.json)
 	var again map[string][]byte
 	if os.Getenv(upgrade.ProbeEnv) != "" {
 		again = map[string][]byte{}
@@ -53,21 +53,21 @@ func (c *cli) withConfig(cmd *cobra.Command, args []string, do func(args []strin
 	return do(args, cfg, err)
 }
 
-// takeJSONFlag handles and removes --json for subcommands that disable cobra's flag parsing. In those, a JSON
-// configuration file must be given with --include instead.
-func (c *cli) takeJSONFlag(args []string) []string {
+// takeBoolFlag stores and removes a flag for subcommands that disable cobra's flag parsing. In those, a JSON
+// configuration file must be given with --include instead of --json.
+func takeBoolFlag(args []string, flag string, to *bool) []string {
 	for i, arg := range args {
 		name, value, joined := strings.Cut(arg, "=")
 		switch {
-		case name != "--json":
+		case name != flag:
 		case joined && isBoolLiteral(value):
-			c.json = value == "true"
+			*to = value == "true"
 			return slices.Concat(args[:i], args[i+1:])
 		case !joined && i+1 < len(args) && isBoolLiteral(args[i+1]):
-			c.json = args[i+1] == "true"
+			*to = args[i+1] == "true"
 			return slices.Concat(args[:i], args[i+2:])
 		case !joined:
-			c.json = true
+			*to = true
 			return slices.Concat(args[:i], args[i+1:])
 		}
 	}

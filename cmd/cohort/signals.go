@@ -109,12 +109,12 @@ func handleControlSignal(ctx context.Context, s os.Signal, n *node.Node, log *no
 	}
 }
 
-// logStatus logs the output of "cohort status", one record per line.
+// logStatus logs the output of "cohort status --verbose", one record per line.
 func logStatus(log *slog.Logger, s api.Status) {
 	redactPasswords(s)
 	var text bytes.Buffer
 	aligned := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
-	printStatus(aligned, s)
+	printStatus(aligned, s, true)
 	aligned.Flush() //nolint:errcheck // writing to a buffer cannot fail
 	for line := range strings.Lines(text.String()) {
 		if line = strings.TrimSpace(line); line != "" {

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/telemetry/logger"
 )
 
 // stopPostCommand is the ExecStopPost command of packaging/cohort.service. It replaces systemd's final SIGKILL, which
@@ -19,7 +20,9 @@ func stopPostCommand() *cobra.Command {
 			if os.Getenv("SERVICE_RESULT") == "" { // systemd sets it only for the commands that stop a service
 				return errors.New("stop-post kills the processes of its service, so it runs only as ExecStopPost of a systemd unit")
 			}
-			return daemons.EmptyService(cmd.Context(), slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil)))
+			stderr := logger.Stderr(logger.Info, nil)
+			defer stderr.Close()
+			return daemons.EmptyService(cmd.Context(), slog.New(slog.NewTextHandler(stderr, nil)))
 		},
 	}
 }

@@ -32,12 +32,12 @@ type statusSample struct {
 }
 
 // watchStatus shows the node's status until ctx is done.
-func (c *cli) watchStatus(ctx context.Context, out io.Writer) error {
+func (c *cli) watchStatus(ctx context.Context, out io.Writer, verbose bool) error {
 	node, err := c.dial()
 	if errors.As(err, new(usageError)) {
 		return err
 	}
-	return showSamples(ctx, out, c.json, func(ctx context.Context) (api.Status, error) {
+	return showSamples(ctx, out, c.json, verbose, func(ctx context.Context) (api.Status, error) {
 		if node == nil { // no node has created its socket yet
 			if node, err = c.dial(); err != nil {
 				return api.Status{}, err
@@ -48,7 +48,7 @@ func (c *cli) watchStatus(ctx context.Context, out io.Writer) error {
 }
 
 // showSamples polls fetch until ctx is done. It draws the results if out is a terminal, and appends them otherwise.
-func showSamples(ctx context.Context, out io.Writer, asJSON bool, fetch func(context.Context) (api.Status, error)) error {
+func showSamples(ctx context.Context, out io.Writer, asJSON, verbose bool, fetch func(context.Context) (api.Status, error)) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -56,7 +56,7 @@ func showSamples(ctx context.Context, out io.Writer, asJSON bool, fetch func(con
 	samples := make(chan statusSample)
 	wg.Go(func() { pollStatus(ctx, fetch, samples) })
 	if tty := asTerminal(out); tty != nil && !asJSON {
-		return drawSamples(&screen{tty: tty}, samples)
+		return drawSamples(&screen{tty: tty}, samples, verbose)
 	}
 	lines := json.NewEncoder(out)
 	lines.SetEscapeHTML(false)
@@ -64,7 +64,7 @@ func showSamples(ctx context.Context, out io.Writer, asJSON bool, fetch func(con
 		var err error
 		switch {
 		case !asJSON:
-			_, err = fmt.Fprintf(out, "--- %s\n%s\n", s.at.Format(time.RFC3339), s.text())
+			_, err = fmt.Fprintf(out, "--- %s\n%s\n", s.at.Format(time.RFC3339), s.text(verbose))
 		case s.err != nil:
 			err = lines.Encode(s.err)
 		default:
@@ -119,10 +119,10 @@ func pollStatus(ctx context.Context, fetch func(context.Context) (api.Status, er
 }
 
 // text returns the output of "cohort status", or the reason why there is none.
-func (s statusSample) text() string {
+func (s statusSample) text(verbose bool) string {
 	return alignColumns(func(w io.Writer) {
 		if s.err == nil {
-			printStatus(w, s.status)
+			printStatus(w, s.status, verbose)
 			return
 		}
 		fmt.Fprintf(w, "health   UNKNOWN: the node has been unreachable for %s; retrying\n", s.at.Sub(s.failingSince).Round(time.Second))
@@ -131,7 +131,7 @@ func (s statusSample) text() string {
 }
 
 // drawSamples shows the latest sample until samples is closed. It also handles resizing, Ctrl-Z and Ctrl-\.
-func drawSamples(s *screen, samples <-chan statusSample) (err error) {
+func drawSamples(s *screen, samples <-chan statusSample, verbose bool) (err error) {
 	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, unix.SIGWINCH, unix.SIGTSTP, unix.SIGCONT, unix.SIGQUIT)
 	defer signal.Stop(signals)
@@ -146,7 +146,7 @@ func drawSamples(s *screen, samples <-chan statusSample) (err error) {
 			if !ok {
 				return nil
 			}
-			text = "cohort status at " + sample.at.Format(time.TimeOnly) + "; Ctrl-C exits\n\n" + sample.text()
+			text = "cohort status at " + sample.at.Format(time.TimeOnly) + "; Ctrl-C exits\n\n" + sample.text(verbose)
 		case sig := <-signals:
 			switch sig {
 			case unix.SIGQUIT:

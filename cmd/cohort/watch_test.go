@@ -22,7 +22,7 @@ func watchOutage(t *testing.T, asJSON bool) string {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		calls := 0
-		err := showSamples(ctx, &out, asJSON, func(ctx context.Context) (api.Status, error) {
+		err := showSamples(ctx, &out, asJSON, false, func(ctx context.Context) (api.Status, error) {
 			switch calls++; calls {
 			case 1, 4:
 				return api.Status{Node: "n1", Daemons: []api.Daemon{{Name: "app", Command: "PGPASSWORD=hunter2 app"}}}, nil
@@ -77,7 +77,7 @@ func TestWatchStopsWhenOutputFails(t *testing.T) {
 		defer cancel()
 		r, w := io.Pipe()
 		r.Close()
-		err := showSamples(ctx, w, false, func(context.Context) (api.Status, error) { return api.Status{}, nil })
+		err := showSamples(ctx, w, false, false, func(context.Context) (api.Status, error) { return api.Status{}, nil })
 		if !errors.Is(err, io.ErrClosedPipe) {
 			t.Errorf("showSamples = %v, want %v", err, io.ErrClosedPipe)
 		}

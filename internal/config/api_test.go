@@ -52,7 +52,7 @@ func TestAPIOptions(t *testing.T) {
 			}
 			var shown bytes.Buffer
 			c.WriteOptions(&shown, false)
-			fmt.Fprintln(&shown, err, notices, c.Summary(), c.API)
+			fmt.Fprintln(&shown, err, notices, c.Summary(true), c.API)
 			if strings.Contains(shown.String(), "hunter2") {
 				t.Errorf("the output contains a token:\n%s", &shown)
 			}

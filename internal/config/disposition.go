@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/internal/config/syntax"
+	"github.com/cohortd/cohort/internal/suggest"
 )
 
 // disposition is how cohort treats a configuration key.
@@ -49,6 +50,9 @@ func (ld *loader) classify(key string) (disposition, error) {
 		return dispositionNoOp, fmt.Errorf("option %q is not needed: %s", key, k.reason)
 	case classUnsupported:
 		return dispositionUnsupported, fmt.Errorf("option %q %s", key, k.reason)
+	}
+	if advice, found := suggest.NginxDirective(key); found {
+		return dispositionUnknown, errors.New(advice)
 	}
 	suggestion, misspelt := ld.suggestOption(key)
 	switch {

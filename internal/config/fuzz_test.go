@@ -158,7 +158,7 @@ func FuzzLoad(f *testing.F) {
 		if c.Node == "" || c.Data == "" || c.Cluster.Name == "" || c.Raft.ControlTimeout <= 0 && len(ld.errs) == 0 {
 			t.Fatalf("config %+v", c)
 		}
-		c.Summary()
+		c.Summary(true)
 	})
 }
 

@@ -17,7 +17,7 @@ func TestLimitSummaryUsesExpectedClusterSize(t *testing.T) {
 		t.Fatal(err)
 	}
 	const want = "limit api: 10/30s per ${HTTP_X_API_KEY}; worst case during a partition (unavailable=local): 22/30s with 6 nodes, plus 2/30s for each restart of a node"
-	if got := c.Summary(); !slices.Contains(got, want) {
+	if got := c.Summary(true); !slices.Contains(got, want) {
 		t.Errorf("summary %q lacks %q", got, want)
 	}
 }

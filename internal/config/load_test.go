@@ -230,7 +230,7 @@ func TestDiagnosticsNeverContainSecrets(t *testing.T) {
 		ld.loadText("node.ini", "", syntax.Auto, "[cohort]\ncluster-join = 10.0.0.1:7400\n"+line+"\n")
 		ld.run()
 		c, err := ld.result()
-		if reported := fmt.Sprint(err, c.Notices, c.Summary()); strings.Contains(reported, secret) {
+		if reported := fmt.Sprint(err, c.Notices, c.Summary(true)); strings.Contains(reported, secret) {
 			t.Errorf("output for %s leaks the secret: %s", line, reported)
 		}
 	}
@@ -242,7 +242,7 @@ func ExampleLoad() {
 		fmt.Println(err)
 		return
 	}
-	for _, line := range c.Summary() {
+	for _, line := range c.Summary(true) {
 		fmt.Println(line)
 	}
 	// Output:

@@ -15,7 +15,6 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/wsgi"
 	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/internal/telemetry/logger"
-	"github.com/cohortd/cohort/router"
 )
 
 // loader runs one Load. It passes the input through the preprocessor, dispatches each resulting entry to the parser
@@ -89,6 +88,7 @@ func (ld *loader) run() {
 	}
 	ld.parsers.python.hasUWSGISection = ld.readUWSGISection
 	ld.noticeDifferences(entries)
+	ld.defaultRequestLog(entries)
 	ld.finish()
 }
 
@@ -186,7 +186,6 @@ func (ld *loader) finish() {
 	if c.Raft.CacheTimeout == 0 {
 		c.Raft.CacheTimeout = time.Second
 	}
-	c.Router.LogFormat = cmp.Or(c.Router.LogFormat, router.DefaultLogFormat)
 	if _, given := ld.seen["auth-throttle"]; !given {
 		c.Throttle, _ = auth.ParseThrottle(auth.DefaultThrottle) // the default always parses
 	}

@@ -33,9 +33,24 @@ type Logs struct {
 // lines, and the output of the named daemon. The name is empty if there is no Python application.
 func (c *Config) VerbatimLogs() (requests bool, daemon string) {
 	if _, d := c.pythonApp(); d != nil {
-		return true, d.Name
+		return !c.Router.LogRecords, d.Name
 	}
 	return c.Router.LogWhere != "", ""
+}
+
+// defaultRequestLog selects the format of the request log unless log-format is set. A configuration with any [uwsgi] section
+// keeps uWSGI's line, because existing tools may parse it.
+func (ld *loader) defaultRequestLog(entries []entry) {
+	c := ld.config
+	hasCohortSection := slices.ContainsFunc(entries, func(e entry) bool { return e.section == "cohort" })
+	switch {
+	case c.Router.LogFormat != "":
+	case hasCohortSection && !ld.readUWSGISection:
+		c.Router.LogRecords = true
+		c.Router.LogJSON = c.LogJSON
+	default:
+		c.Router.LogFormat = router.DefaultLogFormat
+	}
 }
 
 // options returns the option definitions for logging.

@@ -94,7 +94,7 @@ func (p *ruleParser) responseOptions() []option {
 			help: "TEXT: format of request log lines, with variables such as %(method), %(uri), %(status), %(addr) and %(msecs); " +
 				"%(NAME) is the value set by logvar:NAME=VALUE",
 			group:       groupRules,
-			defaultText: "uWSGI's format",
+			defaultText: "attributes; uWSGI's format in [uwsgi]",
 			template:    true,
 			set:         p.setLogFormat,
 		},

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/cohortd/cohort/internal/config/syntax"
+	"github.com/cohortd/cohort/internal/suggest"
 )
 
 // reportForeignKey adds an error or a notice, as its disposition requires, for an entry that is not a cohort option.
@@ -45,7 +46,8 @@ func (ld *loader) warnPlaceholderClash(e entry) {
 func (ld *loader) reportUnknownKey(e entry, reason error) {
 	var misspelt misspellingError
 	errors.As(reason, &misspelt)
-	if e.fromCommandLine() && syntax.IsName(e.key) && misspelt.suggestion == "" {
+	_, isNginx := suggest.NginxDirective(e.key)
+	if e.fromCommandLine() && syntax.IsName(e.key) && misspelt.suggestion == "" && !isNginx {
 		reason = fmt.Errorf("unknown option %q; `cohort options` lists all options", e.key)
 	}
 	lenient := (e.section != "cohort" && misspelt.suggestion == "" && !e.fromCommandLine()) || e.fromEnvironment()

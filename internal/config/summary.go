@@ -8,8 +8,9 @@ import (
 	"github.com/cohortd/cohort/internal/sys/redact"
 )
 
-// Summary returns a short human-readable description of the configuration, with secrets redacted.
-func (c *Config) Summary() []string {
+// Summary returns a short human-readable description of the configuration, with secrets redacted. If verbose is set, it
+// includes how each limit behaves during failures.
+func (c *Config) Summary(verbose bool) []string {
 	lines := []string{fmt.Sprintf("node %s, data in %s", c.Node, c.Data), c.clusterSummary()}
 	for _, k := range c.Caches {
 		scope := "replicated"
@@ -18,7 +19,13 @@ func (c *Config) Summary() []string {
 		}
 		lines = append(lines, fmt.Sprintf("cache %s: %d items of %d bytes, %s", k.Name, k.Items, k.BlockSize, scope))
 	}
-	lines = append(lines, c.limitSummary()...)
+	if verbose {
+		lines = append(lines, c.limitSummary()...)
+	} else {
+		for _, d := range c.Limits {
+			lines = append(lines, d.ShortSummary())
+		}
+	}
 	for _, l := range c.Legions {
 		role := fmt.Sprintf("valor %d", l.Valor)
 		if l.Valor == 0 {

@@ -254,9 +254,13 @@ func parseRate(text string) (ratelimit.Rate, error) {
 		return ratelimit.Rate{}, fmt.Errorf("%q is not N/PERIOD, such as 10/s, 100/5m or 5000/day", text)
 	}
 
-	n, err := parseNumber(count, ratelimit.MaxCount)
+	number, isNginx := strings.CutSuffix(count, "r")
+	n, err := parseNumber(number, ratelimit.MaxCount)
 	if err != nil {
 		return ratelimit.Rate{}, err
+	}
+	if isNginx {
+		return ratelimit.Rate{}, fmt.Errorf("%q is nginx's spelling; write %d/%s", text, n, strings.TrimSuffix(period, ";"))
 	}
 
 	duration := period
@@ -417,18 +421,31 @@ func (d *Definition) mode() string {
 	return "enforce"
 }
 
+const shadowSummary = "; shadow mode, never refuses"
+
+func (d Definition) rateSummary() string {
+	return fmt.Sprintf("limit %s: %s per %s", d.Name, formatRates(d.Rates), cmp.Or(d.Key, "client address"))
+}
+
+// ShortSummary describes the limit and its plans in one line.
+func (d Definition) ShortSummary() string {
+	text := []string{d.rateSummary()}
+	for _, p := range d.Plans {
+		text = append(text, fmt.Sprintf("; plan %s: %s", p.Name, formatRates(p.Rates)))
+	}
+	if d.Shadow {
+		text = append(text, shadowSummary)
+	}
+	return strings.Join(text, "")
+}
+
 // Summary describes the limit and its worst case during a partition, for `cohort check`. nodes and voters are the
 // expected size of the cluster: 1 for a standalone node, and 0 if it is unknown.
 func (d Definition) Summary(nodes, voters int) string {
-	key := d.Key
-	if key == "" {
-		key = "client address"
-	}
-
-	s := fmt.Sprintf("limit %s: %s per %s", d.Name, formatRates(d.Rates), key)
+	s := d.rateSummary()
 	switch {
 	case d.Shadow:
-		return s + "; shadow mode, never refuses"
+		return s + shadowSummary
 	case nodes == 1:
 		return s + "; a single node cannot be partitioned"
 	}

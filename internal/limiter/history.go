@@ -50,17 +50,25 @@ func (lim *limit) series() api.LimitSeries {
 	readings := append(slices.Clone(lim.history.readings), lim.read())
 	lim.history.mu.Unlock()
 	s := api.LimitSeries{Name: lim.Name}
-	for end := readings[len(readings)-1]; len(s.Allowed) < historySteps && end.at.Sub(readings[0].at) >= historyStep; {
-		at := end.at.Add(-historyStep)
-		i := slices.IndexFunc(readings, func(r reading) bool { return r.at.After(at) })
-		a, b := readings[i-1], readings[i]
-		part := float64(at.Sub(a.at)) / float64(b.at.Sub(a.at))
-		start := reading{at, a.allowed + uint64(part*float64(b.allowed-a.allowed)), a.refused + uint64(part*float64(b.refused-a.refused))}
+	for end := readings[len(readings)-1]; len(s.Allowed) < historySteps && end.at.After(readings[0].at); {
+		start := interpolate(readings, end.at.Add(-historyStep))
 		s.Allowed = append(s.Allowed, end.allowed-start.allowed)
 		s.Refused = append(s.Refused, end.refused-start.refused)
 		end = start
 	}
 	return s
+}
+
+// interpolate returns the counters at a time before the last reading. For a time before the first reading it returns that
+// reading, so that the requests right after a start are in a step too.
+func interpolate(readings []reading, at time.Time) reading {
+	i := slices.IndexFunc(readings, func(r reading) bool { return r.at.After(at) })
+	if i == 0 {
+		return readings[0]
+	}
+	a, b := readings[i-1], readings[i]
+	part := float64(at.Sub(a.at)) / float64(b.at.Sub(a.at))
+	return reading{at, a.allowed + uint64(part*float64(b.allowed-a.allowed)), a.refused + uint64(part*float64(b.refused-a.refused))}
 }
 
 func (l *Limiter) localHistory(context.Context, string, host.None) (all []api.LimitSeries, _ error) {

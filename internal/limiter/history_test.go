@@ -58,3 +58,17 @@ func TestHistoryOfRestartedNodeAddsOnlyToNewestSteps(t *testing.T) {
 		}
 	})
 }
+
+func TestHistoryIncludesBurstRightAfterStart(t *testing.T) {
+	runFixture(t, "name=a,rate=1/m", func(t *testing.T, f *fixture) {
+		f.recordHistory()
+		f.limits[0].allowed.Add(15)
+		for _, want := range [][]uint64{{15}, {15}, {0, 15}} {
+			time.Sleep(historyStep / readingsPerStep)
+			f.recordHistory()
+			if got := f.History(t.Context()).Limits[0].Allowed; !slices.Equal(got, want) {
+				t.Errorf("allowed = %v, want %v", got, want)
+			}
+		}
+	})
+}

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/suggest"
 )
 
 var (
@@ -22,7 +24,11 @@ func literalText(template string) string { return variablePattern.ReplaceAllStri
 // checkTemplate rejects a variable without both of its braces, which the router would treat as constant text.
 func checkTemplate(template string) error {
 	if text := malformedPattern.FindString(literalText(template)); text != "" {
-		return fmt.Errorf("%q is not a variable; write ${%s}", text, strings.TrimLeft(text, "${"))
+		name := strings.TrimLeft(text, "${")
+		if spelling, found := suggest.NginxVariable(name); found {
+			name = spelling
+		}
+		return fmt.Errorf("%q is not a variable; write ${%s}", text, name)
 	}
 	return nil
 }

@@ -14,7 +14,7 @@ import (
 
 // refuse responds to a request that d has refused.
 func (d *Decision) refuse(r *router.Request, retryAfter string) router.Verdict {
-	r.AddLogVar("refused_by", d.Limit) // %(limit) would be a placeholder for the option of that name
+	r.AddLogVar(router.RefusedByLogVar, d.Limit)
 	r.AddHeader("Vary", "Accept")
 	r.SetRetryAfter(retryAfter)
 	if isGRPC(r.HTTP) {

@@ -39,6 +39,10 @@ func CheckDrain(h api.Health, id string) error {
 	if i < 0 || len(self.RequiredFor) == 0 {
 		return nil
 	}
+	if slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return host.ProblemKind(p.Kind) == NoQuorum && p.Node == self.Name }) {
+		return api.Errorf(api.Conflict, "not drained: %s has no quorum, so it cannot hand anything over; "+
+			"fix the problems that `cohort status` lists, or use --force", self.Name)
+	}
 	return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf(
 		"not drained: the cluster is degraded (%s on %s), and stopping %s would lose the quorum of %s; "+
 			"fix the problems that `cohort status` lists, or use --force",

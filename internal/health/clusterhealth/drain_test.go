@@ -18,6 +18,7 @@ func TestCheckDrainRefusesRequiredNodeOfDegradedCluster(t *testing.T) {
 	}{
 		"healthy with two voters":  {nil, []string{"raft group control"}, ""},
 		"degraded, not required":   {[]api.Problem{down}, nil, ""},
+		"no quorum":                {[]api.Problem{{Kind: "no-quorum", Node: "n1"}, down}, []string{"legion web"}, "n1 has no quorum"},
 		"no lord only":             {[]api.Problem{noLord}, []string{"raft group control"}, ""},
 		"required by a legion":     {[]api.Problem{slow, down}, []string{"legion web"}, "(node-down on n3), and stopping n1 would lose the quorum of legion web"},
 		"degraded and has no lord": {[]api.Problem{noLord, down}, []string{"raft group control"}, "quorum of raft group control"},

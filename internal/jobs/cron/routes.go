@@ -141,6 +141,11 @@ func (r *Runner) start(ctx context.Context, h *host.Host, j *jobState) (any, err
 	}
 	run, err := runMethod.Call(ctx, h, lease.Holder, j.Name)
 	if err != nil {
+		for _, l := range h.Status().Legions {
+			if l.Name == j.Legion && l.Lord == "" { // without a quorum, the replica still names the last lord
+				return nil, api.Errorf(api.NoQuorum, "start job %s: legion %s has no lord: %s", j.Name, j.Legion, l.Reason)
+			}
+		}
 		return nil, fmt.Errorf("start job %s on %s: %w", j.Name, h.Name(lease.Holder), err)
 	}
 	r.await(ctx, j, func(s lord.Job) bool { return slices.ContainsFunc(s.Runs, run.SameClaim) })

@@ -83,19 +83,26 @@ func newLog(to destination, lost *atomic.Uint64) *Log {
 }
 
 // Stderr returns a Log that writes to standard error and counts dropped lines in lost, which may be nil. Standard error
-// has no write deadline, so a stalled reader blocks the Log's goroutine.
-func Stderr(lost *atomic.Uint64) *Log {
-	l := newLog(stderrDestination{}, lost)
-	l.out, _, _ = stderrDestination{}.open()
+// has no write deadline, so a stalled reader blocks the Log's goroutine. If it is the journal, lines without a log level
+// get the given severity.
+func Stderr(severity Severity, lost *atomic.Uint64) *Log {
+	l := newLog(stderrDestination{os.Stderr, severity}, lost)
+	l.out, _, _ = l.dest.open()
 	return l
 }
 
-type stderrDestination struct{ *os.File }
+type stderrDestination struct {
+	*os.File
+	severity Severity
+}
 
 func (stderrDestination) name() string { return "standard error" }
 
-func (stderrDestination) open() (lineWriter, int64, error) {
-	return stderrDestination{os.Stderr}, 0, nil
+func (d stderrDestination) open() (lineWriter, int64, error) {
+	if isJournal(d.File) {
+		return &journalWriter{stderrDestination: d}, 0, nil
+	}
+	return d, 0, nil
 }
 
 // Close does nothing, because the rest of the process still uses standard error.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"strings"
 	"time"
 )
 
@@ -96,23 +97,43 @@ func (p SocketTarget) syslogHeader(line []byte, host string, now time.Time) []by
 	if !p.Syslog {
 		return nil
 	}
-	header := fmt.Appendf(nil, "<%d>%s ", p.Facility<<3|syslogSeverity(line), now.Format(time.Stamp))
+	header := fmt.Appendf(nil, "<%d>%s ", p.Facility<<3|int(severityOf(line, Info)), now.Format(time.Stamp))
 	if p.Network == "udp" && host != "" {
 		header = append(header, host+" "...)
 	}
 	return fmt.Appendf(header, "%s[%d]: ", cmp.Or(p.Ident, "cohort"), os.Getpid())
 }
 
-// syslogSeverity returns the syslog severity for the log/slog level near the start of line. The default is
-// informational.
-func syslogSeverity(line []byte) int {
+// Severity is a syslog severity, which the journal calls a priority.
+type Severity int
+
+// The severities of the log/slog levels.
+const (
+	Error   Severity = 3
+	Warning Severity = 4
+	Info    Severity = 6
+	Debug   Severity = 7
+)
+
+var severities = map[string]Severity{"ERROR": Error, "WARN": Warning, "INFO": Info, "DEBUG": Debug}
+
+// severityOf returns the severity for the log/slog level of line, or fallback if it has none.
+func severityOf(line []byte, fallback Severity) Severity {
+	_, name := findLevel(line)
+	return cmp.Or(severities[string(name)], fallback)
+}
+
+// findLevel returns the offset and value of the level attribute near the start of a text or JSON record, or 0 and nil.
+func findLevel(line []byte) (offset int, name []byte) {
 	start := line[:min(len(line), 80)]
-	for level, number := range map[string]int{"ERROR": 3, "WARN": 4, "DEBUG": 7} {
-		if bytes.Contains(start, []byte("level="+level+" ")) || bytes.Contains(start, []byte(`"level":"`+level+`"`)) {
-			return number
+	for _, format := range []struct{ before, key, after string }{{" ", "level=", " "}, {"{,", `"level":"`, `"`}} {
+		i := bytes.Index(start, []byte(format.key))
+		if i == 0 || (i > 0 && strings.IndexByte(format.before, line[i-1]) >= 0) {
+			name, _, _ = bytes.Cut(line[i+len(format.key):], []byte(format.after))
+			return i, name
 		}
 	}
-	return 6
+	return 0, nil
 }
 
 // syslogFacilities lists the syslog facility names, indexed by facility code.

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -142,9 +143,9 @@ func (a *cacheAccessor) requestError(err error) error {
 	return &router.StatusError{Status: 503, RetryAfter: retryAfter, Err: err}
 }
 
-// wrapError adds the action and cache names to err.
+// wrapError adds the action and cache names to err, and puts a lack of quorum into the operator's terms.
 func (a *cacheAccessor) wrapError(err error) error {
-	return fmt.Errorf("%s: cache %s: %w", a.action, a.cache, err)
+	return fmt.Errorf("%s: cache %s: %w", a.action, a.cache, host.QuorumError(err))
 }
 
 // errorVerdict returns an action's verdict after a cache error: it fails the request unless the rule fails open.
