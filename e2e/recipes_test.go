@@ -22,6 +22,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/internal/testenv/testservers"
@@ -314,6 +316,11 @@ func TestForwardAuthRecipesSurviveStoppedNode(t *testing.T) {
 			leader := c.leader("cache")
 			leader.signal(syscall.SIGSTOP)
 			defer leader.kill()
+
+			// The stop is asynchronous. A request that the node still counted would be counted again when the proxy retries it.
+			if err := unix.Waitid(unix.P_PID, leader.cmd.Process.Pid, nil, unix.WSTOPPED|unix.WNOWAIT, nil); err != nil {
+				t.Fatal(err)
+			}
 			c.expectRemainderAfterLoss(leader, "127.0.0.2", 68, send)
 		})
 	}
