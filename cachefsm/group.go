@@ -102,8 +102,8 @@ type Options struct {
 	// RecordRollback of every group, because the groups share a disk. It may be nil.
 	OnRollback func(Rollback)
 	// BeforeWrite is called before each write to the log, the term store or the probe file, so that tests can stall the
-	// disk. It may be nil.
-	BeforeWrite func()
+	// disk. If it fails, nothing is written. It may be nil.
+	BeforeWrite func() error
 
 	BatchOps      int // maximum ops per batch; default 4096
 	BatchBytes    int // maximum bytes per batch; default 256 KiB

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing/synctest"
 	"time"
 
@@ -18,9 +19,13 @@ type simDisk struct {
 	stalled chan struct{} // nil while the disk works; closed on resume
 	latency time.Duration // of each write
 	writes  int           // synced writes so far, including probes
+
+	deaths     atomic.Int64 // a write that is in progress when its node dies is lost
+	lostWrites atomic.Int64
 }
 
-func (d *simDisk) wait() {
+func (d *simDisk) wait() error {
+	deaths := d.deaths.Load()
 	d.mu.Lock()
 	d.writes++
 	stalled := d.stalled
@@ -31,6 +36,11 @@ func (d *simDisk) wait() {
 	if stalled != nil {
 		<-stalled
 	}
+	if d.deaths.Load() != deaths {
+		d.lostWrites.Add(1)
+		return errDead
+	}
+	return nil
 }
 
 func (d *simDisk) setLatency(latency time.Duration) {

@@ -237,6 +237,7 @@ func (b *simMachine) stop() {
 
 // kill simulates SIGKILL of the node process. Its guardians keep running on the same machine.
 func (b *simMachine) kill() {
+	b.disk.deaths.Add(1)
 	n := b.markDead()
 	if n == nil {
 		return
@@ -282,6 +283,7 @@ func (b *simMachine) upgrade(gap time.Duration) {
 
 // crash simulates a power failure: the machine sends nothing more. Heal the network before restarting it.
 func (b *simMachine) crash() {
+	b.disk.deaths.Add(1)
 	if b.markDead() == nil {
 		return
 	}

@@ -76,7 +76,7 @@ type Deps struct {
 	Binary          string                // executable of the guardians; empty: this binary
 	ID              *cluster.Identity     // nil: read from the data directory
 	Memory          bool                  // keep no state on disk; for tests
-	BeforeDiskWrite func()                // called before each raft write; for tests
+	BeforeDiskWrite func() error          // called before each raft write; for tests
 	SnapshotEvery   int                   // log entries between the snapshots of both raft groups; for tests
 	Args            []string              // arguments of `cohort run`; required for upgrades and reloads
 	Handoff         *upgrade.Handoff      // result of upgrade.Inherit; nil on a cold start

@@ -115,11 +115,12 @@ func (w *allowanceWorkload) check() {
 		w.compare(k, "after midnight", after, n)
 	}
 
-	// Only a node that was killed loses its allowance.
-	for _, name := range []string{"window", "quota"} {
-		d := w.limits[name]
-		n := d.Rates[0].N
-		reserve := min(w.kills.Load()*d.Allowance(), max(n/8, int64(len(w.machines()))))
-		w.wantAdmitted(name, int(n-reserve))
+	// Only a node that was killed loses its allowance. A window holds it back for one period after its lease of 5 s.
+	quota := w.limits["quota"]
+	reserve := min(w.kills.Load()*quota.Allowance(), quota.Rates[0].N/8)
+	w.wantAdmitted("quota", int(quota.Rates[0].N-reserve))
+	if reserve > 0 {
+		time.Sleep(5*time.Second + w.period)
 	}
+	w.wantAdmitted("window", int(w.limits["window"].Rates[0].N))
 }

@@ -112,8 +112,17 @@ func (f *fault) killAll() {
 	}
 }
 
+// crash often hits during a write. A leader has then replicated an entry that its own log lacks.
 func (f *fault) crash() {
+	lost := f.target.disk.lostWrites.Load()
+	f.target.stallDisk()
+	time.Sleep(between(f.rng, 0, 300*time.Millisecond))
 	f.target.crash()
+	synctest.Wait()
+	if f.target.disk.lostWrites.Load() > lost {
+		f.total.add("event: write lost in a crash")
+	}
+
 	f.partition = func() { f.net.Isolate(f.target.name) }
 	f.repair = f.restart
 }

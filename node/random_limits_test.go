@@ -248,7 +248,14 @@ func (w *slotWorkload) check() {
 	}
 
 	w.eventually(15*time.Second, "all slots are free", func() bool { return w.machines()[0].showKey("slots", "k").InFlight == 0 })
-	w.wantAdmitted("slots", 1)
+
+	for range w.n + 1 { // the last request waits until the first reservation expires
+		check := api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "k"}, Wait: new(recoveryTime)}
+		l := oneOf(w.rng, w.machines()...).running().limiter
+		if d, err := l.Reserve(w.t.Context(), "slots", api.LimitReserveRequest{LimitCheckRequest: check, TTL: time.Second}); !d.Allowed {
+			w.t.Errorf("at %v: a waiter for a slot was not served: %+v, %v", w.now(), d, err)
+		}
+	}
 }
 
 // quotaWorkload uses up daily quotas across midnight, while an operator grants more.

@@ -26,6 +26,9 @@ var (
 	noWaitKey = limitedKey{"plans", "no wait"} // it has no bookings, so what a settlement returns is used at once
 )
 
+// hangTime is longer than any wait or pause.
+const hangTime = 2 * time.Minute
+
 const forever = 1000 * time.Hour
 
 func addReservations(s *faultSchedule) workload {
@@ -51,7 +54,7 @@ func (w *reservationWorkload) start() {
 func (w *reservationWorkload) reserve(rng *rand.Rand, l *limiter.Limiter, k limitedKey, wait time.Duration) {
 	cost := int64(1 + rng.IntN(2)*rng.IntN(w.n/2))
 	req := api.LimitCheckRequest{LimitKey: api.LimitKey{Key: k.key}, Cost: &cost, Wait: &wait}
-	ctx, cancel := context.WithTimeout(context.Background(), oneOf(rng, time.Minute, time.Minute, w.period/2))
+	ctx, cancel := context.WithTimeout(context.Background(), oneOf(rng, hangTime, hangTime, w.period/2))
 	defer cancel()
 
 	var d api.LimitDecision
@@ -62,6 +65,9 @@ func (w *reservationWorkload) reserve(rng *rand.Rand, l *limiter.Limiter, k limi
 		d, _ = l.Reserve(ctx, k.limit, api.LimitReserveRequest{LimitCheckRequest: req})
 	}
 	replied := w.now()
+	if replied-sent >= hangTime {
+		w.t.Errorf("at %v: the request from %v, with a wait of %v, got no decision", replied, sent, wait)
+	}
 	if !d.Allowed {
 		return
 	}

@@ -221,6 +221,9 @@ func (o *occurrences) report(t *testing.T) {
 	var table strings.Builder
 	for _, name := range slices.Compact(names) {
 		fmt.Fprintf(&table, "\n%8d  %s", o.counts[name], name)
+		if o.counts[name] == 0 && *soak >= 10*time.Minute && *onlyWorkload == "" {
+			t.Errorf("%s never occurred", name)
+		}
 	}
 	if *soak > 0 {
 		fmt.Println(&table) // also without -v, which lists every seed

@@ -294,6 +294,9 @@ func printLimits(w io.Writer, s api.Status, verbose bool) {
 		if l.HeldBack > 0 {
 			fmt.Fprintf(w, "limit %s: %d per key is held back for busy nodes that stopped reporting, for up to one period\n",
 				l.Name, l.HeldBack)
+			if len(l.Rates) > 1 {
+				fmt.Fprintf(w, "limit %s: a shorter rate gets it back sooner; `cohort limit show %[1]s KEY` lists each rate\n", l.Name)
+			}
 		}
 		if l.AllowanceRefused {
 			fmt.Fprintf(w, "limit %s: no room for this node's allowance; each admission waits for a commit\n", l.Name)

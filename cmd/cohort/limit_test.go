@@ -53,6 +53,15 @@ limit api: no room for this node's allowance; each admission waits for a commit
 	}
 }
 
+func TestLimitListDoesNotImplyThatAllRatesLackTheHeldBackAllowance(t *testing.T) {
+	got := alignColumns(func(w io.Writer) {
+		printLimits(w, api.Status{Limits: []api.Limit{{Name: "api", Rates: []string{"10/s", "50000/day"}, HeldBack: 8}}}, false)
+	})
+	if !strings.Contains(got, "`cohort limit show api KEY` lists each rate") {
+		t.Errorf("got\n%s", got)
+	}
+}
+
 func TestLimitShowDoesNotCountHeldBackAllowanceAsUsed(t *testing.T) {
 	got := alignColumns(func(w io.Writer) {
 		printLimitKey(w, api.LimitKeyState{Limit: "api", Key: "203.0.113.7", Rates: []api.LimitRateState{

@@ -113,8 +113,8 @@ func (d *Store) Check(ctx context.Context) error {
 }
 
 func (d *Store) syncProbeFile() error {
-	if d.o.BeforeWrite != nil {
-		d.o.BeforeWrite()
+	if err := d.o.BeforeWrite(); err != nil {
+		return err
 	}
 	if d.o.Dir == "" {
 		return nil

@@ -20,6 +20,9 @@ import (
 
 // Open opens or creates the stores. It returns a *damage.Error, and removes nothing, if a file is damaged.
 func Open(o Options) (*Store, error) {
+	if o.BeforeWrite == nil {
+		o.BeforeWrite = func() error { return nil }
+	}
 	d := &Store{o: o, failed: make(chan struct{}), opened: time.Now(), probeNow: make(chan chan struct{})}
 	d.FirstNeededIndex = func() uint64 { return math.MaxUint64 }
 	d.CommitNeedsFollower = func() bool { return false }

@@ -25,7 +25,7 @@ type Options struct {
 	Lazy        bool   // verify the snapshot and the entries only when they are read
 	Log         *slog.Logger
 	RaftLog     hclog.Logger
-	BeforeWrite func()          // called before each synced write; may be nil
+	BeforeWrite func() error    // called before each synced write, and can fail it; may be nil
 	Wrap        func(*Backends) // lets tests replace the stores with faulty ones; may be nil
 }
 
@@ -156,10 +156,10 @@ func (d *Store) write(action string, write func() error) error {
 func (d *Store) timedWrite(action string, write func() error) error {
 	start := max(time.Since(d.opened), 1)
 	d.writeStart.Store(int64(start))
-	if d.o.BeforeWrite != nil {
-		d.o.BeforeWrite()
+	err := d.o.BeforeWrite()
+	if err == nil {
+		err = write()
 	}
-	err := write()
 	d.writeStart.Store(0)
 	d.probeLatency.Store(0)
 	d.latency.record(time.Since(d.opened) - start)
