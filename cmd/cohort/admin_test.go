@@ -36,7 +36,7 @@ func TestDialSelectsDataDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	expectError(" or in " + service + ": specify its data directory with --data DIR")
+	expectError(" or in " + service + ": start it, or specify its data directory with --data DIR")
 	socket(service)
 	expectError("data in " + service)
 	socket("cohort-data/n1")

@@ -88,7 +88,7 @@ func (c *cli) discover() (string, error) {
 
 	switch len(dirs) {
 	case 0:
-		return "", api.Errorf(api.Unreachable, "no running node found at cohort-data/*/%s or in %s: specify its data directory with --data DIR",
+		return "", api.Errorf(api.Unreachable, "no running node found at cohort-data/*/%s or in %s: start it, or specify its data directory with --data DIR",
 			api.SocketName, c.fallbackDir)
 	case 1:
 		return dirs[0], nil

@@ -64,6 +64,14 @@ var definitionKeys = []string{
 	"allowance", "plan", "wait", "settle", "block",
 }
 
+// nginxParameters says what replaces each parameter of nginx's limit_req.
+var nginxParameters = map[string]string{
+	"zone":    "write name=NAME",
+	"burst":   "a rate admits all of its N at once, so use a longer period, such as rate=20/10s, or let requests queue with wait=DURATION",
+	"delay":   "write wait=DURATION to let requests queue",
+	"nodelay": "omit it, because requests are delayed only with wait=DURATION",
+}
+
 // ParseDefinition parses the value of a limit option, such as "name=api,rate=10/30s".
 func ParseDefinition(text string) (Definition, error) {
 	d := Definition{Cost: 1, IPv6Prefix: DefaultIPv6Prefix, MaxKeys: DefaultMaxKeys, Zone: time.UTC, Unavailable: Local, Headers: "both"}
@@ -83,6 +91,8 @@ func (d *Definition) parse(text string, keys []string) error {
 		switch {
 		case key == "" && !found:
 			continue
+		case nginxParameters[key] != "":
+			return fmt.Errorf("%s is an nginx parameter; %s", key, nginxParameters[key])
 		case !found:
 			return fmt.Errorf("%q has no value; use comma-separated KEY=VALUE pairs, and ; within a list", key)
 		case !slices.Contains(keys, key):

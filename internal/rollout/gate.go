@@ -96,7 +96,8 @@ func (g *settleGate) wait(ctx context.Context, client memberClient) error {
 		case settled && len(unconnected) == 0:
 			return nil
 		case settled && connectErr != nil && time.Since(start) >= g.settle:
-			return fmt.Errorf("%w\n--force or --settle 0 skips this check, for example for an upstream that runs only on the lord", connectErr)
+			return fmt.Errorf("%w\nthis node already has the change; start the upstream, and run the command again\n"+
+				"--force or --settle 0 skips this check, for example for an upstream that runs only on the lord", connectErr)
 		case len(faults) > 0 && time.Since(start) > timeout:
 			return &fault{text: fmt.Sprintf("after %v, %v", timeout, faults[0]), legion: faults[0].legion}
 		case g.since.Sub(start) > 2*timeout: // the polls have missed every fault

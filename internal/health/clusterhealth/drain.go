@@ -40,7 +40,7 @@ func CheckDrain(h api.Health, id string) error {
 		return nil
 	}
 	if slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return host.ProblemKind(p.Kind) == NoQuorum && p.Node == self.Name }) {
-		return api.Errorf(api.Conflict, "not drained: %s has no quorum, so it cannot hand anything over; "+
+		return api.Errorf(api.NoQuorum, "not drained: %s has no quorum, so it cannot hand anything over; "+
 			"fix the problems that `cohort status` lists, or use --force", self.Name)
 	}
 	return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf(

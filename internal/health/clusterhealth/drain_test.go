@@ -27,6 +27,9 @@ func TestCheckDrainRefusesRequiredNodeOfDegradedCluster(t *testing.T) {
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: CheckDrain = %v, want %q", name, err, c.want)
 		}
+		if err != nil && (err.(*api.Error).Kind == api.NoQuorum) != (name == "no quorum") {
+			t.Errorf("%s: the error has the kind %s", name, err.(*api.Error).Kind)
+		}
 	}
 }
 

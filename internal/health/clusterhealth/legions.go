@@ -170,8 +170,8 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 func (a *assessment) addNoLord(reporter observed, legion, reason string, blameDown bool) {
 	a.add(reporter, host.Problem{
 		Kind: NoLord, Node: a.self.Name, Subject: legion, Cause: fmt.Sprintf("legion %s has no lord: %s", legion, reason),
-		Remedy: "unless a failover is in progress, start the missing members, or cancel a drain with `cohort drain --off`; " +
-			"`cohort legion` on a member shows the votes",
+		Remedy: "unless a failover is in progress, start the missing members, finish a rollout with `cohort reload --all`, " +
+			"or cancel a drain with `cohort drain --off`; `cohort legion` on a member shows the votes",
 	})
 	if blameDown && slices.ContainsFunc(a.nodes, func(o observed) bool {
 		return !o.Alive && o.report != nil && slices.ContainsFunc(o.report.Legions, func(l Legion) bool { return l.Name == legion })

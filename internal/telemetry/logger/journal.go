@@ -23,19 +23,38 @@ func isJournal(f *os.File) bool {
 // and encoding, so the other destinations of a line are unaffected.
 type journalWriter struct {
 	stderrDestination
-	buf []byte
+	line, buf []byte // reused
 }
 
 func (w *journalWriter) Write(text []byte) (int, error) {
 	w.buf = w.buf[:0]
 	for line := range bytes.Lines(text) {
-		w.buf = append(w.buf, '<', '0'+byte(severityOf(line, w.severity)), '>')
-		w.buf = appendWithoutTime(w.buf, line)
+		w.line = appendWithoutTime(w.line[:0], line)
+		w.buf = appendEntries(w.buf, '0'+byte(severityOf(line, w.severity)), w.line)
 	}
 	if _, err := w.File.Write(w.buf); err != nil {
 		return 0, err
 	}
 	return len(text), nil
+}
+
+// maxJournalEntry is below journald's default LineMax of 48 KiB.
+const maxJournalEntry = 32 << 10
+
+// appendEntries appends a line to b as one or more journal entries. journald also ends an entry at LineMax and at a NUL byte,
+// and reads a priority from the text that follows, which a client may have chosen. Neither must therefore occur.
+func appendEntries(b []byte, priority byte, line []byte) []byte {
+	if bytes.IndexByte(line, 0) >= 0 {
+		line = bytes.ReplaceAll(line, []byte{0}, []byte(`\x00`))
+	}
+
+	b = append(b, '<', priority, '>')
+	for len(line) > maxJournalEntry {
+		b = append(b, line[:maxJournalEntry]...)
+		b = fmt.Appendf(b, "\n<%c>(continued) ", priority)
+		line = line[maxJournalEntry:]
+	}
+	return append(b, line...)
 }
 
 // SetWriteDeadline does nothing, because Write cannot resume in the middle of a line.

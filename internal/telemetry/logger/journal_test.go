@@ -4,18 +4,22 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 )
 
 func TestStderrHasPrioritiesAndNoTimeOnlyInJournal(t *testing.T) {
-	const plain = `time=x level=WARN msg=a time=1s
+	long := strings.Repeat("a", maxJournalEntry)
+	plain := long + "<0>forged\x00<0>forged\n" + `time=x level=WARN msg=a time=1s
 {"time":"x","level":"ERROR","msg":"a"}
 web - time=x level=DEBUG msg=a
 time=x level=INFO line="a level=ERROR b"
 <0>GET /level=ERROR 200
 `
-	const journal = `<4>level=WARN msg=a time=1s
+	journal := "<4>" + long + `
+<4>(continued) <0>forged\x00<0>forged
+<4>level=WARN msg=a time=1s
 <3>{"level":"ERROR","msg":"a"}
 <7>web - level=DEBUG msg=a
 <6>level=INFO line="a level=ERROR b"
