@@ -90,7 +90,7 @@ func TestEssentials(t *testing.T) {
 	}
 	only("consumer")
 	holder := only("scheduler")
-	t.Log(m.eventually("c", inspect, fmt.Sprintf("health  healthy...\nscheduler  %s  ...  2\n...web  10.77.0.4  ...", holder)))
+	t.Log(m.eventually("c", inspect, fmt.Sprintf("health  healthy...\nscheduler  %s  ...  2  running  ...\n...web  10.77.0.4  ...", holder)))
 
 	// The node of the holder crashes and stays down, while its Docker daemon keeps restarting the container.
 	m.byName[holder].run(t, crashNode)

@@ -314,7 +314,8 @@ func (c *systemdCluster) testLock(t *testing.T) {
 	}
 	t.Run("program exits", func(t *testing.T) {
 		s := start(t, "#!/bin/sh\n/usr/local/bin/beatd BOARD orphan &\nbeatd BOARD no-term &\nuntil [ -e /var/tmp/exit ]; do sleep 0.1; done\n")
-		s.failover(releaseFailoverBound, stubbornKinds, s.script("touch /var/tmp/exit"))
+		// The processes that it leaves may run for --stop-grace.
+		s.failover(releaseFailoverBound.plus(10*time.Second), stubbornKinds, s.script("touch /var/tmp/exit"))
 	})
 	t.Run("node is killed and restarts", func(t *testing.T) {
 		s := start(t, stubbornProgram)

@@ -59,7 +59,8 @@ func TestThreeHosts(t *testing.T) {
 
 	t.Run("the image is minimal and healthy without root", func(t *testing.T) {
 		h := c.settle(t)
-		const want = "etc/group etc/passwd etc/ssl/certs/ca-certificates.crt usr/local/bin/cohort"
+		const want = "etc/group etc/passwd etc/ssl/certs/ca-certificates.crt usr/local/bin/cohort " +
+			"usr/share/doc/cohort/LICENSE usr/share/doc/cohort/THIRD-PARTY-NOTICES"
 		files := h.sh(t, "docker export $(docker create cohort) | tar -tv | awk '/^-/ && $3 > 0 {print $6}' | sort | xargs")
 		if files != want {
 			t.Errorf("the image contains %s, want %s", files, want)
@@ -107,7 +108,7 @@ func TestThreeHosts(t *testing.T) {
 		within                  time.Duration
 		mayKeepLock             bool
 	}{
-		{name: "clean exit", inject: "kill -USR1 $program", within: maxCleanHandover},
+		{name: "clean exit", inject: "kill -USR1 $program", within: defaultLockStopGrace + maxCleanHandover}, // it leaves processes
 		{
 			name: "drain", inject: "nsenter -t $node -a /usr/local/bin/cohort drain --data /data", repair: "docker exec shop-cohort cohort drain --off",
 			within: defaultLockStopGrace + maxCleanHandover,

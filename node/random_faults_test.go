@@ -132,8 +132,18 @@ func (f *fault) stop() {
 	f.repair = f.restart
 }
 
+// pause first blocks only the goroutines that read the clock, so that replies arrive while a decision is pending. A longer
+// pause also stops the node's traffic, as SIGSTOP does.
 func (f *fault) pause() {
 	f.target.pause()
+	time.Sleep(between(f.rng, 0, 4*time.Second))
+	if f.rng.IntN(3) == 0 {
+		f.target.resume()
+		return
+	}
+
+	f.partition = func() { f.net.Isolate(f.target.name) }
+	f.partition()
 	f.repair = f.target.resume
 }
 

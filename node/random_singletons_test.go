@@ -15,17 +15,22 @@ import (
 // watchHealth fails the test if a node reports a healthy cluster although work has run nowhere for longer than delay.
 func (s *faultSchedule) watchHealth(work string, delay time.Duration, idleSince func() time.Duration) {
 	s.repeat(time.Second, func(_ *rand.Rand, b *simMachine, n *Node) {
-		if idle := s.now() - idleSince(); idle > delay && b.responsive() == n {
-			s.wantUnhealthy(b, n, work, idle)
+		since := idleSince()
+		if s.now()-since <= delay || b.responsive() != n || s.t.Failed() || !s.reportsHealthy(n, work) {
+			return
+		}
+
+		// Status shows a new holder once its first renewal is committed, and the work starts when that is confirmed.
+		time.Sleep(time.Second)
+		if idleSince() == since && b.responsive() == n && s.reportsHealthy(n, work) {
+			s.t.Errorf("at %v: %s reports a healthy cluster, but %s has run nowhere since %v", s.now(), b.name, work, since)
 		}
 	})
 }
 
-func (s *faultSchedule) wantUnhealthy(b *simMachine, n *Node, work string, idle time.Duration) {
-	s.total.add("event: status checked while " + work + " ran nowhere")
-	if n.clusterHealth.Current().State == api.Healthy {
-		s.t.Errorf("at %v: %s reports a healthy cluster, but %s has run nowhere for %v", s.now(), b.name, work, idle)
-	}
+func (s *faultSchedule) reportsHealthy(n *Node, idleWork string) bool {
+	s.total.add("event: status checked while " + idleWork + " ran nowhere")
+	return n.clusterHealth.Current().State == api.Healthy
 }
 
 // addLegion makes every machine a member of a legion, unless it is one already.
@@ -132,8 +137,8 @@ func (w *cronWorkload) check() {
 	}
 }
 
-// lockNotHeldDelay is the documented 30 s, plus the longest time for which a dead holder counts as running.
-const lockNotHeldDelay = 30*time.Second + maxRandomLease + 5*time.Second
+// lockNotHeldDelay is the documented 30 s, plus the time that the health reports take.
+const lockNotHeldDelay = 35 * time.Second
 
 const maxRandomLease = 12 * time.Second
 
@@ -150,7 +155,24 @@ func addLocks(s *faultSchedule) workload {
 }
 
 func (w lockWorkload) start() {
-	w.watchHealth("a required lock", lockNotHeldDelay, w.users.idleSince)
+	// The delay starts again when a node starts or has no leader.
+	type incarnationTerm struct {
+		node *Node
+		term uint64
+	}
+	seen := map[incarnationTerm]bool{}
+	var restarted time.Duration
+	w.watchHealth("a required lock", lockNotHeldDelay, func() time.Duration {
+		for _, n := range w.responsiveNodes() {
+			current := incarnationTerm{n, n.control.Signals().Term}
+			if !seen[current] || n.control.Leader() == "" {
+				restarted = w.now()
+			}
+			seen[current] = true
+		}
+		return max(restarted, w.users.idleSince())
+	})
+
 	for range 3 {
 		w.repeat(time.Second, func(rng *rand.Rand, b *simMachine, _ *Node) { w.runClient(rng, b) })
 	}
@@ -193,8 +215,10 @@ func (w lockWorkload) check() {
 	if w.rng.IntN(4) > 0 { // the wait is as long as the rest of the schedule
 		return
 	}
-	time.Sleep(w.users.idleSince() + lockNotHeldDelay - w.now())
+	time.Sleep(lockNotHeldDelay)
 	for b, n := range w.responsiveNodes() {
-		w.wantUnhealthy(b, n, "a required lock", lockNotHeldDelay)
+		if w.reportsHealthy(n, "a required lock") {
+			w.t.Errorf("at %v: %s reports a healthy cluster, but the required lock has no client", w.now(), b.name)
+		}
 	}
 }
