@@ -80,6 +80,9 @@ func (g *Group) refreshView(ctx context.Context) {
 	if !isLeader && now.leader == g.o.ID {
 		now.leader = "" // this node has just stepped down
 	}
+	if g.raft.State() == raft.Candidate {
+		now.leader = "" // see raftTransport.staleLeader
+	}
 	if now.leader != old.leader || now.term != old.term || old.leading {
 		g.publish(now)
 	}

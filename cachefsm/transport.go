@@ -33,6 +33,7 @@ var (
 //   - A follower trusts the leader's commit index only as far as the request verifies its log (see sanitizeAppend), and
 //     ignores delayed snapshots (see isStaleSnapshot).
 //   - A voter may vote for a candidate that was added while the voter was down (see knownVoterID).
+//   - A candidate does not refuse its vote on behalf of a leader (see staleLeader).
 //   - A vote request is retried when its connection turns out to be broken, as a pooled connection is after the voter
 //     restarted.
 //
@@ -139,8 +140,14 @@ func (t *raftTransport) dispatchRPC(r raft.RPC) {
 		t.sanitizeAppend(a)
 	case *raft.RequestVoteRequest:
 		a.ID = t.knownVoterID(a.ID)
+		if t.staleLeader() != "" {
+			a.LeadershipTransfer = true // skips only the test for a known leader
+		}
 	case *raft.RequestPreVoteRequest:
 		a.ID = t.knownVoterID(a.ID)
+		if leader := t.staleLeader(); leader != "" {
+			a.Addr = []byte(leader) // likewise; a pre-vote is not stored
+		}
 	case *raft.InstallSnapshotRequest:
 		if t.isStaleSnapshot(a) {
 			go discardSnapshot(r)
@@ -165,6 +172,18 @@ func (t *raftTransport) knownVoterID(id []byte) []byte {
 		}
 	}
 	return id
+}
+
+// staleLeader returns the leader that raft names although this node is a candidate, or "". raft records the sender of a
+// snapshot as the leader without becoming a follower, and only a follower times its leader out. If that leader is lost, the
+// node would refuse all votes, and no leader would be elected while its own log is too short to win.
+func (t *raftTransport) staleLeader() raft.ServerAddress {
+	r := t.raft.Load()
+	if r == nil || r.State() != raft.Candidate {
+		return ""
+	}
+	leader, _ := r.LeaderWithID()
+	return leader
 }
 
 // isStaleSnapshot reports whether this node has already applied everything in a snapshot of the current term.

@@ -3,6 +3,7 @@ package cachefsm
 import (
 	"fmt"
 	"io"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -378,4 +379,43 @@ type slowReader struct{ io.ReadCloser }
 func (s slowReader) Read(b []byte) (int, error) {
 	time.Sleep(10 * time.Millisecond)
 	return s.ReadCloser.Read(b[:min(len(b), 6<<10)])
+}
+
+// The last message that a lagging candidate receives from the leader is a snapshot. The other follower needs its vote.
+func TestCandidateVotesAfterSnapshotFromLostLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := startCluster(t, 3, nil)
+		leader := r.waitLeader()
+		lagging := r.follower()
+		r.w.isolate(lagging.id)
+		eventually(t, "the follower is a candidate", func() bool { return lagging.g.raft.State() == raft.Candidate })
+		for range 3 {
+			r.do(leader.id, inc("k"))
+		}
+
+		address, id := leader.g.raft.LeaderWithID()
+		snapshot := &raft.InstallSnapshotRequest{
+			RPCHeader:       raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: []byte(address)},
+			SnapshotVersion: raft.SnapshotVersionMax,
+			Term:            leader.g.raft.CurrentTerm(),
+			LastLogIndex:    leader.g.raft.LastIndex(),
+			Configuration:   raft.EncodeConfiguration(leader.g.raft.GetConfiguration().Configuration()),
+			Size:            1,
+		}
+		r.kill(leader.id)
+		r.w.isolate(lagging.id)
+		time.Sleep(5 * time.Second)
+
+		response := make(chan raft.RPCResponse, 1)
+		lagging.g.trans.(*raftTransport).dispatchRPC(raft.RPC{Command: snapshot, Reader: strings.NewReader(""), RespChan: response})
+		<-response
+		time.Sleep(time.Second)
+		if got := lagging.g.Leader(); got != "" {
+			t.Errorf("the candidate reports the leader %s", got)
+		}
+
+		r.w.heal()
+		r.waitLeader()
+		r.do(lagging.id, inc("k"))
+	})
 }
