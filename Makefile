@@ -62,7 +62,7 @@ REALTIME = ./daemons/... ./cmd/cohort
 # $(call except,A,B) lists the packages of A that are not in B.
 except   = $$($(GO) list $(1) | grep -vxF "$$($(GO) list $(2))")
 # A fixed seed keeps property tests repeatable; `make e2e` explores new inputs.
-RACE     = GORACE=atexit_sleep_ms=0 RAPID_SEED=1 $(GO) test -json -timeout 30m -race -shuffle=on
+RACE     = GORACE=atexit_sleep_ms=0 RAPID_SEED=1 $(GO) test -json -timeout 60m -race -shuffle=on
 
 test-race-core: ## the quick tier of the core packages under the race detector
 	$(RACE) -cpu 1 $(CORE) $(SLOWEST)
@@ -79,7 +79,7 @@ test-race: tools ## every package under the race detector
 SERVERS = ./e2e/... ./internal/auth/ldap ./internal/auth/radius ./internal/auth/spnego ./internal/webdav/...
 
 test-integration: tools ## real servers, clients, processes and deadlines
-	RAPID_SEED=1 bash e2e/tagged.sh integration -count=1 -json -timeout 30m $(SLOWEST)
+	RAPID_SEED=1 bash e2e/tagged.sh integration -count=1 -json -timeout 60m $(SLOWEST)
 
 test-simulation: ## simulations of many virtual minutes, and the randomized tests with more seeds than the quick tier
 	bash e2e/tagged.sh simulation -count=1 -timeout 30m

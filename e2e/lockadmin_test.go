@@ -78,8 +78,9 @@ func TestDrainNamesStoppedHolderAndKeepsItsHold(t *testing.T) {
 
 func TestShutdownHandsOverLegionsBeforeLockHolderExits(t *testing.T) {
 	c, lord, other := startLockNodesWith(t, "")
-	job := lord.lockScript("slow --stop-grace 1h", "trap '' TERM; "+untilFinishScript).awaitOutput("ready")
+	job := lord.lockScript("slow --stop-grace 1h", "trap 'echo TERM' TERM; "+untilFinishScript).awaitOutput("ready")
 	lord.signal(syscall.SIGTERM)
+	job.awaitOutput("TERM") // a command that finishes before its stop keeps its own exit code
 	other.awaitLordship()
 	for _, p := range []*nodeProcess{other, lord} {
 		p.awaitAdminOutput("status", `(?s)DEGRADED.*node-stopping.*lock\s+slow`)

@@ -5,6 +5,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
@@ -35,6 +36,9 @@ func fullScrape(w *simCluster) string {
 	httpGet(n.Handler(), "/")
 	machines[2].crash() // so that there is a problem
 	time.Sleep(15 * time.Second)
+
+	// Registering is safe only while no goroutine of the node runs.
+	synctest.Wait()
 	host.Counters(n.host, "forward", n.forwards.stats) // a forward needs a real socket
 	// This manager does not run, because an order needs a real socket.
 	certificates := acme.New(acme.Config{Names: []string{"example.org"}}, n.log)

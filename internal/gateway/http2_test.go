@@ -330,7 +330,8 @@ func TestHTTP2UnreadRefusalsTimeOut(t *testing.T) {
 
 // Completed requests return their memory, so a connection can carry more than the whole budget.
 func TestCompletedRequestsReturnTheirMemory(t *testing.T) {
-	a, g, addr := startTLS(t, Config{}, func(w http.ResponseWriter, r *http.Request) { io.CopyN(w, r.Body, 1000) })
+	// The first connection is idle while the second is used, which takes minutes under the race detector.
+	a, g, addr := startTLS(t, Config{IdleTimeout: time.Hour}, func(w http.ResponseWriter, r *http.Request) { io.CopyN(w, r.Body, 1000) })
 	for _, h2 := range []bool{false, true} {
 		client := &http.Client{Transport: &http.Transport{TLSClientConfig: a.client(t), ForceAttemptHTTP2: h2}}
 		defer client.CloseIdleConnections()
