@@ -35,6 +35,10 @@ func EncodingQuality(header string, present bool, coding string) int {
 // PrefersJSON reports whether an Accept header ranks JSON above plain text (RFC 9110, section 12.5.1). With equal
 // q-values, the type that is named more specifically wins.
 func PrefersJSON(header string) bool {
+	if header == "" || header == "*/*" {
+		return false // what most clients send; every refusal of a limit asks this
+	}
+
 	rank := func(ranges ...string) int { // ordered from the most specific
 		for i, want := range ranges {
 			for item := range strings.SplitSeq(header, ",") {

@@ -29,13 +29,17 @@ func (d *Decision) refuse(r *router.Request, retryAfter string) router.Verdict {
 
 // isGRPC reports whether req is a gRPC or gRPC-Web call.
 func isGRPC(req *http.Request) bool {
-	return strings.HasPrefix(req.Header.Get("Content-Type"), "application/grpc")
+	types := req.Header["Content-Type"]
+	return len(types) > 0 && strings.HasPrefix(types[0], "application/grpc")
 }
 
 // prepareRefusal sets the headers of a refusal in the format that the client of req prefers, and returns the body.
 func (d *Decision) prepareRefusal(h http.Header, req *http.Request, status int) (body string) {
+	const prefix = "Too Many Requests: "
+	text := prefix + "limit " + d.Limit + " exceeded\n"
+	message := text[len(prefix) : len(text)-1] // shares the allocation
+
 	kind := "text/plain"
-	message := "limit " + d.Limit + " exceeded"
 	switch {
 	case isGRPC(req):
 		kind = req.Header.Get("Content-Type")
@@ -48,7 +52,7 @@ func (d *Decision) prepareRefusal(h http.Header, req *http.Request, status int) 
 		body = fmt.Sprintf(`{"title":%q,"status":%d,"detail":%q,"limit":%q,"retry_after_ns":%d}`+"\n", http.StatusText(status), status,
 			message, d.Limit, d.RetryAfter)
 	default:
-		body = "Too Many Requests: " + message + "\n"
+		body = text
 	}
 
 	h["Content-Type"] = []string{kind}
