@@ -96,6 +96,7 @@ func TestOnlyVoterCommitsOnlySyncedEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := &stallableDisk{InmemStore: raft.NewInmemStore()}
 		r := startCluster(t, 1, func(o *Options) { o.faults = func(b *store.Backends) { b.LogStore = disk } })
+		synctest.Wait() // an earlier write that is still pending would block the increment before it is appended
 		disk.setStalled(true)
 		defer disk.setStalled(false)
 		r.wantNoCommit(r.leader())
