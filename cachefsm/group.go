@@ -93,8 +93,9 @@ type Options struct {
 
 	// DataDir is the node's data directory, which holds RebuildMarker. If it is empty, no marker is read or written.
 	DataDir string
-	// Joined states that this ID has been in a cluster. Open then fails if the log or the term store is missing.
-	Joined bool
+	// StoresCreated states that this ID has opened the group before, so it may have voted or acknowledged an entry. Open
+	// then fails if the log or the term store is missing.
+	StoresCreated bool
 	// Resumed states that this process had the group open until a reload, so the startup check for a rollback need not
 	// delay it.
 	Resumed bool
@@ -261,6 +262,7 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 		g.transferBeforeShutdown()
 	case <-g.disk.Failed():
 		err = g.disk.Err()
+		g.stepDownAfterDiskFailure()
 	case <-g.gate.shut:
 	}
 	if rebuild := g.rebuildError(); rebuild != nil {
@@ -277,6 +279,14 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	}
 	g.rpcs.Wait()
 	return err
+}
+
+// stepDownAfterDiskFailure makes a leader step down and fail its pending entries. raft does that when an append fails, but
+// it never sees the error of an overlapped write. The barrier is one more append, which returns that error.
+func (g *Group) stepDownAfterDiskFailure() {
+	if g.raft.State() == raft.Leader {
+		g.raft.Barrier(g.o.Timeout)
+	}
 }
 
 // waitForRaftFutures waits for the goroutines that are blocked on raft, so that their callers learn what was committed.

@@ -47,6 +47,7 @@ type ServerState struct {
 	Alive    bool
 	Client   bool
 	CaughtUp bool          // its applied index is close to the leader's
+	Silent   bool          // it failed to answer the leader, which asks only if a nonvoter has the same name
 	DeadFor  time.Duration // if not alive: for how long, as far as this leader knows
 
 	Preferred bool // it is one of Options.PreferredVoters
@@ -81,9 +82,9 @@ type MembershipChange struct {
 //   - a nonvoter that is leaving is removed;
 //   - a live node that is not a member, and is not leaving, is added as a nonvoter;
 //   - a member whose name changed is recorded under its new name;
-//   - a dead member whose name reappeared with a new ID is removed; a voter only after the new node has caught up;
+//   - a dead member is removed if a live nonvoter has its name; a voter only after that nonvoter has caught up;
 //   - a nonvoter that has caught up is promoted while there are fewer than seven voters, unless it would be the sixth
-//     and no seventh is ready;
+//     and no seventh is ready, or it may have to replace a member (see isPromotable);
 //   - a voter that became a client is demoted;
 //   - a member that has been dead for reap is removed; a voter stays longer if fewer than three would remain;
 //   - a preferred nonvoter that has caught up replaces a voter that is not preferred, which may be self.
@@ -144,13 +145,15 @@ func rename(servers []ServerState, peers []Peer) (MembershipChange, bool) {
 	return MembershipChange{}, false
 }
 
+// replaceDead removes a dead member in favor of a nonvoter with the same name. A voter replaces no member: it has its own
+// place in the cluster, and shares the name by mistake, as cloned machines do.
 func replaceDead(servers []ServerState) (MembershipChange, bool) {
 	for _, old := range servers {
-		if old.Alive || old.Name == "" {
+		if old.Alive {
 			continue
 		}
 		for _, s := range servers {
-			if s.Alive && s.Name == old.Name && (!old.Voter || (s.CaughtUp && keepsQuorum(servers, -1, 0))) {
+			if s.mayReplace(old) && (!old.Voter || (s.CaughtUp && keepsQuorum(servers, -1, 0))) {
 				return MembershipChange{Kind: Remove, ID: old.ID, Name: "", Reason: "node " + old.Name + " rejoined as " + s.ID}, true
 			}
 		}
@@ -158,10 +161,25 @@ func replaceDead(servers []ServerState) (MembershipChange, bool) {
 	return MembershipChange{}, false
 }
 
+// mayReplace reports whether s replaces old if old is dead.
+func (s ServerState) mayReplace(old ServerState) bool {
+	sameName := s.ID != old.ID && s.Name != "" && s.Name == old.Name
+	return sameName && s.Alive && !s.Voter
+}
+
+// isPromotable reports whether s is a nonvoter that is ready to vote. A node can be rebuilt before gossip detects that its
+// old ID is dead. It must then remain a nonvoter, or it would never replace that ID.
+func isPromotable(s ServerState, servers []ServerState) bool {
+	if s.Voter || s.Client || !s.Alive || !s.CaughtUp {
+		return false
+	}
+	return !slices.ContainsFunc(servers, func(old ServerState) bool { return old.Silent && s.mayReplace(old) })
+}
+
 func promoteCaughtUp(servers []ServerState) (MembershipChange, bool) {
 	ready := 0
 	for _, s := range servers {
-		if !s.Voter && !s.Client && s.Alive && s.CaughtUp {
+		if isPromotable(s, servers) {
 			ready++
 		}
 	}
@@ -170,7 +188,7 @@ func promoteCaughtUp(servers []ServerState) (MembershipChange, bool) {
 		return MembershipChange{}, false
 	}
 	for _, s := range servers {
-		if !s.Voter && !s.Client && s.Alive && s.CaughtUp && keepsQuorum(servers, 1, 1) {
+		if isPromotable(s, servers) && keepsQuorum(servers, 1, 1) {
 			return MembershipChange{Kind: Promote, ID: s.ID, Name: s.Name, Reason: "caught up"}, true
 		}
 	}
@@ -188,7 +206,7 @@ func demoteClient(self string, servers []ServerState) (MembershipChange, bool) {
 
 func reapDead(servers []ServerState, reap time.Duration) (MembershipChange, bool) {
 	voters, _ := countVoters(servers)
-	spare := slices.ContainsFunc(servers, func(s ServerState) bool { return !s.Voter && !s.Client && s.Alive && s.CaughtUp })
+	spare := slices.ContainsFunc(servers, func(s ServerState) bool { return isPromotable(s, servers) })
 	for _, s := range servers {
 		if s.Alive || s.DeadFor < reap {
 			continue
@@ -213,7 +231,7 @@ func swapForPreferred(self string, servers []ServerState, peers []Peer) (Members
 			return MembershipChange{}, false // it leaves one group after the other
 		case s.Voter && !s.Preferred && (surplus.ID == "" || surplus.ID == self):
 			surplus = s
-		case !s.Voter && !s.Client && s.Alive && s.CaughtUp:
+		case isPromotable(s, servers):
 			if ready++; s.Preferred {
 				missing = s
 			}
@@ -439,7 +457,25 @@ func (g *Group) servers(ctx context.Context, seen map[string]time.Time) []Server
 		s.CaughtUp = s.Alive && (s.Voter || (!s.Client && g.caughtUp(ctx, id)))
 		servers = append(servers, s)
 	}
+
+	for i, old := range servers {
+		if slices.ContainsFunc(servers, func(s ServerState) bool { return s.CaughtUp && s.mayReplace(old) }) {
+			servers[i].Silent = !old.Alive || !g.answers(ctx, old.ID)
+		}
+	}
 	return servers
+}
+
+// answers reports whether the member id replies to a query within the raft timeout.
+func (g *Group) answers(ctx context.Context, id string) bool {
+	if id == g.o.ID {
+		return true
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, g.o.Timeout)
+	defer cancel()
+	_, err := g.queryTerm(ctx, id)
+	return err == nil
 }
 
 // maxCatchUpLag is how many entries a member may lag and still count as caught up. It allows for entries appended

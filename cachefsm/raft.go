@@ -44,7 +44,7 @@ func (g *Group) startRaft() (err error) {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(g.o.clearRestoredMarker(), g.openRollbackDetector()); err != nil {
+	if err := g.openRollbackDetector(); err != nil {
 		return err
 	}
 	if g.o.Streams == nil {

@@ -116,9 +116,6 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// restoredMarker is the file that Restore leaves in a group's directory, which has no log until it is first opened.
-const restoredMarker = "restored"
-
 // checkDataDir returns a *RebuildError if the group must not start from its directory. It runs before the stores are
 // opened, because opening creates the missing files and would hide the loss from the next start.
 func (o *Options) checkDataDir() error {
@@ -127,28 +124,13 @@ func (o *Options) checkDataDir() error {
 			return err
 		}
 	}
-	if o.Dir == "" || !o.Joined {
-		return nil
-	}
-	if _, err := os.Stat(filepath.Join(o.Dir, restoredMarker)); err == nil {
+	if o.Dir == "" || !o.StoresCreated {
 		return nil
 	}
 	if path := store.Missing(o.Dir); path != "" {
-		return &RebuildError{o.DataDir, "it has been in a cluster, but " + path + " is missing"}
+		return &RebuildError{o.DataDir, "it has run before, but " + path + " is missing"}
 	}
 	return nil
-}
-
-// clearRestoredMarker removes restoredMarker once the stores exist.
-func (o *Options) clearRestoredMarker() error {
-	if o.Dir == "" {
-		return nil
-	}
-	err := os.Remove(filepath.Join(o.Dir, restoredMarker))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
 }
 
 // FindState returns the path of a raft store of one of the given groups in a data directory, or "" if there is none.

@@ -217,5 +217,5 @@ func restore(o *Options, backup io.Reader, index uint64, cluster string, first [
 	if err := snapshot.Persist(sink); err != nil {
 		return err
 	}
-	return atomicfile.Write(filepath.Join(o.Dir, restoredMarker), nil) // also syncs the directory
+	return atomicfile.SyncDir(o.Dir)
 }

@@ -98,8 +98,12 @@ func TestLeaderWithFullDiskLosesNoAcknowledgedWrite(t *testing.T) {
 		}
 		time.Sleep(50 * time.Millisecond)
 		disks[leader.id].log.Store(true)
+		failed := time.Now()
 		if err := r.waitExit(leader.id); !errors.Is(err, errFull) {
 			t.Errorf("Run on the full disk = %v, want its error", err)
+		}
+		if took := time.Since(failed); took > 100*time.Millisecond {
+			t.Errorf("the leader stopped %v after its disk failed, want 100ms at most", took)
 		}
 		callers.Wait()
 		next := r.waitLeader()

@@ -20,6 +20,7 @@ var (
 	// follower.
 	errFollowerWasUnreachable = errors.New("cachefsm: follower was unreachable; the request is outdated")
 	errResigned               = errors.New("cachefsm: the leader is stepping down")
+	errCandidate              = errors.New("cachefsm: a candidate accepts no new configuration")
 )
 
 // raftTransport wraps raft.NetworkTransport and intercepts RPCs to correct raft behavior that could stall the group
@@ -33,7 +34,8 @@ var (
 //   - A follower trusts the leader's commit index only as far as the request verifies its log (see sanitizeAppend), and
 //     ignores delayed snapshots (see isStaleSnapshot).
 //   - A voter may vote for a candidate that was added while the voter was down (see knownVoterID).
-//   - A candidate does not refuse its vote on behalf of a leader (see staleLeader).
+//   - A candidate does not refuse its vote on behalf of a leader (see staleLeader), and accepts no new configuration
+//     (see followSender).
 //   - A vote request is retried when its connection turns out to be broken, as a pooled connection is after the voter
 //     restarted.
 //
@@ -138,6 +140,10 @@ func (t *raftTransport) dispatchRPC(r raft.RPC) {
 		t.acks.observe(committed.leadership)
 		t.acks.record(committed.Leader, committed)
 		t.sanitizeAppend(a)
+		if store.HasConfiguration(a.Entries) && !t.followSender(a.RPCHeader, a.Term) {
+			r.Respond(nil, errCandidate)
+			return
+		}
 	case *raft.RequestVoteRequest:
 		a.ID = t.knownVoterID(a.ID)
 		if t.staleLeader() != "" {
@@ -150,14 +156,58 @@ func (t *raftTransport) dispatchRPC(r raft.RPC) {
 		}
 	case *raft.InstallSnapshotRequest:
 		if t.isStaleSnapshot(a) {
-			go discardSnapshot(r)
+			go discardSnapshot(r, nil)
 			return
 		}
+		if !t.followSender(a.RPCHeader, a.Term) {
+			go discardSnapshot(r, errCandidate)
+			return
+		}
+		r.Reader = t.failIfCandidate(r.Reader)
 	}
 	select {
 	case t.requests <- r:
 	case <-t.closed:
 	}
+}
+
+// followSender passes raft a heartbeat from the sender of a request, and reports whether the node is no candidate afterwards.
+//
+// raft computes the number of votes that a candidate needs once per election. With a configuration that arrives later, it
+// could win without a majority. A snapshot of the current term does not end the election, but a heartbeat does. After
+// TimeoutNow, no request of the current term ends it.
+func (t *raftTransport) followSender(sender raft.RPCHeader, term uint64) bool {
+	response := make(chan raft.RPCResponse, 1)
+	heartbeat := raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: sender, Term: term}, RespChan: response}
+	select {
+	case t.requests <- heartbeat:
+	case <-t.closed:
+		return false
+	}
+
+	select {
+	case <-response:
+		return !t.isCandidate()
+	case <-t.closed:
+		return false
+	}
+}
+
+// failIfCandidate wraps the data of a snapshot. If the process pauses after followSender, another election can start before
+// raft receives the snapshot. raft reads the data in its main loop, so this check has no such race.
+func (t *raftTransport) failIfCandidate(data io.Reader) io.Reader {
+	return store.ReaderFunc(func(b []byte) (int, error) {
+		if t.isCandidate() {
+			_, err := io.Copy(io.Discard, data)
+			return 0, errors.Join(errCandidate, err)
+		}
+		return data.Read(b)
+	})
+}
+
+func (t *raftTransport) isCandidate() bool {
+	r := t.raft.Load()
+	return r != nil && r.State() == raft.Candidate
 }
 
 // knownVoterID returns the ID of a voter in this node's configuration, to substitute for the candidate's ID in a vote
@@ -175,8 +225,8 @@ func (t *raftTransport) knownVoterID(id []byte) []byte {
 }
 
 // staleLeader returns the leader that raft names although this node is a candidate, or "". raft records the sender of a
-// snapshot as the leader without becoming a follower, and only a follower times its leader out. If that leader is lost, the
-// node would refuse all votes, and no leader would be elected while its own log is too short to win.
+// request as the leader even if it does not become a follower (see followSender), and only a follower times its leader out.
+// If that leader is lost, the node would refuse all votes, and no leader would be elected while its own log is too short to win.
 func (t *raftTransport) staleLeader() raft.ServerAddress {
 	r := t.raft.Load()
 	if r == nil || r.State() != raft.Candidate {
@@ -193,10 +243,12 @@ func (t *raftTransport) isStaleSnapshot(s *raft.InstallSnapshotRequest) bool {
 	return r != nil && s.Term == r.CurrentTerm() && s.LastLogIndex <= r.AppliedIndex()
 }
 
-// discardSnapshot reads and acknowledges a snapshot without installing it, so that the connection stays usable.
-func discardSnapshot(r raft.RPC) {
+// discardSnapshot reads a snapshot without installing it, so that the connection stays usable. It acknowledges the snapshot
+// if refusal is nil.
+func discardSnapshot(r raft.RPC, refusal error) {
 	_, err := io.Copy(io.Discard, r.Reader)
-	r.Respond(&raft.InstallSnapshotResponse{Term: r.Command.(*raft.InstallSnapshotRequest).Term, Success: err == nil}, nil)
+	term := r.Command.(*raft.InstallSnapshotRequest).Term
+	r.Respond(&raft.InstallSnapshotResponse{Term: term, Success: err == nil && refusal == nil}, refusal)
 }
 
 // sanitizeAppend adjusts an AppendEntries request for a follower whose log may end with entries of a deposed leader. It

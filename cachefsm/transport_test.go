@@ -3,6 +3,7 @@ package cachefsm
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -405,6 +406,9 @@ func TestCandidateVotesAfterSnapshotFromLostLeader(t *testing.T) {
 		r.kill(leader.id)
 		r.w.isolate(lagging.id)
 		time.Sleep(5 * time.Second)
+		if err := lagging.g.Campaign(); err != nil { // otherwise the snapshot ends the election
+			t.Fatal(err)
+		}
 
 		response := make(chan raft.RPCResponse, 1)
 		lagging.g.trans.(*raftTransport).dispatchRPC(raft.RPC{Command: snapshot, Reader: strings.NewReader(""), RespChan: response})
@@ -418,4 +422,75 @@ func TestCandidateVotesAfterSnapshotFromLostLeader(t *testing.T) {
 		r.waitLeader()
 		r.do(lagging.id, inc("k"))
 	})
+}
+
+// A candidate that started its election with three voters needs two votes. It must not continue that election with five.
+func TestCandidateAcceptsNoConfiguration(t *testing.T) {
+	for _, tt := range []struct {
+		name                 string
+		snapshot, timeoutNow bool
+	}{
+		{"snapshot", true, false},
+		{"snapshot after TimeoutNow", true, true},
+		{"entry", false, false},
+		{"entry after TimeoutNow", false, true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := startCluster(t, 3, nil)
+				r.transfer("n1")
+				r.waitSameIndex()
+				candidate := r.nodes["n3"].g
+				r.w.isolate("n3")
+				eventually(t, "n3 is a candidate", func() bool { return candidate.raft.State() == raft.Candidate })
+				r.do("n1", inc("k"))
+				request := r.requestWithFiveVoters(r.nodes["n1"], candidate.raft.LastIndex(), tt.snapshot)
+
+				wantState, wantVoters := raft.Follower, 5
+				if tt.timeoutNow {
+					wantState, wantVoters = raft.Candidate, 3
+					if err := candidate.Campaign(); err != nil {
+						t.Fatal(err)
+					}
+				}
+
+				response := make(chan raft.RPCResponse, 1)
+				request.RespChan = response
+				candidate.trans.(*raftTransport).dispatchRPC(request)
+				if err := (<-response).Error; (err != nil) != tt.timeoutNow {
+					t.Errorf("the response has the error %v", err)
+				}
+				if state, voters := candidate.raft.State(), candidate.Voters(); state != wantState || voters != wantVoters {
+					t.Errorf("n3 is a %v with %d voters, want a %v with %d", state, voters, wantState, wantVoters)
+				}
+			})
+		})
+	}
+}
+
+// requestWithFiveVoters returns a request of leader that adds two voters, for a follower whose log ends at lastIndex.
+func (r *testCluster) requestWithFiveVoters(leader *testNode, lastIndex uint64, snapshot bool) raft.RPC {
+	five := leader.g.raft.GetConfiguration().Configuration()
+	five.Servers = slices.Concat(five.Servers, []raft.Server{{ID: "n4", Address: "n4"}, {ID: "n5", Address: "n5"}})
+	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.id), Addr: []byte(leader.id)}
+	term := leader.g.raft.CurrentTerm()
+	if !snapshot {
+		entry := &raft.Log{Index: lastIndex + 1, Term: term, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(five)}
+		return raft.RPC{Command: &raft.AppendEntriesRequest{
+			RPCHeader: header, Term: term, PrevLogEntry: lastIndex, PrevLogTerm: term, Entries: []*raft.Log{entry},
+		}}
+	}
+
+	taken := leader.g.raft.Snapshot()
+	if err := taken.Error(); err != nil {
+		r.t.Fatal(err)
+	}
+	meta, data, err := taken.Open()
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	return raft.RPC{Reader: data, Command: &raft.InstallSnapshotRequest{
+		RPCHeader: header, SnapshotVersion: meta.Version, Term: term, LastLogIndex: meta.Index, LastLogTerm: meta.Term,
+		Configuration: raft.EncodeConfiguration(five), ConfigurationIndex: meta.Index, Size: meta.Size,
+	}}
 }

@@ -208,3 +208,95 @@ func TestDamagedLogErrorNamesGroupOnce(t *testing.T) {
 		}
 	})
 }
+
+func nodeName(name string) machineOption {
+	return func(b *simMachine) {
+		b.cfg.Node = name
+		b.cfg.Cluster.Node = name
+	}
+}
+
+func hasDuplicateName(h api.Health) bool {
+	return h.State != api.Healthy && slices.ContainsFunc(h.Problems, func(p api.Problem) bool {
+		return p.Kind == "duplicate-name" && strings.Contains(p.Remedy, "node =")
+	})
+}
+
+func TestVotersWithOneNameSurviveRestartsAndAreReported(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk, nodeName("ubuntu"))
+		for _, b := range all[:2] {
+			w.awaitHealth(10*time.Second, all, hasDuplicateName)
+			b.stop()
+			time.Sleep(5 * time.Second)
+			if got := w.voters(w.live()...); got != 3 {
+				w.t.Fatalf("%d voters while %s restarts, want 3", got, b.name)
+			}
+
+			nodeName(b.name)(b)
+			b.start()
+		}
+		w.awaitHealthy(1)
+	})
+}
+
+func TestRebuildBeforeFailureDetectionReplacesOldID(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.startReady(3, withDisk)
+		w.awaitHealthy(1)
+		b := w.others(w.leader("control"), w.leader("cache"))[0]
+		observer := w.others(b)[0]
+		oldID := b.id
+		b.kill()
+		b.rebuild()
+
+		bothAlive := false
+		w.eventually(30*time.Second, "the new ID has replaced the old one", func() bool {
+			n := observer.running()
+			bothAlive = bothAlive || (n.aliveMembers()[oldID].Alive && n.control.MemberName(b.id) != "")
+			if hasDuplicateName(observer.clusterHealth()) {
+				w.t.Fatal("the rebuilt node is reported as a duplicate")
+			}
+			return n.control.MemberName(oldID) == "" && n.cache.MemberName(oldID) == "" && w.voters(w.live()...) == 3
+		})
+		if !bothAlive {
+			w.t.Error("gossip detected the failure before the new ID was added")
+		}
+		w.awaitHealthy(1)
+	})
+}
+
+// A node acknowledges entries before it learns the cluster ID, so it needs its logs without one too.
+func TestNodeWithoutClusterIDRefusesToStartWithoutLog(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		b := w.start(1, withDisk)[0]
+		b.kill()
+		<-b.done
+
+		path := filepath.Join(b.cfg.Data, "cache", "log.db")
+		if err := os.Remove(path); err != nil {
+			w.t.Fatal(err)
+		}
+		b.wantRefusal(path)
+	})
+}
+
+func TestFirstStartThatEndsBetweenTheGroupsNeedsNoHelp(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.expect = 1
+		b := w.add(1, withDisk)
+		obstacle := filepath.Join(b.cfg.Data, "cache")
+		if err := os.WriteFile(obstacle, nil, 0o600); err != nil {
+			w.t.Fatal(err)
+		}
+		if b.tryStart() == nil {
+			w.t.Fatal("the cache group opened without its directory")
+		}
+
+		if err := os.Remove(obstacle); err != nil {
+			w.t.Fatal(err)
+		}
+		b.start()
+		w.wantLord(20*time.Second, b)
+	})
+}

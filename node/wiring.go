@@ -90,6 +90,12 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	if err != nil {
 		return err
 	}
+
+	// The cluster port is not served yet, so neither group has voted or acknowledged an entry in this run.
+	if err := n.id.SetStoresCreated(); err != nil {
+		return err
+	}
+
 	n.host.SetGroups(n.control, n.cache)
 	n.limitClient = ratelimit.NewClient(n.cache, cache.Limits, n.log.With("component", "limiter"))
 	n.caches.SetGroup(timedStore{n.cache, &n.stats.commitLatency})
@@ -128,7 +134,7 @@ func (n *Node) openGroup(
 		Log:   n.log, NodeName: n.host.Name, ShuttingDown: n.stopping.Load, ReapAfter: n.cfg.Raft.ReapAfter,
 		ProbeIdle: true, Running: n.runningVoters, OnRollback: n.recordRollback,
 	}
-	o.Joined = n.id.ClusterID != ""
+	o.StoresCreated = n.id.StoresCreated
 	o.Resumed = n.upgrader.resumed != nil
 	o.BeforeWrite = n.deps.BeforeDiskWrite
 	if stream == cacheStream {

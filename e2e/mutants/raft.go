@@ -266,8 +266,38 @@ func raftMutants() []mutant {
 			nodeTest("TestReplacedDataDirIsRefused"),
 		},
 		{
+			"namesakes: a voter evicts another",
+			one("cachefsm/members.go", "sameName && s.Alive && !s.Voter", "sameName && s.Alive"),
+			nodeTest("TestVotersWithOneNameSurviveRestartsAndAreReported"),
+		},
+		{
+			"namesakes: a rebuilt node is promoted beside its old ID",
+			one("cachefsm/members.go", "old.Silent && s.mayReplace(old)", "false"),
+			nodeTest("TestRebuildBeforeFailureDetectionReplacesOldID"),
+		},
+		{
+			"a leader does not step down after a failed write",
+			one("cachefsm/group.go", "		g.stepDownAfterDiskFailure()\n", ""),
+			cacheTest("TestLeaderWithFullDiskLosesNoAcknowledgedWrite"),
+		},
+		{
+			"candidate: a snapshot does not end the election",
+			one("cachefsm/transport.go", "if !t.followSender(a.RPCHeader, a.Term) {", "if false {"),
+			cacheTest("TestCandidateAcceptsNoConfiguration"),
+		},
+		{
+			"candidate: a configuration is accepted after TimeoutNow",
+			one("cachefsm/transport.go", "return r != nil && r.State() == raft.Candidate", "return r != nil && false"),
+			cacheTest("TestCandidateAcceptsNoConfiguration"),
+		},
+		{
+			"a node without a cluster ID starts without its log",
+			one("node/wiring.go", "o.StoresCreated = n.id.StoresCreated", `o.StoresCreated = n.id.ClusterID != ""`),
+			nodeTest("TestNodeWithoutClusterIDRefusesToStartWithoutLog"),
+		},
+		{
 			"a node starts without its log",
-			one("cachefsm/rebuild.go", `if o.Dir == "" || !o.Joined {`, "if true {"),
+			one("cachefsm/rebuild.go", `if o.Dir == "" || !o.StoresCreated {`, "if true {"),
 			nodeTest("TestNodeWithoutRaftStoreRefusesToStart"),
 		},
 		{

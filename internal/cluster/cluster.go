@@ -282,12 +282,10 @@ func (c *Cluster) leave() {
 func (c *Cluster) maintenanceLoop() {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	warned := map[string]bool{} // duplicate names that were already logged
 	for {
 		select {
 		case <-c.view.linksStale:
 			c.syncLinks()
-			c.warnDuplicateNames(warned)
 		case <-tick.C:
 			c.eachLink((*peerLink).tick)
 			c.view.update()
@@ -297,23 +295,6 @@ func (c *Cluster) maintenanceLoop() {
 		case <-c.ctx.Done():
 			return
 		}
-	}
-}
-
-// warnDuplicateNames logs one warning for each name used by two live nodes. Duplicate names confuse operators, and the
-// raft groups replace a dead voter with any node that has its name.
-func (c *Cluster) warnDuplicateNames(warned map[string]bool) {
-	byName := map[string]Member{}
-	for _, m := range c.Members() {
-		if !m.Alive {
-			continue
-		}
-		if other, ok := byName[m.Name]; ok && !warned[m.Name] {
-			warned[m.Name] = true
-			c.log.Warn("duplicate node name; give each node a unique name with the node option",
-				"name", m.Name, "addresses", other.Addr+" "+m.Addr)
-		}
-		byName[m.Name] = m
 	}
 }
 

@@ -34,6 +34,8 @@ type Identity struct {
 	// FirstLocalStart is the StartCount of the first start since the machine rebooted or the directory was copied.
 	// Processes of earlier starts may still be running on another machine.
 	FirstLocalStart uint32
+	// StoresCreated states that the raft stores of this ID exist, unless they were lost. See SetStoresCreated.
+	StoresCreated bool
 
 	mu   sync.Mutex
 	dir  string // "" for an in-memory identity
@@ -235,6 +237,28 @@ func (i *Identity) SetClusterID(id string) error {
 	return nil
 }
 
+// SetStoresCreated records that the raft stores have been created in subdirectories of the data directory. The record is
+// on disk when it returns. Call it before the node exchanges a raft message, which it does before it learns the cluster ID.
+func (i *Identity) SetStoresCreated() error {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.StoresCreated || i.dir == "" {
+		return nil
+	}
+
+	// A power cut must not keep the record and lose the subdirectories.
+	if err := atomicfile.SyncDir(i.dir); err != nil {
+		return fmt.Errorf("data directory %s: %w", i.dir, err)
+	}
+
+	i.StoresCreated = true
+	if err := i.write(); err != nil {
+		i.StoresCreated = false
+		return fmt.Errorf("data directory %s: %w", i.dir, err)
+	}
+	return nil
+}
+
 // Cluster returns ClusterID. It is safe to call concurrently with SetClusterID.
 func (i *Identity) Cluster() string {
 	i.mu.Lock()
@@ -375,6 +399,8 @@ func (i *Identity) parse(b []byte) error {
 			i.StartCount = uint32(n)
 		case "cluster":
 			i.ClusterID = value
+		case "stores":
+			i.StoresCreated = value == "created"
 		case "location":
 			since, location, _ := strings.Cut(value, " ")
 			n, err := strconv.ParseUint(since, 10, 32)
@@ -404,6 +430,9 @@ func (i *Identity) text() string {
 	text := fmt.Sprintf("format = %s\nid = %s\nstarts = %d\n", dataFormat, i.ID, i.StartCount-i.uncounted)
 	if i.ClusterID != "" {
 		text += "cluster = " + i.ClusterID + "\n"
+	}
+	if i.StoresCreated {
+		text += "stores = created\n"
 	}
 	if i.location != "" {
 		text += fmt.Sprintf("location = %d %s\n", i.FirstLocalStart, i.location)

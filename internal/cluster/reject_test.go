@@ -319,19 +319,6 @@ func (w *testCluster) recordLogs() *logRecorder {
 	return l
 }
 
-func TestDuplicateNodeNameIsLoggedOnce(t *testing.T) {
-	inBubble(t, func(w *testCluster) {
-		logs := w.recordLogs()
-		w.node(1).run()
-		w.node(2, withName("twin")).run()
-		w.node(3, withName("twin")).run()
-		time.Sleep(time.Minute)
-		if n := logs.count("duplicate node name"); n != 3 {
-			t.Errorf("logged %d times, want once on each of three nodes", n)
-		}
-	})
-}
-
 func TestBrokenHandshakeIsNotLoggedAsUnauthenticated(t *testing.T) {
 	inBubble(t, func(w *testCluster) {
 		logs := w.recordLogs()

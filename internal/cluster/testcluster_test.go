@@ -76,7 +76,6 @@ type nodeSetup struct {
 func withIP(ip string) nodeOption          { return func(s *nodeSetup) { s.ip = ip } }
 func withIdentity(id *Identity) nodeOption { return func(s *nodeSetup) { s.id = id } }
 func withKeys(k *Keys) nodeOption          { return func(s *nodeSetup) { s.keys = k } }
-func withName(name string) nodeOption      { return func(s *nodeSetup) { s.name = name } }
 func withClusterID(clusterID string) nodeOption {
 	return func(s *nodeSetup) { s.meta.ClusterID = clusterID }
 }

@@ -36,8 +36,12 @@ func (w *pendingWrite) lastIndex() uint64 { return w.entries[len(w.entries)-1].I
 // mayReturnEarly reports whether the entries may be written in the background. A configuration takes effect when it is
 // appended, and may leave the leader as the only voter.
 func (d *Store) mayReturnEarly(entries []*raft.Log) bool {
-	isConfiguration := func(l *raft.Log) bool { return l.Type == raft.LogConfiguration }
-	return len(entries) > 0 && d.CommitNeedsFollower() && !slices.ContainsFunc(entries, isConfiguration)
+	return len(entries) > 0 && d.CommitNeedsFollower() && !HasConfiguration(entries)
+}
+
+// HasConfiguration reports whether one of the entries changes the membership.
+func HasConfiguration(entries []*raft.Log) bool {
+	return slices.ContainsFunc(entries, func(l *raft.Log) bool { return l.Type == raft.LogConfiguration })
 }
 
 // startAppend starts a pending write, once the previous one has succeeded. Close waits for its goroutine.

@@ -30,6 +30,8 @@ type observed struct {
 	report *Report       // nil if none has arrived
 	age    time.Duration // of report
 	silent time.Duration // how long a report has been expected without arriving
+
+	aliveFor time.Duration // how long this node has seen it alive
 }
 
 // reportWithin returns the node's report if the node is alive and the report is no older than maxAge. Otherwise it
@@ -164,6 +166,7 @@ func (a *assessment) checkNode(o observed) {
 		}
 		return
 	}
+	a.checkName(o)
 	a.checkDisk(o)
 	for _, g := range a.self.report.Groups {
 		if slices.Contains(g.Voters, o.ID) {

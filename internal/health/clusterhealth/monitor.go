@@ -208,7 +208,7 @@ func (m *Monitor) observe(members []host.Member, own *Report, now time.Time) (no
 	})
 	for _, member := range members {
 		if member.Self {
-			nodes = append(nodes, observed{Member: member, report: own})
+			nodes = append(nodes, observed{Member: member, report: own, aliveFor: now.Sub(m.started)})
 			continue
 		}
 		p := m.peer(member.ID)
@@ -219,7 +219,8 @@ func (m *Monitor) observe(members []host.Member, own *Report, now time.Time) (no
 		case p.expected.IsZero():
 			p.expected = now
 		default:
-			o.silent = min(o.age, now.Sub(p.expected))
+			o.aliveFor = now.Sub(p.expected)
+			o.silent = min(o.age, o.aliveFor)
 		}
 		nodes = append(nodes, o)
 	}

@@ -16,6 +16,36 @@ var (
 	VotersDiffer = host.DefineProblem("voters-differ", host.Degrades)
 )
 
+// DuplicateName means that several running nodes have one name.
+var DuplicateName = host.DefineProblem("duplicate-name", host.Degrades)
+
+// checkName reports the name of o if another running node has it too.
+func (a *assessment) checkName(o observed) {
+	addrs := []string{o.Addr}
+	for _, other := range a.nodes {
+		if other.ID != o.ID && other.Name == o.Name && o.runsBeside(other) && other.runsBeside(o) {
+			addrs = append(addrs, other.Addr)
+		}
+	}
+	if len(addrs) == 1 {
+		return
+	}
+
+	slices.Sort(addrs)
+	a.add(a.self, host.Problem{
+		Kind: DuplicateName, Node: o.Name,
+		Cause: fmt.Sprintf("the nodes at %s share the name %s, so commands cannot distinguish them, and a new node can replace the wrong one",
+			strings.Join(addrs, ", "), o.Name),
+		Remedy: "give each its own name with `node = NAME`, or its own host name, and restart them one at a time",
+	})
+}
+
+// runsBeside reports whether o has sent a report since other appeared. Gossip alone is no evidence: it considers the old ID of
+// a rebuilt node alive for some seconds.
+func (o observed) runsBeside(other observed) bool {
+	return o.Alive && o.report != nil && o.age < other.aliveFor
+}
+
 // checkVoters reports the nodes that should be voters but are not yet, and the other nodes that vote in only some of
 // the raft groups. Without a quorum the membership cannot change, so only the quorum is reported.
 func (a *assessment) checkVoters() {
@@ -68,7 +98,7 @@ func (a *assessment) hasVacancy(g Group) bool {
 		case !votes && o.mayVote():
 			candidates++
 		case votes && !o.Alive && slices.ContainsFunc(a.nodes, func(successor observed) bool {
-			return successor.Alive && successor.Name == o.Name
+			return successor.Alive && successor.Name == o.Name && !slices.Contains(g.Voters, successor.ID)
 		}):
 			staying--
 		}
