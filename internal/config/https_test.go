@@ -9,17 +9,18 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway"
 )
 
-// All forms of the https option give equivalent listeners, and a listener on the command line replaces those in the
-// file.
-func TestHTTPSOptionFormsAreEquivalent(t *testing.T) {
+// writeKeyPair writes a self-signed certificate and its key, and returns their paths.
+func writeKeyPair(t *testing.T) (cert, key string) {
 	dir := t.TempDir()
-	cert, key := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
+	cert = filepath.Join(dir, "cert.pem")
+	key = filepath.Join(dir, "key.pem")
 	public, secret, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		t.Fatal(err)
@@ -33,18 +34,29 @@ func TestHTTPSOptionFormsAreEquivalent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ini := filepath.Join(dir, "node.ini")
 	for file, text := range map[string]string{
 		cert: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})),
 		key:  string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: encoded})),
-		ini: "[uwsgi]\nhttps = :1," + cert + "," + key + "\nhttps-socket = :2," + cert + "," + key + ",HIGH,!" + cert +
-			"\nhttps2 = addr=:3,cert=" + cert + ",key=" + key + ",spdy=1,clientca=" + cert + "\nhttp-to-https = :4,2\n" +
-			"sni = a.example " + cert + "," + key + "\nsni-regexp = ^b " + cert + "," + key + ",HIGH,!" + cert + "\n",
 	} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+	return cert, key
+}
+
+// All forms of the https option give equivalent listeners, and a listener on the command line replaces those in the
+// file.
+func TestHTTPSOptionFormsAreEquivalent(t *testing.T) {
+	cert, key := writeKeyPair(t)
+	ini := filepath.Join(t.TempDir(), "node.ini")
+	text := "[uwsgi]\nhttps = :1," + cert + "," + key + "\nhttps-socket = :2," + cert + "," + key + ",HIGH,!" + cert +
+		"\nhttps2 = addr=:3,cert=" + cert + ",key=" + key + ",spdy=1,clientca=" + cert + "\nhttp-to-https = :4,2\n" +
+		"sni = a.example " + cert + "," + key + "\nsni-regexp = ^b " + cert + "," + key + ",HIGH,!" + cert + "\n"
+	if err := os.WriteFile(ini, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
 	want := []gateway.ListenerConfig{
 		{Addr: ":1", Where: ini + ":2", TLS: &gateway.TLS{Cert: cert, Key: key}},
 		{Addr: ":2", Where: ini + ":3", TLS: &gateway.TLS{Cert: cert, Key: key, Ciphers: "HIGH", ClientCA: "!" + cert}},
@@ -65,5 +77,27 @@ func TestHTTPSOptionFormsAreEquivalent(t *testing.T) {
 	cfg, err = Load(ini, []string{"--http-socket", ":9"}, func(string) (string, bool) { return "", false })
 	if err != nil || len(cfg.Gateway.Listen) != 1 || cfg.Gateway.Listen[0].TLS != nil {
 		t.Errorf("Load with another address = %+v, %v", cfg.Gateway.Listen, err)
+	}
+}
+
+func TestPlainListenerBesideRequiredClientCertificateGetsNotice(t *testing.T) {
+	cert, key := writeKeyPair(t)
+	files := strings.NewReplacer("PAIR", cert+","+key, "CA", cert)
+	for text, want := range map[string]int{
+		"http = :1\nhttps = :2,PAIR\nsni = a.test PAIR,HIGH,!CA":                                 1,
+		"http-socket = :1\nhttp-socket = :3\nhttps = :2,PAIR\nsni-regexp = a.test PAIR,HIGH,!CA": 2,
+		"http = :1\nhttps = :2,PAIR,HIGH,!CA\nsni = a.test PAIR":                                 1,
+		"http = :1\nhttps = :2,PAIR,HIGH,!CA\nsni = a.test PAIR,HIGH,CA":                         0,
+		"http = :1\nhttps = :2,PAIR\nsni = a.test PAIR":                                          0,
+		"http-to-https = :1\nhttps = :2,PAIR\nsni = a.test PAIR,HIGH,!CA":                        0,
+	} {
+		c, err := loadInDir(t, files.Replace(text), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		if got := strings.Count(strings.Join(c.Notices, "\n"), "a.test requires a client certificate"); got != want {
+			t.Errorf("%q: notices %q, want %d about the client certificate", text, c.Notices, want)
+		}
 	}
 }

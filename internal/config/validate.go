@@ -38,6 +38,7 @@ func (ld *loader) validate() {
 	ld.noticeSandboxedStaticDirs()
 	ld.noticeStaticDirsInData()
 	ld.noticeTrustedForwards()
+	ld.noticeClientCertBypass()
 	for _, err := range flattenErrors(c.allListeners().CheckCertValidity()) {
 		at, err := ld.locateError(err, ld.seen["http-socket"])
 		ld.notice(at, "%v", err)
