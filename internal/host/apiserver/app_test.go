@@ -88,6 +88,14 @@ func TestSlowAppClientsBlockNeitherRequestsNorShutdown(t *testing.T) {
 		if got := exchange(l.dial(), header+"{}").StatusCode; got != http.StatusOK {
 			t.Errorf("status %d at the connection limit, want 200", got)
 		}
+
+		// net/http pauses for 500 ms before it closes a connection with unread input.
+		oversized := l.dial()
+		go io.WriteString(oversized, "GET /"+strings.Repeat("x", 2*maxHeaderBytes))
+		go io.Copy(io.Discard, oversized)
+		synctest.Wait()
+		defer time.Sleep(time.Second)
+
 		start := time.Now()
 		stop()
 		if err := <-done; err != nil || time.Since(start) > 100*time.Millisecond {

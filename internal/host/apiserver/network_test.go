@@ -206,3 +206,27 @@ func TestMemoryBudgetClosesFloodButNotAuthorizedRequest(t *testing.T) {
 		}
 	})
 }
+
+func TestNetworkRejectsUncleanPathsWithShortResponse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, _ := startNetwork(t, &fakeNode{})
+		quotes := strings.Repeat(`"`, 60000)
+		for target, want := range map[string]int{
+			"//" + quotes:            400,
+			"/v1/./status?" + quotes: 400,
+			"http://n?" + quotes:     400,
+			"//":                     400,
+			"/assets/../v1/status":   400,
+			"/v1/status//":           400,
+			"/" + quotes:             401,
+			"/v1/status/":            401,
+			"/v1/status?a=//":        401,
+			"/v1/limits/a%2F%2Fb/x":  401,
+		} {
+			resp := exchange(l.dial(), "GET "+target+" HTTP/1.1\r\nHost: n\r\n\r\n")
+			if resp.StatusCode != want || resp.ContentLength < 0 || resp.ContentLength > 1000 {
+				t.Errorf("%.30s: status %d with length %d, want a short %d", target, resp.StatusCode, resp.ContentLength, want)
+			}
+		}
+	})
+}

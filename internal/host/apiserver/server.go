@@ -15,6 +15,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/cohortd/cohort/api"
@@ -121,13 +122,23 @@ func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLi
 	requests, cancelRequests := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancelRequests()
 	conns := &connSet{limit: connLimit, log: logger, conns: map[net.Conn]*list.Element{}}
+	var inFlight sync.RWMutex // read-locked by each request; the final Lock waits for them and blocks new ones
 	srv := &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if !inFlight.TryRLock() {
+				panic(http.ErrAbortHandler)
+			}
+			defer inFlight.RUnlock()
+
 			if ctx.Err() != nil {
 				w.Header().Set("Connection", "close")
 			}
 			if !hostheader.Valid(r.Host) {
 				writeError(w, api.Errorf(api.BadRequest, "invalid Host header"))
+				return
+			}
+			if !connlimit.HasCleanPath(r.URL) {
+				writeError(w, api.Errorf(api.BadRequest, "invalid path: it must start with a slash, and have no repeated slashes or dot segments"))
 				return
 			}
 			handler.ServeHTTP(w, r)
@@ -171,8 +182,11 @@ func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLi
 	wait(stopTimeout * 3 / 4)
 	cancelRequests()
 	wait(stopTimeout)
+
+	// Wait only for the handlers. The goroutine of a connection with unread input sleeps for 500 ms in net/http, even if
+	// the connection is closed, so waiting for it would let a client delay a reload.
 	srv.Close()
-	<-closed
+	inFlight.Lock()
 	return err
 }
 

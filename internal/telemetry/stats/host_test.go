@@ -28,3 +28,14 @@ func TestServersRejectInvalidHost(t *testing.T) {
 		}
 	}
 }
+
+func TestMonitoringRejectsUncleanPath(t *testing.T) {
+	conn := dial(t, serve(t, func(ctx context.Context, l net.Listener) error {
+		return ServeMonitoring(ctx, l, testBudget(), MonitoringHandler(fullSnapshot, nil), slog.New(slog.DiscardHandler))
+	}))
+
+	io.WriteString(conn, "GET //livez HTTP/1.0\r\n\r\n")
+	if got, err := io.ReadAll(conn); !strings.HasPrefix(string(got), "HTTP/1.0 400") {
+		t.Errorf("got %.12q, %v; want 400", got, err)
+	}
+}

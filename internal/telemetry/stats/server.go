@@ -99,6 +99,10 @@ func ServeMonitoring(ctx context.Context, l net.Listener, budget *connlimit.Budg
 				http.Error(w, "invalid Host header", http.StatusBadRequest)
 				return
 			}
+			if !connlimit.HasCleanPath(r.URL) {
+				http.Error(w, "invalid path", http.StatusBadRequest)
+				return
+			}
 			if inFlight.TryRLock() {
 				defer inFlight.RUnlock()
 				pages.ServeHTTP(w, r)
