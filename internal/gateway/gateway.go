@@ -25,6 +25,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/net/http2"
+
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/internal/sys/redact"
@@ -107,6 +109,11 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 	defer abort()
 	plain := g.newServer(requests, false)
 	secure := g.newServer(requests, true)
+	//lint:ignore SA1019 any client can crash the HTTP/2 server of Go 1.26.8; decision 0113 says when this call can go
+	if err := http2.ConfigureServer(secure, nil); err != nil {
+		return errors.Join(fmt.Errorf("gateway: configure HTTP/2: %w", err), closeAll(listeners))
+	}
+
 	var serving sync.WaitGroup
 	failed := make(chan error, len(listeners))
 	for i, l := range listeners {
