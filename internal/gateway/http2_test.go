@@ -8,10 +8,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"go/build"
 	"io"
 	"net/http"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -247,6 +249,14 @@ func TestHTTP2ContentLengthWithoutBodyBecomesZero(t *testing.T) {
 	a, _, addr := startTLS(t, Config{}, site.ServeHTTP)
 	h := dialRawH2(t, a, addr, "")
 	h.send(frame(frameHeaders, endStream|endHeaders, 1, postHeaders+"\x00\x0econtent-length\x03100"))
+
+	if slices.Contains(build.Default.ReleaseTags, "go1.27") { // net/http rejects the request itself
+		if _, code, _ := h.next(frameReset); string(code) != uint32Field(1) {
+			t.Errorf("RST_STREAM = %x, want PROTOCOL_ERROR", code)
+		}
+		return
+	}
+
 	if _, payload, ok := h.next(frameData); !ok || !strings.Contains(string(payload), "\nCONTENT_LENGTH=0\n") {
 		t.Errorf("upstream received %q", payload)
 	}
