@@ -70,7 +70,7 @@ func TestUnfinishedRequestsUseBoundedMemory(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			addr := testenv.FreeAddr(t)
-			c := newTestCluster(t, 1, "[cohort]\ndisable-logging = true\nhttps = "+addr+","+cert+","+key+`
+			c := newTestCluster(t, 1, "[cohort]\ndisable-logging = true\nmax-vars = 10000\nhttps = "+addr+","+cert+","+key+`
 route = ^/refused return:403
 route = ^/ file:filename=%dlarge
 `, nil)

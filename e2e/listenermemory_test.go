@@ -46,6 +46,7 @@ func TestFloodedAPIUsesBoundedMemory(t *testing.T) {
 	}{
 		{name: "api", network: "tcp", text: headers, conns: 600},
 		{name: "api announced trailers", network: "tcp", text: trailers, conns: 600},
+		{name: "api long field", network: "tcp", text: post + "A: " + strings.Repeat(",", 64000), conns: 600},
 		{name: "api pipelined", network: "tcp", text: pipelined, conns: 600},
 		{name: "api handshakes", network: "tcp", text: hello, conns: 600, tls: true},
 		{name: "app headers", network: "unix", text: headers, conns: 200},

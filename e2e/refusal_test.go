@@ -18,12 +18,7 @@ import (
 )
 
 func TestRecipeBehindHAProxy(t *testing.T) {
-	haproxy := testenv.RequireProgram(t, "haproxy")
-	c := startRecipe(t, "Behind nginx")
-	file := filepath.Join(t.TempDir(), "haproxy.cfg")
-	writeFile(t, file, strings.Replace(c.block("Behind HAProxy", "haproxy"), "bind :80", "bind "+c.front, 1))
-	c.runProxy(exec.Command(haproxy, "-db", "-f", file))
-	c.checkProxyAdmitsExactlyTheLimit()
+	startProxyRecipe(t, "Behind HAProxy").checkProxyAdmitsExactlyTheLimit()
 }
 
 func TestRecipeBans(t *testing.T) {

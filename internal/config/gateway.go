@@ -236,7 +236,7 @@ func (p *gatewayParser) options() []option {
 		{
 			name:        "max-vars",
 			help:        "N: maximum number of request headers; requests with more get 431",
-			defaultText: "limited by buffer-size",
+			defaultText: "500 lines in HTTP/1",
 			set:         setInt(&g.MaxVars, 1, maxVars),
 		},
 		{

@@ -56,8 +56,9 @@ type clientConn struct {
 	maxHeaderBytes int
 	prefaceLeft    string                     // the rest of the HTTP/2 preface, while all bytes have matched it
 	http2          atomic.Pointer[http2Meter] // nil for HTTP/1
-	headersRead    atomic.Bool                // the handler of the current HTTP/1 request has started
-	headerMemory   atomic.Int64               // the part of memory that is for the headers of that request
+	http1          connlimit.HTTP1Scanner
+	hijacked       atomic.Bool  // the remaining bytes are not HTTP
+	headerMemory   atomic.Int64 // the part of memory that is for HTTP/1 headers
 
 	coalesceBuf  *[]byte // start of a response that is buffered to be sent in one write
 	coalesceLeft int     // bytes still missing from that response
@@ -207,8 +208,12 @@ func (c *clientConn) Read(p []byte) (int, error) {
 			return 0, err
 		}
 	}
+	if c.http1.Refusing() {
+		return c.http1.Refuse(p, c.refuseHeader)
+	}
+
 	n, err := c.readRequest(p)
-	c.meterRead(p[:n])
+	n = c.meterRead(p[:n])
 	if !c.sawRequestLine.Load() && bytes.IndexByte(p[:n], '\n') >= 0 {
 		c.sawRequestLine.Store(true)
 	}

@@ -6,6 +6,9 @@ import "net/http"
 // upstream or the file, and one for a buffered body. Each HTTP/2 stream counts.
 const requestDescriptors = 2
 
+// uncountedLines is the number of header lines that max-vars does not count: the request line, Host, Transfer-Encoding and Trailer.
+const uncountedLines = 4
+
 // updateSlot reports a change of state to the descriptor and memory budgets. A connection is idle until the headers of a request are
 // complete, which includes the TLS handshake, and while it lingers in Close. A hijacked connection stays busy until it
 // is closed.
@@ -21,6 +24,7 @@ func (g *Gateway) updateSlot(c *clientConn, state http.ConnState) {
 		}
 		c.memory = g.memory.Open(socket)
 		c.maxHeaderBytes = g.cfg.MaxHeaderBytes
+		c.http1.MaxLines = g.cfg.MaxVars + uncountedLines
 		c.prefaceLeft = http2Preface
 		c.slot = g.budget.Admit(socket, 1)
 		if c.slot == nil {
@@ -34,6 +38,10 @@ func (g *Gateway) updateSlot(c *clientConn, state http.ConnState) {
 	case http.StateIdle:
 		c.slot.SetIdle()
 		c.releaseHeaders()
-		c.headersRead.Store(false)
+		if c.http2.Load() == nil {
+			c.holdHeaders(c.http1.EndRequest())
+		}
+	case http.StateHijacked:
+		c.hijacked.Store(true)
 	}
 }

@@ -256,7 +256,6 @@ type connKey struct{}
 func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	c, ours := r.Context().Value(connKey{}).(*clientConn)
 	if ours {
-		c.headersRead.Store(true)
 		m := c.http2.Load()
 		m.handlerStarted()
 		defer m.handlerReturned()

@@ -91,8 +91,9 @@ func TestAnnouncedTrailersCostAsMuchAsFields(t *testing.T) {
 		r.Trailer[strings.Repeat("a", i+1)] = nil
 	}
 
+	_, http1 := new(connlimit.HTTP1Scanner).Scan([]byte("POST / HTTP/1.1\r\nTrailer: " + names))
 	for name, got := range map[string]int64{
-		"HTTP/1":  connlimit.HTTP1Cost([]byte("Trailer: " + names)),
+		"HTTP/1":  http1,
 		"HTTP/2":  m.reported - streamCost,
 		"handler": handlerCost(r),
 	} {

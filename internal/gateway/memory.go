@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"io"
 	"net/http"
 
 	"github.com/cohortd/cohort/internal/sys/connlimit"
@@ -34,8 +35,10 @@ func handlerCost(r *http.Request) int64 {
 	return connlimit.HeaderCost(size, fields)
 }
 
-// meterRead counts bytes that were read from the client against the memory budget.
-func (c *clientConn) meterRead(p []byte) {
+// meterRead counts bytes that were read from the client against the memory budget. It returns how many of them may be
+// passed to net/http.
+func (c *clientConn) meterRead(p []byte) int {
+	size := len(p)
 	if c.tlsConn != nil && c.prefaceLeft != "" { // net/http accepts the preface only at the start of a connection
 		n := min(len(p), len(c.prefaceLeft))
 		if string(p[:n]) != c.prefaceLeft[:n] {
@@ -50,11 +53,29 @@ func (c *clientConn) meterRead(p []byte) {
 	}
 	if m := c.http2.Load(); m != nil {
 		m.received(p)
-	} else if !c.headersRead.Load() {
-		cost := connlimit.HTTP1Cost(p)
-		c.headerMemory.Add(cost)
-		c.memory.Add(cost)
+		return size
 	}
+	if c.hijacked.Load() {
+		return size
+	}
+
+	n, cost := c.http1.Scan(p)
+	c.holdHeaders(cost)
+	return n
+}
+
+// refuseHeader responds to a header that exceeds the limits of the scanner.
+func (c *clientConn) refuseHeader() {
+	c.phrase = ""
+	c.sawRequestLine.Store(true)
+	io.WriteString(c, connlimit.HeaderTooLarge)
+	_ = c.CloseWrite() // makes Close linger
+}
+
+// holdHeaders counts memory until the current HTTP/1 request ends.
+func (c *clientConn) holdHeaders(cost int64) {
+	c.headerMemory.Add(cost)
+	c.memory.Add(cost)
 }
 
 // releaseHeaders returns the memory of an HTTP/1 request that has ended.

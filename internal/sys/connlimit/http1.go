@@ -1,14 +1,15 @@
 package connlimit
 
 import (
-	"bytes"
 	"crypto/tls"
 	"errors"
 	"io"
 	"log/slog"
 	"net"
 	"net/http"
+	"strings"
 	"sync"
+	"time"
 )
 
 const (
@@ -17,29 +18,29 @@ const (
 	authorizedCapacity = 128 << 20
 	http1Allowance     = 32 << 10
 
-	// readAhead is the size of net/http's read buffer, which may contain the start of the next request.
-	readAhead = 4 << 10
+	// maxQueryParameters limits the temporary map into which a handler splits the query.
+	maxQueryParameters = 4096
 
-	// maxHeaderLines limits the garbage from parsing one header, which a budget does not count.
-	maxHeaderLines = 500
+	// refusalTimeout limits the time to deliver a refusal to a client that is still sending.
+	refusalTimeout = 500 * time.Millisecond
 )
-
-var errTooManyFields = errors.New("too many header fields")
 
 // HeaderCost estimates the memory, in bytes, for HTTP header fields with a total of size bytes.
 func HeaderCost(size, fields int) int64 { return int64(2*size + 192*fields) }
 
-// HTTP1Cost estimates the memory, in bytes, for a part of an HTTP/1 request in which every line may be a field.
-// It also counts list elements, because each name in a Trailer field and each query parameter becomes a map entry.
-func HTTP1Cost(p []byte) int64 {
-	elements := bytes.Count(p, []byte{','}) + bytes.Count(p, []byte{'&'})
-	return HeaderCost(len(p), bytes.Count(p, []byte{'\n'})+elements)
-}
-
-// MeterHTTP1 gives srv a memory budget for the headers, bodies and trailers of its requests. It wraps srv.ConnState, and
-// returns the listener that srv must serve, whose connections are of type [*HTTP1Conn]. l may be from [NewTLSListener], but
-// http.Request.TLS is not set.
+// MeterHTTP1 gives srv a memory budget for the headers, bodies and trailers of its requests. It wraps srv.Handler and
+// srv.ConnState, and returns the listener that srv must serve, whose connections are of type [*HTTP1Conn]. l may be from
+// [NewTLSListener], but http.Request.TLS is not set.
 func MeterHTTP1(srv *http.Server, l net.Listener, log *slog.Logger) net.Listener {
+	handler := srv.Handler
+	srv.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.Count(r.URL.RawQuery, "&") >= maxQueryParameters {
+			http.Error(w, "too many query parameters", http.StatusRequestURITooLong)
+			return
+		}
+		handler.ServeHTTP(w, r)
+	})
+
 	next := srv.ConnState
 	srv.ConnState = func(c net.Conn, state http.ConnState) {
 		if state == http.StateIdle || state == http.StateClosed {
@@ -76,6 +77,7 @@ func (l *http1Listener) Accept() (net.Conn, error) {
 
 	c := &HTTP1Conn{Conn: conn, socket: socket, anonymous: l.anonymous.Open(socket), authorized: l.authorized.Open(socket)}
 	c.current = c.anonymous
+	c.scanner.CountBodies = true
 	if encrypted, ok := socket.(*encryptedConn); ok {
 		encrypted.meter = c
 	}
@@ -87,40 +89,21 @@ type HTTP1Conn struct {
 	net.Conn
 	socket                net.Conn // below TLS
 	anonymous, authorized *Account
+	scanner               HTTP1Scanner
 
-	mu       sync.Mutex
-	current  *Account // one of the two above
-	held     int64    // bytes in current
-	buffered int64    // highest cost of one read buffer; stays counted between requests, because they may be pipelined
-	header   headerScanner
+	mu      sync.Mutex
+	current *Account // one of the two above
+	held    int64    // bytes in current
 
 	encrypted int // bytes that TLS has received during this request and has not returned
 }
 
-// headerScanner counts the lines before the first empty line of a request.
-type headerScanner struct {
-	lines         int
-	inLine, ended bool
-}
-
-func (h *headerScanner) scan(p []byte) {
-	for _, b := range p {
-		switch {
-		case h.ended:
-			return
-		case b == '\n' && h.inLine:
-			h.lines++
-			h.inLine = false
-		case b == '\n':
-			h.ended = h.lines > 0
-		case b != '\r':
-			h.inLine = true
-		}
-	}
-}
-
 // Read implements net.Conn.
 func (c *HTTP1Conn) Read(p []byte) (int, error) {
+	if c.scanner.Refusing() {
+		return c.scanner.Refuse(p, c.refuseHeader)
+	}
+
 	n, err := c.Conn.Read(p)
 	var notTLS tls.RecordHeaderError
 	if errors.As(err, &notTLS) && notTLS.Conn != nil { // net/http does this only for a *tls.Conn
@@ -130,20 +113,32 @@ func (c *HTTP1Conn) Read(p []byte) (int, error) {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.header.scan(p[:n])
-	if c.header.lines > maxHeaderLines {
-		return 0, errTooManyFields
-	}
-
 	decrypted := min(n, c.encrypted)
 	c.encrypted -= decrypted
-	c.buffered = max(c.buffered, HTTP1Cost(p[:min(n, readAhead)]))
 
-	cost := HTTP1Cost(p[:n]) - int64(tlsByteCost*decrypted)
+	n, cost := c.scanner.Scan(p[:n])
+	cost -= int64(tlsByteCost * decrypted)
 	if n > 0 && !c.hold(cost) {
 		return 0, net.ErrClosed
 	}
 	return n, err
+}
+
+// refuseHeader responds with 431 and closes the connection. It discards input first, because closing a socket with unread
+// data sends a TCP reset, which can discard the response.
+func (c *HTTP1Conn) refuseHeader() {
+	defer c.Abort()
+	c.SetDeadline(time.Now().Add(refusalTimeout))
+	if _, err := io.WriteString(c.Conn, HeaderTooLarge); err != nil {
+		return
+	}
+
+	unmetered := c.socket
+	if encrypted, ok := unmetered.(*encryptedConn); ok {
+		unmetered = encrypted.Conn
+	}
+	_ = c.CloseWrite() // fails only if the client has disconnected
+	_, _ = io.Copy(io.Discard, unmetered)
 }
 
 // hold adds cost bytes to the current account. If there is no room, it closes the connection and returns false. c.mu must be held.
@@ -174,19 +169,19 @@ func (c *HTTP1Conn) Abort() { c.socket.Close() }
 func (c *HTTP1Conn) SetAuthorized() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.header.ended = true // the scanner may have missed the end of a pipelined header
 	c.transfer(c.authorized, c.held)
 }
 
 func (c *HTTP1Conn) endRequest(closed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.header = headerScanner{}
 	c.encrypted = 0
-	if closed {
-		c.buffered = 0
+
+	var pipelined int64
+	if !closed {
+		pipelined = c.scanner.EndRequest()
 	}
-	c.transfer(c.anonymous, c.buffered)
+	c.transfer(c.anonymous, pipelined)
 }
 
 // transfer empties the current account, and continues with held bytes in the account to.
