@@ -137,6 +137,7 @@ type RuleScope struct {
 	rewritesURI     bool // the action changes REQUEST_URI
 	testsPath       bool // the test compares PATH_INFO with a pattern or text
 	testsURI        bool // likewise for REQUEST_URI
+	testsHost       bool // the test reads the Host
 	index           int
 	count           int
 	groups          bool // a template of the rule uses $0 to $9
@@ -182,6 +183,7 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 		return nil, err
 	}
 	want := rule.Kind != KindIfNot
+	restrictsHost := s.access != accessNone && s.testsHost && want // a negated test already applies to unknown spellings
 	if s.access == accessNotFound {
 		s.access = accessNone
 		if (s.testsPath || s.testsURI) && !rule.matchesAll() {
@@ -193,6 +195,9 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 	}
 	if s.access.refuses() && s.testsPath {
 		test = inEitherPathForm(test, want)
+	}
+	if restrictsHost {
+		test = inEitherHostForm(test)
 	}
 	s.passes = passesTest(test, want)
 	if test == nil {
@@ -286,8 +291,10 @@ func (s *RuleScope) buildMatch(rule Rule) (Condition, error) {
 		return nil, fmt.Errorf("regular expression %q: %w", rule.Test, err)
 	}
 	base := baseVar(name)
-	if rule.Subject == "host" {
+	host := rule.Subject == "host"
+	if host {
 		base = hostOrServer
+		s.testsHost = true
 	}
 	groups := s.groups
 	masked := s.maskGroups
@@ -301,6 +308,8 @@ func (s *RuleScope) buildMatch(rule Rule) (Condition, error) {
 			return false, nil
 		case path && (strings.Contains(text, "//") || (r.matchesCanonicalPath() && strings.ContainsAny(text, `;\%`))):
 			is, err = r.matchPath(x, text, groups)
+		case host:
+			is, err = r.matchRegexp(x, r.hostForMatching(text), groups)
 		default:
 			is, err = r.matchRegexp(x, text, groups)
 		}

@@ -7,10 +7,12 @@ import (
 	"net/http"
 	"strings"
 	"unicode"
+
+	"github.com/cohortd/cohort/router/hostheader"
 )
 
 // An Identifier is a Template for a value that the router and the application must agree on, such as an API key. It
-// decodes query parameters, cookies and the Authorization header, so that one value cannot be spelled in many ways, and
+// decodes query parameters, cookies, the Host and the Authorization header, so that one value cannot be spelled in many ways, and
 // detects requests from which applications would read different values.
 type Identifier struct {
 	Template
@@ -41,6 +43,11 @@ func (id Identifier) Check(r *Request) error {
 // that get reads. Other spellings of the header's name are rejected even on their own: the router ignores them, but an
 // application may not.
 func (id *Identifier) addVariable(name string, get VarFunc) VarFunc {
+	if isHostVar(name) {
+		raw := get
+		get = func(r *Request) string { return hostheader.Canonical(raw(r)) }
+	}
+
 	field, isHeader := strings.CutPrefix(name, "HTTP_")
 	if !isHeader && name != "CONTENT_TYPE" {
 		return get

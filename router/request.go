@@ -52,6 +52,9 @@ type Request struct {
 	lastError RequestError // most recent error
 	outcome   *Outcome     // nil unless an action has requested it
 
+	canonicalHostForm bool // see inEitherHostForm
+	hostFormsDiffer   bool // the running test has read a host that is not canonical
+
 	otherPathForm bool // see inEitherPathForm
 	uncounted     bool // set by donotcount:
 	malformed     bool // see normalizeRequest; also set if a front-end web server sent a path variable with a dot segment

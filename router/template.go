@@ -88,6 +88,10 @@ func (s *RuleScope) requestVar(name string) VarFunc {
 		value, _ := r.lookup(name, base)
 		return value
 	}
+	if s.inCondition && isHostVar(name) {
+		s.testsHost = true
+		return func(r *Request) string { return r.hostForMatching(get(r)) }
+	}
 	if base != nil && s.identifier != nil {
 		return s.identifier.addVariable(name, get)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/router"
+	"github.com/cohortd/cohort/router/hostheader"
 )
 
 // addressVariable is the client address in a key= template.
@@ -60,10 +61,13 @@ func (d *Definition) addressIdentity(addr netip.Addr, text string) identity {
 	return identity{namespace: addressNamespace, prefix: netip.PrefixFrom(addr, bits).Masked()}
 }
 
-// variableIdentity returns the identity of a key that was given to the admin API. An Authorization value may be spelled
-// in any way that a request could spell it.
+// variableIdentity returns the identity of a key that was given to the admin API. A Host or Authorization value may be
+// spelled in any way that a request could spell it.
 func (d *Definition) variableIdentity(text string) identity {
-	if d.Key == "${HTTP_AUTHORIZATION}" {
+	switch d.Key {
+	case "${HTTP_HOST}", "${SERVER_NAME}":
+		text = hostheader.Canonical(text)
+	case "${HTTP_AUTHORIZATION}":
 		text = router.AuthorizationIdentifier(text)
 	}
 	return identity{namespace: variableNamespace, text: text}

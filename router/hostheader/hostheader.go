@@ -43,6 +43,19 @@ func Parse(value string) (host string, ok bool) {
 	return strings.ToLower(host), true
 }
 
+// Canonical is like [Parse], but keeps the brackets of an IPv6 literal, so that the result is a valid Host. It returns an
+// invalid value unchanged.
+func Canonical(value string) string {
+	host, ok := Parse(value)
+	switch {
+	case !ok:
+		return value
+	case strings.HasPrefix(value, "["):
+		return "[" + host + "]"
+	}
+	return host
+}
+
 // Valid reports whether [Parse] accepts value.
 func Valid(value string) bool {
 	_, ok := Parse(value)
