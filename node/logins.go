@@ -1,7 +1,6 @@
 package node
 
 import (
-	"github.com/cohortd/cohort/internal/auth/spnego"
 	"github.com/cohortd/cohort/internal/cache/cachesvc"
 )
 
@@ -16,12 +15,4 @@ func (n *Node) shareLoginFailures() {
 	}
 	n.loginFailures = cachesvc.NewLoginFailures(n.cache, nodes, n.log.With("component", "failed logins"))
 	n.auth.ShareFailures(n.keys.Derive("failed logins"), n.loginFailures)
-}
-
-// sharedReplays returns the cluster-wide Kerberos replay cache, or nil for a standalone node.
-func (n *Node) sharedReplays() spnego.ReplayCache {
-	if n.cluster == nil {
-		return nil
-	}
-	return cachesvc.NewReplayCache(n.cache)
 }

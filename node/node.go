@@ -119,6 +119,7 @@ type Node struct {
 	lockState     *davlock.StateMachine
 	limitClient   *ratelimit.Client
 	caches        *cachesvc.Service
+	replays       cachesvc.ReplayCache
 	sharedMetrics *cachesvc.SharedMetrics // nil if no metric is shared
 	loginFailures *cachesvc.LoginFailures // nil if failed logins are counted per node
 
@@ -196,7 +197,8 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	return n, nil
 }
 
-// build is the part of New that writes no files.
+// build is the part of New that writes no files. The identity, keys, cluster, raft groups and legions do not exist yet, so
+// a component that needs one must read it at the time of use, or receive it in open.
 func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if deps.Clock == nil {
 		deps.Clock = clock.System{}

@@ -1,63 +1,191 @@
 package node
 
 import (
-	"crypto/sha256"
-	"fmt"
+	"context"
+	"encoding/asn1"
+	"encoding/base64"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/jcmturner/gokrb5/v8/keytab"
+	"github.com/jcmturner/gokrb5/v8/messages"
+	"github.com/jcmturner/gokrb5/v8/types"
 )
 
-// token returns the digest of the i-th test Kerberos token.
-func token(i int) [32]byte { return sha256.Sum256(fmt.Append(nil, i)) }
+// requireKerberos protects /closed and /local with the unavailable= policies of those names. It returns a function that
+// creates a valid token.
+func (w *simCluster) requireKerberos() (newToken func() string) {
+	const realm, aes256 = "TEST.LOCAL", 18
+	check := func(err error) {
+		w.t.Helper()
+		if err != nil {
+			w.t.Fatal(err)
+		}
+	}
 
-// A token that is presented to all nodes is accepted by exactly one, and stays known across partitions and restarts.
+	now := time.Now().UTC()
+	keys := keytab.New()
+	check(keys.AddEntry("HTTP/localhost", realm, "of the service", now, 1, aes256))
+	text, err := keys.Marshal()
+	check(err)
+	path := filepath.Join(w.t.TempDir(), "http.keytab")
+	check(os.WriteFile(path, text, 0o600))
+
+	action := "spnego:HTTP@localhost,keytab=" + path
+	w.loadRules("route = ^/closed " + action + "\nroute = ^/local " + action + ",unavailable=local")
+
+	alice := types.NewPrincipalName(1, "alice")
+	end := now.Add(time.Hour)
+	ticket, sessionKey, err := messages.NewTicket(alice, realm, types.NewPrincipalName(1, "HTTP/localhost"), realm,
+		types.NewKrbFlags(), keys, aes256, 1, now, now, end, end)
+	check(err)
+
+	return func() string {
+		authenticator, err := types.NewAuthenticator(realm, alice)
+		check(err)
+		authenticator.Cksum = types.Checksum{CksumType: 0x8003, Checksum: []byte{0: 16, 23: 0}} // RFC 4121, section 4.1.1
+		token, err := messages.NewAPReq(ticket, sessionKey, authenticator)
+		check(err)
+		text, err := token.Marshal()
+		check(err)
+
+		const prefix = "\x06\x09\x2a\x86\x48\x86\xf7\x12\x01\x02\x02\x01\x00" // the OID of Kerberos and the TOK_ID of an AP-REQ
+		text, err = asn1.Marshal(asn1.RawValue{Class: asn1.ClassApplication, IsCompound: true, Bytes: append([]byte(prefix), text...)})
+		check(err)
+		return base64.StdEncoding.EncodeToString(text)
+	}
+}
+
+func (b *simMachine) negotiate(ctx context.Context, path, token string) (status int) {
+	req := httptest.NewRequestWithContext(ctx, "GET", path, nil)
+	req.Header.Set("Authorization", "Negotiate "+token)
+	resp := httptest.NewRecorder()
+	b.running().Handler().ServeHTTP(resp, req)
+	return resp.Code
+}
+
+func (b *simMachine) wantNegotiate(path, token string, want int) {
+	b.w.t.Helper()
+	if got := b.negotiate(b.w.t.Context(), path, token); got != want {
+		b.w.t.Errorf("at %v: GET %s on %s = %d, want %d", b.w.now(), path, b.name, got, want)
+	}
+}
+
+// wantOneLogin sends the token to the nodes concurrently.
+func (w *simCluster) wantOneLogin(path, token string, nodes []*simMachine) {
+	w.t.Helper()
+	got := make([]int, len(nodes))
+	var clients sync.WaitGroup
+	for i, b := range nodes {
+		clients.Go(func() { got[i] = b.negotiate(w.t.Context(), path, token) })
+	}
+	clients.Wait()
+
+	slices.Sort(got)
+	want := append([]int{200}, slices.Repeat([]int{401}, len(nodes)-1)...)
+	if !slices.Equal(got, want) {
+		w.t.Errorf("at %v: GET %s = %v, want %v", w.now(), path, got, want)
+	}
+}
+
 func TestKerberosTokenIsAcceptedOnceClusterWide(t *testing.T) {
 	runSim(t, func(w *simCluster) {
+		newToken := w.requireKerberos()
 		all := w.startReady(3, withDisk)
-		counts := 5 * time.Minute
-		asks := func(b *simMachine, i int) (bool, error) {
-			return b.running().sharedReplays().AddIfAbsent(w.t.Context(), token(i), time.Now().Add(counts))
+		token := newToken()
+		w.wantOneLogin("/closed", token, all)
+
+		for _, b := range all {
+			b.upgrade(0)
+			b.wantNegotiate("/local", token, 401)
+			b.wantNegotiate("/closed", newToken(), 200)
 		}
-		for i := range 20 {
-			var firsts atomic.Int32
-			var callers sync.WaitGroup
-			for _, b := range all {
-				callers.Go(func() {
-					if first, err := asks(b, i); err != nil {
-						w.t.Errorf("token %d on %s: %v", i, b.name, err)
-					} else if first {
-						firsts.Add(1)
-					}
-				})
-			}
-			callers.Wait()
-			if n := firsts.Load(); n != 1 {
-				w.t.Errorf("token %d was accepted by %d nodes, want 1", i, n)
-			}
+	})
+}
+
+func TestKerberosTokenIsAcceptedOnceOnStandaloneNode(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		newToken := w.requireKerberos()
+		b := w.start(1, withDisk, func(b *simMachine) { b.standalone = true })[0]
+		token := newToken()
+		b.wantNegotiate("/closed", token, 200)
+		w.wantLord(20*time.Second, b)
+
+		b.upgrade(0)
+		b.wantNegotiate("/closed", token, 401)
+
+		b.kill()
+		b.start()
+		b.wantNegotiate("/closed", token, 401)
+		b.wantNegotiate("/closed", newToken(), 200)
+	})
+}
+
+func TestKerberosLoginWaitsForFailover(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		newToken := w.requireKerberos()
+		w.startReady(3)
+		leader := w.leader("cache")
+
+		w.net.Isolate(leader.name)
+		w.wantOneLogin("/local", newToken(), w.others(leader))
+	})
+}
+
+func TestKerberosLoginAppliesUnavailablePolicyWithoutQuorum(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		newToken := w.requireKerberos()
+		w.startReady(3)
+		leader := w.leader("cache")
+		b := w.others(leader)[0]
+		used := newToken()
+		leader.wantNegotiate("/closed", used, 200)
+		time.Sleep(time.Second) // the follower applies the entry
+
+		// A client cannot select the fallback by ending its request early.
+		w.net.Isolate(b.name)
+		ctx, cancel := context.WithTimeout(w.t.Context(), time.Millisecond)
+		defer cancel()
+		if got := b.negotiate(ctx, "/local", newToken()); got != 503 {
+			w.t.Errorf("canceled request = %d, want 503", got)
 		}
-		w.net.Isolate(all[0].name)
-		if first, err := asks(all[0], 100); err == nil {
-			w.t.Errorf("First on a partitioned node = %v, want an error", first)
+
+		token := newToken()
+		b.wantNegotiate("/local", token, 200)
+
+		start := time.Now()
+		b.wantNegotiate("/local", token, 401)
+		b.wantNegotiate("/local", used, 401)
+		b.wantNegotiate("/local", newToken(), 200)
+		b.wantNegotiate("/closed", newToken(), 503)
+		if waited := time.Since(start); waited > 0 {
+			w.t.Errorf("logins waited %v for a quorum that is known to be lost", waited)
 		}
+
 		w.net.Heal()
-		all[1].kill()
-		all[1].start()
-		w.wantLord(20*time.Second, all[2])
-		w.eventually(10*time.Second, "a known token is refused after a restart", func() bool {
-			first, err := asks(all[1], 7)
-			if first {
-				w.t.Fatal("replayed token was accepted")
+		w.eventually(30*time.Second, "logins succeed again", func() bool { return b.negotiate(w.t.Context(), "/closed", newToken()) == 200 })
+	})
+}
+
+// The entry of a token outlasts the token, for nodes whose clocks are behind, and is then removed.
+func TestKerberosReplayEntryExpiresAfterItsToken(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.expect = 1
+		n := w.startReady(1)[0].running()
+		until := time.Now()
+
+		for i, want := range []bool{true, false, true} {
+			if i > 0 {
+				time.Sleep(50 * time.Second)
 			}
-			return err == nil
-		})
-		counts = 3 * time.Second
-		for range 2 { // an expired token is invalid anyway, so its entry is removed
-			if first, err := asks(all[1], 200); !first || err != nil {
-				w.t.Errorf("First after expiry = %v, %v", first, err)
+			if first, err := n.replays.AddIfAbsent(w.t.Context(), [32]byte{1}, until); first != want || err != nil {
+				w.t.Errorf("AddIfAbsent after %v = %v, %v, want %v", time.Since(until), first, err, want)
 			}
-			time.Sleep(counts + 3*time.Second)
 		}
 	})
 }

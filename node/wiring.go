@@ -99,6 +99,7 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	n.host.SetGroups(n.control, n.cache)
 	n.limitClient = ratelimit.NewClient(n.cache, cache.Limits, n.log.With("component", "limiter"))
 	n.caches.SetGroup(timedStore{n.cache, &n.stats.commitLatency})
+	n.replays.SetGroup(n.cache)
 	if n.sharedMetrics != nil {
 		n.sharedMetrics.SetGroup(n.cache)
 	}
@@ -363,7 +364,7 @@ func (n *Node) registry() router.Registry {
 		With(auth.Basic(n.auth)).
 		With(radius.Registry(n.auth)).
 		With(ldap.Registry(n.auth)).
-		With(spnego.Registry(n.auth, n.sharedReplays(), n.plaintextAddrs())).
+		With(spnego.Registry(n.auth, &n.replays, n.plaintextAddrs())).
 		With(n.jwt.Registry()).
 		With(remote.Registry()).
 		With(transform.Registry(n.cfg.Gateway.MaxTransformBytes)).

@@ -166,6 +166,11 @@ func authMutants() []mutant {
 			nodeTest("TestKerberosTokenIsAcceptedOnceClusterWide"),
 		},
 		{
+			"SPNEGO: the rules do not get the shared replay cache",
+			one("node/wiring.go", "&n.replays", "nil"),
+			nodeTest("TestKerberosTokenIsAcceptedOnceClusterWide"),
+		},
+		{
 			"SPNEGO: the PAC signature is not verified",
 			one(pacFile, "	if !hmac.Equal(sum, signature) {", "	if !hmac.Equal(sum, signature) && false {"),
 			spnegoTest("TestPACGroupsRequireValidSignature|TestPACSignatureDetectsChangedBytes"),

@@ -2,9 +2,13 @@ package auth
 
 import (
 	"encoding/binary"
+	"errors"
 	"math"
 	"time"
 )
+
+// ErrNoQuorum reports that shared state is unavailable because the node has lost contact with a majority of the voters.
+var ErrNoQuorum = errors.New("no quorum")
 
 // SharedCounters stores failed-login counters that all nodes of a cluster share. Its methods must be safe for
 // concurrent use and must not block.

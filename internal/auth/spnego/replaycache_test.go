@@ -91,7 +91,7 @@ func TestRejectedTokenIsNotRecorded(t *testing.T) {
 type failingReplayCache struct{}
 
 func (failingReplayCache) AddIfAbsent(context.Context, [32]byte, time.Time) (bool, error) {
-	return true, errors.New("no quorum")
+	return true, auth.ErrNoQuorum
 }
 
 func TestReplayCacheErrorIsUnavailable(t *testing.T) {
@@ -195,6 +195,7 @@ func TestReplayIsDetectedAcrossNodes(t *testing.T) {
 		{alone, auth.Reject},
 		{lenient, auth.Accept},
 		{lenient, auth.Reject},
+		{node(",unavailable=local", newLocalReplayCache(0)), auth.Unavailable}, // the shared cache is full
 	} {
 		if got := authenticate(t, tt.b, token); got.Outcome != tt.want {
 			t.Errorf("step %d: %+v, want %v", i, got, tt.want)

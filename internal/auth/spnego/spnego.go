@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/base64"
+	"errors"
 	"net/netip"
 	"runtime"
 	"strings"
@@ -13,8 +14,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Registry returns the spnego and spnego-next actions. shared is the cluster-wide replay cache, or nil on a standalone
-// node. plaintextAddrs lists the listeners that serve remote clients without TLS. They cause a notice, because an
+// Registry returns the spnego and spnego-next actions. shared is the cluster-wide replay cache.
+// plaintextAddrs lists the listeners that serve remote clients without TLS. They cause a notice, because an
 // eavesdropper could capture a token and present it first.
 func Registry(s *auth.Stack, shared ReplayCache, plaintextAddrs []string) router.Registry {
 	local := NewLocalReplayCache()
@@ -45,10 +46,10 @@ type Backend struct {
 	keytabFile     string
 	keytab         *router.WatchedFile[serviceKeys]
 	replays        ReplayCache     // local to this node
-	shared         ReplayCache     // cluster-wide; nil on a standalone node
+	shared         ReplayCache     // cluster-wide; nil only in tests
 	usage          *principalUsage // entries in replays per principal
 	principalQuota int             // limit on replay cache entries per principal
-	localFallback  bool            // rely on the local replay cache if the shared one is unavailable
+	localFallback  bool            // rely on the local replay cache if the shared one has no quorum
 	mechLists      mechListCache
 	cpuSlots       chan struct{} // one token per running verification
 }
@@ -160,7 +161,9 @@ func (b *Backend) checkReplay(ctx context.Context, m apReq, p *securityContext) 
 		b.usage.add(principal, until)
 	}
 	if first && err == nil && b.shared != nil {
-		if first, err = b.shared.AddIfAbsent(ctx, key, until); err != nil && b.localFallback {
+		first, err = b.shared.AddIfAbsent(ctx, key, until)
+		// A client can cause other errors, by canceling its request or filling the cache.
+		if b.localFallback && errors.Is(err, auth.ErrNoQuorum) {
 			return auth.Result{}, true
 		}
 	}
