@@ -348,7 +348,7 @@ func (s *session) errorReply(r op.Result, err error) string {
 	case r.Code == op.TooBig:
 		return replyTooLarge
 	case r.Code == op.Full:
-		s.warn("memcached item not stored: cache is full; increase items=", "cache", s.cfg.Cache)
+		s.reportFull()
 		return replyFull
 	default:
 		err = errors.New(r.Code.String())

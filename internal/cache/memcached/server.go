@@ -38,7 +38,7 @@ const (
 	stopGrace      = time.Second            // time that a client gets to receive a reply at shutdown
 	acceptBackoff  = 100 * time.Millisecond // pause after a failed accept
 	warnInterval   = 10 * time.Second       // minimum time between two warnings
-	noticeLifetime = 10 * time.Minute       // how long the status reports an unsupported request
+	noticeLifetime = 10 * time.Minute       // how long the status reports an unsupported request or a full cache
 	binaryMagic    = 0x80                   // first byte of a request in the binary protocol
 )
 
@@ -74,6 +74,7 @@ type Server struct {
 	memory      *connlimit.MemoryBudget
 	warnings    clock.Throttle
 	unsupported atomic.Pointer[unsupportedUse] // the most recent one
+	lastFull    atomic.Pointer[time.Time]      // when the full cache last refused an item
 
 	Keep  atomic.Bool // makes Serve store its connections in Conns when it stops, instead of closing them
 	Conns []Conn      // before Serve, those of the previous binary; afterwards, those for the next
@@ -103,16 +104,29 @@ func (s *session) reportUnsupported(what string) {
 	s.warn("memcached request is not supported", "request", what, "peer", s.peer)
 }
 
-// FillStatus adds a notice if a client has recently used the binary protocol, or an unsupported command or flag.
+// reportFull raises the notice and logs a warning, because a limiter that cannot store a counter may admit every request.
+func (s *session) reportFull() {
+	now := time.Now()
+	s.lastFull.Store(&now)
+	s.warn("memcached item not stored: cache is full; increase items=", "cache", s.cfg.Cache)
+}
+
+// FillStatus adds a notice if a client has recently used the binary protocol, or an unsupported command or flag, and another
+// if the full cache has recently refused an item. A successful write does not end the latter, because a cache that is too
+// small still accepts an item whenever one expires.
 func (s *Server) FillStatus(status *api.Status) {
-	last := s.unsupported.Load()
-	if last == nil || time.Since(last.at) >= noticeLifetime {
-		return
+	if last := s.unsupported.Load(); last != nil && time.Since(last.at) < noticeLifetime {
+		status.Notices = append(status.Notices, api.Notice{Kind: "memcached-unsupported", Message: fmt.Sprintf(
+			"memcached-socket %s refused %s %s ago; configure the client for the supported commands of the text protocol",
+			s.cfg.Addr, last.what, time.Since(last.at).Round(time.Second))})
 	}
 
-	status.Notices = append(status.Notices, api.Notice{Kind: "memcached-unsupported", Message: fmt.Sprintf(
-		"memcached-socket %s refused %s %s ago; configure the client for the supported commands of the text protocol",
-		s.cfg.Addr, last.what, time.Since(last.at).Round(time.Second))})
+	if last := s.lastFull.Load(); last != nil && time.Since(*last) < noticeLifetime {
+		status.Notices = append(status.Notices, api.Notice{Kind: "memcached-full", Message: fmt.Sprintf(
+			"memcached-socket %s refused a new item %s ago because cache %s was full; "+
+				"rate limiters may admit every request of a new key; increase items= in its cache2 option",
+			s.cfg.Addr, time.Since(*last).Round(time.Second), s.cfg.Cache)})
+	}
 }
 
 // Serve serves s.Conns and accepts connections until ctx is done. It closes l, and returns once all connections are

@@ -325,3 +325,41 @@ func TestServerClosesOldestUnfinishedCommandOverMemoryBudget(t *testing.T) {
 		}
 	})
 }
+
+func TestFullCacheRaisesNoticeThatExpires(t *testing.T) {
+	for _, command := range []string{"add b 0 0 1 noreply|1|mn|", "ms b 1|1|", "ma b N60|"} {
+		synctest.Test(t, func(t *testing.T) {
+			host := memnet.New(t).Host("server", "10.0.0.1")
+			l, err := host.Listen("10.0.0.1:11211")
+			if err != nil {
+				t.Fatal(err)
+			}
+			s := newServer(newMemoryStore(1))
+			s.cfg.Allow = []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")}
+			go s.Serve(t.Context(), l)
+			c, err := host.Dial(t.Context(), "10.0.0.1:11211")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer c.Close()
+			expect := func(want int) {
+				t.Helper()
+				var status api.Status
+				s.FillStatus(&status)
+				if len(status.Notices) != want {
+					t.Errorf("%s: notices = %v, want %d", command, status.Notices, want)
+				}
+			}
+
+			request(c, "set a 0 0 1|1|")
+			expect(0)
+
+			request(c, command)
+			request(c, "set a 0 0 1|2|")
+			expect(1)
+
+			time.Sleep(noticeLifetime)
+			expect(0)
+		})
+	}
+}
