@@ -133,8 +133,8 @@ func runLocked(ctx context.Context, client lock.Client, o lock.Options, maxHold 
 	if supervisor := external.FindArgs(args); supervisor != "" {
 		fmt.Fprintln(stderr, "cohort: warning: the command", external.Warning(supervisor))
 	}
-	o.Log = slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
-	errorLog := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: slog.LevelError}))
+	o.Log = slog.New(slog.NewTextHandler(logger.Records(stderr), &slog.HandlerOptions{Level: slog.LevelWarn}))
+	errorLog := slog.New(slog.NewTextHandler(logger.Records(stderr), &slog.HandlerOptions{Level: slog.LevelError}))
 	if o.Nonblock { // the wait is short, and its failure is reported
 		o.Log = errorLog
 	}

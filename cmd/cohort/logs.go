@@ -62,6 +62,9 @@ func (l *nodeLogs) openAsUser() error {
 			f.Warn = l.Warn
 		}
 		l.requests = lines
+		if l.cfg.Router.LogRecords {
+			l.requests = logger.Records(lines)
+		}
 	}
 	return err
 }

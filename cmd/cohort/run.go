@@ -18,6 +18,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/telemetry/logger"
 	"github.com/cohortd/cohort/node"
 	"github.com/cohortd/cohort/node/procsetup"
 	"github.com/cohortd/cohort/node/upgrade"
@@ -196,11 +197,13 @@ func newLogger(w io.Writer, cfg *config.Config) *slog.Logger {
 	if cfg.LogDebug {
 		opts.Level = slog.LevelDebug
 	}
+
+	records := logger.Records(w)
 	if cfg.LogJSON {
-		return slog.New(slog.NewJSONHandler(escapingWriter{w}, opts)) // unlike the text handler, it passes DEL and C1 controls
+		return slog.New(slog.NewJSONHandler(escapingWriter{records}, opts)) // unlike the text handler, it passes DEL and C1 controls
 	}
 	requests, daemon := cfg.VerbatimLogs()
-	return slog.New(verbatimHandler{Handler: slog.NewTextHandler(w, opts), w: escapingWriter{w}, requests: requests, daemon: daemon})
+	return slog.New(verbatimHandler{Handler: slog.NewTextHandler(records, opts), w: escapingWriter{w}, requests: requests, daemon: daemon})
 }
 
 func secretCommand(c *cli) *cobra.Command {

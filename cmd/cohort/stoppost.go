@@ -22,7 +22,7 @@ func stopPostCommand() *cobra.Command {
 			}
 			stderr := logger.Stderr(logger.Info, nil)
 			defer stderr.Close()
-			return daemons.EmptyService(cmd.Context(), slog.New(slog.NewTextHandler(stderr, nil)))
+			return daemons.EmptyService(cmd.Context(), slog.New(slog.NewTextHandler(logger.Records(stderr), nil)))
 		},
 	}
 }

@@ -229,7 +229,9 @@ func (p Plan) newSink(name string, w io.Writer) sink {
 }
 
 // Write dispatches one line. It never returns an error.
-func (l *Dispatcher) Write(line []byte) (int, error) {
+func (l *Dispatcher) Write(line []byte) (int, error) { return l.writeWithInfo(line, recordInfo{}) }
+
+func (l *Dispatcher) writeWithInfo(line []byte, info recordInfo) (int, error) {
 	text := strings.TrimSuffix(string(line), "\n")
 	is := func(p Pattern) bool { return p(text) }
 	if slices.ContainsFunc(l.plan.Drop, is) || (len(l.plan.Only) > 0 && !slices.ContainsFunc(l.plan.Only, is)) {
@@ -238,7 +240,7 @@ func (l *Dispatcher) Write(line []byte) (int, error) {
 	taken := false
 	for _, o := range l.sinks {
 		if o.name != "" && slices.ContainsFunc(l.plan.Routes, func(r Route) bool { return r.Name == o.name && r.Match(text) }) {
-			o.write(line)
+			o.write(line, info)
 			taken = true
 		}
 	}
@@ -247,18 +249,18 @@ func (l *Dispatcher) Write(line []byte) (int, error) {
 	}
 	for _, o := range l.sinks {
 		if o.name == "" {
-			o.write(line)
+			o.write(line, info)
 			taken = true
 		}
 	}
 	if !taken {
-		l.fallback.write(line)
+		l.fallback.write(line, info)
 	}
 	return len(line), nil
 }
 
 // write encodes and writes one line. Unlike uWSGI, it adds a newline if a text encoder removed it.
-func (o sink) write(line []byte) {
+func (o sink) write(line []byte, info recordInfo) {
 	if len(o.encoders) > 0 {
 		now := time.Now()
 		binary := false
@@ -271,5 +273,5 @@ func (o sink) write(line []byte) {
 			line = append(line, '\n')
 		}
 	}
-	o.w.Write(line) //nolint:errcheck // the caller cannot handle a logging error
+	_, _ = writeLine(o.w, line, info) // the caller cannot handle a logging error
 }

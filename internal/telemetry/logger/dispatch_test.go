@@ -212,9 +212,14 @@ func TestSocketLoggerSendsOneDatagramPerLine(t *testing.T) {
 
 	l = openLines(t, mustPlan(t, []string{"rsyslog:" + addr + ",me"}, nil), io.Discard)
 	for line, number := range map[string]int{
-		`time=x level=ERROR msg=a`: 27, `{"time":"x","level":"WARN","msg":"a"}`: 28, `level=DEBUG msg=a`: 31, "GET /level=ERROR": 30,
+		`time=x level=ERROR msg=a`: 27, `{"time":"x","level":"WARN","msg":"a"}`: 28, `level=DEBUG msg=a`: 31,
 	} {
 		fmt.Fprintln(l, line)
+		if got := readPacket(t, server); !strings.HasPrefix(got, "<30>") {
+			t.Errorf("the text of a plain line chose its severity: %q", got)
+		}
+
+		fmt.Fprintln(Records(l), line)
 		want := fmt.Sprintf(`^<%d>[A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d (\S+ )?me\[\d+\]: %s$`, number, regexp.QuoteMeta(line))
 		if got := readPacket(t, server); !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("the server got %q, want %s", got, want)

@@ -2,6 +2,7 @@ package logger
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"os"
 	"syscall"
@@ -19,19 +20,26 @@ func isJournal(f *os.File) bool {
 	return os.Getenv("JOURNAL_STREAM") == fmt.Sprintf("%d:%d", stat.Dev, stat.Ino)
 }
 
-// journalWriter prefixes each line with its severity, as in sd-daemon(3), and removes its timestamp. It runs after routing
+// journalWriter prefixes each line with its severity, as in sd-daemon(3), and removes a record's timestamp. It runs after routing
 // and encoding, so the other destinations of a line are unaffected.
 type journalWriter struct {
 	stderrDestination
-	line, buf []byte // reused
+	text, buf []byte // reused
 }
 
-func (w *journalWriter) Write(text []byte) (int, error) {
+func (w *journalWriter) Write(text []byte) (int, error) { return w.writeWithInfo(text, recordInfo{}) }
+
+func (w *journalWriter) writeWithInfo(text []byte, info recordInfo) (int, error) {
+	before, after, _ := bytes.Cut(text, []byte(info.timestamp))
+	w.text = append(w.text[:0], before...)
+	w.text = append(w.text, after...)
+
+	priority := '0' + byte(cmp.Or(info.severity, w.severity))
 	w.buf = w.buf[:0]
-	for line := range bytes.Lines(text) {
-		w.line = appendWithoutTime(w.line[:0], line)
-		w.buf = appendEntries(w.buf, '0'+byte(severityOf(line, w.severity)), w.line)
+	for line := range bytes.Lines(w.text) {
+		w.buf = appendEntries(w.buf, priority, line)
 	}
+
 	if _, err := w.File.Write(w.buf); err != nil {
 		return 0, err
 	}
@@ -59,15 +67,3 @@ func appendEntries(b []byte, priority byte, line []byte) []byte {
 
 // SetWriteDeadline does nothing, because Write cannot resume in the middle of a line.
 func (*journalWriter) SetWriteDeadline(time.Time) error { return nil }
-
-// appendWithoutTime appends line to b, without the time attribute that precedes the level of a log/slog record.
-func appendWithoutTime(b, line []byte) []byte {
-	level, _ := findLevel(line)
-	for _, key := range []string{"time=", `"time":`} {
-		if i := bytes.LastIndex(line[:level], []byte(key)); i >= 0 {
-			b = append(b, line[:i]...)
-			return append(b, line[level:]...)
-		}
-	}
-	return append(b, line...)
-}

@@ -11,19 +11,21 @@ import (
 
 func TestStderrHasPrioritiesAndNoTimeOnlyInJournal(t *testing.T) {
 	long := strings.Repeat("a", maxJournalEntry)
-	plain := long + "<0>forged\x00<0>forged\n" + `time=x level=WARN msg=a time=1s
+	records := `time=x level=WARN msg=a time=1s
 {"time":"x","level":"ERROR","msg":"a"}
-web - time=x level=DEBUG msg=a
+{"time":"x","level":"DEBUG","msg":"a level=ERROR b"}
 time=x level=INFO line="a level=ERROR b"
-<0>GET /level=ERROR 200
 `
-	journal := "<4>" + long + `
-<4>(continued) <0>forged\x00<0>forged
-<4>level=WARN msg=a time=1s
+	others := long + "<0>forged\x00<0>forged\n<0>GET /level=ERROR 200\ntime=x level=ERROR msg=a\n"
+	plain := records + others
+	journal := `<4>level=WARN msg=a time=1s
 <3>{"level":"ERROR","msg":"a"}
-<7>web - level=DEBUG msg=a
+<7>{"level":"DEBUG","msg":"a level=ERROR b"}
 <6>level=INFO line="a level=ERROR b"
+<4>` + long + `
+<4>(continued) <0>forged\x00<0>forged
 <4><0>GET /level=ERROR 200
+<4>time=x level=ERROR msg=a
 `
 	for inodeOffset, want := range []string{journal, plain} {
 		f, err := os.Create(filepath.Join(t.TempDir(), "stderr"))
@@ -38,7 +40,10 @@ time=x level=INFO line="a level=ERROR b"
 		t.Setenv("JOURNAL_STREAM", fmt.Sprintf("%d:%d", stat.Dev, stat.Ino+uint64(inodeOffset)))
 
 		w, _, _ := stderrDestination{f, Warning}.open()
-		fmt.Fprint(w, plain)
+		for record := range strings.Lines(records) {
+			fmt.Fprint(Records(w), record)
+		}
+		fmt.Fprint(w, others)
 		if got, err := os.ReadFile(f.Name()); string(got) != want {
 			t.Errorf("got %v and\n%s\nwant\n%s", err, got, want)
 		}

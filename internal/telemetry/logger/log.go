@@ -52,6 +52,7 @@ type Log struct {
 // queueItem is either a line to write or a flush marker, whose channel is closed when all earlier lines are processed.
 type queueItem struct {
 	line    []byte
+	info    recordInfo
 	flushed chan<- struct{}
 }
 
@@ -83,8 +84,8 @@ func newLog(to destination, lost *atomic.Uint64) *Log {
 }
 
 // Stderr returns a Log that writes to standard error and counts dropped lines in lost, which may be nil. Standard error
-// has no write deadline, so a stalled reader blocks the Log's goroutine. If it is the journal, lines without a log level
-// get the given severity.
+// has no write deadline, so a stalled reader blocks the Log's goroutine. If it is the journal, lines that do not come
+// through [Records] get the given severity.
 func Stderr(severity Severity, lost *atomic.Uint64) *Log {
 	l := newLog(stderrDestination{os.Stderr, severity}, lost)
 	l.out, _, _ = l.dest.open()
@@ -184,10 +185,12 @@ func (l *Log) setOutput(out lineWriter, size int64) {
 }
 
 // Write queues a copy of line, or drops it if the queue is full. It never blocks and never returns an error.
-func (l *Log) Write(line []byte) (int, error) {
+func (l *Log) Write(line []byte) (int, error) { return l.writeWithInfo(line, recordInfo{}) }
+
+func (l *Log) writeWithInfo(line []byte, info recordInfo) (int, error) {
 	if l.queuedBytes.Add(int64(len(line))) <= maxQueuedBytes {
 		select {
-		case l.queue <- queueItem{line: bytes.Clone(line)}:
+		case l.queue <- queueItem{line: bytes.Clone(line), info: info}:
 			return len(line), nil
 		default:
 		}
@@ -238,7 +241,7 @@ func (l *Log) run() {
 				close(w.flushed)
 				continue
 			}
-			err := l.write(w.line)
+			err := l.write(w.line, w.info)
 			l.queuedBytes.Add(-int64(len(w.line)))
 			if err != nil {
 				l.dropped = l.dropped + 1
@@ -288,10 +291,10 @@ const writeTimeout = 100 * time.Millisecond
 
 // write writes one line. If the reader is slow, it retries until the Log is closed, while later lines wait in the
 // queue.
-func (l *Log) write(line []byte) error {
+func (l *Log) write(line []byte, info recordInfo) error {
 	l.refreshAddr()
 	for {
-		n, err := l.tryWrite(line)
+		n, err := l.tryWrite(line, info)
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
 		}
@@ -304,7 +307,7 @@ func (l *Log) write(line []byte) error {
 	}
 }
 
-func (l *Log) tryWrite(line []byte) (n int, err error) {
+func (l *Log) tryWrite(line []byte, info recordInfo) (n int, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if f, ok := l.dest.(*logFile); ok && f.isFull(l.fileSize, len(line)) {
@@ -319,7 +322,7 @@ func (l *Log) tryWrite(line []byte) (n int, err error) {
 	if l.partialLine {
 		line = append([]byte("\n"), line...)
 	}
-	n, err = l.send(line)
+	n, err = l.send(line, info)
 	l.fileSize += int64(n)
 	timedOut := errors.Is(err, os.ErrDeadlineExceeded)
 	if l.partialLine && n > 0 {
@@ -333,7 +336,7 @@ func (l *Log) tryWrite(line []byte) (n int, err error) {
 // errDisconnected means that an output has failed permanently and must be reopened.
 var errDisconnected = errors.New("log destination disconnected")
 
-func (l *Log) send(line []byte) (n int, err error) {
+func (l *Log) send(line []byte, info recordInfo) (n int, err error) {
 	if l.out == nil {
 		if time.Since(l.lastOpen) >= time.Second {
 			l.openAsync()
@@ -341,7 +344,7 @@ func (l *Log) send(line []byte) (n int, err error) {
 		return 0, l.openErr
 	}
 	l.out.SetWriteDeadline(time.Now().Add(writeTimeout)) //nolint:errcheck // regular files neither support nor need deadlines
-	if n, err = l.out.Write(line); errors.Is(err, errDisconnected) {
+	if n, err = writeLine(l.out, line, info); errors.Is(err, errDisconnected) {
 		l.out.Close()
 		l.out = nil
 		l.openErr = err

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"strings"
 	"time"
 )
 
@@ -79,8 +78,10 @@ type datagramWriter struct {
 // maxDatagramSize is the maximum UDP payload in bytes. Longer lines, including their header, are truncated.
 const maxDatagramSize = 65507
 
-func (d *datagramWriter) Write(line []byte) (int, error) {
-	text := append(d.target.syslogHeader(line, d.host, time.Now()), bytes.TrimRight(line, "\n")...)
+func (d *datagramWriter) Write(line []byte) (int, error) { return d.writeWithInfo(line, recordInfo{}) }
+
+func (d *datagramWriter) writeWithInfo(line []byte, info recordInfo) (int, error) {
+	text := append(d.target.syslogHeader(cmp.Or(info.severity, Info), d.host, time.Now()), bytes.TrimRight(line, "\n")...)
 	_, err := d.Conn.Write(text[:min(len(text), maxDatagramSize)])
 	if err == nil {
 		return len(line), nil
@@ -91,13 +92,13 @@ func (d *datagramWriter) Write(line []byte) (int, error) {
 	return 0, err
 }
 
-// syslogHeader returns the RFC 3164 header for line: priority, timestamp, host name and tag. It returns nil unless
+// syslogHeader returns the RFC 3164 header of a line: priority, timestamp, host name and tag. It returns nil unless
 // Syslog is set.
-func (p SocketTarget) syslogHeader(line []byte, host string, now time.Time) []byte {
+func (p SocketTarget) syslogHeader(severity Severity, host string, now time.Time) []byte {
 	if !p.Syslog {
 		return nil
 	}
-	header := fmt.Appendf(nil, "<%d>%s ", p.Facility<<3|int(severityOf(line, Info)), now.Format(time.Stamp))
+	header := fmt.Appendf(nil, "<%d>%s ", p.Facility<<3|int(severity), now.Format(time.Stamp))
 	if p.Network == "udp" && host != "" {
 		header = append(header, host+" "...)
 	}
@@ -114,27 +115,6 @@ const (
 	Info    Severity = 6
 	Debug   Severity = 7
 )
-
-var severities = map[string]Severity{"ERROR": Error, "WARN": Warning, "INFO": Info, "DEBUG": Debug}
-
-// severityOf returns the severity for the log/slog level of line, or fallback if it has none.
-func severityOf(line []byte, fallback Severity) Severity {
-	_, name := findLevel(line)
-	return cmp.Or(severities[string(name)], fallback)
-}
-
-// findLevel returns the offset and value of the level attribute near the start of a text or JSON record, or 0 and nil.
-func findLevel(line []byte) (offset int, name []byte) {
-	start := line[:min(len(line), 80)]
-	for _, format := range []struct{ before, key, after string }{{" ", "level=", " "}, {"{,", `"level":"`, `"`}} {
-		i := bytes.Index(start, []byte(format.key))
-		if i == 0 || (i > 0 && strings.IndexByte(format.before, line[i-1]) >= 0) {
-			name, _, _ = bytes.Cut(line[i+len(format.key):], []byte(format.after))
-			return i, name
-		}
-	}
-	return 0, nil
-}
 
 // syslogFacilities lists the syslog facility names, indexed by facility code.
 var syslogFacilities = []string{
