@@ -60,8 +60,6 @@ type Client struct {
 	preferred atomic.Int64 // index of the URL to try first
 	token     string
 	http      http.Client
-
-	verify func(*net.UnixConn) error // may be nil
 }
 
 // NewClient returns a client for the node whose data directory is dir. It does not connect until the first call.
@@ -69,11 +67,20 @@ func NewClient(dir string) *Client {
 	return newClient(dir, SocketName)
 }
 
-// NewVerifyingClient is like [NewClient], but passes each new connection to verify, for example to check the peer's
-// credentials. If verify returns an error, the call fails without sending anything.
-func NewVerifyingClient(dir string, verify func(*net.UnixConn) error) *Client {
+// NewDialingClient is like [NewClient], but calls dial for each connection to the socket in dir, for example to check the
+// peer's credentials. If dial returns an error, the call fails without sending anything.
+func NewDialingClient(dir string, dial func(context.Context) (net.Conn, error)) *Client {
 	c := NewClient(dir)
-	c.verify = verify
+	c.http.Transport = &http.Transport{
+		DisableKeepAlives: true,
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			conn, err := dial(ctx)
+			if err != nil && !errors.As(err, new(*net.OpError)) {
+				err = &net.OpError{Op: "dial", Net: "unix", Err: err}
+			}
+			return conn, err
+		},
+	}
 	return c
 }
 
@@ -125,15 +132,7 @@ func (c *Client) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	}
 	defer dir.Close()
 
-	conn, err := new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), c.socket))
-	if err != nil || c.verify == nil {
-		return conn, err
-	}
-	if err := c.verify(conn.(*net.UnixConn)); err != nil {
-		conn.Close()
-		return nil, &net.OpError{Op: "dial", Net: "unix", Err: err}
-	}
-	return conn, nil
+	return new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), c.socket))
 }
 
 // Status returns the node's view of itself and of the cluster. It does not need a quorum.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -34,15 +35,100 @@ func (c *cli) dial() (*api.Client, error) {
 }
 
 // discoveredClient returns a client for a data directory that the user did not name. It verifies every connection, because
-// another user may replace the socket after discovery.
+// another user may replace the socket or a part of its path after discovery.
 func (c *cli) discoveredClient(dir string) *api.Client {
-	return api.NewVerifyingClient(dir, func(conn *net.UnixConn) error {
-		peer, err := peercred.Get(conn)
+	return api.NewDialingClient(dir, func(context.Context) (net.Conn, error) {
+		socket, _, err := c.openTrusted(filepath.Join(dir, api.SocketName))
 		if err != nil {
-			return err
+			return nil, err
 		}
-		return c.checkNodeUser(peer.Uid)
+		defer socket.Close()
+
+		conn, err := dialFile(socket)
+		if err != nil {
+			return nil, err
+		}
+
+		peer, err := peercred.Get(conn)
+		if err == nil {
+			err = c.checkNodeUser(peer.Uid)
+		}
+		if err != nil {
+			conn.Close()
+			return nil, err
+		}
+		return conn, nil
 	})
+}
+
+// maxLinks is the number of symbolic links that Linux follows in one path.
+const maxLinks = 40
+
+// openTrusted opens path with O_PATH, and follows only the symbolic links whose owner checkNodeUser accepts. Any other
+// user's link could lead to the wrong node of a trusted user. Each element is opened relative to the previous one, so it
+// cannot be replaced between its check and its use.
+func (c *cli) openTrusted(path string) (*os.File, os.FileInfo, error) {
+	dir := unix.AT_FDCWD
+	names := splitPath(path)
+	for links := 0; links <= maxLinks; {
+		file, info, err := openElement(dir, names[0])
+		if err != nil {
+			return nil, nil, err
+		}
+		names = names[1:]
+		isLink := info.Mode()&os.ModeSymlink != 0
+		if !isLink && len(names) == 0 {
+			return file, info, nil
+		}
+		defer file.Close()
+
+		if !isLink {
+			dir = int(file.Fd())
+			continue
+		}
+
+		if err := c.checkNodeUser(fileOwner(info)); err != nil {
+			return nil, nil, fmt.Errorf("symbolic link %q: %w", file.Name(), err)
+		}
+		target := make([]byte, unix.PathMax)
+		n, err := unix.Readlinkat(int(file.Fd()), "", target)
+		if err != nil {
+			return nil, nil, err
+		}
+		names = append(splitPath(string(target[:n])), names...)
+		links++
+	}
+	return nil, nil, unix.ELOOP
+}
+
+// splitPath returns the elements of path. The first element of an absolute path is "/".
+func splitPath(path string) []string {
+	names := strings.Split(path, "/")
+	if filepath.IsAbs(path) {
+		names[0] = "/"
+	}
+	return names
+}
+
+// openElement opens one element of a path with O_PATH. If that is a symbolic link, it opens the link itself.
+func openElement(dir int, name string) (*os.File, os.FileInfo, error) {
+	fd, err := unix.Openat(dir, cmp.Or(name, "."), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	file := os.NewFile(uintptr(fd), name)
+	info, err := file.Stat()
+	if err != nil {
+		file.Close()
+		return nil, nil, err
+	}
+	return file, info, nil
+}
+
+// dialFile connects to an open socket file, without blocking. The path through /proc always fits sockaddr_un.
+func dialFile(socket *os.File) (*net.UnixConn, error) {
+	return net.DialUnix("unix", nil, &net.UnixAddr{Net: "unix", Name: fmt.Sprintf("/proc/self/fd/%d", socket.Fd())})
 }
 
 // checkNodeUser returns an error unless uid is the caller, root, or the owner of the service's data directory. Any other
@@ -65,7 +151,7 @@ func (c *cli) discover() (string, error) {
 	var localListens bool
 	for _, path := range paths {
 		dir := filepath.Dir(path)
-		uid, listens, err := probeSocket(dir)
+		uid, listens, err := c.probeSocket(dir)
 		if err == nil {
 			err = c.checkNodeUser(uid)
 		}
@@ -77,7 +163,7 @@ func (c *cli) discover() (string, error) {
 		localListens = localListens || listens
 	}
 
-	_, serviceListens, err := probeSocket(c.fallbackDir)
+	_, serviceListens, err := c.probeSocket(c.fallbackDir)
 	serviceExists := err == nil || errors.Is(err, os.ErrPermission) // the client reports a permission error with advice
 	switch {
 	case serviceListens && localListens:
@@ -98,20 +184,14 @@ func (c *cli) discover() (string, error) {
 
 // probeSocket returns the user of the process that listens on the admin socket in dir. If the socket accepts no connection,
 // it returns the owner of the file.
-func probeSocket(dir string) (uid uint32, listens bool, err error) {
-	// The path through /proc fits sockaddr_un however long dir is.
-	fd, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+func (c *cli) probeSocket(dir string) (uid uint32, listens bool, err error) {
+	socket, file, err := c.openTrusted(filepath.Join(dir, api.SocketName))
 	if err != nil {
 		return 0, false, err
 	}
-	defer unix.Close(fd)
-	path := fmt.Sprintf("/proc/self/fd/%d/%s", fd, api.SocketName)
+	defer socket.Close()
 
-	file, err := os.Lstat(path)
-	if err != nil {
-		return 0, false, err
-	}
-	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Net: "unix", Name: path})
+	conn, err := dialFile(socket)
 	if err != nil {
 		backlogFull := errors.Is(err, syscall.EAGAIN)
 		return fileOwner(file), backlogFull, nil

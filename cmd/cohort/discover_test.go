@@ -106,3 +106,61 @@ func TestDiscoveryUsesOnlyTrustedNodes(t *testing.T) {
 	stop()
 	expect("reached service")
 }
+
+func TestDiscoveryIgnoresLinksOfUntrustedUsers(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+
+	// A link is a path and its target. The first link of each case is given to another user.
+	for name, links := range map[string][][2]string{
+		"parent":    {{"cohort-data", "second"}},
+		"directory": {{"cohort-data/n1", "../second/n1"}},
+		"indirect":  {{"between", "second"}, {"cohort-data", "$PWD/between/"}},
+		"socket":    {{"cohort-data/n1/" + api.SocketName, "../../second/n1/" + api.SocketName}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			must := func(err error) {
+				t.Helper()
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+			t.Chdir(t.TempDir())
+			t.Setenv("COHORT_DATA", "")
+			serveAs(t, 0, "second/n1")
+			must(os.WriteFile("second/n1/identity", nil, 0o600))
+			for _, link := range links {
+				must(os.MkdirAll(filepath.Dir(link[0]), 0o700))
+				must(os.Symlink(os.ExpandEnv(link[1]), link[0]))
+			}
+
+			c := &cli{fallbackDir: "service"}
+			client, err := c.dial()
+			must(err)
+			_, err = client.Status(t.Context())
+			must(err)
+			if name != "socket" {
+				_, err = c.findDataDir()
+				must(err)
+			}
+
+			must(os.Lchown(links[0][0], 4711, -1))
+			if _, err := client.Status(t.Context()); err == nil || !strings.Contains(err.Error(), "uid 4711") {
+				t.Errorf("status through a link that changed after discovery: %v", err)
+			}
+			if _, err := c.dial(); err == nil || len(c.warned) != 1 {
+				t.Errorf("dial = %v with warnings %q, want an error and one warning", err, c.warned)
+			}
+			if dir, err := c.findDataDir(); err == nil {
+				t.Errorf("recover would use %s", dir)
+			}
+
+			c.data = "cohort-data/n1"
+			client, err = c.dial()
+			must(err)
+			_, err = client.Status(t.Context())
+			must(err)
+		})
+	}
+}

@@ -235,7 +235,8 @@ func printRecoverResult(w io.Writer, r recoverResult, dir string) {
 	fmt.Fprintf(w, "\nnothing was changed. If this survivor has the most recent log, run: cohort recover --data %s --yes\n", dir)
 }
 
-// findDataDir returns the data directory of a stopped node: --data, $COHORT_DATA, or the only one under ./cohort-data.
+// findDataDir returns the data directory of a stopped node: --data, $COHORT_DATA, or the only trusted one under
+// ./cohort-data.
 func (c *cli) findDataDir() (string, error) {
 	if c.data != "" {
 		return c.data, nil
@@ -243,7 +244,22 @@ func (c *cli) findDataDir() (string, error) {
 	if dir := os.Getenv("COHORT_DATA"); dir != "" {
 		return dir, nil
 	}
-	found, _ := filepath.Glob(filepath.Join("cohort-data", "*", "identity")) // the pattern is valid
+
+	paths, _ := filepath.Glob(filepath.Join("cohort-data", "*", "identity")) // the pattern is valid
+	var found []string
+	for _, path := range paths {
+		identity, info, err := c.openTrusted(path)
+		if err == nil {
+			identity.Close()
+			err = c.checkNodeUser(fileOwner(info))
+		}
+		if err != nil {
+			c.warnOnce(fmt.Sprintf("ignoring the node in %q: %v", filepath.Dir(path), err))
+			continue
+		}
+		found = append(found, path)
+	}
+
 	if len(found) != 1 {
 		return "", usageError{errors.New("cannot determine the node: specify its data directory with --data DIR")}
 	}
