@@ -165,8 +165,8 @@ longer have, pass its ID with --id.`,
 		slices.SortFunc(keys, func(a, b api.LimitKeyState) int {
 			return cmp.Or(cmp.Compare(a.Label, b.Label), cmp.Compare(a.ID, b.ID))
 		})
-		if *asCSV { // the writes of a csv.Writer do not end at character boundaries
-			return csv.NewWriter(unescaped(cmd.OutOrStdout())).WriteAll(limitKeyRows(keys))
+		if *asCSV {
+			return writeCSV(cmd.OutOrStdout(), limitKeyRows(keys))
 		}
 		return c.show(cmd, keys, func(w io.Writer) {
 			for _, row := range limitKeyRows(keys) {

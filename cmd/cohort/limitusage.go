@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"encoding/csv"
 	"errors"
 	"fmt"
 	"io"
@@ -57,8 +56,8 @@ Keys are stored as hashes. To see the keys themselves, give them with --keys.`,
 			cmd.PrintErrln("cohort: warning: the counts can be too low:", warning)
 		}
 
-		if *asCSV { // the writes of a csv.Writer do not end at character boundaries
-			return csv.NewWriter(unescaped(cmd.OutOrStdout())).WriteAll(usageRows(usage, keys != nil))
+		if *asCSV {
+			return writeCSV(cmd.OutOrStdout(), usageRows(usage, keys != nil))
 		}
 		return c.show(cmd, usage, func(w io.Writer) {
 			rows := usageRows(usage, keys != nil)

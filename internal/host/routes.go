@@ -96,6 +96,9 @@ type Request struct {
 	*http.Request
 	Scope Scope         // of the client
 	Peer  syscall.Ucred // of the client; set only for routes of ScopeApp, which are served only on Unix sockets
+
+	// Caller identifies the client in log records, as keys and values. It is set only for routes of ScopeLimits.
+	Caller []any
 }
 
 // Name returns the value of the wildcard {name} in the route's path.

@@ -6,8 +6,10 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cohortd/cohort/api"
@@ -221,7 +223,7 @@ func (l *Limiter) Set(ctx context.Context, name string, req api.LimitSetRequest)
 
 	return l.updateKey(ctx, "set", name, req.LimitKey, func(ctx context.Context, c ratelimit.Check) error {
 		return l.cluster.Counts.Set(ctx, name, ratelimit.Setting{Key: c.Key, Override: override, Label: req.Label})
-	})
+	}, "rates", strings.Join(req.Rates, ","))
 }
 
 // Unset removes the override of one key, if it has one.
@@ -246,9 +248,13 @@ func (l *Limiter) Block(ctx context.Context, name string, req api.LimitBlockRequ
 		return fmt.Errorf("%w: the address is in exempt= of limit %s, so a block would have no effect", ErrInvalid, name)
 	}
 
+	duration := "indefinitely"
+	if req.For > 0 {
+		duration = req.For.String()
+	}
 	return l.updateKey(ctx, "block", name, req.LimitKey, func(ctx context.Context, c ratelimit.Check) error {
 		return l.cluster.Counts.Block(ctx, c, cmp.Or(req.For, ratelimit.Indefinitely))
-	})
+	}, "for", duration)
 }
 
 // Unblock ends the automatic block of one key and the one that was set by hand.
@@ -267,7 +273,7 @@ func (l *Limiter) findKey(name string, key api.LimitKey) (*limit, identity, erro
 
 // updateKey is update for one key.
 func (l *Limiter) updateKey(
-	ctx context.Context, command, name string, key api.LimitKey, op func(context.Context, ratelimit.Check) error,
+	ctx context.Context, command, name string, key api.LimitKey, op func(context.Context, ratelimit.Check) error, attrs ...any,
 ) error {
 	lim, id, err := l.findKey(name, key)
 	if err != nil {
@@ -275,32 +281,71 @@ func (l *Limiter) updateKey(
 	}
 	return l.update(ctx, command, name, []identity{id}, func(ctx context.Context, s []ratelimit.Setting) error {
 		return op(ctx, lim.check(s[0].Key, time.Now()))
-	})
+	}, attrs...)
 }
 
-// update runs an operator's change and logs it. op receives an empty setting for each of the keys ids.
-func (l *Limiter) update(ctx context.Context, command, name string, ids []identity, op func(context.Context, []ratelimit.Setting) error) error {
-	settings := make([]ratelimit.Setting, len(ids))
+// callerKey is the context key for the host.Request.Caller of a change.
+type callerKey struct{}
+
+// update runs an operator's change, and logs it with attrs and the caller. op receives an empty setting for each of the
+// keys ids; the plans that it fills in are logged too.
+func (l *Limiter) update(
+	ctx context.Context, command, name string, ids []identity, op func(context.Context, []ratelimit.Setting) error, attrs ...any,
+) error {
+	var settings []ratelimit.Setting // stays empty unless op is called
 	err := l.await(ctx, time.Now(), func(ctx context.Context) error {
 		salt, err := l.cluster.Counts.Salt(ctx)
 		if err != nil {
 			return err
 		}
 
+		settings = make([]ratelimit.Setting, len(ids))
 		for i := range ids {
 			settings[i].Key = ids[i].hash(&salt)
 		}
 		return op(ctx, settings)
 	})
-	switch {
-	case errors.Is(err, ratelimit.ErrTooManySettings):
+	if errors.Is(err, ratelimit.ErrTooManySettings) {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)
-	case err != nil:
+	}
+
+	caller, _ := ctx.Value(callerKey{}).([]any)
+	for _, keys := range describeKeys(ids, settings) {
+		record := slices.Concat([]any{"command", command, "limit", name}, attrs, caller, keys)
+		if err != nil { // the change can still be committed, for example after the caller has disconnected
+			l.log.Warn("limit key may have been changed by an operator", append(record, "err", err)...)
+		} else {
+			l.log.Info("limit key changed by an operator", record...)
+		}
+	}
+
+	if err != nil {
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
-	case len(ids) > 1:
-		l.log.Info("limit keys changed by an operator", "command", command, "limit", name, "keys", len(ids))
-	default:
-		l.log.Info("limit key changed by an operator", "command", command, "limit", name, "key", ids[0].label().format(settings[0].Key))
 	}
 	return nil
+}
+
+// maxLoggedIDs is the number of keys in one log record. With a record for each key, an import would overflow the log's queue.
+const maxLoggedIDs = 100
+
+// describeKeys returns the attributes that name the keys of a change, for each log record. Keys of one plan share records.
+func describeKeys(ids []identity, settings []ratelimit.Setting) (records [][]any) {
+	byPlan := map[string][]string{}
+	for _, s := range settings {
+		byPlan[s.Plan] = append(byPlan[s.Plan], hex.EncodeToString(s.Key[:]))
+	}
+
+	for _, plan := range slices.Sorted(maps.Keys(byPlan)) {
+		for chunk := range slices.Chunk(byPlan[plan], maxLoggedIDs) {
+			attrs := []any{"id", strings.Join(chunk, ",")}
+			if len(ids) == 1 {
+				attrs = append(attrs, "key", ids[0].label().format(settings[0].Key))
+			}
+			if plan != "" {
+				attrs = append(attrs, "plan", plan)
+			}
+			records = append(records, attrs)
+		}
+	}
+	return records
 }

@@ -681,3 +681,17 @@ func TestDifferingDefinitionIsLoggedWithinThreeSeconds(t *testing.T) {
 		}
 	})
 }
+
+// A caller must not be able to avoid the log by disconnecting while its change is committed.
+func TestUnconfirmedChangeIsLogged(t *testing.T) {
+	runFixture(t, "name=a,rate=1/h", func(t *testing.T, f *fixture) {
+		var out strings.Builder
+		f.log = slog.New(slog.NewTextHandler(&out, nil))
+		err := f.updateKey(t.Context(), "reset", "a", api.LimitKey{Key: "k"}, func(context.Context, ratelimit.Check) error {
+			return context.Canceled
+		})
+		if err == nil || !strings.Contains(out.String(), "may have been changed") {
+			t.Errorf("updateKey = %v, log %q", err, &out)
+		}
+	})
+}

@@ -82,7 +82,8 @@ func (l *Limiter) routes() []host.Route {
 // changeRoute returns the route of an operator's change to the keys of a limit.
 func changeRoute[T any](verb string, change func(ctx context.Context, name string, body T) error) host.Route {
 	handle := func(r *host.Request, body T) (any, error) {
-		return api.LimitResponse{Limit: r.Name()}, change(r.Context(), r.Name(), body)
+		ctx := context.WithValue(r.Context(), callerKey{}, r.Caller)
+		return api.LimitResponse{Limit: r.Name()}, change(ctx, r.Name(), body)
 	}
 	maxBody := int64(host.TextBody)
 	if verb == "import" {

@@ -172,7 +172,12 @@ func (l *Limiter) Grant(ctx context.Context, name string, req api.LimitGrantRequ
 	if err != nil {
 		return err
 	}
+
+	period := "month"
+	if quota == ratelimit.Day {
+		period = "day"
+	}
 	return l.updateKey(ctx, "grant", name, req.LimitKey, func(ctx context.Context, c ratelimit.Check) error {
 		return l.cluster.Counts.Grant(ctx, c, quota, req.Amount)
-	})
+	}, "amount", req.Amount, "period", period)
 }

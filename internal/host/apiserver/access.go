@@ -3,6 +3,7 @@ package apiserver
 import (
 	"crypto/sha256"
 	"crypto/subtle"
+	"encoding/hex"
 	"errors"
 	"net/http"
 	"strings"
@@ -79,6 +80,21 @@ func (a Access) authenticate(r *http.Request, rt host.Route) host.Scope {
 		return a.tokenScope(strings.Join(r.Header[proxyTokenHeader], ", ")) // no token contains a space
 	}
 	return a.tokenScope(bearerToken(r.Header))
+}
+
+// callerOf returns the log attributes that identify an authorized client: its user ID on a Unix socket and otherwise its
+// address, and a fingerprint of its token if it needed one.
+func callerOf(r *http.Request, granted host.Scope) []any {
+	attrs := []any{"caller", r.RemoteAddr}
+	if peer, ok := peerOf(r); ok {
+		attrs = []any{"uid", peer.Uid}
+	}
+	if granted == host.ScopeLocal {
+		return attrs
+	}
+
+	digest := sha256.Sum256([]byte(bearerToken(r.Header)))
+	return append(attrs, "token_sha256", hex.EncodeToString(digest[:4]))
 }
 
 // writeDenial responds with err, the result of Authorize. If the route does not take a bearer token, it names the

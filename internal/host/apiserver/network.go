@@ -132,18 +132,18 @@ func (s *connSet) observe(c net.Conn, state http.ConnState) {
 	}
 }
 
-// peerOf returns the credentials of the client of a request on a Unix socket, and zero for any other request.
-func peerOf(r *http.Request) syscall.Ucred {
+// peerOf returns the credentials of the client of a request on a Unix socket, and false for any other request.
+func peerOf(r *http.Request) (syscall.Ucred, bool) {
 	tracked, ok := r.Context().Value(connKey{}).(trackedConn)
 	if !ok {
-		return syscall.Ucred{}
+		return syscall.Ucred{}, false
 	}
 	socket, ok := tracked.conn.(*connlimit.HTTP1Conn).Conn.(*net.UnixConn)
 	if !ok {
-		return syscall.Ucred{}
+		return syscall.Ucred{}, false
 	}
-	peer, _ := peercred.Get(socket) // fails only if the connection is closed
-	return syscall.Ucred(peer)
+	peer, err := peercred.Get(socket) // fails only if the connection is closed
+	return syscall.Ucred(peer), err == nil
 }
 
 // protectConn returns a handler that keeps its connection from being evicted while next runs. It must be called only for

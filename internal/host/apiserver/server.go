@@ -92,7 +92,10 @@ func serveRoute(w http.ResponseWriter, r *http.Request, rt host.Route, granted h
 	defer cancel()
 	req := &host.Request{Request: r.WithContext(ctx), Scope: granted}
 	if rt.Scope == host.ScopeApp {
-		req.Peer = peerOf(r)
+		req.Peer, _ = peerOf(r)
+	}
+	if rt.Scope == host.ScopeLimits {
+		req.Caller = callerOf(r, granted)
 	}
 	req.Body = http.MaxBytesReader(w, r.Body, cmp.Or(rt.MaxBody, host.SmallBody))
 	req.Header.Del(proxyTokenHeader) // not part of the request that a proxy describes, so a limit must not use it as a key
