@@ -42,8 +42,8 @@ func TestHostIsValidatedOnEveryListener(t *testing.T) {
 		}
 	}
 
-	// A Host header cannot replace the :authority that was checked.
-	expect("HTTP/2", "a", "200", "X-Sent", "a", "Host", "admin.test")
+	// A Host header cannot replace the :authority that was checked. The request is malformed (RFC 9113, section 8.3.1).
+	expect("HTTP/2", "a", "reset", "X-Sent", "a", "Host", "admin.test")
 }
 
 func TestInvalidHostIsNotRedirectedToHTTPS(t *testing.T) {
