@@ -58,6 +58,7 @@ type clientConn struct {
 	http2          atomic.Pointer[http2Meter] // nil for HTTP/1
 	http1          connlimit.HTTP1Scanner
 	hijacked       atomic.Bool  // the remaining bytes are not HTTP
+	withheld       []byte       // refused by http1; they are tunnel data if an earlier request hijacks the connection
 	headerMemory   atomic.Int64 // the part of memory that is for HTTP/1 headers
 
 	coalesceBuf  *[]byte // start of a response that is buffered to be sent in one write
@@ -208,8 +209,13 @@ func (c *clientConn) Read(p []byte) (int, error) {
 			return 0, err
 		}
 	}
-	if c.http1.Refusing() {
+	if !c.hijacked.Load() && c.http1.Refusing() {
 		return c.http1.Refuse(p, c.refuseHeader)
+	}
+	if len(c.withheld) > 0 {
+		n := copy(p, c.withheld)
+		c.withheld = c.withheld[n:]
+		return n, nil
 	}
 
 	n, err := c.readRequest(p)

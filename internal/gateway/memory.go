@@ -60,6 +60,7 @@ func (c *clientConn) meterRead(p []byte) int {
 	}
 
 	n, cost := c.http1.Scan(p)
+	c.withheld = append(c.withheld, p[n:]...)
 	c.holdHeaders(cost)
 	return n
 }

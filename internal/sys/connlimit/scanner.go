@@ -108,13 +108,13 @@ func (s *HTTP1Scanner) Refusing() bool {
 // Refuse replaces a Read. It calls respond at most once, to send [HeaderTooLarge]. net/http reads the rest of a header only
 // after it has responded to the earlier requests, so the responses stay in order.
 func (s *HTTP1Scanner) Refuse(p []byte, respond func()) (int, error) {
+	s.mu.Lock()
 	// net/http watches for a disconnect with a read of one byte, whose failure would cancel an earlier request.
-	// A space cannot complete the refused header.
-	if len(p) == 1 {
-		return copy(p, " "), nil
+	if len(p) == 1 && len(s.complete) > 0 {
+		s.mu.Unlock()
+		return 0, nil
 	}
 
-	s.mu.Lock()
 	first := !s.stopped
 	s.stopped = true
 	s.mu.Unlock()
