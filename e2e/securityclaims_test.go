@@ -4,18 +4,23 @@ package e2e
 
 import (
 	"crypto/tls"
+	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/jcmturner/gokrb5/v8/keytab"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/gateway/subscription"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
@@ -31,12 +36,16 @@ endfor =
 app-socket = ${dir}/app
 stats = ${stats}
 stats-http = true
+stats-vars = true
+http-subscription-server = ${subscriptions}
+http-to = http:${app}
 http-metrics = ${metrics}
 cluster-old-secret-file = ${dir}/old-secret
 socket = ${uwsgi}
 subscribe2 = server=${router},key=a.test,sign=SHA1:${dir}/sign-key
 static-map = /f=${dir}
 route = ^/kerberos spnego:HTTP@localhost,keytab=${dir}/keytab
+route = ^/ldap ldapauth:L,url=ldaps://${router};basedn=dc=a;binddn=cn=a;bindpw_file=${dir}/ldap-password;cert=${dir}/cert;key=${dir}/ldap-key
 route = ^/jwt jwt:iss=i,aud=a,jwks=http://${router}/keys?key=hunter2
 attach-daemon2 = name=printer,cmd=sh ${dir}/printer
 `
@@ -49,14 +58,15 @@ func TestSecurityClaimsHoldOnARealNode(t *testing.T) {
 	secretFiles := writeSecretFiles(t, dir)
 	writeFile(t, dir+"/printer", `printf 'reader=%s other=%s \033[2J\n' "$READER" "$OTHER"; exec sleep 779`)
 	values := map[string]string{"dir": dir}
-	for name := range strings.FieldsSeq("http https api stats metrics uwsgi router") {
+	for name := range strings.FieldsSeq("http https api stats metrics uwsgi router subscriptions") {
 		values[name] = testenv.FreeAddr(t)
 	}
 
+	values["app"] = startClaimsUpstream(t, values["stats"])
 	c := newTestCluster(t, 1, os.Expand(securityClaimsConfig, func(name string) string { return values[name] }), nil)
 	n := c.nodes[0]
 	n.http = "" // the option would replace the listeners of the file
-	n.wrapper = []string{"env", "READER=" + strings.Repeat("hunter3", 5), "OTHER=visible"}
+	n.wrapper = []string{"env", "READER=" + strings.Repeat("hunter3", 5), "OTHER=visible", "XDG_STATE_HOME=" + dir}
 	c.startAll()
 	c.awaitReady()
 
@@ -78,7 +88,13 @@ func TestSecurityClaimsHoldOnARealNode(t *testing.T) {
 	}
 	waitUntil(t, "a public file is served", func() bool { return get("https", "a.test", "/f/cert") == 200 })
 
-	for _, name := range secretFiles {
+	// Another node of the same user generates the secret after this one has started.
+	if err := os.Mkdir(dir+"/cohort", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	writeFile(t, dir+"/cohort/cluster-secret", "generated")
+
+	for _, name := range append(secretFiles, "cohort/cluster-secret") {
 		if got := get("http", "a.test", "/f/"+name); got != 404 {
 			t.Errorf("GET of the file %s = %d, want 404", name, got)
 		}
@@ -114,6 +130,129 @@ func TestSecurityClaimsHoldOnARealNode(t *testing.T) {
 	if text := status + n.log.String(); !strings.Contains(status, "/keys?***") || strings.Contains(text, "hunter") {
 		t.Errorf("want a redacted URL and no secret in the status and the log:\n%s", text)
 	}
+
+	t.Run("unsigned subscriptions", func(t *testing.T) { checkUnsignedSubscriptions(t, n, values["subscriptions"]) })
+	t.Run("admin socket", func(t *testing.T) { checkAdminSocketPeer(t, n) })
+
+	t.Run("excess bytes", func(t *testing.T) {
+		for range 2 {
+			if got := get("http", "a.test", "/excess"); got != 200 {
+				t.Errorf("status %d, want 200", got)
+			}
+		}
+		waitUntil(t, "the excess is logged", func() bool { return strings.Contains(n.log.String(), "Unsolicited response") })
+	})
+
+	curl := func(t *testing.T, args ...string) string {
+		out, err := exec.Command(testenv.RequireProgram(t, "curl"), append([]string{"-sSik", "--noproxy", "*"}, args...)...).CombinedOutput()
+		if err != nil {
+			t.Errorf("curl: %v: %s", err, out)
+		}
+		return string(out)
+	}
+	t.Run("stats-vars", func(t *testing.T) {
+		stats := curl(t, "-b", "a=hunter5", "-H", "Authorization: Bearer hunter6", "http://"+values["http"]+"/stats?hunter7")
+		if !strings.Contains(stats, "PATH_INFO=/stats") || strings.Contains(stats, "hunter") {
+			t.Errorf("want the request's path and none of its secrets:\n%s", stats)
+		}
+	})
+
+	t.Run("HTTP/2 trailers", func(t *testing.T) {
+		for count, want := range map[int]string{1500: "HTTP/2 200", 10000: "HTTP/2 431"} {
+			var names []string
+			for i := range count {
+				names = append(names, fmt.Sprintf("%x", i))
+			}
+
+			got := curl(t, "--http2", "-H", "Trailer: "+strings.Join(names, ","), "https://"+values["https"]+"/f/cert")
+			if !strings.HasPrefix(got, want) {
+				t.Errorf("%d trailers: %.10q, want %q", count, got, want)
+			}
+		}
+	})
+}
+
+// startClaimsUpstream starts an application and returns its address. /stats returns the node's statistics while that
+// request is in flight, and /excess sends two responses.
+func startClaimsUpstream(t *testing.T, statsAddr string) string {
+	mux := http.NewServeMux()
+	mux.HandleFunc("/stats", func(w http.ResponseWriter, _ *http.Request) {
+		resp, err := http.Get("http://" + statsAddr)
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer resp.Body.Close()
+		io.Copy(w, resp.Body)
+	})
+
+	mux.HandleFunc("/excess", func(w http.ResponseWriter, _ *http.Request) {
+		conn, _, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer conn.Close()
+
+		io.WriteString(conn, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nokHTTP/1.1 418 Excess\r\nContent-Length: 0\r\n\r\n")
+		io.Copy(io.Discard, conn)
+	})
+
+	app := httptest.NewServer(mux)
+	t.Cleanup(app.Close)
+	return app.Listener.Addr().String()
+}
+
+func checkUnsignedSubscriptions(t *testing.T, n *nodeProcess, addr string) {
+	conn, err := net.Dial("udp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+
+	for upstream, reason := range map[string]string{"/run/a.sock": "is a Unix socket", "127.0.0.1:1": "can override http-to only"} {
+		packet, err := subscription.Packet{Server: subscription.Server{Host: "a.test", Address: upstream}}.Append(nil, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		waitUntil(t, "the node rejects "+upstream, func() bool {
+			conn.Write(packet) // repeated, because warnings are throttled
+			return strings.Contains(n.log.String(), reason)
+		})
+	}
+}
+
+// checkAdminSocketPeer checks that another user is refused even if the file permissions allow the connection.
+func checkAdminSocketPeer(t *testing.T, n *nodeProcess) {
+	if os.Geteuid() != 0 {
+		testenv.SkipOrFail(t, "switching users requires root")
+	}
+
+	socket := filepath.Join(n.data, api.SocketName)
+	for path, mode := range map[string]os.FileMode{n.data: 0o711, socket: 0o666} {
+		if err := os.Chmod(path, mode); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	data, err := os.Open(n.data) // the other user cannot search the parent directories
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer data.Close()
+
+	const cannotConnect = 7 // exit code of curl
+	for uid, want := range map[uint32]string{0: "200", 54321: "000"} {
+		cmd := exec.Command(testenv.RequireProgram(t, "curl"), "-so", os.DevNull, "-w", "%{http_code}",
+			"--unix-socket", "/proc/self/fd/3/"+api.SocketName, "http://n/v1/status")
+		cmd.ExtraFiles = []*os.File{data}
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
+		got, err := cmd.Output()
+		if string(got) != want || cmd.ProcessState.ExitCode() == cannotConnect {
+			t.Errorf("user %d: status %q, %v; want a connection and status %s", uid, got, err, want)
+		}
+	}
 }
 
 // writeSecretFiles writes the certificate and the secrets of securityClaimsConfig, and returns the names of the secrets.
@@ -139,6 +278,7 @@ func writeSecretFiles(t *testing.T, dir string) (names []string) {
 
 	for name, content := range map[string]string{
 		"https-key": key, "sni-key": key, "api-key": key, "sign-key": key, "keytab": text(keys.Marshal()),
+		"ldap-key": key, "ldap-password": "hunter8",
 		"lines": strings.Repeat("hunter4", 5), "old-secret": strings.Repeat("fedcba9876543210", 4),
 	} {
 		writeFile(t, filepath.Join(dir, name), content)

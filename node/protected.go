@@ -9,19 +9,23 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
 )
 
-// protectedFiles returns the files that no handler may serve, except those that the rules name.
+// protectedFiles returns the files that no handler may serve, except those that completeProtected adds.
 func protectedFiles(cfg *config.Config) *pathutil.Protected {
 	p := new(pathutil.Protected)
 	p.Add(cfg.PrivatePaths()...)
-	p.Add(localsecret.SharedFile())
 	p.SetKeyDir(cfg.Gateway.SNIDir.Path)
 	return p
 }
 
-// completeProtected adds the secret files of the compiled rules to p. It rejects a WebDAV share that overlaps p, because
-// clients could also move or delete the directory that holds a protected file.
+// completeProtected adds the generated secret and the secret files of the compiled rules to p. It rejects a WebDAV share
+// that overlaps p, because clients could also move or delete the directory that holds a protected file.
 func (n *Node) completeProtected(p *pathutil.Protected) error {
 	p.Add(n.router.SecretFiles()...)
+	secret, generated := localsecret.SharedFile()
+	if generated {
+		p.Add(secret)
+	}
+
 	var errs []error
 	for _, m := range n.cfg.WebDAV.Mounts {
 		if path, found := p.Overlap(m.Dir); found {
@@ -29,5 +33,8 @@ func (n *Node) completeProtected(p *pathutil.Protected) error {
 				"configuration or secrets; use separate directories", m.Where, m.Dir, path))
 		}
 	}
+
+	// Another node of this user may generate the secret later. That alone is no reason to reject a share.
+	p.Add(secret)
 	return errors.Join(errs...)
 }

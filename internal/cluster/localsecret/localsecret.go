@@ -42,13 +42,15 @@ func Load(dataDir string) (Secret, error) {
 	return s, nil
 }
 
-// SharedFile returns the path of the secret in the user's state directory, or "" if it does not exist.
-func SharedFile() string {
+// SharedFile returns the path of the secret in the user's state directory, or "" if there is no such directory.
+func SharedFile() (path string, generated bool) {
 	dir := stateDir(os.Geteuid(), os.Getenv, homeOf)
-	if dir == "" || !exists(sharedFile(dir)) {
-		return ""
+	if dir == "" {
+		return "", false
 	}
-	return sharedFile(dir)
+
+	path = sharedFile(dir)
+	return path, exists(path)
 }
 
 func sharedFile(stateDir string) string { return filepath.Join(stateDir, "cohort", fileName) }
