@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -172,5 +173,77 @@ func TestGatewayRecipesAvoidStoppedNode(t *testing.T) {
 			}
 			waitUntil(t, "the other nodes have admitted 80 requests", func() bool { return admitted.Load() >= 80 })
 		})
+	}
+}
+
+// nginx counts a closed connection like a timeout, so a listener that closes them replaces a paused node.
+func TestNginxRecipesSkipFailedNode(t *testing.T) {
+	for _, section := range []string{"Behind nginx", "nginx auth_request"} {
+		t.Run(section, func(t *testing.T) {
+			var attempts atomic.Int64
+			failed := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+				attempts.Add(1)
+				panic(http.ErrAbortHandler)
+			}))
+			defer failed.Close()
+			healthy := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+			defer healthy.Close()
+
+			c := &recipeCluster{testCluster: newTestCluster(t, 0, "", nil), front: testenv.FreeAddr(t)}
+			pairs := []string{"listen 80", "listen " + c.front, "http://127.0.0.1:8000", healthy.URL}
+			for i, node := range []*httptest.Server{failed, healthy, healthy} {
+				for _, port := range []int{8080, 9000} {
+					pairs = append(pairs, fmt.Sprintf("10.0.0.%d:%d", i+1, port), node.Listener.Addr().String())
+				}
+			}
+			c.localizer = strings.NewReplacer(pairs...)
+			c.startNginx(section)
+
+			start := time.Now()
+			for range 30 {
+				if got := rawStatuses(t, c.front, "GET / HTTP/1.1\r\nHost: n\r\n\r\n", 1); !slices.Equal(got, []int{200}) {
+					t.Fatalf("statuses %v, want 200", got)
+				}
+			}
+
+			const failTimeout = 10 * time.Second
+			if limit := 1 + int64(time.Since(start)/failTimeout); attempts.Load() > limit {
+				t.Errorf("the failed node received %d requests, want at most %d", attempts.Load(), limit)
+			}
+		})
+	}
+}
+
+// Bytes that arrive together with an upgrade request are scanned as a pipelined header.
+func TestHeaderLimitsDoNotApplyToTunnelData(t *testing.T) {
+	data := strings.Repeat("a\n", 5000)
+	app := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		conn, buffer, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer conn.Close()
+
+		io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+		io.Copy(conn, io.LimitReader(buffer, int64(len(data))))
+	}))
+	defer app.Close()
+
+	c := newTestCluster(t, 1, "[cohort]\nhttp-to = http:"+app.Listener.Addr().String()+"\n", nil)
+	c.startAll()
+	c.awaitReady()
+
+	conn, err := net.Dial("tcp", c.nodes[0].http)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+
+	conn.SetDeadline(time.Now().Add(30 * time.Second))
+	io.WriteString(conn, "GET / HTTP/1.1\r\nHost: n\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"+data)
+	response, err := io.ReadAll(conn)
+	if _, echo, _ := strings.Cut(string(response), "\r\n\r\n"); echo != data {
+		t.Errorf("the tunnel returned %d bytes (%.60q, %v), want the %d that were sent", len(echo), echo, err, len(data))
 	}
 }
