@@ -2,7 +2,7 @@ package conformance
 
 import (
 	"bytes"
-	"compress/gzip"
+	"encoding/base64"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -119,16 +119,8 @@ func fileData(body string, options map[string]string) ([]byte, error) {
 			body += "\n"
 		}
 		return []byte(body), nil
-	case "gzip":
-		var packed bytes.Buffer
-		w := gzip.NewWriter(&packed)
-		if _, err := w.Write([]byte(body + "\n")); err != nil {
-			return nil, err
-		}
-		if err := w.Close(); err != nil {
-			return nil, err
-		}
-		return packed.Bytes(), nil
+	case "base64": // for compressed files, whose size would otherwise depend on the Go release
+		return base64.StdEncoding.DecodeString(body)
 	case "repeat":
 		text, err := strconv.Unquote(body)
 		if err != nil {

@@ -21,6 +21,9 @@ import (
 	"time"
 )
 
+// usesStandardHTTP2 reports whether http2.ConfigureServer defers to net/http, which rejects other malformed requests.
+var usesStandardHTTP2 = slices.Contains(build.Default.ReleaseTags, "go1.27")
+
 const (
 	frameSettings = 4
 	frameGoAway   = 7
@@ -250,7 +253,7 @@ func TestHTTP2ContentLengthWithoutBodyBecomesZero(t *testing.T) {
 	h := dialRawH2(t, a, addr, "")
 	h.send(frame(frameHeaders, endStream|endHeaders, 1, postHeaders+"\x00\x0econtent-length\x03100"))
 
-	if slices.Contains(build.Default.ReleaseTags, "go1.27") { // net/http rejects the request itself
+	if usesStandardHTTP2 { // net/http rejects the request itself
 		if _, code, _ := h.next(frameReset); string(code) != uint32Field(1) {
 			t.Errorf("RST_STREAM = %x, want PROTOCOL_ERROR", code)
 		}

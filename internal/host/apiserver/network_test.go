@@ -53,6 +53,7 @@ func startNetwork(t *testing.T, n *fakeNode) (l *pipeListener, stop func()) {
 		if err := <-done; err != nil {
 			t.Errorf("ServeNetwork = %v", err)
 		}
+		time.Sleep(time.Second) // net/http sleeps after it has closed a connection with unread input
 	})
 	return l, stop
 }
