@@ -190,7 +190,7 @@ func (f *chaosCluster) injectFault() {
 		f.restart(victim, f.randomDuration(0, 2*time.Second))
 	case 7:
 		if leader := f.leader(); leader != nil {
-			_ = leader.g.TransferTo(f.ctx(2*time.Second), victim)
+			_ = leader.g.TransferTo(f.ctx(2*time.Second), victim, "test")
 		}
 	case 8:
 		f.disks[victim].setStalled(true) // a leader replicates an entry that its own log will lack

@@ -213,7 +213,7 @@ func (r *testCluster) transfer(to string) {
 		if leader.id == to {
 			return true
 		}
-		_ = leader.g.TransferTo(r.ctx(5*time.Second), to)
+		_ = leader.g.TransferTo(r.ctx(5*time.Second), to, "test")
 		return false
 	})
 	r.waitLeader()

@@ -77,6 +77,9 @@ type Options struct {
 	// ProbeIdle makes the group test its disk and the paths to its followers, so that Group.Signals shows their faults
 	// without any load. A leader that the voters cannot reach then gives up the leadership.
 	ProbeIdle bool
+	// LeaveStalledDisk makes a leader step down after a write has hung for 1.5 times Timeout, if the disks of a majority
+	// work. It requires ProbeIdle.
+	LeaveStalledDisk bool
 	// DetectLeaderExit makes the followers elect a new leader before the timeout if the leader's process has exited. RPC
 	// must then return an error that wraps syscall.ECONNREFUSED when a node refuses the connection.
 	DetectLeaderExit bool
@@ -102,6 +105,9 @@ type Options struct {
 	// OnRollback is called, possibly many times, when this node or a peer reports a rollback. It should pass it to
 	// RecordRollback of every group, because the groups share a disk. It may be nil.
 	OnRollback func(Rollback)
+	// OnTransfer is called when the voter with the ID to has accepted this node's request to take over the leadership. It
+	// may be nil.
+	OnTransfer func(to, reason string)
 	// BeforeWrite is called before each write to the log, the term store or the probe file, so that tests can stall the
 	// disk. If it fails, nothing is written. It may be nil.
 	BeforeWrite func() error
@@ -145,6 +151,9 @@ func (o *Options) setDefaults() {
 	}
 	if o.OnRollback == nil {
 		o.OnRollback = func(Rollback) {}
+	}
+	if o.OnTransfer == nil {
+		o.OnTransfer = func(string, string) {}
 	}
 	if o.ShuttingDown == nil {
 		o.ShuttingDown = func() bool { return false }
@@ -201,7 +210,7 @@ func Open(o Options) (*Group, error) {
 	g := &Group{o: o, log: o.Log.With("group", o.Name), fsm: newFSM(o.StateMachine), observed: make(chan struct{}, 1)}
 	g.seq.Store(o.Seq)
 	g.client = string(binary.BigEndian.AppendUint64([]byte(o.ID), o.Incarnation))
-	g.view.Store(&leaderView{changed: make(chan struct{})})
+	g.view.Store(&leaderView{leaderlessSince: time.Now(), changed: make(chan struct{})})
 	g.writes = &batcher{
 		g: g, q: newBatchQueue(o.BatchOps, o.BatchBytes), kind: o.Kinds.Apply, execute: g.appendEntry, tickDue: g.tickDue,
 		client: g.client, nextSeq: func(n int) uint64 { return g.seq.Add(uint64(n)) - uint64(n) + 1 },
@@ -247,6 +256,9 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 		g.rpcs.Go(func() { g.disk.RunProbe(inner) })
 		if t, ok := g.trans.(*raftTransport); ok {
 			g.raftWaiters.Go(func() { g.probePaths(inner, t) })
+			if g.o.LeaveStalledDisk {
+				g.raftWaiters.Go(func() { g.prober.WatchDisk(inner, &t.followers, g.disk) })
+			}
 		}
 		if g.o.RPC != nil {
 			g.raftWaiters.Go(func() { g.prober.WatchInbound(inner) })
@@ -316,7 +328,7 @@ func (g *Group) transferBeforeShutdown() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), g.o.Timeout)
 	defer cancel()
-	if err := g.TransferTo(ctx, ""); err != nil {
+	if err := g.TransferTo(ctx, "", "shutdown"); err != nil {
 		g.log.Debug("leadership transfer before shutdown failed", "err", err)
 	}
 }

@@ -59,7 +59,7 @@ func recordHistory(t *testing.T, seed uint64, stale bool) []porcupine.Operation 
 			r.w.blockOneWay(victim, ids[random.IntN(3)])
 		case 2:
 			if leader := r.leader(); leader != nil {
-				_ = leader.g.TransferTo(r.ctx(time.Second), victim)
+				_ = leader.g.TransferTo(r.ctx(time.Second), victim, "test")
 			}
 		}
 		time.Sleep(time.Duration(random.IntN(2500)) * time.Millisecond)

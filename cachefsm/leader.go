@@ -18,6 +18,8 @@ type leaderView struct {
 	stamp   time.Duration // if leading: the state machine's clock when this node became leader
 	since   clock.Reading // if leading: the local clocks at that moment
 	changed chan struct{}
+
+	leaderlessSince time.Time // if leader is "": when this node lost its leader, or started
 }
 
 // watchLeader keeps the leaderView up to date. It wakes on raft observations and also polls.
@@ -93,7 +95,9 @@ func (g *Group) refreshView(ctx context.Context) {
 
 func (g *Group) publish(v leaderView) {
 	v.changed = make(chan struct{})
+	v.leaderlessSince = g.view.Load().leaderlessSince
 	if leader := g.Leader(); leader != "" && v.leader == "" {
+		v.leaderlessSince = time.Now()
 		g.prober.SuspectLeader(leader) // before the swap, so that WithoutQuorum never sees the new view with an old time
 	}
 	old := g.view.Swap(&v)

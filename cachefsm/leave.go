@@ -77,7 +77,7 @@ func (g *Group) requestLeave(ctx context.Context) (done bool, err error) {
 		return true, ErrLastVoter
 	}
 	if _, leads := g.Leading(); leads {
-		if err := g.TransferTo(ctx, ""); err != nil {
+		if err := g.TransferTo(ctx, "", "membership"); err != nil {
 			return false, err
 		}
 	}

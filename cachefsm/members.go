@@ -350,7 +350,7 @@ func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, le
 func (g *Group) transferToPreferred(ctx context.Context, servers []ServerState) (err error) {
 	for _, s := range servers {
 		if s.Voter && s.Preferred && s.Alive {
-			if err = g.TransferTo(ctx, s.ID); err == nil {
+			if err = g.TransferTo(ctx, s.ID, "membership"); err == nil {
 				break
 			}
 		}

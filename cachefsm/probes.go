@@ -30,7 +30,7 @@ func (g *Group) newProber() *probe.Prober {
 		Call: func(ctx context.Context, id string, query []byte) ([]byte, error) {
 			return g.o.RPC.Call(ctx, id, g.o.Kinds.Term, query)
 		},
-		TimeoutNow: func(id string) error { return retryOnBrokenConn(func() error { return g.timeoutNow(id) }) },
+		Nominate: g.nominate,
 	}
 	p.NoteQuorum(time.Now())
 	return p
@@ -86,6 +86,15 @@ func (g *Group) WithoutQuorum() time.Duration {
 		return 0
 	}
 	return g.prober.SinceQuorum()
+}
+
+// WithoutLeader returns how long this node has known no leader. Like WithoutQuorum, it is 0 while the state is restored.
+func (g *Group) WithoutLeader() time.Duration {
+	v := g.view.Load()
+	if v.leader != "" || g.loading.Load() {
+		return 0
+	}
+	return time.Since(v.leaderlessSince)
 }
 
 // Voters returns the number of voters in the last known configuration, or 1 if there is none.

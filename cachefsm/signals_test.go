@@ -74,7 +74,7 @@ func TestSignalsShowFollowerThatAnswersOnlyHeartbeats(t *testing.T) {
 				if got := signalsOf(t, leader, f.id); got.Stalled <= ReplicationStallThreshold || got.Lag != c.writes || got.LastContact > time.Second {
 					t.Errorf("follower = %+v, want it stalled but in contact, with a lag of %d", got, c.writes)
 				}
-				if err := leader.g.TransferTo(r.ctx(time.Minute), f.id); err == nil {
+				if err := leader.g.TransferTo(r.ctx(time.Minute), f.id, "test"); err == nil {
 					t.Error("leadership was transferred to the stalled follower")
 				}
 

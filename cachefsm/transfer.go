@@ -13,18 +13,18 @@ import (
 )
 
 // TransferTo transfers leadership to the voter id, or to the most up-to-date voter if id is "". New writes wait during
-// the transfer, for at most two election timeouts.
+// the transfer, for at most two election timeouts. reason is passed to Options.OnTransfer.
 //
 // It does not use raft's own leadership transfer, which may reject all later entries if leadership is lost partway
 // through (hashicorp/raft issue 696).
-func (g *Group) TransferTo(ctx context.Context, id string) error {
-	if err := g.transfer(ctx, id); err != nil {
+func (g *Group) TransferTo(ctx context.Context, id, reason string) error {
+	if err := g.transfer(ctx, id, reason); err != nil {
 		return fmt.Errorf("transfer leadership of group %s to %q: %w", g.o.Name, id, err)
 	}
 	return nil
 }
 
-func (g *Group) transfer(ctx context.Context, id string) error {
+func (g *Group) transfer(ctx context.Context, id, reason string) error {
 	v := g.view.Load()
 	if !v.leading {
 		return errors.New("this node is not the leader")
@@ -44,7 +44,7 @@ func (g *Group) transfer(ctx context.Context, id string) error {
 		return err
 	}
 	sent := make(chan error, 1)
-	g.rpcs.Go(func() { sent <- g.timeoutNow(id) })
+	g.rpcs.Go(func() { sent <- g.nominate(id, reason) })
 	for {
 		select {
 		case err := <-sent:
@@ -111,6 +111,15 @@ func (g *Group) Campaign() error {
 	if err := g.timeoutNow(g.o.ID); err != nil {
 		return fmt.Errorf("campaign in group %s: %w", g.o.Name, err)
 	}
+	return nil
+}
+
+// nominate makes the voter id start an election to succeed this leader.
+func (g *Group) nominate(id, reason string) error {
+	if err := retryOnBrokenConn(func() error { return g.timeoutNow(id) }); err != nil {
+		return err
+	}
+	g.o.OnTransfer(id, reason)
 	return nil
 }
 

@@ -14,16 +14,16 @@ func TestTransferTo(t *testing.T) {
 		r := startCluster(t, 3, nil)
 		r.transfer("n1")
 		leader := r.nodes["n1"].g
-		if err := r.nodes["n2"].g.TransferTo(r.ctx(time.Second), "n3"); err == nil {
+		if err := r.nodes["n2"].g.TransferTo(r.ctx(time.Second), "n3", "test"); err == nil {
 			t.Error("TransferTo succeeded on a follower")
 		}
-		if err := leader.TransferTo(r.ctx(time.Second), "nobody"); err == nil {
+		if err := leader.TransferTo(r.ctx(time.Second), "nobody", "test"); err == nil {
 			t.Error("TransferTo an unknown node succeeded")
 		}
-		if err := leader.TransferTo(r.ctx(time.Second), "n1"); err != nil {
+		if err := leader.TransferTo(r.ctx(time.Second), "n1", "test"); err != nil {
 			t.Errorf("to itself: %v", err)
 		}
-		if err := leader.TransferTo(r.ctx(time.Second), ""); err != nil {
+		if err := leader.TransferTo(r.ctx(time.Second), "", "test"); err != nil {
 			t.Errorf("to the most up-to-date voter: %v", err)
 		}
 		if id := r.waitLeader().id; id == "n1" {
@@ -40,7 +40,7 @@ func TestTransferToPartitionedVoterTimesOut(t *testing.T) {
 		r.w.isolate("n3")
 		time.Sleep(100 * time.Millisecond)
 		start := time.Now()
-		if err := r.nodes["n1"].g.TransferTo(r.ctx(time.Minute), "n3"); err == nil {
+		if err := r.nodes["n1"].g.TransferTo(r.ctx(time.Minute), "n3", "test"); err == nil {
 			t.Error("leadership went to a partitioned node")
 		}
 		if d := time.Since(start); d > 3*time.Second {
@@ -89,7 +89,7 @@ func TestTransferUnderLoad(t *testing.T) {
 			if leader.id == id {
 				continue
 			}
-			if err := leader.g.TransferTo(r.ctx(5*time.Second), id); err != nil {
+			if err := leader.g.TransferTo(r.ctx(5*time.Second), id, "test"); err != nil {
 				t.Errorf("TransferTo(%s) = %v", id, err)
 			}
 			if got := r.waitLeader().id; got != id {

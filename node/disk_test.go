@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing/synctest"
 	"time"
 
@@ -20,6 +21,7 @@ type simDisk struct {
 	latency time.Duration // of each write
 	writes  int           // synced writes so far, including probes
 
+	failed     atomic.Bool  // all writes fail
 	deaths     atomic.Int64 // a write that is in progress when its node dies is lost
 	lostWrites atomic.Int64
 }
@@ -39,6 +41,9 @@ func (d *simDisk) wait() error {
 	if d.deaths.Load() != deaths {
 		d.lostWrites.Add(1)
 		return errDead
+	}
+	if d.failed.Load() {
+		return syscall.EIO
 	}
 	return nil
 }

@@ -36,7 +36,7 @@ func (w *simCluster) diverge(n1, n2, n3 *simMachine) {
 	} {
 		ctx, cancel := context.WithTimeout(w.t.Context(), time.Second)
 		defer cancel()
-		if err := group(w.leader(name).running()).TransferTo(ctx, ""); err != nil { // starts the term that is used twice
+		if err := group(w.leader(name).running()).TransferTo(ctx, "", "test"); err != nil { // starts the term that is used twice
 			w.t.Fatal(err)
 		}
 	}
@@ -108,7 +108,7 @@ func TestNoLeaseIsGrantedUntilMajorityAgreesAfterRollback(t *testing.T) {
 		// Each group has another leader, so the new node agrees with another node in each. They must not both exit.
 		for group, to := range map[string]*simMachine{"control": n1, "cache": n2} {
 			n := w.leader(group).running()
-			if err := map[string]*cachefsm.Group{"control": n.control, "cache": n.cache}[group].TransferTo(w.t.Context(), to.id); err != nil {
+			if err := map[string]*cachefsm.Group{"control": n.control, "cache": n.cache}[group].TransferTo(w.t.Context(), to.id, "test"); err != nil {
 				w.t.Fatal(err)
 			}
 		}

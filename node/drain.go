@@ -120,7 +120,7 @@ func (n *Node) transferLeadership(ctx context.Context) {
 		voters, _ := g.Members()
 		alive := n.aliveMembers()
 		for _, id := range voters {
-			if m, ok := alive[id]; ok && id != n.id.ID && !m.Meta.Draining && g.TransferTo(ctx, id) == nil {
+			if m, ok := alive[id]; ok && id != n.id.ID && !m.Meta.Draining && g.TransferTo(ctx, id, "drain") == nil {
 				break
 			}
 		}

@@ -1,13 +1,16 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/health"
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/legion/lease"
 )
@@ -117,6 +120,15 @@ func (g *guardianSet) updateVoters() {
 	for _, guardian := range g.all() {
 		guardian.SetVoters(addrs)
 	}
+}
+
+// watchVoters calls updateVoters every second until ctx is done.
+func (g *guardianSet) watchVoters(ctx context.Context, ready func()) error {
+	ready()
+	for clock.Sleep(ctx, time.Second) {
+		g.updateVoters()
+	}
+	return nil
 }
 
 // all returns the guardians that have not exited.

@@ -24,7 +24,9 @@ func (n *Node) persistentDir() string {
 // limiterQuorum adapts the cache group to the limiter.
 type limiterQuorum struct{ n *Node }
 
-func (q limiterQuorum) WithoutQuorum() time.Duration { return q.n.cache.WithoutQuorum() }
+func (q limiterQuorum) WithoutQuorum() time.Duration {
+	return max(q.n.cache.WithoutQuorum(), q.n.readiness.CutOffFor("cache"))
+}
 
 // Voters uses cluster-expect until the node has joined a cluster, so that it does not take the whole rate as its share.
 func (q limiterQuorum) Voters() int {

@@ -20,7 +20,7 @@ func (w *simCluster) makeLeader(group string, to *simMachine) {
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		_ = g.TransferTo(ctx, to.id) // retried by eventually
+		_ = g.TransferTo(ctx, to.id, "test") // retried by eventually
 		return false
 	})
 }

@@ -57,7 +57,7 @@ func TestLeaveShrinksToOneNodeWithoutOutage(t *testing.T) {
 		stop := w.flood(2, "n", all[0])
 		for size := 3; size > 1; size-- {
 			b, next := all[size-1], all[size-2]
-			if err := errors.Join(w.leader("control").running().control.TransferTo(w.t.Context(), b.id), w.leader("cache").running().cache.TransferTo(w.t.Context(), b.id)); err != nil {
+			if err := errors.Join(w.leader("control").running().control.TransferTo(w.t.Context(), b.id, "test"), w.leader("cache").running().cache.TransferTo(w.t.Context(), b.id, "test")); err != nil {
 				w.t.Fatal(err)
 			}
 			time.Sleep(100 * time.Millisecond)
@@ -103,7 +103,7 @@ func TestLeaveShrinksToOneNodeWithoutOutage(t *testing.T) {
 func TestLeaveIsUndoneIfRemainingVoterDoesNotReplicate(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, defaultQuorum)
-		if err := w.leader("cache").running().cache.TransferTo(w.t.Context(), all[0].id); err != nil {
+		if err := w.leader("cache").running().cache.TransferTo(w.t.Context(), all[0].id, "test"); err != nil {
 			w.t.Fatal(err)
 		}
 		time.Sleep(time.Second)

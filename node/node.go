@@ -58,6 +58,7 @@ import (
 	"github.com/cohortd/cohort/legion/uwsgigate"
 	"github.com/cohortd/cohort/node/backup"
 	"github.com/cohortd/cohort/node/internal/bootstrap"
+	"github.com/cohortd/cohort/node/internal/leadership"
 	"github.com/cohortd/cohort/node/internal/membersvc"
 	"github.com/cohortd/cohort/node/procsetup"
 	"github.com/cohortd/cohort/node/upgrade"
@@ -113,6 +114,7 @@ type Node struct {
 	bootstrap     *bootstrap.Bootstrapper
 	control       *cachefsm.Group // raft group for leases
 	cache         *cachefsm.Group // raft group for caches, WebDAV locks and rate limits
+	balancer      *leadership.Balancer
 	leases        *lord.StateMachine
 	digests       *statedigest.Checker  // nil for a standalone node
 	history       *history.StateMachine // wraps leases
@@ -216,6 +218,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 		n.host.Inherit(deps.Handoff, n.log)
 	}
 	n.clusterHealth = newClusterHealth(n)
+	n.balancer = leadership.New(n.host, n.clusterHealth, n.log)
 	n.adminServer = &adminServer{dir: cfg.Data}
 	n.apiServer = &apiServer{n: n}
 	n.appServer = &appServer{n: n}
@@ -512,7 +515,8 @@ func (n *Node) components() (components []component) {
 	add(n.cluster != nil && len(n.legions) > 0, "legion secret check", n.legionSecrets.Run)
 	add(n.cluster != nil, "configuration check", n.configs.Run)
 	add(len(n.upgrader.removedLegions()) > 0, "removed legions", n.upgrader.stopRemovedLegions)
-	add(true, "balance", n.balanceLeadership)
+	add(true, "voter addresses", n.guardians.watchVoters)
+	add(n.cluster != nil, "balance", n.balanceLeadership)
 	add(len(n.handlers.Upstreams()) > 0, "upstream probes", n.handlers.ProbeOutages)
 	add(len(n.cfg.Apps) > 0, "applications", n.handlers.RunReadinessChecks)
 	add(n.cfg.Gateway.Subscriptions.Addr != "", "subscriptions", n.upgrader.withRetry(n.handlers.ListenForSubscriptions))

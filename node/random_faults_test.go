@@ -217,7 +217,7 @@ func (f *fault) transferLeadership() {
 	group := oneOf(f.rng, "control", "cache")
 	for b, n := range f.responsiveNodes() {
 		g := raftGroups(n)[group]
-		if g.Leader() == b.id && b != f.target && g.TransferTo(ctx, f.target.id) == nil {
+		if g.Leader() == b.id && b != f.target && g.TransferTo(ctx, f.target.id, "test") == nil {
 			return
 		}
 	}

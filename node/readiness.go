@@ -7,6 +7,7 @@ import (
 // openReadiness connects the readiness monitor to the raft groups and the cluster port.
 func (n *Node) openReadiness() {
 	n.readiness = readiness.New(n.id.ID, n.cluster.SendDatagram, n.log.With("component", "readiness"))
+	n.readiness.LeaderReported = n.clusterHealth.LeaderReported
 	n.readiness.Add("control", n.control)
 	n.readiness.Add("cache", n.cache)
 	if n.cluster != nil {

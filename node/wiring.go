@@ -137,6 +137,7 @@ func (n *Node) openGroup(
 	}
 	o.StoresCreated = n.id.StoresCreated
 	o.Resumed = n.upgrader.resumed != nil
+	o.OnTransfer = func(to, reason string) { n.balancer.PublishTransfer(name, to, reason) }
 	o.BeforeWrite = n.deps.BeforeDiskWrite
 	if stream == cacheStream {
 		// After a reload, a lord must renew its lease before it has loaded the caches and limits, which may be large.
@@ -153,6 +154,7 @@ func (n *Node) openGroup(
 		}
 	} else {
 		o.SnapshotEvery = controlSnapshotEvery
+		o.LeaveStalledDisk = true
 	}
 	o.SnapshotEvery = cmp.Or(n.deps.SnapshotEvery, o.SnapshotEvery)
 	if !n.deps.Memory {

@@ -22,6 +22,8 @@ const (
 	NodeDown Kind = "node-down" // the control leader lost contact with a member
 	NodeUp   Kind = "node-up"   // a member is reachable again, or has restarted
 
+	LeaderMoved Kind = "leader-moved" // a node transferred the leadership of a raft group
+
 	// Package health decides these.
 	DaemonExited    Kind = "daemon-exited"
 	DaemonCrashLoop Kind = "daemon-crashloop"
@@ -62,6 +64,8 @@ func (k Kind) class() class {
 		return class{"reachability", 150}
 	case DaemonExited, DaemonCrashLoop, DaemonUnhealthy, DaemonKilled, CronFailed:
 		return class{"daemons", 150}
+	case LeaderMoved:
+		return class{"leaders", 150}
 	case LockAcquired, LockLost:
 		return class{"locks", 150}
 	}
@@ -69,7 +73,7 @@ func (k Kind) class() class {
 }
 
 // maxEvents is the sum of the capacities of all classes.
-const maxEvents = 500 + 5*150
+const maxEvents = 500 + 6*150
 
 // Cause is the reason why a lordship ended. The values are stored and appear in the admin API, so they must not change.
 type Cause string

@@ -240,7 +240,7 @@ func TestFormatMatchesGolden(t *testing.T) {
 func TestFullHistoryFitsInSnapshot(t *testing.T) {
 	r, long := started(t), strings.Repeat("x", 300)
 	for i := range 160 {
-		for _, kind := range []Kind{Leave, NodeUp, DaemonExited, LockAcquired, Drain} {
+		for _, kind := range []Kind{Leave, NodeUp, DaemonExited, LockAcquired, LeaderMoved, Drain} {
 			r.must(Record(Event{Kind: kind, Time: origin, Node: fmt.Sprint(i, long), Legion: long, Daemon: long, Lock: long, Detail: long}))
 		}
 	}

@@ -63,7 +63,8 @@ const ReportsFile = "allowances.json"
 
 // Quorum reports the state of the raft group that holds the counts.
 type Quorum interface {
-	// WithoutQuorum returns how long this node has had neither a leader nor contact with a majority of the voters.
+	// WithoutQuorum returns how long this node has had neither a leader nor contact with a majority of the voters, or
+	// how long it has been cut off from a leader that works for other nodes.
 	WithoutQuorum() time.Duration
 	// Voters returns the number of voters, which is at least 1.
 	Voters() int

@@ -47,7 +47,7 @@ func (p *Prober) WatchInbound(ctx context.Context) {
 			if now, _ := p.Group.Leading(); now != term {
 				break
 			}
-			if err := p.Group.TransferTo(ctx, id); err != nil {
+			if err := p.Group.TransferTo(ctx, id, "unreachable-leader"); err != nil {
 				p.Log.Debug("failed to transfer the leadership of an unreachable leader", "err", err)
 				continue
 			}

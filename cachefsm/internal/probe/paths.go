@@ -46,7 +46,7 @@ func (p *Prober) WatchPaths(ctx context.Context, t *Followers, send func(to raft
 			resigned[maxProbeResigns-1] = time.Now()
 			p.Log.Warn("raft leader cannot replicate to a majority although heartbeats succeed; stepping down", "term", term)
 			if next := t.bestSuccessor(members, p.ID, term); next != "" {
-				p.RPCs.Go(func() { p.nominate(next) })
+				p.RPCs.Go(func() { p.nominate(next, "packet-loss") })
 			}
 		}
 		for _, m := range members {
@@ -60,8 +60,8 @@ func (p *Prober) WatchPaths(ctx context.Context, t *Followers, send func(to raft
 // nominate makes the voter id start an election at once. Without this head start, a leader that has stepped down often
 // wins the next election, because its log is the longest. Unlike TransferTo, nominate does not wait for the voter to
 // catch up; the entries that a majority lacks are not committed.
-func (p *Prober) nominate(id string) {
-	if err := p.TimeoutNow(id); err != nil {
+func (p *Prober) nominate(id, reason string) {
+	if err := p.Nominate(id, reason); err != nil {
 		p.Log.Debug("failed to nominate the next raft leader", "voter", p.NodeName(id), "err", err)
 	}
 }

@@ -1,6 +1,6 @@
 // Package probe detects the faults of a raft group that raft notices late or never: a leader whose process has exited, a
-// leader that accepts no connections, a path that drops full-size packets, and a lost quorum. A probe only changes when
-// an election starts, so raft's safety does not depend on it.
+// leader that accepts no connections or whose disk hangs, a path that drops full-size packets, and a lost quorum. A probe
+// only changes when an election starts, so raft's safety does not depend on it.
 package probe
 
 import (
@@ -17,7 +17,7 @@ import (
 type Group interface {
 	Members() (voters, nonvoters []string)
 	Leading() (term uint64, ok bool)
-	TransferTo(ctx context.Context, id string) error
+	TransferTo(ctx context.Context, id, reason string) error
 	Campaign() error
 }
 
@@ -32,10 +32,10 @@ type Prober struct {
 	Group    Group
 	RPCs     *sync.WaitGroup // owns the calls that may outlive a Watch method
 
-	Leader     func() (id string, term uint64, changed <-chan struct{}) // id is "" if no leader is known
-	Ping       func(ctx context.Context, id string) error
-	Call       func(ctx context.Context, id string, query []byte) ([]byte, error) // sends CallbackRequest or ExitQuery
-	TimeoutNow func(id string) error                                              // makes a voter start an election
+	Leader   func() (id string, term uint64, changed <-chan struct{}) // id is "" if no leader is known
+	Ping     func(ctx context.Context, id string) error
+	Call     func(ctx context.Context, id string, query []byte) ([]byte, error) // sends CallbackRequest, DiskQuery or ExitQuery
+	Nominate func(id, reason string) error                                      // makes a voter start an election
 
 	suspecting  atomic.Bool               // the leader is silent or lost, and lastQuorum has been set for that
 	lastQuorum  atomic.Pointer[time.Time] // when this node last had a leader or reached a majority of the voters

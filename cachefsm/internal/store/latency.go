@@ -39,9 +39,12 @@ func (d *Store) BaselineLatency() time.Duration {
 
 // IsStalled reports whether the write in progress has taken so long that the disk counts as hung. The threshold grows
 // with the recent write latency, because a disk that is always slow is better than none.
-func (d *Store) IsStalled() bool {
-	age := d.syncAge()
-	return age > StallThreshold && age > 4*d.BaselineLatency()
+func (d *Store) IsStalled() bool { return d.UntilStalled(StallThreshold) < 0 }
+
+// UntilStalled returns the shortest time until a write has taken longer than both threshold and four times the baseline
+// latency. It is negative if the write in progress has.
+func (d *Store) UntilStalled(threshold time.Duration) time.Duration {
+	return max(threshold, 4*d.BaselineLatency()) - d.syncAge()
 }
 
 // syncAge returns the age of the oldest write or probe in progress, or 0.

@@ -19,9 +19,9 @@ const (
 	silentAfter = 8 * time.Second
 	// stalledAfter is how long replication may make no progress.
 	stalledAfter = 5 * time.Second
-	// slowSync is the usual duration of a log write above which a disk is slow. It is half of the default election
+	// SlowSync is the usual duration of a log write above which a disk is slow. It is half of the default election
 	// timeout of the control group.
-	slowSync = 250 * time.Millisecond
+	SlowSync = 250 * time.Millisecond
 )
 
 // observed is a member with its latest report.
@@ -185,18 +185,14 @@ func (a *assessment) checkNode(o observed) {
 }
 
 func (a *assessment) checkDisk(o observed) {
-	var stalled, latency time.Duration
-	for _, g := range o.reportWithin(silentAfter).Groups {
-		stalled = max(stalled, g.SyncStalled)
-		latency = max(latency, g.SyncLatency)
-	}
+	latency, stalled := o.reportWithin(silentAfter).Disk()
 	switch {
 	case stalled > 0:
 		a.add(o, host.Problem{
 			Kind: DiskStalled, Cause: fmt.Sprintf("a write to the raft log of %s has not returned for %s", o.Name, seconds(stalled)),
 			Remedy: fmt.Sprintf("check the volume of the data directory and the kernel log on %s", o.Name),
 		})
-	case latency > slowSync:
+	case latency > SlowSync:
 		a.add(o, host.Problem{
 			Kind: DiskSlow, Cause: fmt.Sprintf("writes to the raft log of %s take %s", o.Name, latency.Round(time.Millisecond)),
 			Remedy: fmt.Sprintf("move the data directory of %s to a faster volume, or move other I/O off its volume", o.Name),

@@ -39,6 +39,9 @@ type Deps struct {
 	Draining func() bool      // whether the node is draining
 	Stopping func() bool      // whether the node is shutting down
 	Publish  func(host.Event) // may block
+
+	// Linked reports whether this node has a connection to the given incarnation of another node.
+	Linked func(id string, incarnation uint64) bool
 }
 
 // Monitor exchanges reports with the other nodes, and publishes the problems of the cluster. Its methods are safe for
@@ -123,6 +126,8 @@ func (m *Monitor) sendReport() {
 	for i := range r.Groups {
 		r.Groups[i].Voters = nil
 	}
+	r.Reaches = slices.Sorted(maps.Keys(m.Reachable()))
+	r.Departing = m.deps.Draining() || m.deps.Stopping()
 	_ = reportMethod.Broadcast(m.deps.Host, r) // a Report cannot fail to encode
 }
 
@@ -133,6 +138,36 @@ func (m *Monitor) receiveReport(_ context.Context, from string, r Report) (host.
 	p.report = &r
 	p.received = time.Now()
 	return host.None{}, nil
+}
+
+// Reachable returns the latest reports of the other nodes to which this node has a link that works in both directions, by
+// ID. The caller must not modify the reports.
+func (m *Monitor) Reachable() map[string]Report {
+	var linked []string
+	for _, o := range m.deps.Host.LiveMembers() {
+		if !o.Self && m.deps.Linked(o.ID, o.Incarnation) {
+			linked = append(linked, o.ID)
+		}
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	reports := map[string]Report{}
+	for _, id := range linked {
+		if p := m.peers[id]; p != nil && time.Since(p.received) <= currentFor {
+			reports[id] = *p.report
+		}
+	}
+	return reports
+}
+
+// LeaderReported reports whether one of the voters that this node reaches has a leader in the named raft group.
+func (m *Monitor) LeaderReported(group string, voters []string) bool {
+	reports := m.Reachable()
+	return slices.ContainsFunc(voters, func(id string) bool {
+		g, _ := reports[id].group(group)
+		return g.Leader != "" && g.Leader != m.deps.Host.ID()
+	})
 }
 
 // members returns the live nodes, the members of the control group and the voters of the cache group.

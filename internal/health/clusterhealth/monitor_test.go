@@ -30,6 +30,7 @@ func runMonitor(t *testing.T, withPeer bool, setUp func(*Monitor)) (m *Monitor, 
 		Host:   nodes[0].Host,
 		Report: func() Report { return *healthyNodes(1)[0].report }, Waiting: func() string { return "" },
 		Draining: func() bool { return false }, Stopping: func() bool { return false }, Publish: func(host.Event) {},
+		Linked: func(string, uint64) bool { return true },
 	}, nil)
 	setUp(m)
 	var wg sync.WaitGroup

@@ -18,6 +18,19 @@ type Report struct {
 	Legions  []Legion       `json:"legions,omitempty"` // those that the node is a member of
 	Daemons  []Daemon       `json:"daemons,omitempty"`
 	Problems []host.Problem `json:"problems,omitempty"` // see host.Host.AddProblems
+
+	// The Monitor sets these when it sends the report.
+	Reaches   []string `json:"reaches,omitempty"`   // the nodes of Monitor.Reachable
+	Departing bool     `json:"departing,omitempty"` // the node is drained or stopping
+}
+
+// Disk returns the highest SyncLatency and SyncStalled of the groups, which share a disk.
+func (r Report) Disk() (latency, stalled time.Duration) {
+	for _, g := range r.Groups {
+		latency = max(latency, g.SyncLatency)
+		stalled = max(stalled, g.SyncStalled)
+	}
+	return latency, stalled
 }
 
 // Group is the state of a node's replica of a raft group.

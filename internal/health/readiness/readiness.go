@@ -4,6 +4,8 @@
 // A node that is cut off cannot tell its own fault from a lost quorum, and must stay ready in the second case. The leader
 // can tell them apart. While it replicates to a majority, it sends a notice every second to each follower that makes no
 // progress. The notice is a small UDP packet, so it arrives although TCP is blocked or large packets are lost.
+//
+// If no packet of the leader arrives, the node relies on the other voters instead; see [Monitor.CutOffFor].
 package readiness
 
 import (
@@ -11,6 +13,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -21,12 +24,20 @@ const (
 	noticeInterval = time.Second
 	noticeLifetime = 3500 * time.Millisecond // outlasts two lost notices
 	noticeVersion  = 1
+
+	// cutOffAfter is how long a node is without a leader before it may count as cut off. By then the leadership has moved
+	// to a voter that reaches the node, if there is one.
+	cutOffAfter = 10 * time.Second
+	// leaderReportedFor is how long other voters must have reported a leader. At the end of a slow election, they may
+	// learn of the new leader before this node does.
+	leaderReportedFor = 3 * time.Second
 )
 
 // Group is the part of a [cachefsm.Group] that a Monitor reads. Its methods must not block.
 type Group interface {
 	Signals() cachefsm.Signals
 	Disk() cachefsm.DiskSignals
+	WithoutLeader() time.Duration
 }
 
 // notice tells a follower that it does not replicate although a majority does. Term and Seq order the notices of a
@@ -45,15 +56,21 @@ type replica struct {
 	name     string
 	last     notice
 	received time.Time // when last arrived; zero if no notice has
+
+	leaderReported time.Time // since when only other voters have had a leader; zero unless that is the case
 }
 
 // Monitor sends and receives notices, and reports the node's own faults. Its methods are safe for concurrent use.
 type Monitor struct {
+	// LeaderReported reports whether one of the voters that this node reaches has a leader in the named group. It must be
+	// set before Run is called.
+	LeaderReported func(group string, voters []string) bool
+
 	self string
 	send func(to string, payload []byte) error
 	log  *slog.Logger
 
-	mu       sync.Mutex // guards the notices of the replicas
+	mu       sync.Mutex // guards the state of the replicas
 	replicas []*replica
 }
 
@@ -82,6 +99,12 @@ func (m *Monitor) Fault() string {
 	if m.DiskStalled() {
 		return "the node's disk is stalled"
 	}
+	for _, r := range m.replicas {
+		if m.CutOffFor(r.name) > 0 {
+			return fmt.Sprintf("the node cannot reach the leader of raft group %s, although another voter can", r.name)
+		}
+	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, r := range m.replicas {
@@ -90,6 +113,36 @@ func (m *Monitor) Fault() string {
 		}
 	}
 	return ""
+}
+
+// CutOffFor returns how long this node has had no leader in the named group, if that is at least 10 s and a voter that it
+// reaches reports a working leader. Otherwise it returns 0: the cluster may only be slow, or have no quorum.
+func (m *Monitor) CutOffFor(group string) time.Duration {
+	r := m.replicas[slices.IndexFunc(m.replicas, func(r *replica) bool { return r.name == group })]
+	without := r.WithoutLeader()
+	if without < cutOffAfter {
+		return 0
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if r.leaderReported.IsZero() || time.Since(r.leaderReported) < leaderReportedFor {
+		return 0
+	}
+	return without
+}
+
+// trackLeader records whether only other voters have a leader.
+func (m *Monitor) trackLeader(r *replica, voters []string) {
+	elsewhere := r.WithoutLeader() > 0 && m.LeaderReported(r.name, voters)
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !elsewhere {
+		r.leaderReported = time.Time{}
+	} else if r.leaderReported.IsZero() {
+		r.leaderReported = time.Now()
+	}
 }
 
 // Receive processes a notice from a leader. It ignores malformed, outdated and misdirected ones.
@@ -109,7 +162,7 @@ func (m *Monitor) Receive(payload []byte) {
 	}
 }
 
-// Run sends the notices of the groups that this node leads, until ctx is done.
+// Run sends the notices of the groups that this node leads, and watches those without a leader, until ctx is done.
 func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	ready()
 	tick := time.NewTicker(noticeInterval)
@@ -122,6 +175,7 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 		}
 		for _, r := range m.replicas {
 			s := r.Signals()
+			m.trackLeader(r, s.Voters)
 			for _, id := range faultyFollowers(s) {
 				payload, err := json.Marshal(notice{Version: noticeVersion, To: id, Group: r.name, Term: s.Term, Seq: seq})
 				if err == nil {

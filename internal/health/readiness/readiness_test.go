@@ -14,8 +14,9 @@ import (
 
 type fakeGroup struct{ signals cachefsm.Signals }
 
-func (g fakeGroup) Signals() cachefsm.Signals  { return g.signals }
-func (g fakeGroup) Disk() cachefsm.DiskSignals { return g.signals.Disk }
+func (g fakeGroup) Signals() cachefsm.Signals    { return g.signals }
+func (g fakeGroup) Disk() cachefsm.DiskSignals   { return g.signals.Disk }
+func (g fakeGroup) WithoutLeader() time.Duration { return 0 }
 
 // leaderSignals returns the signals of a leader whose voting followers n2, n3, ... are stalled for the given seconds.
 func leaderSignals(stalled ...time.Duration) cachefsm.Signals {

@@ -1,0 +1,116 @@
+package node
+
+import (
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// startLedByFirst starts three nodes of which n1 leads both groups and n3 is lord.
+func (w *simCluster) startLedByFirst() (n1, n2, n3 *simMachine) {
+	all := w.startReady(3, defaultQuorum)
+	w.makeLeader("control", all[0])
+	w.makeLeader("cache", all[0])
+	time.Sleep(2 * time.Second)
+	return all[0], all[1], all[2]
+}
+
+func (b *simMachine) wantLeaderMove(detail string) {
+	b.w.t.Helper()
+	b.w.eventually(3*time.Second, "the history has the move of the "+detail, func() bool {
+		return slices.ContainsFunc(b.eventsOf("leader-moved"), func(e api.Event) bool { return e.Detail == detail })
+	})
+}
+
+func TestLeadershipMovesToVoterThatReachesAll(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=a,rate=4/m,unavailable=open")
+		n1, n2, n3 := w.startLedByFirst()
+		w.net.Cut(n1.name, n2.name)
+		n1.wantStatuses("/a/k", "200 200")
+		w.wantStableLord(9*time.Second, n3)
+
+		start := time.Now()
+		n2.wantStatuses("/a/k", "200 200 429")
+		if took := time.Since(start); took > time.Second {
+			w.t.Errorf("the requests took %v", took)
+		}
+		n2.wantLeaderMove("cache group to n3, reason unreachable-node")
+		n2.wantLeaderMove("control group to n3, reason unreachable-node")
+		w.wantStaysReady(5*time.Second, n1, n2, n3)
+	})
+}
+
+// The only voter that reaches all nodes is drained, so the leadership cannot move.
+func TestNodeCutOffFromWorkingLeaderFallsBackAndIsNotReady(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=a,rate=1/m,unavailable=open")
+		n1, n2, n3 := w.startLedByFirst()
+		if err := n2.running().Drain(w.t.Context(), true); err != nil {
+			w.t.Fatal(err)
+		}
+
+		w.net.Cut(n1.name, n3.name)
+		n3.wantStatuses("/a/k", "503")
+		w.wantStaysReady(5*time.Second, n3)
+		time.Sleep(3500 * time.Millisecond)
+		w.wantReadyz(0, n3, http.StatusServiceUnavailable, "cannot reach the leader")
+		n3.wantStatuses("/a/k", "200 200")
+
+		// Without a leader anywhere, the node has no fault of its own.
+		w.net.Isolate(n2.name)
+		w.wantReadyz(5*time.Second, n3, http.StatusOK, "")
+
+		w.net.Heal()
+		time.Sleep(10 * time.Second)
+		n3.wantStatuses("/a/other", "200 429")
+	})
+}
+
+func TestLeadershipLeavesSlowDiskAtMostOncePerMinute(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		n1, n2, n3 := w.startLedByFirst()
+		wantLeader := func(after time.Duration, b *simMachine) {
+			w.t.Helper()
+			w.wantStableLord(after, n3)
+			if w.leader("cache") != b || w.leader("control") != b {
+				w.t.Fatalf("at %v: want %s to lead both groups\n%s", w.now(), b.name, w.state())
+			}
+		}
+
+		n1.disk.setLatency(300 * time.Millisecond)
+		wantLeader(4*time.Second, n1)
+		wantLeader(6*time.Second, n2)
+		n2.wantLeaderMove("cache group to n2, reason disk-slow")
+
+		n1.disk.setLatency(time.Millisecond)
+		n2.disk.setLatency(300 * time.Millisecond)
+		wantLeader(50*time.Second, n2)
+		wantLeader(15*time.Second, n1)
+	})
+}
+
+func TestControlLeaderStepsDownEarlyOnlyIfOtherDisksWork(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		n1, n2, n3 := w.startLedByFirst()
+		term, _ := n1.running().control.Leading()
+		for _, b := range w.all() {
+			b.stallDisk()
+			time.AfterFunc(1900*time.Millisecond, b.resumeDisk)
+		}
+		w.wantStableLord(5*time.Second, n3)
+		if now, leads := n1.running().control.Leading(); !leads || now != term {
+			w.t.Fatalf("a stall of all disks caused an election\n%s", w.state())
+		}
+
+		n1.stallDisk()
+		w.wantStableLord(1500*time.Millisecond, n3)
+		if leader := n2.running().control.Leader(); leader == "" || leader == n1.id {
+			w.t.Errorf("the leader with the stalled disk has not been replaced\n%s", w.state())
+		}
+		w.wantStableLord(4500*time.Millisecond, n3)
+	})
+}
