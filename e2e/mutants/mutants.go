@@ -5,7 +5,7 @@ import "slices"
 // mutants returns all mutants, grouped by component.
 func mutants() []mutant {
 	return slices.Concat(
-		memcachedMutants(),
+		memcachedMutants(), leadershipMutants(),
 		leaseFSMMutants(), holderMutants(), granterMutants(), lockServiceMutants(), alarmMutants(), apiClientMutants(), sealMutants(), guardianMutants(), raftMutants(), clusterMutants(), requestMutants(), authMutants(),
 		gatewayMutants(), webdavMutants(), davLockMutants(), rateLimitMutants(), allowanceMutants(), electionMutants(), uwsgiLegionMutants(),
 		lockClientMutants(), configDiffMutants(), rolloutMutants(), powerCutMutants(), pendingWriteMutants(),
