@@ -55,7 +55,7 @@ func (l roleLayout) faults() (faults []singleFault) {
 		}
 
 		from := fmt.Sprint("n", i)
-		//FORGET faults = append(faults, singleFault{"forget-" + from, 0, func(w *simCluster) { w.net.Forget(from) }})
+		faults = append(faults, singleFault{"forget-" + from, 0, func(w *simCluster) { w.net.Forget(from) }})
 		for _, j := range l.targets {
 			to := fmt.Sprint("n", j)
 			if i != j {

@@ -97,7 +97,7 @@ func (c *Cluster) Linked(id string, incarnation uint64) bool {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.incarnation == incarnation && l.client != nil && l.client.failure() == nil
+	return l.incarnation == incarnation && l.connected()
 }
 
 func (c *Cluster) addLink(m Member) *peerLink {

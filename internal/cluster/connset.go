@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"net"
 	"sync"
+	"time"
 )
 
 // connSet tracks all TCP connections of a node, so that shutdown can close them.
@@ -18,6 +19,11 @@ type trackedConn struct {
 	net.Conn
 	set   *connSet
 	first []byte // used only by the reading goroutine
+
+	mu         sync.Mutex
+	streamTo   string // the peer's ID if this node dialed the connection as a stream
+	lastRead   time.Time
+	unanswered int // bytes written since lastRead
 }
 
 // add tracks c and makes its next read return first. If the set is closed, it closes c and returns nil.
@@ -48,13 +54,60 @@ func (s *connSet) close() {
 	}
 }
 
+// closeSilentStreams closes the streams that this node dialed to a peer and that have received nothing since the given time.
+// Their users then fail at once and dial again, instead of waiting for a timeout on each pooled connection.
+func (s *connSet) closeSilentStreams(peer string, since time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.conns {
+		if c.isSilentStream(peer, since) {
+			delete(s.conns, c)
+			c.Conn.Close()
+		}
+	}
+}
+
 func (c *trackedConn) Read(b []byte) (int, error) {
 	if len(c.first) > 0 && len(b) > 0 {
 		n := copy(b, c.first)
 		c.first = c.first[n:]
 		return n, nil
 	}
-	return c.Conn.Read(b)
+
+	n, err := c.Conn.Read(b)
+	if n > 0 {
+		c.mu.Lock()
+		c.lastRead = time.Now()
+		c.unanswered = 0
+		c.mu.Unlock()
+	}
+	return n, err
+}
+
+func (c *trackedConn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.unanswered += n
+	return n, err
+}
+
+// markStream makes the connection subject to closeSilentStreams.
+func (c *trackedConn) markStream(peer string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.streamTo = peer
+}
+
+// bulkTransferBytes is the size from which an unanswered request counts as a bulk transfer, such as a snapshot. It receives
+// nothing until it ends and is expensive to repeat, so only its own timeouts apply.
+const bulkTransferBytes = 1 << 20
+
+func (c *trackedConn) isSilentStream(peer string, since time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.streamTo == peer && c.lastRead.Before(since) && c.unanswered < bulkTransferBytes
 }
 
 func (c *trackedConn) Close() error {

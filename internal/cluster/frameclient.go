@@ -20,6 +20,7 @@ func (e *RemoteError) Error() string { return e.Text }
 // any order.
 type frameClient struct {
 	*frameWriter
+	silence silenceDetector
 
 	mu        sync.Mutex
 	closedErr error // set once the connection accepts no more calls
@@ -53,6 +54,7 @@ func (c *frameClient) readLoop() {
 			break
 		}
 		c.markReceived()
+		c.silence.reset()
 		c.counters.framesIn.Add(1)
 		switch f.typ {
 		case frameReply:
@@ -62,8 +64,20 @@ func (c *frameClient) readLoop() {
 		case frameNoHandler:
 			c.deliver(f.id, nil, ErrNoHandler)
 		}
+
+		// After a pong the remaining calls are known to be slow, and the keepalive is enough for them.
+		if f.typ != framePong && r.Buffered() == 0 && c.hasCalls() {
+			c.silence.expect()
+		}
 	}
+	c.silence.stop()
 	c.failAll(c.failure())
+}
+
+func (c *frameClient) hasCalls() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.calls) > 0
 }
 
 func (c *frameClient) deliver(id uint64, reply []byte, err error) {
@@ -96,6 +110,8 @@ func (c *frameClient) call(ctx context.Context, kind FrameKind, payload []byte) 
 	if err != nil {
 		return nil, err
 	}
+	c.silence.expect()
+
 	f := frame{typ: frameRequest, kind: kind, id: k.id, payload: payload}
 	for {
 		f.timeout = millisecondsLeft(ctx)
@@ -183,9 +199,12 @@ func (c *frameClient) tick() {
 	case c.idleTicks >= 4:
 		c.fail(ErrConnectionLost)
 	case c.idleTicks >= 2:
-		_, _ = c.put(&frame{typ: framePing})
+		c.silence.expect()
+		c.ping()
 	}
 }
+
+func (c *frameClient) ping() { _, _ = c.put(&frame{typ: framePing}) }
 
 func millisecondsLeft(ctx context.Context) uint32 {
 	until, ok := ctx.Deadline()

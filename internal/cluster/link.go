@@ -14,9 +14,18 @@ const (
 	minDialBackoff, maxDialBackoff = 20 * time.Millisecond, 500 * time.Millisecond
 	// maxQueuedFrames is how many one-way frames are queued while a connection is being established.
 	maxQueuedFrames = 64
+	// replaceInterval is the minimum time between two dials to replace a silent connection.
+	replaceInterval = time.Second
+	// minReplaceGrace is the minimum time that a silent connection has to answer after its replacement is established.
+	minReplaceGrace = 50 * time.Millisecond
+	// minDrainTime is how long a replaced connection stays open for one-way frames and for calls that are about to start.
+	minDrainTime = time.Second
 )
 
 // peerLink manages the frame connection to one peer. It dials on demand and reconnects after a failure.
+//
+// It also replaces a connection that stays silent although a new one works, as happens when a firewall loses its state. The
+// streams to the peer have no pings of their own, so the silent ones are closed at the same time.
 type peerLink struct {
 	c  *Cluster
 	id string
@@ -31,12 +40,18 @@ type peerLink struct {
 	retryAt     time.Time // earliest time of the next dial
 	queued      []queuedFrame
 	closed      bool
+
+	latest     *frameClient // the last value of client that was not nil
+	replaceAt  time.Time    // earliest time of the next dial to replace a silent connection
+	draining   *frameClient // a replaced connection whose calls may still be answered, or nil
+	drainUntil time.Time    // earliest time to close draining
 }
 
 // dialAttempt is a dial in progress. When done is closed, waiters read the result from the peerLink.
 type dialAttempt struct {
-	done   chan struct{}
-	cancel context.CancelFunc
+	done     chan struct{}
+	cancel   context.CancelFunc
+	replaces *frameClient // the silent connection, or nil
 }
 
 type queuedFrame struct {
@@ -68,7 +83,7 @@ func (l *peerLink) get(ctx context.Context) (*frameClient, error) {
 // connOrDial returns the current connection, or else the dial in progress, which it starts if necessary, or else the
 // reason that it cannot dial. The caller holds l.mu.
 func (l *peerLink) connOrDial() (*frameClient, *dialAttempt, error) {
-	if l.client != nil && l.client.failure() == nil {
+	if l.connected() {
 		return l.client, nil, nil
 	}
 	l.client = nil
@@ -81,15 +96,40 @@ func (l *peerLink) connOrDial() (*frameClient, *dialAttempt, error) {
 	if l.err != nil && time.Now().Before(l.retryAt) {
 		return nil, nil, l.err
 	}
+	if !l.startDial() {
+		return nil, nil, ErrClosed
+	}
+	return nil, l.dial, nil
+}
+
+// replaceIfSilent dials a second connection if the current one is silent. The current one stays in use meanwhile.
+func (l *peerLink) replaceIfSilent() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.connected() || l.dial != nil || l.draining != nil || time.Now().Before(l.replaceAt) {
+		return
+	}
+
+	if _, silent := l.client.silence.silent(); silent {
+		l.replaceAt = time.Now().Add(replaceInterval)
+		l.startDial()
+	}
+}
+
+// connected reports whether the link has an open connection. The caller holds l.mu.
+func (l *peerLink) connected() bool { return l.client != nil && l.client.failure() == nil }
+
+// startDial sets l.dial. It returns false if the node is shutting down. The caller holds l.mu.
+func (l *peerLink) startDial() bool {
 	ctx, cancel := context.WithTimeout(l.c.ctx, dialTimeout)
-	a := &dialAttempt{done: make(chan struct{}), cancel: cancel}
+	a := &dialAttempt{done: make(chan struct{}), cancel: cancel, replaces: l.client}
 	addr := l.addr
 	if !l.c.spawn(func() { l.connect(ctx, a, addr) }) {
 		cancel()
-		return nil, nil, ErrClosed
+		return false
 	}
 	l.dial = a
-	return nil, a, nil
+	return true
 }
 
 func (l *peerLink) lastError() error {
@@ -101,12 +141,24 @@ func (l *peerLink) lastError() error {
 
 // connect dials once and then serves the connection until it fails.
 func (l *peerLink) connect(ctx context.Context, a *dialAttempt, addr string) {
+	start := time.Now()
 	conn, err := l.c.dialer.dial(ctx, addr, kindFrames, l.id)
 	a.cancel()
 	var client *frameClient
 	if err == nil {
 		client = newFrameClient(conn, &l.c.counters)
+		client.silence.ping = client.ping
+		client.silence.onSilent = l.replaceIfSilent
 	}
+
+	// A peer that was only slow answers the handshake and the ping at about the same time, in either order.
+	if err == nil && a.replaces != nil {
+		select {
+		case <-time.After(min(max(time.Since(start), minReplaceGrace), silenceTimeout)):
+		case <-a.replaces.done:
+		}
+	}
+
 	if !l.finishDial(a, client, err) {
 		return
 	}
@@ -138,13 +190,38 @@ func (l *peerLink) finishDial(a *dialAttempt, client *frameClient, err error) bo
 		return false
 	}
 	l.c.counters.dials.Add(1)
-	l.client = client
 	l.err = nil
 	l.backoff = 0
+	if !l.retireLatest() {
+		client.fail(ErrConnectionLost)
+		return false
+	}
+
+	l.client = client
+	l.latest = client
 	for _, f := range l.queued {
 		client.send(f.kind, f.payload)
 	}
 	l.queued = nil
+	return true
+}
+
+// retireLatest prepares for a new connection to succeed the previous one. It returns false if the previous one works again.
+// The caller holds l.mu.
+func (l *peerLink) retireLatest() bool {
+	if l.latest == nil {
+		return true
+	}
+	detected, silent := l.latest.silence.silent()
+	if !silent {
+		return !l.connected()
+	}
+
+	l.c.conns.closeSilentStreams(l.id, detected)
+	if l.connected() {
+		l.draining = l.client
+		l.drainUntil = time.Now().Add(minDrainTime)
+	}
 	return true
 }
 
@@ -182,15 +259,24 @@ func (l *peerLink) update(m Member) {
 	}
 }
 
-// drop closes the connection and cancels any dial in progress. The caller holds l.mu.
+// drop closes the connections and cancels any dial in progress. The caller holds l.mu.
 func (l *peerLink) drop() {
 	if l.client != nil {
 		l.client.fail(ErrConnectionLost)
 		l.client = nil
 	}
+	l.closeDraining()
 	if l.dial != nil {
 		l.dial.cancel()
 		l.dial = nil
+	}
+}
+
+// closeDraining closes the replaced connection, if any. The caller holds l.mu.
+func (l *peerLink) closeDraining() {
+	if l.draining != nil {
+		l.draining.fail(ErrConnectionLost)
+		l.draining = nil
 	}
 }
 
@@ -203,9 +289,16 @@ func (l *peerLink) close() {
 
 func (l *peerLink) tick() {
 	l.mu.Lock()
-	client := l.client
-	l.mu.Unlock()
-	if client != nil {
-		client.tick()
+	if l.client != nil {
+		l.client.tick()
 	}
+	if l.draining != nil {
+		l.draining.tick()
+		if !l.draining.hasCalls() && time.Now().After(l.drainUntil) {
+			l.closeDraining()
+		}
+	}
+	l.mu.Unlock()
+
+	l.replaceIfSilent()
 }

@@ -84,7 +84,8 @@ func (s *StreamLayer) Close() error {
 // Addr returns this node's ID as an address.
 func (s *StreamLayer) Addr() net.Addr { return nodeAddr(s.c.id.ID) }
 
-// Dial connects to the node with the given ID at its current address.
+// Dial connects to the node with the given ID at its current address. The connection is closed if the network
+// appears to have lost it; see peerLink.
 func (s *StreamLayer) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	addr, ok := s.c.Address(id)
 	if !ok || !s.c.admitted.Load() {
@@ -96,6 +97,8 @@ func (s *StreamLayer) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("dial node %s: %w", id, err)
 	}
+
+	conn.NetConn().(*trackedConn).markStream(id)
 	return conn, nil
 }
 

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -27,6 +28,8 @@ type byteStream struct {
 	net      *Net
 	from, to string
 	dialed   direction // from the host that opened the connection
+
+	forgotten atomic.Bool // see Net.Forget
 
 	mu            sync.Mutex
 	cond          sync.Cond
@@ -199,6 +202,9 @@ func (s *byteStream) send(g segment, broken error) {
 
 // deliver passes the segments that are due to the reader, unless a partition blocks them.
 func (s *byteStream) deliver() {
+	if s.forgotten.Load() {
+		return
+	}
 	if !s.net.reachable(s.from, s.to) || s.net.dropsTCP(s.dialed) {
 		return // Heal calls deliver again
 	}
@@ -232,7 +238,7 @@ func (s *byteStream) closeRead(err error) {
 	s.closedErr = err
 	s.ready = nil
 	s.unread = 0
-	if s.writeErr == nil && s.net.reachable(s.to, s.from) { // during a partition the reset does not reach the writer
+	if s.writeErr == nil && !s.forgotten.Load() && s.net.reachable(s.to, s.from) { // during a partition the reset does not reach the writer
 		s.writeErr = errReset
 	}
 	s.readDeadline.stop()

@@ -13,6 +13,19 @@ func (n *Net) DropUDP(from, to string) { n.addRule(firewallRule{direction{from, 
 // dialed in the opposite direction are unaffected.
 func (n *Net) DropTCP(from, to string) { n.addRule(firewallRule{direction{from, to}, "tcp"}) }
 
+// Forget simulates a stateful firewall that loses its table. The established connections between a host and the other
+// hosts silently drop everything from now on, even after Heal. New connections and UDP are unaffected.
+func (n *Net) Forget(host string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for c := range n.conns {
+		if (c.out.from == host) != (c.out.to == host) {
+			c.in.forgotten.Store(true)
+			c.out.forgotten.Store(true)
+		}
+	}
+}
+
 func (n *Net) addRule(r firewallRule) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
