@@ -18,7 +18,7 @@ func newClusterHealth(n *Node) *clusterhealth.Monitor {
 		previous = cmp.Or(previous, &clusterhealth.Snapshot{})
 	}
 	return clusterhealth.NewMonitor(clusterhealth.Deps{
-		Host: n.host, Report: r.report, Waiting: func() string { return n.bootstrap.WaitReason() },
+		Host: n.host, Clock: n.deps.Clock, Report: r.report, Waiting: func() string { return n.bootstrap.WaitReason() },
 		Draining: n.draining.Load, Stopping: n.stopping.Load, Publish: n.host.Publish,
 		Linked: func(id string, incarnation uint64) bool { return n.cluster.Linked(id, incarnation) },
 	}, previous)

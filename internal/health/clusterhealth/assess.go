@@ -66,6 +66,7 @@ func assess(nodes []observed, waiting string) api.Health {
 		}
 	}
 	for _, o := range a.nodes {
+		a.checkCPU(o)
 		a.checkNode(o)
 	}
 	if waiting != "" {
@@ -102,6 +103,10 @@ func assess(nodes []observed, waiting string) api.Health {
 
 // add records a problem that reporter observes, and merges it with an equal one from another node.
 func (a *assessment) add(reporter observed, p host.Problem) {
+	if a.explainedByStarvation(reporter, p) {
+		return
+	}
+
 	out := api.Problem{
 		Kind: string(p.Kind), Severity: api.Degraded, Node: cmp.Or(p.Node, reporter.Name), Subject: p.Subject,
 		Cause: p.Cause, Remedy: p.Remedy, ReportedBy: []string{reporter.Name},
@@ -291,6 +296,9 @@ func (a *assessment) checkQuorums() (tolerance int) {
 		lastResort + "if a majority is lost for good, stop the remaining nodes and run `cohort recover` on one of them" + recoveryRisk
 	if running { // the other nodes may have a quorum, and a recovery would then split the cluster
 		remedy = cachefsm.ReconnectRemedy
+	}
+	if a.self.starved() || (running && slices.ContainsFunc(a.nodes, observed.starved)) {
+		remedy = "the other voters may be working, so resolve cpu-starved first"
 	}
 	cause := fmt.Sprintf("%s has no quorum (%s), so it cannot %s", a.self.Name, detail, strings.Join(lost, ", and cannot "))
 	a.add(a.self, host.Problem{Kind: NoQuorum, Cause: cause, Remedy: remedy})

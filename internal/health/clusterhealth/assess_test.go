@@ -89,6 +89,14 @@ func TestAssessFindsProblemsAndTolerance(t *testing.T) {
 		{"this voter has not reached the leader", 3, func(n []observed) { loseLeader(n[0], true) }, "degraded 0, voter-not-replicating n1"},
 		{"a stalled disk", 3, func(n []observed) { n[1].report.Groups[0].SyncStalled = 3 * time.Second }, "degraded 0, disk-stalled n2"},
 		{"a slow disk", 3, func(n []observed) { n[1].report.Groups[1].SyncLatency = 400 * time.Millisecond }, "degraded 1, disk-slow n2"},
+		{"a starved node whose reports are late", 3, func(n []observed) {
+			n[1].report.StarvedDelay = time.Second
+			n[1].age, n[1].silent = 20*time.Second, 20*time.Second
+		}, "degraded 0, cpu-starved n2"},
+		{"a starved node and another node's slow disk", 3, func(n []observed) {
+			n[1].report.StarvedDelay = time.Second
+			n[2].report.Groups[1].SyncLatency = 400 * time.Millisecond
+		}, "degraded 0, cpu-starved n2, disk-slow n3"},
 		{"no reports", 3, func(n []observed) { n[1].age, n[1].silent = 9*time.Second, 9*time.Second }, "degraded 0, node-not-reporting n2"},
 		{"peers that have not reported yet", 3, func(n []observed) { n[1].report, n[2].report = nil, nil }, "healthy 1"},
 		{"an election", 3, func(n []observed) { loseLeader(n[0], false); loseLeader(n[1], false); loseLeader(n[2], false) }, "healthy 1"},
@@ -212,7 +220,7 @@ func TestAssessFindsNoProblemInStoppedLegion(t *testing.T) {
 
 func TestReportFormatMatchesGolden(t *testing.T) {
 	testenv.GoldenJSON(t, "report", Report{
-		Version: "v1.0.0",
+		Version: "v1.0.0", StarvedDelay: 11, Reaches: []string{"id2"}, Departing: true,
 		Groups: []Group{{
 			Name: "control", Term: 1, Leader: "id1", Voters: []string{"id1"}, Leaderless: true, SyncLatency: 2, SyncStalled: 3,
 			Followers: []Follower{{ID: "id2", Lag: 4, LastContact: 5, Stalled: 6}},

@@ -27,8 +27,8 @@ const (
 
 var stages = map[host.ProblemKind]int{
 	ClusterSecretMismatch: stageFault, UDPBlocked: stageFault, TCPBlocked: stageFault, DiskStalled: stageFault, RebuildRequired: stageFault,
-	ProtocolMismatch: stageFault,
-	NodeDown:         stageDown, NodeNotReporting: stageSymptom, VoterNotReplicating: stageSymptom,
+	ProtocolMismatch: stageFault, CPUStarved: stageFault,
+	NodeDown: stageDown, NodeNotReporting: stageSymptom, VoterNotReplicating: stageSymptom,
 	NoQuorum: stageQuorum, NoCluster: stageQuorum, NoLord: stageLord,
 }
 
@@ -72,9 +72,10 @@ func incident(related []api.Problem) api.Incident {
 	var causes [][]api.Problem // each has the problems that differ only in their node
 	for _, p := range related {
 		follows := slices.ContainsFunc(related, func(q api.Problem) bool {
-			// A fault of the observer's network makes the other nodes appear to fail.
-			ownNetwork := quorum >= 0 && q.Node == related[quorum].Node && stage(q) == stageFault && host.ProblemKind(q.Kind).Impact() == host.Degrades
-			return stage(q) < stage(p) && (stage(p) >= stageQuorum || q.Node == p.Node || ownNetwork)
+			// A fault of the observer's network or CPU makes the other nodes appear to fail.
+			cutsOff := host.ProblemKind(q.Kind).Impact() == host.Degrades || host.ProblemKind(q.Kind) == CPUStarved
+			ownFault := quorum >= 0 && q.Node == related[quorum].Node && stage(q) == stageFault && cutsOff
+			return stage(q) < stage(p) && (stage(p) >= stageQuorum || q.Node == p.Node || ownFault)
 		})
 		same := slices.IndexFunc(causes, func(c []api.Problem) bool {
 			return c[0].Kind == p.Kind && (c[0].Cause == p.Cause || host.ProblemKind(p.Kind) == NodeDown)

@@ -12,10 +12,12 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/legion/lock"
 )
 
@@ -34,6 +36,7 @@ const (
 // Deps connects a Monitor to the node. The functions are called concurrently, and must not block.
 type Deps struct {
 	Host     *host.Host
+	Clock    clock.Clock
 	Report   func() Report    // this node's observations, without Problems
 	Waiting  func() string    // what the formation of the cluster waits for; "" once there is a cluster
 	Draining func() bool      // whether the node is draining
@@ -49,6 +52,8 @@ type Deps struct {
 type Monitor struct {
 	deps    Deps
 	started time.Time
+
+	starvedDelay atomic.Int64 // see Report.StarvedDelay
 
 	mu         sync.Mutex
 	peers      map[string]*peer     // by ID
@@ -113,6 +118,7 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { everyInterval(m.publishChanges) }) // the log may be on a stalled disk, which must not stop the reports
+	wg.Go(func() { m.watchScheduling(ctx) })
 	ready()
 	everyInterval(m.sendReport)
 	return nil
@@ -198,6 +204,7 @@ func (r Report) waitsForLocks() bool {
 
 func (m *Monitor) localReport() Report {
 	r := m.deps.Report()
+	r.StarvedDelay = time.Duration(m.starvedDelay.Load())
 	r.Problems = append(r.Problems, m.deps.Host.Problems()...)
 	if r.waitsForLocks() { // its legions have stopped, so their views are out of date
 		r.Legions = nil

@@ -13,6 +13,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/host/hosttest"
+	"github.com/cohortd/cohort/internal/testenv/memnet"
 )
 
 // runMonitor runs the Monitor of n1, which is the only voter, until the end of the test. The peer n2 is a client
@@ -28,6 +29,7 @@ func runMonitor(t *testing.T, withPeer bool, setUp func(*Monitor)) (m *Monitor, 
 	nodes[0].SetGroups(hosttest.Voters{"id1"}, hosttest.Voters{"id1"})
 	m = NewMonitor(Deps{
 		Host:   nodes[0].Host,
+		Clock:  memnet.NewClock(1, 0),
 		Report: func() Report { return *healthyNodes(1)[0].report }, Waiting: func() string { return "" },
 		Draining: func() bool { return false }, Stopping: func() bool { return false }, Publish: func(host.Event) {},
 		Linked: func(string, uint64) bool { return true },

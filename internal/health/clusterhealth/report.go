@@ -19,6 +19,9 @@ type Report struct {
 	Daemons  []Daemon       `json:"daemons,omitempty"`
 	Problems []host.Problem `json:"problems,omitempty"` // see host.Host.AddProblems
 
+	// StarvedDelay is the node's scheduling delay if it is starved of CPU time, and otherwise 0. The Monitor sets it.
+	StarvedDelay time.Duration `json:"starved_delay_ns,omitempty"`
+
 	// The Monitor sets these when it sends the report.
 	Reaches   []string `json:"reaches,omitempty"`   // the nodes of Monitor.Reachable
 	Departing bool     `json:"departing,omitempty"` // the node is drained or stopping
