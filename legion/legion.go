@@ -106,6 +106,9 @@ type Deps struct {
 	Gate Gate
 	// RecordExternalLord adds a new lord outside the cluster to the event history. It may be nil.
 	RecordExternalLord func(ExternalMember)
+	// RecordRenewalFailure adds to the event history what this node saw while its lease ran out. It must not block, and
+	// may be nil.
+	RecordRenewalFailure func(epoch uint64, seen string)
 	// Resume is the state from the previous binary after an in-place upgrade, otherwise nil. Workload is the running
 	// workload of the resumed epoch, or nil if there is no Starter. WorkloadChanged means that the new configuration
 	// has different daemons or hooks; the resumed epoch is then stopped gracefully.
@@ -159,6 +162,7 @@ type loopState struct {
 	externalLord      string    // ID of the external lord that was last logged
 	lostEpoch         uint64    // the latest epoch in which this node stopped being lord
 	lostCause         history.Cause
+	obstacles         obstacleLog
 	hookFailure       string // why the last workload failed to start, or ""
 	updatingStanding  bool
 	standingUpdatedAt clock.Reading

@@ -159,6 +159,7 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	// Read the clock after the state. The process may be paused between any two lines, and a renewal must not be timed
 	// from before it was applied (R6).
 	now = l.deps.Clock.Now()
+	l.watchRenewals(now)
 	l.applyGate(now)
 	for _, event := range events {
 		event(now)

@@ -156,3 +156,35 @@ func TestReloadAndJoinDoNotLogOldLordChanges(t *testing.T) {
 		}
 	})
 }
+
+func TestLeaseExpiredSaysWhatHolderSaw(t *testing.T) {
+	for name, tt := range map[string]struct {
+		inject func(lord *simMachine)
+		lasts  time.Duration
+		want   string
+	}{
+		"release first": {func(b *simMachine) { b.w.net.Isolate(b.name) }, 3600 * time.Millisecond, "n3: no Raft leader for "},
+		"expiry first":  {func(b *simMachine) { b.w.net.Isolate(b.name) }, 10 * time.Second, "n3: no Raft leader for "},
+		"pause":         {(*simMachine).pause, 3600 * time.Millisecond, "n3: paused or starved of CPU time for 3."},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				n1, _, n3 := w.startLedByFirst()
+				tt.inject(n3)
+				time.Sleep(tt.lasts)
+				if name == "expiry first" {
+					n1.wantEvents("lord-changed renewal-failed", "lord-changed n3 first-election", "lord-changed n3 n2 lease-expired")
+				}
+				w.net.Heal()
+				n3.resume()
+
+				w.eventually(20*time.Second, "the expiry says "+tt.want, func() bool {
+					return slices.ContainsFunc(n1.eventsOf("lord-changed"), func(e api.Event) bool {
+						return e.Cause == "lease-expired" && strings.Contains(e.Message, tt.want)
+					})
+				})
+				n1.wantEvents("renewal-failed", "renewal-failed n3")
+			})
+		})
+	}
+}

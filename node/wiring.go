@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
@@ -298,6 +299,10 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			ID: n.id.ID, Name: n.cfg.Node, Incarnation: n.id.Incarnation(), Clock: n.deps.Clock,
 			Control: legionControl{n.control, n, cfg.Name}, State: n.leases.State, Gossip: noopGossip{}, Peers: n.host, Starter: guard,
 			TicketKey: n.keys.Derive(ticketKeyLabel), ClusterKeys: n.derivedKeys(legionKeyLabel + cfg.Name), Log: n.log,
+			RecordRenewalFailure: func(epoch uint64, seen string) {
+				// Host.Publish could block, and the lord is about to stop its daemons.
+				n.events.HandleEvent(host.Event{Kind: string(history.RenewalFailed), Record: true, Legion: cfg.Name, Epoch: epoch, Detail: seen})
+			},
 			// On a cold start, the sweep finishes before any legion runs.
 			Swept:                 func() bool { return h == nil && n.uncleanLegions[cfg.Name].Epoch == 0 },
 			SweptFailure:          func() lord.UnlordResult { return n.uncleanLegions[cfg.Name] },

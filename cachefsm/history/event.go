@@ -14,6 +14,8 @@ const (
 	NoLord       Kind = "no-lord"       // a lordship ended and no successor followed promptly
 	ExternalLord Kind = "external-lord" // a member outside the cluster became lord
 
+	RenewalFailed Kind = "renewal-failed" // a lord gave up its lease; Detail has what it saw
+
 	MemberAdded   Kind = "member-added"
 	MemberRemoved Kind = "member-removed"
 	MemberRole    Kind = "member-role" // a member became a voter or a non-voter
@@ -56,7 +58,7 @@ type class struct {
 
 func (k Kind) class() class {
 	switch k {
-	case LordChanged, NoLord, ExternalLord:
+	case LordChanged, NoLord, ExternalLord, RenewalFailed:
 		return class{"lords", 500}
 	case MemberAdded, MemberRemoved, MemberRole, Leave:
 		return class{"membership", 150}

@@ -324,7 +324,7 @@ func granterMutants() []mutant {
 		{
 			"R6: the granter reads the clock before the lease state",
 			append(one("legion/run.go", "	s := l.deps.State(l.cfg.Name)\n", "	now = l.deps.Clock.Now()\n	s := l.deps.State(l.cfg.Name)\n"),
-				one("legion/run.go", "	now = l.deps.Clock.Now()\n	l.applyGate", "	l.applyGate")...),
+				one("legion/run.go", "	now = l.deps.Clock.Now()\n	l.watchRenewals", "	l.watchRenewals")...),
 			legionTest("TestReconcileReadsClockAfterState"),
 		},
 		{

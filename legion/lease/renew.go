@@ -22,6 +22,12 @@ func (h *Holder) leaseLeft(now clock.Reading) time.Duration {
 	return h.timing.Lease - now.MaxSince(h.leaseStart)
 }
 
+// Overdue reports whether CheckDeadlines would now give up the lease, and the age of its last confirmed renewal.
+func (h *Holder) Overdue(now clock.Reading) (age time.Duration, overdue bool) {
+	left := h.leaseLeft(now)
+	return h.timing.Lease - left, h.renewing && h.confirmed > 0 && h.timing.Soft >= left
+}
+
 // Snapshot is an immutable snapshot of the lease that this node holds. Callers compare it with the clock (R10).
 type Snapshot struct {
 	Epoch  uint64

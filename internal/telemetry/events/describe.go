@@ -2,6 +2,7 @@ package events
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/history"
@@ -32,6 +33,26 @@ func toAPI(e history.Event) api.Event {
 	return out
 }
 
+// withHolderView adds to an expiry what the old lord saw. That is a separate event, which may be committed before the
+// expiry, long after it, or never.
+func withHolderView(e history.Event, all []history.Event) history.Event {
+	if e.Cause != history.LeaseExpired {
+		return e
+	}
+	i := slices.IndexFunc(all, func(o history.Event) bool {
+		return o.Kind == history.RenewalFailed && o.Legion == e.Legion && o.Epoch == e.OldEpoch
+	})
+	if i < 0 {
+		return e
+	}
+
+	if e.Detail != "" {
+		e.Detail += "; "
+	}
+	e.Detail += e.OldLord + ": " + all[i].Detail
+	return e
+}
+
 // describe returns one line of text for an operator.
 func describe(e history.Event) string {
 	text := e.Node
@@ -53,6 +74,8 @@ func describe(e history.Event) string {
 		text = e.Legion + ": " + e.Node
 	case history.LegionStopped, history.LegionStarted, history.LegionPaused, history.LegionResumed:
 		text = e.Legion + ", requested on " + e.Node
+	case history.RenewalFailed:
+		text = fmt.Sprintf("%s on %s, epoch %d", e.Legion, e.Node, e.Epoch)
 	case history.LockAcquired, history.LockLost:
 		text = fmt.Sprintf("%s on %s, epoch %d", e.Lock, e.Node, e.Epoch)
 	}

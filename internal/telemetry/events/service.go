@@ -244,7 +244,7 @@ func (s *Service) List(ctx context.Context, r api.EventsRequest) api.EventList {
 	for _, e := range events {
 		list.Cursor = max(list.Cursor, e.Seq)
 		if e.Seq > r.After && !e.Time.Before(r.Since) {
-			list.Events = append(list.Events, toAPI(e))
+			list.Events = append(list.Events, toAPI(withHolderView(e, events)))
 		}
 	}
 	return list

@@ -1,0 +1,81 @@
+package legion
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
+)
+
+// pauseThreshold is the time between two iterations of the event loop that counts as a pause.
+const pauseThreshold = 5 * reconcileInterval
+
+// obstacle is a period in which a lease could not be renewed.
+type obstacle struct {
+	end    clock.Reading
+	length time.Duration
+	paused bool // otherwise, there was no raft leader
+}
+
+// obstacleLog has the obstacles since the last confirmed renewal. The state at the deadline alone would miss an election
+// that finished just too late.
+type obstacleLog struct {
+	observedAt clock.Reading
+	obstacles  []obstacle // oldest first
+}
+
+// observe records one iteration of the event loop. age is that of the last confirmed renewal.
+func (o *obstacleLog) observe(now clock.Reading, age time.Duration, leaderless bool) {
+	gap := min(now.MaxSince(o.observedAt), age)
+	paused := gap >= pauseThreshold
+	if paused || leaderless {
+		o.obstacles = append(o.obstacles, obstacle{end: now, length: gap, paused: paused})
+	}
+	o.observedAt = now
+
+	for len(o.obstacles) > 0 && now.MaxSince(o.obstacles[0].end) >= age {
+		o.obstacles = o.obstacles[1:]
+	}
+}
+
+// describe says why no renewal was confirmed for the duration age.
+func (o *obstacleLog) describe(age time.Duration) string {
+	var paused, leaderless time.Duration
+	for _, period := range o.obstacles {
+		if period.paused {
+			paused += period.length
+		} else {
+			leaderless += period.length
+		}
+	}
+
+	var seen []string
+	if paused > 0 {
+		seen = append(seen, fmt.Sprintf("paused or starved of CPU time for %.1f s", paused.Seconds()))
+	}
+	if leaderless >= reconcileInterval {
+		seen = append(seen, fmt.Sprintf("no Raft leader for %.1f s", leaderless.Seconds()))
+	}
+	if len(seen) == 0 {
+		return fmt.Sprintf("the Raft leader confirmed no renewal for %.1f s", age.Seconds())
+	}
+	return strings.Join(seen, ", ")
+}
+
+// watchRenewals records what this node saw if its lease runs out. It must run before the holder checks its deadlines.
+// The Release cannot carry the text, because it is refused or never sent if the granter's Expire commits first.
+func (l *Legion) watchRenewals(now clock.Reading) {
+	r := &l.run
+	if !r.holder.Renewing() || r.holder.Phase() == lease.Accepting {
+		r.obstacles = obstacleLog{observedAt: now}
+		return
+	}
+
+	age, overdue := r.holder.Overdue(now)
+	r.obstacles.observe(now, age, l.deps.Control.Leader() == "")
+	if overdue && l.deps.RecordRenewalFailure != nil {
+		l.deps.RecordRenewalFailure(r.holder.Epoch(), r.obstacles.describe(age))
+	}
+}
