@@ -111,6 +111,9 @@ func (w *cacheWorkload) check() {
 		}
 	}
 	for _, history := range register.Model.Partition(w.history) {
+		if len(history) > 1 {
+			w.checked("linearizability")
+		}
 		if !porcupine.CheckOperations(register.Model, history) {
 			w.t.Errorf("this history is not linearizable: %+v", history)
 		}

@@ -157,6 +157,9 @@ func (c *limitClients) compare(k limitedKey, when string, got, n int) {
 	if got > n {
 		c.t.Errorf("limit %s: key %s got %d %s, but the limit is %d", k.limit, k.key, got, when, n)
 	}
+	if got > 0 && k.key != "fresh" {
+		c.checked("limit " + k.limit)
+	}
 	if got == n && k.key != "fresh" {
 		c.total.add("event: a key got all of the limit " + k.limit)
 	}

@@ -29,7 +29,7 @@ func (s *faultSchedule) watchHealth(work string, delay time.Duration, idleSince 
 }
 
 func (s *faultSchedule) reportsHealthy(n *Node, idleWork string) bool {
-	s.total.add("event: status checked while " + idleWork + " ran nowhere")
+	s.checked("status without " + idleWork)
 	return n.clusterHealth.Current().State == api.Healthy
 }
 
@@ -133,6 +133,7 @@ func (w *cronWorkload) check() {
 
 	w.records.check(w.first, last)
 	for _, outcome := range w.records.outcomes {
+		w.checked("cron outcomes")
 		w.total.add("event: cron outcome " + outcome)
 	}
 }
@@ -155,6 +156,13 @@ func addLocks(s *faultSchedule) workload {
 }
 
 func (w lockWorkload) start() {
+	w.watchStatus()
+	for range 3 {
+		w.repeat(time.Second, func(rng *rand.Rand, b *simMachine, _ *Node) { w.runClient(rng, b) })
+	}
+}
+
+func (w lockWorkload) watchStatus() {
 	// The delay starts again when a node starts or has no leader.
 	type incarnationTerm struct {
 		node *Node
@@ -172,10 +180,6 @@ func (w lockWorkload) start() {
 		}
 		return max(restarted, w.users.idleSince())
 	})
-
-	for range 3 {
-		w.repeat(time.Second, func(rng *rand.Rand, b *simMachine, _ *Node) { w.runClient(rng, b) })
-	}
 }
 
 // runClient waits for the lock and runs one command. After the last fault, it must be served within recoveryTime.
@@ -211,14 +215,37 @@ func (w lockWorkload) runClient(rng *rand.Rand, b *simMachine) {
 	}
 }
 
+// check sometimes adds a phase of faults without lock clients. With clients, the lock is hardly ever free for long enough.
 func (w lockWorkload) check() {
-	if w.rng.IntN(4) > 0 { // the wait is as long as the rest of the schedule
+	if w.rng.IntN(4) > 0 { // the phase is longer than the rest of the schedule
 		return
 	}
+
+	w.logf("phase without lock clients")
+	w.stopping.Store(false)
+	w.watchStatus()
 	time.Sleep(lockNotHeldDelay)
-	for b, n := range w.responsiveNodes() {
-		if w.reportsHealthy(n, "a required lock") {
-			w.t.Errorf("at %v: %s reports a healthy cluster, but the required lock has no client", w.now(), b.name)
+	witnesses := w.responsiveNodes() // the delay starts again on a node that restarts
+	for b, n := range witnesses {
+		w.wantNotHeld(b, n)
+	}
+
+	w.repeat(time.Second, func(_ *rand.Rand, b *simMachine, n *Node) {
+		if witnesses[b] == n && b.responsive() == n && !w.t.Failed() {
+			w.checked("lock-not-held during faults")
+			w.wantNotHeld(b, n)
 		}
+	})
+	w.injectFaults(w.faults)
+	w.awaitHealth(recoveryTime, w.machines(), func(h api.Health) bool { return len(h.Problems) == 1 && isNotHeld(h.Problems[0]) })
+	w.stopClients()
+}
+
+func isNotHeld(p api.Problem) bool { return p.Kind == string(lock.NotHeld) }
+
+// wantNotHeld looks for the problem itself, because a fault also makes the cluster unhealthy.
+func (w lockWorkload) wantNotHeld(b *simMachine, n *Node) {
+	if h := n.clusterHealth.Current(); h.State == api.Healthy || !slices.ContainsFunc(h.Problems, isNotHeld) {
+		w.t.Errorf("at %v: the required lock has no client, but %s reports %s with %+v", w.now(), b.name, h.State, h.Problems)
 	}
 }

@@ -54,7 +54,7 @@ var workloadKinds = []workloadKind{
 	{"slots", addSlots},
 	{"reservations", addReservations},
 	{"quotas", addQuotas},
-	{"locks", addLocks},
+	{"locks", addLocks}, // last, because its check injects more faults
 }
 
 // Each seed runs a random subset of the workloads on whole nodes, under a random subset of the faults. docs/guarantees.md
@@ -113,8 +113,8 @@ func runAllFeatures(t *testing.T, seed uint64, total *occurrences) {
 	s.snapshotEvery = 20 + s.rng.IntN(21)
 	s.options = []machineOption{func(b *simMachine) { b.cfg.Legions = nil }}
 	voters := oneOf(s.rng, 3, 3, 5)
-	faults := subset(s.rng, faultKinds)
-	s.faultyClocks = slices.ContainsFunc(faults, func(k faultKind) bool { return k.name == "clock rate" })
+	s.faults = subset(s.rng, faultKinds)
+	s.faultyClocks = slices.ContainsFunc(s.faults, func(k faultKind) bool { return k.name == "clock rate" })
 	total.add(fmt.Sprintf("schedule: %d voters", voters))
 	s.logf("%d voters, a snapshot every %d entries, midnight at %v", voters, s.snapshotEvery, midnight)
 	workloads := s.addWorkloads()
@@ -124,7 +124,7 @@ func runAllFeatures(t *testing.T, seed uint64, total *occurrences) {
 	for _, w := range workloads {
 		w.start()
 	}
-	s.injectFaults(faults)
+	s.injectFaults(s.faults)
 
 	time.Sleep(max(midnight-s.now(), 0) + 2*time.Second)
 	s.awaitHealth(recoveryTime, s.machines(), func(h api.Health) bool { return h.State == api.Healthy && h.FailureTolerance == voters/2 })
@@ -161,6 +161,7 @@ func raftGroups(n *Node) map[string]*cachefsm.Group {
 func (s *faultSchedule) watchDigests() {
 	for _, group := range []string{"control", "cache"} {
 		seen := map[uint64]cachefsm.Digest{}
+		seenOn := map[uint64]*simMachine{}
 		s.repeat(5*time.Second, func(_ *rand.Rand, _ *simMachine, n *Node) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 			defer cancel()
@@ -171,7 +172,11 @@ func (s *faultSchedule) watchDigests() {
 					if other, ok := seen[d.Index]; ok && other != d {
 						s.t.Errorf("at %v: the %s state of %s differs at index %d", s.now(), group, b.name, d.Index)
 					}
+					if other := seenOn[d.Index]; other != nil && other != b {
+						s.checked("digests of " + group)
+					}
 					seen[d.Index] = d
+					seenOn[d.Index] = b
 				}
 			}
 		})
@@ -192,7 +197,22 @@ func (s *faultSchedule) wantEqualDigests() {
 	}
 }
 
-// occurrences counts the workloads, faults and events of all schedules. It is safe for concurrent use.
+// checkers lists the checks that run only if a schedule produces their precondition or their input.
+var checkers = []string{
+	"digests of control", "digests of cache", "linearizability", "cron outcomes",
+	"status without a legion", "status without a required lock", "lock-not-held during faults",
+	"limit refunds", "limit window", "limit quota", "limit slots", "limit plans", "limit billed",
+}
+
+// checked records that a checker had something to check.
+func (s *faultSchedule) checked(name string) {
+	if !slices.Contains(checkers, name) {
+		s.t.Errorf("add %q to checkers", name)
+	}
+	s.total.add("checker: " + name)
+}
+
+// occurrences counts the workloads, faults, checks and events of all schedules. It is safe for concurrent use.
 type occurrences struct {
 	mu     sync.Mutex
 	counts map[string]int
@@ -207,7 +227,7 @@ func (o *occurrences) add(name string) {
 	o.counts[name]++
 }
 
-// report logs the counts, including those of the workloads, faults and logged events that never occurred.
+// report logs the counts, including those of the workloads, faults, checks and logged events that never occurred.
 func (o *occurrences) report(t *testing.T) {
 	names := slices.AppendSeq(slices.Collect(maps.Keys(o.counts)), maps.Values(loggedEvents))
 	for _, k := range workloadKinds {
@@ -215,6 +235,9 @@ func (o *occurrences) report(t *testing.T) {
 	}
 	for _, k := range faultKinds {
 		names = append(names, "fault: "+k.name)
+	}
+	for _, name := range checkers {
+		names = append(names, "checker: "+name)
 	}
 	slices.Sort(names)
 

@@ -12,6 +12,6 @@ func mutants() []mutant {
 >>>>>>> 352ced06 (cluster: replace connections that a firewall has forgotten)
 		leaseFSMMutants(), holderMutants(), granterMutants(), lockServiceMutants(), alarmMutants(), apiClientMutants(), sealMutants(), guardianMutants(), raftMutants(), clusterMutants(), requestMutants(), authMutants(),
 		gatewayMutants(), webdavMutants(), davLockMutants(), rateLimitMutants(), allowanceMutants(), electionMutants(), uwsgiLegionMutants(),
-		lockClientMutants(), configDiffMutants(), rolloutMutants(), powerCutMutants(), pendingWriteMutants(),
+		lockClientMutants(), configDiffMutants(), rolloutMutants(), powerCutMutants(), diagnosisMutants(), pendingWriteMutants(),
 	)
 }
