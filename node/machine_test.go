@@ -102,7 +102,10 @@ func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 	}
 	cfg := *b.cfg
 	if !b.standalone {
-		cfg.Cluster.Bind, cfg.Cluster.Join = ":7400", b.w.joinList()
+		cfg.Cluster.Bind = ":7400"
+		if cfg.Cluster.Join == nil {
+			cfg.Cluster.Join = b.w.joinList()
+		}
 	}
 	deps := Deps{
 		Log: b.w.log, Network: b.host, Clock: b.pausable, Keys: cmp.Or(b.keys, testKeys()), WorkloadStarter: b.starter, Memory: cfg.Data == "", Handoff: from,

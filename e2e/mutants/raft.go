@@ -366,6 +366,11 @@ func clusterMutants() []mutant {
 			clusterTest("TestNodesRejoinQuicklyAfterShortOutage"),
 		},
 		{
+			"the addresses of host names are not saved",
+			one("internal/cluster/cluster.go", "	c.spawn(c.saveAddressesLoop)\n", ""),
+			nodeTest("TestClusterRestartsWhileDNSIsDown"),
+		},
+		{
 			"startup waits for unreachable peers",
 			one("internal/cluster/join.go", "results[i] == nil && !c.hasNoLivePeer() {", "results[i] == nil && c.resumeAddrs != nil {"),
 			clusterTest("TestReadyDoesNotWaitForUnreachablePeer"),

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,7 +19,7 @@ func (c Config) advertise(ctx context.Context, bound netip.AddrPort, network Net
 	case c.Advertise != "":
 		how = "cluster-advertise = " + c.Advertise
 		addrs, err := resolver.resolve(ctx, c.Advertise)
-		if err != nil {
+		if err != nil && len(addrs) == 0 {
 			return self, fmt.Errorf("%s: %w", how, err)
 		}
 		if self, err = singleAddress(how, addrs); err != nil {
@@ -35,7 +36,8 @@ func (c Config) advertise(ctx context.Context, bound netip.AddrPort, network Net
 	}
 	if self.Addr().IsLoopback() {
 		own, _ := network.Addresses()
-		for _, other := range c.joinIPs(ctx, resolver) {
+		peers, _ := c.joinIPs(ctx, resolver) // the join rounds report failed lookups
+		for _, other := range peers {
 			if !other.IsLoopback() && !slices.Contains(own, other) {
 				return self, fmt.Errorf("%s: peers, such as %v, cannot reach this node at %v; use its IP address, "+
 					"because /etc/hosts may map the name to loopback", how, other, self.Addr())
@@ -45,15 +47,13 @@ func (c Config) advertise(ctx context.Context, bound netip.AddrPort, network Net
 	return self, nil
 }
 
-// joinIPs returns the IP addresses of the cluster-join entries that can be resolved.
-func (c Config) joinIPs(ctx context.Context, resolver hostResolver) (all []netip.Addr) {
-	for _, name := range c.Join {
-		found, _ := resolver.resolve(ctx, name)
-		for _, a := range found {
-			all = append(all, a.Addr())
-		}
+// joinIPs returns the known IP addresses of the cluster-join entries, and the error of the first lookup that failed.
+func (c Config) joinIPs(ctx context.Context, resolver hostResolver) (all []netip.Addr, err error) {
+	found, errs := resolver.resolveAll(ctx, c.Join)
+	for _, a := range slices.Concat(found...) {
+		all = append(all, a.Addr())
 	}
-	return all
+	return all, cmp.Or(errs...)
 }
 
 // checkAddressChange returns an error if this machine no longer has its advertised address and has another one instead.
@@ -74,7 +74,7 @@ func (c *Cluster) checkAddressChange() error {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, joinInterval)
 	defer cancel()
-	now, errGuess := c.cfg.detectOwnIP(ctx, c.dialer.net, c.resolver)
+	now, errGuess := c.cfg.detectOwnIP(ctx, c.dialer.net, c.lookup)
 	if err != nil || errGuess != nil || (slices.Contains(c.lastLocalAddrs, now) && c.hasNoLivePeer()) || now.Is4() != c.self.Addr().Is4() {
 		c.addrLostAt = time.Time{}
 		return nil
@@ -129,8 +129,10 @@ func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostR
 		}
 	}
 	var peers []netip.Addr
+	var lookupErr error
 	if len(four)+len(six) > 1 { // otherwise startup need not wait for DNS
-		peers = slices.DeleteFunc(c.joinIPs(ctx, resolver), netip.Addr.IsLoopback)
+		peers, lookupErr = c.joinIPs(ctx, resolver)
+		peers = slices.DeleteFunc(peers, netip.Addr.IsLoopback)
 	}
 	listed := slices.DeleteFunc(slices.Concat(four, six), func(ip netip.Addr) bool { return !slices.Contains(peers, ip) })
 	if len(listed) == 1 {
@@ -154,6 +156,10 @@ func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostR
 	}
 	if len(used) == 1 {
 		return used[0], nil
+	}
+	if lookupErr != nil {
+		return netip.Addr{}, fmt.Errorf("resolve cluster-join to choose among this machine's addresses (%s): %w; "+
+			"check the name and DNS, or list IP addresses", joinWithCommas(candidates), lookupErr)
 	}
 	return netip.Addr{}, fmt.Errorf("this machine has several addresses: %s; "+
 		"add cluster-advertise = IP:PORT to choose the one that peers use", joinWithCommas(candidates))

@@ -25,6 +25,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -50,7 +51,8 @@ type Cluster struct {
 	udp      net.PacketConn
 	bound    netip.AddrPort // listening address
 	self     netip.AddrPort // advertised address
-	resolver hostResolver
+	resolver hostResolver   // queries DNS; lookup adds the address book
+	book     addressBook
 	sealer   *packetSealer
 	dialer   peerDialer
 
@@ -120,7 +122,7 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 		return nil, err
 	}
 	c := &Cluster{
-		cfg: cfg, id: id, log: log, resolver: systemLookup, sealer: newPacketSealer(keys, meta.Protocol), meta: meta,
+		cfg: cfg, id: id, log: log, resolver: network.LookupHost, sealer: newPacketSealer(keys, meta.Protocol), meta: meta,
 		metaChanged: make(chan struct{}, 1), rejoin: make(chan struct{}, 1), links: map[string]*peerLink{}, streams: map[byte]*StreamLayer{},
 		handshakes: pendingHandshakes{limit: cmp.Or(cfg.MaxHandshakes, MaxPendingHandshakes)},
 		paths:      pathTable{byAddr: map[string]*peerPath{}, waiting: map[probeNonce]chan probePacket{}},
@@ -134,7 +136,10 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 	c.Handle(kindProbe, handleProbeFrame)
 	c.queue.RetransmitMult = retransmitMult
 	c.queue.NumNodes = func() int { return len(c.Members()) }
+	c.loadAddresses()
 	if err := c.listen(network); err != nil {
+		c.cancel(err)
+		c.wg.Wait() // for DNS lookups
 		return nil, fmt.Errorf("open cluster port: %w", err)
 	}
 	c.view = newMemberView(c.Self)
@@ -146,9 +151,14 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 const retransmitMult = 8
 
 // listen binds TCP and UDP to the same port and determines the address to advertise.
-func (c *Cluster) listen(network Network) (err error) {
+func (c *Cluster) listen(network Network) error {
+	bind, err := c.bindAddress()
+	if err != nil {
+		return err
+	}
+
 	for range 10 { // with port 0, the port chosen for TCP may be in use for UDP
-		c.tcp, err = network.Listen(c.cfg.Bind)
+		c.tcp, err = network.Listen(bind)
 		if err != nil {
 			return err
 		}
@@ -176,13 +186,36 @@ func (c *Cluster) listen(network Network) (err error) {
 	return err
 }
 
+// bindAddress returns the address to listen on, without a host name. Like net.Listen, it prefers IPv4.
+func (c *Cluster) bindAddress() (string, error) {
+	if hostOf(c.cfg.Bind) == "" {
+		return c.cfg.Bind, nil
+	}
+
+	addrs, err := hostResolver(c.lookupAtStartup).resolve(c.ctx, c.cfg.Bind)
+	if len(addrs) == 0 {
+		return "", fmt.Errorf("cluster = %s: %w", c.cfg.Bind, err)
+	}
+	firstIPv4 := slices.IndexFunc(addrs, func(a netip.AddrPort) bool { return a.Addr().Is4() })
+	return addrs[max(firstIPv4, 0)].String(), nil
+}
+
+// lookupAtStartup is like lookup, but logs if the address of this node may depend on an outdated answer.
+func (c *Cluster) lookupAtStartup(ctx context.Context, host string) ([]netip.Addr, error) {
+	addrs, err := c.lookup(ctx, host)
+	if err != nil && len(addrs) > 0 {
+		c.log.Warn("cannot resolve host name; using its saved addresses", "host", host, "addrs", joinWithCommas(addrs), "err", err)
+	}
+	return addrs, err
+}
+
 func (c *Cluster) findAddress() (netip.AddrPort, error) {
 	if c.cfg.InheritedAddr != "" {
 		return netip.ParseAddrPort(c.cfg.InheritedAddr)
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, 10*time.Second)
+	ctx, cancel := context.WithTimeout(c.ctx, lookupTimeout)
 	defer cancel()
-	return c.cfg.advertise(ctx, c.bound, c.dialer.net, c.resolver)
+	return c.cfg.advertise(ctx, c.bound, c.dialer.net, c.lookupAtStartup)
 }
 
 // Run serves the port and keeps joining peers until ctx is canceled. It then leaves the cluster and returns after all
@@ -204,6 +237,7 @@ func (c *Cluster) Run(ctx context.Context, ready func()) error {
 	c.spawn(c.maintenanceLoop)
 	c.spawn(c.gossipMetaLoop)
 	c.spawn(c.diagnoseLoop)
+	c.spawn(c.saveAddressesLoop)
 	joinTimeout := firstJoinTimeout
 	if c.resumeAddrs != nil {
 		joinTimeout, c.identityChecked = resumeJoinTimeout, true // this incarnation was checked before the upgrade

@@ -138,9 +138,7 @@ func (c *Cluster) hasNoLivePeer() bool {
 // no peer is alive, because this node can then never join. A sole voter continues anyway: those peers may be the
 // remains of the cluster that it was recovered from.
 func (c *Cluster) joinRound(first func()) error {
-	ctx, cancel := context.WithTimeout(c.ctx, joinInterval)
-	defer cancel()
-	addrs, failed, mayRecover := c.addressesToJoin(ctx)
+	addrs, failed, mayRecover := c.addressesToJoin(c.ctx)
 	results := make([]error, len(addrs))
 	var wg sync.WaitGroup
 	for i, addr := range addrs {
@@ -189,16 +187,11 @@ func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed [
 	if len(c.resumeAddrs) > 0 { // skip DNS: a lease may need renewal, and these addresses are current
 		return addrs, nil, true
 	}
-	found := make([][]netip.AddrPort, len(c.cfg.Join))
-	errs := make([]error, len(c.cfg.Join))
-	var lookups sync.WaitGroup
-	for i, name := range c.cfg.Join { // resolve concurrently: an unreachable DNS server costs 5 s per name
-		lookups.Go(func() { found[i], errs[i] = c.resolver.resolve(ctx, name) })
-	}
-	lookups.Wait()
+
+	found, errs := c.resolveJoin(ctx)
 	var resolved []string
 	for i, name := range c.cfg.Join {
-		if errs[i] != nil {
+		if errs[i] != nil && !errors.Is(errs[i], errLookupPending) {
 			failed = append(failed, JoinFailure{name, errs[i]})
 			c.joins.logResult(c, name, errs[i])
 		}
@@ -208,7 +201,18 @@ func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed [
 		}
 	}
 	c.paths.setJoinAddrs(resolved)
-	return addrs, failed, c.addDeadMembers(add) || len(failed) > 0
+	return addrs, failed, c.addDeadMembers(add) || errors.Join(errs...) != nil
+}
+
+// resolveJoin resolves the cluster-join entries. If any has saved addresses, the others do not delay the round for long:
+// a later round uses their answers.
+func (c *Cluster) resolveJoin(ctx context.Context) ([][]netip.AddrPort, []error) {
+	if slices.ContainsFunc(c.cfg.Join, func(name string) bool { return len(c.book.saved(name).Addrs) > 0 }) {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, lookupGrace)
+		defer cancel()
+	}
+	return hostResolver(c.lookup).resolveAll(ctx, c.cfg.Join)
 }
 
 // addDeadMembers adds the addresses of dead members, which memberlist forgets during a long partition. It reports

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"sync"
 	"syscall"
 	"time"
 
@@ -19,6 +20,8 @@ type Network interface {
 	Dial(ctx context.Context, addr string) (net.Conn, error) // TCP
 	Addresses() ([]netip.Addr, error)                        // addresses of the interfaces that are up
 	SourceAddr(to netip.Addr) (netip.Addr, error)            // local address of the route to a destination
+
+	LookupHost(ctx context.Context, host string) ([]netip.Addr, error) // DNS
 }
 
 // systemNetwork is the operating system's network.
@@ -134,7 +137,7 @@ func isBoundTo(bound net.Addr, addr string) bool {
 	return same && (want.Port == 0 || want.Port == int(have.Port()))
 }
 
-// hostResolver resolves a host name to IP addresses.
+// hostResolver resolves a host name to IP addresses. With an error, it may return the addresses of an earlier lookup.
 type hostResolver func(ctx context.Context, host string) ([]netip.Addr, error)
 
 // resolve converts host:port to addresses. An IP literal needs no DNS lookup.
@@ -151,20 +154,29 @@ func (l hostResolver) resolve(ctx context.Context, hostPort string) ([]netip.Add
 		return nil, err
 	}
 	ips, err := l(ctx, host)
-	if err != nil {
-		return nil, err
-	}
 	out := make([]netip.AddrPort, 0, len(ips))
 	for _, ip := range ips {
 		out = append(out, unmap(netip.AddrPortFrom(ip, uint16(p))))
 	}
-	return out, nil
+	return out, err
+}
+
+// resolveAll resolves the addresses concurrently, because an unreachable DNS server costs 5 s per name.
+func (l hostResolver) resolveAll(ctx context.Context, hostPorts []string) ([][]netip.AddrPort, []error) {
+	found := make([][]netip.AddrPort, len(hostPorts))
+	errs := make([]error, len(hostPorts))
+	var lookups sync.WaitGroup
+	for i, hostPort := range hostPorts {
+		lookups.Go(func() { found[i], errs[i] = l.resolve(ctx, hostPort) })
+	}
+	lookups.Wait()
+	return found, errs
 }
 
 func unmap(a netip.AddrPort) netip.AddrPort {
 	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
 }
 
-func systemLookup(ctx context.Context, host string) ([]netip.Addr, error) {
+func (systemNetwork) LookupHost(ctx context.Context, host string) ([]netip.Addr, error) {
 	return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 }

@@ -38,6 +38,7 @@ type Net struct {
 	port    uint16                // last ephemeral port assigned
 
 	firewall map[firewallRule]bool
+	dns      func(ctx context.Context, name string) ([]netip.Addr, error)
 }
 
 type direction struct{ from, to string }
