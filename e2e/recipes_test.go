@@ -99,7 +99,13 @@ func startRecipe(t *testing.T, section string, beforeStart ...func(*testCluster)
 // recipeBlock returns the first code block of a language in a section of docs/rate-limit-recipes.md.
 func recipeBlock(t *testing.T, section, language string) string {
 	t.Helper()
-	page, err := os.ReadFile("../docs/rate-limit-recipes.md")
+	return pageBlock(t, "rate-limit-recipes.md", section, language)
+}
+
+// pageBlock returns the first code block of a language in a section of a page in docs.
+func pageBlock(t *testing.T, name, section, language string) string {
+	t.Helper()
+	page, err := os.ReadFile("../docs/" + name)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,7 +114,7 @@ func recipeBlock(t *testing.T, section, language string) string {
 	_, text, _ = strings.Cut(text, "```"+language+"\n")
 	text, _, found := strings.Cut(text, "```")
 	if !found {
-		t.Fatalf("docs/rate-limit-recipes.md has no %s block in the section %q", language, section)
+		t.Fatalf("docs/%s has no %s block in the section %q", name, language, section)
 	}
 	return text
 }
