@@ -36,6 +36,7 @@ type clusterSetup struct {
 	ini            string                // extra configuration; BEATD expands to the beatd command and its board
 	want           map[string]int        // expected heartbeats by kind, if run does not imply them
 	args           func(i int) []string  // extra command-line options for node i
+	disks          []string              // parent of each data directory; by default they are in memory
 	beforeStart    func(f *faultCluster) // runs before the nodes start
 
 	manyChildren bool // with the long tag, run 200 child processes instead of 20
@@ -61,9 +62,12 @@ func newFaultCluster(t *testing.T, s clusterSetup) *faultCluster {
 		return args
 	})
 	var dirs []string
-	for _, p := range f.nodes {
+	for i, p := range f.nodes {
 		p.http = ""
 		p.data = filepath.Join(memory, p.name)
+		if s.disks != nil {
+			p.data = filepath.Join(s.disks[i], p.name)
+		}
 		dirs = append(dirs, p.data)
 	}
 	if s.virtualNetwork {
@@ -145,6 +149,10 @@ func (f *faultCluster) awaitNextEpoch(after uint64) (epoch uint64, start time.Du
 	return epoch, start
 }
 
+// harmlessStall is the longest machine stall that a lease must survive. A renewal takes about six such work periods in
+// sequence, across three processes.
+const harmlessStall = 200 * time.Millisecond
+
 // checkEpochUnchanged reports whether epoch is still the newest. A change fails the test unless the machine stalled
 // since at, in which case it is only logged.
 func (f *faultCluster) checkEpochUnchanged(epoch uint64, at time.Duration) bool {
@@ -154,7 +162,7 @@ func (f *faultCluster) checkEpochUnchanged(epoch uint64, at time.Duration) bool 
 		return true
 	}
 	stall := longestStall(at, heartbeat.Now())
-	if stall > 200*time.Millisecond { // a lease renewal takes about six such work periods in sequence, across three processes
+	if stall > harmlessStall {
 		f.t.Logf("epoch %d replaced %d during a machine stall of %v", now, epoch, stall)
 	} else {
 		f.t.Errorf("epoch changed to %d, want %d; the longest machine stall was %v", now, epoch, stall)

@@ -36,12 +36,8 @@ func TestStatusReportsFrozenDisk(t *testing.T) {
 	}
 	c.startHealthy()
 	victim := c.leader("cache")
-	disk := filepath.Dir(victim.data)
-	thaw := func() { _ = exec.Command("fsfreeze", "--unfreeze", disk).Run() } // fails if already thawed
+	thaw := victim.freezeDisk()
 	defer thaw()
-	if out, err := exec.Command("fsfreeze", "--freeze", disk).CombinedOutput(); err != nil {
-		t.Fatalf("fsfreeze: %v: %s", err, out)
-	}
 	frozen := time.Now()
 	if out, code := c.cohort("reload", "--data", victim.data); code == 0 || !strings.Contains(out, "the disk is stalled") {
 		t.Errorf("reload on a frozen disk exited with %d, want a refusal:\n%s", code, out)
@@ -163,6 +159,16 @@ func (p *nodeProcess) readyz() int {
 	}
 	resp.Body.Close()
 	return resp.StatusCode
+}
+
+// freezeDisk blocks all writes to the data directory, whose parent must come from mountLoopDisk, until thaw is called.
+func (p *nodeProcess) freezeDisk() (thaw func()) {
+	p.cluster.t.Helper()
+	disk := filepath.Dir(p.data)
+	if out, err := exec.Command("fsfreeze", "--freeze", disk).CombinedOutput(); err != nil {
+		p.cluster.t.Fatalf("fsfreeze: %v: %s", err, out)
+	}
+	return func() { _ = exec.Command("fsfreeze", "--unfreeze", disk).Run() } // fails if already thawed
 }
 
 // mountLoopDisk mounts a new ext4 file system, which can be frozen without affecting anything else, and returns its path.
