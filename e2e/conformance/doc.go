@@ -12,7 +12,7 @@
 // Sections follow, each introduced by a line "--- KIND ...". Trailing blank lines are ignored.
 //
 //	--- ini                                the configuration
-//	--- file PATH [mode=0755] [newline=no] [encoding=gzip|repeat] [count=N]
+//	--- file PATH [mode=0755] [newline=no] [encoding=base64|repeat] [count=N]
 //	--- link PATH to=TARGET
 //	--- request [wait=4s] [repeat=N]       request line and headers, a blank line, and the body; or quoted Go strings,
 //	                                       "..." xN to repeat one, and "pause 150ms". Each request uses a new connection

@@ -5,13 +5,33 @@ import "slices"
 // mutants returns all mutants, grouped by component.
 func mutants() []mutant {
 	return slices.Concat(
-<<<<<<< HEAD
-		memcachedMutants(), leadershipMutants(),
-=======
-		memcachedMutants(), forgottenConnectionMutants(),
->>>>>>> 352ced06 (cluster: replace connections that a firewall has forgotten)
-		leaseFSMMutants(), holderMutants(), granterMutants(), lockServiceMutants(), alarmMutants(), apiClientMutants(), sealMutants(), guardianMutants(), raftMutants(), clusterMutants(), requestMutants(), authMutants(),
-		gatewayMutants(), webdavMutants(), davLockMutants(), rateLimitMutants(), allowanceMutants(), electionMutants(), uwsgiLegionMutants(),
-		lockClientMutants(), configDiffMutants(), rolloutMutants(), powerCutMutants(), diagnosisMutants(), pendingWriteMutants(),
+		memcachedMutants(),
+		leadershipMutants(),
+		forgottenConnectionMutants(),
+		leaseFSMMutants(),
+		holderMutants(),
+		granterMutants(),
+		lockServiceMutants(),
+		alarmMutants(),
+		apiClientMutants(),
+		sealMutants(),
+		guardianMutants(),
+		raftMutants(),
+		clusterMutants(),
+		requestMutants(),
+		authMutants(),
+		gatewayMutants(),
+		webdavMutants(),
+		davLockMutants(),
+		rateLimitMutants(),
+		allowanceMutants(),
+		electionMutants(),
+		uwsgiLegionMutants(),
+		lockClientMutants(),
+		configDiffMutants(),
+		rolloutMutants(),
+		powerCutMutants(),
+		diagnosisMutants(),
+		pendingWriteMutants(),
 	)
 }

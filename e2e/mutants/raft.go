@@ -42,7 +42,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"a leader with a stalled disk remains leader",
-			one("cachefsm/internal/store/latency.go", "return age > StallThreshold && ", "return false && "),
+			one("cachefsm/internal/store/latency.go", "d.UntilStalled(StallThreshold) < 0", "false"),
 			cacheTest("TestLeaderWithStalledDiskIsReplaced"),
 		},
 		{
