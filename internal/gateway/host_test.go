@@ -1,10 +1,15 @@
 package gateway
 
 import (
+	"go/build"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 )
+
+// usesStandardHTTP2 reports whether http2.ConfigureServer defers to net/http, which rejects other malformed requests.
+var usesStandardHTTP2 = slices.Contains(build.Default.ReleaseTags, "go1.27")
 
 // validHosts maps Host headers to the host that they name.
 var validHosts = map[string]string{

@@ -8,21 +8,16 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"go/build"
 	"io"
 	"net/http"
 	"os"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 )
-
-// usesStandardHTTP2 reports whether http2.ConfigureServer defers to net/http, which rejects other malformed requests.
-var usesStandardHTTP2 = slices.Contains(build.Default.ReleaseTags, "go1.27")
 
 const (
 	frameSettings = 4
