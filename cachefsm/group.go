@@ -328,7 +328,7 @@ func (g *Group) transferBeforeShutdown() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), g.o.Timeout)
 	defer cancel()
-	if err := g.TransferTo(ctx, "", "shutdown"); err != nil {
+	if err := g.TransferTo(ctx, "", ReasonShutdown); err != nil {
 		g.log.Debug("leadership transfer before shutdown failed", "err", err)
 	}
 }

@@ -12,6 +12,9 @@ import (
 	"github.com/cohortd/cohort/cachefsm/internal/probe"
 )
 
+// ReasonShutdown is the reason of the transfer that a leader performs before it stops.
+const ReasonShutdown = "shutdown"
+
 // TransferTo transfers leadership to the voter id, or to the most up-to-date voter if id is "". New writes wait during
 // the transfer, for at most two election timeouts. reason is passed to Options.OnTransfer.
 //

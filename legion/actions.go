@@ -186,6 +186,9 @@ func (l *Legion) watchWorkload(epoch uint64, w lease.Workload) {
 			r.workload = nil
 			r.hookFailure = l.cfg.describeFailure(w.Outcome())
 			l.executeActions(r.holder.OnWorkloadDown(now, epoch, w.Outcome()))
+			if w.Outcome().Expired {
+				l.recordGuardianExpiry(epoch)
+			}
 		})
 	case <-r.abandoned:
 	}

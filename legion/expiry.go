@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/legion/lease"
 )
@@ -77,5 +78,19 @@ func (l *Legion) watchRenewals(now clock.Reading) {
 	r.obstacles.observe(now, age, l.deps.Control.Leader() == "")
 	if overdue && l.deps.RecordRenewalFailure != nil {
 		l.deps.RecordRenewalFailure(r.holder.Epoch(), r.obstacles.describe(age))
+	}
+}
+
+// recordGuardianExpiry corrects the cause of a lost epoch whose guardian reached the soft deadline although the holder did
+// not. That happens if the node is delayed between the confirmation of a renewal and its message to the guardian.
+func (l *Legion) recordGuardianExpiry(epoch uint64) {
+	r := &l.run
+	if r.lostEpoch != epoch || r.lostCause != history.GuardianExit {
+		return
+	}
+
+	r.lostCause = ""
+	if l.deps.RecordRenewalFailure != nil {
+		l.deps.RecordRenewalFailure(epoch, "paused or starved of CPU time, so a renewal reached the guardian too late")
 	}
 }

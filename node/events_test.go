@@ -166,6 +166,7 @@ func TestLeaseExpiredSaysWhatHolderSaw(t *testing.T) {
 		"release first": {func(b *simMachine) { b.w.net.Isolate(b.name) }, 3600 * time.Millisecond, "n3: no Raft leader for "},
 		"expiry first":  {func(b *simMachine) { b.w.net.Isolate(b.name) }, 10 * time.Second, "n3: no Raft leader for "},
 		"pause":         {(*simMachine).pause, 3600 * time.Millisecond, "n3: paused or starved of CPU time for 3."},
+		"late renewal":  {(*simMachine).disconnectGuardians, 3600 * time.Millisecond, "a renewal reached the guardian too late"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runSim(t, func(w *simCluster) {

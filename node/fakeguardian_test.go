@@ -125,6 +125,7 @@ type fakeGuardian struct {
 	orphan  bool
 	final   bool // termination can no longer be cancelled
 	killed  bool
+	expired bool      // the soft deadline began the termination
 	termed  time.Time // when SIGTERM was sent
 	killAt  time.Time
 	release func() // delivers the release ticket after the daemons exit; may be nil
@@ -203,6 +204,7 @@ func (d *fakeGuardian) step() (gone bool) {
 	n := d.c.Timing
 	left := n.Lease - d.g.b.clock.Now().MaxSince(d.since)
 	if left <= n.Soft && !d.final {
+		d.expired = d.termed.IsZero()
 		d.finish(n.Soft - n.Kill)
 	}
 	now := time.Now()
@@ -251,10 +253,28 @@ func (d *fakeGuardian) Extend(since clock.Reading) {
 func (d *fakeGuardian) Stop(grace time.Duration) { d.ifConnected(func() { d.term(grace) }) }
 func (d *fakeGuardian) Abort()                   { d.ifConnected(func() { d.finish(d.c.Timing.Grace) }) }
 
-func (d *fakeGuardian) Kill()                          { d.ifConnected(func() { d.killed = true }) }
-func (d *fakeGuardian) Ended() <-chan struct{}         { return d.ended }
-func (d *fakeGuardian) Down() <-chan struct{}          { return d.down }
-func (d *fakeGuardian) Outcome() lease.WorkloadOutcome { return lease.WorkloadOutcome{Undone: true} }
+func (d *fakeGuardian) Kill()                  { d.ifConnected(func() { d.killed = true }) }
+func (d *fakeGuardian) Ended() <-chan struct{} { return d.ended }
+func (d *fakeGuardian) Down() <-chan struct{}  { return d.down }
+
+func (d *fakeGuardian) Outcome() lease.WorkloadOutcome {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return lease.WorkloadOutcome{Undone: true, Expired: d.expired}
+}
+
+// disconnectGuardians makes the running guardians of b receive no further commands, such as renewals.
+func (b *simMachine) disconnectGuardians() {
+	b.w.workloads.mu.Lock()
+	defer b.w.workloads.mu.Unlock()
+	for _, guardians := range b.w.workloads.alive {
+		for d := range guardians {
+			if d.g.b == b {
+				d.ifConnected(func() { d.orphan = true })
+			}
+		}
+	}
+}
 
 // orphan simulates the death of the node process: each guardian stops its daemons and then delivers its release ticket.
 func (g *fakeStarter) orphan(from *memnet.Host, voters []string) {

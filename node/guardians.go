@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/legion"
@@ -154,5 +155,6 @@ var _ legion.UnlordWorkload = guardianWorkload{}
 func (w guardianWorkload) Outcome() lease.WorkloadOutcome {
 	o := w.Guardian.Outcome()
 	number, failure := w.FailedLordHook()
-	return lease.WorkloadOutcome{HookFailed: o.HookFailed, Undone: o.Undone, FailedHook: number, Failure: failure}
+	expired := w.Reason() == deadline.Expired.String()
+	return lease.WorkloadOutcome{HookFailed: o.HookFailed, Undone: o.Undone, Expired: expired, FailedHook: number, Failure: failure}
 }

@@ -3,6 +3,7 @@ package node
 import (
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -93,14 +94,28 @@ func TestLeadershipLeavesSlowDiskAtMostOncePerMinute(t *testing.T) {
 	})
 }
 
+// On a disk that is throttled to 40 writes per second, a synced write takes 100 ms.
+func TestLeadershipLeavesThrottledDisk(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		n1, n2, n3 := w.startLedByFirst()
+		n1.disk.setLatency(100 * time.Millisecond)
+		w.wantStableLord(10*time.Second, n3)
+
+		n2.wantLeaderMove("cache group to n2, reason disk-slow")
+		n2.wantLeaderMove("control group to n2, reason disk-slow")
+	})
+}
+
 func TestControlLeaderStepsDownEarlyOnlyIfOtherDisksWork(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		n1, n2, n3 := w.startLedByFirst()
 		term, _ := n1.running().control.Leading()
 		for _, b := range w.all() {
 			b.stallDisk()
-			time.AfterFunc(1900*time.Millisecond, b.resumeDisk)
 		}
+		time.AfterFunc(1900*time.Millisecond, n2.resumeDisk)
+		time.AfterFunc(1900*time.Millisecond, n3.resumeDisk)
+		time.AfterFunc(1950*time.Millisecond, n1.resumeDisk)
 		w.wantStableLord(5*time.Second, n3)
 		if now, leads := n1.running().control.Leading(); !leads || now != term {
 			w.t.Fatalf("a stall of all disks caused an election\n%s", w.state())
@@ -112,5 +127,20 @@ func TestControlLeaderStepsDownEarlyOnlyIfOtherDisksWork(t *testing.T) {
 			w.t.Errorf("the leader with the stalled disk has not been replaced\n%s", w.state())
 		}
 		w.wantStableLord(4500*time.Millisecond, n3)
+	})
+}
+
+func TestLeadershipMoveForReloadIsNotInHistory(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.startReady(3, withDisk)
+		leader := w.leader("cache")
+		leader.upgrade(200 * time.Millisecond)
+		time.Sleep(3 * time.Second)
+
+		for _, e := range leader.eventsOf("leader-moved") {
+			if strings.HasSuffix(e.Detail, "shutdown") {
+				w.t.Errorf("the history has the move of the %s", e.Detail)
+			}
+		}
 	})
 }

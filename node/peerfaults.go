@@ -2,14 +2,13 @@ package node
 
 import (
 	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/legion"
 )
 
 // openPeerChecks reports wrong secrets and blocked protocols as health problems. It needs the cluster and the legions.
 func (n *Node) openPeerChecks() {
 	n.legionSecrets = legion.NewSecretChecker(n.host, n.legions)
-	clusterhealth.RegisterPeers(n.host, n.cfg.Node, n.cluster, n.legionSecrets)
+	n.clusterHealth.RegisterPeers(n.host, n.cfg.Node, n.cluster, n.legionSecrets)
 }
 
 // runningVoters returns how many of the voters appear to be running. A peer with a different secret or an incompatible

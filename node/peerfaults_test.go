@@ -165,7 +165,7 @@ func TestDerivedLegionKeySurvivesClusterSecretRotation(t *testing.T) {
 					w.t.Fatalf("n3 lost epoch %d during the rotation\n%s", epoch, w.state())
 				}
 				for _, b := range all {
-					if got := append(clusterhealth.LegionSecretSource(b.name, b.running().legionSecrets)(), clusterhealth.PeerSource(b.running().cluster)()...); got != nil {
+					if got := append(clusterhealth.LegionSecretSource(b.name, b.running().legionSecrets)(), b.running().clusterHealth.PeerSource(b.running().cluster)()...); got != nil {
 						w.t.Fatalf("%s reports %v during the rotation", b.name, got)
 					}
 				}

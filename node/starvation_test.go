@@ -32,6 +32,14 @@ func TestStarvedNodeIsReportedInsteadOfDiskAndFirewall(t *testing.T) {
 		}
 		w.awaitHealth(0, w.all(), func(h api.Health) bool { return len(h.Problems) == 1 && isStarved(h.Problems[0]) })
 
+		// Its TCP handshakes time out too, which it reports to the peer.
+		w.net.Heal()
+		w.net.DropTCP(n2.name, n3.name)
+		for range 50 {
+			pause(500 * time.Millisecond)
+		}
+		w.awaitHealth(0, w.all(), func(h api.Health) bool { return len(h.Problems) == 1 && isStarved(h.Problems[0]) })
+
 		n2.disk.setLatency(0)
 		w.net.Heal()
 		w.awaitHealth(30*time.Second, w.all(), func(h api.Health) bool { return h.State == api.Healthy })

@@ -39,7 +39,7 @@ type Workload interface {
 type WorkloadOutcome struct {
 	HookFailed bool // a lord hook failed, so another node should be elected
 	Undone     bool // every lord hook that ran was undone, so the next lord may start
-	Expired    bool // the guardian stopped the workload at the soft deadline; reported only for locks
+	Expired    bool // the guardian stopped the workload at the soft deadline
 
 	FailedHook int    // number of the failed lord hook, counting from 1; 0 if unknown
 	Failure    string // how that hook failed

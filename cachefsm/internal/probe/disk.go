@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // DiskQuery asks a voter to reply once it has completed a synced write.
@@ -27,6 +28,7 @@ type Disk interface {
 // resume, and it would delay the renewals beyond the end of the stall.
 func (p *Prober) WatchDisk(ctx context.Context, t *Followers, disk Disk) {
 	threshold := p.Timeout * 3 / 2
+	var firstQuery time.Time // of the current stall
 	for {
 		select {
 		case <-time.After(min(max(disk.UntilStalled(threshold), pingRetryInterval), threshold)):
@@ -40,10 +42,17 @@ func (p *Prober) WatchDisk(ctx context.Context, t *Followers, disk Disk) {
 			return leads && disk.UntilStalled(threshold) < 0
 		}
 		if !leadsWithStalledDisk() {
+			firstQuery = time.Time{}
 			continue
+		}
+		if firstQuery.IsZero() {
+			firstQuery = time.Now()
 		}
 
 		working := p.majorityWithWorkingDisks(ctx)
+		if len(working) > 0 && !clock.Sleep(ctx, p.resumeGrace(time.Since(firstQuery))) {
+			return
+		}
 		if len(working) == 0 || !leadsWithStalledDisk() {
 			continue
 		}
@@ -53,6 +62,16 @@ func (p *Prober) WatchDisk(ctx context.Context, t *Followers, disk Disk) {
 			p.RPCs.Go(func() { p.nominate(next, "disk-stalled") })
 		}
 	}
+}
+
+// resumeGrace returns how long the leader waits for its own disk after it has waited for those of the other voters. Disks
+// that stall together resume at slightly different times. If the first query succeeds, both waits fit into one raft timeout,
+// which is what the lease allows for.
+func (p *Prober) resumeGrace(waited time.Duration) time.Duration {
+	if waited < p.Timeout {
+		return min(waited, p.Timeout-waited)
+	}
+	return p.Timeout / 2
 }
 
 // majorityWithWorkingDisks returns other voters that complete a write within the raft timeout, if they are a majority.

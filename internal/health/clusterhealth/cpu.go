@@ -91,6 +91,14 @@ func (o observed) starved() bool {
 	return o.report != nil && o.report.StarvedDelay > 0 && o.age <= starvedReportFor
 }
 
+// peerStarved reports whether the node with the given ID last reported that it is starved.
+func (m *Monitor) peerStarved(id string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	p := m.peers[id]
+	return p != nil && observed{report: p.report, age: time.Since(p.received)}.starved()
+}
+
 func (a *assessment) checkCPU(o observed) {
 	if !o.starved() {
 		return

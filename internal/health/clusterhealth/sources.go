@@ -91,9 +91,9 @@ func RegisterLegions(h *host.Host, legions []*legion.Legion) {
 }
 
 // RegisterPeers registers wrong secrets and blocked protocols with h. self is the name of this node.
-func RegisterPeers(h *host.Host, self string, c *cluster.Cluster, secrets *legion.SecretChecker) {
+func (m *Monitor) RegisterPeers(h *host.Host, self string, c *cluster.Cluster, secrets *legion.SecretChecker) {
 	h.AddProblems(LegionSecretSource(self, secrets))
-	h.AddProblems(PeerSource(c))
+	h.AddProblems(m.PeerSource(c))
 }
 
 // RebuildRequired means that a node has left the cluster because its data cannot be trusted.
@@ -156,16 +156,22 @@ func LegionSecretSource(self string, c *legion.SecretChecker) func() []host.Prob
 }
 
 // PeerSource returns the source of wrong cluster secrets, incompatible versions and blocked protocols.
-func PeerSource(c *cluster.Cluster) func() []host.Problem {
+func (m *Monitor) PeerSource(c *cluster.Cluster) func() []host.Problem {
 	return func() (problems []host.Problem) {
 		self := c.Self()
 		faults := c.PeerFaults()
 		working := 0
-		for _, m := range c.Members() {
-			if m.Alive && m.ID != self.ID && !slices.ContainsFunc(faults, func(f cluster.PeerFault) bool { return f.Addr == m.Addr }) {
+		for _, o := range c.Members() {
+			if o.Alive && o.ID != self.ID && !slices.ContainsFunc(faults, func(f cluster.PeerFault) bool { return f.Addr == o.Addr }) {
 				working++
 			}
+
+			// An inbound fault is a timeout that the peer measured. Its problem names only this node, so assess cannot omit it.
+			if m.peerStarved(o.ID) {
+				faults = slices.DeleteFunc(faults, func(f cluster.PeerFault) bool { return f.Addr == o.Addr && f.Kind == cluster.InboundTCPFault })
+			}
 		}
+
 		for _, k := range []struct {
 			fault   cluster.FaultKind
 			problem host.ProblemKind

@@ -78,7 +78,7 @@ func (b *Balancer) PublishTransfer(group, to, reason string) {
 		Kind:    string(history.LeaderMoved),
 		Message: "transferred raft leadership",
 		Attrs:   []any{"group", group, "to", name, "reason", reason},
-		Record:  true,
+		Record:  reason != cachefsm.ReasonShutdown, // each reload would add up to two events per node
 		Detail:  fmt.Sprintf("%s group to %s, reason %s", group, name, reason),
 	})
 }

@@ -22,8 +22,16 @@ const (
 	reasonLord  = "lord" // one machine failure should not cost both a raft election and a lease expiry (R34)
 )
 
-// fasterFactor is how much faster than a slow disk another one must be to count as better.
-const fasterFactor = 4
+const (
+	// slowLatency is the write latency above which a faster disk is worth a move. It is below that of the problem disk-slow,
+	// because a throttled disk is much faster between bursts of requests than during them.
+	slowLatency = 50 * time.Millisecond
+	// fasterFactor is how much faster than a slow disk another one must be to count as better.
+	fasterFactor = 4
+	// similarFactor is how much slower a disk may be and still count as no worse. The gap to fasterFactor keeps a varying
+	// latency from moving the leadership back and forth.
+	similarFactor = 2
+)
 
 // voter is what the leader knows about a voter, or about itself.
 type voter struct {
@@ -54,7 +62,7 @@ func choose(leader voter, others []voter) move {
 	best := slices.MinFunc(better, func(a, b voter) int {
 		return cmp.Or(
 			cmp.Compare(len(b.reaches), len(a.reaches)),
-			cmp.Compare(max(a.latency, clusterhealth.SlowSync), max(b.latency, clusterhealth.SlowSync)), // all fast disks are equal
+			cmp.Compare(max(a.latency, slowLatency), max(b.latency, slowLatency)), // all fast disks are equal
 			cmp.Compare(a.lordships, b.lordships),
 			cmp.Compare(a.id, b.id),
 		)
@@ -72,7 +80,7 @@ func advantage(v, leader voter) string {
 		return reasonReach
 	case leader.isSlow() && v.latency*fasterFactor <= leader.latency:
 		return reasonDisk
-	case v.isSlow():
+	case v.latency > clusterhealth.SlowSync, v.isSlow() && v.latency > leader.latency*similarFactor:
 		return ""
 	case v.lordships < leader.lordships:
 		return reasonLord
@@ -84,7 +92,7 @@ func (v voter) reachesAll(ids []string) bool {
 	return !slices.ContainsFunc(ids, func(id string) bool { return !slices.Contains(v.reaches, id) })
 }
 
-func (v voter) isSlow() bool { return v.latency > clusterhealth.SlowSync }
+func (v voter) isSlow() bool { return v.latency > slowLatency }
 
 // latencyWindow holds the write latency of a node's disk in each of the last ten seconds, oldest first.
 type latencyWindow [10]time.Duration

@@ -29,9 +29,17 @@ func TestChoosePrefersReachThenDiskThenStandby(t *testing.T) {
 		"slow disk":             {func(a, b, _ *voter) { a.latency = slow; b.lordships = 1 }, move{"c", reasonDisk}},
 		"disk before lord":      {func(a, b, c *voter) { a.latency = slow; b.latency = slow; c.lordships = 1 }, move{"c", reasonDisk}},
 		"three times faster":    {func(a, b, c *voter) { a.latency = slow; b.latency = slow / 3; c.latency = slow }, move{}},
-		"slower but not slow":   {func(a, _, _ *voter) { a.latency = slow / 2 }, move{}},
+		"slower but not slow":   {func(a, _, _ *voter) { a.latency = slow / 10 }, move{}},
+		"throttled disk":        {func(a, _, _ *voter) { a.latency = slow / 4 }, move{"b", reasonDisk}},
+		"throttled standbys":    {func(a, b, c *voter) { a.lordships = 1; b.latency = slow / 4; c.latency = slow / 4 }, move{}},
 		"lord":                  {func(a, b, _ *voter) { a.lordships = 2; b.lordships = 1 }, move{"c", reasonLord}},
 		"the standbys are slow": {func(a, b, c *voter) { a.lordships = 1; b.latency = slow; c.latency = slow }, move{}},
+		"lord among similar disks": {func(a, b, c *voter) {
+			a.lordships = 1
+			a.latency = slow / 5
+			b.latency = slow / 4
+			c.latency = slow / 4
+		}, move{"b", reasonLord}},
 	} {
 		all := strings.Fields("a b c")
 		var voters []voter
