@@ -73,12 +73,15 @@ func (l roleLayout) faults() (faults []singleFault) {
 func TestSingleFaultSparesHealthyNodes(t *testing.T) {
 	for _, layout := range roleLayouts {
 		for _, fault := range layout.faults() {
-			for seed := range uint64(*singleFaultSeeds) {
-				name := fmt.Sprintf("voters=%d,control=n%d,cache=n%d/%s/%d", layout.voters, layout.controlLeader, layout.cacheLeader, fault.name, seed)
-				t.Run(name, func(t *testing.T) {
-					runSim(t, func(w *simCluster) { w.runSingleFault(layout, fault, seed) })
-				})
-			}
+			name := fmt.Sprintf("voters=%d,control=n%d,cache=n%d/%s", layout.voters, layout.controlLeader, layout.cacheLeader, fault.name)
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				for seed := range uint64(*singleFaultSeeds) {
+					t.Run(fmt.Sprint(seed), func(t *testing.T) {
+						runSim(t, func(w *simCluster) { w.runSingleFault(layout, fault, seed) })
+					})
+				}
+			})
 		}
 	}
 }
