@@ -288,7 +288,7 @@ disable-logging = true
 			want = append(want, message)
 		}
 		if i%100 == 50 {
-			n.signal(syscall.SIGHUP)
+			n.hangUpWithExec()
 		}
 		res, err := http.Get("http://" + n.http + "/" + message)
 		if err != nil {

@@ -188,13 +188,13 @@ func TestWitnessRecipeSurvivesLossOfAnyMachine(t *testing.T) {
 	connect(first, first)
 	open, socket := connect(second, first), listenerInode(t, forward[second])
 
-	if out, code := c.cohort("reload", "--data", second.data); code != 0 {
-		t.Fatalf("reload exited with %d: %s", code, out)
+	if out, code := c.cohort("upgrade", "--data", second.data); code != 0 {
+		t.Fatalf("upgrade exited with %d: %s", code, out)
 	}
-	awaitClosed(open, "a reload")
+	awaitClosed(open, "an upgrade")
 	open = connect(second, first)
 	if now := listenerInode(t, forward[second]); now != socket {
-		t.Errorf("the reload replaced listening socket %s with %s", socket, now)
+		t.Errorf("the upgrade replaced listening socket %s with %s", socket, now)
 	}
 
 	first.kill()

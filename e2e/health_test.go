@@ -117,11 +117,11 @@ legion-attach-daemon2 = l cmd=sleep 1000,health=cmd:test ! -e broken,health-inte
 
 	writeFile(t, broken, "")
 	waitUntil(t, "the daemon is restarted", func() bool { return daemonOf(p).Restarts > 0 })
-	if out, code := c.cohort("reload", "--data", p.data); code != 0 {
-		t.Fatalf("reload exited with %d: %s", code, out)
+	if out, code := c.cohort("upgrade", "--data", p.data); code != 0 {
+		t.Fatalf("upgrade exited with %d: %s", code, out)
 	}
 	if d := daemonOf(p); d.Health != "unhealthy" {
-		t.Errorf("after the reload: %+v", d)
+		t.Errorf("after the upgrade: %+v", d)
 	}
 	waitUntil(t, "status reports the unhealthy legion", func() bool {
 		out, code := c.cohort("status", "--data", p.data)

@@ -12,7 +12,6 @@ import (
 	"os/exec"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 
 	"github.com/cohortd/cohort/internal/testenv"
@@ -129,13 +128,11 @@ func TestTokensFromPyJWTAreVerifiedAndLimited(t *testing.T) {
 	}
 
 	up.Store(false)
-	p.signal(syscall.SIGHUP)
-	waitUntil(t, "the node has reloaded", func() bool {
-		s, err := p.status()
-		return err == nil && s.Upgrade != nil && s.Upgrade.Ready
-	})
+	if _, out, code := p.upgrade(binary); code != 0 {
+		t.Fatalf("upgrade exited with %d: %s", code, out)
+	}
 	awaitNotice(true)
-	expect("after a reload", forward+"address", issued.Valid["ec"], http.StatusOK)
+	expect("after an upgrade", forward+"address", issued.Valid["ec"], http.StatusOK)
 }
 
 func TestCheckReportsJWTMistakes(t *testing.T) {

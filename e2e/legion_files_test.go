@@ -208,8 +208,8 @@ func TestMulticastLegionHasOneLord(t *testing.T) {
 	lord := h.awaitAgreement()
 	epoch := h.epoch(lord)
 	for p, port := range ports {
-		if out, code := h.cohort("reload", "--data", p.data); code != 0 {
-			t.Fatalf("cohort reload exited with %d: %s", code, out)
+		if out, code := h.cohort("upgrade", "--data", p.data); code != 0 {
+			t.Fatalf("cohort upgrade exited with %d: %s", code, out)
 		}
 		if status, _ := h.get(port); (status == http.StatusNoContent) != (p == lord) {
 			t.Errorf("%s answered %d; the lord is %s", p.name, status, lord.name)

@@ -137,7 +137,7 @@ func TestFlaskLimiterCountsEveryRequestAcrossReloads(t *testing.T) {
 	}
 	stop := func() { done.Store(true); wg.Wait() }
 	defer stop()
-	for _, command := range []string{"reload", "upgrade", "reload", ""} {
+	for _, command := range []string{"upgrade", "reload", "upgrade", "upgrade", ""} {
 		before := requests.Load()
 		waitUntil(t, "more requests", func() bool { return requests.Load() > before+20 })
 		if command == "" {

@@ -243,8 +243,8 @@ func TestCohortJoinsLeadsAndLeavesUWSGILegion(t *testing.T) {
 	n3.valor = 200
 	n3.start("cohort run app.ini --node n3 --data data")
 	started = g.awaitLord(n3)
-	if n3.run("cohort reload --data data"); g.awaitLord(n3) != started {
-		t.Fatal("a reload restarted the scheduler")
+	if n3.run("cohort upgrade --data data"); g.awaitLord(n3) != started {
+		t.Fatal("an upgrade restarted the scheduler")
 	}
 	if l := n3.legion("data"); !l.IsLord || slices.ContainsFunc(l.Members, func(m api.LegionMember) bool { return m.External && m.Lord }) {
 		t.Fatalf("cohort is not the only lord: %+v", l)

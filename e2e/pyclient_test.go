@@ -119,7 +119,7 @@ func TestPythonModuleCountsExactlyAcrossReloads(t *testing.T) {
 	for reloads := 1; reloads <= 4; reloads++ {
 		before := count()
 		waitUntil(t, "the clients make progress", func() bool { return count() > before+100 || len(exited) > 0 })
-		n.signal(syscall.SIGHUP)
+		n.hangUpWithExec()
 		waitUntil(t, "the reload completes", func() bool {
 			s, err := n.status()
 			return err == nil && s.Upgrade != nil && s.Upgrade.Count == reloads && s.Upgrade.Ready

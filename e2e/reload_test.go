@@ -21,6 +21,23 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
+// hangUpWithExec starts a reload that uses execve, by first adding an option that cannot be swapped.
+func (p *nodeProcess) hangUpWithExec() {
+	c := p.cluster
+	c.t.Helper()
+	ini, err := os.ReadFile(c.file)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+
+	// An earlier reload may be reading the file.
+	writeFile(c.t, c.file+".new", fmt.Sprintf("%s\nalarm = unused%d log:\n", ini, len(ini)))
+	if err := os.Rename(c.file+".new", c.file); err != nil {
+		c.t.Fatal(err)
+	}
+	p.signal(syscall.SIGHUP)
+}
+
 // TestReloadUnderLoadLosesNothing repeatedly reloads a lord under HTTP load. No request may fail, no acknowledged write
 // may be lost, and the daemons and other nodes must be unaffected. An invalid configuration changes nothing.
 func TestReloadUnderLoadLosesNothing(t *testing.T) {

@@ -124,11 +124,13 @@ func TestUWSGISubscribersShareRequests(t *testing.T) {
 	stopB(syscall.SIGKILL)
 	stopC(syscall.SIGTERM)
 	waitFor(t, n.log, "the stopped instance unsubscribes", func() bool { return strings.Contains(n.log.tail(1<<20), "unsubscribed=true") })
-	if out, err := exec.Command(binary, "reload", "--data", n.data).CombinedOutput(); err != nil {
-		t.Errorf("reload: %v\n%s", err, out)
+	for _, command := range []string{"reload", "upgrade"} {
+		if out, err := exec.Command(binary, command, "--data", n.data).CombinedOutput(); err != nil {
+			t.Errorf("%s: %v\n%s", command, err, out)
+		}
 	}
 	after := good.Load()
-	waitFor(t, n.log, "requests succeed after the reload", func() bool { return good.Load() > after+20 })
+	waitFor(t, n.log, "requests succeed after the upgrade", func() bool { return good.Load() > after+20 })
 	close(done)
 	clients.Wait()
 	if bad.Load() > 0 || half.Load() > 8 { // at most one request per client for each of the two stopped instances

@@ -144,8 +144,8 @@ func TestFailedUnlordHookBlocksNextLord(t *testing.T) {
 				t.Errorf("status suggests the wrong remedy:\n%s", out)
 			}
 			if end == "clear" {
-				if out, code := f.cohort("reload", "--data", n1.data); code == 0 || !strings.Contains(out, "cohort legion clear") {
-					t.Errorf("reload of the blocking node exited with %d: %s", code, out)
+				if out, code := f.cohort("upgrade", "--data", n1.data); code == 0 || !strings.Contains(out, "cohort legion clear") {
+					t.Errorf("upgrade of the blocking node exited with %d: %s", code, out)
 				}
 			}
 			at := heartbeat.Now()

@@ -84,10 +84,10 @@ func TestClusterWithoutSecretRefusesOtherUser(t *testing.T) {
 	await(logOf("intruder"), `generated secret.*intruder-home/.local/state/cohort/cluster-secret`)
 	await(logOf("intruder2"), `other nodes need cluster-secret-file.*intruder2/cluster-secret`)
 
-	// A reload keeps the secret in use, and does not read the file.
+	// A reload and an upgrade keep the secret in use, and do not read the file.
 	secret := filepath.Join(home, ".local/state/cohort/cluster-secret")
 	must(os.Chmod(secret, 0o644))
-	out := query("victim", "reload")()
+	out := query("victim", "reload")() + query("victim", "upgrade")()
 	await(logOf("victim"), `(?s)node ready.*node ready`)
 	must(os.Chmod(secret, 0o600))
 

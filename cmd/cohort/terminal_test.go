@@ -145,6 +145,9 @@ func TestNodeSurvivesTerminalHangup(t *testing.T) {
 	}
 	defer cmd.Process.Kill() //nolint:errcheck // it has already exited unless the test failed
 	readUntil(t, user, "node ready")
+	if err := os.WriteFile(filepath.Join(dir, "node.ini"), []byte("[cohort]\nnode = one\ndata = data\nenv = NEEDS=execve\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	user.Close()
 	eventually(t, "the node has reloaded in the same process", func() bool {
 		s, err := api.NewClient(filepath.Join(dir, "data")).Status(t.Context())

@@ -103,7 +103,7 @@ func (interrupt interruption) measure(c *cohortCluster) (float64, error) {
 	return time.Since(started).Seconds(), err
 }
 
-func reloadNode(c *cohortCluster) error { return c.command("reload") }
+func upgradeNode(c *cohortCluster) error { return c.command("upgrade") }
 
 func restartNode(c *cohortCluster) error {
 	e, old := c.env, c.env.procs[0]

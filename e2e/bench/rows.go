@@ -88,6 +88,12 @@ var mainRows = []row{
 		cohort: plain.on(cohortProxy),
 		others: []side{{"nginx", plain.on(nginxProxy)}, {"Caddy", plain.on(caddyProxy)}},
 	},
+	{
+		id: "main/reload", title: "Ten reloads, slowest new request", unit: "ms", lowerIsBetter: true, goal: absolute(250),
+		cohort:  slowestDuringReloads(cohortReloadable),
+		others:  []side{{"Caddy", slowestDuringReloads(caddyReloadable)}},
+		restart: true, noWarmUp: true,
+	},
 	incrementsRow("main/increments", "Replicated increments", 64, ratioTo("etcd")),
 	{
 		id: "main/failover", title: "Leader killed, until the next write", unit: "s", lowerIsBetter: true, goal: absolute(1),
@@ -141,9 +147,9 @@ var otherRows = []row{
 	assignmentsRow("plans/speed/unassigned", "50,000 keys beside a million assignments", "other-"),
 	costRow("plans/import", "Import of 100,000 assignments", "s", absolute(30), importTime(100_000)),
 	costRow("plans/memory/import", "A million assignments, added memory after the import", "MB", absolute(200), assignmentMemory(nil)),
-	costRow("plans/memory/reload", "A million assignments, added memory after a reload", "MB", absolute(200), assignmentMemory(reloadNode)),
+	costRow("plans/memory/upgrade", "A million assignments, added memory after an upgrade", "MB", absolute(200), assignmentMemory(upgradeNode)),
 	costRow("plans/memory/restart", "A million assignments, added memory after a restart", "MB", absolute(200), assignmentMemory(restartNode)),
-	costRow("plans/reload", "A million assignments, reload of a node", "s", benchreport.Goal{}, recoveryTime(reloadNode)),
+	costRow("plans/upgrade", "A million assignments, upgrade of a node", "s", benchreport.Goal{}, recoveryTime(upgradeNode)),
 	costRow("plans/restart", "A million assignments, restart of a killed node", "s", benchreport.Goal{}, recoveryTime(restartNode)),
 	{
 		id: "http/file-nginx", title: "4 KiB file", unit: "/s", goal: times(0.55, "nginx"),

@@ -1,0 +1,502 @@
+//go:build integration
+
+package e2e
+
+import (
+	"crypto/ed25519"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httptrace"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/e2e/heartbeat"
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// reloadWith writes the node's configuration file and reloads it. The reload must use the given method.
+func (p *nodeProcess) reloadWith(ini, method string) {
+	c := p.cluster
+	c.t.Helper()
+	writeFile(c.t, c.file, ini)
+
+	var result struct{ Method, Reason string }
+	out, code := c.cohort("reload", "--json", "--data", p.data)
+	err := json.Unmarshal([]byte(out), &result)
+	unexplained := method == "exec" && result.Reason == ""
+	if code != 0 || err != nil || result.Method != method || unexplained {
+		c.t.Fatalf("reload exited with %d, want the method %s:\n%s", code, method, out)
+	}
+}
+
+// startSwapNode starts a cluster of one node, with additional environment variables.
+func startSwapNode(t *testing.T, ini string, env ...string) *nodeProcess {
+	c := newTestCluster(t, 1, ini, nil)
+	c.nodes[0].wrapper = append([]string{"env"}, env...)
+	c.startAll()
+	c.awaitReady()
+	waitUntil(t, "the node is ready", func() bool { return strings.Contains(c.nodes[0].log.String(), "node ready") })
+	return c.nodes[0]
+}
+
+// openResponse sends a GET request on a new connection, with pairs of header names and values, and checks the status.
+// The body is closed at the end of the test.
+func openResponse(t *testing.T, url string, status int, header ...string) *http.Response {
+	t.Helper()
+	req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil) // the URL is valid
+	for i := 0; i < len(header); i += 2 {
+		req.Header.Set(header[i], header[i+1])
+	}
+
+	resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { resp.Body.Close() })
+	if resp.StatusCode != status {
+		t.Fatalf("GET %s: %s, want %d", url, resp.Status, status)
+	}
+	return resp
+}
+
+// streamingApp is an upstream with long requests. /events is an event stream that costs 7, /socket is a WebSocket that
+// returns its input, and /upload returns the body once it is complete.
+type streamingApp struct {
+	option     string        // the http-to line
+	endStreams chan struct{} // the test closes it
+}
+
+func startStreamingApp(t *testing.T) *streamingApp {
+	app := &streamingApp{endStreams: make(chan struct{})}
+	mux := http.NewServeMux()
+	mux.HandleFunc("/", func(http.ResponseWriter, *http.Request) {})
+	mux.HandleFunc("/events", func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "text/event-stream")
+		w.Header().Set("Trailer", "X-Cost")
+		io.WriteString(w, "data: first\n\n")
+		w.(http.Flusher).Flush()
+
+		select {
+		case <-app.endStreams:
+			io.WriteString(w, "data: last\n\n")
+			w.Header().Set("X-Cost", "7")
+		case <-r.Context().Done():
+		}
+	})
+	mux.HandleFunc("/socket", func(w http.ResponseWriter, _ *http.Request) {
+		conn, buffer, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer conn.Close()
+
+		io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+		io.Copy(conn, buffer)
+	})
+	mux.HandleFunc("/upload", func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body) // the client checks it
+		w.Write(body)
+	})
+
+	server := httptest.NewServer(mux)
+	t.Cleanup(server.Close)
+	app.option = "http-to = " + server.URL + "\n"
+	return app
+}
+
+// finish ends the event streams, and checks that they are complete.
+func (a *streamingApp) finish(t *testing.T, streams ...*http.Response) {
+	t.Helper()
+	close(a.endStreams)
+	for _, stream := range streams {
+		if body, err := io.ReadAll(stream.Body); err != nil || string(body) != "data: first\n\ndata: last\n\n" {
+			t.Errorf("the event stream has %q, %v; want both events", body, err)
+		}
+	}
+}
+
+// startIssuer starts a JWKS server. It returns the arguments of a jwt action, and a valid Authorization header.
+func startIssuer(t *testing.T) (server *httptest.Server, args, authorization string) {
+	public, private, _ := ed25519.GenerateKey(nil)
+	encode := base64.RawURLEncoding.EncodeToString
+	server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		io.WriteString(w, `{"keys":[{"kty":"OKP","crv":"Ed25519","x":"`+encode(public)+`"}]}`)
+	}))
+	t.Cleanup(server.Close)
+
+	token := encode([]byte(`{"alg":"EdDSA"}`)) + "." + encode([]byte(`{"iss":"i","aud":"a","exp":9999999999}`))
+	return server, "iss=i,aud=a,jwks=" + server.URL, "Bearer " + token + "." + encode(ed25519.Sign(private, []byte(token)))
+}
+
+// keyState returns the state of the key k of the limit api.
+func (p *nodeProcess) keyState() api.LimitKeyState {
+	t := p.cluster.t
+	t.Helper()
+	state, err := api.NewClient(p.data).ShowLimitKey(t.Context(), "api", api.LimitKey{Key: "k"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return state
+}
+
+// limitedGateway returns a configuration that applies the limit api, with the constant key k, to every request.
+func limitedGateway(perHour int, settings string) string {
+	return fmt.Sprintf("%sdisable-logging = true\nlimit = name=api,key=k,rate=%d/h%s\nroute-run = limit:api\n", plainGateway, perHour, settings)
+}
+
+func TestSwapKeepsStreamWebSocketUploadAndLeaders(t *testing.T) {
+	t.Parallel()
+	const rate = 1_000_000
+	app := startStreamingApp(t)
+	c := newTestCluster(t, 3, limitedGateway(rate, "")+app.option, nil)
+	c.startHealthy()
+	p := c.leader("cache")
+	url := "http://" + p.http
+
+	terms := func() (text string) {
+		s, err := p.status()
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, g := range s.RaftGroups {
+			text += fmt.Sprintf("%s: %s in term %d; ", g.Name, g.Leader, g.Term)
+		}
+		return text
+	}
+	start := heartbeat.Now()
+	before := terms()
+
+	stream := openResponse(t, url+"/events", 200)
+	socket := openResponse(t, url+"/socket", 101, "Connection", "Upgrade", "Upgrade", "websocket").Body.(io.ReadWriter)
+	upload, err := net.Dial("tcp", p.http)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer upload.Close()
+	io.WriteString(upload, "POST /upload HTTP/1.1\r\nHost: n\r\nConnection: close\r\nContent-Length: 10\r\n\r\n")
+
+	load := startHTTPLoad(p.http, "/", 2, false)
+	defer load.stop()
+	for i := range 10 {
+		served := load.succeeded.Load()
+		waitUntil(t, "more requests", func() bool { return load.succeeded.Load() > served+10 })
+		p.reloadWith(limitedGateway(rate+1+i, "")+app.option, "swap")
+		if got := openResponse(t, url, 200).Header.Get("X-RateLimit-Limit"); got != strconv.Itoa(rate+1+i) {
+			t.Errorf("the limit is %q, want %d", got, rate+1+i)
+		}
+
+		fmt.Fprint(upload, i)
+		fmt.Fprint(socket, i)
+		if echo, err := io.ReadAll(io.LimitReader(socket, 1)); string(echo) != strconv.Itoa(i) {
+			t.Fatalf("the WebSocket returned %q, %v; want %d", echo, err, i)
+		}
+	}
+	load.stop()
+
+	app.finish(t, stream)
+	if text, err := io.ReadAll(upload); !regexp.MustCompile(`(?s)^HTTP/1.1 200 .*\n0123456789$`).Match(text) {
+		t.Errorf("the upload returned %q, %v", text, err)
+	}
+	if failure := load.firstFailure.Load(); failure != nil {
+		t.Errorf("%d requests failed, the first with %s", load.failed.Load(), *failure)
+	}
+	if after := terms(); after != before {
+		if err := fmt.Errorf("the leaders are %swant %s", after, before); !c.excusedByStall(start, err) {
+			t.Error(err)
+		}
+	}
+}
+
+func TestSwapKeepsSlotsAndSettlesOldRequests(t *testing.T) {
+	t.Parallel()
+	const settings = ",concurrency=5,cost=100,settle=X-Cost"
+	app := startStreamingApp(t)
+	p := startSwapNode(t, limitedGateway(1000, settings)+app.option)
+	url := "http://" + p.http + "/events"
+
+	var streams []*http.Response
+	for range 5 {
+		streams = append(streams, openResponse(t, url, 200))
+	}
+	p.reloadWith(limitedGateway(2000, settings)+app.option, "swap")
+	openResponse(t, url, 429)
+
+	app.finish(t, streams...)
+	waitUntil(t, "the slots are free and the usage is 5 × 7", func() bool {
+		state := p.keyState()
+		return state.InFlight == 0 && state.Rates[0].Used == 5*7
+	})
+	openResponse(t, url, 200)
+}
+
+// scrapeTotals returns the counters among the metrics at addr, by name and labels.
+func scrapeTotals(t *testing.T, addr string) map[string]float64 {
+	t.Helper()
+	text, err := io.ReadAll(openResponse(t, "http://"+addr+"/metrics", 200).Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	totals := map[string]float64{}
+	for _, m := range regexp.MustCompile(`(?m)^(\w+_(?:total|count)(?:\{.*\})?) (\S+)$`).FindAllStringSubmatch(string(text), -1) {
+		totals[m[1]], _ = strconv.ParseFloat(m[2], 64) // other tests check the format
+	}
+	return totals
+}
+
+func TestSwapRolloutsKeepFloodedLimitExact(t *testing.T) {
+	t.Parallel()
+	const limit = 10_000
+	app := startStreamingApp(t)
+	ini := func(rate int) string {
+		return limitedGateway(rate, ",unavailable=closed") + "route-run = countas:all\n" + app.option
+	}
+	var metrics []string
+	c := newTestCluster(t, 3, ini(limit), func(i int) []string {
+		metrics = append(metrics, testenv.FreeAddr(t))
+		return []string{"--http-metrics", metrics[i]}
+	})
+	c.startHealthy()
+
+	var loads []*httpLoad
+	for _, p := range c.nodes {
+		load := startHTTPLoad(p.http, "/", 2, true)
+		defer load.stop()
+		loads = append(loads, load)
+	}
+	admitted := func() int64 { return loads[0].succeeded.Load() + loads[1].succeeded.Load() + loads[2].succeeded.Load() }
+
+	totals := make([]map[string]float64, len(c.nodes))
+	checkTotals := func() {
+		for i, addr := range metrics {
+			now := scrapeTotals(t, addr)
+			for name, was := range totals[i] {
+				if now[name] < was {
+					t.Errorf("%s of %s fell from %v to %v", name, c.nodes[i].name, was, now[name])
+				}
+			}
+			totals[i] = now
+		}
+	}
+	for i := range 20 {
+		writeFile(t, c.file, ini([]int{limit * 9 / 10, limit}[i%2]))
+		out, code := c.cohort("reload", "--all", "--json", "--settle", "0", "--data", c.nodes[0].data)
+		if code != 0 || strings.Count(out, `"method": "swap"`) != 3 {
+			t.Fatalf("rollout %d exited with %d, want three swaps:\n%s", i, code, out)
+		}
+		checkTotals()
+	}
+	t.Logf("%d requests were admitted during the rollouts", admitted())
+
+	waitUntil(t, "the whole limit is admitted", func() bool { return admitted() >= limit })
+	for _, load := range loads {
+		refused := load.failed.Load()
+		waitUntil(t, "more refusals", func() bool { return load.failed.Load() > refused+20 })
+		load.stop()
+	}
+
+	checkTotals()
+	if rate := c.nodes[0].keyState().Rates[0]; admitted() != limit || rate.Used != limit || rate.HeldBack != 0 {
+		t.Errorf("%d requests were admitted, and the key has %+v; want %d and nothing held back", admitted(), rate, limit)
+	}
+	for i, load := range loads {
+		for result, want := range map[string]int64{"allowed": load.succeeded.Load(), "refused": load.failed.Load()} {
+			if got := totals[i][`cohort_limit_requests_total{limit="api",result="`+result+`"}`]; int64(got) != want {
+				t.Errorf("%s counts %v requests as %s, want %d", c.nodes[i].name, got, result, want)
+			}
+		}
+	}
+}
+
+func TestSwapAppliesRuleToOpenConnections(t *testing.T) {
+	t.Parallel()
+	for _, major := range []int{1, 2} {
+		server := httptest.NewUnstartedServer(nil) // provides a certificate, and a client that trusts it
+		server.EnableHTTP2 = major == 2
+		server.StartTLS()
+		server.Close()
+		cert, key := writeKeyPair(t, server.TLS.Certificates[0])
+		addr := testenv.FreeAddr(t)
+		c := newTestCluster(t, 1, plainGateway+"route-run = return:200\n", func(int) []string {
+			return []string{"--https", addr + "," + cert + "," + key}
+		})
+		c.startAll()
+		waitUntil(t, "the node listens", func() bool { return strings.Contains(c.nodes[0].log.String(), "node ready") })
+
+		reused := false
+		ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(c httptrace.GotConnInfo) { reused = c.Reused }})
+		expect := func(status int) {
+			t.Helper()
+			req, _ := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+addr+"/private", nil) // the URL is valid
+			resp, err := server.Client().Do(req)
+			if err != nil || resp.StatusCode != status || resp.ProtoMajor != major {
+				t.Fatalf("%+v, %v; want %d over HTTP/%d", resp, err, status, major)
+			}
+			io.Copy(io.Discard, resp.Body)
+			resp.Body.Close()
+		}
+
+		expect(200)
+		c.nodes[0].reloadWith(plainGateway+"route = ^/private return:403\nroute-run = return:200\n", "swap")
+		expect(403)
+		if !reused {
+			t.Errorf("the reload closed the HTTP/%d connection", major)
+		}
+	}
+}
+
+// TestRolloutOfDeadUpstreamStopsAtOneNode and TestRolloutKeepsPlansAndLimitsWithKeys cover the swaps that a rollout stops.
+func TestSwapOfInvalidRuleChangesNothing(t *testing.T) {
+	t.Parallel()
+	p := startSwapNode(t, limitedGateway(100, "")+"route-run = return:200\n")
+	c := p.cluster
+	changed := limitedGateway(200, "") + "route = ^/$ return:403\n"
+
+	for _, rule := range []string{"( return:404", "^/a nosuch:", "^/a limit:nosuch", "^/a goto:nosuch"} {
+		writeFile(t, c.file, changed+"route = "+rule+"\n")
+		if out, code := c.cohort("reload", "--data", p.data); code != 1 || !strings.Contains(out, "nothing was changed") {
+			t.Errorf("reload with the rule %q exited with %d: %s", rule, code, out)
+		}
+
+		openResponse(t, "http://"+p.http, 200)
+		if rate := p.keyState().Rates[0]; rate.Limit != 100 {
+			t.Errorf("after the rule %q, the rate is %s", rule, rate.Rate)
+		}
+	}
+
+	p.reloadWith(changed, "swap")
+	openResponse(t, "http://"+p.http, 403)
+}
+
+func TestSwapOnSIGHUPNotifiesAndKeepsThrottlesAndKeySets(t *testing.T) {
+	t.Parallel()
+	path := fmt.Sprintf("@cohort-notify-%d", testenv.FreePort(t))
+	systemd, err := net.ListenPacket("unixgram", path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer systemd.Close()
+
+	awaitNotification := func(prefix string) {
+		t.Helper()
+		systemd.SetDeadline(time.Now().Add(waitTimeout))
+		for message := make([]byte, 4096); !strings.HasPrefix(string(message), prefix); {
+			if _, _, err := systemd.ReadFrom(message); err != nil {
+				t.Fatalf("wait for %s: %v", prefix, err)
+			}
+		}
+	}
+
+	issuer, jwt, bearer := startIssuer(t)
+	base := "[cohort]\nauth-throttle = pair=2/300,ban=300,scope=node\n" +
+		"route = ^/login basicauth:staff,joe:welcome\nroute = ^/token jwt:" + jwt + "\n"
+	p := startSwapNode(t, base+"route-run = return:200\n", "NOTIFY_SOCKET="+path)
+	awaitNotification("READY=1")
+	login := func(password string, status int) {
+		t.Helper()
+		openResponse(t, "http://"+p.http+"/login", status, "Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte("joe:"+password)))
+	}
+
+	openResponse(t, "http://"+p.http+"/token", 200, "Authorization", bearer)
+	issuer.Close()
+	login("first", 401)
+	login("second", 401)
+
+	for status := 201; status <= 203; status++ {
+		writeFile(t, p.cluster.file, fmt.Sprintf("%sroute-run = return:%d\n", base, status))
+		p.signal(syscall.SIGHUP)
+		awaitNotification("RELOADING=1")
+		awaitNotification("READY=1")
+
+		openResponse(t, "http://"+p.http+"/token", status, "Authorization", bearer)
+		login("welcome", 429)
+	}
+
+	p.stop()
+	if starts := strings.Count(p.log.String(), "node ready"); starts != 1 {
+		t.Errorf("the binary started %d times, want once", starts)
+	}
+}
+
+func TestReloadRevokesTokenThatIsRemovedFromItsFile(t *testing.T) {
+	t.Parallel()
+	const kept, removed = "a-token-that-stays-in-the-file", "a-token-that-leaves-the-file"
+	addr, file := testenv.FreeAddr(t), filepath.Join(t.TempDir(), "tokens")
+	writeFile(t, file, "read:"+kept+"\nread:"+removed+"\n")
+	ini := "[cohort]\napi = " + addr + "\napi-token-file = " + file + "\n"
+	p := startSwapNode(t, ini)
+	url := "http://" + addr + "/v1/status"
+
+	p.reloadWith(ini, "swap")
+	openResponse(t, url, 200, "Authorization", "Bearer "+removed)
+
+	writeFile(t, file, "read:"+kept+"\n")
+	p.reloadWith(ini, "exec")
+	openResponse(t, url, 401, "Authorization", "Bearer "+removed)
+	openResponse(t, url, 200, "Authorization", "Bearer "+kept)
+	p.reloadWith(ini, "swap")
+}
+
+// A node reveals its goroutines only when it exits, so the baseline is another node after two swaps.
+func TestSwapsLeakNothing(t *testing.T) {
+	t.Parallel()
+	app := startStreamingApp(t)
+	_, jwt, bearer := startIssuer(t)
+	ini := func(i int) string {
+		text := limitedGateway(1_000_000+i, "") + app.option + "route = ^/login basicauth:staff,joe:welcome\nroute-run = jwt:" + jwt + "\n"
+		for j := range 20 { // makes a leaked policy large enough to show
+			text += fmt.Sprintf("route = ^/%d/%d/[a-z]{50} return:403\n", i, j)
+		}
+		return text
+	}
+
+	measure := func(swaps int) (goroutines, descriptors, heapMB int) {
+		p := startSwapNode(t, ini(0), "GODEBUG=gctrace=1", "GOGC=20")
+		for i := range swaps {
+			p.reloadWith(ini(i+1), "swap")
+			openResponse(t, "http://"+p.http, 200, "Authorization", bearer)
+		}
+
+		// The second collection also empties the pools.
+		offset := len(p.log.String())
+		liveHeap := regexp.MustCompile(`->(\d+) MB`)
+		var collections [][]string
+		waitUntil(t, "three garbage collections", func() bool {
+			openResponse(t, "http://"+p.http, 401, "X-Garbage", strings.Repeat("a", 30_000)).Body.Close()
+			collections = liveHeap.FindAllStringSubmatch(p.log.String()[offset:], -1)
+			return len(collections) >= 3
+		})
+		heapMB, _ = strconv.Atoi(collections[2][1])
+
+		open, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", p.cmd.Process.Pid))
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		p.signal(syscall.SIGQUIT)
+		<-p.done
+		goroutines = strings.Count(p.log.String(), "\ncreated by ")
+		t.Logf("after %d swaps: %d goroutines, %d descriptors, %d MB of live heap", swaps, goroutines, len(open), heapMB)
+		return goroutines, len(open), heapMB
+	}
+
+	// The margins cover periodic work and connections that are closing.
+	baseGoroutines, baseDescriptors, baseHeap := measure(2)
+	goroutines, descriptors, heap := measure(200)
+	if baseGoroutines == 0 || goroutines > baseGoroutines+15 || descriptors > baseDescriptors+8 || heap > baseHeap+2 {
+		t.Error("200 swaps leave more behind than two")
+	}
+}
