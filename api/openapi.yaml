@@ -2250,6 +2250,8 @@ components:
           description: from and to are the old and the new version
         to: {type: string}
         binary: {type: string}
+        method: {type: string, description: 'swap or exec; absent in a check'}
+        reason: {type: string, description: why that method is used}
         changes: {$ref: '#/components/schemas/Changes'}
         removed_in_use:
           type: array

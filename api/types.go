@@ -359,6 +359,12 @@ type UpgradeRequest struct {
 	Reload bool   `json:"reload,omitempty"` // re-execute the running binary to reload the configuration; Binary must be empty
 }
 
+// The methods by which a node applies a reload or an upgrade.
+const (
+	MethodSwap = "swap" // replace the rules, limits and upstreams in the running process
+	MethodExec = "exec" // execute the binary in place
+)
+
 // UpgradeAccepted describes an upgrade that has been accepted and is about to start. The Upgrade field of [Status]
 // reports when it is complete.
 type UpgradeAccepted struct {
@@ -366,6 +372,9 @@ type UpgradeAccepted struct {
 	From   string `json:"from"` // From and To are the old and the new version
 	To     string `json:"to"`
 	Binary string `json:"binary"`
+
+	Method string `json:"method,omitempty"` // MethodSwap or MethodExec; a check does not set it
+	Reason string `json:"reason,omitempty"` // why that method is used
 
 	Changes Changes `json:"changes,omitzero"`
 	// RemovedInUse describes what the change removes although clients depend on it. Only a check sets it.

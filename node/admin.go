@@ -23,19 +23,17 @@ import (
 type adminServer struct {
 	dir       string
 	routes    []host.Route
-	inherited *os.File        // socket of the previous binary; nil on a cold start
-	listener  net.Listener    // nil until run has been called
-	gate      *apiserver.Gate // nil if there are no caches and no limits
+	inherited *os.File     // socket of the previous binary; nil on a cold start
+	listener  net.Listener // nil until run has been called
+	gate      *apiserver.Gate
 }
 
 // openAdminServer gives the admin socket its routes. The handoff must have been resumed, and all features registered.
 func (n *Node) openAdminServer() {
 	s := n.adminServer
 	s.routes = n.host.Routes()
-	if len(n.cfg.Caches)+len(n.cfg.Limits) > 0 {
-		s.gate = apiserver.NewGate(n.upgrader.resumed != nil, n.upgrader.pending)
-		s.routes = s.gate.Guard(s.routes)
-	}
+	s.gate = apiserver.NewGate(n.upgrader.resumed != nil, n.upgrader.pending)
+	s.routes = s.gate.Guard(s.routes)
 }
 
 // registerFeatures registers the features, and the routes that span several of them.
@@ -55,7 +53,7 @@ func (n *Node) registerFeatures() {
 	n.members.Register(h)
 	n.events.Register(h)
 	n.alarms.Register(h)
-	auth.Admin{Stack: n.auth, Router: n.router, Log: n.log}.Register(h)
+	auth.Admin{Stack: n.auth, Router: n.policies, Log: n.log}.Register(h)
 	n.backupSource().Register(h)
 	n.legionAdmin().Register(h)
 	n.lockService = &lock.Service{

@@ -48,7 +48,7 @@ func newMonitor(n *Node) *monitor.Monitor {
 		Listen:    n.ListenAddrs(),
 		Handlers:  n.handlers,
 		Stats:     n.stats.snapshot,
-		Router:    n.router,
+		Metrics:   n.policy().router.Metrics(),
 		Config:    n.cfg.Alarm,
 		Alarms:    n.alarms.Manager,
 		Publish:   n.host.Publish,

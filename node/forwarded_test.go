@@ -106,7 +106,7 @@ func TestUpstreamsReceiveNoForgedForwardingHeaders(t *testing.T) {
 		} {
 			addr, received := recordUpstream(t, tt.terminator)
 			n := newProxiedNode(t, "route-run = addvar:LAST_VARIABLE=1\nroute-run = "+fmt.Sprintf(action, addr), Deps{})
-			n.router.ServeHTTP(httptest.NewRecorder(), forgedRequest(peer)) // 502, because the upstream does not respond
+			n.policy().router.ServeHTTP(httptest.NewRecorder(), forgedRequest(peer)) // 502, because the upstream does not respond
 			check(action, <-received, tt.want)
 		}
 
@@ -141,7 +141,7 @@ func TestPeerOfAWebServerDecidesWhetherHeadersAreTrusted(t *testing.T) {
 	n := newProxiedNode(t, "route-run = send:${REMOTE_ADDR} ${HTTP_X_FORWARDED_FOR}\nroute-run = break:", Deps{})
 	for peer, want := range map[string]string{trustedPeer: realClient, untrustedPeer: untrustedPeer} {
 		w := webServerWriter{httptest.NewRecorder(), peer}
-		n.router.ServeHTTP(w, forgedRequest(trustedPeer))
+		n.policy().router.ServeHTTP(w, forgedRequest(trustedPeer))
 		if got := w.Body.String(); got != want+" "+want {
 			t.Errorf("REMOTE_ADDR %s: rules see %q, want %s twice", peer, got, want)
 		}
@@ -152,8 +152,8 @@ func TestRequestLogShowsTheForwardedClient(t *testing.T) {
 	for _, ini := range []string{"", "log-x-forwarded-for = true"} {
 		var log bytes.Buffer
 		n := newProxiedNode(t, "log-format = %(addr)\n"+ini, Deps{Requests: &log})
-		n.router.ServeHTTP(httptest.NewRecorder(), forgedRequest(trustedPeer))
-		n.router.ServeHTTP(httptest.NewRecorder(), forgedRequest(untrustedPeer))
+		n.policy().router.ServeHTTP(httptest.NewRecorder(), forgedRequest(trustedPeer))
+		n.policy().router.ServeHTTP(httptest.NewRecorder(), forgedRequest(untrustedPeer))
 		if want := realClient + "\n" + untrustedPeer + "\n"; log.String() != want {
 			t.Errorf("%q: log is %q, want %q", ini, log.String(), want)
 		}

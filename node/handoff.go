@@ -101,14 +101,14 @@ func (u *upgrader) collect(next *upgrade.Binary) (*upgrade.Handoff, error) {
 	h := u.handoff
 	u.handoff = nil
 	h.Version = n.deps.Version
-	h.Count = u.count + 1
+	h.Count = u.count() + 1
 	h.Node = n.cfg.Node
 	h.Started = n.started
 	h.StopStarted = u.stopStarted
 	h.Draining = n.draining.Load()
 	h.ExitRequested = n.requiredDaemonExited.Load()
 	h.Reload = u.reload
-	h.SetNext(next, n.cfg.FileContents)
+	h.SetNext(next, n.policy().cfg.FileContents)
 	for _, c := range n.statefulComponents() {
 		if c, ok := c.(exporter); ok {
 			if err := c.export(h); err != nil {

@@ -9,7 +9,6 @@ import (
 
 // connectLimiter connects the limiter to the cache group.
 func (n *Node) connectLimiter() {
-	n.limiter.TrustProxies(n.cfg.Router.TrustedProxies)
 	n.limiter.Connect(limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}, Clock: n.deps.Clock, Dir: n.persistentDir()})
 }
 

@@ -30,7 +30,7 @@ func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	admin := auth.Admin{Stack: n.auth, Router: n.router, Log: n.log}
+	admin := auth.Admin{Stack: n.auth, Router: n.policy().router, Log: n.log}
 	for _, tt := range []struct {
 		route, client, want string
 		kind                api.ErrorKind

@@ -37,6 +37,7 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/acme"
+	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/health/configdiff"
 	"github.com/cohortd/cohort/internal/health/readiness"
@@ -50,6 +51,7 @@ import (
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/internal/telemetry/events"
+	"github.com/cohortd/cohort/internal/telemetry/stats"
 	"github.com/cohortd/cohort/internal/webdav"
 	webdavlock "github.com/cohortd/cohort/internal/webdav/lock"
 	"github.com/cohortd/cohort/legion"
@@ -141,16 +143,17 @@ type Node struct {
 	daemonService  *daemonsvc.Service
 
 	// Request handling.
-	gateway  *gateway.Gateway
-	router   *router.Router
-	notices  []string // from compiling the rules and limits
-	handlers *gateway.Handlers
-	limiter  *limiter.Limiter
-	forwards *forwardService
-	jwt      *jwt.Service
-	auth     *auth.Stack         // state shared by all authentication rules
-	shares   *webdav.Server      // nil if no WebDAV share is configured
-	locks    *webdavlock.Cluster // WebDAV lock service; nil for a standalone node
+	gateway   *gateway.Gateway
+	policies  *policyService
+	protected *pathutil.Protected // only grows, because old requests and old secrets remain
+	logins    router.Registry     // the authentication actions; all policies share their replay cache and hashing limit
+	handlers  *gateway.Handlers
+	limiter   *limiter.Limiter
+	forwards  *forwardService
+	jwt       *jwt.Service
+	auth      *auth.Stack         // state shared by all authentication rules
+	shares    *webdav.Server      // nil if no WebDAV share is configured
+	locks     *webdavlock.Cluster // WebDAV lock service; nil for a standalone node
 
 	lockManager webdavlock.Manager // locks, or the local WebDAV locks of a standalone node
 
@@ -208,6 +211,9 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	n := &Node{cfg: cfg, deps: deps, host: host.New(), started: deps.Clock.Now()}
 	n.descriptors = divideDescriptors(cfg, connlimit.DescriptorLimit())
 	n.upgrader = &upgrader{n: n}
+	if len(deps.Args) > 0 { // before the components read their files, so that no later change is missed
+		n.upgrader.base = cfg.BaseDigest()
+	}
 	n.alarms = newAlarmService(cfg, deps, n.upgrader.pending)
 	n.log = n.alarms.log
 	n.events = &events.Service{Self: cfg.Node, Host: n.host, Upgrading: n.upgrader.pending, Log: n.log.With("component", "events")}
@@ -231,6 +237,8 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	n.crons = &cronService{n: n}
 	n.touches = &touchService{n: n}
 	n.auth = auth.New(auth.Config{Throttle: cfg.Throttle, Log: n.log.With("component", "auth")})
+	n.logins = n.loginActions()
+	n.policies = newPolicyService(n)
 	n.jwt = &jwt.Service{Log: n.log.With("component", "jwt")}
 	n.caches = cachesvc.New(cfg.Caches, deps.Clock, n.log)
 	for _, m := range cfg.Memcached {
@@ -238,7 +246,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 		server := memcached.New(m, n.caches.MemcachedStore(m.Cache), n.log)
 		n.memcached = append(n.memcached, &memcachedListener{Server: server, n: n, cfg: gateway.ListenerConfig{Addr: m.Addr, Where: m.Where}})
 	}
-	n.limiter = limiter.New(cfg.Limits, n.log.With("component", "limiter"))
+	n.limiter = limiter.New(nil, n.log.With("component", "limiter"))
 	n.limiter.FitConnections(n.descriptors.api)
 	n.limiter.FitConnections(n.descriptors.app)
 	if err := n.validateEmbedding(); err != nil {
@@ -249,9 +257,9 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 		return nil, err
 	}
 	gatewayCfg := cfg.Gateway
-	protected := protectedFiles(cfg)
-	gatewayCfg.Static.Protected = protected
-	gatewayCfg.CGI.Protected = protected
+	n.protected = protectedFiles(cfg)
+	gatewayCfg.Static.Protected = n.protected
+	gatewayCfg.CGI.Protected = n.protected
 	n.acme = acme.New(cfg.ACME, n.log.With("component", "acme"))
 	gatewayCfg.ACME = n.acme
 	gatewayCfg.MaxDescriptors = n.descriptors.gateway
@@ -263,27 +271,24 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if cfg.Cluster.Bind != "" {
 		n.locks = webdavlock.NewCluster(cfg.WebDAV.LocalLockCheck())
 	}
-	if err = n.openShares(protected); err != nil {
+	if err = n.openShares(n.protected); err != nil {
 		return nil, err
 	}
 	n.mules, err = newMuleService(cfg.Mules, deps.Embedding.Mules, n.upgrader.pending, n.log)
 	if err != nil {
 		return nil, err
 	}
-	n.router, err = n.compileRules()
+	n.sharedMetrics = cachesvc.NewSharedMetrics(cfg.Router.Metrics, n.log)
+	n.gateway = gateway.New(gatewayCfg, n.policies, n.log.With("component", "gateway"))
+	n.stats.requests = stats.NewRequestRecorder(n.ListenAddrs(), nil)
+
+	p, err := n.policies.compile(cfg)
 	if err != nil {
 		return nil, err
 	}
-	if err = n.completeProtected(protected); err != nil {
-		return nil, err
-	}
-	n.notices = append(n.notices, pythonNotices...)
-	for _, text := range n.notices {
-		n.log.Info("notice", "text", text)
-	}
-	n.gateway = gateway.New(gatewayCfg, n.router, n.log.With("component", "gateway"))
+	p.notices = append(p.notices, pythonNotices...)
+	n.policies.activate(p)
 	n.gateway.AdoptSockets(deps.Process.Sockets())
-	n.stats.observeRequests()
 	return n, nil
 }
 
@@ -294,7 +299,7 @@ func Check(cfg *config.Config) (notices, upstreams []string, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	return n.notices, n.upstreamAddrs(), nil
+	return n.policy().notices, n.upstreamAddrs(), nil
 }
 
 func (n *Node) upstreamAddrs() (addrs []string) {
@@ -315,7 +320,7 @@ func (n *Node) ListenAddrs() []string {
 
 // Handler returns the handler that applies the routing rules, as the gateway does. It must not be used before Run has
 // called up.
-func (n *Node) Handler() http.Handler { return n.router }
+func (n *Node) Handler() http.Handler { return n.policies }
 
 // Run runs the node until ctx is done or a component fails. Before it returns, it hands over lordships and raft
 // leadership. It calls up once all components are ready; that does not require a quorum.
@@ -415,7 +420,7 @@ func (n *Node) open() (err error) {
 	n.acme.Connect(n.cache, n.derivedKeys("acme"), n.persistentDir())
 	n.registerFeatures()
 	rollouts := new(rollout.Exclusion)
-	n.configs = configdiff.NewChecker(n.host, n.cfg.Compared(), rollouts.LastAnnounced)
+	n.configs = configdiff.NewChecker(n.host, n.policies.compared, rollouts.LastAnnounced)
 	rollout.RegisterUpstreamCheck(n.host, n.handlers.CheckUpstream)
 	rollouts.Register(n.host, n.configs.Compare)
 	n.openAdminServer()
@@ -517,7 +522,7 @@ func (n *Node) components() (components []component) {
 	add(len(n.upgrader.removedLegions()) > 0, "removed legions", n.upgrader.stopRemovedLegions)
 	add(true, "voter addresses", n.guardians.watchVoters)
 	add(n.cluster != nil, "balance", n.balanceLeadership)
-	add(len(n.handlers.Upstreams()) > 0, "upstream probes", n.handlers.ProbeOutages)
+	add(true, "upstream probes", n.handlers.ProbeOutages)
 	add(len(n.cfg.Apps) > 0, "applications", n.handlers.RunReadinessChecks)
 	add(n.cfg.Gateway.Subscriptions.Addr != "", "subscriptions", n.upgrader.withRetry(n.handlers.ListenForSubscriptions))
 	add(n.supervisor != nil, "daemons", n.supervisor.Run)
@@ -531,12 +536,12 @@ func (n *Node) components() (components []component) {
 	add(true, "caches", n.caches.Run)
 	add(true, "limit slots", n.limitClient.Run)
 	add(true, "limiter", n.limiter.Run)
-	add(n.jwt.InUse(), "key sets", n.jwt.Run)
-	add(n.adminServer.gate != nil, "admin gate", n.adminServer.gate.Run)
+	add(true, "key sets", n.jwt.Run)
+	add(true, "admin gate", n.adminServer.gate.Run)
 	add(n.loginFailures != nil, "failed logins", n.loginFailures.Run)
 	add(n.sharedMetrics != nil, "shared metrics", n.sharedMetrics.Run)
 	add(len(n.cfg.CacheSync) > 0, "cache-sync", n.importCaches)
-	add(len(n.cfg.CacheActions.Presets) > 0, "cache preload", n.preloadCaches)
+	add(true, "policy", n.policies.run)
 	for _, m := range n.memcached {
 		add(true, "memcached "+m.cfg.Addr, m.run)
 	}

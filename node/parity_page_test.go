@@ -21,7 +21,7 @@ func TestParityPageListsAllRuleNames(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	actions, conditions, vars := n.registry().Names()
+	actions, conditions, vars := n.registry(n.policy()).Names()
 	var options []string // some sections list options as well as actions
 	for _, o := range config.Options() {
 		options = append(append(options, o.Name), o.Aliases...)

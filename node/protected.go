@@ -7,6 +7,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster/localsecret"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
+	"github.com/cohortd/cohort/router"
 )
 
 // protectedFiles returns the files that no handler may serve, except those that completeProtected adds.
@@ -19,8 +20,8 @@ func protectedFiles(cfg *config.Config) *pathutil.Protected {
 
 // completeProtected adds the generated secret and the secret files of the compiled rules to p. It rejects a WebDAV share
 // that overlaps p, because clients could also move or delete the directory that holds a protected file.
-func (n *Node) completeProtected(p *pathutil.Protected) error {
-	p.Add(n.router.SecretFiles()...)
+func (n *Node) completeProtected(p *pathutil.Protected, rules *router.Router) error {
+	p.Add(rules.SecretFiles()...)
 	secret, generated := localsecret.SharedFile()
 	if generated {
 		p.Add(secret)

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"testing/synctest"
 	"time"
+
+	"github.com/cohortd/cohort/internal/config"
 )
 
 // fault is one fault of a schedule. Unless it is over once it has been injected, it sets repair or partition.
@@ -44,6 +46,7 @@ var faultKinds = []faultKind{
 	{name: "clock rate", inject: (*fault).changeClockRates},
 	{name: "leader transfer", inject: (*fault).transferLeadership},
 	{name: "reload", inject: (*fault).reload},
+	{name: "swap", inject: (*fault).swap},
 	{name: "upgrade", inject: (*fault).upgrade},
 	{name: "drain", inject: (*fault).drain},
 	{name: "leave", inject: (*fault).leave},
@@ -243,6 +246,21 @@ func (f *fault) replaceBinary(isReload bool, maxGap time.Duration) {
 	}
 	n.upgrader.reload = isReload
 	f.target.upgrade(between(f.rng, 0, maxGap))
+}
+
+// swap replaces the target's policy several times with an equal one, so that the checkers' bounds stay the same.
+func (f *fault) swap() {
+	f.target.resumeDisk() // a node refuses a reload while its disk is stalled
+	n := f.target.running()
+	if !n.up.Load() {
+		f.skip("the node is still starting")
+		return
+	}
+
+	for range 1 + f.rng.IntN(4) {
+		f.wantNoError(f.target.swap(func(*config.Config) {}))
+		time.Sleep(between(f.rng, 0, 500*time.Millisecond))
+	}
 }
 
 // drain drains the target. Sometimes it drains all nodes for so long that status must report that nothing runs.

@@ -59,7 +59,7 @@ func TestUpstreamReceivesAuthenticatedUser(t *testing.T) {
 			for name, value := range map[string]string{"Remote-User": "root", "Remote-Groups": "wheel", "X-Forwarded-User": "root", "Connection": "Remote-User, Remote-Groups"} {
 				req.Header.Set(name, value)
 			}
-			n.router.ServeHTTP(httptest.NewRecorder(), req) // 502, because the upstream does not respond
+			n.policy().router.ServeHTTP(httptest.NewRecorder(), req) // 502, because the upstream does not respond
 			text := <-got
 			for _, w := range want {
 				if !strings.Contains(text, w) {

@@ -5,43 +5,40 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/cohortd/cohort/internal/cache/cachesvc"
 	routercache "github.com/cohortd/cohort/internal/gateway/actions/cache"
 	"github.com/cohortd/cohort/router"
 )
 
-// compileRules compiles the configured routing rules into a router.
-func (n *Node) compileRules() (*router.Router, error) {
-	registry, err := n.withActions(n.registry())
+// compileRules compiles the routing rules of p into a router. previous is the router in use, or nil.
+func (n *Node) compileRules(p *policy, previous *router.Router) (*router.Router, error) {
+	registry, err := n.withActions(n.registry(p))
 	if err != nil {
 		return nil, err
 	}
+	registry.Handler = n.handlers.DefaultHandler(p.upstreams)
 	specs := n.caches.RuleSpecs()
 	if check := n.cfg.CacheActions.Check; check != nil {
 		handler := registry.Handler
-		if handler == nil {
-			handler = router.NotFound
-		}
 		registry.Handler, _ = routercache.NewHandler(n.caches, specs, registry.MIMETypes, check.Cache, handler) // CheckWith reports the error below
 	}
-	cfg := n.cfg.Router
+	cfg := p.cfg.Router
 	cfg.AccessLog = n.deps.Requests
-	n.sharedMetrics = cachesvc.NewSharedMetrics(cfg.Metrics, n.log)
+	cfg.Predecessor = previous
 	if n.sharedMetrics != nil {
 		cfg.SharedMetrics = n.sharedMetrics
 	}
-	t, err := router.New(n.cfg.Rules, cfg, registry, n.log.With("component", "rules"))
+	t, err := router.New(p.cfg.Rules, cfg, registry, n.log.With("component", "rules"))
 	if err = errors.Join(n.cfg.CacheActions.Validate(specs), err); err != nil {
 		return nil, err
 	}
-	limitNotices, err := n.limiter.CompileForwarded(registry, n.cfg.ForwardAuthJWT)
+	limitNotices, err := p.limits.CompileForwarded(registry, p.cfg.ForwardAuthJWT)
 	if n.cfg.API.Listen.Addr == "" {
-		limitNotices = append(limitNotices, n.limiter.UnusedNotices()...)
+		limitNotices = append(limitNotices, p.limits.UnusedNotices()...)
 	}
 	if n.jwt.InUse() {
-		limitNotices = append(limitNotices, n.limiter.TokenKeyNotices()...)
+		limitNotices = append(limitNotices, p.limits.TokenKeyNotices()...)
 	}
-	n.notices = slices.Concat(t.Notices(), limitNotices)
+	p.notices = slices.Concat(t.Notices(), limitNotices)
 	return t, err
 }
 

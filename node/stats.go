@@ -32,10 +32,8 @@ import (
 type statsService struct {
 	n *Node
 
-	requests        *stats.RequestRecorder
-	commitLatency   stats.LatencyRecorder             // commit latency of writes to replicated caches
-	upstreamLatency map[string]*stats.LatencyRecorder // response latency of the configured upstreams, by address
-	routes          []string                          // names used by countas: rules
+	requests      *stats.RequestRecorder
+	commitLatency stats.LatencyRecorder // commit latency of writes to replicated caches
 
 	groupTotals map[string]func() cachefsm.Stats // by raft group, including the counts of earlier binaries
 	carried     stats.Totals                     // Prometheus counters and histograms of earlier binaries
@@ -60,7 +58,7 @@ func (ss *statsService) register(h *host.Host) {
 				"Number of nodes in the Raft group, including this one.", float64(len(slices.Concat(g.Members()))), "group", name)
 		})
 	}
-	host.Counters(h, "rules", n.router.Stats)
+	host.Counters(h, "rules", func() router.Stats { return n.policy().router.Stats() })
 	host.Counters(h, "tickets", n.tickets.Stats)
 	if len(n.cfg.Forwards) > 0 {
 		host.Counters(h, "forward", n.forwards.stats)
@@ -81,20 +79,16 @@ type requestObserver struct {
 	vars     bool // publish the variables of in-flight requests
 }
 
-// observeRequests starts recording request statistics, per listener, route and upstream.
-func (ss *statsService) observeRequests() {
+// observeRequests records the requests of p, per listener, route and upstream. The counts continue those of previous.
+func (ss *statsService) observeRequests(p, previous *policy) {
 	n := ss.n
-	var listeners []string
-	for _, l := range n.cfg.Gateway.Listen {
-		listeners = append(listeners, l.Addr)
-	}
-	ss.requests = stats.NewRequestRecorder(listeners, ss.routes)
-	ss.upstreamLatency = map[string]*stats.LatencyRecorder{}
+	ss.requests.SetRoutes(p.routes)
+	p.upstreamLatency = map[string]*stats.LatencyRecorder{}
 	n.handlers.ObserveLatency(func(addr string) func(time.Duration) {
-		ss.upstreamLatency[addr] = new(stats.LatencyRecorder)
-		return ss.upstreamLatency[addr].Add
+		p.upstreamLatency[addr] = cmp.Or(previous.upstreamLatency[addr], new(stats.LatencyRecorder))
+		return p.upstreamLatency[addr].Add
 	})
-	n.router.SetObserver(&requestObserver{ss.requests, n.gateway, n.cfg.Stats.Vars})
+	p.router.SetObserver(&requestObserver{ss.requests, n.gateway, n.cfg.Stats.Vars})
 }
 
 // RequestStarted implements router.Observer.
@@ -132,22 +126,21 @@ const (
 	slotMask = 1<<slotBits - 1
 )
 
-// maxRouteNames limits the number of countas: names, and thus the cardinality of the route metrics.
-const maxRouteNames = 200
+var errTooManyRoutes = fmt.Errorf("more than %d distinct names", stats.MaxRoutes)
 
 // countAs builds the routing action "countas:NAME". Each name is a metric label, so it must be a constant that clients
 // cannot influence.
-func (ss *statsService) countAs(name string, _ *router.RuleScope) (router.Action, error) {
+func (p *policy) countAs(name string, _ *router.RuleScope) (router.Action, error) {
 	switch {
 	case name == "" || len(name) > 100 || strings.ContainsAny(name, "$ "):
 		return nil, errors.New("expected a NAME of 1 to 100 bytes, without spaces or variables")
-	case !slices.Contains(ss.routes, name):
-		ss.routes = append(ss.routes, name)
+	case !slices.Contains(p.routes, name):
+		p.routes = append(p.routes, name)
 	}
-	if len(ss.routes) > maxRouteNames {
-		return nil, fmt.Errorf("more than %d distinct names", maxRouteNames)
+	if len(p.routes) > stats.MaxRoutes {
+		return nil, errTooManyRoutes
 	}
-	number := slices.Index(ss.routes, name) + 1
+	number := slices.Index(p.routes, name) + 1
 	return func(r *router.Request) router.Verdict {
 		r.ObserverSlot = r.ObserverSlot&slotMask | number<<slotBits
 		return router.Next
@@ -190,10 +183,10 @@ func (ss *statsService) httpHandler() http.Handler {
 
 // registry provides the routing actions health: and countas:. health: serves readiness probes on the client listeners;
 // these are not counted as requests.
-func (ss *statsService) registry() router.Registry {
+func (ss *statsService) registry(p *policy) router.Registry {
 	return router.Registry{Actions: map[string]router.ActionBuilder{
 		"health":  router.Terminal(router.HealthAction(func() bool { return ss.n.notReadyReason() == "" })),
-		"countas": ss.countAs,
+		"countas": p.countAs,
 	}}
 }
 
@@ -241,12 +234,12 @@ func (ss *statsService) snapshot() stats.Snapshot {
 	n := ss.n
 	status := publicStatus(n.Status())
 	dir, _ := os.Getwd() // empty if the directory was removed
-	requests := n.router.Stats()
+	requests := n.policy().router.Stats()
 	t := stats.Snapshot{
 		Version:                     n.deps.Version,
 		Ready:                       n.notReadyReason() == "",
 		Started:                     time.Now().Add(-status.Uptime),
-		Generation:                  n.upgrader.count + 1,
+		Generation:                  n.upgrader.count() + 1,
 		Dir:                         dir,
 		VirtualBytes:                router.ProcessMemory(0),
 		ResidentBytes:               router.ProcessMemory(1),
@@ -257,7 +250,7 @@ func (ss *statsService) snapshot() stats.Snapshot {
 		Caches:                      ss.cacheStats(),
 		Metrics:                     ss.customMetrics(),
 		Cohort:                      status,
-		UpstreamLatency:             ss.upstreamLatency,
+		UpstreamLatency:             n.policy().upstreamLatency,
 		CommitLatency:               &ss.commitLatency,
 		Collect:                     n.host.CollectMetrics,
 		Carried:                     ss.carried,
@@ -374,7 +367,7 @@ func (ss *statsService) cacheStats() (all []stats.Cache) {
 
 func (ss *statsService) customMetrics() (all []stats.CustomMetric) {
 	_, leads := ss.n.cache.Leading()
-	metrics := ss.n.router.Metrics()
+	metrics := ss.n.policy().router.Metrics()
 	for _, name := range metrics.Names() {
 		m, _ := metrics.Metric(name)
 		all = append(all, stats.CustomMetric{Name: name, Value: m.Value(), Shared: m.Shared(), Exported: !m.Shared() || leads})

@@ -26,7 +26,7 @@ func TestRequestObserverDoesNotAllocate(t *testing.T) {
 	w, req := &discardWriter{http.Header{}}, httptest.NewRequest(http.MethodGet, "/", nil)
 	allocs := func() float64 { return testing.AllocsPerRun(200, func() { n.Handler().ServeHTTP(w, req) }) }
 	watched := allocs()
-	n.router.SetObserver(nil)
+	n.policy().router.SetObserver(nil)
 	if bare := allocs(); watched > bare {
 		t.Errorf("a request allocates %.0f times, and %.0f times without the observer", watched, bare)
 	}
@@ -43,7 +43,7 @@ func BenchmarkRequestObserver(b *testing.B) {
 				b.Fatal(err)
 			}
 			if !counted {
-				n.router.SetObserver(nil)
+				n.policy().router.SetObserver(nil)
 			}
 			w, req := &discardWriter{http.Header{}}, httptest.NewRequest(http.MethodGet, "/", nil)
 			b.ReportAllocs()

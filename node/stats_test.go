@@ -346,8 +346,8 @@ func TestCountAsValidatesNames(t *testing.T) {
 		}
 	}
 	n := &statsService{}
-	for i := range maxRouteNames + 1 {
-		if _, err := n.countAs(fmt.Sprint(i), nil); (err == nil) != (i < maxRouteNames) {
+	for i := range stats.MaxRoutes + 1 {
+		if _, err := n.countAs(fmt.Sprint(i), nil); (err == nil) != (i < stats.MaxRoutes) {
 			t.Fatalf("name %d: %v", i+1, err)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/legion/lease"
@@ -42,9 +43,10 @@ type workloadTransferer interface {
 type upgrader struct {
 	n          *Node
 	transferer workloadTransferer // nil if guardians cannot be handed over
+	base       config.Digest      // of the configuration with which this binary started
 
 	// Outgoing upgrade.
-	inProgress  sync.Mutex                     // held from the start of an upgrade until it fails
+	inProgress  sync.Mutex                     // held from the start of an upgrade until it fails, and during a swap
 	next        atomic.Pointer[upgrade.Binary] // set once the upgrade can no longer be cancelled
 	stopStarted clock.Reading                  // when the shutdown of the components began
 	reload      bool                           // the upgrade only reloads the configuration
@@ -53,7 +55,6 @@ type upgrader struct {
 
 	// Incoming upgrade.
 	resumed        *upgrade.Handoff // from the previous binary; nil on a cold start
-	count          int              // number of upgrades in this incarnation
 	adopted        []adoptedWorkload
 	changedLegions []string            // legions whose adopted epoch ends because its daemons or hooks were reconfigured
 	changedDaemons []string            // daemons of no legion that were changed or removed in the configuration
@@ -67,9 +68,20 @@ type upgrader struct {
 // pending reports whether the node is stopping for an upgrade rather than for good.
 func (u *upgrader) pending() bool { return u.next.Load() != nil }
 
+// Upgrading reports whether Run is about to return a handoff.
+func (n *Node) Upgrading() bool { return n.upgrader.pending() }
+
+// count returns the number of upgrades and reloads in this incarnation.
+func (u *upgrader) count() int {
+	if last := u.lastStatus.Load(); last != nil {
+		return last.Count
+	}
+	return 0
+}
+
 var errUpgrading = &api.Error{Kind: api.Conflict, Message: "an upgrade is already in progress, or the node is leaving the cluster"}
 
-// Reload re-reads the configuration by upgrading the node to its own binary. It first waits for any upgrade in
+// Reload re-reads the configuration and swaps the policy, or else upgrades the node to its own binary. It first waits for any upgrade in
 // progress, which may have read the configuration too early. It also waits for daemons that an earlier reload is still
 // stopping, which can take longer than idleTimeout.
 //
@@ -96,19 +108,45 @@ func (n *Node) reload(ctx context.Context, restart []string) error {
 	return daemons.ErrUpgrading
 }
 
-// upgrade replaces the node's binary in place. If it returns an error, the node continues unchanged. Otherwise Run is
-// about to return the handoff.
+// upgrade swaps the policy or replaces the node's binary in place. If it returns an error, the node continues unchanged.
+// With api.MethodExec, Run is about to return the handoff.
 func (n *Node) upgrade(ctx context.Context, r api.UpgradeRequest, restart []string) (api.UpgradeAccepted, error) {
-	if !n.upgrader.inProgress.TryLock() {
+	u := n.upgrader
+	if !u.inProgress.TryLock() {
 		return api.UpgradeAccepted{}, errUpgrading
 	}
-	next, to, err := n.upgrader.prepare(ctx, r)
+	next, to, err := u.probe(ctx, r)
 	if err != nil {
-		n.upgrader.inProgress.Unlock()
-		return api.UpgradeAccepted{}, &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("nothing was changed: %v", err)}
+		u.inProgress.Unlock()
+		return api.UpgradeAccepted{}, unchangedError(err)
+	}
+	defer func() {
+		if !u.pending() {
+			next.Close()
+			u.inProgress.Unlock()
+		}
+	}()
+
+	accepted := api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name(), Changes: next.Changes()}
+	accepted.Method = api.MethodExec
+	accepted.Reason = u.execReason(r, restart, next)
+	if accepted.Reason == "" {
+		accepted.Reason, err = u.trySwap(ctx, next.Config())
+	}
+	if err != nil {
+		return api.UpgradeAccepted{}, unchangedError(err)
+	}
+	if accepted.Reason == "" {
+		accepted.Method = api.MethodSwap
+		accepted.Reason = swapReason
+		return accepted, nil
+	}
+
+	if err := u.prepare(ctx); err != nil {
+		return api.UpgradeAccepted{}, unchangedError(err)
 	}
 	if r.Reload {
-		n.log.Info("reloading configuration")
+		n.log.Info("reloading configuration", "method", accepted.Method, "reason", accepted.Reason)
 	} else {
 		n.log.Info("upgrading to new binary", "version", to, "binary", next.Name())
 	}
@@ -117,23 +155,20 @@ func (n *Node) upgrade(ctx context.Context, r api.UpgradeRequest, restart []stri
 	n.upgrader.restart = restart
 	n.upgrader.next.Store(next)
 	n.shutdown() // inProgress stays locked: this binary cannot start another upgrade
-	return api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name(), Changes: next.Changes()}, nil
+	return accepted, nil
 }
 
-// prepare performs every step of an upgrade that can fail while the node is still running: it probes the new binary,
-// waits until the node is idle, and duplicates the file descriptors.
-func (u *upgrader) prepare(ctx context.Context, r api.UpgradeRequest) (next *upgrade.Binary, version string, err error) {
-	if next, version, err = u.probe(ctx, r); err != nil {
-		return nil, "", err
+func unchangedError(cause error) error {
+	return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("nothing was changed: %v", cause)}
+}
+
+// prepare performs the steps after the probe that can fail while the node is still running: it waits until the node is
+// idle, and duplicates the file descriptors.
+func (u *upgrader) prepare(ctx context.Context) error {
+	if err := u.waitUntilIdle(ctx); err != nil {
+		return err
 	}
-	if err = u.waitUntilIdle(ctx); err == nil {
-		err = u.keep()
-	}
-	if err != nil {
-		next.Close()
-		return nil, "", err
-	}
-	return next, version, nil
+	return u.keep()
 }
 
 // probe opens the binary that r selects and has it validate the configuration. It changes nothing.
@@ -249,7 +284,6 @@ func (u *upgrader) resume(h *upgrade.Handoff) error {
 		return err
 	}
 	u.resumed = h
-	u.count = h.Count
 	u.n.started = h.Started
 	u.n.draining.Store(h.Draining)
 	u.stoppingEpochs.Store(int32(len(u.removedLegions())))
@@ -383,7 +417,10 @@ func (u *upgrader) releaseLease(ctx context.Context, name string, epoch uint64) 
 // longer than leaderTimeout.
 func (u *upgrader) status() *api.UpgradeStatus {
 	last := u.lastStatus.Load()
-	if last == nil || !last.Ready || (u.busyReason() == "" && ((u.n.control.Leader() != "" && u.n.cache.Leader() != "") ||
+	if u.resumed == nil || last.Count > u.resumed.Count { // a swap stops no component
+		return last
+	}
+	if !last.Ready || (u.busyReason() == "" && ((u.n.control.Leader() != "" && u.n.cache.Leader() != "") ||
 		u.resumedWithoutQuorum() || u.n.deps.Clock.Now().MaxSince(u.resumed.StopStarted) > last.Gap+leaderTimeout)) {
 		return last
 	}

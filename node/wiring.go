@@ -364,23 +364,28 @@ func (n *Node) voterAddresses() []string {
 	return out
 }
 
-// registry returns all built-in actions, conditions and variables that routing rules can use.
-func (n *Node) registry() router.Registry {
+// registry returns all built-in actions, conditions and variables that the rules of p can use.
+func (n *Node) registry(p *policy) router.Registry {
 	return router.Builtins().
 		With(routercache.Registry(n.caches, n.caches.RuleSpecs())).
-		With(auth.Basic(n.auth)).
-		With(radius.Registry(n.auth)).
-		With(ldap.Registry(n.auth)).
-		With(spnego.Registry(n.auth, &n.replays, n.plaintextAddrs())).
+		With(n.logins).
 		With(n.jwt.Registry()).
 		With(remote.Registry()).
 		With(transform.Registry(n.cfg.Gateway.MaxTransformBytes)).
 		With(n.handlers.Registry()).
 		With(n.legionConditions()).
 		With(n.lordVariable()).
-		With(n.stats.registry()).
+		With(n.stats.registry(p)).
 		With(n.alarms.Registry()).
-		With(router.Registry{Actions: map[string]router.ActionBuilder{"mule": n.mules.muleAction, "limit": n.limiter.Action}})
+		With(router.Registry{Actions: map[string]router.ActionBuilder{"mule": n.mules.muleAction, "limit": p.limits.Action}})
+}
+
+// loginActions returns the actions that authenticate users.
+func (n *Node) loginActions() router.Registry {
+	return auth.Basic(n.auth).
+		With(radius.Registry(n.auth)).
+		With(ldap.Registry(n.auth)).
+		With(spnego.Registry(n.auth, &n.replays, n.plaintextAddrs()))
 }
 
 // plaintextAddrs returns the listen addresses on which requests from other machines are served without TLS.

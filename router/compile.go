@@ -42,6 +42,7 @@ func compileRules(rules []Rule, registry Registry, log *slog.Logger) (*Router, e
 		host = "localhost" // only used for SERVER_NAME
 	}
 	rt := &Router{
+		counters:       new(counters),
 		log:            log,
 		host:           host,
 		handler:        registry.Handler,
@@ -107,6 +108,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		if s.published != nil {
 			c.published = append(c.published, publishedValue{i, s.passes, s.published})
 		}
+		rt.closers = append(rt.closers, s.closers...)
 		rt.secretFiles = append(rt.secretFiles, s.secretFiles...)
 		rt.strippedHeaders = append(rt.strippedHeaders, s.strippedHeaders...)
 		rt.canonicalPaths = rt.canonicalPaths || s.canonicalPaths
@@ -143,6 +145,7 @@ type RuleScope struct {
 	groups          bool // a template of the rule uses $0 to $9
 	maskGroups      bool // the action needs the decodedMask of the capture groups
 	notices         []string
+	closers         []func()
 	secretFiles     []string
 	errs            []error
 	readVars        []string // variables that the rule reads and that requests do not supply

@@ -37,6 +37,8 @@ type Config struct {
 	SuppliedVars []string    // variables that requests may have in addition to the standard ones; reading them causes no notice
 
 	TrustedProxies forwarded.Proxies // peers whose forwarding headers set REMOTE_ADDR; the zero value leaves headers unchanged
+
+	Predecessor *Router // a router with the same Metrics, whose counters and metric values the new one shares; may be nil
 }
 
 // LogFilter selects the requests that are written to the access log. The zero value logs all requests.
@@ -130,6 +132,9 @@ func (r *Request) collectHeaders() {
 // configuration errors joined, each prefixed with its file:line.
 func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router, error) {
 	metrics := NewMetrics(cfg.Metrics, cfg.SharedMetrics)
+	if cfg.Predecessor != nil {
+		metrics = cfg.Predecessor.metrics
+	}
 	if len(cfg.Metrics) > 0 {
 		registry = registry.With(MetricRegistry(metrics))
 	}
@@ -141,6 +146,9 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 	}
 	if err != nil {
 		return nil, err
+	}
+	if cfg.Predecessor != nil {
+		rt.counters = cfg.Predecessor.counters
 	}
 	rt.serverNameFromHost = cfg.ServerNameFromHost
 	rt.headerOptions = cfg.groupHeaderOptions()

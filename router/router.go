@@ -66,7 +66,13 @@ type Router struct {
 	setFileHeaders       func(http.Header, string)    // may be nil
 	backtraceDepth       int                          // max stack frames recorded for a panic
 
-	requests    sync.Pool // pool of *Request
+	closers  []func()  // see RuleScope.OnClose
+	requests sync.Pool // pool of *Request
+	*counters
+}
+
+// counters is shared by a Router and its successors.
+type counters struct {
 	served      atomic.Uint64
 	failures    atomic.Uint64
 	timeouts    atomic.Uint64
@@ -79,7 +85,17 @@ type Router struct {
 // file:line.
 func (rt *Router) Notices() []string { return rt.notices }
 
-// Stats holds a Router's counters since it was created.
+// Close releases what the rules hold, such as idle connections. No request may be in flight.
+func (rt *Router) Close() {
+	for _, release := range rt.closers {
+		release()
+	}
+}
+
+// OnClose registers a function for [Router.Close] to call.
+func (s *RuleScope) OnClose(release func()) { s.closers = append(s.closers, release) }
+
+// Stats holds the counters of a Router and its predecessors.
 type Stats struct {
 	Requests  uint64 // requests that received a complete response
 	Failures  uint64 // errors in rules, filters and handlers

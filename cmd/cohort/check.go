@@ -121,6 +121,7 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 	err = errors.Join(err, cluster.CheckFormat(cfg.Data)) // this also refuses an in-place upgrade
 	if isProbe {
 		r.ConfigFiles = cfg.FileContents
+		r.Swap = upgrade.NewSwapProbe(cfg)
 		err = errors.Join(err, procsetup.CheckReload(cfg))
 	}
 	r.Notices = append(append(r.Notices, notices...), cfg.MissingPrograms(os.Environ())...)

@@ -48,6 +48,9 @@ func printNodeReload(w io.Writer, n rollout.NodeResult, nameWidth int) {
 		if n.State == rollout.StateFailed && u.From != u.To {
 			details = append(details, "changed: "+describeVersions(*u))
 		}
+		if u.Method != "" && n.State != rollout.StateUpgraded {
+			details = append(details, fmt.Sprintf("method: %s (%s)", u.Method, u.Reason))
+		}
 		for _, l := range u.Changed {
 			details = append(details, "changed: "+l)
 		}

@@ -73,10 +73,12 @@ func (w signalQueue) run(ctx context.Context, n *node.Node, notifier serviceNoti
 			if errors.Is(err, daemons.ErrUpgrading) {
 				w.requeue(s)
 			}
-			if err == nil || errors.Is(err, daemons.ErrUpgrading) {
+			if (err == nil && n.Upgrading()) || errors.Is(err, daemons.ErrUpgrading) {
 				return // leave later signals to the new binary, since they may refer to a newer configuration
 			}
-			log.Error("failed to reload configuration", "err", err)
+			if err != nil {
+				log.Error("failed to reload configuration", "err", err)
+			}
 			notifier.notify("READY=1")
 		case <-ctx.Done():
 			return

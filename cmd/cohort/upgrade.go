@@ -122,6 +122,7 @@ func printUpgradeResult(w io.Writer, u rollout.Outcome, reload bool) {
 		what = describeVersions(u)
 	}
 	fmt.Fprintf(w, "node %s\t%s in process %d, %s\n", u.Node, what, u.PID, u.Gap.Round(time.Millisecond))
+	fmt.Fprintf(w, "method\t%s: %s\n", u.Method, u.Reason)
 	for _, l := range u.Legions {
 		fmt.Fprintf(w, "legion %s\tkept\n", l)
 	}

@@ -13,13 +13,17 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/router"
 )
+
+// Rules lists the values that the current rules have published, as router.Router does.
+type Rules interface {
+	Published(*http.Request) iter.Seq2[string, any]
+}
 
 // Admin serves the admin API for the authentication rules that Router has compiled with Stack.
 type Admin struct {
 	Stack  *Stack
-	Router *router.Router
+	Router Rules
 	Log    *slog.Logger
 }
 

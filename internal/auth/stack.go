@@ -28,11 +28,33 @@ type Stack struct {
 	cookieHasher *keyedHasher // signs session cookies
 	throttle     *loginThrottle
 	log          *slog.Logger
-	calls        sync.WaitGroup
 
-	mu       sync.Mutex
-	backends []labeledBackend
+	mu     sync.Mutex
+	active *Backends
+	staged *Backends // receives the backends of new actions; the same as active until Stage is called
+}
+
+// Backends holds the backends and counters of one version of the rules.
+type Backends struct {
+	calls    sync.WaitGroup
+	all      []labeledBackend
 	counters map[Label]*actionCounters
+	closed   sync.Once
+}
+
+// Stage returns a new set, which receives the backends of the rules that are compiled next.
+func (s *Stack) Stage() *Backends {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.staged = &Backends{counters: map[Label]*actionCounters{}}
+	return s.staged
+}
+
+// Activate makes b the set that Stats, Probe and Close use. The caller must close the previous one.
+func (s *Stack) Activate(b *Backends) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.active = b
 }
 
 type labeledBackend struct {
@@ -46,13 +68,14 @@ func New(cfg Config) *Stack {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return &Stack{
+	s := &Stack{
 		log:          log,
 		cacheHasher:  newKeyedHasher(randomKey()),
 		cookieHasher: newKeyedHasher(randomKey()),
 		throttle:     newThrottle(cfg.Throttle),
-		counters:     map[Label]*actionCounters{},
 	}
+	s.Activate(s.Stage())
+	return s
 }
 
 // ShareFailures makes the Stack count failed logins across the cluster. key derives the counter keys and must be the
@@ -109,45 +132,51 @@ func (s *Stack) newAction(action string, a Authenticator) *authAction {
 	if c, ok := a.(interface{ backendOptions() BackendOptions }); ok {
 		g.opts = c.backendOptions()
 	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if g.opts.Cache > 0 {
-		g.cache = newCredentialCache(s.cacheHasher, g.opts, &s.calls)
+		g.cache = newCredentialCache(s.cacheHasher, g.opts, &s.staged.calls)
 	}
 	if g.opts.MaxConcurrent > 0 {
 		g.sem = newSemaphore(g.opts.MaxConcurrent, g.opts.MaxQueued)
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	label := g.label()
-	s.backends = append(s.backends, labeledBackend{label, a})
+	s.staged.all = append(s.staged.all, labeledBackend{label, a})
 	for _, server := range backendServers(a) {
 		server.setLogger(s.log.With("action", label.Action, "challenge", label.Challenge))
 	}
-	if s.counters[label] == nil {
-		s.counters[label] = new(actionCounters)
-	}
-	g.counters = s.counters[label]
+	g.counters = cmp.Or(s.staged.counters[label], s.active.counters[label], new(actionCounters))
+	s.staged.counters[label] = g.counters
 	return g
 }
 
-// Close closes all backends. No request may be in flight.
+// Close closes the active backends. No request may be in flight.
 func (s *Stack) Close() error {
-	s.calls.Wait() // these calls have no waiters left, so they are already canceled
 	s.mu.Lock()
-	defer s.mu.Unlock()
+	active := s.active
+	s.mu.Unlock()
+	return active.Close()
+}
+
+// Close closes the backends, unless they are closed. No request may be using them.
+func (b *Backends) Close() error {
+	b.calls.Wait() // these calls have no waiters left, so they are already canceled
 	var errs []error
-	for _, n := range s.backends {
-		if c, ok := n.backend.(interface{ Close() error }); ok {
-			errs = append(errs, c.Close())
+	b.closed.Do(func() {
+		for _, n := range b.all {
+			if c, ok := n.backend.(interface{ Close() error }); ok {
+				errs = append(errs, c.Close())
+			}
 		}
-	}
-	s.backends = nil
+	})
 	return errors.Join(errs...)
 }
 
 // Probe checks the servers of all backends that implement Probe and returns the joined errors.
 func (s *Stack) Probe(ctx context.Context) error {
 	s.mu.Lock()
-	backends := slices.Clone(s.backends)
+	backends := slices.Clone(s.active.all)
 	s.mu.Unlock()
 	var errs []error
 	for _, n := range backends {
@@ -184,9 +213,9 @@ type Stats struct {
 func (s *Stack) Stats() (all []Stats) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for label, t := range s.counters {
+	for label, t := range s.active.counters {
 		stats := t.stats(label)
-		for _, n := range s.backends {
+		for _, n := range s.active.all {
 			if n.label != label {
 				continue
 			}

@@ -50,7 +50,10 @@ func (p *acmeParser) options() []option {
 			name:        "acme-ca-root",
 			help:        "FILE: the PEM certificates to trust for connections to acme-ca",
 			defaultText: "those of the system",
-			set:         setting(c.LoadRoots),
+			set: setting(func(file string) error {
+				p.config.inputs.addFile(file)
+				return c.LoadRoots(file)
+			}),
 		},
 	}
 	for i := range rows {

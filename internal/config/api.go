@@ -175,6 +175,7 @@ func (p *apiParser) setTokenFile(e entry) error {
 		p.notice(e.position, "api-token-file: %s is readable by other users; run chmod 600 on it", e.value)
 	}
 	p.config.addSecretFile(e.value)
+	p.config.inputs.add("file "+e.value, string(data))
 	empty := true
 	for i, line := range strings.Split(string(data), "\n") {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {

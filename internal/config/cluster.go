@@ -159,6 +159,7 @@ func (p *clusterParser) readSecretFile(e entry, secret *string) error {
 	}
 	*secret = value
 	p.config.addSecretFile(e.value)
+	p.config.inputs.add("file "+e.value, string(data))
 	return nil
 }
 

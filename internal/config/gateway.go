@@ -185,8 +185,9 @@ func (p *gatewayParser) options() []option {
 			name: "trusted-proxies",
 			help: "CIDR[,CIDR...]: take REMOTE_ADDR from X-Forwarded-For if the peer is one of these reverse proxies, " +
 				"and replace the forwarding headers of all other peers. unix trusts peers on Unix sockets, and none trusts no peer",
-			kind: kindList,
-			set:  p.setTrustedProxies,
+			kind:   kindList,
+			policy: true,
+			set:    p.setTrustedProxies,
 		},
 		{
 			name: "enable-proxy-protocol",
@@ -297,14 +298,16 @@ func (p *gatewayParser) options() []option {
 			aliases: []string{"fastrouter-to"},
 			help: "[KIND:]ADDRESS: proxy requests that nothing else handles to this upstream; " +
 				"several upstreams are used round-robin. KIND is uwsgi, http, https, h2c, fcgi or scgi",
-			kind: kindList,
-			set:  p.setHTTPTo,
+			kind:   kindList,
+			policy: true,
+			set:    p.setHTTPTo,
 		},
 		{
 			name:    "http-fallback",
 			aliases: []string{"fastrouter-fallback"},
 			help:    "[KIND:]ADDRESS: upstream to use when no http-to upstream responds",
 			kind:    kindList,
+			policy:  true,
 			set:     p.setFallback,
 		},
 		{

@@ -24,24 +24,27 @@ func (p *limitParser) options() []option {
 			name: "forward-auth-jwt",
 			help: "jwks=FILE_OR_URL,iss=ISSUER,aud=AUDIENCE: require a valid bearer token in every forward-auth request, as the jwt: " +
 				"action does, so that limits can use ${jwt[CLAIM]}",
-			group: groupLimits,
-			set:   p.setForwardAuthJWT,
+			group:  groupLimits,
+			policy: true,
+			set:    p.setForwardAuthJWT,
 		},
 		{
 			name: "limit",
 			help: "name=NAME,rate=N/PERIOD[,KEY=VALUE...]: define a cluster-wide rate limit for the limit: action. Further keys: " +
 				"concurrency, key, cost, plan, wait, block, settle, refund-on, exempt, ipv6-prefix, max-keys, tz, unavailable, headers, " +
 				"mode and allowance (docs/rate-limiting.md)",
-			group: groupLimits,
-			kind:  kindList,
-			set:   p.setLimit,
+			group:  groupLimits,
+			kind:   kindList,
+			policy: true,
+			set:    p.setLimit,
 		},
 		{
 			name: "limit-plan",
 			help: "LIMIT name=NAME,rate=N/PERIOD[,concurrency=N]: define other rates, with the same periods, " +
 				"for the keys that `cohort limit assign` or plan= puts on this plan",
-			group: groupLimits,
-			kind:  kindList,
+			group:  groupLimits,
+			kind:   kindList,
+			policy: true,
 			set: func(e entry) error {
 				p.plans = append(p.plans, e)
 				return nil

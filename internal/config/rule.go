@@ -36,7 +36,7 @@ func (p *ruleParser) options() []option {
 		{"final-route", "after the response is sent"},
 	} {
 		add := func(suffix, help string, set func(entry) error) {
-			rows = append(rows, option{name: t.name + suffix, help: help, group: groupRules, kind: kindList, set: set})
+			rows = append(rows, option{name: t.name + suffix, help: help, group: groupRules, kind: kindList, policy: true, set: set})
 		}
 		add("", fmt.Sprintf("REGEX ACTION:ARGS: run the action %s, if the path matches", t.when), p.matchRule(t.name, ""))
 		for _, s := range routeSubjects {
@@ -59,11 +59,12 @@ func (p *ruleParser) responseOptions() []option {
 	c := p.config
 	return []option{
 		{
-			name:  "add-header",
-			help:  "NAME:VALUE: add this header to every response, after all other headers",
-			group: groupRules,
-			kind:  kindList,
-			set:   p.setAddHeader,
+			name:   "add-header",
+			help:   "NAME:VALUE: add this header to every response, after all other headers",
+			group:  groupRules,
+			kind:   kindList,
+			policy: true,
+			set:    p.setAddHeader,
 		},
 		{
 			name:    "rem-header",
@@ -71,6 +72,7 @@ func (p *ruleParser) responseOptions() []option {
 			help:    "NAME: remove this header from every response, unless addheader: or add-header sets it",
 			group:   groupRules,
 			kind:    kindList,
+			policy:  true,
 			set:     p.headerOption(router.DropHeader),
 		},
 		{
@@ -79,14 +81,16 @@ func (p *ruleParser) responseOptions() []option {
 			help:    "HEADER VARIABLE: copy this response header to a variable before the response-route rules run",
 			group:   groupRules,
 			kind:    kindList,
+			policy:  true,
 			set:     p.headerOption(router.CollectHeader),
 		},
 		{
-			name:  "pull-header",
-			help:  "HEADER VARIABLE: like collect-header, and remove the header from the response",
-			group: groupRules,
-			kind:  kindList,
-			set:   p.headerOption(router.PullHeader),
+			name:   "pull-header",
+			help:   "HEADER VARIABLE: like collect-header, and remove the header from the response",
+			group:  groupRules,
+			kind:   kindList,
+			policy: true,
+			set:    p.headerOption(router.PullHeader),
 		},
 		{
 			name:    "log-format",

@@ -14,7 +14,9 @@ type Setting struct {
 	Line  int      `json:"line"`           // 1-based line or argument number
 	From  []string `json:"from,omitempty"` // include chain as "file:line", innermost first
 
-	value string // Value without redaction
+	value   string // Value without redaction
+	section string
+	policy  bool
 }
 
 // recordSettings stores the effective options in Config.Options. Placeholders, unknown keys and no-op options are
@@ -31,7 +33,7 @@ func (ld *loader) recordSettings(entries []entry) {
 		}
 		ld.config.Options = append(ld.config.Options, Setting{
 			Name: o.name, Value: o.maskedValue(e.value), File: e.file, Line: e.line, From: ld.includeChain(e.file),
-			value: e.value,
+			value: e.value, section: e.section, policy: o.policy,
 		})
 	}
 }

@@ -91,8 +91,10 @@ func (p *gatewayParser) setSubscribe2(e entry) error {
 
 // readSigningKey loads the key that DIGEST:FILE names.
 func (p *gatewayParser) readSigningKey(text string) (*subscription.Key, error) {
+	_, file, _ := strings.Cut(text, ":")
+	p.config.inputs.addFile(file)
 	key, err := subscription.ReadKey(text)
-	if _, file, _ := strings.Cut(text, ":"); err == nil {
+	if err == nil {
 		p.config.addSecretFile(file)
 	}
 	return key, err

@@ -35,6 +35,7 @@ type option struct {
 	kind        optionKind
 	slot        string                    // options that share a slot override each other; defaults to name
 	priority    bool                      // applied first, because other options refer to what it defines
+	policy      bool                      // a reload swaps it in the running process; see Config.WithPolicy
 	set         func(entry) error         // applies the option after preprocessing
 	directive   func(*sourceFile, entry)  // for directives, instead of set: runs while the file is read
 	opensBlock  bool                      // an if or for directive

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/cgi"
@@ -31,13 +32,12 @@ type Handlers struct {
 
 	defaultMount func(*router.Request) // the mount of default-app, or nil
 
-	static       *static.Server
-	cgi          *cgi.Handler
-	proxy        *proxy.Proxy
-	spool        *spool.Spool // shared by cgi and proxy
-	httpTo       *proxy.Group // upstreams of http-to, or nil
-	httpFallback *proxy.Group // upstreams of http-fallback, or nil
-	byModifier   map[uint8]func(*router.Request)
+	static     *static.Server
+	cgi        *cgi.Handler
+	proxy      *proxy.Proxy
+	spool      *spool.Spool                     // shared by cgi and proxy
+	defaults   atomic.Pointer[DefaultUpstreams] // of the current policy
+	byModifier map[uint8]func(*router.Request)
 
 	subscribers subscription.Pool
 
@@ -46,9 +46,12 @@ type Handlers struct {
 	warnings int   // warnings in that window
 }
 
+// SystemMIMEFile has the system's content types.
+const SystemMIMEFile = "/etc/mime.types"
+
 // systemTypes reads the system's content types once. The file is optional: most containers do not have it.
 var systemTypes = sync.OnceValue(func() router.MIMETypes {
-	types, _ := router.ReadMIMETypes("/etc/mime.types")
+	types, _ := router.ReadMIMETypes(SystemMIMEFile)
 	return types
 })
 
@@ -79,14 +82,6 @@ func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
 		MaxIdleConns: h.cfg.MaxIdleUpstreamConns, WSGIForwardedHTTPS: h.cfg.WSGIForwardedHTTPS,
 	}, h.spool, h.warn)
 	h.cgi = cgi.New(h.cfg.CGI, h.spool, h.log)
-	h.httpTo, err = h.proxy.NewGroup("http-to", h.cfg.HTTPTo, h.isOwnAddr)
-	if err != nil {
-		return nil, err
-	}
-	h.httpFallback, err = h.proxy.NewGroup("http-fallback", h.cfg.HTTPFallback, h.isOwnAddr)
-	if err != nil {
-		return nil, err
-	}
 	h.subscribers = h.cfg.Subscriptions.pool()
 	h.subscribers.IsDown = h.proxy.IsDown
 	h.mounts, err = h.compileMounts(append(slices.Clone(h.cfg.Mounts), h.cfg.implicitMounts()...))
@@ -97,7 +92,45 @@ func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	h.proxy.KeepUpstreams()
+	defaults, err := h.Stage(h.cfg.HTTPTo, h.cfg.HTTPFallback)
+	if err != nil {
+		return nil, err
+	}
+	h.Activate(defaults)
 	return h, nil
+}
+
+// DefaultUpstreams holds the upstreams for the requests that no rule, file or mount serves. A reload can replace them.
+type DefaultUpstreams struct {
+	httpTo, httpFallback *proxy.Group // nil if the option has no upstream
+}
+
+// Stage begins a new set of upstreams: those of the mounts, the arguments, and the rules that are compiled next. Requests
+// are not affected. Stage, the compilation and Activate must not run concurrently.
+func (h *Handlers) Stage(to, fallback []proxy.UpstreamConfig) (*DefaultUpstreams, error) {
+	h.proxy.StageUpstreams()
+	httpTo, err := h.proxy.NewGroup("http-to", to, h.isOwnAddr)
+	if err != nil {
+		return nil, err
+	}
+	httpFallback, err := h.proxy.NewGroup("http-fallback", fallback, h.isOwnAddr)
+	if err != nil {
+		return nil, err
+	}
+	return &DefaultUpstreams{httpTo, httpFallback}, nil
+}
+
+// Activate makes the staged upstreams the configured ones. d is the latest result of Stage.
+func (h *Handlers) Activate(d *DefaultUpstreams) {
+	h.proxy.PublishUpstreams()
+	h.defaults.Store(d)
+}
+
+// DefaultHandler returns the handler for requests that pass the routing rules.
+func (h *Handlers) DefaultHandler(d *DefaultUpstreams) func(*router.Request) {
+	return func(r *router.Request) { h.serveDefault(r, d) }
 }
 
 // isOwnAddr reports whether addr is one of this node's listeners. In uWSGI, http-to commonly points at the instance's
@@ -158,7 +191,7 @@ func (h *Handlers) Registry() router.Registry {
 	return router.Registry{
 		Actions:   actions,
 		MIMETypes: h.types,
-		Handler:   h.serveDefault,
+		Handler:   h.DefaultHandler(h.defaults.Load()),
 		Modifier1: h.cfg.Modifier1,
 		Modifier2: h.cfg.Modifier2,
 
@@ -186,7 +219,7 @@ func (h *Handlers) RegisterModifier(modifier1 uint8, handler func(*router.Reques
 
 // serveDefault is the default handler for requests that pass the routing rules. It serves a static file if one matches, and
 // otherwise dispatches on modifier1.
-func (h *Handlers) serveDefault(r *router.Request) {
+func (h *Handlers) serveDefault(r *router.Request, d *DefaultUpstreams) {
 	if r.BodyStarted() {
 		return // a rule has already started the response
 	}
@@ -205,9 +238,9 @@ func (h *Handlers) serveDefault(r *router.Request) {
 	}
 	switch r.Modifier1 {
 	case modifierDefault:
-		h.serveApplication(r)
+		h.serveApplication(r, d)
 	case modifierManagePathInfo:
-		h.serveUnderScriptName(r)
+		h.serveUnderScriptName(r, d)
 	case modifierCGI:
 		h.cgi.Serve(r)
 	default:
@@ -216,7 +249,7 @@ func (h *Handlers) serveDefault(r *router.Request) {
 }
 
 // serveApplication handles modifier1 0. It tries the mounts, default-app and the upstreams, in that order.
-func (h *Handlers) serveApplication(r *router.Request) {
+func (h *Handlers) serveApplication(r *router.Request, d *DefaultUpstreams) {
 	path, _ := r.Var("PATH_INFO")
 	script, _ := r.Var("SCRIPT_NAME")
 	if h.cfg.IgnoreScriptName {
@@ -239,13 +272,13 @@ func (h *Handlers) serveApplication(r *router.Request) {
 			return
 		}
 	}
-	h.serveUnmounted(r)
+	h.serveUnmounted(r, d)
 }
 
 // serveUnderScriptName handles modifier1 30, which is modifier1 0 with a PATH_INFO that still starts with SCRIPT_NAME.
 // The application receives a SCRIPT_NAME and a PATH_INFO that together are the path that the rules saw. Therefore the
 // prefix is removed once, at a segment boundary, and the remainder never selects a mount.
-func (h *Handlers) serveUnderScriptName(r *router.Request) {
+func (h *Handlers) serveUnderScriptName(r *router.Request, d *DefaultUpstreams) {
 	path, _ := r.Var("PATH_INFO")
 	script, _ := r.Var("SCRIPT_NAME")
 	script = strings.TrimRight(script, "/")
@@ -254,7 +287,7 @@ func (h *Handlers) serveUnderScriptName(r *router.Request) {
 		router.NotFound(r)
 		return
 	}
-	handler := h.serveUnmounted
+	handler := func(r *router.Request) { h.serveUnmounted(r, d) }
 	named := slices.IndexFunc(h.mounts, func(m compiledMount) bool { return m.prefix == script })
 	if named >= 0 && script != "" && !h.cfg.IgnoreScriptName {
 		handler = h.mounts[named].handler
@@ -275,12 +308,12 @@ func (h *Handlers) serveUnderScriptName(r *router.Request) {
 }
 
 // serveUnmounted passes a request that matches no mount to default-app or to the upstreams.
-func (h *Handlers) serveUnmounted(r *router.Request) {
+func (h *Handlers) serveUnmounted(r *router.Request, d *DefaultUpstreams) {
 	if h.defaultMount != nil {
 		h.defaultMount(r)
 		return
 	}
-	switch candidates := h.candidates(r); {
+	switch candidates := h.candidates(r, d); {
 	case len(candidates) > 0:
 		h.proxy.Serve(r, candidates)
 	case h.cfg.Subscriptions.Addr != "":

@@ -95,7 +95,7 @@ func (h *Handlers) checkSubscriber(addr string) error {
 		return fmt.Errorf("%s is an address of this node, which would cause a proxy loop", addr)
 	case unsigned && network != "tcp":
 		return fmt.Errorf("%.200q is a Unix socket, which requires subscriptions-sign-check", addr)
-	case unsigned && h.httpTo != nil:
+	case unsigned && h.defaults.Load().httpTo != nil:
 		return errors.New("a subscription can override http-to only with subscriptions-sign-check")
 	}
 	return nil
@@ -113,7 +113,7 @@ func (h *Handlers) RestoreSubscribers(servers []subscription.Server) {
 
 // candidates returns the upstreams to try for a request, in order: the subscribers for its host or else those of
 // http-to, and then those of http-fallback.
-func (h *Handlers) candidates(r *router.Request) (all []proxy.Candidate) {
+func (h *Handlers) candidates(r *router.Request, d *DefaultUpstreams) (all []proxy.Candidate) {
 	if h.cfg.Subscriptions.Addr != "" {
 		host, _ := r.Var("HTTP_HOST")
 		servers := h.subscribers.Lookup(host, time.Now())
@@ -125,11 +125,11 @@ func (h *Handlers) candidates(r *router.Request) (all []proxy.Candidate) {
 		}
 		all = h.proxy.HealthyFirst(all)
 	}
-	if len(all) == 0 && h.httpTo != nil {
-		all = h.httpTo.Candidates()
+	if len(all) == 0 && d.httpTo != nil {
+		all = d.httpTo.Candidates()
 	}
-	if h.httpFallback != nil {
-		all = append(all, h.httpFallback.Candidates()...)
+	if d.httpFallback != nil {
+		all = append(all, d.httpFallback.Candidates()...)
 	}
 	return all
 }

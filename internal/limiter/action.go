@@ -113,9 +113,9 @@ func (t *templates) identity(r *router.Request, client identity) identity {
 }
 
 // Action builds the routing action limit:NAME[,NAME...].
-func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error) {
-	limits, err := l.findAll(args)
-	if errors.Is(err, ErrUnknownLimit) && slices.ContainsFunc(l.limits, func(lim *limit) bool { return lim.Name == "" }) {
+func (p *Policy) Action(args string, s *router.RuleScope) (router.Action, error) {
+	limits, err := p.findAll(args)
+	if errors.Is(err, ErrUnknownLimit) && slices.ContainsFunc(p.limits, func(lim *limit) bool { return lim.Name == "" }) {
 		limits, err = nil, nil // the rule may refer to a Placeholder without a name, whose error stops the node
 	}
 
@@ -126,7 +126,7 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 	var all []templates
 	for _, lim := range limits {
 		lim.routed = true
-		all = append(all, l.compileTemplates(lim, s))
+		all = append(all, p.limiter.compileTemplates(lim, s))
 	}
 
 	if !s.BeforeHandler() {
@@ -148,7 +148,7 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 		if mayWait {
 			terms.BeginWait = r.BeginWait
 		}
-		d, err := l.decide(r.Context(), charges, terms, &l.ruleWaiters)
+		d, err := p.limiter.decide(r.Context(), charges, terms, &p.limiter.ruleWaiters)
 		switch {
 		case errors.Is(err, ErrInvalid):
 			return respond(r, http.StatusBadRequest, err.Error()+"\n")
@@ -183,7 +183,7 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 					r.AwaitField(c.limit.Settle)
 				}
 			}
-			r.Defer(func() { l.finish(r.Context(), &admitted, outcome) })
+			r.Defer(func() { p.limiter.finish(r.Context(), &admitted, outcome) })
 		}
 		return router.Next
 	}, nil
@@ -211,15 +211,15 @@ type forwardedCallKey struct{}
 // rule per limit, using the variables of registry. Call it after the routing rules have been compiled: it returns the
 // notices for the limits that no rule uses, which would otherwise go unchecked. The login rules run first, and may refuse
 // a request with 401 or 503.
-func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rule) (notices []string, err error) {
+func (p *Policy) CompileForwarded(registry router.Registry, login ...router.Rule) (notices []string, err error) {
 	callOf := func(r *router.Request) *forwardedCall { return r.Context().Value(forwardedCallKey{}).(*forwardedCall) }
 	build := func(name string, s *router.RuleScope) (router.Action, error) {
-		lim, err := l.find(name)
+		lim, err := p.find(name)
 		if err != nil {
 			return nil, err
 		}
 
-		t := l.compileTemplates(lim, s)
+		t := p.limiter.compileTemplates(lim, s)
 		return func(r *router.Request) router.Verdict {
 			if call := callOf(r); slices.Contains(call.limits, lim) {
 				call.charges = t.appendCharge(call.charges, r)
@@ -229,8 +229,8 @@ func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rul
 	}
 
 	rules := slices.DeleteFunc(login, func(r router.Rule) bool { return r.Action == "" })
-	l.forwardedLogin = len(rules) > 0
-	for _, lim := range l.limits {
+	p.forwardedLogin = len(rules) > 0
+	for _, lim := range p.limits {
 		if lim.isPlaceholder() {
 			continue
 		}
@@ -242,13 +242,13 @@ func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rul
 			Actions: map[string]router.ActionBuilder{"limit": build},
 			Handler: func(r *router.Request) { callOf(r).done = true },
 		})
-	l.forwarded, err = router.Compile(rules, private, slog.New(slog.DiscardHandler))
+	p.forwarded, err = router.Compile(rules, private, slog.New(slog.DiscardHandler))
 	if err != nil {
 		return nil, errors.New(strings.ReplaceAll(err.Error(), ": route-run: ", ": "))
 	}
 
-	for _, notice := range l.forwarded.Notices() {
-		if slices.ContainsFunc(l.limits, func(lim *limit) bool { return !lim.routed && strings.HasPrefix(notice, lim.Where+": ") }) {
+	for _, notice := range p.forwarded.Notices() {
+		if slices.ContainsFunc(p.limits, func(lim *limit) bool { return !lim.routed && strings.HasPrefix(notice, lim.Where+": ") }) {
 			notices = append(notices, strings.Replace(notice, ": route-run: ", ": limit: ", 1))
 		}
 	}
@@ -257,8 +257,8 @@ func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rul
 
 // CheckForwarded is like Check, but evaluates key=, cost= and plan= on req, a request that a proxy is about to serve.
 // req.RemoteAddr must be the client's address, with or without a port.
-func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Request) (Decision, error) {
-	limits, err := l.findCheckable(names)
+func (p *Policy) CheckForwarded(ctx context.Context, names string, req *http.Request) (Decision, error) {
+	limits, err := p.findCheckable(names)
 	if err != nil {
 		return Decision{}, err
 	}
@@ -268,7 +268,7 @@ func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Re
 			return Decision{}, fmt.Errorf("%w: limit %s has settle=, but forward-auth does not see the response", ErrInvalid, lim.Name)
 		}
 
-		if !l.forwardedLogin && strings.Contains(lim.Key+lim.CostFrom+lim.PlanFrom, "jwt[") {
+		if !p.forwardedLogin && strings.Contains(lim.Key+lim.CostFrom+lim.PlanFrom, "jwt[") {
 			return Decision{}, fmt.Errorf("%w: limit %s uses a claim, but forward-auth runs no rules; set forward-auth-jwt",
 				ErrInvalid, lim.Name)
 		}
@@ -281,7 +281,7 @@ func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Re
 	}
 
 	w := &statusRecorder{discardResponse: discardResponse{}}
-	l.forwarded.ServeHTTP(w, req)
+	p.forwarded.ServeHTTP(w, req)
 	switch {
 	case w.status == http.StatusUnauthorized:
 		return Decision{}, api.Errorf(api.Unauthorized, "missing or invalid bearer token")
@@ -290,7 +290,7 @@ func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Re
 	case !call.done:
 		return Decision{}, fmt.Errorf("%w: the forwarded request is malformed, or its path has a dot segment", ErrInvalid)
 	}
-	return l.decide(ctx, call.charges, ratelimit.Terms{Instant: true}, &l.apiWaiters)
+	return p.limiter.decide(ctx, call.charges, ratelimit.Terms{Instant: true}, &p.limiter.apiWaiters)
 }
 
 // discardResponse is the ResponseWriter of the private router.

@@ -56,7 +56,7 @@ func parseID(text string) (key ratelimit.Key, err error) {
 // List returns the status of all limits in configuration order.
 func (l *Limiter) List() []api.Limit {
 	all := []api.Limit{}
-	for _, lim := range l.limits {
+	for _, lim := range l.Policy().limits {
 		stats := l.cluster.Counts.Stats(lim.Name)
 		s := api.Limit{
 			Name:              lim.Name,
@@ -80,7 +80,7 @@ func (l *Limiter) List() []api.Limit {
 			Waited:            lim.waited.Load(),
 			AllowedFromMemory: lim.allowedFromMemory.Load(),
 			Allowance:         lim.Allowance(),
-			AllowanceRefused:  l.allowances.Refused(lim.Name),
+			AllowanceRefused:  lim.policy.allowances.Refused(lim.Name),
 			HeldBack:          l.heldBack(lim),
 		}
 		if err := l.cluster.Counts.Err(); err != nil {
@@ -191,7 +191,7 @@ func (l *Limiter) Reset(ctx context.Context, name string, key api.LimitKey) erro
 // Set overrides rates of one key on all nodes, and replaces any earlier override. Each rate has the form N/PERIOD. The
 // other rates of the key's plan or limit still apply.
 func (l *Limiter) Set(ctx context.Context, name string, req api.LimitSetRequest) error {
-	lim, err := l.find(name)
+	lim, err := l.Policy().find(name)
 	if err != nil {
 		return err
 	}
@@ -263,7 +263,7 @@ func (l *Limiter) Unblock(ctx context.Context, name string, key api.LimitKey) er
 }
 
 func (l *Limiter) findKey(name string, key api.LimitKey) (*limit, identity, error) {
-	lim, err := l.find(name)
+	lim, err := l.Policy().find(name)
 	if err != nil {
 		return nil, identity{}, err
 	}

@@ -49,7 +49,7 @@ func TestLimitsWithoutAllowanceSubmitNoReports(t *testing.T) {
 				if running == 1 {
 					f.run(f.Limiter)
 				}
-				f.becomeBusy([]string{"/a/200", "/a,b/200"}[len(f.limits)-1])
+				f.becomeBusy([]string{"/a/200", "/a,b/200"}[len(f.Policy().limits)-1])
 				time.Sleep(time.Minute)
 				synctest.Wait()
 				ops[running] = len(f.ops)
@@ -107,7 +107,7 @@ func TestSaturatingClientGetsMostOfItsRateWithAllowances(t *testing.T) {
 		runFixture(t, fmt.Sprintf("name=a,rate=%d/s", rate), func(t *testing.T, f *fixture) {
 			all := make([]*Limiter, nodes)
 			for i := range all {
-				all[i] = New([]Definition{f.limits[0].Definition}, slog.New(slog.DiscardHandler))
+				all[i] = New([]Definition{f.Policy().limits[0].Definition}, slog.New(slog.DiscardHandler))
 				all[i].Connect(Cluster{Counts: ratelimit.NewClient(f, f.replica, nil), Quorum: f, Clock: f})
 				all[i].Register(host.New())
 				f.run(all[i])

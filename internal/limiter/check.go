@@ -24,7 +24,7 @@ var errUnknownReservation = api.Errorf(api.NotFound, "unknown reservation; if it
 // Check debits a request from all of the comma-separated limits, or from none. A refusal is not an error. Nothing reports
 // the end of the caller's request, so limits with concurrency= or refund-on= are rejected.
 func (l *Limiter) Check(ctx context.Context, names string, req api.LimitCheckRequest) (api.LimitDecision, error) {
-	limits, err := l.findCheckable(names)
+	limits, err := l.Policy().findCheckable(names)
 	if err != nil {
 		return api.LimitDecision{}, err
 	}
@@ -34,7 +34,7 @@ func (l *Limiter) Check(ctx context.Context, names string, req api.LimitCheckReq
 
 // Reserve is like Check, but the request holds its concurrency slots until Settle gives its real cost.
 func (l *Limiter) Reserve(ctx context.Context, names string, req api.LimitReserveRequest) (api.LimitDecision, error) {
-	limits, err := l.findAll(names)
+	limits, err := l.Policy().findAll(names)
 	if err != nil {
 		return api.LimitDecision{}, err
 	}
@@ -109,7 +109,7 @@ func (l *Limiter) validateSettlement(req api.SettleRequest) error {
 		return fmt.Errorf("costs can name at most %d limits", ratelimit.MaxChecks)
 	}
 	for name, cost := range req.Costs {
-		if _, err := l.find(name); err != nil {
+		if _, err := l.Policy().find(name); err != nil {
 			return fmt.Errorf("costs: %w", err)
 		}
 		if cost < 0 {
@@ -119,8 +119,8 @@ func (l *Limiter) validateSettlement(req api.SettleRequest) error {
 	return nil
 }
 
-func (l *Limiter) findCheckable(names string) ([]*limit, error) {
-	limits, err := l.findAll(names)
+func (p *Policy) findCheckable(names string) ([]*limit, error) {
+	limits, err := p.findAll(names)
 	for _, lim := range limits {
 		if _, concurrency := splitRates(lim.Rates); concurrency > 0 {
 			return nil, fmt.Errorf("%w: limit %s has concurrency=, which works only in routing rules and reservations", ErrInvalid, lim.Name)

@@ -93,7 +93,7 @@ func (l *Limiter) decide(ctx context.Context, charges []charge, terms ratelimit.
 			defer context.AfterFunc(l.stopping, cancel)()
 		}
 		terms.Clock = l.cluster.Clock
-		terms.BeginWait = countWaiting(charges, terms.BeginWait)
+		terms.BeginWait = l.countWaiting(charges, terms.BeginWait)
 	}
 
 	d, err := l.evaluate(ctx, charges, terms)
@@ -114,12 +114,13 @@ func (l *Limiter) decide(ctx context.Context, charges []charge, terms ratelimit.
 }
 
 // countWaiting returns a ratelimit.Terms.BeginWait that updates the statistics and calls next, which may be nil.
-func countWaiting(charges []charge, next func() func()) func() func() {
+func (l *Limiter) countWaiting(charges []charge, next func() func()) func() func() {
 	return func() func() {
 		end := func() {}
 		if next != nil {
 			end = next()
 		}
+		l.waiting.Add(1)
 		for _, c := range charges {
 			c.limit.waited.Add(1)
 			c.limit.waiting.Add(1)
@@ -128,6 +129,7 @@ func countWaiting(charges []charge, next func() func()) func() func() {
 			for _, c := range charges {
 				c.limit.waiting.Add(-1)
 			}
+			l.waiting.Add(-1)
 			end()
 		}
 	}
@@ -169,7 +171,7 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 	if result, ok := l.refuseFromMemory(ctx, charges, checks, &terms.Confirmation); ok {
 		// Only the state machine starts a block. If it cannot, the refusal stands without one.
 		if err == nil && counts.StartsBlock(checks, result) {
-			if debited, err := l.debitCluster(ctx, checks, terms, start); err == nil {
+			if debited, err := l.debitCluster(ctx, charges, checks, terms, start); err == nil {
 				return l.conclude(charges, checks, debited, counts)
 			}
 		}
@@ -178,7 +180,7 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 
 	if err == nil {
 		var result ratelimit.Decision
-		result, err = l.debitCluster(ctx, checks, terms, start)
+		result, err = l.debitCluster(ctx, charges, checks, terms, start)
 		if err == nil {
 			return l.conclude(charges, checks, result, counts)
 		}
@@ -204,7 +206,7 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 
 // admitFromMemory admits a request that this node's allowances cover. That is safe because every debit leaves room for them.
 func (l *Limiter) admitFromMemory(charges []charge, checks []ratelimit.Check) (result ratelimit.Decision, ok bool) {
-	result, ok = l.allowances.Admit(checks)
+	result, ok = allowancesOf(charges).Admit(checks)
 	if ok {
 		for _, c := range charges {
 			c.limit.allowedFromMemory.Add(1)
@@ -232,7 +234,7 @@ func (l *Limiter) refuseFromMemory(
 
 // debitCluster decides a request through the raft log. The timeout runs from start, or from each op if the request may wait.
 func (l *Limiter) debitCluster(
-	ctx context.Context, checks []ratelimit.Check, terms ratelimit.Terms, start time.Time,
+	ctx context.Context, charges []charge, checks []ratelimit.Check, terms ratelimit.Terms, start time.Time,
 ) (ratelimit.Decision, error) {
 	mayWait := terms.Clock != nil
 	terms.Submit = func(ctx context.Context, submit func(context.Context) error) error {
@@ -244,7 +246,7 @@ func (l *Limiter) debitCluster(
 
 	result, err := l.cluster.Counts.Debit(ctx, checks, terms)
 	if err == nil && result.Allowed && terms.TTL == 0 {
-		l.allowances.Debited(checks)
+		allowancesOf(charges).Debited(checks)
 	}
 	return result, err
 }

@@ -25,14 +25,14 @@ const (
 	DefaultIPv6Prefix = 64
 )
 
-// Policy is what a limit does on a node that has no quorum.
-type Policy string
+// UnavailablePolicy is what a limit does on a node that has no quorum.
+type UnavailablePolicy string
 
 // The values of unavailable=.
 const (
-	Local  Policy = "local"  // count this node's share of each rate in memory
-	Open   Policy = "open"   // admit without counting
-	Closed Policy = "closed" // respond with 503
+	Local  UnavailablePolicy = "local"  // count this node's share of each rate in memory
+	Open   UnavailablePolicy = "open"   // admit without counting
+	Closed UnavailablePolicy = "closed" // respond with 503
 )
 
 // Definition is one parsed limit option. Use ParseDefinition to create one.
@@ -52,7 +52,7 @@ type Definition struct {
 	IPv6Prefix  int
 	MaxKeys     int
 	Zone        *time.Location
-	Unavailable Policy
+	Unavailable UnavailablePolicy
 	Headers     string // both, draft, legacy or none
 	Shadow      bool
 	allowance   string // on, off, or empty if it was not given
@@ -186,7 +186,7 @@ func (d *Definition) set(key, value string) (err error) {
 		}
 		d.Zone, err = time.LoadLocation(value)
 	case "unavailable":
-		d.Unavailable = Policy(value)
+		d.Unavailable = UnavailablePolicy(value)
 		err = oneOf(value, "local", "open", "closed")
 	case "headers":
 		d.Headers = value

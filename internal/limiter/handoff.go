@@ -20,7 +20,7 @@ type handoffHeader struct {
 // the most refused keys.
 func (l *Limiter) export(w io.Writer) error {
 	h := handoffHeader{LocalSalt: l.localSalt, Refused: map[string][]refusedSlot{}}
-	for _, lim := range l.limits {
+	for _, lim := range l.Policy().limits {
 		_, h.Refused[lim.Name] = lim.top.slots()
 	}
 	if err := json.NewEncoder(w).Encode(h); err != nil {
@@ -42,7 +42,7 @@ func (l *Limiter) resume(r io.Reader) error {
 	}
 
 	l.localSalt = h.LocalSalt
-	for _, lim := range l.limits {
+	for _, lim := range l.Policy().limits {
 		lim.top.restore(h.Refused[lim.Name])
 	}
 	return l.localGroup.Load(in)

@@ -35,7 +35,7 @@ func (lim *limit) read() reading { return reading{time.Now(), lim.allowed.Load()
 
 // recordHistory adds a reading to the history of each limit, and drops the oldest one if it is full.
 func (l *Limiter) recordHistory() {
-	for _, lim := range l.limits {
+	for _, lim := range l.Policy().limits {
 		h := &lim.history
 		h.mu.Lock()
 		h.readings = append(slices.Delete(h.readings, 0, max(len(h.readings)-readingsPerStep*historySteps, 0)), lim.read())
@@ -72,7 +72,7 @@ func interpolate(readings []reading, at time.Time) reading {
 }
 
 func (l *Limiter) localHistory(context.Context, string, host.None) (all []api.LimitSeries, _ error) {
-	for _, lim := range l.limits {
+	for _, lim := range l.Policy().limits {
 		all = append(all, lim.series())
 	}
 	return all, nil

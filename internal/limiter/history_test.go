@@ -20,16 +20,16 @@ func TestHistorySumsNodesWithoutSpikeAndIsBounded(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 			if second < 1700 {
-				f.limits[0].allowed.Add(100)
+				f.Policy().limits[0].allowed.Add(100)
 			} else {
-				other.limits[0].allowed.Add(100)
+				other.Policy().limits[0].allowed.Add(100)
 			}
-			f.limits[0].refused.Add(2)
+			f.Policy().limits[0].refused.Add(2)
 		}
 		h := f.History(t.Context())
 		s := h.Limits[0]
-		if len(h.Limits) != 1 || len(s.Allowed) != historySteps || len(f.limits[0].history.readings) != readingsPerStep*historySteps+1 {
-			t.Fatalf("History = %+v from %d readings, want one limit with %d steps", h, len(f.limits[0].history.readings), historySteps)
+		if len(h.Limits) != 1 || len(s.Allowed) != historySteps || len(f.Policy().limits[0].history.readings) != readingsPerStep*historySteps+1 {
+			t.Fatalf("History = %+v from %d readings, want one limit with %d steps", h, len(f.Policy().limits[0].history.readings), historySteps)
 		}
 		if slices.Min(s.Allowed) < 875 || slices.Max(s.Allowed) > 1125 || slices.Min(s.Refused) != 20 || slices.Max(s.Refused) != 20 {
 			t.Errorf("series = %+v, want about 1000 allowed and 20 refused in each step", s)
@@ -50,8 +50,8 @@ func TestHistoryOfRestartedNodeAddsOnlyToNewestSteps(t *testing.T) {
 		connect(restarted.Limiter, f.Limiter)
 		restarted.recordHistory()
 		time.Sleep(historyStep)
-		f.limits[0].allowed.Add(24)
-		restarted.limits[0].allowed.Add(5)
+		f.Policy().limits[0].allowed.Add(24)
+		restarted.Policy().limits[0].allowed.Add(5)
 		got := restarted.History(t.Context()).Limits[0].Allowed
 		if len(got) != 3 || got[0] < 13 || got[0]+got[1]+got[2] != 29 {
 			t.Errorf("allowed = %v, want the 24 requests of one node spread over three steps, and 5 more in the first", got)
@@ -62,7 +62,7 @@ func TestHistoryOfRestartedNodeAddsOnlyToNewestSteps(t *testing.T) {
 func TestHistoryIncludesBurstRightAfterStart(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m", func(t *testing.T, f *fixture) {
 		f.recordHistory()
-		f.limits[0].allowed.Add(15)
+		f.Policy().limits[0].allowed.Add(15)
 		for _, want := range [][]uint64{{15}, {15}, {0, 15}} {
 			time.Sleep(historyStep / readingsPerStep)
 			f.recordHistory()

@@ -75,8 +75,8 @@ func (d *Definition) variableIdentity(text string) identity {
 
 // TokenKeyNotices returns a notice for each limit whose key contains the Authorization header. Call it if the
 // configuration verifies JSON Web Tokens.
-func (l *Limiter) TokenKeyNotices() (notices []string) {
-	for _, lim := range l.limits {
+func (p *Policy) TokenKeyNotices() (notices []string) {
+	for _, lim := range p.limits {
 		if strings.Contains(lim.Key, "${HTTP_AUTHORIZATION}") {
 			notices = append(notices, lim.Where+": limit: with ${HTTP_AUTHORIZATION} in the key, each JWT has its own quota, "+
 				"and an ECDSA signature has a second valid form; use a claim, such as key=${jwt[sub]}")

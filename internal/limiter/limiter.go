@@ -19,7 +19,6 @@ import (
 	"crypto/rand"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -31,7 +30,6 @@ import (
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/suggest"
 	"github.com/cohortd/cohort/internal/sys/clock"
-	"github.com/cohortd/cohort/router"
 	"github.com/cohortd/cohort/router/forwarded"
 )
 
@@ -81,19 +79,17 @@ type Cluster struct {
 // Limiter decides whether requests are within the configured limits. It is safe for concurrent use after Connect
 // and Register.
 type Limiter struct {
-	limits         []*limit
-	log            *slog.Logger
-	cluster        Cluster
-	allowances     *ratelimit.Allowances
-	host           *host.Host
-	localGroup     *ratelimit.Local  // counts for unavailable=local
-	local          *ratelimit.Client // of localGroup
-	localSalt      ratelimit.Salt    // used by a node that has never learned the cluster's salt
-	forwarded      *router.Router    // evaluates key= and cost= for CheckForwarded
-	forwardedLogin bool              // that router verifies tokens
-	proxies        forwarded.Proxies // may name the client of a forward-auth request
+	policy     atomic.Pointer[Policy]
+	swaps      chan policySwap // received by Run
+	log        *slog.Logger
+	cluster    Cluster
+	host       *host.Host
+	localGroup *ratelimit.Local  // counts for unavailable=local
+	local      *ratelimit.Client // of localGroup
+	localSalt  ratelimit.Salt    // used by a node that has never learned the cluster's salt
 
 	ruleWaiters, apiWaiters waitPool
+	waiting                 atomic.Int64    // requests of all policies
 	stopping                context.Context // done when no request may wait any longer
 	stop                    context.CancelFunc
 	unusableLog             clock.Throttle
@@ -102,9 +98,14 @@ type Limiter struct {
 // limit is a definition and this node's statistics for it.
 type limit struct {
 	Definition
+	*limitStats
+	policy *Policy
 	plans  ratelimit.Plans
 	routed bool // a routing rule uses the limit
+}
 
+// limitStats is shared by the limits of the same name in consecutive policies.
+type limitStats struct {
 	allowed, allowedFromMemory, refused, refusedFromMemory, shadowRefused, exempt, fallbacks, errors, waited atomic.Uint64
 	waiting                                                                                                  atomic.Int64
 
@@ -112,29 +113,24 @@ type limit struct {
 	history                        history
 	differs                        atomic.Pointer[[]string]
 	shadowLog, settleLog, claimLog clock.Throttle
+
+	// Only the monitor uses these.
+	loggedEviction bool
+	loggedHeldBack int64
 }
 
 // New returns a Limiter for definitions, whose names must be distinct. Rules can be compiled at once, but no decision
 // can be made before Connect.
 func New(definitions []Definition, log *slog.Logger) *Limiter {
-	l := &Limiter{log: log, localGroup: ratelimit.NewLocal()}
+	l := &Limiter{log: log, localGroup: ratelimit.NewLocal(), swaps: make(chan policySwap)}
 	l.local = l.localGroup.NewClient()
 	l.ruleWaiters.free.Store(maxRuleWaiters)
 	l.apiWaiters.free.Store(maxAPIWaiters)
 	l.stopping, l.stop = context.WithCancel(context.Background())
 	rand.Read(l.localSalt[:])
-	for _, d := range definitions {
-		lim := &limit{Definition: d}
-		for _, p := range d.Plans {
-			lim.plans = lim.plans.Add(p.Name, p.Rates)
-		}
-		l.limits = append(l.limits, lim)
-	}
+	l.Activate(l.NewPolicy(definitions, forwarded.Proxies{}))
 	return l
 }
-
-// TrustProxies sets the proxies whose forwarding headers count in a forward-auth request. Call it before Register.
-func (l *Limiter) TrustProxies(p forwarded.Proxies) { l.proxies = p }
 
 // FitConnections lets waiting API requests use at most half of a listener's connections, so that the settlements for
 // which they wait can still connect. It ignores 0, which stands for a disabled listener. Call it before Register.
@@ -146,37 +142,38 @@ func (l *Limiter) FitConnections(conns int) {
 
 // Connect supplies the cluster. It must be called once, before the first request and before Run.
 func (l *Limiter) Connect(c Cluster) {
-	cfg := ratelimit.AllowanceConfig{Clock: c.Clock, Voters: c.Quorum.Voters}
-	if c.Dir != "" {
-		cfg.File = filepath.Join(c.Dir, ReportsFile)
-	}
-	for _, lim := range l.limits {
-		if lim.Allowance() > 0 {
-			cfg.Limits = append(cfg.Limits, ratelimit.Limit{
-				Name:    lim.Name,
-				Rates:   lim.Rates,
-				Plans:   lim.plans,
-				MaxKeys: lim.MaxKeys,
-				Zone:    lim.Zone,
-			})
-		}
-	}
 	l.cluster = c
-	l.allowances = c.Counts.NewAllowances(cfg)
+	l.Policy().connect(c)
 }
 
 // Allowances returns this node's allowances. It must be called after Connect.
-func (l *Limiter) Allowances() *ratelimit.Allowances { return l.allowances }
+func (l *Limiter) Allowances() *ratelimit.Allowances { return l.Policy().allowances }
 
 // Run does the periodic work until ctx is done: it logs changes of state, compares definitions with other nodes, ages
 // the summaries of the busiest keys, and reports admissions. Requests are admitted from memory only while it runs.
 func (l *Limiter) Run(ctx context.Context, ready func()) error {
-	if len(l.limits) == 0 { // the previous configuration may have left reports
-		return l.allowances.Run(ctx, ready)
-	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer l.endWaits()
+	startLoops := sync.OnceFunc(func() { l.startLoops(ctx, &wg) })
+
+	for {
+		p := l.Policy()
+		if len(p.limits) > 0 { // a node that has never had a limit needs no timers
+			startLoops()
+		}
+		swap, ok := l.runAllowances(ctx, p.allowances, ready)
+		if !ok {
+			return nil
+		}
+
+		l.policy.Store(swap.next)
+		ready = func() { close(swap.done) }
+	}
+}
+
+// startLoops starts the periodic work, which follows the current policy.
+func (l *Limiter) startLoops(ctx context.Context, wg *sync.WaitGroup) {
 	wg.Go(func() { _ = l.local.Run(ctx, func() {}) }) // never fails
 	wg.Go(func() { every(ctx, monitorInterval, l.newMonitor()) })
 	l.recordHistory()
@@ -184,19 +181,18 @@ func (l *Limiter) Run(ctx context.Context, ready func()) error {
 	wg.Go(func() { every(ctx, compareInterval, func() { l.compareDefinitions(ctx) }) })
 	wg.Go(func() {
 		every(ctx, decayInterval, func() {
-			for _, lim := range l.limits {
+			for _, lim := range l.Policy().limits {
 				lim.top.decay()
 			}
 		})
 	})
-	return l.allowances.Run(ctx, ready)
 }
 
 // endWaits interrupts the waiting requests, and returns when they have returned their bookings or failed to. The Unix
 // sockets stay open after the raft group has stopped, when that is no longer possible.
 func (l *Limiter) endWaits() {
 	l.stop()
-	for slices.ContainsFunc(l.limits, func(lim *limit) bool { return lim.waiting.Load() > 0 }) {
+	for l.waiting.Load() > 0 {
 		time.Sleep(10 * time.Millisecond)
 	}
 }
@@ -218,30 +214,29 @@ func every(ctx context.Context, interval time.Duration, f func()) {
 // first eviction from each limit.
 func (l *Limiter) newMonitor() func() {
 	inFallback := false
-	warned := make([]bool, len(l.limits))
-	heldBack := make([]int64, len(l.limits))
 	return func() {
+		limits := l.Policy().limits
 		switch now := l.lostQuorum(); {
-		case now && !inFallback:
+		case now && !inFallback && len(limits) > 0:
 			l.log.Warn("no quorum; limits are applying their unavailable= policy")
 			inFallback = true
 		case !now && inFallback:
 			l.log.Info("quorum is back; limits are counted cluster-wide again")
 			inFallback = false
 		}
-		for i, lim := range l.limits {
+		for _, lim := range limits {
 			switch now := l.heldBack(lim); {
-			case now > heldBack[i]:
+			case now > lim.loggedHeldBack:
 				l.log.Warn("a busy node has stopped reporting; its allowance is held back from every key", "limit", lim.Name, "held_back", now)
-				heldBack[i] = now
-			case now < heldBack[i]:
+				lim.loggedHeldBack = now
+			case now < lim.loggedHeldBack:
 				l.log.Info("an allowance is no longer held back", "limit", lim.Name, "held_back", now)
-				heldBack[i] = now
+				lim.loggedHeldBack = now
 			}
 			s := l.cluster.Counts.Stats(lim.Name)
 			// The eviction count is cumulative, so it is only news while the table is still nearly full.
-			if !warned[i] && s.Evictions > 0 && s.Keys >= lim.MaxKeys/2 {
-				warned[i] = true
+			if !lim.loggedEviction && s.Evictions > 0 && s.Keys >= lim.MaxKeys/2 {
+				lim.loggedEviction = true
 				l.log.Warn("limit table is full; evicted keys lose their counts; consider raising max-keys",
 					"limit", lim.Name, "max_keys", lim.MaxKeys, "evictions", s.Evictions)
 			}
@@ -251,14 +246,14 @@ func (l *Limiter) newMonitor() func() {
 
 func (l *Limiter) lostQuorum() bool { return l.cluster.Quorum.WithoutQuorum() >= fallbackAfter }
 
-func (l *Limiter) find(name string) (*limit, error) {
-	for _, lim := range l.limits {
+func (p *Policy) find(name string) (*limit, error) {
+	for _, lim := range p.limits {
 		if lim.Name == name {
 			return lim, nil
 		}
 	}
 	var names []string
-	for _, lim := range l.limits {
+	for _, lim := range p.limits {
 		names = append(names, lim.Name)
 	}
 	if near, ok := suggest.Nearest(name, names, 2); ok {
@@ -268,9 +263,9 @@ func (l *Limiter) find(name string) (*limit, error) {
 }
 
 // findAll resolves the comma-separated limits of one decision.
-func (l *Limiter) findAll(names string) (limits []*limit, err error) {
+func (p *Policy) findAll(names string) (limits []*limit, err error) {
 	for name := range strings.SplitSeq(names, ",") {
-		lim, err := l.find(strings.TrimSpace(name))
+		lim, err := p.find(strings.TrimSpace(name))
 		switch {
 		case err != nil:
 			return nil, err

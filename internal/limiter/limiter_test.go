@@ -95,7 +95,7 @@ func newFixture(t testing.TB, definitions ...string) *fixture {
 	for _, names := range slices.Compact(append(actions, strings.Join(actions, ","))) {
 		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindMatch, Test: "^/" + names + "/", Action: "limit:" + names})
 	}
-	registry := router.Builtins().With(router.Registry{Actions: map[string]router.ActionBuilder{"limit": f.Action}})
+	registry := router.Builtins().With(router.Registry{Actions: map[string]router.ActionBuilder{"limit": f.Policy().Action}})
 	registry.Handler = func(r *router.Request) {
 		f.serve()
 		path := r.HTTP.URL.Path
@@ -109,7 +109,7 @@ func newFixture(t testing.TB, definitions ...string) *fixture {
 	if f.router, err = router.Compile(rules, registry, log); err != nil {
 		t.Fatal(err)
 	}
-	if _, err = f.CompileForwarded(registry); err != nil {
+	if _, err = f.Policy().CompileForwarded(registry); err != nil {
 		t.Fatal(err)
 	}
 	return f
@@ -445,7 +445,7 @@ func TestOverrideFollowsLaterChangesToTheRestOfTheLimit(t *testing.T) {
 		if err := f.Set(t.Context(), "a", api.LimitSetRequest{LimitKey: api.LimitKey{Key: alice}, Rates: []string{"9/m"}}); err != nil {
 			t.Fatal(err)
 		}
-		f.limits[0].Definition = mustParse(t, "name=a,rate=2/m,rate=6/day,concurrency=20")
+		f.Policy().limits[0].Definition = mustParse(t, "name=a,rate=2/m,rate=6/day,concurrency=20")
 		got, err := f.Show(t.Context(), "a", api.LimitKey{Key: alice})
 		if err != nil || got.Concurrency != 20 || len(got.Rates) != 2 || got.Rates[0].Rate != "9/m" || got.Rates[1].Rate != "6/day" {
 			t.Errorf("Show: %+v, %v; want 9/m, 6/day and a concurrency of 20", got, err)
@@ -502,14 +502,14 @@ func TestTopKeepsMostRefusedKeyFor24HoursDuringFlood(t *testing.T) {
 		flood("after")
 		for range 24*60 - 1 {
 			time.Sleep(decayInterval)
-			f.limits[0].top.decay()
+			f.Policy().limits[0].top.decay()
 		}
 		keys := f.localTop("a")
 		if top := mergeTop(keys, 1); len(top) == 0 || top[0].Key != alice || top[0].Refused < 195 || len(keys) > summaryBuckets*summarySlots {
 			t.Errorf("the first of %d keys is %+v, want %s with about 200 refusals", len(keys), top, alice)
 		}
 		time.Sleep(decayInterval)
-		if f.limits[0].top.decay(); len(f.localTop("a")) > 0 {
+		if f.Policy().limits[0].top.decay(); len(f.localTop("a")) > 0 {
 			t.Error("keys remain after 24 hours")
 		}
 	})
@@ -525,7 +525,7 @@ func TestRulesCheckAndForwardAuthShareOneBudget(t *testing.T) {
 			req := request("/", alice, header...)
 			req.RemoteAddr = "2001:db8::3"
 			for _, allowed := range []bool{true, false} {
-				d, err := f.CheckForwarded(t.Context(), "a", req)
+				d, err := f.Policy().CheckForwarded(t.Context(), "a", req)
 				h := http.Header{}
 				d.SetHeaders(h)
 				if err != nil || d.Allowed != allowed || h.Get("RateLimit") != `"a";r=0;t=60` || (h.Get("Retry-After") == "") != allowed {
@@ -561,7 +561,7 @@ func TestPeerWireFormatIsStable(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m", func(t *testing.T, f *fixture) {
 		f.want("200 429 429", "/a/200", alice)
 		salt, _ := f.cluster.Counts.KnownSalt()
-		id := f.limits[0].addressIdentity(netip.MustParseAddr(alice), "")
+		id := f.Policy().limits[0].addressIdentity(netip.MustParseAddr(alice), "")
 		caller := newFixture(t, "name=a,rate=1/m")
 		peer := connect(caller.Limiter, f.Limiter)[1]
 		peer.Record = true
@@ -628,7 +628,7 @@ func TestRepeatedKeyOrCostIsRejected(t *testing.T) {
 			req, resp := request(c.path, alice), httptest.NewRecorder()
 			req.Header = c.header
 			f.router.ServeHTTP(resp, req)
-			_, err := f.CheckForwarded(t.Context(), c.path[1:2], req)
+			_, err := f.Policy().CheckForwarded(t.Context(), c.path[1:2], req)
 			if resp.Code != c.want || errors.Is(err, ErrInvalid) != (c.want == 400) {
 				t.Errorf("%s %v: status %d, forward-auth error %v; want %d", c.path, c.header, resp.Code, err, c.want)
 			}
@@ -648,7 +648,7 @@ func TestEncodingsOfAKeyShareOneBudget(t *testing.T) {
 func TestCheckAndForwardAuthRejectRefunds(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m,refund-on=2xx", func(t *testing.T, f *fixture) {
 		_, checkErr := f.Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "k"}})
-		_, forwardErr := f.CheckForwarded(t.Context(), "a", request("/", alice))
+		_, forwardErr := f.Policy().CheckForwarded(t.Context(), "a", request("/", alice))
 		if !errors.Is(checkErr, ErrInvalid) || !errors.Is(forwardErr, ErrInvalid) {
 			t.Errorf("got %v and %v, want ErrInvalid", checkErr, forwardErr)
 		}

@@ -86,8 +86,8 @@ func (d *Definition) isPlaceholder() bool { return len(d.Rates) == 0 }
 
 // UnusedNotices returns a notice for each limit that no routing rule uses. Call it after the rules have been compiled,
 // if the node has no network API.
-func (l *Limiter) UnusedNotices() (notices []string) {
-	for _, lim := range l.limits {
+func (p *Policy) UnusedNotices() (notices []string) {
+	for _, lim := range p.limits {
 		if !lim.routed && !lim.isPlaceholder() {
 			notices = append(notices, fmt.Sprintf("%s: limit: no rule uses limit %s and api is not set, so it limits no HTTP requests; "+
 				"add route-run = limit:%[2]s", lim.Where, lim.Name))

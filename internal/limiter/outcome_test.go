@@ -17,7 +17,7 @@ import (
 
 // route replaces the router of f with one that applies limit a and the given rules, and then calls handler.
 func (f *fixture) route(handler func(*router.Request), rules ...router.Rule) {
-	registry := router.Builtins().With(router.Registry{Actions: map[string]router.ActionBuilder{"limit": f.Action}, Handler: handler})
+	registry := router.Builtins().With(router.Registry{Actions: map[string]router.ActionBuilder{"limit": f.Policy().Action}, Handler: handler})
 	rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: "limit:a"})
 	var err error
 	if f.router, err = router.Compile(rules, registry, slog.New(slog.DiscardHandler)); err != nil {

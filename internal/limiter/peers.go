@@ -30,7 +30,7 @@ func (l *Limiter) registerPeerMethods(h *host.Host) {
 	historyMethod.Register(h, l.localHistory)
 	definitionsMethod.Register(h, func(context.Context, string, host.None) (map[string]string, error) {
 		definitions := map[string]string{}
-		for _, lim := range l.limits {
+		for _, lim := range l.Policy().limits {
 			definitions[lim.Name] = lim.withPlans()
 		}
 		return definitions, nil
@@ -40,7 +40,7 @@ func (l *Limiter) registerPeerMethods(h *host.Host) {
 	})
 	countsMethod.Register(h, func(context.Context, string, host.None) ([]api.LimitCount, error) {
 		counts := []api.LimitCount{}
-		for _, lim := range l.limits {
+		for _, lim := range l.Policy().limits {
 			counts = append(counts, api.LimitCount{Name: lim.Name, Allowed: lim.allowed.Load(), Refused: lim.refused.Load()})
 		}
 		return counts, nil
@@ -66,7 +66,7 @@ func (l *Limiter) Counts(ctx context.Context) api.LimitCounts {
 // if name is empty.
 func (l *Limiter) Top(ctx context.Context, name string, n int) (api.LimitTop, error) {
 	if name != "" {
-		if _, err := l.find(name); err != nil {
+		if _, err := l.Policy().find(name); err != nil {
 			return api.LimitTop{}, err
 		}
 	}
@@ -85,7 +85,7 @@ func (l *Limiter) Top(ctx context.Context, name string, n int) (api.LimitTop, er
 }
 
 func (l *Limiter) localTop(name string) (keys []api.LimitTopKey) {
-	for _, lim := range l.limits {
+	for _, lim := range l.Policy().limits {
 		if name == "" || name == lim.Name {
 			keys = lim.top.appendKeys(keys, lim.Name)
 		}
@@ -96,7 +96,7 @@ func (l *Limiter) localTop(name string) (keys []api.LimitTopKey) {
 // compareDefinitions records which nodes define a limit differently, and logs changes. A node that does not define the
 // limit at all serves no requests for it, so it does not differ.
 func (l *Limiter) compareDefinitions(ctx context.Context) {
-	if len(l.limits) == 0 {
+	if len(l.Policy().limits) == 0 {
 		return
 	}
 
@@ -105,7 +105,7 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 		return
 	}
 
-	for _, lim := range l.limits {
+	for _, lim := range l.Policy().limits {
 		ours := lim.withPlans()
 		before := lim.differingNodes()
 		var differs []string

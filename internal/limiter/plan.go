@@ -76,7 +76,7 @@ func (d *Definition) PlanSummary() (lines []string) {
 
 // Assign stores the plans of keys on all nodes, or none of them. If dryRun is set, it only validates them.
 func (l *Limiter) Assign(ctx context.Context, name string, assignments []api.LimitAssignment, dryRun bool) error {
-	lim, err := l.find(name)
+	lim, err := l.Policy().find(name)
 	if err != nil {
 		return err
 	}
@@ -143,7 +143,7 @@ func (l *Limiter) Unassign(ctx context.Context, name string, key api.LimitKey) e
 // Keys returns a page of the keys that have an assignment or an override in this node's replica. after is the Next of the
 // previous page, or empty.
 func (l *Limiter) Keys(ctx context.Context, name, after string) (api.LimitKeyPage, error) {
-	lim, err := l.find(name)
+	lim, err := l.Policy().find(name)
 	var start ratelimit.Key
 	if err == nil && after != "" {
 		start, err = parseID(after)

@@ -209,9 +209,9 @@ func TestForwardAuthRejectsLimitsThatItCannotApply(t *testing.T) {
 	runFixture(t, "name=a,rate=100/m,settle=X-Cost", func(t *testing.T, f *fixture) {
 		for _, key := range []string{"", "${jwt[sub]}"} {
 			if key != "" {
-				f.limits[0].Settle, f.limits[0].Key = "", key
+				f.Policy().limits[0].Settle, f.Policy().limits[0].Key = "", key
 			}
-			if _, err := f.CheckForwarded(t.Context(), "a", &http.Request{}); errorKind(err) != api.BadRequest || strings.Contains(err.Error(), "malformed") {
+			if _, err := f.Policy().CheckForwarded(t.Context(), "a", &http.Request{}); errorKind(err) != api.BadRequest || strings.Contains(err.Error(), "malformed") {
 				t.Errorf("key %q: %v", key, err)
 			}
 		}

@@ -16,9 +16,7 @@ func (l *Limiter) Register(h *host.Host) {
 
 	l.registerPeerMethods(h)
 
-	if len(l.limits) > 0 {
-		h.Stream("limiter", l.resume, l.export)
-	}
+	h.Stream("limiter", l.resume, l.export)
 }
 
 func (l *Limiter) collectMetrics(m host.Metrics) {

@@ -119,12 +119,13 @@ func (l *Limiter) handleForwardAuth(r *host.Request) (any, error) {
 		return nil, api.Errorf(api.BadRequest, "unknown style; use style=nginx or omit the parameter")
 	}
 
-	original, err := l.proxies.OriginalRequest(r.Request)
+	policy := l.Policy()
+	original, err := policy.proxies.OriginalRequest(r.Request)
 	if err != nil {
 		return nil, api.Errorf(api.BadRequest, "%v", err)
 	}
 
-	d, err := l.CheckForwarded(r.Context(), r.Name(), original)
+	d, err := policy.CheckForwarded(r.Context(), r.Name(), original)
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		d.SetHeaders(w.Header())
 		if !d.Allowed {

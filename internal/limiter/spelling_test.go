@@ -55,7 +55,7 @@ func (f *fixture) status(entry string, req *http.Request) int {
 		f.router.ServeHTTP(resp, req)
 		return resp.Code
 	}
-	switch d, err := f.CheckForwarded(f.t.Context(), "a", req); {
+	switch d, err := f.Policy().CheckForwarded(f.t.Context(), "a", req); {
 	case errors.Is(err, ErrInvalid):
 		return http.StatusBadRequest
 	case err != nil:

@@ -30,13 +30,13 @@ func PlanNames(definitions []Definition) map[string][]string {
 // RemovedInUse describes each limit and plan that has assigned keys and is defined now, but not in next, which is a
 // result of PlanNames.
 func (l *Limiter) RemovedInUse(ctx context.Context, next map[string][]string) (removed []string) {
-	if len(l.limits) == 0 {
+	if len(l.Policy().limits) == 0 {
 		return nil
 	}
 
 	l.cluster.Counts.CatchUp(ctx)
 	settings := l.cluster.Counts.SettingCounts()
-	for _, lim := range l.limits {
+	for _, lim := range l.Policy().limits {
 		plans, kept := next[lim.Name]
 		if !kept {
 			if n := settings[lim.Name]; n > 0 {
@@ -56,7 +56,7 @@ func (l *Limiter) RemovedInUse(ctx context.Context, next map[string][]string) (r
 }
 
 func (l *Limiter) undefinedPlans() (problems []host.Problem) {
-	for _, lim := range l.limits {
+	for _, lim := range l.Policy().limits {
 		_, unknown := lim.planStatus(l.cluster.Counts.Stats(lim.Name).Plans)
 		for _, plan := range slices.Sorted(maps.Keys(unknown)) {
 			problems = append(problems, host.Problem{
@@ -73,7 +73,7 @@ func (l *Limiter) undefinedPlans() (problems []host.Problem) {
 
 func (l *Limiter) noticeUndefinedLimits(s *api.Status) {
 	settings := l.cluster.Counts.SettingCounts()
-	for _, lim := range l.limits {
+	for _, lim := range l.Policy().limits {
 		delete(settings, lim.Name)
 	}
 	for _, name := range slices.Sorted(maps.Keys(settings)) {

@@ -54,7 +54,7 @@ func (lim *limit) usagePeriod(req api.LimitUsageRequest, now time.Time) (ratelim
 // Usage returns a page of what the keys of a limit have used of a calendar quota. It includes every debit that was
 // acknowledged before the call, so it needs a quorum.
 func (l *Limiter) Usage(ctx context.Context, name string, req api.LimitUsageRequest) (api.LimitUsagePage, error) {
-	lim, err := l.find(name)
+	lim, err := l.Policy().find(name)
 	if err != nil {
 		return api.LimitUsagePage{}, err
 	}

@@ -17,6 +17,8 @@ type Outcome struct {
 	Node    string        `json:"node"`
 	From    string        `json:"from"` // From and To are the old and the new version
 	To      string        `json:"to"`
+	Method  string        `json:"method"` // api.MethodSwap or api.MethodExec
+	Reason  string        `json:"reason"` // why that method was used
 	PID     int           `json:"pid"`
 	Gap     time.Duration `json:"gap_ns"`       // from the start of the old binary's shutdown until the new one was ready
 	Legions []string      `json:"kept_legions"` // legions that this node still leads, in the same epoch
@@ -86,6 +88,8 @@ func DiffUpgrade(u api.UpgradeAccepted, before, after api.Status) Outcome {
 		Node:    after.Node,
 		From:    u.From,
 		To:      after.Version,
+		Method:  u.Method,
+		Reason:  u.Reason,
 		PID:     after.PID,
 		Legions: []string{},
 		Changed: []string{},

@@ -208,6 +208,20 @@ type ConfigProbe struct {
 
 	Workloads   rollout.Workloads `json:"workloads,omitzero"`     // not set by NewConfigProbe
 	ConfigFiles map[string][]byte `json:"config_files,omitempty"` // configuration files by path; only if ProbeEnv is set
+	Swap        SwapProbe         `json:"swap,omitzero"`          // likewise
+}
+
+// SwapProbe is what a node needs to apply a configuration without execve. It contains secrets.
+type SwapProbe struct {
+	Base        config.Digest        `json:"base"`
+	Policy      []config.PolicyEntry `json:"policy"`
+	SecretFiles []string             `json:"secret_files"`
+	Notices     []string             `json:"notices"` // from loading the configuration
+}
+
+// NewSwapProbe extracts the SwapProbe from cfg. Call it in the node's working directory.
+func NewSwapProbe(cfg *config.Config) SwapProbe {
+	return SwapProbe{Base: cfg.BaseDigest(), Policy: cfg.Policy(), SecretFiles: cfg.SecretFiles, Notices: cfg.Notices}
 }
 
 // NewConfigProbe extracts the ConfigProbe from cfg.

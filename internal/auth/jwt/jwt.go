@@ -14,6 +14,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -41,10 +42,40 @@ var algorithms = []jose.SignatureAlgorithm{"RS256", "RS384", "RS512", "PS256", "
 // claimsKey is the key under which a request holds the claims of its verified token.
 type claimsKey struct{}
 
-// Service owns the key sets of a node. Compile all rules before calling Register and Run.
+// Service owns the key sets of a node. To replace them, one goroutine calls Stage, compiles the rules, and calls Activate.
 type Service struct {
-	Log  *slog.Logger
-	sets []*keySet
+	Log    *slog.Logger
+	staged []*keySet
+	active atomic.Pointer[[]*keySet]
+}
+
+// Stage begins a new list of key sets, to which the rules that are compiled next add theirs.
+func (s *Service) Stage() { s.staged = nil }
+
+// FetchStaged makes one attempt to fetch each staged URL that is not active yet.
+func (s *Service) FetchStaged(ctx context.Context) {
+	var wg sync.WaitGroup
+	for _, set := range s.staged {
+		if set.file == nil && !slices.Contains(s.sets(), set) {
+			wg.Go(func() { set.refresh(ctx) })
+		}
+	}
+	wg.Wait()
+}
+
+// Activate replaces the active key sets with the staged ones. Those that remain are refreshed early.
+func (s *Service) Activate() {
+	for _, set := range s.sets() {
+		set.stale.Store(true)
+	}
+	s.active.Store(new(s.staged))
+}
+
+func (s *Service) sets() []*keySet {
+	if sets := s.active.Load(); sets != nil {
+		return *sets
+	}
+	return nil
 }
 
 // Registry returns the action jwt: and the variable ${jwt[CLAIM]}.
@@ -178,44 +209,62 @@ type keySet struct {
 	err  error             // of the last attempt to load it
 }
 
-// open returns the key set at location. It reads a file at once, and leaves a URL to Run.
+// open stages the key set at location. It reads a file at once. A URL keeps its keys if it is active.
 func (s *Service) open(location string) (*keySet, error) {
-	for _, set := range s.sets {
-		if set.location == location && set.err == nil {
-			return set, nil
-		}
+	matches := func(set *keySet) bool { return set.location == location }
+	if i := slices.IndexFunc(s.staged, matches); i >= 0 {
+		return s.staged[i], nil
 	}
+
+	var err error
 	set := &keySet{location: location, log: s.Log.With("jwks", redact.URL(location))}
-	s.sets = append(s.sets, set)
-	if strings.Contains(location, "://") {
-		set.err = checkURL(location)
-	} else {
+	switch i := slices.IndexFunc(s.sets(), matches); {
+	case !strings.Contains(location, "://"):
 		set.file = router.WatchFile(location, parseKeys)
-		set.keys, set.err = set.file.Value()
+		set.keys, err = set.file.Value()
+	case i >= 0:
+		set = s.sets()[i]
+	default:
+		err = checkURL(location)
 	}
-	return set, set.err
+	if err != nil {
+		return nil, err
+	}
+
+	s.staged = append(s.staged, set)
+	return set, nil
 }
 
-// Register reports failing key sets in the status, and keeps the keys across a reload.
+// Register reports failing key sets in the status, and keeps the keys across an upgrade. Call it after the first Activate.
 func (s *Service) Register(h *host.Host) {
-	for _, set := range s.sets {
-		set.keys, _ = host.State(h, "jwks "+set.location, func() []jose.JSONWebKey { return set.keys })
-		h.AddStatus(func(status *api.Status) {
+	inherited, _ := host.State(h, "jwks", func() map[string][]jose.JSONWebKey {
+		byLocation := map[string][]jose.JSONWebKey{}
+		for _, set := range s.sets() {
+			byLocation[set.location] = set.keys
+		}
+		return byLocation
+	})
+	for _, set := range s.sets() {
+		set.keys = inherited[set.location]
+	}
+
+	h.AddStatus(func(status *api.Status) {
+		for _, set := range s.sets() {
 			if keys, err := set.current(); err != nil {
 				text := fmt.Sprintf("cannot load the key set %s (keys in use: %d): %v", redact.URL(set.location), len(keys), err)
 				status.Notices = append(status.Notices, api.Notice{Kind: "jwks-failing", Message: text})
 			}
-		})
-	}
+		}
+	})
 }
 
-// InUse reports whether the configuration names a key set.
-func (s *Service) InUse() bool { return len(s.sets) > 0 }
+// InUse reports whether the staged rules name a key set.
+func (s *Service) InUse() bool { return len(s.staged) > 0 }
 
 // Run refreshes the key sets of URLs until ctx is done. Before it calls ready, it fetches only those that have no keys.
 func (s *Service) Run(ctx context.Context, ready func()) error {
 	for first := true; ; first = false {
-		for _, set := range s.sets {
+		for _, set := range s.sets() {
 			keys, err := set.current()
 			wanted := set.stale.Swap(false) || err != nil || time.Now().After(set.due)
 			if set.file == nil && (keys == nil || (wanted && !first)) {

@@ -190,6 +190,7 @@ func TestURLIsRefreshed(t *testing.T) {
 		var log bytes.Buffer
 		s, h := &Service{Log: slog.New(slog.NewTextHandler(&log, nil))}, host.New()
 		site := newSite(t, s, "https://id.example/?hush")
+		s.Activate()
 		s.Register(h)
 		serve := func(keys string, d time.Duration, notices int) {
 			t.Helper()

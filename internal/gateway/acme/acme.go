@@ -45,12 +45,13 @@ const (
 
 // Manager keeps the certificates of one node up to date. It is safe for concurrent use after Connect.
 type Manager struct {
-	cfg     Config
-	log     *slog.Logger
-	storage storage
-	dir     string // has the node's copies; empty if there is no data directory
-	started time.Time
-	served  map[string]*atomic.Pointer[certificate] // by name
+	cfg      Config
+	log      *slog.Logger
+	storage  storage
+	dir      string // has the node's copies; empty if there is no data directory
+	started  time.Time
+	reloaded atomic.Pointer[time.Time]               // see RetryNow
+	served   map[string]*atomic.Pointer[certificate] // by name
 
 	solver *certmagic.Config // answers challenges
 	issuer *certmagic.ACMEIssuer

@@ -50,8 +50,15 @@ func (f failure) next(err error, c *certificate, now time.Time) failure {
 // needsOrder decides from the published certificate and the last failure, both of which may be missing. A node retries
 // at once after it has started or reloaded, because the operator may have removed the cause.
 func (m *Manager) needsOrder(c *certificate, f failure, now time.Time) bool {
-	return (c == nil || !now.Before(c.renewAt())) && (!now.Before(f.RetryAt) || f.At.Before(m.started))
+	since := m.started
+	if reloaded := m.reloaded.Load(); reloaded != nil {
+		since = *reloaded
+	}
+	return (c == nil || !now.Before(c.renewAt())) && (!now.Before(f.RetryAt) || f.At.Before(since))
 }
+
+// RetryNow ends this node's backoff for the orders that have failed so far.
+func (m *Manager) RetryNow() { m.reloaded.Store(new(time.Now())) }
 
 // maintain orders the certificate for a name if it is missing or due, unless another node is doing so.
 func (m *Manager) maintain(ctx context.Context, name string) {

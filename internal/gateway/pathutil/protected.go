@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 )
@@ -19,20 +20,30 @@ var ErrProtected = fmt.Errorf("security: file is in the data directory or holds 
 // Protected is a set of files and directories that are never served. A nil *Protected is empty.
 //
 // Files are compared by device and inode, so links and bind mounts make no difference. The paths are examined on every
-// call, because a secret file can be created or replaced at any time. The methods are safe for concurrent use once the
-// set is complete.
+// call, because a secret file can be created or replaced at any time. The methods are safe for concurrent use, except
+// SetKeyDir. Only one goroutine at a time may call Add.
 type Protected struct {
-	paths  []string
+	paths  atomic.Pointer[[]string]
 	keyDir string
 }
 
 // Add adds files, and directories with everything below them. They need not exist. Empty paths are ignored.
 func (p *Protected) Add(paths ...string) {
+	all := slices.Clone(p.Paths())
 	for _, path := range paths {
-		if abs := Abs(path); path != "" && !slices.Contains(p.paths, abs) {
-			p.paths = append(p.paths, abs)
+		if abs := Abs(path); path != "" && !slices.Contains(all, abs) {
+			all = append(all, abs)
 		}
 	}
+	p.paths.Store(&all)
+}
+
+// Paths returns the paths that have been added. The caller must not modify them.
+func (p *Protected) Paths() []string {
+	if paths := p.paths.Load(); paths != nil {
+		return *paths
+	}
+	return nil
 }
 
 // SetKeyDir adds the files named *.key in dir, unless dir is empty.
@@ -62,7 +73,7 @@ func (p *Protected) Contains(f *os.File, info fs.FileInfo) bool {
 	if p == nil {
 		return false
 	}
-	protected := statAll(p.paths...)
+	protected := statAll(p.Paths()...)
 	if protected.contain(info) {
 		return true
 	}
@@ -71,7 +82,7 @@ func (p *Protected) Contains(f *os.File, info fs.FileInfo) bool {
 		return true
 	}
 	real, unlinked := strings.CutSuffix(real, " (deleted)")
-	if unlinked && slices.ContainsFunc(p.paths, func(path string) bool { return resolve(path) == real }) {
+	if unlinked && slices.ContainsFunc(p.Paths(), func(path string) bool { return resolve(path) == real }) {
 		return true // a secret file that was replaced after f was opened
 	}
 	return p.isKey(real) || p.isKey(f.Name()) || protected.containAncestor(filepath.Dir(real))
@@ -88,7 +99,7 @@ func (p *Protected) isKey(path string) bool {
 // Overlap returns a protected path that is dir, is below it or contains it. Neither needs to exist.
 func (p *Protected) Overlap(dir string) (path string, found bool) {
 	dir = resolve(Abs(dir))
-	for _, path := range p.paths {
+	for _, path := range p.Paths() {
 		if isBelow(dir, resolve(path)) || leadsThrough(path, dir) {
 			return path, true
 		}

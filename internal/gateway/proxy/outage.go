@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/cohortd/cohort/internal/host"
@@ -43,7 +42,7 @@ func (p *Proxy) abort(r *router.Request, err error, addrs ...string) {
 // subscriptions, so that a client cannot degrade the health. It sorts addrs.
 func (p *Proxy) recordOutage(err error, addrs []string) {
 	failure, ok := errors.AsType[noResponseError](err)
-	if !ok || failure.delivered || slices.ContainsFunc(addrs, func(addr string) bool { return p.counters[addr] == nil }) {
+	if !ok || failure.delivered {
 		return
 	}
 
@@ -51,14 +50,16 @@ func (p *Proxy) recordOutage(err error, addrs []string) {
 	name := strings.Join(addrs, ", ")
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if _, known := p.outages[name]; !known {
+	if _, known := p.outages[name]; !known && p.counters().hasAll(addrs) {
 		p.outages[name] = outage{addrs: addrs, since: time.Now(), responses: p.responsesOf(addrs), cause: err}
 	}
 }
 
 func (p *Proxy) responsesOf(addrs []string) (total uint64) {
 	for _, addr := range addrs {
-		total += p.counters[addr].responses.Load()
+		if u := p.counters()[addr]; u != nil {
+			total += u.responses.Load()
+		}
 	}
 	return total
 }
@@ -73,10 +74,6 @@ func (p *Proxy) currentOutages() map[string]outage {
 func (p *Proxy) ProbeOutages(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	probing := map[string]*atomic.Bool{} // by address; one that drops packets must not delay the others
-	for addr := range p.counters {
-		probing[addr] = new(atomic.Bool)
-	}
 
 	for clock.Sleep(ctx, outageProbeInterval) {
 		for name, o := range p.currentOutages() {
@@ -85,11 +82,12 @@ func (p *Proxy) ProbeOutages(ctx context.Context) {
 				continue
 			}
 			for _, addr := range o.addrs {
-				if probing[addr].Swap(true) {
+				u := p.counters()[addr]
+				if u == nil || u.probing.Swap(true) {
 					continue
 				}
 				wg.Go(func() {
-					defer probing[addr].Store(false)
+					defer u.probing.Store(false)
 					if p.CheckUpstream(ctx, addr) == nil {
 						p.endOutages(func(_ string, o outage) bool { return slices.Contains(o.addrs, addr) })
 					}

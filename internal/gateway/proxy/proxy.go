@@ -40,8 +40,8 @@ type Config struct {
 // uwsgi. Where is the file:line of the option.
 type UpstreamConfig struct{ Target, Where string }
 
-// Proxy forwards requests to upstreams and tracks their health. Create its groups and actions before serving; after
-// that it is safe for concurrent use.
+// Proxy forwards requests to upstreams and tracks their health. Create its groups and actions before serving, or
+// between StageUpstreams and PublishUpstreams, on one goroutine. Otherwise it is safe for concurrent use.
 type Proxy struct {
 	connectTimeout time.Duration
 	timeout        time.Duration // max time for one read or write
@@ -54,11 +54,14 @@ type Proxy struct {
 	warn           func(message string, attrs ...any)
 	forwardedVars  func(context.Context) [][2]string
 	retried        retryCounters
-	counters       map[string]*upstreamCounters // configured upstreams by address; read-only while serving
-	pools          []*workerPool                // read-only while serving
+	pools          []*workerPool // read-only while serving
 	webSockets     webSocketSet
 
 	wsgiForwardedHTTPS bool
+
+	published atomic.Pointer[upstreamSet] // the configured upstreams; read-only while serving
+	staged    upstreamSet                 // receives the upstreams of new groups and actions
+	permanent upstreamSet                 // see KeepUpstreams
 
 	mu      sync.Mutex
 	down    map[string]time.Time // time of the last failure, by upstream address
@@ -69,9 +72,10 @@ type Proxy struct {
 func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *Proxy {
 	p := &Proxy{
 		connectTimeout: cfg.ConnectTimeout, timeout: cfg.Timeout, harakiri: cfg.Harakiri, wsgiForwardedHTTPS: cfg.WSGIForwardedHTTPS,
-		spool: s, warn: warn, counters: map[string]*upstreamCounters{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
+		spool: s, warn: warn, staged: upstreamSet{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
 		outages: map[string]outage{},
 	}
+	p.PublishUpstreams()
 	p.pooled = p.newHTTP1Transport(func(conn *timeoutConn) net.Conn { return newPooledConn(conn) })
 	p.pooled.MaxIdleConns = cfg.MaxIdleConns
 	p.pooled.MaxIdleConnsPerHost = maxIdlePerUpstream
@@ -215,7 +219,9 @@ func (p *Proxy) NewGroup(option string, to []UpstreamConfig, isSelf func(addr st
 		}
 		switch _, bare := splitScheme(t.addrs[0]); {
 		case isSelf(bare): // this node serves the request directly
-			delete(p.counters, t.addrs[0])
+			if p.permanent[t.addrs[0]] == nil {
+				delete(p.staged, t.addrs[0])
+			}
 		case all == nil:
 			all = t
 			if kind, _, _ := strings.Cut(one.Target, ":"); !IsProtocol(kind) {

@@ -78,7 +78,7 @@ func (p *Proxy) dialConn(ctx context.Context, addr string, http2 bool) (net.Conn
 // CheckUpstream opens and closes a connection to addr, as a request would open it. It returns nil without connecting if
 // addr is not a configured upstream.
 func (p *Proxy) CheckUpstream(ctx context.Context, addr string) error {
-	if p.counters[addr] == nil {
+	if p.counters()[addr] == nil {
 		return nil
 	}
 

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -40,38 +41,65 @@ type UpstreamStatus struct {
 type upstreamCounters struct {
 	responses, failed  atomic.Uint64
 	responsesAtFailure atomic.Uint64       // responses, as of the latest failure
+	probing            atomic.Bool         // an upstream that drops packets must not delay the probes of the others
 	observeLatency     func(time.Duration) // latency callback, or nil
 }
 
-// ObserveLatency calls observer once for each configured upstream. The function that observer returns receives the
-// latency of each response, measured from dialing to the end of the headers. ObserveLatency must be called before any
-// request is served.
+// upstreamSet holds the counters of upstreams by address.
+type upstreamSet map[string]*upstreamCounters
+
+func (p *Proxy) counters() upstreamSet { return *p.published.Load() }
+
+// KeepUpstreams makes the upstreams that are known so far a part of every later set.
+func (p *Proxy) KeepUpstreams() { p.permanent = maps.Clone(p.staged) }
+
+// StageUpstreams begins a new set of configured upstreams, to which new groups and actions add theirs.
+func (p *Proxy) StageUpstreams() {
+	p.staged = upstreamSet{}
+	maps.Copy(p.staged, p.permanent)
+}
+
+// PublishUpstreams replaces the configured upstreams with the staged ones. It ends the outages that include a removed one.
+func (p *Proxy) PublishUpstreams() {
+	set := p.staged
+	p.published.Store(&set)
+	p.endOutages(func(_ string, o outage) bool { return !set.hasAll(o.addrs) })
+}
+
+func (s upstreamSet) hasAll(addrs []string) bool {
+	return !slices.ContainsFunc(addrs, func(addr string) bool { return s[addr] == nil })
+}
+
+// ObserveLatency calls observer once for each staged upstream. The function that observer returns receives the latency
+// of each response, measured from dialing to the end of the headers. An upstream keeps its first function, which must be
+// set before it serves a request.
 func (p *Proxy) ObserveLatency(observer func(addr string) func(took time.Duration)) {
-	for addr, u := range p.counters {
-		u.observeLatency = observer(addr)
+	for addr, u := range p.staged {
+		observe := observer(addr)
+		if u.observeLatency == nil {
+			u.observeLatency = observe
+		}
 	}
 }
 
 // recordLatency reports the time since start to the upstream's latency callback. It is called when the response headers
 // have arrived.
 func (p *Proxy) recordLatency(addr string, start time.Time) {
-	if u := p.counters[addr]; u != nil && u.observeLatency != nil {
+	if u := p.counters()[addr]; u != nil && u.observeLatency != nil {
 		u.observeLatency(time.Since(start))
 	}
 }
 
-// register enables statistics for an upstream. It must be called before any request is served, so addresses that come
-// from requests are not tracked.
+// register adds an upstream to the staged set, with the counters that it already has. Addresses that come from requests
+// are not tracked.
 func (p *Proxy) register(addr string) {
-	if p.counters[addr] == nil {
-		p.counters[addr] = new(upstreamCounters)
-	}
+	p.staged[addr] = cmp.Or(p.staged[addr], p.counters()[addr], new(upstreamCounters))
 }
 
 // recordResult counts a response or a failure of the upstream at addr, and returns err. Failures caused by the client
 // or by a full spool are not counted.
 func (p *Proxy) recordResult(r *router.Request, addr string, err error) error {
-	u := p.counters[addr]
+	u := p.counters()[addr]
 	_, blameless := errors.AsType[blamelessError](err)
 	switch e, ok := errors.AsType[*router.StatusError](err); {
 	case u == nil, blameless, errors.Is(err, spool.ErrFull):
@@ -88,8 +116,9 @@ func (p *Proxy) recordResult(r *router.Request, addr string, err error) error {
 // Upstreams returns the status of the configured upstreams, sorted by address.
 func (p *Proxy) Upstreams() []UpstreamStatus {
 	var all []UpstreamStatus
-	for _, addr := range slices.Sorted(maps.Keys(p.counters)) {
-		u := p.counters[addr]
+	set := p.counters()
+	for _, addr := range slices.Sorted(maps.Keys(set)) {
+		u := set[addr]
 		responses := u.responses.Load()
 		failed := u.failed.Load()
 		all = append(all, UpstreamStatus{

@@ -46,13 +46,13 @@ type difference struct {
 	raised bool // it then remains a problem until the candidates agree, even during a rollout
 }
 
-// NewChecker returns a Checker for a node with the configuration local, and adds what it offers to h.
+// NewChecker returns a Checker for a node whose current configuration local returns, and adds what it offers to h.
 // lastRollout returns when a rollout was last announced.
-func NewChecker(h *host.Host, local Config, lastRollout func() time.Time) *Checker {
+func NewChecker(h *host.Host, local func() Config, lastRollout func() time.Time) *Checker {
 	c := &Checker{host: h, lastRollout: lastRollout}
 	h.AddProblems(c.Problems)
 	summaryMethod.Register(h, func(_ context.Context, _ string, r request) (summary, error) {
-		return local.summarize(r.Key), nil
+		return local().summarize(r.Key), nil
 	})
 	h.AddStatus(func(s *api.Status) {
 		c.mu.Lock()

@@ -34,7 +34,7 @@ type Monitor struct {
 	Listen   []string // the addresses of the gateway, in the order of its configuration
 	Handlers *gateway.Handlers
 	Stats    func() stats.Snapshot
-	Router   *router.Router
+	Metrics  *router.Metrics
 
 	Config    alarm.Config
 	Alarms    *alarm.Manager
@@ -148,7 +148,7 @@ func (m *Monitor) checkThresholds(now time.Time, t *alarm.ThresholdMonitor) {
 		m.Alarms.Raise(name, e) //nolint:errcheck // the name was validated with the configuration
 	}
 	t.Check(now, value, raise, func(name string, to int64) {
-		if metric, ok := m.Router.Metrics().Metric(name); ok {
+		if metric, ok := m.Metrics.Metric(name); ok {
 			metric.Change(router.MetricSet, to)
 		}
 	})

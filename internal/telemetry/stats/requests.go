@@ -19,8 +19,8 @@ const maxCores = 64
 // between CPUs, and callers pass their previous core to Begin to reuse it. Recording allocates only when a core or
 // route is first used.
 type RequestRecorder struct {
-	listeners        []string // the last entry is for requests that arrived on no listener
-	routes           []string // the first entry is for requests without a route name
+	listeners        []string                 // the last entry is for requests that arrived on no listener
+	routes           atomic.Pointer[[]string] // route number 1 is the first entry
 	cores            [maxCores]atomic.Pointer[coreCounters]
 	overflow         *coreCounters
 	overflowInFlight atomic.Int64 // in-flight requests in the overflow core
@@ -106,14 +106,21 @@ var codeIndex = func() (at [1000]uint8) {
 
 // NewRequestRecorder returns a recorder for the given listener addresses and route names.
 func NewRequestRecorder(listeners, routes []string) *RequestRecorder {
-	q := &RequestRecorder{listeners: append(slices.Clone(listeners), "none"), routes: append([]string{""}, routes...)}
+	q := &RequestRecorder{listeners: append(slices.Clone(listeners), "none")}
+	q.SetRoutes(routes)
 	q.overflow = q.newCore()
 	q.core(0) // uWSGI's stats clients expect at least one core
 	return q
 }
 
+// MaxRoutes limits the number of route names, and thus the cardinality of the route metrics.
+const MaxRoutes = 200
+
+// SetRoutes replaces the route names. The previous names must be a prefix of routes.
+func (q *RequestRecorder) SetRoutes(routes []string) { q.routes.Store(&routes) }
+
 func (q *RequestRecorder) newCore() *coreCounters {
-	return &coreCounters{listeners: make([]listenerCounters, len(q.listeners)), routes: make([]atomic.Pointer[routeCounters], len(q.routes))}
+	return &coreCounters{listeners: make([]listenerCounters, len(q.listeners)), routes: make([]atomic.Pointer[routeCounters], 1+MaxRoutes)}
 }
 
 // Begin assigns a core to a request that starts at now and returns its index, which must be passed to End. It prefers
@@ -337,10 +344,8 @@ func (q *RequestRecorder) Stats() RequestStats {
 			l.Listeners = append(l.Listeners, line)
 		}
 	}
-	for i, name := range q.routes {
-		if i > 0 {
-			l.Routes = append(l.Routes, sumRoute(name, i, all))
-		}
+	for i, name := range *q.routes.Load() {
+		l.Routes = append(l.Routes, sumRoute(name, i+1, all))
 	}
 	return l
 }

@@ -81,6 +81,7 @@ func (t *serverClient) parseArgs(keys map[string]string, s *router.RuleScope) er
 			return err
 		}
 		t.idle = make(chan *conn, maxIdleConns)
+		s.OnClose(t.closeIdle)
 	}
 	switch keys["unavailable"] {
 	case "", "open":
@@ -97,6 +98,13 @@ func (t *serverClient) parseArgs(keys map[string]string, s *router.RuleScope) er
 		t.timeout = d
 	}
 	return nil
+}
+
+func (t *serverClient) closeIdle() {
+	for len(t.idle) > 0 {
+		c := <-t.idle
+		c.Close()
+	}
 }
 
 func network(addr string) (string, error) {

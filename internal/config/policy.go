@@ -1,0 +1,185 @@
+package config
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/cohortd/cohort/internal/gateway"
+)
+
+// This file divides a configuration into the policy, which a reload swaps in the running process, and the base, which is
+// everything else.
+
+// PolicyEntry is one expanded value of a policy option. It may contain secrets.
+type PolicyEntry struct {
+	Name    string `json:"name"`
+	Value   []byte `json:"value"` // not necessarily UTF-8
+	Section string `json:"section"`
+	File    string `json:"file"`
+	Line    int    `json:"line"`
+}
+
+// Policy returns the values of the policy options, in order.
+func (c *Config) Policy() (entries []PolicyEntry) {
+	for _, s := range c.Options {
+		if s.policy {
+			entries = append(entries, PolicyEntry{Name: s.Name, Value: []byte(s.value), Section: s.section, File: s.File, Line: s.Line})
+		}
+	}
+	return entries
+}
+
+// WithPolicy returns a shallow copy of c with another policy. It reads neither files nor the environment.
+func (c *Config) WithPolicy(policy []PolicyEntry) (*Config, error) {
+	ld := newLoader(func(string) (string, bool) { return "", false })
+	var entries []entry
+	for _, p := range policy {
+		o := ld.options[p.Name]
+		if !o.policy {
+			return nil, fmt.Errorf("%s is not a policy option", p.Name)
+		}
+		e := entry{position: position{p.File, p.Line}, key: p.Name, value: string(p.Value), section: p.Section}
+		ld.apply(o, e)
+		entries = append(entries, e)
+	}
+	ld.recordSettings(entries)
+	ld.parsers.limits.finish()
+	parsed, err := ld.result()
+	if err != nil {
+		return nil, err
+	}
+
+	next := *c
+	next.Rules = parsed.Rules
+	next.Limits = parsed.Limits
+	next.ForwardAuthJWT = parsed.ForwardAuthJWT
+	next.Router.Headers = parsed.Router.Headers
+	next.Router.TrustedProxies = parsed.Router.TrustedProxies
+	next.Gateway.HTTPTo = parsed.Gateway.HTTPTo
+	next.Gateway.HTTPFallback = parsed.Gateway.HTTPFallback
+	next.Options = slices.Concat(c.baseOptions(), parsed.Options)
+	return &next, nil
+}
+
+func (c *Config) baseOptions() []Setting {
+	return slices.DeleteFunc(slices.Clone(c.Options), func(s Setting) bool { return s.policy })
+}
+
+// Digest is a list of hashed values. They include secrets, so it must not be shown.
+type Digest []DigestPart
+
+// DigestPart is the hash of one value.
+type DigestPart struct {
+	Name string `json:"name"` // what the value is, such as "option harakiri"; not unique
+	Sum  string `json:"sum"`
+}
+
+// BaseDigest covers everything that a swap of the policy would not apply, except the resolved commands of daemons. It
+// ignores the positions of options. Call it in the node's working directory.
+func (c *Config) BaseDigest() (d Digest) {
+	for _, s := range c.baseOptions() {
+		d.add("option "+s.Name, s.value)
+	}
+
+	// Files that a node reads once.
+	d = append(d, c.inputs...)
+	d.add("the content of envdir", c.Process.Env)
+	for _, p := range c.CacheActions.Presets {
+		d.add("a preloaded cache item", p.Value)
+	}
+	for _, file := range slices.Concat([]string{gateway.SystemMIMEFile}, c.Gateway.MimeFiles, c.clientCAFiles()) {
+		d.addFile(file)
+	}
+
+	// Settings that also depend on the policy, on section names or on the machine.
+	d.add("the set of environment variables with secrets", c.Process.SecretEnv)
+	d.add("the trust of Python applications in X-Forwarded-Proto", c.Gateway.WSGIForwardedHTTPS)
+	d.add("the format of the request log", c.Router.LogRecords)
+	d.add("the node name", c.Node)
+	d.add("the user or group", c.Process.Owner)
+	if s := c.Gateway.Subscriptions; s.Addr != "" && s.Keys == nil { // http-to evicts the unsigned subscribers
+		for _, to := range c.Gateway.HTTPTo {
+			d.add("http-to of a subscription server", to.Target)
+		}
+	}
+
+	d.addDir("the working directory", ".")
+	for _, m := range c.WebDAV.Mounts {
+		d.addDir("directory "+m.Dir, m.Dir)
+	}
+	return d
+}
+
+// clientCAFiles returns the client CA files. They reload themselves, but that does not close verified connections.
+func (c *Config) clientCAFiles() (files []string) {
+	add := func(t *gateway.TLS) {
+		if t != nil && t.ClientCA != "" {
+			files = append(files, strings.TrimPrefix(t.ClientCA, "!"))
+		}
+	}
+	for _, l := range c.allListeners().Listen {
+		add(l.TLS)
+	}
+	for _, s := range c.Gateway.SNI {
+		add(&s.TLS)
+	}
+
+	if dir := c.Gateway.SNIDir.Path; dir != "" {
+		entries, _ := os.ReadDir(dir) // validation reports the error
+		for _, e := range entries {
+			if filepath.Ext(e.Name()) == ".ca" {
+				files = append(files, filepath.Join(dir, e.Name()))
+			}
+		}
+	}
+	return files
+}
+
+// add appends a value, which must not have pointers inside it.
+func (d *Digest) add(name string, value any) {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%#v", value))
+	*d = append(*d, DigestPart{Name: name, Sum: fmt.Sprintf("%x", sum)})
+}
+
+func (d *Digest) addFile(path string) {
+	data, _ := os.ReadFile(path) // the user of the file reports the error
+	d.add("file "+path, string(data))
+}
+
+// addDir appends the identity of a directory, which changes if it is replaced or a symbolic link to it is redirected.
+func (d *Digest) addDir(name, path string) {
+	var info syscall.Stat_t
+	_ = syscall.Stat(path, &info) // a missing directory has the zero identity
+	d.add(name, []any{info.Dev, info.Ino})
+}
+
+// Difference names one thing that differs between two digests, or returns "" if they are equal.
+func (d Digest) Difference(next Digest) string {
+	if slices.Equal(d, next) {
+		return ""
+	}
+
+	before, after := d.byName(), next.byName()
+	all := slices.Concat(d, next)
+	for _, prefix := range []string{"option ", ""} { // a changed option is the cause of other differences
+		for _, p := range all {
+			if strings.HasPrefix(p.Name, prefix) && !slices.Equal(before[p.Name], after[p.Name]) {
+				return p.Name
+			}
+		}
+	}
+	return "the order of the options"
+}
+
+func (d Digest) byName() map[string][]string {
+	sums := map[string][]string{}
+	for _, p := range d {
+		sums[p.Name] = append(sums[p.Name], p.Sum)
+	}
+	return sums
+}
