@@ -81,9 +81,9 @@ func (u *upgrader) count() int {
 
 var errUpgrading = &api.Error{Kind: api.Conflict, Message: "an upgrade is already in progress, or the node is leaving the cluster"}
 
-// Reload re-reads the configuration and swaps the policy, or else upgrades the node to its own binary. It first waits for any upgrade in
-// progress, which may have read the configuration too early. It also waits for daemons that an earlier reload is still
-// stopping, which can take longer than idleTimeout.
+// Reload re-reads the configuration and swaps the policy, or else upgrades the node to its own binary. It first waits for
+// any upgrade in progress, which may have read the configuration too early. It also waits for daemons that an earlier
+// reload is still stopping, which can take longer than idleTimeout.
 //
 // Reload returns daemons.ErrUpgrading if ctx is done or another upgrade commits first. The new binary must then repeat
 // the reload.

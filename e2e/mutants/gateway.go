@@ -86,7 +86,7 @@ func gatewayMutants() []mutant {
 		},
 		{
 			"an unsigned subscription overrides http-to",
-			one("internal/gateway/subscriptions.go", "case unsigned && h.httpTo != nil:", "case false:"),
+			one("internal/gateway/subscriptions.go", "case unsigned && h.defaults.Load().httpTo != nil:", "case false:"),
 			suite{pkg: "./internal/gateway", run: "TestUnsignedSubscriptionCannotOverrideUpstreamOrNameUnixSocket"},
 		},
 		{

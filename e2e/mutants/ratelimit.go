@@ -148,6 +148,21 @@ func allowanceMutants() []mutant {
 			one("node/members.go", "n.limiter.Allowances().Suspend(ctx)", ""),
 			nodeTest("TestAllowancesAreNotLostWithoutACrash/begin_to_leave/follower"),
 		},
+		{
+			"swap: the counters of a limit start again",
+			one("internal/limiter/policy.go", "previous[lim.Name] = lim.limitStats", "previous[lim.Name] = nil"),
+			nodeTest("TestSwapAddsAndChangesLimitAndKeepsCounters"),
+		},
+		{
+			"swap: the new policy takes no allowances",
+			one("internal/limiter/limiter.go", "l.policy.Store(swap.next)", ""),
+			nodeTest("TestSwapReturnsAllowances"),
+		},
+		{
+			"swap: the old policy is closed during a request",
+			one("node/policy.go", "p.users.Add(-1) == 0", "p.users.Add(-1) >= 0"),
+			nodeTest("TestSwapClosesOldPolicyAfterItsLastRequest"),
+		},
 		{"allowances: a quota forgets a lost holder", quotaForgets, unit("TestLostAllowanceOfQuotaIsHeldBackUntilItsPeriodEnds")},
 		{
 			"allowances: an override does not scale the reserve",

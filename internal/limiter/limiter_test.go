@@ -385,7 +385,7 @@ func TestEachConditionIsLoggedOnce(t *testing.T) {
 }
 
 func TestUnknownLimitInRuleSuggestsNearestName(t *testing.T) {
-	if _, err := newFixture(t, "name=api,rate=1/s").Action("api,apo", nil); err == nil || !strings.Contains(err.Error(), "did you mean api?") {
+	if _, err := newFixture(t, "name=api,rate=1/s").Policy().Action("api,apo", nil); err == nil || !strings.Contains(err.Error(), "did you mean api?") {
 		t.Errorf("got %v, want a suggestion", err)
 	}
 }
