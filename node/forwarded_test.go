@@ -114,7 +114,7 @@ func TestUpstreamsReceiveNoForgedForwardingHeaders(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, "env.sh"), []byte("printf 'Content-Type: text/plain\\n\\n'; env\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		newProxiedNode(t, "cgi = "+dir+"\ncgi-helper = .sh=/bin/sh\nroute-run = setmodifier1:9", Deps{}).router.ServeHTTP(w, forgedRequest(peer))
+		newProxiedNode(t, "cgi = "+dir+"\ncgi-helper = .sh=/bin/sh\nroute-run = setmodifier1:9", Deps{}).policy().router.ServeHTTP(w, forgedRequest(peer))
 		check("CGI", w.Body.String(), "REMOTE_ADDR="+want.client+"\n")
 
 		w = httptest.NewRecorder()
@@ -122,7 +122,7 @@ func TestUpstreamsReceiveNoForgedForwardingHeaders(t *testing.T) {
 			Handlers: map[string]http.Handler{"/": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				fmt.Fprintf(w, "from %s %v", r.RemoteAddr, r.Header)
 			})},
-		}}).router.ServeHTTP(w, forgedRequest(peer))
+		}}).policy().router.ServeHTTP(w, forgedRequest(peer))
 		check("Go handler", w.Body.String(), "from "+want.client+":")
 	}
 }

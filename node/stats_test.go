@@ -101,7 +101,7 @@ func TestHealthProbesAreNotCountedOrLogged(t *testing.T) {
 			w.t.Errorf("after 1,000 probes:\n%s, want\n%s", got, want)
 		}
 		load := b.running().stats.requests.Stats()
-		if load.SentBytes != 6 || load.Total.Requests != 3 || load.InFlight != 0 || b.running().router.Stats().Requests != 3 {
+		if load.SentBytes != 6 || load.Total.Requests != 3 || load.InFlight != 0 || b.running().policy().router.Stats().Requests != 3 {
 			w.t.Errorf("request totals = %+v, want 3 requests", load.Total)
 		}
 		if got := strings.Count(lines.String(), "served "); got != 3 {
@@ -341,11 +341,11 @@ func TestDaemonStatsReportBackoffTime(t *testing.T) {
 // countas: names become metric labels, so they must be constant and limited in number.
 func TestCountAsValidatesNames(t *testing.T) {
 	for args, good := range map[string]bool{"shop": true, "": false, "a b": false, "${REMOTE_ADDR}": false, strings.Repeat("x", 101): false} {
-		if _, err := (&statsService{}).countAs(args, nil); (err == nil) != good {
+		if _, err := (&policy{}).countAs(args, nil); (err == nil) != good {
 			t.Errorf("countas:%s: %v", args, err)
 		}
 	}
-	n := &statsService{}
+	n := &policy{}
 	for i := range stats.MaxRoutes + 1 {
 		if _, err := n.countAs(fmt.Sprint(i), nil); (err == nil) != (i < stats.MaxRoutes) {
 			t.Fatalf("name %d: %v", i+1, err)
