@@ -36,7 +36,7 @@ func withRunRules(actions ...string) func(*config.Config) {
 func TestSwapAddsAndChangesLimitAndKeepsCounters(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.rules = withLimits()
-		b := w.startReady(3)[0]
+		b := w.startReady(3, withDisk)[0]
 		w.wantNoError(b.swap(withLimits("name=a,rate=2/h")))
 		b.wantStatuses("/a/k", "200 200 429")
 		w.wantNoError(b.swap(withLimits("name=first,rate=1/h", "name=a,rate=3/h")))

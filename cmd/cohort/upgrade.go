@@ -40,7 +40,9 @@ version for the time of --settle before the next one is upgraded.`,
 func (c *cli) reloadCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "reload", Short: "Reload a node's configuration without downtime", Args: exactArgs(0),
-		Long: `Reloads a node's configuration, like SIGHUP. This is "cohort upgrade" with the
+		Long: `Reloads a node's configuration, like SIGHUP. If only rules, limits or upstreams
+changed, they are swapped in the running process, which interrupts nothing
+(method "swap"). Any other reload (method "exec") is "cohort upgrade" with the
 running binary: whatever is unchanged keeps running, and new connections wait
 instead of being refused. If the configuration has errors, nothing is changed.
 

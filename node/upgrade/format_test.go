@@ -68,6 +68,12 @@ func TestCheckProbeFormatMatchesGolden(t *testing.T) {
 		AppSocket: "/run/cohort/app.sock", Subscriptions: ":2626", SocketMode: 0o660, SocketOwner: &gateway.Owner{UID: 1, GID: 2},
 		LegionAddresses: map[string]netip.AddrPort{"web": netip.MustParseAddrPort("192.0.2.1:4242")},
 		LimitPlans:      map[string][]string{"api": {"pro"}},
+		Swap: SwapProbe{
+			Base:        config.Digest{{Name: "option harakiri", Sum: "03"}},
+			Policy:      []config.PolicyEntry{{Name: "route-run", Value: []byte("return:200"), Section: "cohort", File: "cohort.ini", Line: 3}},
+			SecretFiles: []string{"/etc/cohort/secret"},
+			Notices:     []string{"cohort.ini:4: notice"},
+		},
 		Workloads: rollout.Workloads{
 			Legions:   map[string]string{"web": "01"},
 			Daemons:   map[string]string{"wsgi": "02"},
