@@ -401,19 +401,20 @@ func TestSwapOnSIGHUPNotifiesAndKeepsThrottlesAndKeySets(t *testing.T) {
 	}
 
 	issuer, jwt, bearer := startIssuer(t)
-	base := "[cohort]\nauth-throttle = pair=2/300,ban=300,scope=node\n" +
+	base := "[cohort]\nauth-throttle = pair=1/300,ban=300,scope=node\ntrusted-proxies = 127.0.0.1\n" +
 		"route = ^/login basicauth:staff,joe:welcome\nroute = ^/token jwt:" + jwt + "\n"
 	p := startSwapNode(t, base+"route-run = return:200\n", "NOTIFY_SOCKET="+path)
 	awaitNotification("READY=1")
 	login := func(password string, status int) {
 		t.Helper()
-		openResponse(t, "http://"+p.http+"/login", status, "Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte("joe:"+password)))
+		basic := "Basic " + base64.StdEncoding.EncodeToString([]byte("joe:"+password))
+		openResponse(t, "http://"+p.http+"/login", status, "Authorization", basic, "X-Forwarded-For", "192.0.2.1")
 	}
 
 	openResponse(t, "http://"+p.http+"/token", 200, "Authorization", bearer)
 	issuer.Close()
-	login("first", 401)
-	login("second", 401)
+	login("wrong", 401)
+	login("welcome", 429)
 
 	for status := 201; status <= 203; status++ {
 		writeFile(t, p.cluster.file, fmt.Sprintf("%sroute-run = return:%d\n", base, status))
@@ -464,9 +465,13 @@ func TestSwapsLeakNothing(t *testing.T) {
 	}
 
 	measure := func(swaps int) (goroutines, descriptors, heapMB int) {
-		p := startSwapNode(t, ini(0), "GODEBUG=gctrace=1", "GOGC=20")
+		p := startSwapNode(t, ini(0), "GODEBUG=gctrace=1", "GOGC=50")
+		client := api.NewClient(p.data)
 		for i := range swaps {
-			p.reloadWith(ini(i+1), "swap")
+			writeFile(t, p.cluster.file, ini(i+1))
+			if u, err := client.Upgrade(t.Context(), api.UpgradeRequest{Reload: true}); err != nil || u.Method != api.MethodSwap {
+				t.Fatalf("reload: %+v, %v; want a swap", u, err)
+			}
 			openResponse(t, "http://"+p.http, 200, "Authorization", bearer)
 		}
 
