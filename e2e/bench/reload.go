@@ -39,7 +39,7 @@ func caddyReloadable(e *env, upstream string) (string, []string, error) {
 func slowestDuringReloads(start reloadable) setup {
 	return func(e *env) (measureFunc, error) {
 		upstream := httptest.NewServer(http.HandlerFunc(serveLongRequests))
-		e.onClose(upstream.Close)
+		e.onClose(func() { upstream.Config.Close() }) // upstream.Close would wait for the long requests
 		addr, reload, err := start(e, upstream.URL)
 
 		return func(time.Duration) (float64, error) {
