@@ -17,7 +17,6 @@ import (
 	"github.com/cohortd/cohort/internal/telemetry/alarm"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/node/upgrade"
-	"github.com/cohortd/cohort/router"
 )
 
 func TestComponentsStartInOrderAndStopInReverse(t *testing.T) {
@@ -99,7 +98,7 @@ func TestComponentListFollowsConfig(t *testing.T) {
 		"alone": {
 			config.Config{},
 			Deps{},
-			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "lock holders", "voter addresses", "commands", "caches", "limit slots", "limiter"},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "lock holders", "voter addresses", "upstream probes", "commands", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy"},
 		},
 		"with everything": {
 			config.Config{
@@ -107,32 +106,27 @@ func TestComponentListFollowsConfig(t *testing.T) {
 				Daemons: []daemons.Daemon{{Name: "own", Command: "sleep 1000"}, {Name: "lord's", Command: "sleep 1000", Legion: "blue"}},
 			},
 			Deps{},
-			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "legion blue", "lock holders", "voter addresses", "daemons", "health", "commands", "caches", "limit slots", "limiter", "gateway"},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "legion blue", "lock holders", "voter addresses", "upstream probes", "daemons", "health", "commands", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy", "gateway"},
 		},
 		"with acme": { // the gateway answers the challenges of its orders
 			config.Config{ACME: acme.Config{Names: []string{"example.org"}}, Gateway: gateway.Config{Listen: []gateway.ListenerConfig{{Addr: "127.0.0.1:0"}}}},
 			Deps{},
-			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "lock holders", "voter addresses", "commands", "caches", "limit slots", "limiter", "gateway", "acme"},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "lock holders", "voter addresses", "upstream probes", "commands", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy", "gateway", "acme"},
 		},
 		"with an alarm": { // the monitor stops after the legions
 			config.Config{Legions: []legion.Config{blue}, Alarm: alarm.Config{Alarms: []alarm.Spec{ops}}},
 			Deps{},
-			[]string{"admin socket", "alarms", "control group", "cache group", "bootstrap", "cluster health", "sweep", "monitor", "events", "lock service", "legion blue", "lock holders", "voter addresses", "commands", "caches", "limit slots", "limiter"},
+			[]string{"admin socket", "alarms", "control group", "cache group", "bootstrap", "cluster health", "sweep", "monitor", "events", "lock service", "legion blue", "lock holders", "voter addresses", "upstream probes", "commands", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy"},
 		},
 		"with daemons of a legion only": {
 			config.Config{Daemons: []daemons.Daemon{{Name: "lord's", Command: "sleep 1000", Legion: "blue"}}},
 			Deps{},
-			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "lock holders", "voter addresses", "health", "commands", "caches", "limit slots", "limiter"},
-		},
-		"with a key set": {
-			config.Config{ForwardAuthJWT: router.Rule{Chain: "route", Kind: router.KindRun, Action: "jwt:jwks=https://id.example/keys,iss=i,aud=a"}},
-			Deps{},
-			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "lock holders", "voter addresses", "commands", "caches", "limit slots", "limiter", "key sets"},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "lock holders", "voter addresses", "upstream probes", "health", "commands", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy"},
 		},
 		"simulated": {
 			config.Config{Legions: []legion.Config{blue}},
 			Deps{Network: noNetwork{}, WorkloadStarter: &fakeStarter{}, Memory: true, ID: cluster.NewIdentity("", 1)},
-			[]string{"control group", "cache group", "bootstrap", "cluster health", "events", "lock service", "legion blue", "lock holders", "voter addresses", "commands", "caches", "limit slots", "limiter"},
+			[]string{"control group", "cache group", "bootstrap", "cluster health", "events", "lock service", "legion blue", "lock holders", "voter addresses", "upstream probes", "commands", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
