@@ -53,23 +53,37 @@ func (c *Client) DrainMember(ctx context.Context, node string, on, force bool) e
 	return c.postAndWait(ctx, path, nil, nil)
 }
 
+// ReloadOptions modifies [Client.ReloadMember] and [Client.UpgradeMember].
+type ReloadOptions struct {
+	CheckOnly bool
+	Force     bool // as in [UpgradeRequest]
+}
+
 // ReloadMember starts a configuration reload on any node of the cluster, given by name or ID, like [Client.Upgrade]. If
-// checkOnly is true, the node only validates its configuration. Poll [Client.MemberStatus] for completion. After an
+// o.CheckOnly is true, the node only validates its configuration. Poll [Client.MemberStatus] for completion. After an
 // error of kind [NoQuorum] or [Unreachable], the reload may still have started.
-func (c *Client) ReloadMember(ctx context.Context, node string, checkOnly bool) (UpgradeAccepted, error) {
-	return c.replaceMember(ctx, node, "/reload", checkOnly)
+func (c *Client) ReloadMember(ctx context.Context, node string, o ReloadOptions) (UpgradeAccepted, error) {
+	return c.replaceMember(ctx, node, "/reload", o)
 }
 
 // UpgradeMember is like [Client.ReloadMember], but the node switches to the file that is now at the path of its binary.
-func (c *Client) UpgradeMember(ctx context.Context, node string, checkOnly bool) (UpgradeAccepted, error) {
-	return c.replaceMember(ctx, node, "/upgrade", checkOnly)
+func (c *Client) UpgradeMember(ctx context.Context, node string, o ReloadOptions) (UpgradeAccepted, error) {
+	return c.replaceMember(ctx, node, "/upgrade", o)
 }
 
-func (c *Client) replaceMember(ctx context.Context, node, action string, checkOnly bool) (UpgradeAccepted, error) {
+func (c *Client) replaceMember(ctx context.Context, node, action string, o ReloadOptions) (UpgradeAccepted, error) {
 	path := "/v1/members/" + url.PathEscape(node) + action
-	if checkOnly {
-		path += "?check=1"
+	query := url.Values{}
+	if o.CheckOnly {
+		query.Set("check", "1")
 	}
+	if o.Force {
+		query.Set("force", "1")
+	}
+	if len(query) > 0 {
+		path += "?" + query.Encode()
+	}
+
 	var u UpgradeAccepted
 	return u, c.postAndWait(ctx, path, nil, &u)
 }

@@ -813,6 +813,10 @@ paths:
           in: query
           description: With 1, the node only validates its configuration.
           schema: {type: integer, enum: [0, 1]}
+        - name: force
+          in: query
+          description: With 1, like force in UpgradeRequest.
+          schema: {type: integer, enum: [0, 1]}
       responses:
         '200':
           description: Success.
@@ -836,6 +840,10 @@ paths:
         - name: check
           in: query
           description: With 1, the node only validates that binary and its configuration.
+          schema: {type: integer, enum: [0, 1]}
+        - name: force
+          in: query
+          description: With 1, like force in UpgradeRequest.
           schema: {type: integer, enum: [0, 1]}
       responses:
         '200':
@@ -2239,6 +2247,9 @@ components:
         reload:
           type: boolean
           description: re-execute the running binary to reload the configuration; binary must be empty
+        force:
+          type: boolean
+          description: allow a daemon, lord hook, cron job or address to move out of a running legion
     UpgradeAccepted:
       type: object
       description: An upgrade that is about to start. The upgrade field of Status reports when it is complete.

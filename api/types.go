@@ -357,6 +357,7 @@ type ForgetResponse struct {
 type UpgradeRequest struct {
 	Binary string `json:"binary,omitempty"` // path of the new binary; default: the path that the node was started from
 	Reload bool   `json:"reload,omitempty"` // re-execute the running binary to reload the configuration; Binary must be empty
+	Force  bool   `json:"force,omitempty"`  // allow a daemon, lord hook, cron job or address to move out of a running legion
 }
 
 // The methods by which a node applies a reload or an upgrade.

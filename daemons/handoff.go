@@ -275,19 +275,24 @@ func (g *Guardian) Legion() string { return g.spec.Legion }
 // Epoch returns the legion epoch for which the guardian was started.
 func (g *Guardian) Epoch() uint64 { return g.spec.Epoch }
 
-// MatchesSpec reports whether the guardian runs the same daemons and hooks, and holds the same floating IPs, as c.
+// MatchesSpec reports whether the guardian runs the same daemons and hooks, and holds the same floating IPs, as c. It also
+// compares the inherited settings, unless c.Inherited is empty.
 func (g *Guardian) MatchesSpec(c Spec) bool {
+	if c.Inherited == "" {
+		c.Inherited = g.spec.Inherited
+	}
 	return normalizeSpec(&c) == nil && bytes.Equal(Fingerprint(g.spec), Fingerprint(c))
 }
 
-// Fingerprint encodes the daemons, hooks and floating IPs of c, with their defaults. It defines "changed": a reload replaces
-// a guardian exactly if its fingerprint differs. The result contains commands, and so may contain secrets.
+// Fingerprint encodes the daemons, hooks, floating IPs and inherited settings of c, with their defaults. It defines
+// "changed": a reload replaces a guardian only if its fingerprint differs. The result may contain secrets.
 func Fingerprint(c Spec) []byte {
 	applyDefaults(&c)
 
 	o := protocol.Assignment{
 		Spec: Spec{Daemons: c.Daemons, LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout, VIPs: c.VIPs},
 	}
+	o.Spec.Inherited = c.Inherited
 	w := protocol.Codec{}
 	o.Transcode(&w)
 	return w.Buf

@@ -16,3 +16,12 @@ const pidfileWrapper = "echo $$ >"
 func WritesOwnPidfile(d Daemon) bool {
 	return strings.HasPrefix(d.Command, pidfileWrapper) && strings.Contains(d.Command, "; exec /bin/sh -c ")
 }
+
+// QuotedCommand returns the configured command of d as one shell word, whether or not WrapWithPidfile was applied.
+func QuotedCommand(d Daemon) string {
+	if !WritesOwnPidfile(d) {
+		return ShellQuote(d.Command)
+	}
+	_, quoted, _ := strings.Cut(d.Command, "; exec /bin/sh -c ")
+	return quoted
+}

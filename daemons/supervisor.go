@@ -30,6 +30,7 @@ type Supervisor struct {
 	onRequiredExit func(Status)                                           // see OnRequiredExit
 	onOutput       OutputFunc                                             // see OnOutput
 	onKill         KillFunc                                               // see OnKill
+	inherited      func(Daemon) string                                    // see SetInherited
 
 	upgraded     bool        // this binary took over from a previous one
 	adopted      []*Guardian // guardians of the previous binary, consumed by Run
@@ -52,6 +53,7 @@ type Supervisor struct {
 func NewSupervisor(daemons []Daemon, node string, incarnation uint64, stateDir, binary string, log *slog.Logger) *Supervisor {
 	s := &Supervisor{node: node, incarnation: incarnation, stateDir: stateDir, binary: binary, log: log}
 	s.restartWrapper = func(_ context.Context, _ Daemon, stop func()) error { stop(); return nil }
+	s.inherited = func(Daemon) string { return "" }
 	for _, d := range daemons {
 		if d.Legion == "" {
 			s.daemons = append(s.daemons, d)
@@ -63,6 +65,9 @@ func NewSupervisor(daemons []Daemon, node string, incarnation uint64, stateDir, 
 	s.requested = make(chan struct{}, 1)
 	return s
 }
+
+// SetInherited sets the function that returns Spec.Inherited for a daemon. Call it before Adopt and Run.
+func (s *Supervisor) SetInherited(digest func(Daemon) string) { s.inherited = digest }
 
 // Adopt passes in the guardians that the previous binary detached. Call it before Run.
 //
@@ -265,7 +270,7 @@ func (s *Supervisor) checkRequired(i int, g *Guardian) {
 func (s *Supervisor) specFor(d Daemon) Spec {
 	return Spec{
 		Node: s.node, Incarnation: s.incarnation, Daemons: []Daemon{d}, Forever: true, StateDir: s.stateDir,
-		Timing: Timing{Grace: nodeDeathGrace, StopGrace: d.StopGrace},
+		Timing: Timing{Grace: nodeDeathGrace, StopGrace: d.StopGrace}, Inherited: s.inherited(d),
 	}
 }
 

@@ -52,7 +52,7 @@ func (g *guardianSet) spec(c lease.WorkloadSpec) daemons.Spec {
 			Lease: c.Timing.Lease, Soft: c.Timing.Soft, Kill: c.Timing.Kill, Grace: c.Timing.Grace,
 			StopGrace: c.Timing.StopGrace, Cleanup: c.Timing.Cleanup, Wait: c.Timing.ExpiryWait(),
 		},
-		Ticket: c.Ticket, Voters: n.voterAddresses(), StateDir: n.guardianDir(),
+		Ticket: c.Ticket, Voters: n.voterAddresses(), StateDir: n.guardianDir(), Inherited: n.cfg.InheritedByLegion(c.Legion),
 	}
 	for _, d := range n.cfg.Daemons {
 		if d.Legion == c.Legion {

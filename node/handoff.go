@@ -238,6 +238,7 @@ func (s supervisorState) resume(h *upgrade.Handoff) error {
 		return nil
 	}
 	n.supervisor = daemons.NewSupervisor(n.cfg.Daemons, n.cfg.Node, n.id.Incarnation(), n.guardianDir(), n.deps.Binary, n.log)
+	n.supervisor.SetInherited(n.cfg.InheritedByDaemon)
 	if h != nil {
 		n.upgrader.changedDaemons = n.supervisor.Adopt(n.upgrader.adoptedDaemons)
 	}

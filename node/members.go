@@ -43,7 +43,7 @@ func (h memberHost) Stop()                     { h.n.shutdown() }
 
 func (h memberHost) Reload(ctx context.Context, req membersvc.ReloadRequest) (api.UpgradeAccepted, error) {
 	n := h.n
-	r := api.UpgradeRequest{Reload: !req.Upgrade}
+	r := api.UpgradeRequest{Reload: !req.Upgrade, Force: req.Force}
 	if !req.CheckOnly {
 		return n.upgrade(ctx, r, nil)
 	}
@@ -68,6 +68,10 @@ func (n *Node) removedInUse(ctx context.Context, next upgrade.ConfigProbe) []str
 	socket := n.cfg.API.AppSocket
 	if locks := n.lockService.AppSocketLocks(); socket != "" && next.AppSocket != socket && len(locks) > 0 {
 		removed = append(removed, fmt.Sprintf("app-socket %s, through which clients hold or wait for lock %s", socket, strings.Join(locks, ", ")))
+	}
+	if locks := n.lockService.LocksOutside(next.LockLeases); len(locks) > 0 {
+		removed = append(removed, fmt.Sprintf("the --lease with which clients hold or wait for lock %s (the minimum would be %v, and lock-max-lease %v)",
+			strings.Join(locks, ", "), next.LockLeases.Min, next.LockLeases.Max))
 	}
 	return removed
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -192,11 +193,35 @@ func (u *upgrader) probe(ctx context.Context, r api.UpgradeRequest) (next *upgra
 	if err == nil {
 		err = next.Check(ctx, n.cfg, n.upstreamAddrs(), n.deps.Process, n.deps.Args)
 	}
+	if err == nil && n.cluster != nil && !r.Force {
+		err = u.checkMoves(ctx, next.Config())
+	}
 	if err != nil {
 		next.Close()
 		return nil, "", err
 	}
 	return next, version, nil
+}
+
+// checkMoves returns an error if next moves a singleton out of a legion that has a lord or may elect one.
+func (u *upgrader) checkMoves(ctx context.Context, next upgrade.ConfigProbe) error {
+	ctx, cancel := context.WithTimeout(ctx, api.DefaultTimeout)
+	defer cancel()
+
+	var errs []error
+	moves := upgrade.Moves(upgrade.Singletons(u.n.cfg), next.Singletons)
+	for _, name := range slices.Sorted(maps.Keys(moves)) {
+		s, err := u.n.committedLease(ctx, name) // the local replica may have missed a start
+		if err != nil {
+			errs = append(errs, fmt.Errorf("check whether legion %s is stopped: %w", name, err))
+		} else if s.Maintenance.Stopped && s.Phase == lord.Vacant {
+			continue
+		}
+		errs = append(errs, fmt.Errorf("legion %s would lose %s, so two copies could run\n"+
+			"run `cohort legion stop %[1]s`, then the rollout with --all, then `cohort legion start %[1]s`; --force skips this check",
+			name, strings.Join(moves[name], " and ")))
+	}
+	return errors.Join(errs...)
 }
 
 // waitUntilIdle waits until no operation is in flight that only this binary could finish. After idleTimeout, or when

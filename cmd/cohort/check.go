@@ -122,6 +122,7 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 	if isProbe {
 		r.ConfigFiles = cfg.FileContents
 		r.Swap = upgrade.NewSwapProbe(cfg)
+		r.Singletons = upgrade.Singletons(cfg)
 		err = errors.Join(err, procsetup.CheckReload(cfg))
 	}
 	r.Notices = append(append(r.Notices, notices...), cfg.MissingPrograms(os.Environ())...)

@@ -62,17 +62,15 @@ command stops, says how to go back, and exits with code 1.`,
 func (c *cli) runUpgrade(cmd *cobra.Command, r *api.UpgradeRequest) {
 	all := cmd.Flags().Bool("all", false, cmd.Name()+" every node of the cluster, one at a time")
 	settle := cmd.Flags().Duration("settle", 10*time.Second, "`time` to stay healthy; 0 does not wait")
-	force := cmd.Flags().Bool("force", false, "with --all, do not check new upstreams, or removed sockets, plans and limits")
+	cmd.Flags().BoolVar(&r.Force, "force", false, "do not check moves between legions, new upstreams, or removed settings in use")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
 		case *settle < 0 || (!*all && cmd.Flags().Changed("settle")):
 			return usageError{errors.New("--settle requires --all, and must not be negative")}
-		case *force && !*all:
-			return usageError{errors.New("--force requires --all")}
 		case *all && cmd.Flags().Changed("binary"):
 			return usageError{errors.New("--binary cannot be used with --all; install the new binary on each node")}
 		case *all:
-			return c.rollOut(cmd, rollout.Options{Upgrade: !r.Reload, Settle: *settle, Force: *force})
+			return c.rollOut(cmd, rollout.Options{Upgrade: !r.Reload, Settle: *settle, Force: r.Force})
 		}
 		return c.upgrade(cmd, *r)
 	}

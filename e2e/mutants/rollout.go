@@ -8,7 +8,33 @@ func rolloutMutants() []mutant {
 		gate    = "internal/rollout/gate.go"
 	)
 	test := suite{pkg: "./internal/rollout", run: "TestRolloutStopsBadChangeAtOneNode"}
+	processes := func(run string) suite { return suite{pkg: "./e2e", run: run, flags: "-tags=integration"} }
 	return []mutant{
+		{
+			"rollout: a singleton can move out of a running legion",
+			one("node/upgrade.go", "n.cluster != nil && !r.Force", "false"),
+			processes("TestReloadRefusesMoveFromRunningLegion"),
+		},
+		{
+			"rollout: a singleton can move out of a stopping legion",
+			one("node/upgrade.go", " && s.Phase == lord.Vacant", ""),
+			processes("TestReloadRefusesMoveUntilLegionIsVacant"),
+		},
+		{
+			"rollout: inherited settings are no change",
+			one("daemons/handoff.go", "o.Spec.Inherited = c.Inherited", ""),
+			processes("TestRolloutOfBadEnvironmentStopsAtLord"),
+		},
+		{
+			"rollout: a daemon without a legion keeps its inherited settings",
+			one("node/handoff.go", "n.supervisor.SetInherited(n.cfg.InheritedByDaemon)", ""),
+			processes("TestRolloutAppliesInheritedSettings"),
+		},
+		{
+			"rollout: lock-max-lease can fall below a lease in use",
+			one("legion/lock/timing.go", "!next.contains(d)", "false"),
+			processes("TestRolloutKeepsLeasesOfLockClients"),
+		},
 		{"rollout: the lord of a changed legion is not first", one(order, "rank += notLord", "_ = notLord"), test},
 		{"rollout: a failed rollout can be repeated", one(rollout, "failedBefore(s, n.changes, nodes)", `"", ""`), test},
 		{"rollout: it can be repeated after a retreat", one(rollout, "retreatedBefore(s, n.changes, nodes)", `"", ""`), test},

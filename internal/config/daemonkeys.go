@@ -237,6 +237,7 @@ func (p *daemonParser) rename(d *daemons.Daemon, name string) error {
 		return fmt.Errorf("daemon %q is already defined; choose another name", name)
 	}
 	d.Name = name
+	d.Named = true
 	return nil
 }
 

@@ -60,7 +60,7 @@ type memberClient interface {
 type Options struct {
 	Upgrade bool          // switch each node to its installed binary instead of reloading it
 	Settle  time.Duration // how long a change must stay healthy on a node; 0 does not wait
-	Force   bool          // skip the check of new upstreams, and remove sockets, plans and limits that are in use
+	Force   bool          // skip the checks of new upstreams, of moves between legions, and of removed settings that are in use
 	// Report is called once for each node, as soon as its result is final. nameWidth is the length of the longest node name.
 	Report func(n NodeResult, nameWidth int)
 }
@@ -71,14 +71,17 @@ type Options struct {
 func Run(ctx context.Context, client *api.Client, opts Options) ([]NodeResult, []api.Notice, error) {
 	r := rollout{
 		client:  client,
-		start:   client.ReloadMember,
 		report:  opts.Report,
 		gate:    settleGate{settle: opts.Settle, skipUpstreams: opts.Force},
 		upgrade: opts.Upgrade,
 		force:   opts.Force,
 	}
-	if opts.Upgrade {
-		r.start = client.UpgradeMember
+	r.start = func(ctx context.Context, node string, checkOnly bool) (api.UpgradeAccepted, error) {
+		o := api.ReloadOptions{CheckOnly: checkOnly, Force: opts.Force}
+		if opts.Upgrade {
+			return client.UpgradeMember(ctx, node, o)
+		}
+		return client.ReloadMember(ctx, node, o)
 	}
 
 	id := rand.Text()

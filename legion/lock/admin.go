@@ -107,9 +107,14 @@ func (s *Service) stop(r *host.Request, req api.StopLockRequest) (any, error) {
 }
 
 // AppSocketLocks returns the sorted names of the locks that clients hold or wait for through this node's app socket.
-func (s *Service) AppSocketLocks() (names []string) {
+func (s *Service) AppSocketLocks() []string {
+	return s.locksInUse(func(l lord.Lock) bool { return l.Run.AppSocket }, func(w *LocalWaiter) bool { return w.appSocket })
+}
+
+// locksInUse returns the sorted names of the locks that have a matching holder or waiter on this node.
+func (s *Service) locksInUse(matchHolder func(lord.Lock) bool, matchWaiter func(*LocalWaiter) bool) (names []string) {
 	for _, l := range s.localLocks() {
-		if s.hasClient(l) && l.Run.AppSocket {
+		if s.hasClient(l) && matchHolder(l) {
 			names = append(names, l.Legion)
 		}
 	}
@@ -118,7 +123,7 @@ func (s *Service) AppSocketLocks() (names []string) {
 	defer s.mu.Unlock()
 	for key, w := range s.queue.waiters {
 		waiting := w.Reply != nil || s.Leases.Lock(key.lock).Find(s.host.ID(), key.client) >= 0
-		if w.appSocket && waiting {
+		if matchWaiter(w) && waiting {
 			names = append(names, key.lock)
 		}
 	}

@@ -17,6 +17,30 @@ func CheckMaxLease(maxLease, raftTimeout time.Duration) error {
 	return nil
 }
 
+// LeaseRange is the range of the leases that clients may request. Min is also the default.
+type LeaseRange struct {
+	Min time.Duration `json:"min_ns"`
+	Max time.Duration `json:"max_ns"`
+}
+
+// AllowedLeases returns the LeaseRange of a node with the given settings, which are 0 if they are not set.
+func AllowedLeases(raftTimeout, maxLease time.Duration) LeaseRange {
+	g := NewGranter(grantTiming(raftTimeout), maxLease)
+	return LeaseRange{Min: g.timing.Lease, Max: g.longest.Lease}
+}
+
+func (r LeaseRange) contains(d time.Duration) bool { return r.Min <= d && d <= r.Max }
+
+// LocksOutside returns the sorted names of the locks that clients of this node hold or wait for with a requested lease
+// that is allowed now, but not by next.
+func (s *Service) LocksOutside(next LeaseRange) []string {
+	current := AllowedLeases(s.RaftTimeout, s.MaxLease)
+	excluded := func(d time.Duration) bool { return current.contains(d) && !next.contains(d) }
+	return s.locksInUse(
+		func(l lord.Lock) bool { return l.Timing.Lease != current.Min && excluded(l.Timing.Lease) },
+		func(w *LocalWaiter) bool { return excluded(w.request.Lease) })
+}
+
 // checkLease returns a BadRequest error unless a client may request the lease d. 0 selects the default.
 func (g *Granter) checkLease(d time.Duration) error {
 	switch {

@@ -26,6 +26,7 @@ import (
 	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/internal/rollout"
 	"github.com/cohortd/cohort/internal/sys/capability"
+	"github.com/cohortd/cohort/legion/lock"
 	"github.com/cohortd/cohort/legion/uwsgilegion"
 	"github.com/cohortd/cohort/node/procsetup"
 )
@@ -178,6 +179,7 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, upstreams []stri
 		{"data", process.Abs(r.Data), procsetup.State{}.Abs(current.Data)},
 		{"cluster", r.Cluster, current.Cluster},
 		{"cluster-advertise", r.Advertise, current.Advertise},
+		{"add-gid", fmt.Sprint(r.Groups), fmt.Sprint(current.Groups)},
 	} {
 		if m.next != m.current {
 			errs = append(errs, fmt.Errorf("changing %s from %q to %q requires a restart", m.option, m.current, m.next))
@@ -196,6 +198,7 @@ type ConfigProbe struct {
 	Data      string `json:"data"`
 	Cluster   string `json:"cluster"`
 	Advertise string `json:"advertise"`
+	Groups    []int  `json:"groups,omitempty"` // of add-gid, sorted
 
 	Addresses     []config.Address `json:"addresses"` // new ones are test-bound
 	Subscriptions string           `json:"subscriptions"`
@@ -205,10 +208,12 @@ type ConfigProbe struct {
 
 	LegionAddresses map[string]netip.AddrPort `json:"legion_addresses,omitempty"` // UDP addresses of uWSGI's election, by legion
 	LimitPlans      map[string][]string       `json:"limit_plans,omitempty"`      // see limiter.PlanNames
+	LockLeases      lock.LeaseRange           `json:"lock_leases"`
 
 	Workloads   rollout.Workloads `json:"workloads,omitzero"`     // not set by NewConfigProbe
 	ConfigFiles map[string][]byte `json:"config_files,omitempty"` // configuration files by path; only if ProbeEnv is set
 	Swap        SwapProbe         `json:"swap,omitzero"`          // likewise
+	Singletons  []Singleton       `json:"singletons,omitempty"`   // likewise
 }
 
 // SwapProbe is what a node needs to apply a configuration without execve. It contains secrets.
@@ -234,6 +239,8 @@ func NewConfigProbe(cfg *config.Config) ConfigProbe {
 		Data: cfg.Data, Cluster: cfg.Cluster.Bind, Advertise: cfg.Cluster.Advertise, Addresses: cfg.Addresses(),
 		Subscriptions: cfg.Gateway.Subscriptions.Addr, SocketMode: cfg.Gateway.SocketMode, SocketOwner: cfg.Gateway.SocketOwner,
 		LegionAddresses: legions, AppSocket: cfg.API.AppSocket, LimitPlans: limiter.PlanNames(cfg.Limits),
+		Groups:     slices.Sorted(slices.Values(cfg.Process.Groups)),
+		LockLeases: lock.AllowedLeases(cfg.Raft.ControlTimeout, cfg.API.MaxLockLease),
 	}
 }
 

@@ -30,7 +30,7 @@ func DigestWorkloads(cfg *config.Config, upstreams []string) rollout.Workloads {
 	}
 
 	for _, d := range byLegion[""] {
-		w.Daemons[d.Name] = digest(daemons.Spec{Daemons: []daemons.Daemon{d}})
+		w.Daemons[d.Name] = digest(daemons.Spec{Daemons: []daemons.Daemon{d}, Inherited: cfg.InheritedByDaemon(d)})
 	}
 	for _, l := range cfg.Legions {
 		w.Legions[l.Name] = digest(daemons.Spec{
@@ -40,6 +40,7 @@ func DigestWorkloads(cfg *config.Config, upstreams []string) rollout.Workloads {
 			UnlordHooks: l.Unlord,
 			HookTimeout: l.HookTimeout,
 			VIPs:        cfg.VIPsOf(l.Name),
+			Inherited:   cfg.InheritedByLegion(l.Name),
 		})
 	}
 	return w

@@ -16,6 +16,7 @@ import (
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/legion/lock"
 )
 
 func TestHandoffFormatMatchesGolden(t *testing.T) {
@@ -68,6 +69,9 @@ func TestCheckProbeFormatMatchesGolden(t *testing.T) {
 		AppSocket: "/run/cohort/app.sock", Subscriptions: ":2626", SocketMode: 0o660, SocketOwner: &gateway.Owner{UID: 1, GID: 2},
 		LegionAddresses: map[string]netip.AddrPort{"web": netip.MustParseAddrPort("192.0.2.1:4242")},
 		LimitPlans:      map[string][]string{"api": {"pro"}},
+		Groups:          []int{3},
+		LockLeases:      lock.LeaseRange{Min: 4, Max: 5},
+		Singletons:      Singletons(loadConfig(t, "[cohort]\nlegion = web 1\nlegion-attach-daemon2 = web name=x,cmd=job 1\n")),
 		Workloads: rollout.Workloads{
 			Legions:   map[string]string{"web": "01"},
 			Daemons:   map[string]string{"wsgi": "02"},

@@ -221,6 +221,7 @@ func (a *Assignment) Transcode(c *Codec) {
 	spec.Ticket = []byte(ticket)
 	c.Texts(&spec.Voters)
 	c.Texts(&spec.Env)
+	c.Text(&spec.Inherited)
 	c.Text(&a.Token)
 	c.Text(&a.Cgroup)
 	c.Text(&a.StateFile)

@@ -20,7 +20,7 @@ func sampleMessages() []Message {
 	return []Message{
 		{Kind: KindAssign, Assignment: Assignment{
 			Spec: Spec{
-				Legion: "blue", Epoch: 1<<63 + 5, Node: "n1", Incarnation: 9,
+				Legion: "blue", Epoch: 1<<63 + 5, Node: "n1", Incarnation: 9, Inherited: "digest",
 				Daemons: []Daemon{
 					{Name: "a", Command: "sleep 5", StopSignal: syscall.SIGINT, StopGrace: time.Second, Isolate: IsolateOn},
 					{Name: "b", Command: "x", Pidfile: "/run/x", Freq: 3},

@@ -34,6 +34,7 @@ type Spec struct {
 	Voters      []string      // addresses of the voters
 	StateDir    string        // directory for the state file; if empty, none is written
 	Env         []string      // environment of the programs; nil means the node's
+	Inherited   string        // digest of the configured settings that the programs inherit from the node
 }
 
 // GuardianResult reports whether the hooks succeeded, after a guardian has shut down.
@@ -53,6 +54,7 @@ const (
 // Daemon describes an external program that a guardian keeps running.
 type Daemon struct {
 	Name       string         // labels its output in the log; defaults to the command
+	Named      bool           // Name was configured, not derived from the command
 	Command    string         // run by /bin/sh -c, or directly if it contains no shell syntax
 	Legion     string         // if set, the daemon runs only on that legion's lord; otherwise on every node
 	Pidfile    string         // if set, the program daemonizes itself and writes its PID here (uWSGI's smart daemon)

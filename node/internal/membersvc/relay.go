@@ -18,8 +18,9 @@ var (
 
 // ReloadRequest selects what a node does when it replaces its process.
 type ReloadRequest struct {
-	Upgrade   bool `json:"upgrade"`    // use the file now at the path of the node's binary, instead of the running binary
-	CheckOnly bool `json:"check_only"` // only validate the binary and the configuration
+	Upgrade   bool `json:"upgrade"`         // use the file now at the path of the node's binary, instead of the running binary
+	CheckOnly bool `json:"check_only"`      // only validate the binary and the configuration
+	Force     bool `json:"force,omitempty"` // see api.UpgradeRequest
 }
 
 type drainRequest struct {

@@ -30,7 +30,11 @@ func (s *Service) Register(h *host.Host) {
 			if err != nil {
 				return nil, err
 			}
-			return s.Reload(r.Context(), r.Name(), ReloadRequest{upgrade, checkOnly})
+			force, err := r.Flag("force")
+			if err != nil {
+				return nil, err
+			}
+			return s.Reload(r.Context(), r.Name(), ReloadRequest{Upgrade: upgrade, CheckOnly: checkOnly, Force: force})
 		}
 	}
 	h.AddRoutes([]host.Route{

@@ -1,0 +1,74 @@
+package config
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/cohortd/cohort/daemons"
+)
+
+// InheritedByDaemon returns daemons.Spec.Inherited for a daemon without a legion: a digest of the configured environment,
+// working directory and umask, except for what d overrides. Guardians keep it across upgrades, so a change of its
+// encoding would restart every daemon.
+func (c *Config) InheritedByDaemon(d daemons.Daemon) string {
+	env := map[string]string{}
+	for _, v := range slices.Concat(c.Process.SecretEnv, c.Process.Env) {
+		name, _, _ := strings.Cut(v, "=")
+		env[name] = v
+	}
+	for _, v := range d.ProcAttr.Env {
+		name, _, _ := strings.Cut(v, "=")
+		delete(env, name)
+	}
+
+	var dirs []string
+	relativePidfile := d.Pidfile != "" && !filepath.IsAbs(d.Pidfile) // the guardian reads it in its own directory
+	if !filepath.IsAbs(d.ProcAttr.Dir) || relativePidfile {
+		dirs = c.directoryChanges()
+	}
+
+	text := fmt.Appendf(nil, "env %+q dirs %+q umask %d", slices.Sorted(maps.Values(env)), dirs, c.Process.Umask)
+	return fmt.Sprintf("%x", sha256.Sum256(text))
+}
+
+// InheritedByLegion returns daemons.Spec.Inherited for a legion, whose programs share one guardian. It is empty if that
+// guardian runs no program.
+func (c *Config) InheritedByLegion(name string) string {
+	hasPrograms := map[string]bool{}
+	for _, l := range c.Legions {
+		hasPrograms[l.Name] = len(l.Lord)+len(l.Unlord) > 0
+	}
+	for _, d := range c.Daemons {
+		hasPrograms[d.Legion] = true
+	}
+	for _, j := range c.Crons {
+		hasPrograms[j.Legion] = true
+	}
+	for _, f := range c.Touch.Files {
+		hasPrograms[f.Legion] = true
+	}
+
+	if !hasPrograms[name] {
+		return ""
+	}
+	return c.InheritedByDaemon(daemons.Daemon{})
+}
+
+// directoryChanges returns the directories that a node enters at startup, in order.
+func (c *Config) directoryChanges() (dirs []string) {
+	steps := c.Hooks.ChdirSteps()
+	for _, s := range steps.Asap {
+		dirs = append(dirs, s.Args)
+	}
+	if c.Process.Dir != "" {
+		dirs = append(dirs, c.Process.Dir)
+	}
+	for _, s := range slices.Concat(steps.AsRoot, steps.AsUser) {
+		dirs = append(dirs, s.Args)
+	}
+	return dirs
+}
