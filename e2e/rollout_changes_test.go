@@ -47,6 +47,7 @@ func TestReloadRefusesMoveFromRunningLegion(t *testing.T) {
 	n1.startAdmin("legion stop a").expect(0, "")
 	c.reloadAllWith(ini("b"), 0, "", "--settle", "1s")
 	c.awaitFile("started", "b")
+	n1.startAdmin("legion start a").expect(0, "")
 	c.waitUntilHealthy()
 	if _, err := os.Stat(filepath.Join(c.dir, "overlap")); err == nil {
 		t.Fatal("two copies ran")

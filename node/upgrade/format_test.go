@@ -77,6 +77,12 @@ func TestCheckProbeFormatMatchesGolden(t *testing.T) {
 			Daemons:   map[string]string{"wsgi": "02"},
 			Upstreams: []string{"127.0.0.1:8000"},
 		},
+		Swap: SwapProbe{
+			Base:        config.Digest{{Name: "option env", Sum: "03"}},
+			Policy:      []config.PolicyEntry{{Name: "route-run", Value: []byte("return:200"), Section: "cohort", File: "cohort.ini", Line: 3}},
+			SecretFiles: []string{"/etc/secret"},
+			Notices:     []string{"notice"},
+		},
 		ConfigFiles: map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
 	})
 }
