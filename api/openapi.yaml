@@ -2320,7 +2320,7 @@ components:
     UpgradeStatus:
       type: object
       description: Describes the node's latest in-place upgrade or reload.
-      required: [count, from, ready, gap_ns]
+      required: [count, from, ready, gap_ns, aborted_requests]
       properties:
         count:
           type: integer
@@ -2328,6 +2328,7 @@ components:
           description: number of upgrades and reloads in this incarnation
         from: {type: string, description: version of the previous binary}
         ready: {type: boolean, description: all components have restarted}
+        aborted_requests: {type: integer, format: int64, description: requests that outlasted reload-mercy}
         gap_ns:
           type: integer
           format: int64

@@ -429,6 +429,8 @@ type UpgradeStatus struct {
 	// ChangedDaemons lists the daemons of no legion that are stopped because they were changed or removed in the
 	// configuration.
 	ChangedDaemons []string `json:"changed_daemons,omitempty"`
+	// AbortedRequests is the number of requests that outlasted reload-mercy. It does not include WebSockets.
+	AbortedRequests int `json:"aborted_requests"`
 }
 
 // ErrorKind is the machine-readable category of an [Error]. Later versions may add kinds; treat an unknown kind like

@@ -88,7 +88,13 @@ func (n *Node) registerFeatures() {
 			StopTime: membersvc.DrainTime(stopTime),
 			Handle:   membersvc.DrainHandler(drain),
 		},
-		{Pattern: "POST /v1/upgrade", Scope: host.ScopeLocal, Timeout: api.HandoverTimeout, StopTime: stopTime, Handle: host.WithBody(upgrade)}, // executes any file
+		{
+			Pattern:  "POST /v1/upgrade",
+			Scope:    host.ScopeLocal, // executes any file
+			Timeout:  api.HandoverTimeout,
+			StopTime: membersvc.UpgradeTime(stopTime),
+			Handle:   host.WithBody(upgrade),
+		},
 	})
 }
 

@@ -279,6 +279,7 @@ func (s gatewayState) resume(h *upgrade.Handoff) error {
 func (s gatewayState) keep() { s.n.gateway.KeepSockets() }
 
 func (s gatewayState) export(h *upgrade.Handoff) error {
+	h.AbortedRequests = s.n.gateway.AbortedRequests()
 	for addr, f := range s.n.gateway.Sockets() {
 		if err := h.AddSocket(addr, f); err != nil {
 			return fmt.Errorf("hand over listener %s: %w", addr, err)

@@ -162,9 +162,19 @@ func unchangedError(cause error) error {
 	return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("nothing was changed: %v", cause)}
 }
 
-// prepare performs the steps after the probe that can fail while the node is still running: it waits until the node is
-// idle, and duplicates the file descriptors.
+// prepare performs the steps after the probe that can fail while the node is still running: it waits for the requests
+// in flight and until the node is idle, and duplicates the file descriptors.
 func (u *upgrader) prepare(ctx context.Context) error {
+	canceled := func() error {
+		if u.n.stopping.Load() {
+			return errors.New("the node is stopping")
+		}
+		return ctx.Err()
+	}
+	if err := u.n.gateway.AwaitCurrentRequests(canceled); err != nil {
+		return fmt.Errorf("wait for in-flight requests: %w", err)
+	}
+
 	if err := u.waitUntilIdle(ctx); err != nil {
 		return err
 	}
@@ -287,7 +297,7 @@ func (u *upgrader) resume(h *upgrade.Handoff) error {
 	u.n.started = h.Started
 	u.n.draining.Store(h.Draining)
 	u.stoppingEpochs.Store(int32(len(u.removedLegions())))
-	u.lastStatus.Store(&api.UpgradeStatus{Count: h.Count, From: h.Version})
+	u.lastStatus.Store(&api.UpgradeStatus{Count: h.Count, From: h.Version, AbortedRequests: h.AbortedRequests})
 	return nil
 }
 
@@ -443,12 +453,13 @@ func (u *upgrader) reportResumed() {
 	}
 	now := n.deps.Clock.Now()
 	u.lastStatus.Store(&api.UpgradeStatus{
-		Count:          h.Count,
-		From:           h.Version,
-		Gap:            now.MaxSince(h.StopStarted),
-		Ready:          true,
-		Changed:        u.changedLegions,
-		ChangedDaemons: u.changedDaemons,
+		Count:           h.Count,
+		From:            h.Version,
+		Gap:             now.MaxSince(h.StopStarted),
+		Ready:           true,
+		Changed:         u.changedLegions,
+		ChangedDaemons:  u.changedDaemons,
+		AbortedRequests: h.AbortedRequests,
 	})
 	log := n.log
 	message := "reloaded"

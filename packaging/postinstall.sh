@@ -11,7 +11,7 @@ if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload || true
 fi
 if [ -S /var/lib/cohort/cohort.sock ]; then
-	echo "A running cohort node keeps its previous version. To switch without downtime,"
+	echo "A running cohort node keeps its previous version. To switch in place,"
 	echo "install the package on every machine, and then run this on one of them:"
 	echo "  sudo cohort upgrade --all"
 elif [ ! -e /etc/cohort/cohort.ini ]; then

@@ -51,6 +51,9 @@ func printNodeReload(w io.Writer, n rollout.NodeResult, nameWidth int) {
 		if u.Method != "" && n.State != rollout.StateUpgraded {
 			details = append(details, fmt.Sprintf("method: %s (%s)", u.Method, u.Reason))
 		}
+		if u.AbortedRequests > 0 {
+			details = append(details, fmt.Sprintf("requests: %d aborted", u.AbortedRequests))
+		}
 		for _, l := range u.Changed {
 			details = append(details, "changed: "+l)
 		}

@@ -45,8 +45,7 @@ FILE:SECTION selects one section.
 
 On SIGTERM or SIGINT, the node hands over its leadership, stops its daemons and
 exits with code 0. A second signal terminates it immediately. SIGHUP reloads the
-configuration without downtime. The log goes to standard error; use --log-debug
-for more detail.
+configuration. The log goes to standard error; use --log-debug for more detail.
 
 List all options:                  cohort options
 Validate a file:                   cohort check FILE.ini

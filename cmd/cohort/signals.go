@@ -76,6 +76,9 @@ func (w signalQueue) run(ctx context.Context, n *node.Node, notifier serviceNoti
 			if (err == nil && n.Upgrading()) || errors.Is(err, daemons.ErrUpgrading) {
 				return // leave later signals to the new binary, since they may refer to a newer configuration
 			}
+			if ctx.Err() != nil {
+				return // the node is stopping, so READY=1 would be wrong
+			}
 			if err != nil {
 				log.Error("failed to reload configuration", "err", err)
 			}

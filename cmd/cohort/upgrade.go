@@ -17,11 +17,17 @@ import (
 func (c *cli) upgradeCommand() *cobra.Command {
 	var r api.UpgradeRequest
 	cmd := &cobra.Command{
-		Use: "upgrade", Short: "Replace a running node's binary without downtime", Args: exactArgs(0),
+		Use: "upgrade", Short: "Replace a running node's binary in place", Args: exactArgs(0),
 		Long: `Replaces the binary of a running node in place and reloads the configuration.
 The node keeps its PID and leadership, daemons keep running, and new connections
 wait instead of being refused. The new binary is first checked for compatibility
 and validates the configuration. If either check fails, nothing is changed.
+
+The node keeps serving while the requests in flight finish, for up to
+reload-mercy. New connections then wait while later requests finish, for up to
+reload-mercy again. The remaining requests are aborted and counted, and
+WebSockets are closed. If long requests arrive constantly, run "cohort drain"
+first.
 
 Without --binary, uses the file now at the path that the node was started from.
 Returns when the node responds again. Exits with code 1 if an epoch ended or a
@@ -39,10 +45,13 @@ version for the time of --settle before the next one is upgraded.`,
 
 func (c *cli) reloadCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "reload", Short: "Reload a node's configuration without downtime", Args: exactArgs(0),
-		Long: `Reloads a node's configuration, like SIGHUP. This is "cohort upgrade" with the
-running binary: whatever is unchanged keeps running, and new connections wait
-instead of being refused. If the configuration has errors, nothing is changed.
+		Use: "reload", Short: "Reload a node's configuration", Args: exactArgs(0),
+		Long: `Reloads a node's configuration, like SIGHUP. A change of only rules, limits or
+upstreams interrupts nothing (method swap). Any other reload is "cohort upgrade"
+with the running binary (method exec): new connections wait, and requests that
+outlast reload-mercy are aborted. If long requests arrive constantly, run
+"cohort drain" before such a reload. If the configuration has errors, nothing is
+changed.
 
 Returns when the node responds again. Exits with code 1 if an epoch ended or a
 daemon stopped although its configuration did not change.
@@ -127,6 +136,9 @@ func printUpgradeResult(w io.Writer, u rollout.Outcome, reload bool) {
 		fmt.Fprintf(w, "legion %s\tkept\n", l)
 	}
 	fmt.Fprintf(w, "daemons\t%d kept\n", u.Daemons)
+	if u.AbortedRequests > 0 {
+		fmt.Fprintf(w, "requests\t%d aborted\n", u.AbortedRequests)
+	}
 	for _, l := range u.Changed {
 		fmt.Fprintf(w, "changed\t%s\n", l)
 	}

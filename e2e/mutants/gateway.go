@@ -110,6 +110,16 @@ func gatewayMutants() []mutant {
 			suite{pkg: "./e2e", run: "TestRequestVariableCannotSetOrLiftHarakiri", flags: "-tags=integration"},
 		},
 		{
+			"an upgrade stops accepting while it waits for an old stream",
+			one("internal/gateway/drain.go", "g.inFlight.busy(g.keepSockets.Load())", "g.inFlight.busy(false)"),
+			suite{pkg: "./internal/gateway", run: "TestHandoffWaitsOnlyForUnmarkedRequests", flags: "-tags=integration"},
+		},
+		{
+			"an upgrade does not first wait for the requests in flight",
+			one("node/upgrade.go", "u.n.gateway.AwaitCurrentRequests(canceled)", "canceled()"),
+			suite{pkg: "./e2e", run: "TestUpgradeServesWhileOldRequestsFinish", flags: "-tags=integration"},
+		},
+		{
 			"a double slash bypasses a path rule",
 			one("router/compile.go", "case path && (strings.Contains(text, \"//\") ||", "case path && (text == \"//\" ||"),
 			suite{pkg: "./router", run: "TestRuleTestsMergeRepeatedSlashes"},

@@ -10,12 +10,37 @@ import (
 const (
 	firstRequestTimeout = time.Second // at shutdown, time that a new connection gets to send its first request
 	drainPollInterval   = 2 * time.Millisecond
+	markPollInterval    = 20 * time.Millisecond
 	goAwayTimeout       = 100 * time.Millisecond
 	keepAliveGrace      = 250 * time.Millisecond // at shutdown, time that a keep-alive connection gets to send one last request
 	quietPolls          = 5                      // consecutive polls without a keep-alive connection that end that wait early
 
 	abortedRequestTimeout = 15 * time.Second // max time to wait for aborted requests to return
 )
+
+// AwaitCurrentRequests marks the requests in flight, except tunnels, and waits for them for at most Config.StopGrace. The
+// gateway serves normally meanwhile. A shutdown after [Gateway.KeepSockets] does not wait for these requests again.
+// The wait ends early with the first error from canceled, which is polled.
+func (g *Gateway) AwaitCurrentRequests(canceled func() error) error {
+	g.inFlight.mark()
+	marked, _ := g.inFlight.count()
+	if marked > 0 {
+		g.log.Info("waiting for in-flight requests", "requests", marked, "grace", g.cfg.StopGrace)
+	}
+
+	start := time.Now()
+	for marked > 0 && time.Since(start) < g.cfg.StopGrace {
+		time.Sleep(markPollInterval)
+		if err := canceled(); err != nil {
+			return err
+		}
+		marked, _ = g.inFlight.count()
+	}
+	return nil
+}
+
+// AbortedRequests returns how many requests the shutdown aborted, without tunnels. Call it after Run has returned.
+func (g *Gateway) AbortedRequests() int { return g.aborted }
 
 // shutdown lets in-flight requests finish and aborts those that outlast the grace period. The listeners are already
 // closed, and every client that connected before then gets a response. http.Server.Shutdown is not enough, because it
@@ -27,10 +52,13 @@ func (g *Gateway) shutdown(plain, secure *http.Server, abort context.CancelFunc)
 	}
 	plain.SetKeepAlivesEnabled(false) // closes idle connections
 	secure.SetKeepAlivesEnabled(false)
-	if !g.drain() {
-		g.log.Warn("shutdown grace period expired; aborting in-flight requests", "connections", g.openConns.Load(), "grace", g.cfg.StopGrace)
+
+	g.aborted = g.drain()
+	if g.aborted > 0 {
+		g.log.Warn("shutdown grace period expired; aborting in-flight requests", "requests", g.aborted, "grace", g.cfg.StopGrace)
 		abort()
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), goAwayTimeout)
 	defer cancel()
 	secure.Shutdown(ctx) // sends GOAWAY to HTTP/2 clients; all accepted streams have been served
@@ -63,25 +91,33 @@ func (g *Gateway) retireKeepAlives() {
 	defer tick.Stop()
 	for quiet := 0; quiet < quietPolls && time.Since(start) < keepAliveGrace; <-tick.C {
 		quiet++ // poll several times: a client that got its headers before shutdown is about to become idle
-		if g.idleConns.Load()+g.activeConns.Load() > 0 {
+		if g.idleConns.Load() > 0 || g.busy() {
 			quiet = 0
 		}
 	}
 }
 
-// drain waits until all requests have completed. It returns false if the grace period expires first.
-func (g *Gateway) drain() bool {
+// busy reports whether the shutdown has a request to wait for. In an upgrade, the marked requests have already had their
+// grace period. In any other shutdown, the marks are those of a canceled upgrade.
+func (g *Gateway) busy() bool { return g.inFlight.busy(g.keepSockets.Load()) }
+
+// drain waits until the gateway is no longer busy, or the grace period expires. It returns the number of remaining requests.
+func (g *Gateway) drain() int {
 	start := time.Now()
 	tick := time.NewTicker(drainPollInterval)
 	defer tick.Stop()
-	busy := func() bool { return g.activeConns.Load() > 0 || g.streams.Load() > 0 }
-	for busy() || (g.newConns.Load() > 0 && time.Since(start) < firstRequestTimeout) {
+	for (g.newConns.Load() > 0 && time.Since(start) < firstRequestTimeout) || g.busy() {
 		if time.Since(start) > g.cfg.StopGrace {
-			return !busy()
+			break
 		}
 		<-tick.C
 	}
-	return true
+
+	marked, all := g.inFlight.count()
+	if marked == 0 && time.Since(start) <= g.cfg.StopGrace {
+		return 0 // a stream that has only just arrived can finish within goAwayTimeout
+	}
+	return all
 }
 
 // trackConnState is the http.Server.ConnState hook that maintains the connection counters. Calls for one connection
@@ -98,7 +134,7 @@ func (g *Gateway) trackConnState(nc net.Conn, state http.ConnState) {
 		g.conns.Add(1)
 		return // there is no previous state: StateNew is the zero value
 	case http.StateActive:
-		g.activeConns.Add(1)
+		g.inFlight.setState(c, state)
 	case http.StateIdle:
 		g.idleConns.Add(1)
 	}
@@ -108,7 +144,7 @@ func (g *Gateway) trackConnState(nc net.Conn, state http.ConnState) {
 	case http.StateNew:
 		g.newConns.Add(-1)
 	case http.StateActive:
-		g.activeConns.Add(-1)
+		g.inFlight.setState(c, state)
 	}
 	if state == http.StateClosed || state == http.StateHijacked {
 		g.openConns.Add(-1)

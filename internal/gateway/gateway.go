@@ -47,13 +47,13 @@ type Gateway struct {
 	sockets      map[string]*os.File // by address: inherited sockets before Run, sockets to hand off after it
 	conns        sync.WaitGroup      // counts open connections
 	running      sync.WaitGroup      // counts running handlers, including those with hijacked connections
+	inFlight     requestTracker
+	aborted      int // requests that the shutdown aborted
 	refused      atomic.Uint64
 	received     []atomic.Uint64 // request body bytes per listener, in Config order
 	openConns    atomic.Int64
 	newConns     atomic.Int64 // open connections that have not sent a request yet
-	activeConns  atomic.Int64 // open connections with a request in flight
 	idleConns    atomic.Int64 // open connections that wait for their next request
-	streams      atomic.Int64 // running HTTP/2 handlers, which can outlive their stream and connection
 	shuttingDown atomic.Bool  // close each connection after its current response
 	addrs        atomic.Pointer[[]net.Addr]
 	bound        atomic.Pointer[[]net.Listener] // in Config order
@@ -298,8 +298,8 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case !ours:
 	case r.ProtoMajor > 1:
-		g.streams.Add(1)
-		defer g.streams.Add(-1)
+		generation := g.inFlight.beginStream(c)
+		defer g.inFlight.endStream(c, generation)
 		s := newHTTP2Writer(w, r, c)
 		w = s
 		defer s.endRequest()

@@ -11,7 +11,7 @@ import (
 )
 
 // KeepSockets makes Run leave the listening sockets bound when it returns, for an in-place upgrade. New clients then
-// wait in the accept queue for the binary that receives [Gateway.Sockets]. In-flight requests are drained as usual.
+// wait in the accept queue for the binary that receives [Gateway.Sockets].
 func (g *Gateway) KeepSockets() { g.keepSockets.Store(true) }
 
 // Sockets returns the listening sockets by address. Call it after Run has returned following KeepSockets. The caller

@@ -3,6 +3,7 @@ package gateway
 import (
 	"net/http"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
@@ -20,6 +21,8 @@ type http2Writer struct {
 	body        *spool.Body // nil if the request has no body
 	memory      *connlimit.Account
 	cost        int64 // added to memory until the handler returns
+
+	shuttingDown *atomic.Bool
 }
 
 func newHTTP2Writer(w http.ResponseWriter, r *http.Request, c *clientConn) *http2Writer {
@@ -27,6 +30,7 @@ func newHTTP2Writer(w http.ResponseWriter, r *http.Request, c *clientConn) *http
 		r.Header["Content-Length"] = []string{strconv.FormatInt(r.ContentLength, 10)}
 	}
 	s := &http2Writer{ResponseWriter: w, control: http.NewResponseController(w), timeout: c.timeout, memory: c.memory, cost: handlerCost(r)}
+	s.shuttingDown = c.shuttingDown
 	s.memory.Add(s.cost)
 	s.control.SetWriteDeadline(time.Time{}) // clear the WriteTimeout of the server
 	if r.Body != nil && r.Body != http.NoBody {
@@ -49,14 +53,18 @@ func (s *http2Writer) endRequest() {
 	s.control.SetWriteDeadline(time.Now().Add(s.timeout))
 }
 
-// WriteHeader removes the hop-by-hop headers of HTTP/1.x and sends the rest. "Connection: close" would make net/http
-// close the connection for all streams.
+// WriteHeader removes the hop-by-hop headers of HTTP/1.x and sends the rest. "Connection: close" makes net/http send
+// GOAWAY, so only a shutdown sets it: a connection with a long stream would otherwise accept requests until they are aborted.
 func (s *http2Writer) WriteHeader(status int) {
 	s.wroteHeader = s.wroteHeader || status >= http.StatusOK
 	for _, name := range httpmsg.HopByHop {
 		if name != "Trailer" {
 			delete(s.Header(), name)
 		}
+	}
+
+	if status >= http.StatusOK && s.shuttingDown.Load() {
+		s.Header()["Connection"] = httpmsg.ConnectionClose
 	}
 	s.ResponseWriter.WriteHeader(status)
 }

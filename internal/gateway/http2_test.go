@@ -29,6 +29,18 @@ const (
 	frameGoAway   = 7
 )
 
+func hasOpenStreams(g *Gateway) bool {
+	g.inFlight.mu.Lock()
+	defer g.inFlight.mu.Unlock()
+
+	for _, r := range g.inFlight.conns {
+		if r.openStreams {
+			return true
+		}
+	}
+	return false
+}
+
 // rawH2Conn is an HTTP/2 client connection that sends hand-written frames.
 type rawH2Conn struct {
 	*tls.Conn
@@ -192,7 +204,7 @@ func TestHTTP2BufferedResponseTimesOut(t *testing.T) {
 	if stream, _, ok := h.next(frameReset); !ok || stream != 1 {
 		t.Errorf("reset of stream %d, %v, want 1", stream, ok)
 	}
-	for end := time.Now().Add(10 * time.Second); g.activeConns.Load() > 0; time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(10 * time.Second); hasOpenStreams(g); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("the request is still in flight")
 		}

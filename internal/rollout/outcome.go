@@ -25,6 +25,8 @@ type Outcome struct {
 	Daemons int           `json:"kept_daemons"` // daemons that kept running
 	Changed []string      `json:"changed"`      // what stopped because the configuration changed
 	Lost    []string      `json:"lost"`         // what stopped unexpectedly, and why
+
+	AbortedRequests int `json:"aborted_requests"` // requests that outlasted reload-mercy
 }
 
 // WaitUpgraded polls until the new binary responds and is ready. The timeout restarts with each response of the old
@@ -101,6 +103,7 @@ func DiffUpgrade(u api.UpgradeAccepted, before, after api.Status) Outcome {
 	var changedDaemons []string
 	if after.Upgrade != nil {
 		out.Gap = after.Upgrade.Gap
+		out.AbortedRequests = after.Upgrade.AbortedRequests
 		reconfigured = slices.Clone(after.Upgrade.Changed)
 		changedDaemons = after.Upgrade.ChangedDaemons
 	}

@@ -220,8 +220,8 @@ func (r *rollout) apply(ctx context.Context, n *NodeResult) error {
 	}
 	accepted, err := r.start(ctx, n.ID, false)
 	if e, ok := errors.AsType[*api.Error](err); ok && (e.Kind == api.NoQuorum || e.Kind == api.Unreachable) {
-		// The node closes its connections to reload, so its reply may be lost.
-		if _, again := waitForStatus(ctx, r.client, n.ID, reconnectTimeout, func(s api.Status) bool {
+		// The node closes its connections to reload, so its reply may be lost. It may still be draining requests.
+		if _, again := waitForStatus(ctx, r.client, n.ID, reconnectTimeout+before.LongestStop, func(s api.Status) bool {
 			return upgradeCount(s) > upgradeCount(before)
 		}); again == nil {
 			accepted = api.UpgradeAccepted{From: before.Version, To: n.version}

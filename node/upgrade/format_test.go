@@ -30,7 +30,7 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 		State:        map[string]json.RawMessage{"feature": json.RawMessage("44")}, Streams: map[string]int{"limiter": 43},
 
 		Version: "v1.0.0", Count: 1, Node: "node-a", ID: "id-a", Incarnation: 2,
-		Started: reading(100), StopStarted: reading(200), StopFinished: reading(300),
+		Started: reading(100), StopStarted: reading(200), StopFinished: reading(300), AbortedRequests: 9,
 		Keys:     []cluster.RootKey{{Root: []byte("root"), Proof: []byte("proof")}},
 		Draining: true, ControlSeq: 3, CacheSeq: 4, Peers: []string{"192.0.2.2:4000"}, Self: "192.0.2.1:4000",
 		Legions: map[string]*legion.Handoff{"web": {

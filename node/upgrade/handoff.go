@@ -50,6 +50,8 @@ type Handoff struct {
 	StopStarted  clock.Reading `json:"stop_started"`  // when the old binary began to stop
 	StopFinished clock.Reading `json:"stop_finished"` // when it had stopped
 
+	AbortedRequests int `json:"aborted_requests,omitempty"` // requests that outlasted reload-mercy
+
 	GeneratedSecret string `json:"generated_secret,omitempty"` // the cluster secret, if none is configured
 
 	Keys       []cluster.RootKey          `json:"keys"`

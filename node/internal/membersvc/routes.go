@@ -58,8 +58,8 @@ func (s *Service) Register(h *host.Host) {
 			Scope:   local,
 			Handle:  func(r *host.Request) (any, error) { return s.Status(r.Context(), r.Name()) },
 		},
-		{Pattern: "POST /v1/members/{name}/reload", Scope: local, Timeout: handover, StopTime: stopTime, Handle: reload(false)},
-		{Pattern: "POST /v1/members/{name}/upgrade", Scope: local, Timeout: handover, StopTime: stopTime, Handle: reload(true)},
+		{Pattern: "POST /v1/members/{name}/reload", Scope: local, Timeout: handover, StopTime: UpgradeTime(stopTime), Handle: reload(false)},
+		{Pattern: "POST /v1/members/{name}/upgrade", Scope: local, Timeout: handover, StopTime: UpgradeTime(stopTime), Handle: reload(true)},
 	})
 	h.AddStatus(func(status *api.Status) {
 		for _, m := range h.Members() {
@@ -90,6 +90,12 @@ func DrainTime(stopTime func(*host.Request) time.Duration) func(*host.Request) t
 		wait, _ := parseDrainWait(r) // the handler reports the error
 		return wait + stopTime(r)
 	}
+}
+
+// UpgradeTime returns the host.Route.StopTime of a reload or an upgrade. The node waits for the requests in flight, and
+// then for programs that are stopping. stopTime, which includes reload-mercy, bounds each of these waits.
+func UpgradeTime(stopTime func(*host.Request) time.Duration) func(*host.Request) time.Duration {
+	return func(r *host.Request) time.Duration { return 2 * stopTime(r) }
 }
 
 func parseDrainWait(r *host.Request) (time.Duration, error) {
