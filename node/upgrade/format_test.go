@@ -31,7 +31,7 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 		State:        map[string]json.RawMessage{"feature": json.RawMessage("44")}, Streams: map[string]int{"limiter": 43},
 
 		Version: "v1.0.0", Count: 1, Node: "node-a", ID: "id-a", Incarnation: 2,
-		Started: reading(100), StopStarted: reading(200), StopFinished: reading(300),
+		Started: reading(100), StopStarted: reading(200), StopFinished: reading(300), AbortedRequests: 9,
 		Keys:     []cluster.RootKey{{Root: []byte("root"), Proof: []byte("proof")}},
 		Draining: true, ControlSeq: 3, CacheSeq: 4, Peers: []string{"192.0.2.2:4000"}, Self: "192.0.2.1:4000",
 		Legions: map[string]*legion.Handoff{"web": {
@@ -72,16 +72,16 @@ func TestCheckProbeFormatMatchesGolden(t *testing.T) {
 		Groups:          []int{3},
 		LockLeases:      lock.LeaseRange{Min: 4, Max: 5},
 		Singletons:      Singletons(loadConfig(t, "[cohort]\nlegion = web 1\nlegion-attach-daemon2 = web name=x,cmd=job 1\n")),
+		Swap: SwapProbe{
+			Base:        config.Digest{{Name: "option harakiri", Sum: "03"}},
+			Policy:      []config.PolicyEntry{{Name: "route-run", Value: []byte("return:200"), Section: "cohort", File: "cohort.ini", Line: 3}},
+			SecretFiles: []string{"/etc/cohort/secret"},
+			Notices:     []string{"cohort.ini:4: notice"},
+		},
 		Workloads: rollout.Workloads{
 			Legions:   map[string]string{"web": "01"},
 			Daemons:   map[string]string{"wsgi": "02"},
 			Upstreams: []string{"127.0.0.1:8000"},
-		},
-		Swap: SwapProbe{
-			Base:        config.Digest{{Name: "option env", Sum: "03"}},
-			Policy:      []config.PolicyEntry{{Name: "route-run", Value: []byte("return:200"), Section: "cohort", File: "cohort.ini", Line: 3}},
-			SecretFiles: []string{"/etc/secret"},
-			Notices:     []string{"notice"},
 		},
 		ConfigFiles: map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
 	})
