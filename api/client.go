@@ -177,7 +177,7 @@ func (c *Client) Drain(ctx context.Context, on bool) error {
 // DrainOptions modifies a drain.
 type DrainOptions struct {
 	Force bool          // drain even if stopping the node would lose a quorum
-	Wait  time.Duration // how long the node's lock holders may finish before they are stopped; at most MaxDrainWait
+	Wait  time.Duration // how long the node's lock holders and legion cron jobs may finish before they are stopped; at most MaxDrainWait
 }
 
 // MaxDrainWait is the maximum of DrainOptions.Wait.

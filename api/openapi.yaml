@@ -568,7 +568,7 @@ paths:
             enum: [0, 1]
         - name: wait
           in: query
-          description: How long the node's lock holders may finish before they are stopped, such as 10m; at most 168h.
+          description: How long the node's lock holders and legion cron jobs may finish before they are stopped, such as 10m; at most 168h.
           schema: {type: string}
       responses:
         '200':
@@ -738,7 +738,7 @@ paths:
             enum: [0, 1]
         - name: wait
           in: query
-          description: How long the node's lock holders may finish before they are stopped, such as 10m; at most 168h.
+          description: How long the node's lock holders and legion cron jobs may finish before they are stopped, such as 10m; at most 168h.
           schema: {type: string}
       responses:
         '200':

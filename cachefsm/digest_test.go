@@ -111,7 +111,7 @@ func controlWorkload(l *randomLog) (StateMachine, func()) {
 			lord.AddRun(legion, node, s.Incarnation, time.Time{}, lord.Run{Scheduled: at, Until: at, Started: at, Epoch: s.Epoch, Outcome: lord.RunRunning}),
 			lord.FinishRun(legion, node, lord.Run{Scheduled: at, Until: at, Started: at, Epoch: s.Epoch, Outcome: lord.RunFailed}),
 			lord.SetSchedule(legion, node, s.Epoch, 1, at), lord.DisableJob(legion, node, at.Unix()%2 == 0, at),
-			lord.StartHoldDown(legion, s.Epoch, 1), lord.EndHoldDown(legion, node, s.Standing.HoldDowns[node]),
+			lord.StartHoldDown(legion, s.Epoch, 1, true), lord.EndHoldDown(legion, node, s.Standing.HoldDowns[node]),
 			lord.Prefer(legion, s.Epoch, node), lord.ClearStanding(legion, node), lord.NewEra(l.index),
 		}
 		now, member := time.Unix(1.8e9, int64(l.at)), history.Member{ID: node, Name: "node " + node, Voter: l.IntN(2) == 0, Down: l.IntN(2) == 0}

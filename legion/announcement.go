@@ -9,17 +9,21 @@ import (
 )
 
 // announcementFlags is the bit set of member states carried in an announcement.
-type announcementFlags uint8
+type announcementFlags uint16
 
 const (
-	flagDraining    announcementFlags = 1 << iota // gives up the lease and accepts no offer
-	flagSuspended                                 // its lord hook failed recently
-	flagLord                                      // holds a valid lease according to its own clock
-	flagSteppedDown                               // ranks last after a temporary step-down
-	flagLeaving                                   // is shutting down and is no longer a member
-	flagHeldDown                                  // it recently failed as lord
-	flagWasHeldDown                               // does not preempt
-	flagPreferred                                 // chosen by a step-down
+	flagDraining     announcementFlags = 1 << iota // gives up the lease and accepts no offer
+	flagSuspended                                  // its lord hook failed recently
+	flagLord                                       // holds a valid lease according to its own clock
+	flagSteppedDown                                // ranks last after a temporary step-down
+	flagLeaving                                    // is shutting down and is no longer a member
+	flagHeldDown                                   // it recently failed as lord
+	flagWasHeldDown                                // does not preempt
+	flagPreferred                                  // chosen by a step-down
+	_                                              // encodes announcement.gateClosed
+	flagCheckOnly                                  // see Member.CheckOnly
+	flagFallback                                   // see Member.Fallback
+	flagFinishesJobs                               // see Member.FinishesJobs
 )
 
 // announcement is the gossip message in which a node reports its valor, state and vote to the other members of a
@@ -70,7 +74,8 @@ func (a announcement) encode() []byte {
 	b = binary.BigEndian.AppendUint32(b, a.scrollLen)
 	b = append(b, a.scrollDigest[:]...)
 	reason := a.health.Reason[:min(len(a.health.Reason), maxHealthReason)]
-	b = append(b, boolByte(a.gateClosed), boolByte(a.health.CheckFailing), byte(a.health.Daemons), byte(len(reason)))
+	b = append(b, byte(a.flags>>8)|boolByte(a.gateClosed))
+	b = append(b, boolByte(a.health.CheckFailing), byte(a.health.Daemons), byte(len(reason)))
 	if a.scrollLen <= maxInlineScroll {
 		b = append(b, a.scroll...)
 	}
@@ -100,7 +105,8 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	a.scrollVersion = binary.BigEndian.Uint32(b[41:])
 	a.scrollLen = binary.BigEndian.Uint32(b[45:])
 	a.scrollDigest = [16]byte(b[49:65])
-	a.gateClosed = b[65] != 0
+	a.flags |= announcementFlags(b[65]&^1) << 8
+	a.gateClosed = b[65]&1 != 0
 	a.health.CheckFailing = b[66] != 0
 	a.health.Daemons = min(DaemonHealth(b[67]), DaemonsFailed)
 	rest := b[announceSize:]

@@ -58,6 +58,9 @@ func outranks(legion string, a, b Member) bool {
 	if a.ranksLast() != b.ranksLast() {
 		return b.ranksLast()
 	}
+	if a.Fallback != b.Fallback {
+		return a.Fallback
+	}
 	if a.Preferred != b.Preferred {
 		return a.Preferred
 	}

@@ -256,6 +256,14 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 		}
 		return proposal{cmd: lord.Handover(s.Legion, s.Epoch, to), kind: "handover", node: to, reason: string(cause)}, true
 	}
+	handoverAfterJobs := func(cause history.Cause) (proposal, bool) {
+		if g.jobsRunning == nil {
+			return handover(g.candidate, cause)
+		}
+		// The state machine checks again, because a job may start before the command commits.
+		p := proposal{cmd: lord.Preempt(s.Legion, s.Epoch, g.candidate), kind: "handover", node: g.candidate, reason: string(cause)}
+		return p, !g.jobsRunning(s.Epoch)
+	}
 
 	wait := g.jobWait
 	g.jobWait = jobWait{} // it continues only while a preemption is due
@@ -266,6 +274,8 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	switch {
 	case g.belowQuorum && now.MinSince(g.belowQuorumSince) > s.Timing.Lease:
 		return handover("", history.TooFewVotes)
+	case holder.Draining && holder.FinishesJobs:
+		return handoverAfterJobs(history.Drained)
 	case holder.Draining:
 		return handover(g.candidate, history.Drained)
 	case holder.Valor <= 0:
@@ -281,8 +291,9 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	// A node that has just started may not have caught up with the log. It would miss the offer, and the current lord
 	// would have stopped needlessly.
 	follows := best.Epoch >= s.Epoch
+	better := !best.ranksLast() || (best.Fallback && holder.Health.CheckFailing)
 	switch {
-	case !follows, best.ranksLast(): // the lord stays unless a better member exists
+	case !follows, !better: // the lord stays unless a better member exists
 	case s.Maintenance.Paused && s.Preferred() != best.ID: // only a step-down moves it
 	case holder.Health.CheckFailing:
 		return handover(g.candidate, history.CheckFailed)
@@ -296,17 +307,10 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 			wait = jobWait{s.Epoch, now}
 		}
 		g.jobWait = wait
-		if g.jobsRunning == nil || now.MinSince(wait.since) >= maxJobWait {
+		if now.MinSince(wait.since) >= maxJobWait {
 			return handover(g.candidate, history.Preemption)
 		}
-		// The state machine checks again, because a job may start before the command commits.
-		p := proposal{
-			cmd:    lord.Preempt(s.Legion, s.Epoch, g.candidate),
-			kind:   "handover",
-			node:   g.candidate,
-			reason: string(history.Preemption),
-		}
-		return p, !g.jobsRunning(s.Epoch)
+		return handoverAfterJobs(history.Preemption)
 	}
 	return proposal{}, false
 }

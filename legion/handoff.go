@@ -33,6 +33,7 @@ type Handoff struct {
 	Unlord        lord.UnlordResult      `json:"unlord,omitzero"`         // may not be committed yet
 	Losses        map[string]Losses      `json:"losses,omitempty"`        // by node ID
 	Maintenance   lord.Maintenance       `json:"maintenance,omitzero"`
+	DrainWait     DrainWait              `json:"drain_wait,omitzero"`
 }
 
 // TimedHoldDown identifies a hold-down of this node and the time from which it counts.
@@ -85,6 +86,7 @@ func (l *Legion) saveHandoff() {
 	out.AnnounceSeq = l.sealer.seq
 	out.SteppedDown = l.steppedDown
 	out.SteppedDownAt = l.steppedDownAt
+	out.DrainWait = l.drainWait
 	out.Joined = r.joined
 	if k := r.standing; k.timed.Active {
 		out.HoldDown = &TimedHoldDown{Count: k.timed.Count, Epoch: k.timed.Epoch, Since: k.since}
@@ -112,6 +114,7 @@ func (l *Legion) restoreMembers(from *Handoff) {
 	l.sealer.seq = from.AnnounceSeq
 	l.steppedDown = from.SteppedDown
 	l.steppedDownAt = from.SteppedDownAt
+	l.drainWait = from.DrainWait
 	for _, h := range from.Announcements {
 		l.memberSet.merge(h.Sealed, h.At) // skips announcements that the current secrets cannot open
 	}

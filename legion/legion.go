@@ -92,7 +92,8 @@ type Deps struct {
 	// Health reports this node's health. epoch is the epoch in which the node is lord, or 0. It is polled at least every
 	// 100 ms, must not block and must be safe for concurrent use. If it is nil, the node is always healthy.
 	Health func(epoch uint64) Health
-	// JobsRunning reports whether a cron job of the epoch is running, which delays a preemption. It may be nil.
+	// JobsRunning reports whether a cron job of the epoch is running, which delays a preemption and a drain with a wait.
+	// It may be nil.
 	JobsRunning func(epoch uint64) bool
 	// MaxDefaultQuorum returns the upper limit of a default quorum, or 0 for none. It lets a cluster that has shrunk
 	// elect a lord before its configuration is changed. It may be nil.
@@ -134,6 +135,7 @@ type Legion struct {
 	valor           int64
 	draining        bool
 	drainingSince   clock.Reading
+	drainWait       DrainWait
 	steppedDown     bool
 	steppedDownAt   clock.Reading
 	events          []loopEvent
@@ -308,6 +310,25 @@ func (l *Legion) AssertLord(epoch uint64) error {
 
 // ErrNotLord is returned when an operation requires this node to be lord and it is not.
 var ErrNotLord = errors.New("legion: not the lord")
+
+// DrainWait is the time during which a drain lets the lord's cron jobs finish.
+type DrainWait struct {
+	Since clock.Reading `json:"since"`
+	For   time.Duration `json:"for"`
+}
+
+func (w DrainWait) activeAt(now clock.Reading) bool {
+	return w.For > 0 && now.MinSince(w.Since) < w.For
+}
+
+// SetDrainWait makes a draining lord keep the lease while a cron job runs, for at most wait from now (R15). It replaces an
+// earlier wait. Call it before Drain.
+func (l *Legion) SetDrainWait(wait time.Duration) {
+	now := l.deps.Clock.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.drainWait = DrainWait{Since: now, For: wait}
+}
 
 // Drain turns draining on or off. A draining node gives up the lease and declines offers.
 func (l *Legion) Drain(on bool) {

@@ -30,6 +30,10 @@ type Member struct {
 	Alive       bool          // reachable according to cluster membership
 	Fresh       bool          // its last announcement is at most three intervals old
 	LastSeen    clock.Reading // when that announcement arrived, on this node's clock
+
+	CheckOnly    bool // its hold-downs on record were all for a legion-check
+	Fallback     bool // it is held down, but its check passes again and it may replace a lord whose check fails
+	FinishesJobs bool // its drain must not interrupt a cron job
 }
 
 // Arbiter reports whether the member has valor 0, which means that it votes but never becomes lord.
@@ -165,6 +169,7 @@ func (a announcement) toMember(id string, incarnation uint64) Member {
 		Draining: a.flags&flagDraining != 0, Suspended: a.flags&flagSuspended != 0,
 		SteppedDown: a.flags&flagSteppedDown != 0,
 		HeldDown:    a.flags&flagHeldDown != 0, WasHeldDown: a.flags&flagWasHeldDown != 0, Preferred: a.flags&flagPreferred != 0,
+		CheckOnly: a.flags&flagCheckOnly != 0, Fallback: a.flags&flagFallback != 0, FinishesJobs: a.flags&flagFinishesJobs != 0,
 		Lord: a.flags&flagLord != 0, Health: a.health, GateClosed: a.gateClosed,
 		Vote: a.vote.String(), Epoch: a.epoch, ViewHash: be64(a.viewHash), Scroll: string(a.scroll),
 	}

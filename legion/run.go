@@ -208,6 +208,11 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 		l.steppedDown = false
 	}
 
+	finishesJobs := l.draining && !l.run.shuttingDown && epoch != 0 && l.drainWait.activeAt(now)
+	if finishesJobs {
+		l.drainingSince = now // drainTimeout counts from the end of the wait
+	}
+
 	draining := l.draining || l.run.shuttingDown
 	w := lease.Intent{
 		Decline: draining || l.run.handingOff,
@@ -218,6 +223,12 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 		ID: l.deps.ID, Name: l.deps.Name, Incarnation: l.deps.Incarnation, Valor: l.valor, Draining: draining, SteppedDown: l.steppedDown,
 		Suspended: l.run.granter.excluded.suspended[l.deps.ID], Lord: l.run.holder.Phase() == lease.Lord,
 		Vote: l.run.granter.best, Epoch: s.Epoch, Scroll: l.cfg.Scroll, Alive: true, Fresh: true, LastSeen: now,
+	}
+
+	// While a job runs, the lord remains a candidate. It would otherwise lose the votes that it needs to stay.
+	self.FinishesJobs = finishesJobs
+	if finishesJobs && l.deps.JobsRunning != nil && l.deps.JobsRunning(epoch) {
+		self.Draining = false
 	}
 
 	self.Health = health
@@ -241,6 +252,7 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 	for f, on := range map[announcementFlags]bool{
 		flagDraining: self.Draining, flagSuspended: self.Suspended, flagSteppedDown: self.SteppedDown, flagLord: self.Lord,
 		flagHeldDown: self.HeldDown, flagWasHeldDown: self.WasHeldDown, flagPreferred: self.Preferred,
+		flagCheckOnly: self.CheckOnly, flagFallback: self.Fallback, flagFinishesJobs: self.FinishesJobs,
 	} {
 		if on {
 			a.flags |= f

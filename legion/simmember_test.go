@@ -45,6 +45,7 @@ type simAnnouncement struct {
 	epoch                 uint64
 	health                Health
 	heldDown, wasHeldDown bool
+	fallback              bool
 }
 
 const simPreempt = 2 * time.Second
@@ -158,7 +159,7 @@ func (p *simMember) put(m Member) {
 func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 	n, s := p.n, p.s
 	self, _ := findMember(p.members, n.id)
-	current := simAnnouncement{p.valor, self.Draining, self.Lord, p.granter.best, st.Epoch, self.Health, self.HeldDown, self.WasHeldDown}
+	current := simAnnouncement{p.valor, self.Draining, self.Lord, p.granter.best, st.Epoch, self.Health, self.HeldDown, self.WasHeldDown, self.Fallback}
 	ago := now.MaxSince(p.announcedAt)
 	if ago < time.Second && (current == p.lastAnnouncement || ago < minAnnounceGap) {
 		return
@@ -168,7 +169,7 @@ func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 	seq := p.sequence
 	m := Member{
 		ID: n.id, Incarnation: n.incarnation, Valor: current.valor, Draining: current.draining, Lord: current.lord, Vote: current.vote, Epoch: current.epoch, Alive: true,
-		Health: current.health, HeldDown: current.heldDown, WasHeldDown: current.wasHeldDown,
+		Health: current.health, HeldDown: current.heldDown, WasHeldDown: current.wasHeldDown, Fallback: current.fallback,
 	}
 	for _, o := range s.all {
 		if o == n || !s.reachable(n, o) {

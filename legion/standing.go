@@ -13,6 +13,9 @@ import (
 const (
 	firstHoldDown = 30 * time.Second
 	maxHoldDown   = 15 * time.Minute
+	// maxFallbackHoldDowns is the number of hold-downs during which a member can be a Member.Fallback. Without a limit, a
+	// check that fails only on the lord would move the lease endlessly.
+	maxFallbackHoldDowns = 3
 	// forgetAfter is how long a member must work without a failure before its hold-downs or losses are forgotten.
 	forgetAfter = 10 * time.Minute
 )
@@ -40,35 +43,51 @@ type standingKeeper struct {
 	// next epoch, so that a change runs on the first node that receives it.
 	reconfigured uint64
 
-	timed        lord.HoldDown // the latest active hold-down of this node
+	timed        lord.HoldDown // the latest active hold-down of this node, without CheckOnly
 	since        clock.Reading // when the hold-down began, or when the node was last seen failing as lord
 	healthy      bool          // the node has been a healthy lord since healthySince
 	healthySince clock.Reading
+	passing      bool // the hold-down has been over, and the checks have passed, since passingSince
+	passingSince clock.Reading
 	fallback     string // preferred node if a step-down fails: this node if an earlier one chose it, otherwise ""
 }
 
 // failsAsLord reports whether self is a lord that must be held down. A legion-check counts because it may fail only
 // under a lord's load, and would then move the lease endlessly.
 func (k *standingKeeper) failsAsLord(self Member) bool {
-	return self.Lord && (self.Health.CheckFailing || (k.failover && self.Health.Daemons == DaemonsFailed))
+	return self.Lord && (self.Health.CheckFailing || k.daemonsFail(self))
+}
+
+// daemonsFail reports whether the daemons of self are a reason for a hold-down.
+func (k *standingKeeper) daemonsFail(self Member) bool {
+	return k.failover && self.Health.Daemons == DaemonsFailed
 }
 
 // observe sets the standing of self, this node's member, from the replicated state and self.Health.
 func (k *standingKeeper) observe(now clock.Reading, s lord.State, self *Member) {
 	h := s.Standing.HoldDowns[self.ID]
-	if (h.Active && h != k.timed) || k.failsAsLord(*self) {
-		k.timed = h
+	timed := lord.HoldDown{Count: h.Count, Epoch: h.Epoch, Active: h.Active}
+	if (h.Active && timed != k.timed) || k.failsAsLord(*self) {
+		k.timed = timed
 		k.since = now
 	}
 	if healthy := self.Lord && self.Health.Daemons == DaemonsHealthy && !self.Health.CheckFailing; healthy != k.healthy {
 		k.healthy = healthy
 		k.healthySince = now
 	}
+	if passing := !h.Active && !self.Health.CheckFailing; passing != k.passing {
+		k.passing = passing
+		k.passingSince = now
+	}
 
 	// A held-down lord hands over if its daemons fail, which legion-failover = no forbids.
 	exempt := !k.failover && self.Lord && !self.Health.CheckFailing
 	self.HeldDown = !exempt && h.Active && now.MinSince(k.since) < doubled(k.first, k.limit, h.Count)
 	self.WasHeldDown = h.Count > 0
+	self.CheckOnly = h.CheckOnly
+	recovered := h.CheckOnly && !self.Health.CheckFailing
+	self.Fallback = self.HeldDown && recovered && h.Count <= maxFallbackHoldDowns && !self.SteppedDown
+
 	behind := s.Epoch < k.reconfigured // the replica is replaying the log, and the election does not wait for it
 	restarting := s.Preferred() == "" && s.Epoch > 0 && s.Epoch == k.reconfigured
 	self.Preferred = behind || s.Preferred() == self.ID || restarting
@@ -90,10 +109,14 @@ func (k *standingKeeper) decide(now clock.Reading, s lord.State, self Member, g 
 	case k.unlord.Epoch <= s.Epoch && k.unlord.Supersedes(s.Standing.Unlord[self.ID]):
 		return lord.ReportUnlord(s.Legion, self.ID, k.unlord)
 	case isLord && !s.Maintenance.Paused && k.failsAsLord(self) && (!h.Active || h.Epoch != s.Epoch):
-		return lord.StartHoldDown(s.Legion, s.Epoch, min(h.Count+1, lord.MaxHoldDownCount))
+		checkOnly := !k.daemonsFail(self) && (h.Count == 0 || h.CheckOnly)
+		return lord.StartHoldDown(s.Legion, s.Epoch, min(h.Count+1, lord.MaxHoldDownCount), checkOnly)
+	case isLord && !s.Maintenance.Paused && k.daemonsFail(self) && h.CheckOnly: // the daemons failed after the check
+		return lord.StartHoldDown(s.Legion, s.Epoch, h.Count, false)
 	case h.Active && (!self.HeldDown || k.healthy):
 		return lord.EndHoldDown(s.Legion, self.ID, h)
-	case h.Count > 0 && k.healthy && now.MinSince(k.healthySince) >= forgetAfter:
+	case h.Count > 0 && k.healthy && now.MinSince(k.healthySince) >= forgetAfter,
+		h.CheckOnly && k.passing && now.MinSince(k.passingSince) >= forgetAfter:
 		return lord.ClearStanding(s.Legion, self.ID)
 	case !isLord || s.Standing.Preferred == "" || s.Standing.Preferred == self.ID:
 		return nil

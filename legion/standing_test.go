@@ -164,17 +164,90 @@ func TestCheckThatFailsOnlyOnTheLordIsDamped(t *testing.T) {
 				from.setHealth(Health{})
 			}
 			w.wantLord(c, 3*time.Second)
+			a.legion.SetValor(0)
+			for range maxFallbackHoldDowns {
+				failOver(c, b)
+				failOver(b, c)
+			}
 			failOver(c, b)
-			failOver(b, a)
-			a.setHealth(Health{CheckFailing: true})
-			w.wantStableLord(a, 26*time.Second)
-			w.wantLord(c, 5*time.Second)
-			time.Sleep(2 * time.Second)
-			failOver(c, b)
-			if got := a.state("blue").Standing.HoldDowns[c.id]; got.Count != 2 || !got.Active {
-				t.Errorf("hold-down of c = %+v, want the second one", got)
+
+			b.setHealth(Health{CheckFailing: true})
+			w.wantStableLord(b, firstHoldDown+2*time.Second)
+			if got := a.state("blue").Standing.HoldDowns[c.id]; got.Count != 4 || !got.Active {
+				t.Errorf("hold-down of c = %+v, want the fourth one", got)
 			}
 		})
+	}
+}
+
+func TestFailedDaemonsRuleOutFallback(t *testing.T) {
+	failing := Health{CheckFailing: true}
+	for name, tc := range map[string]struct {
+		former []Health
+		lord   Health
+	}{
+		"before the check": {[]Health{crashLoop, {}, failing}, failing},
+		"after the check":  {[]Health{failing, {CheckFailing: true, Daemons: DaemonsFailed}, failing}, failing},
+		"on the new lord":  {[]Health{failing}, crashLoop},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				w, a, b, c := newThreeNodes(t)
+				a.legion.SetValor(0)
+				b.setHealth(failing)
+				w.wantLord(c, 3*time.Second)
+				for _, h := range tc.former {
+					c.setHealth(h)
+					time.Sleep(time.Second)
+				}
+				b.setHealth(Health{})
+				w.wantLord(b, time.Second)
+
+				c.setHealth(Health{})
+				b.setHealth(tc.lord)
+				w.wantStableLord(b, 3*time.Second)
+			})
+		})
+	}
+}
+
+func TestStandbyForgetsOnlyHoldDownsForChecks(t *testing.T) {
+	for _, checkOnly := range []bool{false, true} {
+		k := standingKeeper{failover: true, first: firstHoldDown, limit: maxHoldDown}
+		s, self := heldBy("b", lord.Held), liveMember("c", 30)
+		for _, step := range []struct {
+			at                   time.Duration
+			active, failing, due bool
+		}{
+			{at: 0, active: true},
+			{at: firstHoldDown},
+			{at: firstHoldDown + forgetAfter - 1},
+			{at: firstHoldDown + forgetAfter, due: true},
+			{at: time.Hour, failing: true},
+			{at: 2 * time.Hour},
+			{at: 2*time.Hour + forgetAfter, due: true},
+		} {
+			s.Standing.HoldDowns = map[string]lord.HoldDown{"c": {Count: 1, Epoch: 6, Active: step.active, CheckOnly: checkOnly}}
+			self.Health.CheckFailing = step.failing
+			k.observe(readingAt(step.at), s, &self)
+			cmd := k.decide(readingAt(step.at), s, self, nil)
+			if slices.Equal(cmd, lord.ClearStanding("blue", "c")) != (checkOnly && step.due) {
+				t.Errorf("CheckOnly %t, after %v: command %x", checkOnly, step.at, cmd)
+			}
+		}
+	}
+}
+
+func TestHandoverOfWaitingDrainYieldsToNewJob(t *testing.T) {
+	policy := testPolicy()
+	policy.jobsRunning = func(uint64) bool { return false }
+	g, s := newGranter(policy), heldBy("b", lord.Held)
+	sent := announcement{valor: 20, flags: flagDraining | flagFinishesJobs}
+	received, _ := decodeAnnouncement(sent.encode())
+
+	g.observe(readingAt(0), s, []Member{received.toMember("b", s.Incarnation)}, "a")
+	if p, ok := g.decide(readingAt(0), s); !ok || !slices.Equal(p.cmd, lord.Preempt("blue", s.Epoch, "")) {
+		t.Errorf("proposal %+v, want one that is refused while a job runs", p)
 	}
 }
 

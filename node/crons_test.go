@@ -202,6 +202,48 @@ func TestPreemptionWaitsForRunningCronJob(t *testing.T) {
 	})
 }
 
+func TestDrainWaitsForCronJob(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.withJobs(rarely).duration = 10 * time.Second
+		all := w.startReady(3)
+		done := make(chan error, 1)
+		drain := func(b *simMachine, wait time.Duration) {
+			go func() { done <- b.running().drain(w.t.Context(), true, wait) }()
+		}
+		wantDrained := func() {
+			if err := <-done; err != nil {
+				w.t.Fatal(err)
+			}
+		}
+
+		// The job ends first.
+		all[0].postJob("run")
+		drain(all[2], 5*time.Minute)
+		w.wantStableLord(9*time.Second, all[2])
+		w.wantLord(3*time.Second, all[1])
+		wantDrained()
+		all[0].wantOutcomes("succeeded n3")
+
+		// The wait ends first.
+		time.Sleep(time.Second)
+		all[0].postJob("run")
+		drain(all[1], 4*time.Second)
+		w.wantStableLord(3*time.Second, all[1])
+		w.wantLord(2*time.Second, all[0])
+		wantDrained()
+
+		// The last candidate stays too, and the drain can be canceled.
+		time.Sleep(2 * time.Second)
+		all[0].postJob("run")
+		drain(all[0], 5*time.Minute)
+		w.wantStableLord(8*time.Second, all[0])
+		if err := all[0].running().Drain(w.t.Context(), false); err != nil {
+			w.t.Fatal(err)
+		}
+		w.wantAPIError("canceled drain", <-done, api.Conflict)
+	})
+}
+
 // The due times of a disabled job, and those of a stopped legion, are recorded but are no failure.
 func TestDisabledJobAndStoppedLegionSkipRuns(t *testing.T) {
 	runSim(t, func(w *simCluster) {

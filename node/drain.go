@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/legion"
 )
 
 // LongestStop returns how long a shutdown may take if every program uses all the time that it is allowed. A drain takes no
@@ -42,7 +44,7 @@ func (n *Node) restoreDrain() error {
 
 // applyDrain turns draining on or off. The change takes effect even if it cannot be saved, because a node with a
 // failing disk is one that an operator needs to drain.
-// Lock holders may finish for the duration wait.
+// Lock holders and the cron jobs of legions may finish for the duration wait.
 func (n *Node) applyDrain(on bool, wait time.Duration) error {
 	n.drainMu.Lock()
 	defer n.drainMu.Unlock()
@@ -57,6 +59,7 @@ func (n *Node) applyDrain(on bool, wait time.Duration) error {
 	}
 	n.setDraining(on)
 	for _, l := range n.legions {
+		l.SetDrainWait(wait)
 		l.Drain(on)
 	}
 	err := cachefsm.ErrDiskStalled // saving would hang
@@ -96,8 +99,8 @@ func (n *Node) drain(ctx context.Context, on bool, wait time.Duration) error {
 		return saveErr
 	}
 	for _, l := range n.legions {
-		if err := l.WaitUntilNotLord(ctx); err != nil {
-			return &api.Error{Kind: api.Failed, Message: fmt.Sprintf("legion %s was not handed over; the drain continues: %v", l.Name(), err)}
+		if err := n.awaitHandover(ctx, l); err != nil {
+			return err
 		}
 	}
 	if err := n.lockService.WaitUntilReleased(ctx); err != nil {
@@ -108,6 +111,27 @@ func (n *Node) drain(ctx context.Context, on bool, wait time.Duration) error {
 	}
 	n.transferLeadership(ctx)
 	return saveErr
+}
+
+// drainPollInterval is how often a waiting drain checks whether it was canceled.
+const drainPollInterval = 100 * time.Millisecond
+
+// awaitHandover waits until this node is not lord of l. It fails if the drain is canceled first.
+func (n *Node) awaitHandover(ctx context.Context, l *legion.Legion) error {
+	for {
+		poll, cancel := context.WithTimeout(ctx, drainPollInterval)
+		err := l.WaitUntilNotLord(poll)
+		cancel()
+
+		switch {
+		case err == nil:
+			return nil
+		case !n.draining.Load():
+			return api.Errorf(api.Conflict, "the drain was canceled before legion %s was handed over", l.Name())
+		case ctx.Err() != nil, errors.Is(err, legion.ErrBlocked):
+			return api.Errorf(api.Failed, "legion %s was not handed over; the drain continues: %v", l.Name(), err)
+		}
+	}
 }
 
 // transferLeadership hands the leadership of both raft groups to any other live voter that is not draining. If that

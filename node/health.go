@@ -2,6 +2,7 @@ package node
 
 import (
 	"log/slog"
+	"slices"
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/health"
@@ -29,7 +30,7 @@ func (s *healthService) open() {
 	if n.deps.WorkloadStarter != nil { // a substitute for the guardians reports no daemons
 		watched = nil
 	}
-	s.monitor = health.NewMonitor(watched, n.cfg.HealthChecks, previous, health.Deps{
+	s.monitor = health.NewMonitor(watched, slices.Concat(n.cfg.HealthChecks, n.cfg.LinkChecks()), previous, health.Deps{
 		Probe: health.Prober{RunJob: runner.Run}.Probe, Daemons: n.allDaemons, Restart: s.restart, Serving: n.daemonServing,
 		WouldFailOver: func(name string) bool { return n.legion(name).View().WouldFailOver() },
 		Paused:        func(name string) bool { return n.legion(name).Maintenance().Paused },

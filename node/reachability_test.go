@@ -114,11 +114,30 @@ func TestNodeDownIsRecordedOnlyWithoutRaftContact(t *testing.T) {
 	})
 }
 
+func TestRecoveredCheckDegradesHealthOnlyDuringHoldDown(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk)
+		failingCheck(all[2])
+		all[2].upgrade(100 * time.Millisecond)
+		w.wantLord(10*time.Second, all[1])
+		all[2].cfg.HealthChecks = nil
+		all[2].upgrade(100 * time.Millisecond)
+
+		time.Sleep(20 * time.Second)
+		w.awaitHealth(0, all, func(h api.Health) bool { return h.State == api.Degraded })
+		time.Sleep(12 * time.Second)
+		w.awaitHealthy(1)
+		if m := all[0].legionStatus().Members[2]; !m.WasHeldDown || m.Lord {
+			w.t.Errorf("n3 is %+v, want a standby with a record", m)
+		}
+	})
+}
+
 func TestFormerLordWithHoldDownOnRecordIsProblemUntilCleared(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all, ctx := w.startReady(3), w.t.Context()
 		n := all[0].running()
-		if r, err := n.control.Do(ctx, lord.StartHoldDown("blue", all[2].epoch(), 1)); err != nil || r.Code != op.OK {
+		if r, err := n.control.Do(ctx, lord.StartHoldDown("blue", all[2].epoch(), 1, false)); err != nil || r.Code != op.OK {
 			w.t.Fatalf("StartHoldDown = %v, %v", r.Code, err)
 		}
 		time.Sleep(5 * time.Second)

@@ -142,7 +142,7 @@ func appendStanding(b []byte, s Standing) []byte {
 	b = appendNumbers(op.AppendBytes(b, s.Preferred), s.PreferredEpoch, uint64(len(s.HoldDowns)))
 	for _, node := range sortedKeys(s.HoldDowns) {
 		h := s.HoldDowns[node]
-		b = append(appendNumbers(op.AppendBytes(b, node), h.Count, h.Epoch), bit(h.Active))
+		b = append(appendNumbers(op.AppendBytes(b, node), h.Count, h.Epoch), bit(h.Active), bit(h.CheckOnly))
 	}
 	b = appendNumbers(b, uint64(len(s.Unlord)))
 	for _, node := range sortedKeys(s.Unlord) {
@@ -154,7 +154,9 @@ func appendStanding(b []byte, s Standing) []byte {
 func (r *decoder) standing() Standing {
 	s := Standing{Preferred: r.text(), PreferredEpoch: r.Uvarint()}
 	for range r.count(maxMarks) {
-		s.HoldDowns = withMark(s.HoldDowns, r.text(), HoldDown{Count: r.Uvarint(), Epoch: r.Uvarint(), Active: r.Byte() != 0})
+		node := r.text()
+		h := HoldDown{Count: r.Uvarint(), Epoch: r.Uvarint(), Active: r.Byte() != 0, CheckOnly: r.Byte() != 0}
+		s.HoldDowns = withMark(s.HoldDowns, node, h)
 	}
 	for range r.count(maxMarks) {
 		s.Unlord = withMark(s.Unlord, r.text(), UnlordResult{Epoch: r.Uvarint(), Failure: r.text()})

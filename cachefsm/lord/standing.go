@@ -24,6 +24,8 @@ type HoldDown struct {
 	Count  uint64 // number of hold-downs so far, which determines the duration
 	Epoch  uint64 // epoch of the latest failure
 	Active bool   // the node has not yet reported the end of the hold-down
+
+	CheckOnly bool // every hold-down of the record was for a legion-check, and none for a daemon
 }
 
 // Preferred returns the node that an operator chose as lord, or "". The choice lapses when the lease is granted to
@@ -36,9 +38,10 @@ func (s State) Preferred() string {
 }
 
 // StartHoldDown encodes a command that holds down the holder of an epoch for the count-th time. It is refused once the
-// epoch has ended.
-func StartHoldDown(legion string, epoch, count uint64) []byte {
-	return op.AppendUvarint(op.AppendUvarint(op.AppendBytes(newCommand(kindStartHoldDown), legion), epoch), count)
+// epoch has ended. checkOnly is the new HoldDown.CheckOnly.
+func StartHoldDown(legion string, epoch, count uint64, checkOnly bool) []byte {
+	b := op.AppendUvarint(op.AppendUvarint(op.AppendBytes(newCommand(kindStartHoldDown), legion), epoch), count)
+	return append(b, bit(checkOnly))
 }
 
 // EndHoldDown encodes a command that ends a node's hold-down but keeps its record. It is refused if h is not the
@@ -81,14 +84,16 @@ func (t *StateMachine) startHoldDown(r *decoder) op.Result {
 	legion := r.text()
 	epoch := r.Uvarint()
 	count := r.Uvarint()
-	if !r.done() || legion == "" || count == 0 || count > MaxHoldDownCount {
+	checkOnly := r.Byte()
+	if !r.done() || legion == "" || count == 0 || count > MaxHoldDownCount || checkOnly > 1 {
 		return op.Result{Code: op.Invalid}
 	}
 	s := t.get(legion)
 	if s.Phase == Vacant || epoch != s.Epoch {
 		return op.Result{Code: op.Refused}
 	}
-	s.Standing.HoldDowns = withMark(s.Standing.HoldDowns, s.Holder, HoldDown{Count: count, Epoch: epoch, Active: true})
+	h := HoldDown{Count: count, Epoch: epoch, Active: true, CheckOnly: checkOnly == 1}
+	s.Standing.HoldDowns = withMark(s.Standing.HoldDowns, s.Holder, h)
 	return t.putStanding(legion, s.Standing)
 }
 
@@ -101,10 +106,13 @@ func (t *StateMachine) endHoldDown(r *decoder) op.Result {
 		return op.Result{Code: op.Invalid}
 	}
 	standing := t.get(legion).Standing
-	if standing.HoldDowns[node] != (HoldDown{Count: count, Epoch: epoch, Active: true}) {
+	h := standing.HoldDowns[node]
+	if !h.Active || h.Count != count || h.Epoch != epoch {
 		return op.Result{Code: op.Refused}
 	}
-	standing.HoldDowns = withMark(standing.HoldDowns, node, HoldDown{Count: count, Epoch: epoch})
+
+	h.Active = false
+	standing.HoldDowns = withMark(standing.HoldDowns, node, h)
 	return t.putStanding(legion, standing)
 }
 

@@ -20,7 +20,7 @@ func heldInEpochOne(legion string) *StateMachine {
 
 func TestStandingCommands(t *testing.T) {
 	active, ended := HoldDown{Count: 2, Epoch: 1, Active: true}, HoldDown{Count: 2, Epoch: 1}
-	start, prefer, release := StartHoldDown("blue", 1, 2), Prefer("blue", 1, "b"), Release("blue", 1, incarnation1, Planned)
+	start, prefer, release := StartHoldDown("blue", 1, 2, false), Prefer("blue", 1, "b"), Release("blue", 1, incarnation1, Planned)
 	of := func(h HoldDown) Standing { return Standing{HoldDowns: map[string]HoldDown{"a": h}} }
 	preferred := Standing{Preferred: "b", PreferredEpoch: 1}
 	for name, tt := range map[string]struct {
@@ -29,10 +29,10 @@ func TestStandingCommands(t *testing.T) {
 		want Standing
 	}{
 		"start twice":            {[][]byte{start, start}, op.OK, of(active)},
-		"start in another epoch": {[][]byte{StartHoldDown("blue", 2, 1)}, op.Refused, Standing{}},
+		"start in another epoch": {[][]byte{StartHoldDown("blue", 2, 1, false)}, op.Refused, Standing{}},
 		"start after the epoch":  {[][]byte{release, start}, op.Refused, Standing{}},
-		"start with count 0":     {[][]byte{StartHoldDown("blue", 1, 0)}, op.Invalid, Standing{}},
-		"start with huge count":  {[][]byte{StartHoldDown("blue", 1, 1<<63)}, op.Invalid, Standing{}},
+		"start with count 0":     {[][]byte{StartHoldDown("blue", 1, 0, false)}, op.Invalid, Standing{}},
+		"start with huge count":  {[][]byte{StartHoldDown("blue", 1, 1<<63, false)}, op.Invalid, Standing{}},
 		"end":                    {[][]byte{start, release, EndHoldDown("blue", "a", active)}, op.OK, of(ended)},
 		"end an earlier one":     {[][]byte{start, EndHoldDown("blue", "a", HoldDown{Count: 1, Epoch: 1})}, op.Refused, of(active)},
 		"end after a clear":      {[][]byte{start, ClearStanding("blue", ""), EndHoldDown("blue", "a", active)}, op.Refused, Standing{}},
@@ -73,7 +73,7 @@ func TestStandingAndSnapshotFormatsMatchGolden(t *testing.T) {
 	}{
 		{ClearStanding("blue", "a"), "010d04626c75650161"},
 		{EndHoldDown("blue", "a", HoldDown{Count: 2, Epoch: 1}), "010b04626c756501610102"},
-		{StartHoldDown("blue", 1, 2), "010a04626c75650102"},
+		{StartHoldDown("blue", 1, 2, true), "010a04626c7565010201"},
 		{Prefer("blue", 1, "b"), "010c04626c7565010162"},
 		{SetSchedule("blue", "backup", 1, 9, minute(1)), "012604626c7565066261636b7570010980b09dc2df01"},
 		{claimAfter(1, 2), "012404626c7565066261636b7570858080801080b09dc2df0180e0ba84bf0380e0ba84bf0380e0ba84bf03010001610772756e6e696e67000000"},
@@ -87,7 +87,7 @@ func TestStandingAndSnapshotFormatsMatchGolden(t *testing.T) {
 		}
 		fsm.Apply(3, 0, tt.cmd)
 	}
-	const want = "010100000104626c756503000101618580808010016280e497d01280cab5ee0180c2d72f80dea0cb058094ebdc0380cee4cd028084af5f80cab5ee0180c8afa02580cab5ee0100904e0002010000000001620101016102010100000000000204626c7565066261636b75700080b09dc2df01000080e0ba84bf0380e0ba84bf0380e0ba84bf0301000161066661696c656400000003090180e0ba84bf0380e0ba84bf0380e0ba84bf0301000161066661696c656400000004626c7565016a000080b09dc2df010100000000000000000000030000000000"
+	const want = "010100000104626c756503000101618580808010016280e497d01280cab5ee0180c2d72f80dea0cb058094ebdc0380cee4cd028084af5f80cab5ee0180c8afa02580cab5ee0100904e000201000000000162010101610201010100000000000204626c7565066261636b75700080b09dc2df01000080e0ba84bf0380e0ba84bf0380e0ba84bf0301000161066661696c656400000003090180e0ba84bf0380e0ba84bf0380e0ba84bf0301000161066661696c656400000004626c7565016a000080b09dc2df010100000000000000000000030000000000"
 	if got := hex.EncodeToString(snapshot(fsm)); got != want {
 		t.Errorf("snapshot %s, want %s", got, want)
 	}

@@ -203,7 +203,8 @@ restarts. The command returns when other nodes have taken over, so the node can
 then be stopped safely.
 
 Programs under "cohort lock" on this node are stopped and named. With --wait,
-they may first finish for that long, while the node gets no new lock.
+they may first finish for that long, while the node gets no new lock. A
+legion then also stays while one of its cron jobs runs.
 
 The drain is refused if the cluster is degraded and stopping this node would
 lose the quorum of a Raft group or a legion.
@@ -247,7 +248,7 @@ whole cluster. The command then prints a warning, and still drains the node.`,
 		},
 	}
 	cmd.Flags().BoolVar(&off, "off", false, "cancel the drain")
-	cmd.Flags().DurationVar(&options.Wait, "wait", 0, "let lock holders finish for up to this long before stopping them")
+	cmd.Flags().DurationVar(&options.Wait, "wait", 0, "let lock holders and legion cron jobs finish for up to this long before stopping them")
 	cmd.Flags().BoolVar(&options.Force, "force", false, "drain even if stopping the node would lose a quorum")
 	return cmd
 }

@@ -50,19 +50,40 @@ func set(request func(netlink.Link, *netlink.Addr) error, a Address, lifetime in
 // interfaceIndex looks up an interface with an ioctl. Unlike a netlink query, that does not wait for the kernel's
 // routing lock, so it does not lengthen the time between computing a lifetime and setting it.
 func interfaceIndex(name string) (int, error) {
+	reply, err := queryInterface(name, unix.SIOCGIFINDEX)
+	if err != nil {
+		return 0, err
+	}
+	return int(reply.Uint32()), nil
+}
+
+// CheckLink returns an error if the named interface is missing, is down or has no carrier.
+func CheckLink(name string) error {
+	switch reply, err := queryInterface(name, unix.SIOCGIFFLAGS); {
+	case err != nil:
+		return err
+	case reply.Uint16()&unix.IFF_UP == 0:
+		return fmt.Errorf("interface %s is down", name)
+	case reply.Uint16()&unix.IFF_RUNNING == 0:
+		return fmt.Errorf("interface %s has no carrier", name)
+	}
+	return nil
+}
+
+func queryInterface(name string, ioctl uint) (*unix.Ifreq, error) {
 	request, err := unix.NewIfreq(name)
 	if err != nil {
-		return 0, fmt.Errorf("look up interface %s: %w", name, err)
+		return nil, fmt.Errorf("look up interface %s: %w", name, err)
 	}
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err == nil {
 		defer unix.Close(fd)
-		err = unix.IoctlIfreq(fd, unix.SIOCGIFINDEX, request)
+		err = unix.IoctlIfreq(fd, ioctl, request)
 	}
 	if err != nil {
-		return 0, fmt.Errorf("look up interface %s: %w", name, err)
+		return nil, fmt.Errorf("look up interface %s: %w", name, err)
 	}
-	return int(request.Uint32()), nil
+	return request, nil
 }
 
 // Remove removes the addresses that a Keeper has set. If it returns nil, none of them is left; an address that was

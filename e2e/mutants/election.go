@@ -67,13 +67,38 @@ func electionMutants() []mutant {
 		},
 		{
 			"a lord whose legion-check fails is not held down",
-			one(standingFile, "(self.Health.CheckFailing || (k.failover", "((k.failover"),
+			one(standingFile, "(self.Health.CheckFailing || k.daemonsFail", "(k.daemonsFail"),
 			legionTest("TestCheckThatFailsOnlyOnTheLordIsDamped"),
 		},
 		{
 			"an unhealthy lord hands over to an unhealthy member",
-			one(grantFile, "case !follows, best.ranksLast():", "case !follows:"),
+			one(grantFile, "case !follows, !better:", "case !follows:"),
 			legionTest("TestDaemonFailingEverywhereLeavesNoVacancy"),
+		},
+		{
+			"a member whose check has recovered does not replace a failing lord",
+			one(grantFile, "(best.Fallback && holder.Health.CheckFailing)", "false"),
+			legionTest("TestCheckThatFailsOnlyOnTheLordIsDamped"),
+		},
+		{
+			"a check that fails on every lord never backs off",
+			one(standingFile, " && h.Count <= maxFallbackHoldDowns", ""),
+			legionTest("TestCheckThatFailsOnlyOnTheLordIsDamped"),
+		},
+		{
+			"the record of a recovered check stays",
+			one(standingFile, "h.CheckOnly && k.passing", "false && k.passing"),
+			legionTest("TestStandbyForgetsOnlyHoldDownsForChecks"),
+		},
+		{
+			"drain --wait interrupts a cron job",
+			one("node/drain.go", "l.SetDrainWait(wait)", "l.SetDrainWait(0)"),
+			nodeTest("TestDrainWaitsForCronJob"),
+		},
+		{
+			"drain --wait interrupts a job that has just started",
+			one(grantFile, "case holder.Draining && holder.FinishesJobs:", "case false:"),
+			legionTest("TestHandoverOfWaitingDrainYieldsToNewJob"),
 		},
 		{
 			"a held-down member cannot fill a vacancy",

@@ -2,8 +2,10 @@ package config
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/cohortd/cohort/daemons/vip"
+	"github.com/cohortd/cohort/internal/health"
 )
 
 // LegionVIP is a floating IP address that the lord of a legion holds.
@@ -33,6 +35,20 @@ func (c *Config) CheckVIPHost() error {
 		}
 	}
 	return vip.CheckHost(addrs)
+}
+
+// LinkChecks returns the implicit legion-check of each interface that has a floating IP. It skips the legions in which this
+// node only votes.
+func (c *Config) LinkChecks() (checks []health.Check) {
+	for _, l := range c.Legions {
+		for _, a := range c.VIPsOf(l.Name) {
+			check := health.NewLinkCheck(l.Name, a.Interface)
+			if l.Valor > 0 && !slices.Contains(checks, check) {
+				checks = append(checks, check)
+			}
+		}
+	}
+	return checks
 }
 
 // setVIP parses NAME ADDRESS/PREFIX INTERFACE.

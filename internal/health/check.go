@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/daemons/vip"
 	"github.com/cohortd/cohort/internal/sys/redact"
 )
 
@@ -25,7 +26,7 @@ import (
 type Check struct {
 	Daemon string // name of the daemon that it tests; empty for a check of the machine
 	Legion string // for a check of the machine, the legion that depends on it
-	Target string // tcp:HOST:PORT, http://... or cmd:COMMAND
+	Target string // tcp:HOST:PORT, http://..., cmd:COMMAND or link:INTERFACE
 
 	Interval time.Duration // between the starts of two probes; probes never overlap
 	Timeout  time.Duration
@@ -39,7 +40,14 @@ const (
 	tcpPrefix     = "tcp:"
 	httpPrefix    = "http://"
 	commandPrefix = "cmd:"
+	linkPrefix    = "link:" // only from NewLinkCheck
 )
+
+// NewLinkCheck returns a check of the machine that fails while a network interface is down or has no carrier. It ignores
+// an interruption of less than two seconds.
+func NewLinkCheck(legion, iface string) Check {
+	return Check{Legion: legion, Target: linkPrefix + iface, Interval: time.Second, Fall: 3, Rise: 2}
+}
 
 // NewCheck validates target and returns a check of it with the default settings. Errors do not quote target, which may
 // contain a password.
@@ -86,6 +94,9 @@ type Prober struct {
 // Probe executes c once and returns nil if it passes. The text of the error contains neither the command, its output
 // nor the URL, so it can be shown to any client.
 func (p Prober) Probe(ctx context.Context, c Check) error {
+	if iface, ok := strings.CutPrefix(c.Target, linkPrefix); ok {
+		return vip.CheckLink(iface)
+	}
 	if command, ok := strings.CutPrefix(c.Target, commandPrefix); ok {
 		return p.probeCommand(ctx, command, c.Timeout)
 	}

@@ -82,7 +82,7 @@ type LegionMember struct {
 	ID          string `json:"id"`
 	Ineligible  bool   `json:"ineligible,omitempty"` // it votes, but cannot become lord
 	HeldDown    bool   `json:"held_down,omitempty"`
-	WasHeldDown bool   `json:"was_held_down,omitempty"` // it has a hold-down on record
+	WasHeldDown bool   `json:"was_held_down,omitempty"` // it has a hold-down for a daemon on record
 	CheckError  string `json:"check_error,omitempty"`   // why a legion-check fails on it
 }
 

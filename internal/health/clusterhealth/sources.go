@@ -51,7 +51,7 @@ func LegionReport(name string, v *legion.View, lord string, epoch uint64) Legion
 				ID:          m.ID,
 				Ineligible:  m.Arbiter() || m.Draining || m.Suspended,
 				HeldDown:    m.HeldDown,
-				WasHeldDown: m.WasHeldDown,
+				WasHeldDown: m.WasHeldDown && !m.CheckOnly, // a standby runs its checks, but not the daemons
 			}
 			if m.Health.CheckFailing {
 				member.CheckError = cmp.Or(m.Health.Reason, "a legion-check fails")

@@ -1,0 +1,135 @@
+//go:build integration
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// newPairWithWitness returns a cluster on l that is not started yet. The nodes have the valors 20, 10 and 0.
+func newPairWithWitness(t *testing.T, l *lan, options string) *testCluster {
+	c := newTestCluster(t, 3, "[cohort]\n"+options, func(i int) []string { return []string{"--legion", fmt.Sprint("l ", 20-10*i)} })
+	for i, p := range c.nodes {
+		p.port = l.servers[i]
+		p.gossip = l.servers[i].addr.String() + ":7400"
+		p.http = ""
+	}
+	return c
+}
+
+func (l *lan) awaitOnlyHolder(server int) {
+	l.t.Helper()
+	waitUntil(l.t, fmt.Sprint("the address is on server ", server), func() bool { return slices.Equal(l.holders(floatingIPs[0]), []int{server}) })
+}
+
+// ownMember returns p as a member of its first legion.
+func (p *nodeProcess) ownMember() api.LegionMember {
+	s, err := p.status()
+	if err != nil {
+		p.cluster.t.Fatal(err)
+	}
+	members := s.Legions[0].Members
+	return members[slices.IndexFunc(members, func(m api.LegionMember) bool { return m.Node == p.name })]
+}
+
+func TestFloatingIPReturnsToRecoveredHAProxy(t *testing.T) {
+	t.Parallel()
+	haproxy := testenv.RequireProgram(t, "haproxy")
+	l := newLAN(t)
+	c := newPairWithWitness(t, l, "legion-vip = l 10.78.0.100/32 eth0\nlegion-check = l interval=200ms tcp:127.0.0.1:8080\n")
+	file := filepath.Join(c.dir, "haproxy.cfg")
+	writeFile(t, file, "global\n maxconn 100\nfrontend web\n mode http\n timeout client 5s\n bind :8080\n http-request return status 200\n")
+	start := func(server int) (stop func()) {
+		cmd := exec.Command(haproxy, "-db", "-f", file)
+		if err := l.servers[server].inside(cmd.Start); err != nil {
+			t.Fatal(err)
+		}
+		stop = func() {
+			_ = cmd.Process.Kill() // it may have been stopped already
+			_ = cmd.Wait()
+		}
+		t.Cleanup(stop)
+		return stop
+	}
+
+	stop := []func(){start(0), start(1)}
+	c.startAll()
+	c.awaitReady()
+	l.awaitOnlyHolder(0)
+
+	var failedAt [2]time.Time
+	for round := range 6 {
+		old := round % 2
+		failedAt[old] = time.Now()
+		stop[old]()
+		l.awaitOnlyHolder(1 - old)
+		t.Logf("round %d: the address moved after %v", round+1, time.Since(failedAt[old]))
+
+		stop[old] = start(old)
+		waitUntil(t, "the check passes again", func() bool { return !c.nodes[old].ownMember().CheckFailing })
+	}
+
+	const thirdHoldDown = 2 * time.Minute
+	if time.Since(failedAt[0]) >= thirdHoldDown {
+		t.Error("the address returned to n1 only after its third hold-down")
+	}
+}
+
+func TestFloatingIPLeavesInterfaceWithoutCarrier(t *testing.T) {
+	t.Parallel()
+	l := newLAN(t)
+	for _, h := range l.servers[:2] { // the witness lacks the interface
+		h.ip("link add name eth1 type veth peer name cable\nlink set eth1 up\nlink set cable up")
+	}
+	c := newPairWithWitness(t, l, "legion-vip = l 10.78.0.100/32 eth1\n")
+	c.startAll()
+	c.awaitReady()
+	l.awaitOnlyHolder(0)
+
+	l.servers[0].ip("link set cable down")
+	l.awaitOnlyHolder(1)
+	c.nodes[2].awaitAdminOutput("status", `eth1\s+has\s+no\s+carrier`)
+
+	l.servers[0].ip("link set cable up")
+	l.servers[1].ip("link set eth1 down")
+	l.awaitOnlyHolder(0)
+	c.nodes[2].awaitAdminOutput("status", `eth1\s+is\s+down`)
+	if c.nodes[2].ownMember().CheckFailing {
+		t.Error("the interface of the witness is checked")
+	}
+}
+
+func TestDrainLetsCronJobFinishAcrossUpgrade(t *testing.T) {
+	c, lord, other := startLockNodesWith(t, "legion-cron = web @every 1s sh job\n")
+	awaitFile := func(name string) {
+		waitUntil(t, "the job creates "+name, func() bool {
+			_, err := os.Stat(filepath.Join(c.dir, name))
+			return err == nil
+		})
+	}
+	writeFile(t, filepath.Join(c.dir, "job"), "mkdir started || exit 0\n"+untilFinishScript+"\ntouch finished\n")
+	awaitFile("started")
+
+	lord.startAdmin("drain --wait 1h")
+	waitUntil(t, "the node is draining", func() bool {
+		s, err := lord.status()
+		return err == nil && s.Draining
+	})
+	lord.startAdmin("upgrade").expect(0, "")
+	time.Sleep(3 * time.Second) // a lord that does not wait stops within 2 s
+
+	drain := lord.startAdmin("drain --wait 1h")
+	writeFile(t, filepath.Join(c.dir, "finish"), "")
+	awaitFile("finished")
+	drain.expect(0, "")
+	other.awaitLordship()
+}
