@@ -2,6 +2,7 @@ package node
 
 import (
 	"cmp"
+	"path/filepath"
 
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/host"
@@ -17,9 +18,14 @@ func newClusterHealth(n *Node) *clusterhealth.Monitor {
 	if n.deps.Handoff != nil {
 		previous = cmp.Or(previous, &clusterhealth.Snapshot{})
 	}
+
+	var file string
+	if !n.deps.Memory && len(n.cfg.Alarm.Alarms) > 0 {
+		file = filepath.Join(n.cfg.Data, "problems.json")
+	}
 	return clusterhealth.NewMonitor(clusterhealth.Deps{
 		Host: n.host, Clock: n.deps.Clock, Report: r.report, Waiting: func() string { return n.bootstrap.WaitReason() },
-		Draining: n.draining.Load, Stopping: n.stopping.Load, Publish: n.host.Publish,
+		Draining: n.draining.Load, Stopping: n.stopping.Load, Publish: n.host.Publish, Log: n.log, File: file,
 		Linked: func(id string, incarnation uint64) bool { return n.cluster.Linked(id, incarnation) },
 	}, previous)
 }

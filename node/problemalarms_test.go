@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -94,6 +95,37 @@ func TestEachNodeSendsItsOwnAlarmsWithoutQuorum(t *testing.T) {
 		time.Sleep(time.Minute)
 		for _, b := range all {
 			log.wantAlarms(t, b.name, "no-quorum on "+b.name+": ", "no-lord (blue): ", "no-quorum on "+b.name+" has cleared")
+		}
+	})
+}
+
+// The required lock never has a holder, so its problem must not clear while the nodes wait to detect it again.
+func TestAlarmsClearOnceAfterAllNodesRestart(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log := &alarmLog{}
+		w.log = slog.New(slog.NewTextHandler(log, nil))
+		w.rules = func(c *config.Config) { withAlarm(t, c, "ops", "errors") }
+		all := w.startReady(3, withDisk, requireJobLock)
+		for _, b := range all {
+			time.Sleep(40 * time.Second)
+			b.kill()
+		}
+		log.wantOnce(t, all, "node-down on n1: ", "node-down on n2: ", "no-quorum on n3: ", "lock-not-held (job): ")
+
+		for range 2 {
+			for _, b := range all {
+				b.start()
+			}
+			time.Sleep(8 * time.Second)
+			all[2].upgrade(300 * time.Millisecond)
+			time.Sleep(time.Minute)
+			log.wantOnce(t, all, "node-down on n1 has cleared", "node-down on n2 has cleared", "no-quorum on n3 has cleared")
+			for _, b := range all {
+				if sent := strings.Join(log.alarms(b.name), "\n"); strings.Contains(sent, "(job) has cleared") {
+					t.Errorf("%s cleared a problem that persists:\n%s", b.name, sent)
+				}
+				b.kill()
+			}
 		}
 	})
 }

@@ -1,14 +1,15 @@
 // Package clusterhealth assesses the health of the whole cluster, on every node.
 //
 // Once a second, each node sends a [Report] of its own observations to all other nodes. A pure function derives the
-// problems and the failure tolerance from the latest reports and from the membership. Nothing here uses raft or the
-// disk, or waits for a peer, so the assessment is available during the faults that it describes.
+// problems and the failure tolerance from the latest reports and from the membership. The assessment uses neither raft
+// nor the disk, and waits for no peer, so it is available during the faults that it describes.
 //
 // A component reports faults that only it can detect through [host.Host.AddProblems].
 package clusterhealth
 
 import (
 	"context"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -42,6 +43,8 @@ type Deps struct {
 	Draining func() bool      // whether the node is draining
 	Stopping func() bool      // whether the node is shutting down
 	Publish  func(host.Event) // may block
+	Log      *slog.Logger
+	File     string // keeps the published problems across a restart; "" for none
 
 	// Linked reports whether this node has a connection to the given incarnation of another node.
 	Linked func(id string, incarnation uint64) bool
@@ -59,6 +62,7 @@ type Monitor struct {
 	peers      map[string]*peer     // by ID
 	lastLeader map[string]time.Time // when each raft group last had a leader
 	tracked    map[problemKey]*trackedProblem
+	restored   []restoredProblem
 	latest     api.Health
 	resumed    bool // this binary continues the incarnation of another one
 	warmingUp  bool // latest is from the previous binary
@@ -117,6 +121,9 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	if m.deps.File != "" {
+		wg.Go(func() { m.persist(ctx) }) // a stalled disk must not delay an alarm
+	}
 	wg.Go(func() { everyInterval(m.publishChanges) }) // the log may be on a stalled disk, which must not stop the reports
 	wg.Go(func() { m.watchScheduling(ctx) })
 	ready()
@@ -335,7 +342,7 @@ func (m *Monitor) settled(h api.Health) (changed []trackedProblem) {
 			delete(m.tracked, key)
 		}
 	}
-	return changed
+	return append(changed, m.settleRestored(h)...)
 }
 
 // Snapshot is the state that a Monitor passes to its successor in a reload or upgrade.
