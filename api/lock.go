@@ -98,6 +98,7 @@ type ReleaseLockRequest struct {
 
 	Reason LockExitReason `json:"reason,omitempty"` // the default is LockExitReleased
 	Code   uint8          `json:"code,omitempty"`   // exit code
+	Killed bool           `json:"killed,omitempty"` // a planned stop ended in SIGKILL
 }
 
 // ReleaseLockResponse is the response of POST /v1/locks/release.
@@ -119,11 +120,12 @@ type Lock struct {
 	Waiters int    `json:"waiters"`
 
 	State     LockState `json:"state"`
-	Since     time.Time `json:"since,omitzero"`      // when the holder acquired it, on the clock of its node
-	UID       *uint32   `json:"uid,omitempty"`       // of the holder, from the socket's peer credentials; nil if the lock is free
-	PID       int       `json:"pid,omitempty"`       // likewise; 0 if the holder is outside the PID namespace of its node
-	HoldUntil time.Time `json:"hold_until,omitzero"` // in the state LockInHold
-	LastExit  LockExit  `json:"last_exit,omitzero"`
+	Since     time.Time `json:"since,omitzero"`       // when the holder acquired it, on the clock of its node
+	UID       *uint32   `json:"uid,omitempty"`        // of the holder, from the socket's peer credentials; nil if the lock is free
+	PID       int       `json:"pid,omitempty"`        // likewise; 0 if the holder is outside the PID namespace of its node
+	HoldUntil time.Time `json:"hold_until,omitzero"`  // in the state LockInHold
+	LastExit  LockExit  `json:"last_exit,omitzero"`   // in a DrainResponse, that of the stopped holder
+	NoStandby bool      `json:"no_standby,omitempty"` // it is required and has a holder, but no waiter on another node could follow
 }
 
 // LockState is what the holder of a lock is doing.
@@ -140,7 +142,8 @@ const (
 // LockExit is how the last holder of a lock ended.
 type LockExit struct {
 	Reason LockExitReason `json:"reason"`
-	Code   uint8          `json:"code"` // exit code of `cohort lock`; 0 if it reported none
+	Code   uint8          `json:"code"`             // exit code of `cohort lock`; 0 if it reported none
+	Killed bool           `json:"killed,omitempty"` // a planned stop ended in SIGKILL
 	Node   string         `json:"node"`
 	Epoch  uint64         `json:"epoch"`
 	At     time.Time      `json:"at"` // of the release, or of the last renewal if the lease expired
@@ -148,16 +151,20 @@ type LockExit struct {
 
 // String returns a short description, such as "exit code 1 on n2".
 func (e LockExit) String() string {
+	text := string(e.Reason)
 	if e.Reason == LockExitFinished {
-		return fmt.Sprintf("exit code %d on %s", e.Code, e.Node)
+		text = fmt.Sprint("exit code ", e.Code)
 	}
-	return fmt.Sprintf("%s on %s", e.Reason, e.Node)
+	if e.Killed {
+		text += " (SIGKILL)"
+	}
+	return text + " on " + e.Node
 }
 
 // LockExitReason is the way in which a holder ended.
 type LockExitReason string
 
-// The reasons of a LockExit. The failures are LockExitLost, and LockExitFinished with a code other than 0.
+// The reasons of a LockExit. For a required lock, LockExitLost and LockExitFinished are failures.
 const (
 	LockExitReleased   LockExitReason = "released" // the client reported no reason
 	LockExitFinished   LockExitReason = "exited"

@@ -1777,6 +1777,7 @@ components:
         pid: {type: integer, format: int64, description: likewise; absent if the holder is outside the PID namespace of its node}
         hold_until: {type: string, format: date-time, description: in the state min-hold}
         last_exit: {$ref: '#/components/schemas/LockExit'}
+        no_standby: {type: boolean, description: 'the lock is required and has a holder, but no waiter on another node could follow'}
     LockExit:
       type: object
       description: How the last holder of a lock ended.
@@ -1784,6 +1785,7 @@ components:
       properties:
         reason: {type: string, enum: [released, exited, terminated, drained, stopped, lost]}
         code: {type: integer, minimum: 0, maximum: 255, description: exit code of cohort lock}
+        killed: {type: boolean, description: a planned stop ended in SIGKILL}
         node: {type: string}
         epoch: {type: integer, format: int64}
         at: {type: string, format: date-time}
@@ -1854,6 +1856,7 @@ components:
         hold_ns: {type: integer, format: int64, description: 'the node keeps the lock for this long, at most 24 hours, before it releases it'}
         reason: {type: string, enum: [released, exited, terminated, drained, stopped, lost]}
         code: {type: integer, minimum: 0, maximum: 255, description: exit code of cohort lock}
+        killed: {type: boolean, description: a planned stop ended in SIGKILL}
     ReleaseLockResponse:
       type: object
       description: The result of a release.
@@ -2179,7 +2182,7 @@ components:
         draining: {type: boolean}
         stopped:
           type: array
-          description: the locks whose holders the drain stopped, as they were before
+          description: the locks whose holders the drain stopped, as they were before, with the exit of that holder
           items: {$ref: '#/components/schemas/Lock'}
         holds:
           type: array

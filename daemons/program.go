@@ -1,6 +1,7 @@
 package daemons
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"log/slog"
@@ -84,7 +85,7 @@ func terminalGroup() int {
 }
 
 // Forward sends the foreground program a signal that this process has received. If stops is set, the signal replaces the
-// SIGTERM of a following Stop.
+// stop signal of a following Stop. SIGTERM is translated to the program's stop signal.
 //
 // A signal that terminals generate is not sent while the program shares the terminal's foreground process group with this
 // process. The program has then received it too, and many programs take a second SIGINT as a request to skip their cleanup.
@@ -93,8 +94,14 @@ func (g *Guardian) Forward(sig syscall.Signal, stops bool) {
 	if (sig == unix.SIGINT || sig == unix.SIGQUIT || sig == unix.SIGWINCH) && group > 0 && group == terminalGroup() {
 		sig = 0
 	}
+	if sig == unix.SIGTERM {
+		sig = cmp.Or(g.spec.Program.StopSignal, sig)
+	}
 	g.send(protocol.Message{Kind: protocol.KindSignal, Signal: sig, Stops: stops})
 }
+
+// SignalAllOnStop makes a following Stop send the stop signal to all processes of the foreground program at once.
+func (g *Guardian) SignalAllOnStop() { g.send(protocol.Message{Kind: protocol.KindSignalAllOnStop}) }
 
 // ProgramResult returns how the foreground program ended. It is valid once Down is closed. ok is false if the guardian
 // was killed before it could report that.

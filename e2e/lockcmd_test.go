@@ -183,6 +183,7 @@ func TestLockExitCodes(t *testing.T) {
 		{"x --lease 5s -- true", 0, ""},
 		{"x --lease 6s -- touch ran", 2, "lock-max-lease = 5s"},
 		{"x --lease 4s -- touch ran", 2, "minimum of 5s"},
+		{"x --stop-signal NONE -- touch ran", 2, "unknown signal"},
 		{"x true", 2, "usage"},
 		{"x --", 2, "usage"},
 		{"'a b' -- true", 2, "invalid lock name"},
@@ -254,7 +255,7 @@ func TestLockKeepsLockDuringStopGrace(t *testing.T) {
 	signalPID(t, childNamed(l.Process.Pid, "cohort-guardian"), syscall.SIGTERM)
 	time.Sleep(100 * time.Millisecond)
 	signalPID(t, l.Process.Pid, syscall.SIGTERM)
-	if l.expect(137, ""); time.Since(start) < 7*time.Second {
+	if l.expect(137, "SIGKILL"); time.Since(start) < 7*time.Second {
 		t.Errorf("the command was killed after %v", time.Since(start))
 	}
 	next.expect(0, "")

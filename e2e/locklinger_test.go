@@ -46,7 +46,7 @@ func TestLockStopsCommandAfterMaxHold(t *testing.T) {
 	hung.expect(124, "--max-hold")
 
 	a.lockScript("job --max-hold 1s --stop-grace 100ms", "trap '' TERM; "+idleScript).expect(124, "--max-hold")
-	a.awaitAdminOutput("locks", "exit code 124")
+	a.awaitAdminOutput("locks", `exit code 124 \(SIGKILL\)`)
 }
 
 func TestJobsWaitForRemainingProcesses(t *testing.T) {

@@ -34,6 +34,8 @@ for tier in "$@"; do
 		want haproxy haproxy
 		want wrk wrk
 		want pebble pebble
+		want pg_ctlcluster postgresql
+		want gpg-agent gpg-agent
 		want php-fpm8.2 php-fpm
 		want slapd slapd
 		want ldapwhoami ldap-utils

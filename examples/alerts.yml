@@ -15,7 +15,7 @@ groups:
       - alert: CohortHealthProblem
         # Every problem that cohort status reports. Each node reports the whole cluster, so merge the instances.
         # Failed cron jobs and required locks have their own alerts, which name them.
-        expr: max by (job, kind, node) (cohort_health_problems{kind!~"cron-failed|lock-not-held|lock-failing"}) > 0
+        expr: max by (job, kind, node) (cohort_health_problems{kind!~"cron-failed|lock-not-held|lock-failing|lock-no-standby"}) > 0
         for: 1m
         annotations:
           summary: "{{ $labels.kind }} on {{ $labels.node }}; cohort status shows the cause and the remedy"
@@ -106,6 +106,10 @@ groups:
         expr: max by (job, lock) (cohort_lock_failing) == 1
         annotations:
           summary: "the service under lock {{ $labels.lock }} keeps failing; see cohort locks"
+      - alert: CohortLockNoStandby
+        expr: max by (job, lock) (cohort_lock_no_standby) == 1
+        annotations:
+          summary: "the service under lock {{ $labels.lock }} cannot fail over; see cohort locks"
       - alert: CohortCronFailed
         expr: max by (job, cron) (cohort_cron_failed) == 1
         annotations:

@@ -13,7 +13,7 @@ import (
 func requireJobLock(b *simMachine) { b.cfg.API.RequiredLocks = []string{"job"} }
 
 func exitWith(code uint8) lock.Options {
-	return lock.Options{Exit: func(lock.Result) (uint8, bool) { return code, false }}
+	return lock.Options{Exit: func(lock.Result) lock.Exit { return lock.Exit{Code: code} }}
 }
 
 // wantProblemKinds waits until the problems in the status of b have exactly the given kinds.
@@ -32,6 +32,7 @@ func TestRequiredLockWithoutRunningHolderDegradesHealth(t *testing.T) {
 		b.wantProblemKinds(35*time.Second, "lock-not-held")
 
 		holder := users.hold(a, "holder", lock.Options{MinHold: time.Hour})
+		users.start(b, "standby", 0, lock.Options{})
 		b.wantProblemKinds(2 * time.Second)
 		time.Sleep(40 * time.Second)
 		b.wantProblemKinds(0)
@@ -73,6 +74,45 @@ func TestLockNotHeldRemedyNamesWhatBlocksNextHolder(t *testing.T) {
 	})
 }
 
+func TestRequiredLockNeedsWaiterOnAnotherNode(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		users, leader, a, b := startLocks(w, requireJobLock, withDisk)
+		users.hold(a, "holder", lock.Options{})
+		users.start(a, "local", 0, lock.Options{})
+		time.Sleep(10 * time.Second)
+		for _, m := range []*simMachine{leader, a, b} { // a reload does not restart the 30 s
+			m.upgrade(100 * time.Millisecond)
+		}
+		time.Sleep(15 * time.Second)
+		b.wantProblemKinds(0)
+		b.wantProblemKinds(10*time.Second, "lock-no-standby")
+
+		users.start(b, "standby", 0, lock.Options{})
+		b.wantProblemKinds(4 * time.Second)
+
+		if err := b.running().Drain(w.t.Context(), true); err != nil {
+			w.t.Fatal(err)
+		}
+		b.wantProblemKinds(35*time.Second, "lock-no-standby")
+		got, err := a.running().checkAndDrain(w.t.Context(), true, api.DrainOptions{})
+		if err != nil || len(got.Stopped) != 1 || !got.Stopped[0].NoStandby {
+			w.t.Errorf("drain returned %+v, %v", got, err)
+		}
+	})
+}
+
+func TestRequiredLockNeedsNoStandbyOnSingleNode(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		b := w.start(1, requireJobLock, func(b *simMachine) { b.standalone = true })[0]
+		users := &lockUsers{w: w, name: "job"}
+		users.start(b, "holder", 0, lock.Options{})
+		time.Sleep(45 * time.Second)
+		if h := b.running().clusterHealth.Current(); h.State != api.Healthy {
+			w.t.Errorf("problems = %+v", h.Problems)
+		}
+	})
+}
+
 func TestRequiredLockDoesNotBlockDrain(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		b := w.start(2, requireJobLock, func(b *simMachine) { b.cfg.Cluster.Expect = 2 })[0]
@@ -96,7 +136,7 @@ func TestOnlyRequiredLockIsFailingAfterThreeFailures(t *testing.T) {
 			time.Sleep(2 * time.Second)
 		}
 		run(&lockUsers{w: w, name: "other"}, 1, leader, a, b)
-		run(users, 1, leader, a)
+		run(users, 0, leader, a) // as a pipeline whose first command crashes
 		b.wantProblemKinds(0)
 		run(users, 7, b)
 		b.wantProblemKinds(0, "lock-failing")
@@ -105,10 +145,10 @@ func TestOnlyRequiredLockIsFailingAfterThreeFailures(t *testing.T) {
 		}
 
 		run(users, 0, a)
-		b.wantProblemKinds(0)
+		b.wantProblemKinds(0, "lock-failing")
 
-		run(users, 1, leader, a, b)
 		users.hold(a, "stable", lock.Options{})
+		users.start(b, "standby", 0, lock.Options{})
 		time.Sleep(55 * time.Second)
 		b.wantProblemKinds(0, "lock-failing")
 		b.wantProblemKinds(8 * time.Second)

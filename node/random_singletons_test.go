@@ -30,7 +30,7 @@ func (s *faultSchedule) watchHealth(work string, delay time.Duration, idleSince 
 
 func (s *faultSchedule) reportsHealthy(n *Node, idleWork string) bool {
 	s.checked("status without " + idleWork)
-	return n.clusterHealth.Current().State == api.Healthy
+	return withoutLockFailing(n.clusterHealth.Current()).State == api.Healthy
 }
 
 // addLegion makes every machine a member of a legion, unless it is one already.
@@ -237,8 +237,22 @@ func (w lockWorkload) check() {
 		}
 	})
 	w.injectFaults(w.faults)
-	w.awaitHealth(recoveryTime, w.machines(), func(h api.Health) bool { return len(h.Problems) == 1 && isNotHeld(h.Problems[0]) })
+	w.awaitHealth(recoveryTime, w.machines(), func(h api.Health) bool {
+		h = withoutLockFailing(h)
+		return len(h.Problems) == 1 && isNotHeld(h.Problems[0])
+	})
 	w.stopClients()
+}
+
+// withoutLockFailing removes lock-failing from h. The commands of lockWorkload all exit within a minute, so that problem is
+// expected, and would hide the absence of others.
+func withoutLockFailing(h api.Health) api.Health {
+	others := slices.DeleteFunc(slices.Clone(h.Problems), func(p api.Problem) bool { return p.Kind == string(lock.Failing) })
+	if len(h.Problems) > 0 && len(others) == 0 {
+		h.State = api.Healthy
+	}
+	h.Problems = others
+	return h
 }
 
 func isNotHeld(p api.Problem) bool { return p.Kind == string(lock.NotHeld) }

@@ -127,7 +127,9 @@ func runAllFeatures(t *testing.T, seed uint64, total *occurrences) {
 	s.injectFaults(s.faults)
 
 	time.Sleep(max(midnight-s.now(), 0) + 2*time.Second)
-	s.awaitHealth(recoveryTime, s.machines(), func(h api.Health) bool { return h.State == api.Healthy && h.FailureTolerance == voters/2 })
+	s.awaitHealth(recoveryTime, s.machines(), func(h api.Health) bool {
+		return withoutLockFailing(h).State == api.Healthy && h.FailureTolerance == voters/2
+	})
 	s.stopClients()
 	for _, w := range workloads {
 		w.check()

@@ -44,7 +44,7 @@ type ExitReason string
 // The values are stored in the raft log, and are those of the API.
 const (
 	ExitReleased   ExitReason = "released"   // the client reported no reason
-	ExitFinished   ExitReason = "exited"     // the exit code distinguishes success from failure
+	ExitFinished   ExitReason = "exited"     // on its own, or after a time limit
 	ExitTerminated ExitReason = "terminated" // by a signal to the client
 	ExitDrained    ExitReason = "drained"
 	ExitStopped    ExitReason = "stopped" // by StopLock
@@ -63,7 +63,8 @@ func (r ExitReason) Valid() bool {
 // ExitReport is how a holder ended. The JSON form is part of the upgrade handoff.
 type ExitReport struct {
 	Reason ExitReason `json:"reason"`
-	Code   uint8      `json:"code"` // exit code of `cohort lock`
+	Code   uint8      `json:"code"`             // exit code of `cohort lock`
+	Killed bool       `json:"killed,omitempty"` // a planned stop ended in SIGKILL
 	At     time.Time  `json:"at"`
 }
 
@@ -212,11 +213,13 @@ func (t *StateMachine) recordExit(l Lock, exit ExitReport) {
 		exit.Reason = ExitStopped
 	}
 
+	// A required lock guards a service, which must not exit at all. A pipeline hides a crash behind exit code 0.
+	succeeded := exit.Reason == ExitFinished && exit.Code == 0 && !l.Run.Required
 	failures := t.lockExits[l.Legion].Failures
 	switch {
-	case exit.Reason == ExitFinished && exit.Code == 0, exit.At.Sub(l.Run.Since) >= StableRun:
+	case succeeded, exit.At.Sub(l.Run.Since) >= StableRun:
 		failures = 0
-	case exit.Reason == ExitFinished, exit.Reason == ExitLost:
+	case exit.Reason == ExitFinished && !l.Run.StopRequested, exit.Reason == ExitLost:
 		failures++
 	case failures < FailingAfter:
 		failures = 0 // a planned stop interrupts a series, but does not show that a failing program works again
@@ -282,12 +285,12 @@ func (r *decoder) lockRun() LockRun {
 
 func appendExitReport(b []byte, e ExitReport) []byte {
 	b = op.AppendBytes(b, string(e.Reason))
-	b = append(b, e.Code)
+	b = append(b, e.Code, bit(e.Killed))
 	return appendTimes(b, e.At)
 }
 
 func (r *decoder) exitReport() ExitReport {
-	e := ExitReport{Reason: ExitReason(r.text()), Code: r.Byte(), At: r.time()}
+	e := ExitReport{Reason: ExitReason(r.text()), Code: r.Byte(), Killed: r.bool(), At: r.time()}
 	r.invalid = r.invalid || !e.Reason.Valid()
 	return e
 }

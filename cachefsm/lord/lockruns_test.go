@@ -47,7 +47,8 @@ func TestLockExitCountsConsecutiveFailures(t *testing.T) {
 		{ExitLost, 0, 0, 2},
 		{ExitFinished, 77, 0, 3},
 		{ExitDrained, 76, 0, 3},
-		{ExitFinished, 0, 0, 0},
+		{ExitFinished, 0, 0, 4},
+		{ExitFinished, 0, StableRun, 0},
 	} {
 		l.run("job", true, ExitReport{Reason: step.reason, Code: step.code, At: runStart.Add(step.after)})
 		if got := l.LastExit("job"); got.Failures != step.want || got.Reason != step.reason {
@@ -79,13 +80,13 @@ func TestLockExitsAreBoundedAndKeepRequiredLocks(t *testing.T) {
 func TestLockRunEncodings(t *testing.T) {
 	one := Renewal{Legion: "j", Epoch: 2, Seq: 3}
 	process := LockProcess{UID: 4, PID: 5, Required: true}
-	exit := ExitReport{Reason: ExitLost, Code: 7, At: time.Unix(0, 8)}
+	exit := ExitReport{Reason: ExitLost, Code: 7, Killed: true, At: time.Unix(0, 8)}
 	for want, b := range map[string][]byte{
-		"0130330161016a0102030405010006":       RenewLock("a", 1, one, process, time.Unix(0, 6)),
-		"0130340161016a010203046c6f7374070809": FinishLock("a", 1, one, exit, time.Unix(0, 9)),
-		"013035016a02":                         StopLock("j", 2),
-		"01016a046c6f737407080161020301":       appendLockExits(nil, map[string]LockExit{"j": {exit, "a", 2, 3, true}}),
-		"0405010006070801":                     appendLockRun(nil, LockRun{process, time.Unix(0, 6), time.Unix(0, 7), true, time.Unix(0, 8)}),
+		"0130330161016a0102030405010006":         RenewLock("a", 1, one, process, time.Unix(0, 6)),
+		"0130340161016a010203046c6f737407010809": FinishLock("a", 1, one, exit, time.Unix(0, 9)),
+		"013035016a02":                           StopLock("j", 2),
+		"01016a046c6f73740701080161020301":       appendLockExits(nil, map[string]LockExit{"j": {exit, "a", 2, 3, true}}),
+		"0405010006070801":                       appendLockRun(nil, LockRun{process, time.Unix(0, 6), time.Unix(0, 7), true, time.Unix(0, 8)}),
 	} {
 		if got := hex.EncodeToString(b); got != want {
 			t.Errorf("encoded as %s, want %s", got, want)

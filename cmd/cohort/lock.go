@@ -21,6 +21,7 @@ import (
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/daemons/external"
+	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/telemetry/logger"
 	"github.com/cohortd/cohort/legion/lease"
 	"github.com/cohortd/cohort/legion/lock"
@@ -37,6 +38,9 @@ const (
 	exitSignalBase    = 128
 )
 
+// killedAdvice describes a planned stop that ended in SIGKILL.
+const killedAdvice = "killed with SIGKILL, because some of its processes did not stop in time; check --stop-signal and --stop-grace"
+
 // exitError is an error with its own exit code. An empty message is not printed.
 type exitError struct {
 	code    int
@@ -47,7 +51,7 @@ func (e exitError) Error() string { return e.message }
 
 func (c *cli) lockCommand() *cobra.Command {
 	var o lock.Options
-	var socket string
+	var socket, signalName string
 	var maxHold time.Duration
 	cmd := &cobra.Command{
 		Use: "lock NAME [flags] -- CMD [ARG...]", Short: "Run a command while holding a cluster-wide lock",
@@ -57,7 +61,8 @@ arrival. CMD and all its descendants are killed before another client can get
 the lock, even if the node is killed, paused or partitioned.
 
 Signals are forwarded to CMD. SIGTERM and SIGINT also begin a planned stop,
-which ends with SIGKILL after --stop-grace.
+which ends with SIGKILL after --stop-grace. CMD receives --stop-signal in place
+of SIGTERM.
 
 CMD must stay in the foreground. After it has exited with 0, its remaining
 processes may finish under the lock for up to --stop-grace.
@@ -81,6 +86,11 @@ if it was not found, and 128+N if signal N killed it.`,
 			if o.MinHold > api.MaxLockHold {
 				return usageError{errors.New("--min-hold must be at most 24h")}
 			}
+			stopSignal, err := config.ParseSignal(signalName)
+			if err != nil {
+				return usageError{fmt.Errorf("--stop-signal: %w", err)}
+			}
+
 			o.Name = args[0]
 			o.StopGrace = max(o.StopGrace, time.Millisecond) // zero would select the default
 			o.Nonblock = o.Nonblock || (o.Timeout == 0 && cmd.Flags().Changed("timeout"))
@@ -88,16 +98,17 @@ if it was not found, and 128+N if signal N killed it.`,
 			if err != nil {
 				return err
 			}
-			return runLocked(cmd.Context(), client, o, maxHold, args[1:])
+			return runLocked(cmd.Context(), client, o, maxHold, stopSignal, args[1:])
 		},
 	}
 	f := cmd.Flags()
 	f.BoolVar(&o.Nonblock, "nonblock", false, "exit with code 75 if another client holds the lock")
 	f.DurationVar(&o.Timeout, "timeout", 0, "exit with code 75 if the lock is not acquired in this time")
 	f.DurationVar(&o.Lease, "lease", 0, "a longer lease, up to lock-max-lease, so that CMD survives longer outages")
-	f.DurationVar(&o.StopGrace, "stop-grace", 10*time.Second, "time from SIGTERM to SIGKILL in a planned stop")
+	f.DurationVar(&o.StopGrace, "stop-grace", 10*time.Second, "time from the stop signal to SIGKILL in a planned stop")
+	f.StringVar(&signalName, "stop-signal", "TERM", "the `signal` that stops CMD, as a name or a number")
 	f.DurationVar(&o.MinHold, "min-hold", 0, "keep the lock for this long after it was acquired, without delaying the exit")
-	f.DurationVar(&maxHold, "max-hold", 0, "stop CMD after it has run for this long, and exit with code 124")
+	f.DurationVar(&maxHold, "max-hold", 0, "stop all processes of CMD after this long, and exit with code 124")
 	f.StringVar(&socket, "socket", "", "`path` of the node's app socket (default: $COHORT_APP_SOCKET, or else the admin socket)")
 	_ = cmd.MarkFlagFilename("socket") // fails only for an unknown flag
 	return cmd
@@ -119,11 +130,12 @@ func (c *cli) dialForLock(socket string) (*api.Client, error) {
 }
 
 // runLocked runs the program args under the lock. The result determines the exit code.
-func runLocked(ctx context.Context, client lock.Client, o lock.Options, maxHold time.Duration, args []string) error {
+func runLocked(ctx context.Context, client lock.Client, o lock.Options, maxHold time.Duration, stopSignal syscall.Signal, args []string) error {
 	program, err := daemons.FindProgram(args)
 	if err != nil {
 		return cannotRun(args[0], err.Error(), errors.Is(err, fs.ErrNotExist))
 	}
+	program.StopSignal = stopSignal
 	if err := daemons.CheckProc(); err != nil {
 		return err
 	}
@@ -142,15 +154,19 @@ func runLocked(ctx context.Context, client lock.Client, o lock.Options, maxHold 
 	defer cancel()
 	run := &lockedProgram{program: program, log: errorLog, maxHold: maxHold, stop: cancel}
 	stopForwarding := run.forwardSignals(cancel)
-	o.Exit = func(held lock.Result) (uint8, bool) {
+	o.Exit = func(held lock.Result) lock.Exit {
 		run.mu.Lock()
 		defer run.mu.Unlock()
-		return uint8(run.exit(o.Name, held).code), run.stopSignal != 0
+		return lock.Exit{Code: uint8(run.exit(o.Name, held).code), Signaled: run.stopSignal != 0, Killed: run.killed()}
 	}
 	held, err := lock.Hold(ctx, client, o, run)
 	stopForwarding()
 	if err != nil {
 		return err
+	}
+
+	if run.killed() {
+		fmt.Fprintf(stderr, "cohort: lock %s: the command was %s\n", o.Name, killedAdvice)
 	}
 	exit := run.exit(o.Name, held)
 	if _, err := unix.IoctlGetTermios(2, unix.TCGETS); held.Refused && err != nil {
@@ -212,7 +228,19 @@ func (p *lockedProgram) stopAfterMaxHold() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.timedOut.Store(p.stopSignal == 0)
+	if p.timedOut.Load() {
+		p.guardian.SignalAllOnStop() // a shell runs its trap only when the command that hangs has exited
+	}
 	p.stop()
+}
+
+// killed reports whether a planned stop ended in SIGKILL.
+func (p *lockedProgram) killed() bool {
+	if p.guardian == nil {
+		return false
+	}
+	r, _ := p.guardian.ProgramResult()
+	return r.Killed
 }
 
 // programWorkload adapts a daemons.Guardian to lease.Workload.
@@ -277,6 +305,8 @@ func (p *lockedProgram) exit(name string, held lock.Result) exitError {
 			"lock " + name + ": stopped processes that outlived the command: " + r.Remaining +
 				"; the command must stay in the foreground until its work is done",
 		}
+	case completed && p.stopSignal == syscall.SIGTERM && r.Status.Signal() == p.program.StopSignal:
+		return exitError{code: exitSignalBase + int(syscall.SIGTERM)} // the caller expects the signal that it sent
 	case completed && r.Status.Signaled():
 		return exitError{code: exitSignalBase + int(r.Status.Signal())}
 	case completed:

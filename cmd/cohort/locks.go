@@ -97,6 +97,7 @@ func holderText(l api.Lock) string {
 }
 
 // announceHolders names the holders on the node on standard error, because a drain can wait a long time for them.
+// It warns about each required lock that no other node will take over.
 func announceHolders(cmd *cobra.Command, node *api.Client) {
 	list, err := node.Locks(cmd.Context())
 	if err != nil || len(list.Locks) == 0 {
@@ -107,13 +108,21 @@ func announceHolders(cmd *cobra.Command, node *api.Client) {
 		if l.Holder == status.Node && (l.State == api.LockRunning || l.State == api.LockStopping) {
 			cmd.PrintErrln("waiting for the holder of", holderText(l))
 		}
+		if l.Holder == status.Node && l.NoStandby {
+			cmd.PrintErrf("warning: required lock %s has no waiter on another node, so no holder will follow; "+
+				"start its service on another node, or run `cohort drain --off`\n", l.Name)
+		}
 	}
 }
 
 // printDrainedLocks prints what a drain did to the locks of its node.
 func printDrainedLocks(w io.Writer, r api.DrainResponse) {
 	for _, l := range r.Stopped {
-		fmt.Fprintln(w, "stopped the holder of", holderText(l))
+		if l.LastExit.Killed {
+			fmt.Fprintln(w, "the holder of", holderText(l), "was", killedAdvice)
+		} else {
+			fmt.Fprintln(w, "stopped the holder of", holderText(l))
+		}
 	}
 	for _, l := range r.Holds {
 		fmt.Fprintf(w, "lock %s stays in its --min-hold until %s; stopping the node ends the hold early\n",

@@ -4,6 +4,7 @@ package main
 func lockClientMutants() []mutant {
 	const contender, hold = "legion/lock/contender.go", "legion/lock/hold.go"
 	test := func(run string) suite { return suite{pkg: "./legion/lock", run: run} }
+	processTest := func(run string) suite { return suite{pkg: "./e2e", run: run, flags: "-tags=integration"} }
 	return []mutant{
 		{
 			"lock: the client releases when its command begins to stop",
@@ -39,6 +40,41 @@ func lockClientMutants() []mutant {
 			"lock: the granter offers a lock immediately after a recovery",
 			one("legion/lock/granter.go", "ok && !eraWait {", "ok && (!eraWait || true) {"),
 			suite{pkg: "./legion", run: "TestSimulation/locks", flags: "-sim.seeds=600"},
+		},
+		{
+			"lock: --stop-signal is ignored",
+			one("cmd/cohort/lock.go", "program.StopSignal = stopSignal", "_ = stopSignal"),
+			processTest("TestLockSendsStopSignal"),
+		},
+		{
+			"lock: SIGKILL in a planned stop is not reported",
+			one("daemons/internal/guardian/phases.go", "g.program.noteKill(g)", ""),
+			processTest("TestDrainReportsSIGKILLAndMissingStandby"),
+		},
+		{
+			"lock: --max-hold signals only the main process",
+			one("cmd/cohort/lock.go", "p.guardian.SignalAllOnStop()", ""),
+			processTest("TestMaxHoldSignalsAllProcessesOnce"),
+		},
+		{
+			"lock: exit code 0 is a success for a required lock",
+			one("cachefsm/lord/lockruns.go", " && !l.Run.Required", ""),
+			nodeTest("TestOnlyRequiredLockIsFailingAfterThreeFailures"),
+		},
+		{
+			"lock: a waiter on the holder's node counts as a standby",
+			one("legion/lock/health.go", " && m.ID != l.Holder", ""),
+			nodeTest("TestRequiredLockNeedsWaiterOnAnotherNode"),
+		},
+		{
+			"alarms: a restart loses the published problems",
+			one("internal/health/clusterhealth/saved.go", "range saved {", "range saved[:0] {"),
+			suite{pkg: "./node", run: "TestAlarmsClearOnceAfterAllNodesRestart", flags: "-tags=simulation"},
+		},
+		{
+			"alarms: a restart clears lock-not-held before it can be detected",
+			one("internal/health/clusterhealth/saved.go", "wait := redetectTime", "wait := settleTime"),
+			suite{pkg: "./node", run: "TestAlarmsClearOnceAfterAllNodesRestart", flags: "-tags=simulation"},
 		},
 	}
 }

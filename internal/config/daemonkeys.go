@@ -196,7 +196,7 @@ func (p *daemonParser) applyKeys(d *daemons.Daemon, k daemonKeys) (err error) {
 		}
 	}
 	if k.signal != "" {
-		d.StopSignal, err = parseSignal(k.signal)
+		d.StopSignal, err = ParseSignal(k.signal)
 		if err != nil {
 			return err
 		}
@@ -240,8 +240,8 @@ func (p *daemonParser) rename(d *daemons.Daemon, name string) error {
 	return nil
 }
 
-// parseSignal parses a signal number or a signal name, with or without the SIG prefix.
-func parseSignal(text string) (syscall.Signal, error) {
+// ParseSignal parses a signal number or a signal name, with or without the SIG prefix.
+func ParseSignal(text string) (syscall.Signal, error) {
 	name := "SIG" + strings.TrimPrefix(strings.ToUpper(text), "SIG")
 	if n, err := strconv.Atoi(text); err == nil && n > 0 && n <= 64 {
 		return syscall.Signal(n), nil

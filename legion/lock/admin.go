@@ -38,12 +38,13 @@ func (s *Service) describe(name string, l lord.Lock) api.Lock {
 		out.UID = new(uint32(l.Run.UID))
 		out.PID = int(l.Run.PID)
 		out.HoldUntil = l.Run.HoldUntil
+		out.NoStandby = slices.Contains(s.Required, name) && !s.hasStandby(l)
 	}
 	return out
 }
 
 func (s *Service) describeExit(e lord.LockExit) api.LockExit {
-	return api.LockExit{Reason: api.LockExitReason(e.Reason), Code: e.Code, Node: s.host.Name(e.Node), Epoch: e.Epoch, At: e.At}
+	return api.LockExit{Reason: api.LockExitReason(e.Reason), Code: e.Code, Killed: e.Killed, Node: s.host.Name(e.Node), Epoch: e.Epoch, At: e.At}
 }
 
 // list returns the locks that are in use, are required, or had a holder recently.

@@ -26,6 +26,7 @@ func (s *Service) PrepareDrain(wait time.Duration) {
 	defer s.mu.Unlock()
 	s.drainWait = drainWait{Since: now, For: wait}
 	clear(s.drained)
+	clear(s.exits)
 }
 
 // RunShutdownTrigger begins the stop of the local holders when ctx is done, unless the node is upgrading. It does not wait
@@ -60,13 +61,28 @@ func (s *Service) stopsHolder(now clock.Reading, l lord.Lock) bool {
 	return stops
 }
 
+// noteDrainedExit keeps the exit of a holder that the drain has stopped. The next holder may replace the replicated record
+// before the drain ends.
+func (s *Service) noteDrainedExit(req api.ReleaseLockRequest, exit lord.ExitReport) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if l := s.drained[req.Name]; l.HeldBy(s.host.ID(), req.Client, req.Epoch) {
+		s.exits[req.Name] = lord.LockExit{ExitReport: exit, Node: l.Holder, Epoch: l.Epoch}
+	}
+}
+
 // DrainResult returns the holders that were stopped since PrepareDrain, and the locks that this node keeps for --min-hold.
 func (s *Service) DrainResult() (stopped, holds []api.Lock) {
 	s.mu.Lock()
 	drained := maps.Clone(s.drained)
+	exits := maps.Clone(s.exits)
 	s.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(drained)) {
-		stopped = append(stopped, s.describe(name, drained[name]))
+		l := s.describe(name, drained[name])
+		if exit, ok := exits[name]; ok {
+			l.LastExit = s.describeExit(exit)
+		}
+		stopped = append(stopped, l)
 	}
 
 	for _, l := range s.localLocks() {

@@ -2,6 +2,7 @@ package lock
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,10 +15,14 @@ import (
 // notHeldAfter is how long a required lock may be without a running holder.
 const notHeldAfter = 30 * time.Second
 
+// noStandbyAfter is how long the holder of a required lock may run without a waiter on another node.
+const noStandbyAfter = 30 * time.Second
+
 // The problems of the locks in lock-required. Other locks have none, because any application can create a lock.
 var (
-	NotHeld = host.DefineClusterProblem("lock-not-held", host.Advisory)
-	Failing = host.DefineClusterProblem("lock-failing", host.Advisory)
+	NotHeld   = host.DefineClusterProblem("lock-not-held", host.Advisory)
+	Failing   = host.DefineClusterProblem("lock-failing", host.Advisory)
+	NoStandby = host.DefineClusterProblem("lock-no-standby", host.Advisory)
 )
 
 // NodeStopping means that a node has closed its listeners, and that its shutdown waits for lock holders.
@@ -28,12 +33,18 @@ type activity struct {
 	Epoch uint64        `json:"epoch"`
 	Seq   uint64        `json:"seq"`
 	At    clock.Reading `json:"at"` // when this node saw it
+
+	Alone time.Duration `json:"alone_ns"` // how long this holder has been renewing without a standby
 }
 
 // observe records a renewal, unless it is an earlier one from a replay of the log.
-func (a *activity) observe(now clock.Reading, epoch, seq uint64) {
+func (a *activity) observe(now clock.Reading, epoch, seq uint64, alone bool) {
 	if epoch > a.Epoch || (epoch == a.Epoch && seq > a.Seq) {
-		*a = activity{Epoch: epoch, Seq: seq, At: now}
+		next := activity{Epoch: epoch, Seq: seq, At: now}
+		if alone && epoch == a.Epoch {
+			next.Alone = a.Alone + now.MinSince(a.At)
+		}
+		*a = next
 	}
 }
 
@@ -42,6 +53,7 @@ func (a *activity) observe(now clock.Reading, epoch, seq uint64) {
 func (s *Service) idleFor(name string) time.Duration {
 	l := s.Leases.Lock(name)
 	last := s.Leases.LastExit(name)
+	alone := len(s.host.Members()) > 1 && !s.hasStandby(l)
 	leaderless := s.Group.Leader() == ""
 	now := s.Clock.Now()
 
@@ -51,15 +63,34 @@ func (s *Service) idleFor(name string) time.Duration {
 	if !known {
 		a.At = now
 	}
-	a.observe(now, last.Epoch, 0) // a holder that ran between two calls
+	a.observe(now, last.Epoch, 0, false) // a holder that ran between two calls
 	if stateOf(l) == api.LockRunning {
-		a.observe(now, l.Epoch, l.RenewSeq)
+		a.observe(now, l.Epoch, l.RenewSeq, alone)
 		if leaderless { // this replica receives no renewals, which is another problem
 			a.At = now
 		}
 	}
 	s.activity[name] = a
 	return now.MinSince(a.At)
+}
+
+// hasStandby reports whether a waiter on another node than the holder's could be offered l.
+func (s *Service) hasStandby(l lord.Lock) bool {
+	return slices.ContainsFunc(s.host.LiveMembers(), func(m host.Member) bool {
+		waits := slices.ContainsFunc(l.Waiters, func(w lord.Waiter) bool { return w.Node == m.ID && !w.Paused })
+		return waits && m.ID != l.Holder
+	})
+}
+
+// lacksStandby reports whether a required lock has the problem NoStandby.
+func (s *Service) lacksStandby(name string) bool {
+	if s.idleFor(name) >= notHeldAfter || stateOf(s.Leases.Lock(name)) != api.LockRunning {
+		return false
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.activity[name].Alone >= noStandbyAfter
 }
 
 func (s *Service) problems() (problems []host.Problem) {
@@ -72,11 +103,19 @@ func (s *Service) problems() (problems []host.Problem) {
 				Remedy:  s.notHeldRemedy(name),
 			})
 		}
+		if s.lacksStandby(name) {
+			problems = append(problems, host.Problem{
+				Kind:    NoStandby,
+				Subject: name,
+				Cause:   fmt.Sprintf("required lock %s is held on %s, but has no waiter on another node", name, s.host.Name(s.Leases.Lock(name).Holder)),
+				Remedy:  "start the service that runs `cohort lock " + name + "` on another node that is not drained",
+			})
+		}
 		if last := s.Leases.LastExit(name); last.Failures >= lord.FailingAfter {
 			problems = append(problems, host.Problem{
 				Kind:    Failing,
 				Subject: name,
-				Cause: fmt.Sprintf("%d consecutive holders of required lock %s each failed within a minute; last holder: %v",
+				Cause: fmt.Sprintf("%d consecutive holders of required lock %s each exited or lost it within a minute; last holder: %v",
 					last.Failures, name, s.describeExit(last)),
 				Remedy: "read the program's log on " + s.host.Name(last.Node) + ", and fix the program or what it depends on",
 			})
@@ -132,6 +171,8 @@ func (s *Service) collectRequiredMetrics(m host.Metrics) {
 	for _, name := range s.Required {
 		m.Gauge("cohort_lock_not_held", "Whether the required lock has had no running holder for 30 s.",
 			host.Bool(s.idleFor(name) >= notHeldAfter), "lock", name)
+		m.Gauge("cohort_lock_no_standby", "Whether the required lock has had a holder but no waiter on another node for 30 s.",
+			host.Bool(s.lacksStandby(name)), "lock", name)
 		m.Gauge("cohort_lock_failing", "Whether three consecutive holders of the required lock each failed within a minute.",
 			host.Bool(s.Leases.LastExit(name).Failures >= lord.FailingAfter), "lock", name)
 	}

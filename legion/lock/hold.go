@@ -39,9 +39,15 @@ type Options struct {
 	Clock     clock.Clock   // nil means clock.System
 	Log       *slog.Logger  // receives a warning while the node is unavailable; may be nil
 
-	// Exit returns the exit code to report with the release, and whether a signal requested the stop. It is called when the
-	// workload is down, and may be nil.
-	Exit func(Result) (code uint8, signaled bool)
+	// Exit returns what to report with the release. It is called when the workload is down, and may be nil.
+	Exit func(Result) Exit
+}
+
+// Exit describes how a workload ended.
+type Exit struct {
+	Code     uint8
+	Signaled bool // a signal requested the stop
+	Killed   bool // a planned stop ended in SIGKILL
 }
 
 // Result reports how [Hold] ended.
@@ -329,12 +335,13 @@ func (s *session) renew(ctx context.Context, r api.RenewLockRequest) {
 
 func (s *session) release(ctx context.Context, r api.ReleaseLockRequest) {
 	if result := s.result(); s.Exit != nil && result.Outcome != NotAcquired {
-		var signaled bool
-		r.Code, signaled = s.Exit(result)
+		exit := s.Exit(result)
+		r.Code = exit.Code
+		r.Killed = exit.Killed
 		switch {
-		case result.Outcome == Finished && signaled: // a supervisor signaled the program too, and it exited first
+		case result.Outcome == Finished && exit.Signaled: // a supervisor signaled the program too, and it exited first
 			r.Reason = api.LockExitTerminated
-		case result.Outcome == Stopped && !signaled: // a time limit, which is a failure
+		case result.Outcome == Stopped && !exit.Signaled: // a time limit, which is a failure
 			r.Reason = api.LockExitFinished
 		}
 	}

@@ -32,6 +32,7 @@ func (s *Service) Register(h *host.Host) {
 		s.holds = map[string]*minHold{}
 	}
 	s.drained = map[string]lord.Lock{}
+	s.exits = map[string]lord.LockExit{}
 	s.drainWait, _ = host.State(h, "lock-drain-wait", func() drainWait {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -204,10 +205,11 @@ func (s *Service) release(r *host.Request, req api.ReleaseLockRequest) (any, err
 	if req.Hold < 0 || req.Hold > api.MaxLockHold {
 		return nil, api.Errorf(api.BadRequest, "hold must be between 0 and %v", api.MaxLockHold)
 	}
-	exit := lord.ExitReport{Reason: cmp.Or(lord.ExitReason(req.Reason), lord.ExitReleased), Code: req.Code, At: time.Now()}
+	exit := lord.ExitReport{Reason: cmp.Or(lord.ExitReason(req.Reason), lord.ExitReleased), Code: req.Code, Killed: req.Killed, At: time.Now()}
 	if !exit.Reason.Valid() {
 		return nil, api.Errorf(api.BadRequest, "unknown reason %q", req.Reason)
 	}
+	s.noteDrainedExit(req, exit)
 
 	hold := &minHold{Client: req.Client, Epoch: req.Epoch, Since: s.Clock.Now(), For: req.Hold, Exit: exit}
 	holder := s.Leases.Lock(req.Name).HeldBy(s.host.ID(), req.Client, req.Epoch)

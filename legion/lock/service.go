@@ -68,8 +68,9 @@ type Service struct {
 	holds     map[string]*minHold // by lock
 	proposing map[proposalKey]bool
 	drainWait drainWait
-	drained   map[string]lord.Lock // the holders that the current drain has stopped
-	activity  map[string]activity  // by required lock
+	drained   map[string]lord.Lock     // the holders that the current drain has stopped
+	exits     map[string]lord.LockExit // how those holders ended
+	activity  map[string]activity      // by required lock
 }
 
 // Stats counts what the service has done.

@@ -12,10 +12,10 @@ import (
 
 func TestHoldHandoffFormatMatchesGolden(t *testing.T) {
 	at := clock.Reading{Boot: 3, Mono: 4, Raw: 5}
-	exit := lord.ExitReport{Reason: lord.ExitFinished, Code: 7, At: time.Unix(8, 0).UTC()}
+	exit := lord.ExitReport{Reason: lord.ExitFinished, Code: 7, Killed: true, At: time.Unix(8, 0).UTC()}
 	testenv.GoldenJSON(t, "state-lock-holds", map[string]*minHold{"job": {Client: 1, Epoch: 2, Since: at, For: 6, Exit: exit}})
 	testenv.GoldenJSON(t, "state-lock-drain-wait", drainWait{Since: at, For: 6})
-	testenv.GoldenJSON(t, "state-lock-activity", map[string]activity{"job": {Epoch: 1, Seq: 2, At: at}})
+	testenv.GoldenJSON(t, "state-lock-activity", map[string]activity{"job": {Epoch: 1, Seq: 2, At: at, Alone: 6}})
 }
 
 func TestGrantTimingSuitsRaftTimeout(t *testing.T) {

@@ -93,10 +93,10 @@ function lockHolder({ holder, epoch, state, uid, pid }) {
 function lastExit(cluster, exit) {
   if (!exit) return muted("none");
   const exited = exit.reason === "exited";
-  const failed = exit.reason === "lost" || (exited && exit.code !== 0);
+  const failed = exit.killed || exit.reason === "lost" || (exited && exit.code !== 0);
   return [
     badge(failed ? "bad" : "idle", exited ? `Exit code ${exit.code}` : capitalize(exit.reason)),
-    hint(`on ${exit.node} · ${age(cluster.now - Date.parse(exit.at))} ago`),
+    hint(`${exit.killed ? "SIGKILL " : ""}on ${exit.node} · ${age(cluster.now - Date.parse(exit.at))} ago`),
   ];
 }
 

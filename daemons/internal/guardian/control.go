@@ -69,6 +69,8 @@ func (g *guardianProcess) handleMessage(m *protocol.Message) {
 	case protocol.KindSignal:
 		g.readBarriers()
 		g.program.forward(m.Signal, m.Stops)
+	case protocol.KindSignalAllOnStop:
+		g.program.signalAll = true
 	case protocol.KindJobStop:
 		for _, e := range g.jobs {
 			if e.id == m.JobID {

@@ -91,7 +91,7 @@ func (g *guardianProcess) beginShutdown(reason deadline.Reason, requestedGrace t
 		g.killAt = killAt
 		g.out.push(&protocol.Message{Kind: protocol.KindShuttingDown, Reason: reason})
 		g.hooks.stop(g)
-		g.program.stop()
+		g.program.stop(g)
 		for _, e := range g.jobs {
 			e.stop(g, now)
 		}
@@ -146,6 +146,7 @@ func (g *guardianProcess) stepStopping(now clock.Reading) {
 			for _, k := range g.daemons {
 				k.killRemaining(g, now)
 			}
+			g.program.noteKill(g)
 		}
 		g.killAll()
 	case alive:

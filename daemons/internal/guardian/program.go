@@ -1,6 +1,7 @@
 package guardian
 
 import (
+	"cmp"
 	"fmt"
 	"os/signal"
 	"syscall"
@@ -24,7 +25,11 @@ type foregroundProgram struct {
 	child    *childProcess // nil until the program is started
 	exited   bool
 	status   unix.WaitStatus
-	stopSent bool // the program has received a signal that stands in for SIGTERM
+	stopSent bool // the program has received a signal that stands in for its stop signal
+
+	signalAll   bool // the stop signal goes to all processes
+	interrupted bool // the shutdown began before the result was reported
+	result      protocol.ProgramResult
 
 	lingerUntil time.Duration // on CLOCK_BOOTTIME; 0 unless the remaining processes may finish
 }
@@ -80,6 +85,8 @@ func (p *foregroundProgram) finish(g *guardianProcess, r protocol.ProgramResult)
 	if p.lingerUntil != 0 && !g.childless {
 		r.Remaining = g.describeDescendants()
 	}
+	r.Killed = p.result.Killed
+	p.result = r
 	g.out.push(&protocol.Message{Kind: protocol.KindProgramExited, ProgramResult: r})
 	if g.phase < phaseStopping {
 		g.beginShutdown(deadline.Stop, g.assignment.Spec.Timing.Grace)
@@ -94,16 +101,44 @@ func (p *foregroundProgram) forward(sig unix.Signal, stops bool) {
 	}
 }
 
-// stop sends SIGTERM to the program's main process only, as a container runtime does. stepStopping signals the other
-// processes once it has exited.
-func (p *foregroundProgram) stop() {
+// stop sends the stop signal to the program's main process, as a container runtime does. Unless signalAll is set, the other
+// processes are left to stepStopping, which signals them once the main process has exited.
+func (p *foregroundProgram) stop(g *guardianProcess) {
+	p.interrupted = p.pending
 	if !p.isRunning() {
 		return
 	}
-	if !p.stopSent {
-		unix.Kill(p.child.pid, unix.SIGTERM) //nolint:errcheck // an unreaped child always exists
+
+	sig := cmp.Or(g.assignment.Spec.Program.StopSignal, unix.SIGTERM)
+	var all []proc.Process
+	if p.signalAll {
+		all = proc.Descendants(g.self)          // before any signal, so that it omits the commands of a trap
+		g.orphansSignaled = sig == unix.SIGTERM // a second SIGTERM would interrupt their cleanup
 	}
-	unix.Kill(p.child.pid, unix.SIGCONT) //nolint:errcheck // an unreaped child always exists
+
+	if !p.stopSent {
+		_ = unix.Kill(p.child.pid, sig) // an unreaped child always exists
+	}
+	_ = unix.Kill(p.child.pid, unix.SIGCONT)
+	for _, other := range all {
+		if other.PID != p.child.pid {
+			_ = other.Signal(sig) // the process may have exited
+			_ = other.Signal(unix.SIGCONT)
+		}
+	}
+}
+
+// noteKill records that the grace of a planned stop has run out. It corrects a result that was already reported.
+func (p *foregroundProgram) noteKill(g *guardianProcess) {
+	requested := p.interrupted || p.stopSent
+	if !requested || p.result.Killed {
+		return
+	}
+
+	p.result.Killed = true
+	if !p.pending {
+		g.out.push(&protocol.Message{Kind: protocol.KindProgramExited, ProgramResult: p.result})
+	}
 }
 
 // onChildExit records the wait status if pid is the program's main process.

@@ -30,26 +30,27 @@ const (
 type Kind uint8
 
 const (
-	KindAssign         Kind = iota + 1 // node to guardian: what to run
-	KindExtend                         // a newer lease renewal was confirmed
-	KindStop                           // shut down gracefully
-	KindAbort                          // shut down urgently
-	KindVoters                         // new addresses for the release ticket
-	KindState                          // guardian to node: a daemon's state changed
-	KindLine                           // a line of program output
-	KindDropped                        // number of output lines that were dropped
-	KindLog                            // a message for the node's log
-	KindShuttingDown                   // the shutdown has begun
-	KindDown                           // all processes have exited
-	KindJob                            // node to guardian: run a job
-	KindJobStop                        // stop a job
-	KindJobExited                      // guardian to node: a job's result
-	KindRestart                        // node to guardian: stop one daemon and start it again
-	KindSignal                         // send a signal to the foreground program
-	KindProgramExited                  // guardian to node: the foreground program's result
-	KindUnlord                         // guardian to node: only unlord hooks are left; repeated with each result
-	KindKilled                         // guardian to node: a daemon did not exit after its stop signal, and received SIGKILL
-	KindLordHookFailed                 // guardian to node: lord hook number Count has failed, as Text describes
+	KindAssign          Kind = iota + 1 // node to guardian: what to run
+	KindExtend                          // a newer lease renewal was confirmed
+	KindStop                            // shut down gracefully
+	KindAbort                           // shut down urgently
+	KindVoters                          // new addresses for the release ticket
+	KindState                           // guardian to node: a daemon's state changed
+	KindLine                            // a line of program output
+	KindDropped                         // number of output lines that were dropped
+	KindLog                             // a message for the node's log
+	KindShuttingDown                    // the shutdown has begun
+	KindDown                            // all processes have exited
+	KindJob                             // node to guardian: run a job
+	KindJobStop                         // stop a job
+	KindJobExited                       // guardian to node: a job's result
+	KindRestart                         // node to guardian: stop one daemon and start it again
+	KindSignal                          // send a signal to the foreground program
+	KindProgramExited                   // guardian to node: the foreground program's result; repeated if it changes
+	KindUnlord                          // guardian to node: only unlord hooks are left; repeated with each result
+	KindKilled                          // guardian to node: a daemon did not exit after its stop signal, and received SIGKILL
+	KindLordHookFailed                  // guardian to node: lord hook number Count has failed, as Text describes
+	KindSignalAllOnStop                 // node to guardian: a following stop signals all processes of the foreground program
 )
 
 // errMalformedFrame means that the bytes received are not a valid message.
@@ -78,7 +79,7 @@ type Message struct {
 	Unlord      HookResults     // KindUnlord
 
 	Signal        syscall.Signal // KindSignal
-	Stops         bool           // KindSignal: the signal replaces the SIGTERM of a following stop
+	Stops         bool           // KindSignal: the signal replaces the stop signal of a following stop
 	ProgramResult ProgramResult  // KindProgramExited
 }
 
@@ -161,6 +162,7 @@ func (m *Message) Transcode(c *Codec) {
 	case KindSignal:
 		c.signal(&m.Signal)
 		c.bool(&m.Stops)
+	case KindSignalAllOnStop:
 	case KindProgramExited:
 		m.ProgramResult.transcode(c)
 	case KindJobExited:

@@ -53,7 +53,8 @@ func sampleMessages() []Message {
 		{Kind: KindJobExited, JobID: 3, Source: "a", Text: JobInterrupted, JobResult: JobResult{Code: -1, Signal: syscall.SIGTERM, TimedOut: true, Duration: time.Second, Tail: []string{"x", ""}}},
 		{Kind: KindRestart, DaemonIndex: 2},
 		{Kind: KindSignal, Signal: syscall.SIGINT, Stops: true},
-		{Kind: KindProgramExited, ProgramResult: ProgramResult{Started: true, Status: 7 << 8, Error: "a", Shutdown: deadline.Expired, Remaining: "b"}},
+		{Kind: KindProgramExited, ProgramResult: ProgramResult{Started: true, Status: 7 << 8, Error: "a", Shutdown: deadline.Expired, Remaining: "b", Killed: true}},
+		{Kind: KindSignalAllOnStop},
 	}
 }
 

@@ -12,6 +12,8 @@ type Program struct {
 	Path  string // the executable; empty if there is no foreground program
 	Args  []string
 	Group int // the process group to join, or NewSession or NewForegroundGroup
+
+	StopSignal syscall.Signal // 0 means SIGTERM
 }
 
 // Values of Program.Group other than the ID of a process group.
@@ -27,12 +29,14 @@ type ProgramResult struct {
 	Error     string             // why the program could not be executed
 	Shutdown  deadline.Reason    // the shutdown that was in progress when it ended, or 0 if it ended on its own
 	Remaining string             // the processes that were still running when the wait for them ended, or ""
+	Killed    bool               // a planned stop ended in SIGKILL, for the main process or another one
 }
 
 func (p *Program) transcode(c *Codec) {
 	c.Text(&p.Path)
 	c.Texts(&p.Args)
 	c.Int(&p.Group)
+	c.signal(&p.StopSignal)
 }
 
 func (r *ProgramResult) transcode(c *Codec) {
@@ -43,6 +47,7 @@ func (r *ProgramResult) transcode(c *Codec) {
 	c.Text(&r.Error)
 	c.Uint64(&reason)
 	c.Text(&r.Remaining)
+	c.bool(&r.Killed)
 	r.Status = syscall.WaitStatus(status)
 	r.Shutdown = deadline.Reason(reason)
 }

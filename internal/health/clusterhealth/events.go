@@ -18,7 +18,7 @@ const (
 )
 
 // aliases are the problems to which an alarm can also subscribe by name.
-var aliases = []host.ProblemKind{NodeDown, NoQuorum, UnlordFailed, CronFailed, lock.NotHeld, lock.Failing}
+var aliases = []host.ProblemKind{NodeDown, NoQuorum, UnlordFailed, CronFailed, lock.NotHeld, lock.Failing, lock.NoStandby}
 
 // confirmed reports whether there is enough evidence in h to publish p. A node is down only if it has also not responded
 // to a raft leader for settleTime. Gossip alone is no evidence: it loses running nodes during a reload, and when the

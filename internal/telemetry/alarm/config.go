@@ -78,7 +78,7 @@ const (
 func ErrorKinds() []string {
 	return []string{
 		Panic, ServerError, Deadline, health.DaemonExited, health.DaemonCrashLoop, string(clusterhealth.NoQuorum),
-		string(clusterhealth.UnlordFailed), string(clusterhealth.CronFailed), string(lock.NotHeld), string(lock.Failing),
+		string(clusterhealth.UnlordFailed), string(clusterhealth.CronFailed), string(lock.NotHeld), string(lock.Failing), string(lock.NoStandby),
 		clusterhealth.ProblemDetected,
 	}
 }

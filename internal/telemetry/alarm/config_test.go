@@ -74,8 +74,8 @@ func TestParseKinds(t *testing.T) {
 		"lord":              "lord",
 		"unlord, lord,lord": "lord unlord",
 		"none":              "",
-		"errors,lord":       "panic 5xx deadline daemon-exited daemon-crashloop no-quorum unlord-failed cron-failed lock-not-held lock-failing health-problem lord",
-		"all":               "panic 5xx deadline daemon-exited daemon-crashloop no-quorum unlord-failed cron-failed lock-not-held lock-failing health-problem health-cleared daemon-unhealthy backlog upstream-down lord unlord node-down node-up",
+		"errors,lord":       "panic 5xx deadline daemon-exited daemon-crashloop no-quorum unlord-failed cron-failed lock-not-held lock-failing lock-no-standby health-problem lord",
+		"all":               "panic 5xx deadline daemon-exited daemon-crashloop no-quorum unlord-failed cron-failed lock-not-held lock-failing lock-no-standby health-problem health-cleared daemon-unhealthy backlog upstream-down lord unlord node-down node-up",
 	} {
 		if got, err := ParseKinds(list); err != nil || strings.Join(got, " ") != want {
 			t.Errorf("ParseKinds(%q) = %q, %v, want %s", list, got, err, want)
