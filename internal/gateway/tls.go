@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // TLS holds the certificate settings of a listener or server name. The gateway requires TLS 1.2 or later and offers
@@ -161,11 +163,13 @@ type certReloader struct {
 // certRecheckInterval is the minimum time between two checks of the certificate files.
 const certRecheckInterval = time.Second
 
-// fileVersion identifies a version of a file by its modification time and size.
+// fileVersion identifies a version of a file by its inode, change time and size. The modification time would not do,
+// because reproducible builds give it a fixed value.
 type fileVersion struct {
-	modified int64
-	size     int64
-	recent   bool // modified so recently that it could change again within the same mtime tick
+	inode   uint64
+	changed int64
+	size    int64
+	recent  bool // modified so recently that it could change again within the same clock tick
 }
 
 func newCertReloader(t TLS, log *slog.Logger) (*certReloader, error) {
@@ -178,7 +182,7 @@ func newCertReloader(t TLS, log *slog.Logger) (*certReloader, error) {
 }
 
 // reload reads the files. After a success they are not read again until they change. After a failure they are read on
-// every check, because fixing file permissions does not change the fileVersion.
+// every check, because fixing a directory's permissions or the clock does not change the fileVersion.
 func (c *certReloader) reload() error {
 	stamps := c.statFiles() // stat before reading, so that a concurrent change is noticed on the next check
 	config, err := c.load(c.checked)
@@ -195,8 +199,10 @@ func (c *certReloader) reload() error {
 func (c *certReloader) statFiles() (stamps []fileVersion) {
 	for _, file := range []string{c.Cert, c.Key, strings.TrimPrefix(c.ClientCA, "!")} {
 		var s fileVersion
-		if info, err := os.Stat(file); err == nil {
-			s = fileVersion{info.ModTime().UnixNano(), info.Size(), time.Since(info.ModTime()) < 100*time.Millisecond}
+		var info unix.Stat_t
+		if err := unix.Stat(file, &info); err == nil {
+			changed := time.Unix(info.Ctim.Unix())
+			s = fileVersion{info.Ino, changed.UnixNano(), info.Size, time.Since(changed) < 100*time.Millisecond}
 		}
 		stamps = append(stamps, s)
 	}

@@ -268,6 +268,29 @@ func TestChangedCertificateIsReloaded(t *testing.T) {
 	}
 }
 
+func TestCertificateWithSameSizeAndModificationTimeIsReloaded(t *testing.T) {
+	a := newTestCA(t)
+	install := func(name string) {
+		a.sign(t, name, "/CN="+name)
+		for _, kind := range []string{".crt", ".key"} {
+			must(t, os.Truncate(a.file(name+kind), 8192))
+			must(t, os.Chtimes(a.file(name+kind), time.Time{}, time.Unix(1, 0)))
+			must(t, os.Rename(a.file(name+kind), a.file("server"+kind)))
+		}
+	}
+	install("first")
+	c, err := newCertReloader(TLS{Cert: a.file("server.crt"), Key: a.file("server.key")}, discardLog)
+	must(t, err)
+
+	install("second")
+	c.checked = time.Time{}
+	config, err := c.current(nil)
+	must(t, err)
+	if got := config.Certificates[0].Leaf.Subject.CommonName; got != "second" {
+		t.Errorf("%q is served, want second", got)
+	}
+}
+
 // A failed load is retried even if size and mtime are unchanged, as they are after fixing permissions or the clock.
 func TestFailedCertificateLoadIsRetried(t *testing.T) {
 	a := newTestCA(t)
