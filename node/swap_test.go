@@ -3,6 +3,9 @@ package node
 import (
 	"context"
 	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -126,6 +129,42 @@ func TestSwapClosesOldPolicyAfterItsLastRequest(t *testing.T) {
 		old.Wait()
 		w.eventually(time.Second, "the old policy is closed", closed.Load)
 	})
+}
+
+// An address can lead to another server after a change of DNS or of a symbolic link.
+func TestSwapReconnectsToUnchangedUpstream(t *testing.T) {
+	for _, scheme := range []string{"http", "h2c"} {
+		var conns atomic.Int64
+		upstream := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+		upstream.Config.Protocols = new(http.Protocols)
+		upstream.Config.Protocols.SetHTTP1(true)
+		upstream.Config.Protocols.SetUnencryptedHTTP2(true)
+		upstream.Config.ConnContext = func(ctx context.Context, _ net.Conn) context.Context {
+			conns.Add(1)
+			return ctx
+		}
+		upstream.Start()
+		t.Cleanup(upstream.Close)
+
+		cfg := &config.Config{Node: "n1", Data: t.TempDir()}
+		withRunRules(fmt.Sprintf("proxy:%s://%s", scheme, upstream.Listener.Addr()))(cfg)
+		n, err := New(cfg, Deps{})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		for range 3 {
+			n.Handler().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/", nil))
+			p, err := n.policies.compile(cfg)
+			if err != nil {
+				t.Fatal(err)
+			}
+			n.policies.activate(p)
+		}
+		if got := conns.Load(); got != 3 {
+			t.Errorf("%s: three policies used %d connections, want 3", scheme, got)
+		}
+	}
 }
 
 func TestSwapYieldsToExecWhenRouteNamesAccumulate(t *testing.T) {

@@ -15,6 +15,11 @@ func gatewayMutants() []mutant {
 			suite{pkg: "./internal/gateway/acme", run: "TestChallengeIsLookedUpOnlyDuringOrder"},
 		},
 		{
+			"swap: upstream connections are reused",
+			one("internal/gateway/handlers.go", "h.proxy.RetireConnections()", ""),
+			suite{pkg: "./node", run: "TestSwapReconnectsToUnchangedUpstream"},
+		},
+		{
 			"config: every misspelled option in [uwsgi] is only a notice",
 			one("internal/config/strict.go", "ld.isHarmlessToOmit(misspelt.suggestion)", "true"),
 			suite{pkg: "./internal/config", run: "TestMisspellingIsNoticeOnlyIfHarmless"},

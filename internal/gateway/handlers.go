@@ -125,6 +125,7 @@ func (h *Handlers) Stage(to, fallback []proxy.UpstreamConfig) (*DefaultUpstreams
 // Activate makes the staged upstreams the configured ones. d is the latest result of Stage.
 func (h *Handlers) Activate(d *DefaultUpstreams) {
 	h.proxy.PublishUpstreams()
+	h.proxy.RetireConnections()
 	h.defaults.Store(d)
 }
 

@@ -105,9 +105,9 @@ func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string
 		req.Body = upload
 		defer upload.reclaim()
 	}
-	transport := p.h2c
+	transport := p.shared.Load().h2c
 	if req.URL.Scheme == schemeHTTPS {
-		transport = p.h2
+		transport = p.shared.Load().h2
 	}
 	if authenticatesConnection(req.Header) {
 		transport = p.newHTTP2Transport(req.URL.Scheme == schemeHTTPS)

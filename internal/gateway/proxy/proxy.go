@@ -47,9 +47,9 @@ type Proxy struct {
 	timeout        time.Duration // max time for one read or write
 	harakiri       time.Duration // max time for a whole request, including retries; 0 means no limit
 	spool          *spool.Spool
-	pooled         *http.Transport // HTTP/1 connections for requests that are safe to repeat
+	maxIdleConns   int
+	shared         atomic.Pointer[sharedTransports]
 	unpooled       *http.Transport // HTTP/1 with a new connection for each request
-	h2, h2c        *http.Transport // HTTP/2 with and without TLS
 	tlsSessions    tls.ClientSessionCache
 	warn           func(message string, attrs ...any)
 	forwardedVars  func(context.Context) [][2]string
@@ -73,20 +73,42 @@ func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *P
 	p := &Proxy{
 		connectTimeout: cfg.ConnectTimeout, timeout: cfg.Timeout, harakiri: cfg.Harakiri, wsgiForwardedHTTPS: cfg.WSGIForwardedHTTPS,
 		spool: s, warn: warn, staged: upstreamSet{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
-		outages: map[string]outage{},
+		outages: map[string]outage{}, maxIdleConns: cfg.MaxIdleConns,
 	}
 	p.PublishUpstreams()
-	p.pooled = p.newHTTP1Transport(func(conn *timeoutConn) net.Conn { return newPooledConn(conn) })
-	p.pooled.MaxIdleConns = cfg.MaxIdleConns
-	p.pooled.MaxIdleConnsPerHost = maxIdlePerUpstream
-	p.pooled.IdleConnTimeout = cfg.Timeout / 2
-	p.pooled.Proxy = preventResend
+	p.shared.Store(p.newSharedTransports())
 	p.unpooled = p.newHTTP1Transport(func(conn *timeoutConn) net.Conn { return &uploadConn{timeoutConn: conn} })
 	p.unpooled.DisableKeepAlives = true
-	p.h2 = p.newHTTP2Transport(true)
-	p.h2c = p.newHTTP2Transport(false)
 	p.tlsSessions = tls.NewLRUClientSessionCache(0)
 	return p
+}
+
+// sharedTransports holds the connections that serve more than one request.
+type sharedTransports struct {
+	pooled  *http.Transport // HTTP/1 connections for requests that are safe to repeat
+	h2, h2c *http.Transport // HTTP/2 with and without TLS
+}
+
+func (p *Proxy) newSharedTransports() *sharedTransports {
+	pooled := p.newHTTP1Transport(func(conn *timeoutConn) net.Conn { return newPooledConn(conn) })
+	pooled.MaxIdleConns = p.maxIdleConns
+	pooled.MaxIdleConnsPerHost = maxIdlePerUpstream
+	pooled.IdleConnTimeout = p.timeout / 2
+	pooled.Proxy = preventResend
+	return &sharedTransports{pooled: pooled, h2: p.newHTTP2Transport(true), h2c: p.newHTTP2Transport(false)}
+}
+
+func (t *sharedTransports) closeIdle() {
+	t.pooled.CloseIdleConnections()
+	t.h2.CloseIdleConnections()
+	t.h2c.CloseIdleConnections()
+}
+
+// RetireConnections makes later requests use new connections, because a host name or a socket path may now lead to another
+// server. Requests in flight continue, and their connections close at the latest after the idle timeout.
+func (p *Proxy) RetireConnections() {
+	old := p.shared.Swap(p.newSharedTransports())
+	old.closeIdle()
 }
 
 // newHTTP1Transport returns an HTTP/1 transport that passes each new connection through wrap.
@@ -115,9 +137,7 @@ type addrKey struct{}
 
 // Close closes idle upstream connections. Requests in flight continue, and the Proxy remains usable.
 func (p *Proxy) Close() {
-	p.h2.CloseIdleConnections()
-	p.h2c.CloseIdleConnections()
-	p.pooled.CloseIdleConnections()
+	p.shared.Load().closeIdle()
 	p.unpooled.CloseIdleConnections() // connections dialed for a client that disconnected in the meantime
 }
 

@@ -75,7 +75,7 @@ func (p *Proxy) roundTripPooled(ctx context.Context, req *http.Request) (*http.R
 		},
 		PutIdleConn: func(error) { a.conn.idle = true },
 	})
-	resp, err := p.pooled.RoundTrip(req.WithContext(ctx))
+	resp, err := p.shared.Load().pooled.RoundTrip(req.WithContext(ctx))
 	switch {
 	case a.conn == nil:
 	case !a.clean: // closing does not discard what the transport has already read, which it takes for the response

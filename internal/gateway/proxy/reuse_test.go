@@ -23,7 +23,7 @@ func TestResponseOnConnectionThatFailedItsCheckIsDiscarded(t *testing.T) {
 	conn.headerBytesLeft.Store(-1)
 	conn.closeOnce.Do(func() { close(conn.closed) })
 	p := New(Config{}, nil, nil)
-	p.pooled.DialContext = func(context.Context, string, string) (net.Conn, error) { return conn, nil }
+	p.shared.Load().pooled.DialContext = func(context.Context, string, string) (net.Conn, error) { return conn, nil }
 	req, _ := http.NewRequest(http.MethodGet, "http://upstream/", nil)
 	if resp, err := p.roundTripPooled(t.Context(), req); !errors.Is(err, errResend) {
 		t.Errorf("roundTripPooled = %v, %v; want errResend", resp, err)
