@@ -127,7 +127,9 @@ func TestRecoveredCheckDegradesHealthOnlyDuringHoldDown(t *testing.T) {
 		w.awaitHealth(0, all, func(h api.Health) bool { return h.State == api.Degraded })
 		time.Sleep(12 * time.Second)
 		w.awaitHealthy(1)
-		if m := all[0].legionStatus().Members[2]; !m.WasHeldDown || m.Lord {
+		members := all[0].legionStatus().Members // sorted by ID, which is random
+		i := slices.IndexFunc(members, func(m api.LegionMember) bool { return m.Node == "n3" })
+		if m := members[i]; !m.WasHeldDown || m.Lord {
 			w.t.Errorf("n3 is %+v, want a standby with a record", m)
 		}
 	})

@@ -179,7 +179,8 @@ func (m *Monitor) LeaderReported(group string, voters []string) bool {
 	reports := m.Reachable()
 	return slices.ContainsFunc(voters, func(id string) bool {
 		g, _ := reports[id].group(group)
-		return g.Leader != "" && g.Leader != m.deps.Host.ID()
+		_, stalled := reports[id].Disk() // raft cannot time a leader out while a write blocks it
+		return stalled == 0 && g.Leader != "" && g.Leader != m.deps.Host.ID()
 	})
 }
 
