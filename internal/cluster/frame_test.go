@@ -279,10 +279,10 @@ func TestWriteBacklogIsBoundedWithSlowPeer(t *testing.T) {
 			})
 		}
 		synctest.Wait()
-		client := a.link(b.id.ID).client
-		client.mu.Lock()
-		n := len(client.out)
-		client.mu.Unlock()
+		writer := a.link(b.id.ID).client.frameWriter
+		writer.mu.Lock()
+		n := len(writer.out)
+		writer.mu.Unlock()
 		if n > maxWriteBacklog {
 			t.Errorf("%d bytes wait to be written, want %d at most", n, maxWriteBacklog)
 		}
