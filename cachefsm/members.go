@@ -145,8 +145,8 @@ func rename(servers []ServerState, peers []Peer) (MembershipChange, bool) {
 	return MembershipChange{}, false
 }
 
-// replaceDead removes a dead member in favor of a nonvoter with the same name. A voter replaces no member: it has its own
-// place in the cluster, and shares the name by mistake, as cloned machines do.
+// replaceDead removes a dead member in favor of a nonvoter with the same name. A voter replaces no member: it has already
+// joined, so its name is an unintended duplicate, as on cloned machines.
 func replaceDead(servers []ServerState) (MembershipChange, bool) {
 	for _, old := range servers {
 		if old.Alive {
