@@ -53,9 +53,11 @@ func TestAllowancesAreNotLostWithoutACrash(t *testing.T) {
 		return func(w *simCluster, b *simMachine) {
 			w.net.Isolate(b.name)
 			time.Sleep(d)
-			if got := w.others(b)[0].running().Status().Limits[0].HeldBack; got != 15 {
-				w.t.Errorf("%d held back during the partition, want 15", got)
-			}
+
+			// Silence is measured in cluster time, which does not advance during the election that replaces a leader.
+			w.eventually(3*time.Second, "15 are held back during the partition", func() bool {
+				return w.others(b)[0].running().Status().Limits[0].HeldBack == 15
+			})
 			w.net.Heal()
 		}
 	}
