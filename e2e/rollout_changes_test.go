@@ -23,14 +23,14 @@ func TestReloadRefusesMoveFromRunningLegion(t *testing.T) {
 	t.Parallel()
 	ini := func(legion string) string {
 		return strings.ReplaceAll("[cohort]\nlogto = %d/log\nlegion = NAME $(VALOR)\nlegion-timing = NAME lease=30s\n"+
-			"legion-attach-daemon2 = NAME name=job,cmd=sh job\n", "NAME", legion)
+			"legion-attach-daemon2 = NAME name=job,cmd=sh job\ncron2 = legion=NAME,name=report,every=1h true\n", "NAME", legion)
 	}
 	const job = `flock -n -E 9 single sh -c 'echo $COHORT_LEGION >>started; exec sleep 1000'; [ $? != 9 ] || touch overlap`
 	c := startRolloutCluster(t, ini("a"), map[string]string{"job": job})
 	c.awaitFile("started", "a")
 	n1 := c.nodes[0]
 
-	const refusal = "legion a would lose daemon job to legion b"
+	const refusal = "legion a would lose daemon job to legion b and cron job report to legion b"
 	c.reloadAllWith(ini("b"), 1, refusal+".*`cohort legion stop a`.*no node was reloaded")
 	for _, command := range []string{"reload", "upgrade", "upgrade --all"} {
 		out, code := c.cohort(append(strings.Fields(command), "--data", n1.data)...)
@@ -53,8 +53,9 @@ func TestReloadRefusesMoveFromRunningLegion(t *testing.T) {
 		t.Fatal("two copies ran")
 	}
 
-	c.reloadAllWith(ini("c"), 1, "`cohort legion stop b`")
+	c.reloadAllWith(ini("c"), 1, "`cohort legion stop b`.*the stop of a removed legion")
 	n1.startAdmin("reload --force").expect(0, "")
+	c.awaitFile("n1/log", "--force allows a move between legions")
 	c.reloadAllWith(ini("c"), 0, "", "--force")
 }
 
@@ -72,6 +73,22 @@ func TestReloadRefusesMoveUntilLegionIsVacant(t *testing.T) {
 	c.nodes[0].startAdmin("legion stop web")
 	c.awaitFile("hooks", "stopping")
 	c.reloadAllWith(strings.ReplaceAll(ini, "web", "www"), 1, "legion web would lose lord hook echo.*no node was reloaded")
+}
+
+func TestReloadRefusesMoveWithoutQuorum(t *testing.T) {
+	t.Parallel()
+	const ini = "[cohort]\nlegion = web $(VALOR)\nlegion-attach-daemon = web sleep 1000\n"
+	c := startRolloutCluster(t, ini, nil)
+	n1 := c.nodes[0]
+	n1.startAdmin("legion stop web").expect(0, "")
+	c.nodes[1].signal(syscall.SIGKILL)
+	c.nodes[2].signal(syscall.SIGKILL)
+
+	writeFile(t, n1.config, strings.ReplaceAll(ini, "web", "www"))
+	out, code := c.cohort("reload", "--data", n1.data)
+	if code != 1 || !strings.Contains(out, "has a quorum") || strings.Contains(out, "legion stop") {
+		t.Fatalf("exit code %d: %s", code, out)
+	}
 }
 
 func TestRolloutAppliesInheritedSettings(t *testing.T) {

@@ -203,8 +203,8 @@ func (u *upgrader) probe(ctx context.Context, r api.UpgradeRequest) (next *upgra
 	if err == nil {
 		err = next.Check(ctx, n.cfg, n.upstreamAddrs(), n.deps.Process, n.deps.Args)
 	}
-	if err == nil && n.cluster != nil && !r.Force {
-		err = u.checkMoves(ctx, next.Config())
+	if err == nil && n.cluster != nil {
+		err = u.checkMoves(ctx, next.Config(), r.Force)
 	}
 	if err != nil {
 		next.Close()
@@ -213,23 +213,36 @@ func (u *upgrader) probe(ctx context.Context, r api.UpgradeRequest) (next *upgra
 	return next, version, nil
 }
 
-// checkMoves returns an error if next moves a singleton out of a legion that has a lord or may elect one.
-func (u *upgrader) checkMoves(ctx context.Context, next upgrade.ConfigProbe) error {
+// checkMoves returns an error if next moves a singleton out of a legion that has a lord or may elect one. With force, it
+// only logs the moves.
+func (u *upgrader) checkMoves(ctx context.Context, next upgrade.ConfigProbe, force bool) error {
 	ctx, cancel := context.WithTimeout(ctx, api.DefaultTimeout)
 	defer cancel()
 
 	var errs []error
 	moves := upgrade.Moves(upgrade.Singletons(u.n.cfg), next.Singletons)
 	for _, name := range slices.Sorted(maps.Keys(moves)) {
-		s, err := u.n.committedLease(ctx, name) // the local replica may have missed a start
-		if err != nil {
-			errs = append(errs, fmt.Errorf("check whether legion %s is stopped: %w", name, err))
-		} else if s.Maintenance.Stopped && s.Phase == lord.Vacant {
+		lost := strings.Join(moves[name], " and ")
+		if force {
+			u.n.log.Warn("--force allows a move between legions; two copies can run unless the legion is stopped", "legion", name, "loses", lost)
 			continue
 		}
-		errs = append(errs, fmt.Errorf("legion %s would lose %s, so two copies could run\n"+
-			"run `cohort legion stop %[1]s`, then the rollout with --all, then `cohort legion start %[1]s`; --force skips this check",
-			name, strings.Join(moves[name], " and ")))
+
+		s, err := u.n.committedLease(ctx, name) // the local replica may have missed a start
+		if err != nil {
+			errs = append(errs, fmt.Errorf("legion %s would lose %s, and it is unknown whether it is stopped: %w\n"+
+				"try again when the cluster has a quorum; --force skips this check", name, lost, err))
+			continue
+		}
+		if s.Maintenance.Stopped && s.Phase == lord.Vacant {
+			continue
+		}
+
+		steps := fmt.Sprintf("run `cohort legion stop %s`, then the rollout with --all, then `cohort legion start %[1]s`", name)
+		if _, remains := next.Workloads.Legions[name]; !remains {
+			steps += " (the cluster keeps the stop of a removed legion, in case its name returns)"
+		}
+		errs = append(errs, fmt.Errorf("legion %s would lose %s, so two copies could run\n%s; --force skips this check", name, lost, steps))
 	}
 	return errors.Join(errs...)
 }

@@ -12,7 +12,7 @@ func rolloutMutants() []mutant {
 	return []mutant{
 		{
 			"rollout: a singleton can move out of a running legion",
-			one("node/upgrade.go", "n.cluster != nil && !r.Force", "false"),
+			one("node/upgrade.go", "next.Config(), r.Force)", "next.Config(), true)"),
 			processes("TestReloadRefusesMoveFromRunningLegion"),
 		},
 		{
