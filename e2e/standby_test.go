@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -45,7 +46,7 @@ func TestFloatingIPReturnsToRecoveredHAProxy(t *testing.T) {
 	t.Parallel()
 	haproxy := testenv.RequireProgram(t, "haproxy")
 	l := newLAN(t)
-	c := newPairWithWitness(t, l, "legion-vip = l 10.78.0.100/32 eth0\nlegion-check = l interval=200ms tcp:127.0.0.1:8080\n")
+	c := newPairWithWitness(t, l, "legion-vip = l 10.78.0.100/32 eth0\nlegion-check = l interval=200ms,start=1s tcp:127.0.0.1:8080\n")
 	file := filepath.Join(c.dir, "haproxy.cfg")
 	writeFile(t, file, "global\n maxconn 100\nfrontend web\n mode http\n timeout client 5s\n bind :8080\n http-request return status 200\n")
 	start := func(server int) (stop func()) {
@@ -65,6 +66,9 @@ func TestFloatingIPReturnsToRecoveredHAProxy(t *testing.T) {
 	c.startAll()
 	c.awaitReady()
 	l.awaitOnlyHolder(0)
+	waitUntil(t, "the check fails on the witness", func() bool { return c.nodes[2].ownMember().CheckFailing })
+	time.Sleep(5 * time.Second) // for a problem to be reported
+	c.waitUntilHealthy()
 
 	var failedAt [2]time.Time
 	for round := range 6 {
@@ -108,6 +112,34 @@ func TestFloatingIPLeavesInterfaceWithoutCarrier(t *testing.T) {
 	}
 }
 
+func TestLordStaysWhenAllInterfacesLoseTheirCarrier(t *testing.T) {
+	t.Parallel()
+	l := newLAN(t)
+	pair := l.servers[:2]
+	for _, h := range pair {
+		h.ip("link add name eth1 type veth peer name cable\nlink set eth1 up\nlink set cable up")
+	}
+	c := newPairWithWitness(t, l, "legion-vip = l 10.78.0.100/32 eth1\n")
+	c.startAll()
+	c.awaitReady()
+	l.awaitOnlyHolder(0)
+	before, _ := c.nodes[0].status()
+
+	for _, state := range []string{"down", "up", "down", "up"} {
+		for _, h := range pair {
+			h.ip("link set cable %s", state)
+		}
+		waitUntil(t, "both checks follow the carrier", func() bool {
+			failing := state == "down"
+			return c.nodes[0].ownMember().CheckFailing == failing && c.nodes[1].ownMember().CheckFailing == failing
+		})
+		time.Sleep(time.Second) // for a handover
+	}
+	if after, _ := c.nodes[0].status(); after.Legions[0].Epoch != before.Legions[0].Epoch {
+		t.Errorf("the lord has changed: %+v", after.Legions[0])
+	}
+}
+
 func TestDrainLetsCronJobFinishAcrossUpgrade(t *testing.T) {
 	c, lord, other := startLockNodesWith(t, "legion-cron = web @every 1s sh job\n")
 	awaitFile := func(name string) {
@@ -128,8 +160,9 @@ func TestDrainLetsCronJobFinishAcrossUpgrade(t *testing.T) {
 	time.Sleep(3 * time.Second) // a lord that does not wait stops within 2 s
 
 	drain := lord.startAdmin("drain --wait 1h")
+	waitUntil(t, "the drain names the job", func() bool { return strings.Contains(drain.stderr.String(), "waiting for cron job") })
 	writeFile(t, filepath.Join(c.dir, "finish"), "")
 	awaitFile("finished")
-	drain.expect(0, "")
+	drain.expect(0, "waiting for cron job")
 	other.awaitLordship()
 }

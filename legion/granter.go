@@ -27,6 +27,10 @@ const (
 	missedOfferBackoff     = 3 * time.Second // no new offer for this long to a node that missed or declined one (R26)
 	maxSuspensionDoublings = 6               // limits a suspension to 64 times the first
 	maxJobWait             = time.Hour       // how long running cron jobs can delay a preemption
+
+	// checkSettleTime is how long a better member must exist before a lord with a failing check hands over. Members notice a
+	// shared failure, such as that of a switch, and its end at slightly different times.
+	checkSettleTime = 500 * time.Millisecond
 )
 
 // granter decides when to grant, expire, hand over or revoke the lease of one legion. Only one node proposes these
@@ -53,13 +57,22 @@ type granter struct {
 	votes              int
 	members            []Member
 	excluded           exclusions
-	jobWait            jobWait
+	jobWait            handoverWait // of a preemption, for cron jobs
+	checkWait          handoverWait // of a failing check, for checkSettleTime
 }
 
-// jobWait records since when cron jobs have delayed the preemption of an epoch. The zero value means that they do not.
-type jobWait struct {
+// handoverWait records since when the handover of an epoch has been due. The zero value means that it is not.
+type handoverWait struct {
 	epoch uint64
 	since clock.Reading
+}
+
+// continued returns w if it belongs to epoch, and otherwise a wait that begins now.
+func (w handoverWait) continued(epoch uint64, now clock.Reading) handoverWait {
+	if w.epoch != epoch {
+		return handoverWait{epoch, now}
+	}
+	return w
 }
 
 type hookFailure struct {
@@ -265,8 +278,12 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 		return p, !g.jobsRunning(s.Epoch)
 	}
 
-	wait := g.jobWait
-	g.jobWait = jobWait{} // it continues only while a preemption is due
+	// A wait continues only while its handover is due.
+	jobWait := g.jobWait
+	checkWait := g.checkWait
+	g.jobWait = handoverWait{}
+	g.checkWait = handoverWait{}
+
 	holder, ok := findMember(g.members, s.Holder)
 	if !ok || holder.Incarnation != s.Incarnation {
 		return proposal{}, false // the holder sends no announcements but still renews; only expiry replaces it
@@ -296,18 +313,18 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	case !follows, !better: // the lord stays unless a better member exists
 	case s.Maintenance.Paused && s.Preferred() != best.ID: // only a step-down moves it
 	case holder.Health.CheckFailing:
-		return handover(g.candidate, history.CheckFailed)
+		g.checkWait = checkWait.continued(s.Epoch, now)
+		if now.MinSince(g.checkWait.since) >= checkSettleTime {
+			return handover(g.candidate, history.CheckFailed)
+		}
 	case holder.HeldDown && holder.Health.Daemons == DaemonsFailed:
 		return handover(g.candidate, history.UnhealthyDaemon)
 	case s.Preferred() == best.ID:
 		return handover(g.candidate, history.StepDown)
 	case g.noPreempt, s.Preferred() != "", best.WasHeldDown:
 	case best.Valor > holder.Valor && ok && now.MinSince(since) >= g.preemptDelayOf(best.ID):
-		if wait.epoch != s.Epoch {
-			wait = jobWait{s.Epoch, now}
-		}
-		g.jobWait = wait
-		if now.MinSince(wait.since) >= maxJobWait {
+		g.jobWait = jobWait.continued(s.Epoch, now)
+		if now.MinSince(g.jobWait.since) >= maxJobWait {
 			return handover(g.candidate, history.Preemption)
 		}
 		return handoverAfterJobs(history.Preemption)

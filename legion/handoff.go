@@ -58,6 +58,20 @@ func (l *Legion) PrepareHandoff() { l.handoffRequested.Store(true) }
 // if the node was not lord or could not keep the lease.
 func (l *Legion) Handoff() *Handoff { return l.handoff.Load() }
 
+// Holder returns the ID of the lord and its epoch. ok is false if there is no lord, or if it has begun to hand over. After
+// a reload, the local replica replays the log, and the previous binary's lord applies until it has caught up.
+func (l *Legion) Holder() (id string, epoch uint64, ok bool) {
+	v := l.View()
+	if from := l.deps.Resume; from != nil && from.Lord != nil {
+		known := from.Lord
+		behind := v.Epoch < known.Epoch || (v.Epoch == known.Epoch && v.Phase == lord.Offered)
+		if behind {
+			return known.ID, known.Epoch, known.ID != ""
+		}
+	}
+	return v.Lord, v.Epoch, v.Phase == lord.Held
+}
+
 // HandoffBlocker describes the work in progress that prevents an in-place upgrade. It returns "" if there is none.
 func (v *View) HandoffBlocker() string { return v.handoffBlocker }
 

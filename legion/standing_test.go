@@ -180,6 +180,25 @@ func TestCheckThatFailsOnlyOnTheLordIsDamped(t *testing.T) {
 	}
 }
 
+func TestLordStaysIfCheckFailsOnAllMembersTogether(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		const skew = 250 * time.Millisecond
+		w, a, b, c := newThreeNodes(t)
+		w.wantLord(c, 3*time.Second)
+		a.legion.SetValor(0)
+
+		c.setHealth(Health{CheckFailing: true})
+		w.wantStableLord(c, skew)
+		b.setHealth(Health{CheckFailing: true})
+		w.wantStableLord(c, 10*time.Second)
+
+		b.setHealth(Health{})
+		w.wantStableLord(c, skew)
+		c.setHealth(Health{})
+		w.wantStableLord(c, 10*time.Second)
+	})
+}
+
 func TestFailedDaemonsRuleOutFallback(t *testing.T) {
 	failing := Health{CheckFailing: true}
 	for name, tc := range map[string]struct {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -241,6 +242,46 @@ func TestDrainWaitsForCronJob(t *testing.T) {
 			w.t.Fatal(err)
 		}
 		w.wantAPIError("canceled drain", <-done, api.Conflict)
+	})
+}
+
+func TestMovedCronJobDoesNotRepeatItsLastRun(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		e := w.withJobs("@every 1m x")
+		withJobs := w.rules
+		w.rules = func(c *config.Config) {
+			withJobs(c)
+			c.Legions = append(c.Legions, c.Legions[0])
+			c.Legions[1].Name = "green"
+		}
+		all := w.startReady(3, withDisk)
+		maintain := func(legion string, action api.LegionAction) {
+			w.wantNoError(all[0].running().legionAdmin().Maintain(w.t.Context(), legion, action))
+		}
+		awaitRun := func() { time.Sleep(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute + 2*time.Second))) }
+
+		// The second move returns the job to a legion that has records of it.
+		for _, move := range [][2]string{{"blue", "green"}, {"green", "blue"}} {
+			awaitRun()
+			maintain(move[0], api.StopLegion)
+			for _, b := range all {
+				next := *b.cfg
+				next.Crons = slices.Clone(next.Crons)
+				next.Crons[0].Legion = move[1]
+				b.cfg = &next
+				b.upgrade(100 * time.Millisecond)
+				time.Sleep(3 * time.Second)
+			}
+			maintain(move[0], api.StartLegion)
+		}
+		awaitRun()
+
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		repeated := slices.ContainsFunc(slices.Collect(maps.Values(e.runs)), func(runs []string) bool { return len(runs) > 1 })
+		if repeated || len(e.runs) != 4 {
+			w.t.Errorf("want one run for each of four times, got %v", e.runs)
+		}
 	})
 }
 

@@ -8,9 +8,9 @@ import (
 	"os"
 	"sync"
 
-	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/legion/tcpforward"
 	"github.com/cohortd/cohort/node/upgrade"
 	"github.com/cohortd/cohort/router"
@@ -33,15 +33,21 @@ func (l lordLocator) Lord() (tcpforward.Lord, bool) {
 	if m, ok := v.ExternalLord(); ok {
 		return tcpforward.Lord{Host: m.Host, Epoch: v.Epoch}, true
 	}
-	if v.Phase != lord.Held || (v.Lord == v.Self && member.AssertLord(v.Epoch) != nil) {
+
+	holder, epoch, ok := member.Holder()
+	if !ok || (holder == v.Self && member.AssertLord(epoch) != nil) {
 		return tcpforward.Lord{}, false
 	}
 	if n.cluster == nil {
-		return tcpforward.Lord{Host: config.StandaloneHost, Epoch: v.Epoch}, v.Lord == v.Self
+		return tcpforward.Lord{Host: config.StandaloneHost, Epoch: epoch}, holder == v.Self
 	}
-	addr, _ := n.cluster.Address(v.Lord)
-	host, _, err := net.SplitHostPort(addr)
-	return tcpforward.Lord{Host: host, Epoch: v.Epoch}, err == nil
+
+	addr, known := n.cluster.Address(holder)
+	if !known {
+		addr = n.forwards.previousAddrs[holder]
+	}
+	lordHost, _, err := net.SplitHostPort(addr)
+	return tcpforward.Lord{Host: lordHost, Epoch: epoch}, err == nil
 }
 
 // lordVariable provides the routing variable ${lord[LEGION]}.
@@ -63,6 +69,9 @@ type forwardService struct {
 	forwarders []*tcpforward.Forwarder
 	inherited  []*os.File     // sockets of the previous binary; nil where there is none
 	listeners  []net.Listener // empty until run has been called
+
+	// previousAddrs has the addresses of the nodes before a reload, by ID. They apply until this node has rejoined.
+	previousAddrs map[string]string
 }
 
 func newForwardService(n *Node) *forwardService {
@@ -71,7 +80,19 @@ func newForwardService(n *Node) *forwardService {
 		cfg.MaxDescriptors = n.descriptors.forward
 		s.forwarders = append(s.forwarders, tcpforward.New(cfg, lordLocator{n, cfg.Legion}, n.log))
 	}
+	s.previousAddrs, _ = host.State(n.host, "member_addresses", s.memberAddrs)
 	return s
+}
+
+// memberAddrs returns the addresses of the known nodes, by ID.
+func (s *forwardService) memberAddrs() map[string]string {
+	addrs := map[string]string{}
+	if s.n.cluster != nil {
+		for _, m := range s.n.cluster.Members() {
+			addrs[m.ID] = m.Addr
+		}
+	}
+	return addrs
 }
 
 func (s *forwardService) run(ctx context.Context, ready func()) error {

@@ -35,9 +35,20 @@ func TestLordVariableAndEndpointFollowLord(t *testing.T) {
 				}
 			}
 		}
-		all := w.startReady(3)
+		all := w.startReady(3, withDisk)
 		time.Sleep(time.Second)
 		expect(all[2], all...)
+
+		for _, b := range all {
+			b.upgrade(100 * time.Millisecond)
+			for !b.running().up.Load() {
+				time.Sleep(time.Microsecond)
+			}
+			if got, _ := (lordLocator{b.running(), "blue"}).Lord(); got.Host != all[2].ip {
+				w.t.Errorf("the lord is %q on %s, right after its upgrade", got.Host, b.name)
+			}
+			time.Sleep(3 * time.Second)
+		}
 
 		changed := lordLocator{all[2].running(), "blue"}.Changed()
 		w.net.Isolate(all[2].name)

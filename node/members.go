@@ -70,8 +70,8 @@ func (n *Node) removedInUse(ctx context.Context, next upgrade.ConfigProbe) []str
 		removed = append(removed, fmt.Sprintf("app-socket %s, through which clients hold or wait for lock %s", socket, strings.Join(locks, ", ")))
 	}
 	if locks := n.lockService.LocksOutside(next.LockLeases); len(locks) > 0 {
-		removed = append(removed, fmt.Sprintf("the --lease with which clients hold or wait for lock %s (the minimum would be %v, and lock-max-lease %v)",
-			strings.Join(locks, ", "), next.LockLeases.Min, next.LockLeases.Max))
+		removed = append(removed, fmt.Sprintf("the leases outside %v to %v (see lock-max-lease), with which clients hold or wait for lock %s",
+			next.LockLeases.Min, next.LockLeases.Max, strings.Join(locks, ", ")))
 	}
 	return removed
 }

@@ -192,6 +192,18 @@ func (t *StateMachine) Job(legion, name string) Job {
 	return t.jobs[jobKey{legion, name}]
 }
 
+// JobLegions returns the legions that have the records of a cron job, in any order. It is safe for concurrent use.
+func (t *StateMachine) JobLegions() (legions []string) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for key := range t.jobs {
+		if key.legion != "" && !slices.Contains(legions, key.legion) {
+			legions = append(legions, key.legion)
+		}
+	}
+	return legions
+}
+
 // JobsRunning reports whether a run that was claimed in epoch has no outcome yet. It is safe for concurrent use.
 func (t *StateMachine) JobsRunning(epoch uint64) bool {
 	return slices.ContainsFunc(t.Claims(), func(c Claim) bool { return c.Run.Epoch == epoch })

@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -225,6 +226,7 @@ whole cluster. The command then prints a warning, and still drains the node.`,
 				err = node.Drain(cmd.Context(), false)
 			} else {
 				announceHolders(cmd, node)
+				announceCronJobs(cmd, node, options.Wait)
 				result, err = node.DrainWith(cmd.Context(), options)
 			}
 			// A conflict means that the drain was refused. After other errors, it may have taken effect.
@@ -251,6 +253,20 @@ whole cluster. The command then prints a warning, and still drains the node.`,
 	cmd.Flags().DurationVar(&options.Wait, "wait", 0, "let lock holders and legion cron jobs finish for up to this long before stopping them")
 	cmd.Flags().BoolVar(&options.Force, "force", false, "drain even if stopping the node would lose a quorum")
 	return cmd
+}
+
+// announceCronJobs names the running cron jobs of legions, which a drain stops after the time wait.
+func announceCronJobs(cmd *cobra.Command, node *api.Client, wait time.Duration) {
+	status, _ := node.Status(cmd.Context()) // the drain reports its own errors
+	for _, j := range status.Crons {
+		switch {
+		case j.Legion == "" || j.Running == 0:
+		case wait > 0:
+			cmd.PrintErrf("waiting for cron job %s of legion %s; it is stopped if it still runs after %v\n", j.Name, j.Legion, wait)
+		default:
+			cmd.PrintErrf("warning: the drain stops the running cron job %s of legion %s; --wait lets jobs finish\n", j.Name, j.Legion)
+		}
+	}
 }
 
 // drainWarnings returns a warning for each legion in which no other member can be lord. It takes the drain flags from the

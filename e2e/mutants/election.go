@@ -86,6 +86,21 @@ func electionMutants() []mutant {
 			legionTest("TestCheckThatFailsOnlyOnTheLordIsDamped"),
 		},
 		{
+			"a check that fails on all members moves the lease",
+			one(grantFile, ">= checkSettleTime", ">= 0"),
+			legionTest("TestLordStaysIfCheckFailsOnAllMembersTogether"),
+		},
+		{
+			"a cron job that has moved repeats its last run",
+			one("internal/jobs/cron/runner.go", "moved.After(since) {", "moved.IsZero() && false {"),
+			nodeTest("TestMovedCronJobDoesNotRepeatItsLastRun"),
+		},
+		{
+			"a reload forgets the lord until the replica has caught up",
+			one("legion/handoff.go", "if behind {", "if behind && false {"),
+			nodeTest("TestLordVariableAndEndpointFollowLord"),
+		},
+		{
 			"the record of a recovered check stays",
 			one(standingFile, "h.CheckOnly && k.passing", "false && k.passing"),
 			legionTest("TestStandbyForgetsOnlyHoldDownsForChecks"),

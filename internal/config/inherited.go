@@ -65,7 +65,7 @@ func (c *Config) directoryChanges() (dirs []string) {
 		dirs = append(dirs, s.Args)
 	}
 	if c.Process.Dir != "" {
-		dirs = append(dirs, c.Process.Dir)
+		dirs = append(dirs, filepath.Clean(c.Process.Dir))
 	}
 	for _, s := range slices.Concat(steps.AsRoot, steps.AsUser) {
 		dirs = append(dirs, s.Args)

@@ -44,9 +44,9 @@ const (
 )
 
 // NewLinkCheck returns a check of the machine that fails while a network interface is down or has no carrier. It ignores
-// an interruption of less than two seconds.
+// an interruption of less than two seconds. The interval is short, so that all members notice a failed switch together.
 func NewLinkCheck(legion, iface string) Check {
-	return Check{Legion: legion, Target: linkPrefix + iface, Interval: time.Second, Fall: 3, Rise: 2}
+	return Check{Legion: legion, Target: linkPrefix + iface, Interval: 250 * time.Millisecond, Fall: 10, Rise: 6}
 }
 
 // NewCheck validates target and returns a check of it with the default settings. Errors do not quote target, which may

@@ -3,6 +3,7 @@ package upgrade
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/config"
@@ -20,6 +21,7 @@ type Singleton struct {
 func Singletons(cfg *config.Config) (all []Singleton) {
 	add := func(legion, key, label string) {
 		if legion != "" {
+			key = strings.Join(strings.Fields(key), " ") // an editor may respace a command
 			all = append(all, Singleton{Legion: legion, Key: key, Label: label})
 		}
 	}

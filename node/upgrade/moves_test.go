@@ -16,6 +16,7 @@ func TestMovesMatchExplicitNameCommandOrAddress(t *testing.T) {
 		{inA + "cmd=job 1", inB + "cmd=job 1,pidfile=p,daemonize=1", "daemon job to legion b"},
 		{inA + "cmd=job 1,name=x", inB + "cmd=job 2,name=x", "daemon x to legion b"},
 		{inA + "cmd=job,name=x", inB + "cmd=job,name=x", "daemon x to legion b"},
+		{inA + "cmd=job 1", inB + "cmd=job  1", "daemon job to legion b"},
 		{inA + "cmd=job 1", inB + "cmd=job 2", ""}, // only the derived name is equal
 		{inA + "cmd=job", inA + "cmd=job" + inB + "cmd=job", ""},
 		{inA + "cmd=job" + inB + "cmd=job", inB + "cmd=job", ""},

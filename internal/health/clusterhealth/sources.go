@@ -53,7 +53,7 @@ func LegionReport(name string, v *legion.View, lord string, epoch uint64) Legion
 				HeldDown:    m.HeldDown,
 				WasHeldDown: m.WasHeldDown && !m.CheckOnly, // a standby runs its checks, but not the daemons
 			}
-			if m.Health.CheckFailing {
+			if m.Health.CheckFailing && !m.Arbiter() { // an arbiter never needs what the check tests
 				member.CheckError = cmp.Or(m.Health.Reason, "a legion-check fails")
 			}
 			out.Members = append(out.Members, member)

@@ -177,12 +177,43 @@ func (r *Runner) step(j *jobState, now time.Time) {
 		if at := j.Schedule.Latest(now.Add(-startWindow-j.Jitter), now, j.Zone); !at.IsZero() {
 			since = at.Add(-1) // this time is still due
 		}
-		r.write(j, func(ctx context.Context) error {
-			return r.commit(ctx, j, lord.SetSchedule(j.Legion, j.Key(), epoch, j.scheduleID(), since))
-		})
-	case !r.finishAbandoned(j, state, now):
+		if moved := r.lastRunElsewhere(j, now, false); moved.After(since) {
+			since = moved
+		}
+		r.setSchedule(j, epoch, since)
+	case r.finishAbandoned(j, state, now):
+	case isLord && r.lastRunElsewhere(j, now, true).After(last): // the job has returned to this legion
+		r.setSchedule(j, epoch, r.lastRunElsewhere(j, now, true))
+	default:
 		r.startIfDue(j, state, last, epoch, now)
 	}
+}
+
+// setSchedule records that the job's schedule applies after the time since. The caller holds r.mu.
+func (r *Runner) setSchedule(j *jobState, epoch uint64, since time.Time) {
+	r.write(j, func(ctx context.Context) error {
+		return r.commit(ctx, j, lord.SetSchedule(j.Legion, j.Key(), epoch, j.scheduleID(), since))
+	})
+}
+
+// lastRunElsewhere returns the latest scheduled time up to now for which another legion has started the job, or the zero
+// time. A job that has moved must not repeat that run. onlyStopped skips the legions that are not stopped, because those
+// may have an equal job of their own.
+func (r *Runner) lastRunElsewhere(j *jobState, now time.Time, onlyStopped bool) (last time.Time) {
+	for _, legion := range r.deps.Leases.JobLegions() {
+		if legion == j.Legion || (onlyStopped && !r.deps.Leases.State(legion).Maintenance.Stopped) {
+			continue
+		}
+
+		former := j.Job
+		former.Legion = legion
+		for _, run := range r.deps.Leases.Job(legion, former.Key()).Runs {
+			if !run.Outcome.IsMissed() && run.Scheduled.After(last) && !run.Scheduled.After(now) {
+				last = run.Scheduled
+			}
+		}
+	}
+	return last
 }
 
 // write calls f in the background. The job takes no other step until f returns, and the next one at once if f succeeds.
