@@ -29,7 +29,8 @@ const (
 	maxJobWait             = time.Hour       // how long running cron jobs can delay a preemption
 
 	// checkSettleTime is how long a better member must exist before a lord with a failing check hands over. Members notice a
-	// shared failure, such as that of a switch, and its end at slightly different times.
+	// shared failure, such as that of a switch, and its end at slightly different times. The lord also needs the time to
+	// record its hold-down, which it can do only while it holds the lease.
 	checkSettleTime = 500 * time.Millisecond
 )
 
