@@ -38,6 +38,7 @@ type Limit struct {
 	Refused           uint64 `json:"refused"`
 	RefusedFromMemory uint64 `json:"refused_from_memory"` // refusals that needed no Raft write; included in refused
 	ShadowRefused     uint64 `json:"shadow_refused"`      // requests that only shadow mode admitted
+	BlocksStarted     uint64 `json:"blocks_started"`      // by block=, also in shadow mode
 	Exempt            uint64 `json:"exempt"`
 	Fallbacks         uint64 `json:"fallbacks"` // requests decided by the unavailable policy
 	Errors            uint64 `json:"errors"`
@@ -140,6 +141,10 @@ type LimitDecision struct {
 	Fallback   bool          `json:"fallback,omitempty"`  // decided by the unavailable policy instead of the cluster
 	Waited     time.Duration `json:"waited_ns,omitempty"` // how long the request was delayed
 	ID         string        `json:"id,omitempty"`        // of the reservation; only if a [LimitReserveRequest] was allowed
+
+	// Headers are the rate limit headers with which the gateway would respond, by name: Retry-After on a refusal, and those
+	// that headers= selects.
+	Headers map[string]string `json:"headers"`
 }
 
 // LimitSetRequest is the body of POST /v1/limits/NAME/set.
@@ -169,6 +174,7 @@ type LimitImportRequest struct {
 }
 
 // LimitKeyPage is the response of GET /v1/limits/NAME/keys: keys with an assignment or an override, sorted by ID.
+// With blocked=true, it has the keys with a block, in no particular order.
 type LimitKeyPage struct {
 	Keys []LimitKeyState `json:"keys"`
 	Next string          `json:"next,omitempty"` // the parameter after= for the next page; empty on the last page
@@ -352,6 +358,14 @@ func (c *Client) ImportLimitKeys(ctx context.Context, limit string, r LimitImpor
 // otherwise the field Next of the previous one.
 func (c *Client) LimitKeys(ctx context.Context, limit, after string) (page LimitKeyPage, err error) {
 	err = c.do(ctx, LimitTimeout, http.MethodGet, "/v1/limits/"+url.PathEscape(limit)+"/keys?after="+url.QueryEscape(after), nil, &page)
+	return page, err
+}
+
+// BlockedLimitKeys is like [Client.LimitKeys] for the keys that have a manual or an automatic block.
+func (c *Client) BlockedLimitKeys(ctx context.Context, limit, after string) (LimitKeyPage, error) {
+	var page LimitKeyPage
+	query := url.Values{"blocked": {"true"}, "after": {after}}
+	err := c.do(ctx, LimitTimeout, http.MethodGet, "/v1/limits/"+url.PathEscape(limit)+"/keys?"+query.Encode(), nil, &page)
 	return page, err
 }
 

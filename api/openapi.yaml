@@ -486,7 +486,7 @@ paths:
   /v1/limits/{name}/keys:
     get:
       operationId: listLimitKeys
-      summary: List the keys that have an assignment or an override
+      summary: List the keys that have an assignment or an override, or those that are blocked
       x-scope: limits
       parameters:
         - name: name
@@ -498,6 +498,10 @@ paths:
           in: query
           description: The field next of the previous page.
           schema: {type: string}
+        - name: blocked
+          in: query
+          description: List the keys that have a manual or an automatic block instead, in no particular order.
+          schema: {type: boolean}
       responses:
         '200':
           description: Success.
@@ -2385,7 +2389,8 @@ components:
       description: A rate limit and its state on the queried node. The request counts cover that node since it last started
         or reloaded.
       required: [name, definition, rates, mode, unavailable, keys, max_keys, evictions, allowance, held_back, allowed,
-        allowed_from_memory, refused, refused_from_memory, shadow_refused, exempt, fallbacks, errors, fallback, waiting, waited]
+        allowed_from_memory, refused, refused_from_memory, shadow_refused, blocks_started, exempt, fallbacks, errors,
+        fallback, waiting, waited]
       properties:
         name: {type: string}
         definition: {type: string, description: canonical form of the limit option}
@@ -2449,6 +2454,7 @@ components:
           format: int64
           description: requests that only shadow mode admitted
         exempt: {type: integer, format: int64}
+        blocks_started: {type: integer, format: int64, description: 'by block=, also in shadow mode'}
         fallbacks:
           type: integer
           format: int64
@@ -2622,7 +2628,7 @@ components:
     LimitDecision:
       type: object
       description: The result of a LimitCheckRequest.
-      required: [allowed, remaining, retry_after_ns]
+      required: [allowed, remaining, retry_after_ns, headers]
       properties:
         allowed: {type: boolean}
         remaining:
@@ -2641,6 +2647,12 @@ components:
           description: decided by the unavailable policy instead of the cluster
         waited_ns: {type: integer, format: int64, description: how long the request was delayed}
         id: {type: string, description: of the reservation; only if a LimitReserveRequest was allowed}
+        headers:
+          type: object
+          additionalProperties: {type: string}
+          description: >-
+            the rate limit headers with which the gateway would respond, by name: Retry-After on a refusal, and those
+            that headers= selects
     LimitGrantRequest:
       type: object
       description: The body of POST /v1/limits/NAME/grant.

@@ -112,6 +112,10 @@ type Options struct {
 	// disk. If it fails, nothing is written. It may be nil.
 	BeforeWrite func() error
 
+	// SnapshotRequests makes the group take a snapshot within 30 s after it receives a value. A replica that restarts
+	// without a quorum has only the state of its snapshot. It may be nil.
+	SnapshotRequests <-chan struct{}
+
 	BatchOps      int // maximum ops per batch; default 4096
 	BatchBytes    int // maximum bytes per batch; default 256 KiB
 	SnapshotEvery int // log entries between snapshots; default 2048
@@ -196,7 +200,7 @@ type Group struct {
 	loading     atomic.Bool    // the state is being restored in the background
 	restoring   sync.WaitGroup // the goroutine that loads the snapshot; Close waits for it
 	raftWaiters sync.WaitGroup // goroutines that wait on raft futures, which may never resolve after raft shuts down
-	rpcs        sync.WaitGroup // RPCs that may outlive their caller; Run waits for them
+	rpcs        sync.WaitGroup // RPCs and disk operations that may outlive their caller; Run waits for them
 
 	ticks, readRounds, lateHeartbeats atomic.Uint64
 	closeOnce                         sync.Once
@@ -267,6 +271,9 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	if g.rollback.enabled {
 		g.raftWaiters.Go(func() { g.detectRollbacks(inner) })
 	}
+	if g.o.SnapshotRequests != nil {
+		g.rpcs.Go(func() { g.serveSnapshotRequests(inner) })
+	}
 	ready()
 	var err error
 	select {
@@ -291,6 +298,36 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	}
 	g.rpcs.Wait()
 	return err
+}
+
+const (
+	requestedSnapshotDelay = 5 * time.Second  // lets a series of changes share one snapshot
+	requestedSnapshotPause = 20 * time.Second // after each one, which bounds their rate
+)
+
+// serveSnapshotRequests takes the snapshots of Options.SnapshotRequests until ctx is done.
+func (g *Group) serveSnapshotRequests(ctx context.Context) {
+	for {
+		select {
+		case <-g.o.SnapshotRequests:
+		case <-ctx.Done():
+			return
+		}
+
+		// raft refuses a snapshot during a change of the membership, for example. It logs the error.
+		for taken := false; !taken; {
+			if !clock.Sleep(ctx, requestedSnapshotDelay) {
+				return
+			}
+			select {
+			case <-g.o.SnapshotRequests: // this snapshot includes those changes
+			default:
+			}
+
+			taken = g.raft.Snapshot().Error() == nil
+			clock.Sleep(ctx, requestedSnapshotPause)
+		}
+	}
 }
 
 // stepDownAfterDiskFailure makes a leader step down and fail its pending entries. raft does that when an append fails, but

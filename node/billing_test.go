@@ -100,15 +100,15 @@ func TestUsageSaysWhyCountsCanBeTooLow(t *testing.T) {
 
 func TestRefusalBlocksTheKeyOnAllNodesWithoutFurtherWrites(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		all := startDelayed(w, "name=api,rate=1/2s,block=20s")
+		all := startDelayed(w, "name=api,rate=1/m,block=2m")
 		all[0].wantResponse("/api/k", 200)
 		time.Sleep(time.Second)
-		if h := all[1].wantResponse("/api/k", 429); h.Get("Retry-After") != "20" {
+		if h := all[1].wantResponse("/api/k", 429); h.Get("Retry-After") != "120" {
 			w.t.Errorf("headers: %v", h)
 		}
 
 		cache := w.leader("cache").running().cache
-		for _, pause := range []time.Duration{300 * time.Millisecond, 18 * time.Second} { // over the rate, and within it
+		for _, pause := range []time.Duration{300 * time.Millisecond, 118 * time.Second} { // over the rate, and within it
 			time.Sleep(pause)
 			before := cache.LastApplied()
 			for i := range 30 {
@@ -133,7 +133,7 @@ func TestRefusalBlocksTheKeyOnAllNodesWithoutFurtherWrites(t *testing.T) {
 func TestOnlyAnExceededRateStartsABlock(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := startDelayed(w, "name=slot,rate=9/h,concurrency=1,block=1h", "name=cost,rate=9/h,block=1h", "name=wait,rate=1/h,block=1h",
-			"name=held,rate=640/m,block=1h", "name=share,rate=3/10s,block=1h")
+			"name=held,rate=640/m,block=1h", "name=share,rate=3/m,block=1h")
 		b := all[0]
 		b.reserveCosts("slot", "k", nil, true)
 		b.wantResponse("/slot/k", 429)
@@ -159,7 +159,7 @@ func TestOnlyAnExceededRateStartsABlock(t *testing.T) {
 
 		all[2].wantResponse("/share/k", 200)
 		all[2].wantResponse("/share/k", 429)
-		time.Sleep(11 * time.Second)
+		time.Sleep(61 * time.Second)
 		all[2].wantResponse("/share/k", 200)
 	})
 }

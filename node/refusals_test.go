@@ -177,6 +177,73 @@ func TestConfirmationsAreBoundedAndWriteNothing(t *testing.T) {
 	})
 }
 
+func TestOnlySlightlyEarlyRequestsAreHeld(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		b := startDelayed(w, "name=held,rate=10/s", "name=off,rate=10/s,allowance=off", "name=quota,rate=10/s,rate=64/day")[0]
+		wantImmediateRefusal := func(path string) {
+			w.t.Helper()
+			start := time.Now()
+			b.wantResponse(path, 429)
+			if took := time.Since(start); took > 0 {
+				w.t.Errorf("%s was refused after %v", path, took)
+			}
+		}
+		debit := func(path string, cost int64, pause time.Duration) {
+			limit, key, _ := strings.Cut(path[1:], "/")
+			d, err := b.running().limiter.Check(w.t.Context(), limit, api.LimitCheckRequest{LimitKey: api.LimitKey{Key: key}, Cost: &cost})
+			if err != nil || !d.Allowed {
+				w.t.Errorf("debit %s: %+v, %v", path, d, err)
+			}
+			time.Sleep(pause)
+		}
+
+		debit("/held/early", 10, 900*time.Millisecond)
+		b.wantResponse("/held/early", 200)
+
+		debit("/held/over", 10, 800*time.Millisecond)
+		wantImmediateRefusal("/held/over")
+		time.Sleep(100 * time.Millisecond)
+		wantImmediateRefusal("/held/over")
+
+		// One period later, the refusal is forgotten.
+		time.Sleep(200 * time.Millisecond)
+		debit("/held/over", 10, 900*time.Millisecond)
+		b.wantResponse("/held/over", 200)
+
+		debit("/off/k", 10, 900*time.Millisecond)
+		wantImmediateRefusal("/off/k")
+
+		debit("/quota/k", 4, time.Second)
+		for range 5 {
+			debit("/quota/k", 10, time.Second)
+		}
+		debit("/quota/k", 10, 900*time.Millisecond)
+		wantImmediateRefusal("/quota/k")
+
+		// Held requests share the room that becomes free, and the pool of the confirmations.
+		debit("/held/flood", 10, 900*time.Millisecond)
+		var wg sync.WaitGroup
+		var admitted, immediate atomic.Int64
+		for range 300 {
+			wg.Go(func() {
+				start := time.Now()
+				if b.respond(w.t.Context(), "/held/flood").StatusCode == 200 {
+					admitted.Add(1)
+				}
+				if took := time.Since(start); took == 0 {
+					immediate.Add(1)
+				} else if took > 300*time.Millisecond {
+					w.t.Errorf("a request was held for %v", took)
+				}
+			})
+		}
+		wg.Wait()
+		if admitted.Load() != 10 || immediate.Load() < 300-256 {
+			w.t.Errorf("%d requests were admitted, and %d refused without a hold", admitted.Load(), immediate.Load())
+		}
+	})
+}
+
 func TestWaitingRequestUsesNothingOfOtherLimits(t *testing.T) {
 	for _, shared := range []string{"rate=10/s", "concurrency=4"} {
 		for _, delay := range []time.Duration{time.Millisecond, 40 * time.Millisecond} { // the second stands for a slow disk
@@ -328,7 +395,7 @@ func TestClientsWithinTheirLimitsAreNeverRefused(t *testing.T) {
 	}
 }
 
-// runObedientClients runs clients that use all their slots and reservations, and 90 % of their sliding windows.
+// runObedientClients runs clients that use all their slots and reservations, and pace themselves in the usual ways.
 func runObedientClients(w *simCluster, seed uint64) {
 	slots := 1 + int(seed%3)
 	all := startDelayed(w,
@@ -391,6 +458,40 @@ func runObedientClients(w *simCluster, seed uint64) {
 	})
 	for range 4 {
 		client(4*5*time.Second/576, get("/busy/k"))
+	}
+
+	// These clients sleep for exactly one period after their last response. The interval adds no pause to that.
+	const noPause = time.Nanosecond
+	for _, size := range []int{6, 10} {
+		client(noPause, func(anyNode func() *simMachine) {
+			for range size {
+				anyNode().wantResponse(fmt.Sprint("/burst/batch", size), 200)
+			}
+			time.Sleep(time.Second)
+		})
+		client(noPause, func(anyNode func() *simMachine) {
+			var page sync.WaitGroup
+			for range size {
+				b := anyNode()
+				page.Go(func() { b.wantResponse(fmt.Sprint("/burst/browser", size), 200) })
+			}
+			page.Wait()
+			time.Sleep(time.Second)
+		})
+	}
+	for rate := 1; rate <= 8; rate++ {
+		client(time.Second/time.Duration(rate), get(fmt.Sprint("/burst/even", rate)))
+	}
+	for _, path := range []string{"/burst/retry", "/busy/retry"} {
+		client(noPause, func(anyNode func() *simMachine) {
+			got := anyNode().respond(context.Background(), path)
+			if got.StatusCode == 200 {
+				return
+			}
+			seconds, _ := strconv.Atoi(got.Header.Get("Retry-After"))
+			time.Sleep(time.Duration(seconds) * time.Second)
+			anyNode().wantResponse(path, 200)
+		})
 	}
 	wg.Wait()
 

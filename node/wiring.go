@@ -140,7 +140,7 @@ func (n *Node) openGroup(
 	o.Resumed = n.upgrader.resumed != nil
 	o.OnTransfer = func(to, reason string) { n.balancer.PublishTransfer(name, to, reason) }
 	o.BeforeWrite = n.deps.BeforeDiskWrite
-	if stream == cacheStream {
+	if cache, ok := table.(*cachefsm.CacheState); ok {
 		// After a reload, a lord must renew its lease before it has loaded the caches and limits, which may be large.
 		o.ProbeQuorum = true
 		o.RestoreInBackground = n.upgrader.resumed != nil
@@ -148,6 +148,7 @@ func (n *Node) openGroup(
 			o.LastApplied = h.CacheApplied
 		}
 		o.OverlapWrites = true
+		o.SnapshotRequests = cache.Limits.OperatorChanges()
 		o.DetectLeaderExit = true // the control group uses release tickets for this (R32)
 		o.PreferredVoters = func() []string {
 			voters, _ := n.control.Members()

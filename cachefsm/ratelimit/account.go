@@ -18,6 +18,7 @@ type account struct {
 	applied  time.Duration // the time of the last log entry; Peek decides at a later one
 	cal      calendar
 	reserved int64 // the cost of the key's open reservations
+	blocks   blockRules
 }
 
 // The longest RetryAfter of a refusal that can end at any moment.
@@ -126,7 +127,7 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 			excess := used + cost + reserve.lost - r.N
 			delay := k.timeToFree(r, excess)
 			st.delay = max(st.delay, delay)
-			st.exceeded = st.exceeded || used+cost > r.N
+			st.warrantsBlock = st.warrantsBlock || k.warrantsBlock(r, used+cost-r.N)
 			st.reserved = st.reserved && excess <= k.reserved
 			st.RetryAfter = max(st.RetryAfter, k.retryAfter(delay, excess, reserve.lost))
 		case used+cost+reserve.held > r.N:
@@ -139,7 +140,7 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 		st.RetryAfter = max(st.RetryAfter, slotRetryAfter)
 	}
 
-	st.BlockedFor, st.ManualBlock = k.blockedFor()
+	st.BlockedFor, st.ManualBlock = k.blockedFor(k.blocks, k.at)
 	if st.BlockedFor > 0 {
 		st.Over = true
 		st.RetryAfter = max(st.RetryAfter, st.BlockedFor)
@@ -241,7 +242,7 @@ const periodMargin = 500 * time.Millisecond
 
 // permits reports whether h may have admitted requests with a total cost of pending that are not in the replica.
 func (k *account) permits(h *holder, pending int64) bool {
-	if left, _ := k.blockedFor(); left > 0 {
+	if left, _ := k.blockedFor(k.blocks, k.at); left > 0 {
 		return false
 	}
 	covered := pending <= h.allowance(k.override) && k.fence() == nil

@@ -65,6 +65,7 @@ type allowance struct {
 	refused  atomic.Bool   // the last request for an allowance was refused, because the reserve is full
 	wake     chan struct{} // signals that admitted is no longer 0, or that a report is due early
 	current  *holding      // nil while requests cannot be admitted from memory
+	refusals recentRefusals
 }
 
 // holding is the volatile side of a holder.
@@ -78,7 +79,9 @@ type holding struct {
 func (c *Client) NewAllowances(cfg AllowanceConfig) *Allowances {
 	as := &Allowances{client: c, cfg: cfg, limits: map[string]*allowance{}}
 	for _, l := range cfg.Limits {
-		as.limits[l.Name] = &allowance{Limit: l, size: AllowanceSize(l.Rates), wake: make(chan struct{}, 1)}
+		a := &allowance{Limit: l, size: AllowanceSize(l.Rates), wake: make(chan struct{}, 1)}
+		a.refusals.start = time.Now()
+		as.limits[l.Name] = a
 	}
 	return as
 }
@@ -146,6 +149,7 @@ func (as *Allowances) claim(checks []Check, claims []claim) (limits []Status) {
 		// Use the time of the last log entry. At the estimated time, a fence that debits still rely on may be over.
 		t := r.state.table(c.Limit)
 		k := r.state.account(buf[:], t, c.Key, c.Rates, c.Plans, r.state.at, c.calendar(t))
+		k.blocks = c.blockRules()
 		h := t.holder(own.id)
 
 		// A report in flight still uses the allowance, because the replica may lack its costs.

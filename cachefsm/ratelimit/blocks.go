@@ -13,30 +13,73 @@ import (
 // Indefinitely is the duration of a block that lasts until Client.Unblock.
 const Indefinitely = never
 
+// MinBlockPeriod is the shortest period of a window that starts a block. In a shorter one, the requests that pile up during
+// an election would count as a burst. It determines the replicated state.
+const MinBlockPeriod = time.Minute
+
 const (
 	indefiniteRetryAfter = time.Hour
 	blockPollInterval    = 250 * time.Millisecond // of a request that waits
 )
 
-// blockedFor returns how much longer the key is blocked, and whether it has a block that was set by hand.
-func (k *account) blockedFor() (left time.Duration, manual bool) {
-	for _, e := range k.entries {
-		kind := e.series.kind()
-		switch {
+// StartsBlocks reports whether a request that exceeds r can start a block.
+func (r Rate) StartsBlocks() bool { return r.Kind == Window && r.Period >= MinBlockPeriod }
+
+// blockRules selects the blocks that apply to a request.
+type blockRules struct {
+	shadow     bool // see Check.Shadow
+	onlyManual bool // see Check.OnlyManualBlocks
+}
+
+func (c *Check) blockRules() blockRules {
+	return blockRules{shadow: c.Shadow, onlyManual: c.OnlyManualBlocks}
+}
+
+// applies reports whether an entry of the given kind is a block that applies.
+func (b blockRules) applies(kind Kind) bool {
+	switch kind {
+	case manualBlockKind:
+		return true
+	case blockKind:
+		return !b.onlyManual
+	case shadowBlockKind:
+		return !b.onlyManual && b.shadow
+	}
+	return false
+}
+
+// startedKind returns the kind of a block that the request starts.
+func (b blockRules) startedKind() Kind {
+	if b.shadow {
+		return shadowBlockKind
+	}
+	return blockKind
+}
+
+// blockedFor returns how long after the time at the key is blocked, and whether it has a block that was set by hand.
+func (es entries) blockedFor(rules blockRules, at time.Duration) (left time.Duration, manual bool) {
+	for _, e := range es {
+		switch kind := e.series.kind(); {
 		case kind == manualBlockKind && e.expires == never:
 			return Indefinitely, true
-		case kind == manualBlockKind, kind == blockKind:
-			left = max(left, e.expires-k.at)
+		case rules.applies(kind):
+			left = max(left, e.expires-at)
 			manual = manual || kind == manualBlockKind
 		}
 	}
 	return left, manual
 }
 
+// warrantsBlock reports whether a request that exceeds r by the key's own counts may start a block. One that is at most
+// maxHold early does not, because a late report can have caused that.
+func (k *account) warrantsBlock(r Rate, excess int64) bool {
+	return r.StartsBlocks() && excess > 0 && k.timeToFree(r, excess) > maxHold
+}
+
 // startsBlock reports whether a request with this status starts a block of the given duration, which may be 0. A key that
 // is blocked already keeps the end of its block.
 func (st *Status) startsBlock(block time.Duration) bool {
-	return block > 0 && st.Over && st.exceeded && !st.CostTooHigh && st.BlockedFor == 0
+	return block > 0 && st.Over && st.warrantsBlock && !st.CostTooHigh && st.BlockedFor == 0
 }
 
 // firstNewBlock returns the index of the first check whose status starts a block, or -1.
@@ -77,8 +120,23 @@ func (c *Client) Block(ctx context.Context, check Check, duration time.Duration)
 	return c.changeKey(ctx, check.Key, appendInt(o, duration))
 }
 
-// Unblock ends both kinds of block of the key of check, and keeps its counts.
+// Unblock ends every block of the key of check, and keeps its counts.
 func (c *Client) Unblock(ctx context.Context, check Check) error { return c.Block(ctx, check, 0) }
+
+// Blocked returns a page of the keys that are blocked for requests like check, in the local replica. It ignores check.Key.
+// The page may be empty; cursor and next are as for Client.Usage.
+func (c *Client) Blocked(check Check, cursor uint64) (page []Key, next uint64) {
+	var buf [2 * (windowBuckets + 2)]entry
+	c.replica.readTable(check.Limit, func(t *table) {
+		at := c.replica.now()
+		next = t.scan(cursor, func(key Key, pos int) {
+			if left, _ := t.load(buf[:0], pos, at).blockedFor(check.blockRules(), at); left > 0 {
+				page = append(page, key)
+			}
+		})
+	})
+	return page, next
+}
 
 func (s *state) block(d *decoder, serial uint64) op.Code {
 	var c debitItem
@@ -93,6 +151,7 @@ func (s *state) block(d *decoder, serial uint64) op.Code {
 	switch duration {
 	case 0:
 		k.entries = k.withoutKind(blockKind)
+		k.entries = k.withoutKind(shadowBlockKind)
 	case Indefinitely:
 		k.entries = append(k.entries, entry{series: series(manualBlockKind), expires: never})
 	default:

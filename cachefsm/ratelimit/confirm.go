@@ -17,12 +17,12 @@ const (
 	firstConfirmPause = 5 * time.Millisecond
 	maxConfirmPause   = 60 * time.Millisecond
 
-	// The numbers of requests that may be in a confirmation on one node. A flood of one key leaves room for the others.
+	// The numbers of requests that may be in a confirmation or a hold on one node. A flood of one key leaves room for the others.
 	maxConfirming       = 1024
 	maxConfirmingPerKey = 256
 )
 
-// confirmPool bounds the requests that are in a confirmation.
+// confirmPool bounds the requests that are in a confirmation or a hold.
 type confirmPool struct {
 	mu    sync.Mutex
 	total int
@@ -76,8 +76,15 @@ func doubtfulRefusal(checks []Check, limits []Status) int {
 	return doubtful
 }
 
-// Confirmation is the time budget of one request for Client.Confirm. The zero value is unused.
+// Confirmation is the time budget of one request for Client.Confirm and Allowances.Hold. The zero value is unused.
 type Confirmation struct{ deadline time.Time }
+
+// begin starts the budget if it is unused.
+func (c *Confirmation) begin() {
+	if c.deadline.IsZero() {
+		c.deadline = time.Now().Add(confirmTimeout)
+	}
+}
 
 // Confirm checks a refusal against the leader's state, if it depends on something that may have been given back. It returns
 // a decision that is allowed as soon as the request may fit; like that of Peek, it admits nothing. Without a leader, after
@@ -94,9 +101,7 @@ func (c *Client) Confirm(ctx context.Context, checks []Check, refusal Decision, 
 	}
 	defer c.confirming.leave(checks[i].Key)
 
-	if budget.deadline.IsZero() {
-		budget.deadline = time.Now().Add(confirmTimeout)
-	}
+	budget.begin()
 	ctx, cancel := context.WithDeadline(ctx, budget.deadline)
 	defer cancel()
 
@@ -136,12 +141,13 @@ func (r *Replica) Read(o []byte) op.Result {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	s := r.state
-	at := max(r.clock.now(), s.at)
+	at := r.now()
 	var outcome byte = outcomeAllowed
 	var statuses []byte
 	for i := range n {
 		c := &items[i]
 		k := s.account(nil, s.table(string(c.limit)), c.key, c.rates, c.plans, at, c.cal)
+		k.blocks = c.blockRules
 		st := k.status(nil, c.cost)
 		if st.Over && !c.shadow && !st.mayFitWithin(c.wait) {
 			outcome = outcomeRefused

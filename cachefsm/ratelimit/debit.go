@@ -110,6 +110,7 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 		c := &items[i]
 		accounts[i] = s.account(s.loaded[i], s.table(string(c.limit)), c.key, c.rates, c.plans, s.at, c.cal)
 		accounts[i].ticket = terms.ticket
+		accounts[i].blocks = c.blockRules
 	}
 
 	// All limits are decided before any is changed, so the debit is atomic.
@@ -134,7 +135,7 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 				receipts = appendInt(receipts, s.at)
 			}
 		case v.blocks[i]:
-			k.entries = append(k.entries, entry{series: series(blockKind), expires: s.at + c.block})
+			k.entries = append(k.entries, entry{series: series(c.startedKind()), expires: s.at + c.block})
 			s.save(k, c, serial, 0)
 		case deferred && v.queues[i]: // the ticket would keep a slot free during the wait
 			k.entries = k.withoutSlot(terms.ticket)
@@ -151,6 +152,7 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 			st = Status{Overridden: st.Overridden, Rates: st.Rates} // the result describes this request, not the next one
 		}
 		st.deferred = deferred
+		st.startedBlock = v.blocks[i]
 		b = op.AppendBytes(appendStatus(b, st), token)
 
 		s.loaded[i] = k.entries

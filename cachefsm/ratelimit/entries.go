@@ -33,6 +33,7 @@ const (
 
 	blockKind       Kind = 11 // started by a refusal
 	manualBlockKind Kind = 12
+	shadowBlockKind Kind = 13 // started in shadow mode
 
 	kindBits = 4
 )
@@ -256,7 +257,7 @@ func (e entry) valid() bool {
 	switch e.series.kind() {
 	case fenceKind, ticketKind:
 		return true
-	case Concurrency, blockKind, manualBlockKind:
+	case Concurrency, blockKind, manualBlockKind, shadowBlockKind:
 		return e.series.param() == 0
 	case previousDayKind, previousMonthKind, dayGrantKind, monthGrantKind:
 		return newSeries(Day, e.series.param()).valid() && e.value <= MaxCount

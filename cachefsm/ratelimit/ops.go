@@ -22,7 +22,7 @@ import (
 //	change   = limit field count { key setting }
 //	settle   = reservation keep cost count { limit cost }
 //	report   = limit max-keys calendar calendar rates plans id seq seen voters final count { key cost }
-//	check    = limit key shadow cost wait block max-keys calendar rates plans
+//	check    = limit key shadow only-manual-blocks cost wait block max-keys calendar rates plans
 //	receipt  = check slot token
 //	calendar = now day-left month-left
 //	rates    = count { kind n period }
@@ -59,6 +59,10 @@ const (
 	maxRenewals = 1024 // slots in one renew op
 )
 
+func isOperatorChange(kind byte) bool {
+	return kind == kindReset || kind == kindChange || kind == kindGrant || kind == kindBlock
+}
+
 // Outcomes of a debit.
 const (
 	outcomeRefused = iota
@@ -76,7 +80,8 @@ const (
 	flagFull
 	flagReserved
 	flagDeferred
-	flagExceeded
+	flagWarrantsBlock
+	flagStartedBlock
 	flagsEnd
 )
 
@@ -138,7 +143,7 @@ func encodeDebit(checks []Check, t debitTerms) []byte {
 }
 
 func appendCheck(b []byte, c *Check) []byte {
-	b = append(appendTarget(b, c.Limit, c.Key), bitIf(c.Shadow, 1))
+	b = append(appendTarget(b, c.Limit, c.Key), bitIf(c.Shadow, 1), bitIf(c.OnlyManualBlocks, 1))
 	b = appendInt(appendInt(b, c.Cost), c.Wait)
 	b = appendInt(appendInt(b, c.Block), c.MaxKeys)
 	return op.AppendBytes(appendRates(appendCalendar(b, calendarAt(c.Now)), c.Rates), []byte(c.Plans))
@@ -163,8 +168,8 @@ func appendOutcome(b []byte, at time.Duration, outcome byte, delay time.Duration
 func appendStatus(b []byte, st Status) []byte {
 	flags := bitIf(st.Over, flagOver) | bitIf(st.CostTooHigh, flagCostTooHigh) | bitIf(st.Overridden, flagOverridden)
 	flags |= bitIf(st.full, flagFull) | bitIf(st.reserved, flagReserved) | bitIf(st.deferred, flagDeferred)
-	flags |= bitIf(st.exceeded, flagExceeded)
-	b = append(b, flags)
+	flags |= bitIf(st.warrantsBlock, flagWarrantsBlock) | bitIf(st.startedBlock, flagStartedBlock)
+	b = appendInt(b, int(flags))
 	b = appendInt(appendInt(b, st.RetryAfter), st.delay)
 	b = appendInt(appendInt(b, st.BlockedFor), len(st.Rates))
 	for _, r := range st.Rates {
@@ -251,8 +256,8 @@ func (d *decoder) rates(buf []Rate) []Rate {
 // debitItem is a decoded Check. Its byte slices alias the op.
 type debitItem struct {
 	target
+	blockRules
 	encoded []byte
-	shadow  bool
 	cost    int64
 	wait    time.Duration
 	block   time.Duration
@@ -267,9 +272,11 @@ func (d *decoder) check(c *debitItem) {
 	start := d.rest()
 	c.target = d.target()
 	c.shadow = d.int(0, 1) == 1
+	c.onlyManual = d.int(0, 1) == 1
 	c.cost = d.int(1, math.MaxInt64)
 	c.wait = time.Duration(d.int(0, int64(MaxWait)))
 	c.block = time.Duration(d.int(0, int64(MaxPeriod)))
+	d.require(c.block == 0 || !c.onlyManual)
 	c.maxKeys = int(d.int(1, MaxKeys))
 	c.cal = d.calendar()
 	c.rates = d.rates(c.rates[:0])
@@ -349,7 +356,8 @@ func decodeDebitResult(b []byte, checks int) (r debitResult, ok bool) {
 		st.full = flags&flagFull != 0
 		st.reserved = flags&flagReserved != 0
 		st.deferred = flags&flagDeferred != 0
-		st.exceeded = flags&flagExceeded != 0
+		st.warrantsBlock = flags&flagWarrantsBlock != 0
+		st.startedBlock = flags&flagStartedBlock != 0
 		st.RetryAfter = d.duration()
 		st.delay = d.duration()
 		st.BlockedFor = d.duration()

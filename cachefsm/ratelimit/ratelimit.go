@@ -54,6 +54,9 @@
 // Counts only grow until they expire, so a replica that lags refuses only what the leader would refuse. The exceptions are
 // slots, unsettled costs and refunds, which are given back. [Client.Confirm] checks such a refusal with the leader.
 //
+// An admission from memory counts from the commit of its report, and so leaves the window slightly late. Backdating it would
+// break the argument above. Instead, [Allowances.Hold] delays a request that is slightly early.
+//
 // # Structure
 //
 // [Replica] is one node's copy of the state, and is what the raft group drives. [Client] encodes ops, decodes their
@@ -170,8 +173,9 @@ type Check struct {
 	Now     time.Time     // the wall clock in the limit's time zone; always required, because an override may be a quota
 	Shadow  bool          // if the limit is exceeded, it is not debited and does not refuse the request
 
-	Block      time.Duration // if positive, a request that exceeds a window or quota blocks the key for this long
-	Refundable bool          // requests of this limit may return a part of their cost with Client.Finish
+	Block            time.Duration // if positive, a request that exceeds a window blocks the key for this long; see Rate.StartsBlocks
+	OnlyManualBlocks bool          // blocks that requests have started do not apply, and Block must be 0
+	Refundable       bool          // requests of this limit may return a part of their cost with Client.Finish
 }
 
 // calendar returns the calendar periods of c.Now. It saves that work if the key cannot have a quota in the table t.
@@ -190,6 +194,8 @@ type Decision struct {
 	Receipt     *Receipt      // set if Client.Debit allowed the request
 	Reservation ReservationID // set likewise, if Terms.TTL is
 	Waited      time.Duration // the request was admitted no earlier than this after the call; 0 if it did not wait
+
+	confirmation Confirmation // what Client.Debit has left of Terms.Confirmation
 }
 
 // Status is the state of one key in one limit.
@@ -203,7 +209,9 @@ type Status struct {
 	BlockedFor  time.Duration // the rest of the key's block, or Indefinitely; if positive, it implies Over
 	ManualBlock bool          // set only by Client.Peek
 
-	exceeded  bool          // the cost does not fit beside the key's own counts, whatever is held back
+	warrantsBlock bool // see account.warrantsBlock
+	startedBlock  bool // in the result of a debit op
+
 	undecided bool          // unless Over: the cost fits only if holders acknowledge a fence
 	full      bool          // no concurrency slot is free
 	reserved  bool          // if Over: the cost would fit in the windows and quotas without the open reservations

@@ -17,13 +17,24 @@ type Replica struct {
 	state   *state
 	changed chan struct{}           // closed and replaced after a report, a new fence or a restore
 	tickets map[int64]chan struct{} // signals the queued requests of this node
-	clock   clockEstimate           // not replicated; only peek and Read use it
+	clock   clockEstimate           // not replicated; only reads use it
+
+	operatorChanges chan struct{}
 }
 
 // NewReplica returns a replica without any state.
 func NewReplica() *Replica {
-	return &Replica{state: &state{}, changed: make(chan struct{}), tickets: map[int64]chan struct{}{}}
+	return &Replica{
+		state:           &state{},
+		changed:         make(chan struct{}),
+		tickets:         map[int64]chan struct{}{},
+		operatorChanges: make(chan struct{}, 1),
+	}
 }
+
+// OperatorChanges returns a channel that receives a value after a reset, grant, block, override or assignment has been
+// applied. Changes that follow each other closely can share one value.
+func (r *Replica) OperatorChanges() <-chan struct{} { return r.operatorChanges }
 
 // Apply applies the op o.
 func (r *Replica) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
@@ -43,6 +54,13 @@ func (r *Replica) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 	}
 
 	r.state.served = r.state.served[:0]
+
+	if result.Code == op.OK && isOperatorChange(o[0]) {
+		select {
+		case r.operatorChanges <- struct{}{}:
+		default:
+		}
+	}
 	return result
 }
 
@@ -161,6 +179,9 @@ func (r *Replica) Restore(from io.Reader) (adopt func(), err error) {
 	}, nil
 }
 
+// now returns the estimated cluster time. It requires r.mu.
+func (r *Replica) now() time.Duration { return max(r.clock.now(), r.state.at) }
+
 // peek evaluates checks at the estimated cluster time without changing the state. It also returns the serial number of
 // the last applied op.
 func (r *Replica) peek(checks []Check, ticket int64) (limits []Status, serial uint64) {
@@ -168,12 +189,13 @@ func (r *Replica) peek(checks []Check, ticket int64) (limits []Status, serial ui
 	var buf [2 * (windowBuckets + 2)]entry
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	at := max(r.clock.now(), r.state.at)
+	at := r.now()
 	for i := range checks {
 		c := &checks[i]
 		t := r.state.table(c.Limit)
 		k := r.state.account(buf[:], t, c.Key, c.Rates, c.Plans, at, c.calendar(t))
 		k.ticket = ticket
+		k.blocks = c.blockRules()
 		limits[i] = k.status(make([]RateStatus, 0, len(k.rates)), c.Cost)
 	}
 	return limits, r.state.serial

@@ -31,6 +31,8 @@ type Terms struct {
 	BeginWait func() (end func())
 	// Submit, if set, must call submit, which waits for the result of one op. It can bound that time.
 	Submit func(ctx context.Context, submit func(context.Context) error) error
+	// OnBlock, if set, is called when the request has started a block in a limit.
+	OnBlock func(limit string)
 	// Confirmation is what remains of the request's budget after a call of Client.Confirm.
 	Confirmation Confirmation
 }
@@ -75,6 +77,7 @@ func (c *Client) Debit(ctx context.Context, checks []Check, terms Terms) (Decisi
 		r.endWait()
 		d.Waited = r.waited
 	}
+	d.confirmation = r.Confirmation
 	return d, err
 }
 
@@ -202,6 +205,11 @@ func (r *request) debit(ctx context.Context, checks []Check) (result debitResult
 	}
 
 	c.replica.clock.observe(result.at) // on a follower, the result arrives before the log entry is applied
+	for i := range checks {
+		if result.Limits[i].startedBlock && r.OnBlock != nil {
+			r.OnBlock(checks[i].Limit)
+		}
+	}
 	return result, reply.Num, nil
 }
 

@@ -211,10 +211,10 @@ func (s *state) evict(t *table, c *debitItem, seed uint64) {
 // of any rate, and has no previous count. A key with a block has a higher load than any other.
 func (s *state) load(t *table, pos int, c *debitItem) (load int64, counts bool) {
 	s.scratch = t.load(s.scratch[:0], pos, s.at).inherit(c.rates, s.at)
-	switch {
-	case s.scratch.isProtected(c.cal):
+	if s.scratch.isProtected(c.cal) {
 		return protectedLoad, true
-	case s.scratch.findKind(blockKind) >= 0:
+	}
+	if left, _ := s.scratch.blockedFor(c.blockRules, s.at); left > 0 {
 		return blockedLoad + 1, true
 	}
 

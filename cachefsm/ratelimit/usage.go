@@ -57,40 +57,47 @@ type KeyUsage struct {
 	Used int64
 }
 
-// slotsPerPage bounds how long Client.Usage locks the replica. At most half of the slots of an index have a key.
-const slotsPerPage = 4096
-
 // Usage returns a page of the keys that have used something in p, in the local replica. The page may be empty. cursor is 0 for the
-// first page, and otherwise the next of the previous one; next is 0 after the last.
-//
-// The pages list each key that exists throughout exactly once, even from different replicas. They divide the keys by their
-// hash with its bits reversed, as Redis's SCAN does. In that order, the keys that share a home slot are adjacent in an index
-// of any size, so neither moving records nor resizing the index affects it.
+// first page, and otherwise the next of the previous one; next is 0 after the last. The pages list each key that exists
+// throughout exactly once, even from different replicas.
 func (c *Client) Usage(limit string, p Period, cursor uint64) (page []KeyUsage, next uint64) {
 	c.replica.readTable(limit, func(t *table) {
-		mask := len(t.index) - 1
-		next = cursor
-		for range slotsPerPage {
-			home := int(bits.Reverse64(next)) & mask
-			for i := home; t.index[i] != 0; i = (i + 1) & mask {
-				pos := int(t.index[i] - 1)
-				key := t.record(pos).key
-				listedBefore := bits.Reverse64(hash(key)) < cursor // the index has shrunk since the previous page
-				if t.home(key) != home || listedBefore {
-					continue
-				}
-				if used := t.usedIn(pos, p); used > 0 {
-					page = append(page, KeyUsage{key, used})
-				}
+		next = t.scan(cursor, func(key Key, pos int) {
+			if used := t.usedIn(pos, p); used > 0 {
+				page = append(page, KeyUsage{key, used})
 			}
-
-			next = (next | ^bits.Reverse64(uint64(mask))) + 1
-			if next == 0 {
-				return
-			}
-		}
+		})
 	})
 	return page, next
+}
+
+// slotsPerPage bounds how long a scan locks the replica. At most half of the slots of an index have a key.
+const slotsPerPage = 4096
+
+// scan calls visit for each key of the page that starts at cursor. It returns the cursor of the next page, or 0.
+//
+// The pages divide the keys by their hash with its bits reversed, as Redis's SCAN does. In that order, the keys that share a
+// home slot are adjacent in an index of any size, so neither moving records nor resizing the index affects it.
+func (t *table) scan(cursor uint64, visit func(key Key, pos int)) (next uint64) {
+	mask := len(t.index) - 1
+	next = cursor
+	for range slotsPerPage {
+		home := int(bits.Reverse64(next)) & mask
+		for i := home; t.index[i] != 0; i = (i + 1) & mask {
+			pos := int(t.index[i] - 1)
+			key := t.record(pos).key
+			listedBefore := bits.Reverse64(hash(key)) < cursor // the index has shrunk since the previous page
+			if t.home(key) == home && !listedBefore {
+				visit(key, pos)
+			}
+		}
+
+		next = (next | ^bits.Reverse64(uint64(mask))) + 1
+		if next == 0 {
+			break
+		}
+	}
+	return next
 }
 
 // Losses reports whether counts of the period p were dropped by an eviction, and by a reset.

@@ -105,7 +105,7 @@ func TestDroppingAPreviousCountIsAnEviction(t *testing.T) {
 
 func TestEvictionSparesGrantsAndManualBlocksAndTakesAutomaticBlocksLast(t *testing.T) {
 	const granted, suspended, locked = 1, 2, 3
-	g, rates := newTestGroup(t), []Rate{{Kind: Month, N: 30}, window(2, time.Second)}
+	g, rates := newTestGroup(t), []Rate{{Kind: Month, N: 30}, window(2, time.Minute)}
 	g.maxKeys = 4
 	lockOut := func(key int) {
 		c := g.check(key, 2, rates...)
@@ -116,7 +116,7 @@ func TestEvictionSparesGrantsAndManualBlocksAndTakesAutomaticBlocksLast(t *testi
 	g.must(g.Grant(t.Context(), g.check(granted, 1, rates...), Month, 5))
 	g.must(g.Block(t.Context(), g.check(suspended, 1, rates...), Indefinitely))
 	lockOut(locked)
-	g.pass(time.Minute)
+	g.pass(2 * time.Minute)
 
 	for key := 10; key < 100; key++ {
 		g.debit(g.check(key, 1, rates...))
@@ -144,12 +144,12 @@ func TestResetKeepsPreviousCountsGrantsAndManualBlocks(t *testing.T) {
 	reset()
 	g.wantUsage(1, Month, 4, 0)
 
-	c := g.check(1, 8, quota)
+	c := g.check(1, 8, quota, window(15, time.Minute))
 	c.Block = time.Hour
 	g.must(g.Grant(t.Context(), c, Month, 5))
 	g.want(c, true, 7)
 	g.want(c, false, 7)
-	g.want(g.check(1, 1, quota), false, 7)
+	g.want(g.check(1, 1, c.Rates...), false, 7)
 	reset()
 	g.want(c, true, 7)
 
@@ -231,7 +231,7 @@ func TestUsageListsEachKeyOnceWhileTheTableGrowsAndShrinks(t *testing.T) {
 }
 
 func TestBlockIsNotExtendedAndRetryAfterIsTheLaterTime(t *testing.T) {
-	for period, want := range map[time.Duration]time.Duration{time.Second: 9 * time.Minute, time.Hour: 59 * time.Minute} {
+	for period, want := range map[time.Duration]time.Duration{time.Minute: 9 * time.Minute, time.Hour: 59 * time.Minute} {
 		g := newTestGroup(t)
 		c := g.check(1, 1, window(1, period))
 		c.Block = 10 * time.Minute

@@ -217,7 +217,13 @@ concurrency= still apply. The key is never evicted.`,
 	label := cmd.Flags().String("label", "", labelHelp)
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, rates []string) error {
 		err := node.SetLimitKey(cmd.Context(), limit, api.LimitSetRequest{LimitKey: key, Rates: rates, Label: *label})
-		return c.showLimitChange(cmd, limit, err,
+		if err != nil {
+			return err
+		}
+
+		state, _ := node.ShowLimitKey(cmd.Context(), limit, key) // only for the warning
+		warnIfBlocked(cmd, state)
+		return c.showLimitChange(cmd, limit, nil,
 			"the key is now limited to "+strings.Join(rates, " and ")+"; rates with other periods still apply")
 	})
 }

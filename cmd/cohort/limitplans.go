@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/csv"
 	"errors"
 	"fmt"
@@ -31,7 +32,10 @@ func (c *cli) limitAssignCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if state, _ := node.ShowLimitKey(cmd.Context(), limit, key); state.Override { // after an error, only the warning is missing
+
+		state, _ := node.ShowLimitKey(cmd.Context(), limit, key) // only for the warnings
+		warnIfBlocked(cmd, state)
+		if state.Override {
 			cmd.PrintErrf("cohort: warning: the key's override still replaces rates of the plan; remove it with `cohort limit unset %s --id %s`\n",
 				limit, state.ID)
 		}
@@ -139,13 +143,17 @@ func sendAssignments(cmd *cobra.Command, node *api.Client, limit string, all []a
 
 func (c *cli) limitKeysCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "keys LIMIT", Short: "List the keys that have a plan or an override", Args: exactArgs(1),
+		Use: "keys LIMIT", Short: "List the keys that have a plan or an override, or a block", Args: exactArgs(1),
 		Long: `Lists the keys that have a plan or an override, sorted by label, with what they
 have used of each rate. Keys are stored as hashes. To change one that you no
-longer have, pass its ID with --id.`,
+longer have, pass its ID with --id.
+
+With --blocked, it lists the keys that are blocked by hand or by block=. KEY shows
+an address or the start of a key only if the key is among the busiest.`,
 		ValidArgsFunction: c.completeFromStatus(limitNames),
 	}
 	asCSV := cmd.Flags().Bool("csv", false, "print the table as CSV")
+	blocked := cmd.Flags().Bool("blocked", false, "list the blocked keys, with the time left")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *asCSV && c.json {
 			return usageError{errors.New("give either --csv or --json, not both")}
@@ -154,22 +162,27 @@ longer have, pass its ID with --id.`,
 		if err != nil {
 			return err
 		}
-		keys := []api.LimitKeyState{}
-		for page, more := (api.LimitKeyPage{}), true; more; more = page.Next != "" {
-			if page, err = node.LimitKeys(cmd.Context(), args[0], page.Next); err != nil {
-				return err
-			}
-			keys = append(keys, page.Keys...)
+
+		keys, err := listLimitKeys(cmd.Context(), node, args[0], *blocked)
+		if err != nil {
+			return err
 		}
 		warnIfStale(cmd, node, "keys")
-		slices.SortFunc(keys, func(a, b api.LimitKeyState) int {
-			return cmp.Or(cmp.Compare(a.Label, b.Label), cmp.Compare(a.ID, b.ID))
-		})
+
+		rows := limitKeyRows
+		if *blocked {
+			rows = blockedKeyRows
+			recent := recentKeys(cmd.Context(), node, args[0])
+			for i := range keys {
+				keys[i].Key = cmp.Or(recent[keys[i].ID], keys[i].Key)
+			}
+		}
+
 		if *asCSV {
-			return writeCSV(cmd.OutOrStdout(), limitKeyRows(keys))
+			return writeCSV(cmd.OutOrStdout(), rows(keys))
 		}
 		return c.show(cmd, keys, func(w io.Writer) {
-			for _, row := range limitKeyRows(keys) {
+			for _, row := range rows(keys) {
 				fmt.Fprintln(w, strings.Join(row, "\t"))
 			}
 		})
@@ -177,15 +190,51 @@ longer have, pass its ID with --id.`,
 	return cmd
 }
 
+// listLimitKeys fetches all pages of the keys with a setting, or of those with a block, and sorts them by label.
+func listLimitKeys(ctx context.Context, node *api.Client, limit string, blocked bool) ([]api.LimitKeyState, error) {
+	fetch := node.LimitKeys
+	if blocked {
+		fetch = node.BlockedLimitKeys
+	}
+
+	keys := []api.LimitKeyState{}
+	for after, more := "", true; more; more = after != "" {
+		page, err := fetch(ctx, limit, after)
+		if err != nil {
+			return nil, err
+		}
+		keys = append(keys, page.Keys...)
+		after = page.Next
+	}
+
+	slices.SortFunc(keys, func(a, b api.LimitKeyState) int {
+		return cmp.Or(cmp.Compare(a.Label, b.Label), cmp.Compare(a.ID, b.ID))
+	})
+	return keys, nil
+}
+
 // limitKeyRows returns a header, and a row for each rate of each key. Control characters are escaped.
 func limitKeyRows(keys []api.LimitKeyState) [][]string {
-	rows := [][]string{{"LABEL", "ID", "PLAN", "OVERRIDE", "RATE", "USED", "REMAINING"}}
+	rows := [][]string{{"LABEL", "ID", "PLAN", "OVERRIDE", "RATE", "USED", "REMAINING", "BLOCK"}}
 	for _, k := range keys {
 		label := escapeControls(escapeField(k.Label))
 		plan := escapeControls(formatPlan(k))
 		for _, r := range keyUsage(k) {
-			rows = append(rows, []string{label, k.ID, plan, fmt.Sprint(k.Override), r.Rate, fmt.Sprint(r.Used), fmt.Sprint(r.Remaining)})
+			rows = append(rows, []string{label, k.ID, plan, fmt.Sprint(k.Override), r.Rate, fmt.Sprint(r.Used), fmt.Sprint(r.Remaining), k.Block})
 		}
+	}
+	return rows
+}
+
+// blockedKeyRows returns a header, and a row for each key. Control characters are escaped.
+func blockedKeyRows(keys []api.LimitKeyState) [][]string {
+	rows := [][]string{{"LABEL", "ID", "KEY", "BLOCK", "TIME LEFT"}}
+	for _, k := range keys {
+		left := "until unblock"
+		if k.BlockLeft > 0 {
+			left = formatWait(k.BlockLeft)
+		}
+		rows = append(rows, []string{escapeControls(escapeField(k.Label)), k.ID, k.Key, k.Block, left})
 	}
 	return rows
 }

@@ -152,7 +152,14 @@ key's plan, its override and earlier grants.`,
 			return usageError{errors.New("the amount N must be a whole number; select the quota with --period")}
 		}
 		err = node.GrantLimitKey(cmd.Context(), limit, api.LimitGrantRequest{LimitKey: key, Amount: amount, Period: *period})
-		return c.showLimitChange(cmd, limit, err, fmt.Sprintf("the key has %d more until the %s ends", amount, cmp.Or(*period, "period")))
+		if err != nil {
+			return err
+		}
+
+		state, _ := node.ShowLimitKey(cmd.Context(), limit, key) // only for the warnings
+		warnIfUnknown(cmd, node, key, state)
+		warnIfBlocked(cmd, state)
+		return c.showLimitChange(cmd, limit, nil, fmt.Sprintf("the key has %d more until the %s ends", amount, cmp.Or(*period, "period")))
 	})
 }
 
@@ -172,11 +179,18 @@ func (c *cli) limitBlockCommand() *cobra.Command {
 		}
 
 		err := node.BlockLimitKey(cmd.Context(), limit, api.LimitBlockRequest{LimitKey: key, For: *duration})
-		limits, _ := node.Limits(cmd.Context()) // only for the warning
-		if err == nil && slices.ContainsFunc(limits, func(l api.Limit) bool { return l.Name == limit && l.Mode == "shadow" }) {
+		if err != nil {
+			return err
+		}
+
+		// These are only for the warnings.
+		state, _ := node.ShowLimitKey(cmd.Context(), limit, key)
+		limits, _ := node.Limits(cmd.Context())
+		warnIfUnknown(cmd, node, key, state)
+		if slices.ContainsFunc(limits, func(l api.Limit) bool { return l.Name == limit && l.Mode == "shadow" }) {
 			cmd.PrintErrln("cohort: warning: the limit is in shadow mode, so the block is only reported")
 		}
-		return c.showLimitChange(cmd, limit, err, text)
+		return c.showLimitChange(cmd, limit, nil, text)
 	})
 }
 

@@ -118,6 +118,8 @@ that option before a restore. A cron run since the backup can be repeated.`,
 				return fmt.Errorf("restore %s: %w", args[0], wrapDirError(c.data, dir, err))
 			}
 			fmt.Fprintln(cmd.ErrOrStderr(), "cohort: warning: a cron run since the backup can be repeated, because the backup has no record of it")
+			fmt.Fprintln(cmd.ErrOrStderr(), "cohort: warning: sliding windows and blocks continue from the time of the backup, "+
+				"so clients can be refused for up to one period")
 			return c.show(cmd, r, func(w io.Writer) {
 				fmt.Fprintf(w, "%s now contains cluster %s, restored from the backup of node %s taken at %s\n",
 					c.data, r.Cluster, r.Backup.Node, r.Backup.At.Format("2006-01-02 15:04:05 MST"))

@@ -54,6 +54,36 @@ func rateLimitMutants() []mutant {
 			one(dir+"booking.go", "within the booking.\n	if !isValid() {", "within the booking.\n	if false {"),
 			unit("TestBookingThatEndsDuringTheSecondDebitIsReturned"),
 		},
+		{
+			"refusals: a slightly early request is refused",
+			one(dir+"hold.go", "return key, delay, delay > 0", "return key, delay, false"),
+			suite{pkg: "./node", run: "TestClientsWithinTheirLimitsAreNeverRefused"},
+		},
+		{
+			"refusals: a flood is held",
+			one(dir+"hold.go", " || a.refusals.within(c.Key, period)", ""),
+			suite{pkg: "./node", run: "TestOnlySlightlyEarlyRequestsAreHeld"},
+		},
+		{
+			"blocks: a short window starts a block",
+			one(dir+"blocks.go", "r.StartsBlocks() && excess > 0", "excess > 0"),
+			suite{pkg: "./node", run: "TestEvenClientsAreNotBlockedByFaults"},
+		},
+		{
+			"blocks: a block from shadow mode is enforced",
+			one(dir+"blocks.go", "!b.onlyManual && b.shadow", "!b.onlyManual"),
+			suite{pkg: "./node", run: "TestBlockFromShadowModeIsNeverEnforced"},
+		},
+		{
+			"blocks: a limit without block= enforces old blocks",
+			one("internal/limiter/decide.go", "OnlyManualBlocks: lim.Block == 0", "OnlyManualBlocks: false"),
+			suite{pkg: "./node", run: "TestAutomaticBlocksApplyOnlyWhileTheLimitHasBlock"},
+		},
+		{
+			"blocks: an operator's change waits for the next regular snapshot",
+			one("node/wiring.go", "o.SnapshotRequests = cache.Limits.OperatorChanges()", "_ = cache"),
+			suite{pkg: "./node", run: "TestOperatorChangesSurviveARestartWithoutQuorum"},
+		},
 		{"waiting: a late waiter is admitted", one(dir+"booking.go", "<= result.delay+r.op.grace", "<= MaxWait"), unit("TestWaiterThatWakesLateIsDecidedAgain")},
 		{
 			"waiting: a booking ignores the allowances",
@@ -74,7 +104,7 @@ func rateLimitMutants() []mutant {
 		{"reservations: a higher cost is not charged", one(dir+"state.go", "if cost > f.cost {", "if false {"), unit("TestSettlementCorrectsEveryLimitOnceAndFreesItsSlot")},
 		{
 			"reservations: one is admitted from memory",
-			one("internal/limiter/decide.go", "err == nil && terms.TTL == 0 &&", "err == nil &&"),
+			one("internal/limiter/decide.go", "saltErr == nil && terms.TTL == 0 &&", "saltErr == nil &&"),
 			suite{pkg: "./internal/limiter", run: "TestReservationIsNeverAdmittedFromMemory"},
 		},
 		{"plans under faults: an assignment is never removed", one(dir+"settings.go", "next.Plan = c.Plan", "next.Plan = \"pro\""), withWaiters},

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -71,6 +72,7 @@ func (l *Limiter) List() []api.Limit {
 			Refused:           lim.refused.Load(),
 			RefusedFromMemory: lim.refusedFromMemory.Load(),
 			ShadowRefused:     lim.shadowRefused.Load(),
+			BlocksStarted:     lim.blocksStarted.Load(),
 			Exempt:            lim.exempt.Load(),
 			Fallbacks:         lim.fallbacks.Load(),
 			Errors:            lim.errors.Load(),
@@ -260,6 +262,39 @@ func (l *Limiter) Block(ctx context.Context, name string, req api.LimitBlockRequ
 // Unblock ends the automatic block of one key and the one that was set by hand.
 func (l *Limiter) Unblock(ctx context.Context, name string, key api.LimitKey) error {
 	return l.updateKey(ctx, "unblock", name, key, l.cluster.Counts.Unblock)
+}
+
+// BlockedKeys returns a page of the keys that have a block in this node's replica. after is the Next of the previous page,
+// or empty.
+func (l *Limiter) BlockedKeys(ctx context.Context, name, after string) (api.LimitKeyPage, error) {
+	lim, err := l.Policy().find(name)
+	if err != nil {
+		return api.LimitKeyPage{}, err
+	}
+	cursor, err := strconv.ParseUint(cmp.Or(after, "0"), 16, 64)
+	if err != nil {
+		return api.LimitKeyPage{}, fmt.Errorf("%w: after must be the next of the previous page", ErrInvalid)
+	}
+
+	counts := l.cluster.Counts
+	counts.CatchUp(ctx)
+	now := time.Now()
+	page := api.LimitKeyPage{Keys: []api.LimitKeyState{}}
+	for len(page.Keys) < keysPerPage {
+		var keys []ratelimit.Key
+		keys, cursor = counts.Blocked(lim.check(ratelimit.Key{}, now), cursor)
+		for _, key := range keys {
+			if state := l.keyState(lim, counts.Setting(name, key), label{}, now); state.Block != "" { // it may just have ended
+				page.Keys = append(page.Keys, state)
+			}
+		}
+		if cursor == 0 {
+			return page, nil
+		}
+	}
+
+	page.Next = strconv.FormatUint(cursor, 16)
+	return page, nil
 }
 
 func (l *Limiter) findKey(name string, key api.LimitKey) (*limit, identity, error) {

@@ -29,7 +29,10 @@ func (l *Limiter) Check(ctx context.Context, names string, req api.LimitCheckReq
 		return api.LimitDecision{}, err
 	}
 	d, err := l.decideRequest(ctx, limits, req, ratelimit.Terms{Instant: true})
-	return d.result(), err
+	if err != nil {
+		return api.LimitDecision{}, err
+	}
+	return d.result(), nil
 }
 
 // Reserve is like Check, but the request holds its concurrency slots until Settle gives its real cost.
@@ -44,6 +47,10 @@ func (l *Limiter) Reserve(ctx context.Context, names string, req api.LimitReserv
 	}
 
 	d, err := l.decideRequest(ctx, limits, req.LimitCheckRequest, ratelimit.Terms{TTL: cmp.Or(req.TTL, api.DefaultReservationTTL)})
+	if err != nil {
+		return api.LimitDecision{}, err
+	}
+
 	result := d.result()
 	if result.Allowed {
 		if d.counts == nil {
@@ -54,7 +61,7 @@ func (l *Limiter) Reserve(ctx context.Context, names string, req api.LimitReserv
 			result.ID = localPrefix + result.ID
 		}
 	}
-	return result, err
+	return result, nil
 }
 
 // Settle gives the real cost of a reservation that any node has made. It can be repeated, but only the first call has
@@ -202,6 +209,9 @@ func validateRequest(limits []*limit, req api.LimitCheckRequest) error {
 }
 
 func (d *Decision) result() api.LimitDecision {
+	headers := map[string]string{}
+	d.eachHeader(func(name, value string) { headers[name] = value })
+
 	return api.LimitDecision{
 		Allowed:    d.Allowed,
 		Remaining:  d.Remaining,
@@ -209,5 +219,6 @@ func (d *Decision) result() api.LimitDecision {
 		Limit:      d.Limit,
 		Fallback:   d.Fallback,
 		Waited:     d.waited,
+		Headers:    headers,
 	}
 }

@@ -2,6 +2,7 @@ package limiter
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"slices"
@@ -139,51 +140,26 @@ func invalidCost(lim *limit) error {
 	return fmt.Errorf("%w: the cost for limit %s must be a number from 1 to its smallest rate", ErrInvalid, lim.Name)
 }
 
-// evaluate tries the four ways to a decision in order: admitFromMemory, refuseFromMemory, debitCluster and fallBack.
+// evaluate decides a request with attempt, or else with fallBack. It repeats the attempt after a hold.
 func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimit.Terms) (Decision, error) {
-	counts := l.cluster.Counts
 	start := time.Now()
-	salt, known := counts.KnownSalt()
-	var err error
-	if !known { // before the first decision in the life of a cluster, or while the replica is loading
-		err = l.await(ctx, start, func(ctx context.Context) error {
-			_, err := counts.Salt(ctx)
-			return err
-		})
-		if salt, known = counts.KnownSalt(); !known { // a replica that was loading may have supplied it despite an error
-			salt = l.localSalt
-		}
-	}
-
+	salt, saltErr := l.salt(ctx, start)
 	checks := make([]ratelimit.Check, len(charges))
-	for i := range charges {
-		checks[i] = charges[i].check(&salt, start)
-	}
-
-	// A reservation needs a replicated receipt, which only a debit creates.
-	mayUseAllowance := err == nil && terms.TTL == 0 && !l.lostQuorum()
-	if mayUseAllowance {
-		if result, ok := l.admitFromMemory(charges, checks); ok {
-			return l.conclude(charges, checks, result, nil)
+	makeChecks := func(now time.Time) {
+		for i := range charges {
+			checks[i] = charges[i].check(&salt, now)
+			checks[i].Wait = max(charges[i].wait-now.Sub(start), 0)
 		}
 	}
 
-	if result, ok := l.refuseFromMemory(ctx, charges, checks, &terms.Confirmation); ok {
-		// Only the state machine starts a block. If it cannot, the refusal stands without one.
-		if err == nil && counts.StartsBlock(checks, result) {
-			if debited, err := l.debitCluster(ctx, charges, checks, terms, start); err == nil {
-				return l.conclude(charges, checks, debited, counts)
-			}
-		}
-		return l.conclude(charges, checks, result, nil)
+	makeChecks(start)
+	result, debited, err := l.attempt(ctx, charges, checks, &terms, start, saltErr)
+	for err == nil && !result.Allowed && allowancesOf(charges).Hold(ctx, checks, result, &terms.Confirmation) {
+		makeChecks(time.Now())
+		result, debited, err = l.attempt(ctx, charges, checks, &terms, start, saltErr)
 	}
-
 	if err == nil {
-		var result ratelimit.Decision
-		result, err = l.debitCluster(ctx, charges, checks, terms, start)
-		if err == nil {
-			return l.conclude(charges, checks, result, counts)
-		}
+		return l.conclude(charges, checks, result, debited)
 	}
 
 	// Only a lost quorum or a diverged replica permits unavailable=. A cluster that is merely slow must not raise the limit.
@@ -196,12 +172,62 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 		return Decision{}, debitError(err)
 	}
 
+	makeChecks(time.Now())
 	for i := range checks {
-		checks[i] = charges[i].check(&salt, time.Now())
-		charges[i].wait = max(charges[i].wait-time.Since(start), 0)
+		charges[i].wait = checks[i].Wait
 		checks[i].Wait = 0 // a key that is blocked in the replica cannot book there
 	}
 	return l.fallBack(ctx, charges, checks, terms, err)
+}
+
+// salt returns the salt of the keys. If the cluster cannot be asked, it returns the reason and the best salt that it has.
+func (l *Limiter) salt(ctx context.Context, start time.Time) (ratelimit.Salt, error) {
+	counts := l.cluster.Counts
+	if salt, known := counts.KnownSalt(); known {
+		return salt, nil
+	}
+
+	// This is the first decision in the life of the cluster, or the replica is loading.
+	err := l.await(ctx, start, func(ctx context.Context) error {
+		_, err := counts.Salt(ctx)
+		return err
+	})
+	if salt, known := counts.KnownSalt(); known { // a replica that was loading may have supplied it despite an error
+		return salt, err
+	}
+	return l.localSalt, err
+}
+
+// attempt tries three ways to a decision in order: admitFromMemory, refuseFromMemory and debitCluster. If saltErr is set, it
+// tries only the second. debited is the client that made the debit, or nil if result was decided from memory.
+func (l *Limiter) attempt(
+	ctx context.Context, charges []charge, checks []ratelimit.Check, terms *ratelimit.Terms, start time.Time, saltErr error,
+) (result ratelimit.Decision, debited *ratelimit.Client, err error) {
+	counts := l.cluster.Counts
+
+	// A reservation needs a replicated receipt, which only a debit creates.
+	mayUseAllowance := saltErr == nil && terms.TTL == 0 && !l.lostQuorum()
+	if mayUseAllowance {
+		if result, ok := l.admitFromMemory(charges, checks); ok {
+			return result, nil, nil
+		}
+	}
+
+	if refusal, ok := l.refuseFromMemory(ctx, charges, checks, &terms.Confirmation); ok {
+		// Only the state machine starts a block. If it cannot, the refusal stands without one.
+		if saltErr == nil && counts.StartsBlock(checks, refusal) {
+			if result, err := l.debitCluster(ctx, charges, checks, *terms, start); err == nil {
+				return result, counts, nil
+			}
+		}
+		return refusal, nil, nil
+	}
+
+	if saltErr != nil {
+		return ratelimit.Decision{}, nil, saltErr
+	}
+	result, err = l.debitCluster(ctx, charges, checks, *terms, start)
+	return result, counts, err
 }
 
 // admitFromMemory admits a request that this node's allowances cover. That is safe because every debit leaves room for them.
@@ -244,11 +270,28 @@ func (l *Limiter) debitCluster(
 		return l.await(ctx, start, submit)
 	}
 
+	if slices.ContainsFunc(checks, func(c ratelimit.Check) bool { return c.Block > 0 }) {
+		terms.OnBlock = func(name string) {
+			i := slices.IndexFunc(charges, func(c charge) bool { return c.limit.Name == name })
+			l.recordBlock(&charges[i], checks[i].Key)
+		}
+	}
+
 	result, err := l.cluster.Counts.Debit(ctx, checks, terms)
 	if err == nil && result.Allowed && terms.TTL == 0 {
 		allowancesOf(charges).Debited(checks)
 	}
 	return result, err
+}
+
+// recordBlock counts and logs a block that a request has started.
+func (l *Limiter) recordBlock(c *charge, key ratelimit.Key) {
+	lim := c.limit
+	total := lim.blocksStarted.Add(1)
+	if lim.blockLog.Allow(logInterval) {
+		l.log.Warn("key exceeded its limit and is blocked", "limit", lim.Name, "mode", lim.mode(),
+			"key", c.id.label().format(key), "id", hex.EncodeToString(key[:]), "for", lim.Block, "total", total)
+	}
 }
 
 // debitError gives an error of ratelimit.Client.Debit its kind.
@@ -265,10 +308,10 @@ func debitError(err error) error {
 // errInterrupted reaches a client only if the node has ended the wait, because otherwise the client has disconnected.
 var errInterrupted = api.Errorf(api.NotReady, "the node is reloading or stopping; the request was not counted, so retry shortly")
 
+// check returns the check of the charge, without a wait.
 func (c *charge) check(salt *ratelimit.Salt, now time.Time) ratelimit.Check {
 	check := c.limit.check(c.id.hash(salt), now)
 	check.Cost = c.cost
-	check.Wait = c.wait
 	if !c.startsNoBlock {
 		check.Block = c.limit.Block
 	}
@@ -290,6 +333,8 @@ func (lim *limit) check(key ratelimit.Key, now time.Time) ratelimit.Check {
 		Now:        now.In(lim.Zone),
 		Shadow:     lim.Shadow,
 		Refundable: lim.correctsCost(),
+
+		OnlyManualBlocks: lim.Block == 0,
 	}
 }
 

@@ -45,7 +45,7 @@ type Definition struct {
 	PlanFrom    string           // template that selects a plan; see AddPlan
 	Plans       []Plan
 	Wait        time.Duration // how long a request may be delayed until it fits
-	Block       time.Duration // how long a key is blocked after a rate has refused it
+	Block       time.Duration // how long a key is blocked after a window of at least a minute has refused it
 	Settle      string        // canonical name of the response header or trailer that has the real cost
 	RefundOn    []string      // status codes ("404") and classes ("2xx")
 	Exempt      []netip.Prefix
@@ -218,14 +218,15 @@ func (d *Definition) validate() error {
 		return errors.New("rate= or concurrency= is required: use name=NAME,rate=N/PERIOD")
 	case d.Settle != "" && !hasRate:
 		return errors.New("settle= needs a rate=, because concurrency= counts requests, not costs")
-	case d.Block > 0 && !hasRate:
-		return errors.New("block= needs a rate=, because concurrency= starts no block")
 	case d.Block > 0 && d.Wait > 0:
 		return errors.New("block= cannot be combined with wait=: a request over the rate is either delayed or blocked")
 	case d.Block > 0 && d.Settle != "":
 		return errors.New("block= cannot be combined with settle=, because a mere estimate could then block a key")
 	case d.Block > 0 && d.Key != "" && literalText(d.Key) == d.Key && !captureGroup.MatchString(d.Key):
 		return errors.New("block= cannot be combined with a constant key=, because one client could then block all others")
+	case d.Block > 0 && !slices.ContainsFunc(d.Rates, ratelimit.Rate.StartsBlocks):
+		return fmt.Errorf("block= needs a sliding window of at least one minute, because shorter rates, calendar quotas and "+
+			"concurrency= start no block; add one, such as rate=%s", formatRate(d.suggestBlockWindow()))
 	}
 
 	for _, r := range d.Rates {
@@ -234,6 +235,32 @@ func (d *Definition) validate() error {
 		}
 	}
 	return ratelimit.ValidateRates(d.Rates)
+}
+
+// suggestBlockWindow returns a window that starts blocks, and that a client can fill.
+func (d *Definition) suggestBlockWindow() ratelimit.Rate {
+	window := ratelimit.Rate{Kind: ratelimit.Window, N: min(100*d.Cost, ratelimit.MaxCount), Period: ratelimit.MinBlockPeriod}
+	if most, limited := admittedByShortWindows(d.Rates, window.Period); limited {
+		window.N = min(max(most/2, d.Cost), ratelimit.MaxCount)
+	}
+	return window
+}
+
+// admittedByShortWindows returns the most that the windows which start no blocks admit in a period. limited is false if rates
+// has no such window.
+func admittedByShortWindows(rates []ratelimit.Rate, period time.Duration) (most int64, limited bool) {
+	most = 2 * ratelimit.MaxCount // more than any rate
+	for _, r := range rates {
+		if r.Kind != ratelimit.Window || r.StartsBlocks() {
+			continue
+		}
+
+		limited = true
+		if periods := int64((period + r.Period - 1) / r.Period); periods <= most/r.N {
+			most = periods * r.N
+		}
+	}
+	return most, limited
 }
 
 func oneOf(value string, choices ...string) error {

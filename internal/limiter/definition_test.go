@@ -125,9 +125,41 @@ func FuzzParseDefinition(f *testing.F) {
 }
 
 func TestBlockIsRejectedWhereItWouldBlockClientsWithinTheirLimit(t *testing.T) {
-	for _, other := range []string{"rate=1/s,wait=1s", "rate=1/s,settle=X-Cost", "rate=1/s,key=all", "concurrency=1"} {
+	for _, other := range []string{"rate=1/m,wait=1s", "rate=1/m,settle=X-Cost", "rate=1/m,key=all"} {
 		if _, err := ParseDefinition("name=api,block=10m," + other); err == nil || !strings.Contains(err.Error(), "block=") {
 			t.Errorf("block= with %s: %v", other, err)
 		}
+	}
+}
+
+func TestBlockWithoutALongWindowIsAnErrorThatSuggestsOne(t *testing.T) {
+	for rates, window := range map[string]string{
+		"rate=10/s":             "rate=300/m",
+		"rate=10/s,rate=20/10s": "rate=60/m",
+		"rate=1/59s":            "rate=1/m",
+		"rate=5/month":          "rate=100/m",
+		"concurrency=1,cost=3":  "rate=300/m",
+	} {
+		text := "name=api,block=10m," + rates
+		if _, err := ParseDefinition(text); err == nil || !strings.HasSuffix(err.Error(), "such as "+window) {
+			t.Errorf("%s: %v, want the suggestion %s", rates, err, window)
+		}
+		if d := mustParse(t, text+","+window); d.Notices() != nil {
+			t.Errorf("%s with the suggestion: notices %q", rates, d.Notices())
+		}
+	}
+}
+
+func TestBlockThatShorterRatesPreventGetsNotice(t *testing.T) {
+	for rates, want := range map[string]int{"rate=600/m": 1, "rate=599/m": 0, "rate=600/m,rate=1000/h": 0, "rate=600/m,rate=40000/h": 1} {
+		if d := mustParse(t, "name=a,block=1m,rate=10/s,"+rates); len(d.Notices()) != want {
+			t.Errorf("%s: notices %q, want %d", rates, d.Notices(), want)
+		}
+	}
+
+	d := mustParse(t, "name=a,block=1m,rate=10/s,rate=300/m")
+	err := d.AddPlan("name=pro,rate=10/s,rate=900/m")
+	if notices := d.Notices(); err != nil || len(notices) != 1 || !strings.Contains(notices[0], "plan pro") {
+		t.Errorf("with a plan: notices %q, %v", notices, err)
 	}
 }

@@ -29,7 +29,10 @@ func (lim *limit) sendsDraft() bool  { return lim.Headers == "both" || lim.Heade
 func (lim *limit) sendsLegacy() bool { return lim.Headers == "both" || lim.Headers == "legacy" }
 
 // SetHeaders sets Retry-After on a refusal, and the rate limit headers that headers= selects.
-func (d *Decision) SetHeaders(h http.Header) {
+func (d *Decision) SetHeaders(h http.Header) { d.eachHeader(h.Set) }
+
+// eachHeader calls set for each header that the response has.
+func (d *Decision) eachHeader(set func(name, value string)) {
 	v := d.headers()
 	for _, f := range [...][2]string{
 		{headerRetryAfter, v.retryAfter},
@@ -40,7 +43,7 @@ func (d *Decision) SetHeaders(h http.Header) {
 		{headerReset, v.reset},
 	} {
 		if f[1] != "" {
-			h.Set(f[0], f[1])
+			set(f[0], f[1])
 		}
 	}
 }

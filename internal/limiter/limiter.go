@@ -10,6 +10,8 @@
 //     wait=, that operation can book a later time.
 //  4. If the node has no quorum, each limit's unavailable= policy decides instead. Slowness alone never leads here.
 //
+// If step 2 or 3 refuses a request that is only slightly early, the request is held, and starts again with step 1.
+//
 // The package also derives keys from requests, formats the response headers, tracks the busiest keys, and compares
 // definitions with other nodes.
 package limiter
@@ -107,12 +109,14 @@ type limit struct {
 // limitStats is shared by the limits of the same name in consecutive policies.
 type limitStats struct {
 	allowed, allowedFromMemory, refused, refusedFromMemory, shadowRefused, exempt, fallbacks, errors, waited atomic.Uint64
-	waiting                                                                                                  atomic.Int64
+
+	blocksStarted atomic.Uint64
+	waiting       atomic.Int64
 
 	top                            summary
 	history                        history
 	differs                        atomic.Pointer[[]string]
-	shadowLog, settleLog, claimLog clock.Throttle
+	shadowLog, settleLog, claimLog, blockLog clock.Throttle
 
 	// Only the monitor uses these.
 	loggedEviction bool

@@ -5,6 +5,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/internal/suggest"
 )
 
@@ -63,12 +64,40 @@ func (d *Definition) Notices() (notices []string) {
 			"settle= or refund-on=; see Allowances in docs/rate-limiting.md")
 	}
 
+	if d.Block > 0 {
+		if reason := unreachableBlock(d.Rates); reason != "" {
+			notices = append(notices, "block= has no effect, because "+reason)
+		}
+		for _, p := range d.Plans {
+			if reason := unreachableBlock(p.Rates); reason != "" {
+				notices = append(notices, fmt.Sprintf("block= has no effect in plan %s, because %s", p.Name, reason))
+			}
+		}
+	}
+
 	for _, p := range d.Exempt {
 		if p.Bits() == 0 {
 			notices = append(notices, fmt.Sprintf("exempt: %s exempts every client of its address family", p))
 		}
 	}
 	return notices
+}
+
+// unreachableBlock returns why a client cannot exceed any of the windows that start a block, or "" if it can.
+func unreachableBlock(rates []ratelimit.Rate) (reason string) {
+	for _, r := range rates {
+		if !r.StartsBlocks() {
+			continue
+		}
+
+		most, _ := admittedByShortWindows(rates, r.Period)
+		if most > r.N {
+			return ""
+		}
+		reason = fmt.Sprintf("shorter rates start no block, and admit at most %d in the period of rate=%s; lower that rate",
+			most, formatRate(r))
+	}
+	return reason
 }
 
 // Placeholder returns a stand-in for a limit option that ParseDefinition rejected, so that the rules that use the limit

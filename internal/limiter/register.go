@@ -29,6 +29,7 @@ func (l *Limiter) collectMetrics(m host.Metrics) {
 		m.Counter("cohort_limit_refused_from_memory_total", "Refusals that needed no raft write.", s.RefusedFromMemory, "limit", s.Name)
 		m.Counter("cohort_limit_allowed_from_memory_total",
 			"Admissions that did not wait for a raft write.", s.AllowedFromMemory, "limit", s.Name)
+		m.Counter("cohort_limit_blocks_started_total", "Blocks that block= started for requests on this node.", s.BlocksStarted, "limit", s.Name)
 		m.Gauge("cohort_limit_allowance", "Cost per key that one busy node may admit from memory.", float64(s.Allowance), "limit", s.Name)
 		m.Gauge("cohort_limit_held_back",
 			"Cost per key that is reserved for nodes that were lost with an allowance.", float64(s.HeldBack), "limit", s.Name)

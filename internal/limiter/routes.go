@@ -46,11 +46,7 @@ func (l *Limiter) routes() []host.Route {
 		},
 		{Pattern: "/v1/forward-auth/{name}", Scope: use, Timeout: waitTimeout, ForProxies: true, Handle: l.handleForwardAuth},
 		{Pattern: "GET /v1/limits/top", Scope: limits, Timeout: timeout, Handle: l.handleTop},
-		{
-			Pattern: "GET /v1/limits/{name}/keys",
-			Scope:   limits,
-			Handle:  func(r *host.Request) (any, error) { return l.Keys(r.Context(), r.Name(), r.Query("after")) },
-		},
+		{Pattern: "GET /v1/limits/{name}/keys", Scope: limits, Handle: l.handleKeys},
 		{
 			Pattern: "POST /v1/limits/{name}/show", Scope: limits, Timeout: timeout, MaxBody: host.TextBody,
 			Handle: host.WithBody(func(r *host.Request, key api.LimitKey) (any, error) {
@@ -94,6 +90,16 @@ func changeRoute[T any](verb string, change func(ctx context.Context, name strin
 		Pattern: "POST /v1/limits/{name}/" + verb, Scope: host.ScopeLimits, Timeout: api.LimitTimeout, MaxBody: maxBody,
 		Handle: host.WithBody(handle),
 	}
+}
+
+func (l *Limiter) handleKeys(r *host.Request) (any, error) {
+	switch r.Query("blocked") {
+	case "", "false":
+		return l.Keys(r.Context(), r.Name(), r.Query("after"))
+	case "true":
+		return l.BlockedKeys(r.Context(), r.Name(), r.Query("after"))
+	}
+	return nil, api.Errorf(api.BadRequest, "invalid value blocked=%s: must be true or false", r.Query("blocked"))
 }
 
 func (l *Limiter) handleTop(r *host.Request) (any, error) {
