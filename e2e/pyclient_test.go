@@ -4,19 +4,26 @@ package e2e
 
 import (
 	"bytes"
+	"encoding/json"
+	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
 // newPythonCluster is like newTestCluster. The directory of the cluster also holds the files of testdata/pyclient.
@@ -170,7 +177,7 @@ func TestPythonModuleReportsLordLimitAndLostQuorum(t *testing.T) {
 	lord.runPython("-c", `
 import cohort
 assert cohort.i_am_the_lord("l") is True
-assert cohort.limit("few", "ann", 4) == (True, 1, 0, False, None, 0)
+assert cohort.limit("few", "ann", 4)[:6] == (True, 1, 0, False, None, 0)
 `)
 	other.runPython("-c", `
 import cohort
@@ -208,6 +215,171 @@ api-token = use:`+token+"\napi = "+addr+"\n", nil)
 	c.startAll()
 	c.awaitReady()
 	c.nodes[0].runPython("reserve.py", token, "http://"+testenv.FreeAddr(t), "http://"+addr)
+}
+
+// startAppSocketNode starts a cluster of one node with an app socket, and returns the node and the path of the socket.
+func startAppSocketNode(t *testing.T, ini string) (*nodeProcess, string) {
+	t.Helper()
+	c := newPythonCluster(t, 1, ini, nil)
+	n := c.nodes[0]
+	socket := filepath.Join(c.dir, "app.sock")
+	n.args = []string{"--app-socket", socket}
+
+	c.startAll()
+	c.awaitReady()
+	return n, socket
+}
+
+// pauseAndWait sends SIGSTOP to the node, and waits until it has stopped.
+func (p *nodeProcess) pauseAndWait() {
+	p.cluster.t.Helper()
+	p.signal(syscall.SIGSTOP)
+	if err := unix.Waitid(unix.P_PID, p.cmd.Process.Pid, nil, unix.WSTOPPED|unix.WNOWAIT, nil); err != nil {
+		p.cluster.t.Fatal(err)
+	}
+}
+
+func TestPythonModuleUsesAppSocket(t *testing.T) {
+	t.Parallel()
+	n, socket := startAppSocketNode(t, "[cohort]\ncache2 = name=c,items=10\nlegion = l 100\nlimit = name=api,key=${HTTP_KEY},rate=100/h\n")
+	n.cluster.waitLord()
+	n.runPython("appsocket.py", n.data, socket)
+}
+
+func TestPythonModuleTimesOutOnPausedNode(t *testing.T) {
+	t.Parallel()
+	n, socket := startAppSocketNode(t, "[cohort]\nlimit = name=api,key=${HTTP_KEY},rate=100/h\n")
+
+	n.pauseAndWait()
+	n.runPython("-c", `
+import cohort, faulthandler, sys
+faulthandler.dump_traceback_later(60, exit=True)
+cohort._TIMEOUT = 3600  # only the configured timeout can stop the call
+cohort.configure(app_socket=sys.argv[1], timeout=0.5)
+try:
+    sys.exit("got %r" % (cohort.limit("api", "k"),))
+except cohort.Unavailable as error:
+    assert "timed out" in str(error), error
+`, socket)
+
+	n.signal(syscall.SIGCONT)
+	n.cluster.awaitReady()
+	n.runPython("-c", `
+import cohort
+decision = cohort.limit("api", "k")
+assert decision.remaining >= 98, decision  # the node may have counted the first check, but only once
+`)
+}
+
+func TestPythonModuleLoadsTrustStoreOnce(t *testing.T) {
+	t.Parallel()
+	const token = "0123456789abcdef0123456789abcdef"
+	dir := t.TempDir()
+	if err := testservers.Certificates(dir); err != nil {
+		t.Fatal(err)
+	}
+
+	addr := testenv.FreeAddr(t)
+	n, _ := startAppSocketNode(t, fmt.Sprintf("[cohort]\nlimit = name=api,key=${HTTP_KEY},rate=100/h\n"+
+		"api = %s,%s/server.pem,%[2]s/server.key\napi-token = use:%s\n", addr, dir, token))
+	n.runPython("truststore.py", addr, token, dir)
+}
+
+func TestLimitHeadersOfClientsEqualThoseOfGateway(t *testing.T) {
+	t.Parallel()
+	const requests = 3 // the last is refused
+	n, _ := startAppSocketNode(t, `[cohort]
+limit = name=both,key=${HTTP_KEY},rate=2/h,rate=100/day,headers=both
+limit = name=draft,key=${HTTP_KEY},rate=2/h,headers=draft
+limit = name=none,key=${HTTP_KEY},rate=2/h,headers=none
+route = ^/both limit:both
+route = ^/draft limit:draft
+route = ^/none limit:none
+route-run = return:200
+`)
+
+	// A source sends the requests of one key, and returns the headers of each.
+	type source func(limit, key string) []map[string]string
+	repeat := func(send func(limit, key string, i int) map[string]string) source {
+		return func(limit, key string) (all []map[string]string) {
+			for i := range requests {
+				all = append(all, send(limit, key, i))
+			}
+			return all
+		}
+	}
+	python := func(function string) source {
+		return func(limit, key string) (all []map[string]string) {
+			out := n.runPython("headers.py", function, limit, key, strconv.Itoa(requests))
+			if err := json.Unmarshal([]byte(out), &all); err != nil {
+				t.Fatalf("%v: %s", err, out)
+			}
+			return all
+		}
+	}
+
+	gateway := repeat(func(limit, key string, i int) map[string]string {
+		status := http.StatusOK
+		if i == requests-1 {
+			status = http.StatusTooManyRequests
+		}
+		return limitHeadersOf(openResponse(t, "http://"+n.http+"/"+limit, status, "Key", key).Header)
+	})
+
+	client := api.NewClient(n.data)
+	clients := map[string]source{
+		"Python limit":   python("limit"),
+		"Python reserve": python("reserve"),
+		"Go CheckLimit": repeat(func(limit, key string, _ int) map[string]string {
+			d, err := client.CheckLimit(t.Context(), limit, api.LimitCheckRequest{LimitKey: api.LimitKey{Key: key}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return d.Headers
+		}),
+		"Go Reserve": repeat(func(limit, key string, _ int) map[string]string {
+			var req api.LimitReserveRequest
+			req.Key = key
+			r, err := client.Reserve(t.Context(), limit, req)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			// An open reservation would shorten Retry-After, and the gateway has none.
+			if err := r.Close(); err != nil {
+				t.Fatal(err)
+			}
+			return r.Headers
+		}),
+	}
+
+	for limit, refusalHeaders := range map[string]int{"both": 6, "draft": 3, "none": 1} {
+		for name, send := range clients {
+			// The reset times count down in whole seconds, so a comparison across a tick is repeated with new keys.
+			var got, want []map[string]string
+			equal := false
+			for attempt := 0; attempt < 50 && !equal; attempt++ {
+				got = send(limit, fmt.Sprint(name, attempt))
+				want = gateway(limit, fmt.Sprint("gateway ", name, attempt))
+				equal = slices.EqualFunc(got, want, maps.Equal)
+			}
+
+			if !equal || len(want[requests-1]) != refusalHeaders {
+				t.Errorf("%s of limit %s: headers %q, the gateway's %q; want the same, and %d in the refusal", name, limit, got, want, refusalHeaders)
+			}
+		}
+	}
+}
+
+// limitHeadersOf returns Retry-After and the rate limit headers of a response.
+func limitHeadersOf(h http.Header) map[string]string {
+	found := map[string]string{}
+	for name, values := range h {
+		if name == "Retry-After" || strings.Contains(name, "Ratelimit") {
+			found[name] = strings.Join(values, ", ")
+		}
+	}
+	return found
 }
 
 // forEachWSGIServer runs test in parallel for each server. option is the configuration line that selects it.

@@ -21,6 +21,7 @@ for tier in "$@"; do
 		want openssl openssl
 		want uwsgi uwsgi-core
 		want gunicorn gunicorn
+		want node nodejs
 		/usr/bin/python3 -c 'import grpc' 2>/dev/null || need="$need python3-grpcio"
 		/usr/bin/python3 -c 'import google.protobuf' 2>/dev/null || need="$need python3-protobuf"
 		/usr/bin/python3 -c 'import flask, django' 2>/dev/null || need="$need python3-flask python3-django"

@@ -316,6 +316,7 @@ func TestCheckReportsIneffectiveLimits(t *testing.T) {
 		a + ",key=everyone" + use: "",
 		a + ",key=${HTTP_X_API_KEY}-${qs[a-b]}" + use: "",
 		a:                                                            "notice: no rule uses limit a",
+		a + " app-socket=/run/cohort/app.sock":                       "",
 		a + ",key=$HTTP_X" + use:                                     "error: write ${HTTP_X}",
 		a + ",key=${HTTP_X" + use:                                    "error: write ${HTTP_X}",
 		a + ",key=${HTTP_X:${HTTP_Y}" + use:                          "error: write ${HTTP_X}",

@@ -32,7 +32,7 @@ func (n *Node) compileRules(p *policy, previous *router.Router) (*router.Router,
 		return nil, err
 	}
 	limitNotices, err := p.limits.CompileForwarded(registry, p.cfg.ForwardAuthJWT)
-	if n.cfg.API.Listen.Addr == "" {
+	if n.cfg.API.Listen.Addr == "" && n.cfg.API.AppSocket == "" {
 		limitNotices = append(limitNotices, p.limits.UnusedNotices()...)
 	}
 	if n.jwt.InUse() {

@@ -114,7 +114,7 @@ func Placeholder(text string) Definition {
 func (d *Definition) isPlaceholder() bool { return len(d.Rates) == 0 }
 
 // UnusedNotices returns a notice for each limit that no routing rule uses. Call it after the rules have been compiled,
-// if the node has no network API.
+// if the node has neither a network API nor an app socket.
 func (p *Policy) UnusedNotices() (notices []string) {
 	for _, lim := range p.limits {
 		if !lim.routed && !lim.isPlaceholder() {

@@ -1,4 +1,6 @@
 """Tests the module against a scripted server, for faults that a real node cannot produce on demand."""
+import contextlib
+import faulthandler
 import http.server
 import json
 import os
@@ -12,6 +14,7 @@ import unittest
 import cohort
 
 DROP = None  # the server reads the request and closes the connection
+TRICKLE = object()  # the server sends a response that never ends, one byte at a time
 FOUND = (200, {"found": True, "number": 7})
 ALLOWED = (200, {"allowed": True, "remaining": 1, "retry_after_ns": 0, "id": "r"})
 NOT_READY = (503, {"kind": "not-ready", "error": ""})
@@ -27,9 +30,19 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if response is DROP:
             self.close_connection = True
             return
+        if response is TRICKLE:
+            return self.trickle()
         time.sleep(self.server.delay)
         body = json.dumps(response[1]).encode()
         self.wfile.write(b"HTTP/1.1 %d X\r\nContent-Length: %d\r\n\r\n%s" % (response[0], len(body), body))
+
+    def trickle(self):
+        self.close_connection = True
+        with contextlib.suppress(ConnectionError):
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n")
+            while True:
+                self.wfile.write(b" ")
+                time.sleep(0.01)
 
     def do_GET(self):
         if self.path != "/v1/token":
@@ -55,8 +68,8 @@ class Faults(unittest.TestCase):
         threading.Thread(target=server.serve_forever, daemon=True).start()
         return server
 
-    def use(self, *addresses):
-        cohort.configure(url=["http://%s:%d" % address for address in addresses], token="t")
+    def use(self, *addresses, scheme="http", **options):
+        cohort.configure(url=["%s://%s:%d" % (scheme, *address) for address in addresses], token="t", **options)
 
     def patch(self, **constants):
         for name, value in constants.items():
@@ -72,8 +85,7 @@ class Faults(unittest.TestCase):
         return listener.getsockname()
 
     def test_check_moves_on_if_it_was_not_counted(self):
-        down = self.listen(0)
-        self.addCleanup(socket.create_connection(down).close)  # with a full queue, the kernel drops every SYN
+        down = self.full_listener()
         reloading, good = self.serve(NOT_READY), self.serve(ALLOWED, ALLOWED)
         self.use(down, reloading.server_address, good.server_address)
         self.assertTrue(cohort.limit("l", "k", wait=30) and cohort.limit("l", "k"))
@@ -96,6 +108,80 @@ class Faults(unittest.TestCase):
         self.use(self.listen(100), good.server_address)
         self.assertRaises(cohort.Unavailable, cohort.limit, "l", "k")
         self.assertTrue(cohort.limit("l", "k"))
+
+    def disable_other_timeouts(self):
+        """Make a call hang unless the configured timeout stops it. The watchdog then fails the test."""
+        self.patch(_TIMEOUT=3600, _CONNECT_TIMEOUT=3600, _CONNECT_WINDOW=3600, _NOT_READY_WINDOW=3600, _PROBE_INTERVAL=3600)
+        faulthandler.dump_traceback_later(60, exit=True)
+        self.addCleanup(faulthandler.cancel_dump_traceback_later)
+
+    def full_listener(self):
+        """Return an address to which a connection attempt gets no response."""
+        address = self.listen(0)
+        self.addCleanup(socket.create_connection(address).close)  # with a full queue, the kernel drops every SYN
+        return address
+
+    def test_timeout_covers_every_step(self):
+        self.disable_other_timeouts()
+        steps = {
+            "connect": ("http", self.full_listener()),
+            "handshake": ("https", self.listen(100)),
+            "response": ("http", self.listen(100)),
+            "slow body": ("http", self.serve(TRICKLE, TRICKLE).server_address),
+            "retries": ("http", self.serve(*[NOT_READY] * 10000).server_address),
+        }
+        for step, (scheme, address) in steps.items():
+            with self.subTest(step):
+                self.use(address, scheme=scheme, timeout=0.2)
+                self.assertRaises(cohort.Unavailable, cohort.limit, "l", "k")
+                self.assertRaises(cohort.Unavailable, cohort.cache_get, "k")
+
+    def test_timeout_covers_writes_and_missing_sockets(self):
+        self.disable_other_timeouts()
+        with tempfile.TemporaryDirectory() as directory, socket.socket(socket.AF_UNIX) as listener:
+            path = os.path.join(directory, "app.sock")
+            cohort.configure(app_socket=path, timeout=0.2)
+            self.assertRaises(cohort.Unavailable, cohort.limit, "l", "k")
+
+            listener.bind(path)
+            listener.listen()
+            self.assertRaises(cohort.Unavailable, cohort.cache_update, "k", bytes(1 << 20))
+
+    def test_timeout_covers_probes(self):
+        self.disable_other_timeouts()
+        self.patch(_PROBE_INTERVAL=0.05)
+        self.use(self.listen(100), timeout=0.2)
+        self.assertRaises(cohort.Unavailable, cohort.limit, "l", "k", wait=0.1)
+
+    def test_timeout_excludes_the_wait(self):
+        self.use(self.serve(ALLOWED, delay=0.5).server_address, timeout=0.1)
+        self.assertTrue(cohort.limit("l", "k", wait=60))
+
+    def test_timeout_leaves_time_for_the_next_node(self):
+        self.disable_other_timeouts()
+        self.use(self.full_listener(), self.serve(ALLOWED).server_address, timeout=0.5)
+        self.assertTrue(cohort.limit("l", "k", wait=600))
+
+    def test_check_that_timed_out_is_not_resent(self):
+        self.disable_other_timeouts()
+        for call in cohort.limit, cohort.reserve:
+            slow, good = self.serve(TRICKLE, ALLOWED), self.serve(ALLOWED)
+            self.use(slow.server_address, good.server_address, timeout=0.5)
+            self.assertRaises(cohort.Unavailable, call, "l", "k")
+            self.assertLessEqual(len(slow.bodies), 1)
+            self.assertEqual(good.bodies, [])
+
+    def test_invalid_configuration_is_rejected(self):
+        url = {"url": "http://127.0.0.1:1", "token": "t"}
+        for message, options in (
+            ("not data and app_socket", {"data": "d", "app_socket": "s"}),
+            ("not app_socket and url", {"app_socket": "s", **url}),
+            ("not data and url", {"data": "d", **url}),
+            ("require url", {"app_socket": "s", "token": "t"}),
+            ("positive", {"timeout": 0}),
+            ("positive", {"timeout": float("nan")}),
+        ):
+            self.assertRaisesRegex(ValueError, message, cohort.configure, **options)
 
     def test_end_of_block_repeats_failed_settlement(self):
         server = self.serve(ALLOWED, (503, {"kind": "no-quorum", "error": ""}), (200, {"cost": 9}))

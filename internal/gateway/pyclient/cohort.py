@@ -16,6 +16,7 @@ import importlib.util
 import io
 import json
 import logging
+import math
 import operator
 import os
 import socket
@@ -43,6 +44,8 @@ _CONNECT_TIMEOUT = 2
 _CONNECT_WINDOW = 2
 # Seconds for which a request is repeated while the node is starting or reloading.
 _NOT_READY_WINDOW = 15
+# Seconds between two rounds of attempts.
+_RETRY_INTERVAL = 0.05
 # Seconds for which an idle TCP connection is reused. A node that reloads keeps
 # idle connections for 0.25 s, so a request never races with the close.
 _MAX_IDLE = 0.1
@@ -81,8 +84,11 @@ class Refused(Error):
         return Refused, (self.decision,)
 
 
-class Decision(collections.namedtuple("Decision", "allowed remaining retry_after fallback limit waited")):
-    """The result of limit(). It is true if the request is allowed."""
+class Decision(collections.namedtuple("Decision", "allowed remaining retry_after fallback limit waited headers")):
+    """The result of limit(). It is true if the request is allowed.
+
+    headers is a dict of the response headers that the gateway would send.
+    """
 
     __slots__ = ()
 
@@ -97,32 +103,79 @@ def _now():
     return time.monotonic()
 
 
-class _UnixConnection(http.client.HTTPConnection):
-    """A connection to the admin socket in a data directory."""
+def _time_left(deadline, timeout):
+    """Return the timeout for one operation, shortened to the deadline. Raise socket.timeout if that has passed."""
+    left = deadline - _now()
+    if left <= 0:
+        raise socket.timeout("timed out")
+    return min(left, timeout)
 
-    def __init__(self, directory, timeout):
-        super().__init__("cohort", timeout=timeout)
-        self._directory = directory
 
-    def connect(self):
-        self.sock = socket.socket(socket.AF_UNIX)
-        self.sock.settimeout(self.timeout)
+def _connect_unix(path, timeout):
+    """Return a socket that is connected to the Unix socket at path."""
+    directory, name = os.path.split(path)
+    fd = os.open(directory, os.O_PATH)
+    try:
         # The path through /proc fits in sockaddr_un, however long the directory's is.
-        fd = os.open(self._directory, os.O_PATH)
+        return _connect_socket(socket.AF_UNIX, "/proc/self/fd/%d/%s" % (fd, name), timeout)
+    finally:
+        os.close(fd)
+
+
+def _connect_tcp(host, port, timeout, deadline):
+    """Return a socket that is connected to the first address of host that accepts."""
+    for family, _, _, _, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
         try:
-            self.sock.connect("/proc/self/fd/%d/cohort.sock" % fd)
-        finally:
-            os.close(fd)
+            sock = _connect_socket(family, address, _time_left(deadline, timeout))
+        except OSError as error:
+            failure = error
+            continue
+
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return sock
+    raise failure
 
 
-class _ProbingReader(io.RawIOBase):
-    """Reads a delayed response for as long as probe() shows that the node runs."""
+def _connect_socket(family, address, timeout):
+    sock = socket.socket(family)
+    try:
+        sock.settimeout(timeout)
+        sock.connect(address)
+    except BaseException:
+        sock.close()
+        raise
+    return sock
 
-    def __init__(self, sock, probe):
-        self._sock, self._probe = sock, probe
+
+class _Connection(http.client.HTTPConnection):
+    """A connection whose reads and writes share one deadline. A socket's timeout applies to each of them separately."""
+
+    deadline = math.inf
+    probe = None  # see _ResponseReader
+
+    def send(self, data):
+        unsent = memoryview(data)
+        while unsent:
+            self.sock.settimeout(_time_left(self.deadline, _TIMEOUT))
+            sent = self.sock.send(unsent)
+            unsent = unsent[sent:]
+
+    def response_class(self, sock, **options):
+        return http.client.HTTPResponse(_ResponseReader(sock, self.deadline, self.probe), **options)
+
+
+class _ResponseReader(io.RawIOBase):
+    """Reads a response until the deadline.
+
+    A read fails after _TIMEOUT, unless there is a probe and probe(deadline) shows that the node runs.
+    """
+
+    def __init__(self, sock, deadline, probe):
+        self._sock = sock
+        self._deadline = deadline
+        self._probe = probe
         self._file = sock.makefile("rb", 0)  # keeps the socket open until the response is closed
         self._started = self._responded = _now()
-        sock.settimeout(_PROBE_INTERVAL)
 
     def makefile(self, mode):
         return io.BufferedReader(self)
@@ -132,12 +185,15 @@ class _ProbingReader(io.RawIOBase):
 
     def readinto(self, buffer):
         while True:
+            self._sock.settimeout(_time_left(self._deadline, _PROBE_INTERVAL if self._probe else _TIMEOUT))
             try:
                 return self._sock.recv_into(buffer)
             except socket.timeout:
-                if _now() >= min(self._responded, self._started + _MAX_WAIT) + _TIMEOUT:
+                silent_until = min(self._responded, self._started + _MAX_WAIT) + _TIMEOUT
+                if self._probe is None or _now() >= min(silent_until, self._deadline):
                     raise
-            if self._probe():
+
+            if self._probe(self._deadline):
                 self._responded = _now()
 
     def close(self):
@@ -148,13 +204,13 @@ class _ProbingReader(io.RawIOBase):
 class _Node:
     """Sends requests to one node. It has no lock, which a fork could leave held."""
 
-    def __init__(self, data=None, url=None, token=None, ssl_context=None):
+    def __init__(self, path=None, url=None, token=None, ssl_context=None):
         self._headers = {"Content-Type": "application/json"}
         self._idle = []  # (process ID, time of last use, connection); pop and append are atomic
         self._ssl_context = ssl_context
         self._url = None
         if url is None:
-            self._address = os.path.abspath(data or os.environ.get("COHORT_DATA") or "/var/lib/cohort")
+            self._address = os.path.abspath(path)
             return
         self._url = urllib.parse.urlsplit(url)
         if self._url.scheme not in ("http", "https") or not self._url.hostname or self._url.path.strip("/") or "@" in url:
@@ -162,16 +218,25 @@ class _Node:
         if not token or not all("!" <= c <= "~" for c in token):
             raise ValueError("url requires a token of printable ASCII characters, without spaces")
         self._address = url
+        self._port = self._url.port or (443 if self._url.scheme == "https" else 80)
         self._headers["Authorization"] = "Bearer " + token
 
-    def _new_connection(self, timeout):
+    def _new_connection(self, timeout, deadline):
         if self._url is None:
-            return _UnixConnection(self._address, timeout)
-        if self._url.scheme == "https":
-            return http.client.HTTPSConnection(self._url.netloc, timeout=timeout, context=self._ssl_context)
-        return http.client.HTTPConnection(self._url.netloc, timeout=timeout)
+            connection = _Connection("cohort")
+            connection.sock = _connect_unix(self._address, _time_left(deadline, timeout))
+            return connection
 
-    def _connect(self, timeout):
+        host = self._url.hostname
+        connection = _Connection(host, self._port)
+        connection.sock = _connect_tcp(host, self._port, timeout, deadline)
+        if self._url.scheme == "https":
+            with connection.sock as plain:  # wrap_socket takes over the descriptor; this closes it after an earlier error
+                plain.settimeout(_time_left(deadline, timeout))
+                connection.sock = self._ssl_context.wrap_socket(plain, server_hostname=host)
+        return connection
+
+    def _connect(self, timeout, deadline):
         """Return a connection that no other thread or process uses."""
         while True:
             try:
@@ -181,38 +246,35 @@ class _Node:
             if pid == os.getpid() and _now() - used < _MAX_IDLE:
                 return connection
             connection.close()
-        connection = self._new_connection(timeout)
-        try:
-            connection.connect()
-        except OSError as error:
-            connection.close()
-            raise _NotSent("connect to the node at %s: %s" % (self._address, error), "unreachable") from error
-        return connection
 
-    def _probe(self):
         try:
-            self.send("/v1/token", None, _CONNECT_TIMEOUT, timeout=_PROBE_INTERVAL)
+            return self._new_connection(timeout, deadline)
+        except OSError as error:
+            raise _NotSent("connect to the node at %s: %s" % (self._address, error), "unreachable") from error
+
+    def _probe(self, deadline):
+        try:
+            self.send("/v1/token", None, _CONNECT_TIMEOUT, min(deadline, _now() + _CONNECT_TIMEOUT + _PROBE_INTERVAL))
         except Error as error:
             return error.kind != "unreachable"
         return True
 
-    def send(self, path, payload, connect_timeout, retry=False, waits=False, timeout=None):
+    def send(self, path, payload, connect_timeout, deadline, retry=False, waits=False):
         """Send a GET, or a POST if there is a payload, and return the decoded response."""
-        connection = self._connect(connect_timeout)
-        connection.response_class = http.client.HTTPResponse
-        if waits:
-            connection.response_class = lambda sock, **options: http.client.HTTPResponse(_ProbingReader(sock, self._probe), **options)
+        connection = self._connect(connect_timeout, deadline)
+        connection.deadline = deadline
+        connection.probe = self._probe if waits else None
+
         reusable = False
         try:
-            connection.sock.settimeout(timeout or _TIMEOUT)
             connection.request("GET" if payload is None else "POST", path, payload, self._headers)
-            response = connection.getresponse()
-            received = _now()
-            content = response.read()
+            with connection.getresponse() as response:
+                received = _now()
+                content = response.read()
             reusable = self._url is not None and not response.will_close  # a unix connection is cheap
         except (OSError, http.client.HTTPException) as error:
             if retry and isinstance(error, (ConnectionError, http.client.IncompleteRead)):
-                return self.send(path, payload, connect_timeout)
+                return self.send(path, payload, connect_timeout, deadline)
             raise Unavailable("no response from the node at %s; a write may have been applied: %r" % (self._address, error), "unreachable") from error
         finally:
             if reusable:
@@ -225,9 +287,13 @@ class _Node:
 class _Cluster:
     """Sends requests to one of several nodes, and keeps using it until it fails."""
 
-    def __init__(self, nodes):
+    def __init__(self, nodes, timeout=math.inf):
         self.nodes = nodes
         self._preferred = 0
+        self._timeout = timeout
+        self._connect_timeout = _TIMEOUT
+        if len(nodes) > 1:  # a node that is down must leave time for the next one
+            self._connect_timeout = min(_CONNECT_TIMEOUT, timeout / len(nodes))
 
     def request(self, path, body=None, idempotent=False, waits=False):
         """Return the response of the first node that has one.
@@ -236,16 +302,19 @@ class _Cluster:
         """
         count, started, failing_since = len(self.nodes), _now(), None
         wait = body.get("wait_ns", 0) if body else 0
+        deadline = started + self._timeout + max(wait, 0) / 1e9
         while True:
             first, window = self._preferred, 0
             for index in [(first + i) % count for i in range(count)]:
                 payload = None if body is None else json.dumps(body, ensure_ascii=False).encode()
                 try:
-                    return self.nodes[index].send(path, payload, _CONNECT_TIMEOUT if count > 1 else _TIMEOUT, idempotent, waits)
+                    return self.nodes[index].send(path, payload, self._connect_timeout, deadline, idempotent, waits)
                 except Unavailable as error:
                     failure = error
                 if self._preferred == index:
                     self._preferred = (index + 1) % count
+                if _now() >= deadline:
+                    raise failure
                 if failure.kind == "not-ready":
                     window = _NOT_READY_WINDOW
                 elif not isinstance(failure, _NotSent):
@@ -257,9 +326,9 @@ class _Cluster:
                     body["wait_ns"] = max(0, wait - int((_now() - started) * 1e9))
             if failing_since is None or (window == _NOT_READY_WINDOW and wait > 0 and body["wait_ns"]):
                 failing_since = _now()  # a long wait can span several reloads
-            if _now() >= failing_since + window:
+            if _now() >= min(failing_since + window, deadline - _RETRY_INTERVAL):
                 raise failure
-            time.sleep(0.05)
+            time.sleep(_RETRY_INTERVAL)
 
 
 def _decode(status, content):
@@ -275,24 +344,57 @@ def _decode(status, content):
     raise (Unavailable if status >= 500 else Error)(body.get("error", ""), body["kind"])
 
 
-_cluster = _Cluster([_Node()])
+def _socket_path(data=None, app_socket=None):
+    """Return the Unix socket that the arguments select, or else the environment."""
+    if app_socket:
+        return app_socket
+
+    data = data or os.environ.get("COHORT_DATA")
+    if data:
+        return os.path.join(data, "cohort.sock")
+    return os.environ.get("COHORT_APP_SOCKET") or "/var/lib/cohort/cohort.sock"
+
+
+_cluster = _Cluster([_Node(_socket_path())])
 _warned = {}  # time of the last warning, by function and error kind
 
 
-def configure(*, data=None, url=None, token=None, ssl_context=None):
-    """Select the node for all later calls in this process.
+def configure(*, data=None, app_socket=None, url=None, token=None, ssl_context=None, timeout=None):
+    """Select the node and the timeout for all later calls in this process.
 
-    Give either data, the data directory of a local node, or the url of a node's
-    network API and a token. url may be a list of nodes of the same cluster. The
-    default is $COHORT_DATA or /var/lib/cohort.
+    Give at most one of data, the data directory of a local node; app_socket,
+    the path of its app socket; and url, a node's network API, with a token. url
+    may be a list of nodes of the same cluster. The default is $COHORT_DATA, then
+    $COHORT_APP_SOCKET, then /var/lib/cohort.
+
+    A call raises Unavailable after at most timeout seconds plus its wait
+    argument. A delay from the limit's own wait= counts toward the timeout.
     """
     global _cluster
-    if data is not None and url is not None:
-        raise ValueError("give either data or url, not both")
-    urls = [url] if url is None or isinstance(url, str) else list(url)
+    given = [name for name, value in (("data", data), ("app_socket", app_socket), ("url", url)) if value is not None]
+    if len(given) > 1:
+        raise ValueError("give only one of data, app_socket and url, not %s" % " and ".join(given))
+    if url is None and (token is not None or ssl_context is not None):
+        raise ValueError("token and ssl_context require url; the Unix sockets use neither")
+
+    timeout = math.inf if timeout is None else float(timeout)
+    if not timeout > 0:
+        raise ValueError("timeout must be a positive number of seconds, or None")
+
+    if url is None:
+        _cluster = _Cluster([_Node(_socket_path(data, app_socket))], timeout)
+        return
+
+    urls = [url] if isinstance(url, str) else list(url)
     if not urls:
         raise ValueError("the list of URLs is empty")
-    _cluster = _Cluster([_Node(data, each, token, ssl_context) for each in urls])
+
+    if ssl_context is None and any(urllib.parse.urlsplit(each).scheme == "https" for each in urls):
+        import ssl  # some builds of Python lack it
+
+        ssl_context = ssl.create_default_context()  # loads the trust store, which is too slow for each connection
+
+    _cluster = _Cluster([_Node(None, each, token, ssl_context) for each in urls], timeout)
 
 
 def _warn(function, error):
@@ -461,7 +563,7 @@ def _decide(verb, name, key, cost, costs, plan, **seconds):
     body.update({field: _int64(round(float(value) * 1e9)) for field, value in seconds.items() if value is not None})
     result = _cluster.request("/v1/limits/%s/%s" % (urllib.parse.quote(name, safe=","), verb), body, waits=True)
     return Decision(result["allowed"], result["remaining"], result["retry_after_ns"] / 1e9, result.get("fallback", False),
-                    result.get("limit"), result.get("waited_ns", 0) / 1e9), result.get("id")
+                    result.get("limit"), result.get("waited_ns", 0) / 1e9, result.get("headers", {})), result.get("id")
 
 
 def limit(name, key, cost=None, *, costs=None, wait=None, plan=None):
@@ -497,6 +599,7 @@ class Reservation:
 
     def __init__(self, reservation_id, decision):
         self.id, self.decision = reservation_id, decision
+        self.headers = decision.headers
         self._fields = {"costs": {}}  # keeps every estimate
         self._settled = False
 

@@ -1,0 +1,233 @@
+//go:build integration
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
+)
+
+// These programs serve "served" through the middlewares of docs/rate-limit-middleware.md. Their arguments are a port, and
+// "open" or "closed".
+const (
+	flaskMiddlewareHost = `
+import sys, flask, middleware
+app = flask.Flask("app")
+app.add_url_rule("/", "index", lambda: "served")
+middleware.rate_limit(app, fail_open=sys.argv[2] == "open")
+app.run("127.0.0.1", int(sys.argv[1]))
+`
+	djangoMiddlewareHost = `
+import sys
+from django.conf import settings
+from django.core.servers.basehttp import run
+from django.core.wsgi import get_wsgi_application
+from django.http import HttpResponse
+from django.urls import path
+settings.configure(SECRET_KEY="k", ALLOWED_HOSTS=["*"], ROOT_URLCONF="__main__", MIDDLEWARE=["middleware.rate_limit"],
+                   RATE_LIMIT_FAIL_OPEN=sys.argv[2] == "open")
+urlpatterns = [path("", lambda request: HttpResponse("served"))]
+run("127.0.0.1", int(sys.argv[1]), get_wsgi_application(), threading=True)
+`
+	goMiddlewareHost = `package main
+
+import ("context"; "errors"; "io"; "log"; "net"; "net/http"; "os"; "slices"; "time"; "github.com/cohortd/cohort/api")
+
+func main() {
+	app := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "served") })
+	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Args[1], rateLimit(app, os.Args[2] == "open")))
+}
+`
+	nodeMiddlewareHost = `
+import http from "node:http";
+import { rateLimit } from "./middleware.mjs";
+const limit = rateLimit(process.argv[3] === "open");
+http.createServer((req, res) => limit(req, res, () => res.end("served"))).listen(process.argv[2], "127.0.0.1");
+`
+)
+
+// middlewareCommand writes the middleware of a section of the guide to the cluster's directory, with only the path of the
+// socket replaced. It returns a function that makes the command for the given arguments.
+func middlewareCommand(n *nodeProcess, section, socket string) func(args ...string) *exec.Cmd {
+	t := n.cluster.t
+	t.Helper()
+	code := func(language string) string {
+		return strings.ReplaceAll(pageBlock(t, "rate-limit-middleware.md", section, language), "/run/cohort/app.sock", socket)
+	}
+	write := func(name, text string) string {
+		path := filepath.Join(n.cluster.dir, name)
+		writeFile(t, path, text)
+		return path
+	}
+
+	switch section {
+	case "Go":
+		program := goBuild(t, write("main.go", goMiddlewareHost+code("go")))
+		return func(args ...string) *exec.Cmd { return exec.Command(program, args...) }
+
+	case "Node":
+		node := testenv.RequireProgram(t, "node")
+		write("middleware.mjs", code("js"))
+		host := write("host.mjs", nodeMiddlewareHost)
+		return func(args ...string) *exec.Cmd { return exec.Command(node, append([]string{host}, args...)...) }
+
+	default:
+		if out, err := n.python("-c", "import "+strings.ToLower(section)).CombinedOutput(); err != nil {
+			testenv.SkipOrFail(t, fmt.Sprintf("%s is not installed: %s", section, out))
+		}
+
+		write("middleware.py", code("python"))
+		host := write("host.py", map[string]string{"Flask": flaskMiddlewareHost, "Django": djangoMiddlewareHost}[section])
+		return func(args ...string) *exec.Cmd { return n.python(append([]string{host}, args...)...) }
+	}
+}
+
+// middlewareApp is the address of an application with a middleware.
+type middlewareApp string
+
+func startMiddlewareApp(t *testing.T, command func(args ...string) *exec.Cmd, mode string) middlewareApp {
+	t.Helper()
+	port := strconv.Itoa(testenv.FreePort(t))
+	addr := "127.0.0.1:" + port
+	cmd := command(port, mode)
+
+	// Cleanups run in reverse order, so the process has exited when its output is read.
+	t.Cleanup(func() {
+		if t.Failed() {
+			for line := range strings.Lines(fmt.Sprint(cmd.Stderr)) {
+				if strings.Contains(line, "rate limit:") {
+					t.Logf("failing %s: %s", mode, line)
+				}
+			}
+		}
+	})
+
+	testservers.Run(t, cmd, func() bool {
+		conn, err := net.Dial("tcp", addr)
+		if err == nil {
+			conn.Close()
+		}
+		return err == nil
+	})
+	return middlewareApp(addr)
+}
+
+// expect sends a request. It returns an error unless the response has the status and the number of rate limit headers, and
+// comes from the application exactly if the status is 200.
+func (a middlewareApp) expect(status, headers int) error {
+	client := http.Client{Timeout: waitTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	resp, err := client.Get("http://" + string(a))
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+
+	body, err := io.ReadAll(resp.Body)
+	if err != nil {
+		return err
+	}
+
+	got := limitHeadersOf(resp.Header)
+	served := string(body) == "served"
+	if resp.StatusCode != status || len(got) != headers || served != (status == http.StatusOK) {
+		return fmt.Errorf("status %d, headers %q, body %q; want status %d and %d headers", resp.StatusCode, got, body, status, headers)
+	}
+	return nil
+}
+
+func TestMiddlewaresOfTheGuide(t *testing.T) {
+	// The numbers of rate limit headers. A request that failed open has none.
+	const allowedHeaders, refusedHeaders = 5, 6
+
+	// config returns the configuration of the guide with another limit. The test's socket is on the command line.
+	page := readPage(t, "docs/rate-limit-middleware.md")
+	_, example, _ := strings.Cut(page, "```ini\n")
+	example, _, _ = strings.Cut(example, "```")
+	config := func(limit string) string {
+		return strings.NewReplacer("app-socket = /run/cohort/app.sock\n", "", "name=api,rate=100/m", limit).Replace(example)
+	}
+
+	for _, section := range []string{"Flask", "Django", "Go", "Node"} {
+		t.Run(section, func(t *testing.T) {
+			n, socket := startAppSocketNode(t, config("name=api,rate=1000000/h"))
+			command := middlewareCommand(n, section, socket)
+			open := startMiddlewareApp(t, command, "open")
+			closed := startMiddlewareApp(t, command, "closed")
+
+			expect := func(what string, openStatus, closedStatus, headers int) {
+				t.Helper()
+				var wg sync.WaitGroup
+				for app, status := range map[middlewareApp]int{open: openStatus, closed: closedStatus} {
+					wg.Go(func() {
+						if err := app.expect(status, headers); err != nil {
+							t.Errorf("%s, failing open = %t: %v", what, app == open, err)
+						}
+					})
+				}
+				wg.Wait()
+			}
+
+			// Steady requests continue through both kinds of reload.
+			ctx, stop := context.WithCancel(t.Context())
+			var clients sync.WaitGroup
+			defer clients.Wait()
+			defer stop()
+
+			var sent atomic.Int64
+			for range 2 {
+				clients.Go(func() {
+					for ctx.Err() == nil && !t.Failed() {
+						expect("during reloads", http.StatusOK, http.StatusOK, allowedHeaders)
+						sent.Add(2)
+					}
+				})
+			}
+			awaitProgress := func() {
+				before := sent.Load()
+				waitUntil(t, "the clients make progress", func() bool { return sent.Load() > before+50 || t.Failed() })
+			}
+
+			alarms := "" // a new alarm cannot be swapped
+			for i := range 2 {
+				limit := config(fmt.Sprintf("name=api,rate=%d/h", 2000000+i))
+				awaitProgress()
+				n.reloadWith(limit+alarms, "swap")
+
+				alarms += fmt.Sprintf("alarm = unused%d log:\n", i)
+				awaitProgress()
+				n.reloadWith(limit+alarms, "exec")
+			}
+
+			awaitProgress()
+			stop()
+			clients.Wait()
+
+			n.reloadWith(config("name=api,rate=1/h"), "exec")
+			expect("over the limit", http.StatusTooManyRequests, http.StatusTooManyRequests, refusedHeaders)
+
+			n.reloadWith(config("name=other,rate=1/h"), "swap")
+			expect("with an unknown limit", http.StatusInternalServerError, http.StatusInternalServerError, 0)
+
+			n.pauseAndWait()
+			expect("while the node is paused", http.StatusOK, http.StatusServiceUnavailable, 0)
+
+			n.signal(syscall.SIGCONT)
+			n.stop()
+			expect("after the node has stopped", http.StatusOK, http.StatusServiceUnavailable, 0)
+		})
+	}
+}
