@@ -36,7 +36,12 @@ func startCohort(e *env, n int, lines ...string) (*cohortCluster, error) {
 		c.names, c.addrs, c.http = append(c.names, fmt.Sprintf("b%d", i)), append(c.addrs, freeAddr()), append(c.http, freeAddr())
 	}
 	for i, name := range c.names {
-		config := fmt.Sprintf("[cohort]\nnode = %s\ndata = DIR/%[1]s\nhttp-socket = %s\ndisable-logging = true\n", name, c.http[i])
+		config := fmt.Sprintf("[cohort]\nnode = %s\ndata = DIR/%[1]s\ndisable-logging = %t\n", name, !e.cohortLog)
+		if e.cohortTLS {
+			config += "https = " + c.http[i] + ",DIR/cert.pem,DIR/cert.pem\n"
+		} else {
+			config += "http-socket = " + c.http[i] + "\n"
+		}
 		if n > 1 {
 			config += fmt.Sprintf("cluster = %s\ncluster-join = %s\ncluster-expect = %d\ncluster-secret = %s\n",
 				c.addrs[i], strings.Join(c.addrs, ","), n, benchSecret)

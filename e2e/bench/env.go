@@ -26,6 +26,11 @@ type env struct {
 	slowDisk bool            // start applies delaySyncs
 	procs    []*exec.Cmd
 	cleanups []func()
+
+	environ   []string // additional environment variables of the processes
+	traceDisk bool     // start applies traceDiskCalls
+	cohortTLS bool     // the nodes serve HTTPS with cert.pem
+	cohortLog bool     // the nodes log each request
 }
 
 func (e *env) open() error {
@@ -67,6 +72,9 @@ func (e *env) start(cmd *exec.Cmd) error {
 	if e.slowDisk {
 		cmd = delaySyncs(cmd)
 	}
+	if e.traceDisk {
+		cmd = traceDiskCalls(cmd, e.diskTrace(len(e.procs)))
+	}
 
 	// Output goes to a file, because reading a pipe would cost this process CPU time.
 	log, err := os.OpenFile(e.path("output"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
@@ -76,6 +84,7 @@ func (e *env) start(cmd *exec.Cmd) error {
 	defer log.Close()
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.Env = append(cmd.Environ(), "XDG_CONFIG_HOME="+e.dir, "XDG_DATA_HOME="+e.dir) // Caddy saves state there
+	cmd.Env = append(cmd.Env, e.environ...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGINT}
 	if err := cmd.Start(); err != nil {
 		return err

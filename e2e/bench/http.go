@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -83,6 +84,9 @@ type httpLoad struct {
 	connections int  // in total; rounded down to a multiple of the number of addresses
 	keys        int  // number of values of the X-Key header, from which each request takes a random one; 0 sends none
 	refused     bool // the requests must be refused; otherwise they must all succeed
+
+	requestFile string // if set, each request is a random one from this file, in which each ends with a zero byte
+	tls         bool
 }
 
 // on measures the requests per second of a server under this load.
@@ -119,7 +123,8 @@ func (l httpLoad) on(start server) setup {
 	}
 }
 
-// wrkScript makes each thread load one server. Its arguments are the number of keys and then one port per thread.
+// wrkScript makes each thread load one server. Its arguments are the number of keys or the request file, and then one port
+// per thread.
 const wrkScript = `
 local threads = 0
 function setup(thread)
@@ -129,10 +134,14 @@ end
 function init(args)
   local keys = tonumber(args[1])
   wrk.thread.addr = wrk.lookup(wrk.host, args[1 + id])[1]
-  if keys == 1 then
+  math.randomseed(os.time() * 10 + id)
+  if not keys then
+    local all = {}
+    for text in io.open(args[1]):read("*a"):gmatch("[^%z]+") do all[#all + 1] = text end
+    request = function() return all[math.random(#all)] end
+  elseif keys == 1 then
     wrk.headers["X-Key"] = "key-1"
   elseif keys > 1 then
-    math.randomseed(os.time() * 10 + id)
     local head = "GET " .. wrk.path .. " HTTP/1.1\r\nHost: bench\r\nX-Key: key-"
     request = function() return head .. math.random(keys) .. "\r\n\r\n" end
   end
@@ -162,8 +171,12 @@ func (l httpLoad) wrk(e *env, addrs []string, d time.Duration, flags ...string) 
 	if err := os.WriteFile(e.path("wrk.lua"), []byte(wrkScript), 0o644); err != nil {
 		return r, err
 	}
+	url := "http://" + addrs[0] + requestPath
+	if l.tls {
+		url = "https://" + addrs[0] + requestPath
+	}
 	args := append(flags, "-t", strconv.Itoa(len(addrs)), "-c", strconv.Itoa(l.connections), "-d", strconv.Itoa(max(1, int(d.Seconds()))),
-		"--timeout", "10", "-s", e.path("wrk.lua"), "http://"+addrs[0]+requestPath, "--", strconv.Itoa(l.keys))
+		"--timeout", "10", "-s", e.path("wrk.lua"), url, "--", cmp.Or(l.requestFile, strconv.Itoa(l.keys)))
 	for _, addr := range addrs {
 		_, port, _ := strings.Cut(addr, ":")
 		args = append(args, port)

@@ -14,11 +14,17 @@ import (
 	"github.com/cohortd/cohort/e2e/benchreport"
 )
 
-// essentialsLimiter is three nodes with the rates of docs/essentials.md, followed by further options.
-func essentialsLimiter(options string) server {
-	return cohortGateway(3, "limit = name=bench,key=${HTTP_X_KEY},rate=10/s,rate=50000/day,unavailable=closed"+options,
-		"route-run = limit:bench", "route-run = return:200")
+// essentialsRules applies the rates of docs/essentials.md, followed by further options.
+func essentialsRules(options string) []string {
+	return []string{
+		"limit = name=bench,key=${HTTP_X_KEY},rate=10/s,rate=50000/day,unavailable=closed" + options,
+		"route-run = limit:bench",
+		"route-run = return:200",
+	}
 }
+
+// essentialsLimiter is three nodes with essentialsRules.
+func essentialsLimiter(options string) server { return cohortGateway(3, essentialsRules(options)...) }
 
 // delaySyncs makes every fsync of a command take 5 ms longer, as on a network disk.
 func delaySyncs(cmd *exec.Cmd) *exec.Cmd {
@@ -72,10 +78,22 @@ func pacedClient(perSecond int) arrivals {
 	return func() (string, time.Duration) { return "key", time.Second / time.Duration(perSecond) }
 }
 
+// parallelRequests is one client that sends n requests at once, and pauses for more than a second.
+func parallelRequests(n int) arrivals {
+	sent := 0
+	return func() (string, time.Duration) {
+		sent++
+		if sent%n == 0 {
+			return "key", 1200 * time.Millisecond
+		}
+		return "key", 0
+	}
+}
+
 // slowDiskLatency measures the median latency in milliseconds of an open-loop load, with delaySyncs. Each round has its own
 // warm-up, because a node returns its allowance while the other sides are measured.
 func slowDiskLatency(start requester, next arrivals) setup {
-	const warmUpRequests = 21
+	const warmUpRequests = 24
 	return func(e *env) (measureFunc, error) {
 		e.slowDisk = true
 		nodes, err := start(e)

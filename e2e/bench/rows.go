@@ -32,6 +32,11 @@ const (
 // plain is the load on a single server.
 var plain = httpLoad{connections: 64}
 
+var (
+	tokenAPI = apiWork{token: true}
+	fullAPI  = apiWork{post: true, clientTLS: true, token: true, log: true}
+)
+
 // mainRows are the rows of the generated table in docs/performance.md.
 var mainRows = []row{
 	{
@@ -55,6 +60,7 @@ var mainRows = []row{
 	slowDiskRow("main/slow-disk/off-5", "Slow disk, 5 requests/s, no allowance", ",allowance=off", independentClients(3*5), times(1.8, "etcd")),
 	slowDiskRow("main/slow-disk/off-60", "Slow disk, 60 requests/s, no allowance", ",allowance=off", independentClients(3*60), times(1.8, "etcd")),
 	slowDiskRow("main/slow-disk/one-key", "Slow disk, one key at 8 requests/s", "", pacedClient(8), ratioTo("etcd")),
+	slowDiskRow("main/slow-disk/parallel", "Slow disk, six parallel requests of one key", "", parallelRequests(6), ratioTo("etcd")),
 	{
 		id: "main/limit/seven-nodes", title: "50,000 keys, seven nodes", unit: "/s", goal: times(0.45, "no limit"),
 		cohort:  manyKeys.on(cohortLimiter(7, coldLimit)),
@@ -87,6 +93,15 @@ var mainRows = []row{
 		id: "main/proxy", title: "Reverse proxy, small response", unit: "/s", goal: ratioTo("nginx"),
 		cohort: plain.on(cohortProxy),
 		others: []side{{"nginx", plain.on(nginxProxy)}, {"Caddy", plain.on(caddyProxy)}},
+	},
+	apiRow("main/api/get", "API, GET", apiWork{}, times(1.1, "Caddy")),
+	apiRow("main/api/post", "API, POST", apiWork{post: true}, times(1.1, "Caddy")),
+	apiRow("main/api/https-upstream", "API, POST to an HTTPS upstream", apiWork{post: true, upstreamTLS: true}, times(1.1, "Caddy")),
+	apiRow("main/api/full", "API, POST with TLS, a token and the log", fullAPI, times(1, "Caddy"), side{"HAProxy", fullAPI.on(haproxyAPI)}),
+	{
+		id: "main/api/token", title: "API, GET with a token", unit: "/s", goal: times(0.88, "no token"),
+		cohort: tokenAPI.on(tokenAPI.cohort("safe")),
+		others: []side{{"no token", apiWork{}.on(apiWork{}.cohort("safe"))}},
 	},
 	{
 		id: "main/reload", title: "Ten reloads, slowest new request", unit: "ms", lowerIsBetter: true, goal: absolute(250),

@@ -27,13 +27,28 @@ func authMutants() []mutant {
 	return []mutant{
 		{
 			"a bearer token needs no expiry",
-			one(jwtFile, `if !time.Now().Before(`, `if registered.Expiry != nil && !time.Now().Before(`),
+			one(jwtFile, `if !time.Now().Before(`, `if times.Expiry != nil && !time.Now().Before(`),
 			suite{pkg: "./internal/auth/jwt", run: "TestActionRefusesInvalidRequests"},
 		},
 		{
 			"a second Authorization header accompanies a verified token",
 			one(jwtFile, `errors.Join(err, header.Check(r))`, `errors.Join(err)`),
 			suite{pkg: "./internal/auth/jwt", run: "TestActionRefusesInvalidRequests"},
+		},
+		{
+			"a cached token does not expire",
+			one(jwtFile, "return token.claims, checkTimes(token.times)", "return token.claims, nil"),
+			suite{pkg: "./internal/auth/jwt", run: "TestCachedTokenIsRefusedAfterItsExpiry"},
+		},
+		{
+			"a cached token outlives its key",
+			one("internal/auth/jwt/cache.go", "		c.tokens.Purge()\n", ""),
+			suite{pkg: "./internal/auth/jwt", run: "TestCachedTokenIsRefusedAfterItsKeyIsWithdrawn"},
+		},
+		{
+			"rules with different audiences share a token cache",
+			one("internal/auth/jwt/cache.go", "func newTokenCache() *tokenCache {", "var newTokenCache = sync.OnceValue(create)\n\nfunc create() *tokenCache {"),
+			suite{pkg: "./internal/auth/jwt", run: "TestCachedTokenIsRefusedByRuleWithAnotherAudience"},
 		},
 		{
 			"a key set is fetched through a redirect without TLS",

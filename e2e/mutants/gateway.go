@@ -75,6 +75,16 @@ func gatewayMutants() []mutant {
 			gatewayTest("TestRetryOnlyWhenSafe"),
 		},
 		{
+			"a POST is sent again after a reused connection has failed",
+			one("internal/gateway/proxy/reuse.go", "case a.wroteNothing():", "case true:"),
+			gatewayTest("TestStaleConnectionRepeatsOnlyIdempotentRequests"),
+		},
+		{
+			"the connection of a POST is reused after an error status",
+			one("internal/gateway/proxy/reuse.go", "needsSuccess: true", "needsSuccess: false"),
+			gatewayTest("TestConnectionOfPostIsClosedAfterErrorOrIdleTime"),
+		},
+		{
 			"the certificate of an https upstream is not verified",
 			one("internal/gateway/proxy/scheme.go", "ServerName: host,", "ServerName: host, InsecureSkipVerify: true,"),
 			gatewayTest("TestHTTPSUpstreamCertificateIsVerified"),

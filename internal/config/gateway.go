@@ -385,6 +385,13 @@ func (p *gatewayParser) options() []option {
 			set:         setDuration(&g.Harakiri),
 		},
 		{
+			name: "http-reuse",
+			help: "safe|always: which requests reuse connections to HTTP/1 upstreams. safe is GET and OPTIONS without a body; " +
+				"always adds those with a body of up to 64 KiB, and has risks (docs/gateway.md)",
+			defaultText: "safe",
+			set:         setChoice(&g.AlwaysReuse, "safe", "always"),
+		},
+		{
 			name: "mount",
 			help: "/PREFIX=KIND:ADDRESS: route the paths under PREFIX to an http, https, h2c, uwsgi, fcgi or scgi upstream, " +
 				"to static:DIRECTORY or to cgi:DIRECTORY. go:NAME is a handler registered by the Go program that embeds the node. " +

@@ -62,6 +62,7 @@ type Config struct {
 	RemapModifiers       map[uint8]uint8 // replacements for modifier1 values
 	ConnectTimeout       time.Duration   // max time to connect to an upstream; default 5 s
 	UpstreamTimeout      time.Duration   // max time for one read from or write to an upstream; default 60 s
+	AlwaysReuse          bool            // http-reuse = always
 	WSGIForwardedHTTPS   bool            // "X-Forwarded-Proto: https" from any client sets wsgi.url_scheme
 	Harakiri             time.Duration   // max time for a proxied request, including retries; 0 means no limit
 	MaxTransformBytes    int             // max bytes of a response body that a transformation buffers; default 16 MiB

@@ -79,7 +79,7 @@ func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
 	h.spool.Warn = h.warn
 	h.proxy = proxy.New(proxy.Config{
 		ConnectTimeout: h.cfg.ConnectTimeout, Timeout: h.cfg.UpstreamTimeout, Harakiri: h.cfg.Harakiri, ForwardedVars: forwardedVars,
-		MaxIdleConns: h.cfg.MaxIdleUpstreamConns, WSGIForwardedHTTPS: h.cfg.WSGIForwardedHTTPS,
+		MaxIdleConns: h.cfg.MaxIdleUpstreamConns, AlwaysReuse: h.cfg.AlwaysReuse, WSGIForwardedHTTPS: h.cfg.WSGIForwardedHTTPS,
 	}, h.spool, h.warn)
 	h.cgi = cgi.New(h.cfg.CGI, h.spool, h.log)
 	h.subscribers = h.cfg.Subscriptions.pool()

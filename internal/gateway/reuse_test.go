@@ -40,8 +40,10 @@ func scriptedUpstream(t *testing.T, scheme string, script func(net.Conn)) string
 					case err != nil:
 						return
 					case r.URL.Path == "/script":
+						io.Copy(io.Discard, r.Body)
 						script(c)
 					default:
+						io.Copy(io.Discard, r.Body)
 						fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%d", len(fmt.Sprint(number)), number)
 					}
 				}

@@ -3,8 +3,10 @@
 package jwt
 
 import (
+	"cmp"
 	"context"
 	"crypto/rsa"
+	"crypto/sha256"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -101,7 +103,11 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 	if err != nil {
 		return nil, fmt.Errorf("key set %s: %w", redact.URL(opts["jwks"]), err)
 	}
-	expected := josejwt.Expected{Issuer: opts["iss"], AnyAudience: josejwt.Audience{opts["aud"]}}
+	v := &verifier{
+		set:      set,
+		expected: josejwt.Expected{Issuer: opts["iss"], AnyAudience: josejwt.Audience{opts["aud"]}},
+		cache:    newTokenCache(),
+	}
 	header := scope.ParseIdentifier("${HTTP_AUTHORIZATION}")
 	return func(r *router.Request) router.Verdict {
 		keys, _ := set.current()
@@ -112,7 +118,7 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 				Err:        errors.New("jwt: no key set"),
 			})
 		}
-		claims, err := set.verify(header.Expand(r), keys, expected)
+		claims, err := v.claims(header.Expand(r), keys)
 		if err = errors.Join(err, header.Check(r)); err != nil { // the application must read the token that was verified
 			r.Logger().Debug("rejected bearer token", "reason", err)
 			r.ReplaceHeader("WWW-Authenticate", "Bearer")
@@ -124,33 +130,65 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 	}, nil
 }
 
-// verify returns the claims of the token in an Authorization header, if it is signed with one of keys and is valid now.
-func (k *keySet) verify(
-	authorization string, keys []jose.JSONWebKey, expected josejwt.Expected,
-) (claims map[string]json.RawMessage, err error) {
+// verifier verifies the tokens of one action.
+type verifier struct {
+	set      *keySet
+	expected josejwt.Expected
+	cache    *tokenCache
+}
+
+// claims returns the claims of the token in an Authorization header, if it is signed with one of keys and is valid now. The
+// caller must not change them.
+func (v *verifier) claims(authorization string, keys []jose.JSONWebKey) (map[string]json.RawMessage, error) {
+	digest := sha256.Sum256([]byte(authorization))
+	if token := v.cache.get(digest, keys); token != nil {
+		return token.claims, checkTimes(token.times)
+	}
+
+	token, err := v.verify(authorization, keys)
+	if err != nil {
+		return nil, err
+	}
+	v.cache.add(digest, keys, token)
+	return token.claims, nil
+}
+
+// verify is like claims, without the cache.
+func (v *verifier) verify(authorization string, keys []jose.JSONWebKey) (*verifiedToken, error) {
 	text, isBearer := strings.CutPrefix(authorization, "Bearer ")
-	token, err := josejwt.ParseSigned(text, algorithms)
+	signed, err := josejwt.ParseSigned(text, algorithms)
 	if err != nil || !isBearer || !isCanonical(text) {
 		return nil, errors.Join(errors.New("no well-formed bearer token"), err)
 	}
+
 	for _, key := range keys {
-		if h := token.Headers[0]; (h.KeyID != "" && key.KeyID != h.KeyID) || (key.Algorithm != "" && key.Algorithm != h.Algorithm) {
+		if h := signed.Headers[0]; (h.KeyID != "" && key.KeyID != h.KeyID) || (key.Algorithm != "" && key.Algorithm != h.Algorithm) {
 			continue
 		}
+
 		var registered struct {
 			josejwt.Claims
 			Subject any `json:"sub"` // some issuers send a number
 		}
-		if err = token.Claims(key.Key, &registered, &claims); err != nil {
+		token := new(verifiedToken)
+		if err = signed.Claims(key.Key, &registered, &token.claims); err != nil {
 			continue
 		}
-		if !time.Now().Before(registered.Expiry.Time()) { // a missing exp is the zero time
-			return nil, errors.New("token has expired or has no exp")
-		}
-		return claims, registered.Validate(expected)
+
+		token.times = josejwt.Claims{Expiry: registered.Expiry, NotBefore: registered.NotBefore, IssuedAt: registered.IssuedAt}
+		return token, cmp.Or(checkTimes(token.times), registered.Validate(v.expected))
 	}
-	k.stale.Store(true) // the issuer may have a new key
+
+	v.set.stale.Store(true) // the issuer may have a new key
 	return nil, errors.Join(errors.New("no key verifies the token"), err)
+}
+
+// checkTimes returns an error unless a token with the given exp, nbf and iat is valid now.
+func checkTimes(times josejwt.Claims) error {
+	if !time.Now().Before(times.Expiry.Time()) { // a missing exp is the zero time
+		return errors.New("token has expired or has no exp")
+	}
+	return times.Validate(josejwt.Expected{})
 }
 
 // isCanonical reports whether each part of a token is in canonical base64. The library verifies the decoded parts, so it

@@ -14,21 +14,24 @@ import (
 // An upstream that refuses a request, for example with 413, often closes the connection without reading the body. Its
 // kernel then resets the connection, but the response that arrived before the reset can still be read.
 
-// uploadConn is a connection of http.Transport for a request that may have a body. The transport discards the response
-// when a write fails, so uploadConn reports a failed write only after the transport has finished reading and has closed
-// the connection. The read timeout limits that wait.
-type uploadConn struct {
-	*timeoutConn
-	upload atomic.Pointer[spool.Body] // the client's body, if it is streamed
-}
-
-func (c *uploadConn) Write(p []byte) (int, error) {
-	n, err := c.timeoutConn.Write(p)
+// writeBeforeResponse writes a part of a request for http.Transport. The transport discards the response when a write fails,
+// so a failed write returns only after the transport has finished reading and has closed the connection. The read timeout
+// limits that wait.
+func (c *timeoutConn) writeBeforeResponse(p []byte) (int, error) {
+	n, err := c.Write(p)
 	if err != nil && !spool.IsTimeout(err) {
 		<-c.closed
 	}
 	return n, err
 }
+
+// uploadConn is a connection of http.Transport for a single request that may have a body.
+type uploadConn struct {
+	*timeoutConn
+	upload atomic.Pointer[spool.Body] // the client's body, if it is streamed
+}
+
+func (c *uploadConn) Write(p []byte) (int, error) { return c.writeBeforeResponse(p) }
 
 // Close records whether the connection ended while the gateway was waiting for the client. The transport reports the
 // failure only after that wait.

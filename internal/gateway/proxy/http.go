@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bytes"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -299,7 +300,8 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 	if err := q.validate(); err != nil {
 		return &router.StatusError{Status: http.StatusBadRequest, Err: err}
 	}
-	req.Body, err = p.transportBody(r)
+	var buffered *bytes.Reader
+	req.Body, buffered, err = p.transportBody(r)
 	if err != nil {
 		return err
 	}
@@ -313,7 +315,7 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 		defer body.reclaim()
 	}
 	start := time.Now()
-	resp, err := p.roundTripHTTP1(ctx, req)
+	resp, err := p.roundTripHTTP1(ctx, req, buffered)
 	if err != nil {
 		return p.noResponse(r, addr, relay.AnnotateTimeout(err, "http-timeout", p.timeout), !isDialError(err))
 	}
@@ -337,28 +339,37 @@ func poolKey(addr string) string {
 	return "unix-" + hex.EncodeToString([]byte(addr)) + ":80"
 }
 
-// transportBody returns the request body for http.Transport. A small body is buffered first, as in [spool.Spool.Load];
-// a larger one, or one with trailers, is streamed.
-func (p *Proxy) transportBody(r *router.Request) (io.ReadCloser, error) {
+// transportBody returns the request body for http.Transport. A small body is buffered first, as in [spool.Spool.Load], and
+// is also returned as buffered. A larger one, or one with trailers, is streamed.
+func (p *Proxy) transportBody(r *router.Request) (_ io.ReadCloser, buffered *bytes.Reader, err error) {
 	length := int64(-1)
 	if !hasTrailers(r) {
 		if err := p.spool.Measure(r); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		length = r.HTTP.ContentLength
 	}
+
 	body := r.HTTP.Body
 	if body == nil || body == http.NoBody || length == 0 {
-		return nil, nil
+		return nil, nil, nil
 	}
+
 	if length > 0 && length <= spool.MaxInMemory {
-		l, err := p.spool.Load(r)
-		return io.NopCloser(l), err
+		payload, err := p.spool.Load(r)
+		if err != nil {
+			return nil, nil, err
+		}
+
+		// net/http sends the headers in the same write as the body only if it recognizes the type of the reader.
+		buffered = payload.Reader.(*bytes.Reader)
+		return io.NopCloser(buffered), buffered, nil
 	}
+
 	if timed, ok := body.(*spool.Body); ok {
 		timed.EnableFullDuplex()
 	}
-	return &borrowedBody{Reader: body, body: body, closed: make(chan struct{}), awaitsResponse: r.AwaitsResponse()}, nil
+	return &borrowedBody{Reader: body, body: body, closed: make(chan struct{}), awaitsResponse: r.AwaitsResponse()}, nil, nil
 }
 
 // borrowedBody is a request body that is being read by http.Transport. The transport may keep reading after RoundTrip

@@ -24,7 +24,8 @@ import (
 
 // Config holds the settings of a Proxy. It has no defaults.
 type Config struct {
-	MaxIdleConns int // pooled connections to all upstreams together; 0 means no limit
+	MaxIdleConns int  // pooled connections to all upstreams together; 0 means no limit
+	AlwaysReuse  bool // requests that are not safe to repeat also reuse HTTP/1 connections, unless their body is streamed
 
 	ConnectTimeout time.Duration // max time to connect to an upstream
 	Timeout        time.Duration // max time for one read from or write to an upstream
@@ -48,6 +49,7 @@ type Proxy struct {
 	harakiri       time.Duration // max time for a whole request, including retries; 0 means no limit
 	spool          *spool.Spool
 	maxIdleConns   int
+	alwaysReuse    bool
 	shared         atomic.Pointer[sharedTransports]
 	unpooled       *http.Transport // HTTP/1 with a new connection for each request
 	tlsSessions    tls.ClientSessionCache
@@ -73,7 +75,7 @@ func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *P
 	p := &Proxy{
 		connectTimeout: cfg.ConnectTimeout, timeout: cfg.Timeout, harakiri: cfg.Harakiri, wsgiForwardedHTTPS: cfg.WSGIForwardedHTTPS,
 		spool: s, warn: warn, staged: upstreamSet{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
-		outages: map[string]outage{}, maxIdleConns: cfg.MaxIdleConns,
+		outages: map[string]outage{}, maxIdleConns: cfg.MaxIdleConns, alwaysReuse: cfg.AlwaysReuse,
 	}
 	p.PublishUpstreams()
 	p.shared.Store(p.newSharedTransports())
@@ -86,19 +88,35 @@ func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *P
 // sharedTransports holds the connections that serve more than one request.
 type sharedTransports struct {
 	pooled  *http.Transport // HTTP/1 connections for requests that are safe to repeat
+	unsafe  *http.Transport // HTTP/1 connections for other requests; nil without Config.AlwaysReuse
 	h2, h2c *http.Transport // HTTP/2 with and without TLS
 }
 
 func (p *Proxy) newSharedTransports() *sharedTransports {
-	pooled := p.newHTTP1Transport(func(conn *timeoutConn) net.Conn { return newPooledConn(conn) })
-	pooled.MaxIdleConns = p.maxIdleConns
-	pooled.MaxIdleConnsPerHost = maxIdlePerUpstream
-	pooled.IdleConnTimeout = p.timeout / 2
-	pooled.Proxy = preventResend
-	return &sharedTransports{pooled: pooled, h2: p.newHTTP2Transport(true), h2c: p.newHTTP2Transport(false)}
+	t := &sharedTransports{h2: p.newHTTP2Transport(true), h2c: p.newHTTP2Transport(false)}
+	maxIdle := p.maxIdleConns
+	if p.alwaysReuse {
+		maxIdle = (maxIdle + 1) / 2
+		t.unsafe = p.newPool(maxIdle, min(unsafeIdleTimeout, p.timeout/2))
+	}
+	t.pooled = p.newPool(maxIdle, p.timeout/2)
+	return t
+}
+
+// newPool returns an HTTP/1 transport for pooledAttempt.
+func (p *Proxy) newPool(maxIdle int, idleTimeout time.Duration) *http.Transport {
+	pool := p.newHTTP1Transport(func(conn *timeoutConn) net.Conn { return newPooledConn(conn) })
+	pool.MaxIdleConns = maxIdle
+	pool.MaxIdleConnsPerHost = maxIdlePerUpstream
+	pool.IdleConnTimeout = idleTimeout
+	pool.Proxy = preventResend
+	return pool
 }
 
 func (t *sharedTransports) closeIdle() {
+	if t.unsafe != nil {
+		t.unsafe.CloseIdleConnections()
+	}
 	t.pooled.CloseIdleConnections()
 	t.h2.CloseIdleConnections()
 	t.h2c.CloseIdleConnections()

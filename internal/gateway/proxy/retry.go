@@ -32,7 +32,8 @@ type blamelessError struct{ error }
 func (e blamelessError) Unwrap() error { return e.error }
 
 // noResponse classifies err, which ended an attempt before the response. If the upstream caused it, noResponse returns a
-// noResponseError and marks the upstream as down, so that it is tried last for a while.
+// noResponseError and marks the upstream as down, so that it is tried last for a while. A stale connection
+// does not mark it.
 func (p *Proxy) noResponse(r *router.Request, addr string, err error, delivered bool) error {
 	ctx := r.Context()
 	body, _ := r.HTTP.Body.(*spool.Body)
@@ -52,6 +53,7 @@ func (p *Proxy) noResponse(r *router.Request, addr string, err error, delivered 
 	case stalled, !ok, e.Status < http.StatusInternalServerError, errors.Is(ctx.Err(), context.Canceled),
 		errors.Is(err, errRejected), errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE):
 		return blamelessError{err}
+	case errors.Is(err, errStaleConnection):
 	case ctx.Err() == nil: // the request's deadline may have left the upstream little time
 		p.markDown(addr)
 	}

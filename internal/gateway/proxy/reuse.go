@@ -1,30 +1,82 @@
 package proxy
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
+	"io"
+	"net"
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
+
+	"github.com/cohortd/cohort/internal/gateway/spool"
 )
 
-const maxIdlePerUpstream = 128
+const (
+	maxIdlePerUpstream = 128
 
-// roundTripHTTP1 sends req on a pooled or a new connection. An upstream may close an idle connection just as it is
-// reused. A read-only request is then sent once more, on a new connection. Any other request may already have had an
-// effect, so it always gets a new connection. So does HEAD, because some servers send a body in response to it.
-func (p *Proxy) roundTripHTTP1(ctx context.Context, req *http.Request) (*http.Response, error) {
-	if req.Body == nil && (req.Method == http.MethodGet || req.Method == http.MethodOptions) && !authenticatesConnection(req.Header) {
-		if resp, err := p.roundTripPooled(ctx, req); !errors.Is(err, errResend) {
+	// unsafeIdleTimeout is how long a connection of the unsafe pool stays idle. It is below the keep-alive timeouts of common
+	// servers, so that they do not close a connection just as it is reused.
+	unsafeIdleTimeout = 500 * time.Millisecond
+)
+
+// roundTripHTTP1 sends req on a pooled or a new connection. buffered is the reader in req.Body if that is in memory, or nil.
+//
+// An upstream may close an idle connection just as it is reused. A read-only request is then sent once more, on a new
+// connection. Any other request may already have had an effect, so it gets a new connection unless Config.AlwaysReuse is set.
+// HEAD always gets one, because some servers send a body in response to it.
+func (p *Proxy) roundTripHTTP1(ctx context.Context, req *http.Request, buffered *bytes.Reader) (*http.Response, error) {
+	shared := p.shared.Load()
+	switch {
+	case req.Method == http.MethodHead, authenticatesConnection(req.Header):
+	case req.Body == nil && (req.Method == http.MethodGet || req.Method == http.MethodOptions):
+		a := new(pooledAttempt)
+		if resp, err := a.roundTrip(ctx, shared.pooled, req); !errors.Is(err, errResend) {
 			return resp, err
 		}
+	case shared.unsafe != nil && (req.Body == nil || buffered != nil):
+		return p.roundTripUnsafe(ctx, shared.unsafe, req, buffered)
 	}
 	return p.unpooled.RoundTrip(req.WithContext(ctx))
+}
+
+// errStaleConnection is wrapped by the failure of a request that cannot be repeated, if the upstream may merely have closed
+// an idle connection.
+var errStaleConnection = errors.New("the upstream closed a reused connection (see http-reuse)")
+
+// roundTripUnsafe sends a request that must not be repeated through pool. It changes to a new connection only if no byte of
+// the request was written.
+func (p *Proxy) roundTripUnsafe(
+	ctx context.Context, pool *http.Transport, req *http.Request, buffered *bytes.Reader,
+) (*http.Response, error) {
+	var unread bytes.Reader
+	if buffered != nil {
+		unread = *buffered
+	}
+
+	a := &pooledAttempt{needsSuccess: true}
+	resp, err := a.roundTrip(ctx, pool, req)
+	switch {
+	case err == nil, !a.reused, ctx.Err() != nil:
+		return resp, err
+	case a.wroteNothing():
+		req = req.WithContext(ctx)
+		if buffered != nil {
+			req.Body = io.NopCloser(&unread)
+		}
+		return p.unpooled.RoundTrip(req)
+	case a.responded.Load(), spool.IsTimeout(err):
+		return nil, err
+	}
+	return nil, fmt.Errorf("%w: %w", errStaleConnection, err)
 }
 
 // authenticatesConnection reports whether the request uses an authentication scheme with which the upstream may log in
@@ -43,18 +95,24 @@ func authenticatesConnection(header http.Header) bool {
 	return false
 }
 
-// pooledAttempt is the state of one call of roundTripPooled. It is stored in the context under attemptKey.
+// pooledAttempt is one attempt to send a request through a pool. It is stored in the context under attemptKey.
 type pooledAttempt struct {
-	started bool
-	conn    *pooledConn
-	clean   bool // conn has passed its checks
+	// needsSuccess closes the connection after any status but 2xx, with which a server is most likely to leave a body unread.
+	needsSuccess bool
+
+	started      bool
+	conn         *pooledConn
+	reused       bool  // conn was idle in the pool
+	clean        bool  // conn has passed its checks
+	writesBefore int64 // of earlier requests on conn
+	responded    atomic.Bool
 }
 
 type attemptKey struct{}
 
 var errResend = errors.New("a reused connection was closed before the response")
 
-// preventResend is the Proxy function of the pooled transport, which calls it before each attempt. It fails the second
+// preventResend is the Proxy function of the pools, which call it before each attempt. It fails the second
 // one, because the transport would repeat the request on every idle connection in turn.
 func preventResend(req *http.Request) (*url.URL, error) {
 	a := req.Context().Value(attemptKey{}).(*pooledAttempt)
@@ -65,30 +123,54 @@ func preventResend(req *http.Request) (*url.URL, error) {
 	return nil, nil
 }
 
-// roundTripPooled sends req once. It returns errResend if a reused connection ended before the response began.
-func (p *Proxy) roundTripPooled(ctx context.Context, req *http.Request) (*http.Response, error) {
-	a := new(pooledAttempt)
+// roundTrip sends req once. It returns errResend if a reused connection ended before the response began, and the transport
+// would have repeated the request. After an error, the connection is closed.
+func (a *pooledAttempt) roundTrip(ctx context.Context, pool *http.Transport, req *http.Request) (*http.Response, error) {
 	ctx = httptrace.WithClientTrace(context.WithValue(ctx, attemptKey{}, a), &httptrace.ClientTrace{
 		GotConn: func(info httptrace.GotConnInfo) {
 			a.conn = info.Conn.(*pooledConn)
+			a.reused = info.Reused
 			a.clean = a.conn.awaitClean()
+			a.writesBefore = a.conn.writes.Load()
 		},
-		PutIdleConn: func(error) { a.conn.idle = true },
+		GotFirstResponseByte: func() { a.responded.Store(true) },
+		PutIdleConn:          func(error) { a.conn.idle = true },
 	})
-	resp, err := p.shared.Load().pooled.RoundTrip(req.WithContext(ctx))
+
+	resp, err := pool.RoundTrip(req.WithContext(ctx))
 	switch {
 	case a.conn == nil:
 	case !a.clean: // closing does not discard what the transport has already read, which it takes for the response
+		a.conn.Close()
 		if err == nil {
 			resp.Body.Close()
 		}
 		return nil, errResend
 	case err != nil, mayHaveLateBody(resp):
 		a.conn.Close()
+	case a.needsSuccess && resp.StatusCode/100 != 2:
+		resp.Body = closingBody{resp.Body, a.conn}
+		a.conn.retired.Store(true)
+		a.conn.passed()
 	default:
 		a.conn.passed()
 	}
 	return resp, err
+}
+
+// wroteNothing reports whether the upstream cannot have received any part of the request. The connection must be closed, so
+// that a later write fails.
+func (a *pooledAttempt) wroteNothing() bool { return a.conn.writes.Load() == a.writesBefore }
+
+// closingBody is a response body that closes its connection.
+type closingBody struct {
+	io.ReadCloser
+	conn *pooledConn
+}
+
+func (b closingBody) Close() error {
+	b.conn.Close()
+	return b.ReadCloser.Close()
 }
 
 // mayHaveLateBody reports whether the upstream may send a body that HTTP does not allow for the response. Some servers
@@ -98,7 +180,7 @@ func mayHaveLateBody(resp *http.Response) bool {
 	return bodiless && resp.Header.Get("Content-Length") != "0"
 }
 
-// pooledConn is a connection of the pooled transport. Bytes that follow a response would be taken for the response to the
+// pooledConn is a connection of a pool. Bytes that follow a response would be taken for the response to the
 // next request, which may come from another client. The transport offers the connection to that request before anything
 // has ruled this out, so the request waits for two checks: that the response cannot have a late body, and that nothing
 // was read beyond its end. A check that fails closes the connection.
@@ -106,6 +188,9 @@ type pooledConn struct {
 	*timeoutConn
 	checks chan struct{} // receives a value for each check that has passed
 	idle   bool          // the response has ended; used only by the transport's reading goroutine
+
+	retired atomic.Bool  // the connection is closed with the body of its current response
+	writes  atomic.Int64 // calls of Write that may have sent something
 }
 
 const checksPerResponse = 2
@@ -134,7 +219,24 @@ func (c *pooledConn) awaitClean() bool {
 			return false
 		}
 	}
+
+	if c.retired.Load() { // its response has ended, but the body has not been closed yet
+		c.Close()
+		return false
+	}
 	return true
+}
+
+// Write writes to the upstream, and counts the attempt unless the connection is closed.
+func (c *pooledConn) Write(p []byte) (int, error) {
+	select {
+	case <-c.closed:
+		return 0, net.ErrClosed
+	default:
+	}
+
+	c.writes.Add(1)
+	return c.writeBeforeResponse(p)
 }
 
 // Read reads from the upstream. After a response, the transport calls it only if its own buffer is empty, and otherwise

@@ -1,0 +1,87 @@
+package jwt
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"math"
+	"sync"
+
+	"github.com/go-jose/go-jose/v4"
+	josejwt "github.com/go-jose/go-jose/v4/jwt"
+	"github.com/hashicorp/golang-lru/simplelru"
+)
+
+// maxCacheBytes bounds the memory of one tokenCache. That is about 7,000 tokens with ten claims each.
+const maxCacheBytes = 16 << 20
+
+// verifiedToken is a token with a valid signature, issuer and audience. It is shared between requests, and must not change.
+type verifiedToken struct {
+	claims map[string]json.RawMessage
+	times  josejwt.Claims // only exp, nbf and iat
+}
+
+// size returns an upper estimate of the bytes that t takes in a tokenCache.
+func (t *verifiedToken) size() int {
+	const perToken, perClaim = 768, 128 // the structures of the cache and of the map, and the rounding of allocations
+	size := perToken
+	for name, value := range t.claims {
+		size += perClaim + len(name) + cap(value)
+	}
+	return size
+}
+
+// headerDigest is the SHA-256 of an Authorization header.
+type headerDigest [sha256.Size]byte
+
+// tokenCache holds the most recently used tokens that one action has verified. All were verified with the same keys. It is
+// safe for concurrent use.
+type tokenCache struct {
+	mu     sync.Mutex
+	keys   []jose.JSONWebKey
+	tokens *simplelru.LRU // *verifiedToken by headerDigest
+	bytes  int
+}
+
+func newTokenCache() *tokenCache {
+	c := new(tokenCache)
+	evicted := func(_, token any) { c.bytes -= token.(*verifiedToken).size() }
+	c.tokens, _ = simplelru.NewLRU(math.MaxInt, evicted) // fails only for a size below 1
+	return c
+}
+
+// useKeys empties the cache unless keys is the slice that it already has. Each load of a key set returns a new one. c.mu must
+// be held.
+func (c *tokenCache) useKeys(keys []jose.JSONWebKey) {
+	if len(keys) == 0 || len(c.keys) == 0 || &keys[0] != &c.keys[0] {
+		c.tokens.Purge()
+		c.keys = keys
+	}
+}
+
+// get returns the token of a header if it was verified with keys, or nil. It may have expired since.
+func (c *tokenCache) get(digest headerDigest, keys []jose.JSONWebKey) *verifiedToken {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.useKeys(keys)
+	value, _ := c.tokens.Get(digest)
+	token, _ := value.(*verifiedToken)
+	return token
+}
+
+// add stores a token that was verified with keys.
+func (c *tokenCache) add(digest headerDigest, keys []jose.JSONWebKey, token *verifiedToken) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.useKeys(keys)
+	if c.tokens.Contains(digest) { // another request has verified it meanwhile
+		return
+	}
+
+	c.tokens.Add(digest, token)
+	c.bytes += token.size()
+	for c.bytes > maxCacheBytes {
+		c.tokens.RemoveOldest()
+	}
+}
