@@ -1,5 +1,7 @@
-# The image of docker-compose.yml: cohort with a shell and the example daemon, memcached.
-# For production, "make image" builds a minimal image, from which you can copy the binary into your own.
+# The images of docker-compose.yml. For production, "make image" builds a minimal image, from which you can copy the
+# binary into your own.
+ARG SCHEDULER_IMAGE=debian:bookworm-slim
+
 FROM golang:1.26-bookworm AS build
 # Empty by default. Set them if your network requires it: docker build --build-arg GOPROXY=... .
 ARG GOPROXY
@@ -12,6 +14,11 @@ COPY . .
 RUN CGO_ENABLED=0 go build -trimpath -ldflags "-s -w -X main.version=${VERSION}" -o /cohort ./cmd/cohort
 RUN bash packaging/notices.sh "$(go env GOARCH)" >THIRD-PARTY-NOTICES
 
+# Your scheduler's image, with the static cohort binary added.
+FROM ${SCHEDULER_IMAGE} AS scheduler
+COPY --from=build /cohort /usr/local/bin/cohort
+
+# A node: cohort with a shell and the example daemon, memcached.
 FROM debian:bookworm-slim
 ARG DEBIAN_FRONTEND=noninteractive
 RUN apt-get update \

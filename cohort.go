@@ -103,6 +103,8 @@ func (n *Node) Handle(prefix string, h http.Handler) { n.deps.Embedding.Handlers
 // [Node.Run] calls build once for each such rule, with its ARGS, before it serves requests. If build fails, Run returns
 // the error together with the rule's location. The action that build returns is called concurrently, once for each
 // request that matches the rule. Run also fails if name is that of a built-in action.
+//
+// RegisterAction is experimental, like package router: it can change in any release.
 func (n *Node) RegisterAction(name string, build router.ActionBuilder) {
 	n.deps.Embedding.Actions[name] = build
 }

@@ -1,22 +1,30 @@
-# A three-node cluster with a shared rate limit. The lord (elected leader) runs memcached.
+# A three-node cluster on one host. It proxies to the service "web" under a shared rate limit, and runs one of three
+# schedulers. Its lord (elected leader) also runs memcached. README.md has commands to try.
 #
-#   docker-compose up -d --build         (or: docker compose up -d --build)
-#   for i in $(seq 4); do for p in 8081 8082 8083; do curl -s -o /dev/null -w '%{http_code} ' localhost:$p; done; done; echo
-#   docker-compose exec n2 cohort limit top --data /data       10 requests were allowed, and 2 got status 429
-#   docker-compose exec n2 cohort status --watch --data /data
-#   docker-compose kill n1               kill the lord; memcached moves to another node
+# To run your own programs, change the image and the command at the two places that are marked "Replace". Every node
+# reads examples/compose/cohort.ini. For production, see examples/three-hosts.
 #
-# The dashboard of n1, n2 and n3 is on 127.0.0.1, ports 7401, 7402 and 7403. To log in, open the link that this prints:
+# Nodes n1, n2 and n3 publish these ports. To change one, set a variable such as HTTP_N1.
 #
-#   docker-compose exec n2 sed 's|admin:|http://127.0.0.1:7402/#token=|' /secret/tokens
-#
-# The token is the same on every node. Set DASHBOARD_N1, DASHBOARD_N2 or DASHBOARD_N3 to use other ports.
-#
-# Ports 11211, 11212 and 11213 all reach the lord's memcached, through n1, n2 and n3. They are published on 127.0.0.1
-# only, because memcached has no authentication. Set MEMCACHED_N1, MEMCACHED_N2 or MEMCACHED_N3 to change them.
-#
-# Set HTTP_N1, HTTP_N2 or HTTP_N3 to use other ports. Every node reads examples/compose/cohort.ini, and per-node
-# settings are below. This file is a demonstration on one host. For production, see examples/three-hosts.
+#   HTTP_N...       8081, 8082, 8083      the web service
+#   DASHBOARD_N...  7401, 7402, 7403      the dashboard, on 127.0.0.1 only; the token is the same on every node
+#   MEMCACHED_N...  11211, 11212, 11213   the lord's memcached, on 127.0.0.1 only because it has no authentication
+
+# Starts beside every node, but only the container that holds the lock "scheduler" runs the command.
+x-scheduler: &scheduler
+  # Replace the image and the command. The build adds the cohort binary to the image.
+  build:
+    context: .
+    target: scheduler
+    args:
+      SCHEDULER_IMAGE: debian:bookworm-slim
+  command: ["sh", "-c", "while :; do echo the scheduler is running; sleep 5; done"]
+  entrypoint: ["cohort", "lock", "scheduler", "--"]
+  restart: unless-stopped
+  environment:
+    COHORT_APP_SOCKET: /run/cohort/app.sock
+  group_add: ["7401"] # the group cohort-apps of the nodes, which may use the socket
+  stop_grace_period: 15s # longer than --stop-grace of cohort lock, which is 10 s by default
 
 x-node: &node
   image: cohort-demo # built only by the "secret" service, because concurrent builds of one image conflict
@@ -27,6 +35,13 @@ x-node: &node
       condition: service_completed_successfully
 
 services:
+  web:
+    # Replace the image and the command. The nodes connect to port 8000.
+    image: cohort-demo
+    command: ["run", "--http-socket", ":8000", "--route-run", "return:200"]
+    restart: unless-stopped
+    depends_on: [secret] # which builds cohort-demo
+
   # Generates the cluster secret and the dashboard's token if they are missing, in a volume that only the nodes share.
   secret:
     image: cohort-demo
@@ -46,35 +61,56 @@ services:
   n1:
     <<: *node
     hostname: n1
-    command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 300"]
+    environment: {VALOR: 300}
     ports: ["${HTTP_N1:-8081}:8080", "127.0.0.1:${MEMCACHED_N1:-11211}:11211", "127.0.0.1:${DASHBOARD_N1:-7401}:7401"]
     volumes:
       - ./examples/compose:/etc/cohort:ro
       - secret:/secret:ro
       - n1:/data
+      - socket1:/run/cohort
+
+  scheduler1:
+    <<: *scheduler
+    volumes: ["socket1:/run/cohort:ro"]
+    depends_on: [n1]
 
   n2:
     <<: *node
     hostname: n2
-    command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 200"]
+    environment: {VALOR: 200}
     ports: ["${HTTP_N2:-8082}:8080", "127.0.0.1:${MEMCACHED_N2:-11212}:11211", "127.0.0.1:${DASHBOARD_N2:-7402}:7401"]
     volumes:
       - ./examples/compose:/etc/cohort:ro
       - secret:/secret:ro
       - n2:/data
+      - socket2:/run/cohort
+
+  scheduler2:
+    <<: *scheduler
+    volumes: ["socket2:/run/cohort:ro"]
+    depends_on: [n2]
 
   n3:
     <<: *node
     hostname: n3
-    command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 100"]
+    environment: {VALOR: 100}
     ports: ["${HTTP_N3:-8083}:8080", "127.0.0.1:${MEMCACHED_N3:-11213}:11211", "127.0.0.1:${DASHBOARD_N3:-7403}:7401"]
     volumes:
       - ./examples/compose:/etc/cohort:ro
       - secret:/secret:ro
       - n3:/data
+      - socket3:/run/cohort
+
+  scheduler3:
+    <<: *scheduler
+    volumes: ["socket3:/run/cohort:ro"]
+    depends_on: [n3]
 
 volumes:
   secret:
   n1:
   n2:
   n3:
+  socket1:
+  socket2:
+  socket3:

@@ -18,16 +18,11 @@ func (n *Node) CheckLimit(ctx context.Context, limits string, r api.LimitCheckRe
 func (n *Node) Reserve(ctx context.Context, limits string, r api.LimitReserveRequest) (*api.Reservation, error) {
 	return api.NewReservation(func() (api.LimitDecision, error) {
 		return withLimiter(n, func(l *limiter.Limiter) (api.LimitDecision, error) { return l.Reserve(ctx, limits, r) })
-	}, n.SettleWith)
+	}, n.Settle)
 }
 
 // Settle replaces the cost of a reservation from any node with the real cost, as [api.Client.Settle] does.
-func (n *Node) Settle(ctx context.Context, id string, cost int64) (api.Settlement, error) {
-	return n.SettleWith(ctx, id, api.SettleRequest{Cost: &cost})
-}
-
-// SettleWith is like [Node.Settle], but can give each limit its own cost.
-func (n *Node) SettleWith(ctx context.Context, id string, r api.SettleRequest) (api.Settlement, error) {
+func (n *Node) Settle(ctx context.Context, id string, r api.SettleRequest) (api.Settlement, error) {
 	ctx, cancel := context.WithTimeout(ctx, api.LimitTimeout)
 	defer cancel()
 	return withLimiter(n, func(l *limiter.Limiter) (api.Settlement, error) { return l.Settle(ctx, id, r) })

@@ -26,7 +26,7 @@ func TestEmbeddedNodeChecksAndReserves(t *testing.T) {
 		return r
 	}
 	first := reserve(true)
-	if err := errors.Join(reserve(false).Close(), first.Settle(t.Context(), 100), first.Close(), reserve(true).Close()); err != nil {
+	if err := errors.Join(reserve(false).Close(), first.Settle(t.Context(), api.SettleRequest{Cost: new(int64(100))}), first.Close(), reserve(true).Close()); err != nil {
 		t.Error(err)
 	}
 	for _, allowed := range []bool{true, false} { // 100 were settled, and 400 kept by Close

@@ -69,6 +69,8 @@ func NewClient(dir string) *Client {
 
 // NewDialingClient is like [NewClient], but calls dial for each connection to the socket in dir, for example to check the
 // peer's credentials. If dial returns an error, the call fails without sending anything.
+//
+// Unstable: see the package documentation.
 func NewDialingClient(dir string, dial func(context.Context) (net.Conn, error)) *Client {
 	c := NewClient(dir)
 	c.http.Transport = &http.Transport{
@@ -166,12 +168,23 @@ func checkUTF8(all ...string) error {
 // Drain, if on is true, hands over all of the node's leadership roles and waits for other nodes to take
 // them. The node stays ineligible, even across restarts, until Drain is called with on set to false. The node
 // refuses to drain if the cluster is degraded and stopping the node would lose a quorum.
-func (c *Client) Drain(ctx context.Context, on bool) error {
-	path := "/v1/drain"
+//
+// The response says what the drain did to the node's locks. If on is false, o is ignored.
+func (c *Client) Drain(ctx context.Context, on bool, o DrainOptions) (DrainResponse, error) {
+	query := url.Values{}
 	if !on {
-		path += "?off=1"
+		query.Set("off", "1")
 	}
-	return c.postAndWait(ctx, path, nil, nil)
+	if on && o.Force {
+		query.Set("force", "1")
+	}
+	if on && o.Wait != 0 {
+		query.Set("wait", o.Wait.String())
+	}
+
+	var r DrainResponse
+	err := c.postAndWait(ctx, "/v1/drain?"+query.Encode(), nil, &r)
+	return r, err
 }
 
 // DrainOptions modifies a drain.
@@ -182,19 +195,6 @@ type DrainOptions struct {
 
 // MaxDrainWait is the maximum of DrainOptions.Wait.
 const MaxDrainWait = 7 * 24 * time.Hour
-
-// DrainWith is like Drain with on set to true, but takes options, and returns what the drain did to the node's locks.
-func (c *Client) DrainWith(ctx context.Context, o DrainOptions) (DrainResponse, error) {
-	query := url.Values{}
-	if o.Force {
-		query.Set("force", "1")
-	}
-	if o.Wait != 0 {
-		query.Set("wait", o.Wait.String())
-	}
-	var r DrainResponse
-	return r, c.postAndWait(ctx, "/v1/drain?"+query.Encode(), nil, &r)
-}
 
 // StepDown hands a legion over to the node to, given by name or ID, or to the next best member if to is "". It waits
 // for the handover. The new lord stays until it fails, or until the next StepDown or ClearLegion.
@@ -247,6 +247,8 @@ func (c *Client) SetCronJobDisabled(ctx context.Context, job string, disabled bo
 
 // Upgrade starts an in-place upgrade or a configuration reload. It returns once the node has validated the new binary
 // and configuration. Poll [Client.Status] for completion.
+//
+// Unstable: see the package documentation.
 func (c *Client) Upgrade(ctx context.Context, r UpgradeRequest) (UpgradeAccepted, error) {
 	var u UpgradeAccepted
 	return u, c.postAndWait(ctx, "/v1/upgrade", r, &u)

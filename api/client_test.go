@@ -41,7 +41,7 @@ func TestDrainWaitsAsLongAsNodeResponds(t *testing.T) {
 						return nil, r.Context().Err()
 					}
 				})
-				err := c.Drain(t.Context(), true)
+				_, err := c.Drain(t.Context(), true, DrainOptions{})
 				if took := time.Since(start); took != tt.want || (err == nil) != (tt.err == "") || err != nil && !strings.Contains(err.Error(), tt.err) {
 					t.Errorf("Drain = %v after %v, want %q after %v", err, took, tt.err, tt.want)
 				}

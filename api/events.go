@@ -45,6 +45,8 @@ type Event struct {
 }
 
 // ParseSince parses the start of a period: a duration before now such as "12h", or a time in RFC 3339 format.
+//
+// Unstable: see the package documentation.
 func ParseSince(text string, now time.Time) (time.Time, error) {
 	if d, err := time.ParseDuration(text); err == nil && d >= 0 {
 		return now.Add(-d), nil

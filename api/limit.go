@@ -280,7 +280,7 @@ func (c *Client) CheckLimit(ctx context.Context, limits string, r LimitCheckRequ
 // Reserve is like [Client.CheckLimit] for an estimated cost. The caller corrects it through the
 // reservation. A refusal is not an error; see the reservation's field Allowed.
 func (c *Client) Reserve(ctx context.Context, limits string, r LimitReserveRequest) (*Reservation, error) {
-	return NewReservation(func() (LimitDecision, error) { return c.decide(ctx, limits, "reserve", r) }, c.SettleWith)
+	return NewReservation(func() (LimitDecision, error) { return c.decide(ctx, limits, "reserve", r) }, c.Settle)
 }
 
 func (c *Client) decide(ctx context.Context, limits, verb string, r LimitReserveRequest) (d LimitDecision, err error) {
@@ -294,14 +294,9 @@ func (c *Client) decide(ctx context.Context, limits, verb string, r LimitReserve
 	return d, err
 }
 
-// Settle replaces the cost of the reservation id with the real cost; 0 cancels it. Only the first settlement has an
+// Settle replaces the costs of the reservation id with the real ones; 0 cancels it. Only the first settlement has an
 // effect, so it may be repeated after any error. The kind is [NotFound] if the reservation is unknown or has expired.
-func (c *Client) Settle(ctx context.Context, id string, cost int64) (Settlement, error) {
-	return c.SettleWith(ctx, id, SettleRequest{Cost: &cost})
-}
-
-// SettleWith is like [Client.Settle], but can give each limit its own cost.
-func (c *Client) SettleWith(ctx context.Context, id string, r SettleRequest) (s Settlement, err error) {
+func (c *Client) Settle(ctx context.Context, id string, r SettleRequest) (s Settlement, err error) {
 	if id == "" {
 		return s, &Error{BadRequest, "the ID of the reservation is empty; a refused request has none"}
 	}

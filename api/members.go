@@ -23,37 +23,32 @@ func (c *Client) Leave(ctx context.Context) (LeaveResponse, error) {
 
 // MemberStatus returns the status of any node of the cluster, given by name or ID. It does not need a quorum. If that
 // node does not respond, the kind of the error is [NoQuorum].
+//
+// Unstable: see the package documentation.
 func (c *Client) MemberStatus(ctx context.Context, node string) (Status, error) {
 	var s Status
 	return s, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/members/"+url.PathEscape(node)+"/status", nil, &s)
 }
 
 // UpstreamCheck is the result of [Client.CheckUpstream].
+//
+// Unstable: see the package documentation.
 type UpstreamCheck struct {
 	Failure string `json:"failure,omitempty"` // why the connection failed; empty if it succeeded, or if the node has no such upstream
 }
 
 // CheckUpstream makes the node with the given ID open and close a connection to one of its configured upstreams.
+//
+// Unstable: see the package documentation.
 func (c *Client) CheckUpstream(ctx context.Context, id, address string) (UpstreamCheck, error) {
 	var result UpstreamCheck
 	query := url.Values{"node": {id}, "address": {address}}
 	return result, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/rollout/upstream?"+query.Encode(), nil, &result)
 }
 
-// DrainMember is like [Client.Drain] for any node of the cluster, given by name or ID. If force is true, the node does
-// not refuse. After an error of kind [NoQuorum] or [Unreachable], the change may still have been applied.
-func (c *Client) DrainMember(ctx context.Context, node string, on, force bool) error {
-	path := "/v1/members/" + url.PathEscape(node) + "/drain"
-	switch {
-	case !on:
-		path += "?off=1"
-	case force:
-		path += "?force=1"
-	}
-	return c.postAndWait(ctx, path, nil, nil)
-}
-
 // ReloadOptions modifies [Client.ReloadMember] and [Client.UpgradeMember].
+//
+// Unstable: see the package documentation.
 type ReloadOptions struct {
 	CheckOnly bool
 	Force     bool // as in [UpgradeRequest]
@@ -62,11 +57,15 @@ type ReloadOptions struct {
 // ReloadMember starts a configuration reload on any node of the cluster, given by name or ID, like [Client.Upgrade]. If
 // o.CheckOnly is true, the node only validates its configuration. Poll [Client.MemberStatus] for completion. After an
 // error of kind [NoQuorum] or [Unreachable], the reload may still have started.
+//
+// Unstable: see the package documentation.
 func (c *Client) ReloadMember(ctx context.Context, node string, o ReloadOptions) (UpgradeAccepted, error) {
 	return c.replaceMember(ctx, node, "/reload", o)
 }
 
 // UpgradeMember is like [Client.ReloadMember], but the node switches to the file that is now at the path of its binary.
+//
+// Unstable: see the package documentation.
 func (c *Client) UpgradeMember(ctx context.Context, node string, o ReloadOptions) (UpgradeAccepted, error) {
 	return c.replaceMember(ctx, node, "/upgrade", o)
 }
@@ -92,6 +91,8 @@ func (c *Client) replaceMember(ctx context.Context, node, action string, o Reloa
 const RolloutInterval = 10 * time.Second
 
 // RolloutRequest is the argument of [Client.AnnounceRollout].
+//
+// Unstable: see the package documentation.
 type RolloutRequest struct {
 	ID   string `json:"id,omitempty"`   // random, and the same in all announcements of one rollout
 	Done bool   `json:"done,omitempty"` // the rollout has ended, so another one may start
@@ -105,6 +106,8 @@ type Rollout struct {
 
 // AnnounceRollout keeps all nodes from raising the problem config-differs, and from accepting the announcement of another
 // rollout, for the next three [RolloutInterval]s.
+//
+// Unstable: see the package documentation.
 func (c *Client) AnnounceRollout(ctx context.Context, req RolloutRequest) (Rollout, error) {
 	path := "/v1/rollout?id=" + url.QueryEscape(req.ID)
 	if req.Done {

@@ -192,14 +192,14 @@ func TestReadsAndSettlementsMoveOnAfterAnyFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const hosts = "crashes no-quorum paused good"
 		c, _ := startFakeNodes(t, hosts)
-		if _, err := c.Settle(t.Context(), "r", 1); err != nil {
+		if _, err := c.Settle(t.Context(), "r", SettleRequest{Cost: new(int64(1))}); err != nil {
 			t.Errorf("Settle = %v", err)
 		}
 		c, _ = startFakeNodes(t, hosts)
 		if _, err := c.Status(t.Context()); err != nil {
 			t.Errorf("Status = %v", err)
 		}
-		if err := c.Drain(t.Context(), true); kindOf(err) != BadRequest {
+		if _, err := c.Drain(t.Context(), true, DrainOptions{}); kindOf(err) != BadRequest {
 			t.Errorf("Drain of an arbitrary node = %v", err)
 		}
 	})
@@ -212,9 +212,9 @@ func TestCloseSettlesUnlessSettled(t *testing.T) {
 		costs []int
 	}{
 		"unsettled": {"good", func(context.Context, *Reservation) {}, nil},
-		"settled":   {"good", func(ctx context.Context, r *Reservation) { r.Settle(ctx, 7) }, []int{7}},
+		"settled":   {"good", func(ctx context.Context, r *Reservation) { r.Settle(ctx, SettleRequest{Cost: new(int64(7))}) }, []int{7}},
 		"canceled":  {"good", func(ctx context.Context, r *Reservation) { r.Cancel(ctx) }, []int{0}},
-		"failed":    {"fails-second", func(ctx context.Context, r *Reservation) { r.Settle(ctx, 7) }, []int{7, 7}},
+		"failed":    {"fails-second", func(ctx context.Context, r *Reservation) { r.Settle(ctx, SettleRequest{Cost: new(int64(7))}) }, []int{7, 7}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

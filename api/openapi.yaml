@@ -785,7 +785,7 @@ paths:
     get:
       operationId: getMemberStatus
       summary: Get the status of any node through this one
-      description: Available only on the unix socket.
+      description: Available only on the unix socket. Unstable, because it exists for cohort's own commands.
       x-scope: local
       parameters:
         - name: name
@@ -805,7 +805,7 @@ paths:
     post:
       operationId: reloadMember
       summary: Start a reload of any node through this one
-      description: Available only on the unix socket.
+      description: Available only on the unix socket. Unstable, because it exists for cohort's own commands.
       x-scope: local
       parameters:
         - name: name
@@ -833,7 +833,7 @@ paths:
     post:
       operationId: upgradeMember
       summary: Start an upgrade of any node to the binary that it has installed
-      description: Available only on the unix socket.
+      description: Available only on the unix socket. Unstable, because it exists for cohort's own commands.
       x-scope: local
       parameters:
         - name: name
@@ -861,7 +861,7 @@ paths:
     post:
       operationId: checkUpstream
       summary: Make any node open and close a connection to one of its configured upstreams
-      description: Available only on the unix socket.
+      description: Available only on the unix socket. Unstable, because it exists for cohort's own commands.
       x-scope: local
       parameters:
         - name: node
@@ -886,7 +886,7 @@ paths:
     post:
       operationId: announceRollout
       summary: Postpone the problem config-differs by 30 seconds, and compare the options of all nodes
-      description: Available only on the unix socket.
+      description: Available only on the unix socket. Unstable, because it exists for cohort's own commands.
       x-scope: local
       parameters:
         - name: id
@@ -909,7 +909,7 @@ paths:
     post:
       operationId: upgrade
       summary: Start an in-place upgrade or a reload
-      description: Available only on the unix socket.
+      description: Available only on the unix socket. Unstable, because it exists for cohort's own commands.
       x-scope: local
       requestBody:
         required: true

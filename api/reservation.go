@@ -16,6 +16,8 @@ type Reservation struct {
 
 // NewReservation calls reserve, and returns its decision as a Reservation that uses settle.
 // It exists for implementations of Reserve, such as that of an embedded node.
+//
+// Unstable: see the package documentation.
 func NewReservation(
 	reserve func() (LimitDecision, error), settle func(context.Context, string, SettleRequest) (Settlement, error),
 ) (*Reservation, error) {
@@ -27,12 +29,7 @@ func NewReservation(
 }
 
 // Settle replaces the estimate with the real cost, as [Client.Settle] does.
-func (r *Reservation) Settle(ctx context.Context, cost int64) error {
-	return r.SettleWith(ctx, SettleRequest{Cost: &cost})
-}
-
-// SettleWith is like Settle, but can give each limit its own cost.
-func (r *Reservation) SettleWith(ctx context.Context, request SettleRequest) error {
+func (r *Reservation) Settle(ctx context.Context, request SettleRequest) error {
 	_, err := r.settle(ctx, r.ID, request)
 	if e, ok := errors.AsType[*Error](err); !ok || e.Kind != BadRequest {
 		r.request = request
@@ -42,7 +39,9 @@ func (r *Reservation) SettleWith(ctx context.Context, request SettleRequest) err
 }
 
 // Cancel returns the whole cost.
-func (r *Reservation) Cancel(ctx context.Context) error { return r.Settle(ctx, 0) }
+func (r *Reservation) Cancel(ctx context.Context) error {
+	return r.Settle(ctx, SettleRequest{Cost: new(int64(0))})
+}
 
 // Close frees the concurrency slot, and is meant to be deferred. It settles with the estimate, or repeats a Settle that
 // failed. It does nothing if the reservation was refused or has been settled.
@@ -50,5 +49,5 @@ func (r *Reservation) Close() error {
 	if r.settled || !r.Allowed {
 		return nil
 	}
-	return r.SettleWith(context.Background(), r.request)
+	return r.Settle(context.Background(), r.request)
 }

@@ -15,6 +15,12 @@
 // JSON fields may be added, but existing fields keep their names and meanings. Timestamps are RFC 3339. Durations are
 // integer nanoseconds, in fields whose names end in _ns. An empty list is [] or omitted, never null. docs/api.md lists
 // the endpoints, with examples.
+//
+// # Compatibility
+//
+// Declarations that are marked as unstable exist for cohort's own commands and packages. They and their endpoints can change in
+// any release. Everything else stays compatible within version 1. That includes the endpoints for locks, because container
+// images embed old versions of cohort lock.
 package api
 
 import (
@@ -354,6 +360,8 @@ type ForgetResponse struct {
 }
 
 // UpgradeRequest is the body of POST /v1/upgrade, which starts an in-place upgrade or a configuration reload.
+//
+// Unstable: see the package documentation.
 type UpgradeRequest struct {
 	Binary string `json:"binary,omitempty"` // path of the new binary; default: the path that the node was started from
 	Reload bool   `json:"reload,omitempty"` // re-execute the running binary to reload the configuration; Binary must be empty
@@ -368,6 +376,8 @@ const (
 
 // UpgradeAccepted describes an upgrade that has been accepted and is about to start. The Upgrade field of [Status]
 // reports when it is complete.
+//
+// Unstable: see the package documentation.
 type UpgradeAccepted struct {
 	Node   string `json:"node"`
 	From   string `json:"from"` // From and To are the old and the new version
@@ -452,6 +462,8 @@ const (
 )
 
 // HTTPStatus returns the status code with which the server reports errors of kind k.
+//
+// Unstable: see the package documentation.
 func (k ErrorKind) HTTPStatus() int {
 	switch k {
 	case BadRequest:
@@ -472,6 +484,8 @@ func (k ErrorKind) HTTPStatus() int {
 }
 
 // ExitCode returns the exit code with which the cohort command reports errors of kind k.
+//
+// Unstable: see the package documentation.
 func (k ErrorKind) ExitCode() int {
 	switch k {
 	case BadRequest:
@@ -496,6 +510,8 @@ type Error struct {
 func (e *Error) Error() string { return e.Message }
 
 // Errorf returns an error of the given kind with a formatted message.
+//
+// Unstable: see the package documentation.
 func Errorf(kind ErrorKind, format string, args ...any) *Error {
 	return &Error{kind, fmt.Sprintf(format, args...)}
 }

@@ -217,7 +217,7 @@ func TestCeleryWorkersShareQuotas(t *testing.T) {
 	previous := map[quotaWorker]quotaCall{}
 	for _, next := range callsUnder("tokens", all) {
 		if call, ok := previous[next.quotaWorker]; ok {
-			if s, err := node.Settle(t.Context(), call.reservation, 0); err != nil || s != (api.Settlement{Cost: call.cost, Repeated: true}) {
+			if s, err := node.Settle(t.Context(), call.reservation, api.SettleRequest{Cost: new(int64(0))}); err != nil || s != (api.Settlement{Cost: call.cost, Repeated: true}) {
 				t.Fatalf("repeated settlement of %+v = %+v, %v; want the cost that the service logged", call, s, err)
 			}
 		}

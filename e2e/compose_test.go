@@ -11,6 +11,8 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -34,21 +36,7 @@ func TestComposeLimitAndFailover(t *testing.T) { composeUpAndKillLord(t) }
 // composeUpAndKillLord starts the shipped docker-compose.yml, checks the limit, and kills and restarts the lord's
 // container. It returns the running containers and the first lord's epoch.
 func composeUpAndKillLord(t *testing.T) (*composeProject, uint64) {
-	c := &composeProject{
-		t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()),
-		http: map[string]string{}, memcached: map[string]string{}, dashboard: map[string]string{},
-	}
-	for _, n := range allNodes {
-		c.http[n] = strconv.Itoa(testenv.FreePort(t))
-		c.memcached[n] = strconv.Itoa(testenv.FreePort(t))
-		c.dashboard[n] = strconv.Itoa(testenv.FreePort(t))
-	}
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(c.compose("logs", "--tail", "60"))
-		}
-		c.compose("down", "-v", "--timeout", "5")
-	})
+	c := newComposeProject(t)
 	c.must("up", "-d", "--build")
 	c.wait(90*time.Second, "three healthy nodes, one lord and its memcached", func() bool { return c.lord() == preferredLord && c.healthy() == 3 && c.runsDaemon(preferredLord) })
 	c.checkSingleDaemon(preferredLord)
@@ -93,6 +81,134 @@ func composeUpAndKillLord(t *testing.T) (*composeProject, uint64) {
 	})
 
 	return c, epoch
+}
+
+// TestComposeQuickStart runs the commands of the README, and then replaces both services as the Compose file says.
+func TestComposeQuickStart(t *testing.T) {
+	c := newComposeProject(t)
+	steps := c.quickStartSteps()
+	if len(steps) != 3 {
+		t.Fatalf("the quick start has the sh blocks %q, want start, flood and kill", steps)
+	}
+	settle := func(command string) {
+		c.wait(90*time.Second, "a healthy cluster with one scheduler", func() bool {
+			_, code := c.exec("n2", "cohort", "status")
+			return code == 0 && c.healthy() == 3 && len(c.schedulers(command)) == 1
+		})
+	}
+
+	c.shell(steps[0])
+	settle("echo the scheduler")
+	for _, n := range allNodes {
+		if out, code := c.exec(n, "cohort", "check"); code != 0 || !strings.Contains(out, "data in /data") || !strings.Contains(out, " 0 notices") {
+			t.Errorf("cohort check on %s exited with %d:\n%s", n, code, out)
+		}
+	}
+	if got, want := c.shell(steps[1]), strings.Repeat("200 ", 10)+"429 429 "; got != want {
+		t.Errorf("the flood got %q, want %q", got, want)
+	}
+
+	out := c.shell(steps[2])
+	if !strings.Contains(out, "memcached") || !strings.Contains(out, "http://127.0.0.1:7402/#token=") {
+		t.Errorf("the output lacks the daemon or the link:\n%s", out)
+	}
+	if running := c.schedulers("echo the scheduler"); len(running) != 1 || running[0] == "n1" {
+		t.Errorf("after the kill, the scheduler runs beside %v", running)
+	}
+
+	c.replaceServices()
+	c.must("up", "-d", "--build")
+	settle("/bin/sh /jobs")
+	if old := c.schedulers("echo the scheduler"); len(old) > 0 {
+		t.Errorf("the old scheduler still runs beside %v", old)
+	}
+	c.wait(60*time.Second, "the own web service responds", func() bool {
+		return c.shell("curl -s localhost:"+c.http["n3"]+"/own") == "GET /own HTTP/1.1"
+	})
+	if running := c.schedulers("/bin/sh /jobs"); len(running) != 1 {
+		t.Errorf("the scheduler runs beside %v, want exactly one node", running)
+	}
+
+	// The output of docker exec is not a terminal, so it carries a backup.
+	const restore = "docker run --rm -i cohort-demo restore - --data /data"
+	if out := c.shell("docker compose exec n2 cohort backup - | command " + restore); !strings.Contains(out, "now contains cluster") {
+		t.Errorf("backup and restore:\n%s", out)
+	}
+
+	data := t.TempDir()
+	if out := c.shell("command docker run --rm -v " + data + ":/data cohort-demo run --node one"); !strings.Contains(out, "`sudo chown -R 7400:") {
+		t.Errorf("a directory of root as the volume:\n%s", out)
+	}
+}
+
+// quickStartSteps returns the sh blocks of the README's quick start, with the project's ports.
+func (c *composeProject) quickStartSteps() (steps []string) {
+	readme, err := os.ReadFile("../README.md")
+	if err != nil {
+		c.t.Fatal(err)
+	}
+
+	ports := strings.NewReplacer("8081", c.http["n1"], "8082", c.http["n2"], "8083", c.http["n3"])
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllSubmatch(readme, -1) {
+		steps = append(steps, ports.Replace(string(block[1])))
+	}
+	return steps
+}
+
+// shell runs a script in which "docker compose" acts on the project, without a terminal. It ignores the exit code.
+func (c *composeProject) shell(script string) string {
+	const docker = `docker() { shift; verb=$1; shift; [ $verb = exec ] && set -- -T "$@"; docker-compose $verb "$@"; }`
+	cmd := exec.Command("bash", "-c", docker+"\n"+script)
+	cmd.Dir = ".."
+	cmd.Env = append(c.environ(), "COMPOSE_PROJECT_NAME="+c.project)
+	out, _ := cmd.CombinedOutput()
+	return string(out)
+}
+
+// ownWeb is an HTTP server that responds with the request line.
+const ownWeb = `use IO::Socket::INET;
+$SIG{TERM} = sub { exit };
+my $server = IO::Socket::INET->new(LocalPort => 8000, Listen => 16, ReuseAddr => 1);
+while (my $client = $server->accept) {
+	my $line = <$client> =~ s/\r\n//r;
+	1 while <$client> =~ /\S/;
+	print $client "HTTP/1.0 200 OK\r\n\r\n$line";
+}`
+
+// replaceServices switches to a Compose file in which only the images and commands of the web service and the scheduler differ.
+func (c *composeProject) replaceServices() {
+	dir := c.t.TempDir()
+	image := c.project + "-own"
+	writeFile(c.t, filepath.Join(dir, "web"), ownWeb)
+	writeFile(c.t, filepath.Join(dir, "jobs"), "while :; do sleep 1; done")
+	writeFile(c.t, filepath.Join(dir, "Dockerfile"), "FROM debian:bookworm-slim\nCOPY --chown=nobody web jobs /\nUSER nobody")
+	c.docker("build", "-q", "-t", image, dir)
+	c.images = append(c.images, image)
+
+	original, err := os.ReadFile(c.file)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	text := regexp.MustCompile(`SCHEDULER_IMAGE: .*\n( *)command: .*`).
+		ReplaceAllString(string(original), "SCHEDULER_IMAGE: "+image+"\n${1}command: [/bin/sh, /jobs]")
+	text = regexp.MustCompile(`image: .*\n( *)command: .*`).ReplaceAllString(text, "image: "+image+"\n${1}command: [perl, /web]")
+	c.file = filepath.Join(dir, "docker-compose.yml")
+	writeFile(c.t, c.file, text)
+	c.t.Cleanup(func() { c.file = shippedComposeFile }) // before the directory is removed
+}
+
+// schedulers returns the nodes beside which a process other than cohort runs with the given text in its arguments.
+func (c *composeProject) schedulers(command string) (nodes []string) {
+	for _, n := range allNodes {
+		out, _ := exec.Command("docker", "top", c.id("scheduler"+n[1:]), "-eo", "pid,args").Output() // the container may be restarting
+		for line := range strings.Lines(string(out)) {
+			if strings.Contains(line, command) && !strings.Contains(line, "cohort") {
+				nodes = append(nodes, n)
+				break
+			}
+		}
+	}
+	return nodes
 }
 
 // TestCompose also partitions, pauses and restarts the containers.
@@ -167,15 +283,50 @@ type composeProject struct {
 
 	memcached map[string]string // likewise, for the forwarded memcached port
 	dashboard map[string]string // likewise, for the API listener
+
+	file   string
+	images []string // are removed with the project
+}
+
+const shippedComposeFile = "../docker-compose.yml"
+
+// newComposeProject returns the shipped docker-compose.yml with free ports. It starts nothing.
+func newComposeProject(t *testing.T) *composeProject {
+	c := &composeProject{
+		t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()), file: shippedComposeFile,
+		http: map[string]string{}, memcached: map[string]string{}, dashboard: map[string]string{},
+	}
+	for _, n := range allNodes {
+		c.http[n] = strconv.Itoa(testenv.FreePort(t))
+		c.memcached[n] = strconv.Itoa(testenv.FreePort(t))
+		c.dashboard[n] = strconv.Itoa(testenv.FreePort(t))
+	}
+
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(c.compose("logs", "--tail", "60"))
+		}
+		c.compose("down", "-v", "--timeout", "5")
+		for _, n := range allNodes {
+			c.images = append(c.images, c.project+"_scheduler"+n[1:], c.project+"-scheduler"+n[1:]) // as Compose 1 and 2 name them
+		}
+		_ = exec.Command("docker", append([]string{"rmi", "--no-prune"}, c.images...)...).Run() // the layers speed up the next run
+	})
+	return c
+}
+
+func (c *composeProject) environ() []string {
+	env := os.Environ()
+	for n, port := range c.http {
+		env = append(env, "HTTP_"+strings.ToUpper(n)+"="+port, "MEMCACHED_"+strings.ToUpper(n)+"="+c.memcached[n])
+		env = append(env, "DASHBOARD_"+strings.ToUpper(n)+"="+c.dashboard[n])
+	}
+	return env
 }
 
 func (c *composeProject) compose(args ...string) string {
-	cmd := exec.Command("docker-compose", append([]string{"-p", c.project, "-f", "../docker-compose.yml"}, args...)...)
-	cmd.Env = os.Environ()
-	for n, port := range c.http {
-		cmd.Env = append(cmd.Env, "HTTP_"+strings.ToUpper(n)+"="+port, "MEMCACHED_"+strings.ToUpper(n)+"="+c.memcached[n])
-		cmd.Env = append(cmd.Env, "DASHBOARD_"+strings.ToUpper(n)+"="+c.dashboard[n])
-	}
+	cmd := exec.Command("docker-compose", append([]string{"-p", c.project, "-f", c.file, "--project-directory", ".."}, args...)...)
+	cmd.Env = c.environ()
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return fmt.Sprintf("%s\nFAILED: %v", out, err)
@@ -271,9 +422,16 @@ func (c *composeProject) step(what string, do func(t *testing.T)) {
 	})
 }
 
-func (c *composeProject) healthy() int {
-	out := c.docker("ps", "--filter", "label=com.docker.compose.project="+c.project, "--filter", "health=healthy", "-q")
-	return len(strings.Fields(out))
+// healthy returns the number of nodes whose health check passes.
+func (c *composeProject) healthy() (nodes int) {
+	services := c.docker("ps", "--filter", "label=com.docker.compose.project="+c.project, "--filter", "health=healthy",
+		"--format", `{{.Label "com.docker.compose.service"}}`)
+	for service := range strings.FieldsSeq(services) {
+		if slices.Contains(allNodes, service) {
+			nodes++
+		}
+	}
+	return nodes
 }
 
 // runsDaemon reports whether the process table of the node's container includes memcached.

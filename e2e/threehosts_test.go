@@ -74,6 +74,40 @@ func TestThreeHosts(t *testing.T) {
 		}
 	})
 
+	t.Run("the dashboard and the metrics are on loopback only", func(t *testing.T) {
+		h := c.hosts[0]
+		h.sh(t, `curl -fsS 127.0.0.1:7401 | grep '<html'
+			curl -fsS -H "Authorization: Bearer $(cut -d: -f2 config/admin-token)" 127.0.0.1:7401/metrics | grep -c ^cohort_limit`)
+		if out, err := c.network.run("curl -sS " + h.addr + ":7401"); err == nil {
+			t.Errorf("another host reaches the dashboard: %.100s", out)
+		}
+	})
+
+	t.Run("the recipe serves HTTPS on port 443", func(t *testing.T) {
+		h := c.hosts[0]
+		page, err := os.ReadFile("../docs/containers.md")
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, recipe, _ := strings.Cut(string(page), "```sh\n")
+		recipe, _, _ = strings.Cut(recipe, "```")
+		recipe = strings.NewReplacer("sudo ", "", "/etc/sysctl.d/", "./", "docker compose", "docker-compose").Replace(recipe)
+
+		h.sh(t, `openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=shop -keyout config/key.pem -out config/cert.pem; chmod 644 config/cert.pem`)
+		const listen = "docker run --rm --network host --cap-add NET_BIND_SERVICE cohort run --http-socket :443"
+		if out, err := h.run(listen); err == nil || !strings.Contains(out, "ip_unprivileged_port_start") {
+			t.Errorf("before the recipe: %v\n%s", err, out)
+		}
+
+		h.sh(t, recipe)
+		if got := c.network.sh(t, "curl -sk -o /dev/null -w '%{http_code}' --interface 10.0.0.102 https://"+h.addr); got != "200" {
+			t.Errorf("status %s, want 200", got)
+		}
+
+		// The other subtests need hosts with equal configurations.
+		h.sh(t, "sed -i 's/^https/; https/' config/cohort.ini; docker exec shop-cohort cohort reload")
+	})
+
 	t.Run("cohort lock is PID 1 without privileges", func(t *testing.T) {
 		h := c.settle(t)
 		got := h.sh(t, "docker exec shop-scheduler cat /proc/1/cmdline /proc/1/status")
@@ -194,7 +228,8 @@ func startThreeHosts(t *testing.T) *threeHosts {
 	c.network.sh(t, "chmod 666 "+c.path+`
 		ip link add lan up type bridge
 		ip address add 10.0.0.100/24 dev lan
-		ip address add 10.0.0.101/24 dev lan`)
+		ip address add 10.0.0.101/24 dev lan
+		ip address add 10.0.0.102/24 dev lan`)
 	images, tag := saveThreeHostsImages(t)
 	secret := c.network.sh(t, binary+" secret")
 	driver := runOnThisMachine(t, "docker", "info", "--format", "{{.Driver}}")
@@ -209,6 +244,7 @@ func startThreeHosts(t *testing.T) *threeHosts {
 		}
 		writeFile(t, filepath.Join(h.dir, "docker-compose.override.yml"), fmt.Sprintf(threeHostsOverride, c.path))
 		writeFile(t, filepath.Join(h.dir, "config/secret"), secret)
+		writeFile(t, filepath.Join(h.dir, "config/admin-token"), "admin:"+secret+"-token")
 		writeFile(t, filepath.Join(h.dir, "daemon.json"), fmt.Sprintf(`{"data-root": %q, "storage-driver": %q, "iptables": false}`, t.TempDir(), driver))
 		t.Cleanup(func() {
 			if t.Failed() {
@@ -226,7 +262,7 @@ func startThreeHosts(t *testing.T) *threeHosts {
 				timeout 60 sh -c 'until docker version >/dev/null 2>&1; do sleep 0.5; done'
 				docker load -q -i %s
 				for image in cohort my-web my-scheduler; do docker tag %s:$image $image; done
-				chmod -R go+rX config; chmod 600 config/secret; chown 7400 config/secret
+				chmod -R go+rX config; chmod 600 config/{secret,admin-token}; chown 7400 config/{secret,admin-token}
 				docker-compose up -d
 				curl -fsS --retry 30 --retry-delay 1 --retry-all-errors 127.0.0.1:8000`, h.addr, images, tag))
 			if err != nil {

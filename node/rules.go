@@ -3,8 +3,10 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
+	"github.com/cohortd/cohort/internal/config"
 	routercache "github.com/cohortd/cohort/internal/gateway/actions/cache"
 	"github.com/cohortd/cohort/router"
 )
@@ -38,8 +40,18 @@ func (n *Node) compileRules(p *policy, previous *router.Router) (*router.Router,
 	if n.jwt.InUse() {
 		limitNotices = append(limitNotices, p.limits.TokenKeyNotices()...)
 	}
-	p.notices = slices.Concat(t.Notices(), limitNotices)
+	p.notices = slices.Concat(t.Notices(), limitNotices, unreachableUpstreamNotices(t, p.cfg))
 	return t, err
+}
+
+// unreachableUpstreamNotices returns a notice if the rules keep every request from reaching http-to.
+func unreachableUpstreamNotices(rules *router.Router, cfg *config.Config) []string {
+	where := rules.HandlerUnreachableAfter()
+	if where == "" || len(cfg.Gateway.HTTPTo) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("%s: http-to: is never used, because no request gets past the rule at %s; remove that rule, or give it a pattern",
+		cfg.Gateway.HTTPTo[0].Where, where)}
 }
 
 // importCaches copies the cache-sync caches from their uWSGI servers. Start-up waits for the import, except after an

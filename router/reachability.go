@@ -7,6 +7,7 @@ type reachability struct {
 	endedAt   string // position of the rule that no request passes; empty if the next rule is reachable
 	targets   []int  // rules that a goto names
 	anyTarget bool   // a goto has a variable target
+	exits     bool   // a reachable rule can pass the request straight to the handler
 }
 
 // matchAllPatterns are common regular expressions that match every path.
@@ -49,6 +50,29 @@ func Dispatching(build ActionBuilder) ActionBuilder {
 
 // UnreachableAfter returns the position of an earlier rule that keeps every request from reaching this one, or "".
 func (s *RuleScope) UnreachableAfter() string { return s.chain.reach.endedAt }
+
+// DeclareContinue records that the action can return [Continue]. See [Router.HandlerUnreachableAfter].
+func (s *RuleScope) DeclareContinue() {
+	if s.UnreachableAfter() == "" {
+		s.chain.reach.exits = true
+	}
+}
+
+// continuing marks the actions that build returns with [RuleScope.DeclareContinue].
+func continuing(build ActionBuilder) ActionBuilder {
+	return func(args string, s *RuleScope) (Action, error) {
+		s.DeclareContinue()
+		return build(args, s)
+	}
+}
+
+// HandlerUnreachableAfter returns the position of a rule that keeps every request from reaching the handler, or "".
+func (rt *Router) HandlerUnreachableAfter() string {
+	if reach := rt.byName("route").reach; !reach.exits {
+		return reach.endedAt
+	}
+	return ""
+}
 
 // BeforeHandler reports whether the rule is in the route chain, the only one that runs before a request is served.
 func (s *RuleScope) BeforeHandler() bool { return s.chainName == "route" }

@@ -79,8 +79,8 @@ func merged[M ~map[string]V, V any](a, b M) M {
 func Builtins() Registry {
 	return Registry{
 		Actions: map[string]ActionBuilder{
-			"last":              Terminal(verdictAction(Continue)),
-			"continue":          Terminal(verdictAction(Continue)),
+			"last":              Terminal(continuing(verdictAction(Continue))),
+			"continue":          Terminal(continuing(verdictAction(Continue))),
 			"break":             Terminal(breakAction),
 			"return":            Terminal(returnStatus),
 			"break-with-status": Terminal(returnStatus),
@@ -111,7 +111,7 @@ func Builtins() Registry {
 			"redirect-permanent": Terminal(redirect(301, "Moved Permanently")),
 			"redirect-301":       Terminal(redirect(301, "Moved Permanently")),
 			"rewrite":            rewrite(Next),
-			"rewrite-last":       Dispatching(rewrite(Continue)),
+			"rewrite-last":       Dispatching(continuing(rewrite(Continue))),
 
 			"addvar":        addVar,
 			"setmethod":     setVar("REQUEST_METHOD"),

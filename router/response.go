@@ -138,9 +138,6 @@ func (r *Request) Status() int {
 // BytesWritten returns the number of response body bytes written to the client so far.
 func (r *Request) BytesWritten() int64 { return r.size }
 
-// HeadersSent reports whether the response headers have been sent and can no longer be changed.
-func (r *Request) HeadersSent() bool { return r.headersSent }
-
 // BodyStarted reports whether writing of the response body has started, or output is being discarded. In both cases it
 // is too late for a handler to respond.
 func (r *Request) BodyStarted() bool { return r.ranResponseRules || r.discardOutput }

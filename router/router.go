@@ -1,6 +1,8 @@
 // Package router implements uWSGI's internal routing: an HTTP rule engine whose rules inspect a request and then modify
 // it, respond to it, or pass it to a handler.
 //
+// This package is experimental. It is outside cohort's compatibility promise, and can change in any release.
+//
 // A rule consists of a test and an action, and belongs to one of four chains:
 //
 //	route           runs before the handler

@@ -1,4 +1,4 @@
-# Creates a draft release for a version tag. CONTRIBUTING.md describes the steps before and after.
+# Pushes the image of a version tag, and creates a draft release. CONTRIBUTING.md describes the steps before and after.
 name: Release
 
 on:
@@ -18,6 +18,9 @@ jobs:
     timeout-minutes: 30
     permissions:
       contents: write
+      packages: write
+      id-token: write # signs the attestations
+      attestations: write
     steps:
       - uses: actions/checkout@v5
         with:
@@ -37,8 +40,34 @@ jobs:
             docker save --output "$name.tar" "cohort:${GITHUB_REF_NAME#v}"
             go run github.com/anchore/syft/cmd/syft@v1.42.0 scan "docker-archive:$name.tar" --output "spdx-json=$name.spdx.json"
             gzip -9n "$name.tar"
+            docker tag "cohort:${GITHUB_REF_NAME#v}" "cohort:$arch"
           done
           cd dist && sha256sum cohort_* >SHA256SUMS
+      - name: Push the multi-architecture image
+        id: image
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          repository=ghcr.io/${GITHUB_REPOSITORY,,}
+          image=$repository:${GITHUB_REF_NAME#v}
+          docker login "${repository%%/*}" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          for arch in amd64 arm64; do
+            docker tag "cohort:$arch" "$image-$arch"
+            docker push "$image-$arch"
+          done
+          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
+          digest=$(docker buildx imagetools inspect "$image" --format '{{json .Manifest}}' | jq -r .digest)
+          printf 'name=%s\ndigest=%s\n' "$repository" "$digest" >>"$GITHUB_OUTPUT"
+      - name: Attest the image
+        uses: actions/attest-build-provenance@v3
+        with:
+          subject-name: ${{ steps.image.outputs.name }}
+          subject-digest: ${{ steps.image.outputs.digest }}
+          push-to-registry: true
+      - name: Attest the files
+        uses: actions/attest-build-provenance@v3
+        with:
+          subject-checksums: dist/SHA256SUMS
       - name: Create the draft
         env:
           GH_TOKEN: ${{ github.token }}

@@ -221,14 +221,12 @@ whole cluster. The command then prints a warning, and still drains the node.`,
 				return usageError{errors.New("--wait cannot be combined with --off")}
 			}
 
-			var result api.DrainResponse
-			if off {
-				err = node.Drain(cmd.Context(), false)
-			} else {
+			if !off {
 				announceHolders(cmd, node)
 				announceCronJobs(cmd, node, options.Wait)
-				result, err = node.DrainWith(cmd.Context(), options)
 			}
+			result, err := node.Drain(cmd.Context(), !off, options)
+
 			// A conflict means that the drain was refused. After other errors, it may have taken effect.
 			if refusal := (*api.Error)(nil); !off && (!errors.As(err, &refusal) || refusal.Kind != api.Conflict) {
 				s, _ := node.Status(cmd.Context()) // the drain has waited for current health reports, and reports its own errors

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -83,7 +84,8 @@ Exits with code 0 if the node would start, and 2 otherwise. For JSON output, put
 				if _, err := os.Stat(serviceFile); errors.Is(err, os.ErrNotExist) {
 					return usageError{fmt.Errorf("missing configuration file: %s does not exist; name a file, or run `cohort init`", serviceFile)}
 				}
-				args = append([]string{serviceFile, "--data", c.fallbackDir}, args...) // as in the unit's ExecStart
+				data := cmp.Or(os.Getenv("COHORT_DATA"), c.fallbackDir) // as in the image, or in the unit's ExecStart
+				args = append([]string{serviceFile, "--data", data}, args...)
 			}
 
 			return c.withConfig(cmd, args, func(args []string, cfg *config.Config, loadErr error) error {

@@ -26,4 +26,9 @@ func TestCheckDefaultsToServiceFile(t *testing.T) {
 			t.Errorf("check %v = %v, with the output\n%s", args, err, &out)
 		}
 	}
+
+	t.Setenv("COHORT_DATA", dir+"/volume")
+	if err := cmd.RunE(cmd, nil); err != nil || !strings.Contains(out.String(), "data in "+dir+"/volume") {
+		t.Errorf("check with COHORT_DATA = %v, with the output\n%s", err, &out)
+	}
 }

@@ -148,8 +148,8 @@ func (c *cli) limitKeysCommand() *cobra.Command {
 have used of each rate. Keys are stored as hashes. To change one that you no
 longer have, pass its ID with --id.
 
-With --blocked, it lists the keys that are blocked by hand or by block=. KEY shows
-an address or the start of a key only if the key is among the busiest.`,
+With --blocked, it lists the keys that are blocked by hand or by block=. KEY
+shows an address or the start of a key only if the key is among the busiest.`,
 		ValidArgsFunction: c.completeFromStatus(limitNames),
 	}
 	asCSV := cmd.Flags().Bool("csv", false, "print the table as CSV")

@@ -27,20 +27,78 @@ func (c *cli) backupCommand() *cobra.Command {
 a file. It can be taken on any node and includes every write acknowledged before
 it started. It needs a quorum, unless --stale is given.
 
-Use "cohort restore" to create a new cluster from the file.`,
+Use - as FILE for standard output. Use "cohort restore" to create a new cluster
+from the file.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			manifest, size, err := c.backup(cmd, args[0], stale)
+			name := args[0]
+			var manifest backup.Manifest
+			var size int64
+			var err error
+			if name == "-" {
+				name = "standard output"
+				manifest, size, err = c.streamBackup(cmd, stale)
+				cmd.SetOut(cmd.ErrOrStderr()) // for the summary
+			} else {
+				manifest, size, err = c.backup(cmd, name, stale)
+			}
 			if err != nil {
 				return err
 			}
+
 			return c.show(cmd, manifest, func(w io.Writer) {
-				fmt.Fprintf(w, "%s: %d bytes from node %s in cluster %s\n", args[0], size, manifest.Node, manifest.Cluster)
+				fmt.Fprintf(w, "%s: %d bytes from node %s in cluster %s\n", name, size, manifest.Node, manifest.Cluster)
 			})
 		},
 		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault),
 	}
 	cmd.Flags().BoolVar(&stale, "stale", false, "back up this node's copy of the state, which needs no quorum")
 	return cmd
+}
+
+// streamBackup downloads a backup to standard output, and verifies it meanwhile. After an error, the output is incomplete.
+func (c *cli) streamBackup(cmd *cobra.Command, stale bool) (manifest backup.Manifest, size int64, err error) {
+	out := unescaped(cmd.OutOrStdout())
+	if isTerminal(out) {
+		return manifest, 0, usageError{errors.New("standard output is a terminal; redirect it to a file, " +
+			"and use `docker exec` without -t or `docker compose exec` with -T")}
+	}
+	node, err := c.dial()
+	if err != nil {
+		return manifest, 0, err
+	}
+
+	received, sent := io.Pipe()
+	downloaded := make(chan error, 1)
+	go func() {
+		err := node.Backup(cmd.Context(), sent, stale)
+		sent.CloseWithError(err)
+		downloaded <- err
+	}()
+
+	counted := &countingWriter{w: out}
+	data := io.TeeReader(received, counted)
+	manifest, err = backup.Read(bufio.NewReader(data), nil)
+	if err == nil {
+		_, err = io.Copy(io.Discard, data) // the end of the archive
+	}
+
+	received.Close()
+	if downloadErr := <-downloaded; downloadErr != nil && errors.Is(err, downloadErr) {
+		err = downloadErr // without the claim that the data is no backup
+	}
+	return manifest, counted.n, err
+}
+
+// countingWriter counts the bytes that it has written to w.
+type countingWriter struct {
+	w io.Writer
+	n int64
+}
+
+func (c *countingWriter) Write(p []byte) (int, error) {
+	n, err := c.w.Write(p)
+	c.n += int64(n)
+	return n, err
 }
 
 // backup downloads a backup to path. The file appears only once it is complete and verified.
@@ -94,7 +152,8 @@ func (c *cli) restoreCommand() *cobra.Command {
 		Use: "restore FILE --data DIR", Short: "Create a new cluster's first data directory from a backup", Args: exactArgs(1),
 		Long: `Creates the data directory of a new cluster's first node from a backup. The
 directory must be empty or not exist. Start this node first, and then the other
-nodes with empty data directories, so that they join it.
+nodes with empty data directories, so that they join it. Use - as FILE for
+standard input.
 
 Nodes of the old and the new cluster reject each other. New epochs are higher
 than all earlier ones, and no lord is elected until all earlier leases have
@@ -104,7 +163,7 @@ that option before a restore. A cron run since the backup can be repeated.`,
 			if c.data == "" {
 				return usageError{errors.New("missing --data; usage: cohort restore FILE --data DIR")}
 			}
-			f, err := os.Open(args[0])
+			f, err := openBackup(cmd, args[0])
 			if err != nil {
 				return err
 			}
@@ -128,6 +187,17 @@ that option before a restore. A cron run since the backup can be repeated.`,
 		},
 		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault),
 	}
+}
+
+// openBackup opens a file, or standard input if its name is "-".
+func openBackup(cmd *cobra.Command, name string) (io.ReadCloser, error) {
+	if name != "-" {
+		return os.Open(name)
+	}
+	if f, ok := cmd.InOrStdin().(*os.File); ok && isTerminal(f) {
+		return nil, usageError{errors.New("standard input is a terminal; redirect it from a backup")}
+	}
+	return io.NopCloser(cmd.InOrStdin()), nil
 }
 
 // recoverResult is the output of "cohort recover": the state of the data directory and whether it was recovered.

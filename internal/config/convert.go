@@ -225,6 +225,7 @@ func (w *converter) writeOption(e entry, line string) {
 	if app, ok := w.appLine(e, line); ok {
 		line = app
 	}
+	line = w.upstreamLine(e, line)
 	if o := w.options[e.key]; disp == dispositionNoOp && o.set != nil && !strings.Contains(e.value, "%(") {
 		if err := o.set(e); err != nil { // for example, a plugin that is not built in
 			reason = err

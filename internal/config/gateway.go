@@ -297,7 +297,8 @@ func (p *gatewayParser) options() []option {
 			name:    "http-to",
 			aliases: []string{"fastrouter-to"},
 			help: "[KIND:]ADDRESS: proxy requests that nothing else handles to this upstream; " +
-				"several upstreams are used round-robin. KIND is uwsgi, http, https, h2c, fcgi or scgi",
+				"several upstreams are used round-robin. KIND is http, https, h2c, uwsgi, fcgi or scgi. " +
+				"The default is http, or uwsgi in a [uwsgi] section",
 			kind:   kindList,
 			policy: true,
 			set:    p.setHTTPTo,

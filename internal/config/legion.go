@@ -216,7 +216,8 @@ func (p *legionParser) options() []option {
 			name: "legion-timing",
 			help: "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s," +
 				"cleanup=0s,offer=500ms,rho=0.01: timing of the lord's lease; every key is optional. cleanup is extra time for the " +
-				"legion-unlord hooks of a lord that has lost its lease, by which the next lord may be delayed",
+				"legion-unlord hooks of a lord that has lost its lease, by which the next lord may be delayed. " +
+				"Keys other than lease, stop-grace and cleanup can change in any release",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.setTiming,

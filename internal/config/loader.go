@@ -25,7 +25,9 @@ type loader struct {
 	config      *Config
 	optionTable []option
 	seen        map[string]position // shared with the parsers
-	suggestions int                 // number of did-you-mean lookups so far
+
+	explicitProtocols map[position]bool // the upstreams whose expanded value names a protocol
+	suggestions       int               // number of did-you-mean lookups so far
 }
 
 func newLoader(env func(string) (string, bool)) *loader {
@@ -40,6 +42,8 @@ func newLoader(env func(string) (string, bool)) *loader {
 		parsers:      newFeatureParsers(state),
 		config:       state.config,
 		seen:         state.seen,
+
+		explicitProtocols: map[position]bool{},
 	}
 	r.optionTable = buildOptionTable(r)
 	for i := range r.optionTable {
@@ -101,6 +105,7 @@ func (ld *loader) steps() []func([]entry) []entry {
 		ld.recordSecretOrigins,
 		ld.dropOverridden,
 		ld.dropNumberComments,
+		ld.addUpstreamProtocols,
 	}
 }
 

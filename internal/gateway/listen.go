@@ -137,7 +137,8 @@ func (l ListenerConfig) remedy(err error) string {
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		return "; this host does not have that address: use a local address, or :PORT for all interfaces"
 	case errors.Is(err, fs.ErrPermission) && !l.isUnix():
-		return "; ports below 1024 require root or CAP_NET_BIND_SERVICE"
+		return "; ports below 1024 require root or CAP_NET_BIND_SERVICE. In a container, cap_add has no effect for other users: " +
+			"lower net.ipv4.ip_unprivileged_port_start with sysctl, on the host if the container uses its network"
 	case errors.Is(err, fs.ErrNotExist):
 		return "; create its directory first"
 	}

@@ -65,7 +65,9 @@ func TestHTTPReuseSelectsTheRequestsThatReuseConnections(t *testing.T) {
 			{"POST", 1000, []string{"Authorization", "NTLM abc"}, false},
 		} {
 			for site, want := range map[http.Handler]bool{safe: false, always: tc.reuses} {
-				connOf := func() string { return sendBody(site, tc.method, "/", strings.Repeat("x", tc.size), tc.headers...).Body.String() }
+				connOf := func() string {
+					return sendBody(site, tc.method, "/", strings.Repeat("x", tc.size), tc.headers...).Body.String()
+				}
 				if got := reusesConnection(connOf); got != want {
 					t.Errorf("%s: %+v: reuse is %t, want %t", scheme, tc, got, want)
 				}

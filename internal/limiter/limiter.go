@@ -113,9 +113,9 @@ type limitStats struct {
 	blocksStarted atomic.Uint64
 	waiting       atomic.Int64
 
-	top                            summary
-	history                        history
-	differs                        atomic.Pointer[[]string]
+	top                                      summary
+	history                                  history
+	differs                                  atomic.Pointer[[]string]
 	shadowLog, settleLog, claimLog, blockLog clock.Throttle
 
 	// Only the monitor uses these.

@@ -208,9 +208,9 @@ type Group struct {
 	next                 atomic.Uint32
 	wsgi                 bool // the upstreams run the loader of package wsgi
 
-	// guessedBy is the option that gave the upstreams without a protocol, or empty. responded is set once one of them has
-	// responded, which confirms the default protocol.
-	guessedBy string
+	// option is the name of the option that gave the upstreams, or empty. responded is set once one of them has responded,
+	// which confirms the protocol.
+	option    string
 	responded atomic.Bool
 }
 
@@ -262,9 +262,7 @@ func (p *Proxy) NewGroup(option string, to []UpstreamConfig, isSelf func(addr st
 			}
 		case all == nil:
 			all = t
-			if kind, _, _ := strings.Cut(one.Target, ":"); !IsProtocol(kind) {
-				all.guessedBy = option
-			}
+			all.option = option
 		case all.protocol != t.protocol:
 			return nil, fmt.Errorf("%s: %s: all upstreams must use the same protocol", one.Where, option)
 		default:

@@ -151,10 +151,10 @@ func (t *Group) forward(r *router.Request, addr string) error {
 	return t.adviseProtocol(addr, t.proxy.forwardUWSGI(r, addr, t.modifier1, t.modifier2, ""))
 }
 
-// adviseProtocol returns err, the result of a uwsgi request, with advice if the default protocol may be wrong. An HTTP
+// adviseProtocol returns err, the result of a uwsgi request, with advice if the protocol may be wrong. An HTTP
 // server accepts the connection, but then waits for a request line that never arrives.
 func (t *Group) adviseProtocol(addr string, err error) error {
-	if t.guessedBy == "" || t.responded.Load() {
+	if t.option == "" || t.responded.Load() {
 		return err
 	}
 	if err == nil {
@@ -162,7 +162,7 @@ func (t *Group) adviseProtocol(addr string, err error) error {
 	}
 	if u, _ := errors.AsType[noResponseError](err); u.delivered {
 		return fmt.Errorf("%w; the request was sent in the uwsgi protocol, but the upstream may speak HTTP: if so, use %s = http:%s",
-			err, t.guessedBy, addr)
+			err, t.option, addr)
 	}
 	return err
 }

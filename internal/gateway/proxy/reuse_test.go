@@ -60,7 +60,9 @@ func TestHeadersAndSmallBodyAreOneWrite(t *testing.T) {
 	}
 
 	var request sync.WaitGroup
-	request.Go(func() { site.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/", strings.NewReader("body"))) })
+	request.Go(func() {
+		site.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/", strings.NewReader("body")))
+	})
 	if first := <-conn.writes; !strings.HasSuffix(first, "\r\n\r\nbody") {
 		t.Errorf("the first write is %q", first)
 	}

@@ -44,6 +44,7 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 	s.DeclareVar("UWSGI_APPID")
 	appText := s.ParseTemplate(app)
 	if addr == "" {
+		s.DeclareContinue()
 		return func(r *router.Request) router.Verdict {
 			r.Modifier1 = m1
 			r.Modifier2 = m2

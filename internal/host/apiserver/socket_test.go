@@ -114,13 +114,13 @@ func TestClientRoundTripsRequests(t *testing.T) {
 	if s, err := c.Status(ctx); err != nil || s.Node != "n1" || s.Uptime != 90*time.Second {
 		t.Errorf("Status() = %+v, %v", s, err)
 	}
-	if err := c.Drain(ctx, true); err != nil {
+	if _, err := c.Drain(ctx, true, api.DrainOptions{}); err != nil {
 		t.Errorf("Drain(true): %v", err)
 	}
 	if s, err := c.Status(ctx); err != nil || !s.Draining {
 		t.Errorf("Status() after a drain = %+v, %v", s, err)
 	}
-	if err := c.Drain(ctx, false); err != nil {
+	if _, err := c.Drain(ctx, false, api.DrainOptions{}); err != nil {
 		t.Errorf("Drain(false): %v", err)
 	}
 	if s, err := c.Status(ctx); err != nil || s.Draining {
