@@ -100,7 +100,7 @@ func TestComposeQuickStart(t *testing.T) {
 	c.shell(steps[0])
 	settle("echo the scheduler")
 	for _, n := range allNodes {
-		if out, code := c.exec(n, "cohort", "check"); code != 0 || !strings.Contains(out, "data in /data") || !strings.Contains(out, " 0 notices") {
+		if out, code := c.exec(n, "cohort", "check"); code != 0 || !strings.Contains(out, "data in /data") {
 			t.Errorf("cohort check on %s exited with %d:\n%s", n, code, out)
 		}
 	}

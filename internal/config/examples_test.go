@@ -97,7 +97,8 @@ func TestExampleCompose(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c, err := Load(filepath.Join(dir, "compose.ini"), []string{"--node", "n1", "--legion", "legion1 100"}, os.LookupEnv)
+	t.Setenv("VALOR", "100")
+	c, err := Load(filepath.Join(dir, "compose.ini"), []string{"--node", "n1"}, os.LookupEnv)
 	if err != nil || len(c.Notices) != 1 || !strings.Contains(c.Notices[0], "api = :7401 has no TLS") ||
 		len(c.Legions) != 1 || len(c.Daemons) != 1 || c.Daemons[0].Legion != "legion1" {
 		t.Errorf("Load(compose.ini) = %+v, %v", c, err)
