@@ -140,7 +140,8 @@ func (c *Client) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 // Status returns the node's view of itself and of the cluster. It does not need a quorum.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	var s Status
-	return s, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/status", nil, &s)
+	err := c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/status", nil, &s)
+	return s, err
 }
 
 // Cache performs one cache operation. After an error of kind [NoQuorum] or [Unreachable], a write may still have been
@@ -151,7 +152,8 @@ func (c *Client) Cache(ctx context.Context, r CacheRequest) (CacheResponse, erro
 		return a, err
 	}
 	read := r.Verb == "get" || r.Verb == "exists"
-	return a, c.call(ctx, request{timeout: DefaultTimeout, method: http.MethodPost, path: "/v1/cache", body: r, into: &a, idempotent: read})
+	err := c.call(ctx, request{timeout: DefaultTimeout, method: http.MethodPost, path: "/v1/cache", body: r, into: &a, idempotent: read})
+	return a, err
 }
 
 // checkUTF8 returns a BadRequest error if any string is not valid UTF-8. JSON encoding would replace the invalid bytes
@@ -210,7 +212,8 @@ func (c *Client) StepDown(ctx context.Context, legion, to string) error {
 // stopped or its lease has expired.
 func (c *Client) MaintainLegion(ctx context.Context, legion string, action LegionAction) (MaintenanceResponse, error) {
 	var r MaintenanceResponse
-	return r, c.postAndWait(ctx, "/v1/legions/"+url.PathEscape(legion)+"/"+string(action), nil, &r)
+	err := c.postAndWait(ctx, "/v1/legions/"+url.PathEscape(legion)+"/"+string(action), nil, &r)
+	return r, err
 }
 
 // ClearLegion deletes a legion's hold-downs and the result of its last step-down, so that valor decides again.
@@ -226,13 +229,15 @@ func (c *Client) Forget(ctx context.Context, node string) error {
 // CronHistory returns the recent runs of a cron job, newest first. For a legion's job, it includes runs on all nodes.
 func (c *Client) CronHistory(ctx context.Context, job string) ([]CronRun, error) {
 	var runs []CronRun
-	return runs, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/crons/"+url.PathEscape(job)+"/runs", nil, &runs)
+	err := c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/crons/"+url.PathEscape(job)+"/runs", nil, &runs)
+	return runs, err
 }
 
 // StartCronJob starts a cron job now and returns without waiting for it. Poll [Client.CronHistory] for the result.
 func (c *Client) StartCronJob(ctx context.Context, job string) (CronRun, error) {
 	var run CronRun
-	return run, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/crons/"+url.PathEscape(job)+"/run", nil, &run)
+	err := c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/crons/"+url.PathEscape(job)+"/run", nil, &run)
+	return run, err
 }
 
 // SetCronJobDisabled disables or enables the scheduled runs of a cron job on all nodes.
@@ -242,7 +247,8 @@ func (c *Client) SetCronJobDisabled(ctx context.Context, job string, disabled bo
 		action = "/disable"
 	}
 	var out CronJob
-	return out, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/crons/"+url.PathEscape(job)+action, nil, &out)
+	err := c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/crons/"+url.PathEscape(job)+action, nil, &out)
+	return out, err
 }
 
 // Upgrade starts an in-place upgrade or a configuration reload. It returns once the node has validated the new binary
@@ -251,7 +257,8 @@ func (c *Client) SetCronJobDisabled(ctx context.Context, job string, disabled bo
 // Unstable: see the package documentation.
 func (c *Client) Upgrade(ctx context.Context, r UpgradeRequest) (UpgradeAccepted, error) {
 	var u UpgradeAccepted
-	return u, c.postAndWait(ctx, "/v1/upgrade", r, &u)
+	err := c.postAndWait(ctx, "/v1/upgrade", r, &u)
+	return u, err
 }
 
 // TestAuth tests credentials against the node's authentication rules, waiting up to 30 seconds. A rejected login is not
@@ -261,7 +268,8 @@ func (c *Client) TestAuth(ctx context.Context, r AuthTestRequest) (AuthTestRespo
 	if err := checkUTF8(r.Route, r.User); err != nil {
 		return t, err
 	}
-	return t, c.do(ctx, TestTimeout, http.MethodPost, "/v1/auth/test", r, &t)
+	err := c.do(ctx, TestTimeout, http.MethodPost, "/v1/auth/test", r, &t)
+	return t, err
 }
 
 // RaiseAlarm raises the named alarm with the given text. It does not wait for delivery.

@@ -50,19 +50,22 @@ type LogLine struct {
 // Daemons returns the daemons of the whole cluster. A node that does not respond is not an error; see the response.
 func (c *Client) Daemons(ctx context.Context) (DaemonList, error) {
 	var list DaemonList
-	return list, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/daemons", nil, &list)
+	err := c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/daemons", nil, &list)
+	return list, err
 }
 
 // DaemonLogs returns recent output of a daemon. To follow the output, repeat the call with the last response's cursor.
 func (c *Client) DaemonLogs(ctx context.Context, r DaemonLogsRequest) (DaemonLogs, error) {
 	var logs DaemonLogs
 	q := url.Values{"node": {r.Node}, "n": {strconv.Itoa(r.Lines)}, "cursor": {r.Cursor}}
-	return logs, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/daemons/"+url.PathEscape(r.Name)+"/logs?"+q.Encode(), nil, &logs)
+	err := c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/daemons/"+url.PathEscape(r.Name)+"/logs?"+q.Encode(), nil, &logs)
+	return logs, err
 }
 
 // RestartDaemon restarts a daemon wherever it runs, or only on node if that is not empty. It waits for the restart, and
 // returns the new processes.
 func (c *Client) RestartDaemon(ctx context.Context, name, node string) (DaemonList, error) {
 	var list DaemonList
-	return list, c.postAndWait(ctx, "/v1/daemons/"+url.PathEscape(name)+"/restart?node="+url.QueryEscape(node), nil, &list)
+	err := c.postAndWait(ctx, "/v1/daemons/"+url.PathEscape(name)+"/restart?node="+url.QueryEscape(node), nil, &list)
+	return list, err
 }

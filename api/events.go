@@ -65,5 +65,6 @@ func (c *Client) Events(ctx context.Context, r EventsRequest) (EventList, error)
 	if !r.Since.IsZero() {
 		q.Set("since", r.Since.UTC().Format(time.RFC3339Nano))
 	}
-	return list, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/events?"+q.Encode(), nil, &list)
+	err := c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/events?"+q.Encode(), nil, &list)
+	return list, err
 }

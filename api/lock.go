@@ -193,25 +193,29 @@ func (c *Client) AcquireLock(ctx context.Context, r AcquireLockRequest) (Acquire
 	if err := CheckLockName(r.Name); err != nil {
 		return a, err
 	}
-	return a, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/locks/acquire", r, &a)
+	err := c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/locks/acquire", r, &a)
+	return a, err
 }
 
 // RenewLock commits one renewal of a lock's lease. A confirmed lease counts from a time before the call.
 func (c *Client) RenewLock(ctx context.Context, r RenewLockRequest) (RenewLockResponse, error) {
 	var a RenewLockResponse
-	return a, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/locks/renew", r, &a)
+	err := c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/locks/renew", r, &a)
+	return a, err
 }
 
 // ReleaseLock releases a lock or declines an offer. It may be repeated after an error.
 func (c *Client) ReleaseLock(ctx context.Context, r ReleaseLockRequest) (ReleaseLockResponse, error) {
 	var a ReleaseLockResponse
-	return a, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/locks/release", r, &a)
+	err := c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/locks/release", r, &a)
+	return a, err
 }
 
 // Locks returns the locks of the cluster. Without a quorum, it returns the node's local copy.
 func (c *Client) Locks(ctx context.Context) (LockList, error) {
 	var list LockList
-	return list, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/locks", nil, &list)
+	err := c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/locks", nil, &list)
+	return list, err
 }
 
 // StopLock begins a planned stop of a lock's holder, and ends its hold. It does not wait, and returns the lock as it was
@@ -221,12 +225,14 @@ func (c *Client) StopLock(ctx context.Context, r StopLockRequest) (Lock, error) 
 	if err := CheckLockName(r.Name); err != nil {
 		return l, err
 	}
-	return l, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/locks/stop", r, &l)
+	err := c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/locks/stop", r, &l)
+	return l, err
 }
 
 // Clock reads the node's boot clock. If the result does not lie between the caller's own readings before and after the
 // call, the two processes are in time namespaces with different offsets.
 func (c *Client) Clock(ctx context.Context) (ClockResponse, error) {
 	var a ClockResponse
-	return a, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/clock", nil, &a)
+	err := c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/clock", nil, &a)
+	return a, err
 }

@@ -18,7 +18,8 @@ type LeaveResponse struct {
 // if the node is the last voter, or if the remaining nodes would have no quorum.
 func (c *Client) Leave(ctx context.Context) (LeaveResponse, error) {
 	var r LeaveResponse
-	return r, c.postAndWait(ctx, "/v1/leave", nil, &r)
+	err := c.postAndWait(ctx, "/v1/leave", nil, &r)
+	return r, err
 }
 
 // MemberStatus returns the status of any node of the cluster, given by name or ID. It does not need a quorum. If that
@@ -27,7 +28,8 @@ func (c *Client) Leave(ctx context.Context) (LeaveResponse, error) {
 // Unstable: see the package documentation.
 func (c *Client) MemberStatus(ctx context.Context, node string) (Status, error) {
 	var s Status
-	return s, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/members/"+url.PathEscape(node)+"/status", nil, &s)
+	err := c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/members/"+url.PathEscape(node)+"/status", nil, &s)
+	return s, err
 }
 
 // UpstreamCheck is the result of [Client.CheckUpstream].
@@ -43,7 +45,8 @@ type UpstreamCheck struct {
 func (c *Client) CheckUpstream(ctx context.Context, id, address string) (UpstreamCheck, error) {
 	var result UpstreamCheck
 	query := url.Values{"node": {id}, "address": {address}}
-	return result, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/rollout/upstream?"+query.Encode(), nil, &result)
+	err := c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/rollout/upstream?"+query.Encode(), nil, &result)
+	return result, err
 }
 
 // ReloadOptions modifies [Client.ReloadMember] and [Client.UpgradeMember].
@@ -84,7 +87,8 @@ func (c *Client) replaceMember(ctx context.Context, node, action string, o Reloa
 	}
 
 	var u UpgradeAccepted
-	return u, c.postAndWait(ctx, path, nil, &u)
+	err := c.postAndWait(ctx, path, nil, &u)
+	return u, err
 }
 
 // RolloutInterval is how often a client that reloads one node after another calls [Client.AnnounceRollout].
@@ -114,5 +118,6 @@ func (c *Client) AnnounceRollout(ctx context.Context, req RolloutRequest) (Rollo
 		path += "&done=1"
 	}
 	var r Rollout
-	return r, c.do(ctx, DefaultTimeout, http.MethodPost, path, nil, &r)
+	err := c.do(ctx, DefaultTimeout, http.MethodPost, path, nil, &r)
+	return r, err
 }

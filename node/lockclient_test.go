@@ -42,7 +42,8 @@ func callLock[T any](ctx context.Context, c lockConn, line string, body any) (re
 		_ = json.Unmarshal(got.Body.Bytes(), failure) // an empty error fails the test as well
 		return result, failure
 	}
-	return result, json.Unmarshal(got.Body.Bytes(), &result)
+	err = json.Unmarshal(got.Body.Bytes(), &result)
+	return result, err
 }
 
 func (c lockConn) Clock(ctx context.Context) (api.ClockResponse, error) {
