@@ -386,7 +386,7 @@ func TestDuplicateSnapshotIsHarmless(t *testing.T) {
 		}
 		r.do(leader.id, inc("k"))
 		r.waitSameIndex()
-		older(f, 0) //nolint:errcheck // it is either rejected or harmless
+		older(f, 0) // it is either rejected or harmless
 		r.do(leader.id, inc("k"))
 		r.wantCount(f, 104)
 	})

@@ -67,8 +67,8 @@ func (g *Guardian) Detach() (*Handoff, error) {
 		return nil, fmt.Errorf("daemons: detach guardian: %w", err)
 	}
 	p.once.Do(func() { close(p.detaching) })
-	p.conn.SetDeadline(longAgo)      //nolint:errcheck // an open socket supports deadlines
-	p.pidfd.SetReadDeadline(longAgo) //nolint:errcheck // checked above
+	p.conn.SetDeadline(longAgo)      // an open socket supports deadlines
+	p.pidfd.SetReadDeadline(longAgo) // checked above
 	select {
 	case <-p.detached:
 	case <-g.down: // the guardian exited meanwhile
@@ -92,7 +92,7 @@ func (g *Guardian) awaitExit() bool {
 	if err != nil && g.isDetaching() {
 		return false
 	}
-	g.process.Wait() //nolint:errcheck // the exit status is not needed
+	g.process.Wait() // the exit status is not needed
 	return true
 }
 
@@ -111,7 +111,7 @@ func (g *Guardian) openPidfd() error {
 	if err != nil {
 		return os.NewSyscallError("pidfd_open", err)
 	}
-	unix.SetNonblock(fd, true) //nolint:errcheck // cannot fail; makes the runtime poller handle the descriptor
+	unix.SetNonblock(fd, true) // cannot fail; makes the runtime poller handle the descriptor
 	g.handoff.pidfd = os.NewFile(uintptr(fd), "guardian")
 	return nil
 }

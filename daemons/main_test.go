@@ -69,7 +69,7 @@ func init() {
 // beatWithoutMainThread writes heartbeats from another thread and exits the main thread.
 func beatWithoutMainThread(path string) {
 	go writeHeartbeats(path, -1)
-	unix.Syscall(unix.SYS_EXIT, 0, 0, 0) //nolint:errcheck // exits only this thread
+	unix.Syscall(unix.SYS_EXIT, 0, 0, 0) // exits only this thread
 }
 
 // writeHeartbeats writes CLOCK_BOOTTIME to a shared mapping every millisecond, so the file shows when the process was
@@ -424,7 +424,7 @@ func (f *fixture) startNodeWith(o nodeConfig) *nodeProcess {
 	f.t.Cleanup(func() {
 		n.signal(unix.SIGKILL)
 		n.guardian.Signal(unix.SIGCONT)
-		for range n.events { //nolint:revive // drain until the process exits
+		for range n.events { // drain until the process exits
 		}
 		cmd.Wait()
 		await(f.t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })

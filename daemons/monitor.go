@@ -351,10 +351,10 @@ func (g *Guardian) cleanUp() {
 		if !g.killed.Load() {
 			g.log.Error("guardian exited unexpectedly; killing its processes", "pid", g.process.Pid)
 		}
-		g.tree.KillUntilEmpty(context.Background(), g.log) //nolint:errcheck // cannot fail without a context deadline
+		g.tree.KillUntilEmpty(context.Background(), g.log) // cannot fail without a context deadline
 		g.markFailed()
 	}
-	os.Remove(g.tree.Adopted) //nolint:errcheck // usually absent
+	os.Remove(g.tree.Adopted) // usually absent
 	if err := g.cgroup.Remove(); err != nil {
 		g.log.Warn("failed to remove cgroup", "err", err)
 	}

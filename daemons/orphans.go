@@ -53,7 +53,7 @@ func reapOrphansEvery(ctx context.Context, every time.Duration) (stop func()) {
 // process that starts children only through package os, and does not block.
 func ReapExitedOrphans() {
 	for _, pid := range zombieOrphans(-1) {
-		unix.Wait4(pid, nil, unix.WNOHANG, nil) //nolint:errcheck // may have been reaped already
+		unix.Wait4(pid, nil, unix.WNOHANG, nil) // may have been reaped already
 	}
 }
 
@@ -94,7 +94,7 @@ func pidsWithPidfd() (map[int]bool, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer self.Release() //nolint:errcheck // cannot fail
+	defer self.Release() // cannot fail
 	files, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
 		return nil, err
@@ -137,8 +137,8 @@ func primePidfdCheck() {
 	if unix.PthreadSigmask(unix.SIG_SETMASK, &all, &before) != nil {
 		return
 	}
-	defer unix.PthreadSigmask(unix.SIG_SETMASK, &before, nil) //nolint:errcheck // the same call just succeeded
+	defer unix.PthreadSigmask(unix.SIG_SETMASK, &before, nil) // the same call just succeeded
 	if p, err := os.FindProcess(os.Getpid()); err == nil {
-		p.Release() //nolint:errcheck // the handle was not used
+		p.Release() // the handle was not used
 	}
 }

@@ -56,7 +56,7 @@ func TestIsolatedDaemonHasMatchingProcAndSlaveMounts(t *testing.T) {
 		if err := errors.Join(unix.Mount("none", late, "tmpfs", 0, ""), os.WriteFile(late+"/file", []byte("mounted later\n"), 0o600)); err != nil {
 			t.Error(err)
 		}
-		defer unix.Unmount(late, unix.MNT_DETACH) //nolint:errcheck // the namespace ends with the test
+		defer unix.Unmount(late, unix.MNT_DETACH) // the namespace ends with the test
 		await(t, "the host's later mount", longTimeout, func() bool { return len(g.Lines("d0", 9)) >= 3 })
 		if got, want := strings.Join(g.Lines("d0", 9), ", "), "sh, cohort-init, mounted later"; got != want {
 			t.Errorf("the daemon printed %q, want %q", got, want)

@@ -166,7 +166,7 @@ func newHandle(c Spec, opt startOptions, log *slog.Logger) *Guardian {
 
 func newToken() string {
 	var b [16]byte
-	rand.Read(b[:]) //nolint:errcheck // never fails
+	rand.Read(b[:]) // never fails
 	return hex.EncodeToString(b[:])
 }
 

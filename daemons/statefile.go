@@ -81,7 +81,7 @@ func removeStateFile(path string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	os.Remove(protocol.FailurePath(path)) //nolint:errcheck // usually absent
+	os.Remove(protocol.FailurePath(path)) // usually absent
 	return nil
 }
 

@@ -88,8 +88,8 @@ func (w StrayWatcher) watch(ctx context.Context, d Daemon) {
 func stopStray(ctx context.Context, d Daemon, p proc.Process) {
 	var family proc.Family
 	family.Add(p)
-	p.Signal(cmp.Or(d.StopSignal, unix.SIGTERM)) //nolint:errcheck // the process may have exited
-	p.Signal(unix.SIGCONT)                       //nolint:errcheck // the process may have exited
+	p.Signal(cmp.Or(d.StopSignal, unix.SIGTERM)) // the process may have exited
+	p.Signal(unix.SIGCONT)                       // the process may have exited
 	ctx, cancel := context.WithTimeout(ctx, d.StopGrace)
 	defer cancel()
 	for family.Signal(0) > 0 {

@@ -126,13 +126,13 @@ func (l *sweepEntry) killProcesses(ctx context.Context, log *slog.Logger) error 
 		if err := r.KillUntilEmpty(ctx, log); err != nil {
 			return err
 		}
-		n.Cgroup.Remove() //nolint:errcheck // a leftover empty cgroup is harmless
+		n.Cgroup.Remove() // a leftover empty cgroup is harmless
 		// The node is about to release the old lease (R31), possibly before the lifetime of its floating IPs ends.
 		if err := vip.Remove(n.VIPs); err != nil {
 			return err
 		}
 	}
-	os.Remove(proc.AdoptedPath(l.path)) //nolint:errcheck // usually absent
+	os.Remove(proc.AdoptedPath(l.path)) // usually absent
 	_, err := os.Stat(l.path)
 	l.Undone = errors.Is(err, os.ErrNotExist) // the guardian ran its own unlord hooks and removed the file
 	if failure, _ := os.ReadFile(protocol.FailurePath(l.path)); len(failure) > 0 && !l.Undone {

@@ -211,7 +211,7 @@ func (p *virtualPort) deliver(packets <-chan delayedPacket, stop <-chan struct{}
 		select {
 		case d := <-packets:
 			time.Sleep(time.Until(d.due))
-			p.tun.Write(d.packet) //nolint:errcheck // packet loss is acceptable
+			p.tun.Write(d.packet) // packet loss is acceptable
 		case <-stop:
 			return
 		}
@@ -240,7 +240,7 @@ func (w *virtualNetwork) record(on bool) [][]byte {
 
 // replay delivers a packet again, ignoring link faults.
 func (w *virtualNetwork) replay(packet []byte) {
-	w.ports[packet[19]-1].tun.Write(packet) //nolint:errcheck // packet loss is acceptable
+	w.ports[packet[19]-1].tun.Write(packet) // packet loss is acceptable
 }
 
 // nonMemberAddr is an address on the virtual network that belongs to no node.

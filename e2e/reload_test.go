@@ -155,7 +155,7 @@ func TestWrkSeesNoErrorsDuringReloadAndUpgrade(t *testing.T) {
 		})
 	}
 	stop()
-	load.Wait() //nolint:errcheck // wrk was interrupted
+	load.Wait() // wrk was interrupted
 	output := out.String()
 	if stall := longestStall(start, heartbeat.Now()); stall > 150*time.Millisecond && strings.Contains(output, "Socket errors") {
 		// The stall may have delayed wrk for longer than the previous binary waits for the next request on a

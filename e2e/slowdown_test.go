@@ -44,7 +44,7 @@ func sampleLoad() {
 			last = now
 		}
 		wall, cpu := heartbeat.Now(), threadTime()
-		for threadTime()-cpu < 10*time.Millisecond { //nolint:revive // reading the clock is the work
+		for threadTime()-cpu < 10*time.Millisecond { // reading the clock is the work
 		}
 		s.to, s.cpu = heartbeat.Now(), threadTime()-cpu
 		s.wall, from = s.to-wall, s.to

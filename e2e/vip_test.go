@@ -180,7 +180,7 @@ func (l *lan) ping(wg *sync.WaitGroup, ip netip.Addr) {
 		defer conn.Close()
 		for ; l.t.Context().Err() == nil; time.Sleep(20 * time.Millisecond) {
 			b, _ := (&icmp.Message{Type: request, Body: &icmp.Echo{Data: []byte(time.Since(start).String())}}).Marshal(nil)
-			conn.WriteTo(b, &net.IPAddr{IP: ip.AsSlice()}) //nolint:errcheck // fails while the address is unreachable
+			conn.WriteTo(b, &net.IPAddr{IP: ip.AsSlice()}) // fails while the address is unreachable
 		}
 	})
 	wg.Go(func() {
@@ -267,7 +267,7 @@ func (h *lanHost) serveName(port, name string) {
 			if err != nil {
 				return
 			}
-			io.WriteString(conn, name) //nolint:errcheck // the client retries
+			io.WriteString(conn, name) // the client retries
 			conn.Close()
 		}
 	})
@@ -280,7 +280,7 @@ func (h *lanHost) fetch(addr string) string {
 		return ""
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(500 * time.Millisecond)) //nolint:errcheck // the connection is open
+	conn.SetDeadline(time.Now().Add(500 * time.Millisecond)) // the connection is open
 	b, _ := io.ReadAll(conn)
 	return string(b)
 }

@@ -35,7 +35,7 @@ var (
 // NewTicket returns a release ticket with a fresh random nonce.
 func NewTicket(legion, node string, incarnation, epoch uint64) ReleaseTicket {
 	t := ReleaseTicket{Legion: legion, Node: node, Incarnation: incarnation, Epoch: epoch}
-	rand.Read(t.Random[:]) //nolint:errcheck // never fails
+	rand.Read(t.Random[:]) // never fails
 	return t
 }
 

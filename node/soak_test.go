@@ -52,7 +52,7 @@ func TestReplicasWithDifferentPastsHaveEqualDigests(t *testing.T) {
 			if i%7 == 0 {
 				r.Verb = "del"
 			}
-			all[2].running().caches.Do(w.t.Context(), r) //nolint:errcheck // a deleted key may be missing
+			all[2].running().caches.Do(w.t.Context(), r) // a deleted key may be missing
 		}
 		time.Sleep(11 * time.Second)
 		all[0].start()

@@ -29,7 +29,7 @@ func TestClusterTouchRunsOnceOnEveryNode(t *testing.T) {
 			}
 			cfg := touch.Config{Shared: []touch.File{{Path: "deploy", Command: "x"}}}
 			s := touch.NewClusterRunner(cfg, run, cachesvc.NewTouchCounts(b.running().cache), "", slog.New(slog.DiscardHandler))
-			components.Go(func() { s.Run(ctx, func() {}) }) //nolint:errcheck // always nil
+			components.Go(func() { s.Run(ctx, func() {}) }) // always nil
 		}
 		want := func(when string, want ...int) {
 			w.t.Helper()

@@ -343,7 +343,7 @@ func (u *upgrader) resumeIdentity(h *upgrade.Handoff) error {
 	lock := upgrade.TakeFile(&h.Lock, "lock")
 	id, err := cluster.ResumeIdentity(u.n.cfg.Data, lock, h.ID, h.Incarnation)
 	if err != nil {
-		lock.Close() //nolint:errcheck // lock may be nil
+		lock.Close() // lock may be nil
 		return err
 	}
 	u.n.id = id

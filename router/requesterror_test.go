@@ -64,7 +64,7 @@ func TestOnErrorReportsServerSideFailures(t *testing.T) {
 				for range 2 { // the second iteration reuses the pooled Request
 					reported = nil
 					func() {
-						defer func() { recover() }() //nolint:errcheck // a truncated response panics with http.ErrAbortHandler
+						defer func() { recover() }() // a truncated response panics with http.ErrAbortHandler
 						rt.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil))
 					}()
 					if got := strings.Join(reported, "; "); got != tt.want {

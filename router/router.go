@@ -266,13 +266,13 @@ func (rt *Router) logRequest(r *Request) {
 	case r.skipLog:
 		return
 	case rt.logFormat != nil && rt.logFilter.matches(r) && rt.accessLog != nil:
-		io.WriteString(rt.accessLog, rt.logFormat.format(r)+"\n") //nolint:errcheck // a log write error must not fail the request
+		io.WriteString(rt.accessLog, rt.logFormat.format(r)+"\n") // a log write error must not fail the request
 		return
 	case rt.logFormat != nil && rt.logFilter.matches(r):
 		rt.log.LogAttrs(ctx, slog.LevelInfo, "request", slog.String("line", rt.logFormat.format(r)))
 		return
 	case rt.records != nil && rt.logFilter.matches(r) && rt.records.Enabled(ctx, slog.LevelInfo):
-		rt.records.Handle(ctx, r.logRecord()) //nolint:errcheck // a log write error must not fail the request
+		rt.records.Handle(ctx, r.logRecord()) // a log write error must not fail the request
 		return
 	case !rt.log.Enabled(ctx, slog.LevelDebug):
 		return

@@ -429,7 +429,7 @@ func FuzzRestore(f *testing.F) {
 		if second := snapshot(fsm); !bytes.Equal(first, second) {
 			t.Fatalf("snapshot of a restored snapshot differs:\n%x\n%x", first, second)
 		}
-		DecodeState(b) //nolint:errcheck // must not panic
+		DecodeState(b) // must not panic
 	})
 }
 

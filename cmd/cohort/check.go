@@ -40,7 +40,7 @@ func (m configErrors) Error() string {
 
 // flattenErrors splits joined errors into their messages, each on one line.
 func flattenErrors(err error) []string {
-	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // an error wrapped with %w is a single message
+	joined, ok := err.(interface{ Unwrap() []error }) // an error wrapped with %w is a single message
 	if !ok {
 		return []string{strings.ReplaceAll(strings.TrimSpace(err.Error()), "\n", "; ")}
 	}

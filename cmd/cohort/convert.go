@@ -85,7 +85,7 @@ func writeNewFile(file, text string) error {
 	}
 	_, err = f.WriteString(text)
 	if err = errors.Join(err, f.Close()); err != nil {
-		os.Remove(file) //nolint:errcheck // the write error is the one to report
+		os.Remove(file) // the write error is the one to report
 	}
 	return err
 }

@@ -128,7 +128,7 @@ func (f *masterFIFO) readCommands(ctx context.Context, to signalQueue) {
 	letter := make([]byte, 1)
 	for {
 		file := f.file
-		stop := context.AfterFunc(ctx, func() { file.SetReadDeadline(time.Unix(1, 0)) }) //nolint:errcheck // FIFOs support deadlines
+		stop := context.AfterFunc(ctx, func() { file.SetReadDeadline(time.Unix(1, 0)) }) // FIFOs support deadlines
 		_, err := file.Read(letter)
 		stop()
 		if err != nil {
@@ -156,10 +156,10 @@ func (f *masterFIFO) dispatch(ctx context.Context, letter byte, to signalQueue) 
 		}
 	case letter == 'Q': // exit immediately, like a second SIGTERM
 		restoreDefaultAction(syscall.SIGTERM)
-		syscall.Kill(os.Getpid(), syscall.SIGTERM) //nolint:errcheck // signaling this process cannot fail
+		syscall.Kill(os.Getpid(), syscall.SIGTERM) // signaling this process cannot fail
 		os.Exit(128 + int(syscall.SIGTERM))        // PID 1 of a container ignores signals with the default action
 	case s == syscall.SIGTERM:
-		syscall.Kill(os.Getpid(), syscall.SIGTERM) //nolint:errcheck // signaling this process cannot fail
+		syscall.Kill(os.Getpid(), syscall.SIGTERM) // signaling this process cannot fail
 	case !known:
 		f.log.Warn("ignoring unknown master FIFO command", "command", string(rune(letter)))
 	default:
@@ -174,7 +174,7 @@ func (f *masterFIFO) dispatch(ctx context.Context, letter byte, to signalQueue) 
 func (f *masterFIFO) remove() {
 	for _, path := range f.paths {
 		if info, err := os.Lstat(path); err == nil && info.Mode().Type() == fs.ModeNamedPipe {
-			os.Remove(path) //nolint:errcheck // without permission, the FIFO stays and the next start reuses it
+			os.Remove(path) // without permission, the FIFO stays and the next start reuses it
 		}
 	}
 }

@@ -176,7 +176,7 @@ func runLocked(ctx context.Context, client lock.Client, o lock.Options, maxHold 
 		// Die from the signal, so that a shell ends its loop and systemd records a clean stop. PID 1 cannot, and exits.
 		flush()
 		restoreDefaultAction(run.stopSignal)
-		syscall.Kill(os.Getpid(), run.stopSignal) //nolint:errcheck // the exit code follows
+		syscall.Kill(os.Getpid(), run.stopSignal) // the exit code follows
 	}
 	if exit.code == 0 {
 		return nil

@@ -43,7 +43,7 @@ func (p *pidFiles) write(path string, resumed bool, log *nodeLogs) error {
 
 func replaceFile(path string, text []byte) error {
 	next := path + ".new"
-	os.Remove(next)                                                       //nolint:errcheck // usually does not exist
+	os.Remove(next)                                                       // usually does not exist
 	f, err := os.OpenFile(next, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644) // O_EXCL: do not follow a symlink planted by another user
 	if err != nil {
 		return err
@@ -70,7 +70,7 @@ func readPID(path string) int {
 		return 0
 	}
 	defer f.Close()
-	f.SetReadDeadline(time.Now().Add(time.Second)) //nolint:errcheck // only FIFOs support deadlines
+	f.SetReadDeadline(time.Now().Add(time.Second)) // only FIFOs support deadlines
 	text := make([]byte, 20)
 	n, _ := io.ReadFull(f, text) // a short read is expected
 	pid, _ := strconv.Atoi(strings.TrimSuffix(string(text[:n]), "\n"))
@@ -111,7 +111,7 @@ func startedBeforeFile(pid int, path string) bool {
 func (p pidFiles) remove() {
 	for _, path := range p {
 		if containsOwnPID(path) {
-			os.Remove(path) //nolint:errcheck // may fail after dropping privileges, which leaves a stale PID
+			os.Remove(path) // may fail after dropping privileges, which leaves a stale PID
 		}
 	}
 }

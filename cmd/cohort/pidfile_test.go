@@ -24,12 +24,12 @@ func TestPIDFileWriteDoesNotFollowSymlink(t *testing.T) {
 			case <-over:
 				return
 			default:
-				os.Symlink(precious, path+".new") //nolint:errcheck // usually exists already
+				os.Symlink(precious, path+".new") // usually exists already
 			}
 		}
 	}()
 	for range 2000 {
-		replaceFile(path, pidText()) //nolint:errcheck // may fail because of the symlink
+		replaceFile(path, pidText()) // may fail because of the symlink
 	}
 	close(over)
 	<-ended

@@ -19,7 +19,7 @@ func TestProcessSetupSurvivesUpgrade(t *testing.T) {
 	dir := t.TempDir()
 	app := filepath.Join(dir, "app")
 	for _, path := range []string{filepath.Dir(dir), dir, app} {
-		os.Mkdir(path, 0o755) //nolint:errcheck // the first two already exist
+		os.Mkdir(path, 0o755) // the first two already exist
 		if err := os.Chmod(path, 0o755); err != nil {
 			t.Fatal(err)
 		}

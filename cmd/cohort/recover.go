@@ -259,7 +259,7 @@ is no other survivor and no better backup; add --force.`,
 func switchToDirOwner(dir string) (string, error) {
 	info, err := os.Stat(dir)
 	if err != nil || os.Geteuid() != 0 {
-		return dir, nil //nolint:nilerr // the caller reports the problem when it opens dir
+		return dir, nil // the caller reports the problem when it opens dir
 	}
 	owner := info.Sys().(*syscall.Stat_t)
 	if owner.Uid == 0 {

@@ -33,7 +33,7 @@ func TestScripts(t *testing.T) {
 			}
 			e.Defer(func() { // a wrapper shell outlives signals until its node exits, and testscript waits for the shell
 				for _, pid := range processesWithEnv("WORK=" + e.WorkDir) {
-					syscall.Kill(pid, syscall.SIGKILL) //nolint:errcheck // it may have exited
+					syscall.Kill(pid, syscall.SIGKILL) // it may have exited
 				}
 			})
 			return nil

@@ -38,7 +38,7 @@ func newServiceNotifier() serviceNotifier {
 	for _, name := range []string{"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"} {
 		if value, ok := os.LookupEnv(name); ok {
 			s.env = append(s.env, name, value)
-			os.Unsetenv(name) //nolint:errcheck // never fails
+			os.Unsetenv(name) // never fails
 		}
 	}
 	return s
@@ -47,7 +47,7 @@ func newServiceNotifier() serviceNotifier {
 // restoreEnv sets the sd_notify environment variables again, for the new binary in an upgrade.
 func (s serviceNotifier) restoreEnv() {
 	for pair := range slices.Chunk(s.env, 2) {
-		os.Setenv(pair[0], pair[1]) //nolint:errcheck // the name and value came from the environment
+		os.Setenv(pair[0], pair[1]) // the name and value came from the environment
 	}
 }
 
@@ -61,15 +61,15 @@ func (s serviceNotifier) notify(lines ...string) {
 		return
 	}
 	defer conn.Close()
-	conn.SetWriteDeadline(time.Now().Add(time.Second)) //nolint:errcheck // never fails
-	conn.Write([]byte(strings.Join(lines, "\n")))      //nolint:errcheck // best effort
+	conn.SetWriteDeadline(time.Now().Add(time.Second)) // never fails
+	conn.Write([]byte(strings.Join(lines, "\n")))      // best effort
 }
 
 // notifyReloading announces a reload, which READY=1 completes. It also pings the watchdog, because no pings are sent
 // during the upgrade.
 func (s serviceNotifier) notifyReloading() {
 	var now unix.Timespec
-	unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) //nolint:errcheck // this clock always exists
+	unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // this clock always exists
 	s.notify("RELOADING=1", fmt.Sprintf("MONOTONIC_USEC=%d", now.Nano()/1000), "WATCHDOG=1")
 }
 

@@ -91,8 +91,8 @@ func TestNodeNotifiesServiceManager(t *testing.T) {
 	ended := false
 	defer func() {
 		if !ended {
-			cmd.Process.Kill() //nolint:errcheck // it may have exited
-			cmd.Wait()         //nolint:errcheck // the test has already failed
+			cmd.Process.Kill() // it may have exited
+			cmd.Wait()         // the test has already failed
 		}
 		if t.Failed() {
 			t.Logf("log of the node:\n%s", &log)

@@ -70,7 +70,7 @@ func (e *shutdownWatcher) stopBeforeExec() (signaled bool) {
 	threads, _ := filepath.Glob("/proc/self/task/*")
 	for _, t := range threads {
 		if tid, err := strconv.Atoi(filepath.Base(t)); err == nil {
-			unix.Tgkill(os.Getpid(), tid, probe) //nolint:errcheck // fails only if the thread has exited
+			unix.Tgkill(os.Getpid(), tid, probe) // fails only if the thread has exited
 		}
 	}
 	for _, t := range threads {

@@ -102,7 +102,7 @@ func handleControlSignal(ctx context.Context, s os.Signal, n *node.Node, log *no
 	case syscall.SIGUSR1:
 		logStatus(log.Logger, n.Status())
 	case syscall.SIGUSR2:
-		log.reopen() //nolint:errcheck // reopen logs its errors
+		log.reopen() // reopen logs its errors
 	case syscall.SIGTSTP:
 		drain := !n.Status().Draining
 		log.Info("toggling drain on signal", "draining", drain)
@@ -120,7 +120,7 @@ func logStatus(log *slog.Logger, s api.Status) {
 	var text bytes.Buffer
 	aligned := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
 	printStatus(aligned, s, true)
-	aligned.Flush() //nolint:errcheck // writing to a buffer cannot fail
+	aligned.Flush() // writing to a buffer cannot fail
 	for line := range strings.Lines(text.String()) {
 		if line = strings.TrimSpace(line); line != "" {
 			log.Info("status", "line", line)

@@ -25,7 +25,7 @@ func promptPassword(ctx context.Context, terminal, prompt string) (line []byte, 
 		return nil, fmt.Errorf("disable terminal echo: %w", err)
 	}
 	defer func() { err = errors.Join(err, restoreEcho()) }()
-	stop := context.AfterFunc(ctx, func() { tty.SetReadDeadline(time.Unix(1, 0)) }) //nolint:errcheck // without deadline support, the read ends at Enter
+	stop := context.AfterFunc(ctx, func() { tty.SetReadDeadline(time.Unix(1, 0)) }) // without deadline support, the read ends at Enter
 	defer stop()
 	fmt.Fprint(tty, prompt)
 	text, err := bufio.NewReader(tty).ReadString('\n')

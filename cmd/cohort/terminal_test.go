@@ -143,7 +143,7 @@ func TestNodeSurvivesTerminalHangup(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	defer cmd.Process.Kill() //nolint:errcheck // it has already exited unless the test failed
+	defer cmd.Process.Kill() // it has already exited unless the test failed
 	readUntil(t, user, "node ready")
 	if err := os.WriteFile(filepath.Join(dir, "node.ini"), []byte("[cohort]\nnode = one\ndata = data\nenv = NEEDS=execve\n"), 0o600); err != nil {
 		t.Fatal(err)

@@ -120,7 +120,7 @@ func (p *Recorder) Beat() error {
 // Now returns CLOCK_BOOTTIME as the calling process sees it.
 func Now() time.Duration {
 	var ts unix.Timespec
-	unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts) //nolint:errcheck // cannot fail on Linux
+	unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts) // cannot fail on Linux
 	return time.Duration(ts.Nano())
 }
 
@@ -143,7 +143,7 @@ func hostIdentity() (pid, start uint64, err error) {
 		defer close(done)
 		runtime.LockOSThread() // never unlocked, so no other goroutine runs with these mounts
 		if unix.Unshare(unix.CLONE_NEWNS) == nil && unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "") == nil {
-			unix.Unmount("/proc", unix.MNT_DETACH) //nolint:errcheck // the namespace's /proc is then used
+			unix.Unmount("/proc", unix.MNT_DETACH) // the namespace's /proc is then used
 		}
 		pid, start, err = procIdentity("/proc")
 	}()

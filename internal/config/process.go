@@ -251,7 +251,7 @@ func (p *processParser) setEnvDir(e entry) error {
 		variable := entry{value: f.Name() + "=" + strings.ReplaceAll(strings.TrimRight(line, " \t\r"), "\x00", "\n")}
 		if len(data) == 0 {
 			variable.value = f.Name()
-			p.setUnenv(variable) //nolint:errcheck // cannot fail: the name contains no =
+			p.setUnenv(variable) // cannot fail: the name contains no =
 			continue
 		}
 		if err := p.setEnv(variable); err != nil {

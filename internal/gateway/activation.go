@@ -26,7 +26,7 @@ func ActivatedSockets() map[string]*os.File {
 	count := os.Getenv("LISTEN_FDS")
 	names := os.Getenv("LISTEN_FDNAMES")
 	for _, name := range []string{"LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"} {
-		os.Unsetenv(name) //nolint:errcheck // cannot fail
+		os.Unsetenv(name) // cannot fail
 	}
 	if pid != strconv.Itoa(os.Getpid()) {
 		return nil

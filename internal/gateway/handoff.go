@@ -39,7 +39,7 @@ func Bind(ctx context.Context, cfg Config, bound map[string]*os.File, log *slog.
 // bound; for those it checks that the configured socket mode and owner can be applied.
 func TryBind(ctx context.Context, cfg Config, kept []ListenerConfig) error {
 	listeners, err := New(cfg, nil, slog.New(slog.DiscardHandler)).listen(ctx)
-	closeAll(listeners) //nolint:errcheck // cannot fail
+	closeAll(listeners) // cannot fail
 	for _, l := range kept {
 		if l.isPath() {
 			err = errors.Join(err, cfg.tryPermissions(l))

@@ -183,7 +183,7 @@ func (h *Handlers) announce(ctx context.Context, s SubscribeConfig, staySubscrib
 		}
 		if router != nil {
 			if !staySubscribed() {
-				s.send(router, true) //nolint:errcheck // if this is lost, the subscription expires anyway
+				s.send(router, true) // if this is lost, the subscription expires anyway
 			}
 			router.Close()
 		}

@@ -185,7 +185,7 @@ func (w *transcodingConn) Write(p []byte) (int, error) {
 func (w *transcodingConn) endResponse() {
 	if w.protocol == ProtocolFastCGI && w.headersRead && !w.ended {
 		w.ended = true
-		w.Conn.Write(fastcgi.AppendEnd(nil, w.requestID)) //nolint:errcheck // closing the connection also ends the response
+		w.Conn.Write(fastcgi.AppendEnd(nil, w.requestID)) // closing the connection also ends the response
 	}
 }
 
@@ -202,8 +202,8 @@ func (w *transcodingConn) CloseWrite() error {
 // record may be unread, and closing with unread data would reset the connection and discard the response.
 func (w *transcodingConn) Close() error {
 	if w.protocol == ProtocolFastCGI && w.headersRead && w.CloseWrite() == nil {
-		w.Conn.SetReadDeadline(time.Now().Add(lingerAtShutdown)) //nolint:errcheck // fails only if the connection is already closed
-		io.CopyN(io.Discard, w.Conn, 1<<20)                      //nolint:errcheck // best effort
+		w.Conn.SetReadDeadline(time.Now().Add(lingerAtShutdown)) // fails only if the connection is already closed
+		io.CopyN(io.Discard, w.Conn, 1<<20)                      // best effort
 	}
 	return w.Conn.Close()
 }

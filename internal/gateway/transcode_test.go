@@ -23,7 +23,7 @@ func TestHTTPVarAndRemapModifierByProtocol(t *testing.T) {
 	site, h := newSiteWith(t, cfg, router.Config{DefaultVars: [][2]string{{"SITE", "shop"}}}, new(logBuffer).logger())
 	h.RegisterModifier(7, func(r *router.Request) {
 		site, _ := r.Var("SITE")
-		r.WriteString("site " + site + ".") //nolint:errcheck // the test checks what the client receives
+		r.WriteString("site " + site + ".") // the test checks what the client receives
 	})
 	g, addr := start(t, cfg, site)
 	if got := rawRequest(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "site shop.") {
@@ -73,7 +73,7 @@ func FuzzTranscodingConn(f *testing.F) {
 			if _, err := uwsgi.ReadPacket(bytes.NewReader(got), func(string, string) {}); err != nil {
 				t.Errorf("%q becomes %q: %v", b, got, err)
 			}
-			io.WriteString(w, "HTTP/1.0 200 OK\r\n\r\n") //nolint:errcheck // writing to memory cannot fail
+			io.WriteString(w, "HTTP/1.0 200 OK\r\n\r\n") // writing to memory cannot fail
 			w.Close()
 			if !strings.Contains(client.out.String(), "Status: 200 OK\r\n\r\n") {
 				t.Errorf("got %q", client.out.String())

@@ -137,7 +137,7 @@ func (r *Request) Decode(into any) error {
 	if err := d.Decode(into); err != nil {
 		return api.Errorf(api.BadRequest, "invalid JSON in request body: %v", err)
 	}
-	if _, err := d.Token(); err != io.EOF { //nolint:errorlint // the decoder returns io.EOF unwrapped
+	if _, err := d.Token(); err != io.EOF { // the decoder returns io.EOF unwrapped
 		return &api.Error{Kind: api.BadRequest, Message: "request body has trailing data after the JSON value"}
 	}
 	return nil

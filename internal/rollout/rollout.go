@@ -88,7 +88,7 @@ func Run(ctx context.Context, client *api.Client, opts Options) ([]NodeResult, [
 	announce := func(ctx context.Context) (api.Rollout, error) {
 		return client.AnnounceRollout(ctx, api.RolloutRequest{ID: id})
 	}
-	defer client.AnnounceRollout(context.WithoutCancel(ctx), api.RolloutRequest{ID: id, Done: true}) //nolint:errcheck // it also expires
+	defer client.AnnounceRollout(context.WithoutCancel(ctx), api.RolloutRequest{ID: id, Done: true}) // it also expires
 
 	if first, _ := announce(ctx); first.Busy { // the rollout reports an unreachable node
 		return nil, nil, api.Errorf(api.Conflict,

@@ -208,7 +208,7 @@ func Read(r io.Reader, use func(m Manifest, group string, p GroupInfo, body io.R
 
 func readGroup(t *tar.Reader, m Manifest, name string, p GroupInfo, use func(Manifest, string, GroupInfo, io.Reader) error) error {
 	h, err := t.Next()
-	if err == io.EOF { //nolint:errorlint // tar.Reader returns io.EOF unwrapped
+	if err == io.EOF { // tar.Reader returns io.EOF unwrapped
 		return errors.New("file is missing")
 	}
 	if err != nil {

@@ -311,12 +311,12 @@ func resolveOwner(o gateway.Owner) (gateway.Owner, []int, error) {
 // regained. Call it before an upgrade, because the new binary interprets the same arguments, possibly with a different
 // configuration.
 func (s State) Restore() {
-	os.Chdir(s.dir) //nolint:errcheck // upgrade.Binary.Check has already run in this directory
+	os.Chdir(s.dir) // upgrade.Binary.Check has already run in this directory
 	for name, old := range s.env {
 		if old != nil {
-			os.Setenv(name, *old) //nolint:errcheck // the value was valid before
+			os.Setenv(name, *old) // the value was valid before
 		} else {
-			os.Unsetenv(name) //nolint:errcheck // never fails
+			os.Unsetenv(name) // never fails
 		}
 	}
 	if s.umask >= 0 {

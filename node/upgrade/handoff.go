@@ -398,13 +398,13 @@ func Inherit() *Handoff {
 	if !ok {
 		return nil
 	}
-	os.Unsetenv(handoffEnv) //nolint:errcheck // never fails; child processes must not inherit it
+	os.Unsetenv(handoffEnv) // never fails; child processes must not inherit it
 	pid, number, _ := strings.Cut(text, ":")
 	if pid != strconv.Itoa(os.Getpid()) {
 		return nil
 	}
 	// The binary was executed as /proc/self/fd/N, so the kernel has named the process "N". Restore the name.
-	os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) //nolint:errcheck // cosmetic
+	os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) // cosmetic
 	fd, err := strconv.Atoi(number)
 	if err != nil || fd < 3 {
 		fd = -1

@@ -186,7 +186,7 @@ func TestCanceledSnapshotFreesSpaceOnFullDisk(t *testing.T) {
 	if _, err := sink.Write(make([]byte, 1<<20)); err == nil {
 		t.Fatal("Write succeeded on a full disk")
 	}
-	sink.Cancel() //nolint:errcheck // it may report the write error
+	sink.Cancel() // it may report the write error
 	if left, err := os.ReadDir(filepath.Join(dir, "snapshots")); len(left) > 0 || err != nil {
 		t.Errorf("files left after Cancel: %v, %v", left, err)
 	}

@@ -68,6 +68,6 @@ func (g *guardianProcess) signalExternal(sig unix.Signal) (count int) {
 // removeAdoptedList removes the record that track wrote. All adopted processes must have exited.
 func (g *guardianProcess) removeAdoptedList() {
 	if g.adopted {
-		os.Remove(proc.AdoptedPath(g.assignment.StateFile)) //nolint:errcheck // a leftover list names no live process
+		os.Remove(proc.AdoptedPath(g.assignment.StateFile)) // a leftover list names no live process
 	}
 }

@@ -153,9 +153,9 @@ func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 // the node was alive, because the node may hold a newer renewal.
 func (g *guardianProcess) finishShutdown() {
 	g.killTimer.stop()
-	g.cgroup.Remove() //nolint:errcheck // the node or Sweep tries again
+	g.cgroup.Remove() // the node or Sweep tries again
 	if g.result.Undone && g.assignment.StateFile != "" {
-		os.Remove(g.assignment.StateFile) //nolint:errcheck // Sweep handles a leftover file
+		os.Remove(g.assignment.StateFile) // Sweep handles a leftover file
 	}
 	if !g.eof {
 		g.reportChanges()

@@ -215,7 +215,7 @@ func (k *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
 	}
 	if p, err := proc.Stat(pid); pid > 0 && err == nil && !p.IsZombie() {
 		if proc.IsDescendant(p, g.self) {
-			p.Signal(unix.SIGKILL) //nolint:errcheck // the process may have exited
+			p.Signal(unix.SIGKILL) // the process may have exited
 			return false           // an untagged previous copy is still alive; never run two
 		}
 		g.sendLog(k.spec.Name, "stale pidfile names process "+strconv.Itoa(pid)+", which this guardian did not start; not signaling it", true)
@@ -314,8 +314,8 @@ func (k *daemonRunner) stop(g *guardianProcess, now clock.Reading) {
 	}
 	switch {
 	case k.pidfd >= 0:
-		unix.PidfdSendSignal(k.pidfd, k.spec.StopSignal, nil, 0) //nolint:errcheck // the process may have exited
-		unix.PidfdSendSignal(k.pidfd, unix.SIGCONT, nil, 0)      //nolint:errcheck // the process may have exited
+		unix.PidfdSendSignal(k.pidfd, k.spec.StopSignal, nil, 0) // the process may have exited
+		unix.PidfdSendSignal(k.pidfd, unix.SIGCONT, nil, 0)      // the process may have exited
 	case k.pid != 0:
 		g.closeBarrier(k.child)
 		signalGroup(k.pid, k.spec.StopSignal)
@@ -340,7 +340,7 @@ func (k *daemonRunner) stepStopping(g *guardianProcess, now clock.Reading) {
 	k.reportKilled(g, now)
 	k.killAt = now.Boot + killRetryInterval
 	if k.pidfd >= 0 {
-		unix.PidfdSendSignal(k.pidfd, unix.SIGKILL, nil, 0) //nolint:errcheck // the process may have exited
+		unix.PidfdSendSignal(k.pidfd, unix.SIGKILL, nil, 0) // the process may have exited
 		return
 	}
 	signalGroup(k.pid, unix.SIGKILL)
@@ -417,7 +417,7 @@ func (g *guardianProcess) signalTagged(tag string, sig unix.Signal) int {
 		matched[p.PID] = true
 		if !p.IsZombie() {
 			count++
-			p.Signal(sig) //nolint:errcheck // the process may have exited
+			p.Signal(sig) // the process may have exited
 		}
 	}
 	return count

@@ -89,9 +89,9 @@ func execHelperMain(args []string) int {
 	}
 	p := decodeExecPermit(b)
 	if !p.keepOOM {
-		os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.FormatInt(p.oomScoreAdj, 10)), 0) //nolint:errcheck // best effort
+		os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.FormatInt(p.oomScoreAdj, 10)), 0) // best effort
 	}
-	unix.Setpriority(unix.PRIO_PROCESS, 0, int(p.nice)) //nolint:errcheck // best effort
+	unix.Setpriority(unix.PRIO_PROCESS, 0, int(p.nice)) // best effort
 	if args[1] == execProgram && len(args) > 3 {        // it keeps the caller's capabilities
 		return execWithPermit(p, args[2], args[3:])
 	}
@@ -130,11 +130,11 @@ func execWithPermit(p execPermit, path string, words []string) int {
 }
 
 func dieWithParent() {
-	unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) //nolint:errcheck // cannot fail with these values
+	unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) // cannot fail with these values
 }
 
 func reportExecError(text string) {
-	unix.Write(controlFD, []byte(text)) //nolint:errcheck // the guardian may have exited
+	unix.Write(controlFD, []byte(text)) // the guardian may have exited
 }
 
 func readFull(fd int, b []byte) (n int, err error) {

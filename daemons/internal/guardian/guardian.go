@@ -178,7 +178,7 @@ func (g *guardianProcess) forwardSignals(signals <-chan os.Signal) {
 		if s == unix.SIGTERM || s == unix.SIGINT {
 			g.gotSIGTERM.Store(true)
 		}
-		unix.Write(g.wakeFD, one) //nolint:errcheck // if the counter is full, the loop wakes anyway
+		unix.Write(g.wakeFD, one) // if the counter is full, the loop wakes anyway
 	}
 }
 
@@ -196,13 +196,13 @@ func (g *guardianProcess) harden() {
 	if tasks, err := os.ReadDir("/proc/self/task"); err == nil && g.nice > -10 {
 		for _, task := range tasks {
 			if tid, err := strconv.Atoi(task.Name()); err == nil {
-				unix.Setpriority(unix.PRIO_PROCESS, tid, -10) //nolint:errcheck // best effort; needs privileges
+				unix.Setpriority(unix.PRIO_PROCESS, tid, -10) // best effort; needs privileges
 			}
 		}
 	}
 	// MCL_ONFAULT locks only pages in use. Without it, the whole reserved heap would be populated.
-	unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT) //nolint:errcheck // best effort; needs privileges
-	unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0)                         //nolint:errcheck // must be last: it makes root the owner of /proc/self
+	unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT) // best effort; needs privileges
+	unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0)                         // must be last: it makes root the owner of /proc/self
 }
 
 // runOnce is one iteration of the event loop. It reads the clock before the control socket, so that renewals that
@@ -241,10 +241,10 @@ func (g *guardianProcess) waitForEvent() {
 		fds = append(fds, unix.PollFd{Fd: int32(t.fd), Events: unix.POLLIN})
 	}
 	g.fds = fds
-	unix.Poll(fds, -1) //nolint:errcheck // EINTR is just another wakeup
+	unix.Poll(fds, -1) // EINTR is just another wakeup
 	var b [8]byte
-	unix.Read(g.wakeFD, b[:])  //nolint:errcheck // resets the counter
-	unix.Read(g.timerFD, b[:]) //nolint:errcheck // resets the counter
+	unix.Read(g.wakeFD, b[:])  // resets the counter
+	unix.Read(g.timerFD, b[:]) // resets the counter
 }
 
 // armWakeTimer sets the timerfd to the next scheduled action or lease deadline.
@@ -262,7 +262,7 @@ func (g *guardianProcess) armWakeTimer(now clock.Reading) {
 		next = min(next, deadline.TimerInterval(left, last))
 	}
 	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(int64(max(next, time.Millisecond)))}
-	unix.TimerfdSettime(g.timerFD, 0, &spec, nil) //nolint:errcheck // cannot fail with these values
+	unix.TimerfdSettime(g.timerFD, 0, &spec, nil) // cannot fail with these values
 }
 
 // reap collects all exited children and dispatches their statuses. It is the guardian's only call of wait, so no status

@@ -110,9 +110,9 @@ func (g *guardianProcess) reportUnlord() {
 	switch failure := g.hooks.results.Failure(); {
 	case g.assignment.StateFile == "":
 	case failure != "":
-		os.WriteFile(path, []byte(failure), 0o600) //nolint:errcheck // Sweep then runs the hooks again
+		os.WriteFile(path, []byte(failure), 0o600) // Sweep then runs the hooks again
 	case g.hooks.results.Succeeded():
-		os.Remove(path) //nolint:errcheck // usually absent
+		os.Remove(path) // usually absent
 	}
 }
 

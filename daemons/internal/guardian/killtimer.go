@@ -39,7 +39,7 @@ func (t *killTimer) arm(d time.Duration) error {
 // stop disarms the timer.
 func (t *killTimer) stop() {
 	if t.created {
-		t.set(0) //nolint:errcheck // the timer exists
+		t.set(0) // the timer exists
 	}
 }
 

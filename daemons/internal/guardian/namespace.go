@@ -114,7 +114,7 @@ func (g *guardianProcess) createNamespace() error {
 		return os.NewSyscallError("open namespace", err)
 	}
 	s.innerFD = fd
-	g.cgroup.Add(s.initPID) //nolint:errcheck // a failure is reported when the first daemon is added
+	g.cgroup.Add(s.initPID) // a failure is reported when the first daemon is added
 	return nil
 }
 
@@ -147,7 +147,7 @@ func (g *guardianProcess) forkInit() error {
 func (s *pidNamespace) kill() {
 	if s.initPID != 0 {
 		s.killed = true
-		unix.Kill(s.initPID, unix.SIGKILL) //nolint:errcheck // an unreaped child always exists
+		unix.Kill(s.initPID, unix.SIGKILL) // an unreaped child always exists
 	}
 }
 
@@ -165,7 +165,7 @@ func (s *pidNamespace) onChildExit(g *guardianProcess, pid int) {
 		g.sendLog("", "init process of the PID namespace was killed, which killed all daemons in it", true)
 	}
 	s.close()
-	s.setForChildren(false) //nolint:errcheck // the next fork tries again
+	s.setForChildren(false) // the next fork tries again
 }
 
 func (s *pidNamespace) close() {
@@ -198,14 +198,14 @@ func initMain(args []string) int {
 		return int(errno)
 	}
 	setProcessName(initProcessName)
-	unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) //nolint:errcheck // cannot fail with these values
+	unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) // cannot fail with these values
 	// Processes in the namespace cannot kill PID 1, except through signals for which it has a handler, as the Go
 	// runtime does. Ignoring all signals prevents that. Ignoring SIGCHLD also makes the kernel reap the orphans that
 	// init inherits.
 	signal.Ignore()
 	offsetPIDs()
-	unix.Write(controlFD, []byte{0})     //nolint:errcheck // signals readiness
-	readFull(controlFD, make([]byte, 1)) //nolint:errcheck // blocks until EOF; the guardian never writes
+	unix.Write(controlFD, []byte{0})     // signals readiness
+	readFull(controlFD, make([]byte, 1)) // blocks until EOF; the guardian never writes
 	return 0
 }
 
@@ -230,7 +230,7 @@ func mountProc() error {
 func offsetPIDs() {
 	b, _ := os.ReadFile("/proc/sys/kernel/pid_max") // on error, keep the default numbering
 	if pidMax, err := strconv.Atoi(strings.TrimSpace(string(b))); err == nil {
-		os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte(strconv.Itoa(pidMax/2)), 0) //nolint:errcheck // best effort; needs privileges
+		os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte(strconv.Itoa(pidMax/2)), 0) // best effort; needs privileges
 	}
 }
 
@@ -254,5 +254,5 @@ func ProbePIDNamespace(binary string) error {
 func setProcessName(text string) {
 	name := [16]byte{}
 	copy(name[:15], text)
-	unix.Prctl(unix.PR_SET_NAME, uintptr(unsafe.Pointer(&name)), 0, 0, 0) //nolint:errcheck // cannot fail with a valid pointer
+	unix.Prctl(unix.PR_SET_NAME, uintptr(unsafe.Pointer(&name)), 0, 0, 0) // cannot fail with a valid pointer
 }

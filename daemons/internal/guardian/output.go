@@ -29,7 +29,7 @@ func (g *guardianProcess) newOutputPipe(source, stream string) (int, error) {
 	if err := unix.Pipe2(p[:], unix.O_CLOEXEC); err != nil {
 		return -1, os.NewSyscallError("pipe", err)
 	}
-	unix.SetNonblock(p[0], true) //nolint:errcheck // cannot fail on a pipe
+	unix.SetNonblock(p[0], true) // cannot fail on a pipe
 	g.pipes = append(g.pipes, &outputPipe{fd: p[0], source: source, stream: stream})
 	return p[1], nil
 }

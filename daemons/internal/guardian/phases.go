@@ -161,8 +161,8 @@ func (g *guardianProcess) stepStopping(now clock.Reading) {
 			if p.PID == g.namespace.initPID {
 				continue
 			}
-			p.Signal(unix.SIGTERM) //nolint:errcheck // the process may have exited
-			p.Signal(unix.SIGCONT) //nolint:errcheck // the process may have exited
+			p.Signal(unix.SIGTERM) // the process may have exited
+			p.Signal(unix.SIGCONT) // the process may have exited
 		}
 	}
 }
@@ -241,13 +241,13 @@ func (g *guardianProcess) killAll() {
 	if !g.deadline.Forever {
 		// The guardian is evidently running, so push the kill timer back: it must not fire while the guardian waits for
 		// a process in uninterruptible sleep. The timer still fires if the guardian is paused from now on.
-		g.killTimer.arm(g.deadline.Timing.Kill / 2) //nolint:errcheck // armKillTimer has already logged a failure
+		g.killTimer.arm(g.deadline.Timing.Kill / 2) // armKillTimer has already logged a failure
 	}
 	g.signalExternal(unix.SIGKILL)
-	g.cgroup.Kill() //nolint:errcheck // the tree walk below is the fallback
+	g.cgroup.Kill() // the tree walk below is the fallback
 	for _, p := range proc.Descendants(g.self) {
 		if !p.IsZombie() {
-			p.Signal(unix.SIGKILL) //nolint:errcheck // the process may have exited
+			p.Signal(unix.SIGKILL) // the process may have exited
 		}
 	}
 }

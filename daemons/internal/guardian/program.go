@@ -96,7 +96,7 @@ func (p *foregroundProgram) finish(g *guardianProcess, r protocol.ProgramResult)
 // forward sends sig to the program's main process. It drops a signal that arrives before the program is executed.
 func (p *foregroundProgram) forward(sig unix.Signal, stops bool) {
 	if p.isRunning() && p.child.execFinished() {
-		unix.Kill(p.child.pid, sig) //nolint:errcheck // an unreaped child always exists
+		unix.Kill(p.child.pid, sig) // an unreaped child always exists
 		p.stopSent = p.stopSent || stops
 	}
 }

@@ -64,7 +64,7 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 	}
 	g.childless = false
 	l := &childProcess{pid: pid, source: source, barrier: pair[0]}
-	unix.SetNonblock(l.barrier, true) //nolint:errcheck // cannot fail on a socket
+	unix.SetNonblock(l.barrier, true) // cannot fail on a socket
 	if err := g.cgroup.Add(pid); err != nil {
 		g.sendLog(source, "failed to add process to cgroup; tracking by process tree: "+err.Error(), true)
 		g.cgroup = ""
@@ -84,7 +84,7 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 		l.execError = execTooLate
 		return l, nil
 	}
-	unix.Write(l.barrier, p.encode()) //nolint:errcheck // a dead helper is noticed when it is reaped
+	unix.Write(l.barrier, p.encode()) // a dead helper is noticed when it is reaped
 	g.pendingExecs = append(g.pendingExecs, l)
 	g.lastFork = now.Boot
 	return l, nil
@@ -142,7 +142,7 @@ func (g *guardianProcess) readBarriers() {
 // signalGroup signals the process group led by the child pid. The child must not have been reaped, so that its PID
 // cannot have been reused.
 func signalGroup(pid int, sig unix.Signal) {
-	unix.Kill(-pid, sig) //nolint:errcheck // the process may have exited
+	unix.Kill(-pid, sig) // the process may have exited
 }
 
 // formatWaitStatus describes how a process exited, in the format of os.ProcessState.

@@ -28,7 +28,7 @@ func (g *guardianProcess) startVIPs() {
 	g.vips.deadline.Store(new(g.deadline))
 	remaining := func() time.Duration { return g.vips.deadline.Load().Remaining(g.clock.Now()) }
 	g.vips.keeper = vip.Start(addrs, remaining, func() {
-		unix.Write(g.wakeFD, []byte{1, 0, 0, 0, 0, 0, 0, 0}) //nolint:errcheck // if the counter is full, the loop wakes anyway
+		unix.Write(g.wakeFD, []byte{1, 0, 0, 0, 0, 0, 0, 0}) // if the counter is full, the loop wakes anyway
 	})
 }
 

@@ -130,7 +130,7 @@ func (c Cgroup) Processes() []Process {
 		return nil
 	}
 	var out []Process
-	filepath.WalkDir(string(c), func(path string, _ os.DirEntry, err error) error { //nolint:errcheck // errors are skipped below
+	filepath.WalkDir(string(c), func(path string, _ os.DirEntry, err error) error { // errors are skipped below
 		if err != nil || filepath.Base(path) != "cgroup.procs" {
 			return nil
 		}

@@ -90,7 +90,7 @@ func Identify(pidfile, command, dir, guardianName string) (Process, Identity) {
 func (p Process) started() time.Time {
 	const tick = 10 * time.Millisecond // USER_HZ is 100 on all supported architectures
 	var now unix.Timespec
-	unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) //nolint:errcheck // cannot fail with this clock
+	unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // cannot fail with this clock
 	return time.Now().Add(time.Duration(p.StartTime)*tick - time.Duration(now.Nano()))
 }
 

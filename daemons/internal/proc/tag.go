@@ -37,7 +37,7 @@ func SetRlimitTag(env []string) {
 	}
 	l.Cur = RlimitTag(token, "/"+tag)
 	if l.Cur <= l.Max {
-		unix.Setrlimit(unix.RLIMIT_RTTIME, &l) //nolint:errcheck // cannot fail with these values
+		unix.Setrlimit(unix.RLIMIT_RTTIME, &l) // cannot fail with these values
 	}
 }
 

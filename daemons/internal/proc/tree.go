@@ -81,8 +81,8 @@ func (t *Tree) killAllOnThisThread() {
 		return // the guardian has exited; KillUntilEmpty finds the rest
 	}
 	defer unix.Close(fd)
-	unix.PidfdSendSignal(fd, unix.SIGSTOP, nil, 0) //nolint:errcheck // the process may have exited
-	t.Cgroup.Kill()                                //nolint:errcheck // the tree walk below is the fallback
+	unix.PidfdSendSignal(fd, unix.SIGSTOP, nil, 0) // the process may have exited
+	t.Cgroup.Kill()                                // the tree walk below is the fallback
 	for range 50 {
 		alive := slices.DeleteFunc(Descendants(t.PID), Process.IsZombie)
 		t.kill(alive)
@@ -93,7 +93,7 @@ func (t *Tree) killAllOnThisThread() {
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
-	unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0) //nolint:errcheck // the process may have exited
+	unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0) // the process may have exited
 }
 
 func (t *Tree) kill(ps []Process) {
@@ -102,7 +102,7 @@ func (t *Tree) kill(ps []Process) {
 	}
 	for _, p := range ps {
 		t.killed[p.PID] = p.StartTime
-		p.Signal(unix.SIGKILL) //nolint:errcheck // the process may have exited
+		p.Signal(unix.SIGKILL) // the process may have exited
 	}
 }
 
@@ -149,7 +149,7 @@ func (t *Tree) killOnce() (found []Process, err error) {
 	withSpareFDs(func() {
 		t.reapOrphans() // a namespace's init exits only after its members are reaped
 		if found, err = t.find(); len(found) > 0 {
-			t.Cgroup.Kill() //nolint:errcheck // each process is also killed individually
+			t.Cgroup.Kill() // each process is also killed individually
 			t.kill(found)
 		}
 	})
@@ -201,7 +201,7 @@ func (t *Tree) reapOrphans() {
 		}
 		if start, ok := t.killed[pid]; (ok && start == p.StartTime) || slices.Contains(t.Sessions, p.Session) ||
 			PIDNamespaceDepth(pid) > depth {
-			unix.Wait4(pid, nil, unix.WNOHANG, nil) //nolint:errcheck // may have been reaped already
+			unix.Wait4(pid, nil, unix.WNOHANG, nil) // may have been reaped already
 		}
 	}
 }
@@ -213,7 +213,7 @@ func (t *Tree) AwaitGuardian(ctx context.Context, stateFilePath string, timeout 
 	guardian := Process{PID: t.PID, StartTime: t.StartTime}
 	fd, err := guardian.OpenPidfd()
 	if err != nil {
-		return nil //nolint:nilerr // the guardian has already exited
+		return nil // the guardian has already exited
 	}
 	defer unix.Close(fd)
 	for end := time.Now().Add(timeout); ; {
@@ -227,7 +227,7 @@ func (t *Tree) AwaitGuardian(ctx context.Context, stateFilePath string, timeout 
 			t.KillAll()
 		}
 		fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
-		unix.Poll(fds, 20) //nolint:errcheck // the loop checks again
+		unix.Poll(fds, 20) // the loop checks again
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}

@@ -21,7 +21,7 @@ func main() {
 		os.Exit(1)
 	}
 	fmt.Println(g.PID())
-	io.Copy(io.Discard, os.Stdin) //nolint:errcheck // until the test closes it
+	io.Copy(io.Discard, os.Stdin) // until the test closes it
 	g.Stop(0)
 	<-g.Down()
 }

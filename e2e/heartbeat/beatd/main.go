@@ -52,7 +52,7 @@ func main() {
 		go func() {
 			text := []byte(strings.Repeat(strings.Repeat("flood ", 20)+"\n", 500))
 			for {
-				os.Stdout.Write(text) //nolint:errcheck // the reader may have exited
+				os.Stdout.Write(text) // the reader may have exited
 				time.Sleep(time.Second)
 			}
 		}()
@@ -85,7 +85,7 @@ func main() {
 // sleep up to a thousand times per second on the same machine as the nodes under test.
 func sleep(d time.Duration) {
 	ts := unix.NsecToTimespec(int64(d))
-	unix.RawSyscall(unix.SYS_NANOSLEEP, uintptr(unsafe.Pointer(&ts)), 0, 0) //nolint:errcheck // an early wakeup only causes an early heartbeat
+	unix.RawSyscall(unix.SYS_NANOSLEEP, uintptr(unsafe.Pointer(&ts)), 0, 0) // an early wakeup only causes an early heartbeat
 }
 
 func ignoreSignals() { signal.Ignore(syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT) }

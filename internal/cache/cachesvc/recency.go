@@ -61,7 +61,7 @@ func (c *Service) recordHit(ctx context.Context, s Store, name string, get []byt
 	switch key, ok := cache.KeyOfGet(get); {
 	case !ok:
 	case s == Store(c.local):
-		c.local.Do(ctx, cache.Use(name, key)) //nolint:errcheck // never fails
+		c.local.Do(ctx, cache.Use(name, key)) // never fails
 	default:
 		q.add(key)
 	}

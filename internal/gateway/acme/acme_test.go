@@ -231,7 +231,7 @@ func TestChallengeIsLookedUpOnlyDuringOrder(t *testing.T) {
 			}
 			if lock := m.key("order", tt.host); tt.locked {
 				_ = m.storage.Lock(ctx, lock)
-				defer m.storage.Unlock(ctx, lock) //nolint:errcheck // the local store does not fail
+				defer m.storage.Unlock(ctx, lock) // the local store does not fail
 			}
 			r := httptest.NewRequest(http.MethodGet, "http://"+tt.host+"/.well-known/acme-challenge/token", nil)
 			answered := m.ServeChallenge(httptest.NewRecorder(), r)

@@ -72,7 +72,7 @@ func (m *Manager) maintain(ctx context.Context, name string) {
 	if ok, _ := s.TryLock(ctx, lock); !ok { // an error means no quorum, which is reported elsewhere
 		return
 	}
-	defer s.Unlock(ctx, lock) //nolint:errcheck // the lock expires
+	defer s.Unlock(ctx, lock) // the lock expires
 	pem, certErr := s.Load(ctx, certKey)
 	record, failureErr := s.Load(ctx, failureKey)
 	current := parseCertificate(pem)

@@ -269,7 +269,7 @@ func (c *workerPool) probe(ctx context.Context, addr string) error {
 		return err
 	}
 	defer resp.Body.Close()
-	io.CopyN(io.Discard, resp.Body, relay.MaxHeaderBytes) //nolint:errcheck // some servers log an error if the response is not read
+	io.CopyN(io.Discard, resp.Body, relay.MaxHeaderBytes) // some servers log an error if the response is not read
 	if resp.StatusCode >= http.StatusBadRequest {
 		return fmt.Errorf("readiness check %s returned %s", redact.URL(c.readyPath), resp.Status)
 	}

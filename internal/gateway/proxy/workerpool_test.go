@@ -48,7 +48,7 @@ func startFakeWorker(t *testing.T, path, name string) *fakeWorker {
 		}
 		io.WriteString(rw, name)
 	})}
-	go w.server.Serve(l) //nolint:errcheck // returns on Close
+	go w.server.Serve(l) // returns on Close
 	t.Cleanup(func() { w.server.Close() })
 	return w
 }

@@ -227,6 +227,6 @@ func FuzzParse(f *testing.F) {
 		if q, err := Parse(again); err != nil || q.Server != p.Server || q.Unsubscribe != p.Unsubscribe {
 			t.Errorf("%+v is sent as %+v, %v", p, q, err)
 		}
-		(&Pool{Expiry: time.Minute}).Apply(p, time.Now()) //nolint:errcheck // only checks for panics
+		(&Pool{Expiry: time.Minute}).Apply(p, time.Now()) // only checks for panics
 	})
 }

@@ -88,7 +88,7 @@ func TestNetworkClosesStalledConnections(t *testing.T) {
 				io.WriteString(c, text)
 				time.Sleep(readTimeout + time.Second)
 				c.SetReadDeadline(time.Now().Add(time.Second))
-				if n, err := c.Read(make([]byte, 1)); err != io.EOF { //nolint:errorlint // a pipe returns io.EOF unwrapped
+				if n, err := c.Read(make([]byte, 1)); err != io.EOF { // a pipe returns io.EOF unwrapped
 					t.Errorf("Read = %d, %v, want a closed connection", n, err)
 				}
 			})

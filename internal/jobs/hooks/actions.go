@@ -78,7 +78,7 @@ func httpGet(ctx context.Context, d Runner, s Step) error {
 		return err
 	}
 	defer resp.Body.Close()
-	io.CopyN(io.Discard, resp.Body, maxResponseBytes) //nolint:errcheck // only the status matters
+	io.CopyN(io.Discard, resp.Body, maxResponseBytes) // only the status matters
 	if resp.StatusCode >= http.StatusBadRequest {
 		return errors.New(resp.Status)
 	}

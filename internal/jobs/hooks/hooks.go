@@ -266,7 +266,7 @@ func writeText(name, text string, flag int) error {
 	if err != nil {
 		return err
 	}
-	f.SetWriteDeadline(time.Now().Add(pipeWriteTimeout)) //nolint:errcheck // fails for regular files; only pipes need a deadline
+	f.SetWriteDeadline(time.Now().Add(pipeWriteTimeout)) // fails for regular files; only pipes need a deadline
 	_, err = f.WriteString(text)
 	return errors.Join(err, f.Close())
 }

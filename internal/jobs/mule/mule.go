@@ -113,7 +113,7 @@ const writeTimeout = 5 * time.Second
 // Deliver sends each message to the next mule that connects to l, until ctx is canceled. A connection carries one
 // message, which the mule reads until EOF. If a mule has died while waiting, the message goes to the next one.
 func (q *Queue) Deliver(ctx context.Context, l *net.UnixListener) {
-	defer context.AfterFunc(ctx, func() { l.SetDeadline(time.Unix(1, 0)) })() //nolint:errcheck // an open socket supports deadlines
+	defer context.AfterFunc(ctx, func() { l.SetDeadline(time.Unix(1, 0)) })() // an open socket supports deadlines
 	for {
 		select {
 		case m := <-q.messages:
@@ -140,7 +140,7 @@ func deliverOne(ctx context.Context, l *net.UnixListener, m []byte) bool {
 			}
 			continue
 		}
-		conn.SetDeadline(time.Now().Add(writeTimeout)) //nolint:errcheck // an open socket supports deadlines
+		conn.SetDeadline(time.Now().Add(writeTimeout)) // an open socket supports deadlines
 		_, err = conn.Write(m)
 		conn.Close()
 		if err == nil {

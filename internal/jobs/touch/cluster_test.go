@@ -74,7 +74,7 @@ func (c *fakeCluster) startNode() (stop func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		s.Run(ctx, func() {}) //nolint:errcheck // always nil
+		s.Run(ctx, func() {}) // always nil
 	}()
 	return func() {
 		cancel()

@@ -58,7 +58,7 @@ func (b *dirNotifier) addWatches() {
 			continue // the watch list is checked too, because a new directory may reuse the inode
 		}
 		if was != nil {
-			b.watcher.Remove(dir) //nolint:errcheck // the kernel may have removed the watch already
+			b.watcher.Remove(dir) // the kernel may have removed the watch already
 			delete(b.watched, dir)
 		}
 		if err == nil && b.watcher.Add(dir) == nil {
@@ -69,7 +69,7 @@ func (b *dirNotifier) addWatches() {
 
 func (b *dirNotifier) close() {
 	if b.watcher != nil {
-		b.watcher.Close() //nolint:errcheck // no data can be lost
+		b.watcher.Close() // no data can be lost
 	}
 	b.wg.Wait()
 }

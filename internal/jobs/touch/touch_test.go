@@ -57,7 +57,7 @@ func (f *watcherFixture) watch(cfg Config, known map[string]Stamp, names ...stri
 		defer close(done)
 		defer f.wg.Wait()
 		defer f.closeNotifier(&dirNotifier{})
-		f.Watcher.watch(ctx, &dirNotifier{}) //nolint:errcheck // always nil
+		f.Watcher.watch(ctx, &dirNotifier{}) // always nil
 	}()
 	f.stop = func() {
 		cancel()

@@ -79,7 +79,7 @@ func runWithFixture(t *testing.T, cfg Config, f func(w *fixture)) {
 		}
 		server := &http.Server{Handler: w.tracker}
 		var running sync.WaitGroup
-		running.Go(func() { server.Serve(listener) }) //nolint:errcheck // it ends with the test
+		running.Go(func() { server.Serve(listener) }) // it ends with the test
 		base := slog.New(slog.NewTextHandler(&w.logs, nil))
 		w.Manager = New(cfg, Deps{
 			Log: base, Node: "n1", Version: "v1", Secrets: []string{"the secret of a legion", "abc"},

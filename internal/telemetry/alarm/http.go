@@ -175,7 +175,7 @@ func (t target) client(o senderDeps) *http.Client {
 }
 
 func (t target) tls() *tls.Config {
-	return &tls.Config{InsecureSkipVerify: t.boolOption("ssl_insecure")} //nolint:gosec // requested by the operator
+	return &tls.Config{InsecureSkipVerify: t.boolOption("ssl_insecure")} // requested by the operator
 }
 
 // maxResponseBytes limits how much of a response body is read.

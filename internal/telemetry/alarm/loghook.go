@@ -50,7 +50,7 @@ func (e logHook) Handle(ctx context.Context, r slog.Record) error {
 		return whole
 	})
 	if whole {
-		e.text.Handle(ctx, r) //nolint:errcheck // logMatcher.Write never fails
+		e.text.Handle(ctx, r) // logMatcher.Write never fails
 	}
 	return err
 }
@@ -83,7 +83,7 @@ func (l *logMatcher) match(line string) {
 			}
 			done = append(done, name)
 			if !rule.Exclude {
-				l.system.Raise(name, report.Event{Kind: "log", Text: line, Key: DedupKey("log", line)}) //nolint:errcheck // the name was validated with the configuration
+				l.system.Raise(name, report.Event{Kind: "log", Text: line, Key: DedupKey("log", line)}) // the name was validated with the configuration
 			}
 		}
 	}

@@ -127,7 +127,7 @@ func (l mailConfig) runSession(ctx context.Context, o senderDeps, e report.Event
 	if err := w.Close(); err != nil {
 		return err
 	}
-	c.Quit() //nolint:errcheck // the server has already accepted the message
+	c.Quit() // the server has already accepted the message
 	return nil
 }
 

@@ -185,7 +185,7 @@ func TestSharedFileIsRotatedOnce(t *testing.T) {
 func readPacket(t *testing.T, conn net.PacketConn) string {
 	t.Helper()
 	buffer := make([]byte, 1<<16)
-	conn.SetReadDeadline(time.Now().Add(time.Minute)) //nolint:errcheck // the read below would fail too
+	conn.SetReadDeadline(time.Now().Add(time.Minute)) // the read below would fail too
 	n, _, err := conn.ReadFrom(buffer)
 	if err != nil {
 		t.Fatal(err)

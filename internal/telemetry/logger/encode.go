@@ -54,7 +54,7 @@ func compressor(writer func(io.Writer) io.WriteCloser) func([]byte, time.Time) [
 	return func(line []byte, _ time.Time) []byte {
 		var out bytes.Buffer
 		w := writer(&out)
-		w.Write(line) //nolint:errcheck // writes to a bytes.Buffer cannot fail
+		w.Write(line) // writes to a bytes.Buffer cannot fail
 		w.Close()
 		return out.Bytes()
 	}
@@ -65,7 +65,7 @@ func escapeJSON(text []byte) []byte {
 	var out bytes.Buffer
 	e := json.NewEncoder(&out)
 	e.SetEscapeHTML(false)
-	e.Encode(string(text)) //nolint:errcheck // encoding a string cannot fail
+	e.Encode(string(text)) // encoding a string cannot fail
 	quoted := bytes.TrimSuffix(out.Bytes(), []byte("\n"))
 	return quoted[1 : len(quoted)-1]
 }

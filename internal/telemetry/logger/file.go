@@ -63,7 +63,7 @@ func (f *logFile) open() (lineWriter, int64, error) {
 		err = out.Chown(f.cfg.Owner.UID, f.cfg.Owner.GID)
 	}
 	if err != nil {
-		out.Close() //nolint:errcheck // out may be nil
+		out.Close() // out may be nil
 		return nil, 0, err
 	}
 	info, err := out.Stat()

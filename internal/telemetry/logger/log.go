@@ -343,7 +343,7 @@ func (l *Log) send(line []byte, info recordInfo) (n int, err error) {
 		}
 		return 0, l.openErr
 	}
-	l.out.SetWriteDeadline(time.Now().Add(writeTimeout)) //nolint:errcheck // regular files neither support nor need deadlines
+	l.out.SetWriteDeadline(time.Now().Add(writeTimeout)) // regular files neither support nor need deadlines
 	if n, err = writeLine(l.out, line, info); errors.Is(err, errDisconnected) {
 		l.out.Close()
 		l.out = nil

@@ -54,7 +54,7 @@ func (l *Log) refreshAddr() {
 	stale := p.Network == "udp" && time.Since(l.lastOpen) >= time.Minute
 	l.mu.Unlock()
 	if stale {
-		l.connect() //nolint:errcheck // the next write reports any error
+		l.connect() // the next write reports any error
 	}
 }
 

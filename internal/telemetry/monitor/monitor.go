@@ -82,7 +82,7 @@ func (m *Monitor) raise(all []stateChange) {
 			case h.Alarm == "":
 				m.Log.Info("hook", "legion", h.Legion, "hook", h.Kind, "text", h.Text)
 			default:
-				m.Alarms.Raise(h.Alarm, report.Event{Kind: h.Kind, Text: h.Text, Tags: map[string]string{"legion": h.Legion}}) //nolint:errcheck // the name was validated with the configuration
+				m.Alarms.Raise(h.Alarm, report.Event{Kind: h.Kind, Text: h.Text, Tags: map[string]string{"legion": h.Legion}}) // the name was validated with the configuration
 			}
 		}
 	}
@@ -145,7 +145,7 @@ func (m *Monitor) checkThresholds(now time.Time, t *alarm.ThresholdMonitor) {
 		return v, ok
 	}
 	raise := func(name string, e report.Event) {
-		m.Alarms.Raise(name, e) //nolint:errcheck // the name was validated with the configuration
+		m.Alarms.Raise(name, e) // the name was validated with the configuration
 	}
 	t.Check(now, value, raise, func(name string, to int64) {
 		if metric, ok := m.Metrics.Metric(name); ok {

@@ -129,7 +129,7 @@ func (t pushTarget) send(ctx context.Context, timeout time.Duration, packets [][
 	}
 	defer conn.Close()
 	if !t.pushOnShutdown { // only TCP targets can block on write
-		defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })() //nolint:errcheck // fails only if the connection is closed
+		defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })() // fails only if the connection is closed
 	}
 	for _, p := range packets {
 		if _, err := conn.Write(p); err != nil {

@@ -39,7 +39,7 @@ func TestStatsDPushSendsCounterDeltas(t *testing.T) {
 	}
 	defer server.Close()
 	var requests atomic.Uint64
-	server.SetReadDeadline(time.Now().Add(2 * time.Minute)) //nolint:errcheck // a failure shows up in the read
+	server.SetReadDeadline(time.Now().Add(2 * time.Minute)) // a failure shows up in the read
 	turns := make(chan bool)                                // paces the pushes so that no datagram is lost
 	now := func() Snapshot {
 		<-turns
@@ -183,7 +183,7 @@ func TestPushIsCanceledWhenServerStopsReading(t *testing.T) {
 	go func() {
 		if c, err := server.Accept(); err == nil {
 			defer c.Close()
-			io.ReadFull(c, make([]byte, 1<<20)) //nolint:errcheck // a failure shows up in the send
+			io.ReadFull(c, make([]byte, 1<<20)) // a failure shows up in the send
 			cancel()
 			<-t.Context().Done()
 		}

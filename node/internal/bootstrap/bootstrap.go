@@ -150,7 +150,7 @@ func (b *Bootstrapper) syncClusterID(ctx context.Context) error {
 		defer cancel()
 		var err error
 		if committed, err = b.Control.ProposeClusterID(ctx, NewClusterID()); err != nil {
-			return nil //nolint:nilerr // retried in the next step, or by the next leader
+			return nil // retried in the next step, or by the next leader
 		}
 	}
 	if committed == "" || committed == b.Identity.ClusterID {

@@ -37,7 +37,7 @@ func (s *Service) CheckMarker() error {
 		return nil
 	}
 	if _, err := os.Stat(filepath.Join(s.Dir, marker)); err != nil {
-		return nil //nolint:nilerr // opening the directory reports other errors better
+		return nil // opening the directory reports other errors better
 	}
 	return fmt.Errorf("%w with `cohort leave`; to join as a new node, empty the data directory %s", ErrLeft, s.Dir)
 }

@@ -38,7 +38,7 @@ func sentryEnvelope(t *Tracker, e Event) ([]byte, string, error) {
 		Env    map[string]string `json:"env,omitempty"`
 	}
 	var random [16]byte
-	rand.Read(random[:]) //nolint:errcheck // never fails
+	rand.Read(random[:]) // never fails
 	id := hex.EncodeToString(random[:])
 
 	failure := exception{Type: e.errorType(), Value: e.Message()}
