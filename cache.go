@@ -39,8 +39,8 @@ func (n *Node) Cache(name string) *Cache { return &Cache{n, name} }
 // Get returns the value of key. If the key does not exist or has expired, found is false and err is nil. A counter is
 // returned as decimal digits.
 func (c *Cache) Get(ctx context.Context, key string) (value []byte, found bool, err error) {
-	a, err := c.do(ctx, api.CacheRequest{Verb: "get", Key: key})
-	return a.Value, a.Found, err
+	response, err := c.do(ctx, api.CacheRequest{Verb: "get", Key: key})
+	return response.Value, response.Found, err
 }
 
 // Set stores value under key, replacing any existing item. Neither may be empty. The item is removed after expires,
@@ -86,11 +86,11 @@ func (c *Cache) Div(ctx context.Context, key string, by int64, expires time.Dura
 }
 
 func (c *Cache) math(ctx context.Context, verb, key string, by int64, expires time.Duration) (int64, error) {
-	a, err := c.do(ctx, api.CacheRequest{Verb: verb, Key: key, Amount: &by, Expires: expires})
+	response, err := c.do(ctx, api.CacheRequest{Verb: verb, Key: key, Amount: &by, Expires: expires})
 	if err != nil {
 		return 0, err
 	}
-	return *a.Number, nil
+	return *response.Number, nil
 }
 
 func (c *Cache) do(ctx context.Context, r api.CacheRequest) (api.CacheResponse, error) {
@@ -99,11 +99,11 @@ func (c *Cache) do(ctx context.Context, r api.CacheRequest) (api.CacheResponse, 
 	if running == nil {
 		return api.CacheResponse{}, fmt.Errorf("%s %s: %w: the node is not running yet", r.Verb, r.Key, ErrNoQuorum)
 	}
-	a, err := running.Cache(ctx, r)
+	response, err := running.Cache(ctx, r)
 	if err != nil {
 		return api.CacheResponse{}, fmt.Errorf("%s %s: %w", r.Verb, r.Key, markNoQuorum(err))
 	}
-	return a, nil
+	return response, nil
 }
 
 // markNoQuorum wraps err in [ErrNoQuorum] if it has that meaning.

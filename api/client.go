@@ -147,13 +147,13 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 // Cache performs one cache operation. After an error of kind [NoQuorum] or [Unreachable], a write may still have been
 // applied.
 func (c *Client) Cache(ctx context.Context, r CacheRequest) (CacheResponse, error) {
-	var a CacheResponse
+	var response CacheResponse
 	if err := checkUTF8(r.Key, r.Cache); err != nil {
-		return a, err
+		return response, err
 	}
 	read := r.Verb == "get" || r.Verb == "exists"
-	err := c.call(ctx, request{timeout: DefaultTimeout, method: http.MethodPost, path: "/v1/cache", body: r, into: &a, idempotent: read})
-	return a, err
+	err := c.call(ctx, request{timeout: DefaultTimeout, method: http.MethodPost, path: "/v1/cache", body: r, into: &response, idempotent: read})
+	return response, err
 }
 
 // checkUTF8 returns a BadRequest error if any string is not valid UTF-8. JSON encoding would replace the invalid bytes

@@ -63,10 +63,10 @@ func (g *Group) waitApplied(ctx context.Context, seq uint64) error {
 }
 
 // hasApplied reports whether the client's op seq was applied, even if its result has left the deduplication window.
-func (m *fsm) hasApplied(client string, seq uint64) bool {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	s := m.sessions.all[client]
+func (f *fsm) hasApplied(client string, seq uint64) bool {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	s := f.sessions.all[client]
 	if s == nil {
 		return false
 	}

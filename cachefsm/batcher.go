@@ -52,20 +52,20 @@ type batcher struct {
 }
 
 // do submits an op of a local caller and waits for its result.
-func (l *batcher) do(ctx context.Context, o []byte) (op.Result, error) {
+func (bt *batcher) do(ctx context.Context, o []byte) (op.Result, error) {
 	if len(o) > op.MaxOp {
 		return op.Result{Code: op.TooBig}, nil
 	}
-	b, i, err := l.q.join(ctx, o)
+	b, i, err := bt.q.join(ctx, o)
 	if err != nil {
-		return op.Result{}, l.g.wrapWaitError(err, false)
+		return op.Result{}, bt.g.wrapWaitError(err, false)
 	}
 	select {
 	case <-b.done:
 	case <-ctx.Done():
-		sent := l.q.leave(b, i) && l.client != "" // an abandoned read has no effect
+		sent := bt.q.leave(b, i) && bt.client != "" // an abandoned read has no effect
 		if !b.hasResult(i) {
-			return op.Result{}, l.g.wrapWaitError(ctx.Err(), sent)
+			return op.Result{}, bt.g.wrapWaitError(ctx.Err(), sent)
 		}
 	}
 	if b.err != nil {
@@ -90,83 +90,83 @@ func (g *Group) wrapWaitError(err error, sent bool) error {
 }
 
 // run executes or forwards batches, depending on which node is the leader, until ctx is canceled.
-func (l *batcher) run(ctx context.Context) {
-	defer l.stop()
+func (bt *batcher) run(ctx context.Context) {
+	defer bt.stop()
 	for ctx.Err() == nil {
-		l.gather()
-		v := l.g.view.Load()
-		if l.inFlight == nil {
+		bt.gather()
+		v := bt.g.view.Load()
+		if bt.inFlight == nil {
 			// Yield to the callers that the previous batch just woke, so that their next ops join this batch. With 1024
 			// callers this doubles the batch size and halves the number of disk syncs.
 			runtime.Gosched()
-			l.inFlight = l.q.take()
+			bt.inFlight = bt.q.take()
 		}
-		if l.inFlight != nil && (l.isAbandoned() || l.retryExpired()) {
-			l.complete(nil, ErrOutcomeUnknown) // all callers left, or a retry would no longer be deduplicated
+		if bt.inFlight != nil && (bt.isAbandoned() || bt.retryExpired()) {
+			bt.complete(nil, ErrOutcomeUnknown) // all callers left, or a retry would no longer be deduplicated
 			continue
 		}
-		if v.leader != l.g.o.ID {
-			l.q.rejectForwarded(forwardReply{status: statusNotLeader, leader: v.leader})
+		if v.leader != bt.g.o.ID {
+			bt.q.rejectForwarded(forwardReply{status: statusNotLeader, leader: v.leader})
 		}
 		switch {
-		case v.leading && l.paused.Load():
-			l.wait(ctx, v, minBackoff)
+		case v.leading && bt.paused.Load():
+			bt.wait(ctx, v, minBackoff)
 		case v.leading:
-			l.executeAsLeader(ctx, v)
-		case l.inFlight != nil && v.leader != "" && v.leader != l.g.o.ID:
-			l.forwardToLeader(ctx, v)
+			bt.executeAsLeader(ctx, v)
+		case bt.inFlight != nil && v.leader != "" && v.leader != bt.g.o.ID:
+			bt.forwardToLeader(ctx, v)
 		default:
-			l.wait(ctx, v, 0)
+			bt.wait(ctx, v, 0)
 		}
 	}
 }
 
 // planGather plans the wait after a batch that began at start and included the given chunks of followers. It must be
 // called before the local callers are woken. Reads never wait, because they need no disk sync.
-func (l *batcher) planGather(start time.Time, forwarded []*forwardedChunk, leading bool) {
-	if l.client == "" {
+func (bt *batcher) planGather(start time.Time, forwarded []*forwardedChunk, leading bool) {
+	if bt.client == "" {
 		return
 	}
-	b := batchTiming{waited: l.waited, took: time.Since(start), answered: l.count}
-	b.queued, b.forwarded = l.q.counts()
+	b := batchTiming{waited: bt.waited, took: time.Since(start), answered: bt.count}
+	b.queued, b.forwarded = bt.q.counts()
 	for _, f := range forwarded {
 		b.forwarded += f.count
 	}
-	l.plan = l.policy.next(b, leading)
-	l.waited = 0
+	bt.plan = bt.policy.next(b, leading)
+	bt.waited = 0
 }
 
 // gather waits for more ops as planned after the previous batch.
-func (l *batcher) gather() {
-	plan := l.plan
-	l.plan = gatherPlan{}
-	if plan.wait <= 0 || l.inFlight != nil {
+func (bt *batcher) gather() {
+	plan := bt.plan
+	bt.plan = gatherPlan{}
+	if plan.wait <= 0 || bt.inFlight != nil {
 		return
 	}
-	defer l.q.setTarget(0)
+	defer bt.q.setTarget(0)
 	start := time.Now()
-	defer func() { l.waited = time.Since(start) }()
+	defer func() { bt.waited = time.Since(start) }()
 	timer := time.NewTimer(plan.wait)
 	defer timer.Stop()
-	for !l.q.setTarget(plan.ops) {
+	for !bt.q.setTarget(plan.ops) {
 		select {
-		case <-l.q.wake:
+		case <-bt.q.wake:
 		case <-timer.C:
 			return
 		}
 	}
 }
 
-func (l *batcher) stop() {
-	if l.inFlight != nil {
-		l.complete(nil, fmt.Errorf("%w: %w", ErrOutcomeUnknown, ErrClosed))
+func (bt *batcher) stop() {
+	if bt.inFlight != nil {
+		bt.complete(nil, fmt.Errorf("%w: %w", ErrOutcomeUnknown, ErrClosed))
 	}
-	l.q.close(ErrClosed)
+	bt.q.close(ErrClosed)
 }
 
-func (l *batcher) isAbandoned() bool {
+func (bt *batcher) isAbandoned() bool {
 	select {
-	case <-l.inFlight.abandoned:
+	case <-bt.inFlight.abandoned:
 		return true
 	default:
 		return false
@@ -174,16 +174,16 @@ func (l *batcher) isAbandoned() bool {
 }
 
 // retryExpired reports whether the batch in flight was packed too long ago to be retried safely.
-func (l *batcher) retryExpired() bool {
-	return l.chunk != nil && l.g.o.Clock.Now().Boot-l.packedAt > maxRetryAge
+func (bt *batcher) retryExpired() bool {
+	return bt.chunk != nil && bt.g.o.Clock.Now().Boot-bt.packedAt > maxRetryAge
 }
 
 // wait blocks until the batcher may have work: a new batch arrives while none is in flight, the leader changes, all
 // callers abandon the batch, or d elapses. A zero d means no timeout.
-func (l *batcher) wait(ctx context.Context, v *leaderView, d time.Duration) {
-	wake, void := l.q.wake, (chan struct{})(nil)
-	if l.inFlight != nil {
-		void = l.inFlight.abandoned
+func (bt *batcher) wait(ctx context.Context, v *leaderView, d time.Duration) {
+	wake, void := bt.q.wake, (chan struct{})(nil)
+	if bt.inFlight != nil {
+		void = bt.inFlight.abandoned
 		if d > 0 {
 			wake = nil // new ops must not cut the backoff short
 		}
@@ -204,16 +204,16 @@ func (l *batcher) wait(ctx context.Context, v *leaderView, d time.Duration) {
 }
 
 // pack encodes the batch in flight. It does so only once, because a retry must carry the same sequence numbers.
-func (l *batcher) pack() {
-	if l.chunk != nil {
+func (bt *batcher) pack() {
+	if bt.chunk != nil {
 		return
 	}
 	var body []byte
-	body, l.count = l.q.markSent(l.inFlight)
-	l.packedAt = l.g.o.Clock.Now().Boot
-	l.chunk = prependHeader(body, l.client, l.nextSeq(l.count), l.count)
-	l.batches.Add(1)
-	l.ops.Add(uint64(l.count))
+	body, bt.count = bt.q.markSent(bt.inFlight)
+	bt.packedAt = bt.g.o.Clock.Now().Boot
+	bt.chunk = prependHeader(body, bt.client, bt.nextSeq(bt.count), bt.count)
+	bt.batches.Add(1)
+	bt.ops.Add(uint64(bt.count))
 }
 
 // prependHeader writes the flag byte and chunk header into the space reserved before the ops in body, and returns the
@@ -226,115 +226,115 @@ func prependHeader(body []byte, client string, first uint64, count int) []byte {
 }
 
 // complete delivers results or err to the callers of the batch in flight and resets the batcher.
-func (l *batcher) complete(results []op.Result, err error) {
-	l.inFlight.finish(results, err)
-	l.inFlight = nil
-	l.chunk = nil
-	l.count = 0
-	l.results = nil
-	l.backoff = 0
-	l.leaderHint = ""
+func (bt *batcher) complete(results []op.Result, err error) {
+	bt.inFlight.finish(results, err)
+	bt.inFlight = nil
+	bt.chunk = nil
+	bt.count = 0
+	bt.results = nil
+	bt.backoff = 0
+	bt.leaderHint = ""
 }
 
 // backOff waits before the next retry of the batch in flight.
-func (l *batcher) backOff(ctx context.Context, v *leaderView) {
-	l.retries.Add(1)
-	l.backoff = min(max(2*l.backoff, minBackoff), maxBackoff)
-	l.wait(ctx, v, l.backoff)
+func (bt *batcher) backOff(ctx context.Context, v *leaderView) {
+	bt.retries.Add(1)
+	bt.backoff = min(max(2*bt.backoff, minBackoff), maxBackoff)
+	bt.wait(ctx, v, bt.backoff)
 }
 
 // executeAsLeader processes the local batch together with any forwarded chunks. Without work it waits for the next
 // tick.
-func (l *batcher) executeAsLeader(ctx context.Context, v *leaderView) {
+func (bt *batcher) executeAsLeader(ctx context.Context, v *leaderView) {
 	var own []byte
-	if l.inFlight != nil {
-		l.pack()
-		if l.count == 0 {
-			l.complete(nil, ErrOutcomeUnknown)
+	if bt.inFlight != nil {
+		bt.pack()
+		if bt.count == 0 {
+			bt.complete(nil, ErrOutcomeUnknown)
 			return
 		}
-		own = l.chunk[1:]
+		own = bt.chunk[1:]
 	}
-	forwarded := l.q.takeForwarded(l.count, len(own))
+	forwarded := bt.q.takeForwarded(bt.count, len(own))
 	if own == nil && len(forwarded) == 0 {
-		if d := l.tickDue(); d >= 0 {
-			l.wait(ctx, v, d)
+		if d := bt.tickDue(); d >= 0 {
+			bt.wait(ctx, v, d)
 			return
 		}
 	}
 	start := time.Now()
-	results, err := l.execute(ctx, v, own, forwarded)
+	results, err := bt.execute(ctx, v, own, forwarded)
 	if err == nil {
-		l.planGather(start, forwarded, true)
+		bt.planGather(start, forwarded, true)
 	}
 	switch {
 	case err != nil:
-		l.g.log.Debug("batch failed on the leader; retrying", "err", err)
-		l.backOff(ctx, v)
-	case l.inFlight != nil && len(results) != l.count:
-		l.complete(nil, fmt.Errorf("%w: %d results for %d ops", ErrOutcomeUnknown, len(results), l.count))
-	case l.inFlight != nil:
-		l.acceptResults(results)
+		bt.g.log.Debug("batch failed on the leader; retrying", "err", err)
+		bt.backOff(ctx, v)
+	case bt.inFlight != nil && len(results) != bt.count:
+		bt.complete(nil, fmt.Errorf("%w: %d results for %d ops", ErrOutcomeUnknown, len(results), bt.count))
+	case bt.inFlight != nil:
+		bt.acceptResults(results)
 	}
 }
 
 // forwardToLeader sends the batch in flight to the leader and handles the reply.
-func (l *batcher) forwardToLeader(ctx context.Context, v *leaderView) {
-	l.pack()
-	if l.count == 0 {
-		l.complete(nil, ErrOutcomeUnknown)
+func (bt *batcher) forwardToLeader(ctx context.Context, v *leaderView) {
+	bt.pack()
+	if bt.count == 0 {
+		bt.complete(nil, ErrOutcomeUnknown)
 		return
 	}
 	to := v.leader
-	if l.leaderHint != "" && l.leaderHint != l.g.o.ID {
-		to = l.leaderHint
+	if bt.leaderHint != "" && bt.leaderHint != bt.g.o.ID {
+		to = bt.leaderHint
 	}
-	l.leaderHint = ""
-	l.forwarded.Add(1)
+	bt.leaderHint = ""
+	bt.forwarded.Add(1)
 	start := time.Now()
-	attempt, cancel := context.WithTimeout(ctx, 4*l.g.o.Timeout)
-	stop := cancelOn(attempt, cancel, v.changed, l.inFlight.abandoned)
-	b, err := l.g.o.RPC.Call(attempt, to, l.kind, l.chunk)
+	attempt, cancel := context.WithTimeout(ctx, 4*bt.g.o.Timeout)
+	stop := cancelOn(attempt, cancel, v.changed, bt.inFlight.abandoned)
+	b, err := bt.g.o.RPC.Call(attempt, to, bt.kind, bt.chunk)
 	stop()
-	var a forwardReply
+	var reply forwardReply
 	if err == nil {
-		a, err = parseForwardReply(b, l.count)
+		reply, err = parseForwardReply(b, bt.count)
 	}
 	if err != nil {
-		l.g.log.Debug("failed to forward batch to the leader; retrying", "to", to, "err", err)
-		l.backOff(ctx, v)
+		bt.g.log.Debug("failed to forward batch to the leader; retrying", "to", to, "err", err)
+		bt.backOff(ctx, v)
 		return
 	}
-	switch a.status {
+	switch reply.status {
 	case statusOK:
-		l.planGather(start, nil, false)
-		l.acceptResults(a.results)
+		bt.planGather(start, nil, false)
+		bt.acceptResults(reply.results)
 	case statusNotLeader:
-		l.leaderHint = a.leader
-		l.backOff(ctx, v)
+		bt.leaderHint = reply.leader
+		bt.backOff(ctx, v)
 	default:
-		l.backOff(ctx, v)
+		bt.backOff(ctx, v)
 	}
 }
 
 // acceptResults records the results of the first ops of the chunk. If the reply was truncated, it repacks the remaining
 // ops for the next attempt.
-func (l *batcher) acceptResults(results []op.Result) {
-	l.results = append(l.results, results...)
-	if len(results) == l.count {
-		l.complete(l.results, nil)
+func (bt *batcher) acceptResults(results []op.Result) {
+	bt.results = append(bt.results, results...)
+	if len(results) == bt.count {
+		bt.complete(bt.results, nil)
 		return
 	}
-	c, _ := op.ParseChunk(l.chunk[1:])
-	body := make([]byte, headerReserve, headerReserve+len(l.chunk))
-	for i := 0; i < l.count; i++ {
+	c, _ := op.ParseChunk(bt.chunk[1:])
+	body := make([]byte, headerReserve, headerReserve+len(bt.chunk))
+	for i := 0; i < bt.count; i++ {
 		if o, ok := c.Next(); ok && i >= len(results) {
 			body = op.AppendBytes(body, o)
 		}
 	}
-	l.count -= len(results)
-	l.chunk = prependHeader(body, l.client, c.First+uint64(len(results)), l.count)
-	l.backoff = 0
+	bt.count -= len(results)
+	bt.chunk = prependHeader(body, bt.client, c.First+uint64(len(results)), bt.count)
+	bt.backoff = 0
 }
 
 // cancelOn calls cancel when a or b is closed. The returned function cancels too, and waits for the helper goroutine to
@@ -358,7 +358,7 @@ func cancelOn(ctx context.Context, cancel context.CancelFunc, a, b <-chan struct
 
 // handle serves a chunk forwarded by another node. A chunk with flagRelay comes from a node that cannot reach the
 // leader; a follower relays it, for one hop only.
-func (l *batcher) handle(ctx context.Context, payload []byte) ([]byte, error) {
+func (bt *batcher) handle(ctx context.Context, payload []byte) ([]byte, error) {
 	if len(payload) == 0 || payload[0] > flagRelay {
 		return []byte{statusMalformed}, nil
 	}
@@ -366,22 +366,22 @@ func (l *batcher) handle(ctx context.Context, payload []byte) ([]byte, error) {
 	if !ok || len(c.Client) > maxClientIDLen {
 		return []byte{statusMalformed}, nil
 	}
-	v := l.g.view.Load()
-	if v.leader != l.g.o.ID {
+	v := bt.g.view.Load()
+	if v.leader != bt.g.o.ID {
 		if payload[0] == flagRelay && v.leader != "" {
 			relayed := slices.Clone(payload)
 			relayed[0] = 0
-			return l.g.o.RPC.Call(ctx, v.leader, l.kind, relayed)
+			return bt.g.o.RPC.Call(ctx, v.leader, bt.kind, relayed)
 		}
 		return forwardReply{status: statusNotLeader, leader: v.leader}.encode(0), nil
 	}
 	f := &forwardedChunk{chunk: slices.Clone(payload[1:]), count: c.Count, reply: make(chan forwardReply, 1)}
-	if err := l.q.add(f); err != nil {
+	if err := bt.q.add(f); err != nil {
 		return forwardReply{status: statusNotLeader}.encode(0), nil
 	}
 	select {
-	case a := <-f.reply:
-		return a.encode(op.MaxChunk), nil
+	case reply := <-f.reply:
+		return reply.encode(op.MaxChunk), nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}

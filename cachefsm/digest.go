@@ -102,40 +102,40 @@ func (d *digestLog) reset() {
 	d.recent = nil
 }
 
-// noteApplied records an applied entry, which moved the clock from before to m.at. It requires m.mu.
-func (m *fsm) noteApplied(index uint64, before time.Duration) {
-	m.digests.index.Store(index)
-	if m.digests.requested {
-		m.digests.requested = false
-		m.queueDigest()
-	} else if m.at/DigestInterval != before/DigestInterval {
-		m.requestDigest()
+// noteApplied records an applied entry, which moved the clock from before to f.at. It requires f.mu.
+func (f *fsm) noteApplied(index uint64, before time.Duration) {
+	f.digests.index.Store(index)
+	if f.digests.requested {
+		f.digests.requested = false
+		f.queueDigest()
+	} else if f.at/DigestInterval != before/DigestInterval {
+		f.requestDigest()
 	}
 }
 
 // requestDigest passes the current state to computeDigests. It does nothing while an earlier state is being hashed, so
-// Apply never waits. It requires m.mu.
-func (m *fsm) requestDigest() {
-	if m.digests.ready.CompareAndSwap(true, false) {
-		m.queueDigest()
+// Apply never waits. It requires f.mu.
+func (f *fsm) requestDigest() {
+	if f.digests.ready.CompareAndSwap(true, false) {
+		f.queueDigest()
 	}
 }
 
-// queueDigest passes the current state to computeDigests, in place of a capture that is still waiting. It requires m.mu.
-func (m *fsm) queueDigest() {
+// queueDigest passes the current state to computeDigests, in place of a capture that is still waiting. It requires f.mu.
+func (f *fsm) queueDigest() {
 	select {
-	case <-m.digests.captures:
+	case <-f.digests.captures:
 	default:
 	}
-	m.digests.captures <- m.captureDigest()
+	f.digests.captures <- f.captureDigest()
 }
 
-// captureDigest takes as long as capturing a snapshot. It requires m.mu.
-func (m *fsm) captureDigest() digestCapture {
-	head := op.AppendUvarint(op.AppendBytes(nil, m.cluster), uint64(m.at))
-	sessions := m.sessions.digest(m.at)
-	state := stateDigest(m.state)
-	return digestCapture{m.digests.index.Load(), m.digests.restores, func(ctx context.Context, w io.Writer) error {
+// captureDigest takes as long as capturing a snapshot. It requires f.mu.
+func (f *fsm) captureDigest() digestCapture {
+	head := op.AppendUvarint(op.AppendBytes(nil, f.cluster), uint64(f.at))
+	sessions := f.sessions.digest(f.at)
+	state := stateDigest(f.state)
+	return digestCapture{f.digests.index.Load(), f.digests.restores, func(ctx context.Context, w io.Writer) error {
 		if _, err := w.Write(head); err != nil {
 			return err
 		}
@@ -149,7 +149,7 @@ func (m *fsm) captureDigest() digestCapture {
 // computeDigests hashes captured states until ctx is done. Periodic digests start after one DigestInterval, so that
 // they do not slow down a start.
 func (g *Group) computeDigests(ctx context.Context) {
-	m := g.fsm
+	f := g.fsm
 	d := &g.fsm.digests
 	ticker := time.NewTicker(DigestInterval)
 	defer ticker.Stop()
@@ -172,11 +172,11 @@ func (g *Group) computeDigests(ctx context.Context) {
 			}
 			index := d.index.Load()
 			if index != 0 && index == atLastTick && index != hashed {
-				m.mu.Lock()
+				f.mu.Lock()
 				if d.index.Load() == index {
-					m.requestDigest()
+					f.requestDigest()
 				}
-				m.mu.Unlock()
+				f.mu.Unlock()
 			}
 			atLastTick = index
 		case <-ctx.Done():

@@ -60,51 +60,51 @@ type applyResult struct {
 	ends    []int // end offset in results of each chunk
 }
 
-func (o *applyResult) chunk(i int) []op.Result {
-	if i >= len(o.ends) {
+func (r *applyResult) chunk(i int) []op.Result {
+	if i >= len(r.ends) {
 		return nil
 	}
 	from := 0
 	if i > 0 {
-		from = o.ends[i-1]
+		from = r.ends[i-1]
 	}
-	return o.results[from:o.ends[i]]
+	return r.results[from:r.ends[i]]
 }
 
 // Apply implements raft.FSM. raft calls it for each committed entry, in order.
-func (m *fsm) Apply(l *raft.Log) any {
-	defer m.notify()
-	m.mu.Lock()
-	defer m.mu.Unlock()
+func (f *fsm) Apply(l *raft.Log) any {
+	defer f.notify()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	switch {
-	case m.restoreErr != nil:
+	case f.restoreErr != nil:
 		return nil
-	case l.Index > m.replayed:
-		return m.applyLocked(l)
-	case l.Index == m.replayed:
-		m.replayed = 0
+	case l.Index > f.replayed:
+		return f.applyLocked(l)
+	case l.Index == f.replayed:
+		f.replayed = 0
 	}
 	return &applyResult{} // the entry is from before the reload, so no caller waits for its results
 }
 
-// applyLocked applies one entry. It requires m.mu.
-func (m *fsm) applyLocked(l *raft.Log) *applyResult {
+// applyLocked applies one entry. It requires f.mu.
+func (f *fsm) applyLocked(l *raft.Log) *applyResult {
 	out := &applyResult{}
 	if e, ok := op.ParseEntry(l.Data); ok {
-		before := m.at
-		m.at = max(m.at, e.Timestamp)
-		m.state.Advance(m.at)
+		before := f.at
+		f.at = max(f.at, e.Timestamp)
+		f.state.Advance(f.at)
 		for b, ok := e.Next(); ok; b, ok = e.Next() {
-			m.applyChunk(out, l.Index, b)
+			f.applyChunk(out, l.Index, b)
 			out.ends = append(out.ends, len(out.results))
 		}
-		m.timed.Store(m.state.Timed())
-		m.noteApplied(l.Index, before)
+		f.timed.Store(f.state.Timed())
+		f.noteApplied(l.Index, before)
 	}
 	return out
 }
 
-func (m *fsm) applyChunk(out *applyResult, index uint64, b []byte) {
+func (f *fsm) applyChunk(out *applyResult, index uint64, b []byte) {
 	c, ok := op.ParseChunk(b)
 	if !ok || len(c.Client) > maxClientIDLen {
 		return
@@ -114,23 +114,23 @@ func (m *fsm) applyChunk(out *applyResult, index uint64, b []byte) {
 	}
 	if len(c.Client) == 0 {
 		for range c.Count {
-			out.results = append(out.results, m.applyClusterID(&c))
+			out.results = append(out.results, f.applyClusterID(&c))
 		}
 		return
 	}
-	s := m.sessions.open(c.Client, m.at)
+	s := f.sessions.open(c.Client, f.at)
 	for i := range c.Count {
 		o, ok := c.Next()
 		if !ok { // truncated chunk; cohort never sends one
 			out.results = append(out.results, op.Result{Code: op.Invalid})
 			continue
 		}
-		out.results = append(out.results, m.applyOnce(s, index, c.First+uint64(i), o))
+		out.results = append(out.results, f.applyOnce(s, index, c.First+uint64(i), o))
 	}
 }
 
 // applyOnce applies an op, or returns the cached result if the op is a retry.
-func (m *fsm) applyOnce(s *clientSession, index, seq uint64, o []byte) op.Result {
+func (f *fsm) applyOnce(s *clientSession, index, seq uint64, o []byte) op.Result {
 	if seq == 0 {
 		return op.Result{Code: op.Invalid}
 	}
@@ -142,44 +142,44 @@ func (m *fsm) applyOnce(s *clientSession, index, seq uint64, o []byte) op.Result
 	}
 	r := op.Result{Num: int64(index)}
 	if len(o) == 0 { // see Group.RequestDigest
-		m.digests.requested = true
+		f.digests.requested = true
 	} else {
-		r = m.state.Apply(index, m.at, o)
+		r = f.state.Apply(index, f.at, o)
 	}
-	s.cacheResult(seq, r, m.sessions.epoch)
+	s.cacheResult(seq, r, f.sessions.epoch)
 	return r
 }
 
 // applyClusterID applies a cluster ID proposal. The first proposal wins, and every proposal returns the winning ID.
-func (m *fsm) applyClusterID(c *op.Chunk) op.Result {
+func (f *fsm) applyClusterID(c *op.Chunk) op.Result {
 	id, ok := c.Next()
 	if !ok || len(id) == 0 || len(id) > maxClientIDLen {
 		return op.Result{Code: op.Invalid}
 	}
-	if m.cluster == "" {
-		m.cluster = string(id)
+	if f.cluster == "" {
+		f.cluster = string(id)
 	}
-	return op.Result{Bytes: []byte(m.cluster)}
+	return op.Result{Bytes: []byte(f.cluster)}
 }
 
-func (m *fsm) read(o []byte) op.Result {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	return m.state.Read(o)
+func (f *fsm) read(o []byte) op.Result {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.state.Read(o)
 }
 
 // readChunk runs a chunk of read-only ops. It stops once the results exceed limit bytes; 0 means no limit.
-func (m *fsm) readChunk(b []byte, limit int) []op.Result {
+func (f *fsm) readChunk(b []byte, limit int) []op.Result {
 	c, ok := op.ParseChunk(b)
 	if !ok {
 		return nil
 	}
 	out := make([]op.Result, 0, c.Count)
 	size := 0
-	m.mu.RLock()
-	defer m.mu.RUnlock()
+	f.mu.RLock()
+	defer f.mu.RUnlock()
 	for o, ok := c.Next(); ok && len(out) < c.Count; o, ok = c.Next() {
-		r := m.state.Read(o)
+		r := f.state.Read(o)
 		out = append(out, r)
 		if size += len(r.Bytes); limit > 0 && size > limit {
 			break
@@ -188,34 +188,34 @@ func (m *fsm) readChunk(b []byte, limit int) []op.Result {
 	return out
 }
 
-func (m *fsm) time() time.Duration {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	return m.at
+func (f *fsm) time() time.Duration {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.at
 }
 
-func (m *fsm) clusterID() string {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	return m.cluster
+func (f *fsm) clusterID() string {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.cluster
 }
 
-func (m *fsm) applied() <-chan struct{} {
-	m.appliedMu.Lock()
-	defer m.appliedMu.Unlock()
-	if m.appliedCh == nil {
-		m.appliedCh = make(chan struct{})
+func (f *fsm) applied() <-chan struct{} {
+	f.appliedMu.Lock()
+	defer f.appliedMu.Unlock()
+	if f.appliedCh == nil {
+		f.appliedCh = make(chan struct{})
 	}
-	return m.appliedCh
+	return f.appliedCh
 }
 
-func (m *fsm) notify() {
-	m.appliedMu.Lock()
-	if m.appliedCh != nil {
-		close(m.appliedCh)
-		m.appliedCh = nil
+func (f *fsm) notify() {
+	f.appliedMu.Lock()
+	if f.appliedCh != nil {
+		close(f.appliedCh)
+		f.appliedCh = nil
 	}
-	m.appliedMu.Unlock()
+	f.appliedMu.Unlock()
 }
 
 // snapshotVersion is the first byte of a snapshot. The cluster ID, the clock, the sessions and the state machine
@@ -230,24 +230,24 @@ type fsmSnapshot struct {
 }
 
 // Snapshot implements raft.FSM. raft calls it between two entries.
-func (m *fsm) Snapshot() (raft.FSMSnapshot, error) {
-	m.mu.RLock()
-	ahead := m.replayed != 0
-	m.mu.RUnlock()
+func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
+	f.mu.RLock()
+	ahead := f.replayed != 0
+	f.mu.RUnlock()
 	if ahead { // raft would label the state with an earlier index, and later apply the entries in between again
 		return nil, raft.ErrNothingNewToSnapshot
 	}
-	return m.capture(), nil
+	return f.capture(), nil
 }
 
-func (m *fsm) capture() *fsmSnapshot {
-	m.mu.Lock() // StateMachine.Read must not run concurrently with StateMachine.Snapshot
-	defer m.mu.Unlock()
-	if err := m.restoreErr; err != nil {
+func (f *fsm) capture() *fsmSnapshot {
+	f.mu.Lock() // StateMachine.Read must not run concurrently with StateMachine.Snapshot
+	defer f.mu.Unlock()
+	if err := f.restoreErr; err != nil {
 		return &fsmSnapshot{sessions: func(b []byte) []byte { return b }, state: func(io.Writer) error { return err }}
 	}
-	head := op.AppendBytes([]byte{snapshotVersion}, m.cluster)
-	return &fsmSnapshot{op.AppendUvarint(head, uint64(m.at)), m.sessions.snapshot(), m.state.Snapshot()}
+	head := op.AppendBytes([]byte{snapshotVersion}, f.cluster)
+	return &fsmSnapshot{op.AppendUvarint(head, uint64(f.at)), f.sessions.snapshot(), f.state.Snapshot()}
 }
 
 // write encodes the snapshot to w. It may run concurrently with Apply.
@@ -271,25 +271,25 @@ func (f *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 func (f *fsmSnapshot) Release() {}
 
 // Restore implements raft.FSM. raft calls it at startup and when the leader sends a snapshot.
-func (m *fsm) Restore(rc io.ReadCloser) error {
+func (f *fsm) Restore(rc io.ReadCloser) error {
 	defer rc.Close()
-	return m.restore(rc)
+	return f.restore(rc)
 }
 
-func (m *fsm) restore(r io.Reader) error {
-	adopt, err := m.decode(r) // takes seconds for a large state, so the lock is not held
+func (f *fsm) restore(r io.Reader) error {
+	adopt, err := f.decode(r) // takes seconds for a large state, so the lock is not held
 	if err != nil {
 		return err
 	}
-	m.mu.Lock()
+	f.mu.Lock()
 	adopt()
-	m.mu.Unlock()
-	m.notify()
+	f.mu.Unlock()
+	f.notify()
 	return nil
 }
 
-// decode reads a snapshot and returns a function that replaces the state with it. That function requires m.mu.
-func (m *fsm) decode(r io.Reader) (adopt func(), err error) {
+// decode reads a snapshot and returns a function that replaces the state with it. That function requires f.mu.
+func (f *fsm) decode(r io.Reader) (adopt func(), err error) {
 	s := op.NewStream(r)
 	if v := s.Byte(); s.Err() == nil && v != snapshotVersion {
 		return nil, fmt.Errorf("read snapshot: unsupported version %d", v)
@@ -300,18 +300,18 @@ func (m *fsm) decode(r io.Reader) (adopt func(), err error) {
 	if s.Err() != nil {
 		return nil, fmt.Errorf("read snapshot sessions: %w", s.Err())
 	}
-	adoptState, err := m.state.Restore(s)
+	adoptState, err := f.state.Restore(s)
 	if err != nil {
 		return nil, err
 	}
 	return func() {
 		adoptState()
-		m.digests.reset()
-		m.cluster = id
-		m.at = at
-		m.sessions = sessions
-		m.replayed = 0
-		m.timed.Store(m.state.Timed())
+		f.digests.reset()
+		f.cluster = id
+		f.at = at
+		f.sessions = sessions
+		f.replayed = 0
+		f.timed.Store(f.state.Timed())
 	}, nil
 }
 

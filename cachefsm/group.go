@@ -443,16 +443,16 @@ func (g *Group) sendSingleOp(ctx context.Context, via string, payload []byte) (o
 	if err != nil {
 		return op.Result{}, g.wrapWaitError(err, true)
 	}
-	a, err := parseForwardReply(b, 1)
+	reply, err := parseForwardReply(b, 1)
 	switch {
 	case err != nil:
 		return op.Result{}, fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
-	case a.status == statusNotLeader:
+	case reply.status == statusNotLeader:
 		return op.Result{}, fmt.Errorf("%w: node %s is not the leader", ErrNoLeader, to)
-	case a.status != statusOK || a.results[0].Code == op.Stale:
+	case reply.status != statusOK || reply.results[0].Code == op.Stale:
 		return op.Result{}, ErrOutcomeUnknown
 	}
-	return a.results[0], nil
+	return reply.results[0], nil
 }
 
 // Read runs the read-only op o. A linearizable read sees every write that any node acknowledged before the call; it

@@ -486,6 +486,6 @@ func (g *Group) caughtUp(ctx context.Context, id string) bool {
 	ctx, cancel := context.WithTimeout(ctx, g.o.Timeout)
 	defer cancel()
 	here := g.raft.AppliedIndex()
-	a, err := g.queryTerm(ctx, id)
-	return err == nil && a.applied > 0 && a.applied+maxCatchUpLag >= here
+	reply, err := g.queryTerm(ctx, id)
+	return err == nil && reply.applied > 0 && reply.applied+maxCatchUpLag >= here
 }

@@ -253,7 +253,7 @@ func (q *batchQueue) takeForwarded(ops, bytes int) []*forwardedChunk {
 }
 
 // rejectForwarded sends the reply a to all queued forwarded chunks.
-func (q *batchQueue) rejectForwarded(a forwardReply) {
+func (q *batchQueue) rejectForwarded(reply forwardReply) {
 	q.mu.Lock()
 	chunks := q.forwarded
 	q.forwarded = nil
@@ -262,7 +262,7 @@ func (q *batchQueue) rejectForwarded(a forwardReply) {
 	}
 	q.mu.Unlock()
 	for _, f := range chunks {
-		f.reply <- a
+		f.reply <- reply
 	}
 }
 

@@ -49,8 +49,8 @@ func (g *Group) verifyLeadership(ctx context.Context, v *leaderView) bool {
 	if missing > 0 {
 		for _, id := range others {
 			g.rpcs.Go(func() {
-				a, err := g.queryTerm(ctx, id)
-				confirmed <- err == nil && a.term == v.term
+				reply, err := g.queryTerm(ctx, id)
+				confirmed <- err == nil && reply.term == v.term
 			})
 		}
 	}
@@ -94,11 +94,11 @@ func (g *Group) queryTerm(ctx context.Context, id string) (termReply, error) {
 func parseTermReply(b []byte) (termReply, error) {
 	r := op.NewReader(b)
 	v := r.Byte()
-	a := termReply{r.Uvarint(), r.Uvarint(), r.Uvarint()}
+	reply := termReply{r.Uvarint(), r.Uvarint(), r.Uvarint()}
 	if v != op.Version || !r.Done() {
 		return termReply{}, errors.New("malformed term reply")
 	}
-	return a, nil
+	return reply, nil
 }
 
 // HandleTerm serves frames of kind FrameKinds.Term: it returns this node's current term and log position. raft persists

@@ -38,24 +38,24 @@ func OpenOffline(o Options) (*OfflineGroup, error) {
 	if path := store.Missing(o.Dir); path != "" { // opening would create it, and the node could then start
 		return nil, fmt.Errorf("%s is missing; use another node's data directory, or restore a backup", path)
 	}
-	d, err := store.Open(o.storeOptions())
+	st, err := store.Open(o.storeOptions())
 	if err != nil {
 		return nil, fmt.Errorf("open raft state of group %s: %w", o.Name, err)
 	}
-	return &OfflineGroup{o, d}, nil
+	return &OfflineGroup{o, st}, nil
 }
 
 // Close closes the stores.
-func (f *OfflineGroup) Close() error { return f.d.Close() }
+func (g *OfflineGroup) Close() error { return g.d.Close() }
 
 // LogPosition returns the last log position and the membership. The index of an empty group is 0. It
 // modifies nothing.
-func (f *OfflineGroup) LogPosition() (LogPosition, error) {
-	s, c, err := f.readPosition()
+func (g *OfflineGroup) LogPosition() (LogPosition, error) {
+	s, c, err := g.readPosition()
 	s.Voters = []string{}
 	s.Nonvoters = []string{}
 	if err != nil {
-		return s, fmt.Errorf("read group %s: %w", f.o.Name, err)
+		return s, fmt.Errorf("read group %s: %w", g.o.Name, err)
 	}
 	for _, m := range c.Servers {
 		nodeName := nameFromAddress(m.Address)
@@ -74,8 +74,8 @@ func (f *OfflineGroup) LogPosition() (LogPosition, error) {
 }
 
 // readPosition finds the last entry and the last configuration in the newest snapshot and the log that follows it.
-func (f *OfflineGroup) readPosition() (s LogPosition, c raft.Configuration, err error) {
-	snapshots, err := f.d.Snapshots.List()
+func (g *OfflineGroup) readPosition() (s LogPosition, c raft.Configuration, err error) {
+	snapshots, err := g.d.Snapshots.List()
 	if err != nil {
 		return s, c, err
 	}
@@ -84,13 +84,13 @@ func (f *OfflineGroup) readPosition() (s LogPosition, c raft.Configuration, err 
 		s.Term = snapshots[0].Term
 		c = snapshots[0].Configuration
 	}
-	last, err := f.d.LastIndex()
+	last, err := g.d.LastIndex()
 	if err != nil {
 		return s, c, err
 	}
 	for i := s.Index + 1; i <= last; i++ {
 		var l raft.Log
-		if err := f.d.LogStore.GetLog(i, &l); err != nil {
+		if err := g.d.LogStore.GetLog(i, &l); err != nil {
 			return s, c, fmt.Errorf("entry %d: %w", i, err)
 		}
 		s.Index = l.Index
@@ -104,19 +104,19 @@ func (f *OfflineGroup) readPosition() (s LogPosition, c raft.Configuration, err 
 
 // IsMember reports whether this node is in the last stored configuration. If it is not, it has not received the log up
 // to its own addition, or it was removed.
-func (f *OfflineGroup) IsMember() (bool, error) {
-	_, c, err := f.readPosition()
-	return slices.ContainsFunc(c.Servers, func(s raft.Server) bool { return string(s.ID) == f.o.ID }), err
+func (g *OfflineGroup) IsMember() (bool, error) {
+	_, c, err := g.readPosition()
+	return slices.ContainsFunc(c.Servers, func(s raft.Server) bool { return string(s.ID) == g.o.ID }), err
 }
 
 // InitIfEmpty gives a group without a log or a snapshot one entry that has no effect, so that Recover accepts it.
-func (f *OfflineGroup) InitIfEmpty() error {
-	s, _, err := f.readPosition()
+func (g *OfflineGroup) InitIfEmpty() error {
+	s, _, err := g.readPosition()
 	if err == nil && s.Index == 0 {
-		err = f.d.LogStore.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogNoop})
+		err = g.d.LogStore.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogNoop})
 	}
 	if err != nil {
-		return fmt.Errorf("initialize group %s: %w", f.o.Name, err)
+		return fmt.Errorf("initialize group %s: %w", g.o.Name, err)
 	}
 	return nil
 }
@@ -124,32 +124,32 @@ func (f *OfflineGroup) InitIfEmpty() error {
 // Recover makes this node the only member of the group, after a majority of the voters was permanently lost. All stored
 // entries are applied, even uncommitted ones. If cluster is not empty, it becomes the new cluster ID. If first is not
 // empty, that op is applied before any new one. Recover is atomic and may be repeated.
-func (f *OfflineGroup) Recover(cluster string, first []byte) error {
-	err := f.recover(cluster, first)
+func (g *OfflineGroup) Recover(cluster string, first []byte) error {
+	err := g.recover(cluster, first)
 	if err != nil {
-		return fmt.Errorf("recover group %s: %w", f.o.Name, err)
+		return fmt.Errorf("recover group %s: %w", g.o.Name, err)
 	}
 	return nil
 }
 
-func (f *OfflineGroup) recover(cluster string, first []byte) error {
-	s, c, err := f.readPosition()
+func (g *OfflineGroup) recover(cluster string, first []byte) error {
+	s, c, err := g.readPosition()
 	if err != nil {
 		return err
 	}
 	if s.Index == 0 {
 		return errors.New("the raft log is empty and there is no snapshot")
 	}
-	nodeName := f.o.ID
+	nodeName := g.o.ID
 	for _, m := range c.Servers {
-		if string(m.ID) == f.o.ID && nameFromAddress(m.Address) != "" {
+		if string(m.ID) == g.o.ID && nameFromAddress(m.Address) != "" {
 			nodeName = nameFromAddress(m.Address)
 		}
 	}
-	m := &recoveryFSM{fsm: newFSM(f.o.StateMachine), index: s.Index, cluster: cluster, first: first}
-	_, trans := raft.NewInmemTransport(raft.ServerAddress(f.o.ID))
-	return raft.RecoverCluster(raftConfig(&f.o, newRaftLogger(f.o.Log)), m, f.d.LogStore, f.d.StableStore, f.d.Snapshots, trans,
-		singleVoterConfig(f.o.ID, nodeName))
+	m := &recoveryFSM{fsm: newFSM(g.o.StateMachine), index: s.Index, cluster: cluster, first: first}
+	_, trans := raft.NewInmemTransport(raft.ServerAddress(g.o.ID))
+	return raft.RecoverCluster(raftConfig(&g.o, newRaftLogger(g.o.Log)), m, g.d.LogStore, g.d.StableStore, g.d.Snapshots, trans,
+		singleVoterConfig(g.o.ID, nodeName))
 }
 
 // singleVoterConfig returns a raft configuration with one voter.

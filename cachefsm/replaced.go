@@ -47,7 +47,7 @@ func (g *Group) mayBeReplaced(ctx context.Context, p Peer) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 4*g.o.Timeout)
 	defer cancel()
-	if a, err := g.queryTerm(ctx, p.ID); err != nil || a.last == 0 {
+	if r, err := g.queryTerm(ctx, p.ID); err != nil || r.last == 0 {
 		return err != nil
 	}
 	// The refusal is permanent, so it must rest on a committed configuration of the current leader.

@@ -31,40 +31,40 @@ type forwardReply struct {
 	results []op.Result
 }
 
-func (a forwardReply) encode(limit int) []byte {
-	switch a.status {
+func (r forwardReply) encode(limit int) []byte {
+	switch r.status {
 	case statusOK:
-		b, _ := op.AppendResults([]byte{statusOK}, a.results, limit)
+		b, _ := op.AppendResults([]byte{statusOK}, r.results, limit)
 		return b
 	case statusNotLeader:
-		return op.AppendBytes([]byte{statusNotLeader}, a.leader)
+		return op.AppendBytes([]byte{statusNotLeader}, r.leader)
 	}
-	return []byte{a.status}
+	return []byte{r.status}
 }
 
 // parseForwardReply decodes the reply to a chunk of count ops. The reply may hold fewer than count results, because its
 // size is limited.
-func parseForwardReply(b []byte, count int) (a forwardReply, err error) {
+func parseForwardReply(b []byte, count int) (reply forwardReply, err error) {
 	if len(b) == 0 {
-		return a, errors.New("empty reply")
+		return reply, errors.New("empty reply")
 	}
-	a.status = b[0]
-	switch a.status {
+	reply.status = b[0]
+	switch reply.status {
 	case statusOK:
 		var ok bool
-		a.results, ok = op.ParseResults(make([]op.Result, 0, min(count, len(b))), b[1:], count)
-		if !ok || (len(a.results) == 0 && count > 0) {
-			return a, errors.New("malformed reply")
+		reply.results, ok = op.ParseResults(make([]op.Result, 0, min(count, len(b))), b[1:], count)
+		if !ok || (len(reply.results) == 0 && count > 0) {
+			return reply, errors.New("malformed reply")
 		}
 	case statusNotLeader:
 		r := op.NewReader(b[1:])
-		a.leader = string(r.Bytes())
+		reply.leader = string(r.Bytes())
 		if !r.Done() {
-			return a, errors.New("malformed reply")
+			return reply, errors.New("malformed reply")
 		}
 	case statusUnknown:
 	default:
-		return a, fmt.Errorf("forwarded ops rejected with status %d", a.status)
+		return reply, fmt.Errorf("forwarded ops rejected with status %d", reply.status)
 	}
-	return a, nil
+	return reply, nil
 }

@@ -32,34 +32,34 @@ type sections []section
 
 const maxSectionName = 64 // bytes
 
-func (all sections) route(o []byte) StateMachine {
-	i := len(all) - 1
-	for i > 0 && (len(o) == 0 || o[0] < all[i].firstKind) {
+func (ss sections) route(o []byte) StateMachine {
+	i := len(ss) - 1
+	for i > 0 && (len(o) == 0 || o[0] < ss[i].firstKind) {
 		i--
 	}
-	return all[i].state
+	return ss[i].state
 }
 
-func (all sections) Apply(index uint64, at time.Duration, o []byte) op.Result {
-	return all.route(o).Apply(index, at, o)
+func (ss sections) Apply(index uint64, at time.Duration, o []byte) op.Result {
+	return ss.route(o).Apply(index, at, o)
 }
 
-func (all sections) Read(o []byte) op.Result { return all.route(o).Read(o) }
+func (ss sections) Read(o []byte) op.Result { return ss.route(o).Read(o) }
 
-func (all sections) Timed() bool {
-	return slices.ContainsFunc(all, func(s section) bool { return s.state.Timed() })
+func (ss sections) Timed() bool {
+	return slices.ContainsFunc(ss, func(s section) bool { return s.state.Timed() })
 }
 
-func (all sections) Advance(at time.Duration) {
-	for _, s := range all {
+func (ss sections) Advance(at time.Duration) {
+	for _, s := range ss {
 		s.state.Advance(at)
 	}
 }
 
 // Digest implements Digester.
-func (all sections) Digest() func(context.Context, io.Writer) error {
+func (ss sections) Digest() func(context.Context, io.Writer) error {
 	var writers []func(context.Context, io.Writer) error
-	for _, s := range all {
+	for _, s := range ss {
 		writers = append(writers, stateDigest(s.state))
 	}
 	return func(ctx context.Context, w io.Writer) error {
@@ -72,14 +72,14 @@ func (all sections) Digest() func(context.Context, io.Writer) error {
 	}
 }
 
-func (all sections) Snapshot() func(io.Writer) error {
+func (ss sections) Snapshot() func(io.Writer) error {
 	var writers []func(io.Writer) error
-	for _, s := range all {
+	for _, s := range ss {
 		writers = append(writers, s.state.Snapshot())
 	}
 	return func(w io.Writer) error {
 		for i, write := range writers {
-			if _, err := w.Write(op.AppendBytes(nil, all[i].name)); err != nil {
+			if _, err := w.Write(op.AppendBytes(nil, ss[i].name)); err != nil {
 				return err
 			}
 			if err := write(sectionWriter{w}); err != nil {
@@ -94,22 +94,22 @@ func (all sections) Snapshot() func(io.Writer) error {
 	}
 }
 
-func (all sections) Restore(r io.Reader) (adopt func(), err error) {
+func (ss sections) Restore(r io.Reader) (adopt func(), err error) {
 	in, ok := r.(*op.Stream)
 	if !ok {
 		in = op.NewStream(r)
 	}
-	adopters := make([]func(), len(all))
+	adopters := make([]func(), len(ss))
 	for name := in.String(maxSectionName); name != ""; name = in.String(maxSectionName) {
 		data := op.NewStream(&sectionReader{in: in})
-		switch i := slices.IndexFunc(all, func(s section) bool { return s.name == name }); {
+		switch i := slices.IndexFunc(ss, func(s section) bool { return s.name == name }); {
 		case i < 0 && data.More():
 			return nil, fmt.Errorf("snapshot has the unknown section %q; upgrade this node", name)
 		case i < 0: // empty, so nothing is lost
 		case adopters[i] != nil:
 			return nil, fmt.Errorf("snapshot has the section %q twice: %w", name, op.ErrCorrupt)
 		default:
-			adopters[i], err = all[i].state.Restore(data)
+			adopters[i], err = ss[i].state.Restore(data)
 			if err != nil {
 				return nil, fmt.Errorf("snapshot section %q: %w", name, err)
 			}
@@ -121,7 +121,7 @@ func (all sections) Restore(r io.Reader) (adopt func(), err error) {
 	if in.Err() != nil {
 		return nil, in.Err()
 	}
-	for i, s := range all {
+	for i, s := range ss {
 		if adopters[i] != nil {
 			continue
 		}

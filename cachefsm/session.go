@@ -39,28 +39,28 @@ type clientSession struct {
 }
 
 func (s *clientSession) slot(seq uint64) *cachedResult {
-	l := s.pages[seq%dedupWindow/resultsPerPage]
-	if l == nil {
+	page := s.pages[seq%dedupWindow/resultsPerPage]
+	if page == nil {
 		return nil
 	}
-	return &l.slots[seq%resultsPerPage]
+	return &page.slots[seq%resultsPerPage]
 }
 
 func (s *clientSession) cacheResult(seq uint64, r op.Result, epoch uint64) {
 	i := seq % dedupWindow / resultsPerPage
-	l := s.pages[i]
-	if l == nil {
-		l = &resultPage{epoch: epoch}
-	} else if l.epoch != epoch {
-		c := *l
+	page := s.pages[i]
+	if page == nil {
+		page = &resultPage{epoch: epoch}
+	} else if page.epoch != epoch {
+		c := *page
 		c.epoch = epoch
-		l = &c
+		page = &c
 	}
-	s.pages[i] = l
+	s.pages[i] = page
 	if len(r.Bytes) > maxCachedResultSize {
 		r = op.Result{Code: op.Stale} // too large to cache: a retry is not applied again, but gets no result
 	}
-	l.slots[seq%resultsPerPage] = cachedResult{seq, r}
+	page.slots[seq%resultsPerPage] = cachedResult{seq, r}
 	s.highestSeq = max(s.highestSeq, seq)
 }
 
@@ -149,24 +149,24 @@ func appendSession(b []byte, s *clientSession) []byte {
 // resultsInWindow returns the cached results that a retry can still receive, in slot order.
 func (s *clientSession) resultsInWindow() []cachedResult {
 	var kept []cachedResult
-	for _, l := range s.pages {
-		for i := range l.filled() {
-			if l.slots[i].seq+dedupWindow > s.highestSeq { // skip results that a jump in sequence numbers pushed out of the window
-				kept = append(kept, l.slots[i])
+	for _, page := range s.pages {
+		for i := range page.filled() {
+			if page.slots[i].seq+dedupWindow > s.highestSeq { // skip results that a jump in sequence numbers pushed out of the window
+				kept = append(kept, page.slots[i])
 			}
 		}
 	}
 	return kept
 }
 
-// filled yields the indexes of the used slots. l may be nil.
-func (l *resultPage) filled() func(yield func(int) bool) {
+// filled yields the indexes of the used slots. p may be nil.
+func (p *resultPage) filled() func(yield func(int) bool) {
 	return func(yield func(int) bool) {
-		if l == nil {
+		if p == nil {
 			return
 		}
-		for i := range l.slots {
-			if l.slots[i].seq != 0 && !yield(i) {
+		for i := range p.slots {
+			if p.slots[i].seq != 0 && !yield(i) {
 				return
 			}
 		}

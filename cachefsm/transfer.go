@@ -91,7 +91,7 @@ func (g *Group) waitForTransferTarget(ctx context.Context, id string) (string, e
 // waitForLog polls a voter until it has the log up to index(). It returns false if ctx is done first.
 func (g *Group) waitForLog(ctx context.Context, id string, interval time.Duration, index func() uint64) bool {
 	for {
-		if a, err := g.queryTerm(ctx, id); err == nil && a.last >= index() {
+		if reply, err := g.queryTerm(ctx, id); err == nil && reply.last >= index() {
 			return true
 		}
 		select {

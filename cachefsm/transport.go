@@ -86,9 +86,9 @@ func (p catchUpProgress) advance(index, last uint64) catchUpProgress {
 // catchUpRetention is how long log compaction waits for a follower that makes no progress. It bounds the disk usage.
 const catchUpRetention = 5 * time.Minute
 
-func newRaftTransport(t *raft.NetworkTransport, d *store.Store, gate *raftGate, acks *ackTable) *raftTransport {
+func newRaftTransport(t *raft.NetworkTransport, st *store.Store, gate *raftGate, acks *ackTable) *raftTransport {
 	own := &raftTransport{
-		NetworkTransport: t, disk: d, unreachable: map[raft.ServerID]heartbeatFailure{}, catchingUp: map[raft.ServerID]catchUpProgress{},
+		NetworkTransport: t, disk: st, unreachable: map[raft.ServerID]heartbeatFailure{}, catchingUp: map[raft.ServerID]catchUpProgress{},
 		gate: gate, acks: acks, requests: make(chan raft.RPC), closed: make(chan struct{}),
 	}
 	go own.dispatchLoop()

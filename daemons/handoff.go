@@ -129,17 +129,17 @@ type handoffState struct {
 	unsent     []byte
 }
 
-func (e *handoffState) transcode(c *protocol.Codec) {
-	e.assignment.Transcode(c)
-	c.Int(&e.pid)
-	c.Uint64(&e.startTime)
-	c.ClockReading(&e.since)
+func (h *handoffState) transcode(c *protocol.Codec) {
+	h.assignment.Transcode(c)
+	c.Int(&h.pid)
+	c.Uint64(&h.startTime)
+	c.ClockReading(&h.since)
 	if c.Decoding {
-		e.status = make([]Status, len(e.assignment.Spec.Daemons))
-		e.lines = make([][]string, len(e.status))
+		h.status = make([]Status, len(h.assignment.Spec.Daemons))
+		h.lines = make([][]string, len(h.status))
 	}
-	for i := range e.status {
-		s := &e.status[i]
+	for i := range h.status {
+		s := &h.status[i]
 		r := protocol.DaemonReport{State: s.State, PID: s.PID, Restarts: s.Restarts, LastExit: s.LastExit, Isolated: s.Isolated}
 		m := protocol.Message{Kind: protocol.KindState, DaemonIndex: i, Report: r}
 		m.Transcode(c)
@@ -151,10 +151,10 @@ func (e *handoffState) transcode(c *protocol.Codec) {
 		at := s.Since.UnixNano()
 		c.Int64(&at)
 		s.Since = time.Unix(0, at)
-		c.Texts(&e.lines[i])
+		c.Texts(&h.lines[i])
 	}
-	c.Uint64(&e.dropped)
-	for _, b := range []*[]byte{&e.unparsed, &e.unsent} {
+	c.Uint64(&h.dropped)
+	for _, b := range []*[]byte{&h.unparsed, &h.unsent} {
 		text := string(*b)
 		c.Text(&text)
 		*b = []byte(text)
@@ -165,16 +165,16 @@ func (e *handoffState) transcode(c *protocol.Codec) {
 func (g *Guardian) encodeHandoffState() ([]byte, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	e := handoffState{
+	state := handoffState{
 		assignment: protocol.Assignment{Spec: g.spec, Token: g.token, Cgroup: string(g.cgroup), StateFile: g.stateFile},
 		pid:        g.tree.PID, startTime: g.tree.StartTime, since: g.deadline.Since,
 		status: g.status, dropped: g.dropped.Load(), unparsed: g.handoff.unparsed, unsent: g.handoff.unsent,
 	}
 	for _, s := range g.status {
-		e.lines = append(e.lines, g.lastLines(s.Name, protocol.TailLines))
+		state.lines = append(state.lines, g.lastLines(s.Name, protocol.TailLines))
 	}
 	c := protocol.Codec{Buf: []byte{protocol.Version}}
-	e.transcode(&c)
+	state.transcode(&c)
 	return c.Buf, c.Err
 }
 
@@ -182,19 +182,19 @@ func parseHandoffState(b []byte) (*handoffState, error) {
 	if len(b) == 0 || b[0] != protocol.Version {
 		return nil, errInvalidHandoffState
 	}
-	e := &handoffState{}
+	state := &handoffState{}
 	c := protocol.Codec{Buf: b[1:], Decoding: true}
-	e.transcode(&c)
+	state.transcode(&c)
 	if c.Err != nil || len(c.Buf) > 0 {
 		return nil, errInvalidHandoffState
 	}
-	for i, d := range e.assignment.Spec.Daemons {
-		e.status[i].Name = d.Name
-		e.status[i].Command = d.Command
-		e.status[i].Legion = e.assignment.Spec.Legion
-		e.status[i].Epoch = e.assignment.Spec.Epoch
+	for i, d := range state.assignment.Spec.Daemons {
+		state.status[i].Name = d.Name
+		state.status[i].Command = d.Command
+		state.status[i].Legion = state.assignment.Spec.Legion
+		state.status[i].Epoch = state.assignment.Spec.Epoch
 	}
-	return e, nil
+	return state, nil
 }
 
 // Adopt returns a handle on a guardian that the previous binary detached before an in-place upgrade. If the guardian
@@ -202,53 +202,53 @@ func parseHandoffState(b []byte) (*handoffState, error) {
 // attributes. Adopt always closes h.Control; the handle uses a duplicate.
 func Adopt(h Handoff, binary string, log *slog.Logger) (*Guardian, error) {
 	defer h.Control.Close()
-	e, err := parseHandoffState(h.State)
+	state, err := parseHandoffState(h.State)
 	if err != nil {
 		return nil, err
 	}
-	if c := &e.assignment.Spec; c.Legion != "" {
-		log = log.With("legion", c.Legion, "epoch", c.Epoch)
+	if spec := &state.assignment.Spec; spec.Legion != "" {
+		log = log.With("legion", spec.Legion, "epoch", spec.Epoch)
 	}
-	g, conn, err := e.adopt(h.Control, startOptions{binary: binary}, log)
+	g, conn, err := state.adopt(h.Control, startOptions{binary: binary}, log)
 	if err != nil {
-		return nil, fmt.Errorf("adopt guardian %d: %w", e.pid, err)
+		return nil, fmt.Errorf("adopt guardian %d: %w", state.pid, err)
 	}
 	g.handoff.conn = conn
 	g.unfinished = slices.Clone(h.Unfinished)
-	g.send(protocol.Message{Kind: protocol.KindExtend, Epoch: g.spec.Epoch, Since: e.since}) // may still have been unsent
-	go g.run(conn, e.unsent)                                                                 // closes down once everything has exited
+	g.send(protocol.Message{Kind: protocol.KindExtend, Epoch: g.spec.Epoch, Since: state.since}) // may still have been unsent
+	go g.run(conn, state.unsent)                                                                 // closes down once everything has exited
 	return g, nil
 }
 
-func (e *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logger) (*Guardian, *net.UnixConn, error) {
-	p, err := proc.Stat(e.pid)
+func (h *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logger) (*Guardian, *net.UnixConn, error) {
+	p, err := proc.Stat(h.pid)
 	if err != nil {
 		return nil, nil, err
 	}
-	if p.StartTime != e.startTime || p.PPID != os.Getpid() {
+	if p.StartTime != h.startTime || p.PPID != os.Getpid() {
 		return nil, nil, errors.New("its PID now belongs to another process")
 	}
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return nil, nil, os.NewSyscallError("become subreaper", err)
 	}
-	g := newHandle(e.assignment.Spec, opt, log)
-	g.token = e.assignment.Token
-	g.cgroup = proc.Cgroup(e.assignment.Cgroup)
-	g.stateFile = e.assignment.StateFile
-	g.deadline.Since = e.since
-	g.tree = proc.Tree{PID: e.pid, StartTime: e.startTime, Cgroup: g.cgroup, Token: g.token, Users: g.reachableUsers(e.pid)}
-	g.status = e.status
-	g.handoff.unparsed = e.unparsed
-	if len(e.status) > 0 {
-		g.restartsAtAdoption = e.status[0].Restarts
+	g := newHandle(h.assignment.Spec, opt, log)
+	g.token = h.assignment.Token
+	g.cgroup = proc.Cgroup(h.assignment.Cgroup)
+	g.stateFile = h.assignment.StateFile
+	g.deadline.Since = h.since
+	g.tree = proc.Tree{PID: h.pid, StartTime: h.startTime, Cgroup: g.cgroup, Token: g.token, Users: g.reachableUsers(h.pid)}
+	g.status = h.status
+	g.handoff.unparsed = h.unparsed
+	if len(h.status) > 0 {
+		g.restartsAtAdoption = h.status[0].Restarts
 	}
-	g.dropped.Store(e.dropped)
-	for i, lines := range e.lines {
+	g.dropped.Store(h.dropped)
+	for i, lines := range h.lines {
 		for _, line := range lines {
-			g.bufferLine(protocol.Message{Kind: protocol.KindLine, Source: e.status[i].Name, Text: line})
+			g.bufferLine(protocol.Message{Kind: protocol.KindLine, Source: h.status[i].Name, Text: line})
 		}
 	}
-	g.process, err = os.FindProcess(e.pid)
+	g.process, err = os.FindProcess(h.pid)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -251,31 +251,31 @@ func (g *Guardian) submitJob(id uint64, j Job) <-chan JobResult {
 
 // deliverJobResult passes a job's result to the waiting caller, or logs it if the previous binary started the job.
 func (g *Guardian) deliverJobResult(m protocol.Message) {
-	o := m.JobResult
+	r := m.JobResult
 	switch m.Text {
 	case "":
 	case protocol.JobInterrupted:
-		o.Err = ErrJobInterrupted
+		r.Err = ErrJobInterrupted
 	case protocol.JobNotStarted:
-		o.Err = ErrDeferredToNextLord
+		r.Err = ErrDeferredToNextLord
 	default:
-		o.Err = errors.New("daemons: " + m.Text)
+		r.Err = errors.New("daemons: " + m.Text)
 	}
 	g.mu.Lock()
 	result := g.jobs[m.JobID]
 	delete(g.jobs, m.JobID)
 	if i := slices.IndexFunc(g.unfinished, func(j UnfinishedJob) bool { return j.ID == m.JobID }); i >= 0 {
 		if result == nil {
-			g.inherited = append(g.inherited, inheritedResult{g.unfinished[i].Env, o})
+			g.inherited = append(g.inherited, inheritedResult{g.unfinished[i].Env, r})
 		}
 		g.unfinished = slices.Delete(g.unfinished, i, i+1)
 	}
 	g.mu.Unlock()
 	if result == nil {
-		g.log.Info("command started before the upgrade or reload has exited", "command", m.Source, "result", o.String(), "duration", o.Duration)
+		g.log.Info("command started before the upgrade or reload has exited", "command", m.Source, "result", r.String(), "duration", r.Duration)
 		return
 	}
-	result <- o
+	result <- r
 }
 
 // failPendingJobs completes all pending jobs with err, because this handle will receive no more results.

@@ -281,7 +281,7 @@ func (g *Guardian) writeStateFile() error {
 	}
 	g.stateFile = path
 	c := &g.spec
-	n := stateFile{
+	file := stateFile{
 		Token: g.token, Users: g.tree.Users, PID: g.tree.PID, StartTime: g.tree.StartTime, KernelBootID: kernelBootID(),
 		Legion: c.Legion, Epoch: c.Epoch, Node: c.Node, Incarnation: c.Incarnation, Cgroup: g.cgroup,
 		VIPs: c.VIPs, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
@@ -290,11 +290,11 @@ func (g *Guardian) writeStateFile() error {
 	switch {
 	case c.Forever:
 	case len(c.UnlordHooks) > 0: // they may be retried
-		n.ShutdownTimeout = c.Timing.Lease + c.Timing.Cleanup
+		file.ShutdownTimeout = c.Timing.Lease + c.Timing.Cleanup
 	default:
-		n.ShutdownTimeout = min(n.ShutdownTimeout, c.Timing.Lease)
+		file.ShutdownTimeout = min(file.ShutdownTimeout, c.Timing.Lease)
 	}
-	return n.write(g.stateFile)
+	return file.write(g.stateFile)
 }
 
 // removeCgroupAndStateFile cleans up after a failed start. It keeps a state file that existed before, because that file

@@ -43,12 +43,12 @@ func kernelBootID() string {
 	return strings.TrimSpace(string(b))
 }
 
-func (n *stateFile) write(path string) error {
-	b, err := json.Marshal(n)
+func (f *stateFile) write(path string) error {
+	b, err := json.Marshal(f)
 	if err != nil {
 		return err
 	}
-	if len(n.UnlordHooks) > 0 { // sync, so that the hooks still run after a power failure
+	if len(f.UnlordHooks) > 0 { // sync, so that the hooks still run after a power failure
 		return atomicfile.Write(path, b)
 	}
 	if err := os.WriteFile(path+".new", b, 0o600); err != nil {
@@ -65,15 +65,15 @@ func readStateFile(path string) (*stateFile, error) {
 	if len(b) == 0 {
 		return nil, fmt.Errorf("%s: %w", path, errEmptyStateFile)
 	}
-	n := new(stateFile)
-	if err := json.Unmarshal(b, n); err != nil {
+	file := new(stateFile)
+	if err := json.Unmarshal(b, file); err != nil {
 		return nil, fmt.Errorf("%s: %w: %w", path, errInvalidStateFile, err)
 	}
-	if len(n.Token) < 16 || strings.ContainsAny(n.Token, "/=\x00") ||
-		(n.Cgroup != "" && !strings.HasPrefix(filepath.Base(string(n.Cgroup)), proc.CgroupPrefix)) {
+	if len(file.Token) < 16 || strings.ContainsAny(file.Token, "/=\x00") ||
+		(file.Cgroup != "" && !strings.HasPrefix(filepath.Base(string(file.Cgroup)), proc.CgroupPrefix)) {
 		return nil, fmt.Errorf("%s: %w", path, errInvalidStateFile)
 	}
-	return n, nil
+	return file, nil
 }
 
 // removeStateFile removes a state file and the record of failed hooks beside it. Neither needs to exist.

@@ -67,12 +67,12 @@ func sweep(ctx context.Context, stateDir string, incarnation uint64, opt startOp
 		out  []SweptEpoch
 		errs []error
 	)
-	for _, l := range all {
+	for _, entry := range all {
 		switch {
-		case l.err != nil:
-			errs = append(errs, fmt.Errorf("sweep: %w", l.err))
-		case l.state != nil:
-			out = append(out, l.SweptEpoch)
+		case entry.err != nil:
+			errs = append(errs, fmt.Errorf("sweep: %w", entry.err))
+		case entry.state != nil:
+			out = append(out, entry.SweptEpoch)
 		}
 	}
 	return out, errors.Join(errs...)
@@ -86,58 +86,58 @@ type sweepEntry struct {
 	err   error
 }
 
-func (l *sweepEntry) read(incarnation uint64, log *slog.Logger) error {
-	n, err := readStateFile(l.path)
+func (e *sweepEntry) read(incarnation uint64, log *slog.Logger) error {
+	file, err := readStateFile(e.path)
 	switch {
 	case errors.Is(err, os.ErrNotExist): // the guardian finished and removed the file
 		return nil
 	case errors.Is(err, errEmptyStateFile):
-		return removeStateFile(l.path)
+		return removeStateFile(e.path)
 	case errors.Is(err, errInvalidStateFile):
 		log.Error("invalid guardian state file; renaming it to .broken", "err", err)
-		return os.Rename(l.path, l.path+".broken")
+		return os.Rename(e.path, e.path+".broken")
 	case err != nil:
 		return err
-	case n.Incarnation == incarnation:
+	case file.Incarnation == incarnation:
 		return nil
 	}
-	l.state = n
-	l.SweptEpoch = SweptEpoch{Legion: n.Legion, Epoch: n.Epoch, Incarnation: n.Incarnation}
+	e.state = file
+	e.SweptEpoch = SweptEpoch{Legion: file.Legion, Epoch: file.Epoch, Incarnation: file.Incarnation}
 	return nil
 }
 
 // killGroup kills the leftover processes of each entry, and returns the entries whose unlord hooks still have to run.
 func killGroup(ctx context.Context, group []*sweepEntry, log *slog.Logger) []*sweepEntry {
 	var wg sync.WaitGroup
-	for _, l := range group {
-		wg.Go(func() { l.err = l.killProcesses(ctx, log.With("legion", l.Legion, "epoch", l.Epoch)) })
+	for _, entry := range group {
+		wg.Go(func() { entry.err = entry.killProcesses(ctx, log.With("legion", entry.Legion, "epoch", entry.Epoch)) })
 	}
 	wg.Wait()
-	return slices.DeleteFunc(group, func(l *sweepEntry) bool { return l.err != nil || l.Undone || l.Failure != "" })
+	return slices.DeleteFunc(group, func(entry *sweepEntry) bool { return entry.err != nil || entry.Undone || entry.Failure != "" })
 }
 
-func (l *sweepEntry) killProcesses(ctx context.Context, log *slog.Logger) error {
-	n := l.state
-	if n.KernelBootID == kernelBootID() {
-		r := proc.Tree{PID: n.PID, StartTime: n.StartTime, Cgroup: n.Cgroup, Token: n.Token, Users: n.Users, Adopted: proc.AdoptedPath(l.path)}
-		if err := r.AwaitGuardian(ctx, l.path, n.ShutdownTimeout+sweepMargin, log); err != nil {
+func (e *sweepEntry) killProcesses(ctx context.Context, log *slog.Logger) error {
+	file := e.state
+	if file.KernelBootID == kernelBootID() {
+		r := proc.Tree{PID: file.PID, StartTime: file.StartTime, Cgroup: file.Cgroup, Token: file.Token, Users: file.Users, Adopted: proc.AdoptedPath(e.path)}
+		if err := r.AwaitGuardian(ctx, e.path, file.ShutdownTimeout+sweepMargin, log); err != nil {
 			return err
 		}
 		if err := r.KillUntilEmpty(ctx, log); err != nil {
 			return err
 		}
-		n.Cgroup.Remove() // a leftover empty cgroup is harmless
+		file.Cgroup.Remove() // a leftover empty cgroup is harmless
 		// The node is about to release the old lease (R31), possibly before the lifetime of its floating IPs ends.
-		if err := vip.Remove(n.VIPs); err != nil {
+		if err := vip.Remove(file.VIPs); err != nil {
 			return err
 		}
 	}
-	os.Remove(proc.AdoptedPath(l.path)) // usually absent
-	_, err := os.Stat(l.path)
-	l.Undone = errors.Is(err, os.ErrNotExist) // the guardian ran its own unlord hooks and removed the file
-	if failure, _ := os.ReadFile(protocol.FailurePath(l.path)); len(failure) > 0 && !l.Undone {
-		l.Failure = string(failure)
-		return removeStateFile(l.path)
+	os.Remove(proc.AdoptedPath(e.path)) // usually absent
+	_, err := os.Stat(e.path)
+	e.Undone = errors.Is(err, os.ErrNotExist) // the guardian ran its own unlord hooks and removed the file
+	if failure, _ := os.ReadFile(protocol.FailurePath(e.path)); len(failure) > 0 && !e.Undone {
+		e.Failure = string(failure)
+		return removeStateFile(e.path)
 	}
 	return nil
 }
@@ -146,9 +146,9 @@ func (l *sweepEntry) killProcesses(ctx context.Context, log *slog.Logger) error 
 func groupByUnlordHooks(all []sweepEntry) map[string][]*sweepEntry {
 	groups := map[string][]*sweepEntry{}
 	for i := range all {
-		if l := &all[i]; l.err == nil && l.state != nil {
-			key := strings.Join(append([]string{l.Legion}, l.state.UnlordHooks...), "\x00")
-			groups[key] = append(groups[key], l)
+		if entry := &all[i]; entry.err == nil && entry.state != nil {
+			key := strings.Join(append([]string{entry.Legion}, entry.state.UnlordHooks...), "\x00")
+			groups[key] = append(groups[key], entry)
 		}
 	}
 	return groups
@@ -167,26 +167,26 @@ func cleanUpGroup(ctx context.Context, group []*sweepEntry, opt startOptions, lo
 		return
 	}
 	results := newest.runUnlordHooks(opt, log)
-	for _, l := range group {
-		l.Undone = results.Succeeded()
-		l.Failure = results.Failure()
-		log.Info("cleaned up after the previous run", "legion", l.Legion, "epoch", l.Epoch, "unlord_hooks_ok", l.Undone)
-		if l.Undone || l.Failure != "" {
-			l.err = removeStateFile(l.path)
+	for _, entry := range group {
+		entry.Undone = results.Succeeded()
+		entry.Failure = results.Failure()
+		log.Info("cleaned up after the previous run", "legion", entry.Legion, "epoch", entry.Epoch, "unlord_hooks_ok", entry.Undone)
+		if entry.Undone || entry.Failure != "" {
+			entry.err = removeStateFile(entry.path)
 		}
 	}
 }
 
-func (l *sweepEntry) runUnlordHooks(opt startOptions, log *slog.Logger) protocol.HookResults {
-	n := l.state
-	if len(n.UnlordHooks) > 0 {
+func (e *sweepEntry) runUnlordHooks(opt startOptions, log *slog.Logger) protocol.HookResults {
+	file := e.state
+	if len(file.UnlordHooks) > 0 {
 		c := Spec{
-			Legion: n.Legion, Epoch: n.Epoch, Node: n.Node, Incarnation: n.Incarnation,
-			UnlordHooks: n.UnlordHooks, HookTimeout: n.HookTimeout, Forever: true,
+			Legion: file.Legion, Epoch: file.Epoch, Node: file.Node, Incarnation: file.Incarnation,
+			UnlordHooks: file.UnlordHooks, HookTimeout: file.HookTimeout, Forever: true,
 		}
-		opt.stateFile = l.path
-		opt.unlord = make(protocol.HookResults, len(n.UnlordHooks))
-		return runUnlordHooks(c, opt, log.With("legion", n.Legion, "epoch", n.Epoch))
+		opt.stateFile = e.path
+		opt.unlord = make(protocol.HookResults, len(file.UnlordHooks))
+		return runUnlordHooks(c, opt, log.With("legion", file.Legion, "epoch", file.Epoch))
 	}
 	return nil
 }

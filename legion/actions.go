@@ -92,14 +92,14 @@ func (l *Legion) loseLordship(epoch uint64, reason string) {
 
 // sendRenewal proposes a lease renewal in the background and passes the reply to the holder. The renewed lease counts
 // from the time at which the holder decided to send it, which is before the actual send.
-func (l *Legion) sendRenewal(a lease.Action, n lord.LeaseTiming) {
+func (l *Legion) sendRenewal(a lease.Action, timing lord.LeaseTiming) {
 	r := &l.run
 	cmd := lord.Renew(l.deps.ID, a.Incarnation, lord.Renewal{Legion: l.cfg.Name, Epoch: a.Epoch, Seq: a.Seq})
 	via := lease.RenewalRoute(a.Attempt, l.deps.ID, l.deps.Peers.LiveMembers)
 	l.stats.renewals.Add(1)
 	r.wg.Go(func() {
 		// A confirmation that arrives after this timeout would already be past its soft deadline.
-		ctx, cancel := context.WithTimeout(r.workCtx, n.Lease-n.Soft)
+		ctx, cancel := context.WithTimeout(r.workCtx, timing.Lease-timing.Soft)
 		defer cancel()
 		res, err := l.deps.Control.Do(ctx, cmd, via)
 		if err != nil {
@@ -138,21 +138,21 @@ func (l *Legion) sendRelease(a lease.Action) {
 }
 
 // startWorkload starts the hooks and daemons of an epoch in the background and watches them until they have exited.
-func (l *Legion) startWorkload(a lease.Action, n lord.LeaseTiming) {
+func (l *Legion) startWorkload(a lease.Action, timing lord.LeaseTiming) {
 	r := &l.run
 	ticket, err := NewTicket(l.cfg.Name, l.deps.ID, l.deps.Incarnation, a.Epoch).Seal(l.deps.TicketKey)
 	if err != nil {
 		l.log.Error("failed to create release ticket; failover after a crash will wait for lease expiry", "err", err)
 	}
 
-	c := lease.WorkloadSpec{
-		Legion: l.cfg.Name, Node: l.deps.ID, Epoch: a.Epoch, Timing: n, Since: a.LeaseStart,
+	spec := lease.WorkloadSpec{
+		Legion: l.cfg.Name, Node: l.deps.ID, Epoch: a.Epoch, Timing: timing, Since: a.LeaseStart,
 		LordHooks: l.cfg.Lord, UnlordHooks: l.cfg.Unlord, HookTimeout: l.cfg.HookTimeout, Ticket: ticket,
 	}
 
 	lordCtx := l.lordCtx.Load().ctx // of this epoch, because DoBecomeLord precedes DoStart
 	r.wg.Go(func() {
-		w, err := l.newWorkload(lordCtx, c)
+		w, err := l.newWorkload(lordCtx, spec)
 		l.post(func(now clock.Reading) {
 			if err != nil {
 				l.log.Error("failed to start the lord's daemons and hooks", "epoch", a.Epoch, "err", err)

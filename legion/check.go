@@ -79,7 +79,7 @@ func (c Config) checkFields() error {
 	return errors.Join(errs...)
 }
 
-func checkTiming(n lord.LeaseTiming, raft RaftTimeouts) error {
+func checkTiming(timing lord.LeaseTiming, raft RaftTimeouts) error {
 	var errs []error
 	must := func(ok bool, format string, args ...any) {
 		if !ok {
@@ -88,24 +88,24 @@ func checkTiming(n lord.LeaseTiming, raft RaftTimeouts) error {
 	}
 
 	reelection := raft.ReelectionTime()
-	must(n.MaxDrift > 0 && n.MaxDrift <= 0.1, "clock rate error %g is not between 0 and 0.1", n.MaxDrift)
-	must(n.Stall+n.Reap <= n.Kill,
-		"stall %v + reap %v must be at most kill %v: otherwise daemons could outlive the lease", n.Stall, n.Reap, n.Kill)
-	must(n.Kill+stopMargin <= n.Soft,
-		"kill %v + %v must be at most soft %v: otherwise daemons have no time to exit between SIGTERM and SIGKILL", n.Kill, stopMargin, n.Soft)
-	must(n.Lease-n.Soft >= n.Renew+n.Retry+reelection+timingSlack,
+	must(timing.MaxDrift > 0 && timing.MaxDrift <= 0.1, "clock rate error %g is not between 0 and 0.1", timing.MaxDrift)
+	must(timing.Stall+timing.Reap <= timing.Kill,
+		"stall %v + reap %v must be at most kill %v: otherwise daemons could outlive the lease", timing.Stall, timing.Reap, timing.Kill)
+	must(timing.Kill+stopMargin <= timing.Soft,
+		"kill %v + %v must be at most soft %v: otherwise daemons have no time to exit between SIGTERM and SIGKILL", timing.Kill, stopMargin, timing.Soft)
+	must(timing.Lease-timing.Soft >= timing.Renew+timing.Retry+reelection+timingSlack,
 		"lease %v - soft %v must be at least renew %v + retry %v + raft election %v + %v: "+
 			"otherwise the lord can lose its lease in every raft election",
-		n.Lease, n.Soft, n.Renew, n.Retry, reelection, timingSlack)
-	must(n.Renew <= (n.Lease-n.Soft)/4,
-		"renew %v must be at most a quarter of lease %v - soft %v", n.Renew, n.Lease, n.Soft)
-	must(n.Lease-n.Renew >= n.Soft+timingSlack,
-		"lease %v - renew %v must be at least soft %v + %v", n.Lease, n.Renew, n.Soft, timingSlack)
-	must(n.Retry > 0 && n.Retry <= n.Renew, "retry %v must be above zero and at most renew %v", n.Retry, n.Renew)
-	must(n.Grace >= 0 && n.StopGrace >= 0, "crash-grace %v and stop-grace %v must not be negative", n.Grace, n.StopGrace)
-	must(n.Offer >= 50*time.Millisecond && n.Offer <= n.Lease, "offer-timeout %v is not between 50ms and lease %v", n.Offer, n.Lease)
-	must(n.Lease <= time.Hour && n.StopGrace <= time.Hour, "lease %v and stop-grace %v must be at most an hour", n.Lease, n.StopGrace)
-	must(n.Cleanup >= 0 && n.Cleanup <= time.Hour, "cleanup %v is not between 0 and an hour", n.Cleanup)
+		timing.Lease, timing.Soft, timing.Renew, timing.Retry, reelection, timingSlack)
+	must(timing.Renew <= (timing.Lease-timing.Soft)/4,
+		"renew %v must be at most a quarter of lease %v - soft %v", timing.Renew, timing.Lease, timing.Soft)
+	must(timing.Lease-timing.Renew >= timing.Soft+timingSlack,
+		"lease %v - renew %v must be at least soft %v + %v", timing.Lease, timing.Renew, timing.Soft, timingSlack)
+	must(timing.Retry > 0 && timing.Retry <= timing.Renew, "retry %v must be above zero and at most renew %v", timing.Retry, timing.Renew)
+	must(timing.Grace >= 0 && timing.StopGrace >= 0, "crash-grace %v and stop-grace %v must not be negative", timing.Grace, timing.StopGrace)
+	must(timing.Offer >= 50*time.Millisecond && timing.Offer <= timing.Lease, "offer-timeout %v is not between 50ms and lease %v", timing.Offer, timing.Lease)
+	must(timing.Lease <= time.Hour && timing.StopGrace <= time.Hour, "lease %v and stop-grace %v must be at most an hour", timing.Lease, timing.StopGrace)
+	must(timing.Cleanup >= 0 && timing.Cleanup <= time.Hour, "cleanup %v is not between 0 and an hour", timing.Cleanup)
 	must(raft.LeaderLease == raft.Heartbeat,
 		"raft's leader lease %v must equal its heartbeat timeout %v", raft.LeaderLease, raft.Heartbeat)
 	return errors.Join(errs...)

@@ -14,15 +14,15 @@ type exclusions struct {
 }
 
 // eligible reports whether the lease may be granted to m.
-func (b exclusions) eligible(m Member) bool {
-	if !m.live() || m.Valor <= 0 || m.Draining || m.Suspended || b.suspended[m.ID] || b.missed[m.ID] {
+func (e exclusions) eligible(m Member) bool {
+	if !m.live() || m.Valor <= 0 || m.Draining || m.Suspended || e.suspended[m.ID] || e.missed[m.ID] {
 		return false
 	}
-	return !b.isDead(m)
+	return !e.isDead(m)
 }
 
-func (b exclusions) isDead(m Member) bool {
-	incarnation, ok := b.dead[m.ID]
+func (e exclusions) isDead(m Member) bool {
+	incarnation, ok := e.dead[m.ID]
 	return ok && incarnation == m.Incarnation
 }
 
@@ -32,11 +32,11 @@ func (b exclusions) isDead(m Member) bool {
 //
 // A member that votes differently only withholds its vote. In uWSGI (core/legion.c) it would block the election,
 // because all members must agree.
-func elect(legion string, members []Member, self string, b exclusions) (best string, votes int) {
+func elect(legion string, members []Member, self string, e exclusions) (best string, votes int) {
 	var first *Member
 	for i := range members {
 		m := &members[i]
-		if b.eligible(*m) && (first == nil || outranks(legion, *m, *first)) {
+		if e.eligible(*m) && (first == nil || outranks(legion, *m, *first)) {
 			first = m
 		}
 	}

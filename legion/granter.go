@@ -105,17 +105,17 @@ func (g *granter) observe(now clock.Reading, s lord.State, members []Member, sel
 
 	g.observedAt = now
 	g.trackState(now, s)
-	b := g.computeExclusions(now, s)
-	g.excluded = b
+	e := g.computeExclusions(now, s)
+	g.excluded = e
 	g.members = members
-	g.best, g.votes = elect(g.legion, members, self, b)
+	g.best, g.votes = elect(g.legion, members, self, e)
 	g.trackQuorum(now)
 
 	// A node without a quorum still sees itself as eligible. That time must not count if it becomes the proposer.
 	quorate := g.hasQuorum()
-	g.losses.observe(now, members, self, b, quorate)
+	g.losses.observe(now, members, self, e, quorate)
 	for _, m := range members {
-		if !quorate || !b.eligible(m) || m.ranksLast() {
+		if !quorate || !e.eligible(m) || m.ranksLast() {
 			delete(g.eligibleSince, m.ID)
 		} else if _, ok := g.eligibleSince[m.ID]; !ok {
 			g.eligibleSince[m.ID] = now
@@ -159,7 +159,7 @@ func (g *granter) trackState(now clock.Reading, s lord.State) {
 }
 
 func (g *granter) computeExclusions(now clock.Reading, s lord.State) exclusions {
-	b := exclusions{dead: s.Dead, suspended: map[string]bool{}, missed: map[string]bool{}}
+	e := exclusions{dead: s.Dead, suspended: map[string]bool{}, missed: map[string]bool{}}
 	for id, f := range g.failures {
 		// The current holder was granted the lease after its last suspension. That suspension is therefore over, even
 		// if this node has only just started to time it.
@@ -167,13 +167,13 @@ func (g *granter) computeExclusions(now clock.Reading, s lord.State) exclusions 
 			continue
 		}
 		if now.MinSince(f.at) < g.suspension(f.count) {
-			b.suspended[id] = true
+			e.suspended[id] = true
 		}
 	}
 	for id := range g.missed {
-		b.missed[id] = true
+		e.missed[id] = true
 	}
-	return b
+	return e
 }
 
 // suspension returns how long a node is ineligible after count consecutive lord hook failures. The duration doubles

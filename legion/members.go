@@ -80,23 +80,23 @@ func newMemberSet(self nodeUUID, secrets ...legionKeys) *memberSet {
 }
 
 // merge authenticates and stores one sealed announcement. isNew reports whether it was accepted as the sender's latest.
-func (r *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew bool) {
-	if len(msg) >= headerSize && nodeUUID(msg[9:25]) == r.self {
-		return r.self, false // this node's own announcement, echoed by gossip
+func (s *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew bool) {
+	if len(msg) >= headerSize && nodeUUID(msg[9:25]) == s.self {
+		return s.self, false // this node's own announcement, echoed by gossip
 	}
 
-	o, status := r.opener.open(msg)
+	o, status := s.opener.open(msg)
 	switch status {
 	case openForeign:
-		r.rejected.Foreign++
+		s.rejected.Foreign++
 	case openMalformed:
-		r.rejected.Malformed++
+		s.rejected.Malformed++
 	case openBadMAC:
-		r.rejected.BadMAC++
+		s.rejected.BadMAC++
 	case openOldIncarnation:
-		r.rejected.OldIncarnation++
+		s.rejected.OldIncarnation++
 	case openDuplicate:
-		r.rejected.Duplicate++
+		s.rejected.Duplicate++
 	}
 	if status != openOK {
 		return o.node, false
@@ -104,11 +104,11 @@ func (r *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew
 
 	a, ok := decodeAnnouncement(o.plaintext)
 	if !ok {
-		r.rejected.Malformed++
+		s.rejected.Malformed++
 		return o.node, false
 	}
 
-	r.latest[o.node] = &latestAnnouncement{
+	s.latest[o.node] = &latestAnnouncement{
 		announcement: a,
 		incarnation:  o.incarnation,
 		seq:          o.seq,
@@ -120,11 +120,11 @@ func (r *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew
 
 // freshAnnouncements returns the latest sealed announcement of each node that is not stale. A stale one must not be
 // forwarded, because the receiver would treat it as recent.
-func (r *memberSet) freshAnnouncements(now clock.Reading, interval time.Duration) [][]byte {
+func (s *memberSet) freshAnnouncements(now clock.Reading, interval time.Duration) [][]byte {
 	var out [][]byte
-	for _, n := range r.latest {
-		if now.MaxSince(n.receivedAt) <= staleAfterIntervals*interval {
-			out = append(out, n.sealed)
+	for _, a := range s.latest {
+		if now.MaxSince(a.receivedAt) <= staleAfterIntervals*interval {
+			out = append(out, a.sealed)
 		}
 	}
 	return out
@@ -132,22 +132,22 @@ func (r *memberSet) freshAnnouncements(now clock.Reading, interval time.Duration
 
 // members returns the cluster peers that have sent an announcement and are not leaving, sorted by ID. This node is not
 // included.
-func (r *memberSet) members(now clock.Reading, interval time.Duration, peers []host.Member) []Member {
+func (s *memberSet) members(now clock.Reading, interval time.Duration, peers []host.Member) []Member {
 	var out []Member
 	for _, p := range peers {
 		id, err := parseUUID(p.ID)
-		if err != nil || id == r.self {
+		if err != nil || id == s.self {
 			continue
 		}
-		n := r.latest[id]
-		if n == nil || n.flags&flagLeaving != 0 {
+		a := s.latest[id]
+		if a == nil || a.flags&flagLeaving != 0 {
 			continue
 		}
-		m := n.peerMember(p)
-		m.Fresh = p.Incarnation == n.incarnation && now.MaxSince(n.receivedAt) <= staleAfterIntervals*interval
-		m.LastSeen = n.receivedAt
-		if n.scrollLen > maxInlineScroll {
-			m.Scroll = r.scrolls[n.scrollDigest]
+		m := a.peerMember(p)
+		m.Fresh = p.Incarnation == a.incarnation && now.MaxSince(a.receivedAt) <= staleAfterIntervals*interval
+		m.LastSeen = a.receivedAt
+		if a.scrollLen > maxInlineScroll {
+			m.Scroll = s.scrolls[a.scrollDigest]
 		}
 		out = append(out, m)
 	}
@@ -156,8 +156,8 @@ func (r *memberSet) members(now clock.Reading, interval time.Duration, peers []h
 	return out
 }
 
-func (n *latestAnnouncement) peerMember(p host.Member) Member {
-	m := n.announcement.toMember(p.ID, n.incarnation)
+func (a *latestAnnouncement) peerMember(p host.Member) Member {
+	m := a.announcement.toMember(p.ID, a.incarnation)
 	m.Name = p.Name
 	m.Alive = p.Alive
 	return m
@@ -188,22 +188,22 @@ func sortMembers(list []Member) {
 
 // missingScrolls returns the digests of the long scrolls that have yet to be fetched, each with the ID of a fresh
 // member that has it. It also drops cached scrolls that no member announces any more.
-func (r *memberSet) missingScrolls(now clock.Reading, interval time.Duration) map[[16]byte]string {
+func (s *memberSet) missingScrolls(now clock.Reading, interval time.Duration) map[[16]byte]string {
 	out := map[[16]byte]string{}
 	used := map[[16]byte]bool{}
-	for id, n := range r.latest {
-		if n.scrollLen <= maxInlineScroll {
+	for id, a := range s.latest {
+		if a.scrollLen <= maxInlineScroll {
 			continue
 		}
-		used[n.scrollDigest] = true
-		if _, ok := r.scrolls[n.scrollDigest]; !ok && now.MaxSince(n.receivedAt) <= staleAfterIntervals*interval {
-			out[n.scrollDigest] = id.String()
+		used[a.scrollDigest] = true
+		if _, ok := s.scrolls[a.scrollDigest]; !ok && now.MaxSince(a.receivedAt) <= staleAfterIntervals*interval {
+			out[a.scrollDigest] = id.String()
 		}
 	}
 
-	for d := range r.scrolls {
+	for d := range s.scrolls {
 		if !used[d] {
-			delete(r.scrolls, d)
+			delete(s.scrolls, d)
 		}
 	}
 	return out

@@ -35,7 +35,7 @@ type lossRecord struct {
 }
 
 // observe updates the counts. A loss is counted when the member returns.
-func (c *lossCounter) observe(now clock.Reading, members []Member, self string, b exclusions, quorate bool) {
+func (c *lossCounter) observe(now clock.Reading, members []Member, self string, e exclusions, quorate bool) {
 	if !quorate && !c.noQuorum {
 		c.quorumEnded = now
 	}
@@ -43,7 +43,7 @@ func (c *lossCounter) observe(now clock.Reading, members []Member, self string, 
 	c.noQuorum = !quorate
 	c.cutOff = !quorate && now.MinSince(c.quorumEnded) >= cutOffAfter
 	isPresent := func(m Member) bool {
-		return m.live() && !b.isDead(m) && !m.Health.CheckFailing && (m.ID != self || !c.cutOff)
+		return m.live() && !e.isDead(m) && !m.Health.CheckFailing && (m.ID != self || !c.cutOff)
 	}
 
 	for _, m := range members {

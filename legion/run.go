@@ -141,8 +141,8 @@ func (l *Legion) shutdownComplete(now clock.Reading) bool {
 // shutdownTimeout returns the maximum duration of a shutdown. It covers a graceful stop, the expiry of the lease, a
 // late run of the unlord hooks and the next grant.
 func (l *Legion) shutdownTimeout() time.Duration {
-	n := l.run.holder.Timing()
-	return n.StopGrace + lease.RevokeMargin + 2*(n.Lease+l.cfg.unlordTime()) + n.Cleanup + lease.ReleaseWait
+	timing := l.run.holder.Timing()
+	return timing.StopGrace + lease.RevokeMargin + 2*(timing.Lease+l.cfg.unlordTime()) + timing.Cleanup + lease.ReleaseWait
 }
 
 // reconcile runs one iteration of the event loop: it handles queued events, advances the granter and the holder, sends
@@ -165,15 +165,15 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 		event(now)
 	}
 
-	members, w := l.membersAndIntent(now, s)
-	w.Block = l.cfg.blocks() && !r.shuttingDown
-	w.UnlordFailed = l.pollUnlord()
+	members, intent := l.membersAndIntent(now, s)
+	intent.Block = l.cfg.blocks() && !r.shuttingDown
+	intent.UnlordFailed = l.pollUnlord()
 	r.granter.quorum = l.quorum()
 	r.granter.grantsSuspended = l.deps.GrantsSuspended != nil && l.deps.GrantsSuspended()
 	r.granter.leaderless = l.deps.Control.Leader() == ""
 	r.granter.observe(now, s, members, l.deps.ID)
 	due := l.announceIfDue(now, s, members)
-	l.executeActions(r.holder.Step(now, s, w))
+	l.executeActions(r.holder.Step(now, s, intent))
 	l.reportCandidacy(s, members)
 	l.propose(now, s)
 	l.updateStanding(now, s, members)
@@ -214,7 +214,7 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 	}
 
 	draining := l.draining || l.run.shuttingDown
-	w := lease.Intent{
+	intent := lease.Intent{
 		Decline: draining || l.run.handingOff,
 		Quit:    l.run.shuttingDown || (l.draining && now.MaxSince(l.drainingSince) >= drainTimeout),
 	}
@@ -236,7 +236,7 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 	l.run.standing.observe(now, s, &self)
 	members := append(l.memberSet.members(now, l.cfg.AnnounceInterval, peers), self)
 	sortMembers(members)
-	return members, w
+	return members, intent
 }
 
 // announceIfDue broadcasts an announcement if this node's state has changed or the announce interval has passed. It

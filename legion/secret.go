@@ -40,6 +40,6 @@ func (l *Legion) KeyIDs() KeyIDs {
 
 // Compatible reports whether two members can read each other's announcements. That holds in every round of a secret
 // rotation.
-func (a KeyIDs) Compatible(b KeyIDs) bool {
-	return len(a) > 0 && len(b) > 0 && slices.Contains(b, a[0]) && slices.Contains(a, b[0])
+func (k KeyIDs) Compatible(b KeyIDs) bool {
+	return len(k) > 0 && len(b) > 0 && slices.Contains(b, k[0]) && slices.Contains(k, b[0])
 }

@@ -26,13 +26,13 @@ type StartingWorkload interface {
 
 // newWorkload starts the workload of an epoch when the queue admits it. The lease is renewed meanwhile. If lordCtx is done
 // first, it starts nothing, so that the queue never delays a stop.
-func (l *Legion) newWorkload(lordCtx context.Context, c lease.WorkloadSpec) (lease.Workload, error) {
+func (l *Legion) newWorkload(lordCtx context.Context, spec lease.WorkloadSpec) (lease.Workload, error) {
 	queue := l.deps.StartQueue
 	switch {
 	case l.deps.Starter == nil:
 		return newNoopWorkload(), nil
 	case queue == nil:
-		return l.deps.Starter.Start(c)
+		return l.deps.Starter.Start(spec)
 	}
 
 	select {
@@ -42,10 +42,10 @@ func (l *Legion) newWorkload(lordCtx context.Context, c lease.WorkloadSpec) (lea
 	}
 
 	// The first renewal may have run out during the wait. Any confirmed renewal of the same epoch is a valid start (R8).
-	if held := l.lease.Load(); held != nil && held.Epoch == c.Epoch {
-		c.Since = held.Start
+	if held := l.lease.Load(); held != nil && held.Epoch == spec.Epoch {
+		spec.Since = held.Start
 	}
-	w, err := l.deps.Starter.Start(c)
+	w, err := l.deps.Starter.Start(spec)
 
 	l.run.wg.Go(func() {
 		if starting, ok := w.(StartingWorkload); ok {

@@ -61,22 +61,22 @@ func (t *TicketHandler) Stats() TicketStats {
 // Handle processes one sealed ticket and returns a one-byte reply within about two seconds. A duplicate that arrives in
 // the meantime waits for the same reply.
 func (t *TicketHandler) Handle(payload []byte) []byte {
-	k, err := OpenTicket(payload, t.Keys...)
+	ticket, err := OpenTicket(payload, t.Keys...)
 	if err != nil {
 		t.refused.Add(1)
 		return []byte{TicketRefused}
 	}
-	if t.epochEnded(k) {
+	if t.epochEnded(ticket) {
 		return []byte{TicketApplied} // no need to propose the Release again
 	}
-	if t.Connected != nil && t.Connected(k.Node, k.Incarnation) {
+	if t.Connected != nil && t.Connected(ticket.Node, ticket.Incarnation) {
 		// The ticket claims that this incarnation is dead, but this node is still connected to it. Do not release the
 		// lease, so that a stolen ticket cannot depose a live lord.
 		return []byte{TicketRetry}
 	}
 
 	t.mu.Lock()
-	p, ok := t.pending[k]
+	p, ok := t.pending[ticket]
 	if !ok && len(t.pending) >= maxPendingTickets {
 		t.mu.Unlock()
 		return []byte{TicketRetry}
@@ -86,7 +86,7 @@ func (t *TicketHandler) Handle(payload []byte) []byte {
 			t.pending = map[ReleaseTicket]*pendingTicket{}
 		}
 		p = &pendingTicket{done: make(chan struct{}), reply: TicketRetry}
-		t.pending[k] = p
+		t.pending[ticket] = p
 	}
 	t.mu.Unlock()
 	if ok {
@@ -94,30 +94,30 @@ func (t *TicketHandler) Handle(payload []byte) []byte {
 		return []byte{p.reply}
 	}
 
-	p.reply = t.propose(k)
+	p.reply = t.propose(ticket)
 	t.mu.Lock()
-	delete(t.pending, k)
+	delete(t.pending, ticket)
 	t.mu.Unlock()
 	close(p.done)
 	return []byte{p.reply}
 }
 
-func (t *TicketHandler) propose(k ReleaseTicket) byte {
+func (t *TicketHandler) propose(ticket ReleaseTicket) byte {
 	ctx, cancel := context.WithTimeout(context.Background(), ticketTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { t.campaignIfLeaderDead(ctx, k) })
-	r, err := t.Control.Do(ctx, lord.Release(k.Legion, k.Epoch, k.Incarnation, lord.Dead), "")
+	wg.Go(func() { t.campaignIfLeaderDead(ctx, ticket) })
+	r, err := t.Control.Do(ctx, lord.Release(ticket.Legion, ticket.Epoch, ticket.Incarnation, lord.Dead), "")
 	cancel()
 	switch {
 	case err != nil:
 		return TicketRetry
 	case r.Code == op.OK:
 		t.applied.Add(1)
-		t.Log.Info("release ticket applied", "legion", k.Legion, "holder", t.nodeName(k.Node), "epoch", k.Epoch)
+		t.Log.Info("release ticket applied", "legion", ticket.Legion, "holder", t.nodeName(ticket.Node), "epoch", ticket.Epoch)
 		return TicketApplied
-	case t.epochEnded(k):
+	case t.epochEnded(ticket):
 		return TicketApplied
 	case r.Code == op.Refused:
 		t.refused.Add(1)
@@ -127,21 +127,21 @@ func (t *TicketHandler) propose(k ReleaseTicket) byte {
 }
 
 // epochEnded reports whether the ticket's epoch has already ended in the replicated state.
-func (t *TicketHandler) epochEnded(k ReleaseTicket) bool {
-	s := t.State(k.Legion)
-	return s.Epoch > k.Epoch || (s.Epoch == k.Epoch && s.Phase == lord.Vacant)
+func (t *TicketHandler) epochEnded(ticket ReleaseTicket) bool {
+	s := t.State(ticket.Legion)
+	return s.Epoch > ticket.Epoch || (s.Epoch == ticket.Epoch && s.Phase == lord.Vacant)
 }
 
 // campaignIfLeaderDead starts a raft election without waiting for the timeout if the ticket proves that the current
 // leader is dead (R32). Voters stagger their attempts by rank to avoid a split vote.
-func (t *TicketHandler) campaignIfLeaderDead(ctx context.Context, k ReleaseTicket) {
+func (t *TicketHandler) campaignIfLeaderDead(ctx context.Context, ticket ReleaseTicket) {
 	leads := func() bool {
-		if t.Campaign == nil || t.Leader() != k.Node {
+		if t.Campaign == nil || t.Leader() != ticket.Node {
 			return false
 		}
 		peers := t.Peers.LiveMembers()
-		i := slices.IndexFunc(peers, func(p host.Member) bool { return p.ID == k.Node })
-		return i < 0 || peers[i].Incarnation == k.Incarnation
+		i := slices.IndexFunc(peers, func(p host.Member) bool { return p.ID == ticket.Node })
+		return i < 0 || peers[i].Incarnation == ticket.Incarnation
 	}
 	if !leads() {
 		return

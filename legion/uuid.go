@@ -18,9 +18,9 @@ func parseUUID(text string) (nodeUUID, error) {
 }
 
 // String returns the UUID in canonical form, or "" for the zero value.
-func (id nodeUUID) String() string {
-	if id == (nodeUUID{}) {
+func (u nodeUUID) String() string {
+	if u == (nodeUUID{}) {
 		return ""
 	}
-	return uuid.UUID(id).String()
+	return uuid.UUID(u).String()
 }

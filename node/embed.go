@@ -89,14 +89,14 @@ type callbackRunner struct{ n *Node }
 
 // lordComponent returns a component that calls callback once per lordship. The component stops before its legion does,
 // so on shutdown the callback has returned before the next lord starts.
-func (e callbackRunner) lordComponent(callback LordFunc) func(context.Context, func()) error {
+func (r callbackRunner) lordComponent(callback LordFunc) func(context.Context, func()) error {
 	return func(ctx context.Context, ready func()) error {
 		ready()
-		l := e.n.legion(callback.Legion)
+		l := r.n.legion(callback.Legion)
 		for ctx.Err() == nil {
 			changed := l.Changed()
 			if lordCtx, _, ok := l.Lordship(); ok {
-				e.runWhileLord(ctx, lordCtx, callback)
+				r.runWhileLord(ctx, lordCtx, callback)
 				continue
 			}
 			select {
@@ -110,7 +110,7 @@ func (e callbackRunner) lordComponent(callback LordFunc) func(context.Context, f
 
 // runWhileLord calls callback with a context that is cancelled when lordCtx or ctx is done. It returns after that
 // cancellation, once the callback has returned. On shutdown it abandons a callback that exceeds callbackTimeout.
-func (e callbackRunner) runWhileLord(ctx, lordCtx context.Context, callback LordFunc) {
+func (r callbackRunner) runWhileLord(ctx, lordCtx context.Context, callback LordFunc) {
 	callCtx, cancel := context.WithCancel(lordCtx)
 	defer cancel()
 	defer context.AfterFunc(ctx, cancel)()
@@ -124,7 +124,7 @@ func (e callbackRunner) runWhileLord(ctx, lordCtx context.Context, callback Lord
 	case <-done:
 		return
 	case <-time.After(callbackTimeout):
-		e.n.log.Error("OnLord callback is still running after the lordship ended", "legion", callback.Legion)
+		r.n.log.Error("OnLord callback is still running after the lordship ended", "legion", callback.Legion)
 	}
 	select {
 	case <-done:
@@ -155,13 +155,13 @@ func runOrAbandon(ctx context.Context, do func()) bool {
 
 // runExitCallbacks waits for shutdown and then calls the OnExit callbacks. At that point the gateway has stopped and
 // the caches still work.
-func (e callbackRunner) runExitCallbacks(ctx context.Context, ready func()) error {
+func (r callbackRunner) runExitCallbacks(ctx context.Context, ready func()) error {
 	ready()
 	<-ctx.Done()
-	for _, call := range e.n.deps.Embedding.OnExit {
+	for _, call := range r.n.deps.Embedding.OnExit {
 		limit, cancel := context.WithTimeout(context.WithoutCancel(ctx), callbackTimeout)
 		if !runOrAbandon(ctx, func() { call(limit) }) {
-			e.n.log.Error("OnExit callback timed out; continuing shutdown", "timeout", callbackTimeout)
+			r.n.log.Error("OnExit callback timed out; continuing shutdown", "timeout", callbackTimeout)
 		}
 		cancel()
 	}
@@ -169,12 +169,12 @@ func (e callbackRunner) runExitCallbacks(ctx context.Context, ready func()) erro
 }
 
 // components returns the components that run the callbacks of the host application.
-func (e callbackRunner) components() (components []component) {
-	for _, callback := range e.n.deps.Embedding.Lords {
-		components = append(components, component{"lord of " + callback.Legion, e.lordComponent(callback)})
+func (r callbackRunner) components() (components []component) {
+	for _, callback := range r.n.deps.Embedding.Lords {
+		components = append(components, component{"lord of " + callback.Legion, r.lordComponent(callback)})
 	}
-	if len(e.n.deps.Embedding.OnExit) > 0 {
-		components = append(components, component{"exit callbacks", e.runExitCallbacks})
+	if len(r.n.deps.Embedding.OnExit) > 0 {
+		components = append(components, component{"exit callbacks", r.runExitCallbacks})
 	}
 	return components
 }

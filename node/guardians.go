@@ -30,10 +30,10 @@ func newGuardianSet(n *Node) *guardianSet {
 }
 
 // Start starts the guardian of one epoch.
-func (g *guardianSet) Start(c lease.WorkloadSpec) (lease.Workload, error) {
+func (g *guardianSet) Start(spec lease.WorkloadSpec) (lease.Workload, error) {
 	n := g.node
-	charge := g.spec(c)
-	guardian, err := daemons.Start(charge, n.deps.Binary, n.log.With("legion", c.Legion, "epoch", c.Epoch))
+	charge := g.spec(spec)
+	guardian, err := daemons.Start(charge, n.deps.Binary, n.log.With("legion", spec.Legion, "epoch", spec.Epoch))
 	if err != nil {
 		return nil, err
 	}
@@ -43,19 +43,19 @@ func (g *guardianSet) Start(c lease.WorkloadSpec) (lease.Workload, error) {
 	return guardianWorkload{guardian}, nil
 }
 
-func (g *guardianSet) spec(c lease.WorkloadSpec) daemons.Spec {
+func (g *guardianSet) spec(spec lease.WorkloadSpec) daemons.Spec {
 	n := g.node
 	charge := daemons.Spec{
-		Legion: c.Legion, Epoch: c.Epoch, Node: n.cfg.Node, Incarnation: n.id.Incarnation(), Since: c.Since,
-		VIPs: n.cfg.VIPsOf(c.Legion), LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
+		Legion: spec.Legion, Epoch: spec.Epoch, Node: n.cfg.Node, Incarnation: n.id.Incarnation(), Since: spec.Since,
+		VIPs: n.cfg.VIPsOf(spec.Legion), LordHooks: spec.LordHooks, UnlordHooks: spec.UnlordHooks, HookTimeout: spec.HookTimeout,
 		Timing: daemons.Timing{
-			Lease: c.Timing.Lease, Soft: c.Timing.Soft, Kill: c.Timing.Kill, Grace: c.Timing.Grace,
-			StopGrace: c.Timing.StopGrace, Cleanup: c.Timing.Cleanup, Wait: c.Timing.ExpiryWait(),
+			Lease: spec.Timing.Lease, Soft: spec.Timing.Soft, Kill: spec.Timing.Kill, Grace: spec.Timing.Grace,
+			StopGrace: spec.Timing.StopGrace, Cleanup: spec.Timing.Cleanup, Wait: spec.Timing.ExpiryWait(),
 		},
-		Ticket: c.Ticket, Voters: n.voterAddresses(), StateDir: n.guardianDir(), Inherited: n.cfg.InheritedByLegion(c.Legion),
+		Ticket: spec.Ticket, Voters: n.voterAddresses(), StateDir: n.guardianDir(), Inherited: n.cfg.InheritedByLegion(spec.Legion),
 	}
 	for _, d := range n.cfg.Daemons {
-		if d.Legion == c.Legion {
+		if d.Legion == spec.Legion {
 			charge.Daemons = append(charge.Daemons, d)
 		}
 	}

@@ -25,8 +25,8 @@ type statefulComponent interface {
 // buildStep is a statefulComponent that uses no field of the handoff.
 type buildStep func()
 
-func (f buildStep) resume(*upgrade.Handoff) error {
-	f()
+func (s buildStep) resume(*upgrade.Handoff) error {
+	s()
 	return nil
 }
 
@@ -125,9 +125,9 @@ func (u *upgrader) collect(next *upgrade.Binary) (*upgrade.Handoff, error) {
 // exportGuardians appends guardians to list, which takes ownership of their control sockets.
 func exportGuardians(list *[]upgrade.Guardian, guardians []*daemons.Handoff) error {
 	var errs []error
-	for _, g := range guardians {
-		fd, err := upgrade.TransferFile(g.Control)
-		*list = append(*list, upgrade.Guardian{State: g.State, Control: fd, Unfinished: g.Unfinished})
+	for _, handoff := range guardians {
+		fd, err := upgrade.TransferFile(handoff.Control)
+		*list = append(*list, upgrade.Guardian{State: handoff.State, Control: fd, Unfinished: handoff.Unfinished})
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
@@ -321,14 +321,14 @@ func (s legionState) export(h *upgrade.Handoff) error {
 		if state.Epoch == 0 {
 			continue
 		}
-		g, err := n.upgrader.transferer.Leave(l.Name(), state.Epoch)
+		handoff, err := n.upgrader.transferer.Leave(l.Name(), state.Epoch)
 		if err != nil {
 			n.log.Warn("failed to hand over lordship to the new binary", "legion", l.Name(), "epoch", state.Epoch, "err", err)
 			state.EndedEpoch = state.Epoch
 			state.Epoch = 0
 			continue
 		}
-		guardians = append(guardians, g)
+		guardians = append(guardians, handoff)
 	}
 	return exportGuardians(&h.Guardians, guardians)
 }

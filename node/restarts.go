@@ -12,11 +12,11 @@ import (
 // them, so that each is restarted once, with the new configuration.
 type restartRequests struct{ n *Node }
 
-func (s restartRequests) resume(h *upgrade.Handoff) error {
+func (r restartRequests) resume(h *upgrade.Handoff) error {
 	if h == nil {
 		return nil
 	}
-	n := s.n
+	n := r.n
 	if n.supervisor != nil {
 		n.supervisor.RequestRestart(h.RestartDaemons...)
 	}
@@ -37,10 +37,10 @@ func (s restartRequests) resume(h *upgrade.Handoff) error {
 	return nil
 }
 
-func (s restartRequests) export(h *upgrade.Handoff) error {
-	h.RestartDaemons = s.n.upgrader.restart
-	if s.n.supervisor != nil {
-		h.RestartDaemons = slices.Concat(h.RestartDaemons, s.n.supervisor.PendingRestarts())
+func (r restartRequests) export(h *upgrade.Handoff) error {
+	h.RestartDaemons = r.n.upgrader.restart
+	if r.n.supervisor != nil {
+		h.RestartDaemons = slices.Concat(h.RestartDaemons, r.n.supervisor.PendingRestarts())
 	}
 	return nil
 }

@@ -92,21 +92,21 @@ func (ss *statsService) observeRequests(p, previous *policy) {
 }
 
 // RequestStarted implements router.Observer.
-func (w *requestObserver) RequestStarted(r *router.Request) {
-	r.ObserverSlot = w.requests.Begin(r.ObserverSlot&slotMask, r.StartTime())
-	if w.vars {
-		w.requests.SetVars(r.ObserverSlot, stats.RedactVars(r.Vars()))
+func (o *requestObserver) RequestStarted(r *router.Request) {
+	r.ObserverSlot = o.requests.Begin(r.ObserverSlot&slotMask, r.StartTime())
+	if o.vars {
+		o.requests.SetVars(r.ObserverSlot, stats.RedactVars(r.Vars()))
 	}
 }
 
 // RequestFinished implements router.Observer.
-func (w *requestObserver) RequestFinished(r *router.Request) {
+func (o *requestObserver) RequestFinished(r *router.Request) {
 	now := time.Now()
 	place := r.ObserverSlot & slotMask
 	route := r.ObserverSlot >> slotBits
-	w.requests.End(place, now, stats.RequestResult{
+	o.requests.End(place, now, stats.RequestResult{
 		Route:      route,
-		Listener:   w.gateway.ListenerIndex(r.Context()),
+		Listener:   o.gateway.ListenerIndex(r.Context()),
 		Method:     r.HTTP.Method,
 		Status:     r.Status(),
 		Size:       r.BytesWritten(),

@@ -62,16 +62,16 @@ func (n *Node) joinFailures() []api.JoinFailure {
 		return nil
 	}
 	var out []api.JoinFailure
-	for _, u := range n.cluster.JoinFailures() {
-		reason := u.Err.Error()
+	for _, failure := range n.cluster.JoinFailures() {
+		reason := failure.Err.Error()
 		var dial *net.OpError
 		switch {
-		case errors.Is(u.Err, cluster.ErrSecretMismatch):
+		case errors.Is(failure.Err, cluster.ErrSecretMismatch):
 			reason = "the peer has a different cluster-secret or cluster-name"
-		case errors.As(u.Err, &dial):
+		case errors.As(failure.Err, &dial):
 			reason = dial.Err.Error() // the full error repeats the address
 		}
-		out = append(out, api.JoinFailure{Address: u.Addr, Error: reason})
+		out = append(out, api.JoinFailure{Address: failure.Addr, Error: reason})
 	}
 	return out
 }

@@ -355,18 +355,18 @@ func (u *upgrader) resumeIdentity(h *upgrade.Handoff) error {
 func (u *upgrader) releaseAdopted() {
 	var all []*daemons.Handoff
 	for _, w := range u.adopted {
-		if g, err := u.transferer.Leave(w.legion, w.epoch); err == nil {
-			all = append(all, g)
+		if handoff, err := u.transferer.Leave(w.legion, w.epoch); err == nil {
+			all = append(all, handoff)
 		}
 	}
 	for _, own := range slices.Concat(u.adoptedDaemons, u.adoptedJobs) {
-		if g, err := own.Detach(); err == nil {
-			all = append(all, g)
+		if handoff, err := own.Detach(); err == nil {
+			all = append(all, handoff)
 		}
 	}
-	for _, g := range all {
-		if g.Control != nil {
-			g.Control.Close()
+	for _, handoff := range all {
+		if handoff.Control != nil {
+			handoff.Control.Close()
 		}
 	}
 	u.adopted = nil

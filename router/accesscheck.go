@@ -62,8 +62,8 @@ type ruleRole struct {
 
 // orderNotices returns a notice for each unconditional limit or authentication rule that a dispatching rule precedes.
 func orderNotices(rules []ruleRole) (notices []string) {
-	for i, u := range rules {
-		if !u.dispatches || !u.CheckOrder {
+	for i, role := range rules {
+		if !role.dispatches || !role.CheckOrder {
 			continue
 		}
 
@@ -75,12 +75,12 @@ func orderNotices(rules []ruleRole) (notices []string) {
 
 			login := later.access == accessLogin || later.access == accessLoginNext
 			limit := later.limits && !later.endsFlow // an unreachable limit has its own notice
-			repeats := func(earlier ruleRole) bool { return earlier.Action == later.Action && earlier.covers(u.Rule) }
+			repeats := func(earlier ruleRole) bool { return earlier.Action == later.Action && earlier.covers(role.Rule) }
 			if (login || limit) && later.matchesAll() && !slices.ContainsFunc(rules[:i], repeats) {
 				const format = "%s: %s: requests that this rule passes on skip the %s: rule at %s; " +
 					"move that rule before this one, or give it a condition"
 				name, _, _ := strings.Cut(later.Action, ":")
-				notices = append(notices, fmt.Sprintf(format, u.Where, u.option(), name, later.Where))
+				notices = append(notices, fmt.Sprintf(format, role.Where, role.option(), name, later.Where))
 			}
 		}
 	}
@@ -90,31 +90,31 @@ func orderNotices(rules []ruleRole) (notices []string) {
 // accessNotices returns a notice for each access rule of the route chain that requests may bypass because of the order
 // of the rules. Jumps are not followed.
 func accessNotices(rules []ruleRole) (notices []string) {
-	rewrite := slices.IndexFunc(rules, func(u ruleRole) bool { return u.rewritesPath })
-	setURI := slices.IndexFunc(rules, func(u ruleRole) bool { return u.rewritesURI })
-	for i, u := range rules {
-		if u.access == accessNone || u.access == accessLimit { // a limit may be meant for the rewritten path
+	rewrite := slices.IndexFunc(rules, func(role ruleRole) bool { return role.rewritesPath })
+	setURI := slices.IndexFunc(rules, func(role ruleRole) bool { return role.rewritesURI })
+	for i, role := range rules {
+		if role.access == accessNone || role.access == accessLimit { // a limit may be meant for the rewritten path
 			continue
 		}
-		name, _, _ := strings.Cut(u.Action, ":")
-		prefix := fmt.Sprintf("%s: %s: %s: ", u.Where, u.option(), name)
-		repeats := func(earlier ruleRole) bool { return earlier.Action == u.Action && earlier.covers(u.Rule) }
+		name, _, _ := strings.Cut(role.Action, ":")
+		prefix := fmt.Sprintf("%s: %s: %s: ", role.Where, role.option(), name)
+		repeats := func(earlier ruleRole) bool { return earlier.Action == role.Action && earlier.covers(role.Rule) }
 		follows := func(j int) bool { return j >= 0 && j < i && !slices.ContainsFunc(rules[:j], repeats) }
 		switch {
 		case follows(rewrite):
 			notices = append(notices, prefix+"requests may bypass this access rule, because the rule at "+rules[rewrite].Where+
 				" rewrites the path first, while static files and HTTP upstreams use the original path; put this rule, or a copy of it, "+
 				"before that rule")
-		case follows(setURI) && (u.Subject == "uri" || strings.Contains(u.Test, "REQUEST_URI")):
+		case follows(setURI) && (role.Subject == "uri" || strings.Contains(role.Test, "REQUEST_URI")):
 			notices = append(notices, prefix+"requests may bypass this access rule, because the rule at "+rules[setURI].Where+
 				" rewrites the URI first, while static files and applications that read PATH_INFO use the original path; put this rule, "+
 				"or a copy of it, before that rule")
 		}
 		decides := func(later ruleRole) bool {
 			login := later.access == accessLogin || later.access == accessLoginNext
-			return (login && later.covers(u.Rule)) || later.Subject == "remote-user" || strings.Contains(later.Test, "${REMOTE_USER}")
+			return (login && later.covers(role.Rule)) || later.Subject == "remote-user" || strings.Contains(later.Test, "${REMOTE_USER}")
 		}
-		if u.access == accessLoginNext && !slices.ContainsFunc(rules[i+1:], decides) {
+		if role.access == accessLoginNext && !slices.ContainsFunc(rules[i+1:], decides) {
 			notices = append(notices, prefix+
 				"requests with a wrong password are admitted, because no later authentication rule has the same test; "+
 				"end the chain with an action without -next")
@@ -123,15 +123,15 @@ func accessNotices(rules []ruleRole) (notices []string) {
 	return notices
 }
 
-// covers reports whether u is known to match every request that other matches.
-func (u Rule) covers(other Rule) bool {
-	if u.matchesAll() {
+// covers reports whether r is known to match every request that other matches.
+func (r Rule) covers(other Rule) bool {
+	if r.matchesAll() {
 		return true
 	}
-	if u.Kind != other.Kind || u.Subject != other.Subject {
+	if r.Kind != other.Kind || r.Subject != other.Subject {
 		return false
 	}
-	rest, ok := strings.CutPrefix(other.Test, u.Test)
-	subpath := u.Kind == KindMatch && strings.HasPrefix(rest, "/") && !strings.Contains(rest, "|") // ^/a covers ^/a/b
+	rest, ok := strings.CutPrefix(other.Test, r.Test)
+	subpath := r.Kind == KindMatch && strings.HasPrefix(rest, "/") && !strings.Contains(rest, "|") // ^/a covers ^/a/b
 	return ok && (rest == "" || subpath)
 }

@@ -94,11 +94,11 @@ func (r *Request) loggedPath() string {
 func (r *Request) AddLogVar(name, value string) { r.logVars = append(r.logVars, variable{name, value}) }
 
 // matches reports whether the request should be written to the access log.
-func (o LogFilter) matches(r *Request) bool {
+func (f LogFilter) matches(r *Request) bool {
 	status := r.Status()
-	return !o.Disabled || (o.Status4xx && status >= 400 && status < 500) || (o.Status5xx && status >= 500) ||
-		(o.EmptyBody && r.size == 0) || (o.MinBodyBytes > 0 && r.size >= o.MinBodyBytes) ||
-		(o.SlowerThan > 0 && time.Since(r.started) >= o.SlowerThan)
+	return !f.Disabled || (f.Status4xx && status >= 400 && status < 500) || (f.Status5xx && status >= 500) ||
+		(f.EmptyBody && r.size == 0) || (f.MinBodyBytes > 0 && r.size >= f.MinBodyBytes) ||
+		(f.SlowerThan > 0 && time.Since(r.started) >= f.SlowerThan)
 }
 
 func (l accessLogFormat) format(r *Request) string {

@@ -21,16 +21,16 @@ type ruleChains struct {
 	final    ruleChain // runs after the response
 }
 
-func (t *ruleChains) byName(table string) *ruleChain {
+func (c *ruleChains) byName(table string) *ruleChain {
 	switch table {
 	case "route":
-		return &t.request
+		return &c.request
 	case "error-route":
-		return &t.errors
+		return &c.errors
 	case "response-route":
-		return &t.response
+		return &c.response
 	case "final-route":
-		return &t.final
+		return &c.final
 	}
 	return nil
 }
@@ -289,7 +289,7 @@ func (s *RuleScope) buildMatch(rule Rule) (Condition, error) {
 	if !ok {
 		return nil, fmt.Errorf("unknown request field%s", didYouMean(rule.Subject, subjects))
 	}
-	x, err := pcre.Compile(rule.Test)
+	regexp, err := pcre.Compile(rule.Test)
 	if err != nil {
 		return nil, fmt.Errorf("regular expression %q: %w", rule.Test, err)
 	}
@@ -310,11 +310,11 @@ func (s *RuleScope) buildMatch(rule Rule) (Condition, error) {
 		case !ok:
 			return false, nil
 		case path && (strings.Contains(text, "//") || (r.matchesCanonicalPath() && strings.ContainsAny(text, `;\%`))):
-			is, err = r.matchPath(x, text, groups)
+			is, err = r.matchPath(regexp, text, groups)
 		case host:
-			is, err = r.matchRegexp(x, r.hostForMatching(text), groups)
+			is, err = r.matchRegexp(regexp, r.hostForMatching(text), groups)
 		default:
-			is, err = r.matchRegexp(x, text, groups)
+			is, err = r.matchRegexp(regexp, text, groups)
 		}
 		if is && masked {
 			r.match.mask = r.varMask(name, len(r.match.subject))
@@ -323,15 +323,15 @@ func (s *RuleScope) buildMatch(rule Rule) (Condition, error) {
 	}, nil
 }
 
-// matchPath matches x against the normalized path. Capture groups come from the original path if x also matches that,
+// matchPath matches regexp against the normalized path. Capture groups come from the original path if regexp also matches that,
 // because an application may distinguish /a//b from /a/b.
-func (r *Request) matchPath(x *pcre.Regexp, text string, groups bool) (bool, error) {
-	is, err := r.matchRegexp(x, r.pathForMatching(text), groups)
+func (r *Request) matchPath(regexp *pcre.Regexp, text string, groups bool) (bool, error) {
+	is, err := r.matchRegexp(regexp, r.pathForMatching(text), groups)
 	if !is || !groups {
 		return is, err
 	}
 	merged := r.match
-	if is, err := r.matchRegexp(x, text, groups); !is || err != nil {
+	if is, err := r.matchRegexp(regexp, text, groups); !is || err != nil {
 		r.match = merged
 	}
 	return true, nil

@@ -79,27 +79,27 @@ func regexpCondition(args string, s *RuleScope) (Condition, error) {
 	var last atomic.Pointer[pcre.Regexp]
 	constant, fixed := pattern.Constant()
 	if fixed {
-		x, err := pcre.Compile(constant)
+		regexp, err := pcre.Compile(constant)
 		if err != nil {
 			return nil, fmt.Errorf("%q: %w", constant, err)
 		}
-		last.Store(x)
+		last.Store(regexp)
 	}
 	groups, masked := s.groups, s.maskGroups
 	return func(r *Request) (bool, error) {
 		subject, borrowed := text.expandBorrowed(r)
-		x := last.Load()
+		regexp := last.Load()
 		if !fixed {
 			source, _ := pattern.expandBorrowed(r)
-			if x == nil || x.String() != source {
+			if regexp == nil || regexp.String() != source {
 				var err error
-				if x, err = pcre.Compile(strings.Clone(source)); err != nil {
+				if regexp, err = pcre.Compile(strings.Clone(source)); err != nil {
 					return false, fmt.Errorf("regexp: %q: %w", source, err)
 				}
-				last.Store(x)
+				last.Store(regexp)
 			}
 		}
-		is, err := r.matchRegexp(x, subject, groups)
+		is, err := r.matchRegexp(regexp, subject, groups)
 		if is && borrowed {
 			r.match.subject = strings.Clone(r.match.subject)
 		}

@@ -184,12 +184,12 @@ func (c *captureFilter) Close() error {
 // TrackEncoding adds a filter that records the body's Content-Encoding at the current position in the filter chain,
 // before later filters can change the header. The returned function reports the encoding once the body has started.
 func (r *Request) TrackEncoding() func() string {
-	c := new(encodingTracker)
+	tracker := new(encodingTracker)
 	r.AddFilter(func(out *FilterOutput) Filter {
-		c.FilterOutput = out
-		return c
+		tracker.FilterOutput = out
+		return tracker
 	})
-	return func() string { return c.name }
+	return func() string { return tracker.name }
 }
 
 // encodingTracker is the Filter behind Request.TrackEncoding.
@@ -199,17 +199,17 @@ type encodingTracker struct {
 	started bool
 }
 
-func (c *encodingTracker) begin() *FilterOutput {
-	if !c.started {
-		c.started = true
-		c.name = c.Header().Get("Content-Encoding")
+func (t *encodingTracker) begin() *FilterOutput {
+	if !t.started {
+		t.started = true
+		t.name = t.Header().Get("Content-Encoding")
 	}
-	return c.FilterOutput
+	return t.FilterOutput
 }
 
-func (c *encodingTracker) Write(p []byte) (int, error) { return c.begin().Write(p) }
-func (c *encodingTracker) Flush() error                { return c.begin().Flush() }
-func (c *encodingTracker) Close() error                { return nil }
+func (t *encodingTracker) Write(p []byte) (int, error) { return t.begin().Write(p) }
+func (t *encodingTracker) Flush() error                { return t.begin().Flush() }
+func (t *encodingTracker) Close() error                { return nil }
 
 // A BufferBudget limits the memory used to buffer response bodies; see [Request.BufferBody]. It is shared by concurrent
 // requests, so that slow clients cannot exhaust memory. It is safe for concurrent use.
@@ -262,47 +262,47 @@ type bufferFilter struct {
 	streaming   bool
 }
 
-func (h *bufferFilter) Write(p []byte) (int, error) {
-	fits := h.body.Len()+len(p) <= h.budget.perBody
+func (f *bufferFilter) Write(p []byte) (int, error) {
+	fits := f.body.Len()+len(p) <= f.budget.perBody
 	switch {
-	case h.streaming:
-		return h.out.Write(p)
-	case fits && h.budget.reserve(len(p)):
-		return h.body.Write(p)
-	case fits && h.errTooLarge != nil:
+	case f.streaming:
+		return f.out.Write(p)
+	case fits && f.budget.reserve(len(p)):
+		return f.body.Write(p)
+	case fits && f.errTooLarge != nil:
 		return 0, errBudgetExhausted
-	case h.errTooLarge != nil:
-		return 0, h.errTooLarge
+	case f.errTooLarge != nil:
+		return 0, f.errTooLarge
 	}
-	h.streaming = true
-	_, err := h.out.Write(h.body.Bytes())
-	h.Discard()
+	f.streaming = true
+	_, err := f.out.Write(f.body.Bytes())
+	f.Discard()
 	if err != nil {
 		return 0, err
 	}
-	return h.out.Write(p)
+	return f.out.Write(p)
 }
 
 // Flush does nothing while the body is being buffered.
-func (h *bufferFilter) Flush() error {
-	if h.streaming {
-		return h.out.Flush()
+func (f *bufferFilter) Flush() error {
+	if f.streaming {
+		return f.out.Flush()
 	}
 	return nil
 }
 
-func (h *bufferFilter) Close() error {
-	if h.streaming {
+func (f *bufferFilter) Close() error {
+	if f.streaming {
 		return nil
 	}
-	defer h.Discard()
-	return h.done(h.out, h.body.Bytes())
+	defer f.Discard()
+	return f.done(f.out, f.body.Bytes())
 }
 
 // Discard frees the buffer and returns its size to the budget.
-func (h *bufferFilter) Discard() {
-	h.budget.used.Add(-int64(h.body.Len()))
-	h.body = bytes.Buffer{}
+func (f *bufferFilter) Discard() {
+	f.budget.used.Add(-int64(f.body.Len()))
+	f.body = bytes.Buffer{}
 }
 
 // RuntimeTemplate supports templates whose source is not known at compile time, such as a response body. Call the

@@ -313,9 +313,9 @@ func parseMasked(item string) (network networkAddr, mask netip.Addr, ok bool) {
 	return networkAddr(addr), mask, ok
 }
 
-func (m networkAddr) matches(mask netip.Addr, text string) bool {
+func (a networkAddr) matches(mask netip.Addr, text string) bool {
 	addr, err := netip.ParseAddr(text)
-	network := netip.Addr(m)
+	network := netip.Addr(a)
 	if err != nil || addr.BitLen() != network.BitLen() {
 		return false
 	}

@@ -99,27 +99,27 @@ type Metrics struct {
 
 // NewMetrics creates the metrics in specs. If shared is nil, cluster-wide metrics are kept locally.
 func NewMetrics(specs []MetricSpec, shared SharedMetrics) *Metrics {
-	t := &Metrics{byName: map[string]*Metric{}}
+	metrics := &Metrics{byName: map[string]*Metric{}}
 	for _, spec := range specs {
 		m := &Metric{Name: spec.Name}
 		m.value.Store(spec.Initial)
 		if spec.Shared {
 			m.shared = shared
 		}
-		t.byName[spec.Name] = m
-		t.names = append(t.names, spec.Name)
+		metrics.byName[spec.Name] = m
+		metrics.names = append(metrics.names, spec.Name)
 	}
-	return t
+	return metrics
 }
 
 // Metric implements MetricStore.
-func (t *Metrics) Metric(name string) (*Metric, bool) {
-	m, ok := t.byName[name]
+func (ms *Metrics) Metric(name string) (*Metric, bool) {
+	m, ok := ms.byName[name]
 	return m, ok
 }
 
 // Names implements MetricStore. The names are in configuration order.
-func (t *Metrics) Names() []string { return t.names }
+func (ms *Metrics) Names() []string { return ms.names }
 
 // MetricRegistry returns the metric actions and the ${metric[name]} variable of uWSGI's router_metrics plugin.
 func MetricRegistry(store MetricStore) Registry {

@@ -14,21 +14,21 @@ type reachability struct {
 var matchAllPatterns = []string{"^", ".", ".*", "^.*", "^.*$", "(.*)", "^(.*)$", "/", "^/", "^/.*", "^/(.*)", "^/(.*)$"}
 
 // matchesAll reports whether the rule's action is known to run for every request that reaches the rule.
-func (u Rule) matchesAll() bool {
-	return u.Kind == KindRun || (u.Kind == KindMatch && u.Subject == "" && slices.Contains(matchAllPatterns, u.Test))
+func (r Rule) matchesAll() bool {
+	return r.Kind == KindRun || (r.Kind == KindMatch && r.Subject == "" && slices.Contains(matchAllPatterns, r.Test))
 }
 
 // enter is called before the rule with the given index is compiled.
-func (c *reachability) enter(index int) {
-	if c.anyTarget || slices.Contains(c.targets, index) {
-		c.endedAt = ""
+func (r *reachability) enter(index int) {
+	if r.anyTarget || slices.Contains(r.targets, index) {
+		r.endedAt = ""
 	}
 }
 
 // leave is called after rule is compiled. terminal is true if its action never continues with the next rule.
-func (c *reachability) leave(rule Rule, terminal bool) {
-	if terminal && rule.matchesAll() && c.endedAt == "" {
-		c.endedAt = rule.Where
+func (r *reachability) leave(rule Rule, terminal bool) {
+	if terminal && rule.matchesAll() && r.endedAt == "" {
+		r.endedAt = rule.Where
 	}
 }
 

@@ -9,35 +9,35 @@ import (
 // CompileRegexp compiles a regular expression in the PCRE syntax that rules use, and returns a match function that is
 // safe for concurrent use. A match that times out returns false. The error quotes source.
 func CompileRegexp(source string) (matches func(text string) bool, err error) {
-	x, err := pcre.Compile(source)
+	regexp, err := pcre.Compile(source)
 	if err != nil {
 		return nil, fmt.Errorf("regular expression %q: %w", source, err)
 	}
 	return func(text string) bool {
-		is, err := x.Match(text, pcre.NewScratch())
+		is, err := regexp.Match(text, pcre.NewScratch())
 		return is && err == nil
 	}, nil
 }
 
 // CompileMatcher is like CompileRegexp, but its error does not quote source.
 func CompileMatcher(source string) (func(text string) bool, error) {
-	x, err := pcre.Compile(source)
+	regexp, err := pcre.Compile(source)
 	if err != nil {
 		return nil, err
 	}
 	return func(text string) bool {
-		found, err := x.Match(text, pcre.NewScratch())
+		found, err := regexp.Match(text, pcre.NewScratch())
 		return found && err == nil
 	}, nil
 }
 
-// matchRegexp reports whether text matches x. If groups is set, it saves the capture groups for the running rule.
-func (r *Request) matchRegexp(x *pcre.Regexp, text string, groups bool) (bool, error) {
-	w := pcre.Scratch{Bytes: &r.scratch, Runes: &r.runes}
+// matchRegexp reports whether text matches regexp. If groups is set, it saves the capture groups for the running rule.
+func (r *Request) matchRegexp(regexp *pcre.Regexp, text string, groups bool) (bool, error) {
+	scratch := pcre.Scratch{Bytes: &r.scratch, Runes: &r.runes}
 	if !groups {
-		return x.Match(text, w)
+		return regexp.Match(text, scratch)
 	}
-	at, err := x.FindSubmatchIndex(text, w)
+	at, err := regexp.FindSubmatchIndex(text, scratch)
 	r.match = regexpMatch{subject: text, at: at}
 	return at != nil, err
 }

@@ -27,21 +27,21 @@ type Rule struct {
 }
 
 // option returns the name of the configuration option that defines the rule, such as "route-if".
-func (u Rule) option() string {
-	switch u.Kind {
+func (r Rule) option() string {
+	switch r.Kind {
 	case KindIf:
-		return u.Chain + "-if"
+		return r.Chain + "-if"
 	case KindIfNot:
-		return u.Chain + "-if-not"
+		return r.Chain + "-if-not"
 	case KindRun:
-		return u.Chain + "-run"
+		return r.Chain + "-run"
 	case KindLabel:
-		return u.Chain + "-label"
+		return r.Chain + "-label"
 	case KindStatus:
-		return u.Chain + "-status"
+		return r.Chain + "-status"
 	}
-	if u.Subject != "" {
-		return u.Chain + "-" + u.Subject
+	if r.Subject != "" {
+		return r.Chain + "-" + r.Subject
 	}
-	return u.Chain
+	return r.Chain
 }

@@ -153,14 +153,14 @@ func (t Template) expandBorrowed(r *Request) (text string, borrowed bool) {
 	return unsafe.String(unsafe.SliceData(made), len(made)), true
 }
 
-func (g *templateSegment) expand(r *Request) string {
+func (s *templateSegment) expand(r *Request) string {
 	switch {
-	case g.get != nil:
-		return g.get(r)
-	case g.group > 0:
-		return r.match.group(g.group - 1)
+	case s.get != nil:
+		return s.get(r)
+	case s.group > 0:
+		return r.match.group(s.group - 1)
 	}
-	return g.literal
+	return s.literal
 }
 
 // regexpMatch is the result of a regular expression match: the subject and its submatch index pairs, as returned by

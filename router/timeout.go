@@ -96,66 +96,66 @@ type deadlineContext struct {
 }
 
 func newDeadlineContext(ctx context.Context, at time.Time) *deadlineContext {
-	t := &deadlineContext{Context: ctx, done: make(chan struct{})}
-	t.timer = time.AfterFunc(time.Hour, t.onTimer)
-	t.setDeadline(at)
-	t.unwatch = context.AfterFunc(ctx, func() { t.Err() })
-	return t
+	c := &deadlineContext{Context: ctx, done: make(chan struct{})}
+	c.timer = time.AfterFunc(time.Hour, c.onTimer)
+	c.setDeadline(at)
+	c.unwatch = context.AfterFunc(ctx, func() { c.Err() })
+	return c
 }
 
 // setDeadline changes the deadline. It returns false if the context is already done.
-func (t *deadlineContext) setDeadline(at time.Time) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.at = at
+func (c *deadlineContext) setDeadline(at time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.at = at
 	if at.IsZero() {
-		t.timer.Stop()
+		c.timer.Stop()
 	} else {
-		t.timer.Reset(time.Until(at))
+		c.timer.Reset(time.Until(at))
 	}
-	return t.err == nil
+	return c.err == nil
 }
 
-func (t *deadlineContext) onTimer() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if !t.at.IsZero() && !time.Now().Before(t.at) { // the deadline may have changed just as the timer fired
-		t.cancelLocked(context.DeadlineExceeded)
+func (c *deadlineContext) onTimer() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.at.IsZero() && !time.Now().Before(c.at) { // the deadline may have changed just as the timer fired
+		c.cancelLocked(context.DeadlineExceeded)
 	}
 }
 
-func (t *deadlineContext) cancel() {
-	t.unwatch()
-	t.timer.Stop()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.cancelLocked(context.Canceled)
+func (c *deadlineContext) cancel() {
+	c.unwatch()
+	c.timer.Stop()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.cancelLocked(context.Canceled)
 }
 
 // cancelLocked marks the context as done with err. The caller must hold mu.
-func (t *deadlineContext) cancelLocked(err error) {
-	if t.err == nil {
-		t.err = err
-		close(t.done)
+func (c *deadlineContext) cancelLocked(err error) {
+	if c.err == nil {
+		c.err = err
+		close(c.done)
 	}
 }
 
 // Deadline implements context.Context.
-func (t *deadlineContext) Deadline() (time.Time, bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.at, !t.at.IsZero()
+func (c *deadlineContext) Deadline() (time.Time, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.at, !c.at.IsZero()
 }
 
 // Done implements context.Context.
-func (t *deadlineContext) Done() <-chan struct{} { return t.done }
+func (c *deadlineContext) Done() <-chan struct{} { return c.done }
 
 // Err implements context.Context.
-func (t *deadlineContext) Err() error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if err := t.Context.Err(); err != nil {
-		t.cancelLocked(err)
+func (c *deadlineContext) Err() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err := c.Context.Err(); err != nil {
+		c.cancelLocked(err)
 	}
-	return t.err
+	return c.err
 }

@@ -61,15 +61,15 @@ func (s *RuleScope) parseMaskedTemplate(src string) Template {
 // expandMasked is like Expand, but also returns the mask of the result.
 func (t Template) expandMasked(r *Request) (text string, mask decodedMask) {
 	for i := range t.segments {
-		g := &t.segments[i]
-		part := g.expand(r)
+		segment := &t.segments[i]
+		part := segment.expand(r)
 		var partMask decodedMask
 		switch {
 		case part == "":
-		case g.get != nil:
-			partMask = r.varMask(g.source, len(part))
-		case g.group > 0:
-			from := r.match.at[2*(g.group-1)]
+		case segment.get != nil:
+			partMask = r.varMask(segment.source, len(part))
+		case segment.group > 0:
+			from := r.match.at[2*(segment.group-1)]
 			partMask = r.match.mask.slice(from, from+len(part))
 		}
 		if len(partMask) > 0 {

@@ -22,40 +22,40 @@ func Atomic(cache, key string, unique uint64, steps ...[]byte) []byte {
 	return b
 }
 
-// applyAtomic applies an Atomic op. r is positioned after the key, and k is nil for an unknown cache.
-func applyAtomic(k *cacheStore, at time.Duration, key []byte, r *op.Reader) op.Result {
+// applyAtomic applies an Atomic op. r is positioned after the key, and store is nil for an unknown cache.
+func applyAtomic(store *cacheStore, at time.Duration, key []byte, r *op.Reader) op.Result {
 	unique := r.Uvarint()
-	if code := checkOp(k, r.OK() && r.Len() > 0); code != op.OK {
+	if code := checkOp(store, r.OK() && r.Len() > 0); code != op.OK {
 		return op.Result{Code: code}
 	}
-	if id := k.find(key); unique != 0 && id != 0 && k.slab.at(id).unique != unique {
+	if id := store.find(key); unique != 0 && id != 0 && store.slab.at(id).unique != unique {
 		return op.Result{Code: op.Exists}
 	}
 
-	result := applyStep(k, at, key, r.Bytes())
+	result := applyStep(store, at, key, r.Bytes())
 	for result.Code == op.OK && !r.Done() {
-		result.Code = applyStep(k, at, key, r.Bytes()).Code
+		result.Code = applyStep(store, at, key, r.Bytes()).Code
 	}
 	if result.Code != op.OK {
 		return op.Result{Code: result.Code}
 	}
 
 	result.Bytes = make([]byte, 8)
-	if id := k.find(key); id != 0 {
-		it := k.slab.at(id)
+	if id := store.find(key); id != 0 {
+		it := store.slab.at(id)
 		binary.BigEndian.PutUint64(result.Bytes, it.unique)
 		result.TTL = it.ttl(at)
 	}
 	return result
 }
 
-func applyStep(k *cacheStore, at time.Duration, key, step []byte) op.Result {
+func applyStep(store *cacheStore, at time.Duration, key, step []byte) op.Result {
 	r := op.NewReader(step)
 	kind := r.Byte()
-	sameCache := string(r.Bytes()) == k.spec.Name
+	sameCache := string(r.Bytes()) == store.spec.Name
 	sameKey := string(r.Bytes()) == string(key)
 	if !sameCache || !sameKey || (kind != kindPut && kind != kindTouch && kind != kindCount) {
 		return op.Result{Code: op.Invalid}
 	}
-	return applyMemcached(k, at, kind, key, &r)
+	return applyMemcached(store, at, kind, key, &r)
 }

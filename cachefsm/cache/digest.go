@@ -11,17 +11,17 @@ import (
 
 // Digest captures the current state, as Snapshot does, and returns a function that writes a canonical summary of it.
 // A snapshot is not canonical, because the position of an item depends on when its replica last restarted.
-func (t *StateMachine) Digest() func(context.Context, io.Writer) error {
-	at := t.at
-	all := t.freeze()
+func (m *StateMachine) Digest() func(context.Context, io.Writer) error {
+	at := m.at
+	all := m.freeze()
 	return func(ctx context.Context, w io.Writer) error {
 		b := op.AppendUvarint(op.AppendUvarint(nil, uint64(at)), uint64(len(all)))
-		for _, f := range all {
-			sum, err := f.sumItems(ctx)
+		for _, snapshot := range all {
+			sum, err := snapshot.sumItems(ctx)
 			if err != nil {
 				return err
 			}
-			b = f.appendHeader(b)
+			b = snapshot.appendHeader(b)
 			for _, word := range sum {
 				b = binary.BigEndian.AppendUint64(b, word)
 			}
@@ -33,14 +33,14 @@ func (t *StateMachine) Digest() func(context.Context, io.Writer) error {
 
 // sumItems adds up the hashes of all unexpired items. A sum does not depend on their order, and needs no memory to sort
 // them. With PurgeLRU the order is part of the state, so each hash includes the item's rank.
-func (f cacheSnapshot) sumItems(ctx context.Context) (sum [sha256.Size / 8]uint64, err error) {
+func (s cacheSnapshot) sumItems(ctx context.Context) (sum [sha256.Size / 8]uint64, err error) {
 	var b []byte
 	var rank uint64
-	for it := range f.items {
+	for it := range s.items {
 		if rank%itemsPerPage == 0 && ctx.Err() != nil {
 			return sum, ctx.Err()
 		}
-		if b = appendItem(b[:0], it); f.spec.PurgeLRU {
+		if b = appendItem(b[:0], it); s.spec.PurgeLRU {
 			b = op.AppendUvarint(b, rank)
 		}
 		rank++

@@ -49,37 +49,37 @@ type expiryQueue struct {
 	expired []*expiryBucket // expired buckets whose items are not all reaped yet
 }
 
-func (w *expiryQueue) Len() int           { return len(w.waiting) }
-func (w *expiryQueue) Less(i, j int) bool { return w.waiting[i].tick < w.waiting[j].tick }
+func (q *expiryQueue) Len() int           { return len(q.waiting) }
+func (q *expiryQueue) Less(i, j int) bool { return q.waiting[i].tick < q.waiting[j].tick }
 
-func (w *expiryQueue) Swap(i, j int) {
-	w.waiting[i], w.waiting[j] = w.waiting[j], w.waiting[i]
-	w.waiting[i].heapIndex = i
-	w.waiting[j].heapIndex = j
+func (q *expiryQueue) Swap(i, j int) {
+	q.waiting[i], q.waiting[j] = q.waiting[j], q.waiting[i]
+	q.waiting[i].heapIndex = i
+	q.waiting[j].heapIndex = j
 }
 
 // Push implements heap.Interface.
-func (w *expiryQueue) Push(x any) {
+func (q *expiryQueue) Push(x any) {
 	b := x.(*expiryBucket)
-	b.heapIndex = len(w.waiting)
-	w.waiting = append(w.waiting, b)
+	b.heapIndex = len(q.waiting)
+	q.waiting = append(q.waiting, b)
 }
 
 // Pop implements heap.Interface.
-func (w *expiryQueue) Pop() any {
-	b := w.waiting[len(w.waiting)-1]
-	w.waiting[len(w.waiting)-1] = nil
-	w.waiting = w.waiting[:len(w.waiting)-1]
+func (q *expiryQueue) Pop() any {
+	b := q.waiting[len(q.waiting)-1]
+	q.waiting[len(q.waiting)-1] = nil
+	q.waiting = q.waiting[:len(q.waiting)-1]
 	b.heapIndex = -1
 	return b
 }
 
-func (w *expiryQueue) link(s *itemSlab, id uint32, at int64) {
-	b := w.buckets[at]
+func (q *expiryQueue) link(s *itemSlab, id uint32, at int64) {
+	b := q.buckets[at]
 	if b == nil {
 		b = &expiryBucket{tick: at}
-		w.buckets[at] = b
-		heap.Push(w, b)
+		q.buckets[at] = b
+		heap.Push(q, b)
 	}
 	it := s.mutable(id)
 	it.prev = 0
@@ -92,9 +92,9 @@ func (w *expiryQueue) link(s *itemSlab, id uint32, at int64) {
 	b.size += it.size()
 }
 
-func (w *expiryQueue) unlink(s *itemSlab, id uint32) {
+func (q *expiryQueue) unlink(s *itemSlab, id uint32) {
 	it := s.at(id)
-	b := w.buckets[it.tick()]
+	b := q.buckets[it.tick()]
 	b.size -= it.size()
 	if it.prev != 0 {
 		s.mutable(it.prev).next = it.next
@@ -106,31 +106,31 @@ func (w *expiryQueue) unlink(s *itemSlab, id uint32) {
 	}
 	b.items--
 	if b.items == 0 && b.heapIndex >= 0 {
-		heap.Remove(w, b.heapIndex)
-		delete(w.buckets, b.tick)
+		heap.Remove(q, b.heapIndex)
+		delete(q.buckets, b.tick)
 	}
 }
 
 // advance marks the buckets that are due at now as expired, and returns the number and total size of their items.
-func (w *expiryQueue) advance(now int64) (items int, size int64) {
-	for len(w.waiting) > 0 && w.waiting[0].tick <= now {
-		b := heap.Pop(w).(*expiryBucket)
+func (q *expiryQueue) advance(now int64) (items int, size int64) {
+	for len(q.waiting) > 0 && q.waiting[0].tick <= now {
+		b := heap.Pop(q).(*expiryBucket)
 		items += b.items
 		size += b.size
-		w.expired = append(w.expired, b)
+		q.expired = append(q.expired, b)
 	}
 	return items, size
 }
 
 // nextExpired returns the ID of an expired item that has not been reaped, or 0.
-func (w *expiryQueue) nextExpired() uint32 {
-	for len(w.expired) > 0 {
-		if b := w.expired[0]; b.head != 0 {
+func (q *expiryQueue) nextExpired() uint32 {
+	for len(q.expired) > 0 {
+		if b := q.expired[0]; b.head != 0 {
 			return b.head
 		}
-		delete(w.buckets, w.expired[0].tick)
-		w.expired[0] = nil
-		w.expired = w.expired[1:]
+		delete(q.buckets, q.expired[0].tick)
+		q.expired[0] = nil
+		q.expired = q.expired[1:]
 	}
 	return 0
 }

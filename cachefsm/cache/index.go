@@ -20,26 +20,26 @@ type indexShard struct {
 }
 
 func newHashIndex(hint int) hashIndex {
-	x := hashIndex{seed: maphash.MakeSeed()}
+	index := hashIndex{seed: maphash.MakeSeed()}
 	if each := hint >> shardBits; each > 0 {
 		n := 8
 		for n*3/4 <= each+each/8 {
 			n *= 2
 		}
-		for i := range x.shards {
-			x.shards[i].slots = make([]uint64, n)
+		for i := range index.shards {
+			index.shards[i].slots = make([]uint64, n)
 		}
 	}
-	return x
+	return index
 }
 
-func (x *hashIndex) hash(key []byte) uint64       { return maphash.Bytes(x.seed, key) }
-func (x *hashIndex) hashString(key string) uint64 { return maphash.String(x.seed, key) }
-func (x *hashIndex) shard(h uint64) *indexShard   { return &x.shards[h>>(64-shardBits)] }
+func (hi *hashIndex) hash(key []byte) uint64       { return maphash.Bytes(hi.seed, key) }
+func (hi *hashIndex) hashString(key string) uint64 { return maphash.String(hi.seed, key) }
+func (hi *hashIndex) shard(h uint64) *indexShard   { return &hi.shards[h>>(64-shardBits)] }
 
 // find returns the item ID for key, or 0.
-func (x *hashIndex) find(s *itemSlab, h uint64, key []byte) uint32 {
-	sh := x.shard(h)
+func (hi *hashIndex) find(s *itemSlab, h uint64, key []byte) uint32 {
+	sh := hi.shard(h)
 	if sh.used == 0 {
 		return 0
 	}
@@ -58,8 +58,8 @@ func (x *hashIndex) find(s *itemSlab, h uint64, key []byte) uint32 {
 }
 
 // put adds a key, which must not be present.
-func (x *hashIndex) put(h uint64, id uint32) {
-	sh := x.shard(h)
+func (hi *hashIndex) put(h uint64, id uint32) {
+	sh := hi.shard(h)
 	if (sh.used+1)*4 > len(sh.slots)*3 {
 		sh.grow()
 	}
@@ -87,8 +87,8 @@ func (sh *indexShard) grow() {
 }
 
 // remove deletes a key, which must be present, and shifts later slots of the probe sequence back to close the gap.
-func (x *hashIndex) remove(h uint64, id uint32) {
-	sh := x.shard(h)
+func (hi *hashIndex) remove(h uint64, id uint32) {
+	sh := hi.shard(h)
 	mask := uint32(len(sh.slots) - 1)
 	gap := uint32(h) & mask
 	for uint32(sh.slots[gap]) != id {
@@ -105,9 +105,9 @@ func (x *hashIndex) remove(h uint64, id uint32) {
 	sh.used--
 }
 
-func (x *hashIndex) len() (n int) {
-	for i := range x.shards {
-		n += x.shards[i].used
+func (hi *hashIndex) len() (n int) {
+	for i := range hi.shards {
+		n += hi.shards[i].used
 	}
 	return n
 }

@@ -26,18 +26,18 @@ func KeyOfGet(o []byte) (key string, ok bool) {
 	return key, (kind == kindGet || kind == kindGets) && r.Done()
 }
 
-// applyUse applies a Use op. r is positioned after the cache name, and k is nil for an unknown cache.
-func applyUse(k *cacheStore, r *op.Reader) op.Result {
+// applyUse applies a Use op. r is positioned after the cache name, and store is nil for an unknown cache.
+func applyUse(store *cacheStore, r *op.Reader) op.Result {
 	var keys [][]byte
 	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
 		keys = append(keys, r.Bytes())
 	}
-	if code := checkOp(k, r.Done()); code != op.OK {
+	if code := checkOp(store, r.Done()); code != op.OK {
 		return op.Result{Code: code}
 	}
 	for _, key := range keys {
-		if id := k.find(key); id != 0 {
-			k.recency.use(id)
+		if id := store.find(key); id != 0 {
+			store.recency.use(id)
 		}
 	}
 	return op.Result{}
@@ -85,30 +85,30 @@ func (l *recencyList) use(id uint32) {
 
 // setSpec changes the settings of the cache. When that enables PurgeLRU, the existing items are ordered by key: their
 // past use is unknown, and their IDs differ between replicas.
-func (k *cacheStore) setSpec(s Spec) {
-	k.spec = s
+func (c *cacheStore) setSpec(s Spec) {
+	c.spec = s
 	switch {
 	case !s.PurgeLRU:
-		k.recency = nil
-	case k.recency == nil:
+		c.recency = nil
+	case c.recency == nil:
 		var ids []uint32
-		for id := uint32(1); id <= k.slab.top; id++ {
-			if k.slab.at(id).text != "" {
+		for id := uint32(1); id <= c.slab.top; id++ {
+			if c.slab.at(id).text != "" {
 				ids = append(ids, id)
 			}
 		}
-		slices.SortFunc(ids, func(a, b uint32) int { return strings.Compare(k.slab.at(a).key(), k.slab.at(b).key()) })
-		k.recency = make(recencyList, k.slab.top+1)
+		slices.SortFunc(ids, func(a, b uint32) int { return strings.Compare(c.slab.at(a).key(), c.slab.at(b).key()) })
+		c.recency = make(recencyList, c.slab.top+1)
 		for _, id := range ids {
-			k.recency.push(id)
+			c.recency.push(id)
 		}
 	}
 }
 
 // makeSpace reports whether the cache can take another item. With PurgeLRU it evicts items until it can.
-func (k *cacheStore) makeSpace() bool {
-	for k.spec.PurgeLRU && k.live >= k.spec.Items {
-		k.drop(k.recency.oldest())
+func (c *cacheStore) makeSpace() bool {
+	for c.spec.PurgeLRU && c.live >= c.spec.Items {
+		c.drop(c.recency.oldest())
 	}
-	return k.live < k.spec.Items
+	return c.live < c.spec.Items
 }

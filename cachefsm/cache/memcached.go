@@ -97,22 +97,22 @@ func readLifetime(r *op.Reader) (expires time.Duration, ok bool) {
 	return expires, expired == 0
 }
 
-// applyMemcached applies a Put, Touch or Count op. r is positioned after the key, and k is nil for an unknown cache.
-func applyMemcached(k *cacheStore, at time.Duration, kind byte, key []byte, r *op.Reader) op.Result {
+// applyMemcached applies a Put, Touch or Count op. r is positioned after the key, and store is nil for an unknown cache.
+func applyMemcached(store *cacheStore, at time.Duration, kind byte, key []byte, r *op.Reader) op.Result {
 	if kind == kindCount {
 		direction := MathOp(r.Byte())
 		delta := r.Uvarint()
-		if code := checkOp(k, r.Done() && direction <= Dec); code != op.OK {
+		if code := checkOp(store, r.Done() && direction <= Dec); code != op.OK {
 			return op.Result{Code: code}
 		}
-		return k.count(key, direction, delta)
+		return store.count(key, direction, delta)
 	}
 	expires, ok := readLifetime(r)
 	if kind == kindTouch {
-		if code := checkOp(k, ok && r.Done()); code != op.OK {
+		if code := checkOp(store, ok && r.Done()); code != op.OK {
 			return op.Result{Code: code}
 		}
-		return op.Result{Code: k.touch(at, key, expires)}
+		return op.Result{Code: store.touch(at, key, expires)}
 	}
 	when := Condition(r.Byte())
 	flags := r.Uvarint()
@@ -121,53 +121,53 @@ func applyMemcached(k *cacheStore, at time.Duration, kind byte, key []byte, r *o
 	if when == ifUnchanged {
 		unique = r.Uvarint()
 	}
-	if code := checkOp(k, ok && r.Done() && when <= ifUnchanged && flags <= math.MaxUint32); code != op.OK {
+	if code := checkOp(store, ok && r.Done() && when <= ifUnchanged && flags <= math.MaxUint32); code != op.OK {
 		return op.Result{Code: code}
 	}
-	return op.Result{Code: k.put(at, key, value, uint32(flags), expires, when, unique)}
+	return op.Result{Code: store.put(at, key, value, uint32(flags), expires, when, unique)}
 }
 
-func (k *cacheStore) put(at time.Duration, key, value []byte, flags uint32, expires time.Duration, when Condition, unique uint64) op.Code {
-	switch id := k.find(key); {
-	case !k.validKey(key):
+func (c *cacheStore) put(at time.Duration, key, value []byte, flags uint32, expires time.Duration, when Condition, unique uint64) op.Code {
+	switch id := c.find(key); {
+	case !c.validKey(key):
 		return op.TooLong
-	case len(value) > k.spec.BlockSize:
+	case len(value) > c.spec.BlockSize:
 		return op.TooBig
-	case id != 0 && when == IfAbsent, id != 0 && when == ifUnchanged && k.slab.at(id).unique != unique:
+	case id != 0 && when == IfAbsent, id != 0 && when == ifUnchanged && c.slab.at(id).unique != unique:
 		return op.Exists
 	case id == 0 && (when == IfPresent || when == ifUnchanged):
 		return op.NotFound
 	case expires < 0 && id != 0:
-		k.drop(id)
+		c.drop(id)
 	case expires < 0:
 	case id == 0:
-		return k.add(key, packKeyValue(key, value), packKeyLenAndFlags(len(key), flags), true, expiryTick(at, expires))
+		return c.add(key, packKeyValue(key, value), packKeyLenAndFlags(len(key), flags), true, expiryTick(at, expires))
 	default:
-		k.replace(id, packKeyValue(key, value), packKeyLenAndFlags(len(key), flags), true, expiryTick(at, expires))
+		c.replace(id, packKeyValue(key, value), packKeyLenAndFlags(len(key), flags), true, expiryTick(at, expires))
 	}
 	return op.OK
 }
 
-func (k *cacheStore) touch(at time.Duration, key []byte, expires time.Duration) op.Code {
-	switch id := k.find(key); {
+func (c *cacheStore) touch(at time.Duration, key []byte, expires time.Duration) op.Code {
+	switch id := c.find(key); {
 	case id == 0:
 		return op.NotFound
 	case expires < 0:
-		k.drop(id)
+		c.drop(id)
 	default:
-		it := *k.slab.at(id)
-		k.replace(id, it.text, it.num, it.isBytes(), expiryTick(at, expires))
-		k.slab.mutable(id).unique = it.unique
+		it := *c.slab.at(id)
+		c.replace(id, it.text, it.num, it.isBytes(), expiryTick(at, expires))
+		c.slab.mutable(id).unique = it.unique
 	}
 	return op.OK
 }
 
-func (k *cacheStore) count(key []byte, direction MathOp, delta uint64) op.Result {
-	id := k.find(key)
+func (c *cacheStore) count(key []byte, direction MathOp, delta uint64) op.Result {
+	id := c.find(key)
 	if id == 0 {
 		return op.Result{Code: op.NotFound}
 	}
-	it := k.slab.at(id)
+	it := c.slab.at(id)
 	n := uint64(it.num)
 	ok := it.num >= 0
 	if it.isBytes() {
@@ -182,15 +182,15 @@ func (k *cacheStore) count(key []byte, direction MathOp, delta uint64) op.Result
 		n -= min(n, delta)
 	}
 	if !it.isBytes() && n <= math.MaxInt64 { // a number stays one, so that Math still applies to it
-		k.mutableValue(id).num = int64(n)
-		k.recency.use(id)
+		c.mutableValue(id).num = int64(n)
+		c.recency.use(id)
 		return op.Result{Num: int64(n)}
 	}
 	var buf [20]byte
 	digits := strconv.AppendUint(buf[:0], n, 10)
-	if len(digits) > k.spec.BlockSize {
+	if len(digits) > c.spec.BlockSize {
 		return op.Result{Code: op.TooBig}
 	}
-	k.replace(id, packKeyValue(key, digits), packKeyLenAndFlags(len(key), it.flags()), true, it.tick())
+	c.replace(id, packKeyValue(key, digits), packKeyLenAndFlags(len(key), it.flags()), true, it.tick())
 	return op.Result{Num: int64(n)}
 }

@@ -34,16 +34,16 @@ type cacheSnapshot struct {
 }
 
 // freeze returns a view of each cache, sorted by name, which later ops do not change.
-func (t *StateMachine) freeze() []cacheSnapshot {
-	all := make([]cacheSnapshot, len(t.order))
-	for i, k := range t.order {
+func (m *StateMachine) freeze() []cacheSnapshot {
+	all := make([]cacheSnapshot, len(m.order))
+	for i, store := range m.order {
 		all[i] = cacheSnapshot{
-			spec:    k.spec,
-			pages:   k.slab.snapshot(),
-			live:    k.live,
-			now:     k.now,
-			writes:  k.writes,
-			recency: slices.Clone(k.recency),
+			spec:    store.spec,
+			pages:   store.slab.snapshot(),
+			live:    store.live,
+			now:     store.now,
+			writes:  store.writes,
+			recency: slices.Clone(store.recency),
 		}
 	}
 	return all
@@ -52,9 +52,9 @@ func (t *StateMachine) freeze() []cacheSnapshot {
 // Snapshot captures the current state, which takes microseconds, and returns a function that writes it. That function
 // may run concurrently with Apply, because pages are copied on write. A cache with PurgeLRU adds a copy of 8 bytes per
 // item.
-func (t *StateMachine) Snapshot() func(io.Writer) error {
-	at := t.at
-	all := t.freeze()
+func (m *StateMachine) Snapshot() func(io.Writer) error {
+	at := m.at
+	all := m.freeze()
 	return func(w io.Writer) error {
 		bw := bufio.NewWriterSize(w, 256<<10)
 		b := op.AppendUvarint([]byte{snapshotVersion}, uint64(at))
@@ -79,38 +79,38 @@ func (t *StateMachine) Snapshot() func(io.Writer) error {
 }
 
 // includes reports whether an item is part of the snapshot, that is, neither free nor expired.
-func (f cacheSnapshot) includes(it *cacheItem) bool {
-	return it.text != "" && (it.expiryAndType <= 1 || it.tick() > f.now)
+func (s cacheSnapshot) includes(it *cacheItem) bool {
+	return it.text != "" && (it.expiryAndType <= 1 || it.tick() > s.now)
 }
 
 // items yields the items of the snapshot: from least to most recently used with PurgeLRU, and otherwise in an order that
 // differs between replicas.
-func (f cacheSnapshot) items(yield func(*cacheItem) bool) {
-	if f.recency != nil {
-		slab := itemSlab{pages: f.pages}
-		for id := f.recency.oldest(); id != 0; id = f.recency[id].next {
-			if it := slab.at(id); f.includes(it) && !yield(it) {
+func (s cacheSnapshot) items(yield func(*cacheItem) bool) {
+	if s.recency != nil {
+		slab := itemSlab{pages: s.pages}
+		for id := s.recency.oldest(); id != 0; id = s.recency[id].next {
+			if it := slab.at(id); s.includes(it) && !yield(it) {
 				return
 			}
 		}
 		return
 	}
-	for _, p := range f.pages {
+	for _, p := range s.pages {
 		for i := range p.items {
-			if it := &p.items[i]; f.includes(it) && !yield(it) {
+			if it := &p.items[i]; s.includes(it) && !yield(it) {
 				return
 			}
 		}
 	}
 }
 
-func (f cacheSnapshot) appendHeader(b []byte) []byte {
-	return op.AppendUvarint(op.AppendUvarint(appendSpec(b, f.spec), uint64(f.live)), f.writes)
+func (s cacheSnapshot) appendHeader(b []byte) []byte {
+	return op.AppendUvarint(op.AppendUvarint(appendSpec(b, s.spec), uint64(s.live)), s.writes)
 }
 
-func (f cacheSnapshot) write(w *bufio.Writer) error {
-	b := f.appendHeader(nil)
-	for it := range f.items {
+func (s cacheSnapshot) write(w *bufio.Writer) error {
+	b := s.appendHeader(nil)
+	for it := range s.items {
 		if b = appendItem(b, it); len(b) >= 32<<10 {
 			if _, err := w.Write(b); err != nil {
 				return err
@@ -150,7 +150,7 @@ func appendItem(b []byte, it *cacheItem) []byte {
 
 // Restore decodes a snapshot without touching the current state, so it may run concurrently with all other methods.
 // Calling adopt replaces the state with the snapshot.
-func (t *StateMachine) Restore(r io.Reader) (adopt func(), err error) {
+func (m *StateMachine) Restore(r io.Reader) (adopt func(), err error) {
 	s, ok := r.(*op.Stream)
 	if !ok {
 		s = op.NewStream(r)
@@ -169,32 +169,32 @@ func (t *StateMachine) Restore(r io.Reader) (adopt func(), err error) {
 	if s.Err() != nil {
 		return nil, fmt.Errorf("read caches: %w", s.Err())
 	}
-	return func() { *t = *fresh }, nil
+	return func() { *m = *fresh }, nil
 }
 
-func restoreCache(t *StateMachine, s *op.Stream) {
+func restoreCache(machine *StateMachine, s *op.Stream) {
 	spec := Spec{Name: s.String(MaxName), Items: s.Count(MaxItems), BlockSize: s.Count(MaxBlockSize), KeySize: s.Count(MaxKeySize)}
 	spec.setFlags(s.Byte(), s.Varint)
 	n := s.Count(MaxItems)
 	writes := s.Uvarint()
-	if s.Err() != nil || spec.Name == "" || t.caches[spec.Name] != nil {
+	if s.Err() != nil || spec.Name == "" || machine.caches[spec.Name] != nil {
 		s.Fail(op.ErrCorrupt)
 		return
 	}
-	k := newCacheStore(spec.Clamped(), min(n, 1<<20)) // limit the preallocation, because the count is untrusted
-	t.insert(k)
+	store := newCacheStore(spec.Clamped(), min(n, 1<<20)) // limit the preallocation, because the count is untrusted
+	machine.insert(store)
 	// A cache may hold more items than its spec allows, if the limit was lowered.
-	items := k.spec.Items
-	k.spec.Items = n
+	items := store.spec.Items
+	store.spec.Items = n
 	var text []byte
 	for ; n > 0 && s.Err() == nil; n-- {
-		text = restoreItem(k, s, text[:0])
+		text = restoreItem(store, s, text[:0])
 	}
-	k.spec.Items = items
-	k.writes = writes
+	store.spec.Items = items
+	store.writes = writes
 }
 
-func restoreItem(k *cacheStore, s *op.Stream, text []byte) []byte {
+func restoreItem(store *cacheStore, s *op.Stream, text []byte) []byte {
 	flags := s.Byte()
 	bytes := flags&itemBytes != 0
 	text = append(text, s.Bytes(MaxKeySize)...)
@@ -218,11 +218,11 @@ func restoreItem(k *cacheStore, s *op.Stream, text []byte) []byte {
 		expiry = int64(min(s.Uvarint(), uint64(maxTick)))
 	}
 	key := text[:keyLen]
-	if keyLen == 0 || k.find(key) != 0 || (flags&itemTimed != 0 && expiry <= k.now) {
+	if keyLen == 0 || store.find(key) != 0 || (flags&itemTimed != 0 && expiry <= store.now) {
 		s.Fail(op.ErrCorrupt)
 		return text
 	}
-	k.writes = s.Uvarint() - 1 // so that add assigns the stored unique
-	k.add(key, string(text), num, bytes, expiry)
+	store.writes = s.Uvarint() - 1 // so that add assigns the stored unique
+	store.add(key, string(text), num, bytes, expiry)
 	return text
 }

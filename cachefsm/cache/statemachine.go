@@ -30,20 +30,20 @@ type StateMachine struct {
 func New() *StateMachine { return &StateMachine{caches: map[string]*cacheStore{}} }
 
 // Timed reports whether any item is waiting to expire or to be reaped.
-func (t *StateMachine) Timed() bool { return slices.ContainsFunc(t.order, (*cacheStore).timed) }
+func (m *StateMachine) Timed() bool { return slices.ContainsFunc(m.order, (*cacheStore).timed) }
 
 // Advance moves the clock to at and expires the items that are due. An earlier time leaves the clock unchanged.
-func (t *StateMachine) Advance(at time.Duration) {
-	t.at = max(t.at, at)
-	now := int64(t.at / tick)
+func (m *StateMachine) Advance(at time.Duration) {
+	m.at = max(m.at, at)
+	now := int64(m.at / tick)
 	budget := reapPerEntry
-	for _, k := range t.order {
-		budget = k.advance(now, budget)
+	for _, store := range m.order {
+		budget = store.advance(now, budget)
 	}
 }
 
 // Apply applies a write op. Read-only and malformed ops return op.Invalid.
-func (t *StateMachine) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
+func (m *StateMachine) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 	r := op.NewReader(o)
 	kind := r.Byte()
 	if kind == kindDefine {
@@ -51,21 +51,21 @@ func (t *StateMachine) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 		if !r.Done() || spec.Name == "" || len(spec.Name) > MaxName {
 			return op.Result{Code: op.Invalid}
 		}
-		return t.define(spec.Clamped())
+		return m.define(spec.Clamped())
 	}
-	k := t.caches[string(r.Bytes())]
+	store := m.caches[string(r.Bytes())]
 	if kind == kindClear {
-		return t.clear(k, r.Done())
+		return m.clear(store, r.Done())
 	}
 	if kind == kindUse {
-		return applyUse(k, &r)
+		return applyUse(store, &r)
 	}
 	key := r.Bytes()
 	if kind == kindAtomic {
-		return applyAtomic(k, t.at, key, &r)
+		return applyAtomic(store, m.at, key, &r)
 	}
 	if kind == kindPut || kind == kindTouch || kind == kindCount {
-		return applyMemcached(k, t.at, kind, key, &r)
+		return applyMemcached(store, m.at, kind, key, &r)
 	}
 	var expires time.Duration
 	if kind != kindDel {
@@ -75,103 +75,103 @@ func (t *StateMachine) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 	case kindMath:
 		arith := MathOp(r.Byte())
 		amount := r.Varint()
-		if code := checkOp(k, r.Done() && arith <= Div); code != op.OK {
+		if code := checkOp(store, r.Done() && arith <= Div); code != op.OK {
 			return op.Result{Code: code}
 		}
-		return k.math(t.at, key, arith, amount, expires)
+		return store.math(m.at, key, arith, amount, expires)
 	case kindSet, kindUpdate:
 		value := r.Bytes()
-		if code := checkOp(k, r.Done()); code != op.OK {
+		if code := checkOp(store, r.Done()); code != op.OK {
 			return op.Result{Code: code}
 		}
-		return k.set(t.at, key, value, expires, kind == kindUpdate)
+		return store.set(m.at, key, value, expires, kind == kindUpdate)
 	case kindNum:
 		n := r.Varint()
-		if code := checkOp(k, r.Done()); code != op.OK {
+		if code := checkOp(store, r.Done()); code != op.OK {
 			return op.Result{Code: code}
 		}
-		return k.setNum(t.at, key, n, expires)
+		return store.setNum(m.at, key, n, expires)
 	case kindDel:
-		if code := checkOp(k, r.Done()); code != op.OK {
+		if code := checkOp(store, r.Done()); code != op.OK {
 			return op.Result{Code: code}
 		}
-		id := k.find(key)
+		id := store.find(key)
 		if id == 0 {
 			return op.Result{Code: op.NotFound}
 		}
-		k.drop(id)
+		store.drop(id)
 		return op.Result{}
 	}
 	return op.Result{Code: op.Invalid}
 }
 
-func checkOp(k *cacheStore, wellFormed bool) op.Code {
+func checkOp(store *cacheStore, wellFormed bool) op.Code {
 	if !wellFormed {
 		return op.Invalid
 	}
-	if k == nil {
+	if store == nil {
 		return op.NoCache
 	}
 	return op.OK
 }
 
-func (t *StateMachine) clear(k *cacheStore, wellFormed bool) op.Result {
-	if code := checkOp(k, wellFormed); code != op.OK {
+func (m *StateMachine) clear(store *cacheStore, wellFormed bool) op.Result {
+	if code := checkOp(store, wellFormed); code != op.OK {
 		return op.Result{Code: code}
 	}
-	return op.Result{Num: int64(k.clear())}
+	return op.Result{Num: int64(store.clear())}
 }
 
-func (t *StateMachine) define(s Spec) op.Result {
-	if k := t.caches[s.Name]; k != nil {
-		k.setSpec(s)
+func (m *StateMachine) define(s Spec) op.Result {
+	if store := m.caches[s.Name]; store != nil {
+		store.setSpec(s)
 		return op.Result{}
 	}
-	if len(t.caches) >= MaxCaches {
+	if len(m.caches) >= MaxCaches {
 		return op.Result{Code: op.Full}
 	}
-	t.insert(newCacheStore(s, 0))
+	m.insert(newCacheStore(s, 0))
 	return op.Result{}
 }
 
-func (t *StateMachine) insert(k *cacheStore) {
-	k.now = int64(t.at / tick)
-	t.caches[k.spec.Name] = k
-	i, _ := slices.BinarySearchFunc(t.order, k.spec.Name, func(k *cacheStore, name string) int { return strings.Compare(k.spec.Name, name) })
-	t.order = slices.Insert(t.order, i, k)
+func (m *StateMachine) insert(store *cacheStore) {
+	store.now = int64(m.at / tick)
+	m.caches[store.spec.Name] = store
+	i, _ := slices.BinarySearchFunc(m.order, store.spec.Name, func(store *cacheStore, name string) int { return strings.Compare(store.spec.Name, name) })
+	m.order = slices.Insert(m.order, i, store)
 }
 
 // Read runs a Get, Gets, Exists or List op against the state as of the last entry.
-func (t *StateMachine) Read(o []byte) op.Result {
+func (m *StateMachine) Read(o []byte) op.Result {
 	r := op.NewReader(o)
 	kind := r.Byte()
 	if kind == kindList {
-		return t.list(r.Done())
+		return m.list(r.Done())
 	}
-	k := t.caches[string(r.Bytes())]
+	store := m.caches[string(r.Bytes())]
 	key := r.Bytes()
 	if kind != kindGet && kind != kindGets && kind != kindExists {
 		return op.Result{Code: op.Invalid}
 	}
-	if code := checkOp(k, r.Done()); code != op.OK {
+	if code := checkOp(store, r.Done()); code != op.OK {
 		return op.Result{Code: code}
 	}
 	if kind != kindExists {
-		return k.get(t.at, key, kind == kindGets)
+		return store.get(m.at, key, kind == kindGets)
 	}
-	if k.find(key) == 0 {
+	if store.find(key) == 0 {
 		return op.Result{Code: op.NotFound}
 	}
 	return op.Result{}
 }
 
-func (t *StateMachine) list(wellFormed bool) op.Result {
+func (m *StateMachine) list(wellFormed bool) op.Result {
 	if !wellFormed {
 		return op.Result{Code: op.Invalid}
 	}
-	b := op.AppendUvarint(nil, uint64(len(t.order)))
-	for _, k := range t.order {
-		b = op.AppendUvarint(op.AppendUvarint(appendSpec(b, k.spec), uint64(k.live)), uint64(k.size))
+	b := op.AppendUvarint(nil, uint64(len(m.order)))
+	for _, store := range m.order {
+		b = op.AppendUvarint(op.AppendUvarint(appendSpec(b, store.spec), uint64(store.live)), uint64(store.size))
 	}
 	return op.Result{Bytes: b}
 }

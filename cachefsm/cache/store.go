@@ -23,13 +23,13 @@ type cacheStore struct {
 }
 
 func newCacheStore(spec Spec, hint int) *cacheStore {
-	k := &cacheStore{index: newHashIndex(hint), expiries: expiryQueue{buckets: map[int64]*expiryBucket{}}}
-	k.setSpec(spec)
-	return k
+	store := &cacheStore{index: newHashIndex(hint), expiries: expiryQueue{buckets: map[int64]*expiryBucket{}}}
+	store.setSpec(spec)
+	return store
 }
 
 // expired reports whether an item has expired, whether or not it has been reaped.
-func (k *cacheStore) expired(it *cacheItem) bool { return it.expiryAndType > 1 && it.tick() <= k.now }
+func (c *cacheStore) expired(it *cacheItem) bool { return it.expiryAndType > 1 && it.tick() <= c.now }
 
 // ttl returns the item's remaining lifetime at the given time, or 0 if it does not expire.
 func (it *cacheItem) ttl(at time.Duration) time.Duration {
@@ -40,56 +40,56 @@ func (it *cacheItem) ttl(at time.Duration) time.Duration {
 }
 
 // find returns the ID of the unexpired item with the given key, or 0.
-func (k *cacheStore) find(key []byte) uint32 {
-	id := k.index.find(&k.slab, k.index.hash(key), key)
-	if id != 0 && k.expired(k.slab.at(id)) {
+func (c *cacheStore) find(key []byte) uint32 {
+	id := c.index.find(&c.slab, c.index.hash(key), key)
+	if id != 0 && c.expired(c.slab.at(id)) {
 		return 0
 	}
 	return id
 }
 
 // mutableValue returns an item whose value is about to be written, and gives it a new unique.
-func (k *cacheStore) mutableValue(id uint32) *cacheItem {
-	it := k.slab.mutable(id)
-	k.writes++
-	it.unique = k.writes
+func (c *cacheStore) mutableValue(id uint32) *cacheItem {
+	it := c.slab.mutable(id)
+	c.writes++
+	it.unique = c.writes
 	return it
 }
 
 // add inserts an item whose key is not present. The caller has checked the key length.
-func (k *cacheStore) add(key []byte, text string, num int64, bytes bool, expiry int64) op.Code {
-	if !k.makeSpace() {
+func (c *cacheStore) add(key []byte, text string, num int64, bytes bool, expiry int64) op.Code {
+	if !c.makeSpace() {
 		return op.Full
 	}
-	h := k.index.hash(key)
-	if id := k.index.find(&k.slab, h, key); id != 0 {
-		k.drop(id) // expired but not yet reaped
+	h := c.index.hash(key)
+	if id := c.index.find(&c.slab, h, key); id != 0 {
+		c.drop(id) // expired but not yet reaped
 	}
-	id := k.slab.alloc()
-	it := k.mutableValue(id)
+	id := c.slab.alloc()
+	it := c.mutableValue(id)
 	*it = cacheItem{text: text, num: num, expiryAndType: packExpiryAndType(expiry, bytes), unique: it.unique}
-	k.index.put(h, id)
-	k.recency.push(id)
-	if expiry > k.now {
-		k.expiries.link(&k.slab, id, expiry)
+	c.index.put(h, id)
+	c.recency.push(id)
+	if expiry > c.now {
+		c.expiries.link(&c.slab, id, expiry)
 	}
-	k.live++
-	k.size += it.size()
+	c.live++
+	c.size += it.size()
 	return op.OK
 }
 
 // replace changes an item's value and expiry.
-func (k *cacheStore) replace(id uint32, text string, num int64, bytes bool, expiry int64) {
-	k.recency.use(id)
-	if old := k.slab.at(id).tick(); old != expiry {
+func (c *cacheStore) replace(id uint32, text string, num int64, bytes bool, expiry int64) {
+	c.recency.use(id)
+	if old := c.slab.at(id).tick(); old != expiry {
 		if old != 0 {
-			k.expiries.unlink(&k.slab, id)
+			c.expiries.unlink(&c.slab, id)
 		}
 		if expiry != 0 {
-			k.expiries.link(&k.slab, id, expiry)
+			c.expiries.link(&c.slab, id, expiry)
 		}
 	}
-	it := k.mutableValue(id)
+	it := c.mutableValue(id)
 	more := -it.size()
 	it.text = text
 	it.num = num
@@ -97,57 +97,57 @@ func (k *cacheStore) replace(id uint32, text string, num int64, bytes bool, expi
 	if more += it.size(); more == 0 {
 		return
 	}
-	k.size += more
+	c.size += more
 	if expiry != 0 {
-		k.expiries.buckets[expiry].size += more
+		c.expiries.buckets[expiry].size += more
 	}
 }
 
 // drop removes an item, expired or not.
-func (k *cacheStore) drop(id uint32) {
-	it := k.slab.at(id)
-	if !k.expired(it) {
-		k.live--
-		k.size -= it.size()
+func (c *cacheStore) drop(id uint32) {
+	it := c.slab.at(id)
+	if !c.expired(it) {
+		c.live--
+		c.size -= it.size()
 	}
 	if it.tick() != 0 {
-		k.expiries.unlink(&k.slab, id)
+		c.expiries.unlink(&c.slab, id)
 	}
-	k.index.remove(k.index.hashString(it.key()), id)
-	k.recency.remove(id)
-	k.slab.release(id)
+	c.index.remove(c.index.hashString(it.key()), id)
+	c.recency.remove(id)
+	c.slab.release(id)
 }
 
-func (k *cacheStore) clear() (n int) {
-	n = k.live
-	fresh := newCacheStore(k.spec, 0)
-	fresh.now = k.now
-	fresh.slab.epoch = k.slab.epoch
-	fresh.writes = k.writes
-	*k = *fresh
+func (c *cacheStore) clear() (n int) {
+	n = c.live
+	fresh := newCacheStore(c.spec, 0)
+	fresh.now = c.now
+	fresh.slab.epoch = c.slab.epoch
+	fresh.writes = c.writes
+	*c = *fresh
 	return n
 }
 
 // advance expires the items that are due and reaps up to budget of them. It returns the remaining budget.
-func (k *cacheStore) advance(now int64, budget int) int {
-	k.now = now
-	items, size := k.expiries.advance(now)
-	k.live -= items
-	k.size -= size
+func (c *cacheStore) advance(now int64, budget int) int {
+	c.now = now
+	items, size := c.expiries.advance(now)
+	c.live -= items
+	c.size -= size
 	for budget > 0 {
-		id := k.expiries.nextExpired()
+		id := c.expiries.nextExpired()
 		if id == 0 {
 			break
 		}
-		k.drop(id)
+		c.drop(id)
 		budget--
 	}
 	return budget
 }
 
-func (k *cacheStore) timed() bool { return len(k.expiries.buckets) > 0 }
+func (c *cacheStore) timed() bool { return len(c.expiries.buckets) > 0 }
 
-func (k *cacheStore) validKey(key []byte) bool { return len(key) > 0 && len(key) <= k.spec.KeySize }
+func (c *cacheStore) validKey(key []byte) bool { return len(key) > 0 && len(key) <= c.spec.KeySize }
 
 func packKeyValue(key, value []byte) string {
 	var b strings.Builder
@@ -157,55 +157,55 @@ func packKeyValue(key, value []byte) string {
 	return b.String()
 }
 
-func (k *cacheStore) set(at time.Duration, key, value []byte, expires time.Duration, overwrite bool) op.Result {
-	if !k.validKey(key) {
+func (c *cacheStore) set(at time.Duration, key, value []byte, expires time.Duration, overwrite bool) op.Result {
+	if !c.validKey(key) {
 		return op.Result{Code: op.TooLong}
 	}
-	if len(value) == 0 || len(value) > k.spec.BlockSize {
+	if len(value) == 0 || len(value) > c.spec.BlockSize {
 		return op.Result{Code: op.TooBig}
 	}
-	id := k.find(key)
+	id := c.find(key)
 	if id != 0 && !overwrite {
 		return op.Result{Code: op.Exists}
 	}
 	expiry := expiryTick(at, expires)
 	if id == 0 {
-		return op.Result{Code: k.add(key, packKeyValue(key, value), int64(len(key)), true, expiry)}
+		return op.Result{Code: c.add(key, packKeyValue(key, value), int64(len(key)), true, expiry)}
 	}
-	k.replace(id, packKeyValue(key, value), int64(len(key)), true, expiry)
+	c.replace(id, packKeyValue(key, value), int64(len(key)), true, expiry)
 	return op.Result{}
 }
 
-func (k *cacheStore) setNum(at time.Duration, key []byte, n int64, expires time.Duration) op.Result {
-	if !k.validKey(key) {
+func (c *cacheStore) setNum(at time.Duration, key []byte, n int64, expires time.Duration) op.Result {
+	if !c.validKey(key) {
 		return op.Result{Code: op.TooLong}
 	}
 	expiry := expiryTick(at, expires)
-	if id := k.find(key); id != 0 {
-		k.replace(id, string(key), n, false, expiry)
-	} else if code := k.add(key, string(key), n, false, expiry); code != op.OK {
+	if id := c.find(key); id != 0 {
+		c.replace(id, string(key), n, false, expiry)
+	} else if code := c.add(key, string(key), n, false, expiry); code != op.OK {
 		return op.Result{Code: code}
 	}
 	return op.Result{IsNum: true, Num: n}
 }
 
-func (k *cacheStore) math(at time.Duration, key []byte, kind MathOp, amount int64, expires time.Duration) op.Result {
-	if !k.validKey(key) {
+func (c *cacheStore) math(at time.Duration, key []byte, kind MathOp, amount int64, expires time.Duration) op.Result {
+	if !c.validKey(key) {
 		return op.Result{Code: op.TooLong}
 	}
-	id := k.find(key)
+	id := c.find(key)
 	if id == 0 {
-		n := compute(kind, k.spec.MathInitial, amount)
-		if code := k.add(key, string(key), n, false, expiryTick(at, expires)); code != op.OK {
+		n := compute(kind, c.spec.MathInitial, amount)
+		if code := c.add(key, string(key), n, false, expiryTick(at, expires)); code != op.OK {
 			return op.Result{Code: code}
 		}
 		return op.Result{IsNum: true, Num: n}
 	}
-	if k.slab.at(id).isBytes() {
+	if c.slab.at(id).isBytes() {
 		return op.Result{Code: op.NotNumber}
 	}
-	k.recency.use(id)
-	it := k.mutableValue(id)
+	c.recency.use(id)
+	it := c.mutableValue(id)
 	it.num = compute(kind, it.num, amount)
 	return op.Result{IsNum: true, Num: it.num}
 }
@@ -227,12 +227,12 @@ func compute(kind MathOp, n, amount int64) int64 {
 	return n / amount
 }
 
-func (k *cacheStore) get(at time.Duration, key []byte, withUnique bool) op.Result {
-	id := k.find(key)
+func (c *cacheStore) get(at time.Duration, key []byte, withUnique bool) op.Result {
+	id := c.find(key)
 	if id == 0 {
 		return op.Result{Code: op.NotFound}
 	}
-	it := k.slab.at(id)
+	it := c.slab.at(id)
 	var r op.Result
 	if it.isBytes() {
 		r.Bytes = []byte(it.value())

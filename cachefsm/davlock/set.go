@@ -72,8 +72,8 @@ func (s *Set) Len() int { return len(s.byToken) }
 // All iterates over all locks in unspecified order.
 func (s *Set) All() iter.Seq[*Lock] {
 	return func(yield func(*Lock) bool) {
-		for m := range maps.Values(s.byToken) {
-			if !yield(m.Lock) {
+		for entry := range maps.Values(s.byToken) {
+			if !yield(entry.Lock) {
 				return
 			}
 		}
@@ -95,38 +95,38 @@ func (s *Set) HasCapacity(l Lock) bool {
 // Put adds l, replacing any lock with the same token.
 func (s *Set) Put(l Lock) {
 	s.Remove(l.Token)
-	m := &setEntry{Lock: &l}
-	s.byToken[l.Token] = m
-	i, _ := slices.BinarySearchFunc(s.byPath[l.Path], l.Token, func(m *setEntry, token string) int { return strings.Compare(m.Token, token) })
-	s.byPath[l.Path] = slices.Insert(s.byPath[l.Path], i, m)
+	entry := &setEntry{Lock: &l}
+	s.byToken[l.Token] = entry
+	i, _ := slices.BinarySearchFunc(s.byPath[l.Path], l.Token, func(entry *setEntry, token string) int { return strings.Compare(entry.Token, token) })
+	s.byPath[l.Path] = slices.Insert(s.byPath[l.Path], i, entry)
 	s.principalCount[l.Principal]++
 	s.totalBytes += l.size()
 	for path := range selfAndAncestors(l.Path) {
 		s.subtreeCount[path]++
 	}
-	heap.Push(&s.expiry, m)
+	heap.Push(&s.expiry, entry)
 }
 
 // Remove removes the lock with the given token, if it exists.
 func (s *Set) Remove(token string) {
-	if m := s.byToken[token]; m != nil {
-		s.remove(m)
+	if entry := s.byToken[token]; entry != nil {
+		s.remove(entry)
 	}
 }
 
-func (s *Set) remove(m *setEntry) {
-	delete(s.byToken, m.Token)
-	if same := slices.DeleteFunc(s.byPath[m.Path], func(o *setEntry) bool { return o == m }); len(same) > 0 {
-		s.byPath[m.Path] = same
+func (s *Set) remove(entry *setEntry) {
+	delete(s.byToken, entry.Token)
+	if same := slices.DeleteFunc(s.byPath[entry.Path], func(o *setEntry) bool { return o == entry }); len(same) > 0 {
+		s.byPath[entry.Path] = same
 	} else {
-		delete(s.byPath, m.Path)
+		delete(s.byPath, entry.Path)
 	}
-	decrement(s.principalCount, m.Principal)
-	s.totalBytes -= m.size()
-	for path := range selfAndAncestors(m.Path) {
+	decrement(s.principalCount, entry.Principal)
+	s.totalBytes -= entry.size()
+	for path := range selfAndAncestors(entry.Path) {
 		decrement(s.subtreeCount, path)
 	}
-	heap.Remove(&s.expiry, m.heapIndex)
+	heap.Remove(&s.expiry, entry.heapIndex)
 }
 
 func decrement(counts map[string]int, key string) {
@@ -156,11 +156,11 @@ func IsBelow(path, other string) bool {
 
 // Find returns the lock with the given token, provided that it covers path.
 func (s *Set) Find(token, path string) (l Lock, ok bool) {
-	m := s.byToken[token]
-	if m == nil || !m.Covers(path) {
+	entry := s.byToken[token]
+	if entry == nil || !entry.Covers(path) {
 		return l, false
 	}
-	return *m.Lock, true
+	return *entry.Lock, true
 }
 
 // Covering returns the locks that apply to path: those rooted at path and the deep locks of its ancestors.
@@ -169,9 +169,9 @@ func (s *Set) Covering(path string) (found []Lock) {
 		return nil
 	}
 	for up := range selfAndAncestors(path) {
-		for _, m := range s.byPath[up] {
-			if m.Deep || up == path {
-				found = append(found, *m.Lock)
+		for _, entry := range s.byPath[up] {
+			if entry.Deep || up == path {
+				found = append(found, *entry.Lock)
 			}
 		}
 	}
@@ -183,9 +183,9 @@ func (s *Set) Below(path string) (found []Lock) {
 	if s.subtreeCount[path] == len(s.byPath[path]) {
 		return nil
 	}
-	for _, m := range s.byToken {
-		if IsBelow(path, m.Path) {
-			found = append(found, *m.Lock)
+	for _, entry := range s.byToken {
+		if IsBelow(path, entry.Path) {
+			found = append(found, *entry.Lock)
 		}
 	}
 	slices.SortFunc(found, func(a, b Lock) int {
@@ -199,8 +199,8 @@ func (s *Set) Below(path string) (found []Lock) {
 func (s *Set) Under(path string, self bool) []Lock {
 	found := s.Below(path)
 	if self {
-		for _, m := range s.byPath[path] {
-			found = append(found, *m.Lock)
+		for _, entry := range s.byPath[path] {
+			found = append(found, *entry.Lock)
 		}
 	}
 	return found
@@ -218,26 +218,26 @@ func (s *Set) Conflicts(l Lock) []Lock {
 // expiryHeap is a min-heap of locks ordered by expiry time.
 type expiryHeap []*setEntry
 
-func (q expiryHeap) Len() int           { return len(q) }
-func (q expiryHeap) Less(i, j int) bool { return q[i].Expires.Before(q[j].Expires) }
+func (h expiryHeap) Len() int           { return len(h) }
+func (h expiryHeap) Less(i, j int) bool { return h[i].Expires.Before(h[j].Expires) }
 
-func (q expiryHeap) Swap(i, j int) {
-	q[i], q[j] = q[j], q[i]
-	q[i].heapIndex = i
-	q[j].heapIndex = j
+func (h expiryHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].heapIndex = i
+	h[j].heapIndex = j
 }
 
 // Push implements heap.Interface.
-func (q *expiryHeap) Push(m any) {
-	m.(*setEntry).heapIndex = len(*q)
-	*q = append(*q, m.(*setEntry))
+func (h *expiryHeap) Push(m any) {
+	m.(*setEntry).heapIndex = len(*h)
+	*h = append(*h, m.(*setEntry))
 }
 
 // Pop implements heap.Interface.
-func (q *expiryHeap) Pop() any {
-	last := len(*q) - 1
-	m := (*q)[last]
-	(*q)[last] = nil
-	*q = (*q)[:last]
-	return m
+func (h *expiryHeap) Pop() any {
+	last := len(*h) - 1
+	entry := (*h)[last]
+	(*h)[last] = nil
+	*h = (*h)[:last]
+	return entry
 }

@@ -20,14 +20,14 @@ const (
 
 // Snapshot captures the current state and returns a function that serializes it. The function may run concurrently with
 // later calls to Apply.
-func (t *StateMachine) Snapshot() func(io.Writer) error {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
+func (m *StateMachine) Snapshot() func(io.Writer) error {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
 	b := []byte{snapshotVersion}
-	for _, n := range []uint64{uint64(t.logTime), t.fence, t.changed, uint64(t.set.Len())} {
+	for _, n := range []uint64{uint64(m.logTime), m.fence, m.changed, uint64(m.set.Len())} {
 		b = op.AppendUvarint(b, n)
 	}
-	locks := slices.Collect(t.set.All())
+	locks := slices.Collect(m.set.All())
 	return func(to io.Writer) error {
 		slices.SortFunc(locks, func(a, b *Lock) int { return strings.Compare(a.Token, b.Token) })
 		w := bufio.NewWriter(to) // write errors are sticky and reported by Flush
@@ -45,7 +45,7 @@ func (t *StateMachine) Snapshot() func(io.Writer) error {
 
 // Restore decodes a snapshot without changing the table, and returns a function that replaces the table's state with
 // it.
-func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
+func (m *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	s, ok := from.(*op.Stream)
 	if !ok {
 		s = op.NewStream(from)
@@ -56,32 +56,32 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 		return nil, fmt.Errorf("read lock snapshot: %w", s.Err())
 	}
 	return func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.set = restored.set
-		t.logTime = restored.logTime
-		t.fence = restored.fence
-		t.changed = restored.changed
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.set = restored.set
+		m.logTime = restored.logTime
+		m.fence = restored.fence
+		m.changed = restored.changed
 	}, nil
 }
 
-func (t *StateMachine) read(s *op.Stream) {
+func (m *StateMachine) read(s *op.Stream) {
 	if v := s.Byte(); v != snapshotVersion {
 		s.Fail(fmt.Errorf("unsupported version %d", v))
 	}
-	t.logTime = time.Duration(readTime(s).UnixNano())
-	t.fence = s.Uvarint()
-	t.changed = s.Uvarint()
+	m.logTime = time.Duration(readTime(s).UnixNano())
+	m.fence = s.Uvarint()
+	m.changed = s.Uvarint()
 	last := ""
 	for n := s.Count(MaxLocks); n > 0 && s.Err() == nil; n-- {
 		l := readLock(s, s.String)
 		l.Expires = readTime(s)
-		if l.Token <= last || !t.set.HasCapacity(l) {
+		if l.Token <= last || !m.set.HasCapacity(l) {
 			s.Fail(op.ErrCorrupt)
 			return
 		}
 		last = l.Token
-		t.set.Put(l)
+		m.set.Put(l)
 	}
 	if s.Byte() != snapshotEnd {
 		s.Fail(op.ErrCorrupt)

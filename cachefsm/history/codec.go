@@ -86,16 +86,16 @@ type decoder struct {
 	invalid bool
 }
 
-func (r *decoder) text(limit int) string {
-	b := r.Bytes()
-	r.invalid = r.invalid || len(b) > limit
+func (d *decoder) text(limit int) string {
+	b := d.Bytes()
+	d.invalid = d.invalid || len(b) > limit
 	return string(b)
 }
 
-func (r *decoder) count(limit int) int {
-	n := r.Uvarint()
+func (d *decoder) count(limit int) int {
+	n := d.Uvarint()
 	if n > uint64(limit) {
-		r.invalid = true
+		d.invalid = true
 		return 0
 	}
 	return int(n)
@@ -104,10 +104,10 @@ func (r *decoder) count(limit int) int {
 // maxMillis is the end of the year 9999. Later times cannot be encoded as JSON.
 const maxMillis = 253402300799999
 
-func (r *decoder) millis() int64           { return min(max(r.Varint(), 0), maxMillis) }
-func (r *decoder) duration() time.Duration { return time.Duration(r.Varint()) }
-func (r *decoder) bool() bool              { return r.Byte() != 0 }
-func (r *decoder) done() bool              { return r.Done() && !r.invalid }
+func (d *decoder) millis() int64           { return min(max(d.Varint(), 0), maxMillis) }
+func (d *decoder) duration() time.Duration { return time.Duration(d.Varint()) }
+func (d *decoder) bool() bool              { return d.Byte() != 0 }
+func (d *decoder) done() bool              { return d.Done() && !d.invalid }
 
 func appendEvent(b []byte, e Event) []byte {
 	b = appendTime(appendNumbers(b, e.Seq, e.Token, e.Epoch, e.OldEpoch, e.Count), e.Time)
@@ -115,24 +115,24 @@ func appendEvent(b []byte, e Event) []byte {
 	return op.AppendVarint(b, int64(e.Gap))
 }
 
-func (r *decoder) event() Event {
+func (d *decoder) event() Event {
 	return Event{
-		Seq:      r.Uvarint(),
-		Token:    r.Uvarint(),
-		Epoch:    r.Uvarint(),
-		OldEpoch: r.Uvarint(),
-		Count:    r.Uvarint(),
-		Time:     time.UnixMilli(r.millis()).UTC(),
-		Kind:     Kind(r.text(maxName)),
-		Node:     r.text(maxName),
-		Legion:   r.text(maxName),
-		Daemon:   r.text(maxName),
-		OldLord:  r.text(maxName),
-		Cause:    Cause(r.text(maxName)),
-		Detail:   r.text(maxDetail),
-		Lock:     r.text(maxName),
-		Job:      r.text(maxName),
-		Gap:      r.duration(),
+		Seq:      d.Uvarint(),
+		Token:    d.Uvarint(),
+		Epoch:    d.Uvarint(),
+		OldEpoch: d.Uvarint(),
+		Count:    d.Uvarint(),
+		Time:     time.UnixMilli(d.millis()).UTC(),
+		Kind:     Kind(d.text(maxName)),
+		Node:     d.text(maxName),
+		Legion:   d.text(maxName),
+		Daemon:   d.text(maxName),
+		OldLord:  d.text(maxName),
+		Cause:    Cause(d.text(maxName)),
+		Detail:   d.text(maxDetail),
+		Lock:     d.text(maxName),
+		Job:      d.text(maxName),
+		Gap:      d.duration(),
 	}
 }
 
@@ -141,8 +141,8 @@ func appendMember(b []byte, m Member) []byte {
 	return op.AppendUvarint(b, m.Incarnation)
 }
 
-func (r *decoder) member() Member {
-	return Member{ID: r.text(maxKey), Name: r.text(maxName), Voter: r.bool(), Down: r.bool(), Incarnation: r.Uvarint()}
+func (d *decoder) member() Member {
+	return Member{ID: d.text(maxKey), Name: d.text(maxName), Voter: d.bool(), Down: d.bool(), Incarnation: d.Uvarint()}
 }
 
 func appendLordship(b []byte, l lordship) []byte {
@@ -151,10 +151,10 @@ func appendLordship(b []byte, l lordship) []byte {
 	return appendBool(b, l.reported)
 }
 
-func (r *decoder) lordship() lordship {
+func (d *decoder) lordship() lordship {
 	return lordship{
-		holder: r.text(maxKey), name: r.text(maxName), explained: Cause(r.text(maxName)), cause: Cause(r.text(maxName)), epoch: r.Uvarint(),
-		activeAt: r.duration(), activeWall: r.Varint(), reported: r.bool(),
+		holder: d.text(maxKey), name: d.text(maxName), explained: Cause(d.text(maxName)), cause: Cause(d.text(maxName)), epoch: d.Uvarint(),
+		activeAt: d.duration(), activeWall: d.Varint(), reported: d.bool(),
 	}
 }
 
@@ -181,35 +181,35 @@ func (s *state) encode() []byte {
 }
 
 func decodeState(b []byte) (state, error) {
-	r := &decoder{Reader: op.NewReader(b)}
+	d := &decoder{Reader: op.NewReader(b)}
 	s := newState()
-	if r.Byte() != version {
+	if d.Byte() != version {
 		return state{}, errFormat
 	}
-	s.lastSeq = r.Uvarint()
-	s.clockSet = r.bool()
-	s.wallOffset = r.Varint()
-	for range r.count(maxEvents) {
-		s.events = append(s.events, r.event())
+	s.lastSeq = d.Uvarint()
+	s.clockSet = d.bool()
+	s.wallOffset = d.Varint()
+	for range d.count(maxEvents) {
+		s.events = append(s.events, d.event())
 	}
-	for range r.count(maxMembers) {
-		m := r.member()
+	for range d.count(maxMembers) {
+		m := d.member()
 		s.members[m.ID] = m
 	}
-	for range r.count(maxLegions) {
-		legion := r.text(maxKey)
-		s.lordships[legion] = r.lordship()
+	for range d.count(maxLegions) {
+		legion := d.text(maxKey)
+		s.lordships[legion] = d.lordship()
 	}
-	for range r.count(maxPending) {
+	for range d.count(maxPending) {
 		s.pending = append(s.pending, election{
-			legion:   r.text(maxKey),
-			holder:   r.text(maxKey),
-			epoch:    r.Uvarint(),
-			at:       r.duration(),
-			previous: r.lordship(),
+			legion:   d.text(maxKey),
+			holder:   d.text(maxKey),
+			epoch:    d.Uvarint(),
+			at:       d.duration(),
+			previous: d.lordship(),
 		})
 	}
-	if !r.done() || !s.withinCapacity() {
+	if !d.done() || !s.withinCapacity() {
 		return state{}, errFormat
 	}
 	return s, nil

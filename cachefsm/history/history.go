@@ -98,76 +98,76 @@ type StateMachine struct {
 
 // New returns an empty history that records the lord changes and lost locks of leases. Both must be in the same raft group.
 func New(leases *lord.StateMachine) *StateMachine {
-	h := &StateMachine{state: newState()}
+	machine := &StateMachine{state: newState()}
 	leases.Observe(func(before, after lord.State, cause string) {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.observeLease(before, after, Cause(clip(cause, maxName)), h.at)
+		machine.mu.Lock()
+		defer machine.mu.Unlock()
+		machine.observeLease(before, after, Cause(clip(cause, maxName)), machine.at)
 	})
-	leases.ObserveLostLocks(h.recordLostLock)
-	return h
+	leases.ObserveLostLocks(machine.recordLostLock)
+	return machine
 }
 
-func (h *StateMachine) recordLostLock(l lord.Lock) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	at := cmp.Or(h.wall(h.at), l.Run.Renewed.UnixMilli())
-	node := cmp.Or(h.members[l.Holder].Name, l.Holder)
-	h.add(Event{Kind: LockLost, Time: time.UnixMilli(at), Node: node, Lock: l.Legion, Epoch: l.Epoch, Count: 1})
+func (sm *StateMachine) recordLostLock(l lord.Lock) {
+	sm.mu.Lock()
+	defer sm.mu.Unlock()
+	at := cmp.Or(sm.wall(sm.at), l.Run.Renewed.UnixMilli())
+	node := cmp.Or(sm.members[l.Holder].Name, l.Holder)
+	sm.add(Event{Kind: LockLost, Time: time.UnixMilli(at), Node: node, Lock: l.Legion, Epoch: l.Epoch, Count: 1})
 }
 
 // Timed returns false: nothing in the history expires by the log's clock.
-func (h *StateMachine) Timed() bool { return false }
+func (sm *StateMachine) Timed() bool { return false }
 
 // Advance sets the time of the lease changes in the next log entry.
-func (h *StateMachine) Advance(at time.Duration) { h.at = at }
+func (sm *StateMachine) Advance(at time.Duration) { sm.at = at }
 
 // Read executes a LastSeq request. Any other command returns op.Invalid.
-func (h *StateMachine) Read(cmd []byte) op.Result {
+func (sm *StateMachine) Read(cmd []byte) op.Result {
 	if !slices.Equal(cmd, LastSeq()) {
 		return op.Result{Code: op.Invalid}
 	}
-	return op.Result{Num: int64(h.Seq())}
+	return op.Result{Num: int64(sm.Seq())}
 }
 
 // Apply applies one committed command.
-func (h *StateMachine) Apply(_ uint64, at time.Duration, cmd []byte) op.Result {
-	r := &decoder{Reader: op.NewReader(cmd)}
-	if r.Byte() != FirstKind || r.Byte() != version {
+func (sm *StateMachine) Apply(_ uint64, at time.Duration, cmd []byte) op.Result {
+	d := &decoder{Reader: op.NewReader(cmd)}
+	if d.Byte() != FirstKind || d.Byte() != version {
 		return op.Result{Code: op.Invalid}
 	}
 	var apply func() op.Code // runs only if the whole command is well-formed
-	switch r.Byte() {
+	switch d.Byte() {
 	case kindRecord:
-		e := r.event()
-		apply = func() op.Code { return h.record(e) }
+		e := d.event()
+		apply = func() op.Code { return sm.record(e) }
 	case kindPublish:
-		now := r.millis()
-		legion := r.text(maxKey)
-		epoch := r.Uvarint()
-		oldName := r.text(maxName)
-		newName := r.text(maxName)
+		now := d.millis()
+		legion := d.text(maxKey)
+		epoch := d.Uvarint()
+		oldName := d.text(maxName)
+		newName := d.text(maxName)
 		apply = func() op.Code {
-			h.setClock(now, at)
-			return h.publish(legion, epoch, oldName, newName)
+			sm.setClock(now, at)
+			return sm.publish(legion, epoch, oldName, newName)
 		}
 	case kindMember:
-		now := r.millis()
-		m := r.member()
-		apply = func() op.Code { return h.setMember(m, time.UnixMilli(now)) }
+		now := d.millis()
+		m := d.member()
+		apply = func() op.Code { return sm.setMember(m, time.UnixMilli(now)) }
 	case kindRemove:
-		now := r.millis()
-		id := r.text(maxKey)
-		apply = func() op.Code { return h.removeMember(id, time.UnixMilli(now)) }
+		now := d.millis()
+		id := d.text(maxKey)
+		apply = func() op.Code { return sm.removeMember(id, time.UnixMilli(now)) }
 	case kindClock:
-		now := r.millis()
-		apply = func() op.Code { h.setClock(now, at); return op.OK }
+		now := d.millis()
+		apply = func() op.Code { sm.setClock(now, at); return op.OK }
 	}
-	if apply == nil || !r.done() {
+	if apply == nil || !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
+	sm.mu.Lock()
+	defer sm.mu.Unlock()
 	return op.Result{Code: apply()}
 }
 
@@ -231,31 +231,31 @@ func (s *state) removeMember(id string, now time.Time) op.Code {
 }
 
 // Seq returns the Seq of the latest event on this replica.
-func (h *StateMachine) Seq() uint64 {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	return h.lastSeq
+func (sm *StateMachine) Seq() uint64 {
+	sm.mu.RLock()
+	defer sm.mu.RUnlock()
+	return sm.lastSeq
 }
 
 // Events returns the retained events in the order of Seq.
-func (h *StateMachine) Events() []Event {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	return slices.Clone(h.events)
+func (sm *StateMachine) Events() []Event {
+	sm.mu.RLock()
+	defer sm.mu.RUnlock()
+	return slices.Clone(sm.events)
 }
 
 // Members returns the recorded members by ID.
-func (h *StateMachine) Members() map[string]Member {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	return maps.Clone(h.members)
+func (sm *StateMachine) Members() map[string]Member {
+	sm.mu.RLock()
+	defer sm.mu.RUnlock()
+	return maps.Clone(sm.members)
 }
 
 // Snapshot captures the state and returns a function that writes it. Equal states produce equal bytes.
-func (h *StateMachine) Snapshot() func(io.Writer) error {
-	h.mu.RLock()
-	s := h.clone()
-	h.mu.RUnlock()
+func (sm *StateMachine) Snapshot() func(io.Writer) error {
+	sm.mu.RLock()
+	s := sm.clone()
+	sm.mu.RUnlock()
 	return func(w io.Writer) error {
 		_, err := w.Write(s.encode())
 		return err
@@ -263,7 +263,7 @@ func (h *StateMachine) Snapshot() func(io.Writer) error {
 }
 
 // Restore decodes a snapshot without changing the state. Calling install replaces the state with it.
-func (h *StateMachine) Restore(from io.Reader) (install func(), err error) {
+func (sm *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	b, err := io.ReadAll(io.LimitReader(from, maxSnapshot))
 	if err != nil {
 		return nil, fmt.Errorf("history: read snapshot: %w", err)
@@ -273,8 +273,8 @@ func (h *StateMachine) Restore(from io.Reader) (install func(), err error) {
 		return nil, err
 	}
 	return func() {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.state = s
+		sm.mu.Lock()
+		defer sm.mu.Unlock()
+		sm.state = s
 	}, nil
 }

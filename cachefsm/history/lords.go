@@ -131,14 +131,14 @@ type Change struct {
 }
 
 // Changes returns the changes to publish, in order. For a vacancy, the caller should allow a successor some time.
-func (h *StateMachine) Changes() (all []Change) {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	for _, p := range h.pending {
-		all = append(all, Change{Legion: p.legion, Epoch: p.epoch, OldID: p.previous.holder, NewID: p.holder})
+func (sm *StateMachine) Changes() (all []Change) {
+	sm.mu.RLock()
+	defer sm.mu.RUnlock()
+	for _, e := range sm.pending {
+		all = append(all, Change{Legion: e.legion, Epoch: e.epoch, OldID: e.previous.holder, NewID: e.holder})
 	}
-	for _, legion := range slices.Sorted(maps.Keys(h.lordships)) {
-		if l := h.lordships[legion]; l.cause != "" && !l.reported {
+	for _, legion := range slices.Sorted(maps.Keys(sm.lordships)) {
+		if l := sm.lordships[legion]; l.cause != "" && !l.reported {
 			all = append(all, Change{Legion: legion, Epoch: l.epoch, OldID: l.holder})
 		}
 	}

@@ -186,17 +186,17 @@ func DisableJob(legion, name string, disabled bool, now time.Time) []byte {
 }
 
 // Job returns the state of a cron job. It is safe for concurrent use.
-func (t *StateMachine) Job(legion, name string) Job {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	return t.jobs[jobKey{legion, name}]
+func (sm *StateMachine) Job(legion, name string) Job {
+	sm.mu.RLock()
+	defer sm.mu.RUnlock()
+	return sm.jobs[jobKey{legion, name}]
 }
 
 // JobLegions returns the legions that have the records of a cron job, in any order. It is safe for concurrent use.
-func (t *StateMachine) JobLegions() (legions []string) {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	for key := range t.jobs {
+func (sm *StateMachine) JobLegions() (legions []string) {
+	sm.mu.RLock()
+	defer sm.mu.RUnlock()
+	for key := range sm.jobs {
 		if key.legion != "" && !slices.Contains(legions, key.legion) {
 			legions = append(legions, key.legion)
 		}
@@ -205,8 +205,8 @@ func (t *StateMachine) JobLegions() (legions []string) {
 }
 
 // JobsRunning reports whether a run that was claimed in epoch has no outcome yet. It is safe for concurrent use.
-func (t *StateMachine) JobsRunning(epoch uint64) bool {
-	return slices.ContainsFunc(t.Claims(), func(c Claim) bool { return c.Run.Epoch == epoch })
+func (sm *StateMachine) JobsRunning(epoch uint64) bool {
+	return slices.ContainsFunc(sm.Claims(), func(c Claim) bool { return c.Run.Epoch == epoch })
 }
 
 // Claim is a run of a legion's job that has no outcome yet.
@@ -216,10 +216,10 @@ type Claim struct {
 }
 
 // Claims returns the runs that have no outcome yet, in no particular order. It is safe for concurrent use.
-func (t *StateMachine) Claims() (claims []Claim) {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	for key, j := range t.jobs {
+func (sm *StateMachine) Claims() (claims []Claim) {
+	sm.mu.RLock()
+	defer sm.mu.RUnlock()
+	for key, j := range sm.jobs {
 		for _, r := range j.Runs {
 			if r.Outcome == RunRunning {
 				claims = append(claims, Claim{key.legion, key.name, r})
@@ -230,35 +230,35 @@ func (t *StateMachine) Claims() (claims []Claim) {
 }
 
 // applyJob applies a command for a cron job. On success, the result's Num is the job's new Index.
-func (t *StateMachine) applyJob(kind byte, index uint64, r *decoder) op.Result {
-	key := jobKey{r.text(), r.text()}
-	j := t.jobs[key]
-	s := t.get(key.legion)
+func (sm *StateMachine) applyJob(kind byte, index uint64, d *decoder) op.Result {
+	key := jobKey{d.text(), d.text()}
+	j := sm.jobs[key]
+	s := sm.get(key.legion)
 	code := op.OK
 	switch kind {
 	case kindAddRun:
-		code = addRun(&j, s, r)
+		code = addRun(&j, s, d)
 	case kindFinishRun:
-		run := r.run()
-		r.invalid = r.invalid || run.Outcome == "" || run.Outcome == RunRunning || !run.Until.Equal(run.Scheduled)
+		run := d.run()
+		d.invalid = d.invalid || run.Outcome == "" || run.Outcome == RunRunning || !run.Until.Equal(run.Scheduled)
 		if !j.Finish(run) {
 			code = op.Refused
 		}
 	case kindSetSchedule:
-		epoch := r.Uvarint()
-		j.Schedule = r.Uvarint()
-		j.since = r.time()
+		epoch := d.Uvarint()
+		j.Schedule = d.Uvarint()
+		j.since = d.time()
 		if s.Phase != Held || s.Epoch != epoch || j.since.IsZero() {
 			code = op.Refused
 		}
 	case kindDisableJob:
-		j.Disabled = r.bool()
+		j.Disabled = d.bool()
 		if j.Disabled {
 			j.Failure = Run{}
 		}
-		j.Switched = slices.MaxFunc([]time.Time{r.time(), j.Switched.Add(1), time.Unix(0, 1)}, time.Time.Compare)
+		j.Switched = slices.MaxFunc([]time.Time{d.time(), j.Switched.Add(1), time.Unix(0, 1)}, time.Time.Compare)
 	}
-	if !r.done() || key.name == "" {
+	if !d.done() || key.name == "" {
 		return op.Result{Code: op.Invalid}
 	}
 	if code != op.OK {
@@ -266,14 +266,14 @@ func (t *StateMachine) applyJob(kind byte, index uint64, r *decoder) op.Result {
 	}
 
 	j.Index = index
-	t.putJob(key, j)
+	sm.putJob(key, j)
 	return op.Result{Num: int64(index)}
 }
 
-func addRun(j *Job, s State, r *decoder) op.Code {
-	incarnation := r.Uvarint()
-	last := r.time()
-	run := r.run()
+func addRun(j *Job, s State, d *decoder) op.Code {
+	incarnation := d.Uvarint()
+	last := d.time()
+	run := d.run()
 	// A holder that is handing over does not count, since it would kill the job immediately.
 	isLord := s.Phase == Held && s.Epoch == run.Epoch && s.Incarnation == incarnation
 	isClaim := run.Outcome == RunRunning && run.Until.Equal(run.Scheduled)
@@ -297,14 +297,14 @@ func addRun(j *Job, s State, r *decoder) op.Code {
 
 // putJob stores j. If there are too many jobs, it evicts the least recently changed one, whose next run is the farthest
 // from the claims that are lost. Disabled jobs go last.
-func (t *StateMachine) putJob(key jobKey, j Job) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if _, known := t.jobs[key]; !known && len(t.jobs) >= maxJobs {
-		delete(t.jobs, slices.MinFunc(slices.Collect(maps.Keys(t.jobs)), func(a, b jobKey) int {
-			x, y := t.jobs[a], t.jobs[b]
+func (sm *StateMachine) putJob(key jobKey, j Job) {
+	sm.mu.Lock()
+	defer sm.mu.Unlock()
+	if _, known := sm.jobs[key]; !known && len(sm.jobs) >= maxJobs {
+		delete(sm.jobs, slices.MinFunc(slices.Collect(maps.Keys(sm.jobs)), func(a, b jobKey) int {
+			x, y := sm.jobs[a], sm.jobs[b]
 			return cmp.Or(cmp.Compare(bit(x.Disabled), bit(y.Disabled)), cmp.Compare(x.Index, y.Index), a.compare(b))
 		}))
 	}
-	t.jobs[key] = j
+	sm.jobs[key] = j
 }

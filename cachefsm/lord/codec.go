@@ -23,30 +23,30 @@ type decoder struct {
 
 func newDecoder(b []byte) *decoder { return &decoder{Reader: op.NewReader(b)} }
 
-func (r *decoder) text() string {
-	b := r.Bytes()
-	r.invalid = r.invalid || len(b) > maxName
+func (d *decoder) text() string {
+	b := d.Bytes()
+	d.invalid = d.invalid || len(b) > maxName
 	return string(b)
 }
 
 // cause reads the field that WithCause appends, if there is one.
-func (r *decoder) cause() string {
-	if r.Len() == 0 {
+func (d *decoder) cause() string {
+	if d.Len() == 0 {
 		return ""
 	}
-	cause := r.text()
-	r.invalid = r.invalid || cause == ""
+	cause := d.text()
+	d.invalid = d.invalid || cause == ""
 	return cause
 }
 
-func (r *decoder) duration() time.Duration {
-	return time.Duration(min(r.Uvarint(), math.MaxInt64))
+func (d *decoder) duration() time.Duration {
+	return time.Duration(min(d.Uvarint(), math.MaxInt64))
 }
 
 // time reads a time that appendTimes wrote.
-func (r *decoder) time() time.Time {
-	n := r.Uvarint()
-	r.invalid = r.invalid || n > math.MaxInt64
+func (d *decoder) time() time.Time {
+	n := d.Uvarint()
+	d.invalid = d.invalid || n > math.MaxInt64
 	if n == 0 {
 		return time.Time{}
 	}
@@ -68,44 +68,44 @@ func bit(set bool) byte {
 	return 0
 }
 
-func (r *decoder) bool() bool {
-	b := r.Byte()
-	r.invalid = r.invalid || b > 1
+func (d *decoder) bool() bool {
+	b := d.Byte()
+	d.invalid = d.invalid || b > 1
 	return b == 1
 }
 
 // count reads the length of a list. It rejects a length above limit or above the number of remaining bytes, since each
 // element takes at least one byte.
-func (r *decoder) count(limit int) int {
-	n := r.Uvarint()
-	if n > uint64(limit) || n > uint64(r.Len()) {
-		r.invalid = true
+func (d *decoder) count(limit int) int {
+	n := d.Uvarint()
+	if n > uint64(limit) || n > uint64(d.Len()) {
+		d.invalid = true
 		return 0
 	}
 	return int(n)
 }
 
-func (r *decoder) done() bool { return r.Done() && !r.invalid }
+func (d *decoder) done() bool { return d.Done() && !d.invalid }
 
 // driftUnit scales the clock rate error to parts per million, because the encoding has only integers. No clock needs more
 // precision.
 const driftUnit = 1e6
 
-func appendTiming(b []byte, n LeaseTiming) []byte {
-	for _, d := range []time.Duration{n.Lease, n.Renew, n.Retry, n.Soft, n.Kill, n.Stall, n.Reap, n.Grace, n.StopGrace, n.Offer, n.Cleanup} {
+func appendTiming(b []byte, timing LeaseTiming) []byte {
+	for _, d := range []time.Duration{timing.Lease, timing.Renew, timing.Retry, timing.Soft, timing.Kill, timing.Stall, timing.Reap, timing.Grace, timing.StopGrace, timing.Offer, timing.Cleanup} {
 		b = op.AppendUvarint(b, uint64(max(d, 0)))
 	}
-	return op.AppendUvarint(b, uint64(math.Round(min(max(n.MaxDrift, 0), 1)*driftUnit)))
+	return op.AppendUvarint(b, uint64(math.Round(min(max(timing.MaxDrift, 0), 1)*driftUnit)))
 }
 
-func (r *decoder) timing() LeaseTiming {
-	n := LeaseTiming{
-		Lease: r.duration(), Renew: r.duration(), Retry: r.duration(), Soft: r.duration(), Kill: r.duration(),
-		Stall: r.duration(), Reap: r.duration(), Grace: r.duration(), StopGrace: r.duration(), Offer: r.duration(),
-		Cleanup: r.duration(),
+func (d *decoder) timing() LeaseTiming {
+	timing := LeaseTiming{
+		Lease: d.duration(), Renew: d.duration(), Retry: d.duration(), Soft: d.duration(), Kill: d.duration(),
+		Stall: d.duration(), Reap: d.duration(), Grace: d.duration(), StopGrace: d.duration(), Offer: d.duration(),
+		Cleanup: d.duration(),
 	}
-	n.MaxDrift = float64(min(r.Uvarint(), driftUnit)) / driftUnit
-	return n
+	timing.MaxDrift = float64(min(d.Uvarint(), driftUnit)) / driftUnit
+	return timing
 }
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
@@ -125,15 +125,15 @@ func appendMarks(b []byte, m map[string]uint64) []byte {
 	return b
 }
 
-func (r *decoder) marks() map[string]uint64 {
-	n := r.count(maxMarks)
+func (d *decoder) marks() map[string]uint64 {
+	n := d.count(maxMarks)
 	if n == 0 {
 		return nil
 	}
 	m := make(map[string]uint64, n)
 	for range n {
-		name := r.text()
-		m[name] = r.Uvarint()
+		name := d.text()
+		m[name] = d.Uvarint()
 	}
 	return m
 }
@@ -151,15 +151,15 @@ func appendStanding(b []byte, s Standing) []byte {
 	return b
 }
 
-func (r *decoder) standing() Standing {
-	s := Standing{Preferred: r.text(), PreferredEpoch: r.Uvarint()}
-	for range r.count(maxMarks) {
-		node := r.text()
-		h := HoldDown{Count: r.Uvarint(), Epoch: r.Uvarint(), Active: r.Byte() != 0, CheckOnly: r.Byte() != 0}
+func (d *decoder) standing() Standing {
+	s := Standing{Preferred: d.text(), PreferredEpoch: d.Uvarint()}
+	for range d.count(maxMarks) {
+		node := d.text()
+		h := HoldDown{Count: d.Uvarint(), Epoch: d.Uvarint(), Active: d.Byte() != 0, CheckOnly: d.Byte() != 0}
 		s.HoldDowns = withMark(s.HoldDowns, node, h)
 	}
-	for range r.count(maxMarks) {
-		s.Unlord = withMark(s.Unlord, r.text(), UnlordResult{Epoch: r.Uvarint(), Failure: r.text()})
+	for range d.count(maxMarks) {
+		s.Unlord = withMark(s.Unlord, d.text(), UnlordResult{Epoch: d.Uvarint(), Failure: d.text()})
 	}
 	return s
 }
@@ -177,30 +177,30 @@ func appendState(b []byte, s State) []byte {
 	return appendNumbers(appendMaintenance(appendStanding(b, s.Standing), s.Maintenance), s.Era, s.EraIndex)
 }
 
-func (r *decoder) state() State {
-	s := State{Legion: r.text()}
-	phase := r.Byte()
-	reason := r.Byte()
+func (d *decoder) state() State {
+	s := State{Legion: d.text()}
+	phase := d.Byte()
+	reason := d.Byte()
 	s.Phase = Phase(phase)
 	s.Reason = Reason(reason)
-	s.Epoch = r.Uvarint()
-	s.Holder = r.text()
-	s.Incarnation = r.Uvarint()
-	s.Successor = r.text()
-	s.Timing = r.timing()
-	s.UnlordTime = r.duration()
-	s.RenewIndex = r.Uvarint()
-	s.RenewSeq = r.Uvarint()
-	s.VacancyIndex = r.Uvarint()
-	s.Dead = r.marks()
-	s.Suspended = r.marks()
-	s.LastFailure = r.text()
-	s.Standing = r.standing()
-	s.Maintenance = r.maintenance()
-	s.Era = r.Uvarint()
-	s.EraIndex = r.Uvarint()
+	s.Epoch = d.Uvarint()
+	s.Holder = d.text()
+	s.Incarnation = d.Uvarint()
+	s.Successor = d.text()
+	s.Timing = d.timing()
+	s.UnlordTime = d.duration()
+	s.RenewIndex = d.Uvarint()
+	s.RenewSeq = d.Uvarint()
+	s.VacancyIndex = d.Uvarint()
+	s.Dead = d.marks()
+	s.Suspended = d.marks()
+	s.LastFailure = d.text()
+	s.Standing = d.standing()
+	s.Maintenance = d.maintenance()
+	s.Era = d.Uvarint()
+	s.EraIndex = d.Uvarint()
 	if s.Phase > Revoked || s.Reason > Expired {
-		r.invalid = true
+		d.invalid = true
 	}
 	return s
 }
@@ -214,25 +214,25 @@ func appendRun(b []byte, run Run) []byte {
 	return op.AppendBytes(op.AppendVarint(b, int64(run.Code)), run.Output[max(len(run.Output)-maxOutput, 0):])
 }
 
-func (r *decoder) run() Run {
+func (d *decoder) run() Run {
 	run := Run{
-		Scheduled: r.time(), Until: r.time(), Started: r.time(), Epoch: r.Uvarint(), Duration: r.duration(),
-		Node: r.text(), Outcome: Outcome(r.text()), Error: r.text(), Code: int(int32(r.Varint())), Output: string(r.Bytes()),
+		Scheduled: d.time(), Until: d.time(), Started: d.time(), Epoch: d.Uvarint(), Duration: d.duration(),
+		Node: d.text(), Outcome: Outcome(d.text()), Error: d.text(), Code: int(int32(d.Varint())), Output: string(d.Bytes()),
 	}
 	known := run.Outcome.IsFailure() || slices.Contains([]Outcome{"", RunRunning, RunSucceeded, RunSkipped}, run.Outcome)
-	r.invalid = r.invalid || !known || len(run.Output) > maxOutput || run.Until.Before(run.Scheduled) ||
+	d.invalid = d.invalid || !known || len(run.Output) > maxOutput || run.Until.Before(run.Scheduled) ||
 		run.Scheduled.IsZero() != run.Until.IsZero()
 	return run
 }
 
 // DecodeState decodes the result of a Query. It returns an error if b is malformed or has an unknown version.
 func DecodeState(b []byte) (State, error) {
-	r := newDecoder(b)
-	if r.Byte() != version {
+	d := newDecoder(b)
+	if d.Byte() != version {
 		return State{}, errFormat
 	}
-	s := r.state()
-	if !r.done() {
+	s := d.state()
+	if !d.done() {
 		return State{}, errFormat
 	}
 	return s, nil

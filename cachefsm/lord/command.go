@@ -41,10 +41,10 @@ type Renewal struct {
 // Grant encodes a command that offers a vacant lease to one incarnation of a node (R1). vacancyIndex is the
 // State.VacancyIndex that the granter observed; the command is refused if that is out of date. On success the result's
 // Num is the new epoch.
-func Grant(legion, node string, incarnation, vacancyIndex uint64, n LeaseTiming) []byte {
+func Grant(legion, node string, incarnation, vacancyIndex uint64, timing LeaseTiming) []byte {
 	b := op.AppendBytes(op.AppendBytes(newCommand(kindGrant), legion), node)
 	b = op.AppendUvarint(op.AppendUvarint(b, incarnation), vacancyIndex)
-	return appendTiming(b, n)
+	return appendTiming(b, timing)
 }
 
 // Renew encodes a command that renews leases held by one incarnation of a node (R2). RenewCodes extracts the result for

@@ -32,102 +32,102 @@ func New() *StateMachine {
 
 // Timed returns false: this state machine needs no log entries to advance time, because the granter measures lease
 // expiry.
-func (t *StateMachine) Timed() bool { return false }
+func (sm *StateMachine) Timed() bool { return false }
 
 // Advance does nothing, because the lease state does not depend on log timestamps.
-func (t *StateMachine) Advance(time.Duration) {}
+func (sm *StateMachine) Advance(time.Duration) {}
 
 // State returns the lease state of a legion, which is vacant if it was never granted. It is safe for concurrent use.
-func (t *StateMachine) State(legion string) State {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	return t.get(legion)
+func (sm *StateMachine) State(legion string) State {
+	sm.mu.RLock()
+	defer sm.mu.RUnlock()
+	return sm.get(legion)
 }
 
-func (t *StateMachine) get(legion string) State {
-	s, ok := t.legions[legion]
+func (sm *StateMachine) get(legion string) State {
+	s, ok := sm.legions[legion]
 	if !ok {
 		s.Legion = legion
 	}
-	s.Era = t.era
-	s.EraIndex = t.eraIndex
+	s.Era = sm.era
+	s.EraIndex = sm.eraIndex
 	return s
 }
 
 // LegionsChanged returns a channel that is closed after the next restore, or the next command that is not for a lock. It is
 // safe for concurrent use.
-func (t *StateMachine) LegionsChanged() <-chan struct{} {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.changed == nil {
-		t.changed = make(chan struct{})
+func (sm *StateMachine) LegionsChanged() <-chan struct{} {
+	sm.mu.Lock()
+	defer sm.mu.Unlock()
+	if sm.changed == nil {
+		sm.changed = make(chan struct{})
 	}
-	return t.changed
+	return sm.changed
 }
 
-func (t *StateMachine) notifyLegions() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.changed != nil {
-		close(t.changed)
-		t.changed = nil
+func (sm *StateMachine) notifyLegions() {
+	sm.mu.Lock()
+	defer sm.mu.Unlock()
+	if sm.changed != nil {
+		close(sm.changed)
+		sm.changed = nil
 	}
 }
 
 // Observe makes Apply call f when an existing grant changes: when it is renewed, handed over, revoked, released or
 // expired, and for SetMaintenance. cause is that of WithCause, or "". Observe must be called before Apply.
-func (t *StateMachine) Observe(f func(before, after State, cause string)) { t.observer = f }
+func (sm *StateMachine) Observe(f func(before, after State, cause string)) { sm.observer = f }
 
-func (t *StateMachine) put(s State, cause string) {
-	if t.observer != nil {
-		t.observer(t.get(s.Legion), s, cause)
+func (sm *StateMachine) put(s State, cause string) {
+	if sm.observer != nil {
+		sm.observer(sm.get(s.Legion), s, cause)
 	}
-	t.mu.Lock()
-	t.legions[s.Legion] = s
-	t.mu.Unlock()
+	sm.mu.Lock()
+	sm.legions[s.Legion] = s
+	sm.mu.Unlock()
 }
 
 // Apply applies one committed command. It ignores the entry's timestamp.
-func (t *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Result {
-	r := newDecoder(cmd)
-	if r.Byte() != version {
+func (sm *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Result {
+	d := newDecoder(cmd)
+	if d.Byte() != version {
 		return op.Result{Code: op.Invalid}
 	}
 
-	kind := r.Byte()
+	kind := d.Byte()
 	if kind != kindLock {
-		defer t.notifyLegions()
+		defer sm.notifyLegions()
 	}
 	switch kind {
 	case kindGrant:
-		return t.grant(index, r)
+		return sm.grant(index, d)
 	case kindLock:
-		return t.applyLock(index, r)
+		return sm.applyLock(index, d)
 	case kindEra:
-		return t.beginEra(index, r)
+		return sm.beginEra(index, d)
 	case kindAddRun, kindFinishRun, kindSetSchedule, kindDisableJob:
-		return t.applyJob(kind, index, r)
+		return sm.applyJob(kind, index, d)
 	case kindPreempt:
-		if peek := *r; t.JobsRunning(t.get(peek.text()).Epoch) {
+		if peek := *d; sm.JobsRunning(sm.get(peek.text()).Epoch) {
 			return op.Result{Code: op.Refused}
 		}
-		return handover(t, r)
+		return handover(sm, d)
 	case kindStartHoldDown:
-		return t.startHoldDown(r)
+		return sm.startHoldDown(d)
 	case kindEndHoldDown:
-		return t.endHoldDown(r)
+		return sm.endHoldDown(d)
 	case kindPrefer:
-		return t.prefer(r)
+		return sm.prefer(d)
 	case kindClearStanding:
-		return t.clearStanding(r)
+		return sm.clearStanding(d)
 	case kindSetMaintenance:
-		return t.setMaintenance(index, r)
+		return sm.setMaintenance(index, d)
 	case kindReserveUnlordTime:
-		return t.reserveUnlordTime(r)
+		return sm.reserveUnlordTime(d)
 	case kindReportUnlord:
-		return t.reportUnlord(r)
+		return sm.reportUnlord(d)
 	}
-	return applyLease(t, kind, index, r)
+	return applyLease(sm, kind, index, d)
 }
 
 // leaseTable stores the leases of either the legions or the locks.
@@ -137,51 +137,51 @@ type leaseTable interface {
 }
 
 // applyLease applies one of the commands that legions and locks share.
-func applyLease(t leaseTable, kind byte, index uint64, r *decoder) op.Result {
+func applyLease(t leaseTable, kind byte, index uint64, d *decoder) op.Result {
 	switch kind {
 	case kindRenew:
-		return renew(t, index, r)
+		return renew(t, index, d)
 	case kindHandover:
-		return handover(t, r)
+		return handover(t, d)
 	case kindRevoke:
-		return revoke(t, r)
+		return revoke(t, d)
 	case kindRelease:
-		return release(t, index, r)
+		return release(t, index, d)
 	case kindExpire:
-		return expire(t, index, r)
+		return expire(t, index, d)
 	}
 	return op.Result{Code: op.Invalid}
 }
 
 // Read executes a Query or QueryLocks. Any other command returns op.Invalid.
-func (t *StateMachine) Read(cmd []byte) op.Result {
+func (sm *StateMachine) Read(cmd []byte) op.Result {
 	if bytes.Equal(cmd, QueryLocks()) {
-		t.mu.RLock()
-		defer t.mu.RUnlock()
-		b := appendLocks([]byte{version}, t.locks)
-		return op.Result{Bytes: appendLockExits(b, t.lockExits)}
+		sm.mu.RLock()
+		defer sm.mu.RUnlock()
+		b := appendLocks([]byte{version}, sm.locks)
+		return op.Result{Bytes: appendLockExits(b, sm.lockExits)}
 	}
-	r := newDecoder(cmd)
-	v := r.Byte()
-	kind := r.Byte()
-	legion := r.text()
-	if v != version || kind != kindQuery || !r.done() {
+	d := newDecoder(cmd)
+	v := d.Byte()
+	kind := d.Byte()
+	legion := d.text()
+	if v != version || kind != kindQuery || !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
-	return op.Result{Bytes: appendState([]byte{version}, t.State(legion))}
+	return op.Result{Bytes: appendState([]byte{version}, sm.State(legion))}
 }
 
-func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
-	legion := r.text()
-	node := r.text()
-	incarnation := r.Uvarint()
-	vacancyIndex := r.Uvarint()
-	timing := r.timing()
-	if !r.done() || legion == "" || node == "" || !timing.valid() {
+func (sm *StateMachine) grant(index uint64, d *decoder) op.Result {
+	legion := d.text()
+	node := d.text()
+	incarnation := d.Uvarint()
+	vacancyIndex := d.Uvarint()
+	timing := d.timing()
+	if !d.done() || legion == "" || node == "" || !timing.valid() {
 		return op.Result{Code: op.Invalid}
 	}
 
-	s := t.get(legion)
+	s := sm.get(legion)
 	// Only a vacant lease is granted. The index refuses a delayed grant that was decided for an earlier vacancy.
 	if s.Phase != Vacant || s.VacancyIndex != vacancyIndex {
 		return op.Result{Code: op.Refused}
@@ -189,7 +189,7 @@ func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 	if s.Maintenance.Stopped { // R42
 		return op.Result{Code: op.Refused}
 	}
-	if _, ok := t.legions[legion]; !ok && len(t.legions) >= maxLegions {
+	if _, ok := sm.legions[legion]; !ok && len(sm.legions) >= maxLegions {
 		return op.Result{Code: op.Full}
 	}
 
@@ -206,28 +206,28 @@ func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 	s.RenewIndex = index
 	s.RenewSeq = 0
 	s.UnlordTime = 0
-	s.Epoch = t.nextEpoch(index)
-	t.mu.Lock()
-	t.maxEpoch = s.Epoch
-	t.legions[legion] = s
-	t.mu.Unlock()
+	s.Epoch = sm.nextEpoch(index)
+	sm.mu.Lock()
+	sm.maxEpoch = s.Epoch
+	sm.legions[legion] = s
+	sm.mu.Unlock()
 	return op.Result{Num: int64(s.Epoch)}
 }
 
 // nextEpoch returns the epoch of a grant at the given log index (R1).
-func (t *StateMachine) nextEpoch(index uint64) uint64 {
-	return max(t.era<<eraShift|index&(1<<eraShift-1), t.maxEpoch+1)
+func (sm *StateMachine) nextEpoch(index uint64) uint64 {
+	return max(sm.era<<eraShift|index&(1<<eraShift-1), sm.maxEpoch+1)
 }
 
-func renew(t leaseTable, index uint64, r *decoder) op.Result {
-	node := r.text()
-	incarnation := r.Uvarint()
-	n := r.count(maxLegions)
+func renew(t leaseTable, index uint64, d *decoder) op.Result {
+	node := d.text()
+	incarnation := d.Uvarint()
+	n := d.count(maxLegions)
 	list := make([]Renewal, n)
 	for i := range list {
-		list[i] = Renewal{Legion: r.text(), Epoch: r.Uvarint(), Seq: r.Uvarint()}
+		list[i] = Renewal{Legion: d.text(), Epoch: d.Uvarint(), Seq: d.Uvarint()}
 	}
-	if !r.done() {
+	if !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
 
@@ -267,12 +267,12 @@ func renewOne(t leaseTable, index uint64, node string, incarnation uint64, one R
 	return op.OK
 }
 
-func handover(t leaseTable, r *decoder) op.Result {
-	legion := r.text()
-	epoch := r.Uvarint()
-	to := r.text()
-	cause := r.cause()
-	if !r.done() {
+func handover(t leaseTable, d *decoder) op.Result {
+	legion := d.text()
+	epoch := d.Uvarint()
+	to := d.text()
+	cause := d.cause()
+	if !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
 	s := t.get(legion)
@@ -285,10 +285,10 @@ func handover(t leaseTable, r *decoder) op.Result {
 	return op.Result{}
 }
 
-func revoke(t leaseTable, r *decoder) op.Result {
-	legion := r.text()
-	epoch := r.Uvarint()
-	if !r.done() {
+func revoke(t leaseTable, d *decoder) op.Result {
+	legion := d.text()
+	epoch := d.Uvarint()
+	if !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
 	s := t.get(legion)
@@ -301,13 +301,13 @@ func revoke(t leaseTable, r *decoder) op.Result {
 	return op.Result{}
 }
 
-func release(t leaseTable, index uint64, r *decoder) op.Result {
-	legion := r.text()
-	epoch := r.Uvarint()
-	incarnation := r.Uvarint()
-	reason := Reason(r.Byte())
-	cause := r.cause()
-	if !r.done() || reason == NoReason || reason > Declined {
+func release(t leaseTable, index uint64, d *decoder) op.Result {
+	legion := d.text()
+	epoch := d.Uvarint()
+	incarnation := d.Uvarint()
+	reason := Reason(d.Byte())
+	cause := d.cause()
+	if !d.done() || reason == NoReason || reason > Declined {
 		return op.Result{Code: op.Invalid}
 	}
 
@@ -338,11 +338,11 @@ func release(t leaseTable, index uint64, r *decoder) op.Result {
 	return op.Result{}
 }
 
-func expire(t leaseTable, index uint64, r *decoder) op.Result {
-	legion := r.text()
-	epoch := r.Uvarint()
-	renewIndex := r.Uvarint()
-	if !r.done() {
+func expire(t leaseTable, index uint64, d *decoder) op.Result {
+	legion := d.text()
+	epoch := d.Uvarint()
+	renewIndex := d.Uvarint()
+	if !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
 
@@ -364,30 +364,30 @@ func expire(t leaseTable, index uint64, r *decoder) op.Result {
 	return op.Result{}
 }
 
-func (t *StateMachine) beginEra(index uint64, r *decoder) op.Result {
-	seconds := r.Uvarint()
-	backupAge := r.Uvarint()
-	if !r.done() {
+func (sm *StateMachine) beginEra(index uint64, d *decoder) op.Result {
+	seconds := d.Uvarint()
+	backupAge := d.Uvarint()
+	if !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
 
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.era++
-	t.eraIndex = index
-	t.maxEpoch = epochBound(t.maxEpoch, seconds, backupAge)
+	sm.mu.Lock()
+	defer sm.mu.Unlock()
+	sm.era++
+	sm.eraIndex = index
+	sm.maxEpoch = epochBound(sm.maxEpoch, seconds, backupAge)
 
 	// The lost entries may have renewed any lease, so each must expire from now on (R28). The map order has no effect.
-	for name, s := range t.legions {
+	for name, s := range sm.legions {
 		if s.Phase == Vacant {
 			s.VacancyIndex = index
 		} else if s.Holder != External {
 			s.Phase = Revoked
 			s.RenewIndex = index
 		}
-		t.legions[name] = s
+		sm.legions[name] = s
 	}
 
-	t.revokeLocks(index)
-	return op.Result{Num: int64(t.era)}
+	sm.revokeLocks(index)
+	return op.Result{Num: int64(sm.era)}
 }

@@ -102,86 +102,86 @@ func StopLock(name string, epoch uint64) []byte {
 
 // ObserveLostLocks makes Apply call f once for each holder whose lease ran out, whether the client reports that or the
 // lease expires. It must be called before Apply.
-func (t *StateMachine) ObserveLostLocks(f func(Lock)) { t.lockLost = f }
+func (sm *StateMachine) ObserveLostLocks(f func(Lock)) { sm.lockLost = f }
 
 // LastExit returns the outcome of a lock's last holder. Its Epoch is 0 if none is recorded. It is safe for concurrent use.
-func (t *StateMachine) LastExit(name string) LockExit {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	return t.lockExits[name]
+func (sm *StateMachine) LastExit(name string) LockExit {
+	sm.mu.RLock()
+	defer sm.mu.RUnlock()
+	return sm.lockExits[name]
 }
 
-func (t *StateMachine) renewLock(index uint64, r *decoder) op.Result {
-	node, client, one := r.lockRenewal()
-	process := r.process()
-	at := r.time()
-	if !r.done() || one.Seq == 0 {
+func (sm *StateMachine) renewLock(index uint64, d *decoder) op.Result {
+	node, client, one := d.lockRenewal()
+	process := d.process()
+	at := d.time()
+	if !d.done() || one.Seq == 0 {
 		return op.Result{Code: op.Invalid}
 	}
 
 	// A client that has asserted its exit must not run again, because StopLock ends a hold without waiting.
-	if t.getLock(one.Legion).InHold() {
+	if sm.getLock(one.Legion).InHold() {
 		return op.Result{Code: op.Refused}
 	}
-	if code := renewOne(lockLeases{t}, index, node, client, one); code != op.OK {
+	if code := renewOne(lockLeases{sm}, index, node, client, one); code != op.OK {
 		return op.Result{Code: code}
 	}
 
-	l := t.getLock(one.Legion)
+	l := sm.getLock(one.Legion)
 	if l.Run.Since.IsZero() {
 		l.Run.Since = at
 	}
 	l.Run.LockProcess = process
 	l.Run.Renewed = at
-	t.putLock(l)
+	sm.putLock(l)
 
-	if last := t.lockExits[l.Legion]; last.Failures > 0 && at.Sub(l.Run.Since) >= StableRun {
+	if last := sm.lockExits[l.Legion]; last.Failures > 0 && at.Sub(l.Run.Since) >= StableRun {
 		last.Failures = 0
-		t.putExit(l.Legion, last)
+		sm.putExit(l.Legion, last)
 	}
 	return op.Result{Num: int64(bit(l.Run.StopRequested))}
 }
 
-func (t *StateMachine) finishLock(index uint64, r *decoder) op.Result {
-	node, client, one := r.lockRenewal()
-	exit := r.exitReport()
-	holdUntil := r.time()
-	if !r.done() {
+func (sm *StateMachine) finishLock(index uint64, d *decoder) op.Result {
+	node, client, one := d.lockRenewal()
+	exit := d.exitReport()
+	holdUntil := d.time()
+	if !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
 
 	// Only the client of this epoch knows that its processes have exited (R39).
-	l := t.getLock(one.Legion)
+	l := sm.getLock(one.Legion)
 	if !l.HeldBy(node, client, one.Epoch) {
 		return op.Result{Code: op.Refused}
 	}
-	t.recordExit(l, exit)
+	sm.recordExit(l, exit)
 
 	mayHold := (l.Phase == Held || l.Phase == Releasing) && !l.Run.StopRequested
 	if holdUntil.IsZero() || !mayHold {
-		t.vacate(l)
+		sm.vacate(l)
 		return op.Result{}
 	}
 
 	l.Phase = Held // the processes are gone, so a handover has nothing left to stop
 	l.Run.HoldUntil = holdUntil
-	t.putLock(l)
-	return op.Result{Code: renewOne(lockLeases{t}, index, node, client, one)}
+	sm.putLock(l)
+	return op.Result{Code: renewOne(lockLeases{sm}, index, node, client, one)}
 }
 
-func (t *StateMachine) stopLock(r *decoder) op.Result {
-	name := r.text()
-	epoch := r.Uvarint()
-	if !r.done() {
+func (sm *StateMachine) stopLock(d *decoder) op.Result {
+	name := d.text()
+	epoch := d.Uvarint()
+	if !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
 
-	l := t.getLock(name)
+	l := sm.getLock(name)
 	if l.Phase == Vacant || l.Phase == Offered || l.Epoch != epoch {
 		return op.Result{Code: op.Refused}
 	}
 	if l.InHold() { // the client has already confirmed that its processes are gone
-		t.vacate(l)
+		sm.vacate(l)
 		return op.Result{}
 	}
 
@@ -190,24 +190,24 @@ func (t *StateMachine) stopLock(r *decoder) op.Result {
 	if l.Phase == Held {
 		l.Phase = Releasing
 	}
-	t.putLock(l)
+	sm.putLock(l)
 	return op.Result{}
 }
 
 // vacate ends the epoch of l, whose processes must have exited.
-func (t *StateMachine) vacate(l Lock) {
+func (sm *StateMachine) vacate(l Lock) {
 	l.Phase = Vacant
 	l.Reason = Planned
-	lockLeases{t}.put(l.State, "")
+	lockLeases{sm}.put(l.State, "")
 }
 
 // recordExit records how the holder of l ended, unless it never started or its exit is recorded already.
-func (t *StateMachine) recordExit(l Lock, exit ExitReport) {
+func (sm *StateMachine) recordExit(l Lock, exit ExitReport) {
 	if l.Run.Since.IsZero() || l.InHold() {
 		return
 	}
-	if exit.Reason == ExitLost && t.lockLost != nil {
-		t.lockLost(l)
+	if exit.Reason == ExitLost && sm.lockLost != nil {
+		sm.lockLost(l)
 	}
 	if l.Run.StopRequested && exit.Reason != ExitFinished {
 		exit.Reason = ExitStopped
@@ -215,7 +215,7 @@ func (t *StateMachine) recordExit(l Lock, exit ExitReport) {
 
 	// A required lock guards a service, which must not exit at all. A pipeline hides a crash behind exit code 0.
 	succeeded := exit.Reason == ExitFinished && exit.Code == 0 && !l.Run.Required
-	failures := t.lockExits[l.Legion].Failures
+	failures := sm.lockExits[l.Legion].Failures
 	switch {
 	case succeeded, exit.At.Sub(l.Run.Since) >= StableRun:
 		failures = 0
@@ -224,30 +224,30 @@ func (t *StateMachine) recordExit(l Lock, exit ExitReport) {
 	case failures < FailingAfter:
 		failures = 0 // a planned stop interrupts a series, but does not show that a failing program works again
 	}
-	t.putExit(l.Legion, LockExit{ExitReport: exit, Node: l.Holder, Epoch: l.Epoch, Failures: failures, Required: l.Run.Required})
+	sm.putExit(l.Legion, LockExit{ExitReport: exit, Node: l.Holder, Epoch: l.Epoch, Failures: failures, Required: l.Run.Required})
 }
 
 // putExit stores e. If the table is full, it evicts the oldest record, but those of required locks last, so that an
 // application cannot hide a failing service by using many names.
-func (t *StateMachine) putExit(name string, e LockExit) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.lockExits[name] = e
-	if len(t.lockExits) <= maxLockExits {
+func (sm *StateMachine) putExit(name string, e LockExit) {
+	sm.mu.Lock()
+	defer sm.mu.Unlock()
+	sm.lockExits[name] = e
+	if len(sm.lockExits) <= maxLockExits {
 		return
 	}
 
 	// Epochs are unique, so the result does not depend on the order of the map.
 	victimName := ""
 	victim := LockExit{Required: true, Epoch: math.MaxUint64}
-	for otherName, other := range t.lockExits {
+	for otherName, other := range sm.lockExits {
 		evictsFirst := (victim.Required && !other.Required) || (victim.Required == other.Required && other.Epoch < victim.Epoch)
 		if evictsFirst && otherName != name {
 			victimName = otherName
 			victim = other
 		}
 	}
-	delete(t.lockExits, victimName)
+	delete(sm.lockExits, victimName)
 }
 
 func appendLockRenewal(b []byte, node string, client uint64, one Renewal) []byte {
@@ -256,12 +256,12 @@ func appendLockRenewal(b []byte, node string, client uint64, one Renewal) []byte
 	return appendNumbers(b, client, one.Epoch, one.Seq)
 }
 
-func (r *decoder) lockRenewal() (node string, client uint64, one Renewal) {
-	node = r.text()
-	one.Legion = r.text()
-	client = r.Uvarint()
-	one.Epoch = r.Uvarint()
-	one.Seq = r.Uvarint()
+func (d *decoder) lockRenewal() (node string, client uint64, one Renewal) {
+	node = d.text()
+	one.Legion = d.text()
+	client = d.Uvarint()
+	one.Epoch = d.Uvarint()
+	one.Seq = d.Uvarint()
 	return node, client, one
 }
 
@@ -269,8 +269,8 @@ func appendProcess(b []byte, p LockProcess) []byte {
 	return append(appendNumbers(b, p.UID, p.PID), bit(p.Required), bit(p.AppSocket))
 }
 
-func (r *decoder) process() LockProcess {
-	return LockProcess{UID: r.Uvarint(), PID: r.Uvarint(), Required: r.bool(), AppSocket: r.bool()}
+func (d *decoder) process() LockProcess {
+	return LockProcess{UID: d.Uvarint(), PID: d.Uvarint(), Required: d.bool(), AppSocket: d.bool()}
 }
 
 func appendLockRun(b []byte, run LockRun) []byte {
@@ -279,8 +279,8 @@ func appendLockRun(b []byte, run LockRun) []byte {
 	return append(b, bit(run.StopRequested))
 }
 
-func (r *decoder) lockRun() LockRun {
-	return LockRun{LockProcess: r.process(), Since: r.time(), Renewed: r.time(), HoldUntil: r.time(), StopRequested: r.bool()}
+func (d *decoder) lockRun() LockRun {
+	return LockRun{LockProcess: d.process(), Since: d.time(), Renewed: d.time(), HoldUntil: d.time(), StopRequested: d.bool()}
 }
 
 func appendExitReport(b []byte, e ExitReport) []byte {
@@ -289,9 +289,9 @@ func appendExitReport(b []byte, e ExitReport) []byte {
 	return appendTimes(b, e.At)
 }
 
-func (r *decoder) exitReport() ExitReport {
-	e := ExitReport{Reason: ExitReason(r.text()), Code: r.Byte(), Killed: r.bool(), At: r.time()}
-	r.invalid = r.invalid || !e.Reason.Valid()
+func (d *decoder) exitReport() ExitReport {
+	e := ExitReport{Reason: ExitReason(d.text()), Code: d.Byte(), Killed: d.bool(), At: d.time()}
+	d.invalid = d.invalid || !e.Reason.Valid()
 	return e
 }
 
@@ -308,13 +308,13 @@ func appendLockExits(b []byte, exits map[string]LockExit) []byte {
 	return b
 }
 
-func (r *decoder) lockExits() map[string]LockExit {
+func (d *decoder) lockExits() map[string]LockExit {
 	exits := map[string]LockExit{}
-	n := r.count(maxLockExits)
+	n := d.count(maxLockExits)
 	for range n {
-		name := r.text()
-		exits[name] = LockExit{ExitReport: r.exitReport(), Node: r.text(), Epoch: r.Uvarint(), Failures: r.Uvarint(), Required: r.bool()}
+		name := d.text()
+		exits[name] = LockExit{ExitReport: d.exitReport(), Node: d.text(), Epoch: d.Uvarint(), Failures: d.Uvarint(), Required: d.bool()}
 	}
-	r.invalid = r.invalid || len(exits) != n
+	d.invalid = d.invalid || len(exits) != n
 	return exits
 }

@@ -84,9 +84,9 @@ const (
 func ForLock(cmd []byte) []byte { return append(newCommand(kindLock), cmd[1:]...) }
 
 // GrantLock encodes a command that offers a vacant lock to a waiter that is not paused. The waiter's stop-grace replaces
-// the one in n, and so does its lease if that is longer. On success the result's Num is the new epoch.
-func GrantLock(name string, w Waiter, n LeaseTiming) []byte {
-	return ForLock(appendTiming(op.AppendUvarint(op.AppendBytes(op.AppendBytes(newCommand(kindGrant), name), w.Node), w.Client), n))
+// the one in timing, and so does its lease if that is longer. On success the result's Num is the new epoch.
+func GrantLock(name string, w Waiter, timing LeaseTiming) []byte {
+	return ForLock(appendTiming(op.AppendUvarint(op.AppendBytes(op.AppendBytes(newCommand(kindGrant), name), w.Node), w.Client), timing))
 }
 
 // SetWaiters encodes a command that changes waiters of one node, in order. The result's Bytes has the op.Code of each
@@ -116,62 +116,62 @@ func QueryLocks() []byte { return newCommand(kindQueryLocks) }
 
 // DecodeLocks decodes the result of QueryLocks: the locks in use and the last exits, both by name.
 func DecodeLocks(b []byte) (map[string]Lock, map[string]LockExit, error) {
-	r := newDecoder(b)
-	v := r.Byte()
-	locks, _ := r.locks()
-	exits := r.lockExits()
-	if v != version || !r.done() {
+	d := newDecoder(b)
+	v := d.Byte()
+	locks, _ := d.locks()
+	exits := d.lockExits()
+	if v != version || !d.done() {
 		return nil, nil, errFormat
 	}
 	return locks, exits, nil
 }
 
 // Locks returns the locks of this replica. It is safe for concurrent use.
-func (t *StateMachine) Locks() LockTable {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	table := LockTable{Locks: maps.Clone(t.locks)}
-	if t.lockEra != t.era {
-		table.EraIndex = t.eraIndex
+func (sm *StateMachine) Locks() LockTable {
+	sm.mu.RLock()
+	defer sm.mu.RUnlock()
+	table := LockTable{Locks: maps.Clone(sm.locks)}
+	if sm.lockEra != sm.era {
+		table.EraIndex = sm.eraIndex
 	}
 	return table
 }
 
 // LockTableSize returns the number of locks plus that of their waiters. It is safe for concurrent use.
-func (t *StateMachine) LockTableSize() int {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	return len(t.locks) + t.waiters
+func (sm *StateMachine) LockTableSize() int {
+	sm.mu.RLock()
+	defer sm.mu.RUnlock()
+	return len(sm.locks) + sm.waiters
 }
 
 // Lock returns one lock of this replica, which is vacant if it does not exist. It is safe for concurrent use.
-func (t *StateMachine) Lock(name string) Lock {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	return t.getLock(name)
+func (sm *StateMachine) Lock(name string) Lock {
+	sm.mu.RLock()
+	defer sm.mu.RUnlock()
+	return sm.getLock(name)
 }
 
-func (t *StateMachine) getLock(name string) Lock {
-	l := t.locks[name]
+func (sm *StateMachine) getLock(name string) Lock {
+	l := sm.locks[name]
 	l.Legion = name
-	l.Era = t.era
-	l.EraIndex = t.eraIndex
+	l.Era = sm.era
+	l.EraIndex = sm.eraIndex
 	return l
 }
 
 // lockLeases is the leaseTable of the locks.
 type lockLeases struct{ *StateMachine }
 
-func (t lockLeases) get(name string) State { return t.getLock(name).State }
+func (ll lockLeases) get(name string) State { return ll.getLock(name).State }
 
 // put stores the result of a lease command. The end of an offer also changes the queue.
-func (t lockLeases) put(s State, _ string) {
-	l := t.getLock(s.Legion)
+func (ll lockLeases) put(s State, _ string) {
+	l := ll.getLock(s.Legion)
 	if l.InHold() && s.Phase == Releasing { // a delayed handover, which would end in the revocation of the hold
 		return
 	}
 	if s.Phase == Vacant && s.Reason == Expired {
-		t.recordExit(l, ExitReport{Reason: ExitLost, At: l.Run.Renewed})
+		ll.recordExit(l, ExitReport{Reason: ExitLost, At: l.Run.Renewed})
 	}
 
 	if l.Phase == Offered && s.Phase != Offered {
@@ -186,55 +186,55 @@ func (t lockLeases) put(s State, _ string) {
 		}
 	}
 	l.State = s
-	t.putLock(l)
+	ll.putLock(l)
 }
 
 // putLock stores l, or deletes it if it is unused. It keeps nothing of an ended epoch; see recordExit.
-func (t *StateMachine) putLock(l Lock) {
+func (sm *StateMachine) putLock(l Lock) {
 	if l.Phase == Vacant {
 		l.State = State{Legion: l.Legion}
 		l.Run = LockRun{}
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.waiters += len(l.Waiters) - len(t.locks[l.Legion].Waiters)
-	t.locks[l.Legion] = l
+	sm.mu.Lock()
+	defer sm.mu.Unlock()
+	sm.waiters += len(l.Waiters) - len(sm.locks[l.Legion].Waiters)
+	sm.locks[l.Legion] = l
 	if l.Phase == Vacant && len(l.Waiters) == 0 {
-		delete(t.locks, l.Legion)
+		delete(sm.locks, l.Legion)
 	}
 }
 
-func (t *StateMachine) applyLock(index uint64, r *decoder) op.Result {
-	switch kind := r.Byte(); kind {
+func (sm *StateMachine) applyLock(index uint64, d *decoder) op.Result {
+	switch kind := d.Byte(); kind {
 	case kindGrant:
-		return t.grantLock(index, r)
+		return sm.grantLock(index, d)
 	case kindSetWaiters:
-		return t.setWaiters(r)
+		return sm.setWaiters(d)
 	case kindEndEraWait:
-		return t.endEraWait(r)
+		return sm.endEraWait(d)
 	case kindDropWaiters:
-		return t.dropWaiters(r)
+		return sm.dropWaiters(d)
 	case kindRenewLock:
-		return t.renewLock(index, r)
+		return sm.renewLock(index, d)
 	case kindFinishLock:
-		return t.finishLock(index, r)
+		return sm.finishLock(index, d)
 	case kindStopLock:
-		return t.stopLock(r)
+		return sm.stopLock(d)
 	default:
-		return applyLease(lockLeases{t}, kind, index, r)
+		return applyLease(lockLeases{sm}, kind, index, d)
 	}
 }
 
-func (t *StateMachine) grantLock(index uint64, r *decoder) op.Result {
-	name := r.text()
-	node := r.text()
-	client := r.Uvarint()
-	timing := r.timing()
-	if !r.done() || !timing.valid() {
+func (sm *StateMachine) grantLock(index uint64, d *decoder) op.Result {
+	name := d.text()
+	node := d.text()
+	client := d.Uvarint()
+	timing := d.timing()
+	if !d.done() || !timing.valid() {
 		return op.Result{Code: op.Invalid}
 	}
 
-	l := t.getLock(name)
+	l := sm.getLock(name)
 	i := l.Find(node, client)
 	// A delayed grant is harmless: the lock must be vacant, and the client must still be waiting.
 	if l.Phase != Vacant || i < 0 || l.Waiters[i].Paused {
@@ -248,37 +248,37 @@ func (t *StateMachine) grantLock(index uint64, r *decoder) op.Result {
 	l.Incarnation = client
 	l.Timing = timing
 	l.RenewIndex = index
-	l.Epoch = t.nextEpoch(index)
-	t.putLock(l)
-	t.mu.Lock()
-	t.maxEpoch = l.Epoch
-	t.lockEra = t.era
-	t.mu.Unlock()
+	l.Epoch = sm.nextEpoch(index)
+	sm.putLock(l)
+	sm.mu.Lock()
+	sm.maxEpoch = l.Epoch
+	sm.lockEra = sm.era
+	sm.mu.Unlock()
 	return op.Result{Num: int64(l.Epoch)}
 }
 
-func (t *StateMachine) setWaiters(r *decoder) op.Result {
-	node := r.text()
-	changes := make([]WaiterChange, r.count(MaxWaiters))
+func (sm *StateMachine) setWaiters(d *decoder) op.Result {
+	node := d.text()
+	changes := make([]WaiterChange, d.count(MaxWaiters))
 	for i := range changes {
-		c := WaiterChange{Lock: r.text(), Client: r.Uvarint(), StopGrace: r.duration(), Lease: r.duration(), Mode: WaiterMode(r.Byte())}
+		c := WaiterChange{Lock: d.text(), Client: d.Uvarint(), StopGrace: d.duration(), Lease: d.duration(), Mode: WaiterMode(d.Byte())}
 		tooLong := c.StopGrace > MaxStopGrace || c.Lease > MaxLockLease
-		r.invalid = r.invalid || c.Lock == "" || tooLong || c.Mode < WaiterReady || c.Mode > WaiterGone
+		d.invalid = d.invalid || c.Lock == "" || tooLong || c.Mode < WaiterReady || c.Mode > WaiterGone
 		changes[i] = c
 	}
-	if !r.done() || node == "" || node == External {
+	if !d.done() || node == "" || node == External {
 		return op.Result{Code: op.Invalid}
 	}
 	codes := make([]byte, len(changes))
 	for i, c := range changes {
-		codes[i] = byte(t.setWaiter(node, c))
+		codes[i] = byte(sm.setWaiter(node, c))
 	}
 	return op.Result{Bytes: codes}
 }
 
-func (t *StateMachine) setWaiter(node string, c WaiterChange) op.Code {
-	l := t.getLock(c.Lock)
-	_, exists := t.locks[c.Lock]
+func (sm *StateMachine) setWaiter(node string, c WaiterChange) op.Code {
+	l := sm.getLock(c.Lock)
+	_, exists := sm.locks[c.Lock]
 	w := Waiter{Node: node, Client: c.Client, StopGrace: c.StopGrace, Lease: c.Lease, Paused: c.Mode == WaiterPaused}
 	l.Waiters = slices.Clone(l.Waiters)
 	switch i := l.Find(node, c.Client); {
@@ -288,7 +288,7 @@ func (t *StateMachine) setWaiter(node string, c WaiterChange) op.Code {
 		l.Waiters[i] = w
 	case c.Mode == WaiterGone:
 		return op.OK
-	case t.waiters >= MaxWaiters, !exists && len(t.locks) >= MaxLocks:
+	case sm.waiters >= MaxWaiters, !exists && len(sm.locks) >= MaxLocks:
 		return op.Full
 	default:
 		l.Waiters = append(l.Waiters, w)
@@ -299,54 +299,54 @@ func (t *StateMachine) setWaiter(node string, c WaiterChange) op.Code {
 		l.Phase = Vacant
 	}
 
-	t.putLock(l)
+	sm.putLock(l)
 	return op.OK
 }
 
-func (t *StateMachine) dropWaiters(r *decoder) op.Result {
-	node := r.text()
-	if !r.done() {
+func (sm *StateMachine) dropWaiters(d *decoder) op.Result {
+	node := d.text()
+	if !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
-	for _, name := range sortedKeys(t.locks) {
-		l := t.locks[name]
+	for _, name := range sortedKeys(sm.locks) {
+		l := sm.locks[name]
 		l.Waiters = slices.DeleteFunc(slices.Clone(l.Waiters), func(w Waiter) bool { return w.Node == node })
 		// Only an offer ends here. A client that has renewed may be running, even if its node is down.
 		if l.Phase == Offered && l.Holder == node {
 			l.Phase = Vacant
 		}
-		t.putLock(l)
+		sm.putLock(l)
 	}
 	return op.Result{}
 }
 
-func (t *StateMachine) endEraWait(r *decoder) op.Result {
-	eraIndex := r.Uvarint()
-	if !r.done() {
+func (sm *StateMachine) endEraWait(d *decoder) op.Result {
+	eraIndex := d.Uvarint()
+	if !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
-	if eraIndex != t.eraIndex {
+	if eraIndex != sm.eraIndex {
 		return op.Result{Code: op.Refused}
 	}
 
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.lockEra = t.era
+	sm.mu.Lock()
+	defer sm.mu.Unlock()
+	sm.lockEra = sm.era
 	return op.Result{}
 }
 
-// revokeLocks starts a new era for the locks, and empties their queues. t.mu must be held.
-func (t *StateMachine) revokeLocks(index uint64) {
-	t.waiters = 0
-	for name, l := range t.locks {
+// revokeLocks starts a new era for the locks, and empties their queues. sm.mu must be held.
+func (sm *StateMachine) revokeLocks(index uint64) {
+	sm.waiters = 0
+	for name, l := range sm.locks {
 		if l.Phase == Vacant {
-			delete(t.locks, name)
+			delete(sm.locks, name)
 			continue
 		}
 		l.Phase = Revoked
 		l.RenewIndex = index
 		l.Waiters = nil
-		t.locks[name] = l
+		sm.locks[name] = l
 	}
 }
 
@@ -369,24 +369,24 @@ func appendLocks(b []byte, locks map[string]Lock) []byte {
 }
 
 // locks is the inverse of appendLocks. It also returns the number of waiters.
-func (r *decoder) locks() (locks map[string]Lock, waiters int) {
+func (d *decoder) locks() (locks map[string]Lock, waiters int) {
 	locks = map[string]Lock{}
-	n := r.count(MaxLocks)
+	n := d.count(MaxLocks)
 	for range n {
-		l := Lock{State: r.state(), Run: r.lockRun()}
-		for range r.count(MaxWaiters - waiters) {
+		l := Lock{State: d.state(), Run: d.lockRun()}
+		for range d.count(MaxWaiters - waiters) {
 			l.Waiters = append(l.Waiters, Waiter{
-				Node:      r.text(),
-				Client:    r.Uvarint(),
-				StopGrace: r.duration(),
-				Lease:     r.duration(),
-				Paused:    WaiterMode(r.Byte()) == WaiterPaused,
+				Node:      d.text(),
+				Client:    d.Uvarint(),
+				StopGrace: d.duration(),
+				Lease:     d.duration(),
+				Paused:    WaiterMode(d.Byte()) == WaiterPaused,
 			})
 		}
 		locks[l.Legion] = l
 		waiters += len(l.Waiters)
 	}
 
-	r.invalid = r.invalid || len(locks) != n
+	d.invalid = d.invalid || len(locks) != n
 	return locks, waiters
 }

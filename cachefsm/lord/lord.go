@@ -53,35 +53,35 @@ func Defaults() LeaseTiming {
 	}
 }
 
-// WithDefaults returns n with zero fields set to their defaults.
-func (n LeaseTiming) WithDefaults() LeaseTiming {
+// WithDefaults returns t with zero fields set to their defaults.
+func (t LeaseTiming) WithDefaults() LeaseTiming {
 	d := Defaults()
 	for _, f := range []struct{ have, want *time.Duration }{
-		{&n.Lease, &d.Lease},
-		{&n.Renew, &d.Renew},
-		{&n.Retry, &d.Retry},
-		{&n.Soft, &d.Soft},
-		{&n.Kill, &d.Kill},
-		{&n.Stall, &d.Stall},
-		{&n.Reap, &d.Reap},
-		{&n.Grace, &d.Grace},
-		{&n.StopGrace, &d.StopGrace},
-		{&n.Offer, &d.Offer},
+		{&t.Lease, &d.Lease},
+		{&t.Renew, &d.Renew},
+		{&t.Retry, &d.Retry},
+		{&t.Soft, &d.Soft},
+		{&t.Kill, &d.Kill},
+		{&t.Stall, &d.Stall},
+		{&t.Reap, &d.Reap},
+		{&t.Grace, &d.Grace},
+		{&t.StopGrace, &d.StopGrace},
+		{&t.Offer, &d.Offer},
 	} {
 		if *f.have == 0 {
 			*f.have = *f.want
 		}
 	}
-	if n.MaxDrift == 0 {
-		n.MaxDrift = d.MaxDrift
+	if t.MaxDrift == 0 {
+		t.MaxDrift = d.MaxDrift
 	}
-	return n
+	return t
 }
 
 // ExpiryWait returns W, the time that the granter waits on its own clock after it saw the last renewal applied. The
 // holder's lease and its cleanup time have ended by then, even if both clocks drift by MaxDrift in the worst direction.
-func (n LeaseTiming) ExpiryWait() time.Duration {
-	return time.Duration(math.Ceil(float64(n.Lease+n.Cleanup) * (1 + n.MaxDrift) / (1 - n.MaxDrift)))
+func (t LeaseTiming) ExpiryWait() time.Duration {
+	return time.Duration(math.Ceil(float64(t.Lease+t.Cleanup) * (1 + t.MaxDrift) / (1 - t.MaxDrift)))
 }
 
 const (
@@ -91,16 +91,16 @@ const (
 
 // valid reports whether the timing is within the bounds that the state machine enforces on untrusted commands. Stricter
 // rules, which involve the raft timeouts, are checked when the configuration is loaded.
-func (n LeaseTiming) valid() bool {
-	for _, d := range []time.Duration{n.Lease, n.Renew, n.Retry, n.Kill, n.Offer} {
+func (t LeaseTiming) valid() bool {
+	for _, d := range []time.Duration{t.Lease, t.Renew, t.Retry, t.Kill, t.Offer} {
 		if d < time.Millisecond || d > maxDuration {
 			return false
 		}
 	}
-	for _, d := range []time.Duration{n.Soft, n.Stall, n.Reap, n.Grace, n.StopGrace, n.Cleanup} {
+	for _, d := range []time.Duration{t.Soft, t.Stall, t.Reap, t.Grace, t.StopGrace, t.Cleanup} {
 		if d < 0 || d > maxDuration {
 			return false
 		}
 	}
-	return n.MaxDrift >= 0 && n.MaxDrift <= maxDriftLimit && n.Kill < n.Soft && n.Soft < n.Lease && n.Renew < n.Lease && n.Retry <= n.Renew
+	return t.MaxDrift >= 0 && t.MaxDrift <= maxDriftLimit && t.Kill < t.Soft && t.Soft < t.Lease && t.Renew < t.Lease && t.Retry <= t.Renew
 }

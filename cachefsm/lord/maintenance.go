@@ -24,19 +24,19 @@ func SetMaintenance(legion string, m Maintenance, node string) []byte {
 	return WithCause(appendMaintenance(op.AppendBytes(newCommand(kindSetMaintenance), legion), m), node)
 }
 
-func (t *StateMachine) setMaintenance(index uint64, r *decoder) op.Result {
-	legion := r.text()
-	m := r.maintenance()
-	node := r.cause()
-	if !r.done() || legion == "" {
+func (sm *StateMachine) setMaintenance(index uint64, d *decoder) op.Result {
+	legion := d.text()
+	m := d.maintenance()
+	node := d.cause()
+	if !d.done() || legion == "" {
 		return op.Result{Code: op.Invalid}
 	}
 
-	s := t.get(legion)
+	s := sm.get(legion)
 	if m.Seq != s.Maintenance.Seq+1 {
 		return op.Result{Code: op.Refused}
 	}
-	if _, ok := t.legions[legion]; !ok && len(t.legions) >= maxLegions {
+	if _, ok := sm.legions[legion]; !ok && len(sm.legions) >= maxLegions {
 		return op.Result{Code: op.Full}
 	}
 
@@ -50,7 +50,7 @@ func (t *StateMachine) setMaintenance(index uint64, r *decoder) op.Result {
 		s.Phase = Releasing
 	}
 
-	t.put(s, node)
+	sm.put(s, node)
 	return op.Result{}
 }
 
@@ -71,8 +71,8 @@ func appendMaintenance(b []byte, m Maintenance) []byte {
 	return op.AppendUvarint(append(b, flags), m.Seq)
 }
 
-func (r *decoder) maintenance() Maintenance {
-	flags := r.Byte()
-	r.invalid = r.invalid || flags > flagStopped|flagPaused
-	return Maintenance{Stopped: flags&flagStopped != 0, Paused: flags&flagPaused != 0, Seq: r.Uvarint()}
+func (d *decoder) maintenance() Maintenance {
+	flags := d.Byte()
+	d.invalid = d.invalid || flags > flagStopped|flagPaused
+	return Maintenance{Stopped: flags&flagStopped != 0, Paused: flags&flagPaused != 0, Seq: d.Uvarint()}
 }

@@ -21,13 +21,13 @@ const maxSnapshot = 512 << 20
 
 // Snapshot captures the current state and returns a function that writes it. The encoding is deterministic: equal
 // states produce equal bytes on every node.
-func (t *StateMachine) Snapshot() func(io.Writer) error {
-	t.mu.RLock()
-	snap := &StateMachine{legions: maps.Clone(t.legions), jobs: maps.Clone(t.jobs), maxEpoch: t.maxEpoch, era: t.era, eraIndex: t.eraIndex}
-	snap.locks = maps.Clone(t.locks)
-	snap.lockExits = maps.Clone(t.lockExits)
-	snap.lockEra = t.lockEra
-	t.mu.RUnlock()
+func (sm *StateMachine) Snapshot() func(io.Writer) error {
+	sm.mu.RLock()
+	snap := &StateMachine{legions: maps.Clone(sm.legions), jobs: maps.Clone(sm.jobs), maxEpoch: sm.maxEpoch, era: sm.era, eraIndex: sm.eraIndex}
+	snap.locks = maps.Clone(sm.locks)
+	snap.lockExits = maps.Clone(sm.lockExits)
+	snap.lockEra = sm.lockEra
+	sm.mu.RUnlock()
 	return func(w io.Writer) error {
 		b := appendNumbers([]byte{version}, snap.maxEpoch, snap.era, snap.eraIndex, uint64(len(snap.legions)))
 		for _, name := range sortedKeys(snap.legions) {
@@ -49,70 +49,70 @@ func (t *StateMachine) Snapshot() func(io.Writer) error {
 }
 
 // Restore decodes a snapshot without changing the state. Calling install replaces the state with the snapshot.
-func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
+func (sm *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	b, err := io.ReadAll(io.LimitReader(from, maxSnapshot))
 	if err != nil {
 		return nil, fmt.Errorf("lord: read snapshot: %w", err)
 	}
 
-	r := newDecoder(b)
-	if r.Byte() != version {
+	d := newDecoder(b)
+	if d.Byte() != version {
 		return nil, errFormat
 	}
 
-	maxEpoch := r.Uvarint()
-	era := r.Uvarint()
-	eraIndex := r.Uvarint()
+	maxEpoch := d.Uvarint()
+	era := d.Uvarint()
+	eraIndex := d.Uvarint()
 	legions := map[string]State{}
 	jobs := map[jobKey]Job{}
-	legionCount := r.count(maxLegions)
+	legionCount := d.count(maxLegions)
 	for range legionCount {
-		s := r.state()
+		s := d.state()
 		legions[s.Legion] = s
 		maxEpoch = max(maxEpoch, s.Epoch)
 	}
 
-	jobCount := r.count(maxJobs)
+	jobCount := d.count(maxJobs)
 	for range jobCount {
-		key := jobKey{r.text(), r.text()}
-		jobs[key] = r.job()
+		key := jobKey{d.text(), d.text()}
+		jobs[key] = d.job()
 	}
 
-	lockEra := r.Uvarint()
-	locks, waiters := r.locks()
-	exits := r.lockExits()
-	if !r.done() || len(legions) != legionCount || len(jobs) != jobCount || era >= maxEra {
+	lockEra := d.Uvarint()
+	locks, waiters := d.locks()
+	exits := d.lockExits()
+	if !d.done() || len(legions) != legionCount || len(jobs) != jobCount || era >= maxEra {
 		return nil, errFormat
 	}
 
 	return func() {
-		defer t.notifyLegions()
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.legions = legions
-		t.jobs = jobs
-		t.maxEpoch = maxEpoch
-		t.era = era
-		t.eraIndex = eraIndex
-		t.locks = locks
-		t.lockExits = exits
-		t.waiters = waiters
-		t.lockEra = lockEra
+		defer sm.notifyLegions()
+		sm.mu.Lock()
+		defer sm.mu.Unlock()
+		sm.legions = legions
+		sm.jobs = jobs
+		sm.maxEpoch = maxEpoch
+		sm.era = era
+		sm.eraIndex = eraIndex
+		sm.locks = locks
+		sm.lockExits = exits
+		sm.waiters = waiters
+		sm.lockEra = lockEra
 	}, nil
 }
 
-func (r *decoder) job() Job {
+func (d *decoder) job() Job {
 	j := Job{
-		floor:    r.time(),
-		since:    r.time(),
-		Switched: r.time(),
-		Disabled: r.bool(),
-		Failure:  r.run(),
-		Index:    r.Uvarint(),
-		Schedule: r.Uvarint(),
+		floor:    d.time(),
+		since:    d.time(),
+		Switched: d.time(),
+		Disabled: d.bool(),
+		Failure:  d.run(),
+		Index:    d.Uvarint(),
+		Schedule: d.Uvarint(),
 	}
-	for range r.count(MaxRuns) {
-		j.Runs = append(j.Runs, r.run())
+	for range d.count(MaxRuns) {
+		j.Runs = append(j.Runs, d.run())
 	}
 	return j
 }

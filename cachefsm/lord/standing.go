@@ -64,48 +64,48 @@ func ClearStanding(legion, node string) []byte {
 }
 
 // putStanding replaces the standing of a legion. A legion that was never granted has none.
-func (t *StateMachine) putStanding(legion string, standing Standing) op.Result {
+func (sm *StateMachine) putStanding(legion string, standing Standing) op.Result {
 	if standing.Preferred == "" {
 		standing.PreferredEpoch = 0
 	}
 	if len(standing.HoldDowns) == 0 {
 		standing.HoldDowns = nil
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if s, known := t.legions[legion]; known {
+	sm.mu.Lock()
+	defer sm.mu.Unlock()
+	if s, known := sm.legions[legion]; known {
 		s.Standing = standing
-		t.legions[legion] = s
+		sm.legions[legion] = s
 	}
 	return op.Result{}
 }
 
-func (t *StateMachine) startHoldDown(r *decoder) op.Result {
-	legion := r.text()
-	epoch := r.Uvarint()
-	count := r.Uvarint()
-	checkOnly := r.Byte()
-	if !r.done() || legion == "" || count == 0 || count > MaxHoldDownCount || checkOnly > 1 {
+func (sm *StateMachine) startHoldDown(d *decoder) op.Result {
+	legion := d.text()
+	epoch := d.Uvarint()
+	count := d.Uvarint()
+	checkOnly := d.Byte()
+	if !d.done() || legion == "" || count == 0 || count > MaxHoldDownCount || checkOnly > 1 {
 		return op.Result{Code: op.Invalid}
 	}
-	s := t.get(legion)
+	s := sm.get(legion)
 	if s.Phase == Vacant || epoch != s.Epoch {
 		return op.Result{Code: op.Refused}
 	}
 	h := HoldDown{Count: count, Epoch: epoch, Active: true, CheckOnly: checkOnly == 1}
 	s.Standing.HoldDowns = withMark(s.Standing.HoldDowns, s.Holder, h)
-	return t.putStanding(legion, s.Standing)
+	return sm.putStanding(legion, s.Standing)
 }
 
-func (t *StateMachine) endHoldDown(r *decoder) op.Result {
-	legion := r.text()
-	node := r.text()
-	epoch := r.Uvarint()
-	count := r.Uvarint()
-	if !r.done() || legion == "" || node == "" || count == 0 || count > MaxHoldDownCount {
+func (sm *StateMachine) endHoldDown(d *decoder) op.Result {
+	legion := d.text()
+	node := d.text()
+	epoch := d.Uvarint()
+	count := d.Uvarint()
+	if !d.done() || legion == "" || node == "" || count == 0 || count > MaxHoldDownCount {
 		return op.Result{Code: op.Invalid}
 	}
-	standing := t.get(legion).Standing
+	standing := sm.get(legion).Standing
 	h := standing.HoldDowns[node]
 	if !h.Active || h.Count != count || h.Epoch != epoch {
 		return op.Result{Code: op.Refused}
@@ -113,42 +113,42 @@ func (t *StateMachine) endHoldDown(r *decoder) op.Result {
 
 	h.Active = false
 	standing.HoldDowns = withMark(standing.HoldDowns, node, h)
-	return t.putStanding(legion, standing)
+	return sm.putStanding(legion, standing)
 }
 
-func (t *StateMachine) prefer(r *decoder) op.Result {
-	legion := r.text()
-	epoch := r.Uvarint()
-	node := r.text()
-	if !r.done() || legion == "" {
+func (sm *StateMachine) prefer(d *decoder) op.Result {
+	legion := d.text()
+	epoch := d.Uvarint()
+	node := d.text()
+	if !d.done() || legion == "" {
 		return op.Result{Code: op.Invalid}
 	}
-	s := t.get(legion)
+	s := sm.get(legion)
 	if s.Phase != Held || epoch != s.Epoch {
 		return op.Result{Code: op.Refused}
 	}
 	s.Standing.Preferred = node
 	s.Standing.PreferredEpoch = epoch
-	return t.putStanding(legion, s.Standing)
+	return sm.putStanding(legion, s.Standing)
 }
 
-func (t *StateMachine) clearStanding(r *decoder) op.Result {
-	legion := r.text()
-	node := r.text()
-	if !r.done() || legion == "" {
+func (sm *StateMachine) clearStanding(d *decoder) op.Result {
+	legion := d.text()
+	node := d.text()
+	if !d.done() || legion == "" {
 		return op.Result{Code: op.Invalid}
 	}
 	if node == "" {
-		t.mu.Lock()
-		if s, known := t.legions[legion]; known {
+		sm.mu.Lock()
+		if s, known := sm.legions[legion]; known {
 			s.Suspended = nil
-			t.legions[legion] = s
+			sm.legions[legion] = s
 		}
-		t.mu.Unlock()
-		return t.putStanding(legion, Standing{Unlord: withoutFailures(t.get(legion).Standing.Unlord)})
+		sm.mu.Unlock()
+		return sm.putStanding(legion, Standing{Unlord: withoutFailures(sm.get(legion).Standing.Unlord)})
 	}
 
-	standing := t.get(legion).Standing
+	standing := sm.get(legion).Standing
 	standing.HoldDowns = withoutMark(standing.HoldDowns, node)
-	return t.putStanding(legion, standing)
+	return sm.putStanding(legion, standing)
 }

@@ -41,37 +41,37 @@ func ReportUnlord(legion, node string, r UnlordResult) []byte {
 	return op.AppendBytes(b, r.Failure[:min(len(r.Failure), maxName)])
 }
 
-func (t *StateMachine) reserveUnlordTime(r *decoder) op.Result {
+func (sm *StateMachine) reserveUnlordTime(r *decoder) op.Result {
 	legion := r.text()
 	epoch := r.Uvarint()
 	d := r.duration()
 	if !r.done() || legion == "" {
 		return op.Result{Code: op.Invalid}
 	}
-	s := t.get(legion)
+	s := sm.get(legion)
 	if s.Phase == Vacant || epoch != s.Epoch {
 		return op.Result{Code: op.Refused}
 	}
 	s.UnlordTime = max(s.UnlordTime, d)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.legions[legion] = s
+	sm.mu.Lock()
+	defer sm.mu.Unlock()
+	sm.legions[legion] = s
 	return op.Result{}
 }
 
-func (t *StateMachine) reportUnlord(r *decoder) op.Result {
-	legion := r.text()
-	node := r.text()
-	result := UnlordResult{Epoch: r.Uvarint(), Failure: r.text()}
-	if !r.done() || legion == "" || node == "" {
+func (sm *StateMachine) reportUnlord(d *decoder) op.Result {
+	legion := d.text()
+	node := d.text()
+	result := UnlordResult{Epoch: d.Uvarint(), Failure: d.text()}
+	if !d.done() || legion == "" || node == "" {
 		return op.Result{Code: op.Invalid}
 	}
-	s := t.get(legion)
+	s := sm.get(legion)
 	if result.Epoch > s.Epoch || !result.Supersedes(s.Standing.Unlord[node]) {
 		return op.Result{Code: op.Refused}
 	}
 	s.Standing.Unlord = withMark(s.Standing.Unlord, node, result)
-	return t.putStanding(legion, s.Standing)
+	return sm.putStanding(legion, s.Standing)
 }
 
 // withoutFailures returns a copy of results in which every failure is resolved.

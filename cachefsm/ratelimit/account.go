@@ -29,35 +29,35 @@ const (
 
 // account loads a key of the table t, which may be nil, into buf.
 func (s *state) account(buf entries, t *table, key Key, configured []Rate, plans Plans, at time.Duration, cal calendar) account {
-	k := account{table: t, pos: t.find(key), at: at, applied: s.at, cal: cal}
-	k.rates, k.override = t.rates(key, k.pos, configured, plans)
-	k.entries = t.load(buf[:0], k.pos, at).inherit(k.rates, at)
-	k.rates = k.withGrants(k.rates, cal)
-	if k.pos >= 0 && s.reservations.open > 0 {
-		k.reserved = s.reservations.costByKey[limitKey{t.name, key}]
+	acct := account{table: t, pos: t.find(key), at: at, applied: s.at, cal: cal}
+	acct.rates, acct.override = t.rates(key, acct.pos, configured, plans)
+	acct.entries = t.load(buf[:0], acct.pos, at).inherit(acct.rates, at)
+	acct.rates = acct.withGrants(acct.rates, cal)
+	if acct.pos >= 0 && s.reservations.open > 0 {
+		acct.reserved = s.reservations.costByKey[limitKey{t.name, key}]
 	}
-	return k
+	return acct
 }
 
 // fence returns the key's fence, or nil. The parameter of its series is the serial number of the op that created it,
 // and its value is the time of that op.
-func (k *account) fence() *entry {
-	for i := range k.entries {
-		if k.entries[i].series.kind() == fenceKind {
-			return &k.entries[i]
+func (acct *account) fence() *entry {
+	for i := range acct.entries {
+		if acct.entries[i].series.kind() == fenceKind {
+			return &acct.entries[i]
 		}
 	}
 	return nil
 }
 
 // extendFence stops admissions of the key from memory for at least the duration d. serial is that of the current op.
-func (k *account) extendFence(serial uint64, d time.Duration) {
-	if f := k.fence(); f != nil {
-		f.expires = max(f.expires, k.at+d)
+func (acct *account) extendFence(serial uint64, d time.Duration) {
+	if f := acct.fence(); f != nil {
+		f.expires = max(f.expires, acct.at+d)
 		return
 	}
-	k.entries = append(k.entries, entry{newSeries(fenceKind, int64(serial)), k.at + d, int64(k.at)})
-	k.table.lastFence = serial
+	acct.entries = append(acct.entries, entry{newSeries(fenceKind, int64(serial)), acct.at + d, int64(acct.at)})
+	acct.table.lastFence = serial
 }
 
 // reserve holds sums of the allowances for one key in one rate.
@@ -68,20 +68,20 @@ type reserve struct {
 	largest int64 // of a single holder
 }
 
-func (k *account) reserve(r Rate) (sum reserve) {
-	if k.table == nil {
+func (acct *account) reserve(r Rate) (sum reserve) {
+	if acct.table == nil {
 		return sum
 	}
 
 	if r.N < MaxCount { // otherwise the grant was cut off
-		r.N -= k.granted(r.Kind, k.cal) // a grant does not change the reserve
+		r.N -= acct.granted(r.Kind, acct.cal) // a grant does not change the reserve
 	}
 
-	f := k.fence()
-	overdue := f != nil && k.applied-time.Duration(f.value) >= ackWait
-	for i := range k.table.holders {
-		h := &k.table.holders[i]
-		n := h.reserved(r, k.override, k.at, k.cal)
+	f := acct.fence()
+	overdue := f != nil && acct.applied-time.Duration(f.value) >= ackWait
+	for i := range acct.table.holders {
+		h := &acct.table.holders[i]
+		n := h.reserved(r, acct.override, acct.at, acct.cal)
 		sum.all += n
 		sum.largest = max(sum.largest, n)
 
@@ -91,7 +91,7 @@ func (k *account) reserve(r Rate) (sum reserve) {
 		}
 
 		sum.held += n
-		if overdue || k.applied-h.reported >= silentAfter {
+		if overdue || acct.applied-h.reported >= silentAfter {
 			sum.lost += n
 		}
 	}
@@ -99,23 +99,23 @@ func (k *account) reserve(r Rate) (sum reserve) {
 }
 
 // status reports whether cost fits in all rates. It appends Status.Rates to buf.
-func (k *account) status(buf []RateStatus, cost int64) Status {
-	st := Status{Rates: buf, Overridden: k.override != nil, reserved: k.reserved > 0}
-	for _, r := range k.rates {
-		used, reset := k.usage(r, k.at, k.cal)
-		reserve := k.reserve(r)
+func (acct *account) status(buf []RateStatus, cost int64) Status {
+	st := Status{Rates: buf, Overridden: acct.override != nil, reserved: acct.reserved > 0}
+	for _, r := range acct.rates {
+		used, reset := acct.usage(r, acct.at, acct.cal)
+		reserve := acct.reserve(r)
 		free := max(r.N-used, 0)
 		st.Rates = append(st.Rates, RateStatus{
 			Rate:      r,
 			Used:      used,
-			Granted:   k.granted(r.Kind, k.cal),
+			Granted:   acct.granted(r.Kind, acct.cal),
 			Remaining: max(free-reserve.lost, 0),
 			HeldBack:  min(reserve.lost, free),
 			Reset:     reset,
 		})
 		switch {
 		case r.Kind == Concurrency:
-			st.full = used+k.queuedBefore(k.ticket) >= r.N
+			st.full = used+acct.queuedBefore(acct.ticket) >= r.N
 			if st.full {
 				st.Rates[len(st.Rates)-1].Remaining = 0 // any free slots belong to the queue
 			}
@@ -125,11 +125,11 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 		case used+cost+reserve.lost > r.N:
 			st.Over = true
 			excess := used + cost + reserve.lost - r.N
-			delay := k.timeToFree(r, excess)
+			delay := acct.timeToFree(r, excess)
 			st.delay = max(st.delay, delay)
-			st.warrantsBlock = st.warrantsBlock || k.warrantsBlock(r, used+cost-r.N)
-			st.reserved = st.reserved && excess <= k.reserved
-			st.RetryAfter = max(st.RetryAfter, k.retryAfter(delay, excess, reserve.lost))
+			st.warrantsBlock = st.warrantsBlock || acct.warrantsBlock(r, used+cost-r.N)
+			st.reserved = st.reserved && excess <= acct.reserved
+			st.RetryAfter = max(st.RetryAfter, acct.retryAfter(delay, excess, reserve.lost))
 		case used+cost+reserve.held > r.N:
 			st.undecided = true
 		}
@@ -140,7 +140,7 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 		st.RetryAfter = max(st.RetryAfter, slotRetryAfter)
 	}
 
-	st.BlockedFor, st.ManualBlock = k.blockedFor(k.blocks, k.at)
+	st.BlockedFor, st.ManualBlock = acct.blockedFor(acct.blocks, acct.at)
 	if st.BlockedFor > 0 {
 		st.Over = true
 		st.RetryAfter = max(st.RetryAfter, st.BlockedFor)
@@ -157,11 +157,11 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 
 // retryAfter returns the RetryAfter of a rate that is over by excess until delay has passed. It is shorter if the open
 // reservations or the allowances that are held back could free that much earlier.
-func (k *account) retryAfter(delay time.Duration, excess, heldBack int64) time.Duration {
+func (acct *account) retryAfter(delay time.Duration, excess, heldBack int64) time.Duration {
 	switch {
-	case excess <= k.reserved:
+	case excess <= acct.reserved:
 		return min(delay, reservedRetryAfter)
-	case excess <= k.reserved+heldBack:
+	case excess <= acct.reserved+heldBack:
 		return min(delay, MaxRetryHint)
 	}
 	return delay
@@ -169,10 +169,10 @@ func (k *account) retryAfter(delay time.Duration, excess, heldBack int64) time.D
 
 // earliestBooking returns the time until cost fits beside the allowances that are held, or never if that cannot be booked.
 // unacknowledged reports whether the acknowledgements of a fence would make more room.
-func (k *account) earliestBooking(cost int64) (delay time.Duration, unacknowledged bool) {
-	for _, r := range k.rates {
-		used, _ := k.usage(r, k.at, k.cal)
-		reserve := k.reserve(r)
+func (acct *account) earliestBooking(cost int64) (delay time.Duration, unacknowledged bool) {
+	for _, r := range acct.rates {
+		used, _ := acct.usage(r, acct.at, acct.cal)
+		reserve := acct.reserve(r)
 		excess := used + cost + reserve.held - r.N
 		if r.Kind == Concurrency || excess <= 0 {
 			continue
@@ -180,7 +180,7 @@ func (k *account) earliestBooking(cost int64) (delay time.Duration, unacknowledg
 
 		unacknowledged = unacknowledged || reserve.held > reserve.lost
 		if r.Kind == Window && excess <= used {
-			delay = max(delay, k.timeToFree(r, excess))
+			delay = max(delay, acct.timeToFree(r, excess))
 		} else {
 			delay = never
 		}
@@ -191,46 +191,46 @@ func (k *account) earliestBooking(cost int64) (delay time.Duration, unacknowledg
 const never = time.Duration(math.MaxInt64)
 
 // quotaEndsWithin reports whether the period of one of the key's quotas ends within d.
-func (k *account) quotaEndsWithin(d time.Duration) bool {
-	return slices.ContainsFunc(k.rates, func(r Rate) bool {
-		return (r.Kind == Day || r.Kind == Month) && k.cal.until(k.cal.end(r.Kind)) <= d
+func (acct *account) quotaEndsWithin(d time.Duration) bool {
+	return slices.ContainsFunc(acct.rates, func(r Rate) bool {
+		return (r.Kind == Day || r.Kind == Month) && acct.cal.until(acct.cal.end(r.Kind)) <= d
 	})
 }
 
 // timeToFree returns the time until the usage of a window or quota has fallen by excess, or one period if it is lower.
-func (k *account) timeToFree(r Rate, excess int64) time.Duration {
+func (acct *account) timeToFree(r Rate, excess int64) time.Duration {
 	if r.Kind != Window {
-		_, reset := k.usage(r, k.at, k.cal)
+		_, reset := acct.usage(r, acct.at, acct.cal)
 		return reset
 	}
-	for _, e := range k.entries {
+	for _, e := range acct.entries {
 		if e.series != windowSeries(r.Period) {
 			continue
 		}
 		if excess -= e.value; excess <= 0 {
-			return e.expires - k.at
+			return e.expires - acct.at
 		}
 	}
 	return r.Period
 }
 
 // count adds cost to all windows and quotas, without a test.
-func (k *account) count(cost int64) {
-	for _, r := range k.rates {
+func (acct *account) count(cost int64) {
+	for _, r := range acct.rates {
 		if r.Kind != Concurrency {
-			k.entries, _ = k.debit(r, cost, k.at, k.cal)
+			acct.entries, _ = acct.debit(r, cost, acct.at, acct.cal)
 		}
 	}
 }
 
 // fenceIfNearLimit fences a key that is within one allowance of the reserve. Safety does not depend on it: it lets the
 // acknowledgements arrive before a debit needs them.
-func (k *account) fenceIfNearLimit(serial uint64) {
-	for _, r := range k.rates {
-		if reserve := k.reserve(r); reserve.all > 0 {
-			used, _ := k.usage(r, k.at, k.cal)
+func (acct *account) fenceIfNearLimit(serial uint64) {
+	for _, r := range acct.rates {
+		if reserve := acct.reserve(r); reserve.all > 0 {
+			used, _ := acct.usage(r, acct.at, acct.cal)
 			if excess := used + reserve.all + reserve.largest - r.N; excess > 0 {
-				k.extendFence(serial, k.timeToFree(r, excess))
+				acct.extendFence(serial, acct.timeToFree(r, excess))
 			}
 		}
 	}
@@ -241,15 +241,15 @@ func (k *account) fenceIfNearLimit(serial uint64) {
 const periodMargin = 500 * time.Millisecond
 
 // permits reports whether h may have admitted requests with a total cost of pending that are not in the replica.
-func (k *account) permits(h *holder, pending int64) bool {
-	if left, _ := k.blockedFor(k.blocks, k.at); left > 0 {
+func (acct *account) permits(h *holder, pending int64) bool {
+	if left, _ := acct.blockedFor(acct.blocks, acct.at); left > 0 {
 		return false
 	}
-	covered := pending <= h.allowance(k.override) && k.fence() == nil
+	covered := pending <= h.allowance(acct.override) && acct.fence() == nil
 
 	// Other holders may be admitting the same key, so every rate must have room for all allowances.
-	return covered && !slices.ContainsFunc(k.rates, func(r Rate) bool {
-		if used, _ := k.usage(r, k.at, k.cal); used+k.reserve(r).all > r.N {
+	return covered && !slices.ContainsFunc(acct.rates, func(r Rate) bool {
+		if used, _ := acct.usage(r, acct.at, acct.cal); used+acct.reserve(r).all > r.N {
 			return true
 		}
 
@@ -258,11 +258,11 @@ func (k *account) permits(h *holder, pending int64) bool {
 		}
 
 		// If the holder is lost, its allowance must be reserved in the period that would have counted the request.
-		end := k.cal.end(r.Kind)
-		i := k.findKind(r.Kind)
-		endsSoon := k.cal.until(end) < periodMargin
+		end := acct.cal.end(r.Kind)
+		i := acct.findKind(r.Kind)
+		endsSoon := acct.cal.until(end) < periodMargin
 		afterLease := end > h.leaseEnd.end(r.Kind)
-		clockBehind := i >= 0 && k.entries[i].series.param() > end
+		clockBehind := i >= 0 && acct.entries[i].series.param() > end
 		return endsSoon || afterLease || clockBehind
 	})
 }

@@ -148,17 +148,17 @@ func (as *Allowances) claim(checks []Check, claims []claim) (limits []Status) {
 
 		// Use the time of the last log entry. At the estimated time, a fence that debits still rely on may be over.
 		t := r.state.table(c.Limit)
-		k := r.state.account(buf[:], t, c.Key, c.Rates, c.Plans, r.state.at, c.calendar(t))
-		k.blocks = c.blockRules()
+		acct := r.state.account(buf[:], t, c.Key, c.Rates, c.Plans, r.state.at, c.calendar(t))
+		acct.blocks = c.blockRules()
 		h := t.holder(own.id)
 
 		// A report in flight still uses the allowance, because the replica may lack its costs.
 		pending := own.unsent[c.Key] + own.sent[c.Key] + min(c.Cost, MaxCount)
-		if h == nil || !k.permits(h, pending) {
+		if h == nil || !acct.permits(h, pending) {
 			return nil
 		}
 
-		size := h.allowance(k.override)
+		size := h.allowance(acct.override)
 		claims[i] = claim{
 			allowance: claims[i].allowance,
 			holding:   own,
@@ -166,8 +166,8 @@ func (as *Allowances) claim(checks []Check, claims []claim) (limits []Status) {
 			renewed:   own.renewed,
 			early:     size >= minEarlyReport && pending >= size/2,
 		}
-		k.count(pending)
-		st := k.status(make([]RateStatus, 0, len(k.rates)), 0)
+		acct.count(pending)
+		st := acct.status(make([]RateStatus, 0, len(acct.rates)), 0)
 		limits = append(limits, Status{Overridden: st.Overridden, Rates: st.Rates})
 	}
 

@@ -72,8 +72,8 @@ func (es entries) blockedFor(rules blockRules, at time.Duration) (left time.Dura
 
 // warrantsBlock reports whether a request that exceeds r by the key's own counts may start a block. One that is at most
 // maxHold early does not, because a late report can have caused that.
-func (k *account) warrantsBlock(r Rate, excess int64) bool {
-	return r.StartsBlocks() && excess > 0 && k.timeToFree(r, excess) > maxHold
+func (acct *account) warrantsBlock(r Rate, excess int64) bool {
+	return r.StartsBlocks() && excess > 0 && acct.timeToFree(r, excess) > maxHold
 }
 
 // startsBlock reports whether a request with this status starts a block of the given duration, which may be 0. A key that
@@ -146,18 +146,18 @@ func (s *state) block(d *decoder, serial uint64) op.Code {
 		return op.Invalid
 	}
 
-	k := s.account(nil, s.openTable(string(c.limit)), c.key, c.rates, c.plans, s.at, c.cal)
-	k.entries = k.withoutKind(manualBlockKind)
+	acct := s.account(nil, s.openTable(string(c.limit)), c.key, c.rates, c.plans, s.at, c.cal)
+	acct.entries = acct.withoutKind(manualBlockKind)
 	switch duration {
 	case 0:
-		k.entries = k.withoutKind(blockKind)
-		k.entries = k.withoutKind(shadowBlockKind)
+		acct.entries = acct.withoutKind(blockKind)
+		acct.entries = acct.withoutKind(shadowBlockKind)
 	case Indefinitely:
-		k.entries = append(k.entries, entry{series: series(manualBlockKind), expires: never})
+		acct.entries = append(acct.entries, entry{series: series(manualBlockKind), expires: never})
 	default:
-		k.entries = append(k.entries, entry{series: series(manualBlockKind), expires: s.at + duration})
+		acct.entries = append(acct.entries, entry{series: series(manualBlockKind), expires: s.at + duration})
 	}
-	s.save(&k, &c, serial, 0)
+	s.save(&acct, &c, serial, 0)
 	return op.OK
 }
 

@@ -146,9 +146,9 @@ func (r *Replica) Read(o []byte) op.Result {
 	var statuses []byte
 	for i := range n {
 		c := &items[i]
-		k := s.account(nil, s.table(string(c.limit)), c.key, c.rates, c.plans, at, c.cal)
-		k.blocks = c.blockRules
-		st := k.status(nil, c.cost)
+		acct := s.account(nil, s.table(string(c.limit)), c.key, c.rates, c.plans, at, c.cal)
+		acct.blocks = c.blockRules
+		st := acct.status(nil, c.cost)
 		if st.Over && !c.shadow && !st.mayFitWithin(c.wait) {
 			outcome = outcomeRefused
 		}

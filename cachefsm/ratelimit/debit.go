@@ -26,8 +26,8 @@ func decide(items []debitItem, accounts []account, terms *debitTerms) (v verdict
 	var refused, full, blocked, undecided bool
 	for i := range items {
 		c := &items[i]
-		k := &accounts[i]
-		st := k.status(rateBuf[:0], c.cost)
+		acct := &accounts[i]
+		st := acct.status(rateBuf[:0], c.cost)
 		v.over[i] = st.Over
 		v.blocks[i] = c.wait == 0 && st.startsBlock(c.block)
 		if c.shadow {
@@ -35,14 +35,14 @@ func decide(items []debitItem, accounts []account, terms *debitTerms) (v verdict
 		}
 
 		tooLate := st.Over && !st.mayFitWithin(c.wait)
-		queueFull := st.full && k.queuedBefore(k.ticket) >= MaxQueue
+		queueFull := st.full && acct.queuedBefore(acct.ticket) >= MaxQueue
 		refused = refused || tooLate || queueFull
 		full = full || st.full
 		blocked = blocked || st.Over
 		undecided = undecided || st.undecided
 		v.delay = max(v.delay, st.delay)
 		v.fence[i] = st.undecided
-		v.queues[i] = st.full || (k.ticket != 0 && k.findSlot(k.ticket) >= 0)
+		v.queues[i] = st.full || (acct.ticket != 0 && acct.findSlot(acct.ticket) >= 0)
 		v.books[i] = st.Over || terms.awaited&(1<<i) != 0
 	}
 
@@ -122,32 +122,32 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 	b := appendOutcome(make([]byte, 0, 24+64*n), s.at, v.outcome, v.delay)
 	for i := range items {
 		c := &items[i]
-		k := &accounts[i]
+		acct := &accounts[i]
 		var tokenBuf [(2 + MaxRates) * 10]byte
 		token := tokenBuf[:0]
 		deferred := v.outcome == outcomeAllowed && v.delay > 0 && !v.books[i]
 		admitted := v.outcome == outcomeAllowed && !deferred && !(c.shadow && v.over[i])
 		switch {
 		case admitted:
-			token = s.debitLimit(token, c, k, &terms, v.delay, serial)
+			token = s.debitLimit(token, c, acct, &terms, v.delay, serial)
 			if terms.ttl > 0 {
 				receipts = appendReceipt(append(receipts, c.encoded...), slot, token)
 				receipts = appendInt(receipts, s.at)
 			}
 		case v.blocks[i]:
-			k.entries = append(k.entries, entry{series: series(c.startedKind()), expires: s.at + c.block})
-			s.save(k, c, serial, 0)
+			acct.entries = append(acct.entries, entry{series: series(c.startedKind()), expires: s.at + c.block})
+			s.save(acct, c, serial, 0)
 		case deferred && v.queues[i]: // the ticket would keep a slot free during the wait
-			k.entries = k.withoutSlot(terms.ticket)
-			s.served = k.appendServed(s.served)
-			s.save(k, c, serial, 0)
+			acct.entries = acct.withoutSlot(terms.ticket)
+			s.served = acct.appendServed(s.served)
+			s.save(acct, c, serial, 0)
 		case v.outcome == outcomeQueued && v.queues[i]:
-			token = s.enqueue(token, c, k, slot, serial)
+			token = s.enqueue(token, c, acct, slot, serial)
 		case v.outcome == outcomeFenced && v.fence[i]:
-			k.extendFence(serial, ackWait+debitRetry)
-			s.save(k, c, serial, 0)
+			acct.extendFence(serial, ackWait+debitRetry)
+			s.save(acct, c, serial, 0)
 		}
-		st := k.status(rateBuf[:0], c.cost)
+		st := acct.status(rateBuf[:0], c.cost)
 		if admitted || !v.over[i] {
 			st = Status{Overridden: st.Overridden, Rates: st.Rates} // the result describes this request, not the next one
 		}
@@ -155,7 +155,7 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 		st.startedBlock = v.blocks[i]
 		b = op.AppendBytes(appendStatus(b, st), token)
 
-		s.loaded[i] = k.entries
+		s.loaded[i] = acct.entries
 		*c = debitItem{rates: c.rates} // do not keep the log entry in memory
 	}
 
@@ -167,29 +167,29 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 
 // debitLimit debits all rates of one limit for a request that is admitted after delay. It appends the token that a
 // finish op needs to token.
-func (s *state) debitLimit(token []byte, c *debitItem, k *account, terms *debitTerms, delay time.Duration, serial uint64) []byte {
+func (s *state) debitLimit(token []byte, c *debitItem, acct *account, terms *debitTerms, delay time.Duration, serial uint64) []byte {
 	// A booking counts from the latest time at which it may be used, so it cannot leave a window early.
 	latest := s.at
 	if delay > 0 {
 		latest += delay + terms.grace
 	}
 
-	token = s.startToken(token, c, k, latest, serial)
+	token = s.startToken(token, c, acct, latest, serial)
 	if terms.ticket != 0 {
-		k.entries = k.withoutSlot(terms.ticket)
+		acct.entries = acct.withoutSlot(terms.ticket)
 	}
 
-	for _, r := range k.rates {
+	for _, r := range acct.rates {
 		var debited series
 		switch {
 		case r.Kind == Window:
-			k.entries, debited = k.debit(r, c.cost, latest, c.cal)
+			acct.entries, debited = acct.debit(r, c.cost, latest, c.cal)
 		case r.Kind != Concurrency:
-			k.entries, debited = k.debit(r, c.cost, s.at, c.cal)
+			acct.entries, debited = acct.debit(r, c.cost, s.at, c.cal)
 		case terms.ttl > 0:
-			k.entries = append(k.entries, entry{slotSeries, s.at + delay + terms.ttl, cmp.Or(terms.ticket, int64(serial))})
+			acct.entries = append(acct.entries, entry{slotSeries, s.at + delay + terms.ttl, cmp.Or(terms.ticket, int64(serial))})
 		case !terms.instant:
-			k.entries = append(k.entries, entry{slotSeries, s.at + slotTTL, cmp.Or(terms.ticket, int64(serial))})
+			acct.entries = append(acct.entries, entry{slotSeries, s.at + slotTTL, cmp.Or(terms.ticket, int64(serial))})
 		}
 		if debited != 0 {
 			token = appendInt(token, debited)
@@ -197,44 +197,44 @@ func (s *state) debitLimit(token []byte, c *debitItem, k *account, terms *debitT
 	}
 
 	if terms.ticket != 0 {
-		s.served = k.appendServed(s.served)
+		s.served = acct.appendServed(s.served)
 	}
 
-	k.fenceIfNearLimit(serial)
-	s.save(k, c, serial, 0)
+	acct.fenceIfNearLimit(serial)
+	s.save(acct, c, serial, 0)
 	return token
 }
 
 // enqueue gives a request a ticket in the queue of a limit with a concurrency rate, and appends a token as debitLimit
 // does. Every queue is in the order of the tickets, so two requests never wait for each other.
-func (s *state) enqueue(token []byte, c *debitItem, k *account, ticket int64, serial uint64) []byte {
-	for _, r := range k.rates {
+func (s *state) enqueue(token []byte, c *debitItem, acct *account, ticket int64, serial uint64) []byte {
+	for _, r := range acct.rates {
 		if r.Kind != Concurrency {
 			continue
 		}
 
-		token = s.startToken(token, c, k, s.at, serial)
+		token = s.startToken(token, c, acct, s.at, serial)
 		place := entry{newSeries(ticketKind, r.N), s.at + slotTTL, ticket}
-		if i := k.findSlot(ticket); i >= 0 {
-			k.entries[i] = place
-		} else if i := slices.IndexFunc(k.entries, func(e entry) bool { return e.isTicket() && e.value > ticket }); i >= 0 {
-			k.entries = slices.Insert(k.entries, i, place)
+		if i := acct.findSlot(ticket); i >= 0 {
+			acct.entries[i] = place
+		} else if i := slices.IndexFunc(acct.entries, func(e entry) bool { return e.isTicket() && e.value > ticket }); i >= 0 {
+			acct.entries = slices.Insert(acct.entries, i, place)
 		} else {
-			k.entries = append(k.entries, place)
+			acct.entries = append(acct.entries, place)
 		}
-		s.save(k, c, serial, 0)
+		s.save(acct, c, serial, 0)
 	}
 	return token
 }
 
-// startToken makes sure that k has a table, and appends the start of a token for a request that is counted at a time.
-func (s *state) startToken(token []byte, c *debitItem, k *account, at time.Duration, serial uint64) []byte {
-	if k.table == nil {
-		k.table = s.openTable(string(c.limit))
+// startToken makes sure that acct has a table, and appends the start of a token for a request that is counted at a time.
+func (s *state) startToken(token []byte, c *debitItem, acct *account, at time.Duration, serial uint64) []byte {
+	if acct.table == nil {
+		acct.table = s.openTable(string(c.limit))
 	}
 	generation := serial
-	if k.pos >= 0 {
-		generation = k.table.record(k.pos).generation
+	if acct.pos >= 0 {
+		generation = acct.table.record(acct.pos).generation
 	}
 	return appendInt(op.AppendUvarint(token, generation), at)
 }

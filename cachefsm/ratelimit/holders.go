@@ -197,11 +197,11 @@ func (s *state) report(d *decoder, serial uint64) op.Code {
 
 	for i, item := range o.admitted {
 		o.key = item.key
-		k := s.account(s.loaded[0], t, item.key, o.rates, o.plans, s.at, o.cal)
-		k.count(item.cost)
-		k.fenceIfNearLimit(serial)
-		s.save(&k, &o.debitItem, serial, uint64(i))
-		s.loaded[0] = k.entries
+		acct := s.account(s.loaded[0], t, item.key, o.rates, o.plans, s.at, o.cal)
+		acct.count(item.cost)
+		acct.fenceIfNearLimit(serial)
+		s.save(&acct, &o.debitItem, serial, uint64(i))
+		s.loaded[0] = acct.entries
 	}
 	return op.OK
 }
@@ -211,9 +211,9 @@ func (s *state) hasRoomFor(t *table, o *reportOp) bool {
 	if t == nil {
 		return true
 	}
-	k := account{table: t, at: s.at, cal: o.cal}
+	acct := account{table: t, at: s.at, cal: o.cal}
 	return len(t.holders) < maxHolders && !slices.ContainsFunc(o.rates, func(r Rate) bool {
-		return k.reserve(r).all+AllowanceSize(o.rates) > MaxReserve(r, o.voters)
+		return acct.reserve(r).all+AllowanceSize(o.rates) > MaxReserve(r, o.voters)
 	})
 }
 

@@ -23,37 +23,37 @@ type Local struct {
 func NewLocal() *Local { return &Local{replica: NewReplica(), start: time.Now()} }
 
 // NewClient returns a client of the group. Its methods never wait.
-func (g *Local) NewClient() *Client { return NewClient(g, g.replica, nil) }
+func (l *Local) NewClient() *Client { return NewClient(l, l.replica, nil) }
 
 // Do applies an op directly.
-func (g *Local) Do(_ context.Context, o []byte) (op.Result, error) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	at := time.Since(g.start)
-	g.index++
-	g.replica.Advance(at)
-	return g.replica.Apply(g.index, at, o), nil
+func (l *Local) Do(_ context.Context, o []byte) (op.Result, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	at := time.Since(l.start)
+	l.index++
+	l.replica.Advance(at)
+	return l.replica.Apply(l.index, at, o), nil
 }
 
 // Save writes the unexpired counts to w.
-func (g *Local) Save(w io.Writer) error {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.replica.Advance(time.Since(g.start))
-	g.replica.sweepAll() // only ops sweep, so an idle group still has the keys of the last partition
-	return g.replica.Snapshot()(w)
+func (l *Local) Save(w io.Writer) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.replica.Advance(time.Since(l.start))
+	l.replica.sweepAll() // only ops sweep, so an idle group still has the keys of the last partition
+	return l.replica.Snapshot()(w)
 }
 
 // Load restores the counts that Save wrote. It must be called before the first op. Cluster time continues where it
 // stopped, so the time between the two calls is lost, as it is in an election.
-func (g *Local) Load(r io.Reader) error {
-	adopt, err := g.replica.Restore(r)
+func (l *Local) Load(r io.Reader) error {
+	adopt, err := l.replica.Restore(r)
 	if err != nil {
 		return err
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	adopt()
-	g.start = time.Now().Add(-g.replica.state.at)
+	l.start = time.Now().Add(-l.replica.state.at)
 	return nil
 }

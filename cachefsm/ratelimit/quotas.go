@@ -104,14 +104,14 @@ func (s *state) grant(d *decoder, serial uint64) op.Code {
 		return op.Invalid
 	}
 
-	k := s.account(nil, s.openTable(string(c.limit)), c.key, c.rates, c.plans, s.at, c.cal)
-	if k.granted(quota, c.cal) == 0 {
+	acct := s.account(nil, s.openTable(string(c.limit)), c.key, c.rates, c.plans, s.at, c.cal)
+	if acct.granted(quota, c.cal) == 0 {
 		end := c.cal.end(quota)
 		empty := entry{series: newSeries(quota.grant(), end), expires: s.at + c.cal.until(end) + quotaGrace(quota)}
-		k.entries = append(k.withoutKind(quota.grant()), empty)
+		acct.entries = append(acct.withoutKind(quota.grant()), empty)
 	}
-	k.entries[k.findKind(quota.grant())].add(n)
-	s.save(&k, &c, serial, 0)
+	acct.entries[acct.findKind(quota.grant())].add(n)
+	s.save(&acct, &c, serial, 0)
 	return op.OK
 }
 

@@ -23,10 +23,10 @@ type receiptItem struct {
 func newReceipt(slot int64, checks []Check, result *debitResult) *Receipt {
 	r := &Receipt{debits: make([]receiptItem, len(checks)), issued: time.Now()}
 	for i := range checks {
-		d := &r.debits[i]
-		*d = receiptItem{Check: checks[i], token: result.tokens[i]}
-		if len(d.token) > 0 && slices.ContainsFunc(result.Limits[i].Rates, func(r RateStatus) bool { return r.Kind == Concurrency }) {
-			d.slot = slot
+		item := &r.debits[i]
+		*item = receiptItem{Check: checks[i], token: result.tokens[i]}
+		if len(item.token) > 0 && slices.ContainsFunc(result.Limits[i].Rates, func(r RateStatus) bool { return r.Kind == Concurrency }) {
+			item.slot = slot
 		}
 	}
 	return r
@@ -46,21 +46,21 @@ func (r *Receipt) merge(later *Receipt, indexes []int) *Receipt {
 // HoldsSlots reports whether the request took a concurrency slot. If so, the caller must call Client.Finish. r may be
 // nil.
 func (r *Receipt) HoldsSlots() bool {
-	return r != nil && slices.ContainsFunc(r.debits, func(d receiptItem) bool { return d.slot != 0 })
+	return r != nil && slices.ContainsFunc(r.debits, func(item receiptItem) bool { return item.slot != 0 })
 }
 
 // encodeFinish returns the op for Client.Finish, or nil if there is nothing to do.
 func encodeFinish(r *Receipt, costs []int64) []byte {
 	var body []byte
 	count := 0
-	for i, d := range r.debits {
-		cost := d.Cost
+	for i, item := range r.debits {
+		cost := item.Cost
 		if costs != nil {
 			cost = costs[i]
 		}
-		if len(d.token) > 0 && (d.slot != 0 || cost != d.Cost) {
-			d.Now = d.Now.Add(time.Since(r.issued))
-			body = appendInt(appendReceipt(appendCheck(body, &d.Check), d.slot, d.token), cost)
+		if len(item.token) > 0 && (item.slot != 0 || cost != item.Cost) {
+			item.Now = item.Now.Add(time.Since(r.issued))
+			body = appendInt(appendReceipt(appendCheck(body, &item.Check), item.slot, item.token), cost)
 			count++
 		}
 	}
@@ -76,9 +76,9 @@ func encodeRenew(receipts []*Receipt) []byte {
 	var body []byte
 	count := 0
 	for _, r := range receipts {
-		for _, d := range r.debits {
-			if d.slot != 0 {
-				body = appendInt(appendTarget(body, d.Limit, d.Key), d.slot)
+		for _, item := range r.debits {
+			if item.slot != 0 {
+				body = appendInt(appendTarget(body, item.Limit, item.Key), item.slot)
 				count++
 			}
 		}

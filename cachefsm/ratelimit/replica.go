@@ -193,10 +193,10 @@ func (r *Replica) peek(checks []Check, ticket int64) (limits []Status, serial ui
 	for i := range checks {
 		c := &checks[i]
 		t := r.state.table(c.Limit)
-		k := r.state.account(buf[:], t, c.Key, c.Rates, c.Plans, at, c.calendar(t))
-		k.ticket = ticket
-		k.blocks = c.blockRules()
-		limits[i] = k.status(make([]RateStatus, 0, len(k.rates)), c.Cost)
+		acct := r.state.account(buf[:], t, c.Key, c.Rates, c.Plans, at, c.calendar(t))
+		acct.ticket = ticket
+		acct.blocks = c.blockRules()
+		limits[i] = acct.status(make([]RateStatus, 0, len(acct.rates)), c.Cost)
 	}
 	return limits, r.state.serial
 }

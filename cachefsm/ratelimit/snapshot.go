@@ -113,20 +113,20 @@ func readState(from io.Reader) (*state, error) {
 // snapshotReader reads the fields of a snapshot and checks their ranges.
 type snapshotReader struct{ *op.Stream }
 
-func (in snapshotReader) require(ok bool) {
+func (r snapshotReader) require(ok bool) {
 	if !ok {
-		in.Fail(op.ErrCorrupt)
+		r.Fail(op.ErrCorrupt)
 	}
 }
 
-func (in snapshotReader) int() int64 {
-	v := in.Uvarint()
-	in.require(v <= math.MaxInt64)
+func (r snapshotReader) int() int64 {
+	v := r.Uvarint()
+	r.require(v <= math.MaxInt64)
 	return int64(v & math.MaxInt64)
 }
 
 // fill reads a byte string of exactly len(b) bytes into b.
-func (in snapshotReader) fill(b []byte) { in.require(copy(b, in.Bytes(len(b))) == len(b)) }
+func (r snapshotReader) fill(b []byte) { r.require(copy(b, r.Bytes(len(b))) == len(b)) }
 
 func (s *state) read(in snapshotReader) {
 	if version := in.Byte(); version != snapshotVersion {
@@ -159,12 +159,12 @@ func (s *state) read(in snapshotReader) {
 	in.require(in.Byte() == snapshotEnd)
 }
 
-func (in snapshotReader) rates() []Rate {
-	rates := make([]Rate, in.Count(MaxRates))
+func (r snapshotReader) rates() []Rate {
+	rates := make([]Rate, r.Count(MaxRates))
 	for i := range rates {
-		rates[i] = Rate{Kind(in.Byte()), in.int(), time.Duration(in.int())}
+		rates[i] = Rate{Kind(r.Byte()), r.int(), time.Duration(r.int())}
 	}
-	in.require(ValidateRates(rates) == nil)
+	r.require(ValidateRates(rates) == nil)
 	return rates
 }
 
@@ -176,10 +176,10 @@ func appendPeriods(b []byte, p periodSet) []byte {
 	return b
 }
 
-func (in snapshotReader) periods() (p periodSet) {
-	for range in.Count(2 * maxPeriods) {
-		s := series(in.int())
-		in.require(s.valid() && s.kind().IsQuota())
+func (r snapshotReader) periods() (p periodSet) {
+	for range r.Count(2 * maxPeriods) {
+		s := series(r.int())
+		r.require(s.valid() && s.kind().IsQuota())
 		p = append(p, s)
 	}
 	return p

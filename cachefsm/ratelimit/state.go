@@ -157,20 +157,20 @@ func (s *state) init(d *decoder) op.Result {
 }
 
 // save stores the entries of the key of c, which is the nth key of its limit in the op. A new key may evict others.
-func (s *state) save(k *account, c *debitItem, serial, n uint64) {
-	t := k.table
+func (s *state) save(acct *account, c *debitItem, serial, n uint64) {
+	t := acct.table
 	s.changed = s.changed || t.lastFence == serial
-	if k.pos >= 0 {
-		t.store(k.pos, k.entries)
+	if acct.pos >= 0 {
+		t.store(acct.pos, acct.entries)
 		return
 	}
-	if len(k.entries) == 0 {
+	if len(acct.entries) == 0 {
 		return
 	}
 	for i := uint64(0); i < maxEvictions && t.evictable() >= c.maxKeys && !t.settings.has(c.key); i++ {
 		s.evict(t, c, n<<40+serial*maxEvictions+i)
 	}
-	t.insert(c.key, serial, k.entries)
+	t.insert(c.key, serial, acct.entries)
 }
 
 // evict removes one key from a sample of those without a setting: an expired key if there is one, and otherwise the
@@ -266,11 +266,11 @@ func (s *state) finishLimit(f *debited, cost int64, serial uint64) {
 	}
 
 	if cost > f.cost {
-		k := s.account(s.loaded[0], t, f.key, f.rates, f.plans, s.at, f.cal)
-		k.count(min(cost-f.cost, MaxCount))
-		k.fenceIfNearLimit(serial)
-		s.save(&k, &f.debitItem, serial, 0)
-		s.loaded[0] = k.entries
+		acct := s.account(s.loaded[0], t, f.key, f.rates, f.plans, s.at, f.cal)
+		acct.count(min(cost-f.cost, MaxCount))
+		acct.fenceIfNearLimit(serial)
+		s.save(&acct, &f.debitItem, serial, 0)
+		s.loaded[0] = acct.entries
 	}
 }
 

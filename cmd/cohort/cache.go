@@ -116,32 +116,32 @@ func (c *cli) runCacheOp(cmd *cobra.Command, opts cacheOptions, verb string, arg
 	if err != nil {
 		return err
 	}
-	a, err := node.Cache(cmd.Context(), opts.CacheRequest)
+	response, err := node.Cache(cmd.Context(), opts.CacheRequest)
 	if err != nil {
 		return err
 	}
-	if (verb == "get" || verb == "exists") && !a.Found {
+	if (verb == "get" || verb == "exists") && !response.Found {
 		if c.json {
-			if err := c.show(cmd, a, nil); err != nil {
+			if err := c.show(cmd, response, nil); err != nil {
 				return err
 			}
 		}
 		return &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("no item %q", opts.Key)}
 	}
-	return c.showItem(cmd, opts, a)
+	return c.showItem(cmd, opts, response)
 }
 
 // readValue returns the value to store, from the argument or from the --from file.
-func (a *cacheOptions) readValue(cmd *cobra.Command, args []string) ([]byte, error) {
+func (o *cacheOptions) readValue(cmd *cobra.Command, args []string) ([]byte, error) {
 	switch {
-	case (a.from != "") == (len(args) == 1):
+	case (o.from != "") == (len(args) == 1):
 		return nil, usageError{fmt.Errorf("specify either VALUE or --from FILE; usage: %s", cmd.UseLine())}
-	case a.from == "":
+	case o.from == "":
 		return []byte(args[0]), nil
 	}
 	in := cmd.InOrStdin()
-	if a.from != "-" {
-		f, err := os.Open(a.from)
+	if o.from != "-" {
+		f, err := os.Open(o.from)
 		if err != nil {
 			return nil, usageError{err}
 		}
@@ -155,23 +155,23 @@ func (a *cacheOptions) readValue(cmd *cobra.Command, args []string) ([]byte, err
 	return b, nil
 }
 
-func (c *cli) showItem(cmd *cobra.Command, opts cacheOptions, a api.CacheResponse) error {
+func (c *cli) showItem(cmd *cobra.Command, opts cacheOptions, response api.CacheResponse) error {
 	out := cmd.OutOrStdout()
 	switch {
 	case c.json:
-		return c.show(cmd, a, nil)
+		return c.show(cmd, response, nil)
 	case opts.Verb == "exists":
 		return nil
-	case a.Number != nil:
-		a.Value = strconv.AppendInt(nil, *a.Number, 10)
+	case response.Number != nil:
+		response.Value = strconv.AppendInt(nil, *response.Number, 10)
 	case opts.Verb != "get":
 		return nil
 	}
 	if opts.raw {
 		out = dataOutput(out)
 	} else {
-		a.Value = append(a.Value, '\n')
+		response.Value = append(response.Value, '\n')
 	}
-	_, err := out.Write(a.Value) // bypass tabwriter to preserve tabs and spaces
+	_, err := out.Write(response.Value) // bypass tabwriter to preserve tabs and spaces
 	return err
 }

@@ -27,15 +27,15 @@ type configErrors struct {
 }
 
 func newConfigErrors(file string, errs ...error) error {
-	m := configErrors{file: file}
+	e := configErrors{file: file}
 	for _, err := range errs {
-		m.all = append(m.all, flattenErrors(err)...)
+		e.all = append(e.all, flattenErrors(err)...)
 	}
-	return usageError{m}
+	return usageError{e}
 }
 
-func (m configErrors) Error() string {
-	return fmt.Sprintf("%s\n%s: %s", strings.Join(m.all, "\n"), m.file, pluralize(len(m.all), "error"))
+func (e configErrors) Error() string {
+	return fmt.Sprintf("%s\n%s: %s", strings.Join(e.all, "\n"), e.file, pluralize(len(e.all), "error"))
 }
 
 // flattenErrors splits joined errors into their messages, each on one line.
@@ -135,10 +135,10 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 	}
 	var all []string
 	for _, e := range []error{loadErr, err} {
-		var m configErrors
+		var c configErrors
 		switch {
-		case errors.As(e, &m):
-			all = append(all, m.all...)
+		case errors.As(e, &c):
+			all = append(all, c.all...)
 		case e != nil:
 			all = append(all, flattenErrors(e)...)
 		}

@@ -33,41 +33,41 @@ func newConsole(out io.Writer) *console {
 	return &console{out: unescaped(out), useColor: asTerminal(out) != nil && os.Getenv("NO_COLOR") == ""}
 }
 
-func (s *console) printf(format string, args ...any) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	fmt.Fprintf(escapingWriter{s.out}, format, args...)
+func (c *console) printf(format string, args ...any) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	fmt.Fprintf(escapingWriter{c.out}, format, args...)
 }
 
 // logf prints a log line, or keeps it while the logs are held. Warnings, errors, crashes and daemon output are important.
-func (s *console) logf(important bool, format string, args ...any) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.holding {
-		s.held = append(s.held, heldLine{fmt.Sprintf(format, args...), important})
+func (c *console) logf(important bool, format string, args ...any) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.holding {
+		c.held = append(c.held, heldLine{fmt.Sprintf(format, args...), important})
 		return
 	}
-	fmt.Fprintf(s.out, format, args...)
+	fmt.Fprintf(c.out, format, args...)
 }
 
 // holdLogs delays log lines until releaseLogs is called.
-func (s *console) holdLogs() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.holding = true
+func (c *console) holdLogs() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.holding = true
 }
 
 // releaseLogs prints all held lines, or only the important ones, and stops holding lines.
-func (s *console) releaseLogs(all bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, line := range s.held {
+func (c *console) releaseLogs(all bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, line := range c.held {
 		if all || line.important {
-			fmt.Fprint(s.out, line.text)
+			fmt.Fprint(c.out, line.text)
 		}
 	}
-	s.holding = false
-	s.held = nil
+	c.holding = false
+	c.held = nil
 }
 
 const (
@@ -77,13 +77,13 @@ const (
 )
 
 // nodeLabel returns the node's name in that node's color.
-func (s *console) nodeLabel(node string) string {
+func (c *console) nodeLabel(node string) string {
 	n, _ := strconv.Atoi(strings.TrimLeft(node, "n")) // n1, n2, n3
-	return s.colorize(34+n%3, node)                   // blue, magenta or cyan, which differ from the warning colors
+	return c.colorize(34+n%3, node)                   // blue, magenta or cyan, which differ from the warning colors
 }
 
-func (s *console) colorize(color int, text string) string {
-	if !s.useColor {
+func (c *console) colorize(color int, text string) string {
+	if !c.useColor {
 		return text
 	}
 	return fmt.Sprintf("\x1b[%dm%s\x1b[0m", color, text)
@@ -105,45 +105,45 @@ const maxPlainLines = 20
 const maxLineBytes = 1 << 20
 
 // Write implements io.Writer. It is not safe for concurrent use.
-func (f *logPrinter) Write(b []byte) (int, error) {
-	f.partial = append(f.partial, b...)
+func (p *logPrinter) Write(b []byte) (int, error) {
+	p.partial = append(p.partial, b...)
 	for {
-		line, rest, found := bytes.Cut(f.partial, []byte{'\n'})
+		line, rest, found := bytes.Cut(p.partial, []byte{'\n'})
 		if !found {
-			if len(f.partial) > maxLineBytes {
-				f.flush()
+			if len(p.partial) > maxLineBytes {
+				p.flush()
 			}
 			return len(b), nil
 		}
-		f.show(line)
-		f.partial = append(f.partial[:0], rest...)
+		p.show(line)
+		p.partial = append(p.partial[:0], rest...)
 	}
 }
 
 // flush prints any incomplete last line.
-func (f *logPrinter) flush() {
-	if len(f.partial) > 0 {
-		f.show(f.partial)
-		f.partial = nil
+func (p *logPrinter) flush() {
+	if len(p.partial) > 0 {
+		p.show(p.partial)
+		p.partial = nil
 	}
 }
 
-func (f *logPrinter) show(line []byte) {
+func (p *logPrinter) show(line []byte) {
 	r, ok := parseRecord(line)
 	if !ok {
 		text := escapeControls(strings.TrimSpace(string(line)))
 		if text == "" {
 			return
 		}
-		f.plainLines = append(f.plainLines, text)
-		f.plainLines = f.plainLines[max(0, len(f.plainLines)-maxPlainLines):]
-		f.console.logf(true, "%s %s  %s\n", strings.Repeat(" ", len(clockFormat)), f.console.nodeLabel(f.node), text)
+		p.plainLines = append(p.plainLines, text)
+		p.plainLines = p.plainLines[max(0, len(p.plainLines)-maxPlainLines):]
+		p.console.logf(true, "%s %s  %s\n", strings.Repeat(" ", len(clockFormat)), p.console.nodeLabel(p.node), text)
 		return
 	}
-	f.ready = f.ready || r.message == "node ready"
+	p.ready = p.ready || r.message == "node ready"
 	important := r.level == "WARN" || r.level == "ERROR" || r.message == "daemon output"
-	f.console.logf(important, "%s %s  %s\n",
-		f.console.colorize(grey, r.clock()), f.console.nodeLabel(f.node), r.format(f.console))
+	p.console.logf(important, "%s %s  %s\n",
+		p.console.colorize(grey, r.clock()), p.console.nodeLabel(p.node), r.format(p.console))
 }
 
 // logRecord is a parsed line of a node's log.
@@ -188,13 +188,13 @@ const clockFormat = "15:04:05.000"
 func (r logRecord) clock() string { return r.at.Format(clockFormat) }
 
 // format returns the message and its attributes. It omits the node attribute, which the line's prefix already shows.
-func (r logRecord) format(s *console) string {
+func (r logRecord) format(c *console) string {
 	var b strings.Builder
 	switch r.level {
 	case "WARN":
-		b.WriteString(s.colorize(yellow, r.level) + " ")
+		b.WriteString(c.colorize(yellow, r.level) + " ")
 	case "ERROR":
-		b.WriteString(s.colorize(red, r.level) + " ")
+		b.WriteString(c.colorize(red, r.level) + " ")
 	}
 	if r.message == "daemon output" {
 		return b.String() + r.attr("daemon") + " | " + r.attr("line")

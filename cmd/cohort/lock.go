@@ -206,12 +206,12 @@ type lockedProgram struct {
 }
 
 // Start starts the guardian, without a state file or a release ticket: if this process dies, the lease must expire.
-func (p *lockedProgram) Start(c lease.WorkloadSpec) (lease.Workload, error) {
+func (p *lockedProgram) Start(spec lease.WorkloadSpec) (lease.Workload, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	t := c.Timing
+	t := spec.Timing
 	g, err := daemons.StartProgram(daemons.Spec{
-		Legion: c.Legion, Epoch: c.Epoch, Since: c.Since,
+		Legion: spec.Legion, Epoch: spec.Epoch, Since: spec.Since,
 		Timing: daemons.Timing{Lease: t.Lease, Soft: t.Soft, Kill: t.Kill, Grace: t.Grace, StopGrace: t.StopGrace},
 	}, p.program, p.log)
 	if err != nil {

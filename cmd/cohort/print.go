@@ -86,8 +86,8 @@ func printNode(w io.Writer, s api.Status) {
 		cluster += ": " + s.BootstrapStatus
 	}
 	fmt.Fprintf(w, "cluster\t%s\n", cluster)
-	for _, u := range s.JoinFailures {
-		fmt.Fprintf(w, "not joined\t%s: %s\n", u.Address, u.Error)
+	for _, failure := range s.JoinFailures {
+		fmt.Fprintf(w, "not joined\t%s: %s\n", failure.Address, failure.Error)
 	}
 	same := duplicateNames(s.Members)
 	for _, name := range slices.Sorted(maps.Keys(same)) {

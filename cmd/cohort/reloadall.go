@@ -35,29 +35,29 @@ func (c *cli) rollOut(cmd *cobra.Command, opts rollout.Options) error {
 func printNodeReload(w io.Writer, n rollout.NodeResult, nameWidth int) {
 	summary := n.State
 	details := []string(nil)
-	if u := n.Reload; u != nil {
+	if outcome := n.Reload; outcome != nil {
 		if n.State == rollout.StateUpgraded {
-			summary += ": " + describeVersions(*u)
+			summary += ": " + describeVersions(*outcome)
 		}
 		if n.State != rollout.StateFailed {
-			summary += fmt.Sprintf(" in %s; daemons kept: %d", u.Gap.Round(time.Millisecond), u.Daemons)
-			if len(u.Legions) > 0 {
-				summary += "; still lord of " + strings.Join(u.Legions, ", ")
+			summary += fmt.Sprintf(" in %s; daemons kept: %d", outcome.Gap.Round(time.Millisecond), outcome.Daemons)
+			if len(outcome.Legions) > 0 {
+				summary += "; still lord of " + strings.Join(outcome.Legions, ", ")
 			}
 		}
-		if n.State == rollout.StateFailed && u.From != u.To {
-			details = append(details, "changed: "+describeVersions(*u))
+		if n.State == rollout.StateFailed && outcome.From != outcome.To {
+			details = append(details, "changed: "+describeVersions(*outcome))
 		}
-		if u.Method != "" && n.State != rollout.StateUpgraded {
-			details = append(details, fmt.Sprintf("method: %s (%s)", u.Method, u.Reason))
+		if outcome.Method != "" && n.State != rollout.StateUpgraded {
+			details = append(details, fmt.Sprintf("method: %s (%s)", outcome.Method, outcome.Reason))
 		}
-		if u.AbortedRequests > 0 {
-			details = append(details, fmt.Sprintf("requests: %d aborted", u.AbortedRequests))
+		if outcome.AbortedRequests > 0 {
+			details = append(details, fmt.Sprintf("requests: %d aborted", outcome.AbortedRequests))
 		}
-		for _, l := range u.Changed {
+		for _, l := range outcome.Changed {
 			details = append(details, "changed: "+l)
 		}
-		for _, l := range u.Lost {
+		for _, l := range outcome.Lost {
 			details = append(details, "lost: "+l)
 		}
 	}

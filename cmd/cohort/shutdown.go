@@ -31,37 +31,37 @@ type shutdownWatcherKey struct{}
 // immediately, as shell users expect.
 func watchShutdownSignals(ctx context.Context, signals []os.Signal) (context.Context, *shutdownWatcher) {
 	ctx, cancel := context.WithCancel(ctx)
-	e := &shutdownWatcher{watched: signals, signals: make(chan os.Signal, 1), done: make(chan struct{})}
-	signal.Notify(e.signals, signals...)
+	watcher := &shutdownWatcher{watched: signals, signals: make(chan os.Signal, 1), done: make(chan struct{})}
+	signal.Notify(watcher.signals, signals...)
 	go func() {
-		defer close(e.done)
+		defer close(watcher.done)
 		defer cancel()
-		_, e.signaled = <-e.signals
-		if e.signaled {
-			signal.Stop(e.signals)
+		_, watcher.signaled = <-watcher.signals
+		if watcher.signaled {
+			signal.Stop(watcher.signals)
 		}
 	}()
-	return context.WithValue(ctx, shutdownWatcherKey{}, e), e
+	return context.WithValue(ctx, shutdownWatcherKey{}, watcher), watcher
 }
 
 // stop stops watching and reports whether a signal was received. Later signals have their default effect and kill the
 // process.
-func (e *shutdownWatcher) stop() bool {
-	for attempts := 100; attempts > 0 && isSignalPending("/proc/self/status", "ShdPnd", e.watched...); attempts-- {
+func (w *shutdownWatcher) stop() bool {
+	for attempts := 100; attempts > 0 && isSignalPending("/proc/self/status", "ShdPnd", w.watched...); attempts-- {
 		time.Sleep(time.Millisecond) // a signal is pending, but the thread that will handle it is waiting for a CPU
 	}
-	signal.Stop(e.signals) // returns after in-flight signals have been delivered
-	e.closeOnce.Do(func() { close(e.signals) })
-	<-e.done
-	return e.signaled
+	signal.Stop(w.signals) // returns after in-flight signals have been delivered
+	w.closeOnce.Do(func() { close(w.signals) })
+	<-w.done
+	return w.signaled
 }
 
 // stopBeforeExec is like stop, but guarantees that no signal is lost across a following exec. It restores the kernel's
 // default action, so that a later signal kills the process before or after the exec. It then waits for all threads to
 // finish their signal handlers, because exec would destroy a thread that has dequeued a signal but not yet handled it.
-func (e *shutdownWatcher) stopBeforeExec() (signaled bool) {
-	signaled = e.stop()
-	for _, s := range e.watched {
+func (w *shutdownWatcher) stopBeforeExec() (signaled bool) {
+	signaled = w.stop()
+	for _, s := range w.watched {
 		restoreDefaultAction(s.(syscall.Signal))
 	}
 	// A thread handles its signals one at a time, so once it has dequeued the probe it has finished any earlier

@@ -39,20 +39,20 @@ type signalQueueKey struct{}
 // watchControlSignals starts queuing control signals and returns a context that carries the queue. Call it before
 // loading the configuration, so that a SIGHUP for a later edit is not lost.
 func watchControlSignals(ctx context.Context) context.Context {
-	w := make(signalQueue, 8)
-	signal.Notify(w, controlSignals()...)
+	queue := make(signalQueue, 8)
+	signal.Notify(queue, controlSignals()...)
 	// Catch SIGPIPE so that the process survives when the reader of its stderr exits. Child processes would inherit
 	// signal.Ignore.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	return context.WithValue(ctx, signalQueueKey{}, w)
+	return context.WithValue(ctx, signalQueueKey{}, queue)
 }
 
 // stopBeforeExec returns the unhandled signals, deduplicated as in the kernel's pending set, for handoff to the new
 // binary. Later control signals are ignored until the new binary watches them.
-func (w signalQueue) stopBeforeExec() (unhandled []syscall.Signal) {
+func (q signalQueue) stopBeforeExec() (unhandled []syscall.Signal) {
 	signal.Ignore(controlSignals()...)
-	for len(w) > 0 {
-		if s := (<-w).(syscall.Signal); !slices.Contains(unhandled, s) {
+	for len(q) > 0 {
+		if s := (<-q).(syscall.Signal); !slices.Contains(unhandled, s) {
 			unhandled = append(unhandled, s)
 		}
 	}
@@ -60,10 +60,10 @@ func (w signalQueue) stopBeforeExec() (unhandled []syscall.Signal) {
 }
 
 // run handles the queued signals in order until ctx is done or an upgrade starts.
-func (w signalQueue) run(ctx context.Context, n *node.Node, notifier serviceNotifier, log *nodeLogs) {
+func (q signalQueue) run(ctx context.Context, n *node.Node, notifier serviceNotifier, log *nodeLogs) {
 	for {
 		select {
-		case s := <-w:
+		case s := <-q:
 			if s != syscall.SIGHUP {
 				handleControlSignal(ctx, s, n, log)
 				continue
@@ -71,7 +71,7 @@ func (w signalQueue) run(ctx context.Context, n *node.Node, notifier serviceNoti
 			notifier.notifyReloading()
 			err := n.Reload(ctx)
 			if errors.Is(err, daemons.ErrUpgrading) {
-				w.requeue(s)
+				q.requeue(s)
 			}
 			if (err == nil && n.Upgrading()) || errors.Is(err, daemons.ErrUpgrading) {
 				return // leave later signals to the new binary, since they may refer to a newer configuration
@@ -90,9 +90,9 @@ func (w signalQueue) run(ctx context.Context, n *node.Node, notifier serviceNoti
 }
 
 // requeue puts a signal back in the queue. It drops the signal if the queue is full.
-func (w signalQueue) requeue(s os.Signal) {
+func (q signalQueue) requeue(s os.Signal) {
 	select {
-	case w <- s:
+	case q <- s:
 	default:
 	}
 }

@@ -87,14 +87,14 @@ func (c *cli) runUpgrade(cmd *cobra.Command, r *api.UpgradeRequest) {
 
 // upgrade performs an upgrade or reload and prints the result. It fails if anything stopped unexpectedly.
 func (c *cli) upgrade(cmd *cobra.Command, r api.UpgradeRequest) error {
-	u, err := c.requestUpgrade(cmd.Context(), r)
+	outcome, err := c.requestUpgrade(cmd.Context(), r)
 	if err != nil {
 		return err
 	}
-	if err := c.show(cmd, u, func(w io.Writer) { printUpgradeResult(w, u, r.Reload) }); err != nil || len(u.Lost) == 0 {
+	if err := c.show(cmd, outcome, func(w io.Writer) { printUpgradeResult(w, outcome, r.Reload) }); err != nil || len(outcome.Lost) == 0 {
 		return err
 	}
-	return &api.Error{Kind: api.Failed, Message: "some workloads were interrupted: " + u.Lost[0]}
+	return &api.Error{Kind: api.Failed, Message: "some workloads were interrupted: " + outcome.Lost[0]}
 }
 
 func (c *cli) requestUpgrade(ctx context.Context, r api.UpgradeRequest) (rollout.Outcome, error) {
@@ -123,31 +123,31 @@ func (c *cli) requestUpgrade(ctx context.Context, r api.UpgradeRequest) (rollout
 	return rollout.DiffUpgrade(u, before, after), nil
 }
 
-func printUpgradeResult(w io.Writer, u rollout.Outcome, reload bool) {
+func printUpgradeResult(w io.Writer, outcome rollout.Outcome, reload bool) {
 	what := "reloaded"
 	if !reload {
-		what = describeVersions(u)
+		what = describeVersions(outcome)
 	}
-	fmt.Fprintf(w, "node %s\t%s in process %d, %s\n", u.Node, what, u.PID, u.Gap.Round(time.Millisecond))
-	fmt.Fprintf(w, "method\t%s: %s\n", u.Method, u.Reason)
-	for _, l := range u.Legions {
+	fmt.Fprintf(w, "node %s\t%s in process %d, %s\n", outcome.Node, what, outcome.PID, outcome.Gap.Round(time.Millisecond))
+	fmt.Fprintf(w, "method\t%s: %s\n", outcome.Method, outcome.Reason)
+	for _, l := range outcome.Legions {
 		fmt.Fprintf(w, "legion %s\tkept\n", l)
 	}
-	fmt.Fprintf(w, "daemons\t%d kept\n", u.Daemons)
-	if u.AbortedRequests > 0 {
-		fmt.Fprintf(w, "requests\t%d aborted\n", u.AbortedRequests)
+	fmt.Fprintf(w, "daemons\t%d kept\n", outcome.Daemons)
+	if outcome.AbortedRequests > 0 {
+		fmt.Fprintf(w, "requests\t%d aborted\n", outcome.AbortedRequests)
 	}
-	for _, l := range u.Changed {
+	for _, l := range outcome.Changed {
 		fmt.Fprintf(w, "changed\t%s\n", l)
 	}
-	for _, l := range u.Lost {
+	for _, l := range outcome.Lost {
 		fmt.Fprintf(w, "lost\t%s\n", l)
 	}
 }
 
-func describeVersions(u rollout.Outcome) string {
-	if u.From == u.To {
-		return "cohort " + u.To + " (same version)"
+func describeVersions(outcome rollout.Outcome) string {
+	if outcome.From == outcome.To {
+		return "cohort " + outcome.To + " (same version)"
 	}
-	return "cohort " + u.From + " -> " + u.To
+	return "cohort " + outcome.From + " -> " + outcome.To
 }

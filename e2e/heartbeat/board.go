@@ -93,27 +93,27 @@ func (b *Board) NewRecorder(epoch uint64, kind string) (*Recorder, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &Recorder{board: b, clockOffset: bootClockOffset()}
-	p.identity.epoch, p.identity.pid, p.identity.start = epoch, pid, start
-	copy(p.identity.kind[:], kind)
-	return p, nil
+	recorder := &Recorder{board: b, clockOffset: bootClockOffset()}
+	recorder.identity.epoch, recorder.identity.pid, recorder.identity.start = epoch, pid, start
+	copy(recorder.identity.kind[:], kind)
+	return recorder, nil
 }
 
 // Beat records that the process is running now. It returns an error if the board is full.
-func (p *Recorder) Beat() error {
-	now := Now() - p.clockOffset
-	if p.current == nil || now-p.last > pauseThreshold {
-		i := p.board.entryCount().Add(1) - 1
+func (r *Recorder) Beat() error {
+	now := Now() - r.clockOffset
+	if r.current == nil || now-r.last > pauseThreshold {
+		i := r.board.entryCount().Add(1) - 1
 		if i >= maxEntries {
 			return errors.New("heartbeat board is full")
 		}
-		p.current = p.board.entry(i)
-		p.current.epoch, p.current.pid, p.current.start, p.current.kind = p.identity.epoch, p.identity.pid, p.identity.start, p.identity.kind
-		p.current.last.Store(int64(now))
-		p.current.first.Store(int64(now))
+		r.current = r.board.entry(i)
+		r.current.epoch, r.current.pid, r.current.start, r.current.kind = r.identity.epoch, r.identity.pid, r.identity.start, r.identity.kind
+		r.current.last.Store(int64(now))
+		r.current.first.Store(int64(now))
 	}
-	p.current.last.Store(int64(now))
-	p.last = now
+	r.current.last.Store(int64(now))
+	r.last = now
 	return nil
 }
 

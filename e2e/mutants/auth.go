@@ -87,7 +87,7 @@ func authMutants() []mutant {
 		},
 		{
 			"an upgrade to HTTP/2 is forwarded to the upstream",
-			one("internal/gateway/proxy/http.go", "	if upgradeBypassesRules(q.header.Get(\"Upgrade\")) {", "	if false {"),
+			one("internal/gateway/proxy/http.go", "	if upgradeBypassesRules(request.header.Get(\"Upgrade\")) {", "	if false {"),
 			suite{pkg: "./internal/gateway", run: "TestUpgradeToHTTP2IsNotForwarded"},
 		},
 		{
@@ -122,22 +122,22 @@ func authMutants() []mutant {
 		},
 		{
 			"RADIUS: a reply without a Message-Authenticator is accepted",
-			one(radiusFile, "case !signed && needSigned && !q.status:", "case !signed && needSigned && q.status:"),
+			one(radiusFile, "case !signed && needSigned && !r.status:", "case !signed && needSigned && r.status:"),
 			radiusTest("TestVerifyResponse"),
 		},
 		{
 			"RADIUS: a reply to another request is accepted",
-			one(radiusFile, "	if b[1] != q.wire[1] {", "	if false {"),
+			one(radiusFile, "	if b[1] != r.wire[1] {", "	if false {"),
 			radiusTest("TestVerifyResponse"),
 		},
 		{
 			"LDAP: the user name is not escaped in the filter",
-			one(ldapFile, "goldap.EscapeFilter(username) + \")\" + d.filter", "username + \")\" + d.filter"),
+			one(ldapFile, "goldap.EscapeFilter(username) + \")\" + b.filter", "username + \")\" + b.filter"),
 			suite{pkg: "./internal/auth/ldap", run: "FuzzFilter"},
 		},
 		{
 			"LDAP: the entry's name need not match the login name exactly",
-			one(ldapFile, "if d.ignoreCase && strings.EqualFold(value, username) {", "if strings.EqualFold(strings.TrimSpace(value), strings.TrimSpace(username)) {"),
+			one(ldapFile, "if b.ignoreCase && strings.EqualFold(value, username) {", "if strings.EqualFold(strings.TrimSpace(value), strings.TrimSpace(username)) {"),
 			ldapTest("TestLoginsAgainstOpenLDAP"),
 		},
 		{
@@ -147,12 +147,12 @@ func authMutants() []mutant {
 		},
 		{
 			"LDAP with Kerberos: the server is not authenticated",
-			one("internal/auth/krb5/seccontext.go", "err == nil && !l.done {", "err == nil && !l.done && l.started && false {"),
+			one("internal/auth/krb5/seccontext.go", "err == nil && !s.done {", "err == nil && !s.done && s.started && false {"),
 			suite{pkg: "./internal/auth/krb5", run: "TestLoginRequiresMutualAuthentication"},
 		},
 		{
 			"SPNEGO: a ticket for another service is accepted",
-			one(acceptFile, "	if !a.service.matches(m.service) {", "	if false {"),
+			one(acceptFile, "	if !a.service.matches(req.service) {", "	if false {"),
 			spnegoTest("TestInvalidTokensAreRejected"),
 		},
 		{
@@ -162,7 +162,7 @@ func authMutants() []mutant {
 		},
 		{
 			"SPNEGO: another client's authenticator is accepted",
-			one(acceptFile, "case authn.realm != g.realm || !slices.Equal(authn.name, g.name):", "case false:"),
+			one(acceptFile, "case authn.realm != part.realm || !slices.Equal(authn.name, part.name):", "case false:"),
 			spnegoTest("TestInvalidTokensAreRejected"),
 		},
 		{
@@ -192,7 +192,7 @@ func authMutants() []mutant {
 		},
 		{
 			"SPNEGO: another client's PAC is accepted",
-			one(pacFile, `client.Name != strings.Join(g.name, "/") ||`, `client.Name+strings.Join(g.name, "/") == "" ||`),
+			one(pacFile, `client.Name != strings.Join(e.name, "/") ||`, `client.Name+strings.Join(e.name, "/") == "" ||`),
 			spnegoTest("TestPACGroupsRequireValidSignature"),
 		},
 		{
@@ -227,7 +227,7 @@ func authMutants() []mutant {
 		},
 		{
 			"repeated failed logins are not throttled",
-			one(guardFile, "	if h.wait <= 0 {\n		return Result{}, false\n	}", "	if true {\n		return Result{}, false\n	}"),
+			one(guardFile, "	if decision.wait <= 0 {\n		return Result{}, false\n	}", "	if true {\n		return Result{}, false\n	}"),
 			authTest("TestThrottleBansAddressAndPair"),
 		},
 	}

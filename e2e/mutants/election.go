@@ -137,7 +137,7 @@ func electionMutants() []mutant {
 		},
 		{
 			"the preempt delay runs without a quorum",
-			one(grantFile, "if !quorate || !b.eligible(m)", "if !b.eligible(m)"),
+			one(grantFile, "if !quorate || !e.eligible(m)", "if !e.eligible(m)"),
 			nodeTest("TestReturningControlLeaderWaitsForPreemptDelay"),
 		},
 		{

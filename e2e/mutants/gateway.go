@@ -71,7 +71,7 @@ func gatewayMutants() []mutant {
 		},
 		{
 			"a non-idempotent request is retried on another upstream",
-			one("internal/gateway/proxy/retry.go", "return !u.delivered || (l != nil && isIdempotent(r))", "return true"),
+			one("internal/gateway/proxy/retry.go", "return !e.delivered || (payload != nil && isIdempotent(r))", "return true"),
 			gatewayTest("TestRetryOnlyWhenSafe"),
 		},
 		{
@@ -121,7 +121,7 @@ func gatewayMutants() []mutant {
 		},
 		{
 			"a request variable sets the harakiri of a Python worker",
-			one("internal/gateway/proxy/workerpool.go", "r.AddVar(wsgiTimeoutVar, strconv", "if r.HasAddedVar(wsgiTimeoutVar) {\nc.serve(r)\nreturn\n}\nr.AddVar(wsgiTimeoutVar, strconv"),
+			one("internal/gateway/proxy/workerpool.go", "r.AddVar(wsgiTimeoutVar, strconv", "if r.HasAddedVar(wsgiTimeoutVar) {\npool.serve(r)\nreturn\n}\nr.AddVar(wsgiTimeoutVar, strconv"),
 			suite{pkg: "./e2e", run: "TestRequestVariableCannotSetOrLiftHarakiri", flags: "-tags=integration"},
 		},
 		{

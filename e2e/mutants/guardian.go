@@ -77,7 +77,7 @@ func guardianMutants() []mutant {
 			[]edit{
 				{controlFile, "ended := g.phase >= phaseStopping && g.reason != deadline.Stop", "ended := false"},
 				{phasesFile, "	case now.Boot >= g.killAt || g.deadline.MustKill(now):\n", "	case g.deadline.MustKill(now):\n"},
-				{phasesFile, "		k.killAt = min(k.killAt, g.killAt)\n", ""},
+				{phasesFile, "		runner.killAt = min(runner.killAt, g.killAt)\n", ""},
 			},
 			daemonsTest("TestSoftDeadlineIsFinal"),
 		},
@@ -98,7 +98,7 @@ func guardianMutants() []mutant {
 		},
 		{
 			"R24: the release ticket is sent although the unlord hooks failed",
-			one(controlFile, "if g.result.Undone && len(c.Ticket) > 0 && !g.noTicket {", "if len(c.Ticket) > 0 && !g.noTicket {"),
+			one(controlFile, "if g.result.Undone && len(spec.Ticket) > 0 && !g.noTicket {", "if len(spec.Ticket) > 0 && !g.noTicket {"),
 			daemonsTest("TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded"),
 		},
 		{
@@ -108,7 +108,7 @@ func guardianMutants() []mutant {
 		},
 		{
 			"R30: the startup sweep does not kill leftover processes",
-			one("daemons/sweep.go", "	if n.KernelBootID == kernelBootID() {\n", "	if false {\n"),
+			one("daemons/sweep.go", "	if file.KernelBootID == kernelBootID() {\n", "	if false {\n"),
 			daemonsTest("TestSweepKillsPausedGuardian"),
 		},
 		{
@@ -123,7 +123,7 @@ func guardianMutants() []mutant {
 		},
 		{
 			"R30: the startup sweep does not run pending unlord hooks",
-			one("daemons/sweep.go", "	if len(n.UnlordHooks) > 0 {\n", "	if false {\n"),
+			one("daemons/sweep.go", "	if len(file.UnlordHooks) > 0 {\n", "	if false {\n"),
 			daemonsTest("TestSweepCleansUpAfterNodeAndGuardianAreKilled"),
 		},
 		{
@@ -138,7 +138,7 @@ func guardianMutants() []mutant {
 		},
 		{
 			"R16: a failed unlord hook runs again at the next start",
-			one("daemons/sweep.go", "len(failure) > 0 && !l.Undone", "len(failure) < 0"),
+			one("daemons/sweep.go", "len(failure) > 0 && !e.Undone", "len(failure) < 0"),
 			daemonsTest("TestFailedUnlordHookIsRetriedUntilCleanupTimeEnds"),
 		},
 		{

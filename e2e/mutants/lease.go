@@ -123,7 +123,7 @@ func leaseFSMMutants() []mutant {
 		},
 		{
 			"R28: epochs do not increase in a new era",
-			one(leaseFSMFile, "max(t.era<<eraShift|index&(1<<eraShift-1), t.maxEpoch+1)", "index"),
+			one(leaseFSMFile, "max(sm.era<<eraShift|index&(1<<eraShift-1), sm.maxEpoch+1)", "index"),
 			lordTest("TestEpochsOfALaterEraAreGreater"),
 		},
 		{
@@ -188,7 +188,7 @@ func leaseFSMMutants() []mutant {
 		},
 		{
 			"R12: a preemption commits after a job has started",
-			one(leaseFSMFile, "t.JobsRunning(t.get(peek.text()).Epoch) {", "peek.invalid {"),
+			one(leaseFSMFile, "sm.JobsRunning(sm.get(peek.text()).Epoch) {", "peek.invalid {"),
 			lordTest("TestClaimRunSucceedsOncePerTime"),
 		},
 		{
@@ -214,7 +214,7 @@ func holderMutants() []mutant {
 		},
 		{
 			"R5: lease validity uses only one clock",
-			one(renewFile, "return l.Timing.Lease - l.Timing.Soft - now.MaxSince(l.Start)", "return l.Timing.Lease - l.Timing.Soft - (now.Boot - l.Start.Boot)"),
+			one(renewFile, "return s.Timing.Lease - s.Timing.Soft - now.MaxSince(s.Start)", "return s.Timing.Lease - s.Timing.Soft - (now.Boot - s.Start.Boot)"),
 			leaseTest("TestLeaseValidityUsesFasterClock"),
 		},
 		{
@@ -241,7 +241,7 @@ func holderMutants() []mutant {
 		},
 		{
 			"R10: lease validity ignores the soft deadline",
-			one(renewFile, "return l.Timing.Lease - l.Timing.Soft - now.MaxSince(l.Start)", "return l.Timing.Lease - now.MaxSince(l.Start)"),
+			one(renewFile, "return s.Timing.Lease - s.Timing.Soft - now.MaxSince(s.Start)", "return s.Timing.Lease - now.MaxSince(s.Start)"),
 			legionTest("TestLordshipIsComputedFromTheClock"),
 		},
 		{
@@ -276,7 +276,7 @@ func holderMutants() []mutant {
 		},
 		{
 			"W: the granter does not wait for the cleanup time",
-			one("cachefsm/lord/lord.go", "float64(n.Lease+n.Cleanup)", "float64(n.Lease)"),
+			one("cachefsm/lord/lord.go", "float64(t.Lease+t.Cleanup)", "float64(t.Lease)"),
 			legionTest("TestSimulationWithUnlordHooks"),
 		},
 		{
@@ -286,7 +286,7 @@ func holderMutants() []mutant {
 		},
 		{
 			"R16: a blocking holder stops renewing when an unlord hook fails",
-			one(holdFile, "	case !w.Block:\n", "	case true:\n"),
+			one(holdFile, "	case !intent.Block:\n", "	case true:\n"),
 			legionTest("TestBlockKeepsLeaseWhileUnlordHookFails"),
 		},
 		{
@@ -334,7 +334,7 @@ func granterMutants() []mutant {
 		},
 		{
 			"R26: the lease is granted to an incarnation that is known to be dead",
-			one("legion/elect.go", "return !b.isDead(m)", "return true"),
+			one("legion/elect.go", "return !e.isDead(m)", "return true"),
 			legionTest("TestDeadIncarnationIsNotGranted"),
 		},
 		{
@@ -359,7 +359,7 @@ func granterMutants() []mutant {
 		},
 		{
 			"R28: a recovery does not start a new era",
-			one("node/backup/recovery.go", "r.control.Recover(id, eraCommand(at))", "r.control.Recover(id, nil)"),
+			one("node/backup/recovery.go", "d.control.Recover(id, eraCommand(at))", "d.control.Recover(id, nil)"),
 			nodeTest("TestRecoverWaitsForLeaseOfOldLord"),
 		},
 		{
@@ -369,7 +369,7 @@ func granterMutants() []mutant {
 		},
 		{
 			"a recovered cluster keeps its cluster ID",
-			one("node/backup/recovery.go", "	id := bootstrap.NewClusterID()\n", "	id := r.id.ClusterID\n	_ = bootstrap.NewClusterID\n"),
+			one("node/backup/recovery.go", "	id := bootstrap.NewClusterID()\n", "	id := d.id.ClusterID\n	_ = bootstrap.NewClusterID\n"),
 			nodeTest("TestRecoverWaitsForLeaseOfOldLord"),
 		},
 		{
@@ -425,12 +425,12 @@ func sealMutants() []mutant {
 		},
 		{
 			"R23: a release ticket is accepted while its incarnation is still connected",
-			one(ticketFile, "if t.Connected != nil && t.Connected(k.Node, k.Incarnation) {", "if false {"),
+			one(ticketFile, "if t.Connected != nil && t.Connected(ticket.Node, ticket.Incarnation) {", "if false {"),
 			legionTest("TestStaleAndForgedTicketsHaveNoEffect"),
 		},
 		{
 			"R32: a release ticket from the dead raft leader does not trigger an election",
-			one(ticketFile, "wg.Go(func() { t.campaignIfLeaderDead(ctx, k) })", ""),
+			one(ticketFile, "wg.Go(func() { t.campaignIfLeaderDead(ctx, ticket) })", ""),
 			legionTest("TestTicketTriggersElectionWhenLordWasLeader"),
 		},
 	}

@@ -12,32 +12,32 @@ func davLockMutants() []mutant {
 		},
 		{
 			"locks: a new leader does not wait for the write leases of unreachable nodes",
-			one(leaseManagerFile, "		case o.c.now()-o.startedAt >= revokeAfter:", "		default:"),
+			one(leaseManagerFile, "		case m.c.now()-m.startedAt >= revokeAfter:", "		default:"),
 			nodeTest("TestWriteLeaseIsLostBeforeItIsReassigned"),
 		},
 		{
 			"locks: a new leader does not recover existing write leases",
-			one(leaseManagerFile, "	o.recoverLeases()\n", ""),
+			one(leaseManagerFile, "	m.recoverLeases()\n", ""),
 			nodeTest("TestWriteLeaseSurvivesLeaderFailure"),
 		},
 		{
 			"locks: an unreleased write lease is reassigned without a new fencing token",
-			one(leaseManagerFile, "len(expired) > 0 && o.advanceFence()", "len(expired) > 0"),
+			one(leaseManagerFile, "len(expired) > 0 && m.advanceFence()", "len(expired) > 0"),
 			nodeTest("TestDelayedLockIsFencedOff"),
 		},
 		{
 			"locks: the fencing token is not checked",
-			one("cachefsm/davlock/table.go", "	case fence != t.fence:\n		return op.Refused\n	case len", "	case fence < 0:\n		return op.Refused\n	case len"),
+			one("cachefsm/davlock/table.go", "	case fence != m.fence:\n		return op.Refused\n	case len", "	case fence < 0:\n		return op.Refused\n	case len"),
 			nodeTest("TestDelayedLockIsFencedOff"),
 		},
 		{
 			"locks: expiry uses each node's local clock",
-			one("cachefsm/davlock/table.go", "	t.logTime = max(t.logTime, at)", "	t.logTime = time.Duration(time.Now().UnixNano())"),
+			one("cachefsm/davlock/table.go", "	m.logTime = max(m.logTime, at)", "	m.logTime = time.Duration(time.Now().UnixNano())"),
 			suite{pkg: "./cachefsm/davlock", run: "TestTableMatchesReferenceModel", flags: "-rapid.nofailfile"},
 		},
 		{
 			"locks: snapshots omit the locks",
-			one("cachefsm/sections.go", "write(sectionWriter{w})", `write(map[bool]io.Writer{false: sectionWriter{w}, true: io.Discard}[all[i].name == "locks"])`),
+			one("cachefsm/sections.go", "write(sectionWriter{w})", `write(map[bool]io.Writer{false: sectionWriter{w}, true: io.Discard}[ss[i].name == "locks"])`),
 			cacheTest("TestTruncatedSnapshotChangesNoSection"),
 		},
 	}

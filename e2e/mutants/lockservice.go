@@ -54,7 +54,7 @@ func lockServiceMutants() []mutant {
 		},
 		{
 			"R36: a new era does not revoke locks",
-			one(leaseFSMFile, "	t.revokeLocks(index)\n", ""),
+			one(leaseFSMFile, "	sm.revokeLocks(index)\n", ""),
 			lordTest("TestNewEraRevokesLocks"),
 		},
 		{

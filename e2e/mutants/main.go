@@ -101,7 +101,7 @@ type testRunner struct {
 
 // runBaseline runs every test that the mutants name on the unmodified tree, and returns the number of failed suites. If
 // withSimulated is set, it also runs the rules that the lease simulation disables internally.
-func (b *testRunner) runBaseline(todo []mutant, withSimulated bool) (bad int) {
+func (t *testRunner) runBaseline(todo []mutant, withSimulated bool) (bad int) {
 	wanted := map[suite][]string{} // test names by package and flags
 	for _, m := range todo {
 		key := suite{pkg: m.killedBy.pkg, flags: m.killedBy.flags}
@@ -116,7 +116,7 @@ func (b *testRunner) runBaseline(todo []mutant, withSimulated bool) (bad int) {
 	parallel(slices.Collect(maps.Keys(wanted)), func(s suite) {
 		names := slices.Compact(slices.Sorted(slices.Values(wanted[s])))
 		s.run = strings.Join(names, "|")
-		r := b.test(s, "")
+		r := t.test(s, "")
 		problem := r.baselineProblem(names)
 		if problem == "" {
 			return
@@ -124,16 +124,16 @@ func (b *testRunner) runBaseline(todo []mutant, withSimulated bool) (bad int) {
 		mu.Lock()
 		bad++
 		mu.Unlock()
-		b.logf("FAIL  baseline, %s: %s\n%s", s.pkg, problem, r.tail(4000))
+		t.logf("FAIL  baseline, %s: %s\n%s", s.pkg, problem, r.tail(4000))
 	})
 	return bad
 }
 
 // runMutants runs the mutants in parallel and returns a description of each one that was not killed.
-func (b *testRunner) runMutants(todo []mutant) (bad []string) {
+func (t *testRunner) runMutants(todo []mutant) (bad []string) {
 	var mu sync.Mutex
 	parallel(todo, func(m mutant) {
-		problem := b.runMutant(m)
+		problem := t.runMutant(m)
 		if problem == "" {
 			return
 		}
@@ -149,16 +149,16 @@ func (b *testRunner) runMutants(todo []mutant) (bad []string) {
 // processes exit in a particular order.
 const maxAttempts = 3
 
-func (b *testRunner) runMutant(m mutant) (problem string) {
-	overlay, err := m.overlay(b.root, b.work)
+func (t *testRunner) runMutant(m mutant) (problem string) {
+	overlay, err := m.overlay(t.root, t.work)
 	if err != nil {
-		b.logf("FAIL  %s: %v", m.rule, err)
+		t.logf("FAIL  %s: %v", m.rule, err)
 		return err.Error()
 	}
-	r := b.test(m.killedBy, overlay)
+	r := t.test(m.killedBy, overlay)
 	for try := 2; try <= maxAttempts && r.buildErr == nil && r.failed == nil; try++ {
-		b.logf("      %s: survived; starting attempt %d", m.rule, try)
-		r = b.test(m.killedBy, overlay)
+		t.logf("      %s: survived; starting attempt %d", m.rule, try)
+		r = t.test(m.killedBy, overlay)
 	}
 	switch {
 	case r.buildErr != nil:
@@ -166,16 +166,16 @@ func (b *testRunner) runMutant(m mutant) (problem string) {
 	case r.failed == nil:
 		problem = "survived " + m.killedBy.String()
 	default:
-		b.logf("ok    %s: killed by %s in %s", m.rule, r.failed[0], r.took.Round(100*time.Millisecond))
+		t.logf("ok    %s: killed by %s in %s", m.rule, r.failed[0], r.took.Round(100*time.Millisecond))
 		return ""
 	}
-	b.logf("FAIL  %s: %s\n%s", m.rule, problem, r.tail(3000))
+	t.logf("FAIL  %s: %s\n%s", m.rule, problem, r.tail(3000))
 	return problem
 }
 
-func (b *testRunner) logf(format string, args ...any) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (t *testRunner) logf(format string, args ...any) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	fmt.Printf(format+"\n", args...)
 }
 

@@ -42,7 +42,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"a leader with a stalled disk remains leader",
-			one("cachefsm/internal/store/latency.go", "d.UntilStalled(StallThreshold) < 0", "false"),
+			one("cachefsm/internal/store/latency.go", "st.UntilStalled(StallThreshold) < 0", "false"),
 			cacheTest("TestLeaderWithStalledDiskIsReplaced"),
 		},
 		{
@@ -52,7 +52,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"the log is compacted during a snapshot transfer",
-			one(storeFile, "if to = min(to, d.FirstNeededIndex()-1); to < from {", "if to < from {"),
+			one(storeFile, "if to = min(to, st.FirstNeededIndex()-1); to < from {", "if to < from {"),
 			cacheTest("TestCompactionWaitsForSlowSnapshotTransfer"),
 		},
 		{
@@ -82,7 +82,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"a linearizable read accepts confirmations from any term",
-			one(readFile, "confirmed <- err == nil && a.term == v.term", "confirmed <- err == nil && a.term > 0"),
+			one(readFile, "confirmed <- err == nil && reply.term == v.term", "confirmed <- err == nil && reply.term > 0"),
 			cacheTest("TestLinearizableReadFailsWhenVotersHaveNewerTerm"),
 		},
 		{
@@ -112,12 +112,12 @@ func raftMutants() []mutant {
 		},
 		{
 			"a retry is applied twice after a snapshot",
-			one(fsmFile, "m.sessions = sessions", "_ = sessions"),
+			one(fsmFile, "f.sessions = sessions", "_ = sessions"),
 			cacheTest("TestRetryIsDeduplicatedAfterSnapshotInstall"),
 		},
 		{
 			"a retry gets a new sequence number",
-			one(batcherFile, "	if l.chunk != nil {\n		return\n	}\n	var body", "	var body"),
+			one(batcherFile, "	if bt.chunk != nil {\n		return\n	}\n	var body", "	var body"),
 			cacheTest("TestRetryAfterLostReplyIsAppliedOnce"),
 		},
 		{
@@ -127,7 +127,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"a retry is sent after a long suspend and applied twice",
-			one(batcherFile, "l.isAbandoned() || l.retryExpired()", "l.isAbandoned()"),
+			one(batcherFile, "bt.isAbandoned() || bt.retryExpired()", "bt.isAbandoned()"),
 			cacheTest("TestNoRetryAfterLongSuspend"),
 		},
 		{
@@ -157,12 +157,12 @@ func raftMutants() []mutant {
 		},
 		{
 			"a minority accepts writes",
-			one(batcherFile, "	b, i, err := l.q.join(ctx, o)\n", minorityWrites+"	b, i, err := l.q.join(ctx, o)\n"),
+			one(batcherFile, "	b, i, err := bt.q.join(ctx, o)\n", minorityWrites+"	b, i, err := bt.q.join(ctx, o)\n"),
 			cacheTest("TestMinorityHasNoLeader"),
 		},
 		{
 			"a minority accepts writes (cluster test)",
-			one(batcherFile, "	b, i, err := l.q.join(ctx, o)\n", minorityWrites+"	b, i, err := l.q.join(ctx, o)\n"),
+			one(batcherFile, "	b, i, err := bt.q.join(ctx, o)\n", minorityWrites+"	b, i, err := bt.q.join(ctx, o)\n"),
 			nodeTest("TestMinorityRejectsWritesAfterRestart"),
 		},
 		{
@@ -187,12 +187,12 @@ func raftMutants() []mutant {
 		},
 		{
 			"a failed disk write is acknowledged",
-			one(storeFile, "	if err == nil || !d.raftStarted.Load() || d.shuttingDown.Load() {\n		return err\n	}\n", "	if true {\n		return nil\n	}\n"),
+			one(storeFile, "	if err == nil || !st.raftStarted.Load() || st.shuttingDown.Load() {\n		return err\n	}\n", "	if true {\n		return nil\n	}\n"),
 			cacheTest("TestLeaderWithFullDiskLosesNoAcknowledgedWrite"),
 		},
 		{
 			"a failed disk is written to again",
-			one(storeFile, "	case <-d.failed:\n		return d.err\n", ""),
+			one(storeFile, "	case <-st.failed:\n		return st.err\n", ""),
 			storeTest("TestStorageFailureIsPermanent"),
 		},
 		{
@@ -202,12 +202,12 @@ func raftMutants() []mutant {
 		},
 		{
 			"the state machine's clock can go back",
-			one(fsmFile, "m.at = max(m.at, e.Timestamp)", "m.at = e.Timestamp"),
+			one(fsmFile, "f.at = max(f.at, e.Timestamp)", "f.at = e.Timestamp"),
 			cacheTest("TestFSMClockNeverGoesBack"),
 		},
 		{
 			"each node expires items by its local clock",
-			one(fsmFile, "		m.state.Advance(m.at)\n", "		m.state.Advance(max(m.at, time.Duration(time.Now().UnixNano())))\n"),
+			one(fsmFile, "		f.state.Advance(f.at)\n", "		f.state.Advance(max(f.at, time.Duration(time.Now().UnixNano())))\n"),
 			cacheTest("TestApplyIgnoresLocalClock"),
 		},
 		{
@@ -217,7 +217,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"a snapshot loses the eviction order",
-			one("cachefsm/cache/snapshot.go", "if f.recency != nil {", "if false {"),
+			one("cachefsm/cache/snapshot.go", "if s.recency != nil {", "if false {"),
 			suite{pkg: "./cachefsm/cache", run: "TestRestoredReplicaEvictsSameItems|TestPolicyFormatsAreStable"},
 		},
 		{
@@ -327,7 +327,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"a digest from before a rollback resolves it",
-			one("internal/health/statedigest/rollback.go", "return d.Index < s.from", "return false"),
+			one("internal/health/statedigest/rollback.go", "return d.Index < res.from", "return false"),
 			suite{pkg: "./internal/health/statedigest", run: "TestRollbackIsResolvedOnlyByMajorityOfNewDigests"},
 		},
 		{
@@ -337,7 +337,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"grants resume while a lease of the other history may be valid",
-			one("internal/health/statedigest/rollback.go", " && time.Since(s.differed) > c.LeaseWait", ""),
+			one("internal/health/statedigest/rollback.go", " && time.Since(res.differed) > c.LeaseWait", ""),
 			suite{pkg: "./internal/health/statedigest", run: "TestRollbackIsResolvedOnlyByMajorityOfNewDigests"},
 		},
 		{
@@ -349,8 +349,8 @@ func raftMutants() []mutant {
 }
 
 // minorityWrites is code that makes a node without a leader apply writes to its local state machine.
-const minorityWrites = "	if l.client != \"\" && l.g.Leader() == \"\" && l.g.isMember() {\n		l.g.fsm.mu.Lock()\n		defer l.g.fsm.mu.Unlock()\n" +
-	"		return l.g.fsm.state.Apply(l.g.raft.AppliedIndex(), l.g.fsm.at, o), nil\n	}\n"
+const minorityWrites = "	if bt.client != \"\" && bt.g.Leader() == \"\" && bt.g.isMember() {\n		bt.g.fsm.mu.Lock()\n		defer bt.g.fsm.mu.Unlock()\n" +
+	"		return bt.g.fsm.state.Apply(bt.g.raft.AppliedIndex(), bt.g.fsm.at, o), nil\n	}\n"
 
 // clusterMutants returns the mutants of peer authentication, node identity and membership.
 func clusterMutants() []mutant {
@@ -440,7 +440,7 @@ func requestMutants() []mutant {
 	return []mutant{
 		{
 			"each node counts requests separately",
-			one("internal/cache/cachesvc/service.go", "			if s.NodeLocal {\n				return c.local, s.Name, true\n			}\n			return c.group, s.Name, true", "			return c.local, s.Name, true"),
+			one("internal/cache/cachesvc/service.go", "			if s.NodeLocal {\n				return svc.local, s.Name, true\n			}\n			return svc.group, s.Name, true", "			return svc.local, s.Name, true"),
 			nodeTest("TestRateLimitIsExactAcrossThreeNodes"),
 		},
 		{
@@ -497,14 +497,14 @@ func pendingWriteMutants() []mutant {
 			one(pending, "l.Type == raft.LogConfiguration", "false"),
 			storeTest("TestConfigurationIsWrittenSynchronously"),
 		},
-		{"pending write: a second one starts", one(pending, "err := d.awaitWritable();", "err := d.Err();"), waits},
+		{"pending write: a second one starts", one(pending, "err := st.awaitWritable();", "err := st.Err();"), waits},
 		{
 			"pending write: a term is stored before it",
-			one(storeFile, "func() error) error {\n	if err := d.awaitWritable();", "func() error) error {\n	if err := d.Err();"),
+			one(storeFile, "func() error) error {\n	if err := st.awaitWritable();", "func() error) error {\n	if err := st.Err();"),
 			waits,
 		},
 		{"pending write: its failure is forgotten", one(pending, "if w.err == nil {", "if true {"), waits},
-		{"pending write: a held response ignores its result", one(pending, "case <-w.done:\n			return w.err", "case <-w.done:\n			return d.Err()"), waits},
+		{"pending write: a held response ignores its result", one(pending, "case <-w.done:\n			return w.err", "case <-w.done:\n			return st.Err()"), waits},
 		{
 			"pending write: a response is not held",
 			one(transport, "if len(args.Entries) == 0 {", "if true {"),

@@ -95,7 +95,7 @@ func rateLimitMutants() []mutant {
 			one(dir+"debit.go", "quotaEndsWithin(booked+grace)", "quotaEndsWithin(0)"),
 			unit("TestWaiterIsCountedInTheQuotaOfItsAdmission"),
 		},
-		{"waiting: a newcomer passes the queue", one(dir+"account.go", "used+k.queuedBefore(k.ticket) >=", "used >="), unit("TestQueueForConcurrencySlotsIsServedInOrder")},
+		{"waiting: a newcomer passes the queue", one(dir+"account.go", "used+acct.queuedBefore(acct.ticket) >=", "used >="), unit("TestQueueForConcurrencySlotsIsServedInOrder")},
 		{
 			"reservations under faults: a repeated settlement returns the difference again",
 			one(dir+"reservations.go", "	s.reservations.byID[id] = reservation{created: s.at, cost: largest}\n	s.reservations.countOpen(r, -1)\n", ""),
@@ -123,7 +123,7 @@ func allowanceMutants() []mutant {
 	underFaults := randomSchedule("allowances")
 	debitIgnores := one(account, "used+cost+reserve.held > r.N", "false")
 	resultRefills := one(reports, "replica.serial() >= uint64(result.Num)", "true")
-	fenceIgnored := one(account, " && k.fence() == nil", "")
+	fenceIgnored := one(account, " && acct.fence() == nil", "")
 	quotaForgets := one(holders, "h.leaseEnd.end(r.Kind))) > 0", "h.leaseEnd.end(r.Kind))) > 48*time.Hour")
 	return []mutant{
 		{"allowances under faults: a debit ignores them", debitIgnores, underFaults},
@@ -147,13 +147,13 @@ func allowanceMutants() []mutant {
 		},
 		{
 			"allowances: a new fence keeps the position of the previous one",
-			one(account, "newSeries(fenceKind, int64(serial))", "newSeries(fenceKind, int64(map[bool]uint64{true: serial, false: k.table.lastFence}[k.table.lastFence == 0]))"),
+			one(account, "newSeries(fenceKind, int64(serial))", "newSeries(fenceKind, int64(map[bool]uint64{true: serial, false: acct.table.lastFence}[acct.table.lastFence == 0]))"),
 			unit("TestNewFenceNeedsNewAcknowledgements"),
 		},
 		{"allowances: a fence ends on the holder's clock", one(allowances, "c.Plans, r.state.at,", "c.Plans, max(r.clock.now(), r.state.at),"), fenced},
 		{
 			"allowances: a holder reserves only its own",
-			one(account, "used+k.reserve(r).all > r.N", "used+h.size > r.N"),
+			one(account, "used+acct.reserve(r).all > r.N", "used+h.size > r.N"),
 			unit("TestAdmissionFromMemoryReservesAllAllowances"),
 		},
 		{"allowances: a holder is forgotten when its lease ends", one(holders, "end+r.Period > at", "end > at"), lost},
@@ -164,7 +164,7 @@ func allowanceMutants() []mutant {
 		},
 		{
 			"allowances: a report is backdated",
-			one(holders, "		k.count(item.cost)\n", "		k.at -= time.Second\n		k.count(item.cost)\n"),
+			one(holders, "		acct.count(item.cost)\n", "		acct.at -= time.Second\n		acct.count(item.cost)\n"),
 			unit("TestLateReportIsCountedAtItsCommit"),
 		},
 		{"allowances: the lease is not checked", one(allowances, ">= admitFor {", ">= 1000*admitFor {"), lease},
@@ -196,7 +196,7 @@ func allowanceMutants() []mutant {
 		{"allowances: a quota forgets a lost holder", quotaForgets, unit("TestLostAllowanceOfQuotaIsHeldBackUntilItsPeriodEnds")},
 		{
 			"allowances: an override does not scale the reserve",
-			one(account, "h.reserved(r, k.override,", "h.reserved(r, nil,"),
+			one(account, "h.reserved(r, acct.override,", "h.reserved(r, nil,"),
 			unit("TestOverrideScalesTheAllowance"),
 		},
 		{"allowances: a repeated report is counted again", one(holders, "case o.seq <= h.seq:", "case false:"), unit("TestStopLosesNothingEvenWithoutAQuorum")},

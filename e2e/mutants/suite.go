@@ -34,7 +34,7 @@ type testResult struct {
 // Timeouts for go test. A mutant may hang, so its timeout is short; the baseline runs many tests and may be slow.
 const mutantTimeout, baselineTimeout = "2m", "10m"
 
-func (b *testRunner) test(s suite, overlay string) testResult {
+func (t *testRunner) test(s suite, overlay string) testResult {
 	timeout := mutantTimeout
 	if overlay == "" {
 		timeout = baselineTimeout
@@ -43,7 +43,7 @@ func (b *testRunner) test(s suite, overlay string) testResult {
 	args := []string{"test", "-tags=simulation", "-count=1", "-vet=off", "-v", "-failfast", "-timeout=" + timeout, "-run=" + anchored(s.run), s.pkg}
 	args = append(args, strings.Fields(s.flags)...)
 	cmd := isolatedCommand("go", args...)
-	cmd.Dir = b.root
+	cmd.Dir = t.root
 	cmd.Env = os.Environ()
 	if overlay != "" { // GOFLAGS also applies the mutant to binaries that the tests build
 		cmd.Env = append(cmd.Env, "GOFLAGS="+strings.TrimSpace(os.Getenv("GOFLAGS")+" -overlay="+overlay))
@@ -51,8 +51,8 @@ func (b *testRunner) test(s suite, overlay string) testResult {
 	start := time.Now()
 	out, err := cmd.CombinedOutput()
 	r := testResult{output: string(out), took: time.Since(start)}
-	if b.verbose {
-		b.logf("%s\n%s", s, out)
+	if t.verbose {
+		t.logf("%s\n%s", s, out)
 	}
 	var exit *exec.ExitError
 	switch {

@@ -12,12 +12,12 @@ func webdavMutants() []mutant {
 		},
 		{
 			"shares: preconditions are not rechecked after the body is received",
-			one("internal/webdav/put.go", "release, old, err := c.acquireForPut(c.uidTargets(kind, c.name)...)", "release, old, err := func() {}, old, error(nil)"),
+			one("internal/webdav/put.go", "release, old, err := d.acquireForPut(d.uidTargets(kind, d.name)...)", "release, old, err := func() {}, old, error(nil)"),
 			sharesTest("TestConcurrentConditionalWritesHaveOneWinner"),
 		},
 		{
 			"shares: concurrent writes are not serialized",
-			one("internal/webdav/lock/reservation.go", "		if !h.busy(targets) {", "		if true {"),
+			one("internal/webdav/lock/reservation.go", "		if !r.busy(targets) {", "		if true {"),
 			sharesTest("TestConcurrentConditionalWritesHaveOneWinner"),
 		},
 		{
@@ -27,7 +27,7 @@ func webdavMutants() []mutant {
 		},
 		{
 			"shares: MOVE does not check its source first",
-			one("internal/webdav/copy.go", "	t.source, err = t.t.lstat(t.name)\n	if err != nil {\n		return err\n	}\n", "	t.source, _ = t.t.lstat(\".\")\n"),
+			one("internal/webdav/copy.go", "	o.source, err = o.t.lstat(o.name)\n	if err != nil {\n		return err\n	}\n", "	o.source, _ = o.t.lstat(\".\")\n"),
 			sharesTest("TestMethodsReturnExpectedStatusAndFiles|TestRandomRequestsMatchModel"),
 		},
 		{
@@ -37,7 +37,7 @@ func webdavMutants() []mutant {
 		},
 		{
 			"shares: a tree may be copied into itself",
-			one("internal/webdav/copy.go", " || inside(to, t.name) || inside(t.name, to):", ":"),
+			one("internal/webdav/copy.go", " || inside(to, o.name) || inside(o.name, to):", ":"),
 			sharesTest("TestMethodsReturnExpectedStatusAndFiles|TestRandomRequestsMatchModel"),
 		},
 		{
@@ -57,7 +57,7 @@ func webdavMutants() []mutant {
 		},
 		{
 			"shares: a rejected PROPPATCH is partly applied",
-			one("internal/webdav/proppatch.go", "		c.writePatchResponse(info.IsDir(), patches, refused)\n		return nil\n", ""),
+			one("internal/webdav/proppatch.go", "		d.writePatchResponse(info.IsDir(), patches, refused)\n		return nil\n", ""),
 			sharesTest("TestProppatchIsAtomic"),
 		},
 		{
@@ -82,12 +82,12 @@ func webdavMutants() []mutant {
 		},
 		{
 			"CardDAV: duplicate UIDs are accepted",
-			one("internal/webdav/put.go", "	if err := c.checkUniqueUID(kind, c.name, uid, \"\"); err != nil {\n		return err\n	}\n", "	_ = uid\n"),
+			one("internal/webdav/put.go", "	if err := d.checkUniqueUID(kind, d.name, uid, \"\"); err != nil {\n		return err\n	}\n", "	_ = uid\n"),
 			sharesTest("TestAddressBookEnforcesPreconditions"),
 		},
 		{
 			"CardDAV: concurrent writes of one UID are not serialized",
-			one("internal/webdav/objects.go", "	if k == nil {\n		return nil\n	}\n	return []lock.Target", "	if k != nil {\n		return nil\n	}\n	return []lock.Target"),
+			one("internal/webdav/objects.go", "	if t == nil {\n		return nil\n	}\n	return []lock.Target", "	if t != nil {\n		return nil\n	}\n	return []lock.Target"),
 			sharesTest("TestConcurrentPutsOfOneUIDHaveOneWinner"),
 		},
 		{
@@ -102,7 +102,7 @@ func webdavMutants() []mutant {
 		},
 		{
 			"CardDAV: another user's home is accepted as a destination",
-			one("internal/webdav/copy.go", "t.hidden(to)", "t.deniedName(to)"),
+			one("internal/webdav/copy.go", "o.hidden(to)", "o.deniedName(to)"),
 			sharesTest("TestHomesArePrivate"),
 		},
 	}

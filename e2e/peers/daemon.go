@@ -61,20 +61,20 @@ func evaluateTrial(board *heartbeat.Board, first heartbeat.Span, next *heartbeat
 	if next == nil {
 		return trialResult{failover: fmt.Sprintf("never, in %v", waitTimeout), overlap: "-", leftover: "-"}
 	}
-	f := trialResult{failover: fmt.Sprintf("%.2f s", (next.First - at).Seconds()), overlap: "0", leftover: "0"}
+	result := trialResult{failover: fmt.Sprintf("%.2f s", (next.First - at).Seconds()), overlap: "0", leftover: "0"}
 	for _, s := range heartbeat.Lifetimes(board.Spans()) {
 		if s.PID != first.PID {
 			continue
 		}
 		if both := s.Last - next.First; both > 0 {
-			f.overlap = fmt.Sprintf("%.2f s", both.Seconds())
+			result.overlap = fmt.Sprintf("%.2f s", both.Seconds())
 		}
 		if alive(s) {
-			f.overlap += " and continuing"
-			f.leftover = "1"
+			result.overlap += " and continuing"
+			result.leftover = "1"
 		}
 	}
-	return f
+	return result
 }
 
 // killAll kills every daemon that a trial left behind.

@@ -63,11 +63,11 @@ func run(only []string, stall time.Duration, binary string) error {
 			if err := os.Mkdir(w, 0o755); err != nil {
 				return err
 			}
-			f, err := runTrial(p, b, w, self)
+			result, err := runTrial(p, b, w, self)
 			if err != nil {
 				return fmt.Errorf("%s, %s: %w", p.name, b.name, err)
 			}
-			fmt.Printf("| %s | %s %s | %s | %s | %s |\n", b.name, p.name, version, f.failover, f.overlap, f.leftover)
+			fmt.Printf("| %s | %s %s | %s | %s | %s |\n", b.name, p.name, version, result.failover, result.overlap, result.leftover)
 		}
 	}
 	return nil
@@ -94,11 +94,11 @@ func processFaults(stall time.Duration) []processFault {
 const waitTimeout = 90 * time.Second
 
 // runTrial injects one fault into one product and measures the result.
-func runTrial(p product, b processFault, dir, self string) (f trialResult, err error) {
+func runTrial(p product, b processFault, dir, self string) (result trialResult, err error) {
 	path := filepath.Join(dir, "beats")
 	board, err := heartbeat.Create(path)
 	if err != nil {
-		return f, err
+		return result, err
 	}
 	defer board.Close()
 	all, err := p.start(dir, []string{self, "beat", path})
@@ -109,15 +109,15 @@ func runTrial(p product, b processFault, dir, self string) (f trialResult, err e
 		killAll(path)
 	}()
 	if err != nil {
-		return f, err
+		return result, err
 	}
 	first, err := waitForSingleDaemon(board)
 	if err != nil {
-		return f, fmt.Errorf("%w; %s", err, logTails(all))
+		return result, fmt.Errorf("%w; %s", err, logTails(all))
 	}
 	holder, err := holderOf(first.PID, all)
 	if err != nil {
-		return f, err
+		return result, err
 	}
 	time.Sleep(3 * time.Second) // let the cluster stabilize
 	at := heartbeat.Now()

@@ -51,7 +51,7 @@ type (
 	rejectedKey    struct{}
 )
 
-func (g *authAction) run(r *router.Request) router.Verdict {
+func (aa *authAction) run(r *router.Request) router.Verdict {
 	if user, _ := r.Var("REMOTE_USER"); user != "" {
 		return router.Next // an earlier rule has authenticated the request
 	}
@@ -60,34 +60,34 @@ func (g *authAction) run(r *router.Request) router.Verdict {
 		return respondError(r, http.StatusBadRequest, err)
 	}
 	if header == "" {
-		if res, ok := g.loginFromCookie(r); ok {
-			return g.allowByCookie(r, res)
+		if res, ok := aa.loginFromCookie(r); ok {
+			return aa.allowByCookie(r, res)
 		}
 	}
-	if !hasScheme(header, g.Scheme()) {
-		if g.next && slices.ContainsFunc(g.laterActions(r), func(o *authAction) bool { return hasScheme(header, o.Scheme()) }) {
+	if !hasScheme(header, aa.Scheme()) {
+		if aa.next && slices.ContainsFunc(aa.laterActions(r), func(action *authAction) bool { return hasScheme(header, action.Scheme()) }) {
 			return router.Next // a later action handles this scheme
 		}
-		return g.deny(r)
+		return aa.deny(r)
 	}
-	c, ok := parseAuthorization(header, g.Scheme())
+	c, ok := parseAuthorization(header, aa.Scheme())
 	if !ok {
-		return g.deny(r)
+		return aa.deny(r)
 	}
 	c.Remote, _ = r.Var("REMOTE_ADDR")
 	c.Secure = isSecureTransport(r.HTTP)
 	if _, err := netip.ParseAddrPort(r.HTTP.RemoteAddr); err == nil {
 		c.Conn = r.HTTP.RemoteAddr
 	}
-	return g.applyResult(r, c, g.login(r, c))
+	return aa.applyResult(r, c, aa.login(r, c))
 }
 
 // applyResult allows the request, writes an error response, or defers to the next rule, according to res.
-func (g *authAction) applyResult(r *router.Request, c Credentials, res Result) router.Verdict {
+func (aa *authAction) applyResult(r *router.Request, c Credentials, res Result) router.Verdict {
 	switch {
 	case res.Outcome == Accept:
-		g.setCookie(r, c, res)
-		return g.allow(r, res)
+		aa.setCookie(r, c, res)
+		return aa.allow(r, res)
 	case res.Outcome == Continue:
 		return respondUnauthorized(r, []string{res.WWWAuthenticate})
 	case res.Outcome == throttled:
@@ -97,29 +97,29 @@ func (g *authAction) applyResult(r *router.Request, c Credentials, res Result) r
 	case res.Outcome == Forbidden:
 		r.SetValue(forbiddenKey{}, res.Reason)
 	}
-	if !g.next {
-		return g.deny(r)
+	if !aa.next {
+		return aa.deny(r)
 	}
 	if res.Outcome == Unavailable {
-		r.LogError(fmt.Errorf("%s: %s", g.action, res.Reason))
+		r.LogError(fmt.Errorf("%s: %s", aa.action, res.Reason))
 	}
 	return router.Next
 }
 
 // deny writes the response for a request that no action accepted: 503 if a backend was unavailable, 403 if the user was
 // not authorized, and 401 otherwise.
-func (g *authAction) deny(r *router.Request) router.Verdict {
+func (aa *authAction) deny(r *router.Request) router.Verdict {
 	if reason, ok := r.Value(unavailableKey{}).(string); ok {
 		return r.Fail(&router.StatusError{
 			Status:     http.StatusServiceUnavailable,
 			RetryAfter: retryAfter,
-			Err:        fmt.Errorf("%s: %s", g.action, reason),
+			Err:        fmt.Errorf("%s: %s", aa.action, reason),
 		})
 	}
 	if _, ok := r.Value(forbiddenKey{}).(string); ok {
 		return respondError(r, http.StatusForbidden, nil)
 	}
-	return respondUnauthorized(r, g.challenges(r))
+	return respondUnauthorized(r, aa.challenges(r))
 }
 
 // respondUnauthorized writes a 401 response with the same reason phrase and body as uWSGI.
@@ -132,10 +132,10 @@ func respondUnauthorized(r *router.Request, challenges []string) router.Verdict 
 
 // challenges returns the distinct WWW-Authenticate challenges of this action and of the later ones in its chain.
 // Negotiate is listed first, because some clients use the first scheme that they support.
-func (g *authAction) challenges(r *router.Request) []string {
-	all := []string{g.Challenge()}
-	for _, o := range g.laterActions(r) {
-		if text := o.Challenge(); !slices.Contains(all, text) {
+func (aa *authAction) challenges(r *router.Request) []string {
+	all := []string{aa.Challenge()}
+	for _, action := range aa.laterActions(r) {
+		if text := action.Challenge(); !slices.Contains(all, text) {
 			all = append(all, text)
 		}
 	}
@@ -152,17 +152,17 @@ func challengePriority(challenge string) int {
 
 // laterActions returns the authentication actions that a rejected request reaches after this one, up to and including
 // the first that is not a -next action.
-func (g *authAction) laterActions(r *router.Request) (all []*authAction) {
-	if !g.next {
+func (aa *authAction) laterActions(r *router.Request) (all []*authAction) {
+	if !aa.next {
 		return nil
 	}
-	for value := range g.laterRules(r) {
-		o, ok := value.(*authAction)
+	for value := range aa.laterRules(r) {
+		action, ok := value.(*authAction)
 		if !ok {
 			continue
 		}
-		all = append(all, o)
-		if !o.next {
+		all = append(all, action)
+		if !action.next {
 			break
 		}
 	}
@@ -170,21 +170,21 @@ func (g *authAction) laterActions(r *router.Request) (all []*authAction) {
 }
 
 // login checks the credentials, updates the throttle and the counters, and logs the attempt.
-func (g *authAction) login(r *router.Request, c Credentials) Result {
+func (aa *authAction) login(r *router.Request, c Credentials) Result {
 	start := time.Now()
-	res := g.checkCredentials(r.Context(), c)
-	h := res.throttle
+	res := aa.checkCredentials(r.Context(), c)
+	decision := res.throttle
 	switch {
-	case res.Outcome == Accept && !g.opts.ThrottleOff:
-		g.stack.throttle.recordSuccess(c)
-	case g.countsAsFailure(r, res):
-		h = g.stack.throttle.recordFailure(c)
+	case res.Outcome == Accept && !aa.opts.ThrottleOff:
+		aa.stack.throttle.recordSuccess(c)
+	case aa.countsAsFailure(r, res):
+		decision = aa.stack.throttle.recordFailure(c)
 	}
-	if h.started {
-		r.Logger().Warn("too many failed logins; throttling", "rule", h.rule.name, "client", c.Remote, "user", c.User, "duration", h.wait)
+	if decision.started {
+		r.Logger().Warn("too many failed logins; throttling", "rule", decision.rule.name, "client", c.Remote, "user", c.User, "duration", decision.wait)
 	}
-	g.counters.count(res)
-	g.logLogin(r, c, res, time.Since(start))
+	aa.counters.count(res)
+	aa.logLogin(r, c, res, time.Since(start))
 	return res
 }
 
@@ -194,7 +194,7 @@ func (g *authAction) login(r *router.Request, c Credentials) Result {
 // If a backend in the chain was unavailable or returned Forbidden, the credentials may be valid, so only a wrong
 // password for a user that another backend knows is counted. Unavailability due to login overload does not get this
 // exemption, because an attacker can cause it.
-func (g *authAction) countsAsFailure(r *router.Request, res Result) bool {
+func (aa *authAction) countsAsFailure(r *router.Request, res Result) bool {
 	if res.Outcome != Reject && res.Outcome != Unavailable {
 		return false
 	}
@@ -202,11 +202,11 @@ func (g *authAction) countsAsFailure(r *router.Request, res Result) bool {
 		r.SetValue(outageKey{}, true)
 	}
 	known, rejected := r.Value(rejectedKey{}).(bool)
-	if res.Outcome == Reject && !res.unchecked && !g.opts.ThrottleOff {
+	if res.Outcome == Reject && !res.unchecked && !aa.opts.ThrottleOff {
 		known = known || res.UserExists
 		rejected = true
 	}
-	if g.hasLaterActionForScheme(r) {
+	if aa.hasLaterActionForScheme(r) {
 		if rejected {
 			r.SetValue(rejectedKey{}, known)
 		}
@@ -217,37 +217,37 @@ func (g *authAction) countsAsFailure(r *router.Request, res Result) bool {
 }
 
 // hasLaterActionForScheme reports whether a later action in the chain will check the same credentials.
-func (g *authAction) hasLaterActionForScheme(r *router.Request) bool {
-	return slices.ContainsFunc(g.laterActions(r), func(o *authAction) bool { return o.Scheme() == g.Scheme() })
+func (aa *authAction) hasLaterActionForScheme(r *router.Request) bool {
+	return slices.ContainsFunc(aa.laterActions(r), func(action *authAction) bool { return action.Scheme() == aa.Scheme() })
 }
 
 // checkCredentials consults the throttle, then the credential cache, then the backend.
-func (g *authAction) checkCredentials(ctx context.Context, c Credentials) Result {
-	if res, held := g.checkThrottle(c); held {
+func (aa *authAction) checkCredentials(ctx context.Context, c Credentials) Result {
+	if res, held := aa.checkThrottle(c); held {
 		return res
 	}
-	if g.cache == nil {
-		return g.callBackendWithLimits(ctx, c)
+	if aa.cache == nil {
+		return aa.callBackendWithLimits(ctx, c)
 	}
-	return g.cache.lookup(ctx, c, g.backendVersion(), g.callBackendWithLimits)
+	return aa.cache.lookup(ctx, c, aa.backendVersion(), aa.callBackendWithLimits)
 }
 
 // checkThrottle returns a throttled Result and true if the client or user has had too many failed logins.
-func (g *authAction) checkThrottle(c Credentials) (Result, bool) {
-	if g.opts.ThrottleOff {
+func (aa *authAction) checkThrottle(c Credentials) (Result, bool) {
+	if aa.opts.ThrottleOff {
 		return Result{}, false
 	}
-	h := g.stack.throttle.check(c)
-	if h.wait <= 0 {
+	decision := aa.stack.throttle.check(c)
+	if decision.wait <= 0 {
 		return Result{}, false
 	}
-	g.stack.throttle.throttled[h.rule.index].Add(1)
-	return Result{Outcome: throttled, Reason: "too many failed logins for limit " + h.rule.name, throttle: h}, true
+	aa.stack.throttle.throttled[decision.rule.index].Add(1)
+	return Result{Outcome: throttled, Reason: "too many failed logins for limit " + decision.rule.name, throttle: decision}, true
 }
 
 // backendVersion returns a value that changes whenever the backend's cached results become invalid.
-func (g *authAction) backendVersion() uint64 {
-	if v, ok := g.Authenticator.(interface{ backendVersion() uint64 }); ok {
+func (aa *authAction) backendVersion() uint64 {
+	if v, ok := aa.Authenticator.(interface{ backendVersion() uint64 }); ok {
 		return v.backendVersion()
 	}
 	return 0
@@ -256,49 +256,49 @@ func (g *authAction) backendVersion() uint64 {
 // callBackendWithLimits calls the backend under the action's timeout and concurrency limit. It checks the throttle
 // again after waiting for a slot, so that a burst of queued guesses is stopped by the failures recorded in the
 // meantime.
-func (g *authAction) callBackendWithLimits(ctx context.Context, c Credentials) Result {
-	if g.opts.Timeout > 0 {
+func (aa *authAction) callBackendWithLimits(ctx context.Context, c Credentials) Result {
+	if aa.opts.Timeout > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, g.opts.Timeout)
+		ctx, cancel = context.WithTimeout(ctx, aa.opts.Timeout)
 		defer cancel()
 	}
-	if sem := g.semaphoreFor(c); sem != nil {
-		g.counters.inFlight.Add(1)
-		defer g.counters.inFlight.Add(-1)
+	if sem := aa.semaphoreFor(c); sem != nil {
+		aa.counters.inFlight.Add(1)
+		defer aa.counters.inFlight.Add(-1)
 		if err := sem.acquire(ctx); err != nil {
 			if errors.Is(err, errBusy) {
-				g.counters.busy.Add(1)
+				aa.counters.busy.Add(1)
 			}
 			return Result{Outcome: Unavailable, Reason: err.Error(), overloaded: true}
 		}
 		defer sem.release()
-		if res, held := g.checkThrottle(c); held {
+		if res, held := aa.checkThrottle(c); held {
 			return res
 		}
 	}
-	g.counters.backendCalls.Add(1)
+	aa.counters.backendCalls.Add(1)
 	start := time.Now()
-	defer func() { g.counters.took.Add(int64(time.Since(start))) }()
-	return g.callBackend(ctx, c)
+	defer func() { aa.counters.took.Add(int64(time.Since(start))) }()
+	return aa.callBackend(ctx, c)
 }
 
 // semaphoreFor returns the semaphore that limits the check of these credentials, or nil. A backend can override the one
 // derived from its BackendOptions.
-func (g *authAction) semaphoreFor(c Credentials) *semaphore {
-	if a, ok := g.Authenticator.(interface{ semaphoreFor(Credentials) *semaphore }); ok {
+func (aa *authAction) semaphoreFor(c Credentials) *semaphore {
+	if a, ok := aa.Authenticator.(interface{ semaphoreFor(Credentials) *semaphore }); ok {
 		return a.semaphoreFor(c)
 	}
-	return g.sem
+	return aa.sem
 }
 
 // callBackend calls Authenticate and recovers from panics, since backends parse untrusted input. A panic becomes
 // Unavailable, or Reject if the backend sets PanicRejects.
-func (g *authAction) callBackend(ctx context.Context, c Credentials) (res Result) {
+func (aa *authAction) callBackend(ctx context.Context, c Credentials) (res Result) {
 	defer func() {
 		if p := recover(); p != nil {
-			g.counters.panics.Add(1)
+			aa.counters.panics.Add(1)
 			res = Result{Outcome: Unavailable, Reason: fmt.Sprintf("panic: %v\n%s", p, debug.Stack())}
-			if g.opts.PanicRejects {
+			if aa.opts.PanicRejects {
 				res.Outcome = Reject
 			}
 		}
@@ -306,12 +306,12 @@ func (g *authAction) callBackend(ctx context.Context, c Credentials) (res Result
 			res = Result{Outcome: Unavailable, Reason: "backend returned an invalid result (unknown outcome, or accept without a user name)"}
 		}
 	}()
-	return g.Authenticate(ctx, c)
+	return aa.Authenticate(ctx, c)
 }
 
 // logLogin writes the audit log entry for a login attempt. Cached, throttled and Continue results can occur on every
 // request, so they are logged at debug level.
-func (g *authAction) logLogin(r *router.Request, c Credentials, res Result, took time.Duration) {
+func (aa *authAction) logLogin(r *router.Request, c Credentials, res Result, took time.Duration) {
 	level := slog.LevelInfo
 	if res.source != fromBackend || res.Outcome == throttled || res.Outcome == Continue {
 		level = slog.LevelDebug
@@ -322,7 +322,7 @@ func (g *authAction) logLogin(r *router.Request, c Credentials, res Result, took
 	}
 	attrs := []slog.Attr{
 		slog.String("outcome", res.Outcome.String()), slog.String("client", c.Remote), slog.String("user", c.User),
-		slog.String("action", g.action), slog.String("challenge", g.Challenge()), slog.Duration("took", took),
+		slog.String("action", aa.action), slog.String("challenge", aa.Challenge()), slog.Duration("took", took),
 	}
 	if res.Outcome == Accept && res.User != c.User {
 		attrs = append(attrs, slog.String("remote_user", res.User))
@@ -337,9 +337,9 @@ func (g *authAction) logLogin(r *router.Request, c Credentials, res Result, took
 }
 
 // allow passes the request to the next rule with REMOTE_USER and the related variables set.
-func (g *authAction) allow(r *router.Request, res Result) router.Verdict {
+func (aa *authAction) allow(r *router.Request, res Result) router.Verdict {
 	r.AddVar("REMOTE_USER", res.User)
-	r.AddVar("AUTH_TYPE", g.Scheme())
+	r.AddVar("AUTH_TYPE", aa.Scheme())
 	for name, value := range res.Vars {
 		r.AddVar(name, value)
 	}
@@ -349,7 +349,7 @@ func (g *authAction) allow(r *router.Request, res Result) router.Verdict {
 	if res.WWWAuthenticate != "" {
 		r.AddHeader("WWW-Authenticate", res.WWWAuthenticate)
 	}
-	if g.opts.StripHeader {
+	if aa.opts.StripHeader {
 		delete(r.HTTP.Header, "Authorization")
 	}
 	return router.Next
@@ -357,10 +357,10 @@ func (g *authAction) allow(r *router.Request, res Result) router.Verdict {
 
 // allowByCookie allows a request that has a valid session cookie. It marks the response as private, because shared
 // caches may otherwise store the response to a request without an Authorization header (RFC 9111, section 3.5).
-func (g *authAction) allowByCookie(r *router.Request, res Result) router.Verdict {
-	g.counters.count(res)
+func (aa *authAction) allowByCookie(r *router.Request, res Result) router.Verdict {
+	aa.counters.count(res)
 	r.AddHeader("Cache-Control", "private")
-	return g.allow(r, res)
+	return aa.allow(r, res)
 }
 
 // respondError writes an error response without a challenge, since other credentials would not help.
@@ -372,8 +372,8 @@ func respondError(r *router.Request, status int, cause error) router.Verdict {
 }
 
 // respondThrottled writes a 429 response with Retry-After. The response does not reveal whether the user exists.
-func respondThrottled(r *router.Request, h throttleDecision) router.Verdict {
-	seconds := int64((h.wait + time.Second - 1) / time.Second)
+func respondThrottled(r *router.Request, decision throttleDecision) router.Verdict {
+	seconds := int64((decision.wait + time.Second - 1) / time.Second)
 	return respondPlainText(r, http.StatusTooManyRequests, strconv.FormatInt(seconds, 10))
 }
 

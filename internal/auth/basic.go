@@ -110,7 +110,7 @@ func parseMaxCost(keys map[string]string) (int, error) {
 type denyAllBackend struct{ realm string }
 
 func (denyAllBackend) Scheme() string      { return "Basic" }
-func (n denyAllBackend) Challenge() string { return BasicChallenge(n.realm) }
+func (b denyAllBackend) Challenge() string { return BasicChallenge(b.realm) }
 func (denyAllBackend) Authenticate(context.Context, Credentials) Result {
 	return Result{Reason: "rule rejects all users"}
 }

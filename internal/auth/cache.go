@@ -51,85 +51,85 @@ type authFunc func(ctx context.Context, c Credentials) Result
 
 // lookup returns the cached result for the credentials, or calls authenticate on a miss. Entries stored under a
 // different backend version do not match.
-func (m *credentialCache) lookup(ctx context.Context, c Credentials, version uint64, authenticate authFunc) Result {
-	key := m.key(c, version)
+func (cc *credentialCache) lookup(ctx context.Context, c Credentials, version uint64, authenticate authFunc) Result {
+	key := cc.key(c, version)
 	now := time.Now()
-	m.mu.Lock()
-	if k, ok := m.entries.get(key, now); ok && now.Before(k.freshUntil) {
-		m.mu.Unlock()
+	cc.mu.Lock()
+	if k, ok := cc.entries.get(key, now); ok && now.Before(k.freshUntil) {
+		cc.mu.Unlock()
 		k.source = fromCache
 		return k.Result
 	}
-	f := m.calls[key]
-	if f == nil {
-		f = m.startCall(key, c, authenticate)
+	call := cc.calls[key]
+	if call == nil {
+		call = cc.startCall(key, c, authenticate)
 	}
-	f.waiters++
-	m.mu.Unlock()
+	call.waiters++
+	cc.mu.Unlock()
 	select {
-	case <-f.done:
-		return f.res
+	case <-call.done:
+		return call.res
 	case <-ctx.Done():
-		m.abandonCall(key, f)
+		cc.abandonCall(key, call)
 		return Result{Outcome: Unavailable, Reason: ctx.Err().Error()}
 	}
 }
 
-func (m *credentialCache) key(c Credentials, version uint64) macSum {
+func (cc *credentialCache) key(c Credentials, version uint64) macSum {
 	var digits [20]byte
 	safe := ""
 	if c.Secure {
 		safe = "s" // a backend may reject credentials that were sent unencrypted
 	}
 	client := ""
-	if m.opts.CachePerClient {
+	if cc.opts.CachePerClient {
 		client = c.Remote
 	}
-	return m.hasher.sum(c.User, c.Password, safe, client, string(strconv.AppendUint(digits[:0], version, 36)))
+	return cc.hasher.sum(c.User, c.Password, safe, client, string(strconv.AppendUint(digits[:0], version, 36)))
 }
 
 // startCall starts a backend call with its own context, so that canceling one waiting request does not fail the others.
-// The caller must hold m.mu.
-func (m *credentialCache) startCall(key macSum, c Credentials, authenticate authFunc) *inflightCall {
+// The caller must hold cc.mu.
+func (cc *credentialCache) startCall(key macSum, c Credentials, authenticate authFunc) *inflightCall {
 	ctx, stop := context.WithCancel(context.Background())
-	f := &inflightCall{cancel: stop, done: make(chan struct{})}
-	m.calls[key] = f
-	m.wg.Go(func() {
+	call := &inflightCall{cancel: stop, done: make(chan struct{})}
+	cc.calls[key] = call
+	cc.wg.Go(func() {
 		defer stop()
-		m.finishCall(key, f, authenticate(ctx, c))
+		cc.finishCall(key, call, authenticate(ctx, c))
 	})
-	return f
+	return call
 }
 
 // finishCall caches the result of a backend call and wakes the requests that wait for it.
-func (m *credentialCache) finishCall(key macSum, f *inflightCall, res Result) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.calls[key] == f {
-		delete(m.calls, key)
+func (cc *credentialCache) finishCall(key macSum, call *inflightCall, res Result) {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	if cc.calls[key] == call {
+		delete(cc.calls, key)
 	}
-	f.res = m.store(key, res)
-	close(f.done)
+	call.res = cc.store(key, res)
+	close(call.done)
 }
 
 // store caches res and returns the result to use. If the backend was unavailable, that is a stale Accept if one is
 // still cached (stale_if_error).
-func (m *credentialCache) store(key macSum, res Result) Result {
+func (cc *credentialCache) store(key macSum, res Result) Result {
 	now := time.Now()
 	switch res.Outcome {
 	case Accept:
-		fresh := now.Add(m.opts.Cache)
-		end := fresh.Add(m.opts.StaleIfError)
+		fresh := now.Add(cc.opts.Cache)
+		end := fresh.Add(cc.opts.StaleIfError)
 		if !res.Until.IsZero() {
 			fresh = earlier(fresh, res.Until)
 			end = earlier(end, res.Until)
 		}
-		m.entries.put(key, cachedResult{res, fresh}, end)
+		cc.entries.put(key, cachedResult{res, fresh}, end)
 	case Reject, Forbidden:
-		end := now.Add(m.opts.NegativeCache)
-		m.entries.put(key, cachedResult{res, end}, end)
+		end := now.Add(cc.opts.NegativeCache)
+		cc.entries.put(key, cachedResult{res, end}, end)
 	case Unavailable:
-		if k, ok := m.entries.get(key, now); ok { // must be an Accept: only those are kept past freshUntil
+		if k, ok := cc.entries.get(key, now); ok { // must be an Accept: only those are kept past freshUntil
 			k.source = fromStaleCache
 			return k.Result
 		}
@@ -144,15 +144,15 @@ func earlier(a, b time.Time) time.Time {
 	return a
 }
 
-func (m *credentialCache) abandonCall(key macSum, f *inflightCall) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	f.waiters--
-	if f.waiters > 0 {
+func (cc *credentialCache) abandonCall(key macSum, call *inflightCall) {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	call.waiters--
+	if call.waiters > 0 {
 		return
 	}
-	f.cancel()
-	if m.calls[key] == f {
-		delete(m.calls, key) // new requests must not join a canceled call
+	call.cancel()
+	if cc.calls[key] == call {
+		delete(cc.calls, key) // new requests must not join a canceled call
 	}
 }

@@ -21,15 +21,15 @@ func (s *Stack) SetCookieKey(key []byte) { s.cookieHasher = newKeyedHasher(key) 
 
 // cookieName derives the session cookie's name from the rule's arguments, so that the cookies of different rules do not
 // overwrite each other in the browser.
-func (g *authAction) cookieName() string {
-	sum := g.stack.cookieHasher.sum("name", g.args)
+func (aa *authAction) cookieName() string {
+	sum := aa.stack.cookieHasher.sum("name", aa.args)
 	return router.InternalCookiePrefix + hex.EncodeToString(sum[:6])
 }
 
 // cookieMAC returns the HMAC that binds a session cookie to this rule, the client address, the expiry time, the user
 // and the groups.
-func (g *authAction) cookieMAC(client, end, user, groups string) string {
-	sum := g.stack.cookieHasher.sum("login", g.args, client, end, user, groups)
+func (aa *authAction) cookieMAC(client, end, user, groups string) string {
+	sum := aa.stack.cookieHasher.sum("login", aa.args, client, end, user, groups)
 	return encodeBase64URL(string(sum[:]))
 }
 
@@ -37,20 +37,20 @@ func encodeBase64URL(text string) string { return base64.RawURLEncoding.EncodeTo
 
 // setCookie adds a session cookie to the response if the rule enables cookies. No cookie is issued over an insecure
 // connection, where an eavesdropper could reuse it.
-func (g *authAction) setCookie(r *router.Request, c Credentials, res Result) {
-	if g.opts.Cookie == 0 || !c.Secure {
+func (aa *authAction) setCookie(r *router.Request, c Credentials, res Result) {
+	if aa.opts.Cookie == 0 || !c.Secure {
 		return
 	}
-	end := time.Now().Add(g.opts.Cookie)
+	end := time.Now().Add(aa.opts.Cookie)
 	if !res.Until.IsZero() {
 		end = earlier(end, res.Until)
 	}
 	until := strconv.FormatInt(end.Unix(), 36)
 	groups := strings.Join(res.Groups, ",")
 	cookie := http.Cookie{
-		Name: g.cookieName(),
+		Name: aa.cookieName(),
 		Value: strings.Join([]string{
-			until, encodeBase64URL(res.User), encodeBase64URL(groups), g.cookieMAC(c.Remote, until, res.User, groups),
+			until, encodeBase64URL(res.User), encodeBase64URL(groups), aa.cookieMAC(c.Remote, until, res.User, groups),
 		}, "."),
 		Path: "/", MaxAge: int(time.Until(end).Seconds()), Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
 	}
@@ -60,24 +60,24 @@ func (g *authAction) setCookie(r *router.Request, c Credentials, res Result) {
 }
 
 // loginFromCookie returns the login recorded in the request's session cookie, if there is a valid one.
-func (g *authAction) loginFromCookie(r *router.Request) (res Result, ok bool) {
-	if g.opts.Cookie == 0 {
+func (aa *authAction) loginFromCookie(r *router.Request) (res Result, ok bool) {
+	if aa.opts.Cookie == 0 {
 		return res, false
 	}
 	client, _ := r.Var("REMOTE_ADDR")
-	return g.verifyCookie(r.InternalCookie(g.cookieName()), client)
+	return aa.verifyCookie(r.InternalCookie(aa.cookieName()), client)
 }
 
 // verifyCookie checks the MAC and expiry of a session cookie sent from the given client address, and returns the login
 // that it records.
-func (g *authAction) verifyCookie(value, client string) (res Result, ok bool) {
+func (aa *authAction) verifyCookie(value, client string) (res Result, ok bool) {
 	parts := strings.Split(value, ".")
 	if len(parts) != 4 {
 		return res, false
 	}
 	user, err1 := base64.RawURLEncoding.DecodeString(parts[1])
 	groups, err2 := base64.RawURLEncoding.DecodeString(parts[2])
-	if err1 != nil || err2 != nil || !hmac.Equal([]byte(parts[3]), []byte(g.cookieMAC(client, parts[0], string(user), string(groups)))) {
+	if err1 != nil || err2 != nil || !hmac.Equal([]byte(parts[3]), []byte(aa.cookieMAC(client, parts[0], string(user), string(groups)))) {
 		return res, false
 	}
 	end, err := strconv.ParseInt(parts[0], 36, 64)

@@ -28,11 +28,11 @@ type RuleResult struct {
 func (s *Stack) DryRun(ctx context.Context, c Credentials, rules iter.Seq2[string, any]) (trials []RuleResult, status int) {
 	unavailable, forbidden := false, false
 	for where, value := range rules {
-		g, ok := value.(*authAction)
-		if !ok || g.stack != s {
+		action, ok := value.(*authAction)
+		if !ok || action.stack != s {
 			continue
 		}
-		t, outcome := g.dryRun(ctx, where, c)
+		t, outcome := action.dryRun(ctx, where, c)
 		trials = append(trials, t)
 		switch outcome {
 		case Accept:
@@ -43,7 +43,7 @@ func (s *Stack) DryRun(ctx context.Context, c Credentials, rules iter.Seq2[strin
 		unavailable = unavailable || outcome == Unavailable
 		forbidden = forbidden || outcome == Forbidden
 		switch {
-		case g.next:
+		case action.next:
 		case unavailable:
 			return trials, http.StatusServiceUnavailable
 		case forbidden:
@@ -55,17 +55,17 @@ func (s *Stack) DryRun(ctx context.Context, c Credentials, rules iter.Seq2[strin
 	return trials, 0
 }
 
-func (g *authAction) dryRun(ctx context.Context, where string, c Credentials) (RuleResult, Outcome) {
-	t := RuleResult{Where: where, Label: g.label()}
-	if g.Scheme() != "Basic" {
+func (aa *authAction) dryRun(ctx context.Context, where string, c Credentials) (RuleResult, Outcome) {
+	t := RuleResult{Where: where, Label: aa.label()}
+	if aa.Scheme() != "Basic" {
 		t.Outcome = "untried"
-		t.Reason = "rule does not accept passwords; its scheme is " + g.Scheme()
+		t.Reason = "rule does not accept passwords; its scheme is " + aa.Scheme()
 		return t, Reject
 	}
 	start := time.Now()
-	res, held := g.checkThrottle(c)
+	res, held := aa.checkThrottle(c)
 	if !held {
-		res = g.callBackendWithLimits(ctx, c)
+		res = aa.callBackendWithLimits(ctx, c)
 	}
 	t.Outcome = res.Outcome.String()
 	t.Reason = res.Reason
@@ -78,13 +78,13 @@ func (g *authAction) dryRun(ctx context.Context, where string, c Credentials) (R
 	return t, res.Outcome
 }
 
-func (g *authAction) label() Label { return Label{g.action, g.Challenge()} }
+func (aa *authAction) label() Label { return Label{aa.action, aa.Challenge()} }
 
 // LabelOf returns the Label of a value that a rule offered to the router, if that value is an action of this Stack.
 func (s *Stack) LabelOf(value any) (l Label, ok bool) {
-	g, ok := value.(*authAction)
-	if !ok || g.stack != s {
+	action, ok := value.(*authAction)
+	if !ok || action.stack != s {
 		return l, false
 	}
-	return g.label(), true
+	return action.label(), true
 }

@@ -40,7 +40,7 @@ const (
 	maxStaleIfError = 300 * time.Second
 )
 
-func (c BackendOptions) backendOptions() BackendOptions { return c }
+func (o BackendOptions) backendOptions() BackendOptions { return o }
 
 // commonKeys lists the option keys that ParseBackendOptions handles.
 var commonKeys = []string{"cache", "negative", "stale_if_error", "timeout", "throttle", "strip"}
@@ -88,7 +88,7 @@ func unknownKeyError(key string, known []string) error {
 
 // ParseBackendOptions parses the options that all backends accept. Its defaults suit a server across the network.
 func ParseBackendOptions(keys map[string]string) (BackendOptions, error) {
-	c := BackendOptions{
+	options := BackendOptions{
 		Cache:         DefaultCache,
 		NegativeCache: DefaultNegativeCache,
 		Timeout:       DefaultTimeout,
@@ -96,26 +96,26 @@ func ParseBackendOptions(keys map[string]string) (BackendOptions, error) {
 		MaxQueued:     DefaultMaxQueued,
 	}
 	err := errors.Join(
-		ParseDurationOption(keys, "cache", &c.Cache),
-		ParseDurationOption(keys, "negative", &c.NegativeCache),
-		ParseDurationOption(keys, "stale_if_error", &c.StaleIfError),
-		ParseDurationOption(keys, "timeout", &c.Timeout),
-		ParseBoolOption(keys, "strip", &c.StripHeader),
+		ParseDurationOption(keys, "cache", &options.Cache),
+		ParseDurationOption(keys, "negative", &options.NegativeCache),
+		ParseDurationOption(keys, "stale_if_error", &options.StaleIfError),
+		ParseDurationOption(keys, "timeout", &options.Timeout),
+		ParseBoolOption(keys, "strip", &options.StripHeader),
 	)
 	throttled := true
 	err = errors.Join(err, ParseBoolOption(keys, "throttle", &throttled))
-	c.ThrottleOff = !throttled
+	options.ThrottleOff = !throttled
 	switch {
 	case err != nil:
-		return c, err
-	case c.Timeout == 0:
-		return c, errors.New("timeout=0: must be a number of seconds above 0")
-	case c.StaleIfError > maxStaleIfError:
-		return c, fmt.Errorf("stale_if_error=%s: must be at most %d seconds", keys["stale_if_error"], maxStaleIfError/time.Second)
-	case c.StaleIfError > 0 && c.Cache == 0:
-		return c, errors.New("stale_if_error= cannot be used with cache=0")
+		return options, err
+	case options.Timeout == 0:
+		return options, errors.New("timeout=0: must be a number of seconds above 0")
+	case options.StaleIfError > maxStaleIfError:
+		return options, fmt.Errorf("stale_if_error=%s: must be at most %d seconds", keys["stale_if_error"], maxStaleIfError/time.Second)
+	case options.StaleIfError > 0 && options.Cache == 0:
+		return options, errors.New("stale_if_error= cannot be used with cache=0")
 	}
-	return c, nil
+	return options, nil
 }
 
 // ParseDurationOption parses keys[key] into d, as a number of seconds or a duration such as 500ms. It leaves d

@@ -20,22 +20,22 @@ func newSemaphore(slots, queue int) *semaphore {
 
 // acquire waits for a free slot until ctx is done. It returns errBusy at once if the queue is full. After a successful
 // acquire, the caller must call release.
-func (g *semaphore) acquire(ctx context.Context) error {
+func (s *semaphore) acquire(ctx context.Context) error {
 	select {
-	case g.queue <- struct{}{}:
+	case s.queue <- struct{}{}:
 	default:
 		return errBusy
 	}
 	select {
-	case g.slots <- struct{}{}:
+	case s.slots <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-		<-g.queue
+		<-s.queue
 		return ctx.Err()
 	}
 }
 
-func (g *semaphore) release() {
-	<-g.slots
-	<-g.queue
+func (s *semaphore) release() {
+	<-s.slots
+	<-s.queue
 }

@@ -51,7 +51,7 @@ type clusterCount struct {
 }
 
 // coveredByBan reports whether a current or earlier ban already accounts for the failures.
-func (s clusterCount) coveredByBan() bool { return s.ban > 0 || s.banIssued }
+func (c clusterCount) coveredByBan() bool { return c.ban > 0 || c.banIssued }
 
 func (t *loginThrottle) divisor() int64 {
 	if t.shared == nil {

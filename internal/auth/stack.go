@@ -111,44 +111,44 @@ func (s *Stack) Action(build BackendFactory, next bool) router.ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
-		g := s.newAction(scope.Name, a)
-		g.next = next
-		g.laterRules = scope.PublishedAfter()
-		g.args = args
-		scope.Publish(g)
+		action := s.newAction(scope.Name, a)
+		action.next = next
+		action.laterRules = scope.PublishedAfter()
+		action.args = args
+		scope.Publish(action)
 		scope.DeclareAuthentication(next)
 		scope.StripHeaders(router.IdentityHeaders...)
 		scope.RequireCanonicalPaths()
-		if g.opts.Cookie > 0 {
+		if action.opts.Cookie > 0 {
 			scope.ReserveInternalCookies()
 		}
-		return g.run, nil
+		return action.run, nil
 	}
 }
 
 // newAction wraps a backend in an authAction and registers it for Stats, Probe and Close.
 func (s *Stack) newAction(action string, a Authenticator) *authAction {
-	g := &authAction{Authenticator: a, action: action, stack: s, laterRules: noLaterRules}
+	aa := &authAction{Authenticator: a, action: action, stack: s, laterRules: noLaterRules}
 	if c, ok := a.(interface{ backendOptions() BackendOptions }); ok {
-		g.opts = c.backendOptions()
+		aa.opts = c.backendOptions()
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if g.opts.Cache > 0 {
-		g.cache = newCredentialCache(s.cacheHasher, g.opts, &s.staged.calls)
+	if aa.opts.Cache > 0 {
+		aa.cache = newCredentialCache(s.cacheHasher, aa.opts, &s.staged.calls)
 	}
-	if g.opts.MaxConcurrent > 0 {
-		g.sem = newSemaphore(g.opts.MaxConcurrent, g.opts.MaxQueued)
+	if aa.opts.MaxConcurrent > 0 {
+		aa.sem = newSemaphore(aa.opts.MaxConcurrent, aa.opts.MaxQueued)
 	}
-	label := g.label()
+	label := aa.label()
 	s.staged.all = append(s.staged.all, labeledBackend{label, a})
 	for _, server := range backendServers(a) {
 		server.setLogger(s.log.With("action", label.Action, "challenge", label.Challenge))
 	}
-	g.counters = cmp.Or(s.staged.counters[label], s.active.counters[label], new(actionCounters))
-	s.staged.counters[label] = g.counters
-	return g
+	aa.counters = cmp.Or(s.staged.counters[label], s.active.counters[label], new(actionCounters))
+	s.staged.counters[label] = aa.counters
+	return aa
 }
 
 // Close closes the active backends. No request may be in flight.
@@ -213,8 +213,8 @@ type Stats struct {
 func (s *Stack) Stats() (all []Stats) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for label, t := range s.active.counters {
-		stats := t.stats(label)
+	for label, counters := range s.active.counters {
+		stats := counters.stats(label)
 		for _, n := range s.active.all {
 			if n.label != label {
 				continue
@@ -242,24 +242,24 @@ type actionCounters struct {
 	inFlight, took                       atomic.Int64
 }
 
-func (t *actionCounters) stats(label Label) Stats {
+func (c *actionCounters) stats(label Label) Stats {
 	return Stats{
 		Label:    label,
-		Accepted: t.outcomes[Accept].Load(), Rejected: t.outcomes[Reject].Load(), Forbidden: t.outcomes[Forbidden].Load(),
-		Unavailable: t.outcomes[Unavailable].Load(), Continued: t.outcomes[Continue].Load(),
-		Throttled: t.outcomes[throttled].Load(), Panics: t.panics.Load(),
-		CacheHits: t.cacheHits.Load(), Stale: t.stale.Load(), BackendCalls: t.backendCalls.Load(), QueueFull: t.busy.Load(),
-		InFlight: t.inFlight.Load(), Took: time.Duration(t.took.Load()),
+		Accepted: c.outcomes[Accept].Load(), Rejected: c.outcomes[Reject].Load(), Forbidden: c.outcomes[Forbidden].Load(),
+		Unavailable: c.outcomes[Unavailable].Load(), Continued: c.outcomes[Continue].Load(),
+		Throttled: c.outcomes[throttled].Load(), Panics: c.panics.Load(),
+		CacheHits: c.cacheHits.Load(), Stale: c.stale.Load(), BackendCalls: c.backendCalls.Load(), QueueFull: c.busy.Load(),
+		InFlight: c.inFlight.Load(), Took: time.Duration(c.took.Load()),
 	}
 }
 
 // count records the result of one login attempt.
-func (t *actionCounters) count(res Result) {
-	t.outcomes[res.Outcome].Add(1)
+func (c *actionCounters) count(res Result) {
+	c.outcomes[res.Outcome].Add(1)
 	switch res.source {
 	case fromCache:
-		t.cacheHits.Add(1)
+		c.cacheHits.Add(1)
 	case fromStaleCache:
-		t.stale.Add(1)
+		c.stale.Add(1)
 	}
 }

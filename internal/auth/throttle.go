@@ -283,13 +283,13 @@ func (t *loginThrottle) applyRules(c throttleSubject, failures int64) (worst thr
 		}
 		w := windowAt(now, r.Window)
 		cluster := t.syncWithCluster(r, key, w, failures, divisor)
-		h := t.updateRecord(r, key, w, failures, cluster, now)
-		if h.started && r.bans {
+		decision := t.updateRecord(r, key, w, failures, cluster, now)
+		if decision.started && r.bans {
 			t.bans.Add(1)
-			t.publishBan(key, w, h.wait, cluster)
+			t.publishBan(key, w, decision.wait, cluster)
 		}
-		if h.wait > worst.wait {
-			worst = h
+		if decision.wait > worst.wait {
+			worst = decision
 		}
 	}
 	return worst

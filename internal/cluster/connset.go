@@ -126,26 +126,26 @@ type pendingHandshakes struct {
 }
 
 // add registers a connection and reports whether the oldest one was evicted for it.
-func (w *pendingHandshakes) add(c net.Conn) (elem *list.Element, evicted bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.order.Len() >= w.limit {
-		oldest := w.order.Front()
-		w.order.Remove(oldest)
+func (h *pendingHandshakes) add(c net.Conn) (elem *list.Element, evicted bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.order.Len() >= h.limit {
+		oldest := h.order.Front()
+		h.order.Remove(oldest)
 		oldest.Value.(net.Conn).Close()
 		evicted = true
 	}
-	return w.order.PushBack(c), evicted
+	return h.order.PushBack(c), evicted
 }
 
-func (w *pendingHandshakes) remove(elem *list.Element) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.order.Remove(elem) // a no-op if the connection was evicted
+func (h *pendingHandshakes) remove(elem *list.Element) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.order.Remove(elem) // a no-op if the connection was evicted
 }
 
-func (w *pendingHandshakes) len() int {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.order.Len()
+func (h *pendingHandshakes) len() int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.order.Len()
 }

@@ -82,13 +82,13 @@ func (c *frameClient) hasCalls() bool {
 
 func (c *frameClient) deliver(id uint64, reply []byte, err error) {
 	c.mu.Lock()
-	k := c.calls[id]
+	call := c.calls[id]
 	delete(c.calls, id)
 	c.mu.Unlock()
-	if k != nil {
-		k.reply = reply
-		k.err = err
-		k.done <- struct{}{}
+	if call != nil {
+		call.reply = reply
+		call.err = err
+		call.done <- struct{}{}
 	}
 }
 
@@ -98,21 +98,21 @@ func (c *frameClient) failAll(err error) {
 	left := c.calls
 	c.calls = map[uint64]*pendingCall{}
 	c.mu.Unlock()
-	for _, k := range left {
-		k.err = err
-		k.done <- struct{}{}
+	for _, call := range left {
+		call.err = err
+		call.done <- struct{}{}
 	}
 }
 
 // call sends a request and waits for the reply or until ctx is done.
 func (c *frameClient) call(ctx context.Context, kind FrameKind, payload []byte) ([]byte, error) {
-	k, err := c.register()
+	call, err := c.register()
 	if err != nil {
 		return nil, err
 	}
 	c.silence.expect()
 
-	f := frame{typ: frameRequest, kind: kind, id: k.id, payload: payload}
+	f := frame{typ: frameRequest, kind: kind, id: call.id, payload: payload}
 	for {
 		f.timeout = millisecondsLeft(ctx)
 		drained, err := c.put(&f)
@@ -120,22 +120,22 @@ func (c *frameClient) call(ctx context.Context, kind FrameKind, payload []byte) 
 			break
 		}
 		if drained == nil {
-			c.abandon(k)
+			c.abandon(call)
 			return nil, err
 		}
 		select {
 		case <-drained:
 		case <-c.done:
 		case <-ctx.Done():
-			c.abandon(k)
+			c.abandon(call)
 			return nil, ctx.Err()
 		}
 	}
 	select {
-	case <-k.done:
-		return c.finish(k)
+	case <-call.done:
+		return c.finish(call)
 	case <-ctx.Done():
-		c.abandon(k)
+		c.abandon(call)
 		return nil, ctx.Err()
 	}
 }
@@ -146,38 +146,38 @@ func (c *frameClient) register() (*pendingCall, error) {
 	if c.closedErr != nil {
 		return nil, c.closedErr
 	}
-	var k *pendingCall
+	var call *pendingCall
 	if n := len(c.free); n > 0 {
-		k = c.free[n-1]
+		call = c.free[n-1]
 		c.free = c.free[:n-1]
 	} else {
-		k = &pendingCall{done: make(chan struct{}, 1)}
+		call = &pendingCall{done: make(chan struct{}, 1)}
 	}
 	c.next++
-	k.id = c.next
-	c.calls[k.id] = k
-	return k, nil
+	call.id = c.next
+	c.calls[call.id] = call
+	return call, nil
 }
 
-// finish returns the result of a call and recycles k.
-func (c *frameClient) finish(k *pendingCall) ([]byte, error) {
-	reply := k.reply
-	err := k.err
-	k.reply = nil
-	k.err = nil
+// finish returns the result of a call and recycles call.
+func (c *frameClient) finish(call *pendingCall) ([]byte, error) {
+	reply := call.reply
+	err := call.err
+	call.reply = nil
+	call.err = nil
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.free = append(c.free, k)
+	c.free = append(c.free, call)
 	return reply, err
 }
 
 // abandon unregisters a call. A reply that is already being delivered is discarded.
-func (c *frameClient) abandon(k *pendingCall) {
+func (c *frameClient) abandon(call *pendingCall) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.calls[k.id] == k {
-		delete(c.calls, k.id)
-		c.free = append(c.free, k)
+	if c.calls[call.id] == call {
+		delete(c.calls, call.id)
+		c.free = append(c.free, call)
 	}
 }
 

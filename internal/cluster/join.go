@@ -46,8 +46,8 @@ func (c *Cluster) JoinFailures() []JoinFailure {
 	out := slices.Clone(c.joins.last)
 	c.joins.mu.Unlock()
 	members := c.Members()
-	return slices.DeleteFunc(out, func(u JoinFailure) bool {
-		return slices.ContainsFunc(members, func(m Member) bool { return m.Alive && m.Addr == u.Addr })
+	return slices.DeleteFunc(out, func(failure JoinFailure) bool {
+		return slices.ContainsFunc(members, func(m Member) bool { return m.Alive && m.Addr == failure.Addr })
 	})
 }
 

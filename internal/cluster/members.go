@@ -78,12 +78,12 @@ func (v *memberView) markAlive(name, addr string, meta []byte) {
 func (v *memberView) markDead(name string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	s := v.seen[name]
-	if s == nil || !s.Alive {
+	i := v.seen[name]
+	if i == nil || !i.Alive {
 		return
 	}
-	s.Alive = false
-	s.died = time.Now()
+	i.Alive = false
+	i.died = time.Now()
 	v.refresh()
 }
 
@@ -129,9 +129,9 @@ func (v *memberView) duplicates() []Member {
 	defer v.mu.Unlock()
 	self := v.self()
 	var out []Member
-	for _, s := range v.seen {
-		if s.ID == self.ID && s.Incarnation != self.Incarnation && s.Alive {
-			out = append(out, s.Member)
+	for _, i := range v.seen {
+		if i.ID == self.ID && i.Incarnation != self.Incarnation && i.Alive {
+			out = append(out, i.Member)
 		}
 	}
 	return out
@@ -141,9 +141,9 @@ func (v *memberView) duplicates() []Member {
 func (v *memberView) lastIncarnation(id string, except uint64) (incarnation uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for _, s := range v.seen {
-		if s.ID == id && s.Incarnation != except && s.established(time.Now()) {
-			incarnation = max(incarnation, s.Incarnation)
+	for _, i := range v.seen {
+		if i.ID == id && i.Incarnation != except && i.established(time.Now()) {
+			incarnation = max(incarnation, i.Incarnation)
 		}
 	}
 	return incarnation
@@ -154,7 +154,7 @@ func (v *memberView) hasRecentFailure() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, m := range v.members {
-		if s := v.seen[memberlistName(m.ID, m.Incarnation)]; s != nil && !s.Alive && time.Since(s.died) < 3*joinInterval {
+		if i := v.seen[memberlistName(m.ID, m.Incarnation)]; i != nil && !i.Alive && time.Since(i.died) < 3*joinInterval {
 			return true
 		}
 	}
@@ -165,12 +165,12 @@ func (v *memberView) hasRecentFailure() bool {
 // latest. Nodes of other clusters are omitted.
 func mergeIncarnations(self Member, seen map[string]*memberIncarnation) []Member {
 	best := map[string]Member{}
-	for _, s := range seen {
-		if s.ID == self.ID || differentClusters(self.Meta.ClusterID, s.Meta.ClusterID) {
+	for _, i := range seen {
+		if i.ID == self.ID || differentClusters(self.Meta.ClusterID, i.Meta.ClusterID) {
 			continue
 		}
-		if b, ok := best[s.ID]; !ok || isPreferredIncarnation(s.Member, b) {
-			best[s.ID] = s.Member
+		if b, ok := best[i.ID]; !ok || isPreferredIncarnation(i.Member, b) {
+			best[i.ID] = i.Member
 		}
 	}
 	best[self.ID] = self
@@ -191,32 +191,32 @@ func isPreferredIncarnation(a, b Member) bool {
 
 // established reports whether an incarnation lived long enough to count as a real start of its node. A rejected copy
 // exits sooner.
-func (s *memberIncarnation) established(now time.Time) bool {
-	if !s.Alive {
-		now = s.died
+func (i *memberIncarnation) established(now time.Time) bool {
+	if !i.Alive {
+		now = i.died
 	}
-	return now.Sub(s.firstSeen) >= establishedAfter
+	return now.Sub(i.firstSeen) >= establishedAfter
 }
 
 // pruneDead drops dead incarnations that have expired or been superseded, and the oldest ones beyond maxDeadMembers.
 func pruneDead(seen map[string]*memberIncarnation, now time.Time) {
 	latest := map[string]uint64{}
 	established := map[string]uint64{}
-	for _, s := range seen {
-		latest[s.ID] = max(latest[s.ID], s.Incarnation)
-		if s.established(now) {
-			established[s.ID] = max(established[s.ID], s.Incarnation)
+	for _, i := range seen {
+		latest[i.ID] = max(latest[i.ID], i.Incarnation)
+		if i.established(now) {
+			established[i.ID] = max(established[i.ID], i.Incarnation)
 		}
 	}
 	var dead []string
-	for name, s := range seen {
+	for name, i := range seen {
 		later := established // only an established incarnation supersedes another, because lastIncarnation needs it
-		if !s.established(now) {
+		if !i.established(now) {
 			later = latest
 		}
 		switch {
-		case s.Alive:
-		case s.Incarnation < later[s.ID] || now.Sub(s.died) > deadRetention:
+		case i.Alive:
+		case i.Incarnation < later[i.ID] || now.Sub(i.died) > deadRetention:
 			delete(seen, name)
 		default:
 			dead = append(dead, name)

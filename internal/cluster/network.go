@@ -141,7 +141,7 @@ func isBoundTo(bound net.Addr, addr string) bool {
 type hostResolver func(ctx context.Context, host string) ([]netip.Addr, error)
 
 // resolve converts host:port to addresses. An IP literal needs no DNS lookup.
-func (l hostResolver) resolve(ctx context.Context, hostPort string) ([]netip.AddrPort, error) {
+func (r hostResolver) resolve(ctx context.Context, hostPort string) ([]netip.AddrPort, error) {
 	if a, err := netip.ParseAddrPort(hostPort); err == nil {
 		return []netip.AddrPort{unmap(a)}, nil
 	}
@@ -153,7 +153,7 @@ func (l hostResolver) resolve(ctx context.Context, hostPort string) ([]netip.Add
 	if err != nil {
 		return nil, err
 	}
-	ips, err := l(ctx, host)
+	ips, err := r(ctx, host)
 	out := make([]netip.AddrPort, 0, len(ips))
 	for _, ip := range ips {
 		out = append(out, unmap(netip.AddrPortFrom(ip, uint16(p))))
@@ -162,12 +162,12 @@ func (l hostResolver) resolve(ctx context.Context, hostPort string) ([]netip.Add
 }
 
 // resolveAll resolves the addresses concurrently, because an unreachable DNS server costs 5 s per name.
-func (l hostResolver) resolveAll(ctx context.Context, hostPorts []string) ([][]netip.AddrPort, []error) {
+func (r hostResolver) resolveAll(ctx context.Context, hostPorts []string) ([][]netip.AddrPort, []error) {
 	found := make([][]netip.AddrPort, len(hostPorts))
 	errs := make([]error, len(hostPorts))
 	var lookups sync.WaitGroup
 	for i, hostPort := range hostPorts {
-		lookups.Go(func() { found[i], errs[i] = l.resolve(ctx, hostPort) })
+		lookups.Go(func() { found[i], errs[i] = r.resolve(ctx, hostPort) })
 	}
 	lookups.Wait()
 	return found, errs

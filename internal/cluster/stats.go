@@ -68,21 +68,21 @@ type rateLimitedLog struct {
 // rateLimitedLogInterval is the minimum time between two warnings of one rateLimitedLog.
 const rateLimitedLogInterval = 30 * time.Second
 
-func (o *rateLimitedLog) record(from net.Addr, err error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.count++
-	o.from = from
-	o.err = err
+func (l *rateLimitedLog) record(from net.Addr, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.count++
+	l.from = from
+	l.err = err
 }
 
 // flush logs the events recorded since the last warning, unless that warning was too recent.
-func (o *rateLimitedLog) flush(log *slog.Logger, msg string) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.count == 0 || !o.throttle.Allow(rateLimitedLogInterval) {
+func (l *rateLimitedLog) flush(log *slog.Logger, msg string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.count == 0 || !l.throttle.Allow(rateLimitedLogInterval) {
 		return
 	}
-	log.Warn(msg, "count", o.count, "last_from", o.from.String(), "err", o.err)
-	o.count = 0
+	log.Warn(msg, "count", l.count, "last_from", l.from.String(), "err", l.err)
+	l.count = 0
 }

@@ -179,24 +179,24 @@ func (p *alarmParser) setThreshold(e entry) error {
 	if err != nil {
 		return err
 	}
-	h := alarm.Threshold{}
+	t := alarm.Threshold{}
 	given := map[string]bool{}
 	for _, kv := range pairs {
 		given[kv.key] = true
 		switch kv.key {
 		case "key":
-			h.Metric = kv.value
+			t.Metric = kv.value
 		case "alarm":
-			h.Alarm = kv.value
+			t.Alarm = kv.value
 		case "msg":
-			h.Text = kv.value
+			t.Text = kv.value
 		case "value":
-			h.Value, err = strconv.ParseInt(kv.value, 10, 64)
+			t.Value, err = strconv.ParseInt(kv.value, 10, 64)
 		case "rate":
-			h.Rate, err = parseDuration(kv.value)
+			t.Rate, err = parseDuration(kv.value)
 		case "reset":
-			h.Reset = new(int64)
-			*h.Reset, err = strconv.ParseInt(kv.value, 10, 64)
+			t.Reset = new(int64)
+			*t.Reset, err = strconv.ParseInt(kv.value, 10, 64)
 		default:
 			err = fmt.Errorf("unknown key %s; valid keys are key, value, alarm, rate, reset and msg", quoteName(kv.key))
 		}
@@ -207,8 +207,8 @@ func (p *alarmParser) setThreshold(e entry) error {
 	if !given["key"] || !given["value"] || !given["alarm"] {
 		return errors.New("key=METRIC, value=N and alarm=NAME are required")
 	}
-	if _, err = p.find(h.Alarm); err == nil {
-		p.config.Alarm.Thresholds = append(p.config.Alarm.Thresholds, h)
+	if _, err = p.find(t.Alarm); err == nil {
+		p.config.Alarm.Thresholds = append(p.config.Alarm.Thresholds, t)
 		p.thresholds = append(p.thresholds, e)
 	}
 	return err

@@ -43,35 +43,35 @@ func Convert(path string, env func(string) (string, bool)) (*Conversion, error) 
 	}
 	file := ld.mainSource
 	ld.run()
-	w := &converter{loader: ld, file: file, text: ld.texts[file.path], referenced: newLoader(env), unreferenced: map[string]bool{}}
+	c := &converter{loader: ld, file: file, text: ld.texts[file.path], referenced: newLoader(env), unreferenced: map[string]bool{}}
 	for _, s := range ld.sources {
-		w.scanReferences(s)
+		c.scanReferences(s)
 	}
 	for again := true; again; { // dropping a line can leave further placeholders unused
-		w.write(path)
-		again = w.verify(env)
+		c.write(path)
+		again = c.verify(env)
 	}
-	return &w.Conversion, nil
+	return &c.Conversion, nil
 }
 
-func (w *converter) write(path string) {
-	w.Conversion = Conversion{Remarks: []Remark{}, Errors: []string{}}
-	w.out.Reset()
-	w.lostApplication = false
-	w.writeHeader(path)
-	if w.file.format == syntax.INI {
-		w.convertINI()
+func (c *converter) write(path string) {
+	c.Conversion = Conversion{Remarks: []Remark{}, Errors: []string{}}
+	c.out.Reset()
+	c.lostApplication = false
+	c.writeHeader(path)
+	if c.file.format == syntax.INI {
+		c.convertINI()
 	} else {
-		w.convertDocument()
+		c.convertDocument()
 	}
-	w.remarkOnPathVariables()
-	if at := cmp.Or(w.seen["http-socket"], w.seen["http"]); w.config.Gateway.WSGIForwardedHTTPS && at.file == w.file.file &&
-		w.file.section == "" {
-		w.addRemark(at.line, "X-Forwarded-Proto",
+	c.remarkOnPathVariables()
+	if at := cmp.Or(c.seen["http-socket"], c.seen["http"]); c.config.Gateway.WSGIForwardedHTTPS && at.file == c.file.file &&
+		c.file.section == "" {
+		c.addRemark(at.line, "X-Forwarded-Proto",
 			"review", "no longer sets wsgi.url_scheme; behind a proxy that terminates TLS, set trusted-proxies")
 	}
-	slices.SortStableFunc(w.Remarks, func(a, b Remark) int { return a.Line - b.Line })
-	w.Text = w.out.String()
+	slices.SortStableFunc(c.Remarks, func(a, b Remark) int { return a.Line - b.Line })
+	c.Text = c.out.String()
 }
 
 type converter struct {
@@ -87,33 +87,33 @@ type converter struct {
 	lostApplication bool // the output omits an option that defines an application
 }
 
-func (w *converter) writeHeader(path string) {
-	fmt.Fprintf(&w.out,
+func (c *converter) writeHeader(path string) {
+	fmt.Fprintf(&c.out,
 		"; Converted from %s. Lines that start with ;- do not apply to cohort; the comment above each gives the reason.\n\n",
 		filepath.Base(path))
 }
 
-func (w *converter) addRemark(line int, option, what, reason string) {
-	w.Remarks = append(w.Remarks, Remark{Line: line, Option: option, Action: what, Reason: reason})
+func (c *converter) addRemark(line int, option, what, reason string) {
+	c.Remarks = append(c.Remarks, Remark{Line: line, Option: option, Action: what, Reason: reason})
 }
 
 // sectionName returns the output name of a section: [uwsgi] becomes [cohort] unless a section was selected explicitly.
-func (w *converter) sectionName(name string) string {
-	if w.file.section == "" && name == "uwsgi" {
+func (c *converter) sectionName(name string) string {
+	if c.file.section == "" && name == "uwsgi" {
 		return "cohort"
 	}
 	return name
 }
 
 // convertINI converts an INI file line by line and preserves every line that needs no change.
-func (w *converter) convertINI() {
-	text, _ := w.magicFor(w.file).expandText(w.text)
+func (c *converter) convertINI() {
+	text, _ := c.magicFor(c.file).expandText(c.text)
 	doc := syntax.INI.Parse(text)
 	entries := map[int]entry{}
 	for _, e := range entriesOf(doc) {
 		entries[e.line] = e
 	}
-	for i, line := range strings.Split(strings.TrimSuffix(w.text, "\n"), "\n") {
+	for i, line := range strings.Split(strings.TrimSuffix(c.text, "\n"), "\n") {
 		if !strings.Contains(line, "%") { // a % may consume a trailing space, so keep such lines intact
 			line = strings.TrimRight(line, " \t\r")
 		}
@@ -122,23 +122,23 @@ func (w *converter) convertINI() {
 		isSection = isSection && strings.HasPrefix(name, "[")
 		switch {
 		case isOption:
-			w.writeOption(e, line)
+			c.writeOption(e, line)
 		case isSection && !strings.Contains(line, "%") && strings.TrimSpace(name[1:]) != "":
-			fmt.Fprintf(&w.out, "[%s]\n", w.sectionName(strings.TrimSpace(name[1:])))
+			fmt.Fprintf(&c.out, "[%s]\n", c.sectionName(strings.TrimSpace(name[1:])))
 		default:
-			fmt.Fprintln(&w.out, line)
+			fmt.Fprintln(&c.out, line)
 		}
 	}
 }
 
 // convertDocument converts a YAML, JSON or XML file section by section.
-func (w *converter) convertDocument() {
-	text, _ := w.magicFor(w.file).expandText(w.text)
-	doc := w.file.format.Parse(text)
+func (c *converter) convertDocument() {
+	text, _ := c.magicFor(c.file).expandText(c.text)
+	doc := c.file.format.Parse(text)
 	for _, bad := range doc.Errors {
-		w.addRemark(bad.Line, cmp.Or(bad.Section, "the file"), "lost", bad.Err.Error())
-		if bad.Section == "" || w.file.selects(bad.Section) {
-			w.Errors = append(w.Errors, (&Error{File: w.file.file, Line: bad.Line, Err: bad.Err}).Error())
+		c.addRemark(bad.Line, cmp.Or(bad.Section, "the file"), "lost", bad.Err.Error())
+		if bad.Section == "" || c.file.selects(bad.Section) {
+			c.Errors = append(c.Errors, (&Error{File: c.file.file, Line: bad.Line, Err: bad.Err}).Error())
 		}
 	}
 	section := ""
@@ -147,22 +147,22 @@ func (w *converter) convertDocument() {
 		if name != section && parsesTo("["+name+"]\nx = y", entry{section: name, key: "x", value: "y"}) {
 			section = name
 			begun[name] = true
-			fmt.Fprintf(&w.out, "[%s]\n", strings.ReplaceAll(w.sectionName(name), "%", "%%"))
+			fmt.Fprintf(&c.out, "[%s]\n", strings.ReplaceAll(c.sectionName(name), "%", "%%"))
 		}
 	}
-	lines := w.iniLines(entriesOf(doc))
+	lines := c.iniLines(entriesOf(doc))
 	for i, e := range entriesOf(doc) {
 		begin(e.section)
 		for line := range strings.Lines(e.comment) {
-			fmt.Fprintf(&w.out, "; %s\n", strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(line), "#")))
+			fmt.Fprintf(&c.out, "; %s\n", strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(line), "#")))
 		}
 		if lines[i] == "" {
-			w.addRemark(e.line, e.key, "lost",
+			c.addRemark(e.line, e.key, "lost",
 				"cannot be written as an INI line: it contains a newline, leading or trailing spaces, or a special character")
-			fmt.Fprintf(&w.out, ";- %s\n", strings.ReplaceAll(escapedINILine(e), "\n", " "))
+			fmt.Fprintf(&c.out, ";- %s\n", strings.ReplaceAll(escapedINILine(e), "\n", " "))
 			continue
 		}
-		w.writeOption(e, lines[i])
+		c.writeOption(e, lines[i])
 	}
 	for _, name := range doc.Sections {
 		if !begun[name] { // keep empty sections: one may be the selected section
@@ -173,17 +173,17 @@ func (w *converter) convertDocument() {
 
 // iniLines returns an equivalent INI line for each entry of a non-INI file, or "" if there is none. Magic variables
 // such as %d stay unexpanded where that gives the same value.
-func (w *converter) iniLines(entries []entry) []string {
-	m := w.magicFor(w.file)
+func (c *converter) iniLines(entries []entry) []string {
+	m := c.magicFor(c.file)
 	m.keepVariables = true
-	text, _ := m.expandText(w.text)
-	withVariables := entriesOf(w.file.format.Parse(text))
+	text, _ := m.expandText(c.text)
+	withVariables := entriesOf(c.file.format.Parse(text))
 	if len(withVariables) != len(entries) {
 		withVariables = entries
 	}
-	result := *w.file
+	result := *c.file
 	result.format = syntax.INI
-	m = w.magicFor(&result)
+	m = c.magicFor(&result)
 	lines := make([]string, len(entries))
 	for i, e := range entries {
 		for _, line := range []string{escapedINILine(e), escapedINILine(withVariables[i])} {
@@ -209,54 +209,54 @@ func parsesTo(ini string, want entry) bool {
 }
 
 // writeOption copies a line to the output, rewrites it as a placeholder, or comments it out.
-func (w *converter) writeOption(e entry, line string) {
+func (c *converter) writeOption(e entry, line string) {
 	disp := dispositionSupported
 	reason := error(nil)
 	for e.key == "set" {
-		derived, err := w.parseAssignment(e)
+		derived, err := c.parseAssignment(e)
 		if err != nil || strings.Contains(derived.key, "%(_)") { // in a loop, the name is not known here
 			break
 		}
 		e = derived
 	}
-	if w.wasRead(e.section) {
-		disp, reason = w.classify(e.key)
+	if c.wasRead(e.section) {
+		disp, reason = c.classify(e.key)
 	}
-	if app, ok := w.appLine(e, line); ok {
+	if app, ok := c.appLine(e, line); ok {
 		line = app
 	}
-	line = w.upstreamLine(e, line)
-	if o := w.options[e.key]; disp == dispositionNoOp && o.set != nil && !strings.Contains(e.value, "%(") {
+	line = c.upstreamLine(e, line)
+	if o := c.options[e.key]; disp == dispositionNoOp && o.set != nil && !strings.Contains(e.value, "%(") {
 		if err := o.set(e); err != nil { // for example, a plugin that is not built in
 			reason = err
 		}
 	}
-	isFree := syntax.IsName(e.key) && w.options[e.key].name == "" && lookupUWSGIOption(e.key).class == classUnknown
+	isFree := syntax.IsName(e.key) && c.options[e.key].name == "" && lookupUWSGIOption(e.key).class == classUnknown
 	switch {
-	case disp == dispositionSupported, !w.unreferenced[e.key] && (w.referenced.used[e.key] || (w.used[e.key] && !isFree)):
-		fmt.Fprintln(&w.out, line)
+	case disp == dispositionSupported, !c.unreferenced[e.key] && (c.referenced.used[e.key] || (c.used[e.key] && !isFree)):
+		fmt.Fprintln(&c.out, line)
 	case isFree && !errors.As(reason, new(misspellingError)):
-		w.writePlaceholder(e, line, reason != nil)
+		c.writePlaceholder(e, line, reason != nil)
 	default:
 		if reason == nil {
 			reason = fmt.Errorf("unknown option %q, and no remaining line uses it as a placeholder", e.key)
 		}
 		text := strings.ReplaceAll(reason.Error(), "\n", "; ")
-		w.remarkDropped(e, text)
-		fmt.Fprintf(&w.out, "; %s\n;- %s\n", text, strings.TrimSpace(line))
+		c.remarkDropped(e, text)
+		fmt.Fprintf(&c.out, "; %s\n;- %s\n", text, strings.TrimSpace(line))
 	}
-	if slices.Contains(includeDirectives, w.options[e.key].name) && !strings.HasPrefix(e.value, ":") {
-		w.addRemark(e.line, e.key, "kept", "the referenced file is still read and must be converted separately")
+	if slices.Contains(includeDirectives, c.options[e.key].name) && !strings.HasPrefix(e.value, ":") {
+		c.addRemark(e.line, e.key, "kept", "the referenced file is still read and must be converted separately")
 	}
 }
 
 // writePlaceholder rewrites "NAME = VALUE" or "set = NAME=VALUE" as set-ph, so that it is never treated as an option.
 // It is kept even if unused, because another file, or this file on another machine, may reference it.
-func (w *converter) writePlaceholder(e entry, line string, unused bool) {
+func (c *converter) writePlaceholder(e entry, line string, unused bool) {
 	if unused {
 		reason := fmt.Sprintf("unknown option %q; kept as a placeholder in case another file uses %%(%s)", e.key, e.key)
-		w.addRemark(e.line, e.key, "kept", reason)
-		fmt.Fprintf(&w.out, "; %s\n", reason)
+		c.addRemark(e.line, e.key, "kept", reason)
+		fmt.Fprintf(&c.out, "; %s\n", reason)
 	}
 	name, value, _ := strings.Cut(line, "=")
 	for strings.TrimSpace(name) == "set" {
@@ -265,36 +265,36 @@ func (w *converter) writePlaceholder(e entry, line string, unused bool) {
 	if strings.Contains(name, "%") { // the % may have consumed the first =
 		name, value, _ = strings.Cut(escapedINILine(e), "=")
 	}
-	fmt.Fprintf(&w.out, "set-ph = %s=%s\n", strings.TrimLeft(name, " \t"), value)
+	fmt.Fprintf(&c.out, "set-ph = %s=%s\n", strings.TrimLeft(name, " \t"), value)
 }
 
 // includeDirectives lists the directives that read another file.
 var includeDirectives = []string{"include", "ini", "yaml", "json", "xml", "inherit"}
 
 // scanReferences records the placeholders and sections that a file references, including from lines in inactive blocks.
-func (w *converter) scanReferences(s *sourceFile) {
-	text, _ := w.magicFor(s).expandText(w.texts[s.path])
+func (c *converter) scanReferences(s *sourceFile) {
+	text, _ := c.magicFor(s).expandText(c.texts[s.path])
 	for _, e := range entriesOf(s.format.Parse(text)) {
-		w.referenced.markReferences(e)
+		c.referenced.markReferences(e)
 		if slices.Contains(moduleKeys, e.key) {
-			w.moduleOptions++
+			c.moduleOptions++
 		}
-		if slices.Contains(includeDirectives, w.options[e.key].name) && e.value != "" {
+		if slices.Contains(includeDirectives, c.options[e.key].name) && e.value != "" {
 			named := resolveSource(s, e, e.value, syntax.Auto)
-			w.sectionsRead[named.path+":"+named.section] = true
+			c.sectionsRead[named.path+":"+named.section] = true
 		}
 	}
 }
 
 // wasRead reports whether a section of the input is selected or is included by another section.
-func (w *converter) wasRead(section string) bool { return w.sectionsRead[w.file.path+":"+section] }
+func (c *converter) wasRead(section string) bool { return c.sectionsRead[c.file.path+":"+section] }
 
 // remarkOnPathVariables adds a remark for each line with a magic variable that depends on the path of the input file.
-func (w *converter) remarkOnPathVariables() {
-	for i, line := range strings.Split(w.text, "\n") {
+func (c *converter) remarkOnPathVariables() {
+	for i, line := range strings.Split(c.text, "\n") {
 		for _, letter := range "opsendc0123456789OPSENDC" {
 			if strings.Contains(strings.ReplaceAll(line, "%%", ""), "%"+string(letter)) {
-				w.addRemark(i+1, "%"+string(letter), "review",
+				c.addRemark(i+1, "%"+string(letter), "review",
 					"expands to the name or directory of this file; keep both unchanged, or write the value explicitly")
 				break
 			}
@@ -304,32 +304,32 @@ func (w *converter) remarkOnPathVariables() {
 
 // verify loads the output in place of the input and compares the resulting options. It returns true if it found new
 // unreferenced names, in which case the output must be generated again.
-func (w *converter) verify(env func(string) (string, bool)) (again bool) {
+func (c *converter) verify(env func(string) (string, bool)) (again bool) {
 	ld := newLoader(env)
-	ld.texts[w.file.path] = w.Text
-	ld.converted = w.file.path
-	ld.start = w.start
-	name := w.file.file
-	if w.file.section != "" {
-		name += ":" + w.file.section
+	ld.texts[c.file.path] = c.Text
+	ld.converted = c.file.path
+	ld.start = c.start
+	name := c.file.file
+	if c.file.section != "" {
+		name += ":" + c.file.section
 	}
 	ld.include(nil, entry{}, name, syntax.INI)
 	ld.run()
 	for _, e := range ld.entries {
 		if disp, _ := ld.classify(e.key); (disp == dispositionUnknown || disp == dispositionUnsupported) && !e.placeholder &&
-			!w.unreferenced[e.key] {
-			w.unreferenced[e.key] = true
+			!c.unreferenced[e.key] {
+			c.unreferenced[e.key] = true
 			again = true
 		}
 	}
 	_, err := ld.result()
 	for _, e := range flattenErrors(err) {
-		if bad, ok := errors.AsType[*Error](e); ok && bad.File == w.file.file {
+		if bad, ok := errors.AsType[*Error](e); ok && bad.File == c.file.file {
 			e = fmt.Errorf("line %d of the output: %w", bad.Line, bad.Err)
 		}
-		w.Errors = append(w.Errors, e.Error())
+		c.Errors = append(c.Errors, e.Error())
 	}
-	w.Config = ld.config
-	w.Equivalent = !w.lostApplication && slices.EqualFunc(w.config.Options, ld.config.Options, isSameSetting)
+	c.Config = ld.config
+	c.Equivalent = !c.lostApplication && slices.EqualFunc(c.config.Options, ld.config.Options, isSameSetting)
 	return again
 }

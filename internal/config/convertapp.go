@@ -14,34 +14,34 @@ php-docroot psgi pump pypy-ini-paste pypy-paste pypy-wsgi pypy-wsgi-file python-
 v8-jsgi web3 wsgi-lite worker-mount`)
 
 // remarkDropped adds the remark for a line that was commented out.
-func (w *converter) remarkDropped(e entry, reason string) {
+func (c *converter) remarkDropped(e entry, reason string) {
 	action := "dropped"
 	if slices.Contains(applicationOptions, e.key) {
 		action = "lost"
-		w.lostApplication = true
+		c.lostApplication = true
 	}
-	w.addRemark(e.line, e.key, action, reason)
+	c.addRemark(e.line, e.key, action, reason)
 }
 
 // appLine returns the app option that replaces e, a module or wsgi-file option written as line. It returns false if e
 // is another option, or if the replacement could change the meaning of the file. The line then stays, and still works.
-func (w *converter) appLine(e entry, line string) (string, bool) {
-	o := w.options[e.key]
-	python := w.parsers.python
+func (c *converter) appLine(e entry, line string) (string, bool) {
+	o := c.options[e.key]
+	python := c.parsers.python
 	key, value, _ := strings.Cut(line, "=")
-	_, server := w.config.pythonApp()
+	_, server := c.config.pythonApp()
 	switch {
 	case !slices.Contains(moduleKeys, e.key) || strings.TrimSpace(key) != e.key:
 		return "", false
-	case w.moduleOptions != 1: // these options override or complement each other, but app options do not
+	case c.moduleOptions != 1: // these options override or complement each other, but app options do not
 		return "", false
-	case w.used[e.key] || w.referenced.used[e.key]: // a placeholder refers to it
+	case c.used[e.key] || c.referenced.used[e.key]: // a placeholder refers to it
 		return "", false
 	case server == nil || server.Name != pythonAppName || python.name != "":
 		return "", false
 	}
 	inEffect := slices.ContainsFunc(python.mounts, func(m pythonMount) bool {
-		return m.entry.position == position{w.file.file, e.line} && !strings.ContainsAny(m.entry.value+value, `,\`)
+		return m.entry.position == position{c.file.file, e.line} && !strings.ContainsAny(m.entry.value+value, `,\`)
 	})
 	return "app = " + pythonAppValue(o.name, strings.TrimLeft(value, " \t")), inEffect
 }

@@ -21,8 +21,8 @@ const (
 	dispositionUnknown // neither a cohort nor a uWSGI option
 )
 
-func (f disposition) String() string {
-	return [...]string{"supported", "placeholder", "no-op", "ignored", "unsupported", "unknown"}[f]
+func (d disposition) String() string {
+	return [...]string{"supported", "placeholder", "no-op", "ignored", "unsupported", "unknown"}[d]
 }
 
 // classify returns the disposition of a configuration key. Unless the key is supported or a placeholder, the error

@@ -32,8 +32,8 @@ func (pp *preprocessor) expanders(entries []entry) iter.Seq2[int, *referenceExpa
 // envExpander returns the pass that replaces $(NAME) with an environment variable. References to unset variables are
 // left unchanged.
 func (pp *preprocessor) envExpander() *referenceExpander {
-	s := pp.newExpander("$(")
-	s.lookup = func(e entry, name string) (string, bool) {
+	expander := pp.newExpander("$(")
+	expander.lookup = func(e entry, name string) (string, bool) {
 		if key, ok := keyOfVariable(name); ok {
 			pp.used[key] = true // not an unknown option
 		}
@@ -42,17 +42,17 @@ func (pp *preprocessor) envExpander() *referenceExpander {
 			pp.noticeOnce("$("+name, e.position, "environment variable %s is not set; $(%s) is left unexpanded", name, name)
 		}
 		if found {
-			s.addOrigins(origin{variable: name, text: value})
+			expander.addOrigins(origin{variable: name, text: value})
 		}
 		return value, found
 	}
-	return s
+	return expander
 }
 
 // fileExpander returns the pass that replaces @(FILE) with the contents of the file, without the final newline.
 func (pp *preprocessor) fileExpander() *referenceExpander {
-	s := pp.newExpander("@(")
-	s.lookup = func(e entry, file string) (string, bool) {
+	expander := pp.newExpander("@(")
+	expander.lookup = func(e entry, file string) (string, bool) {
 		if strings.Contains(file, "://") {
 			pp.failOnce("@("+file, e.position, fmt.Errorf("%s: %s %w", syntax.Label(e.key), truncate(file), errURL))
 			return "", false
@@ -63,10 +63,10 @@ func (pp *preprocessor) fileExpander() *referenceExpander {
 			return "", false
 		}
 		text = strings.TrimSuffix(strings.TrimSuffix(text, "\n"), "\r")
-		s.addOrigins(origin{file: file, text: text})
+		expander.addOrigins(origin{file: file, text: text})
 		return text, true
 	}
-	return s
+	return expander
 }
 
 // placeholderExpander returns the pass that replaces %(name) with the first value of the key name, wherever it appears.
@@ -138,10 +138,10 @@ func (pp *preprocessor) newExpander(open string) *referenceExpander {
 	return &referenceExpander{preprocessor: pp, prefix: open, cache: map[string]expansion{}, inProgress: map[string]bool{}}
 }
 
-func (s *referenceExpander) addOrigins(more ...origin) { s.origins = withOrigins(s.origins, more...) }
+func (r *referenceExpander) addOrigins(more ...origin) { r.origins = withOrigins(r.origins, more...) }
 
 // expand replaces every reference in value, innermost first. Errors are reported at the position of e.
-func (s *referenceExpander) expand(e entry, value string) string {
+func (r *referenceExpander) expand(e entry, value string) string {
 	// References that start before settled are left unchanged. Text before from is already expanded, but its end may
 	// still be the start of another reference.
 	var settled, from, replaced int
@@ -151,28 +151,28 @@ func (s *referenceExpander) expand(e entry, value string) string {
 			return value
 		}
 		end += from
-		start := strings.LastIndex(value[:end], s.prefix)
+		start := strings.LastIndex(value[:end], r.prefix)
 		if start < settled {
 			settled, from = end+1, end+1
 			continue
 		}
-		end = closingParen(value, start+len(s.prefix), end)
-		replacement, found := s.resolve(e, value[start+len(s.prefix):end])
+		end = closingParen(value, start+len(r.prefix), end)
+		replacement, found := r.resolve(e, value[start+len(r.prefix):end])
 		if !found {
 			settled, from = end+1, end+1
 			continue
 		}
-		s.insertedBytes += len(replacement)
-		if s.insertedBytes > maxTotalBytes {
-			s.failOnce("too much", e.position, fmt.Errorf("%s: expansions of %s...) exceed %d MiB in total",
-				syntax.Label(e.key), s.prefix, maxTotalBytes>>20))
+		r.insertedBytes += len(replacement)
+		if r.insertedBytes > maxTotalBytes {
+			r.failOnce("too much", e.position, fmt.Errorf("%s: expansions of %s...) exceed %d MiB in total",
+				syntax.Label(e.key), r.prefix, maxTotalBytes>>20))
 			return value
 		}
 		value = value[:start] + replacement + value[end+1:]
 		from = start + len(replacement)
 		replaced++
 	}
-	s.failOnce("too long "+e.position.String(), e.position, fmt.Errorf("%s: value is too long after expansion", syntax.Label(e.key)))
+	r.failOnce("too long "+e.position.String(), e.position, fmt.Errorf("%s: value is too long after expansion", syntax.Label(e.key)))
 	return value[:min(len(value), maxValueSize)]
 }
 
@@ -201,31 +201,31 @@ func closingParen(value string, start, end int) int {
 }
 
 // resolve returns the fully expanded value of name, and whether name is defined.
-func (s *referenceExpander) resolve(e entry, name string) (string, bool) {
-	if known, found := s.cache[name]; found {
-		s.addOrigins(known.origins...)
+func (r *referenceExpander) resolve(e entry, name string) (string, bool) {
+	if known, found := r.cache[name]; found {
+		r.addOrigins(known.origins...)
 		return known.value, true
 	}
-	if s.inProgress[name] {
-		s.failOnce("endless "+name, e.position, fmt.Errorf("%s: %s%s) refers to itself", syntax.Label(e.key), s.prefix, truncate(name)))
+	if r.inProgress[name] {
+		r.failOnce("endless "+name, e.position, fmt.Errorf("%s: %s%s) refers to itself", syntax.Label(e.key), r.prefix, truncate(name)))
 		return "", false
 	}
-	if len(s.inProgress) > maxReferenceDepth {
-		s.failOnce("deep "+s.prefix, e.position, fmt.Errorf("%s: %s%s) is nested more than %d references deep",
-			syntax.Label(e.key), s.prefix, truncate(name), maxReferenceDepth))
+	if len(r.inProgress) > maxReferenceDepth {
+		r.failOnce("deep "+r.prefix, e.position, fmt.Errorf("%s: %s%s) is nested more than %d references deep",
+			syntax.Label(e.key), r.prefix, truncate(name), maxReferenceDepth))
 		return "", false
 	}
-	s.inProgress[name] = true
-	defer delete(s.inProgress, name)
-	outer := s.origins
-	s.origins = nil
-	defer func() { s.origins = withOrigins(outer, s.origins...) }()
-	value, found := s.lookup(e, name)
+	r.inProgress[name] = true
+	defer delete(r.inProgress, name)
+	outer := r.origins
+	r.origins = nil
+	defer func() { r.origins = withOrigins(outer, r.origins...) }()
+	value, found := r.lookup(e, name)
 	if !found {
 		return "", false
 	}
-	value = s.expand(e, value)
-	s.cache[name] = expansion{value, s.origins}
+	value = r.expand(e, value)
+	r.cache[name] = expansion{value, r.origins}
 	return value, true
 }
 

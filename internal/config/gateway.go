@@ -38,7 +38,7 @@ const (
 // options returns the option definitions for listeners, proxying, static files and CGI.
 func (p *gatewayParser) options() []option {
 	g := &p.config.Gateway
-	s := &g.Static
+	config := &g.Static
 	rows := []option{
 		{
 			name:    "http-socket",
@@ -438,26 +438,26 @@ func (p *gatewayParser) options() []option {
 			aliases: []string{"static-check"},
 			help:    "DIRECTORY: serve any request whose path is a file in this directory",
 			kind:    kindList,
-			set:     appendString(&s.CheckDirs),
+			set:     appendString(&config.CheckDirs),
 		},
 		{
 			name: "check-static-docroot",
 			help: "like check-static, with DOCUMENT_ROOT as the directory",
 			kind: kindBool,
-			set:  setBool(&s.Docroot),
+			set:  setBool(&config.Docroot),
 		},
 		{
 			name: "static-skip-ext",
 			help: "EXTENSION: never serve paths with this extension as static files",
 			kind: kindList,
-			set:  appendString(&s.SkipExt),
+			set:  appendString(&config.SkipExt),
 		},
-		{name: "static-index", help: "NAME: index file to serve for a directory", kind: kindList, set: appendString(&s.Index)},
+		{name: "static-index", help: "NAME: index file to serve for a directory", kind: kindList, set: appendString(&config.Index)},
 		{
 			name: "static-safe",
 			help: "DIRECTORY: allow symlinks in static directories to point into this directory",
 			kind: kindList,
-			set:  appendString(&s.Safe),
+			set:  appendString(&config.Safe),
 		},
 		{
 			name:        "static-cache",
@@ -489,27 +489,27 @@ func (p *gatewayParser) options() []option {
 			name: "static-gzip-all",
 			help: "serve a precompressed NAME.br, NAME.zst or NAME.gz instead of NAME to clients that accept it",
 			kind: kindBool,
-			set:  setBool(&s.Precompressed.All),
+			set:  setBool(&config.Precompressed.All),
 		},
 		{
 			name: "static-gzip",
 			help: "REGEX: like static-gzip-all, for files whose path matches",
 			kind: kindList,
-			set:  appendString(&s.Precompressed.Regexes),
+			set:  appendString(&config.Precompressed.Regexes),
 		},
 		{
 			name:    "static-gzip-dir",
 			aliases: []string{"static-gzip-prefix"},
 			help:    "DIRECTORY: like static-gzip-all, for files under this directory",
 			kind:    kindList,
-			set:     appendString(&s.Precompressed.Dirs),
+			set:     appendString(&config.Precompressed.Dirs),
 		},
 		{
 			name:    "static-gzip-ext",
 			aliases: []string{"static-gzip-suffix"},
 			help:    "EXTENSION: like static-gzip-all, for files with this extension",
 			kind:    kindList,
-			set:     appendString(&s.Precompressed.Exts),
+			set:     appendString(&config.Precompressed.Exts),
 		},
 
 		{name: "cgi", help: "[/MOUNT=]DIRECTORY|SCRIPT: CGI scripts for requests with modifier1 9", kind: kindList, set: p.setCGI},

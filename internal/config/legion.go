@@ -480,16 +480,16 @@ func (p *legionParser) setTiming(e entry) error {
 		return err
 	}
 	p.seen["legion-timing "+l.Name] = e.position
-	n := &l.Timing
+	timing := &l.Timing
 	times := map[string]*time.Duration{
-		"lease": &n.Lease, "renew": &n.Renew, "retry": &n.Retry, "soft": &n.Soft, "kill": &n.Kill, "stall": &n.Stall,
-		"reap": &n.Reap, "grace": &n.Grace, "stop-grace": &n.StopGrace, "cleanup": &n.Cleanup, "offer": &n.Offer,
+		"lease": &timing.Lease, "renew": &timing.Renew, "retry": &timing.Retry, "soft": &timing.Soft, "kill": &timing.Kill, "stall": &timing.Stall,
+		"reap": &timing.Reap, "grace": &timing.Grace, "stop-grace": &timing.StopGrace, "cleanup": &timing.Cleanup, "offer": &timing.Offer,
 	}
 	for _, kv := range pairs {
 		field := times[kv.key]
 		switch {
 		case kv.key == "rho":
-			n.MaxDrift, err = parseFraction(kv.value)
+			timing.MaxDrift, err = parseFraction(kv.value)
 		case field != nil:
 			*field, err = parseDuration(kv.value)
 		default:
@@ -499,7 +499,7 @@ func (p *legionParser) setTiming(e entry) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", kv.key, err)
 		}
-		if field == &n.StopGrace {
+		if field == &timing.StopGrace {
 			p.seen["stop-grace "+l.Name] = e.position
 		}
 	}

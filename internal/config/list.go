@@ -24,18 +24,18 @@ func Options() []Option {
 	var all []Option
 	for _, o := range ld.optionTable {
 		argument, what, _ := o.splitHelp()
-		f := dispositionSupported
+		d := dispositionSupported
 		if o.noOp {
-			f = dispositionNoOp
+			d = dispositionNoOp
 		}
 		all = append(all, Option{
 			Name: o.name, Aliases: o.aliases, Group: o.group, Argument: argument, Help: what,
-			Default: o.defaultText, Repeat: o.kind.String(), Disposition: f.String(),
+			Default: o.defaultText, Repeat: o.kind.String(), Disposition: d.String(),
 		})
 	}
 	for _, name := range uwsgiOptionNames() {
-		f, reason := ld.classify(name)
-		all = append(all, Option{Name: name, Help: reason.Error(), Disposition: f.String()})
+		d, reason := ld.classify(name)
+		all = append(all, Option{Name: name, Help: reason.Error(), Disposition: d.String()})
 	}
 	return all
 }

@@ -50,9 +50,9 @@ func (ld *loader) addUpstreamProtocols(entries []entry) []entry {
 }
 
 // upstreamLine returns the line of e with "uwsgi:" before its address, if the conversion would otherwise change its protocol.
-func (w *converter) upstreamLine(e entry, line string) string {
-	explicit := hasProtocol(e.value) || w.explicitProtocols[position{w.file.file, e.line}]
-	becomesCohort := w.readUWSGISection && w.file.section == "" && e.section != "cohort"
+func (c *converter) upstreamLine(e entry, line string) string {
+	explicit := hasProtocol(e.value) || c.explicitProtocols[position{c.file.file, e.line}]
+	becomesCohort := c.readUWSGISection && c.file.section == "" && e.section != "cohort"
 	if !slices.Contains(upstreamOptions, e.key) || e.value == "" || explicit || !becomesCohort {
 		return line
 	}

@@ -300,9 +300,9 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	case r.ProtoMajor > 1:
 		generation := g.inFlight.beginStream(c)
 		defer g.inFlight.endStream(c, generation)
-		s := newHTTP2Writer(w, r, c)
-		w = s
-		defer s.endRequest()
+		writer := newHTTP2Writer(w, r, c)
+		w = writer
+		defer writer.endRequest()
 	default:
 		w = c.beginRequest(w, r)
 		defer c.endRequest()

@@ -29,56 +29,56 @@ func newHTTP2Writer(w http.ResponseWriter, r *http.Request, c *clientConn) *http
 	if r.ContentLength >= 0 && r.Header["Content-Length"] != nil { // net/http keeps the header even if the body is empty or the header is repeated
 		r.Header["Content-Length"] = []string{strconv.FormatInt(r.ContentLength, 10)}
 	}
-	s := &http2Writer{ResponseWriter: w, control: http.NewResponseController(w), timeout: c.timeout, memory: c.memory, cost: handlerCost(r)}
-	s.shuttingDown = c.shuttingDown
-	s.memory.Add(s.cost)
-	s.control.SetWriteDeadline(time.Time{}) // clear the WriteTimeout of the server
+	writer := &http2Writer{ResponseWriter: w, control: http.NewResponseController(w), timeout: c.timeout, memory: c.memory, cost: handlerCost(r)}
+	writer.shuttingDown = c.shuttingDown
+	writer.memory.Add(writer.cost)
+	writer.control.SetWriteDeadline(time.Time{}) // clear the WriteTimeout of the server
 	if r.Body != nil && r.Body != http.NoBody {
-		s.body = &spool.Body{ReadCloser: r.Body, Control: s.control, Timeout: c.timeout, Received: c.received, HTTP2: true}
-		r.Body = s.body
+		writer.body = &spool.Body{ReadCloser: r.Body, Control: writer.control, Timeout: c.timeout, Received: c.received, HTTP2: true}
+		r.Body = writer.body
 	}
-	return s
+	return writer
 }
 
 // endRequest is called after the handler has returned. It sets a deadline for sending the buffered rest of the
 // response.
-func (s *http2Writer) endRequest() {
-	s.memory.Add(-s.cost)
-	if s.body != nil {
-		s.body.Finish()
+func (w *http2Writer) endRequest() {
+	w.memory.Add(-w.cost)
+	if w.body != nil {
+		w.body.Finish()
 	}
-	if !s.wroteHeader {
-		s.WriteHeader(http.StatusOK)
+	if !w.wroteHeader {
+		w.WriteHeader(http.StatusOK)
 	}
-	s.control.SetWriteDeadline(time.Now().Add(s.timeout))
+	w.control.SetWriteDeadline(time.Now().Add(w.timeout))
 }
 
 // WriteHeader removes the hop-by-hop headers of HTTP/1.x and sends the rest. "Connection: close" makes net/http send
 // GOAWAY, so only a shutdown sets it: a connection with a long stream would otherwise accept requests until they are aborted.
-func (s *http2Writer) WriteHeader(status int) {
-	s.wroteHeader = s.wroteHeader || status >= http.StatusOK
+func (w *http2Writer) WriteHeader(status int) {
+	w.wroteHeader = w.wroteHeader || status >= http.StatusOK
 	for _, name := range httpmsg.HopByHop {
 		if name != "Trailer" {
-			delete(s.Header(), name)
+			delete(w.Header(), name)
 		}
 	}
 
-	if status >= http.StatusOK && s.shuttingDown.Load() {
-		s.Header()["Connection"] = httpmsg.ConnectionClose
+	if status >= http.StatusOK && w.shuttingDown.Load() {
+		w.Header()["Connection"] = httpmsg.ConnectionClose
 	}
-	s.ResponseWriter.WriteHeader(status)
+	w.ResponseWriter.WriteHeader(status)
 }
 
 // http2WriteChunk is the number of bytes that are written under one deadline.
 const http2WriteChunk = 64 << 10
 
-func (s *http2Writer) Write(p []byte) (n int, err error) {
-	if !s.wroteHeader {
-		s.WriteHeader(http.StatusOK)
+func (w *http2Writer) Write(p []byte) (n int, err error) {
+	if !w.wroteHeader {
+		w.WriteHeader(http.StatusOK)
 	}
 	for {
 		part := p[n:min(n+http2WriteChunk, len(p))]
-		k, err := s.withDeadline(func() (int, error) { return s.ResponseWriter.Write(part) })
+		k, err := w.withDeadline(func() (int, error) { return w.ResponseWriter.Write(part) })
 		if n += k; err != nil || n == len(p) {
 			return n, err
 		}
@@ -86,20 +86,20 @@ func (s *http2Writer) Write(p []byte) (n int, err error) {
 }
 
 // FlushError flushes the response with the write timeout applied. It is called by http.ResponseController.
-func (s *http2Writer) FlushError() error {
-	_, err := s.withDeadline(func() (int, error) { return 0, s.control.Flush() })
+func (w *http2Writer) FlushError() error {
+	_, err := w.withDeadline(func() (int, error) { return 0, w.control.Flush() })
 	return err
 }
 
 // withDeadline calls write under the write timeout. It clears the deadline afterwards, because an expired deadline
 // resets the stream even when no write is in progress.
-func (s *http2Writer) withDeadline(write func() (int, error)) (int, error) {
-	s.memory.Add(writeCost)
-	defer s.memory.Add(-writeCost)
-	s.control.SetWriteDeadline(time.Now().Add(s.timeout))
-	defer s.control.SetWriteDeadline(time.Time{})
+func (w *http2Writer) withDeadline(write func() (int, error)) (int, error) {
+	w.memory.Add(writeCost)
+	defer w.memory.Add(-writeCost)
+	w.control.SetWriteDeadline(time.Now().Add(w.timeout))
+	defer w.control.SetWriteDeadline(time.Time{})
 	return write()
 }
 
 // Unwrap returns the underlying ResponseWriter, for http.ResponseController.
-func (s *http2Writer) Unwrap() http.ResponseWriter { return s.ResponseWriter }
+func (w *http2Writer) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -71,14 +71,14 @@ func (h *Handlers) mountTarget(m Mount) (func(*router.Request), error) {
 			"or name a Python application as FILE.py or MODULE:CALLABLE",
 			redact.URL(m.Target))
 	}
-	t, err := h.proxy.ParseGroup(m.Target)
+	group, err := h.proxy.ParseGroup(m.Target)
 	if err != nil {
 		return nil, err
 	}
 	if m.Managed != nil {
-		return h.proxy.Manage(t, *m.Managed), nil
+		return h.proxy.Manage(group, *m.Managed), nil
 	}
-	return t.Serve, nil
+	return group.Serve, nil
 }
 
 // defaultApp returns the handler of the mount that default-app names, either by prefix or by its zero-based position in

@@ -25,49 +25,49 @@ type uwsgiRequest struct {
 }
 
 // bytesMissing returns how many more bytes are needed to complete the packet header or, once that is known, the packet.
-func (k *uwsgiRequest) bytesMissing() int {
-	if len(k.raw) < uwsgi.HeaderSize {
-		return uwsgi.HeaderSize - len(k.raw)
+func (r *uwsgiRequest) bytesMissing() int {
+	if len(r.raw) < uwsgi.HeaderSize {
+		return uwsgi.HeaderSize - len(r.raw)
 	}
-	return uwsgi.HeaderSize + uwsgi.ParseHeader([uwsgi.HeaderSize]byte(k.raw)).Size - len(k.raw)
+	return uwsgi.HeaderSize + uwsgi.ParseHeader([uwsgi.HeaderSize]byte(r.raw)).Size - len(r.raw)
 }
 
 // readPacket reads a uwsgi packet and returns it as HTTP request headers. It can be called again after a read deadline
 // has expired.
 func (c *clientConn) readPacket(p []byte) (int, error) {
-	k := c.uwsgi
-	for k.text == nil {
-		if missing := k.bytesMissing(); missing > 0 {
+	request := c.uwsgi
+	for request.text == nil {
+		if missing := request.bytesMissing(); missing > 0 {
 			n, err := c.read(p[:min(missing, len(p))])
-			k.raw = append(k.raw, p[:n]...)
+			request.raw = append(request.raw, p[:n]...)
 			if errors.Is(err, errWrongProtocol) {
 				return 0, c.rejectPacket("This address expects the protocol " + string(c.listener.Protocol))
 			}
 			if err != nil {
 				return 0, err
 			}
-			if len(k.raw) == uwsgi.HeaderSize && isPrintableASCII(k.raw) {
+			if len(request.raw) == uwsgi.HeaderSize && isPrintableASCII(request.raw) {
 				return 0, c.rejectPacket("This address expects the uwsgi protocol, not HTTP")
 			}
 			continue
 		}
-		header := uwsgi.ParseHeader([uwsgi.HeaderSize]byte(k.raw))
+		header := uwsgi.ParseHeader([uwsgi.HeaderSize]byte(request.raw))
 		if header.Modifier1 == uwsgi.Ping && header.Size == 0 {
 			c.send([]byte{uwsgi.Ping, 0, 0, 1})
 			return 0, io.EOF
 		}
 		var err error
-		k.text, k.forwarded.Vars, err = packetToHTTP(k.raw[uwsgi.HeaderSize:])
+		request.text, request.forwarded.Vars, err = packetToHTTP(request.raw[uwsgi.HeaderSize:])
 		if err != nil {
 			return 0, c.rejectPacket(err.Error())
 		}
-		k.forwarded.Modifier1 = header.Modifier1
-		k.forwarded.Modifier2 = header.Modifier2
-		k.raw = nil
+		request.forwarded.Modifier1 = header.Modifier1
+		request.forwarded.Modifier2 = header.Modifier2
+		request.raw = nil
 	}
-	n := copy(p, k.text)
-	k.text = k.text[n:]
-	k.headersRead = len(k.text) == 0
+	n := copy(p, request.text)
+	request.text = request.text[n:]
+	request.headersRead = len(request.text) == 0
 	return n, nil
 }
 

@@ -58,8 +58,8 @@ func (s SNI) compile() (func(name string) bool, error) {
 func normalizeHost(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
 
 // find returns the index of the first SNI entry that matches a normalized name, or -1.
-func (n sniMatchers) find(name string) int {
-	return slices.IndexFunc(n, func(matches func(string) bool) bool { return name != "" && matches(name) })
+func (m sniMatchers) find(name string) int {
+	return slices.IndexFunc(m, func(matches func(string) bool) bool { return name != "" && matches(name) })
 }
 
 // configForClient returns the tls.Config.GetConfigForClient callback for a listener. The callback tries the SNI

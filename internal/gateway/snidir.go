@@ -82,21 +82,21 @@ type sniDirCache struct {
 
 // current returns the TLS configuration for a server name, or nil if the directory has no valid certificate and key for
 // it.
-func (f *sniDirCache) current(name string) *tls.Config {
-	t, ok := f.lookup(name, f.clientCA)
+func (s *sniDirCache) current(name string) *tls.Config {
+	t, ok := s.lookup(name, s.clientCA)
 	if !ok {
 		return nil
 	}
-	f.mu.Lock()
-	c := f.names[name]
+	s.mu.Lock()
+	c := s.names[name]
 	if c == nil || c.TLS != t {
 		var err error
-		if c, err = newCertReloader(t, f.log); err != nil {
-			f.log.Warn("failed to load certificate from sni-dir", "name", name, "err", err) // loading is retried on later handshakes
+		if c, err = newCertReloader(t, s.log); err != nil {
+			s.log.Warn("failed to load certificate from sni-dir", "name", name, "err", err) // loading is retried on later handshakes
 		}
-		f.names[name] = c
+		s.names[name] = c
 	}
-	f.mu.Unlock()
+	s.mu.Unlock()
 	config, _ := c.current(nil) // cannot fail
 	if config == nil || t.checkValidity(config.Certificates[0].Leaf, time.Now()) != nil {
 		return nil

@@ -280,12 +280,12 @@ func (p *Policy) CheckForwarded(ctx context.Context, names string, req *http.Req
 		req.RemoteAddr = netip.AddrPortFrom(addr, 0).String()
 	}
 
-	w := &statusRecorder{discardResponse: discardResponse{}}
-	p.forwarded.ServeHTTP(w, req)
+	recorder := &statusRecorder{discardResponse: discardResponse{}}
+	p.forwarded.ServeHTTP(recorder, req)
 	switch {
-	case w.status == http.StatusUnauthorized:
+	case recorder.status == http.StatusUnauthorized:
 		return Decision{}, api.Errorf(api.Unauthorized, "missing or invalid bearer token")
-	case w.status == http.StatusServiceUnavailable:
+	case recorder.status == http.StatusServiceUnavailable:
 		return Decision{}, api.Errorf(api.NotReady, "forward-auth-jwt has no key set")
 	case !call.done:
 		return Decision{}, fmt.Errorf("%w: the forwarded request is malformed, or its path has a dot segment", ErrInvalid)
@@ -296,7 +296,7 @@ func (p *Policy) CheckForwarded(ctx context.Context, names string, req *http.Req
 // discardResponse is the ResponseWriter of the private router.
 type discardResponse http.Header
 
-func (w discardResponse) Header() http.Header       { return http.Header(w) }
+func (r discardResponse) Header() http.Header       { return http.Header(r) }
 func (discardResponse) Write(p []byte) (int, error) { return len(p), nil }
 func (discardResponse) WriteHeader(int)             {}
 
@@ -306,4 +306,4 @@ type statusRecorder struct {
 	status int
 }
 
-func (w *statusRecorder) WriteHeader(status int) { w.status = status }
+func (r *statusRecorder) WriteHeader(status int) { r.status = status }

@@ -29,8 +29,8 @@ var (
 )
 
 // serveMkcalendar handles MKCALENDAR (RFC 4791, section 5.3.1).
-func (c *davRequest) serveMkcalendar() error {
-	body, err := davxml.Parse(c.r.Body)
+func (d *davRequest) serveMkcalendar() error {
+	body, err := davxml.Parse(d.r.Body)
 	if err != nil {
 		return badXML(err)
 	}
@@ -39,20 +39,20 @@ func (c *davRequest) serveMkcalendar() error {
 	} else if body.Name != (davxml.Name{Space: calendarSpace, Local: "mkcalendar"}) {
 		return errStatusText(http.StatusBadRequest, "MKCALENDAR body must be a mkcalendar element")
 	}
-	p, err := c.initialProperties(body, calendar)
+	p, err := d.initialProperties(body, calendar)
 	if err != nil {
 		return err
 	}
-	return c.makeCollection(p)
+	return d.makeCollection(p)
 }
 
 // deadPropXML returns the parsed value of a dead property of a collection, or nil if it is not set.
-func (c *davRequest) deadPropXML(dir string, name davxml.Name) (*davxml.Element, error) {
-	info, err := c.t.stat(dir)
+func (d *davRequest) deadPropXML(dir string, name davxml.Name) (*davxml.Element, error) {
+	info, err := d.t.stat(dir)
 	if err != nil {
 		return nil, err
 	}
-	p, err := c.props.load(dir, info)
+	p, err := d.props.load(dir, info)
 	if err != nil {
 		return nil, err
 	}
@@ -64,8 +64,8 @@ func (c *davRequest) deadPropXML(dir string, name davxml.Name) (*davxml.Element,
 }
 
 // checkComponentType returns an error unless the calendar accepts the object's component type.
-func (c *davRequest) checkComponentType(dir string, entry *vobject.Component) error {
-	set, err := c.deadPropXML(dir, nameComponents)
+func (d *davRequest) checkComponentType(dir string, entry *vobject.Component) error {
+	set, err := d.deadPropXML(dir, nameComponents)
 	if err != nil || set == nil {
 		return err
 	}
@@ -78,30 +78,30 @@ func (c *davRequest) checkComponentType(dir string, entry *vobject.Component) er
 		"this calendar does not accept "+entry.Kind()+" components")
 }
 
-func componentSet(b []byte, e *propResource) ([]byte, bool) {
+func componentSet(b []byte, resource *propResource) ([]byte, bool) {
 	for _, name := range vobject.Components {
 		b = append(davxml.AppendAttr(davxml.AppendOpen(b, davxml.Name{Space: calendarSpace, Local: "comp"}), "name", name), "/>"...)
 	}
-	return b, e.collectionType() == calendar
+	return b, resource.collectionType() == calendar
 }
 
 // calendarFilter parses the filter of a calendar-query report.
-func calendarFilter(k *collectionType, c *davRequest, body *davxml.Element) (func(*vobject.Component) bool, error) {
-	r := &filterParser{kind: k}
+func calendarFilter(t *collectionType, request *davRequest, body *davxml.Element) (func(*vobject.Component) bool, error) {
+	parser := &filterParser{kind: t}
 	filter := vobject.Filter{Name: "VCALENDAR"}
-	if e := k.filterOf(body); e != nil {
-		parts, err := r.children(e)
+	if e := t.filterOf(body); e != nil {
+		parts, err := parser.children(e)
 		if err != nil {
 			return nil, err
 		}
 		if len(parts) != 1 {
-			return nil, r.unsupported()
+			return nil, parser.unsupported()
 		}
-		if filter, err = r.component(parts[0]); err != nil {
+		if filter, err = parser.component(parts[0]); err != nil {
 			return nil, err
 		}
 	}
-	floating, err := c.floatingZone(body)
+	floating, err := request.floatingZone(body)
 	if err != nil {
 		return nil, err
 	}
@@ -109,25 +109,25 @@ func calendarFilter(k *collectionType, c *davRequest, body *davxml.Element) (fun
 }
 
 // floatingZone returns the time zone for floating times: the one in the query, else the calendar's, else UTC.
-func (c *davRequest) floatingZone(body *davxml.Element) (*vobject.Zone, error) {
+func (d *davRequest) floatingZone(body *davxml.Element) (*vobject.Zone, error) {
 	for _, e := range body.Children() {
 		if e.Name == (davxml.Name{Space: calendarSpace, Local: "timezone"}) {
 			return vobject.ParseZone([]byte(e.Text())), nil
 		}
 	}
-	own, err := c.deadPropXML(c.name, nameTimezone)
+	own, err := d.deadPropXML(d.name, nameTimezone)
 	if err != nil || own == nil {
 		return &vobject.Zone{}, err
 	}
 	return vobject.ParseZone([]byte(own.Text())), nil
 }
 
-func (r *filterParser) component(e *davxml.Element) (f vobject.Filter, err error) {
+func (fp *filterParser) component(e *davxml.Element) (f vobject.Filter, err error) {
 	f.Name = upper(e.Attr("name"))
 	if e.Name.Local != "comp-filter" || f.Name == "" {
-		return f, r.unsupported()
+		return f, fp.unsupported()
 	}
-	parts, err := r.children(e)
+	parts, err := fp.children(e)
 	if err != nil {
 		return f, err
 	}
@@ -137,16 +137,16 @@ func (r *filterParser) component(e *davxml.Element) (f vobject.Filter, err error
 			f.Absent = true
 		case "time-range":
 			if !slices.Contains(vobject.Components, f.Name) {
-				return f, r.unsupported()
+				return f, fp.unsupported()
 			}
-			f.Range, err = r.timeRange(part)
+			f.Range, err = fp.timeRange(part)
 		case "prop-filter":
 			var p vobject.PropFilter
-			p, err = r.prop(part)
+			p, err = fp.prop(part)
 			f.Props = append(f.Props, p)
 		default:
 			var inner vobject.Filter
-			inner, err = r.component(part)
+			inner, err = fp.component(part)
 			f.Children = append(f.Children, inner)
 		}
 		if err != nil {
@@ -157,7 +157,7 @@ func (r *filterParser) component(e *davxml.Element) (f vobject.Filter, err error
 }
 
 // timeRange parses a time-range element, whose start and end are in UTC.
-func (r *filterParser) timeRange(e *davxml.Element) (*vobject.Range, error) {
+func (fp *filterParser) timeRange(e *davxml.Element) (*vobject.Range, error) {
 	var t vobject.Range
 	for _, end := range []struct {
 		name string
@@ -169,24 +169,24 @@ func (r *filterParser) timeRange(e *davxml.Element) (*vobject.Range, error) {
 		}
 		at, err := time.Parse("20060102T150405Z", text)
 		if err != nil {
-			return nil, objectError(http.StatusForbidden, r.kind, "valid-filter", err)
+			return nil, objectError(http.StatusForbidden, fp.kind, "valid-filter", err)
 		}
 		*end.at = at
 	}
 	if t == (vobject.Range{}) || (!t.End.IsZero() && !t.End.After(t.Start)) {
-		return nil, objectError(http.StatusForbidden, r.kind, "valid-filter", nil)
+		return nil, objectError(http.StatusForbidden, fp.kind, "valid-filter", nil)
 	}
 	return &t, nil
 }
 
 // parseExpand configures o to expand recurring events if the calendar-data element requests it.
-func (c *davRequest) parseExpand(o *objectData, body, data *davxml.Element) error {
+func (d *davRequest) parseExpand(o *objectData, body, data *davxml.Element) error {
 	all := data.Children()
 	i := slices.IndexFunc(all, func(e *davxml.Element) bool { return e.Name == davxml.Name{Space: calendarSpace, Local: "expand"} })
 	if i < 0 {
 		return nil
 	}
-	times, floating, err := c.boundedRange(calendar, body, all[i])
+	times, floating, err := d.boundedRange(calendar, body, all[i])
 	if err == nil {
 		o.expander = vobject.NewExpander(*times, floating)
 	}
@@ -194,7 +194,7 @@ func (c *davRequest) parseExpand(o *objectData, body, data *davxml.Element) erro
 }
 
 // boundedRange parses a time range that must have both a start and an end. It also returns the zone for floating times.
-func (c *davRequest) boundedRange(kind *collectionType, body, e *davxml.Element) (*vobject.Range, *vobject.Zone, error) {
+func (d *davRequest) boundedRange(kind *collectionType, body, e *davxml.Element) (*vobject.Range, *vobject.Zone, error) {
 	times, err := (&filterParser{kind: kind}).timeRange(e)
 	if err != nil {
 		return nil, nil, err
@@ -202,6 +202,6 @@ func (c *davRequest) boundedRange(kind *collectionType, body, e *davxml.Element)
 	if times.Start.IsZero() || times.End.IsZero() {
 		return nil, nil, objectError(http.StatusForbidden, kind, "valid-filter", nil)
 	}
-	floating, err := c.floatingZone(body)
+	floating, err := d.floatingZone(body)
 	return times, floating, err
 }

@@ -74,17 +74,17 @@ func requestedChecksums(r *http.Request) (all checksums) {
 }
 
 // Write adds p to every hash. It never fails.
-func (all checksums) Write(p []byte) (int, error) {
-	for _, sum := range all {
+func (c checksums) Write(p []byte) (int, error) {
+	for _, sum := range c {
 		sum.Write(p)
 	}
 	return len(p), nil
 }
 
 // check verifies the body against the expected checksums and returns all computed checksums, separated by spaces.
-func (all checksums) check() (text string, err error) {
+func (c checksums) check() (text string, err error) {
 	var words []string
-	for _, sum := range all {
+	for _, sum := range c {
 		got := sum.String()
 		if sum.want != "" && got != sum.want {
 			return "", errStatusText(http.StatusBadRequest, "checksum mismatch: the received body has "+got)
@@ -113,21 +113,21 @@ func loadChecksums(f *os.File, info fs.FileInfo) string {
 
 // setChecksumHeader sets the OC-Checksum response header to the first stored checksum. ownCloud's client accepts only
 // one.
-func (c *davRequest) setChecksumHeader(f *os.File, info fs.FileInfo) {
+func (d *davRequest) setChecksumHeader(f *os.File, info fs.FileInfo) {
 	if first, _, _ := strings.Cut(loadChecksums(f, info), " "); first != "" {
-		c.w.Header().Set(checksumHeader, first)
+		d.w.Header().Set(checksumHeader, first)
 	}
 }
 
-func checksumsProperty(b []byte, e *propResource) ([]byte, bool) {
-	if e.isCollection() {
+func checksumsProperty(b []byte, resource *propResource) ([]byte, bool) {
+	if resource.isCollection() {
 		return b, false
 	}
-	f, err := e.t.open(e.name)
+	f, err := resource.t.open(resource.name)
 	if err != nil {
 		return b, false
 	}
 	defer f.Close()
-	sums := loadChecksums(f, e.info)
+	sums := loadChecksums(f, resource.info)
 	return append(davxml.AppendText(append(b, "<x:checksum>"...), sums), "</x:checksum>"...), sums != ""
 }

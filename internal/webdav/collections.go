@@ -53,39 +53,39 @@ var nameType = davxml.Name{Space: davxml.Namespace, Local: "resourcetype"}
 
 // collectionTypeAt returns the type of dir if it is an address book or calendar, and nil otherwise. The last result is
 // cached, because a listing needs it for every file.
-func (c *davRequest) collectionTypeAt(dir string) (*collectionType, error) {
-	if c.lastType.valid && c.lastType.dir == dir {
-		return c.lastType.kind, nil
+func (d *davRequest) collectionTypeAt(dir string) (*collectionType, error) {
+	if d.lastType.valid && d.lastType.dir == dir {
+		return d.lastType.kind, nil
 	}
-	info, err := c.statIfExists(dir)
+	info, err := d.statIfExists(dir)
 	if err != nil || info == nil || !info.IsDir() {
 		return nil, err
 	}
-	p, err := c.props.load(dir, info)
+	p, err := d.props.load(dir, info)
 	if err != nil {
 		return nil, err
 	}
-	kind := c.s.impliedType(c.m, dir)
+	kind := d.s.impliedType(d.m, dir)
 	if own := p.find(nameType); own != nil {
 		kind = nil
-		for _, k := range collectionTypes {
-			if k.element.Local == own.value {
-				kind = k
+		for _, t := range collectionTypes {
+			if t.element.Local == own.value {
+				kind = t
 			}
 		}
 	}
-	c.lastType.valid = true
-	c.lastType.dir = dir
-	c.lastType.kind = kind
+	d.lastType.valid = true
+	d.lastType.dir = dir
+	d.lastType.kind = kind
 	return kind, nil
 }
 
 // parentCollectionType returns the type of the address book or calendar that contains name, or nil.
-func (c *davRequest) parentCollectionType(name string) (*collectionType, error) {
+func (d *davRequest) parentCollectionType(name string) (*collectionType, error) {
 	if name == root {
 		return nil, nil
 	}
-	return c.collectionTypeAt(dirOf(name))
+	return d.collectionTypeAt(dirOf(name))
 }
 
 // extractImpliedType removes the address book and calendar elements from the configured resource types, and makes the
@@ -135,8 +135,8 @@ func (s *Server) isHome(m *mount, at string) bool {
 }
 
 // readObject returns the content of an address book or calendar object and the file info that goes with it.
-func (c *davRequest) readObject(name string) (data []byte, info fs.FileInfo, err error) {
-	f, err := c.t.open(name)
+func (d *davRequest) readObject(name string) (data []byte, info fs.FileInfo, err error) {
+	f, err := d.t.open(name)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -153,9 +153,9 @@ func (c *davRequest) readObject(name string) (data []byte, info fs.FileInfo, err
 
 // contentType returns the media type of a file. Inside an address book or calendar it is that of the collection;
 // elsewhere it is derived from the file name.
-func (c *davRequest) contentType(name string) string {
-	if kind, err := c.parentCollectionType(name); err == nil && kind != nil {
+func (d *davRequest) contentType(name string) string {
+	if kind, err := d.parentCollectionType(name); err == nil && kind != nil {
 		return kind.mediaType + "; charset=utf-8"
 	}
-	return c.s.deps.ContentType(name)
+	return d.s.deps.ContentType(name)
 }

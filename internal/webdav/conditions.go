@@ -35,8 +35,8 @@ func appendTag(b []byte, info fs.FileInfo) []byte {
 }
 
 // statIfExists is like stat, but returns nil and no error if the file does not exist.
-func (c *davRequest) statIfExists(name string) (fs.FileInfo, error) {
-	info, err := c.t.stat(name)
+func (d *davRequest) statIfExists(name string) (fs.FileInfo, error) {
+	info, err := d.t.stat(name)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return nil, nil
 	}
@@ -45,19 +45,19 @@ func (c *davRequest) statIfExists(name string) (fs.FileInfo, error) {
 
 // checkPreconditions evaluates the If header and the HTTP conditional headers, and returns a 412 error if they fail.
 // info is nil if the resource does not exist.
-func (c *davRequest) checkPreconditions(info fs.FileInfo) error {
-	if err := c.checkIfHeader(info); err != nil {
+func (d *davRequest) checkPreconditions(info fs.FileInfo) error {
+	if err := d.checkIfHeader(info); err != nil {
 		return err
 	}
-	if !c.httpPreconditionsPass(info) {
+	if !d.httpPreconditionsPass(info) {
 		return errStatus(http.StatusPreconditionFailed)
 	}
 	return nil
 }
 
 // checkIfHeader evaluates the WebDAV If header and returns a 412 error if it is false.
-func (c *davRequest) checkIfHeader(info fs.FileInfo) error {
-	ok, err := c.ifHeader.eval(func(list ifList) ([]string, string, error) { return c.resourceState(list, info) })
+func (d *davRequest) checkIfHeader(info fs.FileInfo) error {
+	ok, err := d.ifHeader.eval(func(list ifList) ([]string, string, error) { return d.resourceState(list, info) })
 	if err == nil && !ok {
 		err = errStatus(http.StatusPreconditionFailed)
 	}
@@ -66,30 +66,30 @@ func (c *davRequest) checkIfHeader(info fs.FileInfo) error {
 
 // resourceState returns the lock tokens and ETag against which a list of the If header is evaluated. A resource outside
 // the share has neither.
-func (c *davRequest) resourceState(list ifList, own fs.FileInfo) (tokens []string, tag string, err error) {
-	name := c.name
+func (d *davRequest) resourceState(list ifList, own fs.FileInfo) (tokens []string, tag string, err error) {
+	name := d.name
 	info := own
 	if list.tagged {
-		m, other, _, err := c.resolveURL(list.resource)
+		m, other, _, err := d.resolveURL(list.resource)
 		if err != nil {
 			return nil, "", err
 		}
-		if m != c.m || c.hidden(other) {
+		if m != d.m || d.hidden(other) {
 			return nil, "", nil
 		}
-		if name = other; name != c.name {
-			if info, err = c.statIfExists(name); err != nil {
+		if name = other; name != d.name {
+			if info, err = d.statIfExists(name); err != nil {
 				return nil, "", err
 			}
 		}
 	}
-	if !c.synced {
-		if err := c.s.deps.Locks.Sync(c.r.Context()); err != nil {
+	if !d.synced {
+		if err := d.s.deps.Locks.Sync(d.r.Context()); err != nil {
 			return nil, "", err
 		}
-		c.synced = true
+		d.synced = true
 	}
-	for _, l := range c.s.deps.Locks.List(c.lockKey(name), false) {
+	for _, l := range d.s.deps.Locks.List(d.lockKey(name), false) {
 		tokens = append(tokens, l.Token)
 	}
 	return tokens, entityTag(info), nil
@@ -97,8 +97,8 @@ func (c *davRequest) resourceState(list ifList, own fs.FileInfo) (tokens []strin
 
 // httpPreconditionsPass evaluates If-Match, If-Unmodified-Since and If-None-Match in the order of RFC 9110, section
 // 13.2.2.
-func (c *davRequest) httpPreconditionsPass(info fs.FileInfo) bool {
-	header := c.r.Header
+func (d *davRequest) httpPreconditionsPass(info fs.FileInfo) bool {
+	header := d.r.Header
 	if list := header.Values("If-Match"); len(list) > 0 {
 		if info == nil || !etagListContains(list, entityTag(info), true) {
 			return false
@@ -130,19 +130,19 @@ const writeWaitTimeout = 20 * time.Second
 
 // acquire takes a write lease on the targets until release is called. The caller must then check the request's
 // preconditions. If a lock blocks the request, acquire checks them itself, because 412 takes precedence over 423.
-func (c *davRequest) acquire(targets ...lock.Target) (release func(), err error) {
-	ctx, cancel := context.WithTimeout(c.r.Context(), writeWaitTimeout)
+func (d *davRequest) acquire(targets ...lock.Target) (release func(), err error) {
+	ctx, cancel := context.WithTimeout(d.r.Context(), writeWaitTimeout)
 	defer cancel()
-	release, blocked, err := c.s.deps.Locks.Acquire(ctx, lock.Claim{
-		Principal: c.user, Tokens: c.ifHeader.tokens(), Targets: targets, Lost: func() { c.leaseLost.Store(true) },
+	release, blocked, err := d.s.deps.Locks.Acquire(ctx, lock.Claim{
+		Principal: d.user, Tokens: d.ifHeader.tokens(), Targets: targets, Lost: func() { d.leaseLost.Store(true) },
 	})
-	c.synced = err == nil && len(blocked) == 0
-	if c.synced || err != nil {
+	d.synced = err == nil && len(blocked) == 0
+	if d.synced || err != nil {
 		return release, err
 	}
-	info, err := c.statIfExists(c.name)
+	info, err := d.statIfExists(d.name)
 	if err == nil {
-		err = c.checkPreconditions(info)
+		err = d.checkPreconditions(info)
 	}
 	if err != nil {
 		return nil, err
@@ -156,12 +156,12 @@ func (c *davRequest) acquire(targets ...lock.Target) (release func(), err error)
 
 // acquireAndCheck takes a write lease, checks the request's preconditions under it, and returns the current file info
 // of the resource.
-func (c *davRequest) acquireAndCheck(targets ...lock.Target) (release func(), info fs.FileInfo, err error) {
-	if release, err = c.acquire(targets...); err != nil {
+func (d *davRequest) acquireAndCheck(targets ...lock.Target) (release func(), info fs.FileInfo, err error) {
+	if release, err = d.acquire(targets...); err != nil {
 		return nil, nil, err
 	}
-	if info, err = c.statIfExists(c.name); err == nil {
-		err = c.checkPreconditions(info)
+	if info, err = d.statIfExists(d.name); err == nil {
+		err = d.checkPreconditions(info)
 	}
 	if err != nil {
 		release()
@@ -171,11 +171,11 @@ func (c *davRequest) acquireAndCheck(targets ...lock.Target) (release func(), in
 }
 
 // selfTarget returns the lease target for modifying the requested resource.
-func (c *davRequest) selfTarget(deep bool) lock.Target {
-	return lock.Target{Path: c.lockKey(c.name), Deep: deep, Access: lock.AccessWrite}
+func (d *davRequest) selfTarget(deep bool) lock.Target {
+	return lock.Target{Path: d.lockKey(d.name), Deep: deep, Access: lock.AccessWrite}
 }
 
 // parentTarget returns the lease target for adding name to its parent collection or removing it.
-func (c *davRequest) parentTarget(name string) lock.Target {
-	return lock.Target{Path: c.lockKey(dirOf(name)), Deep: false, Access: lock.AccessMembers}
+func (d *davRequest) parentTarget(name string) lock.Target {
+	return lock.Target{Path: d.lockKey(dirOf(name)), Deep: false, Access: lock.AccessMembers}
 }

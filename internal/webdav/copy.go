@@ -28,329 +28,329 @@ type copyMoveOp struct {
 	uid         string            // set if the destination is in an address book or calendar
 }
 
-func (c *davRequest) serveCopy() error {
+func (d *davRequest) serveCopy() error {
 	deep := true
-	switch c.depth() {
+	switch d.depth() {
 	case "", "infinity":
 	case "0":
 		deep = false
 	default:
 		return errStatusText(http.StatusBadRequest, "COPY requires Depth: 0 or infinity")
 	}
-	t := &copyMoveOp{davRequest: c, deep: deep}
-	return t.run(t.copy, lock.Target{Path: c.lockKey(c.name), Deep: true, Access: lock.AccessLock})
+	op := &copyMoveOp{davRequest: d, deep: deep}
+	return op.run(op.copy, lock.Target{Path: d.lockKey(d.name), Deep: true, Access: lock.AccessLock})
 }
 
-func (c *davRequest) serveMove() error {
-	if depth := c.depth(); depth != "" && depth != "infinity" && c.isCollection() {
+func (d *davRequest) serveMove() error {
+	if depth := d.depth(); depth != "" && depth != "infinity" && d.isCollection() {
 		return errStatusText(http.StatusBadRequest, "MOVE on a collection requires Depth: infinity")
 	}
-	if c.name == root {
+	if d.name == root {
 		return errStatusText(http.StatusForbidden, "the root of a share cannot be moved")
 	}
-	t := &copyMoveOp{davRequest: c, deep: true}
-	return t.run(t.move, c.selfTarget(true), c.parentTarget(c.name))
+	op := &copyMoveOp{davRequest: d, deep: true}
+	return op.run(op.move, d.selfTarget(true), d.parentTarget(d.name))
 }
 
 // run takes the write lease, validates the whole operation, calls act and writes the response.
-func (t *copyMoveOp) run(act func() error, targets ...lock.Target) error {
-	overwrite := strings.ToUpper(t.r.Header.Get("Overwrite"))
+func (o *copyMoveOp) run(act func() error, targets ...lock.Target) error {
+	overwrite := strings.ToUpper(o.r.Header.Get("Overwrite"))
 	if overwrite != "" && overwrite != "T" && overwrite != "F" {
 		return errStatusText(http.StatusBadRequest, "Overwrite header must be T or F")
 	}
-	if err := t.parseDestination(); err != nil {
+	if err := o.parseDestination(); err != nil {
 		return err
 	}
-	if err := t.makeHome(t.to, true); err != nil {
+	if err := o.makeHome(o.to, true); err != nil {
 		return err
 	}
-	kind, err := t.parentCollectionType(t.to)
+	kind, err := o.parentCollectionType(o.to)
 	if err != nil {
 		return err
 	}
-	targets = append(append(targets, lock.Target{Path: t.lockKey(t.to), Deep: true, Access: lock.AccessWrite}, t.parentTarget(t.to)),
-		t.uidTargets(kind, t.to)...)
-	release, err := t.acquire(targets...)
+	targets = append(append(targets, lock.Target{Path: o.lockKey(o.to), Deep: true, Access: lock.AccessWrite}, o.parentTarget(o.to)),
+		o.uidTargets(kind, o.to)...)
+	release, err := o.acquire(targets...)
 	if err != nil {
 		return err
 	}
 	defer release()
-	if err := t.check(overwrite != "F"); err != nil {
+	if err := o.check(overwrite != "F"); err != nil {
 		return err
 	}
-	if err := t.validateObject(kind); err != nil {
+	if err := o.validateObject(kind); err != nil {
 		return err
 	}
 	if err := act(); err != nil {
 		return err
 	}
-	if t.source.IsDir() && t.isPrivateHome(t.to) {
-		t.restrictHome(t.to)
+	if o.source.IsDir() && o.isPrivateHome(o.to) {
+		o.restrictHome(o.to)
 	}
-	t.indexUID(t.to, t.uid, false)
+	o.indexUID(o.to, o.uid, false)
 	// A lock rooted at the destination remains and now covers the new resource (RFC 4918, section 7.6).
-	if err := t.s.deps.Locks.Drop(t.r.Context(), t.lockKey(t.to), false); err != nil {
+	if err := o.s.deps.Locks.Drop(o.r.Context(), o.lockKey(o.to), false); err != nil {
 		return err
 	}
-	if err := t.t.sync(dirOf(t.to), t.s.cfg.Sync); err != nil {
+	if err := o.t.sync(dirOf(o.to), o.s.cfg.Sync); err != nil {
 		return err
 	}
-	if t.existing != nil {
-		t.writeStatus(http.StatusNoContent)
+	if o.existing != nil {
+		o.writeStatus(http.StatusNoContent)
 		return nil
 	}
-	t.w.Header().Set("Location", t.m.href(t.to, t.source.IsDir()))
-	t.writeStatus(http.StatusCreated)
+	o.w.Header().Set("Location", o.m.href(o.to, o.source.IsDir()))
+	o.writeStatus(http.StatusCreated)
 	return nil
 }
 
 // parseDestination parses and validates the Destination header.
-func (t *copyMoveOp) parseDestination() error {
-	header := t.r.Header.Get("Destination")
+func (o *copyMoveOp) parseDestination() error {
+	header := o.r.Header.Get("Destination")
 	if header == "" {
 		return errStatusText(http.StatusBadRequest, "missing Destination header")
 	}
-	m, to, _, err := t.resolveURL(header)
+	m, to, _, err := o.resolveURL(header)
 	switch {
 	case err != nil:
 		return err
-	case m != t.m:
-		return t.errForeignDestination(header)
-	case t.hidden(to) || t.containsHomes(to):
+	case m != o.m:
+		return o.errForeignDestination(header)
+	case o.hidden(to) || o.containsHomes(to):
 		return errStatusText(http.StatusForbidden, "this name is not allowed in the share")
-	case t.s.isQuotaHome(t.m, to):
+	case o.s.isQuotaHome(o.m, to):
 		return errStatusText(http.StatusForbidden, "a home collection with a quota cannot be replaced")
-	case to == root || t.name == to || inside(to, t.name) || inside(t.name, to):
+	case to == root || o.name == to || inside(to, o.name) || inside(o.name, to):
 		return errOverlap()
 	}
-	t.to = to
+	o.to = to
 	return nil
 }
 
 // errForeignDestination returns the 502 error for a destination outside the share (RFC 4918, section 9.9.4). A different
 // host usually means that a reverse proxy replaced the Host header, so the message names both hosts.
-func (t *copyMoveOp) errForeignDestination(destination string) error {
+func (o *copyMoveOp) errForeignDestination(destination string) error {
 	text := "the destination is not in this share"
-	if u, err := url.Parse(destination); err == nil && t.onOtherHost(u) {
+	if u, err := url.Parse(destination); err == nil && o.onOtherHost(u) {
 		text = fmt.Sprintf("the Destination header names the host %.260q, but the Host header is %.260q; "+
-			"a reverse proxy must forward the client's Host header", u.Host, t.r.Host)
+			"a reverse proxy must forward the client's Host header", u.Host, o.r.Host)
 	}
 	return &statusError{status: http.StatusBadGateway, text: text, err: errors.New(text)}
 }
 
 // check performs all validation that is possible before the file system is modified.
-func (t *copyMoveOp) check(overwrite bool) error {
-	info, err := t.statIfExists(t.name)
+func (o *copyMoveOp) check(overwrite bool) error {
+	info, err := o.statIfExists(o.name)
 	if err != nil {
 		return err
 	}
-	if err := t.checkPreconditions(info); err != nil {
+	if err := o.checkPreconditions(info); err != nil {
 		return err
 	}
-	t.source, err = t.t.lstat(t.name)
+	o.source, err = o.t.lstat(o.name)
 	if err != nil {
 		return err
 	}
-	if err := t.requireParent(t.to); err != nil {
+	if err := o.requireParent(o.to); err != nil {
 		return err
 	}
-	if err := t.checkNoOverlap(); err != nil {
+	if err := o.checkNoOverlap(); err != nil {
 		return err
 	}
-	if err := t.checkRelativeLinks(); err != nil {
+	if err := o.checkRelativeLinks(); err != nil {
 		return err
 	}
-	existing, err := t.t.lstat(t.to)
+	existing, err := o.t.lstat(o.to)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	itself, err := t.isSource(existing)
+	itself, err := o.isSource(existing)
 	switch {
 	case err != nil:
 		return err
-	case itself && t.r.Method == "MOVE" && path.Base(t.name) != path.Base(t.to):
+	case itself && o.r.Method == "MOVE" && path.Base(o.name) != path.Base(o.to):
 		return nil // a rename that changes only the case
 	case itself:
 		return errOverlap()
 	case !overwrite:
 		return errStatus(http.StatusPreconditionFailed)
 	}
-	t.existing = existing
+	o.existing = existing
 	return nil
 }
 
 // move renames the source. Across file systems it copies and then deletes.
-func (t *copyMoveOp) move() error {
-	p, err := t.sourceProperties()
+func (o *copyMoveOp) move() error {
+	p, err := o.sourceProperties()
 	if err != nil {
 		return err
 	}
-	changes, err := t.quotaChanges()
+	changes, err := o.quotaChanges()
 	if err != nil {
 		return err
 	}
-	switch err = t.withQuota(func() error { return t.replaceDestination(t.name) }, changes...); {
+	switch err = o.withQuota(func() error { return o.replaceDestination(o.name) }, changes...); {
 	case errors.Is(err, syscall.EXDEV):
-		if err = t.copy(); err == nil {
-			err = t.discard(t.name, t.source)
+		if err = o.copy(); err == nil {
+			err = o.discard(o.name, o.source)
 		}
-	case err == nil && !t.source.IsDir():
-		err = t.moveSidecar(p)
+	case err == nil && !o.source.IsDir():
+		err = o.moveSidecar(p)
 	}
 	if err != nil {
 		return err
 	}
-	if t.existing != nil && os.SameFile(t.source, t.existing) { // rename(2) does nothing for two hard links to one file
-		if err := t.t.remove(t.name); err != nil {
+	if o.existing != nil && os.SameFile(o.source, o.existing) { // rename(2) does nothing for two hard links to one file
+		if err := o.t.remove(o.name); err != nil {
 			return err
 		}
 	}
-	if err := t.s.deps.Locks.Drop(t.r.Context(), t.lockKey(t.name), true); err != nil {
+	if err := o.s.deps.Locks.Drop(o.r.Context(), o.lockKey(o.name), true); err != nil {
 		return err
 	}
-	if dirOf(t.name) == dirOf(t.to) {
+	if dirOf(o.name) == dirOf(o.to) {
 		return nil
 	}
-	return t.t.sync(dirOf(t.name), t.s.cfg.Sync)
+	return o.t.sync(dirOf(o.name), o.s.cfg.Sync)
 }
 
 // quotaChanges returns the effect of a move on quota usage. The source is not measured if it stays under the same
 // quotas.
-func (t *copyMoveOp) quotaChanges() ([]usageChange, error) {
-	existing, err := t.chargedTreeSize(t.to, t.existing)
+func (o *copyMoveOp) quotaChanges() ([]usageChange, error) {
+	existing, err := o.chargedTreeSize(o.to, o.existing)
 	if err != nil {
 		return nil, err
 	}
-	if slices.Equal(t.quotaRoots(t.name), t.quotaRoots(t.to)) {
-		return []usageChange{{name: t.to, removed: existing, moved: true}}, nil
+	if slices.Equal(o.quotaRoots(o.name), o.quotaRoots(o.to)) {
+		return []usageChange{{name: o.to, removed: existing, moved: true}}, nil
 	}
-	own, err := t.chargedTreeSize(t.name, t.source)
-	return []usageChange{{name: t.name, removed: own}, {name: t.to, added: own, removed: existing}}, err
+	own, err := o.chargedTreeSize(o.name, o.source)
+	return []usageChange{{name: o.name, removed: own}, {name: o.to, added: own, removed: existing}}, err
 }
 
 // sourceProperties returns the dead properties of the source if it is a file. A directory contains its own properties,
 // so they move with it.
-func (t *copyMoveOp) sourceProperties() (properties, error) {
-	if t.props.mode == propsOff || !t.source.Mode().IsRegular() {
+func (o *copyMoveOp) sourceProperties() (properties, error) {
+	if o.props.mode == propsOff || !o.source.Mode().IsRegular() {
 		return nil, nil
 	}
-	return t.props.load(t.name, t.source)
+	return o.props.load(o.name, o.source)
 }
 
 // moveSidecar transfers the sidecar of a moved file to the file's new name.
-func (t *copyMoveOp) moveSidecar(p properties) error {
-	if t.props.mode == propsOff || !t.source.Mode().IsRegular() {
+func (o *copyMoveOp) moveSidecar(p properties) error {
+	if o.props.mode == propsOff || !o.source.Mode().IsRegular() {
 		return nil
 	}
-	if err := t.props.dropSidecar(sidecarOf(t.name, false)); err != nil {
+	if err := o.props.dropSidecar(sidecarOf(o.name, false)); err != nil {
 		return err
 	}
 	if len(p) == 0 {
-		return t.props.dropSidecar(sidecarOf(t.to, false))
+		return o.props.dropSidecar(sidecarOf(o.to, false))
 	}
-	return t.props.update(t.to, t.source, p)
+	return o.props.update(o.to, o.source, p)
 }
 
 // replaceDestination renames from to the destination. If either is a directory, rename cannot replace it atomically, so
 // the old destination is moved aside first. Sweep restores it if the process dies before the second rename.
-func (t *copyMoveOp) replaceDestination(from string) error {
-	if t.existing == nil || (!t.existing.IsDir() && !t.source.IsDir()) {
-		return t.t.rename(from, t.to)
+func (o *copyMoveOp) replaceDestination(from string) error {
+	if o.existing == nil || (!o.existing.IsDir() && !o.source.IsDir()) {
+		return o.t.rename(from, o.to)
 	}
-	aside := join(dirOf(t.to), tempName(oldPrefix))
-	kept := join(aside, path.Base(t.to))
-	if err := t.t.mkdir(aside, 0o700); err != nil {
+	aside := join(dirOf(o.to), tempName(oldPrefix))
+	kept := join(aside, path.Base(o.to))
+	if err := o.t.mkdir(aside, 0o700); err != nil {
 		return err
 	}
-	err := t.t.rename(t.to, kept)
+	err := o.t.rename(o.to, kept)
 	if err == nil {
-		if err = t.t.rename(from, t.to); err != nil {
-			err = errors.Join(err, t.t.rename(kept, t.to))
+		if err = o.t.rename(from, o.to); err != nil {
+			err = errors.Join(err, o.t.rename(kept, o.to))
 		}
 	}
 	if err != nil {
-		return errors.Join(err, t.t.remove(aside))
+		return errors.Join(err, o.t.remove(aside))
 	}
-	if err := t.discardTree(aside); err != nil {
+	if err := o.discardTree(aside); err != nil {
 		return err
 	}
-	if !t.existing.IsDir() {
-		return t.props.deleteProps(t.to, t.existing)
+	if !o.existing.IsDir() {
+		return o.props.deleteProps(o.to, o.existing)
 	}
 	return nil
 }
 
 // copy builds the complete copy under a hidden temporary name and then renames it to the destination.
-func (t *copyMoveOp) copy() error {
-	existing, err := t.chargedTreeSize(t.to, t.existing)
+func (o *copyMoveOp) copy() error {
+	existing, err := o.chargedTreeSize(o.to, o.existing)
 	if err != nil {
 		return err
 	}
-	t.reservation, err = t.reserveQuota(t.to, existing, -1)
+	o.reservation, err = o.reserveQuota(o.to, existing, -1)
 	if err != nil {
 		return err
 	}
-	defer t.reservation.release()
-	temp := join(dirOf(t.to), tempName(tempPrefix))
-	err = t.copyOne(t.name, temp, t.source)
-	if err == nil && t.leaseLost.Load() {
+	defer o.reservation.release()
+	temp := join(dirOf(o.to), tempName(tempPrefix))
+	err = o.copyOne(o.name, temp, o.source)
+	if err == nil && o.leaseLost.Load() {
 		err = lock.ErrNoQuorum
 	}
 	if err == nil {
-		err = t.withQuota(func() error {
-			return t.replaceDestination(temp)
-		}, usageChange{name: t.to, added: t.reservation.reserved(), removed: existing})
+		err = o.withQuota(func() error {
+			return o.replaceDestination(temp)
+		}, usageChange{name: o.to, added: o.reservation.reserved(), removed: existing})
 	}
 	if err != nil {
-		t.purge(temp)
+		o.purge(temp)
 		return err
 	}
-	if !t.source.Mode().IsRegular() {
+	if !o.source.Mode().IsRegular() {
 		return nil
 	}
-	p, err := t.sourceProperties()
+	p, err := o.sourceProperties()
 	if err != nil {
 		return err
 	}
-	if len(p) == 0 && t.existing == nil {
-		return t.dropStaleSidecar(t.to)
+	if len(p) == 0 && o.existing == nil {
+		return o.dropStaleSidecar(o.to)
 	}
-	return t.props.update(t.to, t.source, p)
+	return o.props.update(o.to, o.source, p)
 }
 
 // copyOne copies a file, a symlink (as a link) or a directory tree. Special files such as FIFOs are skipped.
-func (t *copyMoveOp) copyOne(from, to string, info fs.FileInfo) error {
-	if err := t.r.Context().Err(); err != nil {
+func (o *copyMoveOp) copyOne(from, to string, info fs.FileInfo) error {
+	if err := o.r.Context().Err(); err != nil {
 		return err
 	}
 	if strings.Count(to, "/") > maxCopyDepth { // repeated MOVE and COPY could otherwise nest a tree without limit
 		return errStatus(http.StatusRequestURITooLong)
 	}
-	if err := t.reservation.add(chargedSize(info)); err != nil {
+	if err := o.reservation.add(chargedSize(info)); err != nil {
 		return err
 	}
 	switch {
 	case info.IsDir():
-		return t.copyDirectory(from, to, info)
-	case info.Mode()&fs.ModeSymlink != 0 && t.t.links != linksDeny:
-		return t.t.copyLink(from, to)
+		return o.copyDirectory(from, to, info)
+	case info.Mode()&fs.ModeSymlink != 0 && o.t.links != linksDeny:
+		return o.t.copyLink(from, to)
 	case info.Mode().IsRegular():
-		return t.copyFile(from, to, info)
+		return o.copyFile(from, to, info)
 	}
 	return nil
 }
 
-func (t *copyMoveOp) copyDirectory(from, to string, info fs.FileInfo) error {
-	if err := t.t.mkdir(to, info.Mode().Perm()|0o700); err != nil {
+func (o *copyMoveOp) copyDirectory(from, to string, info fs.FileInfo) error {
+	if err := o.t.mkdir(to, info.Mode().Perm()|0o700); err != nil {
 		return err
 	}
-	if err := t.copyAttribute(from, to); err != nil {
+	if err := o.copyAttribute(from, to); err != nil {
 		return err
 	}
-	f, err := t.t.open(from)
+	f, err := o.t.open(from)
 	if err != nil {
 		return err
 	}
@@ -358,19 +358,19 @@ func (t *copyMoveOp) copyDirectory(from, to string, info fs.FileInfo) error {
 	for {
 		entries, err := f.ReadDir(256)
 		for _, e := range entries {
-			if !t.shouldCopy(e.Name(), from) {
+			if !o.shouldCopy(e.Name(), from) {
 				continue
 			}
 			inner, err := e.Info()
 			if err != nil {
 				continue // deleted concurrently
 			}
-			if err := t.copyOne(join(from, e.Name()), join(to, e.Name()), inner); err != nil {
+			if err := o.copyOne(join(from, e.Name()), join(to, e.Name()), inner); err != nil {
 				return err
 			}
 		}
 		if errors.Is(err, io.EOF) {
-			return t.t.sync(to, t.s.cfg.Sync)
+			return o.t.sync(to, o.s.cfg.Sync)
 		}
 		if err != nil {
 			return err
@@ -380,35 +380,35 @@ func (t *copyMoveOp) copyDirectory(from, to string, info fs.FileInfo) error {
 
 // shouldCopy reports whether a directory entry is part of the copy. With Depth: 0, only the directory's own properties
 // are.
-func (t *copyMoveOp) shouldCopy(base, dir string) bool {
+func (o *copyMoveOp) shouldCopy(base, dir string) bool {
 	if base == stateDir || quotaExempt(base) {
 		return false
 	}
-	return t.deep || base == sidecarDir || (strings.HasSuffix(dir, "/"+sidecarDir) && base == "self") || (dir == sidecarDir && base == "self")
+	return o.deep || base == sidecarDir || (strings.HasSuffix(dir, "/"+sidecarDir) && base == "self") || (dir == sidecarDir && base == "self")
 }
 
-func (t *copyMoveOp) copyFile(from, to string, info fs.FileInfo) error {
-	in, err := t.t.open(from)
+func (o *copyMoveOp) copyFile(from, to string, info fs.FileInfo) error {
+	in, err := o.t.open(from)
 	if err != nil {
 		return err
 	}
 	defer in.Close()
-	out, err := t.t.openFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, info.Mode().Perm())
+	out, err := o.t.openFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, info.Mode().Perm())
 	if err != nil {
 		return err
 	}
 	defer out.Close()
-	if err := copyContent(t.r.Context(), out, in); err != nil {
+	if err := copyContent(o.r.Context(), out, in); err != nil {
 		return err
 	}
-	if err := t.props.copyAttribute(in, out); err != nil {
+	if err := o.props.copyAttribute(in, out); err != nil {
 		return err
 	}
 	if info, err = in.Stat(); err != nil {
 		return err
 	}
-	t.props.saveChecksums(out, loadChecksums(in, info))
-	return syncFile(out, t.s.cfg.Sync)
+	o.props.saveChecksums(out, loadChecksums(in, info))
+	return syncFile(out, o.s.cfg.Sync)
 }
 
 const copyChunkSize = 64 << 20
@@ -427,16 +427,16 @@ func copyContent(ctx context.Context, out, in *os.File) error {
 	return ctx.Err()
 }
 
-func (t *copyMoveOp) copyAttribute(from, to string) error {
-	in, err := t.t.open(from)
+func (o *copyMoveOp) copyAttribute(from, to string) error {
+	in, err := o.t.open(from)
 	if err != nil {
 		return err
 	}
 	defer in.Close()
-	out, err := t.t.open(to)
+	out, err := o.t.open(to)
 	if err != nil {
 		return err
 	}
 	defer out.Close()
-	return t.props.copyAttribute(in, out)
+	return o.props.copyAttribute(in, out)
 }

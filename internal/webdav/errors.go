@@ -27,11 +27,11 @@ type statusError struct {
 	err       error    // cause, for the log
 }
 
-func (f *statusError) Error() string {
-	if f.err != nil {
-		return f.err.Error()
+func (e *statusError) Error() string {
+	if e.err != nil {
+		return e.err.Error()
 	}
-	return http.StatusText(f.status)
+	return http.StatusText(e.status)
 }
 
 func errStatus(status int) error { return &statusError{status: status} }
@@ -44,14 +44,14 @@ func errPrecondition(status int, condition string, hrefs ...string) error {
 
 // toStatusError maps any error to an HTTP response. All such mapping happens here.
 func toStatusError(err error) *statusError {
-	var f *statusError
+	var e *statusError
 	var path *fs.PathError
 	var tooLarge *http.MaxBytesError
 	var errno syscall.Errno
 	status := http.StatusInternalServerError
 	switch {
-	case errors.As(err, &f):
-		return f
+	case errors.As(err, &e):
+		return e
 	case errors.As(err, &tooLarge), errors.Is(err, davxml.ErrTooLarge):
 		status = http.StatusRequestEntityTooLarge
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR):
@@ -80,53 +80,53 @@ const retryAfter = 2 * time.Second
 
 // writeError writes the response for err. If the response has already started, it aborts the connection so that the
 // client does not accept a partial body as complete.
-func (c *davRequest) writeError(err error) {
+func (d *davRequest) writeError(err error) {
 	if errors.Is(err, errResponseStarted) {
-		c.log("WebDAV response aborted", http.StatusInternalServerError, err)
+		d.log("WebDAV response aborted", http.StatusInternalServerError, err)
 		panic(http.ErrAbortHandler)
 	}
-	f := toStatusError(err)
-	if f.reason != "" {
-		c.logRejection(f)
+	e := toStatusError(err)
+	if e.reason != "" {
+		d.logRejection(e)
 	} else {
-		c.log("request failed", f.status, f)
+		d.log("request failed", e.status, e)
 	}
-	header := c.w.Header()
-	if f.status == http.StatusServiceUnavailable {
+	header := d.w.Header()
+	if e.status == http.StatusServiceUnavailable {
 		header.Set("Retry-After", strconv.Itoa(int(retryAfter.Seconds())))
 	}
-	if f.status == http.StatusNotFound && (c.r.Method == http.MethodGet || c.r.Method == http.MethodHead) {
+	if e.status == http.StatusNotFound && (d.r.Method == http.MethodGet || d.r.Method == http.MethodHead) {
 		header.Set("Connection", "close") // consistent with the gateway's other 404 responses
 	}
-	if f.condition != "" {
-		c.send(f.status, contentTypeXML, conditionBody(f))
+	if e.condition != "" {
+		d.send(e.status, contentTypeXML, conditionBody(e))
 		return
 	}
-	text := f.text
+	text := e.text
 	if text == "" {
-		text = http.StatusText(f.status)
+		text = http.StatusText(e.status)
 	}
-	c.send(f.status, "text/plain", []byte(text))
+	d.send(e.status, "text/plain", []byte(text))
 }
 
 // log records a failed request. Server errors are logged as warnings at most once per second, so that clients cannot
 // fill the disk. Everything else is logged at debug level.
-func (c *davRequest) log(message string, status int, err error) {
+func (d *davRequest) log(message string, status int, err error) {
 	level := slog.LevelDebug
-	if status >= http.StatusInternalServerError && c.r.Context().Err() == nil && c.s.warnings.Allow(time.Second) {
+	if status >= http.StatusInternalServerError && d.r.Context().Err() == nil && d.s.warnings.Allow(time.Second) {
 		level = slog.LevelWarn
 	}
-	c.s.deps.Log.Log(c.r.Context(), level, message, "method", c.r.Method, "path", c.r.URL.Path, "status", status, "err", err)
+	d.s.deps.Log.Log(d.r.Context(), level, message, "method", d.r.Method, "path", d.r.URL.Path, "status", status, "err", err)
 }
 
 // logRejection records a rejected entry as a warning, because many clients do not show the response to their user.
-func (c *davRequest) logRejection(f *statusError) {
+func (d *davRequest) logRejection(e *statusError) {
 	level := slog.LevelDebug
-	if c.s.rejections.allow(time.Now()) {
+	if d.s.rejections.allow(time.Now()) {
 		level = slog.LevelWarn
 	}
-	c.s.deps.Log.Log(c.r.Context(), level, "calendar or address book entry rejected",
-		"method", c.r.Method, "path", c.r.URL.Path, "user", c.user, "status", f.status, "condition", f.condition, "reason", f.reason)
+	d.s.deps.Log.Log(d.r.Context(), level, "calendar or address book entry rejected",
+		"method", d.r.Method, "path", d.r.URL.Path, "user", d.user, "status", e.status, "condition", e.condition, "reason", e.reason)
 }
 
 // logLimiter limits a log message that clients can trigger to ten per second.
@@ -152,34 +152,34 @@ var errResponseStarted = errors.New("response already started")
 
 const contentTypeXML = `application/xml; charset="utf-8"`
 
-func conditionBody(f *statusError) []byte {
+func conditionBody(e *statusError) []byte {
 	b := append([]byte(davxml.Header), `<D:error xmlns:D="DAV:">`...)
 	var inner []byte
-	for _, href := range f.hrefs {
+	for _, href := range e.hrefs {
 		inner = append(davxml.AppendText(append(inner, "<D:href>"...), href), "</D:href>"...)
 	}
-	b = davxml.AppendElement(b, davxml.Name{Space: cmp.Or(f.space, davxml.Namespace), Local: f.condition}, string(inner))
-	if f.reason != "" {
-		b = append(davxml.AppendText(append(b, "<D:responsedescription>"...), f.reason), "</D:responsedescription>"...)
+	b = davxml.AppendElement(b, davxml.Name{Space: cmp.Or(e.space, davxml.Namespace), Local: e.condition}, string(inner))
+	if e.reason != "" {
+		b = append(davxml.AppendText(append(b, "<D:responsedescription>"...), e.reason), "</D:responsedescription>"...)
 	}
 	return append(b, "</D:error>"...)
 }
 
 // send writes a response with a complete body.
-func (c *davRequest) send(status int, kind string, body []byte) {
-	header := c.w.Header()
+func (d *davRequest) send(status int, kind string, body []byte) {
+	header := d.w.Header()
 	header.Set("Content-Type", kind)
 	header.Set("Content-Length", strconv.Itoa(len(body)))
-	c.w.WriteHeader(status)
-	if c.r.Method != http.MethodHead {
-		c.w.Write(body) // an error means that the client disconnected
+	d.w.WriteHeader(status)
+	if d.r.Method != http.MethodHead {
+		d.w.Write(body) // an error means that the client disconnected
 	}
 }
 
 // writeStatus writes a response without a body.
-func (c *davRequest) writeStatus(status int) {
+func (d *davRequest) writeStatus(status int) {
 	if status != http.StatusNoContent {
-		c.w.Header().Set("Content-Length", "0")
+		d.w.Header().Set("Content-Length", "0")
 	}
-	c.w.WriteHeader(status)
+	d.w.WriteHeader(status)
 }

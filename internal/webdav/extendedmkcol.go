@@ -9,8 +9,8 @@ import (
 
 // parseMkcol returns the initial properties in the body of an extended MKCOL request (RFC 5689), or nil if there is no
 // body.
-func (c *davRequest) parseMkcol() (p properties, err error) {
-	body, err := davxml.Parse(c.r.Body)
+func (d *davRequest) parseMkcol() (p properties, err error) {
+	body, err := davxml.Parse(d.r.Body)
 	switch {
 	case err != nil:
 		return nil, &statusError{status: http.StatusUnsupportedMediaType, text: "MKCOL body must be empty or a mkcol element", err: err}
@@ -19,11 +19,11 @@ func (c *davRequest) parseMkcol() (p properties, err error) {
 	case !body.Is("mkcol"):
 		return nil, errStatusText(http.StatusUnsupportedMediaType, "MKCOL body must be a mkcol element")
 	}
-	return c.initialProperties(body, nil)
+	return d.initialProperties(body, nil)
 }
 
 // initialProperties returns the dead properties to store for a new collection, including its type.
-func (c *davRequest) initialProperties(body *davxml.Element, kind *collectionType) (p properties, err error) {
+func (d *davRequest) initialProperties(body *davxml.Element, kind *collectionType) (p properties, err error) {
 	for _, set := range body.Children() {
 		if !set.Is("set") {
 			continue
@@ -38,7 +38,7 @@ func (c *davRequest) initialProperties(body *davxml.Element, kind *collectionTyp
 					if kind, err = parseResourceType(e); err != nil {
 						return nil, err
 					}
-				case c.s.live[e.Name] != nil && e.Name != nameDisplay && !slices.Contains(createOnlyProps, e.Name):
+				case d.s.live[e.Name] != nil && e.Name != nameDisplay && !slices.Contains(createOnlyProps, e.Name):
 					return nil, errPrecondition(http.StatusForbidden, "cannot-modify-protected-property")
 				default:
 					p = p.set(property{name: e.Name, lang: e.Lang, value: e.InnerXML()})
@@ -52,7 +52,7 @@ func (c *davRequest) initialProperties(body *davxml.Element, kind *collectionTyp
 	if len(p) > maxPropNames {
 		return nil, errStatusText(http.StatusBadRequest, "too many properties (limit 1000)")
 	}
-	if len(p) > 0 && c.props.mode == propsOff {
+	if len(p) > 0 && d.props.mode == propsOff {
 		return nil, errStatusText(http.StatusForbidden, "dead properties are disabled for this share")
 	}
 	return p, nil
@@ -66,7 +66,7 @@ func parseResourceType(e *davxml.Element) (kind *collectionType, err error) {
 	refused := errPrecondition(http.StatusForbidden, "valid-resourcetype")
 	collection := false
 	for _, t := range e.Children() {
-		i := slices.IndexFunc(collectionTypes, func(k *collectionType) bool { return k.element == t.Name })
+		i := slices.IndexFunc(collectionTypes, func(c *collectionType) bool { return c.element == t.Name })
 		switch {
 		case t.Is("collection"):
 			collection = true
@@ -83,8 +83,8 @@ func parseResourceType(e *davxml.Element) (kind *collectionType, err error) {
 }
 
 // checkCollectionAllowed rejects creating a collection inside an address book or calendar.
-func (c *davRequest) checkCollectionAllowed(name string) error {
-	parent, err := c.parentCollectionType(name)
+func (d *davRequest) checkCollectionAllowed(name string) error {
+	parent, err := d.parentCollectionType(name)
 	if err == nil && parent != nil {
 		return parent.errNotAnEntry()
 	}
@@ -92,23 +92,23 @@ func (c *davRequest) checkCollectionAllowed(name string) error {
 }
 
 // mkdirWithProps creates a collection and its properties atomically.
-func (c *davRequest) mkdirWithProps(p properties) error {
+func (d *davRequest) mkdirWithProps(p properties) error {
 	if len(p) == 0 {
-		return c.t.mkdir(c.name, c.dirMode(c.name))
+		return d.t.mkdir(d.name, d.dirMode(d.name))
 	}
-	temp := join(dirOf(c.name), tempName(tempPrefix))
-	if err := c.t.mkdir(temp, c.dirMode(c.name)); err != nil {
+	temp := join(dirOf(d.name), tempName(tempPrefix))
+	if err := d.t.mkdir(temp, d.dirMode(d.name)); err != nil {
 		return err
 	}
-	info, err := c.t.stat(temp)
+	info, err := d.t.stat(temp)
 	if err == nil {
-		err = c.props.update(temp, info, p)
+		err = d.props.update(temp, info, p)
 	}
 	if err == nil {
-		err = c.t.rename(temp, c.name)
+		err = d.t.rename(temp, d.name)
 	}
 	if err != nil {
-		c.purge(temp)
+		d.purge(temp)
 	}
 	return err
 }

@@ -21,9 +21,9 @@ type filterParser struct {
 func upper(name string) string { return strings.ToUpper(strings.TrimSpace(name)) }
 
 // filterOf returns the filter element of a query, or nil.
-func (k *collectionType) filterOf(body *davxml.Element) *davxml.Element {
+func (t *collectionType) filterOf(body *davxml.Element) *davxml.Element {
 	for _, e := range body.Children() {
-		if e.Name == (davxml.Name{Space: k.element.Space, Local: "filter"}) {
+		if e.Name == (davxml.Name{Space: t.element.Space, Local: "filter"}) {
 			return e
 		}
 	}
@@ -32,19 +32,19 @@ func (k *collectionType) filterOf(body *davxml.Element) *davxml.Element {
 
 // unsupported returns the error for a filter that is not understood. Ignoring part of a filter would give wrong
 // results.
-func (r *filterParser) unsupported() error {
-	return objectError(http.StatusForbidden, r.kind, "supported-filter", nil)
+func (fp *filterParser) unsupported() error {
+	return objectError(http.StatusForbidden, fp.kind, "supported-filter", nil)
 }
 
 // children returns the child elements of e. It rejects elements from other namespaces and enforces maxFilters.
-func (r *filterParser) children(e *davxml.Element) (parts []*davxml.Element, err error) {
+func (fp *filterParser) children(e *davxml.Element) (parts []*davxml.Element, err error) {
 	for _, p := range e.Children() {
-		if p.Name.Space != r.kind.element.Space {
-			return nil, r.unsupported()
+		if p.Name.Space != fp.kind.element.Space {
+			return nil, fp.unsupported()
 		}
-		r.count++
-		if r.count > maxFilters {
-			return nil, r.unsupported()
+		fp.count++
+		if fp.count > maxFilters {
+			return nil, fp.unsupported()
 		}
 		parts = append(parts, p)
 	}
@@ -55,17 +55,17 @@ func (r *filterParser) children(e *davxml.Element) (parts []*davxml.Element, err
 func anyOf(e *davxml.Element) bool { return e.Attr("test") != "allof" }
 
 // cardFilter parses the filter of an addressbook-query report.
-func cardFilter(k *collectionType, _ *davRequest, body *davxml.Element) (func(*vobject.Component) bool, error) {
+func cardFilter(t *collectionType, _ *davRequest, body *davxml.Element) (func(*vobject.Component) bool, error) {
 	filter := vobject.Filter{Name: "VCARD"}
-	if e := k.filterOf(body); e != nil {
-		r := &filterParser{kind: k}
+	if e := t.filterOf(body); e != nil {
+		parser := &filterParser{kind: t}
 		filter.Any = anyOf(e)
-		parts, err := r.children(e)
+		parts, err := parser.children(e)
 		if err != nil {
 			return nil, err
 		}
 		for _, p := range parts {
-			one, err := r.prop(p)
+			one, err := parser.prop(p)
 			if err != nil {
 				return nil, err
 			}
@@ -76,12 +76,12 @@ func cardFilter(k *collectionType, _ *davRequest, body *davxml.Element) (func(*v
 	return vobject.NewQuery(filter, &vobject.Zone{}).Matches, nil
 }
 
-func (r *filterParser) prop(e *davxml.Element) (p vobject.PropFilter, err error) {
+func (fp *filterParser) prop(e *davxml.Element) (p vobject.PropFilter, err error) {
 	p.Name = upper(e.Attr("name"))
 	if e.Name.Local != "prop-filter" || p.Name == "" {
-		return p, r.unsupported()
+		return p, fp.unsupported()
 	}
-	parts, err := r.children(e)
+	parts, err := fp.children(e)
 	if err != nil {
 		return p, err
 	}
@@ -90,35 +90,35 @@ func (r *filterParser) prop(e *davxml.Element) (p vobject.PropFilter, err error)
 		case "is-not-defined":
 			p.Absent = true
 		case "time-range":
-			p.Range, err = r.timeRange(part)
+			p.Range, err = fp.timeRange(part)
 			if err != nil {
 				return p, err
 			}
 		case "text-match":
-			text, err := r.text(part)
+			text, err := fp.text(part)
 			if err != nil {
 				return p, err
 			}
 			p.Texts = append(p.Texts, text)
 		case "param-filter":
-			param, err := r.param(part)
+			param, err := fp.param(part)
 			if err != nil {
 				return p, err
 			}
 			p.Params = append(p.Params, param)
 		default:
-			return p, r.unsupported()
+			return p, fp.unsupported()
 		}
 	}
 	return p, nil
 }
 
-func (r *filterParser) param(e *davxml.Element) (p vobject.ParamFilter, err error) {
+func (fp *filterParser) param(e *davxml.Element) (p vobject.ParamFilter, err error) {
 	p.Name = upper(e.Attr("name"))
 	if p.Name == "" {
-		return p, r.unsupported()
+		return p, fp.unsupported()
 	}
-	parts, err := r.children(e)
+	parts, err := fp.children(e)
 	if err != nil {
 		return p, err
 	}
@@ -127,31 +127,31 @@ func (r *filterParser) param(e *davxml.Element) (p vobject.ParamFilter, err erro
 		case "is-not-defined":
 			p.Absent = true
 		case "text-match":
-			text, err := r.text(part)
+			text, err := fp.text(part)
 			if err != nil {
 				return p, err
 			}
 			p.Text = &text
 		default:
-			return p, r.unsupported()
+			return p, fp.unsupported()
 		}
 	}
 	return p, nil
 }
 
-func (r *filterParser) text(e *davxml.Element) (t vobject.TextMatch, err error) {
+func (fp *filterParser) text(e *davxml.Element) (t vobject.TextMatch, err error) {
 	t = vobject.TextMatch{Collation: e.Attr("collation"), MatchType: e.Attr("match-type"), Negate: e.Attr("negate-condition") == "yes"}
 	if t.Collation == "" || t.Collation == "default" {
-		t.Collation = r.kind.collation
+		t.Collation = fp.kind.collation
 	}
 	if t.MatchType == "" {
 		t.MatchType = "contains"
 	}
 	if !slices.Contains(vobject.Collations, t.Collation) {
-		return t, objectError(http.StatusForbidden, r.kind, "supported-collation", nil)
+		return t, objectError(http.StatusForbidden, fp.kind, "supported-collation", nil)
 	}
 	if !slices.Contains(vobject.MatchTypes, t.MatchType) {
-		return t, r.unsupported()
+		return t, fp.unsupported()
 	}
 	t.Value = vobject.Collate(t.Collation, e.Text())
 	return t, nil

@@ -4,24 +4,24 @@ import "net/http"
 
 // serveGet handles GET and HEAD. Files support range and conditional requests (RFC 9110); collections get an HTML
 // listing.
-func (c *davRequest) serveGet() error {
-	info, err := c.t.stat(c.name)
+func (d *davRequest) serveGet() error {
+	info, err := d.t.stat(d.name)
 	if err != nil {
 		return err
 	}
-	if err := c.checkIfHeader(info); err != nil {
+	if err := d.checkIfHeader(info); err != nil {
 		return err
 	}
 	if info.IsDir() {
-		return c.serveListing()
+		return d.serveListing()
 	}
-	if c.trailingSlash {
+	if d.trailingSlash {
 		return errStatus(http.StatusNotFound)
 	}
 	if !info.Mode().IsRegular() {
 		return errStatus(http.StatusForbidden)
 	}
-	f, err := c.t.open(c.name)
+	f, err := d.t.open(d.name)
 	if err != nil {
 		return err
 	}
@@ -32,14 +32,14 @@ func (c *davRequest) serveGet() error {
 	if !info.Mode().IsRegular() {
 		return errStatus(http.StatusForbidden)
 	}
-	header := c.w.Header()
-	kind := c.contentType(c.name)
+	header := d.w.Header()
+	kind := d.contentType(d.name)
 	if kind == "" {
 		kind = "application/octet-stream"
 	}
 	header.Set("Content-Type", kind)
 	header.Set("ETag", entityTag(info))
-	c.setChecksumHeader(f, info)
-	http.ServeContent(c.w, c.r, "", info.ModTime(), f)
+	d.setChecksumHeader(f, info)
+	http.ServeContent(d.w, d.r, "", info.ModTime(), f)
 	return nil
 }

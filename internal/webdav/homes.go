@@ -16,64 +16,64 @@ import (
 
 // serveWellKnown redirects /.well-known/carddav and /.well-known/caldav to a share, and reports whether it handled the
 // request. These paths are relative to the server root, not to a share.
-func (c *davRequest) serveWellKnown(path string) bool {
+func (d *davRequest) serveWellKnown(path string) bool {
 	service, ok := strings.CutPrefix(strings.TrimRight(path, "/"), "/.well-known/")
-	if !ok || (service != "carddav" && service != "caldav") || len(c.s.cfg.Mounts) == 0 {
+	if !ok || (service != "carddav" && service != "caldav") || len(d.s.cfg.Mounts) == 0 {
 		return false
 	}
-	m, _ := c.s.mountOf(c.s.cfg.PrincipalBase)
-	if c.s.cfg.PrincipalBase == "" || m == nil {
-		m, _ = c.s.mountOf(c.s.cfg.Mounts[0].prefix())
+	m, _ := d.s.mountOf(d.s.cfg.PrincipalBase)
+	if d.s.cfg.PrincipalBase == "" || m == nil {
+		m, _ = d.s.mountOf(d.s.cfg.Mounts[0].prefix())
 	}
-	c.w.Header().Set("Location", m.href(root, true))
-	c.writeStatus(http.StatusMovedPermanently)
+	d.w.Header().Set("Location", m.href(root, true))
+	d.writeStatus(http.StatusMovedPermanently)
 	return true
 }
 
 // principal returns the URL path of the user's principal. It returns "" if the user is anonymous, or if the user name
 // contains a slash and could therefore point into another user's home.
-func (c *davRequest) principal() string {
+func (d *davRequest) principal() string {
 	switch {
-	case c.s.cfg.PrincipalBase == "":
-		return c.m.prefix + "/"
-	case c.user == "" || strings.Contains(c.user, "/"):
+	case d.s.cfg.PrincipalBase == "":
+		return d.m.prefix + "/"
+	case d.user == "" || strings.Contains(d.user, "/"):
 		return ""
 	}
-	return c.s.cfg.PrincipalBase + c.user
+	return d.s.cfg.PrincipalBase + d.user
 }
 
 // home returns the URL path of the collection that contains the user's address books and calendars.
-func (c *davRequest) home() string {
-	if p := c.principal(); p != "" {
+func (d *davRequest) home() string {
+	if p := d.principal(); p != "" {
 		return strings.TrimRight(p, "/") + "/"
 	}
-	return strings.TrimRight(c.s.cfg.PrincipalBase, "/") + "/"
+	return strings.TrimRight(d.s.cfg.PrincipalBase, "/") + "/"
 }
 
 // isPrincipal reports whether name is the current user's principal.
-func (c *davRequest) isPrincipal(name string) bool {
-	p := c.principal()
-	return p != "" && c.m.collectionPath(name) == strings.TrimRight(p, "/")+"/"
+func (d *davRequest) isPrincipal(name string) bool {
+	p := d.principal()
+	return p != "" && d.m.collectionPath(name) == strings.TrimRight(p, "/")+"/"
 }
 
 // makeHome creates the user's home directory if it is missing and name is the home or is inside it. If the request itself
 // may create or remove name, that is left to the request.
-func (c *davRequest) makeHome(name string, createsOrRemoves bool) error {
-	if c.s.cfg.PrincipalBase == "" || c.m.readOnly || c.principal() == "" || !strings.HasPrefix(c.m.collectionPath(name), c.home()) {
+func (d *davRequest) makeHome(name string, createsOrRemoves bool) error {
+	if d.s.cfg.PrincipalBase == "" || d.m.readOnly || d.principal() == "" || !strings.HasPrefix(d.m.collectionPath(name), d.home()) {
 		return nil
 	}
-	home, ok := strings.CutPrefix(strings.TrimSuffix(c.home(), "/"), c.m.prefix+"/")
+	home, ok := strings.CutPrefix(strings.TrimSuffix(d.home(), "/"), d.m.prefix+"/")
 	if !ok { // the share is the home, or is mounted inside it
 		return nil
 	}
-	if info, err := c.statIfExists(home); err != nil || info != nil {
+	if info, err := d.statIfExists(home); err != nil || info != nil {
 		return err
 	}
 	for i := 0; i <= len(home); i++ {
 		if (i < len(home) && home[i] != '/') || (createsOrRemoves && home[:i] == name) {
 			continue
 		}
-		if err := c.t.mkdir(home[:i], c.dirMode(home[:i])); err != nil && !errors.Is(err, fs.ErrExist) {
+		if err := d.t.mkdir(home[:i], d.dirMode(home[:i])); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}
@@ -81,13 +81,13 @@ func (c *davRequest) makeHome(name string, createsOrRemoves bool) error {
 }
 
 // isPrivateHome reports whether name is the current user's home and other users must not access it.
-func (c *davRequest) isPrivateHome(name string) bool {
-	return c.s.cfg.PrincipalBase != "" && c.s.cfg.Homes == homesPrivate && c.isPrincipal(name)
+func (d *davRequest) isPrivateHome(name string) bool {
+	return d.s.cfg.PrincipalBase != "" && d.s.cfg.Homes == homesPrivate && d.isPrincipal(name)
 }
 
 // dirMode returns the mode, before the umask, of a new collection. A private home is closed to other local users too.
-func (c *davRequest) dirMode(name string) fs.FileMode {
-	if c.isPrivateHome(name) {
+func (d *davRequest) dirMode(name string) fs.FileMode {
+	if d.isPrivateHome(name) {
 		return 0o700
 	}
 	return 0o777
@@ -95,51 +95,51 @@ func (c *davRequest) dirMode(name string) fs.FileMode {
 
 // restrictHome sets the mode of a directory that COPY or MOVE has made a private home. A failure is only logged, because
 // the change is already visible and some file systems have no modes.
-func (c *davRequest) restrictHome(name string) {
-	f, err := c.t.open(name)
+func (d *davRequest) restrictHome(name string) {
+	f, err := d.t.open(name)
 	if err == nil {
-		err = errors.Join(f.Chmod(c.dirMode(name)), f.Close())
+		err = errors.Join(f.Chmod(d.dirMode(name)), f.Close())
 	}
 	if err != nil {
-		c.s.deps.Log.Warn("failed to set the mode of a private home", "path", c.m.collectionPath(name), "err", err)
+		d.s.deps.Log.Warn("failed to set the mode of a private home", "path", d.m.collectionPath(name), "err", err)
 	}
 }
 
 // hidden reports whether the user must not access name, because it is denied or belongs to another user.
-func (c *davRequest) hidden(name string) bool { return c.deniedName(name) || c.inOtherHome(name) }
+func (d *davRequest) hidden(name string) bool { return d.deniedName(name) || d.inOtherHome(name) }
 
 // inOtherHome reports whether name is, or is inside, the private home of another user.
-func (c *davRequest) inOtherHome(name string) bool {
-	base := c.s.cfg.PrincipalBase
-	if base == "" || c.s.cfg.Homes != homesPrivate {
+func (d *davRequest) inOtherHome(name string) bool {
+	base := d.s.cfg.PrincipalBase
+	if base == "" || d.s.cfg.Homes != homesPrivate {
 		return false
 	}
-	path := c.m.collectionPath(name)
-	rest, ok := strings.CutPrefix(c.foldPath(path), c.foldPath(base))
+	path := d.m.collectionPath(name)
+	rest, ok := strings.CutPrefix(d.foldPath(path), d.foldPath(base))
 	if !ok || rest == "" || rest[0] == '/' {
 		return false
 	}
-	return c.principal() == "" || !strings.HasPrefix(path, base+c.user+"/")
+	return d.principal() == "" || !strings.HasPrefix(path, base+d.user+"/")
 }
 
 // containsHomes reports whether name is an ancestor of the private homes. Such a collection must not be deleted, moved,
 // copied or locked.
-func (c *davRequest) containsHomes(name string) bool {
-	return c.s.cfg.Homes == homesPrivate && strings.HasPrefix(c.foldPath(c.s.cfg.PrincipalBase), c.foldPath(c.m.collectionPath(name)))
+func (d *davRequest) containsHomes(name string) bool {
+	return d.s.cfg.Homes == homesPrivate && strings.HasPrefix(d.foldPath(d.s.cfg.PrincipalBase), d.foldPath(d.m.collectionPath(name)))
 }
 
 // checkFileAllowed rejects creating a file in place of a home or its ancestors. The file would lock users out or escape
 // quota accounting.
-func (c *davRequest) checkFileAllowed() error {
-	if c.containsHomes(c.name) || c.s.isQuotaHome(c.m, c.name) {
+func (d *davRequest) checkFileAllowed() error {
+	if d.containsHomes(d.name) || d.s.isQuotaHome(d.m, d.name) {
 		return errStatusText(http.StatusForbidden, "a file cannot replace a home collection or its parent")
 	}
 	return nil
 }
 
 // foldPath normalizes the case of a path, unless the file system is known to be case-sensitive.
-func (c *davRequest) foldPath(path string) string {
-	if c.t.probed && !c.t.caseInsensitive {
+func (d *davRequest) foldPath(path string) string {
+	if d.t.probed && !d.t.caseInsensitive {
 		return path
 	}
 	return vobject.Fold(path)

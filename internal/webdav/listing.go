@@ -82,15 +82,15 @@ func cspDirective(directive string, addresses []string) string {
 }
 
 // serveListing writes the HTML listing of a collection.
-func (c *davRequest) serveListing() error {
-	s := listingData{listingStyle: c.s.listing, Title: c.m.prefix + "/"}
-	if c.name != root {
-		s.Title += c.name
-		s.Parent = c.m.href(dirOf(c.name), true)
+func (d *davRequest) serveListing() error {
+	s := listingData{listingStyle: d.s.listing, Title: d.m.prefix + "/"}
+	if d.name != root {
+		s.Title += d.name
+		s.Parent = d.m.href(dirOf(d.name), true)
 	}
-	err := c.t.forEachEntry(c.name, func(base string, info fs.FileInfo) error {
-		if !c.denied(base) && !c.inOtherHome(join(c.name, base)) && (c.s.cfg.Dotfiles == dotAllow || base[0] != '.') {
-			s.Entries = append(s.Entries, listingEntry{base, c.m.href(join(c.name, base), info.IsDir()), info.IsDir()})
+	err := d.t.forEachEntry(d.name, func(base string, info fs.FileInfo) error {
+		if !d.denied(base) && !d.inOtherHome(join(d.name, base)) && (d.s.cfg.Dotfiles == dotAllow || base[0] != '.') {
+			s.Entries = append(s.Entries, listingEntry{base, d.m.href(join(d.name, base), info.IsDir()), info.IsDir()})
 		}
 		return nil
 	})
@@ -102,8 +102,8 @@ func (c *davRequest) serveListing() error {
 	if err := pageTemplate.Execute(&body, s); err != nil {
 		return err
 	}
-	c.w.Header().Set("Content-Security-Policy", c.s.listing.policy)
-	c.send(http.StatusOK, "text/html; charset=utf-8", body.Bytes())
+	d.w.Header().Set("Content-Security-Policy", d.s.listing.policy)
+	d.send(http.StatusOK, "text/html; charset=utf-8", body.Bytes())
 	return nil
 }
 

@@ -33,7 +33,7 @@ type propResource struct {
 	info fs.FileInfo
 }
 
-func (e *propResource) isCollection() bool { return e.info.IsDir() }
+func (r *propResource) isCollection() bool { return r.info.IsDir() }
 
 func (scope Scope) has(collection bool) bool {
 	return scope == All || collection == (scope == Collections)
@@ -55,11 +55,11 @@ func (s *Server) initLiveProperties() {
 func (s *Server) addLive(p *liveProperty) {
 	if first := s.live[p.name]; first != nil {
 		one := first.add
-		first.add = func(b []byte, e *propResource) ([]byte, bool) {
-			if b, has := one(b, e); has {
+		first.add = func(b []byte, resource *propResource) ([]byte, bool) {
+			if b, has := one(b, resource); has {
 				return b, true
 			}
-			return p.add(b, e)
+			return p.add(b, resource)
 		}
 		return
 	}
@@ -80,22 +80,24 @@ func (s *Server) davProperties() []*liveProperty {
 	all := []*liveProperty{
 		dav("resourcetype", s.resourceType),
 		dav("displayname", displayName),
-		dav("getlastmodified", func(b []byte, e *propResource) ([]byte, bool) {
-			return e.info.ModTime().UTC().AppendFormat(b, http.TimeFormat), true
+		dav("getlastmodified", func(b []byte, resource *propResource) ([]byte, bool) {
+			return resource.info.ModTime().UTC().AppendFormat(b, http.TimeFormat), true
 		}),
 		dav("creationdate", creationDate),
-		dav("getetag", func(b []byte, e *propResource) ([]byte, bool) { return appendTag(b, e.info), !e.isCollection() }),
-		dav("getcontentlength", func(b []byte, e *propResource) ([]byte, bool) {
-			return strconv.AppendInt(b, e.info.Size(), 10), !e.isCollection()
+		dav("getetag", func(b []byte, resource *propResource) ([]byte, bool) {
+			return appendTag(b, resource.info), !resource.isCollection()
 		}),
-		dav("getcontenttype", func(b []byte, e *propResource) ([]byte, bool) {
-			kind := e.contentType(e.name)
-			return davxml.AppendText(b, kind), kind != "" && !e.isCollection()
+		dav("getcontentlength", func(b []byte, resource *propResource) ([]byte, bool) {
+			return strconv.AppendInt(b, resource.info.Size(), 10), !resource.isCollection()
+		}),
+		dav("getcontenttype", func(b []byte, resource *propResource) ([]byte, bool) {
+			kind := resource.contentType(resource.name)
+			return davxml.AppendText(b, kind), kind != "" && !resource.isCollection()
 		}),
 		dav("supportedlock", supportedLock),
 		dav("lockdiscovery", lockDiscovery),
-		byNameOnly(dav("quota-available-bytes", func(b []byte, e *propResource) ([]byte, bool) { return e.quota(b, true) })),
-		byNameOnly(dav("quota-used-bytes", func(b []byte, e *propResource) ([]byte, bool) { return e.quota(b, false) })),
+		byNameOnly(dav("quota-available-bytes", func(b []byte, resource *propResource) ([]byte, bool) { return resource.quota(b, true) })),
+		byNameOnly(dav("quota-used-bytes", func(b []byte, resource *propResource) ([]byte, bool) { return resource.quota(b, false) })),
 	}
 	all = append(all, &liveProperty{name: nameChecksums, byNameOnly: true, add: checksumsProperty})
 	current := dav("current-user-principal", s.currentPrincipal)
@@ -103,45 +105,45 @@ func (s *Server) davProperties() []*liveProperty {
 	return append(append(all, current), s.collectionProperties()...)
 }
 
-func (s *Server) resourceType(b []byte, e *propResource) ([]byte, bool) {
-	if e.isCollection() {
+func (s *Server) resourceType(b []byte, resource *propResource) ([]byte, bool) {
+	if resource.isCollection() {
 		b = append(b, "<D:collection/>"...)
 	}
 	for _, t := range s.cfg.Types {
-		if t.Scope.has(e.isCollection()) {
+		if t.Scope.has(resource.isCollection()) {
 			b = append(davxml.AppendOpen(b, davxml.Name{Space: t.Space, Local: t.Name}), "/>"...)
 		}
 	}
-	if kind := e.collectionType(); kind != nil {
+	if kind := resource.collectionType(); kind != nil {
 		b = append(davxml.AppendOpen(b, kind.element), "/>"...)
 	}
-	if s.cfg.PrincipalBase != "" && e.isPrincipal(e.name) {
+	if s.cfg.PrincipalBase != "" && resource.isPrincipal(resource.name) {
 		b = append(b, "<D:principal/>"...)
 	}
 	return b, true
 }
 
-func (s *Server) currentPrincipal(b []byte, e *propResource) ([]byte, bool) {
-	if e.principal() == "" {
+func (s *Server) currentPrincipal(b []byte, resource *propResource) ([]byte, bool) {
+	if resource.principal() == "" {
 		return append(b, "<D:unauthenticated/>"...), true
 	}
-	return appendHrefElement(b, e.principal()), true
+	return appendHrefElement(b, resource.principal()), true
 }
 
 // displayName appends the base name of the resource, for clients that show only this property. A value set by a client
 // overrides it.
-func displayName(b []byte, e *propResource) ([]byte, bool) {
-	base := e.name[strings.LastIndexByte(e.name, '/')+1:]
-	if e.name == root {
-		base = e.m.prefix[strings.LastIndexByte(e.m.prefix, '/')+1:]
+func displayName(b []byte, resource *propResource) ([]byte, bool) {
+	base := resource.name[strings.LastIndexByte(resource.name, '/')+1:]
+	if resource.name == root {
+		base = resource.m.prefix[strings.LastIndexByte(resource.m.prefix, '/')+1:]
 	}
 	return davxml.AppendText(b, base), true
 }
 
 // creationDate appends the earlier of the file's mtime and ctime. Not every file system records a birth time.
-func creationDate(b []byte, e *propResource) ([]byte, bool) {
-	oldest := e.info.ModTime()
-	if stat, ok := e.info.Sys().(*syscall.Stat_t); ok {
+func creationDate(b []byte, resource *propResource) ([]byte, bool) {
+	oldest := resource.info.ModTime()
+	if stat, ok := resource.info.Sys().(*syscall.Stat_t); ok {
 		if changed := time.Unix(stat.Ctim.Unix()); changed.Before(oldest) {
 			oldest = changed
 		}
@@ -152,16 +154,16 @@ func creationDate(b []byte, e *propResource) ([]byte, bool) {
 const lockKinds = `<D:lockentry><D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>` +
 	`<D:lockentry><D:lockscope><D:shared/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>`
 
-func supportedLock(b []byte, e *propResource) ([]byte, bool) {
-	if e.m.readOnly {
+func supportedLock(b []byte, resource *propResource) ([]byte, bool) {
+	if resource.m.readOnly {
 		return b, true
 	}
 	return append(b, lockKinds...), true
 }
 
-func lockDiscovery(b []byte, e *propResource) ([]byte, bool) {
-	for _, l := range e.s.deps.Locks.List(e.lockKey(e.name), false) {
-		b = appendLock(b, l, l.Principal == e.user)
+func lockDiscovery(b []byte, resource *propResource) ([]byte, bool) {
+	for _, l := range resource.s.deps.Locks.List(resource.lockKey(resource.name), false) {
+		b = appendLock(b, l, l.Principal == resource.user)
 	}
 	return b, true
 }
@@ -195,18 +197,18 @@ func appendLock(b []byte, l lock.Lock, owns bool) []byte {
 }
 
 // quota appends quota-available-bytes or quota-used-bytes of a collection (RFC 4331).
-func (e *propResource) quota(b []byte, available bool) ([]byte, bool) {
-	if !e.isCollection() {
+func (r *propResource) quota(b []byte, available bool) ([]byte, bool) {
+	if !r.isCollection() {
 		return b, false
 	}
-	roots := e.quotaRoots(join(e.name, "-"))
-	if e.space == nil || !slices.Equal(e.space.roots, roots) {
-		e.space = e.measureSpace(roots)
+	roots := r.quotaRoots(join(r.name, "-"))
+	if r.space == nil || !slices.Equal(r.space.roots, roots) {
+		r.space = r.measureSpace(roots)
 	}
 	if available {
-		return strconv.AppendInt(b, e.space.available, 10), e.space.known
+		return strconv.AppendInt(b, r.space.available, 10), r.space.known
 	}
-	return strconv.AppendInt(b, e.space.used, 10), e.space.known
+	return strconv.AppendInt(b, r.space.used, 10), r.space.known
 }
 
 // spaceUsage is the available and used space, in bytes, under a set of quota roots.
@@ -218,9 +220,9 @@ type spaceUsage struct {
 
 // measureSpace reads the space usage from the file system and the usage files. Available space is the minimum over all
 // of them; used space is that of the innermost quota root.
-func (t *multistatusWriter) measureSpace(roots []quotaRoot) *spaceUsage {
+func (w *multistatusWriter) measureSpace(roots []quotaRoot) *spaceUsage {
 	r := &spaceUsage{roots: roots}
-	f, err := t.t.open(t.name)
+	f, err := w.t.open(w.name)
 	if err != nil {
 		return r
 	}
@@ -232,17 +234,17 @@ func (t *multistatusWriter) measureSpace(roots []quotaRoot) *spaceUsage {
 	block := uint64(disk.Bsize)
 	r.available = int64(disk.Bavail * block)
 	r.used = int64((disk.Blocks - disk.Bfree) * block)
-	ctx, cancel := context.WithTimeout(t.r.Context(), writeWaitTimeout)
+	ctx, cancel := context.WithTimeout(w.r.Context(), writeWaitTimeout)
 	defer cancel()
-	for _, a := range roots {
-		l, err := a.open(ctx)
+	for _, q := range roots {
+		file, err := q.open(ctx)
 		if err != nil {
-			t.log("failed to read quota usage", http.StatusInternalServerError, err)
+			w.log("failed to read quota usage", http.StatusInternalServerError, err)
 			return r
 		}
-		l.f.Close()
-		r.available = min(r.available, max(a.limit-l.used, 0))
-		r.used = l.used
+		file.f.Close()
+		r.available = min(r.available, max(q.limit-file.used, 0))
+		r.used = file.used
 	}
 	r.known = true
 	return r
@@ -262,7 +264,7 @@ func constantProperty(c ConstantProp) *liveProperty {
 	default:
 		content = davxml.AppendText(nil, c.Value)
 	}
-	return &liveProperty{name: davxml.Name{Space: c.Space, Local: c.Name}, add: func(b []byte, e *propResource) ([]byte, bool) {
-		return append(b, content...), c.Scope.has(e.isCollection())
+	return &liveProperty{name: davxml.Name{Space: c.Space, Local: c.Name}, add: func(b []byte, resource *propResource) ([]byte, bool) {
+		return append(b, content...), c.Scope.has(resource.isCollection())
 	}}
 }

@@ -20,53 +20,53 @@ import (
 const maxOwnerBytes = 4 << 10
 
 // serveLock handles LOCK, which creates or refreshes a lock (RFC 4918, section 9.10).
-func (c *davRequest) serveLock() error {
-	l, refresh, err := c.parseLockRequest()
+func (d *davRequest) serveLock() error {
+	l, refresh, err := d.parseLockRequest()
 	if err != nil {
 		return err
 	}
 	if refresh {
-		return c.refresh(l.TTL)
+		return d.refresh(l.TTL)
 	}
-	release, created, err := c.prepareLock(l.Deep)
+	release, created, err := d.prepareLock(l.Deep)
 	if err != nil {
 		return err
 	}
 	defer release()
-	l.Href = c.m.href(c.name, c.isCollection())
-	l, err = c.s.deps.Locks.Create(c.r.Context(), l)
+	l.Href = d.m.href(d.name, d.isCollection())
+	l, err = d.s.deps.Locks.Create(d.r.Context(), l)
 	var conflict *lock.ConflictError
 	if errors.As(err, &conflict) {
-		return c.reportConflicts(conflict.With)
+		return d.reportConflicts(conflict.With)
 	}
 	if err != nil {
 		return err
 	}
 	if created {
-		if err := c.createEmptyFile(); err != nil {
-			return errors.Join(err, c.s.deps.Locks.Unlock(c.r.Context(), l.Token, l.Path, l.Principal))
+		if err := d.createEmptyFile(); err != nil {
+			return errors.Join(err, d.s.deps.Locks.Unlock(d.r.Context(), l.Token, l.Path, l.Principal))
 		}
 	}
-	c.w.Header().Set("Lock-Token", "<"+l.Token+">")
+	d.w.Header().Set("Lock-Token", "<"+l.Token+">")
 	status := http.StatusOK
 	if created {
 		status = http.StatusCreated
 	}
-	c.writeLockResponse(status, l)
+	d.writeLockResponse(status, l)
 	return nil
 }
 
 // parseLockRequest parses a LOCK request. A request without a body is a refresh.
-func (c *davRequest) parseLockRequest() (l lock.Lock, refresh bool, err error) {
-	l = lock.Lock{Path: c.lockKey(c.name), Deep: true, Principal: c.user, TTL: c.lockTimeout()}
-	body, err := davxml.Parse(c.r.Body)
+func (d *davRequest) parseLockRequest() (l lock.Lock, refresh bool, err error) {
+	l = lock.Lock{Path: d.lockKey(d.name), Deep: true, Principal: d.user, TTL: d.lockTimeout()}
+	body, err := davxml.Parse(d.r.Body)
 	if err != nil {
 		return l, false, badXML(err)
 	}
 	if body == nil {
 		return l, true, nil
 	}
-	switch c.depth() {
+	switch d.depth() {
 	case "", "infinity":
 	case "0":
 		l.Deep = false
@@ -95,9 +95,9 @@ func (c *davRequest) parseLockRequest() (l lock.Lock, refresh bool, err error) {
 func newToken() string { return "opaquelocktoken:" + uuid.NewString() }
 
 // lockTimeout returns the first valid value of the Timeout header, capped at the configured maximum.
-func (c *davRequest) lockTimeout() time.Duration {
-	limit := c.s.cfg.LockTimeout
-	for value := range strings.SplitSeq(c.r.Header.Get("Timeout"), ",") {
+func (d *davRequest) lockTimeout() time.Duration {
+	limit := d.s.cfg.LockTimeout
+	for value := range strings.SplitSeq(d.r.Header.Get("Timeout"), ",") {
 		value = strings.TrimSpace(value)
 		if strings.EqualFold(value, "infinite") {
 			return limit
@@ -113,20 +113,20 @@ func (c *davRequest) lockTimeout() time.Duration {
 
 // prepareLock takes the write lease for a new lock. created reports that the resource does not exist, so the caller
 // must create an empty file.
-func (c *davRequest) prepareLock(deep bool) (release func(), created bool, err error) {
+func (d *davRequest) prepareLock(deep bool) (release func(), created bool, err error) {
 	for {
-		info, err := c.statIfExists(c.name)
+		info, err := d.statIfExists(d.name)
 		if err != nil {
 			return nil, false, err
 		}
-		targets := []lock.Target{{Path: c.lockKey(c.name), Deep: deep, Access: lock.AccessLock}}
+		targets := []lock.Target{{Path: d.lockKey(d.name), Deep: deep, Access: lock.AccessLock}}
 		if info == nil {
-			targets = append(targets, c.parentTarget(c.name))
-			if err := c.requireParent(c.name); err != nil {
+			targets = append(targets, d.parentTarget(d.name))
+			if err := d.requireParent(d.name); err != nil {
 				return nil, false, err
 			}
 		}
-		release, now, err := c.acquireAndCheck(targets...)
+		release, now, err := d.acquireAndCheck(targets...)
 		if err != nil {
 			return nil, false, err
 		}
@@ -134,7 +134,7 @@ func (c *davRequest) prepareLock(deep bool) (release func(), created bool, err e
 			release()
 			continue
 		}
-		if now == nil && c.trailingSlash {
+		if now == nil && d.trailingSlash {
 			release()
 			return nil, false, errStatusText(http.StatusConflict, "a file path must not end with a slash")
 		}
@@ -143,37 +143,37 @@ func (c *davRequest) prepareLock(deep bool) (release func(), created bool, err e
 }
 
 // createEmptyFile creates the empty resource that results from locking an unmapped URL (RFC 4918, section 7.3).
-func (c *davRequest) createEmptyFile() error {
-	if err := c.checkFileAllowed(); err != nil {
+func (d *davRequest) createEmptyFile() error {
+	if err := d.checkFileAllowed(); err != nil {
 		return err
 	}
-	kind, err := c.parentCollectionType(c.name)
+	kind, err := d.parentCollectionType(d.name)
 	if err == nil && kind != nil {
-		_, err = kind.validate(c, dirOf(c.name), nil) // fails: an empty file is not a valid object
+		_, err = kind.validate(d, dirOf(d.name), nil) // fails: an empty file is not a valid object
 	}
 	if err != nil {
 		return err
 	}
-	if err := c.dropStaleSidecar(c.name); err != nil {
+	if err := d.dropStaleSidecar(d.name); err != nil {
 		return err
 	}
-	err = c.withQuota(func() error {
-		f, err := c.t.openFile(c.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
+	err = d.withQuota(func() error {
+		f, err := d.t.openFile(d.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
 		if err != nil {
 			return err
 		}
 		return f.Close()
-	}, usageChange{name: c.name, added: quotaBlock})
+	}, usageChange{name: d.name, added: quotaBlock})
 	if err != nil {
 		return err
 	}
-	return c.t.sync(dirOf(c.name), c.s.cfg.Sync)
+	return d.t.sync(dirOf(d.name), d.s.cfg.Sync)
 }
 
 // reportConflicts responds to a LOCK that conflicts with existing locks: with 423 if one of them covers the resource,
 // and otherwise with a multistatus that lists the locked members (RFC 4918, section 9.10.9).
-func (c *davRequest) reportConflicts(with []lock.Lock) error {
-	own := c.lockKey(c.name)
+func (d *davRequest) reportConflicts(with []lock.Lock) error {
+	own := d.lockKey(d.name)
 	var hrefs []string
 	covered := false
 	for _, l := range with {
@@ -187,8 +187,8 @@ func (c *davRequest) reportConflicts(with []lock.Lock) error {
 	for _, href := range hrefs {
 		b = appendResponse(b, href, http.StatusLocked)
 	}
-	b = appendResponse(b, c.m.href(c.name, true), http.StatusFailedDependency)
-	c.send(http.StatusMultiStatus, contentTypeXML, append(b, "</D:multistatus>"...))
+	b = appendResponse(b, d.m.href(d.name, true), http.StatusFailedDependency)
+	d.send(http.StatusMultiStatus, contentTypeXML, append(b, "</D:multistatus>"...))
 	return nil
 }
 
@@ -199,61 +199,61 @@ func appendResponse(b []byte, href string, status int) []byte {
 }
 
 // refresh extends the lock whose token is in the If header.
-func (c *davRequest) refresh(ttl time.Duration) error {
-	tokens := c.ifHeader.tokens()
+func (d *davRequest) refresh(ttl time.Duration) error {
+	tokens := d.ifHeader.tokens()
 	if len(tokens) != 1 {
 		return errStatusText(http.StatusBadRequest, "a lock refresh requires exactly one lock token in the If header")
 	}
-	info, err := c.statIfExists(c.name)
+	info, err := d.statIfExists(d.name)
 	if err == nil && info == nil {
 		err = fs.ErrNotExist
 	}
 	if err == nil {
-		err = c.checkPreconditions(info)
+		err = d.checkPreconditions(info)
 	}
 	if err != nil {
 		return err
 	}
-	l, err := c.s.deps.Locks.Refresh(c.r.Context(), tokens[0], c.lockKey(c.name), c.user, ttl)
-	if err := c.lockTokenError(err, http.StatusPreconditionFailed); err != nil {
+	l, err := d.s.deps.Locks.Refresh(d.r.Context(), tokens[0], d.lockKey(d.name), d.user, ttl)
+	if err := d.lockTokenError(err, http.StatusPreconditionFailed); err != nil {
 		return err
 	}
-	c.writeLockResponse(http.StatusOK, l)
+	d.writeLockResponse(http.StatusOK, l)
 	return nil
 }
 
 // writeLockResponse writes the lockdiscovery body of a successful LOCK.
-func (c *davRequest) writeLockResponse(status int, l lock.Lock) {
+func (d *davRequest) writeLockResponse(status int, l lock.Lock) {
 	b := append([]byte(davxml.Header), `<D:prop xmlns:D="DAV:"><D:lockdiscovery>`...)
 	b = appendLock(b, l, true)
-	c.send(status, contentTypeXML, append(b, "</D:lockdiscovery></D:prop>"...))
+	d.send(status, contentTypeXML, append(b, "</D:lockdiscovery></D:prop>"...))
 }
 
 // serveUnlock handles UNLOCK (RFC 4918, section 9.11).
-func (c *davRequest) serveUnlock() error {
-	header := strings.TrimSpace(c.r.Header.Get("Lock-Token"))
+func (d *davRequest) serveUnlock() error {
+	header := strings.TrimSpace(d.r.Header.Get("Lock-Token"))
 	token, ok := strings.CutPrefix(header, "<")
 	token, closed := strings.CutSuffix(token, ">")
 	if !ok || !closed || token == "" {
 		return errStatusText(http.StatusBadRequest, "Lock-Token header must have the form <TOKEN>")
 	}
-	info, err := c.statIfExists(c.name)
+	info, err := d.statIfExists(d.name)
 	if err == nil {
-		err = c.checkPreconditions(info)
+		err = d.checkPreconditions(info)
 	}
 	if err != nil {
 		return err
 	}
-	err = c.s.deps.Locks.Unlock(c.r.Context(), token, c.lockKey(c.name), c.user)
-	if err := c.lockTokenError(err, http.StatusConflict); err != nil {
+	err = d.s.deps.Locks.Unlock(d.r.Context(), token, d.lockKey(d.name), d.user)
+	if err := d.lockTokenError(err, http.StatusConflict); err != nil {
 		return err
 	}
-	c.writeStatus(http.StatusNoContent)
+	d.writeStatus(http.StatusNoContent)
 	return nil
 }
 
 // lockTokenError maps an unknown token to the given status, and another user's token to 403.
-func (c *davRequest) lockTokenError(err error, status int) error {
+func (d *davRequest) lockTokenError(err error, status int) error {
 	switch {
 	case errors.Is(err, lock.ErrNotFound):
 		return errPrecondition(status, "lock-token-matches-request-uri")

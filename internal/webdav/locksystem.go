@@ -44,13 +44,13 @@ func (s *Server) LockSystem(prefix string) (LockSystem, error) {
 	if m == nil || rest != "" {
 		return nil, fmt.Errorf("no WebDAV share has the prefix %q", prefix)
 	}
-	t, err := m.open()
+	fs, err := m.open()
 	if err != nil {
 		return nil, err
 	}
 	return lockSystem{
 		locks:   s.deps.Locks,
-		lockKey: (&davRequest{s: s, m: m, t: t}).lockKey,
+		lockKey: (&davRequest{s: s, m: m, t: fs}).lockKey,
 		href:    func(name string) string { return m.href(name, false) },
 	}, nil
 }

@@ -72,10 +72,10 @@ func isReserved(base string) bool {
 // denied reports whether a path segment is reserved or denied by the configuration. Matching is case-sensitive unless
 // the file system is known to ignore case. A read-only share is never probed, and there a pattern such as [A-Z]* must
 // not deny everything.
-func (c *davRequest) denied(segment string) bool {
-	s := c.s
+func (d *davRequest) denied(segment string) bool {
+	s := d.s
 	normalize := func(text string) string { return text }
-	if c.t.caseInsensitive {
+	if d.t.caseInsensitive {
 		normalize = vobject.Fold
 	}
 	segment = normalize(segment)
@@ -87,12 +87,12 @@ func (c *davRequest) denied(segment string) bool {
 }
 
 // deniedName reports whether any segment of name is denied.
-func (c *davRequest) deniedName(name string) bool {
+func (d *davRequest) deniedName(name string) bool {
 	if name == root {
 		return false
 	}
 	for segment := range strings.SplitSeq(name, "/") {
-		if c.denied(segment) {
+		if d.denied(segment) {
 			return true
 		}
 	}
@@ -149,7 +149,7 @@ func appendEscaped(b []byte, text string) []byte {
 
 // resolveURL resolves a URL or absolute path from a header or body to a mount and a name. The mount is nil if the URL
 // is not in any share of this server.
-func (c *davRequest) resolveURL(reference string) (m *mount, name string, slash bool, err error) {
+func (d *davRequest) resolveURL(reference string) (m *mount, name string, slash bool, err error) {
 	if strings.HasPrefix(reference, "//") {
 		return nil, "", false, errStatus(http.StatusBadRequest)
 	}
@@ -157,10 +157,10 @@ func (c *davRequest) resolveURL(reference string) (m *mount, name string, slash 
 	if err != nil || u.Fragment != "" || hasAmbiguousEncoding(u.EscapedPath()) || !strings.HasPrefix(u.Path, "/") {
 		return nil, "", false, errStatusText(http.StatusBadRequest, "resource reference must be an absolute URL or an absolute path")
 	}
-	if c.onOtherHost(u) {
+	if d.onOtherHost(u) {
 		return nil, "", false, nil
 	}
-	m, rest := c.s.mountOf(u.Path)
+	m, rest := d.s.mountOf(u.Path)
 	if m == nil {
 		return nil, "", false, nil
 	}
@@ -169,8 +169,8 @@ func (c *davRequest) resolveURL(reference string) (m *mount, name string, slash 
 }
 
 // onOtherHost reports whether u names a host other than the one to which the request was sent.
-func (c *davRequest) onOtherHost(u *url.URL) bool {
-	return u.Host != "" && bareHost(u.Host) != bareHost(c.r.Host)
+func (d *davRequest) onOtherHost(u *url.URL) bool {
+	return u.Host != "" && bareHost(u.Host) != bareHost(d.r.Host)
 }
 
 // bareHost lowercases a host and strips port 80 or 443. Both are ignored, because a reverse proxy may have terminated

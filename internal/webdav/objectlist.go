@@ -23,16 +23,16 @@ type objectVersion struct {
 func byBase(a, b objectVersion) int { return strings.Compare(a.base, b.base) }
 
 // listObjects returns the objects of an address book or calendar, sorted by name.
-func (c *davRequest) listObjects(dir string) (all []objectVersion, err error) {
-	err = c.t.forEachEntry(dir, func(base string, info fs.FileInfo) error {
-		if c.denied(base) || !info.Mode().IsRegular() {
+func (d *davRequest) listObjects(dir string) (all []objectVersion, err error) {
+	err = d.t.forEachEntry(dir, func(base string, info fs.FileInfo) error {
+		if d.denied(base) || !info.Mode().IsRegular() {
 			return nil
 		}
 		if len(all) >= maxObjects {
 			return errPrecondition(http.StatusInsufficientStorage, "number-of-matches-within-limits")
 		}
 		all = append(all, objectVersion{base, entityTag(info), info})
-		return c.r.Context().Err()
+		return d.r.Context().Err()
 	})
 	slices.SortFunc(all, byBase)
 	return all, err
@@ -49,9 +49,9 @@ const unstableTag = "?"
 // listStableObjects is like listObjects, but guarantees that any later change to an object results in a different tag.
 // Other programs can write a file twice within one kernel clock tick, so recently modified files are checked again
 // after a delay, and get unstableTag if they keep changing.
-func (c *davRequest) listStableObjects(dir string) ([]objectVersion, error) {
+func (d *davRequest) listStableObjects(dir string) ([]objectVersion, error) {
 	listedAt := time.Now()
-	all, err := c.listObjects(dir)
+	all, err := d.listObjects(dir)
 	if err != nil {
 		return nil, err
 	}
@@ -60,8 +60,8 @@ func (c *davRequest) listStableObjects(dir string) ([]objectVersion, error) {
 		from := listedAt.Add(-mtimeGranularity)
 		to := time.Now().Add(mtimeGranularity)
 		for i := range all {
-			if e := &all[i]; e.info != nil && e.info.ModTime().After(from) && e.info.ModTime().Before(to) {
-				e.tag = unstableTag
+			if version := &all[i]; version.info != nil && version.info.ModTime().After(from) && version.info.ModTime().Before(to) {
+				version.tag = unstableTag
 				recent++
 			}
 		}
@@ -70,26 +70,26 @@ func (c *davRequest) listStableObjects(dir string) ([]objectVersion, error) {
 		}
 		select {
 		case <-time.After(mtimeGranularity):
-		case <-c.r.Context().Done():
-			return nil, c.r.Context().Err()
+		case <-d.r.Context().Done():
+			return nil, d.r.Context().Err()
 		}
 		listedAt = time.Now()
 		for i := range all {
-			if e := &all[i]; e.tag == unstableTag {
-				e.info, err = c.statObject(join(dir, e.base))
+			if version := &all[i]; version.tag == unstableTag {
+				version.info, err = d.statObject(join(dir, version.base))
 				if err != nil {
 					return nil, err
 				}
-				e.tag = entityTag(e.info)
+				version.tag = entityTag(version.info)
 			}
 		}
 	}
-	return slices.DeleteFunc(all, func(e objectVersion) bool { return e.info == nil }), nil
+	return slices.DeleteFunc(all, func(version objectVersion) bool { return version.info == nil }), nil
 }
 
 // statObject returns the file info of an object, or nil if it is missing, inaccessible or not a regular file.
-func (c *davRequest) statObject(name string) (fs.FileInfo, error) {
-	info, err := c.statIfExists(name)
+func (d *davRequest) statObject(name string) (fs.FileInfo, error) {
+	info, err := d.statIfExists(name)
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ELOOP) || (info != nil && !info.Mode().IsRegular()) {
 		return nil, nil
 	}
@@ -99,13 +99,13 @@ func (c *davRequest) statObject(name string) (fs.FileInfo, error) {
 // diffObjects compares a saved sync state with a current listing. changed lists the added, modified and deleted objects
 // by name. complete is the listing plus any objects that it missed: reading a directory can skip files that are being
 // replaced, so an object counts as deleted only after a stat by name.
-func (c *davRequest) diffObjects(dir string, old, now []objectVersion) (changed, complete []objectVersion, err error) {
+func (d *davRequest) diffObjects(dir string, old, now []objectVersion) (changed, complete []objectVersion, err error) {
 	complete = now
 	for _, prev := range old {
 		if _, found := slices.BinarySearchFunc(now, prev, byBase); found {
 			continue
 		}
-		info, err := c.statObject(join(dir, prev.base))
+		info, err := d.statObject(join(dir, prev.base))
 		if err != nil {
 			return nil, nil, err
 		}
@@ -116,9 +116,9 @@ func (c *davRequest) diffObjects(dir string, old, now []objectVersion) (changed,
 		}
 	}
 	slices.SortFunc(complete, byBase)
-	for _, e := range complete {
-		if i, found := slices.BinarySearchFunc(old, e, byBase); !found || old[i].tag != e.tag || e.tag == unstableTag {
-			changed = append(changed, e)
+	for _, version := range complete {
+		if i, found := slices.BinarySearchFunc(old, version, byBase); !found || old[i].tag != version.tag || version.tag == unstableTag {
+			changed = append(changed, version)
 		}
 	}
 	slices.SortFunc(changed, byBase)

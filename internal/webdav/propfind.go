@@ -24,38 +24,38 @@ type propRequest struct {
 
 // servePropfind handles PROPFIND (RFC 4918, section 9.1). The response is streamed while the directory is read, so
 // memory use does not depend on the number of files.
-func (c *davRequest) servePropfind() error {
-	req, err := c.parsePropfind()
+func (d *davRequest) servePropfind() error {
+	req, err := d.parsePropfind()
 	if err != nil {
 		return err
 	}
-	info, err := c.t.stat(c.name)
+	info, err := d.t.stat(d.name)
 	if err != nil {
 		return err
 	}
-	if err := c.checkIfHeader(info); err != nil {
+	if err := d.checkIfHeader(info); err != nil {
 		return err
 	}
-	depth := c.depth()
+	depth := d.depth()
 	switch depth {
 	case "0", "1":
 	case "", "infinity":
-		if info.IsDir() && c.s.cfg.Infinity == 0 {
+		if info.IsDir() && d.s.cfg.Infinity == 0 {
 			return errPrecondition(http.StatusForbidden, "propfind-finite-depth")
 		}
 	default:
 		return errStatusText(http.StatusBadRequest, "Depth header must be 0, 1 or infinity")
 	}
-	t := newMultistatusWriter(c, req)
-	err = t.writeResponse(c.name, info)
+	writer := newMultistatusWriter(d, req)
+	err = writer.writeResponse(d.name, info)
 	if err == nil && info.IsDir() && depth != "0" {
-		err = t.writeMembers(c.name, depth != "1")
+		err = writer.writeMembers(d.name, depth != "1")
 	}
-	return t.finish(err)
+	return writer.finish(err)
 }
 
-func (c *davRequest) parsePropfind() (propRequest, error) {
-	root, err := davxml.Parse(c.r.Body)
+func (d *davRequest) parsePropfind() (propRequest, error) {
+	root, err := davxml.Parse(d.r.Body)
 	switch {
 	case err != nil:
 		return propRequest{}, badXML(err)
@@ -115,16 +115,16 @@ type multistatusWriter struct {
 	space *spaceUsage // cached result of measureSpace
 }
 
-func newMultistatusWriter(c *davRequest, req propRequest) *multistatusWriter {
+func newMultistatusWriter(request *davRequest, req propRequest) *multistatusWriter {
 	req.names = uniqueNames(req.names)
-	t := &multistatusWriter{davRequest: c, req: req, buf: make([]byte, 0, 4<<10)}
-	t.buf = append(t.buf, davxml.Header+`<D:multistatus xmlns:D="DAV:">`...)
-	t.needDeadProps = req.all || req.namesOnly
+	writer := &multistatusWriter{davRequest: request, req: req, buf: make([]byte, 0, 4<<10)}
+	writer.buf = append(writer.buf, davxml.Header+`<D:multistatus xmlns:D="DAV:">`...)
+	writer.needDeadProps = req.all || req.namesOnly
 	for _, name := range req.names {
 		// displayname and createOnlyProps are live, but a stored value overrides them
-		t.needDeadProps = t.needDeadProps || c.s.live[name] == nil || name == nameDisplay || slices.Contains(createOnlyProps, name)
+		writer.needDeadProps = writer.needDeadProps || request.s.live[name] == nil || name == nameDisplay || slices.Contains(createOnlyProps, name)
 	}
-	return t
+	return writer
 }
 
 // uniqueNames removes duplicate names, preserving order.
@@ -142,110 +142,110 @@ var nameDisplay = davxml.Name{Space: davxml.Namespace, Local: "displayname"}
 const flushThreshold = 32 << 10
 
 // flush sends the buffered part of the response, preceded by the headers on the first call.
-func (t *multistatusWriter) flush() error {
-	if !t.started {
-		t.started = true
-		t.w.Header().Set("Content-Type", contentTypeXML)
-		t.w.WriteHeader(http.StatusMultiStatus)
+func (w *multistatusWriter) flush() error {
+	if !w.started {
+		w.started = true
+		w.w.Header().Set("Content-Type", contentTypeXML)
+		w.w.WriteHeader(http.StatusMultiStatus)
 	}
-	_, err := t.w.Write(t.buf)
-	t.buf = t.buf[:0]
+	_, err := w.w.Write(w.buf)
+	w.buf = w.buf[:0]
 	return err
 }
 
-func (t *multistatusWriter) finish(err error) error {
+func (w *multistatusWriter) finish(err error) error {
 	if err != nil {
-		if t.started {
+		if w.started {
 			return errors.Join(errResponseStarted, err)
 		}
 		return err
 	}
-	t.buf = append(t.buf, "</D:multistatus>"...)
-	if !t.started {
-		t.send(http.StatusMultiStatus, contentTypeXML, t.buf)
+	w.buf = append(w.buf, "</D:multistatus>"...)
+	if !w.started {
+		w.send(http.StatusMultiStatus, contentTypeXML, w.buf)
 		return nil
 	}
-	return errors.Join(t.flush(), t.r.Context().Err())
+	return errors.Join(w.flush(), w.r.Context().Err())
 }
 
 // errEntryLimit stops a Depth: infinity traversal that has reached Config.Infinity.
 var errEntryLimit = errors.New("entry limit reached")
 
-func (t *multistatusWriter) writeMembers(dir string, deep bool) error {
-	err := t.t.forEachEntry(dir, func(base string, info fs.FileInfo) error {
-		if t.denied(base) || t.inOtherHome(join(dir, base)) {
+func (w *multistatusWriter) writeMembers(dir string, deep bool) error {
+	err := w.t.forEachEntry(dir, func(base string, info fs.FileInfo) error {
+		if w.denied(base) || w.inOtherHome(join(dir, base)) {
 			return nil
 		}
-		if err := t.r.Context().Err(); err != nil {
+		if err := w.r.Context().Err(); err != nil {
 			return err
 		}
-		if deep && t.written >= t.s.cfg.Infinity {
+		if deep && w.written >= w.s.cfg.Infinity {
 			return errEntryLimit
 		}
 		name := join(dir, base)
-		if err := t.writeResponse(name, info); err != nil {
+		if err := w.writeResponse(name, info); err != nil {
 			return err
 		}
-		if deep && info.IsDir() && !t.isLink(name) {
-			return t.writeMembers(name, true)
+		if deep && info.IsDir() && !w.isLink(name) {
+			return w.writeMembers(name, true)
 		}
 		return nil
 	})
-	if dir == t.name && errors.Is(err, errEntryLimit) {
-		t.buf = append(t.buf, "<D:response><D:href>"...)
-		t.buf = t.m.appendHref(t.buf, t.name, true)
-		t.buf = append(t.buf, "</D:href><D:status>HTTP/1.1 507 Insufficient "+
+	if dir == w.name && errors.Is(err, errEntryLimit) {
+		w.buf = append(w.buf, "<D:response><D:href>"...)
+		w.buf = w.m.appendHref(w.buf, w.name, true)
+		w.buf = append(w.buf, "</D:href><D:status>HTTP/1.1 507 Insufficient "+
 			"Storage</D:status><D:error><D:number-of-matches-within-limits/></D:error></D:response>"...)
 		return nil
 	}
-	if dir != t.name && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR)) {
+	if dir != w.name && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR)) {
 		return nil // deleted or replaced by a file concurrently
 	}
 	return err
 }
 
 // isLink reports whether name is a symlink. Traversal does not descend into symlinks, because they can form cycles.
-func (t *multistatusWriter) isLink(name string) bool {
-	info, err := t.t.lstat(name)
+func (w *multistatusWriter) isLink(name string) bool {
+	info, err := w.t.lstat(name)
 	return err != nil || info.Mode()&fs.ModeSymlink != 0
 }
 
 // writeResponse adds the DAV:response element for one resource.
-func (t *multistatusWriter) writeResponse(name string, info fs.FileInfo) error {
-	t.written++
-	t.entry = propResource{t, name, info}
-	e := &t.entry
+func (w *multistatusWriter) writeResponse(name string, info fs.FileInfo) error {
+	w.written++
+	w.entry = propResource{w, name, info}
+	resource := &w.entry
 	var dead properties
-	if t.needDeadProps {
+	if w.needDeadProps {
 		var err error
-		if dead, err = t.davRequest.props.load(name, info); err != nil {
-			t.s.deps.Log.Debug("failed to read WebDAV properties", "name", name, "err", err)
+		if dead, err = w.davRequest.props.load(name, info); err != nil {
+			w.s.deps.Log.Debug("failed to read WebDAV properties", "name", name, "err", err)
 		}
-		dead = slices.DeleteFunc(dead, func(p property) bool { return t.s.hidesProperty(p.name) })
+		dead = slices.DeleteFunc(dead, func(p property) bool { return w.s.hidesProperty(p.name) })
 	}
-	b := append(t.buf, "<D:response><D:href>"...)
-	b = t.m.appendHref(b, name, info.IsDir())
+	b := append(w.buf, "<D:response><D:href>"...)
+	b = w.m.appendHref(b, name, info.IsDir())
 	b = append(b, "</D:href><D:propstat><D:prop>"...)
-	t.missing = t.missing[:0]
+	w.missing = w.missing[:0]
 	switch {
-	case t.req.namesOnly:
-		b = t.appendPropNames(b, e, dead)
-	case t.req.all:
-		b = t.appendAllProps(b, e, dead)
+	case w.req.namesOnly:
+		b = w.appendPropNames(b, resource, dead)
+	case w.req.all:
+		b = w.appendAllProps(b, resource, dead)
 	default:
-		b = t.appendNamedProps(b, e, t.req.names, dead)
+		b = w.appendNamedProps(b, resource, w.req.names, dead)
 	}
 	b = append(b, "</D:prop><D:status>HTTP/1.1 200 OK</D:status></D:propstat>"...)
-	if len(t.missing) > 0 {
+	if len(w.missing) > 0 {
 		b = append(b, "<D:propstat><D:prop>"...)
-		for _, name := range t.missing {
+		for _, name := range w.missing {
 			b = append(davxml.AppendOpen(b, name), "/>"...)
 		}
 		b = append(b, "</D:prop><D:status>HTTP/1.1 404 Not Found</D:status></D:propstat>"...)
 	}
-	t.buf = append(b, "</D:response>"...)
-	if len(t.buf) >= flushThreshold {
-		return t.flush()
+	w.buf = append(b, "</D:response>"...)
+	if len(w.buf) >= flushThreshold {
+		return w.flush()
 	}
 	return nil
 }
@@ -262,10 +262,10 @@ func (s *Server) hidesProperty(name davxml.Name) bool {
 	return slices.Contains(s.cfg.SkipProps, full)
 }
 
-func (t *multistatusWriter) appendPropNames(b []byte, e *propResource, dead properties) []byte {
-	for _, live := range t.s.liveOrder {
+func (w *multistatusWriter) appendPropNames(b []byte, resource *propResource, dead properties) []byte {
+	for _, live := range w.s.liveOrder {
 		mark := len(b)
-		if content, has := live.add(b, e); has && dead.find(live.name) == nil {
+		if content, has := live.add(b, resource); has && dead.find(live.name) == nil {
 			b = append(davxml.AppendOpen(content[:mark], live.name), "/>"...)
 		}
 	}
@@ -275,46 +275,46 @@ func (t *multistatusWriter) appendPropNames(b []byte, e *propResource, dead prop
 	return b
 }
 
-func (t *multistatusWriter) appendAllProps(b []byte, e *propResource, dead properties) []byte {
-	for _, live := range t.s.liveOrder {
+func (w *multistatusWriter) appendAllProps(b []byte, resource *propResource, dead properties) []byte {
+	for _, live := range w.s.liveOrder {
 		if !live.byNameOnly && dead.find(live.name) == nil {
-			b, _ = live.append(b, e)
+			b, _ = live.append(b, resource)
 		}
 	}
 	for _, p := range dead {
 		b = appendDead(b, p)
 	}
 	var rest []davxml.Name
-	for _, name := range t.req.names {
-		if live := t.s.live[name]; dead.find(name) == nil && (live == nil || live.byNameOnly) {
+	for _, name := range w.req.names {
+		if live := w.s.live[name]; dead.find(name) == nil && (live == nil || live.byNameOnly) {
 			rest = append(rest, name)
 		}
 	}
-	return t.appendNamedProps(b, e, rest, dead)
+	return w.appendNamedProps(b, resource, rest, dead)
 }
 
-func (t *multistatusWriter) appendNamedProps(b []byte, e *propResource, names []davxml.Name, dead properties) []byte {
+func (w *multistatusWriter) appendNamedProps(b []byte, resource *propResource, names []davxml.Name, dead properties) []byte {
 	for _, name := range names {
 		if p := dead.find(name); p != nil {
 			b = appendDead(b, *p)
 			continue
 		}
 		has := false
-		if live := t.s.live[name]; live != nil {
-			b, has = live.append(b, e)
+		if live := w.s.live[name]; live != nil {
+			b, has = live.append(b, resource)
 		}
 		if !has {
-			t.missing = append(t.missing, name)
+			w.missing = append(w.missing, name)
 		}
 	}
 	return b
 }
 
 // append appends the property with its start and end tags, and reports whether the resource has it.
-func (p *liveProperty) append(b []byte, e *propResource) ([]byte, bool) {
+func (p *liveProperty) append(b []byte, resource *propResource) ([]byte, bool) {
 	mark := len(b)
 	b = append(b, p.opening...)
-	b, has := p.add(b, e)
+	b, has := p.add(b, resource)
 	if !has {
 		return b[:mark], false
 	}

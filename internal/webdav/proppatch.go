@@ -14,12 +14,12 @@ type propPatch struct {
 }
 
 // serveProppatch handles PROPPATCH, which changes dead properties atomically (RFC 4918, section 9.2).
-func (c *davRequest) serveProppatch() error {
-	patches, err := c.parseProppatch()
+func (d *davRequest) serveProppatch() error {
+	patches, err := d.parseProppatch()
 	if err != nil {
 		return err
 	}
-	release, info, err := c.acquireAndCheck(c.selfTarget(false))
+	release, info, err := d.acquireAndCheck(d.selfTarget(false))
 	if err != nil {
 		return err
 	}
@@ -27,11 +27,11 @@ func (c *davRequest) serveProppatch() error {
 	if info == nil {
 		return errStatus(http.StatusNotFound)
 	}
-	if refused := c.protectedProps(patches); len(refused) > 0 {
-		c.writePatchResponse(info.IsDir(), patches, refused)
+	if refused := d.protectedProps(patches); len(refused) > 0 {
+		d.writePatchResponse(info.IsDir(), patches, refused)
 		return nil
 	}
-	p, err := c.props.load(c.name, info)
+	p, err := d.props.load(d.name, info)
 	if err != nil {
 		return err
 	}
@@ -50,24 +50,24 @@ func (c *davRequest) serveProppatch() error {
 			}
 		}
 	}
-	if err := c.props.update(c.name, info, p); err != nil {
+	if err := d.props.update(d.name, info, p); err != nil {
 		return err
 	}
 	if timed {
 		// Add the current nanoseconds, so that different contents with the same time get different ETags.
-		if err := c.t.setTime(c.name, modified.Add(time.Duration(time.Now().Nanosecond()))); err != nil {
+		if err := d.t.setTime(d.name, modified.Add(time.Duration(time.Now().Nanosecond()))); err != nil {
 			return err
 		}
 	}
-	c.writePatchResponse(info.IsDir(), patches, nil)
+	d.writePatchResponse(info.IsDir(), patches, nil)
 	return nil
 }
 
 // microsoftSpace is the namespace of the properties in which Windows stores file times and attributes.
 const microsoftSpace = "urn:schemas-microsoft-com:"
 
-func (c *davRequest) parseProppatch() (patches []propPatch, err error) {
-	root, err := davxml.Parse(c.r.Body)
+func (d *davRequest) parseProppatch() (patches []propPatch, err error) {
+	root, err := davxml.Parse(d.r.Body)
 	switch {
 	case err != nil:
 		return nil, badXML(err)
@@ -100,10 +100,10 @@ func (c *davRequest) parseProppatch() (patches []propPatch, err error) {
 
 // protectedProps returns the patched properties that cannot be changed: live properties, or all of them if dead
 // properties are disabled.
-func (c *davRequest) protectedProps(patches []propPatch) map[davxml.Name]bool {
+func (d *davRequest) protectedProps(patches []propPatch) map[davxml.Name]bool {
 	refused := map[davxml.Name]bool{}
 	for _, p := range patches {
-		if (c.s.live[p.name] != nil && p.name != nameDisplay) || c.props.mode == propsOff {
+		if (d.s.live[p.name] != nil && p.name != nameDisplay) || d.props.mode == propsOff {
 			refused[p.name] = true
 		}
 	}
@@ -111,13 +111,13 @@ func (c *davRequest) protectedProps(patches []propPatch) map[davxml.Name]bool {
 }
 
 // writePatchResponse writes the multistatus response with the result for each property.
-func (c *davRequest) writePatchResponse(collection bool, patches []propPatch, refused map[davxml.Name]bool) {
+func (d *davRequest) writePatchResponse(collection bool, patches []propPatch, refused map[davxml.Name]bool) {
 	done := http.StatusOK
 	if len(refused) > 0 {
 		done = http.StatusFailedDependency
 	}
 	b := append([]byte(davxml.Header), `<D:multistatus xmlns:D="DAV:"><D:response><D:href>`...)
-	b = c.m.appendHref(b, c.name, collection)
+	b = d.m.appendHref(b, d.name, collection)
 	b = append(b, "</D:href>"...)
 	seen := map[davxml.Name]bool{}
 	for _, refusal := range []bool{true, false} {
@@ -141,5 +141,5 @@ func (c *davRequest) writePatchResponse(collection bool, patches []propPatch, re
 		b = append(b, statusLine(status)+"</D:status>"+errorXML+"</D:propstat>"...)
 	}
 	b = append(b, "</D:response></D:multistatus>"...)
-	c.send(http.StatusMultiStatus, contentTypeXML, b)
+	d.send(http.StatusMultiStatus, contentTypeXML, b)
 }

@@ -18,27 +18,27 @@ import (
 // servePut handles PUT. It first receives the body into a temporary file, without holding a write lease. Once the file
 // is complete and flushed, it takes the lease, checks preconditions and locks, and renames the file into place.
 // Concurrent readers see either the old or the new content.
-func (c *davRequest) servePut() error {
-	if err := c.validatePut(); err != nil {
+func (d *davRequest) servePut() error {
+	if err := d.validatePut(); err != nil {
 		return err
 	}
-	kind, err := c.parentCollectionType(c.name)
+	kind, err := d.parentCollectionType(d.name)
 	if err != nil {
 		return err
 	}
-	old, err := c.precheckPut()
+	old, err := d.precheckPut()
 	if err != nil {
 		return err
 	}
-	if err := kind.limitBody(c); err != nil {
+	if err := kind.limitBody(d); err != nil {
 		return err
 	}
-	reservation, err := c.reserveQuota(c.name, chargedSize(old), c.expectedLength())
+	reservation, err := d.reserveQuota(d.name, chargedSize(old), d.expectedLength())
 	if err != nil {
 		return err
 	}
 	defer reservation.release()
-	f, temp, err := c.uploadFile(kind)
+	f, temp, err := d.uploadFile(kind)
 	if err != nil {
 		return err
 	}
@@ -46,58 +46,58 @@ func (c *davRequest) servePut() error {
 	defer func() {
 		f.Close()
 		if !stored {
-			c.t.remove(temp) // if this fails, Sweep removes it
+			d.t.remove(temp) // if this fails, Sweep removes it
 		}
 	}()
-	if err := c.receive(f, temp, old, reservation); err != nil {
+	if err := d.receive(f, temp, old, reservation); err != nil {
 		return err
 	}
-	uid, err := kind.validateFile(c, f)
+	uid, err := kind.validateFile(d, f)
 	if err != nil {
 		return err
 	}
-	release, old, err := c.acquireForPut(c.uidTargets(kind, c.name)...)
+	release, old, err := d.acquireForPut(d.uidTargets(kind, d.name)...)
 	if err != nil {
 		return err
 	}
 	defer release()
-	if err := c.checkUniqueUID(kind, c.name, uid, ""); err != nil {
+	if err := d.checkUniqueUID(kind, d.name, uid, ""); err != nil {
 		return err
 	}
-	info, err := c.replace(f, temp, old)
+	info, err := d.replace(f, temp, old)
 	if err != nil {
 		return err
 	}
 	stored = true
-	c.indexUID(c.name, uid, false)
-	if err := c.t.sync(dirOf(c.name), c.s.cfg.Sync); err != nil {
+	d.indexUID(d.name, uid, false)
+	if err := d.t.sync(dirOf(d.name), d.s.cfg.Sync); err != nil {
 		return err
 	}
-	c.writePutResponse(f, info, old == nil)
+	d.writePutResponse(f, info, old == nil)
 	return nil
 }
 
 // uploadFile creates the temporary file that receives the request body.
-func (c *davRequest) uploadFile(kind *collectionType) (f *os.File, temp string, err error) {
-	dir := dirOf(c.name)
+func (d *davRequest) uploadFile(kind *collectionType) (f *os.File, temp string, err error) {
+	dir := dirOf(d.name)
 	if kind != nil {
-		if dir, err = c.indexDir(dir); err != nil {
+		if dir, err = d.indexDir(dir); err != nil {
 			return nil, "", err
 		}
 	}
-	return c.t.createTemp(dir)
+	return d.t.createTemp(dir)
 }
 
 // writePutResponse writes the response to a successful PUT.
-func (c *davRequest) writePutResponse(f *os.File, info fs.FileInfo, created bool) {
-	c.w.Header().Set("ETag", entityTag(info))
-	if c.r.Header.Get(checksumHeader) != "" {
-		c.setChecksumHeader(f, info)
+func (d *davRequest) writePutResponse(f *os.File, info fs.FileInfo, created bool) {
+	d.w.Header().Set("ETag", entityTag(info))
+	if d.r.Header.Get(checksumHeader) != "" {
+		d.setChecksumHeader(f, info)
 	}
 	if created {
-		c.writeStatus(http.StatusCreated)
+		d.writeStatus(http.StatusCreated)
 	} else {
-		c.writeStatus(http.StatusNoContent)
+		d.writeStatus(http.StatusNoContent)
 	}
 }
 
@@ -107,14 +107,14 @@ const smallBody = 256 << 10
 
 // precheckPut checks locks and preconditions before the body is read, if the body may be large or the client sent an
 // Expect header. It returns the file info of the existing resource, if any.
-func (c *davRequest) precheckPut() (old fs.FileInfo, err error) {
-	if n := c.expectedLength(); 0 <= n && n <= smallBody && c.r.Header.Get("Expect") == "" {
-		if err := c.requireParent(c.name); err != nil {
+func (d *davRequest) precheckPut() (old fs.FileInfo, err error) {
+	if n := d.expectedLength(); 0 <= n && n <= smallBody && d.r.Header.Get("Expect") == "" {
+		if err := d.requireParent(d.name); err != nil {
 			return nil, err
 		}
-		return c.statIfExists(c.name)
+		return d.statIfExists(d.name)
 	}
-	release, old, err := c.acquireForPut()
+	release, old, err := d.acquireForPut()
 	if err == nil {
 		release()
 	}
@@ -122,19 +122,19 @@ func (c *davRequest) precheckPut() (old fs.FileInfo, err error) {
 }
 
 // validatePut rejects a PUT that cannot result in a file.
-func (c *davRequest) validatePut() error {
-	if len(c.r.Header["Content-Range"]) > 0 {
+func (d *davRequest) validatePut() error {
+	if len(d.r.Header["Content-Range"]) > 0 {
 		return errStatusText(http.StatusBadRequest, "partial PUT with Content-Range is not supported") // RFC 9110, 14.5
 	}
-	if c.trailingSlash {
+	if d.trailingSlash {
 		return errStatusText(http.StatusConflict, "a file path must not end with a slash")
 	}
-	return c.checkFileAllowed()
+	return d.checkFileAllowed()
 }
 
 // requireParent returns a 409 error unless the parent collection of name exists.
-func (c *davRequest) requireParent(name string) error {
-	info, err := c.statIfExists(dirOf(name))
+func (d *davRequest) requireParent(name string) error {
+	info, err := d.statIfExists(dirOf(name))
 	if err != nil {
 		return err
 	}
@@ -146,17 +146,17 @@ func (c *davRequest) requireParent(name string) error {
 
 // acquireForPut takes a write lease on the resource, on the extra targets and, for a new file, on the membership of its
 // parent. It then checks the request's preconditions.
-func (c *davRequest) acquireForPut(more ...lock.Target) (release func(), old fs.FileInfo, err error) {
+func (d *davRequest) acquireForPut(more ...lock.Target) (release func(), old fs.FileInfo, err error) {
 	for {
-		before, err := c.statIfExists(c.name)
+		before, err := d.statIfExists(d.name)
 		if err != nil {
 			return nil, nil, err
 		}
-		targets := append([]lock.Target{c.selfTarget(false)}, more...)
+		targets := append([]lock.Target{d.selfTarget(false)}, more...)
 		if before == nil {
-			targets = append(targets, c.parentTarget(c.name))
+			targets = append(targets, d.parentTarget(d.name))
 		}
-		release, old, err = c.acquireAndCheck(targets...)
+		release, old, err = d.acquireAndCheck(targets...)
 		switch {
 		case err != nil:
 			return nil, nil, err
@@ -167,7 +167,7 @@ func (c *davRequest) acquireForPut(more ...lock.Target) (release func(), old fs.
 			release()
 			return nil, nil, errStatus(http.StatusMethodNotAllowed)
 		}
-		if err := c.requireParent(c.name); err != nil {
+		if err := d.requireParent(d.name); err != nil {
 			release()
 			return nil, nil, err
 		}
@@ -176,9 +176,9 @@ func (c *davRequest) acquireForPut(more ...lock.Target) (release func(), old fs.
 }
 
 // receive writes the request body to f, verifies its length and checksums, sets the file's metadata and flushes it.
-func (c *davRequest) receive(f *os.File, temp string, old fs.FileInfo, reservation *quotaReservation) error {
-	body := io.Reader(quotaReader{c.r.Body, reservation})
-	sums := requestedChecksums(c.r)
+func (d *davRequest) receive(f *os.File, temp string, old fs.FileInfo, reservation *quotaReservation) error {
+	body := io.Reader(quotaReader{d.r.Body, reservation})
+	sums := requestedChecksums(d.r)
 	if len(sums) > 0 {
 		body = io.TeeReader(body, sums)
 	}
@@ -192,7 +192,7 @@ func (c *davRequest) receive(f *os.File, temp string, old fs.FileInfo, reservati
 		}
 		return &statusError{status: http.StatusBadRequest, text: "failed to read the request body", err: err}
 	}
-	if want := c.expectedLength(); want >= 0 && want != n {
+	if want := d.expectedLength(); want >= 0 && want != n {
 		return errStatusText(http.StatusBadRequest, fmt.Sprintf("received %d bytes, expected %d", n, want))
 	}
 	known, err := sums.check()
@@ -204,20 +204,20 @@ func (c *davRequest) receive(f *os.File, temp string, old fs.FileInfo, reservati
 			return err
 		}
 	}
-	if err := c.t.setTime(temp, c.uploadModTime()); err != nil {
+	if err := d.t.setTime(temp, d.uploadModTime()); err != nil {
 		return err
 	}
-	c.props.saveChecksums(f, known)
-	return syncFile(f, c.s.cfg.Sync)
+	d.props.saveChecksums(f, known)
+	return syncFile(f, d.s.cfg.Sync)
 }
 
 // expectedLength returns the declared length of the body, or a negative number if it is unknown. macOS Finder uses
 // chunked encoding and sends the length in X-Expected-Entity-Length.
-func (c *davRequest) expectedLength() int64 {
-	if c.r.ContentLength >= 0 {
-		return c.r.ContentLength
+func (d *davRequest) expectedLength() int64 {
+	if d.r.ContentLength >= 0 {
+		return d.r.ContentLength
 	}
-	n, err := strconv.ParseInt(c.r.Header.Get("X-Expected-Entity-Length"), 10, 64)
+	n, err := strconv.ParseInt(d.r.Header.Get("X-Expected-Entity-Length"), 10, 64)
 	if err != nil {
 		return -1
 	}
@@ -226,52 +226,52 @@ func (c *davRequest) expectedLength() int64 {
 
 // uploadModTime returns the modification time for an upload: the X-OC-Mtime header, in Unix seconds, or else the
 // current time. The current nanoseconds are added to the header's value so that ETags still differ.
-func (c *davRequest) uploadModTime() time.Time {
+func (d *davRequest) uploadModTime() time.Time {
 	now := time.Now()
-	seconds, err := strconv.ParseFloat(c.r.Header.Get("X-OC-Mtime"), 64)
+	seconds, err := strconv.ParseFloat(d.r.Header.Get("X-OC-Mtime"), 64)
 	if err != nil || math.IsNaN(seconds) || seconds < 0 || seconds > 1<<40 {
 		return now
 	}
-	c.w.Header().Set("X-OC-MTime", "accepted")
+	d.w.Header().Set("X-OC-MTime", "accepted")
 	return time.Unix(int64(seconds), int64(now.Nanosecond()))
 }
 
 // replace renames the received file into place, preserving the dead properties of the file that it replaces.
-func (c *davRequest) replace(f *os.File, temp string, old fs.FileInfo) (fs.FileInfo, error) {
+func (d *davRequest) replace(f *os.File, temp string, old fs.FileInfo) (fs.FileInfo, error) {
 	if old != nil {
-		p, err := c.props.load(c.name, old)
+		p, err := d.props.load(d.name, old)
 		if err != nil {
 			return nil, err
 		}
 		if len(p) > 0 {
-			if err := c.props.save(f, c.name, false, p); err != nil {
+			if err := d.props.save(f, d.name, false, p); err != nil {
 				return nil, err
 			}
 		}
-	} else if err := c.dropStaleSidecar(c.name); err != nil {
+	} else if err := d.dropStaleSidecar(d.name); err != nil {
 		return nil, err
 	}
 	info, err := f.Stat()
 	if err != nil {
 		return nil, err
 	}
-	prev, err := c.chargedTreeSize(c.name, c.lstatForQuota(c.name))
+	prev, err := d.chargedTreeSize(d.name, d.lstatForQuota(d.name))
 	if err != nil {
 		return nil, err
 	}
-	return info, c.withQuota(func() error {
-		return c.t.rename(temp, c.name)
-	}, usageChange{name: c.name, added: chargedSize(info), removed: prev})
+	return info, d.withQuota(func() error {
+		return d.t.rename(temp, d.name)
+	}, usageChange{name: d.name, added: chargedSize(info), removed: prev})
 }
 
 // dropStaleSidecar removes a sidecar whose file was deleted by another program, so that a new file with that name does
 // not inherit its properties. This is unnecessary with extended attributes, where a sidecar is ignored unless an
 // attribute refers to it.
-func (c *davRequest) dropStaleSidecar(name string) error {
-	if c.props.usesAttr() || c.props.mode == propsOff {
+func (d *davRequest) dropStaleSidecar(name string) error {
+	if d.props.usesAttr() || d.props.mode == propsOff {
 		return nil
 	}
-	return c.props.dropSidecar(sidecarOf(name, false))
+	return d.props.dropSidecar(sidecarOf(name, false))
 }
 
 // copyBuffers pools the buffers used to receive request bodies.
@@ -283,9 +283,9 @@ type quotaReader struct {
 	reservation *quotaReservation
 }
 
-func (m quotaReader) Read(p []byte) (int, error) {
-	n, err := m.Reader.Read(p)
-	if full := m.reservation.add(int64(n)); full != nil {
+func (r quotaReader) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
+	if full := r.reservation.add(int64(n)); full != nil {
 		return 0, full
 	}
 	return n, err

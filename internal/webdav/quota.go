@@ -49,34 +49,34 @@ type quotaRoot struct {
 	limit int64
 }
 
-func newQuotaRoot(t *shareFS, name string, limit int64) quotaRoot {
-	return quotaRoot{tree: t, name: name, path: path.Join(t.dir, name), limit: limit}
+func newQuotaRoot(s *shareFS, name string, limit int64) quotaRoot {
+	return quotaRoot{tree: s, name: name, path: path.Join(s.dir, name), limit: limit}
 }
 
 // quotaRoots returns the quota roots that contain name, outermost first. There can be several, because shares may be
 // nested and may contain homes.
-func (c *davRequest) quotaRoots(name string) (all []quotaRoot) {
-	if !c.s.hasQuotas {
+func (d *davRequest) quotaRoots(name string) (all []quotaRoot) {
+	if !d.s.hasQuotas {
 		return nil
 	}
-	at := path.Join(c.t.dir, name)
-	for _, m := range c.s.mounts {
+	at := path.Join(d.t.dir, name)
+	for _, m := range d.s.mounts {
 		if m.quota == 0 {
 			continue
 		}
-		if t, err := m.open(); err == nil && inside(at, strings.TrimSuffix(t.dir, "/")) {
-			all = append(all, newQuotaRoot(t, root, m.quota))
+		if s, err := m.open(); err == nil && inside(at, strings.TrimSuffix(s.dir, "/")) {
+			all = append(all, newQuotaRoot(s, root, m.quota))
 		}
 	}
-	if home, user := c.s.homeOf(c.m, name); home != "" {
-		if limit := c.s.homeQuota(user); limit > 0 {
-			all = append(all, newQuotaRoot(c.t, home, limit))
+	if home, user := d.s.homeOf(d.m, name); home != "" {
+		if limit := d.s.homeQuota(user); limit > 0 {
+			all = append(all, newQuotaRoot(d.t, home, limit))
 		}
 	}
-	slices.SortFunc(all, func(a, b quotaRoot) int {
-		return cmp.Or(strings.Compare(a.path, b.path), cmp.Compare(a.limit, b.limit))
+	slices.SortFunc(all, func(r, b quotaRoot) int {
+		return cmp.Or(strings.Compare(r.path, b.path), cmp.Compare(r.limit, b.limit))
 	})
-	return slices.CompactFunc(all, func(a, b quotaRoot) bool { return a.path == b.path }) // the lowest limit wins
+	return slices.CompactFunc(all, func(r, b quotaRoot) bool { return r.path == b.path }) // the lowest limit wins
 }
 
 // homeOf returns the home directory that contains name and its user, or empty strings if there is none.
@@ -120,11 +120,11 @@ func chargedSize(info fs.FileInfo) int64 {
 
 // lstatForQuota returns the file info of name for chargedTreeSize. It returns nil if name does not exist or no quota is
 // configured.
-func (c *davRequest) lstatForQuota(name string) fs.FileInfo {
-	if !c.s.hasQuotas {
+func (d *davRequest) lstatForQuota(name string) fs.FileInfo {
+	if !d.s.hasQuotas {
 		return nil
 	}
-	info, err := c.t.lstat(name)
+	info, err := d.t.lstat(name)
 	if err != nil {
 		return nil
 	}
@@ -133,20 +133,20 @@ func (c *davRequest) lstatForQuota(name string) fs.FileInfo {
 
 // chargedTreeSize returns the quota usage of a file or directory tree. It returns 0 without scanning if no quota
 // applies.
-func (c *davRequest) chargedTreeSize(name string, info fs.FileInfo) (int64, error) {
-	if info == nil || !c.s.hasQuotas || len(c.quotaRoots(name)) == 0 {
+func (d *davRequest) chargedTreeSize(name string, info fs.FileInfo) (int64, error) {
+	if info == nil || !d.s.hasQuotas || len(d.quotaRoots(name)) == 0 {
 		return 0, nil
 	}
 	if !info.IsDir() {
 		return chargedSize(info), nil
 	}
-	below, err := c.t.measure(c.r.Context(), name)
+	below, err := d.t.measure(d.r.Context(), name)
 	return chargedSize(info) + below, err
 }
 
 // measure returns the quota usage of everything below dir, excluding files that are being written or deleted.
-func (t *shareFS) measure(ctx context.Context, dir string) (sum int64, err error) {
-	f, err := t.open(dir)
+func (s *shareFS) measure(ctx context.Context, dir string) (sum int64, err error) {
+	f, err := s.open(dir)
 	if errors.Is(err, syscall.ENOTDIR) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
 		return 0, nil // deleted concurrently, or not writable by clients
 	}
@@ -165,7 +165,7 @@ func (t *shareFS) measure(ctx context.Context, dir string) (sum int64, err error
 			if !e.IsDir() {
 				continue
 			}
-			below, err := t.measure(ctx, join(dir, e.Name()))
+			below, err := s.measure(ctx, join(dir, e.Name()))
 			if err != nil {
 				return 0, err
 			}
@@ -200,58 +200,58 @@ type quotaCharge struct {
 	usageChange
 }
 
-func (c *davRequest) chargesFor(changes []usageChange) (all []quotaCharge) {
+func (d *davRequest) chargesFor(changes []usageChange) (all []quotaCharge) {
 	for _, one := range changes {
-		for _, a := range c.quotaRoots(one.name) {
-			i := slices.IndexFunc(all, func(b quotaCharge) bool { return b.path == a.path })
+		for _, r := range d.quotaRoots(one.name) {
+			i := slices.IndexFunc(all, func(charge quotaCharge) bool { return charge.path == r.path })
 			if i < 0 {
 				i = len(all)
-				all = append(all, quotaCharge{quotaRoot: a})
+				all = append(all, quotaCharge{quotaRoot: r})
 			}
 			all[i].added += one.added
 			all[i].removed += one.removed
 			all[i].moved = all[i].moved || one.moved
 		}
 	}
-	slices.SortFunc(all, func(a, b quotaCharge) int { return strings.Compare(a.path, b.path) }) // a fixed lock order prevents deadlock
+	slices.SortFunc(all, func(a, charge quotaCharge) int { return strings.Compare(a.path, charge.path) }) // a fixed lock order prevents deadlock
 	return all
 }
 
 // withQuota charges the changes to their quotas and, if they fit, calls act. Other writers under the same quota roots,
 // on every node, are blocked meanwhile, so act should only change directory entries. Directories that act discards are
 // purged afterwards.
-func (c *davRequest) withQuota(act func() error, changes ...usageChange) error {
-	err := c.applyCharges(c.chargesFor(changes), act)
-	for _, gone := range c.trash {
-		c.purge(gone)
+func (d *davRequest) withQuota(act func() error, changes ...usageChange) error {
+	err := d.applyCharges(d.chargesFor(changes), act)
+	for _, gone := range d.trash {
+		d.purge(gone)
 	}
-	c.trash = nil
+	d.trash = nil
 	return err
 }
 
-func (c *davRequest) applyCharges(charges []quotaCharge, act func() error) (err error) {
-	ctx, cancel := context.WithTimeout(c.r.Context(), writeWaitTimeout)
+func (d *davRequest) applyCharges(charges []quotaCharge, act func() error) (err error) {
+	ctx, cancel := context.WithTimeout(d.r.Context(), writeWaitTimeout)
 	defer cancel()
 	var open []*usageFile
 	defer func() {
-		for _, l := range open {
+		for _, file := range open {
 			if err != nil {
-				l.restore()
+				file.restore()
 			}
-			l.f.Close()
+			file.f.Close()
 		}
 	}()
-	for _, b := range charges {
-		l, err := b.open(ctx)
+	for _, charge := range charges {
+		file, err := charge.open(ctx)
 		if err == nil {
-			open = append(open, l)
-			err = l.charge(b)
+			open = append(open, file)
+			err = file.charge(charge)
 		}
-		if full := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT); err != nil && !(full && b.added <= b.removed) {
+		if full := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT); err != nil && !(full && charge.added <= charge.removed) {
 			return err // deletion is allowed on a full disk; the next recount fixes the usage
 		}
 	}
-	if c.leaseLost.Load() { // the write lease was lost while waiting
+	if d.leaseLost.Load() { // the write lease was lost while waiting
 		return lock.ErrNoQuorum
 	}
 	return act()
@@ -279,68 +279,68 @@ type quotaReservation struct {
 
 // reserveQuota starts an upload or copy to name that will free less bytes by replacing a resource. expected is its
 // size, or negative if unknown. The reservation is nil if no quota applies.
-func (c *davRequest) reserveQuota(name string, less, expected int64) (*quotaReservation, error) {
-	a := &quotaReservation{inFlight: &c.s.inFlight, roots: c.quotaRoots(name), capacity: math.MaxInt64}
-	if len(a.roots) == 0 {
+func (d *davRequest) reserveQuota(name string, less, expected int64) (*quotaReservation, error) {
+	r := &quotaReservation{inFlight: &d.s.inFlight, roots: d.quotaRoots(name), capacity: math.MaxInt64}
+	if len(r.roots) == 0 {
 		return nil, nil
 	}
-	ctx, cancel := context.WithTimeout(c.r.Context(), writeWaitTimeout)
+	ctx, cancel := context.WithTimeout(d.r.Context(), writeWaitTimeout)
 	defer cancel()
-	for _, in := range a.roots {
-		l, err := in.open(ctx)
+	for _, in := range r.roots {
+		file, err := in.open(ctx)
 		if err != nil {
 			return nil, err
 		}
-		l.f.Close()
-		a.capacity = min(a.capacity, (max(in.limit-l.used, 0)+less)/quotaBlock*quotaBlock)
+		file.f.Close()
+		r.capacity = min(r.capacity, (max(in.limit-file.used, 0)+less)/quotaBlock*quotaBlock)
 	}
-	if expected > a.capacity {
+	if expected > r.capacity {
 		return nil, errOverQuota()
 	}
-	return a, nil
+	return r, nil
 }
 
 // add accounts for n more bytes, or fails if they exceed the quota.
-func (a *quotaReservation) add(n int64) error {
-	if a == nil {
+func (r *quotaReservation) add(n int64) error {
+	if r == nil {
 		return nil
 	}
-	if n > a.capacity-a.size {
+	if n > r.capacity-r.size {
 		return errOverQuota()
 	}
-	a.inFlight.mu.Lock()
-	defer a.inFlight.mu.Unlock()
-	for _, in := range a.roots {
-		if a.inFlight.bytes[in.path]+n > max(in.limit, a.capacity) {
+	r.inFlight.mu.Lock()
+	defer r.inFlight.mu.Unlock()
+	for _, in := range r.roots {
+		if r.inFlight.bytes[in.path]+n > max(in.limit, r.capacity) {
 			return errOverQuota()
 		}
 	}
-	a.size += n
-	for _, in := range a.roots {
-		a.inFlight.bytes[in.path] += n
+	r.size += n
+	for _, in := range r.roots {
+		r.inFlight.bytes[in.path] += n
 	}
 	return nil
 }
 
 // reserved returns the number of bytes accounted for so far.
-func (a *quotaReservation) reserved() int64 {
-	if a == nil {
+func (r *quotaReservation) reserved() int64 {
+	if r == nil {
 		return 0
 	}
-	return a.size
+	return r.size
 }
 
 // release ends the reservation.
-func (a *quotaReservation) release() {
-	if a == nil {
+func (r *quotaReservation) release() {
+	if r == nil {
 		return
 	}
-	a.inFlight.mu.Lock()
-	defer a.inFlight.mu.Unlock()
-	for _, in := range a.roots {
-		a.inFlight.bytes[in.path] -= a.size
-		if a.inFlight.bytes[in.path] == 0 {
-			delete(a.inFlight.bytes, in.path)
+	r.inFlight.mu.Lock()
+	defer r.inFlight.mu.Unlock()
+	for _, in := range r.roots {
+		r.inFlight.bytes[in.path] -= r.size
+		if r.inFlight.bytes[in.path] == 0 {
+			delete(r.inFlight.bytes, in.path)
 		}
 	}
 }

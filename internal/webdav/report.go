@@ -10,29 +10,29 @@ import (
 )
 
 // serveReport handles REPORT on an address book or calendar: query, multiget, sync-collection and free-busy-query.
-func (c *davRequest) serveReport() error {
-	info, err := c.t.stat(c.name)
+func (d *davRequest) serveReport() error {
+	info, err := d.t.stat(d.name)
 	if err != nil {
 		return err
 	}
-	if err := c.checkIfHeader(info); err != nil {
+	if err := d.checkIfHeader(info); err != nil {
 		return err
 	}
-	body, err := davxml.ParseLarge(c.r.Body, 4) // vdirsyncer lists every object in one multiget
+	body, err := davxml.ParseLarge(d.r.Body, 4) // vdirsyncer lists every object in one multiget
 	if err != nil {
 		return badXML(err)
 	}
 	if body == nil {
 		return errStatusText(http.StatusBadRequest, "REPORT requires a body")
 	}
-	kind, err := c.collectionTypeAt(c.name)
+	kind, err := d.collectionTypeAt(d.name)
 	if err != nil {
 		return err
 	}
 	if kind != nil {
 		for _, r := range kind.reports() {
 			if r.name == body.Name {
-				return r.serve(c, kind, body)
+				return r.serve(d, kind, body)
 			}
 		}
 	}
@@ -45,20 +45,20 @@ type reportHandler struct {
 	serve func(*davRequest, *collectionType, *davxml.Element) error
 }
 
-func (k *collectionType) reports() []reportHandler {
+func (t *collectionType) reports() []reportHandler {
 	all := []reportHandler{
-		{davxml.Name{Space: k.element.Space, Local: k.element.Local + "-query"}, (*davRequest).serveQuery},
-		{davxml.Name{Space: k.element.Space, Local: k.element.Local + "-multiget"}, (*davRequest).serveMultiget},
+		{davxml.Name{Space: t.element.Space, Local: t.element.Local + "-query"}, (*davRequest).serveQuery},
+		{davxml.Name{Space: t.element.Space, Local: t.element.Local + "-multiget"}, (*davRequest).serveMultiget},
 		{davxml.Name{Space: davxml.Namespace, Local: "sync-collection"}, (*davRequest).serveSync},
 	}
-	if k == calendar {
+	if t == calendar {
 		all = append(all, reportHandler{davxml.Name{Space: calendarSpace, Local: "free-busy-query"}, (*davRequest).serveFreeBusy})
 	}
 	return all
 }
 
 // newReportWriter returns a multistatusWriter for the properties that a REPORT body requests.
-func (c *davRequest) newReportWriter(kind *collectionType, body *davxml.Element) (*multistatusWriter, error) {
+func (d *davRequest) newReportWriter(kind *collectionType, body *davxml.Element) (*multistatusWriter, error) {
 	var req propRequest
 	req.object.kind = kind
 	for _, e := range body.Children() {
@@ -73,7 +73,7 @@ func (c *davRequest) newReportWriter(kind *collectionType, body *davxml.Element)
 				if p.Name == kind.data && !req.object.requested {
 					req.object.requested = true
 					req.object.props = selectedCardProps(p)
-					if err := c.parseExpand(&req.object, body, p); err != nil {
+					if err := d.parseExpand(&req.object, body, p); err != nil {
 						return nil, err
 					}
 				}
@@ -83,7 +83,7 @@ func (c *davRequest) newReportWriter(kind *collectionType, body *davxml.Element)
 	if len(req.names) > maxPropNames {
 		return nil, errStatusText(http.StatusBadRequest, "too many properties (limit 1000)")
 	}
-	return newMultistatusWriter(c, req), nil
+	return newMultistatusWriter(d, req), nil
 }
 
 // objectData describes how a report returns address-data or calendar-data, and holds the content of the current object.
@@ -111,8 +111,8 @@ func selectedCardProps(data *davxml.Element) map[string]bool {
 }
 
 // appendObject appends the address-data or calendar-data property, which exists only in REPORT responses.
-func appendObject(b []byte, e *propResource, kind *collectionType) ([]byte, bool) {
-	o := &e.req.object
+func appendObject(b []byte, resource *propResource, kind *collectionType) ([]byte, bool) {
+	o := &resource.req.object
 	if o.kind != kind || o.text == nil {
 		return b, false
 	}
@@ -126,43 +126,43 @@ func appendObject(b []byte, e *propResource, kind *collectionType) ([]byte, bool
 }
 
 // writeObject adds the response for an object, or a 404 response if it does not exist.
-func (t *multistatusWriter) writeObject(name string, info fs.FileInfo) error {
-	if info != nil && t.req.object.requested {
-		text, now, err := t.readObject(name)
+func (w *multistatusWriter) writeObject(name string, info fs.FileInfo) error {
+	if info != nil && w.req.object.requested {
+		text, now, err := w.readObject(name)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) {
 			return err
 		}
 		if len(text) > vobject.MaxBytes {
 			text = nil // written by another program and too large to be valid
 		}
-		t.req.object.text = text
+		w.req.object.text = text
 		info = now
 	}
 	if info == nil {
-		return t.writeNotFound(t.m.href(name, false))
+		return w.writeNotFound(w.m.href(name, false))
 	}
-	return t.writeResponse(name, info)
+	return w.writeResponse(name, info)
 }
 
-func (t *multistatusWriter) writeNotFound(href string) error {
-	t.buf = davxml.AppendText(append(t.buf, "<D:response><D:href>"...), href)
-	t.buf = append(t.buf, "</D:href><D:status>HTTP/1.1 404 Not Found</D:status></D:response>"...)
-	if len(t.buf) >= flushThreshold {
-		return t.flush()
+func (w *multistatusWriter) writeNotFound(href string) error {
+	w.buf = davxml.AppendText(append(w.buf, "<D:response><D:href>"...), href)
+	w.buf = append(w.buf, "</D:href><D:status>HTTP/1.1 404 Not Found</D:status></D:response>"...)
+	if len(w.buf) >= flushThreshold {
+		return w.flush()
 	}
-	return t.r.Context().Err()
+	return w.r.Context().Err()
 }
 
 // writeTruncated adds the 507 response that marks a result as truncated.
-func (t *multistatusWriter) writeTruncated() {
-	t.buf = t.m.appendHref(append(t.buf, "<D:response><D:href>"...), t.name, true)
-	t.buf = append(t.buf, "</D:href><D:status>HTTP/1.1 507 Insufficient "+
+func (w *multistatusWriter) writeTruncated() {
+	w.buf = w.m.appendHref(append(w.buf, "<D:response><D:href>"...), w.name, true)
+	w.buf = append(w.buf, "</D:href><D:status>HTTP/1.1 507 Insufficient "+
 		"Storage</D:status><D:error><D:number-of-matches-within-limits/></D:error></D:response>"...)
 }
 
 // serveMultiget handles addressbook-multiget and calendar-multiget, which return the objects listed in the body.
-func (c *davRequest) serveMultiget(kind *collectionType, body *davxml.Element) error {
-	t, err := c.newReportWriter(kind, body)
+func (d *davRequest) serveMultiget(kind *collectionType, body *davxml.Element) error {
+	writer, err := d.newReportWriter(kind, body)
 	if err != nil {
 		return err
 	}
@@ -170,22 +170,22 @@ func (c *davRequest) serveMultiget(kind *collectionType, body *davxml.Element) e
 		if !e.Is("href") || err != nil {
 			continue
 		}
-		m, name, _, urlErr := c.resolveURL(e.Text())
-		if urlErr != nil || m != c.m || dirOf(name) != c.name || name == root || c.hidden(name) {
-			err = t.writeNotFound(e.Text())
+		m, name, _, urlErr := d.resolveURL(e.Text())
+		if urlErr != nil || m != d.m || dirOf(name) != d.name || name == root || d.hidden(name) {
+			err = writer.writeNotFound(e.Text())
 			continue
 		}
 		var info fs.FileInfo
-		if info, err = c.statObject(name); err == nil {
-			err = t.writeObject(name, info)
+		if info, err = d.statObject(name); err == nil {
+			err = writer.writeObject(name, info)
 		}
 	}
-	return t.finish(err)
+	return writer.finish(err)
 }
 
 // serveQuery handles addressbook-query and calendar-query, which return the objects that match a filter.
-func (c *davRequest) serveQuery(kind *collectionType, body *davxml.Element) error {
-	matches, err := kind.filter(kind, c, body)
+func (d *davRequest) serveQuery(kind *collectionType, body *davxml.Element) error {
+	matches, err := kind.filter(kind, d, body)
 	if err != nil {
 		return err
 	}
@@ -193,40 +193,40 @@ func (c *davRequest) serveQuery(kind *collectionType, body *davxml.Element) erro
 	if err != nil {
 		return err
 	}
-	all, err := c.listObjects(c.name)
+	all, err := d.listObjects(d.name)
 	if err != nil {
 		return err
 	}
-	t, err := c.newReportWriter(kind, body)
+	writer, err := d.newReportWriter(kind, body)
 	if err != nil {
 		return err
 	}
 	seen := 0
-	for _, e := range all {
-		if err := c.r.Context().Err(); err != nil {
-			return t.finish(err)
+	for _, version := range all {
+		if err := d.r.Context().Err(); err != nil {
+			return writer.finish(err)
 		}
-		text, info, err := c.readObject(join(c.name, e.base))
+		text, info, err := d.readObject(join(d.name, version.base))
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
 			continue
 		}
 		if err != nil {
-			return t.finish(err)
+			return writer.finish(err)
 		}
 		entry, _, err := kind.parse(text)
 		if err != nil || !matches(entry) {
 			continue // invalid objects never match
 		}
 		if seen++; seen > limit {
-			t.writeTruncated()
+			writer.writeTruncated()
 			break
 		}
-		if t.req.object.requested {
-			t.req.object.text = text
+		if writer.req.object.requested {
+			writer.req.object.text = text
 		}
-		if err := t.writeResponse(join(c.name, e.base), info); err != nil {
-			return t.finish(err)
+		if err := writer.writeResponse(join(d.name, version.base), info); err != nil {
+			return writer.finish(err)
 		}
 	}
-	return t.finish(c.r.Context().Err())
+	return writer.finish(d.r.Context().Err())
 }

@@ -140,16 +140,16 @@ func (m *mount) open() (*shareFS, error) {
 		}
 	}
 	m.tree = nil
-	t, err := openShareFS(m.Dir, m.links)
+	fs, err := openShareFS(m.Dir, m.links)
 	if err != nil {
 		return nil, err
 	}
-	t.isProtected = m.isProtected
+	fs.isProtected = m.isProtected
 	if !m.readOnly {
-		t.probe()
+		fs.probe()
 	}
-	m.tree = t
-	return t, nil
+	m.tree = fs
+	return fs, nil
 }
 
 // mountOf returns the share that serves a URL path and the rest of the path after its prefix, or nil.
@@ -167,9 +167,9 @@ func (s *Server) mountOf(path string) (m *mount, rest string) {
 func (s *Server) Sweep(ctx context.Context) {
 	const old = 24 * time.Hour // newer files may belong to other nodes
 	for _, m := range s.mounts {
-		t, err := m.open()
+		fs, err := m.open()
 		if err == nil && !m.readOnly {
-			err = t.sweep(ctx, root, time.Now().Add(-old))
+			err = fs.sweep(ctx, root, time.Now().Add(-old))
 		}
 		if err != nil && ctx.Err() == nil {
 			s.deps.Log.Warn("failed to clean up temporary files in WebDAV share", "dir", m.Dir, "err", err)
@@ -183,23 +183,23 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.Serve(w, 
 // Serve serves a request for the decoded URL path, which is also the base of the hrefs in the response. user is the
 // authenticated user name, or empty; it determines lock ownership and the home collection.
 func (s *Server) Serve(w http.ResponseWriter, r *http.Request, path, user string) {
-	c := &davRequest{s: s, w: w, r: r, user: user}
+	request := &davRequest{s: s, w: w, r: r, user: user}
 	// Files, dead properties and calendar data all come from clients, so no response may run scripts with this origin.
 	w.Header().Set("Content-Security-Policy", "sandbox")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
-	if c.serveWellKnown(path) {
+	if request.serveWellKnown(path) {
 		return
 	}
-	if err := c.resolve(path); err != nil {
-		c.writeError(err)
+	if err := request.resolve(path); err != nil {
+		request.writeError(err)
 		return
 	}
-	if c.m == nil {
-		c.serveOutsideShares(path)
+	if request.m == nil {
+		request.serveOutsideShares(path)
 		return
 	}
-	if err := c.run(); err != nil {
-		c.writeError(err)
+	if err := request.run(); err != nil {
+		request.writeError(err)
 	}
 }
 
@@ -228,29 +228,29 @@ type davRequest struct {
 	}
 }
 
-// resolve determines the share and resource of a path and parses the If header. If no share matches, it leaves c.m nil
+// resolve determines the share and resource of a path and parses the If header. If no share matches, it leaves d.m nil
 // and returns no error.
-func (c *davRequest) resolve(path string) error {
-	raw, _, _ := strings.Cut(c.r.RequestURI, "?")
+func (d *davRequest) resolve(path string) error {
+	raw, _, _ := strings.Cut(d.r.RequestURI, "?")
 	if hasAmbiguousEncoding(raw) {
 		return errStatusText(http.StatusBadRequest, "path must not contain an encoded slash, a NUL byte or #")
 	}
 	var rest string
-	c.m, rest = c.s.mountOf(path)
-	if c.m == nil {
+	d.m, rest = d.s.mountOf(path)
+	if d.m == nil {
 		return nil
 	}
 	var err error
-	c.name, c.trailingSlash, err = cleanName(rest)
+	d.name, d.trailingSlash, err = cleanName(rest)
 	if err != nil {
 		return err
 	}
-	c.t, err = c.m.open()
+	d.t, err = d.m.open()
 	if err != nil {
 		return &statusError{status: http.StatusServiceUnavailable, err: err}
 	}
-	c.props = deadPropStore{c.t, c.m.props, c.s.cfg.Sync}
-	c.ifHeader, err = parseIf(c.r.Header.Values("If"))
+	d.props = deadPropStore{d.t, d.m.props, d.s.cfg.Sync}
+	d.ifHeader, err = parseIf(d.r.Header.Values("If"))
 	if err != nil {
 		return &statusError{status: http.StatusBadRequest, err: err, text: err.Error()}
 	}
@@ -259,15 +259,15 @@ func (c *davRequest) resolve(path string) error {
 
 // serveOutsideShares handles a path that belongs to no share. It accepts OPTIONS for the ancestors of a share, because
 // Windows sends those requests.
-func (c *davRequest) serveOutsideShares(path string) {
-	above := slices.ContainsFunc(c.s.mounts, func(m *mount) bool {
+func (d *davRequest) serveOutsideShares(path string) {
+	above := slices.ContainsFunc(d.s.mounts, func(m *mount) bool {
 		return strings.HasPrefix(m.prefix+"/", strings.TrimRight(path, "/")+"/")
 	})
-	if c.r.Method == http.MethodOptions && (above || path == "*") {
-		c.options(c.s.davHeaders[0], allowHeader(nil, false))
+	if d.r.Method == http.MethodOptions && (above || path == "*") {
+		d.options(d.s.davHeaders[0], allowHeader(nil, false))
 		return
 	}
-	c.writeError(errStatus(http.StatusNotFound))
+	d.writeError(errStatus(http.StatusNotFound))
 }
 
 // methods maps the supported HTTP methods to their handlers.
@@ -292,34 +292,34 @@ var methods = map[string]struct {
 	"UNLOCK":     {(*davRequest).serveUnlock, true, false},
 }
 
-func (c *davRequest) run() error {
-	method, ok := methods[c.r.Method]
+func (d *davRequest) run() error {
+	method, ok := methods[d.r.Method]
 	switch {
 	case !ok:
-		c.w.Header().Set("Allow", allowHeader(c.resource(), c.m.readOnly))
+		d.w.Header().Set("Allow", allowHeader(d.resource(), d.m.readOnly))
 		return errStatus(http.StatusMethodNotAllowed)
-	case method.writes && c.m.readOnly:
+	case method.writes && d.m.readOnly:
 		return errStatusText(http.StatusForbidden, "this share is read-only")
-	case c.hidden(c.name):
+	case d.hidden(d.name):
 		if method.writes {
 			return errStatusText(http.StatusForbidden, "this name is not allowed in the share")
 		}
 		return errStatus(http.StatusNotFound)
-	case method.recursive && c.containsHomes(c.name):
+	case method.recursive && d.containsHomes(d.name):
 		return errStatusText(http.StatusForbidden, "this collection contains the home collections of users")
 	}
-	if err := c.makeHome(c.name, method.writes && c.r.Method != "PROPPATCH"); err != nil {
+	if err := d.makeHome(d.name, method.writes && d.r.Method != "PROPPATCH"); err != nil {
 		return err
 	}
-	if c.r.Method == "PROPFIND" {
-		_ = c.s.deps.Locks.Sync(c.r.Context()) // best effort: on failure, report possibly stale locks
+	if d.r.Method == "PROPFIND" {
+		_ = d.s.deps.Locks.Sync(d.r.Context()) // best effort: on failure, report possibly stale locks
 	}
-	return method.run(c)
+	return method.run(d)
 }
 
 // resource returns the file info of the requested resource, or nil.
-func (c *davRequest) resource() os.FileInfo {
-	info, err := c.t.stat(c.name)
+func (d *davRequest) resource() os.FileInfo {
+	info, err := d.t.stat(d.name)
 	if err != nil {
 		return nil
 	}
@@ -327,7 +327,7 @@ func (c *davRequest) resource() os.FileInfo {
 }
 
 // depth returns the Depth header in lower case, or "" if it is absent.
-func (c *davRequest) depth() string { return strings.ToLower(c.r.Header.Get("Depth")) }
+func (d *davRequest) depth() string { return strings.ToLower(d.r.Header.Get("Depth")) }
 
 // allowHeader returns the Allow header for a resource. info is nil if the resource does not exist.
 func allowHeader(info os.FileInfo, readOnly bool) string {
@@ -353,34 +353,34 @@ func (s *Server) davHeader(classes ...string) string {
 	return strings.Join(classes, ", ")
 }
 
-func (c *davRequest) serveOptions() error {
-	dav := c.s.davHeaders[0]
-	if c.m.readOnly {
-		dav = c.s.davHeaders[1]
+func (d *davRequest) serveOptions() error {
+	dav := d.s.davHeaders[0]
+	if d.m.readOnly {
+		dav = d.s.davHeaders[1]
 	}
-	c.options(dav, allowHeader(c.resource(), c.m.readOnly))
+	d.options(dav, allowHeader(d.resource(), d.m.readOnly))
 	return nil
 }
 
-func (c *davRequest) options(dav, allow string) {
-	header := c.w.Header()
+func (d *davRequest) options(dav, allow string) {
+	header := d.w.Header()
 	header.Set("DAV", dav)
 	header.Set("Allow", allow)
 	header.Set("MS-Author-Via", "DAV")
 	header.Set("Content-Length", "0")
-	c.w.WriteHeader(http.StatusOK)
+	d.w.WriteHeader(http.StatusOK)
 }
 
 // lockKey returns the path under which the lock manager knows a resource.
-func (c *davRequest) lockKey(name string) string {
-	top := c.t.dir
-	if c.s.deps.Clustered {
-		top = c.m.clusterKey
+func (d *davRequest) lockKey(name string) string {
+	top := d.t.dir
+	if d.s.deps.Clustered {
+		top = d.m.clusterKey
 	}
 	if name == root {
 		return top
 	}
-	if c.t.caseInsensitive {
+	if d.t.caseInsensitive {
 		name = strings.ToLower(name)
 	}
 	return top + "/" + name

@@ -53,18 +53,18 @@ func openShareFS(dir, links string) (*shareFS, error) {
 
 // probe creates a temporary file to detect case insensitivity and support for extended attributes. It changes nothing
 // if the file cannot be created, for example on a full disk.
-func (t *shareFS) probe() {
-	f, name, err := t.createTemp(root)
+func (s *shareFS) probe() {
+	f, name, err := s.createTemp(root)
 	if err != nil {
 		return
 	}
 	err = unix.Fsetxattr(int(f.Fd()), recordAttr, []byte{recordVersion, 0, 0}, 0)
-	t.xattr = t.xattr && !errors.Is(err, unix.ENOTSUP)
-	t.probed = err == nil || !t.xattr
-	_, err = t.lstat(strings.ToUpper(name))
-	t.caseInsensitive = err == nil
+	s.xattr = s.xattr && !errors.Is(err, unix.ENOTSUP)
+	s.probed = err == nil || !s.xattr
+	_, err = s.lstat(strings.ToUpper(name))
+	s.caseInsensitive = err == nil
 	f.Close()
-	t.remove(name) // if this fails, Sweep removes it
+	s.remove(name) // if this fails, Sweep removes it
 }
 
 // errSymlinkDenied is returned for a path that contains a symlink when symlinks are denied.
@@ -72,13 +72,13 @@ var errSymlinkDenied = &fs.PathError{Op: "open", Path: "symlink", Err: syscall.E
 
 // resolve applies the symlink policy and returns the path of name relative to the os.Root. last selects whether a
 // symlink in the final segment is followed.
-func (t *shareFS) resolve(name string, last bool) (string, error) {
-	switch t.links {
+func (s *shareFS) resolve(name string, last bool) (string, error) {
+	switch s.links {
 	case linksDeny:
-		return name, t.rejectSymlinks(name)
+		return name, s.rejectSymlinks(name)
 	case linksFollow:
-		at, err := t.evalSymlinks(name, last)
-		if err == nil && t.isProtected != nil && t.isProtected("/"+at) {
+		at, err := s.evalSymlinks(name, last)
+		if err == nil && s.isProtected != nil && s.isProtected("/"+at) {
 			return "", errSymlinkDenied
 		}
 		return at, err
@@ -86,20 +86,20 @@ func (t *shareFS) resolve(name string, last bool) (string, error) {
 	return name, nil
 }
 
-func (t *shareFS) rejectSymlinks(name string) error {
+func (s *shareFS) rejectSymlinks(name string) error {
 	for end := 0; end < len(name); end++ {
 		if name[end] != '/' && end != len(name)-1 {
 			continue
 		}
-		if info, err := t.root.Lstat(strings.TrimSuffix(name[:end+1], "/")); err == nil && info.Mode()&fs.ModeSymlink != 0 {
+		if info, err := s.root.Lstat(strings.TrimSuffix(name[:end+1], "/")); err == nil && info.Mode()&fs.ModeSymlink != 0 {
 			return errSymlinkDenied
 		}
 	}
 	return nil
 }
 
-func (t *shareFS) evalSymlinks(name string, last bool) (string, error) {
-	path := filepath.Join(t.dir, name)
+func (s *shareFS) evalSymlinks(name string, last bool) (string, error) {
+	path := filepath.Join(s.dir, name)
 	if last {
 		if real, err := filepath.EvalSymlinks(path); err == nil || !errors.Is(err, fs.ErrNotExist) {
 			return fromRoot(real), err
@@ -120,59 +120,59 @@ func fromRoot(path string) string {
 }
 
 // stat returns the file info of name, following symlinks.
-func (t *shareFS) stat(name string) (fs.FileInfo, error) {
-	at, err := t.resolve(name, true)
+func (s *shareFS) stat(name string) (fs.FileInfo, error) {
+	at, err := s.resolve(name, true)
 	if err != nil {
 		return nil, err
 	}
-	return t.root.Stat(at)
+	return s.root.Stat(at)
 }
 
 // lstat is like stat, but does not follow a symlink in the final segment.
-func (t *shareFS) lstat(name string) (fs.FileInfo, error) {
-	at, err := t.resolve(name, false)
+func (s *shareFS) lstat(name string) (fs.FileInfo, error) {
+	at, err := s.resolve(name, false)
 	if err != nil {
 		return nil, err
 	}
-	return t.root.Lstat(at)
+	return s.root.Lstat(at)
 }
 
 // open opens name for reading. It does not block on a FIFO.
-func (t *shareFS) open(name string) (*os.File, error) {
-	return t.openFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+func (s *shareFS) open(name string) (*os.File, error) {
+	return s.openFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 }
 
-func (t *shareFS) openFile(name string, flag int, mode fs.FileMode) (*os.File, error) {
-	at, err := t.resolve(name, true)
+func (s *shareFS) openFile(name string, flag int, mode fs.FileMode) (*os.File, error) {
+	at, err := s.resolve(name, true)
 	if err != nil {
 		return nil, err
 	}
-	return t.root.OpenFile(at, flag, mode)
+	return s.root.OpenFile(at, flag, mode)
 }
 
-func (t *shareFS) mkdir(name string, mode fs.FileMode) error {
-	at, err := t.resolve(name, false)
+func (s *shareFS) mkdir(name string, mode fs.FileMode) error {
+	at, err := s.resolve(name, false)
 	if err != nil {
 		return err
 	}
-	return t.root.Mkdir(at, mode)
+	return s.root.Mkdir(at, mode)
 }
 
-func (t *shareFS) remove(name string) error {
-	at, err := t.resolve(name, false)
+func (s *shareFS) remove(name string) error {
+	at, err := s.resolve(name, false)
 	if err != nil {
 		return err
 	}
-	return t.root.Remove(at)
+	return s.root.Remove(at)
 }
 
 // removeAll removes name and its descendants without following symlinks. It returns early if ctx is canceled.
-func (t *shareFS) removeAll(ctx context.Context, name string) error {
-	at, err := t.resolve(name, false)
+func (s *shareFS) removeAll(ctx context.Context, name string) error {
+	at, err := s.resolve(name, false)
 	if err != nil {
 		return err
 	}
-	dir, err := t.open(dirOf(name))
+	dir, err := s.open(dirOf(name))
 	if err != nil {
 		return err
 	}
@@ -180,7 +180,7 @@ func (t *shareFS) removeAll(ctx context.Context, name string) error {
 	if err := removeBestEffort(ctx, dir, path.Base(name)); err != nil {
 		return err
 	}
-	return t.root.RemoveAll(at) // remove what was skipped, or report why that fails
+	return s.root.RemoveAll(at) // remove what was skipped, or report why that fails
 }
 
 // removeBestEffort removes base from dir recursively, ignoring failures. It returns an error only if ctx is canceled.
@@ -211,58 +211,58 @@ func removeBestEffort(ctx context.Context, dir *os.File, base string) error {
 	}
 }
 
-func (t *shareFS) rename(from, to string) error {
-	fromAt, err := t.resolve(from, false)
+func (s *shareFS) rename(from, to string) error {
+	fromAt, err := s.resolve(from, false)
 	if err != nil {
 		return err
 	}
-	toAt, err := t.resolve(to, false)
+	toAt, err := s.resolve(to, false)
 	if err != nil {
 		return err
 	}
-	return t.root.Rename(fromAt, toAt)
+	return s.root.Rename(fromAt, toAt)
 }
 
 // copyLink creates a symlink with the same target as from.
-func (t *shareFS) copyLink(from, to string) error {
-	fromAt, err := t.resolve(from, false)
+func (s *shareFS) copyLink(from, to string) error {
+	fromAt, err := s.resolve(from, false)
 	if err != nil {
 		return err
 	}
-	target, err := t.root.Readlink(fromAt)
+	target, err := s.root.Readlink(fromAt)
 	if err != nil {
 		return err
 	}
-	toAt, err := t.resolve(to, false)
+	toAt, err := s.resolve(to, false)
 	if err != nil {
 		return err
 	}
-	return t.root.Symlink(target, toAt)
+	return s.root.Symlink(target, toAt)
 }
 
-func (t *shareFS) setTime(name string, modified time.Time) error {
-	at, err := t.resolve(name, true)
+func (s *shareFS) setTime(name string, modified time.Time) error {
+	at, err := s.resolve(name, true)
 	if err != nil {
 		return err
 	}
-	return t.root.Chtimes(at, time.Time{}, modified)
+	return s.root.Chtimes(at, time.Time{}, modified)
 }
 
 // createTemp creates a file in dir with a reserved name that is hidden from clients.
-func (t *shareFS) createTemp(dir string) (*os.File, string, error) {
+func (s *shareFS) createTemp(dir string) (*os.File, string, error) {
 	name := join(dir, tempName(tempPrefix))
-	f, err := t.openFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o666)
+	f, err := s.openFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o666)
 	return f, name, err
 }
 
 func tempName(prefix string) string { return prefix + strings.ToLower(rand.Text()) }
 
 // sync flushes a directory's entries to disk, unless the sync mode is syncNone.
-func (t *shareFS) sync(dir, how string) error {
+func (s *shareFS) sync(dir, how string) error {
 	if how == syncNone {
 		return nil
 	}
-	f, err := t.open(dir)
+	f, err := s.open(dir)
 	if err != nil {
 		return err
 	}
@@ -283,9 +283,9 @@ func syncFile(f *os.File, how string) error {
 
 // forEachEntry calls fn for each regular file and directory in dir, following symlinks. It reads the directory in
 // batches, so memory use is bounded.
-func (t *shareFS) forEachEntry(dir string, fn func(base string, info fs.FileInfo) error) error {
+func (s *shareFS) forEachEntry(dir string, fn func(base string, info fs.FileInfo) error) error {
 	const batch = 64 // small, because ReadDir stats the whole batch before it returns
-	f, err := t.open(dir)
+	f, err := s.open(dir)
 	if err != nil {
 		return err
 	}
@@ -293,7 +293,7 @@ func (t *shareFS) forEachEntry(dir string, fn func(base string, info fs.FileInfo
 	for {
 		entries, err := f.ReadDir(batch)
 		for _, e := range entries {
-			info := t.entryInfo(dir, e)
+			info := s.entryInfo(dir, e)
 			if info == nil {
 				continue
 			}
@@ -312,16 +312,16 @@ func (t *shareFS) forEachEntry(dir string, fn func(base string, info fs.FileInfo
 
 // entryInfo returns the file info of a directory entry, or nil for entries hidden from clients, such as FIFOs and
 // dangling symlinks.
-func (t *shareFS) entryInfo(dir string, e fs.DirEntry) fs.FileInfo {
+func (s *shareFS) entryInfo(dir string, e fs.DirEntry) fs.FileInfo {
 	info, err := e.Info()
 	if err != nil {
 		return nil // deleted concurrently
 	}
 	if info.Mode()&fs.ModeSymlink != 0 {
-		if t.links == linksDeny {
+		if s.links == linksDeny {
 			return nil
 		}
-		if info, err = t.stat(join(dir, e.Name())); err != nil {
+		if info, err = s.stat(join(dir, e.Name())); err != nil {
 			return nil
 		}
 	}
@@ -333,8 +333,8 @@ func (t *shareFS) entryInfo(dir string, e fs.DirEntry) fs.FileInfo {
 
 // sweep recursively removes temporary files last changed before the given time, and restores resources whose
 // replacement was interrupted.
-func (t *shareFS) sweep(ctx context.Context, dir string, before time.Time) error {
-	f, err := t.open(dir)
+func (s *shareFS) sweep(ctx context.Context, dir string, before time.Time) error {
+	f, err := s.open(dir)
 	if err != nil {
 		return err
 	}
@@ -350,15 +350,15 @@ func (t *shareFS) sweep(ctx context.Context, dir string, before time.Time) error
 			old := strings.HasPrefix(e.Name(), oldPrefix)
 			left := old || strings.HasPrefix(e.Name(), tempPrefix)
 			if old {
-				failed = errors.Join(failed, t.restoreAside(dir, name))
+				failed = errors.Join(failed, s.restoreAside(dir, name))
 			}
 			info, statErr := e.Info()
 			switch {
 			case statErr != nil:
 			case left && ctime(info).Before(before):
-				failed = errors.Join(failed, t.removeAll(ctx, name))
+				failed = errors.Join(failed, s.removeAll(ctx, name))
 			case !left && e.IsDir():
-				failed = errors.Join(failed, t.sweep(ctx, name, before))
+				failed = errors.Join(failed, s.sweep(ctx, name, before))
 			}
 		}
 		if len(entries) == 0 && errors.Is(err, io.EOF) {
@@ -377,18 +377,18 @@ func ctime(info fs.FileInfo) time.Time {
 
 // restoreAside moves a resource that was set aside back to its name, unless it has been replaced. A request that is
 // about to replace it then fails without having changed anything.
-func (t *shareFS) restoreAside(dir, aside string) error {
-	f, err := t.open(aside)
+func (s *shareFS) restoreAside(dir, aside string) error {
+	f, err := s.open(aside)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
 	names, _ := f.Readdirnames(1)
 	if len(names) == 0 {
-		return t.remove(aside)
+		return s.remove(aside)
 	}
-	if _, err = t.lstat(join(dir, names[0])); !errors.Is(err, fs.ErrNotExist) {
+	if _, err = s.lstat(join(dir, names[0])); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return errors.Join(t.rename(join(aside, names[0]), join(dir, names[0])), t.remove(aside))
+	return errors.Join(s.rename(join(aside, names[0]), join(dir, names[0])), s.remove(aside))
 }

@@ -18,13 +18,13 @@ func errOverlap() error {
 }
 
 // checkNoOverlap rejects a source and destination that overlap once symlinks are resolved.
-func (t *copyMoveOp) checkNoOverlap() error {
-	from, err := t.t.evalSymlinks(t.name, true)
+func (o *copyMoveOp) checkNoOverlap() error {
+	from, err := o.t.evalSymlinks(o.name, true)
 	if err != nil {
 		return err
 	}
-	to, err := t.t.evalSymlinks(t.to, false)
-	if err == nil && (from == to || inside(from, to) || (t.source.IsDir() && inside(to, from))) { // a symlink may be inside its own target
+	to, err := o.t.evalSymlinks(o.to, false)
+	if err == nil && (from == to || inside(from, to) || (o.source.IsDir() && inside(to, from))) { // a symlink may be inside its own target
 		err = errOverlap()
 	}
 	return err
@@ -32,42 +32,42 @@ func (t *copyMoveOp) checkNoOverlap() error {
 
 // isSource reports whether the existing destination is the same directory entry as the source, as opposed to a hard
 // link to it. That happens if the directory is case-insensitive or reachable by two paths.
-func (t *copyMoveOp) isSource(existing fs.FileInfo) (bool, error) {
-	if !os.SameFile(t.source, existing) || existing.IsDir() {
-		return os.SameFile(t.source, existing), nil
+func (o *copyMoveOp) isSource(existing fs.FileInfo) (bool, error) {
+	if !os.SameFile(o.source, existing) || existing.IsDir() {
+		return os.SameFile(o.source, existing), nil
 	}
-	from, err := t.t.stat(dirOf(t.name))
+	from, err := o.t.stat(dirOf(o.name))
 	if err != nil {
 		return false, err
 	}
-	to, err := t.t.stat(dirOf(t.to))
+	to, err := o.t.stat(dirOf(o.to))
 	if err != nil || !os.SameFile(from, to) {
 		return false, err
 	}
-	dir, err := t.t.open(dirOf(t.to))
+	dir, err := o.t.open(dirOf(o.to))
 	if err != nil {
 		return false, err
 	}
 	defer dir.Close()
 	names, err := dir.Readdirnames(-1)
-	return path.Base(t.name) == path.Base(t.to) || !slices.Contains(names, path.Base(t.name)) || !slices.Contains(names, path.Base(t.to)), err
+	return path.Base(o.name) == path.Base(o.to) || !slices.Contains(names, path.Base(o.name)) || !slices.Contains(names, path.Base(o.to)), err
 }
 
 // checkRelativeLinks rejects copying or moving relative symlinks to a place where they would have a different target.
 // When all symlinks are followed, this check is the only thing that confines a client to the share.
-func (t *copyMoveOp) checkRelativeLinks() error {
-	if t.t.links != linksFollow || (!t.deep && t.source.IsDir()) {
+func (o *copyMoveOp) checkRelativeLinks() error {
+	if o.t.links != linksFollow || (!o.deep && o.source.IsDir()) {
 		return nil
 	}
-	from, err := t.t.evalSymlinks(dirOf(t.name), true)
+	from, err := o.t.evalSymlinks(dirOf(o.name), true)
 	if err != nil {
 		return err
 	}
-	to, err := t.t.evalSymlinks(dirOf(t.to), true)
+	to, err := o.t.evalSymlinks(dirOf(o.to), true)
 	if err != nil || from == to {
 		return err
 	}
-	escapes, err := t.t.hasEscapingLink(t.r.Context(), t.name, t.source, -1)
+	escapes, err := o.t.hasEscapingLink(o.r.Context(), o.name, o.source, -1)
 	if escapes {
 		return errStatusText(http.StatusForbidden, "a relative symlink would point to a different target at the destination")
 	}
@@ -76,22 +76,22 @@ func (t *copyMoveOp) checkRelativeLinks() error {
 
 // hasEscapingLink reports whether name is, or contains, a relative symlink that points outside the tree being moved.
 // depth is the number of directories between the tree's root and name, or -1 for the root itself.
-func (t *shareFS) hasEscapingLink(ctx context.Context, name string, info fs.FileInfo, depth int) (bool, error) {
+func (s *shareFS) hasEscapingLink(ctx context.Context, name string, info fs.FileInfo, depth int) (bool, error) {
 	if err := ctx.Err(); err != nil {
 		return false, err
 	}
 	if info.Mode()&fs.ModeSymlink != 0 {
-		at, err := t.resolve(name, false)
+		at, err := s.resolve(name, false)
 		if err != nil {
 			return false, err
 		}
-		target, err := t.root.Readlink(at)
+		target, err := s.root.Readlink(at)
 		return err == nil && linkEscapes(target, depth), err
 	}
 	if !info.IsDir() {
 		return false, nil
 	}
-	f, err := t.open(name)
+	f, err := s.open(name)
 	if err != nil {
 		return false, err
 	}
@@ -106,7 +106,7 @@ func (t *shareFS) hasEscapingLink(ctx context.Context, name string, info fs.File
 			if err != nil {
 				continue // deleted concurrently
 			}
-			if escapes, err := t.hasEscapingLink(ctx, join(name, e.Name()), inner, depth+1); escapes || err != nil {
+			if escapes, err := s.hasEscapingLink(ctx, join(name, e.Name()), inner, depth+1); escapes || err != nil {
 				return escapes, err
 			}
 		}

@@ -11,25 +11,25 @@ import (
 
 // serveSync handles the sync-collection report, which returns the changes since a sync token (RFC 6578). If the result
 // is truncated, the new token identifies the intermediate state that the client has reached.
-func (c *davRequest) serveSync(kind *collectionType, body *davxml.Element) error {
+func (d *davRequest) serveSync(kind *collectionType, body *davxml.Element) error {
 	token, limit, err := parseSyncRequest(body)
 	if err != nil {
 		return err
 	}
-	if c.m.readOnly {
+	if d.m.readOnly {
 		return errPrecondition(http.StatusForbidden, "supported-report") // sync states cannot be stored
 	}
 	var old []objectVersion
 	if token != "" {
-		if old, err = c.loadState(c.name, token); err != nil {
+		if old, err = d.loadState(d.name, token); err != nil {
 			return err
 		}
 	}
-	now, err := c.listStableObjects(c.name)
+	now, err := d.listStableObjects(d.name)
 	if err != nil {
 		return err
 	}
-	changed, now, err := c.diffObjects(c.name, old, now)
+	changed, now, err := d.diffObjects(d.name, old, now)
 	if err != nil {
 		return err
 	}
@@ -38,34 +38,34 @@ func (c *davRequest) serveSync(kind *collectionType, body *davxml.Element) error
 		changed = changed[:limit]
 		now = applyChanges(old, changed)
 	}
-	if token, err = c.saveState(c.name, now); err != nil {
+	if token, err = d.saveState(d.name, now); err != nil {
 		return err
 	}
-	t, err := c.newReportWriter(kind, body)
+	writer, err := d.newReportWriter(kind, body)
 	if err != nil {
 		return err
 	}
-	for _, e := range changed {
+	for _, version := range changed {
 		if err == nil {
-			err = t.writeObject(join(c.name, e.base), e.info)
+			err = writer.writeObject(join(d.name, version.base), version.info)
 		}
 	}
 	if more {
-		t.writeTruncated()
+		writer.writeTruncated()
 	}
-	t.buf = append(davxml.AppendText(append(t.buf, "<D:sync-token>"...), token), "</D:sync-token>"...)
-	return t.finish(err)
+	writer.buf = append(davxml.AppendText(append(writer.buf, "<D:sync-token>"...), token), "</D:sync-token>"...)
+	return writer.finish(err)
 }
 
 // applyChanges returns the sync state that results from applying changes to old.
 func applyChanges(old, changes []objectVersion) []objectVersion {
-	state := slices.DeleteFunc(slices.Clone(old), func(e objectVersion) bool {
-		_, found := slices.BinarySearchFunc(changes, e, byBase)
+	state := slices.DeleteFunc(slices.Clone(old), func(version objectVersion) bool {
+		_, found := slices.BinarySearchFunc(changes, version, byBase)
 		return found
 	})
-	for _, e := range changes {
-		if e.info != nil {
-			state = append(state, e)
+	for _, version := range changes {
+		if version.info != nil {
+			state = append(state, version)
 		}
 	}
 	slices.SortFunc(state, byBase)

@@ -33,9 +33,9 @@ var errInvalidSyncToken = errPrecondition(http.StatusForbidden, "valid-sync-toke
 
 // packState encodes a sync state and returns its token.
 func packState(entries []objectVersion) (text []byte, token string) {
-	for _, e := range entries {
-		text = append(append(text, e.base...), 0) // names and ETags never contain NUL
-		text = append(append(text, e.tag...), 0)
+	for _, version := range entries {
+		text = append(append(text, version.base...), 0) // names and ETags never contain NUL
+		text = append(append(text, version.tag...), 0)
 	}
 	sum := sha256.Sum256(text)
 	return text, statePrefix + hex.EncodeToString(sum[:16])
@@ -68,12 +68,12 @@ func stateFile(dir, token string) (string, error) {
 }
 
 // loadState reads the sync state of a token and marks it as recently used.
-func (c *davRequest) loadState(dir, token string) ([]objectVersion, error) {
+func (d *davRequest) loadState(dir, token string) ([]objectVersion, error) {
 	name, err := stateFile(dir, token)
 	if err != nil {
 		return nil, err
 	}
-	f, err := c.t.open(name)
+	f, err := d.t.open(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, errInvalidSyncToken
 	}
@@ -85,22 +85,22 @@ func (c *davRequest) loadState(dir, token string) ([]objectVersion, error) {
 	if err != nil {
 		return nil, errInvalidSyncToken // corrupt: the client must do a full sync
 	}
-	c.touch(name)
+	d.touch(name)
 	return unpackState(text, token)
 }
 
 // touch marks a sync state as recently used. If that fails, the state is merely pruned sooner.
-func (c *davRequest) touch(name string) { _ = c.t.setTime(name, time.Now()) }
+func (d *davRequest) touch(name string) { _ = d.t.setTime(name, time.Now()) }
 
 // saveState stores the sync state of a collection and returns its token.
-func (c *davRequest) saveState(dir string, entries []objectVersion) (token string, err error) {
+func (d *davRequest) saveState(dir string, entries []objectVersion) (token string, err error) {
 	text, token := packState(entries)
 	name, err := stateFile(dir, token)
 	if err != nil {
 		return "", err
 	}
-	if _, err := c.t.lstat(name); err == nil {
-		c.touch(name)
+	if _, err := d.t.lstat(name); err == nil {
+		d.touch(name)
 		return token, nil
 	}
 	var packed bytes.Buffer
@@ -114,19 +114,19 @@ func (c *davRequest) saveState(dir string, entries []objectVersion) (token strin
 	if err != nil {
 		return "", err
 	}
-	store := c.props
+	store := d.props
 	store.syncMode = syncNone // losing a state only forces a full sync
 	if err := store.saveSidecar(name, packed.Bytes()); err != nil {
 		return "", err
 	}
-	return token, c.pruneStates(join(dir, stateDir))
+	return token, d.pruneStates(join(dir, stateDir))
 }
 
 // pruneStates removes the least recently used sync states until the limits on count and size are met.
-func (c *davRequest) pruneStates(dir string) error {
+func (d *davRequest) pruneStates(dir string) error {
 	var all []fs.FileInfo
 	var size int64
-	err := c.t.forEachEntry(dir, func(_ string, info fs.FileInfo) error {
+	err := d.t.forEachEntry(dir, func(_ string, info fs.FileInfo) error {
 		all = append(all, info)
 		size += info.Size()
 		return nil
@@ -136,7 +136,7 @@ func (c *davRequest) pruneStates(dir string) error {
 	}
 	slices.SortFunc(all, func(a, b fs.FileInfo) int { return a.ModTime().Compare(b.ModTime()) })
 	for len(all) > 1 && (len(all) > maxStates || size > maxTotalStateBytes) {
-		if err := c.t.remove(join(dir, all[0].Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := d.t.remove(join(dir, all[0].Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err // ErrNotExist is fine: another node may have removed it
 		}
 		size -= all[0].Size()

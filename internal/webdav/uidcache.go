@@ -20,52 +20,52 @@ type uidCache struct {
 // taggedUID is the UID of an object at a given ETag. uid is empty for an invalid object.
 type taggedUID struct{ tag, uid string }
 
-func (m *uidCache) get(key string) map[string]taggedUID {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.collections[key]
+func (c *uidCache) get(key string) map[string]taggedUID {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.collections[key]
 }
 
-func (m *uidCache) put(key string, uids map[string]taggedUID) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.count += len(uids) - len(m.collections[key])
-	if m.collections == nil || m.count > maxCachedUIDs {
-		m.collections = map[string]map[string]taggedUID{}
-		m.count = len(uids)
+func (c *uidCache) put(key string, uids map[string]taggedUID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.count += len(uids) - len(c.collections[key])
+	if c.collections == nil || c.count > maxCachedUIDs {
+		c.collections = map[string]map[string]taggedUID{}
+		c.count = len(uids)
 	}
-	m.collections[key] = uids
+	c.collections[key] = uids
 }
 
 // scanUIDs returns the current UID of every object in a collection, including those written by other nodes or programs.
 // It reads only the files that have changed.
-func (c *davRequest) scanUIDs(k *collectionType, dir string) (map[string]taggedUID, error) {
-	entries, err := c.listObjects(dir)
+func (d *davRequest) scanUIDs(t *collectionType, dir string) (map[string]taggedUID, error) {
+	entries, err := d.listObjects(dir)
 	if err != nil {
 		return nil, err
 	}
-	known := c.s.uids.get(c.lockKey(dir))
+	known := d.s.uids.get(d.lockKey(dir))
 	now := make(map[string]taggedUID, len(entries))
-	for _, e := range entries {
-		if prev, ok := known[e.base]; ok && prev.tag == e.tag {
-			now[e.base] = prev
+	for _, version := range entries {
+		if prev, ok := known[version.base]; ok && prev.tag == version.tag {
+			now[version.base] = prev
 			continue
 		}
 		start := time.Now()
-		data, info, err := c.readObject(join(dir, e.base))
+		data, info, err := d.readObject(join(dir, version.base))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // deleted concurrently
 		}
 		if err != nil {
 			return nil, err
 		}
-		_, uid, _ := k.parse(data) // an invalid object has no UID
+		_, uid, _ := t.parse(data) // an invalid object has no UID
 		tag := entityTag(info)
 		if at := info.ModTime(); at.After(start.Add(-mtimeGranularity)) && time.Until(at) < mtimeGranularity {
 			tag = unstableTag // too recent to cache: read it again next time
 		}
-		now[e.base] = taggedUID{tag, uid}
+		now[version.base] = taggedUID{tag, uid}
 	}
-	c.s.uids.put(c.lockKey(dir), now)
+	d.s.uids.put(d.lockKey(dir), now)
 	return now, nil
 }

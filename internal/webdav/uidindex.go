@@ -35,36 +35,36 @@ const (
 
 // indexDir creates the index directory if necessary and returns its name. Uploads keep their temporary files there too,
 // because creating them in the collection would change its modification time.
-func (c *davRequest) indexDir(dir string) (string, error) {
+func (d *davRequest) indexDir(dir string) (string, error) {
 	name := join(dir, uidDir)
-	if err := c.t.mkdir(name, 0o777); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := d.t.mkdir(name, 0o777); err != nil && !errors.Is(err, fs.ErrExist) {
 		return "", err
 	}
 	return name, nil
 }
 
-func (c *davRequest) openIndex(dir string) (*uidIndex, error) {
-	name, err := c.indexDir(dir)
+func (d *davRequest) openIndex(dir string) (*uidIndex, error) {
+	name, err := d.indexDir(dir)
 	if err != nil {
 		return nil, err
 	}
-	f, err := c.t.open(name)
+	f, err := d.t.open(name)
 	if err != nil {
 		return nil, err
 	}
-	x := &uidIndex{f: f}
+	index := &uidIndex{f: f}
 	var modified int64
-	if _, err := fmt.Sscanf(x.read(completeLink), "%d %d", &modified, &x.scannedAt); err == nil {
-		info, err := c.t.stat(dir)
-		x.complete = err == nil && info.ModTime().UnixNano() == modified && time.Since(time.Unix(x.scannedAt, 0)).Abs() < rescanInterval
+	if _, err := fmt.Sscanf(index.read(completeLink), "%d %d", &modified, &index.scannedAt); err == nil {
+		info, err := d.t.stat(dir)
+		index.complete = err == nil && info.ModTime().UnixNano() == modified && time.Since(time.Unix(index.scannedAt, 0)).Abs() < rescanInterval
 	}
-	return x, nil
+	return index, nil
 }
 
 // read returns the target of a symlink in the index, or "" if it does not exist.
-func (x *uidIndex) read(link string) string {
+func (i *uidIndex) read(link string) string {
 	var to [256]byte // NAME_MAX is 255
-	n, err := unix.Readlinkat(int(x.f.Fd()), link, to[:])
+	n, err := unix.Readlinkat(int(i.f.Fd()), link, to[:])
 	if err != nil {
 		return ""
 	}
@@ -73,15 +73,15 @@ func (x *uidIndex) read(link string) string {
 
 // write replaces a symlink in the index. The link is briefly missing, which is harmless: the index then counts as
 // incomplete, and no other writer can check a UID during the write lease.
-func (x *uidIndex) write(link, to string) error {
-	if x.read(link) == to {
+func (i *uidIndex) write(link, to string) error {
+	if i.read(link) == to {
 		return nil
 	}
-	x.remove(link)
-	return unix.Symlinkat(to, int(x.f.Fd()), link)
+	i.remove(link)
+	return unix.Symlinkat(to, int(i.f.Fd()), link)
 }
 
-func (x *uidIndex) remove(link string) { _ = unix.Unlinkat(int(x.f.Fd()), link, 0) } // if this fails for an existing link, so does write
+func (i *uidIndex) remove(link string) { _ = unix.Unlinkat(int(i.f.Fd()), link, 0) } // if this fails for an existing link, so does write
 
 func uidLink(uid string) string {
 	sum := sha256.Sum256([]byte(uid))
@@ -90,26 +90,26 @@ func uidLink(uid string) string {
 
 // stampDir sets the modification time of a collection's directory to a practically unique value, and returns it in Unix
 // nanoseconds.
-func (c *davRequest) stampDir(dir string) (modified int64, err error) {
+func (d *davRequest) stampDir(dir string) (modified int64, err error) {
 	now := time.Now()
-	return now.UnixNano(), c.t.setTime(dir, now)
+	return now.UnixNano(), d.t.setTime(dir, now)
 }
 
 // markComplete marks the index as complete if the directory has not changed since stampDir. That never happens on a
 // file system without nanosecond timestamps, or if the directory belongs to another user.
-func (x *uidIndex) markComplete(c *davRequest, dir string, modified int64) error {
-	if info, err := c.t.stat(dir); err != nil || info.ModTime().UnixNano() != modified {
+func (i *uidIndex) markComplete(request *davRequest, dir string, modified int64) error {
+	if info, err := request.t.stat(dir); err != nil || info.ModTime().UnixNano() != modified {
 		return err
 	}
-	return x.write(completeLink, fmt.Sprintf("%d %d", modified, x.scannedAt))
+	return i.write(completeLink, fmt.Sprintf("%d %d", modified, i.scannedAt))
 }
 
 // rebuildIndex scans all objects and rewrites the index. Files that are unchanged since this process last scanned them
 // are not read again. If two objects have the same UID, the index stays incomplete, because it can name only one.
-func (c *davRequest) rebuildIndex(x *uidIndex, k *collectionType, dir string) (map[string]taggedUID, error) {
-	modified, markErr := c.stampDir(dir)
-	x.scannedAt = time.Now().Unix()
-	uids, err := c.scanUIDs(k, dir)
+func (d *davRequest) rebuildIndex(index *uidIndex, t *collectionType, dir string) (map[string]taggedUID, error) {
+	modified, markErr := d.stampDir(dir)
+	index.scannedAt = time.Now().Unix()
+	uids, err := d.scanUIDs(t, dir)
 	if err != nil || markErr != nil {
 		return uids, err
 	}
@@ -126,67 +126,67 @@ func (c *davRequest) rebuildIndex(x *uidIndex, k *collectionType, dir string) (m
 	if duplicate {
 		return uids, nil
 	}
-	names, err := x.f.Readdirnames(-1)
+	names, err := index.f.Readdirnames(-1)
 	if err != nil {
 		return uids, nil // the next writer retries
 	}
 	for _, name := range names {
 		if links[name] == "" && len(name) == len(uidLink("")) {
-			x.remove(name) // its object was deleted
+			index.remove(name) // its object was deleted
 		}
 	}
 	for link, base := range links {
-		if x.write(link, base) != nil {
+		if index.write(link, base) != nil {
 			return uids, nil
 		}
 	}
-	x.complete = x.markComplete(c, dir, modified) == nil
+	index.complete = index.markComplete(d, dir, modified) == nil
 	return uids, nil
 }
 
 // uidOf returns the UID of an object, or "" if the object is missing or invalid.
-func (c *davRequest) uidOf(k *collectionType, name string) string {
-	data, _, err := c.readObject(name)
+func (d *davRequest) uidOf(t *collectionType, name string) string {
+	data, _, err := d.readObject(name)
 	if err != nil {
 		return ""
 	}
-	_, uid, _ := k.parse(data) // an invalid object has no UID
+	_, uid, _ := t.parse(data) // an invalid object has no UID
 	return uid
 }
 
 // checkUniqueUID verifies that no other object in the collection has the UID, and that an object being replaced has the
 // same UID. The caller must hold a lease on uidTargets and call indexUID after the write. moved is the source of a
 // MOVE, which does not count as a conflict, or "".
-func (c *davRequest) checkUniqueUID(k *collectionType, name, uid, moved string) error {
-	if k == nil {
+func (d *davRequest) checkUniqueUID(t *collectionType, name, uid, moved string) error {
+	if t == nil {
 		return nil
 	}
 	dir := dirOf(name)
 	base := path.Base(name)
-	x, err := c.openIndex(dir)
+	index, err := d.openIndex(dir)
 	if err != nil {
 		return err
 	}
-	defer x.f.Close()
+	defer index.f.Close()
 	conflict := func(with string) error {
 		reason := "the entry " + with + " has the same UID"
 		if with == base {
 			reason = "the UID differs from that of the entry that it would replace"
 		}
-		return entryError(http.StatusConflict, k, "no-uid-conflict", reason, c.m.href(join(dir, with), false))
+		return entryError(http.StatusConflict, t, "no-uid-conflict", reason, d.m.href(join(dir, with), false))
 	}
-	if x.complete {
-		if prev := c.uidOf(k, name); prev != "" && prev != uid {
+	if index.complete {
+		if prev := d.uidOf(t, name); prev != "" && prev != uid {
 			return conflict(base)
 		}
-		other := x.read(uidLink(uid))
-		if other != "" && other != base && join(dir, other) != moved && c.uidOf(k, join(dir, other)) == uid {
+		other := index.read(uidLink(uid))
+		if other != "" && other != base && join(dir, other) != moved && d.uidOf(t, join(dir, other)) == uid {
 			return conflict(other)
 		}
-		c.indexed = true
+		d.indexed = true
 		return nil
 	}
-	uids, err := c.rebuildIndex(x, k, dir)
+	uids, err := d.rebuildIndex(index, t, dir)
 	if err != nil {
 		return err
 	}
@@ -198,47 +198,47 @@ func (c *davRequest) checkUniqueUID(k *collectionType, name, uid, moved string) 
 			return conflict(other)
 		}
 	}
-	c.indexed = x.complete
+	d.indexed = index.complete
 	return nil
 }
 
 // uidBeforeDelete returns the UID of the object about to be deleted, if the collection has a complete index that must
 // be updated.
-func (c *davRequest) uidBeforeDelete(k *collectionType) (uid string) {
-	if k == nil {
+func (d *davRequest) uidBeforeDelete(t *collectionType) (uid string) {
+	if t == nil {
 		return ""
 	}
-	x, err := c.openIndex(dirOf(c.name))
+	index, err := d.openIndex(dirOf(d.name))
 	if err != nil {
 		return ""
 	}
-	defer x.f.Close()
-	c.indexed = x.complete
-	if c.indexed {
-		uid = c.uidOf(k, c.name)
+	defer index.f.Close()
+	d.indexed = index.complete
+	if d.indexed {
+		uid = d.uidOf(t, d.name)
 	}
 	return uid
 }
 
 // indexUID updates the UID index after this request stored an object or, if gone is true, deleted it. On failure the
 // index is incomplete, and the next writer rebuilds it.
-func (c *davRequest) indexUID(name, uid string, gone bool) {
-	if !c.indexed {
+func (d *davRequest) indexUID(name, uid string, gone bool) {
+	if !d.indexed {
 		return
 	}
 	dir := dirOf(name)
-	x, err := c.openIndex(dir)
+	index, err := d.openIndex(dir)
 	if err != nil {
 		return
 	}
-	defer x.f.Close()
-	modified, err := c.stampDir(dir)
-	if link := uidLink(uid); gone && x.read(link) == path.Base(name) {
-		x.remove(link)
+	defer index.f.Close()
+	modified, err := d.stampDir(dir)
+	if link := uidLink(uid); gone && index.read(link) == path.Base(name) {
+		index.remove(link)
 	} else if !gone && err == nil {
-		err = x.write(link, path.Base(name))
+		err = index.write(link, path.Base(name))
 	}
 	if err == nil {
-		_ = x.markComplete(c, dir, modified)
+		_ = index.markComplete(d, dir, modified)
 	}
 }

@@ -36,20 +36,20 @@ const usageFormat = "%019d %019d %019d\n"
 
 // open locks and reads the usage file, waiting until ctx is done. If the file is new or corrupt, open scans the
 // directory while other writers wait.
-func (a quotaRoot) open(ctx context.Context) (*usageFile, error) {
-	f, err := a.tree.openFile(join(a.name, quotaFile), os.O_RDWR|os.O_CREATE, 0o660) // not world-readable: any reader could hold the lock
+func (r quotaRoot) open(ctx context.Context) (*usageFile, error) {
+	f, err := r.tree.openFile(join(r.name, quotaFile), os.O_RDWR|os.O_CREATE, 0o660) // not world-readable: any reader could hold the lock
 	if err != nil {
 		return nil, err
 	}
-	l := &usageFile{f: f}
+	file := &usageFile{f: f}
 	if err = lockFile(ctx, f); err == nil {
-		err = l.read(ctx, a)
+		err = file.read(ctx, r)
 	}
 	if err != nil {
 		f.Close()
-		return nil, fmt.Errorf("read quota usage of %s: %w", a.path, err)
+		return nil, fmt.Errorf("read quota usage of %s: %w", r.path, err)
 	}
-	return l, nil
+	return file, nil
 }
 
 // lockFile takes an exclusive flock. It polls, because a blocking flock cannot be canceled.
@@ -67,58 +67,58 @@ func lockFile(ctx context.Context, f *os.File) error {
 	}
 }
 
-func (l *usageFile) read(ctx context.Context, a quotaRoot) error {
+func (f *usageFile) read(ctx context.Context, r quotaRoot) error {
 	text := make([]byte, len(fmt.Sprintf(usageFormat, 0, 0, 0)))
-	if _, err := l.f.ReadAt(text, 0); err != nil && !errors.Is(err, io.EOF) {
+	if _, err := f.f.ReadAt(text, 0); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
 	var seconds int64
-	if _, err := fmt.Sscanf(string(text), usageFormat, &l.used, &l.churn, &seconds); err == nil {
-		l.scannedAt = time.Unix(seconds, 0)
+	if _, err := fmt.Sscanf(string(text), usageFormat, &f.used, &f.churn, &seconds); err == nil {
+		f.scannedAt = time.Unix(seconds, 0)
 		return nil
 	}
-	used, err := a.tree.measure(ctx, a.name)
+	used, err := r.tree.measure(ctx, r.name)
 	if err != nil {
 		return err
 	}
-	l.used = used
-	l.churn = 0
-	l.scannedAt = time.Now()
-	return l.write()
+	f.used = used
+	f.churn = 0
+	f.scannedAt = time.Now()
+	return f.write()
 }
 
-func (l *usageFile) write() error {
-	l.used = max(l.used, 0)
-	_, err := l.f.WriteAt(fmt.Appendf(nil, usageFormat, l.used, l.churn, l.scannedAt.Unix()), 0)
+func (f *usageFile) write() error {
+	f.used = max(f.used, 0)
+	_, err := f.f.WriteAt(fmt.Appendf(nil, usageFormat, f.used, f.churn, f.scannedAt.Unix()), 0)
 	return err
 }
 
 // charge records a change before it is made, or fails if it would exceed the quota. A change that does not increase
 // usage is allowed even above the quota.
-func (l *usageFile) charge(b quotaCharge) error {
-	l.before = l.used
-	if b.added > b.removed && l.used+b.added-b.removed > b.limit {
+func (f *usageFile) charge(charge quotaCharge) error {
+	f.before = f.used
+	if charge.added > charge.removed && f.used+charge.added-charge.removed > charge.limit {
 		return errOverQuota()
 	}
-	l.churn += b.added + b.removed
-	if b.moved {
-		l.churn += l.used
+	f.churn += charge.added + charge.removed
+	if charge.moved {
+		f.churn += f.used
 	}
-	l.used += b.added - b.removed
-	return l.write()
+	f.used += charge.added - charge.removed
+	return f.write()
 }
 
 // restore undoes charge. If the write fails, the next recount corrects the usage.
-func (l *usageFile) restore() {
-	l.used = l.before
-	_ = l.write()
+func (f *usageFile) restore() {
+	f.used = f.before
+	_ = f.write()
 }
 
 // recount scans the quota root and corrects the recorded usage, unless the last scan is more recent than after. Writers
 // continue during the scan, which may or may not see their changes, so a difference no larger than those changes is
 // left uncorrected.
-func (a quotaRoot) recount(ctx context.Context, after time.Duration) error {
-	prev, err := a.open(ctx)
+func (r quotaRoot) recount(ctx context.Context, after time.Duration) error {
+	prev, err := r.open(ctx)
 	if err != nil {
 		return err
 	}
@@ -126,11 +126,11 @@ func (a quotaRoot) recount(ctx context.Context, after time.Duration) error {
 	if time.Since(prev.scannedAt).Abs() < after { // Abs, in case a clock was wrong
 		return nil
 	}
-	found, err := a.tree.measure(ctx, a.name)
+	found, err := r.tree.measure(ctx, r.name)
 	if err != nil {
 		return err
 	}
-	now, err := a.open(ctx)
+	now, err := r.open(ctx)
 	if err != nil {
 		return err
 	}
@@ -155,9 +155,9 @@ func (s *Server) RunMaintenance(ctx context.Context) {
 	wg.Go(func() { s.purgeQueued(ctx) })
 	for after := time.Duration(0); s.hasQuotas && ctx.Err() == nil; {
 		start := time.Now()
-		for _, a := range s.allQuotaRoots() {
-			if err := a.recount(ctx, after); err != nil && ctx.Err() == nil {
-				s.deps.Log.Warn("failed to recount quota usage", "dir", a.path, "err", err)
+		for _, r := range s.allQuotaRoots() {
+			if err := r.recount(ctx, after); err != nil && ctx.Err() == nil {
+				s.deps.Log.Warn("failed to recount quota usage", "dir", r.path, "err", err)
 			}
 		}
 		after = max(10*time.Minute, 50*time.Since(start))
@@ -172,27 +172,27 @@ func (s *Server) RunMaintenance(ctx context.Context) {
 // allQuotaRoots returns every share and home that has a quota.
 func (s *Server) allQuotaRoots() (all []quotaRoot) {
 	for _, m := range s.mounts {
-		t, err := m.open()
+		f, err := m.open()
 		if err != nil {
 			continue // the directory may be created later
 		}
 		if m.quota > 0 {
-			all = append(all, newQuotaRoot(t, root, m.quota))
+			all = append(all, newQuotaRoot(f, root, m.quota))
 		}
-		all = append(all, s.homesIn(m, t)...)
+		all = append(all, s.homesIn(m, f)...)
 	}
 	return all
 }
 
 // homesIn returns the homes in a share that have a quota.
-func (s *Server) homesIn(m *mount, t *shareFS) (all []quotaRoot) {
+func (s *Server) homesIn(m *mount, f *shareFS) (all []quotaRoot) {
 	if len(s.cfg.HomeQuotas) == 0 {
 		return nil
 	}
 	add := func(inside string) {
 		home, user := s.homeOf(m, inside)
 		if limit := s.homeQuota(user); home != "" && limit > 0 {
-			all = append(all, newQuotaRoot(t, home, limit))
+			all = append(all, newQuotaRoot(f, home, limit))
 		}
 	}
 	add("-") // the share may itself be a home, or be inside one
@@ -201,7 +201,7 @@ func (s *Server) homesIn(m *mount, t *shareFS) (all []quotaRoot) {
 		return all
 	}
 	parent = path.Dir(parent + "-")
-	_ = t.forEachEntry(parent, func(base string, info fs.FileInfo) error { // a missing directory means that there are no homes yet
+	_ = f.forEachEntry(parent, func(base string, info fs.FileInfo) error { // a missing directory means that there are no homes yet
 		if info.IsDir() && !isReserved(base) {
 			add(join(join(parent, base), "-"))
 		}

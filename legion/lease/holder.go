@@ -146,10 +146,10 @@ type Intent struct {
 }
 
 // Step advances the holder to the current time and replicated state, and returns the actions to perform.
-func (h *Holder) Step(now clock.Reading, s lord.State, w Intent) []Action {
+func (h *Holder) Step(now clock.Reading, s lord.State, intent Intent) []Action {
 	out := h.CheckDeadlines(now, nil)
-	out = h.followState(now, s, w, out)
-	out = h.followUnlord(s, w, out)
+	out = h.followState(now, s, intent, out)
+	out = h.followUnlord(s, intent, out)
 	out = h.renew(now, out)
 	return h.release(now, out)
 }
@@ -173,9 +173,9 @@ func (h *Holder) CheckDeadlines(now clock.Reading, out []Action) []Action {
 }
 
 // followState reacts to changes of the replicated lease state and of the node's intent.
-func (h *Holder) followState(now clock.Reading, s lord.State, w Intent, out []Action) []Action {
+func (h *Holder) followState(now clock.Reading, s lord.State, intent Intent, out []Action) []Action {
 	if h.phase == Idle {
-		return h.handleOffer(now, s, w, out)
+		return h.handleOffer(now, s, intent, out)
 	}
 
 	ended := s.Epoch > h.epoch || (s.Epoch == h.epoch && (s.Phase == lord.Vacant || s.Phase == lord.Revoked))
@@ -186,11 +186,11 @@ func (h *Holder) followState(now clock.Reading, s lord.State, w Intent, out []Ac
 			h.closeIfStopped()
 		}
 		if h.phase == Idle {
-			return h.handleOffer(now, s, w, out)
+			return h.handleOffer(now, s, intent, out)
 		}
-	case h.phase == Accepting && w.Decline:
+	case h.phase == Accepting && intent.Decline:
 		out = h.StopGracefully(lord.Declined, "offer declined", out)
-	case h.phase == Lord && w.Quit:
+	case h.phase == Lord && intent.Quit:
 		out = h.StopGracefully(lord.Planned, DetailQuit, out)
 	case h.phase != Stopping && s.Epoch == h.epoch && s.Phase == lord.Releasing:
 		out = h.StopGracefully(lord.Planned, "handed over", out)
@@ -200,11 +200,11 @@ func (h *Holder) followState(now clock.Reading, s lord.State, w Intent, out []Ac
 
 // followUnlord decides how long a failed unlord hook is retried (R16). The guardian retries until the lease and the
 // cleanup time end, so the holder only has to stop renewing, or to continue.
-func (h *Holder) followUnlord(s lord.State, w Intent, out []Action) []Action {
-	h.block = w.Block
+func (h *Holder) followUnlord(s lord.State, intent Intent, out []Action) []Action {
+	h.block = intent.Block
 	switch cleared := s.Standing.Unlord[h.node] == (lord.UnlordResult{Epoch: h.epoch}); {
-	case !w.UnlordFailed || h.phase != Stopping || h.workload != workloadUp:
-	case !w.Block:
+	case !intent.UnlordFailed || h.phase != Stopping || h.workload != workloadUp:
+	case !intent.Block:
 		h.renewing = false
 	case cleared && !h.abandoned:
 		h.abandoned = true
@@ -215,7 +215,7 @@ func (h *Holder) followUnlord(s lord.State, w Intent, out []Action) []Action {
 
 // handleOffer accepts or declines a lease offered to this node, or releases a lease that an earlier incarnation of this
 // node still holds.
-func (h *Holder) handleOffer(now clock.Reading, s lord.State, w Intent, out []Action) []Action {
+func (h *Holder) handleOffer(now clock.Reading, s lord.State, intent Intent, out []Action) []Action {
 	if s.Phase == lord.Vacant || s.Holder != h.node || s.Epoch <= h.endedEpoch {
 		return out
 	}
@@ -249,7 +249,7 @@ func (h *Holder) handleOffer(now clock.Reading, s lord.State, w Intent, out []Ac
 		timing:                s.Timing,
 		renewing:              true,
 	}
-	if w.Decline {
+	if intent.Decline {
 		return h.StopGracefully(lord.Declined, "offer declined", out)
 	}
 	return out

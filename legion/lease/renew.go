@@ -36,12 +36,12 @@ type Snapshot struct {
 }
 
 // ValidFor returns the time until the soft deadline, when this node stops being lord. A result of zero or less means
-// that it is not lord. l may be nil.
-func (l *Snapshot) ValidFor(now clock.Reading) time.Duration {
-	if l == nil {
+// that it is not lord. s may be nil.
+func (s *Snapshot) ValidFor(now clock.Reading) time.Duration {
+	if s == nil {
 		return 0
 	}
-	return l.Timing.Lease - l.Timing.Soft - now.MaxSince(l.Start)
+	return s.Timing.Lease - s.Timing.Soft - now.MaxSince(s.Start)
 }
 
 // Snapshot returns a snapshot of the held lease, or nil if the holder is not in Lord.

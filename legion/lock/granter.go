@@ -20,10 +20,10 @@ const maxGrants = 32
 // grantTiming returns the timing of locks. It is the default of legions, unless the control group's raft timeout is so
 // long that such a lease would not survive an election.
 func grantTiming(raftTimeout time.Duration) lord.LeaseTiming {
-	n := lord.Defaults()
-	n.Lease = max(n.Lease, 10*raftTimeout)
-	n.Offer = max(n.Offer, raftTimeout)
-	return n
+	timing := lord.Defaults()
+	timing.Lease = max(timing.Lease, 10*raftTimeout)
+	timing.Offer = max(timing.Offer, raftTimeout)
+	return timing
 }
 
 // Granter decides when to offer, revoke and expire locks. Every node times the leases, and the control leader proposes

@@ -303,9 +303,9 @@ func (s *session) execute(ctx context.Context, actions []lease.Action) {
 // renew sends a renewal. While the last one is in flight, it sends only one retry per renewal interval. A thousand clients
 // that all retried at the full rate would keep a briefly overloaded node overloaded until their leases ended.
 func (s *session) renew(ctx context.Context, r api.RenewLockRequest) {
-	n := s.contender.Holder().Timing()
+	timing := s.contender.Holder().Timing()
 	if s.awaitedSeq != 0 && r.Attempt > 0 {
-		stride := max(int(n.Renew/n.Retry), 1)
+		stride := max(int(timing.Renew/timing.Retry), 1)
 		if r.Attempt%stride != 0 {
 			return
 		}
@@ -315,7 +315,7 @@ func (s *session) renew(ctx context.Context, r api.RenewLockRequest) {
 	s.awaitedSeq = r.Seq
 	s.wg.Go(func() {
 		// A confirmation that arrives after this timeout would already be past its soft deadline.
-		limited, cancel := context.WithTimeout(ctx, n.Lease-n.Soft)
+		limited, cancel := context.WithTimeout(ctx, timing.Lease-timing.Soft)
 		defer cancel()
 		a, err := s.client.RenewLock(limited, r)
 		s.post(ctx, func(now clock.Reading) {

@@ -54,15 +54,15 @@ func (g *Granter) checkLease(d time.Duration) error {
 }
 
 // encodeTiming returns the timing parameters of a grant that its holder needs (R4).
-func encodeTiming(n lord.LeaseTiming) api.LockTiming {
+func encodeTiming(timing lord.LeaseTiming) api.LockTiming {
 	return api.LockTiming{
-		Lease:      n.Lease,
-		Renew:      n.Renew,
-		Retry:      n.Retry,
-		Soft:       n.Soft,
-		Kill:       n.Kill,
-		CrashGrace: n.Grace,
-		StopGrace:  n.StopGrace,
+		Lease:      timing.Lease,
+		Renew:      timing.Renew,
+		Retry:      timing.Retry,
+		Soft:       timing.Soft,
+		Kill:       timing.Kill,
+		CrashGrace: timing.Grace,
+		StopGrace:  timing.StopGrace,
 	}
 }
 

@@ -97,11 +97,11 @@ type ctxWriter struct {
 	io.Writer
 }
 
-func (h ctxWriter) Write(b []byte) (int, error) {
-	if err := h.ctx.Err(); err != nil {
+func (w ctxWriter) Write(b []byte) (int, error) {
+	if err := w.ctx.Err(); err != nil {
 		return 0, err
 	}
-	return h.Writer.Write(b)
+	return w.Writer.Write(b)
 }
 
 // createUnlinkedTemp creates a temporary file in dir and unlinks it, so that it disappears when it is closed.
@@ -116,18 +116,18 @@ func createUnlinkedTemp(dir string) (*os.File, error) {
 // quorumTimeout is how long a backup waits for a quorum. It does not limit the time for writing the backup.
 const quorumTimeout = 5 * time.Second
 
-func dumpGroup(ctx context.Context, g *cachefsm.Group, f *os.File, linearizable bool) (p GroupInfo, err error) {
+func dumpGroup(ctx context.Context, g *cachefsm.Group, f *os.File, linearizable bool) (info GroupInfo, err error) {
 	quorumCtx, cancel := context.WithTimeout(ctx, quorumTimeout)
 	defer cancel()
 	sum := newDigestWriter()
-	p.Index, err = g.Backup(quorumCtx, ctxWriter{ctx, io.MultiWriter(f, sum)}, linearizable)
+	info.Index, err = g.Backup(quorumCtx, ctxWriter{ctx, io.MultiWriter(f, sum)}, linearizable)
 	if err != nil {
-		return p, err
+		return info, err
 	}
-	p.Bytes = sum.bytes
-	p.SHA256 = sum.hexSum()
+	info.Bytes = sum.bytes
+	info.SHA256 = sum.hexSum()
 	_, err = f.Seek(0, io.SeekStart)
-	return p, err
+	return info, err
 }
 
 // writeArchive writes the manifest and both group states as a tar archive to a temporary file, and returns it rewound.
@@ -170,7 +170,7 @@ func writeArchive(ctx context.Context, dir string, manifest Manifest, control, c
 // Read reads a complete backup and verifies the size and SHA-256 digest of each group. If use is not nil, it is called
 // with the state of each group. That happens before the digest is verified, so the caller must discard its work if Read
 // fails.
-func Read(r io.Reader, use func(m Manifest, group string, p GroupInfo, body io.Reader) error) (manifest Manifest, err error) {
+func Read(r io.Reader, use func(m Manifest, group string, info GroupInfo, body io.Reader) error) (manifest Manifest, err error) {
 	t := tar.NewReader(r)
 	h, err := t.Next()
 	if err != nil {
@@ -190,9 +190,9 @@ func Read(r io.Reader, use func(m Manifest, group string, p GroupInfo, body io.R
 		return manifest, fmt.Errorf("backup has format %d, but this binary supports up to %d; use cohort %s",
 			manifest.Format, Format, manifest.Version)
 	}
-	for name, p := range map[string]GroupInfo{"control": manifest.Control, "cache": manifest.Cache} {
-		if p.Bytes < 0 {
-			return manifest, fmt.Errorf("backup manifest has an invalid size for %s: %d bytes", name, p.Bytes)
+	for name, info := range map[string]GroupInfo{"control": manifest.Control, "cache": manifest.Cache} {
+		if info.Bytes < 0 {
+			return manifest, fmt.Errorf("backup manifest has an invalid size for %s: %d bytes", name, info.Bytes)
 		}
 	}
 	for _, part := range []struct {
@@ -206,7 +206,7 @@ func Read(r io.Reader, use func(m Manifest, group string, p GroupInfo, body io.R
 	return manifest, nil
 }
 
-func readGroup(t *tar.Reader, m Manifest, name string, p GroupInfo, use func(Manifest, string, GroupInfo, io.Reader) error) error {
+func readGroup(t *tar.Reader, m Manifest, name string, info GroupInfo, use func(Manifest, string, GroupInfo, io.Reader) error) error {
 	h, err := t.Next()
 	if err == io.EOF { // tar.Reader returns io.EOF unwrapped
 		return errors.New("file is missing")
@@ -214,20 +214,20 @@ func readGroup(t *tar.Reader, m Manifest, name string, p GroupInfo, use func(Man
 	if err != nil {
 		return err
 	}
-	if h.Name != name || h.Size != p.Bytes {
-		return fmt.Errorf("found %s with %d bytes, want %d bytes", filepath.Base(h.Name), h.Size, p.Bytes)
+	if h.Name != name || h.Size != info.Bytes {
+		return fmt.Errorf("found %s with %d bytes, want %d bytes", filepath.Base(h.Name), h.Size, info.Bytes)
 	}
 	sum := newDigestWriter()
 	body := io.TeeReader(t, sum)
 	if use != nil {
-		if err := use(m, name, p, body); err != nil {
+		if err := use(m, name, info, body); err != nil {
 			return err
 		}
 	}
 	if _, err := io.Copy(io.Discard, body); err != nil {
 		return err
 	}
-	if sum.hexSum() != p.SHA256 {
+	if sum.hexSum() != info.SHA256 {
 		return errors.New("SHA-256 mismatch; the backup is corrupt")
 	}
 	return nil
@@ -241,9 +241,9 @@ type digestWriter struct {
 
 func newDigestWriter() *digestWriter { return &digestWriter{Hash: sha256.New()} }
 
-func (s *digestWriter) Write(b []byte) (int, error) {
-	s.bytes += int64(len(b))
-	return s.Hash.Write(b)
+func (w *digestWriter) Write(b []byte) (int, error) {
+	w.bytes += int64(len(b))
+	return w.Hash.Write(b)
 }
 
-func (s *digestWriter) hexSum() string { return hex.EncodeToString(s.Sum(nil)) }
+func (w *digestWriter) hexSum() string { return hex.EncodeToString(w.Sum(nil)) }

@@ -50,15 +50,15 @@ func lockDataDir(dir string) (*lockedDataDir, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &lockedDataDir{dir: dir, id: id}
-	r.control, err = cachefsm.OpenOffline(groupOptions(dir, "control", id.ID))
+	d := &lockedDataDir{dir: dir, id: id}
+	d.control, err = cachefsm.OpenOffline(groupOptions(dir, "control", id.ID))
 	if err == nil {
-		r.cache, err = cachefsm.OpenOffline(groupOptions(dir, "cache", id.ID))
+		d.cache, err = cachefsm.OpenOffline(groupOptions(dir, "cache", id.ID))
 	}
 	if err != nil {
-		return nil, errors.Join(err, r.close())
+		return nil, errors.Join(err, d.close())
 	}
-	return r, nil
+	return d, nil
 }
 
 func groupOptions(dir, group, id string) cachefsm.Options {
@@ -69,41 +69,41 @@ func groupOptions(dir, group, id string) cachefsm.Options {
 	return o
 }
 
-func (r *lockedDataDir) close() error {
+func (d *lockedDataDir) close() error {
 	var errs []error
-	for _, f := range []*cachefsm.OfflineGroup{r.control, r.cache} {
-		if f != nil {
-			errs = append(errs, f.Close())
+	for _, group := range []*cachefsm.OfflineGroup{d.control, d.cache} {
+		if group != nil {
+			errs = append(errs, group.Close())
 		}
 	}
-	return errors.Join(append(errs, r.id.Close())...)
+	return errors.Join(append(errs, d.id.Close())...)
 }
 
-func (r *lockedDataDir) info() (s DataDirInfo, err error) {
-	s.ID = r.id.ID
-	s.Cluster = r.id.ClusterID
+func (d *lockedDataDir) info() (s DataDirInfo, err error) {
+	s.ID = d.id.ID
+	s.Cluster = d.id.ClusterID
 	var rebuild *cachefsm.RebuildError
-	if err := cachefsm.CheckRebuildMarker(r.dir); errors.As(err, &rebuild) {
+	if err := cachefsm.CheckRebuildMarker(d.dir); errors.As(err, &rebuild) {
 		s.RebuildRequired = rebuild.Cause
 	} else if err != nil {
 		return s, err
 	}
-	s.Control, err = r.control.LogPosition()
+	s.Control, err = d.control.LogPosition()
 	if err != nil {
 		return s, err
 	}
-	s.Cache, err = r.cache.LogPosition()
+	s.Cache, err = d.cache.LogPosition()
 	if err != nil {
 		return s, err
 	}
 	if s.Control.Index == 0 && s.Cache.Index == 0 {
 		return s, errors.New("both raft logs are empty; use another node's data directory, or restore a backup")
 	}
-	inControl, err := r.control.IsMember()
+	inControl, err := d.control.IsMember()
 	if err != nil {
 		return s, err
 	}
-	inCache, err := r.cache.IsMember()
+	inCache, err := d.cache.IsMember()
 	switch {
 	case !inControl && !inCache:
 		s.Incomplete = "it is a member of neither raft group, so it lacks cached data and the record of epochs"
@@ -118,12 +118,12 @@ func (r *lockedDataDir) info() (s DataDirInfo, err error) {
 
 // Inspect describes the data directory dir without changing it. It fails if a node is using dir.
 func Inspect(dir string) (s DataDirInfo, err error) {
-	r, err := lockDataDir(dir)
+	d, err := lockDataDir(dir)
 	if err != nil {
 		return s, err
 	}
-	s, err = r.info()
-	return s, errors.Join(err, r.close())
+	s, err = d.info()
+	return s, errors.Join(err, d.close())
 }
 
 // Recover turns the data directory dir into that of a new single-node cluster. It is for use when a majority of the
@@ -140,12 +140,12 @@ func Recover(dir string, at time.Time) (DataDirInfo, error) { return recoverDir(
 func ForceRecover(dir string, at time.Time) (DataDirInfo, error) { return recoverDir(dir, at, true) }
 
 func recoverDir(dir string, at time.Time, force bool) (result DataDirInfo, err error) {
-	r, err := lockDataDir(dir)
+	d, err := lockDataDir(dir)
 	if err != nil {
 		return result, err
 	}
-	defer func() { err = errors.Join(err, r.close()) }()
-	before, err := r.info()
+	defer func() { err = errors.Join(err, d.close()) }()
+	before, err := d.info()
 	if err != nil {
 		return result, err
 	}
@@ -165,17 +165,17 @@ func recoverDir(dir string, at time.Time, force bool) (result DataDirInfo, err e
 	if err != nil {
 		return result, err
 	}
-	if err := errors.Join(r.control.InitIfEmpty(), r.cache.InitIfEmpty()); err != nil {
+	if err := errors.Join(d.control.InitIfEmpty(), d.cache.InitIfEmpty()); err != nil {
 		return result, err
 	}
 	id := bootstrap.NewClusterID()
-	if err := r.control.Recover(id, eraCommand(at)); err != nil {
+	if err := d.control.Recover(id, eraCommand(at)); err != nil {
 		return result, err
 	}
-	if err := r.cache.Recover("", nil); err != nil {
+	if err := d.cache.Recover("", nil); err != nil {
 		return result, err
 	}
-	if err := r.id.ReplaceClusterID(id); err != nil {
+	if err := d.id.ReplaceClusterID(id); err != nil {
 		return result, err
 	}
 	if err := os.Remove(filepath.Join(dir, cachefsm.RebuildMarker)); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -184,7 +184,7 @@ func recoverDir(dir string, at time.Time, force bool) (result DataDirInfo, err e
 	if err := done(); err != nil {
 		return result, err
 	}
-	return r.info()
+	return d.info()
 }
 
 // interruptedMarker is the file that marks a data directory as incomplete while a command rewrites it. It contains the
@@ -241,12 +241,12 @@ func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, 
 	}
 	result.ID = id.ID
 	result.Cluster = bootstrap.NewClusterID()
-	result.Backup, err = Read(backup, func(m Manifest, group string, p GroupInfo, body io.Reader) error {
+	result.Backup, err = Read(backup, func(m Manifest, group string, info GroupInfo, body io.Reader) error {
 		o := groupOptions(dir, group, id.ID)
 		if group == "control" {
-			return cachefsm.Restore(o, body, p.Index, result.Cluster, restoredEraCommand(at, m.At))
+			return cachefsm.Restore(o, body, info.Index, result.Cluster, restoredEraCommand(at, m.At))
 		}
-		return cachefsm.Restore(o, body, p.Index, "", nil)
+		return cachefsm.Restore(o, body, info.Index, "", nil)
 	})
 	if err == nil && at.Add(time.Hour).Before(result.Backup.At) { // epochs would decrease
 		err = fmt.Errorf("system time %s is before the backup's time %s; set the clock first",

@@ -26,7 +26,7 @@ type Disk interface {
 //
 // The leader first checks that the disks of a majority work. If all disks hang, no election can finish before they
 // resume, and it would delay the renewals beyond the end of the stall.
-func (p *Prober) WatchDisk(ctx context.Context, t *Followers, disk Disk) {
+func (p *Prober) WatchDisk(ctx context.Context, fl *Followers, disk Disk) {
 	threshold := p.Timeout * 3 / 2
 	var firstQuery time.Time // of the current stall
 	for {
@@ -38,7 +38,7 @@ func (p *Prober) WatchDisk(ctx context.Context, t *Followers, disk Disk) {
 
 		term := p.Raft.CurrentTerm()
 		leadsWithStalledDisk := func() bool {
-			leads := p.Raft.State() == raft.Leader && p.Raft.CurrentTerm() == term && t.ResignedTerm.Load() != term
+			leads := p.Raft.State() == raft.Leader && p.Raft.CurrentTerm() == term && fl.ResignedTerm.Load() != term
 			return leads && disk.UntilStalled(threshold) < 0
 		}
 		if !leadsWithStalledDisk() {
@@ -57,8 +57,8 @@ func (p *Prober) WatchDisk(ctx context.Context, t *Followers, disk Disk) {
 			continue
 		}
 
-		t.ResignedTerm.Store(term)
-		if next := t.bestSuccessor(working, p.ID, term); next != "" {
+		fl.ResignedTerm.Store(term)
+		if next := fl.bestSuccessor(working, p.ID, term); next != "" {
 			p.RPCs.Go(func() { p.nominate(next, "disk-stalled") })
 		}
 	}

@@ -48,17 +48,17 @@ type followerState struct {
 }
 
 // update calls f with the state of a follower in term, unless a later term has begun.
-func (t *Followers) update(id raft.ServerID, term uint64, f func(*followerState)) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	s := t.all[id]
+func (fl *Followers) update(id raft.ServerID, term uint64, f func(*followerState)) {
+	fl.mu.Lock()
+	defer fl.mu.Unlock()
+	s := fl.all[id]
 	if s == nil || s.term < term {
-		if t.all == nil {
-			t.all = map[raft.ServerID]*followerState{}
+		if fl.all == nil {
+			fl.all = map[raft.ServerID]*followerState{}
 		}
 		now := time.Now()
 		s = &followerState{term: term, contact: now, progress: now, probed: now}
-		t.all[id] = s
+		fl.all[id] = s
 	}
 	if s.term == term {
 		f(s)
@@ -66,8 +66,8 @@ func (t *Followers) update(id raft.ServerID, term uint64, f func(*followerState)
 }
 
 // RecordHeartbeat records the result of a heartbeat.
-func (t *Followers) RecordHeartbeat(id raft.ServerID, term uint64, err error) {
-	t.update(id, term, func(s *followerState) {
+func (fl *Followers) RecordHeartbeat(id raft.ServerID, term uint64, err error) {
+	fl.update(id, term, func(s *followerState) {
 		if err == nil {
 			s.contact = time.Now()
 		} else { // a lost request says nothing about packet sizes while small packets are lost too
@@ -78,8 +78,8 @@ func (t *Followers) RecordHeartbeat(id raft.ServerID, term uint64, err error) {
 }
 
 // RecordAppend records the result of any other AppendEntries RPC.
-func (t *Followers) RecordAppend(id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, err error) {
-	t.update(id, args.Term, func(s *followerState) {
+func (fl *Followers) RecordAppend(id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, err error) {
+	fl.update(id, args.Term, func(s *followerState) {
 		s.lost = err != nil
 		if s.lost {
 			return
@@ -94,8 +94,8 @@ func (t *Followers) RecordAppend(id raft.ServerID, args *raft.AppendEntriesReque
 
 // RecordSnapshotData records that the connection to a follower accepted more of a snapshot. The follower answers no
 // probe until the snapshot is complete.
-func (t *Followers) RecordSnapshotData(id raft.ServerID, term uint64) {
-	t.update(id, term, func(s *followerState) {
+func (fl *Followers) RecordSnapshotData(id raft.ServerID, term uint64) {
+	fl.update(id, term, func(s *followerState) {
 		s.progress = time.Now()
 		s.unanswered = time.Time{}
 		s.lost = false
@@ -103,18 +103,18 @@ func (t *Followers) RecordSnapshotData(id raft.ServerID, term uint64) {
 }
 
 // retain forgets the followers that are not among members, so that one that is added again starts afresh.
-func (t *Followers) retain(members []raft.Server) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	maps.DeleteFunc(t.all, func(id raft.ServerID, _ *followerState) bool {
+func (fl *Followers) retain(members []raft.Server) {
+	fl.mu.Lock()
+	defer fl.mu.Unlock()
+	maps.DeleteFunc(fl.all, func(id raft.ServerID, _ *followerState) bool {
 		return !slices.ContainsFunc(members, func(s raft.Server) bool { return s.ID == id })
 	})
 }
 
 // Signals returns the state of a follower in term, for a leader whose log ends at lastIndex.
-func (t *Followers) Signals(id raft.ServerID, term, lastIndex uint64) FollowerSignals {
+func (fl *Followers) Signals(id raft.ServerID, term, lastIndex uint64) FollowerSignals {
 	f := FollowerSignals{ID: string(id)}
-	t.update(id, term, func(s *followerState) {
+	fl.update(id, term, func(s *followerState) {
 		f.Match = s.match
 		f.Lag = lastIndex - min(s.match, lastIndex)
 		f.LastContact = time.Since(s.contact)

@@ -23,7 +23,7 @@ const (
 
 // WatchPaths makes the leader call send for each follower, with a request that needs full-size packets: every
 // PathInterval, and more often while the follower does not answer. A leader that reaches no majority steps down.
-func (p *Prober) WatchPaths(ctx context.Context, t *Followers, send func(to raft.Server) error) {
+func (p *Prober) WatchPaths(ctx context.Context, fl *Followers, send func(to raft.Server) error) {
 	var resigned [maxProbeResigns]time.Time // the latest step-downs, oldest first
 	tick := time.NewTicker(PathInterval / 3)
 	defer tick.Stop()
@@ -39,19 +39,19 @@ func (p *Prober) WatchPaths(ctx context.Context, t *Followers, send func(to raft
 			continue
 		}
 		members := p.Raft.GetConfiguration().Configuration().Servers
-		t.retain(members)
+		fl.retain(members)
 		countProbes := resigned[0].IsZero() || time.Since(resigned[0]) > probeResignInterval
-		if t.cannotReachMajority(members, p.ID, term, countProbes) && t.ResignedTerm.Swap(term) != term {
+		if fl.cannotReachMajority(members, p.ID, term, countProbes) && fl.ResignedTerm.Swap(term) != term {
 			copy(resigned[:], resigned[1:])
 			resigned[maxProbeResigns-1] = time.Now()
 			p.Log.Warn("raft leader cannot replicate to a majority although heartbeats succeed; stepping down", "term", term)
-			if next := t.bestSuccessor(members, p.ID, term); next != "" {
+			if next := fl.bestSuccessor(members, p.ID, term); next != "" {
 				p.RPCs.Go(func() { p.nominate(next, "packet-loss") })
 			}
 		}
 		for _, m := range members {
-			if string(m.ID) != p.ID && t.beginProbe(m.ID, term) {
-				p.RPCs.Go(func() { t.endProbe(m.ID, term, send(m) == nil) })
+			if string(m.ID) != p.ID && fl.beginProbe(m.ID, term) {
+				p.RPCs.Go(func() { fl.endProbe(m.ID, term, send(m) == nil) })
 			}
 		}
 	}
@@ -68,13 +68,13 @@ func (p *Prober) nominate(id, reason string) {
 
 // bestSuccessor returns the voter other than self that has stored the most entries, among those that still reply to
 // heartbeats, or "" if there is none.
-func (t *Followers) bestSuccessor(members []raft.Server, self string, term uint64) (best string) {
+func (fl *Followers) bestSuccessor(members []raft.Server, self string, term uint64) (best string) {
 	var bestMatch uint64
 	for _, m := range members {
 		if m.Suffrage != raft.Voter || string(m.ID) == self {
 			continue
 		}
-		t.update(m.ID, term, func(s *followerState) {
+		fl.update(m.ID, term, func(s *followerState) {
 			if time.Since(s.contact) < PathInterval && (best == "" || s.match > bestMatch) {
 				best = string(m.ID)
 				bestMatch = s.match
@@ -86,8 +86,8 @@ func (t *Followers) bestSuccessor(members []raft.Server, self string, term uint6
 
 // beginProbe reports whether a path probe is due, and if so records its start. Only a follower that has accepted an
 // append is probed: its term is above 0.
-func (t *Followers) beginProbe(id raft.ServerID, term uint64) (due bool) {
-	t.update(id, term, func(s *followerState) {
+func (fl *Followers) beginProbe(id raft.ServerID, term uint64) (due bool) {
+	fl.update(id, term, func(s *followerState) {
 		due = s.match > 0 && !s.probing && (!s.unanswered.IsZero() || time.Since(s.probed) >= PathInterval*9/10) // ticks are not exact
 		if !due {
 			return
@@ -101,8 +101,8 @@ func (t *Followers) beginProbe(id raft.ServerID, term uint64) (due bool) {
 	return due
 }
 
-func (t *Followers) endProbe(id raft.ServerID, term uint64, answered bool) {
-	t.update(id, term, func(s *followerState) {
+func (fl *Followers) endProbe(id raft.ServerID, term uint64, answered bool) {
+	fl.update(id, term, func(s *followerState) {
 		s.probing = false
 		if answered {
 			s.unanswered = time.Time{}
@@ -113,7 +113,7 @@ func (t *Followers) endProbe(id raft.ServerID, term uint64, answered bool) {
 // cannotReachMajority reports whether the leader self has had no working path to a majority for several seconds because
 // appends, or probes if countProbes is set, are lost while heartbeats succeed. raft would keep such a leader for ever,
 // although the fault may be its own. Behind an MTU black hole, it neither commits nor receives large writes.
-func (t *Followers) cannotReachMajority(members []raft.Server, self string, term uint64, countProbes bool) bool {
+func (fl *Followers) cannotReachMajority(members []raft.Server, self string, term uint64, countProbes bool) bool {
 	voters := 0
 	stalled := 0
 	lost := false
@@ -124,7 +124,7 @@ func (t *Followers) cannotReachMajority(members []raft.Server, self string, term
 		if voters++; string(m.ID) == self {
 			continue
 		}
-		t.update(m.ID, term, func(s *followerState) {
+		fl.update(m.ID, term, func(s *followerState) {
 			if countProbes && !s.unanswered.IsZero() && time.Since(s.unanswered) > ResignAfter {
 				stalled = stalled + 1
 				lost = true

@@ -25,33 +25,33 @@ type Signals struct {
 }
 
 // Signals returns the current state of the disk. It does not block or allocate.
-func (d *Store) Signals() Signals {
-	_, median, _ := d.latency.summary()
-	return Signals{SyncLatency: cmp.Or(time.Duration(d.probeLatency.Load()), median), SyncAge: d.syncAge(), Stalled: d.IsStalled()}
+func (st *Store) Signals() Signals {
+	_, median, _ := st.latency.summary()
+	return Signals{SyncLatency: cmp.Or(time.Duration(st.probeLatency.Load()), median), SyncAge: st.syncAge(), Stalled: st.IsStalled()}
 }
 
 // BaselineLatency returns the shortest of the last four writes, so that one stalled write does not affect it. It is 0
 // until there have been four.
-func (d *Store) BaselineLatency() time.Duration {
-	shortest, _, _ := d.latency.summary()
+func (st *Store) BaselineLatency() time.Duration {
+	shortest, _, _ := st.latency.summary()
 	return shortest
 }
 
 // IsStalled reports whether the write in progress has taken so long that the disk counts as hung. The threshold grows
 // with the recent write latency, because a disk that is always slow is better than none.
-func (d *Store) IsStalled() bool { return d.UntilStalled(StallThreshold) < 0 }
+func (st *Store) IsStalled() bool { return st.UntilStalled(StallThreshold) < 0 }
 
 // UntilStalled returns the shortest time until a write has taken longer than both threshold and four times the baseline
 // latency. It is negative if the write in progress has.
-func (d *Store) UntilStalled(threshold time.Duration) time.Duration {
-	return max(threshold, 4*d.BaselineLatency()) - d.syncAge()
+func (st *Store) UntilStalled(threshold time.Duration) time.Duration {
+	return max(threshold, 4*st.BaselineLatency()) - st.syncAge()
 }
 
 // syncAge returns the age of the oldest write or probe in progress, or 0.
-func (d *Store) syncAge() (age time.Duration) {
-	for _, start := range [...]int64{d.writeStart.Load(), d.probeStart.Load()} {
+func (st *Store) syncAge() (age time.Duration) {
+	for _, start := range [...]int64{st.writeStart.Load(), st.probeStart.Load()} {
 		if start != 0 {
-			age = max(age, time.Since(d.opened)-time.Duration(start))
+			age = max(age, time.Since(st.opened)-time.Duration(start))
 		}
 	}
 	return age
@@ -59,28 +59,28 @@ func (d *Store) syncAge() (age time.Duration) {
 
 // RunProbe syncs a small file whenever raft has written nothing for probeInterval, until ctx is done. A hung disk would
 // otherwise go unnoticed in an idle group.
-func (d *Store) RunProbe(ctx context.Context) {
+func (st *Store) RunProbe(ctx context.Context) {
 	tick := time.NewTicker(probeInterval)
 	defer tick.Stop()
-	for _, _, writes := d.latency.summary(); ; {
+	for _, _, writes := st.latency.summary(); ; {
 		var done chan struct{}
 		select {
-		case done = <-d.probeNow:
+		case done = <-st.probeNow:
 		case <-tick.C:
-			if _, _, now := d.latency.summary(); now != writes {
+			if _, _, now := st.latency.summary(); now != writes {
 				writes = now
 				continue
 			}
 		case <-ctx.Done():
 			return
 		}
-		start := max(time.Since(d.opened), 1)
-		d.probeStart.Store(int64(start))
-		err := d.syncProbeFile()
-		d.probeStart.Store(0)
-		d.probeLatency.Store(int64(time.Since(d.opened) - start))
+		start := max(time.Since(st.opened), 1)
+		st.probeStart.Store(int64(start))
+		err := st.syncProbeFile()
+		st.probeStart.Store(0)
+		st.probeLatency.Store(int64(time.Since(st.opened) - start))
 		if err != nil { // the file holds no state; a failed raft write stops the group
-			d.o.Log.Debug("disk probe failed", "err", err)
+			st.o.Log.Debug("disk probe failed", "err", err)
 		}
 		if done != nil {
 			close(done)
@@ -93,19 +93,19 @@ var ErrStalled = errors.New("the disk is stalled")
 
 // Check probes the disk now, and returns ErrStalled if the probe or another write hangs. Unlike Signals, it detects
 // a stall that has only just begun. It does not probe unless RunProbe is running.
-func (d *Store) Check(ctx context.Context) error {
+func (st *Store) Check(ctx context.Context) error {
 	tick := time.NewTicker(StallThreshold / 10)
 	defer tick.Stop()
-	request := d.probeNow
+	request := st.probeNow
 	done := make(chan struct{})
-	for !d.IsStalled() {
+	for !st.IsStalled() {
 		select {
 		case request <- done:
 			request = nil
 		case <-done:
 			return nil
 		case <-tick.C:
-			if request != nil && d.syncAge() == 0 {
+			if request != nil && st.syncAge() == 0 {
 				return nil // RunProbe has not started or has returned
 			}
 		case <-ctx.Done():
@@ -115,14 +115,14 @@ func (d *Store) Check(ctx context.Context) error {
 	return ErrStalled
 }
 
-func (d *Store) syncProbeFile() error {
-	if err := d.o.BeforeWrite(); err != nil {
+func (st *Store) syncProbeFile() error {
+	if err := st.o.BeforeWrite(); err != nil {
 		return err
 	}
-	if d.o.Dir == "" {
+	if st.o.Dir == "" {
 		return nil
 	}
-	f, err := os.OpenFile(filepath.Join(d.o.Dir, "probe"), os.O_WRONLY|os.O_CREATE, 0o600)
+	f, err := os.OpenFile(filepath.Join(st.o.Dir, "probe"), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
 	}

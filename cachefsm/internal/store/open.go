@@ -23,55 +23,55 @@ func Open(o Options) (*Store, error) {
 	if o.BeforeWrite == nil {
 		o.BeforeWrite = func() error { return nil }
 	}
-	d := &Store{o: o, failed: make(chan struct{}), opened: time.Now(), probeNow: make(chan chan struct{})}
-	d.FirstNeededIndex = func() uint64 { return math.MaxUint64 }
-	d.CommitNeedsFollower = func() bool { return false }
+	store := &Store{o: o, failed: make(chan struct{}), opened: time.Now(), probeNow: make(chan chan struct{})}
+	store.FirstNeededIndex = func() uint64 { return math.MaxUint64 }
+	store.CommitNeedsFollower = func() bool { return false }
 	if o.Dir == "" {
 		memory := raft.NewInmemStore()
-		d.Backends = Backends{memory, memory, NewMemorySnapshots()}
-	} else if err := d.openFiles(o.Dir); err != nil {
-		return nil, errors.Join(err, d.Close())
+		store.Backends = Backends{memory, memory, NewMemorySnapshots()}
+	} else if err := store.openFiles(o.Dir); err != nil {
+		return nil, errors.Join(err, store.Close())
 	}
 	if o.Wrap != nil {
-		o.Wrap(&d.Backends)
+		o.Wrap(&store.Backends)
 	}
-	all, err := d.Snapshots.List()
+	all, err := store.Snapshots.List()
 	if len(all) > 0 {
-		d.latestSnapshot.Store(all[0])
+		store.latestSnapshot.Store(all[0])
 	}
 	if err == nil && o.Dir != "" {
-		err = d.repairAfterCrash()
+		err = store.repairAfterCrash()
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("repair raft state in %s after a crash: %w", o.Dir, err), d.Close())
+		return nil, errors.Join(fmt.Errorf("repair raft state in %s after a crash: %w", o.Dir, err), store.Close())
 	}
-	return d, nil
+	return store, nil
 }
 
-func (d *Store) openFiles(dir string) error {
+func (st *Store) openFiles(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	snapshot, err := checkSnapshots(filepath.Join(dir, "snapshots"), !d.o.Lazy)
+	snapshot, err := checkSnapshots(filepath.Join(dir, "snapshots"), !st.o.Lazy)
 	if err != nil {
 		return err
 	}
-	d.StableStore, err = d.openBolt(filepath.Join(dir, "term.db"))
+	st.StableStore, err = st.openBolt(filepath.Join(dir, "term.db"))
 	if err != nil {
 		return err
 	}
-	logs, err := d.openBolt(filepath.Join(dir, "log.db"))
+	logs, err := st.openBolt(filepath.Join(dir, "log.db"))
 	if err == nil {
-		err = logs.checkEntries(snapshot, d.o.Lazy)
+		err = logs.checkEntries(snapshot, st.o.Lazy)
 	}
 	if err != nil {
 		return err
 	}
-	d.LogStore = logs
-	if err := d.removePartialSnapshots(""); err != nil {
+	st.LogStore = logs
+	if err := st.removePartialSnapshots(""); err != nil {
 		return err
 	}
-	d.Snapshots, err = OpenSnapshots(dir, d.o.RaftLog, d.Fail)
+	st.Snapshots, err = OpenSnapshots(dir, st.o.RaftLog, st.Fail)
 	if err != nil {
 		return err
 	}
@@ -80,8 +80,8 @@ func (d *Store) openFiles(dir string) error {
 
 // removePartialSnapshots removes the unfinished snapshot id, or all unfinished snapshots if id is "". raft ignores them
 // but never deletes them.
-func (d *Store) removePartialSnapshots(id string) error {
-	dir := filepath.Join(d.o.Dir, "snapshots")
+func (st *Store) removePartialSnapshots(id string) error {
+	dir := filepath.Join(st.o.Dir, "snapshots")
 	all, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -96,34 +96,34 @@ func (d *Store) removePartialSnapshots(id string) error {
 
 // repairAfterCrash completes two multi-step operations that raft does not resume after a crash: installing a snapshot
 // and bootstrapping.
-func (d *Store) repairAfterCrash() error {
-	last, err := d.LastIndex()
+func (st *Store) repairAfterCrash() error {
+	last, err := st.LastIndex()
 	if err != nil {
 		return err
 	}
 	if last > 0 { // the node may have crashed after installing a snapshot, before discarding the old log
-		if !d.IsMonotonic() {
+		if !st.IsMonotonic() {
 			return nil
 		}
-		first, err := d.FirstIndex()
+		first, err := st.FirstIndex()
 		if err != nil {
 			return err
 		}
-		return d.LogStore.DeleteRange(first, last)
+		return st.LogStore.DeleteRange(first, last)
 	}
 	// If a bootstrap crashed between storing term 1 and the first entry, reset the term so that it can be retried. No
 	// votes are cast in term 1.
-	term, err := d.GetUint64(keyTerm)
+	term, err := st.GetUint64(keyTerm)
 	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return nil
 	}
 	if err != nil || term != 1 {
 		return err
 	}
-	if _, err := d.Get(keyVote); err == nil || d.LatestSnapshot() != nil {
+	if _, err := st.Get(keyVote); err == nil || st.LatestSnapshot() != nil {
 		return nil
 	}
-	return d.StableStore.SetUint64(keyTerm, 0)
+	return st.StableStore.SetUint64(keyTerm, 0)
 }
 
 // The keys that hashicorp/raft uses in the stable store.
@@ -134,7 +134,7 @@ var (
 )
 
 // openBolt verifies and opens the bolt file at path, or creates it.
-func (d *Store) openBolt(path string) (*checkedStore, error) {
+func (st *Store) openBolt(path string) (*checkedStore, error) {
 	err := checkBolt(path)
 	if errors.Is(err, os.ErrNotExist) {
 		err = createAtomically(path, func(temporary string) error {
@@ -158,8 +158,8 @@ func (d *Store) openBolt(path string) (*checkedStore, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
-	s := &checkedStore{store: b, path: path, fail: d.Fail}
-	d.files = append(d.files, s)
+	s := &checkedStore{store: b, path: path, fail: st.Fail}
+	st.files = append(st.files, s)
 	return s, nil
 }
 

@@ -35,8 +35,8 @@ func (w *pendingWrite) lastIndex() uint64 { return w.entries[len(w.entries)-1].I
 
 // mayReturnEarly reports whether the entries may be written in the background. A configuration takes effect when it is
 // appended, and may leave the leader as the only voter.
-func (d *Store) mayReturnEarly(entries []*raft.Log) bool {
-	return len(entries) > 0 && d.CommitNeedsFollower() && !HasConfiguration(entries)
+func (st *Store) mayReturnEarly(entries []*raft.Log) bool {
+	return len(entries) > 0 && st.CommitNeedsFollower() && !HasConfiguration(entries)
 }
 
 // HasConfiguration reports whether one of the entries changes the membership.
@@ -45,26 +45,26 @@ func HasConfiguration(entries []*raft.Log) bool {
 }
 
 // startAppend starts a pending write, once the previous one has succeeded. Close waits for its goroutine.
-func (d *Store) startAppend(entries []*raft.Log) error {
-	if err := d.awaitWritable(); err != nil {
+func (st *Store) startAppend(entries []*raft.Log) error {
+	if err := st.awaitWritable(); err != nil {
 		return err
 	}
 
 	w := &pendingWrite{entries: entries, done: make(chan struct{})}
-	d.pending.Store(w)
+	st.pending.Store(w)
 	go func() {
 		defer close(w.done)
-		w.err = d.timedWrite(appendAction, func() error { return d.LogStore.StoreLogs(entries) })
+		w.err = st.timedWrite(appendAction, func() error { return st.LogStore.StoreLogs(entries) })
 		if w.err == nil {
-			d.pending.Store(nil)
+			st.pending.Store(nil)
 		}
 	}()
 	return nil
 }
 
 // awaitPending waits for the pending write, if there is one, and returns its result.
-func (d *Store) awaitPending() error {
-	w := d.pending.Load()
+func (st *Store) awaitPending() error {
+	w := st.pending.Load()
 	if w == nil {
 		return nil
 	}
@@ -73,26 +73,26 @@ func (d *Store) awaitPending() error {
 }
 
 // awaitWritable waits for the pending write. It returns an error if that or any earlier access has failed.
-func (d *Store) awaitWritable() error {
-	if err := d.awaitPending(); err != nil {
+func (st *Store) awaitWritable() error {
+	if err := st.awaitPending(); err != nil {
 		return err
 	}
-	return d.Err()
+	return st.Err()
 }
 
 var errCanceled = errors.New("the wait for the disk was canceled")
 
 // AwaitDurable waits until an entry that StoreLogs has accepted is synced. It fails if the write of that entry fails, if the
 // disk stalls, or if cancel is closed.
-func (d *Store) AwaitDurable(l *raft.Log, cancel <-chan struct{}) error {
-	w := d.pending.Load()
+func (st *Store) AwaitDurable(l *raft.Log, cancel <-chan struct{}) error {
+	w := st.pending.Load()
 	if e := w.entry(l.Index); e == nil || e.Term != l.Term {
 		return nil // its write has succeeded, or it would still be pending
 	}
 
 	tick := time.NewTicker(StallThreshold / 10)
 	defer tick.Stop()
-	for !d.IsStalled() {
+	for !st.IsStalled() {
 		select {
 		case <-w.done:
 			return w.err
@@ -105,18 +105,18 @@ func (d *Store) AwaitDurable(l *raft.Log, cancel <-chan struct{}) error {
 }
 
 // ReadLog reads an entry, which may be pending. Unlike GetLog, it never exits the calling goroutine.
-func (d *Store) ReadLog(index uint64, l *raft.Log) error {
-	if e := d.pending.Load().entry(index); e != nil {
+func (st *Store) ReadLog(index uint64, l *raft.Log) error {
+	if e := st.pending.Load().entry(index); e != nil {
 		*l = *e
 		return nil
 	}
-	return d.LogStore.GetLog(index, l)
+	return st.LogStore.GetLog(index, l)
 }
 
 // FirstIndex implements raft.LogStore. It includes pending entries.
-func (d *Store) FirstIndex() (uint64, error) {
-	w := d.pending.Load() // before the log is read, because the write may finish in between
-	first, err := d.LogStore.FirstIndex()
+func (st *Store) FirstIndex() (uint64, error) {
+	w := st.pending.Load() // before the log is read, because the write may finish in between
+	first, err := st.LogStore.FirstIndex()
 	if err == nil && first == 0 && w != nil {
 		return w.entries[0].Index, nil
 	}
@@ -124,9 +124,9 @@ func (d *Store) FirstIndex() (uint64, error) {
 }
 
 // LastIndex implements raft.LogStore. It includes pending entries.
-func (d *Store) LastIndex() (uint64, error) {
-	if w := d.pending.Load(); w != nil {
+func (st *Store) LastIndex() (uint64, error) {
+	if w := st.pending.Load(); w != nil {
 		return w.lastIndex(), nil
 	}
-	return d.LogStore.LastIndex()
+	return st.LogStore.LastIndex()
 }

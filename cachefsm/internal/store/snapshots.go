@@ -14,8 +14,8 @@ import (
 
 // GuardedSnapshots returns the snapshot store for a running raft. It rejects outdated snapshots, and times out stalled
 // transfers because raft reads an incoming snapshot to the end before it does anything else, even vote.
-func (d *Store) GuardedSnapshots(idleTimeout time.Duration, closeInbound func()) raft.SnapshotStore {
-	return guardedSnapshotStore{SnapshotStore: d.Snapshots, idleTimeout: idleTimeout, closeInbound: closeInbound, disk: d}
+func (st *Store) GuardedSnapshots(idleTimeout time.Duration, closeInbound func()) raft.SnapshotStore {
+	return guardedSnapshotStore{SnapshotStore: st.Snapshots, idleTimeout: idleTimeout, closeInbound: closeInbound, disk: st}
 }
 
 type guardedSnapshotStore struct {

@@ -69,51 +69,51 @@ type Store struct {
 }
 
 // RaftStarted must be called once raft runs. From then on an error is permanent, and exits a goroutine that would panic.
-func (d *Store) RaftStarted() { d.raftStarted.Store(true) }
+func (st *Store) RaftStarted() { st.raftStarted.Store(true) }
 
 // RaftStopping must be called before raft is shut down. It aborts a snapshot that is being written.
-func (d *Store) RaftStopping() { d.shuttingDown.Store(true) }
+func (st *Store) RaftStopping() { st.shuttingDown.Store(true) }
 
 // LatestSnapshot returns the index and term of the latest snapshot, or nil. Only one that Open found has an ID.
-func (d *Store) LatestSnapshot() *raft.SnapshotMeta { return d.latestSnapshot.Load() }
+func (st *Store) LatestSnapshot() *raft.SnapshotMeta { return st.latestSnapshot.Load() }
 
 // Close waits for the pending write, and closes the files.
-func (d *Store) Close() error {
-	errs := []error{d.awaitPending()}
-	for _, f := range d.files {
+func (st *Store) Close() error {
+	errs := []error{st.awaitPending()}
+	for _, f := range st.files {
 		errs = append(errs, f.Close())
 	}
-	d.files = nil
+	st.files = nil
 	return errors.Join(errs...)
 }
 
 // Fail marks the storage as permanently failed if err is not nil and raft is running. It returns err.
-func (d *Store) Fail(action string, err error) error {
-	if err == nil || !d.raftStarted.Load() || d.shuttingDown.Load() {
+func (st *Store) Fail(action string, err error) error {
+	if err == nil || !st.raftStarted.Load() || st.shuttingDown.Load() {
 		return err
 	}
-	d.once.Do(func() {
-		d.err = fmt.Errorf("%s: %w", action, err)
-		close(d.failed)
+	st.once.Do(func() {
+		st.err = fmt.Errorf("%s: %w", action, err)
+		close(st.failed)
 		if _, damaged := errors.AsType[*damage.Error](err); damaged { // the error contains the remedy
-			d.o.Log.Error("raft storage is damaged; leaving the group", "op", action, "err", err)
+			st.o.Log.Error("raft storage is damaged; leaving the group", "op", action, "err", err)
 			return
 		}
-		d.o.Log.Error("raft storage failed; leaving the group: free disk space or repair the disk, then restart the node",
+		st.o.Log.Error("raft storage failed; leaving the group: free disk space or repair the disk, then restart the node",
 			"op", action, "err", err)
 	})
 	return err
 }
 
 // Failed returns a channel that is closed when the storage fails.
-func (d *Store) Failed() <-chan struct{} { return d.failed }
+func (st *Store) Failed() <-chan struct{} { return st.failed }
 
 // Err returns the first storage error, or nil. The error is permanent: even if the disk recovers, its contents
 // cannot be trusted.
-func (d *Store) Err() error {
+func (st *Store) Err() error {
 	select {
-	case <-d.failed:
-		return d.err
+	case <-st.failed:
+		return st.err
 	default:
 		return nil
 	}
@@ -121,61 +121,61 @@ func (d *Store) Err() error {
 
 // GetLog implements raft.LogStore. raft panics when it cannot read an entry that it needs, so on a read error GetLog
 // exits the calling goroutine instead and the group shuts down.
-func (d *Store) GetLog(index uint64, l *raft.Log) error {
-	err := d.ReadLog(index, l)
-	if err != nil && !errors.Is(err, raft.ErrLogNotFound) && d.raftStarted.Load() {
-		d.Fail("read raft log", err)
+func (st *Store) GetLog(index uint64, l *raft.Log) error {
+	err := st.ReadLog(index, l)
+	if err != nil && !errors.Is(err, raft.ErrLogNotFound) && st.raftStarted.Load() {
+		st.Fail("read raft log", err)
 		runtime.Goexit()
 	}
 	return err
 }
 
 // StoreLog implements raft.LogStore.
-func (d *Store) StoreLog(l *raft.Log) error { return d.StoreLogs([]*raft.Log{l}) }
+func (st *Store) StoreLog(l *raft.Log) error { return st.StoreLogs([]*raft.Log{l}) }
 
 const appendAction = "append to raft log"
 
 // StoreLogs appends entries and returns once they are synced to disk, unless they can be a pendingWrite. If it fails on the
 // leader, the leader steps down.
-func (d *Store) StoreLogs(ls []*raft.Log) error {
-	if d.mayReturnEarly(ls) {
-		return d.startAppend(ls)
+func (st *Store) StoreLogs(ls []*raft.Log) error {
+	if st.mayReturnEarly(ls) {
+		return st.startAppend(ls)
 	}
-	return d.write(appendAction, func() error { return d.LogStore.StoreLogs(ls) })
+	return st.write(appendAction, func() error { return st.LogStore.StoreLogs(ls) })
 }
 
 // write runs a store operation that blocks raft's main loop.
-func (d *Store) write(action string, write func() error) error {
-	if err := d.awaitWritable(); err != nil {
+func (st *Store) write(action string, write func() error) error {
+	if err := st.awaitWritable(); err != nil {
 		return err
 	}
-	return d.timedWrite(action, write)
+	return st.timedWrite(action, write)
 }
 
 // timedWrite runs a store operation, and records its latency and any failure.
-func (d *Store) timedWrite(action string, write func() error) error {
-	start := max(time.Since(d.opened), 1)
-	d.writeStart.Store(int64(start))
-	err := d.o.BeforeWrite()
+func (st *Store) timedWrite(action string, write func() error) error {
+	start := max(time.Since(st.opened), 1)
+	st.writeStart.Store(int64(start))
+	err := st.o.BeforeWrite()
 	if err == nil {
 		err = write()
 	}
-	d.writeStart.Store(0)
-	d.probeLatency.Store(0)
-	d.latency.record(time.Since(d.opened) - start)
-	return d.Fail(action, err)
+	st.writeStart.Store(0)
+	st.probeLatency.Store(0)
+	st.latency.record(time.Since(st.opened) - start)
+	return st.Fail(action, err)
 }
 
 // DeleteRange deletes entries that a snapshot covers or that conflict with a newer leader's log.
-func (d *Store) DeleteRange(from, to uint64) error {
-	if err := d.awaitWritable(); err != nil {
+func (st *Store) DeleteRange(from, to uint64) error {
+	if err := st.awaitWritable(); err != nil {
 		return err
 	}
 	from = max(from, 1) // raft passes 0 for an empty log, which makes InmemStore's last index wrap to 2^64-1
-	if to = min(to, d.FirstNeededIndex()-1); to < from {
+	if to = min(to, st.FirstNeededIndex()-1); to < from {
 		return nil // raft includes these entries in its next compaction
 	}
-	return d.Fail("truncate raft log", d.LogStore.DeleteRange(from, to))
+	return st.Fail("truncate raft log", st.LogStore.DeleteRange(from, to))
 }
 
 // IsMonotonic tells raft, after it has installed a snapshot, whether to discard the whole log (true) or to compact it
@@ -184,39 +184,39 @@ func (d *Store) DeleteRange(from, to uint64) error {
 // If the log contains the snapshot's last entry, or continues directly after it, the snapshot was delayed or
 // duplicated. The later entries have been acknowledged and must be kept. Otherwise the whole log is discarded: it may
 // end with uncommitted entries of a deposed leader, which this node would replicate if it became leader.
-func (d *Store) IsMonotonic() bool {
-	s := d.LatestSnapshot()
+func (st *Store) IsMonotonic() bool {
+	s := st.LatestSnapshot()
 	if s == nil {
 		return false
 	}
 	var last raft.Log
-	err := d.ReadLog(s.Index, &last)
+	err := st.ReadLog(s.Index, &last)
 	if errors.Is(err, raft.ErrLogNotFound) {
-		return errors.Is(d.ReadLog(s.Index+1, &last), raft.ErrLogNotFound)
+		return errors.Is(st.ReadLog(s.Index+1, &last), raft.ErrLogNotFound)
 	}
 	return err == nil && last.Term != s.Term
 }
 
 // Set stores a vote and then its term, the reverse of raft's order. A crash between the two writes must not leave the
 // new term with the old vote, which would then count again.
-func (d *Store) Set(key, val []byte) error {
-	return d.write("store raft vote", func() error {
-		if err := d.StableStore.Set(key, val); err != nil {
+func (st *Store) Set(key, val []byte) error {
+	return st.write("store raft vote", func() error {
+		if err := st.StableStore.Set(key, val); err != nil {
 			return err
 		}
-		return d.StableStore.SetUint64(keyVoteTerm, d.voteTerm)
+		return st.StableStore.SetUint64(keyVoteTerm, st.voteTerm)
 	})
 }
 
 // SetUint64 stores a term. raft panics if that fails, so on an error SetUint64 exits the calling goroutine before
 // anything depends on the term, and the group shuts down.
-func (d *Store) SetUint64(key []byte, val uint64) error {
+func (st *Store) SetUint64(key []byte, val uint64) error {
 	if bytes.Equal(key, keyVoteTerm) { // deferred to Set, which raft calls next
-		d.voteTerm = val
+		st.voteTerm = val
 		return nil
 	}
-	err := d.write("store raft term", func() error { return d.StableStore.SetUint64(key, val) })
-	if err != nil && d.raftStarted.Load() {
+	err := st.write("store raft term", func() error { return st.StableStore.SetUint64(key, val) })
+	if err != nil && st.raftStarted.Load() {
 		runtime.Goexit()
 	}
 	return err

@@ -17,50 +17,50 @@ const familyRefreshInterval = time.Second
 
 // handleRunningCopy checks whether the pidfile names a copy of the daemon that the guardian did not start, and reports
 // whether it does. It adopts a confirmed copy. If the process only may be a copy, the start fails and is retried.
-func (k *daemonRunner) handleRunningCopy(g *guardianProcess, now clock.Reading) bool {
-	p, identity := proc.Identify(k.spec.Pidfile, k.spec.Command, k.spec.ProcAttr.Dir, ProcessName)
+func (r *daemonRunner) handleRunningCopy(g *guardianProcess, now clock.Reading) bool {
+	p, identity := proc.Identify(r.spec.Pidfile, r.spec.Command, r.spec.ProcAttr.Dir, ProcessName)
 	if identity == proc.Absent || identity == proc.Unrelated || proc.IsDescendant(p, g.self) {
 		return false
 	}
 	if identity != proc.Confirmed {
-		g.sendLog(k.spec.Name, fmt.Sprintf("not starting the daemon: %s names process %d, which may be a running copy but cannot be adopted; "+
-			"stop that process, or remove the file if it is stale", k.spec.Pidfile, p.PID), true)
-		k.backOff(g, now, "may already be running")
+		g.sendLog(r.spec.Name, fmt.Sprintf("not starting the daemon: %s names process %d, which may be a running copy but cannot be adopted; "+
+			"stop that process, or remove the file if it is stale", r.spec.Pidfile, p.PID), true)
+		r.backOff(g, now, "may already be running")
 		return true
 	}
 	fd, err := p.OpenPidfd()
 	if err != nil {
-		k.backOff(g, now, "cannot adopt running copy: "+err.Error())
+		r.backOff(g, now, "cannot adopt running copy: "+err.Error())
 		return true
 	}
-	k.track(g, p)
-	k.starts++
-	k.child = nil
-	k.pid = p.PID
-	k.pidfd = fd
-	k.sessions = nil
-	k.isolated = false
-	k.startedAt = now.Boot
-	k.nextPoll = now.Boot + familyRefreshInterval
-	k.setState(protocol.Running)
-	g.sendLog(k.spec.Name, fmt.Sprintf("adopted process %d, which was already running; it stops with the node", p.PID), false)
+	r.track(g, p)
+	r.starts++
+	r.child = nil
+	r.pid = p.PID
+	r.pidfd = fd
+	r.sessions = nil
+	r.isolated = false
+	r.startedAt = now.Boot
+	r.nextPoll = now.Boot + familyRefreshInterval
+	r.setState(protocol.Running)
+	g.sendLog(r.spec.Name, fmt.Sprintf("adopted process %d, which was already running; it stops with the node", p.PID), false)
 	return true
 }
 
 // track makes the guardian responsible for p, which is not its descendant. It also records p on disk, so that the node
 // can kill it if the guardian dies.
-func (k *daemonRunner) track(g *guardianProcess, p proc.Process) {
-	k.external.Add(p)
+func (r *daemonRunner) track(g *guardianProcess, p proc.Process) {
+	r.external.Add(p)
 	g.adopted = true
 	if err := proc.RecordAdopted(proc.AdoptedPath(g.assignment.StateFile), p); err != nil {
-		g.sendLog(k.spec.Name, "failed to record adopted process; it would survive a crash of the guardian: "+err.Error(), true)
+		g.sendLog(r.spec.Name, "failed to record adopted process; it would survive a crash of the guardian: "+err.Error(), true)
 	}
 }
 
 // signalExternal sends sig to the live processes of all adopted daemons, and returns their number.
 func (g *guardianProcess) signalExternal(sig unix.Signal) (count int) {
-	for _, k := range g.daemons {
-		count += k.external.Signal(sig)
+	for _, runner := range g.daemons {
+		count += runner.external.Signal(sig)
 	}
 	return count
 }

@@ -72,9 +72,9 @@ func (g *guardianProcess) handleMessage(m *protocol.Message) {
 	case protocol.KindSignalAllOnStop:
 		g.program.signalAll = true
 	case protocol.KindJobStop:
-		for _, e := range g.jobs {
-			if e.id == m.JobID {
-				e.stop(g, g.clock.Now())
+		for _, job := range g.jobs {
+			if job.id == m.JobID {
+				job.stop(g, g.clock.Now())
 			}
 		}
 	}
@@ -120,21 +120,21 @@ func (g *guardianProcess) armKillTimer() {
 func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 	g.assignment = a
 	g.cgroup = proc.Cgroup(a.Cgroup)
-	c := &g.assignment.Spec
-	c.Timing.Grace = cmp.Or(c.Timing.Grace, protocol.DefaultGrace)
-	c.Timing.StopGrace = cmp.Or(c.Timing.StopGrace, protocol.DefaultStopGrace)
-	c.HookTimeout = cmp.Or(c.HookTimeout, protocol.DefaultHookTimeout)
-	g.deadline = deadline.Deadline{Timing: c.Timing, Since: c.Since, Forever: c.Forever}
-	g.env = append(c.Env, protocol.EnvNode+"="+c.Node)
-	if c.Legion != "" {
-		g.env = append(g.env, protocol.EnvLegion+"="+c.Legion, fmt.Sprintf("%s=%d", protocol.EnvEpoch, c.Epoch))
+	spec := &g.assignment.Spec
+	spec.Timing.Grace = cmp.Or(spec.Timing.Grace, protocol.DefaultGrace)
+	spec.Timing.StopGrace = cmp.Or(spec.Timing.StopGrace, protocol.DefaultStopGrace)
+	spec.HookTimeout = cmp.Or(spec.HookTimeout, protocol.DefaultHookTimeout)
+	g.deadline = deadline.Deadline{Timing: spec.Timing, Since: spec.Since, Forever: spec.Forever}
+	g.env = append(spec.Env, protocol.EnvNode+"="+spec.Node)
+	if spec.Legion != "" {
+		g.env = append(g.env, protocol.EnvLegion+"="+spec.Legion, fmt.Sprintf("%s=%d", protocol.EnvEpoch, spec.Epoch))
 	}
-	g.namespace.mode, _ = c.Isolation() // the node has already rejected conflicting settings
-	for i, d := range c.Daemons {
+	g.namespace.mode, _ = spec.Isolation() // the node has already rejected conflicting settings
+	for i, d := range spec.Daemons {
 		g.daemons = append(g.daemons, newDaemonRunner(i, d))
 	}
-	g.hooks = hookSequence{commands: c.LordHooks, label: "lord hook", timeout: c.HookTimeout}
-	g.program.pending = c.Program.Path != ""
+	g.hooks = hookSequence{commands: spec.LordHooks, label: "lord hook", timeout: spec.HookTimeout}
+	g.program.pending = spec.Program.Path != ""
 	g.phase = phaseLordHooks
 	g.onlyUnlordLeft = len(a.Unlord) > 0
 	g.armKillTimer()
@@ -163,11 +163,11 @@ func (g *guardianProcess) finishShutdown() {
 		return
 	}
 	g.phase = phaseExit
-	c := &g.assignment.Spec
-	if g.result.Undone && len(c.Ticket) > 0 && !g.noTicket {
-		ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(c.Timing.Wait, c.Timing.Lease+c.Timing.Lease/20, time.Second))
+	spec := &g.assignment.Spec
+	if g.result.Undone && len(spec.Ticket) > 0 && !g.noTicket {
+		ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(spec.Timing.Wait, spec.Timing.Lease+spec.Timing.Lease/20, time.Second))
 		defer cancel()
 		setProcessName(TicketProcessName)
-		broadcastTicket(ctx, c.Voters, c.Ticket)
+		broadcastTicket(ctx, spec.Voters, spec.Ticket)
 	}
 }

@@ -55,162 +55,162 @@ func newDaemonRunner(index int, d protocol.Daemon) *daemonRunner {
 	return &daemonRunner{index: index, spec: d, pidfd: -1, changed: true}
 }
 
-func (k *daemonRunner) tag() string { return "/" + strconv.Itoa(k.index) }
+func (r *daemonRunner) tag() string { return "/" + strconv.Itoa(r.index) }
 
-func (k *daemonRunner) usesPidfile() bool { return k.spec.Pidfile != "" }
+func (r *daemonRunner) usesPidfile() bool { return r.spec.Pidfile != "" }
 
-func (k *daemonRunner) setState(s protocol.State) {
-	k.state = s
-	k.changed = true
+func (r *daemonRunner) setState(s protocol.State) {
+	r.state = s
+	r.changed = true
 }
 
-func (k *daemonRunner) report() protocol.DaemonReport {
+func (r *daemonRunner) report() protocol.DaemonReport {
 	return protocol.DaemonReport{
-		State:    k.state,
-		PID:      k.pid,
-		Restarts: max(k.starts-1, 0),
-		LastExit: k.lastExit,
-		Isolated: k.isolated && k.pid != 0,
+		State:    r.state,
+		PID:      r.pid,
+		Restarts: max(r.starts-1, 0),
+		LastExit: r.lastExit,
+		Isolated: r.isolated && r.pid != 0,
 	}
 }
 
 // step advances the daemon's state machine during phaseRunning.
-func (k *daemonRunner) step(g *guardianProcess, now clock.Reading) {
-	if k.restartRequested {
-		k.beginRestart(g, now)
+func (r *daemonRunner) step(g *guardianProcess, now clock.Reading) {
+	if r.restartRequested {
+		r.beginRestart(g, now)
 	}
-	switch k.state {
+	switch r.state {
 	case protocol.Stopping, protocol.Stopped:
-		k.stepRestarting(g, now)
+		r.stepRestarting(g, now)
 	case protocol.Waiting, protocol.Backoff:
-		if now.Boot >= k.until && g.untilNextFork(now) <= 0 && g.deadline.MayStart(now) {
-			k.start(g, now)
+		if now.Boot >= r.until && g.untilNextFork(now) <= 0 && g.deadline.MayStart(now) {
+			r.start(g, now)
 		}
 	case protocol.Starting:
-		k.stepStarting(g, now)
+		r.stepStarting(g, now)
 	case protocol.Running:
-		if k.pidfd >= 0 && proc.IsReadable(k.pidfd) {
-			k.onDaemonExit(g, now, "")
-		} else if !k.external.IsEmpty() && now.Boot >= k.nextPoll {
-			k.external.Refresh()
-			k.nextPoll = now.Boot + familyRefreshInterval
+		if r.pidfd >= 0 && proc.IsReadable(r.pidfd) {
+			r.onDaemonExit(g, now, "")
+		} else if !r.external.IsEmpty() && now.Boot >= r.nextPoll {
+			r.external.Refresh()
+			r.nextPoll = now.Boot + familyRefreshInterval
 		}
 	}
 }
 
 // beginRestart stops a running daemon, or ends the restart delay of one that has exited.
-func (k *daemonRunner) beginRestart(g *guardianProcess, now clock.Reading) {
-	k.restartRequested = false
-	switch k.state {
+func (r *daemonRunner) beginRestart(g *guardianProcess, now clock.Reading) {
+	r.restartRequested = false
+	switch r.state {
 	case protocol.Starting, protocol.Running:
-		k.stop(g, now)
+		r.stop(g, now)
 	case protocol.Backoff:
-		k.until = now.Boot
+		r.until = now.Boot
 	}
 }
 
 // stepRestarting schedules the next start once all processes of the daemon have exited, or its main process has exited
 // and the grace period has expired. start kills the processes that remain.
-func (k *daemonRunner) stepRestarting(g *guardianProcess, now clock.Reading) {
-	k.stepStopping(g, now)
-	if k.pid == 0 && (now.Boot >= k.killAt || g.signalTagged(k.tag(), 0) == 0) {
-		k.killRemaining(g, now)
-		k.scheduleStart(now, 0, protocol.Waiting)
+func (r *daemonRunner) stepRestarting(g *guardianProcess, now clock.Reading) {
+	r.stepStopping(g, now)
+	if r.pid == 0 && (now.Boot >= r.killAt || g.signalTagged(r.tag(), 0) == 0) {
+		r.killRemaining(g, now)
+		r.scheduleStart(now, 0, protocol.Waiting)
 	}
 }
 
 // start spawns the daemon. If processes of the previous start are still alive, it kills them and tries again later.
-func (k *daemonRunner) start(g *guardianProcess, now clock.Reading) {
+func (r *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 	switch ready, err := g.ensureNamespace(); {
 	case err != nil:
-		k.backOff(g, now, err.Error())
+		r.backOff(g, now, err.Error())
 		return
 	case !ready:
 		return
 	}
-	if k.starts > 0 && g.killTagged(k.tag()) > 0 {
-		k.until = now.Boot + killRetryInterval
+	if r.starts > 0 && g.killTagged(r.tag()) > 0 {
+		r.until = now.Boot + killRetryInterval
 		return
 	}
-	if k.usesPidfile() && k.handleRunningCopy(g, now) {
+	if r.usesPidfile() && r.handleRunningCopy(g, now) {
 		return
 	}
-	if k.usesPidfile() && !k.removeStalePidfile(g) {
-		k.backOff(g, now, "cannot clear stale pidfile")
+	if r.usesPidfile() && !r.removeStalePidfile(g) {
+		r.backOff(g, now, "cannot clear stale pidfile")
 		return
 	}
-	l, err := g.spawn(k.spec.Command, k.spec.ProcAttr, k.tag(), k.spec.Name, false)
+	process, err := g.spawn(r.spec.Command, r.spec.ProcAttr, r.tag(), r.spec.Name, false)
 	if err != nil {
-		k.backOff(g, now, err.Error())
+		r.backOff(g, now, err.Error())
 		return
 	}
-	k.starts++
-	k.child = l
-	k.pid = l.pid
-	k.sessions = []int{l.pid}
-	k.isolated = g.namespace.inside
-	k.startedAt = now.Boot
-	k.nextPoll = now.Boot + pidfilePollInterval
-	k.until = now.Boot + time.Duration(k.spec.Freq)*time.Second
-	k.setState(protocol.Starting)
+	r.starts++
+	r.child = process
+	r.pid = process.pid
+	r.sessions = []int{process.pid}
+	r.isolated = g.namespace.inside
+	r.startedAt = now.Boot
+	r.nextPoll = now.Boot + pidfilePollInterval
+	r.until = now.Boot + time.Duration(r.spec.Freq)*time.Second
+	r.setState(protocol.Starting)
 }
 
 // stepStarting moves the daemon to Running once exec has succeeded or, if it uses a pidfile, once that file names one
 // of the guardian's descendants.
-func (k *daemonRunner) stepStarting(g *guardianProcess, now clock.Reading) {
+func (r *daemonRunner) stepStarting(g *guardianProcess, now clock.Reading) {
 	switch {
-	case !k.usesPidfile():
-		if k.child != nil && k.child.execFinished() && k.child.execError == "" {
-			k.setState(protocol.Running)
+	case !r.usesPidfile():
+		if r.child != nil && r.child.execFinished() && r.child.execError == "" {
+			r.setState(protocol.Running)
 		}
-	case now.Boot < k.nextPoll:
-	case k.adoptFromPidfile(g):
-		k.setState(protocol.Running)
-	case now.Boot >= k.until:
-		g.sendLog(k.spec.Name, "timed out waiting for a pidfile that names one of the daemon's processes", true)
-		k.backOff(g, now, "no pidfile")
+	case now.Boot < r.nextPoll:
+	case r.adoptFromPidfile(g):
+		r.setState(protocol.Running)
+	case now.Boot >= r.until:
+		g.sendLog(r.spec.Name, "timed out waiting for a pidfile that names one of the daemon's processes", true)
+		r.backOff(g, now, "no pidfile")
 	default:
-		k.nextPoll = now.Boot + pidfilePollInterval
+		r.nextPoll = now.Boot + pidfilePollInterval
 	}
 }
 
 // adoptFromPidfile makes the process named in the pidfile the daemon's main process, and reports whether it did. It
 // accepts only descendants of the guardian or of an adopted copy, which rules out unrelated processes.
-func (k *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
-	pid, err := proc.ReadPidfile(k.spec.Pidfile)
-	if err != nil || (k.child != nil && k.child.pid == pid && !k.child.execFinished()) {
+func (r *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
+	pid, err := proc.ReadPidfile(r.spec.Pidfile)
+	if err != nil || (r.child != nil && r.child.pid == pid && !r.child.execFinished()) {
 		return false
 	}
 	p, err := proc.Stat(pid)
-	k.external.Refresh()
-	if err != nil || p.IsZombie() || (!proc.IsDescendant(p, g.self) && !k.external.Contains(p)) {
+	r.external.Refresh()
+	if err != nil || p.IsZombie() || (!proc.IsDescendant(p, g.self) && !r.external.Contains(p)) {
 		return false
 	}
 	fd, err := p.OpenPidfd()
 	if err != nil {
 		return false
 	}
-	k.closePidfd()
-	k.pid = pid
-	k.pidfd = fd
-	if k.external.Contains(p) {
-		k.track(g, p)
-	} else if !slices.Contains(k.sessions, p.Session) {
-		k.sessions = append(k.sessions, p.Session)
+	r.closePidfd()
+	r.pid = pid
+	r.pidfd = fd
+	if r.external.Contains(p) {
+		r.track(g, p)
+	} else if !slices.Contains(r.sessions, p.Session) {
+		r.sessions = append(r.sessions, p.Session)
 	}
-	k.changed = true
+	r.changed = true
 	return true
 }
 
 // removeStalePidfile removes the pidfile of a previous start and reports whether the daemon may be started. If the file
 // names a process that is not a descendant of the guardian, that process is never signaled.
-func (k *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
-	pid, err := proc.ReadPidfile(k.spec.Pidfile)
+func (r *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
+	pid, err := proc.ReadPidfile(r.spec.Pidfile)
 	if errors.Is(err, os.ErrNotExist) {
 		return true
 	}
 	if err != nil && !errors.Is(err, proc.ErrNotPidfile) {
-		g.sendLog(k.spec.Name, "pidfile: "+err.Error(), true)
+		g.sendLog(r.spec.Name, "pidfile: "+err.Error(), true)
 		return false
 	}
 	if p, err := proc.Stat(pid); pid > 0 && err == nil && !p.IsZombie() {
@@ -218,173 +218,173 @@ func (k *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
 			p.Signal(unix.SIGKILL) // the process may have exited
 			return false           // an untagged previous copy is still alive; never run two
 		}
-		g.sendLog(k.spec.Name, "stale pidfile names process "+strconv.Itoa(pid)+", which this guardian did not start; not signaling it", true)
+		g.sendLog(r.spec.Name, "stale pidfile names process "+strconv.Itoa(pid)+", which this guardian did not start; not signaling it", true)
 	}
-	if err := proc.RemovePidfile(k.spec.Pidfile, pid); err != nil {
-		g.sendLog(k.spec.Name, err.Error(), true)
+	if err := proc.RemovePidfile(r.spec.Pidfile, pid); err != nil {
+		g.sendLog(r.spec.Name, err.Error(), true)
 		return false
 	}
 	return true
 }
 
 // onChildExit updates the daemon's state if the reaped child pid belongs to it.
-func (k *daemonRunner) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus) {
-	launched := k.child != nil && k.child.pid == pid
+func (r *daemonRunner) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus) {
+	launched := r.child != nil && r.child.pid == pid
 	failed := ""
 	if launched {
 		g.readBarriers() // read any error that the exec helper reported before it exited
-		failed = k.child.execError
-		g.closeBarrier(k.child)
-		k.child = nil
+		failed = r.child.execError
+		g.closeBarrier(r.child)
+		r.child = nil
 	}
-	if pid != k.pid {
+	if pid != r.pid {
 		return
 	}
 	now := g.clock.Now()
 	switch {
 	case g.phase >= phaseStopping:
-		k.onDaemonExit(g, now, cmp.Or(failed, formatWaitStatus(ws)))
+		r.onDaemonExit(g, now, cmp.Or(failed, formatWaitStatus(ws)))
 	case failed == execTooLate:
-		k.lastExit = ""
-		k.starts--
-		k.scheduleStart(now, 0, protocol.Waiting) // too little lease was left; not a failure
+		r.lastExit = ""
+		r.starts--
+		r.scheduleStart(now, 0, protocol.Waiting) // too little lease was left; not a failure
 	case failed != "":
-		k.onDaemonExit(g, now, failed)
-	case launched && k.usesPidfile() && k.state == protocol.Starting && ws.Exited() && ws.ExitStatus() == 0:
-		k.pid = 0 // the launcher daemonized; the pidfile will name the real process
-		k.nextPoll = now.Boot
+		r.onDaemonExit(g, now, failed)
+	case launched && r.usesPidfile() && r.state == protocol.Starting && ws.Exited() && ws.ExitStatus() == 0:
+		r.pid = 0 // the launcher daemonized; the pidfile will name the real process
+		r.nextPoll = now.Boot
 	default:
-		k.onDaemonExit(g, now, formatWaitStatus(ws))
+		r.onDaemonExit(g, now, formatWaitStatus(ws))
 	}
 }
 
 // onDaemonExit handles the exit of the daemon's main process. A daemon with a pidfile may have handed over to a
 // successor, as programs that upgrade their own binary do; the successor is then adopted.
-func (k *daemonRunner) onDaemonExit(g *guardianProcess, now clock.Reading, exitReason string) {
-	if k.pidfd >= 0 {
+func (r *daemonRunner) onDaemonExit(g *guardianProcess, now clock.Reading, exitReason string) {
+	if r.pidfd >= 0 {
 		exitReason = cmp.Or(exitReason, "ended")
 	}
-	k.closePidfd()
-	k.pid = 0
+	r.closePidfd()
+	r.pid = 0
 	switch {
 	case g.phase >= phaseStopping:
-		k.lastExit = exitReason
-		k.setState(protocol.Stopped)
-	case k.state == protocol.Stopping: // a requested restart
-		k.lastExit = exitReason
-	case k.usesPidfile() && k.state == protocol.Running && k.adoptFromPidfile(g):
-		g.sendLog(k.spec.Name, "daemon handed over to new process "+strconv.Itoa(k.pid), false)
+		r.lastExit = exitReason
+		r.setState(protocol.Stopped)
+	case r.state == protocol.Stopping: // a requested restart
+		r.lastExit = exitReason
+	case r.usesPidfile() && r.state == protocol.Running && r.adoptFromPidfile(g):
+		g.sendLog(r.spec.Name, "daemon handed over to new process "+strconv.Itoa(r.pid), false)
 	default:
-		k.backOff(g, now, exitReason)
+		r.backOff(g, now, exitReason)
 	}
 }
 
 // backOff records a failure, kills the daemon's remaining processes and schedules a restart with exponential backoff.
-func (k *daemonRunner) backOff(g *guardianProcess, now clock.Reading, exitReason string) {
-	if k.starts > 0 && now.Boot-k.startedAt >= protocol.StableUptime {
-		k.failures = 0
+func (r *daemonRunner) backOff(g *guardianProcess, now clock.Reading, exitReason string) {
+	if r.starts > 0 && now.Boot-r.startedAt >= protocol.StableUptime {
+		r.failures = 0
 	}
-	g.killTagged(k.tag())
-	k.lastExit = exitReason
-	k.scheduleStart(now, protocol.RestartDelay(k.failures, rand.Float64()), protocol.Backoff)
-	k.failures++
+	g.killTagged(r.tag())
+	r.lastExit = exitReason
+	r.scheduleStart(now, protocol.RestartDelay(r.failures, rand.Float64()), protocol.Backoff)
+	r.failures++
 }
 
-func (k *daemonRunner) scheduleStart(now clock.Reading, delay time.Duration, s protocol.State) {
-	k.closePidfd()
-	k.pid = 0
-	k.until = now.Boot + delay
-	k.setState(s)
+func (r *daemonRunner) scheduleStart(now clock.Reading, delay time.Duration, s protocol.State) {
+	r.closePidfd()
+	r.pid = 0
+	r.until = now.Boot + delay
+	r.setState(s)
 }
 
-func (k *daemonRunner) closePidfd() {
-	if k.pidfd >= 0 {
-		unix.Close(k.pidfd)
-		k.pidfd = -1
+func (r *daemonRunner) closePidfd() {
+	if r.pidfd >= 0 {
+		unix.Close(r.pidfd)
+		r.pidfd = -1
 	}
 }
 
 // stop sends the stop signal to the daemon's process group or, for a process adopted from a pidfile, to that process.
-func (k *daemonRunner) stop(g *guardianProcess, now clock.Reading) {
-	k.killAt = now.Boot + k.spec.StopGrace
-	k.stoppedAt = now.Boot
-	k.external.Refresh() // the workers cannot be found by descent once their master has exited
-	if k.usesPidfile() && k.state == protocol.Starting {
-		k.adoptFromPidfile(g) // prefer signaling the daemon to signaling its launcher
+func (r *daemonRunner) stop(g *guardianProcess, now clock.Reading) {
+	r.killAt = now.Boot + r.spec.StopGrace
+	r.stoppedAt = now.Boot
+	r.external.Refresh() // the workers cannot be found by descent once their master has exited
+	if r.usesPidfile() && r.state == protocol.Starting {
+		r.adoptFromPidfile(g) // prefer signaling the daemon to signaling its launcher
 	}
 	switch {
-	case k.pidfd >= 0:
-		unix.PidfdSendSignal(k.pidfd, k.spec.StopSignal, nil, 0) // the process may have exited
-		unix.PidfdSendSignal(k.pidfd, unix.SIGCONT, nil, 0)      // the process may have exited
-	case k.pid != 0:
-		g.closeBarrier(k.child)
-		signalGroup(k.pid, k.spec.StopSignal)
-		signalGroup(k.pid, unix.SIGCONT)
+	case r.pidfd >= 0:
+		unix.PidfdSendSignal(r.pidfd, r.spec.StopSignal, nil, 0) // the process may have exited
+		unix.PidfdSendSignal(r.pidfd, unix.SIGCONT, nil, 0)      // the process may have exited
+	case r.pid != 0:
+		g.closeBarrier(r.child)
+		signalGroup(r.pid, r.spec.StopSignal)
+		signalGroup(r.pid, unix.SIGCONT)
 	default:
-		k.stoppedAt = 0
-		k.setState(protocol.Stopped)
+		r.stoppedAt = 0
+		r.setState(protocol.Stopped)
 		return
 	}
-	k.setState(protocol.Stopping)
+	r.setState(protocol.Stopping)
 }
 
 // stepStopping kills the daemon once its grace period has expired.
-func (k *daemonRunner) stepStopping(g *guardianProcess, now clock.Reading) {
-	if k.pidfd >= 0 && proc.IsReadable(k.pidfd) {
-		k.onDaemonExit(g, now, "")
+func (r *daemonRunner) stepStopping(g *guardianProcess, now clock.Reading) {
+	if r.pidfd >= 0 && proc.IsReadable(r.pidfd) {
+		r.onDaemonExit(g, now, "")
 	}
-	if k.pid == 0 || now.Boot < k.killAt {
+	if r.pid == 0 || now.Boot < r.killAt {
 		return
 	}
-	g.killTagged(k.tag())
-	k.reportKilled(g, now)
-	k.killAt = now.Boot + killRetryInterval
-	if k.pidfd >= 0 {
-		unix.PidfdSendSignal(k.pidfd, unix.SIGKILL, nil, 0) // the process may have exited
+	g.killTagged(r.tag())
+	r.reportKilled(g, now)
+	r.killAt = now.Boot + killRetryInterval
+	if r.pidfd >= 0 {
+		unix.PidfdSendSignal(r.pidfd, unix.SIGKILL, nil, 0) // the process may have exited
 		return
 	}
-	signalGroup(k.pid, unix.SIGKILL)
+	signalGroup(r.pid, unix.SIGKILL)
 }
 
 // killRemaining kills the processes that have outlived the daemon's main process in a stop.
-func (k *daemonRunner) killRemaining(g *guardianProcess, now clock.Reading) {
-	if k.stoppedAt != 0 && g.killTagged(k.tag()) > 0 {
-		k.reportKilled(g, now)
+func (r *daemonRunner) killRemaining(g *guardianProcess, now clock.Reading) {
+	if r.stoppedAt != 0 && g.killTagged(r.tag()) > 0 {
+		r.reportKilled(g, now)
 	}
-	k.stoppedAt = 0
+	r.stoppedAt = 0
 }
 
 // reportKilled reports the first SIGKILL of a stop to the node.
-func (k *daemonRunner) reportKilled(g *guardianProcess, now clock.Reading) {
-	if k.stoppedAt != 0 && !g.eof {
-		g.out.push(&protocol.Message{Kind: protocol.KindKilled, DaemonIndex: k.index, Grace: now.Boot - k.stoppedAt})
+func (r *daemonRunner) reportKilled(g *guardianProcess, now clock.Reading) {
+	if r.stoppedAt != 0 && !g.eof {
+		g.out.push(&protocol.Message{Kind: protocol.KindKilled, DaemonIndex: r.index, Grace: now.Boot - r.stoppedAt})
 	}
-	k.stoppedAt = 0
+	r.stoppedAt = 0
 }
 
 // nextWakeup returns the time until step has work to do.
-func (k *daemonRunner) nextWakeup(g *guardianProcess, now clock.Reading) time.Duration {
-	if k.restartRequested {
+func (r *daemonRunner) nextWakeup(g *guardianProcess, now clock.Reading) time.Duration {
+	if r.restartRequested {
 		return 0
 	}
-	switch k.state {
+	switch r.state {
 	case protocol.Backoff, protocol.Waiting:
 		if !g.deadline.MayStart(now) {
 			return time.Hour // the next renewal wakes the event loop
 		}
-		return max(k.until-now.Boot, g.untilNextFork(now))
+		return max(r.until-now.Boot, g.untilNextFork(now))
 	case protocol.Stopping, protocol.Stopped:
-		if k.pid == 0 {
+		if r.pid == 0 {
 			return pidfilePollInterval // the remaining processes may not be children of the guardian
 		}
-		return k.killAt - now.Boot
+		return r.killAt - now.Boot
 	case protocol.Starting:
-		if k.usesPidfile() {
-			return min(k.nextPoll, k.until) - now.Boot
+		if r.usesPidfile() {
+			return min(r.nextPoll, r.until) - now.Boot
 		}
 	case protocol.Running:
-		if !k.external.IsEmpty() {
-			return k.nextPoll - now.Boot
+		if !r.external.IsEmpty() {
+			return r.nextPoll - now.Boot
 		}
 	}
 	return time.Hour
@@ -398,15 +398,15 @@ func (g *guardianProcess) killTagged(tag string) int { return g.signalTagged(tag
 func (g *guardianProcess) signalTagged(tag string, sig unix.Signal) int {
 	var sessions []int
 	count := 0
-	for _, k := range g.daemons {
-		if k.tag() == tag {
-			sessions = k.sessions
-			count = k.external.Signal(sig)
+	for _, runner := range g.daemons {
+		if runner.tag() == tag {
+			sessions = runner.sessions
+			count = runner.external.Signal(sig)
 		}
 	}
-	for _, e := range g.jobs {
-		if e.child != nil && e.tag() == tag {
-			sessions = []int{e.child.pid}
+	for _, job := range g.jobs {
+		if job.child != nil && job.tag() == tag {
+			sessions = []int{job.child.pid}
 		}
 	}
 	matched := map[int]bool{}

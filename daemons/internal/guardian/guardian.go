@@ -229,16 +229,16 @@ func (g *guardianProcess) waitForEvent() {
 		}
 		fds = append(fds, p)
 	}
-	for _, l := range g.pendingExecs {
-		fds = append(fds, unix.PollFd{Fd: int32(l.barrier), Events: unix.POLLIN})
+	for _, process := range g.pendingExecs {
+		fds = append(fds, unix.PollFd{Fd: int32(process.barrier), Events: unix.POLLIN})
 	}
-	for _, k := range g.daemons {
-		if k.pidfd >= 0 {
-			fds = append(fds, unix.PollFd{Fd: int32(k.pidfd), Events: unix.POLLIN})
+	for _, runner := range g.daemons {
+		if runner.pidfd >= 0 {
+			fds = append(fds, unix.PollFd{Fd: int32(runner.pidfd), Events: unix.POLLIN})
 		}
 	}
-	for _, t := range g.pipes {
-		fds = append(fds, unix.PollFd{Fd: int32(t.fd), Events: unix.POLLIN})
+	for _, pipe := range g.pipes {
+		fds = append(fds, unix.PollFd{Fd: int32(pipe.fd), Events: unix.POLLIN})
 	}
 	g.fds = fds
 	unix.Poll(fds, -1) // EINTR is just another wakeup
@@ -281,11 +281,11 @@ func (g *guardianProcess) reap() {
 		g.namespace.onChildExit(g, pid)
 		g.hooks.onChildExit(pid, ws)
 		g.program.onChildExit(g, pid, ws)
-		for _, k := range g.daemons {
-			k.onChildExit(g, pid, ws)
+		for _, runner := range g.daemons {
+			runner.onChildExit(g, pid, ws)
 		}
-		for _, e := range g.jobs {
-			e.onChildExit(g, pid, ws)
+		for _, job := range g.jobs {
+			job.onChildExit(g, pid, ws)
 		}
 	}
 }

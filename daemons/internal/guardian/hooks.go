@@ -47,13 +47,13 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 			h.next++
 			continue
 		}
-		l, err := g.spawn(h.commands[h.next], protocol.ProcAttr{}, hookTag, h.name(), unlord)
+		process, err := g.spawn(h.commands[h.next], protocol.ProcAttr{}, hookTag, h.name(), unlord)
 		h.next++
 		if err != nil {
 			h.record(g, "could not start: "+err.Error())
 			continue
 		}
-		h.current = l
+		h.current = process
 		h.exited = false
 		h.timedOut = false
 		h.killAt = now.Boot + h.timeout

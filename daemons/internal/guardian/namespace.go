@@ -43,78 +43,78 @@ var errInitFailed = errors.New("init process of the PID namespace failed to star
 // ensureNamespace creates the PID namespace on first use and reports whether daemons may be started: either init is set
 // to die with the guardian, or no namespace is used. In auto mode a failure turns isolation off.
 func (g *guardianProcess) ensureNamespace() (ready bool, err error) {
-	s := &g.namespace
-	if s.mode == protocol.IsolateOff {
+	p := &g.namespace
+	if p.mode == protocol.IsolateOff {
 		return true, nil
 	}
-	if s.initPID != 0 {
+	if p.initPID != 0 {
 		var b [1]byte
-		if n, _, err := unix.Recvfrom(s.initSocket, b[:], unix.MSG_DONTWAIT); err == nil && n == 1 {
-			s.ready = true
+		if n, _, err := unix.Recvfrom(p.initSocket, b[:], unix.MSG_DONTWAIT); err == nil && n == 1 {
+			p.ready = true
 		}
-		return s.ready, nil
+		return p.ready, nil
 	}
-	err = s.initErr
-	s.initErr = nil
+	err = p.initErr
+	p.initErr = nil
 	if err == nil {
 		err = g.createNamespace()
 	}
-	if err == nil || s.mode == protocol.IsolateOn {
+	if err == nil || p.mode == protocol.IsolateOn {
 		return false, err
 	}
-	s.mode = protocol.IsolateOff
+	p.mode = protocol.IsolateOff
 	g.sendLog("", "PID namespace unavailable; tracking daemons by process tree: "+err.Error(), false)
 	return true, nil
 }
 
 // setForChildren selects whether future children are created inside the namespace. The setting is per thread, and only
 // this thread forks.
-func (s *pidNamespace) setForChildren(inside bool) error {
-	if s.inside == inside {
+func (n *pidNamespace) setForChildren(inside bool) error {
+	if n.inside == inside {
 		return nil
 	}
-	fd := s.outerFD
+	fd := n.outerFD
 	if inside {
-		fd = s.innerFD
+		fd = n.innerFD
 	}
 	if err := unix.Setns(fd, unix.CLONE_NEWPID); err != nil {
 		return os.NewSyscallError("setns", err)
 	}
-	s.inside = inside
+	n.inside = inside
 	return nil
 }
 
 // createNamespace creates the PID namespace and starts its init process.
 func (g *guardianProcess) createNamespace() error {
-	s := &g.namespace
-	if err := s.setForChildren(false); err != nil { // unshare requires the guardian's own namespace
+	n := &g.namespace
+	if err := n.setForChildren(false); err != nil { // unshare requires the guardian's own namespace
 		return err
 	}
-	if s.outerFD == 0 {
+	if n.outerFD == 0 {
 		fd, err := unix.Open("/proc/thread-self/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return os.NewSyscallError("open namespace", err)
 		}
-		s.outerFD = fd
+		n.outerFD = fd
 	}
-	if err := unix.Setns(s.outerFD, unix.CLONE_NEWPID); err != nil { // no-op that proves setns is allowed; unshare could not be undone otherwise
+	if err := unix.Setns(n.outerFD, unix.CLONE_NEWPID); err != nil { // no-op that proves setns is allowed; unshare could not be undone otherwise
 		return os.NewSyscallError("setns", err)
 	}
 	if err := unix.Unshare(unix.CLONE_NEWPID); err != nil {
 		return os.NewSyscallError("unshare", err)
 	}
-	s.inside = true
+	n.inside = true
 	if err := g.forkInit(); err != nil {
 		return err
 	}
 	fd, err := unix.Open("/proc/thread-self/ns/pid_for_children", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		s.kill() // reap collects it later
-		s.close()
+		n.kill() // reap collects it later
+		n.close()
 		return os.NewSyscallError("open namespace", err)
 	}
-	s.innerFD = fd
-	g.cgroup.Add(s.initPID) // a failure is reported when the first daemon is added
+	n.innerFD = fd
+	g.cgroup.Add(n.initPID) // a failure is reported when the first daemon is added
 	return nil
 }
 
@@ -144,47 +144,47 @@ func (g *guardianProcess) forkInit() error {
 }
 
 // kill sends SIGKILL to init, which kills every process in the namespace.
-func (s *pidNamespace) kill() {
-	if s.initPID != 0 {
-		s.killed = true
-		unix.Kill(s.initPID, unix.SIGKILL) // an unreaped child always exists
+func (n *pidNamespace) kill() {
+	if n.initPID != 0 {
+		n.killed = true
+		unix.Kill(n.initPID, unix.SIGKILL) // an unreaped child always exists
 	}
 }
 
 // onChildExit releases the namespace if pid is its init process. All processes inside have been reaped by then. The
 // next daemon start creates a new namespace.
-func (s *pidNamespace) onChildExit(g *guardianProcess, pid int) {
-	if s.initPID == 0 || s.initPID != pid {
+func (n *pidNamespace) onChildExit(g *guardianProcess, pid int) {
+	if n.initPID == 0 || n.initPID != pid {
 		return
 	}
 	switch {
-	case s.killed, g.phase >= phaseStopping:
-	case !s.ready:
-		s.initErr = errInitFailed
+	case n.killed, g.phase >= phaseStopping:
+	case !n.ready:
+		n.initErr = errInitFailed
 	default:
 		g.sendLog("", "init process of the PID namespace was killed, which killed all daemons in it", true)
 	}
-	s.close()
-	s.setForChildren(false) // the next fork tries again
+	n.close()
+	n.setForChildren(false) // the next fork tries again
 }
 
-func (s *pidNamespace) close() {
-	unix.Close(s.initSocket)
-	if s.innerFD > 0 {
-		unix.Close(s.innerFD)
+func (n *pidNamespace) close() {
+	unix.Close(n.initSocket)
+	if n.innerFD > 0 {
+		unix.Close(n.innerFD)
 	}
-	s.initPID = 0
-	s.initSocket = 0
-	s.innerFD = 0
+	n.initPID = 0
+	n.initSocket = 0
+	n.innerFD = 0
 }
 
 // onlyInitLeft reports whether init is the guardian's only remaining descendant.
-func (s *pidNamespace) onlyInitLeft(self int) bool {
-	if s.initPID == 0 {
+func (n *pidNamespace) onlyInitLeft(self int) bool {
+	if n.initPID == 0 {
 		return false
 	}
 	left := proc.Descendants(self)
-	return len(left) == 1 && left[0].PID == s.initPID
+	return len(left) == 1 && left[0].PID == n.initPID
 }
 
 // initMain is the main function of PID 1 in the daemons' namespace. It returns only if the guardian died before the

@@ -38,10 +38,10 @@ func (g *guardianProcess) newOutputPipe(source, stream string) (int, error) {
 // that no program blocks on a full pipe.
 func (g *guardianProcess) readOutput() {
 	kept := g.pipes[:0]
-	for _, t := range g.pipes {
+	for _, pipe := range g.pipes {
 		open := true
 		for read := 0; open && read < maxReadPerPipe; {
-			n, err := unix.Read(t.fd, g.buf[:])
+			n, err := unix.Read(pipe.fd, g.buf[:])
 			if err == unix.EAGAIN || err == unix.EINTR {
 				break
 			}
@@ -50,63 +50,63 @@ func (g *guardianProcess) readOutput() {
 				break
 			}
 			read += n
-			t.splitLines(g.buf[:n], t.withTail(g.sendLine))
+			pipe.splitLines(g.buf[:n], pipe.withTail(g.sendLine))
 		}
 		if open {
-			kept = append(kept, t)
+			kept = append(kept, pipe)
 			continue
 		}
-		t.flushPartial(t.withTail(g.sendLine))
-		unix.Close(t.fd)
-		t.fd = -1
+		pipe.flushPartial(pipe.withTail(g.sendLine))
+		unix.Close(pipe.fd)
+		pipe.fd = -1
 	}
 	clear(g.pipes[len(kept):])
 	g.pipes = kept
 }
 
 // withTail wraps emit so that a job's most recent lines are also kept for its result.
-func (t *outputPipe) withTail(emit func(source, stream string, text []byte)) func(source, stream string, text []byte) {
-	if t.tail == nil {
+func (p *outputPipe) withTail(emit func(source, stream string, text []byte)) func(source, stream string, text []byte) {
+	if p.tail == nil {
 		return emit
 	}
 	return func(source, stream string, text []byte) {
-		*t.tail = append(*t.tail, string(text[:min(len(text), protocol.KeptLineBytes)]))
-		*t.tail = (*t.tail)[max(0, len(*t.tail)-protocol.TailLines):]
+		*p.tail = append(*p.tail, string(text[:min(len(text), protocol.KeptLineBytes)]))
+		*p.tail = (*p.tail)[max(0, len(*p.tail)-protocol.TailLines):]
 		emit(source, stream, text)
 	}
 }
 
 // splitLines calls emit for each complete line in b, and buffers an incomplete last line.
-func (t *outputPipe) splitLines(b []byte, emit func(tag, stream string, text []byte)) {
+func (p *outputPipe) splitLines(b []byte, emit func(tag, stream string, text []byte)) {
 	for len(b) > 0 {
 		i := bytes.IndexByte(b, '\n')
 		part := b
 		if i >= 0 {
 			part = b[:i]
 		}
-		part = part[:min(len(part), maxLineBytes-len(t.partial))]
-		whole := len(t.partial)+len(part) == maxLineBytes
+		part = part[:min(len(part), maxLineBytes-len(p.partial))]
+		whole := len(p.partial)+len(part) == maxLineBytes
 		b = b[len(part):]
 		if !whole && i < 0 {
-			t.partial = append(t.partial, part...)
+			p.partial = append(p.partial, part...)
 			return
 		}
 		if i >= 0 && len(part) == i {
 			b = b[1:]
 		}
-		if len(t.partial) > 0 {
-			part = append(t.partial, part...)
-			t.partial = t.partial[:0]
+		if len(p.partial) > 0 {
+			part = append(p.partial, part...)
+			p.partial = p.partial[:0]
 		}
-		emit(t.source, t.stream, bytes.TrimSuffix(part, []byte("\r")))
+		emit(p.source, p.stream, bytes.TrimSuffix(part, []byte("\r")))
 	}
 }
 
 // flushPartial emits a final line that has no trailing newline.
-func (t *outputPipe) flushPartial(emit func(tag, stream string, text []byte)) {
-	if len(t.partial) > 0 {
-		emit(t.source, t.stream, t.partial)
-		t.partial = nil
+func (p *outputPipe) flushPartial(emit func(tag, stream string, text []byte)) {
+	if len(p.partial) > 0 {
+		emit(p.source, p.stream, p.partial)
+		p.partial = nil
 	}
 }
 
@@ -116,35 +116,35 @@ type sendQueue struct {
 	dropped uint64
 }
 
-func (o *sendQueue) pending() bool { return len(o.buf) > 0 }
+func (q *sendQueue) pending() bool { return len(q.buf) > 0 }
 
 // push queues a message that must not be dropped. Such messages are rare and small.
-func (o *sendQueue) push(m *protocol.Message) {
-	b, err := protocol.AppendFrame(o.buf, m)
+func (q *sendQueue) push(m *protocol.Message) {
+	b, err := protocol.AppendFrame(q.buf, m)
 	if err == nil {
-		o.buf = b
+		q.buf = b
 	}
 }
 
 // dropIfFull reports whether the queue is over its limit. If so, it counts one dropped message.
-func (o *sendQueue) dropIfFull() bool {
-	if len(o.buf) <= maxQueuedBytes {
+func (q *sendQueue) dropIfFull() bool {
+	if len(q.buf) <= maxQueuedBytes {
 		return false
 	}
-	o.dropped++
+	q.dropped++
 	return true
 }
 
 // pushOrDrop queues a message, or drops it if the node is not keeping up.
-func (o *sendQueue) pushOrDrop(m *protocol.Message) {
-	if o.dropIfFull() {
+func (q *sendQueue) pushOrDrop(m *protocol.Message) {
+	if q.dropIfFull() {
 		return
 	}
-	if o.dropped > 0 {
-		o.push(&protocol.Message{Kind: protocol.KindDropped, Count: o.dropped})
-		o.dropped = 0
+	if q.dropped > 0 {
+		q.push(&protocol.Message{Kind: protocol.KindDropped, Count: q.dropped})
+		q.dropped = 0
 	}
-	o.push(m)
+	q.push(m)
 }
 
 func (g *guardianProcess) sendLine(source, stream string, text []byte) {

@@ -33,8 +33,8 @@ func (g *guardianProcess) step(now clock.Reading) {
 	case phaseLordHooks:
 		g.stepLordHooks(now)
 	case phaseRunning:
-		for _, k := range g.daemons {
-			k.step(g, now)
+		for _, runner := range g.daemons {
+			runner.step(g, now)
 		}
 	case phaseStopping:
 		g.stepStopping(now)
@@ -92,8 +92,8 @@ func (g *guardianProcess) beginShutdown(reason deadline.Reason, requestedGrace t
 		g.out.push(&protocol.Message{Kind: protocol.KindShuttingDown, Reason: reason})
 		g.hooks.stop(g)
 		g.program.stop(g)
-		for _, e := range g.jobs {
-			e.stop(g, now)
+		for _, job := range g.jobs {
+			job.stop(g, now)
 		}
 	}
 	if first || reason != deadline.Stop {
@@ -101,11 +101,11 @@ func (g *guardianProcess) beginShutdown(reason deadline.Reason, requestedGrace t
 	}
 	g.noTicket = g.noTicket || reason == deadline.ProtocolError
 	g.killAt = min(g.killAt, killAt)
-	for _, k := range g.daemons {
+	for _, runner := range g.daemons {
 		if first {
-			k.stop(g, now)
+			runner.stop(g, now)
 		}
-		k.killAt = min(k.killAt, g.killAt)
+		runner.killAt = min(runner.killAt, g.killAt)
 	}
 }
 
@@ -124,8 +124,8 @@ func (g *guardianProcess) stepLordHooks(now clock.Reading) {
 	case done && g.phase == phaseLordHooks:
 		g.phase = phaseRunning
 		g.program.step(g, now)
-		for _, k := range g.daemons {
-			k.step(g, now)
+		for _, runner := range g.daemons {
+			runner.step(g, now)
 		}
 	}
 }
@@ -133,9 +133,9 @@ func (g *guardianProcess) stepLordHooks(now clock.Reading) {
 // stepStopping waits for the last child to be reaped, and escalates to SIGKILL when the grace period expires.
 func (g *guardianProcess) stepStopping(now clock.Reading) {
 	alive := g.program.isRunning() || slices.ContainsFunc(g.jobs, (*runningJob).isRunning)
-	for _, k := range g.daemons {
-		k.stepStopping(g, now)
-		alive = alive || k.pid != 0
+	for _, runner := range g.daemons {
+		runner.stepStopping(g, now)
+		alive = alive || runner.pid != 0
 	}
 	switch gone := g.childless && g.signalExternal(0) == 0; {
 	case gone && !g.vips.state.Done: // wait for the removal of the floating IPs
@@ -143,8 +143,8 @@ func (g *guardianProcess) stepStopping(now clock.Reading) {
 		g.onAllReaped(now)
 	case now.Boot >= g.killAt || g.deadline.MustKill(now):
 		if g.reason == deadline.Stop && !g.deadline.MustKill(now) { // otherwise there is no time to identify the processes
-			for _, k := range g.daemons {
-				k.killRemaining(g, now)
+			for _, runner := range g.daemons {
+				runner.killRemaining(g, now)
 			}
 			g.program.noteKill(g)
 		}
@@ -262,16 +262,16 @@ func (g *guardianProcess) nextWakeup(now clock.Reading) time.Duration {
 		if g.program.lingers(g) {
 			next = g.program.lingerUntil - now.Boot
 		}
-		for _, k := range g.daemons {
-			next = min(next, k.nextWakeup(g, now))
+		for _, runner := range g.daemons {
+			next = min(next, runner.nextWakeup(g, now))
 		}
 	case phaseStopping:
 		next = g.killAt - now.Boot
 		alive := false
-		for _, k := range g.daemons {
-			if k.pid != 0 {
+		for _, runner := range g.daemons {
+			if runner.pid != 0 {
 				alive = true
-				next = min(next, k.killAt-now.Boot)
+				next = min(next, runner.killAt-now.Boot)
 			}
 		}
 		if (g.namespace.initPID != 0 || g.adopted) && !alive {
@@ -281,18 +281,18 @@ func (g *guardianProcess) nextWakeup(now clock.Reading) time.Duration {
 	case phaseFinalKill, phaseDown:
 		next = killRetryInterval
 	}
-	for _, e := range g.jobs {
-		next = min(next, e.nextWakeup(g, now))
+	for _, job := range g.jobs {
+		next = min(next, job.nextWakeup(g, now))
 	}
 	return next
 }
 
 // reportChanges sends the node the state of each daemon that has changed.
 func (g *guardianProcess) reportChanges() {
-	for _, k := range g.daemons {
-		if k.changed && !g.eof && len(g.out.buf) < 2*maxQueuedBytes {
-			k.changed = false
-			g.out.push(&protocol.Message{Kind: protocol.KindState, DaemonIndex: k.index, Report: k.report()})
+	for _, runner := range g.daemons {
+		if runner.changed && !g.eof && len(g.out.buf) < 2*maxQueuedBytes {
+			runner.changed = false
+			g.out.push(&protocol.Message{Kind: protocol.KindState, DaemonIndex: runner.index, Report: runner.report()})
 		}
 	}
 }

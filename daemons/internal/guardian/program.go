@@ -60,9 +60,9 @@ func (p *foregroundProgram) step(g *guardianProcess, now clock.Reading) {
 }
 
 func (p *foregroundProgram) start(g *guardianProcess) (err error) {
-	c := &g.assignment.Spec
-	sys := &syscall.SysProcAttr{Setpgid: true, Pgid: c.Program.Group}
-	switch c.Program.Group {
+	spec := &g.assignment.Spec
+	sys := &syscall.SysProcAttr{Setpgid: true, Pgid: spec.Program.Group}
+	switch spec.Program.Group {
 	case protocol.NewSession:
 		sys = &syscall.SysProcAttr{Setsid: true}
 	case protocol.NewForegroundGroup:
@@ -71,9 +71,9 @@ func (p *foregroundProgram) start(g *guardianProcess) (err error) {
 	if p.ignoreHUP {
 		signal.Ignore(unix.SIGHUP) // the program inherits this
 	}
-	env := mergeEnv(c.Env, []string{fmt.Sprintf("%s=%d", protocol.EnvEpoch, c.Epoch), proc.EnvTag + "=" + g.assignment.Token + programTag})
-	args := append([]string{execProgram, c.Program.Path}, c.Program.Args...)
-	p.child, err = g.forkHelper(args, &syscall.ProcAttr{Env: env, Files: []uintptr{0, 1, 2}, Sys: sys}, c.Program.Path, false)
+	env := mergeEnv(spec.Env, []string{fmt.Sprintf("%s=%d", protocol.EnvEpoch, spec.Epoch), proc.EnvTag + "=" + g.assignment.Token + programTag})
+	args := append([]string{execProgram, spec.Program.Path}, spec.Program.Args...)
+	p.child, err = g.forkHelper(args, &syscall.ProcAttr{Env: env, Files: []uintptr{0, 1, 2}, Sys: sys}, spec.Program.Path, false)
 	return err
 }
 

@@ -39,64 +39,64 @@ type runningJob struct {
 	reported     bool // the result is queued for the node, and no process is left
 }
 
-func (e *runningJob) tag() string { return fmt.Sprintf("%s/%x", hookTag, e.id) }
+func (j *runningJob) tag() string { return fmt.Sprintf("%s/%x", hookTag, j.id) }
 
 // stepJobs advances all jobs. A guardian that was started for a single job shuts down when that job is done.
 func (g *guardianProcess) stepJobs(now clock.Reading) {
 	if len(g.jobs) == 0 {
 		return
 	}
-	for _, e := range g.jobs { // spawn reads the control socket, so g.jobs may grow during the loop
-		e.step(g, now)
+	for _, job := range g.jobs { // spawn reads the control socket, so g.jobs may grow during the loop
+		job.step(g, now)
 	}
-	g.jobs = slices.DeleteFunc(g.jobs, func(e *runningJob) bool { return e.reported })
+	g.jobs = slices.DeleteFunc(g.jobs, func(job *runningJob) bool { return job.reported })
 	if len(g.jobs) == 0 && len(g.daemons) == 0 && g.assignment.Spec.Legion == "" {
 		g.beginShutdown(deadline.Stop, 0)
 	}
 }
 
-func (e *runningJob) step(g *guardianProcess, now clock.Reading) {
+func (j *runningJob) step(g *guardianProcess, now clock.Reading) {
 	switch {
-	case e.exited:
-		e.finish(g, now)
-	case e.child == nil:
-		e.start(g, now)
-	case e.stopping && now.Boot >= e.killAt:
-		g.killTagged(e.tag())
-		signalGroup(e.child.pid, unix.SIGKILL)
-		e.killAt = now.Boot + killRetryInterval
-	case e.stopping:
-	case !e.child.execFinished():
-		e.startedAt = now.Boot // the timeout starts only after exec
-	case e.job.Timeout > 0 && now.Boot >= e.startedAt+e.job.Timeout:
-		e.timedOut = true
-		e.stop(g, now)
+	case j.exited:
+		j.finish(g, now)
+	case j.child == nil:
+		j.start(g, now)
+	case j.stopping && now.Boot >= j.killAt:
+		g.killTagged(j.tag())
+		signalGroup(j.child.pid, unix.SIGKILL)
+		j.killAt = now.Boot + killRetryInterval
+	case j.stopping:
+	case !j.child.execFinished():
+		j.startedAt = now.Boot // the timeout starts only after exec
+	case j.job.Timeout > 0 && now.Boot >= j.startedAt+j.job.Timeout:
+		j.timedOut = true
+		j.stop(g, now)
 	}
 }
 
-func (e *runningJob) start(g *guardianProcess, now clock.Reading) {
+func (j *runningJob) start(g *guardianProcess, now clock.Reading) {
 	switch {
-	case e.stopping || g.phase >= phaseStopping:
+	case j.stopping || g.phase >= phaseStopping:
 		errText := protocol.JobInterrupted
 		if g.assignment.Spec.Legion != "" {
 			errText = protocol.JobNotStarted
 		}
-		e.reportResult(g, protocol.JobResult{Code: -1}, errText)
+		j.reportResult(g, protocol.JobResult{Code: -1}, errText)
 		return
 	case !g.mayStartJobs(now):
 		return
 	}
 	before := len(g.pipes)
-	l, err := g.spawn(e.job.Command, protocol.ProcAttr{Env: e.job.Env}, e.tag(), e.job.Name, false)
+	process, err := g.spawn(j.job.Command, protocol.ProcAttr{Env: j.job.Env}, j.tag(), j.job.Name, false)
 	if err != nil {
-		e.reportResult(g, protocol.JobResult{Code: -1}, "failed to start: "+err.Error())
+		j.reportResult(g, protocol.JobResult{Code: -1}, "failed to start: "+err.Error())
 		return
 	}
-	e.child = l
-	e.startedAt = now.Boot
-	e.pipes = slices.Clone(g.pipes[before:])
-	for _, t := range e.pipes {
-		t.tail = &e.tail
+	j.child = process
+	j.startedAt = now.Boot
+	j.pipes = slices.Clone(g.pipes[before:])
+	for _, pipe := range j.pipes {
+		pipe.tail = &j.tail
 	}
 }
 
@@ -106,103 +106,103 @@ func (g *guardianProcess) mayStartJobs(now clock.Reading) bool {
 }
 
 // stop sends SIGTERM to the job's process group. step kills what is left after the stop grace.
-func (e *runningJob) stop(g *guardianProcess, now clock.Reading) {
-	if e.stopping {
+func (j *runningJob) stop(g *guardianProcess, now clock.Reading) {
+	if j.stopping {
 		return
 	}
-	e.stopping = true
-	e.killAt = now.Boot + g.assignment.Spec.Timing.StopGrace
-	if e.isRunning() {
-		g.closeBarrier(e.child)
-		signalGroup(e.child.pid, unix.SIGTERM)
-		signalGroup(e.child.pid, unix.SIGCONT)
+	j.stopping = true
+	j.killAt = now.Boot + g.assignment.Spec.Timing.StopGrace
+	if j.isRunning() {
+		g.closeBarrier(j.child)
+		signalGroup(j.child.pid, unix.SIGTERM)
+		signalGroup(j.child.pid, unix.SIGCONT)
 	}
 }
 
-func (e *runningJob) isRunning() bool { return e.child != nil && !e.exited }
+func (j *runningJob) isRunning() bool { return j.child != nil && !j.exited }
 
 // onChildExit records the wait status if pid is the job's main process.
-func (e *runningJob) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus) {
-	if !e.isRunning() || e.child.pid != pid {
+func (j *runningJob) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus) {
+	if !j.isRunning() || j.child.pid != pid {
 		return
 	}
 	g.readBarriers() // read any error that the exec helper reported before it exited
-	g.closeBarrier(e.child)
-	if e.child.execError == execTooLate && !e.stopping {
-		e.child = nil // too little lease was left; retry after the next renewal
+	g.closeBarrier(j.child)
+	if j.child.execError == execTooLate && !j.stopping {
+		j.child = nil // too little lease was left; retry after the next renewal
 		return
 	}
-	e.exited = true
-	e.status = ws
-	e.duration = g.clock.Now().Boot - e.startedAt
+	j.exited = true
+	j.status = ws
+	j.duration = g.clock.Now().Boot - j.startedAt
 
-	wait := lingerTime(ws, e.job.Linger)
-	if e.job.Timeout > 0 {
-		wait = min(wait, e.job.Timeout-e.duration)
+	wait := lingerTime(ws, j.job.Linger)
+	if j.job.Timeout > 0 {
+		wait = min(wait, j.job.Timeout-j.duration)
 	}
-	if wait > 0 && !e.stopping {
-		e.lingerUntil = e.startedAt + e.duration + wait
+	if wait > 0 && !j.stopping {
+		j.lingerUntil = j.startedAt + j.duration + wait
 	}
 }
 
 // finish lingers, kills the processes that the job left behind, drains its output and reports the result to the node.
 // It requires two empty scans, because a process has no readable environment, and thus no tag, for a moment during exec.
-func (e *runningJob) finish(g *guardianProcess, now clock.Reading) {
+func (j *runningJob) finish(g *guardianProcess, now clock.Reading) {
 	var left int
-	if now.Boot < e.lingerUntil && !e.stopping {
-		left = g.signalTagged(e.tag(), 0)
+	if now.Boot < j.lingerUntil && !j.stopping {
+		left = g.signalTagged(j.tag(), 0)
 	} else {
-		left = g.killTagged(e.tag())
-		if left > 0 && e.lingerUntil != 0 {
-			g.sendLog(e.job.Name, "killed processes that outlived the command; it must stay in the foreground", true)
+		left = g.killTagged(j.tag())
+		if left > 0 && j.lingerUntil != 0 {
+			g.sendLog(j.job.Name, "killed processes that outlived the command; it must stay in the foreground", true)
 		}
-		e.lingerUntil = 0
+		j.lingerUntil = 0
 	}
-	if left > 0 || (!e.scannedEmpty && !g.childless) {
-		e.scannedEmpty = left == 0
+	if left > 0 || (!j.scannedEmpty && !g.childless) {
+		j.scannedEmpty = left == 0
 		return
 	}
 	g.readOutput()
-	open := slices.ContainsFunc(e.pipes, func(t *outputPipe) bool { return t.fd >= 0 })
-	if open && g.phase < phaseStopping && now.Boot < e.startedAt+e.duration+outputDrainTimeout {
+	open := slices.ContainsFunc(j.pipes, func(pipe *outputPipe) bool { return pipe.fd >= 0 })
+	if open && g.phase < phaseStopping && now.Boot < j.startedAt+j.duration+outputDrainTimeout {
 		return
 	}
-	o := protocol.JobResult{Code: -1, TimedOut: e.timedOut}
-	errText := e.child.execError
+	result := protocol.JobResult{Code: -1, TimedOut: j.timedOut}
+	errText := j.child.execError
 	switch {
 	case errText != "":
-	case e.status.Exited():
-		o.Code = e.status.ExitStatus()
+	case j.status.Exited():
+		result.Code = j.status.ExitStatus()
 	default:
-		o.Signal = e.status.Signal()
+		result.Signal = j.status.Signal()
 	}
-	if e.stopping && !e.timedOut {
+	if j.stopping && !j.timedOut {
 		errText = protocol.JobInterrupted
 	}
-	e.reportResult(g, o, errText)
+	j.reportResult(g, result, errText)
 }
 
-func (e *runningJob) reportResult(g *guardianProcess, o protocol.JobResult, errText string) {
-	e.reported = true
-	o.Duration = e.duration
-	o.Tail = e.tail
-	g.out.push(&protocol.Message{Kind: protocol.KindJobExited, JobID: e.id, Source: e.job.Name, Text: errText, JobResult: o})
+func (j *runningJob) reportResult(g *guardianProcess, result protocol.JobResult, errText string) {
+	j.reported = true
+	result.Duration = j.duration
+	result.Tail = j.tail
+	g.out.push(&protocol.Message{Kind: protocol.KindJobExited, JobID: j.id, Source: j.job.Name, Text: errText, JobResult: result})
 }
 
 // nextWakeup returns the time until step has work to do.
-func (e *runningJob) nextWakeup(g *guardianProcess, now clock.Reading) time.Duration {
+func (j *runningJob) nextWakeup(g *guardianProcess, now clock.Reading) time.Duration {
 	switch {
-	case e.lingerUntil != 0 && !e.scannedEmpty:
+	case j.lingerUntil != 0 && !j.scannedEmpty:
 		return lingerPollInterval
-	case e.exited:
+	case j.exited:
 		return killRetryInterval
-	case e.child == nil && g.mayStartJobs(now):
+	case j.child == nil && g.mayStartJobs(now):
 		return 0
-	case e.child == nil: // a renewal or the exit of a hook wakes the event loop
-	case e.stopping:
-		return e.killAt - now.Boot
-	case e.job.Timeout > 0 && e.child.execFinished():
-		return e.startedAt + e.job.Timeout - now.Boot
+	case j.child == nil: // a renewal or the exit of a hook wakes the event loop
+	case j.stopping:
+		return j.killAt - now.Boot
+	case j.job.Timeout > 0 && j.child.execFinished():
+		return j.startedAt + j.job.Timeout - now.Boot
 	}
 	return time.Hour
 }

@@ -24,7 +24,7 @@ type childProcess struct {
 }
 
 // execFinished reports whether the exec helper has executed the program or given up.
-func (l *childProcess) execFinished() bool { return l.barrier < 0 }
+func (p *childProcess) execFinished() bool { return p.barrier < 0 }
 
 // spawn starts a command through the exec helper; see exechelper.go for the protocol. Unlike other commands, an unlord
 // hook may be started during shutdown, until the cleanup time ends.
@@ -63,8 +63,8 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 		return nil, os.NewSyscallError("fork", err)
 	}
 	g.childless = false
-	l := &childProcess{pid: pid, source: source, barrier: pair[0]}
-	unix.SetNonblock(l.barrier, true) // cannot fail on a socket
+	process := &childProcess{pid: pid, source: source, barrier: pair[0]}
+	unix.SetNonblock(process.barrier, true) // cannot fail on a socket
 	if err := g.cgroup.Add(pid); err != nil {
 		g.sendLog(source, "failed to add process to cgroup; tracking by process tree: "+err.Error(), true)
 		g.cgroup = ""
@@ -80,14 +80,14 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 		p.maxAge = t.Lease - t.Soft - deadline.StartMargin
 	}
 	if (!unlordHook && (g.eof || g.phase >= phaseStopping)) || p.expired(now) {
-		g.closeBarrier(l) // the helper reads EOF and exits
-		l.execError = execTooLate
-		return l, nil
+		g.closeBarrier(process) // the helper reads EOF and exits
+		process.execError = execTooLate
+		return process, nil
 	}
-	unix.Write(l.barrier, p.encode()) // a dead helper is noticed when it is reaped
-	g.pendingExecs = append(g.pendingExecs, l)
+	unix.Write(process.barrier, p.encode()) // a dead helper is noticed when it is reaped
+	g.pendingExecs = append(g.pendingExecs, process)
 	g.lastFork = now.Boot
-	return l, nil
+	return process, nil
 }
 
 // untilNextFork returns how long the next daemon must wait, unless a pending exec finishes first. Exec helpers start with the
@@ -104,36 +104,36 @@ func (g *guardianProcess) untilNextFork(now clock.Reading) time.Duration {
 }
 
 // closeBarrier closes the socket to the exec helper. A helper that is still waiting for its permit then exits.
-func (g *guardianProcess) closeBarrier(l *childProcess) {
-	if l != nil && l.barrier >= 0 {
-		unix.Close(l.barrier)
-		l.barrier = -1
+func (g *guardianProcess) closeBarrier(process *childProcess) {
+	if process != nil && process.barrier >= 0 {
+		unix.Close(process.barrier)
+		process.barrier = -1
 	}
 }
 
 // readBarriers reads the results of pending execs. EOF without an error means that exec succeeded.
 func (g *guardianProcess) readBarriers() {
 	kept := g.pendingExecs[:0]
-	for _, l := range g.pendingExecs {
-		if l.barrier < 0 {
+	for _, process := range g.pendingExecs {
+		if process.barrier < 0 {
 			continue
 		}
 		var b [256]byte
-		n, err := unix.Read(l.barrier, b[:])
+		n, err := unix.Read(process.barrier, b[:])
 		switch {
 		case err == unix.EAGAIN || err == unix.EINTR:
-			kept = append(kept, l)
+			kept = append(kept, process)
 			continue
 		case n > 0:
-			l.execError += string(b[:n])
-			if warning, rest, ok := strings.Cut(l.execError, endOfWarning); ok {
-				g.sendLog(l.source, warning, true)
-				l.execError = rest
+			process.execError += string(b[:n])
+			if warning, rest, ok := strings.Cut(process.execError, endOfWarning); ok {
+				g.sendLog(process.source, warning, true)
+				process.execError = rest
 			}
-			kept = append(kept, l) // EOF follows
+			kept = append(kept, process) // EOF follows
 			continue
 		}
-		g.closeBarrier(l)
+		g.closeBarrier(process)
 	}
 	clear(g.pendingExecs[len(kept):])
 	g.pendingExecs = kept

@@ -28,15 +28,15 @@ type JobResult struct {
 }
 
 // String describes the result for logs, for example "exit status 1".
-func (o JobResult) String() string {
-	how := fmt.Sprintf("exit status %d", o.Code)
+func (r JobResult) String() string {
+	how := fmt.Sprintf("exit status %d", r.Code)
 	switch {
-	case o.Err != nil:
-		return o.Err.Error()
-	case o.Signal != 0:
-		how = "signal: " + o.Signal.String()
+	case r.Err != nil:
+		return r.Err.Error()
+	case r.Signal != 0:
+		how = "signal: " + r.Signal.String()
 	}
-	if o.TimedOut {
+	if r.TimedOut {
 		how += " (timed out)"
 	}
 	return how

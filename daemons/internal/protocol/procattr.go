@@ -16,22 +16,22 @@ type ProcAttr struct {
 	Credential *syscall.Credential // user and groups, which requires CAP_SETUID and CAP_SETGID; nil means those of the node
 }
 
-func (m *ProcAttr) transcode(c *Codec) {
-	c.Text(&m.Dir)
-	c.Texts(&m.Env)
-	credential := m.formatCredential()
+func (a *ProcAttr) transcode(c *Codec) {
+	c.Text(&a.Dir)
+	c.Texts(&a.Env)
+	credential := a.formatCredential()
 	c.Text(&credential)
-	if c.Decoding && c.Err == nil && m.parseCredential(credential) != nil {
+	if c.Decoding && c.Err == nil && a.parseCredential(credential) != nil {
 		c.fail()
 	}
 }
 
 // formatCredential returns the credential as UID:GID[:GROUP...], or "" if there is none.
-func (m *ProcAttr) formatCredential() string {
-	if m.Credential == nil {
+func (a *ProcAttr) formatCredential() string {
+	if a.Credential == nil {
 		return ""
 	}
-	ids := append([]uint32{m.Credential.Uid, m.Credential.Gid}, m.Credential.Groups...)
+	ids := append([]uint32{a.Credential.Uid, a.Credential.Gid}, a.Credential.Groups...)
 	text := make([]string, len(ids))
 	for i, id := range ids {
 		text[i] = strconv.FormatUint(uint64(id), 10)
@@ -41,8 +41,8 @@ func (m *ProcAttr) formatCredential() string {
 
 var errBadCredential = errors.New("daemons: invalid credential, want UID:GID[:GROUP...]")
 
-func (m *ProcAttr) parseCredential(text string) error {
-	m.Credential = nil
+func (a *ProcAttr) parseCredential(text string) error {
+	a.Credential = nil
 	if text == "" {
 		return nil
 	}
@@ -57,36 +57,36 @@ func (m *ProcAttr) parseCredential(text string) error {
 	if len(ids) < 2 {
 		return errBadCredential
 	}
-	m.Credential = &syscall.Credential{Uid: ids[0], Gid: ids[1], Groups: ids[2:]}
+	a.Credential = &syscall.Credential{Uid: ids[0], Gid: ids[1], Groups: ids[2:]}
 	return nil
 }
 
 // Args encodes the directory and credential as arguments for the exec helper; see ApplyProcAttr.
-func (m *ProcAttr) Args() []string { return []string{m.Dir, m.formatCredential()} }
+func (a *ProcAttr) Args() []string { return []string{a.Dir, a.formatCredential()} }
 
 // ApplyProcAttr changes this process's directory and credentials as encoded by ProcAttr.Args. As in uWSGI, the
 // directory is changed first, so it need not be accessible to the new user.
 func ApplyProcAttr(args []string) error {
-	var m ProcAttr
-	if len(args) != 2 || m.parseCredential(args[1]) != nil {
+	var attr ProcAttr
+	if len(args) != 2 || attr.parseCredential(args[1]) != nil {
 		return errBadCredential
 	}
-	m.Dir = args[0]
-	if m.Dir != "" {
-		if err := os.Chdir(m.Dir); err != nil {
+	attr.Dir = args[0]
+	if attr.Dir != "" {
+		if err := os.Chdir(attr.Dir); err != nil {
 			return err
 		}
 	}
-	if m.Credential == nil {
+	if attr.Credential == nil {
 		return nil
 	}
-	groups := make([]int, len(m.Credential.Groups))
-	for i, id := range m.Credential.Groups {
+	groups := make([]int, len(attr.Credential.Groups))
+	for i, id := range attr.Credential.Groups {
 		groups[i] = int(id)
 	}
-	for _, err := range []error{syscall.Setgroups(groups), syscall.Setgid(int(m.Credential.Gid)), syscall.Setuid(int(m.Credential.Uid))} {
+	for _, err := range []error{syscall.Setgroups(groups), syscall.Setgid(int(attr.Credential.Gid)), syscall.Setuid(int(attr.Credential.Uid))} {
 		if err != nil {
-			return fmt.Errorf("become user %d: %w", m.Credential.Uid, err)
+			return fmt.Errorf("become user %d: %w", attr.Credential.Uid, err)
 		}
 	}
 	return nil

@@ -90,12 +90,12 @@ func (i Isolation) String() string {
 	return "unknown"
 }
 
-// Isolation combines the settings of all daemons in c, which share one namespace. A daemon with a pidfile turns
+// Isolation combines the settings of all daemons in s, which share one namespace. A daemon with a pidfile turns
 // isolation off, because a PID written inside a namespace denotes a different process outside. It returns an error if
 // the settings conflict.
-func (c *Spec) Isolation() (Isolation, error) {
+func (s *Spec) Isolation() (Isolation, error) {
 	on, off := false, false
-	for _, d := range c.Daemons {
+	for _, d := range s.Daemons {
 		on = on || d.Isolate == IsolateOn
 		off = off || d.Isolate == IsolateOff || d.Pidfile != ""
 	}

@@ -73,10 +73,10 @@ func main() {
 	case "+orphan", "+orphan-pipe":
 		ignoreSignals()
 	}
-	p, err := board.NewRecorder(epoch, kind)
+	recorder, err := board.NewRecorder(epoch, kind)
 	exitOnError(err)
 	for {
-		exitOnError(p.Beat())
+		exitOnError(recorder.Beat())
 		sleep(every)
 	}
 }

@@ -35,12 +35,12 @@ func (c *Client) Login(ctx context.Context, service string, do func(*SecContext)
 	if err != nil {
 		return err
 	}
-	l := &SecContext{ticket: t}
-	l.authenticator, err = types.NewAuthenticator(c.realm, types.NewPrincipalName(nameType, c.name))
+	s := &SecContext{ticket: t}
+	s.authenticator, err = types.NewAuthenticator(c.realm, types.NewPrincipalName(nameType, c.name))
 	if err != nil {
 		return err
 	}
-	if err = do(l); err == nil && !l.done {
+	if err = do(s); err == nil && !s.done {
 		err = errors.New("server accepted the bind without completing mutual authentication")
 	}
 	if err != nil {
@@ -62,31 +62,31 @@ const (
 const gssTokenTag = asn1.Tag(0x60)
 
 // InitSecContext returns the AP-REQ token on the first call, and verifies the server's AP-REP token on the second.
-func (l *SecContext) InitSecContext(_ string, input []byte) (token []byte, more bool, err error) {
+func (c *SecContext) InitSecContext(_ string, input []byte) (token []byte, more bool, err error) {
 	defer recoverAsError(&err)
-	if l.started {
-		return nil, false, l.verifyAPRep(input)
+	if c.started {
+		return nil, false, c.verifyAPRep(input)
 	}
-	l.started = true
-	token, err = l.apReqToken()
+	c.started = true
+	token, err = c.apReqToken()
 	return token, true, err
 }
 
 // InitSecContextWithOptions calls InitSecContext and ignores the options.
-func (l *SecContext) InitSecContextWithOptions(service string, input []byte, _ []int) ([]byte, bool, error) {
-	return l.InitSecContext(service, input)
+func (c *SecContext) InitSecContextWithOptions(service string, input []byte, _ []int) ([]byte, bool, error) {
+	return c.InitSecContext(service, input)
 }
 
 // DeleteSecContext does nothing; a SecContext holds no resources.
-func (l *SecContext) DeleteSecContext() error { return nil }
+func (c *SecContext) DeleteSecContext() error { return nil }
 
 // apReqToken builds the initial context token, an AP-REQ that requests mutual authentication (RFC 4121, section 4.1.1).
-func (l *SecContext) apReqToken() ([]byte, error) {
+func (c *SecContext) apReqToken() ([]byte, error) {
 	sum := binary.LittleEndian.AppendUint32(nil, 16)
 	sum = append(sum, make([]byte, 16)...) // no channel bindings
 	sum = binary.LittleEndian.AppendUint32(sum, gssapi.ContextFlagMutual|gssapi.ContextFlagInteg)
-	l.authenticator.Cksum = types.Checksum{CksumType: chksumtype.GSSAPI, Checksum: sum}
-	req, err := messages.NewAPReq(l.ticket.Ticket, l.ticket.key, l.authenticator)
+	c.authenticator.Cksum = types.Checksum{CksumType: chksumtype.GSSAPI, Checksum: sum}
+	req, err := messages.NewAPReq(c.ticket.Ticket, c.ticket.key, c.authenticator)
 	if err != nil {
 		return nil, err
 	}
@@ -106,7 +106,7 @@ func (l *SecContext) apReqToken() ([]byte, error) {
 
 // verifyAPRep authenticates the server. Only a holder of the service key can return the authenticator's timestamp in an
 // AP-REP (RFC 4120, section 3.2.5).
-func (l *SecContext) verifyAPRep(input []byte) error {
+func (c *SecContext) verifyAPRep(input []byte) error {
 	token := cryptobyte.String(input)
 	inner := cryptobyte.String(nil)
 	var oid []byte
@@ -119,7 +119,7 @@ func (l *SecContext) verifyAPRep(input []byte) error {
 	if err := rep.Unmarshal(inner); err != nil {
 		return err
 	}
-	text, err := crypto.DecryptEncPart(rep.EncPart, l.ticket.key, keyusage.AP_REP_ENCPART)
+	text, err := crypto.DecryptEncPart(rep.EncPart, c.ticket.key, keyusage.AP_REP_ENCPART)
 	if err != nil {
 		return fmt.Errorf("mutual authentication failed: cannot decrypt AP-REP: %w", err)
 	}
@@ -127,12 +127,12 @@ func (l *SecContext) verifyAPRep(input []byte) error {
 	if err := part.Unmarshal(text); err != nil {
 		return err
 	}
-	if part.CTime.Unix() != l.authenticator.CTime.Unix() || part.Cusec != l.authenticator.Cusec {
+	if part.CTime.Unix() != c.authenticator.CTime.Unix() || part.Cusec != c.authenticator.Cusec {
 		return errors.New("mutual authentication failed: AP-REP timestamp does not match the request")
 	}
-	l.key = &l.ticket.key
+	c.key = &c.ticket.key
 	if len(part.Subkey.KeyValue) > 0 {
-		l.key = &part.Subkey
+		c.key = &part.Subkey
 	}
 	return nil
 }
@@ -142,20 +142,20 @@ func (l *SecContext) verifyAPRep(input []byte) error {
 const noSecurityLayer = 1
 
 // NegotiateSaslAuth verifies the server's offer of SASL security layers and returns a token that selects none.
-func (l *SecContext) NegotiateSaslAuth(offer []byte, _ string) (choice []byte, err error) {
+func (c *SecContext) NegotiateSaslAuth(offer []byte, _ string) (choice []byte, err error) {
 	defer recoverAsError(&err)
-	if l.key == nil {
+	if c.key == nil {
 		return nil, errors.New("mutual authentication failed: server sent no AP-REP")
 	}
-	layers, err := l.unwrap(offer)
+	layers, err := c.unwrap(offer)
 	switch {
 	case err != nil:
 		return nil, err
 	case len(layers) != 4 || layers[0]&noSecurityLayer == 0:
 		return nil, errors.New("server requires a SASL security layer, which is not supported; use TLS instead")
 	}
-	choice, err = l.wrap([]byte{noSecurityLayer, 0, 0, 0})
-	l.done = err == nil
+	choice, err = c.wrap([]byte{noSecurityLayer, 0, 0, 0})
+	c.done = err == nil
 	return choice, err
 }
 
@@ -168,7 +168,7 @@ const (
 )
 
 // unwrap verifies an integrity-protected Wrap token from the server and returns its payload.
-func (l *SecContext) unwrap(token []byte) ([]byte, error) {
+func (c *SecContext) unwrap(token []byte) ([]byte, error) {
 	errMalformed := errors.New("malformed SASL security layer token from server")
 	if len(token) <= wrapHeaderLen || token[0] != 5 || token[1] != 4 || token[2]&(flagSentByAcceptor|flagSealed) != flagSentByAcceptor {
 		return nil, errMalformed
@@ -183,7 +183,7 @@ func (l *SecContext) unwrap(token []byte) ([]byte, error) {
 	}
 	text := body[:len(body)-sum]
 	got := body[len(body)-sum:]
-	want, err := l.checksum(text, token[:wrapHeaderLen], keyusage.GSSAPI_ACCEPTOR_SEAL)
+	want, err := c.checksum(text, token[:wrapHeaderLen], keyusage.GSSAPI_ACCEPTOR_SEAL)
 	if err != nil {
 		return nil, err
 	}
@@ -194,24 +194,24 @@ func (l *SecContext) unwrap(token []byte) ([]byte, error) {
 }
 
 // wrap returns text in an integrity-protected Wrap token.
-func (l *SecContext) wrap(text []byte) ([]byte, error) {
+func (c *SecContext) wrap(text []byte) ([]byte, error) {
 	header := []byte{5, 4, flagAcceptorSubkey, 0xff, 0, 0, 0, 0}
-	if l.key == &l.ticket.key {
+	if c.key == &c.ticket.key {
 		header[2] = 0
 	}
-	header = binary.BigEndian.AppendUint64(header, uint64(l.authenticator.SeqNumber))
-	sum, err := l.checksum(text, header, keyusage.GSSAPI_INITIATOR_SEAL)
+	header = binary.BigEndian.AppendUint64(header, uint64(c.authenticator.SeqNumber))
+	sum, err := c.checksum(text, header, keyusage.GSSAPI_INITIATOR_SEAL)
 	binary.BigEndian.PutUint16(header[4:], uint16(len(sum)))
 	return append(append(header, text...), sum...), err
 }
 
 // checksum computes the checksum of a Wrap token over its payload and header, with the EC and RRC fields zeroed.
-func (l *SecContext) checksum(text, header []byte, usage uint32) ([]byte, error) {
-	e, err := crypto.GetEtype(l.key.KeyType)
+func (c *SecContext) checksum(text, header []byte, usage uint32) ([]byte, error) {
+	e, err := crypto.GetEtype(c.key.KeyType)
 	if err != nil {
 		return nil, err
 	}
 	all := append(append([]byte{}, text...), header...)
 	clear(all[len(text)+4 : len(text)+8])
-	return e.GetChecksumHash(l.key.KeyValue, all, usage)
+	return e.GetChecksumHash(c.key.KeyValue, all, usage)
 }

@@ -23,20 +23,20 @@ type serviceAccount struct {
 
 // bindFunc returns a function that binds a new connection as the service account.
 func (a *serviceAccount) bindFunc(ctx context.Context, host string) func(*searchConn) error {
-	return func(l *searchConn) error {
-		if err := a.bind(ctx, l, host); err != nil {
+	return func(conn *searchConn) error {
+		if err := a.bind(ctx, conn, host); err != nil {
 			return fmt.Errorf("bind as service account (binddn=%s): %w", a.name, err)
 		}
 		return nil
 	}
 }
 
-func (a *serviceAccount) bind(ctx context.Context, l *searchConn, host string) error {
+func (a *serviceAccount) bind(ctx context.Context, conn *searchConn, host string) error {
 	switch {
 	case a.mechanism == saslExternal:
-		return l.ExternalBind()
+		return conn.ExternalBind()
 	case a.mechanism == saslGSSAPI:
-		return a.kerberos.Login(ctx, "ldap/"+host, func(g *krb5.SecContext) error { return l.GSSAPIBind(g, "", "") })
+		return a.kerberos.Login(ctx, "ldap/"+host, func(g *krb5.SecContext) error { return conn.GSSAPIBind(g, "", "") })
 	case a.name == "":
 		return nil
 	}
@@ -45,9 +45,9 @@ func (a *serviceAccount) bind(ctx context.Context, l *searchConn, host string) e
 		return err
 	}
 	if a.mechanism == saslDigestMD5 {
-		return l.MD5Bind(host, a.name, password)
+		return conn.MD5Bind(host, a.name, password)
 	}
-	return l.Bind(a.name, password)
+	return conn.Bind(a.name, password)
 }
 
 // Values of the sasl= option.

@@ -35,15 +35,15 @@ type searchConn struct {
 
 // abort closes the socket to unblock pending operations. It also sets go-ldap's timeout, without which Close could
 // block forever. The timeout is not set earlier because it costs a goroutine per message.
-func (l *searchConn) abort() {
-	l.SetTimeout(serverTimeout)
-	l.raw.Close()
+func (c *searchConn) abort() {
+	c.SetTimeout(serverTimeout)
+	c.raw.Close()
 }
 
 // close aborts the connection before closing it, because go-ldap's Close waits for pending writes.
-func (l *searchConn) close() {
-	l.abort()
-	l.Conn.Close()
+func (c *searchConn) close() {
+	c.abort()
+	c.Conn.Close()
 }
 
 // dialSearchConn opens a searchConn and authenticates it with bind. It fails when ctx is done.
@@ -52,21 +52,21 @@ func (e *endpoint) dialSearchConn(ctx context.Context, bind func(*searchConn) er
 	if err != nil {
 		return nil, err
 	}
-	l := &searchConn{goldap.NewConn(conn, conn != raw), raw}
-	l.Start()
-	err = abortOnCancel(ctx, l.abort, func() error {
+	c := &searchConn{goldap.NewConn(conn, conn != raw), raw}
+	c.Start()
+	err = abortOnCancel(ctx, c.abort, func() error {
 		if e.starttls {
-			if err := l.StartTLS(e.tls); err != nil {
+			if err := c.StartTLS(e.tls); err != nil {
 				return fmt.Errorf("StartTLS: %w", err)
 			}
 		}
-		return bind(l)
+		return bind(c)
 	})
 	if err != nil {
-		l.close()
+		c.close()
 		return nil, err
 	}
-	return l, nil
+	return c, nil
 }
 
 // abortOnCancel runs do, and calls abort to unblock it if ctx is done first.

@@ -42,26 +42,26 @@ type ldapBackend struct {
 	groups groupConfig
 }
 
-func (d *ldapBackend) Scheme() string    { return "Basic" }
-func (d *ldapBackend) Challenge() string { return auth.BasicChallenge(d.realm) }
+func (b *ldapBackend) Scheme() string    { return "Basic" }
+func (b *ldapBackend) Challenge() string { return auth.BasicChallenge(b.realm) }
 
 // Close closes idle connections. Connections that are in use are closed when their logins finish.
-func (d *ldapBackend) Close() error {
-	d.pool.close()
+func (b *ldapBackend) Close() error {
+	b.pool.close()
 	return nil
 }
 
 // Servers returns the health of each server in url=.
-func (d *ldapBackend) Servers() (all []*auth.ServerHealth) {
-	for _, s := range d.pool.servers {
+func (b *ldapBackend) Servers() (all []*auth.ServerHealth) {
+	for _, s := range b.pool.servers {
 		all = append(all, s.health)
 	}
 	return all
 }
 
 // Probe checks that a server is reachable by reading its root DSE as the service account.
-func (d *ldapBackend) Probe(ctx context.Context) error {
-	return d.pool.withConns(ctx, func(p *connPair) error {
+func (b *ldapBackend) Probe(ctx context.Context) error {
+	return b.pool.withConns(ctx, func(p *connPair) error {
 		root := goldap.NewSearchRequest("", goldap.ScopeBaseObject, goldap.NeverDerefAliases, 1, seconds(serverTimeout), false,
 			"(objectClass=*)", []string{"1.1"}, nil)
 		_, err := p.search.Search(root)
@@ -74,15 +74,15 @@ func (d *ldapBackend) Probe(ctx context.Context) error {
 
 // Authenticate implements auth.Authenticator. It returns Unavailable if no server responds, or if the directory refuses
 // an operation for a reason other than invalid user credentials.
-func (d *ldapBackend) Authenticate(ctx context.Context, c auth.Credentials) (res auth.Result) {
+func (b *ldapBackend) Authenticate(ctx context.Context, c auth.Credentials) (res auth.Result) {
 	switch {
 	case c.User == "" || c.Password == "": // a bind with an empty password succeeds unauthenticated (RFC 4513, section 5.1.2)
 		return auth.Result{Reason: "user name or password is empty"}
 	case !utf8.ValidString(c.User+c.Password) || strings.ContainsFunc(c.User+c.Password, unicode.IsControl):
 		return auth.Result{Reason: "user name or password is invalid UTF-8 or contains a control character"}
 	}
-	err := d.pool.withConns(ctx, func(p *connPair) (err error) {
-		res, err = d.authenticateOn(p, c)
+	err := b.pool.withConns(ctx, func(p *connPair) (err error) {
+		res, err = b.authenticateOn(p, c)
 		return err
 	})
 	if err != nil {
@@ -100,8 +100,8 @@ type rejectionError struct {
 func (r rejectionError) Error() string { return r.reason }
 
 // authenticateOn performs a login on one connection pair. It returns an error only if another server should be tried.
-func (d *ldapBackend) authenticateOn(p *connPair, c auth.Credentials) (auth.Result, error) {
-	res, err := d.searchAndBind(p, c)
+func (b *ldapBackend) authenticateOn(p *connPair, c auth.Credentials) (auth.Result, error) {
+	res, err := b.searchAndBind(p, c)
 	var rejection rejectionError
 	switch {
 	case err == nil:
@@ -128,74 +128,74 @@ func isServerFailure(err error) bool {
 	return e.ResultCode >= goldap.ErrorNetwork // go-ldap uses codes from ErrorNetwork upward for client-side errors
 }
 
-func (d *ldapBackend) searchAndBind(p *connPair, c auth.Credentials) (res auth.Result, err error) {
-	e, name, err := d.findUser(p.search, c.User)
+func (b *ldapBackend) searchAndBind(p *connPair, c auth.Credentials) (res auth.Result, err error) {
+	e, name, err := b.findUser(p.search, c.User)
 	if err != nil {
 		return res, err
 	}
 	if err := verifyPassword(p.user, e.DN, c.Password); err != nil {
 		return res, err
 	}
-	memberOf, err := d.groups.lookup(p.search, e, name)
+	memberOf, err := b.groups.lookup(p.search, e, name)
 	if err != nil {
 		return res, err
 	}
 	res = auth.Result{Outcome: auth.Accept, User: name, Groups: groupNames(memberOf)}
-	if d.asDN {
+	if b.asDN {
 		res.User = e.DN
 	}
-	if !d.groups.allows(memberOf) {
+	if !b.groups.allows(memberOf) {
 		res.Outcome = auth.Forbidden
-		res.Reason = "user is in none of the required groups: " + strings.Join(d.groups.required, ", ")
+		res.Reason = "user is in none of the required groups: " + strings.Join(b.groups.required, ", ")
 	}
 	return res, nil
 }
 
 // findUser returns the single entry that matches the user name, and the name as the directory spells it.
-func (d *ldapBackend) findUser(c *searchConn, username string) (e *goldap.Entry, name string, err error) {
-	attributes := []string{d.attr}
-	if d.groups.base == "" && d.groups.attr != "" {
-		attributes = append(attributes, d.groups.attr)
+func (b *ldapBackend) findUser(c *searchConn, username string) (e *goldap.Entry, name string, err error) {
+	attributes := []string{b.attr}
+	if b.groups.base == "" && b.groups.attr != "" {
+		attributes = append(attributes, b.groups.attr)
 	}
-	found, err := c.Search(goldap.NewSearchRequest(d.base, d.scope, goldap.NeverDerefAliases, 2, seconds(serverTimeout), false,
-		d.userFilter(username), attributes, nil))
+	found, err := c.Search(goldap.NewSearchRequest(b.base, b.scope, goldap.NeverDerefAliases, 2, seconds(serverTimeout), false,
+		b.userFilter(username), attributes, nil))
 	switch {
 	case goldap.IsErrorWithCode(err, goldap.LDAPResultSizeLimitExceeded):
 		return nil, "", rejectionError{reason: "multiple LDAP entries match the user name"}
 	case err != nil:
-		return nil, "", fmt.Errorf("search below %s: %w", d.base, err)
+		return nil, "", fmt.Errorf("search below %s: %w", b.base, err)
 	case len(found.Entries) == 0:
 		return nil, "", rejectionError{reason: "no LDAP entry matches the user name"}
 	case len(found.Entries) > 1:
 		return nil, "", rejectionError{reason: "multiple LDAP entries match the user name"}
 	}
 	e = found.Entries[0]
-	name, ok := d.canonicalName(e, username)
+	name, ok := b.canonicalName(e, username)
 	switch {
 	case !ok:
-		return nil, "", rejectionError{reason: "LDAP attribute " + d.attr + " does not exactly match the user name"}
+		return nil, "", rejectionError{reason: "LDAP attribute " + b.attr + " does not exactly match the user name"}
 	case e.DN == "": // a bind with an empty DN may succeed with any password
 		return nil, "", rejectionError{reason: "LDAP entry has an empty DN"}
-	case d.asDN && strings.ContainsFunc(e.DN, unicode.IsControl):
+	case b.asDN && strings.ContainsFunc(e.DN, unicode.IsControl):
 		return nil, "", rejectionError{reason: "DN of the LDAP entry contains a control character"}
 	}
 	return e, name, nil
 }
 
 // userFilter returns the search filter for a user name, which it escapes to prevent injection (RFC 4515, section 3).
-func (d *ldapBackend) userFilter(username string) string {
-	return "(&(" + d.attr + "=" + goldap.EscapeFilter(username) + ")" + d.filter + ")"
+func (b *ldapBackend) userFilter(username string) string {
+	return "(&(" + b.attr + "=" + goldap.EscapeFilter(username) + ")" + b.filter + ")"
 }
 
 // canonicalName returns the entry's attribute value that equals the user name. Directories match names loosely, so
 // without this check one user could log in under several spellings.
-func (d *ldapBackend) canonicalName(e *goldap.Entry, username string) (string, bool) {
-	values := e.GetEqualFoldAttributeValues(d.attr)
+func (b *ldapBackend) canonicalName(e *goldap.Entry, username string) (string, bool) {
+	values := e.GetEqualFoldAttributeValues(b.attr)
 	if slices.Contains(values, username) {
 		return username, true
 	}
 	for _, value := range values {
-		if d.ignoreCase && strings.EqualFold(value, username) {
+		if b.ignoreCase && strings.EqualFold(value, username) {
 			return value, true
 		}
 	}

@@ -56,51 +56,51 @@ func New(args string, s *router.RuleScope) (auth.Authenticator, error) {
 		s.Noticef("%s: loglevel= is ignored; all authentication backends log logins in the same way", s.Name)
 	}
 	s.AddSecretFiles(keys["bindpw_file"], keys["keytab"], keys["key"])
-	d := &ldapBackend{realm: realm}
-	d.BackendOptions, err = auth.ParseBackendOptions(keys)
-	if err := errors.Join(err, d.parseSearchOptions(keys), d.parseGroupOptions(keys), d.parsePoolOptions(keys, s)); err != nil {
+	backend := &ldapBackend{realm: realm}
+	backend.BackendOptions, err = auth.ParseBackendOptions(keys)
+	if err := errors.Join(err, backend.parseSearchOptions(keys), backend.parseGroupOptions(keys), backend.parsePoolOptions(keys, s)); err != nil {
 		return nil, err
 	}
-	if d.groups.attr != "" && len(d.groups.required) == 0 {
+	if backend.groups.attr != "" && len(backend.groups.required) == 0 {
 		s.Noticef("%s: every user is admitted, whatever their groups: groupdn= and groupattr= only set REMOTE_GROUPS; "+
 			"add group=NAME to require membership", s.Name)
 	}
-	return d, nil
+	return backend, nil
 }
 
 // attributePattern matches an attribute description: a name or OID with optional options (RFC 4512, section 2.5).
 var attributePattern = regexp.MustCompile(`^(?:[A-Za-z][A-Za-z0-9-]*|[0-9]+(?:\.[0-9]+)*)(?:;[A-Za-z0-9-]+)*$`)
 
-func (d *ldapBackend) parseSearchOptions(keys map[string]string) error {
-	d.base = keys["basedn"]
-	d.filter = cmp.Or(keys["filter"], "(objectClass=*)")
-	d.attr = cmp.Or(keys["attr"], "uid")
+func (b *ldapBackend) parseSearchOptions(keys map[string]string) error {
+	b.base = keys["basedn"]
+	b.filter = cmp.Or(keys["filter"], "(objectClass=*)")
+	b.attr = cmp.Or(keys["attr"], "uid")
 	var errs []error
-	if d.base == "" {
+	if b.base == "" {
 		errs = append(errs, errors.New("missing basedn=, the base DN for user searches"))
 	}
-	if _, err := goldap.ParseDN(d.base); err != nil {
-		errs = append(errs, fmt.Errorf("basedn=%s: %w", d.base, err))
+	if _, err := goldap.ParseDN(b.base); err != nil {
+		errs = append(errs, fmt.Errorf("basedn=%s: %w", b.base, err))
 	}
-	if _, err := goldap.CompileFilter("(&" + d.filter + ")"); err != nil || !strings.HasPrefix(d.filter, "(") {
-		errs = append(errs, fmt.Errorf("filter=%s: must be a filter in parentheses, such as (objectClass=person)", d.filter))
+	if _, err := goldap.CompileFilter("(&" + b.filter + ")"); err != nil || !strings.HasPrefix(b.filter, "(") {
+		errs = append(errs, fmt.Errorf("filter=%s: must be a filter in parentheses, such as (objectClass=person)", b.filter))
 	}
-	if !attributePattern.MatchString(d.attr) {
-		errs = append(errs, fmt.Errorf("attr=%s: must be an attribute name, such as uid", d.attr))
+	if !attributePattern.MatchString(b.attr) {
+		errs = append(errs, fmt.Errorf("attr=%s: must be an attribute name, such as uid", b.attr))
 	}
 	return errors.Join(append(errs,
-		parseEnumOption(keys, "scope", &d.scope, map[string]int{
+		parseEnumOption(keys, "scope", &b.scope, map[string]int{
 			"":    goldap.ScopeWholeSubtree,
 			"sub": goldap.ScopeWholeSubtree,
 			"one": goldap.ScopeSingleLevel,
 		}),
-		parseEnumOption(keys, "case", &d.ignoreCase, map[string]bool{"": false, "exact": false, "fold": true}),
-		parseEnumOption(keys, "user", &d.asDN, map[string]bool{"": false, "attr": false, "dn": true}),
+		parseEnumOption(keys, "case", &b.ignoreCase, map[string]bool{"": false, "exact": false, "fold": true}),
+		parseEnumOption(keys, "user", &b.asDN, map[string]bool{"": false, "attr": false, "dn": true}),
 	)...)
 }
 
-func (d *ldapBackend) parseGroupOptions(keys map[string]string) error {
-	g := &d.groups
+func (b *ldapBackend) parseGroupOptions(keys map[string]string) error {
+	g := &b.groups
 	g.base = keys["groupdn"]
 	g.filter = cmp.Or(keys["groupfilter"], defaultGroupFilter)
 	g.attr = keys["groupattr"]
@@ -135,7 +135,7 @@ func (d *ldapBackend) parseGroupOptions(keys map[string]string) error {
 	return nil
 }
 
-func (d *ldapBackend) parsePoolOptions(keys map[string]string, s *router.RuleScope) error {
+func (b *ldapBackend) parsePoolOptions(keys map[string]string, s *router.RuleScope) error {
 	size, err := strconv.Atoi(cmp.Or(keys["pool"], strconv.Itoa(defaultPool)))
 	if err != nil || size < 1 || size > maxPool {
 		return fmt.Errorf("pool=%s: must be a number of connection pairs from 1 to %d", keys["pool"], maxPool)
@@ -148,10 +148,10 @@ func (d *ldapBackend) parsePoolOptions(keys map[string]string, s *router.RuleSco
 	if err != nil {
 		return err
 	}
-	d.pool = &connPool{slots: make(chan struct{}, size)}
+	b.pool = &connPool{slots: make(chan struct{}, size)}
 	for _, e := range endpoints {
-		failAfter := min(serverTimeout, d.Timeout) / time.Duration(2*len(endpoints))
-		d.pool.servers = append(d.pool.servers, &ldapServer{
+		failAfter := min(serverTimeout, b.Timeout) / time.Duration(2*len(endpoints))
+		b.pool.servers = append(b.pool.servers, &ldapServer{
 			endpoint:  e,
 			account:   a,
 			health:    &auth.ServerHealth{Address: e.url},

@@ -45,28 +45,28 @@ type exchangeResult struct {
 }
 
 // finish delivers the result to the waiting caller. Only the first call has an effect.
-func (c *pendingRequest) finish(o exchangeResult) {
+func (r *pendingRequest) finish(o exchangeResult) {
 	select {
-	case c.done <- o:
+	case r.done <- o:
 	default:
 	}
 }
 
 func newServerConn(conn net.Conn, stream bool) *serverConn {
-	l := &serverConn{conn: conn, freeIDs: make([]byte, idsPerConn)}
+	s := &serverConn{conn: conn, freeIDs: make([]byte, idsPerConn)}
 	for i, id := range rand.Perm(idsPerConn) {
-		l.freeIDs[i] = byte(id)
+		s.freeIDs[i] = byte(id)
 	}
 	buf := make([]byte, maxPacketLen)
-	l.readPacket = func() ([]byte, error) {
+	s.readPacket = func() ([]byte, error) {
 		n, err := conn.Read(buf) // an oversized datagram is truncated, which the Length field reveals
 		return buf[:n], err
 	}
 	if stream {
 		r := bufio.NewReader(conn)
-		l.readPacket = func() ([]byte, error) { return readStreamPacket(r, buf) }
+		s.readPacket = func() ([]byte, error) { return readStreamPacket(r, buf) }
 	}
-	return l
+	return s
 }
 
 // readStreamPacket reads one RADIUS packet from a byte stream, framed by its Length field (RFC 6613, section 2.6).
@@ -84,26 +84,26 @@ func readStreamPacket(r io.Reader, buf []byte) ([]byte, error) {
 
 // extendIdleDeadline resets the connection's idle timeout. The error is ignored: it means that the connection is
 // closed, which readLoop detects.
-func (l *serverConn) extendIdleDeadline() { l.conn.SetReadDeadline(time.Now().Add(idleTimeout)) }
+func (s *serverConn) extendIdleDeadline() { s.conn.SetReadDeadline(time.Now().Add(idleTimeout)) }
 
 // isUnreachable reports whether err means that the port, host or network of a datagram's destination is unreachable.
 func isUnreachable(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
 }
 
-// readLoop delivers the packets from l to their pending requests until l is closed or idle.
-func (s *radiusServer) readLoop(l *serverConn) {
+// readLoop delivers the packets from conn to their pending requests until conn is closed or idle.
+func (s *radiusServer) readLoop(conn *serverConn) {
 	for {
-		packet, err := l.readPacket()
+		packet, err := conn.readPacket()
 		switch {
 		case err == nil:
-			s.deliver(l, packet)
+			s.deliver(conn, packet)
 		case isUnreachable(err) && !s.stream:
-			s.handleUnreachable(l, err)
-		case errors.Is(err, os.ErrDeadlineExceeded) && !s.stream && s.connInUse(l):
-			l.extendIdleDeadline()
+			s.handleUnreachable(conn, err)
+		case errors.Is(err, os.ErrDeadlineExceeded) && !s.stream && s.connInUse(conn):
+			conn.extendIdleDeadline()
 		default:
-			s.closeConn(l, err)
+			s.closeConn(conn, err)
 			return
 		}
 	}
@@ -111,48 +111,48 @@ func (s *radiusServer) readLoop(l *serverConn) {
 
 // deliver verifies a response and passes it to the matching request. An invalid packet is only counted, because it may
 // be spoofed.
-func (s *radiusServer) deliver(l *serverConn, packet []byte) {
-	var c *pendingRequest
+func (s *radiusServer) deliver(conn *serverConn, packet []byte) {
+	var r *pendingRequest
 	if len(packet) >= headerLen {
 		s.mu.Lock()
-		c = l.pending[packet[1]]
+		r = conn.pending[packet[1]]
 		s.mu.Unlock()
 	}
-	if c == nil {
+	if r == nil {
 		s.discard(nil, errUnknownID)
 		return
 	}
-	a, err := c.request.verifyResponse(packet, s.requiresMessageAuthenticator())
+	a, err := r.request.verifyResponse(packet, s.requiresMessageAuthenticator())
 	if err != nil {
-		s.discard(c, err)
+		s.discard(r, err)
 		return
 	}
 	s.recordResponse(a.signed)
-	c.finish(exchangeResult{response: a})
+	r.finish(exchangeResult{response: a})
 }
 
-func (s *radiusServer) discard(c *pendingRequest, err error) {
+func (s *radiusServer) discard(r *pendingRequest, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.discarded[err]++
-	if c != nil {
-		c.discarded = c.discarded + 1
-		c.lastDiscardErr = err
+	if r != nil {
+		r.discarded = r.discarded + 1
+		r.lastDiscardErr = err
 	}
 }
 
-// handleUnreachable marks the server down and fails all pending requests on l.
-func (s *radiusServer) handleUnreachable(l *serverConn, err error) {
+// handleUnreachable marks the server down and fails all pending requests on conn.
+func (s *radiusServer) handleUnreachable(conn *serverConn, err error) {
 	s.markDown(err)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	l.failPending(err)
+	conn.failPending(err)
 }
 
-func (l *serverConn) failPending(err error) {
-	for _, c := range l.pending {
-		if c != nil {
-			c.finish(exchangeResult{err: err})
+func (s *serverConn) failPending(err error) {
+	for _, r := range s.pending {
+		if r != nil {
+			r.finish(exchangeResult{err: err})
 		}
 	}
 }
@@ -161,23 +161,23 @@ func (l *serverConn) failPending(err error) {
 // connection.
 var errConnClosed = errors.New("connection closed before a response arrived")
 
-// closeConn closes l, removes it from the server and fails its pending requests.
-func (s *radiusServer) closeConn(l *serverConn, err error) {
-	l.conn.Close()
+// closeConn closes conn, removes it from the server and fails its pending requests.
+func (s *radiusServer) closeConn(conn *serverConn, err error) {
+	conn.conn.Close()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i, other := range s.conns {
-		if other == l {
+		if other == conn {
 			s.conns = append(s.conns[:i], s.conns[i+1:]...)
 			break
 		}
 	}
-	l.closed = true
-	l.failPending(fmt.Errorf("%w: %w", errConnClosed, err))
+	conn.closed = true
+	conn.failPending(fmt.Errorf("%w: %w", errConnClosed, err))
 }
 
-func (s *radiusServer) connInUse(l *serverConn) bool {
+func (s *radiusServer) connInUse(conn *serverConn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(l.freeIDs) < idsPerConn
+	return len(conn.freeIDs) < idsPerConn
 }

@@ -110,9 +110,9 @@ type response struct {
 	signed bool // the packet had a valid Message-Authenticator
 }
 
-// verifyResponse parses b and checks that it is a response to q from a server that has the shared secret. If needSigned
+// verifyResponse parses b and checks that it is a response to r from a server that has the shared secret. If needSigned
 // is true, it also requires a Message-Authenticator.
-func (q *request) verifyResponse(b []byte, needSigned bool) (response, error) {
+func (r *request) verifyResponse(b []byte, needSigned bool) (response, error) {
 	if len(b) < headerLen {
 		return response{}, errTruncated
 	}
@@ -121,45 +121,45 @@ func (q *request) verifyResponse(b []byte, needSigned bool) (response, error) {
 		return response{}, errTruncated
 	}
 	b = b[:length] // bytes past Length are padding, which no digest covers
-	if b[1] != q.wire[1] {
+	if b[1] != r.wire[1] {
 		return response{}, errUnknownID
 	}
-	if sum := q.responseAuthenticator(b); subtle.ConstantTimeCompare(sum[:], b[authenticatorOffset:headerLen]) != 1 {
+	if sum := r.responseAuthenticator(b); subtle.ConstantTimeCompare(sum[:], b[authenticatorOffset:headerLen]) != 1 {
 		return response{}, errResponseAuthenticator
 	}
 	attributes, err := codec.ParseAttributes(b[headerLen:])
 	if err != nil {
 		return response{}, errMalformed
 	}
-	signed, err := q.verifyMessageAuthenticator(b)
+	signed, err := r.verifyMessageAuthenticator(b)
 	switch {
 	case err != nil:
 		return response{}, err
-	case !signed && needSigned && !q.status:
+	case !signed && needSigned && !r.status:
 		return response{}, errUnsigned
 	}
 	code := codec.Code(b[0])
 	switch code {
 	case codec.CodeAccessAccept, codec.CodeAccessReject, codec.CodeAccessChallenge:
-		return response{&codec.Packet{Code: code, Secret: q.secret, Attributes: attributes}, signed}, nil
+		return response{&codec.Packet{Code: code, Secret: r.secret, Attributes: attributes}, signed}, nil
 	}
 	return response{}, errUnexpectedCode
 }
 
 // responseAuthenticator computes the expected Response Authenticator of the response b (RFC 2865, section 3).
-func (q *request) responseAuthenticator(b []byte) (sum [md5.Size]byte) {
+func (r *request) responseAuthenticator(b []byte) (sum [md5.Size]byte) {
 	h := md5.New()
 	h.Write(b[:authenticatorOffset])
-	h.Write(q.wire[authenticatorOffset:headerLen])
+	h.Write(r.wire[authenticatorOffset:headerLen])
 	h.Write(b[headerLen:])
-	h.Write(q.secret)
+	h.Write(r.secret)
 	h.Sum(sum[:0])
 	return sum
 }
 
 // verifyMessageAuthenticator reports whether the response b has a Message-Authenticator. It returns an error if the
 // attribute is invalid or occurs twice. The attributes of b must be well formed.
-func (q *request) verifyMessageAuthenticator(b []byte) (bool, error) {
+func (r *request) verifyMessageAuthenticator(b []byte) (bool, error) {
 	at := 0
 	for i := headerLen; i < len(b); i += int(b[i+1]) {
 		if codec.Type(b[i]) != rfc2869.MessageAuthenticator_Type {
@@ -173,9 +173,9 @@ func (q *request) verifyMessageAuthenticator(b []byte) (bool, error) {
 	if at == 0 {
 		return false, nil
 	}
-	mac := hmac.New(md5.New, q.secret)
+	mac := hmac.New(md5.New, r.secret)
 	mac.Write(b[:authenticatorOffset])
-	mac.Write(q.wire[authenticatorOffset:headerLen])
+	mac.Write(r.wire[authenticatorOffset:headerLen])
 	mac.Write(b[headerLen:at])
 	mac.Write(make([]byte, md5.Size))
 	mac.Write(b[at+md5.Size:])
@@ -186,8 +186,8 @@ func (q *request) verifyMessageAuthenticator(b []byte) (bool, error) {
 }
 
 // values returns the values of all attributes of type t, in packet order.
-func (a response) values(t codec.Type) (values []string) {
-	for _, avp := range a.Attributes {
+func (r response) values(t codec.Type) (values []string) {
+	for _, avp := range r.Attributes {
 		if avp.Type == t {
 			values = append(values, string(avp.Attribute))
 		}

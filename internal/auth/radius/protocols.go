@@ -30,17 +30,17 @@ var protocols = map[string]authProtocol{
 }
 
 // rejectReason returns why the protocol cannot carry these credentials, or "" if it can.
-func (o authProtocol) rejectReason(user, password string) string {
+func (p authProtocol) rejectReason(user, password string) string {
 	switch {
 	case user == "" || password == "":
 		return "user name or password is empty"
 	case len(user) > 253:
 		return "user name is longer than 253 bytes"
-	case len(password) > o.maxPasswordBytes:
+	case len(password) > p.maxPasswordBytes:
 		return "password is too long for the configured RADIUS protocol"
 	case strings.ContainsFunc(user+password, func(c rune) bool { return c < ' ' || c == 0x7f }):
 		return "user name or password contains a control character"
-	case o.utf8 && !(utf8.ValidString(user) && utf8.ValidString(password)):
+	case p.utf8 && !(utf8.ValidString(user) && utf8.ValidString(password)):
 		return "user name or password is invalid UTF-8"
 	}
 	return ""

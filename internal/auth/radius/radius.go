@@ -55,7 +55,7 @@ func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Res
 	if reason := b.protocol.rejectReason(c.User, c.Password); reason != "" {
 		return auth.Result{Reason: reason}
 	}
-	q, a, err := b.sendWithFailover(ctx, func(s *radiusServer) requestBuilder {
+	r, a, err := b.sendWithFailover(ctx, func(s *radiusServer) requestBuilder {
 		return func(id byte, local net.Addr) (*request, error) { return b.newAccessRequest(c, id, s.secret, local) }
 	})
 	switch {
@@ -66,8 +66,8 @@ func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Res
 	case a.Code != codec.CodeAccessAccept:
 		return auth.Result{Reason: "RADIUS server sent Access-Challenge, which is not supported"}
 	}
-	if q.verifyServer != nil {
-		if err := q.verifyServer(a.Packet); err != nil {
+	if r.verifyServer != nil {
+		if err := r.verifyServer(a.Packet); err != nil {
 			return auth.Result{Outcome: auth.Unavailable, Reason: err.Error()}
 		}
 	}
@@ -117,9 +117,9 @@ func (b *Backend) sendWithFailover(ctx context.Context, login func(*radiusServer
 	servers, failures := b.candidates(login)
 	for i, s := range servers {
 		share := time.Until(end) / time.Duration(len(servers)-i)
-		c, a, err := s.roundTrip(ctx, share, login(s))
+		r, a, err := s.roundTrip(ctx, share, login(s))
 		if err == nil {
-			return c.request, a, nil
+			return r.request, a, nil
 		}
 		failures = append(failures, fmt.Sprintf("%s: %v", s.addr, err))
 		if ctx.Err() != nil {

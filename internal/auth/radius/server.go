@@ -79,14 +79,14 @@ func (s *radiusServer) roundTrip(ctx context.Context, timeout time.Duration, bui
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	start := time.Now()
-	c, a, err := s.exchange(ctx, build)
+	r, a, err := s.exchange(ctx, build)
 	if errors.Is(err, errConnClosed) { // the server may have closed an idle connection; retry on a new one
-		c, a, err = s.exchange(ctx, build)
+		r, a, err = s.exchange(ctx, build)
 	}
-	if c != nil && errors.Is(err, context.DeadlineExceeded) {
-		err = s.handleTimeout(c, start, timeout)
+	if r != nil && errors.Is(err, context.DeadlineExceeded) {
+		err = s.handleTimeout(r, start, timeout)
 	}
-	return c, a, err
+	return r, a, err
 }
 
 // exchange sends one request on one connection and retransmits it until the deadline of ctx. The returned
@@ -98,21 +98,21 @@ func (s *radiusServer) exchange(ctx context.Context, build requestBuilder) (*pen
 		return nil, response{}, err
 	}
 	defer release()
-	c, err := s.register(ctx, down, build)
+	r, err := s.register(ctx, down, build)
 	if err != nil {
 		return nil, response{}, err
 	}
-	defer s.release(c)
+	defer s.release(r)
 	end, _ := ctx.Deadline()
 	for _, wait := range retransmitTimeouts(time.Until(end), s.retransmissions()) {
-		if err := s.send(ctx, c); err != nil {
-			return c, response{}, err
+		if err := s.send(ctx, r); err != nil {
+			return r, response{}, err
 		}
 		timer := time.NewTimer(wait)
 		select {
-		case o := <-c.done:
+		case o := <-r.done:
 			timer.Stop()
-			return c, o.response, o.err
+			return r, o.response, o.err
 		case <-timer.C:
 			continue
 		case <-down:
@@ -123,9 +123,9 @@ func (s *radiusServer) exchange(ctx context.Context, build requestBuilder) (*pen
 			err = ctx.Err()
 		}
 		timer.Stop()
-		return c, response{}, err
+		return r, response{}, err
 	}
-	return c, response{}, context.DeadlineExceeded
+	return r, response{}, context.DeadlineExceeded
 }
 
 func (s *radiusServer) retransmissions() int {
@@ -173,19 +173,19 @@ func (s *radiusServer) admit(ctx context.Context, down <-chan struct{}) (release
 
 // register allocates an Identifier on a connection, builds the request and marks it as pending.
 func (s *radiusServer) register(ctx context.Context, down <-chan struct{}, build requestBuilder) (*pendingRequest, error) {
-	c, err := s.allocateID(ctx, down)
+	r, err := s.allocateID(ctx, down)
 	if err != nil {
 		return nil, err
 	}
-	c.request, err = build(c.id, c.conn.LocalAddr())
+	r.request, err = build(r.id, r.conn.LocalAddr())
 	if err == nil {
-		err = s.markPending(c)
+		err = s.markPending(r)
 	}
 	if err != nil {
-		s.release(c)
+		s.release(r)
 		return nil, err
 	}
-	return c, nil
+	return r, nil
 }
 
 // acquire takes a token from sem. It fails if the server goes down or is closed, or if ctx is done.
@@ -205,20 +205,20 @@ func (s *radiusServer) acquire(ctx context.Context, down <-chan struct{}, sem ch
 // allocateID reserves an Identifier, opening a new connection if none is free.
 func (s *radiusServer) allocateID(ctx context.Context, down <-chan struct{}) (*pendingRequest, error) {
 	for {
-		if c := s.takeFreeID(); c != nil {
-			return c, nil
+		if r := s.takeFreeID(); r != nil {
+			return r, nil
 		}
 		if err := s.acquire(ctx, down, s.dialing); err != nil {
 			return nil, err
 		}
-		c := s.takeFreeID() // another goroutine may just have opened a connection
+		r := s.takeFreeID() // another goroutine may just have opened a connection
 		var err error
-		if c == nil {
+		if r == nil {
 			err = s.addConn(ctx)
 		}
 		<-s.dialing
-		if c != nil || err != nil {
-			return c, err
+		if r != nil || err != nil {
+			return r, err
 		}
 	}
 }
@@ -232,13 +232,13 @@ func (s *radiusServer) takeFreeID() *pendingRequest {
 	}
 	first := rand.IntN(len(s.conns))
 	for i := range s.conns {
-		l := s.conns[(first+i)%len(s.conns)]
-		if len(l.freeIDs) == 0 {
+		conn := s.conns[(first+i)%len(s.conns)]
+		if len(conn.freeIDs) == 0 {
 			continue
 		}
-		c := &pendingRequest{serverConn: l, id: l.freeIDs[0], done: make(chan exchangeResult, 1)}
-		l.freeIDs = l.freeIDs[1:]
-		return c
+		r := &pendingRequest{serverConn: conn, id: conn.freeIDs[0], done: make(chan exchangeResult, 1)}
+		conn.freeIDs = conn.freeIDs[1:]
+		return r
 	}
 	return nil
 }
@@ -252,57 +252,57 @@ func (s *radiusServer) addConn(ctx context.Context) error {
 		}
 		return err
 	}
-	l := newServerConn(conn, s.stream)
+	c := newServerConn(conn, s.stream)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
 		conn.Close()
 		return errClosed
 	}
-	l.extendIdleDeadline()
-	s.conns = append(s.conns, l)
-	s.wg.Go(func() { s.readLoop(l) })
+	c.extendIdleDeadline()
+	s.conns = append(s.conns, c)
+	s.wg.Go(func() { s.readLoop(c) })
 	return nil
 }
 
-// markPending registers c so that readLoop can deliver its response. It fails if the connection is closed.
-func (s *radiusServer) markPending(c *pendingRequest) error {
+// markPending registers r so that readLoop can deliver its response. It fails if the connection is closed.
+func (s *radiusServer) markPending(r *pendingRequest) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c.closed {
+	if r.closed {
 		return errConnClosed
 	}
-	c.pending[c.id] = c
+	r.pending[r.id] = r
 	return nil
 }
 
-// release unregisters c and frees its Identifier.
-func (s *radiusServer) release(c *pendingRequest) {
+// release unregisters r and frees its Identifier.
+func (s *radiusServer) release(r *pendingRequest) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c.pending[c.id] = nil
-	c.freeIDs = append(c.freeIDs, c.id)
+	r.pending[r.id] = nil
+	r.freeIDs = append(r.freeIDs, r.id)
 }
 
 // send writes the request to its connection. On a UDP socket, a write may fail with the ICMP error of an earlier
 // datagram without sending anything, so such a write is retried once.
-func (s *radiusServer) send(ctx context.Context, c *pendingRequest) error {
-	c.extendIdleDeadline()
+func (s *radiusServer) send(ctx context.Context, r *pendingRequest) error {
+	r.extendIdleDeadline()
 	if deadline, ok := ctx.Deadline(); ok && s.stream {
-		c.conn.SetWriteDeadline(deadline)
+		r.conn.SetWriteDeadline(deadline)
 	}
-	_, err := c.conn.Write(c.request.wire)
+	_, err := r.conn.Write(r.request.wire)
 	if err != nil && isUnreachable(err) && !s.stream {
-		_, err = c.conn.Write(c.request.wire)
+		_, err = r.conn.Write(r.request.wire)
 	}
 	switch {
 	case err == nil:
 		return nil
 	case s.stream:
-		s.closeConn(c.serverConn, err)
+		s.closeConn(r.serverConn, err)
 		return fmt.Errorf("%w: %w", errConnClosed, err)
 	case isUnreachable(err):
-		s.handleUnreachable(c.serverConn, err)
+		s.handleUnreachable(r.serverConn, err)
 	}
 	return err
 }
@@ -325,8 +325,8 @@ func (s *radiusServer) close() {
 	}
 	s.closed = true
 	close(s.done)
-	for _, l := range s.conns {
-		l.conn.Close()
+	for _, conn := range s.conns {
+		conn.conn.Close()
 	}
 	s.mu.Unlock()
 	s.wg.Wait()
@@ -377,11 +377,11 @@ func (s *radiusServer) recordResponse(signed bool) {
 
 // handleTimeout returns the error for a request that timed out. It marks the server down if the request waited long
 // enough and no other response arrived in that time.
-func (s *radiusServer) handleTimeout(c *pendingRequest, since time.Time, timeout time.Duration) error {
+func (s *radiusServer) handleTimeout(r *pendingRequest, since time.Time, timeout time.Duration) error {
 	s.mu.Lock()
 	err := fmt.Errorf("no response within %v", timeout.Round(time.Millisecond))
-	if c.discarded > 0 {
-		err = fmt.Errorf("%w; discarded %d invalid packets, the last one with: %w", err, c.discarded, c.lastDiscardErr)
+	if r.discarded > 0 {
+		err = fmt.Errorf("%w; discarded %d invalid packets, the last one with: %w", err, r.discarded, r.lastDiscardErr)
 	}
 	lastResponse := s.lastResponse
 	s.mu.Unlock()
@@ -390,7 +390,7 @@ func (s *radiusServer) handleTimeout(c *pendingRequest, since time.Time, timeout
 	}
 	s.markDown(err)
 	if s.stream { // the connection may be half-open
-		s.closeConn(c.serverConn, err)
+		s.closeConn(r.serverConn, err)
 	}
 	return err
 }

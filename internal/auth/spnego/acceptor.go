@@ -56,21 +56,21 @@ type securityContext struct {
 
 // accept validates an AP-REQ that was received from the given address at time now. An invalid one yields a
 // rejectionError. Replay detection is left to the caller.
-func (a *acceptor) accept(keys serviceKeys, m apReq, from netip.Addr, now time.Time) (*securityContext, error) {
-	if m.options.At(optionUseSessionKey) == 1 {
+func (a *acceptor) accept(keys serviceKeys, req apReq, from netip.Addr, now time.Time) (*securityContext, error) {
+	if req.options.At(optionUseSessionKey) == 1 {
 		return nil, rejectf("user-to-user tickets are not supported")
 	}
-	if !a.service.matches(m.service) {
-		return nil, rejectf("ticket is for %q, expected %s", strings.Join(m.service, "/"), a.service)
+	if !a.service.matches(req.service) {
+		return nil, rejectf("ticket is for %q, expected %s", strings.Join(req.service, "/"), a.service)
 	}
-	g, serviceKey, err := a.decryptTicket(keys, m)
+	part, serviceKey, err := a.decryptTicket(keys, req)
 	if err != nil {
 		return nil, err
 	}
-	if err := g.validate(from, now, a.skew); err != nil {
+	if err := part.validate(from, now, a.skew); err != nil {
 		return nil, err
 	}
-	authn, err := a.decryptAuthenticator(m, g, now)
+	authn, err := a.decryptAuthenticator(req, part, now)
 	if err != nil {
 		return nil, err
 	}
@@ -78,80 +78,80 @@ func (a *acceptor) accept(keys serviceKeys, m apReq, from netip.Addr, now time.T
 	if err != nil {
 		return nil, err
 	}
-	p := &securityContext{
-		realm:         g.realm,
-		name:          g.name,
-		expires:       g.end,
-		sessionKey:    g.sessionKey,
-		micKey:        g.sessionKey,
+	context := &securityContext{
+		realm:         part.realm,
+		name:          part.name,
+		expires:       part.end,
+		sessionKey:    part.sessionKey,
+		micKey:        part.sessionKey,
 		authenticator: authn,
 		sequence:      authn.sequence,
 	}
 	if a.pacGroups {
-		p.groups, err = g.groupSIDs(a.crypto, serviceKey)
+		context.groups, err = part.groupSIDs(a.crypto, serviceKey)
 		if err != nil {
 			return nil, err
 		}
 	}
 	if authn.subkey != nil {
-		p.micKey = *authn.subkey
+		context.micKey = *authn.subkey
 	}
-	p.mutual = flags&flagMutual != 0 || m.options.At(optionMutual) == 1
-	if p.mutual {
-		p.sequence = randomSequence()
+	context.mutual = flags&flagMutual != 0 || req.options.At(optionMutual) == 1
+	if context.mutual {
+		context.sequence = randomSequence()
 	}
-	return p, nil
+	return context, nil
 }
 
-// decryptTicket decrypts and parses the ticket in m. It also returns the service key that decrypted it.
-func (a *acceptor) decryptTicket(keys serviceKeys, m apReq) (g encTicketPart, serviceKey encryptionKey, err error) {
-	if err := a.weak.checkEnctype(m.ticket.enctype); err != nil {
-		return g, serviceKey, err
+// decryptTicket decrypts and parses the ticket in req. It also returns the service key that decrypted it.
+func (a *acceptor) decryptTicket(keys serviceKeys, req apReq) (part encTicketPart, serviceKey encryptionKey, err error) {
+	if err := a.weak.checkEnctype(req.ticket.enctype); err != nil {
+		return part, serviceKey, err
 	}
-	candidates, err := keys.find(m.realm, m.service, m.ticket)
+	candidates, err := keys.find(req.realm, req.service, req.ticket)
 	if err != nil {
-		return g, serviceKey, err
+		return part, serviceKey, err
 	}
 	var plain []byte
 	for _, serviceKey = range candidates {
-		if plain, err = m.ticket.decrypt(a.crypto, serviceKey, usageTicket, "ticket"); err == nil {
+		if plain, err = req.ticket.decrypt(a.crypto, serviceKey, usageTicket, "ticket"); err == nil {
 			break
 		}
 	}
 	if err != nil {
-		return g, serviceKey, err
+		return part, serviceKey, err
 	}
-	if g, err = parseEncTicketPart(plain); err != nil {
-		return g, serviceKey, err
+	if part, err = parseEncTicketPart(plain); err != nil {
+		return part, serviceKey, err
 	}
-	return g, serviceKey, a.weak.checkKey(g.sessionKey)
+	return part, serviceKey, a.weak.checkKey(part.sessionKey)
 }
 
 // validate checks the ticket's flags, validity period, addresses, client name and authorization data.
-func (g *encTicketPart) validate(from netip.Addr, now time.Time, skew time.Duration) error {
+func (e *encTicketPart) validate(from netip.Addr, now time.Time, skew time.Duration) error {
 	switch {
-	case g.flags.At(flagInvalid) == 1:
+	case e.flags.At(flagInvalid) == 1:
 		return rejectf("ticket is not valid yet (INVALID flag is set)")
-	case g.start.After(now.Add(skew)):
-		return rejectf("ticket is not valid before %v", g.start)
-	case g.end.Before(now.Add(-skew)):
-		return rejectf("ticket expired at %v", g.end)
-	case len(g.addresses) > 0 && !slices.ContainsFunc(g.addresses, func(a typedValue) bool { return a.isAddress(from) }):
+	case e.start.After(now.Add(skew)):
+		return rejectf("ticket is not valid before %v", e.start)
+	case e.end.Before(now.Add(-skew)):
+		return rejectf("ticket expired at %v", e.end)
+	case len(e.addresses) > 0 && !slices.ContainsFunc(e.addresses, func(value typedValue) bool { return value.isAddress(from) }):
 		return rejectf("ticket is restricted to other addresses")
-	case len(g.transited) > 0 && g.flags.At(flagTransitedPolicyChecked) == 0:
+	case len(e.transited) > 0 && e.flags.At(flagTransitedPolicyChecked) == 0:
 		return rejectf("ticket transited other realms, and the KDC did not check the path")
-	case g.flags.At(flagAnonymous) == 1 || isAnonymous(g.realm, g.name):
+	case e.flags.At(flagAnonymous) == 1 || isAnonymous(e.realm, e.name):
 		return rejectf("anonymous tickets are not accepted")
-	case !isValidPrincipal(g.realm, g.name):
-		return rejectf("invalid client principal %q in realm %q", g.name, g.realm)
+	case !isValidPrincipal(e.realm, e.name):
+		return rejectf("invalid client principal %q in realm %q", e.name, e.realm)
 	}
-	return checkAuthorizationData(g.authzData)
+	return checkAuthorizationData(e.authzData)
 }
 
 // isAddress reports whether a is a HostAddress equal to from (RFC 4120, section 7.5.3).
-func (a typedValue) isAddress(from netip.Addr) bool {
-	addr, ok := netip.AddrFromSlice(a.value)
-	known := (a.kind == 2 && addr.Is4()) || (a.kind == 24 && addr.Is6())
+func (v typedValue) isAddress(from netip.Addr) bool {
+	addr, ok := netip.AddrFromSlice(v.value)
+	known := (v.kind == 2 && addr.Is4()) || (v.kind == 24 && addr.Is6())
 	return ok && known && addr.Unmap() == from.Unmap()
 }
 
@@ -178,8 +178,8 @@ func checkAuthorizationData(all []typedValue) error {
 	return nil
 }
 
-func (a *acceptor) decryptAuthenticator(m apReq, g encTicketPart, now time.Time) (authn authenticator, err error) {
-	plain, err := m.authenticator.decrypt(a.crypto, g.sessionKey, usageAuthenticator, "authenticator")
+func (a *acceptor) decryptAuthenticator(req apReq, part encTicketPart, now time.Time) (authn authenticator, err error) {
+	plain, err := req.authenticator.decrypt(a.crypto, part.sessionKey, usageAuthenticator, "authenticator")
 	if err != nil {
 		return authn, err
 	}
@@ -188,7 +188,7 @@ func (a *acceptor) decryptAuthenticator(m apReq, g encTicketPart, now time.Time)
 	}
 	off := now.Sub(authn.clientTime())
 	switch {
-	case authn.realm != g.realm || !slices.Equal(authn.name, g.name):
+	case authn.realm != part.realm || !slices.Equal(authn.name, part.name):
 		return authn, rejectf("authenticator and ticket name different clients")
 	case off > a.skew || off < -a.skew:
 		return authn, rejectf("clock skew too great: client clock is off by %v", -off.Round(time.Second))
@@ -231,33 +231,33 @@ func randomSequence() uint32 {
 }
 
 // responseToken returns the final token for an authenticated client, or nil if none is needed.
-func (a *acceptor) responseToken(o clientToken, p *securityContext) (token []byte, err error) {
-	if p.mutual {
-		if token, err = a.apRepToken(o, p); err != nil {
+func (a *acceptor) responseToken(t clientToken, context *securityContext) (token []byte, err error) {
+	if context.mutual {
+		if token, err = a.apRepToken(t, context); err != nil {
 			return nil, err
 		}
 	}
-	if o.rawKerberos {
+	if t.rawKerberos {
 		return token, nil
 	}
-	mic, err := p.responseMIC(a.crypto, o)
+	mic, err := context.responseMIC(a.crypto, t)
 	if err != nil {
 		return nil, err
 	}
-	mech := o.mech
-	if o.continuation {
+	mech := t.mech
+	if t.continuation {
 		mech = "" // supportedMech appears only in the first response
 	}
 	return marshalNegTokenResp(acceptCompleted, mech, token, mic)
 }
 
 // apRepToken returns the AP-REP, wrapped as a Kerberos GSS-API token (RFC 4121, section 4.1).
-func (a *acceptor) apRepToken(o clientToken, p *securityContext) ([]byte, error) {
-	m, err := marshalAPRep(a.crypto, p.sessionKey, p.authenticator, p.sequence)
+func (a *acceptor) apRepToken(token clientToken, context *securityContext) ([]byte, error) {
+	m, err := marshalAPRep(a.crypto, context.sessionKey, context.authenticator, context.sequence)
 	if err != nil {
 		return nil, err
 	}
-	mech, _, err := unwrapGSSToken(o.token)
+	mech, _, err := unwrapGSSToken(token.token)
 	if err != nil {
 		return nil, err
 	}
@@ -265,8 +265,8 @@ func (a *acceptor) apRepToken(o clientToken, p *securityContext) ([]byte, error)
 }
 
 // apReq extracts the AP-REQ from the Kerberos GSS-API token (RFC 4121, section 4.1).
-func (o clientToken) apReq() (apReq, error) {
-	mech, inner, err := unwrapGSSToken(o.token)
+func (t clientToken) apReq() (apReq, error) {
+	mech, inner, err := unwrapGSSToken(t.token)
 	switch {
 	case err != nil:
 		return apReq{}, err

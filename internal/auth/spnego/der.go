@@ -51,17 +51,17 @@ func applicationTag(n uint8) asn1.Tag { return asn1.Tag(0x40 | n).Constructed() 
 // integer reads field [n] as a 32-bit INTEGER (RFC 4120, section 5.2.4). It accepts both the signed and the unsigned
 // range, because some implementations encode a UInt32 as signed.
 func (d *derReader) integer(n uint8) (value int64) {
-	f := d.element(contextTag(n))
-	f.check(f.rest.ReadASN1Integer(&value) && value >= -1<<31 && value < 1<<32)
-	f.expectEnd()
+	reader := d.element(contextTag(n))
+	reader.check(reader.rest.ReadASN1Integer(&value) && value >= -1<<31 && value < 1<<32)
+	reader.expectEnd()
 	return value
 }
 
 // octetString reads field [n] as an OCTET STRING.
 func (d *derReader) octetString(n uint8) []byte {
-	f := d.element(contextTag(n))
-	value := f.element(asn1.OCTET_STRING)
-	f.expectEnd()
+	reader := d.element(contextTag(n))
+	value := reader.element(asn1.OCTET_STRING)
+	reader.expectEnd()
 	return value.rest
 }
 
@@ -75,24 +75,24 @@ func (d *derReader) optionalOctetString(n uint8) []byte {
 
 // kerberosString reads field [n] as a KerberosString (RFC 4120, section 5.2.1).
 func (d *derReader) kerberosString(n uint8) string {
-	f := d.element(contextTag(n))
-	value := f.element(asn1.GeneralString)
-	f.expectEnd()
+	reader := d.element(contextTag(n))
+	value := reader.element(asn1.GeneralString)
+	reader.expectEnd()
 	return string(value.rest)
 }
 
 // time reads field [n] as a KerberosTime, which is in UTC and has no fractional seconds (RFC 4120, section 5.2.3).
 func (d *derReader) time(n uint8) (value time.Time) {
-	f := d.element(contextTag(n))
-	f.check(len(f.rest) == len("..YYYYMMDDHHMMSSZ") && f.rest.ReadASN1GeneralizedTime(&value) && !value.IsZero())
-	f.expectEnd()
+	reader := d.element(contextTag(n))
+	reader.check(len(reader.rest) == len("..YYYYMMDDHHMMSSZ") && reader.rest.ReadASN1GeneralizedTime(&value) && !value.IsZero())
+	reader.expectEnd()
 	return value
 }
 
 // flags reads field [n] as KerberosFlags, a bit string of at least 32 bits (RFC 4120, section 5.2.8).
 func (d *derReader) flags(n uint8) (value encodingasn1.BitString) {
-	f := d.element(contextTag(n))
-	f.check(f.rest.ReadASN1BitString(&value) && value.BitLength >= 32)
-	f.expectEnd()
+	reader := d.element(contextTag(n))
+	reader.check(reader.rest.ReadASN1BitString(&value) && value.BitLength >= 32)
+	reader.expectEnd()
 	return value
 }

@@ -70,14 +70,14 @@ type encryptedData struct {
 }
 
 // decrypt returns the plaintext. what names the structure in error messages.
-func (s encryptedData) decrypt(provider cryptoProvider, k encryptionKey, usage uint32, what string) ([]byte, error) {
+func (d encryptedData) decrypt(provider cryptoProvider, k encryptionKey, usage uint32, what string) ([]byte, error) {
 	switch {
-	case s.enctype != k.enctype:
-		return nil, rejectf("%s is encrypted with %s, but the key type is %s", what, enctypeName(s.enctype), enctypeName(k.enctype))
-	case len(s.cipher) <= enctypes[k.enctype].overhead:
+	case d.enctype != k.enctype:
+		return nil, rejectf("%s is encrypted with %s, but the key type is %s", what, enctypeName(d.enctype), enctypeName(k.enctype))
+	case len(d.cipher) <= enctypes[k.enctype].overhead:
 		return nil, rejectf("encrypted %s is too short", what)
 	}
-	plain, err := provider.decrypt(k, usage, s.cipher)
+	plain, err := provider.decrypt(k, usage, d.cipher)
 	if err != nil {
 		return nil, rejectf("cannot decrypt %s: wrong key or modified data", what)
 	}

@@ -141,13 +141,13 @@ func loadServiceKeys(path string, text []byte, s serviceName, w allowedWeakEncty
 
 // find returns the keys that may decrypt a ticket. It compares only the low 8 bits of the kvno, because older keytabs
 // store no more.
-func (r serviceKeys) find(realm string, name []string, s encryptedData) (keys []encryptionKey, err error) {
+func (sk serviceKeys) find(realm string, name []string, data encryptedData) (keys []encryptionKey, err error) {
 	var other []uint32
-	for _, k := range r {
-		if k.realm != realm || !slices.Equal(k.name, name) || k.key.enctype != s.enctype {
+	for _, k := range sk {
+		if k.realm != realm || !slices.Equal(k.name, name) || k.key.enctype != data.enctype {
 			continue
 		}
-		if s.kvno != 0 && uint8(k.kvno) != uint8(s.kvno) {
+		if data.kvno != 0 && uint8(k.kvno) != uint8(data.kvno) {
 			other = append(other, k.kvno)
 			continue
 		}
@@ -157,7 +157,7 @@ func (r serviceKeys) find(realm string, name []string, s encryptedData) (keys []
 	case len(keys) > 0:
 		return keys, nil
 	case len(other) > 0:
-		return nil, rejectf("ticket is encrypted with key version (kvno) %d, but the keytab has %d", s.kvno, other)
+		return nil, rejectf("ticket is encrypted with key version (kvno) %d, but the keytab has %d", data.kvno, other)
 	}
-	return nil, rejectf("keytab has no key for %q in realm %q with enctype %s", strings.Join(name, "/"), realm, enctypeName(s.enctype))
+	return nil, rejectf("keytab has no key for %q in realm %q with enctype %s", strings.Join(name, "/"), realm, enctypeName(data.enctype))
 }

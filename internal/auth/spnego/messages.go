@@ -33,60 +33,60 @@ const (
 	flagAnonymous              = 16 // RFC 8062, section 3
 )
 
-func parseAPReq(text []byte) (m apReq, err error) {
+func parseAPReq(text []byte) (req apReq, err error) {
 	outer := newDERReader(text)
 	app := outer.element(applicationTag(14))
 	outer.expectEnd()
-	s := app.element(asn1.SEQUENCE)
+	reader := app.element(asn1.SEQUENCE)
 	app.expectEnd()
-	s.check(s.integer(0) == protocolVersion)
-	s.check(s.integer(1) == 14)
-	m.options = s.flags(2)
-	ticket := s.element(contextTag(3))
-	m.parseTicket(ticket)
+	reader.check(reader.integer(0) == protocolVersion)
+	reader.check(reader.integer(1) == 14)
+	req.options = reader.flags(2)
+	ticket := reader.element(contextTag(3))
+	req.parseTicket(ticket)
 	ticket.expectEnd()
-	m.authenticator = s.encryptedData(4)
-	s.expectEnd()
+	req.authenticator = reader.encryptedData(4)
+	reader.expectEnd()
 	if !outer.ok() {
 		return apReq{}, errDER
 	}
-	return m, nil
+	return req, nil
 }
 
-func (m *apReq) parseTicket(d *derReader) {
+func (r *apReq) parseTicket(d *derReader) {
 	app := d.element(applicationTag(1))
-	s := app.element(asn1.SEQUENCE)
+	reader := app.element(asn1.SEQUENCE)
 	app.expectEnd()
-	s.check(s.integer(0) == protocolVersion)
-	m.realm = s.kerberosString(1)
-	m.service = s.principalName(2)
-	m.ticket = s.encryptedData(3)
-	s.expectEnd()
+	reader.check(reader.integer(0) == protocolVersion)
+	r.realm = reader.kerberosString(1)
+	r.service = reader.principalName(2)
+	r.ticket = reader.encryptedData(3)
+	reader.expectEnd()
 }
 
 // encryptedData reads field [n] as EncryptedData (RFC 4120, section 5.2.9).
 func (d *derReader) encryptedData(n uint8) (e encryptedData) {
-	f := d.element(contextTag(n))
-	s := f.element(asn1.SEQUENCE)
-	f.expectEnd()
-	e.enctype = int32(s.integer(0))
-	if s.has(contextTag(1)) {
-		e.kvno = s.integer(1)
+	reader := d.element(contextTag(n))
+	r := reader.element(asn1.SEQUENCE)
+	reader.expectEnd()
+	e.enctype = int32(r.integer(0))
+	if r.has(contextTag(1)) {
+		e.kvno = r.integer(1)
 	}
-	e.cipher = s.octetString(2)
-	s.expectEnd()
+	e.cipher = r.octetString(2)
+	r.expectEnd()
 	return e
 }
 
 // principalName reads field [n] as a PrincipalName (RFC 4120, section 5.2.2) and returns its components. The name type
 // is ignored, since it is irrelevant when names are compared.
 func (d *derReader) principalName(n uint8) (parts []string) {
-	f := d.element(contextTag(n))
-	s := f.element(asn1.SEQUENCE)
-	f.expectEnd()
-	s.integer(0)
-	list := s.element(contextTag(1))
-	s.expectEnd()
+	reader := d.element(contextTag(n))
+	r := reader.element(asn1.SEQUENCE)
+	reader.expectEnd()
+	r.integer(0)
+	list := r.element(contextTag(1))
+	r.expectEnd()
 	names := list.element(asn1.SEQUENCE)
 	list.expectEnd()
 	for !names.rest.Empty() {
@@ -98,12 +98,12 @@ func (d *derReader) principalName(n uint8) (parts []string) {
 
 // key reads field [n] as an EncryptionKey (RFC 4120, section 5.2.9).
 func (d *derReader) key(n uint8) (k encryptionKey) {
-	f := d.element(contextTag(n))
-	s := f.element(asn1.SEQUENCE)
-	f.expectEnd()
-	k.enctype = int32(s.integer(0))
-	k.value = s.octetString(1)
-	s.expectEnd()
+	reader := d.element(contextTag(n))
+	r := reader.element(asn1.SEQUENCE)
+	reader.expectEnd()
+	k.enctype = int32(r.integer(0))
+	k.value = r.octetString(1)
+	r.expectEnd()
 	return k
 }
 
@@ -120,9 +120,9 @@ func (d *derReader) typedValues() (all []typedValue) {
 	list := d.element(asn1.SEQUENCE)
 	d.expectEnd()
 	for !list.rest.Empty() {
-		s := list.element(asn1.SEQUENCE)
-		all = append(all, typedValue{s.integer(0), s.octetString(1)})
-		s.expectEnd()
+		reader := list.element(asn1.SEQUENCE)
+		all = append(all, typedValue{reader.integer(0), reader.octetString(1)})
+		reader.expectEnd()
 	}
 	return all
 }
@@ -147,42 +147,42 @@ type encTicketPart struct {
 }
 
 // parseEncTicketPart parses a decrypted ticket. It ignores trailing bytes, because some encryption types add padding.
-func parseEncTicketPart(plain []byte) (g encTicketPart, err error) {
+func parseEncTicketPart(plain []byte) (part encTicketPart, err error) {
 	outer := newDERReader(plain)
 	app := outer.element(applicationTag(3))
-	s := app.element(asn1.SEQUENCE)
+	reader := app.element(asn1.SEQUENCE)
 	app.expectEnd()
-	g.flags = s.flags(0)
-	g.sessionKey = s.key(1)
-	g.realm = s.kerberosString(2)
-	g.name = s.principalName(3)
-	g.transited = s.transited(4)
-	g.authTime = s.time(5)
-	g.start = g.authTime
-	if s.has(contextTag(6)) {
-		g.start = s.time(6)
+	part.flags = reader.flags(0)
+	part.sessionKey = reader.key(1)
+	part.realm = reader.kerberosString(2)
+	part.name = reader.principalName(3)
+	part.transited = reader.transited(4)
+	part.authTime = reader.time(5)
+	part.start = part.authTime
+	if reader.has(contextTag(6)) {
+		part.start = reader.time(6)
 	}
-	g.end = s.time(7)
-	if s.has(contextTag(8)) {
-		s.time(8)
+	part.end = reader.time(7)
+	if reader.has(contextTag(8)) {
+		reader.time(8)
 	}
-	g.addresses = s.optionalTypedValues(9)
-	g.authzData = s.optionalTypedValues(10)
-	s.expectEnd()
+	part.addresses = reader.optionalTypedValues(9)
+	part.authzData = reader.optionalTypedValues(10)
+	reader.expectEnd()
 	if !outer.ok() {
 		return encTicketPart{}, rejectf("decrypted ticket is malformed")
 	}
-	return g, nil
+	return part, nil
 }
 
 // transited reads field [n] as a TransitedEncoding and returns the intermediate realms of a cross-realm ticket.
 func (d *derReader) transited(n uint8) []byte {
-	f := d.element(contextTag(n))
-	s := f.element(asn1.SEQUENCE)
-	f.expectEnd()
-	s.integer(0)
-	realms := s.octetString(1)
-	s.expectEnd()
+	reader := d.element(contextTag(n))
+	r := reader.element(asn1.SEQUENCE)
+	reader.expectEnd()
+	r.integer(0)
+	realms := r.octetString(1)
+	r.expectEnd()
 	return realms
 }
 
@@ -208,31 +208,31 @@ func (a authenticator) clientTime() time.Time {
 func parseAuthenticator(plain []byte) (a authenticator, err error) {
 	outer := newDERReader(plain)
 	app := outer.element(applicationTag(2))
-	s := app.element(asn1.SEQUENCE)
+	reader := app.element(asn1.SEQUENCE)
 	app.expectEnd()
-	s.check(s.integer(0) == protocolVersion)
-	a.realm = s.kerberosString(1)
-	a.name = s.principalName(2)
-	if s.has(contextTag(3)) {
-		f := s.element(contextTag(3))
-		sum := f.element(asn1.SEQUENCE)
-		f.expectEnd()
+	reader.check(reader.integer(0) == protocolVersion)
+	a.realm = reader.kerberosString(1)
+	a.name = reader.principalName(2)
+	if reader.has(contextTag(3)) {
+		r := reader.element(contextTag(3))
+		sum := r.element(asn1.SEQUENCE)
+		r.expectEnd()
 		a.checksumType = sum.integer(0)
 		a.checksum = sum.octetString(1)
 		sum.expectEnd()
 	}
-	a.micros = s.integer(4)
-	a.seconds = s.time(5)
-	s.check(a.micros >= 0 && a.micros < 1e6)
-	if s.has(contextTag(6)) {
-		k := s.key(6)
+	a.micros = reader.integer(4)
+	a.seconds = reader.time(5)
+	reader.check(a.micros >= 0 && a.micros < 1e6)
+	if reader.has(contextTag(6)) {
+		k := reader.key(6)
 		a.subkey = &k
 	}
-	if s.has(contextTag(7)) {
-		a.sequence = uint32(s.integer(7))
+	if reader.has(contextTag(7)) {
+		a.sequence = uint32(reader.integer(7))
 	}
-	a.authzData = s.optionalTypedValues(8)
-	s.expectEnd()
+	a.authzData = reader.optionalTypedValues(8)
+	reader.expectEnd()
 	if !outer.ok() {
 		return authenticator{}, rejectf("decrypted authenticator is malformed")
 	}

@@ -20,8 +20,8 @@ const (
 // groupSIDs returns the SIDs of the client's groups from the ticket's PAC. Active Directory and Samba include them;
 // other KDCs do not. A client can have arbitrary authorization data added to its ticket, so the PAC must have a valid
 // signature and name this client.
-func (g *encTicketPart) groupSIDs(provider cryptoProvider, serviceKey encryptionKey) ([]string, error) {
-	text, err := g.findPAC()
+func (e *encTicketPart) groupSIDs(provider cryptoProvider, serviceKey encryptionKey) ([]string, error) {
+	text, err := e.findPAC()
 	if text == nil || err != nil {
 		return nil, err
 	}
@@ -33,7 +33,7 @@ func (g *encTicketPart) groupSIDs(provider cryptoProvider, serviceKey encryption
 	if err := client.Unmarshal(buffers[pacClientInfo]); err != nil {
 		return nil, rejectf("ticket PAC has no valid client information")
 	}
-	if client.Name != strings.Join(g.name, "/") || !client.ClientID.Time().Equal(g.authTime) {
+	if client.Name != strings.Join(e.name, "/") || !client.ClientID.Time().Equal(e.authTime) {
 		return nil, rejectf("ticket PAC belongs to a different login (client %q)", client.Name)
 	}
 	if buffers[pacLogonInfo] == nil {
@@ -48,9 +48,9 @@ func (g *encTicketPart) groupSIDs(provider cryptoProvider, serviceKey encryption
 
 // findPAC returns the first PAC in the ticket, or nil. checkAuthorizationData has already ensured that all top-level
 // elements are AD-IF-RELEVANT.
-func (g *encTicketPart) findPAC() ([]byte, error) {
+func (e *encTicketPart) findPAC() ([]byte, error) {
 	const winPAC = 128
-	for _, r := range g.authzData {
+	for _, r := range e.authzData {
 		d := newDERReader(r.value)
 		inside := d.typedValues()
 		if !d.ok() {

@@ -52,17 +52,17 @@ type replayShard struct {
 func NewLocalReplayCache() *LocalReplayCache { return newLocalReplayCache(maxReplayEntries) }
 
 func newLocalReplayCache(limit int) *LocalReplayCache {
-	m := &LocalReplayCache{maxPerShard: limit / numShards}
-	for i := range m.shards {
-		m.shards[i].buckets = map[int64]map[replayKey]struct{}{}
+	cache := &LocalReplayCache{maxPerShard: limit / numShards}
+	for i := range cache.shards {
+		cache.shards[i].buckets = map[int64]map[replayKey]struct{}{}
 	}
-	return m
+	return cache
 }
 
 // AddIfAbsent implements ReplayCache. A full cache rejects new keys with an error, because evicting an unexpired entry
 // would allow a replay.
-func (m *LocalReplayCache) AddIfAbsent(_ context.Context, key [32]byte, until time.Time) (bool, error) {
-	s := &m.shards[key[len(key)-1]%numShards]
+func (c *LocalReplayCache) AddIfAbsent(_ context.Context, key [32]byte, until time.Time) (bool, error) {
+	s := &c.shards[key[len(key)-1]%numShards]
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.expire(time.Now().Unix() / bucketSeconds)
@@ -72,7 +72,7 @@ func (m *LocalReplayCache) AddIfAbsent(_ context.Context, key [32]byte, until ti
 	if _, exists := entries[it]; exists {
 		return false, nil
 	}
-	if s.size >= m.maxPerShard {
+	if s.size >= c.maxPerShard {
 		return false, errReplayCacheFull
 	}
 	if entries == nil {
@@ -106,13 +106,13 @@ type principalUsage struct {
 }
 
 // count returns the number of unexpired replay cache entries of a principal.
-func (o *principalUsage) count(principal string) (n int) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
+func (u *principalUsage) count(principal string) (n int) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
 	now := time.Now().Unix() / bucketSeconds
-	for bucket, entries := range o.buckets {
+	for bucket, entries := range u.buckets {
 		if bucket < now {
-			delete(o.buckets, bucket)
+			delete(u.buckets, bucket)
 			continue
 		}
 		n += entries[principal]
@@ -120,15 +120,15 @@ func (o *principalUsage) count(principal string) (n int) {
 	return n
 }
 
-func (o *principalUsage) add(principal string, until time.Time) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
+func (u *principalUsage) add(principal string, until time.Time) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
 	bucket := until.Unix()/bucketSeconds + 1 // same bucket as in LocalReplayCache
-	if o.buckets == nil {
-		o.buckets = map[int64]map[string]int{}
+	if u.buckets == nil {
+		u.buckets = map[int64]map[string]int{}
 	}
-	if o.buckets[bucket] == nil {
-		o.buckets[bucket] = map[string]int{}
+	if u.buckets[bucket] == nil {
+		u.buckets[bucket] = map[string]int{}
 	}
-	o.buckets[bucket][principal]++
+	u.buckets[bucket][principal]++
 }

@@ -65,69 +65,69 @@ func (b *Backend) Challenge() string { return scheme }
 
 // Authenticate implements auth.Authenticator. Reason never contains the token.
 func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Result {
-	o, err := parseClientToken(c.Token)
+	token, err := parseClientToken(c.Token)
 	if err != nil {
 		return auth.Result{Reason: err.Error()}
 	}
-	if o.token == nil {
-		return b.requestKerberosToken(c, o)
+	if token.token == nil {
+		return b.requestKerberosToken(c, token)
 	}
-	if o.continuation {
-		o.mechList = b.mechLists.take(c.Conn, time.Now())
+	if token.continuation {
+		token.mechList = b.mechLists.take(c.Conn, time.Now())
 	}
 	keys, err := b.keytab.Value()
 	if err != nil {
 		return auth.Result{Outcome: auth.Unavailable, Reason: "keytab: " + err.Error()}
 	}
-	return b.authenticateToken(ctx, c, o, keys)
+	return b.authenticateToken(ctx, c, token, keys)
 }
 
 // requestKerberosToken returns a Continue result that selects Kerberos, for a client that has not sent a Kerberos token
 // yet.
-func (b *Backend) requestKerberosToken(c auth.Credentials, o clientToken) auth.Result {
+func (b *Backend) requestKerberosToken(c auth.Credentials, t clientToken) auth.Result {
 	state := acceptIncomplete
-	if o.notPreferred {
+	if t.notPreferred {
 		state = requestMIC
-		b.mechLists.put(c.Conn, o.mechList, time.Now())
+		b.mechLists.put(c.Conn, t.mechList, time.Now())
 	}
-	token, err := marshalNegTokenResp(state, o.mech, nil, nil)
+	token, err := marshalNegTokenResp(state, t.mech, nil, nil)
 	if err != nil {
 		return auth.Result{Outcome: auth.Unavailable, Reason: err.Error()}
 	}
 	return auth.Result{Outcome: auth.Continue, WWWAuthenticate: negotiateHeader(token), Reason: "requesting a Kerberos token from the client"}
 }
 
-func (b *Backend) authenticateToken(ctx context.Context, c auth.Credentials, o clientToken, keys serviceKeys) auth.Result {
-	m, err := o.apReq()
+func (b *Backend) authenticateToken(ctx context.Context, c auth.Credentials, token clientToken, keys serviceKeys) auth.Result {
+	req, err := token.apReq()
 	if err != nil {
 		return auth.Result{Reason: err.Error()}
 	}
-	p, response, err := b.verifyToken(ctx, keys, m, o, c.Remote)
+	s, response, err := b.verifyToken(ctx, keys, req, token, c.Remote)
 	switch {
 	case ctx.Err() != nil:
 		return auth.Result{Outcome: auth.Unavailable, Reason: ctx.Err().Error()}
 	case err != nil:
 		return auth.Result{Reason: err.Error()}
-	case b.realm != "" && p.realm != b.realm:
-		return auth.Result{Outcome: auth.Forbidden, Reason: "client is in another realm: " + p.String()}
+	case b.realm != "" && s.realm != b.realm:
+		return auth.Result{Outcome: auth.Forbidden, Reason: "client is in another realm: " + s.String()}
 	}
-	if res, ok := b.checkReplay(ctx, m, p); !ok {
+	if res, ok := b.checkReplay(ctx, req, s); !ok {
 		return res
 	}
 	return auth.Result{
 		Outcome:         auth.Accept,
-		User:            b.remoteUser(p),
-		Groups:          p.groups,
+		User:            b.remoteUser(s),
+		Groups:          s.groups,
 		WWWAuthenticate: negotiateHeader(response),
-		Until:           p.expires,
+		Until:           s.expires,
 	}
 }
 
 // verifyToken performs the CPU-intensive validation of a token while holding one of cpuSlots, so that a burst of tokens
 // cannot starve other requests. The caller may send the response only after the replay check has passed.
 func (b *Backend) verifyToken(
-	ctx context.Context, keys serviceKeys, m apReq, o clientToken, remote string,
-) (p *securityContext, response []byte, err error) {
+	ctx context.Context, keys serviceKeys, req apReq, token clientToken, remote string,
+) (c *securityContext, response []byte, err error) {
 	select {
 	case b.cpuSlots <- struct{}{}:
 		defer func() { <-b.cpuSlots }()
@@ -136,26 +136,26 @@ func (b *Backend) verifyToken(
 	}
 	runtime.Gosched()                  // yield: a goroutine that is handed a slot runs next, ahead of newly arrived requests
 	from, _ := netip.ParseAddr(remote) // the zero Addr on a Unix socket
-	if p, err = b.accept(keys, m, from, time.Now()); err != nil {
+	if c, err = b.accept(keys, req, from, time.Now()); err != nil {
 		return nil, nil, err
 	}
-	if err = p.checkMIC(b.crypto, o); err != nil {
+	if err = c.checkMIC(b.crypto, token); err != nil {
 		return nil, nil, err
 	}
-	response, err = b.responseToken(o, p)
-	return p, response, err
+	response, err = b.responseToken(token, c)
+	return c, response, err
 }
 
 // checkReplay records the authenticator in the local and cluster-wide replay caches. If it is a replay or cannot be
 // recorded, checkReplay returns the failure Result and false.
-func (b *Backend) checkReplay(ctx context.Context, m apReq, p *securityContext) (auth.Result, bool) {
-	principal := p.String()
+func (b *Backend) checkReplay(ctx context.Context, req apReq, c *securityContext) (auth.Result, bool) {
+	principal := c.String()
 	if b.usage.count(principal) >= b.principalQuota {
 		return auth.Result{Outcome: auth.Unavailable, Reason: "replay cache quota exceeded: too many recent tokens from " + principal}, false
 	}
 	// Use maxClockSkew for the expiry, because rules with different replay= values share the cache.
-	key := sha256.Sum256(m.authenticator.cipher)
-	until := p.authenticator.clientTime().Add(maxClockSkew)
+	key := sha256.Sum256(req.authenticator.cipher)
+	until := c.authenticator.clientTime().Add(maxClockSkew)
 	first, err := b.replays.AddIfAbsent(ctx, key, until)
 	if first && err == nil { // replays are not charged to the principal, since an eavesdropper can send them
 		b.usage.add(principal, until)
@@ -184,25 +184,25 @@ func negotiateHeader(token []byte) string {
 }
 
 // remoteUser returns the value of REMOTE_USER: the full principal name, as in uWSGI, unless strip_realm is set.
-func (b *Backend) remoteUser(p *securityContext) string {
+func (b *Backend) remoteUser(c *securityContext) string {
 	if b.stripRealm {
-		return p.nameWithoutRealm()
+		return c.nameWithoutRealm()
 	}
-	return p.String()
+	return c.String()
 }
 
 // principalEscaper escapes separator characters in the components of a principal name, in standard Kerberos syntax.
 var principalEscaper = strings.NewReplacer(`\`, `\\`, `/`, `\/`, `@`, `\@`)
 
-func (p *securityContext) nameWithoutRealm() string {
-	parts := make([]string, len(p.name))
-	for i, part := range p.name {
+func (c *securityContext) nameWithoutRealm() string {
+	parts := make([]string, len(c.name))
+	for i, part := range c.name {
 		parts[i] = principalEscaper.Replace(part)
 	}
 	return strings.Join(parts, "/")
 }
 
 // String returns the client's principal name in the form NAME@REALM.
-func (p *securityContext) String() string {
-	return p.nameWithoutRealm() + "@" + principalEscaper.Replace(p.realm)
+func (c *securityContext) String() string {
+	return c.nameWithoutRealm() + "@" + principalEscaper.Replace(c.realm)
 }

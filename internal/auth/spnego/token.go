@@ -98,14 +98,14 @@ var errNTLM = rejectf("received an NTLM token: the client has no ticket, possibl
 
 // parseNegTokenInit parses a NegTokenInit (RFC 4178, section 4.2.1). It skips unknown trailing fields for forward
 // compatibility.
-func parseNegTokenInit(text []byte) (o clientToken, err error) {
+func parseNegTokenInit(text []byte) (token clientToken, err error) {
 	outer := newDERReader(text)
 	choice := outer.element(contextTag(0))
 	outer.expectEnd()
-	s := choice.element(asn1.SEQUENCE)
+	reader := choice.element(asn1.SEQUENCE)
 	choice.expectEnd()
-	types := s.element(contextTag(0))
-	o.mechList = types.rest
+	types := reader.element(contextTag(0))
+	token.mechList = types.rest
 	list := types.element(asn1.SEQUENCE)
 	types.expectEnd()
 	var mechs []oid
@@ -113,37 +113,37 @@ func parseNegTokenInit(text []byte) (o clientToken, err error) {
 		id := list.element(asn1.OBJECT_IDENTIFIER)
 		mechs = append(mechs, oid(id.rest))
 	}
-	if s.has(contextTag(1)) {
-		flags := s.element(contextTag(1)) // reqFlags, which the acceptor must ignore
+	if reader.has(contextTag(1)) {
+		flags := reader.element(contextTag(1)) // reqFlags, which the acceptor must ignore
 		flags.element(asn1.BIT_STRING)
 		flags.expectEnd()
 	}
-	o.token = s.optionalOctetString(2)
-	o.mic = s.optionalOctetString(3)
-	s.skipRest()
+	token.token = reader.optionalOctetString(2)
+	token.mic = reader.optionalOctetString(3)
+	reader.skipRest()
 	if !outer.ok() || len(mechs) == 0 {
 		return clientToken{}, errDER
 	}
-	return o.selectMechanism(mechs)
+	return token.selectMechanism(mechs)
 }
 
 // selectMechanism selects the first Kerberos OID in the client's list. If that is not the first entry, the optimistic
 // token belongs to another mechanism and is dropped.
-func (o clientToken) selectMechanism(mechs []oid) (clientToken, error) {
+func (t clientToken) selectMechanism(mechs []oid) (clientToken, error) {
 	for i, mech := range mechs {
 		if !mech.isKerberos() {
 			continue
 		}
-		o.mech = mech
+		t.mech = mech
 		if i > 0 {
-			o.notPreferred = true
-			o.token = nil
-			o.mic = nil
+			t.notPreferred = true
+			t.token = nil
+			t.mic = nil
 		}
-		if bytes.HasPrefix(o.token, ntlmSignature) {
+		if bytes.HasPrefix(t.token, ntlmSignature) {
 			return clientToken{}, errNTLM
 		}
-		return o, nil
+		return t, nil
 	}
 	if mechs[0] == oidNTLM {
 		return clientToken{}, errNTLM
@@ -161,34 +161,34 @@ func (d *derReader) skipRest() {
 }
 
 // parseNegTokenResp parses the NegTokenResp (RFC 4178, section 4.2.2) from a client that was asked to use Kerberos.
-func parseNegTokenResp(text []byte) (o clientToken, err error) {
+func parseNegTokenResp(text []byte) (token clientToken, err error) {
 	outer := newDERReader(text)
 	choice := outer.element(contextTag(1))
 	outer.expectEnd()
-	s := choice.element(asn1.SEQUENCE)
+	reader := choice.element(asn1.SEQUENCE)
 	choice.expectEnd()
-	if s.has(contextTag(0)) {
-		state := s.element(contextTag(0))
+	if reader.has(contextTag(0)) {
+		state := reader.element(contextTag(0))
 		state.element(asn1.ENUM)
 		state.expectEnd()
 	}
-	if s.has(contextTag(1)) {
-		mech := s.element(contextTag(1))
+	if reader.has(contextTag(1)) {
+		mech := reader.element(contextTag(1))
 		id := mech.element(asn1.OBJECT_IDENTIFIER)
 		mech.expectEnd()
-		s.check(oid(id.rest).isKerberos())
+		reader.check(oid(id.rest).isKerberos())
 	}
-	o = clientToken{continuation: true, token: s.optionalOctetString(2), mic: s.optionalOctetString(3)}
-	s.skipRest()
+	token = clientToken{continuation: true, token: reader.optionalOctetString(2), mic: reader.optionalOctetString(3)}
+	reader.skipRest()
 	switch {
 	case !outer.ok():
 		return clientToken{}, errDER
-	case bytes.HasPrefix(o.token, ntlmSignature):
+	case bytes.HasPrefix(token.token, ntlmSignature):
 		return clientToken{}, errNTLM
-	case o.token == nil:
+	case token.token == nil:
 		return clientToken{}, rejectf("unexpected NegTokenResp without a mechanism token")
 	}
-	return o, nil
+	return token, nil
 }
 
 // negState is the negotiation state in a NegTokenResp (RFC 4178, section 4.2.2).

@@ -10,21 +10,21 @@ import (
 )
 
 // defineReplicated commits the definitions of the replicated caches. It retries until ctx is done.
-func (c *Service) defineReplicated(ctx context.Context) {
-	for _, s := range c.specs {
-		for !s.NodeLocal && ctx.Err() == nil && c.define(ctx, s) != nil {
+func (svc *Service) defineReplicated(ctx context.Context) {
+	for _, s := range svc.specs {
+		for !s.NodeLocal && ctx.Err() == nil && svc.define(ctx, s) != nil {
 			clock.Sleep(ctx, attemptInterval)
 		}
 	}
 }
 
 // define makes one attempt to commit the definition of a cache.
-func (c *Service) define(ctx context.Context, s cache.Spec) error {
+func (svc *Service) define(ctx context.Context, s cache.Spec) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	r, err := c.group.Do(ctx, cache.Define(s))
+	r, err := svc.group.Do(ctx, cache.Define(s))
 	if err == nil && r.Code != op.OK {
-		c.log.Error("failed to create cache", "cache", s.Name, "reason", r.Code)
+		svc.log.Error("failed to create cache", "cache", s.Name, "reason", r.Code)
 	}
 	return err
 }

@@ -29,24 +29,24 @@ type ImportSource struct {
 
 // Import copies caches from running uWSGI servers (the cache-sync option), once per cluster. node is this node's name.
 // A failed import is logged and tried again at the next start.
-func (c *Service) Import(ctx context.Context, sources []ImportSource, node string) {
+func (svc *Service) Import(ctx context.Context, sources []ImportSource, node string) {
 	for _, s := range sources {
 		importCtx, cancel := context.WithTimeout(ctx, importTimeout)
-		count, err := c.importCache(importCtx, s, node)
+		count, err := svc.importCache(importCtx, s, node)
 		cancel()
 		switch {
 		case err != nil:
-			c.log.Error("failed to import cache; will retry at next start", "cache", s.Cache, "from", s.Addr, "err", err)
+			svc.log.Error("failed to import cache; will retry at next start", "cache", s.Cache, "from", s.Addr, "err", err)
 		case count >= 0:
-			c.log.Info("imported cache", "cache", s.Cache, "from", s.Addr, "items", count)
+			svc.log.Info("imported cache", "cache", s.Cache, "from", s.Addr, "items", count)
 		}
 	}
 }
 
 // importCache imports one cache and returns the number of items. Only the first node that stores a marker item in the
 // cache performs the import; for all others, now or later, count is -1.
-func (c *Service) importCache(ctx context.Context, s ImportSource, node string) (count int, err error) {
-	store, name, _ := c.find(s.Cache)
+func (svc *Service) importCache(ctx context.Context, s ImportSource, node string) (count int, err error) {
+	store, name, _ := svc.find(s.Cache)
 	marker := "cache-sync " + s.Addr
 	r, err := store.Do(ctx, cache.Set(name, marker, []byte(node), 2*importTimeout)) // expires if this node dies during the import
 	if r.Code == op.Exists && err == nil {

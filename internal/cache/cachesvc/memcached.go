@@ -8,7 +8,7 @@ import (
 
 // MemcachedStore returns the Store for a memcached listener on the named replicated cache. Its operations are counted in
 // the cache's Usage.
-func (c *Service) MemcachedStore(name string) Store { return memcachedStore{c, name} }
+func (svc *Service) MemcachedStore(name string) Store { return memcachedStore{svc, name} }
 
 type memcachedStore struct {
 	service *Service

@@ -154,16 +154,16 @@ func (s *SharedMetrics) commit(ctx context.Context, o []byte) {
 	}
 }
 
-func (c metricUpdate) encode(name string) []byte {
-	switch c.op {
+func (u metricUpdate) encode(name string) []byte {
+	switch u.op {
 	case router.MetricSet:
-		return cache.Num(metricsCache.Name, name, c.n, 0)
+		return cache.Num(metricsCache.Name, name, u.n, 0)
 	case router.MetricMul:
-		return cache.Math(metricsCache.Name, name, cache.Mul, c.n, 0)
+		return cache.Math(metricsCache.Name, name, cache.Mul, u.n, 0)
 	case router.MetricDiv:
-		return cache.Math(metricsCache.Name, name, cache.Div, c.n, 0)
+		return cache.Math(metricsCache.Name, name, cache.Div, u.n, 0)
 	}
-	return cache.Math(metricsCache.Name, name, cache.Inc, c.n, 0)
+	return cache.Math(metricsCache.Name, name, cache.Inc, u.n, 0)
 }
 
 var _ router.SharedMetrics = (*SharedMetrics)(nil)

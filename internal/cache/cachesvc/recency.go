@@ -53,41 +53,41 @@ func (q *hitQueue) take() []string {
 }
 
 // recordHit marks the item that the op get has found as used, if the cache has purge_lru.
-func (c *Service) recordHit(ctx context.Context, s Store, name string, get []byte) {
-	q := c.hits[name]
+func (svc *Service) recordHit(ctx context.Context, s Store, name string, get []byte) {
+	q := svc.hits[name]
 	if q == nil {
 		return
 	}
 	switch key, ok := cache.KeyOfGet(get); {
 	case !ok:
-	case s == Store(c.local):
-		c.local.Do(ctx, cache.Use(name, key)) // never fails
+	case s == Store(svc.local):
+		svc.local.Do(ctx, cache.Use(name, key)) // never fails
 	default:
 		q.add(key)
 	}
 }
 
 // flushHits commits the queued hits of a cache.
-func (c *Service) flushHits(ctx context.Context, name string) {
-	q := c.hits[name]
+func (svc *Service) flushHits(ctx context.Context, name string) {
+	q := svc.hits[name]
 	if q == nil {
 		return
 	}
 	if keys := q.take(); len(keys) > 0 {
-		if _, err := c.group.Do(ctx, cache.Use(name, keys...)); err != nil {
-			c.log.Debug("failed to commit cache hits", "cache", name, "err", err)
+		if _, err := svc.group.Do(ctx, cache.Use(name, keys...)); err != nil {
+			svc.log.Debug("failed to commit cache hits", "cache", name, "err", err)
 		}
 	}
 }
 
 // flushHitsPeriodically commits the queued hits of a cache until ctx is done.
-func (c *Service) flushHitsPeriodically(ctx context.Context, name string) {
+func (svc *Service) flushHitsPeriodically(ctx context.Context, name string) {
 	tick := time.NewTicker(hitFlushInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
-			c.flushHits(ctx, name)
+			svc.flushHits(ctx, name)
 		case <-ctx.Done():
 			return
 		}

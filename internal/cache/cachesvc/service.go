@@ -70,32 +70,32 @@ func New(specs []cache.Spec, c clock.Clock, log *slog.Logger) *Service {
 }
 
 // read runs an encoded Get, counts the hit or miss, and marks the item as used.
-func (c *Service) read(ctx context.Context, s Store, name string, o []byte, linearizable bool) (op.Result, error) {
-	r, err := c.peek(ctx, s, name, o, linearizable)
+func (svc *Service) read(ctx context.Context, s Store, name string, o []byte, linearizable bool) (op.Result, error) {
+	r, err := svc.peek(ctx, s, name, o, linearizable)
 	if err == nil && r.Code == op.OK {
-		c.recordHit(ctx, s, name, o)
+		svc.recordHit(ctx, s, name, o)
 	}
 	return r, err
 }
 
 // peek is like read, but does not mark the item as used.
-func (c *Service) peek(ctx context.Context, s Store, name string, o []byte, linearizable bool) (op.Result, error) {
+func (svc *Service) peek(ctx context.Context, s Store, name string, o []byte, linearizable bool) (op.Result, error) {
 	r, err := s.Read(ctx, o, linearizable)
 	switch {
 	case err != nil:
 	case r.Code == op.OK:
-		c.usage[name].hits.Add(1)
+		svc.usage[name].hits.Add(1)
 	case r.Code == op.NotFound:
-		c.usage[name].misses.Add(1)
+		svc.usage[name].misses.Add(1)
 	}
 	return r, err
 }
 
 // write applies an encoded operation and updates the usage counters.
-func (c *Service) write(ctx context.Context, s Store, name string, o []byte) (op.Result, error) {
-	c.flushHits(ctx, name) // so that this write does not evict an item that this node has just read
+func (svc *Service) write(ctx context.Context, s Store, name string, o []byte) (op.Result, error) {
+	svc.flushHits(ctx, name) // so that this write does not evict an item that this node has just read
 	r, err := s.Do(ctx, o)
-	switch t := c.usage[name]; {
+	switch t := svc.usage[name]; {
 	case err != nil:
 	case r.Code == op.OK:
 		t.changes.Add(1)
@@ -107,39 +107,39 @@ func (c *Service) write(ctx context.Context, s Store, name string, o []byte) (op
 }
 
 // SkipQuorumWait makes Run become ready without waiting for a quorum. It must be called before Run.
-func (c *Service) SkipQuorumWait() { c.quorumWait = 0 }
+func (svc *Service) SkipQuorumWait() { svc.quorumWait = 0 }
 
 // Run creates the configured caches, retrying the replicated ones until they are committed. It calls ready when that is
 // done, or after five seconds without a quorum. The node that starts last determines the size of a replicated cache, so
 // Run then checks every minute whether another node has changed it, until ctx is done.
-func (c *Service) Run(ctx context.Context, ready func()) error {
-	for _, s := range c.specs {
+func (svc *Service) Run(ctx context.Context, ready func()) error {
+	for _, s := range svc.specs {
 		if s.NodeLocal {
-			if _, err := c.local.Do(ctx, cache.Define(s)); err != nil {
+			if _, err := svc.local.Do(ctx, cache.Define(s)); err != nil {
 				return fmt.Errorf("define cache %s: %w", s.Name, err)
 			}
 		}
 	}
 	// Delay the gateway briefly, so that a node that joins a cluster can serve its first request. Without a quorum the
 	// gateway starts anyway, and responds with 503.
-	timeout := time.NewTimer(c.quorumWait)
+	timeout := time.NewTimer(svc.quorumWait)
 	defer timeout.Stop()
 	defined := make(chan struct{})
 	var background sync.WaitGroup
 	defer background.Wait()
 	background.Go(func() {
-		c.defineReplicated(ctx)
+		svc.defineReplicated(ctx)
 		close(defined)
 	})
-	for _, s := range c.specs {
+	for _, s := range svc.specs {
 		if s.PurgeLRU && !s.NodeLocal {
-			background.Go(func() { c.flushHitsPeriodically(ctx, s.Name) })
+			background.Go(func() { svc.flushHitsPeriodically(ctx, s.Name) })
 		}
 	}
 	select {
 	case <-defined:
 	case <-timeout.C:
-		c.log.Warn("no quorum yet; requests that need a replicated cache get status 503")
+		svc.log.Warn("no quorum yet; requests that need a replicated cache get status 503")
 	case <-ctx.Done():
 	}
 	ready()
@@ -147,7 +147,7 @@ func (c *Service) Run(ctx context.Context, ready func()) error {
 	for tick := time.NewTicker(time.Minute); ; {
 		select {
 		case <-tick.C:
-			c.warnOnSpecMismatch(ctx)
+			svc.warnOnSpecMismatch(ctx)
 		case <-ctx.Done():
 			tick.Stop()
 			return nil
@@ -156,13 +156,13 @@ func (c *Service) Run(ctx context.Context, ready func()) error {
 }
 
 // warnOnSpecMismatch logs, once, each replicated cache that another node has redefined with different settings.
-func (c *Service) warnOnSpecMismatch(ctx context.Context) {
-	r, err := c.group.Read(ctx, cache.List(), false)
+func (svc *Service) warnOnSpecMismatch(ctx context.Context) {
+	r, err := svc.group.Read(ctx, cache.List(), false)
 	all, ok := cache.ParseList(r.Bytes)
 	if err != nil || !ok {
 		return
 	}
-	for _, s := range c.specs {
+	for _, s := range svc.specs {
 		s = s.Clamped()
 		i := slices.IndexFunc(all, func(i cache.Info) bool { return i.Spec.Name == s.Name })
 		if s.NodeLocal || i < 0 {
@@ -170,11 +170,11 @@ func (c *Service) warnOnSpecMismatch(ctx context.Context) {
 		}
 		now := all[i].Spec
 		if same := now.Items == s.Items && now.BlockSize == s.BlockSize && now.KeySize == s.KeySize &&
-			now.Policy == s.Policy; same || c.warned[now] {
+			now.Policy == s.Policy; same || svc.warned[now] {
 			continue
 		}
-		c.warned[now] = true
-		c.log.Warn("cache settings differ from the cluster's; using the cluster's settings", "cache", s.Name,
+		svc.warned[now] = true
+		svc.log.Warn("cache settings differ from the cluster's; using the cluster's settings", "cache", s.Name,
 			"items", now.Items, "blocksize", now.BlockSize, "keysize", now.KeySize, "local_items", s.Items, "local_blocksize", s.BlockSize,
 			"local_keysize", s.KeySize,
 			"math_initial", now.MathInitial, "purge_lru", now.PurgeLRU, "local_math_initial", s.MathInitial, "local_purge_lru", s.PurgeLRU)
@@ -182,25 +182,25 @@ func (c *Service) warnOnSpecMismatch(ctx context.Context) {
 }
 
 // find returns the store and the name of a configured cache. An empty name selects the first cache.
-func (c *Service) find(name string) (Store, string, bool) {
-	for _, s := range c.specs {
+func (svc *Service) find(name string) (Store, string, bool) {
+	for _, s := range svc.specs {
 		if s.Name == name || name == "" {
 			if s.NodeLocal {
-				return c.local, s.Name, true
+				return svc.local, s.Name, true
 			}
-			return c.group, s.Name, true
+			return svc.group, s.Name, true
 		}
 	}
 	return nil, name, false
 }
 
 // Get reads an item for a routing rule. A missing key or cache results in an item whose Found field is false.
-func (c *Service) Get(ctx context.Context, name, key string, linearizable bool) (routercache.Item, error) {
-	s, name, ok := c.find(name)
+func (svc *Service) Get(ctx context.Context, name, key string, linearizable bool) (routercache.Item, error) {
+	s, name, ok := svc.find(name)
 	if !ok {
 		return routercache.Item{}, nil
 	}
-	r, err := c.read(ctx, s, name, cache.Get(name, key), linearizable)
+	r, err := svc.read(ctx, s, name, cache.Get(name, key), linearizable)
 	if err := ruleError(r, err); err != nil {
 		return routercache.Item{}, err
 	}
@@ -211,26 +211,26 @@ func (c *Service) Get(ctx context.Context, name, key string, linearizable bool) 
 }
 
 // Set stores a new item for a routing rule. It fails if the key exists.
-func (c *Service) Set(ctx context.Context, name, key string, value []byte, expires time.Duration) error {
-	s, name, ok := c.find(name)
+func (svc *Service) Set(ctx context.Context, name, key string, value []byte, expires time.Duration) error {
+	s, name, ok := svc.find(name)
 	if !ok {
 		return fmt.Errorf("unknown cache %q", name)
 	}
-	return ruleError(c.write(ctx, s, name, cache.Set(name, key, value, expires)))
+	return ruleError(svc.write(ctx, s, name, cache.Set(name, key, value, expires)))
 }
 
 // Update stores an item for a routing rule, replacing any existing value.
-func (c *Service) Update(ctx context.Context, name, key string, value []byte, expires time.Duration) error {
-	s, name, ok := c.find(name)
+func (svc *Service) Update(ctx context.Context, name, key string, value []byte, expires time.Duration) error {
+	s, name, ok := svc.find(name)
 	if !ok {
 		return fmt.Errorf("unknown cache %q", name)
 	}
-	return ruleError(c.write(ctx, s, name, cache.Update(name, key, value, expires)))
+	return ruleError(svc.write(ctx, s, name, cache.Update(name, key, value, expires)))
 }
 
 // Math atomically applies an arithmetic operation to a counter for a routing rule, and returns the new value.
-func (c *Service) Math(ctx context.Context, name, key string, kind routercache.Operation, amount int64, expires time.Duration) (int64, error) {
-	s, name, ok := c.find(name)
+func (svc *Service) Math(ctx context.Context, name, key string, kind routercache.Operation, amount int64, expires time.Duration) (int64, error) {
+	s, name, ok := svc.find(name)
 	if !ok {
 		return 0, fmt.Errorf("unknown cache %q", name)
 	}
@@ -240,7 +240,7 @@ func (c *Service) Math(ctx context.Context, name, key string, kind routercache.O
 		routercache.Multiply: cache.Mul,
 		routercache.Divide:   cache.Div,
 	}
-	r, err := c.write(ctx, s, name, cache.Math(name, key, kinds[kind], amount, expires))
+	r, err := svc.write(ctx, s, name, cache.Math(name, key, kinds[kind], amount, expires))
 	return r.Num, ruleError(r, err)
 }
 
@@ -268,17 +268,17 @@ func ruleError(r op.Result, err error) error {
 }
 
 // Do performs one cache operation for the admin API or the host application. Expected failures are of type *api.Error.
-func (c *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheResponse, error) {
+func (svc *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheResponse, error) {
 	if len(req.KeyBytes) > 0 {
 		if req.Key != "" {
 			return api.CacheResponse{}, &api.Error{Kind: api.BadRequest, Message: "give either key or key_base64, not both"}
 		}
 		req.Key = string(req.KeyBytes)
 	}
-	s, name, ok := c.find(req.Cache)
+	s, name, ok := svc.find(req.Cache)
 	if !ok {
 		if req.Verb == "clear" && name != "" && !strings.HasPrefix(name, authCachePrefix) { // a cache that is no longer configured keeps its items
-			if r, err := c.group.Do(ctx, cache.Clear(name)); err != nil || r.Code == op.OK {
+			if r, err := svc.group.Do(ctx, cache.Clear(name)); err != nil || r.Code == op.OK {
 				return api.CacheResponse{Found: err == nil}, apiError(err)
 			}
 		}
@@ -294,13 +294,13 @@ func (c *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheRespon
 	var err error
 	switch req.Verb {
 	case "get":
-		r, err = c.read(ctx, s, name, cache.Get(name, req.Key), !req.Local)
+		r, err = svc.read(ctx, s, name, cache.Get(name, req.Key), !req.Local)
 	case "exists":
-		r, err = c.peek(ctx, s, name, cache.Get(name, req.Key), !req.Local)
+		r, err = svc.peek(ctx, s, name, cache.Get(name, req.Key), !req.Local)
 	default:
 		var o []byte
 		if o, err = encodeRequest(name, req); err == nil {
-			r, err = c.write(ctx, s, name, o)
+			r, err = svc.write(ctx, s, name, o)
 		}
 	}
 	if err != nil {
@@ -368,17 +368,17 @@ func toResponse(req api.CacheRequest, r op.Result) (api.CacheResponse, error) {
 	default:
 		return fail(api.Failed, "unexpected cache result code %d", r.Code)
 	}
-	a := api.CacheResponse{Found: true}
+	response := api.CacheResponse{Found: true}
 	switch req.Verb {
 	case "get", "exists":
-		a.Value = r.Bytes
+		response.Value = r.Bytes
 		if r.IsNum {
-			a.Number = &r.Num
+			response.Number = &r.Num
 		}
 	case "num", "inc", "dec", "mul", "div":
-		a.Number = &r.Num
+		response.Number = &r.Num
 	}
-	return a, nil
+	return response, nil
 }
 
 // apiError converts raft errors and timeouts to api.NoQuorum errors, and returns other errors unchanged.
@@ -394,8 +394,8 @@ func apiError(err error) error {
 }
 
 // RuleSpecs describes the configured caches for the cache routing actions.
-func (c *Service) RuleSpecs() (specs []routercache.Spec) {
-	for _, s := range c.specs {
+func (svc *Service) RuleSpecs() (specs []routercache.Spec) {
+	for _, s := range svc.specs {
 		specs = append(specs, routercache.Spec{Name: s.Name, FailOpen: s.FailOpen, Local: s.NodeLocal, MaxValueBytes: s.BlockSize})
 	}
 	return specs
@@ -403,7 +403,7 @@ func (c *Service) RuleSpecs() (specs []routercache.Spec) {
 
 // Preload calls load to store the preconfigured items, and calls ready after the first attempt. It retries with backoff
 // until load succeeds, or fails because an item does not fit. It returns when ctx is done.
-func (c *Service) Preload(ctx context.Context, ready func(), load func(context.Context) error) error {
+func (svc *Service) Preload(ctx context.Context, ready func(), load func(context.Context) error) error {
 	ready = sync.OnceFunc(ready)
 	for wait := 100 * time.Millisecond; ; wait = min(2*wait, 5*time.Second) {
 		attempt, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -414,10 +414,10 @@ func (c *Service) Preload(ctx context.Context, ready func(), load func(context.C
 			break
 		}
 		if errors.Is(err, routercache.ErrKey) || errors.Is(err, routercache.ErrValue) || errors.Is(err, routercache.ErrFull) {
-			c.log.Warn("failed to preload cache items", "err", err)
+			svc.log.Warn("failed to preload cache items", "err", err)
 			break
 		}
-		c.log.Debug("failed to preload cache items; retrying", "err", err)
+		svc.log.Debug("failed to preload cache items; retrying", "err", err)
 		select {
 		case <-time.After(wait):
 		case <-ctx.Done():
@@ -429,9 +429,9 @@ func (c *Service) Preload(ctx context.Context, ready func(), load func(context.C
 
 // Infos returns the caches in the local replica and in node-local memory, each mapped to its scope, "cluster" or
 // "node". It omits internal caches. It does not wait for other nodes, so the result may lag slightly.
-func (c *Service) Infos() map[cache.Info]string {
+func (svc *Service) Infos() map[cache.Info]string {
 	out := map[cache.Info]string{}
-	for scope, table := range map[string]Store{"cluster": c.group, "node": c.local} {
+	for scope, table := range map[string]Store{"cluster": svc.group, "node": svc.local} {
 		r, err := table.Read(context.Background(), cache.List(), false)
 		infos, ok := cache.ParseList(r.Bytes)
 		if err != nil || !ok {
@@ -463,7 +463,7 @@ func applyWithDefine(ctx context.Context, group Store, spec cache.Spec, o []byte
 const attemptInterval = 50 * time.Millisecond
 
 // SetGroup sets the store of the replicated caches. Call it before Run and before any cache operation.
-func (c *Service) SetGroup(group Store) { c.group = group }
+func (svc *Service) SetGroup(group Store) { svc.group = group }
 
 // Usage counts the operations that this node has made on one cache since it started.
 type Usage struct {
@@ -474,8 +474,8 @@ type Usage struct {
 }
 
 // Usage returns the counters of the named cache. They are zero for a cache that only other nodes have configured.
-func (c *Service) Usage(name string) (u Usage) {
-	t := c.usage[name]
+func (svc *Service) Usage(name string) (u Usage) {
+	t := svc.usage[name]
 	if t == nil {
 		return u
 	}

@@ -8,13 +8,13 @@ const (
 )
 
 // hold counts n bytes against the memory budget, which may close the connection.
-func (c *stream) hold(n int) {
-	c.held += int64(n)
-	c.memory.Add(int64(n))
+func (s *stream) hold(n int) {
+	s.held += int64(n)
+	s.memory.Add(int64(n))
 }
 
 // release returns the memory of a command that has ended.
-func (c *stream) release() {
-	c.memory.Add(-c.held)
-	c.held = 0
+func (s *stream) release() {
+	s.memory.Add(-s.held)
+	s.held = 0
 }

@@ -277,40 +277,40 @@ type stream struct {
 
 // interrupt shortens the deadlines once stopping is true. Callers check stopping after they extend a deadline, so that
 // they cannot undo this.
-func (c *stream) interrupt() {
-	c.socket.SetReadDeadline(time.Now())
-	c.socket.SetWriteDeadline(time.Now().Add(stopGrace))
+func (s *stream) interrupt() {
+	s.socket.SetReadDeadline(time.Now())
+	s.socket.SetWriteDeadline(time.Now().Add(stopGrace))
 }
 
-// Read reads from c.Input, and then from the socket.
-func (c *stream) Read(p []byte) (n int, err error) {
+// Read reads from s.Input, and then from the socket.
+func (s *stream) Read(p []byte) (n int, err error) {
 	switch {
-	case c.stopping():
+	case s.stopping():
 		err = os.ErrDeadlineExceeded
-	case len(c.Input) > 0:
-		n = copy(p, c.Input)
-		c.Input = c.Input[n:]
+	case len(s.Input) > 0:
+		n = copy(p, s.Input)
+		s.Input = s.Input[n:]
 	default:
-		n, err = c.socket.Read(p)
+		n, err = s.socket.Read(p)
 	}
-	c.suspended = c.stopping() && errors.Is(err, os.ErrDeadlineExceeded)
+	s.suspended = s.stopping() && errors.Is(err, os.ErrDeadlineExceeded)
 	return n, err
 }
 
-// Write fails if the client has stopped reading. If the server is stopping, it appends to c.Output instead.
-func (c *stream) Write(p []byte) (n int, err error) {
-	c.memory.Add(int64(len(p)))
-	defer c.memory.Add(-int64(len(p)))
+// Write fails if the client has stopped reading. If the server is stopping, it appends to s.Output instead.
+func (s *stream) Write(p []byte) (n int, err error) {
+	s.memory.Add(int64(len(p)))
+	defer s.memory.Add(-int64(len(p)))
 
-	if len(c.Output) == 0 {
-		c.socket.SetWriteDeadline(time.Now().Add(ioTimeout))
-		if c.stopping() {
-			c.interrupt()
+	if len(s.Output) == 0 {
+		s.socket.SetWriteDeadline(time.Now().Add(ioTimeout))
+		if s.stopping() {
+			s.interrupt()
 		}
-		if n, err = c.socket.Write(p); !c.stopping() || !errors.Is(err, os.ErrDeadlineExceeded) {
+		if n, err = s.socket.Write(p); !s.stopping() || !errors.Is(err, os.ErrDeadlineExceeded) {
 			return n, err
 		}
 	}
-	c.Output = append(c.Output, p[n:]...)
+	s.Output = append(s.Output, p[n:]...)
 	return len(p), nil
 }

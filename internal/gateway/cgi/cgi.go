@@ -231,24 +231,24 @@ func asNotExist(err error) error {
 }
 
 // checkRunnable verifies that the script may be executed, and selects its interpreter if it has one.
-func (h *Handler) checkRunnable(c *resolvedScript) (*resolvedScript, error) {
-	if len(h.AllowedExt) > 0 && !slices.ContainsFunc(h.AllowedExt, func(ext string) bool { return strings.HasSuffix(c.file, ext) }) {
-		return nil, fmt.Errorf("%w: the extension of %s is not listed in cgi-allowed-ext", fs.ErrPermission, c.file)
+func (h *Handler) checkRunnable(script *resolvedScript) (*resolvedScript, error) {
+	if len(h.AllowedExt) > 0 && !slices.ContainsFunc(h.AllowedExt, func(ext string) bool { return strings.HasSuffix(script.file, ext) }) {
+		return nil, fmt.Errorf("%w: the extension of %s is not listed in cgi-allowed-ext", fs.ErrPermission, script.file)
 	}
 	for _, helper := range h.Helpers {
-		if strings.HasSuffix(c.file, helper.Ext) {
-			c.interpreter = helper.Command
-			return c, nil
+		if strings.HasSuffix(script.file, helper.Ext) {
+			script.interpreter = helper.Command
+			return script, nil
 		}
 	}
-	info, err := os.Stat(c.file)
+	info, err := os.Stat(script.file)
 	if err != nil {
 		return nil, asNotExist(err)
 	}
 	if info.Mode()&0o111 == 0 || !info.Mode().IsRegular() {
-		return nil, fmt.Errorf("%w: %s is not executable", fs.ErrPermission, c.file)
+		return nil, fmt.Errorf("%w: %s is not executable", fs.ErrPermission, script.file)
 	}
-	return c, nil
+	return script, nil
 }
 
 // cgiAction builds the routing action cgi:SCRIPT, which runs one script regardless of the request path.

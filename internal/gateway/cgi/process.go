@@ -31,9 +31,9 @@ const defaultPath = "/usr/local/bin:/usr/bin:/bin"
 
 // execute runs a script in its own process group and relays its response. The group is killed if the request is canceled
 // or the script produces no output within the timeout. execute returns after the script has exited.
-func (h *Handler) execute(r *router.Request, c *resolvedScript) {
-	if h.Protected.ContainsPath(c.file) {
-		notFound(r, fmt.Errorf("cgi: %s: %w", c.file, pathutil.ErrProtected))
+func (h *Handler) execute(r *router.Request, script *resolvedScript) {
+	if h.Protected.ContainsPath(script.file) {
+		notFound(r, fmt.Errorf("cgi: %s: %w", script.file, pathutil.ErrProtected))
 		return
 	}
 	r.BeginUpstream(h.Timeout)
@@ -43,9 +43,9 @@ func (h *Handler) execute(r *router.Request, c *resolvedScript) {
 		return
 	}
 	defer body.Close()
-	p, err := h.start(r, c, body)
+	p, err := h.start(r, script, body)
 	if err != nil {
-		r.Abort(&router.StatusError{Status: http.StatusBadGateway, Err: fmt.Errorf("cgi: start %s: %w", c.file, err)})
+		r.Abort(&router.StatusError{Status: http.StatusBadGateway, Err: fmt.Errorf("cgi: start %s: %w", script.file, err)})
 		return
 	}
 	unwatch := context.AfterFunc(r.Context(), p.kill)
@@ -56,7 +56,7 @@ func (h *Handler) execute(r *router.Request, c *resolvedScript) {
 	p.wait(r, body)
 	unwatch()
 	if relayed != nil {
-		r.Abort(relay.UpstreamError(r.Context(), c.file, cmp.Or(spool.UploadError(r), relayed)))
+		r.Abort(relay.UpstreamError(r.Context(), script.file, cmp.Or(spool.UploadError(r), relayed)))
 	}
 }
 
@@ -71,16 +71,16 @@ type scriptProcess struct {
 	reaped bool // after Wait, the process group ID may have been reused
 }
 
-func (h *Handler) start(r *router.Request, c *resolvedScript, body *spool.Payload) (*scriptProcess, error) {
+func (h *Handler) start(r *router.Request, script *resolvedScript, body *spool.Payload) (*scriptProcess, error) {
 	p := &scriptProcess{stdinDone: make(chan struct{})}
-	p.cmd = exec.Command(c.file)
-	if c.interpreter != "" {
-		p.cmd = exec.Command(c.interpreter, c.file)
+	p.cmd = exec.Command(script.file)
+	if script.interpreter != "" {
+		p.cmd = exec.Command(script.interpreter, script.file)
 	}
-	p.cmd.Dir = filepath.Dir(c.file)
-	p.cmd.Env = h.environment(r, c)
+	p.cmd.Dir = filepath.Dir(script.file)
+	p.cmd.Env = h.environment(r, script)
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	p.cmd.Stderr = &stderrLogger{h.log, c.file}
+	p.cmd.Stderr = &stderrLogger{h.log, script.file}
 	p.cmd.WaitDelay = time.Second // a child of the script may keep stderr open
 	out, outEnd, err := os.Pipe()
 	if err != nil {
@@ -151,22 +151,22 @@ type timeoutReader struct {
 	left    int // bytes that may still be read; negative means no limit
 }
 
-func (p *timeoutReader) Read(b []byte) (int, error) {
-	if p.left == 0 {
+func (r *timeoutReader) Read(b []byte) (int, error) {
+	if r.left == 0 {
 		return 0, relay.ErrHeaderTooLarge
 	}
-	p.f.SetReadDeadline(time.Now().Add(p.timeout)) // cannot fail: pipes support deadlines
-	if p.in != nil {
-		return p.in.Read(b)
+	r.f.SetReadDeadline(time.Now().Add(r.timeout)) // cannot fail: pipes support deadlines
+	if r.in != nil {
+		return r.in.Read(b)
 	}
-	if p.left > 0 && len(b) > p.left {
-		b = b[:p.left]
+	if r.left > 0 && len(b) > r.left {
+		b = b[:r.left]
 	}
-	n, err := p.f.Read(b)
-	if p.left > 0 {
-		p.left -= n
+	n, err := r.f.Read(b)
+	if r.left > 0 {
+		r.left -= n
 	}
-	return n, relay.AnnotateTimeout(err, "cgi-timeout", p.timeout)
+	return n, relay.AnnotateTimeout(err, "cgi-timeout", r.timeout)
 }
 
 // kill sends SIGKILL to the script's process group, unless the script has already been reaped.
@@ -201,7 +201,7 @@ func (p *scriptProcess) wait(r *router.Request, body *spool.Payload) {
 }
 
 // environment returns the environment variables for a script.
-func (h *Handler) environment(r *router.Request, c *resolvedScript) []string {
+func (h *Handler) environment(r *router.Request, script *resolvedScript) []string {
 	vars := map[string]string{"PATH": defaultPath}
 	for _, name := range inheritedEnv {
 		if value, ok := os.LookupEnv(name); ok {
@@ -218,14 +218,14 @@ func (h *Handler) environment(r *router.Request, c *resolvedScript) []string {
 	delete(vars, "PATH_INFO")
 	delete(vars, "PATH_TRANSLATED")
 	vars["GATEWAY_INTERFACE"] = "CGI/1.1"
-	vars["DOCUMENT_ROOT"] = c.root
-	vars["SCRIPT_FILENAME"] = c.file
-	vars["SCRIPT_NAME"] = c.name
+	vars["DOCUMENT_ROOT"] = script.root
+	vars["SCRIPT_FILENAME"] = script.file
+	vars["SCRIPT_NAME"] = script.name
 	vars["REDIRECT_STATUS"] = "200" // php-cgi refuses to run without it
 	vars["SERVER_SOFTWARE"] = "cohort"
-	if c.pathInfo != "" {
-		vars["PATH_INFO"] = c.pathInfo
-		vars["PATH_TRANSLATED"] = c.root + c.pathInfo
+	if script.pathInfo != "" {
+		vars["PATH_INFO"] = script.pathInfo
+		vars["PATH_TRANSLATED"] = script.root + script.pathInfo
 	}
 	for _, name := range h.Unset {
 		delete(vars, name)
@@ -247,7 +247,7 @@ type stderrLogger struct {
 	script string
 }
 
-func (c *stderrLogger) Write(p []byte) (int, error) {
-	c.log.Warn("CGI script wrote to stderr", "script", c.script, "text", fmt.Sprintf("%.1000s", p))
+func (l *stderrLogger) Write(p []byte) (int, error) {
+	l.log.Warn("CGI script wrote to stderr", "script", l.script, "text", fmt.Sprintf("%.1000s", p))
 	return len(p), nil
 }

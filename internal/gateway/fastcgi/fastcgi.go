@@ -199,34 +199,34 @@ type ResponseReader struct {
 }
 
 // Ended reports whether the whole response has been read, so that the connection can be reused.
-func (a *ResponseReader) Ended() bool { return a.ended }
+func (r *ResponseReader) Ended() bool { return r.ended }
 
 // Read reads from the Stdout stream. It returns io.ErrUnexpectedEOF if the connection ends before the EndRequest
 // record.
-func (a *ResponseReader) Read(p []byte) (int, error) {
+func (r *ResponseReader) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
 	}
-	for a.left == 0 {
-		if a.ended {
+	for r.left == 0 {
+		if r.ended {
 			return 0, io.EOF
 		}
-		if err := a.next(); err != nil {
+		if err := r.next(); err != nil {
 			return 0, err
 		}
 	}
-	n, err := a.R.Read(p[:min(len(p), a.left)])
-	a.left -= n
-	if a.left == 0 && err == nil {
-		err = a.skipPadding()
+	n, err := r.R.Read(p[:min(len(p), r.left)])
+	r.left -= n
+	if r.left == 0 && err == nil {
+		err = r.skipPadding()
 	}
 	return n, noEOF(err)
 }
 
 // next reads the next record. For a Stdout record it reads only the header and leaves the content to Read.
-func (a *ResponseReader) next() error {
+func (r *ResponseReader) next() error {
 	var header [headerSize]byte
-	if _, err := io.ReadFull(a.R, header[:]); err != nil {
+	if _, err := io.ReadFull(r.R, header[:]); err != nil {
 		return noEOF(err)
 	}
 	h, err := ParseHeader(header)
@@ -234,47 +234,47 @@ func (a *ResponseReader) next() error {
 		return ErrMalformed
 	}
 	length := h.Length
-	a.padding = h.Padding
+	r.padding = h.Padding
 	if h.Type == Stdout {
-		a.left = length
+		r.left = length
 		if length == 0 {
-			return a.skipPadding()
+			return r.skipPadding()
 		}
 		return nil
 	}
 	content := make([]byte, length)
-	if _, err := io.ReadFull(a.R, content); err != nil {
+	if _, err := io.ReadFull(r.R, content); err != nil {
 		return noEOF(err)
 	}
-	if err := a.skipPadding(); err != nil {
+	if err := r.skipPadding(); err != nil {
 		return err
 	}
 	switch h.Type {
 	case Stderr:
-		if length > 0 && a.Errors != nil {
-			a.Errors(content)
+		if length > 0 && r.Errors != nil {
+			r.Errors(content)
 		}
 	case EndRequest:
-		return a.end(content)
+		return r.end(content)
 	}
 	return nil // ignore other record types
 }
 
-func (a *ResponseReader) end(content []byte) error {
+func (r *ResponseReader) end(content []byte) error {
 	if len(content) < 8 {
 		return ErrMalformed
 	}
-	a.ended = true
-	a.Status = binary.BigEndian.Uint32(content)
+	r.ended = true
+	r.Status = binary.BigEndian.Uint32(content)
 	if content[4] != 0 {
 		return fmt.Errorf("%w: protocol status %d", ErrRefused, content[4])
 	}
 	return nil
 }
 
-func (a *ResponseReader) skipPadding() error {
-	_, err := io.CopyN(io.Discard, a.R, int64(a.padding))
-	a.padding = 0
+func (r *ResponseReader) skipPadding() error {
+	_, err := io.CopyN(io.Discard, r.R, int64(r.padding))
+	r.padding = 0
 	return noEOF(err)
 }
 

@@ -10,14 +10,14 @@ type Balancer interface {
 }
 
 // Next implements [Balancer] with round robin.
-func (t *Group) Next() string { return t.addrs[t.nextIndex()] }
+func (g *Group) Next() string { return g.addrs[g.nextIndex()] }
 
 // nextIndex returns the index of the next upstream that has not recently failed. It uses up the turns of those that it
 // skips; otherwise their successor would be chosen again for each of them.
-func (t *Group) nextIndex() int {
-	n := uint32(len(t.addrs))
+func (g *Group) nextIndex() int {
+	n := uint32(len(g.addrs))
 	for skipped := uint32(0); ; skipped++ {
-		if i := t.next.Add(1) % n; skipped == n || !t.proxy.IsDown(t.addrs[i]) {
+		if i := g.next.Add(1) % n; skipped == n || !g.proxy.IsDown(g.addrs[i]) {
 			return int(i)
 		}
 	}

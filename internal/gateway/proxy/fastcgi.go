@@ -20,8 +20,8 @@ func fastCGIBody(w io.Writer) io.WriteCloser { return fastcgi.BodyWriter{W: w} }
 // forwardFastCGI forwards a request over FastCGI on a new connection. Connections are not kept alive, because an idle
 // one would occupy an upstream worker, and php-fpm may have only a few.
 func (p *Proxy) forwardFastCGI(r *router.Request, addr string) error {
-	return p.forwardScript(r, addr, func(rt *roundTrip, l *spool.Payload) (*bufio.Reader, error) {
-		err := rt.send(fastcgi.AppendRequest(nil, false, p.FastCGIParams(r)), l, fastCGIBody)
+	return p.forwardScript(r, addr, func(rt *roundTrip, payload *spool.Payload) (*bufio.Reader, error) {
+		err := rt.send(fastcgi.AppendRequest(nil, false, p.FastCGIParams(r)), payload, fastCGIBody)
 		return bufio.NewReader(&fastcgi.ResponseReader{R: rt.in, Errors: func(line []byte) {
 			r.LogError(fmt.Errorf("upstream %s stderr: %.1000s", addr, line))
 		}}), err
@@ -33,17 +33,17 @@ func (p *Proxy) forwardFastCGI(r *router.Request, addr string) error {
 func (p *Proxy) forwardScript(r *router.Request, addr string, send func(*roundTrip, *spool.Payload) (*bufio.Reader, error)) error {
 	r.LimitTimeout(p.harakiri, "http-harakiri")
 	r.BeginUpstream(p.timeout)
-	l, err := p.spool.Load(r)
+	payload, err := p.spool.Load(r)
 	if err != nil {
 		return err
 	}
 	rt, err := p.dialUpstream(r, addr)
 	if err != nil {
-		l.Close()
+		payload.Close()
 		return err
 	}
 	defer rt.close()
-	in, sendErr := send(rt, l)
+	in, sendErr := send(rt, payload)
 	status, phrase, lines, err := relay.ReadCGIHeader(in)
 	if err != nil {
 		if sendErr != nil {

@@ -76,29 +76,29 @@ func (p *Proxy) forwardHTTP(r *router.Request, addr string, mode httpMode, host,
 	if scheme == schemeH2C {
 		mode = modePooled
 	}
-	q := newUpstreamRequest(r, mode, host, target)
+	request := newUpstreamRequest(r, mode, host, target)
 	if scheme == schemeH2C { // HTTP/2 has no Upgrade header
-		q.upgrade = ""
-		delete(q.header, "Upgrade")
+		request.upgrade = ""
+		delete(request.header, "Upgrade")
 	}
-	if mode == modePooled && q.upgrade == "" {
-		return p.forwardPooled(r, addr, q)
+	if mode == modePooled && request.upgrade == "" {
+		return p.forwardPooled(r, addr, request)
 	}
-	if q.host == "" && r.AwaitsField() {
-		q.host = poolKey(bare) // HTTP/1.1 requires a Host; forwardPooled sends the same
+	if request.host == "" && r.AwaitsField() {
+		request.host = poolKey(bare) // HTTP/1.1 requires a Host; forwardPooled sends the same
 	}
-	l, err := p.spool.Load(r)
+	payload, err := p.spool.Load(r)
 	if err != nil {
 		return err
 	}
-	q.setContentLength(r, l)
+	request.setContentLength(r, payload)
 	rt, err := p.dialUpstream(r, addr)
 	if err != nil {
-		l.Close()
+		payload.Close()
 		return err
 	}
 	defer rt.close()
-	return p.sendAndRelay(r, rt, q.bytes(), l)
+	return p.sendAndRelay(r, rt, request.bytes(), payload)
 }
 
 // upstreamRequest is the request line and headers that are sent to an HTTP upstream.
@@ -109,65 +109,65 @@ type upstreamRequest struct {
 }
 
 func newUpstreamRequest(r *router.Request, mode httpMode, host, target string) *upstreamRequest {
-	q := &upstreamRequest{host: host, target: target, version: "HTTP/1.0", header: http.Header{}}
-	q.method, _ = r.Var("REQUEST_METHOD")
-	if q.target == "" {
-		q.target, _ = r.Var("REQUEST_URI")
+	request := &upstreamRequest{host: host, target: target, version: "HTTP/1.0", header: http.Header{}}
+	request.method, _ = r.Var("REQUEST_METHOD")
+	if request.target == "" {
+		request.target, _ = r.Var("REQUEST_URI")
 	}
-	if strings.HasPrefix(q.target, "//") { // some servers would parse //a/b as path /b on host a
-		q.target = "/" + strings.TrimLeft(q.target, "/")
+	if strings.HasPrefix(request.target, "//") { // some servers would parse //a/b as path /b on host a
+		request.target = "/" + strings.TrimLeft(request.target, "/")
 	}
-	q.target = httpmsg.EscapeTarget(q.target)
+	request.target = httpmsg.EscapeTarget(request.target)
 	for name, value := range r.Vars() {
 		if field, ok := httpmsg.HeaderName(name); ok {
-			q.header[field] = []string{httpmsg.SanitizeValue(value)}
+			request.header[field] = []string{httpmsg.SanitizeValue(value)}
 		}
 	}
-	if q.host == "" {
-		q.host = q.header.Get("Host")
+	if request.host == "" {
+		request.host = request.header.Get("Host")
 	}
-	delete(q.header, "Host")
-	delete(q.header, "Expect") // the gateway sends 100 Continue itself
-	if upgradeBypassesRules(q.header.Get("Upgrade")) {
-		delete(q.header, "Upgrade")
-		delete(q.header, "Http2-Settings")
+	delete(request.header, "Host")
+	delete(request.header, "Expect") // the gateway sends 100 Continue itself
+	if upgradeBypassesRules(request.header.Get("Upgrade")) {
+		delete(request.header, "Upgrade")
+		delete(request.header, "Http2-Settings")
 	}
 	if mode == modePassthrough {
-		if q.header["Connection"] != nil { // the upstream would strip any other header that Connection lists
-			q.header["Connection"] = []string{
-				strings.Join(slices.DeleteFunc(strings.Split(q.header.Get("Connection"), ","), func(name string) bool {
+		if request.header["Connection"] != nil { // the upstream would strip any other header that Connection lists
+			request.header["Connection"] = []string{
+				strings.Join(slices.DeleteFunc(strings.Split(request.header.Get("Connection"), ","), func(name string) bool {
 					return !slices.Contains([]string{"close", "keep-alive", "upgrade"}, strings.ToLower(strings.TrimSpace(name)))
 				}), ","),
 			}
 		}
-		q.version = r.HTTP.Proto
+		request.version = r.HTTP.Proto
 		if r.HTTP.ProtoMajor > 1 {
-			q.version = "HTTP/1.1"
+			request.version = "HTTP/1.1"
 		}
 	} else {
-		q.upgrade = upgradeProtocol(q.header)
-		if names := q.header["Connection"]; names != nil {
-			q.header["Connection"] = slices.DeleteFunc(strings.Split(names[0], ","), func(name string) bool {
+		request.upgrade = upgradeProtocol(request.header)
+		if names := request.header["Connection"]; names != nil {
+			request.header["Connection"] = slices.DeleteFunc(strings.Split(names[0], ","), func(name string) bool {
 				// A client must not be able to strip a header that a rule has set.
 				return r.HasAddedVar("HTTP_" + strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(name), "-", "_")))
 			})
 		}
-		httpmsg.DropHopByHop(q.header)
-		q.header["Connection"] = httpmsg.ConnectionClose
+		httpmsg.DropHopByHop(request.header)
+		request.header["Connection"] = httpmsg.ConnectionClose
 	}
 	// Add these headers last, so that a client cannot strip them by listing them in Connection (CVE-2022-31813).
-	q.setForwardedHeaders(r)
-	q.setUserHeaders(r)
+	request.setForwardedHeaders(r)
+	request.setUserHeaders(r)
 	if r.AwaitsField() { // the client must not be able to suppress the trailer that has its cost
-		q.version = "HTTP/1.1"
-		q.header["Te"] = []string{"trailers"}
+		request.version = "HTTP/1.1"
+		request.header["Te"] = []string{"trailers"}
 	}
-	if q.upgrade != "" {
-		q.version = "HTTP/1.1"
-		q.header["Connection"] = []string{"Upgrade"}
-		q.header["Upgrade"] = []string{q.upgrade}
+	if request.upgrade != "" {
+		request.version = "HTTP/1.1"
+		request.header["Connection"] = []string{"Upgrade"}
+		request.header["Upgrade"] = []string{request.upgrade}
 	}
-	return q
+	return request
 }
 
 // upgradeBypassesRules reports whether an Upgrade header lists a protocol that carries further HTTP requests, such as
@@ -195,13 +195,13 @@ func upgradeProtocol(header http.Header) string {
 
 // setForwardedHeaders appends the client address to X-Forwarded-For. It also sets X-Forwarded-Proto if the client used
 // TLS, either to this gateway or to a reverse proxy.
-func (q *upstreamRequest) setForwardedHeaders(r *router.Request) {
+func (u *upstreamRequest) setForwardedHeaders(r *router.Request) {
 	if r.IsHTTPS() {
-		q.header["X-Forwarded-Proto"] = []string{"https"}
+		u.header["X-Forwarded-Proto"] = []string{"https"}
 	}
 	if chain, ok := r.ForwardedFor(); ok {
 		if chain != "" {
-			q.header["X-Forwarded-For"] = []string{chain}
+			u.header["X-Forwarded-For"] = []string{chain}
 		}
 		return
 	}
@@ -209,42 +209,42 @@ func (q *upstreamRequest) setForwardedHeaders(r *router.Request) {
 	if client == "" || client == "unix:" {
 		return
 	}
-	if before := q.header.Get("X-Forwarded-For"); before != "" {
+	if before := u.header.Get("X-Forwarded-For"); before != "" {
 		client = before + ", " + client
 	}
-	q.header["X-Forwarded-For"] = []string{client}
+	u.header["X-Forwarded-For"] = []string{client}
 }
 
 // setContentLength replaces any Transfer-Encoding with the length of the body.
-func (q *upstreamRequest) setContentLength(r *router.Request, l *spool.Payload) {
-	delete(q.header, "Transfer-Encoding")
+func (u *upstreamRequest) setContentLength(r *router.Request, payload *spool.Payload) {
+	delete(u.header, "Transfer-Encoding")
 	_, declared := r.Var("CONTENT_LENGTH")
-	if declared || l.Length > 0 {
-		q.header["Content-Length"] = []string{fmt.Sprint(l.Length)}
+	if declared || payload.Length > 0 {
+		u.header["Content-Length"] = []string{fmt.Sprint(payload.Length)}
 	}
 }
 
 // setUserHeaders passes the authenticated user and groups to the upstream as Remote-User and Remote-Groups, unless a
 // rule has set those headers. The other protocols send the variables directly.
-func (q *upstreamRequest) setUserHeaders(r *router.Request) {
+func (u *upstreamRequest) setUserHeaders(r *router.Request) {
 	for _, names := range [...][2]string{{"REMOTE_USER", "Remote-User"}, {"REMOTE_GROUPS", "Remote-Groups"}} {
 		variable, field := names[0], names[1]
 		if value, ok := r.Var(variable); ok && !r.HasAddedVar("HTTP_"+variable) {
-			q.header[field] = []string{httpmsg.SanitizeValue(value)}
+			u.header[field] = []string{httpmsg.SanitizeValue(value)}
 		}
 	}
 }
 
 // validate rejects a request that net/http would refuse to send, because its error would look like a failure of the
 // upstream.
-func (q *upstreamRequest) validate() error {
-	if !httpguts.ValidHeaderFieldName(q.method) { // both are tokens
-		return fmt.Errorf("invalid request method %q", q.method)
+func (u *upstreamRequest) validate() error {
+	if !httpguts.ValidHeaderFieldName(u.method) { // both are tokens
+		return fmt.Errorf("invalid request method %q", u.method)
 	}
-	if host, err := httpguts.PunycodeHostPort(q.host); err != nil || !httpguts.ValidHostHeader(host) {
-		return fmt.Errorf("invalid request host %q", q.host)
+	if host, err := httpguts.PunycodeHostPort(u.host); err != nil || !httpguts.ValidHostHeader(host) {
+		return fmt.Errorf("invalid request host %q", u.host)
 	}
-	for name, lines := range q.header {
+	for name, lines := range u.header {
 		for _, line := range lines {
 			if !httpguts.ValidHeaderFieldValue(line) {
 				return fmt.Errorf("invalid value of request header %s", name)
@@ -255,18 +255,18 @@ func (q *upstreamRequest) validate() error {
 }
 
 // bytes returns the request line and headers in wire format.
-func (q *upstreamRequest) bytes() []byte {
+func (u *upstreamRequest) bytes() []byte {
 	b := make([]byte, 0, 512)
-	b = append(b, httpmsg.EscapeTarget(q.method)...)
+	b = append(b, httpmsg.EscapeTarget(u.method)...)
 	b = append(b, ' ')
-	b = append(b, q.target...)
+	b = append(b, u.target...)
 	b = append(b, ' ')
-	b = append(b, q.version...)
+	b = append(b, u.version...)
 	b = append(b, "\r\n"...)
-	if q.host != "" {
-		b = httpmsg.AppendHeader(b, "Host", q.host)
+	if u.host != "" {
+		b = httpmsg.AppendHeader(b, "Host", u.host)
 	}
-	for name, lines := range q.header {
+	for name, lines := range u.header {
 		for _, line := range lines {
 			b = httpmsg.AppendHeader(b, name, line)
 		}
@@ -275,9 +275,9 @@ func (q *upstreamRequest) bytes() []byte {
 }
 
 // forwardPooled forwards a request in HTTP/1.1 or HTTP/2, reusing a connection where that is safe.
-func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest) error {
+func (p *Proxy) forwardPooled(r *router.Request, addr string, request *upstreamRequest) error {
 	ctx := context.WithValue(r.Context(), addrKey{}, addr)
-	to, err := url.ParseRequestURI("/" + strings.TrimLeft(q.target, "/"))
+	to, err := url.ParseRequestURI("/" + strings.TrimLeft(request.target, "/"))
 	if err != nil {
 		return &router.StatusError{Status: http.StatusBadRequest, Err: err}
 	}
@@ -289,15 +289,15 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 		to.Scheme = schemeHTTPS
 	}
 	req := &http.Request{
-		Method: q.method, Host: q.host, Header: q.header, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, URL: to,
+		Method: request.method, Host: request.host, Header: request.header, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, URL: to,
 	}
 	for _, name := range []string{"Connection", "Content-Length"} {
-		delete(q.header, name)
+		delete(request.header, name)
 	}
-	if _, ok := q.header["User-Agent"]; !ok {
-		q.header["User-Agent"] = nil // suppresses the default User-Agent of net/http
+	if _, ok := request.header["User-Agent"]; !ok {
+		request.header["User-Agent"] = nil // suppresses the default User-Agent of net/http
 	}
-	if err := q.validate(); err != nil {
+	if err := request.validate(); err != nil {
 		return &router.StatusError{Status: http.StatusBadRequest, Err: err}
 	}
 	var buffered *bytes.Reader
@@ -307,7 +307,7 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 	}
 	req.ContentLength = r.HTTP.ContentLength
 	forwardTrailers(r, req)
-	if scheme == schemeH2C || (scheme == schemeHTTPS && isGRPC(q.header)) {
+	if scheme == schemeH2C || (scheme == schemeHTTPS && isGRPC(request.header)) {
 		return p.forwardHTTP2(ctx, r, addr, req)
 	}
 	if body, ok := req.Body.(*borrowedBody); ok {
@@ -384,31 +384,31 @@ type borrowedBody struct {
 }
 
 // gotConn is the httptrace hook that learns which upstream connection the body is sent on.
-func (l *borrowedBody) gotConn(to httptrace.GotConnInfo) {
+func (b *borrowedBody) gotConn(to httptrace.GotConnInfo) {
 	conn := to.Conn.(*uploadConn)
-	l.Reader = uploadReader{l.Reader, conn.timeoutConn, l.awaitsResponse}
-	if timed, ok := l.body.(*spool.Body); ok {
+	b.Reader = uploadReader{b.Reader, conn.timeoutConn, b.awaitsResponse}
+	if timed, ok := b.body.(*spool.Body); ok {
 		conn.upload.Store(timed)
 	}
 }
 
 // Close records that the transport has finished reading. The underlying body belongs to the HTTP server and stays open.
-func (l *borrowedBody) Close() error {
-	l.once.Do(func() { close(l.closed) })
+func (b *borrowedBody) Close() error {
+	b.once.Do(func() { close(b.closed) })
 	return nil
 }
 
 // reclaim interrupts any read in progress and waits until the transport has closed the body.
-func (l *borrowedBody) reclaim() {
+func (b *borrowedBody) reclaim() {
 	select {
-	case <-l.closed:
+	case <-b.closed:
 		return
 	default:
 	}
-	if timed, ok := l.body.(*spool.Body); ok {
+	if timed, ok := b.body.(*spool.Body); ok {
 		timed.Cancel()
 	}
-	<-l.closed
+	<-b.closed
 }
 
 // isDialError reports whether err is a failure to connect, in which case the upstream cannot have received the request.
@@ -420,14 +420,14 @@ func isDialError(err error) bool {
 // LocalRequest builds the request for an in-process handler. It looks like one that an HTTP upstream would receive: it
 // has the path and headers set by routing rules, and the client's address and authenticated user.
 func LocalRequest(r *router.Request) *http.Request {
-	q := newUpstreamRequest(r, modePooled, "", "")
-	delete(q.header, "Connection")
-	if q.upgrade != "" {
-		q.header["Connection"] = []string{"Upgrade"}
+	request := newUpstreamRequest(r, modePooled, "", "")
+	delete(request.header, "Connection")
+	if request.upgrade != "" {
+		request.header["Connection"] = []string{"Upgrade"}
 	}
 	for _, field := range []string{"Remote-User", "Remote-Groups"} {
 		if variable := strings.ToUpper(strings.ReplaceAll(field, "-", "_")); !r.HasAddedVar(variable) && !r.HasAddedVar("HTTP_"+variable) {
-			delete(q.header, field) // sent by the client, so not trusted
+			delete(request.header, field) // sent by the client, so not trusted
 		}
 	}
 	script, _ := r.Var("SCRIPT_NAME")
@@ -438,9 +438,9 @@ func LocalRequest(r *router.Request) *http.Request {
 	if client := r.ForwardedClient(); client != "" {
 		in.RemoteAddr = net.JoinHostPort(client, "0")
 	}
-	in.Method = q.method
-	in.Host = q.host
-	in.Header = q.header
+	in.Method = request.method
+	in.Host = request.host
+	in.Header = request.header
 	in.URL = &url.URL{Path: script + path, RawQuery: query}
 	if original := r.HTTP.URL; original != nil && original.Path == in.URL.Path {
 		in.URL.RawPath = original.RawPath

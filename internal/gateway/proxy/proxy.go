@@ -217,10 +217,10 @@ type Group struct {
 // ParseGroup returns a Group with one upstream, given as PROTOCOL:ADDRESS or PROTOCOL://ADDRESS. The protocol defaults
 // to uwsgi, and the address may be followed by ",MODIFIER1,MODIFIER2".
 func (p *Proxy) ParseGroup(text string) (*Group, error) {
-	t := &Group{proxy: p}
+	group := &Group{proxy: p}
 	kind, rest, ok := strings.Cut(text, ":")
 	if known, is := protocols[kind]; ok && is {
-		t.protocol = known
+		group.protocol = known
 		text = strings.TrimSuffix(strings.TrimPrefix(rest, "//"), "/")
 		if kind == schemeHTTPS || kind == schemeH2C {
 			text = kind + "://" + text
@@ -229,21 +229,21 @@ func (p *Proxy) ParseGroup(text string) (*Group, error) {
 	addr, args, more := strings.Cut(text, ",")
 	if more {
 		var err error
-		t.modifier1, t.modifier2, _, err = parseModifiers(args)
+		group.modifier1, group.modifier2, _, err = parseModifiers(args)
 		if err != nil {
 			return nil, err
 		}
 	}
 	check := CheckAddr
-	if t.protocol == protocolHTTP {
+	if group.protocol == protocolHTTP {
 		check = checkHTTPAddr
 	}
 	if err := check(addr); err != nil {
 		return nil, err
 	}
-	t.addrs = []string{addr}
+	group.addrs = []string{addr}
 	p.register(addr)
-	return t, nil
+	return group, nil
 }
 
 // NewGroup combines the values of an option such as http-to into one Group. It skips addresses for which isSelf returns
@@ -251,22 +251,22 @@ func (p *Proxy) ParseGroup(text string) (*Group, error) {
 func (p *Proxy) NewGroup(option string, to []UpstreamConfig, isSelf func(addr string) bool) (*Group, error) {
 	var all *Group
 	for _, one := range to {
-		t, err := p.ParseGroup(one.Target)
+		group, err := p.ParseGroup(one.Target)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %s: %w", one.Where, option, err)
 		}
-		switch _, bare := splitScheme(t.addrs[0]); {
+		switch _, bare := splitScheme(group.addrs[0]); {
 		case isSelf(bare): // this node serves the request directly
-			if p.permanent[t.addrs[0]] == nil {
-				delete(p.staged, t.addrs[0])
+			if p.permanent[group.addrs[0]] == nil {
+				delete(p.staged, group.addrs[0])
 			}
 		case all == nil:
-			all = t
+			all = group
 			all.option = option
-		case all.protocol != t.protocol:
+		case all.protocol != group.protocol:
 			return nil, fmt.Errorf("%s: %s: all upstreams must use the same protocol", one.Where, option)
 		default:
-			all.addrs = append(all.addrs, t.addrs...)
+			all.addrs = append(all.addrs, group.addrs...)
 		}
 	}
 	return all, nil

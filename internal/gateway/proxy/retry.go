@@ -23,7 +23,7 @@ type noResponseError struct {
 	delivered bool // the upstream may have received and processed the request
 }
 
-func (u noResponseError) Unwrap() error { return u.error }
+func (e noResponseError) Unwrap() error { return e.error }
 
 // blamelessError is a failed attempt that the client, the request or this node caused. It does not count against the
 // upstream, and is not retried.
@@ -69,7 +69,7 @@ type Candidate struct {
 
 // Serve forwards the request to the next upstream of the group in round-robin order, and retries on the others where
 // that is safe.
-func (t *Group) Serve(r *router.Request) { t.proxy.Serve(r, t.Candidates()) }
+func (g *Group) Serve(r *router.Request) { g.proxy.Serve(r, g.Candidates()) }
 
 // Serve forwards the request to the first candidate. If there is no response, it tries the next one, provided that the
 // request was not delivered or can safely be repeated. There must be at least one candidate.
@@ -110,59 +110,59 @@ func (p *Proxy) Serve(r *router.Request, candidates []Candidate) {
 // retryCounters counts retries by the cause of the failed attempt.
 type retryCounters struct{ connectFailures, timeouts, badResponses atomic.Uint64 }
 
-func (n *retryCounters) count(err error) {
+func (c *retryCounters) count(err error) {
 	u, _ := errors.AsType[noResponseError](err)
 	e, ok := errors.AsType[*router.StatusError](err)
 	switch {
 	case !u.delivered:
-		n.connectFailures.Add(1)
+		c.connectFailures.Add(1)
 	case ok && e.Status == http.StatusGatewayTimeout:
-		n.timeouts.Add(1)
+		c.timeouts.Add(1)
 	default:
-		n.badResponses.Add(1)
+		c.badResponses.Add(1)
 	}
 }
 
 // Candidates returns the upstreams of the group in round-robin order, with recently failed ones last.
-func (t *Group) Candidates() []Candidate {
-	if len(t.addrs) == 1 {
-		return []Candidate{{t, t.addrs[0], t}}
+func (g *Group) Candidates() []Candidate {
+	if len(g.addrs) == 1 {
+		return []Candidate{{g, g.addrs[0], g}}
 	}
-	first := t.nextIndex()
-	all := make([]Candidate, len(t.addrs))
+	first := g.nextIndex()
+	all := make([]Candidate, len(g.addrs))
 	for i := range all {
-		all[i] = Candidate{t, t.addrs[(first+i)%len(t.addrs)], t}
+		all[i] = Candidate{g, g.addrs[(first+i)%len(g.addrs)], g}
 	}
-	return t.proxy.HealthyFirst(all)
+	return g.proxy.HealthyFirst(all)
 }
 
-func (t *Group) forward(r *router.Request, addr string) error {
-	if t.wsgi {
-		return t.proxy.forwardWSGI(r, addr, t.protocol)
+func (g *Group) forward(r *router.Request, addr string) error {
+	if g.wsgi {
+		return g.proxy.forwardWSGI(r, addr, g.protocol)
 	}
-	switch t.protocol {
+	switch g.protocol {
 	case protocolHTTP:
-		return t.proxy.forwardHTTP(r, addr, modePooled, "", "")
+		return g.proxy.forwardHTTP(r, addr, modePooled, "", "")
 	case protocolFCGI:
-		return t.proxy.forwardFastCGI(r, addr)
+		return g.proxy.forwardFastCGI(r, addr)
 	case protocolSCGI:
-		return t.proxy.forwardSCGI(r, addr)
+		return g.proxy.forwardSCGI(r, addr)
 	}
-	return t.adviseProtocol(addr, t.proxy.forwardUWSGI(r, addr, t.modifier1, t.modifier2, ""))
+	return g.adviseProtocol(addr, g.proxy.forwardUWSGI(r, addr, g.modifier1, g.modifier2, ""))
 }
 
 // adviseProtocol returns err, the result of a uwsgi request, with advice if the protocol may be wrong. An HTTP
 // server accepts the connection, but then waits for a request line that never arrives.
-func (t *Group) adviseProtocol(addr string, err error) error {
-	if t.option == "" || t.responded.Load() {
+func (g *Group) adviseProtocol(addr string, err error) error {
+	if g.option == "" || g.responded.Load() {
 		return err
 	}
 	if err == nil {
-		t.responded.Store(true)
+		g.responded.Store(true)
 	}
-	if u, _ := errors.AsType[noResponseError](err); u.delivered {
+	if e, _ := errors.AsType[noResponseError](err); e.delivered {
 		return fmt.Errorf("%w; the request was sent in the uwsgi protocol, but the upstream may speak HTTP: if so, use %s = http:%s",
-			err, t.option, addr)
+			err, g.option, addr)
 	}
 	return err
 }
@@ -178,31 +178,31 @@ func isIdempotent(r *router.Request) bool {
 // bufferForRetry returns a replayable copy of the request body, if the body would be read in full before forwarding
 // anyway. It returns nil for a body that is streamed; such a request can be retried only if the connection attempt
 // fails.
-func (t *Group) bufferForRetry(r *router.Request) (*spool.Payload, error) {
-	if t.protocol == protocolHTTP {
+func (g *Group) bufferForRetry(r *router.Request) (*spool.Payload, error) {
+	if g.protocol == protocolHTTP {
 		if hasTrailers(r) {
 			return nil, nil
 		}
-		r.LimitTimeout(t.proxy.harakiri, "http-harakiri") // the limit also covers reading the body
-		if err := t.proxy.spool.Measure(r); err != nil {
+		r.LimitTimeout(g.proxy.harakiri, "http-harakiri") // the limit also covers reading the body
+		if err := g.proxy.spool.Measure(r); err != nil {
 			return nil, err
 		}
 	}
 	length := r.HTTP.ContentLength
-	if length > spool.MaxInMemory || (length < 0 && t.protocol == protocolHTTP) {
+	if length > spool.MaxInMemory || (length < 0 && g.protocol == protocolHTTP) {
 		return nil, nil
 	}
-	return t.proxy.spool.Load(r)
+	return g.proxy.spool.Load(r)
 }
 
 // canRetry reports whether the request may be sent to another upstream after err. That is so if it was never delivered,
 // or if it is idempotent and its body is buffered.
-func canRetry(l *spool.Payload, r *router.Request, err error) bool {
-	var u noResponseError
-	if !errors.As(err, &u) || r.Context().Err() != nil {
+func canRetry(payload *spool.Payload, r *router.Request, err error) bool {
+	var e noResponseError
+	if !errors.As(err, &e) || r.Context().Err() != nil {
 		return false
 	}
-	return !u.delivered || (l != nil && isIdempotent(r))
+	return !e.delivered || (payload != nil && isIdempotent(r))
 }
 
 // HealthyFirst returns the candidates with recently failed upstreams moved to the end.

@@ -150,12 +150,12 @@ func (p *Proxy) connect(ctx context.Context, addr string) (*timeoutConn, error) 
 // send writes the request headers and body to the upstream. A small body goes in the same write as the headers. A large
 // one is sent from a goroutine, because some upstreams respond before they have read it. The body function wraps the
 // connection in the framing of the protocol.
-func (rt *roundTrip) send(header []byte, l *spool.Payload, body func(io.Writer) io.WriteCloser) error {
-	rt.payload = l
-	if l.Length <= spool.MaxInMemory {
+func (rt *roundTrip) send(header []byte, payload *spool.Payload, body func(io.Writer) io.WriteCloser) error {
+	rt.payload = payload
+	if payload.Length <= spool.MaxInMemory {
 		framed := &appendWriter{header}
 		w := body(framed)
-		io.Copy(w, l) // appendWriter cannot fail
+		io.Copy(w, payload) // appendWriter cannot fail
 		w.Close()
 		_, err := rt.conn.Write(framed.b)
 		return err
@@ -209,10 +209,10 @@ type errTrackingReader struct {
 	err error
 }
 
-func (n *errTrackingReader) Read(p []byte) (int, error) {
-	k, err := n.r.Read(p)
+func (r *errTrackingReader) Read(p []byte) (int, error) {
+	k, err := r.r.Read(p)
 	if err != nil && !errors.Is(err, io.EOF) {
-		n.err = err
+		r.err = err
 	}
 	return k, err
 }

@@ -10,7 +10,7 @@ import (
 
 // forwardSCGI forwards a request over SCGI.
 func (p *Proxy) forwardSCGI(r *router.Request, addr string) error {
-	return p.forwardScript(r, addr, func(rt *roundTrip, l *spool.Payload) (*bufio.Reader, error) {
-		return rt.in, rt.send(scgi.AppendRequest(nil, l.Length, r.Vars()), l, unframedBody)
+	return p.forwardScript(r, addr, func(rt *roundTrip, payload *spool.Payload) (*bufio.Reader, error) {
+		return rt.in, rt.send(scgi.AppendRequest(nil, payload.Length, r.Vars()), payload, unframedBody)
 	})
 }

@@ -23,8 +23,8 @@ type RetryStats struct {
 
 // Stats returns the current retry counters. It is safe for concurrent use.
 func (p *Proxy) Stats() RetryStats {
-	n := &p.retried
-	s := RetryStats{ConnectFailures: n.connectFailures.Load(), Timeouts: n.timeouts.Load(), BadResponses: n.badResponses.Load()}
+	counters := &p.retried
+	s := RetryStats{ConnectFailures: counters.connectFailures.Load(), Timeouts: counters.timeouts.Load(), BadResponses: counters.badResponses.Load()}
 	s.Retried = s.ConnectFailures + s.Timeouts + s.BadResponses
 	return s
 }

@@ -75,7 +75,7 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 func (p *Proxy) forwardUWSGI(r *router.Request, addr string, m1, m2 uint8, app string) error {
 	r.LimitTimeout(p.harakiri, "http-harakiri")
 	r.BeginUpstream(p.timeout)
-	l, err := p.spool.Load(r)
+	payload, err := p.spool.Load(r)
 	if err != nil {
 		return err
 	}
@@ -84,21 +84,21 @@ func (p *Proxy) forwardUWSGI(r *router.Request, addr string, m1, m2 uint8, app s
 	}
 	packet, err := uwsgi.AppendPacket(nil, m1, m2, r.Vars())
 	if err != nil {
-		l.Close()
+		payload.Close()
 		return &router.StatusError{Status: http.StatusRequestHeaderFieldsTooLarge, Err: err}
 	}
 	rt, err := p.dialUpstream(r, addr)
 	if err != nil {
-		l.Close()
+		payload.Close()
 		return err
 	}
 	defer rt.close()
-	return p.sendAndRelay(r, rt, packet, l)
+	return p.sendAndRelay(r, rt, packet, payload)
 }
 
 // sendAndRelay sends an encoded request to the upstream and relays its HTTP response to the client.
-func (p *Proxy) sendAndRelay(r *router.Request, rt *roundTrip, header []byte, l *spool.Payload) error {
-	sendErr := rt.send(header, l, unframedBody)
+func (p *Proxy) sendAndRelay(r *router.Request, rt *roundTrip, header []byte, payload *spool.Payload) error {
+	sendErr := rt.send(header, payload, unframedBody)
 	resp, err := rt.readResponse(r.HTTP.Method)
 	if err != nil {
 		if sendErr != nil {

@@ -73,43 +73,43 @@ func statSocket(addr string) socketID {
 // Manage returns a handler that balances requests across the workers of a managed application. The group holds the
 // address of the first worker. Call Manage before serving; requests wait until [Proxy.RunReadinessChecks] finds a ready
 // worker.
-func (p *Proxy) Manage(t *Group, app ManagedApp) func(*router.Request) {
-	c, _ := p.findWorker(t.addrs[0])
-	if c == nil {
-		c = p.addPool(t, app)
+func (p *Proxy) Manage(group *Group, app ManagedApp) func(*router.Request) {
+	pool, _ := p.findWorker(group.addrs[0])
+	if pool == nil {
+		pool = p.addPool(group, app)
 	}
 	if app.WSGIMount == "" {
-		return c.serve
+		return pool.serve
 	}
 	return func(r *router.Request) {
 		r.AddVar(wsgiMountVar, app.WSGIMount)
 		r.AddVar(wsgiTimeoutVar, strconv.FormatInt(r.TakeTimeout().Milliseconds(), 10)) // 0 also replaces a client's value
-		c.serve(r)
+		pool.serve(r)
 	}
 }
 
-func (p *Proxy) addPool(t *Group, app ManagedApp) *workerPool {
-	t.wsgi = app.WSGIMount != ""
-	c := &workerPool{Group: t, readyPath: app.ReadyPath, changed: make(chan struct{})}
-	t.addrs = append(t.addrs, app.ExtraAddrs...)
-	for _, addr := range t.addrs {
+func (p *Proxy) addPool(group *Group, app ManagedApp) *workerPool {
+	group.wsgi = app.WSGIMount != ""
+	pool := &workerPool{Group: group, readyPath: app.ReadyPath, changed: make(chan struct{})}
+	group.addrs = append(group.addrs, app.ExtraAddrs...)
+	for _, addr := range group.addrs {
 		p.register(addr)
-		c.workers = append(c.workers, &worker{addr: addr, recheck: make(chan struct{}, 1)})
+		pool.workers = append(pool.workers, &worker{addr: addr, recheck: make(chan struct{}, 1)})
 	}
-	p.pools = append(p.pools, c)
-	return c
+	p.pools = append(p.pools, pool)
+	return pool
 }
 
 // broadcast wakes all goroutines that wait for a change in the pool. The caller must hold the pool's mutex.
-func (c *workerPool) broadcast() {
-	close(c.changed)
-	c.changed = make(chan struct{})
+func (p *workerPool) broadcast() {
+	close(p.changed)
+	p.changed = make(chan struct{})
 }
 
 // serve forwards the request to a ready worker, and retries on another one if there is no response. The request is
 // delivered at most as often as there are workers, so one that crashes workers cannot keep crashing their replacements.
-func (c *workerPool) serve(r *router.Request) {
-	body, err := c.bufferForRetry(r)
+func (p *workerPool) serve(r *router.Request) {
+	body, err := p.bufferForRetry(r)
 	if err != nil {
 		r.Abort(err)
 		return
@@ -117,50 +117,50 @@ func (c *workerPool) serve(r *router.Request) {
 	if body != nil {
 		defer body.Close()
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), c.proxy.timeout)
+	ctx, cancel := context.WithTimeout(r.Context(), p.proxy.timeout)
 	defer cancel()
 	for delivered := 0; ; {
-		w, err := c.acquire(ctx)
+		w, err := p.acquire(ctx)
 		if err != nil {
-			r.Abort(relay.UpstreamError(r.Context(), c.addrs[0], err))
+			r.Abort(relay.UpstreamError(r.Context(), p.addrs[0], err))
 			return
 		}
 		body.Rewind(r)
-		if err = c.forwardTo(r, w); err == nil {
+		if err = p.forwardTo(r, w); err == nil {
 			return
 		}
-		u, _ := errors.AsType[noResponseError](err)
-		if u.delivered {
+		e, _ := errors.AsType[noResponseError](err)
+		if e.delivered {
 			delivered++
 		}
-		if !canRetry(body, r, err) || delivered == len(c.workers) || (!u.delivered && ctx.Err() != nil) {
+		if !canRetry(body, r, err) || delivered == len(p.workers) || (!e.delivered && ctx.Err() != nil) {
 			r.Abort(err)
 			return
 		}
-		c.proxy.retried.count(err)
-		c.proxy.warn("worker did not respond; retrying the request on another worker", "err", err, "uri", redact.URL(r.HTTP.RequestURI))
+		p.proxy.retried.count(err)
+		p.proxy.warn("worker did not respond; retrying the request on another worker", "err", err, "uri", redact.URL(r.HTTP.RequestURI))
 	}
 }
 
 // forwardTo forwards the request to an acquired worker and then releases the worker. The release is deferred because an
 // aborted response panics.
-func (c *workerPool) forwardTo(r *router.Request, w *worker) (err error) {
-	defer func() { c.release(w, err) }()
-	return c.proxy.recordResult(r, w.addr, c.forward(r, w.addr))
+func (p *workerPool) forwardTo(r *router.Request, w *worker) (err error) {
+	defer func() { p.release(w, err) }()
+	return p.proxy.recordResult(r, w.addr, p.forward(r, w.addr))
 }
 
 // acquire waits for a ready worker and increments its count of in-flight requests.
-func (c *workerPool) acquire(ctx context.Context) (*worker, error) {
+func (p *workerPool) acquire(ctx context.Context) (*worker, error) {
 	for {
-		c.mu.Lock()
-		w := c.leastLoaded()
-		changed := c.changed
+		p.mu.Lock()
+		w := p.leastLoaded()
+		changed := p.changed
 		if w != nil {
 			w.inFlight++
 		}
-		cause := c.workers[0].err
-		abandoned := c.abandoned
-		c.mu.Unlock()
+		cause := p.workers[0].err
+		abandoned := p.abandoned
+		p.mu.Unlock()
 		if w != nil {
 			return w, nil
 		}
@@ -180,17 +180,17 @@ var errRestarting = errors.New("worker is being restarted")
 // leastLoaded returns the ready worker with the fewest in-flight requests, or nil if none is ready. Ties are broken
 // round robin, starting after the previous choice, so that the successor of an unavailable worker gets no extra turn.
 // The caller must hold the pool's mutex.
-func (c *workerPool) leastLoaded() (best *worker) {
-	first := int(c.next.Load()) + 1
-	for i := range c.workers {
-		at := (first + i) % len(c.workers)
-		w := c.workers[at]
-		if w.ready && c.readyPath != "" && statSocket(w.addr) != w.socket { // a new process owns the socket
+func (p *workerPool) leastLoaded() (best *worker) {
+	first := int(p.next.Load()) + 1
+	for i := range p.workers {
+		at := (first + i) % len(p.workers)
+		w := p.workers[at]
+		if w.ready && p.readyPath != "" && statSocket(w.addr) != w.socket { // a new process owns the socket
 			w.markNotReady(errors.New("worker was restarted and has not passed its readiness check yet"))
 		}
 		if w.ready && !w.draining && (best == nil || w.inFlight < best.inFlight) {
 			best = w
-			c.next.Store(uint32(at))
+			p.next.Store(uint32(at))
 		}
 	}
 	return best
@@ -206,32 +206,32 @@ func (w *worker) markNotReady(cause error) {
 }
 
 // release records that a request to the worker has finished. A worker that did not respond is marked as not ready.
-func (c *workerPool) release(w *worker, err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (p *workerPool) release(w *worker, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	w.inFlight--
 	if _, ok := errors.AsType[noResponseError](err); ok {
 		w.markNotReady(err)
 	}
 	if w.draining && w.inFlight == 0 {
-		c.broadcast()
+		p.broadcast()
 	}
 }
 
 // monitor probes a worker until it is ready, and again whenever it is marked as not ready, until ctx is canceled.
-func (c *workerPool) monitor(ctx context.Context, w *worker) {
+func (p *workerPool) monitor(ctx context.Context, w *worker) {
 	const minInterval, maxInterval = 10 * time.Millisecond, time.Second
 	for since := time.Now(); ctx.Err() == nil; {
 		socket := statSocket(w.addr)
-		err := c.probe(ctx, w.addr)
-		c.mu.Lock()
+		err := p.probe(ctx, w.addr)
+		p.mu.Lock()
 		w.ready = err == nil
 		w.socket = socket
 		w.err = err
 		if w.ready {
-			c.broadcast()
+			p.broadcast()
 		}
-		c.mu.Unlock()
+		p.mu.Unlock()
 		if err == nil {
 			select {
 			case <-w.recheck:
@@ -248,30 +248,30 @@ func (c *workerPool) monitor(ctx context.Context, w *worker) {
 }
 
 // probe performs one readiness check on the worker at addr.
-func (c *workerPool) probe(ctx context.Context, addr string) error {
-	ctx, cancel := context.WithTimeout(context.WithValue(ctx, addrKey{}, addr), c.proxy.connectTimeout)
+func (p *workerPool) probe(ctx context.Context, addr string) error {
+	ctx, cancel := context.WithTimeout(context.WithValue(ctx, addrKey{}, addr), p.proxy.connectTimeout)
 	defer cancel()
-	if c.readyPath == "" {
-		conn, err := c.proxy.connect(ctx, addr)
+	if p.readyPath == "" {
+		conn, err := p.proxy.connect(ctx, addr)
 		if err == nil {
 			conn.Close()
 		}
 		return err
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+poolKey(addr)+c.readyPath, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+poolKey(addr)+p.readyPath, nil)
 	if err != nil {
 		return redact.Error(err)
 	}
 	req.Close = true
 	req.Host = "localhost"
-	resp, err := c.proxy.unpooled.RoundTrip(req)
+	resp, err := p.proxy.unpooled.RoundTrip(req)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
 	io.CopyN(io.Discard, resp.Body, relay.MaxHeaderBytes) // some servers log an error if the response is not read
 	if resp.StatusCode >= http.StatusBadRequest {
-		return fmt.Errorf("readiness check %s returned %s", redact.URL(c.readyPath), resp.Status)
+		return fmt.Errorf("readiness check %s returned %s", redact.URL(p.readyPath), resp.Status)
 	}
 	return nil
 }
@@ -280,9 +280,9 @@ func (c *workerPool) probe(ctx context.Context, addr string) error {
 // checks have started. Requests to these applications block until a worker passes its check.
 func (p *Proxy) RunReadinessChecks(ctx context.Context, ready func()) error {
 	var wg sync.WaitGroup
-	for _, c := range p.pools {
-		for _, w := range c.workers {
-			wg.Go(func() { c.monitor(ctx, w) })
+	for _, pool := range p.pools {
+		for _, w := range pool.workers {
+			wg.Go(func() { pool.monitor(ctx, w) })
 		}
 	}
 	ready()
@@ -292,32 +292,32 @@ func (p *Proxy) RunReadinessChecks(ctx context.Context, ready func()) error {
 
 // Ready reports whether the worker that listens at addr is receiving requests.
 func (p *Proxy) Ready(addr string) bool {
-	c, w := p.findWorker(addr)
+	pool, w := p.findWorker(addr)
 	if w == nil {
 		return false
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return w.ready && !w.draining && (c.readyPath == "" || statSocket(w.addr) == w.socket)
+	pool.mu.Lock()
+	defer pool.mu.Unlock()
+	return w.ready && !w.draining && (pool.readyPath == "" || statSocket(w.addr) == w.socket)
 }
 
 // Abandon makes requests fail instead of waiting when the application of the worker at addr has no ready worker. Call it
 // when the node shuts down because that worker exited, so that waiting requests do not delay the shutdown.
 func (p *Proxy) Abandon(addr string) {
-	if c, w := p.findWorker(addr); w != nil {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.abandoned = true
-		c.broadcast()
+	if pool, w := p.findWorker(addr); w != nil {
+		pool.mu.Lock()
+		defer pool.mu.Unlock()
+		pool.abandoned = true
+		pool.broadcast()
 	}
 }
 
 // findWorker returns the worker that listens at addr and its pool, or nil if there is none.
 func (p *Proxy) findWorker(addr string) (*workerPool, *worker) {
-	for _, c := range p.pools {
-		for _, w := range c.workers {
+	for _, pool := range p.pools {
+		for _, w := range pool.workers {
 			if w.addr == addr {
-				return c, w
+				return pool, w
 			}
 		}
 	}
@@ -328,30 +328,30 @@ func (p *Proxy) findWorker(addr string) (*workerPool, *worker) {
 // finish, while new requests go to other workers or wait. It then calls restart and waits for the new process to become
 // ready. It returns an error if that takes longer than http-timeout. If addr is not a worker, it only calls restart.
 func (p *Proxy) ReplaceWorker(ctx context.Context, addr string, grace time.Duration, restart func()) error {
-	if c, w := p.findWorker(addr); w != nil {
-		return c.replace(ctx, w, grace, restart)
+	if pool, w := p.findWorker(addr); w != nil {
+		return pool.replace(ctx, w, grace, restart)
 	}
 	restart()
 	return nil
 }
 
-func (c *workerPool) replace(ctx context.Context, w *worker, grace time.Duration, restart func()) error {
-	c.mu.Lock()
+func (p *workerPool) replace(ctx context.Context, w *worker, grace time.Duration, restart func()) error {
+	p.mu.Lock()
 	w.draining = true
-	c.mu.Unlock()
-	c.waitFor(ctx, grace, func() bool { return w.inFlight == 0 })
-	c.proxy.webSockets.close(w.addr)
-	c.proxy.Close() // some servers do not exit while keep-alive connections are open
+	p.mu.Unlock()
+	p.waitFor(ctx, grace, func() bool { return w.inFlight == 0 })
+	p.proxy.webSockets.close(w.addr)
+	p.proxy.Close() // some servers do not exit while keep-alive connections are open
 	if ctx.Err() == nil {
 		restart()
 	}
-	c.mu.Lock()
+	p.mu.Lock()
 	w.draining = false
 	w.markNotReady(errRestarting)
-	c.mu.Unlock()
-	if !c.waitFor(ctx, c.proxy.timeout, func() bool { return w.ready }) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
+	p.mu.Unlock()
+	if !p.waitFor(ctx, p.proxy.timeout, func() bool { return w.ready }) {
+		p.mu.Lock()
+		defer p.mu.Unlock()
 		return fmt.Errorf("restarted worker did not become ready: %w", cmp.Or(ctx.Err(), w.err))
 	}
 	return nil
@@ -359,14 +359,14 @@ func (c *workerPool) replace(ctx context.Context, w *worker, grace time.Duration
 
 // waitFor blocks until cond, which is called with the mutex held, returns true. It returns false if the timeout expires
 // or ctx is canceled first.
-func (c *workerPool) waitFor(ctx context.Context, timeout time.Duration, cond func() bool) bool {
+func (p *workerPool) waitFor(ctx context.Context, timeout time.Duration, cond func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for {
-		c.mu.Lock()
+		p.mu.Lock()
 		ok := cond()
-		changed := c.changed
-		c.mu.Unlock()
+		changed := p.changed
+		p.mu.Unlock()
 		if ok {
 			return true
 		}

@@ -32,31 +32,31 @@ const (
 func (p *Proxy) forwardWSGI(r *router.Request, addr string, wire protocol) error {
 	r.LimitTimeout(p.harakiri, "http-harakiri")
 	r.BeginUpstream(p.timeout)
-	l, err := p.spool.Load(r)
+	payload, err := p.spool.Load(r)
 	if err != nil {
 		return err
 	}
 	header, err := uwsgi.AppendPacket(nil, 0, 0, wsgiVars(r, p.urlScheme(r)))
 	if err != nil {
-		l.Close()
+		payload.Close()
 		return &router.StatusError{Status: http.StatusRequestHeaderFieldsTooLarge, Err: err}
 	}
 	if wire == protocolHTTP {
 		method, _ := r.Var("REQUEST_METHOD")
 		uri, _ := r.Var("REQUEST_URI") // only for the server's error log
-		q := upstreamRequest{
+		request := upstreamRequest{
 			method: method, target: httpmsg.EscapeTarget("/" + strings.TrimLeft(uri, "/")), version: "HTTP/1.1", host: "localhost",
 			header: http.Header{
 				"Connection":     httpmsg.ConnectionClose,
-				"Content-Length": {strconv.FormatInt(l.Length, 10)},
+				"Content-Length": {strconv.FormatInt(payload.Length, 10)},
 				wsgiVarsHeader:   {base64.StdEncoding.EncodeToString(header)},
 			},
 		}
-		header = q.bytes()
+		header = request.bytes()
 	}
 	rt, err := p.dialUpstream(r, addr)
 	if err != nil {
-		l.Close()
+		payload.Close()
 		return err
 	}
 	defer rt.close()
@@ -66,7 +66,7 @@ func (p *Proxy) forwardWSGI(r *router.Request, addr string, wire protocol) error
 		ms, _ := strconv.ParseInt(text, 10, 64) // set by Manage
 		r.LimitTimeout(time.Duration(ms)*time.Millisecond, "harakiri")
 	}
-	return p.sendAndRelay(r, rt, header, l)
+	return p.sendAndRelay(r, rt, header, payload)
 }
 
 // uncaughtException returns the exception that the loader has reported in the header of a response, or nil. The client

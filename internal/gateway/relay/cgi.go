@@ -79,13 +79,13 @@ type fixedLengthReader struct {
 	left int64
 }
 
-func (e *fixedLengthReader) Read(p []byte) (int, error) {
-	if e.left == 0 {
+func (r *fixedLengthReader) Read(p []byte) (int, error) {
+	if r.left == 0 {
 		return 0, io.EOF
 	}
-	n, err := e.r.Read(p[:min(int64(len(p)), e.left)])
-	e.left -= int64(n)
-	if errors.Is(err, io.EOF) && e.left > 0 {
+	n, err := r.r.Read(p[:min(int64(len(p)), r.left)])
+	r.left -= int64(n)
+	if errors.Is(err, io.EOF) && r.left > 0 {
 		err = io.ErrUnexpectedEOF
 	}
 	return n, err

@@ -25,43 +25,43 @@ type Payload struct {
 // not interrupt the upload. A large body of known length is streamed. The caller must close the Payload.
 func (s *Spool) Load(r *router.Request) (*Payload, error) {
 	body := r.HTTP.Body
-	l := &Payload{Reader: body, Length: r.HTTP.ContentLength, Close: func() {}, Cancel: func() {}}
+	payload := &Payload{Reader: body, Length: r.HTTP.ContentLength, Close: func() {}, Cancel: func() {}}
 	if timed, ok := body.(*Body); ok {
-		l.Cancel = timed.Cancel
+		payload.Cancel = timed.Cancel
 	}
-	if body == nil || body == http.NoBody || l.Length == 0 {
-		l.Reader = bytes.NewReader(nil)
-		l.Length = 0
-		return l, nil
+	if body == nil || body == http.NoBody || payload.Length == 0 {
+		payload.Reader = bytes.NewReader(nil)
+		payload.Length = 0
+		return payload, nil
 	}
-	if l.Length > MaxInMemory {
+	if payload.Length > MaxInMemory {
 		if timed, ok := body.(*Body); ok {
 			timed.EnableFullDuplex()
 		}
-		return l, nil
+		return payload, nil
 	}
-	if l.Length > 0 {
-		small := make([]byte, l.Length)
+	if payload.Length > 0 {
+		small := make([]byte, payload.Length)
 		if _, err := io.ReadFull(body, small); err != nil {
 			return nil, BodyError(err)
 		}
-		l.Reader = bytes.NewReader(small)
-		return l, nil
+		payload.Reader = bytes.NewReader(small)
+		return payload, nil
 	}
-	if err := l.buffer(body, s); err != nil {
+	if err := payload.buffer(body, s); err != nil {
 		return nil, err
 	}
-	r.AddVar("CONTENT_LENGTH", fmt.Sprint(l.Length))
-	return l, nil
+	r.AddVar("CONTENT_LENGTH", fmt.Sprint(payload.Length))
+	return payload, nil
 }
 
 // buffer reads body to EOF, into memory or, if it is large, into a temporary file.
-func (l *Payload) buffer(body io.Reader, s *Spool) error {
+func (p *Payload) buffer(body io.Reader, s *Spool) error {
 	var start bytes.Buffer
 	n, err := io.CopyN(&start, body, MaxInMemory)
 	if errors.Is(err, io.EOF) {
-		l.Reader = bytes.NewReader(start.Bytes())
-		l.Length = n
+		p.Reader = bytes.NewReader(start.Bytes())
+		p.Length = n
 		return nil
 	}
 	if err != nil {
@@ -72,9 +72,9 @@ func (l *Payload) buffer(body io.Reader, s *Spool) error {
 		return fmt.Errorf("create temporary file for request body: %w", err)
 	}
 	os.Remove(file.Name()) // the file exists until it is closed
-	spooled := s.add(file, l.Cancel)
-	l.Length, err = io.Copy(spooled, io.MultiReader(&start, io.LimitReader(body, s.limit+1-n)))
-	if err == nil && l.Length > s.limit {
+	spooled := s.add(file, p.Cancel)
+	p.Length, err = io.Copy(spooled, io.MultiReader(&start, io.LimitReader(body, s.limit+1-n)))
+	if err == nil && p.Length > s.limit {
 		err = &http.MaxBytesError{Limit: s.limit}
 	}
 	if err = spooled.finish(err); err == nil {
@@ -84,22 +84,22 @@ func (l *Payload) buffer(body io.Reader, s *Spool) error {
 		spooled.close()
 		return BodyError(err)
 	}
-	l.Reader = file
-	l.Close = spooled.close
+	p.Reader = file
+	p.Close = spooled.close
 	return nil
 }
 
 // Rewind resets the body of r to the start of the payload, for another attempt. The payload must be fully buffered.
 // Rewind does nothing on a nil Payload.
-func (l *Payload) Rewind(r *router.Request) {
-	if l == nil || r.HTTP.Body == http.NoBody {
+func (p *Payload) Rewind(r *router.Request) {
+	if p == nil || r.HTTP.Body == http.NoBody {
 		return
 	}
-	l.Reader.(io.Seeker).Seek(0, io.SeekStart) // cannot fail for a buffer or a temporary file
+	p.Reader.(io.Seeker).Seek(0, io.SeekStart) // cannot fail for a buffer or a temporary file
 	r.HTTP = r.HTTP.WithContext(r.Context())   // shallow copy: net/http keeps the original request and body
-	r.HTTP.Body = io.NopCloser(l.Reader)
-	r.HTTP.ContentLength = l.Length
-	if l.Length == 0 {
+	r.HTTP.Body = io.NopCloser(p.Reader)
+	r.HTTP.ContentLength = p.Length
+	if p.Length == 0 {
 		r.HTTP.Body = http.NoBody
 	}
 }

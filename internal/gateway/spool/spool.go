@@ -85,22 +85,22 @@ type spoolFile struct {
 func (s *Spool) add(file *os.File, cancel func()) *spoolFile {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b := &spoolFile{spool: s, file: file, cancel: cancel, progressAt: time.Now()}
-	s.uploads = append(s.uploads, b)
-	return b
+	f := &spoolFile{spool: s, file: file, cancel: cancel, progressAt: time.Now()}
+	s.uploads = append(s.uploads, f)
+	return f
 }
 
-// reserve reserves n more bytes for b. If the spool is full, it evicts a slower upload and returns it instead; the
+// reserve reserves n more bytes for file. If the spool is full, it evicts a slower upload and returns it instead; the
 // caller must cancel that upload and try again.
-func (s *Spool) reserve(b *spoolFile, n int64) (slow *spoolFile, err error) {
+func (s *Spool) reserve(file *spoolFile, n int64) (slow *spoolFile, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	if b.evicted {
+	if file.evicted {
 		return nil, errEvicted
 	}
 	if s.used+n > s.Capacity {
-		if slow = s.slowest(b, now); slow == b {
+		if slow = s.slowest(file, now); slow == file {
 			return nil, &router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: ErrFull}
 		}
 		slow.evicted = true
@@ -108,48 +108,48 @@ func (s *Spool) reserve(b *spoolFile, n int64) (slow *spoolFile, err error) {
 		return slow, nil
 	}
 	s.used += n
-	b.size += n
-	if b.size-b.progressSize >= MaxInMemory {
-		b.progressSize = b.size
-		b.progressAt = now
+	file.size += n
+	if file.size-file.progressSize >= MaxInMemory {
+		file.progressSize = file.size
+		file.progressAt = now
 	}
 	return nil, nil
 }
 
-// slowest chooses the upload to abort when there is no space for b; it may be b itself. It picks the upload that has
+// slowest chooses the upload to abort when there is no space for file; it may be file itself. It picks the upload that has
 // gone longest without real progress, so that a client cannot hold space by trickling bytes. A smaller upload is chosen
 // only if it has stalled, so that one large, fast upload cannot abort all the small, slow ones.
-func (s *Spool) slowest(b *spoolFile, now time.Time) *spoolFile {
-	slow := b
+func (s *Spool) slowest(file *spoolFile, now time.Time) *spoolFile {
+	slow := file
 	for _, o := range s.uploads {
 		idle := now.Sub(o.progressAt)
-		if (idle > stalledAfter || (idle > SlowAfter && o.size > b.size)) && o.progressAt.Before(slow.progressAt) {
+		if (idle > stalledAfter || (idle > SlowAfter && o.size > file.size)) && o.progressAt.Before(slow.progressAt) {
 			slow = o
 		}
 	}
 	return slow
 }
 
-// free releases the space of b. The caller must hold s.mu.
-func (s *Spool) free(b *spoolFile) {
-	s.markComplete(b)
-	s.used -= b.size
-	b.size = 0
+// free releases the space of file. The caller must hold s.mu.
+func (s *Spool) free(file *spoolFile) {
+	s.markComplete(file)
+	s.used -= file.size
+	file.size = 0
 }
 
-// markComplete removes b from the eviction candidates; b keeps its space. The caller must hold s.mu.
-func (s *Spool) markComplete(b *spoolFile) {
-	s.uploads = slices.DeleteFunc(s.uploads, func(o *spoolFile) bool { return o == b })
+// markComplete removes file from the eviction candidates; file keeps its space. The caller must hold s.mu.
+func (s *Spool) markComplete(file *spoolFile) {
+	s.uploads = slices.DeleteFunc(s.uploads, func(o *spoolFile) bool { return o == file })
 }
 
-func (b *spoolFile) Write(p []byte) (int, error) {
+func (f *spoolFile) Write(p []byte) (int, error) {
 	for {
-		slow, err := b.spool.reserve(b, int64(len(p)))
+		slow, err := f.spool.reserve(f, int64(len(p)))
 		if err != nil {
 			return 0, err
 		}
 		if slow == nil {
-			return b.file.Write(p)
+			return f.file.Write(p)
 		}
 		slow.cancel()
 	}
@@ -157,21 +157,21 @@ func (b *spoolFile) Write(p []byte) (int, error) {
 
 // finish marks the upload as complete. It returns errEvicted if the upload was evicted, and otherwise err, the result
 // of reading the body.
-func (b *spoolFile) finish(err error) error {
-	b.spool.mu.Lock()
-	defer b.spool.mu.Unlock()
-	b.spool.markComplete(b)
-	if b.evicted {
+func (f *spoolFile) finish(err error) error {
+	f.spool.mu.Lock()
+	defer f.spool.mu.Unlock()
+	f.spool.markComplete(f)
+	if f.evicted {
 		return errEvicted
 	}
 	return err
 }
 
-func (b *spoolFile) close() {
-	b.file.Close()
-	b.spool.mu.Lock()
-	defer b.spool.mu.Unlock()
-	b.spool.free(b)
+func (f *spoolFile) close() {
+	f.file.Close()
+	f.spool.mu.Lock()
+	defer f.spool.mu.Unlock()
+	f.spool.free(f)
 }
 
 // Usage returns the number of bytes in temporary files and the number of read-ahead slots in use.

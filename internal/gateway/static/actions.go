@@ -99,11 +99,11 @@ func (f *fileSender) run(r *router.Request) router.Verdict {
 		}
 	}
 	file.setSandbox(r.Header())
-	s := fileResponse{file: file, request: r}
+	response := fileResponse{file: file, request: r}
 	if f.unfiltered {
 		r.BypassFilters()
 	}
-	s.copy(byteRange{0, file.info.Size()})
+	response.copy(byteRange{0, file.info.Size()})
 	if f.noLength {
 		r.Flush() // otherwise a Content-Length would be computed after all
 	}

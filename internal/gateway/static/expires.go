@@ -48,29 +48,29 @@ func (e Expires) compile() (expiresRule, error) {
 	return x, err
 }
 
-func (srv *Server) setExpires(s *fileResponse, header http.Header) {
+func (srv *Server) setExpires(response *fileResponse, header http.Header) {
 	for i := range srv.cfg.expires {
 		x := &srv.cfg.expires[i]
-		if !x.match(s.subject(x.Option)) {
+		if !x.match(response.subject(x.Option)) {
 			continue
 		}
 		from := srv.cache.now()
 		if x.Mtime {
-			from = s.file.info.ModTime()
+			from = response.file.info.ModTime()
 		}
 		header["Expires"] = []string{from.Add(time.Duration(x.Seconds) * time.Second).UTC().Format(http.TimeFormat)}
 		return
 	}
 }
 
-func (s *fileResponse) subject(of string) string {
+func (f *fileResponse) subject(of string) string {
 	switch of {
 	case expiresURI:
-		return s.request.HTTP.RequestURI
+		return f.request.HTTP.RequestURI
 	case expiresPathInfo:
-		return s.request.OriginalPath()
+		return f.request.OriginalPath()
 	case expiresType:
-		return s.contentType
+		return f.contentType
 	}
-	return s.requested.path()
+	return f.requested.path()
 }

@@ -42,9 +42,9 @@ type fileEntry struct {
 	modifiedHeader []string
 }
 
-func (s *fileEntry) close() {
-	if s.open != nil {
-		s.open.Close()
+func (e *fileEntry) close() {
+	if e.open != nil {
+		e.open.Close()
 	}
 }
 
@@ -55,14 +55,14 @@ type fileLocation struct {
 }
 
 // path returns the file system path of the location.
-func (p fileLocation) path() string {
+func (l fileLocation) path() string {
 	switch {
-	case p.root == nil:
-		return p.name
-	case strings.Trim(p.name, "/") == "":
-		return p.root.path
+	case l.root == nil:
+		return l.name
+	case strings.Trim(l.name, "/") == "":
+		return l.root.path
 	}
-	return p.root.path + "/" + relativeName(p.name)
+	return l.root.path + "/" + relativeName(l.name)
 }
 
 // fileCache is a size-limited cache of small files and of some failed lookups.
@@ -88,27 +88,27 @@ func newFileCache(limit int64) *fileCache {
 	return &fileCache{limit: limit, now: time.Now, files: map[fileLocation]*cacheEntry{}}
 }
 
-// lookup returns the file at p, from the cache if possible. The caller must close the result. If cacheMiss is true, a
+// lookup returns the file at location, from the cache if possible. The caller must close the result. If cacheMiss is true, a
 // failed lookup is cached too; it must be false for names that clients choose freely.
-func (m *fileCache) lookup(p fileLocation, safe []*rootDir, cacheMiss bool) *fileEntry {
-	now := m.now()
-	m.mu.RLock()
-	h := m.files[p]
-	m.mu.RUnlock()
-	if h != nil && now.UnixNano()-h.checked.Load() < int64(recheckInterval) {
-		return h.fileEntry
+func (c *fileCache) lookup(location fileLocation, safe []*rootDir, cacheMiss bool) *fileEntry {
+	now := c.now()
+	c.mu.RLock()
+	entry := c.files[location]
+	c.mu.RUnlock()
+	if entry != nil && now.UnixNano()-entry.checked.Load() < int64(recheckInterval) {
+		return entry.fileEntry
 	}
-	s := readFile(p, safe, m.protected, now)
-	s.untrusted = s.err == nil && m.untrusted.contain(p.path())
-	if h != nil && h.err == nil && s.err == nil && s.data != nil && h.untrusted == s.untrusted && sameFile(h.info, s.info) &&
-		bytes.Equal(h.data, s.data) {
-		h.checked.Store(now.UnixNano())
-		return h.fileEntry
+	e := readFile(location, safe, c.protected, now)
+	e.untrusted = e.err == nil && c.untrusted.contain(location.path())
+	if entry != nil && entry.err == nil && e.err == nil && e.data != nil && entry.untrusted == e.untrusted && sameFile(entry.info, e.info) &&
+		bytes.Equal(entry.data, e.data) {
+		entry.checked.Store(now.UnixNano())
+		return entry.fileEntry
 	}
-	if s.err == nil || cacheMiss || errors.Is(s.err, errDirectory) {
-		m.store(p, s, now)
+	if e.err == nil || cacheMiss || errors.Is(e.err, errDirectory) {
+		c.store(location, e, now)
 	}
-	return s
+	return e
 }
 
 // sameFile reports whether a and b describe the same file with the same size and modification time.
@@ -116,28 +116,28 @@ func sameFile(a, b os.FileInfo) bool {
 	return a.ModTime().Equal(b.ModTime()) && a.Size() == b.Size() && os.SameFile(a, b)
 }
 
-func (m *fileCache) store(p fileLocation, s *fileEntry, now time.Time) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if old := m.files[p]; old != nil {
-		m.bytes -= old.cost
-		delete(m.files, p)
+func (c *fileCache) store(location fileLocation, entry *fileEntry, now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if old := c.files[location]; old != nil {
+		c.bytes -= old.cost
+		delete(c.files, location)
 	}
-	cost := entryCost + int64(len(p.name)+len(s.data))
-	if s.open != nil || cost > m.limit {
+	cost := entryCost + int64(len(location.name)+len(entry.data))
+	if entry.open != nil || cost > c.limit {
 		return
 	}
-	for other, h := range m.files { // evict in random order; a popular file is soon cached again
-		if m.bytes+cost <= m.limit {
+	for other, e := range c.files { // evict in random order; a popular file is soon cached again
+		if c.bytes+cost <= c.limit {
 			break
 		}
-		m.bytes -= h.cost
-		delete(m.files, other)
+		c.bytes -= e.cost
+		delete(c.files, other)
 	}
-	h := &cacheEntry{fileEntry: s, cost: cost}
-	h.checked.Store(now.UnixNano())
-	m.files[p] = h
-	m.bytes += cost
+	e := &cacheEntry{fileEntry: entry, cost: cost}
+	e.checked.Store(now.UnixNano())
+	c.files[location] = e
+	c.bytes += cost
 }
 
 var (
@@ -145,43 +145,43 @@ var (
 	errNotRegular = errors.New("not a regular file")
 )
 
-// readFile opens the file at p and, if it is small, reads it into memory.
-func readFile(p fileLocation, safe []*rootDir, protected *pathutil.Protected, now time.Time) *fileEntry {
+// readFile opens the file at location and, if it is small, reads it into memory.
+func readFile(location fileLocation, safe []*rootDir, protected *pathutil.Protected, now time.Time) *fileEntry {
 	var f *os.File
 	var err error
-	if p.root != nil {
-		f, err = p.root.openFile(p.name, safe, now)
+	if location.root != nil {
+		f, err = location.root.openFile(location.name, safe, now)
 	} else {
-		f, err = os.OpenFile(p.name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+		f, err = os.OpenFile(location.name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	}
 	if err != nil {
 		return &fileEntry{err: err}
 	}
-	s := &fileEntry{open: f, location: p}
-	s.info, s.err = f.Stat()
+	entry := &fileEntry{open: f, location: location}
+	entry.info, entry.err = f.Stat()
 	switch {
-	case s.err != nil:
-	case s.info.IsDir():
-		s.err = errDirectory
-	case !s.info.Mode().IsRegular():
-		s.err = fmt.Errorf("%s: %w", p.name, errNotRegular)
-	case protected.Contains(f, s.info):
-		s.err = fmt.Errorf("%s: %w", p.path(), pathutil.ErrProtected)
+	case entry.err != nil:
+	case entry.info.IsDir():
+		entry.err = errDirectory
+	case !entry.info.Mode().IsRegular():
+		entry.err = fmt.Errorf("%s: %w", location.name, errNotRegular)
+	case protected.Contains(f, entry.info):
+		entry.err = fmt.Errorf("%s: %w", location.path(), pathutil.ErrProtected)
 	}
-	if s.err == nil && s.info.Size() <= MaxCachedFileSize {
-		s.data, s.err = readAll(f, s.info.Size())
+	if entry.err == nil && entry.info.Size() <= MaxCachedFileSize {
+		entry.data, entry.err = readAll(f, entry.info.Size())
 	}
-	if s.err != nil || s.data != nil {
+	if entry.err != nil || entry.data != nil {
 		f.Close()
-		s.open = nil
+		entry.open = nil
 	}
-	if s.err == nil {
-		s.formatHeaders()
-		if filepath.Ext(p.name) == "" {
-			s.linkTarget, _ = filepath.EvalSymlinks(p.path()) // on error the content type stays unknown
+	if entry.err == nil {
+		entry.formatHeaders()
+		if filepath.Ext(location.name) == "" {
+			entry.linkTarget, _ = filepath.EvalSymlinks(location.path()) // on error the content type stays unknown
 		}
 	}
-	return s
+	return entry
 }
 
 // readAll reads exactly size bytes from f. It returns fs.ErrInvalid if the file was truncated after its size was taken.
@@ -194,9 +194,9 @@ func readAll(f *os.File, size int64) ([]byte, error) {
 	return data[:n], err
 }
 
-func (s *fileEntry) formatHeaders() {
-	s.etag = `"` + strconv.FormatInt(s.info.ModTime().UnixNano(), 36) + "-" + strconv.FormatInt(s.info.Size(), 36) + `"`
-	s.etagHeader = []string{s.etag}
-	s.lengthHeader = []string{strconv.FormatInt(s.info.Size(), 10)}
-	s.modifiedHeader = []string{s.info.ModTime().UTC().Format(http.TimeFormat)}
+func (e *fileEntry) formatHeaders() {
+	e.etag = `"` + strconv.FormatInt(e.info.ModTime().UnixNano(), 36) + "-" + strconv.FormatInt(e.info.Size(), 36) + `"`
+	e.etagHeader = []string{e.etag}
+	e.lengthHeader = []string{strconv.FormatInt(e.info.Size(), 10)}
+	e.modifiedHeader = []string{e.info.ModTime().UTC().Format(http.TimeFormat)}
 }

@@ -14,8 +14,8 @@ import (
 // byteRange is a contiguous range of bytes in a file.
 type byteRange struct{ from, length int64 }
 
-func (s byteRange) contentRange(size int64) string {
-	return fmt.Sprintf("bytes %d-%d/%d", s.from, s.from+s.length-1, size)
+func (r byteRange) contentRange(size int64) string {
+	return fmt.Sprintf("bytes %d-%d/%d", r.from, r.from+r.length-1, size)
 }
 
 // maxRanges limits the ranges in one request, so that a small request cannot cause a lot of work.
@@ -40,13 +40,13 @@ func parseRange(header string, size int64) ([]byteRange, error) {
 		if item == "" {
 			continue
 		}
-		s, within, err := parseRangeSpec(item, size)
+		r, within, err := parseRangeSpec(item, size)
 		if err != nil {
 			return nil, err
 		}
 		some = true
 		if within {
-			spans = append(spans, s)
+			spans = append(spans, r)
 		}
 		if len(spans) > maxRanges {
 			return nil, errInvalidRange
@@ -62,7 +62,7 @@ func parseRange(header string, size int64) ([]byteRange, error) {
 }
 
 // parseRangeSpec parses one range, such as "0-499", "500-" or "-500".
-func parseRangeSpec(item string, size int64) (s byteRange, within bool, err error) {
+func parseRangeSpec(item string, size int64) (r byteRange, within bool, err error) {
 	first, last, ok := strings.Cut(item, "-")
 	if !ok {
 		return byteRange{}, false, errInvalidRange
@@ -106,12 +106,12 @@ func parseOffset(text string) (int64, error) {
 }
 
 // requestedRanges returns the byte ranges to send and the matching status: 200, 206 or 416.
-func (s *fileResponse) requestedRanges() ([]byteRange, int) {
-	header, ok := requestHeader(s.request, "Range")
-	if !ok || s.request.HTTP.Method != http.MethodGet || !s.ifRangeMatches() {
+func (f *fileResponse) requestedRanges() ([]byteRange, int) {
+	header, ok := requestHeader(f.request, "Range")
+	if !ok || f.request.HTTP.Method != http.MethodGet || !f.ifRangeMatches() {
 		return nil, http.StatusOK
 	}
-	size := s.file.info.Size()
+	size := f.file.info.Size()
 	spans, err := parseRange(header, size)
 	switch {
 	case errors.Is(err, errUnsatisfiable):
@@ -130,35 +130,35 @@ func (s *fileResponse) requestedRanges() ([]byteRange, int) {
 }
 
 // ifRangeMatches reports whether the If-Range header is absent or matches the current file.
-func (s *fileResponse) ifRangeMatches() bool {
-	condition, ok := requestHeader(s.request, "If-Range")
+func (f *fileResponse) ifRangeMatches() bool {
+	condition, ok := requestHeader(f.request, "If-Range")
 	if !ok {
 		return true
 	}
 	if strings.HasPrefix(condition, `"`) {
-		return condition == s.etag
+		return condition == f.etag
 	}
 	t, err := http.ParseTime(condition)
-	return err == nil && s.file.info.ModTime().Truncate(time.Second).Equal(t)
+	return err == nil && f.file.info.ModTime().Truncate(time.Second).Equal(t)
 }
 
-func (s *fileResponse) setUnsatisfiable() {
-	header := s.request.Header()
+func (f *fileResponse) setUnsatisfiable() {
+	header := f.request.Header()
 	delete(header, "Content-Type")
 	delete(header, "Content-Encoding")
-	header["Content-Range"] = []string{fmt.Sprintf("bytes */%d", s.file.info.Size())}
+	header["Content-Range"] = []string{fmt.Sprintf("bytes */%d", f.file.info.Size())}
 	header["Content-Length"] = []string{"0"}
-	s.request.BypassFilters()
+	f.request.BypassFilters()
 }
 
 // sendRanges sends a single range directly, and several as multipart/byteranges.
-func (s *fileResponse) sendRanges(parts []byteRange) {
-	header := s.request.Header()
-	size := s.file.info.Size()
+func (f *fileResponse) sendRanges(parts []byteRange) {
+	header := f.request.Header()
+	size := f.file.info.Size()
 	if len(parts) == 1 {
 		header["Content-Range"] = []string{parts[0].contentRange(size)}
 		header["Content-Length"] = []string{strconv.FormatInt(parts[0].length, 10)}
-		s.send(parts[0])
+		f.send(parts[0])
 		return
 	}
 	boundary := newBoundary()
@@ -166,20 +166,20 @@ func (s *fileResponse) sendRanges(parts []byteRange) {
 	total := int64(len("\r\n--" + boundary + "--\r\n"))
 	for i, part := range parts {
 		partHeaders[i] = "\r\n--" + boundary + "\r\n"
-		if s.contentType != "" {
-			partHeaders[i] += "Content-Type: " + s.contentType + "\r\n"
+		if f.contentType != "" {
+			partHeaders[i] += "Content-Type: " + f.contentType + "\r\n"
 		}
 		partHeaders[i] += "Content-Range: " + part.contentRange(size) + "\r\n\r\n"
 		total += int64(len(partHeaders[i])) + part.length
 	}
 	header["Content-Type"] = []string{"multipart/byteranges; boundary=" + boundary}
 	header["Content-Length"] = []string{strconv.FormatInt(total, 10)}
-	s.request.BypassFilters()
+	f.request.BypassFilters()
 	for i, part := range parts {
-		s.request.WriteString(partHeaders[i]) // a write error only means that the client disconnected
-		s.copy(part)
+		f.request.WriteString(partHeaders[i]) // a write error only means that the client disconnected
+		f.copy(part)
 	}
-	s.request.WriteString("\r\n--" + boundary + "--\r\n")
+	f.request.WriteString("\r\n--" + boundary + "--\r\n")
 }
 
 func newBoundary() string {

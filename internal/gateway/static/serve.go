@@ -24,57 +24,57 @@ type fileResponse struct {
 // response transformations.
 func (srv *Server) serveFile(r *router.Request, file *fileEntry) {
 	r.Source = router.SourceFile
-	s := fileResponse{file: file, request: r, requested: file.location, contentType: srv.contentType(file), etag: file.etag}
-	s.varies = srv.cfg.mayHaveVariants(s.requested)
-	if s.varies {
-		srv.pickVariant(&s)
+	response := fileResponse{file: file, request: r, requested: file.location, contentType: srv.contentType(file), etag: file.etag}
+	response.varies = srv.cfg.mayHaveVariants(response.requested)
+	if response.varies {
+		srv.pickVariant(&response)
 	}
-	defer s.file.close()
-	status := s.checkPreconditions()
+	defer response.file.close()
+	status := response.checkPreconditions()
 	var parts []byteRange
 	if status == http.StatusOK && !srv.cfg.IgnoreRange {
-		parts, status = s.requestedRanges()
+		parts, status = response.requestedRanges()
 	}
 	r.StartResponse(status, "")
-	s.setHeaders(srv, status)
+	response.setHeaders(srv, status)
 	switch {
 	case status == http.StatusNotModified:
 		r.BypassFilters()
 	case status == http.StatusPreconditionFailed:
 		r.Header().Del("Content-Length")
 	case status == http.StatusRequestedRangeNotSatisfiable:
-		s.setUnsatisfiable()
+		response.setUnsatisfiable()
 	case srv.cfg.Mode != "":
-		s.delegateToProxy(srv.cfg.Mode)
+		response.delegateToProxy(srv.cfg.Mode)
 	case status == http.StatusPartialContent:
-		s.sendRanges(parts)
+		response.sendRanges(parts)
 	default:
-		r.Header()["Content-Length"] = s.file.lengthHeader
-		s.sendAll()
+		r.Header()["Content-Length"] = response.file.lengthHeader
+		response.sendAll()
 	}
 }
 
 // setHeaders sets the headers that all responses for the file share.
-func (s *fileResponse) setHeaders(srv *Server, status int) {
-	header := s.request.Header()
-	if s.encoding != "" {
-		header["Content-Encoding"] = []string{s.encoding}
-		header["Etag"] = []string{s.etag}
+func (f *fileResponse) setHeaders(srv *Server, status int) {
+	header := f.request.Header()
+	if f.encoding != "" {
+		header["Content-Encoding"] = []string{f.encoding}
+		header["Etag"] = []string{f.etag}
 	} else {
-		header["Etag"] = s.file.etagHeader
+		header["Etag"] = f.file.etagHeader
 	}
-	if s.varies {
+	if f.varies {
 		header["Vary"] = acceptEncoding
 	}
-	if s.contentType != "" && status != http.StatusNotModified {
-		header["Content-Type"] = srv.contentTypeHeader(s.contentType)
+	if f.contentType != "" && status != http.StatusNotModified {
+		header["Content-Type"] = srv.contentTypeHeader(f.contentType)
 	}
 	if !srv.cfg.IgnoreRange {
 		header["Accept-Ranges"] = bytesUnit
 	}
-	header["Last-Modified"] = s.file.modifiedHeader
-	s.file.setSandbox(header)
-	srv.setExpires(s, header)
+	header["Last-Modified"] = f.file.modifiedHeader
+	f.file.setSandbox(header)
+	srv.setExpires(f, header)
 }
 
 var (
@@ -84,11 +84,11 @@ var (
 
 // checkPreconditions evaluates the conditional request headers in the order of RFC 9110, section 13.2.2. It returns
 // status 200, 304 or 412.
-func (s *fileResponse) checkPreconditions() int {
-	r := s.request
-	modified := s.file.info.ModTime().Truncate(time.Second)
+func (f *fileResponse) checkPreconditions() int {
+	r := f.request
+	modified := f.file.info.ModTime().Truncate(time.Second)
 	if list, ok := requestHeader(r, "If-Match"); ok {
-		if !matchesETag(list, s.etag, true) {
+		if !matchesETag(list, f.etag, true) {
 			return http.StatusPreconditionFailed
 		}
 	} else if date, ok := requestHeader(r, "If-Unmodified-Since"); ok {
@@ -97,7 +97,7 @@ func (s *fileResponse) checkPreconditions() int {
 		}
 	}
 	if list, ok := requestHeader(r, "If-None-Match"); ok {
-		if matchesETag(list, s.etag, false) {
+		if matchesETag(list, f.etag, false) {
 			return http.StatusNotModified
 		}
 	} else if date, ok := requestHeader(r, "If-Modified-Since"); ok {
@@ -133,44 +133,44 @@ func matchesETag(list, tag string, strong bool) bool {
 }
 
 // delegateToProxy sets X-Accel-Redirect or X-Sendfile, so that the reverse proxy sends the file.
-func (s *fileResponse) delegateToProxy(mode string) {
-	header := s.request.Header()
+func (f *fileResponse) delegateToProxy(mode string) {
+	header := f.request.Header()
 	if mode == modeNginx {
-		header.Set("X-Accel-Redirect", s.file.location.path())
+		header.Set("X-Accel-Redirect", f.file.location.path())
 	} else {
-		header.Set("X-Sendfile", s.file.location.path())
+		header.Set("X-Sendfile", f.file.location.path())
 	}
 }
 
 // sendAll sends the whole file.
-func (s *fileResponse) sendAll() {
-	if s.file.data != nil && s.request.HTTP.Method != http.MethodHead {
-		s.request.WriteFullBody(s.file.data)
+func (f *fileResponse) sendAll() {
+	if f.file.data != nil && f.request.HTTP.Method != http.MethodHead {
+		f.request.WriteFullBody(f.file.data)
 		return
 	}
-	s.send(byteRange{0, s.file.info.Size()})
+	f.send(byteRange{0, f.file.info.Size()})
 }
 
 // send sends one range of the file, bypassing response transformations.
-func (s *fileResponse) send(part byteRange) {
-	s.request.BypassFilters()
-	s.copy(part)
+func (f *fileResponse) send(part byteRange) {
+	f.request.BypassFilters()
+	f.copy(part)
 }
 
-func (s *fileResponse) copy(part byteRange) {
-	r := s.request
+func (f *fileResponse) copy(part byteRange) {
+	r := f.request
 	if r.HTTP.Method == http.MethodHead {
 		return
 	}
-	if s.file.data != nil {
-		r.Write(s.file.data[part.from : part.from+part.length]) // a write error only means that the client disconnected
+	if f.file.data != nil {
+		r.Write(f.file.data[part.from : part.from+part.length]) // a write error only means that the client disconnected
 		return
 	}
-	if _, err := s.file.open.Seek(part.from, io.SeekStart); err != nil {
+	if _, err := f.file.open.Seek(part.from, io.SeekStart); err != nil {
 		r.Abort(err)
 		return
 	}
-	n, err := r.ReadFrom(&io.LimitedReader{R: s.file.open, N: part.length})
+	n, err := r.ReadFrom(&io.LimitedReader{R: f.file.open, N: part.length})
 	if err == nil && n < part.length && !r.OutputDiscarded() {
 		r.Abort(io.ErrUnexpectedEOF) // the file was truncated while it was being sent
 	}

@@ -58,18 +58,18 @@ type Precompressed struct {
 	Regexes []string // files whose path matches
 }
 
-// Validate reports every configuration error in s.
-func (s Config) Validate() error {
+// Validate reports every configuration error in c.
+func (c Config) Validate() error {
 	var errs []error
-	for _, m := range s.Maps {
+	for _, m := range c.Maps {
 		if !strings.HasPrefix(m.Prefix, "/") || m.Dir == "" {
 			errs = append(errs, fmt.Errorf("%s: invalid static map: expected /PREFIX=DIRECTORY", m.Where))
 		}
 	}
-	if s.Mode != "" && s.Mode != modeSendfile && s.Mode != modeNginx {
-		errs = append(errs, fmt.Errorf("fileserve-mode: invalid value %q: expected x-sendfile or nginx", s.Mode))
+	if c.Mode != "" && c.Mode != modeSendfile && c.Mode != modeNginx {
+		errs = append(errs, fmt.Errorf("fileserve-mode: invalid value %q: expected x-sendfile or nginx", c.Mode))
 	}
-	_, err := s.compile()
+	_, err := c.compile()
 	return errors.Join(append(errs, err)...)
 }
 
@@ -91,54 +91,54 @@ type compiledMap struct {
 	whole  bool
 }
 
-func (s Config) compile() (*compiledConfig, error) {
-	f := &compiledConfig{Config: s}
-	for _, dir := range s.CheckDirs {
-		f.checks = append(f.checks, &rootDir{path: pathutil.Abs(dir)})
+func (c Config) compile() (*compiledConfig, error) {
+	config := &compiledConfig{Config: c}
+	for _, dir := range c.CheckDirs {
+		config.checks = append(config.checks, &rootDir{path: pathutil.Abs(dir)})
 	}
 	for _, whole := range []bool{false, true} { // static-map2 has lower precedence than static-map
-		for _, m := range s.Maps {
+		for _, m := range c.Maps {
 			if m.KeepPrefix == whole {
-				f.maps = append(f.maps, compiledMap{strings.TrimSuffix(m.Prefix, "/"), &rootDir{path: pathutil.Abs(m.Dir)}, whole})
+				config.maps = append(config.maps, compiledMap{strings.TrimSuffix(m.Prefix, "/"), &rootDir{path: pathutil.Abs(m.Dir)}, whole})
 			}
 		}
 	}
-	for _, dir := range s.Safe {
-		f.safe = append(f.safe, &rootDir{path: pathutil.Abs(dir)})
+	for _, dir := range c.Safe {
+		config.safe = append(config.safe, &rootDir{path: pathutil.Abs(dir)})
 	}
 	var errs []error
-	for _, source := range s.Precompressed.Regexes {
+	for _, source := range c.Precompressed.Regexes {
 		match, err := router.CompileRegexp(source)
 		errs = append(errs, err)
-		f.gzip = append(f.gzip, match)
+		config.gzip = append(config.gzip, match)
 	}
-	for _, e := range s.Expires {
+	for _, e := range c.Expires {
 		x, err := e.compile()
 		errs = append(errs, err)
-		f.expires = append(f.expires, x)
+		config.expires = append(config.expires, x)
 	}
-	f.hasDirs = len(f.checks)+len(f.maps) > 0 || f.Docroot
-	return f, errors.Join(errs...)
+	config.hasDirs = len(config.checks)+len(config.maps) > 0 || config.Docroot
+	return config, errors.Join(errs...)
 }
 
 // TryServe serves a GET or HEAD request from the configured directories, and reports whether it responded. It uses the
 // path that the client requested: as in uWSGI, rewrites do not affect static files.
 func (srv *Server) TryServe(r *router.Request) bool {
-	f := srv.cfg
-	if !f.hasDirs || (r.HTTP.Method != http.MethodGet && r.HTTP.Method != http.MethodHead) {
+	config := srv.cfg
+	if !config.hasDirs || (r.HTTP.Method != http.MethodGet && r.HTTP.Method != http.MethodHead) {
 		return false
 	}
 	urlPath := r.OriginalPath()
-	if slices.ContainsFunc(f.SkipExt, func(ext string) bool { return strings.HasSuffix(urlPath, ext) }) {
+	if slices.ContainsFunc(config.SkipExt, func(ext string) bool { return strings.HasSuffix(urlPath, ext) }) {
 		return false
 	}
-	for _, dir := range f.checks {
+	for _, dir := range config.checks {
 		if srv.tryFile(r, fileLocation{dir, urlPath}) {
 			return true
 		}
 	}
-	for i := range f.maps {
-		m := &f.maps[i]
+	for i := range config.maps {
+		m := &config.maps[i]
 		rest, ok := pathutil.CutPrefix(urlPath, m.prefix)
 		if !ok {
 			continue
@@ -150,7 +150,7 @@ func (srv *Server) TryServe(r *router.Request) bool {
 			return true
 		}
 	}
-	if root, ok := r.Var("DOCUMENT_ROOT"); ok && f.Docroot && root != "" {
+	if root, ok := r.Var("DOCUMENT_ROOT"); ok && config.Docroot && root != "" {
 		return srv.tryFile(r, fileLocation{srv.docroot(root), urlPath})
 	}
 	return false
@@ -165,9 +165,9 @@ func redirectToCleanPath(r *router.Request, urlPath string) {
 	r.WriteString("Moved Permanently") // a write error only means that the client disconnected
 }
 
-// tryFile serves the file at p, or the index file if p is a directory. It reports whether it responded.
-func (srv *Server) tryFile(r *router.Request, p fileLocation) bool {
-	file := srv.findFile(r, p)
+// tryFile serves the file at location, or the index file if location is a directory. It reports whether it responded.
+func (srv *Server) tryFile(r *router.Request, location fileLocation) bool {
+	file := srv.findFile(r, location)
 	if file == nil {
 		return false
 	}
@@ -180,44 +180,44 @@ func (srv *Server) tryFile(r *router.Request, p fileLocation) bool {
 	return true
 }
 
-// findFile returns the file at p or the index file of the directory at p, or nil if there is none.
-func (srv *Server) findFile(r *router.Request, p fileLocation) *fileEntry {
-	file := srv.cache.lookup(p, srv.cfg.safe, false)
+// findFile returns the file at location or the index file of the directory at location, or nil if there is none.
+func (srv *Server) findFile(r *router.Request, location fileLocation) *fileEntry {
+	file := srv.cache.lookup(location, srv.cfg.safe, false)
 	switch {
 	case file.err == nil:
 		return file
 	case errors.Is(file.err, errDirectory):
 		for _, index := range srv.cfg.Index {
-			if file := srv.cache.lookup(fileLocation{p.root, path.Join(p.name, index)}, srv.cfg.safe, true); file.err == nil {
+			if file := srv.cache.lookup(fileLocation{location.root, path.Join(location.name, index)}, srv.cfg.safe, true); file.err == nil {
 				return file
 			}
 		}
 	case errors.Is(file.err, pathutil.ErrProtected):
-		srv.warn("security: blocked a request for the data directory or a secret file", "file", p.path())
+		srv.warn("security: blocked a request for the data directory or a secret file", "file", location.path())
 	case errors.Is(file.err, errOutsideRoot):
 		srv.warn("security: blocked a request for a file outside the static directory", "err", file.err)
 	}
 	return nil
 }
 
-// mayHaveVariants reports whether precompressed variants are enabled for the file at p.
-func (f *compiledConfig) mayHaveVariants(p fileLocation) bool {
-	g := &f.Precompressed
-	if g.All || len(g.Exts)+len(g.Dirs)+len(f.gzip) == 0 {
+// mayHaveVariants reports whether precompressed variants are enabled for the file at location.
+func (c *compiledConfig) mayHaveVariants(location fileLocation) bool {
+	g := &c.Precompressed
+	if g.All || len(g.Exts)+len(g.Dirs)+len(c.gzip) == 0 {
 		return g.All
 	}
-	name := p.path()
+	name := location.path()
 	return slices.ContainsFunc(g.Exts, func(ext string) bool { return strings.HasSuffix(name, ext) }) ||
 		slices.ContainsFunc(g.Dirs, func(dir string) bool { return strings.HasPrefix(name, dir) }) ||
-		slices.ContainsFunc(f.gzip, func(match func(string) bool) bool { return match(name) })
+		slices.ContainsFunc(c.gzip, func(match func(string) bool) bool { return match(name) })
 }
 
 // variants lists the precompressed formats in order of preference.
 var variants = []struct{ coding, suffix string }{{"br", ".br"}, {"zstd", ".zst"}, {"gzip", ".gz"}}
 
 // pickVariant replaces the file with the existing precompressed variant that Accept-Encoding ranks highest, if any.
-func (srv *Server) pickVariant(s *fileResponse) {
-	accepted, given := requestHeader(s.request, "Accept-Encoding")
+func (srv *Server) pickVariant(response *fileResponse) {
+	accepted, given := requestHeader(response.request, "Accept-Encoding")
 	if !given {
 		return
 	}
@@ -228,8 +228,8 @@ func (srv *Server) pickVariant(s *fileResponse) {
 		if q <= best {
 			continue
 		}
-		p := fileLocation{s.requested.root, s.requested.name + v.suffix}
-		file := srv.cache.lookup(p, srv.cfg.safe, true)
+		location := fileLocation{response.requested.root, response.requested.name + v.suffix}
+		file := srv.cache.lookup(location, srv.cfg.safe, true)
 		if file.err != nil {
 			continue
 		}
@@ -238,11 +238,11 @@ func (srv *Server) pickVariant(s *fileResponse) {
 		}
 		chosen = file
 		best = q
-		s.encoding = v.coding
+		response.encoding = v.coding
 	}
 	if chosen != nil {
-		s.file.close()
-		s.file = chosen
-		s.etag = chosen.etag
+		response.file.close()
+		response.file = chosen
+		response.etag = chosen.etag
 	}
 }

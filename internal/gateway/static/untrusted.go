@@ -39,8 +39,8 @@ func hasAncestor(path string, dirs []os.FileInfo) bool {
 }
 
 // setSandbox keeps a file that a client may have stored from running scripts with the server's origin.
-func (s *fileEntry) setSandbox(header http.Header) {
-	if s.untrusted {
+func (e *fileEntry) setSandbox(header http.Header) {
+	if e.untrusted {
 		sandbox(header)
 	}
 }

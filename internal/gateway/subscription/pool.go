@@ -60,7 +60,7 @@ func (p *Pool) Apply(packet Packet, now time.Time) (changed bool, err error) {
 	p.expire(packet.Host, now)
 	all := p.hosts[packet.Host]
 	at := serverKey{packet.Host, packet.Address}
-	i := slices.IndexFunc(all, func(m *poolEntry) bool { return m.Address == packet.Address })
+	i := slices.IndexFunc(all, func(entry *poolEntry) bool { return entry.Address == packet.Address })
 	switch {
 	case i < 0 && p.Keys != nil && packet.Time <= p.tombstones[at]:
 		return false, errReplayed
@@ -79,10 +79,10 @@ func (p *Pool) Apply(packet Packet, now time.Time) (changed bool, err error) {
 		p.set(packet.Host, slices.Delete(slices.Clone(all), i, i+1))
 		return true, nil
 	}
-	m := all[i]
-	m.Server = packet.Server
-	m.seen = now
-	m.time = packet.Time
+	entry := all[i]
+	entry.Server = packet.Server
+	entry.seen = now
+	entry.time = packet.Time
 	return false, nil
 }
 
@@ -102,7 +102,9 @@ func (p *Pool) addTombstone(at serverKey, last int64, now time.Time) {
 	maps.DeleteFunc(p.tombstones, func(_ serverKey, last int64) bool { return now.Sub(time.Unix(last, 0)) > p.MaxClockSkew })
 }
 
-func (p *Pool) add(m *poolEntry) { p.set(m.Host, append(slices.Clone(p.hosts[m.Host]), m)) }
+func (p *Pool) add(entry *poolEntry) {
+	p.set(entry.Host, append(slices.Clone(p.hosts[entry.Host]), entry))
+}
 
 func (p *Pool) set(host string, all []*poolEntry) {
 	if p.hosts == nil {
@@ -117,14 +119,14 @@ func (p *Pool) set(host string, all []*poolEntry) {
 
 // expire removes the servers of a host that have not announced themselves in time.
 func (p *Pool) expire(host string, now time.Time) {
-	expired := func(m *poolEntry) bool { return now.Sub(m.seen) > p.Expiry }
+	expired := func(entry *poolEntry) bool { return now.Sub(entry.seen) > p.Expiry }
 	all := p.hosts[host]
 	if !slices.ContainsFunc(all, expired) {
 		return
 	}
-	for _, m := range all {
-		if expired(m) {
-			p.addTombstone(serverKey{host, m.Address}, m.time, now)
+	for _, entry := range all {
+		if expired(entry) {
+			p.addTombstone(serverKey{host, entry.Address}, entry.time, now)
 		}
 	}
 	p.set(host, slices.DeleteFunc(slices.Clone(all), expired))
@@ -174,13 +176,13 @@ func (p *Pool) Lookup(host string, now time.Time) []Server {
 // chosen and pays the total.
 func choose(all []*poolEntry, skip func(address string) bool) int {
 	next, total := -1, 0
-	for i, m := range all {
-		if skip != nil && skip(m.Address) {
+	for i, entry := range all {
+		if skip != nil && skip(entry.Address) {
 			continue
 		}
-		m.credit += m.Weight
-		total += m.Weight
-		if next < 0 || m.credit > all[next].credit {
+		entry.credit += entry.Weight
+		total += entry.Weight
+		if next < 0 || entry.credit > all[next].credit {
 			next = i
 		}
 	}
@@ -197,8 +199,8 @@ func (p *Pool) All(now time.Time) []Server {
 	p.sweep(now)
 	var servers []Server
 	for _, host := range slices.Sorted(maps.Keys(p.hosts)) {
-		for _, m := range p.hosts[host] {
-			servers = append(servers, m.Server)
+		for _, entry := range p.hosts[host] {
+			servers = append(servers, entry.Server)
 		}
 	}
 	return servers

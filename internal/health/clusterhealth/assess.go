@@ -117,7 +117,7 @@ func (a *assessment) add(reporter observed, p host.Problem) {
 	if p.Kind.Impact() == host.Interrupts {
 		out.Severity = api.Unavailable
 	}
-	i := slices.IndexFunc(a.problems, func(q api.Problem) bool { return keyOf(q) == keyOf(out) })
+	i := slices.IndexFunc(a.problems, func(problem api.Problem) bool { return keyOf(problem) == keyOf(out) })
 	if i < 0 {
 		a.problems = append(a.problems, out)
 	} else if known := &a.problems[i]; !slices.Contains(known.ReportedBy, reporter.Name) {

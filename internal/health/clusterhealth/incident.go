@@ -43,7 +43,7 @@ func Incidents(problems []api.Problem) (incidents []api.Incident) {
 			return problemKey{kind: string(NoQuorum)}
 		case kind == CertificateMissing, kind == CertificateOverdue:
 			return problemKey{kind: p.Kind, subject: p.Cause}
-		case kind == NodeDown && !slices.ContainsFunc(problems, func(q api.Problem) bool { return stage(q) == stageFault && q.Node == p.Node }),
+		case kind == NodeDown && !slices.ContainsFunc(problems, func(problem api.Problem) bool { return stage(problem) == stageFault && problem.Node == p.Node }),
 			host.ProblemKind(p.CausedBy) == NodeDown:
 			return problemKey{kind: string(NodeDown)}
 		case stage(p) > 0 && stage(p) < stageQuorum:
@@ -71,11 +71,11 @@ func incident(related []api.Problem) api.Incident {
 	quorum := slices.IndexFunc(related, func(p api.Problem) bool { return stage(p) == stageQuorum })
 	var causes [][]api.Problem // each has the problems that differ only in their node
 	for _, p := range related {
-		follows := slices.ContainsFunc(related, func(q api.Problem) bool {
+		follows := slices.ContainsFunc(related, func(problem api.Problem) bool {
 			// A fault of the observer's network or CPU makes the other nodes appear to fail.
-			cutsOff := host.ProblemKind(q.Kind).Impact() == host.Degrades || host.ProblemKind(q.Kind) == CPUStarved
-			ownFault := quorum >= 0 && q.Node == related[quorum].Node && stage(q) == stageFault && cutsOff
-			return stage(q) < stage(p) && (stage(p) >= stageQuorum || q.Node == p.Node || ownFault)
+			cutsOff := host.ProblemKind(problem.Kind).Impact() == host.Degrades || host.ProblemKind(problem.Kind) == CPUStarved
+			ownFault := quorum >= 0 && problem.Node == related[quorum].Node && stage(problem) == stageFault && cutsOff
+			return stage(problem) < stage(p) && (stage(p) >= stageQuorum || problem.Node == p.Node || ownFault)
 		})
 		same := slices.IndexFunc(causes, func(c []api.Problem) bool {
 			return c[0].Kind == p.Kind && (c[0].Cause == p.Cause || host.ProblemKind(p.Kind) == NodeDown)
@@ -122,8 +122,8 @@ func merge(same []api.Problem) api.Problem {
 	if last == 0 {
 		return p
 	}
-	for _, q := range same[1:last] {
-		p.Node += ", " + q.Node
+	for _, problem := range same[1:last] {
+		p.Node += ", " + problem.Node
 	}
 	p.Node += " and " + same[last].Node
 	if host.ProblemKind(p.Kind) == NodeDown {

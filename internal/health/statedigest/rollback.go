@@ -70,18 +70,18 @@ type resolution struct {
 }
 
 // requestDigest has the replicas compute a digest at once for a new rollback, and then once per exchangeInterval.
-func (s *resolution) requestDigest(ctx context.Context, replica Replica, r *cachefsm.Rollback) {
-	if s.rollback != r {
-		*s = resolution{rollback: r}
+func (res *resolution) requestDigest(ctx context.Context, replica Replica, r *cachefsm.Rollback) {
+	if res.rollback != r {
+		*res = resolution{rollback: r}
 	}
-	if time.Since(s.requested) < exchangeInterval {
+	if time.Since(res.requested) < exchangeInterval {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, exchangeMethod.Timeout)
 	defer cancel()
 	if index, err := replica.RequestDigest(ctx); err == nil {
-		s.from = cmp.Or(s.from, index)
-		s.requested = time.Now()
+		res.from = cmp.Or(res.from, index)
+		res.requested = time.Now()
 	}
 }
 
@@ -89,29 +89,29 @@ func (s *resolution) requestDigest(ctx context.Context, replica Replica, r *cach
 // state, it first waits for the leases that this voter may have confirmed as leader. Equal digests count even between
 // versions.
 func (c *Checker) resolve(group string, reports map[string]report) {
-	s := &c.resolution
+	res := &c.resolution
 	self := c.host.ID()
-	if s.from == 0 {
+	if res.from == 0 {
 		return
 	}
 	voters, _ := c.Replicas[group].Members()
 	fresh := map[string][]Digest{}
 	for id, r := range reports {
-		fresh[id] = slices.DeleteFunc(slices.Clone(r.Groups[group]), func(d Digest) bool { return d.Index < s.from })
+		fresh[id] = slices.DeleteFunc(slices.Clone(r.Groups[group]), func(d Digest) bool { return d.Index < res.from })
 	}
 	agree := 0
 	for _, id := range voters {
 		if ours, theirs, ok := latestCommon(fresh[self], fresh[id]); ok && ours == theirs {
 			agree++
 		} else if ok && reports[id].Version == c.Version {
-			s.differed = time.Now()
+			res.differed = time.Now()
 		}
 	}
 	c.mu.Lock()
 	c.agreeing = describeAgreement(fresh, c.host.Name)
 	c.mu.Unlock()
-	if (agree > len(voters)/2 && time.Since(s.differed) > c.LeaseWait) || slices.Equal(voters, []string{self}) {
-		c.Replicas[group].ResolveRollback(s.rollback)
+	if (agree > len(voters)/2 && time.Since(res.differed) > c.LeaseWait) || slices.Equal(voters, []string{self}) {
+		c.Replicas[group].ResolveRollback(res.rollback)
 	}
 }
 

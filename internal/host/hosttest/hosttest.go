@@ -47,43 +47,43 @@ func (v Voters) MemberName(string) string              { return "" }
 
 type network struct{ from *Node }
 
-func (w network) Changed() <-chan struct{}                      { return nil }
-func (w network) Handle(_ cluster.FrameKind, h cluster.Handler) { w.from.serve = h }
+func (nw network) Changed() <-chan struct{}                      { return nil }
+func (nw network) Handle(_ cluster.FrameKind, h cluster.Handler) { nw.from.serve = h }
 
-func (w network) Members() (all []cluster.Member) {
-	for _, n := range w.from.all {
-		all = append(all, cluster.Member{ID: n.ID(), Name: n.Name, Meta: n.Meta, Incarnation: 1, Alive: !n.Down || n == w.from})
+func (nw network) Members() (all []cluster.Member) {
+	for _, n := range nw.from.all {
+		all = append(all, cluster.Member{ID: n.ID(), Name: n.Name, Meta: n.Meta, Incarnation: 1, Alive: !n.Down || n == nw.from})
 	}
 	return all
 }
 
-func (w network) Call(ctx context.Context, to string, _ cluster.FrameKind, payload []byte) (reply []byte, err error) {
+func (nw network) Call(ctx context.Context, to string, _ cluster.FrameKind, payload []byte) (reply []byte, err error) {
 	err = cluster.ErrConnectionLost
 	deliver := func() {
-		for _, n := range w.from.all {
+		for _, n := range nw.from.all {
 			switch {
 			case n.ID() != to || n.Down:
 			case n.Hung:
 				<-ctx.Done()
 				err = ctx.Err()
 			default:
-				if reply, err = n.serve(ctx, w.from.ID(), payload); n.Record {
+				if reply, err = n.serve(ctx, nw.from.ID(), payload); n.Record {
 					n.Request = string(payload)
 					n.Response = string(reply)
 				}
 			}
 		}
 	}
-	if w.from.Intercept == nil {
+	if nw.from.Intercept == nil {
 		deliver()
 	} else {
-		w.from.Intercept(to, deliver)
+		nw.from.Intercept(to, deliver)
 	}
 	return reply, err
 }
 
-func (w network) Send(to string, kind cluster.FrameKind, payload []byte) {
+func (nw network) Send(to string, kind cluster.FrameKind, payload []byte) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel() // a hung node must not block the sender
-	_, _ = w.Call(ctx, to, kind, payload)
+	_, _ = nw.Call(ctx, to, kind, payload)
 }

@@ -48,9 +48,9 @@ func exitNode(_ context.Context, _ Runner, s Step) error {
 	return ExitError(n)
 }
 
-func raiseAlarm(_ context.Context, d Runner, s Step) error {
+func raiseAlarm(_ context.Context, runner Runner, s Step) error {
 	name, text, _ := strings.Cut(s.Args, " ")
-	return d.Alarm(name, text)
+	return runner.Alarm(name, text)
 }
 
 func checkURL(args string) error {
@@ -61,10 +61,10 @@ func checkURL(args string) error {
 }
 
 // httpGet sends a GET request to the step's URL. As with curl -f, a status of 400 or above is a failure.
-func httpGet(ctx context.Context, d Runner, s Step) error {
+func httpGet(ctx context.Context, runner Runner, s Step) error {
 	timeout := httpTimeout
-	if d.Timeout > 0 {
-		timeout = min(timeout, d.Timeout)
+	if runner.Timeout > 0 {
+		timeout = min(timeout, runner.Timeout)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -87,16 +87,16 @@ func httpGet(ctx context.Context, d Runner, s Step) error {
 
 // waitAction returns a handler that polls until cond is true for the step's argument.
 func waitAction(cond func(name string) bool) func(context.Context, Runner, Step) error {
-	return func(ctx context.Context, d Runner, s Step) error {
-		return d.poll(ctx, func() bool { return cond(s.Args) })
+	return func(ctx context.Context, runner Runner, s Step) error {
+		return runner.poll(ctx, func() bool { return cond(s.Args) })
 	}
 }
 
 // writeFIFOWhenOpen waits until the FIFO has a reader and then writes the text to it.
-func writeFIFOWhenOpen(ctx context.Context, d Runner, s Step) error {
+func writeFIFOWhenOpen(ctx context.Context, runner Runner, s Step) error {
 	name, text, _ := strings.Cut(s.Args, " ")
 	var err error
-	waited := d.poll(ctx, func() bool {
+	waited := runner.poll(ctx, func() bool {
 		err = writeText(name, text, os.O_WRONLY|syscall.O_NONBLOCK)
 		return !errors.Is(err, syscall.ENXIO)
 	})
@@ -107,10 +107,10 @@ func writeFIFOWhenOpen(ctx context.Context, d Runner, s Step) error {
 }
 
 // poll calls cond repeatedly until it returns true, the wait timeout expires or ctx is canceled.
-func (d Runner) poll(ctx context.Context, cond func() bool) error {
+func (r Runner) poll(ctx context.Context, cond func() bool) error {
 	timeout := defaultWaitTimeout
-	if d.WaitTimeout > 0 {
-		timeout = d.WaitTimeout
+	if r.WaitTimeout > 0 {
+		timeout = r.WaitTimeout
 	}
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()

@@ -181,9 +181,9 @@ func checkPutenvArgs(args string) error {
 }
 
 // Run executes steps in order and stops at the first failure. The error identifies the failed step.
-func (d Runner) Run(ctx context.Context, steps []Step) error {
+func (r Runner) Run(ctx context.Context, steps []Step) error {
 	for _, s := range steps {
-		if err := handlers[s.Handler].run(ctx, d, s); err != nil {
+		if err := handlers[s.Handler].run(ctx, r, s); err != nil {
 			return redact.Error(fmt.Errorf("%s: %s = %s: %w", s.Where, s.Option, s.configText(), err))
 		}
 	}
@@ -198,8 +198,8 @@ func (s Step) configText() string {
 	return s.Args
 }
 
-func runCommand(ctx context.Context, d Runner, s Step) error {
-	o := d.RunJob(ctx, daemons.Job{Name: s.Option, Command: s.Args, Timeout: d.Timeout, Env: d.Env})
+func runCommand(ctx context.Context, runner Runner, s Step) error {
+	o := runner.RunJob(ctx, daemons.Job{Name: s.Option, Command: s.Args, Timeout: runner.Timeout, Env: runner.Env})
 	if o.Code == 0 && o.Err == nil && !o.TimedOut {
 		return nil
 	}
@@ -212,19 +212,19 @@ func runCommand(ctx context.Context, d Runner, s Step) error {
 	return errors.New(o.String())
 }
 
-func runCommandIgnoringFailure(ctx context.Context, d Runner, s Step) error {
-	err := runCommand(ctx, d, s)
+func runCommandIgnoringFailure(ctx context.Context, runner Runner, s Step) error {
+	err := runCommand(ctx, runner, s)
 	if errors.Is(err, daemons.ErrUpgrading) {
 		return err
 	}
 	if err != nil {
-		d.Log.Warn("safeexec command failed; continuing", "option", s.Option, "where", s.Where, "err", err)
+		runner.Log.Warn("safeexec command failed; continuing", "option", s.Option, "where", s.Where, "err", err)
 	}
 	return ctx.Err()
 }
 
-func logText(_ context.Context, d Runner, s Step) error {
-	d.Log.Info("hook", "option", s.Option, "text", s.Args)
+func logText(_ context.Context, runner Runner, s Step) error {
+	runner.Log.Info("hook", "option", s.Option, "text", s.Args)
 	return nil
 }
 

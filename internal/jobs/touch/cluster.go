@@ -51,31 +51,31 @@ func NewClusterRunner(
 }
 
 // Run runs commands for cluster-wide touches until ctx is canceled, and then stops any running commands.
-func (s *ClusterRunner) Run(ctx context.Context, ready func()) error {
-	saved := s.load()
-	for _, f := range s.files { // restore all counts before the state file is first rewritten
+func (r *ClusterRunner) Run(ctx context.Context, ready func()) error {
+	saved := r.load()
+	for _, f := range r.files { // restore all counts before the state file is first rewritten
 		if last, known := saved[f.key()]; known {
-			s.done[f.key()] = last
+			r.done[f.key()] = last
 		}
 	}
 	ready()
 	var wg sync.WaitGroup
-	for _, f := range s.files {
+	for _, f := range r.files {
 		last, known := saved[f.key()]
-		wg.Go(func() { s.follow(ctx, f, last, known) })
+		wg.Go(func() { r.follow(ctx, f, last, known) })
 	}
-	s.retrySave(ctx)
+	r.retrySave(ctx)
 	wg.Wait()
 	return nil
 }
 
 // follow runs one file's command whenever its touch count increases. It starts with a linearizable read, because at
 // startup the local replica may be older than the state file.
-func (s *ClusterRunner) follow(ctx context.Context, f File, done int64, known bool) {
+func (r *ClusterRunner) follow(ctx context.Context, f File, done int64, known bool) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	committed, err := s.counts.CommittedCount(ctx, f.Path)
-	for ; err != nil; committed, err = s.counts.CommittedCount(ctx, f.Path) { // retry until the cluster has a quorum
+	committed, err := r.counts.CommittedCount(ctx, f.Path)
+	for ; err != nil; committed, err = r.counts.CommittedCount(ctx, f.Path) { // retry until the cluster has a quorum
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -85,11 +85,11 @@ func (s *ClusterRunner) follow(ctx context.Context, f File, done int64, known bo
 	if !known || done > committed { // a new entry ignores earlier touches; a lower count means that the cluster was reset
 		done = committed
 	}
-	for s.markHandled(f, done); ctx.Err() == nil; {
-		if now := s.counts.LocalCount(f.Path); now > done {
-			s.markHandled(f, now)
-			if !s.runCommand(ctx, f, "touch") {
-				s.markHandled(f, done)
+	for r.markHandled(f, done); ctx.Err() == nil; {
+		if now := r.counts.LocalCount(f.Path); now > done {
+			r.markHandled(f, now)
+			if !r.runCommand(ctx, f, "touch") {
+				r.markHandled(f, done)
 				return
 			}
 			done = now
@@ -104,30 +104,30 @@ func (s *ClusterRunner) follow(ctx context.Context, f File, done int64, known bo
 
 // markHandled saves the handled touch count of a file. If the write fails, the command still runs and retrySave tries
 // again.
-func (s *ClusterRunner) markHandled(f File, done int64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.done[f.key()] = done
-	s.save()
+func (r *ClusterRunner) markHandled(f File, done int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.done[f.key()] = done
+	r.save()
 }
 
 // save writes the state file. The caller must hold mu.
-func (s *ClusterRunner) save() {
-	if s.statePath == "" {
+func (r *ClusterRunner) save() {
+	if r.statePath == "" {
 		return
 	}
-	b, err := json.Marshal(s.done)
+	b, err := json.Marshal(r.done)
 	if err == nil {
-		err = atomicfile.Write(s.statePath, b)
+		err = atomicfile.Write(r.statePath, b)
 	}
-	if err != nil && !s.dirty {
-		s.log.Warn("failed to save touch state; commands may run again after a restart", "err", err)
+	if err != nil && !r.dirty {
+		r.log.Warn("failed to save touch state; commands may run again after a restart", "err", err)
 	}
-	s.dirty = err != nil
+	r.dirty = err != nil
 }
 
 // retrySave retries failed writes of the state file until ctx is canceled.
-func (s *ClusterRunner) retrySave(ctx context.Context) {
+func (r *ClusterRunner) retrySave(ctx context.Context) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
@@ -136,25 +136,25 @@ func (s *ClusterRunner) retrySave(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		s.mu.Lock()
-		if s.dirty {
-			s.save()
+		r.mu.Lock()
+		if r.dirty {
+			r.save()
 		}
-		s.mu.Unlock()
+		r.mu.Unlock()
 	}
 }
 
 // load reads the state file. Entries that are no longer configured are dropped at the next save.
-func (s *ClusterRunner) load() (saved map[string]int64) {
-	if s.statePath == "" {
+func (r *ClusterRunner) load() (saved map[string]int64) {
+	if r.statePath == "" {
 		return nil
 	}
-	b, err := os.ReadFile(s.statePath)
+	b, err := os.ReadFile(r.statePath)
 	if err == nil {
 		err = json.Unmarshal(b, &saved)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		s.log.Warn("failed to load touch state; skipping touches that occurred while the node was down", "err", err)
+		r.log.Warn("failed to load touch state; skipping touches that occurred while the node was down", "err", err)
 	}
 	return saved
 }

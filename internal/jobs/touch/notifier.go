@@ -20,13 +20,13 @@ type dirNotifier struct {
 // newDirNotifier returns a notifier for dirs, which becomes active once addWatches is called. If the error is not nil,
 // the returned notifier is valid but never fires.
 func newDirNotifier(dirs []string, notify func()) (*dirNotifier, error) {
-	b := &dirNotifier{dirs: dirs, watched: map[string]os.FileInfo{}}
+	notifier := &dirNotifier{dirs: dirs, watched: map[string]os.FileInfo{}}
 	watcher, err := fsnotify.NewWatcher()
 	if err != nil {
-		return b, err
+		return notifier, err
 	}
-	b.watcher = watcher
-	b.wg.Go(func() {
+	notifier.watcher = watcher
+	notifier.wg.Go(func() {
 		for {
 			select {
 			case _, open := <-watcher.Events:
@@ -41,35 +41,35 @@ func newDirNotifier(dirs []string, notify func()) (*dirNotifier, error) {
 			notify()
 		}
 	})
-	return b, nil
+	return notifier, nil
 }
 
 // addWatches adds watches for directories that have been created or replaced. Missing directories and lost watches are
 // retried on the next call. On an unresponsive file system it can block indefinitely, and so can close.
-func (b *dirNotifier) addWatches() {
-	if b.watcher == nil {
+func (n *dirNotifier) addWatches() {
+	if n.watcher == nil {
 		return
 	}
-	watched := b.watcher.WatchList()
-	for _, dir := range b.dirs {
+	watched := n.watcher.WatchList()
+	for _, dir := range n.dirs {
 		info, err := os.Stat(dir)
-		was := b.watched[dir]
+		was := n.watched[dir]
 		if err == nil && was != nil && os.SameFile(was, info) && slices.Contains(watched, dir) {
 			continue // the watch list is checked too, because a new directory may reuse the inode
 		}
 		if was != nil {
-			b.watcher.Remove(dir) // the kernel may have removed the watch already
-			delete(b.watched, dir)
+			n.watcher.Remove(dir) // the kernel may have removed the watch already
+			delete(n.watched, dir)
 		}
-		if err == nil && b.watcher.Add(dir) == nil {
-			b.watched[dir] = info
+		if err == nil && n.watcher.Add(dir) == nil {
+			n.watched[dir] = info
 		}
 	}
 }
 
-func (b *dirNotifier) close() {
-	if b.watcher != nil {
-		b.watcher.Close() // no data can be lost
+func (n *dirNotifier) close() {
+	if n.watcher != nil {
+		n.watcher.Close() // no data can be lost
 	}
-	b.wg.Wait()
+	n.wg.Wait()
 }

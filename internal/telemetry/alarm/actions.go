@@ -33,8 +33,8 @@ type deliveryError struct {
 	permanent  bool          // a retry cannot succeed
 }
 
-func (r *deliveryError) Error() string { return r.err.Error() }
-func (r *deliveryError) Unwrap() error { return r.err }
+func (e *deliveryError) Error() string { return e.err.Error() }
+func (e *deliveryError) Unwrap() error { return e.err }
 
 // actionParsers returns the argument parser of each alarm action, by action name.
 func actionParsers() map[string]func(args string) (Spec, error) {
@@ -85,7 +85,7 @@ func rejectedAction(reason string) func(string) (Spec, error) {
 }
 
 func parseLogAction(string) (Spec, error) {
-	return Spec{newSender: func(o senderDeps) sendFunc {
+	return Spec{newSender: func(deps senderDeps) sendFunc {
 		return func(ctx context.Context, e report.Event) error {
 			level := slog.LevelWarn
 			switch e.Level {
@@ -94,7 +94,7 @@ func parseLogAction(string) (Spec, error) {
 			case report.Info:
 				level = slog.LevelInfo
 			}
-			o.log.Log(ctx, level, "alarm", "kind", e.Kind, "text", e.Line())
+			deps.log.Log(ctx, level, "alarm", "kind", e.Kind, "text", e.Line())
 			return nil
 		}
 	}}, nil
@@ -109,11 +109,11 @@ func parseCommandAction(command string) (Spec, error) {
 	if strings.TrimSpace(command) == "" {
 		return Spec{}, errors.New("the command is missing")
 	}
-	return Spec{newSender: func(o senderDeps) sendFunc {
+	return Spec{newSender: func(deps senderDeps) sendFunc {
 		return func(ctx context.Context, e report.Event) error {
-			output, err := runShell(ctx, command, e.Line()+"\n", "COHORT_ALARM="+o.name, "COHORT_EVENT="+e.Kind, "COHORT_NODE="+e.Node)
+			output, err := runShell(ctx, command, e.Line()+"\n", "COHORT_ALARM="+deps.name, "COHORT_EVENT="+e.Kind, "COHORT_NODE="+e.Node)
 			if output != "" {
-				o.log.Info("alarm command output", "output", output)
+				deps.log.Info("alarm command output", "output", output)
 			}
 			if err != nil {
 				return &deliveryError{err: err, permanent: true}
@@ -154,7 +154,7 @@ type prefixBuffer struct{ buf []byte }
 
 const maxOutputBytes = 4 << 10
 
-func (h *prefixBuffer) Write(p []byte) (int, error) {
-	h.buf = append(h.buf, p[:min(len(p), maxOutputBytes-len(h.buf))]...)
+func (b *prefixBuffer) Write(p []byte) (int, error) {
+	b.buf = append(b.buf, p[:min(len(p), maxOutputBytes-len(b.buf))]...)
 	return len(p), nil
 }

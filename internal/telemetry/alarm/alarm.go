@@ -55,22 +55,22 @@ func New(cfg Config, deps Deps) *Manager {
 		deps.Dial = new(net.Dialer).DialContext
 	}
 	cfg = cfg.withDefaults()
-	s := &Manager{cfg: cfg, deps: deps, problems: problemOutbox{alarms: map[string]*alarm{}}}
+	manager := &Manager{cfg: cfg, deps: deps, problems: problemOutbox{alarms: map[string]*alarm{}}}
 	secrets := slices.Clone(deps.Secrets)
 	for _, spec := range cfg.Alarms {
 		secrets = append(secrets, spec.secrets...)
-		s.alarms = append(s.alarms, &alarm{
+		manager.alarms = append(manager.alarms, &alarm{
 			spec:    spec,
 			send:    spec.newSender(senderDeps{spec.Name, deps.Log.With("alarm", spec.Name), deps.Dial}),
-			prepare: s.prepare,
+			prepare: manager.prepare,
 			log:     deps.Log,
 			dedup:   newDeduplicator(cfg.Freq),
 			queue:   make(chan queuedEvent, maxQueued),
 		})
-		s.problems.alarms[spec.Name+" "+spec.Action+" "+spec.Destination] = s.alarms[len(s.alarms)-1]
+		manager.problems.alarms[spec.Name+" "+spec.Action+" "+spec.Destination] = manager.alarms[len(manager.alarms)-1]
 	}
-	s.redactor = report.NewRedactor(secrets...)
-	return s
+	manager.redactor = report.NewRedactor(secrets...)
+	return manager
 }
 
 const (
@@ -82,20 +82,20 @@ const (
 
 // Run delivers events until ctx is done, and calls ready once it has started. At shutdown it continues to deliver
 // queued events for at most flushTimeout. It always returns nil.
-func (s *Manager) Run(ctx context.Context, ready func()) error {
+func (mgr *Manager) Run(ctx context.Context, ready func()) error {
 	flushCtx, cancelFlush := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancelFlush()
 	runCtx, stop := context.WithCancel(flushCtx)
 	var wg sync.WaitGroup
-	for _, a := range s.alarms {
+	for _, a := range mgr.alarms {
 		wg.Go(func() { a.run(runCtx, flushCtx) })
 	}
 	ready()
-	s.problems.run(ctx)
+	mgr.problems.run(ctx)
 	timeout := flushTimeoutOnUpgrade
-	if !s.deps.Upgrading() { // otherwise the new binary sends the waiting messages
+	if !mgr.deps.Upgrading() { // otherwise the new binary sends the waiting messages
 		timeout = flushTimeout
-		s.problems.flush()
+		mgr.problems.flush()
 	}
 	stop()
 	timer := time.AfterFunc(timeout, cancelFlush)
@@ -105,8 +105,8 @@ func (s *Manager) Run(ctx context.Context, ready func()) error {
 }
 
 // Publish raises every alarm that subscribes to events of e's kind. It does not block.
-func (s *Manager) Publish(e report.Event) {
-	for _, a := range s.alarms {
+func (mgr *Manager) Publish(e report.Event) {
+	for _, a := range mgr.alarms {
 		if a.subscribes(e.Kind) {
 			a.raise(e)
 		}
@@ -114,26 +114,26 @@ func (s *Manager) Publish(e report.Event) {
 }
 
 // HandleEvent raises the alarms that subscribe to an event that a feature has published. It does not block.
-func (s *Manager) HandleEvent(e host.Event) {
+func (mgr *Manager) HandleEvent(e host.Event) {
 	if e.Text == "" {
 		return
 	}
 	if e.Problem != "" {
-		s.problems.add(e)
+		mgr.problems.add(e)
 		return
 	}
 	tags := map[string]string{"legion": e.Legion, "daemon": e.Daemon}
 	maps.DeleteFunc(tags, func(_, value string) bool { return value == "" })
 	maps.Copy(tags, e.Tags)
-	s.Publish(report.Event{Kind: e.Kind, Text: e.Text, Tags: tags})
+	mgr.Publish(report.Event{Kind: e.Kind, Text: e.Text, Tags: tags})
 }
 
 // ErrUnknown is returned, wrapped, for an alarm name that is not configured.
 var ErrUnknown error = api.Errorf(api.NotFound, "unknown alarm")
 
 // Raise raises the named alarm without blocking. The only possible error is ErrUnknown.
-func (s *Manager) Raise(name string, e report.Event) error {
-	a, err := s.lookup(name)
+func (mgr *Manager) Raise(name string, e report.Event) error {
+	a, err := mgr.lookup(name)
 	if err == nil {
 		a.raise(e)
 	}
@@ -142,28 +142,28 @@ func (s *Manager) Raise(name string, e report.Event) error {
 
 // CheckName returns nil if the named alarm exists. Otherwise it returns ErrUnknown, with a list of the configured
 // alarms.
-func (s *Manager) CheckName(name string) error {
-	_, err := s.lookup(name)
+func (mgr *Manager) CheckName(name string) error {
+	_, err := mgr.lookup(name)
 	return err
 }
 
 // Test sends a test message through the named alarm and returns the delivery error. It bypasses the queue and does not
 // retry.
-func (s *Manager) Test(ctx context.Context, name string) error {
-	a, err := s.lookup(name)
+func (mgr *Manager) Test(ctx context.Context, name string) error {
+	a, err := mgr.lookup(name)
 	if err != nil {
 		return err
 	}
-	return a.send(ctx, s.prepare(report.Event{
+	return a.send(ctx, mgr.prepare(report.Event{
 		Kind:  "test",
-		Text:  fmt.Sprintf("test of the alarm %s on node %s", name, s.deps.Node),
+		Text:  fmt.Sprintf("test of the alarm %s on node %s", name, mgr.deps.Node),
 		Level: report.Info,
 	}))
 }
 
-func (s *Manager) lookup(name string) (*alarm, error) {
+func (mgr *Manager) lookup(name string) (*alarm, error) {
 	var names []string
-	for _, a := range s.alarms {
+	for _, a := range mgr.alarms {
 		if a.spec.Name == name {
 			return a, nil
 		}
@@ -177,17 +177,17 @@ func (s *Manager) lookup(name string) (*alarm, error) {
 
 // prepare returns e ready for delivery: with node details and defaults filled in, secrets redacted and the text
 // truncated. Redaction is slow, so it is done at delivery and not when the alarm is raised.
-func (s *Manager) prepare(e report.Event) report.Event {
-	e.Node = s.deps.Node
-	e.Version = s.deps.Version
+func (mgr *Manager) prepare(e report.Event) report.Event {
+	e.Node = mgr.deps.Node
+	e.Version = mgr.deps.Version
 	if e.Time.IsZero() {
 		e.Time = time.Now()
 	}
 	if e.Level == "" {
 		e.Level = levelOf(e.Kind)
 	}
-	e = s.redactor.Event(e)
-	e.Text = truncate(e.Text, s.cfg.MaxMessageBytes)
+	e = mgr.redactor.Event(e)
+	e.Text = truncate(e.Text, mgr.cfg.MaxMessageBytes)
 	return e
 }
 
@@ -223,9 +223,9 @@ type Status struct {
 }
 
 // Status returns the status of each alarm, in configuration order.
-func (s *Manager) Status() []Status {
+func (mgr *Manager) Status() []Status {
 	var all []Status
-	for _, a := range s.alarms {
+	for _, a := range mgr.alarms {
 		all = append(all, Status{Name: a.spec.Name, Action: a.spec.Action, Destination: a.spec.Destination, Events: a.spec.Events, Stats: Stats{
 			Raised:    a.raised.Load(),
 			Delivered: a.delivered.Load(),

@@ -54,43 +54,43 @@ const (
 	overLimit
 )
 
-func (g *deduplicator) admit(now time.Time, e report.Event) admission {
+func (d *deduplicator) admit(now time.Time, e report.Event) admission {
 	fingerprint := e.Fingerprint()
-	if s := g.series[fingerprint]; s != nil {
+	if s := d.series[fingerprint]; s != nil {
 		s.last = e
 		s.count++
 		return duplicate
 	}
-	b := &g.others
+	b := &d.others
 	if isClientTriggered(e) {
-		b = &g.clients
+		b = &d.clients
 	}
 	if b.usedUntil.Before(now) {
 		b.usedUntil = now
 	}
-	if b.usedUntil.Sub(now) >= burst*g.freq || b.tracked >= maxSeries {
+	if b.usedUntil.Sub(now) >= burst*d.freq || b.tracked >= maxSeries {
 		return overLimit
 	}
-	b.usedUntil = b.usedUntil.Add(g.freq)
+	b.usedUntil = b.usedUntil.Add(d.freq)
 	b.tracked++
-	g.series[fingerprint] = &eventSeries{budget: b, interval: g.freq, nextSummary: now.Add(g.freq)}
+	d.series[fingerprint] = &eventSeries{budget: b, interval: d.freq, nextSummary: now.Add(d.freq)}
 	return admitted
 }
 
 // dueSummaries returns the summaries that are due at now, or all pending ones, and the time until the next is due. It
 // forgets a series that had no duplicates in its interval.
-func (g *deduplicator) dueSummaries(now time.Time, all bool) (summaries []report.Event, next time.Duration) {
+func (d *deduplicator) dueSummaries(now time.Time, all bool) (summaries []report.Event, next time.Duration) {
 	next = maxSummaryInterval
-	for fingerprint, s := range g.series {
+	for fingerprint, s := range d.series {
 		if all || !s.nextSummary.After(now) {
 			if s.count == 0 {
-				delete(g.series, fingerprint)
+				delete(d.series, fingerprint)
 				s.budget.tracked--
 				continue
 			}
 			s.last.Repeated = s.count
 			summaries = append(summaries, s.last)
-			s.interval = min(2*s.interval, max(maxSummaryInterval, g.freq))
+			s.interval = min(2*s.interval, max(maxSummaryInterval, d.freq))
 			s.count = 0
 			s.nextSummary = now.Add(s.interval)
 			s.last = report.Event{}

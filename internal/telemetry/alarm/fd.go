@@ -39,7 +39,7 @@ var errWriterClosed = errors.New("the write end of the descriptor was closed")
 
 // WatchFD raises f's alarm after each read from the descriptor. It returns nil when ctx is done, and an error on EOF or
 // a read error. It does not close the descriptor.
-func (s *Manager) WatchFD(ctx context.Context, f FDSource) error {
+func (mgr *Manager) WatchFD(ctx context.Context, f FDSource) error {
 	cancelRead, cancelWrite, err := os.Pipe()
 	if err != nil {
 		return err
@@ -66,7 +66,7 @@ func (s *Manager) WatchFD(ctx context.Context, f FDSource) error {
 		case n == 0:
 			return errWriterClosed
 		default:
-			if err := s.Raise(f.Alarm, report.Event{Kind: "fd", Text: f.Text}); err != nil {
+			if err := mgr.Raise(f.Alarm, report.Event{Kind: "fd", Text: f.Text}); err != nil {
 				return err
 			}
 		}

@@ -142,9 +142,9 @@ func (t target) request(ctx context.Context, kind string, body []byte) (*http.Re
 
 // httpSpec returns the Spec of an alarm that sends HTTP requests to t. newBuilder receives the name of the alarm.
 func (t target) httpSpec(secret string, newBuilder func(alarm string) requestBuilder) Spec {
-	return Spec{Destination: t.url.Host, secrets: []string{secret}, newSender: func(o senderDeps) sendFunc {
-		client := t.client(o)
-		request := newBuilder(o.name)
+	return Spec{Destination: t.url.Host, secrets: []string{secret}, newSender: func(deps senderDeps) sendFunc {
+		client := t.client(deps)
+		request := newBuilder(deps.name)
 		return func(ctx context.Context, e report.Event) error {
 			req, err := request(ctx, e)
 			if err != nil {
@@ -157,7 +157,7 @@ func (t target) httpSpec(secret string, newBuilder func(alarm string) requestBui
 }
 
 // client returns an HTTP client for t. It disables keep-alives, because alarms are rare.
-func (t target) client(o senderDeps) *http.Client {
+func (t target) client(deps senderDeps) *http.Client {
 	return &http.Client{
 		Timeout:       t.timeout,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // most redirects would turn the POST into a GET
@@ -168,7 +168,7 @@ func (t target) client(o senderDeps) *http.Client {
 			DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
 				ctx, cancel := context.WithTimeout(ctx, t.connectTimeout)
 				defer cancel()
-				return o.dial(ctx, network, addr)
+				return deps.dial(ctx, network, addr)
 			},
 		},
 	}

@@ -15,11 +15,11 @@ const rawLineKey = "line"
 // WrapLogHandler returns a handler that passes records to the given handler and raises the alarms of matching log
 // rules. A record with a "line" attribute is matched by that attribute alone. Other records are matched in slog's text
 // format, without the timestamp.
-func (s *Manager) WrapLogHandler(next slog.Handler) slog.Handler {
-	if len(s.cfg.LogRules) == 0 {
+func (mgr *Manager) WrapLogHandler(next slog.Handler) slog.Handler {
+	if len(mgr.cfg.LogRules) == 0 {
 		return next
 	}
-	matcher := &logMatcher{s}
+	matcher := &logMatcher{mgr}
 	text := slog.NewTextHandler(matcher, &slog.HandlerOptions{
 		Level: slog.LevelDebug,
 		ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
@@ -39,28 +39,28 @@ type logHook struct {
 	matcher      *logMatcher
 }
 
-func (e logHook) Handle(ctx context.Context, r slog.Record) error {
-	err := e.Handler.Handle(ctx, r)
+func (h logHook) Handle(ctx context.Context, r slog.Record) error {
+	err := h.Handler.Handle(ctx, r)
 	whole := true
 	r.Attrs(func(a slog.Attr) bool {
 		if a.Key == rawLineKey {
 			whole = false
-			e.matcher.match(a.Value.String())
+			h.matcher.match(a.Value.String())
 		}
 		return whole
 	})
 	if whole {
-		e.text.Handle(ctx, r) // logMatcher.Write never fails
+		h.text.Handle(ctx, r) // logMatcher.Write never fails
 	}
 	return err
 }
 
-func (e logHook) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return logHook{e.Handler.WithAttrs(attrs), e.text.WithAttrs(attrs), e.matcher}
+func (h logHook) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return logHook{h.Handler.WithAttrs(attrs), h.text.WithAttrs(attrs), h.matcher}
 }
 
-func (e logHook) WithGroup(name string) slog.Handler {
-	return logHook{e.Handler.WithGroup(name), e.text.WithGroup(name), e.matcher}
+func (h logHook) WithGroup(name string) slog.Handler {
+	return logHook{h.Handler.WithGroup(name), h.text.WithGroup(name), h.matcher}
 }
 
 // logMatcher is a writer that raises alarms for the lines that match a log rule.

@@ -43,8 +43,8 @@ func mailActionParser(scheme string) func(string) (Spec, error) {
 		if t.url.Scheme != "smtp" && t.url.Scheme != "smtps" {
 			return Spec{}, errors.New("URL must start with smtp:// or smtps://")
 		}
-		l := mailConfig{target: t, subject: t.options["subject"]}
-		l.to, err = parseAddresses(t.options["mail_to"])
+		config := mailConfig{target: t, subject: t.options["subject"]}
+		config.to, err = parseAddresses(t.options["mail_to"])
 		if err != nil {
 			return Spec{}, fmt.Errorf("mail_to: %w", err)
 		}
@@ -52,10 +52,10 @@ func mailActionParser(scheme string) func(string) (Spec, error) {
 		if err != nil {
 			return Spec{}, fmt.Errorf("mail_from: %w", err)
 		}
-		l.from = from[0]
+		config.from = from[0]
 		_, password := t.credentials()
-		return Spec{Destination: t.url.Host, secrets: []string{password}, newSender: func(o senderDeps) sendFunc {
-			return func(ctx context.Context, e report.Event) error { return l.send(ctx, o, e) }
+		return Spec{Destination: t.url.Host, secrets: []string{password}, newSender: func(deps senderDeps) sendFunc {
+			return func(ctx context.Context, e report.Event) error { return config.send(ctx, deps, e) }
 		}}, nil
 	}
 }
@@ -80,48 +80,48 @@ func parseAddresses(list string) (all []string, err error) {
 }
 
 // send delivers e by email. A 5xx reply is a permanent failure (RFC 5321, section 4.2.1).
-func (l mailConfig) send(ctx context.Context, o senderDeps, e report.Event) error {
-	ctx, cancel := context.WithTimeout(ctx, l.timeout)
+func (m mailConfig) send(ctx context.Context, deps senderDeps, e report.Event) error {
+	ctx, cancel := context.WithTimeout(ctx, m.timeout)
 	defer cancel()
-	err := l.runSession(ctx, o, e)
+	err := m.runSession(ctx, deps, e)
 	var reply *textproto.Error
 	if errors.As(err, &reply) {
 		err = &deliveryError{err: err, permanent: reply.Code >= 500}
 	}
 	if err != nil {
-		return fmt.Errorf("send email via %s: %w", l.url.Host, err)
+		return fmt.Errorf("send email via %s: %w", m.url.Host, err)
 	}
 	return nil
 }
 
-func (l mailConfig) runSession(ctx context.Context, o senderDeps, e report.Event) error {
-	conn, err := l.dial(ctx, o)
+func (m mailConfig) runSession(ctx context.Context, deps senderDeps, e report.Event) error {
+	conn, err := m.dial(ctx, deps)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })() // interrupts blocked I/O
-	c, err := smtp.NewClient(conn, l.url.Hostname())
+	c, err := smtp.NewClient(conn, m.url.Hostname())
 	if err != nil {
 		return err
 	}
 	if err := c.Hello(heloName(conn)); err != nil {
 		return err
 	}
-	if err := l.secureAndAuthenticate(c); err != nil {
+	if err := m.secureAndAuthenticate(c); err != nil {
 		return err
 	}
-	if err := c.Mail(l.from); err != nil {
+	if err := c.Mail(m.from); err != nil {
 		return err
 	}
-	if err := l.addRecipients(c, o); err != nil {
+	if err := m.addRecipients(c, deps); err != nil {
 		return err
 	}
 	w, err := c.Data()
 	if err != nil {
 		return err
 	}
-	if _, err := w.Write(l.formatMessage(e)); err != nil {
+	if _, err := w.Write(m.formatMessage(e)); err != nil {
 		return err
 	}
 	if err := w.Close(); err != nil {
@@ -133,15 +133,15 @@ func (l mailConfig) runSession(ctx context.Context, o senderDeps, e report.Event
 
 // addRecipients sends RCPT for each recipient. It fails only if the server rejects all of them, so one bad address does
 // not block the others.
-func (l mailConfig) addRecipients(c *smtp.Client, o senderDeps) (err error) {
+func (m mailConfig) addRecipients(c *smtp.Client, deps senderDeps) (err error) {
 	accepted := false
-	for _, to := range l.to {
+	for _, to := range m.to {
 		rcptErr := c.Rcpt(to)
 		if rcptErr == nil {
 			accepted = true
 			continue
 		}
-		o.log.Warn("SMTP server rejected a recipient", "recipient", to, "err", rcptErr)
+		deps.log.Warn("SMTP server rejected a recipient", "recipient", to, "err", rcptErr)
 		if err == nil || isPermanentSMTPError(err) { // prefer a temporary error, so that delivery is retried
 			err = rcptErr
 		}
@@ -185,28 +185,28 @@ type limitedConn struct {
 }
 
 // Read implements net.Conn.
-func (b *limitedConn) Read(p []byte) (int, error) {
-	if b.remaining == 0 {
+func (c *limitedConn) Read(p []byte) (int, error) {
+	if c.remaining == 0 {
 		return 0, errors.New("SMTP server response is too large")
 	}
-	n, err := b.Conn.Read(p[:min(len(p), b.remaining)])
-	b.remaining -= n
+	n, err := c.Conn.Read(p[:min(len(p), c.remaining)])
+	c.remaining -= n
 	return n, err
 }
 
-func (l mailConfig) dial(ctx context.Context, o senderDeps) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, l.connectTimeout)
+func (m mailConfig) dial(ctx context.Context, deps senderDeps) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, m.connectTimeout)
 	defer cancel()
-	port := map[string]string{"smtp": "25", "smtps": "465"}[l.url.Scheme]
-	conn, err := o.dial(ctx, "tcp", net.JoinHostPort(l.url.Hostname(), cmp.Or(l.url.Port(), port)))
+	port := map[string]string{"smtp": "25", "smtps": "465"}[m.url.Scheme]
+	conn, err := deps.dial(ctx, "tcp", net.JoinHostPort(m.url.Hostname(), cmp.Or(m.url.Port(), port)))
 	if err != nil {
 		return nil, err
 	}
 	conn = &limitedConn{conn, maxSMTPReadBytes}
-	if l.url.Scheme == "smtp" {
+	if m.url.Scheme == "smtp" {
 		return conn, nil
 	}
-	secured := tls.Client(conn, l.tlsConfig())
+	secured := tls.Client(conn, m.tlsConfig())
 	if err := secured.HandshakeContext(ctx); err != nil {
 		conn.Close()
 		return nil, err
@@ -214,22 +214,22 @@ func (l mailConfig) dial(ctx context.Context, o senderDeps) (net.Conn, error) {
 	return secured, nil
 }
 
-func (l mailConfig) tlsConfig() *tls.Config {
-	c := l.tls()
-	c.ServerName = l.url.Hostname()
+func (m mailConfig) tlsConfig() *tls.Config {
+	c := m.tls()
+	c.ServerName = m.url.Hostname()
 	return c
 }
 
 // secureAndAuthenticate starts TLS where it is available or required, and then authenticates if credentials are
 // configured.
-func (l mailConfig) secureAndAuthenticate(c *smtp.Client) error {
-	user, password := l.credentials()
-	wanted := l.boolOption("ssl")
-	local := isLocal(l.url.Hostname())
+func (m mailConfig) secureAndAuthenticate(c *smtp.Client) error {
+	user, password := m.credentials()
+	wanted := m.boolOption("ssl")
+	local := isLocal(m.url.Hostname())
 	switch can, _ := c.Extension("STARTTLS"); {
-	case l.url.Scheme == "smtps": // already encrypted
+	case m.url.Scheme == "smtps": // already encrypted
 	case can && (wanted || !local):
-		cfg := l.tlsConfig()
+		cfg := m.tlsConfig()
 		// Opportunistic TLS, as between mail servers. The certificate is verified if ssl is set or a password will be
 		// sent.
 		cfg.InsecureSkipVerify = cfg.InsecureSkipVerify || (!wanted && user == "")
@@ -248,23 +248,23 @@ func (l mailConfig) secureAndAuthenticate(c *smtp.Client) error {
 			permanent: true,
 		}
 	}
-	if err := c.Auth(smtp.PlainAuth("", user, password, l.url.Hostname())); err != nil {
+	if err := c.Auth(smtp.PlainAuth("", user, password, m.url.Hostname())); err != nil {
 		return fmt.Errorf("SMTP authentication: %w", err)
 	}
 	return nil
 }
 
 // formatMessage returns the email for e. The event's content cannot inject headers.
-func (l mailConfig) formatMessage(e report.Event) []byte {
+func (m mailConfig) formatMessage(e report.Event) []byte {
 	var b bytes.Buffer
 	line := func(name, value string) { fmt.Fprintf(&b, "%s: %s\r\n", name, value) }
-	subject := l.subject
+	subject := m.subject
 	if subject == "" {
 		first, _, _ := strings.Cut(e.Text, "\n")
 		subject = truncate(fmt.Sprintf("%s on %s: %s", e.Kind, e.Node, strings.TrimSpace(first)), 120)
 	}
-	line("From", l.from)
-	line("To", strings.Join(l.to, ", "))
+	line("From", m.from)
+	line("To", strings.Join(m.to, ", "))
 	line("Subject", mime.QEncoding.Encode("utf-8", strings.Map(printable, subject)))
 	line("Date", e.Time.Format(time.RFC1123Z))
 	line("Auto-Submitted", "auto-generated")

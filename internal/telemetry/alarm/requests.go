@@ -12,19 +12,19 @@ import (
 )
 
 // Registry provides the alarm: routing action and, if any alarm is configured, the callback for failed requests.
-func (s *Manager) Registry() router.Registry {
-	m := router.Registry{Actions: map[string]router.ActionBuilder{"alarm": s.alarmAction}}
-	if len(s.cfg.Alarms) > 0 {
-		m.OnError = s.reportRequestError
+func (mgr *Manager) Registry() router.Registry {
+	m := router.Registry{Actions: map[string]router.ActionBuilder{"alarm": mgr.alarmAction}}
+	if len(mgr.cfg.Alarms) > 0 {
+		m.OnError = mgr.reportRequestError
 	}
 	return m
 }
 
 // alarmAction builds the routing action "alarm:NAME MESSAGE". As in uWSGI, both arguments may contain variables.
-func (s *Manager) alarmAction(args string, scope *router.RuleScope) (router.Action, error) {
+func (mgr *Manager) alarmAction(args string, scope *router.RuleScope) (router.Action, error) {
 	h, err := ParseHook(args)
 	if err == nil && !strings.Contains(h.Alarm, "$") {
-		err = s.CheckName(h.Alarm)
+		err = mgr.CheckName(h.Alarm)
 	}
 	if err != nil {
 		return nil, err
@@ -33,7 +33,7 @@ func (s *Manager) alarmAction(args string, scope *router.RuleScope) (router.Acti
 	text := scope.ParseTemplate(h.Text)
 	return func(r *router.Request) router.Verdict {
 		e := report.Event{Kind: "rule", Text: text.Expand(r), Verbatim: true, Request: requestReport(r)}
-		if err := s.Raise(name.Expand(r), e); err != nil {
+		if err := mgr.Raise(name.Expand(r), e); err != nil {
 			r.Logger().Warn("failed to raise alarm", "err", err)
 		}
 		return router.Next
@@ -41,7 +41,7 @@ func (s *Manager) alarmAction(args string, scope *router.RuleScope) (router.Acti
 }
 
 // reportRequestError publishes an alarm event for a request that ended in a 5xx status, a panic or a timeout.
-func (s *Manager) reportRequestError(r *router.Request, t router.RequestError) {
+func (mgr *Manager) reportRequestError(r *router.Request, t router.RequestError) {
 	e := report.Event{
 		Kind:     ServerError,
 		Location: t.Where,
@@ -70,7 +70,7 @@ func (s *Manager) reportRequestError(r *router.Request, t router.RequestError) {
 	if uncaught && len(e.Stack) > 0 { // different bugs can have the same message
 		e.Key += fmt.Sprint(e.Stack[0])
 	}
-	s.Publish(e)
+	mgr.Publish(e)
 }
 
 // reportedHeaders are the request headers that an alarm includes. They help with diagnosis and contain no secrets.

@@ -10,23 +10,23 @@ import (
 )
 
 // Register adds what the alarms offer to h.
-func (s *Manager) Register(h *host.Host) {
-	s.problems.register(h)
+func (mgr *Manager) Register(h *host.Host) {
+	mgr.problems.register(h)
 	h.AddRoutes([]host.Route{
-		{Pattern: "POST /v1/alarms/{name}", Scope: host.ScopeAdmin, MaxBody: host.TextBody, Handle: host.WithBody(s.handleRaise)},
-		{Pattern: "POST /v1/alarms/{name}/test", Scope: host.ScopeAdmin, Timeout: api.TestTimeout, Handle: s.handleTest},
+		{Pattern: "POST /v1/alarms/{name}", Scope: host.ScopeAdmin, MaxBody: host.TextBody, Handle: host.WithBody(mgr.handleRaise)},
+		{Pattern: "POST /v1/alarms/{name}/test", Scope: host.ScopeAdmin, Timeout: api.TestTimeout, Handle: mgr.handleTest},
 	})
-	alarms := host.Totals(h, "alarm", s.apiStatus, func(a api.Alarm) string { return a.Name })
+	alarms := host.Totals(h, "alarm", mgr.apiStatus, func(a api.Alarm) string { return a.Name })
 	h.AddStatus(func(status *api.Status) { status.Alarms = alarms() })
-	h.AddMetrics(func(m host.Metrics) { collectMetrics(m, s.Status()) })
-	for i, a := range s.Status() {
-		host.Counters(h, "alarm."+a.Name, func() Stats { return s.Status()[i].Stats })
+	h.AddMetrics(func(m host.Metrics) { collectMetrics(m, mgr.Status()) })
+	for i, a := range mgr.Status() {
+		host.Counters(h, "alarm."+a.Name, func() Stats { return mgr.Status()[i].Stats })
 	}
 }
 
-func (s *Manager) apiStatus() []api.Alarm {
+func (mgr *Manager) apiStatus() []api.Alarm {
 	all := []api.Alarm{}
-	for _, a := range s.Status() {
+	for _, a := range mgr.Status() {
 		all = append(all, api.Alarm{
 			Name: a.Name, Action: a.Action, Destination: a.Destination, Events: append([]string{}, a.Events...),
 			Raised: a.Stats.Raised, Delivered: a.Stats.Delivered, Repeated: a.Stats.Repeated, Dropped: a.Stats.Dropped, Failed: a.Stats.Failed,
@@ -46,15 +46,15 @@ func collectMetrics(m host.Metrics, all []Status) {
 	}
 }
 
-func (s *Manager) handleRaise(r *host.Request, req api.AlarmRequest) (any, error) {
+func (mgr *Manager) handleRaise(r *host.Request, req api.AlarmRequest) (any, error) {
 	if strings.TrimSpace(req.Text) == "" {
 		return nil, api.Errorf(api.BadRequest, "the alarm text is empty")
 	}
-	return api.AlarmResponse{Alarm: r.Name()}, s.Raise(r.Name(), report.Event{Kind: "api", Text: req.Text})
+	return api.AlarmResponse{Alarm: r.Name()}, mgr.Raise(r.Name(), report.Event{Kind: "api", Text: req.Text})
 }
 
-func (s *Manager) handleTest(r *host.Request) (any, error) {
-	err := s.Test(r.Context(), r.Name())
+func (mgr *Manager) handleTest(r *host.Request) (any, error) {
+	err := mgr.Test(r.Context(), r.Name())
 	if err != nil && !errors.Is(err, ErrUnknown) {
 		err = api.Errorf(api.Failed, "alarm was not delivered: %v", err)
 	}

@@ -47,15 +47,15 @@ func (t *ThresholdMonitor) Check(
 	}
 }
 
-func (h Threshold) event(current int64) report.Event {
-	text := h.Text
+func (t Threshold) event(current int64) report.Event {
+	text := t.Text
 	if text == "" {
-		text = fmt.Sprintf("%s is %d, and the threshold is %d", h.Metric, current, h.Value)
+		text = fmt.Sprintf("%s is %d, and the threshold is %d", t.Metric, current, t.Value)
 	}
 	return report.Event{
 		Kind: "metric",
 		Text: text,
-		Key:  DedupKey("metric", h.Metric, fmt.Sprint(h.Value), h.Text),
-		Tags: map[string]string{"metric": h.Metric},
+		Key:  DedupKey("metric", t.Metric, fmt.Sprint(t.Value), t.Text),
+		Tags: map[string]string{"metric": t.Metric},
 	}
 }

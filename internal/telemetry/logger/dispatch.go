@@ -158,22 +158,22 @@ type sink struct {
 // If one of others already writes to a logger's file, that Log is shared, and its owner remains responsible for closing
 // it. Open fails if a file cannot be opened; socket errors are only recorded in the result.
 func (p Plan) Open(cfg Config, fallback io.Writer, others []*Log) (*Dispatcher, error) {
-	l := &Dispatcher{plan: p, fallback: p.newSink("", fallback)}
+	d := &Dispatcher{plan: p, fallback: p.newSink("", fallback)}
 	for _, spec := range p.Loggers {
-		if log := spec.findOpenLog(slices.Concat(others, l.Logs)); log != nil {
-			l.sinks = append(l.sinks, p.newSink(spec.Name, log))
+		if log := spec.findOpenLog(slices.Concat(others, d.Logs)); log != nil {
+			d.sinks = append(d.sinks, p.newSink(spec.Name, log))
 			continue
 		}
-		w, err := l.open(spec, cfg, fallback)
+		w, err := d.open(spec, cfg, fallback)
 		if err != nil {
-			for _, opened := range l.Logs {
+			for _, opened := range d.Logs {
 				opened.Close()
 			}
 			return nil, err
 		}
-		l.sinks = append(l.sinks, p.newSink(spec.Name, w))
+		d.sinks = append(d.sinks, p.newSink(spec.Name, w))
 	}
-	return l, nil
+	return d, nil
 }
 
 // findOpenLog returns the Log in logs that already writes to the logger's file, or nil. Two Logs on one file would
@@ -195,13 +195,13 @@ func (l Logger) findOpenLog(logs []*Log) *Log {
 	return nil
 }
 
-func (l *Dispatcher) open(spec Logger, cfg Config, fallback io.Writer) (io.Writer, error) {
+func (d *Dispatcher) open(spec Logger, cfg Config, fallback io.Writer) (io.Writer, error) {
 	var log *Log
 	var err error
 	switch {
 	case spec.socket != nil:
 		if log, err = Dial(*spec.socket, cfg); err != nil {
-			l.DialErrors = append(l.DialErrors, err)
+			d.DialErrors = append(d.DialErrors, err)
 		}
 	case spec.file != "":
 		cfg.Backup = spec.backup // Config.Backup belongs to the logto file
@@ -214,58 +214,58 @@ func (l *Dispatcher) open(spec Logger, cfg Config, fallback io.Writer) (io.Write
 	default:
 		return fallback, nil
 	}
-	l.Logs = append(l.Logs, log)
+	d.Logs = append(d.Logs, log)
 	return log, nil
 }
 
 func (p Plan) newSink(name string, w io.Writer) sink {
-	o := sink{name: name, w: w}
+	s := sink{name: name, w: w}
 	for _, e := range p.Encoders {
 		if e.For == "" || e.For == name {
-			o.encoders = append(o.encoders, e)
+			s.encoders = append(s.encoders, e)
 		}
 	}
-	return o
+	return s
 }
 
 // Write dispatches one line. It never returns an error.
-func (l *Dispatcher) Write(line []byte) (int, error) { return l.writeWithInfo(line, recordInfo{}) }
+func (d *Dispatcher) Write(line []byte) (int, error) { return d.writeWithInfo(line, recordInfo{}) }
 
-func (l *Dispatcher) writeWithInfo(line []byte, info recordInfo) (int, error) {
+func (d *Dispatcher) writeWithInfo(line []byte, info recordInfo) (int, error) {
 	text := strings.TrimSuffix(string(line), "\n")
 	is := func(p Pattern) bool { return p(text) }
-	if slices.ContainsFunc(l.plan.Drop, is) || (len(l.plan.Only) > 0 && !slices.ContainsFunc(l.plan.Only, is)) {
+	if slices.ContainsFunc(d.plan.Drop, is) || (len(d.plan.Only) > 0 && !slices.ContainsFunc(d.plan.Only, is)) {
 		return len(line), nil
 	}
 	taken := false
-	for _, o := range l.sinks {
-		if o.name != "" && slices.ContainsFunc(l.plan.Routes, func(r Route) bool { return r.Name == o.name && r.Match(text) }) {
-			o.write(line, info)
+	for _, s := range d.sinks {
+		if s.name != "" && slices.ContainsFunc(d.plan.Routes, func(r Route) bool { return r.Name == s.name && r.Match(text) }) {
+			s.write(line, info)
 			taken = true
 		}
 	}
 	if taken {
 		return len(line), nil
 	}
-	for _, o := range l.sinks {
-		if o.name == "" {
-			o.write(line, info)
+	for _, s := range d.sinks {
+		if s.name == "" {
+			s.write(line, info)
 			taken = true
 		}
 	}
 	if !taken {
-		l.fallback.write(line, info)
+		d.fallback.write(line, info)
 	}
 	return len(line), nil
 }
 
 // write encodes and writes one line. Unlike uWSGI, it adds a newline if a text encoder removed it.
-func (o sink) write(line []byte, info recordInfo) {
-	if len(o.encoders) > 0 {
+func (s sink) write(line []byte, info recordInfo) {
+	if len(s.encoders) > 0 {
 		now := time.Now()
 		binary := false
 		line = slices.Clone(line)
-		for _, e := range o.encoders {
+		for _, e := range s.encoders {
 			line = e.encode(line, now)
 			binary = binary || e.binary
 		}
@@ -273,5 +273,5 @@ func (o sink) write(line []byte, info recordInfo) {
 			line = append(line, '\n')
 		}
 	}
-	_, _ = writeLine(o.w, line, info) // the caller cannot handle a logging error
+	_, _ = writeLine(s.w, line, info) // the caller cannot handle a logging error
 }

@@ -50,23 +50,23 @@ func (l *Log) connect() error {
 // stays in use.
 func (l *Log) refreshAddr() {
 	l.mu.Lock()
-	p, _ := l.dest.(SocketTarget)
-	stale := p.Network == "udp" && time.Since(l.lastOpen) >= time.Minute
+	target, _ := l.dest.(SocketTarget)
+	stale := target.Network == "udp" && time.Since(l.lastOpen) >= time.Minute
 	l.mu.Unlock()
 	if stale {
 		l.connect() // the next write reports any error
 	}
 }
 
-func (p SocketTarget) name() string { return p.Addr }
+func (t SocketTarget) name() string { return t.Addr }
 
-func (p SocketTarget) open() (lineWriter, int64, error) {
-	conn, err := net.DialTimeout(p.Network, p.Addr, 5*time.Second)
+func (t SocketTarget) open() (lineWriter, int64, error) {
+	conn, err := net.DialTimeout(t.Network, t.Addr, 5*time.Second)
 	if err != nil {
 		return nil, 0, err
 	}
 	host, _ := os.Hostname() // an empty host name is omitted from the header
-	return &datagramWriter{Conn: conn, target: p, host: host}, 0, nil
+	return &datagramWriter{Conn: conn, target: t, host: host}, 0, nil
 }
 
 type datagramWriter struct {
@@ -94,15 +94,15 @@ func (d *datagramWriter) writeWithInfo(line []byte, info recordInfo) (int, error
 
 // syslogHeader returns the RFC 3164 header of a line: priority, timestamp, host name and tag. It returns nil unless
 // Syslog is set.
-func (p SocketTarget) syslogHeader(severity Severity, host string, now time.Time) []byte {
-	if !p.Syslog {
+func (t SocketTarget) syslogHeader(severity Severity, host string, now time.Time) []byte {
+	if !t.Syslog {
 		return nil
 	}
-	header := fmt.Appendf(nil, "<%d>%s ", p.Facility<<3|int(severity), now.Format(time.Stamp))
-	if p.Network == "udp" && host != "" {
+	header := fmt.Appendf(nil, "<%d>%s ", t.Facility<<3|int(severity), now.Format(time.Stamp))
+	if t.Network == "udp" && host != "" {
 		header = append(header, host+" "...)
 	}
-	return fmt.Appendf(header, "%s[%d]: ", cmp.Or(p.Ident, "cohort"), os.Getpid())
+	return fmt.Appendf(header, "%s[%d]: ", cmp.Or(t.Ident, "cohort"), os.Getpid())
 }
 
 // Severity is a syslog severity, which the journal calls a priority.

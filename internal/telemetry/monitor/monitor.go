@@ -47,7 +47,7 @@ type Monitor struct {
 // Run polls the node once per second and raises alarms for the changes, until ctx is done. It polls a last time
 // before it returns. Start it before the legions and stop it after them, so that a shutdown raises the unlord alarm.
 func (m *Monitor) Run(ctx context.Context, ready func()) error {
-	l := &changeDetector{resumed: m.Resumed}
+	detector := &changeDetector{resumed: m.Resumed}
 	thresholds := &alarm.ThresholdMonitor{Thresholds: m.Config.Thresholds}
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
@@ -58,10 +58,10 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	for {
 		select {
 		case now := <-tick.C:
-			m.raise(l.changes(m.snapshot()))
+			m.raise(detector.changes(m.snapshot()))
 			m.checkThresholds(now, thresholds)
 		case <-ctx.Done():
-			m.raise(l.changes(m.snapshot()))
+			m.raise(detector.changes(m.snapshot()))
 			if !m.Upgrading() {
 				m.raise([]stateChange{{hook: "death"}})
 			}
@@ -177,11 +177,11 @@ type changeDetector struct {
 	joined map[string]bool
 }
 
-func (l *changeDetector) changes(now Snapshot) (all []stateChange) {
-	l.polls++
-	all = append(all, l.legionChanges(now)...)
+func (d *changeDetector) changes(now Snapshot) (all []stateChange) {
+	d.polls++
+	all = append(all, d.legionChanges(now)...)
 	for _, addr := range slices.Sorted(maps.Keys(now.FullQueues)) {
-		if _, was := l.last.FullQueues[addr]; !was {
+		if _, was := d.last.FullQueues[addr]; !was {
 			q := now.FullQueues[addr]
 			all = append(all, stateChange{
 				event: newEvent(alarm.Backlog, "listen queue is full: %d connections waiting on %s (limit %d)", q.Waiting, addr, q.Max),
@@ -189,37 +189,37 @@ func (l *changeDetector) changes(now Snapshot) (all []stateChange) {
 		}
 	}
 	for _, addr := range slices.Sorted(maps.Keys(now.DownUpstreams)) {
-		if !l.last.DownUpstreams[addr] && !l.inUpgradeGrace() {
+		if !d.last.DownUpstreams[addr] && !d.inUpgradeGrace() {
 			all = append(all, stateChange{event: newEvent(alarm.UpstreamDown, "upstream %s is down", addr)})
 		}
 	}
-	l.last = now
+	d.last = now
 	return all
 }
 
 // inUpgradeGrace reports whether the node was upgraded so recently that a peer that appears is probably only being
 // rediscovered.
-func (l *changeDetector) inUpgradeGrace() bool { return l.resumed && l.polls <= upgradeGracePolls }
+func (d *changeDetector) inUpgradeGrace() bool { return d.resumed && d.polls <= upgradeGracePolls }
 
 func newEvent(kind, format string, args ...any) host.Event {
 	return host.Event{Kind: kind, Text: fmt.Sprintf(format, args...)}
 }
 
-func (l *changeDetector) legionChanges(now Snapshot) (all []stateChange) {
-	if l.joined == nil {
-		l.joined = map[string]bool{}
+func (d *changeDetector) legionChanges(now Snapshot) (all []stateChange) {
+	if d.joined == nil {
+		d.joined = map[string]bool{}
 	}
 	for _, name := range slices.Sorted(maps.Keys(now.Legions)) {
 		is := now.Legions[name]
-		was := l.last.Legions[name]
-		if is.Quorate && !l.joined[name] {
-			l.joined[name] = true
-			if !l.inUpgradeGrace() {
+		was := d.last.Legions[name]
+		if is.Quorate && !d.joined[name] {
+			d.joined[name] = true
+			if !d.inUpgradeGrace() {
 				all = append(all, stateChange{legion: name, hook: "join"})
 			}
 		}
 		for id := range is.Members {
-			if _, known := was.Members[id]; !known && !l.inUpgradeGrace() {
+			if _, known := was.Members[id]; !known && !d.inUpgradeGrace() {
 				all = append(all, stateChange{legion: name, hook: "node-joined"})
 			}
 		}

@@ -151,18 +151,18 @@ func (s StatsDConfig) newEncoder() func(Snapshot, time.Time) [][]byte {
 		prefix = "uwsgi"
 	}
 	last := map[string]int64{}
-	return func(n Snapshot, _ time.Time) (packets [][]byte) {
+	return func(snapshot Snapshot, _ time.Time) (packets [][]byte) {
 		var packet []byte
-		for _, f := range n.samples() {
-			previous, known := last[f.name]
-			last[f.name] = f.value
-			if !f.exported {
+		for _, sample := range snapshot.samples() {
+			previous, known := last[sample.name]
+			last[sample.name] = sample.value
+			if !sample.exported {
 				continue // another node exports it; the baseline above stays current in case this node takes over
 			}
-			if f.shared && !known {
-				previous = f.value // the increase before this binary started has already been reported
+			if sample.shared && !known {
+				previous = sample.value // the increase before this binary started has already been reported
 			}
-			line := f.formatStatsD(prefix+"."+nameSanitizer.Replace(f.name), previous)
+			line := sample.formatStatsD(prefix+"."+nameSanitizer.Replace(sample.name), previous)
 			if len(packet) > 0 && len(packet)+1+len(line) > maxDatagramBytes {
 				packets = append(packets, packet)
 				packet = nil
@@ -176,14 +176,14 @@ func (s StatsDConfig) newEncoder() func(Snapshot, time.Time) [][]byte {
 	}
 }
 
-func (f metricSample) formatStatsD(name string, previous int64) string {
+func (s metricSample) formatStatsD(name string, previous int64) string {
 	switch {
-	case f.isCounter:
-		return fmt.Sprintf("%s:%d|c", name, f.value-previous)
-	case f.value < 0: // StatsDConfig reads a signed gauge value as a delta, so reset the gauge first
-		return fmt.Sprintf("%s:0|g\n%s:%d|g", name, name, f.value)
+	case s.isCounter:
+		return fmt.Sprintf("%s:%d|c", name, s.value-previous)
+	case s.value < 0: // StatsDConfig reads a signed gauge value as a delta, so reset the gauge first
+		return fmt.Sprintf("%s:0|g\n%s:%d|g", name, name, s.value)
 	}
-	return fmt.Sprintf("%s:%d|g", name, f.value)
+	return fmt.Sprintf("%s:%d|g", name, s.value)
 }
 
 // newEncoder returns a function that encodes snapshots like uWSGI's plugins/carbon.
@@ -194,52 +194,52 @@ func (c CarbonConfig) newEncoder() func(Snapshot, time.Time) [][]byte {
 	if c.DotReplacement != "" {
 		host = strings.ReplaceAll(host, ".", c.DotReplacement)
 	}
-	return func(n Snapshot, now time.Time) [][]byte {
+	return func(snapshot Snapshot, now time.Time) [][]byte {
 		id := c.ID
-		if id == "" && len(n.Sockets) > 0 {
-			id = strings.ReplaceAll(n.Sockets[0].Name, ".", "_")
+		if id == "" && len(snapshot.Sockets) > 0 {
+			id = strings.ReplaceAll(snapshot.Sockets[0].Name, ".", "_")
 		}
 		var out bytes.Buffer
 		line := func(name string, value int64) {
 			fmt.Fprintf(&out, "%s.%s.%s.%s %d %d\n",
 				c.Root, host, strings.ReplaceAll(id, " ", "_"), strings.ReplaceAll(name, " ", "_"), value, now.Unix())
 		}
-		idle := n.Requests.Total.Requests == last.Total.Requests
-		average := n.Requests.Average.Microseconds()
+		idle := snapshot.Requests.Total.Requests == last.Total.Requests
+		average := snapshot.Requests.Average.Microseconds()
 		if idle && c.IdleAverage == "zero" {
 			average = 0
 		}
 		if at.IsZero() {
-			at = n.Started
+			at = snapshot.Started
 		}
 		busy := int64(0) // total request time as a percentage of the interval, capped at 100
 		if past := now.Sub(at); past > 0 {
-			busy = min(int64(100*(n.Requests.TotalDuration-last.TotalDuration)/past), 100)
+			busy = min(int64(100*(snapshot.Requests.TotalDuration-last.TotalDuration)/past), 100)
 		}
-		last = n.Requests
+		last = snapshot.Requests
 		at = now
 
 		load := func(of string) {
-			line(of+"rss_size", int64(n.ResidentBytes))
-			line(of+"vsz_size", int64(n.VirtualBytes))
+			line(of+"rss_size", int64(snapshot.ResidentBytes))
+			line(of+"vsz_size", int64(snapshot.VirtualBytes))
 			if !idle || c.IdleAverage != "none" {
 				line(of+"avg_rt", average)
 			}
-			line(of+"tx", int64(n.Requests.SentBytes))
+			line(of+"tx", int64(snapshot.Requests.SentBytes))
 			line(of+"busyness", busy)
-			line(of+"harakiri", int64(n.DeadlineExceeded))
+			line(of+"harakiri", int64(snapshot.DeadlineExceeded))
 		}
-		line("requests", int64(n.Requests.Total.Requests))
+		line("requests", int64(snapshot.Requests.Total.Requests))
 		if !c.NoWorkers {
-			line("worker1.requests", int64(n.Requests.Total.Requests))
+			line("worker1.requests", int64(snapshot.Requests.Total.Requests))
 			load("worker1.")
 		}
 		load("")
 		line("active_workers", 1)
 		if c.Metrics {
-			for _, f := range n.samples() {
-				if f.exported {
-					line(f.name, f.value)
+			for _, sample := range snapshot.samples() {
+				if sample.exported {
+					line(sample.name, sample.value)
 				}
 			}
 		}

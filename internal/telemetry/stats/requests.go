@@ -52,9 +52,9 @@ type atomicHistogram struct {
 	sum    atomic.Int64 // sum of all observations, in nanoseconds
 }
 
-func (t *atomicHistogram) add(elapsed time.Duration) {
-	t.counts[bucketIndex(elapsed)].Add(1)
-	t.sum.Add(int64(elapsed))
+func (h *atomicHistogram) add(elapsed time.Duration) {
+	h.counts[bucketIndex(elapsed)].Add(1)
+	h.sum.Add(int64(elapsed))
 }
 
 // listenerCounters counts one core's requests on one listener.
@@ -106,53 +106,53 @@ var codeIndex = func() (at [1000]uint8) {
 
 // NewRequestRecorder returns a recorder for the given listener addresses and route names.
 func NewRequestRecorder(listeners, routes []string) *RequestRecorder {
-	q := &RequestRecorder{listeners: append(slices.Clone(listeners), "none")}
-	q.SetRoutes(routes)
-	q.overflow = q.newCore()
-	q.core(0) // uWSGI's stats clients expect at least one core
-	return q
+	recorder := &RequestRecorder{listeners: append(slices.Clone(listeners), "none")}
+	recorder.SetRoutes(routes)
+	recorder.overflow = recorder.newCore()
+	recorder.core(0) // uWSGI's stats clients expect at least one core
+	return recorder
 }
 
 // MaxRoutes limits the number of route names, and thus the cardinality of the route metrics.
 const MaxRoutes = 200
 
 // SetRoutes replaces the route names. The previous names must be a prefix of routes.
-func (q *RequestRecorder) SetRoutes(routes []string) { q.routes.Store(&routes) }
+func (r *RequestRecorder) SetRoutes(routes []string) { r.routes.Store(&routes) }
 
-func (q *RequestRecorder) newCore() *coreCounters {
-	return &coreCounters{listeners: make([]listenerCounters, len(q.listeners)), routes: make([]atomic.Pointer[routeCounters], 1+MaxRoutes)}
+func (r *RequestRecorder) newCore() *coreCounters {
+	return &coreCounters{listeners: make([]listenerCounters, len(r.listeners)), routes: make([]atomic.Pointer[routeCounters], 1+MaxRoutes)}
 }
 
 // Begin assigns a core to a request that starts at now and returns its index, which must be passed to End. It prefers
 // last, the core of the caller's previous request.
-func (q *RequestRecorder) Begin(last int, now time.Time) int {
+func (r *RequestRecorder) Begin(last int, now time.Time) int {
 	const tries = 16
 	for i := range tries {
 		at := (last + i) % maxCores
-		c := q.core(at)
+		c := r.core(at)
 		if free := c.startedAt.Load(); free <= 0 && c.startedAt.CompareAndSwap(free, now.UnixNano()) {
 			return at
 		}
 	}
-	q.overflowInFlight.Add(1)
+	r.overflowInFlight.Add(1)
 	return maxCores
 }
 
-func (q *RequestRecorder) core(at int) *coreCounters {
+func (r *RequestRecorder) core(at int) *coreCounters {
 	if at >= maxCores {
-		return q.overflow
+		return r.overflow
 	}
-	if c := q.cores[at].Load(); c != nil {
+	if c := r.cores[at].Load(); c != nil {
 		return c
 	}
-	q.cores[at].CompareAndSwap(nil, q.newCore())
-	return q.cores[at].Load()
+	r.cores[at].CompareAndSwap(nil, r.newCore())
+	return r.cores[at].Load()
 }
 
 // SetVars records the variables of the request in core at, for display by stats-vars.
-func (q *RequestRecorder) SetVars(at int, vars []string) {
+func (r *RequestRecorder) SetVars(at int, vars []string) {
 	if at < maxCores {
-		q.core(at).vars.Store(&vars)
+		r.core(at).vars.Store(&vars)
 	}
 }
 
@@ -171,8 +171,8 @@ type RequestResult struct {
 }
 
 // End records the result of a request and releases its core.
-func (q *RequestRecorder) End(at int, now time.Time, a RequestResult) {
-	c := q.core(at)
+func (r *RequestRecorder) End(at int, now time.Time, a RequestResult) {
+	c := r.core(at)
 	if !a.Uncounted {
 		if a.Listener < 0 || a.Listener >= len(c.listeners) {
 			a.Listener = len(c.listeners) - 1
@@ -180,7 +180,7 @@ func (q *RequestRecorder) End(at int, now time.Time, a RequestResult) {
 		c.count(a)
 	}
 	if at >= maxCores {
-		q.overflowInFlight.Add(-1)
+		r.overflowInFlight.Add(-1)
 	}
 	if c.vars.Load() != nil {
 		c.vars.Store(nil)
@@ -279,13 +279,13 @@ type Histogram struct {
 type LatencyRecorder struct{ atomicHistogram }
 
 // Add records one duration.
-func (w *LatencyRecorder) Add(elapsed time.Duration) { w.add(elapsed) }
+func (r *LatencyRecorder) Add(elapsed time.Duration) { r.add(elapsed) }
 
 // Histogram returns a snapshot of the recorded durations.
-func (w *LatencyRecorder) Histogram() *Histogram {
-	t := new(Histogram)
-	t.add(&w.atomicHistogram)
-	return t
+func (r *LatencyRecorder) Histogram() *Histogram {
+	h := new(Histogram)
+	h.add(&r.atomicHistogram)
+	return h
 }
 
 // RouteStats holds the statistics of the requests counted under one route name.
@@ -318,11 +318,11 @@ type StatusCount struct {
 }
 
 // Stats returns the current statistics. Each counter is monotonic, but they are not read atomically as a set.
-func (q *RequestRecorder) Stats() RequestStats {
-	l := RequestStats{InFlight: int(q.overflowInFlight.Load())}
-	all := []*coreCounters{q.overflow}
-	for i := range q.cores {
-		c := q.cores[i].Load()
+func (r *RequestRecorder) Stats() RequestStats {
+	l := RequestStats{InFlight: int(r.overflowInFlight.Load())}
+	all := []*coreCounters{r.overflow}
+	for i := range r.cores {
+		c := r.cores[i].Load()
 		if c == nil {
 			continue
 		}
@@ -336,15 +336,15 @@ func (q *RequestRecorder) Stats() RequestStats {
 	for _, c := range all {
 		l.Total.add(c.stats())
 	}
-	for i, name := range q.listeners {
+	for i, name := range r.listeners {
 		line := sumListener(name, i, all)
 		l.TotalDuration += line.Sum
 		l.SentBytes += line.SentBytes
-		if i < len(q.listeners)-1 || len(line.Codes) > 0 {
+		if i < len(r.listeners)-1 || len(line.Codes) > 0 {
 			l.Listeners = append(l.Listeners, line)
 		}
 	}
-	for i, name := range *q.routes.Load() {
+	for i, name := range *r.routes.Load() {
 		l.Routes = append(l.Routes, sumRoute(name, i+1, all))
 	}
 	return l
@@ -371,41 +371,41 @@ func sumRoute(name string, at int, all []*coreCounters) RouteStats {
 	return s
 }
 
-func (t *Histogram) add(more *atomicHistogram) {
-	for i := range t.Counts {
-		t.Counts[i] += more.counts[i].Load()
+func (h *Histogram) add(more *atomicHistogram) {
+	for i := range h.Counts {
+		h.Counts[i] += more.counts[i].Load()
 	}
-	t.Sum += time.Duration(more.sum.Load())
+	h.Sum += time.Duration(more.sum.Load())
 }
 
 func (c *coreCounters) stats() CoreStats {
-	t := CoreStats{
+	stats := CoreStats{
 		Files: c.files.Load(), Rules: c.rules.Load(), Failed: c.failed.Load(),
 		ReadErrors: c.readErrors.Load(), WriteErrors: c.writeErrors.Load(),
 	}
 	for i := range c.listeners {
 		for m := range c.listeners[i].codes {
 			for k := range c.listeners[i].codes[m] {
-				t.Requests += c.listeners[i].codes[m][k].Load()
+				stats.Requests += c.listeners[i].codes[m][k].Load()
 			}
 		}
 	}
 	if start := c.startedAt.Load(); start > 0 {
-		t.Since = time.Unix(0, start)
+		stats.Since = time.Unix(0, start)
 	}
 	if vars := c.vars.Load(); vars != nil {
-		t.Vars = *vars
+		stats.Vars = *vars
 	}
-	return t
+	return stats
 }
 
-func (t *CoreStats) add(c CoreStats) {
-	t.Requests += c.Requests
-	t.Files += c.Files
-	t.Rules += c.Rules
-	t.Failed += c.Failed
-	t.ReadErrors += c.ReadErrors
-	t.WriteErrors += c.WriteErrors
+func (s *CoreStats) add(c CoreStats) {
+	s.Requests += c.Requests
+	s.Files += c.Files
+	s.Rules += c.Rules
+	s.Failed += c.Failed
+	s.ReadErrors += c.ReadErrors
+	s.WriteErrors += c.WriteErrors
 }
 
 // averageDuration combines the moving averages of the cores, weighted by their sample counts. A core's weight decays

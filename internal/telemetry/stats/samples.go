@@ -15,13 +15,13 @@ type metricSample struct {
 }
 
 // samples returns the node's uWSGI metrics and custom metrics, except for the numerous per-core metrics.
-func (n Snapshot) samples() (all []metricSample) {
+func (s Snapshot) samples() (all []metricSample) {
 	c := Config{NoCores: true}
-	for _, m := range c.toUWSGI(n).Metrics {
+	for _, m := range c.toUWSGI(s).Metrics {
 		all = append(all, metricSample{name: m.name, value: m.Value, isCounter: m.Type == counter || m.Type == absolute, exported: true})
 	}
-	own := all[len(all)-len(n.Metrics):] // custom metrics come last
-	for i, m := range n.Metrics {
+	own := all[len(all)-len(s.Metrics):] // custom metrics come last
+	for i, m := range s.Metrics {
 		own[i].shared = m.Shared
 		own[i].exported = m.Exported
 	}
@@ -29,9 +29,9 @@ func (n Snapshot) samples() (all []metricSample) {
 }
 
 // MetricValues returns the uWSGI metrics and custom metrics by name.
-func (n Snapshot) MetricValues() map[string]int64 {
+func (s Snapshot) MetricValues() map[string]int64 {
 	all := map[string]int64{}
-	for _, one := range n.samples() {
+	for _, one := range s.samples() {
 		all[one.name] = one.value
 	}
 	return all

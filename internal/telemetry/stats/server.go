@@ -138,39 +138,39 @@ type trackedConn struct {
 }
 
 // Accept implements net.Listener.
-func (g *limitListener) Accept() (net.Conn, error) {
-	conn, err := g.Listener.Accept()
+func (l *limitListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.closed {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed {
 		conn.Close()
 		return nil, net.ErrClosed
 	}
-	c := &trackedConn{conn, g, g.budget.Admit(conn, 1)} // succeeds, because no connection is marked busy
-	g.conns = append(g.conns, c)
+	c := &trackedConn{conn, l, l.budget.Admit(conn, 1)} // succeeds, because no connection is marked busy
+	l.conns = append(l.conns, c)
 	return c, nil
 }
 
 // Close implements net.Conn.
 func (c *trackedConn) Close() error {
 	defer c.slot.Release()
-	g := c.listener
-	g.mu.Lock()
-	g.conns = slices.DeleteFunc(g.conns, func(o *trackedConn) bool { return o == c })
-	g.mu.Unlock()
+	listener := c.listener
+	listener.mu.Lock()
+	listener.conns = slices.DeleteFunc(listener.conns, func(o *trackedConn) bool { return o == c })
+	listener.mu.Unlock()
 	return c.Conn.Close()
 }
 
 // closeAll closes the listener and all of its connections.
-func (g *limitListener) closeAll() {
-	g.Listener.Close()
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.closed = true
-	for _, c := range g.conns {
+func (l *limitListener) closeAll() {
+	l.Listener.Close()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.closed = true
+	for _, c := range l.conns {
 		c.Conn.Close()
 	}
 }

@@ -20,12 +20,12 @@ type Total struct {
 type Totals map[string]Total
 
 // Totals returns the current values of the counters and histograms, to be used as Carried by the next binary.
-func (n Snapshot) Totals() Totals {
+func (s Snapshot) Totals() Totals {
 	metrics := make(chan prometheus.Metric)
 	totals := Totals{}
 	go func() {
 		defer close(metrics)
-		metricEmitter{to: metrics, seen: map[string]bool{}, carried: n.Carried, totals: totals}.all(n)
+		metricEmitter{to: metrics, seen: map[string]bool{}, carried: s.Carried, totals: totals}.all(s)
 	}()
 	for range metrics {
 	}
@@ -37,9 +37,9 @@ func seriesKey(name string, labels []string) string {
 }
 
 // carry returns t plus the total of the same series in earlier binaries, and records the sum.
-func (f metricEmitter) carry(name string, labels []string, t Total) Total {
+func (e metricEmitter) carry(name string, labels []string, t Total) Total {
 	key := seriesKey(name, labels)
-	before := f.carried[key]
+	before := e.carried[key]
 	t.Value = t.Value + before.Value
 	t.Sum = t.Sum + before.Sum
 	if len(before.Buckets) == len(t.Buckets) { // another version may have other buckets
@@ -47,25 +47,25 @@ func (f metricEmitter) carry(name string, labels []string, t Total) Total {
 			t.Buckets[i] += n
 		}
 	}
-	if _, duplicate := f.totals[key]; !duplicate && f.totals != nil {
-		f.totals[key] = t
+	if _, duplicate := e.totals[key]; !duplicate && e.totals != nil {
+		e.totals[key] = t
 	}
 	return t
 }
 
 // carriedCounters emits the series of a counter that only earlier binaries have used. It must follow the others.
-func (f metricEmitter) carriedCounters(name, help string) {
-	for _, key := range slices.Sorted(maps.Keys(f.carried)) {
+func (e metricEmitter) carriedCounters(name, help string) {
+	for _, key := range slices.Sorted(maps.Keys(e.carried)) {
 		if parts := strings.Split(key, "\x00"); parts[0] == name && len(parts)%2 == 1 {
-			f.Counter(name, help, 0, parts[1:]...)
+			e.Counter(name, help, 0, parts[1:]...)
 		}
 	}
 }
 
 // withCarriedListener adds the entry for requests without a listener if only earlier binaries have had such requests.
-func (f metricEmitter) withCarriedListener(all []ListenerStats) []ListenerStats {
+func (e metricEmitter) withCarriedListener(all []ListenerStats) []ListenerStats {
 	const none = "none"
-	_, carried := f.carried[seriesKey("cohort_http_sent_bytes_total", []string{"listener", none})]
+	_, carried := e.carried[seriesKey("cohort_http_sent_bytes_total", []string{"listener", none})]
 	if !carried || slices.ContainsFunc(all, func(l ListenerStats) bool { return l.Listener == none }) {
 		return all
 	}

@@ -154,68 +154,68 @@ type uwsgiMember struct {
 	Seen     int64  `json:"last_seen"`
 }
 
-// JSON encodes n in the format of uWSGI's stats server.
-func (c Config) JSON(n Snapshot) ([]byte, error) {
+// JSON encodes snapshot in the format of uWSGI's stats server.
+func (c Config) JSON(snapshot Snapshot) ([]byte, error) {
 	var out bytes.Buffer
 	e := json.NewEncoder(&out)
 	e.SetEscapeHTML(false)
 	if !c.Minified {
 		e.SetIndent("", "\t")
 	}
-	if err := e.Encode(c.toUWSGI(n)); err != nil {
+	if err := e.Encode(c.toUWSGI(snapshot)); err != nil {
 		return nil, fmt.Errorf("encode uWSGI stats: %w", err)
 	}
 	return bytes.TrimSuffix(out.Bytes(), []byte("\n")), nil
 }
 
-func (c Config) toUWSGI(n Snapshot) uwsgiStats {
+func (c Config) toUWSGI(snapshot Snapshot) uwsgiStats {
 	r := uwsgiStats{
-		Version: n.Version, PID: os.Getpid(), UID: os.Getuid(), GID: os.Getgid(), Dir: n.Dir, Locks: []map[string]int{},
-		Sockets: []uwsgiSocket{}, Workers: []uwsgiWorker{c.worker(n)}, Spoolers: []uwsgiSpooler{}, Crons: []uwsgiCron{},
-		Legions: []uwsgiLegion{}, Cohort: n.Cohort,
+		Version: snapshot.Version, PID: os.Getpid(), UID: os.Getuid(), GID: os.Getgid(), Dir: snapshot.Dir, Locks: []map[string]int{},
+		Sockets: []uwsgiSocket{}, Workers: []uwsgiWorker{c.worker(snapshot)}, Spoolers: []uwsgiSpooler{}, Crons: []uwsgiCron{},
+		Legions: []uwsgiLegion{}, Cohort: snapshot.Cohort,
 	}
-	for _, d := range n.Daemons {
+	for _, d := range snapshot.Daemons {
 		r.Daemons = append(r.Daemons, uwsgiDaemon{d.Command, d.PID, d.Restarts})
 	}
-	for _, c := range n.Crons {
+	for _, c := range snapshot.Crons {
 		r.Crons = append(r.Crons, c.toUWSGI())
 	}
-	for _, k := range n.Caches {
+	for _, k := range snapshot.Caches {
 		r.Caches = append(r.Caches, uwsgiCache{
 			Name: k.Name, Hash: "maphash", KeySize: k.KeySize, MaxItems: k.MaxItems, Blocks: k.MaxItems, Block: k.BlockSize, Items: k.Items,
 			Hits: k.Hits, Miss: k.Misses, Full: k.Full, Changed: unixSeconds(k.LastWrite),
 		})
 	}
-	for _, s := range n.Sockets {
+	for _, s := range snapshot.Sockets {
 		r.Sockets = append(r.Sockets, uwsgiSocket{Name: s.Name, Protocol: s.Protocol, Queue: s.QueueLen, MaxQueue: s.MaxQueueLen})
 		r.Queue = max(r.Queue, s.QueueLen)
 	}
-	for _, l := range n.Legions {
+	for _, l := range snapshot.Legions {
 		r.Legions = append(r.Legions, l.toUWSGI())
 	}
 	if !c.NoMetrics {
-		r.Metrics = c.metrics(n, r)
+		r.Metrics = c.metrics(snapshot, r)
 	}
 	return r
 }
 
 // worker represents the whole node as a single uWSGI worker.
-func (c Config) worker(n Snapshot) uwsgiWorker {
-	l := n.Requests
+func (c Config) worker(snapshot Snapshot) uwsgiWorker {
+	l := snapshot.Requests
 	w := uwsgiWorker{
 		ID:         1,
 		PID:        os.Getpid(),
-		Accepting:  boolToInt(n.Ready),
+		Accepting:  boolToInt(snapshot.Ready),
 		Requests:   l.Total.Requests,
 		Delta:      l.Total.Requests,
 		Exceptions: l.Total.Failed,
-		Harakiri:   n.DeadlineExceeded,
+		Harakiri:   snapshot.DeadlineExceeded,
 		Status:     "idle",
-		RSS:        n.ResidentBytes,
-		VSZ:        n.VirtualBytes,
+		RSS:        snapshot.ResidentBytes,
+		VSZ:        snapshot.VirtualBytes,
 		Running:    l.TotalDuration.Microseconds(),
-		LastSpawn:  unixSeconds(n.Started),
-		Respawns:   n.Generation,
+		LastSpawn:  unixSeconds(snapshot.Started),
+		Respawns:   snapshot.Generation,
 		Sent:       l.SentBytes,
 		Average:    l.Average.Microseconds(),
 		Apps:       []uwsgiApp{{Mountpoint: "/", Requests: l.Total.Requests, Exceptions: l.Total.Failed}},
@@ -320,7 +320,7 @@ func (m uwsgiMetrics) MarshalJSON() ([]byte, error) {
 }
 
 // metrics returns the statistics under uWSGI's metric names and OIDs. Worker 0 is the sum of all workers.
-func (c Config) metrics(n Snapshot, r uwsgiStats) (all uwsgiMetrics) {
+func (c Config) metrics(snapshot Snapshot, r uwsgiStats) (all uwsgiMetrics) {
 	add := func(kind int, value int64, oid, name string, args ...any) {
 		all = append(all, uwsgiMetric{name: fmt.Sprintf(name, args...), Type: kind, OID: oid, Value: value})
 	}
@@ -354,7 +354,7 @@ func (c Config) metrics(n Snapshot, r uwsgiStats) (all uwsgiMetrics) {
 		of(k.Routed, 4, "routed_requests")
 		of(k.Static, 5, "static_requests")
 		of(k.Offloaded, 6, "offloaded_requests")
-		of(n.Requests.Cores[i].Failed, 7, "exceptions")
+		of(snapshot.Requests.Cores[i].Failed, 7, "exceptions")
 		of(k.ReadErrors, 8, "read_errors")
 	}
 	add(counter, int64(w.Sent), "5.100", "core.total_tx")
@@ -367,7 +367,7 @@ func (c Config) metrics(n Snapshot, r uwsgiStats) (all uwsgiMetrics) {
 	}
 	add(alias, int64(w.RSS), "5.101", "rss_size")
 	add(alias, int64(w.VSZ), "5.102", "vsz_size")
-	for _, m := range n.Metrics {
+	for _, m := range snapshot.Metrics {
 		add(counter, m.Value, "", "%s", m.Name)
 	}
 	return all

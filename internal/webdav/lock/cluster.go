@@ -172,19 +172,19 @@ func (c *Cluster) acquireLease(ctx context.Context, claim Claim) (*writeLease, [
 	lastContact := c.now()
 	for {
 		sentAt := c.now()
-		a, err := c.sendAcquire(ctx, lease, claim)
+		reply, err := c.sendAcquire(ctx, lease, claim)
 		switch {
-		case err == nil && a.status == statusOK && len(a.fences) == 1:
-			if c.accept(lease, a, sentAt) {
-				if err := c.waitApplied(ctx, a.changed); err != nil {
+		case err == nil && reply.status == statusOK && len(reply.fences) == 1:
+			if c.accept(lease, reply, sentAt) {
+				if err := c.waitApplied(ctx, reply.changed); err != nil {
 					c.release(lease)
 					return nil, nil, err
 				}
 				return lease, nil, nil
 			}
-		case err == nil && a.status == statusBlocked:
-			return nil, a.locks, nil
-		case err == nil && a.status == statusRetry:
+		case err == nil && reply.status == statusBlocked:
+			return nil, reply.locks, nil
+		case err == nil && reply.status == statusRetry:
 			lastContact = c.now()
 		}
 		if ctx.Err() == nil && c.now()-lastContact < leaderTimeout {
@@ -203,16 +203,16 @@ func (c *Cluster) acquireLease(ctx context.Context, claim Claim) (*writeLease, [
 // sendAcquire sends one acquire RPC to the leader. If the previous RPC got no reply, sendAcquire first releases its
 // lease ID and picks a new one. The old RPC may still arrive, and the leader would then revoke the lease held under
 // that ID.
-func (c *Cluster) sendAcquire(ctx context.Context, lease *writeLease, claim Claim) (a leaseReply, err error) {
+func (c *Cluster) sendAcquire(ctx context.Context, lease *writeLease, claim Claim) (reply leaseReply, err error) {
 	if lease.unacked {
-		if a, err = c.callLeader(ctx, encodeRelease(lease.id)); err != nil || a.status == statusNotLeader {
-			return a, err
+		if reply, err = c.callLeader(ctx, encodeRelease(lease.id)); err != nil || reply.status == statusNotLeader {
+			return reply, err
 		}
 		lease.id = rand.Uint64()
 	}
-	a, err = c.callLeader(ctx, encodeAcquire(lease.id, claim))
+	reply, err = c.callLeader(ctx, encodeAcquire(lease.id, claim))
 	lease.unacked = err != nil
-	return a, err
+	return reply, err
 }
 
 // noQuorum returns ErrNoQuorum, wrapping err as the cause if there is one.
@@ -234,30 +234,30 @@ func (c Claim) writes() bool {
 }
 
 // callLeader sends an RPC to the current leader and decodes the reply.
-func (c *Cluster) callLeader(ctx context.Context, request []byte) (a leaseReply, err error) {
+func (c *Cluster) callLeader(ctx context.Context, request []byte) (reply leaseReply, err error) {
 	leader := c.Group.Leader()
 	if leader == "" {
-		return a, ErrNoQuorum
+		return reply, ErrNoQuorum
 	}
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
 	b, err := c.Call(ctx, leader, request)
 	if err != nil {
-		return a, err
+		return reply, err
 	}
 	return decodeReply(b)
 }
 
 // accept records a granted lease and reports whether it is usable. It is not if it has already expired, or if a newer
 // leader has queried this node's leases in the meantime and therefore does not know about it.
-func (c *Cluster) accept(lease *writeLease, a leaseReply, sentAt time.Duration) bool {
+func (c *Cluster) accept(lease *writeLease, reply leaseReply, sentAt time.Duration) bool {
 	now := c.now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if a.term < c.leaderTerm || now-sentAt >= leaseTTL {
+	if reply.term < c.leaderTerm || now-sentAt >= leaseTTL {
 		return false
 	}
-	lease.fence = a.fences[0]
+	lease.fence = reply.fences[0]
 	lease.requestedAt = sentAt
 	c.leases[lease.id] = lease
 	return true
@@ -294,8 +294,8 @@ func (c *Cluster) sendRelease(id uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(c.runCtx), leaseTTL)
 	defer cancel()
 	for {
-		a, err := c.callLeader(ctx, encodeRelease(id))
-		if (err == nil && a.status == statusOK) || ctx.Err() != nil || c.runCtx.Err() != nil {
+		reply, err := c.callLeader(ctx, encodeRelease(id))
+		if (err == nil && reply.status == statusOK) || ctx.Err() != nil || c.runCtx.Err() != nil {
 			return
 		}
 		clock.Sleep(ctx, initialBackoff)
@@ -331,17 +331,17 @@ func (c *Cluster) renew(ctx context.Context, ids []uint64) {
 	sentAt := c.now()
 	ctx, cancel := context.WithTimeout(ctx, handlerTimeout) // short, because the leader may change
 	defer cancel()
-	a, err := c.callLeader(ctx, encodeRenew(ids))
+	reply, err := c.callLeader(ctx, encodeRenew(ids))
 	now := c.now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	replied := err == nil && a.status == statusOK && len(a.fences) == len(ids) && a.term >= c.leaderTerm
+	replied := err == nil && reply.status == statusOK && len(reply.fences) == len(ids) && reply.term >= c.leaderTerm
 	for i, id := range ids {
 		lease := c.leases[id]
 		switch {
 		case lease == nil || lease.lost:
-		case replied && a.fences[i] != noFence && now-sentAt < leaseTTL:
-			lease.fence = a.fences[i]
+		case replied && reply.fences[i] != noFence && now-sentAt < leaseTTL:
+			lease.fence = reply.fences[i]
 			lease.requestedAt = sentAt
 		case replied || now-lease.requestedAt >= leaseTTL:
 			c.markLost(lease)

@@ -55,12 +55,12 @@ func (c *Cluster) currentManager() *leaseManager {
 	now := c.now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if o := c.manager; o != nil && (!leads || o.term != term) {
-		o.cancel()
+	if manager := c.manager; manager != nil && (!leads || manager.term != term) {
+		manager.cancel()
 		c.manager = nil
 	}
 	if leads && c.manager == nil && c.running {
-		o := &leaseManager{
+		manager := &leaseManager{
 			c:            c,
 			term:         term,
 			startedAt:    now,
@@ -70,9 +70,9 @@ func (c *Cluster) currentManager() *leaseManager {
 			released:     map[uint64]time.Duration{},
 			waiting:      map[string]int{},
 		}
-		o.ctx, o.cancel = context.WithCancel(c.runCtx)
-		c.manager = o
-		c.wg.Go(o.run)
+		manager.ctx, manager.cancel = context.WithCancel(c.runCtx)
+		c.manager = manager
+		c.wg.Go(manager.run)
 	}
 	return c.manager
 }
@@ -88,230 +88,230 @@ func (c *Cluster) HandleRPC(ctx context.Context, from string, request []byte) ([
 		}
 		return nil, errMalformed
 	}
-	o := c.currentManager()
-	if o == nil {
+	manager := c.currentManager()
+	if manager == nil {
 		return leaseReply{status: statusNotLeader}.encode(), nil
 	}
 	var do func(context.Context) leaseReply
 	switch kind {
 	case kindAcquire:
 		id, claim := readClaim(&r)
-		do = func(ctx context.Context) leaseReply { return o.acquire(ctx, from, id, claim) }
+		do = func(ctx context.Context) leaseReply { return manager.acquire(ctx, from, id, claim) }
 	case kindRenew:
 		ids := readUvarints(&r)
-		do = func(ctx context.Context) leaseReply { return o.renew(ctx, ids) }
+		do = func(ctx context.Context) leaseReply { return manager.renew(ctx, ids) }
 	case kindRelease:
 		id := r.Uvarint()
-		do = func(context.Context) leaseReply { return o.release(id) }
+		do = func(context.Context) leaseReply { return manager.release(id) }
 	}
 	if do == nil || !r.Done() {
 		return nil, errMalformed
 	}
 	ctx, cancel := context.WithTimeout(ctx, handlerTimeout)
 	defer cancel()
-	defer context.AfterFunc(o.ctx, cancel)()
-	a := do(ctx)
-	a.term = o.term
-	return a.encode(), nil
+	defer context.AfterFunc(manager.ctx, cancel)()
+	reply := do(ctx)
+	reply.term = manager.term
+	return reply.encode(), nil
 }
 
 // acquire grants a write lease on the claim's targets, unless locks block the claim.
-func (o *leaseManager) acquire(ctx context.Context, from string, id uint64, claim Claim) leaseReply {
-	if voters, others := o.c.Group.Members(); !slices.Contains(voters, from) && !slices.Contains(others, from) {
+func (m *leaseManager) acquire(ctx context.Context, from string, id uint64, claim Claim) leaseReply {
+	if voters, others := m.c.Group.Members(); !slices.Contains(voters, from) && !slices.Contains(others, from) {
 		return leaseReply{status: statusRetry} // the next leader would not query a non-member for its leases
 	}
 	select {
-	case <-o.ready:
+	case <-m.ready:
 	default: // blocking here would delay the node's other RPCs
 		return leaseReply{status: statusRetry}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	t := &leaseEntry{cancel: cancel}
-	o.removeByID(id) // revoke an earlier grant whose reply arrived too late
-	if !o.addPending(id, t) {
+	entry := &leaseEntry{cancel: cancel}
+	m.removeByID(id) // revoke an earlier grant whose reply arrived too late
+	if !m.addPending(id, entry) {
 		return leaseReply{status: statusRetry}
 	}
-	held, err := o.reserve(ctx, from, claim.Targets)
+	held, err := m.reserve(ctx, from, claim.Targets)
 	if err != nil {
-		o.remove(id, t)
+		m.remove(id, entry)
 		return leaseReply{status: statusRetry}
 	}
-	if !o.activate(id, t, held) {
+	if !m.activate(id, entry, held) {
 		return leaseReply{status: statusRetry}
 	}
-	if !o.verifyLeader(ctx) {
-		o.remove(id, t)
+	if !m.verifyLeader(ctx) {
+		m.remove(id, entry)
 		return leaseReply{status: statusNotLeader}
 	}
-	if blocked := claim.blockingLocks(o.c.Table); len(blocked) > 0 {
-		o.remove(id, t)
+	if blocked := claim.blockingLocks(m.c.Table); len(blocked) > 0 {
+		m.remove(id, entry)
 		return leaseReply{status: statusBlocked, locks: blocked}
 	}
-	return leaseReply{changed: o.c.Table.Changed(), fences: []uint64{o.c.Table.Fence()}}
+	return leaseReply{changed: m.c.Table.Changed(), fences: []uint64{m.c.Table.Fence()}}
 }
 
 // reserve waits until the targets are free and reserves them. If too many RPCs of the node are already blocked, it
 // tries once without waiting. Each blocked RPC occupies a worker of the node's connection, which also carries lease
 // renewals.
-func (o *leaseManager) reserve(ctx context.Context, from string, targets []Target) (*reservation, error) {
+func (m *leaseManager) reserve(ctx context.Context, from string, targets []Target) (*reservation, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if o.addWaiting(from, 1) > maxWaiting {
+	if m.addWaiting(from, 1) > maxWaiting {
 		cancel()
 	}
-	defer o.addWaiting(from, -1)
-	return o.reservations.reserve(ctx, targets)
+	defer m.addWaiting(from, -1)
+	return m.reservations.reserve(ctx, targets)
 }
 
 // addWaiting adjusts the number of blocked acquire RPCs of a node and returns the new count.
-func (o *leaseManager) addWaiting(from string, delta int) int {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.waiting[from] += delta
-	return o.waiting[from]
+func (m *leaseManager) addWaiting(from string, delta int) int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.waiting[from] += delta
+	return m.waiting[from]
 }
 
 // addPending registers a pending lease. It returns false if the ID has already been released.
-func (o *leaseManager) addPending(id uint64, t *leaseEntry) bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if _, gone := o.released[id]; gone {
+func (m *leaseManager) addPending(id uint64, entry *leaseEntry) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if _, gone := m.released[id]; gone {
 		return false
 	}
-	o.leases[id] = t
+	m.leases[id] = entry
 	return true
 }
 
 // activate turns a pending lease into a granted one. If the lease was released in the meantime, activate frees the
 // reservation and returns false.
-func (o *leaseManager) activate(id uint64, t *leaseEntry, held *reservation) bool {
-	until := o.c.now() + revokeAfter
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.leases[id] != t {
-		o.reservations.release(held)
+func (m *leaseManager) activate(id uint64, entry *leaseEntry, held *reservation) bool {
+	until := m.c.now() + revokeAfter
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.leases[id] != entry {
+		m.reservations.release(held)
 		return false
 	}
-	t.reservation = held
-	t.expires = until
+	entry.reservation = held
+	entry.expires = until
 	return true
 }
 
 // verifyLeader confirms with a linearizable read that this node is still the leader. If so, no newer leader granted
 // anything before the call, and the local lock table is up to date.
-func (o *leaseManager) verifyLeader(ctx context.Context) bool {
-	_, err := o.c.Group.Read(ctx, davlock.Changed(), true)
-	return err == nil && o.c.currentManager() == o
+func (m *leaseManager) verifyLeader(ctx context.Context) bool {
+	_, err := m.c.Group.Read(ctx, davlock.Changed(), true)
+	return err == nil && m.c.currentManager() == m
 }
 
 // renew extends the given leases and returns a fencing token for each, or noFence if the lease is no longer valid. A
 // lease from a previous term can be renewed as soon as its holder has reported it, even while other nodes have not
 // replied.
-func (o *leaseManager) renew(ctx context.Context, ids []uint64) leaseReply {
-	until := o.c.now() + revokeAfter
-	if !o.verifyLeader(ctx) {
+func (m *leaseManager) renew(ctx context.Context, ids []uint64) leaseReply {
+	until := m.c.now() + revokeAfter
+	if !m.verifyLeader(ctx) {
 		return leaseReply{status: statusNotLeader}
 	}
-	a := leaseReply{fences: make([]uint64, len(ids))}
-	o.mu.Lock()
-	defer o.mu.Unlock()
+	reply := leaseReply{fences: make([]uint64, len(ids))}
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	for i, id := range ids {
-		t := o.leases[id]
-		if t == nil && !o.recovered {
+		entry := m.leases[id]
+		if entry == nil && !m.recovered {
 			return leaseReply{status: statusRetry}
 		}
-		if t != nil && t.reservation != nil && !t.revoking {
-			t.expires = until
-			a.fences[i] = o.c.Table.Fence()
+		if entry != nil && entry.reservation != nil && !entry.revoking {
+			entry.expires = until
+			reply.fences[i] = m.c.Table.Fence()
 		}
 	}
-	return a
+	return reply
 }
 
 // release handles a release RPC.
-func (o *leaseManager) release(id uint64) leaseReply {
-	until := o.c.now() + revokeAfter
-	o.mu.Lock()
-	o.released[id] = until
-	o.mu.Unlock()
-	if !o.removeByID(id) && !o.isRecovered() {
+func (m *leaseManager) release(id uint64) leaseReply {
+	until := m.c.now() + revokeAfter
+	m.mu.Lock()
+	m.released[id] = until
+	m.mu.Unlock()
+	if !m.removeByID(id) && !m.isRecovered() {
 		return leaseReply{status: statusRetry} // the holder's report to this leader may still be in flight
 	}
 	return leaseReply{}
 }
 
-func (o *leaseManager) isRecovered() bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.recovered
+func (m *leaseManager) isRecovered() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.recovered
 }
 
 // removeByID removes a granted or pending lease and reports whether it existed.
-func (o *leaseManager) removeByID(id uint64) bool {
-	o.mu.Lock()
-	t := o.leases[id]
-	o.mu.Unlock()
-	if t != nil {
-		o.remove(id, t)
+func (m *leaseManager) removeByID(id uint64) bool {
+	m.mu.Lock()
+	entry := m.leases[id]
+	m.mu.Unlock()
+	if entry != nil {
+		m.remove(id, entry)
 	}
-	return t != nil
+	return entry != nil
 }
 
-func (o *leaseManager) remove(id uint64, t *leaseEntry) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.leases[id] != t {
+func (m *leaseManager) remove(id uint64, entry *leaseEntry) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.leases[id] != entry {
 		return
 	}
-	delete(o.leases, id)
-	t.cancel()
-	if t.reservation != nil {
-		o.reservations.release(t.reservation)
+	delete(m.leases, id)
+	entry.cancel()
+	if entry.reservation != nil {
+		m.reservations.release(entry.reservation)
 	}
 }
 
 // run recovers the leases of the previous term, advances the fencing token, and then revokes expired leases until the
 // term ends.
-func (o *leaseManager) run() {
-	defer o.cancel()
-	o.recoverLeases()
-	if !o.advanceFence() {
+func (m *leaseManager) run() {
+	defer m.cancel()
+	m.recoverLeases()
+	if !m.advanceFence() {
 		return
 	}
-	close(o.ready)
-	o.c.every(o.ctx, o.revokeExpired)
+	close(m.ready)
+	m.c.every(m.ctx, m.revokeExpired)
 }
 
 // advanceFence commits a new fencing token, retrying on failure. It returns false if the term ends first.
-func (o *leaseManager) advanceFence() bool {
-	for o.ctx.Err() == nil {
-		if r, err := o.c.Group.Do(o.ctx, davlock.Fence()); err == nil && r.Code == op.OK {
+func (m *leaseManager) advanceFence() bool {
+	for m.ctx.Err() == nil {
+		if r, err := m.c.Group.Do(m.ctx, davlock.Fence()); err == nil && r.Code == op.OK {
 			return true
 		}
-		clock.Sleep(o.ctx, tickInterval)
+		clock.Sleep(m.ctx, tickInterval)
 	}
 	return false
 }
 
 // recoverLeases queries every node for its write leases. It stops waiting for an unreachable node after revokeAfter,
 // when that node's leases have expired.
-func (o *leaseManager) recoverLeases() {
-	voters, others := o.c.Group.Members()
+func (m *leaseManager) recoverLeases() {
+	voters, others := m.c.Group.Members()
 	var wg sync.WaitGroup
 	for _, id := range slices.Concat(voters, others) {
-		wg.Go(func() { o.queryNode(id) })
+		wg.Go(func() { m.queryNode(id) })
 	}
 	wg.Wait()
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.recovered = true
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.recovered = true
 }
 
-func (o *leaseManager) queryNode(from string) {
-	for o.ctx.Err() == nil {
-		ctx, cancel := context.WithTimeout(o.ctx, time.Second)
-		b, err := o.c.Call(ctx, from, encodeQuery(o.term))
+func (m *leaseManager) queryNode(from string) {
+	for m.ctx.Err() == nil {
+		ctx, cancel := context.WithTimeout(m.ctx, time.Second)
+		b, err := m.c.Call(ctx, from, encodeQuery(m.term))
 		cancel()
 		var held map[uint64][]Target
 		if err == nil {
@@ -319,44 +319,44 @@ func (o *leaseManager) queryNode(from string) {
 		}
 		switch {
 		case err == nil:
-			o.adopt(held)
+			m.adopt(held)
 			return
-		case o.c.now()-o.startedAt >= revokeAfter:
+		case m.c.now()-m.startedAt >= revokeAfter:
 			return
 		}
-		clock.Sleep(o.ctx, tickInterval)
+		clock.Sleep(m.ctx, tickInterval)
 	}
 }
 
 // adopt records leases that a previous leader granted.
-func (o *leaseManager) adopt(all map[uint64][]Target) {
-	until := o.c.now() + revokeAfter
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.reservations.mu.Lock()
-	defer o.reservations.mu.Unlock()
+func (m *leaseManager) adopt(all map[uint64][]Target) {
+	until := m.c.now() + revokeAfter
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.reservations.mu.Lock()
+	defer m.reservations.mu.Unlock()
 	for id, targets := range all {
-		o.leases[id] = &leaseEntry{cancel: func() {}, reservation: o.reservations.add(targets), expires: until}
+		m.leases[id] = &leaseEntry{cancel: func() {}, reservation: m.reservations.add(targets), expires: until}
 	}
 }
 
 // revokeExpired advances the fencing token and then removes the expired leases. A lease granted again under the same ID
 // in the meantime is kept.
-func (o *leaseManager) revokeExpired() {
+func (m *leaseManager) revokeExpired() {
 	expired := map[uint64]*leaseEntry{}
-	now := o.c.now()
-	o.mu.Lock()
-	maps.DeleteFunc(o.released, func(_ uint64, until time.Duration) bool { return now >= until })
-	for id, t := range o.leases {
-		if t.reservation != nil && now >= t.expires {
-			t.revoking = true
-			expired[id] = t
+	now := m.c.now()
+	m.mu.Lock()
+	maps.DeleteFunc(m.released, func(_ uint64, until time.Duration) bool { return now >= until })
+	for id, entry := range m.leases {
+		if entry.reservation != nil && now >= entry.expires {
+			entry.revoking = true
+			expired[id] = entry
 		}
 	}
-	o.mu.Unlock()
-	if len(expired) > 0 && o.advanceFence() {
-		for id, t := range expired {
-			o.remove(id, t)
+	m.mu.Unlock()
+	if len(expired) > 0 && m.advanceFence() {
+		for id, entry := range expired {
+			m.remove(id, entry)
 		}
 	}
 }

@@ -25,50 +25,50 @@ func NewLocal(file string) *Local {
 	return &Local{journal: journal{name: file}, locks: davlock.NewSet(), reservations: newReservationTable()}
 }
 
-// lock acquires s.mu, loads the journal on first use and removes expired locks. On error, s.mu is not held.
-func (s *Local) lock() (now time.Time, err error) {
-	s.mu.Lock()
-	if !s.opened {
-		locks, err := s.journal.open()
+// lock acquires loc.mu, loads the journal on first use and removes expired locks. On error, loc.mu is not held.
+func (loc *Local) lock() (now time.Time, err error) {
+	loc.mu.Lock()
+	if !loc.opened {
+		locks, err := loc.journal.open()
 		if err != nil {
-			s.mu.Unlock()
+			loc.mu.Unlock()
 			return now, fmt.Errorf("load lock journal: %w", err)
 		}
 		for _, l := range locks {
-			s.locks.Put(*l)
+			loc.locks.Put(*l)
 		}
-		s.opened = true
+		loc.opened = true
 	}
 	now = time.Now()
-	s.locks.Expire(now)
+	loc.locks.Expire(now)
 	return now, nil
 }
 
 // Create implements Manager.
-func (s *Local) Create(_ context.Context, l Lock) (Lock, error) {
-	now, err := s.lock()
+func (loc *Local) Create(_ context.Context, l Lock) (Lock, error) {
+	now, err := loc.lock()
 	if err != nil {
 		return Lock{}, err
 	}
-	defer s.mu.Unlock()
-	if with := s.locks.Conflicts(l); len(with) > 0 {
+	defer loc.mu.Unlock()
+	if with := loc.locks.Conflicts(l); len(with) > 0 {
 		return Lock{}, &ConflictError{with}
 	}
-	if !s.locks.HasCapacity(l) {
+	if !loc.locks.HasCapacity(l) {
 		return Lock{}, ErrTooManyLocks
 	}
 	l.Expires = now.Add(l.TTL)
-	s.locks.Put(l)
-	if err := s.persist(journalRecord{Lock: &l}); err != nil {
-		s.locks.Remove(l.Token)
+	loc.locks.Put(l)
+	if err := loc.persist(journalRecord{Lock: &l}); err != nil {
+		loc.locks.Remove(l.Token)
 		return Lock{}, err
 	}
 	return l, nil
 }
 
 // find returns the lock with the given token, provided that it covers path and belongs to principal.
-func (s *Local) find(token, path, principal string) (Lock, error) {
-	l, ok := s.locks.Find(token, path)
+func (loc *Local) find(token, path, principal string) (Lock, error) {
+	l, ok := loc.locks.Find(token, path)
 	switch {
 	case !ok:
 		return l, ErrNotFound
@@ -79,44 +79,44 @@ func (s *Local) find(token, path, principal string) (Lock, error) {
 }
 
 // Refresh implements Manager.
-func (s *Local) Refresh(_ context.Context, token, path, principal string, ttl time.Duration) (Lock, error) {
-	now, err := s.lock()
+func (loc *Local) Refresh(_ context.Context, token, path, principal string, ttl time.Duration) (Lock, error) {
+	now, err := loc.lock()
 	if err != nil {
 		return Lock{}, err
 	}
-	defer s.mu.Unlock()
-	l, err := s.find(token, path, principal)
+	defer loc.mu.Unlock()
+	l, err := loc.find(token, path, principal)
 	if err != nil {
 		return Lock{}, err
 	}
 	l.TTL = ttl
 	l.Expires = now.Add(ttl)
-	s.locks.Put(l)
-	return l, s.persist(journalRecord{Lock: &l})
+	loc.locks.Put(l)
+	return l, loc.persist(journalRecord{Lock: &l})
 }
 
 // Unlock implements Manager.
-func (s *Local) Unlock(_ context.Context, token, path, principal string) error {
-	if _, err := s.lock(); err != nil {
+func (loc *Local) Unlock(_ context.Context, token, path, principal string) error {
+	if _, err := loc.lock(); err != nil {
 		return err
 	}
-	defer s.mu.Unlock()
-	if _, err := s.find(token, path, principal); err != nil {
+	defer loc.mu.Unlock()
+	if _, err := loc.find(token, path, principal); err != nil {
 		return err
 	}
-	s.locks.Remove(token)
-	return s.persist(journalRecord{Removed: token})
+	loc.locks.Remove(token)
+	return loc.persist(journalRecord{Removed: token})
 }
 
 // Drop implements Manager.
-func (s *Local) Drop(_ context.Context, path string, self bool) error {
-	if _, err := s.lock(); err != nil {
+func (loc *Local) Drop(_ context.Context, path string, self bool) error {
+	if _, err := loc.lock(); err != nil {
 		return err
 	}
-	defer s.mu.Unlock()
-	for _, l := range s.locks.Under(path, self) {
-		s.locks.Remove(l.Token)
-		if err := s.persist(journalRecord{Removed: l.Token}); err != nil {
+	defer loc.mu.Unlock()
+	for _, l := range loc.locks.Under(path, self) {
+		loc.locks.Remove(l.Token)
+		if err := loc.persist(journalRecord{Removed: l.Token}); err != nil {
 			return err
 		}
 	}
@@ -124,29 +124,29 @@ func (s *Local) Drop(_ context.Context, path string, self bool) error {
 }
 
 // List implements Manager.
-func (s *Local) List(path string, below bool) []Lock {
-	if _, err := s.lock(); err != nil {
+func (loc *Local) List(path string, below bool) []Lock {
+	if _, err := loc.lock(); err != nil {
 		return nil // writers get the error from Acquire
 	}
-	defer s.mu.Unlock()
-	return list(s.locks, path, below)
+	defer loc.mu.Unlock()
+	return list(loc.locks, path, below)
 }
 
 // Sync implements Manager. It does nothing, because a Local is always up to date.
-func (s *Local) Sync(context.Context) error { return nil }
+func (loc *Local) Sync(context.Context) error { return nil }
 
 // Acquire implements Manager.
-func (s *Local) Acquire(ctx context.Context, c Claim) (release func(), blocked []Lock, err error) {
-	return s.reservations.acquire(ctx, c.Targets, func() ([]Lock, error) {
-		if _, err := s.lock(); err != nil {
+func (loc *Local) Acquire(ctx context.Context, c Claim) (release func(), blocked []Lock, err error) {
+	return loc.reservations.acquire(ctx, c.Targets, func() ([]Lock, error) {
+		if _, err := loc.lock(); err != nil {
 			return nil, err
 		}
-		defer s.mu.Unlock()
-		return c.blockingLocks(s.locks), nil
+		defer loc.mu.Unlock()
+		return c.blockingLocks(loc.locks), nil
 	})
 }
 
 // persist writes a change to the journal, compacting the file when most of its records are obsolete.
-func (s *Local) persist(r journalRecord) error {
-	return s.journal.add(r, s.locks.Len(), s.locks.All())
+func (loc *Local) persist(r journalRecord) error {
+	return loc.journal.add(r, loc.locks.Len(), loc.locks.All())
 }

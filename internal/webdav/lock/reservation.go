@@ -23,33 +23,33 @@ func newReservationTable() *reservationTable {
 }
 
 // acquire implements Manager.Acquire on top of the table. findBlocking returns the locks that block the claim.
-func (h *reservationTable) acquire(
+func (r *reservationTable) acquire(
 	ctx context.Context, targets []Target, findBlocking func() ([]Lock, error),
 ) (release func(), blocked []Lock, err error) {
 	if blocked, err := findBlocking(); err != nil || len(blocked) > 0 { // fail early instead of waiting first
 		return nil, blocked, err
 	}
-	res, err := h.reserve(ctx, targets)
+	res, err := r.reserve(ctx, targets)
 	if err != nil {
 		return nil, nil, err
 	}
 	if blocked, err := findBlocking(); err != nil || len(blocked) > 0 { // the previous holder may have created a lock
-		h.release(res)
+		r.release(res)
 		return nil, blocked, err
 	}
-	return func() { h.release(res) }, nil, nil
+	return func() { r.release(res) }, nil, nil
 }
 
 // reserve blocks until no other reservation overlaps targets, and then reserves them.
-func (h *reservationTable) reserve(ctx context.Context, targets []Target) (*reservation, error) {
+func (r *reservationTable) reserve(ctx context.Context, targets []Target) (*reservation, error) {
 	for {
-		h.mu.Lock()
-		if !h.busy(targets) {
-			defer h.mu.Unlock()
-			return h.add(targets), nil
+		r.mu.Lock()
+		if !r.busy(targets) {
+			defer r.mu.Unlock()
+			return r.add(targets), nil
 		}
-		freed := h.released
-		h.mu.Unlock()
+		freed := r.released
+		r.mu.Unlock()
 		select {
 		case <-freed:
 		case <-ctx.Done():
@@ -58,27 +58,27 @@ func (h *reservationTable) reserve(ctx context.Context, targets []Target) (*rese
 	}
 }
 
-// add records a reservation without checking for overlaps. The caller must hold h.mu.
-func (h *reservationTable) add(targets []Target) *reservation {
+// add records a reservation without checking for overlaps. The caller must hold r.mu.
+func (r *reservationTable) add(targets []Target) *reservation {
 	res := &reservation{targets}
-	h.all[res] = true
+	r.all[res] = true
 	return res
 }
 
 // release removes a reservation and wakes up the waiting requests.
-func (h *reservationTable) release(res *reservation) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.all[res] {
-		delete(h.all, res)
-		close(h.released)
-		h.released = make(chan struct{})
+func (r *reservationTable) release(res *reservation) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.all[res] {
+		delete(r.all, res)
+		close(r.released)
+		r.released = make(chan struct{})
 	}
 }
 
-// busy reports whether an existing reservation overlaps any of the targets. The caller must hold h.mu.
-func (h *reservationTable) busy(targets []Target) bool {
-	for others := range h.all {
+// busy reports whether an existing reservation overlaps any of the targets. The caller must hold r.mu.
+func (r *reservationTable) busy(targets []Target) bool {
+	for others := range r.all {
 		for _, o := range others.targets {
 			if slices.ContainsFunc(targets, func(t Target) bool { return t.overlaps(o) }) {
 				return true

@@ -100,27 +100,27 @@ type leaseReply struct {
 	locks   []Lock
 }
 
-func (a leaseReply) encode() []byte {
-	b := op.AppendUvarint(op.AppendUvarint([]byte{a.status}, a.term), a.changed)
-	b = appendUvarints(b, a.fences)
-	a.locks = a.locks[:min(len(a.locks), maxReportedLocks)]
-	b = op.AppendUvarint(b, uint64(len(a.locks)))
-	for _, l := range a.locks { // these are shown to the client, so omit the tokens
+func (r leaseReply) encode() []byte {
+	b := op.AppendUvarint(op.AppendUvarint([]byte{r.status}, r.term), r.changed)
+	b = appendUvarints(b, r.fences)
+	r.locks = r.locks[:min(len(r.locks), maxReportedLocks)]
+	b = op.AppendUvarint(b, uint64(len(r.locks)))
+	for _, l := range r.locks { // these are shown to the client, so omit the tokens
 		b = op.AppendBytes(op.AppendBytes(b, l.Path), l.Href)
 	}
 	return b
 }
 
-func decodeReply(b []byte) (a leaseReply, err error) {
+func decodeReply(b []byte) (reply leaseReply, err error) {
 	r := op.NewReader(b)
-	a = leaseReply{status: r.Byte(), term: r.Uvarint(), changed: r.Uvarint(), fences: readUvarints(&r)}
+	reply = leaseReply{status: r.Byte(), term: r.Uvarint(), changed: r.Uvarint(), fences: readUvarints(&r)}
 	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
-		a.locks = append(a.locks, Lock{Path: string(r.Bytes()), Href: string(r.Bytes())})
+		reply.locks = append(reply.locks, Lock{Path: string(r.Bytes()), Href: string(r.Bytes())})
 	}
-	if !r.Done() || (a.status == statusBlocked && len(a.locks) == 0) {
-		return a, errMalformed
+	if !r.Done() || (reply.status == statusBlocked && len(reply.locks) == 0) {
+		return reply, errMalformed
 	}
-	return a, nil
+	return reply, nil
 }
 
 // encodeLeases encodes the reply to a new leader's query.

@@ -120,9 +120,9 @@ func midnight(t time.Time) time.Time { return t.Truncate(day) }
 // against a rule.
 type workBudget int
 
-func (s *workBudget) spend(n int) bool {
-	*s -= workBudget(n)
-	return *s >= 0
+func (b *workBudget) spend(n int) bool {
+	*b -= workBudget(n)
+	return *b >= 0
 }
 
 // each calls found for the occurrences up to to, in order, until found returns false. It may also yield some

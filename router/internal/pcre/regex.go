@@ -52,18 +52,18 @@ func Compile(source string) (*Regexp, error) {
 	full := patternWriter{}
 	simple.write(p.root)
 	full.write(p.root)
-	x := &Regexp{source: source, newline: full.newline}
+	r := &Regexp{source: source, newline: full.newline}
 	if !full.backtracks {
-		x.linear, _ = regexp.Compile(simple.out.String()) // fails for repeat counts above 1000
+		r.linear, _ = regexp.Compile(simple.out.String()) // fails for repeat counts above 1000
 	}
-	if x.linear == nil || x.newline {
-		x.backtracker, err = regexp2.Compile(full.out.String(), regexp2.None)
+	if r.linear == nil || r.newline {
+		r.backtracker, err = regexp2.Compile(full.out.String(), regexp2.None)
 		if err != nil {
 			return nil, fmt.Errorf("unsupported pattern: %w", err)
 		}
-		x.backtracker.MatchTimeout = regexTimeout
+		r.backtracker.MatchTimeout = regexTimeout
 	}
-	return x, nil
+	return r, nil
 }
 
 // Scratch holds reusable buffers in which the input is transcoded for the engines. Their previous contents do not
@@ -77,25 +77,25 @@ type Scratch struct {
 func NewScratch() Scratch { return Scratch{new([]byte), new([]rune)} }
 
 // String returns the source text of the pattern.
-func (x *Regexp) String() string { return x.source }
+func (r *Regexp) String() string { return r.source }
 
-func (x *Regexp) backtracks(text string) bool {
-	return x.linear == nil || (x.newline && strings.HasSuffix(text, "\n"))
+func (r *Regexp) backtracks(text string) bool {
+	return r.linear == nil || (r.newline && strings.HasSuffix(text, "\n"))
 }
 
 // Match reports whether text contains a match. The only possible error is ErrTimeout.
-func (x *Regexp) Match(text string, w Scratch) (bool, error) {
-	if x.literal != nil {
-		return x.literal.index(text) >= 0, nil
+func (r *Regexp) Match(text string, scratch Scratch) (bool, error) {
+	if r.literal != nil {
+		return r.literal.index(text) >= 0, nil
 	}
-	if x.backtracks(text) {
-		runes := w.transcodeRunes(text)
-		return retryOnTimeout(func() (bool, error) { return x.backtracker.MatchRunes(runes) })
+	if r.backtracks(text) {
+		runes := scratch.transcodeRunes(text)
+		return retryOnTimeout(func() (bool, error) { return r.backtracker.MatchRunes(runes) })
 	}
 	if isASCII(text) {
-		return x.linear.MatchString(text), nil
+		return r.linear.MatchString(text), nil
 	}
-	return x.linear.Match(w.transcodeBytes(text)), nil
+	return r.linear.Match(scratch.transcodeBytes(text)), nil
 }
 
 // retryOnTimeout calls search up to regexAttempts times, to distinguish a slow pattern from a busy machine.
@@ -110,16 +110,16 @@ func retryOnTimeout[T any](search func() (T, error)) (found T, err error) {
 
 // FindSubmatchIndex returns the byte index pairs of the first match and its groups, like package regexp, or nil if
 // there is no match. The only possible error is ErrTimeout.
-func (x *Regexp) FindSubmatchIndex(text string, w Scratch) ([]int, error) {
-	if x.literal != nil {
-		if at := x.literal.index(text); at >= 0 {
-			return []int{at, at + len(x.literal.text)}, nil
+func (r *Regexp) FindSubmatchIndex(text string, scratch Scratch) ([]int, error) {
+	if r.literal != nil {
+		if at := r.literal.index(text); at >= 0 {
+			return []int{at, at + len(r.literal.text)}, nil
 		}
 		return nil, nil
 	}
-	if x.backtracks(text) {
-		runes := w.transcodeRunes(text)
-		m, err := retryOnTimeout(func() (*regexp2.Match, error) { return x.backtracker.FindRunesMatch(runes) })
+	if r.backtracks(text) {
+		runes := scratch.transcodeRunes(text)
+		m, err := retryOnTimeout(func() (*regexp2.Match, error) { return r.backtracker.FindRunesMatch(runes) })
 		if m == nil || err != nil {
 			return nil, err
 		}
@@ -134,10 +134,10 @@ func (x *Regexp) FindSubmatchIndex(text string, w Scratch) ([]int, error) {
 		return at, nil
 	}
 	if isASCII(text) {
-		return x.linear.FindStringSubmatchIndex(text), nil
+		return r.linear.FindStringSubmatchIndex(text), nil
 	}
-	mapped := w.transcodeBytes(text)
-	at := x.linear.FindSubmatchIndex(mapped)
+	mapped := scratch.transcodeBytes(text)
+	at := r.linear.FindSubmatchIndex(mapped)
 	for i, n := range at {
 		if n > 0 {
 			at[i] = utf8.RuneCount(mapped[:n]) // each input byte was mapped to one rune
@@ -156,19 +156,19 @@ func isASCII(text string) bool {
 }
 
 // transcodeBytes returns text as UTF-8, with each byte mapped by byteToRune.
-func (w Scratch) transcodeBytes(text string) []byte {
-	start := len(*w.Bytes)
+func (s Scratch) transcodeBytes(text string) []byte {
+	start := len(*s.Bytes)
 	for i := range len(text) {
-		*w.Bytes = utf8.AppendRune(*w.Bytes, byteToRune(text[i]))
+		*s.Bytes = utf8.AppendRune(*s.Bytes, byteToRune(text[i]))
 	}
-	return (*w.Bytes)[start:]
+	return (*s.Bytes)[start:]
 }
 
-func (w Scratch) transcodeRunes(text string) []rune {
-	runes := (*w.Runes)[:0]
+func (s Scratch) transcodeRunes(text string) []rune {
+	runes := (*s.Runes)[:0]
 	for i := range len(text) {
 		runes = append(runes, byteToRune(text[i]))
 	}
-	*w.Runes = runes
+	*s.Runes = runes
 	return runes
 }

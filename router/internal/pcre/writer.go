@@ -23,94 +23,94 @@ func byteToRune(c byte) rune {
 	return 0xe000 + rune(c)
 }
 
-func (d *patternWriter) write(n *syntaxNode) {
+func (w *patternWriter) write(n *syntaxNode) {
 	switch n.kind {
 	case kindSet:
-		d.set(&n.set)
+		w.set(&n.set)
 	case kindSequence:
-		d.out.WriteString("(?:")
+		w.out.WriteString("(?:")
 		for _, child := range n.children {
-			d.write(child)
+			w.write(child)
 		}
-		d.out.WriteString(")")
+		w.out.WriteString(")")
 	case kindAlternation:
-		d.out.WriteString("(?:")
+		w.out.WriteString("(?:")
 		for i, child := range n.children {
 			if i > 0 {
-				d.out.WriteString("|")
+				w.out.WriteString("|")
 			}
-			d.write(child)
+			w.write(child)
 		}
-		d.out.WriteString(")")
+		w.out.WriteString(")")
 	case kindRepeat:
-		d.repeat(n)
+		w.repeat(n)
 	case kindCapture:
-		d.group("(", n)
+		w.group("(", n)
 	case kindAtomic:
-		d.backtracks = true
-		d.group("(?>", n)
+		w.backtracks = true
+		w.group("(?>", n)
 	case kindLookahead:
-		d.backtracks = true
-		d.group(pick(n.negated, "(?!", "(?="), n)
+		w.backtracks = true
+		w.group(pick(n.negated, "(?!", "(?="), n)
 	case kindLookbehind:
-		d.backtracks = true
-		d.group(pick(n.negated, "(?<!", "(?<="), n)
+		w.backtracks = true
+		w.group(pick(n.negated, "(?<!", "(?<="), n)
 	case kindBackref:
-		d.backtracks = true
-		fmt.Fprintf(&d.out, pick(n.fold, `(?:(?i:\%d))`, `(?:\%d)`), n.n)
+		w.backtracks = true
+		fmt.Fprintf(&w.out, pick(n.fold, `(?:(?i:\%d))`, `(?:\%d)`), n.n)
 	default:
-		d.anchor(n.kind)
+		w.anchor(n.kind)
 	}
 }
 
-func (d *patternWriter) group(open string, n *syntaxNode) {
-	d.out.WriteString(open)
-	d.write(n.children[0])
-	d.out.WriteString(")")
+func (w *patternWriter) group(open string, n *syntaxNode) {
+	w.out.WriteString(open)
+	w.write(n.children[0])
+	w.out.WriteString(")")
 }
 
 // anchor writes a zero-width assertion. The form for package regexp ignores final newlines, because such text is
 // matched by the backtracking engine.
-func (d *patternWriter) anchor(kind nodeKind) {
-	d.newline = d.newline || kind == kindDollar || kind == kindLineStart || kind == kindLineEnd
+func (w *patternWriter) anchor(kind nodeKind) {
+	w.newline = w.newline || kind == kindDollar || kind == kindLineStart || kind == kindLineEnd
 	switch kind {
 	case kindStart:
-		d.out.WriteString(`\A`)
+		w.out.WriteString(`\A`)
 	case kindEnd:
-		d.out.WriteString(`\z`)
+		w.out.WriteString(`\z`)
 	case kindDollar:
-		d.out.WriteString(pick(d.re2, `\z`, `\Z`))
+		w.out.WriteString(pick(w.re2, `\z`, `\Z`))
 	case kindLineStart:
-		d.out.WriteString(pick(d.re2, `(?m:^)`, `(?:\A|(?<=\n)(?!\z))`))
+		w.out.WriteString(pick(w.re2, `(?m:^)`, `(?:\A|(?<=\n)(?!\z))`))
 	case kindLineEnd:
-		d.out.WriteString(pick(d.re2, `(?m:$)`, `(?=\n|\z)`))
+		w.out.WriteString(pick(w.re2, `(?m:$)`, `(?=\n|\z)`))
 	case kindWordBoundary:
-		d.out.WriteString(`\b`)
+		w.out.WriteString(`\b`)
 	case kindNotWordBoundary:
-		d.out.WriteString(`\B`)
+		w.out.WriteString(`\B`)
 	}
 }
 
-func (d *patternWriter) repeat(n *syntaxNode) {
-	d.group("(?:", n)
+func (w *patternWriter) repeat(n *syntaxNode) {
+	w.group("(?:", n)
 	switch {
 	case n.min == 0 && n.max == -1:
-		d.out.WriteString("*")
+		w.out.WriteString("*")
 	case n.min == 1 && n.max == -1:
-		d.out.WriteString("+")
+		w.out.WriteString("+")
 	case n.min == 0 && n.max == 1:
-		d.out.WriteString("?")
+		w.out.WriteString("?")
 	case n.max == -1:
-		fmt.Fprintf(&d.out, "{%d,}", n.min)
+		fmt.Fprintf(&w.out, "{%d,}", n.min)
 	default:
-		fmt.Fprintf(&d.out, "{%d,%d}", n.min, n.max)
+		fmt.Fprintf(&w.out, "{%d,%d}", n.min, n.max)
 	}
 	if n.lazy {
-		d.out.WriteString("?")
+		w.out.WriteString("?")
 	}
 }
 
-func (d *patternWriter) set(set *byteSet) {
+func (w *patternWriter) set(set *byteSet) {
 	var ranges [][2]byte
 	for c := 0; c < 256; c++ {
 		if !set[c] {
@@ -124,29 +124,29 @@ func (d *patternWriter) set(set *byteSet) {
 	}
 	switch {
 	case len(ranges) == 0:
-		d.out.WriteString(pick(d.re2, `[^\x{0}-\x{10ffff}]`, `(?!)`))
+		w.out.WriteString(pick(w.re2, `[^\x{0}-\x{10ffff}]`, `(?!)`))
 	case len(ranges) == 1 && ranges[0][0] == ranges[0][1]:
-		d.char(ranges[0][0])
+		w.char(ranges[0][0])
 	default:
-		d.out.WriteString("[")
+		w.out.WriteString("[")
 		for _, r := range ranges {
-			d.char(r[0])
+			w.char(r[0])
 			if r[1] > r[0] {
-				d.out.WriteString("-")
-				d.char(r[1])
+				w.out.WriteString("-")
+				w.char(r[1])
 			}
 		}
-		d.out.WriteString("]")
+		w.out.WriteString("]")
 	}
 }
 
-func (d *patternWriter) char(c byte) {
+func (w *patternWriter) char(c byte) {
 	switch {
 	case c >= '0' && c <= '9', c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z', c == '/', c == '_':
-		d.out.WriteByte(c)
-	case d.re2:
-		fmt.Fprintf(&d.out, `\x{%x}`, byteToRune(c))
+		w.out.WriteByte(c)
+	case w.re2:
+		fmt.Fprintf(&w.out, `\x{%x}`, byteToRune(c))
 	default:
-		fmt.Fprintf(&d.out, `\u%04x`, byteToRune(c))
+		fmt.Fprintf(&w.out, `\u%04x`, byteToRune(c))
 	}
 }

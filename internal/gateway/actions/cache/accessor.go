@@ -32,19 +32,19 @@ type cacheAccessor struct {
 var commonKeys = []string{"key", "name", "unavailable", "deadline", "read"}
 
 // newAccessor parses the common arguments. It also returns all arguments, for the action-specific keys in more.
-func (m *actionBuilders) newAccessor(args string, s *router.RuleScope, more ...string) (*cacheAccessor, map[string]string, error) {
+func (b *actionBuilders) newAccessor(args string, s *router.RuleScope, more ...string) (*cacheAccessor, map[string]string, error) {
 	keys, err := s.ParseArgs(args, append(more, commonKeys...)...)
 	if err != nil {
 		return nil, nil, err
 	}
-	a := &cacheAccessor{caches: m.caches, action: s.Name, fresh: true, timeout: defaultTimeout}
+	a := &cacheAccessor{caches: b.caches, action: s.Name, fresh: true, timeout: defaultTimeout}
 	if keys["key"] == "" {
 		return nil, nil, errors.New("missing key=")
 	}
 	a.key = s.ParseTemplate(keys["key"])
-	spec, ok := m.find(keys["name"])
+	spec, ok := b.find(keys["name"])
 	if !ok {
-		return nil, nil, m.unknownCacheError(keys["name"])
+		return nil, nil, b.unknownCacheError(keys["name"])
 	}
 	a.cache = spec.Name
 	a.failOpen = spec.FailOpen
@@ -77,30 +77,30 @@ func (m *actionBuilders) newAccessor(args string, s *router.RuleScope, more ...s
 	return a, keys, nil
 }
 
-func (m *actionBuilders) find(name string) (Spec, bool) {
-	if name == "" && len(m.specs) > 0 {
-		return m.specs[0], true
+func (b *actionBuilders) find(name string) (Spec, bool) {
+	if name == "" && len(b.specs) > 0 {
+		return b.specs[0], true
 	}
-	i := slices.IndexFunc(m.specs, func(s Spec) bool { return s.Name == name })
+	i := slices.IndexFunc(b.specs, func(s Spec) bool { return s.Name == name })
 	if i < 0 {
 		return Spec{}, false
 	}
-	return m.specs[i], true
+	return b.specs[i], true
 }
 
 // errNoCache means that a rule refers to a cache that is not defined.
 var errNoCache = errors.New("unknown cache")
 
-func (m *actionBuilders) unknownCacheError(name string) error {
+func (b *actionBuilders) unknownCacheError(name string) error {
 	switch {
 	case strings.Contains(name, "@"):
 		return fmt.Errorf("%w %q: caches on remote servers are not supported; use the cluster option to replicate caches to every node",
 			errNoCache, name)
-	case len(m.specs) == 0:
+	case len(b.specs) == 0:
 		return fmt.Errorf("%w: define one with cache2 = name=NAME,items=1000", errNoCache)
 	}
-	names := make([]string, len(m.specs))
-	for i, spec := range m.specs {
+	names := make([]string, len(b.specs))
+	for i, spec := range b.specs {
 		names[i] = spec.Name
 	}
 	return fmt.Errorf("%w %q (defined: %s)", errNoCache, name, strings.Join(names, ", "))

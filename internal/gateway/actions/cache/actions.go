@@ -35,10 +35,10 @@ func (i Item) text() string {
 }
 
 // serve builds cache: and cache-continue:, which respond with a cached item.
-func (m *actionBuilders) serve(then router.Verdict) router.ActionBuilder {
+func (b *actionBuilders) serve(then router.Verdict) router.ActionBuilder {
 	return func(args string, s *router.RuleScope) (router.Action, error) {
-		a, keys, err := m.newAccessor(args, s, "content_type", "content_encoding", "mime", "no_offload", "nocl", "no_cl", "no_content_length")
-		if errors.Is(err, errNoCache) && len(m.specs) > 0 {
+		a, keys, err := b.newAccessor(args, s, "content_type", "content_encoding", "mime", "no_offload", "nocl", "no_cl", "no_content_length")
+		if errors.Is(err, errNoCache) && len(b.specs) > 0 {
 			// Accept an unknown cache, as uWSGI does. This is harmless: the next rule handles the request.
 			s.Noticef("%s: %v; every lookup will miss", s.Name, err)
 			return func(*router.Request) router.Verdict { return router.Next }, nil
@@ -76,36 +76,36 @@ type itemResponse struct {
 	noLength    bool
 }
 
-func (p *itemResponse) send(r *router.Request, item Item) {
+func (i *itemResponse) send(r *router.Request, item Item) {
 	body := item.text()
-	contentType := p.contentType
-	if p.mime {
-		if t := p.types.ForFile(p.key.Expand(r)); t != "" {
+	contentType := i.contentType
+	if i.mime {
+		if t := i.types.ForFile(i.key.Expand(r)); t != "" {
 			contentType = t
 		}
 	}
 	r.StartResponse(http.StatusOK, "")
 	header := r.Header()
 	header.Set("Content-Type", contentType)
-	if encoding := p.encoding.Expand(r); encoding != "" {
+	if encoding := i.encoding.Expand(r); encoding != "" {
 		header.Set("Content-Encoding", encoding)
 	}
 	if item.Expires > 0 {
 		header.Set("Expires", time.Now().Add(item.Expires).UTC().Format(http.TimeFormat))
 	}
-	if !p.noLength {
+	if !i.noLength {
 		header.Set("Content-Length", strconv.Itoa(len(body)))
 	}
 	r.WriteString(body) // a write error means that the client disconnected
-	if p.noLength {
+	if i.noLength {
 		r.Flush() // otherwise net/http adds a Content-Length
 	}
 }
 
 // variable builds cachevar:, which copies an item into a request variable. With as_num, a text item is converted to its
 // leading number. A miss leaves the variable unchanged.
-func (m *actionBuilders) variable(args string, s *router.RuleScope) (router.Action, error) {
-	a, keys, err := m.newAccessor(args, s, "var", "num", "as_num")
+func (b *actionBuilders) variable(args string, s *router.RuleScope) (router.Action, error) {
+	a, keys, err := b.newAccessor(args, s, "var", "num", "as_num")
 	if err != nil {
 		return nil, err
 	}
@@ -132,8 +132,8 @@ func (m *actionBuilders) variable(args string, s *router.RuleScope) (router.Acti
 
 // set builds cacheset:, which adds an item. As in uWSGI, an existing key fails the request; rules that allow something
 // only once depend on this.
-func (m *actionBuilders) set(args string, s *router.RuleScope) (router.Action, error) {
-	a, keys, err := m.newAccessor(args, s, "value", "expires")
+func (b *actionBuilders) set(args string, s *router.RuleScope) (router.Action, error) {
+	a, keys, err := b.newAccessor(args, s, "value", "expires")
 	if err != nil {
 		return nil, err
 	}
@@ -158,9 +158,9 @@ func (m *actionBuilders) set(args string, s *router.RuleScope) (router.Action, e
 
 // math builds cacheinc:, cachedec:, cachemul: and cachediv:. var=NAME receives the new value, so that a rate limiter
 // can increment and test a counter atomically.
-func (m *actionBuilders) math(op Operation, amount int64) router.ActionBuilder {
+func (b *actionBuilders) math(op Operation, amount int64) router.ActionBuilder {
 	return func(args string, s *router.RuleScope) (router.Action, error) {
-		a, keys, err := m.newAccessor(args, s, "value", "expires", "var")
+		a, keys, err := b.newAccessor(args, s, "value", "expires", "var")
 		if err != nil {
 			return nil, err
 		}
@@ -206,8 +206,8 @@ func parseExpires(keys map[string]string) (time.Duration, error) {
 }
 
 // inCache builds the incache: condition. With unavailable=open, an unavailable cache counts as a miss.
-func (m *actionBuilders) inCache(args string, s *router.RuleScope) (router.Condition, error) {
-	a, _, err := m.newAccessor(args, s)
+func (b *actionBuilders) inCache(args string, s *router.RuleScope) (router.Condition, error) {
+	a, _, err := b.newAccessor(args, s)
 	if err != nil {
 		return nil, err
 	}

@@ -75,22 +75,22 @@ const retryAfter = time.Second
 
 // Registry returns the cache actions and the incache: condition. Rules that name no cache use the first of specs.
 func Registry(caches Backend, specs []Spec) router.Registry {
-	m := &actionBuilders{caches: caches, specs: specs}
+	builders := &actionBuilders{caches: caches, specs: specs}
 	return router.Registry{
 		Actions: map[string]router.ActionBuilder{
-			"cache":          m.serve(router.Break),
-			"cache-continue": m.serve(router.Next),
-			"cachevar":       m.variable,
-			"cacheset":       m.set,
-			"cachestore":     m.store,
-			"cache-store":    m.store,
-			"cacheinc":       m.math(Add, 1),
-			"cachedec":       m.math(Subtract, 1),
-			"cachemul":       m.math(Multiply, 2),
-			"cachediv":       m.math(Divide, 2),
+			"cache":          builders.serve(router.Break),
+			"cache-continue": builders.serve(router.Next),
+			"cachevar":       builders.variable,
+			"cacheset":       builders.set,
+			"cachestore":     builders.store,
+			"cache-store":    builders.store,
+			"cacheinc":       builders.math(Add, 1),
+			"cachedec":       builders.math(Subtract, 1),
+			"cachemul":       builders.math(Multiply, 2),
+			"cachediv":       builders.math(Divide, 2),
 		},
 		Conditions: map[string]router.ConditionBuilder{
-			"incache": m.inCache,
+			"incache": builders.inCache,
 		},
 	}
 }

@@ -16,8 +16,8 @@ import (
 // store builds cachestore:, which stores the response body after it has been sent completely. It sees the body as
 // transformed by the filters added before it. A storage error is only logged, because the client already has its
 // response.
-func (m *actionBuilders) store(args string, s *router.RuleScope) (router.Action, error) {
-	a, keys, err := m.newAccessor(args, s, "gzip", "value", "status", "code", "expires", "content_encoding")
+func (b *actionBuilders) store(args string, s *router.RuleScope) (router.Action, error) {
+	a, keys, err := b.newAccessor(args, s, "gzip", "value", "status", "code", "expires", "content_encoding")
 	if err != nil {
 		return nil, err
 	}
@@ -32,7 +32,7 @@ func (m *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 	if keys["gzip"] != "" && keys["content_encoding"] != "" {
 		return nil, errors.New("gzip= and content_encoding= cannot be combined: gzip= requires an unencoded body")
 	}
-	if spec, _ := m.find(a.cache); !spec.Local {
+	if spec, _ := b.find(a.cache); !spec.Local {
 		s.Noticef("%s: cache %s is replicated, so stored pages survive a restart, unlike in uWSGI; "+
 			"add scope=node to its cache2 option to start with an empty cache", s.Name, a.cache)
 	}
@@ -100,10 +100,10 @@ func Gzip(body []byte) []byte {
 // URI, and passes all other requests to next. Unlike in uWSGI, the routing rules run first, so their access
 // restrictions apply. An empty cache name selects the first cache.
 func NewHandler(caches Backend, specs []Spec, types router.MIMETypes, cache string, next func(*router.Request)) (func(*router.Request), error) {
-	m := &actionBuilders{caches: caches, specs: specs}
-	spec, ok := m.find(cache)
+	builders := &actionBuilders{caches: caches, specs: specs}
+	spec, ok := builders.find(cache)
 	if !ok {
-		return nil, m.unknownCacheError(cache)
+		return nil, builders.unknownCacheError(cache)
 	}
 	a := &cacheAccessor{caches: caches, action: "check-cache", cache: spec.Name, failOpen: true, timeout: defaultTimeout}
 	if spec.Local {
@@ -124,11 +124,11 @@ func NewHandler(caches Backend, specs []Spec, types router.MIMETypes, cache stri
 			return
 		}
 		path, _ := r.Var("PATH_INFO")
-		p := itemResponse{contentType: "text/html"}
+		response := itemResponse{contentType: "text/html"}
 		if t := types.ForFile(path); t != "" {
-			p.contentType = t
+			response.contentType = t
 		}
-		p.send(r, item)
+		response.send(r, item)
 	}, nil
 }
 
@@ -163,19 +163,19 @@ type CheckOption struct {
 
 // Validate checks c against the configured caches and returns all errors, joined.
 func (c Config) Validate(specs []Spec) error {
-	m := &actionBuilders{specs: specs}
+	builders := &actionBuilders{specs: specs}
 	var errs []error
 	for _, p := range c.Presets {
-		if _, ok := m.find(p.Cache); !ok {
-			errs = append(errs, p.wrapError(m.unknownCacheError(p.Cache)))
+		if _, ok := builders.find(p.Cache); !ok {
+			errs = append(errs, p.wrapError(builders.unknownCacheError(p.Cache)))
 		}
 		if p.Key == "" || p.Value == "" {
 			errs = append(errs, fmt.Errorf("%s: add-cache-item: expected [CACHE ]KEY=VALUE with a non-empty key and value", p.Where))
 		}
 	}
 	if c.Check != nil {
-		if _, ok := m.find(c.Check.Cache); !ok {
-			errs = append(errs, fmt.Errorf("%s: check-cache: %w", c.Check.Where, m.unknownCacheError(c.Check.Cache)))
+		if _, ok := builders.find(c.Check.Cache); !ok {
+			errs = append(errs, fmt.Errorf("%s: check-cache: %w", c.Check.Where, builders.unknownCacheError(c.Check.Cache)))
 		}
 	}
 	return errors.Join(errs...)

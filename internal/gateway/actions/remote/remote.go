@@ -65,28 +65,28 @@ type serverClient struct {
 	idle       chan *conn // nil if the address depends on the request
 }
 
-func (t *serverClient) parseArgs(keys map[string]string, s *router.RuleScope) error {
-	t.action = s.Name
-	t.addr = s.ParseTemplate(keys["addr"])
-	t.key = s.ParseTemplate(keys["key"])
-	t.timeout = defaultTimeout
+func (sc *serverClient) parseArgs(keys map[string]string, s *router.RuleScope) error {
+	sc.action = s.Name
+	sc.addr = s.ParseTemplate(keys["addr"])
+	sc.key = s.ParseTemplate(keys["key"])
+	sc.timeout = defaultTimeout
 	switch {
 	case keys["addr"] == "":
 		return errors.New("missing addr=HOST:PORT, or the path of a unix socket")
 	case keys["key"] == "":
 		return errors.New("missing key=")
 	}
-	if addr, ok := t.addr.Constant(); ok {
+	if addr, ok := sc.addr.Constant(); ok {
 		if _, err := network(addr); err != nil {
 			return err
 		}
-		t.idle = make(chan *conn, maxIdleConns)
-		s.OnClose(t.closeIdle)
+		sc.idle = make(chan *conn, maxIdleConns)
+		s.OnClose(sc.closeIdle)
 	}
 	switch keys["unavailable"] {
 	case "", "open":
 	case "closed":
-		t.failClosed = true
+		sc.failClosed = true
 	default:
 		return fmt.Errorf("unavailable=%s: expected open or closed", keys["unavailable"])
 	}
@@ -95,14 +95,14 @@ func (t *serverClient) parseArgs(keys map[string]string, s *router.RuleScope) er
 		if err != nil || d <= 0 {
 			return fmt.Errorf("deadline=%s: expected a duration such as 500ms", text)
 		}
-		t.timeout = d
+		sc.timeout = d
 	}
 	return nil
 }
 
-func (t *serverClient) closeIdle() {
-	for len(t.idle) > 0 {
-		c := <-t.idle
+func (sc *serverClient) closeIdle() {
+	for len(sc.idle) > 0 {
+		c := <-sc.idle
 		c.Close()
 	}
 }
@@ -146,22 +146,22 @@ func (c *conn) readLine() (string, error) {
 
 // withConn calls do with a connection. If the server had closed a pooled connection, withConn retries on another, so do
 // must be idempotent. do reports whether the connection can be reused.
-func (t *serverClient) withConn(ctx context.Context, r *router.Request, do func(c *conn) (reusable bool, err error)) error {
+func (sc *serverClient) withConn(ctx context.Context, r *router.Request, do func(c *conn) (reusable bool, err error)) error {
 	for {
-		c, err := t.connect(ctx, r)
+		c, err := sc.connect(ctx, r)
 		if err != nil {
 			return err
 		}
 		stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
-		c.SetDeadline(time.Now().Add(t.timeout))
+		c.SetDeadline(time.Now().Add(sc.timeout))
 		c.replied = false
 		reusable, err := do(c)
 		stopped := stop()
-		if reusable && stopped && err == nil && t.idle != nil && c.r.Buffered() == 0 {
+		if reusable && stopped && err == nil && sc.idle != nil && c.r.Buffered() == 0 {
 			c.reused = true
 			c.idleSince = time.Now()
 			select {
-			case t.idle <- c:
+			case sc.idle <- c:
 				return nil
 			default:
 			}
@@ -180,10 +180,10 @@ func isConnClosed(err error) bool {
 	return errors.Is(err, io.EOF) || (errors.As(err, &op) && !op.Timeout())
 }
 
-func (t *serverClient) connect(ctx context.Context, r *router.Request) (*conn, error) {
+func (sc *serverClient) connect(ctx context.Context, r *router.Request) (*conn, error) {
 	for {
 		select {
-		case c := <-t.idle:
+		case c := <-sc.idle:
 			if time.Since(c.idleSince) < idleTimeout {
 				return c, nil
 			}
@@ -191,12 +191,12 @@ func (t *serverClient) connect(ctx context.Context, r *router.Request) (*conn, e
 			continue
 		default:
 		}
-		addr := t.addr.Expand(r)
+		addr := sc.addr.Expand(r)
 		kind, err := network(addr)
 		if err != nil {
 			return nil, err
 		}
-		d := net.Dialer{Timeout: t.timeout}
+		d := net.Dialer{Timeout: sc.timeout}
 		raw, err := d.DialContext(ctx, kind, addr)
 		if err != nil {
 			return nil, err
@@ -269,7 +269,7 @@ func (f *fetchAction) run(r *router.Request) router.Verdict {
 	return router.Next
 }
 
-func (t *serverClient) wrapError(err error) error { return fmt.Errorf("%s: %w", t.action, err) }
+func (sc *serverClient) wrapError(err error) error { return fmt.Errorf("%s: %w", sc.action, err) }
 
 // send streams the item to the client without buffering it. If the item is truncated, send aborts the client's
 // connection, so that the response does not appear complete.
@@ -296,11 +296,11 @@ type timeoutReader struct {
 	timeout time.Duration
 }
 
-func (p *timeoutReader) Read(b []byte) (int, error) {
-	if p.r.Buffered() == 0 {
-		p.SetReadDeadline(time.Now().Add(p.timeout))
+func (r *timeoutReader) Read(b []byte) (int, error) {
+	if r.r.Buffered() == 0 {
+		r.SetReadDeadline(time.Now().Add(r.timeout))
 	}
-	return p.r.Read(b)
+	return r.r.Read(b)
 }
 
 // store builds memcachedstore: and redisstore:, which store the body of a 200 response after it has been sent
@@ -312,8 +312,8 @@ func store(p cacheProtocol) router.ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
-		t := &serverClient{}
-		if err := t.parseArgs(keys, s); err != nil {
+		client := &serverClient{}
+		if err := client.parseArgs(keys, s); err != nil {
 			return nil, err
 		}
 		expires, err := strconv.ParseInt(cmp.Or(keys["expires"], "0"), 10, 32)
@@ -321,9 +321,9 @@ func store(p cacheProtocol) router.ActionBuilder {
 			return nil, fmt.Errorf("expires=%s: expected a number of seconds", keys["expires"])
 		}
 		return func(r *router.Request) router.Verdict {
-			key := t.key.Expand(r)
+			key := client.key.Expand(r)
 			if err := p.checkKey(key); err != nil {
-				r.LogError(t.wrapError(err))
+				r.LogError(client.wrapError(err))
 				return router.Next
 			}
 			coding := r.TrackEncoding()
@@ -332,14 +332,14 @@ func store(p cacheProtocol) router.ActionBuilder {
 					return nil
 				}
 				// The client may disconnect as soon as it has the response, so ignore cancellation.
-				ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), t.timeout)
+				ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), client.timeout)
 				defer cancel()
-				err := t.withConn(ctx, r, func(c *conn) (bool, error) {
+				err := client.withConn(ctx, r, func(c *conn) (bool, error) {
 					err := p.put(c, key, body, expires)
 					return err == nil, err
 				})
 				if err != nil {
-					r.LogError(t.wrapError(err))
+					r.LogError(client.wrapError(err))
 				}
 				return nil
 			})

@@ -51,60 +51,60 @@ type fileFilter struct {
 	failed          bool
 }
 
-func (k *fileFilter) Write(p []byte) (int, error) {
-	if len(p) > 0 && !k.failed && k.out.Status() == http.StatusOK && k.encodingMatches() {
-		k.writeFile(p)
+func (f *fileFilter) Write(p []byte) (int, error) {
+	if len(p) > 0 && !f.failed && f.out.Status() == http.StatusOK && f.encodingMatches() {
+		f.writeFile(p)
 	}
-	return k.out.Write(p)
+	return f.out.Write(p)
 }
 
-func (k *fileFilter) writeFile(p []byte) {
+func (f *fileFilter) writeFile(p []byte) {
 	var err error
-	if k.file == nil {
-		k.file, err = os.CreateTemp(filepath.Dir(k.name), "."+filepath.Base(k.name)+".*")
+	if f.file == nil {
+		f.file, err = os.CreateTemp(filepath.Dir(f.name), "."+filepath.Base(f.name)+".*")
 	}
 	if err == nil {
-		_, err = k.file.Write(p)
+		_, err = f.file.Write(p)
 	}
-	k.abandonOnError(err)
+	f.abandonOnError(err)
 }
 
 // abandonOnError logs a non-nil err and stops writing the file. The client's response is not affected.
-func (k *fileFilter) abandonOnError(err error) {
+func (f *fileFilter) abandonOnError(err error) {
 	if err == nil {
 		return
 	}
-	k.failed = true
-	k.out.Request().LogError(fmt.Errorf("tofile: %w", err))
-	k.Discard()
+	f.failed = true
+	f.out.Request().LogError(fmt.Errorf("tofile: %w", err))
+	f.Discard()
 }
 
-func (k *fileFilter) Flush() error { return k.out.Flush() }
+func (f *fileFilter) Flush() error { return f.out.Flush() }
 
-func (k *fileFilter) Close() error {
-	if k.file == nil {
+func (f *fileFilter) Close() error {
+	if f.file == nil {
 		return nil
 	}
-	if k.out.ClientGone() {
-		k.Discard()
+	if f.out.ClientGone() {
+		f.Discard()
 		return nil
 	}
-	err := errors.Join(k.file.Chmod(0o644), k.file.Close())
+	err := errors.Join(f.file.Chmod(0o644), f.file.Close())
 	if err == nil {
-		err = os.Rename(k.file.Name(), k.name)
+		err = os.Rename(f.file.Name(), f.name)
 	}
 	if err == nil {
-		k.file = nil
+		f.file = nil
 	}
-	k.abandonOnError(err)
+	f.abandonOnError(err)
 	return nil
 }
 
 // Discard removes the incomplete temporary file.
-func (k *fileFilter) Discard() {
-	if k.file != nil {
-		k.file.Close()
-		os.Remove(k.file.Name()) // on error, only a hidden file is left behind
-		k.file = nil
+func (f *fileFilter) Discard() {
+	if f.file != nil {
+		f.file.Close()
+		os.Remove(f.file.Name()) // on error, only a hidden file is left behind
+		f.file = nil
 	}
 }

@@ -24,13 +24,13 @@ const minSubstringSecretLen = 6
 
 // NewRedactor returns a Redactor that also removes the given secrets.
 func NewRedactor(secrets ...string) Redactor {
-	var f Redactor
+	var redactor Redactor
 	var all []string
 	for _, s := range secrets {
 		switch quoted := regexp.QuoteMeta(s); {
 		case s == "":
 		case !utf8.ValidString(s):
-			f.raw = append(f.raw, s)
+			redactor.raw = append(redactor.raw, s)
 		case len(s) < minSubstringSecretLen:
 			all = append(all, `\b`+quoted+`\b`)
 		default:
@@ -39,12 +39,12 @@ func NewRedactor(secrets ...string) Redactor {
 	}
 	// Match the longest first, so that no suffix remains when one secret is a prefix of another.
 	longest := func(a, b string) int { return len(b) - len(a) }
-	slices.SortFunc(f.raw, longest)
+	slices.SortFunc(redactor.raw, longest)
 	slices.SortFunc(all, longest)
 	if len(all) > 0 {
-		f.known = regexp.MustCompile(strings.Join(all, "|"))
+		redactor.known = regexp.MustCompile(strings.Join(all, "|"))
 	}
-	return f
+	return redactor
 }
 
 // A name suggests a secret if it contains one of secretWords or ends with one of secretSuffixes. The suffix rule
@@ -78,35 +78,35 @@ func Mask(text, mark string) string {
 }
 
 // Text returns text with secrets replaced by Placeholder.
-func (f Redactor) Text(text string) string {
-	for _, secret := range f.raw {
+func (rd Redactor) Text(text string) string {
+	for _, secret := range rd.raw {
 		text = strings.ReplaceAll(text, secret, Placeholder)
 	}
-	if f.known != nil {
-		text = f.known.ReplaceAllLiteralString(text, Placeholder)
+	if rd.known != nil {
+		text = rd.known.ReplaceAllLiteralString(text, Placeholder)
 	}
 	text = Mask(secretField.ReplaceAllString(text, "${1} "+Placeholder), Placeholder)
 	return secretUser.ReplaceAllString(text, "${1}"+Placeholder+"@")
 }
 
 // Event returns a copy of e with secrets redacted. It does not modify the maps or the request of e.
-func (f Redactor) Event(e Event) Event {
-	e.Text = f.Text(e.Text)
-	e.Key = f.Text(e.Key)
-	e.Tags = f.values(e.Tags)
+func (rd Redactor) Event(e Event) Event {
+	e.Text = rd.Text(e.Text)
+	e.Key = rd.Text(e.Key)
+	e.Tags = rd.values(e.Tags)
 	if e.Request != nil {
 		r := *e.Request
-		r.URL = f.Text(r.URL)
-		r.Header = f.values(r.Header)
+		r.URL = rd.Text(r.URL)
+		r.Header = rd.values(r.Header)
 		e.Request = &r
 	}
 	return e
 }
 
-func (f Redactor) values(of map[string]string) map[string]string {
+func (rd Redactor) values(of map[string]string) map[string]string {
 	of = maps.Clone(of)
 	for name, value := range of {
-		of[name] = f.Text(value)
+		of[name] = rd.Text(value)
 		if secretName.MatchString(name) {
 			of[name] = Placeholder
 		}
