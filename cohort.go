@@ -75,14 +75,17 @@ func New(args ...string) (*Node, error) {
 		path = args[0]
 		args = args[1:]
 	}
+
 	cfg, err := config.Load(path, args, os.LookupEnv)
 	if err != nil {
 		return nil, err
 	}
+
 	process, err := procsetup.Apply(context.Background(), cfg, false, slog.Default())
 	if err != nil {
 		return nil, err
 	}
+
 	n := &Node{cfg: cfg, ready: make(chan struct{})}
 	n.deps.Process = process
 	n.deps.Embedding.Handlers = map[string]http.Handler{}

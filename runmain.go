@@ -35,6 +35,7 @@ func run(ctx context.Context, args []string, prepare func(*Node), stderr io.Writ
 		fmt.Fprintln(stderr, err)
 		return 2
 	}
+
 	prepare(n)
 	hangups := make(chan os.Signal, 1)
 	signal.Notify(hangups, syscall.SIGHUP)
@@ -45,6 +46,7 @@ func run(ctx context.Context, args []string, prepare func(*Node), stderr io.Writ
 			cmp.Or(n.Log, slog.Default()).Warn("ignoring SIGHUP: an embedded node cannot reload; restart the program instead")
 		}
 	})
+
 	if err := n.Run(ctx); err != nil {
 		fmt.Fprintln(stderr, err)
 		return 1

@@ -106,6 +106,7 @@ func NewNetworkClient(urls []string, token string, tlsConfig *tls.Config) (*Clie
 	if len(urls) == 0 || token == "" || strings.ContainsFunc(token, func(r rune) bool { return r < '!' || r > '~' }) {
 		return nil, Errorf(BadRequest, "the network API requires a URL, and a token of printable ASCII characters without spaces")
 	}
+
 	c := &Client{token: token}
 	for i, text := range urls {
 		u, err := url.Parse(text)
@@ -114,10 +115,12 @@ func NewNetworkClient(urls []string, token string, tlsConfig *tls.Config) (*Clie
 		}
 		c.urls = append(c.urls, u.Scheme+"://"+u.Host)
 	}
+
 	dialer := net.Dialer{Timeout: notReadyWindow} // a node that reloads delays new connections
 	if len(urls) > 1 {
 		dialer.Timeout = connectTimeout
 	}
+
 	c.http.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	c.http.Transport = &http.Transport{
 		DialContext: dialer.DialContext, TLSClientConfig: tlsConfig.Clone(), TLSHandshakeTimeout: dialer.Timeout,
@@ -334,6 +337,7 @@ func (c *Client) call(ctx context.Context, r request) error {
 			if r.wait != nil && *r.wait > 0 && (i > 0 || !giveUp.IsZero()) {
 				*r.wait = max(0, time.Until(waitEnd))
 			}
+
 			sent, err := c.attempt(ctx, c.urls[node], r)
 			if err == nil {
 				return nil
@@ -341,14 +345,17 @@ func (c *Client) call(ctx context.Context, r request) error {
 			if err.Kind.HTTPStatus() < http.StatusInternalServerError {
 				return err // every node would respond alike
 			}
+
 			c.preferred.CompareAndSwap(node, (node+1)%count)
 			if ctx.Err() != nil || (sent && err.Kind != NotReady && !r.idempotent) {
 				return err
 			}
+
 			if failure == nil || failure.Kind != NotReady {
 				failure = err
 			}
 		}
+
 		if giveUp.IsZero() {
 			giveUp = time.Now().Add(max(0, time.Until(waitEnd)) + notReadyWindow)
 		}
@@ -367,6 +374,7 @@ func (c *Client) attempt(ctx context.Context, base string, r request) (sent bool
 	defer cancel(nil)
 	watchdog := time.AfterFunc(r.timeout+clientTimeoutMargin, func() { cancel(context.DeadlineExceeded) })
 	defer watchdog.Stop()
+
 	if r.probe {
 		wg.Go(func() {
 			for pause := r.timeout - DefaultTimeout; ; pause = DefaultTimeout {
@@ -381,6 +389,7 @@ func (c *Client) attempt(ctx context.Context, base string, r request) (sent bool
 			}
 		})
 	}
+
 	// net/http moves a POST to another connection only if it wrote nothing to the first, so the last one decides.
 	var connected atomic.Bool
 	err = c.send(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
@@ -399,28 +408,34 @@ func (c *Client) send(ctx context.Context, base string, r request) *Error {
 			return &Error{BadRequest, err.Error()}
 		}
 	}
+
 	req, err := http.NewRequestWithContext(ctx, r.method, base+r.path, bytes.NewReader(body))
 	if err != nil {
 		return &Error{BadRequest, err.Error()}
 	}
+
 	if c.token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.token)
 	}
+
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return c.unreachable(ctx, base, err)
 	}
 	defer resp.Body.Close()
+
 	if w, ok := r.into.(io.Writer); ok && resp.StatusCode == http.StatusOK {
 		if _, err := io.Copy(w, resp.Body); err != nil {
 			return Errorf(Failed, "download backup: %v", err)
 		}
 		return nil
 	}
+
 	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	if err != nil {
 		return c.unreachable(ctx, base, err)
 	}
+
 	if resp.StatusCode != http.StatusOK {
 		e := &Error{}
 		if err := json.Unmarshal(data, e); err != nil || e.Message == "" || e.Kind == "" {
@@ -428,6 +443,7 @@ func (c *Client) send(ctx context.Context, base string, r request) *Error {
 		}
 		return e
 	}
+
 	if r.into == nil {
 		return nil
 	}

@@ -95,6 +95,7 @@ func (t *ackTable) record(id string, a ack) {
 	if a.Index == 0 || id == t.self {
 		return
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	all := t.acks[id]

@@ -39,6 +39,7 @@ func (g *Group) catchUpLocally(ctx context.Context) error {
 		if !errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrOutcomeUnknown) {
 			return err
 		}
+
 		select {
 		case <-time.After(maxBackoff):
 		case <-ctx.Done():

@@ -56,10 +56,12 @@ func (bt *batcher) do(ctx context.Context, o []byte) (op.Result, error) {
 	if len(o) > op.MaxOp {
 		return op.Result{Code: op.TooBig}, nil
 	}
+
 	b, i, err := bt.q.join(ctx, o)
 	if err != nil {
 		return op.Result{}, bt.g.wrapWaitError(err, false)
 	}
+
 	select {
 	case <-b.done:
 	case <-ctx.Done():
@@ -101,6 +103,7 @@ func (bt *batcher) run(ctx context.Context) {
 			runtime.Gosched()
 			bt.inFlight = bt.q.take()
 		}
+
 		if bt.inFlight != nil && (bt.isAbandoned() || bt.retryExpired()) {
 			bt.complete(nil, ErrOutcomeUnknown) // all callers left, or a retry would no longer be deduplicated
 			continue
@@ -108,6 +111,7 @@ func (bt *batcher) run(ctx context.Context) {
 		if v.leader != bt.g.o.ID {
 			bt.q.rejectForwarded(forwardReply{status: statusNotLeader, leader: v.leader})
 		}
+
 		switch {
 		case v.leading && bt.paused.Load():
 			bt.wait(ctx, v, minBackoff)
@@ -144,10 +148,12 @@ func (bt *batcher) gather() {
 		return
 	}
 	defer bt.q.setTarget(0)
+
 	start := time.Now()
 	defer func() { bt.waited = time.Since(start) }()
 	timer := time.NewTimer(plan.wait)
 	defer timer.Stop()
+
 	for !bt.q.setTarget(plan.ops) {
 		select {
 		case <-bt.q.wake:
@@ -188,12 +194,14 @@ func (bt *batcher) wait(ctx context.Context, v *leaderView, d time.Duration) {
 			wake = nil // new ops must not cut the backoff short
 		}
 	}
+
 	var timer <-chan time.Time
 	if d > 0 {
 		t := time.NewTimer(d)
 		defer t.Stop()
 		timer = t.C
 	}
+
 	select {
 	case <-wake:
 	case <-v.changed:
@@ -255,6 +263,7 @@ func (bt *batcher) executeAsLeader(ctx context.Context, v *leaderView) {
 		}
 		own = bt.chunk[1:]
 	}
+
 	forwarded := bt.q.takeForwarded(bt.count, len(own))
 	if own == nil && len(forwarded) == 0 {
 		if d := bt.tickDue(); d >= 0 {
@@ -262,11 +271,13 @@ func (bt *batcher) executeAsLeader(ctx context.Context, v *leaderView) {
 			return
 		}
 	}
+
 	start := time.Now()
 	results, err := bt.execute(ctx, v, own, forwarded)
 	if err == nil {
 		bt.planGather(start, forwarded, true)
 	}
+
 	switch {
 	case err != nil:
 		bt.g.log.Debug("batch failed on the leader; retrying", "err", err)
@@ -285,10 +296,12 @@ func (bt *batcher) forwardToLeader(ctx context.Context, v *leaderView) {
 		bt.complete(nil, ErrOutcomeUnknown)
 		return
 	}
+
 	to := v.leader
 	if bt.leaderHint != "" && bt.leaderHint != bt.g.o.ID {
 		to = bt.leaderHint
 	}
+
 	bt.leaderHint = ""
 	bt.forwarded.Add(1)
 	start := time.Now()
@@ -296,6 +309,7 @@ func (bt *batcher) forwardToLeader(ctx context.Context, v *leaderView) {
 	stop := cancelOn(attempt, cancel, v.changed, bt.inFlight.abandoned)
 	b, err := bt.g.o.RPC.Call(attempt, to, bt.kind, bt.chunk)
 	stop()
+
 	var reply forwardReply
 	if err == nil {
 		reply, err = parseForwardReply(b, bt.count)
@@ -305,6 +319,7 @@ func (bt *batcher) forwardToLeader(ctx context.Context, v *leaderView) {
 		bt.backOff(ctx, v)
 		return
 	}
+
 	switch reply.status {
 	case statusOK:
 		bt.planGather(start, nil, false)
@@ -325,6 +340,7 @@ func (bt *batcher) acceptResults(results []op.Result) {
 		bt.complete(bt.results, nil)
 		return
 	}
+
 	c, _ := op.ParseChunk(bt.chunk[1:])
 	body := make([]byte, headerReserve, headerReserve+len(bt.chunk))
 	for i := 0; i < bt.count; i++ {
@@ -332,6 +348,7 @@ func (bt *batcher) acceptResults(results []op.Result) {
 			body = op.AppendBytes(body, o)
 		}
 	}
+
 	bt.count -= len(results)
 	bt.chunk = prependHeader(body, bt.client, c.First+uint64(len(results)), bt.count)
 	bt.backoff = 0
@@ -350,6 +367,7 @@ func cancelOn(ctx context.Context, cancel context.CancelFunc, a, b <-chan struct
 		}
 		cancel()
 	}()
+
 	return func() {
 		cancel()
 		<-done
@@ -362,10 +380,12 @@ func (bt *batcher) handle(ctx context.Context, payload []byte) ([]byte, error) {
 	if len(payload) == 0 || payload[0] > flagRelay {
 		return []byte{statusMalformed}, nil
 	}
+
 	c, ok := op.ParseChunk(payload[1:])
 	if !ok || len(c.Client) > maxClientIDLen {
 		return []byte{statusMalformed}, nil
 	}
+
 	v := bt.g.view.Load()
 	if v.leader != bt.g.o.ID {
 		if payload[0] == flagRelay && v.leader != "" {
@@ -375,10 +395,12 @@ func (bt *batcher) handle(ctx context.Context, payload []byte) ([]byte, error) {
 		}
 		return forwardReply{status: statusNotLeader, leader: v.leader}.encode(0), nil
 	}
+
 	f := &forwardedChunk{chunk: slices.Clone(payload[1:]), count: c.Count, reply: make(chan forwardReply, 1)}
 	if err := bt.q.add(f); err != nil {
 		return forwardReply{status: statusNotLeader}.encode(0), nil
 	}
+
 	select {
 	case reply := <-f.reply:
 		return reply.encode(op.MaxChunk), nil

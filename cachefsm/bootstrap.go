@@ -32,6 +32,7 @@ func ShouldBootstrap(self BootstrapCandidate, all []BootstrapCandidate, expect i
 	if expect < 1 || self.Client {
 		return nil, false
 	}
+
 	for _, c := range all {
 		if c.ClusterID != "" || !c.NoState {
 			return nil, false
@@ -44,11 +45,13 @@ func ShouldBootstrap(self BootstrapCandidate, all []BootstrapCandidate, expect i
 		}
 		voters = append(voters, c.ID)
 	}
+
 	slices.Sort(voters)
 	voters = slices.Compact(voters)
 	if len(voters) < expect || voters[0] != self.ID {
 		return nil, false
 	}
+
 	n := min(len(voters), maxVoters)
 	if n == maxVoters-1 {
 		n-- // avoid six voters; see promoteCaughtUp

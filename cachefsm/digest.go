@@ -170,6 +170,7 @@ func (g *Group) computeDigests(ctx context.Context) {
 				warm = true
 				d.ready.Store(true)
 			}
+
 			index := d.index.Load()
 			if index != 0 && index == atLastTick && index != hashed {
 				f.mu.Lock()

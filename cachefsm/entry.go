@@ -33,13 +33,16 @@ func (g *Group) appendEntry(_ context.Context, v *leaderView, own []byte, forwar
 	for _, f := range forwarded {
 		size += len(f.chunk) + 4
 	}
+
 	e := op.AppendEntryHeader(make([]byte, 0, size), g.stamps.next(v, g.o.Clock.Now()))
 	if own != nil {
 		e = op.AppendBytes(e, own)
 	}
+
 	for _, f := range forwarded {
 		e = op.AppendBytes(e, f.chunk)
 	}
+
 	out, err := g.commit(v, e)
 	if err != nil {
 		for _, f := range forwarded {
@@ -47,16 +50,19 @@ func (g *Group) appendEntry(_ context.Context, v *leaderView, own []byte, forwar
 		}
 		return nil, fmt.Errorf("append entry: %w", err)
 	}
+
 	g.lastAppend = time.Now()
 	if own == nil && len(forwarded) == 0 {
 		g.ticks.Add(1)
 	}
+
 	i := 0
 	var results []op.Result
 	if own != nil {
 		results = out.chunk(0)
 		i = 1
 	}
+
 	for _, f := range forwarded {
 		f.reply <- forwardReply{results: out.chunk(i)}
 		i++
@@ -71,10 +77,12 @@ func (g *Group) commit(v *leaderView, entry []byte) (*applyResult, error) {
 	if g.raft.CurrentTerm() != v.term {
 		return nil, raft.ErrLeadershipLost
 	}
+
 	future := g.raft.Apply(entry, g.o.Timeout)
 	if err := future.Error(); err != nil {
 		return nil, err
 	}
+
 	out, ok := future.Response().(*applyResult)
 	if !ok {
 		return nil, errors.New("the state machine is not available")

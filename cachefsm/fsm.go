@@ -109,15 +109,18 @@ func (f *fsm) applyChunk(out *applyResult, index uint64, b []byte) {
 	if !ok || len(c.Client) > maxClientIDLen {
 		return
 	}
+
 	if out.results == nil {
 		out.results = make([]op.Result, 0, c.Count)
 	}
+
 	if len(c.Client) == 0 {
 		for range c.Count {
 			out.results = append(out.results, f.applyClusterID(&c))
 		}
 		return
 	}
+
 	s := f.sessions.open(c.Client, f.at)
 	for i := range c.Count {
 		o, ok := c.Next()
@@ -140,6 +143,7 @@ func (f *fsm) applyOnce(s *clientSession, index, seq uint64, o []byte) op.Result
 	if p := s.slot(seq); p != nil && p.seq == seq {
 		return p.result
 	}
+
 	r := op.Result{Num: int64(index)}
 	if len(o) == 0 { // see Group.RequestDigest
 		f.digests.requested = true
@@ -174,6 +178,7 @@ func (f *fsm) readChunk(b []byte, limit int) []op.Result {
 	if !ok {
 		return nil
 	}
+
 	out := make([]op.Result, 0, c.Count)
 	size := 0
 	f.mu.RLock()
@@ -294,16 +299,19 @@ func (f *fsm) decode(r io.Reader) (adopt func(), err error) {
 	if v := s.Byte(); s.Err() == nil && v != snapshotVersion {
 		return nil, fmt.Errorf("read snapshot: unsupported version %d", v)
 	}
+
 	id := s.String(maxClientIDLen)
 	at := readTime(s)
 	sessions := readSessions(s)
 	if s.Err() != nil {
 		return nil, fmt.Errorf("read snapshot sessions: %w", s.Err())
 	}
+
 	adoptState, err := f.state.Restore(s)
 	if err != nil {
 		return nil, err
 	}
+
 	return func() {
 		adoptState()
 		f.digests.reset()

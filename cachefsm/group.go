@@ -136,6 +136,7 @@ func (o *Options) setDefaults() {
 	if o.Streams == nil {
 		o.Timeout = min(o.Timeout, singleNodeTimeout)
 	}
+
 	setDefault(&o.ReapAfter, 24*time.Hour)
 	setDefault(&o.BatchOps, 4096)
 	setDefault(&o.BatchBytes, 256<<10)
@@ -144,6 +145,7 @@ func (o *Options) setDefaults() {
 	if o.Clock == nil {
 		o.Clock = clock.System{}
 	}
+
 	if o.WallStart == nil {
 		o.WallStart = time.Now
 	}
@@ -156,6 +158,7 @@ func (o *Options) setDefaults() {
 	if o.OnRollback == nil {
 		o.OnRollback = func(Rollback) {}
 	}
+
 	if o.OnTransfer == nil {
 		o.OnTransfer = func(string, string) {}
 	}
@@ -219,10 +222,12 @@ func Open(o Options) (*Group, error) {
 		g: g, q: newBatchQueue(o.BatchOps, o.BatchBytes), kind: o.Kinds.Apply, execute: g.appendEntry, tickDue: g.tickDue,
 		client: g.client, nextSeq: func(n int) uint64 { return g.seq.Add(uint64(n)) - uint64(n) + 1 },
 	}
+
 	g.reads = &batcher{
 		g: g, q: newBatchQueue(o.BatchOps, o.BatchBytes), kind: o.Kinds.Read, execute: g.serveReads,
 		tickDue: func() time.Duration { return 0 }, nextSeq: func(int) uint64 { return 1 },
 	}
+
 	if len(g.client) > maxClientIDLen || o.ID == "" {
 		return nil, fmt.Errorf("open group %s: node ID must be 1 to %d bytes long, got %d", o.Name, maxClientIDLen-8, len(o.ID))
 	}
@@ -232,6 +237,7 @@ func Open(o Options) (*Group, error) {
 	if err := g.startRaft(); err != nil {
 		return nil, fmt.Errorf("open group %s: %w", o.Name, err)
 	}
+
 	g.prober = g.newProber()
 	return g, nil
 }
@@ -247,6 +253,7 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	if g.o.Peers != nil {
 		g.raftWaiters.Go(func() { g.reconcile(inner) })
 	}
+
 	if g.o.RPC != nil {
 		g.raftWaiters.Go(func() { g.computeDigests(inner) })
 	}
@@ -256,6 +263,7 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	if g.o.DetectLeaderExit && g.o.RPC != nil {
 		g.raftWaiters.Go(func() { g.prober.WatchLeaderExit(inner) })
 	}
+
 	if g.o.ProbeIdle {
 		g.rpcs.Go(func() { g.disk.RunProbe(inner) })
 		if t, ok := g.trans.(*raftTransport); ok {
@@ -268,12 +276,14 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 			g.raftWaiters.Go(func() { g.prober.WatchInbound(inner) })
 		}
 	}
+
 	if g.rollback.enabled {
 		g.raftWaiters.Go(func() { g.detectRollbacks(inner) })
 	}
 	if g.o.SnapshotRequests != nil {
 		g.rpcs.Go(func() { g.serveSnapshotRequests(inner) })
 	}
+
 	ready()
 	var err error
 	select {
@@ -284,12 +294,14 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 		g.stepDownAfterDiskFailure()
 	case <-g.gate.shut:
 	}
+
 	if rebuild := g.rebuildError(); rebuild != nil {
 		err = rebuild
 		if g.rollback.enabled {
 			g.exchangeAcks(inner) // notifies the other voters
 		}
 	}
+
 	cancel()
 	g.waitForRaftFutures()
 	err = errors.Join(err, g.Close())
@@ -347,6 +359,7 @@ func (g *Group) waitForRaftFutures() {
 		defer close(resolved)
 		g.raftWaiters.Wait()
 	}()
+
 	select {
 	case <-resolved:
 	case <-time.After(2 * g.o.Timeout):
@@ -406,6 +419,7 @@ func (g *Group) ProposeClusterID(ctx context.Context, proposal string) (string, 
 		if err == nil {
 			return string(r.Bytes), nil
 		}
+
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
@@ -428,6 +442,7 @@ func (g *Group) sendSingleOp(ctx context.Context, via string, payload []byte) (o
 		to = via
 		payload[0] = flagRelay
 	}
+
 	var b []byte
 	var err error
 	switch {
@@ -443,6 +458,7 @@ func (g *Group) sendSingleOp(ctx context.Context, via string, payload []byte) (o
 	if err != nil {
 		return op.Result{}, g.wrapWaitError(err, true)
 	}
+
 	reply, err := parseForwardReply(b, 1)
 	switch {
 	case err != nil:

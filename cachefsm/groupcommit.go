@@ -60,6 +60,7 @@ func (p *gatherPolicy) next(b batchTiming, leading bool) gatherPlan {
 			p.pause = gatherPause
 		}
 	}
+
 	if p.pause > 0 {
 		p.pause--
 		return gatherPlan{}
@@ -70,6 +71,7 @@ func (p *gatherPolicy) next(b batchTiming, leading bool) gatherPlan {
 	if p.credit <= 0 {
 		p.credit = initialGatherCredit
 	}
+
 	wait := min(gatherFactor*b.took, maxGatherWait)
 	if !leading {
 		wait = wait * 3 / 4 // the batch should reach the leader while the leader still waits

@@ -44,6 +44,7 @@ func (g *Group) watchLeader(ctx context.Context) {
 			g.log.Warn("raft has no leader; a majority of the voters must be running and able to reach each other",
 				"term", g.view.Load().term, "remedy", remedy)
 		}
+
 		select {
 		case <-g.observed:
 		case <-timer.C:
@@ -79,6 +80,7 @@ func (g *Group) refreshView(ctx context.Context) {
 	if isLeader && old.leading && old.term == now.term {
 		return
 	}
+
 	if !isLeader && now.leader == g.o.ID {
 		now.leader = "" // this node has just stepped down
 	}
@@ -114,10 +116,12 @@ func (g *Group) establishLeadership(ctx context.Context, v leaderView) {
 		g.log.Debug("raft barrier failed", "err", err)
 		return
 	}
+
 	v.stamp = g.fsm.time() // waits for a snapshot that is restored in the background
 	if ctx.Err() != nil || g.disk.Err() != nil || g.raft.State() != raft.Leader || g.raft.CurrentTerm() != v.term {
 		return
 	}
+
 	v.leading = true
 	v.since = g.o.Clock.Now()
 	if v.stamp == 0 {

@@ -76,19 +76,23 @@ func (g *Group) requestLeave(ctx context.Context) (done bool, err error) {
 	if len(voters) == 0 {
 		return true, ErrLastVoter
 	}
+
 	if _, leads := g.Leading(); leads {
 		if err := g.TransferTo(ctx, "", "membership"); err != nil {
 			return false, err
 		}
 	}
+
 	if leader := g.Leader(); slices.Contains(voters, leader) {
 		voters = []string{leader}
 	}
+
 	for _, id := range voters {
 		attempt, cancel := context.WithTimeout(ctx, 10*g.o.Timeout)
 		var reply []byte
 		reply, err = g.o.RPC.Call(attempt, id, g.o.Kinds.Forget, []byte(g.o.ID))
 		cancel()
+
 		switch {
 		case err != nil:
 		case slices.Equal(reply, []byte{leaveDone}):
@@ -118,6 +122,7 @@ func (g *Group) handleLeave(ctx context.Context, id string) ([]byte, error) {
 		return nil, errors.New("another node is being removed")
 	}
 	defer g.leaving.Store(false)
+
 	committed := make(chan error, 1) // also confirms a removal whose reply was lost
 	g.raftWaiters.Go(func() { committed <- g.raft.Barrier(g.o.Timeout).Error() })
 	select {
@@ -128,6 +133,7 @@ func (g *Group) handleLeave(ctx context.Context, id string) ([]byte, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+
 	voters, nonvoters := g.Members()
 	remaining := slices.DeleteFunc(slices.Clone(voters), func(v string) bool { return v == id })
 	switch isVoter := len(remaining) < len(voters); {
@@ -136,6 +142,7 @@ func (g *Group) handleLeave(ctx context.Context, id string) ([]byte, error) {
 	case isVoter && !g.majorityStores(ctx, remaining, g.raft.LastIndex()):
 		return []byte{leaveNoQuorum}, nil
 	}
+
 	if err := g.remove(ctx, id); err != nil {
 		return nil, err
 	}

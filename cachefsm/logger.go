@@ -41,9 +41,11 @@ func (s *slogSink) Accept(_ string, level hclog.Level, msg string, args ...any) 
 	if level >= hclog.Error && !isRoutineError(msg, args) && s.shouldWarn(msg) {
 		to = slog.LevelWarn
 	}
+
 	if !s.log.Enabled(context.Background(), to) {
 		return
 	}
+
 	for i, a := range args {
 		switch v := a.(type) {
 		case hclog.Format:

@@ -183,10 +183,12 @@ func promoteCaughtUp(servers []ServerState) (MembershipChange, bool) {
 			ready++
 		}
 	}
+
 	// Six voters tolerate no more failures than five, and a partition can split them evenly.
 	if voters, _ := countVoters(servers); voters >= maxVoters || (voters == maxVoters-2 && ready < 2) {
 		return MembershipChange{}, false
 	}
+
 	for _, s := range servers {
 		if isPromotable(s, servers) && keepsQuorum(servers, 1, 1) {
 			return MembershipChange{Kind: Promote, ID: s.ID, Name: s.Name, Reason: "caught up"}, true
@@ -237,6 +239,7 @@ func swapForPreferred(self string, servers []ServerState, peers []Peer) (Members
 			}
 		}
 	}
+
 	voters, _ := countVoters(servers)
 	switch {
 	case !hasPreference || surplus.ID == "":
@@ -279,6 +282,7 @@ func (g *Group) reconcile(ctx context.Context) {
 	var leaderSince time.Time      // when this node became leader
 	timer := time.NewTicker(reconcileInterval)
 	defer timer.Stop()
+
 	for {
 		changed := g.o.Peers.Changed()
 		v := g.view.Load()
@@ -289,6 +293,7 @@ func (g *Group) reconcile(ctx context.Context) {
 		case leaderSince.IsZero():
 			leaderSince = time.Now()
 		}
+
 		if v.leading {
 			applied, err := g.reconcileOnce(ctx, seen, time.Since(leaderSince))
 			if err != nil {
@@ -298,6 +303,7 @@ func (g *Group) reconcile(ctx context.Context) {
 				continue // the group lacks a voter between the removal of a replaced node and the promotion of the new one
 			}
 		}
+
 		select {
 		case <-timer.C:
 		case <-changed:
@@ -318,15 +324,18 @@ func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, le
 	if leaderFor < reapGracePeriod {
 		reap = math.MaxInt64
 	}
+
 	peers := slices.DeleteFunc(slices.Clone(g.o.Peers.Peers()), func(p Peer) bool { return g.mayBeReplaced(ctx, p) })
 	servers := g.servers(ctx, seen)
 	c, ok := NextChange(g.o.ID, servers, peers, reap)
 	if !ok {
 		return false, nil
 	}
+
 	if c.Kind == Demote && c.ID == g.o.ID {
 		return false, g.transferToPreferred(ctx, servers) // the next leader demotes this node
 	}
+
 	id := raft.ServerID(c.ID)
 	var f raft.IndexFuture
 	switch c.Kind {
@@ -339,6 +348,7 @@ func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, le
 	case Remove:
 		f = g.raft.RemoveServer(id, 0, g.o.Timeout)
 	}
+
 	if err := f.Error(); err != nil {
 		return false, fmt.Errorf("%v %s: %w", c.Kind, c.ID, err)
 	}
@@ -444,6 +454,7 @@ func (g *Group) servers(ctx context.Context, seen map[string]time.Time) []Server
 	if g.o.PreferredVoters != nil {
 		preferred = g.o.PreferredVoters()
 	}
+
 	servers := make([]ServerState, 0, len(members))
 	for _, m := range members {
 		id := string(m.ID)

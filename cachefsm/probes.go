@@ -32,6 +32,7 @@ func (g *Group) newProber() *probe.Prober {
 		},
 		Nominate: g.nominate,
 	}
+
 	p.NoteQuorum(time.Now())
 	return p
 }

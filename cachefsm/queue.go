@@ -111,6 +111,7 @@ func (q *batchQueue) tryJoin(o []byte) (*batch, int, <-chan struct{}, error) {
 	if q.closed != nil {
 		return nil, 0, nil, q.closed
 	}
+
 	b := q.cur
 	if b == nil {
 		b = &batch{done: make(chan struct{}), abandoned: make(chan struct{})}
@@ -123,6 +124,7 @@ func (q *batchQueue) tryJoin(o []byte) (*batch, int, <-chan struct{}, error) {
 		}
 		return nil, 0, q.taken, nil
 	}
+
 	b.body = op.AppendBytes(b.body, o)
 	b.ops++
 	q.noteQueued(1)
@@ -140,6 +142,7 @@ func (q *batchQueue) leave(b *batch, i int) (sent bool) {
 		}
 		b.withdrawn[i] = true
 	}
+
 	// An accumulating batch is not abandoned, because another caller may still join it.
 	b.left++
 	if b.left == b.ops && b != q.cur {
@@ -156,6 +159,7 @@ func (q *batchQueue) take() *batch {
 	if b == nil {
 		return nil
 	}
+
 	q.cur = nil
 	q.queued -= b.ops
 	q.sizeHint = min(len(b.body)+len(b.body)/8, q.maxBytes)
@@ -163,6 +167,7 @@ func (q *batchQueue) take() *batch {
 		close(q.taken)
 		q.taken = nil
 	}
+
 	if b.left == b.ops {
 		close(b.abandoned)
 	}
@@ -178,6 +183,7 @@ func (q *batchQueue) markSent(b *batch) (body []byte, count int) {
 	if b.withdrawn == nil {
 		return b.body, b.ops
 	}
+
 	body = make([]byte, headerReserve, len(b.body))
 	r := op.NewReader(b.body[headerReserve:])
 	for i := range b.ops {
@@ -242,6 +248,7 @@ func (q *batchQueue) takeForwarded(ops, bytes int) []*forwardedChunk {
 		q.queued -= q.forwarded[n].count
 		n++
 	}
+
 	taken := q.forwarded[:n:n]
 	q.forwarded = q.forwarded[n:]
 	if len(q.forwarded) == 0 {

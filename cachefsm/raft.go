@@ -35,18 +35,22 @@ func (g *Group) startRaft() (err error) {
 	if err != nil {
 		return err
 	}
+
 	defer func() {
 		if err != nil {
 			_ = g.disk.Close() // report the first error only
 		}
 	}()
+
 	g.hadState, err = raft.HasExistingState(g.disk.LogStore, g.disk.StableStore, g.disk.Snapshots)
 	if err != nil {
 		return err
 	}
+
 	if err := g.openRollbackDetector(); err != nil {
 		return err
 	}
+
 	if g.o.Streams == nil {
 		_, g.trans = raft.NewInmemTransport(raft.ServerAddress(g.o.ID))
 	} else {
@@ -58,6 +62,7 @@ func (g *Group) startRaft() (err error) {
 			// bypass raftTransport.AppendEntries, which OverlapWrites relies on.
 			MaxRPCsInFlight: 1,
 		}), g.disk, &g.gate, g.rollback.table)
+
 		g.trans = trans
 		g.disk.FirstNeededIndex = trans.firstNeededIndex
 		if g.o.OverlapWrites {
@@ -65,28 +70,33 @@ func (g *Group) startRaft() (err error) {
 		}
 		defer func() { trans.raft.Store(g.raft) }()
 	}
+
 	// Cached entries may be hundreds of kilobytes each, so cache only enough for followers that keep up.
 	cached, err := raft.NewLogCache(32, g.disk)
 	if err != nil {
 		return err
 	}
+
 	config := raftConfig(&g.o, logger)
 	latest := g.disk.LatestSnapshot()
 	lastStored, err := g.disk.LastIndex()
 	if err != nil {
 		return err
 	}
+
 	lastApplied := min(g.o.LastApplied, lastStored) // a log in memory does not survive a reload
 	config.NoSnapshotRestoreOnStart = g.o.RestoreInBackground && (latest != nil || lastApplied > 0)
 	if config.NoSnapshotRestoreOnStart {
 		g.loading.Store(true)
 		g.fsm.mu.Lock() // until the state is restored
 	}
+
 	g.raft, err = newRaft(config, g.fsm, cached, g.disk, g.disk.GuardedSnapshots(4*g.o.Timeout, g.closeInbound), g.trans)
 	if err != nil {
 		g.closeTransport()
 		return fmt.Errorf("start raft: %w", err)
 	}
+
 	g.disk.RaftStarted()
 	g.raft.RegisterObserver(raft.NewObserver(nil, false, g.observe))
 	if config.NoSnapshotRestoreOnStart {
@@ -159,6 +169,7 @@ func raftConfig(o *Options, logger hclog.Logger) *raft.Config {
 	c.HeartbeatTimeout = o.Timeout
 	c.ElectionTimeout = o.Timeout
 	c.LeaderLeaseTimeout = o.Timeout
+
 	// Followers learn the commit index from the next AppendEntries, which is sent after at most this long.
 	c.CommitTimeout = min(max(o.Timeout/25, 5*time.Millisecond), 50*time.Millisecond)
 	c.SnapshotThreshold = uint64(o.SnapshotEvery)
@@ -223,6 +234,7 @@ func (g *Group) Bootstrap(voters []string) error {
 	for _, id := range voters {
 		c.Servers = append(c.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: serverAddress(id, g.o.NodeName(id))})
 	}
+
 	result := make(chan error, 1)
 	go func() { result <- g.raft.BootstrapCluster(c).Error() }()
 	var err error

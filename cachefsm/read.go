@@ -24,9 +24,11 @@ func (g *Group) serveReads(ctx context.Context, v *leaderView, own []byte, forwa
 		}
 		return nil, errLeadershipUnconfirmed
 	}
+
 	for _, f := range forwarded {
 		f.reply <- forwardReply{results: g.fsm.readChunk(f.chunk, maxReadReplySize)}
 	}
+
 	if own == nil {
 		return nil, nil
 	}
@@ -42,6 +44,7 @@ func (g *Group) verifyLeadership(ctx context.Context, v *leaderView) bool {
 	if slices.Contains(voters, g.o.ID) {
 		missing--
 	}
+
 	others := slices.DeleteFunc(voters, func(id string) bool { return id == g.o.ID })
 	ctx, cancel := context.WithTimeout(ctx, g.o.Timeout)
 	defer cancel()
@@ -54,6 +57,7 @@ func (g *Group) verifyLeadership(ctx context.Context, v *leaderView) bool {
 			})
 		}
 	}
+
 	for pending := len(others); missing > 0 && missing <= pending; pending-- {
 		select {
 		case yes := <-confirmed:
@@ -111,10 +115,12 @@ func (g *Group) HandleTerm(ctx context.Context, from string, payload []byte) ([]
 	if slices.Equal(payload, probe.DiskQuery) {
 		return nil, errors.Join(g.disk.Check(ctx), g.disk.Err())
 	}
+
 	isExitQuery := slices.Equal(payload, probe.ExitQuery)
 	if !isExitQuery && (len(payload) != 1 || payload[0] != op.Version) {
 		return nil, errors.New("malformed term query")
 	}
+
 	if g.disk.Err() != nil || !g.gate.isOpen() { // a term that was rolled back must not confirm a deposed leader
 		return nil, ErrClosed
 	}

@@ -57,6 +57,7 @@ func (g *OfflineGroup) LogPosition() (LogPosition, error) {
 	if err != nil {
 		return s, fmt.Errorf("read group %s: %w", g.o.Name, err)
 	}
+
 	for _, m := range c.Servers {
 		nodeName := nameFromAddress(m.Address)
 		if nodeName == "" {
@@ -68,6 +69,7 @@ func (g *OfflineGroup) LogPosition() (LogPosition, error) {
 			s.Nonvoters = append(s.Nonvoters, nodeName)
 		}
 	}
+
 	slices.Sort(s.Voters)
 	slices.Sort(s.Nonvoters)
 	return s, nil
@@ -79,15 +81,18 @@ func (g *OfflineGroup) readPosition() (s LogPosition, c raft.Configuration, err 
 	if err != nil {
 		return s, c, err
 	}
+
 	if len(snapshots) > 0 {
 		s.Index = snapshots[0].Index
 		s.Term = snapshots[0].Term
 		c = snapshots[0].Configuration
 	}
+
 	last, err := g.d.LastIndex()
 	if err != nil {
 		return s, c, err
 	}
+
 	for i := s.Index + 1; i <= last; i++ {
 		var l raft.Log
 		if err := g.d.LogStore.GetLog(i, &l); err != nil {
@@ -137,15 +142,18 @@ func (g *OfflineGroup) recover(cluster string, first []byte) error {
 	if err != nil {
 		return err
 	}
+
 	if s.Index == 0 {
 		return errors.New("the raft log is empty and there is no snapshot")
 	}
+
 	nodeName := g.o.ID
 	for _, m := range c.Servers {
 		if string(m.ID) == g.o.ID && nameFromAddress(m.Address) != "" {
 			nodeName = nameFromAddress(m.Address)
 		}
 	}
+
 	m := &recoveryFSM{fsm: newFSM(g.o.StateMachine), index: s.Index, cluster: cluster, first: first}
 	_, trans := raft.NewInmemTransport(raft.ServerAddress(g.o.ID))
 	return raft.RecoverCluster(raftConfig(&g.o, newRaftLogger(g.o.Log)), m, g.d.LogStore, g.d.StableStore, g.d.Snapshots, trans,
@@ -194,26 +202,31 @@ func restore(o *Options, backup io.Reader, index uint64, cluster string, first [
 	if err := m.restore(backup); err != nil {
 		return err
 	}
+
 	if err := os.MkdirAll(filepath.Dir(o.Dir), 0o700); err != nil {
 		return err
 	}
 	if err := os.Mkdir(o.Dir, 0o700); err != nil {
 		return err // never mix a backup with existing state
 	}
+
 	snapshots, err := store.OpenSnapshots(o.Dir, newRaftLogger(o.Log), nil) // no snapshot is read
 	if err != nil {
 		return err
 	}
+
 	_, trans := raft.NewInmemTransport(raft.ServerAddress(o.ID))
 	// The new log starts after the snapshot, in term 1.
 	sink, err := snapshots.Create(raft.SnapshotVersionMax, m.index, 1, singleVoterConfig(o.ID, o.ID), 1, trans)
 	if err != nil {
 		return err
 	}
+
 	snapshot, err := m.Snapshot()
 	if err != nil {
 		return errors.Join(err, sink.Cancel())
 	}
+
 	if err := snapshot.Persist(sink); err != nil {
 		return err
 	}

@@ -33,6 +33,7 @@ func (g *Group) mayBeReplaced(ctx context.Context, p Peer) bool {
 	if !p.Alive || p.Leaving || p.Name == "" || g.o.Kinds.NameConflict == 0 {
 		return false
 	}
+
 	notice := nameConflict{Version: nameConflictVersion, Term: g.raft.CurrentTerm()}
 	for _, s := range g.raft.GetConfiguration().Configuration().Servers {
 		if string(s.ID) == p.ID {
@@ -42,18 +43,22 @@ func (g *Group) mayBeReplaced(ctx context.Context, p Peer) bool {
 			notice.Holders = append(notice.Holders, string(s.ID))
 		}
 	}
+
 	if len(notice.Holders) == 0 {
 		return false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 4*g.o.Timeout)
 	defer cancel()
 	if r, err := g.queryTerm(ctx, p.ID); err != nil || r.last == 0 {
 		return err != nil
 	}
+
 	// The refusal is permanent, so it must rest on a committed configuration of the current leader.
 	if g.raft.Barrier(g.o.Timeout).Error() != nil || g.raft.CurrentTerm() != notice.Term {
 		return true
 	}
+
 	request, _ := json.Marshal(notice) // cannot fail for this type
 	reply, err := g.o.RPC.Call(ctx, p.ID, g.o.Kinds.NameConflict, request)
 	if slices.Equal(reply, []byte{conflictReplaced}) {
@@ -68,18 +73,22 @@ func (g *Group) HandleNameConflict(_ context.Context, _ string, payload []byte) 
 	if err := json.Unmarshal(payload, &notice); err != nil {
 		return nil, fmt.Errorf("parse name conflict: %w", err)
 	}
+
 	if notice.Version != nameConflictVersion {
 		return nil, fmt.Errorf("parse name conflict: unsupported version %d", notice.Version)
 	}
+
 	var last raft.Log
 	if g.disk.ReadLog(g.raft.LastIndex(), &last) == nil && last.Term > notice.Term {
 		return nil, fmt.Errorf("the notice is from the former leader of term %d", notice.Term)
 	}
+
 	voters, nonvoters := g.Members()
 	successor := replacedBy(g.o.ID, voters, nonvoters, notice.Holders)
 	if successor == "" {
 		return []byte{conflictNewcomer}, nil
 	}
+
 	g.RequireRebuild(fmt.Sprintf("it was replaced by node %s, which has the same name, and this is the old data directory "+
 		"(use the directory of the replacement if it still exists)", successor))
 	return []byte{conflictReplaced}, nil

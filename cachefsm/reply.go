@@ -48,6 +48,7 @@ func parseForwardReply(b []byte, count int) (reply forwardReply, err error) {
 	if len(b) == 0 {
 		return reply, errors.New("empty reply")
 	}
+
 	reply.status = b[0]
 	switch reply.status {
 	case statusOK:

@@ -90,17 +90,21 @@ func (g *Group) openRollbackDetector() error {
 	if !d.enabled || g.o.Resumed {
 		close(g.gate.opened)
 	}
+
 	if !d.enabled {
 		return nil
 	}
+
 	g.loadUnresolved()
 	if s := g.disk.LatestSnapshot(); s != nil {
 		d.atOpen = logEnd{s.Index, s.Term}
 	}
+
 	last, err := g.disk.LastIndex()
 	if err != nil {
 		return err
 	}
+
 	if last > d.atOpen.index {
 		var l raft.Log
 		if err := g.disk.GetLog(last, &l); err != nil {
@@ -108,6 +112,7 @@ func (g *Group) openRollbackDetector() error {
 		}
 		d.atOpen = logEnd{l.Index, l.Term}
 	}
+
 	path := filepath.Join(g.o.Dir, ackFile)
 	var m ackMessage
 	b, err := os.ReadFile(path)
@@ -129,13 +134,16 @@ func (g *Group) detectRollbacks(ctx context.Context) {
 	if ctx.Err() != nil {
 		return // the check is incomplete
 	}
+
 	if !g.o.Resumed {
 		close(g.gate.opened)
 	}
+
 	exchange := time.NewTicker(ackExchangeInterval)
 	save := time.NewTicker(ackSaveInterval)
 	defer exchange.Stop()
 	defer save.Stop()
+
 	for {
 		select {
 		case <-exchange.C:
@@ -161,9 +169,11 @@ func (g *Group) checkAtStartup(ctx context.Context) {
 			return !replied && id != g.o.ID
 		})
 		g.rollback.mu.Unlock()
+
 		if !waiting || time.Since(start) >= startupGrace {
 			return
 		}
+
 		select {
 		case <-time.After(fastRetryInterval):
 		case <-ctx.Done():
@@ -214,6 +224,7 @@ func (g *Group) exchangeAcks(ctx context.Context) {
 		if ok && sent == revision && m.Rebuild == "" {
 			continue
 		}
+
 		calls.Go(func() {
 			reply, err := g.o.RPC.Call(ctx, id, g.o.Kinds.Acks, request)
 			if err == nil {
@@ -265,9 +276,11 @@ func (g *Group) receiveAcks(from string, payload []byte) error {
 	if err != nil {
 		return fmt.Errorf("parse acknowledged entries: %w", err)
 	}
+
 	if m.Unresolved != nil {
 		g.o.OnRollback(*m.Unresolved)
 	}
+
 	d := &g.rollback
 	d.mu.Lock()
 	report, known := d.rebuild[from]
@@ -277,9 +290,11 @@ func (g *Group) receiveAcks(from string, payload []byte) error {
 		delete(d.rebuild, from)
 	}
 	d.mu.Unlock()
+
 	if m.Rebuild != "" && !known {
 		g.log.Error("peer must be rebuilt; move its data directory away and start it again", "peer", g.o.NodeName(from), "cause", m.Rebuild)
 	}
+
 	voters, _ := g.Members()
 	d.table.merge(m.Acks, voters)
 	for _, a := range slices.Backward(m.Acks[g.o.ID]) {
@@ -289,6 +304,7 @@ func (g *Group) receiveAcks(from string, payload []byte) error {
 		if s := g.disk.LatestSnapshot(); (s == nil || s.Index < a.Index) && g.disk.ReadLog(a.Index, &entry) == nil {
 			l.termAt = entry.Term
 		}
+
 		if l.hasLost(a) && !d.table.hasCommitted(a) {
 			g.o.OnRollback(Rollback{g.o.NodeName(g.o.ID), g.o.Incarnation})
 			g.RequireRebuild(fmt.Sprintf("its %s log was rolled back: %s knows that it acknowledged entry %d of term %d, "+

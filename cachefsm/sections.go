@@ -77,6 +77,7 @@ func (ss sections) Snapshot() func(io.Writer) error {
 	for _, s := range ss {
 		writers = append(writers, s.state.Snapshot())
 	}
+
 	return func(w io.Writer) error {
 		for i, write := range writers {
 			if _, err := w.Write(op.AppendBytes(nil, ss[i].name)); err != nil {
@@ -89,6 +90,7 @@ func (ss sections) Snapshot() func(io.Writer) error {
 				return err
 			}
 		}
+
 		_, err := w.Write([]byte{0})
 		return err
 	}
@@ -99,6 +101,7 @@ func (ss sections) Restore(r io.Reader) (adopt func(), err error) {
 	if !ok {
 		in = op.NewStream(r)
 	}
+
 	adopters := make([]func(), len(ss))
 	for name := in.String(maxSectionName); name != ""; name = in.String(maxSectionName) {
 		data := op.NewStream(&sectionReader{in: in})
@@ -118,9 +121,11 @@ func (ss sections) Restore(r io.Reader) (adopt func(), err error) {
 			}
 		}
 	}
+
 	if in.Err() != nil {
 		return nil, in.Err()
 	}
+
 	for i, s := range ss {
 		if adopters[i] != nil {
 			continue
@@ -130,6 +135,7 @@ func (ss sections) Restore(r io.Reader) (adopt func(), err error) {
 			return nil, fmt.Errorf("snapshot lacks the section %q: %w", s.name, err)
 		}
 	}
+
 	return func() {
 		for _, adopt := range adopters {
 			adopt()
@@ -165,12 +171,14 @@ func (s *sectionReader) Read(b []byte) (int, error) {
 	if !s.done && !s.in.More() {
 		s.in.Fail(op.ErrCorrupt)
 	}
+
 	switch {
 	case s.in.Err() != nil:
 		return 0, s.in.Err()
 	case s.done:
 		return 0, io.EOF
 	}
+
 	n, err := s.in.Read(b[:min(len(b), s.left)])
 	s.left -= n
 	return n, err

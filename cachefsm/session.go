@@ -56,6 +56,7 @@ func (s *clientSession) cacheResult(seq uint64, r op.Result, epoch uint64) {
 		c.epoch = epoch
 		page = &c
 	}
+
 	s.pages[i] = page
 	if len(r.Bytes) > maxCachedResultSize {
 		r = op.Result{Code: op.Stale} // too large to cache: a retry is not applied again, but gets no result

@@ -42,6 +42,7 @@ func (g *Group) Signals() Signals {
 		Leader: g.Leader(), LastIndex: g.raft.LastIndex(), Committed: g.raft.CommitIndex(), Applied: g.raft.AppliedIndex(),
 		Disk: g.Disk(),
 	}
+
 	s.Term, s.Leading = g.Leading()
 	s.Voters, s.Nonvoters = g.Members()
 	t, networked := g.trans.(*raftTransport)
@@ -49,9 +50,11 @@ func (g *Group) Signals() Signals {
 		s.Leader = ""
 		s.Leading = false
 	}
+
 	if last := g.raft.LastContact(); !s.Leading && !last.IsZero() {
 		s.LastContact = time.Since(last)
 	}
+
 	if s.Leading && networked {
 		for _, id := range slices.Concat(s.Voters, s.Nonvoters) {
 			if id != g.o.ID {

@@ -36,11 +36,13 @@ func (g *Group) Stats() Stats {
 		Retries:   g.writes.retries.Load() + g.reads.retries.Load(),
 		Reads:     g.reads.ops.Load(), ReadRounds: g.readRounds.Load(), Ticks: g.ticks.Load(), LateHeartbeats: g.lateHeartbeats.Load(),
 	}
+
 	s.Term, s.Leading = g.Leading()
 	s.Voters, s.Nonvoters = g.Members()
 	if s.Batches > 0 {
 		s.OpsPerBatch = float64(s.Ops) / float64(s.Batches)
 	}
+
 	if last := g.raft.LastContact(); !s.Leading && !last.IsZero() {
 		s.LastContact = time.Since(last)
 	}

@@ -45,6 +45,7 @@ func (l *raftStreamLayer) serve() {
 			if errors.Is(err, net.ErrClosed) {
 				return
 			}
+
 			select {
 			case <-time.After(100 * time.Millisecond):
 			case <-l.closed:

@@ -32,6 +32,7 @@ func (g *Group) transfer(ctx context.Context, id, reason string) error {
 	if !v.leading {
 		return errors.New("this node is not the leader")
 	}
+
 	if id == g.o.ID {
 		return nil
 	}
@@ -40,12 +41,14 @@ func (g *Group) transfer(ctx context.Context, id, reason string) error {
 	}
 	defer g.writes.paused.Store(false)
 	defer g.writes.q.signal()
+
 	ctx, cancel := context.WithTimeout(ctx, 2*g.o.Timeout)
 	defer cancel()
 	id, err := g.waitForTransferTarget(ctx, id)
 	if err != nil {
 		return err
 	}
+
 	sent := make(chan error, 1)
 	g.rpcs.Go(func() { sent <- g.nominate(id, reason) })
 	for {
@@ -71,14 +74,17 @@ func (g *Group) waitForTransferTarget(ctx context.Context, id string) (string, e
 	if len(candidates) == 0 {
 		return "", errors.New("no such voter")
 	}
+
 	for _, f := range g.Signals().Followers { // in an idle group, a stalled follower may still have the whole log
 		if f.Stalled > ReplicationStallThreshold {
 			candidates = slices.DeleteFunc(candidates, func(c string) bool { return c == f.ID })
 		}
 	}
+
 	if len(candidates) == 0 {
 		return "", errors.New("the target is not replicating")
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	ready := probe.Gather(ctx, &g.rpcs, candidates, 1, func(id string) bool { return g.waitForLog(ctx, id, minBackoff, g.raft.LastIndex) })

@@ -134,6 +134,7 @@ func (t *raftTransport) dispatchRPC(r raft.RPC) {
 		r.Respond(nil, errOutOfService)
 		return
 	}
+
 	switch a := r.Command.(type) {
 	case *raft.AppendEntriesRequest:
 		committed := committedPrefix(a)
@@ -165,6 +166,7 @@ func (t *raftTransport) dispatchRPC(r raft.RPC) {
 		}
 		r.Reader = t.failIfCandidate(r.Reader)
 	}
+
 	select {
 	case t.requests <- r:
 	case <-t.closed:
@@ -272,21 +274,25 @@ func (t *raftTransport) AppendEntries(
 	if t.disk.IsStalled() {
 		return ErrDiskStalled
 	}
+
 	if args.Term == t.followers.ResignedTerm.Load() {
 		if isHeartbeat(args) {
 			t.recordHeartbeat(id, args.Term, false) // wakes a call that waits for the follower
 		}
 		return errResigned
 	}
+
 	if isHeartbeat(args) {
 		err := t.NetworkTransport.AppendEntries(id, target, args, resp)
 		t.followers.RecordHeartbeat(id, args.Term, err)
 		t.recordHeartbeat(id, args.Term, err == nil)
 		return err
 	}
+
 	if t.waitUntilReachable(id, args.Term) {
 		return errFollowerWasUnreachable
 	}
+
 	committed := committedPrefix(args)
 	t.acks.observeAsLeader(committed)
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
@@ -378,6 +384,7 @@ func (t *raftTransport) InstallSnapshot(
 	if t.waitUntilReachable(id, args.Term) {
 		return errFollowerWasUnreachable
 	}
+
 	t.mu.Lock()
 	t.catchingUp[id] = catchUpProgress{args.LastLogIndex, math.MaxUint64, time.Now()}
 	t.mu.Unlock()
@@ -387,10 +394,12 @@ func (t *raftTransport) InstallSnapshot(
 		if t.disk.IsStalled() || !t.inState(raft.Leader, args.Term) {
 			return 0, ErrDiskStalled
 		}
+
 		n, err := data.Read(b)
 		if sent += n; sent > snapshotBuffering {
 			t.followers.RecordSnapshotData(id, args.Term)
 		}
+
 		t.mu.Lock()
 		if _, ok := t.catchingUp[id]; ok {
 			t.catchingUp[id] = catchUpProgress{args.LastLogIndex, math.MaxUint64, time.Now()}
@@ -430,6 +439,7 @@ func (t *raftTransport) firstNeededIndex() uint64 {
 	if r == nil || r.State() != raft.Leader {
 		return first
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, s := range r.GetConfiguration().Configuration().Servers {

@@ -55,10 +55,12 @@ func (g *Group) RecordRollback(r Rollback) bool {
 	if !g.rollback.enabled || u.seen[r] {
 		return false
 	}
+
 	u.seen[r] = true
 	if r == (Rollback{g.o.NodeName(g.o.ID), g.o.Incarnation}) {
 		u.local.Store(true)
 	}
+
 	u.current.Store(&r)
 	b, _ := json.Marshal(r) // cannot fail for this type
 	if err := atomicfile.Write(filepath.Join(g.o.Dir, unresolvedFile), b); err != nil {

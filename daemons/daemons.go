@@ -51,6 +51,7 @@ func (e *ExitCounts) record(before, after Status) {
 		}
 		return s.Restarts
 	}
+
 	n := uint64(max(exitCount(after)-exitCount(before), 0))
 	switch {
 	case after.LastExit == protocol.ExitSuccess:

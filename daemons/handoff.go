@@ -58,14 +58,17 @@ func (g *Guardian) Detach() (*Handoff, error) {
 	if ending {
 		return nil, errShuttingDown
 	}
+
 	err := p.pidfd.SetReadDeadline(time.Time{}) // check that awaitExit can be interrupted
 	if err != nil {
 		return nil, fmt.Errorf("daemons: detach guardian: %w", err)
 	}
+
 	control, err := p.conn.File() // duplicate the socket first: run closes conn when it returns
 	if err != nil {
 		return nil, fmt.Errorf("daemons: detach guardian: %w", err)
 	}
+
 	p.once.Do(func() { close(p.detaching) })
 	p.conn.SetDeadline(longAgo)      // an open socket supports deadlines
 	p.pidfd.SetReadDeadline(longAgo) // checked above
@@ -75,6 +78,7 @@ func (g *Guardian) Detach() (*Handoff, error) {
 		control.Close()
 		return nil, errShuttingDown
 	}
+
 	state, err := g.encodeHandoffState()
 	if err != nil {
 		control.Close()
@@ -138,6 +142,7 @@ func (h *handoffState) transcode(c *protocol.Codec) {
 		h.status = make([]Status, len(h.assignment.Spec.Daemons))
 		h.lines = make([][]string, len(h.status))
 	}
+
 	for i := range h.status {
 		s := &h.status[i]
 		r := protocol.DaemonReport{State: s.State, PID: s.PID, Restarts: s.Restarts, LastExit: s.LastExit, Isolated: s.Isolated}
@@ -153,6 +158,7 @@ func (h *handoffState) transcode(c *protocol.Codec) {
 		s.Since = time.Unix(0, at)
 		c.Texts(&h.lines[i])
 	}
+
 	c.Uint64(&h.dropped)
 	for _, b := range []*[]byte{&h.unparsed, &h.unsent} {
 		text := string(*b)
@@ -170,9 +176,11 @@ func (g *Guardian) encodeHandoffState() ([]byte, error) {
 		pid:        g.tree.PID, startTime: g.tree.StartTime, since: g.deadline.Since,
 		status: g.status, dropped: g.dropped.Load(), unparsed: g.handoff.unparsed, unsent: g.handoff.unsent,
 	}
+
 	for _, s := range g.status {
 		state.lines = append(state.lines, g.lastLines(s.Name, protocol.TailLines))
 	}
+
 	c := protocol.Codec{Buf: []byte{protocol.Version}}
 	state.transcode(&c)
 	return c.Buf, c.Err
@@ -182,12 +190,14 @@ func parseHandoffState(b []byte) (*handoffState, error) {
 	if len(b) == 0 || b[0] != protocol.Version {
 		return nil, errInvalidHandoffState
 	}
+
 	state := &handoffState{}
 	c := protocol.Codec{Buf: b[1:], Decoding: true}
 	state.transcode(&c)
 	if c.Err != nil || len(c.Buf) > 0 {
 		return nil, errInvalidHandoffState
 	}
+
 	for i, d := range state.assignment.Spec.Daemons {
 		state.status[i].Name = d.Name
 		state.status[i].Command = d.Command
@@ -206,13 +216,16 @@ func Adopt(h Handoff, binary string, log *slog.Logger) (*Guardian, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if spec := &state.assignment.Spec; spec.Legion != "" {
 		log = log.With("legion", spec.Legion, "epoch", spec.Epoch)
 	}
+
 	g, conn, err := state.adopt(h.Control, startOptions{binary: binary}, log)
 	if err != nil {
 		return nil, fmt.Errorf("adopt guardian %d: %w", state.pid, err)
 	}
+
 	g.handoff.conn = conn
 	g.unfinished = slices.Clone(h.Unfinished)
 	g.send(protocol.Message{Kind: protocol.KindExtend, Epoch: g.spec.Epoch, Since: state.since}) // may still have been unsent
@@ -225,12 +238,14 @@ func (h *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logge
 	if err != nil {
 		return nil, nil, err
 	}
+
 	if p.StartTime != h.startTime || p.PPID != os.Getpid() {
 		return nil, nil, errors.New("its PID now belongs to another process")
 	}
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return nil, nil, os.NewSyscallError("become subreaper", err)
 	}
+
 	g := newHandle(h.assignment.Spec, opt, log)
 	g.token = h.assignment.Token
 	g.cgroup = proc.Cgroup(h.assignment.Cgroup)
@@ -242,24 +257,29 @@ func (h *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logge
 	if len(h.status) > 0 {
 		g.restartsAtAdoption = h.status[0].Restarts
 	}
+
 	g.dropped.Store(h.dropped)
 	for i, lines := range h.lines {
 		for _, line := range lines {
 			g.bufferLine(protocol.Message{Kind: protocol.KindLine, Source: h.status[i].Name, Text: line})
 		}
 	}
+
 	g.process, err = os.FindProcess(h.pid)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	if err := g.openPidfd(); err != nil {
 		return nil, nil, err
 	}
+
 	conn, err := net.FileConn(control)
 	if err != nil {
 		g.handoff.pidfd.Close()
 		return nil, nil, err
 	}
+
 	unixConn, ok := conn.(*net.UnixConn)
 	if !ok {
 		g.handoff.pidfd.Close()
@@ -315,6 +335,7 @@ func ReapChildren(ctx context.Context, children []int) {
 				left = append(left, pid)
 			}
 		}
+
 		children = left
 		select {
 		case <-tick.C:

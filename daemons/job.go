@@ -117,14 +117,17 @@ func (r *JobRunner) runUnder(ctx context.Context, g *Guardian, j Job) JobResult 
 		return o
 	case <-ctx.Done():
 	}
+
 	if r.detachOnExit.Load() && (j.Legion != "" || r.detach(g)) {
 		return JobResult{Code: -1, Err: ErrStillRunning}
 	}
+
 	if j.Legion == "" {
 		g.Stop(0) // also kills a paused guardian; for a legion's guardian the lease does that
 	} else {
 		g.send(protocol.Message{Kind: protocol.KindJobStop, JobID: id})
 	}
+
 	o := <-result
 	if errors.Is(o.Err, ErrJobInterrupted) || (j.Legion == "" && errors.Is(o.Err, errGuardianGone)) {
 		o.Err = context.Cause(ctx)
@@ -170,6 +173,7 @@ func (r *JobRunner) Serve(ctx context.Context, ready func()) error {
 			stopped = append(stopped, g)
 		}
 	}
+
 	for _, g := range stopped {
 		<-g.Down()
 	}
@@ -237,6 +241,7 @@ func (g *Guardian) submitJob(id uint64, j Job) <-chan JobResult {
 		g.unfinished = append(g.unfinished, UnfinishedJob{ID: id, Name: j.Name, Command: j.Command, Env: j.Env})
 	}
 	g.mu.Unlock()
+
 	if !accepting && j.Legion != "" {
 		result <- notStarted(ErrDeferredToNextLord)
 		return result
@@ -245,6 +250,7 @@ func (g *Guardian) submitJob(id uint64, j Job) <-chan JobResult {
 		result <- notStarted(errGuardianGone)
 		return result
 	}
+
 	g.send(protocol.Message{Kind: protocol.KindJob, JobID: id, Job: j})
 	return result
 }
@@ -261,6 +267,7 @@ func (g *Guardian) deliverJobResult(m protocol.Message) {
 	default:
 		r.Err = errors.New("daemons: " + m.Text)
 	}
+
 	g.mu.Lock()
 	result := g.jobs[m.JobID]
 	delete(g.jobs, m.JobID)
@@ -271,6 +278,7 @@ func (g *Guardian) deliverJobResult(m protocol.Message) {
 		g.unfinished = slices.Delete(g.unfinished, i, i+1)
 	}
 	g.mu.Unlock()
+
 	if result == nil {
 		g.log.Info("command started before the upgrade or reload has exited", "command", m.Source, "result", r.String(), "duration", r.Duration)
 		return

@@ -24,16 +24,19 @@ func (g *Guardian) run(conn *net.UnixConn, first []byte) {
 			close(exited)
 		}
 	})
+
 	wg.Go(g.logLines)
 	wg.Go(func() {
 		defer close(g.lines)
 		g.readLoop(conn)
 	})
+
 	wg.Go(func() { g.writeLoop(conn, first, exited) })
 	g.enforceDeadline(exited)
 	wg.Wait()
 	conn.Close()
 	g.handoff.pidfd.Close()
+
 	select {
 	case <-exited:
 		g.cleanUp()
@@ -171,6 +174,7 @@ func (g *Guardian) bufferLine(m protocol.Message) {
 		r = new(lineRing)
 		g.output[m.Source] = r
 	}
+
 	for rest, first := m.Text, true; first || rest != ""; first = false { // only the log receives a long line in one piece
 		n := min(len(rest), protocol.KeptLineBytes)
 		line := outputLine{m.Stream, rest[:n]}
@@ -191,6 +195,7 @@ func (g *Guardian) logLines() {
 			reported = n
 			reportedAt = time.Now()
 		}
+
 		switch {
 		case m.Kind == protocol.KindLine:
 			g.log.Info("daemon output", "daemon", m.Source, "stream", m.Stream, "line", m.Text)
@@ -206,10 +211,12 @@ func (g *Guardian) setStatus(m protocol.Message) {
 	if m.DaemonIndex < 0 || m.DaemonIndex >= len(g.status) {
 		return
 	}
+
 	r := m.Report
 	g.mu.Lock()
 	s := &g.status[m.DaemonIndex]
 	before := *s
+
 	if r.State == Backoff {
 		s.UnplannedExits++
 		s.LastUptime = 0
@@ -217,9 +224,11 @@ func (g *Guardian) setStatus(m protocol.Message) {
 			s.LastUptime = time.Since(s.Since)
 		}
 	}
+
 	if s.State != r.State {
 		s.Since = time.Now()
 	}
+
 	s.State = r.State
 	s.PID = r.PID
 	s.Isolated = r.Isolated
@@ -233,12 +242,14 @@ func (g *Guardian) setStatus(m protocol.Message) {
 	if r.PID != 0 {
 		attrs = append(attrs, "pid", r.PID)
 	}
+
 	if r.Restarts != 0 {
 		attrs = append(attrs, "restarts", r.Restarts)
 	}
 	if r.LastExit != "" {
 		attrs = append(attrs, "exit", r.LastExit)
 	}
+
 	level := slog.LevelInfo
 	if r.State == Backoff || r.State == Failed {
 		level = slog.LevelWarn // the daemon exited unexpectedly
@@ -281,6 +292,7 @@ func (g *Guardian) enforceDeadline(exited <-chan struct{}) {
 			time.Sleep(catchUpDelay)
 			next, kill = g.nextKillCheck()
 		}
+
 		if kill && !killed {
 			killed = true
 			g.killed.Store(true)
@@ -288,9 +300,11 @@ func (g *Guardian) enforceDeadline(exited <-chan struct{}) {
 			g.tree.KillAll()
 			continue
 		}
+
 		if killed {
 			next = time.Hour
 		}
+
 		timer.Reset(next)
 		select {
 		case <-exited:
@@ -316,9 +330,11 @@ func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
 		left := g.deadline.UntilCleanupEnds(now)
 		return deadline.TimerInterval(left, g.deadline.SoftExpired(now)), left <= 0
 	}
+
 	if !g.stopDeadline.IsZero() {
 		next = time.Until(g.stopDeadline)
 	}
+
 	if !g.spec.Forever {
 		left := g.deadline.UntilKill(now)
 		kill = left <= 0
@@ -340,13 +356,16 @@ func (g *Guardian) cleanUp() {
 		}
 	}
 	g.mu.Unlock()
+
 	if !reportedDown {
 		g.markShuttingDown(deadline.GuardianLost)
 	}
+
 	var vipErr error
 	if !g.Outcome().Undone { // the guardian died, or may have failed to remove them
 		vipErr = vip.Remove(g.spec.VIPs)
 	}
+
 	if !reportedDown {
 		if !g.killed.Load() {
 			g.log.Error("guardian exited unexpectedly; killing its processes", "pid", g.process.Pid)
@@ -354,14 +373,17 @@ func (g *Guardian) cleanUp() {
 		g.tree.KillUntilEmpty(context.Background(), g.log) // cannot fail without a context deadline
 		g.markFailed()
 	}
+
 	os.Remove(g.tree.Adopted) // usually absent
 	if err := g.cgroup.Remove(); err != nil {
 		g.log.Warn("failed to remove cgroup", "err", err)
 	}
+
 	undone := (g.Outcome().Undone || g.finishUnlordHooks()) && vipErr == nil
 	if vipErr != nil {
 		g.log.Error("failed to remove floating IP; waiting for the lease to expire", "err", vipErr)
 	}
+
 	g.mu.Lock()
 	g.result.Undone = undone
 	g.mu.Unlock()

@@ -43,6 +43,7 @@ func reapOrphansEvery(ctx context.Context, every time.Duration) (stop func()) {
 			}
 		}
 	})
+
 	return func() {
 		cancel()
 		wg.Wait()
@@ -67,13 +68,16 @@ func zombieOrphans(exceptGroup int) (pids []int) {
 			dead = append(dead, p)
 		}
 	}
+
 	if len(dead) == 0 {
 		return nil
 	}
+
 	held, err := pidsWithPidfd() // after the scan: a child has its pidfd before it runs
 	if err != nil {
 		return nil // try again at the next interval
 	}
+
 	for _, p := range dead {
 		group, err := unix.Getpgid(p.PID)
 		now, statErr := proc.Stat(p.PID)
@@ -95,26 +99,31 @@ func pidsWithPidfd() (map[int]bool, error) {
 		return nil, err
 	}
 	defer self.Release() // cannot fail
+
 	files, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
 		return nil, err
 	}
+
 	held := map[int]bool{}
 	for _, file := range files {
 		name := file.Name()
 		if kind, err := os.Readlink("/proc/self/fd/" + name); err != nil || !strings.Contains(kind, "pidfd") {
 			continue // closed meanwhile, or not a pidfd
 		}
+
 		b, err := os.ReadFile("/proc/self/fdinfo/" + name)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
+
 		_, rest, _ := strings.Cut(string(b), "\nPid:")
 		line, _, _ := strings.Cut(rest, "\n")
 		if pid, err := strconv.Atoi(strings.TrimSpace(line)); err == nil {
 			held[pid] = true
 		}
 	}
+
 	if !held[self.Pid] {
 		return nil, errPidfdsNotVisible
 	}
@@ -134,10 +143,12 @@ func primePidfdCheck() {
 	for i := range all.Val {
 		all.Val[i] = ^all.Val[i]
 	}
+
 	if unix.PthreadSigmask(unix.SIG_SETMASK, &all, &before) != nil {
 		return
 	}
 	defer unix.PthreadSigmask(unix.SIG_SETMASK, &before, nil) // the same call just succeeded
+
 	if p, err := os.FindProcess(os.Getpid()); err == nil {
 		p.Release() // the handle was not used
 	}

@@ -32,6 +32,7 @@ func (s *Supervisor) Restart(name string) error {
 	if i < 0 {
 		return ErrUnknownDaemon
 	}
+
 	s.mu.Lock()
 	g := s.guardians[i]
 	s.mu.Unlock()
@@ -97,6 +98,7 @@ func (s *Supervisor) stopForRestart(i int) {
 	if g == nil {
 		return
 	}
+
 	g.Stop(0)
 	select {
 	case <-g.Down():
@@ -142,6 +144,7 @@ func (s *Supervisor) restartOutdated(ctx context.Context) {
 			s.log.Info("restarting daemon", "daemon", s.daemons[i].Name)
 			wg.Go(func() { s.stopForRestart(i) })
 		}
+
 		if len(batch) == 0 {
 			select {
 			case <-s.requested:
@@ -149,6 +152,7 @@ func (s *Supervisor) restartOutdated(ctx context.Context) {
 			}
 			continue
 		}
+
 		left, err := s.restartInOrder(ctx, batch)
 		if ctx.Err() != nil {
 			s.mu.Lock()

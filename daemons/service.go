@@ -36,10 +36,12 @@ func endProcesses(ctx context.Context, list func() []proc.Process, reaper int, l
 		if len(left) == 0 {
 			return nil
 		}
+
 		now := time.Now()
 		if slices.ContainsFunc(left, func(p proc.Process) bool { return p.State != 'T' && proc.Name(p.PID) == guardian.ProcessName }) {
 			lastBusy = now
 		}
+
 		waiting := now.Sub(lastBusy) < ticketWait
 		for _, p := range left {
 			switch name := proc.Name(p.PID); {
@@ -50,6 +52,7 @@ func endProcesses(ctx context.Context, list func() []proc.Process, reaper int, l
 				log.Warn("killed a process that outlived the node", "pid", p.PID, "name", name)
 			}
 		}
+
 		select {
 		case <-time.After(10 * time.Millisecond):
 		case <-ctx.Done():

@@ -46,6 +46,7 @@ func start(c Spec, opt startOptions, log *slog.Logger) (*Guardian, error) {
 	if err := errors.Join(normalizeSpec(&c), checkIsolation(&c, binary)); err != nil {
 		return nil, fmt.Errorf("start guardian: %w", err)
 	}
+
 	g := newGuardian(c, opt, log)
 	conn, err := g.fork(binary)
 	if err == nil {
@@ -54,6 +55,7 @@ func start(c Spec, opt startOptions, log *slog.Logger) (*Guardian, error) {
 	if err == nil {
 		err = g.writeStateFile()
 	}
+
 	var first []byte
 	if err == nil {
 		first, err = protocol.AppendFrame(nil, &protocol.Message{Kind: protocol.KindAssign, Assignment: protocol.Assignment{
@@ -69,6 +71,7 @@ func start(c Spec, opt startOptions, log *slog.Logger) (*Guardian, error) {
 		err = errors.Join(err, g.removeCgroupAndStateFile())
 		return nil, fmt.Errorf("start guardian: %w", err)
 	}
+
 	g.handoff.conn = conn
 	go g.run(conn, first) // closes down once everything has exited
 	return g, nil
@@ -105,9 +108,11 @@ func applyDefaults(c *Spec) {
 	if c.Env == nil {
 		c.Env = os.Environ()
 	}
+
 	if c.Program.Path == "" {
 		c.Env = inheritableEnv(c.Env)
 	}
+
 	c.Daemons = slices.Clone(c.Daemons)
 	for i := range c.Daemons {
 		d := &c.Daemons[i]
@@ -135,6 +140,7 @@ func newGuardian(c Spec, opt startOptions, log *slog.Logger) *Guardian {
 			log.Debug("cgroup unavailable; tracking daemons by process tree", "err", err)
 		}
 	}
+
 	g.stateFile = opt.stateFile
 	if c.StateDir != "" && g.stateFile == "" {
 		g.stateFile = filepath.Join(c.StateDir, g.token[:16]+stateFileSuffix)
@@ -158,6 +164,7 @@ func newHandle(c Spec, opt startOptions, log *slog.Logger) *Guardian {
 		lines:     make(chan protocol.Message, 1024),
 		handoff:   handoffIO{detaching: make(chan struct{}), detached: make(chan struct{})},
 	}
+
 	for _, d := range c.Daemons {
 		g.status = append(g.status, Status{Name: d.Name, Command: d.Command, Legion: c.Legion, Epoch: c.Epoch, Since: time.Now()})
 	}
@@ -177,42 +184,51 @@ func (g *Guardian) fork(binary string) (*net.UnixConn, error) {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return nil, os.NewSyscallError("become subreaper", err)
 	}
+
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, os.NewSyscallError("socketpair", err)
 	}
+
 	ours := os.NewFile(uintptr(pair[0]), "control")
 	theirs := os.NewFile(uintptr(pair[1]), "control")
 	defer ours.Close()
 	defer theirs.Close()
+
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer null.Close()
+
 	conn, err := net.FileConn(ours)
 	if err != nil {
 		return nil, err
 	}
+
 	attr := &os.ProcAttr{
 		Env:   guardianEnv(os.Environ()),
 		Files: []*os.File{null, null, os.Stderr, theirs},
 		Sys:   &syscall.SysProcAttr{Setsid: true, AmbientCaps: capability.Granted()},
 	}
+
 	program := g.spec.Program
 	if program.Path != "" {
 		attr.Files[0] = os.Stdin
 		attr.Files[1] = os.Stdout
 	}
+
 	if program.Group != protocol.NewSession { // the program can use the controlling terminal only from this session
 		attr.Sys.Setsid = false
 		attr.Sys.Setpgid = true
 	}
+
 	g.process, err = os.StartProcess(binary, []string{guardian.ProcessName, g.spec.Legion, fmt.Sprint(g.spec.Epoch)}, attr)
 	if err != nil {
 		conn.Close()
 		return nil, err
 	}
+
 	p, err := proc.Stat(g.process.Pid) // not reaped yet, so the PID cannot have been reused
 	g.tree = proc.Tree{PID: g.process.Pid, StartTime: p.StartTime, Cgroup: g.cgroup, Token: g.token, Users: g.reachableUsers(g.process.Pid)}
 	g.tree.OnlyChild = program.Path != ""
@@ -240,6 +256,7 @@ func (g *Guardian) checkCanKill() error {
 	if mode, _ := g.spec.Isolation(); mode != IsolateOff && proc.HasCapability(g.process.Pid, unix.CAP_SYS_ADMIN) {
 		return nil // the daemon is killed with its PID namespace
 	}
+
 	for _, d := range g.spec.Daemons {
 		credential := d.ProcAttr.Credential
 		if credential == nil || int(credential.Uid) == os.Geteuid() {
@@ -275,10 +292,12 @@ func (g *Guardian) writeStateFile() error {
 	if err := os.MkdirAll(filepath.Dir(g.stateFile), 0o700); err != nil {
 		return err
 	}
+
 	path, err := filepath.Abs(g.stateFile) // the guardian removes the file, even if the node has changed directory
 	if err != nil {
 		return err
 	}
+
 	g.stateFile = path
 	c := &g.spec
 	file := stateFile{
@@ -287,6 +306,7 @@ func (g *Guardian) writeStateFile() error {
 		VIPs: c.VIPs, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
 		ShutdownTimeout: c.Timing.Grace + time.Duration(len(c.UnlordHooks))*c.HookTimeout,
 	}
+
 	switch {
 	case c.Forever:
 	case len(c.UnlordHooks) > 0: // they may be retried

@@ -62,13 +62,16 @@ func readStateFile(path string) (*stateFile, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if len(b) == 0 {
 		return nil, fmt.Errorf("%s: %w", path, errEmptyStateFile)
 	}
+
 	file := new(stateFile)
 	if err := json.Unmarshal(b, file); err != nil {
 		return nil, fmt.Errorf("%s: %w: %w", path, errInvalidStateFile, err)
 	}
+
 	if len(file.Token) < 16 || strings.ContainsAny(file.Token, "/=\x00") ||
 		(file.Cgroup != "" && !strings.HasPrefix(filepath.Base(string(file.Cgroup)), proc.CgroupPrefix)) {
 		return nil, fmt.Errorf("%s: %w", path, errInvalidStateFile)
@@ -102,6 +105,7 @@ func listStateFiles(dir string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var out []string
 	for _, e := range entries {
 		if strings.HasSuffix(e.Name(), stateFileSuffix) {

@@ -54,6 +54,7 @@ func (w StrayWatcher) watch(ctx context.Context, d Daemon) {
 		pid  int
 		role LegionRole
 	}
+
 	var logged finding
 	tick := time.NewTicker(strayPollInterval)
 	defer tick.Stop()
@@ -76,6 +77,7 @@ func (w StrayWatcher) watch(ctx context.Context, d Daemon) {
 					"remedy", "stop the process, or remove the pidfile if it is stale")
 			}
 		}
+
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -92,6 +94,7 @@ func stopStray(ctx context.Context, d Daemon, p proc.Process) {
 	p.Signal(unix.SIGCONT)                       // the process may have exited
 	ctx, cancel := context.WithTimeout(ctx, d.StopGrace)
 	defer cancel()
+
 	for family.Signal(0) > 0 {
 		select {
 		case <-time.After(50 * time.Millisecond):

@@ -59,6 +59,7 @@ func NewSupervisor(daemons []Daemon, node string, incarnation uint64, stateDir, 
 			s.daemons = append(s.daemons, d)
 		}
 	}
+
 	s.guardians = make([]*Guardian, len(s.daemons))
 	s.outdated = make([]bool, len(s.daemons))
 	s.replaced = make([]bool, len(s.daemons))
@@ -107,6 +108,7 @@ func (s *Supervisor) Run(ctx context.Context, ready func()) error {
 	if s.assignAdopted() {
 		ready() // the gateway need not wait for removed daemons to stop
 	}
+
 	s.stopUnassigned()
 	for i := range s.daemons {
 		g, err := s.ensureGuardian(i)
@@ -119,6 +121,7 @@ func (s *Supervisor) Run(ctx context.Context, ready func()) error {
 		}
 		wg.Go(func() { s.supervise(ctx, i, g) })
 	}
+
 	ready()
 	wg.Go(func() { s.restartOutdated(ctx) })
 	<-ctx.Done() // block even if the configuration has no daemons
@@ -139,6 +142,7 @@ func (s *Supervisor) assignAdopted() bool {
 		s.guardians[i] = g
 		return true
 	})
+
 	s.adopted = slices.DeleteFunc(s.adopted, func(g *Guardian) bool {
 		name := g.Status()[0].Name
 		i := slices.IndexFunc(s.daemons, func(d Daemon) bool { return d.Group != "" && d.Name == name })
@@ -212,11 +216,13 @@ func (s *Supervisor) supervise(ctx context.Context, i int, g *Guardian) {
 				failures = 0
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(protocol.RestartDelay(failures, rand.Float64())):
 		}
+
 		var err error
 		if g, err = s.start(i); err != nil {
 			s.log.Error("failed to start guardian", "daemon", s.daemons[i].Name, "err", err)
@@ -283,6 +289,7 @@ func (s *Supervisor) start(i int) (*Guardian, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	g.OnOutput(s.onOutput)
 	g.OnKill(s.onKill)
 	s.mu.Lock()

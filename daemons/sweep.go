@@ -47,11 +47,13 @@ func sweep(ctx context.Context, stateDir string, incarnation uint64, opt startOp
 	if err != nil {
 		return nil, fmt.Errorf("sweep: %w", err)
 	}
+
 	all := make([]sweepEntry, len(paths))
 	for i, path := range paths {
 		all[i].path = path
 		all[i].err = all[i].read(incarnation, log)
 	}
+
 	var wg sync.WaitGroup
 	semaphore := make(chan struct{}, maxConcurrentUnlordHooks)
 	for _, group := range groupByUnlordHooks(all) { // concurrently, so that one legion does not delay another
@@ -62,11 +64,13 @@ func sweep(ctx context.Context, stateDir string, incarnation uint64, opt startOp
 			<-semaphore
 		})
 	}
+
 	wg.Wait()
 	var (
 		out  []SweptEpoch
 		errs []error
 	)
+
 	for _, entry := range all {
 		switch {
 		case entry.err != nil:
@@ -101,6 +105,7 @@ func (e *sweepEntry) read(incarnation uint64, log *slog.Logger) error {
 	case file.Incarnation == incarnation:
 		return nil
 	}
+
 	e.state = file
 	e.SweptEpoch = SweptEpoch{Legion: file.Legion, Epoch: file.Epoch, Incarnation: file.Incarnation}
 	return nil
@@ -132,6 +137,7 @@ func (e *sweepEntry) killProcesses(ctx context.Context, log *slog.Logger) error 
 			return err
 		}
 	}
+
 	os.Remove(proc.AdoptedPath(e.path)) // usually absent
 	_, err := os.Stat(e.path)
 	e.Undone = errors.Is(err, os.ErrNotExist) // the guardian ran its own unlord hooks and removed the file
@@ -161,11 +167,13 @@ func cleanUpGroup(ctx context.Context, group []*sweepEntry, opt startOptions, lo
 	if len(group) == 0 {
 		return
 	}
+
 	newest := slices.MaxFunc(group, func(a, b *sweepEntry) int { return cmp.Compare(a.Epoch, b.Epoch) })
 	newest.err = ctx.Err()
 	if newest.err != nil {
 		return
 	}
+
 	results := newest.runUnlordHooks(opt, log)
 	for _, entry := range group {
 		entry.Undone = results.Succeeded()

@@ -52,6 +52,7 @@ func (g *Guardian) finishUnlordHooks() bool {
 			c.Forever = true
 			c.Timing = Timing{}
 		}
+
 		ranWithoutLease = c.Forever
 		c.Since = d.Since
 		opt := g.opt
@@ -77,11 +78,13 @@ func runUnlordHooks(c Spec, opt startOptions, log *slog.Logger) protocol.HookRes
 	c.LordHooks = nil
 	c.VIPs = nil
 	c.Ticket = nil
+
 	g, err := start(c, opt, log)
 	if err != nil {
 		log.Error("failed to run unlord hooks", "err", err)
 		return opt.unlord
 	}
+
 	if p := opt.parent; p != nil {
 		p.mu.Lock()
 		p.substitute = g
@@ -91,6 +94,7 @@ func runUnlordHooks(c Spec, opt startOptions, log *slog.Logger) protocol.HookRes
 			g.Abandon()
 		}
 	}
+
 	<-g.Down()
 	return g.unlord
 }

@@ -97,6 +97,7 @@ func (l *Legion) sendRenewal(a lease.Action, timing lord.LeaseTiming) {
 	cmd := lord.Renew(l.deps.ID, a.Incarnation, lord.Renewal{Legion: l.cfg.Name, Epoch: a.Epoch, Seq: a.Seq})
 	via := lease.RenewalRoute(a.Attempt, l.deps.ID, l.deps.Peers.LiveMembers)
 	l.stats.renewals.Add(1)
+
 	r.wg.Go(func() {
 		// A confirmation that arrives after this timeout would already be past its soft deadline.
 		ctx, cancel := context.WithTimeout(r.workCtx, timing.Lease-timing.Soft)
@@ -107,6 +108,7 @@ func (l *Legion) sendRenewal(a lease.Action, timing lord.LeaseTiming) {
 			l.log.Debug("renewal not confirmed", "seq", a.Seq, "via", via, "err", err)
 			return
 		}
+
 		code := res.Code
 		if codes := lord.RenewCodes(res); len(codes) == 1 {
 			code = codes[0]
@@ -126,6 +128,7 @@ func (l *Legion) sendRelease(a lease.Action) {
 			l.log.Debug("lease release not committed", "epoch", a.Epoch, "err", err)
 			return
 		}
+
 		if res.Code == op.OK || res.Code == op.Refused {
 			l.log.Debug("lease released", "epoch", a.Epoch, "reason", a.Reason, "code", res.Code)
 			l.post(func(clock.Reading) {
@@ -162,6 +165,7 @@ func (l *Legion) startWorkload(a lease.Action, timing lord.LeaseTiming) {
 			}
 			l.executeActions(r.holder.OnWorkloadStarted(now, a.Epoch, err == nil))
 		})
+
 		if err == nil {
 			l.watchWorkload(a.Epoch, w)
 		}

@@ -48,6 +48,7 @@ func (a Admin) Register(h *host.Host) {
 			return api.ClearLegionResponse{Legion: r.Name()}, a.Clear(r.Context(), r.Name())
 		}},
 	})
+
 	a.registerMaintenance(h)
 	h.AddStatus(func(s *api.Status) {
 		s.Legions = []api.Legion{}
@@ -199,6 +200,7 @@ func (a Admin) Status(l *Legion) api.Legion {
 		if m.Vote != "" {
 			vote = a.Host.Name(m.Vote)
 		}
+
 		out.Members = append(out.Members, api.LegionMember{
 			Node:         a.Host.Name(m.ID),
 			Lord:         out.Lord != "" && m.ID == v.Lord,
@@ -214,6 +216,7 @@ func (a Admin) Status(l *Legion) api.Legion {
 			SuspendedFor: roundUp(v.suspendedFor[m.ID]),
 		})
 	}
+
 	if l.deps.Gate != nil {
 		a.addGateStatus(&out, v)
 	}

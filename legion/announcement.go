@@ -111,6 +111,7 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	a.health.Daemons = min(DaemonHealth(b[67]), DaemonsFailed)
 	rest := b[announceSize:]
 	reasonLen := int(b[68])
+
 	if a.scrollLen <= maxInlineScroll {
 		if uint32(len(rest)) < a.scrollLen {
 			return announcement{}, false
@@ -118,6 +119,7 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 		a.scroll = rest[:a.scrollLen]
 		rest = rest[a.scrollLen:]
 	}
+
 	if a.scrollLen > maxScroll || reasonLen > maxHealthReason || reasonLen > len(rest) {
 		return announcement{}, false
 	}

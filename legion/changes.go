@@ -41,9 +41,11 @@ func (c *changeReporter) observe(s lord.State, current KnownLord) (changed, firs
 	if !c.caughtUp && behindTarget {
 		return false, false
 	}
+
 	if c.known == nil && c.target.Epoch == 0 { // the legion had never had a lord, so its first one is news
 		c.known = &KnownLord{}
 	}
+
 	old := c.known
 	c.caughtUp = true
 	if old != nil && old.ID == current.ID && (current.ID == "" || old.Epoch == current.Epoch) {

@@ -34,6 +34,7 @@ func (c Config) WithDefaults() Config {
 	if c.Quorum == 0 {
 		c.Quorum = d.Quorum
 	}
+
 	if c.HookTimeout == 0 {
 		c.HookTimeout = d.HookTimeout
 	}
@@ -43,6 +44,7 @@ func (c Config) WithDefaults() Config {
 	if c.AnnounceInterval == 0 {
 		c.AnnounceInterval = d.AnnounceInterval
 	}
+
 	c.Timing = c.Timing.WithDefaults()
 	return c
 }
@@ -97,6 +99,7 @@ func checkTiming(timing lord.LeaseTiming, raft RaftTimeouts) error {
 		"lease %v - soft %v must be at least renew %v + retry %v + raft election %v + %v: "+
 			"otherwise the lord can lose its lease in every raft election",
 		timing.Lease, timing.Soft, timing.Renew, timing.Retry, reelection, timingSlack)
+
 	must(timing.Renew <= (timing.Lease-timing.Soft)/4,
 		"renew %v must be at most a quarter of lease %v - soft %v", timing.Renew, timing.Lease, timing.Soft)
 	must(timing.Lease-timing.Renew >= timing.Soft+timingSlack,

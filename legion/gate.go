@@ -91,6 +91,7 @@ func (l *Legion) applyGate(now clock.Reading) {
 	if l.deps.Gate == nil {
 		return
 	}
+
 	r.gate = l.deps.Gate.State()
 	h := r.holder
 	actions := h.CheckDeadlines(now, nil)
@@ -123,6 +124,7 @@ func candidacy(self Member, s lord.State, h *lease.Holder, g *granter, gate Gate
 	if !active && !next {
 		return Candidacy{}
 	}
+
 	c := Candidacy{Valor: self.Valor, Active: active}
 	external, _ := gate.Lord()
 	yields := !active && external.Valor > lastRankValor && (g.noPreempt || self.WasHeldDown)
@@ -183,10 +185,12 @@ func (l *Legion) reportExternalLord(v *View) {
 	if m.ID == r.externalLord || l.deps.Control.Leader() == "" {
 		return
 	}
+
 	r.externalLord = m.ID
 	if !ok {
 		return
 	}
+
 	l.log.Info("external member is lord", "lord", m.Name, "host", m.Host, "valor", m.Valor)
 	if l.deps.RecordExternalLord != nil && l.deps.Control.Leading() {
 		l.deps.RecordExternalLord(m)

@@ -170,6 +170,7 @@ func (g *granter) computeExclusions(now clock.Reading, s lord.State) exclusions 
 			e.suspended[id] = true
 		}
 	}
+
 	for id := range g.missed {
 		e.missed[id] = true
 	}
@@ -191,6 +192,7 @@ func (g *granter) trackQuorum(now clock.Reading) {
 		g.candidate = g.best
 		g.candidateSince = now
 	}
+
 	switch {
 	case enough:
 		g.belowQuorum = false
@@ -236,10 +238,12 @@ func (g *granter) grant(now clock.Reading, s lord.State) (proposal, bool) {
 	if g.grantsSuspended || g.candidate == "" || !g.candidateStable(now, s) || g.timer.InEraWait(now, s, g.timing) {
 		return proposal{}, false
 	}
+
 	m, _ := findMember(g.members, g.candidate)
 	if m.GateClosed {
 		return proposal{}, false
 	}
+
 	return proposal{
 		cmd:    lord.Grant(s.Legion, m.ID, m.Incarnation, s.VacancyIndex, g.timing),
 		kind:   "grant",
@@ -306,6 +310,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 
 	best, _ := findMember(g.members, g.candidate)
 	since, ok := g.eligibleSince[g.candidate]
+
 	// A node that has just started may not have caught up with the log. It would miss the offer, and the current lord
 	// would have stopped needlessly.
 	follows := best.Epoch >= s.Epoch

@@ -84,6 +84,7 @@ func (h *hookQueue) serve(ctx context.Context) {
 				h.runCommand(ctx, job, command)
 			}
 		}
+
 		if len(jobs) > 0 {
 			continue
 		}

@@ -65,6 +65,7 @@ func (a Admin) Maintain(ctx context.Context, name string, action api.LegionActio
 		s := a.State(name)
 		now := a.Clock.Now() // after the state (R6)
 		timer.Observe(now, s)
+
 		switch p, due := expiry(&timer, now, s); {
 		case s.Maintenance.Seq < seq: // the local replica is behind
 		case action != api.StopLegion:
@@ -84,6 +85,7 @@ func (a Admin) Maintain(ctx context.Context, name string, action api.LegionActio
 		case due: // the legion may have no granter, because the lord was its only reachable member
 			_ = o.commit(ctx, p.cmd) // the next iteration sees the result, or retries
 		}
+
 		select {
 		case <-applied:
 		case <-time.After(reconcileInterval):
@@ -104,6 +106,7 @@ func (a Admin) commitMaintenance(ctx context.Context, o Operator, action api.Leg
 		if err != nil {
 			return 0, err
 		}
+
 		m := s.Maintenance
 		m.Seq++
 		switch action {
@@ -112,6 +115,7 @@ func (a Admin) commitMaintenance(ctx context.Context, o Operator, action api.Leg
 		case api.PauseLegion, api.ResumeLegion:
 			m.Paused = action == api.PauseLegion
 		}
+
 		if err := o.commit(ctx, lord.SetMaintenance(o.Legion, m, a.Host.Name(a.Host.ID()))); !errors.Is(err, ErrNoLord) { // not refused
 			return m.Seq, err
 		}

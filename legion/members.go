@@ -139,10 +139,12 @@ func (s *memberSet) members(now clock.Reading, interval time.Duration, peers []h
 		if err != nil || id == s.self {
 			continue
 		}
+
 		a := s.latest[id]
 		if a == nil || a.flags&flagLeaving != 0 {
 			continue
 		}
+
 		m := a.peerMember(p)
 		m.Fresh = p.Incarnation == a.incarnation && now.MaxSince(a.receivedAt) <= staleAfterIntervals*interval
 		m.LastSeen = a.receivedAt

@@ -74,6 +74,7 @@ func (o Operator) StepDown(ctx context.Context, to string) error {
 		case lag == nil && (s.Preferred() == "" || s.Preferred() == s.Holder):
 			return ErrNoSuccessor
 		}
+
 		select {
 		case <-applied:
 		case <-changed:
@@ -81,6 +82,7 @@ func (o Operator) StepDown(ctx context.Context, to string) error {
 			lag = nil
 		case <-ctx.Done():
 		}
+
 		if err := ctx.Err(); err != nil {
 			return fmt.Errorf("legion %s: step down: %w", o.Legion, err)
 		}

@@ -58,6 +58,7 @@ func (c *lossCounter) observe(now clock.Reading, members []Member, self string, 
 		if rediscovering && !isPresent(m) {
 			continue
 		}
+
 		if present := isPresent(m); present != r.present {
 			if present && !r.excused {
 				r.count++
@@ -66,6 +67,7 @@ func (c *lossCounter) observe(now clock.Reading, members []Member, self string, 
 			r.excused = false
 			r.since = now
 		}
+
 		r.excused = r.excused || (!r.present && c.cutOff && id != self)
 		if now.MinSince(r.since) >= forgetAfter {
 			r.count = 0

@@ -35,6 +35,7 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	r.holder = lease.NewHolder(l.cfg.Name, l.deps.ID, l.deps.Incarnation, l.deps.Swept())
 	r.holder.FirstLocalIncarnation = uint64(l.deps.FirstLocalIncarnation)
 	r.holder.AlignRenewals = l.deps.AlignRenewals
+
 	r.granter = newGranter(grantPolicy{
 		legion:           l.cfg.Name,
 		quorum:           l.cfg.Quorum,
@@ -46,6 +47,7 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 		timing:           l.cfg.Timing,
 		jobsRunning:      l.deps.JobsRunning,
 	})
+
 	r.standing = standingKeeper{failover: !l.cfg.NoFailover, first: firstHoldDown, limit: maxHoldDown, unlordTime: l.cfg.reservedUnlordTime()}
 	if l.deps.SweptFailure != nil {
 		r.standing.unlord = l.deps.SweptFailure()
@@ -96,6 +98,7 @@ func (l *Legion) loop(ctx context.Context) error {
 				since = now
 			}
 		}
+
 		if l.run.shuttingDown {
 			if l.shutdownComplete(now) {
 				l.announceLeaving(now)
@@ -106,6 +109,7 @@ func (l *Legion) loop(ctx context.Context) error {
 				return errWorkloadStuck
 			}
 		}
+
 		timer.Reset(wait)
 		select {
 		case <-done:
@@ -295,6 +299,7 @@ func (l *Legion) announce(now clock.Reading, a announcement) {
 		l.log.Error("failed to seal announcement", "err", err)
 		return
 	}
+
 	l.run.lastAnnouncement = a
 	l.run.announcedAt = now
 	l.run.announced = true

@@ -64,6 +64,7 @@ func (l *Legion) fetchScrolls(now clock.Reading) {
 	missing := l.memberSet.missingScrolls(now, l.cfg.AnnounceInterval)
 	l.mu.Unlock()
 	r.fetchedAt = now
+
 	for want, node := range missing {
 		r.fetching = true
 		r.wg.Go(func() {

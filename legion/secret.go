@@ -16,6 +16,7 @@ func acceptedKeys(cfg Config, clusterKeys [][]byte) ([]legionKeys, error) {
 			keys = append(keys, newLegionKeys(string(k), cfg.Name))
 		}
 	}
+
 	if len(keys) == 0 {
 		return nil, fmt.Errorf("legion %s: neither a secret nor a cluster key is set", cfg.Name)
 	}

@@ -79,6 +79,7 @@ func (c *SecretChecker) syncPeers() []*checkedPeer {
 			live[p.ID].rounds = known.rounds
 		}
 	}
+
 	c.peers = live
 	return slices.Collect(maps.Values(live))
 }

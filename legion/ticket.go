@@ -72,12 +72,14 @@ func OpenTicket(sealed []byte, keys ...[]byte) (ReleaseTicket, error) {
 	if len(sealed) < ticketMACSize || len(sealed) > maxTicketSize {
 		return ReleaseTicket{}, errInvalidTicket
 	}
+
 	body := sealed[:len(sealed)-ticketMACSize]
 	mac := sealed[len(sealed)-ticketMACSize:]
 	t, ok := parseTicket(body)
 	if !ok {
 		return ReleaseTicket{}, errInvalidTicket
 	}
+
 	for _, key := range keys {
 		if hmac.Equal(t.mac(key, body), mac) {
 			return t, nil

@@ -110,6 +110,7 @@ func (t *TicketHandler) propose(ticket ReleaseTicket) byte {
 	wg.Go(func() { t.campaignIfLeaderDead(ctx, ticket) })
 	r, err := t.Control.Do(ctx, lord.Release(ticket.Legion, ticket.Epoch, ticket.Incarnation, lord.Dead), "")
 	cancel()
+
 	switch {
 	case err != nil:
 		return TicketRetry

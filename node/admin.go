@@ -49,6 +49,7 @@ func (n *Node) registerFeatures() {
 	for _, m := range n.memcached {
 		h.AddStatus(m.FillStatus)
 	}
+
 	n.daemonService.Register(h)
 	n.members.Register(h)
 	n.events.Register(h)
@@ -56,12 +57,14 @@ func (n *Node) registerFeatures() {
 	auth.Admin{Stack: n.auth, Router: n.policies, Log: n.log}.Register(h)
 	n.backupSource().Register(h)
 	n.legionAdmin().Register(h)
+
 	n.lockService = &lock.Service{
 		Required: n.cfg.API.RequiredLocks,
 		Group:    n.control, Leases: n.leases, Clock: n.deps.Clock, RaftTimeout: n.cfg.Raft.ControlTimeout,
 		MaxLease: n.cfg.API.MaxLockLease,
 		Draining: n.draining.Load, Upgrading: n.upgrader.pending, GrantsSuspended: n.grantsSuspended, Log: n.log.With("component", "lock"),
 	}
+
 	n.lockService.Register(h)
 	n.crons.scheduler.Register(h)
 	n.gateway.Register(h)

@@ -27,6 +27,7 @@ func newAlarmService(cfg *config.Config, deps Deps, upgrading func() bool) *alar
 	for _, l := range cfg.Legions {
 		secrets = append(secrets, l.Secret, l.OldSecret)
 	}
+
 	system := alarm.New(cfg.Alarm, alarm.Deps{
 		Log:       deps.Log.With("node", cfg.Node, "component", "alarms"),
 		Node:      cfg.Node,
@@ -80,6 +81,7 @@ func (a *alarmService) openFD(f alarm.FDSource, h *upgrade.Handoff) error {
 			return nil
 		}
 	}
+
 	f.SetCloseOnExec()
 	a.files = append(a.files, f)
 	return nil

@@ -44,6 +44,7 @@ func (r healthReporter) report() clusterhealth.Report {
 		report.Maintenance = l.Maintenance()
 		out.Legions = append(out.Legions, report)
 	}
+
 	for _, d := range n.allDaemons() {
 		out.Daemons = append(out.Daemons, clusterhealth.DaemonReport(d, n.health.monitor.Daemon(d.Name, d.Epoch)))
 	}

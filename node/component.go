@@ -41,6 +41,7 @@ func runComponents(ctx context.Context, log *slog.Logger, components []component
 		}
 		break
 	}
+
 	if failed == nil && ctx.Err() == nil {
 		up()
 		select {
@@ -49,11 +50,13 @@ func runComponents(ctx context.Context, log *slog.Logger, components []component
 		case <-ctx.Done():
 		}
 	}
+
 	for i := len(running) - 1; i >= 0; i-- {
 		running[i].stop()
 		<-running[i].done
 		log.Debug("component stopped", "name", running[i].name)
 	}
+
 	for len(exits) > 0 { // an error during shutdown is returned only if nothing failed earlier
 		if e := <-exits; e.err != nil && failed == nil {
 			failed = e.failure()
@@ -68,6 +71,7 @@ func (u *upgrader) withRetry(run func(ctx context.Context, ready func()) error) 
 	if u.resumed == nil {
 		return run
 	}
+
 	return func(ctx context.Context, ready func()) error {
 		for logged := false; ctx.Err() == nil; logged = true {
 			err := run(ctx, ready)

@@ -28,6 +28,7 @@ func (cs *cronService) resume(*upgrade.Handoff) error {
 	if d.Run == nil {
 		d.Run = cs.runJob
 	}
+
 	if !n.deps.Memory {
 		d.Dir = filepath.Join(n.cfg.Data, "cron")
 	}

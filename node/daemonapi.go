@@ -31,6 +31,7 @@ func (d daemonHost) Restart(name string) error {
 			return err
 		}
 	}
+
 	if d.n.supervisor == nil {
 		return daemons.ErrUnknownDaemon
 	}

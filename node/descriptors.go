@@ -26,6 +26,7 @@ func divideDescriptors(cfg *config.Config, limit int) descriptorShares {
 			demands = append(demands, connlimit.Demand{Weight: listeners * weight, Max: listeners * most, Share: share})
 		}
 	}
+
 	add(len(cfg.Gateway.Listen) > 0, 1, 24, limit, &s.gateway)
 	add(len(cfg.Gateway.Listen) > 0, 1, 2, limit, &s.idleUpstreams)
 	add(cfg.Cluster.Bind != "", 1, 2, cluster.MaxPendingHandshakes, &s.handshakes)

@@ -51,17 +51,20 @@ func (n *Node) applyDrain(on bool, wait time.Duration) error {
 	if on {
 		n.lockService.PrepareDrain(wait)
 	}
+
 	switch was := n.draining.Load(); {
 	case on && !was:
 		n.host.Publish(host.Event{Kind: string(history.Drain), Record: true})
 	case was && !on:
 		n.host.Publish(host.Event{Kind: string(history.Undrain), Record: true})
 	}
+
 	n.setDraining(on)
 	for _, l := range n.legions {
 		l.SetDrainWait(wait)
 		l.Drain(on)
 	}
+
 	err := cachefsm.ErrDiskStalled // saving would hang
 	if !n.readiness.DiskStalled() {
 		err = n.members.SaveDrain(on)
@@ -98,11 +101,13 @@ func (n *Node) drain(ctx context.Context, on bool, wait time.Duration) error {
 	if !on {
 		return saveErr
 	}
+
 	for _, l := range n.legions {
 		if err := n.awaitHandover(ctx, l); err != nil {
 			return err
 		}
 	}
+
 	if err := n.lockService.WaitUntilReleased(ctx); err != nil {
 		if !n.draining.Load() {
 			return err

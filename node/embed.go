@@ -119,6 +119,7 @@ func (r callbackRunner) runWhileLord(ctx, lordCtx context.Context, callback Lord
 		defer close(done)
 		callback.Run(callCtx)
 	}()
+
 	<-callCtx.Done()
 	select {
 	case <-done:
@@ -126,6 +127,7 @@ func (r callbackRunner) runWhileLord(ctx, lordCtx context.Context, callback Lord
 	case <-time.After(callbackTimeout):
 		r.n.log.Error("OnLord callback is still running after the lordship ended", "legion", callback.Legion)
 	}
+
 	select {
 	case <-done:
 	case <-ctx.Done(): // shut down without waiting any longer
@@ -140,11 +142,13 @@ func runOrAbandon(ctx context.Context, do func()) bool {
 		defer close(done)
 		do()
 	}()
+
 	select {
 	case <-done:
 		return true
 	case <-ctx.Done():
 	}
+
 	select {
 	case <-done:
 		return true

@@ -106,6 +106,7 @@ func (s *forwardService) run(ctx context.Context, ready func()) error {
 		s.listeners = append(s.listeners, l)
 		bound = append(bound, l.Addr())
 	}
+
 	ready()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -117,6 +118,7 @@ func (s *forwardService) run(ctx context.Context, ready func()) error {
 			errs[i] = f.Serve(ctx, s.listeners[i], bound)
 		})
 	}
+
 	serving.Wait()
 	return errors.Join(errs...)
 }

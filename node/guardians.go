@@ -54,6 +54,7 @@ func (g *guardianSet) spec(spec lease.WorkloadSpec) daemons.Spec {
 		},
 		Ticket: spec.Ticket, Voters: n.voterAddresses(), StateDir: n.guardianDir(), Inherited: n.cfg.InheritedByLegion(spec.Legion),
 	}
+
 	for _, d := range n.cfg.Daemons {
 		if d.Legion == spec.Legion {
 			charge.Daemons = append(charge.Daemons, d)
@@ -96,6 +97,7 @@ func (g *guardianSet) Adopt(h daemons.Handoff) (lease.Workload, string, uint64, 
 	if err != nil {
 		return nil, "", 0, err
 	}
+
 	guardian.OnOutput(n.daemonService.Output.Add)
 	guardian.OnKill(health.ReportKills(n.host.Publish))
 	if guardian.Legion() == "" {

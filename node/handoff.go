@@ -54,6 +54,7 @@ func (n *Node) statefulComponents() (all []statefulComponent) {
 	for _, m := range n.memcached { // before the gateway, which takes all remaining sockets
 		all = append(all, m)
 	}
+
 	return append(all,
 		n.alarms,
 		identityState{n},
@@ -86,6 +87,7 @@ func (u *upgrader) keep() error {
 			}
 		}
 	}
+
 	u.handoff = h
 	for _, c := range slices.Backward(all) { // cron must stop scheduling before the job runner stops accepting jobs
 		if c, ok := c.(resourceKeeper); ok {
@@ -109,6 +111,7 @@ func (u *upgrader) collect(next *upgrade.Binary) (*upgrade.Handoff, error) {
 	h.ExitRequested = n.requiredDaemonExited.Load()
 	h.Reload = u.reload
 	h.SetNext(next, n.policy().cfg.FileContents)
+
 	for _, c := range n.statefulComponents() {
 		if c, ok := c.(exporter); ok {
 			if err := c.export(h); err != nil {
@@ -117,6 +120,7 @@ func (u *upgrader) collect(next *upgrade.Binary) (*upgrade.Handoff, error) {
 			}
 		}
 	}
+
 	n.host.Export(h, n.log)
 	h.StopFinished = n.deps.Clock.Now()
 	return h, nil
@@ -182,6 +186,7 @@ func (s clusterState) dupFiles(h *upgrade.Handoff) error {
 	if s.n.cluster == nil {
 		return nil
 	}
+
 	tcp, udp, err := s.n.cluster.Sockets()
 	if err == nil {
 		var errs [2]error
@@ -237,11 +242,13 @@ func (s supervisorState) resume(h *upgrade.Handoff) error {
 	if !hasOwn && len(n.upgrader.adoptedDaemons) == 0 {
 		return nil
 	}
+
 	n.supervisor = daemons.NewSupervisor(n.cfg.Daemons, n.cfg.Node, n.id.Incarnation(), n.guardianDir(), n.deps.Binary, n.log)
 	n.supervisor.SetInherited(n.cfg.InheritedByDaemon)
 	if h != nil {
 		n.upgrader.changedDaemons = n.supervisor.Adopt(n.upgrader.adoptedDaemons)
 	}
+
 	n.supervisor.OnOutput(n.daemonService.Output.Add)
 	n.supervisor.OnKill(health.ReportKills(n.host.Publish))
 	n.supervisor.SetRestartWrapper(n.replaceWorker)
@@ -304,6 +311,7 @@ func (s legionState) keep() {
 func (s legionState) export(h *upgrade.Handoff) error {
 	n := s.n
 	h.Legions = map[string]*legion.Handoff{}
+
 	// A legion that was removed may return in a later configuration. Its announcement sequence and its finished epochs
 	// remain valid for this incarnation.
 	if previous := n.upgrader.resumed; previous != nil {
@@ -311,16 +319,19 @@ func (s legionState) export(h *upgrade.Handoff) error {
 			h.Legions[name] = &legion.Handoff{AnnounceSeq: was.AnnounceSeq, EndedEpoch: max(was.EndedEpoch, was.Epoch)}
 		}
 	}
+
 	var guardians []*daemons.Handoff
 	for _, l := range n.legions {
 		state := l.Handoff()
 		if state == nil {
 			return fmt.Errorf("legion %s exported no state", l.Name())
 		}
+
 		h.Legions[l.Name()] = state
 		if state.Epoch == 0 {
 			continue
 		}
+
 		handoff, err := n.upgrader.transferer.Leave(l.Name(), state.Epoch)
 		if err != nil {
 			n.log.Warn("failed to hand over lordship to the new binary", "legion", l.Name(), "epoch", state.Epoch, "err", err)

@@ -24,12 +24,14 @@ func (s *healthService) open() {
 		StateDir:    n.guardianDir(),
 		Timing:      daemons.Timing{StopGrace: health.CommandStopGrace},
 	}, n.deps.Binary, nil, slog.New(slog.DiscardHandler))
+
 	previous, _ := host.State(n.host, "health", func() *health.Snapshot { return s.monitor.Snapshot() })
 	previous.Forget(n.upgrader.changedDaemons)
 	watched := n.cfg.Daemons
 	if n.deps.WorkloadStarter != nil { // a substitute for the guardians reports no daemons
 		watched = nil
 	}
+
 	s.monitor = health.NewMonitor(watched, slices.Concat(n.cfg.HealthChecks, n.cfg.LinkChecks()), previous, health.Deps{
 		Probe: health.Prober{RunJob: runner.Run}.Probe, Daemons: n.allDaemons, Restart: s.restart, Serving: n.daemonServing,
 		WouldFailOver: func(name string) bool { return n.legion(name).View().WouldFailOver() },

@@ -31,11 +31,13 @@ func (js *jobService) resume(*upgrade.Handoff) error {
 	for _, g := range n.upgrader.adoptedJobs {
 		js.runner.Adopt(g)
 	}
+
 	common.Timing.StopGrace = time.Second // a hook is stopped only after its timeout has expired
 	js.legionHooks = daemons.NewJobRunner(common, n.deps.Binary, js.lordGuardian, n.log)
 	if len(n.cfg.Touch.Files) == 0 {
 		return nil
 	}
+
 	known, _ := host.State(n.host, "touch_commands", func() map[string]touch.Stamp { return js.watcher.Stamps() })
 	js.watcher = touch.New(n.cfg.Touch, js.runner.Run, known, n.log.With("component", "touch"))
 	return nil
@@ -63,10 +65,12 @@ func (js *jobService) lordGuardian(name string) *daemons.Guardian {
 	if l == nil {
 		return nil
 	}
+
 	_, epoch, ok := l.Lordship()
 	if !ok {
 		return nil
 	}
+
 	for _, g := range js.n.guardians.all() {
 		if g.Legion() == name && g.Epoch() == epoch {
 			return g
@@ -84,10 +88,12 @@ func (js *jobService) awaitLordGuardian(name string) *daemons.Guardian {
 		if g != nil || l == nil || js.n.deps.WorkloadStarter != nil {
 			return g
 		}
+
 		lordCtx, _, ok := l.Lordship()
 		if !ok {
 			return nil
 		}
+
 		select {
 		case <-time.After(10 * time.Millisecond):
 		case <-lordCtx.Done():
@@ -106,11 +112,13 @@ func (js *jobService) runStartAndExitHooks(ctx context.Context, ready func()) er
 			return err
 		}
 	}
+
 	ready()
 	<-ctx.Done()
 	if n.upgrader.pending() || n.cfg.Hooks.SkipExit {
 		return nil
 	}
+
 	do.Timeout = n.cfg.Hooks.ExitTimeout
 	for _, s := range n.cfg.Hooks.Exit {
 		if err := do.Run(context.WithoutCancel(ctx), []hooks.Step{s}); err != nil {

@@ -16,10 +16,12 @@ func generateSecret(cfg *config.Config, deps Deps) (string, error) {
 		cfg.Cluster.Secret = h.GeneratedSecret
 		return h.GeneratedSecret, nil
 	}
+
 	s, err := localsecret.Load(cfg.Data)
 	if err != nil {
 		return "", err
 	}
+
 	if log := deps.Log.With("node", cfg.Node, "file", s.Path); s.Shared {
 		log.Info("no cluster-secret is configured; using the generated secret of this user")
 	} else {

@@ -47,11 +47,13 @@ func (h memberHost) Reload(ctx context.Context, req membersvc.ReloadRequest) (ap
 	if !req.CheckOnly {
 		return n.upgrade(ctx, r, nil)
 	}
+
 	binary, version, err := n.upgrader.probe(ctx, r)
 	if err != nil {
 		return api.UpgradeAccepted{}, err
 	}
 	defer binary.Close()
+
 	return api.UpgradeAccepted{
 		Node:         n.cfg.Node,
 		From:         n.deps.Version,
@@ -92,6 +94,7 @@ func (h memberHost) Legions() (out []membersvc.Legion) {
 			QuorumIsDefault: cfg.QuorumIsDefault,
 			HasLord:         v.Lord != "" || h.n.leases.State(cfg.Name).Maintenance.Stopped,
 		}
+
 		for _, m := range v.Members {
 			if m.ID == v.Self || !m.Alive || !m.Fresh {
 				continue
@@ -101,6 +104,7 @@ func (h memberHost) Legions() (out []membersvc.Legion) {
 				l.Successors++
 			}
 		}
+
 		if v.Gate.HasCandidate() {
 			l.Successors++
 		}
@@ -114,6 +118,7 @@ func (h memberHost) BeginLeave(ctx context.Context) (cancel func(), err error) {
 	if !n.up.Load() || !n.upgrader.inProgress.TryLock() {
 		return nil, errors.New("it is starting, reloading or already leaving")
 	}
+
 	wasDrained := n.draining.Load()
 	set := func(leaving bool) {
 		n.cluster.SetMeta(func(m *cluster.Meta) { m.Leaving = leaving })
@@ -121,11 +126,13 @@ func (h memberHost) BeginLeave(ctx context.Context) (cancel func(), err error) {
 			n.log.Warn("failed to save the drain state", "err", err)
 		}
 	}
+
 	cancel = func() {
 		set(false)
 		n.limiter.Allowances().Resume()
 		n.upgrader.inProgress.Unlock()
 	}
+
 	n.host.Publish(host.Event{Kind: string(history.Leave), Record: true})
 	set(true)
 	for _, l := range n.legions {
@@ -134,10 +141,12 @@ func (h memberHost) BeginLeave(ctx context.Context) (cancel func(), err error) {
 			return nil, fmt.Errorf("legion %s was not handed over: %w", l.Name(), err)
 		}
 	}
+
 	if err := n.lockService.WaitUntilReleased(ctx); err != nil {
 		cancel()
 		return nil, err
 	}
+
 	n.limiter.Allowances().Suspend(ctx)
 	_ = n.events.Flush(ctx) // while this node is still a member; a failure must not prevent the leave
 	return cancel, nil

@@ -37,6 +37,7 @@ func (m *memcachedListener) resume(h *upgrade.Handoff) error {
 	if h == nil {
 		return nil
 	}
+
 	m.inherited = h.TakeSocket(m.cfg.Addr)
 	if f := h.TakeStream("memcached " + m.cfg.Addr); f != nil {
 		defer f.Close()
@@ -45,6 +46,7 @@ func (m *memcachedListener) resume(h *upgrade.Handoff) error {
 			m.Conns = nil
 		}
 	}
+
 	for i := range m.Conns {
 		m.Conns[i].File = h.TakeStream(fmt.Sprintf("memcached %d %s", i, m.cfg.Addr))
 	}

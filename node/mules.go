@@ -43,9 +43,11 @@ func newMuleService(processes []config.Mule, funcs []MuleFunc, upgrading func() 
 		processes: processes, funcs: funcs, upgrading: upgrading, log: log,
 		queues: map[string]*mule.Queue{}, sockets: map[string]*net.UnixListener{},
 	}
+
 	for _, m := range processes {
 		ms.queues[m.Name] = mule.New(m.Queue)
 	}
+
 	for _, m := range funcs {
 		if ms.queues[m.Name] != nil {
 			return nil, fmt.Errorf("mule %q is defined twice; a mule is either one configured command or one Work function", m.Name)
@@ -60,6 +62,7 @@ func (ms *muleService) resume(h *upgrade.Handoff) error {
 	if h == nil {
 		h = &upgrade.Handoff{}
 	}
+
 	for _, m := range ms.processes {
 		l, err := listenMule(m.Socket, h.TakeMule(m.Name))
 		if err != nil {
@@ -67,6 +70,7 @@ func (ms *muleService) resume(h *upgrade.Handoff) error {
 		}
 		ms.sockets[m.Name] = l
 	}
+
 	for name := range h.Mules { // mules that are no longer configured
 		h.TakeMule(name).Close()
 	}
@@ -115,9 +119,11 @@ func (ms *muleService) run(ctx context.Context, ready func()) error {
 	for name, l := range ms.sockets {
 		wg.Go(func() { ms.queues[name].Deliver(work, l) })
 	}
+
 	for _, m := range ms.funcs {
 		wg.Go(func() { ms.queues[m.Name].RunWorkers(work, m.Workers, m.Run, ms.log.With("mule", m.Name)) })
 	}
+
 	ready()
 	<-ctx.Done()
 	if !ms.upgrading() {
@@ -129,6 +135,7 @@ func (ms *muleService) run(ctx context.Context, ready func()) error {
 			}
 		}
 	}
+
 	stop()
 	if !runOrAbandon(ctx, wg.Wait) {
 		ms.log.Error("mule function timed out; continuing shutdown", "timeout", callbackTimeout)
@@ -200,9 +207,11 @@ func (ms *muleService) muleAction(args string, s *router.RuleScope) (router.Acti
 	if message == "" {
 		return nil, errors.New("expected NAME MESSAGE")
 	}
+
 	if ms.queues[name] == nil {
 		return nil, fmt.Errorf("unknown mule %q", name)
 	}
+
 	text := s.ParseTemplate(message)
 	return func(r *router.Request) router.Verdict {
 		err := ms.send(name, []byte(text.Expand(r)))

@@ -27,6 +27,7 @@ func (s *apiServer) run(ctx context.Context, ready func()) error {
 	if err != nil {
 		return err
 	}
+
 	s.listener = l.(*net.TCPListener) // the address has a port
 	if t := cfg.API.Listen.TLS; t != nil {
 		config, err := t.HTTP1Config(log)
@@ -36,6 +37,7 @@ func (s *apiServer) run(ctx context.Context, ready func()) error {
 		}
 		l = connlimit.NewTLSListener(l, config)
 	}
+
 	log.Info("listening", "addr", l.Addr().String(), "tls", cfg.API.Listen.TLS != nil)
 	ready()
 	return apiserver.ServeNetwork(ctx, l, s.n.host.Routes(), s.access(), s.n.descriptors.api, log)

@@ -190,10 +190,12 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	if deps.Log == nil {
 		deps.Log = slog.New(slog.DiscardHandler)
 	}
+
 	secret, err := generateSecret(cfg, deps)
 	if err != nil {
 		return nil, err
 	}
+
 	n, err := build(cfg, deps)
 	if err != nil {
 		return nil, err
@@ -208,12 +210,14 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if deps.Clock == nil {
 		deps.Clock = clock.System{}
 	}
+
 	n := &Node{cfg: cfg, deps: deps, host: host.New(), started: deps.Clock.Now()}
 	n.descriptors = divideDescriptors(cfg, connlimit.DescriptorLimit())
 	n.upgrader = &upgrader{n: n}
 	if len(deps.Args) > 0 { // before the components read their files, so that no later change is missed
 		n.upgrader.base = cfg.BaseDigest()
 	}
+
 	n.alarms = newAlarmService(cfg, deps, n.upgrader.pending)
 	n.log = n.alarms.log
 	n.events = &events.Service{Self: cfg.Node, Host: n.host, Upgrading: n.upgrader.pending, Log: n.log.With("component", "events")}
@@ -223,6 +227,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if deps.Handoff != nil {
 		n.host.Inherit(deps.Handoff, n.log)
 	}
+
 	n.clusterHealth = newClusterHealth(n)
 	n.balancer = leadership.New(n.host, n.clusterHealth, n.log)
 	n.adminServer = &adminServer{dir: cfg.Data}
@@ -246,16 +251,19 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 		server := memcached.New(m, n.caches.MemcachedStore(m.Cache), n.log)
 		n.memcached = append(n.memcached, &memcachedListener{Server: server, n: n, cfg: gateway.ListenerConfig{Addr: m.Addr, Where: m.Where}})
 	}
+
 	n.limiter = limiter.New(nil, n.log.With("component", "limiter"))
 	n.limiter.FitConnections(n.descriptors.api)
 	n.limiter.FitConnections(n.descriptors.app)
 	if err := n.validateEmbedding(); err != nil {
 		return nil, err
 	}
+
 	pythonNotices, err := cfg.ResolvePython(os.Environ())
 	if err != nil {
 		return nil, err
 	}
+
 	gatewayCfg := cfg.Gateway
 	n.protected = protectedFiles(cfg)
 	gatewayCfg.Static.Protected = n.protected
@@ -264,20 +272,24 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	gatewayCfg.ACME = n.acme
 	gatewayCfg.MaxDescriptors = n.descriptors.gateway
 	gatewayCfg.MaxIdleUpstreamConns = n.descriptors.idleUpstreams
+
 	n.handlers, err = gateway.NewHandlers(n.withHandlers(n.withShares(gatewayCfg)), n.log.With("component", "gateway"))
 	if err != nil {
 		return nil, err
 	}
+
 	if cfg.Cluster.Bind != "" {
 		n.locks = webdavlock.NewCluster(cfg.WebDAV.LocalLockCheck())
 	}
 	if err = n.openShares(n.protected); err != nil {
 		return nil, err
 	}
+
 	n.mules, err = newMuleService(cfg.Mules, deps.Embedding.Mules, n.upgrader.pending, n.log)
 	if err != nil {
 		return nil, err
 	}
+
 	n.sharedMetrics = cachesvc.NewSharedMetrics(cfg.Router.Metrics, n.log)
 	n.gateway = gateway.New(gatewayCfg, n.policies, n.log.With("component", "gateway"))
 	n.stats.requests = stats.NewRequestRecorder(n.ListenAddrs(), nil)
@@ -344,6 +356,7 @@ func (n *Node) runOpened(ctx context.Context, up func()) error {
 	if n.deps.WorkloadStarter == nil { // only real guardians make this process a subreaper
 		defer daemons.ReapOrphans(ctx)()
 	}
+
 	err := runComponents(ctx, n.log, n.components(), func() {
 		n.up.Store(true)
 		up()
@@ -354,10 +367,12 @@ func (n *Node) runOpened(ctx context.Context, up func()) error {
 			}
 		}
 	})
+
 	err = n.markIfStale(err)
 	if end := n.exit.Load(); err == nil && end != nil {
 		err = *end
 	}
+
 	if n.members.HasLeft() { // even after an error, so that a supervisor does not restart the node
 		return errors.Join(ErrLeft, err)
 	}
@@ -368,6 +383,7 @@ func (n *Node) runOpened(ctx context.Context, up func()) error {
 		n.upgrader.handoff.Close()
 		return err
 	}
+
 	h, err := n.upgrader.collect(n.upgrader.next.Load())
 	if err != nil {
 		return err
@@ -382,38 +398,46 @@ func (n *Node) open() (err error) {
 	if n.deps.WorkloadStarter != nil {
 		n.upgrader.transferer, _ = n.deps.WorkloadStarter.(workloadTransferer)
 	}
+
 	if h := n.deps.Handoff; h != nil {
 		if err := n.upgrader.resume(h); err != nil {
 			n.log.Error("cannot resume from the previous binary; stopping its processes and starting cold", "err", err)
 		}
 	}
+
 	if n.id == nil {
 		n.id, err = n.openIdentity()
 		if err != nil {
 			return err
 		}
 	}
+
 	defer func() {
 		if err != nil {
 			n.close()
 		}
 	}()
+
 	n.host.SetSelf(cluster.Member{ID: n.id.ID, Name: n.cfg.Node, Incarnation: n.id.Incarnation()})
 	if err = n.installPythonLoader(); err != nil {
 		return err
 	}
+
 	if err = n.restoreDrain(); err != nil {
 		return err
 	}
+
 	for _, c := range n.statefulComponents() {
 		if err = c.resume(n.upgrader.resumed); err != nil {
 			return err
 		}
 	}
+
 	n.openReadiness()
 	if n.upgrader.resumedWithoutQuorum() { // clients are waiting on the inherited sockets
 		n.caches.SkipQuorumWait()
 	}
+
 	n.openLockService()
 	n.shareLoginFailures()
 	n.connectLimiter()
@@ -427,6 +451,7 @@ func (n *Node) open() (err error) {
 	if n.cfg.Cluster.Secret != "" { // without a secret the keys are public, and cookies could be forged
 		n.auth.SetCookieKey(n.keys.Derive("login cookies"))
 	}
+
 	if h := n.upgrader.resumed; h != nil {
 		h.DiscardState()
 	}
@@ -455,11 +480,13 @@ func (n *Node) close() {
 	for _, g := range n.gates {
 		g.Close()
 	}
+
 	if n.cluster != nil {
 		if err := n.cluster.Close(); err != nil {
 			n.log.Warn("failed to close cluster port", "err", err)
 		}
 	}
+
 	for _, g := range []*cachefsm.Group{n.control, n.cache} {
 		if g != nil {
 			if err := g.Close(); err != nil {
@@ -467,6 +494,7 @@ func (n *Node) close() {
 			}
 		}
 	}
+
 	if n.id != nil {
 		if err := n.id.Close(); err != nil {
 			n.log.Warn("failed to unlock data directory", "err", err)
@@ -498,6 +526,7 @@ func (n *Node) components() (components []component) {
 	add(true, "cache group", n.cache.Run)
 	add(true, "bootstrap", n.bootstrap.Run)
 	add(true, "cluster health", n.clusterHealth.Run) // stops late, so that a slow shutdown does not look like a fault
+
 	// Start the sweep after the raft groups, so that this node can vote while hooks from the previous run finish. Skip
 	// it in tests, which have no guardian state files, and after an in-place upgrade, which hands over all guardians.
 	add(first && n.deps.WorkloadStarter == nil && !n.deps.Memory, "sweep", n.sweep)
@@ -510,12 +539,14 @@ func (n *Node) components() (components []component) {
 	add(len(phases.PreApp)+len(phases.Exit) > 0, "start and exit hooks", n.jobs.runStartAndExitHooks)
 	add(true, "events", n.events.Run)            // stops after the legions, to publish the lord change of a shutdown
 	add(true, "lock service", n.lockService.Run) // stops after the legions, so that a slow holder delays no handover
+
 	for _, l := range n.legions {
 		if g := n.gates[l.Name()]; g != nil { // stops after the legion, so that no member takes over while daemons run here
 			add(true, "uwsgi legion "+l.Name(), g.Run)
 		}
 		add(true, "legion "+l.Name(), l.Run)
 	}
+
 	add(true, "lock holders", n.lockService.RunShutdownTrigger)
 	add(n.cluster != nil && len(n.legions) > 0, "legion secret check", n.legionSecrets.Run)
 	add(n.cluster != nil, "configuration check", n.configs.Run)
@@ -545,6 +576,7 @@ func (n *Node) components() (components []component) {
 	for _, m := range n.memcached {
 		add(true, "memcached "+m.cfg.Addr, m.run)
 	}
+
 	add(n.shares != nil, "webdav", n.maintainShares)
 	add(first && len(phases.PostApp) > 0, "post-app", n.jobs.hookComponent(phases.PostApp))
 	add(len(n.mules.queues) > 0, "mules", n.mules.run)
@@ -582,6 +614,7 @@ func (n *Node) sweep(ctx context.Context, ready func()) error {
 	if err != nil {
 		return fmt.Errorf("clean up after previous run: %w", err)
 	}
+
 	n.uncleanLegions = map[string]lord.UnlordResult{}
 	for _, s := range swept {
 		log := n.log.With("legion", s.Legion, "epoch", s.Epoch)
@@ -594,6 +627,7 @@ func (n *Node) sweep(ctx context.Context, ready func()) error {
 		}
 		log.Info("cleaned up processes of previous run")
 	}
+
 	ready()
 	<-ctx.Done()
 	return nil

@@ -20,9 +20,11 @@ func (n *Node) runningVoters(voters []string) (count int) {
 			count++
 		}
 	}
+
 	if n.cluster == nil {
 		return count
 	}
+
 	for _, f := range n.cluster.PeerFaults() {
 		if f.Kind == cluster.SecretMismatch || f.Kind == cluster.ProtocolMismatch {
 			count++

@@ -16,10 +16,12 @@ func (r restartRequests) resume(h *upgrade.Handoff) error {
 	if h == nil {
 		return nil
 	}
+
 	n := r.n
 	if n.supervisor != nil {
 		n.supervisor.RequestRestart(h.RestartDaemons...)
 	}
+
 	for _, g := range n.guardians.all() {
 		if n.legion(g.Legion()) == nil || slices.Contains(n.upgrader.changedLegions, g.Legion()) {
 			continue // the epoch is ending

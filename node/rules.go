@@ -17,26 +17,31 @@ func (n *Node) compileRules(p *policy, previous *router.Router) (*router.Router,
 	if err != nil {
 		return nil, err
 	}
+
 	registry.Handler = n.handlers.DefaultHandler(p.upstreams)
 	specs := n.caches.RuleSpecs()
 	if check := n.cfg.CacheActions.Check; check != nil {
 		handler := registry.Handler
 		registry.Handler, _ = routercache.NewHandler(n.caches, specs, registry.MIMETypes, check.Cache, handler) // CheckWith reports the error below
 	}
+
 	cfg := p.cfg.Router
 	cfg.AccessLog = n.deps.Requests
 	cfg.Predecessor = previous
 	if n.sharedMetrics != nil {
 		cfg.SharedMetrics = n.sharedMetrics
 	}
+
 	t, err := router.New(p.cfg.Rules, cfg, registry, n.log.With("component", "rules"))
 	if err = errors.Join(n.cfg.CacheActions.Validate(specs), err); err != nil {
 		return nil, err
 	}
+
 	limitNotices, err := p.limits.CompileForwarded(registry, p.cfg.ForwardAuthJWT)
 	if n.cfg.API.Listen.Addr == "" && n.cfg.API.AppSocket == "" {
 		limitNotices = append(limitNotices, p.limits.UnusedNotices()...)
 	}
+
 	if n.jwt.InUse() {
 		limitNotices = append(limitNotices, p.limits.TokenKeyNotices()...)
 	}

@@ -17,16 +17,19 @@ func (n *Node) openShares(protected *pathutil.Protected) (err error) {
 	if len(n.cfg.WebDAV.Mounts) == 0 {
 		return nil
 	}
+
 	d := webdav.Deps{
 		Locks:       n.lockManager,
 		Clustered:   n.locks != nil,
 		ContentType: n.handlers.ContentType,
 		Log:         n.log.With("component", "webdav"),
 	}
+
 	d.IsProtected = func(path string) bool {
 		_, overlaps := protected.Overlap(path)
 		return overlaps || protected.ContainsPath(path)
 	}
+
 	n.shares, err = webdav.New(n.cfg.WebDAV, d)
 	if err == nil {
 		n.handlers.RegisterModifier(gateway.ModifierWebDAV, n.serveShare)

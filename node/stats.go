@@ -58,11 +58,13 @@ func (ss *statsService) register(h *host.Host) {
 				"Number of nodes in the Raft group, including this one.", float64(len(slices.Concat(g.Members()))), "group", name)
 		})
 	}
+
 	host.Counters(h, "rules", func() router.Stats { return n.policy().router.Stats() })
 	host.Counters(h, "tickets", n.tickets.Stats)
 	if len(n.cfg.Forwards) > 0 {
 		host.Counters(h, "forward", n.forwards.stats)
 	}
+
 	if n.loginFailures != nil {
 		host.Counters(h, "auth.cluster", n.loginFailures.Stats)
 	}
@@ -137,9 +139,11 @@ func (p *policy) countAs(name string, _ *router.RuleScope) (router.Action, error
 	case !slices.Contains(p.routes, name):
 		p.routes = append(p.routes, name)
 	}
+
 	if len(p.routes) > stats.MaxRoutes {
 		return nil, errTooManyRoutes
 	}
+
 	number := slices.Index(p.routes, name) + 1
 	return func(r *router.Request) router.Verdict {
 		r.ObserverSlot = r.ObserverSlot&slotMask | number<<slotBits
@@ -255,6 +259,7 @@ func (ss *statsService) snapshot() stats.Snapshot {
 		Collect:                     n.host.CollectMetrics,
 		Carried:                     ss.carried,
 	}
+
 	for _, d := range n.allDaemons() {
 		entry := daemonStats(d, time.Now())
 		entry.Ready = n.daemonReady(d)
@@ -266,9 +271,11 @@ func (ss *statsService) snapshot() stats.Snapshot {
 		entry.ResidentBytes, entry.CPU = daemons.Usage(d.PID)
 		t.Daemons = append(t.Daemons, entry)
 	}
+
 	if lost := n.cfg.Logs.Files.Dropped; lost != nil {
 		t.DroppedLogLines = lost.Load()
 	}
+
 	jobs := n.crons.scheduler.Status()
 	for i, c := range status.Crons {
 		entry := stats.CronJob{
@@ -283,6 +290,7 @@ func (ss *statsService) snapshot() stats.Snapshot {
 		}
 		t.Crons = append(t.Crons, entry)
 	}
+
 	for _, l := range n.legions {
 		t.Legions = append(t.Legions, ss.legionStats(l))
 	}
@@ -299,6 +307,7 @@ func publicStatus(s api.Status) api.Status {
 		d.Command = config.ProgramName(d.Command)
 		d.Output = nil
 	}
+
 	for i := range s.Crons {
 		job := &s.Crons[i]
 		job.Command = config.ProgramName(job.Command)
@@ -353,6 +362,7 @@ func (ss *statsService) cacheStats() (all []stats.Cache) {
 			KeySize:   s.KeySize,
 			BlockSize: s.BlockSize,
 		}
+
 		u := ss.n.caches.Usage(s.Name)
 		entry.Hits = u.Hits
 		entry.Misses = u.Misses
@@ -361,6 +371,7 @@ func (ss *statsService) cacheStats() (all []stats.Cache) {
 		entry.LastWrite = u.Changed
 		all = append(all, entry)
 	}
+
 	slices.SortFunc(all, func(a, b stats.Cache) int { return cmp.Compare(a.Name, b.Name) })
 	return all
 }
@@ -381,6 +392,7 @@ func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 	v := l.View()
 	now := n.deps.Clock.Now()
 	wall := time.Now()
+
 	t := stats.Legion{
 		Name:      l.Name(),
 		Address:   n.advertisedAddr(),
@@ -392,6 +404,7 @@ func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 		LordSince: l.LordSince(),
 		Epoch:     v.Epoch,
 	}
+
 	if lord, ok := v.Member(v.Lord); ok {
 		t.LordValor = lord.Valor
 	}
@@ -399,6 +412,7 @@ func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 		t.Lord = lord.ID
 		t.LordValor = lord.Valor
 	}
+
 	for _, m := range v.Gate.Members {
 		t.Members = append(t.Members, stats.Member{
 			Name:     m.Name,
@@ -409,12 +423,14 @@ func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 			Alive:    true,
 		})
 	}
+
 	alive := n.aliveMembers()
 	for _, m := range v.Members {
 		if m.ID == v.Self {
 			t.Valor = m.Valor
 			continue
 		}
+
 		t.Members = append(t.Members, stats.Member{
 			Name:     n.host.Name(m.ID),
 			ID:       m.ID,

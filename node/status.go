@@ -39,6 +39,7 @@ func (n *Node) fillStatus(s *api.Status) {
 		LongestStop:     n.LongestStop(),
 		Notices:         n.bootstrap.Notices(),
 	}
+
 	for _, server := range n.handlers.Subscribers() {
 		s.Subscriptions = append(s.Subscriptions, api.Subscription{Host: server.Host, Address: server.Address, Weight: server.Weight})
 	}
@@ -61,6 +62,7 @@ func (n *Node) joinFailures() []api.JoinFailure {
 	if n.cluster == nil {
 		return nil
 	}
+
 	var out []api.JoinFailure
 	for _, failure := range n.cluster.JoinFailures() {
 		reason := failure.Err.Error()
@@ -88,6 +90,7 @@ func (n *Node) groupStatus(g *cachefsm.Group, name string) api.RaftGroup {
 		Voters:       n.nodeNames(voters),
 		NonVoters:    n.nodeNames(others),
 	}
+
 	if leader := g.Leader(); leader != "" {
 		out.Leader = n.host.Name(leader)
 	}

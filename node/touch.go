@@ -35,6 +35,7 @@ func (ts *touchService) open() {
 			cfg.Files = append(cfg.Files, touch.File{Path: path, Command: name})
 		}
 	}
+
 	// These names are part of the keys in upgrade.Handoff.Touched, so they must not change.
 	add("cohort reload", ts.reload, n.cfg.Process.TouchReload...)
 	add("reopen logs", logAction(n.deps.Reopen), n.cfg.Logs.TouchReopen...)
@@ -43,22 +44,27 @@ func (ts *touchService) open() {
 	for path := range ts.sharedFiles() {
 		add("broadcast touch of "+path, ts.broadcastAction(path), path)
 	}
+
 	for _, t := range n.cfg.Hooks.Touch {
 		add(t.Step.Where+" "+t.Step.Handler+":"+t.Step.Args, ts.hookAction(t.Step), t.File)
 	}
+
 	for _, app := range n.cfg.Apps {
 		if app.Touch != "" {
 			add("restart "+app.Name, ts.restartAction(app.Name), app.Touch)
 		}
 	}
+
 	for _, d := range n.cfg.Daemons {
 		if name := "restart " + d.Group; len(d.Touch) > 0 && actions[name] == nil {
 			add(name, ts.restartAction(d.Group), d.Touch...)
 		}
 	}
+
 	if len(cfg.Files) == 0 {
 		return
 	}
+
 	known, _ := host.State(n.host, "touch_actions", func() map[string]touch.Stamp { return ts.watcher.Stamps() })
 	dispatch := func(ctx context.Context, j daemons.Job) daemons.JobResult {
 		start := time.Now()

@@ -188,6 +188,7 @@ func (u *upgrader) probe(ctx context.Context, r api.UpgradeRequest) (next *upgra
 	if err := n.control.CheckDisk(ctx); err != nil {
 		return nil, "", fmt.Errorf("%w; the node would hang while it restarts", err)
 	}
+
 	if len(n.deps.Args) == 0 {
 		return nil, "", errors.New("only a node started with `cohort run` can be upgraded or reloaded")
 	}
@@ -254,16 +255,19 @@ func (u *upgrader) waitUntilIdle(ctx context.Context) error {
 	defer cancel()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
+
 	for since := time.Now(); ; {
 		reason := u.busyReason()
 		if reason == "" {
 			return nil
 		}
+
 		if u.stoppingDaemonsReason() != "" || slices.ContainsFunc(u.n.legions, func(l *legion.Legion) bool { return l.View().Stopping }) {
 			since = time.Now()
 		} else if time.Since(since) >= idleTimeout {
 			return errors.New(reason)
 		}
+
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -285,14 +289,17 @@ func (u *upgrader) busyReason() string {
 	case n.control.ClusterID() == "" && n.id.Cluster() == "" && n.bootstrap.WaitReason() == "":
 		return "the node is joining a cluster"
 	}
+
 	if reason := u.stoppingDaemonsReason(); reason != "" {
 		return reason
 	}
+
 	for _, l := range n.legions {
 		if reason := l.View().HandoffBlocker(); reason != "" {
 			return fmt.Sprintf("legion %s: %s", l.Name(), reason)
 		}
 	}
+
 	// Not lordCount: without a quorum, the replicated state keeps naming a lord whose lease has run out.
 	if slices.ContainsFunc(n.legions, (*legion.Legion).IsLord) && n.control.Leader() == "" {
 		return "the control group has no leader: a lease could not be renewed in time"
@@ -331,6 +338,7 @@ func (u *upgrader) resume(h *upgrade.Handoff) error {
 		h.Close()
 		return err
 	}
+
 	u.resumed = h
 	u.n.started = h.Started
 	u.n.draining.Store(h.Draining)
@@ -359,16 +367,19 @@ func (u *upgrader) releaseAdopted() {
 			all = append(all, handoff)
 		}
 	}
+
 	for _, own := range slices.Concat(u.adoptedDaemons, u.adoptedJobs) {
 		if handoff, err := own.Detach(); err == nil {
 			all = append(all, handoff)
 		}
 	}
+
 	for _, handoff := range all {
 		if handoff.Control != nil {
 			handoff.Control.Close()
 		}
 	}
+
 	u.adopted = nil
 	u.adoptedDaemons = nil
 	u.adoptedJobs = nil
@@ -391,6 +402,7 @@ func (u *upgrader) adoptGuardians(h *upgrade.Handoff) error {
 			want[name] = l.Epoch
 		}
 	}
+
 	for i := range h.Guardians {
 		if w, name, epoch, err := u.transferer.Adopt(h.Guardians[i].Take()); err != nil {
 			return err
@@ -402,6 +414,7 @@ func (u *upgrader) adoptGuardians(h *upgrade.Handoff) error {
 			delete(want, name)
 		}
 	}
+
 	if len(want) > 0 {
 		return fmt.Errorf("handoff has no guardian for legions %v", slices.Sorted(maps.Keys(want)))
 	}
@@ -434,6 +447,7 @@ func (u *upgrader) stopRemovedLegions(ctx context.Context, ready func()) error {
 		u.n.log.Info("legion removed from configuration; stopping its daemons", "legion", w.legion, "epoch", w.epoch)
 		w.Stop(0)
 	}
+
 	for _, w := range all {
 		<-w.Down()
 		if w.Outcome().Undone {
@@ -489,6 +503,7 @@ func (u *upgrader) reportResumed() {
 	if h.ExecError != "" {
 		n.log.Error("failed to execute new binary; continuing with the previous one", "err", h.ExecError)
 	}
+
 	now := n.deps.Clock.Now()
 	u.lastStatus.Store(&api.UpgradeStatus{
 		Count:           h.Count,
@@ -499,6 +514,7 @@ func (u *upgrader) reportResumed() {
 		ChangedDaemons:  u.changedDaemons,
 		AbortedRequests: h.AbortedRequests,
 	})
+
 	log := n.log
 	message := "reloaded"
 	if !h.Reload {

@@ -22,11 +22,13 @@ func (s gateState) resume(*upgrade.Handoff) error {
 	if n.deps.Network != nil {
 		d.ListenPacket = n.deps.Network.ListenPacket
 	}
+
 	if n.cluster != nil {
 		d.InCluster = func(name string) bool {
 			return slices.ContainsFunc(n.cluster.Members(), func(m cluster.Member) bool { return m.Name == name })
 		}
 	}
+
 	n.gates = map[string]*uwsgigate.Gate{}
 	for _, cfg := range n.cfg.UWSGILegions {
 		previous, _ := host.State(n.host, "uwsgi_legion/"+cfg.Legion, func() *uwsgilegion.State { return n.gates[cfg.Legion].Export() })

@@ -47,24 +47,29 @@ func (n *Node) openCluster(h *upgrade.Handoff) error {
 		Expect:    n.cfg.Cluster.Expect,
 		ClusterID: n.id.ClusterID,
 	}
+
 	network := n.deps.Network
 	if h != nil && h.TCP != 0 {
 		network = cluster.InheritedNetwork(upgrade.TakeFile(&h.TCP, "cluster"), upgrade.TakeFile(&h.UDP, "cluster"))
 	}
+
 	cfg := n.cfg.Cluster
 	cfg.MaxHandshakes = n.descriptors.handshakes
 	if h != nil {
 		cfg.InheritedAddr = h.Self
 	}
+
 	c, err := cluster.Open(cfg, n.id, n.keys, meta, network, n.log.With("component", "cluster"))
 	if err != nil {
 		return err
 	}
+
 	n.cluster = c
 	n.host.SetNetwork(c)
 	if h != nil {
 		c.Resume(h.Peers)
 	}
+
 	c.SetGossip(legionGossip{n})
 	c.SetShuttingDown(n.stopping.Load)
 	c.HandlePlain(n.handleTicket)
@@ -77,16 +82,19 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 		controlSeq = h.ControlSeq
 		cacheSeq = h.CacheSeq
 	}
+
 	control := cachefsm.NewControlState()
 	cache := cachefsm.NewCacheState()
 	n.leases = control.Leases
 	n.history = control.History
 	n.lockState = cache.Locks
+
 	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), control, controlStream,
 		cluster.ControlKinds)
 	if err != nil {
 		return err
 	}
+
 	n.cache, err = n.openGroup("cache", cacheSeq, n.cfg.Raft.CacheTimeout, cache, cacheStream, cluster.CacheKinds)
 	if err != nil {
 		return err
@@ -104,19 +112,23 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	if n.sharedMetrics != nil {
 		n.sharedMetrics.SetGroup(n.cache)
 	}
+
 	if n.cluster != nil {
 		n.cluster.SetIsSoleVoter(func() bool {
 			voters, _ := n.control.Members()
 			return len(voters) == 1 && voters[0] == n.id.ID
 		})
 	}
+
 	n.bootstrap = &bootstrap.Bootstrapper{
 		Config: n.cfg.Cluster, Dir: n.cfg.Data, Memory: n.deps.Memory, Identity: n.id, Cluster: n.cluster,
 		Control: n.control, Cache: n.cache, Log: n.log, Alive: n.aliveMembers, Names: n.nodeNames,
 	}
+
 	if err := n.bootstrap.Load(); err != nil {
 		return err
 	}
+
 	clusterhealth.RegisterGroups(n.host, n.cache, n.control)
 	n.openTickets()
 	n.openDigestChecker()
@@ -136,10 +148,12 @@ func (n *Node) openGroup(
 		Log:   n.log, NodeName: n.host.Name, ShuttingDown: n.stopping.Load, ReapAfter: n.cfg.Raft.ReapAfter,
 		ProbeIdle: true, Running: n.runningVoters, OnRollback: n.recordRollback,
 	}
+
 	o.StoresCreated = n.id.StoresCreated
 	o.Resumed = n.upgrader.resumed != nil
 	o.OnTransfer = func(to, reason string) { n.balancer.PublishTransfer(name, to, reason) }
 	o.BeforeWrite = n.deps.BeforeDiskWrite
+
 	if cache, ok := table.(*cachefsm.CacheState); ok {
 		// After a reload, a lord must renew its lease before it has loaded the caches and limits, which may be large.
 		o.ProbeQuorum = true
@@ -147,6 +161,7 @@ func (n *Node) openGroup(
 		if h := n.upgrader.resumed; h != nil {
 			o.LastApplied = h.CacheApplied
 		}
+
 		o.OverlapWrites = true
 		o.SnapshotRequests = cache.Limits.OperatorChanges()
 		o.DetectLeaderExit = true // the control group uses release tickets for this (R32)
@@ -158,20 +173,24 @@ func (n *Node) openGroup(
 		o.SnapshotEvery = controlSnapshotEvery
 		o.LeaveStalledDisk = true
 	}
+
 	o.SnapshotEvery = cmp.Or(n.deps.SnapshotEvery, o.SnapshotEvery)
 	if !n.deps.Memory {
 		o.DataDir = n.cfg.Data
 		o.Dir = filepath.Join(n.cfg.Data, name)
 	}
+
 	if n.cluster != nil {
 		o.Streams = n.cluster.Streams(stream)
 		o.RPC = n.cluster
 		o.Peers = raftPeers{n}
 	}
+
 	g, err := cachefsm.Open(o)
 	if err != nil {
 		return nil, err
 	}
+
 	if n.cluster != nil {
 		n.cluster.Handle(kinds.Apply, g.HandleApply)
 		n.cluster.Handle(kinds.Read, g.HandleRead)
@@ -257,6 +276,7 @@ func (c legionControl) Leading() bool {
 	if l == nil {
 		return leads
 	}
+
 	v := l.View()
 	leader := host.Member{ID: c.Leader()}
 	if !leads {
@@ -290,11 +310,13 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 	if n.deps.WorkloadStarter != nil {
 		guard = n.deps.WorkloadStarter
 	}
+
 	if h == nil { // CheckReload has checked the configuration of a reload
 		if err := n.cfg.CheckVIPHost(); err != nil {
 			return err
 		}
 	}
+
 	for _, cfg := range n.cfg.Legions {
 		d := legion.Deps{
 			ID: n.id.ID, Name: n.cfg.Node, Incarnation: n.id.Incarnation(), Clock: n.deps.Clock,
@@ -317,10 +339,12 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			MaxDefaultQuorum:      n.maxDefaultQuorum,
 			CommittedState:        func(ctx context.Context) (lord.State, error) { return n.committedLease(ctx, cfg.Name) },
 		}
+
 		if n.cluster != nil {
 			d.Gossip = n.cluster
 			d.Fetch = legion.ScrollFetcher(n.host)
 		}
+
 		n.connectGate(cfg.Name, &d)
 		if h != nil && h.Legions[cfg.Name] != nil {
 			d.Resume = h.Legions[cfg.Name]
@@ -332,15 +356,18 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 				}
 			}
 		}
+
 		l, err := legion.New(cfg, d)
 		if err != nil {
 			return err
 		}
+
 		if n.draining.Load() {
 			l.Drain(true)
 		}
 		n.legions = append(n.legions, l)
 	}
+
 	clusterhealth.RegisterLegions(n.host, n.legions)
 	if n.cluster != nil {
 		legion.ServeScrolls(n.host, n.legions)

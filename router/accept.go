@@ -9,6 +9,7 @@ func EncodingQuality(header string, present bool, coding string) int {
 	if !present {
 		return 1000
 	}
+
 	star, q := -1, -1
 	for item := range strings.SplitSeq(header, ",") {
 		name, params, _ := strings.Cut(item, ";")
@@ -20,6 +21,7 @@ func EncodingQuality(header string, present bool, coding string) int {
 			q = max(q, parseQValue(params))
 		}
 	}
+
 	switch {
 	case q >= 0:
 		return q
@@ -70,6 +72,7 @@ func thousandths(text string) int {
 	if whole != "0" {
 		return 1000
 	}
+
 	n, unit := 0, 100
 	for i := 0; i < len(rest) && i < 3; i++ {
 		if rest[i] < '0' || rest[i] > '9' {

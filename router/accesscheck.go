@@ -96,6 +96,7 @@ func accessNotices(rules []ruleRole) (notices []string) {
 		if role.access == accessNone || role.access == accessLimit { // a limit may be meant for the rewritten path
 			continue
 		}
+
 		name, _, _ := strings.Cut(role.Action, ":")
 		prefix := fmt.Sprintf("%s: %s: %s: ", role.Where, role.option(), name)
 		repeats := func(earlier ruleRole) bool { return earlier.Action == role.Action && earlier.covers(role.Rule) }
@@ -110,6 +111,7 @@ func accessNotices(rules []ruleRole) (notices []string) {
 				" rewrites the URI first, while static files and applications that read PATH_INFO use the original path; put this rule, "+
 				"or a copy of it, before that rule")
 		}
+
 		decides := func(later ruleRole) bool {
 			login := later.access == accessLogin || later.access == accessLoginNext
 			return (login && later.covers(role.Rule)) || later.Subject == "remote-user" || strings.Contains(later.Test, "${REMOTE_USER}")

@@ -76,6 +76,7 @@ func (r *Request) logRecord() slog.Record {
 		slog.Int64("bytes", r.size),
 		slog.Duration("duration", took.Round(time.Microsecond)),
 	)
+
 	for _, v := range r.logVars {
 		if v.name == RefusedByLogVar {
 			record.AddAttrs(slog.String("limit", v.value))
@@ -128,6 +129,7 @@ func SanitizeLine(text string) string {
 		}
 		clean[i] = ' '
 	}
+
 	if clean == nil {
 		return text
 	}
@@ -231,6 +233,7 @@ func logField(name string) func(r *Request, took time.Duration) string {
 	if name, ok := strings.CutPrefix(name, "var."); ok {
 		return logVariable(name)
 	}
+
 	if name, ok := strings.CutPrefix(name, "metric."); ok {
 		return func(r *Request, _ time.Duration) string {
 			if m, ok := r.router.metrics.Metric(name); ok {
@@ -239,6 +242,7 @@ func logField(name string) func(r *Request, took time.Duration) string {
 			return "0" // some of uWSGI's built-in metrics do not exist in cohort
 		}
 	}
+
 	return func(r *Request, _ time.Duration) string {
 		for i := len(r.logVars) - 1; i >= 0; i-- {
 			if r.logVars[i].name == name {

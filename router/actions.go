@@ -15,12 +15,14 @@ func changeDir(args string, s *RuleScope) (Action, error) {
 	if args == "" {
 		return nil, errors.New("missing directory")
 	}
+
 	expand := s.parseFileTemplate(args)
 	return func(r *Request) Verdict {
 		dir, err := expand(r)
 		if err != nil {
 			return r.Fail(err)
 		}
+
 		dir = r.ResolvePath(dir)
 		info, err := os.Stat(dir)
 		switch {
@@ -29,6 +31,7 @@ func changeDir(args string, s *RuleScope) (Action, error) {
 		case !info.IsDir():
 			return r.Fail(fmt.Errorf("chdir: %s is not a directory", dir))
 		}
+
 		r.dir = dir
 		return Next
 	}, nil

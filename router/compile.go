@@ -87,12 +87,14 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		}
 		chainRules = append(chainRules, rule)
 	}
+
 	var roles []ruleRole
 	for i, rule := range chainRules {
 		s := &RuleScope{registry: registry, chain: c, chainName: name, index: i, count: len(chainRules), earlierVars: rt.varUsage.set}
 		c.reach.enter(i)
 		run, err := s.compile(rule)
 		c.reach.leave(rule, s.terminal)
+
 		roles = append(roles, ruleRole{
 			Rule: rule, access: s.access, rewritesPath: s.rewritesPath, rewritesURI: s.rewritesURI,
 			dispatches: s.dispatches, limits: s.limits, endsFlow: s.UnreachableAfter() != "",
@@ -100,14 +102,17 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), redact.Error(err)))
 		}
+
 		for _, notice := range s.notices {
 			rt.notices = append(rt.notices, rule.Where+": "+rule.option()+": "+redact.Text(notice))
 		}
+
 		rt.varUsage.record(s, rule.Where+": "+rule.option())
 		c.rules = append(c.rules, compiledRule{run, rule.Where})
 		if s.published != nil {
 			c.published = append(c.published, publishedValue{i, s.passes, s.published})
 		}
+
 		rt.closers = append(rt.closers, s.closers...)
 		rt.secretFiles = append(rt.secretFiles, s.secretFiles...)
 		rt.strippedHeaders = append(rt.strippedHeaders, s.strippedHeaders...)
@@ -115,6 +120,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		rt.hasDenyRule = rt.hasDenyRule || (name == "route" && s.access.refuses())
 		rt.internalCookies = rt.internalCookies || s.internalCookies
 	}
+
 	if name == "route" {
 		rt.notices = append(rt.notices, accessNotices(roles)...)
 		rt.notices = append(rt.notices, orderNotices(roles)...)
@@ -179,12 +185,14 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 		}
 		return func(*Request) Verdict { return Next }, nil
 	}
+
 	// Build the action first: it determines whether the test must record capture groups.
 	act, actErr := s.buildAction(rule.Action)
 	test, testErr := s.buildTest(rule)
 	if err := errors.Join(append(s.errs, testErr, actErr)...); err != nil {
 		return nil, err
 	}
+
 	want := rule.Kind != KindIfNot
 	restrictsHost := s.access != accessNone && s.testsHost && want // a negated test already applies to unknown spellings
 	if s.access == accessNotFound {
@@ -193,6 +201,7 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 			s.access = accessDeny
 		}
 	}
+
 	if s.access == accessLimit && !s.testsPath && !s.testsURI {
 		s.access = accessNone
 	}
@@ -202,10 +211,12 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 	if restrictsHost {
 		test = inEitherHostForm(test)
 	}
+
 	s.passes = passesTest(test, want)
 	if test == nil {
 		return act, nil
 	}
+
 	return func(r *Request) Verdict {
 		is, err := test(r)
 		if err != nil {
@@ -235,6 +246,7 @@ func (s *RuleScope) buildAction(text string) (Action, error) {
 	if text == "" {
 		return nil, fmt.Errorf("missing action: expected the test, a space, and then the action")
 	}
+
 	builder := s.registry.Actions[name]
 	switch {
 	case !ok && s.registry.Actions[text] != nil:
@@ -244,6 +256,7 @@ func (s *RuleScope) buildAction(text string) (Action, error) {
 	case builder == nil:
 		return nil, fmt.Errorf("unknown action %q%s", name, didYouMean(name, s.registry.Actions))
 	}
+
 	s.Name = name
 	act, err := builder(args, s)
 	if err != nil {
@@ -261,6 +274,7 @@ func (s *RuleScope) buildCondition(text string) (Condition, error) {
 	case builder == nil:
 		return nil, fmt.Errorf("unknown condition %q%s", name, didYouMean(name, s.registry.Conditions))
 	}
+
 	s.Name = name
 	s.inCondition = true
 	is, err := builder(args, s)
@@ -289,21 +303,25 @@ func (s *RuleScope) buildMatch(rule Rule) (Condition, error) {
 	if !ok {
 		return nil, fmt.Errorf("unknown request field%s", didYouMean(rule.Subject, subjects))
 	}
+
 	regexp, err := pcre.Compile(rule.Test)
 	if err != nil {
 		return nil, fmt.Errorf("regular expression %q: %w", rule.Test, err)
 	}
+
 	base := baseVar(name)
 	host := rule.Subject == "host"
 	if host {
 		base = hostOrServer
 		s.testsHost = true
 	}
+
 	groups := s.groups
 	masked := s.maskGroups
 	path := rule.Subject == ""
 	s.testsPath = path
 	s.testsURI = rule.Subject == "uri"
+
 	return func(r *Request) (is bool, err error) {
 		text, ok := r.lookup(name, base)
 		switch {
@@ -316,6 +334,7 @@ func (s *RuleScope) buildMatch(rule Rule) (Condition, error) {
 		default:
 			is, err = r.matchRegexp(regexp, text, groups)
 		}
+
 		if is && masked {
 			r.match.mask = r.varMask(name, len(r.match.subject))
 		}

@@ -76,6 +76,7 @@ func regexpCondition(args string, s *RuleScope) (Condition, error) {
 	if !ok {
 		return never, nil
 	}
+
 	var last atomic.Pointer[pcre.Regexp]
 	constant, fixed := pattern.Constant()
 	if fixed {
@@ -85,6 +86,7 @@ func regexpCondition(args string, s *RuleScope) (Condition, error) {
 		}
 		last.Store(regexp)
 	}
+
 	groups, masked := s.groups, s.maskGroups
 	return func(r *Request) (bool, error) {
 		subject, borrowed := text.expandBorrowed(r)
@@ -99,10 +101,12 @@ func regexpCondition(args string, s *RuleScope) (Condition, error) {
 				last.Store(regexp)
 			}
 		}
+
 		is, err := r.matchRegexp(regexp, subject, groups)
 		if is && borrowed {
 			r.match.subject = strings.Clone(r.match.subject)
 		}
+
 		if is && masked {
 			_, r.match.mask = text.expandMasked(r)
 		}
@@ -129,11 +133,13 @@ func (f ipFamily) inNetwork(args string, s *RuleScope) (Condition, error) {
 	if !ok {
 		return never, nil
 	}
+
 	constant, fixed := text.Constant()
 	network, err := f.network(constant)
 	if fixed && err != nil {
 		return nil, err
 	}
+
 	return func(r *Request) (bool, error) {
 		in := network
 		if !fixed {

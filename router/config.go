@@ -135,9 +135,11 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 	if cfg.Predecessor != nil {
 		metrics = cfg.Predecessor.metrics
 	}
+
 	if len(cfg.Metrics) > 0 {
 		registry = registry.With(MetricRegistry(metrics))
 	}
+
 	rt, err := compileRules(rules, registry, log)
 	err = errors.Join(err, cfg.Check())
 	line, lineErr := parseLogFormat(cfg.LogFormat)
@@ -150,6 +152,7 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 	if cfg.Predecessor != nil {
 		rt.counters = cfg.Predecessor.counters
 	}
+
 	rt.serverNameFromHost = cfg.ServerNameFromHost
 	rt.headerOptions = cfg.groupHeaderOptions()
 	rt.logFormat = line
@@ -162,6 +165,7 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 	for _, p := range cfg.ErrorPages {
 		p.noticeIfMissing(rt)
 	}
+
 	rt.vars = cfg.DefaultVars
 	rt.proxies = cfg.TrustedProxies
 	rt.notices = append(rt.notices, rt.varUsage.notices(cfg)...)

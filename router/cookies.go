@@ -23,10 +23,12 @@ func (rt *Router) extractInternalCookies(header http.Header) string {
 	if !rt.internalCookies {
 		return ""
 	}
+
 	lines := header["Cookie"]
 	if !slices.ContainsFunc(lines, func(line string) bool { return strings.Contains(line, InternalCookiePrefix) }) {
 		return ""
 	}
+
 	var internal, others []string
 	for _, line := range lines {
 		for cookie := range strings.SplitSeq(line, ";") {
@@ -37,6 +39,7 @@ func (rt *Router) extractInternalCookies(header http.Header) string {
 			}
 		}
 	}
+
 	delete(header, "Cookie")
 	if len(others) > 0 {
 		header["Cookie"] = []string{strings.Join(others, "; ")}

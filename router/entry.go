@@ -70,9 +70,11 @@ func normalizeAuthorization(value string) string {
 	for end < len(value) && httpguts.IsTokenRune(rune(value[end])) {
 		end++
 	}
+
 	if end == len(value) || !isPadding(value[end]) {
 		return value // a key without a scheme
 	}
+
 	scheme := value[:end]
 	credentials := trimPadding(value[end:])
 	for _, registered := range [...]string{"Basic", "Bearer"} {
@@ -80,6 +82,7 @@ func normalizeAuthorization(value string) string {
 			scheme = registered
 		}
 	}
+
 	if scheme == value[:end] && value[end] == ' ' && len(credentials) == len(value)-end-1 {
 		return value // avoids an allocation
 	}

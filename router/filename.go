@@ -71,10 +71,12 @@ func (s *RuleScope) parseURLPathTemplate(text string, form pathForm) func(r *Req
 	if constant, ok := t.Constant(); ok {
 		return func(*Request) (string, error) { return constant, nil }
 	}
+
 	fixed := strings.LastIndexByte(t.segments[0].literal, '/') + 1 // length of the leading directories
 	if path, _, _ := strings.Cut(text, "?"); hasDotSegment(path[min(fixed, len(path)):], form) {
 		s.Noticef("%s: always responds with 400, because the path has a dot segment after a variable or capture group", s.Name)
 	}
+
 	return func(r *Request) (string, error) {
 		var result, path string
 		if form == percentEncoded {
@@ -84,6 +86,7 @@ func (s *RuleScope) parseURLPathTemplate(text string, form pathForm) func(r *Req
 			result = t.Expand(r)
 			path = result
 		}
+
 		path = path[min(fixed, len(path)):]
 		beforeFragment, _, _ := strings.Cut(path, "#")
 		if hasDotSegment(path, form) || (form == percentEncoded && hasDotSegment(beforeFragment, form)) {

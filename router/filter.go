@@ -274,6 +274,7 @@ func (f *bufferFilter) Write(p []byte) (int, error) {
 	case f.errTooLarge != nil:
 		return 0, f.errTooLarge
 	}
+
 	f.streaming = true
 	_, err := f.out.Write(f.body.Bytes())
 	f.Discard()

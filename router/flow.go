@@ -20,10 +20,12 @@ func breakAction(args string, s *RuleScope) (Action, error) {
 	if args == "" {
 		return func(*Request) Verdict { return Break }, nil
 	}
+
 	status, phrase, err := ParseStatus(args)
 	if err != nil {
 		return nil, err
 	}
+
 	s.access = accessOfStatus(status)
 	return func(r *Request) Verdict {
 		r.StartResponse(status, phrase)
@@ -54,6 +56,7 @@ func gotoAction(args string, s *RuleScope) (Action, error) {
 	c := s.chain
 	from := s.index
 	count := s.count
+
 	label, ok := text.Constant()
 	if !ok {
 		c.reach.anyTarget = true
@@ -66,10 +69,12 @@ func gotoAction(args string, s *RuleScope) (Action, error) {
 			return Goto
 		}, nil
 	}
+
 	target, err := c.resolveTarget(label, from, count)
 	if err != nil {
 		return nil, err
 	}
+
 	c.reach.targets = append(c.reach.targets, target)
 	return func(r *Request) Verdict {
 		r.target = target

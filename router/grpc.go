@@ -36,6 +36,7 @@ func (g *grpcStatus) readBody(p []byte) {
 		g.readFrames(p)
 		return
 	}
+
 	for _, c := range p { // each frame may have its own padding, so the body is not one base64 string
 		g.quantum = append(g.quantum, c)
 		if len(g.quantum) == 4 {
@@ -54,6 +55,7 @@ func (g *grpcStatus) readFrames(p []byte) {
 		trailersFlag = 0x80
 		maxTrailers  = 64 << 10
 	)
+
 	for len(p) > 0 {
 		if g.skip > 0 {
 			n := min(g.skip, int64(len(p)))
@@ -61,11 +63,13 @@ func (g *grpcStatus) readFrames(p []byte) {
 			p = p[n:]
 			continue
 		}
+
 		g.frame = append(g.frame, p[0])
 		p = p[1:]
 		if len(g.frame) < headerSize {
 			continue
 		}
+
 		switch length := int64(binary.BigEndian.Uint32(g.frame[1:])); {
 		case g.frame[0] != trailersFlag || length > maxTrailers:
 			g.skip = length

@@ -38,12 +38,14 @@ func murmur2(key string) uint32 {
 		k ^= k >> 24
 		h = h*m ^ k*m
 	}
+
 	for i := len(rest) - 1; i >= 0; i-- {
 		h ^= uint32(int8(key[i])) << (8 * i)
 		if i == 0 {
 			h *= m
 		}
 	}
+
 	h ^= h >> 13
 	h *= m
 	return h ^ h>>15
@@ -62,6 +64,7 @@ func hashItem(args string, s *RuleScope) (Action, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	items := strings.Split(strings.TrimSuffix(keys["items"], ";"), ";")
 	switch {
 	case keys["var"] == "":
@@ -69,17 +72,21 @@ func hashItem(args string, s *RuleScope) (Action, error) {
 	case keys["items"] == "" || keys["items"] == ";":
 		return nil, errors.New("missing items=A;B;C")
 	}
+
 	if _, ok := keys["key"]; !ok {
 		return nil, errors.New("missing key=")
 	}
+
 	algorithm := keys["algo"]
 	if algorithm == "" {
 		algorithm = "djb33x"
 	}
+
 	newHash := hashes[algorithm]
 	if newHash == nil {
 		return nil, fmt.Errorf("unknown algo=%s%s (supported: djb33x, murmur2, rand, rr)", algorithm, didYouMean(algorithm, hashes))
 	}
+
 	key := s.ParseTemplate(keys["key"])
 	name := keys["var"]
 	hash := newHash()

@@ -14,12 +14,14 @@ func addHeader(args string, s *RuleScope) (Action, error) {
 	if !strings.Contains(args, ":") {
 		return nil, fmt.Errorf("%q has no colon; expected Name: value", args)
 	}
+
 	name, value, _ := strings.Cut(args, ":")
 	nameText := s.ParseTemplate(name)
 	valueText := s.ParseTemplate(strings.TrimLeft(value, " \t"))
 	if constant, ok := nameText.Constant(); ok && !isToken(constant) {
 		return nil, fmt.Errorf("%q is not a header name", constant)
 	}
+
 	return func(r *Request) Verdict {
 		name := nameText.Expand(r)
 		if !isToken(name) {
@@ -56,6 +58,7 @@ func clearHeaders(args string, s *RuleScope) (Action, error) {
 			return Next
 		}, nil
 	}
+
 	return func(r *Request) Verdict {
 		status, phrase, err := ParseStatus(text.Expand(r))
 		if err != nil {

@@ -18,16 +18,19 @@ func hostsAccess(args string, s *RuleScope) (Action, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	orElse := func(key, otherwise string) string {
 		if keys[key] == "" {
 			return otherwise
 		}
 		return keys[key]
 	}
+
 	if action := orElse("action", "hosts"); action != "hosts" {
 		return nil, fmt.Errorf("action=%s: only action=hosts is supported, as in uWSGI; to allow a single network, "+
 			"use route-if-not = ipv4in:${REMOTE_ADDR};10.0.0.0/8 return:403", action)
 	}
+
 	s.access = accessDeny
 	daemon := orElse("daemon", "uwsgi")
 	addr := s.ParseTemplate(orElse("addr", "${REMOTE_ADDR}"))
@@ -38,6 +41,7 @@ func hostsAccess(args string, s *RuleScope) (Action, error) {
 			return nil, err
 		}
 	}
+
 	return func(r *Request) Verdict {
 		pass, err := hostAllowed(allow, deny, daemon, addr.Expand(r))
 		switch {
@@ -73,11 +77,13 @@ func hostAllowed(allow, deny *WatchedFile[hostsFile], daemon, addr string) (bool
 	if parsed, err := netip.ParseAddr(addr); err == nil {
 		plain = parsed.Unmap().String()
 	}
+
 	for _, file := range []*WatchedFile[hostsFile]{allow, deny} {
 		rules, err := loadHostsRules(file)
 		if err != nil {
 			return false, err
 		}
+
 		for _, rule := range rules {
 			if rule.daemons.matches(func(item string) bool { return wordMatch(item, daemon) }) &&
 				rule.clients.matches(func(item string) bool { return clientMatch(item, addr) || clientMatch(item, plain) }) {
@@ -122,22 +128,26 @@ func parseHosts(text []byte) (hostsFile, error) {
 		if long == "" {
 			first = n
 		}
+
 		line = strings.TrimRight(line, "\r\n")
 		if more, ok := strings.CutSuffix(line, `\`); ok {
 			long += more
 			continue
 		}
+
 		line = strings.TrimSpace(long + line)
 		long = ""
 		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
+
 		rule, err := parseHostsRule(line)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("line %d: %w", first, err))
 		}
 		file = append(file, rule)
 	}
+
 	if long != "" {
 		errs = append(errs, fmt.Errorf("line %d: unexpected end of file after backslash", first))
 	}
@@ -149,16 +159,19 @@ func parseHostsRule(line string) (hostsRule, error) {
 	if len(fields) < 2 {
 		return hostsRule{}, fmt.Errorf("%q has no colon; expected DAEMONS : CLIENTS", line)
 	}
+
 	var rule hostsRule
 	var err error
 	rule.daemons, err = parseHostsList(fields[0], checkDaemon)
 	if err != nil {
 		return rule, err
 	}
+
 	rule.clients, err = parseHostsList(fields[1], checkClient)
 	if err != nil {
 		return rule, err
 	}
+
 	for _, option := range fields[2:] {
 		switch word, _, _ := strings.Cut(strings.TrimSpace(option), " "); strings.ToLower(word) {
 		case "allow", "deny":
@@ -204,6 +217,7 @@ func parseHostsList(text string, check func(item string) error) (hostsList, erro
 		}
 		list.items = append(list.items, word)
 	}
+
 	if len(list.items) == 0 {
 		return list, errors.New("empty daemon or client list")
 	}
@@ -254,6 +268,7 @@ func clientMatch(item, addr string) bool {
 	if user != "" && !wordMatch(user, unknown) {
 		return false
 	}
+
 	switch {
 	case strings.EqualFold(host, "LOCAL"), strings.EqualFold(host, "KNOWN"), strings.EqualFold(host, "PARANOID"):
 		return false // these patterns require a host name
@@ -298,13 +313,16 @@ func parseMasked(item string) (network networkAddr, mask netip.Addr, ok bool) {
 	if err != nil {
 		return networkAddr{}, netip.Addr{}, false
 	}
+
 	if dotted, err := netip.ParseAddr(bits); err == nil {
 		return networkAddr(addr), dotted, addr.Is4() && dotted.Is4()
 	}
+
 	prefix, err := netip.ParsePrefix(addr.String() + "/" + bits)
 	if err != nil {
 		return networkAddr{}, netip.Addr{}, false
 	}
+
 	ones := make([]byte, addr.BitLen()/8)
 	for i := range prefix.Bits() {
 		ones[i/8] |= 0x80 >> (i % 8)
@@ -319,6 +337,7 @@ func (a networkAddr) matches(mask netip.Addr, text string) bool {
 	if err != nil || addr.BitLen() != network.BitLen() {
 		return false
 	}
+
 	got := addr.AsSlice()
 	want := network.AsSlice()
 	ones := mask.AsSlice()

@@ -52,12 +52,14 @@ func (id *Identifier) addVariable(name string, get VarFunc) VarFunc {
 	if !isHeader && name != "CONTENT_TYPE" {
 		return get
 	}
+
 	field = http.CanonicalHeaderKey(strings.Map(hyphenate, field))
 	id.requireEndToEnd(name, field)
 	id.checks = append(id.checks, func(r *Request) error {
 		if r.HasAddedVar(name) {
 			return nil
 		}
+
 		for sent, values := range r.HTTP.Header {
 			switch {
 			case len(sent) != len(field) || !strings.EqualFold(strings.Map(hyphenate, sent), field):
@@ -69,6 +71,7 @@ func (id *Identifier) addVariable(name string, get VarFunc) VarFunc {
 		}
 		return nil
 	})
+
 	if !isAuthorization(field) {
 		return get
 	}
@@ -94,6 +97,7 @@ func (id *Identifier) requireEndToEnd(variable, field string) {
 		if _, announced := r.HTTP.Trailer[field]; announced {
 			return fmt.Errorf("%s must not be a trailer", field)
 		}
+
 		options, _ := r.lookup("HTTP_CONNECTION", connection) // a variable on uwsgi, FastCGI and SCGI listeners
 		for option := range strings.SplitSeq(options, ",") {
 			if sameHeader(strings.TrimSpace(option), field) {
@@ -157,13 +161,16 @@ func (id *Identifier) addPair(f pairFormat, name string) VarFunc {
 		text, _ := r.lookup(f.variable, base)
 		return f.find(text, name)
 	}
+
 	if f.field != "" {
 		id.requireEndToEnd(f.variable, f.field)
 	}
+
 	id.checks = append(id.checks, func(r *Request) error {
 		_, err := find(r)
 		return err
 	})
+
 	return func(r *Request) string {
 		value, _ := find(r)
 		return value

@@ -20,6 +20,7 @@ func LordVar(legions []string, lordHost func(legion string) (host string, ok boo
 				"join it with legion = %s 0", legion, legion, legion))
 			return func(*Request) string { return "" }
 		}
+
 		return func(r *Request) string {
 			host, ok := lordHost(legion)
 			switch {

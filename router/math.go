@@ -201,6 +201,7 @@ func (p *mathParser) identifier() (mathExpr, error) {
 	for p.pos < len(p.text) && isWordByte(p.text[p.pos]) {
 		p.pos++
 	}
+
 	name := p.text[start:p.pos]
 	if p.accept('(') {
 		of := mathFunctions[name]
@@ -213,9 +214,11 @@ func (p *mathParser) identifier() (mathExpr, error) {
 		}
 		return func(r *Request) float64 { return of(argument(r)) }, err
 	}
+
 	if n, ok := mathConstants[name]; ok {
 		return func(*Request) float64 { return n }, nil
 	}
+
 	value := p.scope.requestVar(name)
 	return func(r *Request) float64 {
 		text := strings.TrimLeft(value(r), " \t\n\v\f\r")
@@ -232,14 +235,17 @@ func numericPrefix(text string) string {
 		}
 		return from
 	}
+
 	end := 0
 	if text != "" && (text[0] == '-' || text[0] == '+') {
 		end++
 	}
+
 	end = digits(end)
 	if end < len(text) && text[end] == '.' {
 		end = digits(end + 1)
 	}
+
 	if end > 0 && end < len(text) && text[end]|0x20 == 'e' {
 		from := end + 1
 		if from < len(text) && (text[from] == '-' || text[from] == '+') {

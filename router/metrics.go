@@ -157,6 +157,7 @@ func (m metricBuilders) change(op MetricOp) ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
+
 		nameText := s.ParseTemplate(name)
 		by := s.ParseTemplate(amount)
 		if constant, ok := nameText.Constant(); ok {
@@ -169,6 +170,7 @@ func (m metricBuilders) change(op MetricOp) ActionBuilder {
 				return Next
 			}, nil
 		}
+
 		return func(r *Request) Verdict {
 			found, err := m.find(nameText.Expand(r))
 			if err != nil {

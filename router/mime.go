@@ -28,6 +28,7 @@ func ReadMIMETypes(path string) (MIMETypes, error) {
 		return nil, fmt.Errorf("read content types: %w", err)
 	}
 	defer f.Close()
+
 	types := MIMETypes{}
 	lines := bufio.NewScanner(f)
 	for lines.Scan() {
@@ -38,6 +39,7 @@ func ReadMIMETypes(path string) (MIMETypes, error) {
 			}
 		}
 	}
+
 	if err := lines.Err(); err != nil {
 		return nil, fmt.Errorf("read content types: %s: %w", path, err)
 	}

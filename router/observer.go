@@ -53,6 +53,7 @@ func HealthAction(ready func() bool) ActionBuilder {
 		if args != "" {
 			return nil, errors.New("takes no arguments")
 		}
+
 		return func(r *Request) Verdict {
 			r.ExcludeFromStats()
 			status := http.StatusOK

@@ -73,16 +73,20 @@ func (o *Outcome) statusSet(status int) {
 	if o.upload != nil && status >= http.StatusInternalServerError {
 		o.upload.CheckStalled() // the application may have timed out while it waited for the body
 	}
+
 	o.disconnected = o.request.canceled()
 	if o.cancel == nil {
 		return
 	}
+
 	if !o.disconnected {
 		o.awaitedStatus = status
 	}
+
 	for _, value := range o.fields {
 		o.awaitsTrailer = o.awaitsTrailer || (value == "" && status >= http.StatusOK)
 	}
+
 	if !o.awaitsTrailer {
 		context.AfterFunc(o.client, o.cancel) // net/http cancels the context when the request ends
 	}
@@ -167,6 +171,7 @@ func (r *Request) BeginUpstream(timeout time.Duration) {
 	if o == nil || !o.await || o.cancel != nil || r.discardOutput {
 		return
 	}
+
 	ctx, cancel := context.WithCancel(context.WithoutCancel(o.client))
 	o.cancel = cancel
 	if o.fields != nil {
@@ -175,10 +180,12 @@ func (r *Request) BeginUpstream(timeout time.Duration) {
 		stop := context.AfterFunc(abandoned, func() { time.AfterFunc(timeout, cancel) })
 		r.Defer(func() { stop(); cancel() })
 	}
+
 	if server, ok := ctx.Value(serverContextKey{}).(context.Context); ok {
 		stop := context.AfterFunc(server, cancel)
 		r.Defer(func() { stop() })
 	}
+
 	if r.timeout.ctx != nil {
 		r.Defer(r.timeout.ctx.cancel)
 		r.timeout.ctx = newDeadlineContext(ctx, r.timeout.at)

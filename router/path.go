@@ -43,9 +43,11 @@ func (r *Request) pathForMatching(path string) string {
 	if !r.matchesCanonicalPath() {
 		return MergeSlashes(path)
 	}
+
 	if rt.keepSlashes {
 		path = strings.NewReplacer("%2f", "/", "%2F", "/").Replace(path)
 	}
+
 	if strings.ContainsAny(path, `;\`) {
 		parts := strings.Split(strings.ReplaceAll(path, `\`, "/"), "/")
 		for i, part := range parts {
@@ -139,6 +141,7 @@ func hasDotSegment(path string, form pathForm) bool {
 			c = unHex(path[i+1])<<4 | unHex(path[i+2])
 			i += 2
 		}
+
 		separator := c == '/' || c == '\\'
 		switch {
 		case (separator || c == ';') && (dots == 1 || dots == 2):
@@ -185,6 +188,7 @@ func resolveSegments(raw string, add func(out []byte, part string) []byte) strin
 		} else {
 			part, raw = raw, ""
 		}
+
 		// part is a segment with its leading slash; the first segment may have none.
 		switch part {
 		case "/.":
@@ -244,10 +248,12 @@ func originForm(target string) string {
 	if strings.HasPrefix(target, "/") {
 		return target
 	}
+
 	scheme, rest, ok := strings.Cut(target, "://")
 	if !ok || strings.Contains(scheme, "?") {
 		return "/" // CONNECT host:port, OPTIONS *
 	}
+
 	i := strings.IndexAny(rest, "/?")
 	switch {
 	case i < 0:

@@ -58,6 +58,7 @@ func (reg Registry) With(other Registry) Registry {
 		reg.Modifier1 = other.Modifier1
 		reg.Modifier2 = other.Modifier2
 	}
+
 	if other.SetFileHeaders != nil {
 		reg.SetFileHeaders = other.SetFileHeaders
 	}

@@ -90,6 +90,7 @@ func (r *Request) begin(rt *Router, w http.ResponseWriter, req *http.Request) {
 	rt.stripHeaders(req.Header)
 	delete(req.Header, "Proxy") // httpoxy: CGI libraries would use HTTP_PROXY as their outgoing proxy (CVE-2016-5385)
 	r.cookies = rt.extractInternalCookies(req.Header)
+
 	server, ok := w.(varsProvider)
 	if ok && server.ForwardedVars() != nil {
 		r.applyForwardedVars(server.ForwardedVars())
@@ -98,9 +99,11 @@ func (r *Request) begin(rt *Router, w http.ResponseWriter, req *http.Request) {
 			r.AddVar(v[0], v[1])
 		}
 	}
+
 	if rt.proxies.Enabled() {
 		r.resolveClient()
 	}
+
 	r.responseState.begin(w)
 	r.added = append(r.added, rt.added...)
 	r.dropped = append(r.dropped, rt.dropped...)
@@ -113,6 +116,7 @@ func (r *Request) reset() {
 	if r.timeout.ctx != nil {
 		r.timeout.ctx.cancel()
 	}
+
 	vars := r.vars
 	logVars := r.logVars
 	scratch := r.scratch
@@ -122,9 +126,11 @@ func (r *Request) reset() {
 	if cap(scratch) > keep {
 		scratch = nil
 	}
+
 	if cap(runes) > keep {
 		runes = nil
 	}
+
 	response := r.responseState.recycled()
 	*r = Request{
 		ObserverSlot:  r.ObserverSlot,
@@ -177,10 +183,12 @@ func (r *Request) Vars() iter.Seq2[string, string] {
 				return
 			}
 		}
+
 		for field := range r.HTTP.Header {
 			if strings.ContainsFunc(field, isUnsafeHeaderRune) || field == "Content-Type" || field == "Content-Length" || field == "Host" {
 				continue
 			}
+
 			name := headerVarName(field)
 			value, ok := r.lookup(name, nil)
 			switch {
@@ -190,10 +198,12 @@ func (r *Request) Vars() iter.Seq2[string, string] {
 			default:
 				value, ok = r.Var(name)
 			}
+
 			if ok && !yield(name, value) {
 				return
 			}
 		}
+
 		for i, v := range r.vars {
 			later := slices.ContainsFunc(r.vars[i+1:], func(o variable) bool { return o.name == v.name })
 			if !later && !r.isBaseVar(v.name) && !yield(v.name, v.value) {
@@ -303,6 +313,7 @@ func baseVar(name string) baseVarFunc {
 	case "CONTENT_LENGTH":
 		return func(r *Request) (string, bool) { return r.joinedHeader("Content-Length") }
 	}
+
 	switch field, ok := strings.CutPrefix(name, "HTTP_"); {
 	case !ok, field != strings.ToUpper(field):
 	case field == "CONTENT_TYPE", field == "CONTENT_LENGTH": // CGI exposes these two without the HTTP_ prefix

@@ -47,6 +47,7 @@ func backtrace(depth int) (stack []runtime.Frame) {
 	if depth == 0 {
 		return nil
 	}
+
 	const runtimeFrames = 8 // allowance for runtime frames above the panic site
 	pcs := make([]uintptr, depth+runtimeFrames)
 	frames := runtime.CallersFrames(pcs[:runtime.Callers(3, pcs)]) // skip Callers, backtrace and its caller

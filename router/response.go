@@ -78,6 +78,7 @@ func (r *Request) Fail(err error) Verdict {
 	if r.headersSent {
 		return Break
 	}
+
 	status, wait := statusOf(err)
 	if timedOut {
 		r.SetTimeout(0) // clear the timeout, so that the error rules can run
@@ -86,6 +87,7 @@ func (r *Request) Fail(err error) Verdict {
 			wait = 0
 		}
 	}
+
 	r.discardFilters() // drop any partial body held by filters
 	r.size = 0
 	r.wroteHeader = false
@@ -93,6 +95,7 @@ func (r *Request) Fail(err error) Verdict {
 	if wait > 0 {
 		r.retryAfter = strconv.FormatInt(int64((wait+time.Second-1)/time.Second), 10)
 	}
+
 	r.StartResponse(status, "")
 	r.writeErrorPage(status)
 	return Break
@@ -191,14 +194,17 @@ func (r *Request) setStatus(status int, phrase string) {
 	if phrase == "" {
 		phrase = ReasonPhrase(status)
 	}
+
 	r.status = status
 	r.phrase = phrase
 	if r.outcome != nil {
 		r.outcome.statusSet(status)
 	}
+
 	if r.inErrorRules {
 		return
 	}
+
 	r.inErrorRules = true
 	verdict := r.router.errors.run(r)
 	r.inErrorRules = false
@@ -214,11 +220,13 @@ func (r *Request) runResponseRules() {
 		r.status = http.StatusOK
 		r.phrase = ReasonPhrase(http.StatusOK)
 	}
+
 	r.ranResponseRules = true
 	if r.outcome != nil {
 		r.outcome.grpc.readHeader(r.w.Header())
 		r.RecordFields(r.w.Header())
 	}
+
 	r.applyRetryAfter()
 	r.collectHeaders()
 	if r.router.response.run(r) == Break {
@@ -271,10 +279,12 @@ func (r *Request) WriteString(text string) (int, error) {
 	if len(r.filters) > 0 || r.scansBody() || r.AwaitsTrailer() {
 		return r.Write([]byte(text))
 	}
+
 	r.sendHeaders()
 	if !r.hasBody() {
 		return len(text), nil
 	}
+
 	n, err := io.WriteString(r.w, text)
 	r.size += int64(n)
 	r.clientGone = r.clientGone || err != nil
@@ -364,16 +374,19 @@ func (r *Request) Hijack(status int) (net.Conn, *bufio.ReadWriter, error) {
 	if r.headersSent {
 		return nil, nil, errors.New("cannot hijack connection: response headers already sent")
 	}
+
 	conn, buf, err := http.NewResponseController(r.w).Hijack()
 	if err != nil {
 		return nil, nil, err
 	}
+
 	r.discardFilters()
 	r.status = status
 	r.phrase = ReasonPhrase(status)
 	if r.outcome != nil {
 		r.outcome.statusSet(status)
 	}
+
 	r.headersSent = true
 	r.discardOutput = true
 	r.ranResponseRules = true
@@ -385,15 +398,18 @@ func (r *Request) sendHeaders() {
 	if r.headersSent {
 		return
 	}
+
 	r.headersSent = true
 	r.applyRetryAfter()
 	header := r.w.Header()
 	if r.headersDisabled {
 		clear(header)
 	}
+
 	for _, name := range r.dropped {
 		delete(header, name)
 	}
+
 	if !r.headersDisabled {
 		values := make([]string, len(r.added)) // one allocation for all headers
 		for i, f := range r.added {
@@ -405,6 +421,7 @@ func (r *Request) sendHeaders() {
 			}
 		}
 	}
+
 	if r.length >= 0 {
 		header.Set("Content-Length", strconv.FormatInt(r.length, 10))
 	}

@@ -119,10 +119,12 @@ func (rt *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	if complete && r.CountsInStats() {
 		rt.served.Add(1)
 	}
+
 	rt.logRequest(r)
 	if !complete {
 		panic(http.ErrAbortHandler) // a truncated response must not appear complete to the client
 	}
+
 	rt.reportError(r, false)
 	r.reset()
 	rt.requests.Put(r)
@@ -168,6 +170,7 @@ func (rt *Router) runFinalRules(r *Request) {
 	if len(rt.final.rules) == 0 {
 		return
 	}
+
 	request := r.HTTP
 	due := r.timeout
 	r.HTTP = request.WithContext(context.WithoutCancel(request.Context()))
@@ -176,6 +179,7 @@ func (rt *Router) runFinalRules(r *Request) {
 	if r.timeout.ctx != nil {
 		r.timeout.ctx.cancel()
 	}
+
 	r.HTTP = request
 	r.timeout = due
 }
@@ -187,12 +191,14 @@ func (rt *Router) recoverPanic(r *Request, complete *bool) {
 	if p == nil {
 		return
 	}
+
 	if p == http.ErrAbortHandler {
 		r.discardFilters()
 		rt.reportError(r, r.lastError.Err != nil)
 		*complete = false
 		return
 	}
+
 	r.lastError = RequestError{Err: panicError(p), Panic: true, Stack: backtrace(rt.backtraceDepth), Where: r.where}
 	rt.log.Error("panic while serving request", "panic", p, r.ruleAttr(), "stack", stackText(r.lastError.Stack))
 	r.discardFilters()
@@ -201,6 +207,7 @@ func (rt *Router) recoverPanic(r *Request, complete *bool) {
 		*complete = false
 		return
 	}
+
 	r.discardOutput = false
 	r.inErrorRules = true
 	r.ranResponseRules = true // skip the error and response rules
@@ -215,6 +222,7 @@ func (rt *Router) recordFailure(r *Request, err error) {
 	if !r.lastError.Panic {
 		r.lastError = RequestError{Err: err, TimedOut: timeoutErr != nil, Where: r.where}
 	}
+
 	if timeoutErr != nil {
 		rt.timeouts.Add(1)
 		phase := "before_response"
@@ -227,10 +235,12 @@ func (rt *Router) recordFailure(r *Request, err error) {
 			"uri", redact.URL(r.HTTP.RequestURI), "client", addr, "duration", time.Since(r.started).Round(time.Millisecond))
 		return
 	}
+
 	if r.Context().Err() != nil { // the client disconnected, which canceled the operation
 		rt.log.Debug("request canceled: client disconnected", r.ruleAttr(), "err", err)
 		return
 	}
+
 	now := time.Now().Unix()
 	last := rt.lastFailure.Load()
 	if now == last || !rt.lastFailure.CompareAndSwap(last, now) {
@@ -277,11 +287,13 @@ func (rt *Router) logRequest(r *Request) {
 	case !rt.log.Enabled(ctx, slog.LevelDebug):
 		return
 	}
+
 	addr, _ := r.Var("REMOTE_ADDR")
 	attrs := []slog.Attr{
 		slog.String("method", r.HTTP.Method), slog.String("uri", r.HTTP.RequestURI), slog.String("client", addr),
 		slog.Int("status", r.Status()), slog.Int64("bytes", r.size), slog.Duration("duration", time.Since(r.started)),
 	}
+
 	for _, v := range r.logVars {
 		attrs = append(attrs, slog.String(v.name, v.value))
 	}

@@ -40,6 +40,7 @@ func (r Rule) option() string {
 	case KindStatus:
 		return r.Chain + "-status"
 	}
+
 	if r.Subject != "" {
 		return r.Chain + "-" + r.Subject
 	}

@@ -41,6 +41,7 @@ func setVar(name string) ActionBuilder {
 				return Next
 			}, nil
 		}
+
 		s.rewritesPath = name == "PATH_INFO"
 		s.rewritesURI = name == "REQUEST_URI"
 		return func(r *Request) Verdict {
@@ -103,6 +104,7 @@ func rewrite(then Verdict) ActionBuilder {
 			if err != nil {
 				return r.Fail(err)
 			}
+
 			path, query, ok := strings.Cut(target, "?")
 			path = r.router.rewrittenPath(path)
 			if r.router.canonicalPaths && isAmbiguousPath(path) {
@@ -111,6 +113,7 @@ func rewrite(then Verdict) ActionBuilder {
 					Err:    fmt.Errorf("rewrite: path %q is ambiguous; upstream servers may resolve it differently", path),
 				})
 			}
+
 			r.AddVar("PATH_INFO", path)
 			if ok {
 				if old, _ := r.Var("QUERY_STRING"); old != "" {

@@ -35,6 +35,7 @@ func (s *RuleScope) ParseTemplate(src string) Template {
 		}
 		t.segments = append(t.segments, seg)
 	}
+
 	last := strings.LastIndexByte(src, '}')
 	for i := 0; i < len(src); {
 		rest := src[i:]
@@ -55,6 +56,7 @@ func (s *RuleScope) ParseTemplate(src string) Template {
 			i += 2
 		}
 	}
+
 	if literal.Len() > 0 {
 		t.segments = append(t.segments, templateSegment{literal: literal.String()})
 	}
@@ -78,16 +80,19 @@ func (s *RuleScope) requestVar(name string) VarFunc {
 	if base == nil {
 		s.readVars = append(s.readVars, name)
 	}
+
 	if s.inCondition && name == "PATH_INFO" {
 		return func(r *Request) string {
 			value, _ := r.lookup(name, base)
 			return r.pathForMatching(value)
 		}
 	}
+
 	get := func(r *Request) string {
 		value, _ := r.lookup(name, base)
 		return value
 	}
+
 	if s.inCondition && isHostVar(name) {
 		s.testsHost = true
 		return func(r *Request) string { return r.hostForMatching(get(r)) }
@@ -144,10 +149,12 @@ func (t Template) expandBorrowed(r *Request) (text string, borrowed bool) {
 	case 1:
 		return t.segments[0].expand(r), false
 	}
+
 	start := len(r.scratch)
 	for i := range t.segments {
 		r.scratch = append(r.scratch, t.segments[i].expand(r)...)
 	}
+
 	made := r.scratch[start:]
 	// These bytes are not overwritten before the next rule starts: until then scratch is only appended to.
 	return unsafe.String(unsafe.SliceData(made), len(made)), true

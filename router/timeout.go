@@ -46,12 +46,14 @@ func (r *Request) setTimeout(d time.Duration, option string) {
 	case d == 0:
 		return
 	}
+
 	r.timeout.at = time.Time{}
 	r.timeout.option = option
 	r.timeout.limit = d
 	if d > 0 {
 		r.timeout.at = time.Now().Add(d)
 	}
+
 	if r.timeout.ctx == nil || !r.timeout.ctx.setDeadline(r.timeout.at) {
 		r.timeout.ctx = newDeadlineContext(parent, r.timeout.at) // first timeout, or the previous context has already expired
 		r.HTTP = r.HTTP.WithContext(r.timeout.ctx)

@@ -61,6 +61,7 @@ func oneLineName(der []byte) string {
 	if rest, err := asn1.Unmarshal(der, &name); err != nil || len(rest) > 0 {
 		return ""
 	}
+
 	var out strings.Builder
 	for _, set := range name {
 		separator := byte('/')
@@ -71,6 +72,7 @@ func oneLineName(der []byte) string {
 			if short, ok := dnAttributeNames[kind]; ok {
 				kind = short
 			}
+
 			out.WriteString(kind + "=")
 			for _, c := range []byte(fmt.Sprint(part.Value)) {
 				switch {

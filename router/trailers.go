@@ -17,13 +17,16 @@ func (r *Request) WriteTrailers(trailers http.Header) {
 			r.outcome.hidden[http.TrailerPrefix+name] = lines
 		}
 	}
+
 	if len(trailers) == 0 || r.headersDisabled {
 		return
 	}
+
 	r.Flush() // net/http would otherwise give a short response a Content-Length
 	if code := trailers.Get(grpcStatusField); code != "" && r.outcome != nil {
 		r.outcome.grpc.code = code
 	}
+
 	header := r.Header()
 	for name, lines := range trailers {
 		if r.headersSent {

@@ -72,6 +72,7 @@ func (t Template) expandMasked(r *Request) (text string, mask decodedMask) {
 			from := r.match.at[2*(segment.group-1)]
 			partMask = r.match.mask.slice(from, from+len(part))
 		}
+
 		if len(partMask) > 0 {
 			mask = append(mask, make(decodedMask, len(text)-len(mask))...)
 			mask = append(mask, partMask...)
@@ -101,6 +102,7 @@ func (t Template) expandURL(r *Request, part urlPart) string {
 	if len(mask) == 0 {
 		return text
 	}
+
 	const hexDigits = "0123456789ABCDEF"
 	out := make([]byte, 0, len(text))
 	for i, isDecoded := range mask {

@@ -40,9 +40,11 @@ func (u *varUsage) notices(cfg Config) (notices []string) {
 	for _, v := range cfg.DefaultVars {
 		known = append(known, v[0])
 	}
+
 	for _, c := range cfg.groupHeaderOptions().collect {
 		known = append(known, c.name)
 	}
+
 	for _, read := range u.reads {
 		if !slices.Contains(known, read.name) {
 			notices = append(notices, fmt.Sprintf("%s: no rule sets the variable %q and no request supplies it, so it is always empty%s",
@@ -60,6 +62,7 @@ func suggestVar(name string, known []string) string {
 	if !found {
 		near, found = suggest.Nearest(upper, known, maxDistance)
 	}
+
 	spelling, isNginx := suggest.NginxVariable(name)
 	switch prefix, header, _ := strings.Cut(upper, "_"); {
 	case prefix == "HTTP" && baseVar(upper) != nil:

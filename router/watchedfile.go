@@ -46,6 +46,7 @@ func (w *WatchedFile[T]) Value() (T, error) {
 		var none T
 		return none, err
 	}
+
 	if now != w.stamp || now.recent {
 		w.stamp = now
 		w.value, w.err = w.load()

@@ -43,6 +43,7 @@ func xattr(path, name string) string {
 	if strings.ContainsRune(path+name, 0) {
 		return ""
 	}
+
 	var few [256]byte
 	n, err := unix.Getxattr(path, name, few[:])
 	if err == nil {
@@ -51,6 +52,7 @@ func xattr(path, name string) string {
 	if !errors.Is(err, unix.ERANGE) {
 		return "" // missing file or attribute, or no xattr support
 	}
+
 	value := make([]byte, maxXattrSize)
 	if n, err = unix.Getxattr(path, name, value); err != nil {
 		return ""

@@ -49,6 +49,7 @@ func serve(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "method not allowed", http.StatusMethodNotAllowed)
 		return
 	}
+
 	var name string
 	switch {
 	case r.URL.Path == "/":
@@ -56,11 +57,13 @@ func serve(w http.ResponseWriter, r *http.Request) {
 	case strings.HasPrefix(r.URL.Path, "/assets/"):
 		name = r.URL.Path[1:]
 	}
+
 	content, err := files.ReadFile(name)
 	if err != nil {
 		http.NotFound(w, r)
 		return
 	}
+
 	h.Set("Content-Type", contentTypes[path.Ext(name)])
 	// The browser revalidates each file, so that it does not mix the files of two versions after an upgrade.
 	h.Set("Cache-Control", "no-cache")

@@ -26,6 +26,7 @@ func (m *StateMachine) Digest() func(context.Context, io.Writer) error {
 				b = binary.BigEndian.AppendUint64(b, word)
 			}
 		}
+
 		_, err := w.Write(b)
 		return err
 	}

@@ -81,12 +81,14 @@ func (q *expiryQueue) link(s *itemSlab, id uint32, at int64) {
 		q.buckets[at] = b
 		heap.Push(q, b)
 	}
+
 	it := s.mutable(id)
 	it.prev = 0
 	it.next = b.head
 	if b.head != 0 {
 		s.mutable(b.head).prev = id
 	}
+
 	b.head = id
 	b.items++
 	b.size += it.size()
@@ -101,9 +103,11 @@ func (q *expiryQueue) unlink(s *itemSlab, id uint32) {
 	} else {
 		b.head = it.next
 	}
+
 	if it.next != 0 {
 		s.mutable(it.next).prev = it.prev
 	}
+
 	b.items--
 	if b.items == 0 && b.heapIndex >= 0 {
 		heap.Remove(q, b.heapIndex)

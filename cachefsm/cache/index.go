@@ -43,6 +43,7 @@ func (hi *hashIndex) find(s *itemSlab, h uint64, key []byte) uint32 {
 	if sh.used == 0 {
 		return 0
 	}
+
 	mask := uint32(len(sh.slots) - 1)
 	for i := uint32(h) & mask; ; i = (i + 1) & mask {
 		slot := sh.slots[i]
@@ -94,6 +95,7 @@ func (hi *hashIndex) remove(h uint64, id uint32) {
 	for uint32(sh.slots[gap]) != id {
 		gap = (gap + 1) & mask
 	}
+
 	for i := (gap + 1) & mask; sh.slots[i] != 0; i = (i + 1) & mask {
 		home := uint32(sh.slots[i]>>32) & mask
 		if (i-home)&mask >= (i-gap)&mask {

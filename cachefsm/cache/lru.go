@@ -32,9 +32,11 @@ func applyUse(store *cacheStore, r *op.Reader) op.Result {
 	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
 		keys = append(keys, r.Bytes())
 	}
+
 	if code := checkOp(store, r.Done()); code != op.OK {
 		return op.Result{Code: code}
 	}
+
 	for _, key := range keys {
 		if id := store.find(key); id != 0 {
 			store.recency.use(id)

@@ -107,6 +107,7 @@ func applyMemcached(store *cacheStore, at time.Duration, kind byte, key []byte, 
 		}
 		return store.count(key, direction, delta)
 	}
+
 	expires, ok := readLifetime(r)
 	if kind == kindTouch {
 		if code := checkOp(store, ok && r.Done()); code != op.OK {
@@ -114,6 +115,7 @@ func applyMemcached(store *cacheStore, at time.Duration, kind byte, key []byte, 
 		}
 		return op.Result{Code: store.touch(at, key, expires)}
 	}
+
 	when := Condition(r.Byte())
 	flags := r.Uvarint()
 	value := r.Bytes()
@@ -121,6 +123,7 @@ func applyMemcached(store *cacheStore, at time.Duration, kind byte, key []byte, 
 	if when == ifUnchanged {
 		unique = r.Uvarint()
 	}
+
 	if code := checkOp(store, ok && r.Done() && when <= ifUnchanged && flags <= math.MaxUint32); code != op.OK {
 		return op.Result{Code: code}
 	}
@@ -167,25 +170,30 @@ func (c *cacheStore) count(key []byte, direction MathOp, delta uint64) op.Result
 	if id == 0 {
 		return op.Result{Code: op.NotFound}
 	}
+
 	it := c.slab.at(id)
 	n := uint64(it.num)
 	ok := it.num >= 0
 	if it.isBytes() {
 		n, ok = ParseDecimal(it.value())
 	}
+
 	if !ok {
 		return op.Result{Code: op.NotNumber}
 	}
+
 	if direction == Inc {
 		n += delta
 	} else {
 		n -= min(n, delta)
 	}
+
 	if !it.isBytes() && n <= math.MaxInt64 { // a number stays one, so that Math still applies to it
 		c.mutableValue(id).num = int64(n)
 		c.recency.use(id)
 		return op.Result{Num: int64(n)}
 	}
+
 	var buf [20]byte
 	digits := strconv.AppendUint(buf[:0], n, 10)
 	if len(digits) > c.spec.BlockSize {

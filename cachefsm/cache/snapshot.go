@@ -68,6 +68,7 @@ func (m *StateMachine) Snapshot() func(io.Writer) error {
 			}
 			b = b[:0]
 		}
+
 		if _, err := bw.Write(append(b, snapshotEnd)); err != nil {
 			return fmt.Errorf("write caches: %w", err)
 		}
@@ -95,6 +96,7 @@ func (s cacheSnapshot) items(yield func(*cacheItem) bool) {
 		}
 		return
 	}
+
 	for _, p := range s.pages {
 		for i := range p.items {
 			if it := &p.items[i]; s.includes(it) && !yield(it) {
@@ -127,18 +129,21 @@ func appendItem(b []byte, it *cacheItem) []byte {
 	if it.isBytes() {
 		flags |= itemBytes
 	}
+
 	if it.tick() != 0 {
 		flags |= itemTimed
 	}
 	if it.flags() != 0 {
 		flags |= itemFlagged
 	}
+
 	b = op.AppendBytes(append(b, flags), it.key())
 	if it.isBytes() {
 		b = op.AppendBytes(b, it.value())
 	} else {
 		b = op.AppendVarint(b, it.num)
 	}
+
 	if it.flags() != 0 {
 		b = op.AppendUvarint(b, uint64(it.flags()))
 	}
@@ -155,14 +160,17 @@ func (m *StateMachine) Restore(r io.Reader) (adopt func(), err error) {
 	if !ok {
 		s = op.NewStream(r)
 	}
+
 	if v := s.Byte(); s.Err() == nil && v != snapshotVersion {
 		return nil, fmt.Errorf("read caches: unsupported snapshot version %d", v)
 	}
+
 	fresh := New()
 	fresh.at = time.Duration(min(s.Uvarint(), math.MaxInt64))
 	for n := s.Count(MaxCaches); n > 0 && s.Err() == nil; n-- {
 		restoreCache(fresh, s)
 	}
+
 	if s.Byte() != snapshotEnd && s.Err() == nil {
 		return nil, fmt.Errorf("read caches: %w", op.ErrCorrupt)
 	}
@@ -181,8 +189,10 @@ func restoreCache(machine *StateMachine, s *op.Stream) {
 		s.Fail(op.ErrCorrupt)
 		return
 	}
+
 	store := newCacheStore(spec.Clamped(), min(n, 1<<20)) // limit the preallocation, because the count is untrusted
 	machine.insert(store)
+
 	// A cache may hold more items than its spec allows, if the limit was lowered.
 	items := store.spec.Items
 	store.spec.Items = n
@@ -205,6 +215,7 @@ func restoreItem(store *cacheStore, s *op.Stream, text []byte) []byte {
 	} else {
 		num = s.Varint()
 	}
+
 	if flags&itemFlagged != 0 {
 		itemFlags := s.Uvarint()
 		if !bytes || itemFlags > math.MaxUint32 {
@@ -213,15 +224,18 @@ func restoreItem(store *cacheStore, s *op.Stream, text []byte) []byte {
 		}
 		num = packKeyLenAndFlags(keyLen, uint32(itemFlags))
 	}
+
 	var expiry int64
 	if flags&itemTimed != 0 {
 		expiry = int64(min(s.Uvarint(), uint64(maxTick)))
 	}
+
 	key := text[:keyLen]
 	if keyLen == 0 || store.find(key) != 0 || (flags&itemTimed != 0 && expiry <= store.now) {
 		s.Fail(op.ErrCorrupt)
 		return text
 	}
+
 	store.writes = s.Uvarint() - 1 // so that add assigns the stored unique
 	store.add(key, string(text), num, bytes, expiry)
 	return text

@@ -43,6 +43,7 @@ func (s Spec) Check() error {
 	if s.Name == "" || len(s.Name) > MaxName {
 		bad("cache name must be 1 to %d bytes long, got %d", MaxName, len(s.Name))
 	}
+
 	if s.Items < 1 || s.Items > MaxItems {
 		bad("items=%d: must be between 1 and %d", s.Items, MaxItems)
 	}
@@ -86,6 +87,7 @@ func appendSpec(b []byte, s Spec) []byte {
 	if s.NodeLocal {
 		flags |= specNode
 	}
+
 	if s.FailOpen {
 		flags |= specOpen
 	}

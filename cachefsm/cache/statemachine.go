@@ -53,24 +53,30 @@ func (m *StateMachine) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 		}
 		return m.define(spec.Clamped())
 	}
+
 	store := m.caches[string(r.Bytes())]
 	if kind == kindClear {
 		return m.clear(store, r.Done())
 	}
+
 	if kind == kindUse {
 		return applyUse(store, &r)
 	}
+
 	key := r.Bytes()
 	if kind == kindAtomic {
 		return applyAtomic(store, m.at, key, &r)
 	}
+
 	if kind == kindPut || kind == kindTouch || kind == kindCount {
 		return applyMemcached(store, m.at, kind, key, &r)
 	}
+
 	var expires time.Duration
 	if kind != kindDel {
 		expires = readTTL(&r)
 	}
+
 	switch kind {
 	case kindMath:
 		arith := MathOp(r.Byte())
@@ -148,11 +154,13 @@ func (m *StateMachine) Read(o []byte) op.Result {
 	if kind == kindList {
 		return m.list(r.Done())
 	}
+
 	store := m.caches[string(r.Bytes())]
 	key := r.Bytes()
 	if kind != kindGet && kind != kindGets && kind != kindExists {
 		return op.Result{Code: op.Invalid}
 	}
+
 	if code := checkOp(store, r.Done()); code != op.OK {
 		return op.Result{Code: code}
 	}

@@ -61,10 +61,12 @@ func (c *cacheStore) add(key []byte, text string, num int64, bytes bool, expiry 
 	if !c.makeSpace() {
 		return op.Full
 	}
+
 	h := c.index.hash(key)
 	if id := c.index.find(&c.slab, h, key); id != 0 {
 		c.drop(id) // expired but not yet reaped
 	}
+
 	id := c.slab.alloc()
 	it := c.mutableValue(id)
 	*it = cacheItem{text: text, num: num, expiryAndType: packExpiryAndType(expiry, bytes), unique: it.unique}
@@ -73,6 +75,7 @@ func (c *cacheStore) add(key []byte, text string, num int64, bytes bool, expiry 
 	if expiry > c.now {
 		c.expiries.link(&c.slab, id, expiry)
 	}
+
 	c.live++
 	c.size += it.size()
 	return op.OK
@@ -89,6 +92,7 @@ func (c *cacheStore) replace(id uint32, text string, num int64, bytes bool, expi
 			c.expiries.link(&c.slab, id, expiry)
 		}
 	}
+
 	it := c.mutableValue(id)
 	more := -it.size()
 	it.text = text
@@ -97,6 +101,7 @@ func (c *cacheStore) replace(id uint32, text string, num int64, bytes bool, expi
 	if more += it.size(); more == 0 {
 		return
 	}
+
 	c.size += more
 	if expiry != 0 {
 		c.expiries.buckets[expiry].size += more
@@ -134,6 +139,7 @@ func (c *cacheStore) advance(now int64, budget int) int {
 	items, size := c.expiries.advance(now)
 	c.live -= items
 	c.size -= size
+
 	for budget > 0 {
 		id := c.expiries.nextExpired()
 		if id == 0 {
@@ -164,10 +170,12 @@ func (c *cacheStore) set(at time.Duration, key, value []byte, expires time.Durat
 	if len(value) == 0 || len(value) > c.spec.BlockSize {
 		return op.Result{Code: op.TooBig}
 	}
+
 	id := c.find(key)
 	if id != 0 && !overwrite {
 		return op.Result{Code: op.Exists}
 	}
+
 	expiry := expiryTick(at, expires)
 	if id == 0 {
 		return op.Result{Code: c.add(key, packKeyValue(key, value), int64(len(key)), true, expiry)}
@@ -193,6 +201,7 @@ func (c *cacheStore) math(at time.Duration, key []byte, kind MathOp, amount int6
 	if !c.validKey(key) {
 		return op.Result{Code: op.TooLong}
 	}
+
 	id := c.find(key)
 	if id == 0 {
 		n := compute(kind, c.spec.MathInitial, amount)
@@ -201,9 +210,11 @@ func (c *cacheStore) math(at time.Duration, key []byte, kind MathOp, amount int6
 		}
 		return op.Result{IsNum: true, Num: n}
 	}
+
 	if c.slab.at(id).isBytes() {
 		return op.Result{Code: op.NotNumber}
 	}
+
 	c.recency.use(id)
 	it := c.mutableValue(id)
 	it.num = compute(kind, it.num, amount)
@@ -232,6 +243,7 @@ func (c *cacheStore) get(at time.Duration, key []byte, withUnique bool) op.Resul
 	if id == 0 {
 		return op.Result{Code: op.NotFound}
 	}
+
 	it := c.slab.at(id)
 	var r op.Result
 	if it.isBytes() {
@@ -242,6 +254,7 @@ func (c *cacheStore) get(at time.Duration, key []byte, withUnique bool) op.Resul
 		r.Num = it.num
 		r.Bytes = strconv.AppendInt(nil, it.num, 10)
 	}
+
 	r.TTL = it.ttl(at)
 	if withUnique {
 		r.Bytes = binary.BigEndian.AppendUint64(r.Bytes, it.unique)

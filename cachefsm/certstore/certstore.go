@@ -87,6 +87,7 @@ func (s *StateMachine) Apply(_ uint64, at time.Duration, o []byte) op.Result {
 		old = r.Bytes()
 		ttl = r.Uvarint()
 	}
+
 	current, found := s.items[key]
 	switch {
 	case !r.Done() || (kind != kindPut && kind != kindSwap) || len(key) > maxKey || strings.Contains(key, "\n") || len(value) > maxValue ||
@@ -176,6 +177,7 @@ func (s *StateMachine) Restore(from io.Reader) (adopt func(), err error) {
 			restored.timed = restored.timed || it.expires > 0
 		}
 	}
+
 	if in.Err() != nil {
 		return nil, fmt.Errorf("read certificate store snapshot: %w", in.Err())
 	}

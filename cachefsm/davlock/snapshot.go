@@ -27,6 +27,7 @@ func (m *StateMachine) Snapshot() func(io.Writer) error {
 	for _, n := range []uint64{uint64(m.logTime), m.fence, m.changed, uint64(m.set.Len())} {
 		b = op.AppendUvarint(b, n)
 	}
+
 	locks := slices.Collect(m.set.All())
 	return func(to io.Writer) error {
 		slices.SortFunc(locks, func(a, b *Lock) int { return strings.Compare(a.Token, b.Token) })
@@ -50,11 +51,13 @@ func (m *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	if !ok {
 		s = op.NewStream(from)
 	}
+
 	restored := New()
 	restored.read(s)
 	if s.Err() != nil {
 		return nil, fmt.Errorf("read lock snapshot: %w", s.Err())
 	}
+
 	return func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
@@ -69,6 +72,7 @@ func (m *StateMachine) read(s *op.Stream) {
 	if v := s.Byte(); v != snapshotVersion {
 		s.Fail(fmt.Errorf("unsupported version %d", v))
 	}
+
 	m.logTime = time.Duration(readTime(s).UnixNano())
 	m.fence = s.Uvarint()
 	m.changed = s.Uvarint()
@@ -83,6 +87,7 @@ func (m *StateMachine) read(s *op.Stream) {
 		last = l.Token
 		m.set.Put(l)
 	}
+
 	if s.Byte() != snapshotEnd {
 		s.Fail(op.ErrCorrupt)
 	}

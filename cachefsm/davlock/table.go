@@ -64,6 +64,7 @@ func (m *StateMachine) Apply(index uint64, _ time.Duration, o []byte) op.Result 
 	default:
 		code = op.Invalid
 	}
+
 	if code == op.OK {
 		m.changed = index
 	}
@@ -78,6 +79,7 @@ func (m *StateMachine) create(r *op.Reader) op.Code {
 		tooLong = tooLong || len(b) > limit
 		return string(b)
 	})
+
 	switch {
 	case !r.Done() || l.Token == "" || m.set.byToken[l.Token] != nil:
 		return op.Invalid
@@ -90,6 +92,7 @@ func (m *StateMachine) create(r *op.Reader) op.Code {
 	case !m.set.HasCapacity(l):
 		return op.Full
 	}
+
 	l.Expires = toTime(m.logTime).Add(l.TTL)
 	m.set.Put(l)
 	return op.OK
@@ -144,6 +147,7 @@ func (m *StateMachine) drop(r *op.Reader) op.Code {
 	case fence != m.fence:
 		return op.Refused
 	}
+
 	for _, l := range m.set.Under(path, flags&flagSelf != 0) {
 		m.set.Remove(l.Token)
 	}

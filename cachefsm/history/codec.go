@@ -165,14 +165,17 @@ func (s *state) encode() []byte {
 	for _, e := range s.events {
 		b = appendEvent(b, e)
 	}
+
 	b = op.AppendUvarint(b, uint64(len(s.members)))
 	for _, id := range slices.Sorted(maps.Keys(s.members)) {
 		b = appendMember(b, s.members[id])
 	}
+
 	b = op.AppendUvarint(b, uint64(len(s.lordships)))
 	for _, legion := range slices.Sorted(maps.Keys(s.lordships)) {
 		b = appendLordship(op.AppendBytes(b, legion), s.lordships[legion])
 	}
+
 	b = op.AppendUvarint(b, uint64(len(s.pending)))
 	for _, p := range s.pending {
 		b = appendLordship(op.AppendVarint(appendNumbers(appendTexts(b, p.legion, p.holder), p.epoch), int64(p.at)), p.previous)
@@ -186,20 +189,24 @@ func decodeState(b []byte) (state, error) {
 	if d.Byte() != version {
 		return state{}, errFormat
 	}
+
 	s.lastSeq = d.Uvarint()
 	s.clockSet = d.bool()
 	s.wallOffset = d.Varint()
 	for range d.count(maxEvents) {
 		s.events = append(s.events, d.event())
 	}
+
 	for range d.count(maxMembers) {
 		m := d.member()
 		s.members[m.ID] = m
 	}
+
 	for range d.count(maxLegions) {
 		legion := d.text(maxKey)
 		s.lordships[legion] = d.lordship()
 	}
+
 	for range d.count(maxPending) {
 		s.pending = append(s.pending, election{
 			legion:   d.text(maxKey),
@@ -209,6 +216,7 @@ func decodeState(b []byte) (state, error) {
 			previous: d.lordship(),
 		})
 	}
+
 	if !d.done() || !s.withinCapacity() {
 		return state{}, errFormat
 	}

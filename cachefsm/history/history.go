@@ -81,6 +81,7 @@ func (s *state) add(e Event) {
 			largest = max(largest, counts[e.subject()])
 		}
 	}
+
 	if total > c.capacity {
 		i := slices.IndexFunc(s.events, func(e Event) bool { return e.Kind.class() == c && counts[e.subject()] == largest })
 		s.events = slices.Delete(s.events, i, i+1)
@@ -136,6 +137,7 @@ func (sm *StateMachine) Apply(_ uint64, at time.Duration, cmd []byte) op.Result 
 	if d.Byte() != FirstKind || d.Byte() != version {
 		return op.Result{Code: op.Invalid}
 	}
+
 	var apply func() op.Code // runs only if the whole command is well-formed
 	switch d.Byte() {
 	case kindRecord:
@@ -163,9 +165,11 @@ func (sm *StateMachine) Apply(_ uint64, at time.Duration, cmd []byte) op.Result 
 		now := d.millis()
 		apply = func() op.Code { sm.setClock(now, at); return op.OK }
 	}
+
 	if apply == nil || !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
+
 	sm.mu.Lock()
 	defer sm.mu.Unlock()
 	return op.Result{Code: apply()}
@@ -200,15 +204,18 @@ func (s *state) setMember(m Member, now time.Time) op.Code {
 	if !known && len(s.members) >= maxMembers {
 		return op.Full
 	}
+
 	s.members[m.ID] = m
 	add := func(kind Kind, detail string) { s.add(Event{Kind: kind, Time: now, Node: m.Name, Detail: detail}) }
 	if !known {
 		add(MemberAdded, m.role())
 		return op.OK
 	}
+
 	if old.Voter != m.Voter {
 		add(MemberRole, m.role())
 	}
+
 	switch restarted := old.Incarnation != 0 && m.Incarnation != old.Incarnation; {
 	case m.Down && !old.Down:
 		add(NodeDown, "")
@@ -268,10 +275,12 @@ func (sm *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	if err != nil {
 		return nil, fmt.Errorf("history: read snapshot: %w", err)
 	}
+
 	s, err := decodeState(b)
 	if err != nil {
 		return nil, err
 	}
+
 	return func() {
 		sm.mu.Lock()
 		defer sm.mu.Unlock()

@@ -46,14 +46,17 @@ func (s *state) observeLease(before, after lord.State, explained Cause, at time.
 		}
 		explained = Stopped
 	}
+
 	if before.Phase == lord.Offered && after.Phase == lord.Held {
 		s.elect(after, at)
 		return
 	}
+
 	l, ok := s.lordships[after.Legion]
 	if !ok || l.epoch != after.Epoch || l.cause != "" {
 		return
 	}
+
 	l.explained = cmp.Or(explained, l.explained) // the lord releases last, and knows more than the granter
 	if after.Phase == lord.Vacant {
 		if after.Reason == lord.Failed {
@@ -61,6 +64,7 @@ func (s *state) observeLease(before, after lord.State, explained Cause, at time.
 		}
 		l.cause = endCause(before, after.Reason, l.explained)
 	}
+
 	if after.RenewSeq > before.RenewSeq || (after.Phase == lord.Vacant && after.Reason == lord.Planned) {
 		l.activeAt = at
 		l.activeWall = s.wall(at)
@@ -161,6 +165,7 @@ func (s *state) publish(legion string, epoch uint64, oldName, newName string) op
 		s.lordships[legion] = current
 		return op.OK
 	}
+
 	p := s.pending[i]
 	s.pending = slices.Delete(s.pending, i, i+1)
 	e := s.endOf(p.previous, oldName)
@@ -172,6 +177,7 @@ func (s *state) publish(legion string, epoch uint64, oldName, newName string) op
 	if p.previous.epoch != 0 { // only the wall clock includes the time without a leader
 		e.Gap = max(p.at-p.previous.activeAt, e.Time.Sub(s.lastActive(p.previous)), time.Millisecond).Round(time.Millisecond)
 	}
+
 	s.add(e)
 	if current.epoch == epoch {
 		current.name = clip(e.Node, maxName)

@@ -105,6 +105,7 @@ func (j *Job) Add(run Run) bool {
 		j.Runs[i].Until = run.Until
 		return true
 	}
+
 	if len(j.Runs) >= MaxRuns {
 		final := slices.DeleteFunc(slices.Clone(j.Runs), func(r Run) bool { return r.Outcome == RunRunning })
 		if len(final) == 0 {
@@ -130,12 +131,14 @@ func (j *Job) Finish(run Run) bool {
 	if i < 0 {
 		return false
 	}
+
 	j.Runs = slices.Clone(j.Runs)
 	hasLaterRecord := slices.ContainsFunc(j.Runs, func(r Run) bool { return !run.Until.IsZero() && r.Until.After(run.Until) })
 	if run.Outcome == RunMissed && !hasLaterRecord {
 		j.Runs = slices.Delete(j.Runs, i, i+1)
 		return true
 	}
+
 	j.Runs[i] = run
 	j.noteOutcome(run)
 	return true
@@ -258,6 +261,7 @@ func (sm *StateMachine) applyJob(kind byte, index uint64, d *decoder) op.Result 
 		}
 		j.Switched = slices.MaxFunc([]time.Time{d.time(), j.Switched.Add(1), time.Unix(0, 1)}, time.Time.Compare)
 	}
+
 	if !d.done() || key.name == "" {
 		return op.Result{Code: op.Invalid}
 	}
@@ -274,6 +278,7 @@ func addRun(j *Job, s State, d *decoder) op.Code {
 	incarnation := d.Uvarint()
 	last := d.time()
 	run := d.run()
+
 	// A holder that is handing over does not count, since it would kill the job immediately.
 	isLord := s.Phase == Held && s.Epoch == run.Epoch && s.Incarnation == incarnation
 	isClaim := run.Outcome == RunRunning && run.Until.Equal(run.Scheduled)
@@ -289,6 +294,7 @@ func addRun(j *Job, s State, d *decoder) op.Code {
 	case !last.Equal(j.Last(run.Started)), j.Disabled && isClaim:
 		return op.Refused
 	}
+
 	if !j.Add(run) {
 		return op.Full
 	}

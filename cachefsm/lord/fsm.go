@@ -98,6 +98,7 @@ func (sm *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Resu
 	if kind != kindLock {
 		defer sm.notifyLegions()
 	}
+
 	switch kind {
 	case kindGrant:
 		return sm.grant(index, d)
@@ -161,6 +162,7 @@ func (sm *StateMachine) Read(cmd []byte) op.Result {
 		b := appendLocks([]byte{version}, sm.locks)
 		return op.Result{Bytes: appendLockExits(b, sm.lockExits)}
 	}
+
 	d := newDecoder(cmd)
 	v := d.Byte()
 	kind := d.Byte()
@@ -275,10 +277,12 @@ func handover(t leaseTable, d *decoder) op.Result {
 	if !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
+
 	s := t.get(legion)
 	if s.Phase != Held || s.Epoch != epoch {
 		return op.Result{Code: op.Refused}
 	}
+
 	s.Phase = Releasing
 	s.Successor = to
 	t.put(s, cause)
@@ -291,10 +295,12 @@ func revoke(t leaseTable, d *decoder) op.Result {
 	if !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
+
 	s := t.get(legion)
 	if s.Phase != Releasing || s.Epoch != epoch {
 		return op.Result{Code: op.Refused}
 	}
+
 	// The holder may still be running, so the lease becomes vacant only by a release or by expiry.
 	s.Phase = Revoked
 	t.put(s, "")

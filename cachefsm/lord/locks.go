@@ -266,9 +266,11 @@ func (sm *StateMachine) setWaiters(d *decoder) op.Result {
 		d.invalid = d.invalid || c.Lock == "" || tooLong || c.Mode < WaiterReady || c.Mode > WaiterGone
 		changes[i] = c
 	}
+
 	if !d.done() || node == "" || node == External {
 		return op.Result{Code: op.Invalid}
 	}
+
 	codes := make([]byte, len(changes))
 	for i, c := range changes {
 		codes[i] = byte(sm.setWaiter(node, c))
@@ -308,6 +310,7 @@ func (sm *StateMachine) dropWaiters(d *decoder) op.Result {
 	if !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
+
 	for _, name := range sortedKeys(sm.locks) {
 		l := sm.locks[name]
 		l.Waiters = slices.DeleteFunc(slices.Clone(l.Waiters), func(w Waiter) bool { return w.Node == node })

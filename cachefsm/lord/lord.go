@@ -72,6 +72,7 @@ func (t LeaseTiming) WithDefaults() LeaseTiming {
 			*f.have = *f.want
 		}
 	}
+
 	if t.MaxDrift == 0 {
 		t.MaxDrift = d.MaxDrift
 	}

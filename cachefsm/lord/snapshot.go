@@ -33,6 +33,7 @@ func (sm *StateMachine) Snapshot() func(io.Writer) error {
 		for _, name := range sortedKeys(snap.legions) {
 			b = appendState(b, snap.get(name))
 		}
+
 		b = appendNumbers(b, uint64(len(snap.jobs)))
 		for _, key := range slices.SortedFunc(maps.Keys(snap.jobs), jobKey.compare) {
 			j := snap.jobs[key]
@@ -42,6 +43,7 @@ func (sm *StateMachine) Snapshot() func(io.Writer) error {
 				b = appendRun(b, run)
 			}
 		}
+
 		b = appendLocks(appendNumbers(b, snap.lockEra), snap.locks)
 		_, err := w.Write(appendLockExits(b, snap.lockExits))
 		return err
@@ -111,6 +113,7 @@ func (d *decoder) job() Job {
 		Index:    d.Uvarint(),
 		Schedule: d.Uvarint(),
 	}
+
 	for range d.count(MaxRuns) {
 		j.Runs = append(j.Runs, d.run())
 	}

@@ -71,6 +71,7 @@ func (sm *StateMachine) putStanding(legion string, standing Standing) op.Result 
 	if len(standing.HoldDowns) == 0 {
 		standing.HoldDowns = nil
 	}
+
 	sm.mu.Lock()
 	defer sm.mu.Unlock()
 	if s, known := sm.legions[legion]; known {
@@ -88,10 +89,12 @@ func (sm *StateMachine) startHoldDown(d *decoder) op.Result {
 	if !d.done() || legion == "" || count == 0 || count > MaxHoldDownCount || checkOnly > 1 {
 		return op.Result{Code: op.Invalid}
 	}
+
 	s := sm.get(legion)
 	if s.Phase == Vacant || epoch != s.Epoch {
 		return op.Result{Code: op.Refused}
 	}
+
 	h := HoldDown{Count: count, Epoch: epoch, Active: true, CheckOnly: checkOnly == 1}
 	s.Standing.HoldDowns = withMark(s.Standing.HoldDowns, s.Holder, h)
 	return sm.putStanding(legion, s.Standing)
@@ -123,10 +126,12 @@ func (sm *StateMachine) prefer(d *decoder) op.Result {
 	if !d.done() || legion == "" {
 		return op.Result{Code: op.Invalid}
 	}
+
 	s := sm.get(legion)
 	if s.Phase != Held || epoch != s.Epoch {
 		return op.Result{Code: op.Refused}
 	}
+
 	s.Standing.Preferred = node
 	s.Standing.PreferredEpoch = epoch
 	return sm.putStanding(legion, s.Standing)

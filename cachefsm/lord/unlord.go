@@ -48,10 +48,12 @@ func (sm *StateMachine) reserveUnlordTime(r *decoder) op.Result {
 	if !r.done() || legion == "" {
 		return op.Result{Code: op.Invalid}
 	}
+
 	s := sm.get(legion)
 	if s.Phase == Vacant || epoch != s.Epoch {
 		return op.Result{Code: op.Refused}
 	}
+
 	s.UnlordTime = max(s.UnlordTime, d)
 	sm.mu.Lock()
 	defer sm.mu.Unlock()

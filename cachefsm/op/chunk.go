@@ -28,6 +28,7 @@ func ParseChunk(b []byte) (c Chunk, ok bool) {
 	if c.ops.Byte() != Version {
 		return Chunk{}, false
 	}
+
 	c.Client = c.ops.Bytes()
 	c.First = c.ops.Uvarint()
 	count := c.ops.Uvarint()

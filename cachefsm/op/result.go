@@ -19,6 +19,7 @@ func AppendResult(b []byte, r Result) []byte {
 	if r.Num != 0 {
 		flags |= hasNum
 	}
+
 	if len(r.Bytes) > 0 {
 		flags |= hasBytes
 	}
@@ -28,10 +29,12 @@ func AppendResult(b []byte, r Result) []byte {
 	if r.IsNum {
 		flags |= isNumber
 	}
+
 	b = append(b, byte(r.Code), flags)
 	if flags&hasNum != 0 {
 		b = AppendVarint(b, r.Num)
 	}
+
 	if flags&hasBytes != 0 {
 		b = AppendBytes(b, r.Bytes)
 	}
@@ -48,10 +51,12 @@ func (r *Reader) Result() (res Result) {
 	if flags >= isNumber<<1 {
 		r.failed = true // unknown flag from a later version; the remaining fields cannot be located
 	}
+
 	res.IsNum = flags&isNumber != 0
 	if flags&hasNum != 0 {
 		res.Num = r.Varint()
 	}
+
 	if flags&hasBytes != 0 {
 		res.Bytes = slices.Clone(r.Bytes())
 	}

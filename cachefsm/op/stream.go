@@ -40,6 +40,7 @@ func (s *Stream) fill(n int) int {
 	if s.end-s.pos >= n || s.err != nil {
 		return s.end - s.pos
 	}
+
 	s.end = copy(s.buf, s.buf[s.pos:s.end])
 	s.pos = 0
 	for s.end < n {
@@ -115,6 +116,7 @@ func (s *Stream) Bytes(limit int) []byte {
 	if s.err != nil {
 		return nil
 	}
+
 	if n <= len(s.buf) {
 		if s.fill(n) < n {
 			s.Fail(ErrCorrupt)
@@ -123,6 +125,7 @@ func (s *Stream) Bytes(limit int) []byte {
 		s.pos += n
 		return s.buf[s.pos-n : s.pos]
 	}
+
 	var b []byte // grows as data arrives, because the declared length is untrusted
 	for len(b) < n {
 		got := min(s.fill(min(n-len(b), len(s.buf))), n-len(b))

@@ -49,6 +49,7 @@ func (r *Reader) longUvarint() uint64 {
 		}
 		v |= uint64(c&0x7f) << (7 * i)
 	}
+
 	r.fail()
 	return 0
 }

@@ -113,6 +113,7 @@ func (acct *account) status(buf []RateStatus, cost int64) Status {
 			HeldBack:  min(reserve.lost, free),
 			Reset:     reset,
 		})
+
 		switch {
 		case r.Kind == Concurrency:
 			st.full = used+acct.queuedBefore(acct.ticket) >= r.N
@@ -203,6 +204,7 @@ func (acct *account) timeToFree(r Rate, excess int64) time.Duration {
 		_, reset := acct.usage(r, acct.at, acct.cal)
 		return reset
 	}
+
 	for _, e := range acct.entries {
 		if e.series != windowSeries(r.Period) {
 			continue

@@ -147,10 +147,12 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 			acct.extendFence(serial, ackWait+debitRetry)
 			s.save(acct, c, serial, 0)
 		}
+
 		st := acct.status(rateBuf[:0], c.cost)
 		if admitted || !v.over[i] {
 			st = Status{Overridden: st.Overridden, Rates: st.Rates} // the result describes this request, not the next one
 		}
+
 		st.deferred = deferred
 		st.startedBlock = v.blocks[i]
 		b = op.AppendBytes(appendStatus(b, st), token)
@@ -191,6 +193,7 @@ func (s *state) debitLimit(token []byte, c *debitItem, acct *account, terms *deb
 		case !terms.instant:
 			acct.entries = append(acct.entries, entry{slotSeries, s.at + slotTTL, cmp.Or(terms.ticket, int64(serial))})
 		}
+
 		if debited != 0 {
 			token = appendInt(token, debited)
 		}

@@ -110,6 +110,7 @@ func (es entries) appendServed(tickets []int64) []int64 {
 	if !slices.ContainsFunc(es, entry.isTicket) {
 		return tickets
 	}
+
 	ahead, _ := es.usage(Rate{Kind: Concurrency}, 0, calendar{})
 	for _, e := range es {
 		if e.isTicket() {
@@ -232,6 +233,7 @@ func (es entries) refund(s series, debited time.Duration, cost int64) entries {
 		}
 		return es
 	}
+
 	if i := es.findBucket(s, debited); i >= 0 {
 		es[i].value -= cost
 		if es[i].value <= 0 {

@@ -350,6 +350,7 @@ func decodeDebitResult(b []byte, checks int) (r debitResult, ok bool) {
 	r.delay = d.duration()
 	r.Allowed = r.outcome == outcomeAllowed
 	r.Limits = make([]Status, checks)
+
 	for i := range r.Limits {
 		flags := d.int(0, flagsEnd-1)
 		st := Status{Over: flags&flagOver != 0, CostTooHigh: flags&flagCostTooHigh != 0, Overridden: flags&flagOverridden != 0}
@@ -365,6 +366,7 @@ func decodeDebitResult(b []byte, checks int) (r debitResult, ok bool) {
 		for j := range st.Rates {
 			st.Rates[j] = RateStatus{Rate: d.rate(), Remaining: d.int(0, MaxCount), Reset: d.duration()}
 		}
+
 		r.Limits[i] = st
 		r.tokens[i] = d.Bytes()
 	}

@@ -199,6 +199,7 @@ func (as *Allowances) awaitReportDue(ctx context.Context, a *allowance, seen uin
 	untilInterval := func() time.Duration { return reportInterval - time.Duration(time.Now().UnixNano())%reportInterval }
 	timer := time.NewTimer(untilInterval())
 	defer timer.Stop()
+
 	for {
 		lastFence, changed := as.client.replica.lastFence(a.Name)
 		if lastFence > seen {

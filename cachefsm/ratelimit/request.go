@@ -141,6 +141,7 @@ func (r *request) run(ctx context.Context) (Decision, error) {
 				r.sleep(ctx, pause, nil)
 			}
 		}
+
 		if r.blocked != nil {
 			return *r.blocked, nil
 		}
@@ -262,6 +263,7 @@ func (r *request) sleep(ctx context.Context, d time.Duration, wake <-chan struct
 	defer func() { r.waited = time.Since(r.start) }()
 	poll := time.NewTicker(blockPollInterval)
 	defer poll.Stop()
+
 	for {
 		select {
 		case <-timer.C:

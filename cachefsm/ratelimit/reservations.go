@@ -116,6 +116,7 @@ func (rs *reservations) sweep(at time.Duration) {
 	if len(rs.byID)-rs.open > maxSettled {
 		keep = minSettledFor
 	}
+
 	maps.DeleteFunc(rs.byID, func(_ ReservationID, r reservation) bool {
 		if r.isSettled() {
 			return r.created+keep <= at

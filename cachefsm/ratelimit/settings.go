@@ -267,9 +267,11 @@ func (s *state) change(d *decoder) op.Code {
 		} else {
 			next.Override = c.Override
 		}
+
 		if c.Label != "" {
 			next.Label = c.Label
 		}
+
 		t.settings.put(next)
 		if next.exists() {
 			t.pin(t.find(c.Key))

@@ -47,12 +47,14 @@ func (s *state) snapshot() func(io.Writer) error {
 		for _, t := range tables {
 			t.write(w)
 		}
+
 		b := appendInt(nil, len(reserved))
 		for _, id := range slices.SortedFunc(maps.Keys(reserved), func(a, b ReservationID) int { return bytes.Compare(a[:], b[:]) }) {
 			r := reserved[id]
 			w.Write(b)
 			b = op.AppendBytes(appendInt(appendInt(appendInt(op.AppendBytes(b[:0], id[:]), r.created), r.expires), r.cost), r.receipts)
 		}
+
 		w.Write(append(b, snapshotEnd))
 		if err := w.Flush(); err != nil {
 			return fmt.Errorf("write rate limit snapshot: %w", err)
@@ -192,6 +194,7 @@ func readTable(in snapshotReader) *table {
 	t.evictedIn = in.periods()
 	t.resetIn = in.periods()
 	t.lastFence = in.Uvarint()
+
 	for n := in.Count(maxHolders); n > 0 && in.Err() == nil; n-- {
 		h := holder{
 			id:       in.Uvarint(),

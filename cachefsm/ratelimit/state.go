@@ -76,11 +76,13 @@ func (s *state) advance(at time.Duration) {
 	if at/time.Second > s.at/time.Second {
 		s.reservations.sweep(at)
 	}
+
 	s.at = max(s.at, at)
 	for _, t := range s.tables {
 		t.sweep(n, s.at)
 		t.holders = slices.DeleteFunc(t.holders, func(h holder) bool { return h.expires <= s.at })
 	}
+
 	s.tables = slices.DeleteFunc(s.tables, func(t *table) bool {
 		recordsLosses := t.evictions > 0 || len(t.resetIn) > 0
 		return t.len == 0 && t.settings.len == 0 && !recordsLosses && len(t.holders) == 0
@@ -164,9 +166,11 @@ func (s *state) save(acct *account, c *debitItem, serial, n uint64) {
 		t.store(acct.pos, acct.entries)
 		return
 	}
+
 	if len(acct.entries) == 0 {
 		return
 	}
+
 	for i := uint64(0); i < maxEvictions && t.evictable() >= c.maxKeys && !t.settings.has(c.key); i++ {
 		s.evict(t, c, n<<40+serial*maxEvictions+i)
 	}
@@ -238,9 +242,11 @@ func (s *state) finish(d *decoder, serial uint64) op.Code {
 		receipts = append(receipts, d.receipt())
 		costs = append(costs, d.int(0, math.MaxInt64))
 	}
+
 	if !d.done() {
 		return op.Invalid
 	}
+
 	for i := range receipts {
 		s.finishLimit(&receipts[i], costs[i], serial)
 	}

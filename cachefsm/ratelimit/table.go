@@ -303,6 +303,7 @@ func (t *table) freeze() *table {
 	for i := range t.pages {
 		t.pages[i].shared = true
 	}
+
 	return &table{
 		name:      t.name,
 		pages:     slices.Clone(t.pages),

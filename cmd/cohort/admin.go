@@ -71,6 +71,7 @@ status or error is one JSON object on one line.`,
 			return statusError(s)
 		},
 	}
+
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "keep showing the current status")
 	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also show the Raft groups, and the share of limit decisions from memory")
 	return cmd
@@ -105,6 +106,7 @@ stopped.`,
 			return noQuorumError(lordProblems(s))
 		},
 	}
+
 	cmd.AddCommand(append(c.maintenanceCommands(), c.legionClearCommand())...)
 	return cmd
 }
@@ -122,6 +124,7 @@ problem unlord-failed, which lets a blocked legion elect its next lord.`,
 			if err != nil {
 				return err
 			}
+
 			if len(names) == 0 {
 				s, err := node.Status(cmd.Context())
 				if err != nil {
@@ -131,6 +134,7 @@ problem unlord-failed, which lets a blocked legion elect its next lord.`,
 					return usageError{errors.New("this node is not a member of any legion: name the legion to clear")}
 				}
 			}
+
 			var cleared []api.ClearLegionResponse
 			for _, name := range names {
 				if err := node.ClearLegion(cmd.Context(), name); err != nil {
@@ -138,6 +142,7 @@ problem unlord-failed, which lets a blocked legion elect its next lord.`,
 				}
 				cleared = append(cleared, api.ClearLegionResponse{Legion: name})
 			}
+
 			return c.show(cmd, cleared, func(w io.Writer) {
 				fmt.Fprintf(w, "cleared the failures and the step-down of %s\n", strings.Join(names, ", "))
 			})
@@ -150,18 +155,21 @@ func leaderProblems(s api.Status) []string {
 	if s.BootstrapStatus != "" {
 		return []string{"there is no cluster yet: " + s.BootstrapStatus}
 	}
+
 	var names []string
 	for _, g := range s.RaftGroups {
 		if g.Leader == "" {
 			names = append(names, g.Name)
 		}
 	}
+
 	switch len(names) {
 	case 0:
 		return nil
 	case 1:
 		return []string{fmt.Sprintf("raft group %s has no leader: a majority of its voters must be running and connected", names[0])}
 	}
+
 	return []string{
 		fmt.Sprintf("raft groups %s have no leader: a majority of their voters must be running and connected", strings.Join(names, " and ")),
 	}
@@ -247,6 +255,7 @@ whole cluster. The command then prints a warning, and still drains the node.`,
 			})
 		},
 	}
+
 	cmd.Flags().BoolVar(&off, "off", false, "cancel the drain")
 	cmd.Flags().DurationVar(&options.Wait, "wait", 0, "let lock holders and legion cron jobs finish for up to this long before stopping them")
 	cmd.Flags().BoolVar(&options.Force, "force", false, "drain even if stopping the node would lose a quorum")
@@ -328,6 +337,7 @@ fails or is drained, or until the next step-down or "cohort legion clear".`,
 			if err != nil {
 				return err
 			}
+
 			currentLord := func() string {
 				s, _ := node.Status(cmd.Context()) // on error the lord is unknown
 				for _, l := range s.Legions {
@@ -337,15 +347,18 @@ fails or is drained, or until the next step-down or "cohort legion clear".`,
 				}
 				return ""
 			}
+
 			before := currentLord()
 			if err := node.StepDown(cmd.Context(), args[0], to); err != nil {
 				return err
 			}
+
 			return c.show(cmd, api.StepDownResponse{Legion: args[0]}, func(w io.Writer) {
 				fmt.Fprintln(w, describeStepDown(args[0], to, before, currentLord()))
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&to, "to", "", "name or ID of the `NODE` that becomes lord")
 	return cmd
 }

@@ -23,6 +23,7 @@ func commandGroup(cmd *cobra.Command) *cobra.Command {
 		}
 		return usageError{fmt.Errorf("%s; see %s --help%s", text, cmd.CommandPath(), boolFlagAdvice(args[:1]))}
 	}
+
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	return cmd
 }
@@ -58,6 +59,7 @@ func escapeNegativeNumbers(root *cobra.Command, args []string) []string {
 	if err != nil || verb.DisableFlagParsing || first < 0 || slices.Contains(args[:first], "--") {
 		return args
 	}
+
 	var flags, rest []string
 	for i := 0; i < len(args); i++ {
 		a := args[i]
@@ -79,6 +81,7 @@ func escapeNegativeNumbers(root *cobra.Command, args []string) []string {
 			}
 		}
 	}
+
 	path := min(strings.Count(verb.CommandPath(), " "), len(rest)) // number of words in the subcommand's name
 	return slices.Concat(rest[:path], flags, []string{"--"}, rest[path:])
 }

@@ -45,20 +45,24 @@ applies, and 2 if the user name or password is invalid.`,
 			if err != nil {
 				return err
 			}
+
 			password, err := readPassword(cmd, stdin, fmt.Sprintf("password for %s: ", args[1]))
 			if err != nil {
 				return err
 			}
+
 			t, err := node.TestAuth(cmd.Context(), api.AuthTestRequest{Route: args[0], User: args[1], Password: password, Client: from})
 			if err != nil {
 				return err
 			}
+
 			if err := c.show(cmd, t, func(w io.Writer) { printAuthTest(w, t) }); err != nil || t.Allowed {
 				return err
 			}
 			return authDeniedError(args[1], t)
 		},
 	}
+
 	cmd.Flags().BoolVar(&stdin, "password-stdin", false, "read the password from the first line of standard input")
 	cmd.Flags().StringVar(&from, "client", "", "client IP `address` to simulate (default: none)")
 	return cmd

@@ -45,6 +45,7 @@ func (c *cli) cacheCommand() *cobra.Command {
 all nodes, so counters are exact across the cluster. Numbers are signed 64-bit
 integers. Negative numbers need no escaping: cohort cache inc balance -5`,
 	})
+
 	cmd.PersistentFlags().StringVar(&opts.Cache, "name", "", "name of the `cache` (default: the first one configured)")
 	cmd.PersistentFlags().DurationVar(&opts.Expires, "expires", 0, "TTL of a newly created item, such as 30s (default: no expiry)")
 	for _, v := range cacheKeyCommands {
@@ -55,13 +56,16 @@ integers. Negative numbers need no escaping: cohort cache inc balance -5`,
 			maxArgs = 2
 			use = use + " " + v.argument
 		}
+
 		if v.argument == "N" {
 			minArgs = 2
 		}
+
 		verb := &cobra.Command{
 			Use: use, Short: v.short, Args: rangeArgs(minArgs, maxArgs),
 			RunE: func(cmd *cobra.Command, args []string) error { return c.runCacheOp(cmd, opts, v.name, args) },
 		}
+
 		switch v.name {
 		case "get":
 			verb.Flags().BoolVar(&opts.raw, "raw", false,
@@ -75,6 +79,7 @@ integers. Negative numbers need no escaping: cohort cache inc balance -5`,
 		}
 		cmd.AddCommand(verb)
 	}
+
 	cmd.AddCommand(
 		&cobra.Command{
 			Use: "clear", Short: "Remove all items from the cache", Args: exactArgs(0),
@@ -100,6 +105,7 @@ func (c *cli) runCacheOp(cmd *cobra.Command, opts cacheOptions, verb string, arg
 	if len(args) > 0 {
 		opts.Key = args[0]
 	}
+
 	if verb == "set" || verb == "update" {
 		opts.Value, err = opts.readValue(cmd, args[1:])
 		if err != nil {
@@ -112,14 +118,17 @@ func (c *cli) runCacheOp(cmd *cobra.Command, opts cacheOptions, verb string, arg
 		}
 		opts.Amount = &n
 	}
+
 	node, err := c.dial()
 	if err != nil {
 		return err
 	}
+
 	response, err := node.Cache(cmd.Context(), opts.CacheRequest)
 	if err != nil {
 		return err
 	}
+
 	if (verb == "get" || verb == "exists") && !response.Found {
 		if c.json {
 			if err := c.show(cmd, response, nil); err != nil {
@@ -139,6 +148,7 @@ func (o *cacheOptions) readValue(cmd *cobra.Command, args []string) ([]byte, err
 	case o.from == "":
 		return []byte(args[0]), nil
 	}
+
 	in := cmd.InOrStdin()
 	if o.from != "-" {
 		f, err := os.Open(o.from)
@@ -148,6 +158,7 @@ func (o *cacheOptions) readValue(cmd *cobra.Command, args []string) ([]byte, err
 		defer f.Close()
 		in = f
 	}
+
 	b, err := io.ReadAll(io.LimitReader(in, maxValueBytes))
 	if err != nil {
 		return nil, fmt.Errorf("read value: %w", err)
@@ -167,6 +178,7 @@ func (c *cli) showItem(cmd *cobra.Command, opts cacheOptions, response api.Cache
 	case opts.Verb != "get":
 		return nil
 	}
+
 	if opts.raw {
 		out = dataOutput(out)
 	} else {

@@ -98,6 +98,7 @@ Exits with code 0 if the node would start, and 2 otherwise. For JSON output, put
 			})
 		},
 	}
+
 	cmd.SetHelpTemplate(configHelpTemplate)
 	return cmd
 }
@@ -109,16 +110,19 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 		Errors: []string{}, Notices: append([]string{}, cfg.Notices...), Summary: []string{},
 		ConfigProbe: upgrade.NewConfigProbe(cfg),
 	}
+
 	isProbe := os.Getenv(upgrade.ProbeEnv) != ""
 	if err := procsetup.Chdir(cfg); isProbe && err != nil { // outside an upgrade probe, loading has already reported a missing directory
 		loadErr = errors.Join(loadErr, err)
 	}
+
 	if !isProbe && loadErr == nil {
 		loadErr = procsetup.CheckAsOwner(cfg)
 		if cfg.Process.Owner != nil {
 			r.Notices = append(r.Notices, procsetup.UnreadableFiles(cfg, "/")...) // the node may start in another directory
 		}
 	}
+
 	notices, upstreams, err := node.Check(cfg)
 	err = errors.Join(err, cluster.CheckFormat(cfg.Data)) // this also refuses an in-place upgrade
 	if isProbe {
@@ -127,12 +131,14 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 		r.Singletons = upgrade.Singletons(cfg)
 		err = errors.Join(err, procsetup.CheckReload(cfg))
 	}
+
 	r.Notices = append(append(r.Notices, notices...), cfg.MissingPrograms(os.Environ())...)
 	r.Workloads = upgrade.DigestWorkloads(cfg, upstreams) // after node.Check, which completes the command of a Python server
 	if loadErr == nil && err == nil {
 		r.OK = true
 		return r, nil
 	}
+
 	var all []string
 	for _, e := range []error{loadErr, err} {
 		var c configErrors
@@ -143,6 +149,7 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 			all = append(all, flattenErrors(e)...)
 		}
 	}
+
 	slices.SortStableFunc(all, func(a, b string) int { return errorLine(file, a) - errorLine(file, b) })
 	r.Errors = all
 	return r, usageError{configErrors{file, all}}

@@ -32,14 +32,17 @@ the same options and applications as the input, and 2 otherwise.`,
 			if err != nil {
 				return newConfigErrors(args[0], err)
 			}
+
 			if output != "" {
 				if err := writeNewFile(output, result.Text); err != nil {
 					return err
 				}
 			}
+
 			if len(result.Errors) == 0 {
 				result.Errors = checkConverted(args[0], result.Config)
 			}
+
 			err = c.show(cmd, result, func(io.Writer) {
 				for _, r := range result.Remarks {
 					fmt.Fprintf(cmd.ErrOrStderr(), "%s:%d: %s: %s: %s\n", args[0], r.Line, r.Option, r.Action, r.Reason)
@@ -59,6 +62,7 @@ the same options and applications as the input, and 2 otherwise.`,
 			return nil
 		},
 	}
+
 	cmd.Flags().StringVarP(&output, "output", "o", "", "write to `file`, which must not exist (default: standard output)")
 	return cmd
 }

@@ -23,6 +23,7 @@ func (c *cli) cronCommand() *cobra.Command {
 		})
 		return err
 	}
+
 	cmd := commandGroup(&cobra.Command{Use: "cron", Short: "List, inspect and run cron jobs"})
 	cmd.RunE = list
 	cmd.AddCommand(
@@ -77,6 +78,7 @@ latest finished run. For a legion's job, includes runs on all nodes.`,
 			return c.show(cmd, runs, func(w io.Writer) { printRuns(w, args[0], runs, lines) })
 		},
 	}
+
 	cmd.Flags().BoolVar(&lines, "lines", false, "print the output of every run")
 	return cmd
 }
@@ -89,20 +91,24 @@ func (c *cli) cronRun(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
+
 	run, err := node.StartCronJob(cmd.Context(), args[0])
 	if err != nil {
 		return err
 	}
+
 	for start := run.Started; !run.Finished; {
 		select {
 		case <-time.After(cronPollInterval):
 		case <-cmd.Context().Done():
 			return fmt.Errorf("%s is still running; see cohort cron history %s for the result", args[0], args[0])
 		}
+
 		runs, err := node.CronHistory(cmd.Context(), args[0])
 		if err != nil {
 			return err
 		}
+
 		found := false
 		for _, r := range runs {
 			if r.Node == run.Node && r.Started.Equal(start) {
@@ -110,13 +116,16 @@ func (c *cli) cronRun(cmd *cobra.Command, args []string) error {
 				found = true
 			}
 		}
+
 		if !found {
 			return fmt.Errorf("this run of %s is no longer in the job's history", args[0])
 		}
 	}
+
 	if err := c.show(cmd, run, func(w io.Writer) { printRunOutput(w, run) }); err != nil || run.Success {
 		return err
 	}
+
 	return &api.Error{
 		Kind:    api.Failed,
 		Message: fmt.Sprintf("%s failed after %s: %s", args[0], run.Duration.Round(time.Millisecond), run.Error),
@@ -139,6 +148,7 @@ func printCrons(w io.Writer, s api.Status) {
 	if len(s.Crons) == 0 {
 		return
 	}
+
 	fmt.Fprintln(w, "JOB\tSCHEDULE\tNEXT\tLEGION\tLAST\tRESULT\tCOMMAND")
 	for _, j := range s.Crons {
 		last, result := "-", "-"
@@ -173,6 +183,7 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 		fmt.Fprintf(w, "%s has not run yet\n", job)
 		return
 	}
+
 	fmt.Fprintln(w, "STARTED\tSCHEDULED\tDURATION\tNODE\tRESULT")
 	for _, r := range runs {
 		started := r.Started.Format(time.DateTime)
@@ -181,9 +192,11 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 		if !r.Scheduled.IsZero() {
 			scheduled = r.Scheduled.Format(time.DateTime)
 		}
+
 		if r.MissedUntil.After(r.Scheduled) {
 			scheduled += " to " + r.MissedUntil.Format(time.DateTime)
 		}
+
 		if !r.MissedUntil.IsZero() {
 			started = "-"
 		} else if r.Duration > 0 {
@@ -191,10 +204,12 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", started, scheduled, took, r.Node, formatRunResult(r))
 	}
+
 	if !lines { // show the latest finished run, since unfinished runs have no output yet
 		latest := max(slices.IndexFunc(runs, func(r api.CronRun) bool { return r.Finished && r.MissedUntil.IsZero() }), 0)
 		runs = runs[latest : latest+1]
 	}
+
 	for _, r := range runs {
 		if len(r.Output) > 0 {
 			fmt.Fprintf(w, "\n%s, %s:\n", r.Node, r.Started.Format(time.DateTime))

@@ -29,15 +29,18 @@ func (c *cli) daemonsCommand() *cobra.Command {
 		Long: `Lists the daemons of all nodes. If a node is unreachable, it lists the others,
 names that node and exits with code 3.`,
 	})
+
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		node, err := c.dial()
 		if err != nil {
 			return err
 		}
+
 		list, err := node.Daemons(cmd.Context())
 		if err != nil {
 			return err
 		}
+
 		s := api.Status{Daemons: list.Daemons}
 		redactPasswords(s)
 		err = c.show(cmd, list, func(w io.Writer) {
@@ -53,6 +56,7 @@ names that node and exits with code 3.`,
 		})
 		return errors.Join(err, unreachableError(list.Unreachable))
 	}
+
 	cmd.Flags().BoolVar(&lines, "lines", false, "also print each daemon's recent output")
 	cmd.AddCommand(c.restartDaemonCommand())
 	return cmd
@@ -105,16 +109,19 @@ run on a node that is unreachable, and 4 if it runs on no reachable node.`,
 			if err != nil {
 				return err
 			}
+
 			list, err := node.RestartDaemon(cmd.Context(), args[0], only)
 			if err != nil {
 				return err
 			}
+
 			redactPasswords(api.Status{Daemons: list.Daemons})
 			err = c.show(cmd, list, func(w io.Writer) {
 				for _, d := range list.Daemons {
 					fmt.Fprintf(w, "restarted %s on %s, pid %d\n", d.Name, d.Node, d.PID)
 				}
 			})
+
 			missed := unreachableError(list.Unreachable)
 			if missed != nil && !slices.ContainsFunc(list.Daemons, func(d api.Daemon) bool { return d.Legion == "" }) {
 				printError(cmd.ErrOrStderr(), missed) // only a warning: a legion's daemon has no other copy
@@ -123,6 +130,7 @@ run on a node that is unreachable, and 4 if it runs on no reachable node.`,
 			return errors.Join(err, missed)
 		},
 	}
+
 	cmd.Flags().StringVar(&only, "node", "", "restart the daemon only on the node with this `name`")
 	return cmd
 }
@@ -145,6 +153,7 @@ another node. Unreachable nodes are reported on standard error. With -f and
 			if err != nil {
 				return err
 			}
+
 			req.Name = args[0]
 			logs, err := node.DaemonLogs(cmd.Context(), req)
 			switch {
@@ -160,6 +169,7 @@ another node. Unreachable nodes are reported on standard error. With -f and
 			return errors.Join(err, unreachableError(logs.Unreachable))
 		},
 	}
+
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new lines")
 	cmd.Flags().IntVarP(&req.Lines, "lines", "n", api.DefaultLogLines, "`number` of recent lines to show")
 	cmd.Flags().StringVar(&req.Node, "node", "", "show only the output on the node with this `name`")
@@ -190,9 +200,11 @@ func (c *cli) followLogs(cmd *cobra.Command, node *api.Client, req api.DaemonLog
 		if len(gone) > 0 {
 			printError(cmd.ErrOrStderr(), unreachableError(gone))
 		}
+
 		for _, u := range back {
 			cmd.PrintErrf("cohort: %s is no longer unreachable\n", u.Node)
 		}
+
 		var err error
 		if !c.json {
 			err = printLogs(cmd, logs)
@@ -202,6 +214,7 @@ func (c *cli) followLogs(cmd *cobra.Command, node *api.Client, req api.DaemonLog
 		if err != nil {
 			return err
 		}
+
 		before = logs.Unreachable
 		req.Cursor = logs.Cursor
 		if logs, err = nextLogs(cmd, node, req); err != nil {
@@ -230,6 +243,7 @@ func (o *outages) lasting(nodes []api.UnreachableNode, now time.Time) []api.Unre
 			out = append(out, u)
 		}
 	}
+
 	*o = current
 	return out
 }
@@ -243,11 +257,13 @@ func nextLogs(cmd *cobra.Command, node *api.Client, req api.DaemonLogsRequest) (
 			return api.DaemonLogs{}, ctx.Err()
 		case <-time.After(followInterval):
 		}
+
 		logs, err := node.DaemonLogs(ctx, req)
 		var e *api.Error
 		if !errors.As(err, &e) || e.Kind != api.Unreachable || ctx.Err() != nil {
 			return logs, err
 		}
+
 		if !reported {
 			cmd.PrintErrf("cohort: %v; retrying\n", err)
 		}

@@ -47,15 +47,18 @@ cluster traffic, then one for memcached. Several clusters can run side by side.`
 						d.basePort, maxBasePort, devPortCount),
 				}
 			}
+
 			d.self, err = os.Executable()
 			if err != nil {
 				return err
 			}
+
 			d.console = newConsole(cmd.OutOrStdout())
 			d.memcached, _ = exec.LookPath("memcached") // if it is missing, dev-daemon is used instead
 			return d.run(cmd.Context())
 		},
 	}
+
 	cmd.Flags().IntVar(&d.basePort, "base-port", 0, "first `port` to use (default: the first free range from 7401)")
 	cmd.Flags().DurationVar(&d.restartAfter, "restart-after", 15*time.Second, "restart delay for a killed node")
 	cmd.Flags().BoolVar(&d.debug, "log-debug", false, "include startup and debug messages in the logs")
@@ -110,6 +113,7 @@ func (d *devCluster) run(ctx context.Context) (err error) {
 		cancel(nil)
 		d.waitForNodes(&wg, again)
 	}()
+
 	d.console.printf("starting three nodes with data in %s\n", d.dir)
 	d.console.holdLogs()
 	for _, n := range d.nodes {
@@ -119,6 +123,7 @@ func (d *devCluster) run(ctx context.Context) (err error) {
 			}
 		})
 	}
+
 	text := ""
 	ready := waitFor(ctx, devStartTimeout, func() bool {
 		if d.isReady(ctx) {
@@ -126,6 +131,7 @@ func (d *devCluster) run(ctx context.Context) (err error) {
 		}
 		return text != ""
 	}) == nil
+
 	d.console.printf("%s", text)
 	d.console.releaseLogs(!ready || d.debug) // the routine messages of three starting nodes would scroll the text away
 	if ready {
@@ -133,6 +139,7 @@ func (d *devCluster) run(ctx context.Context) (err error) {
 	} else if ctx.Err() == nil {
 		return fmt.Errorf("the three nodes did not form a cluster within %s; see the log above", devStartTimeout)
 	}
+
 	if cause := context.Cause(ctx); !errors.Is(cause, context.Canceled) {
 		return cause
 	}
@@ -148,6 +155,7 @@ func (d *devCluster) waitForNodes(wg *sync.WaitGroup, again <-chan os.Signal) {
 		defer close(done)
 		wg.Wait()
 	}()
+
 	signaled := false
 	for {
 		select {
@@ -168,6 +176,7 @@ func (d *devCluster) prepare() (*portReservation, error) {
 	if err := os.Symlink(d.self, filepath.Join(d.dir, "cohort")); err != nil {
 		return nil, err
 	}
+
 	for _, file := range []struct {
 		name, text string
 	}{{"dev.ini", devIni}, {"secret", cluster.NewSecret() + "\n"}, {"tokens", "admin:" + d.token + "\n"}} {
@@ -175,11 +184,13 @@ func (d *devCluster) prepare() (*portReservation, error) {
 			return nil, err
 		}
 	}
+
 	for i, valor := range []int{30, 20, 10} {
 		n := &devNode{name: fmt.Sprintf("n%d", i+1), valor: valor}
 		n.data = filepath.Join(d.dir, n.name)
 		d.nodes = append(d.nodes, n)
 	}
+
 	ports, err := reservePorts(d.basePort)
 	if err != nil {
 		return nil, err
@@ -197,9 +208,11 @@ func (d *devCluster) isReady(ctx context.Context) bool {
 		if err != nil || len(s.Members) != len(d.nodes) || len(leaderProblems(s))+len(lordProblems(s)) > 0 || len(s.Caches) == 0 {
 			return false
 		}
+
 		for _, one := range s.Daemons {
 			running = running || one.State == daemons.Running.String()
 		}
+
 		for _, addr := range []string{n.http, n.api} {
 			conn, err := net.DialTimeout("tcp", addr, time.Second)
 			if err != nil {
@@ -249,21 +262,25 @@ func (d *devCluster) welcomeText(ctx context.Context, took time.Duration) string
 				pid = one.PID
 			}
 		}
+
 		row := fmt.Sprintf("  %-6s%-7d%-16s%-23s%-9d%s", n.name, n.valor, n.gossip, "http://"+n.http, n.pid(), note)
 		fmt.Fprintln(&b, strings.TrimRight(row, " "))
 		_, port, _ := net.SplitHostPort(n.http) // the address is valid
 		ports = append(ports, port)
 	}
+
 	switch {
 	case pid == 0:
 		return ""
 	case lord == other:
 		other = d.nodes[0]
 	}
+
 	fmt.Fprintf(&b, "\n  %s, the lord, runs %s (pid %d)\n", lord.name, daemon, pid)
 	if d.memcached == "" {
 		fmt.Fprintf(&b, "  memcached is not installed: the lord runs a placeholder daemon instead\n")
 	}
+
 	cohort := daemons.ShellQuote(filepath.Join(d.dir, "cohort"))
 	fmt.Fprintf(&b, `
 Try these in another terminal:
@@ -297,6 +314,7 @@ Try these in another terminal:
 		cohort, daemons.ShellQuote(other.data),
 		lord.name, daemon, lord.name, cohort, daemons.ShellQuote(lord.data), cohort, daemons.ShellQuote(lord.data),
 		daemon, d.restartAfter, daemons.ShellQuote(filepath.Join(d.dir, "lord.pid")))
+
 	fmt.Fprintf(&b, "Open the dashboard. This link logs you in:\n\n  %s  %s\n\n", d.dashboardURL(other), other.name)
 	fmt.Fprintf(&b, "The other nodes serve it too, in case you kill %s:\n\n", other.name)
 	for _, n := range d.nodes {

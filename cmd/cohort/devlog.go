@@ -140,6 +140,7 @@ func (p *logPrinter) show(line []byte) {
 		p.console.logf(true, "%s %s  %s\n", strings.Repeat(" ", len(clockFormat)), p.console.nodeLabel(p.node), text)
 		return
 	}
+
 	p.ready = p.ready || r.message == "node ready"
 	important := r.level == "WARN" || r.level == "ERROR" || r.message == "daemon output"
 	p.console.logf(important, "%s %s  %s\n",
@@ -196,9 +197,11 @@ func (r logRecord) format(c *console) string {
 	case "ERROR":
 		b.WriteString(c.colorize(red, r.level) + " ")
 	}
+
 	if r.message == "daemon output" {
 		return b.String() + r.attr("daemon") + " | " + r.attr("line")
 	}
+
 	b.WriteString(r.message)
 	node := false
 	for _, f := range r.attrs {

@@ -42,12 +42,14 @@ func (d *devCluster) nodeArgs(n *devNode) []string {
 	for _, o := range d.nodes {
 		all = append(all, o.gossip)
 	}
+
 	args := []string{
 		"run", filepath.Join(d.dir, "dev.ini"), "--node", n.name, "--data", n.data,
 		"--cluster", n.gossip, "--cluster-join", strings.Join(all, ","), "--cluster-secret-file", filepath.Join(d.dir, "secret"),
 		"--http-socket", n.http, "--api", n.api, "--api-token-file", filepath.Join(d.dir, "tokens"),
 		"--legion", fmt.Sprintf("dev %d", n.valor),
 	}
+
 	// While the node is lord, lord.pid holds its PID. The hooks use only shell built-ins, and are the same on all nodes.
 	pidFile := filepath.Join(d.dir, n.name+".pid")
 	lordFile := daemons.ShellQuote(filepath.Join(d.dir, "lord.pid"))
@@ -86,6 +88,7 @@ func (d *devCluster) superviseNode(ctx context.Context, n *devNode) error {
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		var exit *exec.ExitError
 		killed := errors.As(err, &exit) && !exit.Exited()
 		failure := fmt.Errorf("node %s failed to start: %s: %s", n.name, describeExit(err), output)
@@ -96,6 +99,7 @@ func (d *devCluster) superviseNode(ctx context.Context, n *devNode) error {
 		case !ready:
 			return failure
 		}
+
 		d.console.logf(true, "%s exited (%v); restarting in %s\n", d.console.nodeLabel(n.name), describeExit(err), d.restartAfter)
 		select {
 		case <-time.After(d.restartAfter):
@@ -125,14 +129,17 @@ func (d *devCluster) runNodeOnce(ctx context.Context, n *devNode) (output string
 	cmd.Stderr = log
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = devStopTimeout
+
 	// Use a separate process group, so that Ctrl-C reaches only this process and each node gets exactly one signal.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	if err := cmd.Start(); err != nil {
 		return "", false, err
 	}
+
 	if n.proc.Swap(cmd.Process) != nil {
 		d.console.logf(true, "%s restarted, pid %d\n", d.console.nodeLabel(n.name), cmd.Process.Pid)
 	}
+
 	err = cmd.Wait()
 	log.flush()
 	return strings.Join(log.plainLines, "; "), log.ready, err

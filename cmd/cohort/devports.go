@@ -36,6 +36,7 @@ func reservePorts(base int) (r *portReservation, err error) {
 		}
 		return r, nil
 	}
+
 	for base = firstBasePort; base <= lastBasePort; base += basePortStep {
 		if r, err = reserveRange(base); err == nil {
 			return r, nil

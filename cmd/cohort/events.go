@@ -29,14 +29,17 @@ is one JSON object on one line.`,
 			if err != nil {
 				return err
 			}
+
 			req := api.EventsRequest{Since: since.Time}
 			list, err := node.Events(cmd.Context(), req)
 			if err != nil {
 				return err
 			}
+
 			if list.Stale {
 				cmd.PrintErrln("cohort: this node has no quorum; recent events may be missing from its copy of the history")
 			}
+
 			switch {
 			case follow:
 				return c.followEvents(cmd, node, req, list)
@@ -46,6 +49,7 @@ is one JSON object on one line.`,
 			return c.printEvents(cmd, list.Events)
 		},
 	}
+
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new events")
 	cmd.Flags().Var(&since, "since", "show events since this time: 12h or 2026-01-02T15:04:05Z")
 	return cmd
@@ -68,6 +72,7 @@ func (c *cli) printEvents(cmd *cobra.Command, events []api.Event) (err error) {
 	if !c.json {
 		slices.SortStableFunc(events, func(a, b api.Event) int { return a.Time.Compare(b.Time) })
 	}
+
 	for _, e := range events {
 		if c.json {
 			err = json.NewEncoder(cmd.OutOrStdout()).Encode(e)
@@ -90,12 +95,14 @@ func (c *cli) followEvents(cmd *cobra.Command, node *api.Client, req api.EventsR
 		if err := c.printEvents(cmd, list.Events); err != nil {
 			return err
 		}
+
 		req.After = max(req.After, list.Cursor)
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(followInterval):
 		}
+
 		var err error
 		list, err = node.Events(ctx, req)
 		switch e, ok := errors.AsType[*api.Error](err); {

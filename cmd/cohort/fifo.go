@@ -39,6 +39,7 @@ func openFIFO(paths []string, resumed bool, log *nodeLogs) (*masterFIFO, error) 
 	if len(paths) == 0 {
 		return f, nil
 	}
+
 	for _, path := range paths {
 		path, err := filepath.Abs(path)
 		if err != nil {
@@ -51,6 +52,7 @@ func openFIFO(paths []string, resumed bool, log *nodeLogs) (*masterFIFO, error) 
 		}
 		f.paths = append(f.paths, path)
 	}
+
 	err := f.open(0)
 	if err != nil && resumed {
 		log.Error("failed to open master FIFO; FIFO commands are disabled", "err", err)
@@ -87,11 +89,13 @@ func (f *masterFIFO) open(slot int) error {
 	if err != nil && !errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("master-fifo: create %s: %w", path, err)
 	}
+
 	// Open for writing as well, so that reads do not return EOF when the last writer closes.
 	file, err := os.OpenFile(path, os.O_RDWR|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return fmt.Errorf("master-fifo: %w", err)
 	}
+
 	if err := checkFIFO(file); err != nil {
 		file.Close()
 		return fmt.Errorf("master-fifo: %s %w", path, err)
@@ -99,6 +103,7 @@ func (f *masterFIFO) open(slot int) error {
 	if f.file != nil {
 		f.file.Close()
 	}
+
 	f.file = file
 	f.slot = slot
 	return nil
@@ -125,6 +130,7 @@ func (f *masterFIFO) readCommands(ctx context.Context, to signalQueue) {
 	if f.file == nil {
 		return
 	}
+
 	letter := make([]byte, 1)
 	for {
 		file := f.file

@@ -20,10 +20,12 @@ func statusError(s api.Status) error {
 	if h.State == api.Healthy || len(h.Incidents) == 0 {
 		return nil
 	}
+
 	worst := h.Incidents[0].Cause
 	if others := len(h.Incidents) - 1; others > 0 {
 		worst += " (and " + pluralize(others, "other problem") + ")"
 	}
+
 	if h.State == api.Degraded {
 		return degradedError{fmt.Errorf("the cluster is degraded: %s", worst)}
 	}
@@ -39,6 +41,7 @@ func healthSummary(h api.Health) string {
 	if h.State != api.Healthy {
 		text = strings.ToUpper(text) + ", " + pluralize(len(h.Incidents), "problem")
 	}
+
 	switch {
 	case h.State == api.Unavailable:
 		return text
@@ -47,12 +50,14 @@ func healthSummary(h api.Health) string {
 	case h.FailureTolerance > 0:
 		return text + "; " + pluralize(h.FailureTolerance, "more node") + " may fail"
 	}
+
 	var required []string
 	for _, n := range h.Nodes {
 		if len(n.RequiredFor) > 0 {
 			required = append(required, n.Name)
 		}
 	}
+
 	if text += "; no node may fail"; len(required) > 0 && len(h.Nodes) > 1 {
 		text += " (the quorum needs " + strings.Join(required, ", ") + ")"
 	}
@@ -94,6 +99,7 @@ func printWrapped(w io.Writer, label, text string) {
 			words = append(words, word)
 		}
 	}
+
 	line := label
 	for i, word := range words {
 		if i > 0 && len(line)+1+len(word) > 80 {
@@ -112,17 +118,20 @@ func printNodeHealth(w io.Writer, s api.Status) {
 	if len(s.Health.Nodes) == 0 {
 		return
 	}
+
 	fmt.Fprintln(w, "NODE\tADDRESS\tSTATE\tROLE\tLAG\tCONTACT\tDISK SYNC\tVERSION")
 	for _, n := range s.Health.Nodes {
 		name, state := n.Name, n.State
 		if n.Self {
 			name += " (self)"
 		}
+
 		if state != api.NodeOK {
 			state = strings.ToUpper(state)
 		} else if n.Draining {
 			state = "draining"
 		}
+
 		var lag *uint64
 		var contact, sync *time.Duration
 		for _, g := range n.Groups {
@@ -130,9 +139,11 @@ func printNodeHealth(w io.Writer, s api.Status) {
 			contact = larger(contact, g.LastContact)
 			sync = larger(sync, g.SyncLatency)
 		}
+
 		if contact == nil && !n.Self { // no leader measures it
 			contact = n.LastContact
 		}
+
 		lagText := "-"
 		if lag != nil {
 			lagText = fmt.Sprint(*lag)
@@ -170,6 +181,7 @@ func printLegionHealth(w io.Writer, s api.Status) {
 	if len(s.Health.Legions) == 0 {
 		return
 	}
+
 	fmt.Fprintln(w, "LEGION\tLORD\tEPOCH\tMEMBERS UP\tQUORUM\tMAY FAIL\tDAEMONS")
 	for _, l := range s.Health.Legions {
 		var daemons []string
@@ -181,6 +193,7 @@ func printLegionHealth(w io.Writer, s api.Status) {
 			l.Name, cmp.Or(l.Lord, "NONE"), orDash(l.Epoch), orDash(strings.Join(l.Members, " ")), orDash(l.Quorum), l.FailureTolerance,
 			orDash(strings.Join(daemons, ", ")))
 	}
+
 	for _, l := range s.Health.Legions {
 		printMaintenance(w, "notice   ", l.Name, l.Stopped, l.Paused)
 		if l.Notice != "" {

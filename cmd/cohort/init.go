@@ -76,13 +76,16 @@ other user can. If one of the files exists or cannot be written, it writes none.
 			if err != nil {
 				return usageError{err}
 			}
+
 			if err := checkInitDir(dir); err != nil {
 				return usageError{err}
 			}
+
 			r, err := initCluster(cmd.Context(), dir, hosts, port)
 			if err != nil {
 				return err
 			}
+
 			if !c.json {
 				for _, w := range r.Warnings {
 					fmt.Fprintln(cmd.ErrOrStderr(), "warning:", w)
@@ -91,6 +94,7 @@ other user can. If one of the files exists or cannot be written, it writes none.
 			return c.show(cmd, r, r.print)
 		},
 	}
+
 	// StringSliceVar would parse the value as CSV, and discard every line but the first.
 	cmd.Flags().StringArrayVar(&nodes, "nodes", nil, "`addresses` or host names of all machines, separated by commas or whitespace; "+
 		"each may have a port (default 7400), as in HOST:PORT or [IPV6]:PORT")
@@ -105,10 +109,12 @@ func checkInitDir(dir string) error {
 	if dir == "" {
 		return errors.New("--dir is empty")
 	}
+
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return fmt.Errorf("--dir: %w", err)
 	}
+
 	for _, special := range []string{"@(", "$(", "%(", "\n"} {
 		if strings.Contains(dir, special) {
 			return fmt.Errorf("--dir: %q contains %q, which the configuration parser would replace; choose another directory", dir, special)
@@ -127,9 +133,11 @@ func parseInitNodes(values []string) (hosts []string, port int, err error) {
 	for _, value := range values {
 		nodes = append(nodes, nodeSeparator.Split(strings.Join(strings.Fields(value), " "), -1)...)
 	}
+
 	if strings.Join(nodes, "") == "" {
 		return nil, 0, errors.New("--nodes is required: list all machines, as in cohort init --nodes 10.0.0.1,10.0.0.2,10.0.0.3")
 	}
+
 	for _, node := range nodes {
 		host, p, err := parseInitNode(node)
 		switch {
@@ -164,12 +172,14 @@ func parseInitNode(node string) (host string, port int, err error) {
 	} else if strings.HasPrefix(node, "[") && strings.HasSuffix(node, "]") {
 		host = node[1 : len(node)-1]
 	}
+
 	host = strings.ToLower(host)
 	ip, err := netip.ParseAddr(host)
 	if err == nil {
 		ip = ip.Unmap()
 		host = ip.String()
 	}
+
 	switch {
 	case err != nil && !hostNamePattern.MatchString(host):
 		return "", 0, errors.New("is not an IP address or a host name")
@@ -189,24 +199,29 @@ func initCluster(ctx context.Context, dir string, hosts []string, port int) (ini
 	if err != nil {
 		return initReport{}, err
 	}
+
 	r := initReport{
 		Config: filepath.Join(dir, initConfigFile), Secret: filepath.Join(dir, initSecretFile), Token: filepath.Join(dir, initTokenFile),
 		Warnings: []string{},
 	}
+
 	for _, host := range hosts {
 		r.Nodes = append(r.Nodes, net.JoinHostPort(host, strconv.Itoa(port)))
 	}
+
 	values := map[string]any{
 		"Port":  port,
 		"Join":  strings.Join(r.Nodes, ","),
 		"Count": len(hosts),
 		"API":   fmt.Sprintf("127.0.0.1:%d", initAPIPort),
 	}
+
 	values["AppSocket"] = "%drun/app.sock"
 	if dir == serviceConfigDir {
 		values["Data"] = serviceDataDir
 		values["AppSocket"] = serviceAppSocket
 	}
+
 	var ini strings.Builder
 	if err := template.Must(template.New("").Parse(initTemplate)).Execute(&ini, values); err != nil {
 		return r, err
@@ -218,6 +233,7 @@ func initCluster(ctx context.Context, dir string, hosts []string, port int) (ini
 	if gid >= 0 {
 		configMode = 0o640
 	}
+
 	err = createFiles(dir, gid, []newFile{
 		{path: r.Config, text: ini.String(), mode: configMode, uid: -1},
 		{path: r.Secret, text: cluster.NewSecret() + "\n", mode: 0o600, uid: uid},
@@ -277,6 +293,7 @@ func createFiles(dir string, gid int, files []newFile) (err error) {
 			}
 		}
 	}()
+
 	switch err := os.Mkdir(dir, 0o700); {
 	case err == nil:
 		created = append(created, dir)
@@ -286,6 +303,7 @@ func createFiles(dir string, gid int, files []newFile) (err error) {
 	case !errors.Is(err, fs.ErrExist):
 		return err
 	}
+
 	for _, file := range files {
 		f, err := os.OpenFile(file.path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) // O_EXCL also refuses a symbolic link
 		if err != nil {
@@ -335,6 +353,7 @@ func initSteps(dir string, others []string, packaged bool) []initStep {
 	if packaged || dir == serviceConfigDir {
 		sudo = "sudo "
 	}
+
 	var steps []initStep
 	if len(others) > 0 {
 		step := initStep{Text: "Copy the files to the other machines once (for changes, see docs/changing-configuration.md)"}
@@ -350,10 +369,12 @@ func initSteps(dir string, others []string, packaged bool) []initStep {
 		}
 		steps = append(steps, step)
 	}
+
 	start := sudo + "cohort run " + quoteWord(filepath.Join(dir, initConfigFile))
 	if packaged && dir == serviceConfigDir {
 		start = "sudo systemctl enable --now cohort"
 	}
+
 	return append(steps,
 		initStep{"Start the node on every machine", []string{start}},
 		initStep{"Check the cluster, which forms when all nodes have started", []string{sudo + "cohort status"}},

@@ -26,10 +26,12 @@ down, use "cohort forget".`,
 			if err != nil {
 				return err
 			}
+
 			r, err := node.Leave(cmd.Context())
 			if err != nil {
 				return err
 			}
+
 			return c.show(cmd, r, func(w io.Writer) {
 				fmt.Fprintf(w, "%s left the cluster and is stopping; remaining voters: %s\n", r.Node, strings.Join(r.Voters, " "))
 				if len(r.Voters) == 2 {

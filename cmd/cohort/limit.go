@@ -35,6 +35,7 @@ Exit codes: 0 success, 1 request refused or limit not found, 2 invalid argument,
   cohort limit reset api 203.0.113.7     clear its counts
   cohort limit assign api KEY pro        move an API key to the plan pro`,
 	})
+
 	cmd.AddCommand(c.limitListCommand(), c.limitTopCommand(), c.limitShowCommand(), c.limitCheckCommand(),
 		c.limitResetCommand(), c.limitSetCommand(), c.limitUnsetCommand(),
 		c.limitAssignCommand(), c.limitUnassignCommand(), c.limitImportCommand(), c.limitKeysCommand(),
@@ -57,10 +58,12 @@ key because a busy node was lost.`,
 			if err != nil {
 				return err
 			}
+
 			limits, err := node.Limits(cmd.Context())
 			if err != nil {
 				return err
 			}
+
 			return c.show(cmd, limits, func(w io.Writer) {
 				if len(limits) == 0 {
 					fmt.Fprintln(w, "no limits are configured; add one with limit = name=api,rate=10/s")
@@ -94,6 +97,7 @@ across reloads. Other keys leave the list after some idle minutes.`,
 			return c.show(cmd, top, func(w io.Writer) { printLimitTop(w, top) })
 		},
 	}
+
 	cmd.Flags().IntVarP(&count, "count", "n", 20, "`number` of keys to list")
 	return cmd
 }
@@ -110,6 +114,7 @@ func (c *cli) limitKeyCommand(
 	if cmd.Name() != "check" {
 		cmd.Flags().BoolVar(&isID, "id", false, `treat KEY as an ID from "cohort limit keys"`)
 	}
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		lines := bufio.NewScanner(cmd.InOrStdin())
 		for i := 1; i < len(args); i++ {
@@ -120,11 +125,13 @@ func (c *cli) limitKeyCommand(
 				args[i] = lines.Text()
 			}
 		}
+
 		key.Key = args[1]
 		if isID {
 			key.Key = ""
 			key.ID = args[1]
 		}
+
 		node, err := c.dial()
 		if err != nil {
 			return err
@@ -141,6 +148,7 @@ func (c *cli) limitShowCommand() *cobra.Command {
 this node's replica, so it works without a quorum. Requests that busy nodes
 admitted from memory appear after about 100 ms.`,
 	}
+
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, _ []string) error {
 		s, err := node.ShowLimitKey(cmd.Context(), limit, key)
 		if err != nil {
@@ -160,6 +168,7 @@ KEY for all limits, or one for each.`,
 		Example: `  cohort limit check mail "$customer" --wait 5s && send-report
   cohort limit check user,org "$user" "$org"`,
 	}
+
 	cost := cmd.Flags().Int64("cost", 0, "`units` to debit (default: the limit's cost=, or 1)")
 	wait := cmd.Flags().Duration("wait", 0, "longest `time` to wait (default: the limit's wait=)")
 	plan := cmd.Flags().String("plan", "", "`name` of the plan, for a limit with plan=")
@@ -171,19 +180,23 @@ KEY for all limits, or one for each.`,
 				fmt.Errorf("got %d keys for %s: give one key, or one for each limit", len(moreKeys)+1, pluralize(len(names), "limit")),
 			}
 		}
+
 		for i, key := range moreKeys {
 			req.Keys[names[i+1]] = key
 		}
+
 		if cmd.Flags().Changed("wait") {
 			req.Wait = wait
 		}
 		if cmd.Flags().Changed("cost") {
 			req.Cost = cost
 		}
+
 		d, err := node.CheckLimit(cmd.Context(), limits, req)
 		if err != nil {
 			return err
 		}
+
 		if err := c.show(cmd, d, func(w io.Writer) { fmt.Fprintln(w, formatDecision(d)) }); err != nil || d.Allowed {
 			return err
 		}
@@ -214,6 +227,7 @@ the limit has no such rate, it is added. The limit's other rates and its
 concurrency= still apply. The key is never evicted.`,
 		Example: `  cohort limit set plan "$api_key" 500/s 1000000/day`,
 	}
+
 	label := cmd.Flags().String("label", "", labelHelp)
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, rates []string) error {
 		err := node.SetLimitKey(cmd.Context(), limit, api.LimitSetRequest{LimitKey: key, Rates: rates, Label: *label})
@@ -260,12 +274,14 @@ func printLimits(w io.Writer, s api.Status, verbose bool) {
 	if len(s.Limits) == 0 {
 		return
 	}
+
 	ifVerbose := func(cell string) string {
 		if verbose {
 			return cell
 		}
 		return ""
 	}
+
 	fmt.Fprintln(w, "LIMIT\tRATES\tKEY\tMODE\tKEYS\tALLOWED\tREFUSED\t"+ifVerbose("FROM MEMORY"))
 	for _, l := range s.Limits {
 		rates := formatRates(l.Rates, l.Concurrency)
@@ -279,24 +295,29 @@ func printLimits(w io.Writer, s api.Status, verbose bool) {
 			fmt.Fprintf(w, "  plan %s\t%s\t\t\t%d\t\t\t\n", p.Name, formatRates(p.Rates, p.Concurrency), p.Keys)
 		}
 	}
+
 	fmt.Fprintln(w, "ALLOWED and REFUSED count this node only; `cohort limit top` sums all nodes")
 	for _, l := range s.Limits {
 		if l.Waiting > 0 {
 			fmt.Fprintf(w, "limit %s: %s waiting on this node\n", l.Name, pluralize(int(l.Waiting), "request"))
 		}
+
 		for _, plan := range slices.Sorted(maps.Keys(l.UnknownPlans)) {
 			fmt.Fprintf(w, "limit %s: plan %s is not defined, but is assigned to %s; see `cohort limit keys %[1]s`\n",
 				l.Name, plan, pluralize(l.UnknownPlans[plan], "key"))
 		}
+
 		if l.ShadowRefused > 0 {
 			fmt.Fprintf(w, "limit %s: would have refused %s on this node\n", l.Name, pluralize(int(l.ShadowRefused), "request"))
 		}
+
 		switch {
 		case l.Error != "":
 			fmt.Fprintf(w, "limit %s: applying unavailable=%s: %s\n", l.Name, l.Unavailable, l.Error)
 		case l.Fallback:
 			fmt.Fprintf(w, "limit %s: applying unavailable=%s: this node has no quorum\n", l.Name, l.Unavailable)
 		}
+
 		if l.HeldBack > 0 {
 			fmt.Fprintf(w, "limit %s: %d per key is held back for busy nodes that stopped reporting, for up to one period\n",
 				l.Name, l.HeldBack)
@@ -304,6 +325,7 @@ func printLimits(w io.Writer, s api.Status, verbose bool) {
 				fmt.Fprintf(w, "limit %s: a shorter rate gets it back sooner; `cohort limit show %[1]s KEY` lists each rate\n", l.Name)
 			}
 		}
+
 		if l.AllowanceRefused {
 			fmt.Fprintf(w, "limit %s: no room for this node's allowance; each admission waits for a commit\n", l.Name)
 		}
@@ -343,6 +365,7 @@ func printLimitKey(w io.Writer, s api.LimitKeyState) {
 	if s.Blocked {
 		state = "blocked, retry in " + formatWait(s.RetryAfter)
 	}
+
 	switch {
 	case s.Block == api.AutomaticBlock:
 		state += "; block= ends in " + formatWait(s.BlockLeft)
@@ -351,6 +374,7 @@ func printLimitKey(w io.Writer, s api.LimitKeyState) {
 	case s.Block == api.ManualBlock:
 		state = "blocked by hand until `cohort limit unblock`"
 	}
+
 	if s.Label != "" {
 		s.Key += " (" + escapeField(s.Label) + ")"
 	}
@@ -374,6 +398,7 @@ func printLimitKey(w io.Writer, s api.LimitKeyState) {
 			fmt.Fprintf(w, "%s%s\t%d\t%d\t%s\n", prefix, r.Rate, r.Used, r.Remaining, wait)
 		}
 	}
+
 	if len(s.Plans) == 0 {
 		fmt.Fprintln(w, "RATE\tUSED\tREMAINING\tMORE IN")
 		printRates("", keyUsage(s))
@@ -381,6 +406,7 @@ func printLimitKey(w io.Writer, s api.LimitKeyState) {
 		fmt.Fprintln(w, "PLAN\tRATE\tUSED\tREMAINING\tMORE IN")
 		printRates("(none)\t", keyUsage(s))
 	}
+
 	for _, p := range s.Plans {
 		printRates(p.Name+"\t", keyUsage(api.LimitKeyState{Rates: p.Rates, Concurrency: p.Concurrency, InFlight: s.InFlight}))
 	}
@@ -411,6 +437,7 @@ func formatDecision(d api.LimitDecision) string {
 	default:
 		text = fmt.Sprintf("allowed, %d remaining", d.Remaining)
 	}
+
 	if d.Fallback {
 		text += " (the cluster is unavailable, so this node applied the limit's unavailable= policy)"
 	}

@@ -26,6 +26,7 @@ func (c *cli) limitAssignCommand() *cobra.Command {
 		Long:    `Assigns a key to a plan that limit-plan defines. The key keeps its counts.`,
 		Example: `  cohort limit assign api "$api_key" pro --label "Acme Ltd"`,
 	}
+
 	label := cmd.Flags().String("label", "", labelHelp)
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, plan []string) error {
 		err := node.AssignLimitKey(cmd.Context(), limit, api.LimitAssignment{LimitKey: key, Plan: plan[0], Label: *label})
@@ -67,18 +68,22 @@ valid. An import can be repeated. Keys that are not in the file do not change.`,
 				file = "standard input"
 				read = func(string) ([]byte, error) { return io.ReadAll(cmd.InOrStdin()) }
 			}
+
 			data, err := read(file)
 			if err != nil {
 				return usageError{err}
 			}
+
 			all, err := parseAssignments(data)
 			if err != nil || len(all) == 0 {
 				return usageError{fmt.Errorf("%s: %w; nothing was imported", file, cmp.Or(err, errors.New("the file is empty")))}
 			}
+
 			node, err := c.dial()
 			if err != nil {
 				return err
 			}
+
 			if _, err := sendAssignments(cmd, node, limit, all, true); err != nil {
 				return fmt.Errorf("%s: %w; nothing was imported", file, err)
 			}
@@ -102,6 +107,7 @@ func parseAssignments(data []byte) (all []api.LimitAssignment, err error) {
 		} else if err != nil {
 			return nil, err
 		}
+
 		line, _ := r.FieldPos(0)
 		key := fields[0]
 		switch earlier, repeated := index[key]; {
@@ -114,6 +120,7 @@ func parseAssignments(data []byte) (all []api.LimitAssignment, err error) {
 		case repeated && all[earlier].Plan != fields[1]:
 			return nil, fmt.Errorf("line %d: the key has a different plan on line %d", line, all[earlier].Line)
 		}
+
 		index[key] = len(all)
 		all = append(all, api.LimitAssignment{LimitKey: api.LimitKey{Key: key}, Plan: fields[1], Label: cmp.Or(fields[2:]...), Line: line})
 	}
@@ -127,10 +134,12 @@ func sendAssignments(cmd *cobra.Command, node *api.Client, limit string, all []a
 	if dryRun {
 		phase = "validating"
 	}
+
 	if tty := asTerminal(cmd.ErrOrStderr()); tty != nil {
 		bar = tty
 	}
 	defer fmt.Fprint(bar, "\r"+eraseToEnd)
+
 	for batch := range slices.Chunk(all, api.MaxImportBatch) {
 		fmt.Fprintf(bar, "\r%-10s [%-*s] %d of %d", phase, width, strings.Repeat("=", width*done/len(all)), done, len(all))
 		if err := node.ImportLimitKeys(cmd.Context(), limit, api.LimitImportRequest{Assignments: batch, DryRun: dryRun}); err != nil {
@@ -152,6 +161,7 @@ With --blocked, it lists the keys that are blocked by hand or by block=. KEY
 shows an address or the start of a key only if the key is among the busiest.`,
 		ValidArgsFunction: c.completeFromStatus(limitNames),
 	}
+
 	asCSV := cmd.Flags().Bool("csv", false, "print the table as CSV")
 	blocked := cmd.Flags().Bool("blocked", false, "list the blocked keys, with the time left")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

@@ -31,6 +31,7 @@ Keys are stored as hashes. To see the keys themselves, give them with --keys.`,
 		Example:           `  cohort limit usage api --previous --csv > last-month.csv`,
 		ValidArgsFunction: c.completeFromStatus(limitNames),
 	}
+
 	cmd.Flags().BoolVar(&req.Previous, "previous", false, "list the period that ended last")
 	cmd.Flags().StringVar(&req.Period, "period", "", periodHelp)
 	file := cmd.Flags().String("keys", "", "list only the keys in this `file`, one per line; - for standard input")
@@ -145,6 +146,7 @@ func (c *cli) limitGrantCommand() *cobra.Command {
 		Long: `Raises a key's daily or monthly quota by N until the period ends. It adds to the
 key's plan, its override and earlier grants.`,
 	}
+
 	period := cmd.Flags().String("period", "", periodHelp)
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, rest []string) error {
 		amount, err := strconv.ParseInt(rest[0], 10, 64)
@@ -168,6 +170,7 @@ func (c *cli) limitBlockCommand() *cobra.Command {
 		Use: "block LIMIT KEY", Short: "Refuse every request of a key", Args: exactArgs(2),
 		Long: `Suspends a key on all nodes, by default until "cohort limit unblock".`,
 	}
+
 	duration := cmd.Flags().Duration("for", 0, "end the block after this `time`")
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, _ []string) error {
 		text := "the key is blocked until `cohort limit unblock`"

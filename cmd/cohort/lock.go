@@ -101,6 +101,7 @@ if it was not found, and 128+N if signal N killed it.`,
 			return runLocked(cmd.Context(), client, o, maxHold, stopSignal, args[1:])
 		},
 	}
+
 	f := cmd.Flags()
 	f.BoolVar(&o.Nonblock, "nonblock", false, "exit with code 75 if another client holds the lock")
 	f.DurationVar(&o.Timeout, "timeout", 0, "exit with code 75 if the lock is not acquired in this time")
@@ -135,21 +136,25 @@ func runLocked(ctx context.Context, client lock.Client, o lock.Options, maxHold 
 	if err != nil {
 		return cannotRun(args[0], err.Error(), errors.Is(err, fs.ErrNotExist))
 	}
+
 	program.StopSignal = stopSignal
 	if err := daemons.CheckProc(); err != nil {
 		return err
 	}
+
 	stderr := logger.Stderr(logger.Warning, nil) // a stalled reader of stderr must not delay a renewal or a kill
 	flush := sync.OnceValue(stderr.Close)
 	defer flush()
 	if supervisor := external.FindArgs(args); supervisor != "" {
 		fmt.Fprintln(stderr, "cohort: warning: the command", external.Warning(supervisor))
 	}
+
 	o.Log = slog.New(slog.NewTextHandler(logger.Records(stderr), &slog.HandlerOptions{Level: slog.LevelWarn}))
 	errorLog := slog.New(slog.NewTextHandler(logger.Records(stderr), &slog.HandlerOptions{Level: slog.LevelError}))
 	if o.Nonblock { // the wait is short, and its failure is reported
 		o.Log = errorLog
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	run := &lockedProgram{program: program, log: errorLog, maxHold: maxHold, stop: cancel}
@@ -159,6 +164,7 @@ func runLocked(ctx context.Context, client lock.Client, o lock.Options, maxHold 
 		defer run.mu.Unlock()
 		return lock.Exit{Code: uint8(run.exit(o.Name, held).code), Signaled: run.stopSignal != 0, Killed: run.killed()}
 	}
+
 	held, err := lock.Hold(ctx, client, o, run)
 	stopForwarding()
 	if err != nil {
@@ -217,6 +223,7 @@ func (p *lockedProgram) Start(spec lease.WorkloadSpec) (lease.Workload, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	p.guardian = g
 	if p.maxHold > 0 {
 		time.AfterFunc(p.maxHold, p.stopAfterMaxHold)
@@ -265,11 +272,13 @@ func (p *lockedProgram) forwardSignals(stop func()) (finish func()) {
 				daemons.ReapExitedOrphans()
 				continue
 			}
+
 			stops := sig == syscall.SIGTERM || sig == syscall.SIGINT
 			p.mu.Lock()
 			if p.guardian != nil {
 				p.guardian.Forward(sig, stops)
 			}
+
 			if stops || (p.guardian == nil && (sig == syscall.SIGHUP || sig == syscall.SIGQUIT)) {
 				p.stopSignal = cmp.Or(p.stopSignal, sig)
 				stop()
@@ -277,6 +286,7 @@ func (p *lockedProgram) forwardSignals(stop func()) (finish func()) {
 			p.mu.Unlock()
 		}
 	})
+
 	return func() {
 		signal.Stop(signals)
 		close(signals)
@@ -292,6 +302,7 @@ func (p *lockedProgram) exit(name string, held lock.Result) exitError {
 	if p.guardian != nil {
 		r, reported = p.guardian.ProgramResult()
 	}
+
 	requested := held.Outcome == lock.Stopped && r.Shutdown == deadline.Stop
 	completed := r.Started && (r.Shutdown == 0 || (requested && r.Remaining == ""))
 	switch {
@@ -320,6 +331,7 @@ func (p *lockedProgram) exit(name string, held lock.Result) exitError {
 	case !reported:
 		held.Reason = cmp.Or(held.Reason, "the guardian was killed")
 	}
+
 	return exitError{
 		exitLockLost,
 		"lock " + name + " was lost, so the command was stopped: " + cmp.Or(held.Reason, "the lease was not renewed in time"),

@@ -32,6 +32,7 @@ its own copy, and says so on standard error.`,
 			return c.show(cmd, list, func(w io.Writer) { printLocks(w, list.Locks) })
 		},
 	}
+
 	cmd.AddCommand(c.stopLockCommand())
 	return cmd
 }
@@ -73,10 +74,12 @@ The next holder starts when its processes are gone, or its lease has expired.`,
 			if err != nil {
 				return err
 			}
+
 			l, err := node.StopLock(cmd.Context(), api.StopLockRequest{Name: args[0]})
 			if err != nil {
 				return err
 			}
+
 			return c.show(cmd, l, func(w io.Writer) {
 				if l.State == api.LockInHold {
 					fmt.Fprintf(w, "ended the --min-hold of lock %s on %s\n", l.Name, l.Holder)
@@ -103,6 +106,7 @@ func announceHolders(cmd *cobra.Command, node *api.Client) {
 	if err != nil || len(list.Locks) == 0 {
 		return // the drain reports its own errors
 	}
+
 	status, _ := node.Status(cmd.Context())
 	for _, l := range list.Locks {
 		if l.Holder == status.Node && (l.State == api.LockRunning || l.State == api.LockStopping) {

@@ -42,10 +42,12 @@ func (l *nodeLogs) openAsUser() error {
 	if err := l.redirect("logto2", l.cfg.Logs.UnprivilegedFile); err != nil {
 		return err
 	}
+
 	before := io.Writer(l.stderr)
 	if len(l.files) > 0 {
 		before = l.files[0]
 	}
+
 	lines, err := l.openLoggers("logger", l.cfg.Logs.Main, before)
 	if lines != nil {
 		l.Logger = newLogger(lines, l.cfg)
@@ -56,6 +58,7 @@ func (l *nodeLogs) openAsUser() error {
 	if err != nil {
 		return err
 	}
+
 	lines, err = l.openLoggers("req-logger", l.cfg.Logs.Requests, before)
 	if lines != nil {
 		for _, f := range lines.Logs {
@@ -90,14 +93,17 @@ func (l *nodeLogs) redirect(option, path string) error {
 	if path == "" {
 		return nil
 	}
+
 	l.flush() // earlier records belong to the previous stderr
 	f, err := logger.Open(path, l.cfg.Logs.Files, true)
 	if err != nil {
 		return l.handleOpenError(option, err)
 	}
+
 	for _, old := range l.files { // close logto when logto2 replaces it
 		old.Close()
 	}
+
 	l.files = []*logger.Log{f}
 	l.Logger = newLogger(f, l.cfg)
 	f.Warn = l.Warn
@@ -137,6 +143,7 @@ func (l *nodeLogs) reopenAll(open func(*logger.Log) error) error {
 	for i, f := range l.files { // concurrently, so that one stalled disk does not delay the other files
 		opened.Go(func() { all[len(l.openErrors)+i] = open(f) })
 	}
+
 	opened.Wait()
 	err := errors.Join(all...)
 	if err != nil {
@@ -168,6 +175,7 @@ func (h verbatimHandler) Handle(ctx context.Context, r slog.Record) error {
 		}
 		return true
 	})
+
 	if !verbatim || r.Level != slog.LevelInfo { // the debug record of a request has no line
 		return h.Handler.Handle(ctx, r)
 	}

@@ -38,11 +38,13 @@ func run(args []string) int {
 		ctx = watchControlSignals(ctx)
 		signals = nodeShutdownSignals()
 	}
+
 	if verb.CommandPath() != "cohort lock" { // it forwards signals to its command
 		var watcher *shutdownWatcher
 		ctx, watcher = watchShutdownSignals(ctx, signals)
 		defer watcher.stop()
 	}
+
 	root.SetOut(escapingWriter{os.Stdout})
 	root.SetErr(escapingWriter{os.Stderr})
 	root.SetArgs(escapeNegativeNumbers(root, args))
@@ -121,10 +123,12 @@ Messages refer to pages such as docs/essentials.md. The packages install them
 under /usr/share/doc/cohort.`,
 		SilenceUsage: true, SilenceErrors: true,
 	})
+
 	root.SetUsageTemplate(strings.NewReplacer(
 		"{{if .Runnable}}", "{{if and .Runnable (not .HasAvailableSubCommands)}}",
 		"Flags.FlagUsages ", "Flags.FlagUsagesWrapped 80 ",
 	).Replace(root.UsageTemplate()))
+
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		return usageError{fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())}
@@ -148,12 +152,14 @@ under /usr/share/doc/cohort.`,
 		&cobra.Group{ID: groupManage, Title: "Manage:"},
 		&cobra.Group{ID: groupBackup, Title: "Back up and recover:"}, &cobra.Group{ID: groupOther, Title: "Other:"},
 	)
+
 	add := func(id string, verbs ...*cobra.Command) {
 		for _, v := range verbs {
 			v.GroupID = id
 			root.AddCommand(v)
 		}
 	}
+
 	add(groupRun, devCommand(), initCommand(c), runCommand(), checkCommand(c, serviceConfigFile), showConfigCommand(c), convertCommand(c))
 	add(groupInspect, c.statusCommand(), c.membersCommand(), c.legionCommand(), c.locksCommand(), c.eventsCommand(), c.daemonsCommand(),
 		c.logsCommand(), c.cronCommand(), c.authCommand(), c.alarmCommand())

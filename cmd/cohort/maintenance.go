@@ -20,10 +20,12 @@ func (c *cli) maintenanceCommands() []*cobra.Command {
 				if err != nil {
 					return err
 				}
+
 				r, err := node.MaintainLegion(cmd.Context(), args[0], action)
 				if err != nil {
 					return err
 				}
+
 				return c.show(cmd, r, func(w io.Writer) {
 					if !r.Stopped && !r.Paused {
 						fmt.Fprintf(w, "legion %s is back in normal operation\n", r.Legion)
@@ -33,6 +35,7 @@ func (c *cli) maintenanceCommands() []*cobra.Command {
 			},
 		}
 	}
+
 	return []*cobra.Command{
 		command(api.StopLegion, "Stop a legion's daemons and jobs in the whole cluster", `Stops the daemons, jobs and addresses of a legion. No lord is elected until
 "cohort legion start", even if nodes restart. The command returns when the lord

@@ -70,6 +70,7 @@ func writeManPage(w io.Writer, root *cobra.Command) {
 	writeManText(w, root.Long)
 	fmt.Fprint(w, ".SH OPTIONS\n")
 	writeManText(w, root.PersistentFlags().FlagUsagesWrapped(manWidth))
+
 	for _, group := range root.Groups() {
 		fmt.Fprintf(w, ".SH COMMANDS: %s\n", strings.ToUpper(strings.TrimSuffix(group.Title, ":")))
 		for _, cmd := range root.Commands() {
@@ -88,15 +89,18 @@ func writeManCommand(w io.Writer, cmd *cobra.Command) {
 	if !cmd.IsAvailableCommand() {
 		return
 	}
+
 	fmt.Fprintf(w, ".SS %s\n", escapeRoff(cmd.Parent().CommandPath()+" "+cmd.Use))
 	if cmd.Long == "" {
 		writeManText(w, cmd.Short+".")
 	}
+
 	writeManText(w, cmd.Long)
 	writeManText(w, cmd.LocalFlags().FlagUsagesWrapped(manWidth))
 	if cmd.Example != "" {
 		writeManText(w, "Examples:\n"+cmd.Example)
 	}
+
 	for _, sub := range cmd.Commands() {
 		writeManCommand(w, sub)
 	}

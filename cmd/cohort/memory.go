@@ -51,11 +51,13 @@ func releaseIdleMemory(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+
 		metrics.Read(samples)
 		if percent := gcPercent(samples[1].Value.Uint64()); percent != current && os.Getenv("GOGC") == "" {
 			current = percent
 			debug.SetGCPercent(percent)
 		}
+
 		if policy.due(samples[0].Value.Uint64(), samples[1].Value.Uint64()) {
 			debug.FreeOSMemory()
 		}

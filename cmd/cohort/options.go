@@ -64,17 +64,20 @@ The groups are:
 				config.UnimplementedMarkdown(cmd.OutOrStdout())
 				return nil
 			}
+
 			if markdown {
 				fmt.Fprint(cmd.OutOrStdout(), optionsIntro)
 				config.Markdown(cmd.OutOrStdout())
 				return nil
 			}
+
 			found := config.Search(args...)
 			if len(found) == 0 {
 				return usageError{
 					fmt.Errorf("no option matches %s; run %s to list all options", strings.Join(args, " and "), cmd.CommandPath()),
 				}
 			}
+
 			if c.json {
 				return c.show(cmd, found, nil)
 			}
@@ -82,6 +85,7 @@ The groups are:
 			return nil
 		},
 	}
+
 	cmd.Flags().BoolVar(&markdown, "markdown", false, "print all options as Markdown (docs/options.md)")
 	return cmd
 }

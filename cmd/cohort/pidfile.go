@@ -23,6 +23,7 @@ func (p *pidFiles) write(path string, resumed bool, log *nodeLogs) error {
 	if path == "" {
 		return nil
 	}
+
 	path, err := filepath.Abs(path) // the working directory may change
 	if pid := readPID(path); err == nil && !resumed && isOtherNodeProcess(pid) && startedBeforeFile(pid, path) {
 		return fmt.Errorf("pidfile: %s belongs to a running node, process %d: stop it first, or use another file", path, pid)
@@ -30,6 +31,7 @@ func (p *pidFiles) write(path string, resumed bool, log *nodeLogs) error {
 	if err == nil && !containsOwnPID(path) { // otherwise the previous binary wrote it, possibly with more privileges
 		err = replaceFile(path, pidText())
 	}
+
 	switch {
 	case err == nil:
 		*p = append(*p, path)
@@ -48,6 +50,7 @@ func replaceFile(path string, text []byte) error {
 	if err != nil {
 		return err
 	}
+
 	if _, err = f.Write(text); err == nil {
 		err = f.Close()
 	}
@@ -98,6 +101,7 @@ func startedBeforeFile(pid int, path string) bool {
 	if err != nil || errStat != nil || len(fields) < 20 {
 		return false
 	}
+
 	ticks, _ := strconv.ParseInt(fields[19], 10, 64) // starttime in proc(5): hundredths of a second since boot
 	var up unix.Timespec
 	if unix.ClockGettime(unix.CLOCK_BOOTTIME, &up) != nil {

@@ -66,33 +66,41 @@ func printNode(w io.Writer, s api.Status) {
 	if s.Health.State != "" {
 		fmt.Fprintf(w, "health\t%s\n", healthSummary(s.Health))
 	}
+
 	state := "running"
 	if s.Draining {
 		state = "draining"
 	}
+
 	if slices.ContainsFunc(s.Health.Problems, func(p api.Problem) bool { return p.Kind == "node-stopping" && p.Node == s.Node }) {
 		state = "stopping"
 	}
+
 	fmt.Fprintf(w, "node %s\t%s, up %s, start %d", s.Node, state, s.Uptime.Round(time.Second), s.Incarnation)
 	if s.PID != 0 {
 		fmt.Fprintf(w, ", pid %d", s.PID)
 	}
+
 	fmt.Fprintf(w, ", cohort %s\n", s.Version)
 	cluster := s.Cluster
 	if cluster == "" {
 		cluster = "none yet"
 	}
+
 	if s.BootstrapStatus != "" && len(s.Health.Incidents) == 0 { // otherwise the problem no-cluster has the reason
 		cluster += ": " + s.BootstrapStatus
 	}
+
 	fmt.Fprintf(w, "cluster\t%s\n", cluster)
 	for _, failure := range s.JoinFailures {
 		fmt.Fprintf(w, "not joined\t%s: %s\n", failure.Address, failure.Error)
 	}
+
 	same := duplicateNames(s.Members)
 	for _, name := range slices.Sorted(maps.Keys(same)) {
 		fmt.Fprintf(w, "error\t%d nodes are named %s: set a unique name with the node option\n", same[name], name)
 	}
+
 	if len(s.HTTPAddresses) > 0 {
 		fmt.Fprintf(w, "http\t%s\n", strings.Join(s.HTTPAddresses, " "))
 	}
@@ -117,6 +125,7 @@ func printMembers(w io.Writer, s api.Status) {
 	if len(s.Members) == 0 {
 		return
 	}
+
 	fmt.Fprintln(w, "NODE\tADDRESS\tSTATE\tROLE\tSTARTS\tID")
 	for _, m := range s.Members {
 		name, state := m.Name, "dead"
@@ -147,6 +156,7 @@ func printLegions(w io.Writer, s api.Status) {
 		if i > 0 {
 			fmt.Fprintln(w)
 		}
+
 		switch {
 		case l.IsLord:
 			fmt.Fprintf(w, "legion %s: this node is lord, epoch %d, valid for %s; %s\n",
@@ -158,13 +168,16 @@ func printLegions(w io.Writer, s api.Status) {
 		default:
 			fmt.Fprintf(w, "legion %s: no lord: %s\n", l.Name, l.Reason)
 		}
+
 		printMaintenance(w, "notice: ", l.Name, l.Stopped, l.Paused)
 		if l.Unhealthy != "" {
 			fmt.Fprintf(w, "unhealthy: %s\n", l.Unhealthy)
 		}
+
 		if l.Warning != "" {
 			fmt.Fprintf(w, "warning: %s\n", l.Warning)
 		}
+
 		members := slices.Clone(l.Members)
 		slices.SortFunc(members, func(a, b api.LegionMember) int { return strings.Compare(a.Node, b.Node) })
 		fmt.Fprintln(w, "NODE\tVALOR\tVOTES FOR\tNOTE")
@@ -173,6 +186,7 @@ func printLegions(w io.Writer, s api.Status) {
 			if m.Lord {
 				notes = append(notes, "lord")
 			}
+
 			if m.External {
 				notes = append(notes, "external")
 			}
@@ -185,12 +199,14 @@ func printLegions(w io.Writer, s api.Status) {
 			if m.Preferred {
 				notes = append(notes, "preferred")
 			}
+
 			if m.CheckFailing {
 				notes = append(notes, "check failing")
 			}
 			if m.SuspendedFor > 0 {
 				notes = append(notes, "suspended for "+m.SuspendedFor.String())
 			}
+
 			if m.HeldDown {
 				notes = append(notes, "held down")
 			} else if m.WasHeldDown {
@@ -209,18 +225,21 @@ func printDaemons(w io.Writer, s api.Status) {
 	if len(s.Daemons) == 0 {
 		return
 	}
+
 	nodeColumn := func(text string) string {
 		if s.Daemons[0].Node == "" { // the status of one node
 			return ""
 		}
 		return "\t" + text
 	}
+
 	fmt.Fprintln(w, "DAEMON\tSTATE"+nodeColumn("NODE")+"\tFOR\tPID\tLEGION\tRESTARTS\tLAST EXIT")
 	for _, d := range s.Daemons {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n",
 			d.Name, formatDaemonState(d)+nodeColumn(d.Node), formatAge(d.Since), orDash(d.PID), orDash(d.Legion), d.Restarts,
 			orDash(d.LastExit))
 	}
+
 	for _, d := range s.Daemons {
 		if d.HealthError != "" {
 			fmt.Fprintf(w, "%s is %s: %s\n", d.Name, d.Health, d.HealthError)
@@ -327,6 +346,7 @@ func printCertificates(w io.Writer, s api.Status) {
 	if len(s.Certificates) == 0 {
 		return
 	}
+
 	fmt.Fprintln(w, "CERTIFICATE\tSTATE\tEXPIRES\tRENEWAL\tISSUER")
 	for _, c := range s.Certificates {
 		expires, renewal := "-", "-"
@@ -336,6 +356,7 @@ func printCertificates(w io.Writer, s api.Status) {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", c.Name, c.State, expires, renewal, cmp.Or(c.Issuer, "-"))
 	}
+
 	for _, c := range s.Certificates {
 		if c.Error != "" && (c.State != api.CertificateValid || time.Now().After(c.RenewAt)) {
 			fmt.Fprintf(w, "certificate %s: next order at %s; the last one failed: %s\n", c.Name, c.RetryAt.UTC().Format(time.RFC3339), c.Error)

@@ -51,6 +51,7 @@ from the file.`,
 		},
 		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault),
 	}
+
 	cmd.Flags().BoolVar(&stale, "stale", false, "back up this node's copy of the state, which needs no quorum")
 	return cmd
 }
@@ -107,15 +108,18 @@ func (c *cli) backup(cmd *cobra.Command, path string, stale bool) (manifest back
 	if err != nil {
 		return manifest, 0, err
 	}
+
 	if _, err := os.Lstat(path); err == nil {
 		return manifest, 0, &api.Error{Kind: api.Conflict, Message: path + " already exists"}
 	}
+
 	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")
 	if err != nil {
 		return manifest, 0, err
 	}
 	defer os.Remove(f.Name()) // the temporary name
 	defer f.Close()
+
 	if err := node.Backup(cmd.Context(), f, stale); err != nil {
 		return manifest, 0, err
 	}
@@ -128,6 +132,7 @@ func (c *cli) backup(cmd *cobra.Command, path string, stale bool) (manifest back
 	if manifest, err = backup.Read(bufio.NewReader(f), nil); err != nil {
 		return manifest, 0, err
 	}
+
 	if err = f.Sync(); err == nil {
 		err = renameNoReplace(f.Name(), path)
 	}
@@ -163,19 +168,23 @@ that option before a restore. A cron run since the backup can be repeated.`,
 			if c.data == "" {
 				return usageError{errors.New("missing --data; usage: cohort restore FILE --data DIR")}
 			}
+
 			f, err := openBackup(cmd, args[0])
 			if err != nil {
 				return err
 			}
 			defer f.Close()
+
 			dir, err := switchToDirOwner(c.data)
 			if err != nil {
 				return err
 			}
+
 			r, err := backup.Restore(bufio.NewReader(f), dir, time.Now())
 			if err != nil {
 				return fmt.Errorf("restore %s: %w", args[0], wrapDirError(c.data, dir, err))
 			}
+
 			fmt.Fprintln(cmd.ErrOrStderr(), "cohort: warning: a cron run since the backup can be repeated, because the backup has no record of it")
 			fmt.Fprintln(cmd.ErrOrStderr(), "cohort: warning: sliding windows and blocks continue from the time of the backup, "+
 				"so clients can be refused for up to one period")
@@ -230,11 +239,13 @@ is no other survivor and no better backup; add --force.`,
 			if err != nil {
 				return err
 			}
+
 			r := recoverResult{Recovered: yes}
 			data, err := switchToDirOwner(dir)
 			if err != nil {
 				return err
 			}
+
 			switch {
 			case yes && force:
 				r.DataDirInfo, err = backup.ForceRecover(data, time.Now())
@@ -249,6 +260,7 @@ is no other survivor and no better backup; add --force.`,
 			return c.show(cmd, r, func(w io.Writer) { printRecoverResult(w, r, dir) })
 		},
 	}
+
 	cmd.Flags().BoolVar(&yes, "yes", false, "modify the data directory instead of only inspecting it")
 	cmd.Flags().BoolVar(&force, "force", false, "with --yes, accept untrusted or incomplete data")
 	return cmd
@@ -261,10 +273,12 @@ func switchToDirOwner(dir string) (string, error) {
 	if err != nil || os.Geteuid() != 0 {
 		return dir, nil // the caller reports the problem when it opens dir
 	}
+
 	owner := info.Sys().(*syscall.Stat_t)
 	if owner.Uid == 0 {
 		return dir, nil
 	}
+
 	uid, gid := int(owner.Uid), int(owner.Gid)
 	// Change directory first: with systemd's DynamicUser, only root can traverse the parent directories.
 	if err := errors.Join(os.Chdir(dir), syscall.Setgroups([]int{gid}), syscall.Setgid(gid), syscall.Setuid(uid)); err != nil {
@@ -294,6 +308,7 @@ func printRecoverResult(w io.Writer, r recoverResult, dir string) {
 		fmt.Fprintln(w, "If legion-quorum is set, lower it until the other nodes are back.")
 		return
 	}
+
 	if r.RebuildRequired != "" {
 		fmt.Fprintf(w, "\nthis node must be rebuilt: %s\n", r.RebuildRequired)
 	}

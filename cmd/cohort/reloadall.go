@@ -39,12 +39,14 @@ func printNodeReload(w io.Writer, n rollout.NodeResult, nameWidth int) {
 		if n.State == rollout.StateUpgraded {
 			summary += ": " + describeVersions(*outcome)
 		}
+
 		if n.State != rollout.StateFailed {
 			summary += fmt.Sprintf(" in %s; daemons kept: %d", outcome.Gap.Round(time.Millisecond), outcome.Daemons)
 			if len(outcome.Legions) > 0 {
 				summary += "; still lord of " + strings.Join(outcome.Legions, ", ")
 			}
 		}
+
 		if n.State == rollout.StateFailed && outcome.From != outcome.To {
 			details = append(details, "changed: "+describeVersions(*outcome))
 		}
@@ -54,18 +56,22 @@ func printNodeReload(w io.Writer, n rollout.NodeResult, nameWidth int) {
 		if outcome.AbortedRequests > 0 {
 			details = append(details, fmt.Sprintf("requests: %d aborted", outcome.AbortedRequests))
 		}
+
 		for _, l := range outcome.Changed {
 			details = append(details, "changed: "+l)
 		}
+
 		for _, l := range outcome.Lost {
 			details = append(details, "lost: "+l)
 		}
 	}
+
 	if n.Error != "" {
 		lines := strings.Split(n.Error, "\n")
 		summary = summary + ": " + lines[0]
 		details = append(lines[1:], details...)
 	}
+
 	fmt.Fprintf(w, "%-*s  %s\n", nameWidth, n.Node, summary)
 	for _, d := range details {
 		fmt.Fprintf(w, "%*s  %s\n", nameWidth, "", d)

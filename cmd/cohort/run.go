@@ -59,6 +59,7 @@ Show the effective configuration:  cohort show-config FILE.ini`,
 			return runNode(cmd, args)
 		},
 	}
+
 	cmd.SetHelpTemplate(configHelpTemplate)
 	return cmd
 }
@@ -76,33 +77,40 @@ func runNode(cmd *cobra.Command, args []string) error {
 			signals.requeue(s)
 		}
 	}
+
 	cfg, err := loadConfig(cmd, args, checked)
 	if err != nil {
 		return err
 	}
+
 	if handoff == nil { // check before taking over the pidfile or FIFO of a running node
 		if err := cmp.Or(cluster.CheckNotInUse(cfg.Data), cluster.CheckFormat(cfg.Data)); err != nil {
 			return err
 		}
 	}
+
 	log, err := openLogs(cfg, handoff != nil)
 	defer log.flush()
 	if err != nil {
 		return err
 	}
+
 	for _, n := range cfg.Notices {
 		log.Info("configuration notice", "text", n)
 	}
+
 	procState, pids, err := setUpProcess(cmd.Context(), cfg, handoff != nil, log)
 	defer pids.remove()
 	if err != nil {
 		return err
 	}
+
 	pipe, err := openFIFO(cfg.Process.FIFO, handoff != nil, log)
 	defer pipe.remove()
 	if err != nil {
 		return err
 	}
+
 	n, err := node.New(cfg, node.Deps{
 		Log: log.Logger, Requests: log.requests, Reopen: log.reopen, Rotate: log.rotate,
 		Version: versionText(), Args: args, Handoff: handoff, Process: procState,
@@ -111,11 +119,13 @@ func runNode(cmd *cobra.Command, args []string) error {
 		return newConfigErrors(config.NameOf(args), err)
 	}
 	defer runtime.KeepAlive(gcBallast())
+
 	err = serve(cmd.Context(), n, notifier, signals, pipe, log, func() { log.Info("node ready", "node", cfg.Node, "http", n.ListenAddrs()) })
 	var next *upgrade.Handoff
 	if !errors.As(err, &next) {
 		return err
 	}
+
 	// A shutdown signal must not be lost across exec.
 	next.ExitRequested = cmd.Context().Value(shutdownWatcherKey{}).(*shutdownWatcher).stopBeforeExec() || next.ExitRequested
 	notifier.notifyReloading()
@@ -154,6 +164,7 @@ func serve(
 	defer exited()
 	wg.Go(func() { releaseIdleMemory(runCtx) })
 	defer context.AfterFunc(ctx, func() { notifier.notifyStopping(n.LongestStop()) })()
+
 	return n.Run(ctx, func() {
 		onReady()
 		notifier.notify("READY=1")

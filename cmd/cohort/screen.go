@@ -83,6 +83,7 @@ func (s *screen) draw(text string) error {
 	if s.restoreEcho == nil {
 		return nil
 	}
+
 	width, height := s.size()
 	var frame strings.Builder
 	for i, row := range fitText(text, width, height) {
@@ -91,6 +92,7 @@ func (s *screen) draw(text string) error {
 			frame.WriteString(eraseToEnd)
 		}
 	}
+
 	_, err := io.WriteString(s.tty, frame.String())
 	return err
 }
@@ -102,6 +104,7 @@ func fitText(text string, width, height int) []string {
 	if len(lines) > height && height > 1 {
 		lines[height-1] = fmt.Sprintf("(%d more lines; enlarge the window to see them)", len(lines)-height+1)
 	}
+
 	rows := make([]string, height)
 	for i, line := range lines[:min(len(lines), height)] {
 		row := []rune(line)

@@ -88,10 +88,12 @@ func (s serviceNotifier) runWatchdog(ctx context.Context, getStatus func(context
 	if s.socket == "" {
 		return
 	}
+
 	every := notifyInterval
 	if s.watchdog > 0 {
 		every = min(every, s.watchdog/3)
 	}
+
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for {
@@ -106,6 +108,7 @@ func (s serviceNotifier) runWatchdog(ctx context.Context, getStatus func(context
 		default:
 			s.notify("WATCHDOG=1", "STATUS="+statusSummary(status))
 		}
+
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -122,6 +125,7 @@ func statusSummary(s api.Status) string {
 			alive++
 		}
 	}
+
 	parts := []string{fmt.Sprintf("%d of %s up", alive, pluralize(len(s.Members), "node"))}
 	for _, l := range s.Legions {
 		switch {
@@ -135,6 +139,7 @@ func statusSummary(s api.Status) string {
 			parts = append(parts, l.Lord+" is lord of "+l.Name)
 		}
 	}
+
 	if s.Draining {
 		parts = append(parts, "draining")
 	}

@@ -32,6 +32,7 @@ output, put --json before or after the file.`,
 			})
 		},
 	}
+
 	cmd.SetHelpTemplate(configHelpTemplate)
 	return cmd
 }
@@ -41,11 +42,13 @@ func (c *cli) withConfig(cmd *cobra.Command, args []string, do func(args []strin
 	if wantsHelp(args) {
 		return cmd.Help()
 	}
+
 	args = takeBoolFlag(args, "--json", &c.json)
 	var again map[string][]byte
 	if os.Getenv(upgrade.ProbeEnv) != "" {
 		again = map[string][]byte{}
 	}
+
 	cfg, err := loadConfig(cmd, args, again)
 	if cfg == nil {
 		return err

@@ -64,6 +64,7 @@ func (w *shutdownWatcher) stopBeforeExec() (signaled bool) {
 	for _, s := range w.watched {
 		restoreDefaultAction(s.(syscall.Signal))
 	}
+
 	// A thread handles its signals one at a time, so once it has dequeued the probe it has finished any earlier
 	// handler. SIGURG is harmless: the runtime uses it for preemption.
 	const probe = unix.SIGURG
@@ -73,6 +74,7 @@ func (w *shutdownWatcher) stopBeforeExec() (signaled bool) {
 			unix.Tgkill(os.Getpid(), tid, probe) // fails only if the thread has exited
 		}
 	}
+
 	for _, t := range threads {
 		for attempts := 100; attempts > 0 && isSignalPending(t+"/status", "SigPnd", probe); attempts-- {
 			time.Sleep(time.Millisecond)

@@ -68,6 +68,7 @@ func (q signalQueue) run(ctx context.Context, n *node.Node, notifier serviceNoti
 				handleControlSignal(ctx, s, n, log)
 				continue
 			}
+
 			notifier.notifyReloading()
 			err := n.Reload(ctx)
 			if errors.Is(err, daemons.ErrUpgrading) {

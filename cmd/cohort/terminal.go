@@ -20,15 +20,18 @@ func promptPassword(ctx context.Context, terminal, prompt string) (line []byte, 
 		return nil, usageError{errors.New("no terminal to prompt for the password: use --password-stdin to read it from standard input")}
 	}
 	defer tty.Close()
+
 	restoreEcho, err := disableEcho(tty)
 	if err != nil {
 		return nil, fmt.Errorf("disable terminal echo: %w", err)
 	}
 	defer func() { err = errors.Join(err, restoreEcho()) }()
+
 	stop := context.AfterFunc(ctx, func() { tty.SetReadDeadline(time.Unix(1, 0)) }) // without deadline support, the read ends at Enter
 	defer stop()
 	fmt.Fprint(tty, prompt)
 	text, err := bufio.NewReader(tty).ReadString('\n')
+
 	fmt.Fprintln(tty) // the user's newline was not echoed
 	if ctx.Err() != nil || err != nil {
 		return nil, errors.New("no password was entered")
@@ -42,11 +45,13 @@ func disableEcho(tty *os.File) (restore func() error, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var was unix.Termios
 	change := func(do func(fd int) error) error {
 		var failed error
 		return errors.Join(raw.Control(func(fd uintptr) { failed = do(int(fd)) }), failed)
 	}
+
 	err = change(func(fd int) error {
 		now, err := unix.IoctlGetTermios(fd, unix.TCGETS)
 		if err != nil {

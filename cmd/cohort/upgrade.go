@@ -37,6 +37,7 @@ With --all, each node switches to the binary that it has installed, one at a
 time, and with the checks of "cohort reload --all". A node must run its new
 version for the time of --settle before the next one is upgraded.`,
 	}
+
 	c.runUpgrade(cmd, &r)
 	cmd.Flags().StringVar(&r.Binary, "binary", "", "path of the new binary `file`")
 	_ = cmd.MarkFlagFilename("binary") // fails for unknown flags only
@@ -63,6 +64,7 @@ one. After each, the changed daemons and applications must stay healthy for the
 time of --settle, and new upstreams must accept a connection. Otherwise the
 command stops, says how to go back, and exits with code 1.`,
 	}
+
 	c.runUpgrade(cmd, &api.UpgradeRequest{Reload: true})
 	return cmd
 }
@@ -102,20 +104,24 @@ func (c *cli) requestUpgrade(ctx context.Context, r api.UpgradeRequest) (rollout
 	if err != nil {
 		return rollout.Outcome{}, err
 	}
+
 	if r.Binary != "" {
 		r.Binary, err = filepath.Abs(r.Binary)
 		if err != nil { // the node has a different working directory
 			return rollout.Outcome{}, err
 		}
 	}
+
 	before, err := node.Status(ctx)
 	if err != nil {
 		return rollout.Outcome{}, err
 	}
+
 	u, err := node.Upgrade(ctx, r)
 	if err != nil {
 		return rollout.Outcome{}, err
 	}
+
 	after, err := rollout.WaitUpgraded(ctx, node.Status, before)
 	if err != nil {
 		return rollout.Outcome{}, err
@@ -128,18 +134,22 @@ func printUpgradeResult(w io.Writer, outcome rollout.Outcome, reload bool) {
 	if !reload {
 		what = describeVersions(outcome)
 	}
+
 	fmt.Fprintf(w, "node %s\t%s in process %d, %s\n", outcome.Node, what, outcome.PID, outcome.Gap.Round(time.Millisecond))
 	fmt.Fprintf(w, "method\t%s: %s\n", outcome.Method, outcome.Reason)
 	for _, l := range outcome.Legions {
 		fmt.Fprintf(w, "legion %s\tkept\n", l)
 	}
+
 	fmt.Fprintf(w, "daemons\t%d kept\n", outcome.Daemons)
 	if outcome.AbortedRequests > 0 {
 		fmt.Fprintf(w, "requests\t%d aborted\n", outcome.AbortedRequests)
 	}
+
 	for _, l := range outcome.Changed {
 		fmt.Fprintf(w, "changed\t%s\n", l)
 	}
+
 	for _, l := range outcome.Lost {
 		fmt.Fprintf(w, "lost\t%s\n", l)
 	}

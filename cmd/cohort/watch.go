@@ -58,6 +58,7 @@ func showSamples(ctx context.Context, out io.Writer, asJSON, verbose bool, fetch
 	if tty := asTerminal(out); tty != nil && !asJSON {
 		return drawSamples(&screen{tty: tty}, samples, verbose)
 	}
+
 	lines := json.NewEncoder(out)
 	lines.SetEscapeHTML(false)
 	for s := range samples {
@@ -91,6 +92,7 @@ func pollStatus(ctx context.Context, fetch func(context.Context) (api.Status, er
 		if ctx.Err() != nil {
 			return
 		}
+
 		s := statusSample{at: time.Now()}
 		if err == nil {
 			redactPasswords(status)
@@ -105,11 +107,13 @@ func pollStatus(ctx context.Context, fetch func(context.Context) (api.Status, er
 				s.err = &api.Error{Kind: api.Unreachable, Message: err.Error()}
 			}
 		}
+
 		select {
 		case samples <- s:
 		case <-ctx.Done():
 			return
 		}
+
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -141,6 +145,7 @@ func drawSamples(s *screen, samples <-chan statusSample, verbose bool) (err erro
 		if err := s.draw(text); err != nil {
 			return err
 		}
+
 		select {
 		case sample, ok := <-samples:
 			if !ok {

@@ -127,9 +127,11 @@ func Grace(reason Reason, d Deadline, now clock.Reading, requested time.Duration
 	case Expired:
 		grace = t.Soft - t.Kill
 	}
+
 	if d.Forever {
 		return t.Grace
 	}
+
 	grace = min(grace, d.UntilKill(now))
 	if hasUnlordHooks {
 		reserve := min(t.Soft/4, (t.Soft-t.Kill)/2)

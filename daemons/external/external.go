@@ -56,9 +56,11 @@ func FindArgs(argv []string) string {
 		if startsWork(name, args) {
 			return name
 		}
+
 		if c := slices.IndexFunc(args, isCommandOption); slices.Contains(shells, name) && c >= 0 && c+1 < len(args) {
 			return Find(args[c+1])
 		}
+
 		takesValue := mayTakeValue(word) || slices.Contains(operandWrappers, name)
 		isNumber := strings.IndexAny(word, "0123456789") == 0
 		if !isValue && !takesValue && !isNumber && !strings.ContainsAny(word, "=<>") && !slices.Contains(wrappers, name) {
@@ -88,6 +90,7 @@ func startsWork(program string, args []string) bool {
 	case program == "systemctl" && has("enable") && has("--now"):
 		return true
 	}
+
 	for i, arg := range args {
 		if slices.Contains(startVerbs[program], arg) {
 			return arg != "exec" || !has("reload") // as in docker exec proxy nginx -s reload
@@ -110,6 +113,7 @@ func splitCommands(text string) [][]string {
 			word = nil
 		}
 	}
+
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
 		case c == '\\' && quote != '\'' && i+1 < len(text):
@@ -130,6 +134,7 @@ func splitCommands(text string) [][]string {
 			word = append(word, c)
 		}
 	}
+
 	endWord()
 	return commands
 }

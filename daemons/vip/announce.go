@@ -18,10 +18,12 @@ func (linuxKernel) announce(a Address) error {
 	if err != nil {
 		return err
 	}
+
 	mac := link.Attrs().HardwareAddr
 	if len(mac) != 6 {
 		return nil
 	}
+
 	to := &unix.SockaddrLinklayer{Ifindex: link.Attrs().Index, Halen: 6}
 	var packet []byte
 	if ip := a.Prefix.Addr(); ip.Is4() {
@@ -32,6 +34,7 @@ func (linuxKernel) announce(a Address) error {
 		packet = neighborAdvertisement(ip, mac)
 		to.Protocol, to.Addr = networkOrder(unix.ETH_P_IPV6), [8]byte{0x33, 0x33, 0, 0, 0, 1} // all nodes
 	}
+
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return os.NewSyscallError("open packet socket", err)

@@ -119,6 +119,7 @@ func (k *Keeper) hold() error {
 			if err != nil {
 				return fmt.Errorf("set floating IP %s: %w", a, err)
 			}
+
 			switch {
 			case present && !seen[i]:
 				seen[i] = true
@@ -130,6 +131,7 @@ func (k *Keeper) hold() error {
 				unannounced[i] = announcements
 				k.report(Event{Text: "floating IP was missing and is restored: " + a.String(), Warn: true}, nil)
 			}
+
 			if present && unannounced[i] > 0 && (added || !renewed) {
 				unannounced[i]--
 				if err := k.kernel.announce(a); err != nil {
@@ -137,6 +139,7 @@ func (k *Keeper) hold() error {
 				}
 			}
 		}
+
 		select {
 		case <-k.stop:
 			return nil

@@ -34,11 +34,13 @@ func set(request func(netlink.Link, *netlink.Addr) error, a Address, lifetime in
 	if err != nil {
 		return err
 	}
+
 	ip := a.Prefix.Addr()
 	addr := &netlink.Addr{
 		IPNet:     &net.IPNet{IP: ip.AsSlice(), Mask: net.CIDRMask(a.Prefix.Bits(), ip.BitLen())},
 		LinkIndex: index, ValidLft: lifetime, PreferedLft: lifetime,
 	}
+
 	if ip.Is6() {
 		// Without NOPREFIXROUTE, the kernel would apply the lifetime to the machine's own route for the prefix.
 		addr.Flags = unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE
@@ -75,6 +77,7 @@ func queryInterface(name string, ioctl uint) (*unix.Ifreq, error) {
 	if err != nil {
 		return nil, fmt.Errorf("look up interface %s: %w", name, err)
 	}
+
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err == nil {
 		defer unix.Close(fd)
@@ -92,10 +95,12 @@ func Remove(addrs []Address) error {
 	if len(addrs) == 0 {
 		return nil
 	}
+
 	present, err := listAddresses()
 	if err != nil {
 		return fmt.Errorf("remove floating IPs: %w", err)
 	}
+
 	var errs []error
 	for _, p := range present {
 		for _, a := range addrs {
@@ -127,17 +132,21 @@ func CheckHost(addrs []Address) error {
 	if len(addrs) == 0 {
 		return nil
 	}
+
 	var sets [2]unix.CapUserData
 	if err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]); err != nil {
 		return fmt.Errorf("legion-vip: read capabilities: %w", err)
 	}
+
 	if err := checkCapabilities(sets[0].Effective); err != nil {
 		return err
 	}
+
 	present, err := listAddresses()
 	if err != nil {
 		return fmt.Errorf("legion-vip: list addresses: %w", err)
 	}
+
 	for _, a := range addrs {
 		index, err := interfaceIndex(a.Interface)
 		if err != nil {
@@ -159,12 +168,14 @@ func checkCapabilities(effective uint32) error {
 	if effective&(1<<unix.CAP_NET_ADMIN) == 0 {
 		missing = append(missing, "CAP_NET_ADMIN")
 	}
+
 	if effective&(1<<unix.CAP_NET_RAW) == 0 {
 		missing = append(missing, "CAP_NET_RAW")
 	}
 	if len(missing) == 0 {
 		return nil
 	}
+
 	return fmt.Errorf("legion-vip: the node lacks %s; run it as root without the uid option, "+
 		"or use systemd's AmbientCapabilities or docker's --cap-add",
 		strings.Join(missing, " and "))

@@ -31,6 +31,7 @@ func Parse(s string) (Address, error) {
 	if len(words) != 2 {
 		return Address{}, errors.New("expected ADDRESS/PREFIX INTERFACE, such as 192.0.2.10/24 eth0")
 	}
+
 	prefix, err := netip.ParsePrefix(words[0])
 	switch {
 	case err != nil || prefix.Bits() == 0:

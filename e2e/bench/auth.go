@@ -27,19 +27,23 @@ func basicLogins(keys string) setup {
 		if err != nil {
 			return nil, err
 		}
+
 		if err := os.WriteFile(e.path("users"), []byte(testservers.User+":"+string(hash)+"\n"), 0o600); err != nil {
 			return nil, err
 		}
+
 		stack := auth.New(auth.Config{})
 		e.onClose(func() { stack.Close() })
 		rules := []router.Rule{
 			{Chain: "route", Kind: router.KindRun, Action: "basicauth:R," + e.path("users") + keys, Where: "bench.ini:1"},
 			{Chain: "route", Kind: router.KindRun, Action: "return:204", Where: "bench.ini:2"},
 		}
+
 		handler, err := router.Compile(rules, router.Builtins().With(auth.Basic(stack)), slog.New(slog.DiscardHandler))
 		if err != nil {
 			return nil, err
 		}
+
 		req, err := http.NewRequest(http.MethodGet, "/", nil)
 		return sequential(func() error {
 			req.Header.Set("Authorization", authorization)
@@ -72,13 +76,16 @@ func loginRow(id, title string, authServer func(dir, addr string) (*exec.Cmd, er
 			if err != nil {
 				return nil, err
 			}
+
 			if err := e.start(cmd); err != nil {
 				return nil, err
 			}
+
 			addrs, err := gateway(fmt.Sprintf(rule, addr))(e)
 			if err != nil {
 				return nil, err
 			}
+
 			err = e.await(func(ctx context.Context) error {
 				return expectStatus(ctx, addrs[0], "Authorization", authorization, http.StatusOK)
 			})
@@ -91,6 +98,7 @@ func loginRow(id, title string, authServer func(dir, addr string) (*exec.Cmd, er
 			}, err
 		}
 	}
+
 	ours := func(rule string) server {
 		return cohortGateway(1, "auth-throttle = off", rule+cacheOff, "route-run = return:200")
 	}

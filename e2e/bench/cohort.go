@@ -35,6 +35,7 @@ func startCohort(e *env, n int, lines ...string) (*cohortCluster, error) {
 	for i := range n {
 		c.names, c.addrs, c.http = append(c.names, fmt.Sprintf("b%d", i)), append(c.addrs, freeAddr()), append(c.http, freeAddr())
 	}
+
 	for i, name := range c.names {
 		config := fmt.Sprintf("[cohort]\nnode = %s\ndata = DIR/%[1]s\ndisable-logging = %t\n", name, !e.cohortLog)
 		if e.cohortTLS {
@@ -42,10 +43,12 @@ func startCohort(e *env, n int, lines ...string) (*cohortCluster, error) {
 		} else {
 			config += "http-socket = " + c.http[i] + "\n"
 		}
+
 		if n > 1 {
 			config += fmt.Sprintf("cluster = %s\ncluster-join = %s\ncluster-expect = %d\ncluster-secret = %s\n",
 				c.addrs[i], strings.Join(c.addrs, ","), n, benchSecret)
 		}
+
 		config += strings.ReplaceAll(strings.Join(lines, "\n"), "NODE_INDEX", fmt.Sprint(i))
 		if err := e.startWithConfig(config, e.binary, "run"); err != nil {
 			return nil, err
@@ -114,6 +117,7 @@ func (c *cohortCluster) connect(node int) (writeFunc, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c.env.onClose(func() { peer.Close() })
 	client, seq := fmt.Sprintf("bench-%d", c.clients), uint64(0)
 	return func(ctx context.Context, key string) error {
@@ -124,10 +128,12 @@ func (c *cohortCluster) connect(node int) (writeFunc, error) {
 			if err != nil {
 				return err
 			}
+
 			if len(b) == 2 && b[0] == noLeader { // an election is in progress; retrying is safe because the batch is deduplicated
 				time.Sleep(10 * time.Millisecond)
 				continue
 			}
+
 			r, ok := op.ParseResults(nil, b[min(1, len(b)):], 1)
 			if !ok || len(r) != 1 || r[0].Code != op.OK {
 				return fmt.Errorf("unexpected reply % x", b)

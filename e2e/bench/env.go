@@ -160,6 +160,7 @@ func procSum(pid int, file, pattern string) (float64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
 	for _, list := range lists {
 		children, _ := os.ReadFile(list) // the thread may have exited

@@ -35,6 +35,7 @@ func etcdStore(flags ...string) storeFunc {
 		if err := writeCerts(e.dir); err != nil {
 			return nil, err
 		}
+
 		c := &etcdCluster{env: e}
 		var peers, initial []string
 		for i := range 3 {
@@ -42,6 +43,7 @@ func etcdStore(flags ...string) storeFunc {
 			peers = append(peers, "https://"+freeAddr())
 			initial = append(initial, fmt.Sprintf("e%d=%s", i, peers[i]))
 		}
+
 		for i, endpoint := range c.endpoints {
 			name := fmt.Sprintf("e%d", i)
 			cmd := exec.Command("etcd", "--name", name, "--data-dir", e.path(name),
@@ -54,6 +56,7 @@ func etcdStore(flags ...string) storeFunc {
 				return nil, err
 			}
 		}
+
 		for i := range c.endpoints {
 			client, err := c.dial(i)
 			if err != nil {
@@ -105,31 +108,38 @@ func writeCerts(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	ca := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "bench"}, IsCA: true, BasicConstraintsValid: true,
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour), KeyUsage: x509.KeyUsageCertSign,
 	}
+
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return err
 	}
+
 	leaf := &x509.Certificate{
 		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "node"}, NotBefore: ca.NotBefore, NotAfter: ca.NotAfter,
 		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, KeyUsage: x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
+
 	caDER, err := x509.CreateCertificate(rand.Reader, ca, ca, &caKey.PublicKey, caKey)
 	if err != nil {
 		return err
 	}
+
 	leafDER, err := x509.CreateCertificate(rand.Reader, leaf, ca, &key.PublicKey, caKey)
 	if err != nil {
 		return err
 	}
+
 	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return err
 	}
+
 	for _, f := range []struct {
 		name, kind string
 		der        []byte

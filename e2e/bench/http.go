@@ -96,16 +96,19 @@ func (l httpLoad) on(start server) setup {
 		if err != nil {
 			return nil, err
 		}
+
 		// wrk counts only the statuses from 400 up, and does not distinguish them.
 		want := http.StatusOK
 		if l.refused {
 			want = http.StatusTooManyRequests
 		}
+
 		for _, addr := range addrs {
 			if err := e.await(func(ctx context.Context) error { return expectStatus(ctx, addr, keyHeader, "key-1", want) }); err != nil {
 				return nil, err
 			}
 		}
+
 		return func(d time.Duration) (float64, error) {
 			r, err := l.wrk(e, addrs, d)
 			if err != nil {
@@ -171,20 +174,24 @@ func (l httpLoad) wrk(e *env, addrs []string, d time.Duration, flags ...string) 
 	if err := os.WriteFile(e.path("wrk.lua"), []byte(wrkScript), 0o644); err != nil {
 		return r, err
 	}
+
 	url := "http://" + addrs[0] + requestPath
 	if l.tls {
 		url = "https://" + addrs[0] + requestPath
 	}
+
 	args := append(flags, "-t", strconv.Itoa(len(addrs)), "-c", strconv.Itoa(l.connections), "-d", strconv.Itoa(max(1, int(d.Seconds()))),
 		"--timeout", "10", "-s", e.path("wrk.lua"), url, "--", cmp.Or(l.requestFile, strconv.Itoa(l.keys)))
 	for _, addr := range addrs {
 		_, port, _ := strings.Cut(addr, ":")
 		args = append(args, port)
 	}
+
 	out, err := exec.CommandContext(e.ctx, "wrk", args...).CombinedOutput()
 	if err != nil {
 		return r, fmt.Errorf("wrk: %w: %s", err, out)
 	}
+
 	_, result, _ := strings.Cut(string(out), "\nresult")
 	if _, err := fmt.Sscan(result, &r.requests, &r.seconds, &r.refused, &r.failed); err != nil || r.requests == 0 {
 		return r, fmt.Errorf("wrk: %s", out)

@@ -118,6 +118,7 @@ func slowDiskLatency(start requester, next arrivals) setup {
 					x.answered = time.Now()
 				})
 			}
+
 			wg.Wait()
 			return medianLatency(exchanges[warmUpRequests:])
 		}, err

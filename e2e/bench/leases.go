@@ -94,6 +94,7 @@ func lockHandovers(e *env) (measureFunc, error) {
 		contenders = 16
 		runTime    = time.Minute
 	)
+
 	c, err := startLegions(e, legions)
 	return func(time.Duration) (float64, error) {
 		var wg sync.WaitGroup

@@ -94,6 +94,7 @@ func haproxyLimiter(limit int) server {
 		for _, name := range names {
 			peers += fmt.Sprintf("\tpeer %s %s\n", name, freeAddr())
 		}
+
 		for _, name := range names {
 			addr := freeAddr()
 			if _, err := e.serve(addr, fmt.Sprintf(haproxyConfig, name, peers, addr, limit), "haproxy", "-db", "-f"); err != nil {
@@ -101,6 +102,7 @@ func haproxyLimiter(limit int) server {
 			}
 			all = append(all, addr)
 		}
+
 		for i, source := range names {
 			if err := expectStatus(e.ctx, all[i], keyHeader, "from-"+source, http.StatusOK); err != nil {
 				return nil, err
@@ -122,9 +124,11 @@ func haproxyCounted(socket, key string) error {
 		return err
 	}
 	defer c.Close()
+
 	if _, err := fmt.Fprintf(c, "show table limited key %s\n", key); err != nil {
 		return err
 	}
+
 	table, err := io.ReadAll(c)
 	if err == nil && !strings.Contains(string(table), "http_req_rate(60000)=1\n") {
 		return fmt.Errorf("the table contains %q", table)
@@ -175,6 +179,7 @@ func cohortOverAdmission(limit int) setup {
 		if err != nil {
 			return nil, err
 		}
+
 		burst, err := overAdmission(func(e *env) ([]string, error) { return c.http, e.awaitListeners(c.http...) }, limit)(e)
 		withinLimit := func(d time.Duration) (float64, error) {
 			ratio, err := burst(d)
@@ -183,13 +188,16 @@ func cohortOverAdmission(limit int) setup {
 			}
 			return ratio, err
 		}
+
 		if e.binary == *before {
 			return withinLimit, err
 		}
+
 		return func(d time.Duration) (float64, error) {
 			if err := e.await(c.makeBusy); err != nil {
 				return 0, err
 			}
+
 			first, err1 := c.allowedFromMemory(e.ctx)
 			ratio, err2 := withinLimit(d)
 			last, err3 := c.allowedFromMemory(e.ctx)
@@ -218,6 +226,7 @@ func (c *cohortCluster) makeBusy(ctx context.Context) error {
 	if err := errors.Join(err1, err2, err3); err != nil {
 		return err
 	}
+
 	for i, name := range c.names {
 		if first[i] == last[i] {
 			return fmt.Errorf("node %s admits no request from memory", name)

@@ -60,19 +60,23 @@ func run(ctx context.Context) error {
 	if *render {
 		return benchreport.Update(docsDir, mainIDs())
 	}
+
 	wanted, err := regexp.Compile(*only)
 	if err != nil {
 		return fmt.Errorf("parse -only: %w", err)
 	}
+
 	selected := slices.DeleteFunc(slices.Concat(mainRows, otherRows, diskRows(10), diskRows(100), diskRows(1000)), func(r row) bool { return !wanted.MatchString(r.id) })
 	if len(selected) == 0 || *rounds < 1 {
 		return errors.New("nothing to measure; check -only and -rounds")
 	}
+
 	dir, err := os.MkdirTemp("", "cohort-bench-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	binary := filepath.Join(dir, "cohort")
 	build := exec.CommandContext(ctx, "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", binary, "./cmd/cohort")
 	build.Dir, build.Env = repoRoot, append(os.Environ(), "CGO_ENABLED=0")
@@ -91,6 +95,7 @@ func run(ctx context.Context) error {
 			fmt.Printf("%s: %s\n", r.id, r.title)
 			merged.others = append(merged.others, r.others...)
 		}
+
 		sides, err := merged.measure(ctx, binary)
 		if ctx.Err() != nil {
 			return errors.New("interrupted")
@@ -98,6 +103,7 @@ func run(ctx context.Context) error {
 		if err != nil {
 			fmt.Printf("  %v\n", err)
 		}
+
 		for _, r := range group {
 			result := r.result(sides)
 			fmt.Printf("  %s\n", result.Summary())
@@ -111,6 +117,7 @@ func run(ctx context.Context) error {
 			}
 		}
 	}
+
 	if len(unmet) > 0 {
 		return errors.New(strings.Join(unmet, ", "))
 	}
@@ -193,6 +200,7 @@ func (r row) measure(ctx context.Context, binary string) ([]benchreport.Side, er
 		}
 		defer envs[i].close()
 	}
+
 	measures := make([]measureFunc, len(sides))
 	results := make([]benchreport.Side, len(sides))
 	start := func(i int) (err error) {
@@ -202,17 +210,20 @@ func (r row) measure(ctx context.Context, binary string) ([]benchreport.Side, er
 		measures[i], err = sides[i].setup(envs[i])
 		return err
 	}
+
 	warmUp := func(i int) (err error) {
 		if !r.noWarmUp {
 			_, err = measures[i](time.Second)
 		}
 		return err
 	}
+
 	record := func(i int) error {
 		value, err := measures[i](*duration)
 		results[i] = benchreport.Side{Name: sides[i].name, Values: append(results[i].Values, value)}
 		return err
 	}
+
 	stop := func(i int) error { envs[i].close(); return nil }
 	// eachSide runs the steps for one side after the other.
 	eachSide := func(steps ...func(i int) error) error {
@@ -236,6 +247,7 @@ func (r row) measure(ctx context.Context, binary string) ([]benchreport.Side, er
 			return nil, err
 		}
 	}
+
 	for round := range *rounds {
 		if err := eachSide(steps...); err != nil {
 			return nil, err

@@ -42,6 +42,7 @@ func openLoop(e *env, addrs []string, perSecond int, key func() string, during f
 			time.Sleep(time.Until(started.Add(time.Duration(i+1) * time.Second / time.Duration(perSecond))))
 		}
 	})
+
 	err := during()
 	stop()
 	wg.Wait()
@@ -77,6 +78,7 @@ func twiceTheLimit(limit int) setup {
 			if err != nil {
 				return 0, err
 			}
+
 			var admitted []*exchange
 			measured := 0
 			for _, x := range exchanges {
@@ -89,12 +91,14 @@ func twiceTheLimit(limit int) setup {
 					measured++
 				}
 			}
+
 			if peak := peakCount(admitted, time.Second); peak > limit {
 				return 0, fmt.Errorf("THE LIMIT WAS EXCEEDED: admitted %d requests in one second, with a limit of %d", peak, limit)
 			}
 			if due := 2 * periods * limit; measured < due*9/10 {
 				return 0, fmt.Errorf("the machine is too slow for this load: %d of %d requests were answered in time", measured, due)
 			}
+
 			// A build must not gain by refusing. The margin is for the window, which slides in steps.
 			if due := (1 + periods) * limit; len(admitted) < due*9/10 {
 				return 0, fmt.Errorf("admitted only %d requests, although the limit permits %d", len(admitted), due)
@@ -126,15 +130,18 @@ func waitingForElection(e *env) (measureFunc, error) {
 		perSecond = 1000
 		slow      = 250 * time.Millisecond // far above the time of a commit, and far below that of an election
 	)
+
 	c, err := startCohort(e, 3, limitRules(coldLimit, "m")...)
 	if err != nil {
 		return nil, err
 	}
+
 	return func(time.Duration) (float64, error) {
 		leader, err := c.leader(e.ctx)
 		if err != nil {
 			return 0, err
 		}
+
 		var stopped, elected time.Time
 		key := func() string { return fmt.Sprintf("key-%d", 1+rand.IntN(manyKeys.keys)) }
 		exchanges, err := openLoop(e, slices.Delete(slices.Clone(c.http), leader, leader+1), perSecond, key, func() error {
@@ -142,9 +149,11 @@ func waitingForElection(e *env) (measureFunc, error) {
 			if current, err := c.leader(e.ctx); err != nil || current != leader {
 				return errors.Join(errors.New("the leader changed before it was stopped"), err)
 			}
+
 			if err := e.procs[leader].Process.Signal(syscall.SIGSTOP); err != nil {
 				return err
 			}
+
 			stopped = time.Now()
 			return e.await(func(ctx context.Context) error {
 				elected = time.Now()
@@ -158,6 +167,7 @@ func waitingForElection(e *env) (measureFunc, error) {
 		if err != nil {
 			return 0, err
 		}
+
 		var total, waited float64
 		for _, x := range exchanges {
 			// A later request could wait for the election without being slow.
@@ -168,6 +178,7 @@ func waitingForElection(e *env) (measureFunc, error) {
 				}
 			}
 		}
+
 		if total == 0 {
 			return 0, fmt.Errorf("the election took only %v", elected.Sub(stopped))
 		}

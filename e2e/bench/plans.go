@@ -24,9 +24,11 @@ func startWithPlans(e *env, prefix string, n int) (*cohortCluster, error) {
 	for i := 1; i <= n; i++ {
 		fmt.Fprintf(&file, "%s%d,%s,Customer %[2]d <billing@c%[2]d.example>\n", prefix, i, plans[i%len(plans)])
 	}
+
 	if err := os.WriteFile(e.path("keys.csv"), file.Bytes(), 0o600); err != nil {
 		return nil, err
 	}
+
 	lines := limitRules(coldLimit, "m")
 	for i, name := range plans {
 		lines = append(lines, fmt.Sprintf("limit-plan = bench name=%s,rate=%d/m", name, (i+2)*coldLimit))
@@ -135,6 +137,7 @@ func assignmentMemory(interrupt interruption) setup {
 		if err != nil {
 			return nil, err
 		}
+
 		empty, err := residentMB(e.procs)
 		return func(time.Duration) (float64, error) {
 			if err := c.importKeys(manyAssignments); err != nil {

@@ -21,10 +21,12 @@ func redisLimiter(backend func(e *env) (addr string, err error), limit int) serv
 		if err != nil {
 			return nil, err
 		}
+
 		self, err := os.Executable()
 		if err != nil {
 			return nil, err
 		}
+
 		for range 3 {
 			addr := freeAddr()
 			if err := e.start(exec.Command(self, redisFrontend, addr, redisAddr, strconv.Itoa(limit))); err != nil {
@@ -46,9 +48,11 @@ func durableRedis(e *env) (addr string, err error) {
 	if addr, err = startRedis(e, durable); err != nil {
 		return "", err
 	}
+
 	if _, err := startRedis(e, durable+"\nreplicaof "+strings.Replace(addr, ":", " ", 1)); err != nil {
 		return "", err
 	}
+
 	primary := redis.NewClient(&redis.Options{Addr: addr})
 	defer primary.Close()
 	return addr, e.await(func(ctx context.Context) error {
@@ -80,6 +84,7 @@ func serveRedisFrontend(addr, redisAddr, perMinute string) error {
 	if err != nil {
 		return err
 	}
+
 	// The pool is large enough that no request waits for a connection.
 	limiter := redis_rate.NewLimiter(redis.NewClient(&redis.Options{Addr: redisAddr, PoolSize: manyKeys.connections}))
 	return http.ListenAndServe(addr, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -34,16 +34,19 @@ func writes(start storeFunc, connections int) setup {
 		if err != nil {
 			return nil, err
 		}
+
 		clients := make([]writeFunc, connections)
 		for i := range clients {
 			if clients[i], err = s.connect(i % 3); err != nil {
 				return nil, err
 			}
 		}
+
 		keys := make([]string, 1000)
 		for i := range keys {
 			keys[i] = fmt.Sprintf("key-%04d", i)
 		}
+
 		return func(d time.Duration) (float64, error) {
 			ctx, cancel := context.WithTimeout(e.ctx, d+10*time.Second)
 			defer cancel()
@@ -85,6 +88,7 @@ func failover(start storeFunc) setup {
 		if err != nil {
 			return nil, err
 		}
+
 		return func(time.Duration) (float64, error) {
 			var wg sync.WaitGroup
 			defer wg.Wait()
@@ -93,11 +97,13 @@ func failover(start storeFunc) setup {
 			if err := inParallel(3, func(node int) error { return s.write(ctx, node) }); err != nil {
 				return 0, err
 			}
+
 			e.sleep(time.Second + rand.N(time.Second)) // the kill must not have a fixed phase relative to the timers
 			leader, err := s.leader(ctx)
 			if err != nil {
 				return 0, err
 			}
+
 			killed := time.Now()
 			kill(e.procs[leader])
 			committed := make(chan time.Duration, 1)
@@ -110,6 +116,7 @@ func failover(start storeFunc) setup {
 						}
 					}
 				})
+
 				select {
 				case took := <-committed:
 					return took.Seconds(), nil
@@ -144,6 +151,7 @@ func idle(start storeFunc, file, pattern string, value func(previous, current fl
 		if _, err := start(e); err != nil {
 			return nil, err
 		}
+
 		previous, sampled := make([]float64, len(e.procs)), time.Now()
 		return func(time.Duration) (worst float64, err error) {
 			e.sleep(time.Until(sampled.Add(idleInterval)))

@@ -33,18 +33,21 @@ func listings(start server, n int) setup {
 				return nil, err
 			}
 		}
+
 		addrs, err := start(e)
 		return sequential(func() error {
 			req, err := http.NewRequestWithContext(e.ctx, "PROPFIND", "http://"+addrs[0]+"/", strings.NewReader(fourProperties))
 			if err != nil {
 				return err
 			}
+
 			req.Header.Set("Depth", "1")
 			resp, err := http.DefaultClient.Do(req)
 			if err != nil {
 				return err
 			}
 			defer resp.Body.Close()
+
 			body, err := io.ReadAll(resp.Body)
 			if got := strings.Count(string(body), "</D:href>"); err == nil && got != n+1 {
 				return fmt.Errorf("status %d, %d of %d entries", resp.StatusCode, got, n+1)
@@ -75,12 +78,14 @@ func upload(e *env) (measureFunc, error) {
 		if err != nil {
 			return err
 		}
+
 		req.ContentLength = uploadSize
 		resp, err := http.DefaultClient.Do(req)
 		if err != nil {
 			return err
 		}
 		resp.Body.Close()
+
 		if resp.StatusCode/100 != 2 {
 			return fmt.Errorf("PUT: %s", resp.Status)
 		}
@@ -96,6 +101,7 @@ func plainCopy(e *env) (measureFunc, error) {
 			return err
 		}
 		defer l.Close()
+
 		sent := make(chan error, 1)
 		go func() {
 			c, err := net.Dial("tcp", l.Addr().String())
@@ -105,11 +111,13 @@ func plainCopy(e *env) (measureFunc, error) {
 			}
 			sent <- err
 		}()
+
 		in, err := l.Accept()
 		if err != nil {
 			return err
 		}
 		defer in.Close()
+
 		out, err := os.Create(e.path("big"))
 		if err != nil {
 			return err

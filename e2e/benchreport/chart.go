@@ -40,6 +40,7 @@ func chart(rows []Row) string {
 		fmt.Fprintf(&body, "<g transform=\"translate(%d %d)\">\n%s</g>\n", margin+i%2*panelWidth, top, panel(r))
 		bottom = max(bottom, top+(len(r.Sides)+3)*lineHeight)
 	}
+
 	width := 2*panelWidth + margin
 	return fmt.Sprintf(`<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d" role="img">
 <title>Benchmark results of cohort and other products</title>
@@ -65,10 +66,12 @@ func panel(r Row) string {
 			goal *= median(r.values(Cohort)) / median(r.judged())
 		}
 	}
+
 	longest := goal
 	for _, s := range r.Sides {
 		longest = max(longest, median(s.Values))
 	}
+
 	scale := barWidth / cmp.Or(longest, 1)
 	for i, s := range r.Sides {
 		y, length := (i+2)*lineHeight, median(s.Values)*scale

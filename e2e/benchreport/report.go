@@ -154,6 +154,7 @@ func Format(v float64, unit string) string {
 	case v >= 10:
 		text = fmt.Sprintf("%.1f", v)
 	}
+
 	if unit == "" || unit == "/s" {
 		return text + unit
 	}
@@ -184,6 +185,7 @@ func Update(docs string, ids []string, measured ...Row) error {
 	if err != nil {
 		return err
 	}
+
 	all := slices.Concat(measured, saved)
 	var rows []Row
 	for _, id := range ids {
@@ -191,10 +193,12 @@ func Update(docs string, ids []string, measured ...Row) error {
 			rows = append(rows, all[i])
 		}
 	}
+
 	files, err := generate(docs, rows)
 	if err != nil {
 		return err
 	}
+
 	for name, text := range files {
 		if err := os.WriteFile(filepath.Join(docs, name), []byte(text), 0o644); err != nil {
 			return err
@@ -224,15 +228,18 @@ func generate(docs string, rows []Row) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	head, rest, _ := strings.Cut(string(page), tableStart)
 	_, tail, ok := strings.Cut(rest, tableEnd)
 	if !ok {
 		return nil, fmt.Errorf("%s does not contain the lines %q and %q", pageFile, tableStart, tableEnd)
 	}
+
 	data, err := json.MarshalIndent(results{resultsVersion, rows}, "", "  ")
 	if err != nil {
 		return nil, err
 	}
+
 	return map[string]string{
 		resultsFile: string(data) + "\n",
 		chartFile:   chart(rows),
@@ -258,6 +265,7 @@ func table(rows []Row) string {
 			conditions = append(conditions, condition)
 		}
 	}
+
 	if len(conditions) == 0 {
 		return text
 	}

@@ -112,6 +112,7 @@ func (r *Recorder) Beat() error {
 		r.current.last.Store(int64(now))
 		r.current.first.Store(int64(now))
 	}
+
 	r.current.last.Store(int64(now))
 	r.last = now
 	return nil
@@ -138,6 +139,7 @@ func hostIdentity() (pid, start uint64, err error) {
 	if name, _ := os.ReadFile("/proc/1/comm"); string(name) != "cohort-init\n" {
 		return procIdentity("/proc")
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -147,6 +149,7 @@ func hostIdentity() (pid, start uint64, err error) {
 		}
 		pid, start, err = procIdentity("/proc")
 	}()
+
 	<-done
 	return pid, start, err
 }

@@ -55,6 +55,7 @@ func Lifetimes(spans []Span) []Span {
 		pid   int
 		start uint64
 	}
+
 	lives := map[process]Span{}
 	for _, s := range spans {
 		key := process{s.Epoch, s.PID, s.Start}
@@ -109,6 +110,7 @@ func overlaps(spans []Span, of func(Span) (groupKey, owner string)) []Overlap {
 			group = map[string]Span{}
 			longest[groupKey] = group
 		}
+
 		var worst *Overlap
 		for other, l := range group {
 			if other == owner || l.Last < s.First {
@@ -118,6 +120,7 @@ func overlaps(spans []Span, of func(Span) (groupKey, owner string)) []Overlap {
 				worst = &o
 			}
 		}
+
 		if worst != nil {
 			out = append(out, *worst)
 		}

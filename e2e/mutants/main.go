@@ -39,35 +39,42 @@ func run(only, pkg, workload string, list, verbose bool) error {
 	if err != nil {
 		return err
 	}
+
 	todo := slices.DeleteFunc(mutants(), func(m mutant) bool { return !chosen.MatchString(m.rule) || !m.changes(pkg) })
 	if len(todo) == 0 {
 		return fmt.Errorf("no mutant matches package %q and pattern %q", pkg, only)
 	}
+
 	if workload != "" {
 		for i := range todo {
 			todo[i].killedBy = randomSchedule(workload)
 		}
 	}
+
 	if list {
 		for _, m := range todo {
 			fmt.Printf("%-90s %s\n", m.rule, m.killedBy)
 		}
 		return nil
 	}
+
 	root, err := moduleRoot()
 	if err != nil {
 		return err
 	}
+
 	start := time.Now()
 	work, err := os.MkdirTemp("", "mutants-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(work)
+
 	runner := testRunner{root: root, work: work, verbose: verbose}
 	if bad := runner.runBaseline(todo, only == "" && (pkg == "" || filepath.Clean(pkg) == "legion")); bad > 0 {
 		return fmt.Errorf("%d suites fail without any mutation; fix them first", bad)
 	}
+
 	bad := runner.runMutants(todo)
 	fmt.Printf("%d mutants in %s\n", len(todo), time.Since(start).Round(time.Second))
 	if len(bad) > 0 {
@@ -107,11 +114,13 @@ func (t *testRunner) runBaseline(todo []mutant, withSimulated bool) (bad int) {
 		key := suite{pkg: m.killedBy.pkg, flags: m.killedBy.flags}
 		wanted[key] = append(wanted[key], m.killedBy.tests()...)
 	}
+
 	if withSimulated {
 		for _, rule := range simulatedRules() {
 			wanted[suite{pkg: "./legion"}] = append(wanted[suite{pkg: "./legion"}], "TestSimulationFindsBrokenRules/"+strings.ReplaceAll(rule, " ", "_"))
 		}
 	}
+
 	var mu sync.Mutex
 	parallel(slices.Collect(maps.Keys(wanted)), func(s suite) {
 		names := slices.Compact(slices.Sorted(slices.Values(wanted[s])))
@@ -155,11 +164,13 @@ func (t *testRunner) runMutant(m mutant) (problem string) {
 		t.logf("FAIL  %s: %v", m.rule, err)
 		return err.Error()
 	}
+
 	r := t.test(m.killedBy, overlay)
 	for try := 2; try <= maxAttempts && r.buildErr == nil && r.failed == nil; try++ {
 		t.logf("      %s: survived; starting attempt %d", m.rule, try)
 		r = t.test(m.killedBy, overlay)
 	}
+
 	switch {
 	case r.buildErr != nil:
 		problem = fmt.Sprintf("build failed: %v", r.buildErr)
@@ -169,6 +180,7 @@ func (t *testRunner) runMutant(m mutant) (problem string) {
 		t.logf("ok    %s: killed by %s in %s", m.rule, r.failed[0], r.took.Round(100*time.Millisecond))
 		return ""
 	}
+
 	t.logf("FAIL  %s: %s\n%s", m.rule, problem, r.tail(3000))
 	return problem
 }

@@ -46,10 +46,12 @@ func (m mutant) overlay(root, work string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	dir, err := os.MkdirTemp(work, "")
 	if err != nil {
 		return "", err
 	}
+
 	var o struct{ Replace map[string]string }
 	o.Replace = map[string]string{}
 	for name, text := range files {
@@ -59,6 +61,7 @@ func (m mutant) overlay(root, work string) (string, error) {
 		}
 		o.Replace[filepath.Join(root, name)] = to
 	}
+
 	b, err := json.Marshal(o)
 	if err != nil {
 		return "", err

@@ -7,6 +7,7 @@ func rolloutMutants() []mutant {
 		order   = "internal/rollout/order.go"
 		gate    = "internal/rollout/gate.go"
 	)
+
 	test := suite{pkg: "./internal/rollout", run: "TestRolloutStopsBadChangeAtOneNode"}
 	processes := func(run string) suite { return suite{pkg: "./e2e", run: run, flags: "-tags=integration"} }
 	return []mutant{

@@ -39,6 +39,7 @@ func (t *testRunner) test(s suite, overlay string) testResult {
 	if overlay == "" {
 		timeout = baselineTimeout
 	}
+
 	// A later -tags in s.flags replaces this one.
 	args := []string{"test", "-tags=simulation", "-count=1", "-vet=off", "-v", "-failfast", "-timeout=" + timeout, "-run=" + anchored(s.run), s.pkg}
 	args = append(args, strings.Fields(s.flags)...)
@@ -48,12 +49,14 @@ func (t *testRunner) test(s suite, overlay string) testResult {
 	if overlay != "" { // GOFLAGS also applies the mutant to binaries that the tests build
 		cmd.Env = append(cmd.Env, "GOFLAGS="+strings.TrimSpace(os.Getenv("GOFLAGS")+" -overlay="+overlay))
 	}
+
 	start := time.Now()
 	out, err := cmd.CombinedOutput()
 	r := testResult{output: string(out), took: time.Since(start)}
 	if t.verbose {
 		t.logf("%s\n%s", s, out)
 	}
+
 	var exit *exec.ExitError
 	switch {
 	case err == nil:
@@ -132,6 +135,7 @@ func parallel[T any](all []T, do func(T)) {
 			}
 		})
 	}
+
 	for _, one := range all {
 		next <- one
 	}

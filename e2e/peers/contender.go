@@ -27,12 +27,14 @@ func startContender(dir, name string, command ...string) (*contender, error) {
 		return nil, err
 	}
 	defer log.Close()
+
 	c := &contender{cmd: exec.Command(command[0], command[1:]...), log: log.Name(), exited: make(chan struct{})}
 	c.cmd.Dir, c.cmd.Stdout, c.cmd.Stderr = dir, log, log
 	c.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := c.cmd.Start(); err != nil {
 		return nil, err
 	}
+
 	go func() {
 		_ = c.cmd.Wait() // the exit status is irrelevant
 		close(c.exited)

@@ -61,6 +61,7 @@ func evaluateTrial(board *heartbeat.Board, first heartbeat.Span, next *heartbeat
 	if next == nil {
 		return trialResult{failover: fmt.Sprintf("never, in %v", waitTimeout), overlap: "-", leftover: "-"}
 	}
+
 	result := trialResult{failover: fmt.Sprintf("%.2f s", (next.First - at).Seconds()), overlap: "0", leftover: "0"}
 	for _, s := range heartbeat.Lifetimes(board.Spans()) {
 		if s.PID != first.PID {

@@ -26,11 +26,13 @@ func main() {
 		fmt.Fprintln(os.Stderr, "beat:", runDaemon(os.Args[2]))
 		os.Exit(1)
 	}
+
 	var (
 		only   = flag.String("peers", "cohort,uwsgi,etcdctl,consul", "comma-separated products to measure")
 		stall  = flag.Duration("stall", 30*time.Second, "how long the lock holder is paused")
 		cohort = flag.String("cohort", "", "path of the cohort binary; built from this tree if empty")
 	)
+
 	flag.Parse()
 	if err := run(strings.Split(*only, ","), *stall, *cohort); err != nil {
 		fmt.Fprintln(os.Stderr, "peers:", err)
@@ -43,21 +45,25 @@ func run(only []string, stall time.Duration, binary string) error {
 	if err != nil {
 		return err
 	}
+
 	dir, err := os.MkdirTemp("", "peers-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	fmt.Printf("| fault | product | failover time | overlap | leftover daemons |\n|---|---|---|---|---|\n")
 	for _, p := range products(binary) {
 		if !slices.Contains(only, p.name) {
 			continue
 		}
+
 		version, err := p.find()
 		if err != nil {
 			fmt.Printf("| | %s | not measured: %v | | |\n", p.name, err)
 			continue
 		}
+
 		for i, b := range processFaults(stall) {
 			w := filepath.Join(dir, fmt.Sprint(p.name, i))
 			if err := os.Mkdir(w, 0o755); err != nil {
@@ -101,6 +107,7 @@ func runTrial(p product, b processFault, dir, self string) (result trialResult, 
 		return result, err
 	}
 	defer board.Close()
+
 	all, err := p.start(dir, []string{self, "beat", path})
 	defer func() {
 		for _, c := range all {
@@ -111,14 +118,17 @@ func runTrial(p product, b processFault, dir, self string) (result trialResult, 
 	if err != nil {
 		return result, err
 	}
+
 	first, err := waitForSingleDaemon(board)
 	if err != nil {
 		return result, fmt.Errorf("%w; %s", err, logTails(all))
 	}
+
 	holder, err := holderOf(first.PID, all)
 	if err != nil {
 		return result, err
 	}
+
 	time.Sleep(3 * time.Second) // let the cluster stabilize
 	at := heartbeat.Now()
 	b.inject(holder)

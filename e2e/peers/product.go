@@ -47,11 +47,13 @@ func buildCohort(binary *string) error {
 	if *binary != "" {
 		return nil
 	}
+
 	f, err := os.CreateTemp("", "cohort-")
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	*binary = f.Name()
 	out, err := exec.Command("go", "build", "-o", *binary, "github.com/cohortd/cohort/cmd/cohort").CombinedOutput()
 	if err != nil {
@@ -90,9 +92,11 @@ func startCohort(binary, dir string, daemon []string) ([]*contender, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := os.WriteFile(filepath.Join(dir, "secret"), secret, 0o600); err != nil {
 		return nil, err
 	}
+
 	at := freeAddrs(3)
 	return startThree(func(i int) (*contender, error) {
 		ini := filepath.Join(dir, fmt.Sprintf("n%d.ini", i))
@@ -106,6 +110,7 @@ cluster-secret-file = %s/secret
 legion = trial %d bf-cbc:abc
 legion-attach-daemon = trial %s
 `, i, dir, i, at[i], strings.Join(at, ","), dir, 90-10*i, strings.Join(daemon, " "))
+
 		if err := os.WriteFile(ini, []byte(text), 0o600); err != nil {
 			return nil, err
 		}
@@ -124,6 +129,7 @@ func startUWSGI(dir string, daemon []string) ([]*contender, error) {
 				fmt.Fprintf(&others, "legion-node = trial %s\n", addr)
 			}
 		}
+
 		ini := filepath.Join(dir, fmt.Sprintf("u%d.ini", i))
 		text := fmt.Sprintf(`[uwsgi]
 master = true
@@ -132,6 +138,7 @@ legion = trial %s %d aes-256-cbc:0123456789abcdef0123456789abcdef 0123456789abcd
 %slegion-quorum = trial 2
 legion-attach-daemon = trial %s
 `, at[i], 90-10*i, others.String(), strings.Join(daemon, " "))
+
 		if err := os.WriteFile(ini, []byte(text), 0o600); err != nil {
 			return nil, err
 		}
@@ -148,9 +155,11 @@ func startEtcd(dir string, daemon []string) ([]*contender, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := waitForPort(at[0]); err != nil {
 		return []*contender{server}, err
 	}
+
 	all, err := startThree(func(i int) (*contender, error) {
 		return startContender(dir, fmt.Sprint("etcdctl", i), append([]string{"etcdctl", "--endpoints=" + at[0], "lock", "trial"}, daemon...)...)
 	})
@@ -165,9 +174,11 @@ func startConsul(dir string, daemon []string) ([]*contender, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := waitForPort(at[0]); err != nil {
 		return []*contender{server}, err
 	}
+
 	all, err := startThree(func(i int) (*contender, error) {
 		return startContender(dir, fmt.Sprint("lock", i), append([]string{"consul", "lock", "-http-addr", at[0], "trial"}, strings.Join(daemon, " "))...)
 	})

@@ -41,12 +41,14 @@ func report(in io.Reader, out io.Writer, n int) (failed bool, err error) {
 	var failures []string
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, 16<<20)
+
 	for lines.Scan() {
 		var e testEvent
 		if json.Unmarshal(lines.Bytes(), &e) != nil {
 			fmt.Fprintln(out, lines.Text()) // errors from the go command are not JSON
 			continue
 		}
+
 		name := e.Package + " " + e.Test
 		switch e.Action {
 		case "output", "build-output":
@@ -68,19 +70,23 @@ func report(in io.Reader, out io.Writer, n int) (failed bool, err error) {
 			}
 		}
 	}
+
 	for _, rest := range output { // tests that never finished
 		failed = true
 		printOutput(out, rest, true)
 	}
+
 	slices.SortFunc(finished, func(a, b testEvent) int { return cmp.Compare(b.Elapsed, a.Elapsed) })
 	if len(finished) == 0 {
 		fmt.Fprintln(out, "no tests ran")
 		return true, lines.Err()
 	}
+
 	fmt.Fprintln(out, "slowest tests:")
 	for _, e := range finished[:min(n, len(finished))] {
 		fmt.Fprintf(out, "%7.1f s  %s\n", e.Elapsed, e.Test)
 	}
+
 	if len(failures) > 0 {
 		fmt.Fprintf(out, "failures:\n%s", strings.Join(failures, ""))
 	}
@@ -113,6 +119,7 @@ func testMessages(output []string) (out []string) {
 			out = append(out, line)
 		}
 	}
+
 	if !any {
 		return nil
 	}

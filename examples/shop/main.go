@@ -26,6 +26,7 @@ func main() {
 			}
 			fmt.Fprintf(w, "order %d is for %s\n", number, r.Header.Get("Remote-User"))
 		}))
+
 		node.Legion("shop").OnLord(func(ctx context.Context) {
 			for ctx.Err() == nil { // on one node of the cluster at a time
 				last, _, err := orders.Get(ctx, "last")

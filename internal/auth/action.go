@@ -55,25 +55,30 @@ func (aa *authAction) run(r *router.Request) router.Verdict {
 	if user, _ := r.Var("REMOTE_USER"); user != "" {
 		return router.Next // an earlier rule has authenticated the request
 	}
+
 	header, err := authorizationHeader(r)
 	if err != nil {
 		return respondError(r, http.StatusBadRequest, err)
 	}
+
 	if header == "" {
 		if res, ok := aa.loginFromCookie(r); ok {
 			return aa.allowByCookie(r, res)
 		}
 	}
+
 	if !hasScheme(header, aa.Scheme()) {
 		if aa.next && slices.ContainsFunc(aa.laterActions(r), func(action *authAction) bool { return hasScheme(header, action.Scheme()) }) {
 			return router.Next // a later action handles this scheme
 		}
 		return aa.deny(r)
 	}
+
 	c, ok := parseAuthorization(header, aa.Scheme())
 	if !ok {
 		return aa.deny(r)
 	}
+
 	c.Remote, _ = r.Var("REMOTE_ADDR")
 	c.Secure = isSecureTransport(r.HTTP)
 	if _, err := netip.ParseAddrPort(r.HTTP.RemoteAddr); err == nil {
@@ -97,6 +102,7 @@ func (aa *authAction) applyResult(r *router.Request, c Credentials, res Result) 
 	case res.Outcome == Forbidden:
 		r.SetValue(forbiddenKey{}, res.Reason)
 	}
+
 	if !aa.next {
 		return aa.deny(r)
 	}
@@ -156,6 +162,7 @@ func (aa *authAction) laterActions(r *router.Request) (all []*authAction) {
 	if !aa.next {
 		return nil
 	}
+
 	for value := range aa.laterRules(r) {
 		action, ok := value.(*authAction)
 		if !ok {
@@ -180,9 +187,11 @@ func (aa *authAction) login(r *router.Request, c Credentials) Result {
 	case aa.countsAsFailure(r, res):
 		decision = aa.stack.throttle.recordFailure(c)
 	}
+
 	if decision.started {
 		r.Logger().Warn("too many failed logins; throttling", "rule", decision.rule.name, "client", c.Remote, "user", c.User, "duration", decision.wait)
 	}
+
 	aa.counters.count(res)
 	aa.logLogin(r, c, res, time.Since(start))
 	return res
@@ -201,11 +210,13 @@ func (aa *authAction) countsAsFailure(r *router.Request, res Result) bool {
 	if res.Outcome == Unavailable && !res.overloaded {
 		r.SetValue(outageKey{}, true)
 	}
+
 	known, rejected := r.Value(rejectedKey{}).(bool)
 	if res.Outcome == Reject && !res.unchecked && !aa.opts.ThrottleOff {
 		known = known || res.UserExists
 		rejected = true
 	}
+
 	if aa.hasLaterActionForScheme(r) {
 		if rejected {
 			r.SetValue(rejectedKey{}, known)
@@ -262,6 +273,7 @@ func (aa *authAction) callBackendWithLimits(ctx context.Context, c Credentials) 
 		ctx, cancel = context.WithTimeout(ctx, aa.opts.Timeout)
 		defer cancel()
 	}
+
 	if sem := aa.semaphoreFor(c); sem != nil {
 		aa.counters.inFlight.Add(1)
 		defer aa.counters.inFlight.Add(-1)
@@ -276,6 +288,7 @@ func (aa *authAction) callBackendWithLimits(ctx context.Context, c Credentials) 
 			return res
 		}
 	}
+
 	aa.counters.backendCalls.Add(1)
 	start := time.Now()
 	defer func() { aa.counters.took.Add(int64(time.Since(start))) }()
@@ -316,14 +329,17 @@ func (aa *authAction) logLogin(r *router.Request, c Credentials, res Result, too
 	if res.source != fromBackend || res.Outcome == throttled || res.Outcome == Continue {
 		level = slog.LevelDebug
 	}
+
 	ctx := r.Context()
 	if !r.Logger().Enabled(ctx, level) {
 		return
 	}
+
 	attrs := []slog.Attr{
 		slog.String("outcome", res.Outcome.String()), slog.String("client", c.Remote), slog.String("user", c.User),
 		slog.String("action", aa.action), slog.String("challenge", aa.Challenge()), slog.Duration("took", took),
 	}
+
 	if res.Outcome == Accept && res.User != c.User {
 		attrs = append(attrs, slog.String("remote_user", res.User))
 	}
@@ -343,6 +359,7 @@ func (aa *authAction) allow(r *router.Request, res Result) router.Verdict {
 	for name, value := range res.Vars {
 		r.AddVar(name, value)
 	}
+
 	if len(res.Groups) > 0 {
 		r.AddVar("REMOTE_GROUPS", strings.Join(res.Groups, ","))
 	}

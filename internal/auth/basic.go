@@ -36,6 +36,7 @@ func buildBasic(args string, s *router.RuleScope, hashSem *semaphore) (Authentic
 	case arg == "":
 		return denyAllBackend{realm}, nil
 	}
+
 	user, password, inline := strings.Cut(arg, ":")
 	switch {
 	case inline && (user == "" || password == ""):
@@ -58,18 +59,22 @@ func buildHtpasswd(realm, arg string, s *router.RuleScope, hashSem *semaphore) (
 	if err != nil {
 		return nil, err
 	}
+
 	common, err := ParseBackendOptions(keys)
 	if err != nil {
 		return nil, err
 	}
+
 	if keys["cache"] == "" {
 		common.Cache = htpasswdCacheTTL
 	}
+
 	common.MaxConcurrent, common.MaxQueued = 0, 0 // only slow hashes are queued; see semaphoreFor
 	maxCost, err := parseMaxCost(keys)
 	if err != nil {
 		return nil, err
 	}
+
 	s.AddSecretFiles(path)
 	read := func(text []byte) (*userTable, error) { return parseHtpasswd(path, text, maxCost) }
 	h := &htpasswdBackend{
@@ -79,6 +84,7 @@ func buildHtpasswd(realm, arg string, s *router.RuleScope, hashSem *semaphore) (
 		file:           router.WatchFile(path, read),
 		hashSem:        hashSem,
 	}
+
 	table, err := h.file.Value()
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

@@ -60,10 +60,12 @@ func (cc *credentialCache) lookup(ctx context.Context, c Credentials, version ui
 		k.source = fromCache
 		return k.Result
 	}
+
 	call := cc.calls[key]
 	if call == nil {
 		call = cc.startCall(key, c, authenticate)
 	}
+
 	call.waiters++
 	cc.mu.Unlock()
 	select {

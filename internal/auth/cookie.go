@@ -41,10 +41,12 @@ func (aa *authAction) setCookie(r *router.Request, c Credentials, res Result) {
 	if aa.opts.Cookie == 0 || !c.Secure {
 		return
 	}
+
 	end := time.Now().Add(aa.opts.Cookie)
 	if !res.Until.IsZero() {
 		end = earlier(end, res.Until)
 	}
+
 	until := strconv.FormatInt(end.Unix(), 36)
 	groups := strings.Join(res.Groups, ",")
 	cookie := http.Cookie{
@@ -75,15 +77,18 @@ func (aa *authAction) verifyCookie(value, client string) (res Result, ok bool) {
 	if len(parts) != 4 {
 		return res, false
 	}
+
 	user, err1 := base64.RawURLEncoding.DecodeString(parts[1])
 	groups, err2 := base64.RawURLEncoding.DecodeString(parts[2])
 	if err1 != nil || err2 != nil || !hmac.Equal([]byte(parts[3]), []byte(aa.cookieMAC(client, parts[0], string(user), string(groups)))) {
 		return res, false
 	}
+
 	end, err := strconv.ParseInt(parts[0], 36, 64)
 	if err != nil || time.Now().Unix() >= end {
 		return res, false
 	}
+
 	res = Result{Outcome: Accept, User: string(user), source: fromCache}
 	if len(groups) > 0 {
 		res.Groups = []string{string(groups)} // already comma-separated, as REMOTE_GROUPS requires

@@ -10,16 +10,19 @@ func desCrypt(password, salt string) string {
 			key[8*i+j] = password[i] >> (6 - j) & 1
 		}
 	}
+
 	expand := desExpand
 	for i := range 12 { // each salt bit swaps two entries of the expansion table
 		if fromItoa64(salt[i/6])>>(i%6)&1 == 1 {
 			expand[i], expand[i+24] = expand[i+24], expand[i]
 		}
 	}
+
 	keys := desRoundKeys(&key)
 	for range 25 {
 		desEncrypt(&block, &keys, &expand)
 	}
+
 	out := []byte(salt)
 	for i := 0; i < 66; i += 6 {
 		var c byte
@@ -39,11 +42,13 @@ func desRoundKeys(key *[64]byte) (keys [16][48]byte) {
 	for i, from := range desChoice1 {
 		halves[i] = key[from]
 	}
+
 	for round := range keys {
 		shift := 2
 		if round == 0 || round == 1 || round == 8 || round == 15 {
 			shift = 1
 		}
+
 		for range shift {
 			first, middle := halves[0], halves[28]
 			copy(halves[:27], halves[1:28])
@@ -51,6 +56,7 @@ func desRoundKeys(key *[64]byte) (keys [16][48]byte) {
 			halves[27] = first
 			halves[55] = middle
 		}
+
 		for i, from := range desChoice2 {
 			keys[round][i] = halves[from]
 		}
@@ -63,6 +69,7 @@ func desEncrypt(block *[64]byte, keys *[16][48]byte, expand *[48]byte) {
 	for i, from := range desInitial {
 		mixed[i] = block[from]
 	}
+
 	left, right := mixed[:32], mixed[32:]
 	for round := range keys {
 		var found, next [32]byte
@@ -78,12 +85,14 @@ func desEncrypt(block *[64]byte, keys *[16][48]byte, expand *[48]byte) {
 				found[4*box+i] = out >> (3 - i) & 1
 			}
 		}
+
 		for i, from := range desPermute {
 			next[i] = left[i] ^ found[from]
 		}
 		copy(left, right)
 		copy(right, next[:])
 	}
+
 	var swapped [64]byte
 	copy(swapped[:32], right)
 	copy(swapped[32:], left)

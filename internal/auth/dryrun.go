@@ -32,6 +32,7 @@ func (s *Stack) DryRun(ctx context.Context, c Credentials, rules iter.Seq2[strin
 		if !ok || action.stack != s {
 			continue
 		}
+
 		t, outcome := action.dryRun(ctx, where, c)
 		trials = append(trials, t)
 		switch outcome {
@@ -40,6 +41,7 @@ func (s *Stack) DryRun(ctx context.Context, c Credentials, rules iter.Seq2[strin
 		case throttled:
 			return trials, http.StatusTooManyRequests
 		}
+
 		unavailable = unavailable || outcome == Unavailable
 		forbidden = forbidden || outcome == Forbidden
 		switch {
@@ -62,11 +64,13 @@ func (aa *authAction) dryRun(ctx context.Context, where string, c Credentials) (
 		t.Reason = "rule does not accept passwords; its scheme is " + aa.Scheme()
 		return t, Reject
 	}
+
 	start := time.Now()
 	res, held := aa.checkThrottle(c)
 	if !held {
 		res = aa.callBackendWithLimits(ctx, c)
 	}
+
 	t.Outcome = res.Outcome.String()
 	t.Reason = res.Reason
 	t.User = res.User

@@ -47,6 +47,7 @@ func newVerifier(hash string, maxCost int) (passwordVerifier, error) {
 	if text, ok := strings.CutPrefix(hash, "$"); ok {
 		scheme, rest, _ = strings.Cut(text, "$")
 	}
+
 	switch scheme {
 	case "apr1", "1":
 		return newMD5CryptVerifier("$"+scheme+"$", rest)
@@ -65,6 +66,7 @@ func newVerifier(hash string, maxCost int) (passwordVerifier, error) {
 	case "argon2id":
 		return newArgon2Verifier(rest)
 	}
+
 	switch {
 	case strings.HasPrefix(hash, "{SHA}"):
 		return newSHA1Verifier(hash[len("{SHA}"):], false)
@@ -128,10 +130,12 @@ func newSHACryptVerifier(name string, newHash func() hash.Hash, text string) (pa
 		rounds = max(n, 1000)
 		text = rest
 	}
+
 	salt, want, _ := strings.Cut(text, "$")
 	if len(want) != base64.RawStdEncoding.EncodedLen(newHash().Size()) {
 		return passwordVerifier{}, errMalformedHash
 	}
+
 	salt = salt[:min(len(salt), 16)]
 	return passwordVerifier{slow: true, kind: fmt.Sprint(name, " ", rounds), check: func(password string) bool {
 		return constantTimeEqual(string(crypt.KeySHACrypt(newHash, []byte(password), []byte(salt), rounds)), want)
@@ -160,6 +164,7 @@ func newYescryptVerifier(hash string) (passwordVerifier, error) {
 	if len(parts) != 5 {
 		return passwordVerifier{}, errMalformedHash
 	}
+
 	_, ln, r, err := yescrypt.DecodeSetting([]byte(parts[2]))
 	switch {
 	case err != nil:
@@ -167,6 +172,7 @@ func newYescryptVerifier(hash string) (passwordVerifier, error) {
 	case ln < 1 || ln > 40 || r < 1 || r > 1<<10 || 128*r<<ln > maxHashMemory:
 		return passwordVerifier{}, errHashTooExpensive
 	}
+
 	return passwordVerifier{slow: true, kind: "yescrypt " + parts[2], check: func(password string) bool {
 		got, err := yescrypt.Hash([]byte(password), []byte(hash))
 		return err == nil && constantTimeEqual(string(bytes.TrimSpace(got)), hash)
@@ -182,6 +188,7 @@ func newScryptVerifier(text string) (passwordVerifier, error) {
 	if !ok || len(setting) < 11 || len(want) != 43 || !isItoa64(setting[:11]) {
 		return passwordVerifier{}, errMalformedHash
 	}
+
 	ln := int(fromItoa64(setting[0]))
 	r := 0
 	p := 0
@@ -189,6 +196,7 @@ func newScryptVerifier(text string) (passwordVerifier, error) {
 		r = r<<6 | int(fromItoa64(setting[1+i]))
 		p = p<<6 | int(fromItoa64(setting[6+i]))
 	}
+
 	salt := setting[11:]
 	switch {
 	case ln < 1 || r < 1 || p < 1:
@@ -196,6 +204,7 @@ func newScryptVerifier(text string) (passwordVerifier, error) {
 	case ln > 40 || r > 1<<10 || p > maxPasses || 128*r<<ln > maxHashMemory:
 		return passwordVerifier{}, errHashTooExpensive
 	}
+
 	return passwordVerifier{slow: true, kind: "scrypt " + setting[:11], check: func(password string) bool {
 		got, err := scrypt.Key([]byte(password), []byte(salt), 1<<ln, r, p, 32)
 		return err == nil && constantTimeEqual(string(yescrypt.Encode64(got)), want)
@@ -208,6 +217,7 @@ func newArgon2Verifier(text string) (passwordVerifier, error) {
 	if len(parts) != 4 || parts[0] != "v=19" {
 		return passwordVerifier{}, errMalformedHash
 	}
+
 	var memory, passes uint32
 	var lanes uint8
 	_, err := fmt.Sscanf(parts[1], "m=%d,t=%d,p=%d", &memory, &passes, &lanes)
@@ -219,6 +229,7 @@ func newArgon2Verifier(text string) (passwordVerifier, error) {
 	case memory > maxHashMemory>>10, passes > maxPasses:
 		return passwordVerifier{}, errHashTooExpensive
 	}
+
 	return passwordVerifier{slow: true, kind: "argon2id " + parts[1], check: func(password string) bool {
 		got := argon2.IDKey([]byte(password), salt, passes, memory, lanes, uint32(len(want)))
 		return subtle.ConstantTimeCompare(got, want) == 1

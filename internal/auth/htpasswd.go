@@ -39,6 +39,7 @@ func (h *htpasswdBackend) Authenticate(_ context.Context, c Credentials) Result 
 	case err != nil:
 		return Result{Outcome: Unavailable, Reason: err.Error()}
 	}
+
 	_, known := table.byName[c.User]
 	v, canLogIn := verifierForUser(table, c.User)
 	matches := v.check != nil && v.check(c.Password)
@@ -102,6 +103,7 @@ func parseHtpasswd(path string, text []byte, maxCost int) (*userTable, error) {
 	case info.Mode().Perm()&0o002 != 0:
 		return nil, fmt.Errorf("password file %s is world-writable; run chmod o-w %s", path, path)
 	}
+
 	sum := sha256.Sum256(text)
 	table := &userTable{version: binary.BigEndian.Uint64(sum[:]), byName: map[string]passwordVerifier{}}
 	kinds := map[string]int{}
@@ -112,18 +114,22 @@ func parseHtpasswd(path string, text []byte, maxCost int) (*userTable, error) {
 		if strings.TrimSpace(line) == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
+
 		v, err := table.addLine(line, maxCost)
 		if err != nil {
 			table.warnings = append(table.warnings, fmt.Sprintf("line %d: %v", n, err))
 		}
+
 		if v.check == nil {
 			continue
 		}
+
 		kinds[v.kind]++
 		if kinds[v.kind] > kinds[table.dummy.kind] {
 			table.dummy = v
 		}
 	}
+
 	if weak := kinds[kindDES]; weak > 0 {
 		table.warnings = append(table.warnings, fmt.Sprintf("%d passwords use DES crypt, which can be cracked within hours; "+
 			"rehash them with htpasswd -B", weak))
@@ -137,9 +143,11 @@ func (t *userTable) addLine(line string, maxCost int) (passwordVerifier, error) 
 	if !ok || name == "" {
 		return passwordVerifier{}, errors.New("expected USER:HASH")
 	}
+
 	if _, duplicate := t.byName[name]; duplicate {
 		return passwordVerifier{}, fmt.Errorf("duplicate user %s; using the first entry", name)
 	}
+
 	hash, _, _ = strings.Cut(hash, ":") // ignore extra fields, which other programs use
 	v, err := newVerifier(hash, maxCost)
 	if err != nil {

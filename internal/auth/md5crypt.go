@@ -25,6 +25,7 @@ func md5CryptHash(password, salt, magic string) string {
 	for n := len(password); n > 0; n -= len(inner) {
 		first = append(first, inner[:min(n, len(inner))]...)
 	}
+
 	for n := len(password); n > 0; n >>= 1 {
 		if n&1 == 1 {
 			first = append(first, 0)
@@ -32,6 +33,7 @@ func md5CryptHash(password, salt, magic string) string {
 			first = append(first, password[0])
 		}
 	}
+
 	sum := md5.Sum(first)
 	for round := range 1000 {
 		text := make([]byte, 0, 2*len(password)+len(salt)+len(sum))
@@ -39,15 +41,18 @@ func md5CryptHash(password, salt, magic string) string {
 		if round%2 == 0 {
 			before, after = after, before
 		}
+
 		text = append(text, before...)
 		if round%3 != 0 {
 			text = append(text, salt...)
 		}
+
 		if round%7 != 0 {
 			text = append(text, password...)
 		}
 		sum = md5.Sum(append(text, after...))
 	}
+
 	var out []byte
 	digits := func(n uint32, count int) {
 		for range count {
@@ -55,6 +60,7 @@ func md5CryptHash(password, salt, magic string) string {
 			n >>= 6
 		}
 	}
+
 	for i := range 5 {
 		last := i + 12
 		if i == 4 {

@@ -55,6 +55,7 @@ func ParseKeyValues(args string, sep byte, known ...string) (map[string]string, 
 		if strings.TrimSpace(item) == "" {
 			continue
 		}
+
 		key, value, ok := strings.Cut(item, "=")
 		key = strings.TrimSpace(key)
 		_, duplicate := keys[key]
@@ -95,6 +96,7 @@ func ParseBackendOptions(keys map[string]string) (BackendOptions, error) {
 		MaxConcurrent: DefaultMaxConcurrent,
 		MaxQueued:     DefaultMaxQueued,
 	}
+
 	err := errors.Join(
 		ParseDurationOption(keys, "cache", &options.Cache),
 		ParseDurationOption(keys, "negative", &options.NegativeCache),
@@ -102,6 +104,7 @@ func ParseBackendOptions(keys map[string]string) (BackendOptions, error) {
 		ParseDurationOption(keys, "timeout", &options.Timeout),
 		ParseBoolOption(keys, "strip", &options.StripHeader),
 	)
+
 	throttled := true
 	err = errors.Join(err, ParseBoolOption(keys, "throttle", &throttled))
 	options.ThrottleOff = !throttled
@@ -125,6 +128,7 @@ func ParseDurationOption(keys map[string]string, key string, d *time.Duration) e
 	if !ok {
 		return nil
 	}
+
 	const limit = 365 * 24 * 3600
 	n, err := strconv.ParseUint(text, 10, 32)
 	got := time.Duration(n) * time.Second
@@ -134,6 +138,7 @@ func ParseDurationOption(keys map[string]string, key string, d *time.Duration) e
 	if err != nil || got < 0 || got > limit*time.Second {
 		return fmt.Errorf("%s=%s: must be a number of seconds or a duration such as 500ms", key, text)
 	}
+
 	*d = got
 	return nil
 }

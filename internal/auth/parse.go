@@ -43,14 +43,17 @@ func parseAuthorization(header, scheme string) (c Credentials, ok bool) {
 	if !ok || len(header) > maxHeaderBytes || !strings.EqualFold(word, scheme) {
 		return c, false
 	}
+
 	token, ok := decodeBase64(strings.Trim(rest, " \t"))
 	if !ok {
 		return c, false
 	}
+
 	if !strings.EqualFold(scheme, "Basic") {
 		c.Token = token
 		return c, len(token) > 0
 	}
+
 	c.User, c.Password, ok = strings.Cut(string(token), ":")
 	if !ok || c.Check() != nil {
 		return Credentials{}, false

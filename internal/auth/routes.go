@@ -54,6 +54,7 @@ func collectMetrics(m host.Metrics, all []Stats) {
 			sums[[2]string{s.Action, result}] += count
 		}
 	}
+
 	for key, count := range sums {
 		m.Counter("cohort_auth_attempts_total",
 			"Login attempts, by authentication method and result.", count, "method", key[0], "result", key[1])
@@ -68,6 +69,7 @@ func (a Admin) Status() []api.AuthStats {
 			places[label] = append(places[label], where)
 		}
 	}
+
 	out := []api.AuthStats{}
 	for _, s := range a.Stack.Stats() {
 		out = append(out, api.AuthStats{
@@ -110,18 +112,22 @@ func (a Admin) Test(ctx context.Context, r api.AuthTestRequest) (api.AuthTestRes
 	if err := c.Check(); err != nil {
 		return api.AuthTestResponse{}, api.Errorf(api.BadRequest, "invalid credentials: %v", err)
 	}
+
 	if _, err := netip.ParseAddr(r.Client); r.Client != "" && err != nil {
 		return api.AuthTestResponse{}, api.Errorf(api.BadRequest, "client %q is not an IP address", r.Client)
 	}
+
 	rules, err := a.rulesFor(r)
 	if err != nil {
 		return api.AuthTestResponse{}, err
 	}
+
 	trials, status := a.Stack.DryRun(ctx, c, rules)
 	if len(trials) == 0 {
 		return api.AuthTestResponse{}, api.Errorf(api.NotFound, "no authentication rule matches %s (`cohort status` lists the rules; "+
 			"changes that earlier rules make to the request are not simulated)", r.Route)
 	}
+
 	out := api.AuthTestResponse{Status: status}
 	for _, t := range trials {
 		out.Allowed = t.Outcome == Accept.String()
@@ -136,6 +142,7 @@ func (a Admin) Test(ctx context.Context, r api.AuthTestRequest) (api.AuthTestRes
 			Duration:  t.Took,
 		})
 	}
+
 	a.Log.Info("test login via admin API", "route", r.Route, "user", r.User, "allowed", out.Allowed)
 	return out, nil
 }
@@ -150,6 +157,7 @@ func (a Admin) rulesFor(r api.AuthTestRequest) (iter.Seq2[string, any], error) {
 		}
 		return a.Router.Published(req), nil
 	}
+
 	var places []string
 	var found any
 	for where, what := range a.Router.Published(nil) {
@@ -158,6 +166,7 @@ func (a Admin) rulesFor(r api.AuthTestRequest) (iter.Seq2[string, any], error) {
 			found = what
 		}
 	}
+
 	switch len(places) {
 	case 0:
 		return nil, api.Errorf(api.NotFound,
@@ -175,16 +184,19 @@ func buildTestRequest(r api.AuthTestRequest) (*http.Request, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	req, err := http.NewRequest(http.MethodGet, "/", nil)
 	if err != nil {
 		return nil, err
 	}
+
 	req.URL = u
 	req.Host = u.Host
 	req.RequestURI = u.RequestURI()
 	if u.Scheme == "https" {
 		req.TLS = &tls.ConnectionState{}
 	}
+
 	if r.Client != "" {
 		req.RemoteAddr = net.JoinHostPort(r.Client, "0")
 	}

@@ -66,14 +66,17 @@ func (t *loginThrottle) syncWithCluster(r *throttleRule, key macSum, w fixedWind
 	if t.shared == nil {
 		return count
 	}
+
 	name := counterKey(key, w.number)
 	for range failures {
 		t.shared.Add(name, time.Until(w.end)+counterTTLMargin)
 	}
+
 	count.sum, _ = t.shared.Sum(name)
 	if !r.bans {
 		return count
 	}
+
 	_, count.ban = t.shared.Sum(counterKey(key, banActiveSuffix))
 	if count.sum >= r.Failures {
 		n, _ := t.shared.Sum(counterKey(key, banIssuedSuffix+w.number))

@@ -111,6 +111,7 @@ func (s *Stack) Action(build BackendFactory, next bool) router.ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
+
 		action := s.newAction(scope.Name, a)
 		action.next = next
 		action.laterRules = scope.PublishedAfter()
@@ -225,6 +226,7 @@ func (s *Stack) Stats() (all []Stats) {
 		}
 		all = append(all, stats)
 	}
+
 	slices.SortFunc(all, func(a, b Stats) int {
 		return cmp.Or(cmp.Compare(a.Action, b.Action), cmp.Compare(a.Challenge, b.Challenge))
 	})

@@ -55,6 +55,7 @@ func ParseThrottle(text string) (ThrottleConfig, error) {
 	if text == "off" {
 		return ThrottleConfig{}, nil
 	}
+
 	known := []string{"ip", "user", "pair", "ban", "scope"}
 	seen := map[string]bool{}
 	var errs []error
@@ -63,6 +64,7 @@ func ParseThrottle(text string) (ThrottleConfig, error) {
 		if seen[key] {
 			errs = append(errs, fmt.Errorf("%s= is specified twice", key))
 		}
+
 		seen[key] = true
 		switch key {
 		case "ip":
@@ -86,6 +88,7 @@ func ParseThrottle(text string) (ThrottleConfig, error) {
 			errs = append(errs, fmt.Errorf("unknown key %s=; did you mean %s=?", key, near))
 		}
 	}
+
 	if err := errors.Join(errs...); err != nil {
 		return t, err
 	}
@@ -157,6 +160,7 @@ func newThrottle(limits ThrottleConfig) *loginThrottle {
 		failures:      newTTLMap[macSum, failureRecord](maxTrackedKeys),
 		knownNetworks: newTTLMap[macSum, struct{}](maxTrackedKeys),
 	}
+
 	ban := func(int64) time.Duration { return limits.Ban }
 	for i, r := range []throttleRule{
 		{FailureLimit: limits.IP, name: "ip", byNet: true, bans: true, penalty: ban},
@@ -281,6 +285,7 @@ func (t *loginThrottle) applyRules(c throttleSubject, failures int64) (worst thr
 		if !ok {
 			continue
 		}
+
 		w := windowAt(now, r.Window)
 		cluster := t.syncWithCluster(r, key, w, failures, divisor)
 		decision := t.updateRecord(r, key, w, failures, cluster, now)
@@ -288,6 +293,7 @@ func (t *loginThrottle) applyRules(c throttleSubject, failures int64) (worst thr
 			t.bans.Add(1)
 			t.publishBan(key, w, decision.wait, cluster)
 		}
+
 		if decision.wait > worst.wait {
 			worst = decision
 		}
@@ -318,11 +324,13 @@ func (t *loginThrottle) updateRecord(
 	if !ok && failures == 0 && cluster.sum == 0 && cluster.ban == 0 {
 		return throttleDecision{}
 	}
+
 	if rec.window != w.number {
 		rec.window = w.number
 		rec.count = 0
 		rec.penalized = 0
 	}
+
 	rec.count += failures
 	all := max(rec.count, cluster.sum)
 	over := max(rec.count-max(r.Failures/cluster.divisor, 1), cluster.sum-r.Failures)
@@ -330,6 +338,7 @@ func (t *loginThrottle) updateRecord(
 	if over >= 0 {
 		rec.penalized = max(rec.penalized, all)
 	}
+
 	if cluster.ban > 0 {
 		rec.blockedUntil = later(rec.blockedUntil, now.Add(cluster.ban))
 	}

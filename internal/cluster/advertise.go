@@ -34,6 +34,7 @@ func (c Config) advertise(ctx context.Context, bound netip.AddrPort, network Net
 	default:
 		self = bound
 	}
+
 	if self.Addr().IsLoopback() {
 		own, _ := network.Addresses()
 		peers, _ := c.joinIPs(ctx, resolver) // the join rounds report failed lookups
@@ -66,12 +67,14 @@ func (c *Cluster) checkAddressChange() error {
 	if c.cfg.Advertise != "" || !c.bound.Addr().IsUnspecified() {
 		return nil
 	}
+
 	own, err := c.dialer.net.Addresses()
 	if slices.Contains(own, c.self.Addr()) {
 		c.lastLocalAddrs = own
 		c.addrLostAt = time.Time{}
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(c.ctx, joinInterval)
 	defer cancel()
 	now, errGuess := c.cfg.detectOwnIP(ctx, c.dialer.net, c.lookup)
@@ -79,6 +82,7 @@ func (c *Cluster) checkAddressChange() error {
 		c.addrLostAt = time.Time{}
 		return nil
 	}
+
 	if c.addrLostAt.IsZero() {
 		c.addrLostAt = time.Now()
 	}
@@ -98,6 +102,7 @@ func singleAddress(what string, addrs []netip.AddrPort) (netip.AddrPort, error) 
 				found = append(found, a)
 			}
 		}
+
 		switch len(found) {
 		case 0:
 		case 1:
@@ -118,6 +123,7 @@ func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostR
 	if err != nil {
 		return netip.Addr{}, err
 	}
+
 	var four, six []netip.Addr
 	for _, ip := range own {
 		switch ip = ip.Unmap(); {
@@ -128,32 +134,38 @@ func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostR
 			six = append(six, ip)
 		}
 	}
+
 	var peers []netip.Addr
 	var lookupErr error
 	if len(four)+len(six) > 1 { // otherwise startup need not wait for DNS
 		peers, lookupErr = c.joinIPs(ctx, resolver)
 		peers = slices.DeleteFunc(peers, netip.Addr.IsLoopback)
 	}
+
 	listed := slices.DeleteFunc(slices.Concat(four, six), func(ip netip.Addr) bool { return !slices.Contains(peers, ip) })
 	if len(listed) == 1 {
 		return listed[0], nil
 	}
+
 	candidates := four
 	if len(four) == 0 || (len(six) > 0 && len(peers) > 0 && !slices.ContainsFunc(peers, netip.Addr.Is4)) {
 		candidates = six
 	}
+
 	switch len(candidates) {
 	case 1:
 		return candidates[0], nil
 	case 0:
 		return netip.Addr{}, errors.New("this machine has no address that peers can reach; add cluster-advertise = IP:PORT")
 	}
+
 	var used []netip.Addr
 	for _, other := range peers {
 		if from, err := network.SourceAddr(other); err == nil && slices.Contains(candidates, from) && !slices.Contains(used, from) {
 			used = append(used, from)
 		}
 	}
+
 	if len(used) == 1 {
 		return used[0], nil
 	}

@@ -35,10 +35,12 @@ func (c *Cluster) Call(ctx context.Context, to string, kind FrameKind, payload [
 	if len(payload) > MaxFramePayload {
 		return nil, ErrTooLong
 	}
+
 	l := c.link(to)
 	if l == nil {
 		return nil, fmt.Errorf("call node %s: %w", to, ErrNoMember)
 	}
+
 	client, err := l.get(ctx)
 	if err != nil {
 		return nil, err
@@ -121,6 +123,7 @@ func (c *Cluster) syncLinks() {
 			c.addLink(m).update(m)
 		}
 	}
+
 	c.linksMu.Lock()
 	defer c.linksMu.Unlock()
 	for id, l := range c.links {

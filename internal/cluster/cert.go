@@ -40,10 +40,12 @@ func newCertAuthority(seed []byte) (*certAuthority, error) {
 		BasicConstraintsValid: true,
 		KeyUsage:              x509.KeyUsageCertSign,
 	}
+
 	der, err := x509.CreateCertificate(nil, template, template, key.Public(), key)
 	if err != nil {
 		return nil, err
 	}
+
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
 		return nil, err
@@ -57,10 +59,12 @@ func (a *certAuthority) issue(id string) (tls.Certificate, error) {
 	if err != nil {
 		return tls.Certificate{}, err
 	}
+
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 120))
 	if err != nil {
 		return tls.Certificate{}, err
 	}
+
 	template := &x509.Certificate{
 		SerialNumber: serial.Add(serial, big.NewInt(1)),
 		Subject:      pkix.Name{CommonName: "cohort node"},
@@ -70,6 +74,7 @@ func (a *certAuthority) issue(id string) (tls.Certificate, error) {
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
+
 	der, err := x509.CreateCertificate(nil, template, a.cert, public, a.key)
 	if err != nil {
 		return tls.Certificate{}, err
@@ -85,10 +90,12 @@ func (k *Keys) verify(certs []*x509.Certificate) error {
 	if len(certs) == 0 {
 		return ErrSecretMismatch
 	}
+
 	pool := x509.NewCertPool()
 	for _, s := range k.sets() {
 		pool.AddCert(s.ca.cert)
 	}
+
 	_, err := certs[0].Verify(x509.VerifyOptions{
 		Roots:         pool,
 		Intermediates: x509.NewCertPool(),
@@ -120,6 +127,7 @@ func (k *Keys) tlsConfig(id string) (*tls.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create node certificate: %w", err)
 	}
+
 	return &tls.Config{
 		MinVersion:                  tls.VersionTLS13,
 		Certificates:                []tls.Certificate{cert},

@@ -113,20 +113,24 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 	if meta.ClusterID == "" {
 		meta.ClusterID = id.ClusterID
 	}
+
 	meta.Protocol = cmp.Or(meta.Protocol, Protocol)
 	if _, err := appendMeta(nil, cfg.Node, meta); err != nil {
 		return nil, err
 	}
+
 	tls, err := keys.tlsConfig(id.ID)
 	if err != nil {
 		return nil, err
 	}
+
 	c := &Cluster{
 		cfg: cfg, id: id, log: log, resolver: network.LookupHost, sealer: newPacketSealer(keys, meta.Protocol), meta: meta,
 		metaChanged: make(chan struct{}, 1), rejoin: make(chan struct{}, 1), links: map[string]*peerLink{}, streams: map[byte]*StreamLayer{},
 		handshakes: pendingHandshakes{limit: cmp.Or(cfg.MaxHandshakes, MaxPendingHandshakes)},
 		paths:      pathTable{byAddr: map[string]*peerPath{}, waiting: map[probeNonce]chan probePacket{}},
 	}
+
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	c.dialer = peerDialer{net: network, tls: tls, protocol: meta.Protocol, incarnation: id.Incarnation(), cluster: c.clusterID, conns: &c.conns}
 	c.transport = newMemberlistTransport(c)
@@ -142,6 +146,7 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 		c.wg.Wait() // for DNS lookups
 		return nil, fmt.Errorf("open cluster port: %w", err)
 	}
+
 	c.view = newMemberView(c.Self)
 	return c, nil
 }
@@ -171,9 +176,11 @@ func (c *Cluster) listen(network Network) error {
 			return err
 		}
 	}
+
 	if err != nil {
 		return err
 	}
+
 	c.bound, err = netip.ParseAddrPort(c.tcp.Addr().String())
 	if err == nil {
 		c.bound = unmap(c.bound)
@@ -234,6 +241,7 @@ func (c *Cluster) Run(ctx context.Context, ready func()) error {
 		return fmt.Errorf("start memberlist: %w", err)
 	}
 	defer c.leave()
+
 	c.spawn(c.maintenanceLoop)
 	c.spawn(c.gossipMetaLoop)
 	c.spawn(c.diagnoseLoop)
@@ -243,19 +251,23 @@ func (c *Cluster) Run(ctx context.Context, ready func()) error {
 		joinTimeout, c.identityChecked = resumeJoinTimeout, true // this incarnation was checked before the upgrade
 		c.admitted.Store(true)
 	}
+
 	first := make(chan struct{})
 	c.spawn(func() { c.joinLoop(sync.OnceFunc(func() { close(first) })) })
 	timer := time.NewTimer(joinTimeout)
 	defer timer.Stop()
+
 	select {
 	case <-first:
 	case <-timer.C:
 	case <-ctx.Done():
 		return nil
 	}
+
 	if err := c.checkIdentity(ctx); err != nil {
 		return err
 	}
+
 	c.admitted.Store(true)
 	c.spawn(c.watchDuplicates)
 	ready()
@@ -283,6 +295,7 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m.Delegate = memberlistDelegate{c}
 	m.Events = memberlistDelegate{c}
 	m.Alive = memberlistDelegate{c}
+
 	// A failure is detected in 1 to 1.5 seconds. That only speeds up elections; safety depends on leases.
 	m.ProbeInterval = probeInterval
 	m.ProbeTimeout = probeTimeout
@@ -364,6 +377,7 @@ func (c *Cluster) Sockets() (tcp, udp *os.File, err error) {
 	if !isTCP || !isUDP {
 		return nil, nil, nil
 	}
+
 	if tcp, err = l.File(); err != nil {
 		return nil, nil, err
 	}
@@ -412,6 +426,7 @@ func (c *Cluster) SetMeta(change func(*Meta)) {
 	if err != nil {
 		c.log.Error("failed to update node metadata", "err", err)
 	}
+
 	if !changed {
 		return
 	}

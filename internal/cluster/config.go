@@ -43,11 +43,13 @@ func (c Config) Check() error {
 	if err := checkName(c.Node); err != nil {
 		errs = append(errs, fmt.Errorf("node: %w", err))
 	}
+
 	if c.Name != "" {
 		if err := checkName(c.Name); err != nil {
 			errs = append(errs, fmt.Errorf("cluster-name: %w", err))
 		}
 	}
+
 	if c.Expect < 0 {
 		errs = append(errs, fmt.Errorf("cluster-expect = %d: must be the number of nodes required to bootstrap the cluster", c.Expect))
 	}
@@ -62,11 +64,13 @@ func (c Config) checkAddresses() error {
 	if err := checkHostPort(c.Bind, true); err != nil {
 		errs = append(errs, fmt.Errorf("cluster = %s: %w", c.Bind, err))
 	}
+
 	if c.Advertise != "" {
 		if err := checkHostPort(c.Advertise, false); err != nil {
 			errs = append(errs, fmt.Errorf("cluster-advertise = %s: %w", c.Advertise, err))
 		}
 	}
+
 	for _, addr := range c.Join {
 		if err := checkHostPort(addr, false); err != nil {
 			errs = append(errs, fmt.Errorf("cluster-join = %s: %w", addr, err))
@@ -84,6 +88,7 @@ func (c Config) checkSecrets() error {
 		errs = append(errs, errors.New("cluster-secret is missing: it is required unless the node uses only loopback addresses. "+
 			"Generate one with `cohort secret` and set it on every node"))
 	}
+
 	for _, s := range []struct{ option, value string }{{"cluster-secret", c.Secret}, {"cluster-old-secret", c.OldSecret}} {
 		if s.value != "" && len(s.value) < MinSecretLen {
 			errs = append(errs, fmt.Errorf("%s has %d characters and could be guessed: it needs at least %d; "+
@@ -120,13 +125,16 @@ func checkHostPort(addr string, own bool) error {
 	if err != nil {
 		return errors.New("address must be HOST:PORT")
 	}
+
 	if host == "" && !own {
 		return errors.New("the host is missing")
 	}
+
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || (n == 0 && !own) {
 		return fmt.Errorf("%q is not a port number", port)
 	}
+
 	if ip, err := netip.ParseAddr(host); err == nil && ip.IsUnspecified() && !own {
 		return errors.New("peers cannot reach a wildcard address")
 	}

@@ -47,16 +47,19 @@ func (d memberlistDelegate) NotifyAlive(n *memberlist.Node) error {
 	if _, _, ok := parseMemberlistName(n.Name); !ok {
 		return fmt.Errorf("%q is not a cohort member name", n.Name)
 	}
+
 	_, m, err := parseMeta(n.Meta)
 	if err != nil {
 		return err
 	}
+
 	if ours := d.c.clusterID(); differentClusters(ours, m.ClusterID) {
 		err := &ForeignClusterError{Addr: n.Address(), Ours: ours, Theirs: m.ClusterID}
 		d.c.foreignClusterLog.record(&net.TCPAddr{IP: n.Addr, Port: int(n.Port)}, err)
 		d.c.view.markDead(n.Name) // it may have been accepted earlier, before it had a cluster ID
 		return err
 	}
+
 	if ours := d.c.dialer.protocol; !compatibleProtocols(ours, m.Protocol) {
 		err := &protocolError{ours: ours, theirs: m.Protocol}
 		d.c.protocolLog.record(&net.TCPAddr{IP: n.Addr, Port: int(n.Port)}, err)

@@ -160,6 +160,7 @@ func (t *pathTable) targets(self Member, members []Member) []probeTarget {
 	for _, addr := range t.joinAddrs {
 		known[addr] = Member{Addr: addr}
 	}
+
 	for _, m := range members {
 		switch {
 		case m.Alive:
@@ -170,6 +171,7 @@ func (t *pathTable) targets(self Member, members []Member) []probeTarget {
 			dead++
 		}
 	}
+
 	delete(known, self.Addr)
 	maps.DeleteFunc(t.byAddr, func(addr string, _ *peerPath) bool { _, ok := known[addr]; return !ok })
 	var out []probeTarget
@@ -214,6 +216,7 @@ func (c *Cluster) diagnose(target probeTarget) {
 	if r.udp {
 		r.id = ack.node
 	}
+
 	c.paths.mu.Lock()
 	defer c.paths.mu.Unlock()
 	p := c.paths.byAddr[target.Addr]
@@ -237,11 +240,13 @@ func (c *Cluster) probeTCP(target probeTarget) (id string, err error) {
 			return target.ID, nil
 		}
 	}
+
 	conn, err := c.dialer.dial(ctx, target.Addr, kindFrames, "")
 	c.paths.recordDial(target.Addr, err)
 	if err != nil {
 		return "", err
 	}
+
 	peer := newPeer(conn)
 	defer peer.Close()
 	_, err = peer.Call(ctx, kindProbe, nil)
@@ -264,6 +269,7 @@ func (c *Cluster) probeUDP(addr string) (ack probePacket, ok bool) {
 		defer c.paths.mu.Unlock()
 		delete(c.paths.waiting, probe.nonce)
 	}()
+
 	for range diagnoseInterval / diagnoseResend {
 		_, _ = c.transport.WriteTo(probe.encode(), addr) // a local firewall rule causes an error; that is a block too
 		select {
@@ -291,6 +297,7 @@ func (c *Cluster) handleProbePacket(p probePacket, from net.Addr) {
 		}
 		return
 	}
+
 	ack := probePacket{ack: true, cannotConnect: cannotConnect, nonce: p.nonce, node: c.id.ID}
 	_, _ = c.udp.WriteTo(c.sealer.seal(nil, ack.encode()), from) // the peer repeats its probe
 }

@@ -71,6 +71,7 @@ func (c *Cluster) checkDataDirCurrent(ctx context.Context) error {
 	if c.identityChecked {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	others := slices.DeleteFunc(slices.Clone(c.Members()), func(m Member) bool { return !m.Alive || m.ID == c.id.ID })
@@ -84,6 +85,7 @@ func (c *Cluster) checkDataDirCurrent(ctx context.Context) error {
 			replies <- lastIncarnationReply{m.Name, b}
 		})
 	}
+
 	for range others {
 		a := <-replies
 		if a.last == nil {
@@ -126,12 +128,14 @@ func (c *Cluster) queryIncarnation(ctx context.Context, addr string) (uint64, er
 	if err != nil {
 		return 0, err
 	}
+
 	p := newPeer(conn)
 	defer p.Close()
 	b, err := p.Call(ctx, kindIncarnation, nil)
 	if err != nil {
 		return 0, err
 	}
+
 	if len(b) != 8 {
 		return 0, errMalformedHello
 	}
@@ -165,6 +169,7 @@ func (c *Cluster) watchDuplicates() {
 				return
 			}
 		}
+
 		if err := c.checkDataDirCurrent(c.ctx); err != nil { // in case no peer was reachable at startup
 			c.cancel(err)
 			return
@@ -172,6 +177,7 @@ func (c *Cluster) watchDuplicates() {
 		if len(c.view.duplicates()) > 0 {
 			again = time.After(2 * time.Second)
 		}
+
 		select {
 		case <-changed:
 		case <-again:

@@ -55,14 +55,17 @@ func readFrame(r *bufio.Reader) (f frame, err error) {
 		}
 		return frame{}, err
 	}
+
 	f = frame{
 		typ: frameType(head[0]), kind: FrameKind(head[1]),
 		id: binary.BigEndian.Uint64(head[6:]), timeout: binary.BigEndian.Uint32(head[14:]),
 	}
+
 	n := int(binary.BigEndian.Uint32(head[2:]))
 	if n > MaxFramePayload {
 		return frame{}, ErrTooLong
 	}
+
 	_, _ = r.Discard(frameHeaderLen) // cannot fail after Peek
 	f.payload, err = readPayload(r, n)
 	return f, err
@@ -75,6 +78,7 @@ func readPayload(r io.Reader, n int) ([]byte, error) {
 	if n == 0 {
 		return nil, nil
 	}
+
 	b := make([]byte, min(n, initialPayloadAlloc))
 	for have := 0; ; {
 		k, err := io.ReadFull(r, b[have:])

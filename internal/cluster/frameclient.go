@@ -70,6 +70,7 @@ func (c *frameClient) readLoop() {
 			c.silence.expect()
 		}
 	}
+
 	c.silence.stop()
 	c.failAll(c.failure())
 }
@@ -119,10 +120,12 @@ func (c *frameClient) call(ctx context.Context, kind FrameKind, payload []byte) 
 		if err == nil {
 			break
 		}
+
 		if drained == nil {
 			c.abandon(call)
 			return nil, err
 		}
+
 		select {
 		case <-drained:
 		case <-c.done:
@@ -131,6 +134,7 @@ func (c *frameClient) call(ctx context.Context, kind FrameKind, payload []byte) 
 			return nil, ctx.Err()
 		}
 	}
+
 	select {
 	case <-call.done:
 		return c.finish(call)
@@ -146,6 +150,7 @@ func (c *frameClient) register() (*pendingCall, error) {
 	if c.closedErr != nil {
 		return nil, c.closedErr
 	}
+
 	var call *pendingCall
 	if n := len(c.free); n > 0 {
 		call = c.free[n-1]
@@ -153,6 +158,7 @@ func (c *frameClient) register() (*pendingCall, error) {
 	} else {
 		call = &pendingCall{done: make(chan struct{}, 1)}
 	}
+
 	c.next++
 	call.id = c.next
 	c.calls[call.id] = call

@@ -50,6 +50,7 @@ func (s *frameServer) readLoop() {
 		if err != nil {
 			return
 		}
+
 		s.counters.framesIn.Add(1)
 		switch f.typ {
 		case framePing:
@@ -69,11 +70,13 @@ func (s *frameServer) dispatch(f frame) bool {
 		return true
 	default:
 	}
+
 	if s.workers.Load() < maxWorkers { // only this goroutine increments workers
 		s.workers.Add(1)
 		s.wg.Go(func() { s.runWorker(f) })
 		return true
 	}
+
 	select {
 	case s.work <- f:
 		return true
@@ -110,20 +113,24 @@ func (s *frameServer) handleFrame(f frame) {
 	if h != nil {
 		payload, err = h(&ctx, s.from, f.payload)
 	}
+
 	ctx.finish()
 	if f.typ == frameOneWay {
 		return
 	}
+
 	reply := frame{typ: frameReply, kind: f.kind, id: f.id, payload: payload}
 	if err == nil && len(payload) > MaxFramePayload {
 		err = ErrTooLong
 	}
+
 	if h == nil {
 		reply.typ = frameNoHandler
 	} else if err != nil {
 		reply.typ = frameError
 		reply.payload = []byte(err.Error())
 	}
+
 	for {
 		drained, err := s.put(&reply)
 		if drained == nil || err == nil {

@@ -52,12 +52,14 @@ func (w *frameWriter) put(f *frame) (drained <-chan struct{}, err error) {
 	if w.err != nil {
 		return nil, w.err
 	}
+
 	if len(w.out) > 0 && len(w.out)+len(f.payload) > maxWriteBacklog {
 		if w.drained == nil {
 			w.drained = make(chan struct{})
 		}
 		return w.drained, errBacklogFull
 	}
+
 	first := len(w.out) == 0
 	w.out = f.append(w.out)
 	w.outFrames++
@@ -79,11 +81,13 @@ func (w *frameWriter) writeLoop() {
 		case <-w.done:
 			return
 		}
+
 		runtime.Gosched() // let runnable callers add their frames first
 		buf, frames := w.take(spare)
 		if len(buf) == 0 {
 			continue
 		}
+
 		w.counters.framesOut.Add(uint64(frames))
 		w.counters.writesOut.Add(1)
 		_ = w.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
@@ -91,6 +95,7 @@ func (w *frameWriter) writeLoop() {
 			w.fail(ErrConnectionLost)
 			return
 		}
+
 		if spare = buf; cap(spare) > maxReusedBuffer {
 			spare = nil
 		}

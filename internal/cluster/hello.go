@@ -76,13 +76,16 @@ func readHello(r io.Reader) (h helloMessage, err error) {
 	if _, err := io.ReadFull(r, b[:helloHeaderLen]); err != nil {
 		return h, err
 	}
+
 	n := int(b[10])
 	if n > maxClusterIDLen {
 		return h, errMalformedHello
 	}
+
 	if _, err := io.ReadFull(r, b[helloHeaderLen:helloHeaderLen+n]); err != nil {
 		return h, err
 	}
+
 	return helloMessage{
 		kind:        b[0],
 		protocol:    b[1],
@@ -119,11 +122,13 @@ func (d *peerDialer) dial(ctx context.Context, addr string, kind byte, want stri
 	if err != nil {
 		return nil, err
 	}
+
 	if d.conns != nil {
 		if raw = d.conns.add(raw, nil); raw == nil {
 			return nil, ErrClosed
 		}
 	}
+
 	stop := context.AfterFunc(ctx, func() { _ = raw.SetDeadline(time.Unix(1, 0)) })
 	c, err := d.handshake(raw, addr, kind, want)
 	if !stop() && err == nil {
@@ -144,18 +149,22 @@ func (d *peerDialer) handshake(raw net.Conn, addr string, kind byte, want string
 	if err := conn.Handshake(); err != nil {
 		return nil, fmt.Errorf("handshake with %s: %w", addr, err)
 	}
+
 	id := certNodeID(conn.ConnectionState().PeerCertificates[0])
 	if want != "" && id != want {
 		return nil, fmt.Errorf("handshake with %s: peer is node %s, expected %s", addr, id, want)
 	}
+
 	ours := d.cluster()
 	if _, err := conn.Write(helloMessage{kind: kind, protocol: d.protocol, incarnation: d.incarnation, cluster: ours}.append(nil)); err != nil {
 		return nil, fmt.Errorf("handshake with %s: %w", addr, mapTLSAlert(err))
 	}
+
 	var reply [1]byte
 	if _, err := io.ReadFull(conn, reply[:]); err != nil {
 		return nil, fmt.Errorf("handshake with %s: %w", addr, mapTLSAlert(err))
 	}
+
 	switch reply[0] {
 	case helloAccepted:
 		return &peerConn{Conn: conn, id: id}, nil

@@ -111,13 +111,16 @@ func (i *Identity) resume(id string, counter uint32) error {
 	if err != nil {
 		return err
 	}
+
 	onDisk, err := os.Stat(filepath.Join(i.dir, lockFile))
 	if err != nil {
 		return err
 	}
+
 	if !os.SameFile(held, onDisk) {
 		return errors.New("the inherited lock belongs to a different directory")
 	}
+
 	// This is a no-op if the lock is still held. If it is not, another process may have taken it.
 	if err := unix.Flock(int(i.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return fmt.Errorf("acquire lock: %w", err)
@@ -140,6 +143,7 @@ func LockIdentity(dir string) (*Identity, error) {
 	if err := CheckFormat(dir); err != nil {
 		return nil, err
 	}
+
 	i := &Identity{dir: dir}
 	var err error
 	i.lock, err = lockDir(dir)
@@ -171,10 +175,12 @@ func (i *Identity) open() (err error) {
 	if err := makePrivate(i.dir); err != nil {
 		return err
 	}
+
 	i.lock, err = lockDir(i.dir)
 	if err != nil {
 		return err
 	}
+
 	if err = i.read(); err == nil {
 		if i.StartCount == math.MaxUint32 {
 			err = errors.New("start counter overflowed after 4 billion starts: remove the directory to create a new identity")
@@ -235,11 +241,13 @@ func (i *Identity) SetClusterID(id string) error {
 	case !isClusterID(id):
 		return fmt.Errorf("invalid cluster ID %q", id)
 	}
+
 	before := i.ClusterID
 	i.ClusterID = id
 	if i.dir == "" {
 		return nil
 	}
+
 	if err := i.write(); err != nil {
 		i.ClusterID = before
 		return fmt.Errorf("data directory %s: %w", i.dir, err)
@@ -290,10 +298,12 @@ func makePrivate(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
+
 	info, err := os.Stat(dir)
 	if err != nil {
 		return err
 	}
+
 	switch mode := info.Mode(); {
 	case mode&(fs.ModeSticky|0o002) != 0:
 		return errors.New("directory is shared with other users: give this node a directory of its own")
@@ -395,6 +405,7 @@ func (i *Identity) parse(b []byte) error {
 	if !matchesChecksum(b) {
 		return errors.New("it does not match its checksum")
 	}
+
 	lines := bufio.NewScanner(bytes.NewReader(b))
 	for lines.Scan() {
 		key, value, _ := strings.Cut(lines.Text(), " = ")
@@ -421,6 +432,7 @@ func (i *Identity) parse(b []byte) error {
 			i.location = location
 		}
 	}
+
 	switch {
 	case !isUUID(i.ID) || i.StartCount == 0:
 		return errors.New("missing or invalid id or starts value")

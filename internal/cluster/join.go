@@ -95,6 +95,7 @@ func (c *Cluster) joinLoop(first func()) {
 			c.cancel(err)
 			return
 		}
+
 		err := c.joinRound(first)
 		first()
 		c.resumeAddrs = nil // later rounds use cluster-join as usual
@@ -102,6 +103,7 @@ func (c *Cluster) joinLoop(first func()) {
 			c.cancel(err)
 			return
 		}
+
 		if !c.waitForNextRound() {
 			return
 		}
@@ -149,6 +151,7 @@ func (c *Cluster) joinRound(first func()) error {
 			}
 		})
 	}
+
 	wg.Wait()
 	var foreign *ForeignClusterError
 	for i, err := range results {
@@ -159,6 +162,7 @@ func (c *Cluster) joinRound(first func()) error {
 			failed = append(failed, JoinFailure{addrs[i], err})
 		}
 	}
+
 	c.joins.setFailures(failed)
 	if len(addrs) == 0 || mayRecover || c.ctx.Err() != nil || !c.hasNoLivePeer() || (c.isSoleVoter != nil && c.isSoleVoter()) {
 		return nil
@@ -254,6 +258,7 @@ func (j *joinTracker) logResult(c *Cluster, addr string, err error) {
 	if j.logged == nil {
 		j.logged = map[string]joinResult{}
 	}
+
 	was, now := j.logged[addr], joinFailed
 	switch {
 	case err == nil:
@@ -261,10 +266,12 @@ func (j *joinTracker) logResult(c *Cluster, addr string, err error) {
 	case was == 0 && errors.Is(err, syscall.ECONNREFUSED):
 		now = joinRefusedOnce // normal when nodes start together; log it only if it persists
 	}
+
 	j.logged[addr] = now
 	if was == now || now == joinRefusedOnce || c.ctx.Err() != nil || (c.shuttingDown != nil && c.shuttingDown()) {
 		return
 	}
+
 	var foreign *ForeignClusterError
 	switch {
 	case err == nil:

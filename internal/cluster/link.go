@@ -67,11 +67,13 @@ func (l *peerLink) get(ctx context.Context) (*frameClient, error) {
 	if client != nil || err != nil {
 		return client, err
 	}
+
 	select {
 	case <-dial.done:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.client == nil {
@@ -86,10 +88,12 @@ func (l *peerLink) connOrDial() (*frameClient, *dialAttempt, error) {
 	if l.connected() {
 		return l.client, nil, nil
 	}
+
 	l.client = nil
 	if l.dial != nil {
 		return nil, l.dial, nil
 	}
+
 	if l.closed {
 		return nil, nil, ErrClosed
 	}
@@ -179,6 +183,7 @@ func (l *peerLink) finishDial(a *dialAttempt, client *frameClient, err error) bo
 		}
 		return false
 	}
+
 	l.dial = nil
 	if err != nil {
 		l.c.counters.dialsFailed.Add(1)
@@ -189,6 +194,7 @@ func (l *peerLink) finishDial(a *dialAttempt, client *frameClient, err error) bo
 		l.queued = nil
 		return false
 	}
+
 	l.c.counters.dials.Add(1)
 	l.err = nil
 	l.backoff = 0
@@ -254,6 +260,7 @@ func (l *peerLink) update(m Member) {
 			l.backoff = 0
 		}
 	}
+
 	if m.Alive {
 		_, _, _ = l.connOrDial()
 	}

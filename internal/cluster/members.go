@@ -57,16 +57,19 @@ func (v *memberView) markAlive(name, addr string, meta []byte) {
 	if !ok {
 		return
 	}
+
 	nodeName, m, err := parseMeta(meta)
 	if err != nil {
 		return
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	firstSeen := time.Now()
 	if before := v.seen[name]; before != nil {
 		firstSeen = before.firstSeen
 	}
+
 	v.seen[name] = &memberIncarnation{
 		Member:    Member{ID: id, Name: nodeName, Addr: addr, Incarnation: incarnation, Alive: true, Meta: m},
 		firstSeen: firstSeen,
@@ -102,6 +105,7 @@ func (v *memberView) refresh() {
 	if slices.Equal(members, v.members) {
 		return
 	}
+
 	v.members = members
 	close(v.changed)
 	v.changed = make(chan struct{})
@@ -173,6 +177,7 @@ func mergeIncarnations(self Member, seen map[string]*memberIncarnation) []Member
 			best[i.ID] = i.Member
 		}
 	}
+
 	best[self.ID] = self
 	out := make([]Member, 0, len(best))
 	for _, m := range best {
@@ -208,6 +213,7 @@ func pruneDead(seen map[string]*memberIncarnation, now time.Time) {
 			established[i.ID] = max(established[i.ID], i.Incarnation)
 		}
 	}
+
 	var dead []string
 	for name, i := range seen {
 		later := established // only an established incarnation supersedes another, because lastIncarnation needs it
@@ -222,9 +228,11 @@ func pruneDead(seen map[string]*memberIncarnation, now time.Time) {
 			dead = append(dead, name)
 		}
 	}
+
 	if len(dead) <= maxDeadMembers {
 		return
 	}
+
 	slices.SortFunc(dead, func(a, b string) int { return seen[a].died.Compare(seen[b].died) })
 	for _, name := range dead[:len(dead)-maxDeadMembers] {
 		delete(seen, name)

@@ -46,12 +46,14 @@ func appendMeta(dst []byte, name string, m Meta) ([]byte, error) {
 		return nil, fmt.Errorf("node metadata is too large: name %d bytes, cluster ID %d, HTTP address %d, member digest %d",
 			len(name), len(m.ClusterID), len(m.HTTP), len(m.MemberDigest))
 	}
+
 	var flags byte
 	for bit, set := range map[byte]bool{metaClient: m.Client, metaDraining: m.Draining, metaNoState: m.NoState, metaLeaving: m.Leaving} {
 		if set {
 			flags |= bit
 		}
 	}
+
 	dst = append(dst, metaVersion, flags, m.Protocol)
 	dst = binary.AppendUvarint(dst, uint64(m.Expect))
 	for _, s := range []string{name, m.ClusterID, m.HTTP, m.MemberDigest} {
@@ -68,6 +70,7 @@ func parseMeta(b []byte) (name string, m Meta, err error) {
 	if len(b) < 4 || len(b) > maxMetaSize || b[0] < metaVersion {
 		return "", Meta{}, errMalformedMeta
 	}
+
 	flags := b[1]
 	m = Meta{
 		Client:   flags&metaClient != 0,
@@ -76,11 +79,13 @@ func parseMeta(b []byte) (name string, m Meta, err error) {
 		Leaving:  flags&metaLeaving != 0,
 		Protocol: b[2],
 	}
+
 	b = b[3:]
 	expect, k := binary.Uvarint(b)
 	if k <= 0 || expect > maxExpect {
 		return "", Meta{}, errMalformedMeta
 	}
+
 	m.Expect = int(expect)
 	b = b[k:]
 	for _, f := range []struct {

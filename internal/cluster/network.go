@@ -67,6 +67,7 @@ func (systemNetwork) Addresses() ([]netip.Addr, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var out []netip.Addr
 	for _, i := range interfaces {
 		if i.Flags&net.FlagUp == 0 {
@@ -145,14 +146,17 @@ func (r hostResolver) resolve(ctx context.Context, hostPort string) ([]netip.Add
 	if a, err := netip.ParseAddrPort(hostPort); err == nil {
 		return []netip.AddrPort{unmap(a)}, nil
 	}
+
 	host, port, err := net.SplitHostPort(hostPort)
 	if err != nil {
 		return nil, err
 	}
+
 	p, err := net.DefaultResolver.LookupPort(ctx, "tcp", port)
 	if err != nil {
 		return nil, err
 	}
+
 	ips, err := r(ctx, host)
 	out := make([]netip.AddrPort, 0, len(ips))
 	for _, ip := range ips {

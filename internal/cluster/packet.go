@@ -51,10 +51,12 @@ func packetCipher(set *keySet, salt [saltSize]byte) cipher.AEAD {
 	if err != nil {
 		panic("cluster: derive key with HKDF: " + err.Error())
 	}
+
 	block, err := aes.NewCipher(key)
 	if err != nil {
 		panic("cluster: create AES cipher: " + err.Error())
 	}
+
 	aead, err := cipher.NewGCM(block)
 	if err != nil {
 		panic("cluster: create GCM cipher: " + err.Error())
@@ -83,6 +85,7 @@ func (s *packetSealer) open(packet []byte) ([]byte, error) {
 	if len(packet) < packetOverhead {
 		return nil, errPacketAuth
 	}
+
 	salt := [saltSize]byte(packet[1:])
 	var nonce [12]byte
 	copy(nonce[4:], packet[1+saltSize:packetHeaderLen])
@@ -96,6 +99,7 @@ func (s *packetSealer) open(packet []byte) ([]byte, error) {
 		}
 		return content, nil
 	}
+
 	for _, set := range s.keys.sets() {
 		aead := packetCipher(set, salt)
 		if content, err := aead.Open(nil, nonce[:], packet[packetHeaderLen:], packet[:1+saltSize]); err == nil {

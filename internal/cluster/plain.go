@@ -53,6 +53,7 @@ func sendPlain(ctx context.Context, network Network, addr string, payload []byte
 	if len(payload) > MaxPlainPayload {
 		return nil, errPlainTooLong
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	conn, err := network.Dial(ctx, addr)
@@ -60,11 +61,13 @@ func sendPlain(ctx context.Context, network Network, addr string, payload []byte
 		return nil, err
 	}
 	defer conn.Close()
+
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	if _, err := conn.Write(appendPlain([]byte{firstBytePlain}, payload)); err != nil {
 		return nil, err
 	}
+
 	reply, err := readPlain(conn)
 	if err != nil && ctx.Err() != nil {
 		err = ctx.Err()

@@ -36,10 +36,12 @@ func (c *Cluster) acceptLoop() {
 			}
 			continue
 		}
+
 		tracked := c.conns.add(raw, nil)
 		if tracked == nil {
 			return
 		}
+
 		elem, evicted := c.handshakes.add(tracked) // before the next accept, so that a burst cannot exceed the limit
 		if evicted {
 			total := c.counters.evicted.Add(1)
@@ -48,6 +50,7 @@ func (c *Cluster) acceptLoop() {
 					"max_descriptors", c.handshakes.limit, "closed_total", total)
 			}
 		}
+
 		if !c.spawn(func() { c.handleConn(tracked.(*trackedConn), elem) }) {
 			c.handshakes.remove(elem)
 			tracked.Close()
@@ -76,6 +79,7 @@ func (c *Cluster) serverHandshake(raw *trackedConn) (*peerConn, func(*peerConn))
 		c.counters.silent.Add(1)
 		return nil, nil
 	}
+
 	switch first[0] {
 	case firstBytePlain:
 		c.servePlain(raw)
@@ -86,6 +90,7 @@ func (c *Cluster) serverHandshake(raw *trackedConn) (*peerConn, func(*peerConn))
 		c.counters.unknownBytes.Add(1)
 		return nil, nil
 	}
+
 	conn := tls.Server(raw, c.dialer.tls)
 	if err := conn.Handshake(); err != nil {
 		c.counters.handshakes.Add(1)
@@ -94,6 +99,7 @@ func (c *Cluster) serverHandshake(raw *trackedConn) (*peerConn, func(*peerConn))
 		}
 		return nil, nil
 	}
+
 	h, err := readHello(conn)
 	if err != nil {
 		c.counters.handshakes.Add(1)
@@ -141,6 +147,7 @@ func (c *Cluster) replyToHello(p *peerConn, h helloMessage) func(*peerConn) {
 	case handler == nil:
 		reply[0] = helloUnknownKind
 	}
+
 	if _, err := p.Write(reply); err != nil {
 		return nil
 	}
@@ -178,12 +185,14 @@ func (c *Cluster) readPackets() {
 			}
 			continue
 		}
+
 		content, err := c.sealer.open(buf[:n])
 		if err != nil {
 			c.counters.packetsRefused.Add(1)
 			c.unauthenticatedLog.record(from, ErrSecretMismatch)
 			continue
 		}
+
 		if theirs := buf[0]; !compatibleProtocols(c.sealer.protocol, theirs) {
 			c.protocolLog.record(from, &protocolError{ours: c.sealer.protocol, theirs: theirs})
 			continue

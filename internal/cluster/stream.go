@@ -69,6 +69,7 @@ func (s *StreamLayer) Close() error {
 			delete(s.c.streams, s.kind)
 		}
 		s.c.mu.Unlock()
+
 		for {
 			select {
 			case conn := <-s.queue:

@@ -27,6 +27,7 @@ func (p *acmeParser) options() []option {
 			return set(e.value)
 		}
 	}
+
 	rows := []option{
 		{
 			name: "acme",
@@ -56,6 +57,7 @@ func (p *acmeParser) options() []option {
 			}),
 		},
 	}
+
 	for i := range rows {
 		rows[i].group = groupGateway
 	}
@@ -72,6 +74,7 @@ func (p *acmeParser) finish() {
 		}
 		return
 	}
+
 	var invalid []string
 	for _, e := range p.names {
 		for name := range strings.SplitSeq(e.value, ",") {
@@ -81,11 +84,13 @@ func (p *acmeParser) finish() {
 			}
 		}
 	}
+
 	p.config.Gateway.ACMENames = slices.Concat(c.Names, invalid) // or a listener without files would be a second error
 	c.HTTP = slices.ContainsFunc(listeners, func(l gateway.ListenerConfig) bool { return l.TLS == nil })
 	if !slices.ContainsFunc(listeners, func(l gateway.ListenerConfig) bool { return l.TLS != nil }) {
 		p.fail(p.names[0].position, errors.New("acme: no listener would serve the certificates; add https = :443"))
 	}
+
 	if p.config.Cluster.Secret == "" && p.config.Cluster.Bind == "" { // a cluster on loopback generates a secret
 		p.notice(p.names[0].position,
 			"acme: without cluster-secret, anyone who can read the data directory or a backup can decrypt the private keys")

@@ -109,6 +109,7 @@ func (p *alarmParser) options() []option {
 			set:         setInt(&p.config.Router.BacktraceDepth, 0, maxBacktrace),
 		},
 	}
+
 	for i := range rows {
 		rows[i].group = groupAlarms
 	}
@@ -120,6 +121,7 @@ func (p *alarmParser) setAlarm(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	if !syntax.IsName(spec.Name) {
 		return errors.New("the value must start with an alarm name (letters, digits, '.', '-' and '_')")
 	}
@@ -129,6 +131,7 @@ func (p *alarmParser) setAlarm(e entry) error {
 	if reason := alarm.UnsupportedReason(spec.Action); reason != "" {
 		p.notice(e.position, "%s: %s will not be delivered: %s", e.key, spec.Name, reason)
 	}
+
 	p.config.Alarm.Alarms = append(p.config.Alarm.Alarms, spec)
 	return nil
 }
@@ -149,13 +152,16 @@ func (p *alarmParser) setAlarmOn(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	kinds, err := alarm.ParseKinds(list)
 	if err != nil {
 		return err
 	}
+
 	if !p.hasAlarmOn["alarm-on "+name] {
 		a.Events = nil
 	}
+
 	p.hasAlarmOn["alarm-on "+name] = true
 	a.Events = append(a.Events, kinds...)
 	return nil
@@ -179,6 +185,7 @@ func (p *alarmParser) setThreshold(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	t := alarm.Threshold{}
 	given := map[string]bool{}
 	for _, kv := range pairs {
@@ -204,6 +211,7 @@ func (p *alarmParser) setThreshold(e entry) error {
 			return err
 		}
 	}
+
 	if !given["key"] || !given["value"] || !given["alarm"] {
 		return errors.New("key=METRIC, value=N and alarm=NAME are required")
 	}
@@ -221,6 +229,7 @@ func (p *alarmParser) setAlarmFD(e entry) error {
 	if text == "" {
 		return errors.New("expected an alarm name, a file descriptor and a message")
 	}
+
 	fd, size, sized := strings.Cut(file, ":")
 	f := alarm.FDSource{Alarm: name, Bytes: 8, Text: text, Where: e.position.String()}
 	var err error
@@ -234,6 +243,7 @@ func (p *alarmParser) setAlarmFD(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	if i := slices.IndexFunc(p.config.Alarm.FDSources, func(other alarm.FDSource) bool { return other.FD == f.FD }); i >= 0 {
 		return fmt.Errorf("file descriptor %d already has an alarm, defined at %s", f.FD, p.config.Alarm.FDSources[i].Where)
 	}
@@ -248,6 +258,7 @@ func (p *alarmParser) logAlarm(not bool) func(entry) error {
 		if pattern == "" {
 			return errors.New("expected an alarm name and a regular expression")
 		}
+
 		line := alarm.LogRule{Exclude: not}
 		for name := range strings.SplitSeq(names, ",") {
 			if _, err := p.find(name); err != nil {
@@ -255,6 +266,7 @@ func (p *alarmParser) logAlarm(not bool) func(entry) error {
 			}
 			line.Alarms = append(line.Alarms, name)
 		}
+
 		var err error
 		line.Pattern, err = regexp.Compile(pattern)
 		if err != nil {
@@ -272,12 +284,14 @@ func (p *alarmParser) finish() {
 			a.Events = append(a.Events, k[1])
 		}
 	}
+
 	for i, e := range p.thresholds {
 		if metric := p.config.Alarm.Thresholds[i].Metric; !p.isMetric(metric) {
 			p.fail(e.position, fmt.Errorf("%s: unknown metric %q; define it with metric = name=%s, or use one of uWSGI's built-in metrics",
 				e.key, metric, metric))
 		}
 	}
+
 	if _, given := p.seen["backtrace-depth"]; !given {
 		p.config.Router.BacktraceDepth = router.DefaultBacktraceDepth
 	}

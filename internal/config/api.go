@@ -109,6 +109,7 @@ func (p *apiParser) setListen(e entry) error {
 	case len(parts) != 1:
 		return errors.New("expected HOST:PORT, or HOST:PORT,CERT,KEY for TLS")
 	}
+
 	if err := checkHostPort(l.Addr, true); err != nil {
 		return err
 	}
@@ -144,11 +145,13 @@ func (p *apiParser) addToken(e entry, text string) error {
 	if err != nil {
 		return err
 	}
+
 	for _, other := range p.config.API.Tokens {
 		if other.Digest == t.Digest && other.Scope != t.Scope {
 			return fmt.Errorf("the same token already has the scope %s", other.Scope)
 		}
 	}
+
 	if _, secret, _ := strings.Cut(text, ":"); len(secret) < minTokenLength {
 		p.notice(e.position, "%s: a token of fewer than %d characters can be guessed; generate one with `cohort secret`", e.key, minTokenLength)
 	}
@@ -167,13 +170,16 @@ func (p *apiParser) setTokenFile(e entry) error {
 	case info.Size() > maxTokenFileSize:
 		return fmt.Errorf("%s is larger than %d bytes", e.value, maxTokenFileSize)
 	}
+
 	data, err := os.ReadFile(e.value)
 	if err != nil {
 		return fmt.Errorf("%s %w", e.value, readError(err))
 	}
+
 	if info.Mode()&0o044 != 0 {
 		p.notice(e.position, "api-token-file: %s is readable by other users; run chmod 600 on it", e.value)
 	}
+
 	p.config.addSecretFile(e.value)
 	p.config.inputs.add("file "+e.value, string(data))
 	empty := true
@@ -186,6 +192,7 @@ func (p *apiParser) setTokenFile(e entry) error {
 		}
 		empty = false
 	}
+
 	if empty {
 		return fmt.Errorf("%s contains no token", e.value)
 	}
@@ -200,6 +207,7 @@ func (p *apiParser) finish() {
 				"use a directory such as /run/cohort"))
 		}
 	}
+
 	listenAt, hasListen := p.seen["api"]
 	tokenAt, hasToken := p.seen["api-token"]
 	switch l := p.config.API.Listen; {

@@ -40,6 +40,7 @@ func (p *daemonParser) setApp(e entry) error {
 	if err != nil {
 		return fmt.Errorf("%w; escape commas in the command with a backslash", err)
 	}
+
 	a := appSpec{entry: e, proto: "http", prefix: "/"}
 	instances := "1"
 	keys := map[string]*string{
@@ -53,6 +54,7 @@ func (p *daemonParser) setApp(e entry) error {
 		"module":    &a.module,
 		"wsgi-file": &a.file,
 	}
+
 	for _, kv := range pairs {
 		field, ok := keys[kv.key]
 		if !ok {
@@ -60,10 +62,12 @@ func (p *daemonParser) setApp(e entry) error {
 		}
 		*field = kv.value
 	}
+
 	a.instances, err = parseIntInRange(instances, 1, maxInstances)
 	if err != nil {
 		return fmt.Errorf("instances: %w", err)
 	}
+
 	if err := a.check(); err != nil {
 		return err
 	}
@@ -74,6 +78,7 @@ func (p *daemonParser) setApp(e entry) error {
 		p.notice(e.position, "app %s: over HTTP, gunicorn gives the application no REMOTE_ADDR or REMOTE_USER; "+
 			"use module = MODULE:CALLABLE instead of app to receive both", a.name)
 	}
+
 	p.apps = append(p.apps, a)
 	return nil
 }
@@ -121,6 +126,7 @@ func (p *daemonParser) finishApp(a appSpec) error {
 			m.Managed.ExtraAddrs = append(m.Managed.ExtraAddrs, socket)
 		}
 	}
+
 	p.config.Gateway.Mounts = append(p.config.Gateway.Mounts, m)
 	p.config.Apps = append(p.config.Apps, all)
 	return nil
@@ -155,13 +161,16 @@ func (p *daemonParser) addInstance(a appSpec, name string) (string, error) {
 	if p.hasDaemon(name) {
 		return "", fmt.Errorf("daemon %q is already defined; choose another name", name)
 	}
+
 	socket, err := p.socketPath("app-" + name)
 	if err != nil {
 		return "", err
 	}
+
 	if err := p.addDaemon(a.entry, "", appCommand(socket, strings.ReplaceAll(a.command, "%(sock)", socket))); err != nil {
 		return "", err
 	}
+
 	d := p.lastDaemon()
 	d.Name = name
 	d.Group = a.name

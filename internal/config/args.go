@@ -34,6 +34,7 @@ func (pp *preprocessor) parseArgs(args []string) (list []commandLineArg) {
 			pp.fail(at, pp.strayArgumentError(word, after))
 			continue
 		}
+
 		key, value, given := strings.Cut(name, "=")
 		if !given && i+1 < len(args) && pp.takesValue(key, args[i+1]) {
 			i++
@@ -42,14 +43,17 @@ func (pp *preprocessor) parseArgs(args []string) (list []commandLineArg) {
 				pp.notice(at, "%s is read as the value of --%s; if it is a configuration file, put it before the options", truncate(value), key)
 			}
 		}
+
 		previous = key
 		list = append(list, commandLineArg{entry: entry{position: at, key: key, value: value}})
 	}
+
 	for _, a := range list {
 		e := a.entry
 		if pp.opensBlock(e.key) {
 			break
 		}
+
 		if pp.options[e.key].group == groupLanguage {
 			derived, err := pp.parseAssignment(e)
 			if !strings.HasPrefix(e.key, "set") || err != nil {
@@ -57,6 +61,7 @@ func (pp *preprocessor) parseArgs(args []string) (list []commandLineArg) {
 			}
 			e = derived
 		}
+
 		if _, given := pp.commandLineValues[e.key]; !given {
 			pp.commandLineValues[e.key] = e.value
 		}
@@ -138,6 +143,7 @@ func SplitArgs(args []string) (path string, rest []string) {
 	if len(args) > 0 && !strings.HasPrefix(args[0], "--") {
 		return args[0], args[1:]
 	}
+
 	ld := newLoader(nil)
 	first, hasFile := ld.firstFile(args)
 	for i := 1; i < len(args) && (!hasFile || i+1 < first.line); i++ {
@@ -146,6 +152,7 @@ func SplitArgs(args []string) (path string, rest []string) {
 		if !isFlag || strings.HasPrefix(word, "-") {
 			continue
 		}
+
 		key, value, hasValue := strings.Cut(key, "=")
 		flag := i - 1
 		if _, err := parseStrictBool(word); err == nil && !hasValue {
@@ -157,6 +164,7 @@ func SplitArgs(args []string) (path string, rest []string) {
 			hasValue = true
 			word = args[i]
 		}
+
 		o, isOption := ld.options[key]
 		file, _ := splitSection(word)
 		var isMain bool
@@ -169,6 +177,7 @@ func SplitArgs(args []string) (path string, rest []string) {
 		default:
 			isMain = !hasFile || exists(file)
 		}
+
 		if isMain {
 			// The equals sign keeps the option from consuming the argument that now follows it.
 			return word, slices.Concat(args[:flag], []string{"--" + key + "=" + value}, args[i+1:])

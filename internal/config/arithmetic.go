@@ -26,10 +26,12 @@ func evalArithmetic(expr string, value func(name string) (string, bool)) (result
 			operator = ""
 			continue
 		}
+
 		operand := word
 		if !isDigits(word) {
 			operand, _ = value(word)
 		}
+
 		if operator == "" {
 			result += operand
 		} else {
@@ -72,6 +74,7 @@ func leadingInt(s string) int64 {
 			break
 		}
 	}
+
 	n, err := strconv.ParseInt(s[:end], 10, 64)
 	if err != nil && !errors.Is(err, strconv.ErrRange) {
 		return 0

@@ -136,14 +136,17 @@ func (p *cacheParser) setCache(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	spec := cache.Spec{BlockSize: cache.DefaultBlockSize, KeySize: cache.DefaultKeySize}
 	var errs []error
 	for _, kv := range pairs {
 		errs = append(errs, p.setCacheKey(&spec, e, kv))
 	}
+
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
+
 	switch {
 	case spec.Name == "":
 		return errors.New("name= is required: use name=NAME,items=N")
@@ -152,6 +155,7 @@ func (p *cacheParser) setCache(e entry) error {
 	case slices.ContainsFunc(p.config.Caches, func(c cache.Spec) bool { return c.Name == spec.Name }):
 		return fmt.Errorf("cache %q is already defined", spec.Name)
 	}
+
 	if err := p.applyBitmap(&spec, e, pairs); err != nil {
 		return err
 	}
@@ -188,6 +192,7 @@ func (p *cacheParser) setCacheKey(spec *cache.Spec, e entry, kv keyValue) (err e
 	default:
 		return p.otherCacheKey(e, kv.key)
 	}
+
 	if err != nil {
 		return fmt.Errorf("%s: %w", kv.key, err)
 	}
@@ -201,6 +206,7 @@ func (p *cacheParser) applyBitmap(spec *cache.Spec, e entry, pairs []keyValue) (
 	for _, kv := range pairs {
 		given[kv.key] = kv.value
 	}
+
 	blocks := spec.Items
 	switch text, counted := given["blocks"]; {
 	case given["bitmap"] == "" && counted:
@@ -212,12 +218,14 @@ func (p *cacheParser) applyBitmap(spec *cache.Spec, e entry, pairs []keyValue) (
 			return fmt.Errorf("blocks: %w", err)
 		}
 	}
+
 	all := spec.BlockSize * blocks
 	reason := "the total size of its blocks"
 	if all > cache.MaxBlockSize {
 		all = cache.MaxBlockSize
 		reason = "the maximum that cohort supports"
 	}
+
 	spec.BlockSize = all
 	p.notice(e.position, "cache2: with bitmap, a value in cache %s can be up to %d bytes, %s", quoteName(spec.Name), all, reason)
 	return nil
@@ -232,6 +240,7 @@ func (p *cacheParser) otherCacheKey(e entry, key string) error {
 		}
 		names = append(names, k.name)
 	}
+
 	if suggestion, found := suggestName(key, names); found {
 		return fmt.Errorf("unknown key %s; did you mean %s?", quoteName(key), suggestion)
 	}
@@ -260,10 +269,12 @@ func (p *cacheParser) finish() {
 			preset.Cache = cache
 			preset.Key = path
 		}
+
 		path := preset.Key
 		if !filepath.IsAbs(path) {
 			path = filepath.Join(p.config.Process.Dir, path)
 		}
+
 		abs, _ := filepath.Abs(path) // on error, the read fails too
 		p.config.ValueFiles = append(p.config.ValueFiles, abs)
 		data, err := os.ReadFile(path)
@@ -274,6 +285,7 @@ func (p *cacheParser) finish() {
 			p.fail(f.position, fmt.Errorf("%s: %w", f.key, err))
 			continue
 		}
+
 		if f.zipped {
 			data = routercache.Gzip(data)
 		}

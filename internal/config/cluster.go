@@ -146,17 +146,21 @@ func (p *clusterParser) readSecretFile(e entry, secret *string) error {
 	case info.Size() > maxSecretFileSize:
 		return fmt.Errorf("%s %w", e.value, errSecretFile)
 	}
+
 	data, err := os.ReadFile(e.value)
 	if err != nil {
 		return fmt.Errorf("%s %w", e.value, readError(err))
 	}
+
 	value := strings.TrimRight(string(data), "\r\n")
 	if value == "" || strings.ContainsAny(value, "\r\n") {
 		return fmt.Errorf("%s %w", e.value, errSecretFile)
 	}
+
 	if info.Mode()&0o044 != 0 {
 		p.notice(e.position, "%s: %s is readable by other users; run chmod 600 on it", e.key, e.value)
 	}
+
 	*secret = value
 	p.config.addSecretFile(e.value)
 	p.config.inputs.add("file "+e.value, string(data))
@@ -171,6 +175,7 @@ func (p *clusterParser) checkConsistency() {
 	if _, bad := p.seen["cluster"]; bad && c.Bind == "" {
 		return // the invalid address was already reported
 	}
+
 	if c.Bind == "" {
 		for _, name := range []string{"cluster-advertise", "cluster-join", "cluster-expect", "cluster-role"} {
 			if at, given := p.seen[name]; given {
@@ -179,14 +184,17 @@ func (p *clusterParser) checkConsistency() {
 		}
 		return
 	}
+
 	if c.Expect == 0 && !c.Client {
 		p.notice(p.seen["cluster"], "without cluster-expect, this node can only join a cluster that other nodes have bootstrapped")
 	}
+
 	if c.MaySplit() {
 		p.notice(p.seen["cluster-expect"], "cluster-expect = %d but cluster-join has %d addresses; "+
 			"this node will not bootstrap a cluster, because the other nodes could bootstrap a second one with its own lord. "+
 			"Set cluster-expect to the total number of nodes on every node", c.Expect, len(c.Join))
 	}
+
 	if c.Expect == 2 {
 		p.notice(p.seen["cluster-expect"], "cluster-expect = 2: if either node fails, there is no lord and no write can commit; "+
 			"add a third node, which may have valor 0")

@@ -32,22 +32,27 @@ func (c *Config) Compared() configdiff.Config {
 			options[s.Name] = append(options[s.Name], value)
 		}
 	}
+
 	for _, l := range c.Legions {
 		if l.Valor > 0 {
 			legions[l.Name] = nil
 		}
 	}
+
 	add := func(legion, item string) {
 		if items, candidate := legions[legion]; candidate {
 			legions[legion] = append(items, item)
 		}
 	}
+
 	for _, d := range c.Daemons {
 		add(d.Legion, "daemon "+d.Name)
 	}
+
 	for _, j := range c.Crons {
 		add(j.Legion, "cron job "+j.Name)
 	}
+
 	for _, v := range c.VIPs {
 		add(v.Legion, "address "+v.Address.Prefix.String())
 	}

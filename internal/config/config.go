@@ -116,6 +116,7 @@ func Reload(path string, args []string, env func(string) (string, bool), texts m
 	for file, text := range texts {
 		ld.texts[file] = string(text)
 	}
+
 	words := ld.parseArgs(args)
 	ld.processEnvironment(startEnvironment)
 	if path != "" {
@@ -125,6 +126,7 @@ func Reload(path string, args []string, env func(string) (string, bool), texts m
 			return ld.result()
 		}
 	}
+
 	ld.processArgs(words)
 	ld.run()
 	return ld.result()

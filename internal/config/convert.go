@@ -41,12 +41,14 @@ func Convert(path string, env func(string) (string, bool)) (*Conversion, error) 
 		_, err := ld.result()
 		return nil, err
 	}
+
 	file := ld.mainSource
 	ld.run()
 	c := &converter{loader: ld, file: file, text: ld.texts[file.path], referenced: newLoader(env), unreferenced: map[string]bool{}}
 	for _, s := range ld.sources {
 		c.scanReferences(s)
 	}
+
 	for again := true; again; { // dropping a line can leave further placeholders unused
 		c.write(path)
 		again = c.verify(env)
@@ -64,6 +66,7 @@ func (c *converter) write(path string) {
 	} else {
 		c.convertDocument()
 	}
+
 	c.remarkOnPathVariables()
 	if at := cmp.Or(c.seen["http-socket"], c.seen["http"]); c.config.Gateway.WSGIForwardedHTTPS && at.file == c.file.file &&
 		c.file.section == "" {
@@ -113,10 +116,12 @@ func (c *converter) convertINI() {
 	for _, e := range entriesOf(doc) {
 		entries[e.line] = e
 	}
+
 	for i, line := range strings.Split(strings.TrimSuffix(c.text, "\n"), "\n") {
 		if !strings.Contains(line, "%") { // a % may consume a trailing space, so keep such lines intact
 			line = strings.TrimRight(line, " \t\r")
 		}
+
 		e, isOption := entries[i+1]
 		name, _, isSection := strings.Cut(strings.TrimLeft(line, " \t"), "]")
 		isSection = isSection && strings.HasPrefix(name, "[")
@@ -141,6 +146,7 @@ func (c *converter) convertDocument() {
 			c.Errors = append(c.Errors, (&Error{File: c.file.file, Line: bad.Line, Err: bad.Err}).Error())
 		}
 	}
+
 	section := ""
 	begun := map[string]bool{}
 	begin := func(name string) {
@@ -150,6 +156,7 @@ func (c *converter) convertDocument() {
 			fmt.Fprintf(&c.out, "[%s]\n", strings.ReplaceAll(c.sectionName(name), "%", "%%"))
 		}
 	}
+
 	lines := c.iniLines(entriesOf(doc))
 	for i, e := range entriesOf(doc) {
 		begin(e.section)
@@ -164,6 +171,7 @@ func (c *converter) convertDocument() {
 		}
 		c.writeOption(e, lines[i])
 	}
+
 	for _, name := range doc.Sections {
 		if !begun[name] { // keep empty sections: one may be the selected section
 			begin(name)
@@ -181,6 +189,7 @@ func (c *converter) iniLines(entries []entry) []string {
 	if len(withVariables) != len(entries) {
 		withVariables = entries
 	}
+
 	result := *c.file
 	result.format = syntax.INI
 	m = c.magicFor(&result)
@@ -219,18 +228,21 @@ func (c *converter) writeOption(e entry, line string) {
 		}
 		e = derived
 	}
+
 	if c.wasRead(e.section) {
 		disp, reason = c.classify(e.key)
 	}
 	if app, ok := c.appLine(e, line); ok {
 		line = app
 	}
+
 	line = c.upstreamLine(e, line)
 	if o := c.options[e.key]; disp == dispositionNoOp && o.set != nil && !strings.Contains(e.value, "%(") {
 		if err := o.set(e); err != nil { // for example, a plugin that is not built in
 			reason = err
 		}
 	}
+
 	isFree := syntax.IsName(e.key) && c.options[e.key].name == "" && lookupUWSGIOption(e.key).class == classUnknown
 	switch {
 	case disp == dispositionSupported, !c.unreferenced[e.key] && (c.referenced.used[e.key] || (c.used[e.key] && !isFree)):
@@ -245,6 +257,7 @@ func (c *converter) writeOption(e entry, line string) {
 		c.remarkDropped(e, text)
 		fmt.Fprintf(&c.out, "; %s\n;- %s\n", text, strings.TrimSpace(line))
 	}
+
 	if slices.Contains(includeDirectives, c.options[e.key].name) && !strings.HasPrefix(e.value, ":") {
 		c.addRemark(e.line, e.key, "kept", "the referenced file is still read and must be converted separately")
 	}
@@ -258,10 +271,12 @@ func (c *converter) writePlaceholder(e entry, line string, unused bool) {
 		c.addRemark(e.line, e.key, "kept", reason)
 		fmt.Fprintf(&c.out, "; %s\n", reason)
 	}
+
 	name, value, _ := strings.Cut(line, "=")
 	for strings.TrimSpace(name) == "set" {
 		name, value, _ = strings.Cut(value, "=")
 	}
+
 	if strings.Contains(name, "%") { // the % may have consumed the first =
 		name, value, _ = strings.Cut(escapedINILine(e), "=")
 	}
@@ -313,6 +328,7 @@ func (c *converter) verify(env func(string) (string, bool)) (again bool) {
 	if c.file.section != "" {
 		name += ":" + c.file.section
 	}
+
 	ld.include(nil, entry{}, name, syntax.INI)
 	ld.run()
 	for _, e := range ld.entries {
@@ -322,6 +338,7 @@ func (c *converter) verify(env func(string) (string, bool)) (again bool) {
 			again = true
 		}
 	}
+
 	_, err := ld.result()
 	for _, e := range flattenErrors(err) {
 		if bad, ok := errors.AsType[*Error](e); ok && bad.File == c.file.file {
@@ -329,6 +346,7 @@ func (c *converter) verify(env func(string) (string, bool)) (again bool) {
 		}
 		c.Errors = append(c.Errors, e.Error())
 	}
+
 	c.Config = ld.config
 	c.Equivalent = !c.lostApplication && slices.EqualFunc(c.config.Options, ld.config.Options, isSameSetting)
 	return again

@@ -40,6 +40,7 @@ func (c *converter) appLine(e entry, line string) (string, bool) {
 	case server == nil || server.Name != pythonAppName || python.name != "":
 		return "", false
 	}
+
 	inEffect := slices.ContainsFunc(python.mounts, func(m pythonMount) bool {
 		return m.entry.position == position{c.file.file, e.line} && !strings.ContainsAny(m.entry.value+value, `,\`)
 	})

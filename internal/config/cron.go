@@ -85,6 +85,7 @@ func (p *cronParser) setCron(ofLegion, unique bool) func(entry) error {
 			job.Legion = l.Name
 			line = rest
 		}
+
 		var err error
 		job.Schedule, job.Command, err = cron.ParseLine(line)
 		if err != nil {
@@ -103,13 +104,16 @@ func (p *cronParser) setCron2(e entry) error {
 	if !strings.Contains(keys, "=") {
 		keys, command = "", e.value
 	}
+
 	if command == "" {
 		return errors.New("missing command: use KEY=VALUE,... COMMAND")
 	}
+
 	pairs, err := parsePairs(keys)
 	if err != nil {
 		return err
 	}
+
 	job := cron.Job{Command: command}
 	fields := [5]string{"*", "*", "*", "*", "*"}
 	every := ""
@@ -126,6 +130,7 @@ func (p *cronParser) setCron2(e entry) error {
 			}
 		}
 	}
+
 	job.Schedule, err = cron.Parse(fields)
 	if every != "" && err == nil {
 		if fields != [5]string{"*", "*", "*", "*", "*"} {
@@ -134,6 +139,7 @@ func (p *cronParser) setCron2(e entry) error {
 			job.Schedule, err = cron.Every(every)
 		}
 	}
+
 	if err := errors.Join(append(errs, err)...); err != nil {
 		return err
 	}
@@ -170,6 +176,7 @@ func (p *cronParser) setCronKey(job *cron.Job, kv keyValue) (err error) {
 		}
 		return fmt.Errorf("unknown key %s; valid keys are %s", quoteName(kv.key), strings.Join(cronKeys, ", "))
 	}
+
 	if err != nil {
 		return fmt.Errorf("%s: %w", kv.key, err)
 	}
@@ -180,6 +187,7 @@ func (p *cronParser) addCron(e entry, job cron.Job) error {
 	if job.Zone == nil {
 		job.Zone = time.Local
 	}
+
 	job.Where = e.position.String()
 	jobs := &p.config.Crons
 	named := func(name string) int {
@@ -192,9 +200,11 @@ func (p *cronParser) addCron(e entry, job cron.Job) error {
 	} else {
 		job.Name = uniqueName(programName(job.Command, "job"), func(name string) bool { return named(name) >= 0 })
 	}
+
 	if i := slices.IndexFunc(*jobs, func(j cron.Job) bool { return j.Key() == job.Key() }); i >= 0 {
 		return fmt.Errorf("duplicate of the job at %s; to run it twice, use cron2 with a different name=", (*jobs)[i].Where)
 	}
+
 	*jobs = append(*jobs, job)
 	p.noteExternalSupervisor(e.position, job.Legion, "cron job "+job.Name, job.Command)
 	return job.Check()

@@ -143,6 +143,7 @@ func (p *daemonParser) addSmartDaemon(e entry, legion, rest string) error {
 	if command == "" {
 		return errSmartDaemonSyntax
 	}
+
 	tries := 10
 	if name, number, given := strings.Cut(file, ","); given {
 		n, err := parseIntInRange(number, 1, 1_000_000)
@@ -152,12 +153,14 @@ func (p *daemonParser) addSmartDaemon(e entry, legion, rest string) error {
 		file = name
 		tries = n
 	}
+
 	if file == "" {
 		return errSmartDaemonSyntax
 	}
 	if err := p.addDaemon(e, legion, command); err != nil {
 		return err
 	}
+
 	d := p.lastDaemon()
 	d.Pidfile = file
 	d.Freq = tries
@@ -171,6 +174,7 @@ func (p *daemonParser) addDaemon(e entry, legion, command string) error {
 	if p.definedAt == nil {
 		p.definedAt = map[string]position{}
 	}
+
 	p.definedAt[e.position.String()] = e.position
 	p.config.Daemons = append(p.config.Daemons, daemons.Daemon{
 		Name:       p.daemonName(command),
@@ -215,6 +219,7 @@ func programName(command, fallback string) string {
 		if strings.Contains(w, "=") && !isWholeWord(w) {
 			break // the next word is part of the value, which may be a secret
 		}
+
 		if strings.Contains(w, "=") || w == "exec" {
 			continue
 		}
@@ -286,6 +291,7 @@ func (p *daemonParser) noteSmartDaemon(d daemons.Daemon) {
 	if d.Pidfile == "" && !daemons.WritesOwnPidfile(d) {
 		return
 	}
+
 	at := p.definedAt[d.Where]
 	if d.Legion == "" {
 		p.notice(at,
@@ -323,10 +329,12 @@ func (p *daemonParser) finishDaemons() {
 		if d.StopGrace == defaultStopGrace { // a Python server has its own default
 			d.StopGrace = cmp.Or(p.reloadMercy(), d.StopGrace)
 		}
+
 		d.StopGrace = cmp.Or(p.stopGrace, d.StopGrace)
 		p.noteSmartDaemon(*d)
 		p.noteExternalSupervisor(p.definedAt[d.Where], d.Legion, "daemon "+d.Name, d.Command)
 		outside := d.Pidfile != "" || d.Isolate == daemons.IsolateOff
+
 		switch {
 		case d.Isolate == daemons.IsolateOff:
 		case d.Legion == "" && p.isolate == daemons.IsolateAuto:
@@ -334,6 +342,7 @@ func (p *daemonParser) finishDaemons() {
 		default:
 			d.Isolate = p.isolate
 		}
+
 		if p.isolate == daemons.IsolateOn && outside {
 			p.fail(p.seen[pidNamespace], fmt.Errorf("%s: on conflicts with the pidfile of %s (%s), "+
 				"because PIDs differ inside the namespace; use auto", pidNamespace, d.Name, d.Where))

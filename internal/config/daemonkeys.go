@@ -49,6 +49,7 @@ func (p *daemonParser) extendedOptions() []option {
 			set:  p.setForegroundLegionDaemon,
 		},
 	}
+
 	for i := range rows {
 		rows[i].group = groupDaemons
 		rows[i].kind = kindList
@@ -127,6 +128,7 @@ func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 	if err != nil {
 		return fmt.Errorf("%w; escape commas in the command with a backslash", err)
 	}
+
 	k := daemonKeys{legion: legion}
 	texts := map[string]*string{
 		"cmd":         &k.command,
@@ -144,6 +146,7 @@ func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 		"stop_signal": &k.signal,
 		"touch":       &k.touch,
 	}
+
 	flags := map[string]*bool{"control": &k.control, "daemonize": &k.foreground, "daemon": &k.foreground}
 	for _, kv := range pairs {
 		switch {
@@ -164,9 +167,11 @@ func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 				"health, pidfile, freq and daemonize", kv.key)
 		}
 	}
+
 	if err := p.addDaemon(e, k.legion, k.command); err != nil {
 		return err
 	}
+
 	err = p.applyKeys(p.lastDaemon(), k)
 	if err != nil {
 		p.config.Daemons = p.config.Daemons[:len(p.config.Daemons)-1]
@@ -185,42 +190,50 @@ func (p *daemonParser) applyKeys(d *daemons.Daemon, k daemonKeys) (err error) {
 	case k.foreground && k.pidfile == "":
 		return errors.New("daemonize requires pidfile=FILE")
 	}
+
 	if k.legion != "" {
 		if _, err := p.legions.find(k.legion); err != nil {
 			return err
 		}
 	}
+
 	if k.name != "" {
 		if err := p.rename(d, k.name); err != nil {
 			return err
 		}
 	}
+
 	if k.signal != "" {
 		d.StopSignal, err = ParseSignal(k.signal)
 		if err != nil {
 			return err
 		}
 	}
+
 	if k.freq != "" {
 		d.Freq, err = parseIntInRange(k.freq, 1, 1_000_000)
 		if err != nil {
 			return fmt.Errorf("freq: %w", err)
 		}
 	}
+
 	d.ProcAttr.Credential, err = lookupCredential(k.uid, k.gid)
 	if err != nil {
 		return err
 	}
+
 	d.ProcAttr.Env, err = parseEnvList(k.env)
 	if err != nil {
 		return err
 	}
+
 	d.ProcAttr.Dir = k.dir
 	d.Required = k.control
 	if k.touch != "" {
 		d.Group = d.Name
 		d.Touch = strings.Split(k.touch, ";")
 	}
+
 	d.Pidfile = k.pidfile
 	if k.foreground {
 		d.Pidfile = ""
@@ -274,10 +287,12 @@ func lookupCredential(name, group string) (*syscall.Credential, error) {
 	if name == "" {
 		return nil, errors.New("gid requires uid=USER")
 	}
+
 	u, err := user.Lookup(name)
 	if err != nil {
 		u, err = user.LookupId(name)
 	}
+
 	switch {
 	case err == nil:
 	case group == "" || !isNumericID(name):
@@ -285,6 +300,7 @@ func lookupCredential(name, group string) (*syscall.Credential, error) {
 	default:
 		u = &user.User{Uid: name} // a numeric UID without a passwd entry
 	}
+
 	var all []string
 	if group == "" {
 		group = u.Gid
@@ -294,6 +310,7 @@ func lookupCredential(name, group string) (*syscall.Credential, error) {
 	} else if g, err := user.LookupGroup(group); err == nil {
 		group = g.Gid
 	}
+
 	ids := make([]uint32, 0, len(all)+2)
 	for _, text := range append([]string{u.Uid, group}, all...) {
 		id, err := strconv.ParseUint(text, 10, 32)

@@ -20,6 +20,7 @@ func (ld *loader) noticeDifferences(entries []entry) {
 			has.manageScriptName = has.manageScriptName || (e.key == "manage-script-name" && parseBool(e.value))
 		}
 	}
+
 	for _, e := range entries {
 		if o, isOption := ld.options[e.key]; !isOption || e.placeholder || e.section != "uwsgi" || (o.kind == kindBool && !parseBool(e.value)) {
 			continue

@@ -33,6 +33,7 @@ func (pp *preprocessor) directives() []option {
 		row("for-times", "N: like for, over the numbers 1 to N", pp.loopDirective(countItems)),
 		row("endfor", "end a for block", pp.strayEnd, "end-for"),
 	}
+
 	for _, c := range conditions {
 		var names, notNames []string
 		for _, alias := range c.aliases {
@@ -45,6 +46,7 @@ func (pp *preprocessor) directives() []option {
 			row("if-not-"+c.name, argument+"apply the following lines unless "+what, pp.conditionDirective(c, true),
 				append(notNames, "ifnot"+c.name)...))
 	}
+
 	rows = append(rows,
 		row("else", "apply the following lines if the condition of the open if is false", pp.strayElse),
 		row("endif", "end an if block; end closes either kind of block", pp.strayEnd, "end-if", "end"))

@@ -34,13 +34,16 @@ func (ld *loader) classify(key string) (disposition, error) {
 	} else if isOption {
 		return dispositionSupported, nil
 	}
+
 	if _, derived := ld.macros[key]; derived || ld.parsers.python.passes(key) {
 		return dispositionSupported, nil
 	}
+
 	k := lookupUWSGIOption(key)
 	if ld.used[key] && k.class != classIgnored && k.class != classNoOp {
 		return dispositionPlaceholder, nil
 	}
+
 	switch k.class {
 	case classPassed:
 		return dispositionIgnored, fmt.Errorf("option %q has no effect without a Python application; with one, it is passed to uwsgi", key)
@@ -51,9 +54,11 @@ func (ld *loader) classify(key string) (disposition, error) {
 	case classUnsupported:
 		return dispositionUnsupported, fmt.Errorf("option %q %s", key, k.reason)
 	}
+
 	if advice, found := suggest.NginxDirective(key); found {
 		return dispositionUnknown, errors.New(advice)
 	}
+
 	suggestion, misspelt := ld.suggestOption(key)
 	switch {
 	case !syntax.IsName(key):

@@ -37,6 +37,7 @@ func (pp *preprocessor) processEnvironment(environ []string) {
 		if !ok {
 			continue
 		}
+
 		// uWSGI has no option named app, so UWSGI_APP in an existing deployment is not meant as one.
 		placeholder := slices.Contains(commonPlaceholders, key)
 		pp.processEntry(s, entry{

@@ -80,6 +80,7 @@ func (pp *preprocessor) placeholderExpander(entries []entry) *referenceExpander 
 			}
 		}
 	}
+
 	names := pp.newExpander("%(")
 	lookup := func(name string) (string, bool) {
 		pp.used[name] = true
@@ -87,6 +88,7 @@ func (pp *preprocessor) placeholderExpander(entries []entry) *referenceExpander 
 		names.addOrigins(definition.origins...)
 		return definition.value, found
 	}
+
 	names.lookup = func(e entry, name string) (string, bool) {
 		if strings.Contains(name, " ") {
 			return evalArithmetic(name, func(operand string) (string, bool) {
@@ -100,6 +102,7 @@ func (pp *preprocessor) placeholderExpander(entries []entry) *referenceExpander 
 				return names.resolve(e, operand)
 			})
 		}
+
 		value, found := lookup(name)
 		if !found && pp.warnIfUndefined(e, name) {
 			pp.noticeOnce("%("+name, e.position, "placeholder %s is not defined; %%(%s) is left unexpanded", name, name)
@@ -150,28 +153,33 @@ func (r *referenceExpander) expand(e entry, value string) string {
 		if end < 0 {
 			return value
 		}
+
 		end += from
 		start := strings.LastIndex(value[:end], r.prefix)
 		if start < settled {
 			settled, from = end+1, end+1
 			continue
 		}
+
 		end = closingParen(value, start+len(r.prefix), end)
 		replacement, found := r.resolve(e, value[start+len(r.prefix):end])
 		if !found {
 			settled, from = end+1, end+1
 			continue
 		}
+
 		r.insertedBytes += len(replacement)
 		if r.insertedBytes > maxTotalBytes {
 			r.failOnce("too much", e.position, fmt.Errorf("%s: expansions of %s...) exceed %d MiB in total",
 				syntax.Label(e.key), r.prefix, maxTotalBytes>>20))
 			return value
 		}
+
 		value = value[:start] + replacement + value[end+1:]
 		from = start + len(replacement)
 		replaced++
 	}
+
 	r.failOnce("too long "+e.position.String(), e.position, fmt.Errorf("%s: value is too long after expansion", syntax.Label(e.key)))
 	return value[:min(len(value), maxValueSize)]
 }
@@ -210,20 +218,24 @@ func (r *referenceExpander) resolve(e entry, name string) (string, bool) {
 		r.failOnce("endless "+name, e.position, fmt.Errorf("%s: %s%s) refers to itself", syntax.Label(e.key), r.prefix, truncate(name)))
 		return "", false
 	}
+
 	if len(r.inProgress) > maxReferenceDepth {
 		r.failOnce("deep "+r.prefix, e.position, fmt.Errorf("%s: %s%s) is nested more than %d references deep",
 			syntax.Label(e.key), r.prefix, truncate(name), maxReferenceDepth))
 		return "", false
 	}
+
 	r.inProgress[name] = true
 	defer delete(r.inProgress, name)
 	outer := r.origins
 	r.origins = nil
 	defer func() { r.origins = withOrigins(outer, r.origins...) }()
+
 	value, found := r.lookup(e, name)
 	if !found {
 		return "", false
 	}
+
 	value = r.expand(e, value)
 	r.cache[name] = expansion{value, r.origins}
 	return value, true

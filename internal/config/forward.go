@@ -22,20 +22,24 @@ func (p *legionParser) setForward(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	words := strings.Fields(rest)
 	if len(words) != 2 {
 		return errors.New("expected LEGION LISTEN_ADDR PORT, such as web 127.0.0.1:8000 8080")
 	}
+
 	if err := checkHostPort(words[0], true); err != nil {
 		return err
 	}
 	if _, port := splitListenAddr(words[0]); port == 0 {
 		return errors.New("the port of LISTEN_ADDR must be from 1 to 65535")
 	}
+
 	port, err := strconv.ParseUint(words[1], 10, 16)
 	if err != nil || port == 0 {
 		return fmt.Errorf("invalid port %s: expected a number from 1 to 65535", quoteName(words[1]))
 	}
+
 	p.config.Forwards = append(p.config.Forwards, tcpforward.Config{
 		Legion: l.Name,
 		Addr:   words[0],
@@ -70,14 +74,17 @@ func (c *Config) nodeAddresses() (own, peers []netip.Addr) {
 		ip, err := netip.ParseAddr(host)
 		return ip.Unmap().WithZone(""), err == nil && !ip.IsUnspecified()
 	}
+
 	for _, peer := range c.Cluster.Join {
 		if ip, ok := parse(hostOf(peer)); ok {
 			peers = append(peers, ip)
 		}
 	}
+
 	if ip, ok := parse(c.lordHost()); ok {
 		return []netip.Addr{ip}, peers
 	}
+
 	local, _ := net.InterfaceAddrs() // on error only the peers are known
 	for _, a := range local {
 		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() {
@@ -94,6 +101,7 @@ func (ld *loader) noticeTrustedForwards() {
 	if len(c.Forwards) == 0 {
 		return
 	}
+
 	own, peers := c.nodeAddresses()
 	nodes := slices.Concat(own, peers)
 	proxy := slices.IndexFunc(nodes, func(ip netip.Addr) bool { return c.Router.TrustedProxies.Trusts(ip.String()) })
@@ -103,11 +111,13 @@ func (ld *loader) noticeTrustedForwards() {
 			return listener.Accepts(c.lordHost(), f.Port) ||
 				slices.ContainsFunc(own, func(ip netip.Addr) bool { return listener.Accepts(ip.String(), f.Port) })
 		}
+
 		notice := func(where, consequence string) {
 			at, err := ld.locateError(fmt.Errorf("%s: legion-forward: port %d is the listener at %s, %s",
 				f.Where, f.Port, where, consequence), ld.seen["legion-forward"])
 			ld.notice(at, "%v", err)
 		}
+
 		for _, l := range c.Gateway.Listen {
 			switch {
 			case !leadsTo(l.Addr), l.ToHTTPS:
@@ -124,6 +134,7 @@ func (ld *loader) noticeTrustedForwards() {
 					nodes[proxy], f.Addr))
 			}
 		}
+
 		for _, m := range c.Memcached {
 			if i := slices.IndexFunc(nodes, m.Allows); i >= 0 && leadsTo(m.Addr) {
 				notice(m.Where, fmt.Sprintf("which allows the node address %s, "+

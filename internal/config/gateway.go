@@ -553,6 +553,7 @@ func (p *gatewayParser) options() []option {
 			set:         setPositiveDuration(&g.CGI.Timeout),
 		},
 	}
+
 	rows = append(rows, p.expiresOptions()...)
 	for i := range rows {
 		rows[i].group = groupGateway
@@ -687,6 +688,7 @@ func (p *gatewayParser) setHTTPS2(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	var addr string
 	var t gateway.TLS
 	for _, kv := range pairs {
@@ -831,14 +833,17 @@ func (p *gatewayParser) setExpires(of string, mtime bool) func(entry) error {
 		if strings.HasSuffix(of, "-type") {
 			separator = "="
 		}
+
 		at := strings.LastIndex(e.value, separator)
 		if at < 0 {
 			return fmt.Errorf("%q must end with %q and a number of seconds", e.value, separator)
 		}
+
 		seconds, err := parseIntInRange(e.value[at+1:], 0, 1<<31-1)
 		if err != nil {
 			return err
 		}
+
 		x := static.Expires{
 			Option:  of,
 			Pattern: strings.TrimRight(e.value[:at], " \t"),

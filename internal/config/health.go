@@ -18,6 +18,7 @@ func (p *legionParser) setLegionCheck(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	var settings []keyValue
 	word, rest := cutWord(target)
 	if key, _, found := strings.Cut(word, "="); found && !strings.Contains(key, ":") {
@@ -26,10 +27,12 @@ func (p *legionParser) setLegionCheck(e entry) error {
 		}
 		target = rest
 	}
+
 	c, err := parseCheck(target, settings, "")
 	if err != nil {
 		return err
 	}
+
 	c.Legion = l.Name
 	p.config.HealthChecks = append(p.config.HealthChecks, c)
 	return nil
@@ -46,10 +49,12 @@ func (p *daemonParser) addDaemonCheck(daemon string, k daemonKeys) error {
 		}
 		return nil
 	}
+
 	c, err := parseCheck(*k.health, k.healthSettings, healthKeyPrefix)
 	if err != nil {
 		return err
 	}
+
 	c.Daemon = daemon
 	p.config.HealthChecks = append(p.config.HealthChecks, c)
 	return nil
@@ -61,6 +66,7 @@ func parseCheck(target string, settings []keyValue, prefix string) (health.Check
 	if err != nil {
 		return c, err
 	}
+
 	for _, kv := range settings {
 		switch strings.TrimPrefix(kv.key, prefix) {
 		case "interval":

@@ -33,10 +33,12 @@ func Help(w io.Writer, options []Option) {
 			}
 			fmt.Fprintf(w, "%s:\n", group)
 		}
+
 		what := o.Help
 		if o.Default != "" {
 			what += " (default " + o.Default + ")"
 		}
+
 		if len(o.Aliases) > 0 {
 			what += "; also --" + strings.Join(o.Aliases, ", --")
 		}
@@ -64,6 +66,7 @@ func Markdown(w io.Writer) {
 				writeMarkdownRow(w, o)
 			}
 		}
+
 		if len(variants) > 0 {
 			fmt.Fprint(w, "\nThese work like the `route-` option with the same suffix, in their own [chain](routing.md#rule-chains):")
 			writeMarkdownNames(w, variants)

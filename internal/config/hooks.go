@@ -51,6 +51,7 @@ func (p *hookParser) options() []option {
 			set:         setPositiveDuration(&plan.ExitTimeout),
 		},
 	}
+
 	for _, point := range []struct {
 		name, when string
 		steps      *[]hooks.Step
@@ -79,6 +80,7 @@ func (p *hookParser) options() []option {
 			},
 		)
 	}
+
 	rows = append(rows, option{
 		name: "hook-accepting",
 		aliases: []string{
@@ -138,10 +140,12 @@ func (p *hookParser) addStep(steps *[]hooks.Step, e entry, action string) error 
 		p.notice(e.position, "%s: unix_signal has no effect: SIGTERM and SIGINT always stop a node gracefully, and SIGHUP reloads it", e.key)
 		return nil
 	}
+
 	s, err := p.parseStep(e, action)
 	if err != nil {
 		return err
 	}
+
 	at := slices.IndexFunc(*steps, func(s hooks.Step) bool { return strings.HasPrefix(s.Option, "exec-") })
 	if at < 0 {
 		at = len(*steps)
@@ -155,10 +159,12 @@ func (p *hookParser) parseStep(e entry, action string) (hooks.Step, error) {
 	if !found && do != "exit" {
 		return hooks.Step{}, errors.New("expected HANDLER:ARGS, such as print:hello")
 	}
+
 	s := hooks.Step{Option: e.key, Where: e.position.String(), Handler: do, Args: args}
 	if err := s.Check(); err != nil {
 		return s, fmt.Errorf("%s: %w", do, err)
 	}
+
 	if do == "alarm" {
 		name, _ := cutWord(args)
 		if _, err := p.alarms.find(name); err != nil {

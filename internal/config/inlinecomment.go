@@ -19,18 +19,22 @@ func (ld *loader) dropNumberComments(entries []entry) []entry {
 		if !isOption || e.placeholder {
 			continue
 		}
+
 		argument := o.argument()
 		if o.name == "chmod-socket" { // a boolean option that also takes a mode
 			argument = "MODE"
 		}
+
 		form := numericArgument.FindStringSubmatch(argument)
 		if form == nil {
 			continue
 		}
+
 		m := commentedNumber.FindStringSubmatch(e.value)
 		if m == nil && form[1] != "" {
 			m = commentedWordNumber.FindStringSubmatch(e.value)
 		}
+
 		if m != nil {
 			entries[i].value = m[1]
 			ld.notice(e.position,

@@ -241,27 +241,33 @@ func (p *legionParser) setLegion(e entry) error {
 		addr = second
 		valor, rest = cutWord(rest)
 	}
+
 	secret, iv := cutWord(rest)
 	if iv != "" && addr == "" {
 		p.notice(e.position, "the text after the secret is treated as an IV and ignored; a secret cannot contain spaces")
 	}
+
 	derived := secret == "" && addr == ""
 	cipher, secret, found := strings.Cut(secret, ":")
 	n, err := strconv.ParseInt(valor, 10, 64)
 	if err != nil || !syntax.IsName(name) || (!derived && (!found || !syntax.IsName(cipher) || secret == "")) {
 		return errLegionSyntax
 	}
+
 	if n < 0 || n > maxValor {
 		return fmt.Errorf("valor %d is out of range (0 to %d)", n, maxValor)
 	}
+
 	if !derived {
 		if err := checkCipher(cipher); err != nil {
 			return err
 		}
 	}
+
 	if other, err := p.find(name); err == nil {
 		return fmt.Errorf("legion %q is already defined at %s", name, other.Where)
 	}
+
 	p.definedAt[name] = e.position
 	l := legion.Default()
 	l.Quorum = 0 // unset; finish applies defaultQuorum
@@ -269,6 +275,7 @@ func (p *legionParser) setLegion(e entry) error {
 	l.Valor = n
 	l.Cipher = cipher
 	l.Secret = secret
+
 	if addr != "" {
 		p.config.UWSGILegions = append(p.config.UWSGILegions, uwsgigate.Config{
 			Legion: name,
@@ -278,6 +285,7 @@ func (p *legionParser) setLegion(e entry) error {
 			IV:     iv,
 		})
 	}
+
 	l.Where = e.position.String()
 	p.config.Legions = append(p.config.Legions, l)
 	return nil
@@ -301,10 +309,12 @@ func (p *legionParser) find(name string) (*legion.Config, error) {
 			return l, nil
 		}
 	}
+
 	var names []string
 	for _, l := range p.config.Legions {
 		names = append(names, l.Name)
 	}
+
 	switch {
 	case !syntax.IsName(name):
 		return nil, errors.New("the value must start with a legion name")
@@ -371,6 +381,7 @@ func (p *legionParser) addHook(field func(*legion.Config) *[]string) func(entry)
 		if err != nil {
 			return err
 		}
+
 		kind, command, _ := strings.Cut(action, ":")
 		command = strings.TrimSpace(command)
 		switch kind {
@@ -460,6 +471,7 @@ func (p *legionParser) eachLegion(e entry, name string, set func(*legion.Config)
 		set(l)
 		return nil
 	}
+
 	for i := range p.config.Legions {
 		if l := &p.config.Legions[i]; !p.overridden[e.key+" "+l.Name] {
 			set(l)
@@ -475,16 +487,19 @@ func (p *legionParser) setTiming(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	pairs, err := parsePairs(rest)
 	if err != nil {
 		return err
 	}
+
 	p.seen["legion-timing "+l.Name] = e.position
 	timing := &l.Timing
 	times := map[string]*time.Duration{
 		"lease": &timing.Lease, "renew": &timing.Renew, "retry": &timing.Retry, "soft": &timing.Soft, "kill": &timing.Kill, "stall": &timing.Stall,
 		"reap": &timing.Reap, "grace": &timing.Grace, "stop-grace": &timing.StopGrace, "cleanup": &timing.Cleanup, "offer": &timing.Offer,
 	}
+
 	for _, kv := range pairs {
 		field := times[kv.key]
 		switch {
@@ -499,6 +514,7 @@ func (p *legionParser) setTiming(e entry) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", kv.key, err)
 		}
+
 		if field == &timing.StopGrace {
 			p.seen["stop-grace "+l.Name] = e.position
 		}
@@ -515,15 +531,18 @@ func (p *legionParser) finish(stopGrace time.Duration) {
 		if u := p.config.findUDP(l.Name); u != nil {
 			p.finishUDP(l, u)
 		}
+
 		if l.Quorum == 0 {
 			l.Quorum = p.defaultQuorum()
 			l.QuorumIsDefault = true
 		}
+
 		p.shareStopGrace(l, stopGrace)
 		*l = l.WithDefaults() // a configured 0 selects the default
 		for _, command := range l.Lord {
 			l.LordNames = append(l.LordNames, programName(command, "sh"))
 		}
+
 		at := p.definedAt[l.Name]
 		if expect := p.config.Cluster.Expect; expect > 0 && l.Quorum > expect {
 			p.notice(at, "legion %q has a quorum of %d but cluster-expect is %d; no lord can be elected until more nodes join",
@@ -539,6 +558,7 @@ func (p *legionParser) shareStopGrace(l *legion.Config, daemonsStopGrace time.Du
 	if _, set := p.seen["stop-grace "+l.Name]; set {
 		explicit = l.Timing.StopGrace
 	}
+
 	for i := range p.config.Daemons {
 		switch d := &p.config.Daemons[i]; {
 		case d.Legion != l.Name:

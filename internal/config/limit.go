@@ -86,6 +86,7 @@ func (p *limitParser) finish() {
 			p.fail(e.position, fmt.Errorf("limit-plan: %w", err))
 		}
 	}
+
 	for _, d := range limits {
 		for _, notice := range d.Notices() {
 			p.notice(p.definedAt[d.Name], "limit: %s", notice)
@@ -102,6 +103,7 @@ func (c *Config) limitSummary() (lines []string) {
 	case nodes == 1: // more nodes may join
 		nodes = 0
 	}
+
 	for _, d := range c.Limits {
 		lines = append(lines, d.Summary(nodes, cachefsm.VotersFor(nodes)))
 		lines = append(lines, d.PlanSummary()...)

@@ -33,6 +33,7 @@ func Options() []Option {
 			Default: o.defaultText, Repeat: o.kind.String(), Disposition: d.String(),
 		})
 	}
+
 	for _, name := range uwsgiOptionNames() {
 		d, reason := ld.classify(name)
 		all = append(all, Option{Name: name, Help: reason.Error(), Disposition: d.String()})
@@ -48,6 +49,7 @@ func Search(words ...string) []Option {
 	if len(words) == 0 {
 		return slices.DeleteFunc(all, func(o Option) bool { return o.Group == "" })
 	}
+
 	if len(words) == 1 {
 		if slices.Contains(Groups(), words[0]) {
 			return slices.DeleteFunc(all, func(o Option) bool { return o.Group != words[0] })
@@ -57,6 +59,7 @@ func Search(words ...string) []Option {
 			return all[i : i+1]
 		}
 	}
+
 	return slices.DeleteFunc(all, func(o Option) bool {
 		text := strings.ToLower(o.Name + " " + strings.Join(o.Aliases, " "))
 		if o.Group != "" { // unimplemented uWSGI options share descriptions, so match only their names

@@ -37,6 +37,7 @@ func newLoader(env func(string) (string, bool)) *loader {
 		optionsByName: map[string]option{},
 		seen:          map[string]position{},
 	}
+
 	r := &loader{
 		preprocessor: newPreprocessor(state.diagnostics, state.optionsByName, env),
 		parsers:      newFeatureParsers(state),
@@ -45,6 +46,7 @@ func newLoader(env func(string) (string, bool)) *loader {
 
 		explicitProtocols: map[position]bool{},
 	}
+
 	r.optionTable = buildOptionTable(r)
 	for i := range r.optionTable {
 		o := &r.optionTable[i]
@@ -62,6 +64,7 @@ func (ld *loader) run() {
 	for _, step := range ld.steps() {
 		entries = step(entries)
 	}
+
 	for _, first := range []bool{true, false} {
 		for _, e := range entries {
 			if o, isOption := ld.options[e.key]; !e.placeholder && isOption && o.priority == first {
@@ -69,6 +72,7 @@ func (ld *loader) run() {
 			}
 		}
 	}
+
 	ld.recordSettings(entries)
 	for _, e := range entries {
 		switch _, isOption := ld.options[e.key]; {
@@ -90,6 +94,7 @@ func (ld *loader) run() {
 			ld.reportForeignKey(e)
 		}
 	}
+
 	ld.parsers.python.hasUWSGISection = ld.readUWSGISection
 	ld.noticeDifferences(entries)
 	ld.defaultRequestLog(entries)
@@ -121,6 +126,7 @@ func (ld *loader) dropOverridden(entries []entry) []entry {
 			}
 		}
 	}
+
 	var kept []entry
 	for i, e := range entries {
 		o, isOption := ld.options[e.key]
@@ -143,14 +149,17 @@ func (ld *loader) apply(o option, e entry) {
 		ld.fail(e.position, fmt.Errorf("%s: missing value: expected %s", e.key, o.argument()))
 		return
 	}
+
 	if err := o.checkSecrets(e); err != nil {
 		ld.fail(e.position, fmt.Errorf("%s: %w", e.key, err))
 		return
 	}
+
 	hint := ""
 	if strings.Contains(e.value, " ;") || strings.Contains(e.value, " #") {
 		hint = "; inline comments are part of the value, so put the comment on its own line"
 	}
+
 	for _, err := range flattenErrors(o.set(e)) {
 		ld.fail(e.position, fmt.Errorf("%s: %w%s", e.key, err, hint))
 	}
@@ -178,13 +187,16 @@ func (ld *loader) finish() {
 			c.Node = udpNodeName(c.Node, ld.mainFile.file)
 		}
 	}
+
 	if c.Data == "" {
 		c.Data = ld.defaultDataDir()
 	}
+
 	c.Cluster.Node = c.Node
 	if c.Cluster.Name == "" {
 		c.Cluster.Name = "cohort"
 	}
+
 	if c.Raft.ControlTimeout == 0 {
 		c.Raft.ControlTimeout = 500 * time.Millisecond
 	}
@@ -194,6 +206,7 @@ func (ld *loader) finish() {
 	if _, given := ld.seen["auth-throttle"]; !given {
 		c.Throttle, _ = auth.ParseThrottle(auth.DefaultThrottle) // the default always parses
 	}
+
 	ld.parsers.finish()
 	ld.validate()
 }
@@ -233,6 +246,7 @@ func (ld *loader) result() (*Config, error) {
 		reported[text] = true
 		ld.config.Notices = append(ld.config.Notices, text)
 	}
+
 	var errs []error
 	for _, e := range ld.errs {
 		e.From = ld.includeChain(e.File)
@@ -241,6 +255,7 @@ func (ld *loader) result() (*Config, error) {
 			errs = append(errs, e)
 		}
 	}
+
 	ld.config.ValueFiles = append(ld.config.ValueFiles, ld.valueFiles...)
 	ld.config.FileContents = map[string][]byte{}
 	for file, text := range ld.texts {

@@ -155,6 +155,7 @@ func (p *logParser) options() []option {
 		},
 		{name: "log-reopen", help: "accepted; a reload always reopens the logs", kind: kindBool, noOp: true, set: ignore},
 	}
+
 	for i := range rows {
 		rows[i].group = groupLogs
 	}

@@ -31,6 +31,7 @@ func (pp *preprocessor) declareMacro(_ *sourceFile, e entry) {
 		pp.fail(e.position, fmt.Errorf("%s: option %q already exists", e.key, name))
 		return
 	}
+
 	m := macro{early: e.key == "declare-option"}
 	for part := range strings.SplitSeq(text, ";") {
 		if part == "" {
@@ -59,10 +60,12 @@ func (pp *preprocessor) expandMacro(s *sourceFile, m macro, e entry) {
 	if e.value == "" {
 		args = []string{""}
 	}
+
 	var pairs []string
 	for i, arg := range args {
 		pairs = append(pairs, "$"+strconv.Itoa(i+1), arg)
 	}
+
 	fill := strings.NewReplacer(pairs...)
 	for _, part := range m.entries {
 		if pp.aborted {

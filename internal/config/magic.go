@@ -66,16 +66,19 @@ func (m magicExpander) expandLine(line string) (out string, warnings []string) {
 		if !found {
 			return b.String(), warnings
 		}
+
 		if m.isTrailingPercent(after) {
 			b.WriteString("%")
 			warnings = append(warnings, "% at the end of a line is kept literally; use %% for a percent sign")
 			line = after
 			continue
 		}
+
 		value, known := m.value(after[0])
 		if !known {
 			warnings = append(warnings, fmt.Sprintf("unknown magic variable %q is removed; use %%%% for a percent sign", "%"+after[:1]))
 		}
+
 		if m.keepVariables && known && after[0] != '%' && after[0] != '(' {
 			value = magicMarker + after[:1]
 		}
@@ -104,6 +107,7 @@ func (m magicExpander) value(letter byte) (value string, known bool) {
 	case '[':
 		return "\x1b", true
 	}
+
 	if letter >= '0' && letter <= '9' {
 		parts := strings.Split(strings.Trim(m.file.path, "/"), "/")
 		if n := int(letter - '0'); n < len(parts) {

@@ -38,6 +38,7 @@ func maskCipher(value string) string {
 			return value // NAME VALOR has no secret
 		}
 	}
+
 	for i, f := range fields {
 		if cipher, _, found := strings.Cut(f, ":"); found && i > 1 && syntax.IsName(cipher) {
 			fields[i] = cipher + ":" + redacted

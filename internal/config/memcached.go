@@ -21,6 +21,7 @@ func (p *cacheParser) setMemcached(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	for _, kv := range pairs {
 		switch kv.key {
 		case "cache":
@@ -37,10 +38,12 @@ func (p *cacheParser) setMemcached(e entry) error {
 			return fmt.Errorf("unknown key %s; valid keys are cache and allow", quoteName(kv.key))
 		}
 	}
+
 	if len(m.Allow) == 0 && !isLocalAddr(m.Addr) {
 		return fmt.Errorf("%s is not a loopback address, and the memcached protocol has no authentication; "+
 			"use 127.0.0.1 or a Unix socket, or list the clients in allow=CIDR", m.Addr)
 	}
+
 	i := slices.IndexFunc(p.config.Caches, func(c cache.Spec) bool { return m.Cache == "" || c.Name == m.Cache })
 	switch {
 	case i < 0 && m.Cache == "":
@@ -50,6 +53,7 @@ func (p *cacheParser) setMemcached(e entry) error {
 	case p.config.Caches[i].NodeLocal:
 		return fmt.Errorf("cache %s has scope=node; select a replicated cache with cache=NAME", quoteName(p.config.Caches[i].Name))
 	}
+
 	m.Cache = p.config.Caches[i].Name
 	m.MaxValue = p.config.Caches[i].Clamped().BlockSize
 	p.config.Memcached = append(p.config.Memcached, m)

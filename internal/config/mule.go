@@ -32,6 +32,7 @@ func (p *daemonParser) setMule(e entry) error {
 	if err != nil {
 		return fmt.Errorf("%w. cohort does not embed code; use cmd=COMMAND to run a program that reads messages", err)
 	}
+
 	m := muleSpec{entry: e, instances: 1, queue: DefaultMuleQueueLen}
 	for _, kv := range pairs {
 		switch kv.key {
@@ -50,6 +51,7 @@ func (p *daemonParser) setMule(e entry) error {
 			return fmt.Errorf("%s: %w", kv.key, err)
 		}
 	}
+
 	switch {
 	case !syntax.IsName(m.name):
 		return errors.New("name=NAME is required (letters, digits, '.', '-' and '_')")
@@ -73,6 +75,7 @@ func (p *daemonParser) finishMule(m muleSpec) error {
 	if err != nil {
 		return err
 	}
+
 	command := "export COHORT_SOCKET=" + socket + "; " + strings.ReplaceAll(m.command, "%(sock)", socket)
 	for i := range m.instances {
 		name := instanceName(m.name, i)
@@ -87,6 +90,7 @@ func (p *daemonParser) finishMule(m muleSpec) error {
 		d.Group = m.name
 		d.Touch = p.muleTouch
 	}
+
 	p.config.Mules = append(p.config.Mules, Mule{Name: m.name, Queue: m.queue, Socket: socket, Where: m.position.String()})
 	return nil
 }

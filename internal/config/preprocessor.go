@@ -106,16 +106,19 @@ func (pp *preprocessor) dispatch(s *sourceFile, e entry) {
 	if pp.aborted {
 		return
 	}
+
 	pp.added++
 	if pp.added > maxEntries {
 		pp.abort(e.position, fmt.Errorf("configuration has more than %d options", maxEntries))
 		return
 	}
+
 	pp.size += len(e.key) + len(e.value)
 	if pp.size > maxTotalBytes {
 		pp.abort(e.position, fmt.Errorf("configuration is larger than %d MiB in total", maxTotalBytes>>20))
 		return
 	}
+
 	if m, found := pp.macros[e.key]; found {
 		pp.expandMacro(s, m, e)
 		return
@@ -205,15 +208,18 @@ func (pp *preprocessor) includeInherited(entries []entry) []entry {
 		if e.key != "inherit" || e.placeholder {
 			continue
 		}
+
 		entries = append(entries[:i:i], entries[i+1:]...)
 		i--
 		for _, pass := range pp.expanders(entries) {
 			e.value = pass.expand(e, e.value)
 		}
+
 		if e.value == "" {
 			pp.fail(e.position, errors.New("inherit: missing value: expected FILE[:SECTION]"))
 			continue
 		}
+
 		pp.entries = nil
 		parent := pp.sources[e.file]
 		if parent == nil {
@@ -222,6 +228,7 @@ func (pp *preprocessor) includeInherited(entries []entry) []entry {
 		pp.include(parent, e, e.value, syntax.Auto)
 		entries = insertBeforeCommandLine(entries, pp.entries)
 	}
+
 	pp.entries = entries
 	return entries
 }

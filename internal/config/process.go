@@ -237,16 +237,19 @@ func (p *processParser) setEnvDir(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	p.config.addSecretFile(e.value) // applications commonly get their passwords this way
 	for _, f := range files {
 		if strings.HasPrefix(f.Name(), ".") || strings.Contains(f.Name(), "=") {
 			continue
 		}
+
 		p.config.addSecretFile(filepath.Join(e.value, f.Name()))
 		data, err := os.ReadFile(filepath.Join(e.value, f.Name()))
 		if err != nil {
 			return err
 		}
+
 		line, _, _ := strings.Cut(string(data), "\n")
 		variable := entry{value: f.Name() + "=" + strings.ReplaceAll(strings.TrimRight(line, " \t\r"), "\x00", "\n")}
 		if len(data) == 0 {
@@ -254,6 +257,7 @@ func (p *processParser) setEnvDir(e entry) error {
 			p.setUnenv(variable) // cannot fail: the name contains no =
 			continue
 		}
+
 		if err := p.setEnv(variable); err != nil {
 			return err
 		}

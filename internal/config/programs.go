@@ -25,19 +25,23 @@ func (c *Config) MissingPrograms(environ []string) (notices []string) {
 		if m == nil || slices.Contains(shellWords, m[1]) {
 			return
 		}
+
 		dirs := []string{""}
 		problem := "does not exist or is not executable"
 		if !strings.Contains(m[1], "/") {
 			dirs = filepath.SplitList(searchPath(slices.Concat(environ, c.Process.Env, attr.Env)))
 			problem = "is not on PATH"
 		}
+
 		if !slices.ContainsFunc(dirs, func(dir string) bool { return isProgram(attr.Dir, filepath.Join(dir, m[1])) }) {
 			notices = append(notices, fmt.Sprintf("%s: %s will not start: %s %s", where, what, m[1], problem))
 		}
 	}
+
 	for _, d := range c.Daemons {
 		check(d.Where, "daemon "+d.Name, d.Command, d.ProcAttr)
 	}
+
 	for _, j := range c.Crons {
 		check(j.Where, "cron job "+j.Name, j.Command, daemons.ProcAttr{})
 	}

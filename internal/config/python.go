@@ -57,6 +57,7 @@ func (p *pythonParser) options() []option {
 		},
 		{name: "paste", help: "config:FILE: like module, but load the application with PasteDeploy", set: p.setPaste},
 	}, p.serverOptions()...)
+
 	for i := range rows {
 		rows[i].group = groupDaemons
 	}
@@ -199,6 +200,7 @@ func (p *pythonParser) setApp(a appSpec) (err error) {
 	case a.module != "":
 		m, err = wsgi.ParseModule(a.module)
 	}
+
 	p.name = a.name
 	p.touch = a.touch
 	return cmp.Or(p.add(a.entry, a.prefix, m), err)
@@ -209,6 +211,7 @@ func (p *pythonParser) add(e entry, prefix string, m wsgi.Mount) error {
 	if !strings.HasPrefix(prefix, "/") {
 		return fmt.Errorf("prefix %q must start with a slash", prefix)
 	}
+
 	m.Prefix = strings.TrimRight(prefix, "/")
 	if i := slices.IndexFunc(p.mounts, func(o pythonMount) bool { return o.Prefix == m.Prefix }); i >= 0 {
 		if old := &p.mounts[i]; slices.Contains(moduleKeys, e.key) && slices.Contains(moduleKeys, old.entry.key) {
@@ -220,6 +223,7 @@ func (p *pythonParser) add(e entry, prefix string, m wsgi.Mount) error {
 		p.notice(e.position, "%s has no effect: %s already defines the application for %s", e.key, p.mounts[i].entry.position, prefix)
 		return nil
 	}
+
 	p.mounts = append(p.mounts, pythonMount{m, e})
 	// The mount is added now, because default-app can select it by its position. finish sets its target.
 	p.config.Gateway.Mounts = append(p.config.Gateway.Mounts, gateway.Mount{
@@ -240,6 +244,7 @@ func (p *pythonParser) finish(d *daemonParser) {
 		}
 		return
 	}
+
 	c := p.config
 	a := &p.app
 	first := p.mounts[0].entry
@@ -250,10 +255,12 @@ func (p *pythonParser) finish(d *daemonParser) {
 		c.Gateway.Mounts = slices.DeleteFunc(c.Gateway.Mounts, isPythonMount)
 		return
 	}
+
 	d.lastDaemon().Required = a.Required
 	for _, m := range p.mounts {
 		a.Mounts = append(a.Mounts, m.Mount)
 	}
+
 	a.Socket = socket
 	a.Dir = filepath.Join(filepath.Dir(socket), "python")
 	a.Mercy = cmp.Or(a.Mercy, c.Gateway.StopGrace, wsgi.DefaultMercy)
@@ -262,6 +269,7 @@ func (p *pythonParser) finish(d *daemonParser) {
 			a.Caches = append(a.Caches, s.Value)
 		}
 	}
+
 	c.Gateway.WSGIForwardedHTTPS = p.hasUWSGISection && !c.Router.TrustedProxies.Enabled()
 	c.setPythonTarget("uwsgi:" + socket)
 	c.Apps = append(c.Apps, App{Name: name, Touch: p.touch, Sockets: map[string]string{name: socket}, Python: a})
@@ -292,6 +300,7 @@ func (p *pythonParser) noticeIneffectiveOptions() {
 		p.notice(p.seen["ignore-script-name"], "ignore-script-name only affects which mount is selected; "+
 			"a Python application still receives the prefix of its mount in SCRIPT_NAME")
 	}
+
 	for _, s := range p.config.Options {
 		if !strings.Contains(s.Name, "route") {
 			continue
@@ -355,27 +364,33 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 	if a == nil {
 		return nil, nil
 	}
+
 	environ = slices.Concat(environ, c.Process.Env)
 	server, err := a.FindServer(searchPath(environ))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", d.Where, err)
 	}
+
 	data, err := filepath.Abs(c.Data)
 	if err != nil {
 		return nil, fmt.Errorf("%s: resolve the data directory: %w", d.Where, err)
 	}
+
 	notices = append(a.Notices(server), c.movePostForkHooks(a, server)...)
 	if server.InVirtualenv && !filepath.IsAbs(a.Virtualenv) && d.ProcAttr.Dir != "" { // follow a symbolic link in chdir
 		server.Path = d.ProcAttr.Dir + filepath.Join(a.Virtualenv, "bin", filepath.Base(server.Path))
 	}
+
 	words := a.Command(server, environ)
 	if server.Kind == wsgi.UWSGI && d.ProcAttr.Dir != "" {
 		// On uwsgi.reload(), the master executes itself again, and must also follow the link again.
 		words = append(words, "--chdir", d.ProcAttr.Dir)
 	}
+
 	for i, w := range words {
 		words[i] = daemons.ShellQuote(w)
 	}
+
 	d.Command = appCommand(a.Socket, "exec "+strings.Join(words, " "), a.ResultFile())
 	d.StopSignal = server.StopSignal()
 	d.ProcAttr.Env = slices.Concat(a.Env(), server.HiddenEnv(environ), []string{"COHORT_DATA=" + data})
@@ -388,12 +403,14 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 	if server.Kind == wsgi.Gunicorn && slices.ContainsFunc(environ, func(v string) bool { return strings.HasPrefix(v, "GUNICORN_CMD_ARGS=") }) {
 		notices = append(notices, d.Where+": GUNICORN_CMD_ARGS has no effect: to run gunicorn with options of your own, use app with cmd=")
 	}
+
 	needed := []string{a.Virtualenv, a.DirAfterLoad}
 	for _, m := range a.Mounts {
 		if m.Module == "" {
 			needed = append(needed, m.File)
 		}
 	}
+
 	for _, file := range needed {
 		if _, err := os.Stat(file); file != "" && err != nil { // not an error: a hook may create it
 			notices = append(notices, fmt.Sprintf("%s: the Python application will not start: %s %v", d.Where, file, readError(err)))

@@ -42,6 +42,7 @@ func (p *ruleParser) options() []option {
 		for _, s := range routeSubjects {
 			add("-"+s.name, fmt.Sprintf("REGEX ACTION:ARGS: like %s, but match the %s", t.name, s.help), p.matchRule(t.name, s.name))
 		}
+
 		add("-if", "CONDITION:ARGS ACTION:ARGS: like "+t.name+", if the condition is true", p.conditionRule(t.name, router.KindIf))
 		add("-if-not", "CONDITION:ARGS ACTION:ARGS: like "+t.name+", if the condition is false", p.conditionRule(t.name, router.KindIfNot))
 		if t.name != "route" {
@@ -266,6 +267,7 @@ func (p *ruleParser) setMetric(e entry) error {
 			return err
 		}
 	}
+
 	spec := router.MetricSpec{Where: e.position.String()}
 	for _, kv := range pairs {
 		switch kv.key {
@@ -283,9 +285,11 @@ func (p *ruleParser) setMetric(e entry) error {
 			return fmt.Errorf("unknown key %s; valid keys are name, initial_value and scope", quoteName(kv.key))
 		}
 	}
+
 	if spec.Name == "" {
 		return errors.New("name= is required: use name=NAME")
 	}
+
 	switch {
 	case spec.Shared && spec.Initial != 0:
 		return errors.New("initial_value cannot be combined with scope=cluster; " +
@@ -293,6 +297,7 @@ func (p *ruleParser) setMetric(e entry) error {
 	case spec.Shared && len(spec.Name) > router.MaxMetricNameLen:
 		return fmt.Errorf("the name of a cluster-wide metric is limited to %d bytes", router.MaxMetricNameLen)
 	}
+
 	for _, m := range p.config.Router.Metrics {
 		if m.Name == spec.Name {
 			return fmt.Errorf("metric %q is already defined at %s", spec.Name, m.Where)

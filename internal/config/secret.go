@@ -75,6 +75,7 @@ func (ld *loader) recordSecretOrigins(entries []entry) []entry {
 		if !isOption || e.placeholder || len(e.origins) == 0 {
 			continue
 		}
+
 		certain := o.withoutSecrets(e.value)
 		apparent := o.maskedValue(e.value)
 		for _, from := range e.origins {
@@ -88,6 +89,7 @@ func (ld *loader) recordSecretOrigins(entries []entry) []entry {
 			}
 		}
 	}
+
 	slices.Sort(c.Process.SecretEnv)
 	c.Process.SecretEnv = slices.Compact(c.Process.SecretEnv)
 	return entries
@@ -110,11 +112,13 @@ func (c *Config) PrivatePaths() []string {
 	if parent := filepath.Dir(c.Data); filepath.Base(parent) == defaultDataParent {
 		paths = append(paths, parent) // it also holds the data of other nodes that run in this directory
 	}
+
 	for _, l := range c.allListeners().Listen {
 		if l.TLS != nil && l.TLS.Key != "" {
 			paths = append(paths, l.TLS.Key)
 		}
 	}
+
 	for _, s := range c.Gateway.SNI {
 		paths = append(paths, s.TLS.Key)
 	}
@@ -149,6 +153,7 @@ func (o option) checkSecrets(e entry) error {
 			return fmt.Errorf("%s is not defined, and an unexpanded reference cannot be used as a secret", ref)
 		}
 	}
+
 	for _, from := range e.origins {
 		switch {
 		case from.text != "":

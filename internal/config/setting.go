@@ -48,10 +48,12 @@ func (c *Config) WriteOptions(w io.Writer, secrets bool) {
 		if len(s.From) > 0 {
 			at += ", included by " + strings.Join(s.From, ", by ")
 		}
+
 		if at != last {
 			fmt.Fprintf(w, "; %s\n", at)
 			last = at
 		}
+
 		value := s.Value
 		if secrets {
 			value = s.value

@@ -74,6 +74,7 @@ func (pp *preprocessor) include(parent *sourceFile, at entry, name string, f syn
 	if s.path == pp.converted {
 		s.format = syntax.INI
 	}
+
 	err := s.checkIncludable()
 	if err == nil {
 		pp.files++
@@ -82,6 +83,7 @@ func (pp *preprocessor) include(parent *sourceFile, at entry, name string, f syn
 				syntax.Label(at.key), maxFiles, maxIncludeDepth))
 			return
 		}
+
 		var text string
 		if text, err = pp.readSource(s); err == nil {
 			pp.registerSource(s, at.position)
@@ -90,6 +92,7 @@ func (pp *preprocessor) include(parent *sourceFile, at entry, name string, f syn
 		}
 		err = fmt.Errorf("%w%s", err, includeHint(name, parent))
 	}
+
 	if at.key == "" {
 		pp.fail(position{file: s.file}, err)
 		return
@@ -159,6 +162,7 @@ func readLimited(file string, maxBytes int64) (string, error) {
 		return "", readError(err)
 	}
 	defer f.Close()
+
 	data, err := io.ReadAll(io.LimitReader(f, maxBytes+1))
 	switch {
 	case err != nil:
@@ -192,6 +196,7 @@ func (pp *preprocessor) processSource(s *sourceFile, text string) {
 	for _, v := range warnings {
 		pp.notice(position{s.file, v.line}, "%s", v.text)
 	}
+
 	doc := s.format.Parse(text)
 	counted := false
 	for _, w := range doc.Errors {
@@ -200,9 +205,11 @@ func (pp *preprocessor) processSource(s *sourceFile, text string) {
 			pp.fail(position{s.file, w.Line}, w.Err)
 		}
 	}
+
 	for _, section := range doc.Sections {
 		counted = counted || s.selects(section)
 	}
+
 	for _, e := range entriesOf(doc) {
 		e.file = s.file
 		switch {
@@ -217,6 +224,7 @@ func (pp *preprocessor) processSource(s *sourceFile, text string) {
 			pp.noticeOnce("no section "+s.file, e.position, "option before the first section is ignored; add %s above it", s.selectedSections())
 		}
 	}
+
 	pp.checkBlockClosed(s)
 	switch nothing := fmt.Sprintf("has no %s section, so none of its options apply", s.selectedSections()); {
 	case counted:

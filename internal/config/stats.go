@@ -53,6 +53,7 @@ func (p *statsParser) options() []option {
 		},
 		{name: "enable-metrics", help: "accepted; metrics are always enabled", kind: kindBool, noOp: true, set: ignore},
 	}
+
 	rows = append(rows, p.pushOptions()...)
 	for i := range rows {
 		rows[i].group = groupStats
@@ -69,6 +70,7 @@ func (p *statsParser) pushOptions() []option {
 	c.Timeout = 3 * time.Second
 	c.Root = "uwsgi"
 	c.IdleAverage = "last"
+
 	return []option{
 		{
 			name:        "stats-push",
@@ -206,9 +208,11 @@ func (c *Config) allListeners() gateway.Config {
 			g.Listen = append(g.Listen, l)
 		}
 	}
+
 	for _, f := range c.Forwards {
 		g.Listen = append(g.Listen, gateway.ListenerConfig{Addr: f.Addr, Where: f.Where})
 	}
+
 	for _, m := range c.Memcached {
 		g.Listen = append(g.Listen, gateway.ListenerConfig{Addr: m.Addr, Where: m.Where})
 	}

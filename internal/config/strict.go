@@ -50,11 +50,13 @@ func (ld *loader) reportUnknownKey(e entry, reason error) {
 	if e.fromCommandLine() && syntax.IsName(e.key) && misspelt.suggestion == "" && !isNginx {
 		reason = fmt.Errorf("unknown option %q; `cohort options` lists all options", e.key)
 	}
+
 	lenient := (e.section != "cohort" && misspelt.suggestion == "" && !e.fromCommandLine()) || e.fromEnvironment()
 	lenient = lenient || (e.section == "uwsgi" && ld.isHarmlessToOmit(misspelt.suggestion))
 	if ld.parsers.process.strict != nil {
 		lenient = !*ld.parsers.process.strict
 	}
+
 	if lenient {
 		ld.notice(e.position, "%v", reason)
 		return

@@ -17,6 +17,7 @@ func (p *gatewayParser) setSubscriptions(e entry) error {
 	if err := checkHostPort(e.value, true); err != nil {
 		return err
 	}
+
 	s := &p.config.Gateway.Subscriptions
 	s.Addr = e.value
 	s.Where = e.position.String()
@@ -48,6 +49,7 @@ func (p *gatewayParser) setSubscribe(e entry) (err error) {
 			return err
 		}
 	}
+
 	if len(fields) > 2 {
 		s.Key, err = p.readSigningKey(fields[2])
 		if err != nil {
@@ -62,6 +64,7 @@ func (p *gatewayParser) setSubscribe2(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	var s gateway.SubscribeConfig
 	for _, kv := range pairs {
 		switch kv.key {

@@ -19,6 +19,7 @@ func (c *Config) Summary(verbose bool) []string {
 		}
 		lines = append(lines, fmt.Sprintf("cache %s: %d items of %d bytes, %s", k.Name, k.Items, k.BlockSize, scope))
 	}
+
 	if verbose {
 		lines = append(lines, c.limitSummary()...)
 	} else {
@@ -26,6 +27,7 @@ func (c *Config) Summary(verbose bool) []string {
 			lines = append(lines, d.ShortSummary())
 		}
 	}
+
 	for _, l := range c.Legions {
 		role := fmt.Sprintf("valor %d", l.Valor)
 		if l.Valor == 0 {
@@ -37,6 +39,7 @@ func (c *Config) Summary(verbose bool) []string {
 		}
 		lines = append(lines, fmt.Sprintf("legion %s: %s, quorum %d", l.Name, role, max(l.Quorum, 1)))
 	}
+
 	for _, d := range c.Daemons {
 		where := "on every node"
 		if d.Legion != "" {
@@ -44,6 +47,7 @@ func (c *Config) Summary(verbose bool) []string {
 		}
 		lines = append(lines, fmt.Sprintf("daemon %s %s: %s", d.Name, where, MaskCommand(d.Command)))
 	}
+
 	for _, j := range c.Crons {
 		where := "on every node"
 		if j.Legion != "" {
@@ -53,6 +57,7 @@ func (c *Config) Summary(verbose bool) []string {
 		lines = append(lines, fmt.Sprintf("job %s %s, %s, next at %s: %s",
 			j.Name, where, j.Schedule, next.Format(time.DateTime+" MST"), MaskCommand(j.Command)))
 	}
+
 	for _, l := range c.Gateway.Listen {
 		kind := "http"
 		switch {
@@ -63,18 +68,22 @@ func (c *Config) Summary(verbose bool) []string {
 		}
 		lines = append(lines, kind+" on "+l.Addr)
 	}
+
 	if len(c.ACME.Names) > 0 {
 		lines = append(lines, "certificates for "+strings.Join(c.ACME.Names, ", ")+" from "+redact.URL(c.ACME.CA))
 	}
 	if len(c.Gateway.Listen) == 0 {
 		lines = append(lines, "no HTTP listener (add http-socket = :8080 to open one)")
 	}
+
 	for _, f := range c.Forwards {
 		lines = append(lines, fmt.Sprintf("forward from %s to port %d on the lord of %s", f.Addr, f.Port, f.Legion))
 	}
+
 	for _, m := range c.Memcached {
 		lines = append(lines, "memcached on "+m.Addr+", cache "+m.Cache)
 	}
+
 	if l := c.API.Listen; l.Addr != "" {
 		line := "api on " + l.Addr
 		if l.TLS != nil {
@@ -82,6 +91,7 @@ func (c *Config) Summary(verbose bool) []string {
 		}
 		lines = append(lines, fmt.Sprintf("%s, tokens: %d", line, len(c.API.Tokens)))
 	}
+
 	if c.API.AppSocket != "" {
 		lines = append(lines, "app socket on "+c.API.AppSocket)
 	}
@@ -98,10 +108,12 @@ func (c *Config) clusterSummary() string {
 	if c.Cluster.Bind == "" {
 		return "single-node cluster (cluster = IP:PORT is not set)"
 	}
+
 	s := "cluster " + c.Cluster.Name + " on " + c.Cluster.Bind
 	if c.Cluster.Advertise != "" {
 		s += ", advertised as " + c.Cluster.Advertise
 	}
+
 	if len(c.Cluster.Join) > 0 {
 		s += ", joins " + strings.Join(c.Cluster.Join, ", ")
 	}

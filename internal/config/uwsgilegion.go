@@ -70,12 +70,14 @@ func (p *legionParser) setLegionNode(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	u := p.config.findUDP(l.Name)
 	if u == nil {
 		// The advice must not be to remove the line: beside a uWSGI node, that would elect a second lord.
 		return fmt.Errorf("legion %q has no address, so this node would ignore the other members and elect a second lord. "+
 			"Add the address on which this node receives their announcements: legion = %s IP:PORT %d CIPHER:SECRET", l.Name, l.Name, l.Valor)
 	}
+
 	if _, err := uwsgilegion.ParseAddr(addr); err != nil {
 		return err
 	}
@@ -96,16 +98,19 @@ func (p *legionParser) finishUDP(l *legion.Config, u *uwsgigate.Config) {
 	if l.Quorum >= p.defaultQuorum() { // it counts members that do not vote for the lease
 		l.Quorum = 0
 	}
+
 	at := p.definedAt[l.Name]
 	if err := u.Check(p.config.Node); err != nil {
 		p.fail(at, fmt.Errorf("legion %q: %w", l.Name, err))
 		return
 	}
+
 	p.notice(at, "legion %q: %s", l.Name, uwsgigate.Warning(p.config.Cluster.Bind != ""))
 	if len(u.Nodes) == 0 {
 		p.notice(at, "legion %q has no legion-node, so no other member receives its announcements; "+
 			"add legion-node = %s IP:PORT for each of them", l.Name, l.Name)
 	}
+
 	if l.OldSecret != "" {
 		p.notice(at,
 			"legion %q: legion-old-secret does not apply to uWSGI's protocol; members with different secrets elect separate lords", l.Name)
@@ -127,11 +132,13 @@ func (p *legionParser) noticeRaisedTolerance() {
 	if len(p.config.UWSGILegions) == 0 {
 		return
 	}
+
 	tolerance := cmp.Or(time.Duration(p.udp.tolerance)*time.Second, uwsgilegion.DefaultTolerance)
 	least := uwsgilegion.MinTolerance(time.Duration(p.udp.freq) * time.Second)
 	if tolerance >= least {
 		return
 	}
+
 	at, given := p.seen["legion-tolerance"]
 	if !given {
 		at = p.seen["legion-freq"]

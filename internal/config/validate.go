@@ -16,11 +16,13 @@ func (ld *loader) validate() {
 	for _, e := range ld.errs {
 		failedAt[position{e.File, e.Line}] = true
 	}
+
 	c := ld.config
 	timeout := c.Raft.ControlTimeout
 	ld.reportAll(c.Cluster.Check(), ld.seen["cluster"], failedAt)
 	ld.reportAll(c.Raft.Check(), ld.seen["cluster"], failedAt)
 	ld.reportAll(lock.CheckMaxLease(c.API.MaxLockLease, timeout), ld.seen["lock-max-lease"], failedAt)
+
 	for _, l := range c.Legions {
 		at := ld.parsers.legions.definedAt[l.Name]
 		if timing, given := ld.seen["legion-timing "+l.Name]; given {
@@ -31,6 +33,7 @@ func (ld *loader) validate() {
 			ld.reportAll(vip.CheckTiming(l.Timing.Lease, l.Timing.Renew, l.Timing.Retry), at, failedAt)
 		}
 	}
+
 	ld.reportAll(c.allListeners().Check(), ld.seen["http-socket"], failedAt)
 	ld.reportAll(c.checkForwards(), ld.seen["legion-forward"], failedAt)
 	ld.reportAll(c.checkForwardAddresses(), ld.seen["legion-forward"], failedAt)
@@ -69,6 +72,7 @@ func (ld *loader) locateError(err error, fallback position) (position, error) {
 			return at, errors.New(rest)
 		}
 	}
+
 	at := fallback
 	longest := 0
 	for _, o := range ld.optionTable {
@@ -77,6 +81,7 @@ func (ld *loader) locateError(err error, fallback position) (position, error) {
 			longest = len(o.name)
 		}
 	}
+
 	if at == (position{}) {
 		at = ld.mainFile
 	}

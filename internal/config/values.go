@@ -73,6 +73,7 @@ func parseSize(s string, maxValue int) (int, error) {
 		digits = s[:len(s)-1]
 		unit = 1 << 40
 	}
+
 	n, err := strconv.Atoi(digits)
 	if err != nil || n < 1 || n > maxValue/unit {
 		return 0, fmt.Errorf("%q is not a size from 1 to %d bytes; use a value such as 8, 64K or 1M", s, maxValue)

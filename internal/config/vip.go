@@ -57,10 +57,12 @@ func (p *legionParser) setVIP(e entry) error {
 	if err != nil {
 		return err
 	}
+
 	a, err := vip.Parse(rest)
 	if err != nil {
 		return err
 	}
+
 	for _, other := range p.config.VIPs {
 		if other.Address.Prefix.Addr() == a.Prefix.Addr() {
 			return fmt.Errorf("%s is already a floating IP of legion %q at %s", a.Prefix.Addr(), other.Legion, other.Where)

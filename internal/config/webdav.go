@@ -134,6 +134,7 @@ func (p *webdavParser) options() []option {
 		},
 		{name: "webdav-lock-cache", help: "NAME: accepted; uWSGI does not use it either", noOp: true, set: ignore},
 	}
+
 	for _, of := range []struct {
 		word, what string
 		scope      webdav.Scope
@@ -165,6 +166,7 @@ func (p *webdavParser) options() []option {
 				set:  p.setResourceType(of.scope),
 			})
 	}
+
 	for i := range rows {
 		rows[i].group = groupWebDAV
 	}

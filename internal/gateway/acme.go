@@ -23,6 +23,7 @@ func (g *Gateway) withACME(choose func(*tls.ClientHelloInfo) (*tls.Config, error
 	if len(g.cfg.ACMENames) == 0 {
 		return choose
 	}
+
 	return func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if slices.Equal(hello.SupportedProtos, []string{acmeProtocol}) {
 			return &tls.Config{
@@ -32,14 +33,17 @@ func (g *Gateway) withACME(choose func(*tls.ClientHelloInfo) (*tls.Config, error
 				SessionTicketsDisabled: true,
 			}, nil
 		}
+
 		config, err := choose(hello)
 		if err != nil {
 			return nil, err
 		}
+
 		name := normalizeHost(hello.ServerName)
 		if name == "" && len(config.Certificates) == 0 {
 			name = g.cfg.ACMENames[0]
 		}
+
 		if c := g.cfg.ACME.Certificate(name); c != nil {
 			config = config.Clone()
 			config.Certificates = []tls.Certificate{*c}

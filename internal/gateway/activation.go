@@ -28,9 +28,11 @@ func ActivatedSockets() map[string]*os.File {
 	for _, name := range []string{"LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"} {
 		os.Unsetenv(name) // cannot fail
 	}
+
 	if pid != strconv.Itoa(os.Getpid()) {
 		return nil
 	}
+
 	sockets := map[string]*os.File{}
 	for i, addr := range activatedAddrs(count, names) {
 		unix.CloseOnExec(listenFDsStart + i)
@@ -46,6 +48,7 @@ func activatedAddrs(count, names string) []string {
 	if err != nil || n < 1 || n > maxActivatedSockets {
 		return nil
 	}
+
 	all := make([]string, n)
 	seen := map[string]int{}
 	given := strings.Split(names, ":")

@@ -100,6 +100,7 @@ func (c Config) Check() error {
 			errs = append(errs, fmt.Errorf("%s: %d must not be negative", name, value))
 		}
 	}
+
 	places := map[string]string{}
 	for _, l := range c.Listen {
 		if err := l.check(); err != nil {
@@ -113,11 +114,13 @@ func (c Config) Check() error {
 		}
 		places[l.Addr] = l.Where
 	}
+
 	for _, s := range c.Subscribe {
 		if s.Server.Address == "" && c.uwsgiAddr() == "" {
 			errs = append(errs, fmt.Errorf("%s: subscribing to a router requires a uwsgi protocol listener: add socket = HOST:PORT", s.Where))
 		}
 	}
+
 	_, err := c.compileSNI()
 	errs = append(errs, c.checkCertificates(false), err, c.SNIDir.check(), c.Static.Validate(), c.CGI.Validate())
 	return errors.Join(errs...)
@@ -134,11 +137,13 @@ func (c Config) checkCertificates(validity bool) error {
 			errs = append(errs, fmt.Errorf("%s: %w", where, err))
 		}
 	}
+
 	for _, l := range c.Listen {
 		if l.TLS != nil {
 			check(*l.TLS, l.Where)
 		}
 	}
+
 	for _, s := range c.SNI {
 		check(s.TLS, s.Where)
 	}

@@ -74,10 +74,12 @@ func (c *clientConn) beginRequest(w http.ResponseWriter, r *http.Request) http.R
 	if c.tlsConn != nil {
 		c.SetWriteDeadline(time.Time{}) // replace the WriteTimeout of the server with the rolling timeout
 	}
+
 	c.sawRequestLine.Store(false)
 	c.lastRequest = mayHaveAmbiguousFraming(r)
 	c.body = spool.Body{}
 	c.out = responseWriter{ResponseWriter: w, conn: c}
+
 	if r.Body != nil && r.Body != http.NoBody {
 		expectsContinue := strings.EqualFold(r.Header.Get("Expect"), "100-continue")
 		c.body = spool.Body{
@@ -204,14 +206,17 @@ func (c *clientConn) Read(p []byte) (int, error) {
 	if len(p) > 1 && c.bufferedOnly.Load() { // net/http watches for a disconnect with a read of one byte, which must block
 		return 0, nil
 	}
+
 	if c.tlsConn != nil && c.tlsState == nil {
 		if err := c.handshake(); err != nil {
 			return 0, err
 		}
 	}
+
 	if !c.hijacked.Load() && c.http1.Refusing() {
 		return c.http1.Refuse(p, c.refuseHeader)
 	}
+
 	if len(c.withheld) > 0 {
 		n := copy(p, c.withheld)
 		c.withheld = c.withheld[n:]
@@ -272,9 +277,11 @@ func (c *clientConn) Write(p []byte) (int, error) {
 		m.sent(p[:n])
 		return n, err
 	}
+
 	if c.coalesceLeft > 0 {
 		return c.coalesce(p)
 	}
+
 	if !c.sawRequestLine.Load() && bytes.HasPrefix(p, []byte(statusLine431)) {
 		c.phrase = ""
 		if _, err := c.send(bytes.Replace(p, []byte(statusLine431), []byte("HTTP/1.1 414 Request-URI Too Long"), 1)); err != nil {
@@ -300,11 +307,13 @@ func (c *clientConn) coalesce(p []byte) (int, error) {
 		}
 		c.coalesceBuf = coalesceBuffers.Get().(*[]byte)
 	}
+
 	*c.coalesceBuf = append(*c.coalesceBuf, p...)
 	c.coalesceLeft -= len(p)
 	if c.coalesceLeft > 0 {
 		return len(p), nil
 	}
+
 	_, err := c.writeWithPhrase(*c.coalesceBuf)
 	c.releaseBuffer()
 	if err != nil {
@@ -327,14 +336,17 @@ func (c *clientConn) writeWithPhrase(p []byte) (int, error) {
 	if c.phrase == "" || !bytes.HasPrefix(p, []byte("HTTP/1.")) {
 		return c.send(p)
 	}
+
 	const upToStatus = len("HTTP/1.1 200")
 	end := bytes.Index(p, []byte("\r\n"))
 	if end < upToStatus {
 		return c.send(p)
 	}
+
 	if bytes.Equal(p[9:upToStatus], []byte("100")) { // 100 Continue; the phrase is for the final response
 		return c.send(p)
 	}
+
 	c.extendWriteDeadline()
 	line := append(append(append([]byte{}, p[:upToStatus]...), ' '), c.phrase...)
 	c.phrase = ""
@@ -354,9 +366,11 @@ func (c *clientConn) ReadFrom(src io.Reader) (int64, error) {
 	if !ok {
 		l = &io.LimitedReader{R: src, N: 1<<63 - 1}
 	}
+
 	if _, direct := c.Conn.(io.ReaderFrom); !direct || !isRegularFile(l.R) {
 		return io.Copy(struct{ io.Writer }{c}, l)
 	}
+
 	var sent int64
 	for l.N > 0 {
 		c.extendWriteDeadline()
@@ -412,13 +426,16 @@ func (l clientListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	socket := c
 	if l.proxyProtoTimeout > 0 && l.config.Protocol == "" {
 		c = &proxyProtoConn{Conn: c, timeout: l.proxyProtoTimeout}
 	}
+
 	if l.config.Protocol == ProtocolSCGI || l.config.Protocol == ProtocolFastCGI {
 		c = &transcodingConn{Conn: c, protocol: l.config.Protocol, modifier1: l.modifier1, modifier2: l.modifier2}
 	}
+
 	if l.tls == nil {
 		plain := &clientConn{
 			Conn:         c,
@@ -433,6 +450,7 @@ func (l clientListener) Accept() (net.Conn, error) {
 		}
 		return plain, nil
 	}
+
 	secure := tls.Server(c, l.tls)
 	return &clientConn{
 		Conn:         secure,

@@ -19,9 +19,11 @@ func (g *Gateway) updateSlot(c *clientConn, state http.ConnState) {
 		if c.tlsConn != nil {
 			socket = c.tlsConn.NetConn() // a TLS close sends an alert, which may block
 		}
+
 		if t, ok := socket.(*transcodingConn); ok {
 			socket = t.Conn // its Close writes the end of the response
 		}
+
 		c.memory = g.memory.Open(socket)
 		c.maxHeaderBytes = g.cfg.MaxHeaderBytes
 		c.http1.MaxLines = g.cfg.MaxVars + uncountedLines

@@ -17,6 +17,7 @@ func (w *responseWriter) WatchDisconnect() (stop func()) {
 	if !ok || !c.body.Unread() {
 		return func() {}
 	}
+
 	c.socket.SetReadDeadline(time.Time{})
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
@@ -27,6 +28,7 @@ func (w *responseWriter) WatchDisconnect() (stop func()) {
 		io.Copy(io.Discard, &c.body) // net/http then cancels the request
 		c.body.Close()
 	})
+
 	return func() {
 		c.socket.SetReadDeadline(time.Unix(1, 0))
 		watcher.Wait()

@@ -127,6 +127,7 @@ func (g *Gateway) trackConnState(nc net.Conn, state http.ConnState) {
 	g.updateSlot(c, state)
 	was := c.state
 	c.state = state
+
 	switch state { // increment before decrementing, so that drain never sees a transient zero
 	case http.StateNew:
 		g.openConns.Add(1)
@@ -138,6 +139,7 @@ func (g *Gateway) trackConnState(nc net.Conn, state http.ConnState) {
 	case http.StateIdle:
 		g.idleConns.Add(1)
 	}
+
 	switch was {
 	case http.StateIdle:
 		g.idleConns.Add(-1)
@@ -146,6 +148,7 @@ func (g *Gateway) trackConnState(nc net.Conn, state http.ConnState) {
 	case http.StateActive:
 		g.inFlight.setState(c, state)
 	}
+
 	if state == http.StateClosed || state == http.StateHijacked {
 		g.openConns.Add(-1)
 		g.conns.Done()

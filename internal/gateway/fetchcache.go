@@ -22,9 +22,11 @@ func FetchCache(ctx context.Context, addr, cache string, keySize int) ([]uwsgi.I
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	if _, err := conn.Write(uwsgi.AppendSnapshotRequest(nil, cache)); err != nil {
 		return nil, fmt.Errorf("request cache dump from %s: %w", addr, err)
 	}
+
 	items, err := uwsgi.ReadSnapshot(conn, keySize, maxSnapshotBytes)
 	if err != nil {
 		return nil, fmt.Errorf("read cache dump from %s: %w", addr, err)

@@ -121,10 +121,12 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 		if configs[i] != nil {
 			server = secure
 		}
+
 		var proxyProtoTimeout time.Duration
 		if g.cfg.ProxyProtocol || g.cfg.Listen[i].ProxyProtocol {
 			proxyProtoTimeout = g.cfg.HeaderTimeout
 		}
+
 		serving.Go(func() {
 			if err := server.Serve(clientListener{
 				Listener:          l,
@@ -141,15 +143,18 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 			}
 		})
 	}
+
 	ready()
 	select {
 	case <-ctx.Done():
 		err = nil
 	case err = <-failed:
 	}
+
 	if g.keepSockets.Load() {
 		err = errors.Join(err, g.dupListeners(listeners))
 	}
+
 	closeAll(listeners) // a failed listener is already closed
 	serving.Wait()      // no connections are accepted after this
 	g.shutdown(plain, secure, abort)
@@ -167,6 +172,7 @@ func (g *Gateway) tlsConfigs() ([]*tls.Config, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for i, l := range g.cfg.Listen {
 		if l.TLS == nil {
 			continue
@@ -191,6 +197,7 @@ func (g *Gateway) newServer(requests context.Context, secure bool) *http.Server 
 	if secure { // limits the HTTP/2 responses that no http2Writer sends, including those of net/http itself
 		writeTimeout = g.cfg.SocketTimeout
 	}
+
 	return &http.Server{
 		Protocols: protocols,
 		HTTP2: &http.HTTP2Config{
@@ -236,11 +243,13 @@ func (g *Gateway) listen(ctx context.Context) ([]net.Listener, error) {
 		listeners = append(listeners, listener)
 		addrs = append(addrs, listener.Addr())
 	}
+
 	g.closeUnusedSockets()
 	if len(errs) > 0 {
 		closeAll(listeners)
 		return nil, errors.Join(errs...)
 	}
+
 	g.addrs.Store(&addrs)
 	g.bound.Store(&listeners)
 	for _, addr := range addrs {
@@ -260,9 +269,11 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 		m.handlerStarted()
 		defer m.handlerReturned()
 	}
+
 	if ours && c.tlsState != nil {
 		r.TLS = c.tlsState
 	}
+
 	switch {
 	case ours && r.ProtoMajor == 1 && c.noReuse.Load():
 		panic(http.ErrAbortHandler) // net/http had already buffered these bytes, which may belong to the previous body
@@ -290,11 +301,13 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	case g.cfg.LimitPost > 0 && r.Body != http.NoBody: // leave NoBody unwrapped, so that net/http does not wait for a body
 		r.Body = http.MaxBytesReader(w, r.Body, g.cfg.LimitPost)
 	}
+
 	if (ours && (c.evicted.Load() || !c.memory.HasRoom())) || !g.budget.Acquire(requestDescriptors) {
 		g.reject(w, r, http.StatusServiceUnavailable)
 		return
 	}
 	defer g.budget.Release(requestDescriptors)
+
 	switch {
 	case !ours:
 	case r.ProtoMajor > 1:
@@ -307,11 +320,13 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 		w = c.beginRequest(w, r)
 		defer c.endRequest()
 	}
+
 	g.running.Add(1)
 	defer g.running.Done()
 	if len(g.cfg.ACMENames) > 0 && g.cfg.ACME.ServeChallenge(w, r) {
 		return
 	}
+
 	if ours && c.listener.ToHTTPS {
 		redirectToHTTPS(w, r, c.listener.HTTPSPort)
 		return
@@ -325,6 +340,7 @@ func redirectToHTTPS(w http.ResponseWriter, r *http.Request, port string) {
 	if err != nil {
 		host = strings.Trim(r.Host, "[]")
 	}
+
 	if host == "" {
 		http.Error(w, http.StatusText(http.StatusBadRequest), http.StatusBadRequest)
 		return
@@ -335,6 +351,7 @@ func redirectToHTTPS(w http.ResponseWriter, r *http.Request, port string) {
 	if port != "" && port != "443" {
 		host += ":" + port
 	}
+
 	httpmsg.KeepEscapes(r.URL)
 	target := r.URL.RequestURI()
 	if !strings.HasPrefix(target, "/") {
@@ -374,6 +391,7 @@ func hasControlChar(target string) bool {
 	if strings.IndexByte(path, '%') < 0 {
 		return false // net/http rejects unencoded control characters
 	}
+
 	for rest := path; ; {
 		i := strings.IndexByte(rest, '%')
 		if i < 0 || i+2 >= len(rest) {

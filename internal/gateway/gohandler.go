@@ -58,6 +58,7 @@ func (h *Handlers) goHandler(name string) (func(*router.Request), error) {
 			}, nil
 		}
 	}
+
 	if len(h.cfg.Handlers) == 0 {
 		return nil, fmt.Errorf("go:%s requires a Go application that embeds cohort and registers this handler, "+
 			"but this binary has no handlers; run that application instead", name)

@@ -70,17 +70,20 @@ func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
 		}
 		h.types = router.Registry{MIMETypes: h.types}.With(router.Registry{MIMETypes: types}).MIMETypes
 	}
+
 	var err error
 	h.static, err = static.New(cfg.Static, h.types, h.warn)
 	if err != nil {
 		return nil, err
 	}
+
 	h.spool = spool.New(h.cfg.LimitPost)
 	h.spool.Warn = h.warn
 	h.proxy = proxy.New(proxy.Config{
 		ConnectTimeout: h.cfg.ConnectTimeout, Timeout: h.cfg.UpstreamTimeout, Harakiri: h.cfg.Harakiri, ForwardedVars: forwardedVars,
 		MaxIdleConns: h.cfg.MaxIdleUpstreamConns, AlwaysReuse: h.cfg.AlwaysReuse, WSGIForwardedHTTPS: h.cfg.WSGIForwardedHTTPS,
 	}, h.spool, h.warn)
+
 	h.cgi = cgi.New(h.cfg.CGI, h.spool, h.log)
 	h.subscribers = h.cfg.Subscriptions.pool()
 	h.subscribers.IsDown = h.proxy.IsDown
@@ -88,6 +91,7 @@ func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	h.defaultMount, err = h.defaultApp()
 	if err != nil {
 		return nil, err
@@ -230,6 +234,7 @@ func (h *Handlers) serveDefault(r *router.Request, d *DefaultUpstreams) {
 	if m, ok := h.cfg.RemapModifiers[r.Modifier1]; ok {
 		r.Modifier1 = m
 	}
+
 	if len(h.cfg.AllowedModifiers) > 0 && !slices.Contains(h.cfg.AllowedModifiers, r.Modifier1) {
 		r.Fail(&router.StatusError{
 			Status: http.StatusNotImplemented,
@@ -237,6 +242,7 @@ func (h *Handlers) serveDefault(r *router.Request, d *DefaultUpstreams) {
 		})
 		return
 	}
+
 	switch r.Modifier1 {
 	case modifierDefault:
 		h.serveApplication(r, d)
@@ -256,6 +262,7 @@ func (h *Handlers) serveApplication(r *router.Request, d *DefaultUpstreams) {
 	if h.cfg.IgnoreScriptName {
 		script = ""
 	}
+
 	// As in uWSGI, a SCRIPT_NAME set by a rule or a reverse proxy selects the mount.
 	for i := range h.mounts {
 		if m := &h.mounts[i]; script != "" && m.prefix == script {
@@ -266,6 +273,7 @@ func (h *Handlers) serveApplication(r *router.Request, d *DefaultUpstreams) {
 			return
 		}
 	}
+
 	for i := range h.mounts {
 		m := &h.mounts[i]
 		if rest, ok := pathutil.CutPrefix(path, m.prefix); ok {
@@ -288,6 +296,7 @@ func (h *Handlers) serveUnderScriptName(r *router.Request, d *DefaultUpstreams) 
 		router.NotFound(r)
 		return
 	}
+
 	handler := func(r *router.Request) { h.serveUnmounted(r, d) }
 	named := slices.IndexFunc(h.mounts, func(m compiledMount) bool { return m.prefix == script })
 	if named >= 0 && script != "" && !h.cfg.IgnoreScriptName {
@@ -302,6 +311,7 @@ func (h *Handlers) serveUnderScriptName(r *router.Request, d *DefaultUpstreams) 
 			}
 		}
 	}
+
 	r.Modifier1 = modifierDefault
 	r.AddVar("SCRIPT_NAME", script)
 	r.AddVar("PATH_INFO", rest)
@@ -349,6 +359,7 @@ func (h *Handlers) warn(message string, attrs ...any) {
 		h.warnedAt = now
 		h.warnings = 0
 	}
+
 	h.warnings++
 	allowed := h.warnings <= maxWarnings
 	h.mu.Unlock()

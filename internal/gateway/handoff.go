@@ -103,12 +103,14 @@ func (g *Gateway) inheritOrOpen(ctx context.Context, l ListenerConfig) (net.List
 	if f == nil {
 		return l.open(ctx, g.cfg)
 	}
+
 	delete(g.sockets, l.Addr)
 	listener, err := net.FileListener(f)
 	f.Close() // FileListener duplicated the descriptor
 	if err != nil {
 		return l.open(ctx, g.cfg)
 	}
+
 	if l.SocketFileMissing() {
 		listener.Close() // clients cannot reach it: its file was removed, or the working directory changed
 		return l.open(ctx, g.cfg)

@@ -51,6 +51,7 @@ func (f *frameScanner) scan(p []byte, visit func(part []byte, offset int, last b
 				return
 			}
 		}
+
 		offset := f.seen - frameHeaderSize
 		n := min(len(p), f.length()-offset)
 		last := offset+n == f.length()
@@ -114,11 +115,13 @@ func (m *http2Meter) update(change func()) {
 	if m == nil {
 		return
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.closed {
 		return
 	}
+
 	change()
 	var total int64
 	if !m.closed {
@@ -129,6 +132,7 @@ func (m *http2Meter) update(change func()) {
 		}
 		total = min(m.block, m.maxBlock) + m.streamTotal + m.reset + max(m.body, 0)
 	}
+
 	m.account.Add(total - m.reported)
 	m.reported = total
 }
@@ -166,6 +170,7 @@ func (m *http2Meter) headerFragment(part []byte, offset int) []byte {
 	if f.kind() == frameContinuation {
 		return part
 	}
+
 	start := 0
 	end := f.length()
 	if f.has(flagPadded) {
@@ -174,9 +179,11 @@ func (m *http2Meter) headerFragment(part []byte, offset int) []byte {
 		}
 		start, end = 1, end-m.padding
 	}
+
 	if f.has(flagPriority) {
 		start += 5
 	}
+
 	start = max(start-offset, 0)
 	end = min(end-offset, len(part))
 	if start >= end {
@@ -191,6 +198,7 @@ func (m *http2Meter) endBlock(stream uint32) {
 	if m.outOfSync {
 		m.block = m.maxBlock
 	}
+
 	cost := min(m.block, m.maxBlock)
 	m.block = 0
 	if stream > m.lastStream {
@@ -200,6 +208,7 @@ func (m *http2Meter) endBlock(stream uint32) {
 	} else if _, open := m.streams[stream]; !open {
 		return
 	}
+
 	m.streams[stream] += cost
 	m.streamTotal += cost
 	m.maxCost = max(m.maxCost, m.streams[stream])

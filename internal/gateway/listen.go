@@ -33,6 +33,7 @@ func (l ListenerConfig) check() error {
 	if l.isActivated() {
 		return nil
 	}
+
 	if l.isUnix() {
 		if !proxy.IsSocketPath(l.Addr) {
 			if strings.ContainsFunc(l.Addr, func(c rune) bool { return c < '0' || c > '9' }) {
@@ -42,10 +43,12 @@ func (l ListenerConfig) check() error {
 		}
 		return nil
 	}
+
 	_, port, err := net.SplitHostPort(l.Addr)
 	if err != nil {
 		return fmt.Errorf("invalid address %q: expected host:port", l.Addr)
 	}
+
 	if n, err := strconv.Atoi(port); err != nil || n < 0 || n > 65535 {
 		return fmt.Errorf("invalid port %q: expected a number from 0 to 65535", port)
 	}
@@ -59,19 +62,23 @@ func (l ListenerConfig) matchesAddr(addr string) bool {
 	if kind == "unix" || l.isUnix() {
 		return kind == "unix" && l.isUnix() && filepath.Clean(address) == filepath.Clean(l.Addr)
 	}
+
 	host, port, _ := net.SplitHostPort(address)
 	own, ownPort, _ := net.SplitHostPort(l.Addr)
 	if port != ownPort {
 		return false
 	}
+
 	if host == "localhost" {
 		host = "127.0.0.1"
 	}
+
 	ip := net.ParseIP(host)
 	ownIP := net.ParseIP(own)
 	if own != "" && (ownIP == nil || !ownIP.IsUnspecified()) {
 		return host == own || (ip != nil && ip.Equal(ownIP))
 	}
+
 	local, _ := net.InterfaceAddrs() // a wildcard listener accepts on every local address
 	return host == "" || (ip != nil && (ip.IsLoopback() || ip.IsUnspecified())) || slices.ContainsFunc(local, func(a net.Addr) bool {
 		n, ok := a.(*net.IPNet)
@@ -88,6 +95,7 @@ func (l ListenerConfig) open(ctx context.Context, c Config) (net.Listener, error
 		return nil, fmt.Errorf("%s: socket activation did not provide %s: set FileDescriptorName= in the socket unit; "+
 			"adding a socket requires a restart", l.Where, l.Addr)
 	}
+
 	var listener net.Listener
 	var err error
 	if l.isUnix() {
@@ -151,18 +159,22 @@ func listenUnix(ctx context.Context, path string) (net.Listener, error) {
 	if strings.HasPrefix(path, "@") {
 		return new(net.ListenConfig).Listen(ctx, "unix", path)
 	}
+
 	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
 		return nil, err
 	}
 	defer dir.Close()
+
 	short := path
 	if len(path) > 107 {
 		short = fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), filepath.Base(path))
 	}
+
 	if err := removeStaleSocket(ctx, short); err != nil {
 		return nil, err
 	}
+
 	listener, err := new(net.ListenConfig).Listen(ctx, "unix", short)
 	if err != nil {
 		return nil, err
@@ -177,6 +189,7 @@ func removeStaleSocket(ctx context.Context, path string) error {
 	if err != nil || info.Mode().Type() != fs.ModeSocket {
 		return nil // if another kind of file is there, bind reports it
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", path)

@@ -51,6 +51,7 @@ func (c *clientConn) meterRead(p []byte) int {
 			}
 		}
 	}
+
 	if m := c.http2.Load(); m != nil {
 		m.received(p)
 		return size

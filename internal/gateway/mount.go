@@ -57,6 +57,7 @@ func (h *Handlers) mountTarget(m Mount) (func(*router.Request), error) {
 	if !strings.HasPrefix(m.Prefix, "/") {
 		return nil, fmt.Errorf("prefix %q must start with a slash: expected /PREFIX=KIND:ADDRESS", m.Prefix)
 	}
+
 	kind, arg, _ := strings.Cut(m.Target, ":")
 	switch kind {
 	case "static":
@@ -66,15 +67,18 @@ func (h *Handlers) mountTarget(m Mount) (func(*router.Request), error) {
 	case kindGo:
 		return h.goHandler(arg)
 	}
+
 	if !proxy.IsProtocol(kind) {
 		return nil, fmt.Errorf("invalid target %q: it must start with http:, https:, h2c:, uwsgi:, fcgi:, scgi:, cgi: or static:, "+
 			"or name a Python application as FILE.py or MODULE:CALLABLE",
 			redact.URL(m.Target))
 	}
+
 	group, err := h.proxy.ParseGroup(m.Target)
 	if err != nil {
 		return nil, err
 	}
+
 	if m.Managed != nil {
 		return h.proxy.Manage(group, *m.Managed), nil
 	}
@@ -88,9 +92,11 @@ func (h *Handlers) defaultApp() (func(*router.Request), error) {
 	if name == "" || h.cfg.NoDefaultApp {
 		return nil, nil
 	}
+
 	if n, err := strconv.Atoi(name); err == nil && n >= 0 && n < len(h.cfg.Mounts) {
 		name = h.cfg.Mounts[n].Prefix
 	}
+
 	for _, m := range h.mounts {
 		if m.prefix == strings.TrimSuffix(name, "/") {
 			return m.handler, nil

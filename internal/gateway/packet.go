@@ -51,20 +51,24 @@ func (c *clientConn) readPacket(p []byte) (int, error) {
 			}
 			continue
 		}
+
 		header := uwsgi.ParseHeader([uwsgi.HeaderSize]byte(request.raw))
 		if header.Modifier1 == uwsgi.Ping && header.Size == 0 {
 			c.send([]byte{uwsgi.Ping, 0, 0, 1})
 			return 0, io.EOF
 		}
+
 		var err error
 		request.text, request.forwarded.Vars, err = packetToHTTP(request.raw[uwsgi.HeaderSize:])
 		if err != nil {
 			return 0, c.rejectPacket(err.Error())
 		}
+
 		request.forwarded.Modifier1 = header.Modifier1
 		request.forwarded.Modifier2 = header.Modifier2
 		request.raw = nil
 	}
+
 	n := copy(p, request.text)
 	request.text = request.text[n:]
 	request.headersRead = len(request.text) == 0
@@ -99,12 +103,14 @@ func packetToHTTP(raw []byte) (request []byte, forwarded [][2]string, err error)
 	case len(vars) == 0:
 		return nil, nil, errEmptyPacket
 	}
+
 	value := func(name string) string {
 		if i, ok := at[name]; ok {
 			return vars[i][1]
 		}
 		return ""
 	}
+
 	request = fmt.Appendf(nil, "%s %s HTTP/1.0\r\n",
 		cmp.Or(value("REQUEST_METHOD"), "GET"), httpmsg.EscapeTarget(cmp.Or(value("REQUEST_URI"), rebuildURI(value))))
 	for _, v := range vars {

@@ -22,6 +22,7 @@ func ParseOwner(text string) (*Owner, error) {
 	if name+group == "" {
 		return nil, errors.New("expected USER, USER:GROUP or :GROUP")
 	}
+
 	uid, err := resolveID(name, func() (string, error) {
 		u, err := user.Lookup(name)
 		if err != nil {
@@ -32,6 +33,7 @@ func ParseOwner(text string) (*Owner, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	gid, err := resolveID(group, func() (string, error) {
 		g, err := user.LookupGroup(group)
 		if err != nil {
@@ -62,16 +64,19 @@ func (c Config) applyPermissions(path string) error {
 	if err != nil {
 		return err
 	}
+
 	if c.SocketMode != 0 && info.Mode().Perm() != c.SocketMode {
 		if err := os.Chmod(path, c.SocketMode); err != nil {
 			return fmt.Errorf("chmod-socket: %w", err)
 		}
 	}
+
 	h := c.SocketOwner
 	stat := info.Sys().(*syscall.Stat_t)
 	if h == nil || ((h.UID < 0 || h.UID == int(stat.Uid)) && (h.GID < 0 || h.GID == int(stat.Gid))) {
 		return nil
 	}
+
 	err = os.Chown(path, c.SocketOwner.UID, c.SocketOwner.GID)
 	if errors.Is(err, os.ErrPermission) {
 		return fmt.Errorf("chown-socket: %w: only root can change the owner; other users can set one of their own groups with :GROUP", err)

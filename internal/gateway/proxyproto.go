@@ -64,6 +64,7 @@ func (c *proxyProtoConn) readHeader() {
 	header, err := proxyproto.Read(r)
 	rest, _ := r.Peek(r.Buffered())
 	c.err = err
+
 	switch {
 	case err == nil:
 		c.rest = rest

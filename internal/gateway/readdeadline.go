@@ -26,10 +26,12 @@ func (c *clientConn) SetReadDeadline(t time.Time) error {
 	if c.tlsConn != nil {
 		return c.Conn.SetReadDeadline(t)
 	}
+
 	p := &c.readDeadline
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.requested = t
+
 	switch {
 	case (t.IsZero() || !t.Before(p.applied)) && time.Until(p.applied) > 0, p.applied.IsZero() && t.IsZero():
 		return nil

@@ -29,6 +29,7 @@ func collectUpstreams(m host.Metrics, upstreams []proxy.UpstreamStatus, retries 
 		m.Counter("cohort_upstream_requests_total", help, u.Responses, "upstream", u.Address, "result", "success")
 		m.Counter("cohort_upstream_requests_total", help, u.Failed, "upstream", u.Address, "result", "failed")
 	}
+
 	for reason, count := range map[string]uint64{
 		"connect_error": retries.ConnectFailures,
 		"timeout":       retries.Timeouts,

@@ -42,10 +42,12 @@ func (s SNI) compile() (func(name string) bool, error) {
 	if s.Regexp {
 		return router.CompileRegexp(s.Name)
 	}
+
 	wanted, wild := strings.CutPrefix(strings.ToLower(s.Name), "*.")
 	if wanted == "" || strings.ContainsAny(wanted, "*:/ ") {
 		return nil, fmt.Errorf("invalid server name %q: expected a host name or *.NAME", s.Name)
 	}
+
 	return func(name string) bool {
 		if wild {
 			_, name, _ = strings.Cut(name, ".")
@@ -76,6 +78,7 @@ func (g *Gateway) configForClient(listenerTLS TLS) (func(*tls.ClientHelloInfo) (
 			err = errors.Join(err, fmt.Errorf("%s: %w", s.Where, loadErr))
 		}
 	}
+
 	files := &sniDirCache{SNIDir: g.cfg.SNIDir, clientCA: listenerTLS.ClientCA, log: g.log, names: map[string]*certReloader{}}
 	return func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		name := normalizeHost(hello.ServerName)

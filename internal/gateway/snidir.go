@@ -24,6 +24,7 @@ func (d SNIDir) check() error {
 	if d.Path == "" {
 		return nil
 	}
+
 	_, err := parseCiphers(d.Ciphers)
 	if info, statErr := os.Stat(d.Path); statErr != nil {
 		err = errors.Join(err, fmt.Errorf("cannot read sni-dir: %w", statErr))
@@ -87,6 +88,7 @@ func (s *sniDirCache) current(name string) *tls.Config {
 	if !ok {
 		return nil
 	}
+
 	s.mu.Lock()
 	c := s.names[name]
 	if c == nil || c.TLS != t {
@@ -97,6 +99,7 @@ func (s *sniDirCache) current(name string) *tls.Config {
 		s.names[name] = c
 	}
 	s.mu.Unlock()
+
 	config, _ := c.current(nil) // cannot fail
 	if config == nil || t.checkValidity(config.Certificates[0].Leaf, time.Now()) != nil {
 		return nil

@@ -49,6 +49,7 @@ func (h *Handlers) ListenForSubscriptions(ctx context.Context, ready func()) err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	h.log.Info("listening for subscriptions", "addr", conn.LocalAddr().String())
 	ready()
 	for buffer := make([]byte, 64<<10); ; {
@@ -70,13 +71,16 @@ func (h *Handlers) applySubscription(packet []byte) error {
 	if err != nil {
 		return err
 	}
+
 	if err := h.checkSubscriber(p.Address); err != nil {
 		return err
 	}
+
 	changed, err := h.subscribers.Apply(p, time.Now())
 	if err != nil {
 		return fmt.Errorf("%s for %s: %w", p.Address, p.Host, err)
 	}
+
 	if changed {
 		h.log.Info("subscription changed", "host", p.Host, "server", p.Address, "unsubscribed", p.Unsubscribe)
 	}
@@ -89,6 +93,7 @@ func (h *Handlers) checkSubscriber(addr string) error {
 	if err := proxy.CheckAddr(addr); err != nil {
 		return err
 	}
+
 	network, _ := proxy.SplitAddr(addr)
 	switch unsigned := h.cfg.Subscriptions.Keys == nil; {
 	case h.isOwnAddr(addr):
@@ -125,6 +130,7 @@ func (h *Handlers) candidates(r *router.Request, d *DefaultUpstreams) (all []pro
 		}
 		all = h.proxy.HealthyFirst(all)
 	}
+
 	if len(all) == 0 && d.httpTo != nil {
 		all = d.httpTo.Candidates()
 	}
@@ -176,11 +182,13 @@ func (h *Handlers) announce(ctx context.Context, s SubscribeConfig, staySubscrib
 		if err != nil && ctx.Err() == nil {
 			h.warn("failed to send subscription to router", "router", s.Router, "host", s.Server.Host, "err", err)
 		}
+
 		select {
 		case <-tick.C:
 			continue
 		case <-ctx.Done():
 		}
+
 		if router != nil {
 			if !staySubscribed() {
 				s.send(router, true) // if this is lost, the subscription expires anyway
@@ -196,10 +204,12 @@ func (s SubscribeConfig) send(router net.Conn, unsubscribe bool) error {
 	if unsubscribe {
 		p.Time++ // timestamps must increase, even within one second
 	}
+
 	if host, port, err := net.SplitHostPort(p.Address); err == nil && (host == "" || net.ParseIP(host).IsUnspecified()) {
 		own, _, _ := net.SplitHostPort(router.LocalAddr().String()) // the local address that the router can reach
 		p.Address = net.JoinHostPort(own, port)
 	}
+
 	packet, err := p.Append(nil, s.Key)
 	if err == nil {
 		_, err = router.Write(packet)

@@ -106,22 +106,27 @@ func (t TLS) load(now time.Time) (*tls.Config, error) {
 	default:
 		return nil, fmt.Errorf("certificate %s, key %s: %w", t.Cert, t.Key, err)
 	}
+
 	c.CipherSuites, err = parseCiphers(t.Ciphers)
 	if err != nil {
 		return nil, err
 	}
+
 	file, must := strings.CutPrefix(t.ClientCA, "!")
 	if file == "" {
 		return c, t.checkValidity(pair.Leaf, now)
 	}
+
 	pem, err := os.ReadFile(file)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read client CA file: %w", err)
 	}
+
 	c.ClientCAs = x509.NewCertPool()
 	if !c.ClientCAs.AppendCertsFromPEM(pem) {
 		return nil, fmt.Errorf("client CA file %s contains no certificates", file)
 	}
+
 	c.ClientAuth = tls.VerifyClientCertIfGiven
 	if must {
 		c.ClientAuth = tls.RequireAndVerifyClientCert
@@ -136,6 +141,7 @@ func (t TLS) HTTP1Config(log *slog.Logger) (*tls.Config, error) {
 	if err := ignoreValidityError(err); err != nil {
 		return nil, err
 	}
+
 	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		c, err := reloader.current(hello)
 		if err != nil {
@@ -218,10 +224,12 @@ func (c *certReloader) current(*tls.ClientHelloInfo) (*tls.Config, error) {
 	if now.Sub(c.checked) < certRecheckInterval {
 		return c.config, nil
 	}
+
 	c.checked = now
 	if slices.Equal(c.statFiles(), c.versions) {
 		return c.config, nil
 	}
+
 	if err := c.reload(); err == nil && c.Cert == "" {
 		c.log.Info("TLS client CAs reloaded", "file", c.ClientCA)
 	} else if err == nil {

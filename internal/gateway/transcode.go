@@ -60,6 +60,7 @@ func (c *transcodingConn) Read(p []byte) (int, error) {
 			return 0, err
 		}
 	}
+
 	n := copy(p, c.next)
 	c.next = c.next[n:]
 	return n, nil
@@ -87,14 +88,17 @@ func (c *transcodingConn) readSCGIHeader() error {
 	if err := c.fill(minSCGIHeaderBytes); err != nil {
 		return err
 	}
+
 	digits, _, ok := bytes.Cut(c.raw[:minSCGIHeaderBytes], []byte(":"))
 	length, err := strconv.Atoi(string(digits))
 	if !ok || err != nil || length < 0 || length > 2*uwsgi.MaxVars {
 		return errWrongProtocol
 	}
+
 	if err := c.fill(len(digits) + 1 + length + 1); err != nil {
 		return err
 	}
+
 	var vars [][2]string
 	if _, err := scgi.ParseRequest(c.raw, func(name, value string) { vars = append(vars, [2]string{name, value}) }); err != nil {
 		return errWrongProtocol
@@ -123,13 +127,16 @@ func (c *transcodingConn) readFastCGIRecord() error {
 	if err := c.fill(fastcgi.HeaderSize); err != nil {
 		return err
 	}
+
 	header, err := fastcgi.ParseHeader([fastcgi.HeaderSize]byte(c.raw))
 	if err != nil {
 		return errWrongProtocol
 	}
+
 	if err := c.fill(fastcgi.HeaderSize + header.Length + header.Padding); err != nil {
 		return err
 	}
+
 	content := c.raw[fastcgi.HeaderSize:][:header.Length]
 	c.raw = nil
 	switch header.Type {
@@ -166,15 +173,18 @@ func (c *transcodingConn) Write(p []byte) (int, error) {
 	if !c.headersRead {
 		return c.Conn.Write(p) // an error response for a client that speaks HTTP
 	}
+
 	const version = len("HTTP/1.1 ")
 	out := p
 	if !c.wroteStatus && len(p) > version && bytes.HasPrefix(p, []byte("HTTP/1.")) {
 		out = append([]byte("Status: "), p[version:]...)
 	}
+
 	c.wroteStatus = true
 	if c.protocol == ProtocolFastCGI {
 		out = fastcgi.AppendStdout(nil, c.requestID, out)
 	}
+
 	if _, err := c.Conn.Write(out); err != nil {
 		return 0, err
 	}

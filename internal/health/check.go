@@ -100,6 +100,7 @@ func (p Prober) Probe(ctx context.Context, c Check) error {
 	if command, ok := strings.CutPrefix(c.Target, commandPrefix); ok {
 		return p.probeCommand(ctx, command, c.Timeout)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	var err error
@@ -155,6 +156,7 @@ func probeHTTP(ctx context.Context, target string) error {
 	if err != nil {
 		return errors.New("invalid URL")
 	}
+
 	resp, err := httpClient.Do(req)
 	if err != nil {
 		if withURL, ok := errors.AsType[*url.Error](err); ok {
@@ -163,6 +165,7 @@ func probeHTTP(ctx context.Context, target string) error {
 		return err
 	}
 	resp.Body.Close()
+
 	if resp.StatusCode < 200 || resp.StatusCode >= 400 {
 		return fmt.Errorf("HTTP status %d", resp.StatusCode)
 	}

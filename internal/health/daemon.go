@@ -50,31 +50,37 @@ func (d *daemonRecord) observe(s daemons.Status, c *Check, now time.Time) (exits
 	if s.UnplannedExits < d.exitsSeen { // the guardian was replaced
 		d.exitsSeen = 0
 	}
+
 	for ; d.exitsSeen < s.UnplannedExits; d.exitsSeen++ {
 		d.recordExit(s, c)
 		exits++
 	}
+
 	if s.State == daemons.Failed && !d.guardianDied {
 		exits++
 	}
+
 	d.guardianDied = s.State == daemons.Failed
 	d.observeDowntime(s, now)
 	d.Running = s.State == daemons.Running
 	if !d.Running {
 		return exits
 	}
+
 	if !s.Since.Equal(d.Started) {
 		d.Started = s.Since
 		d.Check = tracker{}
 		d.WasHealthy = false
 		d.Counted = false
 	}
+
 	switch {
 	case c == nil:
 		d.Check = tracker{}
 	case c.Target != d.Check.Target: // a new run, or a reload changed the check
 		d.Check = newTracker(*c, now)
 	}
+
 	if now.Sub(s.Since) >= stableUptime && (c == nil || d.Check.State == Healthy) {
 		d.FailedRuns = 0
 		d.Problem = ""
@@ -134,6 +140,7 @@ func (d *daemonRecord) recordExit(s daemons.Status, c *Check) {
 	default:
 		d.recordFailedRun(s.LastExit)
 	}
+
 	d.Check = tracker{}
 	d.WasHealthy = false
 	d.Counted = false
@@ -152,6 +159,7 @@ func (d *daemonRecord) recordProbe(c Check, now time.Time, err error) (changed b
 	if !d.Check.record(c, now, err) {
 		return false
 	}
+
 	switch {
 	case d.Check.State == Healthy:
 		d.WasHealthy = true

@@ -59,6 +59,7 @@ func (w *watchedDaemon) event(kind string) host.Event {
 		Level:  slog.LevelWarn,
 		Tags:   map[string]string{},
 	}
+
 	for i, line := range w.status.LastLines[max(len(w.status.LastLines)-outputTags, 0):] {
 		e.Tags[fmt.Sprintf("output_%d", i+1)] = line
 	}
@@ -73,6 +74,7 @@ func (w *watchedDaemon) exitEvent(now time.Time) host.Event {
 	if w.record.guardianDied {
 		exit = guardianDied
 	}
+
 	e.Message = "daemon exited"
 	e.Attrs = []any{"exit", exit}
 	e.Detail = cmp.Or(plainExit.FindString(exit), "see the node's log")
@@ -89,6 +91,7 @@ func (w *watchedDaemon) faultEvents() []host.Event {
 	if kind == w.published {
 		return nil
 	}
+
 	e := w.event(kind)
 	e.Attrs = []any{"reason", text}
 	switch kind {
@@ -101,6 +104,7 @@ func (w *watchedDaemon) faultEvents() []host.Event {
 	default:
 		e = host.Event{Kind: "daemon-recovered", Legion: w.legion, Daemon: w.name, Message: "daemon is no longer unhealthy"}
 	}
+
 	w.published = kind
 	return []host.Event{e}
 }

@@ -96,6 +96,7 @@ func NewMonitor(all []daemons.Daemon, checks []Check, previous *Snapshot, deps D
 	if previous == nil || previous.Version != snapshotVersion {
 		previous = &Snapshot{}
 	}
+
 	m := &Monitor{deps: deps}
 	for _, d := range all {
 		w := &watchedDaemon{name: d.Name, legion: d.Legion, record: previous.Daemons[d.Name]}
@@ -105,6 +106,7 @@ func NewMonitor(all []daemons.Daemon, checks []Check, previous *Snapshot, deps D
 		w.published, _ = w.record.fault()
 		m.daemons = append(m.daemons, w)
 	}
+
 	for _, c := range checks {
 		if c.Daemon != "" {
 			continue
@@ -145,6 +147,7 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	ready()
+
 	for {
 		all := m.deps.Daemons()
 		for _, w := range m.daemons {
@@ -155,12 +158,15 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 				m.restartIfUnhealthy(w, status)
 			}
 		}
+
 		if ctx.Err() != nil { // after a last observation, so that an exit that stops the node is published
 			return nil
 		}
+
 		for _, mc := range m.machine {
 			m.probeMachine(ctx, &probes, mc)
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-tick.C:
@@ -189,17 +195,20 @@ func (m *Monitor) observe(w *watchedDaemon, s daemons.Status) {
 		w.record = daemonRecord{Epoch: s.Epoch}
 		w.published = ""
 	}
+
 	w.status = s
 	w.record.observeServing(serving, loadErr)
 	started := w.record.Started
 	for range w.record.observe(s, w.check, now) {
 		events = append(events, w.exitEvent(now))
 	}
+
 	events = append(events, w.faultEvents()...)
 	if !w.record.Running || !w.record.Started.Equal(started) {
 		w.probes.reset()
 	}
 	m.mu.Unlock()
+
 	for _, e := range events {
 		m.deps.Publish(e)
 	}
@@ -239,6 +248,7 @@ func (m *Monitor) probeIfDue(ctx context.Context, probes *sync.WaitGroup, s *sch
 	if s.cancel != nil || now.Add(pollInterval/2).Before(s.next) { // round to the nearest poll
 		return
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	s.next = now.Add(c.Interval)
 	s.cancel = cancel
@@ -280,13 +290,16 @@ func (m *Monitor) restartIfUnhealthy(w *watchedDaemon, s daemons.Status) {
 	if !r.Running || r.Check.State != Unhealthy || w.restartedRun.Equal(r.Started) || (w.legion != "" && m.deps.Paused(w.legion)) {
 		return
 	}
+
 	delay := r.restartDelay()
 	if r.Problem != "" && w.legion != "" && m.deps.WouldFailOver(w.legion) {
 		delay = max(delay, handoverWait)
 	}
+
 	if time.Since(r.Check.Since) < delay {
 		return
 	}
+
 	w.restartedRun = r.Started
 	m.deps.Log.Warn("restarting unhealthy daemon", "daemon", w.name, "failed_runs", r.FailedRuns, "err", r.Check.Error)
 	if err := m.deps.Restart(s); err != nil {
@@ -368,10 +381,12 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 			out.Reason = "legion-check failed: " + cmp.Or(t.Error, "it is recovering")
 		}
 	}
+
 	for _, w := range m.daemons {
 		if w.legion != name || epoch == 0 {
 			continue
 		}
+
 		switch r := w.report(epoch); r.State {
 		case Unhealthy:
 			out.Daemons = Unhealthy

@@ -50,9 +50,11 @@ func (t *tracker) record(c Check, now time.Time, err error) (changed bool) {
 			next = Unhealthy
 		}
 	}
+
 	if next == t.State {
 		return false
 	}
+
 	t.State = next
 	t.Since = now
 	return true

@@ -120,6 +120,7 @@ func addTotals[T any](h *Host, prefix string, stats T, visit visitor) T {
 			if !field.IsExported() {
 				continue
 			}
+
 			name := prefix + "." + strings.ToLower(wordBoundary.ReplaceAllString(field.Name, "${1}_$2"))
 			switch tag := field.Tag.Get("counter"); {
 			case tag == "replicated":
@@ -135,6 +136,7 @@ func addTotals[T any](h *Host, prefix string, stats T, visit visitor) T {
 			}
 		}
 	}
+
 	walk(prefix, reflect.ValueOf(&stats).Elem())
 	return stats
 }

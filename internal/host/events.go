@@ -55,10 +55,12 @@ func LogEvents(log *slog.Logger) func(Event) {
 		if e.Message == "" {
 			return
 		}
+
 		attrs := []any{"event", e.Kind}
 		if e.Legion != "" {
 			attrs = append(attrs, "legion", e.Legion)
 		}
+
 		if e.Daemon != "" {
 			attrs = append(attrs, "daemon", e.Daemon)
 		}

@@ -104,6 +104,7 @@ func (h *Host) Members() []Member {
 			Client: m.Meta.Client, Draining: m.Meta.Draining, Leaving: m.Meta.Leaving,
 		})
 	}
+
 	for group, g := range h.peers.groups {
 		voters, nonvoters := g.Members()
 		for n, id := range slices.Concat(voters, nonvoters) {
@@ -112,10 +113,12 @@ func (h *Host) Members() []Member {
 				i = len(all)
 				all = append(all, Member{ID: id, Name: h.Name(id)})
 			}
+
 			suffrage := Nonvoter
 			if n < len(voters) {
 				suffrage = Voter
 			}
+
 			if group == 0 {
 				all[i].Control = suffrage
 			} else {
@@ -123,6 +126,7 @@ func (h *Host) Members() []Member {
 			}
 		}
 	}
+
 	slices.SortFunc(all, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 	return slices.DeleteFunc(all, func(m Member) bool { return !m.Alive && m.Control == Absent && m.Cache == Absent })
 }

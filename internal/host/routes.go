@@ -132,11 +132,13 @@ func (r *Request) Decode(into any) error {
 	case !utf8.Valid(b): // the decoder would substitute U+FFFD, which could merge two keys
 		return &api.Error{Kind: api.BadRequest, Message: "request body is not valid UTF-8"}
 	}
+
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields()
 	if err := d.Decode(into); err != nil {
 		return api.Errorf(api.BadRequest, "invalid JSON in request body: %v", err)
 	}
+
 	if _, err := d.Token(); err != io.EOF { // the decoder returns io.EOF unwrapped
 		return &api.Error{Kind: api.BadRequest, Message: "request body has trailing data after the JSON value"}
 	}
@@ -149,12 +151,14 @@ func (r *Request) Redact(s api.Status) api.Status {
 	if r.Scope.Permits(ScopeAdmin) {
 		return s
 	}
+
 	s.Daemons = slices.Clone(s.Daemons)
 	s.Crons = slices.Clone(s.Crons)
 	for i := range s.Daemons {
 		s.Daemons[i].Command = ""
 		s.Daemons[i].Output = nil
 	}
+
 	for i := range s.Crons {
 		job := &s.Crons[i]
 		job.Command = ""

@@ -57,6 +57,7 @@ func (m Method[Req, Resp]) Register(h *Host, serve func(ctx context.Context, fro
 	if h.peers.methods == nil {
 		h.peers.methods = map[string]handler{}
 	}
+
 	h.peers.methods[m.Name] = func(ctx context.Context, from string, body []byte) (any, error) {
 		var req Req
 		if err := json.Unmarshal(body, &req); err != nil {
@@ -89,11 +90,13 @@ func (m Method[Req, Resp]) Call(ctx context.Context, h *Host, to string, req Req
 	if err != nil {
 		return result, fmt.Errorf("encode %s request: %w", m.Name, err)
 	}
+
 	if m.Timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, m.Timeout)
 		defer cancel()
 	}
+
 	switch {
 	case to == h.ID():
 		payload, err = h.serve(ctx, to, payload)
@@ -102,6 +105,7 @@ func (m Method[Req, Resp]) Call(ctx context.Context, h *Host, to string, req Req
 	default:
 		payload, err = h.peers.network.Call(ctx, to, cluster.KindRPC, payload)
 	}
+
 	switch dial, isDial := errors.AsType[*net.OpError](err); {
 	case err != nil && ctx.Err() != nil:
 		return result, ErrNoResponse
@@ -110,6 +114,7 @@ func (m Method[Req, Resp]) Call(ctx context.Context, h *Host, to string, req Req
 	case err != nil:
 		return result, err
 	}
+
 	var resp response[Resp]
 	switch err := json.Unmarshal(payload, &resp); {
 	case err != nil:

@@ -41,9 +41,11 @@ func State[T any](h *Host, name string, export func() T) (previous T, ok bool) {
 		}
 		return err
 	})
+
 	if h.states.previous == nil {
 		return previous, false
 	}
+
 	var decoded T
 	if b := h.states.previous.TakeState(name); b == nil || !h.states.check(name, json.Unmarshal(b, &decoded)) {
 		return previous, false

@@ -85,10 +85,12 @@ func (l *Limiter) List() []api.Limit {
 			AllowanceRefused:  lim.policy.allowances.Refused(lim.Name),
 			HeldBack:          l.heldBack(lim),
 		}
+
 		if err := l.cluster.Counts.Err(); err != nil {
 			s.Error = err.Error()
 			s.Fallback = true
 		}
+
 		s.Rates, s.Concurrency = splitRates(lim.Rates)
 		s.Plans, s.UnknownPlans = lim.planStatus(stats.Plans)
 		all = append(all, s)

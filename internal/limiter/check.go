@@ -115,6 +115,7 @@ func (l *Limiter) validateSettlement(req api.SettleRequest) error {
 	case len(req.Costs) > ratelimit.MaxChecks:
 		return fmt.Errorf("costs can name at most %d limits", ratelimit.MaxChecks)
 	}
+
 	for name, cost := range req.Costs {
 		if _, err := l.Policy().find(name); err != nil {
 			return fmt.Errorf("costs: %w", err)

@@ -93,6 +93,7 @@ func (l *Limiter) decide(ctx context.Context, charges []charge, terms ratelimit.
 			defer cancel()
 			defer context.AfterFunc(l.stopping, cancel)()
 		}
+
 		terms.Clock = l.cluster.Clock
 		terms.BeginWait = l.countWaiting(charges, terms.BeginWait)
 	}
@@ -121,11 +122,13 @@ func (l *Limiter) countWaiting(charges []charge, next func() func()) func() func
 		if next != nil {
 			end = next()
 		}
+
 		l.waiting.Add(1)
 		for _, c := range charges {
 			c.limit.waited.Add(1)
 			c.limit.waiting.Add(1)
 		}
+
 		return func() {
 			for _, c := range charges {
 				c.limit.waiting.Add(-1)
@@ -428,6 +431,7 @@ func (l *Limiter) fallBack(
 		check.Plans = nil
 		check.Block = 0 // the key may be within its real limit
 		check.Wait = c.wait
+
 		for _, r := range seen.Limits[i].Rates {
 			r.N = share(r.N, voters)
 			needed := c.cost
@@ -441,6 +445,7 @@ func (l *Limiter) fallBack(
 			r.N = min(r.N, max(r.Remaining, needed))
 			check.Rates = append(check.Rates, r.Rate)
 		}
+
 		l.pinLocally(ctx, check, seen.Limits[i].Overridden)
 		localCharges = append(localCharges, c)
 		localChecks = append(localChecks, check)
@@ -498,6 +503,7 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 		if s.Over && s.BlockedFor > 0 {
 			exhaust(s.Rates)
 		}
+
 		switch {
 		case s.Over && lim.Shadow:
 			lim.shadowRefused.Add(1)

@@ -106,10 +106,12 @@ func (d *Decision) appendDraft(b []byte, policy bool, retryAfter int64) []byte {
 			if len(b) > start {
 				b = append(b, ", "...)
 			}
+
 			b = append(append(b, '"'), lim.Name...)
 			if len(rates) > 1 {
 				b = appendPeriod(append(b, '/'), r.Rate)
 			}
+
 			if !policy {
 				b = strconv.AppendInt(append(b, `";r=`...), r.Remaining, 10)
 				if d.refusedBy(i, &r) {
@@ -119,6 +121,7 @@ func (d *Decision) appendDraft(b []byte, policy bool, retryAfter int64) []byte {
 				}
 				continue
 			}
+
 			b = strconv.AppendInt(append(b, `";q=`...), r.N, 10)
 			switch {
 			case r.Kind == ratelimit.Concurrency:

@@ -99,6 +99,7 @@ func (id *identity) hash(salt *ratelimit.Salt) ratelimit.Key {
 	if id.namespace == hashedNamespace {
 		return ratelimit.Key([]byte(id.text))
 	}
+
 	var buf [192]byte
 	b := append(append(buf[:0], salt[:]...), id.namespace)
 	if id.namespace == addressNamespace {
@@ -107,6 +108,7 @@ func (id *identity) hash(salt *ratelimit.Salt) ratelimit.Key {
 	} else {
 		b = append(b, id.text...)
 	}
+
 	sum := sha256.Sum256(b)
 	return ratelimit.Key(sum[:len(ratelimit.Key{})])
 }

@@ -228,6 +228,7 @@ func (l *Limiter) newMonitor() func() {
 			l.log.Info("quorum is back; limits are counted cluster-wide again")
 			inFallback = false
 		}
+
 		for _, lim := range limits {
 			switch now := l.heldBack(lim); {
 			case now > lim.loggedHeldBack:
@@ -237,6 +238,7 @@ func (l *Limiter) newMonitor() func() {
 				l.log.Info("an allowance is no longer held back", "limit", lim.Name, "held_back", now)
 				lim.loggedHeldBack = now
 			}
+
 			s := l.cluster.Counts.Stats(lim.Name)
 			// The eviction count is cumulative, so it is only news while the table is still nearly full.
 			if !lim.loggedEviction && s.Evictions > 0 && s.Keys >= lim.MaxKeys/2 {
@@ -256,10 +258,12 @@ func (p *Policy) find(name string) (*limit, error) {
 			return lim, nil
 		}
 	}
+
 	var names []string
 	for _, lim := range p.limits {
 		names = append(names, lim.Name)
 	}
+
 	if near, ok := suggest.Nearest(name, names, 2); ok {
 		return nil, fmt.Errorf("%w %q; did you mean %s?", ErrUnknownLimit, name, near)
 	}

@@ -35,6 +35,7 @@ func (l *Limiter) registerPeerMethods(h *host.Host) {
 		}
 		return definitions, nil
 	})
+
 	topMethod.Register(h, func(_ context.Context, _, name string) ([]api.LimitTopKey, error) {
 		return mergeTop(l.localTop(name), maxPeerKeys), nil
 	})
@@ -118,6 +119,7 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 				}
 				continue
 			}
+
 			if theirs, ok := r.Value[lim.Name]; ok && theirs != ours {
 				differs = append(differs, p.Name)
 				if !known {
@@ -126,6 +128,7 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 				}
 			}
 		}
+
 		if len(before) > 0 && len(differs) == 0 {
 			l.log.Info("limit is defined identically on all reachable nodes again", "limit", lim.Name)
 		}

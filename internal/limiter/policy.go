@@ -93,6 +93,7 @@ func (p *Policy) connect(c Cluster) {
 	if c.Dir != "" {
 		cfg.File = filepath.Join(c.Dir, ReportsFile)
 	}
+
 	for _, lim := range p.limits {
 		if lim.Allowance() > 0 {
 			cfg.Limits = append(cfg.Limits, ratelimit.Limit{

@@ -26,6 +26,7 @@ func (l *Limiter) collectMetrics(m host.Metrics) {
 		} {
 			m.Counter("cohort_limit_requests_total", "Requests checked against a limit on this node.", count, "limit", s.Name, "result", result)
 		}
+
 		m.Counter("cohort_limit_refused_from_memory_total", "Refusals that needed no raft write.", s.RefusedFromMemory, "limit", s.Name)
 		m.Counter("cohort_limit_allowed_from_memory_total",
 			"Admissions that did not wait for a raft write.", s.AllowedFromMemory, "limit", s.Name)
@@ -40,6 +41,7 @@ func (l *Limiter) collectMetrics(m host.Metrics) {
 		for _, p := range s.Plans {
 			m.Gauge("cohort_limit_plan_keys", "Keys that are assigned to a plan.", float64(p.Keys), "limit", s.Name, "plan", p.Name)
 		}
+
 		m.Gauge("cohort_limit_unknown_plans",
 			"Plans that have keys but are not defined on this node.", float64(len(s.UnknownPlans)), "limit", s.Name)
 		m.Gauge("cohort_limit_keys", "Keys in the table of a limit.", float64(s.Keys), "limit", s.Name)

@@ -20,6 +20,7 @@ func (l *Limiter) routes() []host.Route {
 		limits  = host.ScopeLimits
 		timeout = api.LimitTimeout
 	)
+
 	const waitTimeout = api.MaxLimitWait + 2*timeout
 	return []host.Route{
 		{Pattern: "GET /v1/limits", Scope: read, Handle: func(*host.Request) (any, error) { return l.List(), nil }},

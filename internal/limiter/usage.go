@@ -143,6 +143,7 @@ func (l *Limiter) usageWarnings(lim *limit, period ratelimit.Period) (warnings [
 	if evicted {
 		warnings = append(warnings, "keys were evicted from a full table; raise max-keys, and apply the limit after authentication")
 	}
+
 	if reset {
 		warnings = append(warnings, "keys were reset in this period")
 	}

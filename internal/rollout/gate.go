@@ -72,12 +72,14 @@ func (g *settleGate) wait(ctx context.Context, client memberClient) error {
 			runs = append(runs, r...)
 			faults = append(faults, f...)
 		}
+
 		if f := find(faults, func(f *fault) bool { return f.final }); f != nil {
 			if last != nil && f.daemon == "" && f.legion == last.legion {
 				f.text += "\n" + last.text
 			}
 			return f
 		}
+
 		last = cmp.Or(find(faults, func(f *fault) bool { return f.daemon != "" }), last)
 		slices.Sort(runs)
 		if runs = slices.Compact(runs); len(faults) > 0 || !slices.Equal(runs, g.runs) {
@@ -115,6 +117,7 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 	if s.Version != n.before.Version {
 		runs = append(runs, fmt.Sprint(s.Node, s.Version))
 	}
+
 	legions := slices.DeleteFunc(slices.Clone(s.Legions), func(l api.Legion) bool {
 		return l.Stopped || !slices.Contains(watched.Legions, l.Name)
 	})
@@ -123,6 +126,7 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 			(d.Legion != "" || !slices.Contains(watched.Daemons, d.Name)) {
 			continue
 		}
+
 		runs = append(runs, fmt.Sprint(s.Node, d.Name, d.PID, d.Restarts))
 		old := find(n.before.Daemons, func(o api.Daemon) bool { return o.Name == d.Name })
 		outdated := slices.Contains(s.Upgrade.ChangedDaemons, d.Name) || slices.Contains(s.Upgrade.Changed, d.Legion)
@@ -140,6 +144,7 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 			})
 		}
 	}
+
 	for _, l := range legions {
 		old := find(n.before.Legions, func(o api.Legion) bool { return o.Name == l.Name })
 		if l.Lord != "" {
@@ -147,6 +152,7 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 		} else { // each further member may complete its quorum
 			runs = append(runs, fmt.Sprint(l.Name, s.Node))
 		}
+
 		add := func(final bool, format string, args ...any) {
 			faults = append(faults, &fault{text: fmt.Sprintf(format, args...), legion: l.Name, final: final})
 		}

@@ -97,6 +97,7 @@ func rolloutRank(s api.Status, changes api.Changes) (rank int) {
 			lord = lord || l.IsLord
 		}
 	}
+
 	if !broken {
 		rank += working
 	}

@@ -48,18 +48,22 @@ func WaitUpgraded(ctx context.Context, status func(context.Context) (api.Status,
 		default:
 			since = time.Now()
 		}
+
 		if back && (after.Incarnation != before.Incarnation || after.Upgrade.Ready || (!hasLeaders(before) && after.Upgrade.Gap > 0)) {
 			return after, nil
 		}
+
 		select {
 		case <-time.After(20 * time.Millisecond):
 		case <-ctx.Done():
 			return after, ctx.Err()
 		}
+
 		timeout := upgradeTimeout
 		if back { // it is not ready until the daemons of the old configuration have stopped
 			timeout += before.LongestStop
 		}
+
 		if time.Since(since) > timeout {
 			if back { // whatever has not resumed by now is reported as lost
 				return after, nil
@@ -97,6 +101,7 @@ func DiffUpgrade(u api.UpgradeAccepted, before, after api.Status) Outcome {
 		Changed: []string{},
 		Lost:    []string{},
 	}
+
 	lost := func(text string, args ...any) { out.Lost = append(out.Lost, fmt.Sprintf(text, args...)) }
 	changed := func(text string, args ...any) { out.Changed = append(out.Changed, fmt.Sprintf(text, args...)) }
 	var reconfigured []string // legions whose workload was changed or removed
@@ -107,12 +112,14 @@ func DiffUpgrade(u api.UpgradeAccepted, before, after api.Status) Outcome {
 		reconfigured = slices.Clone(after.Upgrade.Changed)
 		changedDaemons = after.Upgrade.ChangedDaemons
 	}
+
 	if after.Incarnation != before.Incarnation {
 		lost("the new binary could not resume and restarted the node (start %d); see the node's log", after.Incarnation)
 	}
 	if after.Incarnation == before.Incarnation && after.Version != u.To {
 		lost("cohort %s could not be started, so %s is still running; see the node's log", u.To, after.Version)
 	}
+
 	for _, l := range before.Legions {
 		i := slices.IndexFunc(after.Legions, func(o api.Legion) bool { return o.Name == l.Name })
 		switch {
@@ -131,6 +138,7 @@ func DiffUpgrade(u api.UpgradeAccepted, before, after api.Status) Outcome {
 			lost("legion %s: epoch %d has ended", l.Name, l.Epoch)
 		}
 	}
+
 	for _, d := range before.Daemons {
 		switch {
 		case d.PID == 0:

@@ -21,6 +21,7 @@ func (r *rollout) retreat(ctx context.Context, failure error, old []NodeResult) 
 	case f == nil || f.legion == "":
 		return goBack
 	}
+
 	isOld := func(name string) bool {
 		return slices.ContainsFunc(old, func(n NodeResult) bool { return n.Node == name })
 	}
@@ -31,6 +32,7 @@ func (r *rollout) retreat(ctx context.Context, failure error, old []NodeResult) 
 			return isOld(l.Lord)
 		})
 	}
+
 	err := errors.New("none is a candidate")
 	if to := find(l.Candidates, isOld); isOld(l.Lord) {
 		err = nil

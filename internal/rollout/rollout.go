@@ -136,6 +136,7 @@ func (r *rollout) run(ctx context.Context) ([]NodeResult, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var nodes []NodeResult
 	width := 0
 	for _, m := range local.Members {
@@ -146,6 +147,7 @@ func (r *rollout) run(ctx context.Context) ([]NodeResult, error) {
 		nodes = slices.Insert(nodes, at, NodeResult{Node: m.Name, ID: m.ID, State: StateSkipped})
 		width = max(width, len(m.Name))
 	}
+
 	failure := r.check(ctx, nodes)
 	for i := range nodes {
 		if n := &nodes[i]; failure == nil {
@@ -186,13 +188,16 @@ func (r *rollout) check(ctx context.Context, nodes []NodeResult) error {
 			n.Error = err.Error()
 			rejected = append(rejected, n.Node)
 		}
+
 		n.changes = accepted.Changes
 		n.version = accepted.To
 		r.gate.watch(n.changes)
 	}
+
 	if len(rejected) > 0 {
 		return fmt.Errorf("no node was %s, because the check failed on %s", r.done(), strings.Join(rejected, ", "))
 	}
+
 	for _, n := range nodes {
 		s, _ := r.client.MemberStatus(ctx, n.ID) // apply reports a node that does not respond
 		for _, l := range s.Legions {
@@ -221,6 +226,7 @@ func (r *rollout) apply(ctx context.Context, n *NodeResult) error {
 	if err != nil {
 		return err
 	}
+
 	accepted, err := r.start(ctx, n.ID, false)
 	if e, ok := errors.AsType[*api.Error](err); ok && (e.Kind == api.NoQuorum || e.Kind == api.Unreachable) {
 		// The node closes its connections to reload, so its reply may be lost. It may still be draining requests.
@@ -234,10 +240,12 @@ func (r *rollout) apply(ctx context.Context, n *NodeResult) error {
 	if err != nil {
 		return err
 	}
+
 	after, err := WaitUpgraded(ctx, func(ctx context.Context) (api.Status, error) { return r.client.MemberStatus(ctx, n.ID) }, before)
 	if err != nil {
 		return err
 	}
+
 	n.Reload = new(DiffUpgrade(accepted, before, after))
 	n.version = after.Version
 	r.gate.nodes = append(r.gate.nodes, changedNode{n.ID, before, n.changes})
@@ -289,6 +297,7 @@ func waitForStatus(ctx context.Context, client memberClient, id string, timeout 
 		default:
 			return s, err
 		}
+
 		select {
 		case <-time.After(reloadPollInterval):
 		case <-ctx.Done():

@@ -17,6 +17,7 @@ func ModuleRoot() (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	for {
 		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
 			return dir, nil
@@ -53,6 +54,7 @@ func DependOnSources(t testing.TB) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	err = filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err

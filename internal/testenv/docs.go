@@ -17,14 +17,17 @@ func DocExample(t testing.TB, page, prefix string, replacements ...string) strin
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	text, err := os.ReadFile(filepath.Join(root, "docs", page))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	m := regexp.MustCompile("(?m)^(?:`|route += \\S+ )(" + regexp.QuoteMeta(prefix) + "[^`\n]*)").FindSubmatch(text)
 	if m == nil {
 		t.Fatalf("%s has no example that starts with %s", page, prefix)
 	}
+
 	example := string(m[1])
 	for i := 0; i+1 < len(replacements); i += 2 {
 		if !strings.Contains(example, replacements[i]) {

@@ -22,10 +22,12 @@ func GoldenJSON[T any](t testing.TB, name string, sample T) {
 	for _, problem := range unpinnedFields(name, reflect.ValueOf(sample)) {
 		t.Error(problem)
 	}
+
 	got, err := json.MarshalIndent(sample, "", "  ")
 	if err != nil {
 		t.Fatalf("encode %s: %v", name, err)
 	}
+
 	got = append(got, '\n')
 	path := filepath.Join("testdata", name+".golden.json")
 	if os.Getenv("UPDATE_GOLDEN") == "1" {
@@ -33,17 +35,21 @@ func GoldenJSON[T any](t testing.TB, name string, sample T) {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if !bytes.Equal(got, want) {
 		t.Errorf("encoding differs from %s\ngot:\n%s\nwant:\n%s", path, got, want)
 	}
+
 	var decoded T
 	if err := json.Unmarshal(want, &decoded); err != nil {
 		t.Fatalf("decode %s: %v", path, err)
 	}
+
 	if !reflect.DeepEqual(decoded, sample) {
 		t.Errorf("%s decodes to\n%+v\nwant\n%+v", path, decoded, sample)
 	}
@@ -54,6 +60,7 @@ func unpinnedFields(path string, v reflect.Value) (problems []string) {
 	if v.IsZero() || ((v.Kind() == reflect.Slice || v.Kind() == reflect.Map) && v.Len() == 0) {
 		return []string{path + " is zero or empty in the sample"}
 	}
+
 	switch v.Kind() {
 	case reflect.Pointer, reflect.Interface:
 		return unpinnedFields(path, v.Elem())

@@ -28,6 +28,7 @@ func FreePort(t testing.TB) int {
 		}
 		claim.Close()
 	}
+
 	t.Fatal("no port is free")
 	return 0
 }

@@ -16,10 +16,12 @@ func WatchDir(t testing.TB, dir string) func() []string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { unix.Close(fd) })
 	if _, err := unix.InotifyAddWatch(fd, dir, unix.IN_OPEN|unix.IN_MOVED_TO); err != nil {
 		t.Fatal(err)
 	}
+
 	return func() (events []string) {
 		b := make([]byte, 4096)
 		n, _ := unix.Read(fd, b)

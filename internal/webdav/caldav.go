@@ -34,11 +34,13 @@ func (d *davRequest) serveMkcalendar() error {
 	if err != nil {
 		return badXML(err)
 	}
+
 	if body == nil {
 		body = &davxml.Element{}
 	} else if body.Name != (davxml.Name{Space: calendarSpace, Local: "mkcalendar"}) {
 		return errStatusText(http.StatusBadRequest, "MKCALENDAR body must be a mkcalendar element")
 	}
+
 	p, err := d.initialProperties(body, calendar)
 	if err != nil {
 		return err
@@ -52,10 +54,12 @@ func (d *davRequest) deadPropXML(dir string, name davxml.Name) (*davxml.Element,
 	if err != nil {
 		return nil, err
 	}
+
 	p, err := d.props.load(dir, info)
 	if err != nil {
 		return nil, err
 	}
+
 	own := p.find(name)
 	if own == nil {
 		return nil, nil
@@ -101,6 +105,7 @@ func calendarFilter(t *collectionType, request *davRequest, body *davxml.Element
 			return nil, err
 		}
 	}
+
 	floating, err := request.floatingZone(body)
 	if err != nil {
 		return nil, err
@@ -127,10 +132,12 @@ func (fp *filterParser) component(e *davxml.Element) (f vobject.Filter, err erro
 	if e.Name.Local != "comp-filter" || f.Name == "" {
 		return f, fp.unsupported()
 	}
+
 	parts, err := fp.children(e)
 	if err != nil {
 		return f, err
 	}
+
 	for _, part := range parts {
 		switch part.Name.Local {
 		case "is-not-defined":
@@ -173,6 +180,7 @@ func (fp *filterParser) timeRange(e *davxml.Element) (*vobject.Range, error) {
 		}
 		*end.at = at
 	}
+
 	if t == (vobject.Range{}) || (!t.End.IsZero() && !t.End.After(t.Start)) {
 		return nil, objectError(http.StatusForbidden, fp.kind, "valid-filter", nil)
 	}

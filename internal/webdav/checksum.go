@@ -59,6 +59,7 @@ func requestedChecksums(r *http.Request) (all checksums) {
 		kind, want, _ := strings.Cut(word, ":")
 		expected[strings.ToUpper(kind)] = strings.ToUpper(kind) + ":" + strings.ToLower(want)
 	}
+
 	known := false
 	for _, kind := range checksumAlgorithms {
 		want := expected[kind.name]
@@ -67,6 +68,7 @@ func requestedChecksums(r *http.Request) (all checksums) {
 			all = append(all, checksum{kind.make(), kind.name, want})
 		}
 	}
+
 	if !known {
 		return nil
 	}

@@ -29,6 +29,7 @@ func (s *Server) collectionProperties() (all []*liveProperty) {
 		}
 		add(space, "supported-collation-set", fixedProperty(kind, string(collations)))
 	}
+
 	add(nameComponents.Space, nameComponents.Local, componentSet)
 	add(davxml.Namespace, "principal-URL", func(b []byte, resource *propResource) ([]byte, bool) {
 		return appendHrefElement(b, resource.principal()), resource.isPrincipal(resource.name)
@@ -98,10 +99,12 @@ func syncToken(b []byte, resource *propResource) ([]byte, bool) {
 	if resource.collectionType() == nil {
 		return b, false
 	}
+
 	entries, err := resource.listStableObjects(resource.name)
 	if err != nil {
 		return b, false
 	}
+
 	_, token := packState(entries)
 	if !resource.m.readOnly {
 		if _, err := resource.saveState(resource.name, entries); err != nil {

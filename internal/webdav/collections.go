@@ -57,14 +57,17 @@ func (d *davRequest) collectionTypeAt(dir string) (*collectionType, error) {
 	if d.lastType.valid && d.lastType.dir == dir {
 		return d.lastType.kind, nil
 	}
+
 	info, err := d.statIfExists(dir)
 	if err != nil || info == nil || !info.IsDir() {
 		return nil, err
 	}
+
 	p, err := d.props.load(dir, info)
 	if err != nil {
 		return nil, err
 	}
+
 	kind := d.s.impliedType(d.m, dir)
 	if own := p.find(nameType); own != nil {
 		kind = nil
@@ -74,6 +77,7 @@ func (d *davRequest) collectionTypeAt(dir string) (*collectionType, error) {
 			}
 		}
 	}
+
 	d.lastType.valid = true
 	d.lastType.dir = dir
 	d.lastType.kind = kind
@@ -127,6 +131,7 @@ func (s *Server) isHome(m *mount, at string) bool {
 			}
 		}
 	}
+
 	if base := s.cfg.PrincipalBase; base != "" {
 		user, ok := strings.CutPrefix(at, base)
 		return ok && user != "" && !strings.Contains(user, "/")
@@ -141,6 +146,7 @@ func (d *davRequest) readObject(name string) (data []byte, info fs.FileInfo, err
 		return nil, nil, err
 	}
 	defer f.Close()
+
 	if info, err = f.Stat(); err != nil {
 		return nil, nil, err
 	}

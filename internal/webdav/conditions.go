@@ -83,12 +83,14 @@ func (d *davRequest) resourceState(list ifList, own fs.FileInfo) (tokens []strin
 			}
 		}
 	}
+
 	if !d.synced {
 		if err := d.s.deps.Locks.Sync(d.r.Context()); err != nil {
 			return nil, "", err
 		}
 		d.synced = true
 	}
+
 	for _, l := range d.s.deps.Locks.List(d.lockKey(name), false) {
 		tokens = append(tokens, l.Token)
 	}
@@ -140,6 +142,7 @@ func (d *davRequest) acquire(targets ...lock.Target) (release func(), err error)
 	if d.synced || err != nil {
 		return release, err
 	}
+
 	info, err := d.statIfExists(d.name)
 	if err == nil {
 		err = d.checkPreconditions(info)
@@ -147,6 +150,7 @@ func (d *davRequest) acquire(targets ...lock.Target) (release func(), err error)
 	if err != nil {
 		return nil, err
 	}
+
 	var hrefs []string
 	for _, l := range blocked {
 		hrefs = append(hrefs, l.Href)

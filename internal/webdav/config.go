@@ -121,11 +121,13 @@ func (c Config) Check() error {
 				choice.option, choice.value, strings.Join(choice.of[1:], ", ")))
 		}
 	}
+
 	for _, pattern := range c.Deny {
 		if _, err := path.Match(pattern.Text, ""); err != nil {
 			errs = append(errs, fmt.Errorf("%s: webdav-deny: invalid pattern %q: missing ]", pattern.Where, pattern.Text))
 		}
 	}
+
 	if c.LockTimeout < 0 || c.LockTimeout > maxLockTimeout {
 		errs = append(errs, fmt.Errorf("webdav-lock-timeout: %v must be between 0 and one week", c.LockTimeout))
 	}
@@ -145,10 +147,12 @@ func (c Config) checkPrincipalBase() error {
 	if base == "" || len(c.Mounts) == 0 {
 		return nil
 	}
+
 	if cleaned := path.Clean(base); (base != cleaned && base != cleaned+"/") || base[0] != '/' {
 		return fmt.Errorf("webdav-principal-base: %q must be an absolute path such as /users/, without . or .. "+
 			"segments or repeated slashes", c.PrincipalBase)
 	}
+
 	if !slices.ContainsFunc(c.Mounts, func(m Mount) bool {
 		top := m.prefix() + "/"
 		return strings.HasPrefix(base, top) || strings.HasPrefix(top, base) // a share may be a single user's home
@@ -182,11 +186,13 @@ func (c Config) checkMounts() (errs []error) {
 		}
 		prefixes[prefix] = m.Where
 	}
+
 	for _, quota := range c.Quotas {
 		if _, ok := prefixes[Mount{Prefix: quota.Name}.prefix()]; !ok && quota.Name != "" {
 			errs = append(errs, fmt.Errorf("%s: webdav-quota: %q is not the prefix of any webdav-mount", quota.Where, quota.Name))
 		}
 	}
+
 	for _, readOnly := range c.ReadOnly {
 		if _, ok := prefixes[Mount{Prefix: readOnly.Text}.prefix()]; !ok {
 			errs = append(errs, fmt.Errorf("%s: webdav-readonly: %q is not the prefix of any webdav-mount", readOnly.Where, readOnly.Text))
@@ -256,6 +262,7 @@ func (c Config) withDefaults() Config {
 			*d.value = d.otherwise
 		}
 	}
+
 	if c.LockTimeout == 0 {
 		c.LockTimeout = defaultLockTimeout
 	}

@@ -58,16 +58,19 @@ func (o *copyMoveOp) run(act func() error, targets ...lock.Target) error {
 	if overwrite != "" && overwrite != "T" && overwrite != "F" {
 		return errStatusText(http.StatusBadRequest, "Overwrite header must be T or F")
 	}
+
 	if err := o.parseDestination(); err != nil {
 		return err
 	}
 	if err := o.makeHome(o.to, true); err != nil {
 		return err
 	}
+
 	kind, err := o.parentCollectionType(o.to)
 	if err != nil {
 		return err
 	}
+
 	targets = append(append(targets, lock.Target{Path: o.lockKey(o.to), Deep: true, Access: lock.AccessWrite}, o.parentTarget(o.to)),
 		o.uidTargets(kind, o.to)...)
 	release, err := o.acquire(targets...)
@@ -75,6 +78,7 @@ func (o *copyMoveOp) run(act func() error, targets ...lock.Target) error {
 		return err
 	}
 	defer release()
+
 	if err := o.check(overwrite != "F"); err != nil {
 		return err
 	}
@@ -87,11 +91,13 @@ func (o *copyMoveOp) run(act func() error, targets ...lock.Target) error {
 	if o.source.IsDir() && o.isPrivateHome(o.to) {
 		o.restrictHome(o.to)
 	}
+
 	o.indexUID(o.to, o.uid, false)
 	// A lock rooted at the destination remains and now covers the new resource (RFC 4918, section 7.6).
 	if err := o.s.deps.Locks.Drop(o.r.Context(), o.lockKey(o.to), false); err != nil {
 		return err
 	}
+
 	if err := o.t.sync(dirOf(o.to), o.s.cfg.Sync); err != nil {
 		return err
 	}
@@ -99,6 +105,7 @@ func (o *copyMoveOp) run(act func() error, targets ...lock.Target) error {
 		o.writeStatus(http.StatusNoContent)
 		return nil
 	}
+
 	o.w.Header().Set("Location", o.m.href(o.to, o.source.IsDir()))
 	o.writeStatus(http.StatusCreated)
 	return nil
@@ -110,6 +117,7 @@ func (o *copyMoveOp) parseDestination() error {
 	if header == "" {
 		return errStatusText(http.StatusBadRequest, "missing Destination header")
 	}
+
 	m, to, _, err := o.resolveURL(header)
 	switch {
 	case err != nil:
@@ -123,6 +131,7 @@ func (o *copyMoveOp) parseDestination() error {
 	case to == root || o.name == to || inside(to, o.name) || inside(o.name, to):
 		return errOverlap()
 	}
+
 	o.to = to
 	return nil
 }
@@ -144,13 +153,16 @@ func (o *copyMoveOp) check(overwrite bool) error {
 	if err != nil {
 		return err
 	}
+
 	if err := o.checkPreconditions(info); err != nil {
 		return err
 	}
+
 	o.source, err = o.t.lstat(o.name)
 	if err != nil {
 		return err
 	}
+
 	if err := o.requireParent(o.to); err != nil {
 		return err
 	}
@@ -160,6 +172,7 @@ func (o *copyMoveOp) check(overwrite bool) error {
 	if err := o.checkRelativeLinks(); err != nil {
 		return err
 	}
+
 	existing, err := o.t.lstat(o.to)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return nil
@@ -167,6 +180,7 @@ func (o *copyMoveOp) check(overwrite bool) error {
 	if err != nil {
 		return err
 	}
+
 	itself, err := o.isSource(existing)
 	switch {
 	case err != nil:
@@ -178,6 +192,7 @@ func (o *copyMoveOp) check(overwrite bool) error {
 	case !overwrite:
 		return errStatus(http.StatusPreconditionFailed)
 	}
+
 	o.existing = existing
 	return nil
 }
@@ -188,10 +203,12 @@ func (o *copyMoveOp) move() error {
 	if err != nil {
 		return err
 	}
+
 	changes, err := o.quotaChanges()
 	if err != nil {
 		return err
 	}
+
 	switch err = o.withQuota(func() error { return o.replaceDestination(o.name) }, changes...); {
 	case errors.Is(err, syscall.EXDEV):
 		if err = o.copy(); err == nil {
@@ -203,11 +220,13 @@ func (o *copyMoveOp) move() error {
 	if err != nil {
 		return err
 	}
+
 	if o.existing != nil && os.SameFile(o.source, o.existing) { // rename(2) does nothing for two hard links to one file
 		if err := o.t.remove(o.name); err != nil {
 			return err
 		}
 	}
+
 	if err := o.s.deps.Locks.Drop(o.r.Context(), o.lockKey(o.name), true); err != nil {
 		return err
 	}
@@ -260,11 +279,13 @@ func (o *copyMoveOp) replaceDestination(from string) error {
 	if o.existing == nil || (!o.existing.IsDir() && !o.source.IsDir()) {
 		return o.t.rename(from, o.to)
 	}
+
 	aside := join(dirOf(o.to), tempName(oldPrefix))
 	kept := join(aside, path.Base(o.to))
 	if err := o.t.mkdir(aside, 0o700); err != nil {
 		return err
 	}
+
 	err := o.t.rename(o.to, kept)
 	if err == nil {
 		if err = o.t.rename(from, o.to); err != nil {
@@ -274,6 +295,7 @@ func (o *copyMoveOp) replaceDestination(from string) error {
 	if err != nil {
 		return errors.Join(err, o.t.remove(aside))
 	}
+
 	if err := o.discardTree(aside); err != nil {
 		return err
 	}
@@ -289,11 +311,13 @@ func (o *copyMoveOp) copy() error {
 	if err != nil {
 		return err
 	}
+
 	o.reservation, err = o.reserveQuota(o.to, existing, -1)
 	if err != nil {
 		return err
 	}
 	defer o.reservation.release()
+
 	temp := join(dirOf(o.to), tempName(tempPrefix))
 	err = o.copyOne(o.name, temp, o.source)
 	if err == nil && o.leaseLost.Load() {
@@ -308,13 +332,16 @@ func (o *copyMoveOp) copy() error {
 		o.purge(temp)
 		return err
 	}
+
 	if !o.source.Mode().IsRegular() {
 		return nil
 	}
+
 	p, err := o.sourceProperties()
 	if err != nil {
 		return err
 	}
+
 	if len(p) == 0 && o.existing == nil {
 		return o.dropStaleSidecar(o.to)
 	}
@@ -332,6 +359,7 @@ func (o *copyMoveOp) copyOne(from, to string, info fs.FileInfo) error {
 	if err := o.reservation.add(chargedSize(info)); err != nil {
 		return err
 	}
+
 	switch {
 	case info.IsDir():
 		return o.copyDirectory(from, to, info)
@@ -350,11 +378,13 @@ func (o *copyMoveOp) copyDirectory(from, to string, info fs.FileInfo) error {
 	if err := o.copyAttribute(from, to); err != nil {
 		return err
 	}
+
 	f, err := o.t.open(from)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	for {
 		entries, err := f.ReadDir(256)
 		for _, e := range entries {
@@ -369,6 +399,7 @@ func (o *copyMoveOp) copyDirectory(from, to string, info fs.FileInfo) error {
 				return err
 			}
 		}
+
 		if errors.Is(err, io.EOF) {
 			return o.t.sync(to, o.s.cfg.Sync)
 		}
@@ -393,11 +424,13 @@ func (o *copyMoveOp) copyFile(from, to string, info fs.FileInfo) error {
 		return err
 	}
 	defer in.Close()
+
 	out, err := o.t.openFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, info.Mode().Perm())
 	if err != nil {
 		return err
 	}
 	defer out.Close()
+
 	if err := copyContent(o.r.Context(), out, in); err != nil {
 		return err
 	}
@@ -407,6 +440,7 @@ func (o *copyMoveOp) copyFile(from, to string, info fs.FileInfo) error {
 	if info, err = in.Stat(); err != nil {
 		return err
 	}
+
 	o.props.saveChecksums(out, loadChecksums(in, info))
 	return syncFile(out, o.s.cfg.Sync)
 }

@@ -58,6 +58,7 @@ func (d deadPropStore) load(name string, info fs.FileInfo) (properties, error) {
 	case d.mode == propsSidecar || (d.mode == propsAuto && !d.xattr):
 		return d.loadSidecar(sidecarOf(name, info.IsDir()))
 	}
+
 	f, err := d.open(name)
 	if err != nil {
 		if errors.Is(err, fs.ErrPermission) {
@@ -66,6 +67,7 @@ func (d deadPropStore) load(name string, info fs.FileInfo) (properties, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	packed := getXattr(f, recordAttr)
 	switch {
 	case packed == nil:
@@ -85,6 +87,7 @@ func (d deadPropStore) loadSidecar(name string) (properties, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	packed, err := io.ReadAll(io.LimitReader(f, maxPackedBytes+1))
 	if err != nil {
 		return nil, err
@@ -99,6 +102,7 @@ func (d deadPropStore) save(f *os.File, name string, directory bool, p propertie
 	if err != nil || d.mode == propsOff {
 		return err
 	}
+
 	side := sidecarOf(name, directory)
 	if d.usesAttr() {
 		switch err := d.saveAttr(f, packed, len(p) == 0); {
@@ -108,6 +112,7 @@ func (d deadPropStore) save(f *os.File, name string, directory bool, p propertie
 			return err
 		}
 	}
+
 	if len(p) == 0 {
 		return d.dropSidecar(side)
 	}
@@ -139,6 +144,7 @@ func (d deadPropStore) saveAttr(f *os.File, packed []byte, none bool) error {
 	if len(packed) > maxXattrBytes {
 		return errXattrFull
 	}
+
 	err := d.setAttr(f, packed)
 	for _, full := range []error{unix.ENOSPC, unix.ENOTSUP, unix.E2BIG, unix.ERANGE} {
 		if errors.Is(err, full) {
@@ -157,11 +163,13 @@ func (d deadPropStore) saveSidecar(side string, packed []byte) error {
 	if err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
+
 	f, temp, err := d.createTemp(dir)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	if _, err = f.Write(packed); err == nil {
 		err = syncFile(f, d.syncMode)
 	}
@@ -218,6 +226,7 @@ func getXattr(f *os.File, name string) []byte {
 	if !errors.Is(err, unix.ERANGE) {
 		return nil
 	}
+
 	value := make([]byte, maxPackedBytes)
 	if n, err = unix.Fgetxattr(int(f.Fd()), name, value); err != nil {
 		return nil
@@ -274,6 +283,7 @@ func (d deadPropStore) copyAttribute(in, out *os.File) error {
 	if !d.usesAttr() {
 		return nil
 	}
+
 	packed := getXattr(in, recordAttr)
 	if packed == nil {
 		p := uwsgiProperties(in)

@@ -85,16 +85,19 @@ func (d *davRequest) writeError(err error) {
 		d.log("WebDAV response aborted", http.StatusInternalServerError, err)
 		panic(http.ErrAbortHandler)
 	}
+
 	e := toStatusError(err)
 	if e.reason != "" {
 		d.logRejection(e)
 	} else {
 		d.log("request failed", e.status, e)
 	}
+
 	header := d.w.Header()
 	if e.status == http.StatusServiceUnavailable {
 		header.Set("Retry-After", strconv.Itoa(int(retryAfter.Seconds())))
 	}
+
 	if e.status == http.StatusNotFound && (d.r.Method == http.MethodGet || d.r.Method == http.MethodHead) {
 		header.Set("Connection", "close") // consistent with the gateway's other 404 responses
 	}
@@ -102,6 +105,7 @@ func (d *davRequest) writeError(err error) {
 		d.send(e.status, contentTypeXML, conditionBody(e))
 		return
 	}
+
 	text := e.text
 	if text == "" {
 		text = http.StatusText(e.status)

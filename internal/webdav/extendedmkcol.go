@@ -28,10 +28,12 @@ func (d *davRequest) initialProperties(body *davxml.Element, kind *collectionTyp
 		if !set.Is("set") {
 			continue
 		}
+
 		for _, prop := range set.Children() {
 			if !prop.Is("prop") {
 				continue
 			}
+
 			for _, e := range prop.Children() {
 				switch {
 				case e.Name == nameType:
@@ -46,6 +48,7 @@ func (d *davRequest) initialProperties(body *davxml.Element, kind *collectionTyp
 			}
 		}
 	}
+
 	if kind != nil {
 		p = p.set(property{name: nameType, value: kind.element.Local})
 	}
@@ -76,6 +79,7 @@ func parseResourceType(e *davxml.Element) (kind *collectionType, err error) {
 			kind = collectionTypes[i]
 		}
 	}
+
 	if !collection {
 		return nil, refused
 	}
@@ -96,10 +100,12 @@ func (d *davRequest) mkdirWithProps(p properties) error {
 	if len(p) == 0 {
 		return d.t.mkdir(d.name, d.dirMode(d.name))
 	}
+
 	temp := join(dirOf(d.name), tempName(tempPrefix))
 	if err := d.t.mkdir(temp, d.dirMode(d.name)); err != nil {
 		return err
 	}
+
 	info, err := d.t.stat(temp)
 	if err == nil {
 		err = d.props.update(temp, info, p)

@@ -64,6 +64,7 @@ func cardFilter(t *collectionType, _ *davRequest, body *davxml.Element) (func(*v
 		if err != nil {
 			return nil, err
 		}
+
 		for _, p := range parts {
 			one, err := parser.prop(p)
 			if err != nil {
@@ -81,10 +82,12 @@ func (fp *filterParser) prop(e *davxml.Element) (p vobject.PropFilter, err error
 	if e.Name.Local != "prop-filter" || p.Name == "" {
 		return p, fp.unsupported()
 	}
+
 	parts, err := fp.children(e)
 	if err != nil {
 		return p, err
 	}
+
 	for _, part := range parts {
 		switch part.Name.Local {
 		case "is-not-defined":
@@ -118,10 +121,12 @@ func (fp *filterParser) param(e *davxml.Element) (p vobject.ParamFilter, err err
 	if p.Name == "" {
 		return p, fp.unsupported()
 	}
+
 	parts, err := fp.children(e)
 	if err != nil {
 		return p, err
 	}
+
 	for _, part := range parts {
 		switch part.Name.Local {
 		case "is-not-defined":
@@ -144,6 +149,7 @@ func (fp *filterParser) text(e *davxml.Element) (t vobject.TextMatch, err error)
 	if t.Collation == "" || t.Collation == "default" {
 		t.Collation = fp.kind.collation
 	}
+
 	if t.MatchType == "" {
 		t.MatchType = "contains"
 	}
@@ -153,6 +159,7 @@ func (fp *filterParser) text(e *davxml.Element) (t vobject.TextMatch, err error)
 	if !slices.Contains(vobject.MatchTypes, t.MatchType) {
 		return t, fp.unsupported()
 	}
+
 	t.Value = vobject.Collate(t.Collation, e.Text())
 	return t, nil
 }

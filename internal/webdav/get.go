@@ -9,6 +9,7 @@ func (d *davRequest) serveGet() error {
 	if err != nil {
 		return err
 	}
+
 	if err := d.checkIfHeader(info); err != nil {
 		return err
 	}
@@ -21,22 +22,26 @@ func (d *davRequest) serveGet() error {
 	if !info.Mode().IsRegular() {
 		return errStatus(http.StatusForbidden)
 	}
+
 	f, err := d.t.open(d.name)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	if info, err = f.Stat(); err != nil { // stat the open file: the name may have been replaced
 		return err
 	}
 	if !info.Mode().IsRegular() {
 		return errStatus(http.StatusForbidden)
 	}
+
 	header := d.w.Header()
 	kind := d.contentType(d.name)
 	if kind == "" {
 		kind = "application/octet-stream"
 	}
+
 	header.Set("Content-Type", kind)
 	header.Set("ETag", entityTag(info))
 	d.setChecksumHeader(f, info)

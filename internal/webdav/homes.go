@@ -62,13 +62,16 @@ func (d *davRequest) makeHome(name string, createsOrRemoves bool) error {
 	if d.s.cfg.PrincipalBase == "" || d.m.readOnly || d.principal() == "" || !strings.HasPrefix(d.m.collectionPath(name), d.home()) {
 		return nil
 	}
+
 	home, ok := strings.CutPrefix(strings.TrimSuffix(d.home(), "/"), d.m.prefix+"/")
 	if !ok { // the share is the home, or is mounted inside it
 		return nil
 	}
+
 	if info, err := d.statIfExists(home); err != nil || info != nil {
 		return err
 	}
+
 	for i := 0; i <= len(home); i++ {
 		if (i < len(home) && home[i] != '/') || (createsOrRemoves && home[:i] == name) {
 			continue

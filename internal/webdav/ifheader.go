@@ -36,6 +36,7 @@ func parseIf(lines []string) (ifHeader, error) {
 		}
 		return nil, nil
 	}
+
 	var header ifHeader
 	tagged := p.rest[0] == '<'
 	resource := ""
@@ -60,6 +61,7 @@ func parseIf(lines []string) (ifHeader, error) {
 		}
 		p.skipSpace()
 	}
+
 	if !listed {
 		return nil, errMalformedIf
 	}
@@ -76,10 +78,12 @@ func (p *ifParser) between(open, end byte) string {
 	if p.rest == "" || p.rest[0] != open {
 		return ""
 	}
+
 	at := strings.IndexByte(p.rest[1:], end)
 	if at < 0 {
 		return ""
 	}
+
 	text := p.rest[1 : at+1]
 	p.rest = p.rest[at+2:]
 	if strings.ContainsAny(text, " \t<>") && open == '<' {
@@ -96,17 +100,20 @@ func (p *ifParser) list() (conditions []ifCondition, ok bool) {
 			p.rest = p.rest[1:]
 			return conditions, len(conditions) > 0
 		}
+
 		var c ifCondition
 		if len(p.rest) >= 3 && strings.EqualFold(p.rest[:3], "not") {
 			c.not = true
 			p.rest = p.rest[3:]
 			p.skipSpace()
 		}
+
 		if strings.HasPrefix(p.rest, "<") {
 			c.token = p.between('<', '>')
 		} else {
 			c.tag = p.between('[', ']')
 		}
+
 		if c.token == "" && !isTag(c.tag) {
 			return nil, false
 		}
@@ -138,6 +145,7 @@ func (h ifHeader) eval(state func(list ifList) (tokens []string, tag string, err
 	if len(h) == 0 {
 		return true, nil
 	}
+
 	for _, list := range h {
 		tokens, tag, err := state(list)
 		if err != nil {

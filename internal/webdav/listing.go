@@ -75,6 +75,7 @@ func cspDirective(directive string, addresses []string) string {
 		}
 		from = append(from, source)
 	}
+
 	if len(from) == 0 {
 		return ""
 	}
@@ -88,6 +89,7 @@ func (d *davRequest) serveListing() error {
 		s.Title += d.name
 		s.Parent = d.m.href(dirOf(d.name), true)
 	}
+
 	err := d.t.forEachEntry(d.name, func(base string, info fs.FileInfo) error {
 		if !d.denied(base) && !d.inOtherHome(join(d.name, base)) && (d.s.cfg.Dotfiles == dotAllow || base[0] != '.') {
 			s.Entries = append(s.Entries, listingEntry{base, d.m.href(join(d.name, base), info.IsDir()), info.IsDir()})
@@ -97,11 +99,13 @@ func (d *davRequest) serveListing() error {
 	if err != nil {
 		return err
 	}
+
 	slices.SortFunc(s.Entries, func(a, b listingEntry) int { return compareVersions(a.Name, b.Name) })
 	var body bytes.Buffer
 	if err := pageTemplate.Execute(&body, s); err != nil {
 		return err
 	}
+
 	d.w.Header().Set("Content-Security-Policy", d.s.listing.policy)
 	d.send(http.StatusOK, "text/html; charset=utf-8", body.Bytes())
 	return nil
@@ -123,11 +127,13 @@ func compareVersions(a, b string) int {
 			}
 			continue
 		}
+
 		if x[0] != y[0] {
 			return int(x[0]) - int(y[0])
 		}
 		x, y = x[1:], y[1:]
 	}
+
 	if len(x) != len(y) {
 		return len(x) - len(y)
 	}

@@ -63,6 +63,7 @@ func (s *Server) addLive(p *liveProperty) {
 		}
 		return
 	}
+
 	p.opening = string(append(davxml.AppendOpen(nil, p.name), '>'))
 	p.closing = string(davxml.AppendClose(nil, p.name))
 	s.live[p.name] = p
@@ -77,6 +78,7 @@ func (s *Server) davProperties() []*liveProperty {
 		p.byNameOnly = true
 		return p
 	}
+
 	all := []*liveProperty{
 		dav("resourcetype", s.resourceType),
 		dav("displayname", displayName),
@@ -99,6 +101,7 @@ func (s *Server) davProperties() []*liveProperty {
 		byNameOnly(dav("quota-available-bytes", func(b []byte, resource *propResource) ([]byte, bool) { return resource.quota(b, true) })),
 		byNameOnly(dav("quota-used-bytes", func(b []byte, resource *propResource) ([]byte, bool) { return resource.quota(b, false) })),
 	}
+
 	all = append(all, &liveProperty{name: nameChecksums, byNameOnly: true, add: checksumsProperty})
 	current := dav("current-user-principal", s.currentPrincipal)
 	current.byNameOnly = s.cfg.PrincipalBase == ""
@@ -109,11 +112,13 @@ func (s *Server) resourceType(b []byte, resource *propResource) ([]byte, bool) {
 	if resource.isCollection() {
 		b = append(b, "<D:collection/>"...)
 	}
+
 	for _, t := range s.cfg.Types {
 		if t.Scope.has(resource.isCollection()) {
 			b = append(davxml.AppendOpen(b, davxml.Name{Space: t.Space, Local: t.Name}), "/>"...)
 		}
 	}
+
 	if kind := resource.collectionType(); kind != nil {
 		b = append(davxml.AppendOpen(b, kind.element), "/>"...)
 	}
@@ -175,13 +180,16 @@ func appendLock(b []byte, l lock.Lock, owns bool) []byte {
 	if l.Shared {
 		scope = "shared"
 	}
+
 	if l.Deep {
 		depth = "infinity"
 	}
+
 	b = append(b, "<D:activelock><D:locktype><D:write/></D:locktype><D:lockscope><D:"+scope+"/></D:lockscope><D:depth>"+depth+"</D:depth>"...)
 	if l.Owner != "" {
 		b = append(b, "<D:owner>"+l.Owner+"</D:owner>"...)
 	}
+
 	left := max(time.Until(l.Expires).Round(time.Second), 0)
 	b = append(b, "<D:timeout>Second-"...)
 	b = strconv.AppendInt(b, int64(left.Seconds()), 10)
@@ -191,6 +199,7 @@ func appendLock(b []byte, l lock.Lock, owns bool) []byte {
 		b = davxml.AppendText(b, l.Token)
 		b = append(b, "</D:href></D:locktoken>"...)
 	}
+
 	b = append(b, "<D:lockroot><D:href>"...)
 	b = davxml.AppendText(b, l.Href)
 	return append(b, "</D:href></D:lockroot></D:activelock>"...)
@@ -227,15 +236,18 @@ func (w *multistatusWriter) measureSpace(roots []quotaRoot) *spaceUsage {
 		return r
 	}
 	defer f.Close()
+
 	var disk unix.Statfs_t
 	if unix.Fstatfs(int(f.Fd()), &disk) != nil {
 		return r
 	}
+
 	block := uint64(disk.Bsize)
 	r.available = int64(disk.Bavail * block)
 	r.used = int64((disk.Blocks - disk.Bfree) * block)
 	ctx, cancel := context.WithTimeout(w.r.Context(), writeWaitTimeout)
 	defer cancel()
+
 	for _, q := range roots {
 		file, err := q.open(ctx)
 		if err != nil {
@@ -246,6 +258,7 @@ func (w *multistatusWriter) measureSpace(roots []quotaRoot) *spaceUsage {
 		r.available = min(r.available, max(q.limit-file.used, 0))
 		r.used = file.used
 	}
+
 	r.known = true
 	return r
 }
@@ -264,6 +277,7 @@ func constantProperty(c ConstantProp) *liveProperty {
 	default:
 		content = davxml.AppendText(nil, c.Value)
 	}
+
 	return &liveProperty{name: davxml.Name{Space: c.Space, Local: c.Name}, add: func(b []byte, resource *propResource) ([]byte, bool) {
 		return append(b, content...), c.Scope.has(resource.isCollection())
 	}}

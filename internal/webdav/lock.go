@@ -25,14 +25,17 @@ func (d *davRequest) serveLock() error {
 	if err != nil {
 		return err
 	}
+
 	if refresh {
 		return d.refresh(l.TTL)
 	}
+
 	release, created, err := d.prepareLock(l.Deep)
 	if err != nil {
 		return err
 	}
 	defer release()
+
 	l.Href = d.m.href(d.name, d.isCollection())
 	l, err = d.s.deps.Locks.Create(d.r.Context(), l)
 	var conflict *lock.ConflictError
@@ -42,11 +45,13 @@ func (d *davRequest) serveLock() error {
 	if err != nil {
 		return err
 	}
+
 	if created {
 		if err := d.createEmptyFile(); err != nil {
 			return errors.Join(err, d.s.deps.Locks.Unlock(d.r.Context(), l.Token, l.Path, l.Principal))
 		}
 	}
+
 	d.w.Header().Set("Lock-Token", "<"+l.Token+">")
 	status := http.StatusOK
 	if created {
@@ -63,9 +68,11 @@ func (d *davRequest) parseLockRequest() (l lock.Lock, refresh bool, err error) {
 	if err != nil {
 		return l, false, badXML(err)
 	}
+
 	if body == nil {
 		return l, true, nil
 	}
+
 	switch d.depth() {
 	case "", "infinity":
 	case "0":
@@ -73,6 +80,7 @@ func (d *davRequest) parseLockRequest() (l lock.Lock, refresh bool, err error) {
 	default:
 		return l, false, errStatusText(http.StatusBadRequest, "LOCK requires Depth: 0 or infinity")
 	}
+
 	scope := body.Child("lockscope")
 	kind := body.Child("locktype")
 	if !body.Is("lockinfo") || scope == nil || kind == nil || kind.Child("write") == nil ||
@@ -80,10 +88,12 @@ func (d *davRequest) parseLockRequest() (l lock.Lock, refresh bool, err error) {
 		return l, false, errStatusText(http.StatusBadRequest,
 			"LOCK body must be a lockinfo element with lockscope exclusive or shared and locktype write")
 	}
+
 	l.Shared = scope.Child("shared") != nil
 	if owner := body.Child("owner"); owner != nil {
 		l.Owner = owner.InnerXML()
 	}
+
 	if len(l.Owner) > maxOwnerBytes {
 		return l, false, errStatusText(http.StatusRequestEntityTooLarge, "lock owner is larger than 4 KiB")
 	}
@@ -119,6 +129,7 @@ func (d *davRequest) prepareLock(deep bool) (release func(), created bool, err e
 		if err != nil {
 			return nil, false, err
 		}
+
 		targets := []lock.Target{{Path: d.lockKey(d.name), Deep: deep, Access: lock.AccessLock}}
 		if info == nil {
 			targets = append(targets, d.parentTarget(d.name))
@@ -126,10 +137,12 @@ func (d *davRequest) prepareLock(deep bool) (release func(), created bool, err e
 				return nil, false, err
 			}
 		}
+
 		release, now, err := d.acquireAndCheck(targets...)
 		if err != nil {
 			return nil, false, err
 		}
+
 		if info != nil && now == nil { // deleted concurrently
 			release()
 			continue
@@ -147,6 +160,7 @@ func (d *davRequest) createEmptyFile() error {
 	if err := d.checkFileAllowed(); err != nil {
 		return err
 	}
+
 	kind, err := d.parentCollectionType(d.name)
 	if err == nil && kind != nil {
 		_, err = kind.validate(d, dirOf(d.name), nil) // fails: an empty file is not a valid object
@@ -157,6 +171,7 @@ func (d *davRequest) createEmptyFile() error {
 	if err := d.dropStaleSidecar(d.name); err != nil {
 		return err
 	}
+
 	err = d.withQuota(func() error {
 		f, err := d.t.openFile(d.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
 		if err != nil {
@@ -180,13 +195,16 @@ func (d *davRequest) reportConflicts(with []lock.Lock) error {
 		hrefs = append(hrefs, l.Href)
 		covered = covered || !davlock.IsBelow(own, l.Path)
 	}
+
 	if covered {
 		return errPrecondition(http.StatusLocked, "no-conflicting-lock", hrefs...)
 	}
+
 	b := append([]byte(davxml.Header), `<D:multistatus xmlns:D="DAV:">`...)
 	for _, href := range hrefs {
 		b = appendResponse(b, href, http.StatusLocked)
 	}
+
 	b = appendResponse(b, d.m.href(d.name, true), http.StatusFailedDependency)
 	d.send(http.StatusMultiStatus, contentTypeXML, append(b, "</D:multistatus>"...))
 	return nil
@@ -204,6 +222,7 @@ func (d *davRequest) refresh(ttl time.Duration) error {
 	if len(tokens) != 1 {
 		return errStatusText(http.StatusBadRequest, "a lock refresh requires exactly one lock token in the If header")
 	}
+
 	info, err := d.statIfExists(d.name)
 	if err == nil && info == nil {
 		err = fs.ErrNotExist
@@ -214,6 +233,7 @@ func (d *davRequest) refresh(ttl time.Duration) error {
 	if err != nil {
 		return err
 	}
+
 	l, err := d.s.deps.Locks.Refresh(d.r.Context(), tokens[0], d.lockKey(d.name), d.user, ttl)
 	if err := d.lockTokenError(err, http.StatusPreconditionFailed); err != nil {
 		return err
@@ -237,6 +257,7 @@ func (d *davRequest) serveUnlock() error {
 	if !ok || !closed || token == "" {
 		return errStatusText(http.StatusBadRequest, "Lock-Token header must have the form <TOKEN>")
 	}
+
 	info, err := d.statIfExists(d.name)
 	if err == nil {
 		err = d.checkPreconditions(info)
@@ -244,6 +265,7 @@ func (d *davRequest) serveUnlock() error {
 	if err != nil {
 		return err
 	}
+
 	err = d.s.deps.Locks.Unlock(d.r.Context(), token, d.lockKey(d.name), d.user)
 	if err := d.lockTokenError(err, http.StatusConflict); err != nil {
 		return err

@@ -44,10 +44,12 @@ func (s *Server) LockSystem(prefix string) (LockSystem, error) {
 	if m == nil || rest != "" {
 		return nil, fmt.Errorf("no WebDAV share has the prefix %q", prefix)
 	}
+
 	fs, err := m.open()
 	if err != nil {
 		return nil, err
 	}
+
 	return lockSystem{
 		locks:   s.deps.Locks,
 		lockKey: (&davRequest{s: s, m: m, t: fs}).lockKey,
@@ -71,6 +73,7 @@ func (s lockSystem) Confirm(_ time.Time, name0, name1 string, conditions ...webd
 			c.Tokens = append(c.Tokens, condition.Token)
 		}
 	}
+
 	for _, name := range []string{name0, name1} {
 		if name == "" {
 			continue
@@ -81,13 +84,16 @@ func (s lockSystem) Confirm(_ time.Time, name0, name1 string, conditions ...webd
 		}
 		c.Targets = append(c.Targets, lock.Target{Path: s.lockKey(own), Deep: false, Access: lock.AccessWrite})
 	}
+
 	release, blocked, err := s.acquire(c)
 	if err != nil {
 		return nil, err
 	}
+
 	if len(blocked) > 0 {
 		return nil, webdav.ErrConfirmationFailed
 	}
+
 	for _, t := range c.Targets {
 		if !slices.ContainsFunc(s.locks.List(t.Path, false), func(l lock.Lock) bool { return slices.Contains(c.Tokens, l.Token) }) {
 			release()
@@ -104,6 +110,7 @@ func (s lockSystem) Create(_ time.Time, d webdav.LockDetails) (token string, err
 	if err != nil {
 		return "", err
 	}
+
 	l := lock.Lock{
 		Token: newToken(),
 		Path:  s.lockKey(name),
@@ -112,11 +119,13 @@ func (s lockSystem) Create(_ time.Time, d webdav.LockDetails) (token string, err
 		Owner: d.OwnerXML,
 		TTL:   lockTTL(d.Duration),
 	}
+
 	release, _, err := s.acquire(lock.Claim{Targets: []lock.Target{{Path: l.Path, Deep: l.Deep, Access: lock.AccessLock}}})
 	if err != nil {
 		return "", err
 	}
 	defer release()
+
 	_, err = s.locks.Create(context.Background(), l)
 	var conflict *lock.ConflictError
 	if errors.As(err, &conflict) {

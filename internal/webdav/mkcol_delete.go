@@ -23,6 +23,7 @@ func (d *davRequest) makeCollection(p properties) error {
 		return err
 	}
 	defer release()
+
 	if old != nil {
 		return errStatus(http.StatusMethodNotAllowed)
 	}
@@ -35,12 +36,14 @@ func (d *davRequest) makeCollection(p properties) error {
 	if err := d.dropStaleSidecar(d.name); err != nil {
 		return err
 	}
+
 	if err := d.withQuota(func() error { return d.mkdirWithProps(p) }, usageChange{name: d.name, added: quotaBlock}); err != nil {
 		if errors.Is(err, fs.ErrExist) { // a dangling symlink
 			return errStatus(http.StatusMethodNotAllowed)
 		}
 		return err
 	}
+
 	if err := d.t.sync(dirOf(d.name), d.s.cfg.Sync); err != nil {
 		return err
 	}
@@ -57,16 +60,19 @@ func (d *davRequest) serveDelete() error {
 	if depth := d.depth(); depth != "" && depth != "infinity" && d.isCollection() {
 		return errStatusText(http.StatusBadRequest, "DELETE on a collection requires Depth: infinity")
 	}
+
 	kind, _ := d.parentCollectionType(d.name) // unreadable properties must not prevent deletion
 	release, err := d.acquire(append(d.uidTargets(kind, d.name), d.selfTarget(true), d.parentTarget(d.name))...)
 	if err != nil {
 		return err
 	}
 	defer release()
+
 	prev, err := d.t.lstat(d.name) // lstat, so that a dangling symlink can be deleted
 	if err != nil {
 		return err
 	}
+
 	info, err := d.statIfExists(d.name)
 	if err == nil {
 		err = d.checkPreconditions(info)
@@ -74,14 +80,17 @@ func (d *davRequest) serveDelete() error {
 	if err != nil {
 		return err
 	}
+
 	uid := d.uidBeforeDelete(kind)
 	if err := d.discard(d.name, prev); err != nil {
 		return err
 	}
+
 	d.indexUID(d.name, uid, true)
 	if err := d.s.deps.Locks.Drop(d.r.Context(), d.lockKey(d.name), true); err != nil {
 		return err
 	}
+
 	if err := d.t.sync(dirOf(d.name), d.s.cfg.Sync); err != nil {
 		return err
 	}
@@ -100,6 +109,7 @@ func (d *davRequest) discard(name string, prev fs.FileInfo) error {
 	if err != nil {
 		return err
 	}
+
 	return d.withQuota(func() error {
 		if prev.IsDir() {
 			return d.discardTree(name)

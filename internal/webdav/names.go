@@ -47,6 +47,7 @@ func cleanName(rest string) (name string, slash bool, err error) {
 		}
 		segments = append(segments, segment)
 	}
+
 	if len(segments) == 0 {
 		return root, true, nil
 	}
@@ -153,13 +154,16 @@ func (d *davRequest) resolveURL(reference string) (m *mount, name string, slash 
 	if strings.HasPrefix(reference, "//") {
 		return nil, "", false, errStatus(http.StatusBadRequest)
 	}
+
 	u, err := url.Parse(reference)
 	if err != nil || u.Fragment != "" || hasAmbiguousEncoding(u.EscapedPath()) || !strings.HasPrefix(u.Path, "/") {
 		return nil, "", false, errStatusText(http.StatusBadRequest, "resource reference must be an absolute URL or an absolute path")
 	}
+
 	if d.onOtherHost(u) {
 		return nil, "", false, nil
 	}
+
 	m, rest := d.s.mountOf(u.Path)
 	if m == nil {
 		return nil, "", false, nil

@@ -55,6 +55,7 @@ func (d *davRequest) listStableObjects(dir string) ([]objectVersion, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for round := range 4 {
 		recent := 0
 		from := listedAt.Add(-mtimeGranularity)
@@ -65,14 +66,17 @@ func (d *davRequest) listStableObjects(dir string) ([]objectVersion, error) {
 				recent++
 			}
 		}
+
 		if recent == 0 || round == 3 {
 			break
 		}
+
 		select {
 		case <-time.After(mtimeGranularity):
 		case <-d.r.Context().Done():
 			return nil, d.r.Context().Err()
 		}
+
 		listedAt = time.Now()
 		for i := range all {
 			if version := &all[i]; version.tag == unstableTag {
@@ -115,6 +119,7 @@ func (d *davRequest) diffObjects(dir string, old, now []objectVersion) (changed,
 			complete = append(complete, objectVersion{prev.base, unstableTag, info})
 		}
 	}
+
 	slices.SortFunc(complete, byBase)
 	for _, version := range complete {
 		if i, found := slices.BinarySearchFunc(old, version, byBase); !found || old[i].tag != version.tag || version.tag == unstableTag {

@@ -60,6 +60,7 @@ func (t *collectionType) validate(request *davRequest, dir string, data []byte) 
 	if len(data) > vobject.MaxBytes {
 		return "", t.errTooLarge()
 	}
+
 	entry, uid, err := t.parse(data)
 	switch {
 	case errors.Is(err, vobject.ErrVersion):
@@ -102,14 +103,17 @@ func (o *copyMoveOp) validateObject(c *collectionType) error {
 	if !o.source.Mode().IsRegular() {
 		return c.errNotAnEntry()
 	}
+
 	data, _, err := o.readObject(o.name)
 	if err != nil {
 		return err
 	}
+
 	uid, err := c.validate(o.davRequest, dirOf(o.to), data)
 	if err != nil {
 		return err
 	}
+
 	moved := ""
 	if o.r.Method == "MOVE" {
 		moved = o.name

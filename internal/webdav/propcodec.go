@@ -78,6 +78,7 @@ func (p properties) pack() ([]byte, error) {
 			return nil, errPropsTooLarge
 		}
 	}
+
 	if len(b) > minCompressBytes {
 		b = compress(b)
 	}
@@ -105,6 +106,7 @@ func unpack(b []byte) (properties, error) {
 	if len(b) < 2 || b[0] != recordVersion || b[1] > packedFlate {
 		return nil, errCorruptProps
 	}
+
 	body := b[2:]
 	if b[1] == packedFlate {
 		var err error
@@ -113,10 +115,12 @@ func unpack(b []byte) (properties, error) {
 			return nil, errCorruptProps
 		}
 	}
+
 	count, n := binary.Uvarint(body)
 	if n <= 0 || count > uint64(len(body)) {
 		return nil, errCorruptProps
 	}
+
 	body = body[n:]
 	var p properties
 	for range count {
@@ -131,6 +135,7 @@ func unpack(b []byte) (properties, error) {
 		}
 		p = append(p, one)
 	}
+
 	if len(body) > 0 {
 		return nil, errCorruptProps
 	}

@@ -29,13 +29,16 @@ func (d *davRequest) servePropfind() error {
 	if err != nil {
 		return err
 	}
+
 	info, err := d.t.stat(d.name)
 	if err != nil {
 		return err
 	}
+
 	if err := d.checkIfHeader(info); err != nil {
 		return err
 	}
+
 	depth := d.depth()
 	switch depth {
 	case "0", "1":
@@ -46,6 +49,7 @@ func (d *davRequest) servePropfind() error {
 	default:
 		return errStatusText(http.StatusBadRequest, "Depth header must be 0, 1 or infinity")
 	}
+
 	writer := newMultistatusWriter(d, req)
 	err = writer.writeResponse(d.name, info)
 	if err == nil && info.IsDir() && depth != "0" {
@@ -64,6 +68,7 @@ func (d *davRequest) parsePropfind() (propRequest, error) {
 	case !root.Is("propfind"):
 		return propRequest{}, errStatusText(http.StatusBadRequest, "PROPFIND body must be a propfind element")
 	}
+
 	var w propRequest
 	kinds := 0
 	for _, e := range root.Children() {
@@ -78,6 +83,7 @@ func (d *davRequest) parsePropfind() (propRequest, error) {
 		default:
 			continue
 		}
+
 		kinds++
 		if e.Is("prop") || e.Is("include") {
 			for _, p := range e.Children() {
@@ -85,6 +91,7 @@ func (d *davRequest) parsePropfind() (propRequest, error) {
 			}
 		}
 	}
+
 	if kinds != 1 || len(w.names) > maxPropNames {
 		return propRequest{}, errStatusText(http.StatusBadRequest,
 			"propfind must contain exactly one of prop, allprop or propname, and at most 1000 property names")
@@ -182,10 +189,12 @@ func (w *multistatusWriter) writeMembers(dir string, deep bool) error {
 		if deep && w.written >= w.s.cfg.Infinity {
 			return errEntryLimit
 		}
+
 		name := join(dir, base)
 		if err := w.writeResponse(name, info); err != nil {
 			return err
 		}
+
 		if deep && info.IsDir() && !w.isLink(name) {
 			return w.writeMembers(name, true)
 		}
@@ -223,10 +232,12 @@ func (w *multistatusWriter) writeResponse(name string, info fs.FileInfo) error {
 		}
 		dead = slices.DeleteFunc(dead, func(p property) bool { return w.s.hidesProperty(p.name) })
 	}
+
 	b := append(w.buf, "<D:response><D:href>"...)
 	b = w.m.appendHref(b, name, info.IsDir())
 	b = append(b, "</D:href><D:propstat><D:prop>"...)
 	w.missing = w.missing[:0]
+
 	switch {
 	case w.req.namesOnly:
 		b = w.appendPropNames(b, resource, dead)
@@ -235,6 +246,7 @@ func (w *multistatusWriter) writeResponse(name string, info fs.FileInfo) error {
 	default:
 		b = w.appendNamedProps(b, resource, w.req.names, dead)
 	}
+
 	b = append(b, "</D:prop><D:status>HTTP/1.1 200 OK</D:status></D:propstat>"...)
 	if len(w.missing) > 0 {
 		b = append(b, "<D:propstat><D:prop>"...)
@@ -243,6 +255,7 @@ func (w *multistatusWriter) writeResponse(name string, info fs.FileInfo) error {
 		}
 		b = append(b, "</D:prop><D:status>HTTP/1.1 404 Not Found</D:status></D:propstat>"...)
 	}
+
 	w.buf = append(b, "</D:response>"...)
 	if len(w.buf) >= flushThreshold {
 		return w.flush()
@@ -281,9 +294,11 @@ func (w *multistatusWriter) appendAllProps(b []byte, resource *propResource, dea
 			b, _ = live.append(b, resource)
 		}
 	}
+
 	for _, p := range dead {
 		b = appendDead(b, p)
 	}
+
 	var rest []davxml.Name
 	for _, name := range w.req.names {
 		if live := w.s.live[name]; dead.find(name) == nil && (live == nil || live.byNameOnly) {

@@ -19,11 +19,13 @@ func (d *davRequest) serveProppatch() error {
 	if err != nil {
 		return err
 	}
+
 	release, info, err := d.acquireAndCheck(d.selfTarget(false))
 	if err != nil {
 		return err
 	}
 	defer release()
+
 	if info == nil {
 		return errStatus(http.StatusNotFound)
 	}
@@ -31,10 +33,12 @@ func (d *davRequest) serveProppatch() error {
 		d.writePatchResponse(info.IsDir(), patches, refused)
 		return nil
 	}
+
 	p, err := d.props.load(d.name, info)
 	if err != nil {
 		return err
 	}
+
 	modified := time.Time{}
 	timed := false
 	for _, one := range patches {
@@ -50,9 +54,11 @@ func (d *davRequest) serveProppatch() error {
 			}
 		}
 	}
+
 	if err := d.props.update(d.name, info, p); err != nil {
 		return err
 	}
+
 	if timed {
 		// Add the current nanoseconds, so that different contents with the same time get different ETags.
 		if err := d.t.setTime(d.name, modified.Add(time.Duration(time.Now().Nanosecond()))); err != nil {
@@ -74,10 +80,12 @@ func (d *davRequest) parseProppatch() (patches []propPatch, err error) {
 	case root == nil || !root.Is("propertyupdate"):
 		return nil, errStatusText(http.StatusBadRequest, "PROPPATCH body must be a propertyupdate element")
 	}
+
 	for _, step := range root.Children() {
 		if !step.Is("set") && !step.Is("remove") {
 			continue
 		}
+
 		for _, prop := range step.Children() {
 			if !prop.Is("prop") {
 				continue
@@ -92,6 +100,7 @@ func (d *davRequest) parseProppatch() (patches []propPatch, err error) {
 			}
 		}
 	}
+
 	if len(patches) == 0 || len(patches) > maxPropNames {
 		return nil, errStatusText(http.StatusBadRequest, "propertyupdate must contain between 1 and 1000 properties")
 	}
@@ -116,6 +125,7 @@ func (d *davRequest) writePatchResponse(collection bool, patches []propPatch, re
 	if len(refused) > 0 {
 		done = http.StatusFailedDependency
 	}
+
 	b := append([]byte(davxml.Header), `<D:multistatus xmlns:D="DAV:"><D:response><D:href>`...)
 	b = d.m.appendHref(b, d.name, collection)
 	b = append(b, "</D:href>"...)
@@ -127,6 +137,7 @@ func (d *davRequest) writePatchResponse(collection bool, patches []propPatch, re
 			status = http.StatusForbidden
 			errorXML = "<D:error><D:cannot-modify-protected-property/></D:error>"
 		}
+
 		var names []byte
 		for _, p := range patches {
 			if refused[p.name] == refusal && !seen[p.name] {
@@ -134,12 +145,14 @@ func (d *davRequest) writePatchResponse(collection bool, patches []propPatch, re
 				names = append(davxml.AppendOpen(names, p.name), "/>"...)
 			}
 		}
+
 		if names == nil {
 			continue
 		}
 		b = append(append(append(b, "<D:propstat><D:prop>"...), names...), "</D:prop><D:status>"...)
 		b = append(b, statusLine(status)+"</D:status>"+errorXML+"</D:propstat>"...)
 	}
+
 	b = append(b, "</D:response></D:multistatus>"...)
 	d.send(http.StatusMultiStatus, contentTypeXML, b)
 }

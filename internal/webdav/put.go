@@ -22,26 +22,32 @@ func (d *davRequest) servePut() error {
 	if err := d.validatePut(); err != nil {
 		return err
 	}
+
 	kind, err := d.parentCollectionType(d.name)
 	if err != nil {
 		return err
 	}
+
 	old, err := d.precheckPut()
 	if err != nil {
 		return err
 	}
+
 	if err := kind.limitBody(d); err != nil {
 		return err
 	}
+
 	reservation, err := d.reserveQuota(d.name, chargedSize(old), d.expectedLength())
 	if err != nil {
 		return err
 	}
 	defer reservation.release()
+
 	f, temp, err := d.uploadFile(kind)
 	if err != nil {
 		return err
 	}
+
 	stored := false
 	defer func() {
 		f.Close()
@@ -49,25 +55,31 @@ func (d *davRequest) servePut() error {
 			d.t.remove(temp) // if this fails, Sweep removes it
 		}
 	}()
+
 	if err := d.receive(f, temp, old, reservation); err != nil {
 		return err
 	}
+
 	uid, err := kind.validateFile(d, f)
 	if err != nil {
 		return err
 	}
+
 	release, old, err := d.acquireForPut(d.uidTargets(kind, d.name)...)
 	if err != nil {
 		return err
 	}
 	defer release()
+
 	if err := d.checkUniqueUID(kind, d.name, uid, ""); err != nil {
 		return err
 	}
+
 	info, err := d.replace(f, temp, old)
 	if err != nil {
 		return err
 	}
+
 	stored = true
 	d.indexUID(d.name, uid, false)
 	if err := d.t.sync(dirOf(d.name), d.s.cfg.Sync); err != nil {
@@ -152,10 +164,12 @@ func (d *davRequest) acquireForPut(more ...lock.Target) (release func(), old fs.
 		if err != nil {
 			return nil, nil, err
 		}
+
 		targets := append([]lock.Target{d.selfTarget(false)}, more...)
 		if before == nil {
 			targets = append(targets, d.parentTarget(d.name))
 		}
+
 		release, old, err = d.acquireAndCheck(targets...)
 		switch {
 		case err != nil:
@@ -167,6 +181,7 @@ func (d *davRequest) acquireForPut(more ...lock.Target) (release func(), old fs.
 			release()
 			return nil, nil, errStatus(http.StatusMethodNotAllowed)
 		}
+
 		if err := d.requireParent(d.name); err != nil {
 			release()
 			return nil, nil, err
@@ -182,6 +197,7 @@ func (d *davRequest) receive(f *os.File, temp string, old fs.FileInfo, reservati
 	if len(sums) > 0 {
 		body = io.TeeReader(body, sums)
 	}
+
 	n, err := copyBody(f, body)
 	if err != nil {
 		var path *fs.PathError
@@ -192,18 +208,22 @@ func (d *davRequest) receive(f *os.File, temp string, old fs.FileInfo, reservati
 		}
 		return &statusError{status: http.StatusBadRequest, text: "failed to read the request body", err: err}
 	}
+
 	if want := d.expectedLength(); want >= 0 && want != n {
 		return errStatusText(http.StatusBadRequest, fmt.Sprintf("received %d bytes, expected %d", n, want))
 	}
+
 	known, err := sums.check()
 	if err != nil {
 		return err
 	}
+
 	if old != nil {
 		if err := f.Chmod(old.Mode().Perm()); err != nil {
 			return err
 		}
 	}
+
 	if err := d.t.setTime(temp, d.uploadModTime()); err != nil {
 		return err
 	}
@@ -251,14 +271,17 @@ func (d *davRequest) replace(f *os.File, temp string, old fs.FileInfo) (fs.FileI
 	} else if err := d.dropStaleSidecar(d.name); err != nil {
 		return nil, err
 	}
+
 	info, err := f.Stat()
 	if err != nil {
 		return nil, err
 	}
+
 	prev, err := d.chargedTreeSize(d.name, d.lstatForQuota(d.name))
 	if err != nil {
 		return nil, err
 	}
+
 	return info, d.withQuota(func() error {
 		return d.t.rename(temp, d.name)
 	}, usageChange{name: d.name, added: chargedSize(info), removed: prev})

@@ -59,6 +59,7 @@ func (d *davRequest) quotaRoots(name string) (all []quotaRoot) {
 	if !d.s.hasQuotas {
 		return nil
 	}
+
 	at := path.Join(d.t.dir, name)
 	for _, m := range d.s.mounts {
 		if m.quota == 0 {
@@ -68,11 +69,13 @@ func (d *davRequest) quotaRoots(name string) (all []quotaRoot) {
 			all = append(all, newQuotaRoot(s, root, m.quota))
 		}
 	}
+
 	if home, user := d.s.homeOf(d.m, name); home != "" {
 		if limit := d.s.homeQuota(user); limit > 0 {
 			all = append(all, newQuotaRoot(d.t, home, limit))
 		}
 	}
+
 	slices.SortFunc(all, func(r, b quotaRoot) int {
 		return cmp.Or(strings.Compare(r.path, b.path), cmp.Compare(r.limit, b.limit))
 	})
@@ -154,6 +157,7 @@ func (s *shareFS) measure(ctx context.Context, dir string) (sum int64, err error
 		return 0, err
 	}
 	defer f.Close()
+
 	for {
 		entries, err := f.ReadDir(1024)
 		for _, e := range entries {
@@ -161,16 +165,19 @@ func (s *shareFS) measure(ctx context.Context, dir string) (sum int64, err error
 			if err != nil || quotaExempt(e.Name()) {
 				continue
 			}
+
 			sum += chargedSize(info)
 			if !e.IsDir() {
 				continue
 			}
+
 			below, err := s.measure(ctx, join(dir, e.Name()))
 			if err != nil {
 				return 0, err
 			}
 			sum += below
 		}
+
 		switch {
 		case ctx.Err() != nil:
 			return 0, ctx.Err()
@@ -213,6 +220,7 @@ func (d *davRequest) chargesFor(changes []usageChange) (all []quotaCharge) {
 			all[i].moved = all[i].moved || one.moved
 		}
 	}
+
 	slices.SortFunc(all, func(a, charge quotaCharge) int { return strings.Compare(a.path, charge.path) }) // a fixed lock order prevents deadlock
 	return all
 }
@@ -241,6 +249,7 @@ func (d *davRequest) applyCharges(charges []quotaCharge, act func() error) (err 
 			file.f.Close()
 		}
 	}()
+
 	for _, charge := range charges {
 		file, err := charge.open(ctx)
 		if err == nil {
@@ -251,6 +260,7 @@ func (d *davRequest) applyCharges(charges []quotaCharge, act func() error) (err 
 			return err // deletion is allowed on a full disk; the next recount fixes the usage
 		}
 	}
+
 	if d.leaseLost.Load() { // the write lease was lost while waiting
 		return lock.ErrNoQuorum
 	}
@@ -284,6 +294,7 @@ func (d *davRequest) reserveQuota(name string, less, expected int64) (*quotaRese
 	if len(r.roots) == 0 {
 		return nil, nil
 	}
+
 	ctx, cancel := context.WithTimeout(d.r.Context(), writeWaitTimeout)
 	defer cancel()
 	for _, in := range r.roots {
@@ -294,6 +305,7 @@ func (d *davRequest) reserveQuota(name string, less, expected int64) (*quotaRese
 		file.f.Close()
 		r.capacity = min(r.capacity, (max(in.limit-file.used, 0)+less)/quotaBlock*quotaBlock)
 	}
+
 	if expected > r.capacity {
 		return nil, errOverQuota()
 	}
@@ -308,6 +320,7 @@ func (r *quotaReservation) add(n int64) error {
 	if n > r.capacity-r.size {
 		return errOverQuota()
 	}
+
 	r.inFlight.mu.Lock()
 	defer r.inFlight.mu.Unlock()
 	for _, in := range r.roots {
@@ -315,6 +328,7 @@ func (r *quotaReservation) add(n int64) error {
 			return errOverQuota()
 		}
 	}
+
 	r.size += n
 	for _, in := range r.roots {
 		r.inFlight.bytes[in.path] += n

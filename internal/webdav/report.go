@@ -15,20 +15,25 @@ func (d *davRequest) serveReport() error {
 	if err != nil {
 		return err
 	}
+
 	if err := d.checkIfHeader(info); err != nil {
 		return err
 	}
+
 	body, err := davxml.ParseLarge(d.r.Body, 4) // vdirsyncer lists every object in one multiget
 	if err != nil {
 		return badXML(err)
 	}
+
 	if body == nil {
 		return errStatusText(http.StatusBadRequest, "REPORT requires a body")
 	}
+
 	kind, err := d.collectionTypeAt(d.name)
 	if err != nil {
 		return err
 	}
+
 	if kind != nil {
 		for _, r := range kind.reports() {
 			if r.name == body.Name {
@@ -80,6 +85,7 @@ func (d *davRequest) newReportWriter(kind *collectionType, body *davxml.Element)
 			}
 		}
 	}
+
 	if len(req.names) > maxPropNames {
 		return nil, errStatusText(http.StatusBadRequest, "too many properties (limit 1000)")
 	}
@@ -138,6 +144,7 @@ func (w *multistatusWriter) writeObject(name string, info fs.FileInfo) error {
 		w.req.object.text = text
 		info = now
 	}
+
 	if info == nil {
 		return w.writeNotFound(w.m.href(name, false))
 	}
@@ -166,6 +173,7 @@ func (d *davRequest) serveMultiget(kind *collectionType, body *davxml.Element) e
 	if err != nil {
 		return err
 	}
+
 	for _, e := range body.Children() {
 		if !e.Is("href") || err != nil {
 			continue
@@ -189,23 +197,28 @@ func (d *davRequest) serveQuery(kind *collectionType, body *davxml.Element) erro
 	if err != nil {
 		return err
 	}
+
 	limit, err := parseLimit(body, kind.element.Space)
 	if err != nil {
 		return err
 	}
+
 	all, err := d.listObjects(d.name)
 	if err != nil {
 		return err
 	}
+
 	writer, err := d.newReportWriter(kind, body)
 	if err != nil {
 		return err
 	}
+
 	seen := 0
 	for _, version := range all {
 		if err := d.r.Context().Err(); err != nil {
 			return writer.finish(err)
 		}
+
 		text, info, err := d.readObject(join(d.name, version.base))
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
 			continue
@@ -213,10 +226,12 @@ func (d *davRequest) serveQuery(kind *collectionType, body *davxml.Element) erro
 		if err != nil {
 			return writer.finish(err)
 		}
+
 		entry, _, err := kind.parse(text)
 		if err != nil || !matches(entry) {
 			continue // invalid objects never match
 		}
+
 		if seen++; seen > limit {
 			writer.writeTruncated()
 			break

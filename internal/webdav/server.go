@@ -88,12 +88,14 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	if deps.Log == nil {
 		deps.Log = slog.New(slog.DiscardHandler)
 	}
+
 	s := &Server{
 		cfg:        cfg.withDefaults(),
 		deps:       deps,
 		inFlight:   inFlightUsage{bytes: map[string]int64{}},
 		trashQueue: make(chan trashItem, 1000),
 	}
+
 	for _, m := range s.cfg.Mounts {
 		m.Dir = absPath(m.Dir)
 		prefix := m.prefix()
@@ -108,6 +110,7 @@ func New(cfg Config, deps Deps) (*Server, error) {
 			props: s.cfg.Props, links: s.cfg.Symlinks, clusterKey: s.cfg.clusterKey(m.Dir), quota: quota, isProtected: deps.IsProtected,
 		})
 	}
+
 	slices.SortStableFunc(s.mounts, func(a, b *mount) int { return len(b.prefix) - len(a.prefix) })
 	s.extractImpliedType()
 	s.initLiveProperties()
@@ -128,6 +131,7 @@ func (m *mount) open() (*shareFS, error) {
 	if m.tree != nil && now.Sub(m.checked) < recheckInterval {
 		return m.tree, nil
 	}
+
 	m.checked = now
 	if m.tree != nil {
 		if info, err := os.Stat(m.Dir); err == nil && os.SameFile(info, m.tree.info) {
@@ -139,11 +143,13 @@ func (m *mount) open() (*shareFS, error) {
 			return m.tree, nil
 		}
 	}
+
 	m.tree = nil
 	fs, err := openShareFS(m.Dir, m.links)
 	if err != nil {
 		return nil, err
 	}
+
 	fs.isProtected = m.isProtected
 	if !m.readOnly {
 		fs.probe()
@@ -190,6 +196,7 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, path, user string
 	if request.serveWellKnown(path) {
 		return
 	}
+
 	if err := request.resolve(path); err != nil {
 		request.writeError(err)
 		return
@@ -235,20 +242,24 @@ func (d *davRequest) resolve(path string) error {
 	if hasAmbiguousEncoding(raw) {
 		return errStatusText(http.StatusBadRequest, "path must not contain an encoded slash, a NUL byte or #")
 	}
+
 	var rest string
 	d.m, rest = d.s.mountOf(path)
 	if d.m == nil {
 		return nil
 	}
+
 	var err error
 	d.name, d.trailingSlash, err = cleanName(rest)
 	if err != nil {
 		return err
 	}
+
 	d.t, err = d.m.open()
 	if err != nil {
 		return &statusError{status: http.StatusServiceUnavailable, err: err}
 	}
+
 	d.props = deadPropStore{d.t, d.m.props, d.s.cfg.Sync}
 	d.ifHeader, err = parseIf(d.r.Header.Values("If"))
 	if err != nil {
@@ -308,6 +319,7 @@ func (d *davRequest) run() error {
 	case method.recursive && d.containsHomes(d.name):
 		return errStatusText(http.StatusForbidden, "this collection contains the home collections of users")
 	}
+
 	if err := d.makeHome(d.name, method.writes && d.r.Method != "PROPPATCH"); err != nil {
 		return err
 	}

@@ -35,14 +35,17 @@ func openShareFS(dir, links string) (*shareFS, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	info, err := os.Stat(real)
 	if err != nil {
 		return nil, err
 	}
+
 	at := real
 	if links == linksFollow {
 		at = "/"
 	}
+
 	root, err := os.OpenRoot(at)
 	if err != nil {
 		return nil, err
@@ -172,11 +175,13 @@ func (s *shareFS) removeAll(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+
 	dir, err := s.open(dirOf(name))
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
+
 	if err := removeBestEffort(ctx, dir, path.Base(name)); err != nil {
 		return err
 	}
@@ -191,10 +196,12 @@ func removeBestEffort(ctx context.Context, dir *os.File, base string) error {
 	if unix.Unlinkat(int(dir.Fd()), base, 0) != unix.EISDIR {
 		return nil
 	}
+
 	fd, err := unix.Openat(int(dir.Fd()), base, unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil
 	}
+
 	inner := os.NewFile(uintptr(fd), base)
 	defer inner.Close()
 	for {
@@ -229,10 +236,12 @@ func (s *shareFS) copyLink(from, to string) error {
 	if err != nil {
 		return err
 	}
+
 	target, err := s.root.Readlink(fromAt)
 	if err != nil {
 		return err
 	}
+
 	toAt, err := s.resolve(to, false)
 	if err != nil {
 		return err
@@ -290,6 +299,7 @@ func (s *shareFS) forEachEntry(dir string, fn func(base string, info fs.FileInfo
 		return err
 	}
 	defer f.Close()
+
 	for {
 		entries, err := f.ReadDir(batch)
 		for _, e := range entries {
@@ -301,6 +311,7 @@ func (s *shareFS) forEachEntry(dir string, fn func(base string, info fs.FileInfo
 				return err
 			}
 		}
+
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -317,6 +328,7 @@ func (s *shareFS) entryInfo(dir string, e fs.DirEntry) fs.FileInfo {
 	if err != nil {
 		return nil // deleted concurrently
 	}
+
 	if info.Mode()&fs.ModeSymlink != 0 {
 		if s.links == linksDeny {
 			return nil
@@ -325,6 +337,7 @@ func (s *shareFS) entryInfo(dir string, e fs.DirEntry) fs.FileInfo {
 			return nil
 		}
 	}
+
 	if !info.IsDir() && !info.Mode().IsRegular() {
 		return nil
 	}
@@ -339,6 +352,7 @@ func (s *shareFS) sweep(ctx context.Context, dir string, before time.Time) error
 		return err
 	}
 	defer f.Close()
+
 	var failed error
 	for {
 		entries, err := f.ReadDir(1024)
@@ -346,12 +360,14 @@ func (s *shareFS) sweep(ctx context.Context, dir string, before time.Time) error
 			if ctx.Err() != nil {
 				return failed
 			}
+
 			name := join(dir, e.Name())
 			old := strings.HasPrefix(e.Name(), oldPrefix)
 			left := old || strings.HasPrefix(e.Name(), tempPrefix)
 			if old {
 				failed = errors.Join(failed, s.restoreAside(dir, name))
 			}
+
 			info, statErr := e.Info()
 			switch {
 			case statErr != nil:
@@ -383,10 +399,12 @@ func (s *shareFS) restoreAside(dir, aside string) error {
 		return err
 	}
 	defer f.Close()
+
 	names, _ := f.Readdirnames(1)
 	if len(names) == 0 {
 		return s.remove(aside)
 	}
+
 	if _, err = s.lstat(join(dir, names[0])); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

@@ -36,14 +36,17 @@ func (o *copyMoveOp) isSource(existing fs.FileInfo) (bool, error) {
 	if !os.SameFile(o.source, existing) || existing.IsDir() {
 		return os.SameFile(o.source, existing), nil
 	}
+
 	from, err := o.t.stat(dirOf(o.name))
 	if err != nil {
 		return false, err
 	}
+
 	to, err := o.t.stat(dirOf(o.to))
 	if err != nil || !os.SameFile(from, to) {
 		return false, err
 	}
+
 	dir, err := o.t.open(dirOf(o.to))
 	if err != nil {
 		return false, err
@@ -59,14 +62,17 @@ func (o *copyMoveOp) checkRelativeLinks() error {
 	if o.t.links != linksFollow || (!o.deep && o.source.IsDir()) {
 		return nil
 	}
+
 	from, err := o.t.evalSymlinks(dirOf(o.name), true)
 	if err != nil {
 		return err
 	}
+
 	to, err := o.t.evalSymlinks(dirOf(o.to), true)
 	if err != nil || from == to {
 		return err
 	}
+
 	escapes, err := o.t.hasEscapingLink(o.r.Context(), o.name, o.source, -1)
 	if escapes {
 		return errStatusText(http.StatusForbidden, "a relative symlink would point to a different target at the destination")
@@ -80,6 +86,7 @@ func (s *shareFS) hasEscapingLink(ctx context.Context, name string, info fs.File
 	if err := ctx.Err(); err != nil {
 		return false, err
 	}
+
 	if info.Mode()&fs.ModeSymlink != 0 {
 		at, err := s.resolve(name, false)
 		if err != nil {
@@ -88,14 +95,17 @@ func (s *shareFS) hasEscapingLink(ctx context.Context, name string, info fs.File
 		target, err := s.root.Readlink(at)
 		return err == nil && linkEscapes(target, depth), err
 	}
+
 	if !info.IsDir() {
 		return false, nil
 	}
+
 	f, err := s.open(name)
 	if err != nil {
 		return false, err
 	}
 	defer f.Close()
+
 	for {
 		entries, err := f.ReadDir(256)
 		for _, e := range entries {
@@ -110,6 +120,7 @@ func (s *shareFS) hasEscapingLink(ctx context.Context, name string, info fs.File
 				return escapes, err
 			}
 		}
+
 		if err != nil {
 			if errors.Is(err, io.EOF) {
 				err = nil
@@ -125,6 +136,7 @@ func linkEscapes(target string, depth int) bool {
 	if path.IsAbs(target) {
 		return false
 	}
+
 	for segment := range strings.SplitSeq(target, "/") {
 		switch segment {
 		case "", ".":

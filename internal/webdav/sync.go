@@ -16,40 +16,49 @@ func (d *davRequest) serveSync(kind *collectionType, body *davxml.Element) error
 	if err != nil {
 		return err
 	}
+
 	if d.m.readOnly {
 		return errPrecondition(http.StatusForbidden, "supported-report") // sync states cannot be stored
 	}
+
 	var old []objectVersion
 	if token != "" {
 		if old, err = d.loadState(d.name, token); err != nil {
 			return err
 		}
 	}
+
 	now, err := d.listStableObjects(d.name)
 	if err != nil {
 		return err
 	}
+
 	changed, now, err := d.diffObjects(d.name, old, now)
 	if err != nil {
 		return err
 	}
+
 	more := len(changed) > limit
 	if more {
 		changed = changed[:limit]
 		now = applyChanges(old, changed)
 	}
+
 	if token, err = d.saveState(d.name, now); err != nil {
 		return err
 	}
+
 	writer, err := d.newReportWriter(kind, body)
 	if err != nil {
 		return err
 	}
+
 	for _, version := range changed {
 		if err == nil {
 			err = writer.writeObject(join(d.name, version.base), version.info)
 		}
 	}
+
 	if more {
 		writer.writeTruncated()
 	}

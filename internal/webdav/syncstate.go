@@ -73,6 +73,7 @@ func (d *davRequest) loadState(dir, token string) ([]objectVersion, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	f, err := d.t.open(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, errInvalidSyncToken
@@ -81,6 +82,7 @@ func (d *davRequest) loadState(dir, token string) ([]objectVersion, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	text, err := io.ReadAll(io.LimitReader(flate.NewReader(f), maxStateBytes))
 	if err != nil {
 		return nil, errInvalidSyncToken // corrupt: the client must do a full sync
@@ -99,21 +101,25 @@ func (d *davRequest) saveState(dir string, entries []objectVersion) (token strin
 	if err != nil {
 		return "", err
 	}
+
 	if _, err := d.t.lstat(name); err == nil {
 		d.touch(name)
 		return token, nil
 	}
+
 	var packed bytes.Buffer
 	w, err := flate.NewWriter(&packed, flate.BestSpeed)
 	if err != nil {
 		return "", err
 	}
+
 	if _, err = w.Write(text); err == nil {
 		err = w.Close()
 	}
 	if err != nil {
 		return "", err
 	}
+
 	store := d.props
 	store.syncMode = syncNone // losing a state only forces a full sync
 	if err := store.saveSidecar(name, packed.Bytes()); err != nil {
@@ -134,6 +140,7 @@ func (d *davRequest) pruneStates(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	slices.SortFunc(all, func(a, b fs.FileInfo) int { return a.ModTime().Compare(b.ModTime()) })
 	for len(all) > 1 && (len(all) > maxStates || size > maxTotalStateBytes) {
 		if err := d.t.remove(join(dir, all[0].Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {

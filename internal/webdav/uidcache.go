@@ -44,6 +44,7 @@ func (d *davRequest) scanUIDs(t *collectionType, dir string) (map[string]taggedU
 	if err != nil {
 		return nil, err
 	}
+
 	known := d.s.uids.get(d.lockKey(dir))
 	now := make(map[string]taggedUID, len(entries))
 	for _, version := range entries {
@@ -51,6 +52,7 @@ func (d *davRequest) scanUIDs(t *collectionType, dir string) (map[string]taggedU
 			now[version.base] = prev
 			continue
 		}
+
 		start := time.Now()
 		data, info, err := d.readObject(join(dir, version.base))
 		if errors.Is(err, fs.ErrNotExist) {
@@ -59,6 +61,7 @@ func (d *davRequest) scanUIDs(t *collectionType, dir string) (map[string]taggedU
 		if err != nil {
 			return nil, err
 		}
+
 		_, uid, _ := t.parse(data) // an invalid object has no UID
 		tag := entityTag(info)
 		if at := info.ModTime(); at.After(start.Add(-mtimeGranularity)) && time.Until(at) < mtimeGranularity {
@@ -66,6 +69,7 @@ func (d *davRequest) scanUIDs(t *collectionType, dir string) (map[string]taggedU
 		}
 		now[version.base] = taggedUID{tag, uid}
 	}
+
 	d.s.uids.put(d.lockKey(dir), now)
 	return now, nil
 }

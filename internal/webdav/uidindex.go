@@ -48,10 +48,12 @@ func (d *davRequest) openIndex(dir string) (*uidIndex, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	f, err := d.t.open(name)
 	if err != nil {
 		return nil, err
 	}
+
 	index := &uidIndex{f: f}
 	var modified int64
 	if _, err := fmt.Sscanf(index.read(completeLink), "%d %d", &modified, &index.scannedAt); err == nil {
@@ -113,6 +115,7 @@ func (d *davRequest) rebuildIndex(index *uidIndex, t *collectionType, dir string
 	if err != nil || markErr != nil {
 		return uids, err
 	}
+
 	links := make(map[string]string, len(uids))
 	duplicate := false
 	for base, has := range uids {
@@ -123,18 +126,22 @@ func (d *davRequest) rebuildIndex(index *uidIndex, t *collectionType, dir string
 		duplicate = duplicate || links[link] != ""
 		links[link] = base
 	}
+
 	if duplicate {
 		return uids, nil
 	}
+
 	names, err := index.f.Readdirnames(-1)
 	if err != nil {
 		return uids, nil // the next writer retries
 	}
+
 	for _, name := range names {
 		if links[name] == "" && len(name) == len(uidLink("")) {
 			index.remove(name) // its object was deleted
 		}
 	}
+
 	for link, base := range links {
 		if index.write(link, base) != nil {
 			return uids, nil
@@ -161,6 +168,7 @@ func (d *davRequest) checkUniqueUID(t *collectionType, name, uid, moved string) 
 	if t == nil {
 		return nil
 	}
+
 	dir := dirOf(name)
 	base := path.Base(name)
 	index, err := d.openIndex(dir)
@@ -168,6 +176,7 @@ func (d *davRequest) checkUniqueUID(t *collectionType, name, uid, moved string) 
 		return err
 	}
 	defer index.f.Close()
+
 	conflict := func(with string) error {
 		reason := "the entry " + with + " has the same UID"
 		if with == base {
@@ -175,6 +184,7 @@ func (d *davRequest) checkUniqueUID(t *collectionType, name, uid, moved string) 
 		}
 		return entryError(http.StatusConflict, t, "no-uid-conflict", reason, d.m.href(join(dir, with), false))
 	}
+
 	if index.complete {
 		if prev := d.uidOf(t, name); prev != "" && prev != uid {
 			return conflict(base)
@@ -186,13 +196,16 @@ func (d *davRequest) checkUniqueUID(t *collectionType, name, uid, moved string) 
 		d.indexed = true
 		return nil
 	}
+
 	uids, err := d.rebuildIndex(index, t, dir)
 	if err != nil {
 		return err
 	}
+
 	if prev := uids[base].uid; prev != "" && prev != uid {
 		return conflict(base)
 	}
+
 	for other, has := range uids {
 		if has.uid == uid && other != base && join(dir, other) != moved {
 			return conflict(other)
@@ -208,11 +221,13 @@ func (d *davRequest) uidBeforeDelete(t *collectionType) (uid string) {
 	if t == nil {
 		return ""
 	}
+
 	index, err := d.openIndex(dirOf(d.name))
 	if err != nil {
 		return ""
 	}
 	defer index.f.Close()
+
 	d.indexed = index.complete
 	if d.indexed {
 		uid = d.uidOf(t, d.name)
@@ -226,12 +241,14 @@ func (d *davRequest) indexUID(name, uid string, gone bool) {
 	if !d.indexed {
 		return
 	}
+
 	dir := dirOf(name)
 	index, err := d.openIndex(dir)
 	if err != nil {
 		return
 	}
 	defer index.f.Close()
+
 	modified, err := d.stampDir(dir)
 	if link := uidLink(uid); gone && index.read(link) == path.Base(name) {
 		index.remove(link)

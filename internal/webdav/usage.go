@@ -41,6 +41,7 @@ func (r quotaRoot) open(ctx context.Context) (*usageFile, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	file := &usageFile{f: f}
 	if err = lockFile(ctx, f); err == nil {
 		err = file.read(ctx, r)
@@ -72,15 +73,18 @@ func (f *usageFile) read(ctx context.Context, r quotaRoot) error {
 	if _, err := f.f.ReadAt(text, 0); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
+
 	var seconds int64
 	if _, err := fmt.Sscanf(string(text), usageFormat, &f.used, &f.churn, &seconds); err == nil {
 		f.scannedAt = time.Unix(seconds, 0)
 		return nil
 	}
+
 	used, err := r.tree.measure(ctx, r.name)
 	if err != nil {
 		return err
 	}
+
 	f.used = used
 	f.churn = 0
 	f.scannedAt = time.Now()
@@ -123,18 +127,22 @@ func (r quotaRoot) recount(ctx context.Context, after time.Duration) error {
 		return err
 	}
 	prev.f.Close()
+
 	if time.Since(prev.scannedAt).Abs() < after { // Abs, in case a clock was wrong
 		return nil
 	}
+
 	found, err := r.tree.measure(ctx, r.name)
 	if err != nil {
 		return err
 	}
+
 	now, err := r.open(ctx)
 	if err != nil {
 		return err
 	}
 	defer now.f.Close()
+
 	now.used = correctedUsage(now.used, found, now.churn-prev.churn)
 	now.scannedAt = time.Now()
 	return now.write()
@@ -189,17 +197,20 @@ func (s *Server) homesIn(m *mount, f *shareFS) (all []quotaRoot) {
 	if len(s.cfg.HomeQuotas) == 0 {
 		return nil
 	}
+
 	add := func(inside string) {
 		home, user := s.homeOf(m, inside)
 		if limit := s.homeQuota(user); home != "" && limit > 0 {
 			all = append(all, newQuotaRoot(f, home, limit))
 		}
 	}
+
 	add("-") // the share may itself be a home, or be inside one
 	parent, ok := strings.CutPrefix(s.cfg.PrincipalBase, m.prefix+"/")
 	if !ok {
 		return all
 	}
+
 	parent = path.Dir(parent + "-")
 	_ = f.forEachEntry(parent, func(base string, info fs.FileInfo) error { // a missing directory means that there are no homes yet
 		if info.IsDir() && !isReserved(base) {

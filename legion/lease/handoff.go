@@ -30,10 +30,12 @@ func (h *Holder) Resume(now clock.Reading, from Handoff) []Action {
 	if from.Epoch == 0 {
 		return nil
 	}
+
 	h.phase = Lord
 	h.epoch = from.Epoch
 	h.timing = from.Timing
 	h.workload = workloadUp
+
 	// Replies to the previous binary's renewals are lost, so treat none of them as pending.
 	h.renewing = true
 	h.seq = from.RenewSeq

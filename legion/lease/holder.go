@@ -160,10 +160,12 @@ func (h *Holder) CheckDeadlines(now clock.Reading, out []Action) []Action {
 	if h.confirmed == 0 || h.phase == Idle {
 		return out
 	}
+
 	left := h.leaseLeft(now)
 	if left <= h.timing.Soft && (h.phase == Lord || (h.phase == Stopping && h.graceful)) {
 		out = h.abort(lord.Lost, "the lease was not renewed in time", out)
 	}
+
 	// The guardian has the same deadline. This kill covers a guardian that hangs (R13).
 	if left <= h.timing.Kill && h.workload != noWorkload && !h.killed {
 		h.killed = true
@@ -260,6 +262,7 @@ func (h *Holder) StopGracefully(reason lord.Reason, detail string, out []Action)
 	if h.phase == Lord {
 		out = append(out, Action{Kind: DoLoseLordship, Epoch: h.epoch, Detail: detail})
 	}
+
 	h.phase = Stopping
 	h.graceful = true
 	h.reason = reason
@@ -404,6 +407,7 @@ func (h *Holder) release(now clock.Reading, out []Action) []Action {
 	if h.phase != Stopping || h.workload != noWorkload || inCleanupTime {
 		return out
 	}
+
 	if h.releaseSent && now.MaxSince(h.lastReleaseAt) < releaseRetry {
 		return out
 	}
@@ -444,6 +448,7 @@ func (h *Holder) NextWakeup(now clock.Reading, maxWait time.Duration) time.Durat
 			sooner(h.retryInterval(now) - now.MaxSince(h.sentAt))
 		}
 	}
+
 	if h.confirmed > 0 {
 		left := h.leaseLeft(now)
 		if h.phase == Lord || (h.phase == Stopping && h.graceful) {
@@ -453,6 +458,7 @@ func (h *Holder) NextWakeup(now clock.Reading, maxWait time.Duration) time.Durat
 			sooner(left - h.timing.Kill)
 		}
 	}
+
 	if h.phase == Stopping && h.workload == noWorkload && h.releaseSent {
 		sooner(releaseRetry - now.MaxSince(h.lastReleaseAt))
 	}

@@ -9,12 +9,14 @@ func RenewalRoute(try int, self string, liveMembers func() []host.Member) string
 	if try%2 == 0 {
 		return ""
 	}
+
 	var voters []string
 	for _, p := range liveMembers() {
 		if p.Control == host.Voter && p.Alive && p.ID != self {
 			voters = append(voters, p.ID)
 		}
 	}
+
 	if len(voters) == 0 {
 		return ""
 	}

@@ -138,6 +138,7 @@ func (c *Contender) OnRenewalReply(now clock.Reading, r api.RenewLockRequest, st
 	default:
 		return nil
 	}
+
 	out := c.Step(now) // first, so that the confirmation does not start a workload that must stop
 	return append(out, c.record(now, c.holder.OnRenewalReply(now, r.Epoch, r.Seq, code))...)
 }

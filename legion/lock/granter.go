@@ -115,6 +115,7 @@ func (g *Granter) Decide(now clock.Reading, table lord.LockTable, members []clus
 			grants++
 			due = append(due, Proposal{key: key, Cmd: lord.GrantLock(name, w, g.timing)})
 		}
+
 		for _, w := range l.Waiters {
 			if !alive[w.Node] {
 				down[w.Node] = now

@@ -103,6 +103,7 @@ func (s *Service) problems() (problems []host.Problem) {
 				Remedy:  s.notHeldRemedy(name),
 			})
 		}
+
 		if s.lacksStandby(name) {
 			problems = append(problems, host.Problem{
 				Kind:    NoStandby,
@@ -111,6 +112,7 @@ func (s *Service) problems() (problems []host.Problem) {
 				Remedy:  "start the service that runs `cohort lock " + name + "` on another node that is not drained",
 			})
 		}
+
 		if last := s.Leases.LastExit(name); last.Failures >= lord.FailingAfter {
 			problems = append(problems, host.Problem{
 				Kind:    Failing,
@@ -121,6 +123,7 @@ func (s *Service) problems() (problems []host.Problem) {
 			})
 		}
 	}
+
 	if s.stopping.Load() {
 		problems = append(problems, s.shutdownProblems()...)
 	}

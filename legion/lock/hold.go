@@ -137,6 +137,7 @@ func (s *session) loop(ctx context.Context, stop <-chan struct{}) {
 		if c.Done() {
 			return
 		}
+
 		if c.Stuck(now) {
 			s.Log.Error("a process did not exit after SIGKILL; the lock is left to expire", "lock", s.Name)
 			return
@@ -144,6 +145,7 @@ func (s *session) loop(ctx context.Context, stop <-chan struct{}) {
 		if c.Waiting() && !s.acquiring {
 			s.acquire(ctx)
 		}
+
 		select {
 		case event := <-s.events:
 			event(s.Clock.Now())
@@ -370,12 +372,14 @@ func (s *session) start(ctx context.Context, spec lease.WorkloadSpec) {
 		if err != nil {
 			return
 		}
+
 		select {
 		case <-w.Ended():
 			s.post(ctx, func(now clock.Reading) { s.execute(ctx, c.OnWorkloadStopping(now)) })
 		case <-w.Down():
 		case <-ctx.Done():
 		}
+
 		select {
 		case <-w.Down():
 			s.post(ctx, func(now clock.Reading) { s.execute(ctx, c.OnWorkloadDown(now, w.Outcome())) })

@@ -162,6 +162,7 @@ func (q *LocalQueue) Changes(now clock.Reading, table lord.LockTable, draining b
 		default:
 			c.Mode = lord.WaiterReady
 		}
+
 		// A follower applies a change shortly after its commit is confirmed, so it must not repeat the change at once.
 		due := c.Mode != w.sent || now.MaxSince(w.sentAt) >= commitRetry
 		if c.Mode != 0 && due && len(changes) < lord.MaxWaiters {

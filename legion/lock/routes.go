@@ -28,9 +28,11 @@ func (s *Service) Register(h *host.Host) {
 		defer s.mu.Unlock()
 		return maps.Clone(s.holds)
 	})
+
 	if s.holds == nil {
 		s.holds = map[string]*minHold{}
 	}
+
 	s.drained = map[string]lord.Lock{}
 	s.exits = map[string]lord.LockExit{}
 	s.drainWait, _ = host.State(h, "lock-drain-wait", func() drainWait {
@@ -38,11 +40,13 @@ func (s *Service) Register(h *host.Host) {
 		defer s.mu.Unlock()
 		return s.drainWait
 	})
+
 	s.activity, _ = host.State(h, "lock-activity", func() map[string]activity {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return maps.Clone(s.activity)
 	})
+
 	if s.activity == nil {
 		s.activity = map[string]activity{}
 	}
@@ -60,11 +64,13 @@ func (s *Service) Register(h *host.Host) {
 			Handle:  func(*host.Request) (any, error) { return api.ClockResponse{Boot: s.Clock.Now().Boot}, nil },
 		},
 	})
+
 	host.Counters(h, "lock", func() Stats {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return s.stats
 	})
+
 	h.AddMetrics(s.collectMetrics)
 	h.AddMetrics(s.collectRequiredMetrics)
 	h.AddProblems(s.problems)

@@ -105,16 +105,19 @@ func (s *Service) Run(ctx context.Context, ready func()) error {
 	defer s.wg.Wait()
 	defer cancel()
 	ready()
+
 	for done := ctx.Done(); ; {
 		applied := s.Group.Applied() // before the state is read, so that no change is missed
 		active, holders := s.reconcile(work)
 		if s.stopping.Load() && !holders {
 			return nil
 		}
+
 		var tick <-chan time.Time
 		if active {
 			tick = time.After(checkInterval)
 		}
+
 		time.Sleep(min(time.Duration(s.Leases.LockTableSize())*scanPause, checkInterval))
 		select {
 		case <-done:
@@ -212,6 +215,7 @@ func (s *Service) continueHold(ctx context.Context, now clock.Reading, l lord.Lo
 		if l.RenewSeq >= h.seq {
 			h.attempt = 0
 		}
+
 		h.seq = firstHoldSeq + uint64(now.MinSince(h.Since).Milliseconds())
 		h.sentAt = now
 		cmd := h.command(s.host.ID(), name)
@@ -265,6 +269,7 @@ func (s *Service) propose(ctx context.Context, key proposalKey, cmd []byte, appl
 			case <-ctx.Done():
 			}
 		}
+
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.proposing, key)

@@ -108,6 +108,7 @@ func (f *Forwarder) Serve(ctx context.Context, l net.Listener, bound []net.Addr)
 		abort()
 	}()
 	defer context.AfterFunc(ctx, func() { l.Close() })()
+
 	for {
 		client, err := l.Accept()
 		switch {
@@ -127,6 +128,7 @@ func (f *Forwarder) Serve(ctx context.Context, l net.Listener, bound []net.Addr)
 				c.Close()
 				continue
 			}
+
 			conns.Go(func() {
 				defer c.slot.Release()
 				defer cancel()
@@ -180,11 +182,13 @@ func (f *Forwarder) forward(ctx context.Context, client *clientConn, bound []net
 				return nil
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return err
 		case <-time.After(min(retryInterval, time.Until(deadline))):
 		}
+
 		if !time.Now().Before(deadline) {
 			return err
 		}
@@ -240,6 +244,7 @@ func relay(ctx context.Context, a, b net.Conn, fromA io.Reader) {
 		reset(b)
 	})
 	defer context.AfterFunc(ctx, abort)()
+
 	pipe := func(dst net.Conn, src io.Reader) {
 		// The wrappers disable splice(2), which would hold four more file descriptors for each idle connection.
 		_, err := io.CopyBuffer(struct{ io.Writer }{dst}, struct{ io.Reader }{src}, make([]byte, bufferBytes))
@@ -249,6 +254,7 @@ func relay(ctx context.Context, a, b net.Conn, fromA io.Reader) {
 		}
 		abort()
 	}
+
 	var reverse sync.WaitGroup
 	reverse.Go(func() { pipe(a, b) })
 	pipe(b, fromA)

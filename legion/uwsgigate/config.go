@@ -34,10 +34,12 @@ func (c Config) member(node string) (m uwsgilegion.Config, err error) {
 		Legion: c.Legion, Name: node, Quorum: c.Quorum, Scroll: c.Scroll,
 		Freq: c.Freq, Tolerance: c.Tolerance, SkewTolerance: c.SkewTolerance, MulticastTTL: c.MulticastTTL,
 	}
+
 	m.Addr, err = uwsgilegion.ParseAddr(c.Addr)
 	if err != nil {
 		return m, err
 	}
+
 	for _, node := range c.Nodes {
 		addr, err := uwsgilegion.ParseAddr(node)
 		if err != nil {

@@ -82,6 +82,7 @@ func (g *Gate) State() legion.GateState {
 	for _, p := range v.Peers {
 		names[p.UUID] = p.Name
 	}
+
 	// Elected remains true while the members disagree. That keeps a lord in place, but must not start one: another member
 	// could be elected with the vote that this node announced last.
 	unanimous := v.Quorate && v.Candidate.UUID == v.UUID && v.VoteSent
@@ -92,6 +93,7 @@ func (g *Gate) State() legion.GateState {
 	if !s.MayStart {
 		s.Reason = waitReason(v, s)
 	}
+
 	for _, p := range v.Peers {
 		if p.Cohort && g.deps.InCluster != nil && g.deps.InCluster(p.Name) {
 			continue

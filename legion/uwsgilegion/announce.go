@@ -42,6 +42,7 @@ func (e *election) announce(now instant) []Packet {
 		}
 		e.extraDebt = debt
 	}
+
 	var due []Packet
 	if e.Sent.Sequence > 0 && p.Valor != e.Sent.Valor {
 		// uWSGI identifies a member by its valor, name and UUID, and would otherwise count this one twice.
@@ -50,6 +51,7 @@ func (e *election) announce(now instant) []Packet {
 		due = append(due, withdrawal)
 		p.Sequence++
 	}
+
 	e.Sent = p
 	e.SentAt = now.boot
 	e.RoundEnd = now.boot

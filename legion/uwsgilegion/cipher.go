@@ -90,11 +90,13 @@ func (c *Cipher) decrypt(datagram []byte) ([]byte, error) {
 	if len(datagram) < headerSize || datagram[0] != legionModifier {
 		return nil, errNotLegion
 	}
+
 	size := int(binary.LittleEndian.Uint16(datagram[1:]))
 	padding := c.padding(size)
 	if len(datagram) != headerSize+size+len(padding) {
 		return nil, errDecrypt
 	}
+
 	out := make([]byte, size+len(padding))
 	cipher.NewCBCDecrypter(c.block, c.iv).CryptBlocks(out, datagram[headerSize:])
 	if !bytes.Equal(out[size:], padding) {

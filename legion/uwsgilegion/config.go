@@ -70,6 +70,7 @@ func (c Config) Validate() error {
 	case c.MulticastTTL < 0 || c.MulticastTTL > 255:
 		return fmt.Errorf("multicast TTL %d is out of range: use 1 to 255", c.MulticastTTL)
 	}
+
 	for _, addr := range append([]netip.AddrPort{c.Addr}, c.Nodes...) {
 		if !addr.Addr().Is4() {
 			return fmt.Errorf("%s is not an IPv4 address and port", addr)

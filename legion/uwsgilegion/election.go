@@ -69,6 +69,7 @@ func (e *election) receive(p Packet, from string, now instant) error {
 	case p.ValorChange: // the sender remains a member, and its next packet has the new valor
 		return nil
 	}
+
 	e.advance(now)
 	old, known := e.Peers[p.UUID]
 	gone, departed := e.Departed[p.UUID]
@@ -90,6 +91,7 @@ func (e *election) receive(p Packet, from string, now instant) error {
 		e.Peers[p.UUID] = peer
 		delete(e.Departed, p.UUID)
 	}
+
 	e.advance(now)
 	return nil
 }
@@ -134,6 +136,7 @@ func (e *election) advance(now instant) {
 			e.candidate = v
 		}
 	}
+
 	if e.candidate.Valor == 0 {
 		e.candidate = Vote{}
 	}
@@ -191,6 +194,7 @@ func (e *election) view(now instant) View {
 		PeersKnown: e.peersKnown(now), Quorate: e.votes >= max(e.cfg.Quorum, 1), Votes: e.votes,
 		Checksum: e.checksum, Candidate: e.candidate, VoteSent: e.Sent.Vote == e.candidate,
 	}
+
 	for _, uuid := range slices.Sorted(maps.Keys(e.Peers)) {
 		peer := e.Peers[uuid]
 		p := peer.Packet

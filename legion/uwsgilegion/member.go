@@ -56,6 +56,7 @@ func Open(cfg Config, deps Deps, resume *State) (*Member, error) {
 	if resume != nil && (resume.Version != stateVersion || resume.Legion != cfg.Legion) {
 		return nil, fmt.Errorf("legion %s: cannot resume state version %d of legion %s", cfg.Legion, resume.Version, resume.Legion)
 	}
+
 	m := &Member{
 		cfg: cfg.withDefaults(), clock: deps.Clock, log: deps.Log,
 		wake: make(chan struct{}, 1), changed: make(chan struct{}, 1), warnings: map[string]*clock.Throttle{},
@@ -63,9 +64,11 @@ func Open(cfg Config, deps Deps, resume *State) (*Member, error) {
 	if m.clock == nil {
 		m.clock = clock.System{}
 	}
+
 	if m.log == nil {
 		m.log = slog.New(slog.DiscardHandler)
 	}
+
 	m.log = m.log.With("legion", cfg.Legion)
 	var err error
 	if deps.ListenPacket != nil {
@@ -76,6 +79,7 @@ func Open(cfg Config, deps Deps, resume *State) (*Member, error) {
 	if err != nil {
 		return nil, fmt.Errorf("legion %s: %w", cfg.Legion, err)
 	}
+
 	m.election = newElection(cfg, uuid.NewString(), os.Getpid(), m.now())
 	if resume != nil {
 		m.election.State = resume.clone()
@@ -155,6 +159,7 @@ func (m *Member) read() error {
 		if err != nil {
 			return err
 		}
+
 		p, err := m.cfg.Cipher.Decode(buf[:n])
 		m.mu.Lock()
 		if err == nil {

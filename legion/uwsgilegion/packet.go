@@ -58,6 +58,7 @@ func (p Packet) marshal() []byte {
 			out = append(binary.LittleEndian.AppendUint16(out, uint16(len(s))), s...)
 		}
 	}
+
 	add("legion", p.Legion)
 	add("valor", p.Valor)
 	add("unix", p.Unix)
@@ -71,6 +72,7 @@ func (p Packet) marshal() []byte {
 	if p.Scroll != "" {
 		add("scroll", p.Scroll)
 	}
+
 	if p.Dead {
 		add("dead", 1)
 	}
@@ -98,12 +100,14 @@ func parsePacket(b []byte) (Packet, error) {
 		fields[key] = value
 		b = rest
 	}
+
 	valid := true
 	number := func(key string, bits int) uint64 {
 		n, err := strconv.ParseUint(fields[key], 10, bits)
 		valid = valid && err == nil
 		return n
 	}
+
 	p := Packet{
 		Legion:    fields["legion"],
 		Valor:     int(number("valor", 16)),
@@ -116,16 +120,19 @@ func parsePacket(b []byte) (Packet, error) {
 		Vote:      Vote{Valor: int(number("lord_valor", 16)), UUID: fields["lord_uuid"]},
 		Scroll:    fields["scroll"],
 	}
+
 	_, p.Dead = fields["dead"]
 	_, p.ValorChange = fields["cohort_valor_change"]
 	if _, ok := fields["cohort_seq"]; ok {
 		p.Sequence = number("cohort_seq", 64)
 	}
+
 	if p.Vote.UUID == noUUID {
 		p.Vote.UUID = ""
 	} else if !isUUID(p.Vote.UUID) {
 		valid = false
 	}
+
 	if !valid || p.Legion == "" || p.Name == "" || len(p.Name) > maxNameSize || !isUUID(p.UUID) {
 		return Packet{}, errMalformed
 	}

@@ -47,6 +47,7 @@ func listen(cfg Config) (net.PacketConn, error) {
 			return nil, err
 		}
 	}
+
 	// ListenMulticastUDP turns loopback off, which would hide the members on this machine from each other.
 	options := ipv4.NewPacketConn(conn)
 	if err := errors.Join(options.SetMulticastLoopback(true), options.SetMulticastTTL(cfg.MulticastTTL)); err != nil {

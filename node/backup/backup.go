@@ -67,6 +67,7 @@ func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadC
 			f.Close()
 		}
 	}()
+
 	for _, g := range []struct {
 		group *cachefsm.Group
 		part  *GroupInfo
@@ -75,6 +76,7 @@ func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadC
 		if err != nil {
 			return 0, nil, err
 		}
+
 		files = append(files, f)
 		*g.part, err = dumpGroup(ctx, g.group, f, !stale)
 		if err != nil {
@@ -87,6 +89,7 @@ func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadC
 			return 0, nil, err
 		}
 	}
+
 	manifest.Cluster = src.Control.ClusterID()
 	return writeArchive(ctx, src.TempDir, manifest, files[0], files[1])
 }
@@ -136,10 +139,12 @@ func writeArchive(ctx context.Context, dir string, manifest Manifest, control, c
 	if err != nil {
 		return 0, nil, err
 	}
+
 	manifestJSON, err := json.MarshalIndent(manifest, "", "  ")
 	if err != nil {
 		return 0, nil, errors.Join(err, out.Close())
 	}
+
 	w := tar.NewWriter(ctxWriter{ctx, out})
 	for _, file := range []struct {
 		name string
@@ -155,6 +160,7 @@ func writeArchive(ctx context.Context, dir string, manifest Manifest, control, c
 			_, err = io.Copy(w, file.from)
 		}
 	}
+
 	if err = errors.Join(err, w.Close()); err == nil {
 		size, err = out.Seek(0, io.SeekCurrent)
 	}
@@ -176,6 +182,7 @@ func Read(r io.Reader, use func(m Manifest, group string, info GroupInfo, body i
 	if err != nil {
 		return manifest, fmt.Errorf("not a cohort backup: %w", err)
 	}
+
 	if h.Name != "about.json" || h.Size > maxManifestSize {
 		return manifest, fmt.Errorf("not a cohort backup: the first file is %s", filepath.Base(h.Name))
 	}
@@ -186,15 +193,18 @@ func Read(r io.Reader, use func(m Manifest, group string, info GroupInfo, body i
 		return manifest, errors.New("backup has no format version: it is from a development build before the first release, " +
 			"and cannot be restored")
 	}
+
 	if manifest.Format > Format {
 		return manifest, fmt.Errorf("backup has format %d, but this binary supports up to %d; use cohort %s",
 			manifest.Format, Format, manifest.Version)
 	}
+
 	for name, info := range map[string]GroupInfo{"control": manifest.Control, "cache": manifest.Cache} {
 		if info.Bytes < 0 {
 			return manifest, fmt.Errorf("backup manifest has an invalid size for %s: %d bytes", name, info.Bytes)
 		}
 	}
+
 	for _, part := range []struct {
 		name string
 		GroupInfo
@@ -217,6 +227,7 @@ func readGroup(t *tar.Reader, m Manifest, name string, info GroupInfo, use func(
 	if h.Name != name || h.Size != info.Bytes {
 		return fmt.Errorf("found %s with %d bytes, want %d bytes", filepath.Base(h.Name), h.Size, info.Bytes)
 	}
+
 	sum := newDigestWriter()
 	body := io.TeeReader(t, sum)
 	if use != nil {
@@ -224,6 +235,7 @@ func readGroup(t *tar.Reader, m Manifest, name string, info GroupInfo, use func(
 			return err
 		}
 	}
+
 	if _, err := io.Copy(io.Discard, body); err != nil {
 		return err
 	}

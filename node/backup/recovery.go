@@ -50,6 +50,7 @@ func lockDataDir(dir string) (*lockedDataDir, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	d := &lockedDataDir{dir: dir, id: id}
 	d.control, err = cachefsm.OpenOffline(groupOptions(dir, "control", id.ID))
 	if err == nil {
@@ -88,21 +89,26 @@ func (d *lockedDataDir) info() (s DataDirInfo, err error) {
 	} else if err != nil {
 		return s, err
 	}
+
 	s.Control, err = d.control.LogPosition()
 	if err != nil {
 		return s, err
 	}
+
 	s.Cache, err = d.cache.LogPosition()
 	if err != nil {
 		return s, err
 	}
+
 	if s.Control.Index == 0 && s.Cache.Index == 0 {
 		return s, errors.New("both raft logs are empty; use another node's data directory, or restore a backup")
 	}
+
 	inControl, err := d.control.IsMember()
 	if err != nil {
 		return s, err
 	}
+
 	inCache, err := d.cache.IsMember()
 	switch {
 	case !inControl && !inCache:
@@ -145,14 +151,17 @@ func recoverDir(dir string, at time.Time, force bool) (result DataDirInfo, err e
 		return result, err
 	}
 	defer func() { err = errors.Join(err, d.close()) }()
+
 	before, err := d.info()
 	if err != nil {
 		return result, err
 	}
+
 	if before.RebuildRequired != "" && !force {
 		return result, fmt.Errorf("this node's data is not trustworthy: %s; recover from another node, or add --force to accept the loss",
 			before.RebuildRequired)
 	}
+
 	command := "cohort recover --yes"
 	if before.Incomplete != "" {
 		if !force {
@@ -161,17 +170,21 @@ func recoverDir(dir string, at time.Time, force bool) (result DataDirInfo, err e
 		}
 		command += " --force"
 	}
+
 	done, err := markInProgress(dir, command)
 	if err != nil {
 		return result, err
 	}
+
 	if err := errors.Join(d.control.InitIfEmpty(), d.cache.InitIfEmpty()); err != nil {
 		return result, err
 	}
+
 	id := bootstrap.NewClusterID()
 	if err := d.control.Recover(id, eraCommand(at)); err != nil {
 		return result, err
 	}
+
 	if err := d.cache.Recover("", nil); err != nil {
 		return result, err
 	}
@@ -228,17 +241,21 @@ func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, 
 			return result, err
 		}
 	}
+
 	if found, err := os.ReadDir(dir); err == nil && len(found) > 0 {
 		return result, fmt.Errorf("%s is not empty; restore into a new directory", dir)
 	}
+
 	id, err := cluster.OpenIdentity(dir)
 	if err != nil {
 		return result, err
 	}
+
 	done, err := markInProgress(dir, restoreCommand)
 	if err != nil {
 		return result, errors.Join(err, id.Close(), removeRestoredFiles(dir))
 	}
+
 	result.ID = id.ID
 	result.Cluster = bootstrap.NewClusterID()
 	result.Backup, err = Read(backup, func(m Manifest, group string, info GroupInfo, body io.Reader) error {
@@ -258,6 +275,7 @@ func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, 
 	if err == nil {
 		err = done()
 	}
+
 	if err = errors.Join(err, id.Close()); err != nil {
 		return result, errors.Join(err, removeRestoredFiles(dir))
 	}

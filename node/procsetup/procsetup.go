@@ -48,30 +48,37 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	if !resumed { // after an upgrade they are in the handoff
 		s.sockets = gateway.ActivatedSockets()
 	}
+
 	s.dir, err = os.Getwd()
 	if err != nil {
 		return s, err
 	}
+
 	p := cfg.Process
 	steps := cfg.Hooks
 	chdirSteps := cfg.Hooks.ChdirSteps()
 	if resumed {
 		steps = chdirSteps
 	}
+
 	if len(chdirSteps.Asap)+len(chdirSteps.AsRoot)+len(chdirSteps.AsUser) > 0 {
 		makePathsAbsolute(cfg)
 	}
+
 	s.env = map[string]*string{}
 	if err := s.changeEnv(p.SecretEnv); err != nil { // before the first program starts
 		return s, err
 	}
+
 	runner := newHookRunner(cfg, log)
 	if err := runner.Run(ctx, steps.Asap); err != nil {
 		return s, err
 	}
+
 	if err := Chdir(cfg); err != nil {
 		return s, err
 	}
+
 	err = s.changeEnv(p.Env)
 	s.umask = -1
 	if p.Umask >= 0 {
@@ -80,6 +87,7 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	if err != nil {
 		return s, err
 	}
+
 	if os.Getuid() == 0 {
 		err = runner.Run(ctx, steps.AsRoot)
 	} else if len(steps.AsRoot) > 0 {
@@ -181,12 +189,15 @@ func makePathsAbsolute(cfg *config.Config) {
 			add(t)
 		}
 	}
+
 	if t := cfg.API.Listen.TLS; t != nil {
 		add(t)
 	}
+
 	for i := range cfg.Gateway.SNI {
 		add(&cfg.Gateway.SNI[i].TLS)
 	}
+
 	for _, file := range files {
 		if name, required := strings.CutPrefix(*file, "!"); name != "" {
 			*file = absolute(name)
@@ -204,6 +215,7 @@ func CheckAsOwner(cfg *config.Config) error {
 	if cfg.Process.Owner == nil || os.Getuid() != 0 {
 		return nil
 	}
+
 	o, groups, err := resolveOwner(*cfg.Process.Owner)
 	if err == nil {
 		err = setCredentials(o, append(groups, cfg.Process.Groups...))
@@ -211,10 +223,12 @@ func CheckAsOwner(cfg *config.Config) error {
 	if err != nil {
 		return err
 	}
+
 	all := cfg.Gateway
 	if cfg.API.Listen.TLS != nil {
 		all.Listen = append(slices.Clone(all.Listen), cfg.API.Listen)
 	}
+
 	if err = all.Check(); err != nil { // the check may have passed as root
 		err = fmt.Errorf("%w (checked as user %d, which the node runs as)", err, o.UID)
 	}
@@ -233,25 +247,30 @@ func (s *State) dropPrivileges(cfg *config.Config, resumed bool) error {
 	case os.Getuid() != 0:
 		return fmt.Errorf("uid, gid: only root can switch to user %d and group %d; start the node as root or as that user", o.UID, o.GID)
 	}
+
 	if cfg.Gateway.SocketOwner == nil {
 		cfg.Gateway.SocketOwner = &o
 	}
+
 	if !resumed { // after an upgrade they are inherited
 		s.sockets, err = gateway.Bind(context.Background(), cfg.Gateway, s.sockets, slog.New(slog.DiscardHandler))
 		if err != nil {
 			return err
 		}
 	}
+
 	if _, err := os.Stat(cfg.Data); errors.Is(err, os.ErrNotExist) {
 		if err := errors.Join(makeParents(cfg.Data), os.MkdirAll(cfg.Data, 0o700), os.Chown(cfg.Data, o.UID, o.GID)); err != nil {
 			return fmt.Errorf("create data directory: %w", err)
 		}
 	}
+
 	if dir := filepath.Dir(cfg.API.AppSocket); cfg.API.AppSocket != "" && os.Mkdir(dir, 0o755) == nil { // the listener reports a failure
 		if err := errors.Join(os.Chmod(dir, 0o755), os.Chown(dir, o.UID, o.GID)); err != nil {
 			return fmt.Errorf("app-socket: %w", err)
 		}
 	}
+
 	if err := setCredentials(o, append(groups, cfg.Process.Groups...)); err != nil {
 		return err
 	}
@@ -287,6 +306,7 @@ func resolveOwner(o gateway.Owner) (gateway.Owner, []int, error) {
 	if o.UID < 0 {
 		o.UID = os.Getuid()
 	}
+
 	u, err := user.LookupId(strconv.Itoa(o.UID))
 	if err != nil {
 		if o.GID < 0 {
@@ -294,9 +314,11 @@ func resolveOwner(o gateway.Owner) (gateway.Owner, []int, error) {
 		}
 		return o, []int{o.GID}, nil
 	}
+
 	if o.GID < 0 {
 		o.GID, _ = strconv.Atoi(u.Gid) // always numeric on Linux
 	}
+
 	groups := []int{o.GID}
 	ids, _ := u.GroupIds() // on error, use only the primary group
 	for _, id := range ids {

@@ -108,6 +108,7 @@ func (b *Binary) run(ctx context.Context, dir string, env []string, args ...stri
 	var out, errs bytes.Buffer
 	cmd.Stdout = &out
 	cmd.Stderr = &errs
+
 	if err := cmd.Run(); err != nil {
 		output := strings.TrimSpace(cmp.Or(errs.String(), out.String()))
 		if exit := (*exec.ExitError)(nil); args[0] == "check" && errors.As(err, &exit) && exit.ExitCode() == 2 && output != "" {
@@ -135,10 +136,12 @@ func (b *Binary) Version(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	var v versionProbe
 	if err := json.Unmarshal(out, &v); err != nil || v.Version == "" {
 		return "", fmt.Errorf("%s is not a cohort binary: `version --json` printed %.200q", b.name, out)
 	}
+
 	if v.Handoff != Format {
 		return "", fmt.Errorf("cannot upgrade in place to cohort %s: it reads handoff format %d, but this binary writes %d; "+
 			"restart the node instead", v.Version, v.Handoff, Format)
@@ -166,10 +169,12 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, upstreams []stri
 	if err != nil {
 		return err
 	}
+
 	var r ConfigProbe
 	if err := json.Unmarshal(out, &r); err != nil {
 		return fmt.Errorf("%s is not a cohort binary: `check --json` printed %.200q", b.name, out)
 	}
+
 	b.probe = r
 	b.configFiles = r.ConfigFiles
 	b.changes = r.Workloads.ChangesSince(DigestWorkloads(cfg, upstreams))
@@ -185,6 +190,7 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, upstreams []stri
 			errs = append(errs, fmt.Errorf("changing %s from %q to %q requires a restart", m.option, m.current, m.next))
 		}
 	}
+
 	if len(errs) > 0 {
 		return errors.Join(errs...)
 	}
@@ -257,11 +263,13 @@ func probeListeners(ctx context.Context, cfg *config.Config, r ConfigProbe) erro
 			added = append(added, l)
 		}
 	}
+
 	err := gateway.TryBind(ctx, gateway.Config{Listen: added, SocketMode: r.SocketMode, SocketOwner: r.SocketOwner}, kept)
 	ours := cfg.Gateway.Subscriptions.Addr
 	if r.Subscriptions == "" || r.Subscriptions == ours {
 		return err
 	}
+
 	conn, listenErr := new(net.ListenConfig).ListenPacket(ctx, "udp", r.Subscriptions)
 	switch {
 	case listenErr == nil:
@@ -297,9 +305,11 @@ func probeLegionAddresses(current, next map[string]netip.AddrPort) error {
 				errs = append(errs, fmt.Errorf("legion %q: address %s conflicts with that of legion %q", name, addr, other))
 			}
 		}
+
 		if slices.Contains(held, addr) {
 			continue
 		}
+
 		err := uwsgilegion.TryListen(addr)
 		heldByUs := errors.Is(err, unix.EADDRINUSE) &&
 			slices.ContainsFunc(held, func(h netip.AddrPort) bool { return uwsgilegion.Conflict(addr, h) })

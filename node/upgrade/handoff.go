@@ -139,6 +139,7 @@ func (h *Handoff) Close() {
 	for _, fd := range h.fds() {
 		unix.Close(fd)
 	}
+
 	h.Lock = 0
 	h.Admin = 0
 	h.TCP = 0
@@ -169,10 +170,12 @@ func DupFile(f *os.File) (int, error) {
 	if f == nil {
 		return 0, nil
 	}
+
 	raw, err := f.SyscallConn() // f.Fd would switch the shared open file description to blocking mode
 	if err != nil {
 		return 0, err
 	}
+
 	var fd int
 	var dupErr error
 	if err := raw.Control(func(own uintptr) { fd, dupErr = unix.FcntlInt(own, unix.F_DUPFD_CLOEXEC, 3) }); err != nil {
@@ -211,11 +214,13 @@ func (h *Handoff) PutStream(name string, write func(io.Writer) error) error {
 	if err != nil {
 		return os.NewSyscallError("memfd_create", err)
 	}
+
 	f := os.NewFile(uintptr(fd), name)
 	defer f.Close()
 	if err := write(f); err != nil {
 		return err
 	}
+
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
@@ -303,17 +308,20 @@ func Decode(b []byte) (*Handoff, error) {
 	if !ok {
 		return nil, errors.New("missing handoff header")
 	}
+
 	if format != strconv.Itoa(Format) {
 		return nil, fmt.Errorf("handoff has format %.20q, but this binary reads %d", format, Format)
 	}
 	if len(rest) < sha256.Size {
 		return nil, errors.New("handoff is truncated")
 	}
+
 	sum := rest[:sha256.Size]
 	text := rest[sha256.Size:]
 	if want := sha256.Sum256(text); !bytes.Equal(sum, want[:]) {
 		return nil, errors.New("handoff checksum mismatch: corrupt or truncated")
 	}
+
 	h := &Handoff{}
 	if err := json.Unmarshal(text, h); err != nil {
 		return nil, err
@@ -328,9 +336,11 @@ func (h *Handoff) validate() error {
 	if (len(all) > 0 && all[0] < 3) || len(slices.Compact(slices.Clone(all))) < len(all) {
 		return fmt.Errorf("handoff has invalid or duplicate file descriptors %v", all)
 	}
+
 	if h.ID == "" || h.Incarnation == 0 || h.Count < 1 {
 		return errors.New("handoff has no node identity")
 	}
+
 	for name, l := range h.Legions {
 		if l == nil || (l.Epoch != 0 && (l.RenewSeq == 0 || l.Timing.Lease <= 0)) {
 			return fmt.Errorf("handoff has an invalid epoch for legion %s", name)
@@ -345,9 +355,11 @@ func (h *Handoff) writeMemfd() (fd int, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	if fd, err = unix.MemfdCreate("cohort-handoff", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING); err != nil {
 		return 0, os.NewSyscallError("memfd_create", err)
 	}
+
 	for len(b) > 0 && err == nil {
 		var n int
 		n, err = unix.Write(fd, b)
@@ -369,18 +381,22 @@ func readMemfd(fd int) (*Handoff, error) {
 	if err != nil { // not a memfd, so it is not ours to close
 		return nil, os.NewSyscallError("get seals of handoff memfd", err)
 	}
+
 	f := os.NewFile(uintptr(fd), "handoff")
 	defer f.Close()
 	if seals&handoffSeals != handoffSeals {
 		return nil, errors.New("handoff memfd is not sealed")
 	}
+
 	info, err := f.Stat()
 	if err != nil {
 		return nil, err
 	}
+
 	if info.Size() > maxHandoffSize {
 		return nil, fmt.Errorf("handoff is too large: %d bytes", info.Size())
 	}
+
 	b := make([]byte, info.Size())
 	if _, err := f.ReadAt(b, 0); err != nil {
 		return nil, err
@@ -398,17 +414,20 @@ func Inherit() *Handoff {
 	if !ok {
 		return nil
 	}
+
 	os.Unsetenv(handoffEnv) // never fails; child processes must not inherit it
 	pid, number, _ := strings.Cut(text, ":")
 	if pid != strconv.Itoa(os.Getpid()) {
 		return nil
 	}
+
 	// The binary was executed as /proc/self/fd/N, so the kernel has named the process "N". Restore the name.
 	os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) // cosmetic
 	fd, err := strconv.Atoi(number)
 	if err != nil || fd < 3 {
 		fd = -1
 	}
+
 	h, err := readMemfd(fd)
 	if err == nil {
 		err = setCloseOnExec(h.fds(), true)
@@ -417,6 +436,7 @@ func Inherit() *Handoff {
 		closeInherited()
 		return &Handoff{readErr: err}
 	}
+
 	installedPath = cmp.Or(h.Installed, installedPath)
 	return h
 }
@@ -468,6 +488,7 @@ func (h *Handoff) exec(path string) error {
 		return err
 	}
 	defer unix.Close(fd)
+
 	env := append(os.Environ(), fmt.Sprintf("%s=%d:%d", handoffEnv, os.Getpid(), fd))
 	fds := append(h.fds(), fd)
 	syscall.ForkLock.Lock() // a child forked now would inherit all these descriptors

@@ -32,12 +32,14 @@ func Singletons(cfg *config.Config) (all []Singleton) {
 			add(d.Legion, "daemon "+d.Name, "daemon "+d.Name)
 		}
 	}
+
 	for _, j := range cfg.Crons {
 		add(j.Legion, "command "+daemons.ShellQuote(j.Command), "cron job "+j.Name)
 		if j.Named {
 			add(j.Legion, "cron "+j.Name, "cron job "+j.Name)
 		}
 	}
+
 	for _, l := range cfg.Legions {
 		for _, command := range l.Lord {
 			add(l.Name, "command "+daemons.ShellQuote(command), "lord hook "+config.ProgramName(command))

@@ -162,6 +162,7 @@ func (p Proxies) Sanitize(req *http.Request, peer string, https bool) (client st
 			client, _, _ = strings.Cut(value, ",")
 		}
 	}
+
 	for name := range h {
 		switch {
 		case !isForwardingHeader(name):
@@ -185,6 +186,7 @@ func replacement(name string, req *http.Request, peer netip.Addr, https bool) st
 	if https {
 		proto = "https"
 	}
+
 	switch {
 	case name == "X-Forwarded-Proto":
 		return proto

@@ -20,6 +20,7 @@ func (p Proxies) OriginalRequest(sub *http.Request) (*http.Request, error) {
 	if err != nil {
 		return nil, errors.New("X-Forwarded-Uri is not a valid request target")
 	}
+
 	req := sub.WithContext(sub.Context())
 	req.Method = cmp.Or(h.Get("X-Forwarded-Method"), sub.Method)
 	req.Host = cmp.Or(h.Get("X-Forwarded-Host"), sub.Host)

@@ -60,6 +60,7 @@ func (fl *Followers) update(id raft.ServerID, term uint64, f func(*followerState
 		s = &followerState{term: term, contact: now, progress: now, probed: now}
 		fl.all[id] = s
 	}
+
 	if s.term == term {
 		f(s)
 	}

@@ -38,11 +38,13 @@ func (p *Prober) WatchInbound(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+
 		pause = p.Timeout
 		term, leading := p.Group.Leading()
 		if !leading {
 			continue
 		}
+
 		for _, id := range p.majorityCutOff(ctx) {
 			if now, _ := p.Group.Leading(); now != term {
 				break

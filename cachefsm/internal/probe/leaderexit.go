@@ -69,16 +69,19 @@ func (p *Prober) campaignIfLeaderExited(ctx context.Context, leader string, term
 	if !slices.Contains(voters, p.ID) {
 		return
 	}
+
 	if !p.refusesConnections(ctx, leader) {
 		p.refusedTerm.Store(0)
 		return
 	}
+
 	p.refusedTerm.Store(term)
 	reports := p.queryExitReports(ctx, voters, leader)
 	reports[p.ID] = p.exitReport() // last, because a heartbeat or a vote request may have arrived meanwhile
 	if !shouldCampaign(p.ID, term, len(voters), reports) {
 		return
 	}
+
 	p.Log.Info("raft leader refuses connections; starting an election", "leader", p.NodeName(leader), "term", term)
 	if err := p.Group.Campaign(); err != nil {
 		p.Log.Debug("failed to start an election after the raft leader exited", "err", err)
@@ -118,10 +121,12 @@ func (p *Prober) queryExitReports(ctx context.Context, voters []string, leader s
 		mu      sync.Mutex
 		reports = map[string]exitReport{}
 	)
+
 	for _, id := range voters {
 		if id == p.ID || id == leader {
 			continue
 		}
+
 		calls.Go(func() {
 			b, err := p.Call(ctx, id, ExitQuery)
 			if err != nil {
@@ -134,6 +139,7 @@ func (p *Prober) queryExitReports(ctx context.Context, voters []string, leader s
 			}
 		})
 	}
+
 	calls.Wait()
 	return reports
 }

@@ -33,11 +33,13 @@ func (p *Prober) WatchPaths(ctx context.Context, fl *Followers, send func(to raf
 		case <-ctx.Done():
 			return
 		}
+
 		// Not Leading: a leader that cannot replicate the end of its log never completes the barrier of its term.
 		term := p.Raft.CurrentTerm()
 		if p.Raft.State() != raft.Leader {
 			continue
 		}
+
 		members := p.Raft.GetConfiguration().Configuration().Servers
 		fl.retain(members)
 		countProbes := resigned[0].IsZero() || time.Since(resigned[0]) > probeResignInterval
@@ -49,6 +51,7 @@ func (p *Prober) WatchPaths(ctx context.Context, fl *Followers, send func(to raf
 				p.RPCs.Go(func() { p.nominate(next, "packet-loss") })
 			}
 		}
+
 		for _, m := range members {
 			if string(m.ID) != p.ID && fl.beginProbe(m.ID, term) {
 				p.RPCs.Go(func() { fl.endProbe(m.ID, term, send(m) == nil) })
@@ -124,6 +127,7 @@ func (fl *Followers) cannotReachMajority(members []raft.Server, self string, ter
 		if voters++; string(m.ID) == self {
 			continue
 		}
+
 		fl.update(m.ID, term, func(s *followerState) {
 			if countProbes && !s.unanswered.IsZero() && time.Since(s.unanswered) > ResignAfter {
 				stalled = stalled + 1

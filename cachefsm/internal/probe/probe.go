@@ -54,6 +54,7 @@ func Gather(ctx context.Context, wg *sync.WaitGroup, ids []string, need int, ask
 			replies <- id
 		})
 	}
+
 	for pending := len(ids); len(agreed) < need; pending-- {
 		if len(agreed)+pending < need {
 			return nil

@@ -45,6 +45,7 @@ func (p *Prober) WatchQuorum(ctx context.Context) {
 		if silent {
 			p.SuspectLeader(leader)
 		}
+
 		if silent || leader == "" {
 			p.RPCs.Go(func() {
 				if p.reachesMajority(ctx, p.RPCs) {
@@ -54,6 +55,7 @@ func (p *Prober) WatchQuorum(ctx context.Context) {
 		} else {
 			p.suspecting.Store(false)
 		}
+
 		select {
 		case <-time.After(min(p.Timeout, time.Second) / 2):
 		case <-changed:

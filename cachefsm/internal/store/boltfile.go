@@ -45,10 +45,12 @@ func checkBolt(path string) error {
 		return err
 	}
 	defer f.Close()
+
 	info, err := f.Stat()
 	if err != nil {
 		return err
 	}
+
 	b := boltFile{file: f, used: map[uint64]bool{}, requested: map[uint64]bool{}}
 	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM) // only a hint; see readAround
 	if err := b.check(uint64(info.Size())); err != nil {
@@ -80,28 +82,33 @@ func (b *boltFile) check(size uint64) (err error) {
 	if size < 4*4096 {
 		return fmt.Errorf("it is truncated to %d bytes", size)
 	}
+
 	// Both meta pages must be valid. bbolt would fall back to the older one, and so lose the last transaction. A power
 	// loss cannot tear one, because its fields are within one sector.
 	b.boltMeta, err = b.readMeta(0)
 	if err != nil {
 		return err
 	}
+
 	second, err := b.readMeta(b.pageSize)
 	if err != nil {
 		return err
 	}
+
 	if second.txid > b.txid {
 		b.boltMeta = second
 	}
 	if size/b.pageSize < b.pages {
 		return fmt.Errorf("it is truncated to %d of %d bytes", size, b.pages*b.pageSize)
 	}
+
 	var found []string
 	var hasVote, hasVoteTerm bool
 	err = b.walk(b.root, 0, nil, nil, func(flags uint32, name, bucket []byte) error {
 		if flags != bucketElement || len(bucket) < bucketHeaderSize {
 			return errors.New("invalid bucket header")
 		}
+
 		found = append(found, string(name))
 		each := func(flags uint32, key, value []byte) error {
 			switch {
@@ -120,9 +127,11 @@ func (b *boltFile) check(size uint64) (err error) {
 			}
 			return nil
 		}
+
 		if root := native.Uint64(bucket); root != 0 {
 			return b.walk(root, 0, nil, nil, each)
 		}
+
 		inline := bucket[bucketHeaderSize:]
 		if len(inline) < pageHeaderSize || native.Uint16(inline[8:]) != leafPage {
 			return errors.New("invalid inline bucket")
@@ -132,6 +141,7 @@ func (b *boltFile) check(size uint64) (err error) {
 	if err != nil {
 		return err
 	}
+
 	if len(found) > 0 && !slices.Equal(found, []string{"conf", "logs"}) {
 		return fmt.Errorf("it has the buckets %q", found)
 	}
@@ -146,6 +156,7 @@ func (b *boltFile) readMeta(offset uint64) (boltMeta, error) {
 	if _, err := b.file.ReadAt(page, int64(offset)); err != nil {
 		return boltMeta{}, fmt.Errorf("read meta page: %w", err)
 	}
+
 	m := page[pageHeaderSize:]
 	sum := fnv.New64a()
 	sum.Write(m[:metaSize-8])
@@ -174,20 +185,24 @@ func (b *boltFile) readPage(id uint64) ([]byte, error) {
 	if err := b.claim(id); err != nil {
 		return nil, err
 	}
+
 	b.readAround(id * b.pageSize)
 	var header [pageHeaderSize]byte
 	if _, err := b.file.ReadAt(header[:], int64(id*b.pageSize)); err != nil {
 		return nil, err
 	}
+
 	if native.Uint64(header[:]) != id {
 		return nil, fmt.Errorf("page %d has an invalid header", id)
 	}
+
 	overflow := uint64(native.Uint32(header[12:]))
 	for i := range overflow {
 		if err := b.claim(id + 1 + i); err != nil {
 			return nil, err
 		}
 	}
+
 	page := make([]byte, (1+overflow)*b.pageSize)
 	_, err := b.file.ReadAt(page, int64(id*b.pageSize))
 	return page, err
@@ -210,9 +225,11 @@ func (b *boltFile) walkPage(page []byte, depth int, first, limit []byte, each le
 	if ok && len(elements) > 0 {
 		ok = (first == nil || bytes.Equal(elements[0].key, first)) && (limit == nil || bytes.Compare(elements[len(elements)-1].key, limit) < 0)
 	}
+
 	if !ok || depth > maxTreeDepth {
 		return fmt.Errorf("page %d has invalid contents", native.Uint64(page))
 	}
+
 	for i, e := range elements {
 		var err error
 		switch {
@@ -246,9 +263,11 @@ func parseElements(page []byte) (elements []element, ok bool) {
 	if (kind != branchPage && kind != leafPage) || next > uint64(len(page)) {
 		return nil, false
 	}
+
 	if count == 0 {
 		return nil, kind == leafPage && isZero(page[pageHeaderSize:])
 	}
+
 	for i := range count {
 		at := pageHeaderSize + i*elementSize
 		field := func(n uint64) uint64 { return uint64(native.Uint32(page[at+4*n:])) }
@@ -264,10 +283,12 @@ func parseElements(page []byte) (elements []element, ok bool) {
 			keySize = field(1)
 			e.child = native.Uint64(page[at+8:])
 		}
+
 		end := next + keySize + valueSize
 		if at+offset != next || keySize == 0 || end > uint64(len(page)) {
 			return nil, false
 		}
+
 		e.key = page[next : next+keySize]
 		e.value = page[next+keySize : end]
 		next = end
@@ -284,19 +305,23 @@ func (b *boltFile) checkFreelist() error {
 	if b.freelist == noFreelist {
 		return nil
 	}
+
 	page, err := b.readPage(b.freelist)
 	if err != nil {
 		return err
 	}
+
 	count := uint64(native.Uint16(page[10:]))
 	ids := page[pageHeaderSize:]
 	if count == math.MaxUint16 { // the real count is the first element
 		count = native.Uint64(ids)
 		ids = ids[8:]
 	}
+
 	if native.Uint16(page[8:]) != freelistPage || count > uint64(len(ids)/8) {
 		return errors.New("invalid freelist")
 	}
+
 	for i := range count {
 		if err := b.claim(native.Uint64(ids[8*i:])); err != nil {
 			return err

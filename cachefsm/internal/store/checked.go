@@ -49,6 +49,7 @@ func (s *checkedStore) guard(f func() error) (err error) {
 		return crash
 	}
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+
 	defer func() {
 		p := recover()
 		if p == nil {
@@ -150,13 +151,16 @@ func (s *checkedStore) checkEntries(snapshot uint64, lazy bool) error {
 	if err != nil {
 		return err
 	}
+
 	last, err := s.LastIndex()
 	if err != nil {
 		return err
 	}
+
 	if first > snapshot+1 {
 		return damage.Errorf(s.path, "entry %d is missing, and no snapshot contains it", first-1)
 	}
+
 	var l raft.Log
 	for i := max(first, 1); i <= last && !lazy && err == nil; i++ {
 		if err = s.GetLog(i, &l); errors.Is(err, raft.ErrLogNotFound) {

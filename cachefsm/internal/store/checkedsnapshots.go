@@ -87,19 +87,23 @@ func checkSnapshots(dir string, readState bool) (index uint64, err error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, err
 	}
+
 	var all []raft.SnapshotMeta
 	for _, f := range files {
 		if term, index, ok := parseSnapshotID(f.Name()); ok && f.IsDir() {
 			all = append(all, raft.SnapshotMeta{ID: f.Name(), Term: term, Index: index})
 		}
 	}
+
 	if len(all) == 0 {
 		return 0, nil
 	}
+
 	order := func(a, b raft.SnapshotMeta) int { // as in raft
 		return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Index, b.Index), cmp.Compare(a.ID, b.ID))
 	}
 	latest := slices.MaxFunc(all, order)
+
 	for _, older := range all {
 		// An older snapshot is never loaded, and a crash may have left it partly deleted. But raft sorts and deletes
 		// snapshots by their metadata, so that must not describe another snapshot.
@@ -142,30 +146,37 @@ func checkSnapshot(dir string, readState bool) error {
 	if err != nil {
 		return err
 	}
+
 	if meta.Version != raft.SnapshotVersionMax {
 		return damage.Errorf(metaPath, "unknown version %d", meta.Version)
 	}
+
 	sumPath := filepath.Join(dir, snapshotChecksumFile)
 	sum, err := os.ReadFile(sumPath)
 	if err != nil {
 		return asDamage(sumPath, err)
 	}
+
 	if !bytes.Equal(sum, membersChecksum(meta.Configuration, meta.ConfigurationIndex)) {
 		return damage.Errorf(metaPath, "it does not match the checksum in %s", snapshotChecksumFile)
 	}
+
 	state, err := os.Open(statePath)
 	if err != nil {
 		return asDamage(statePath, err)
 	}
 	defer state.Close()
+
 	if !readState {
 		return nil
 	}
+
 	hash := crc64.New(crc64.MakeTable(crc64.ECMA))
 	size, err := io.Copy(hash, state)
 	if err != nil {
 		return &damage.Error{Path: statePath, Cause: err}
 	}
+
 	if size != meta.Size || !bytes.Equal(hash.Sum(nil), meta.CRC) {
 		return damage.Errorf(statePath, "it does not match the size and checksum in %s", snapshotMetaFile)
 	}

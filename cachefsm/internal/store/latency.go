@@ -74,14 +74,17 @@ func (st *Store) RunProbe(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+
 		start := max(time.Since(st.opened), 1)
 		st.probeStart.Store(int64(start))
 		err := st.syncProbeFile()
 		st.probeStart.Store(0)
+
 		st.probeLatency.Store(int64(time.Since(st.opened) - start))
 		if err != nil { // the file holds no state; a failed raft write stops the group
 			st.o.Log.Debug("disk probe failed", "err", err)
 		}
+
 		if done != nil {
 			close(done)
 		}

@@ -23,6 +23,7 @@ func Open(o Options) (*Store, error) {
 	if o.BeforeWrite == nil {
 		o.BeforeWrite = func() error { return nil }
 	}
+
 	store := &Store{o: o, failed: make(chan struct{}), opened: time.Now(), probeNow: make(chan chan struct{})}
 	store.FirstNeededIndex = func() uint64 { return math.MaxUint64 }
 	store.CommitNeedsFollower = func() bool { return false }
@@ -32,9 +33,11 @@ func Open(o Options) (*Store, error) {
 	} else if err := store.openFiles(o.Dir); err != nil {
 		return nil, errors.Join(err, store.Close())
 	}
+
 	if o.Wrap != nil {
 		o.Wrap(&store.Backends)
 	}
+
 	all, err := store.Snapshots.List()
 	if len(all) > 0 {
 		store.latestSnapshot.Store(all[0])
@@ -52,14 +55,17 @@ func (st *Store) openFiles(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
+
 	snapshot, err := checkSnapshots(filepath.Join(dir, "snapshots"), !st.o.Lazy)
 	if err != nil {
 		return err
 	}
+
 	st.StableStore, err = st.openBolt(filepath.Join(dir, "term.db"))
 	if err != nil {
 		return err
 	}
+
 	logs, err := st.openBolt(filepath.Join(dir, "log.db"))
 	if err == nil {
 		err = logs.checkEntries(snapshot, st.o.Lazy)
@@ -67,10 +73,12 @@ func (st *Store) openFiles(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	st.LogStore = logs
 	if err := st.removePartialSnapshots(""); err != nil {
 		return err
 	}
+
 	st.Snapshots, err = OpenSnapshots(dir, st.o.RaftLog, st.Fail)
 	if err != nil {
 		return err
@@ -101,6 +109,7 @@ func (st *Store) repairAfterCrash() error {
 	if err != nil {
 		return err
 	}
+
 	if last > 0 { // the node may have crashed after installing a snapshot, before discarding the old log
 		if !st.IsMonotonic() {
 			return nil
@@ -111,6 +120,7 @@ func (st *Store) repairAfterCrash() error {
 		}
 		return st.LogStore.DeleteRange(first, last)
 	}
+
 	// If a bootstrap crashed between storing term 1 and the first entry, reset the term so that it can be retried. No
 	// votes are cast in term 1.
 	term, err := st.GetUint64(keyTerm)
@@ -149,6 +159,7 @@ func (st *Store) openBolt(path string) (*checkedStore, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	b, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{
 		Timeout:      time.Second, // fail instead of waiting if another process has the file open
 		FreelistType: bbolt.FreelistMapType,
@@ -158,6 +169,7 @@ func (st *Store) openBolt(path string) (*checkedStore, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
+
 	s := &checkedStore{store: b, path: path, fail: st.Fail}
 	st.files = append(st.files, s)
 	return s, nil

@@ -92,6 +92,7 @@ func (st *Store) Fail(action string, err error) error {
 	if err == nil || !st.raftStarted.Load() || st.shuttingDown.Load() {
 		return err
 	}
+
 	st.once.Do(func() {
 		st.err = fmt.Errorf("%s: %w", action, err)
 		close(st.failed)

@@ -24,6 +24,7 @@ func NewVoter(t *testing.T, reply func(n int64) string) *Voter {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	v := &Voter{Addr: l.Addr().String(), Tickets: make(chan []byte, 1000), reply: reply}
 	done := make(chan struct{})
 	t.Cleanup(func() { l.Close(); <-done })
@@ -47,10 +48,12 @@ func (v *Voter) serve(c net.Conn) {
 	if _, err := io.ReadFull(c, header[:]); err != nil || header[0] != 'T' {
 		return
 	}
+
 	payload := make([]byte, binary.BigEndian.Uint16(header[1:]))
 	if _, err := io.ReadFull(c, payload); err != nil {
 		return
 	}
+
 	text := v.reply(v.Requests.Add(1))
 	v.Tickets <- payload
 	if text != "" {

@@ -22,17 +22,20 @@ func (r *daemonRunner) handleRunningCopy(g *guardianProcess, now clock.Reading) 
 	if identity == proc.Absent || identity == proc.Unrelated || proc.IsDescendant(p, g.self) {
 		return false
 	}
+
 	if identity != proc.Confirmed {
 		g.sendLog(r.spec.Name, fmt.Sprintf("not starting the daemon: %s names process %d, which may be a running copy but cannot be adopted; "+
 			"stop that process, or remove the file if it is stale", r.spec.Pidfile, p.PID), true)
 		r.backOff(g, now, "may already be running")
 		return true
 	}
+
 	fd, err := p.OpenPidfd()
 	if err != nil {
 		r.backOff(g, now, "cannot adopt running copy: "+err.Error())
 		return true
 	}
+
 	r.track(g, p)
 	r.starts++
 	r.child = nil

@@ -23,6 +23,7 @@ func commandArgv(line string, find func(name string) string) (path string, args 
 	if len(words) > 0 {
 		program = find(words[0]) // empty for a builtin, an assignment, or a typo that the shell will report
 	}
+
 	if program == "" {
 		return "/bin/sh", []string{"sh", "-c", line}
 	}
@@ -42,12 +43,14 @@ func lookPath(name, path string) string {
 		info, err := os.Stat(file)
 		return err == nil && info.Mode().IsRegular() && info.Mode()&0o111 != 0
 	}
+
 	if strings.Contains(name, "/") {
 		if isExecutable(name) {
 			return name
 		}
 		return ""
 	}
+
 	for _, dir := range filepath.SplitList(path) {
 		if file := filepath.Join(dir, name); dir != "" && isExecutable(file) {
 			return file

@@ -29,6 +29,7 @@ func (g *guardianProcess) readControl() {
 			g.out = sendQueue{} // the node is dead; discard queued messages
 			return
 		}
+
 		g.in.Buf = append(g.in.Buf, g.buf[:n]...)
 		for {
 			m, ok, err := g.in.Next()
@@ -129,10 +130,12 @@ func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 	if spec.Legion != "" {
 		g.env = append(g.env, protocol.EnvLegion+"="+spec.Legion, fmt.Sprintf("%s=%d", protocol.EnvEpoch, spec.Epoch))
 	}
+
 	g.namespace.mode, _ = spec.Isolation() // the node has already rejected conflicting settings
 	for i, d := range spec.Daemons {
 		g.daemons = append(g.daemons, newDaemonRunner(i, d))
 	}
+
 	g.hooks = hookSequence{commands: spec.LordHooks, label: "lord hook", timeout: spec.HookTimeout}
 	g.program.pending = spec.Program.Path != ""
 	g.phase = phaseLordHooks
@@ -157,11 +160,13 @@ func (g *guardianProcess) finishShutdown() {
 	if g.result.Undone && g.assignment.StateFile != "" {
 		os.Remove(g.assignment.StateFile) // Sweep handles a leftover file
 	}
+
 	if !g.eof {
 		g.reportChanges()
 		g.out.push(&protocol.Message{Kind: protocol.KindDown, Result: g.result})
 		return
 	}
+
 	g.phase = phaseExit
 	spec := &g.assignment.Spec
 	if g.result.Undone && len(spec.Ticket) > 0 && !g.noTicket {

@@ -79,6 +79,7 @@ func (r *daemonRunner) step(g *guardianProcess, now clock.Reading) {
 	if r.restartRequested {
 		r.beginRestart(g, now)
 	}
+
 	switch r.state {
 	case protocol.Stopping, protocol.Stopped:
 		r.stepRestarting(g, now)
@@ -128,6 +129,7 @@ func (r *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 	case !ready:
 		return
 	}
+
 	if r.starts > 0 && g.killTagged(r.tag()) > 0 {
 		r.until = now.Boot + killRetryInterval
 		return
@@ -139,11 +141,13 @@ func (r *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 		r.backOff(g, now, "cannot clear stale pidfile")
 		return
 	}
+
 	process, err := g.spawn(r.spec.Command, r.spec.ProcAttr, r.tag(), r.spec.Name, false)
 	if err != nil {
 		r.backOff(g, now, err.Error())
 		return
 	}
+
 	r.starts++
 	r.child = process
 	r.pid = process.pid
@@ -181,15 +185,18 @@ func (r *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
 	if err != nil || (r.child != nil && r.child.pid == pid && !r.child.execFinished()) {
 		return false
 	}
+
 	p, err := proc.Stat(pid)
 	r.external.Refresh()
 	if err != nil || p.IsZombie() || (!proc.IsDescendant(p, g.self) && !r.external.Contains(p)) {
 		return false
 	}
+
 	fd, err := p.OpenPidfd()
 	if err != nil {
 		return false
 	}
+
 	r.closePidfd()
 	r.pid = pid
 	r.pidfd = fd
@@ -198,6 +205,7 @@ func (r *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
 	} else if !slices.Contains(r.sessions, p.Session) {
 		r.sessions = append(r.sessions, p.Session)
 	}
+
 	r.changed = true
 	return true
 }
@@ -213,6 +221,7 @@ func (r *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
 		g.sendLog(r.spec.Name, "pidfile: "+err.Error(), true)
 		return false
 	}
+
 	if p, err := proc.Stat(pid); pid > 0 && err == nil && !p.IsZombie() {
 		if proc.IsDescendant(p, g.self) {
 			p.Signal(unix.SIGKILL) // the process may have exited
@@ -220,6 +229,7 @@ func (r *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
 		}
 		g.sendLog(r.spec.Name, "stale pidfile names process "+strconv.Itoa(pid)+", which this guardian did not start; not signaling it", true)
 	}
+
 	if err := proc.RemovePidfile(r.spec.Pidfile, pid); err != nil {
 		g.sendLog(r.spec.Name, err.Error(), true)
 		return false
@@ -237,9 +247,11 @@ func (r *daemonRunner) onChildExit(g *guardianProcess, pid int, ws unix.WaitStat
 		g.closeBarrier(r.child)
 		r.child = nil
 	}
+
 	if pid != r.pid {
 		return
 	}
+
 	now := g.clock.Now()
 	switch {
 	case g.phase >= phaseStopping:
@@ -264,6 +276,7 @@ func (r *daemonRunner) onDaemonExit(g *guardianProcess, now clock.Reading, exitR
 	if r.pidfd >= 0 {
 		exitReason = cmp.Or(exitReason, "ended")
 	}
+
 	r.closePidfd()
 	r.pid = 0
 	switch {
@@ -312,6 +325,7 @@ func (r *daemonRunner) stop(g *guardianProcess, now clock.Reading) {
 	if r.usesPidfile() && r.state == protocol.Starting {
 		r.adoptFromPidfile(g) // prefer signaling the daemon to signaling its launcher
 	}
+
 	switch {
 	case r.pidfd >= 0:
 		unix.PidfdSendSignal(r.pidfd, r.spec.StopSignal, nil, 0) // the process may have exited
@@ -336,6 +350,7 @@ func (r *daemonRunner) stepStopping(g *guardianProcess, now clock.Reading) {
 	if r.pid == 0 || now.Boot < r.killAt {
 		return
 	}
+
 	g.killTagged(r.tag())
 	r.reportKilled(g, now)
 	r.killAt = now.Boot + killRetryInterval
@@ -367,6 +382,7 @@ func (r *daemonRunner) nextWakeup(g *guardianProcess, now clock.Reading) time.Du
 	if r.restartRequested {
 		return 0
 	}
+
 	switch r.state {
 	case protocol.Backoff, protocol.Waiting:
 		if !g.deadline.MayStart(now) {
@@ -404,11 +420,13 @@ func (g *guardianProcess) signalTagged(tag string, sig unix.Signal) int {
 			count = runner.external.Signal(sig)
 		}
 	}
+
 	for _, job := range g.jobs {
 		if job.child != nil && job.tag() == tag {
 			sessions = []int{job.child.pid}
 		}
 	}
+
 	matched := map[int]bool{}
 	for _, p := range proc.Descendants(g.self) { // parents come first
 		if !matched[p.PPID] && !slices.Contains(sessions, p.Session) && !p.HasTag(g.assignment.Token, tag, nil) {

@@ -79,6 +79,7 @@ func (p execPermit) expired(now clock.Reading) bool {
 func execHelperMain(args []string) int {
 	runtime.LockOSThread() // the nice value and the capabilities are per thread
 	syscall.CloseOnExec(controlFD)
+
 	// Have the kernel kill this process when the guardian dies. The setting is tied to the guardian's forking thread,
 	// which lives as long as the guardian. It is not inherited across fork, and is cleared when credentials change.
 	dieWithParent()
@@ -87,20 +88,24 @@ func execHelperMain(args []string) int {
 	if err != nil || n < execPermitSize || len(args) < 2 {
 		return exitTooLate
 	}
+
 	p := decodeExecPermit(b)
 	if !p.keepOOM {
 		os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.FormatInt(p.oomScoreAdj, 10)), 0) // best effort
 	}
+
 	unix.Setpriority(unix.PRIO_PROCESS, 0, int(p.nice)) // best effort
 	if args[1] == execProgram && len(args) > 3 {        // it keeps the caller's capabilities
 		return execWithPermit(p, args[2], args[3:])
 	}
+
 	if os.Getppid() == 0 { // the guardian is outside this PID namespace
 		if err := mountProc(); err != nil {
 			reportExecError("cannot mount /proc for the PID namespace; the daemon sees the host's /proc, where its PIDs differ: " +
 				err.Error() + endOfWarning)
 		}
 	}
+
 	if err := capability.ConfineThread(); err != nil { // changing between two users other than root keeps the ambient set
 		reportExecError(err.Error())
 		return exitExecFailed
@@ -109,6 +114,7 @@ func execHelperMain(args []string) int {
 		reportExecError(err.Error())
 		return exitExecFailed
 	}
+
 	dieWithParent() // changing credentials cleared the setting
 	path, words := commandArgv(args[1], func(name string) string { return lookPath(name, os.Getenv("PATH")) })
 	return execWithPermit(p, path, words)

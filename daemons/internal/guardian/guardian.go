@@ -45,17 +45,20 @@ func run() int {
 	case initProcessName:
 		return initMain(os.Args)
 	}
+
 	syscall.CloseOnExec(controlFD)
 	if domain, err := unix.GetsockoptInt(controlFD, unix.SOL_SOCKET, unix.SO_DOMAIN); err != nil || domain != unix.AF_UNIX {
 		fmt.Fprintln(os.Stderr, ProcessName+" is an internal process and can only be started by a node")
 		return 2
 	}
+
 	closeInheritedFDs()
 	g, err := newGuardianProcess(controlFD)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, ProcessName+":", err)
 		return 1
 	}
+
 	g.harden()
 	for g.phase != phaseExit {
 		g.runOnce()
@@ -70,6 +73,7 @@ func closeInheritedFDs() {
 	if err != nil {
 		return
 	}
+
 	for _, e := range entries {
 		fd, err := strconv.Atoi(e.Name())
 		if err != nil || fd <= controlFD {
@@ -149,22 +153,27 @@ func newGuardianProcess(control int) (*guardianProcess, error) {
 	if err != nil {
 		return nil, os.NewSyscallError("timerfd", err)
 	}
+
 	g.wakeFD, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
 	if err != nil {
 		return nil, os.NewSyscallError("eventfd", err)
 	}
+
 	g.devNull, err = unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, os.NewSyscallError("open "+os.DevNull, err)
 	}
+
 	if err := unix.SetNonblock(control, true); err != nil {
 		return nil, os.NewSyscallError("set nonblocking", err)
 	}
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return nil, os.NewSyscallError("become subreaper", err)
 	}
+
 	g.program.ignoreHUP = signal.Ignored(unix.SIGHUP)
 	signals := make(chan os.Signal, 16)
+
 	// Install handlers instead of ignoring these signals, because child programs would inherit SIG_IGN.
 	signal.Notify(signals, unix.SIGCHLD, unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGUSR1, unix.SIGUSR2, unix.SIGQUIT)
 	go g.forwardSignals(signals) // runs until the process exits
@@ -190,9 +199,11 @@ func (g *guardianProcess) harden() {
 		g.oomScoreAdj, _ = strconv.ParseInt(strings.TrimSpace(string(b)), 10, 32)
 		g.oomChanged = g.oomScoreAdj > -900 && os.WriteFile("/proc/self/oom_score_adj", []byte("-900"), 0) == nil
 	}
+
 	if raw, err := unix.Getpriority(unix.PRIO_PROCESS, 0); err == nil {
 		g.nice = 20 - raw // the system call returns 20-nice, from 1 to 40
 	}
+
 	if tasks, err := os.ReadDir("/proc/self/task"); err == nil && g.nice > -10 {
 		for _, task := range tasks {
 			if tid, err := strconv.Atoi(task.Name()); err == nil {
@@ -200,6 +211,7 @@ func (g *guardianProcess) harden() {
 			}
 		}
 	}
+
 	// MCL_ONFAULT locks only pages in use. Without it, the whole reserved heap would be populated.
 	unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT) // best effort; needs privileges
 	unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0)                         // must be last: it makes root the owner of /proc/self
@@ -229,17 +241,21 @@ func (g *guardianProcess) waitForEvent() {
 		}
 		fds = append(fds, p)
 	}
+
 	for _, process := range g.pendingExecs {
 		fds = append(fds, unix.PollFd{Fd: int32(process.barrier), Events: unix.POLLIN})
 	}
+
 	for _, runner := range g.daemons {
 		if runner.pidfd >= 0 {
 			fds = append(fds, unix.PollFd{Fd: int32(runner.pidfd), Events: unix.POLLIN})
 		}
 	}
+
 	for _, pipe := range g.pipes {
 		fds = append(fds, unix.PollFd{Fd: int32(pipe.fd), Events: unix.POLLIN})
 	}
+
 	g.fds = fds
 	unix.Poll(fds, -1) // EINTR is just another wakeup
 	var b [8]byte
@@ -261,6 +277,7 @@ func (g *guardianProcess) armWakeTimer(now clock.Reading) {
 		}
 		next = min(next, deadline.TimerInterval(left, last))
 	}
+
 	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(int64(max(next, time.Millisecond)))}
 	unix.TimerfdSettime(g.timerFD, 0, &spec, nil) // cannot fail with these values
 }
@@ -274,16 +291,19 @@ func (g *guardianProcess) reap() {
 		if err == unix.EINTR {
 			continue
 		}
+
 		g.childless = err == unix.ECHILD
 		if err != nil || pid == 0 {
 			return
 		}
+
 		g.namespace.onChildExit(g, pid)
 		g.hooks.onChildExit(pid, ws)
 		g.program.onChildExit(g, pid, ws)
 		for _, runner := range g.daemons {
 			runner.onChildExit(g, pid, ws)
 		}
+
 		for _, job := range g.jobs {
 			job.onChildExit(g, pid, ws)
 		}

@@ -35,24 +35,28 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 	if h.current != nil && h.exited {
 		h.finish(g)
 	}
+
 	if h.current != nil && now.Boot >= h.killAt && !h.timedOut {
 		h.timedOut = true
 		g.sendLog(h.name(), "hook timed out; killing it", true)
 		g.killTagged(hookTag)
 		signalGroup(h.current.pid, unix.SIGKILL)
 	}
+
 	for h.current == nil && h.next < len(h.commands) && (unlord || (!h.failed && g.deadline.MayStart(now))) {
 		// Without a lease, a failed hook is not retried: another node may be lord.
 		if unlord && (h.results[h.next] == protocol.ExitSuccess || (h.results[h.next] != "" && g.deadline.Forever)) {
 			h.next++
 			continue
 		}
+
 		process, err := g.spawn(h.commands[h.next], protocol.ProcAttr{}, hookTag, h.name(), unlord)
 		h.next++
 		if err != nil {
 			h.record(g, "could not start: "+err.Error())
 			continue
 		}
+
 		h.current = process
 		h.exited = false
 		h.timedOut = false
@@ -68,6 +72,7 @@ func (h *hookSequence) finish(g *guardianProcess) {
 		h.current = nil
 		return
 	}
+
 	switch {
 	case h.current.execError == execTooLate: // the hook did not run
 	case h.timedOut:
@@ -89,6 +94,7 @@ func (h *hookSequence) record(g *guardianProcess, result string) {
 		h.results[h.next-1] = result
 		g.reportUnlord()
 	}
+
 	if result != protocol.ExitSuccess {
 		h.failed = true
 		g.sendLog(fmt.Sprintf("%s %d", h.label, h.next), "failed: "+result, true)

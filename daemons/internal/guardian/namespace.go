@@ -47,6 +47,7 @@ func (g *guardianProcess) ensureNamespace() (ready bool, err error) {
 	if p.mode == protocol.IsolateOff {
 		return true, nil
 	}
+
 	if p.initPID != 0 {
 		var b [1]byte
 		if n, _, err := unix.Recvfrom(p.initSocket, b[:], unix.MSG_DONTWAIT); err == nil && n == 1 {
@@ -54,6 +55,7 @@ func (g *guardianProcess) ensureNamespace() (ready bool, err error) {
 		}
 		return p.ready, nil
 	}
+
 	err = p.initErr
 	p.initErr = nil
 	if err == nil {
@@ -62,6 +64,7 @@ func (g *guardianProcess) ensureNamespace() (ready bool, err error) {
 	if err == nil || p.mode == protocol.IsolateOn {
 		return false, err
 	}
+
 	p.mode = protocol.IsolateOff
 	g.sendLog("", "PID namespace unavailable; tracking daemons by process tree: "+err.Error(), false)
 	return true, nil
@@ -90,6 +93,7 @@ func (g *guardianProcess) createNamespace() error {
 	if err := n.setForChildren(false); err != nil { // unshare requires the guardian's own namespace
 		return err
 	}
+
 	if n.outerFD == 0 {
 		fd, err := unix.Open("/proc/thread-self/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
@@ -97,22 +101,26 @@ func (g *guardianProcess) createNamespace() error {
 		}
 		n.outerFD = fd
 	}
+
 	if err := unix.Setns(n.outerFD, unix.CLONE_NEWPID); err != nil { // no-op that proves setns is allowed; unshare could not be undone otherwise
 		return os.NewSyscallError("setns", err)
 	}
 	if err := unix.Unshare(unix.CLONE_NEWPID); err != nil {
 		return os.NewSyscallError("unshare", err)
 	}
+
 	n.inside = true
 	if err := g.forkInit(); err != nil {
 		return err
 	}
+
 	fd, err := unix.Open("/proc/thread-self/ns/pid_for_children", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		n.kill() // reap collects it later
 		n.close()
 		return os.NewSyscallError("open namespace", err)
 	}
+
 	n.innerFD = fd
 	g.cgroup.Add(n.initPID) // a failure is reported when the first daemon is added
 	return nil
@@ -126,6 +134,7 @@ func (g *guardianProcess) forkInit() error {
 		return os.NewSyscallError("socketpair", err)
 	}
 	defer unix.Close(life[1])
+
 	null := uintptr(g.devNull)
 	pid, err := syscall.ForkExec("/proc/self/exe", []string{initProcessName}, &syscall.ProcAttr{
 		Env:   []string{"GOGC=off", "GOMAXPROCS=1", proc.EnvTag + "=" + g.assignment.Token + initTag},
@@ -135,6 +144,7 @@ func (g *guardianProcess) forkInit() error {
 		unix.Close(life[0])
 		return os.NewSyscallError("fork", err)
 	}
+
 	g.namespace.initPID = pid
 	g.namespace.initSocket = life[0]
 	g.namespace.ready = false
@@ -197,8 +207,10 @@ func initMain(args []string) int {
 		errors.As(unix.Unshare(unix.CLONE_NEWPID), &errno)
 		return int(errno)
 	}
+
 	setProcessName(initProcessName)
 	unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) // cannot fail with these values
+
 	// Processes in the namespace cannot kill PID 1, except through signals for which it has a handler, as the Go
 	// runtime does. Ignoring all signals prevents that. Ignoring SIGCHLD also makes the kernel reap the orphans that
 	// init inherits.

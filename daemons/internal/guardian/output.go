@@ -52,14 +52,17 @@ func (g *guardianProcess) readOutput() {
 			read += n
 			pipe.splitLines(g.buf[:n], pipe.withTail(g.sendLine))
 		}
+
 		if open {
 			kept = append(kept, pipe)
 			continue
 		}
+
 		pipe.flushPartial(pipe.withTail(g.sendLine))
 		unix.Close(pipe.fd)
 		pipe.fd = -1
 	}
+
 	clear(g.pipes[len(kept):])
 	g.pipes = kept
 }
@@ -84,6 +87,7 @@ func (p *outputPipe) splitLines(b []byte, emit func(tag, stream string, text []b
 		if i >= 0 {
 			part = b[:i]
 		}
+
 		part = part[:min(len(part), maxLineBytes-len(p.partial))]
 		whole := len(p.partial)+len(part) == maxLineBytes
 		b = b[len(part):]
@@ -91,6 +95,7 @@ func (p *outputPipe) splitLines(b []byte, emit func(tag, stream string, text []b
 			p.partial = append(p.partial, part...)
 			return
 		}
+
 		if i >= 0 && len(part) == i {
 			b = b[1:]
 		}

@@ -23,9 +23,11 @@ func (g *guardianProcess) step(now clock.Reading) {
 		}
 		return
 	}
+
 	if g.phase < phaseDown {
 		g.checkShutdown(now)
 	}
+
 	g.stepVIPs()
 	g.stepJobs(now)
 	g.program.step(g, now)
@@ -61,9 +63,11 @@ func (g *guardianProcess) checkShutdown(now clock.Reading) {
 			g.beginShutdown(deadline.Expired, 0)
 		}
 	}
+
 	if g.eof && g.reason != deadline.NodeDied && g.reason != deadline.Expired {
 		g.beginShutdown(deadline.NodeDied, 0)
 	}
+
 	// A service manager may signal all processes of a service. The parent of a foreground program's guardian then requests
 	// the stop, and keeps renewing during it.
 	if g.gotSIGTERM.Load() && g.phase < phaseStopping && !g.program.pending {
@@ -79,10 +83,12 @@ func (g *guardianProcess) beginShutdown(reason deadline.Reason, requestedGrace t
 	if g.phase >= phaseDown {
 		return
 	}
+
 	now := g.clock.Now()
 	if requestedGrace <= 0 {
 		requestedGrace = g.assignment.Spec.Timing.StopGrace
 	}
+
 	grace := deadline.Grace(reason, g.deadline, now, requestedGrace, len(g.assignment.Spec.UnlordHooks) > 0)
 	killAt := now.Boot + grace
 	first := g.phase < phaseStopping
@@ -96,9 +102,11 @@ func (g *guardianProcess) beginShutdown(reason deadline.Reason, requestedGrace t
 			job.stop(g, now)
 		}
 	}
+
 	if first || reason != deadline.Stop {
 		g.reason = reason // a later graceful stop must not replace the reason: renewals would count again
 	}
+
 	g.noTicket = g.noTicket || reason == deadline.ProtocolError
 	g.killAt = min(g.killAt, killAt)
 	for _, runner := range g.daemons {
@@ -116,6 +124,7 @@ func (g *guardianProcess) stepLordHooks(now clock.Reading) {
 	if !g.vips.state.Ready {
 		return // hooks and daemons may bind to the floating IPs
 	}
+
 	g.started = true
 	switch done, ok := g.hooks.step(g, now, false); {
 	case !ok:
@@ -137,6 +146,7 @@ func (g *guardianProcess) stepStopping(now clock.Reading) {
 		runner.stepStopping(g, now)
 		alive = alive || runner.pid != 0
 	}
+
 	switch gone := g.childless && g.signalExternal(0) == 0; {
 	case gone && !g.vips.state.Done: // wait for the removal of the floating IPs
 	case gone:
@@ -207,6 +217,7 @@ func (g *guardianProcess) stepUnlordHooks(now clock.Reading) {
 		h.next = 0
 		h.retryAt = 0
 	}
+
 	done, _ := h.step(g, now, true)
 	g.result.Undone = h.results.Succeeded()
 	switch {
@@ -281,6 +292,7 @@ func (g *guardianProcess) nextWakeup(now clock.Reading) time.Duration {
 	case phaseFinalKill, phaseDown:
 		next = killRetryInterval
 	}
+
 	for _, job := range g.jobs {
 		next = min(next, job.nextWakeup(g, now))
 	}

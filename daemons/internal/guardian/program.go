@@ -68,9 +68,11 @@ func (p *foregroundProgram) start(g *guardianProcess) (err error) {
 	case protocol.NewForegroundGroup:
 		sys = &syscall.SysProcAttr{Foreground: true, Ctty: 0}
 	}
+
 	if p.ignoreHUP {
 		signal.Ignore(unix.SIGHUP) // the program inherits this
 	}
+
 	env := mergeEnv(spec.Env, []string{fmt.Sprintf("%s=%d", protocol.EnvEpoch, spec.Epoch), proc.EnvTag + "=" + g.assignment.Token + programTag})
 	args := append([]string{execProgram, spec.Program.Path}, spec.Program.Args...)
 	p.child, err = g.forkHelper(args, &syscall.ProcAttr{Env: env, Files: []uintptr{0, 1, 2}, Sys: sys}, spec.Program.Path, false)

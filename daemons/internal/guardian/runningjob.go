@@ -86,12 +86,14 @@ func (j *runningJob) start(g *guardianProcess, now clock.Reading) {
 	case !g.mayStartJobs(now):
 		return
 	}
+
 	before := len(g.pipes)
 	process, err := g.spawn(j.job.Command, protocol.ProcAttr{Env: j.job.Env}, j.tag(), j.job.Name, false)
 	if err != nil {
 		j.reportResult(g, protocol.JobResult{Code: -1}, "failed to start: "+err.Error())
 		return
 	}
+
 	j.child = process
 	j.startedAt = now.Boot
 	j.pipes = slices.Clone(g.pipes[before:])
@@ -158,15 +160,18 @@ func (j *runningJob) finish(g *guardianProcess, now clock.Reading) {
 		}
 		j.lingerUntil = 0
 	}
+
 	if left > 0 || (!j.scannedEmpty && !g.childless) {
 		j.scannedEmpty = left == 0
 		return
 	}
+
 	g.readOutput()
 	open := slices.ContainsFunc(j.pipes, func(pipe *outputPipe) bool { return pipe.fd >= 0 })
 	if open && g.phase < phaseStopping && now.Boot < j.startedAt+j.duration+outputDrainTimeout {
 		return
 	}
+
 	result := protocol.JobResult{Code: -1, TimedOut: j.timedOut}
 	errText := j.child.execError
 	switch {
@@ -176,6 +181,7 @@ func (j *runningJob) finish(g *guardianProcess, now clock.Reading) {
 	default:
 		result.Signal = j.status.Signal()
 	}
+
 	if j.stopping && !j.timedOut {
 		errText = protocol.JobInterrupted
 	}

@@ -32,16 +32,19 @@ func (g *guardianProcess) spawn(command string, attr protocol.ProcAttr, tag, sou
 	if err := g.namespace.setForChildren(!strings.HasPrefix(tag, hookTag) && g.namespace.initPID != 0); err != nil {
 		return nil, err
 	}
+
 	stdout, err := g.newOutputPipe(source, "stdout")
 	if err != nil {
 		return nil, err
 	}
 	defer unix.Close(stdout)
+
 	stderr, err := g.newOutputPipe(source, "stderr")
 	if err != nil {
 		return nil, err
 	}
 	defer unix.Close(stderr)
+
 	return g.forkHelper(append([]string{command}, attr.Args()...), &syscall.ProcAttr{
 		Env:   append(mergeEnv(g.env, attr.Env), proc.EnvTag+"="+g.assignment.Token+tag),
 		Files: []uintptr{uintptr(g.devNull), uintptr(stdout), uintptr(stderr)},
@@ -55,6 +58,7 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 	if err != nil {
 		return nil, os.NewSyscallError("socketpair", err)
 	}
+
 	attr.Files = append(attr.Files, uintptr(pair[1]))
 	pid, err := syscall.ForkExec("/proc/self/exe", append([]string{ExecHelperName}, args...), attr)
 	unix.Close(pair[1])
@@ -62,6 +66,7 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 		unix.Close(pair[0])
 		return nil, os.NewSyscallError("fork", err)
 	}
+
 	g.childless = false
 	process := &childProcess{pid: pid, source: source, barrier: pair[0]}
 	unix.SetNonblock(process.barrier, true) // cannot fail on a socket
@@ -69,6 +74,7 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 		g.sendLog(source, "failed to add process to cgroup; tracking by process tree: "+err.Error(), true)
 		g.cgroup = ""
 	}
+
 	g.readControl() // honor a stop request or EOF that arrived during the fork
 	now := g.clock.Now()
 	p := execPermit{since: g.deadline.Since, maxAge: -1, oomScoreAdj: g.oomScoreAdj, nice: int64(g.nice), keepOOM: !g.oomChanged}
@@ -79,11 +85,13 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 	default:
 		p.maxAge = t.Lease - t.Soft - deadline.StartMargin
 	}
+
 	if (!unlordHook && (g.eof || g.phase >= phaseStopping)) || p.expired(now) {
 		g.closeBarrier(process) // the helper reads EOF and exits
 		process.execError = execTooLate
 		return process, nil
 	}
+
 	unix.Write(process.barrier, p.encode()) // a dead helper is noticed when it is reaped
 	g.pendingExecs = append(g.pendingExecs, process)
 	g.lastFork = now.Boot
@@ -118,6 +126,7 @@ func (g *guardianProcess) readBarriers() {
 		if process.barrier < 0 {
 			continue
 		}
+
 		var b [256]byte
 		n, err := unix.Read(process.barrier, b[:])
 		switch {
@@ -135,6 +144,7 @@ func (g *guardianProcess) readBarriers() {
 		}
 		g.closeBarrier(process)
 	}
+
 	clear(g.pendingExecs[len(kept):])
 	g.pendingExecs = kept
 }

@@ -48,6 +48,7 @@ func broadcastTicket(ctx context.Context, voters []string, ticket []byte) (appli
 			}
 		})
 	}
+
 	wg.Wait()
 	return len(acks) > 0
 }
@@ -66,16 +67,19 @@ func sendTicket(ctx context.Context, addr string, ticket []byte) (reply string, 
 		return "", err
 	}
 	defer conn.Close()
+
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
 	frame := append([]byte{ticketFrameType}, binary.BigEndian.AppendUint16(nil, uint16(len(ticket)))...)
 	if _, err := conn.Write(append(frame, ticket...)); err != nil {
 		return "", fmt.Errorf("send ticket: %w", errors.Join(err, ctx.Err()))
 	}
+
 	var header [2]byte
 	if _, err := io.ReadFull(conn, header[:]); err != nil {
 		return "", fmt.Errorf("read ticket reply: %w", errors.Join(err, ctx.Err()))
 	}
+
 	text := make([]byte, binary.BigEndian.Uint16(header[:]))
 	if _, err := io.ReadFull(conn, text); err != nil {
 		return "", fmt.Errorf("read ticket reply: %w", errors.Join(err, ctx.Err()))

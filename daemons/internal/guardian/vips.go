@@ -48,11 +48,13 @@ func (g *guardianProcess) stepVIPs() {
 	if v.keeper == nil {
 		return
 	}
+
 	var events []vip.Event
 	v.state, events = v.keeper.Poll()
 	for _, e := range events {
 		g.sendLog("legion-vip", e.Text, e.Warn)
 	}
+
 	if v.state.Failed && g.phase < phaseStopping {
 		g.result.HookFailed = true
 		g.beginShutdown(deadline.HookFailed, 0)

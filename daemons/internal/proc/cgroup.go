@@ -26,14 +26,17 @@ func NewCgroup(name string) (Cgroup, error) {
 	if err != nil {
 		return "", err
 	}
+
 	own, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
 		return "", err
 	}
+
 	parent := findOwnCgroup(string(mounts), string(own))
 	if parent == "" {
 		return "", errors.New("daemons: cgroup v2 is not available")
 	}
+
 	dir := filepath.Join(parent, CgroupPrefix+name)
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return "", err
@@ -77,9 +80,11 @@ func findOwnCgroup(mountinfo, cgroup string) string {
 			found = true
 		}
 	}
+
 	if !found {
 		return ""
 	}
+
 	for line := range strings.Lines(mountinfo) {
 		front, back, ok := strings.Cut(line, " - ")
 		fields := strings.Fields(front)
@@ -129,6 +134,7 @@ func (c Cgroup) Processes() []Process {
 	if c == "" {
 		return nil
 	}
+
 	var out []Process
 	filepath.WalkDir(string(c), func(path string, _ os.DirEntry, err error) error { // errors are skipped below
 		if err != nil || filepath.Base(path) != "cgroup.procs" {
@@ -152,21 +158,25 @@ func (c Cgroup) Remove() error {
 	if c == "" {
 		return nil
 	}
+
 	entries, err := os.ReadDir(string(c))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
+
 	for _, e := range entries {
 		if e.IsDir() {
 			err = errors.Join(err, Cgroup(filepath.Join(string(c), e.Name())).Remove())
 		}
 	}
+
 	// Newer kernels remove a dead process from its cgroup shortly after they report its exit, so retry on EBUSY.
 	removed := os.Remove(string(c))
 	for tries := 0; errors.Is(removed, unix.EBUSY) && tries < 50; tries++ {
 		time.Sleep(2 * time.Millisecond)
 		removed = os.Remove(string(c))
 	}
+
 	if err := errors.Join(err, removed); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("remove cgroup: %w", err)
 	}

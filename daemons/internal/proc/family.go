@@ -46,11 +46,13 @@ func (f *Family) Refresh() {
 	if len(f.members) < before && f.session != 0 {
 		f.addSession()
 	}
+
 	for _, m := range slices.Clone(f.members) {
 		for _, p := range Descendants(m.PID) {
 			f.add(p)
 		}
 	}
+
 	if f.IsEmpty() {
 		f.session = 0
 	}

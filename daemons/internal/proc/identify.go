@@ -61,18 +61,22 @@ func Identify(pidfile, command, dir, guardianName string) (Process, Identity) {
 	if err != nil {
 		return Process{}, Absent
 	}
+
 	file, err := os.Lstat(pidfile) // after the read, so a file that is being replaced is never judged too old
 	if err != nil {
 		return Process{}, Absent
 	}
+
 	p, err := Stat(pid)
 	if err != nil || p.IsZombie() {
 		return Process{}, Absent
 	}
+
 	args := arguments(pid)
 	if self, err := Stat(os.Getpid()); err != nil || pid == self.PID || IsDescendant(self, pid) {
 		return p, Unrelated
 	}
+
 	written := file.ModTime()
 	owner := file.Sys().(*syscall.Stat_t).Uid
 	parent, _ := Stat(p.PPID) // a parent outside the PID namespace has session 0
@@ -162,23 +166,28 @@ func commandWords(command, dir string) []string {
 	if len(words) == 0 {
 		return nil
 	}
+
 	script := words[0]
 	if isInterpreter(script) && len(words) > 1 {
 		script = words[1]
 	} else if path, err := exec.LookPath(script); err == nil {
 		script = path
 	}
+
 	if !filepath.IsAbs(script) {
 		script = filepath.Join(dir, script)
 	}
+
 	f, err := os.OpenFile(script, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return words
 	}
 	defer f.Close()
+
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() || info.Size() > maxScriptSize {
 		return words
 	}
+
 	b, _ := io.ReadAll(io.LimitReader(f, maxScriptSize)) // a partial script is still evidence
 	if slices.Contains(b, 0) {
 		return words // a compiled program

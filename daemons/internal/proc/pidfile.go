@@ -22,14 +22,17 @@ func ReadPidfile(path string) (pid int, err error) {
 		return 0, err
 	}
 	defer f.Close()
+
 	b, err := io.ReadAll(io.LimitReader(f, 64))
 	if err != nil {
 		return 0, err
 	}
+
 	words := strings.Fields(string(b))
 	if len(words) == 0 {
 		return 0, ErrNotPidfile
 	}
+
 	pid, err = strconv.Atoi(words[0])
 	if err != nil || pid <= 1 {
 		return 0, ErrNotPidfile
@@ -60,14 +63,17 @@ func RemovePidfile(path string, pid int) error {
 		return fmt.Errorf("remove pidfile: %w", err)
 	}
 	defer f.Close()
+
 	opened, err := f.Stat()
 	if err != nil {
 		return fmt.Errorf("remove pidfile: %w", err)
 	}
+
 	current, err := os.Lstat(path)
 	if err != nil {
 		return fmt.Errorf("remove pidfile: %w", err)
 	}
+
 	if now, err := ReadPidfile(path); !os.SameFile(opened, current) || (err == nil && now != pid) {
 		return fmt.Errorf("remove pidfile: %w", ErrNotPidfile)
 	}

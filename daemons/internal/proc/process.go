@@ -58,10 +58,12 @@ func List() ([]Process, error) {
 		return nil, err
 	}
 	defer dir.Close()
+
 	names, err := dir.Readdirnames(-1)
 	if err != nil {
 		return nil, err
 	}
+
 	var all []Process
 	for _, name := range names {
 		pid, err := strconv.Atoi(name)
@@ -86,6 +88,7 @@ func Children(pid int) []int {
 	if err != nil {
 		return nil
 	}
+
 	var out []int
 	for _, task := range tasks {
 		b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/task/" + task.Name() + "/children")
@@ -169,6 +172,7 @@ func (p Process) OpenPidfd() (fd int, err error) {
 	if err != nil {
 		return -1, err
 	}
+
 	now, err := Stat(p.PID)
 	if err == nil && now.StartTime != p.StartTime {
 		err = unix.ESRCH

@@ -54,6 +54,7 @@ func (p Process) HasTag(token, tag string, users []uint32) bool {
 		}
 		return bytes.Contains(b, []byte(name+token+tag))
 	}
+
 	b, _ = os.ReadFile(dir + "/limits") // an exited process has no tag
 	_, rest, _ := strings.Cut(string(b), "\nMax realtime timeout ")
 	soft, _, _ := strings.Cut(strings.TrimSpace(rest), " ")

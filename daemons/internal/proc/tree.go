@@ -81,6 +81,7 @@ func (t *Tree) killAllOnThisThread() {
 		return // the guardian has exited; KillUntilEmpty finds the rest
 	}
 	defer unix.Close(fd)
+
 	unix.PidfdSendSignal(fd, unix.SIGSTOP, nil, 0) // the process may have exited
 	t.Cgroup.Kill()                                // the tree walk below is the fallback
 	for range 50 {
@@ -114,23 +115,28 @@ func (t *Tree) find() ([]Process, error) {
 	for _, p := range t.Cgroup.Processes() {
 		inTree[p.PID] = true
 	}
+
 	for _, p := range Descendants(self) {
 		if slices.Contains(t.Sessions, p.Session) || (t.OnlyChild && p.PPID == self && p.StartTime >= t.StartTime) {
 			inTree[p.PID] = true
 		}
 	}
+
 	for _, p := range readAdopted(t.Adopted) {
 		inTree[p.PID] = true
 	}
+
 	all, err := List()
 	if err != nil {
 		return nil, err
 	}
+
 	for _, p := range all {
 		if p.HasTag(t.Token, "", t.Users) {
 			inTree[p.PID] = true
 		}
 	}
+
 	for grown := true; grown; {
 		grown = false
 		for _, p := range all {
@@ -140,6 +146,7 @@ func (t *Tree) find() ([]Process, error) {
 			}
 		}
 	}
+
 	delete(inTree, self)
 	return slices.DeleteFunc(all, func(p Process) bool { return !inTree[p.PID] || p.IsZombie() }), nil
 }
@@ -168,6 +175,7 @@ func (t *Tree) KillUntilEmpty(ctx context.Context, log *slog.Logger) error {
 			empty++
 			continue
 		}
+
 		empty = 0
 		if time.Now().After(nextLog) {
 			nextLog = time.Now().Add(5 * time.Second)
@@ -177,6 +185,7 @@ func (t *Tree) KillUntilEmpty(ctx context.Context, log *slog.Logger) error {
 				log.Error("process is still alive after SIGKILL", "pid", found[0].PID, "state", string(rune(found[0].State)))
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -184,6 +193,7 @@ func (t *Tree) KillUntilEmpty(ctx context.Context, log *slog.Logger) error {
 		}
 		pause = min(2*pause, 50*time.Millisecond)
 	}
+
 	t.reapOrphans()
 	return nil
 }
@@ -216,16 +226,19 @@ func (t *Tree) AwaitGuardian(ctx context.Context, stateFilePath string, timeout 
 		return nil // the guardian has already exited
 	}
 	defer unix.Close(fd)
+
 	for end := time.Now().Add(timeout); ; {
 		_, statErr := os.Stat(stateFilePath)
 		if !IsAlive(t.PID, t.StartTime) || errors.Is(statErr, os.ErrNotExist) {
 			return nil
 		}
+
 		p, err := Stat(t.PID)
 		if (err == nil && (p.State == 'T' || p.State == 't')) || time.Now().After(end) {
 			log.Warn("killing guardian left by the previous run", "pid", t.PID)
 			t.KillAll()
 		}
+
 		fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
 		unix.Poll(fds, 20) // the loop checks again
 		if ctx.Err() != nil {

@@ -32,6 +32,7 @@ func processUsage(pid int) (resident int64, cpu time.Duration) {
 		n, _ := strconv.ParseInt(string(pages[1]), 10, 64)
 		resident = n * int64(os.Getpagesize())
 	}
+
 	stat, _ := os.ReadFile(dir + "/stat")
 	const first, last = 11, 14 // utime, stime, cutime and cstime, counted from the field after the command name
 	if times := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]); len(times) > last {

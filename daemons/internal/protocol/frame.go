@@ -186,14 +186,17 @@ func (a *Assignment) Transcode(c *Codec) {
 	c.Uint64(&spec.Epoch)
 	c.Text(&spec.Node)
 	c.Uint64(&spec.Incarnation)
+
 	n := c.length(len(spec.Daemons))
 	if n > MaxDaemons {
 		c.fail()
 		n = 0
 	}
+
 	if c.Decoding {
 		spec.Daemons = make([]Daemon, n)
 	}
+
 	for i := range spec.Daemons {
 		d := &spec.Daemons[i]
 		c.Text(&d.Name)
@@ -207,6 +210,7 @@ func (a *Assignment) Transcode(c *Codec) {
 		d.Isolate = Isolation(isolate)
 		d.ProcAttr.transcode(c)
 	}
+
 	c.Texts(&spec.LordHooks)
 	c.Texts(&spec.UnlordHooks)
 	c.duration(&spec.HookTimeout)
@@ -216,6 +220,7 @@ func (a *Assignment) Transcode(c *Codec) {
 	} {
 		c.duration(t)
 	}
+
 	c.ClockReading(&spec.Since)
 	c.bool(&spec.Forever)
 	ticket := string(spec.Ticket)
@@ -386,12 +391,14 @@ func parseMessage(b []byte) (Message, error) {
 	if len(b) < 2 || b[0] != Version {
 		return Message{}, errMalformedFrame
 	}
+
 	m := Message{Kind: Kind(b[1])}
 	c := Codec{Buf: b[2:], Decoding: true}
 	m.Transcode(&c)
 	if c.Err == nil && len(c.Buf) > 0 {
 		c.fail()
 	}
+
 	if c.Err != nil {
 		return Message{}, c.Err
 	}
@@ -406,13 +413,16 @@ func (f *FrameParser) Next() (m Message, ok bool, err error) {
 	if len(f.Buf) < frameHeaderSize {
 		return m, false, nil
 	}
+
 	size := binary.BigEndian.Uint32(f.Buf)
 	if size > MaxFrameSize {
 		return m, false, errMalformedFrame
 	}
+
 	if len(f.Buf) < frameHeaderSize+int(size) {
 		return m, false, nil
 	}
+
 	m, err = parseMessage(f.Buf[frameHeaderSize : frameHeaderSize+int(size)])
 	f.Buf = f.Buf[frameHeaderSize+int(size):]
 	if len(f.Buf) == 0 {

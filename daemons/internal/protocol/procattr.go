@@ -46,6 +46,7 @@ func (a *ProcAttr) parseCredential(text string) error {
 	if text == "" {
 		return nil
 	}
+
 	var ids []uint32
 	for id := range strings.SplitSeq(text, ":") {
 		n, err := strconv.ParseUint(id, 10, 32)
@@ -54,6 +55,7 @@ func (a *ProcAttr) parseCredential(text string) error {
 		}
 		ids = append(ids, uint32(n))
 	}
+
 	if len(ids) < 2 {
 		return errBadCredential
 	}
@@ -71,19 +73,23 @@ func ApplyProcAttr(args []string) error {
 	if len(args) != 2 || attr.parseCredential(args[1]) != nil {
 		return errBadCredential
 	}
+
 	attr.Dir = args[0]
 	if attr.Dir != "" {
 		if err := os.Chdir(attr.Dir); err != nil {
 			return err
 		}
 	}
+
 	if attr.Credential == nil {
 		return nil
 	}
+
 	groups := make([]int, len(attr.Credential.Groups))
 	for i, id := range attr.Credential.Groups {
 		groups[i] = int(id)
 	}
+
 	for _, err := range []error{syscall.Setgroups(groups), syscall.Setgid(int(attr.Credential.Gid)), syscall.Setuid(int(attr.Credential.Uid))} {
 		if err != nil {
 			return fmt.Errorf("become user %d: %w", attr.Credential.Uid, err)

@@ -99,6 +99,7 @@ func (s *Spec) Isolation() (Isolation, error) {
 		on = on || d.Isolate == IsolateOn
 		off = off || d.Isolate == IsolateOff || d.Pidfile != ""
 	}
+
 	switch {
 	case on && off:
 		return IsolateOff, errors.New("one daemon requires a PID namespace, but a daemon under the same guardian has a pidfile or disables it")

@@ -24,6 +24,7 @@ func main() {
 	if len(os.Args) < 3 {
 		exitOnError(fmt.Errorf("usage: beatd BOARD KIND [N]; got %q", os.Args))
 	}
+
 	board, err := heartbeat.Open(os.Args[1])
 	exitOnError(err)
 	epoch, err := strconv.ParseUint(os.Getenv("COHORT_EPOCH"), 10, 64)
@@ -32,6 +33,7 @@ func main() {
 	if len(os.Args) > 3 {
 		last = os.Args[3]
 	}
+
 	every := time.Millisecond
 	kind := os.Args[2]
 	switch kind {
@@ -73,6 +75,7 @@ func main() {
 	case "+orphan", "+orphan-pipe":
 		ignoreSignals()
 	}
+
 	recorder, err := board.NewRecorder(epoch, kind)
 	exitOnError(err)
 	for {

@@ -99,15 +99,18 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 	case !scope.BeforeHandler():
 		return nil, errors.New("this chain runs too late to refuse a request; use a route rule")
 	}
+
 	set, err := s.open(opts["jwks"])
 	if err != nil {
 		return nil, fmt.Errorf("key set %s: %w", redact.URL(opts["jwks"]), err)
 	}
+
 	v := &verifier{
 		set:      set,
 		expected: josejwt.Expected{Issuer: opts["iss"], AnyAudience: josejwt.Audience{opts["aud"]}},
 		cache:    newTokenCache(),
 	}
+
 	header := scope.ParseIdentifier("${HTTP_AUTHORIZATION}")
 	return func(r *router.Request) router.Verdict {
 		keys, _ := set.current()
@@ -118,6 +121,7 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 				Err:        errors.New("jwt: no key set"),
 			})
 		}
+
 		claims, err := v.claims(header.Expand(r), keys)
 		if err = errors.Join(err, header.Check(r)); err != nil { // the application must read the token that was verified
 			r.Logger().Debug("rejected bearer token", "reason", err)
@@ -309,6 +313,7 @@ func (s *Service) Run(ctx context.Context, ready func()) error {
 				set.refresh(ctx)
 			}
 		}
+
 		ready()
 		select {
 		case <-time.After(retryInterval):
@@ -385,14 +390,17 @@ func fetch(ctx context.Context, location string) ([]jose.JSONWebKey, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	resp, err := client.Do(req)
 	if err != nil {
 		return nil, err
 	}
 	defer resp.Body.Close()
+
 	if resp.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("server responded with status %d", resp.StatusCode)
 	}
+
 	text, err := io.ReadAll(http.MaxBytesReader(nil, resp.Body, maxKeySetBytes))
 	if err != nil {
 		return nil, err

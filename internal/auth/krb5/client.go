@@ -76,11 +76,13 @@ func New(principal, path string) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read Kerberos configuration: %w", err)
 	}
+
 	conf, err := config.NewFromString(string(text))
 	var skipped config.UnsupportedDirective
 	if err != nil && !errors.As(err, &skipped) {
 		return nil, fmt.Errorf("%s: %w", confPath, err)
 	}
+
 	name, realm, _ := strings.Cut(principal, "@")
 	c := &Client{
 		name:    name,
@@ -92,6 +94,7 @@ func New(principal, path string) (*Client, error) {
 	if c.name == "" || c.realm == "" {
 		return nil, fmt.Errorf("principal %q is not of the form NAME@REALM, and %s has no default_realm", principal, confPath)
 	}
+
 	conf.LibDefaults.DefaultTGSEnctypeIDs = enctypes
 	conf.LibDefaults.RenewLifetime = 0
 	conf.LibDefaults.Forwardable = false
@@ -112,6 +115,7 @@ func readKeytab(path string) *router.WatchedFile[*keytab.Keytab] {
 			return nil, fmt.Errorf("keytab %s is world-readable or world-writable, so any local user can log in with it; "+
 				"run chmod o-rw %s", path, path)
 		}
+
 		k = keytab.New()
 		if k.Unmarshal(text) != nil { // drop the library's error, which contains key material
 			return nil, fmt.Errorf("%s is not a valid keytab", path)
@@ -133,6 +137,7 @@ func (c *Client) credentials() (*credentials.Credentials, []int32, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	creds := credentials.New(c.name, c.realm).WithKeytab(keys)
 	var etypes []int32
 	for _, t := range enctypes {
@@ -140,6 +145,7 @@ func (c *Client) credentials() (*credentials.Credentials, []int32, error) {
 			etypes = append(etypes, t)
 		}
 	}
+
 	if len(etypes) == 0 {
 		return nil, nil, fmt.Errorf("keytab has no AES key for %s@%s", c.name, c.realm)
 	}
@@ -156,17 +162,21 @@ func (c *Client) serviceTicket(ctx context.Context, service string) (t ticket, e
 	if time.Until(t.expires) > renewBefore {
 		return t, nil
 	}
+
 	creds, etypes, err := c.credentials()
 	if err != nil {
 		return t, err
 	}
+
 	tgt, err := c.requestTGT(ctx, creds, etypes)
 	if err != nil {
 		return t, fmt.Errorf("log in to the KDC as %s@%s: %w", c.name, c.realm, err)
 	}
+
 	if t, err = c.requestServiceTicket(ctx, creds, tgt, service); err != nil {
 		return t, fmt.Errorf("request a ticket for %s from the KDC: %w", service, err)
 	}
+
 	c.mu.Lock()
 	c.tickets[service] = t
 	c.mu.Unlock()
@@ -187,32 +197,39 @@ func (c *Client) requestTGT(ctx context.Context, creds *credentials.Credentials,
 	if err != nil {
 		return t, err
 	}
+
 	req.ReqBody.EType = etypes
 	key, version, err := creds.Keytab().GetEncryptionKey(creds.CName(), c.realm, 0, etypes[0])
 	if err != nil {
 		return t, err
 	}
+
 	now, err := types.GetPAEncTSEncAsnMarshalled()
 	if err != nil {
 		return t, err
 	}
+
 	sealed, err := crypto.GetEncryptedData(now, key, keyusage.AS_REQ_PA_ENC_TIMESTAMP, version)
 	if err != nil {
 		return t, err
 	}
+
 	proof, err := sealed.Marshal()
 	if err != nil {
 		return t, err
 	}
+
 	req.PAData = types.PADataSequence{{PADataType: patype.PA_ENC_TIMESTAMP, PADataValue: proof}}
 	text, err := req.Marshal()
 	if err != nil {
 		return t, err
 	}
+
 	var rep messages.ASRep
 	if err := c.exchange(ctx, text, &rep); err != nil {
 		return t, err
 	}
+
 	if _, err := rep.Verify(c.conf, creds, req); err != nil {
 		return t, err
 	}
@@ -226,14 +243,17 @@ func (c *Client) requestServiceTicket(ctx context.Context, creds *credentials.Cr
 	if err != nil {
 		return t, err
 	}
+
 	text, err := req.Marshal()
 	if err != nil {
 		return t, err
 	}
+
 	var rep messages.TGSRep
 	if err := c.exchange(ctx, text, &rep); err != nil {
 		return t, err
 	}
+
 	if err := rep.DecryptEncPart(tgt.key); err != nil {
 		return t, err
 	}
@@ -252,6 +272,7 @@ func (c *Client) exchange(ctx context.Context, request []byte, reply interface{ 
 	if err != nil {
 		return err
 	}
+
 	var failures []error
 	for i, address := range addresses {
 		text, err := sendToKDC(ctx, address, len(addresses)-i, request)
@@ -271,12 +292,14 @@ func (c *Client) kdcAddresses(ctx context.Context) (all []string, err error) {
 			all = append(all, r.KDC...)
 		}
 	}
+
 	if len(all) > 0 || !c.conf.LibDefaults.DNSLookupKDC {
 		if len(all) == 0 {
 			err = fmt.Errorf("krb5.conf has no kdc for the realm %s", c.realm)
 		}
 		return all, err
 	}
+
 	_, found, err := net.DefaultResolver.LookupSRV(ctx, "kerberos", "tcp", c.realm)
 	for _, s := range found {
 		all = append(all, net.JoinHostPort(strings.TrimSuffix(s.Target, "."), fmt.Sprint(s.Port)))
@@ -292,6 +315,7 @@ func sendToKDC(ctx context.Context, address string, left int, request []byte) ([
 		ctx, cancel = context.WithTimeout(ctx, time.Until(end)/time.Duration(left))
 		defer cancel()
 	}
+
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -299,17 +323,21 @@ func sendToKDC(ctx context.Context, address string, left int, request []byte) ([
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	if _, err := conn.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(request))), request...)); err != nil {
 		return nil, cmp.Or(ctx.Err(), err)
 	}
+
 	r := bufio.NewReader(conn)
 	var length uint32
 	if err := binary.Read(r, binary.BigEndian, &length); err != nil {
 		return nil, cmp.Or(ctx.Err(), err)
 	}
+
 	if length > maxReplyBytes {
 		return nil, fmt.Errorf("KDC reply is too large (%d bytes)", length)
 	}
+
 	var reply bytes.Buffer
 	if _, err := io.CopyN(&reply, r, int64(length)); err != nil {
 		return nil, cmp.Or(ctx.Err(), err)

@@ -35,11 +35,13 @@ func (c *Client) Login(ctx context.Context, service string, do func(*SecContext)
 	if err != nil {
 		return err
 	}
+
 	s := &SecContext{ticket: t}
 	s.authenticator, err = types.NewAuthenticator(c.realm, types.NewPrincipalName(nameType, c.name))
 	if err != nil {
 		return err
 	}
+
 	if err = do(s); err == nil && !s.done {
 		err = errors.New("server accepted the bind without completing mutual authentication")
 	}
@@ -86,15 +88,18 @@ func (c *SecContext) apReqToken() ([]byte, error) {
 	sum = append(sum, make([]byte, 16)...) // no channel bindings
 	sum = binary.LittleEndian.AppendUint32(sum, gssapi.ContextFlagMutual|gssapi.ContextFlagInteg)
 	c.authenticator.Cksum = types.Checksum{CksumType: chksumtype.GSSAPI, Checksum: sum}
+
 	req, err := messages.NewAPReq(c.ticket.Ticket, c.ticket.key, c.authenticator)
 	if err != nil {
 		return nil, err
 	}
+
 	types.SetFlag(&req.APOptions, flags.APOptionMutualRequired)
 	text, err := req.Marshal()
 	if err != nil {
 		return nil, err
 	}
+
 	var b cryptobyte.Builder
 	b.AddASN1(gssTokenTag, func(b *cryptobyte.Builder) {
 		b.AddBytes(krb5OID)
@@ -115,21 +120,26 @@ func (c *SecContext) verifyAPRep(input []byte) error {
 		!inner.ReadUint16(&kind) || kind != tokenIDAPRep {
 		return errors.New("mutual authentication failed: server sent no AP-REP")
 	}
+
 	var rep messages.APRep
 	if err := rep.Unmarshal(inner); err != nil {
 		return err
 	}
+
 	text, err := crypto.DecryptEncPart(rep.EncPart, c.ticket.key, keyusage.AP_REP_ENCPART)
 	if err != nil {
 		return fmt.Errorf("mutual authentication failed: cannot decrypt AP-REP: %w", err)
 	}
+
 	var part messages.EncAPRepPart
 	if err := part.Unmarshal(text); err != nil {
 		return err
 	}
+
 	if part.CTime.Unix() != c.authenticator.CTime.Unix() || part.Cusec != c.authenticator.Cusec {
 		return errors.New("mutual authentication failed: AP-REP timestamp does not match the request")
 	}
+
 	c.key = &c.ticket.key
 	if len(part.Subkey.KeyValue) > 0 {
 		c.key = &part.Subkey
@@ -147,6 +157,7 @@ func (c *SecContext) NegotiateSaslAuth(offer []byte, _ string) (choice []byte, e
 	if c.key == nil {
 		return nil, errors.New("mutual authentication failed: server sent no AP-REP")
 	}
+
 	layers, err := c.unwrap(offer)
 	switch {
 	case err != nil:
@@ -154,6 +165,7 @@ func (c *SecContext) NegotiateSaslAuth(offer []byte, _ string) (choice []byte, e
 	case len(layers) != 4 || layers[0]&noSecurityLayer == 0:
 		return nil, errors.New("server requires a SASL security layer, which is not supported; use TLS instead")
 	}
+
 	choice, err = c.wrap([]byte{noSecurityLayer, 0, 0, 0})
 	c.done = err == nil
 	return choice, err
@@ -173,6 +185,7 @@ func (c *SecContext) unwrap(token []byte) ([]byte, error) {
 	if len(token) <= wrapHeaderLen || token[0] != 5 || token[1] != 4 || token[2]&(flagSentByAcceptor|flagSealed) != flagSentByAcceptor {
 		return nil, errMalformed
 	}
+
 	sum := int(binary.BigEndian.Uint16(token[4:]))
 	rrc := int(binary.BigEndian.Uint16(token[6:]))
 	body := token[wrapHeaderLen:]
@@ -181,12 +194,14 @@ func (c *SecContext) unwrap(token []byte) ([]byte, error) {
 	if sum > len(body) {
 		return nil, errMalformed
 	}
+
 	text := body[:len(body)-sum]
 	got := body[len(body)-sum:]
 	want, err := c.checksum(text, token[:wrapHeaderLen], keyusage.GSSAPI_ACCEPTOR_SEAL)
 	if err != nil {
 		return nil, err
 	}
+
 	if subtle.ConstantTimeCompare(got, want) != 1 {
 		return nil, errMalformed
 	}

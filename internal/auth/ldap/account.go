@@ -40,10 +40,12 @@ func (a *serviceAccount) bind(ctx context.Context, conn *searchConn, host string
 	case a.name == "":
 		return nil
 	}
+
 	password, err := a.password()
 	if err != nil {
 		return err
 	}
+
 	if a.mechanism == saslDigestMD5 {
 		return conn.MD5Bind(host, a.name, password)
 	}
@@ -68,6 +70,7 @@ func parseServiceAccount(keys map[string]string, endpoints []endpoint, s *router
 	}); err != nil {
 		return nil, err
 	}
+
 	password, err := passwordSource(keys)
 	switch {
 	case err != nil:
@@ -90,6 +93,7 @@ func parseServiceAccount(keys map[string]string, endpoints []endpoint, s *router
 		s.Noticef("%s: binddn= and a password must be set together; searching anonymously", s.Name)
 		a.name = ""
 	}
+
 	a.password = password
 	return a, nil
 }
@@ -107,6 +111,7 @@ func passwordSource(keys map[string]string) (func() (string, error), error) {
 	case path == "":
 		return nil, nil
 	}
+
 	file := router.WatchFile(path, func(text []byte) (string, error) {
 		info, err := os.Stat(path)
 		switch password := strings.TrimRight(string(text), "\r\n"); {
@@ -120,6 +125,7 @@ func passwordSource(keys map[string]string) (func() (string, error), error) {
 			return password, nil
 		}
 	})
+
 	_, err := file.Value()
 	return file.Value, err
 }

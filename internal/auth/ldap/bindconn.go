@@ -28,10 +28,12 @@ func (e *endpoint) dialBindConn(ctx context.Context) (*bindConn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	b := &bindConn{raw: raw, conn: conn, in: bufio.NewReader(conn)}
 	if !e.starttls {
 		return b, nil
 	}
+
 	if err := abortOnCancel(ctx, b.abort, func() error { return b.startTLS(ctx, e.tls) }); err != nil {
 		b.abort()
 		return nil, err
@@ -49,13 +51,16 @@ func (b *bindConn) startTLS(ctx context.Context, cfg *tls.Config) error {
 	if err := b.roundTrip(request, goldap.ApplicationExtendedResponse); err != nil {
 		return fmt.Errorf("StartTLS: %w", err)
 	}
+
 	if b.in.Buffered() > 0 {
 		return errors.New("StartTLS: server sent unexpected plaintext data before the handshake")
 	}
+
 	secure := tls.Client(b.raw, cfg)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		return fmt.Errorf("StartTLS: %w", err)
 	}
+
 	b.conn = secure
 	b.in.Reset(secure)
 	return nil
@@ -84,10 +89,12 @@ func (b *bindConn) roundTrip(operation *ber.Packet, kind ber.Tag) error {
 	if _, err := b.conn.Write(message.Bytes()); err != nil {
 		return goldap.NewError(goldap.ErrorNetwork, err)
 	}
+
 	response, err := ber.ReadPacket(b.in)
 	if err != nil {
 		return goldap.NewError(goldap.ErrorNetwork, err)
 	}
+
 	if len(response.Children) < 2 || response.Children[0].Value != b.lastID || response.Children[1].ClassType != ber.ClassApplication ||
 		response.Children[1].Tag != kind {
 		return goldap.NewError(goldap.ErrorUnexpectedResponse, errors.New("LDAP response does not match the request"))

@@ -52,6 +52,7 @@ func (e *endpoint) dialSearchConn(ctx context.Context, bind func(*searchConn) er
 	if err != nil {
 		return nil, err
 	}
+
 	c := &searchConn{goldap.NewConn(conn, conn != raw), raw}
 	c.Start()
 	err = abortOnCancel(ctx, c.abort, func() error {

@@ -37,12 +37,14 @@ func (g *groupConfig) lookup(c *searchConn, user *goldap.Entry, name string) (al
 		}
 		return all, nil
 	}
+
 	filter := g.expandFilter(user.DN, name)
 	found, err := c.Search(goldap.NewSearchRequest(g.base, goldap.ScopeWholeSubtree, goldap.NeverDerefAliases, maxGroups,
 		seconds(serverTimeout), false, filter, []string{g.attr}, nil))
 	if err != nil {
 		return nil, fmt.Errorf("search for groups below %s: %w", g.base, err)
 	}
+
 	for _, e := range found.Entries {
 		one := parseGroup(e.DN)
 		one.name = e.GetEqualFoldAttributeValue(g.attr) // further values are aliases of the same group

@@ -81,6 +81,7 @@ func (b *ldapBackend) Authenticate(ctx context.Context, c auth.Credentials) (res
 	case !utf8.ValidString(c.User+c.Password) || strings.ContainsFunc(c.User+c.Password, unicode.IsControl):
 		return auth.Result{Reason: "user name or password is invalid UTF-8 or contains a control character"}
 	}
+
 	err := b.pool.withConns(ctx, func(p *connPair) (err error) {
 		res, err = b.authenticateOn(p, c)
 		return err
@@ -133,17 +134,21 @@ func (b *ldapBackend) searchAndBind(p *connPair, c auth.Credentials) (res auth.R
 	if err != nil {
 		return res, err
 	}
+
 	if err := verifyPassword(p.user, e.DN, c.Password); err != nil {
 		return res, err
 	}
+
 	memberOf, err := b.groups.lookup(p.search, e, name)
 	if err != nil {
 		return res, err
 	}
+
 	res = auth.Result{Outcome: auth.Accept, User: name, Groups: groupNames(memberOf)}
 	if b.asDN {
 		res.User = e.DN
 	}
+
 	if !b.groups.allows(memberOf) {
 		res.Outcome = auth.Forbidden
 		res.Reason = "user is in none of the required groups: " + strings.Join(b.groups.required, ", ")
@@ -157,6 +162,7 @@ func (b *ldapBackend) findUser(c *searchConn, username string) (e *goldap.Entry,
 	if b.groups.base == "" && b.groups.attr != "" {
 		attributes = append(attributes, b.groups.attr)
 	}
+
 	found, err := c.Search(goldap.NewSearchRequest(b.base, b.scope, goldap.NeverDerefAliases, 2, seconds(serverTimeout), false,
 		b.userFilter(username), attributes, nil))
 	switch {
@@ -169,6 +175,7 @@ func (b *ldapBackend) findUser(c *searchConn, username string) (e *goldap.Entry,
 	case len(found.Entries) > 1:
 		return nil, "", rejectionError{reason: "multiple LDAP entries match the user name"}
 	}
+
 	e = found.Entries[0]
 	name, ok := b.canonicalName(e, username)
 	switch {

@@ -48,19 +48,23 @@ func New(args string, s *router.RuleScope) (auth.Authenticator, error) {
 	case strings.ContainsFunc(realm, unicode.IsControl):
 		return nil, errors.New("realm contains a control character")
 	}
+
 	keys, err := auth.ParseKeyValues(rest, ';', optionKeys...)
 	if err != nil {
 		return nil, err
 	}
+
 	if _, ok := keys["loglevel"]; ok {
 		s.Noticef("%s: loglevel= is ignored; all authentication backends log logins in the same way", s.Name)
 	}
+
 	s.AddSecretFiles(keys["bindpw_file"], keys["keytab"], keys["key"])
 	backend := &ldapBackend{realm: realm}
 	backend.BackendOptions, err = auth.ParseBackendOptions(keys)
 	if err := errors.Join(err, backend.parseSearchOptions(keys), backend.parseGroupOptions(keys), backend.parsePoolOptions(keys, s)); err != nil {
 		return nil, err
 	}
+
 	if backend.groups.attr != "" && len(backend.groups.required) == 0 {
 		s.Noticef("%s: every user is admitted, whatever their groups: groupdn= and groupattr= only set REMOTE_GROUPS; "+
 			"add group=NAME to require membership", s.Name)
@@ -79,6 +83,7 @@ func (b *ldapBackend) parseSearchOptions(keys map[string]string) error {
 	if b.base == "" {
 		errs = append(errs, errors.New("missing basedn=, the base DN for user searches"))
 	}
+
 	if _, err := goldap.ParseDN(b.base); err != nil {
 		errs = append(errs, fmt.Errorf("basedn=%s: %w", b.base, err))
 	}
@@ -88,6 +93,7 @@ func (b *ldapBackend) parseSearchOptions(keys map[string]string) error {
 	if !attributePattern.MatchString(b.attr) {
 		errs = append(errs, fmt.Errorf("attr=%s: must be an attribute name, such as uid", b.attr))
 	}
+
 	return errors.Join(append(errs,
 		parseEnumOption(keys, "scope", &b.scope, map[string]int{
 			"":    goldap.ScopeWholeSubtree,
@@ -108,9 +114,11 @@ func (b *ldapBackend) parseGroupOptions(keys map[string]string) error {
 	if g.base != "" {
 		g.attr = cmp.Or(g.attr, "cn")
 	}
+
 	if _, err := goldap.ParseDN(g.base); err != nil {
 		return fmt.Errorf("groupdn=%s: %w", g.base, err)
 	}
+
 	for _, name := range g.required {
 		if !strings.Contains(name, ",") {
 			continue
@@ -121,9 +129,11 @@ func (b *ldapBackend) parseGroupOptions(keys map[string]string) error {
 		}
 		g.requiredDNs = append(g.requiredDNs, dn)
 	}
+
 	if _, err := goldap.CompileFilter(g.expandFilter("cn=a", "a")); err != nil {
 		return fmt.Errorf("groupfilter=%s: must be a filter in parentheses, such as (member={dn}) or (memberUid={user})", g.filter)
 	}
+
 	switch {
 	case g.attr != "" && !attributePattern.MatchString(g.attr):
 		return fmt.Errorf("groupattr=%s: must be an attribute name, such as cn", g.attr)
@@ -140,14 +150,17 @@ func (b *ldapBackend) parsePoolOptions(keys map[string]string, s *router.RuleSco
 	if err != nil || size < 1 || size > maxPool {
 		return fmt.Errorf("pool=%s: must be a number of connection pairs from 1 to %d", keys["pool"], maxPool)
 	}
+
 	endpoints, err := parseEndpoints(keys, s)
 	if err != nil {
 		return err
 	}
+
 	a, err := parseServiceAccount(keys, endpoints, s)
 	if err != nil {
 		return err
 	}
+
 	b.pool = &connPool{slots: make(chan struct{}, size)}
 	for _, e := range endpoints {
 		failAfter := min(serverTimeout, b.Timeout) / time.Duration(2*len(endpoints))
@@ -172,26 +185,31 @@ func parseEndpoints(keys map[string]string, s *router.RuleScope) ([]endpoint, er
 	); err != nil {
 		return nil, err
 	}
+
 	secure, err := loadTLSConfig(keys)
 	if err != nil {
 		return nil, err
 	}
+
 	secure.InsecureSkipVerify = skipVerify
 	if skipVerify {
 		s.Noticef("%s: insecure_skip_verify disables certificate verification; "+
 			"an attacker who impersonates the LDAP server receives passwords", s.Name)
 	}
+
 	var all []endpoint
 	for _, text := range strings.FieldsFunc(keys["url"], func(r rune) bool { return r == '|' || r == ' ' }) {
 		e, scheme, err := parseURL(text)
 		if err != nil {
 			return nil, err
 		}
+
 		e.starttls = starttls && scheme == "ldap"
 		if e.starttls || scheme == "ldaps" {
 			e.tls = secure.Clone()
 			e.tls.ServerName = e.host
 		}
+
 		plaintext := e.tls == nil && e.network == "tcp" && !isLoopback(e.host)
 		switch {
 		case plaintext && !insecure:
@@ -202,6 +220,7 @@ func parseEndpoints(keys map[string]string, s *router.RuleScope) ([]endpoint, er
 		}
 		all = append(all, e)
 	}
+
 	switch {
 	case len(all) == 0:
 		return nil, errors.New("missing url=ldaps://HOST; separate multiple URLs with |")
@@ -227,6 +246,7 @@ func parseURL(text string) (e endpoint, scheme string, err error) {
 		hostname, err := os.Hostname() // libldap also uses the local host name for SASL over ldapi
 		return endpoint{url: text, network: "unix", address: rest, host: hostname}, scheme, err
 	}
+
 	port, ok := map[string]string{"ldap": goldap.DefaultLdapPort, "ldaps": goldap.DefaultLdapsPort}[scheme]
 	u, err := url.Parse(text)
 	if !ok || err != nil || u.Hostname() == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" {
@@ -252,6 +272,7 @@ func loadTLSConfig(keys map[string]string) (*tls.Config, error) {
 	}); err != nil {
 		return nil, err
 	}
+
 	if path := keys["ca"]; path != "" {
 		text, err := os.ReadFile(path)
 		if err != nil {
@@ -262,9 +283,11 @@ func loadTLSConfig(keys map[string]string) (*tls.Config, error) {
 			return nil, fmt.Errorf("ca=%s: file contains no PEM certificate", path)
 		}
 	}
+
 	if keys["cert"] == "" && keys["key"] == "" {
 		return c, nil
 	}
+
 	cert, err := tls.LoadX509KeyPair(keys["cert"], keys["key"])
 	if err != nil {
 		return nil, fmt.Errorf("cert= and key=: %w", err)

@@ -31,6 +31,7 @@ func (p *connPool) withConns(ctx context.Context, do func(*connPair) error) erro
 	case <-ctx.Done():
 		return fmt.Errorf("all %d LDAP connection pairs are in use: %w", cap(p.slots), ctx.Err())
 	}
+
 	var failures []string
 	for i, s := range p.servers {
 		err := s.attempt(ctx, timeoutPerServer(ctx, len(p.servers)-i), do)
@@ -124,9 +125,11 @@ func (s *ldapServer) attempt(ctx context.Context, limit time.Duration, do func(*
 	if err != nil {
 		return err
 	}
+
 	if isProbe {
 		defer s.endProbe()
 	}
+
 	attempt, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	start := time.Now()
@@ -141,6 +144,7 @@ func (s *ldapServer) attempt(ctx context.Context, limit time.Duration, do func(*
 		s.markDown(err)
 		return err
 	}
+
 	took := time.Since(start)
 	err = fmt.Errorf("no response within %v", took.Round(time.Millisecond))
 	if took >= s.failAfter { // a login that queued for long may have left the server too little time
@@ -201,6 +205,7 @@ func (s *ldapServer) takeIdle() *connPair {
 			s.mu.Unlock()
 			return nil
 		}
+
 		p := s.idle[last]
 		s.idle = s.idle[:last]
 		s.mu.Unlock()
@@ -227,6 +232,7 @@ func (s *ldapServer) putIdle(p *connPair) {
 		s.idle = append(s.idle, p)
 	}
 	s.mu.Unlock()
+
 	if old != nil {
 		old.close()
 	}

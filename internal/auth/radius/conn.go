@@ -57,11 +57,13 @@ func newServerConn(conn net.Conn, stream bool) *serverConn {
 	for i, id := range rand.Perm(idsPerConn) {
 		s.freeIDs[i] = byte(id)
 	}
+
 	buf := make([]byte, maxPacketLen)
 	s.readPacket = func() ([]byte, error) {
 		n, err := conn.Read(buf) // an oversized datagram is truncated, which the Length field reveals
 		return buf[:n], err
 	}
+
 	if stream {
 		r := bufio.NewReader(conn)
 		s.readPacket = func() ([]byte, error) { return readStreamPacket(r, buf) }
@@ -118,10 +120,12 @@ func (s *radiusServer) deliver(conn *serverConn, packet []byte) {
 		r = conn.pending[packet[1]]
 		s.mu.Unlock()
 	}
+
 	if r == nil {
 		s.discard(nil, errUnknownID)
 		return
 	}
+
 	a, err := r.request.verifyResponse(packet, s.requiresMessageAuthenticator())
 	if err != nil {
 		s.discard(r, err)

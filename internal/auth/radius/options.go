@@ -53,20 +53,24 @@ func newBackend(args string) (b *Backend, notices []string, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	b = &Backend{secretFiles: []string{opts["secret_file"], opts["key"]}}
 	b.BackendOptions, err = auth.ParseBackendOptions(opts)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	b.MaxConcurrent = maxConns * idsPerConn
 	b.CachePerClient = true // the server may decide based on Calling-Station-Id
 	model := newServer("")
 	secret, short, err := loadSecret(opts)
 	model.secret = secret
+
 	err = errors.Join(err, b.ruleOptions.parse(opts), model.parseOptions(opts))
 	if err != nil {
 		return nil, nil, err
 	}
+
 	if short {
 		notices = append(notices, fmt.Sprintf("shared secret has only %d bytes; an eavesdropper can brute-force a secret shorter than %d",
 			len(secret), minSecretBytes))
@@ -94,6 +98,7 @@ func loadSecret(opts map[string]string) (secret []byte, short bool, err error) {
 	default:
 		return nil, false, errors.New("missing secret= or secret_file=, the shared secret that the RADIUS server has for this client")
 	}
+
 	if len(secret) == 0 {
 		return nil, false, errors.New("shared secret is empty, which would let an attacker forge responses")
 	}
@@ -122,6 +127,7 @@ func (o *ruleOptions) parse(opts map[string]string) error {
 	o.protocol, known = protocols[proto]
 	port, portErr := strconv.ParseUint(cmp.Or(opts["nas_port"], "0"), 10, 32)
 	o.port = uint32(port)
+
 	switch {
 	case !ok:
 		return errors.New("missing realm=, the name that browsers show in the login prompt")
@@ -134,6 +140,7 @@ func (o *ruleOptions) parse(opts map[string]string) error {
 	case portErr != nil:
 		return fmt.Errorf("nas_port=%s: must be a number up to %d", opts["nas_port"], uint32(1<<32-1))
 	}
+
 	if text := opts["nas_address"]; text != "" {
 		o.address = net.ParseIP(text)
 		if o.address == nil {
@@ -147,6 +154,7 @@ func (o *ruleOptions) parseGroups(text string) error {
 	if text == "" {
 		return nil
 	}
+
 	for _, name := range strings.Split(text, "|") {
 		switch name {
 		case "class":
@@ -169,6 +177,7 @@ func (s *radiusServer) parseOptions(opts map[string]string) error {
 	default:
 		return fmt.Errorf("transport=%s: must be udp or tls", opts["transport"])
 	}
+
 	switch opts["message_authenticator"] {
 	case "":
 	case "require":
@@ -180,6 +189,7 @@ func (s *radiusServer) parseOptions(opts map[string]string) error {
 	default:
 		return fmt.Errorf("message_authenticator=%s: must be require, auto or optional", opts["message_authenticator"])
 	}
+
 	n, err := strconv.ParseUint(cmp.Or(opts["retries"], strconv.Itoa(defaultRetries)), 10, 8)
 	if err != nil || n > maxRetries {
 		return fmt.Errorf("retries=%s: must be a number up to %d", opts["retries"], maxRetries)
@@ -194,21 +204,26 @@ func parseServers(opts map[string]string, model *radiusServer) (all []*radiusSer
 	if err != nil {
 		return nil, err
 	}
+
 	port := "1812"
 	if model.stream {
 		port = "2083"
 	}
+
 	if opts["server"] == "" {
 		return nil, fmt.Errorf("missing server=HOST:%s; separate multiple servers with |", port)
 	}
+
 	for _, addr := range strings.Split(opts["server"], "|") {
 		host, text, err := net.SplitHostPort(addr)
 		if number, numeric := strconv.ParseUint(text, 10, 16); err != nil || host == "" || numeric != nil || number == 0 {
 			return nil, fmt.Errorf("server=%s: must be HOST:PORT, such as HOST:%s", addr, port)
 		}
+
 		if slices.ContainsFunc(all, func(s *radiusServer) bool { return s.addr == addr }) {
 			return nil, fmt.Errorf("server=: %s is specified twice", addr)
 		}
+
 		s := newServer(addr)
 		s.secret = model.secret
 		s.signing = model.signing
@@ -249,6 +264,7 @@ func loadTLSConfig(opts map[string]string, stream bool) (*tls.Config, error) {
 	case (cert == "") != (key == ""):
 		return nil, errors.New("cert= and key= must be set together (the TLS client certificate and its private key)")
 	}
+
 	c := &tls.Config{MinVersion: tls.VersionTLS12}
 	if ca != "" {
 		text, err := os.ReadFile(ca)
@@ -260,6 +276,7 @@ func loadTLSConfig(opts map[string]string, stream bool) (*tls.Config, error) {
 			return nil, fmt.Errorf("ca=%s: file contains no PEM certificate", ca)
 		}
 	}
+
 	if cert != "" {
 		pair, err := tls.LoadX509KeyPair(cert, key)
 		if err != nil {
@@ -277,6 +294,7 @@ func (o *ruleOptions) addNASAttributes(p *codec.Packet, remote string, local net
 	if ip == nil {
 		ip = ipFromAddr(local)
 	}
+
 	err := errors.Join(rfc2865.NASPort_Add(p, rfc2865.NASPort(o.port)), addNASAddress(p, ip))
 	for t, text := range map[codec.Type]string{
 		rfc2865.NASIdentifier_Type:    o.id,

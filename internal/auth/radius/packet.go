@@ -116,21 +116,26 @@ func (r *request) verifyResponse(b []byte, needSigned bool) (response, error) {
 	if len(b) < headerLen {
 		return response{}, errTruncated
 	}
+
 	length := int(binary.BigEndian.Uint16(b[2:]))
 	if length < headerLen || length > maxPacketLen || length > len(b) {
 		return response{}, errTruncated
 	}
+
 	b = b[:length] // bytes past Length are padding, which no digest covers
 	if b[1] != r.wire[1] {
 		return response{}, errUnknownID
 	}
+
 	if sum := r.responseAuthenticator(b); subtle.ConstantTimeCompare(sum[:], b[authenticatorOffset:headerLen]) != 1 {
 		return response{}, errResponseAuthenticator
 	}
+
 	attributes, err := codec.ParseAttributes(b[headerLen:])
 	if err != nil {
 		return response{}, errMalformed
 	}
+
 	signed, err := r.verifyMessageAuthenticator(b)
 	switch {
 	case err != nil:
@@ -138,6 +143,7 @@ func (r *request) verifyResponse(b []byte, needSigned bool) (response, error) {
 	case !signed && needSigned && !r.status:
 		return response{}, errUnsigned
 	}
+
 	code := codec.Code(b[0])
 	switch code {
 	case codec.CodeAccessAccept, codec.CodeAccessReject, codec.CodeAccessChallenge:
@@ -170,9 +176,11 @@ func (r *request) verifyMessageAuthenticator(b []byte) (bool, error) {
 		}
 		at = i + 2
 	}
+
 	if at == 0 {
 		return false, nil
 	}
+
 	mac := hmac.New(md5.New, r.secret)
 	mac.Write(b[:authenticatorOffset])
 	mac.Write(r.wire[authenticatorOffset:headerLen])

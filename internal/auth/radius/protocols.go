@@ -85,18 +85,22 @@ func addMSCHAPv2(p *codec.Packet, user, password string) (func(*codec.Packet) er
 	if _, bare, ok := strings.Cut(user, `\`); ok {
 		user = bare // the challenge hash uses the user name without its domain (RFC 2759, section 4)
 	}
+
 	nt, err := rfc2759.GenerateNTResponse(challenge, peer, []byte(user), []byte(password))
 	if err != nil {
 		return nil, err
 	}
+
 	want, err := rfc2759.GenerateAuthenticatorResponse(challenge, peer, nt, []byte(user), []byte(password))
 	if err != nil {
 		return nil, err
 	}
+
 	response := make([]byte, 50) // identifier, flags, peer challenge, 8 zeros, NT response
 	response[0] = id
 	copy(response[2:], peer)
 	copy(response[26:], nt)
+
 	verifyServer := func(a *codec.Packet) error {
 		success, err := microsoft.MSCHAP2Success_Lookup(a)
 		if err != nil || subtle.ConstantTimeCompare(success, append([]byte{id}, want...)) != 1 {

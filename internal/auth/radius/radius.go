@@ -55,6 +55,7 @@ func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Res
 	if reason := b.protocol.rejectReason(c.User, c.Password); reason != "" {
 		return auth.Result{Reason: reason}
 	}
+
 	r, a, err := b.sendWithFailover(ctx, func(s *radiusServer) requestBuilder {
 		return func(id byte, local net.Addr) (*request, error) { return b.newAccessRequest(c, id, s.secret, local) }
 	})
@@ -66,6 +67,7 @@ func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Res
 	case a.Code != codec.CodeAccessAccept:
 		return auth.Result{Reason: "RADIUS server sent Access-Challenge, which is not supported"}
 	}
+
 	if r.verifyServer != nil {
 		if err := r.verifyServer(a.Packet); err != nil {
 			return auth.Result{Outcome: auth.Unavailable, Reason: err.Error()}
@@ -80,10 +82,12 @@ func (b *Backend) newAccessRequest(c auth.Credentials, id byte, secret []byte, l
 	if err := addAttribute(p, rfc2865.UserName_Type, []byte(c.User)); err != nil {
 		return nil, err
 	}
+
 	verifyServer, err := b.protocol.addCredentials(p, c.User, c.Password)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := b.addNASAttributes(p, c.Remote, local); err != nil {
 		return nil, err
 	}
@@ -97,6 +101,7 @@ func (b *Backend) acceptResult(user string, a response) auth.Result {
 	if names := a.values(rfc2865.UserName_Type); len(names) == 1 && isValidName(names[0]) {
 		r.User = names[0]
 	}
+
 	for _, t := range b.groups {
 		for _, group := range a.values(t) {
 			if isValidName(group) && !strings.Contains(group, ",") {
@@ -104,6 +109,7 @@ func (b *Backend) acceptResult(user string, a response) auth.Result {
 			}
 		}
 	}
+
 	if seconds, err := rfc2865.SessionTimeout_Lookup(a.Packet); err == nil {
 		r.Until = time.Now().Add(time.Duration(seconds) * time.Second)
 	}
@@ -154,9 +160,11 @@ func (b *Backend) candidates(login func(*radiusServer) requestBuilder) (alive []
 			failures = append(failures, fmt.Sprintf("%s: %v", s.addr, s.downError()))
 		}
 	}
+
 	if len(alive) == 0 {
 		return probes, failures
 	}
+
 	for _, s := range probes {
 		s.probeInBackground(login(s))
 	}

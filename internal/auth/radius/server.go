@@ -98,16 +98,19 @@ func (s *radiusServer) exchange(ctx context.Context, build requestBuilder) (*pen
 		return nil, response{}, err
 	}
 	defer release()
+
 	r, err := s.register(ctx, down, build)
 	if err != nil {
 		return nil, response{}, err
 	}
 	defer s.release(r)
+
 	end, _ := ctx.Deadline()
 	for _, wait := range retransmitTimeouts(time.Until(end), s.retransmissions()) {
 		if err := s.send(ctx, r); err != nil {
 			return r, response{}, err
 		}
+
 		timer := time.NewTimer(wait)
 		select {
 		case o := <-r.done:
@@ -122,6 +125,7 @@ func (s *radiusServer) exchange(ctx context.Context, build requestBuilder) (*pen
 		case <-ctx.Done():
 			err = ctx.Err()
 		}
+
 		timer.Stop()
 		return r, response{}, err
 	}
@@ -162,6 +166,7 @@ func (s *radiusServer) admit(ctx context.Context, down <-chan struct{}) (release
 		<-s.slots
 		return nil, err
 	}
+
 	age := time.AfterFunc(burstWindow, func() { <-s.burst })
 	return func() {
 		if age.Stop() {
@@ -177,6 +182,7 @@ func (s *radiusServer) register(ctx context.Context, down <-chan struct{}, build
 	if err != nil {
 		return nil, err
 	}
+
 	r.request, err = build(r.id, r.conn.LocalAddr())
 	if err == nil {
 		err = s.markPending(r)
@@ -211,11 +217,13 @@ func (s *radiusServer) allocateID(ctx context.Context, down <-chan struct{}) (*p
 		if err := s.acquire(ctx, down, s.dialing); err != nil {
 			return nil, err
 		}
+
 		r := s.takeFreeID() // another goroutine may just have opened a connection
 		var err error
 		if r == nil {
 			err = s.addConn(ctx)
 		}
+
 		<-s.dialing
 		if r != nil || err != nil {
 			return r, err
@@ -230,6 +238,7 @@ func (s *radiusServer) takeFreeID() *pendingRequest {
 	if len(s.conns) == 0 {
 		return nil
 	}
+
 	first := rand.IntN(len(s.conns))
 	for i := range s.conns {
 		conn := s.conns[(first+i)%len(s.conns)]
@@ -252,6 +261,7 @@ func (s *radiusServer) addConn(ctx context.Context) error {
 		}
 		return err
 	}
+
 	c := newServerConn(conn, s.stream)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -259,6 +269,7 @@ func (s *radiusServer) addConn(ctx context.Context) error {
 		conn.Close()
 		return errClosed
 	}
+
 	c.extendIdleDeadline()
 	s.conns = append(s.conns, c)
 	s.wg.Go(func() { s.readLoop(c) })
@@ -291,10 +302,12 @@ func (s *radiusServer) send(ctx context.Context, r *pendingRequest) error {
 	if deadline, ok := ctx.Deadline(); ok && s.stream {
 		r.conn.SetWriteDeadline(deadline)
 	}
+
 	_, err := r.conn.Write(r.request.wire)
 	if err != nil && isUnreachable(err) && !s.stream {
 		_, err = r.conn.Write(r.request.wire)
 	}
+
 	switch {
 	case err == nil:
 		return nil
@@ -383,11 +396,13 @@ func (s *radiusServer) handleTimeout(r *pendingRequest, since time.Time, timeout
 	if r.discarded > 0 {
 		err = fmt.Errorf("%w; discarded %d invalid packets, the last one with: %w", err, r.discarded, r.lastDiscardErr)
 	}
+
 	lastResponse := s.lastResponse
 	s.mu.Unlock()
 	if lastResponse.After(since) || time.Since(since) < timeout/silenceDivisor {
 		return err
 	}
+
 	s.markDown(err)
 	if s.stream { // the connection may be half-open
 		s.closeConn(r.serverConn, err)

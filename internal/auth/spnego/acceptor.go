@@ -63,21 +63,26 @@ func (a *acceptor) accept(keys serviceKeys, req apReq, from netip.Addr, now time
 	if !a.service.matches(req.service) {
 		return nil, rejectf("ticket is for %q, expected %s", strings.Join(req.service, "/"), a.service)
 	}
+
 	part, serviceKey, err := a.decryptTicket(keys, req)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := part.validate(from, now, a.skew); err != nil {
 		return nil, err
 	}
+
 	authn, err := a.decryptAuthenticator(req, part, now)
 	if err != nil {
 		return nil, err
 	}
+
 	flags, err := authn.contextFlags()
 	if err != nil {
 		return nil, err
 	}
+
 	context := &securityContext{
 		realm:         part.realm,
 		name:          part.name,
@@ -87,15 +92,18 @@ func (a *acceptor) accept(keys serviceKeys, req apReq, from netip.Addr, now time
 		authenticator: authn,
 		sequence:      authn.sequence,
 	}
+
 	if a.pacGroups {
 		context.groups, err = part.groupSIDs(a.crypto, serviceKey)
 		if err != nil {
 			return nil, err
 		}
 	}
+
 	if authn.subkey != nil {
 		context.micKey = *authn.subkey
 	}
+
 	context.mutual = flags&flagMutual != 0 || req.options.At(optionMutual) == 1
 	if context.mutual {
 		context.sequence = randomSequence()
@@ -108,10 +116,12 @@ func (a *acceptor) decryptTicket(keys serviceKeys, req apReq) (part encTicketPar
 	if err := a.weak.checkEnctype(req.ticket.enctype); err != nil {
 		return part, serviceKey, err
 	}
+
 	candidates, err := keys.find(req.realm, req.service, req.ticket)
 	if err != nil {
 		return part, serviceKey, err
 	}
+
 	var plain []byte
 	for _, serviceKey = range candidates {
 		if plain, err = req.ticket.decrypt(a.crypto, serviceKey, usageTicket, "ticket"); err == nil {
@@ -121,6 +131,7 @@ func (a *acceptor) decryptTicket(keys serviceKeys, req apReq) (part encTicketPar
 	if err != nil {
 		return part, serviceKey, err
 	}
+
 	if part, err = parseEncTicketPart(plain); err != nil {
 		return part, serviceKey, err
 	}
@@ -183,9 +194,11 @@ func (a *acceptor) decryptAuthenticator(req apReq, part encTicketPart, now time.
 	if err != nil {
 		return authn, err
 	}
+
 	if authn, err = parseAuthenticator(plain); err != nil {
 		return authn, err
 	}
+
 	off := now.Sub(authn.clientTime())
 	switch {
 	case authn.realm != part.realm || !slices.Equal(authn.name, part.name):
@@ -193,6 +206,7 @@ func (a *acceptor) decryptAuthenticator(req apReq, part encTicketPart, now time.
 	case off > a.skew || off < -a.skew:
 		return authn, rejectf("clock skew too great: client clock is off by %v", -off.Round(time.Second))
 	}
+
 	if authn.subkey != nil {
 		if err := a.weak.checkKey(*authn.subkey); err != nil {
 			return authn, err
@@ -237,13 +251,16 @@ func (a *acceptor) responseToken(t clientToken, context *securityContext) (token
 			return nil, err
 		}
 	}
+
 	if t.rawKerberos {
 		return token, nil
 	}
+
 	mic, err := context.responseMIC(a.crypto, t)
 	if err != nil {
 		return nil, err
 	}
+
 	mech := t.mech
 	if t.continuation {
 		mech = "" // supportedMech appears only in the first response

@@ -28,11 +28,13 @@ func parseKeytab(text []byte) (all []keytabEntry, err error) {
 	if !file.ReadUint8(&first) || !file.ReadUint8(&format) || first != 5 || format != 2 {
 		return nil, errKeytab
 	}
+
 	for !file.Empty() {
 		var length uint32
 		if !file.ReadUint32(&length) {
 			return nil, errKeytab
 		}
+
 		size := int(int32(length))
 		switch {
 		case size == 0: // an entry is still being written; ignore the rest
@@ -41,10 +43,12 @@ func parseKeytab(text []byte) (all []keytabEntry, err error) {
 			file.Skip(min(-size, len(file)))
 			continue
 		}
+
 		var entry []byte
 		if !file.ReadBytes(&entry, size) {
 			return nil, errKeytab
 		}
+
 		k, ok := parseKeytabEntry(entry)
 		if !ok {
 			return nil, errKeytab
@@ -62,6 +66,7 @@ func parseKeytabEntry(entry cryptobyte.String) (k keytabEntry, ok bool) {
 	if !entry.ReadUint16(&components) || !entry.ReadUint16LengthPrefixed(&realm) {
 		return k, false
 	}
+
 	for range components {
 		var part cryptobyte.String
 		if !entry.ReadUint16LengthPrefixed(&part) {
@@ -69,11 +74,13 @@ func parseKeytabEntry(entry cryptobyte.String) (k keytabEntry, ok bool) {
 		}
 		k.name = append(k.name, string(part))
 	}
+
 	ok = entry.ReadUint32(&nameType) && entry.ReadUint32(&stamp) && entry.ReadUint8(&short) &&
 		entry.ReadUint16(&enctype) && entry.ReadUint16LengthPrefixed(&value)
 	k.realm = string(realm)
 	k.kvno = uint32(short)
 	k.key = encryptionKey{int32(int16(enctype)), slices.Clone(value)}
+
 	var long uint32
 	if entry.ReadUint32(&long) && long != 0 { // the 32-bit kvno is optional
 		k.kvno = long
@@ -110,10 +117,12 @@ func loadServiceKeys(path string, text []byte, s serviceName, w allowedWeakEncty
 	case info.Mode().Perm()&0o006 != 0:
 		return nil, fmt.Errorf("%s is world-readable or world-writable, so any local user can forge tickets; run chmod o-rw %s", path, path)
 	}
+
 	all, err := parseKeytab(text)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
+
 	var keys serviceKeys
 	var names, reasons []string
 	for _, k := range all {
@@ -130,6 +139,7 @@ func loadServiceKeys(path string, text []byte, s serviceName, w allowedWeakEncty
 		}
 		keys = append(keys, k)
 	}
+
 	switch {
 	case len(keys) > 0:
 		return keys, nil
@@ -153,6 +163,7 @@ func (sk serviceKeys) find(realm string, name []string, data encryptedData) (key
 		}
 		keys = append(keys, k.key)
 	}
+
 	switch {
 	case len(keys) > 0:
 		return keys, nil

@@ -29,11 +29,13 @@ func (l *mechListCache) put(conn string, text []byte, now time.Time) {
 	if conn == "" || len(text) > maxMechListBytes {
 		return
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.entries == nil {
 		l.entries = map[string]mechListEntry{}
 	}
+
 	if _, exists := l.entries[conn]; !exists && len(l.entries) >= maxMechLists {
 		for other := range l.entries { // evict a random entry
 			delete(l.entries, other)

@@ -162,10 +162,12 @@ func parseEncTicketPart(plain []byte) (part encTicketPart, err error) {
 	if reader.has(contextTag(6)) {
 		part.start = reader.time(6)
 	}
+
 	part.end = reader.time(7)
 	if reader.has(contextTag(8)) {
 		reader.time(8)
 	}
+
 	part.addresses = reader.optionalTypedValues(9)
 	part.authzData = reader.optionalTypedValues(10)
 	reader.expectEnd()
@@ -213,6 +215,7 @@ func parseAuthenticator(plain []byte) (a authenticator, err error) {
 	reader.check(reader.integer(0) == protocolVersion)
 	a.realm = reader.kerberosString(1)
 	a.name = reader.principalName(2)
+
 	if reader.has(contextTag(3)) {
 		r := reader.element(contextTag(3))
 		sum := r.element(asn1.SEQUENCE)
@@ -221,6 +224,7 @@ func parseAuthenticator(plain []byte) (a authenticator, err error) {
 		a.checksum = sum.octetString(1)
 		sum.expectEnd()
 	}
+
 	a.micros = reader.integer(4)
 	a.seconds = reader.time(5)
 	reader.check(a.micros >= 0 && a.micros < 1e6)
@@ -228,9 +232,11 @@ func parseAuthenticator(plain []byte) (a authenticator, err error) {
 		k := reader.key(6)
 		a.subkey = &k
 	}
+
 	if reader.has(contextTag(7)) {
 		a.sequence = uint32(reader.integer(7))
 	}
+
 	a.authzData = reader.optionalTypedValues(8)
 	reader.expectEnd()
 	if !outer.ok() {
@@ -250,14 +256,17 @@ func marshalAPRep(provider cryptoProvider, session encryptionKey, a authenticato
 			b.AddASN1(contextTag(3), func(b *cryptobyte.Builder) { b.AddASN1Int64(int64(sequence)) })
 		})
 	})
+
 	plain, err := part.Bytes()
 	if err != nil {
 		return nil, err
 	}
+
 	cipher, err := provider.encrypt(session, usageAPRep, plain)
 	if err != nil {
 		return nil, err
 	}
+
 	var m cryptobyte.Builder
 	m.AddASN1(applicationTag(15), func(b *cryptobyte.Builder) {
 		b.AddASN1(asn1.SEQUENCE, func(b *cryptobyte.Builder) {

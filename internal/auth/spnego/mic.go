@@ -25,10 +25,12 @@ func (c *securityContext) checkMIC(provider cryptoProvider, token clientToken) e
 	case token.mechList == nil:
 		return rejectf("cannot verify mechListMIC: no mechanism list is cached for this connection")
 	}
+
 	want, err := c.micToken(provider, token.mechList, initiatorRole, c.authenticator.sequence)
 	if err != nil {
 		return err
 	}
+
 	if subtle.ConstantTimeCompare(want, token.mic) != 1 {
 		return rejectf("invalid mechListMIC: mechanism list was modified in transit")
 	}

@@ -29,10 +29,12 @@ func newBackend(args string, local *LocalReplayCache, shared ReplayCache) (*Back
 	if strings.Contains(name, "=") {
 		name, rest = "", args
 	}
+
 	opts, err := auth.ParseKeyValues(rest, ',', optionKeys...)
 	if err != nil {
 		return nil, err
 	}
+
 	b := &Backend{
 		BackendOptions: auth.BackendOptions{StripHeader: true, ThrottleOff: true, PanicRejects: true},
 		acceptor:       acceptor{crypto: gokrb5Crypto{}, skew: maxClockSkew},
@@ -42,16 +44,20 @@ func newBackend(args string, local *LocalReplayCache, shared ReplayCache) (*Back
 		principalQuota: maxReplayEntries / principalQuotaDivisor,
 		cpuSlots:       make(chan struct{}, runtime.GOMAXPROCS(0)),
 	}
+
 	if shared != nil {
 		b.principalQuota = maxClusterReplayEntries / principalQuotaDivisor
 	}
+
 	b.service, err = parseServiceName(name)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := errors.Join(b.parseCommonOptions(opts), b.parseOptions(opts)); err != nil {
 		return nil, err
 	}
+
 	path := keytabPath(opts)
 	b.keytabFile = path
 	b.keytab = router.WatchFile(path, func(text []byte) (serviceKeys, error) { return loadServiceKeys(path, text, b.service, b.weak) })

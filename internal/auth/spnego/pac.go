@@ -25,20 +25,24 @@ func (e *encTicketPart) groupSIDs(provider cryptoProvider, serviceKey encryption
 	if text == nil || err != nil {
 		return nil, err
 	}
+
 	buffers, err := verifyPAC(provider, serviceKey, text)
 	if err != nil {
 		return nil, err
 	}
+
 	var client pac.ClientInfo
 	if err := client.Unmarshal(buffers[pacClientInfo]); err != nil {
 		return nil, rejectf("ticket PAC has no valid client information")
 	}
+
 	if client.Name != strings.Join(e.name, "/") || !client.ClientID.Time().Equal(e.authTime) {
 		return nil, rejectf("ticket PAC belongs to a different login (client %q)", client.Name)
 	}
 	if buffers[pacLogonInfo] == nil {
 		return nil, nil
 	}
+
 	var logon pac.KerbValidationInfo
 	if err := logon.Unmarshal(buffers[pacLogonInfo]); err != nil {
 		return nil, rejectf("cannot parse groups in ticket PAC: %v", err)
@@ -70,14 +74,17 @@ func verifyPAC(provider cryptoProvider, serviceKey encryptionKey, text []byte) (
 	if !ok {
 		return nil, rejectf("ticket PAC is malformed")
 	}
+
 	signature := extractSignature(buffers[pacServerChecksum])
 	if signature == nil || extractSignature(buffers[pacKDCChecksum]) == nil {
 		return nil, rejectf("ticket PAC is not signed")
 	}
+
 	sum, err := provider.checksum(serviceKey, usagePAC, text)
 	if err != nil {
 		return nil, err
 	}
+
 	if !hmac.Equal(sum, signature) {
 		return nil, rejectf("ticket PAC has an invalid signature: wrong key or modified data")
 	}
@@ -91,11 +98,13 @@ func splitPAC(text []byte) (map[uint32][]byte, bool) {
 	if len(text) < header {
 		return nil, false
 	}
+
 	n := binary.LittleEndian.Uint32(text)
 	all := uint64(len(text))
 	if uint64(n)*entry > all-header {
 		return nil, false
 	}
+
 	buffers := map[uint32][]byte{}
 	for e := range slices.Chunk(text[header:header+n*entry], entry) {
 		kind := binary.LittleEndian.Uint32(e)

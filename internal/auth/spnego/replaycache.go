@@ -72,6 +72,7 @@ func (c *LocalReplayCache) AddIfAbsent(_ context.Context, key [32]byte, until ti
 	if _, exists := entries[it]; exists {
 		return false, nil
 	}
+
 	if s.size >= c.maxPerShard {
 		return false, errReplayCacheFull
 	}
@@ -79,6 +80,7 @@ func (c *LocalReplayCache) AddIfAbsent(_ context.Context, key [32]byte, until ti
 		entries = map[replayKey]struct{}{}
 		s.buckets[bucket] = entries
 	}
+
 	entries[it] = struct{}{}
 	s.size++
 	return true, nil

@@ -24,11 +24,13 @@ func Registry(s *auth.Stack, shared ReplayCache, plaintextAddrs []string) router
 		if err != nil {
 			return nil, err
 		}
+
 		scope.AddSecretFiles(b.keytabFile)
 		if len(plaintextAddrs) > 0 {
 			scope.Noticef("%s: %s is HTTP without TLS, so an eavesdropper can steal and use a client's Kerberos token; "+
 				"use https-socket or a TLS-terminating proxy", scope.Name, strings.Join(plaintextAddrs, ", "))
 		}
+
 		if len(b.weak) > 0 {
 			scope.Noticef("%s: weak=%s: a client with such a ticket can brute-force the service key", scope.Name, strings.Join(b.weak, "|"))
 		}
@@ -69,12 +71,14 @@ func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Res
 	if err != nil {
 		return auth.Result{Reason: err.Error()}
 	}
+
 	if token.token == nil {
 		return b.requestKerberosToken(c, token)
 	}
 	if token.continuation {
 		token.mechList = b.mechLists.take(c.Conn, time.Now())
 	}
+
 	keys, err := b.keytab.Value()
 	if err != nil {
 		return auth.Result{Outcome: auth.Unavailable, Reason: "keytab: " + err.Error()}
@@ -102,6 +106,7 @@ func (b *Backend) authenticateToken(ctx context.Context, c auth.Credentials, tok
 	if err != nil {
 		return auth.Result{Reason: err.Error()}
 	}
+
 	s, response, err := b.verifyToken(ctx, keys, req, token, c.Remote)
 	switch {
 	case ctx.Err() != nil:
@@ -111,9 +116,11 @@ func (b *Backend) authenticateToken(ctx context.Context, c auth.Credentials, tok
 	case b.realm != "" && s.realm != b.realm:
 		return auth.Result{Outcome: auth.Forbidden, Reason: "client is in another realm: " + s.String()}
 	}
+
 	if res, ok := b.checkReplay(ctx, req, s); !ok {
 		return res
 	}
+
 	return auth.Result{
 		Outcome:         auth.Accept,
 		User:            b.remoteUser(s),
@@ -134,11 +141,13 @@ func (b *Backend) verifyToken(
 	case <-ctx.Done():
 		return nil, nil, ctx.Err()
 	}
+
 	runtime.Gosched()                  // yield: a goroutine that is handed a slot runs next, ahead of newly arrived requests
 	from, _ := netip.ParseAddr(remote) // the zero Addr on a Unix socket
 	if c, err = b.accept(keys, req, from, time.Now()); err != nil {
 		return nil, nil, err
 	}
+
 	if err = c.checkMIC(b.crypto, token); err != nil {
 		return nil, nil, err
 	}
@@ -153,6 +162,7 @@ func (b *Backend) checkReplay(ctx context.Context, req apReq, c *securityContext
 	if b.usage.count(principal) >= b.principalQuota {
 		return auth.Result{Outcome: auth.Unavailable, Reason: "replay cache quota exceeded: too many recent tokens from " + principal}, false
 	}
+
 	// Use maxClockSkew for the expiry, because rules with different replay= values share the cache.
 	key := sha256.Sum256(req.authenticator.cipher)
 	until := c.authenticator.clientTime().Add(maxClockSkew)
@@ -167,6 +177,7 @@ func (b *Backend) checkReplay(ctx context.Context, req apReq, c *securityContext
 			return auth.Result{}, true
 		}
 	}
+
 	switch {
 	case err != nil:
 		return auth.Result{Outcome: auth.Unavailable, Reason: err.Error()}, false

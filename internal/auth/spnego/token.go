@@ -84,6 +84,7 @@ func parseClientToken(text []byte) (clientToken, error) {
 	case len(text) > 0 && asn1.Tag(text[0]) == contextTag(1):
 		return parseNegTokenResp(text)
 	}
+
 	mech, inner, err := unwrapGSSToken(text)
 	switch {
 	case err != nil:
@@ -113,11 +114,13 @@ func parseNegTokenInit(text []byte) (token clientToken, err error) {
 		id := list.element(asn1.OBJECT_IDENTIFIER)
 		mechs = append(mechs, oid(id.rest))
 	}
+
 	if reader.has(contextTag(1)) {
 		flags := reader.element(contextTag(1)) // reqFlags, which the acceptor must ignore
 		flags.element(asn1.BIT_STRING)
 		flags.expectEnd()
 	}
+
 	token.token = reader.optionalOctetString(2)
 	token.mic = reader.optionalOctetString(3)
 	reader.skipRest()
@@ -134,17 +137,20 @@ func (t clientToken) selectMechanism(mechs []oid) (clientToken, error) {
 		if !mech.isKerberos() {
 			continue
 		}
+
 		t.mech = mech
 		if i > 0 {
 			t.notPreferred = true
 			t.token = nil
 			t.mic = nil
 		}
+
 		if bytes.HasPrefix(t.token, ntlmSignature) {
 			return clientToken{}, errNTLM
 		}
 		return t, nil
 	}
+
 	if mechs[0] == oidNTLM {
 		return clientToken{}, errNTLM
 	}
@@ -172,12 +178,14 @@ func parseNegTokenResp(text []byte) (token clientToken, err error) {
 		state.element(asn1.ENUM)
 		state.expectEnd()
 	}
+
 	if reader.has(contextTag(1)) {
 		mech := reader.element(contextTag(1))
 		id := mech.element(asn1.OBJECT_IDENTIFIER)
 		mech.expectEnd()
 		reader.check(oid(id.rest).isKerberos())
 	}
+
 	token = clientToken{continuation: true, token: reader.optionalOctetString(2), mic: reader.optionalOctetString(3)}
 	reader.skipRest()
 	switch {

@@ -52,9 +52,11 @@ func (svc *Service) importCache(ctx context.Context, s ImportSource, node string
 	if r.Code == op.Exists && err == nil {
 		return -1, nil
 	}
+
 	if err = ruleError(r, err); err != nil {
 		return 0, err
 	}
+
 	items, err := gateway.FetchCache(ctx, s.Addr, s.RemoteName, s.Spec.KeySize)
 	if err == nil {
 		err = checkCapacity(items, s.Spec)
@@ -94,6 +96,7 @@ func storeItems(ctx context.Context, to Store, name string, items []uwsgi.Item) 
 	if err != nil {
 		return err
 	}
+
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var failed error
@@ -110,6 +113,7 @@ func storeItems(ctx context.Context, to Store, name string, items []uwsgi.Item) 
 			}
 		})
 	}
+
 	wg.Wait()
 	return failed
 }
@@ -134,6 +138,7 @@ func storeItem(ctx context.Context, to Store, name string, i uwsgi.Item, initial
 			return nil
 		}
 	}
+
 	o := cache.Set(name, i.Key, i.Value, ttl)
 	if i.Number {
 		r, err := to.Read(ctx, cache.Get(name, i.Key), true)
@@ -142,6 +147,7 @@ func storeItem(ctx context.Context, to Store, name string, i uwsgi.Item, initial
 		}
 		o = cache.Math(name, i.Key, cache.Inc, int64(binary.LittleEndian.Uint64(i.Value))-initial, ttl) // add, because other nodes may be incrementing already
 	}
+
 	r, err := to.Do(ctx, o)
 	if err == nil && (r.Code == op.Exists || r.Code == op.NotNumber) {
 		return nil

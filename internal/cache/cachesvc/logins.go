@@ -98,6 +98,7 @@ func (f *LoginFailures) enqueue(key auth.CounterKey, ttl time.Duration) bool {
 	default:
 		return false
 	}
+
 	known.n++
 	f.pending[key] = known
 	return true
@@ -187,11 +188,13 @@ func (f *LoginFailures) flush(ctx context.Context) {
 	if len(pending) == 0 {
 		return
 	}
+
 	f.flushStart.Store(time.Now().UnixNano())
 	defer f.flushStart.Store(0)
 	if !f.defined.Load() {
 		f.define(ctx)
 	}
+
 	var wg sync.WaitGroup
 	for key, count := range pending { // concurrent operations are batched into one raft entry
 		wg.Go(func() { f.commit(ctx, key, count) })
@@ -216,11 +219,13 @@ func (f *LoginFailures) commit(ctx context.Context, key auth.CounterKey, count p
 		f.lost.Add(uint64(count.n))
 		return
 	}
+
 	r, err := f.group.Do(ctx, cache.Math(failuresCache.Name, string(key[:]), cache.Inc, count.n, ttl))
 	if err == nil && r.Code == op.OK {
 		f.committed.Add(uint64(count.n))
 		return
 	}
+
 	f.lost.Add(uint64(count.n))
 	if r.Code == op.NoCache { // the next flush creates the cache again
 		f.defined.Store(false)

@@ -47,11 +47,13 @@ func NewSharedMetrics(specs []router.MetricSpec, log *slog.Logger) *SharedMetric
 		wake:    make(chan struct{}, 1),
 		pending: map[string][]metricUpdate{},
 	}
+
 	for _, spec := range specs {
 		if spec.Shared {
 			s.reads[spec.Name] = cache.Get(metricsCache.Name, spec.Name)
 		}
 	}
+
 	if len(s.reads) == 0 {
 		return nil
 	}
@@ -102,6 +104,7 @@ func (s *SharedMetrics) enqueue(name string, update metricUpdate) bool {
 		s.dropped = true
 		return false
 	}
+
 	s.pending[name] = updates
 	return true
 }

@@ -35,6 +35,7 @@ func (q *hitQueue) add(key string) {
 		}
 		q.bytes += len(key) + hitOverhead
 	}
+
 	if q.last == nil {
 		q.last = map[string]uint64{}
 	}

@@ -59,6 +59,7 @@ func New(specs []cache.Spec, c clock.Clock, log *slog.Logger) *Service {
 		local:      cachefsm.NewLocalStore(cache.New(), c),
 		log:        log,
 	}
+
 	k.hits = map[string]*hitQueue{}
 	for _, s := range specs {
 		k.usage[s.Name] = new(usageCounters)
@@ -120,6 +121,7 @@ func (svc *Service) Run(ctx context.Context, ready func()) error {
 			}
 		}
 	}
+
 	// Delay the gateway briefly, so that a node that joins a cluster can serve its first request. Without a quorum the
 	// gateway starts anyway, and responds with 503.
 	timeout := time.NewTimer(svc.quorumWait)
@@ -131,17 +133,20 @@ func (svc *Service) Run(ctx context.Context, ready func()) error {
 		svc.defineReplicated(ctx)
 		close(defined)
 	})
+
 	for _, s := range svc.specs {
 		if s.PurgeLRU && !s.NodeLocal {
 			background.Go(func() { svc.flushHitsPeriodically(ctx, s.Name) })
 		}
 	}
+
 	select {
 	case <-defined:
 	case <-timeout.C:
 		svc.log.Warn("no quorum yet; requests that need a replicated cache get status 503")
 	case <-ctx.Done():
 	}
+
 	ready()
 	<-defined
 	for tick := time.NewTicker(time.Minute); ; {
@@ -162,17 +167,20 @@ func (svc *Service) warnOnSpecMismatch(ctx context.Context) {
 	if err != nil || !ok {
 		return
 	}
+
 	for _, s := range svc.specs {
 		s = s.Clamped()
 		i := slices.IndexFunc(all, func(i cache.Info) bool { return i.Spec.Name == s.Name })
 		if s.NodeLocal || i < 0 {
 			continue
 		}
+
 		now := all[i].Spec
 		if same := now.Items == s.Items && now.BlockSize == s.BlockSize && now.KeySize == s.KeySize &&
 			now.Policy == s.Policy; same || svc.warned[now] {
 			continue
 		}
+
 		svc.warned[now] = true
 		svc.log.Warn("cache settings differ from the cluster's; using the cluster's settings", "cache", s.Name,
 			"items", now.Items, "blocksize", now.BlockSize, "keysize", now.KeySize, "local_items", s.Items, "local_blocksize", s.BlockSize,
@@ -250,6 +258,7 @@ func ruleError(r op.Result, err error) error {
 	if err != nil {
 		return err
 	}
+
 	switch r.Code {
 	case op.OK, op.NotFound:
 		return nil
@@ -275,6 +284,7 @@ func (svc *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheResp
 		}
 		req.Key = string(req.KeyBytes)
 	}
+
 	s, name, ok := svc.find(req.Cache)
 	if !ok {
 		if req.Verb == "clear" && name != "" && !strings.HasPrefix(name, authCachePrefix) { // a cache that is no longer configured keeps its items
@@ -290,6 +300,7 @@ func (svc *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheResp
 		}
 		return api.CacheResponse{}, &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("cache %q is not configured on this node", name)}
 	}
+
 	var r op.Result
 	var err error
 	switch req.Verb {
@@ -316,6 +327,7 @@ func encodeRequest(name string, req api.CacheRequest) ([]byte, error) {
 		}
 		return fallback
 	}
+
 	switch req.Verb {
 	case "set":
 		return cache.Set(name, req.Key, req.Value, req.Expires), nil
@@ -336,6 +348,7 @@ func encodeRequest(name string, req api.CacheRequest) ([]byte, error) {
 	case "div":
 		return cache.Math(name, req.Key, cache.Div, amount(2), req.Expires), nil
 	}
+
 	return nil, &api.Error{
 		Kind:    api.BadRequest,
 		Message: fmt.Sprintf("unknown cache operation %q; expected get, set, update, del, exists, clear, num, inc, dec, mul or div", req.Verb),
@@ -368,6 +381,7 @@ func toResponse(req api.CacheRequest, r op.Result) (api.CacheResponse, error) {
 	default:
 		return fail(api.Failed, "unexpected cache result code %d", r.Code)
 	}
+
 	response := api.CacheResponse{Found: true}
 	switch req.Verb {
 	case "get", "exists":
@@ -417,12 +431,14 @@ func (svc *Service) Preload(ctx context.Context, ready func(), load func(context
 			svc.log.Warn("failed to preload cache items", "err", err)
 			break
 		}
+
 		svc.log.Debug("failed to preload cache items; retrying", "err", err)
 		select {
 		case <-time.After(wait):
 		case <-ctx.Done():
 		}
 	}
+
 	<-ctx.Done()
 	return nil
 }

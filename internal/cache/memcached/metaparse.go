@@ -121,6 +121,7 @@ func (m *metaRequest) addFlag(flag byte, token string, now time.Time) *refusal {
 	case 'M':
 		return m.setMode(token)
 	}
+
 	if !ok {
 		return m.badFlag(replyBadToken)
 	}

@@ -61,6 +61,7 @@ func (s *session) next(ctx context.Context) bool {
 		s.conn.Skip -= n
 		return err == nil
 	}
+
 	line, err := s.readLine()
 	if errors.Is(err, errLineTooLong) {
 		s.reply("CLIENT_ERROR line too long")
@@ -68,18 +69,22 @@ func (s *session) next(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
+
 	fields := strings.FieldsFunc(line, func(c rune) bool { return c == ' ' })
 	if len(fields) == 0 {
 		s.reply(replyUnknown)
 		return true
 	}
+
 	name := fields[0]
 	args := fields[1:]
+
 	// takes reports whether the command has n arguments, plus an optional one that may be noreply.
 	takes := func(n int) bool {
 		s.noreply = len(args) == n+1 && args[n] == "noreply"
 		return len(args) == n || len(args) == n+1
 	}
+
 	switch {
 	case (name == "get" || name == "gets") && len(args) > 0:
 		s.get(ctx, name, args)
@@ -174,11 +179,13 @@ func (s *session) get(ctx context.Context, name string, keys []string) {
 		s.reply(replyBadFormat)
 		return
 	}
+
 	for i, key := range keys {
 		if s.conn.stopping() { // a command for the remaining keys continues the same reply
 			s.unread([]byte(name + " " + strings.Join(keys[i:], " ") + "\n"))
 			return
 		}
+
 		switch r, err := s.read(ctx, name, key); {
 		case err != nil || (r.Code != op.OK && r.Code != op.NotFound):
 			s.reply(s.errorReply(r, err))
@@ -191,6 +198,7 @@ func (s *session) get(ctx context.Context, name string, keys []string) {
 				value, unique = cache.CutUnique(r)
 				suffix = " " + strconv.FormatUint(unique, 10)
 			}
+
 			flags, _ := clientFlags(r, value)
 			fmt.Fprintf(s.out, "VALUE %s %d %d%s\r\n", key, flags, len(value), suffix)
 			s.out.Write(value)
@@ -223,24 +231,29 @@ func (s *session) storeItem(ctx context.Context, when cache.Condition, fields []
 	if isCAS {
 		unique, uniqueOK = cache.ParseDecimal(fields[5])
 	}
+
 	if len(key) > maxKeyBytes || flagsErr != nil || !ttlOK || !sizeOK || !uniqueOK {
 		s.reply(replyBadFormat)
 		s.skip(size)
 		return sizeOK // without a size, the start of the next command is unknown
 	}
+
 	if size > s.cfg.MaxValue {
 		s.refuseLargeValue(ctx, key, size, when == cache.Always)
 		return true
 	}
+
 	value, open := s.readValue(fields, size)
 	if value == nil {
 		return open
 	}
+
 	if isCAS {
 		r, err := s.do(ctx, cache.CompareAndSwap(s.cfg.Cache, key, value, uint32(flags), ttl, unique))
 		s.replyResult(r, err, "STORED", map[op.Code]string{op.Exists: "EXISTS", op.NotFound: "NOT_FOUND"}[r.Code])
 		return true
 	}
+
 	r, err := s.do(ctx, cache.Put(s.cfg.Cache, key, value, uint32(flags), ttl, when))
 	s.replyResult(r, err, "STORED", "NOT_STORED")
 	return true
@@ -282,6 +295,7 @@ func (s *session) deleteItem(ctx context.Context, args []string) {
 	if s.noreply {
 		rest = rest[:len(rest)-1]
 	}
+
 	switch {
 	case len(rest) > 1 || (len(rest) == 1 && rest[0] != "0"):
 		s.reply(replyBadDelete)
@@ -353,6 +367,7 @@ func (s *session) errorReply(r op.Result, err error) string {
 	default:
 		err = errors.New(r.Code.String())
 	}
+
 	s.warn("memcached command failed", "cache", s.cfg.Cache, "err", err)
 	return "SERVER_ERROR " + strings.Join(strings.Fields(err.Error()), " ")
 }

@@ -142,6 +142,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 			conns.Go(func() { s.serveConn(stopping, &stream{Conn: state, socket: c}, slot) })
 		}
 	}
+
 	inherited := s.Conns
 	s.Conns = nil
 	for _, state := range inherited {
@@ -153,6 +154,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		state.File.Close()
 	}
 	defer context.AfterFunc(ctx, func() { l.Close() })()
+
 	for {
 		c, err := l.Accept()
 		switch {
@@ -218,9 +220,11 @@ func (s *Server) serveConn(ctx context.Context, c *stream, slot *connlimit.Slot)
 	session.out.Write(unsent)
 	for session.out.Flush() == nil && session.await(slot) && session.next(context.WithoutCancel(ctx)) {
 	}
+
 	if session.out.Flush() != nil || !c.suspended || !s.Keep.Load() {
 		return
 	}
+
 	session.unread(nil)
 	var err error
 	c.File, err = c.socket.(interface{ File() (*os.File, error) }).File()
@@ -228,6 +232,7 @@ func (s *Server) serveConn(ctx context.Context, c *stream, slot *connlimit.Slot)
 		s.warn("failed to hand over memcached connection", "err", err)
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.Conns = append(s.Conns, c.Conn)
@@ -248,6 +253,7 @@ func (s *session) await(slot *connlimit.Slot) bool {
 			return false
 		}
 	}
+
 	c.socket.SetReadDeadline(time.Now().Add(ioTimeout))
 	c.Text = true
 	c.suspended = c.stopping()

@@ -79,10 +79,12 @@ func stateDir(uid int, getenv func(string) string, homeOf func(uid int) string) 
 			return dir
 		}
 	}
+
 	home := getenv("HOME")
 	if _, err := os.Stat(home); home != "" && errors.Is(err, fs.ErrNotExist) {
 		return "" // the usual way to say that there is no home
 	}
+
 	if !isOwnDir(home, uid) {
 		home = homeOf(uid)
 	}
@@ -120,22 +122,27 @@ func ensure(path string) error {
 	if exists(path) {
 		return nil
 	}
+
 	dir := filepath.Dir(path)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
+
 	if info, err := os.Stat(dir); err == nil && isShared(info) {
 		return fmt.Errorf("%s is shared with other users", dir)
 	}
+
 	f, err := os.CreateTemp(dir, fileName+".*")
 	if err != nil {
 		return err
 	}
 	defer os.Remove(f.Name())
+
 	_, err = f.WriteString(cluster.NewSecret() + "\n")
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
+
 	if err = os.Link(f.Name(), path); err != nil && !errors.Is(err, fs.ErrExist) { // some file systems have no hard links
 		err = unix.Renameat2(unix.AT_FDCWD, f.Name(), unix.AT_FDCWD, path, unix.RENAME_NOREPLACE)
 	}
@@ -151,11 +158,13 @@ func read(path string, uid int) (string, error) {
 		return "", fmt.Errorf("%s %s; remove it and restart this user's nodes to generate a new secret, or set cluster-secret-file",
 			path, problem)
 	}
+
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0) // opening a FIFO would block
 	if err != nil {
 		return refuse(fmt.Sprintf("cannot be opened (%v)", errors.Unwrap(err)))
 	}
 	defer f.Close()
+
 	info, err := f.Stat()
 	switch {
 	case err != nil:
@@ -167,10 +176,12 @@ func read(path string, uid int) (string, error) {
 	case info.Mode()&0o077 != 0:
 		return refuse(fmt.Sprintf("is accessible to other users (mode %04o)", info.Mode().Perm()))
 	}
+
 	b, err := io.ReadAll(io.LimitReader(f, 4096))
 	if err != nil {
 		return "", err
 	}
+
 	secret := strings.TrimRight(string(b), "\r\n")
 	if len(secret) < cluster.MinSecretLen || strings.ContainsFunc(secret, func(r rune) bool { return r < ' ' || r > '~' }) {
 		return refuse("does not contain a secret")

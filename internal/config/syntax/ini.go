@@ -14,6 +14,7 @@ func parseINI(text string) (doc Document) {
 		if line == "" || line[0] == ';' || line[0] == '#' {
 			continue
 		}
+
 		if line[0] != '[' {
 			key, value, _ := strings.Cut(line, "=")
 			doc.Entries = append(doc.Entries, Entry{
@@ -22,6 +23,7 @@ func parseINI(text string) (doc Document) {
 			})
 			continue
 		}
+
 		name, rest, closed := strings.Cut(line[1:], "]")
 		switch {
 		case !closed:

@@ -55,11 +55,13 @@ func (j *jsonReader) readSections() error {
 		}
 		return err
 	}
+
 	for j.decoder.More() {
 		name, err := j.next()
 		if err != nil {
 			return err
 		}
+
 		section := name.(string)
 		t, err := j.next()
 		switch {
@@ -74,10 +76,12 @@ func (j *jsonReader) readSections() error {
 		default:
 			j.doc.failIn(section, j.line, errJSONSections)
 		}
+
 		if err != nil {
 			return err
 		}
 	}
+
 	if _, err := j.next(); err != nil {
 		return err
 	}
@@ -93,10 +97,12 @@ func (j *jsonReader) readOptions(section string) error {
 		if err != nil {
 			return err
 		}
+
 		key := t.(string)
 		if t, err = j.next(); err != nil {
 			return err
 		}
+
 		if t == json.Delim('[') {
 			for j.decoder.More() && err == nil {
 				if t, err = j.next(); err == nil {
@@ -113,6 +119,7 @@ func (j *jsonReader) readOptions(section string) error {
 			return err
 		}
 	}
+
 	_, err := j.next()
 	return err
 }
@@ -132,6 +139,7 @@ func (j *jsonReader) readValue(section, key string, t json.Token) error {
 		j.doc.failIn(section, j.line, fmt.Errorf("%s must be a scalar or a list of scalars", Label(key)))
 		return j.skip()
 	}
+
 	j.doc.Entries = append(j.doc.Entries, e)
 	return nil
 }

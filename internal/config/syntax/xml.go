@@ -28,6 +28,7 @@ func parseXML(text string) (doc Document) {
 			doc.fail(line, fmt.Errorf("invalid XML: %w", err))
 			return doc
 		}
+
 		switch t := token.(type) {
 		case xml.StartElement:
 			name := t.Name.Local
@@ -56,9 +57,11 @@ func (d *Document) addXMLOption(decoder *xml.Decoder, section, name string) {
 		Text  string     `xml:",chardata"`
 		Inner []struct{} `xml:",any"`
 	}
+
 	if err := decoder.DecodeElement(&body, &xml.StartElement{Name: xml.Name{Local: name}}); err != nil {
 		return // the next call to Token returns the error
 	}
+
 	value := strings.TrimSpace(body.Text)
 	switch {
 	case len(body.Inner) > 0:

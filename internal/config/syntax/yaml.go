@@ -37,6 +37,7 @@ func (d *Document) addYAMLSections(top *yaml.Node) {
 		}
 		return
 	}
+
 	for i := 0; i+1 < len(top.Content); i += 2 {
 		name := top.Content[i].Value
 		body := top.Content[i+1]
@@ -70,11 +71,13 @@ func (d *Document) addYAMLOptions(section string, options *yaml.Node) {
 		if value.Kind == yaml.SequenceNode {
 			values = value.Content
 		}
+
 		for _, v := range values {
 			line := v.Line
 			if v.Kind == yaml.AliasNode {
 				v = v.Alias
 			}
+
 			if key.Kind != yaml.ScalarNode || v.Kind != yaml.ScalarNode {
 				d.failIn(section, line, fmt.Errorf("%s must be a scalar or a list of scalars", Label(key.Value)))
 				continue
@@ -82,6 +85,7 @@ func (d *Document) addYAMLOptions(section string, options *yaml.Node) {
 			if v == value || v == value.Alias {
 				line = key.Line // the value may start on a later line than its key
 			}
+
 			d.Entries = append(d.Entries, Entry{
 				Line: line, Section: section,
 				Key: strings.TrimSpace(key.Value), Value: v.Value, Comment: comment,

@@ -92,6 +92,7 @@ func (m *Manager) Connect(group Group, keys [][]byte, data string) {
 	if len(m.cfg.Names) == 0 {
 		return
 	}
+
 	m.storage.group = group
 	m.storage.keys = keys
 	m.solver, m.issuer = m.newClient(0)
@@ -99,6 +100,7 @@ func (m *Manager) Connect(group Group, keys [][]byte, data string) {
 	if data == "" {
 		return
 	}
+
 	m.dir = filepath.Join(data, "certificates")
 	for name, served := range m.served {
 		sealed, _ := os.ReadFile(filepath.Join(m.dir, name)) // without a copy, the node waits for the cluster's
@@ -140,6 +142,7 @@ func (m *Manager) Run(ctx context.Context, ready func()) error {
 			}
 		}
 	})
+
 	for ok := true; ok; ok = clock.Sleep(ctx, pollInterval) {
 		for _, name := range m.cfg.Names {
 			m.refresh(ctx, name)
@@ -157,9 +160,11 @@ func (m *Manager) refresh(ctx context.Context, name string) {
 	if isNew(pem) && current != nil {
 		pem, _ = m.storage.Load(ctx, key) // after a restart, the replica may be older than the node's copy
 	}
+
 	if !isNew(pem) {
 		return
 	}
+
 	// A restored backup may have a certificate that is about to be replaced.
 	if c := parseCertificate(pem); c != nil &&
 		(current == nil || time.Now().Before(c.renewAt()) || c.Leaf.NotAfter.After(current.Leaf.NotAfter)) {
@@ -264,6 +269,7 @@ func (m *Manager) Problems() (problems []host.Problem) {
 			Remedy: "check that the nodes can reach the authority, that the name resolves to them, " +
 				"and that the authority can reach port 443 or 80; `cohort reload` retries at once",
 		}
+
 		switch {
 		case c.State == api.CertificateValid, c.State == api.CertificateMissing && c.Error == "" && time.Since(m.started) < firstOrderGrace:
 			continue
@@ -272,6 +278,7 @@ func (m *Manager) Problems() (problems []host.Problem) {
 			p.Cause = fmt.Sprintf("the certificate for %s has not been renewed, and is valid until %s",
 				c.Name, c.NotAfter.UTC().Format(time.RFC3339))
 		}
+
 		if c.Error != "" {
 			p.Cause += "; the last order failed: " + c.Error
 		}

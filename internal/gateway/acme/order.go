@@ -69,10 +69,12 @@ func (m *Manager) maintain(ctx context.Context, name string) {
 	if !m.needsOrder(parseCertificate(s.peek(certKey)), parseFailure(s.peek(failureKey)), time.Now()) {
 		return
 	}
+
 	if ok, _ := s.TryLock(ctx, lock); !ok { // an error means no quorum, which is reported elsewhere
 		return
 	}
 	defer s.Unlock(ctx, lock) // the lock expires
+
 	pem, certErr := s.Load(ctx, certKey)
 	record, failureErr := s.Load(ctx, failureKey)
 	current := parseCertificate(pem)
@@ -80,6 +82,7 @@ func (m *Manager) maintain(ctx context.Context, name string) {
 	if ignoreMissing(certErr) != nil || ignoreMissing(failureErr) != nil || !m.needsOrder(current, last, time.Now()) {
 		return
 	}
+
 	m.log.Info("ordering a certificate", "name", name, "authority", redact.URL(m.cfg.CA), "renewal", current != nil)
 	switch err := m.order(ctx, name); {
 	case err == nil:
@@ -100,16 +103,19 @@ func (m *Manager) maintain(ctx context.Context, name string) {
 func (m *Manager) order(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
+
 	// certmagic insists on a listener of its own for the challenges. The gateway answers them, so it gets an unused port.
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
 	}
 	l.Close()
+
 	client, issuer := m.newClient(l.Addr().(*net.TCPAddr).Port)
 	if err := client.ObtainCertSync(ctx, name); err != nil {
 		return authorityError(err)
 	}
+
 	s := &m.storage
 	files := certmagic.StorageKeys
 	key, keyErr := s.Load(ctx, files.SitePrivateKey(issuer.IssuerKey(), name))
@@ -117,6 +123,7 @@ func (m *Manager) order(ctx context.Context, name string) error {
 	if err := cmp.Or(keyErr, chainErr); err != nil {
 		return err
 	}
+
 	switch c := parseCertificate(append(key, chain...)); {
 	case c == nil:
 		err = errors.New("the certificate does not match its key")
@@ -147,6 +154,7 @@ func (m *Manager) newClient(port int) (*certmagic.Config, *certmagic.ACMEIssuer)
 		Logger:           silent,
 		GetConfigForCert: func(certmagic.Certificate) (*certmagic.Config, error) { return client, nil },
 	})
+
 	cache.Stop() // it holds no certificates, so it needs no maintenance
 	client = certmagic.New(cache, certmagic.Config{Storage: &m.storage, Logger: silent, DisableStorageCheck: true, DisableARI: true})
 	issuer := certmagic.NewACMEIssuer(client, certmagic.ACMEIssuer{

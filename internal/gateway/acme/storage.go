@@ -186,6 +186,7 @@ func (s *storage) TryLock(ctx context.Context, name string) (bool, error) {
 	if code, err := s.do(ctx, take); err != nil || code != op.OK {
 		return false, err
 	}
+
 	renewing, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -193,6 +194,7 @@ func (s *storage) TryLock(ctx context.Context, name string) (bool, error) {
 			_, _ = s.do(renewing, take)
 		}
 	})
+
 	s.locks.Store(name, func(ctx context.Context) error {
 		stop()
 		wg.Wait()

@@ -104,6 +104,7 @@ func (h *Handler) Serve(r *router.Request) {
 		router.NotFound(r)
 		return
 	}
+
 	for i := range h.dirs {
 		if rest, ok := pathutil.CutPrefix(path, h.dirs[i].mount); ok {
 			h.run(r, &h.dirs[i], h.dirs[i].mount, rest)
@@ -170,13 +171,16 @@ func (h *Handler) resolve(dir *scriptDir, mount, rest string) (*resolvedScript, 
 	if err != nil {
 		return nil, asNotExist(err)
 	}
+
 	info, err := os.Stat(root)
 	if err != nil {
 		return nil, asNotExist(err)
 	}
+
 	if !info.IsDir() {
 		return h.checkRunnable(&resolvedScript{file: root, root: filepath.Dir(root), name: mount, pathInfo: rest})
 	}
+
 	name := root
 	after := strings.TrimPrefix(rest, "/")
 	walked := 0
@@ -185,21 +189,25 @@ func (h *Handler) resolve(dir *scriptDir, mount, rest string) (*resolvedScript, 
 		if name, err = filepath.EvalSymlinks(filepath.Join(name, filepath.FromSlash(part))); err != nil {
 			return nil, asNotExist(err)
 		}
+
 		if !h.isAllowedPath(root, name) || strings.IndexByte(part, 0) >= 0 {
 			return nil, fmt.Errorf("%w: security: path %q escapes the script directory %s", fs.ErrPermission, rest, root)
 		}
 		if info, err = os.Stat(name); err != nil {
 			return nil, asNotExist(err)
 		}
+
 		walked = len(rest) - len(after) + len(part)
 		after = more
 		if !info.IsDir() {
 			return h.checkRunnable(&resolvedScript{file: name, root: root, name: mount + rest[:walked], pathInfo: rest[walked:]})
 		}
 	}
+
 	if !strings.HasSuffix(rest, "/") {
 		return nil, missingSlashError{}
 	}
+
 	for _, index := range h.Index {
 		file, err := filepath.EvalSymlinks(filepath.Join(name, index))
 		if err == nil && h.isAllowedPath(root, file) && !isDirectory(file) {
@@ -235,16 +243,19 @@ func (h *Handler) checkRunnable(script *resolvedScript) (*resolvedScript, error)
 	if len(h.AllowedExt) > 0 && !slices.ContainsFunc(h.AllowedExt, func(ext string) bool { return strings.HasSuffix(script.file, ext) }) {
 		return nil, fmt.Errorf("%w: the extension of %s is not listed in cgi-allowed-ext", fs.ErrPermission, script.file)
 	}
+
 	for _, helper := range h.Helpers {
 		if strings.HasSuffix(script.file, helper.Ext) {
 			script.interpreter = helper.Command
 			return script, nil
 		}
 	}
+
 	info, err := os.Stat(script.file)
 	if err != nil {
 		return nil, asNotExist(err)
 	}
+
 	if info.Mode()&0o111 == 0 || !info.Mode().IsRegular() {
 		return nil, fmt.Errorf("%w: %s is not executable", fs.ErrPermission, script.file)
 	}
@@ -274,10 +285,12 @@ func (h *Handler) scriptAction(helper string, fileName func(*router.Request) (st
 		if err != nil {
 			return notFound(r, err)
 		}
+
 		name = pathutil.Abs(name)
 		if _, err := os.Stat(name); err != nil {
 			return notFound(r, asNotExist(err))
 		}
+
 		script := &resolvedScript{file: name, root: filepath.Dir(name), interpreter: helper}
 		script.name, _ = r.Var("SCRIPT_NAME")
 		script.pathInfo, _ = r.Var("PATH_INFO")
@@ -286,6 +299,7 @@ func (h *Handler) scriptAction(helper string, fileName func(*router.Request) (st
 				return r.Fail(&router.StatusError{Status: http.StatusForbidden, Err: fmt.Errorf("cgi: %w", err)})
 			}
 		}
+
 		h.execute(r, script)
 		return router.Break
 	}

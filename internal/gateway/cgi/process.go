@@ -36,6 +36,7 @@ func (h *Handler) execute(r *router.Request, script *resolvedScript) {
 		notFound(r, fmt.Errorf("cgi: %s: %w", script.file, pathutil.ErrProtected))
 		return
 	}
+
 	r.BeginUpstream(h.Timeout)
 	body, err := h.spool.Load(r)
 	if err != nil {
@@ -43,16 +44,19 @@ func (h *Handler) execute(r *router.Request, script *resolvedScript) {
 		return
 	}
 	defer body.Close()
+
 	p, err := h.start(r, script, body)
 	if err != nil {
 		r.Abort(&router.StatusError{Status: http.StatusBadGateway, Err: fmt.Errorf("cgi: start %s: %w", script.file, err)})
 		return
 	}
+
 	unwatch := context.AfterFunc(r.Context(), p.kill)
 	relayed := p.relay(r, h.Timeout)
 	if relayed != nil || r.OutputDiscarded() {
 		p.kill()
 	}
+
 	p.wait(r, body)
 	unwatch()
 	if relayed != nil {
@@ -77,15 +81,18 @@ func (h *Handler) start(r *router.Request, script *resolvedScript, body *spool.P
 	if script.interpreter != "" {
 		p.cmd = exec.Command(script.interpreter, script.file)
 	}
+
 	p.cmd.Dir = filepath.Dir(script.file)
 	p.cmd.Env = h.environment(r, script)
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	p.cmd.Stderr = &stderrLogger{h.log, script.file}
 	p.cmd.WaitDelay = time.Second // a child of the script may keep stderr open
+
 	out, outEnd, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
+
 	p.cmd.Stdout = outEnd
 	p.stdout = out
 	var inEnd *os.File
@@ -98,6 +105,7 @@ func (h *Handler) start(r *router.Request, script *resolvedScript, body *spool.P
 		}
 		p.cmd.Stdin = inEnd
 	}
+
 	err = capability.Start(p.cmd)
 	outEnd.Close()
 	if inEnd != nil {
@@ -110,6 +118,7 @@ func (h *Handler) start(r *router.Request, script *resolvedScript, body *spool.P
 		}
 		return nil, err
 	}
+
 	p.writeStdin(body)
 	return p, nil
 }
@@ -121,6 +130,7 @@ func (p *scriptProcess) writeStdin(body *spool.Payload) {
 		close(p.stdinDone)
 		return
 	}
+
 	go func() {
 		defer close(p.stdinDone)
 		defer p.stdin.Close()
@@ -155,13 +165,16 @@ func (r *timeoutReader) Read(b []byte) (int, error) {
 	if r.left == 0 {
 		return 0, relay.ErrHeaderTooLarge
 	}
+
 	r.f.SetReadDeadline(time.Now().Add(r.timeout)) // cannot fail: pipes support deadlines
 	if r.in != nil {
 		return r.in.Read(b)
 	}
+
 	if r.left > 0 && len(b) > r.left {
 		b = b[:r.left]
 	}
+
 	n, err := r.f.Read(b)
 	if r.left > 0 {
 		r.left -= n
@@ -189,6 +202,7 @@ func (p *scriptProcess) wait(r *router.Request, body *spool.Payload) {
 			body.Cancel()
 		}
 	}
+
 	<-p.stdinDone
 	err := p.cmd.Wait()
 	p.mu.Lock()
@@ -208,13 +222,16 @@ func (h *Handler) environment(r *router.Request, script *resolvedScript) []strin
 			vars[name] = value
 		}
 	}
+
 	for _, v := range h.Env {
 		name, value, _ := strings.Cut(v, "=")
 		vars[name] = value
 	}
+
 	for name, value := range r.Vars() {
 		vars[name] = value
 	}
+
 	delete(vars, "PATH_INFO")
 	delete(vars, "PATH_TRANSLATED")
 	vars["GATEWAY_INTERFACE"] = "CGI/1.1"
@@ -227,9 +244,11 @@ func (h *Handler) environment(r *router.Request, script *resolvedScript) []strin
 		vars["PATH_INFO"] = script.pathInfo
 		vars["PATH_TRANSLATED"] = script.root + script.pathInfo
 	}
+
 	for _, name := range h.Unset {
 		delete(vars, name)
 	}
+
 	env := make([]string, 0, len(vars))
 	for name, value := range vars {
 		if !hasNUL(name) && !hasNUL(value) {

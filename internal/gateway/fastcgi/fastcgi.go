@@ -109,11 +109,13 @@ func AppendRequest(dst []byte, keep bool, params iter.Seq2[string, string]) []by
 	if keep {
 		flags = keepConn
 	}
+
 	dst = AppendRecord(dst, BeginRequest, []byte{0, responder, flags, 0, 0, 0, 0, 0})
 	var block []byte
 	for name, value := range params {
 		block = appendPair(block, name, value)
 	}
+
 	for len(block) > 0 {
 		n := min(len(block), MaxContent)
 		dst = AppendRecord(dst, Params, block[:n])
@@ -207,6 +209,7 @@ func (r *ResponseReader) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
 	}
+
 	for r.left == 0 {
 		if r.ended {
 			return 0, io.EOF
@@ -215,6 +218,7 @@ func (r *ResponseReader) Read(p []byte) (int, error) {
 			return 0, err
 		}
 	}
+
 	n, err := r.R.Read(p[:min(len(p), r.left)])
 	r.left -= n
 	if r.left == 0 && err == nil {
@@ -229,10 +233,12 @@ func (r *ResponseReader) next() error {
 	if _, err := io.ReadFull(r.R, header[:]); err != nil {
 		return noEOF(err)
 	}
+
 	h, err := ParseHeader(header)
 	if err != nil || (h.Request != requestID && h.Request != 0) {
 		return ErrMalformed
 	}
+
 	length := h.Length
 	r.padding = h.Padding
 	if h.Type == Stdout {
@@ -242,13 +248,16 @@ func (r *ResponseReader) next() error {
 		}
 		return nil
 	}
+
 	content := make([]byte, length)
 	if _, err := io.ReadFull(r.R, content); err != nil {
 		return noEOF(err)
 	}
+
 	if err := r.skipPadding(); err != nil {
 		return err
 	}
+
 	switch h.Type {
 	case Stderr:
 		if length > 0 && r.Errors != nil {

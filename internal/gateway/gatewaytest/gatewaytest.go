@@ -33,6 +33,7 @@ func NewRouter(t testing.TB, extra router.Registry, rules router.Config, log *sl
 		}
 		all = append(all, rule)
 	}
+
 	site, err := router.New(all, rules, router.Builtins().With(extra), log)
 	if err != nil {
 		t.Fatal(err)
@@ -65,6 +66,7 @@ func WriteTree(t testing.TB, files map[string]string) string {
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			t.Fatal(err)
 		}
+
 		var err error
 		if target, link := strings.CutPrefix(text, "-> "); link {
 			err = os.Symlink(strings.ReplaceAll(target, "DIR", dir), path)

@@ -36,6 +36,7 @@ func HeaderName(variable string) (string, bool) {
 	case !ok, name == "":
 		return "", false
 	}
+
 	field := make([]byte, 0, 64)
 	startsWord := true
 	for _, c := range []byte(name) {
@@ -50,6 +51,7 @@ func HeaderName(variable string) (string, bool) {
 		default:
 			c = lower
 		}
+
 		field = append(field, c)
 		startsWord = c == '-'
 	}
@@ -82,6 +84,7 @@ func EscapeTarget(target string) string {
 	if strings.IndexFunc(target, func(c rune) bool { return c <= ' ' || c == 0x7f }) < 0 {
 		return target
 	}
+
 	var b strings.Builder
 	for _, c := range []byte(target) {
 		if c <= ' ' || c == 0x7f {

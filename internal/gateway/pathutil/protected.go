@@ -73,14 +73,17 @@ func (p *Protected) Contains(f *os.File, info fs.FileInfo) bool {
 	if p == nil {
 		return false
 	}
+
 	protected := statAll(p.Paths()...)
 	if protected.contain(info) {
 		return true
 	}
+
 	real, err := os.Readlink("/proc/self/fd/" + strconv.Itoa(int(f.Fd())))
 	if err != nil {
 		return true
 	}
+
 	real, unlinked := strings.CutSuffix(real, " (deleted)")
 	if unlinked && slices.ContainsFunc(p.Paths(), func(path string) bool { return resolve(path) == real }) {
 		return true // a secret file that was replaced after f was opened

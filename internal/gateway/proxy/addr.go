@@ -34,16 +34,19 @@ func CheckAddr(addr string) error {
 	if address == "" {
 		return errors.New("missing upstream address")
 	}
+
 	if kind == "unix" {
 		if !IsSocketPath(address) {
 			return fmt.Errorf("invalid upstream address %q: expected HOST:PORT or the path of a Unix socket", redact.URL(addr))
 		}
 		return nil
 	}
+
 	_, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return fmt.Errorf("invalid upstream address %q: expected HOST:PORT", redact.URL(addr))
 	}
+
 	if n, err := strconv.Atoi(port); err != nil || n < 1 || n > 65535 {
 		return fmt.Errorf("invalid port %q: expected a number from 1 to 65535", redact.URL(port))
 	}

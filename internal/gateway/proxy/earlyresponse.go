@@ -51,6 +51,7 @@ func keepRefusal(r *router.Request, status int, endsAtClose bool, err error) err
 	if !refused || (!errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, io.ErrUnexpectedEOF)) {
 		return err
 	}
+
 	switch {
 	case endsAtClose:
 		return nil
@@ -59,6 +60,7 @@ func keepRefusal(r *router.Request, status int, endsAtClose bool, err error) err
 		delete(r.Header(), "Content-Encoding")
 		return nil
 	}
+
 	r.Flush() // send the status before the response is aborted
 	return err
 }

@@ -37,12 +37,14 @@ func (p *Proxy) forwardScript(r *router.Request, addr string, send func(*roundTr
 	if err != nil {
 		return err
 	}
+
 	rt, err := p.dialUpstream(r, addr)
 	if err != nil {
 		payload.Close()
 		return err
 	}
 	defer rt.close()
+
 	in, sendErr := send(rt, payload)
 	status, phrase, lines, err := relay.ReadCGIHeader(in)
 	if err != nil {
@@ -51,6 +53,7 @@ func (p *Proxy) forwardScript(r *router.Request, addr string, send func(*roundTr
 		}
 		return p.noResponse(r, addr, rt.rootCause(err), true)
 	}
+
 	rt.headersDone()
 	p.recordLatency(addr, rt.start)
 	err = relay.CGIResponse(r, status, phrase, lines, in, relay.Upstream{Spool: p.spool, Conn: rt.conn})
@@ -70,11 +73,13 @@ func (p *Proxy) FastCGIParams(r *router.Request) iter.Seq2[string, string] {
 				return
 			}
 		}
+
 		for name, value := range script {
 			if !yield(name, value) {
 				return
 			}
 		}
+
 		for name, value := range map[string]string{"GATEWAY_INTERFACE": "CGI/1.1", "SERVER_SOFTWARE": "cohort"} {
 			if _, given := r.Var(name); !given && !yield(name, value) {
 				return
@@ -90,6 +95,7 @@ func (p *Proxy) scriptVars(r *router.Request) map[string]string {
 	if _, given := r.Var("SCRIPT_FILENAME"); given || !known {
 		return nil
 	}
+
 	name, _ := r.Var("SCRIPT_NAME")
 	info, _ := r.Var("PATH_INFO")
 	path := name + info

@@ -41,6 +41,7 @@ func (p *Proxy) httpAction(mode httpMode) router.ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
+
 		host := s.ParseTemplate(parts[1])
 		expandTarget := s.ParseTargetTemplate(parts[2])
 		return func(r *router.Request) router.Verdict {
@@ -76,21 +77,25 @@ func (p *Proxy) forwardHTTP(r *router.Request, addr string, mode httpMode, host,
 	if scheme == schemeH2C {
 		mode = modePooled
 	}
+
 	request := newUpstreamRequest(r, mode, host, target)
 	if scheme == schemeH2C { // HTTP/2 has no Upgrade header
 		request.upgrade = ""
 		delete(request.header, "Upgrade")
 	}
+
 	if mode == modePooled && request.upgrade == "" {
 		return p.forwardPooled(r, addr, request)
 	}
 	if request.host == "" && r.AwaitsField() {
 		request.host = poolKey(bare) // HTTP/1.1 requires a Host; forwardPooled sends the same
 	}
+
 	payload, err := p.spool.Load(r)
 	if err != nil {
 		return err
 	}
+
 	request.setContentLength(r, payload)
 	rt, err := p.dialUpstream(r, addr)
 	if err != nil {
@@ -114,24 +119,29 @@ func newUpstreamRequest(r *router.Request, mode httpMode, host, target string) *
 	if request.target == "" {
 		request.target, _ = r.Var("REQUEST_URI")
 	}
+
 	if strings.HasPrefix(request.target, "//") { // some servers would parse //a/b as path /b on host a
 		request.target = "/" + strings.TrimLeft(request.target, "/")
 	}
+
 	request.target = httpmsg.EscapeTarget(request.target)
 	for name, value := range r.Vars() {
 		if field, ok := httpmsg.HeaderName(name); ok {
 			request.header[field] = []string{httpmsg.SanitizeValue(value)}
 		}
 	}
+
 	if request.host == "" {
 		request.host = request.header.Get("Host")
 	}
+
 	delete(request.header, "Host")
 	delete(request.header, "Expect") // the gateway sends 100 Continue itself
 	if upgradeBypassesRules(request.header.Get("Upgrade")) {
 		delete(request.header, "Upgrade")
 		delete(request.header, "Http2-Settings")
 	}
+
 	if mode == modePassthrough {
 		if request.header["Connection"] != nil { // the upstream would strip any other header that Connection lists
 			request.header["Connection"] = []string{
@@ -155,6 +165,7 @@ func newUpstreamRequest(r *router.Request, mode httpMode, host, target string) *
 		httpmsg.DropHopByHop(request.header)
 		request.header["Connection"] = httpmsg.ConnectionClose
 	}
+
 	// Add these headers last, so that a client cannot strip them by listing them in Connection (CVE-2022-31813).
 	request.setForwardedHeaders(r)
 	request.setUserHeaders(r)
@@ -162,6 +173,7 @@ func newUpstreamRequest(r *router.Request, mode httpMode, host, target string) *
 		request.version = "HTTP/1.1"
 		request.header["Te"] = []string{"trailers"}
 	}
+
 	if request.upgrade != "" {
 		request.version = "HTTP/1.1"
 		request.header["Connection"] = []string{"Upgrade"}
@@ -199,16 +211,19 @@ func (u *upstreamRequest) setForwardedHeaders(r *router.Request) {
 	if r.IsHTTPS() {
 		u.header["X-Forwarded-Proto"] = []string{"https"}
 	}
+
 	if chain, ok := r.ForwardedFor(); ok {
 		if chain != "" {
 			u.header["X-Forwarded-For"] = []string{chain}
 		}
 		return
 	}
+
 	client, _ := r.Var("REMOTE_ADDR")
 	if client == "" || client == "unix:" {
 		return
 	}
+
 	if before := u.header.Get("X-Forwarded-For"); before != "" {
 		client = before + ", " + client
 	}
@@ -244,6 +259,7 @@ func (u *upstreamRequest) validate() error {
 	if host, err := httpguts.PunycodeHostPort(u.host); err != nil || !httpguts.ValidHostHeader(host) {
 		return fmt.Errorf("invalid request host %q", u.host)
 	}
+
 	for name, lines := range u.header {
 		for _, line := range lines {
 			if !httpguts.ValidHeaderFieldValue(line) {
@@ -266,6 +282,7 @@ func (u *upstreamRequest) bytes() []byte {
 	if u.host != "" {
 		b = httpmsg.AppendHeader(b, "Host", u.host)
 	}
+
 	for name, lines := range u.header {
 		for _, line := range lines {
 			b = httpmsg.AppendHeader(b, name, line)
@@ -281,6 +298,7 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, request *upstreamR
 	if err != nil {
 		return &router.StatusError{Status: http.StatusBadRequest, Err: err}
 	}
+
 	httpmsg.KeepEscapes(to)
 	scheme, bare := splitScheme(addr)
 	to.Scheme = schemeHTTP
@@ -288,41 +306,49 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, request *upstreamR
 	if scheme == schemeHTTPS {
 		to.Scheme = schemeHTTPS
 	}
+
 	req := &http.Request{
 		Method: request.method, Host: request.host, Header: request.header, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, URL: to,
 	}
 	for _, name := range []string{"Connection", "Content-Length"} {
 		delete(request.header, name)
 	}
+
 	if _, ok := request.header["User-Agent"]; !ok {
 		request.header["User-Agent"] = nil // suppresses the default User-Agent of net/http
 	}
 	if err := request.validate(); err != nil {
 		return &router.StatusError{Status: http.StatusBadRequest, Err: err}
 	}
+
 	var buffered *bytes.Reader
 	req.Body, buffered, err = p.transportBody(r)
 	if err != nil {
 		return err
 	}
+
 	req.ContentLength = r.HTTP.ContentLength
 	forwardTrailers(r, req)
 	if scheme == schemeH2C || (scheme == schemeHTTPS && isGRPC(request.header)) {
 		return p.forwardHTTP2(ctx, r, addr, req)
 	}
+
 	if body, ok := req.Body.(*borrowedBody); ok {
 		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: body.gotConn})
 		defer body.reclaim()
 	}
+
 	start := time.Now()
 	resp, err := p.roundTripHTTP1(ctx, req, buffered)
 	if err != nil {
 		return p.noResponse(r, addr, relay.AnnotateTimeout(err, "http-timeout", p.timeout), !isDialError(err))
 	}
 	defer resp.Body.Close()
+
 	if resp.StatusCode < http.StatusOK {
 		return p.noResponse(r, addr, fmt.Errorf("unexpected informational response %s", resp.Status), true)
 	}
+
 	p.recordLatency(addr, start)
 	if err := relayHTTP(r, resp, relay.Upstream{Spool: p.spool, Conn: resp.Body}); err != nil {
 		return relay.UpstreamError(r.Context(), addr, err)
@@ -425,11 +451,13 @@ func LocalRequest(r *router.Request) *http.Request {
 	if request.upgrade != "" {
 		request.header["Connection"] = []string{"Upgrade"}
 	}
+
 	for _, field := range []string{"Remote-User", "Remote-Groups"} {
 		if variable := strings.ToUpper(strings.ReplaceAll(field, "-", "_")); !r.HasAddedVar(variable) && !r.HasAddedVar("HTTP_"+variable) {
 			delete(request.header, field) // sent by the client, so not trusted
 		}
 	}
+
 	script, _ := r.Var("SCRIPT_NAME")
 	path, _ := r.Var("PATH_INFO")
 	query, _ := r.Var("QUERY_STRING")
@@ -438,6 +466,7 @@ func LocalRequest(r *router.Request) *http.Request {
 	if client := r.ForwardedClient(); client != "" {
 		in.RemoteAddr = net.JoinHostPort(client, "0")
 	}
+
 	in.Method = request.method
 	in.Host = request.host
 	in.Header = request.header

@@ -37,6 +37,7 @@ func (p *Proxy) newHTTP2Transport(secure bool) *http.Transport {
 		IdleConnTimeout:        p.timeout / 2,
 		MaxResponseHeaderBytes: relay.MaxHeaderBytes,
 	}
+
 	t.Protocols.SetHTTP2(secure)
 	t.Protocols.SetUnencryptedHTTP2(!secure)
 	return t
@@ -84,6 +85,7 @@ func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string
 	if grpc {
 		splitRepeatedHeaders(req.Header, r.HTTP.Header)
 	}
+
 	timeout := &streamTimeout{limit: p.timeout, includesClient: grpc}
 	timeout.timer = time.AfterFunc(p.timeout, func() { cancel(os.ErrDeadlineExceeded) })
 	defer timeout.set(&timeout.awaitingUpstream, false)
@@ -93,6 +95,7 @@ func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string
 		}
 		return cmp.Or(context.Cause(ctx), err)
 	}
+
 	if body, ok := req.Body.(*borrowedBody); ok {
 		upload := newPipedBody(body.Reader, timeout)
 		upload.awaitsResponse = body.awaitsResponse
@@ -105,14 +108,17 @@ func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string
 		req.Body = upload
 		defer upload.reclaim()
 	}
+
 	transport := p.shared.Load().h2c
 	if req.URL.Scheme == schemeHTTPS {
 		transport = p.shared.Load().h2
 	}
+
 	if authenticatesConnection(req.Header) {
 		transport = p.newHTTP2Transport(req.URL.Scheme == schemeHTTPS)
 		transport.DisableKeepAlives = true
 	}
+
 	start := time.Now()
 	timeout.set(&timeout.awaitingUpstream, true)
 	resp, err := transport.RoundTrip(req.WithContext(limitResends(ctx, cancel)))
@@ -120,6 +126,7 @@ func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string
 	if err != nil {
 		return p.noResponse(r, addr, classifyRejection(explain(err)), !isDialError(err))
 	}
+
 	body := &timedResponseBody{body: resp.Body, timeout: timeout}
 	defer body.Close()
 	// The transport does not watch ctx while it waits to read or send the request body.
@@ -127,12 +134,14 @@ func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string
 	if resp.StatusCode < http.StatusOK || resp.StatusCode > 999 {
 		return p.noResponse(r, addr, fmt.Errorf("invalid response status %d", resp.StatusCode), true)
 	}
+
 	p.recordLatency(addr, start)
 	resp.Body = body
 	from := relay.Upstream{Spool: p.spool, Conn: body}
 	if grpc {
 		from = relay.Upstream{} // gRPC servers rely on flow control to notice a slow client
 	}
+
 	if err := relayHTTP(r, resp, from); err != nil {
 		return relay.UpstreamError(r.Context(), addr, explain(err))
 	}

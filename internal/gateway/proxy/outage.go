@@ -81,6 +81,7 @@ func (p *Proxy) ProbeOutages(ctx context.Context) {
 				p.endOutages(func(other string, _ outage) bool { return other == name })
 				continue
 			}
+
 			for _, addr := range o.addrs {
 				u := p.counters()[addr]
 				if u == nil || u.probing.Swap(true) {

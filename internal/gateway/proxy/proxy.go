@@ -140,6 +140,7 @@ func (p *Proxy) newHTTP1Transport(wrap func(*timeoutConn) net.Conn) *http.Transp
 		conn.timeout += p.timeout / 4  // let the transport time out first: it would resend after a connection error
 		return wrap(conn), nil
 	}
+
 	return &http.Transport{
 		DialContext:            dial,
 		DialTLSContext:         dial, // connect performs the handshake
@@ -226,6 +227,7 @@ func (p *Proxy) ParseGroup(text string) (*Group, error) {
 			text = kind + "://" + text
 		}
 	}
+
 	addr, args, more := strings.Cut(text, ",")
 	if more {
 		var err error
@@ -234,13 +236,16 @@ func (p *Proxy) ParseGroup(text string) (*Group, error) {
 			return nil, err
 		}
 	}
+
 	check := CheckAddr
 	if group.protocol == protocolHTTP {
 		check = checkHTTPAddr
 	}
+
 	if err := check(addr); err != nil {
 		return nil, err
 	}
+
 	group.addrs = []string{addr}
 	p.register(addr)
 	return group, nil
@@ -255,6 +260,7 @@ func (p *Proxy) NewGroup(option string, to []UpstreamConfig, isSelf func(addr st
 		if err != nil {
 			return nil, fmt.Errorf("%s: %s: %w", one.Where, option, err)
 		}
+
 		switch _, bare := splitScheme(group.addrs[0]); {
 		case isSelf(bare): // this node serves the request directly
 			if p.permanent[group.addrs[0]] == nil {
@@ -315,6 +321,7 @@ func (p *Proxy) scriptProtocolAction(kind protocol) router.ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
+
 		return func(r *router.Request) router.Verdict {
 			forward := p.forwardFastCGI
 			if kind == protocolSCGI {

@@ -47,6 +47,7 @@ func (p *Proxy) noResponse(r *router.Request, addr string, err error, delivered 
 		}
 		return blamelessError{relay.UpstreamError(ctx, addr, uploadErr)}
 	}
+
 	err = relay.UpstreamError(ctx, addr, err)
 	e, ok := errors.AsType[*router.StatusError](err)
 	switch {
@@ -85,6 +86,7 @@ func (p *Proxy) Serve(r *router.Request, candidates []Candidate) {
 			defer body.Close()
 		}
 	}
+
 	for i := range candidates {
 		s := candidates[i]
 		body.Rewind(r)
@@ -188,6 +190,7 @@ func (g *Group) bufferForRetry(r *router.Request) (*spool.Payload, error) {
 			return nil, err
 		}
 	}
+
 	length := r.HTTP.ContentLength
 	if length > spool.MaxInMemory || (length < 0 && g.protocol == protocolHTTP) {
 		return nil, nil

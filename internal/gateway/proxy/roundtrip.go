@@ -83,11 +83,13 @@ func (c *timeoutConn) Read(p []byte) (int, error) {
 	} else if left > 0 && int64(len(p)) > left {
 		p = p[:left]
 	}
+
 	c.resetReadDeadline()
 	n, err := c.Conn.Read(p)
 	if err != nil {
 		err = relay.AnnotateTimeout(err, "http-timeout", c.timeout)
 	}
+
 	if c.headerBytesLeft.Load() > 0 {
 		c.headerBytesLeft.Add(-int64(n))
 	}
@@ -160,9 +162,11 @@ func (rt *roundTrip) send(header []byte, payload *spool.Payload, body func(io.Wr
 		_, err := rt.conn.Write(framed.b)
 		return err
 	}
+
 	if _, err := rt.conn.Write(header); err != nil {
 		return err
 	}
+
 	rt.sent = make(chan error, 1)
 	go rt.sendBody(body(rt.conn))
 	return nil

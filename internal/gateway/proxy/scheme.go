@@ -106,6 +106,7 @@ func (p *Proxy) handshake(ctx context.Context, conn net.Conn, address string, ht
 	if http2 {
 		cfg.NextProtos = []string{"h2"}
 	}
+
 	secure := tls.Client(conn, cfg)
 	err := secure.HandshakeContext(ctx)
 	if err == nil && http2 && secure.ConnectionState().NegotiatedProtocol != "h2" {
@@ -115,6 +116,7 @@ func (p *Proxy) handshake(ctx context.Context, conn net.Conn, address string, ht
 		return secure, nil
 	}
 	conn.Close()
+
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
 		err = fmt.Errorf("%w; to trust a private CA, set SSL_CERT_FILE in the environment of the node", err)
 	}

@@ -41,10 +41,12 @@ func forwardTrailers(r *router.Request, req *http.Request) {
 	if httpguts.HeaderValuesContainsToken(r.HTTP.Header["Te"], "trailers") {
 		req.Header["Te"] = []string{"trailers"}
 	}
+
 	body, ok := req.Body.(*borrowedBody)
 	if !ok || !hasTrailers(r) {
 		return
 	}
+
 	req.ContentLength = -1
 	req.TransferEncoding = []string{"chunked"}
 	req.Trailer = http.Header{}

@@ -21,6 +21,7 @@ func (p *Proxy) tunnel(r *router.Request, rt *roundTrip, resp *http.Response) er
 	if upgradeProtocol(http.Header{"Connection": resp.Header["Connection"], "Upgrade": resp.Header["Upgrade"]}) == "" {
 		return relay.UpstreamError(r.Context(), rt.addr, fmt.Errorf("101 response has no Upgrade header"))
 	}
+
 	if rt.sent != nil { // sendBody and the tunnel must not both read from the client
 		select {
 		case err := <-rt.sent:
@@ -29,11 +30,13 @@ func (p *Proxy) tunnel(r *router.Request, rt *roundTrip, resp *http.Response) er
 			return relay.UpstreamError(r.Context(), rt.addr, errors.New("101 response arrived before the request body was sent"))
 		}
 	}
+
 	client, buf, err := r.Hijack(http.StatusSwitchingProtocols)
 	if err != nil {
 		return relay.UpstreamError(r.Context(), rt.addr, fmt.Errorf("hijack client connection for protocol upgrade: %w", err))
 	}
 	defer client.Close()
+
 	stopCloseOnCancel := context.AfterFunc(r.Context(), func() { client.Close() }) // also unblocks a write to a client that is not reading
 	defer stopCloseOnCancel()
 	backend := rt.conn.Conn
@@ -42,6 +45,7 @@ func (p *Proxy) tunnel(r *router.Request, rt *roundTrip, resp *http.Response) er
 		r.SetTimeout(0)
 		rt.closeOnCancel(r.Context())
 	}
+
 	backend.SetDeadline(time.Time{})
 	client.SetDeadline(time.Time{})
 
@@ -52,15 +56,18 @@ func (p *Proxy) tunnel(r *router.Request, rt *roundTrip, resp *http.Response) er
 			header = httpmsg.AppendHeader(header, name, line)
 		}
 	}
+
 	if _, err := client.Write(append(header, "\r\n"...)); err != nil {
 		return nil
 	}
+
 	if strings.EqualFold(resp.Header.Get("Upgrade"), "websocket") {
 		stopCloseOnCancel() // relayWebSocket sends close frames first
 		rt.stopCloseOnCancel()
 		p.webSockets.run(r.Context(), rt.addr, func(ctx context.Context) { relayWebSocket(ctx, client, backend, buf, rt.in) })
 		return nil
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -68,6 +75,7 @@ func (p *Proxy) tunnel(r *router.Request, rt *roundTrip, resp *http.Response) er
 		backend.Close()
 		client.Close()
 	}()
+
 	io.Copy(client, rt.in) // starts with the bytes that were buffered with the headers
 	backend.Close()
 	client.Close()

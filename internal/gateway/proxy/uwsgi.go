@@ -19,11 +19,13 @@ func parseModifiers(args string) (m1, m2 uint8, app string, err error) {
 	if len(parts) < 2 {
 		return 0, 0, "", errors.New("expected ADDRESS,MODIFIER1,MODIFIER2")
 	}
+
 	one, err1 := strconv.ParseUint(parts[0], 10, 8)
 	two, err2 := strconv.ParseUint(parts[1], 10, 8)
 	if err1 != nil || err2 != nil {
 		return 0, 0, "", fmt.Errorf("invalid modifiers %s,%s: expected numbers from 0 to 255", parts[0], parts[1])
 	}
+
 	if len(parts) == 3 {
 		app = parts[2]
 	}
@@ -37,10 +39,12 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 	if !ok {
 		return nil, errors.New("expected ADDRESS,MODIFIER1,MODIFIER2")
 	}
+
 	m1, m2, app, err := parseModifiers(rest)
 	if err != nil {
 		return nil, err
 	}
+
 	s.DeclareVar("UWSGI_APPID")
 	appText := s.ParseTemplate(app)
 	if addr == "" {
@@ -54,10 +58,12 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 			return router.Continue
 		}, nil
 	}
+
 	addrText, err := p.compileAddr(addr, CheckAddr, s)
 	if err != nil {
 		return nil, err
 	}
+
 	return func(r *router.Request) router.Verdict {
 		to, err := addrText.ExpandUpstream(r)
 		if err != nil {
@@ -79,14 +85,17 @@ func (p *Proxy) forwardUWSGI(r *router.Request, addr string, m1, m2 uint8, app s
 	if err != nil {
 		return err
 	}
+
 	if app != "" {
 		r.AddVar("UWSGI_APPID", app)
 	}
+
 	packet, err := uwsgi.AppendPacket(nil, m1, m2, r.Vars())
 	if err != nil {
 		payload.Close()
 		return &router.StatusError{Status: http.StatusRequestHeaderFieldsTooLarge, Err: err}
 	}
+
 	rt, err := p.dialUpstream(r, addr)
 	if err != nil {
 		payload.Close()
@@ -106,6 +115,7 @@ func (p *Proxy) sendAndRelay(r *router.Request, rt *roundTrip, header []byte, pa
 		}
 		return p.noResponse(r, rt.addr, rt.rootCause(err), true)
 	}
+
 	rt.headersDone()
 	p.recordLatency(rt.addr, rt.start)
 	if rt.checkHeader != nil {
@@ -113,6 +123,7 @@ func (p *Proxy) sendAndRelay(r *router.Request, rt *roundTrip, header []byte, pa
 			return err
 		}
 	}
+
 	if resp.StatusCode == http.StatusSwitchingProtocols {
 		return p.tunnel(r, rt, resp)
 	}
@@ -129,6 +140,7 @@ func (rt *roundTrip) readResponse(method string) (*http.Response, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		if resp.StatusCode >= 200 || resp.StatusCode == http.StatusSwitchingProtocols {
 			return resp, nil
 		}

@@ -33,6 +33,7 @@ func relayWebSocket(ctx context.Context, client, upstream net.Conn, fromClient, 
 		client.Close()
 	}
 	defer disconnect()
+
 	toClient := &frameWriter{dst: client}
 	toUpstream := &frameWriter{dst: upstream, masked: true}
 	var wg sync.WaitGroup
@@ -44,14 +45,17 @@ func relayWebSocket(ctx context.Context, client, upstream net.Conn, fromClient, 
 			copied <- struct{}{}
 		})
 	}
+
 	select {
 	case <-copied:
 	case <-ctx.Done():
 	}
+
 	if ctx.Err() == nil { // select chooses at random if both are ready, and the remaining side still needs its close frame
 		disconnect()
 		return
 	}
+
 	timeout := time.AfterFunc(webSocketCloseTimeout, disconnect) // also unblocks a write to a peer that is not reading
 	toClient.closing.Store(true)                                 // before the upstream can react to its close frame
 	wg.Go(toClient.goAway)
@@ -79,15 +83,18 @@ func (w *frameWriter) Write(p []byte) (int, error) {
 	for n < len(p) && !(w.closing.Load() && w.frames.atBoundary()) {
 		n += w.frames.scan(p[n:])
 	}
+
 	if !w.ended {
 		if _, err := w.dst.Write(p[:n]); err != nil {
 			return 0, err
 		}
 		w.endAtBoundary()
 	}
+
 	for n < len(p) {
 		n += w.frames.scan(p[n:])
 	}
+
 	if w.ended && w.frames.sawClose && w.frames.atBoundary() {
 		return n, io.EOF
 	}
@@ -141,11 +148,13 @@ func (s *frameScanner) scan(p []byte) int {
 		s.payloadLeft -= n
 		return int(n)
 	}
+
 	s.header[s.headerLen] = p[0]
 	s.headerLen++
 	if s.headerLen < 2 {
 		return 1
 	}
+
 	size := 2
 	length := uint64(s.header[1] &^ maskBit)
 	switch length {
@@ -156,9 +165,11 @@ func (s *frameScanner) scan(p []byte) int {
 		size = 10
 		length = binary.BigEndian.Uint64(s.header[2:])
 	}
+
 	if s.header[1]&maskBit != 0 {
 		size += 4
 	}
+
 	if s.headerLen == size {
 		s.headerLen = 0
 		s.payloadLeft = length
@@ -189,6 +200,7 @@ func (s *webSocketSet) run(ctx context.Context, addr string, relay func(context.
 	if s.open == nil {
 		s.open = map[*webSocket]struct{}{}
 	}
+
 	s.open[ws] = struct{}{}
 	s.mu.Unlock()
 	relay(ctx)

@@ -114,9 +114,11 @@ func (p *workerPool) serve(r *router.Request) {
 		r.Abort(err)
 		return
 	}
+
 	if body != nil {
 		defer body.Close()
 	}
+
 	ctx, cancel := context.WithTimeout(r.Context(), p.proxy.timeout)
 	defer cancel()
 	for delivered := 0; ; {
@@ -125,10 +127,12 @@ func (p *workerPool) serve(r *router.Request) {
 			r.Abort(relay.UpstreamError(r.Context(), p.addrs[0], err))
 			return
 		}
+
 		body.Rewind(r)
 		if err = p.forwardTo(r, w); err == nil {
 			return
 		}
+
 		e, _ := errors.AsType[noResponseError](err)
 		if e.delivered {
 			delivered++
@@ -137,6 +141,7 @@ func (p *workerPool) serve(r *router.Request) {
 			r.Abort(err)
 			return
 		}
+
 		p.proxy.retried.count(err)
 		p.proxy.warn("worker did not respond; retrying the request on another worker", "err", err, "uri", redact.URL(r.HTTP.RequestURI))
 	}
@@ -158,15 +163,18 @@ func (p *workerPool) acquire(ctx context.Context) (*worker, error) {
 		if w != nil {
 			w.inFlight++
 		}
+
 		cause := p.workers[0].err
 		abandoned := p.abandoned
 		p.mu.Unlock()
 		if w != nil {
 			return w, nil
 		}
+
 		if abandoned {
 			return nil, errors.New("application has exited and the node is shutting down")
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -240,6 +248,7 @@ func (p *workerPool) monitor(ctx context.Context, w *worker) {
 			since = time.Now()
 			continue
 		}
+
 		select { // back off in proportion to the time already waited
 		case <-time.After(min(max(time.Since(since)/10, minInterval), maxInterval)):
 		case <-ctx.Done():
@@ -258,10 +267,12 @@ func (p *workerPool) probe(ctx context.Context, addr string) error {
 		}
 		return err
 	}
+
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+poolKey(addr)+p.readyPath, nil)
 	if err != nil {
 		return redact.Error(err)
 	}
+
 	req.Close = true
 	req.Host = "localhost"
 	resp, err := p.proxy.unpooled.RoundTrip(req)
@@ -269,6 +280,7 @@ func (p *workerPool) probe(ctx context.Context, addr string) error {
 		return err
 	}
 	defer resp.Body.Close()
+
 	io.CopyN(io.Discard, resp.Body, relay.MaxHeaderBytes) // some servers log an error if the response is not read
 	if resp.StatusCode >= http.StatusBadRequest {
 		return fmt.Errorf("readiness check %s returned %s", redact.URL(p.readyPath), resp.Status)
@@ -345,6 +357,7 @@ func (p *workerPool) replace(ctx context.Context, w *worker, grace time.Duration
 	if ctx.Err() == nil {
 		restart()
 	}
+
 	p.mu.Lock()
 	w.draining = false
 	w.markNotReady(errRestarting)

@@ -36,11 +36,13 @@ func (p *Proxy) forwardWSGI(r *router.Request, addr string, wire protocol) error
 	if err != nil {
 		return err
 	}
+
 	header, err := uwsgi.AppendPacket(nil, 0, 0, wsgiVars(r, p.urlScheme(r)))
 	if err != nil {
 		payload.Close()
 		return &router.StatusError{Status: http.StatusRequestHeaderFieldsTooLarge, Err: err}
 	}
+
 	if wire == protocolHTTP {
 		method, _ := r.Var("REQUEST_METHOD")
 		uri, _ := r.Var("REQUEST_URI") // only for the server's error log
@@ -54,12 +56,14 @@ func (p *Proxy) forwardWSGI(r *router.Request, addr string, wire protocol) error
 		}
 		header = request.bytes()
 	}
+
 	rt, err := p.dialUpstream(r, addr)
 	if err != nil {
 		payload.Close()
 		return err
 	}
 	defer rt.close()
+
 	rt.checkHeader = uncaughtException
 	rt.onInterim = func() { // the loader sends 102 when a worker has the whole request and calls the application
 		text, _ := r.Var(wsgiTimeoutVar)
@@ -76,6 +80,7 @@ func uncaughtException(header http.Header) error {
 	if text == "" {
 		return nil
 	}
+
 	var report struct {
 		Class   string `json:"class"`
 		Message string `json:"message"`
@@ -85,9 +90,11 @@ func uncaughtException(header http.Header) error {
 			Line     int    `json:"line"`
 		} `json:"stack"`
 	}
+
 	if err := json.Unmarshal([]byte(text), &report); err != nil {
 		return fmt.Errorf("decode the application's exception: %w", err)
 	}
+
 	e := &router.Exception{Class: report.Class, Message: report.Message}
 	for _, f := range report.Stack {
 		e.Stack = append(e.Stack, runtime.Frame{Function: f.Function, File: f.File, Line: f.Line})
@@ -115,6 +122,7 @@ func (p *Proxy) urlScheme(r *router.Request) string {
 	if scheme, _ := r.Var("UWSGI_SCHEME"); scheme != "" {
 		return scheme
 	}
+
 	proto, _ := r.Var("HTTP_X_FORWARDED_PROTO")
 	proto = strings.ToLower(proto)
 	_, sanitized := r.ForwardedFor()

@@ -29,16 +29,19 @@ func ReadCGIHeader(in *bufio.Reader) (status int, phrase string, header http.Hea
 			return 0, "", nil, err
 		}
 	}
+
 	lines, err := textproto.NewReader(in).ReadMIMEHeader()
 	if err != nil {
 		return 0, "", nil, fmt.Errorf("%w: %w", errBadCGIHeader, err)
 	}
+
 	header = http.Header(lines)
 	if text := header.Get("Status"); text != "" {
 		if status, phrase, err = router.ParseStatus(text); err != nil {
 			return 0, "", nil, err
 		}
 	}
+
 	delete(header, "Status")
 	if status == 0 {
 		status = http.StatusOK

@@ -29,15 +29,18 @@ func Response(r *router.Request, status int, phrase string, header http.Header, 
 	if err := spool.UploadError(r); err != nil {
 		return err
 	}
+
 	httpmsg.DropHopByHop(header)
 	if status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable {
 		r.SetRetryAfter(header.Get("Retry-After"))
 	}
+
 	r.StartResponse(status, phrase)
 	out := r.Header()
 	for name, lines := range header {
 		out[name] = lines
 	}
+
 	if r.HTTP.Method == http.MethodHead || status == http.StatusNoContent || status == http.StatusNotModified {
 		return nil
 	}

@@ -21,6 +21,7 @@ func AppendRequest(dst []byte, length int64, vars iter.Seq2[string, string]) []b
 		block = append(append(block, strings.ReplaceAll(name, "\x00", "")...), 0)
 		block = append(append(block, strings.ReplaceAll(value, "\x00", "")...), 0)
 	}
+
 	add("CONTENT_LENGTH", strconv.FormatInt(length, 10)) // the specification requires this to be first
 	add("SCGI", "1")
 	for name, value := range vars {
@@ -28,6 +29,7 @@ func AppendRequest(dst []byte, length int64, vars iter.Seq2[string, string]) []b
 			add(name, value)
 		}
 	}
+
 	dst = strconv.AppendInt(dst, int64(len(block)), 10)
 	dst = append(dst, ':')
 	dst = append(dst, block...)
@@ -42,6 +44,7 @@ func ParseRequest(b []byte, add func(name, value string)) (body []byte, err erro
 	if !ok || err != nil || uint64(len(rest)) < n+1 || rest[n] != ',' {
 		return nil, ErrMalformed
 	}
+
 	block := rest[:n]
 	for len(block) > 0 {
 		name, after, named := bytes.Cut(block, []byte{0})

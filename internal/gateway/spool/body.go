@@ -65,6 +65,7 @@ func (b *Body) TakeArrived() {
 	if b.reading || b.ExpectContinue { // a read would block, or send 100 Continue
 		return
 	}
+
 	for !b.sawEOF {
 		b.arrived = slices.Grow(b.arrived, 512)
 		n, err := b.ReadCloser.Read(b.arrived[len(b.arrived):cap(b.arrived)])
@@ -96,6 +97,7 @@ func (b *Body) readFromClient(p []byte) (int, error) {
 		b.mu.Unlock()
 		return 0, errBodyCanceled
 	}
+
 	if len(b.arrived) > 0 {
 		defer b.mu.Unlock()
 		n := copy(p, b.arrived)
@@ -103,11 +105,13 @@ func (b *Body) readFromClient(p []byte) (int, error) {
 		b.Received.Add(uint64(n))
 		return n, nil
 	}
+
 	b.reading = true
 	deadline := time.Now().Add(b.Timeout) // without a deadline the read could block forever
 	if !b.deadline.IsZero() && b.deadline.Before(deadline) {
 		deadline = b.deadline
 	}
+
 	b.Control.SetReadDeadline(deadline)
 	b.mu.Unlock()
 	n, err := b.ReadCloser.Read(p)
@@ -116,6 +120,7 @@ func (b *Body) readFromClient(p []byte) (int, error) {
 	defer b.mu.Unlock()
 	b.reading = false
 	b.sawEOF = b.sawEOF || errors.Is(err, io.EOF)
+
 	if b.sawEOF || (b.HTTP2 && !b.canceled) {
 		b.Control.SetReadDeadline(time.Time{}) // clear the deadline so that the connection can wait for its next request
 	}

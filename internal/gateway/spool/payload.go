@@ -29,17 +29,20 @@ func (s *Spool) Load(r *router.Request) (*Payload, error) {
 	if timed, ok := body.(*Body); ok {
 		payload.Cancel = timed.Cancel
 	}
+
 	if body == nil || body == http.NoBody || payload.Length == 0 {
 		payload.Reader = bytes.NewReader(nil)
 		payload.Length = 0
 		return payload, nil
 	}
+
 	if payload.Length > MaxInMemory {
 		if timed, ok := body.(*Body); ok {
 			timed.EnableFullDuplex()
 		}
 		return payload, nil
 	}
+
 	if payload.Length > 0 {
 		small := make([]byte, payload.Length)
 		if _, err := io.ReadFull(body, small); err != nil {
@@ -48,6 +51,7 @@ func (s *Spool) Load(r *router.Request) (*Payload, error) {
 		payload.Reader = bytes.NewReader(small)
 		return payload, nil
 	}
+
 	if err := payload.buffer(body, s); err != nil {
 		return nil, err
 	}
@@ -67,16 +71,19 @@ func (p *Payload) buffer(body io.Reader, s *Spool) error {
 	if err != nil {
 		return BodyError(err)
 	}
+
 	file, err := os.CreateTemp("", "cohort-body-*")
 	if err != nil {
 		return fmt.Errorf("create temporary file for request body: %w", err)
 	}
+
 	os.Remove(file.Name()) // the file exists until it is closed
 	spooled := s.add(file, p.Cancel)
 	p.Length, err = io.Copy(spooled, io.MultiReader(&start, io.LimitReader(body, s.limit+1-n)))
 	if err == nil && p.Length > s.limit {
 		err = &http.MaxBytesError{Limit: s.limit}
 	}
+
 	if err = spooled.finish(err); err == nil {
 		_, err = file.Seek(0, io.SeekStart)
 	}
@@ -84,6 +91,7 @@ func (p *Payload) buffer(body io.Reader, s *Spool) error {
 		spooled.close()
 		return BodyError(err)
 	}
+
 	p.Reader = file
 	p.Close = spooled.close
 	return nil

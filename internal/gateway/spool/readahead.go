@@ -25,14 +25,17 @@ func (s *Spool) Measure(r *router.Request) error {
 	if !ok || r.HTTP.ContentLength >= 0 || body.ahead != nil || isStreamingRPC(r) {
 		return nil
 	}
+
 	body.ahead = &readAheadState{scratch: make([]byte, 8<<10)}
 	whole, err := body.readAhead(s)
 	if err != nil {
 		return BodyError(err)
 	}
+
 	if !whole {
 		return nil
 	}
+
 	all := body.ahead.buffered.Bytes()
 	r.HTTP = r.HTTP.WithContext(r.Context()) // shallow copy: net/http keeps the original request and body
 	r.HTTP.Body = io.NopCloser(bytes.NewReader(all))
@@ -79,6 +82,7 @@ func (b *Body) readAhead(s *Spool) (whole bool, err error) {
 			defer close(next.done)
 			next.n, next.err = b.readFromClient(a.scratch)
 		}()
+
 		select {
 		case <-next.done:
 			a.buffered.Write(a.scratch[:next.n])
@@ -118,6 +122,7 @@ func (b *Body) Read(p []byte) (int, error) {
 	if a == nil {
 		return b.readFromClient(p)
 	}
+
 	if a.buffered.Len() == 0 && a.pending != nil && !a.pendingConsumed {
 		<-a.pending.done
 		a.pendingConsumed = true
@@ -126,6 +131,7 @@ func (b *Body) Read(p []byte) (int, error) {
 			return 0, a.pending.err // if there is data, the next read returns the error again
 		}
 	}
+
 	if a.buffered.Len() > 0 {
 		return a.buffered.Read(p)
 	}
@@ -139,6 +145,7 @@ func (b *Body) Finish() {
 	if a == nil {
 		return
 	}
+
 	if a.pending != nil {
 		select {
 		case <-a.pending.done:
@@ -147,6 +154,7 @@ func (b *Body) Finish() {
 			<-a.pending.done
 		}
 	}
+
 	if a.release != nil {
 		a.release()
 	}

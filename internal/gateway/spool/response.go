@@ -51,6 +51,7 @@ func (s *Spool) BufferResponse(r *router.Request, src io.Reader, upstream io.Clo
 		b.changed.L = &b.mu
 		b.timer = time.AfterFunc(time.Hour, b.fill)
 	}
+
 	b.mu.Lock() // the timer of the previous response may have fired late
 	defer b.mu.Unlock()
 	b.request = r
@@ -73,6 +74,7 @@ func (b *ResponseBuffer) Read(p []byte) (n int, err error) {
 	defer b.mu.Unlock()
 	b.paused = false
 	defer b.pause()
+
 	for b.ring.length == 0 && len(b.pending) == 0 {
 		b.ring.close()
 		switch {
@@ -87,13 +89,16 @@ func (b *ResponseBuffer) Read(p []byte) (n int, err error) {
 		b.changed.Wait()
 		b.waiting = false
 	}
+
 	if err := b.request.Context().Err(); err != nil {
 		return 0, err // the deadline of the request also applies to buffered bytes
 	}
+
 	b.changed.Broadcast()
 	if b.ring.length > 0 {
 		return b.ring.read(p)
 	}
+
 	n = copy(p, b.pending)
 	b.pending = b.pending[n:]
 	return n, nil
@@ -113,6 +118,7 @@ func (b *ResponseBuffer) fill() {
 	if !b.paused || b.filling {
 		return
 	}
+
 	b.filling = true
 	var chunk []byte
 	for b.err == nil && !b.closed && !b.waiting {
@@ -132,6 +138,7 @@ func (b *ResponseBuffer) fill() {
 	if b.err == io.EOF && !b.closed {
 		b.closeUpstream()
 	}
+
 	b.filling = false
 	b.changed.Broadcast()
 }
@@ -164,13 +171,16 @@ func (b *ResponseBuffer) Close() {
 	b.mu.Lock()
 	b.paused = false
 	b.closed = true
+
 	b.changed.Broadcast()
 	if b.filling && b.err == nil && b.request.Context().Err() == nil {
 		b.closeUpstream()
 	}
+
 	for b.filling {
 		b.changed.Wait()
 	}
+
 	b.ring.close()
 	b.request = nil
 	b.src = nil
@@ -199,6 +209,7 @@ func (f *fileRing) write(p []byte) (int, error) {
 	if f.length == f.size {
 		return 0, nil
 	}
+
 	if f.file == nil {
 		file, err := os.CreateTemp("", "cohort-response-*")
 		if err != nil {
@@ -207,6 +218,7 @@ func (f *fileRing) write(p []byte) (int, error) {
 		os.Remove(file.Name()) // the file exists until it is closed
 		f.file = file
 	}
+
 	tail := (f.head + f.length) % f.size
 	n, err := f.file.WriteAt(p[:min(int64(len(p)), f.size-f.length, f.size-tail)], tail)
 	f.length += int64(n)

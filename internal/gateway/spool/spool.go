@@ -99,6 +99,7 @@ func (s *Spool) reserve(file *spoolFile, n int64) (slow *spoolFile, err error) {
 	if file.evicted {
 		return nil, errEvicted
 	}
+
 	if s.used+n > s.Capacity {
 		if slow = s.slowest(file, now); slow == file {
 			return nil, &router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: ErrFull}
@@ -107,6 +108,7 @@ func (s *Spool) reserve(file *spoolFile, n int64) (slow *spoolFile, err error) {
 		s.free(slow)
 		return slow, nil
 	}
+
 	s.used += n
 	file.size += n
 	if file.size-file.progressSize >= MaxInMemory {

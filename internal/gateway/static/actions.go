@@ -19,6 +19,7 @@ func (srv *Server) staticAction(missing func(*router.Request, error) router.Verd
 		if args == "" {
 			return nil, errors.New("missing argument: expected the path of a file")
 		}
+
 		fileName := s.ParsePathTemplate(args)
 		return func(r *router.Request) router.Verdict {
 			name, err := fileName(r)
@@ -63,17 +64,21 @@ func (srv *Server) fileAction(direct bool, missing func(*router.Request, error) 
 		if err != nil {
 			return nil, err
 		}
+
 		if keys["filename"] == "" {
 			return nil, errors.New("missing argument filename=")
 		}
+
 		f := &fileSender{
 			server: srv, name: s.ParsePathTemplate(keys["filename"]), status: s.ParseTemplate(keys["status"]), contentType: "text/html",
 			byName: keys["mime"] != "", noLength: keys["nocl"]+keys["no_cl"]+keys["no_content_length"] != "",
 			noHeaders: keys["no_headers"] != "", unfiltered: direct, missing: missing,
 		}
+
 		if keys["content_type"] != "" {
 			f.contentType = keys["content_type"]
 		}
+
 		if constant, ok := f.status.Constant(); ok && constant != "" {
 			if _, _, err := router.ParseStatus(constant); err != nil {
 				return nil, fmt.Errorf("status=: %w", err)
@@ -88,21 +93,25 @@ func (f *fileSender) run(r *router.Request) router.Verdict {
 	if err != nil {
 		return f.missing(r, err)
 	}
+
 	file := f.server.cache.lookup(fileLocation{name: pathutil.Abs(name)}, nil, false)
 	if file.err != nil {
 		return f.missing(r, file.err)
 	}
 	defer file.close()
+
 	if !f.noHeaders {
 		if err := f.setHeaders(r, file); err != nil {
 			return r.Fail(err)
 		}
 	}
+
 	file.setSandbox(r.Header())
 	response := fileResponse{file: file, request: r}
 	if f.unfiltered {
 		r.BypassFilters()
 	}
+
 	response.copy(byteRange{0, file.info.Size()})
 	if f.noLength {
 		r.Flush() // otherwise a Content-Length would be computed after all
@@ -119,6 +128,7 @@ func (f *fileSender) setHeaders(r *router.Request, file *fileEntry) error {
 			return fmt.Errorf("status=: %w", err)
 		}
 	}
+
 	r.StartResponse(status, phrase)
 	contentType := f.contentType
 	if f.byName {
@@ -126,6 +136,7 @@ func (f *fileSender) setHeaders(r *router.Request, file *fileEntry) error {
 			contentType = t
 		}
 	}
+
 	header := r.Header()
 	header["Content-Type"] = f.server.contentTypeHeader(contentType)
 	if !f.noLength {
@@ -141,10 +152,12 @@ func (srv *Server) expiresAction(args string, s *router.RuleScope) (router.Actio
 	if err != nil {
 		return nil, err
 	}
+
 	text := keys["filename"]
 	if text == "" {
 		text = keys["file"]
 	}
+
 	name := s.ParsePathTemplate(text)
 	unix := s.ParseTemplate(keys["unix"])
 	value := s.ParseTemplate(keys["value"])
@@ -162,6 +175,7 @@ func (srv *Server) expiresAction(args string, s *router.RuleScope) (router.Actio
 			}
 			at = file.info.ModTime()
 		}
+
 		at = at.Add(time.Duration(router.ParseLeadingInt(value.Expand(r))) * time.Second)
 		r.AddHeader("Expires", at.UTC().Format(http.TimeFormat))
 		return router.Next

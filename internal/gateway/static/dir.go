@@ -38,27 +38,32 @@ func (d *rootDir) open(now time.Time) (root *os.Root, real string, err error) {
 	if d.root != nil && now.Sub(d.checked) < recheckInterval {
 		return d.root, d.real, nil
 	}
+
 	info, err := os.Stat(d.path)
 	if err != nil {
 		d.root = nil
 		return nil, "", err
 	}
+
 	if d.root == nil || !os.SameFile(info, d.info) {
 		dir := d.path
 		d.isFile = !info.IsDir()
 		if d.isFile {
 			dir = filepath.Dir(d.path)
 		}
+
 		d.root, err = os.OpenRoot(dir)
 		if err != nil {
 			return nil, "", err
 		}
+
 		d.real, err = filepath.EvalSymlinks(d.path)
 		if err != nil {
 			d.root = nil
 			return nil, "", err
 		}
 	}
+
 	d.info = info
 	d.checked = now
 	return d.root, d.real, nil
@@ -74,26 +79,31 @@ func (d *rootDir) openFile(name string, safe []*rootDir, now time.Time) (*os.Fil
 	if err != nil {
 		return nil, err
 	}
+
 	if d.isFile {
 		if name != "" {
 			return nil, syscall.ENOTDIR
 		}
 		return os.OpenFile(real, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	}
+
 	name = relativeName(name)
 	f, err := root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR) {
 		return f, err
 	}
+
 	// os.Root rejected a "..", an absolute symlink or a symlink that leaves the directory. Allow it if the final target
 	// is in a permitted directory.
 	target, linkErr := filepath.EvalSymlinks(filepath.Join(d.path, name))
 	if linkErr != nil {
 		return nil, linkErr
 	}
+
 	if rest, ok := pathutil.Within(real, target); ok {
 		return root.OpenFile(rest, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	}
+
 	for _, s := range safe {
 		root, real, err := s.open(now)
 		if err != nil {

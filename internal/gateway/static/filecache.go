@@ -98,6 +98,7 @@ func (c *fileCache) lookup(location fileLocation, safe []*rootDir, cacheMiss boo
 	if entry != nil && now.UnixNano()-entry.checked.Load() < int64(recheckInterval) {
 		return entry.fileEntry
 	}
+
 	e := readFile(location, safe, c.protected, now)
 	e.untrusted = e.err == nil && c.untrusted.contain(location.path())
 	if entry != nil && entry.err == nil && e.err == nil && e.data != nil && entry.untrusted == e.untrusted && sameFile(entry.info, e.info) &&
@@ -123,10 +124,12 @@ func (c *fileCache) store(location fileLocation, entry *fileEntry, now time.Time
 		c.bytes -= old.cost
 		delete(c.files, location)
 	}
+
 	cost := entryCost + int64(len(location.name)+len(entry.data))
 	if entry.open != nil || cost > c.limit {
 		return
 	}
+
 	for other, e := range c.files { // evict in random order; a popular file is soon cached again
 		if c.bytes+cost <= c.limit {
 			break
@@ -134,6 +137,7 @@ func (c *fileCache) store(location fileLocation, entry *fileEntry, now time.Time
 		c.bytes -= e.cost
 		delete(c.files, other)
 	}
+
 	e := &cacheEntry{fileEntry: entry, cost: cost}
 	e.checked.Store(now.UnixNano())
 	c.files[location] = e
@@ -157,6 +161,7 @@ func readFile(location fileLocation, safe []*rootDir, protected *pathutil.Protec
 	if err != nil {
 		return &fileEntry{err: err}
 	}
+
 	entry := &fileEntry{open: f, location: location}
 	entry.info, entry.err = f.Stat()
 	switch {
@@ -168,6 +173,7 @@ func readFile(location fileLocation, safe []*rootDir, protected *pathutil.Protec
 	case protected.Contains(f, entry.info):
 		entry.err = fmt.Errorf("%s: %w", location.path(), pathutil.ErrProtected)
 	}
+
 	if entry.err == nil && entry.info.Size() <= MaxCachedFileSize {
 		entry.data, entry.err = readAll(f, entry.info.Size())
 	}

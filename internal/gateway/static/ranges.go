@@ -33,6 +33,7 @@ func parseRange(header string, size int64) ([]byteRange, error) {
 	if !ok || !strings.EqualFold(strings.TrimSpace(unit), "bytes") {
 		return nil, errInvalidRange
 	}
+
 	var spans []byteRange
 	some := false
 	for item := range strings.SplitSeq(list, ",") {
@@ -40,18 +41,22 @@ func parseRange(header string, size int64) ([]byteRange, error) {
 		if item == "" {
 			continue
 		}
+
 		r, within, err := parseRangeSpec(item, size)
 		if err != nil {
 			return nil, err
 		}
+
 		some = true
 		if within {
 			spans = append(spans, r)
 		}
+
 		if len(spans) > maxRanges {
 			return nil, errInvalidRange
 		}
 	}
+
 	switch {
 	case !some:
 		return nil, errInvalidRange
@@ -67,6 +72,7 @@ func parseRangeSpec(item string, size int64) (r byteRange, within bool, err erro
 	if !ok {
 		return byteRange{}, false, errInvalidRange
 	}
+
 	if first == "" {
 		n, err := parseOffset(last)
 		if err != nil {
@@ -75,10 +81,12 @@ func parseRangeSpec(item string, size int64) (r byteRange, within bool, err erro
 		n = min(n, size)
 		return byteRange{size - n, n}, n > 0, nil
 	}
+
 	from, err := parseOffset(first)
 	if err != nil {
 		return byteRange{}, false, err
 	}
+
 	to := size - 1
 	if last != "" {
 		if to, err = parseOffset(last); err != nil {
@@ -111,6 +119,7 @@ func (f *fileResponse) requestedRanges() ([]byteRange, int) {
 	if !ok || f.request.HTTP.Method != http.MethodGet || !f.ifRangeMatches() {
 		return nil, http.StatusOK
 	}
+
 	size := f.file.info.Size()
 	spans, err := parseRange(header, size)
 	switch {
@@ -119,10 +128,12 @@ func (f *fileResponse) requestedRanges() ([]byteRange, int) {
 	case err != nil:
 		return nil, http.StatusOK
 	}
+
 	var sum int64
 	for _, part := range spans {
 		sum += part.length
 	}
+
 	if sum > size { // overlapping ranges; sending the whole file is cheaper
 		return nil, http.StatusOK
 	}
@@ -161,6 +172,7 @@ func (f *fileResponse) sendRanges(parts []byteRange) {
 		f.send(parts[0])
 		return
 	}
+
 	boundary := newBoundary()
 	partHeaders := make([]string, len(parts))
 	total := int64(len("\r\n--" + boundary + "--\r\n"))
@@ -172,6 +184,7 @@ func (f *fileResponse) sendRanges(parts []byteRange) {
 		partHeaders[i] += "Content-Range: " + part.contentRange(size) + "\r\n\r\n"
 		total += int64(len(partHeaders[i])) + part.length
 	}
+
 	header["Content-Type"] = []string{"multipart/byteranges; boundary=" + boundary}
 	header["Content-Length"] = []string{strconv.FormatInt(total, 10)}
 	f.request.BypassFilters()

@@ -30,11 +30,13 @@ func (srv *Server) serveFile(r *router.Request, file *fileEntry) {
 		srv.pickVariant(&response)
 	}
 	defer response.file.close()
+
 	status := response.checkPreconditions()
 	var parts []byteRange
 	if status == http.StatusOK && !srv.cfg.IgnoreRange {
 		parts, status = response.requestedRanges()
 	}
+
 	r.StartResponse(status, "")
 	response.setHeaders(srv, status)
 	switch {
@@ -63,6 +65,7 @@ func (f *fileResponse) setHeaders(srv *Server, status int) {
 	} else {
 		header["Etag"] = f.file.etagHeader
 	}
+
 	if f.varies {
 		header["Vary"] = acceptEncoding
 	}
@@ -72,6 +75,7 @@ func (f *fileResponse) setHeaders(srv *Server, status int) {
 	if !srv.cfg.IgnoreRange {
 		header["Accept-Ranges"] = bytesUnit
 	}
+
 	header["Last-Modified"] = f.file.modifiedHeader
 	f.file.setSandbox(header)
 	srv.setExpires(f, header)
@@ -96,6 +100,7 @@ func (f *fileResponse) checkPreconditions() int {
 			return http.StatusPreconditionFailed
 		}
 	}
+
 	if list, ok := requestHeader(r, "If-None-Match"); ok {
 		if matchesETag(list, f.etag, false) {
 			return http.StatusNotModified
@@ -162,6 +167,7 @@ func (f *fileResponse) copy(part byteRange) {
 	if r.HTTP.Method == http.MethodHead {
 		return
 	}
+
 	if f.file.data != nil {
 		r.Write(f.file.data[part.from : part.from+part.length]) // a write error only means that the client disconnected
 		return
@@ -170,6 +176,7 @@ func (f *fileResponse) copy(part byteRange) {
 		r.Abort(err)
 		return
 	}
+
 	n, err := r.ReadFrom(&io.LimitedReader{R: f.file.open, N: part.length})
 	if err == nil && n < part.length && !r.OutputDiscarded() {
 		r.Abort(io.ErrUnexpectedEOF) // the file was truncated while it was being sent

@@ -28,10 +28,12 @@ func New(cfg Config, types router.MIMETypes, warn func(message string, attrs ...
 	if err != nil {
 		return nil, err
 	}
+
 	kinds := map[string][]string{}
 	for _, contentType := range types {
 		kinds[contentType] = []string{contentType}
 	}
+
 	cache := newFileCache(cmp.Or(cfg.CacheBytes, defaultCacheBytes))
 	cache.untrusted = cfg.Untrusted
 	cache.protected = cfg.Protected

@@ -96,6 +96,7 @@ func (c Config) compile() (*compiledConfig, error) {
 	for _, dir := range c.CheckDirs {
 		config.checks = append(config.checks, &rootDir{path: pathutil.Abs(dir)})
 	}
+
 	for _, whole := range []bool{false, true} { // static-map2 has lower precedence than static-map
 		for _, m := range c.Maps {
 			if m.KeepPrefix == whole {
@@ -103,15 +104,18 @@ func (c Config) compile() (*compiledConfig, error) {
 			}
 		}
 	}
+
 	for _, dir := range c.Safe {
 		config.safe = append(config.safe, &rootDir{path: pathutil.Abs(dir)})
 	}
+
 	var errs []error
 	for _, source := range c.Precompressed.Regexes {
 		match, err := router.CompileRegexp(source)
 		errs = append(errs, err)
 		config.gzip = append(config.gzip, match)
 	}
+
 	for _, e := range c.Expires {
 		x, err := e.compile()
 		errs = append(errs, err)
@@ -128,15 +132,18 @@ func (srv *Server) TryServe(r *router.Request) bool {
 	if !config.hasDirs || (r.HTTP.Method != http.MethodGet && r.HTTP.Method != http.MethodHead) {
 		return false
 	}
+
 	urlPath := r.OriginalPath()
 	if slices.ContainsFunc(config.SkipExt, func(ext string) bool { return strings.HasSuffix(urlPath, ext) }) {
 		return false
 	}
+
 	for _, dir := range config.checks {
 		if srv.tryFile(r, fileLocation{dir, urlPath}) {
 			return true
 		}
 	}
+
 	for i := range config.maps {
 		m := &config.maps[i]
 		rest, ok := pathutil.CutPrefix(urlPath, m.prefix)
@@ -150,6 +157,7 @@ func (srv *Server) TryServe(r *router.Request) bool {
 			return true
 		}
 	}
+
 	if root, ok := r.Var("DOCUMENT_ROOT"); ok && config.Docroot && root != "" {
 		return srv.tryFile(r, fileLocation{srv.docroot(root), urlPath})
 	}
@@ -221,6 +229,7 @@ func (srv *Server) pickVariant(response *fileResponse) {
 	if !given {
 		return
 	}
+
 	best := 0
 	var chosen *fileEntry
 	for _, v := range variants {
@@ -228,18 +237,22 @@ func (srv *Server) pickVariant(response *fileResponse) {
 		if q <= best {
 			continue
 		}
+
 		location := fileLocation{response.requested.root, response.requested.name + v.suffix}
 		file := srv.cache.lookup(location, srv.cfg.safe, true)
 		if file.err != nil {
 			continue
 		}
+
 		if chosen != nil {
 			chosen.close()
 		}
+
 		chosen = file
 		best = q
 		response.encoding = v.coding
 	}
+
 	if chosen != nil {
 		response.file.close()
 		response.file = chosen

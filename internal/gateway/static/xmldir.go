@@ -19,19 +19,23 @@ func (srv *Server) xmlDirAction(args string, s *router.RuleScope) (router.Action
 	if args == "" {
 		return nil, fmt.Errorf("missing argument: expected a directory")
 	}
+
 	fileName := s.ParsePathTemplate(args)
 	return func(r *router.Request) router.Verdict {
 		name, err := fileName(r)
 		if err != nil {
 			return notFound(r, err)
 		}
+
 		if srv.cfg.Protected.ContainsPath(name) {
 			return notFound(r, fmt.Errorf("%s: %w", name, pathutil.ErrProtected))
 		}
+
 		entries, err := os.ReadDir(name)
 		if err != nil {
 			return notFound(r, err)
 		}
+
 		entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return srv.cfg.Protected.ContainsPath(name + "/" + e.Name()) })
 		path, _ := r.Var("PATH_INFO")
 		body := xmlListing(path, entries)
@@ -52,6 +56,7 @@ func xmlListing(path string, entries []os.DirEntry) []byte {
 		if err != nil {
 			continue // removed since ReadDir
 		}
+
 		tag := ""
 		switch {
 		case info.IsDir():
@@ -61,9 +66,11 @@ func xmlListing(path string, entries []os.DirEntry) []byte {
 		default:
 			continue
 		}
+
 		fmt.Fprintf(&b, "  <%s size=\"%s\" mtime=\"%s\">%s</%s>\n", tag, strconv.FormatInt(info.Size(), 10),
 			info.ModTime().UTC().Format("2006-01-02T15:04:05"), escapeXML(e.Name()), tag)
 	}
+
 	b.WriteString("</index>\n")
 	return b.Bytes()
 }

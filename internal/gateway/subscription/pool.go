@@ -52,11 +52,13 @@ func (p *Pool) Apply(packet Packet, now time.Time) (changed bool, err error) {
 			return false, fmt.Errorf("timestamp is %s off the local clock: the packet is old, or a clock is wrong", off.Truncate(time.Second))
 		}
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.count >= maxServers && now.Sub(p.swept) >= time.Second { // rate limited: a sweep is slow, and an attacker can send many packets
 		p.sweep(now)
 	}
+
 	p.expire(packet.Host, now)
 	all := p.hosts[packet.Host]
 	at := serverKey{packet.Host, packet.Address}
@@ -79,6 +81,7 @@ func (p *Pool) Apply(packet Packet, now time.Time) (changed bool, err error) {
 		p.set(packet.Host, slices.Delete(slices.Clone(all), i, i+1))
 		return true, nil
 	}
+
 	entry := all[i]
 	entry.Server = packet.Server
 	entry.seen = now
@@ -148,6 +151,7 @@ func (p *Pool) Lookup(host string, now time.Time) []Server {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.expire(host, now)
+
 	if len(p.hosts[host]) == 0 {
 		name, _, err := net.SplitHostPort(host)
 		if err != nil {
@@ -156,14 +160,17 @@ func (p *Pool) Lookup(host string, now time.Time) []Server {
 		host = name
 		p.expire(host, now)
 	}
+
 	all := p.hosts[host]
 	if len(all) == 0 {
 		return nil
 	}
+
 	next := choose(all, p.IsDown)
 	if next < 0 {
 		next = choose(all, nil)
 	}
+
 	servers := make([]Server, len(all))
 	for i := range all {
 		servers[i] = all[(next+i)%len(all)].Server
@@ -186,6 +193,7 @@ func choose(all []*poolEntry, skip func(address string) bool) int {
 			next = i
 		}
 	}
+
 	if next >= 0 {
 		all[next].credit -= total
 	}

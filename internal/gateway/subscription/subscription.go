@@ -48,11 +48,13 @@ func Parse(b []byte) (Packet, error) {
 	if len(b) < uwsgi.HeaderSize {
 		return Packet{}, ErrMalformed
 	}
+
 	header := uwsgi.ParseHeader([uwsgi.HeaderSize]byte(b))
 	body := b[uwsgi.HeaderSize:]
 	if header.Modifier1 != modifier || header.Modifier2 > 1 || header.Size != len(body) {
 		return Packet{}, ErrMalformed
 	}
+
 	p := Packet{Unsubscribe: header.Modifier2 == 1, signed: body}
 	var numberErr error
 	number := func(value string, bits int) int64 {
@@ -62,6 +64,7 @@ func Parse(b []byte) (Packet, error) {
 		}
 		return int64(n)
 	}
+
 	err := uwsgi.ParseVars(body, func(name, value string) {
 		switch name {
 		case "key":
@@ -81,6 +84,7 @@ func Parse(b []byte) (Packet, error) {
 			p.signed = body[:max(0, len(body)-len("sign")-len(value)-4)]
 		}
 	})
+
 	p.Weight = max(p.Weight, 1)
 	if err != nil || numberErr != nil || p.Host == "" || p.Address == "" || len(p.Host) > 255 || len(p.Address) > 255 {
 		return Packet{}, ErrMalformed
@@ -94,6 +98,7 @@ func (p Packet) Append(dst []byte, key *Key) ([]byte, error) {
 	if p.Unsubscribe {
 		unsubscribe = 1
 	}
+
 	vars := [][2]string{
 		{"key", p.Host},
 		{"address", p.Address},
@@ -103,6 +108,7 @@ func (p Packet) Append(dst []byte, key *Key) ([]byte, error) {
 		{"load", "0"},
 		{"weight", strconv.Itoa(max(p.Weight, 1))},
 	}
+
 	pack := func() ([]byte, error) {
 		return uwsgi.AppendPacket(nil, modifier, unsubscribe, func(yield func(string, string) bool) {
 			for _, v := range vars {
@@ -112,6 +118,7 @@ func (p Packet) Append(dst []byte, key *Key) ([]byte, error) {
 			}
 		})
 	}
+
 	if key != nil {
 		vars = append(vars, [2]string{"unix", strconv.FormatInt(p.Time, 10)})
 		b, err := pack()
@@ -124,6 +131,7 @@ func (p Packet) Append(dst []byte, key *Key) ([]byte, error) {
 		}
 		vars = append(vars, [2]string{"sign", string(signature)})
 	}
+
 	b, err := pack()
 	return append(dst, b...), err
 }
@@ -159,17 +167,21 @@ func ReadKey(text string) (*Key, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	b, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
+
 	block, _ := pem.Decode(b)
 	if block == nil {
 		return nil, fmt.Errorf("%s contains no PEM-encoded key", path)
 	}
+
 	if key, err := x509.ParsePKCS1PrivateKey(block.Bytes); err == nil {
 		return &Key{hash, key}, nil
 	}
+
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if private, ok := key.(*rsa.PrivateKey); ok {
 		return &Key{hash, private}, nil
@@ -207,14 +219,17 @@ func (k *Keys) verify(p Packet) error {
 	if len(p.signature) == 0 {
 		return errors.New("packet has no signature")
 	}
+
 	b, err := os.ReadFile(k.dir + "/" + fileName(p.Host) + ".pem")
 	if err != nil {
 		return err
 	}
+
 	block, _ := pem.Decode(b)
 	if block == nil {
 		return fmt.Errorf("%s.pem contains no PEM-encoded key", fileName(p.Host))
 	}
+
 	key, err := x509.ParsePKIXPublicKey(block.Bytes)
 	public, ok := key.(*rsa.PublicKey)
 	if !ok {

@@ -65,14 +65,17 @@ func ReadSnapshot(r io.Reader, keySize, maxBytes int) ([]Item, error) {
 	case h.Modifier1 != cacheServer || h.Modifier2 != cacheSnapshot || items == 0 || blockSize == 0:
 		return nil, errors.New("uwsgi: response is not a cache dump")
 	}
+
 	slotSize := uint64(itemHeaderSize + keySize)
 	if items*slotSize > uint64(maxBytes) {
 		return nil, fmt.Errorf("uwsgi: cache dump of %d items with %d-byte keys exceeds the limit of %d bytes", items, keySize, maxBytes)
 	}
+
 	var table bytes.Buffer // grows with the data received, not with the announced size
 	if _, err := io.CopyN(&table, r, int64(items*slotSize)); err != nil {
 		return nil, fmt.Errorf("uwsgi: cache dump is truncated: %w", err)
 	}
+
 	found, err := parseItemTable(table.Bytes(), int(slotSize))
 	if err != nil {
 		return nil, err
@@ -89,13 +92,16 @@ func parseItemTable(table []byte, slotSize int) (found []itemSlot, err error) {
 		hash := field(2)
 		size := field(3)
 		block := field(4)
+
 		expires := field(5)
 		if keyLen == 0 && size == 0 && hash == 0 && expires == 0 {
 			continue // unused slot
 		}
+
 		if keyLen == 0 || keyLen > uint64(slotSize-itemHeaderSize) || size == 0 || size > 1<<32 || block > 1<<30 || expires > 1<<40 {
 			return nil, errors.New("uwsgi: cache dump has an invalid item; check that keysize matches the remote cache")
 		}
+
 		key := string(p[itemHeaderSize : itemHeaderSize+keyLen])
 		if seen[key] {
 			return nil, fmt.Errorf("uwsgi: cache dump has duplicate key %q", key)
@@ -116,6 +122,7 @@ func readValues(r io.Reader, found []itemSlot, items, blockSize, maxBytes uint64
 		if kept += f.size; at < read || kept > maxBytes {
 			return nil, fmt.Errorf("uwsgi: value of %q overlaps another value, or the cache dump is too large", f.Key)
 		}
+
 		var value bytes.Buffer
 		_, err := io.CopyN(io.Discard, r, int64(at-read))
 		if err == nil {
@@ -124,14 +131,17 @@ func readValues(r io.Reader, found []itemSlot, items, blockSize, maxBytes uint64
 		if err != nil {
 			return nil, fmt.Errorf("uwsgi: cache dump is truncated in the value of %q: %w", f.Key, err)
 		}
+
 		read = at + f.size
 		f.Value = value.Bytes()
 		out = append(out, f.Item)
 	}
+
 	rest, err := io.Copy(io.Discard, r)
 	if err != nil {
 		return nil, fmt.Errorf("uwsgi: read end of cache dump: %w", err)
 	}
+
 	if read += uint64(rest); read%blockSize != 0 || read/blockSize < items {
 		return nil, fmt.Errorf("uwsgi: cache dump has %d bytes of values, expected at least %d whole blocks of %d bytes: "+
 			"it is truncated, or keysize does not match the remote cache", read, items, blockSize)

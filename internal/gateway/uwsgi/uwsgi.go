@@ -52,6 +52,7 @@ func AppendPacket(dst []byte, modifier1, modifier2 uint8, vars iter.Seq2[string,
 		dst = binary.LittleEndian.AppendUint16(dst, uint16(len(value)))
 		dst = append(dst, value...)
 	}
+
 	binary.LittleEndian.PutUint16(dst[start+1:], uint16(len(dst)-start-HeaderSize))
 	return dst, nil
 }

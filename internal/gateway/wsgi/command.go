@@ -38,10 +38,12 @@ func (a *App) FindServer(path string) (Server, error) {
 	if a.Server != "" {
 		kinds = []Kind{a.Server}
 	}
+
 	var venv []string
 	if a.Virtualenv != "" {
 		venv = []string{filepath.Join(a.Virtualenv, "bin")}
 	}
+
 	for _, kind := range kinds {
 		for i, dir := range slices.Concat(venv, filepath.SplitList(path)) {
 			if file, err := filepath.Abs(filepath.Join(dir, string(kind))); dir != "" && err == nil && isExecutable(file) {
@@ -52,11 +54,13 @@ func (a *App) FindServer(path string) (Server, error) {
 			}
 		}
 	}
+
 	wanted, suggested := cmp.Or(a.Server, "gunicorn or a uwsgi with Python"), cmp.Or(a.Server, Gunicorn) // pip needs a compiler for uwsgi
 	if a.Virtualenv != "" {
 		return Server{}, fmt.Errorf("cannot find %s in %s, or on PATH with the Python version of the virtualenv; install it with: "+
 			"%s install %s", wanted, venv[0], filepath.Join(venv[0], "pip"), suggested)
 	}
+
 	packages := map[Kind]string{Gunicorn: "gunicorn", UWSGI: "uwsgi-core uwsgi-plugin-python3"}
 	return Server{}, fmt.Errorf("cannot find %s on PATH; install it with: pip install %s (or: apt install %s)",
 		wanted, suggested, packages[suggested])
@@ -69,12 +73,14 @@ func (a *App) loadsPython(s Server) bool {
 	if a.Virtualenv == "" || libs == nil {
 		return s.Kind == Gunicorn || a.Server == UWSGI || strings.Contains("\n"+a.query(s, "--python-version"), "\n3.")
 	}
+
 	if s.Kind == UWSGI {
 		out := "\n" + a.query(s, "--python-version")
 		return slices.ContainsFunc(libs, func(lib string) bool { // PyPy keeps its prefix, and never matches
 			return strings.Contains(out, "\n"+strings.TrimPrefix(filepath.Base(lib), "python")+".")
 		})
 	}
+
 	// The first line of gunicorn names its interpreter. A wrapper script does not show the version, and is accepted.
 	var python string
 	script, _ := os.ReadFile(s.Path)
@@ -101,6 +107,7 @@ func (a *App) Notices(s Server) (notices []string) {
 	if s.Kind == UWSGI && !s.InVirtualenv && len(a.Options) > 0 { // root must not run a file of the application's user
 		help = a.query(s, "--help")
 	}
+
 	for _, o := range a.Options {
 		missing := (s.Kind == Gunicorn && o.Name != "gevent") || (help != "" && !strings.Contains(help, "--"+o.Name+" "))
 		if missing && o.Consequence != "" {
@@ -180,14 +187,17 @@ func (a *App) Command(s Server, environ []string) []string {
 			unset = append(unset, name)
 		}
 	}
+
 	slices.Sort(unset)
 	var args []string
 	if len(unset) > 0 {
 		args = []string{"/usr/bin/env"}
 	}
+
 	for _, name := range slices.Compact(unset) {
 		args = append(args, "-u", name)
 	}
+
 	args = append(args, s.Path)
 	if s.Kind == UWSGI {
 		return append(args, a.uwsgiArgs(s)...)
@@ -203,6 +213,7 @@ func (a *App) gunicornArgs() []string {
 		"--workers", strconv.Itoa(max(a.Processes, 1)), "--threads", strconv.Itoa(max(a.Threads, 1)),
 		"--timeout", "0", "--graceful-timeout", strconv.Itoa(ceilSeconds(a.Mercy)), // the loader enforces harakiri
 	}
+
 	if !a.Lazy {
 		args = append(args, "--preload")
 	}
@@ -253,13 +264,16 @@ func (a *App) uwsgiArgs(s Server) []string {
 		"--socket", a.Socket, "--pythonpath", a.Dir, "--module", entryPoint, "--shared-import", preloadModule,
 		"--processes", strconv.Itoa(max(a.Processes, 1)), "--worker-reload-mercy", strconv.Itoa(ceilSeconds(a.Mercy)),
 	)
+
 	args = append(args, uwsgiStopHooks()...)
 	for _, o := range a.Options { // as in a file, --set accepts a value for a flag and ignores an unknown option
 		args = append(args, "--set", o.Name+"="+o.Value)
 	}
+
 	for _, dir := range a.PythonPath { // for the modules that uwsgi imports without the loader
 		args = append(args, "--pythonpath", dir)
 	}
+
 	if a.Threads > 1 {
 		args = append(args, "--threads", strconv.Itoa(a.Threads))
 	}
@@ -299,10 +313,12 @@ func (a *App) Env() []string {
 		Virtualenv: a.Virtualenv, PythonPath: a.PythonPath, Imports: a.Imports, Argv: strings.Fields(a.Argv),
 		NeedApp: a.Required, Caches: a.Caches, DirAfterLoad: a.DirAfterLoad,
 	})
+
 	env := []string{"COHORT_WSGI=" + string(settings), "PYTHONUNBUFFERED=1"}
 	if n := a.number("optimize"); n > 0 {
 		env = append(env, "PYTHONOPTIMIZE="+strconv.Itoa(n))
 	}
+
 	if a.Locale != "" {
 		env = append(env, "LC_ALL="+a.Locale)
 	}

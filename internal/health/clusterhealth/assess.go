@@ -65,10 +65,12 @@ func assess(nodes []observed, waiting string) api.Health {
 			a.add(o, p)
 		}
 	}
+
 	for _, o := range a.nodes {
 		a.checkCPU(o)
 		a.checkNode(o)
 	}
+
 	if waiting != "" {
 		remedy := "start the remaining nodes; if they are running, check cluster-join, the cluster secret and the firewall"
 		if before, _, ok := strings.Cut(waiting, "`cohort recover`"); ok { // that clause and the rest are advice
@@ -85,6 +87,7 @@ func assess(nodes []observed, waiting string) api.Health {
 			h.FailureTolerance = min(h.FailureTolerance, l.FailureTolerance)
 		}
 	}
+
 	for _, o := range a.nodes {
 		a.checkDaemons(o)
 		h.Nodes = append(h.Nodes, a.describe(o))
@@ -171,6 +174,7 @@ func (a *assessment) checkNode(o observed) {
 		}
 		return
 	}
+
 	a.checkName(o)
 	a.checkDisk(o)
 	for _, g := range a.self.report.Groups {
@@ -178,6 +182,7 @@ func (a *assessment) checkNode(o observed) {
 			a.checkReplication(o, g.Name)
 		}
 	}
+
 	if o.silent > silentAfter && a.counts(o) {
 		a.add(a.self, host.Problem{
 			Kind: NodeNotReporting, Node: o.Name,
@@ -230,6 +235,7 @@ func (a *assessment) checkReplication(o observed, group string) {
 	default:
 		return
 	}
+
 	a.add(reporter, host.Problem{
 		Kind: VoterNotReplicating, Node: o.Name, Cause: "voter " + o.Name + " " + cause,
 		Remedy: fmt.Sprintf("check the log and the disk of %s, TCP to its cluster port, and the path MTU; "+
@@ -272,34 +278,41 @@ func (a *assessment) checkQuorums() (tolerance int) {
 				missing = append(missing, o.Name)
 			}
 		}
+
 		quorum := len(g.Voters)/2 + 1
 		tolerance = min(tolerance, a.spare("raft group "+g.Name, working, quorum))
 		if _, _, ok := a.leaderOf(g.Name, currentFor); ok || g.Leader != "" || (!g.Leaderless && len(working) >= quorum) {
 			continue
 		}
+
 		lost = append(lost, groupTasks[g.Name])
 		detail = fmt.Sprintf("%d of the %d voters must be running and connected", quorum, len(g.Voters))
 		slices.Sort(missing)
 		if len(missing) > 0 {
 			detail += "; missing: " + strings.Join(missing, ", ")
 		}
+
 		running = running && g.MajorityRunning
 		if len(g.Voters) == 2 {
 			shrinking = "; to remove one of two voters, start it and run `cohort leave` on it"
 		}
 	}
+
 	if len(lost) == 0 {
 		return tolerance
 	}
+
 	remedy := "start or reconnect the missing voters" + shrinking +
 		"; if they are running, `cohort status` on them shows whether they have a quorum" +
 		lastResort + "if a majority is lost for good, stop the remaining nodes and run `cohort recover` on one of them" + recoveryRisk
 	if running { // the other nodes may have a quorum, and a recovery would then split the cluster
 		remedy = cachefsm.ReconnectRemedy
 	}
+
 	if a.self.starved() || (running && slices.ContainsFunc(a.nodes, observed.starved)) {
 		remedy = "the other voters may be working, so resolve cpu-starved first"
 	}
+
 	cause := fmt.Sprintf("%s has no quorum (%s), so it cannot %s", a.self.Name, detail, strings.Join(lost, ", and cannot "))
 	a.add(a.self, host.Problem{Kind: NoQuorum, Cause: cause, Remedy: remedy})
 	return 0
@@ -351,15 +364,18 @@ func (a *assessment) describe(o observed) api.NodeHealth {
 		Name: o.Name, ID: o.ID, Address: o.Addr, Self: o.Self, Role: o.Role(), State: api.NodeOK, Draining: o.Draining,
 		RequiredFor: append([]string{}, a.required[o.ID]...), Groups: []api.ReplicaHealth{},
 	}
+
 	if !o.Alive {
 		out.State = api.NodeDown
 	} else if !a.counts(o) {
 		out.State = api.NodeFaulty
 	}
+
 	if o.report != nil {
 		out.Version = o.report.Version
 		out.LastContact = new(o.age)
 	}
+
 	for _, g := range a.self.report.Groups {
 		r := api.ReplicaHealth{Group: g.Name}
 		leader, view, ok := a.leaderOf(g.Name, currentFor)
@@ -371,6 +387,7 @@ func (a *assessment) describe(o observed) api.NodeHealth {
 			r.Lag = new(uint64(0))
 			r.LastContact = new(time.Duration(0))
 		}
+
 		if own, ok := o.reportWithin(silentAfter).group(g.Name); ok {
 			r.SyncLatency = new(max(own.SyncLatency, own.SyncStalled))
 		}

@@ -31,11 +31,13 @@ func CheckDrain(h api.Health, id string) error {
 	degraded := func(p api.Problem) bool {
 		return p.Severity == api.Degraded && host.ProblemKind(p.Kind).Impact() != host.Advisory
 	}
+
 	// Prefer a problem of another node, which is the reason why this one is required.
 	i := slices.IndexFunc(h.Problems, func(p api.Problem) bool { return degraded(p) && p.Node != self.Name })
 	if i < 0 {
 		i = slices.IndexFunc(h.Problems, degraded)
 	}
+
 	if i < 0 || len(self.RequiredFor) == 0 {
 		return nil
 	}
@@ -43,6 +45,7 @@ func CheckDrain(h api.Health, id string) error {
 		return api.Errorf(api.NoQuorum, "not drained: %s has no quorum, so it cannot hand anything over; "+
 			"fix the problems that `cohort status` lists, or use --force", self.Name)
 	}
+
 	return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf(
 		"not drained: the cluster is degraded (%s on %s), and stopping %s would lose the quorum of %s; "+
 			"fix the problems that `cohort status` lists, or use --force",

@@ -38,21 +38,25 @@ func (t trackedProblem) event(h api.Health) host.Event {
 		Attrs:   []any{"kind", t.Kind, "affected_node", t.Node},
 		Tags:    map[string]string{"problem": t.Kind},
 	}
+
 	e.Local = slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return host.ProblemKind(p.Kind) == NoQuorum })
 	kind := host.ProblemKind(t.Kind)
 	if kind != NoLord && !kind.IsClusterWide() { // its Node is the observer, which differs from node to node
 		e.Problem = t.Kind + " on " + t.Node
 		e.Tags["problem_node"] = t.Node
 	}
+
 	if t.Subject != "" {
 		e.Problem += " (" + t.Subject + ")"
 		e.Attrs = append(e.Attrs, "subject", t.Subject)
 		e.Tags["subject"] = t.Subject
 	}
+
 	var alias string
 	if slices.Contains(aliases, kind) {
 		alias = t.Kind
 	}
+
 	if t.logged {
 		e.Kind = ProblemDetected
 		e.Alias = alias
@@ -62,11 +66,13 @@ func (t trackedProblem) event(h api.Health) host.Event {
 		e.Attrs = append(e.Attrs, "cause", t.Cause, "remedy", t.Remedy)
 		return e
 	}
+
 	e.Kind = ProblemCleared
 	e.Clears = []string{ProblemDetected, alias}
 	e.Text = e.Problem + " has cleared"
 	e.Message = "health problem cleared"
 	e.Attrs = append(e.Attrs, "duration", seconds(t.gone.Sub(t.Since)))
+
 	alive := slices.ContainsFunc(h.Nodes, func(n api.NodeHealth) bool { return n.Name == t.Node && n.State != api.NodeDown })
 	if kind == NodeDown && alive { // the problem also clears when the node is removed
 		e.Alias = NodeUp

@@ -51,10 +51,12 @@ func Incidents(problems []api.Problem) (incidents []api.Incident) {
 		}
 		return keyOf(p)
 	}
+
 	groups := map[problemKey][]api.Problem{}
 	for _, p := range problems {
 		groups[group(p)] = append(groups[group(p)], p)
 	}
+
 	for _, p := range problems {
 		if related := groups[group(p)]; related != nil {
 			incidents = append(incidents, incident(related))
@@ -77,6 +79,7 @@ func incident(related []api.Problem) api.Incident {
 			ownFault := quorum >= 0 && problem.Node == related[quorum].Node && stage(problem) == stageFault && cutsOff
 			return stage(problem) < stage(p) && (stage(p) >= stageQuorum || problem.Node == p.Node || ownFault)
 		})
+
 		same := slices.IndexFunc(causes, func(c []api.Problem) bool {
 			return c[0].Kind == p.Kind && (c[0].Cause == p.Cause || host.ProblemKind(p.Kind) == NodeDown)
 		})
@@ -89,6 +92,7 @@ func incident(related []api.Problem) api.Incident {
 			causes = append(causes, []api.Problem{p})
 		}
 	}
+
 	var titles, texts, remedies []string
 	for _, same := range causes {
 		p := merge(same)
@@ -96,18 +100,22 @@ func incident(related []api.Problem) api.Incident {
 		if p.Subject != "" {
 			subject = " (" + p.Subject + ")"
 		}
+
 		if kind := host.ProblemKind(p.Kind); kind == NoQuorum || kind == NoLord || kind.IsClusterWide() { // no single node is at fault
 			where = " as seen from "
 		}
+
 		titles = append(titles, p.Kind+subject+where+p.Node)
 		texts = append(texts, p.Cause)
 		if quorum < 0 || (stage(p) != stageDown && stage(p) != stageQuorum) { // the remedy for the quorum covers these
 			remedies = append(remedies, p.Remedy)
 		}
 	}
+
 	if quorum >= 0 {
 		remedies = append(remedies, related[quorum].Remedy)
 	}
+
 	out.Kind = causes[0][0].Kind
 	out.Title = strings.Join(titles, "; ")
 	out.Cause = strings.Join(texts, "; ")
@@ -122,9 +130,11 @@ func merge(same []api.Problem) api.Problem {
 	if last == 0 {
 		return p
 	}
+
 	for _, problem := range same[1:last] {
 		p.Node += ", " + problem.Node
 	}
+
 	p.Node += " and " + same[last].Node
 	if host.ProblemKind(p.Kind) == NodeDown {
 		p.Cause = p.Node + " are down or unreachable"

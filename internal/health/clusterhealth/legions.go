@@ -77,10 +77,12 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 		Members: []string{},
 		Daemons: []api.DaemonHealth{},
 	}
+
 	views := a.views(name, currentFor)
 	if len(views) == 0 {
 		views = a.views(name, silentAfter)
 	}
+
 	if len(views) == 0 {
 		// A node that sends no reports may be a member, and lord.
 		if !out.Stopped && !slices.ContainsFunc(a.nodes, func(o observed) bool {
@@ -96,6 +98,7 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 	})
 	out.Epoch = v.Epoch
 	out.Quorum = v.Quorum
+
 	switch lord := a.node(v.Lord); {
 	case v.ExternalLord != "":
 		out.Lord = v.ExternalLord
@@ -126,6 +129,7 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 				}
 			}
 		}
+
 		if v.Unhealthy != "" {
 			a.add(v.from, host.Problem{
 				Kind: LegionUnhealthy, Node: lord.Name, Subject: name, Cause: fmt.Sprintf("legion %s is unhealthy: %s", name, v.Unhealthy),
@@ -150,16 +154,19 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 		if !o.Alive {
 			continue
 		}
+
 		out.Members = append(out.Members, o.Name)
 		if m.ID != v.Lord && !out.Stopped {
 			a.checkStandby(widest, o, m)
 		}
+
 		if a.counts(o) {
 			if working = append(working, o); !m.Ineligible && !o.Draining {
 				out.Candidates = append(out.Candidates, o.Name)
 			}
 		}
 	}
+
 	slices.Sort(out.Members)
 	slices.Sort(out.Candidates)
 	out.FailureTolerance = min(a.spare("legion "+name, working, v.Quorum), max(len(out.Candidates)-1, 0))

@@ -15,14 +15,17 @@ func collectMetrics(m host.Metrics, h api.Health) {
 		m.Gauge("cohort_health_state",
 			"Whether the cluster is in this state, as seen by this node.", host.Bool(string(h.State) == state), "state", state)
 	}
+
 	m.Gauge("cohort_health_failure_tolerance", "Number of further nodes that can fail before a quorum is lost.", float64(h.FailureTolerance))
 	counts := map[[2]string]int{}
 	for _, p := range h.Problems {
 		counts[[2]string{p.Kind, p.Node}]++
 	}
+
 	for p, count := range counts {
 		m.Gauge("cohort_health_problems", "Current problems, by kind and by the node at fault.", float64(count), "kind", p[0], "node", p[1])
 	}
+
 	for _, node := range h.Nodes {
 		for _, r := range node.Groups {
 			labels := []string{"group", r.Group, "node", node.Name}

@@ -93,6 +93,7 @@ func NewMonitor(deps Deps, previous *Snapshot) *Monitor {
 		lastLeader: map[string]time.Time{},
 		tracked:    map[problemKey]*trackedProblem{},
 	}
+
 	m.resumed = previous != nil
 	if m.resumed && previous.Version == snapshotVersion {
 		m.latest = previous.Health
@@ -101,6 +102,7 @@ func NewMonitor(deps Deps, previous *Snapshot) *Monitor {
 			m.tracked[keyOf(p)] = &trackedProblem{Problem: p, logged: true}
 		}
 	}
+
 	reportMethod.Register(deps.Host, m.receiveReport)
 	return m
 }
@@ -119,11 +121,13 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 			}
 		}
 	}
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	if m.deps.File != "" {
 		wg.Go(func() { m.persist(ctx) }) // a stalled disk must not delay an alarm
 	}
+
 	wg.Go(func() { everyInterval(m.publishChanges) }) // the log may be on a stalled disk, which must not stop the reports
 	wg.Go(func() { m.watchScheduling(ctx) })
 	ready()
@@ -217,6 +221,7 @@ func (m *Monitor) localReport() Report {
 	if r.waitsForLocks() { // its legions have stopped, so their views are out of date
 		r.Legions = nil
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for i, g := range r.Groups {
@@ -239,12 +244,14 @@ func (m *Monitor) Current() api.Health {
 	if stopping && m.latest.State != "" { // the components that have stopped no longer update their state
 		return m.latest
 	}
+
 	now := time.Now()
 	nodes := m.observe(members, &own, now)
 	m.warmingUp = m.warmingUp && now.Sub(m.started) < resumeGrace && !m.informed(nodes, own)
 	if m.warmingUp {
 		return m.latest
 	}
+
 	m.latest = assess(nodes, waiting)
 	m.track(m.latest.Problems, now)
 	m.latest.Incidents = Incidents(m.latest.Problems)
@@ -261,6 +268,7 @@ func (m *Monitor) observe(members []host.Member, own *Report, now time.Time) (no
 			nodes = append(nodes, observed{Member: member, report: own, aliveFor: now.Sub(m.started)})
 			continue
 		}
+
 		p := m.peer(member.ID)
 		o := observed{Member: member, report: p.report, age: now.Sub(p.received)}
 		switch {
@@ -299,6 +307,7 @@ func (m *Monitor) track(present []api.Problem, now time.Time) {
 			t.gone = now
 		}
 	}
+
 	for i := range present {
 		p := &present[i]
 		t := m.tracked[keyOf(*p)]
@@ -330,12 +339,14 @@ func (m *Monitor) settled(h api.Health) (changed []trackedProblem) {
 	if !m.resumed && time.Since(m.started) < startupQuiet {
 		return nil
 	}
+
 	for _, p := range h.Problems {
 		if t := m.tracked[keyOf(p)]; t != nil && !t.logged && time.Since(t.Since) >= settleTime && confirmed(p, h) {
 			t.logged = true
 			changed = append(changed, *t)
 		}
 	}
+
 	for key, t := range m.tracked {
 		if !t.gone.IsZero() && time.Since(t.gone) >= settleTime {
 			t.logged = false

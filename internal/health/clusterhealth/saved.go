@@ -116,6 +116,7 @@ func (m *Monitor) settleRestored(h api.Health) (cleared []trackedProblem) {
 		}
 		remaining = append(remaining, r)
 	}
+
 	m.restored = remaining
 	return cleared
 }

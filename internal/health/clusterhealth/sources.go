@@ -42,9 +42,11 @@ func LegionReport(name string, v *legion.View, lord string, epoch uint64) Legion
 		Blocked:   v.Blocked,
 		Unhealthy: v.Unhealthy(),
 	}
+
 	if external, ok := v.ExternalLord(); ok && lord == "" {
 		out.ExternalLord = external.Name
 	}
+
 	for _, m := range v.Members {
 		if m.Alive && m.Fresh {
 			member := LegionMember{
@@ -73,6 +75,7 @@ func DaemonReport(d daemons.Status, h health.DaemonReport) Daemon {
 		Restarts:    d.Restarts,
 		NotIsolated: d.NotIsolated,
 	}
+
 	if h.Fault != "" {
 		out.Fault = host.ProblemKind(h.Fault)
 		out.Failure = h.Error

@@ -52,6 +52,7 @@ func (a *assessment) checkVoters() {
 	if slices.ContainsFunc(a.problems, func(p api.Problem) bool { return host.ProblemKind(p.Kind) == NoQuorum }) {
 		return
 	}
+
 	for _, o := range a.nodes {
 		var in, notIn []string
 		joining := false
@@ -67,6 +68,7 @@ func (a *assessment) checkVoters() {
 				joining = joining || o.mayVote()
 			}
 		}
+
 		switch {
 		case joining:
 			a.add(a.self, host.Problem{

@@ -90,6 +90,7 @@ func (c *Checker) Compare(ctx context.Context) []api.Notice {
 		nodes[r.From.Name] = r.Value
 		legions[r.From.ID] = r.Value.Legions
 	}
+
 	differences := map[string]difference{}
 	for _, p := range legionProblems(nodes) {
 		d := c.differences[p.Subject]
@@ -100,6 +101,7 @@ func (c *Checker) Compare(ctx context.Context) []api.Notice {
 		d.raised = d.raised || min(time.Since(d.since), time.Since(c.lastRollout())) >= grace
 		differences[p.Subject] = d
 	}
+
 	c.legions = legions
 	c.differences = differences
 	c.notices = optionNotices(nodes)

@@ -50,6 +50,7 @@ func legionProblems(nodes map[string]summary) (problems []host.Problem) {
 			}
 		}
 	}
+
 	for legion, all := range candidates {
 		var blamed string // a node of the minority
 		var details []string
@@ -65,6 +66,7 @@ func legionProblems(nodes map[string]summary) (problems []host.Problem) {
 					item, strings.Join(with, ", "), strings.Join(without, ", ")))
 			}
 		}
+
 		if len(details) > 0 {
 			problems = append(problems, host.Problem{
 				Kind: clusterhealth.ConfigDiffers, Node: blamed, Subject: legion,
@@ -82,6 +84,7 @@ func optionNotices(nodes map[string]summary) (notices []api.Notice) {
 	for _, s := range nodes {
 		maps.Copy(names, s.Options)
 	}
+
 	differing, order := map[string][]string{}, slices.Sorted(maps.Keys(nodes)) // option names, by division
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		agreeing := map[string][]string{} // node names, by HMAC
@@ -90,16 +93,19 @@ func optionNotices(nodes map[string]summary) (notices []api.Notice) {
 				agreeing[string(options[name])] = append(agreeing[string(options[name])], node)
 			}
 		}
+
 		var groups []string
 		for _, group := range agreeing {
 			groups = append(groups, "("+strings.Join(group, ", ")+")")
 		}
+
 		slices.Sort(groups)
 		if len(groups) > 1 {
 			division := strings.Join(groups, " and ")
 			differing[division] = append(differing[division], name)
 		}
 	}
+
 	for _, division := range slices.Sorted(maps.Keys(differing)) {
 		notices = append(notices, api.Notice{
 			Kind:    "options-differ",

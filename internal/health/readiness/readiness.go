@@ -151,6 +151,7 @@ func (m *Monitor) Receive(payload []byte) {
 	if json.Unmarshal(payload, &n) != nil || n.Version != noticeVersion || n.To != m.self {
 		return
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, r := range m.replicas {
@@ -173,6 +174,7 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 		case <-ctx.Done():
 			return nil
 		}
+
 		for _, r := range m.replicas {
 			s := r.Signals()
 			m.trackLeader(r, s.Voters)
@@ -202,6 +204,7 @@ func faultyFollowers(s cachefsm.Signals) (ids []string) {
 			working++
 		}
 	}
+
 	if working <= len(s.Voters)/2 {
 		return nil
 	}

@@ -103,6 +103,7 @@ func (c *Checker) check(ctx context.Context) {
 			members[id] = true
 		}
 	}
+
 	delete(voters, c.host.ID())
 	doubted, rollback := c.unresolved()
 	if rollback != nil {
@@ -141,6 +142,7 @@ func (c *Checker) exchange(ctx context.Context, local report, to map[string]bool
 			if err != nil {
 				return
 			}
+
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			replies[id] = r
@@ -149,6 +151,7 @@ func (c *Checker) exchange(ctx context.Context, local report, to map[string]bool
 			}
 		})
 	}
+
 	wg.Wait()
 	return replies
 }

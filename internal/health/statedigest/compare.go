@@ -61,12 +61,14 @@ func differences(group, self string, voters, members []string, reports map[strin
 		if !ok || ours.Sum == theirs.Sum {
 			continue
 		}
+
 		majority := majorityDigest(ours.Index, voters, reports)
 		d := Difference{Group: group, Node: self, Other: id, Index: ours.Index, Outvoted: majority != ""}
 		if majority == ours.Sum {
 			d.Node = id
 			d.Other = self
 		}
+
 		if !slices.ContainsFunc(found, func(f Difference) bool { return f.Node == d.Node }) {
 			found = append(found, d)
 		}

@@ -25,6 +25,7 @@ func (c *Checker) Problems() (problems []host.Problem) {
 			Remedy: "start the other voters; if the problem remains, " + procedure,
 		})
 	}
+
 	local := c.localReport()
 	for _, d := range c.Differences() {
 		p := host.Problem{
@@ -32,11 +33,13 @@ func (c *Checker) Problems() (problems []host.Problem) {
 			Cause:  fmt.Sprintf("the state of raft group %s differs from that of the majority at index %d", d.Group, d.Index),
 			Remedy: "check the node's memory and disk, move its data directory away, and start it again",
 		}
+
 		if !d.Outvoted {
 			p.Cause = fmt.Sprintf("the state of raft group %s differs from that of %s at index %d, and no majority agrees with either",
 				d.Group, c.host.Name(d.Other), d.Index)
 			p.Remedy = "start all voters with the same version; if the problem remains, choose one node to keep and rebuild the other"
 		}
+
 		if name := cmp.Or(local.RolledBack, peers[d.Node].RolledBack, peers[d.Other].RolledBack); name != "" {
 			p.Cause = p.Cause + afterRollback(name)
 			p.Remedy = procedure

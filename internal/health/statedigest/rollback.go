@@ -23,6 +23,7 @@ func (c *Checker) RecordRollback(r cachefsm.Rollback) (isNew bool) {
 	for _, replica := range c.Replicas {
 		isNew = replica.RecordRollback(r) || isNew
 	}
+
 	if isNew {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -94,11 +95,13 @@ func (c *Checker) resolve(group string, reports map[string]report) {
 	if res.from == 0 {
 		return
 	}
+
 	voters, _ := c.Replicas[group].Members()
 	fresh := map[string][]Digest{}
 	for id, r := range reports {
 		fresh[id] = slices.DeleteFunc(slices.Clone(r.Groups[group]), func(d Digest) bool { return d.Index < res.from })
 	}
+
 	agree := 0
 	for _, id := range voters {
 		if ours, theirs, ok := latestCommon(fresh[self], fresh[id]); ok && ours == theirs {
@@ -107,6 +110,7 @@ func (c *Checker) resolve(group string, reports map[string]report) {
 			res.differed = time.Now()
 		}
 	}
+
 	c.mu.Lock()
 	c.agreeing = describeAgreement(fresh, c.host.Name)
 	c.mu.Unlock()

@@ -25,6 +25,7 @@ func ParseToken(text string) (Token, error) {
 	for scope > 0 && scope.String() != name {
 		scope--
 	}
+
 	switch {
 	case scope == 0:
 		return Token{}, errors.New("expected SCOPE:TOKEN, where SCOPE is read, use, limits or admin")

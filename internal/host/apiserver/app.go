@@ -42,9 +42,11 @@ func ListenApp(path string) (l *net.UnixListener, err error) {
 			return err
 		})
 	}
+
 	if op := (*net.OpError)(nil); errors.As(err, &op) {
 		err = op.Err // its address is the short path
 	}
+
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		return nil, fmt.Errorf("app-socket: %s is in use by another process, or is not a socket", path)
@@ -78,6 +80,7 @@ func bindApp(path string) (*net.UnixListener, error) {
 			os.Remove(path) // if this fails, so does bind
 		}
 	}
+
 	// bind(2) takes the file's mode from the socket, so other users cannot connect before the Chmod, whatever the umask.
 	config := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) (err error) {
 		return errors.Join(raw.Control(func(fd uintptr) { err = syscall.Fchmod(int(fd), 0o600) }), err)
@@ -86,6 +89,7 @@ func bindApp(path string) (*net.UnixListener, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	l.(*net.UnixListener).SetUnlinkOnClose(false)
 	if err := os.Chmod(path, 0o660); err != nil {
 		l.Close()

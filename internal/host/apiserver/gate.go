@@ -54,6 +54,7 @@ func (g *Gate) Run(ctx context.Context, ready func()) error {
 	if !g.reloading() {
 		return nil
 	}
+
 	g.mu.Lock()
 	g.closed = true
 	busy := g.inFlight > 0
@@ -76,6 +77,7 @@ func (g *Gate) enter(ctx context.Context) error {
 	case <-ctx.Done():
 		return errReloading
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.closed {

@@ -30,6 +30,7 @@ func NetworkHandler(routes []host.Route, access Access) http.Handler {
 	if access.Dashboard == nil {
 		return h
 	}
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if isDashboardRequest(r) {
 			file := &notFoundFilter{ResponseWriter: w}
@@ -103,6 +104,7 @@ func (s *connSet) add(ctx context.Context, c net.Conn) context.Context {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.conns[c] = s.waiting.PushBack(c)
+
 	if len(s.conns) > s.limit {
 		victim := s.waiting.Remove(s.waiting.Front()).(net.Conn) // c itself if all others are busy
 		delete(s.conns, victim)
@@ -155,6 +157,7 @@ func protectConn(next http.HandlerFunc) http.HandlerFunc {
 			next(w, r)
 			return
 		}
+
 		s := tracked.set
 		c := tracked.conn
 		s.mu.Lock()
@@ -163,6 +166,7 @@ func protectConn(next http.HandlerFunc) http.HandlerFunc {
 			s.mu.Unlock()
 			return
 		}
+
 		s.waiting.Remove(e)
 		s.conns[c] = nil
 		s.mu.Unlock()

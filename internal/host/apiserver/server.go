@@ -61,6 +61,7 @@ func newHandler(routes []host.Route, authenticate func(*http.Request, host.Route
 			next(w, r)
 		})
 	}
+
 	for _, rt := range routes {
 		register(rt)
 		if method, path, ok := strings.Cut(rt.Pattern, " "); ok {
@@ -75,6 +76,7 @@ func newHandler(routes []host.Route, authenticate func(*http.Request, host.Route
 			})
 		}
 	}
+
 	register(host.Route{Pattern: "/", Scope: host.ScopeRead, Handle: func(r *host.Request) (any, error) {
 		return nil, api.Errorf(api.NotFound, "no such endpoint: %s", r.URL.Path)
 	}})
@@ -87,6 +89,7 @@ func serveRoute(w http.ResponseWriter, r *http.Request, rt host.Route, granted h
 	if rt.StopTime != nil {
 		timeout = max(timeout, rt.StopTime(&host.Request{Request: r, Scope: granted})+stopMargin)
 	}
+
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(timeout + writeTimeout)) // not every writer has one
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
@@ -94,9 +97,11 @@ func serveRoute(w http.ResponseWriter, r *http.Request, rt host.Route, granted h
 	if rt.Scope == host.ScopeApp {
 		req.Peer, _ = peerOf(r)
 	}
+
 	if rt.Scope == host.ScopeLimits {
 		req.Caller = callerOf(r, granted)
 	}
+
 	req.Body = http.MaxBytesReader(w, r.Body, cmp.Or(rt.MaxBody, host.SmallBody))
 	req.Header.Del(proxyTokenHeader) // not part of the request that a proxy describes, so a limit must not use it as a key
 	result, err := rt.Handle(req)
@@ -122,6 +127,7 @@ func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLi
 	if logger != nil { // nil only without a limit
 		errorLog = slog.NewLogLogger(logger.Handler(), slog.LevelDebug)
 	}
+
 	requests, cancelRequests := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancelRequests()
 	conns := &connSet{limit: connLimit, log: logger, conns: map[net.Conn]*list.Element{}}
@@ -198,6 +204,7 @@ func writeError(w http.ResponseWriter, err error) {
 	if !errors.Is(err, context.Canceled) {
 		err = host.QuorumError(err)
 	}
+
 	var e *api.Error
 	switch {
 	case errors.As(err, &e):
@@ -209,6 +216,7 @@ func writeError(w http.ResponseWriter, err error) {
 	default:
 		e = &api.Error{Kind: api.Failed, Message: err.Error()}
 	}
+
 	if e.Kind == api.Unauthorized {
 		w.Header().Set("WWW-Authenticate", `Bearer realm="cohort"`)
 	}

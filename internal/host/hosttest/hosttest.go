@@ -74,6 +74,7 @@ func (nw network) Call(ctx context.Context, to string, _ cluster.FrameKind, payl
 			}
 		}
 	}
+
 	if nw.from.Intercept == nil {
 		deliver()
 	} else {

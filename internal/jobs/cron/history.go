@@ -41,6 +41,7 @@ func withResult(run lord.Run, o RunResult, canceled bool) lord.Run {
 	for _, line := range o.Tail[max(0, len(o.Tail)-maxOutputLines):] {
 		run.Output += line[:min(len(line), maxLineBytes)] + "\n"
 	}
+
 	switch {
 	case o.Err == nil && !o.TimedOut && o.Signal == 0 && o.Code == 0:
 		run.Outcome = lord.RunSucceeded
@@ -65,12 +66,14 @@ func (r *Runner) state(j *jobState) lord.Job {
 	if j.Legion != "" {
 		return replicated
 	}
+
 	// After a restart the replica is behind until it has a leader, so the local history has a copy of the switch.
 	s := j.local
 	if replicated.Switched.After(s.Switched) {
 		s.Disabled = replicated.Disabled
 		s.Switched = replicated.Switched
 	}
+
 	if s.Disabled {
 		s.Failure = lord.Run{}
 	}
@@ -156,10 +159,12 @@ func (r *Runner) finish(j *jobState, run lord.Run) (err error) {
 		defer context.AfterFunc(r.runCtx, func() { time.AfterFunc(stopWait, cancel) })()
 		err = r.commit(ctx, j, lord.FinishRun(j.Legion, j.Key(), run))
 	}
+
 	r.mu.Lock()
 	if i := slices.IndexFunc(j.active, run.SameClaim); i >= 0 {
 		j.active = slices.Delete(j.active, i, i+1)
 	}
+
 	kept := slices.ContainsFunc(r.state(j).Runs, run.SameClaim)
 	r.mu.Unlock()
 	if err == nil && (kept || !run.Outcome.IsMissed()) {
@@ -182,10 +187,12 @@ func (r *Runner) report(j *jobState, run lord.Run) {
 		j.Failed++
 	}
 	r.mu.Unlock()
+
 	log := r.deps.Log.With("job", j.Name, "outcome", run.Outcome, "duration", run.Duration.Round(time.Millisecond))
 	if !run.Until.IsZero() {
 		log = log.With("scheduled", run.Until)
 	}
+
 	switch {
 	case run.Outcome == lord.RunSucceeded:
 		log.Info("cron job finished")
@@ -234,6 +241,7 @@ func (r *Runner) save(j *jobState) {
 	if r.deps.Dir == "" {
 		return
 	}
+
 	j.saveMu.Lock()
 	defer j.saveMu.Unlock()
 	r.mu.Lock() // taken after saveMu, so that the last writer writes the latest state
@@ -245,6 +253,7 @@ func (r *Runner) save(j *jobState) {
 	if err == nil {
 		err = atomicfile.Write(r.historyPath(j), b)
 	}
+
 	if failedBefore := j.saveFailed.Swap(err != nil); err != nil && !failedBefore {
 		r.deps.Log.Warn("failed to save cron job history", "job", j.Name, "err", err)
 	}
@@ -264,6 +273,7 @@ func (r *Runner) load(j *jobState) {
 	if r.deps.Dir == "" || j.Legion != "" {
 		return
 	}
+
 	var saved historyFile
 	b, err := os.ReadFile(r.historyPath(j))
 	if err == nil {
@@ -275,6 +285,7 @@ func (r *Runner) load(j *jobState) {
 		}
 		return
 	}
+
 	j.last = saved.Last
 	j.local = saved.Job
 }

@@ -30,6 +30,7 @@ func (j Job) Check() error {
 	if j.Jitter == 0 {
 		return nil
 	}
+
 	// Finding the shortest interval exactly would take a year of scheduled times. The first 100 are almost always
 	// enough.
 	at := j.Schedule.Next(time.Date(2001, 1, 1, 0, 0, 0, 0, time.UTC), time.UTC)

@@ -41,15 +41,18 @@ func (s Schedule) firstBetween(after, until time.Time, zone *time.Location) time
 		}
 		return at.In(zone)
 	}
+
 	for from := nextMinute(after); !from.After(until); {
 		offset := offsetAt(from, zone)
 		begin, end := from.In(zone).ZoneBounds()
 		if !end.IsZero() && !end.After(from) { // where a rule defines the transitions, ZoneBounds assumes 365-day years
 			end = from.Truncate(24 * time.Hour).Add(24 * time.Hour)
 		}
+
 		if end.IsZero() || end.After(until) {
 			end = until.Add(1) // until is inclusive
 		}
+
 		if !begin.IsZero() && s.restrictsHours() {
 			before := offsetAt(begin.Add(-1), zone)
 			if from.Sub(begin) < time.Minute && !s.firstMatch(wallClock(begin, before), wallClock(begin, offset)).IsZero() {
@@ -59,6 +62,7 @@ func (s Schedule) firstBetween(after, until time.Time, zone *time.Location) time
 				from = repeated
 			}
 		}
+
 		if at := s.firstMatch(wallClock(from, offset), wallClock(end, offset)); !at.IsZero() {
 			return at.Add(-offset).In(zone)
 		}

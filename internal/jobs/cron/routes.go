@@ -30,10 +30,12 @@ func (r *Runner) Register(h *host.Host) {
 			return handle(req.Context(), h, j)
 		}}
 	}
+
 	h.AddRoutes([]host.Route{
 		route("GET /v1/crons/{name}/runs", r.history), route("POST /v1/crons/{name}/run", r.start),
 		route("POST /v1/crons/{name}/disable", r.setDisabled(true)), route("POST /v1/crons/{name}/enable", r.setDisabled(false)),
 	})
+
 	h.AddStatus(r.fillStatus)
 	runMethod.Register(h, func(ctx context.Context, _, name string) (lord.Run, error) {
 		j, err := r.find(name)
@@ -126,10 +128,12 @@ func (r *Runner) start(ctx context.Context, h *host.Host, j *jobState) (any, err
 		run, err := r.runNow(ctx, j)
 		return j.runToAPI(run), err
 	}
+
 	lease := r.deps.Leases.State(j.Legion)
 	if lease.Maintenance.Stopped {
 		return nil, api.Errorf(api.Conflict, "job %s was not started: legion %s is stopped until `cohort legion start %[2]s`", j.Name, j.Legion)
 	}
+
 	if lease.Phase != lord.Held || lease.Holder == lord.External {
 		for _, l := range h.Status().Legions {
 			if l.Name == j.Legion && l.Lord != "" && l.Election != "" { // elected with uWSGI's protocol
@@ -139,6 +143,7 @@ func (r *Runner) start(ctx context.Context, h *host.Host, j *jobState) (any, err
 		}
 		return nil, api.Errorf(api.Conflict, "job %s was not started: legion %s has no lord in this cluster", j.Name, j.Legion)
 	}
+
 	run, err := runMethod.Call(ctx, h, lease.Holder, j.Name)
 	if err != nil {
 		for _, l := range h.Status().Legions {
@@ -148,6 +153,7 @@ func (r *Runner) start(ctx context.Context, h *host.Host, j *jobState) (any, err
 		}
 		return nil, fmt.Errorf("start job %s on %s: %w", j.Name, h.Name(lease.Holder), err)
 	}
+
 	r.await(ctx, j, func(s lord.Job) bool { return slices.ContainsFunc(s.Runs, run.SameClaim) })
 	return j.runToAPI(run), nil
 }
@@ -158,6 +164,7 @@ func (r *Runner) setDisabled(disabled bool) func(context.Context, *host.Host, *j
 	if disabled {
 		kind = history.CronDisabled
 	}
+
 	return func(ctx context.Context, h *host.Host, j *jobState) (any, error) {
 		if err := r.commit(ctx, j, lord.DisableJob(j.Legion, j.Key(), disabled, time.Now())); err != nil {
 			return nil, err
@@ -165,6 +172,7 @@ func (r *Runner) setDisabled(disabled bool) func(context.Context, *host.Host, *j
 		if j.Legion == "" { // the other nodes do this at their next poll
 			r.updateLocal(j, func() { j.local = r.state(j) })
 		}
+
 		h.Publish(host.Event{
 			Kind:    string(kind),
 			Record:  true,

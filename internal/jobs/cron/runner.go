@@ -129,6 +129,7 @@ func (r *Runner) Run(ctx context.Context, ready func()) error {
 	r.runCtx = ctx
 	r.mu.Unlock()
 	ready()
+
 	for {
 		now := time.Now()
 		r.poll(now)
@@ -166,6 +167,7 @@ func (r *Runner) step(j *jobState, now time.Time) {
 		}
 		return
 	}
+
 	_, epoch, isLord := r.deps.Lordship(j.Legion)
 	last := state.Last(now)
 	lease := r.deps.Leases.State(j.Legion)
@@ -254,14 +256,17 @@ func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch u
 	if j.next.IsZero() || now.Before(j.next) {
 		return
 	}
+
 	at, late := j.due(last, now, r.deps.Node)
 	if at.IsZero() {
 		return
 	}
+
 	running := r.running(j)
 	if running > 0 && j.Unique {
 		j.overlapped = at
 	}
+
 	run := lord.Run{
 		Scheduled: j.next,
 		Until:     at,
@@ -271,6 +276,7 @@ func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch u
 		Outcome:   lord.RunMissed,
 		Error:     reasonNotStarted,
 	}
+
 	switch {
 	case state.Disabled:
 		run.Outcome = lord.RunSkipped
@@ -336,6 +342,7 @@ func (r *Runner) finishAbandoned(j *jobState, state lord.Job, now time.Time) boo
 		if run.Outcome != lord.RunRunning || slices.ContainsFunc(j.active, run.SameClaim) {
 			continue
 		}
+
 		inherited := r.deps.Inherited(j.Job) // first, so that a run that exits now is found by one of the two calls
 		if o, ok := r.deps.InheritedResult(j.env(run)); ok {
 			run = withResult(run, o, false)
@@ -349,6 +356,7 @@ func (r *Runner) finishAbandoned(j *jobState, state lord.Job, now time.Time) boo
 			run.Outcome = lord.RunUnknown
 			run.Error = "its node reported no result; the job may or may not have run"
 		}
+
 		j.abandoned = time.Time{}
 		r.write(j, func(context.Context) error { return r.finish(j, run) })
 		return true
@@ -463,6 +471,7 @@ func (r *Runner) runNow(ctx context.Context, j *jobState) (lord.Run, error) {
 	if j.Legion != "" {
 		_, run.Epoch, _ = r.deps.Lordship(j.Legion)
 	}
+
 	r.mu.Lock()
 	var err error
 	claimed := make(chan error, 1)

@@ -83,6 +83,7 @@ func ParseLine(line string) (s Schedule, command string, err error) {
 		rest = line
 		s, err = Parse(texts)
 	}
+
 	switch first, _ := cutWord(rest); {
 	case err != nil:
 		return s, "", err
@@ -125,9 +126,11 @@ func Parse(texts [5]string) (Schedule, error) {
 		}
 		s.fields[i] = matched
 	}
+
 	if err := errors.Join(errs...); err != nil {
 		return Schedule{}, err
 	}
+
 	restricted := func(text string) bool { return !strings.ContainsAny(text[:1], "*-") }
 	s.dayOrWeekday = restricted(texts[day]) && restricted(texts[dayOfWeek]) // as in uWSGI and crontab
 	if s.Next(time.Date(2001, 1, 1, 0, 0, 0, 0, time.UTC), time.UTC).IsZero() {
@@ -172,11 +175,13 @@ func (f fieldSpec) parseRange(text string) (all valueSet, err error) {
 	from := f.min
 	to := f.max
 	by := 1
+
 	if span != "*" {
 		first, last, isSpan := strings.Cut(span, "-")
 		if from, err = f.parseValue(first); err != nil {
 			return 0, err
 		}
+
 		switch {
 		case isSpan:
 			to, err = f.parseValue(last)
@@ -187,6 +192,7 @@ func (f fieldSpec) parseRange(text string) (all valueSet, err error) {
 			return 0, err
 		}
 	}
+
 	if stepped {
 		n, err := strconv.ParseUint(steps, 10, 16)
 		if err != nil || n < 1 || int(n) > f.max+1 {
@@ -194,18 +200,22 @@ func (f fieldSpec) parseRange(text string) (all valueSet, err error) {
 		}
 		by = int(n)
 	}
+
 	switch {
 	case f.isDayOfWeek() && to == 0 && from > 0:
 		to = 7 // fri-sun
 	case f.isDayOfWeek() && from == 7 && to < 7:
 		from = 0
 	}
+
 	if from > to {
 		return 0, fmt.Errorf("range %s ends before it starts: use two ranges separated by a comma", span)
 	}
+
 	for v := from; v <= to; v += by {
 		all |= 1 << v
 	}
+
 	if f.isDayOfWeek() && all.has(7) {
 		all = all&^(1<<7) | 1
 	}
@@ -218,6 +228,7 @@ func (f fieldSpec) parseValue(text string) (int, error) {
 	if i := strings.Index(f.names, strings.ToLower(text)); len(text) == 3 && i >= 0 && i%3 == 0 {
 		return f.min + i/3, nil
 	}
+
 	n, err := strconv.ParseUint(text, 10, 16)
 	limit := f.max
 	if f.isDayOfWeek() {
@@ -242,6 +253,7 @@ func (s Schedule) UWSGIFields() [5]int {
 	if s.every > 0 {
 		return out
 	}
+
 	for i, f := range fieldSpecs {
 		if bits.OnesCount64(uint64(s.fields[i])) == 1 {
 			out[i] = bits.TrailingZeros64(uint64(s.fields[i]))

@@ -83,6 +83,7 @@ func (o *Output) read(daemon string, after int64, n int) (t Tail, truncated bool
 	if after > all.end() { // the position is from before a restart of the node, and the clock may have been set back
 		after = 0
 	}
+
 	newer := 0
 	for _, l := range all.Lines {
 		if l.Time > after {

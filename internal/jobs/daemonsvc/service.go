@@ -72,17 +72,21 @@ func (s *Service) Logs(ctx context.Context, req api.DaemonLogsRequest) (api.Daem
 	if err != nil {
 		return api.DaemonLogs{}, err
 	}
+
 	position, err := parseCursor(req.Cursor)
 	if err != nil {
 		return api.DaemonLogs{}, err
 	}
+
 	if req.Cursor != "" {
 		req.Lines = math.MaxInt32
 	}
+
 	replies, unreachable := splitReplies(logsMethod.CallAll(ctx, s.host, members, logsRequest{req.Name, position, req.Lines}))
 	if len(unreachable) == 0 && !isConfigured(replies) {
 		return api.DaemonLogs{}, notConfigured(req.Name, req.Node)
 	}
+
 	logs := api.DaemonLogs{Lines: []api.LogLine{}, Unreachable: unreachable}
 	for _, r := range replies {
 		position[r.From.ID] = r.Value.Tail.end()
@@ -93,6 +97,7 @@ func (s *Service) Logs(ctx context.Context, req api.DaemonLogsRequest) (api.Daem
 			logs.Lines = append(logs.Lines, api.LogLine{Time: time.Unix(0, l.Time).UTC(), Node: r.From.Name, Stream: l.Stream, Text: l.Text})
 		}
 	}
+
 	slices.SortStableFunc(logs.Lines, func(a, b api.LogLine) int { return a.Time.Compare(b.Time) })
 	logs.Lines = logs.Lines[max(len(logs.Lines)-req.Lines, 0):]
 	logs.Cursor = position.String()
@@ -106,6 +111,7 @@ func (s *Service) Restart(ctx context.Context, name, node string) (api.DaemonLis
 	if err != nil {
 		return api.DaemonList{}, err
 	}
+
 	replies, unreachable := splitReplies(listMethod.CallAll(ctx, s.host, members, name))
 	list := api.DaemonList{Unreachable: unreachable}
 	var done, missing []string
@@ -113,6 +119,7 @@ func (s *Service) Restart(ctx context.Context, name, node string) (api.DaemonLis
 		if len(r.Value.Daemons) == 0 {
 			continue
 		}
+
 		d, err := s.restartOn(ctx, r.From, name)
 		if err != nil {
 			text := fmt.Sprintf("restart %s on %s: %v", name, r.From.Name, err)
@@ -121,12 +128,15 @@ func (s *Service) Restart(ctx context.Context, name, node string) (api.DaemonLis
 			}
 			return api.DaemonList{}, &api.Error{Kind: api.Failed, Message: text}
 		}
+
 		list.Daemons = append(list.Daemons, d)
 		done = append(done, r.From.Name)
 	}
+
 	for _, u := range unreachable {
 		missing = append(missing, u.Node)
 	}
+
 	switch {
 	case len(done) > 0:
 		return list, nil
@@ -143,6 +153,7 @@ func (s *Service) Restart(ctx context.Context, name, node string) (api.DaemonLis
 			Message: fmt.Sprintf("daemon %s is not running on %s; a legion's daemons run on its lord", name, node),
 		}
 	}
+
 	return list, &api.Error{
 		Kind:    api.NoQuorum,
 		Message: fmt.Sprintf("daemon %s is not running on any node; run `cohort legion` to see whether its legion has a lord", name),
@@ -157,6 +168,7 @@ func (s *Service) restartOn(ctx context.Context, m host.Member, name string) (ap
 	} else if err != nil {
 		return api.Daemon{}, fmt.Errorf("%w; the restart may still happen", err)
 	}
+
 	before := r.Daemons
 	for len(before) > 0 {
 		select {
@@ -164,12 +176,14 @@ func (s *Service) restartOn(ctx context.Context, m host.Member, name string) (ap
 			return api.Daemon{}, errors.New("timed out waiting for the new process; the restart continues")
 		case <-time.After(restartPollInterval):
 		}
+
 		if r, err = listMethod.Call(ctx, s.host, m.ID, name); err != nil {
 			return api.Daemon{}, fmt.Errorf("wait for the new process: %w", err)
 		}
 		if len(r.Daemons) == 0 {
 			break
 		}
+
 		switch d := r.Daemons[0]; {
 		case d.State == "running" && d.PID != before[0].PID:
 			return d, nil
@@ -215,6 +229,7 @@ func parseCursor(text string) (cursor, error) {
 	if parts[0] != cursorVersion {
 		return nil, invalid
 	}
+
 	c := cursor{}
 	for _, part := range parts[1:] {
 		id, number, _ := strings.Cut(part, ":")

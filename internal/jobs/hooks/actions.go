@@ -66,18 +66,21 @@ func httpGet(ctx context.Context, runner Runner, s Step) error {
 	if runner.Timeout > 0 {
 		timeout = min(timeout, runner.Timeout)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.Handler+":"+s.Args, nil)
 	if err != nil {
 		return err
 	}
+
 	req.Close = true
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
+
 	io.CopyN(io.Discard, resp.Body, maxResponseBytes) // only the status matters
 	if resp.StatusCode >= http.StatusBadRequest {
 		return errors.New(resp.Status)
@@ -112,6 +115,7 @@ func (r Runner) poll(ctx context.Context, cond func() bool) error {
 	if r.WaitTimeout > 0 {
 		timeout = r.WaitTimeout
 	}
+
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for end := time.Now().Add(timeout); !cond(); {

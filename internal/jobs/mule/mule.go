@@ -140,6 +140,7 @@ func deliverOne(ctx context.Context, l *net.UnixListener, m []byte) bool {
 			}
 			continue
 		}
+
 		conn.SetDeadline(time.Now().Add(writeTimeout)) // an open socket supports deadlines
 		_, err = conn.Write(m)
 		conn.Close()

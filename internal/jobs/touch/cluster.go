@@ -58,12 +58,14 @@ func (r *ClusterRunner) Run(ctx context.Context, ready func()) error {
 			r.done[f.key()] = last
 		}
 	}
+
 	ready()
 	var wg sync.WaitGroup
 	for _, f := range r.files {
 		last, known := saved[f.key()]
 		wg.Go(func() { r.follow(ctx, f, last, known) })
 	}
+
 	r.retrySave(ctx)
 	wg.Wait()
 	return nil
@@ -82,9 +84,11 @@ func (r *ClusterRunner) follow(ctx context.Context, f File, done int64, known bo
 			return
 		}
 	}
+
 	if !known || done > committed { // a new entry ignores earlier touches; a lower count means that the cluster was reset
 		done = committed
 	}
+
 	for r.markHandled(f, done); ctx.Err() == nil; {
 		if now := r.counts.LocalCount(f.Path); now > done {
 			r.markHandled(f, now)
@@ -95,6 +99,7 @@ func (r *ClusterRunner) follow(ctx context.Context, f File, done int64, known bo
 			done = now
 			continue
 		}
+
 		select {
 		case <-tick.C:
 		case <-ctx.Done():

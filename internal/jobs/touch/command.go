@@ -25,6 +25,7 @@ func (c *commandRunner) runCommand(ctx context.Context, f File, event string) (s
 		Name: "touch " + f.Path, Command: f.Command, Legion: f.Legion, Timeout: c.timeout,
 		Env: []string{"COHORT_TOUCHED=" + f.Path, "COHORT_EVENT=" + event},
 	})
+
 	switch {
 	case errors.Is(o.Err, daemons.ErrUpgrading):
 		return false

@@ -25,6 +25,7 @@ func newDirNotifier(dirs []string, notify func()) (*dirNotifier, error) {
 	if err != nil {
 		return notifier, err
 	}
+
 	notifier.watcher = watcher
 	notifier.wg.Go(func() {
 		for {
@@ -50,6 +51,7 @@ func (n *dirNotifier) addWatches() {
 	if n.watcher == nil {
 		return
 	}
+
 	watched := n.watcher.WatchList()
 	for _, dir := range n.dirs {
 		info, err := os.Stat(dir)

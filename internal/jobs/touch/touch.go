@@ -117,10 +117,12 @@ func newWatcher(
 		cfg: cfg, commandRunner: commandRunner{run, cfg.Timeout, log}, stamp: stamp,
 		notifications: make(chan struct{}, 1), scans: make(chan scanResult, 1),
 	}
+
 	for _, f := range cfg.Files {
 		was, ok := known[f.key()]
 		w.files = append(w.files, &fileState{File: f, known: ok, done: was})
 	}
+
 	w.startScan(&dirNotifier{}, false)
 	select {
 	case s := <-w.scans:
@@ -197,6 +199,7 @@ func (w *Watcher) watch(ctx context.Context, notifier *dirNotifier) error {
 	defer tick.Stop()
 	var debounced <-chan time.Time // nil unless a notification is pending
 	w.startScan(notifier, false)
+
 	for w.notify(); ; {
 		select {
 		case <-ctx.Done():
@@ -235,6 +238,7 @@ func (w *Watcher) startScan(notifier *dirNotifier, debounced bool) bool {
 	if w.scanning {
 		return false
 	}
+
 	w.scanning = true
 	go func() {
 		notifier.addWatches()
@@ -293,6 +297,7 @@ func (w *Watcher) claimEvent(file *fileState) (event Event, from Stamp, ok bool)
 	default:
 		w.log.Warn("file touched while its command is still running; skipping the event", "file", file.Path, "event", event.String())
 	}
+
 	file.done = file.seen
 	return 0, from, false
 }
@@ -307,6 +312,7 @@ func (w *Watcher) runCommands(ctx context.Context, file *fileState, event Event,
 			file.done = from
 			w.handedOff = true
 		}
+
 		ok = false
 		if ctx.Err() == nil {
 			if event, from, ok = w.claimEvent(file); ok {

@@ -27,6 +27,7 @@ func readAmbient() (ambient []uintptr) {
 	if err != nil || os.Geteuid() == 0 {
 		return nil
 	}
+
 	for c := range uintptr(64) {
 		if s[c/32].Inheritable&bit(c) == 0 { // the ambient set is a subset of the inheritable set
 			continue
@@ -112,6 +113,7 @@ func WithGranted(f func() error) (err error) {
 	if len(caps) == 0 {
 		return f()
 	}
+
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	defer func() { err = errors.Join(err, ConfineThread()) }()
@@ -119,12 +121,15 @@ func WithGranted(f func() error) (err error) {
 	if err != nil {
 		return err
 	}
+
 	for _, c := range caps {
 		s[c/32].Inheritable |= bit(c)
 	}
+
 	if err := unix.Capset(header(), &s[0]); err != nil {
 		return os.NewSyscallError("capset", err)
 	}
+
 	for _, c := range caps {
 		if err := unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_RAISE, c, 0, 0); err != nil {
 			return os.NewSyscallError("raise ambient capability", err)

@@ -66,18 +66,21 @@ func (b *Budget) Acquire(n int) bool {
 		b.mu.Unlock()
 		return true
 	}
+
 	var victims []io.Closer
 	for b.used+n > b.capacity && b.idle.next != &b.idle {
 		victims = append(victims, b.idle.next.conn)
 		b.idle.next.release()
 		b.evicted++
 	}
+
 	ok := b.used+n <= b.capacity
 	if ok {
 		b.used += n
 	} else {
 		b.refused++
 	}
+
 	evicted, refused := b.evicted, b.refused
 	warn := b.warnings.Allow(warnInterval)
 	b.mu.Unlock()

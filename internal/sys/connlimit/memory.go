@@ -52,10 +52,12 @@ func (a *Account) Add(n int64) {
 	if a == nil || n == 0 {
 		return
 	}
+
 	b := a.budget
 	if held := a.held.Add(n); max(held, held-n) <= b.allowance {
 		return
 	}
+
 	b.mu.Lock()
 	was := a.counted
 	a.counted = a.held.Load()
@@ -66,15 +68,18 @@ func (a *Account) Add(n int64) {
 		b.candidates[a] = struct{}{}
 		a.since = time.Now()
 	}
+
 	if a.evicted {
 		b.closing += a.counted - was
 	} else {
 		b.used += a.counted - was
 	}
+
 	var victims []io.Closer
 	for b.used > b.capacity {
 		victims = append(victims, b.evict())
 	}
+
 	evicted := b.evicted
 	warn := len(victims) > 0 && b.warnings.Allow(warnInterval)
 	b.mu.Unlock()
@@ -121,6 +126,7 @@ func (b *MemoryBudget) evict() io.Closer {
 			worst = score
 		}
 	}
+
 	b.used -= victim.counted
 	b.closing += victim.counted
 	b.evicted++

@@ -109,6 +109,7 @@ func parseCommandAction(command string) (Spec, error) {
 	if strings.TrimSpace(command) == "" {
 		return Spec{}, errors.New("the command is missing")
 	}
+
 	return Spec{newSender: func(deps senderDeps) sendFunc {
 		return func(ctx context.Context, e report.Event) error {
 			output, err := runShell(ctx, command, e.Line()+"\n", "COHORT_ALARM="+deps.name, "COHORT_EVENT="+e.Kind, "COHORT_NODE="+e.Node)
@@ -140,6 +141,7 @@ func runShell(ctx context.Context, command, input string, env ...string) (output
 	if err = capability.Start(cmd); err == nil {
 		err = cmd.Wait()
 	}
+
 	switch {
 	case ctx.Err() != nil:
 		err = fmt.Errorf("command timed out: %w", ctx.Err())

@@ -54,6 +54,7 @@ func New(cfg Config, deps Deps) *Manager {
 	if deps.Dial == nil {
 		deps.Dial = new(net.Dialer).DialContext
 	}
+
 	cfg = cfg.withDefaults()
 	manager := &Manager{cfg: cfg, deps: deps, problems: problemOutbox{alarms: map[string]*alarm{}}}
 	secrets := slices.Clone(deps.Secrets)
@@ -69,6 +70,7 @@ func New(cfg Config, deps Deps) *Manager {
 		})
 		manager.problems.alarms[spec.Name+" "+spec.Action+" "+spec.Destination] = manager.alarms[len(manager.alarms)-1]
 	}
+
 	manager.redactor = report.NewRedactor(secrets...)
 	return manager
 }
@@ -90,6 +92,7 @@ func (mgr *Manager) Run(ctx context.Context, ready func()) error {
 	for _, a := range mgr.alarms {
 		wg.Go(func() { a.run(runCtx, flushCtx) })
 	}
+
 	ready()
 	mgr.problems.run(ctx)
 	timeout := flushTimeoutOnUpgrade
@@ -97,6 +100,7 @@ func (mgr *Manager) Run(ctx context.Context, ready func()) error {
 		timeout = flushTimeout
 		mgr.problems.flush()
 	}
+
 	stop()
 	timer := time.AfterFunc(timeout, cancelFlush)
 	defer timer.Stop()

@@ -149,14 +149,17 @@ func Parse(text string) (Spec, error) {
 	if name == "" || action == "" || strings.Contains(name, ":") {
 		return Spec{}, errors.New("expected NAME ACTION:ARGS, such as: ops smtp://mail.example.com;mail_to=ops@example.com")
 	}
+
 	build := actionParsers()[action]
 	if build == nil {
 		return Spec{}, fmt.Errorf("unknown alarm action %q; expected log, cmd, http, https, curl, smtp, smtps, airbrake or sentry", action)
 	}
+
 	s, err := build(args)
 	if err != nil {
 		return Spec{}, fmt.Errorf("%s: %w", action, err)
 	}
+
 	s.Name = name
 	s.Action = action
 	return s, nil

@@ -61,16 +61,19 @@ func (d *deduplicator) admit(now time.Time, e report.Event) admission {
 		s.count++
 		return duplicate
 	}
+
 	b := &d.others
 	if isClientTriggered(e) {
 		b = &d.clients
 	}
+
 	if b.usedUntil.Before(now) {
 		b.usedUntil = now
 	}
 	if b.usedUntil.Sub(now) >= burst*d.freq || b.tracked >= maxSeries {
 		return overLimit
 	}
+
 	b.usedUntil = b.usedUntil.Add(d.freq)
 	b.tracked++
 	d.series[fingerprint] = &eventSeries{budget: b, interval: d.freq, nextSummary: now.Add(d.freq)}

@@ -43,6 +43,7 @@ func (a *alarm) raise(e report.Event) {
 	if e.Time.IsZero() {
 		e.Time = time.Now()
 	}
+
 	a.mu.Lock()
 	verdict := a.dedup.admit(time.Now(), e)
 	a.mu.Unlock()
@@ -81,6 +82,7 @@ func (a *alarm) run(ctx, flushCtx context.Context) {
 		if stopping && len(a.queue) == 0 {
 			return
 		}
+
 		select {
 		case e := <-a.queue:
 			// A delivery that an upgrade interrupts has no result, so that the new binary repeats it.
@@ -91,6 +93,7 @@ func (a *alarm) run(ctx, flushCtx context.Context) {
 		case <-ctx.Done():
 		}
 	}
+
 	if n := len(a.queue); n > 0 {
 		a.dropped.Add(uint64(n))
 		a.log.Warn("dropped undelivered alarm events at shutdown", "alarm", a.spec.Name, "events", n)

@@ -46,6 +46,7 @@ func (mgr *Manager) WatchFD(ctx context.Context, f FDSource) error {
 	}
 	defer cancelRead.Close()
 	defer context.AfterFunc(ctx, func() { cancelWrite.Close() })()
+
 	cancelFD := int(cancelRead.Fd())
 	buf := make([]byte, f.Bytes)
 	for {
@@ -53,12 +54,14 @@ func (mgr *Manager) WatchFD(ctx context.Context, f FDSource) error {
 		if _, err := unix.Poll(fds, -1); err != nil && !errors.Is(err, unix.EINTR) {
 			return err
 		}
+
 		if ctx.Err() != nil {
 			return nil
 		}
 		if fds[0].Revents == 0 {
 			continue
 		}
+
 		switch n, err := readNonblocking(f.FD, buf); {
 		case errors.Is(err, unix.EAGAIN), errors.Is(err, unix.EINTR): // another reader consumed the data first
 		case err != nil:

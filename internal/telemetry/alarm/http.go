@@ -30,10 +30,12 @@ func httpActionParser(scheme string, write func(t target, alarm string) requestB
 		if strings.HasPrefix(args, "//") {
 			args = scheme + ":" + args
 		}
+
 		t, err := parseTarget(args, "method", "auth_user", "auth_pass", "ssl") // ssl is accepted but ignored
 		if err != nil {
 			return Spec{}, err
 		}
+
 		if t.url.Scheme != "http" && t.url.Scheme != "https" {
 			return Spec{}, errors.New("URL must start with http:// or https://")
 		}
@@ -193,10 +195,12 @@ func post(client *http.Client, req *http.Request) error {
 		return fmt.Errorf("send request to %s: %w", req.URL.Host, redact.Error(err))
 	}
 	defer resp.Body.Close()
+
 	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes)) // used only in the error message
 	if resp.StatusCode/100 == 2 {
 		return nil
 	}
+
 	return &deliveryError{
 		err:        fmt.Errorf("%s responded with %s: %.200q", req.URL.Host, resp.Status, bytes.TrimSpace(body)),
 		retryAfter: retryAfter(resp.Header, time.Now()),

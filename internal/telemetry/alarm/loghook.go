@@ -19,6 +19,7 @@ func (mgr *Manager) WrapLogHandler(next slog.Handler) slog.Handler {
 	if len(mgr.cfg.LogRules) == 0 {
 		return next
 	}
+
 	matcher := &logMatcher{mgr}
 	text := slog.NewTextHandler(matcher, &slog.HandlerOptions{
 		Level: slog.LevelDebug,
@@ -49,6 +50,7 @@ func (h logHook) Handle(ctx context.Context, r slog.Record) error {
 		}
 		return whole
 	})
+
 	if whole {
 		h.text.Handle(ctx, r) // logMatcher.Write never fails
 	}

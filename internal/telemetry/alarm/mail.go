@@ -36,22 +36,27 @@ func mailActionParser(scheme string) func(string) (Spec, error) {
 		if !strings.Contains(strings.SplitN(args, ";", 2)[0], "://") {
 			args = scheme + "://" + strings.TrimPrefix(args, "//")
 		}
+
 		t, err := parseTarget(args, "mail_to", "mail_from", "subject", "ssl", "auth_user", "auth_pass")
 		if err != nil {
 			return Spec{}, err
 		}
+
 		if t.url.Scheme != "smtp" && t.url.Scheme != "smtps" {
 			return Spec{}, errors.New("URL must start with smtp:// or smtps://")
 		}
+
 		config := mailConfig{target: t, subject: t.options["subject"]}
 		config.to, err = parseAddresses(t.options["mail_to"])
 		if err != nil {
 			return Spec{}, fmt.Errorf("mail_to: %w", err)
 		}
+
 		from, err := parseAddresses(cmp.Or(t.options["mail_from"], defaultSender()))
 		if err != nil {
 			return Spec{}, fmt.Errorf("mail_from: %w", err)
 		}
+
 		config.from = from[0]
 		_, password := t.credentials()
 		return Spec{Destination: t.url.Host, secrets: []string{password}, newSender: func(deps senderDeps) sendFunc {
@@ -101,10 +106,12 @@ func (m mailConfig) runSession(ctx context.Context, deps senderDeps, e report.Ev
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })() // interrupts blocked I/O
+
 	c, err := smtp.NewClient(conn, m.url.Hostname())
 	if err != nil {
 		return err
 	}
+
 	if err := c.Hello(heloName(conn)); err != nil {
 		return err
 	}
@@ -117,10 +124,12 @@ func (m mailConfig) runSession(ctx context.Context, deps senderDeps, e report.Ev
 	if err := m.addRecipients(c, deps); err != nil {
 		return err
 	}
+
 	w, err := c.Data()
 	if err != nil {
 		return err
 	}
+
 	if _, err := w.Write(m.formatMessage(e)); err != nil {
 		return err
 	}
@@ -146,6 +155,7 @@ func (m mailConfig) addRecipients(c *smtp.Client, deps senderDeps) (err error) {
 			err = rcptErr
 		}
 	}
+
 	if accepted {
 		return nil
 	}
@@ -202,10 +212,12 @@ func (m mailConfig) dial(ctx context.Context, deps senderDeps) (net.Conn, error)
 	if err != nil {
 		return nil, err
 	}
+
 	conn = &limitedConn{conn, maxSMTPReadBytes}
 	if m.url.Scheme == "smtp" {
 		return conn, nil
 	}
+
 	secured := tls.Client(conn, m.tlsConfig())
 	if err := secured.HandshakeContext(ctx); err != nil {
 		conn.Close()
@@ -239,15 +251,18 @@ func (m mailConfig) secureAndAuthenticate(c *smtp.Client) error {
 	case wanted:
 		return &deliveryError{err: errors.New("ssl is set, but the SMTP server does not support STARTTLS"), permanent: true}
 	}
+
 	if user == "" {
 		return nil
 	}
+
 	if _, secured := c.TLSConnectionState(); !secured && !local {
 		return &deliveryError{
 			err:       errors.New("refusing to send the password in plaintext: the SMTP server does not support STARTTLS"),
 			permanent: true,
 		}
 	}
+
 	if err := c.Auth(smtp.PlainAuth("", user, password, m.url.Hostname())); err != nil {
 		return fmt.Errorf("SMTP authentication: %w", err)
 	}
@@ -263,6 +278,7 @@ func (m mailConfig) formatMessage(e report.Event) []byte {
 		first, _, _ := strings.Cut(e.Text, "\n")
 		subject = truncate(fmt.Sprintf("%s on %s: %s", e.Kind, e.Node, strings.TrimSpace(first)), 120)
 	}
+
 	line("From", m.from)
 	line("To", strings.Join(m.to, ", "))
 	line("Subject", mime.QEncoding.Encode("utf-8", strings.Map(printable, subject)))
@@ -277,9 +293,11 @@ func (m mailConfig) formatMessage(e report.Event) []byte {
 	if e.Location != "" {
 		fmt.Fprintf(w, "rule: %s\r\n", e.Location)
 	}
+
 	if r := e.Request; r != nil {
 		fmt.Fprintf(w, "request: %s %s\r\nclient: %s\r\n", r.Method, r.URL, r.Client)
 	}
+
 	for _, f := range e.Stack {
 		fmt.Fprintf(w, "%s %s:%d\r\n", f.Function, f.File, f.Line)
 	}

@@ -109,11 +109,13 @@ func (o *problemOutbox) add(e host.Event) {
 			State:   waiting,
 			Raised:  time.Now(),
 		}
+
 		if a.subscribes(e.Alias) {
 			m.Kind = e.Alias
 		} else if !a.subscribes(e.Kind) && !slices.ContainsFunc(e.Clears, a.subscribes) {
 			m.State = unsent
 		}
+
 		for _, old := range o.messages {
 			if old.topic == m.topic && old.Superseded.IsZero() {
 				old.Superseded = m.Raised
@@ -164,6 +166,7 @@ func (o *problemOutbox) run(ctx context.Context) {
 		if len(due) == 0 {
 			continue
 		}
+
 		peers := slices.DeleteFunc(o.host.LiveMembers(), func(m host.Member) bool { return m.Self })
 		states := map[*message][]messageState{}
 		for _, reply := range queryMethod.CallAll(ctx, o.host, peers, queries) {
@@ -171,6 +174,7 @@ func (o *problemOutbox) run(ctx context.Context) {
 				states[m] = append(states[m], reply.Value[i]...)
 			}
 		}
+
 		if ctx.Err() == nil {
 			o.send(due, states)
 		}

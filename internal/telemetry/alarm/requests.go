@@ -29,6 +29,7 @@ func (mgr *Manager) alarmAction(args string, scope *router.RuleScope) (router.Ac
 	if err != nil {
 		return nil, err
 	}
+
 	name := scope.ParseTemplate(h.Alarm)
 	text := scope.ParseTemplate(h.Text)
 	return func(r *router.Request) router.Verdict {
@@ -48,6 +49,7 @@ func (mgr *Manager) reportRequestError(r *router.Request, t router.RequestError)
 		Request:  requestReport(r),
 		Text:     fmt.Sprintf("%d %s", r.Status(), http.StatusText(r.Status())),
 	}
+
 	exception, uncaught := errors.AsType[*router.Exception](t.Err)
 	switch {
 	case t.Panic:
@@ -63,9 +65,11 @@ func (mgr *Manager) reportRequestError(r *router.Request, t router.RequestError)
 	case t.Err != nil:
 		e.Text += ": " + t.Err.Error()
 	}
+
 	for _, f := range t.Stack {
 		e.Stack = append(e.Stack, report.Frame{Function: f.Function, File: f.File, Line: f.Line})
 	}
+
 	e.Key = DedupKey(e.Kind, e.Location, e.Text)
 	if uncaught && len(e.Stack) > 0 { // different bugs can have the same message
 		e.Key += fmt.Sprint(e.Stack[0])
@@ -84,6 +88,7 @@ func requestReport(r *router.Request) *report.Request {
 	if r.HTTP.TLS != nil {
 		scheme = "https://"
 	}
+
 	out := &report.Request{Method: r.HTTP.Method, URL: scheme + r.HTTP.Host + uri, Client: client, Header: map[string]string{}}
 	for _, name := range reportedHeaders {
 		if value := r.HTTP.Header.Get(name); value != "" {

@@ -45,10 +45,12 @@ func parseTarget(args string, keys ...string) (t target, err error) {
 			t.options[key] = strings.TrimSpace(value)
 		}
 	}
+
 	t.url, err = url.Parse(address)
 	if err != nil || t.url.Host == "" {
 		return t, errors.New("expected a URL with a scheme, such as https://hooks.example.com/alarm") // the parse error could reveal a password
 	}
+
 	t.timeout, err = parseSeconds(t.options["timeout"], defaultSendTimeout)
 	if err == nil {
 		t.connectTimeout, err = parseSeconds(t.options["conn_timeout"], t.timeout)

@@ -31,6 +31,7 @@ func (t *ThresholdMonitor) Check(
 	if t.raised == nil {
 		t.raised = make([]time.Time, len(t.Thresholds))
 	}
+
 	for i, h := range t.Thresholds {
 		current, known := value(h.Metric)
 		if !known || current < h.Value {

@@ -54,6 +54,7 @@ func (s summarizer) take(now time.Time, all bool) (out []history.Event) {
 			s[key] = summary{due: now.Add(summaryInterval)}
 		}
 	}
+
 	slices.SortFunc(out, func(a, b history.Event) int {
 		return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.Daemon+a.Lock+a.Job, b.Daemon+b.Lock+b.Job))
 	})

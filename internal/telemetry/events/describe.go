@@ -27,6 +27,7 @@ func toAPI(e history.Event) api.Event {
 		Lock:     e.Lock,
 		Job:      e.Job,
 	}
+
 	if e.Kind == history.LordChanged {
 		out.NewLord = e.Node
 	}
@@ -79,6 +80,7 @@ func describe(e history.Event) string {
 	case history.LockAcquired, history.LockLost:
 		text = fmt.Sprintf("%s on %s, epoch %d", e.Lock, e.Node, e.Epoch)
 	}
+
 	if name := e.Daemon + e.Job; name != "" {
 		text = name + " on " + e.Node
 	}

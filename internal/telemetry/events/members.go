@@ -35,6 +35,7 @@ func (s *Service) memberUpdates(recorded map[string]history.Member, members []ho
 			Down:        old.Down,
 			Incarnation: old.Incarnation,
 		}
+
 		switch {
 		case m.Alive:
 			next.Down = false
@@ -42,6 +43,7 @@ func (s *Service) memberUpdates(recorded map[string]history.Member, members []ho
 		case s.IsDown(m.Name):
 			next.Down = true
 		}
+
 		if next != old {
 			out = append(out, next)
 		}

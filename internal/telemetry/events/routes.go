@@ -21,6 +21,7 @@ func (s *Service) handleList(r *host.Request) (_ any, err error) {
 			return nil, api.Errorf(api.BadRequest, "since: %v", err)
 		}
 	}
+
 	if text := r.Query("after"); text != "" {
 		req.After, err = strconv.ParseUint(text, 10, 64)
 		if err != nil {

@@ -74,6 +74,7 @@ func (s *Service) HandleEvent(published host.Event) {
 	if !published.Record {
 		return
 	}
+
 	e := history.Event{
 		Time:   time.Now(),
 		Kind:   history.Kind(published.Kind),
@@ -85,15 +86,18 @@ func (s *Service) HandleEvent(published host.Event) {
 		Epoch:  published.Epoch,
 		Detail: published.Detail,
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !summarized(e) {
 		s.enqueue(e)
 		return
 	}
+
 	if s.summaries == nil {
 		s.summaries = summarizer{}
 	}
+
 	s.summaries.add(e)
 	for _, due := range s.summaries.take(e.Time, false) {
 		s.enqueue(due)
@@ -145,6 +149,7 @@ func (s *Service) Run(ctx context.Context, ready func()) error {
 		s.savedSeq = lastSeq(s.savedEvents())
 		poll(ctx, func() { s.save(ctx) })
 	})
+
 	poll(ctx, func() { s.commit(ctx, commitTimeout) })
 	wg.Wait()
 	s.queueSummaries(true)
@@ -182,6 +187,7 @@ func (s *Service) commit(ctx context.Context, timeout time.Duration) {
 	if s.Group.Leader() == "" {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for _, build := range s.due(time.Now()) {
@@ -191,6 +197,7 @@ func (s *Service) commit(ctx context.Context, timeout time.Duration) {
 			return
 		}
 	}
+
 	if err := s.Flush(ctx); err != nil {
 		s.Log.Debug("events not committed", "err", err)
 	}
@@ -205,6 +212,7 @@ func (s *Service) due(now time.Time) (all []command) {
 	if !leading {
 		return nil
 	}
+
 	if term != s.term {
 		s.term = term
 		s.clockSetAt = time.Time{}
@@ -241,6 +249,7 @@ func (s *Service) List(ctx context.Context, r api.EventsRequest) api.EventList {
 			events = saved
 		}
 	}
+
 	for _, e := range events {
 		list.Cursor = max(list.Cursor, e.Seq)
 		if e.Seq > r.After && !e.Time.Before(r.Since) {
@@ -254,6 +263,7 @@ func (s *Service) catchUp(ctx context.Context) bool {
 	if s.Group.Leader() == "" {
 		return false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	last, err := s.Group.Read(ctx, history.LastSeq(), true)

@@ -59,6 +59,7 @@ func ParseLogger(text string) (Logger, error) {
 		l.Name = name
 		text = strings.TrimSpace(fallback)
 	}
+
 	kind, args, _ := strings.Cut(text, ":")
 	var err error
 	switch kind {
@@ -112,6 +113,7 @@ func (l *Logger) setFile(args string) error {
 			}
 		}
 	}
+
 	if l.file == "" {
 		return errors.New("missing file name: use file:FILE")
 	}
@@ -183,6 +185,7 @@ func (l Logger) findOpenLog(logs []*Log) *Log {
 	if l.file == "" || err != nil {
 		return nil
 	}
+
 	for _, log := range logs {
 		if f, ok := log.dest.(*logFile); ok && f.path == path {
 			log.mu.Lock()
@@ -214,6 +217,7 @@ func (d *Dispatcher) open(spec Logger, cfg Config, fallback io.Writer) (io.Write
 	default:
 		return fallback, nil
 	}
+
 	d.Logs = append(d.Logs, log)
 	return log, nil
 }
@@ -237,6 +241,7 @@ func (d *Dispatcher) writeWithInfo(line []byte, info recordInfo) (int, error) {
 	if slices.ContainsFunc(d.plan.Drop, is) || (len(d.plan.Only) > 0 && !slices.ContainsFunc(d.plan.Only, is)) {
 		return len(line), nil
 	}
+
 	taken := false
 	for _, s := range d.sinks {
 		if s.name != "" && slices.ContainsFunc(d.plan.Routes, func(r Route) bool { return r.Name == s.name && r.Match(text) }) {
@@ -244,15 +249,18 @@ func (d *Dispatcher) writeWithInfo(line []byte, info recordInfo) (int, error) {
 			taken = true
 		}
 	}
+
 	if taken {
 		return len(line), nil
 	}
+
 	for _, s := range d.sinks {
 		if s.name == "" {
 			s.write(line, info)
 			taken = true
 		}
 	}
+
 	if !taken {
 		d.fallback.write(line, info)
 	}

@@ -83,10 +83,12 @@ func parseTemplate(text string, write func([]byte) []byte) (func([]byte, time.Ti
 		if !found {
 			break
 		}
+
 		name, after, closed := strings.Cut(fallback, "}")
 		if !closed {
 			return nil, fmt.Errorf("${%s is not closed", fallback)
 		}
+
 		c, err := templateVariable(name, write)
 		if err != nil {
 			return nil, err
@@ -94,6 +96,7 @@ func parseTemplate(text string, write func([]byte) []byte) (func([]byte, time.Ti
 		chunks = append(chunks, c)
 		text = after
 	}
+
 	return func(line []byte, now time.Time) []byte {
 		dst := make([]byte, 0, 2*len(line))
 		for _, c := range chunks {
@@ -110,6 +113,7 @@ func templateVariable(name string, write func([]byte) []byte) (templatePart, err
 	if format, ok := strings.CutPrefix(name, "strftime:"); ok {
 		return func(dst, _ []byte, now time.Time) []byte { return strftime.AppendFormat(dst, format, now) }, nil
 	}
+
 	switch name {
 	case "msg":
 		return func(dst, line []byte, _ time.Time) []byte {

@@ -66,6 +66,7 @@ func (f *logFile) open() (lineWriter, int64, error) {
 		out.Close() // out may be nil
 		return nil, 0, err
 	}
+
 	info, err := out.Stat()
 	if err == nil && f.cfg.Mode != 0 && info.Mode().IsRegular() && info.Mode().Perm() != f.cfg.Mode {
 		err = out.Chmod(f.cfg.Mode)
@@ -77,6 +78,7 @@ func (f *logFile) open() (lineWriter, int64, error) {
 		out.Close()
 		return nil, 0, err
 	}
+
 	f.renamed = false
 	f.noRotate = !info.Mode().IsRegular() || filepath.Dir(f.path) == "/dev" // /dev/stdout may resolve to a regular file, but must not be renamed
 	return out, info.Size(), nil
@@ -106,6 +108,7 @@ func (f *logFile) renameToBackup() error {
 	if f.renamed {
 		return nil
 	}
+
 	backup := f.cfg.Backup
 	if backup == "" {
 		backup = f.path + "." + strconv.FormatInt(time.Now().Unix(), 10)
@@ -113,6 +116,7 @@ func (f *logFile) renameToBackup() error {
 			backup = fmt.Sprintf("%s.%d-%d", f.path, time.Now().Unix(), i)
 		}
 	}
+
 	err := os.Rename(f.path, backup)
 	f.renamed = err == nil
 	return err

@@ -241,6 +241,7 @@ func (l *Log) run() {
 				close(w.flushed)
 				continue
 			}
+
 			err := l.write(w.line, w.info)
 			l.queuedBytes.Add(-int64(len(w.line)))
 			if err != nil {
@@ -269,6 +270,7 @@ func (l *Log) reportProblems() {
 		l.dropped = l.dropped + overflowed
 		l.dropErr = errQueueFull
 	}
+
 	lost := l.dropped
 	dropErr := l.dropErr
 	rotateErr := l.rotateErr
@@ -278,6 +280,7 @@ func (l *Log) reportProblems() {
 	if lost > 0 || rotateErr != nil {
 		l.lastReport = time.Now()
 	}
+
 	if lost > 0 {
 		l.Warn("log lines dropped", "file", l.dest.name(), "lines", lost, "err", dropErr)
 	}
@@ -319,9 +322,11 @@ func (l *Log) tryWrite(line []byte, info recordInfo) (n int, err error) {
 			l.rotateErr, l.fileSize = err, 0 // retry after another MaxSize bytes
 		}
 	}
+
 	if l.partialLine {
 		line = append([]byte("\n"), line...)
 	}
+
 	n, err = l.send(line, info)
 	l.fileSize += int64(n)
 	timedOut := errors.Is(err, os.ErrDeadlineExceeded)
@@ -343,6 +348,7 @@ func (l *Log) send(line []byte, info recordInfo) (n int, err error) {
 		}
 		return 0, l.openErr
 	}
+
 	l.out.SetWriteDeadline(time.Now().Add(writeTimeout)) // regular files neither support nor need deadlines
 	if n, err = writeLine(l.out, line, info); errors.Is(err, errDisconnected) {
 		l.out.Close()
@@ -382,6 +388,7 @@ func (l *Log) Close() error {
 	if _, isStderr := l.dest.(stderrDestination); isStderr && ctx.Err() != nil {
 		return nil // the goroutine is blocked on stderr until the process exits
 	}
+
 	return l.withTimeout(reopenTimeout, func() error {
 		<-l.done
 		l.opening.Wait()

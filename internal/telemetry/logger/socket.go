@@ -37,6 +37,7 @@ func (l *Log) connect() error {
 	case <-done:
 	case <-time.After(writeTimeout):
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.out != nil {

@@ -54,6 +54,7 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	if !m.Resumed {
 		m.raise([]stateChange{{hook: "setup"}})
 	}
+
 	ready()
 	for {
 		select {
@@ -102,11 +103,13 @@ func (m *Monitor) snapshot() Snapshot {
 			s.FullQueues[m.Listen[i]] = q
 		}
 	}
+
 	for _, u := range m.Handlers.Upstreams() {
 		if !u.Up {
 			s.DownUpstreams[u.Address] = true
 		}
 	}
+
 	for _, l := range m.Legions {
 		counts := l.Stats()
 		view := l.View()
@@ -116,9 +119,11 @@ func (m *Monitor) snapshot() Snapshot {
 				ls.Members[member.ID] = member.Name
 			}
 		}
+
 		if m.Gated(l.Name()) {
 			ls.Quorate = view.Gate.Quorate
 		}
+
 		for _, member := range view.Gate.Members {
 			ls.Members[member.ID] = member.Name
 		}
@@ -133,6 +138,7 @@ func (m *Monitor) checkThresholds(now time.Time, t *alarm.ThresholdMonitor) {
 	if len(t.Thresholds) == 0 {
 		return
 	}
+
 	snapshot := m.Stats()
 	values := snapshot.MetricValues()
 	for _, metric := range snapshot.Metrics {
@@ -140,10 +146,12 @@ func (m *Monitor) checkThresholds(now time.Time, t *alarm.ThresholdMonitor) {
 			delete(values, metric.Name)
 		}
 	}
+
 	value := func(metric string) (int64, bool) {
 		v, ok := values[metric]
 		return v, ok
 	}
+
 	raise := func(name string, e report.Event) {
 		m.Alarms.Raise(name, e) // the name was validated with the configuration
 	}
@@ -188,6 +196,7 @@ func (d *changeDetector) changes(now Snapshot) (all []stateChange) {
 			})
 		}
 	}
+
 	for _, addr := range slices.Sorted(maps.Keys(now.DownUpstreams)) {
 		if !d.last.DownUpstreams[addr] && !d.inUpgradeGrace() {
 			all = append(all, stateChange{event: newEvent(alarm.UpstreamDown, "upstream %s is down", addr)})
@@ -209,6 +218,7 @@ func (d *changeDetector) legionChanges(now Snapshot) (all []stateChange) {
 	if d.joined == nil {
 		d.joined = map[string]bool{}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(now.Legions)) {
 		is := now.Legions[name]
 		was := d.last.Legions[name]
@@ -218,21 +228,25 @@ func (d *changeDetector) legionChanges(now Snapshot) (all []stateChange) {
 				all = append(all, stateChange{legion: name, hook: "join"})
 			}
 		}
+
 		for id := range is.Members {
 			if _, known := was.Members[id]; !known && !d.inUpgradeGrace() {
 				all = append(all, stateChange{legion: name, hook: "node-joined"})
 			}
 		}
+
 		for id := range was.Members {
 			if _, here := is.Members[id]; !here {
 				all = append(all, stateChange{legion: name, hook: "node-left"})
 			}
 		}
+
 		gained := stateChange{newEvent(alarm.Lord, "this node is lord of %s, epoch %d", name, is.Epoch), name, "lord"}
 		lost := stateChange{newEvent(alarm.Unlord, "this node is no longer lord of %s", name), name, "unlord"}
 		if is.Lost > was.Lost && is.Gained > is.Lost { // lost and then regained
 			all = append(all, lost)
 		}
+
 		if is.Gained > was.Gained {
 			all = append(all, gained)
 		}

@@ -48,14 +48,17 @@ func (e metricEmitter) all(snapshot Snapshot) {
 		e.histogram("cohort_upstream_latency_seconds",
 			"Time from connecting to the upstream until its response headers arrive.", *latency.Histogram(), "upstream", addr)
 	}
+
 	if snapshot.CommitLatency != nil {
 		e.histogram("cohort_raft_commit_duration_seconds",
 			"Commit latency of the writes submitted by this node.", *snapshot.CommitLatency.Histogram(), "group", "cache")
 	}
+
 	e.legions(snapshot.Legions)
 	e.caches(snapshot.Caches)
 	e.daemons(snapshot.Daemons)
 	e.crons(snapshot.Crons)
+
 	for _, m := range snapshot.Metrics {
 		if m.Exported {
 			e.Gauge("cohort_metric",
@@ -63,6 +66,7 @@ func (e metricEmitter) all(snapshot Snapshot) {
 				"name", m.Name, "scope", scopeLabel(m.Shared))
 		}
 	}
+
 	e.Counter("cohort_log_dropped_total", "Log lines that could not be written.", snapshot.DroppedLogLines)
 	if snapshot.Collect != nil {
 		snapshot.Collect(e)
@@ -79,6 +83,7 @@ func (e metricEmitter) http(snapshot Snapshot) {
 	for _, s := range snapshot.Sockets {
 		e.Counter("cohort_http_received_bytes_total", "Request body bytes read.", s.ReceivedBytes, "listener", s.Name)
 	}
+
 	for _, l := range e.withCarriedListener(snapshot.Requests.Listeners) {
 		for _, c := range l.Codes {
 			e.Counter("cohort_http_requests_total", requestsHelp, c.Count, "listener", l.Listener, "method", c.Method, "code", c.Status)
@@ -87,6 +92,7 @@ func (e metricEmitter) http(snapshot Snapshot) {
 		e.histogram("cohort_http_request_duration_seconds",
 			"Time from receiving the request headers to the end of the response.", l.Histogram, "listener", l.Listener)
 	}
+
 	for _, r := range snapshot.Requests.Routes {
 		for _, c := range r.Codes {
 			e.Counter("cohort_route_requests_total", routeRequestsHelp, c.Count, "route", r.Name, "code", c.Status)
@@ -156,6 +162,7 @@ func (e metricEmitter) daemons(all []Daemon) {
 			sums[k] = &Daemon{}
 			order = append(order, k)
 		}
+
 		s := sums[k]
 		s.Running = s.Running || d.Running
 		s.Ready = s.Ready || d.Ready
@@ -171,6 +178,7 @@ func (e metricEmitter) daemons(all []Daemon) {
 		s.Backoff = max(s.Backoff, d.Backoff)
 		starts[k] += d.Restarts + boolToInt(d.PID != 0 || d.Restarts > 0)
 	}
+
 	for _, k := range order {
 		s := sums[k]
 		labels := []string{"daemon", k.name, "legion", k.legion}
@@ -182,6 +190,7 @@ func (e metricEmitter) daemons(all []Daemon) {
 				"Whether the daemon is running, passes its health check and is not in a crash loop.", host.Bool(s.Healthy), labels...)
 			e.Gauge("cohort_daemon_failed_runs", "Consecutive failed runs of the daemon.", float64(s.FailedRuns), labels...)
 		}
+
 		e.Gauge("cohort_daemon_backoff_seconds",
 			"Time since the daemon exited while it awaits a restart, otherwise 0.", s.Backoff.Seconds(), labels...)
 		e.PersistentCounter("cohort_daemon_starts_total",
@@ -193,6 +202,7 @@ func (e metricEmitter) daemons(all []Daemon) {
 				"Exits of the daemon: with code 0 (success), another code (failed) or a signal (killed).", count,
 				append(labels[:4:4], "reason", reason)...)
 		}
+
 		e.Gauge("cohort_daemon_rss_bytes", "Resident memory of the daemon and its descendants.", float64(s.ResidentBytes), labels...)
 		e.secondsCounter("cohort_daemon_cpu_seconds_total",
 			"CPU time used by the daemon and its descendants since it started.", s.CPU, labels...)
@@ -255,6 +265,7 @@ func (e metricEmitter) emit(name, help string, labels []string, build func(d *pr
 		values = append(values, value)
 		id += "\x00" + value
 	}
+
 	if e.seen[id] {
 		return
 	}

@@ -65,6 +65,7 @@ func (c Config) Push(ctx context.Context, snapshot func() Snapshot, log *slog.Lo
 			encode:         s.newEncoder(),
 		})
 	}
+
 	for _, addr := range c.Carbon.Servers {
 		all = append(all, pushTarget{
 			name:           "carbon",
@@ -76,6 +77,7 @@ func (c Config) Push(ctx context.Context, snapshot func() Snapshot, log *slog.Lo
 			encode:         c.Carbon.newEncoder(),
 		})
 	}
+
 	var wg sync.WaitGroup
 	for _, e := range all {
 		wg.Go(func() { e.run(ctx, snapshot, log.With("protocol", e.name, "addr", e.addr)) })
@@ -95,6 +97,7 @@ func (t pushTarget) run(ctx context.Context, snapshot func() Snapshot, log *slog
 		case <-tick.C:
 		case <-ctx.Done():
 		}
+
 		if ctx.Err() != nil {
 			if !t.pushOnShutdown {
 				return
@@ -103,12 +106,14 @@ func (t pushTarget) run(ctx context.Context, snapshot func() Snapshot, log *slog
 			sending = context.WithoutCancel(ctx)
 			timeout = finalPushTimeout
 		}
+
 		packets := append(unsent, t.encode(snapshot(), time.Now())...)
 		err := t.send(sending, timeout, packets)
 		if err != nil && sending.Err() != nil {
 			unsent = packets
 			continue
 		}
+
 		unsent = nil
 		switch {
 		case err != nil && !failed:
@@ -128,9 +133,11 @@ func (t pushTarget) send(ctx context.Context, timeout time.Duration, packets [][
 		return err
 	}
 	defer conn.Close()
+
 	if !t.pushOnShutdown { // only TCP targets can block on write
 		defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })() // fails only if the connection is closed
 	}
+
 	for _, p := range packets {
 		if _, err := conn.Write(p); err != nil {
 			return err
@@ -150,6 +157,7 @@ func (s StatsDConfig) newEncoder() func(Snapshot, time.Time) [][]byte {
 	if prefix == "" {
 		prefix = "uwsgi"
 	}
+
 	last := map[string]int64{}
 	return func(snapshot Snapshot, _ time.Time) (packets [][]byte) {
 		var packet []byte
@@ -159,14 +167,17 @@ func (s StatsDConfig) newEncoder() func(Snapshot, time.Time) [][]byte {
 			if !sample.exported {
 				continue // another node exports it; the baseline above stays current in case this node takes over
 			}
+
 			if sample.shared && !known {
 				previous = sample.value // the increase before this binary started has already been reported
 			}
+
 			line := sample.formatStatsD(prefix+"."+nameSanitizer.Replace(sample.name), previous)
 			if len(packet) > 0 && len(packet)+1+len(line) > maxDatagramBytes {
 				packets = append(packets, packet)
 				packet = nil
 			}
+
 			if len(packet) > 0 {
 				packet = append(packet, '\n')
 			}
@@ -194,24 +205,29 @@ func (c CarbonConfig) newEncoder() func(Snapshot, time.Time) [][]byte {
 	if c.DotReplacement != "" {
 		host = strings.ReplaceAll(host, ".", c.DotReplacement)
 	}
+
 	return func(snapshot Snapshot, now time.Time) [][]byte {
 		id := c.ID
 		if id == "" && len(snapshot.Sockets) > 0 {
 			id = strings.ReplaceAll(snapshot.Sockets[0].Name, ".", "_")
 		}
+
 		var out bytes.Buffer
 		line := func(name string, value int64) {
 			fmt.Fprintf(&out, "%s.%s.%s.%s %d %d\n",
 				c.Root, host, strings.ReplaceAll(id, " ", "_"), strings.ReplaceAll(name, " ", "_"), value, now.Unix())
 		}
+
 		idle := snapshot.Requests.Total.Requests == last.Total.Requests
 		average := snapshot.Requests.Average.Microseconds()
 		if idle && c.IdleAverage == "zero" {
 			average = 0
 		}
+
 		if at.IsZero() {
 			at = snapshot.Started
 		}
+
 		busy := int64(0) // total request time as a percentage of the interval, capped at 100
 		if past := now.Sub(at); past > 0 {
 			busy = min(int64(100*(snapshot.Requests.TotalDuration-last.TotalDuration)/past), 100)
@@ -229,11 +245,13 @@ func (c CarbonConfig) newEncoder() func(Snapshot, time.Time) [][]byte {
 			line(of+"busyness", busy)
 			line(of+"harakiri", int64(snapshot.DeadlineExceeded))
 		}
+
 		line("requests", int64(snapshot.Requests.Total.Requests))
 		if !c.NoWorkers {
 			line("worker1.requests", int64(snapshot.Requests.Total.Requests))
 			load("worker1.")
 		}
+
 		load("")
 		line("active_workers", 1)
 		if c.Metrics {

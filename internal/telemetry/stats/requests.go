@@ -179,6 +179,7 @@ func (r *RequestRecorder) End(at int, now time.Time, a RequestResult) {
 		}
 		c.count(a)
 	}
+
 	if at >= maxCores {
 		r.overflowInFlight.Add(-1)
 	}
@@ -199,13 +200,16 @@ func (c *coreCounters) count(a RequestResult) {
 	if a.Size > 0 {
 		l.sent.Add(uint64(a.Size))
 	}
+
 	upgraded := a.Status == http.StatusSwitchingProtocols // the lifetime of a WebSocket is not a latency
 	if a.Route > 0 && a.Route < len(c.routes) {
 		c.route(a.Route).count(a, upgraded)
 	}
+
 	if upgraded {
 		return
 	}
+
 	l.atomicHistogram.add(a.Duration)
 	const window = 16 // requests in the moving average
 	n := c.samples.Load()
@@ -332,10 +336,12 @@ func (r *RequestRecorder) Stats() RequestStats {
 			l.InFlight++
 		}
 	}
+
 	l.Average = averageDuration(all)
 	for _, c := range all {
 		l.Total.add(c.stats())
 	}
+
 	for i, name := range r.listeners {
 		line := sumListener(name, i, all)
 		l.TotalDuration += line.Sum
@@ -344,6 +350,7 @@ func (r *RequestRecorder) Stats() RequestStats {
 			l.Listeners = append(l.Listeners, line)
 		}
 	}
+
 	for i, name := range *r.routes.Load() {
 		l.Routes = append(l.Routes, sumRoute(name, i+1, all))
 	}
@@ -363,6 +370,7 @@ func sumRoute(name string, at int, all []*coreCounters) RouteStats {
 		}
 		s.add(&r.atomicHistogram)
 	}
+
 	for i, n := range counts {
 		if n > 0 {
 			s.Codes = append(s.Codes, StatusCount{Status: codes[i], Count: n})
@@ -383,6 +391,7 @@ func (c *coreCounters) stats() CoreStats {
 		Files: c.files.Load(), Rules: c.rules.Load(), Failed: c.failed.Load(),
 		ReadErrors: c.readErrors.Load(), WriteErrors: c.writeErrors.Load(),
 	}
+
 	for i := range c.listeners {
 		for m := range c.listeners[i].codes {
 			for k := range c.listeners[i].codes[m] {
@@ -390,6 +399,7 @@ func (c *coreCounters) stats() CoreStats {
 			}
 		}
 	}
+
 	if start := c.startedAt.Load(); start > 0 {
 		stats.Since = time.Unix(0, start)
 	}
@@ -419,6 +429,7 @@ func averageDuration(all []*coreCounters) time.Duration {
 		last[i] = max(last[i], -last[i])
 		newest = max(newest, last[i])
 	}
+
 	var total, weights float64
 	for i, c := range all {
 		age := float64(newest-last[i]) / float64(halfLife)
@@ -426,6 +437,7 @@ func averageDuration(all []*coreCounters) time.Duration {
 		total += weight * float64(c.mean.Load())
 		weights += weight
 	}
+
 	if weights == 0 {
 		return 0
 	}
@@ -445,6 +457,7 @@ func sumListener(listener string, at int, all []*coreCounters) ListenerStats {
 		s.add(&l.atomicHistogram)
 		s.SentBytes += l.sent.Load()
 	}
+
 	for m := range counts {
 		for i, n := range counts[m] {
 			if n > 0 {

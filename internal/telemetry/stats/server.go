@@ -32,6 +32,7 @@ func (c Config) Serve(ctx context.Context, l net.Listener, budget *connlimit.Bud
 	var handlers sync.WaitGroup
 	defer handlers.Wait()
 	defer limited.closeAll()
+
 	for {
 		conn, err := limited.Accept()
 		switch {
@@ -46,6 +47,7 @@ func (c Config) Serve(ctx context.Context, l net.Listener, budget *connlimit.Bud
 			}
 			continue
 		}
+
 		handlers.Go(func() {
 			defer conn.Close()
 			c.serveConn(conn, snapshot)
@@ -67,6 +69,7 @@ func (c Config) serveConn(conn net.Conn, snapshot func() Snapshot) {
 		}
 		header = httpResponseHeader
 	}
+
 	text, err := c.JSON(snapshot())
 	if err != nil {
 		return // encoding can fail only because of a bug
@@ -112,6 +115,7 @@ func ServeMonitoring(ctx context.Context, l net.Listener, budget *connlimit.Budg
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
 	defer context.AfterFunc(ctx, func() { server.Close() })()
+
 	err := server.Serve(connlimit.MeterHTTP1(server, &limitListener{Listener: l, budget: budget}, log))
 	server.Close()
 	inFlight.Lock()
@@ -143,12 +147,14 @@ func (l *limitListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
 		conn.Close()
 		return nil, net.ErrClosed
 	}
+
 	c := &trackedConn{conn, l, l.budget.Admit(conn, 1)} // succeeds, because no connection is marked busy
 	l.conns = append(l.conns, c)
 	return c, nil

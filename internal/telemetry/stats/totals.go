@@ -47,6 +47,7 @@ func (e metricEmitter) carry(name string, labels []string, t Total) Total {
 			t.Buckets[i] += n
 		}
 	}
+
 	if _, duplicate := e.totals[key]; !duplicate && e.totals != nil {
 		e.totals[key] = t
 	}

@@ -174,25 +174,31 @@ func (c Config) toUWSGI(snapshot Snapshot) uwsgiStats {
 		Sockets: []uwsgiSocket{}, Workers: []uwsgiWorker{c.worker(snapshot)}, Spoolers: []uwsgiSpooler{}, Crons: []uwsgiCron{},
 		Legions: []uwsgiLegion{}, Cohort: snapshot.Cohort,
 	}
+
 	for _, d := range snapshot.Daemons {
 		r.Daemons = append(r.Daemons, uwsgiDaemon{d.Command, d.PID, d.Restarts})
 	}
+
 	for _, c := range snapshot.Crons {
 		r.Crons = append(r.Crons, c.toUWSGI())
 	}
+
 	for _, k := range snapshot.Caches {
 		r.Caches = append(r.Caches, uwsgiCache{
 			Name: k.Name, Hash: "maphash", KeySize: k.KeySize, MaxItems: k.MaxItems, Blocks: k.MaxItems, Block: k.BlockSize, Items: k.Items,
 			Hits: k.Hits, Miss: k.Misses, Full: k.Full, Changed: unixSeconds(k.LastWrite),
 		})
 	}
+
 	for _, s := range snapshot.Sockets {
 		r.Sockets = append(r.Sockets, uwsgiSocket{Name: s.Name, Protocol: s.Protocol, Queue: s.QueueLen, MaxQueue: s.MaxQueueLen})
 		r.Queue = max(r.Queue, s.QueueLen)
 	}
+
 	for _, l := range snapshot.Legions {
 		r.Legions = append(r.Legions, l.toUWSGI())
 	}
+
 	if !c.NoMetrics {
 		r.Metrics = c.metrics(snapshot, r)
 	}
@@ -220,12 +226,14 @@ func (c Config) worker(snapshot Snapshot) uwsgiWorker {
 		Average:    l.Average.Microseconds(),
 		Apps:       []uwsgiApp{{Mountpoint: "/", Requests: l.Total.Requests, Exceptions: l.Total.Failed}},
 	}
+
 	if l.InFlight > 0 {
 		w.Status = "busy"
 	}
 	if c.NoCores {
 		return w
 	}
+
 	for i, k := range l.Cores {
 		core := uwsgiCore{
 			ID: i, Requests: k.Requests, Static: k.Files, Routed: k.Rules, WriteErrors: k.WriteErrors, ReadErrors: k.ReadErrors,
@@ -252,9 +260,11 @@ func (l Legion) toUWSGI() uwsgiLegion {
 		Nodes:     []string{},
 		Members:   []uwsgiMember{},
 	}
+
 	if l.IsLord {
 		r.Lord = max(unixSeconds(l.LordSince), 1)
 	}
+
 	for _, m := range l.Members {
 		r.Nodes = append(r.Nodes, m.Address)
 		r.Members = append(r.Members, uwsgiMember{Name: m.Name, ID: m.ID, Valor: m.Valor, Checksum: m.ViewHash, Seen: unixSeconds(m.LastSeen)})
@@ -304,17 +314,21 @@ func (m uwsgiMetrics) MarshalJSON() ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		value, err := json.Marshal(one)
 		if err != nil {
 			return nil, err
 		}
+
 		if i > 0 {
 			out.WriteByte(',')
 		}
+
 		out.Write(name)
 		out.WriteByte(':')
 		out.Write(value)
 	}
+
 	out.WriteByte('}')
 	return out.Bytes(), nil
 }
@@ -331,6 +345,7 @@ func (c Config) metrics(snapshot Snapshot, r uwsgiStats) (all uwsgiMetrics) {
 	add(gauge, busy, "5.3", "core.busy_workers")
 	add(gauge, 1-busy, "5.4", "core.idle_workers")
 	add(counter, 0, "5.5", "core.overloaded")
+
 	for id := range 2 {
 		of := func(kind int, value int64, number int, name string) {
 			add(kind, value, fmt.Sprintf("3.%d.%d", id, number), "worker.%d.%s", id, name)
@@ -345,6 +360,7 @@ func (c Config) metrics(snapshot Snapshot, r uwsgiStats) (all uwsgiMetrics) {
 		of(gauge, int64(w.VSZ), 12, "vsz_size")
 		of(counter, w.Running, 13, "running_time") // uWSGI also uses OID 13 twice
 	}
+
 	for i, k := range w.Cores {
 		of := func(value uint64, number int, name string) {
 			add(counter, int64(value), fmt.Sprintf("3.1.2.%d.%d", i, number), "worker.1.core.%d.%s", i, name)
@@ -357,6 +373,7 @@ func (c Config) metrics(snapshot Snapshot, r uwsgiStats) (all uwsgiMetrics) {
 		of(snapshot.Requests.Cores[i].Failed, 7, "exceptions")
 		of(k.ReadErrors, 8, "read_errors")
 	}
+
 	add(counter, int64(w.Sent), "5.100", "core.total_tx")
 	add(gauge, int64(w.RSS), "5.101", "core.total_rss")
 	add(gauge, int64(w.VSZ), "5.102", "core.total_vsz")
@@ -365,6 +382,7 @@ func (c Config) metrics(snapshot Snapshot, r uwsgiStats) (all uwsgiMetrics) {
 	for i, s := range r.Sockets {
 		add(gauge, int64(s.Queue), fmt.Sprintf("7.%d.1", i), "socket.%d.listen_queue", i)
 	}
+
 	add(alias, int64(w.RSS), "5.101", "rss_size")
 	add(alias, int64(w.VSZ), "5.102", "vsz_size")
 	for _, m := range snapshot.Metrics {

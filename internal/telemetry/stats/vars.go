@@ -29,6 +29,7 @@ func RedactVars(vars iter.Seq2[string, string]) []string {
 		if len(out) == maxVars {
 			break
 		}
+
 		switch {
 		case value == "":
 		case !publicVars[name]:
@@ -36,6 +37,7 @@ func RedactVars(vars iter.Seq2[string, string]) []string {
 		case name == "REQUEST_URI":
 			value = redact.URL(value)
 		}
+
 		if len(value) > maxValueBytes {
 			value = value[:maxValueBytes] + "..."
 		}

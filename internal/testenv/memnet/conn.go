@@ -164,11 +164,13 @@ func (s *byteStream) writeSome(b []byte) (int, error) {
 			s.mu.Unlock()
 			return 0, opError("write", err)
 		}
+
 		if s.unread < windowSize {
 			break
 		}
 		s.cond.Wait()
 	}
+
 	n := min(len(b), windowSize-s.unread)
 	s.mu.Unlock()
 	s.send(segment{data: append([]byte(nil), b[:n]...)}, nil)
@@ -183,10 +185,12 @@ func (s *byteStream) send(g segment, broken error) {
 		s.mu.Unlock()
 		return
 	}
+
 	g.due = time.Now().Add(wait)
 	if k := len(s.inFlight); k > 0 && s.inFlight[k-1].due.After(g.due) {
 		g.due = s.inFlight[k-1].due
 	}
+
 	s.inFlight = append(s.inFlight, g)
 	s.unread += len(g.data)
 	s.writeErr = broken
@@ -208,6 +212,7 @@ func (s *byteStream) deliver() {
 	if !s.net.reachable(s.from, s.to) || s.net.dropsTCP(s.dialed) {
 		return // Heal calls deliver again
 	}
+
 	now := time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -220,6 +225,7 @@ func (s *byteStream) deliver() {
 			}
 			continue
 		}
+
 		s.ready = append(s.ready, g.data...)
 		if g.end != nil {
 			s.readErr = g.end
@@ -330,6 +336,7 @@ func (l *tcpListener) shut() error {
 		l.mu.Unlock()
 		return net.ErrClosed
 	}
+
 	l.closed = true
 	queue := l.queue
 	l.queue = nil

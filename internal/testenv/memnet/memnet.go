@@ -170,6 +170,7 @@ func (n *Net) Kill(name string) {
 		n.mu.Unlock()
 		return
 	}
+
 	h.down = true
 	var mine []*tcpConn
 	for c := range n.conns {
@@ -177,6 +178,7 @@ func (n *Net) Kill(name string) {
 			mine = append(mine, c)
 		}
 	}
+
 	listeners := h.tcp
 	packets := h.packets
 	h.tcp = map[uint16]*tcpListener{}
@@ -185,9 +187,11 @@ func (n *Net) Kill(name string) {
 	for _, l := range listeners {
 		l.shut()
 	}
+
 	for _, p := range packets {
 		p.shut()
 	}
+
 	for _, c := range mine {
 		c.reset()
 	}
@@ -274,9 +278,11 @@ func (h *Host) dial(ctx context.Context, addr string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := h.waitForRoute(ctx, to.Addr()); err != nil {
 		return nil, err
 	}
+
 	if d := h.net.latency(); d > 0 {
 		t := time.NewTimer(2 * d)
 		defer t.Stop()
@@ -308,6 +314,7 @@ func (h *Host) waitForRoute(ctx context.Context, ip netip.Addr) error {
 		case routable && (peer != nil || name != ""):
 			return nil
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -336,11 +343,13 @@ func (h *Host) connect(to netip.AddrPort) (net.Conn, error) {
 		n.mu.Unlock()
 		return nil, errDown
 	}
+
 	peer := n.hostAt(to.Addr())
 	if peer == nil || peer.tcp[to.Port()] == nil {
 		n.mu.Unlock()
 		return nil, errRefused // the kernel of a killed host still refuses connections
 	}
+
 	l := peer.tcp[to.Port()]
 	near, far := newPair(n, h, peer, netip.AddrPortFrom(h.ip, n.nextPort()), to)
 	n.conns[near] = struct{}{}
@@ -390,6 +399,7 @@ func (h *Host) bindAddr(addr string, taken func(uint16) bool) (free netip.AddrPo
 	if strings.HasPrefix(addr, ":") {
 		addr = "0.0.0.0" + addr
 	}
+
 	free, err = netip.ParseAddrPort(addr)
 	switch {
 	case err != nil:

@@ -56,12 +56,14 @@ func (p *packetConn) WriteTo(b []byte, to net.Addr) (int, error) {
 	if err != nil {
 		return 0, &net.OpError{Op: "write", Net: "udp", Err: err}
 	}
+
 	p.inbox.mu.Lock()
 	closed := p.inbox.closed
 	p.inbox.mu.Unlock()
 	if closed {
 		return 0, &net.OpError{Op: "write", Net: "udp", Err: net.ErrClosed}
 	}
+
 	n := p.host.net
 	wait := n.latency()
 	n.mu.Lock()
@@ -73,9 +75,11 @@ func (p *packetConn) WriteTo(b []byte, to net.Addr) (int, error) {
 		dest = peer.packets[addr.Port()]
 	}
 	n.mu.Unlock()
+
 	if dest == nil {
 		return len(b), nil
 	}
+
 	g := packet{data: append([]byte(nil), b...), from: netip.AddrPortFrom(p.host.ip, p.addr.Port())}
 	if wait > 0 {
 		time.AfterFunc(wait, func() { dest.push(g) })

@@ -60,6 +60,7 @@ func step(now state, in Input, out Output) (possible bool, next state) {
 		}
 		return out.Unknown || out.Swapped, state{in.Arg, true}
 	}
+
 	next = state{now.value + in.Arg, true}
 	return out.Unknown || out.Value == next.value, next
 }

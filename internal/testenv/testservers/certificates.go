@@ -39,6 +39,7 @@ func newCertificate(dir, name string, parent *certificate) (*certificate, error)
 	if err != nil {
 		return nil, err
 	}
+
 	c := &certificate{&x509.Certificate{
 		SerialNumber:          big.NewInt(time.Now().UnixNano()),
 		Subject:               pkix.Name{CommonName: name},
@@ -49,20 +50,24 @@ func newCertificate(dir, name string, parent *certificate) (*certificate, error)
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
 	}, key}
+
 	if parent == nil {
 		c.IsCA = true
 		c.KeyUsage = x509.KeyUsageCertSign
 		c.ExtKeyUsage = nil
 		parent = c
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, c.Certificate, parent.Certificate, &key.PublicKey, parent.key)
 	if err != nil {
 		return nil, err
 	}
+
 	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return nil, err
 	}
+
 	for file, block := range map[string]*pem.Block{
 		name + ".pem": {Type: "CERTIFICATE", Bytes: der},
 		name + ".key": {Type: "PRIVATE KEY", Bytes: keyDER},

@@ -65,6 +65,7 @@ func StartKDC(t testing.TB, enctype string) *KDC {
 	for _, program := range []string{"krb5kdc", "kdb5_util", "kadmin.local", "kinit", "kvno"} {
 		testenv.RequireProgram(t, program)
 	}
+
 	fill := strings.NewReplacer("DIR", k.dir, "PORT", strconv.Itoa(testenv.FreePort(t)), "ENCTYPES", enctype,
 		"KEYTYPES", strings.ReplaceAll(enctype, " ", ":normal ")+":normal")
 	for name, text := range map[string]string{"krb5.conf": clientConfiguration, "kdc.conf": serverConfiguration, "acl": ""} {
@@ -72,6 +73,7 @@ func StartKDC(t testing.TB, enctype string) *KDC {
 			t.Fatal(err)
 		}
 	}
+
 	k.Env = append(os.Environ(),
 		"KRB5_CONFIG="+k.Path("krb5.conf"), "KRB5_KDC_PROFILE="+k.Path("kdc.conf"), "KRB5CCNAME=FILE:"+k.Path("tickets"),
 		"KRB5_KTNAME=", "PATH=/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin")

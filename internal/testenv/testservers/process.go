@@ -26,11 +26,13 @@ func Run(t testing.TB, cmd *exec.Cmd, ready func() bool, log ...string) *Process
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	p := &Process{cmd, make(chan struct{})}
 	go func() {
 		cmd.Wait() // an early exit is detected through the channel
 		close(p.exited)
 	}()
+
 	t.Cleanup(p.Kill)
 	for deadline := time.Now().Add(30 * time.Second); ready != nil && !ready(); time.Sleep(5 * time.Millisecond) {
 		problem := ""
@@ -43,6 +45,7 @@ func Run(t testing.TB, cmd *exec.Cmd, ready func() bool, log ...string) *Process
 				p.Kill()
 			}
 		}
+
 		if problem != "" {
 			for _, path := range log {
 				text, _ := os.ReadFile(path)

@@ -32,6 +32,7 @@ func FreeRADIUS(dir, addr string) (*exec.Cmd, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	conf := strings.NewReplacer("DIR", dir, "PORT", port, "SECRET", Secret).Replace(`name = radiusd
 prefix = DIR
 logdir = DIR
@@ -80,6 +81,7 @@ server default {
 	}
 }
 `)
+
 	users := User + "\tCleartext-Password := \"" + Password + "\"\n"
 	err = errors.Join(os.WriteFile(filepath.Join(dir, "radiusd.conf"), []byte(conf), 0o600),
 		os.WriteFile(filepath.Join(dir, "users"), []byte(users), 0o600))
@@ -150,6 +152,7 @@ directory DIR/db
 dbnosync
 index uid eq
 `, "DIR", dir)
+
 	ldif := "dn: " + Base + "\nobjectClass: dcObject\nobjectClass: organization\ndc: example\no: Example\n\n" +
 		"dn: uid=" + User + "," + Base + "\nobjectClass: inetOrgPerson\nuid: " + User + "\ncn: a\nsn: a\nuserPassword: " + Password + "\n"
 	err := errors.Join(os.WriteFile(filepath.Join(dir, "slapd.conf"), []byte(conf), 0o600),
@@ -157,6 +160,7 @@ index uid eq
 	if err != nil {
 		return nil, err
 	}
+
 	if out, err := exec.Command("/usr/sbin/slapadd",
 		"-q", "-f", filepath.Join(dir, "slapd.conf"), "-b", Base, "-l", filepath.Join(dir, "users.ldif")).CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("slapadd: %w: %s", err, out)

@@ -106,6 +106,7 @@ func ParseLarge(r io.Reader, factor int) (*Element, error) {
 	case len(data) == 0:
 		return nil, nil
 	}
+
 	p := parser{
 		in:          xml.NewDecoder(bytes.NewReader(bytes.TrimPrefix(data, []byte("\ufeff")))),
 		maxElements: factor * MaxElements, nsBudget: factor * MaxBytes,
@@ -172,34 +173,41 @@ func (p *parser) start(t xml.StartElement) error {
 	if p.count > p.maxElements {
 		return fmt.Errorf("XML document has more than %d elements", p.maxElements)
 	}
+
 	if len(p.open) >= maxDepth {
 		return fmt.Errorf("XML document is nested more than %d levels deep", maxDepth)
 	}
 	if len(p.open) == 0 && p.root != nil {
 		return errors.New("XML document has more than one root element")
 	}
+
 	e := &Element{prefix: t.Name.Space}
 	if len(p.open) > 0 {
 		e.Lang = p.open[len(p.open)-1].Lang
 	}
+
 	p.marks = append(p.marks, len(p.scope))
 	if err := p.declare(e, t.Attr); err != nil {
 		return err
 	}
+
 	var err error
 	e.Name, err = p.resolve(t.Name, true)
 	if err != nil {
 		return err
 	}
+
 	if err := p.attributes(e, t.Attr); err != nil {
 		return err
 	}
+
 	if p.root == nil {
 		p.root = e
 	} else {
 		top := p.open[len(p.open)-1]
 		top.content = append(top.content, childNode{element: e})
 	}
+
 	p.open = append(p.open, e)
 	p.raw = append(p.raw, t.Name)
 	return nil
@@ -224,6 +232,7 @@ func (p *parser) declare(e *Element, attrs []xml.Attr) error {
 		}
 		e.declared = append(e.declared, nsBinding{prefix, a.Value})
 	}
+
 	p.scope = append(p.scope, e.declared...)
 	if len(p.scope) > MaxBindings {
 		return fmt.Errorf("more than %d XML namespace declarations in scope", MaxBindings)
@@ -260,6 +269,7 @@ func (p *parser) resolve(n xml.Name, isElement bool) (Name, error) {
 	case n.Space == "" && !isElement:
 		return Name{"", n.Local}, nil
 	}
+
 	for _, b := range slices.Backward(p.scope) {
 		if b.prefix == n.Space {
 			p.nsBudget -= len(b.space)
@@ -269,6 +279,7 @@ func (p *parser) resolve(n xml.Name, isElement bool) (Name, error) {
 			return Name{b.space, n.Local}, nil
 		}
 	}
+
 	if n.Space != "" {
 		return Name{}, fmt.Errorf("undeclared XML namespace prefix %q", n.Space)
 	}

@@ -118,6 +118,7 @@ func appendContent(b []byte, c childNode, scope []nsBinding) []byte {
 	if e == nil {
 		return AppendText(b, c.text)
 	}
+
 	declared := slices.Clone(e.declared)
 	need := func(prefix, space string) {
 		if prefix == "xml" || slices.ContainsFunc(declared, func(d nsBinding) bool { return d.prefix == prefix }) {
@@ -133,23 +134,28 @@ func appendContent(b []byte, c childNode, scope []nsBinding) []byte {
 		}
 		declared = append(declared, nsBinding{prefix, space})
 	}
+
 	need(e.prefix, e.Name.Space)
 	for _, a := range e.attrs {
 		if a.prefix != "" {
 			need(a.prefix, a.name.Space)
 		}
 	}
+
 	tag := qualified(e.prefix, e.Name.Local)
 	b = append(append(b, '<'), tag...)
 	for _, d := range declared {
 		b = AppendAttr(b, strings.TrimSuffix("xmlns:"+d.prefix, ":"), d.space)
 	}
+
 	for _, a := range e.attrs {
 		b = AppendAttr(b, qualified(a.prefix, a.name.Local), a.value)
 	}
+
 	if len(e.content) == 0 {
 		return append(b, "/>"...)
 	}
+
 	b = append(b, '>')
 	scope = append(slices.Clip(scope), declared...)
 	for _, c := range e.content {

@@ -148,15 +148,18 @@ func (c *Cluster) Acquire(ctx context.Context, claim Claim) (release func(), blo
 	if c.localCheck && claim.writes() {
 		return c.reservations.acquire(ctx, claim.Targets, func() ([]Lock, error) { return claim.blockingLocks(c.Table), nil })
 	}
+
 	res, err := c.reservations.reserve(ctx, claim.Targets)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	lease, blocked, err := c.acquireLease(ctx, claim)
 	if lease == nil {
 		c.reservations.release(res)
 		return nil, blocked, err
 	}
+
 	return func() {
 		c.release(lease)
 		c.reservations.release(res)
@@ -187,11 +190,13 @@ func (c *Cluster) acquireLease(ctx context.Context, claim Claim) (*writeLease, [
 		case err == nil && reply.status == statusRetry:
 			lastContact = c.now()
 		}
+
 		if ctx.Err() == nil && c.now()-lastContact < leaderTimeout {
 			clock.Sleep(ctx, backoff)
 			backoff = min(2*backoff, tickInterval)
 			continue
 		}
+
 		c.spawn(func() { c.sendRelease(lease.id) }) // a request that timed out may have been granted
 		if ctx.Err() != nil {
 			return nil, nil, ctx.Err()
@@ -320,6 +325,7 @@ func (c *Cluster) renewDue(ctx context.Context) {
 		}
 	}
 	c.mu.Unlock()
+
 	if len(ids) > 0 {
 		ctx, cancel := context.WithTimeout(ctx, remaining)
 		defer cancel()
@@ -397,6 +403,7 @@ func (c *Cluster) Sync(ctx context.Context) error {
 	if c.Group.Leader() == "" {
 		return ErrNoQuorum
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	r, err := c.Group.Read(ctx, davlock.Changed(), true)
@@ -425,6 +432,7 @@ func (c *Cluster) Create(ctx context.Context, l Lock) (Lock, error) {
 		case r.Code != op.OK:
 			return Lock{}, fmt.Errorf("%w: %v", ErrTooManyLocks, r.Code)
 		}
+
 		l.Expires = time.Now().Add(l.TTL)
 		return l, nil
 	}
@@ -461,6 +469,7 @@ func (c *Cluster) applyFenced(ctx context.Context, path string, deep bool, comma
 		if lease == nil {
 			return op.Result{}, noQuorum(errLeaseLost)
 		}
+
 		r, err := c.Group.Do(ctx, command(fence))
 		switch {
 		case err != nil:
@@ -471,6 +480,7 @@ func (c *Cluster) applyFenced(ctx context.Context, path string, deep bool, comma
 		case r.Code != op.Refused:
 			return r, c.waitApplied(ctx, uint64(r.Num))
 		}
+
 		clock.Sleep(ctx, initialBackoff)
 		c.renew(ctx, []uint64{lease.id}) // get the new token: the leader changed or another lease expired
 	}
@@ -493,6 +503,7 @@ func (c *Cluster) leaseFor(path string, deep bool) (holder *writeLease, fence ui
 			holder = lease
 		}
 	}
+
 	switch {
 	case holder != nil:
 		return holder, holder.fence

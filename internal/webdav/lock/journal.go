@@ -58,6 +58,7 @@ func readJournal(r io.Reader, now time.Time) []*Lock {
 		}
 		delete(alive, line.Removed)
 	}
+
 	maps.DeleteFunc(alive, func(_ string, l *Lock) bool { return !now.Before(l.Expires) })
 	return slices.SortedFunc(maps.Values(alive), func(a, b *Lock) int { return strings.Compare(a.Token, b.Token) })
 }
@@ -68,6 +69,7 @@ func (j *journal) rewrite(locks iter.Seq[*Lock]) error {
 	if err != nil {
 		return err
 	}
+
 	out := bufio.NewWriter(f)
 	lines := 0
 	encoder := json.NewEncoder(out)
@@ -75,6 +77,7 @@ func (j *journal) rewrite(locks iter.Seq[*Lock]) error {
 		err = errors.Join(err, encoder.Encode(journalRecord{Lock: l}))
 		lines++
 	}
+
 	if err = errors.Join(err, out.Flush(), f.Sync()); err == nil {
 		err = os.Rename(f.Name(), j.name)
 	}
@@ -84,6 +87,7 @@ func (j *journal) rewrite(locks iter.Seq[*Lock]) error {
 	if j.file != nil {
 		j.file.Close()
 	}
+
 	j.file = f
 	j.lines = lines
 	return nil
@@ -96,13 +100,16 @@ func (j *journal) add(r journalRecord, alive int, locks iter.Seq[*Lock]) error {
 	if j.name == "" {
 		return nil
 	}
+
 	if j.lines > 2*alive+slack {
 		return j.rewrite(locks)
 	}
+
 	line, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
+
 	if _, err := j.file.Write(append(line, '\n')); err != nil {
 		j.lines = math.MaxInt // force a rewrite: a partial line would hide all later records
 		return fmt.Errorf("append to lock journal: %w", err)

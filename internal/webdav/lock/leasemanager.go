@@ -59,6 +59,7 @@ func (c *Cluster) currentManager() *leaseManager {
 		manager.cancel()
 		c.manager = nil
 	}
+
 	if leads && c.manager == nil && c.running {
 		manager := &leaseManager{
 			c:            c,
@@ -70,6 +71,7 @@ func (c *Cluster) currentManager() *leaseManager {
 			released:     map[uint64]time.Duration{},
 			waiting:      map[string]int{},
 		}
+
 		manager.ctx, manager.cancel = context.WithCancel(c.runCtx)
 		c.manager = manager
 		c.wg.Go(manager.run)
@@ -88,10 +90,12 @@ func (c *Cluster) HandleRPC(ctx context.Context, from string, request []byte) ([
 		}
 		return nil, errMalformed
 	}
+
 	manager := c.currentManager()
 	if manager == nil {
 		return leaseReply{status: statusNotLeader}.encode(), nil
 	}
+
 	var do func(context.Context) leaseReply
 	switch kind {
 	case kindAcquire:
@@ -104,9 +108,11 @@ func (c *Cluster) HandleRPC(ctx context.Context, from string, request []byte) ([
 		id := r.Uvarint()
 		do = func(context.Context) leaseReply { return manager.release(id) }
 	}
+
 	if do == nil || !r.Done() {
 		return nil, errMalformed
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, handlerTimeout)
 	defer cancel()
 	defer context.AfterFunc(manager.ctx, cancel)()
@@ -120,11 +126,13 @@ func (m *leaseManager) acquire(ctx context.Context, from string, id uint64, clai
 	if voters, others := m.c.Group.Members(); !slices.Contains(voters, from) && !slices.Contains(others, from) {
 		return leaseReply{status: statusRetry} // the next leader would not query a non-member for its leases
 	}
+
 	select {
 	case <-m.ready:
 	default: // blocking here would delay the node's other RPCs
 		return leaseReply{status: statusRetry}
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	entry := &leaseEntry{cancel: cancel}
@@ -132,11 +140,13 @@ func (m *leaseManager) acquire(ctx context.Context, from string, id uint64, clai
 	if !m.addPending(id, entry) {
 		return leaseReply{status: statusRetry}
 	}
+
 	held, err := m.reserve(ctx, from, claim.Targets)
 	if err != nil {
 		m.remove(id, entry)
 		return leaseReply{status: statusRetry}
 	}
+
 	if !m.activate(id, entry, held) {
 		return leaseReply{status: statusRetry}
 	}
@@ -213,6 +223,7 @@ func (m *leaseManager) renew(ctx context.Context, ids []uint64) leaseReply {
 	if !m.verifyLeader(ctx) {
 		return leaseReply{status: statusNotLeader}
 	}
+
 	reply := leaseReply{fences: make([]uint64, len(ids))}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -317,6 +328,7 @@ func (m *leaseManager) queryNode(from string) {
 		if err == nil {
 			held, err = decodeLeases(b)
 		}
+
 		switch {
 		case err == nil:
 			m.adopt(held)
@@ -347,6 +359,7 @@ func (m *leaseManager) revokeExpired() {
 	now := m.c.now()
 	m.mu.Lock()
 	maps.DeleteFunc(m.released, func(_ uint64, until time.Duration) bool { return now >= until })
+
 	for id, entry := range m.leases {
 		if entry.reservation != nil && now >= entry.expires {
 			entry.revoking = true
@@ -354,6 +367,7 @@ func (m *leaseManager) revokeExpired() {
 		}
 	}
 	m.mu.Unlock()
+
 	if len(expired) > 0 && m.advanceFence() {
 		for id, entry := range expired {
 			m.remove(id, entry)

@@ -39,6 +39,7 @@ func (loc *Local) lock() (now time.Time, err error) {
 		}
 		loc.opened = true
 	}
+
 	now = time.Now()
 	loc.locks.Expire(now)
 	return now, nil
@@ -51,12 +52,14 @@ func (loc *Local) Create(_ context.Context, l Lock) (Lock, error) {
 		return Lock{}, err
 	}
 	defer loc.mu.Unlock()
+
 	if with := loc.locks.Conflicts(l); len(with) > 0 {
 		return Lock{}, &ConflictError{with}
 	}
 	if !loc.locks.HasCapacity(l) {
 		return Lock{}, ErrTooManyLocks
 	}
+
 	l.Expires = now.Add(l.TTL)
 	loc.locks.Put(l)
 	if err := loc.persist(journalRecord{Lock: &l}); err != nil {
@@ -85,10 +88,12 @@ func (loc *Local) Refresh(_ context.Context, token, path, principal string, ttl 
 		return Lock{}, err
 	}
 	defer loc.mu.Unlock()
+
 	l, err := loc.find(token, path, principal)
 	if err != nil {
 		return Lock{}, err
 	}
+
 	l.TTL = ttl
 	l.Expires = now.Add(ttl)
 	loc.locks.Put(l)

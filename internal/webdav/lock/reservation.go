@@ -116,6 +116,7 @@ func (c Claim) blockingLocks(locks lockIndex) (blocked []Lock) {
 		if t.Access == AccessLock {
 			continue
 		}
+
 		blocked = append(blocked, c.unsatisfiedLocks(locks, t.Path)...)
 		if t.Deep && t.Access == AccessWrite {
 			last := ""
@@ -127,6 +128,7 @@ func (c Claim) blockingLocks(locks lockIndex) (blocked []Lock) {
 			}
 		}
 	}
+
 	slices.SortFunc(blocked, func(a, b Lock) int { return strings.Compare(a.Token, b.Token) })
 	return slices.CompactFunc(blocked, func(a, b Lock) bool { return a.Token == b.Token })
 }

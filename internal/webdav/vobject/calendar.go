@@ -20,12 +20,14 @@ func ParseCalendar(data []byte) (calendar *Component, uid string, err error) {
 	case calendar.Name != "VCALENDAR":
 		return nil, "", fmt.Errorf("expected VCALENDAR, found %.40s", calendar.Name)
 	}
+
 	if version := calendar.text("VERSION"); version != "2.0" {
 		return nil, "", fmt.Errorf("%w: found %.40q", ErrVersion, version)
 	}
 	if calendar.find("METHOD") != nil {
 		return nil, "", errors.New("a stored calendar object must not have a METHOD property")
 	}
+
 	kind := ""
 	for _, c := range calendar.Children {
 		if c.Name == "VTIMEZONE" {
@@ -34,15 +36,18 @@ func ParseCalendar(data []byte) (calendar *Component, uid string, err error) {
 		if !slices.Contains(Components, c.Name) {
 			return nil, "", fmt.Errorf("unsupported calendar component %.40s", c.Name)
 		}
+
 		partUID := c.text("UID")
 		if partUID == "" {
 			return nil, "", fmt.Errorf("%s component has no UID", c.Name)
 		}
+
 		if kind != "" && (partUID != uid || c.Name != kind) {
 			return nil, "", errors.New("all components of a calendar object must have the same UID and the same type")
 		}
 		kind, uid = c.Name, partUID
 	}
+
 	if kind == "" {
 		return nil, "", errors.New("VCALENDAR is empty")
 	}

@@ -18,6 +18,7 @@ func ParseCard(data []byte) (card *Component, uid string, err error) {
 	case card.Name != "VCARD":
 		return nil, "", fmt.Errorf("expected VCARD, found %.40s", card.Name)
 	}
+
 	if version := card.text("VERSION"); version != "3.0" && version != "4.0" {
 		return nil, "", fmt.Errorf("%w: found %.40q", ErrVersion, version)
 	}
@@ -39,11 +40,13 @@ func SelectProps(data []byte, values map[string]bool) []byte {
 			}
 			continue
 		}
+
 		p, err := parseLine(strings.TrimRight(line, "\r\n") + ":") // in a folded line, the colon may follow later
 		full, requested := values[p.Name]
 		if !requested && p.Group != "" {
 			full, requested = values[p.Group+"."+p.Name]
 		}
+
 		frame := p.Name == "BEGIN" || p.Name == "END" || p.Name == "VERSION"
 		switch keep = err == nil && (frame || (requested && full)); {
 		case keep:

@@ -39,6 +39,7 @@ func parseDuration(text string) (time.Duration, error) {
 	if !ok {
 		return 0, errInvalid
 	}
+
 	units := map[byte]time.Duration{'W': 7 * day, 'D': day, 'H': time.Hour, 'M': time.Minute, 'S': time.Second}
 	sum := 0.0
 	for text = strings.Replace(text, "T", "", 1); text != ""; {
@@ -53,6 +54,7 @@ func parseDuration(text string) (time.Duration, error) {
 		sum += float64(n) * float64(units[text[end]])
 		text = text[end+1:]
 	}
+
 	d := time.Duration(min(sum, float64(maxDuration)))
 	if negative {
 		return -d, nil

@@ -33,6 +33,7 @@ func (e *Expander) Expand(data []byte) []byte {
 	if err != nil {
 		return data
 	}
+
 	ec := newEvalContext(entry, e.floating, e.budget)
 	before := ec.budget
 	defer func() { e.budget -= before - max(ec.budget, 0) }()
@@ -41,15 +42,18 @@ func (e *Expander) Expand(data []byte) []byte {
 	for _, p := range entry.Props {
 		w.line(p.line)
 	}
+
 	for _, c := range entry.Children {
 		if c.Name == "VTIMEZONE" {
 			continue
 		}
+
 		first, start, ok := ec.time(c, "DTSTART")
 		if !ok {
 			w.component(c, nil)
 			continue
 		}
+
 		var all []eventInstance
 		complete := ec.newRecurrenceSet(c, first, start).each(&e.times, func(i eventInstance) bool {
 			all = append(all, i)
@@ -58,6 +62,7 @@ func (e *Expander) Expand(data []byte) []byte {
 		if !complete || len(all) >= maxInstances {
 			return data
 		}
+
 		slices.SortFunc(all, func(a, b eventInstance) int { return a.start.Compare(b.start) })
 		for _, i := range all {
 			w.component(c, ec.instanceLines(c, i, start))
@@ -66,6 +71,7 @@ func (e *Expander) Expand(data []byte) []byte {
 			}
 		}
 	}
+
 	w.line("END:VCALENDAR")
 	return w.text
 }
@@ -76,6 +82,7 @@ func (ec *evalContext) instanceLines(c *Component, i eventInstance, start dateTi
 	if c.Name == "VTODO" {
 		ends = "DUE"
 	}
+
 	at := func(name string, date bool, moment, local time.Time) {
 		if date {
 			lines = append(lines, name+";VALUE=DATE:"+local.Format("20060102"))
@@ -83,10 +90,12 @@ func (ec *evalContext) instanceLines(c *Component, i eventInstance, start dateTi
 			lines = append(lines, name+":"+moment.UTC().Format("20060102T150405Z"))
 		}
 	}
+
 	at("DTSTART", start.date, i.start, i.local)
 	if c.find(ends) != nil || c.find("DURATION") != nil {
 		at(ends, start.date, i.end, i.local.Add(i.end.Sub(i.start).Round(day))) // rounding undoes a change of the UTC offset
 	}
+
 	if own, stamp, ok := ec.time(c, "RECURRENCE-ID"); ok {
 		// The ID has the form of the series, even if the override changes between all-day and timed.
 		date := stamp.date
@@ -116,9 +125,11 @@ func (w *lineWriter) component(c *Component, times []string) {
 			w.line(p.line)
 		}
 	}
+
 	for _, line := range times {
 		w.line(line)
 	}
+
 	for _, part := range c.Children {
 		w.component(part, nil)
 	}

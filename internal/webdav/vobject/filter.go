@@ -51,6 +51,7 @@ func (f *PropFilter) matches(c *Component, times *evalContext) bool {
 	if !grouped {
 		name = f.Name
 	}
+
 	present := false
 	for i := range c.Props {
 		p := &c.Props[i]

@@ -50,15 +50,18 @@ func (b *FreeBusy) add(c *Component, ec *evalContext) bool {
 		}
 		return ec.budget >= 0
 	}
+
 	first, start, ok := ec.time(c, "DTSTART")
 	status := strings.ToUpper(c.text("STATUS"))
 	if c.Name != "VEVENT" || !ok || status == "CANCELLED" || strings.EqualFold(c.text("TRANSP"), "TRANSPARENT") {
 		return true
 	}
+
 	kind := "BUSY"
 	if status == "TENTATIVE" {
 		kind = "BUSY-TENTATIVE"
 	}
+
 	return ec.newRecurrenceSet(c, first, start).each(&b.times, func(i eventInstance) bool {
 		b.addClipped(kind, i.start, i.end)
 		return len(b.periods) <= maxInstances
@@ -103,9 +106,11 @@ func (b *FreeBusy) Encode(now time.Time) []byte {
 	} {
 		w.line(line)
 	}
+
 	for _, p := range mergePeriods(b.periods) {
 		w.line("FREEBUSY;FBTYPE=" + p.kind + ":" + p.start.Format(stamp) + "/" + p.end.Format(stamp))
 	}
+
 	w.line("END:VFREEBUSY")
 	w.line("END:VCALENDAR")
 	return w.text
@@ -119,6 +124,7 @@ func mergePeriods(periods []busyPeriod) (out []busyPeriod) {
 		}
 		return a.start.Compare(b.start)
 	})
+
 	for _, p := range periods {
 		if last := len(out) - 1; last >= 0 && out[last].kind == p.kind && !p.start.After(out[last].end) {
 			if p.end.After(out[last].end) {
@@ -128,6 +134,7 @@ func mergePeriods(periods []busyPeriod) (out []busyPeriod) {
 		}
 		out = append(out, p)
 	}
+
 	slices.SortStableFunc(out, func(a, b busyPeriod) int { return a.start.Compare(b.start) })
 	return out
 }

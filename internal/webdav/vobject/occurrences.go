@@ -25,18 +25,22 @@ func (r *recurrenceRule) occurrencesIn(period time.Time, budget *workBudget) (se
 			if !r.onDay(d) {
 				continue
 			}
+
 			times, ok := r.daily(budget)
 			if !ok {
 				return nil, false
 			}
+
 			for _, s := range times {
 				set = append(set, d.Add(time.Duration(s)*time.Second))
 			}
 		}
 	}
+
 	if len(r.Bysetpos) == 0 {
 		return set, true
 	}
+
 	var picked []time.Time
 	for i, t := range set {
 		if has(r.Bysetpos, i+1) || has(r.Bysetpos, i-len(set)) {
@@ -59,13 +63,16 @@ func (r *recurrenceRule) subDailyOccurrences(period time.Time) (set []time.Time)
 		(r.Freq > rrule.MINUTELY && !allows(r.Bysecond, period.Second())) {
 		return nil
 	}
+
 	minutes, seconds := r.Byminute, r.Bysecond
 	if r.Freq > rrule.HOURLY {
 		minutes = []int{period.Minute()}
 	}
+
 	if r.Freq > rrule.MINUTELY {
 		seconds = []int{period.Second()}
 	}
+
 	for _, s := range timesOf([]int{period.Hour()}, minutes, seconds) {
 		set = append(set, midnight(period).Add(time.Duration(s)*time.Second))
 	}
@@ -116,10 +123,12 @@ func (r *recurrenceRule) onWeekday(d time.Time, month, year int) bool {
 	if len(r.Byweekday) == 0 {
 		return true
 	}
+
 	nth, of := d.Day(), month
 	if r.Freq == rrule.YEARLY && len(r.Bymonth) == 0 {
 		nth, of = d.YearDay(), year
 	}
+
 	weekday := (int(d.Weekday()) + 6) % 7
 	return slices.ContainsFunc(r.Byweekday, func(w rrule.Weekday) bool {
 		if w.Day() != weekday {

@@ -79,10 +79,12 @@ func parse(data []byte) (*Component, error) {
 	if len(data) > MaxBytes {
 		return nil, fmt.Errorf("object is larger than %d bytes", MaxBytes)
 	}
+
 	text := string(unfold(data))
 	if !utf8.ValidString(text) || strings.ContainsRune(text, 0) {
 		return nil, errors.New("object is not valid UTF-8 or contains a NUL byte")
 	}
+
 	var root *Component
 	var open []*Component
 	count := 0
@@ -91,13 +93,16 @@ func parse(data []byte) (*Component, error) {
 		if strings.TrimSpace(line) == "" {
 			continue
 		}
+
 		if count++; count > maxLines {
 			return nil, fmt.Errorf("object has more than %d lines", maxLines)
 		}
+
 		p, err := parseLine(line)
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", count, err)
 		}
+
 		last := len(open) - 1
 		switch {
 		case p.Name == "BEGIN" && (len(open) > 0 || root == nil):
@@ -121,6 +126,7 @@ func parse(data []byte) (*Component, error) {
 			open[last].Props = append(open[last].Props, p)
 		}
 	}
+
 	if root == nil || len(open) > 0 {
 		return nil, errors.New("unexpected end of input")
 	}
@@ -149,14 +155,17 @@ func parseLine(line string) (p Property, err error) {
 	if end < 0 {
 		return p, errors.New("missing colon")
 	}
+
 	p.Name = strings.ToUpper(line[:end])
 	if dot := strings.IndexByte(p.Name, '.'); dot >= 0 {
 		p.Group = p.Name[:dot]
 		p.Name = p.Name[dot+1:]
 	}
+
 	if !isName(p.Name) || (p.Group != "" && !isName(p.Group)) {
 		return p, fmt.Errorf("invalid property name %.40q", line[:end])
 	}
+
 	for line = line[end:]; line[0] == ';'; {
 		var one Param
 		if one, line, err = parseParam(line[1:]); err != nil {
@@ -185,9 +194,11 @@ func parseParam(text string) (p Param, rest string, err error) {
 	if end < 0 {
 		return p, "", errors.New("missing colon after parameters")
 	}
+
 	if text[end] != '=' {
 		return Param{Name: "TYPE", Values: []string{text[:end]}}, text[end:], nil
 	}
+
 	p.Name = strings.ToUpper(text[:end])
 	text = text[end:]
 	for text[0] == '=' || text[0] == ',' {
@@ -201,6 +212,7 @@ func parseParam(text string) (p Param, rest string, err error) {
 		} else if end = strings.IndexAny(text, ",;:"); end >= 0 {
 			value, text = text[:end], text[end:]
 		}
+
 		p.Values = append(p.Values, unescapeParam.Replace(value))
 		if text == "" || strings.IndexByte(",;:", text[0]) < 0 {
 			return p, "", errors.New("missing colon after parameters")

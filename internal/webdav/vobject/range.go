@@ -41,15 +41,18 @@ func (ec *evalContext) zoneByID(id string) *Zone {
 	if z := ec.zones[id]; z != nil {
 		return z
 	}
+
 	z := ec.floating
 	if !ec.budget.spend(100 + len(ec.calendar.Children)) {
 		return z
 	}
+
 	for _, c := range ec.calendar.Children {
 		if c.Name == "VTIMEZONE" && c.text("TZID") == id {
 			z = newZone(c)
 		}
 	}
+
 	if z == ec.floating || len(z.observances) == 0 {
 		if known := loadLocation(id, &ec.budget); known != nil {
 			z = &Zone{location: known}
@@ -112,6 +115,7 @@ func (r *Range) matchesComponent(c *Component, ec *evalContext) bool {
 	case !ok:
 		return c.find("DTSTART") != nil // an invalid DTSTART is treated as a match
 	}
+
 	hit := false
 	complete := ec.newRecurrenceSet(c, first, start).each(r, func(eventInstance) bool {
 		hit = true
@@ -125,6 +129,7 @@ func (r *Range) matchesTodo(c *Component, ec *evalContext) bool {
 	if due, _, ok := ec.time(c, "DUE"); ok {
 		return (r.Start.IsZero() || r.Start.Before(due)) && (r.End.IsZero() || !r.End.Before(due))
 	}
+
 	created, _, hasCreated := ec.time(c, "CREATED")
 	completed, _, hasCompleted := ec.time(c, "COMPLETED")
 	switch {

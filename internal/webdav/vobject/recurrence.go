@@ -31,9 +31,11 @@ func (ec *evalContext) newRecurrenceSet(c *Component, first time.Time, start dat
 	if start.date {
 		s.length = day
 	}
+
 	if d, err := parseDuration(c.text("DURATION")); err == nil {
 		s.length = max(d, 0)
 	}
+
 	for _, name := range []string{"DTEND", "DUE"} {
 		if end, written, ok := ec.time(c, name); ok && start.date && !written.utc {
 			s.length = max(written.Sub(start.Time), 0)
@@ -68,10 +70,12 @@ func (s *recurrenceSet) each(r *Range, found func(eventInstance) (more bool)) (c
 	if !try(s.first, s.end(s.first, s.start.Time), s.start.Time) {
 		return s.budget >= 0
 	}
+
 	if moved := s.c.find("RECURRENCE-ID"); moved != nil {
 		// An override with RANGE=THISANDFUTURE also moves all later instances, which may then be at any later time.
 		return moved.param("RANGE") == "" || (!r.End.IsZero() && !r.End.After(s.first))
 	}
+
 	for i := range s.c.Props {
 		switch p := &s.c.Props[i]; {
 		case p.Name == "RDATE":
@@ -101,6 +105,7 @@ func (s *recurrenceSet) eachRDate(p *Property, try func(start, end, local time.T
 		if err != nil {
 			continue
 		}
+
 		start, end, ok := s.period(text, z)
 		local := at.Time
 		if !ok {
@@ -111,6 +116,7 @@ func (s *recurrenceSet) eachRDate(p *Property, try func(start, end, local time.T
 			}
 			end = s.end(start, local)
 		}
+
 		if !try(start, end, local) {
 			return false
 		}
@@ -125,12 +131,14 @@ func (s *recurrenceSet) eachOccurrence(rule *recurrenceRule, r *Range, try func(
 	if !r.Start.IsZero() {
 		from = r.Start.Add(-s.length - maxZoneOffset)
 	}
+
 	if !r.End.IsZero() {
 		to = r.End.Add(maxZoneOffset)
 	}
 	if u := rule.until; !u.IsZero() && u.Add(maxZoneOffset).Before(to) {
 		to = u.Add(maxZoneOffset)
 	}
+
 	return rule.each(from, to, &s.budget, func(local time.Time) bool {
 		if local.Before(from) { // a rule with COUNT is iterated from its beginning
 			return true
@@ -145,6 +153,7 @@ func (s *recurrenceSet) collectExclusions() {
 	if s.c.find("RECURRENCE-ID") != nil || !s.budget.spend(len(s.calendar.Children)) {
 		return
 	}
+
 	s.excluded = map[int64]bool{}
 	s.excludedDays = map[int64]bool{}
 	add := func(p *Property) {
@@ -161,11 +170,13 @@ func (s *recurrenceSet) collectExclusions() {
 			}
 		}
 	}
+
 	for i := range s.c.Props {
 		if p := &s.c.Props[i]; p.Name == "EXDATE" {
 			add(p)
 		}
 	}
+
 	for _, other := range s.calendar.Children {
 		if p := other.find("RECURRENCE-ID"); p != nil && other.Name == s.c.Name {
 			add(p)

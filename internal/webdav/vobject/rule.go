@@ -35,20 +35,24 @@ func parseRule(text string, start time.Time) (*recurrenceRule, error) {
 			rest = append(rest, part)
 		}
 	}
+
 	option, err := rrule.StrToROption(strings.Join(rest, ";"))
 	if err != nil {
 		return nil, err
 	}
+
 	checked := *option
 	checked.Freq = rrule.HOURLY                        // otherwise rrule-go builds the product of hours, minutes and seconds, with duplicates
 	if _, err := rrule.NewRRule(checked); err != nil { // only to validate the ranges of the values
 		return nil, err
 	}
+
 	r.ROption = *option
 	limit := 10_000
 	if r.Freq > rrule.MONTHLY {
 		limit = int(maxDuration / r.unit()) // avoid overflowing time.Duration
 	}
+
 	r.Interval = min(max(r.Interval, 1), limit)
 	r.normalize()
 	return r, nil
@@ -69,6 +73,7 @@ func (r *recurrenceRule) normalize() {
 			r.Byweekday = []rrule.Weekday{weekdays[r.start.Weekday()]}
 		}
 	}
+
 	if len(r.Byhour) == 0 && r.Freq < rrule.HOURLY {
 		r.Byhour = []int{r.start.Hour()}
 	}
@@ -78,6 +83,7 @@ func (r *recurrenceRule) normalize() {
 	if len(r.Bysecond) == 0 && r.Freq < rrule.SECONDLY {
 		r.Bysecond = []int{r.start.Second()}
 	}
+
 	for _, list := range []*[]int{&r.Bymonth, &r.Byweekno, &r.Byyearday, &r.Bymonthday, &r.Byhour, &r.Byminute, &r.Bysecond, &r.Bysetpos} {
 		slices.Sort(*list)
 		*list = slices.Compact(*list)
@@ -152,6 +158,7 @@ func (r *recurrenceRule) first(from time.Time) (time.Time, bool) {
 	if r.Count > 0 || !from.After(r.start) {
 		return period, true
 	}
+
 	units := 0
 	switch r.Freq {
 	case rrule.YEARLY:
@@ -220,6 +227,7 @@ func (r *recurrenceRule) next(period time.Time) time.Time {
 	if r.Freq < rrule.HOURLY {
 		return after
 	}
+
 	earliest := after // start of the next day, hour or minute that may be allowed
 	switch {
 	case !r.onDay(after):
@@ -229,6 +237,7 @@ func (r *recurrenceRule) next(period time.Time) time.Time {
 	case r.Freq > rrule.MINUTELY && !allows(r.Byminute, after.Minute()):
 		earliest = after.Truncate(time.Minute).Add(time.Minute)
 	}
+
 	step := time.Duration(r.Interval) * r.unit()
 	return after.Add((earliest.Sub(after) + step - 1) / step * step)
 }

@@ -41,6 +41,7 @@ func (ec *evalContext) masterSeries() *series {
 	if ec.masterKnown {
 		return ec.master
 	}
+
 	ec.masterKnown = true
 	for _, c := range ec.calendar.Children {
 		if c.Name == "VTIMEZONE" || c.find("RECURRENCE-ID") != nil {

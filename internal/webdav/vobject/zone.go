@@ -48,6 +48,7 @@ func loadLocation(id string, budget *workBudget) *time.Location {
 	if strings.HasPrefix(id, "(") {
 		return locationOfDisplayName(id, budget)
 	}
+
 	const maxSegments = 3 // as in America/Argentina/Salta
 	segments := strings.Split(id[max(len(id)-100, 0):], "/")
 	for i := max(len(segments)-maxSegments, 0); i < len(segments) && budget.spend(100); i++ {
@@ -73,6 +74,7 @@ func newZone(c *Component) *Zone {
 		if err != nil || !ok {
 			continue
 		}
+
 		from, _ := parseOffset(part.text("TZOFFSETFROM"))
 		o := observance{onsets: []time.Time{start.Time}, from: from, offset: offset}
 		for _, p := range part.Props {
@@ -99,13 +101,16 @@ func parseOffset(text string) (time.Duration, bool) {
 	if len(text) != 5 && len(text) != 7 {
 		return 0, false
 	}
+
 	n, err := strconv.Atoi(text[1:])
 	if err != nil || (text[0] != '+' && text[0] != '-') || n < 0 {
 		return 0, false
 	}
+
 	if len(text) == 5 {
 		n *= 100
 	}
+
 	offset := time.Duration(n/10000)*time.Hour + time.Duration(n/100%100)*time.Minute + time.Duration(n%100)*time.Second
 	if text[0] == '-' {
 		offset = -offset
@@ -118,6 +123,7 @@ func (z *Zone) utc(local time.Time, budget *workBudget) time.Time {
 	if z.location != nil {
 		return time.Date(local.Year(), local.Month(), local.Day(), local.Hour(), local.Minute(), local.Second(), 0, z.location)
 	}
+
 	var latest, first time.Time
 	var offset, before time.Duration
 	for i := range z.observances {
@@ -134,6 +140,7 @@ func (z *Zone) utc(local time.Time, budget *workBudget) time.Time {
 			offset = o.offset
 		}
 	}
+
 	if latest.IsZero() {
 		offset = before
 	}
@@ -145,22 +152,27 @@ func (o *observance) lastOnset(local time.Time, budget *workBudget) (last time.T
 	if !budget.spend(len(o.onsets)) {
 		return last, false
 	}
+
 	take := func(t time.Time) {
 		if !t.After(local) && (!has || t.After(last)) {
 			last = t
 			has = true
 		}
 	}
+
 	for _, t := range o.onsets {
 		take(t)
 	}
+
 	if o.rule == nil || !has {
 		return last, has
 	}
+
 	year := local.Year()
 	if until := o.rule.until; !until.IsZero() {
 		year = min(year, until.Year())
 	}
+
 	for _, t := range append(o.inYear(year-1, budget), o.inYear(year, budget)...) {
 		take(t)
 	}
@@ -173,6 +185,7 @@ func (o *observance) inYear(year int, budget *workBudget) []time.Time {
 	if known, ok := o.years[year]; ok {
 		return known
 	}
+
 	var onsets []time.Time
 	first := time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC)
 	o.rule.each(first, first.AddDate(1, 0, 0).Add(-1), budget, func(t time.Time) bool {
@@ -181,6 +194,7 @@ func (o *observance) inYear(year int, budget *workBudget) []time.Time {
 		}
 		return budget.spend(1)
 	})
+
 	if o.years == nil {
 		o.years = map[int][]time.Time{}
 	}

@@ -26,16 +26,19 @@ func locationOfDisplayName(id string, budget *workBudget) *time.Location {
 	if m == nil {
 		return nil
 	}
+
 	offset, _ := parseOffset(m[1] + m[2]) // zero if the name has none
 	var names []string
 	if region, ok := strings.CutSuffix(m[3], " Time (US & Canada)"); ok && windowsZones[region+" Standard Time"] != "" {
 		names = append(names, windowsZones[region+" Standard Time"])
 	}
+
 	for city := range strings.SplitSeq(m[3], ",") {
 		for _, area := range []string{"Europe/", "America/", "Asia/", "Australia/", "Africa/", "Pacific/", "Atlantic/"} {
 			names = append(names, area+titleCase(strings.ReplaceAll(strings.TrimSpace(city), " ", "_")))
 		}
 	}
+
 	for _, name := range names {
 		if !budget.spend(100) {
 			break

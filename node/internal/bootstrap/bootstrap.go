@@ -57,6 +57,7 @@ func (b *Bootstrapper) Run(ctx context.Context, ready func()) error {
 	if err := b.resumeInterrupted(); err != nil {
 		return err
 	}
+
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
 	var wait waitLogger
@@ -66,14 +67,17 @@ func (b *Bootstrapper) Run(ctx context.Context, ready func()) error {
 		if b.Cluster != nil {
 			changed = b.Cluster.Changed()
 		}
+
 		joined, err := b.step(ctx)
 		if err != nil && ctx.Err() == nil {
 			return err
 		}
+
 		if joined {
 			<-ctx.Done()
 			return nil
 		}
+
 		select {
 		case <-changed:
 		case <-tick.C:
@@ -112,6 +116,7 @@ func (b *Bootstrapper) step(ctx context.Context) (joined bool, err error) {
 	if err := b.noteExistingCluster(); err != nil {
 		return false, err
 	}
+
 	fresh := b.IsNew()
 	joined = !fresh && b.Identity.ClusterID != ""
 	if b.Cluster == nil {
@@ -120,6 +125,7 @@ func (b *Bootstrapper) step(ctx context.Context) (joined bool, err error) {
 		}
 		return joined, nil
 	}
+
 	self, all := b.candidates(fresh)
 	if m := b.Cluster.Self().Meta; m.NoState != fresh || m.ClusterID != b.Identity.ClusterID || m.MemberDigest != self.MemberDigest {
 		b.Cluster.SetMeta(func(m *cluster.Meta) {
@@ -128,6 +134,7 @@ func (b *Bootstrapper) step(ctx context.Context) (joined bool, err error) {
 			m.MemberDigest = self.MemberDigest
 		})
 	}
+
 	if voters, ok := cachefsm.ShouldBootstrap(self, all, b.Config.Expect); ok && !b.Config.MaySplit() {
 		b.Log.Info("bootstrapping cluster", "voters", b.Names(voters))
 		return false, b.createCluster(voters)
@@ -153,6 +160,7 @@ func (b *Bootstrapper) syncClusterID(ctx context.Context) error {
 			return nil // retried in the next step, or by the next leader
 		}
 	}
+
 	if committed == "" || committed == b.Identity.ClusterID {
 		return nil
 	}
@@ -185,6 +193,7 @@ func waitReason(cfg cluster.Config, alive []cluster.Member) string {
 			"if half or more of its voters have lost their data, it never will: use `cohort recover` on a node that still has its data",
 			alive[i].Name)
 	}
+
 	var present []string
 	for _, m := range alive {
 		switch {
@@ -198,6 +207,7 @@ func waitReason(cfg cluster.Config, alive []cluster.Member) string {
 		}
 		present = append(present, m.Name)
 	}
+
 	switch {
 	case cfg.MaySplit():
 		return fmt.Sprintf("cluster-expect is %d but cluster-join has %d addresses; set cluster-expect to the number of nodes",
@@ -224,6 +234,7 @@ func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
 	mismatches := map[string]int{} // consecutive checks that failed, by node ID; "" for the node count
 	tick := time.NewTicker(ReloadGrace / 2)
 	defer tick.Stop()
+
 	check := func(what string, is bool, text string, with ...any) {
 		if !is {
 			delete(mismatches, what)
@@ -234,16 +245,19 @@ func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
 			b.Log.Warn(text, append(with, "local_expect", local)...)
 		}
 	}
+
 	for {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
 			return nil
 		}
+
 		for id, m := range b.Alive() {
 			check(id, !m.Meta.Client && m.Meta.Expect != local && m.Meta.Expect*local != 0,
 				"cluster-expect differs between nodes; set the same value on all nodes", "peer", m.Name, "peer_expect", m.Meta.Expect)
 		}
+
 		voters, others := b.Control.Members()
 		nodes := len(voters) + len(others)
 		check("", nodes > 0 && local > nodes,
@@ -274,6 +288,7 @@ func (b *Bootstrapper) candidates(fresh bool) (self cachefsm.BootstrapCandidate,
 			Client:       m.Meta.Client,
 			MemberDigest: m.Meta.MemberDigest,
 		}
+
 		if m.ID == b.Identity.ID {
 			c.NoState = fresh
 			c.ClusterID = b.Identity.ClusterID
@@ -306,6 +321,7 @@ func (b *Bootstrapper) resumeInterrupted() error {
 	if b.Memory {
 		return nil
 	}
+
 	path := filepath.Join(b.Dir, votersFile)
 	data, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -317,6 +333,7 @@ func (b *Bootstrapper) resumeInterrupted() error {
 	if b.Identity.ClusterID == "" && !b.Control.HasState() && (b.seen.Load() != nil || b.othersHaveCluster()) {
 		return os.Remove(path)
 	}
+
 	voters, err := parseVoters(data)
 	if err != nil {
 		return fmt.Errorf("read %s: %w", path, err)

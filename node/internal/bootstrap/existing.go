@@ -23,6 +23,7 @@ func (b *Bootstrapper) Load() error {
 	if b.Memory || b.Identity.ClusterID != "" {
 		return nil
 	}
+
 	data, err := os.ReadFile(filepath.Join(b.Dir, seenFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -30,6 +31,7 @@ func (b *Bootstrapper) Load() error {
 	if err != nil {
 		return err
 	}
+
 	id := strings.TrimSpace(string(data))
 	b.seen.Store(&id)
 	if b.Control.HasState() || b.Cache.HasState() { // the node stopped after its first raft message
@@ -46,12 +48,14 @@ func (b *Bootstrapper) noteExistingCluster() error {
 	if b.Identity.ClusterID != "" {
 		return nil
 	}
+
 	alive := b.Alive()
 	for _, g := range []*cachefsm.Group{b.Control, b.Cache} {
 		if id := alive[g.Leader()].Meta.ClusterID; id != "" {
 			return b.join(id)
 		}
 	}
+
 	for _, member := range slices.Sorted(maps.Keys(alive)) {
 		if id := alive[member].Meta.ClusterID; id != "" {
 			return b.recordSeen(id)

@@ -111,6 +111,7 @@ func (b *Balancer) balance(ctx context.Context, g Group, all []Group) {
 		best             move
 		since, attempted time.Time
 	)
+
 	tick := time.NewTicker(time.Second) // the unit of latencyWindow
 	defer tick.Stop()
 	for {

@@ -30,10 +30,12 @@ func (s *Service) SaveDrain(on bool) error {
 	if s.Dir == "" {
 		return nil
 	}
+
 	path := filepath.Join(s.Dir, drainMarker)
 	if on {
 		return atomicfile.Write(path, nil)
 	}
+
 	switch err := os.Remove(path); {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil

@@ -63,11 +63,13 @@ func (s *Service) Leave(ctx context.Context) (api.LeaveResponse, error) {
 			return fail(err)
 		}
 	}
+
 	voters, _ := groups[0].Members()
 	voters = slices.DeleteFunc(voters, func(id string) bool { return id == self })
 	if err := checkLegions(s.Node.Legions(), len(voters)); err != nil {
 		return fail(err)
 	}
+
 	r := api.LeaveResponse{Node: name}
 	for _, id := range voters {
 		r.Voters = append(r.Voters, groups[0].MemberName(id))
@@ -79,6 +81,7 @@ func (s *Service) Leave(ctx context.Context) (api.LeaveResponse, error) {
 	if err != nil {
 		return fail(errorf(api.Conflict, "%v", err))
 	}
+
 	for _, g := range groups { // the cache group is last, because requests need it until the node stops
 		if err := g.Leave(ctx); err != nil {
 			cancel()
@@ -86,6 +89,7 @@ func (s *Service) Leave(ctx context.Context) (api.LeaveResponse, error) {
 			return fail(errorf(api.Conflict, "%v; the node stays a member; fix the problems that `cohort status` reports and try again", err))
 		}
 	}
+
 	// The marker is written last. A voter that refuses to start could cost the cluster its quorum.
 	if s.Dir != "" {
 		if err := atomicfile.Write(filepath.Join(s.Dir, marker), nil); err != nil {
@@ -93,6 +97,7 @@ func (s *Service) Leave(ctx context.Context) (api.LeaveResponse, error) {
 			s.Log.Error("failed to record the departure; the node will join again if it is started", "err", err)
 		}
 	}
+
 	s.Log.Info("left the cluster; shutting down", "voters", r.Voters)
 	s.left.Store(true)
 	s.Node.Stop()
@@ -113,6 +118,7 @@ func checkVoters(self string, voters []string, members []host.Member) *api.Error
 			return errorf(api.Conflict, "node %s is leaving; remove one node at a time", m.Name)
 		}
 	}
+
 	slices.Sort(down)
 	remaining := slices.DeleteFunc(slices.Clone(voters), func(id string) bool { return id == self })
 	switch {

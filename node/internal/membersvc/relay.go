@@ -67,12 +67,14 @@ func relay[Req, Resp any](ctx context.Context, h *host.Host, method host.Method[
 			to = m
 		}
 	}
+
 	switch {
 	case to.ID == "":
 		return resp, errorf(api.NotFound, "node %s is not a member of the cluster", node)
 	case !to.Alive:
 		return resp, errorf(api.NoQuorum, "node %s is down or disconnected", to.Name)
 	}
+
 	resp, err = method.Call(ctx, h, to.ID, req)
 	switch _, answered := errors.AsType[*api.Error](err); {
 	case err == nil, answered:

@@ -18,12 +18,14 @@ func (s *Service) Register(h *host.Host) {
 		local    = host.ScopeLocal
 		handover = api.HandoverTimeout
 	)
+
 	stopTime := func(r *host.Request) time.Duration { // of the node in the path, or else of this one
 		ctx, cancel := context.WithTimeout(r.Context(), api.DefaultTimeout)
 		defer cancel()
 		status, _ := s.Status(ctx, cmp.Or(r.Name(), h.ID())) // the handler reports a node that does not respond
 		return status.LongestStop
 	}
+
 	reload := func(upgrade bool) func(*host.Request) (any, error) {
 		return func(r *host.Request) (any, error) {
 			checkOnly, err := r.Flag("check")
@@ -37,6 +39,7 @@ func (s *Service) Register(h *host.Host) {
 			return s.Reload(r.Context(), r.Name(), ReloadRequest{Upgrade: upgrade, CheckOnly: checkOnly, Force: force})
 		}
 	}
+
 	h.AddRoutes([]host.Route{
 		{
 			Pattern:  "POST /v1/members/{name}/drain",
@@ -65,6 +68,7 @@ func (s *Service) Register(h *host.Host) {
 		{Pattern: "POST /v1/members/{name}/reload", Scope: local, Timeout: handover, StopTime: UpgradeTime(stopTime), Handle: reload(false)},
 		{Pattern: "POST /v1/members/{name}/upgrade", Scope: local, Timeout: handover, StopTime: UpgradeTime(stopTime), Handle: reload(true)},
 	})
+
 	h.AddStatus(func(status *api.Status) {
 		for _, m := range h.Members() {
 			status.Members = append(status.Members, api.Member{

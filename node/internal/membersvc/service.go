@@ -64,6 +64,7 @@ func (s *Service) Forget(ctx context.Context, node string) error {
 			matchesDead = matchesDead || !alive[m.ID]
 		}
 	}
+
 	for _, g := range s.Node.Groups() {
 		voters, nonvoters := g.Members()
 		for _, id := range slices.Concat(voters, nonvoters) {
@@ -81,6 +82,7 @@ func (s *Service) Forget(ctx context.Context, node string) error {
 			removed = true
 		}
 	}
+
 	voters, _ := s.Node.Groups()[0].Members()
 	switch {
 	case removed:

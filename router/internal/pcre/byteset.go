@@ -78,6 +78,7 @@ func classEscape(c byte) (set byteSet, ok bool) {
 	default:
 		return set, false
 	}
+
 	if c < 'a' {
 		set = set.inverted()
 	}

@@ -33,14 +33,17 @@ func (p *patternParser) class(fold bool) (*syntaxNode, error) {
 			}
 			return &syntaxNode{kind: kindSet, set: set}, nil
 		}
+
 		more, from, single, err := p.classMember()
 		if err != nil {
 			return nil, err
 		}
+
 		if !single || !p.rangeFollows() {
 			set = set.union(more)
 			continue
 		}
+
 		p.pos++
 		_, to, single, err := p.classMember()
 		switch {
@@ -79,11 +82,13 @@ func (p *patternParser) classMember() (set byteSet, c byte, single bool, err err
 			p.pos++
 			return one('[')
 		}
+
 		p.pos += len(name) + 4
 		set, ok = posixSet(strings.TrimPrefix(name, "^"))
 		if !ok {
 			return set, 0, false, fmt.Errorf("unknown POSIX class [:%s:]", name)
 		}
+
 		if strings.HasPrefix(name, "^") {
 			set = set.inverted()
 		}
@@ -91,6 +96,7 @@ func (p *patternParser) classMember() (set byteSet, c byte, single bool, err err
 	case len(rest) == 1:
 		return set, 0, false, errors.New(`trailing backslash`)
 	}
+
 	if set, ok := classEscape(rest[1]); ok {
 		p.pos += 2
 		return set, 0, false, nil
@@ -99,6 +105,7 @@ func (p *patternParser) classMember() (set byteSet, c byte, single bool, err err
 		p.pos += 2
 		return one('\b')
 	}
+
 	p.pos++
 	c, ok, err := p.byteEscape()
 	if err == nil && !ok {
@@ -125,16 +132,19 @@ func (p *patternParser) escape(fold bool) (*syntaxNode, error) {
 	if p.pos == len(p.src) {
 		return nil, errors.New(`trailing backslash`)
 	}
+
 	c := p.src[p.pos]
 	if set, ok := classEscape(c); ok {
 		p.pos++
 		return &syntaxNode{kind: kindSet, set: set}, nil
 	}
+
 	kinds := map[byte]nodeKind{'A': kindStart, 'G': kindStart, 'Z': kindDollar, 'z': kindEnd, 'b': kindWordBoundary, 'B': kindNotWordBoundary}
 	if kind, ok := kinds[c]; ok {
 		p.pos++
 		return &syntaxNode{kind: kind}, nil
 	}
+
 	switch c {
 	case 'Q':
 		p.pos++
@@ -156,6 +166,7 @@ func (p *patternParser) escape(fold bool) (*syntaxNode, error) {
 		p.pos++
 		return p.reference(c, fold)
 	}
+
 	if c >= '1' && c <= '9' {
 		digits := p.src[p.pos : p.pos+len(p.src[p.pos:])-len(strings.TrimLeft(p.src[p.pos:], "0123456789"))]
 		if n, err := strconv.Atoi(digits); err == nil && (n < 10 || n <= p.groups) {
@@ -163,6 +174,7 @@ func (p *patternParser) escape(fold bool) (*syntaxNode, error) {
 			return p.numberedBackref(n, fold), nil
 		}
 	}
+
 	b, ok, err := p.byteEscape()
 	if err == nil && !ok {
 		err = fmt.Errorf(`\%c is not supported`, c)
@@ -192,6 +204,7 @@ func (p *patternParser) reference(letter byte, fold bool) (*syntaxNode, error) {
 	if p.pos == len(p.src) {
 		return nil, fmt.Errorf(`\%c needs a group name or number`, letter)
 	}
+
 	end, ok := ends[p.src[p.pos]]
 	switch {
 	case letter == 'g' && !ok && p.src[p.pos] >= '1' && p.src[p.pos] <= '9':
@@ -200,17 +213,20 @@ func (p *patternParser) reference(letter byte, fold bool) (*syntaxNode, error) {
 	case !ok, letter == 'g' && end != '}':
 		return nil, fmt.Errorf(`\%c needs a group name or number`, letter)
 	}
+
 	p.pos++
 	name, err := p.readUntil(end)
 	if err != nil {
 		return nil, err
 	}
+
 	if n, err := strconv.Atoi(name); err == nil && letter == 'g' {
 		if n < 0 {
 			n += p.groups + 1
 		}
 		return p.numberedBackref(n, fold), nil
 	}
+
 	if name == "" {
 		return nil, fmt.Errorf(`\%c needs a group name or number`, letter)
 	}
@@ -252,6 +268,7 @@ func (p *patternParser) byteEscape() (c byte, ok bool, err error) {
 		}
 		return p.number(8, 0)
 	}
+
 	switch {
 	case c >= '0' && c <= '7':
 		p.pos--
@@ -279,6 +296,7 @@ func (p *patternParser) number(base, maxDigits int) (byte, bool, error) {
 			return 0, true, nil
 		}
 	}
+
 	n, err := strconv.ParseUint(digits, base, 8)
 	if err != nil {
 		return 0, false, fmt.Errorf("%q is not a byte value", digits)

@@ -16,15 +16,18 @@ func literalOf(p *pattern) *literalPattern {
 	if p.root.kind == kindSequence {
 		children = p.root.children
 	}
+
 	l := &literalPattern{end: kindSet}
 	if len(children) > 0 && children[0].kind == kindStart {
 		l.start = true
 		children = children[1:]
 	}
+
 	if n := len(children); n > 0 && (children[n-1].kind == kindEnd || children[n-1].kind == kindDollar) {
 		l.end = children[n-1].kind
 		children = children[:n-1]
 	}
+
 	var text strings.Builder
 	for _, n := range children {
 		c, one := n.set.single()
@@ -33,6 +36,7 @@ func literalOf(p *pattern) *literalPattern {
 		}
 		text.WriteByte(c)
 	}
+
 	l.text = text.String()
 	return l
 }

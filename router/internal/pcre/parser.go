@@ -77,9 +77,11 @@ func parsePattern(src string) (*pattern, error) {
 	if err != nil {
 		return nil, fmt.Errorf("at byte %d: %w", p.pos, err)
 	}
+
 	if p.pos < len(src) {
 		return nil, fmt.Errorf("at byte %d: unmatched )", p.pos)
 	}
+
 	for _, b := range p.backrefs {
 		if b.name != "" {
 			b.at.n = p.names[b.name]
@@ -98,6 +100,7 @@ func (p *patternParser) alternation(flags patternFlags) (*syntaxNode, error) {
 		return nil, errors.New("groups are nested too deeply")
 	}
 	defer func() { p.depth-- }()
+
 	all := &syntaxNode{kind: kindAlternation}
 	for {
 		seq, err := p.sequence(&flags)
@@ -109,6 +112,7 @@ func (p *patternParser) alternation(flags patternFlags) (*syntaxNode, error) {
 			break
 		}
 	}
+
 	if len(all.children) == 1 {
 		return all.children[0], nil
 	}
@@ -121,10 +125,12 @@ func (p *patternParser) sequence(flags *patternFlags) (*syntaxNode, error) {
 		if !p.quoted && (p.src[p.pos] == '|' || p.src[p.pos] == ')') {
 			break
 		}
+
 		item, err := p.atom(flags)
 		if err != nil {
 			return nil, err
 		}
+
 		if item == nil { // a comment, white space under (?x), or inline flags
 			continue
 		}
@@ -147,6 +153,7 @@ func (p *patternParser) atom(flags *patternFlags) (*syntaxNode, error) {
 		p.quoted = !p.accept(`\E`) // a quantifier after \E applies to this byte
 		return last, nil
 	}
+
 	c := p.src[p.pos]
 	switch {
 	case flags.extended && strings.IndexByte(" \t\n\v\f\r", c) >= 0:
@@ -156,6 +163,7 @@ func (p *patternParser) atom(flags *patternFlags) (*syntaxNode, error) {
 		p.skipPast('\n')
 		return nil, nil
 	}
+
 	switch c {
 	case '(':
 		return p.group(flags)
@@ -238,9 +246,11 @@ func (p *patternParser) repeat(item *syntaxNode, flags patternFlags) (*syntaxNod
 	for flags.extended && !p.quoted && p.pos < len(p.src) && strings.IndexByte(" \t\n\v\f\r", p.src[p.pos]) >= 0 {
 		p.pos++
 	}
+
 	if p.quoted || p.pos == len(p.src) {
 		return item, nil
 	}
+
 	r := &syntaxNode{kind: kindRepeat, children: []*syntaxNode{item}, max: -1}
 	switch p.src[p.pos] {
 	case '*':
@@ -259,6 +269,7 @@ func (p *patternParser) repeat(item *syntaxNode, flags patternFlags) (*syntaxNod
 	default:
 		return item, nil
 	}
+
 	switch {
 	case p.accept("?"):
 		r.lazy = true
@@ -274,15 +285,18 @@ func (p *patternParser) repeatCounts(r *syntaxNode) (bool, error) {
 	if !ok {
 		return false, nil
 	}
+
 	minText, maxText, isRange := strings.Cut(inner, ",")
 	if !isDigits(minText) || (maxText != "" && !isDigits(maxText)) {
 		return false, nil
 	}
+
 	var err error
 	r.min, err = strconv.Atoi(minText)
 	if err != nil || r.min > 65535 {
 		return false, errors.New("repeat count is too large")
 	}
+
 	switch {
 	case !isRange:
 		r.max = r.min
@@ -295,6 +309,7 @@ func (p *patternParser) repeatCounts(r *syntaxNode) (bool, error) {
 			return false, fmt.Errorf("repeat counts in {%s} are out of order", inner)
 		}
 	}
+
 	p.pos += len(inner) + 2
 	return true, nil
 }
@@ -333,6 +348,7 @@ func (p *patternParser) group(flags *patternFlags) (*syntaxNode, error) {
 	case p.accept("(*"):
 		return nil, errors.New("verbs such as (*UTF8) are not supported")
 	}
+
 	p.accept("(")
 	p.groups++
 	return p.groupBody(&syntaxNode{kind: kindCapture}, *flags)
@@ -356,12 +372,14 @@ func (p *patternParser) namedGroup(end byte, flags patternFlags) (*syntaxNode, e
 	if err != nil {
 		return nil, err
 	}
+
 	if !isGroupName(name) {
 		return nil, fmt.Errorf("invalid group name %q", name)
 	}
 	if p.names[name] != 0 {
 		return nil, fmt.Errorf("duplicate group name %s", name)
 	}
+
 	p.groups++
 	p.names[name] = p.groups
 	return p.groupBody(&syntaxNode{kind: kindCapture}, flags)

@@ -45,9 +45,11 @@ func Compile(source string) (*Regexp, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if l := literalOf(p); l != nil {
 		return &Regexp{source: source, literal: l}, nil
 	}
+
 	simple := patternWriter{re2: true}
 	full := patternWriter{}
 	simple.write(p.root)
@@ -56,6 +58,7 @@ func Compile(source string) (*Regexp, error) {
 	if !full.backtracks {
 		r.linear, _ = regexp.Compile(simple.out.String()) // fails for repeat counts above 1000
 	}
+
 	if r.linear == nil || r.newline {
 		r.backtracker, err = regexp2.Compile(full.out.String(), regexp2.None)
 		if err != nil {
@@ -117,12 +120,14 @@ func (r *Regexp) FindSubmatchIndex(text string, scratch Scratch) ([]int, error) 
 		}
 		return nil, nil
 	}
+
 	if r.backtracks(text) {
 		runes := scratch.transcodeRunes(text)
 		m, err := retryOnTimeout(func() (*regexp2.Match, error) { return r.backtracker.FindRunesMatch(runes) })
 		if m == nil || err != nil {
 			return nil, err
 		}
+
 		var at []int
 		for _, g := range m.Groups() {
 			if len(g.Captures) == 0 {
@@ -133,9 +138,11 @@ func (r *Regexp) FindSubmatchIndex(text string, scratch Scratch) ([]int, error) 
 		}
 		return at, nil
 	}
+
 	if isASCII(text) {
 		return r.linear.FindStringSubmatchIndex(text), nil
 	}
+
 	mapped := scratch.transcodeBytes(text)
 	at := r.linear.FindSubmatchIndex(mapped)
 	for i, n := range at {

@@ -105,6 +105,7 @@ func (w *patternWriter) repeat(n *syntaxNode) {
 	default:
 		fmt.Fprintf(&w.out, "{%d,%d}", n.min, n.max)
 	}
+
 	if n.lazy {
 		w.out.WriteString("?")
 	}
@@ -122,6 +123,7 @@ func (w *patternWriter) set(set *byteSet) {
 		}
 		ranges = append(ranges, [2]byte{byte(from), byte(c)})
 	}
+
 	switch {
 	case len(ranges) == 0:
 		w.out.WriteString(pick(w.re2, `[^\x{0}-\x{10ffff}]`, `(?!)`))

@@ -37,15 +37,18 @@ func (b *actionBuilders) newAccessor(args string, s *router.RuleScope, more ...s
 	if err != nil {
 		return nil, nil, err
 	}
+
 	a := &cacheAccessor{caches: b.caches, action: s.Name, fresh: true, timeout: defaultTimeout}
 	if keys["key"] == "" {
 		return nil, nil, errors.New("missing key=")
 	}
+
 	a.key = s.ParseTemplate(keys["key"])
 	spec, ok := b.find(keys["name"])
 	if !ok {
 		return nil, nil, b.unknownCacheError(keys["name"])
 	}
+
 	a.cache = spec.Name
 	a.failOpen = spec.FailOpen
 	a.maxValueBytes = cmp.Or(spec.MaxValueBytes, 64<<10)
@@ -58,6 +61,7 @@ func (b *actionBuilders) newAccessor(args string, s *router.RuleScope, more ...s
 	default:
 		return nil, nil, fmt.Errorf("unavailable=%s: expected open or closed", keys["unavailable"])
 	}
+
 	switch keys["read"] {
 	case "", "fresh":
 	case "local":
@@ -65,12 +69,14 @@ func (b *actionBuilders) newAccessor(args string, s *router.RuleScope, more ...s
 	default:
 		return nil, nil, fmt.Errorf("read=%s: expected fresh or local", keys["read"])
 	}
+
 	if text := keys["deadline"]; text != "" {
 		a.timeout, err = parseDuration(text)
 		if err != nil || a.timeout == 0 {
 			return nil, nil, fmt.Errorf("deadline=%s: expected a duration such as 500ms", text)
 		}
 	}
+
 	if spec.Local {
 		a.timeout = 0
 	}

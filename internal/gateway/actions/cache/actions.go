@@ -46,10 +46,12 @@ func (b *actionBuilders) serve(then router.Verdict) router.ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
+
 		reply := itemResponse{types: s.MIMETypes(), key: a.key, contentType: "text/html", encoding: s.ParseTemplate(keys["content_encoding"])}
 		if keys["content_type"] != "" {
 			reply.contentType = keys["content_type"]
 		}
+
 		reply.mime = keys["mime"] != ""
 		reply.noLength = keys["nocl"]+keys["no_cl"]+keys["no_content_length"] != ""
 		return func(r *router.Request) router.Verdict {
@@ -84,18 +86,21 @@ func (i *itemResponse) send(r *router.Request, item Item) {
 			contentType = t
 		}
 	}
+
 	r.StartResponse(http.StatusOK, "")
 	header := r.Header()
 	header.Set("Content-Type", contentType)
 	if encoding := i.encoding.Expand(r); encoding != "" {
 		header.Set("Content-Encoding", encoding)
 	}
+
 	if item.Expires > 0 {
 		header.Set("Expires", time.Now().Add(item.Expires).UTC().Format(http.TimeFormat))
 	}
 	if !i.noLength {
 		header.Set("Content-Length", strconv.Itoa(len(body)))
 	}
+
 	r.WriteString(body) // a write error means that the client disconnected
 	if i.noLength {
 		r.Flush() // otherwise net/http adds a Content-Length
@@ -109,12 +114,14 @@ func (b *actionBuilders) variable(args string, s *router.RuleScope) (router.Acti
 	if err != nil {
 		return nil, err
 	}
+
 	name := keys["var"]
 	number := keys["num"]+keys["as_num"] != ""
 	s.DeclareVar(name)
 	if name == "" {
 		return nil, errors.New("missing var=")
 	}
+
 	return func(r *router.Request) router.Verdict {
 		item, err := a.get(r)
 		switch {
@@ -137,13 +144,16 @@ func (b *actionBuilders) set(args string, s *router.RuleScope) (router.Action, e
 	if err != nil {
 		return nil, err
 	}
+
 	expires, err := parseExpires(keys)
 	if err != nil {
 		return nil, err
 	}
+
 	if _, ok := keys["value"]; !ok {
 		return nil, errors.New("missing value=")
 	}
+
 	value := s.ParseTemplate(keys["value"])
 	return func(r *router.Request) router.Verdict {
 		err := a.withTimeout(r, func(ctx context.Context) error {
@@ -164,19 +174,23 @@ func (b *actionBuilders) math(op Operation, amount int64) router.ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
+
 		expires, err := parseExpires(keys)
 		if err != nil {
 			return nil, err
 		}
+
 		_, given := keys["value"]
 		by := s.ParseTemplate(keys["value"])
 		name := keys["var"]
 		s.DeclareVar(name)
+
 		return func(r *router.Request) router.Verdict {
 			n := amount
 			if given {
 				n = router.ParseLeadingInt(by.Expand(r))
 			}
+
 			var result int64
 			err := a.withTimeout(r, func(ctx context.Context) (err error) {
 				result, err = a.caches.Math(ctx, a.cache, a.key.Expand(r), op, n, expires)
@@ -185,6 +199,7 @@ func (b *actionBuilders) math(op Operation, amount int64) router.ActionBuilder {
 			if err != nil {
 				return a.errorVerdict(r, err)
 			}
+
 			if name != "" {
 				r.AddVar(name, strconv.FormatInt(result, 10))
 			}

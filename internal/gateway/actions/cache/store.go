@@ -21,14 +21,17 @@ func (b *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 	if err != nil {
 		return nil, err
 	}
+
 	expires, err := parseExpires(keys)
 	if err != nil {
 		return nil, err
 	}
+
 	status, err := storedStatus(keys)
 	if err != nil {
 		return nil, err
 	}
+
 	if keys["gzip"] != "" && keys["content_encoding"] != "" {
 		return nil, errors.New("gzip= and content_encoding= cannot be combined: gzip= requires an unencoded body")
 	}
@@ -36,6 +39,7 @@ func (b *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 		s.Noticef("%s: cache %s is replicated, so stored pages survive a restart, unlike in uWSGI; "+
 			"add scope=node to its cache2 option to start with an empty cache", s.Name, a.cache)
 	}
+
 	zipped := s.ParseTemplate(keys["gzip"])
 	value := s.ParseTemplate(keys["value"])
 	put := func(r *router.Request, key string, body []byte) error {
@@ -44,6 +48,7 @@ func (b *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 		defer cancel()
 		return a.caches.Update(ctx, a.cache, key, body, expires)
 	}
+
 	return func(r *router.Request) router.Verdict {
 		// Expand the templates now: the capture groups are gone by the time the body is complete.
 		key := a.key.Expand(r)
@@ -54,11 +59,13 @@ func (b *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 			if r.Status() != status || len(body) == 0 {
 				return nil
 			}
+
 			if fixed != "" {
 				body = []byte(fixed)
 			} else if coding() != keys["content_encoding"] { // cache: would serve it with the wrong Content-Encoding
 				return nil
 			}
+
 			err := put(r, key, body)
 			if err == nil && zippedKey != "" {
 				err = put(r, zippedKey, Gzip(body))
@@ -105,15 +112,18 @@ func NewHandler(caches Backend, specs []Spec, types router.MIMETypes, cache stri
 	if !ok {
 		return nil, builders.unknownCacheError(cache)
 	}
+
 	a := &cacheAccessor{caches: caches, action: "check-cache", cache: spec.Name, failOpen: true, timeout: defaultTimeout}
 	if spec.Local {
 		a.timeout = 0
 	}
+
 	return func(r *router.Request) {
 		if method, _ := r.Var("REQUEST_METHOD"); r.BodyStarted() || (method != http.MethodGet && method != http.MethodHead) {
 			next(r)
 			return
 		}
+
 		uri, _ := r.Var("REQUEST_URI")
 		item, err := a.lookup(r, uri)
 		if err != nil {
@@ -123,6 +133,7 @@ func NewHandler(caches Backend, specs []Spec, types router.MIMETypes, cache stri
 			next(r)
 			return
 		}
+
 		path, _ := r.Var("PATH_INFO")
 		response := itemResponse{contentType: "text/html"}
 		if t := types.ForFile(path); t != "" {
@@ -173,6 +184,7 @@ func (c Config) Validate(specs []Spec) error {
 			errs = append(errs, fmt.Errorf("%s: add-cache-item: expected [CACHE ]KEY=VALUE with a non-empty key and value", p.Where))
 		}
 	}
+
 	if c.Check != nil {
 		if _, ok := builders.find(c.Check.Cache); !ok {
 			errs = append(errs, fmt.Errorf("%s: check-cache: %w", c.Check.Where, builders.unknownCacheError(c.Check.Cache)))

@@ -31,10 +31,12 @@ func (memcachedProtocol) get(c *conn, key string) (int64, error) {
 	if _, err := c.Write([]byte("get " + key + "\r\n")); err != nil {
 		return 0, err
 	}
+
 	line, err := c.readLine()
 	if err != nil {
 		return 0, err
 	}
+
 	words := strings.Fields(line)
 	switch {
 	case line == "END":
@@ -42,6 +44,7 @@ func (memcachedProtocol) get(c *conn, key string) (int64, error) {
 	case len(words) < 4 || words[0] != "VALUE" || words[1] != key:
 		return 0, fmt.Errorf("unexpected memcached reply %q", line)
 	}
+
 	size, err := strconv.ParseInt(words[3], 10, 64)
 	if err != nil || size < 0 {
 		return 0, fmt.Errorf("unexpected memcached reply %q", line)
@@ -70,14 +73,17 @@ func (memcachedProtocol) put(c *conn, key string, value []byte, expires int64) e
 	if expires > maxRelativeExpiry {
 		expires += time.Now().Unix()
 	}
+
 	header := fmt.Sprintf("set %s 0 %d %d\r\n", key, expires, len(value))
 	if _, err := c.Write(append(append([]byte(header), value...), '\r', '\n')); err != nil {
 		return err
 	}
+
 	line, err := c.readLine()
 	if err != nil {
 		return err
 	}
+
 	if line != "STORED" {
 		return fmt.Errorf("unexpected memcached reply %q", line)
 	}

@@ -28,13 +28,16 @@ func (redisProtocol) get(c *conn, key string) (int64, error) {
 	if _, err := c.Write(encodeCommand("GET", key)); err != nil {
 		return 0, err
 	}
+
 	line, err := c.readLine()
 	if err != nil {
 		return 0, err
 	}
+
 	if line == "$-1" || line == "_" {
 		return -1, nil
 	}
+
 	if len(line) > 1 && line[0] == '$' {
 		if size, err := strconv.ParseInt(line[1:], 10, 64); err == nil && size >= 0 {
 			return size, nil
@@ -57,13 +60,16 @@ func (redisProtocol) put(c *conn, key string, value []byte, expires int64) error
 	if expires > 0 {
 		words = append(words, "EX", strconv.FormatInt(expires, 10))
 	}
+
 	if _, err := c.Write(encodeCommand(words...)); err != nil {
 		return err
 	}
+
 	line, err := c.readLine()
 	if err != nil {
 		return err
 	}
+
 	if line != "+OK" {
 		return fmt.Errorf("unexpected redis reply %q", line)
 	}

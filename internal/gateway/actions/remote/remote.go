@@ -70,12 +70,14 @@ func (sc *serverClient) parseArgs(keys map[string]string, s *router.RuleScope) e
 	sc.addr = s.ParseTemplate(keys["addr"])
 	sc.key = s.ParseTemplate(keys["key"])
 	sc.timeout = defaultTimeout
+
 	switch {
 	case keys["addr"] == "":
 		return errors.New("missing addr=HOST:PORT, or the path of a unix socket")
 	case keys["key"] == "":
 		return errors.New("missing key=")
 	}
+
 	if addr, ok := sc.addr.Constant(); ok {
 		if _, err := network(addr); err != nil {
 			return err
@@ -83,6 +85,7 @@ func (sc *serverClient) parseArgs(keys map[string]string, s *router.RuleScope) e
 		sc.idle = make(chan *conn, maxIdleConns)
 		s.OnClose(sc.closeIdle)
 	}
+
 	switch keys["unavailable"] {
 	case "", "open":
 	case "closed":
@@ -90,6 +93,7 @@ func (sc *serverClient) parseArgs(keys map[string]string, s *router.RuleScope) e
 	default:
 		return fmt.Errorf("unavailable=%s: expected open or closed", keys["unavailable"])
 	}
+
 	if text := keys["deadline"]; text != "" {
 		d, err := time.ParseDuration(text)
 		if err != nil || d <= 0 {
@@ -152,10 +156,12 @@ func (sc *serverClient) withConn(ctx context.Context, r *router.Request, do func
 		if err != nil {
 			return err
 		}
+
 		stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
 		c.SetDeadline(time.Now().Add(sc.timeout))
 		c.replied = false
 		reusable, err := do(c)
+
 		stopped := stop()
 		if reusable && stopped && err == nil && sc.idle != nil && c.r.Buffered() == 0 {
 			c.reused = true
@@ -191,11 +197,13 @@ func (sc *serverClient) connect(ctx context.Context, r *router.Request) (*conn, 
 			continue
 		default:
 		}
+
 		addr := sc.addr.Expand(r)
 		kind, err := network(addr)
 		if err != nil {
 			return nil, err
 		}
+
 		d := net.Dialer{Timeout: sc.timeout}
 		raw, err := d.DialContext(ctx, kind, addr)
 		if err != nil {
@@ -212,12 +220,14 @@ func fetch(p cacheProtocol, then router.Verdict) router.ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
+
 		f := &fetchAction{
 			cacheProtocol: p,
 			then:          then,
 			contentType:   cmp.Or(keys["content_type"], "text/html"),
 			encoding:      keys["content_encoding"],
 		}
+
 		if err := f.serverClient.parseArgs(keys, s); err != nil {
 			return nil, err
 		}
@@ -239,6 +249,7 @@ func (f *fetchAction) run(r *router.Request) router.Verdict {
 	if f.checkKey(key) != nil {
 		return router.Next // an invalid key is a miss
 	}
+
 	found := false
 	err := f.withConn(r.Context(), r, func(c *conn) (reusable bool, err error) {
 		size, err := f.get(c, key)
@@ -265,6 +276,7 @@ func (f *fetchAction) run(r *router.Request) router.Verdict {
 	case f.failClosed:
 		return r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: retryAfter, Err: f.wrapError(err)})
 	}
+
 	r.LogError(f.wrapError(err))
 	return router.Next
 }
@@ -281,6 +293,7 @@ func (f *fetchAction) send(r *router.Request, c *conn, size int64) {
 	if f.encoding != "" {
 		header.Set("Content-Encoding", f.encoding)
 	}
+
 	if size == 0 {
 		return
 	}
@@ -312,25 +325,30 @@ func store(p cacheProtocol) router.ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
+
 		client := &serverClient{}
 		if err := client.parseArgs(keys, s); err != nil {
 			return nil, err
 		}
+
 		expires, err := strconv.ParseInt(cmp.Or(keys["expires"], "0"), 10, 32)
 		if err != nil || expires < 0 {
 			return nil, fmt.Errorf("expires=%s: expected a number of seconds", keys["expires"])
 		}
+
 		return func(r *router.Request) router.Verdict {
 			key := client.key.Expand(r)
 			if err := p.checkKey(key); err != nil {
 				r.LogError(client.wrapError(err))
 				return router.Next
 			}
+
 			coding := r.TrackEncoding()
 			r.CaptureBody(maxStoreBytes, func(body []byte) error {
 				if r.Status() != http.StatusOK || len(body) == 0 || coding() != keys["content_encoding"] {
 					return nil
 				}
+
 				// The client may disconnect as soon as it has the response, so ignore cancellation.
 				ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), client.timeout)
 				defer cancel()

@@ -66,6 +66,7 @@ func compress(names ...string) router.ActionBuilder {
 		if s.Name == "compress" && args != "" {
 			names = strings.Split(args, ",")
 		}
+
 		var offers []*contentCoding
 		for _, name := range names {
 			c := codings()[strings.TrimSpace(name)]
@@ -74,6 +75,7 @@ func compress(names ...string) router.ActionBuilder {
 			}
 			offers = append(offers, c)
 		}
+
 		return func(r *router.Request) router.Verdict {
 			r.AddFilter(func(out *router.FilterOutput) router.Filter { return &compressFilter{out: out, offers: offers} })
 			return router.Next
@@ -98,11 +100,13 @@ func (c *compressFilter) begin() {
 	if !c.out.HeadersMutable() || !compressible(c.out.Status(), header) {
 		return
 	}
+
 	if !slices.ContainsFunc(header["Vary"], func(v string) bool {
 		return v == "*" || strings.Contains(strings.ToLower(v), "accept-encoding")
 	}) {
 		header["Vary"] = append(header["Vary"], "Accept-Encoding")
 	}
+
 	accepted, given := c.out.Request().Var("HTTP_ACCEPT_ENCODING")
 	best := 0
 	for _, offer := range c.offers {
@@ -111,12 +115,14 @@ func (c *compressFilter) begin() {
 			best = q
 		}
 	}
+
 	if !given {
 		c.coding = c.defaultCoding()
 	}
 	if c.coding == nil {
 		return
 	}
+
 	header["Content-Encoding"] = []string{c.coding.name}
 	delete(header, "Content-Length")
 	delete(header, "Accept-Ranges")
@@ -150,6 +156,7 @@ func (c *compressFilter) Write(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil // keep an empty body empty
 	}
+
 	if !c.started {
 		c.begin()
 		if c.flushed {
@@ -158,6 +165,7 @@ func (c *compressFilter) Write(p []byte) (int, error) {
 			}
 		}
 	}
+
 	if c.w == nil {
 		return c.out.Write(p)
 	}
@@ -173,11 +181,13 @@ func (c *compressFilter) Flush() error {
 		c.flushed = true
 		return nil
 	}
+
 	if c.w != nil {
 		if err := c.w.Flush(); err != nil {
 			return err
 		}
 	}
+
 	if !c.started && c.out.HeadersMutable() {
 		c.begin() // the flush sends the headers
 	}

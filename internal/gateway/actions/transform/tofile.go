@@ -18,16 +18,19 @@ func toFile(args string, s *router.RuleScope) (router.Action, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	text := keys["filename"]
 	if text == "" {
 		text = keys["name"]
 	}
+
 	if text == "" {
 		return nil, errors.New("missing filename=")
 	}
 	if keys["mode"] != "" {
 		s.Noticef("tofile: mode= has no effect, as in uWSGI: the file is created with mode 0644")
 	}
+
 	fileName := s.ParsePathTemplate(text)
 	return func(r *router.Request) router.Verdict {
 		name, err := fileName(r)
@@ -89,6 +92,7 @@ func (f *fileFilter) Close() error {
 		f.Discard()
 		return nil
 	}
+
 	err := errors.Join(f.file.Chmod(0o644), f.file.Close())
 	if err == nil {
 		err = os.Rename(f.file.Name(), f.name)

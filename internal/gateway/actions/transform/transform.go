@@ -27,6 +27,7 @@ func Registry(limit int) router.Registry {
 	if limit <= 0 {
 		limit = DefaultLimit
 	}
+
 	budget := router.NewBufferBudget(limit, maxTotalBuffered)
 	return router.Registry{Actions: map[string]router.ActionBuilder{
 		"toupper":  filterAction(toUpper),
@@ -152,6 +153,7 @@ func fixLength(budget *router.BufferBudget, force bool) router.ActionBuilder {
 		_, err := out.Write(body)
 		return err
 	}
+
 	return func(string, *router.RuleScope) (router.Action, error) {
 		return func(r *router.Request) router.Verdict {
 			r.BufferBody(budget, done, nil)

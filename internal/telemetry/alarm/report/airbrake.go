@@ -30,10 +30,12 @@ func noticeXML(t *Tracker, e Event) ([]byte, string, error) {
 		File   string `xml:"file,attr"`
 		Number int    `xml:"number,attr"`
 	}
+
 	type variable struct {
 		Key   string `xml:"key,attr"`
 		Value string `xml:",chardata"`
 	}
+
 	notice := struct {
 		XMLName     xml.Name   `xml:"notice"`
 		Format      string     `xml:"version,attr"`
@@ -53,13 +55,16 @@ func noticeXML(t *Tracker, e Event) ([]byte, string, error) {
 		Format: "2.3", Key: t.key, Notifier: notifierOf(e), Class: e.errorType(), Message: e.Message(),
 		Component: "cohort", Action: e.Location, Environment: t.env, Version: e.Version, Host: e.Node,
 	}
+
 	for _, f := range e.backtrace() {
 		notice.Lines = append(notice.Lines, line{f.Function, f.File, f.Line})
 	}
+
 	vars := e.cgiVars()
 	for _, name := range slices.Sorted(maps.Keys(vars)) {
 		notice.Variables = append(notice.Variables, variable{name, vars[name]})
 	}
+
 	if e.Request != nil {
 		notice.URL = e.Request.URL
 	}
@@ -90,6 +95,7 @@ func noticeJSON(t *Tracker, e Event) ([]byte, string, error) {
 		Message   string  `json:"message"`
 		Backtrace []Frame `json:"backtrace"`
 	}
+
 	type noticeContext struct {
 		Notifier    notifier `json:"notifier"`
 		Environment string   `json:"environment,omitempty"`
@@ -105,6 +111,7 @@ func noticeJSON(t *Tracker, e Event) ([]byte, string, error) {
 		Client      string   `json:"userAddr,omitempty"`
 		Agent       string   `json:"userAgent,omitempty"`
 	}
+
 	notice := struct {
 		Errors      []failure         `json:"errors"`
 		Context     noticeContext     `json:"context"`
@@ -119,6 +126,7 @@ func noticeJSON(t *Tracker, e Event) ([]byte, string, error) {
 		},
 		Environment: e.cgiVars(),
 	}
+
 	if r := e.Request; r != nil {
 		c := &notice.Context
 		c.URL = r.URL

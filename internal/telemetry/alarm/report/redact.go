@@ -37,6 +37,7 @@ func NewRedactor(secrets ...string) Redactor {
 			all = append(all, quoted)
 		}
 	}
+
 	// Match the longest first, so that no suffix remains when one secret is a prefix of another.
 	longest := func(a, b string) int { return len(b) - len(a) }
 	slices.SortFunc(redactor.raw, longest)

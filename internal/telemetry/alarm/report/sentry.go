@@ -20,6 +20,7 @@ func sentryEnvelope(t *Tracker, e Event) ([]byte, string, error) {
 		File     string `json:"filename"`
 		Line     int    `json:"lineno,omitempty"`
 	}
+
 	type trace struct {
 		Frames []frame `json:"frames"` // innermost last
 	}
@@ -28,6 +29,7 @@ func sentryEnvelope(t *Tracker, e Event) ([]byte, string, error) {
 		Value string `json:"value"`
 		Trace trace  `json:"stacktrace"`
 	}
+
 	type exceptions struct {
 		Values []exception `json:"values"`
 	}
@@ -37,6 +39,7 @@ func sentryEnvelope(t *Tracker, e Event) ([]byte, string, error) {
 		Header map[string]string `json:"headers,omitempty"`
 		Env    map[string]string `json:"env,omitempty"`
 	}
+
 	var random [16]byte
 	rand.Read(random[:]) // never fails
 	id := hex.EncodeToString(random[:])
@@ -45,6 +48,7 @@ func sentryEnvelope(t *Tracker, e Event) ([]byte, string, error) {
 	for _, f := range e.backtrace() {
 		failure.Trace.Frames = append(failure.Trace.Frames, frame(f))
 	}
+
 	slices.Reverse(failure.Trace.Frames)
 	event := struct {
 		ID          string            `json:"event_id"`
@@ -65,13 +69,16 @@ func sentryEnvelope(t *Tracker, e Event) ([]byte, string, error) {
 		Release: "cohort@" + e.Version, Environment: t.env, Transaction: e.Location, Same: []string{e.Fingerprint()}, Tags: e.Tags,
 		Exception: exceptions{[]exception{failure}},
 	}
+
 	if r := e.Request; r != nil {
 		event.Request = &request{Method: r.Method, URL: r.URL, Header: r.Header, Env: map[string]string{"REMOTE_ADDR": r.Client}}
 	}
+
 	content, err := encodeJSON(event)
 	if err != nil {
 		return nil, "", err
 	}
+
 	header, err := encodeJSON(map[string]string{"event_id": id, "sent_at": time.Now().UTC().Format(time.RFC3339Nano)})
 	if err != nil {
 		return nil, "", err

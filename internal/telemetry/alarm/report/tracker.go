@@ -29,9 +29,11 @@ func NewAirbrake(address, key, project, env string) (*Tracker, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if key == "" {
 		key = u.Query().Get("key")
 	}
+
 	t := &Tracker{key: key, env: env, header: bearerAuth, encode: noticeJSON}
 	switch {
 	case project != "":
@@ -43,9 +45,11 @@ func NewAirbrake(address, key, project, env string) (*Tracker, error) {
 	default:
 		return nil, errors.New("expected projectid= or a URL with the path /notifier_api/v2/notices")
 	}
+
 	if key == "" {
 		return nil, errors.New("apikey= is missing: copy it from the project's settings")
 	}
+
 	u.RawQuery = ""
 	t.url = u.String()
 	return t, nil
@@ -58,11 +62,13 @@ func NewSentry(dsn, env string) (*Tracker, error) {
 	if err != nil {
 		return nil, errDSN // do not quote the DSN, which contains the key
 	}
+
 	key := u.User.Username()
 	prefix, project, _ := cutLast(strings.TrimSuffix(u.Path, "/"), "/")
 	if key == "" || project == "" {
 		return nil, errDSN
 	}
+
 	u.User = nil
 	u.RawQuery = ""
 	u.Path = prefix + "/api/" + project + "/envelope/"
@@ -91,10 +97,12 @@ func (t *Tracker) Request(ctx context.Context, e Event) (*http.Request, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode event: %w", err)
 	}
+
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, t.url, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
+
 	if t.header != nil {
 		req.Header = t.header(t, e)
 	}
