@@ -181,6 +181,7 @@ shows an address or the start of a key only if the key is among the busiest.`,
 
 		rows := limitKeyRows
 		if *blocked {
+			warnIfShadow(cmd, node, args[0])
 			rows = blockedKeyRows
 			recent := recentKeys(cmd.Context(), node, args[0])
 			for i := range keys {

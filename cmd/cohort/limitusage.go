@@ -186,13 +186,9 @@ func (c *cli) limitBlockCommand() *cobra.Command {
 			return err
 		}
 
-		// These are only for the warnings.
-		state, _ := node.ShowLimitKey(cmd.Context(), limit, key)
-		limits, _ := node.Limits(cmd.Context())
+		state, _ := node.ShowLimitKey(cmd.Context(), limit, key) // only for the warning
 		warnIfUnknown(cmd, node, key, state)
-		if slices.ContainsFunc(limits, func(l api.Limit) bool { return l.Name == limit && l.Mode == "shadow" }) {
-			cmd.PrintErrln("cohort: warning: the limit is in shadow mode, so the block is only reported")
-		}
+		warnIfShadow(cmd, node, limit)
 		return c.showLimitChange(cmd, limit, nil, text)
 	})
 }

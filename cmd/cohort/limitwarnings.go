@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// The functions of this file run after a change has succeeded, so an error only omits their warning.
+// The functions of this file run after a command has succeeded, so an error only omits their warning.
 
 // maxTopKeys is the longest list of the busiest keys that a node returns.
 const maxTopKeys = 1000
@@ -42,6 +42,14 @@ func warnIfUnknown(cmd *cobra.Command, node *api.Client, key api.LimitKey, state
 
 	cmd.PrintErrf("cohort: warning: limit %s has no counts, plan or override for this key; %s\n",
 		state.Limit, guessMistake(cmd.Context(), node, state.Limit, key))
+}
+
+// warnIfShadow warns if a limit does not enforce its blocks.
+func warnIfShadow(cmd *cobra.Command, node *api.Client, limit string) {
+	limits, _ := node.Limits(cmd.Context())
+	if slices.ContainsFunc(limits, func(l api.Limit) bool { return l.Name == limit && l.Mode == "shadow" }) {
+		cmd.PrintErrln("cohort: warning: the limit is in shadow mode, so a block is only reported")
+	}
 }
 
 // isInUse reports whether a key has any state besides a grant or a manual block, which the same mistake can have created.

@@ -360,7 +360,7 @@ _warned = {}  # time of the last warning, by function and error kind
 
 
 def configure(*, data=None, app_socket=None, url=None, token=None, ssl_context=None, timeout=None):
-    """Select the node and the timeout for all later calls in this process.
+    """Select the node and the timeout for all later calls, replacing earlier settings.
 
     Give at most one of data, the data directory of a local node; app_socket,
     the path of its app socket; and url, a node's network API, with a token. url
