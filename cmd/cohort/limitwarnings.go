@@ -52,7 +52,7 @@ func warnIfShadow(cmd *cobra.Command, node *api.Client, limit string) {
 	}
 }
 
-// isInUse reports whether a key has any state besides a grant or a manual block, which the same mistake can have created.
+// isInUse reports whether a key has any state other than a grant or a manual block, which the same mistake can have created.
 func isInUse(state api.LimitKeyState) bool {
 	counted := slices.ContainsFunc(state.Rates, func(r api.LimitRateState) bool { return r.Used > 0 || r.Previous > 0 })
 	return counted || state.InFlight > 0 || state.Plan != "" || state.Override || state.Block == api.AutomaticBlock
