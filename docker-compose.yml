@@ -38,7 +38,8 @@ services:
   web:
     # Replace the image and the command. The nodes connect to port 8000.
     image: cohort-demo
-    command: ["run", "--http-socket", ":8000", "--route-run", "return:200"]
+    command: ["run", "/web.ini"]
+    volumes: ["./examples/compose/web.ini:/web.ini:ro"] # only the stand-in needs this
     restart: unless-stopped
     depends_on: [secret] # which builds cohort-demo
 

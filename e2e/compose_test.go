@@ -136,7 +136,8 @@ func TestComposeQuickStart(t *testing.T) {
 	}
 
 	data := t.TempDir()
-	if out := c.shell("command docker run --rm -v " + data + ":/data cohort-demo run --node one"); !strings.Contains(out, "`sudo chown -R 7400:") {
+	const run = "command docker run --rm -v $PWD/examples/compose/web.ini:/web.ini -v %s:/data cohort-demo run /web.ini"
+	if out := c.shell(fmt.Sprintf(run, data)); !strings.Contains(out, "`sudo chown -R 7400:") {
 		t.Errorf("a directory of root as the volume:\n%s", out)
 	}
 }
@@ -181,7 +182,7 @@ func (c *composeProject) replaceServices() {
 	image := c.project + "-own"
 	writeFile(c.t, filepath.Join(dir, "web"), ownWeb)
 	writeFile(c.t, filepath.Join(dir, "jobs"), "while :; do sleep 1; done")
-	writeFile(c.t, filepath.Join(dir, "Dockerfile"), "FROM debian:bookworm-slim\nCOPY --chown=nobody web jobs /\nUSER nobody")
+	writeFile(c.t, filepath.Join(dir, "Dockerfile"), "FROM debian:bookworm-slim\nCOPY web jobs /\nRUN chmod 644 /web /jobs\nUSER nobody")
 	c.docker("build", "-q", "-t", image, dir)
 	c.images = append(c.images, image)
 

@@ -94,7 +94,7 @@ func TestThreeHosts(t *testing.T) {
 		recipe = strings.NewReplacer("sudo ", "", "/etc/sysctl.d/", "./", "docker compose", "docker-compose").Replace(recipe)
 
 		h.sh(t, `openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=shop -keyout config/key.pem -out config/cert.pem; chmod 644 config/cert.pem`)
-		const listen = "docker run --rm --network host --cap-add NET_BIND_SERVICE cohort run --http-socket :443"
+		const listen = "docker run --rm --network host --cap-add NET_BIND_SERVICE my-web run /etc/cohort/cohort.ini --http-socket :443"
 		if out, err := h.run(listen); err == nil || !strings.Contains(out, "ip_unprivileged_port_start") {
 			t.Errorf("before the recipe: %v\n%s", err, out)
 		}
