@@ -260,20 +260,30 @@ func TestMovedCronJobDoesNotRepeatItsLastRun(t *testing.T) {
 		}
 		awaitRun := func() { time.Sleep(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute + 2*time.Second))) }
 
-		// The second move returns the job to a legion that has records of it.
-		for _, move := range [][2]string{{"blue", "green"}, {"green", "blue"}} {
-			awaitRun()
-			maintain(move[0], api.StopLegion)
+		job := all[0].cfg.Crons[0]
+		rollOut := func(legions ...string) {
 			for _, b := range all {
 				next := *b.cfg
-				next.Crons = slices.Clone(next.Crons)
-				next.Crons[0].Legion = move[1]
+				next.Crons = nil
+				for _, job.Legion = range legions {
+					next.Crons = append(next.Crons, job)
+				}
 				b.cfg = &next
 				b.upgrade(100 * time.Millisecond)
 				time.Sleep(3 * time.Second)
 			}
-			maintain(move[0], api.StartLegion)
 		}
+
+		// The first move removes the job from every node before it adds it.
+		awaitRun()
+		rollOut()
+		rollOut("green")
+
+		// The second one stops the legion instead, and returns the job to a legion that has records of it.
+		awaitRun()
+		maintain("green", api.StopLegion)
+		rollOut("blue")
+		maintain("green", api.StartLegion)
 		awaitRun()
 
 		e.mu.Lock()

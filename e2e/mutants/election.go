@@ -92,7 +92,7 @@ func electionMutants() []mutant {
 		},
 		{
 			"a cron job that has moved repeats its last run",
-			one("internal/jobs/cron/runner.go", "moved.After(since) {", "moved.IsZero() && false {"),
+			one("internal/jobs/cron/runner.go", "		j.added = now\n", ""),
 			nodeTest("TestMovedCronJobDoesNotRepeatItsLastRun"),
 		},
 		{

@@ -96,6 +96,7 @@ type jobState struct {
 	warnedFor  time.Time  // scheduled time for which a delay warning was logged
 	overlapped time.Time  // latest scheduled time that had to wait for the previous run
 	abandoned  time.Time  // since when a run without an outcome has had no owner
+	added      time.Time  // when this process found the job without a schedule; zero if it never has
 	active     []lord.Run // runs that this binary has claimed and not yet finished
 	RunCounts
 }
@@ -179,13 +180,11 @@ func (r *Runner) step(j *jobState, now time.Time) {
 		if at := j.Schedule.Latest(now.Add(-startWindow-j.Jitter), now, j.Zone); !at.IsZero() {
 			since = at.Add(-1) // this time is still due
 		}
-		if moved := r.lastRunElsewhere(j, now, false); moved.After(since) {
-			since = moved
-		}
+		j.added = now
 		r.setSchedule(j, epoch, since)
 	case r.finishAbandoned(j, state, now):
-	case isLord && r.lastRunElsewhere(j, now, true).After(last): // the job has returned to this legion
-		r.setSchedule(j, epoch, r.lastRunElsewhere(j, now, true))
+	case isLord && r.lastRunElsewhere(j, now).After(last): // the replica has the schedule, and so every earlier run
+		r.setSchedule(j, epoch, r.lastRunElsewhere(j, now))
 	default:
 		r.startIfDue(j, state, last, epoch, now)
 	}
@@ -198,19 +197,24 @@ func (r *Runner) setSchedule(j *jobState, epoch uint64, since time.Time) {
 	})
 }
 
-// lastRunElsewhere returns the latest scheduled time up to now for which another legion has started the job, or the zero
-// time. A job that has moved must not repeat that run. onlyStopped skips the legions that are not stopped, because those
-// may have an equal job of their own.
-func (r *Runner) lastRunElsewhere(j *jobState, now time.Time, onlyStopped bool) (last time.Time) {
+// lastRunElsewhere returns the latest scheduled time for which another legion has started the job, or the zero time. A job
+// that has moved must not repeat that run. A legion that is not stopped may have an equal job of its own, so only its runs
+// from before j was added count.
+func (r *Runner) lastRunElsewhere(j *jobState, now time.Time) (last time.Time) {
 	for _, legion := range r.deps.Leases.JobLegions() {
-		if legion == j.Legion || (onlyStopped && !r.deps.Leases.State(legion).Maintenance.Stopped) {
+		if legion == j.Legion {
 			continue
+		}
+
+		until := j.added
+		if r.deps.Leases.State(legion).Maintenance.Stopped {
+			until = now
 		}
 
 		former := j.Job
 		former.Legion = legion
 		for _, run := range r.deps.Leases.Job(legion, former.Key()).Runs {
-			if !run.Outcome.IsMissed() && run.Scheduled.After(last) && !run.Scheduled.After(now) {
+			if !run.Outcome.IsMissed() && run.Scheduled.After(last) && !run.Scheduled.After(until) {
 				last = run.Scheduled
 			}
 		}
