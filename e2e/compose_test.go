@@ -135,10 +135,11 @@ func TestComposeQuickStart(t *testing.T) {
 		t.Errorf("backup and restore:\n%s", out)
 	}
 
-	data := t.TempDir()
-	const run = "command docker run --rm -v $PWD/examples/compose/web.ini:/web.ini -v %s:/data cohort-demo run /web.ini"
-	if out := c.shell(fmt.Sprintf(run, data)); !strings.Contains(out, "`sudo chown -R 7400:") {
-		t.Errorf("a directory of root as the volume:\n%s", out)
+	const run = "chmod %s %s; command docker run --rm -v $PWD/examples/compose/web.ini:/web.ini -v %[2]s:/data cohort-demo run /web.ini"
+	for _, mode := range []string{"755", "700"} {
+		if out := c.shell(fmt.Sprintf(run, mode, t.TempDir())); !strings.Contains(out, "`sudo chown -R 7400:") {
+			t.Errorf("another user's directory with mode %s as the volume:\n%s", mode, out)
+		}
 	}
 }
 

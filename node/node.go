@@ -408,7 +408,7 @@ func (n *Node) open() (err error) {
 	if n.id == nil {
 		n.id, err = n.openIdentity()
 		if err != nil {
-			return err
+			return cluster.AdviseChown(n.cfg.Data, err)
 		}
 	}
 

@@ -84,21 +84,26 @@ func (c *cli) streamBackup(cmd *cobra.Command, stale bool) (manifest backup.Mani
 	}
 
 	received.Close()
-	if downloadErr := <-downloaded; downloadErr != nil && errors.Is(err, downloadErr) {
-		err = downloadErr // without the claim that the data is no backup
+	downloadErr := <-downloaded
+	for _, cause := range []error{counted.err, downloadErr} {
+		if cause != nil && errors.Is(err, cause) {
+			return manifest, 0, cause // without the claim that the data is no backup
+		}
 	}
 	return manifest, counted.n, err
 }
 
-// countingWriter counts the bytes that it has written to w.
+// countingWriter counts the bytes that it has written to w, and keeps the last error.
 type countingWriter struct {
-	w io.Writer
-	n int64
+	w   io.Writer
+	n   int64
+	err error
 }
 
 func (c *countingWriter) Write(p []byte) (int, error) {
 	n, err := c.w.Write(p)
 	c.n += int64(n)
+	c.err = err
 	return n, err
 }
 

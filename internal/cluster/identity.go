@@ -71,19 +71,19 @@ func OpenIdentity(dir string) (*Identity, error) {
 	}
 	i := &Identity{dir: dir, Random: random32()}
 	if err := i.open(); err != nil {
-		return nil, fmt.Errorf("data directory %s: %w%s", dir, err, ownerRemedy(dir, err))
+		return nil, fmt.Errorf("data directory %s: %w", dir, err)
 	}
 	return i, nil
 }
 
-// ownerRemedy returns advice to append to err if the reason is that dir belongs to another user, and otherwise "".
-func ownerRemedy(dir string, err error) string {
-	var stat unix.Stat_t
-	if !errors.Is(err, fs.ErrPermission) || unix.Stat(dir, &stat) != nil || int(stat.Uid) == os.Geteuid() {
-		return ""
+// AdviseChown adds the remedy to an error from opening the data directory dir, if the directory exists and permissions are
+// the reason. It returns any other error unchanged.
+func AdviseChown(dir string, err error) error {
+	if _, statErr := os.Stat(dir); statErr != nil || !errors.Is(err, fs.ErrPermission) {
+		return err
 	}
-	return fmt.Sprintf("; it belongs to user %d, so run `sudo chown -R %d:%d %s`; for a container, name the host's directory instead",
-		stat.Uid, os.Geteuid(), os.Getegid(), dir)
+	return fmt.Errorf("%w; give the directory to the node's user with `sudo chown -R %d:%d %s`, or for a container the host's directory",
+		err, os.Geteuid(), os.Getegid(), dir)
 }
 
 // CheckIdentityExists returns a *damage.Error if dir has no identity file although it contains the raft store at the

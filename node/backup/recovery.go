@@ -248,7 +248,7 @@ func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, 
 
 	id, err := cluster.OpenIdentity(dir)
 	if err != nil {
-		return result, err
+		return result, cluster.AdviseChown(dir, err)
 	}
 
 	done, err := markInProgress(dir, restoreCommand)
