@@ -32,7 +32,9 @@ install -m 644 packaging/generated/* "$stage"
 gzip -9n "$stage/cohort.1"
 install -m 644 LICENSE packaging/cohort.{service,tmpfiles} packaging/nfpm.yaml packaging/{pre,post}{install,remove}.sh "$stage"
 mkdir "$stage/doc" # messages and the pages refer to these files by their paths in the repository
-tar -cf - --exclude secret --exclude '*.go' ./*.md docs examples api/openapi.yaml | tar -xf - -C "$stage/doc"
+# The guide for examples/three-hosts puts secrets beside its configuration, so only that file is taken.
+tar -cf - --exclude examples/three-hosts/config --exclude '*.go' ./*.md docs examples api/openapi.yaml | tar -xf - -C "$stage/doc"
+install -D examples/three-hosts/config/cohort.ini -m 644 "$stage/doc/examples/three-hosts/config/cohort.ini"
 chmod -R u=rwX,go=rX "$stage/doc"
 find "$stage/doc" -type d -empty -delete
 find "$stage/doc" -exec touch -d "$modified" {} +
