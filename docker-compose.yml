@@ -1,8 +1,9 @@
 # A three-node cluster on one host. It proxies to the service "web" under a shared rate limit, and runs one of three
 # schedulers. Its lord (elected leader) also runs memcached. README.md has commands to try.
 #
-# To run your own programs, change the image and the command at the two places that are marked "Replace". Every node
-# reads examples/compose/cohort.ini. For production, see examples/three-hosts.
+# To run your own programs, change the image and the command at the two places that are marked "Replace", and run
+# "docker compose up -d --build". Every node reads examples/compose/cohort.ini.
+# For production, see examples/three-hosts.
 #
 # Nodes n1, n2 and n3 publish these ports. To change one, set a variable such as HTTP_N1.
 #

@@ -92,6 +92,8 @@ func (c *Client) replaceMember(ctx context.Context, node, action string, o Reloa
 }
 
 // RolloutInterval is how often a client that reloads one node after another calls [Client.AnnounceRollout].
+//
+// Unstable: see the package documentation.
 const RolloutInterval = 10 * time.Second
 
 // RolloutRequest is the argument of [Client.AnnounceRollout].
@@ -103,6 +105,8 @@ type RolloutRequest struct {
 }
 
 // Rollout is the result of [Client.AnnounceRollout].
+//
+// Unstable: see the package documentation.
 type Rollout struct {
 	Notices []Notice `json:"notices,omitempty"` // the options that differ between the nodes now
 	Busy    bool     `json:"busy,omitempty"`    // another rollout is in progress
