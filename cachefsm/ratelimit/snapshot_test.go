@@ -9,6 +9,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/op"
@@ -110,7 +111,10 @@ func goldenGroup(t testing.TB) *testGroup {
 	return g
 }
 
-func TestEncodingMatchesGoldenFile(t *testing.T) {
+// The test uses virtual time, because the op of Finish includes the time that has passed since the debit.
+func TestEncodingMatchesGoldenFile(t *testing.T) { synctest.Test(t, testEncodingMatchesGoldenFile) }
+
+func testEncodingMatchesGoldenFile(t *testing.T) {
 	g, r := goldenGroup(t), NewReplica()
 	var got bytes.Buffer
 	for i, o := range g.log {
