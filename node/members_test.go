@@ -118,6 +118,27 @@ func TestLeaveIsUndoneIfRemainingVoterDoesNotReplicate(t *testing.T) {
 	})
 }
 
+// Gossip still reports the killed process as alive, and not as leaving, when its successor has left.
+func TestNodeThatLeavesRightAfterACrashIsNotAddedAgain(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.expect = 5
+		all := w.startReady(5, withDisk)
+		isFollower := func(b *simMachine) bool { return b != w.leader("control") && b != w.leader("cache") && !b.isLord() }
+		i := slices.IndexFunc(all, isFollower)
+		b := all[i]
+		others := slices.Delete(slices.Clone(all), i, i+1)
+
+		b.kill()
+		b.start()
+		w.eventually(5*time.Second, "the node has left", func() bool { return b.tryLeave() == nil })
+
+		time.Sleep(10 * time.Second)
+		if got := w.voters(others...); got != 4 {
+			w.t.Errorf("%d voters, want 4; members: %s", got, others[0].memberRows())
+		}
+	})
+}
+
 func TestSimultaneousLeavesKeepOneVoter(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, defaultQuorum)

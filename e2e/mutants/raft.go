@@ -176,6 +176,11 @@ func raftMutants() []mutant {
 			nodeTest("TestLeaveIsUndoneIfRemainingVoterDoesNotReplicate"),
 		},
 		{
+			"a node that leaves right after a crash is added again",
+			one("internal/cluster/members.go", "if i.Meta.Leaving {", "if false {"),
+			nodeTest("TestNodeThatLeavesRightAfterACrashIsNotAddedAgain"),
+		},
+		{
 			"the default legion quorum stays high after nodes have left",
 			one("legion/run.go", "return min(l.cfg.Quorum, limit)", "return l.cfg.Quorum"),
 			nodeTest("TestLeaveShrinksToOneNodeWithoutOutage"),

@@ -85,8 +85,17 @@ func (v *memberView) markDead(name string) {
 	if i == nil || !i.Alive {
 		return
 	}
-	i.Alive = false
-	i.died = time.Now()
+
+	i.markDead()
+	if i.Meta.Leaving {
+		// The failure of an earlier incarnation may not have been detected yet. It would take the place of this one, and
+		// the raft leaders would add the node again.
+		for _, other := range v.seen {
+			if other.ID == i.ID && other.Incarnation < i.Incarnation && other.Alive {
+				other.markDead()
+			}
+		}
+	}
 	v.refresh()
 }
 
@@ -192,6 +201,11 @@ func isPreferredIncarnation(a, b Member) bool {
 		return a.Alive
 	}
 	return a.Incarnation > b.Incarnation
+}
+
+func (i *memberIncarnation) markDead() {
+	i.Alive = false
+	i.died = time.Now()
 }
 
 // established reports whether an incarnation lived long enough to count as a real start of its node. A rejected copy
