@@ -242,15 +242,24 @@ func checkAdminSocketPeer(t *testing.T, n *nodeProcess) {
 	}
 	defer data.Close()
 
-	const cannotConnect = 7 // exit code of curl
-	for uid, want := range map[uint32]string{0: "200", 54321: "000"} {
-		cmd := exec.Command(testenv.RequireProgram(t, "curl"), "-so", os.DevNull, "-w", "%{http_code}",
-			"--unix-socket", "/proc/self/fd/3/"+api.SocketName, "http://n/v1/status")
+	// curl may report a connection that the node closes at once as one that failed.
+	const client = `
+import socket, sys
+s = socket.socket(socket.AF_UNIX)
+s.connect(sys.argv[1])
+try:
+    s.sendall(b"GET /v1/status HTTP/1.1\r\nHost: n\r\n\r\n")
+    print(s.recv(12).decode(), end="")
+except (BrokenPipeError, ConnectionResetError):
+    pass
+`
+	for uid, want := range map[uint32]string{0: "HTTP/1.1 200", 54321: ""} {
+		cmd := exec.Command(testenv.RequireProgram(t, "/usr/bin/python3"), "-I", "-c", client, "/proc/self/fd/3/"+api.SocketName)
 		cmd.ExtraFiles = []*os.File{data}
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
-		got, err := cmd.Output()
-		if string(got) != want || cmd.ProcessState.ExitCode() == cannotConnect {
-			t.Errorf("user %d: status %q, %v; want a connection and status %s", uid, got, err, want)
+		got, err := cmd.CombinedOutput()
+		if string(got) != want || err != nil {
+			t.Errorf("user %d: output %q, error %v; want a connection and the response %q", uid, got, err, want)
 		}
 	}
 }
