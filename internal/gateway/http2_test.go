@@ -64,18 +64,25 @@ func (h *rawH2Conn) send(frames ...[]byte) {
 // ends first.
 func (h *rawH2Conn) next(kind byte) (stream uint32, payload []byte, ok bool) {
 	for {
-		var header [9]byte
-		if _, err := io.ReadFull(h, header[:]); err != nil {
-			return 0, nil, false
-		}
-		payload = make([]byte, int(header[0])<<16|int(header[1])<<8|int(header[2]))
-		if _, err := io.ReadFull(h, payload); err != nil {
-			return 0, nil, false
-		}
-		if header[3] == kind {
-			return binary.BigEndian.Uint32(header[5:]), payload, true
+		got, stream, payload, ok := h.readFrame()
+		if !ok || got == kind {
+			return stream, payload, ok
 		}
 	}
+}
+
+// readFrame returns the next frame. ok is false if the connection has ended.
+func (h *rawH2Conn) readFrame() (kind byte, stream uint32, payload []byte, ok bool) {
+	var header [9]byte
+	if _, err := io.ReadFull(h, header[:]); err != nil {
+		return 0, 0, nil, false
+	}
+
+	payload = make([]byte, int(header[0])<<16|int(header[1])<<8|int(header[2]))
+	if _, err := io.ReadFull(h, payload); err != nil {
+		return 0, 0, nil, false
+	}
+	return header[3], binary.BigEndian.Uint32(header[5:]), payload, true
 }
 
 // startTLS runs a gateway with one TLS listener until the test ends.
@@ -309,7 +316,7 @@ func TestHTTP2StreamsRunConcurrently(t *testing.T) {
 	}
 }
 
-// At shutdown, the gateway completes in-flight HTTP/2 requests and then sends GOAWAY.
+// At shutdown, the gateway completes in-flight HTTP/2 requests and sends GOAWAY, which may precede the last response.
 func TestHTTP2ShutdownFinishesStreamsAndSendsGoAway(t *testing.T) {
 	begun, finish := make(chan struct{}), make(chan struct{})
 	a := newTestCA(t)
@@ -325,11 +332,17 @@ func TestHTTP2ShutdownFinishesStreamsAndSendsGoAway(t *testing.T) {
 	<-begun
 	stop()
 	close(finish)
-	if stream, payload, ok := h.next(frameData); !ok || stream != 1 || string(payload) != "done" {
-		t.Errorf("stream %d: %q, %v, want the response", stream, payload, ok)
+
+	payloads := map[byte]string{} // by frame type
+	for kind, _, payload, ok := h.readFrame(); ok; kind, _, payload, ok = h.readFrame() {
+		payloads[kind] += string(payload)
 	}
-	if _, payload, ok := h.next(frameGoAway); !ok || binary.BigEndian.Uint32(payload[4:]) != 0 {
-		t.Errorf("GOAWAY %x, %v, want one without an error", payload, ok)
+
+	if got := payloads[frameData]; got != "done" {
+		t.Errorf("DATA %q, want the response", got)
+	}
+	if got := payloads[frameGoAway]; got != "\x00\x00\x00\x01\x00\x00\x00\x00" {
+		t.Errorf("GOAWAY %x, want one that accepts stream 1 and has no error", got)
 	}
 	if err := <-done; err != nil {
 		t.Errorf("Run = %v", err)
