@@ -110,7 +110,7 @@ func controlWorkload(l *randomLog) (StateMachine, func()) {
 			lord.Release(legion, s.Epoch, s.Incarnation, pick(l, lord.Planned, lord.Dead, lord.Failed)), lord.Expire(legion, s.Epoch, s.RenewIndex),
 			lord.AddRun(legion, node, s.Incarnation, time.Time{}, lord.Run{Scheduled: at, Until: at, Started: at, Epoch: s.Epoch, Outcome: lord.RunRunning}),
 			lord.FinishRun(legion, node, lord.Run{Scheduled: at, Until: at, Started: at, Epoch: s.Epoch, Outcome: lord.RunFailed}),
-			lord.SetSchedule(legion, node, s.Epoch, 1, at), lord.DisableJob(legion, node, at.Unix()%2 == 0, at),
+			lord.SetSchedule(legion, node, s.Epoch, 0, 1, at), lord.DisableJob(legion, node, at.Unix()%2 == 0, at),
 			lord.StartHoldDown(legion, s.Epoch, 1, true), lord.EndHoldDown(legion, node, s.Standing.HoldDowns[node]),
 			lord.Prefer(legion, s.Epoch, node), lord.ClearStanding(legion, node), lord.NewEra(l.index),
 		}

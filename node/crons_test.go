@@ -402,6 +402,23 @@ func (w *simCluster) stopReceiving(b *simMachine) {
 	}
 }
 
+// After an upgrade the lord's replica replays the log, and does not have the job's schedule at first.
+func TestUpgradeOfLordLeavesNoCronTimeWithoutOutcome(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		l := outcomeLog{w.withJobs("@every 1s x"), time.Second, map[int64]string{}}
+		all := w.startReady(3, withDisk)
+		time.Sleep(3 * time.Second)
+		first := time.Now().Truncate(l.apart)
+
+		all[2].upgrade(2 * time.Second)
+		last := time.Now().Truncate(l.apart)
+		time.Sleep(8 * time.Second)
+
+		l.collect(all[0])
+		l.check(first, last)
+	})
+}
+
 // The claim commits, but the lord never learns that. The next lord cannot tell whether the job started.
 func TestCronRunOfLordThatStopsReceivingHasOutcome(t *testing.T) {
 	runSim(t, func(w *simCluster) {

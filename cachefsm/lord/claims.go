@@ -79,6 +79,9 @@ type Job struct {
 	floor    time.Time // the latest evicted time; all earlier times count as recorded
 }
 
+// Since returns the time after which the job's schedule applies.
+func (j *Job) Since() time.Time { return j.since }
+
 // Last returns the scheduled time after which the next record must begin. It ignores the runs that a clock ahead of now
 // has claimed, until now reaches them.
 func (j *Job) Last(now time.Time) time.Time {
@@ -178,9 +181,10 @@ func FinishRun(legion, name string, run Run) []byte {
 }
 
 // SetSchedule encodes a command with which the lord of epoch declares that a job is due after since, on the identified
-// schedule. Earlier times need no record, so a new or edited job has missed nothing.
-func SetSchedule(legion, name string, epoch, schedule uint64, since time.Time) []byte {
-	return appendTimes(appendNumbers(jobCommand(kindSetSchedule, legion, name), epoch, schedule), since)
+// schedule. Earlier times need no record, so a new or edited job has missed nothing. The command is
+// refused unless index is the job's Index, because a replica that lags would take every job for a new one.
+func SetSchedule(legion, name string, epoch, index, schedule uint64, since time.Time) []byte {
+	return appendTimes(appendNumbers(jobCommand(kindSetSchedule, legion, name), epoch, index, schedule), since)
 }
 
 // DisableJob encodes a command that disables or enables a job. legion is empty for a job that runs on every node.
@@ -249,9 +253,10 @@ func (sm *StateMachine) applyJob(kind byte, index uint64, d *decoder) op.Result 
 		}
 	case kindSetSchedule:
 		epoch := d.Uvarint()
+		isCurrent := d.Uvarint() == j.Index
 		j.Schedule = d.Uvarint()
 		j.since = d.time()
-		if s.Phase != Held || s.Epoch != epoch || j.since.IsZero() {
+		if s.Phase != Held || s.Epoch != epoch || !isCurrent || j.since.IsZero() {
 			code = op.Refused
 		}
 	case kindDisableJob:

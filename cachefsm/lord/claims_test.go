@@ -174,7 +174,7 @@ func TestJobsAreBounded(t *testing.T) {
 	fsm := newHeldFSM()
 	fsm.Apply(3, 0, DisableJob("", "off", true, minute(1)))
 	for i := range uint64(maxJobs + 10) {
-		if r := fsm.Apply(i+4, 0, SetSchedule("blue", fmt.Sprint("job", i), 1, 1, minute(5))); r.Code != op.OK {
+		if r := fsm.Apply(i+4, 0, SetSchedule("blue", fmt.Sprint("job", i), 1, 0, 1, minute(5))); r.Code != op.OK {
 			t.Fatalf("job %d: %v", i, r.Code)
 		}
 	}

@@ -391,7 +391,7 @@ func FuzzApply(f *testing.F) {
 	for _, cmd := range [][]byte{
 		Grant("blue", "a", incarnation1, 0, Defaults()), Renew("a", incarnation1, Renewal{"blue", 1, 1}), Handover("blue", 1, "b"),
 		Revoke("blue", 1), WithCause(Release("blue", 1, incarnation1, Dead), "restart"), Expire("blue", 1, 1), NewEra(9), Query("blue"),
-		claimAfter(0, 1), finishAt(1, RunFailed), SetSchedule("blue", "j", 1, 1, minute(1)), DisableJob("", "j", true, minute(1)), Preempt("blue", 1, "b"),
+		claimAfter(0, 1), finishAt(1, RunFailed), SetSchedule("blue", "j", 1, 0, 1, minute(1)), DisableJob("", "j", true, minute(1)), Preempt("blue", 1, "b"),
 		StartHoldDown("blue", 1, 1, true), EndHoldDown("blue", "a", HoldDown{Count: 1, Epoch: 1}), Prefer("blue", 1, "b"), ClearStanding("blue", ""),
 		setWaiter("b", 2, WaiterReady), grantTo("a", 1), renewLock("a", 1, 2), DropWaiters("a"), QueryLocks(),
 	} {

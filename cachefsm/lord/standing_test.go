@@ -75,7 +75,7 @@ func TestStandingAndSnapshotFormatsMatchGolden(t *testing.T) {
 		{EndHoldDown("blue", "a", HoldDown{Count: 2, Epoch: 1}), "010b04626c756501610102"},
 		{StartHoldDown("blue", 1, 2, true), "010a04626c7565010201"},
 		{Prefer("blue", 1, "b"), "010c04626c7565010162"},
-		{SetSchedule("blue", "backup", 1, 9, minute(1)), "012604626c7565066261636b7570010980b09dc2df01"},
+		{SetSchedule("blue", "backup", 1, 0, 9, minute(1)), "012604626c7565066261636b757001000980b09dc2df01"},
 		{claimAfter(1, 2), "012404626c7565066261636b7570858080801080b09dc2df0180e0ba84bf0380e0ba84bf0380e0ba84bf03010001610772756e6e696e67000000"},
 		{finishAt(2, RunFailed), "012504626c7565066261636b757080e0ba84bf0380e0ba84bf0380e0ba84bf0301000161066661696c6564000000"},
 		{DisableJob("blue", "j", true, minute(1)), "012704626c7565016a0180b09dc2df01"},

@@ -92,7 +92,7 @@ func electionMutants() []mutant {
 		},
 		{
 			"a cron job that has moved repeats its last run",
-			one("internal/jobs/cron/runner.go", "		j.added = now\n", ""),
+			one("internal/jobs/cron/runner.go", "until := state.Since().Add(1)", "until := state.Since()"),
 			nodeTest("TestMovedCronJobDoesNotRepeatItsLastRun"),
 		},
 		{

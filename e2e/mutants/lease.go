@@ -187,6 +187,11 @@ func leaseFSMMutants() []mutant {
 			lordTest("TestClaimRunSucceedsOncePerTime"),
 		},
 		{
+			"R12: a replica that lags starts the schedule of a job again",
+			one("cachefsm/lord/claims.go", "isCurrent := d.Uvarint() == j.Index", "isCurrent := d.Uvarint() <= j.Index"),
+			nodeTest("TestUpgradeOfLordLeavesNoCronTimeWithoutOutcome"),
+		},
+		{
 			"R12: a preemption commits after a job has started",
 			one(leaseFSMFile, "sm.JobsRunning(sm.get(peek.text()).Epoch) {", "peek.invalid {"),
 			lordTest("TestClaimRunSucceedsOncePerTime"),

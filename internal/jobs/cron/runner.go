@@ -96,7 +96,6 @@ type jobState struct {
 	warnedFor  time.Time  // scheduled time for which a delay warning was logged
 	overlapped time.Time  // latest scheduled time that had to wait for the previous run
 	abandoned  time.Time  // since when a run without an outcome has had no owner
-	added      time.Time  // when this process found the job without a schedule; zero if it never has
 	active     []lord.Run // runs that this binary has claimed and not yet finished
 	RunCounts
 }
@@ -180,33 +179,33 @@ func (r *Runner) step(j *jobState, now time.Time) {
 		if at := j.Schedule.Latest(now.Add(-startWindow-j.Jitter), now, j.Zone); !at.IsZero() {
 			since = at.Add(-1) // this time is still due
 		}
-		j.added = now
-		r.setSchedule(j, epoch, since)
+		r.setSchedule(j, state, epoch, since)
 	case r.finishAbandoned(j, state, now):
-	case isLord && r.lastRunElsewhere(j, now).After(last): // the replica has the schedule, and so every earlier run
-		r.setSchedule(j, epoch, r.lastRunElsewhere(j, now))
+	case isLord && r.lastRunElsewhere(j, state, now).After(last): // the replica has the schedule, and so every earlier run
+		r.setSchedule(j, state, epoch, r.lastRunElsewhere(j, state, now))
 	default:
 		r.startIfDue(j, state, last, epoch, now)
 	}
 }
 
-// setSchedule records that the job's schedule applies after the time since. The caller holds r.mu.
-func (r *Runner) setSchedule(j *jobState, epoch uint64, since time.Time) {
+// setSchedule records that the job's schedule applies after the time since, unless state is out of date. The caller
+// holds r.mu.
+func (r *Runner) setSchedule(j *jobState, state lord.Job, epoch uint64, since time.Time) {
 	r.write(j, func(ctx context.Context) error {
-		return r.commit(ctx, j, lord.SetSchedule(j.Legion, j.Key(), epoch, j.scheduleID(), since))
+		return r.commit(ctx, j, lord.SetSchedule(j.Legion, j.Key(), epoch, state.Index, j.scheduleID(), since))
 	})
 }
 
 // lastRunElsewhere returns the latest scheduled time for which another legion has started the job, or the zero time. A job
 // that has moved must not repeat that run. A legion that is not stopped may have an equal job of its own, so only its runs
-// from before j was added count.
-func (r *Runner) lastRunElsewhere(j *jobState, now time.Time) (last time.Time) {
+// up to the time that was due when j was added count.
+func (r *Runner) lastRunElsewhere(j *jobState, state lord.Job, now time.Time) (last time.Time) {
 	for _, legion := range r.deps.Leases.JobLegions() {
 		if legion == j.Legion {
 			continue
 		}
 
-		until := j.added
+		until := state.Since().Add(1)
 		if r.deps.Leases.State(legion).Maintenance.Stopped {
 			until = now
 		}
