@@ -72,7 +72,7 @@ func electionMutants() []mutant {
 		},
 		{
 			"an unhealthy lord hands over to an unhealthy member",
-			one(grantFile, "case !follows, !better:", "case !follows:"),
+			one(grantFile, "case !follows, !better:", "case !follows, !better && false:"),
 			legionTest("TestDaemonFailingEverywhereLeavesNoVacancy"),
 		},
 		{
