@@ -69,7 +69,19 @@ func TestUpgradeDoesNotWaitForUnreachableNode(t *testing.T) {
 		w.net.Isolate(all[0].name)
 		time.Sleep(5 * time.Second)
 		for range 3 {
+			// Only a leader dials the unreachable node.
+			for name, g := range raftGroups(all[1].running()) {
+				if w.leader(name) == all[1] {
+					w.wantNoError(g.TransferTo(w.t.Context(), all[2].id, "test"))
+				}
+			}
+			time.Sleep(200 * time.Millisecond)
+
+			start := time.Now()
 			all[2].upgrade(300 * time.Millisecond)
+			if took := time.Since(start); took > 800*time.Millisecond { // a dial times out after 1 s
+				w.t.Errorf("the upgrade took %v with a gap of 300ms", took)
+			}
 			w.eventually(2*time.Second, "the lord keeps its epoch", func() bool { return all[2].isLord() && all[2].epoch() == epoch })
 			w.wantStableLord(5*time.Second, all[2])
 		}

@@ -14,11 +14,12 @@ const streamBacklog = 64
 // StreamLayer listens for and dials connections of one kind. Nodes are addressed by ID, and each dial looks up the
 // current address in the member list, so no address is ever stored.
 type StreamLayer struct {
-	c     *Cluster
-	kind  byte
-	queue chan net.Conn
-	done  chan struct{}
-	once  sync.Once
+	c      *Cluster
+	kind   byte
+	queue  chan net.Conn
+	ctx    context.Context // ends with Close or the cluster's shutdown
+	cancel context.CancelFunc
+	once   sync.Once
 }
 
 // Streams returns a StreamLayer for a connection kind, a byte that both sides agree on. It panics for the reserved
@@ -28,7 +29,9 @@ func (c *Cluster) Streams(kind byte) *StreamLayer {
 	if kind == kindMemberlist || kind == kindFrames {
 		panic(fmt.Sprintf("cluster: stream kind %q is reserved", kind))
 	}
-	s := &StreamLayer{c: c, kind: kind, queue: make(chan net.Conn, streamBacklog), done: make(chan struct{})}
+	s := &StreamLayer{c: c, kind: kind, queue: make(chan net.Conn, streamBacklog)}
+	s.ctx, s.cancel = context.WithCancel(c.ctx)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.streams[kind] = s
@@ -38,7 +41,7 @@ func (c *Cluster) Streams(kind byte) *StreamLayer {
 // enqueue queues an incoming connection for Accept.
 func (s *StreamLayer) enqueue(p *peerConn) {
 	select {
-	case <-s.done:
+	case <-s.ctx.Done():
 	default:
 		select {
 		case s.queue <- p:
@@ -54,16 +57,16 @@ func (s *StreamLayer) Accept() (net.Conn, error) {
 	select {
 	case conn := <-s.queue:
 		return conn, nil
-	case <-s.done:
-	case <-s.c.ctx.Done():
+	case <-s.ctx.Done():
 	}
 	return nil, net.ErrClosed
 }
 
-// Close stops accepting connections. The port and the connections already accepted stay open.
+// Close stops accepting connections, and cancels the dials in progress, which raft waits for when it shuts down. The port
+// and the established connections stay open.
 func (s *StreamLayer) Close() error {
 	s.once.Do(func() {
-		close(s.done)
+		s.cancel()
 		s.c.mu.Lock()
 		if s.c.streams[s.kind] == s {
 			delete(s.c.streams, s.kind)
@@ -92,7 +95,7 @@ func (s *StreamLayer) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	if !ok || !s.c.admitted.Load() {
 		return nil, fmt.Errorf("dial node %s: %w", id, ErrNoMember)
 	}
-	ctx, cancel := context.WithTimeout(s.c.ctx, timeout)
+	ctx, cancel := context.WithTimeout(s.ctx, timeout)
 	defer cancel()
 	conn, err := s.c.dialer.dial(ctx, addr, s.kind, id)
 	if err != nil {
