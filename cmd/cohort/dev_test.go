@@ -359,8 +359,8 @@ func TestDevReportsNodeStartupFailure(t *testing.T) {
 			`node n\d failed to start: exit status 1: cohort: address in use`, 1,
 		},
 		"exits with code 0": {`exit 0`, `node n\d failed to start: exit status 0`, 1},
-		"configuration error later": {
-			`test -e "$7.was" && { echo "disk moved" >&2; exit 2; }; : >"$7.was"; echo 'time=x level=INFO msg="node ready"' >&2; exit 1`,
+		"configuration error later": { // $4 is the name of the node
+			`test -e "$0.$4" && { echo "disk moved" >&2; exit 2; }; : >"$0.$4"; echo 'time=x level=INFO msg="node ready"' >&2; exit 1`,
 			`node n\d failed to start: exit status 2: disk moved`, 2,
 		},
 	} {
