@@ -27,6 +27,7 @@ type View struct {
 	UnlordFailures map[string]lord.UnlordResult // by node ID, until a retry succeeds or an operator clears them
 	Blocked        bool                         // Lord has stopped, but keeps the lease because of its entry in UnlordFailures
 	Stopping       bool                         // this node's daemons or unlord hooks of an epoch that is ending are still running
+	Ended          bool                         // this node is Lord only in name: it is done with Epoch, whose lease still stands
 
 	suspendedFor           map[string]time.Duration // by node ID
 	lastFailure            string                   // see lord.State
@@ -54,7 +55,8 @@ func (v *View) ValidFor(now clock.Reading) time.Duration { return max(v.lease.Va
 func (v *View) equivalent(o *View) bool {
 	return v.Best == o.Best && v.Votes == o.Votes && v.Quorum == o.Quorum && v.Phase == o.Phase && v.Lord == o.Lord && v.Epoch == o.Epoch &&
 		v.Scroll == o.Scroll && v.successor == o.successor && v.handoffBlocker == o.handoffBlocker && (v.lease == nil) == (o.lease == nil) &&
-		v.Blocked == o.Blocked && v.Gate.equivalent(o.Gate) && slices.EqualFunc(v.Members, o.Members, func(a, b Member) bool {
+		v.Blocked == o.Blocked && v.Ended == o.Ended &&
+		v.Gate.equivalent(o.Gate) && slices.EqualFunc(v.Members, o.Members, func(a, b Member) bool {
 		a.LastSeen = clock.Reading{}
 		b.LastSeen = clock.Reading{}
 		return a == b
@@ -74,6 +76,7 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 	}
 	if s.Phase != lord.Vacant && s.Phase != lord.Offered {
 		v.Lord = s.Holder
+		v.Ended = s.Holder == l.deps.ID && l.run.holder.HasEnded(s.Epoch)
 		if m, ok := findMember(members, s.Holder); ok {
 			v.Scroll = m.Scroll
 		}

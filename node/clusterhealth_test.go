@@ -193,3 +193,27 @@ func TestClusterHealthNamesVoterWithStalledDisk(t *testing.T) {
 		})
 	}
 }
+
+// The new binary does not release the lease that its predecessor lost, so the lease names it until it expires.
+func TestLeaseThatItsHolderHasLostIsNotReportedAsLord(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk)
+		all[0].kill()
+		all[1].kill()
+		time.Sleep(10 * time.Second)
+		all[2].upgrade(100 * time.Millisecond)
+
+		all[0].start()
+		all[1].start()
+		w.eventually(10*time.Second, "the control group has a leader", func() bool { return w.leader("control") != nil })
+		time.Sleep(3 * time.Second)
+		if len(w.lords()) > 0 {
+			w.t.Fatal("the lease has already been replaced")
+		}
+
+		if l := all[2].running().clusterHealth.Current().Legions; len(l) != 1 || l[0].Lord != "" {
+			w.t.Errorf("legions %+v, want one without a lord", l)
+		}
+		w.wantLord(10*time.Second, all[2])
+	})
+}

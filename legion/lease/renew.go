@@ -52,6 +52,9 @@ func (h *Holder) Snapshot() *Snapshot {
 	return &Snapshot{h.epoch, h.leaseStart, h.timing}
 }
 
+// HasEnded reports whether the holder is done with epoch, so that it will not be lord in it again.
+func (h *Holder) HasEnded(epoch uint64) bool { return epoch <= h.endedEpoch }
+
 // renew requests a lease renewal if one is due: once per renewal interval, with retries until one is confirmed. Each
 // attempt has its own sequence number and send time.
 func (h *Holder) renew(now clock.Reading, out []Action) []Action {

@@ -99,10 +99,11 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 	out.Epoch = v.Epoch
 	out.Quorum = v.Quorum
 
+	ended := slices.ContainsFunc(views, func(other legionView) bool { return other.Ended && other.Epoch == v.Epoch })
 	switch lord := a.node(v.Lord); {
 	case v.ExternalLord != "":
 		out.Lord = v.ExternalLord
-	case out.Stopped && (v.Lord == "" || !lord.Alive):
+	case out.Stopped && (v.Lord == "" || !lord.Alive || ended):
 	case v.Lord == "" && (v.Suspended || v.Blocked):
 		a.add(v.from, host.Problem{
 			Kind: NoLord, Node: a.self.Name, Subject: name, Cause: fmt.Sprintf("legion %s has no lord: %s", name, v.Reason),
@@ -115,6 +116,8 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 		a.addNoLord(v.from, name, v.Reason, len(up) < v.Quorum || slices.ContainsFunc(up, func(m LegionMember) bool { return !m.Ineligible }))
 	case !lord.Alive:
 		a.addNoLord(v.from, name, fmt.Sprintf("its lord %s is down, and the lease has not expired yet", lord.Name), true)
+	case ended:
+		a.addNoLord(v.from, name, fmt.Sprintf("%s is no longer lord, and its lease has not expired yet", lord.Name), false)
 	default:
 		out.Lord = lord.Name
 		for _, d := range lord.reportWithin(silentAfter).Daemons {

@@ -38,6 +38,7 @@ func LegionReport(name string, v *legion.View, lord string, epoch uint64) Legion
 		Lord:      lord,
 		Epoch:     epoch,
 		Quorum:    v.Quorum,
+		Ended:     v.Ended && v.Epoch == epoch,
 		Suspended: v.NextAttempt() > 0,
 		Blocked:   v.Blocked,
 		Unhealthy: v.Unhealthy(),
