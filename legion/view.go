@@ -27,7 +27,7 @@ type View struct {
 	UnlordFailures map[string]lord.UnlordResult // by node ID, until a retry succeeds or an operator clears them
 	Blocked        bool                         // Lord has stopped, but keeps the lease because of its entry in UnlordFailures
 	Stopping       bool                         // this node's daemons or unlord hooks of an epoch that is ending are still running
-	Ended          bool                         // this node is Lord only in name: it is done with Epoch, whose lease still stands
+	Ended          bool                         // this node still holds the lease of Epoch, but has stopped being lord
 
 	suspendedFor           map[string]time.Duration // by node ID
 	lastFailure            string                   // see lord.State

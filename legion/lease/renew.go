@@ -52,7 +52,7 @@ func (h *Holder) Snapshot() *Snapshot {
 	return &Snapshot{h.epoch, h.leaseStart, h.timing}
 }
 
-// HasEnded reports whether the holder is done with epoch, so that it will not be lord in it again.
+// HasEnded reports whether epoch has ended for this holder, which then cannot be lord in it again.
 func (h *Holder) HasEnded(epoch uint64) bool { return epoch <= h.endedEpoch }
 
 // renew requests a lease renewal if one is due: once per renewal interval, with retries until one is confirmed. Each

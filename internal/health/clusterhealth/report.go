@@ -70,7 +70,7 @@ type Legion struct {
 	Reason       string         `json:"reason,omitempty"`    // why there is no lord
 	Blocked      bool           `json:"blocked,omitempty"`   // the last lord keeps the lease because an unlord hook fails
 	Suspended    bool           `json:"suspended,omitempty"` // every candidate is suspended after a failed lord hook
-	Ended        bool           `json:"ended,omitempty"`     // the reporting node holds the lease, but is done with its epoch
+	Ended        bool           `json:"ended,omitempty"`     // the reporting node still holds the lease, but has stopped being lord
 	Unhealthy    string         `json:"unhealthy,omitempty"` // why the lord's service is unhealthy
 	Notice       string         `json:"notice,omitempty"`    // names a command in this member's configuration that the lease does not cover
 	Members      []LegionMember `json:"members"`             // those that take part in elections now
