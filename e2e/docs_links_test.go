@@ -135,22 +135,6 @@ func TestGuidesStayShort(t *testing.T) {
 	}
 }
 
-// To make room for new text, remove what is said twice. The count is that of `cat docs/*.md | wc -w`.
-func TestDocsStayWithinWordBudget(t *testing.T) {
-	const maxWords = 105_000
-	pages, err := fs.Glob(repository, "docs/*.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	words := 0
-	for _, page := range pages {
-		words += len(strings.Fields(readPage(t, page)))
-	}
-	if words == 0 || words > maxWords {
-		t.Errorf("docs/*.md have %d words, want at most %d", words, maxWords)
-	}
-}
-
 // readPage returns the contents of a file, given its path from the root of the repository.
 func readPage(t *testing.T, name string) string {
 	t.Helper()

@@ -54,6 +54,7 @@ var thirdPartyOwners = map[string]string{
 	"github.com/andybalholm/brotli":   "internal/gateway",
 	"github.com/klauspost/compress":   "internal/gateway",
 	"github.com/pires/go-proxyproto":  "internal/gateway",
+	"github.com/KimMachineGun/":       "internal/sys",
 	"github.com/fsnotify/fsnotify":    "internal/jobs",
 	"github.com/ncruces/go-strftime":  "internal/telemetry",
 	"github.com/prometheus":           "internal/telemetry",

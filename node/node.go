@@ -270,6 +270,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	gatewayCfg.CGI.Protected = n.protected
 	n.acme = acme.New(cfg.ACME, n.log.With("component", "acme"))
 	gatewayCfg.ACME = n.acme
+	gatewayCfg.Memory = connlimit.MemoryLimit()
 	gatewayCfg.MaxDescriptors = n.descriptors.gateway
 	gatewayCfg.MaxIdleUpstreamConns = n.descriptors.idleUpstreams
 

@@ -11,8 +11,9 @@ import (
 	"net/textproto"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/copybuf"
 )
 
 // responseState is the response being built. The headers are not sent until the first body byte has passed through all
@@ -310,13 +311,12 @@ func (r *Request) ReadFrom(src io.Reader) (int64, error) {
 
 // copyBody is io.Copy with a pooled buffer. It hides r's ReadFrom method to avoid infinite recursion.
 func copyBody(r *Request, src io.Reader) (int64, error) {
-	buf := copyBuffers.Get().(*[]byte)
-	defer copyBuffers.Put(buf)
+	pool := copybuf.For(r.HTTP.ProtoMajor)
+	buf := pool.Get()
+	defer pool.Put(buf)
+
 	return io.CopyBuffer(struct{ io.Writer }{r}, struct{ io.Reader }{src}, *buf)
 }
-
-// copyBuffers pools the buffers used to copy response bodies.
-var copyBuffers = sync.Pool{New: func() any { b := make([]byte, 32<<10); return &b }}
 
 // beginBody runs the response rules and reports whether the body should be written rather than discarded.
 func (r *Request) beginBody() bool {

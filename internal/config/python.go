@@ -264,6 +264,7 @@ func (p *pythonParser) finish(d *daemonParser) {
 	a.Socket = socket
 	a.Dir = filepath.Join(filepath.Dir(socket), "python")
 	a.Mercy = cmp.Or(a.Mercy, c.Gateway.StopGrace, wsgi.DefaultMercy)
+	a.SocketTimeout = cmp.Or(c.Gateway.SocketTimeout, gateway.DefaultSocketTimeout)
 	for _, s := range c.Options {
 		if s.Name == "cache2" {
 			a.Caches = append(a.Caches, s.Value)

@@ -16,6 +16,9 @@ import (
 // DefaultStopGrace is the default of Config.StopGrace.
 const DefaultStopGrace = 10 * time.Second
 
+// DefaultSocketTimeout is the default of Config.SocketTimeout.
+const DefaultSocketTimeout = 60 * time.Second
+
 // Config is the gateway configuration. A duration or size of zero selects the default.
 type Config struct {
 	Listen            []ListenerConfig
@@ -29,8 +32,9 @@ type Config struct {
 	SocketTimeout     time.Duration // max time for one body read from or write to a client; default 60 s
 	ProxyProtocol     bool          // require a PROXY protocol header on HTTP and HTTPS listeners
 
-	MaxDescriptors       int // file descriptors for client connections and their requests; 0 means no limit
-	MaxIdleUpstreamConns int // pooled connections to all upstreams together; 0 means no limit
+	Memory               int64 // the memory limit of the node in bytes, from which budgets are derived; default 1 GiB
+	MaxDescriptors       int   // file descriptors for client connections and their requests; 0 means no limit
+	MaxIdleUpstreamConns int   // pooled connections to all upstreams together; 0 means no limit
 
 	ACMENames   []string // the names for which ACME provides certificates
 	ACME        ACME     // required by Gateway.Run if there are ACMENames
@@ -161,11 +165,12 @@ func (c Config) uwsgiAddr() string {
 }
 
 func (c Config) withDefaults() Config {
+	c.Memory = cmp.Or(c.Memory, 1<<30)
 	c.HeaderTimeout = cmp.Or(c.HeaderTimeout, 10*time.Second)
 	c.IdleTimeout = cmp.Or(c.IdleTimeout, 60*time.Second)
 	c.StopGrace = cmp.Or(c.StopGrace, DefaultStopGrace)
 	c.MaxHeaderBytes = cmp.Or(c.MaxHeaderBytes, 64<<10)
-	c.SocketTimeout = cmp.Or(c.SocketTimeout, 60*time.Second)
+	c.SocketTimeout = cmp.Or(c.SocketTimeout, DefaultSocketTimeout)
 	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, 5*time.Second)
 	c.UpstreamTimeout = cmp.Or(c.UpstreamTimeout, 60*time.Second)
 	c.CGI.Timeout = cmp.Or(c.CGI.Timeout, 60*time.Second)

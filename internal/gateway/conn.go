@@ -169,7 +169,7 @@ func (c *clientConn) linger() {
 
 // handshake performs the TLS handshake. It is called from Read, so the read deadline set by net/http applies.
 func (c *clientConn) handshake() error {
-	c.Conn.SetWriteDeadline(time.Now().Add(handshakeWriteTimeout))
+	c.Conn.SetWriteDeadline(time.Now().Add(max(c.timeout, handshakeWriteTimeout))) // includes the wait for the ClientHello
 	err := c.tlsConn.Handshake()
 	if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil && isPrintableASCII(plain.RecordHeader[:]) {
 		io.WriteString(plain.Conn, badRequestHeader+"This address accepts only HTTPS requests\n")
@@ -266,7 +266,7 @@ func (c *clientConn) SetWriteDeadline(t time.Time) error {
 	return c.Conn.SetWriteDeadline(t)
 }
 
-// handshakeWriteTimeout limits writes that happen before the first request, such as the TLS handshake.
+// handshakeWriteTimeout is the least timeout for writes that happen before the first request, such as the TLS handshake.
 const handshakeWriteTimeout = 5 * time.Second
 
 // Write sends response bytes to the client. It replaces the reason phrase if one was set, and turns the 431 response of

@@ -137,10 +137,10 @@ func TestExpectContinueGetsErrorResponseImmediately(t *testing.T) {
 // A client that uploads a large body before reading still receives the error response that was sent early.
 func TestRejectedUploadStillReceivesResponse(t *testing.T) {
 	cfg := loopbackConfig()
-	cfg.LimitPost = 64 << 20
+	cfg.LimitPost = 80 << 20
 	site, _ := newSite(t, cfg, "route = ^/early http:"+earlyResponseUpstream(t), "route-run = return:401")
 	_, addr := start(t, cfg, site)
-	for request, want := range map[string]string{"/rule 33554432": "401 ", "/early 33554432": "403 ", "/limit 99999999": "413 "} {
+	for request, want := range map[string]string{"/rule 33554432": "401 ", "/early 70000000": "403 ", "/limit 99999999": "413 "} {
 		path, length, _ := strings.Cut(request, " ")
 		c, err := net.Dial("tcp", addr)
 		must(t, err)

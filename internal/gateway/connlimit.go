@@ -1,10 +1,22 @@
 package gateway
 
-import "net/http"
+import (
+	"net/http"
+
+	"github.com/cohortd/cohort/internal/gateway/spool"
+)
 
 // requestDescriptors is the number of file descriptors that a request may need besides its connection: one for the
-// upstream or the file, and one for a buffered body. Each HTTP/2 stream counts.
+// upstream or the file, and one for a buffered response. Each HTTP/2 stream counts.
 const requestDescriptors = 2
+
+// descriptorsFor returns the number of file descriptors to reserve for r. A body that may be spooled needs one of its own.
+func descriptorsFor(r *http.Request) int {
+	if r.ContentLength < 0 || r.ContentLength > spool.MaxInMemory {
+		return requestDescriptors + 1
+	}
+	return requestDescriptors
+}
 
 // uncountedLines is the number of header lines that max-vars does not count: the request line, Host, Transfer-Encoding and Trailer.
 const uncountedLines = 4
@@ -24,7 +36,11 @@ func (g *Gateway) updateSlot(c *clientConn, state http.ConnState) {
 			socket = t.Conn // its Close writes the end of the response
 		}
 
-		c.memory = g.memory.Open(socket)
+		c.memory = g.memory.Open(socket, c.socket.RemoteAddr())
+		if proxied, ok := socket.(*proxyProtoConn); ok {
+			proxied.memory = c.memory
+		}
+
 		c.maxHeaderBytes = g.cfg.MaxHeaderBytes
 		c.http1.MaxLines = g.cfg.MaxVars + uncountedLines
 		c.prefaceLeft = http2Preface

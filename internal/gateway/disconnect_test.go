@@ -110,7 +110,11 @@ func overHTTP2(length, body string, end bool, leave func(*http2.Framer)) func(*t
 	}
 }
 
-const wholeBody, partialBody = "Content-Length: 2\r\n\r\nab", "Content-Length: 100000\r\n\r\nab"
+const (
+	streamedLength = "100000000" // too large to be prefetched, so the upstream receives the request before its body is complete
+	wholeBody      = "Content-Length: 2\r\n\r\nab"
+	partialBody    = "Content-Length: " + streamedLength + "\r\n\r\nab"
+)
 
 func resetStream(f *http2.Framer) { f.WriteRSTStream(1, http2.ErrCodeCancel) }
 
@@ -120,8 +124,8 @@ var departures = []departure{
 	{"half-close", true, overHTTP1(wholeBody, func(c *net.TCPConn) { c.CloseWrite() })},
 	{"RST_STREAM", true, overHTTP2("2", "ab", true, resetStream)},
 	{"aborted upload", false, overHTTP1(partialBody, func(c *net.TCPConn) { c.Close() })},
-	{"RST_STREAM during upload", false, overHTTP2("100000", "ab", false, resetStream)},
-	{"short HTTP/2 upload", false, overHTTP2("100000", "ab", false, func(f *http2.Framer) { f.WriteData(1, true, nil) })},
+	{"RST_STREAM during upload", false, overHTTP2(streamedLength, "ab", false, resetStream)},
+	{"short HTTP/2 upload", false, overHTTP2(streamedLength, "ab", false, func(f *http2.Framer) { f.WriteData(1, true, nil) })},
 }
 
 // rawUpstream starts an upstream that calls serve when the first byte of a request has arrived.

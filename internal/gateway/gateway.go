@@ -62,7 +62,7 @@ type Gateway struct {
 // New returns a Gateway that passes requests to handler. It does not bind any address until Run is called.
 func New(cfg Config, handler http.Handler, log *slog.Logger) *Gateway {
 	budget := connlimit.NewBudget(cmp.Or(cfg.MaxDescriptors, math.MaxInt), log)
-	memory := connlimit.NewMemoryBudget(memoryCapacity, memoryAllowance, log)
+	memory := connlimit.NewMemoryBudget(memoryCapacity(cfg.Memory), memoryAllowance, log)
 	return &Gateway{
 		cfg:      cfg.withDefaults(),
 		handler:  handler,
@@ -203,7 +203,8 @@ func (g *Gateway) newServer(requests context.Context, secure bool) *http.Server 
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams:          maxConcurrentStreams,
 			MaxReadFrameSize:              http2MaxFrameSize,
-			MaxReceiveBufferPerConnection: http2Window,
+			MaxReceiveBufferPerStream:     http2StreamWindow,
+			MaxReceiveBufferPerConnection: http2ConnWindow,
 		},
 		WriteTimeout:                 writeTimeout,
 		Handler:                      http.HandlerFunc(g.serve),
@@ -302,11 +303,12 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 		r.Body = http.MaxBytesReader(w, r.Body, g.cfg.LimitPost)
 	}
 
-	if (ours && (c.evicted.Load() || !c.memory.HasRoom())) || !g.budget.Acquire(requestDescriptors) {
+	descriptors := descriptorsFor(r)
+	if (ours && (c.evicted.Load() || !c.memory.HasRoom())) || !g.budget.Acquire(descriptors) {
 		g.reject(w, r, http.StatusServiceUnavailable)
 		return
 	}
-	defer g.budget.Release(requestDescriptors)
+	defer g.budget.Release(descriptors)
 
 	switch {
 	case !ours:

@@ -78,6 +78,9 @@ func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
 	}
 
 	h.spool = spool.New(h.cfg.LimitPost)
+	if spool.InMemory() {
+		h.spool.FitMemory(h.cfg.Memory)
+	}
 	h.spool.Warn = h.warn
 	h.proxy = proxy.New(proxy.Config{
 		ConnectTimeout: h.cfg.ConnectTimeout, Timeout: h.cfg.UpstreamTimeout, Harakiri: h.cfg.Harakiri, ForwardedVars: forwardedVars,

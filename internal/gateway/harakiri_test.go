@@ -91,7 +91,7 @@ func TestDeadlineAbortsOnlyAffectedRequest(t *testing.T) {
 // A client cannot outlast harakiri by trickling its request body.
 func TestHarakiriAppliesWhileReadingBody(t *testing.T) {
 	cfg := loopbackConfig()
-	for _, framing := range []string{"Content-Length: 100000", "Content-Length: 100", "Transfer-Encoding: chunked"} {
+	for _, framing := range []string{"Content-Length: " + streamedLength, "Content-Length: 100000", "Content-Length: 100", "Transfer-Encoding: chunked"} {
 		log := new(logBuffer)
 		site, _ := newSiteWith(t, cfg, router.Config{Harakiri: 100 * time.Millisecond}, log.logger(), "route-run = http:"+echoUpstream(t))
 		_, addr := start(t, cfg, site)

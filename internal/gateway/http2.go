@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"context"
 	"net/http"
 	"strconv"
 	"sync/atomic"
@@ -23,6 +24,7 @@ type http2Writer struct {
 	cost        int64 // added to memory until the handler returns
 
 	shuttingDown *atomic.Bool
+	stopDiscard  func() bool // stops discarding the body when the request is canceled; nil if the body is empty
 }
 
 func newHTTP2Writer(w http.ResponseWriter, r *http.Request, c *clientConn) *http2Writer {
@@ -37,6 +39,12 @@ func newHTTP2Writer(w http.ResponseWriter, r *http.Request, c *clientConn) *http
 		writer.body = &spool.Body{ReadCloser: r.Body, Control: writer.control, Timeout: c.timeout, Received: c.received, HTTP2: true}
 		r.Body = writer.body
 	}
+
+	// A handler can outlive its stream. Its unread body would keep a part of the connection's window, and the memory budget
+	// does not count it once the connection is closed.
+	if writer.body != nil && r.ContentLength != 0 {
+		writer.stopDiscard = context.AfterFunc(r.Context(), func() { writer.body.Close() })
+	}
 	return writer
 }
 
@@ -44,6 +52,9 @@ func newHTTP2Writer(w http.ResponseWriter, r *http.Request, c *clientConn) *http
 // response.
 func (w *http2Writer) endRequest() {
 	w.memory.Add(-w.cost)
+	if w.stopDiscard != nil {
+		w.stopDiscard()
+	}
 	if w.body != nil {
 		w.body.Finish()
 	}

@@ -368,7 +368,7 @@ func TestCompletedRequestsReturnTheirMemory(t *testing.T) {
 	for _, h2 := range []bool{false, true} {
 		client := &http.Client{Transport: &http.Transport{TLSClientConfig: a.client(t), ForceAttemptHTTP2: h2}}
 		defer client.CloseIdleConnections()
-		for i := range memoryCapacity / 100_000 {
+		for i := range minMemoryCapacity / 100_000 {
 			r, _ := http.NewRequest("POST", "https://"+addr, strings.NewReader("body"))
 			r.Header.Set("X", strings.Repeat("x", 60_000))
 			r.GetBody = nil // no retries

@@ -161,6 +161,7 @@ func TestHTTP2AnnouncesConfiguredLimits(t *testing.T) {
 	for id, want := range map[byte]uint32{
 		settingTableSize:     hpackTableSize,
 		settingMaxStreams:    maxConcurrentStreams,
+		settingInitialWindow: http2StreamWindow,
 		settingMaxFrameSize:  http2MaxFrameSize,
 		settingMaxHeaderList: 8000 + 10*32, // the server adds the overhead of ten fields
 	} {
@@ -169,8 +170,8 @@ func TestHTTP2AnnouncesConfiguredLimits(t *testing.T) {
 		}
 	}
 
-	if _, increment, _ := h.next(frameWindowUpdate); string(increment) != uint32Field(http2Window-65535) {
-		t.Errorf("first WINDOW_UPDATE = %x, want a window of %d", increment, http2Window)
+	if _, increment, _ := h.next(frameWindowUpdate); string(increment) != uint32Field(http2ConnWindow-65535) {
+		t.Errorf("first WINDOW_UPDATE = %x, want a window of %d", increment, http2ConnWindow)
 	}
 }
 

@@ -118,18 +118,21 @@ func (m *http2Meter) update(change func()) {
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.closed {
+	if m.closed && m.reported == 0 {
 		return
 	}
 
 	change()
+
+	// net/http queues a stream only while maxConcurrentStreams handlers are running or sending their response.
+	if !m.closed && (m.unstarted == 0 || m.handlers+len(m.streams) < maxConcurrentStreams) {
+		m.unstarted = 0
+		m.reset = 0
+	}
+
+	// The queue of a closed connection, with its bodies, remains in memory until the last handler returns.
 	var total int64
-	if !m.closed {
-		// net/http queues a stream only while maxConcurrentStreams handlers are running or sending their response.
-		if m.unstarted == 0 || m.handlers+len(m.streams) < maxConcurrentStreams {
-			m.unstarted = 0
-			m.reset = 0
-		}
+	if !m.closed || (m.unstarted > 0 && m.handlers > 0) {
 		total = min(m.block, m.maxBlock) + m.streamTotal + m.reset + max(m.body, 0)
 	}
 
@@ -234,6 +237,7 @@ func (m *http2Meter) visitSent(part []byte, _ int, last bool) {
 		}
 		if last && m.windowOpened {
 			m.body -= int64(m.increment)
+			m.account.Progress()
 		}
 		m.windowOpened = m.windowOpened || last
 	case !last:
@@ -241,6 +245,8 @@ func (m *http2Meter) visitSent(part []byte, _ int, last bool) {
 		m.closeStream(f.stream())
 	case (f.kind() == frameData || f.kind() == frameHeaders) && f.has(endStream):
 		m.removeStream(f.stream())
+		m.account.Progress()
+	case f.kind() == frameData: // interleaved responses on a slow link all end late
 		m.account.Progress()
 	}
 }

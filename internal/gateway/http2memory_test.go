@@ -116,3 +116,26 @@ func FuzzHTTP2Meter(f *testing.F) {
 		}
 	})
 }
+
+func TestHTTP2MeterCountsQueueOfClosedConnectionWhileHandlersRun(t *testing.T) {
+	m := newHTTP2Meter(nil, 64<<10)
+	for i := range uint32(maxConcurrentStreams) {
+		m.received(frame(frameHeaders, endStream|endHeaders, 2*i+1, getHeaders))
+		m.handlerStarted()
+		m.received(frame(frameReset, 0, 2*i+1, "\x00\x00\x00\x08"))
+	}
+	m.received(frame(frameHeaders, endHeaders, 1001, postHeaders))
+	m.received(frame(frameData, 0, 1001, strings.Repeat("x", http2StreamWindow)))
+
+	m.close()
+	if m.reported < http2StreamWindow {
+		t.Errorf("%d bytes are counted, want at least the queued body", m.reported)
+	}
+
+	for range maxConcurrentStreams {
+		m.handlerReturned()
+	}
+	if m.reported != 0 {
+		t.Errorf("%d bytes remain after the last handler", m.reported)
+	}
+}

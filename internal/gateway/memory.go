@@ -5,20 +5,27 @@ import (
 	"net/http"
 
 	"github.com/cohortd/cohort/internal/sys/connlimit"
+	"github.com/cohortd/cohort/internal/sys/copybuf"
 )
 
 // The memory budget for unfinished requests, and the estimates that are counted against it, in bytes. See
 // decision 0064.
 const (
-	memoryCapacity  = 128 << 20
-	memoryAllowance = 128 << 10 // per connection; enough for one ordinary request in any protocol
+	minMemoryCapacity = 128 << 20
+	memoryAllowance   = 128 << 10 // per connection; enough for one ordinary request in any protocol
 
-	streamCost = 16 << 10 // the goroutine and the response buffer of an HTTP/2 stream
-	writeCost  = 64 << 10 // the buffers of a handler while it writes to an HTTP/2 stream
+	streamCost = 26 << 10          // the goroutine, the state and the response buffer of an HTTP/2 stream
+	writeCost  = copybuf.HTTP2Size // the copy buffer of a handler while it writes to an HTTP/2 stream
 
 	http2MaxFrameSize = 16 << 10  // net/http keeps a buffer as large as the largest frame, by default 1 MiB
-	http2Window       = 256 << 10 // unread request bodies on one connection
+	http2StreamWindow = 256 << 10 // the unread request body of one stream
+
+	// http2ConnWindow has room for every stream, so that an unread body never stops another one.
+	http2ConnWindow = maxConcurrentStreams * http2StreamWindow
 )
+
+// memoryCapacity returns the size of the memory budget for a node that may use limit bytes.
+func memoryCapacity(limit int64) int64 { return max(limit/8, minMemoryCapacity) }
 
 // handlerCost estimates the memory that the handler of r holds because of its headers. The handler copies them for the
 // upstream, and can outlive its stream or connection.

@@ -176,7 +176,7 @@ func TestWebSocketTunnelRelaysUntilShutdown(t *testing.T) {
 			}
 		}
 		// An upgrade before the body is complete is rejected, because two goroutines would read from the client.
-		early := "POST " + target + " HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 10000000\r\n\r\nhalf"
+		early := "POST " + target + " HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: " + streamedLength + "\r\n\r\nhalf"
 		if got := rawRequest(t, "tcp", g.Addrs()[0].String(), early); !strings.HasPrefix(got, "HTTP/1.1 502 ") {
 			t.Errorf("%s: upgrade with an incomplete body: got %q, want 502", target, got)
 		}
@@ -209,6 +209,7 @@ func TestUpstreamTimeoutExcludesClientPauses(t *testing.T) {
 			t.Run(fmt.Sprint(action, body), func(t *testing.T) {
 				t.Parallel()
 				site, h := newSite(t, cfg, "route-run = "+action+backend)
+				h.spool.Capacity = 0 // the upload is streamed
 				_, addr := start(t, cfg, site)
 				c, err := net.Dial("tcp", addr)
 				must(t, err)

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/pires/go-proxyproto"
+
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 // proxyProtoConn is a connection that starts with a PROXY protocol header (HAProxy, version 1 or 2), which carries the
@@ -16,7 +18,8 @@ import (
 // its address. proxyproto.Conn is not used, because it can neither explain a missing header nor half-close.
 type proxyProtoConn struct {
 	net.Conn
-	timeout time.Duration // max time to wait for the header
+	timeout time.Duration      // max time to wait for the header
+	memory  *connlimit.Account // receives the address of the client; may be nil
 	once    sync.Once
 	client  *net.TCPAddr // nil if the header has no TCP client address, as in a health check
 	rest    []byte       // bytes that were read after the header
@@ -70,6 +73,9 @@ func (c *proxyProtoConn) readHeader() {
 		c.rest = rest
 		if !header.Command.IsLocal() {
 			c.client, _ = header.SourceAddr.(*net.TCPAddr)
+		}
+		if c.client != nil {
+			c.memory.SetPeer(c.client)
 		}
 	case errors.Is(err, proxyproto.ErrNoProxyProtocol) && len(rest) > 0 && isPrintableASCII(rest[:min(len(rest), 4)]):
 		c.Conn.SetWriteDeadline(time.Now().Add(handshakeWriteTimeout))

@@ -9,6 +9,7 @@ import (
 // Register adds what the handlers offer to the host, and restores the subscriptions of the previous binary.
 func (h *Handlers) Register(to *host.Host) {
 	host.Counters(to, "backends", h.Stats)
+	h.spoolBound().register(to)
 	to.AddProblems(h.proxy.Problems)
 	to.AddMetrics(func(m host.Metrics) { collectUpstreams(m, h.Upstreams(), h.Stats()) })
 	to.AddStatus(func(s *api.Status) {
@@ -43,6 +44,8 @@ func collectUpstreams(m host.Metrics, upstreams []proxy.UpstreamStatus, retries 
 // Register adds the counters and metrics of the listeners to h.
 func (g *Gateway) Register(h *host.Host) {
 	host.Counters(h, "gateway", g.Stats)
+	g.memoryBound().register(h)
+	g.descriptorBound().register(h)
 	h.AddMetrics(func(m host.Metrics) {
 		s := g.Stats()
 		m.Gauge("cohort_http_connections", "Open client connections.", float64(s.Connections))

@@ -24,7 +24,7 @@ func TestUnreadBodyNeitherDelaysResponseNorPreventsEviction(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := loopbackConfig()
-			cfg.MaxDescriptors = 1 + requestDescriptors
+			cfg.MaxDescriptors = 1 + descriptorsFor(&http.Request{ContentLength: -1})
 			cfg.SocketTimeout = time.Minute
 			_, addr := start(t, cfg, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				switch r.URL.Path {
@@ -52,7 +52,8 @@ func TestUnreadBodyNeitherDelaysResponseNorPreventsEviction(t *testing.T) {
 				t.Fatalf("the connection was not half-closed: %v", err)
 			}
 			// The next request fits only if the slow connection is evicted, which is possible just after the half-close.
-			for start := time.Now(); statusOn(dialAndSend(t, addr, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")) != http.StatusOK; {
+			const next = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
+			for start := time.Now(); statusOn(dialAndSend(t, addr, next)) != http.StatusOK; {
 				if time.Since(start) > lingerMax/2 {
 					t.Fatal("the slow connection was not evicted")
 				}

@@ -210,7 +210,7 @@ func (s *Server) warn(msg string, args ...any) {
 func (s *Server) serveConn(ctx context.Context, c *stream, slot *connlimit.Slot) {
 	defer c.socket.Close()
 	defer slot.Release()
-	c.memory = s.memory.Open(c.socket)
+	c.memory = s.memory.Open(c.socket, c.socket.RemoteAddr())
 	c.stopping = func() bool { return ctx.Err() != nil }
 	defer context.AfterFunc(ctx, c.interrupt)()
 	session := &session{Server: s, peer: c.socket.RemoteAddr(), conn: c, in: bufio.NewReader(c), out: bufio.NewWriter(c)}

@@ -31,7 +31,10 @@ func (p *Proxy) forwardFastCGI(r *router.Request, addr string) error {
 // forwardScript forwards a request to an upstream that responds in CGI format. The send function writes the request and
 // returns the reader for the response, even if writing failed.
 func (p *Proxy) forwardScript(r *router.Request, addr string, send func(*roundTrip, *spool.Payload) (*bufio.Reader, error)) error {
-	r.LimitTimeout(p.harakiri, "http-harakiri")
+	if err := p.receiveUpload(r); err != nil {
+		return err
+	}
+
 	r.BeginUpstream(p.timeout)
 	payload, err := p.spool.Load(r)
 	if err != nil {

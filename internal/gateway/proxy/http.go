@@ -71,7 +71,10 @@ func rejectConnectAction(string, *router.RuleScope) (router.Action, error) {
 // forwardHTTP forwards a request to an HTTP upstream. host and target, if not empty, replace those of the request. It
 // returns nil once the response has been relayed, even if the client disconnected early.
 func (p *Proxy) forwardHTTP(r *router.Request, addr string, mode httpMode, host, target string) error {
-	r.LimitTimeout(p.harakiri, "http-harakiri")
+	if err := p.receiveUpload(r); err != nil {
+		return err
+	}
+
 	r.BeginUpstream(p.timeout)
 	scheme, bare := splitScheme(addr)
 	if scheme == schemeH2C {

@@ -292,6 +292,13 @@ func (p *Proxy) IsDown(addr string) bool {
 	return ok
 }
 
+// receiveUpload starts http-harakiri, which also covers reading the body, and prefetches the body. It may be called
+// repeatedly.
+func (p *Proxy) receiveUpload(r *router.Request) error {
+	r.LimitTimeout(p.harakiri, "http-harakiri")
+	return p.spool.Prefetch(r)
+}
+
 // dialUpstream connects to an upstream, and marks it as down if that fails.
 func (p *Proxy) dialUpstream(r *router.Request, addr string) (*roundTrip, error) {
 	rt, err := p.dial(r.Context(), addr)

@@ -178,14 +178,17 @@ func isIdempotent(r *router.Request) bool {
 }
 
 // bufferForRetry returns a replayable copy of the request body, if the body would be read in full before forwarding
-// anyway. It returns nil for a body that is streamed; such a request can be retried only if the connection attempt
-// fails.
+// anyway. It returns nil for a body that is streamed or prefetched; such a request can be retried only if the connection
+// attempt fails.
 func (g *Group) bufferForRetry(r *router.Request) (*spool.Payload, error) {
+	if err := g.proxy.receiveUpload(r); err != nil {
+		return nil, err
+	}
+
 	if g.protocol == protocolHTTP {
 		if hasTrailers(r) {
 			return nil, nil
 		}
-		r.LimitTimeout(g.proxy.harakiri, "http-harakiri") // the limit also covers reading the body
 		if err := g.proxy.spool.Measure(r); err != nil {
 			return nil, err
 		}

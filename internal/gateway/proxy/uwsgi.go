@@ -79,7 +79,10 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 // forwardUWSGI forwards a request over the uwsgi protocol. It returns nil once the response has been relayed, even if
 // the client disconnected early.
 func (p *Proxy) forwardUWSGI(r *router.Request, addr string, m1, m2 uint8, app string) error {
-	r.LimitTimeout(p.harakiri, "http-harakiri")
+	if err := p.receiveUpload(r); err != nil {
+		return err
+	}
+
 	r.BeginUpstream(p.timeout)
 	payload, err := p.spool.Load(r)
 	if err != nil {

@@ -30,7 +30,10 @@ const (
 // forwardWSGI forwards a request to the loader of a Python application. Both protocols carry the same variables. Over
 // HTTP they are all in one header, and no header of the client is sent as such, so a client cannot forge a variable.
 func (p *Proxy) forwardWSGI(r *router.Request, addr string, wire protocol) error {
-	r.LimitTimeout(p.harakiri, "http-harakiri")
+	if err := p.receiveUpload(r); err != nil {
+		return err
+	}
+
 	r.BeginUpstream(p.timeout)
 	payload, err := p.spool.Load(r)
 	if err != nil {

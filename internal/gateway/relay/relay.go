@@ -7,10 +7,10 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"sync"
 
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/internal/gateway/spool"
+	"github.com/cohortd/cohort/internal/sys/copybuf"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -70,13 +70,13 @@ func hasBufferedData(body io.Reader) bool {
 	return ok && in.Buffered() > 0
 }
 
-var copyBuffers = sync.Pool{New: func() any { b := make([]byte, 32<<10); return &b }}
-
 // copyBody copies a response body to the client. If flush is true, it flushes after every read, because a body of
 // unknown length may be an event stream. It returns only read errors, and nil if the client disconnects.
 func copyBody(r *router.Request, src io.Reader, flush bool) error {
-	buf := copyBuffers.Get().(*[]byte)
-	defer copyBuffers.Put(buf)
+	pool := copybuf.For(r.HTTP.ProtoMajor)
+	buf := pool.Get()
+	defer pool.Put(buf)
+
 	for !r.OutputDiscarded() || r.AwaitsTrailer() {
 		n, err := src.Read(*buf)
 		if n > 0 {

@@ -16,14 +16,15 @@ import (
 )
 
 // Body is a request body with a read timeout: the client must not pause for longer than Timeout. It also supports
-// reading ahead; see [Spool.Measure].
+// reading ahead; see [Spool.Measure] and [Spool.Prefetch].
 type Body struct {
 	io.ReadCloser
-	Control  *http.ResponseController
-	Timeout  time.Duration
-	Received *atomic.Uint64  // counts the body bytes read on this listener
-	HTTP2    bool            // in HTTP/2 an expired deadline aborts the body even when no Read is in progress
-	ahead    *readAheadState // nil if nothing was read ahead
+	Control    *http.ResponseController
+	Timeout    time.Duration
+	Received   *atomic.Uint64  // counts the body bytes read on this listener
+	HTTP2      bool            // in HTTP/2 an expired deadline aborts the body even when no Read is in progress
+	ahead      *readAheadState // nil if nothing was read ahead
+	prefetched *prefetchedBody // nil unless Prefetch has read from the body
 
 	mu             sync.Mutex
 	canceled       bool

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 
 	"github.com/cohortd/cohort/router"
 )
@@ -22,7 +21,8 @@ type Payload struct {
 
 // Load returns the request body together with its length. A chunked body is read to the end to learn its length. A
 // small body is also read in full, so that a slow client does not occupy an upstream worker and an early response does
-// not interrupt the upload. A large body of known length is streamed. The caller must close the Payload.
+// not interrupt the upload. A large body of known length is streamed, starting with what Prefetch has stored. The
+// caller must close the Payload.
 func (s *Spool) Load(r *router.Request) (*Payload, error) {
 	body := r.HTTP.Body
 	payload := &Payload{Reader: body, Length: r.HTTP.ContentLength, Close: func() {}, Cancel: func() {}}
@@ -72,12 +72,12 @@ func (p *Payload) buffer(body io.Reader, s *Spool) error {
 		return BodyError(err)
 	}
 
-	file, err := os.CreateTemp("", "cohort-body-*")
+	file, err := createFile("body")
 	if err != nil {
+		s.Overloads.Record()
 		return fmt.Errorf("create temporary file for request body: %w", err)
 	}
 
-	os.Remove(file.Name()) // the file exists until it is closed
 	spooled := s.add(file, p.Cancel)
 	p.Length, err = io.Copy(spooled, io.MultiReader(&start, io.LimitReader(body, s.limit+1-n)))
 	if err == nil && p.Length > s.limit {

@@ -118,6 +118,10 @@ func (a *readAheadState) acquireSlot(slots chan struct{}) bool {
 
 // Read returns any bytes that were read ahead, and then reads from the client.
 func (b *Body) Read(p []byte) (int, error) {
+	if b.prefetched != nil && !b.prefetched.needsClient() {
+		return b.prefetched.Read(p)
+	}
+
 	a := b.ahead
 	if a == nil {
 		return b.readFromClient(p)
@@ -138,9 +142,13 @@ func (b *Body) Read(p []byte) (int, error) {
 	return b.readFromClient(p)
 }
 
-// Finish must be called when the request is done. It stops a pending read-ahead and frees its slot. A concurrent Read
+// Finish must be called when the request is done. It stops a pending read-ahead and frees its buffers. A concurrent Read
 // that waits for the read-ahead returns too.
 func (b *Body) Finish() {
+	if b.prefetched != nil {
+		b.prefetched.free()
+	}
+
 	a := b.ahead
 	if a == nil {
 		return

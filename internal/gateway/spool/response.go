@@ -13,7 +13,6 @@ import (
 const (
 	defaultResponseLimit = 64 << 20              // max size of the temporary file of one response
 	slowClientAfter      = 10 * time.Millisecond // a write to the client that takes this long starts the read-ahead
-	responseChunk        = 32 << 10              // max bytes of one read from the upstream
 )
 
 // ResponseBuffer reads a response body from an upstream, so that a slow client does not occupy an upstream worker.
@@ -120,7 +119,7 @@ func (b *ResponseBuffer) fill() {
 	}
 
 	b.filling = true
-	var chunk []byte
+	buf := chunks.Get().(*chunk)
 	for b.err == nil && !b.closed && !b.waiting {
 		if len(b.pending) > 0 {
 			if !b.storePending() {
@@ -128,13 +127,18 @@ func (b *ResponseBuffer) fill() {
 			}
 			continue
 		}
-		if chunk == nil {
-			chunk = make([]byte, responseChunk)
-		}
-		n, err := b.readUpstream(chunk)
-		b.pending = chunk[:n]
+		n, err := b.readUpstream(buf[:])
+		b.pending = buf[:n]
 		b.err = err
 	}
+
+	// The last bytes go to the file too, so that a response that waits for its client does not keep buf.
+	if len(b.pending) > 0 && !b.closed && !b.waiting {
+		b.storePending()
+	}
+	b.pending = append([]byte(nil), b.pending...)
+	chunks.Put(buf)
+
 	if b.err == io.EOF && !b.closed {
 		b.closeUpstream()
 	}
@@ -211,11 +215,10 @@ func (f *fileRing) write(p []byte) (int, error) {
 	}
 
 	if f.file == nil {
-		file, err := os.CreateTemp("", "cohort-response-*")
+		file, err := createFile("response")
 		if err != nil {
 			return 0, err
 		}
-		os.Remove(file.Name()) // the file exists until it is closed
 		f.file = file
 	}
 
@@ -253,7 +256,7 @@ func (f *fileRing) close() {
 func (s *Spool) reserveResponse(n int64) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n = min(n, s.ResponseCapacity-s.responseBytes)
+	n = min(n, s.ResponseCapacity-s.responseBytes, s.optionalRoom())
 	s.responseBytes += n
 	return n
 }

@@ -81,7 +81,7 @@ func TestResponseBufferStaysWithinLimits(t *testing.T) {
 			b, u := bufferPipe(t.Context(), s)
 			u.send(body, nil)
 			time.Sleep(time.Second)
-			if got := u.read.Load(); got < want || got > want+responseChunk {
+			if got := u.read.Load(); got < want || got > want+int64(len(chunk{})) {
 				t.Errorf("read %d bytes ahead, want %d and at most one chunk", got, want)
 			}
 			buffers = append(buffers, b)

@@ -2,18 +2,23 @@
 //
 // A [Body] enforces read timeouts on the client. A [Spool] determines the length of a chunked body by buffering it in
 // memory or in a temporary file, because uwsgi, FastCGI, SCGI and CGI need the length before the first byte. The result
-// is a [Payload]. A [ResponseBuffer] reads a response ahead of a slow client.
+// is a [Payload]. [Spool.Prefetch] receives an upload before an upstream is contacted, and a [ResponseBuffer] reads a response
+// ahead of a slow client. Both only spare the upstream's workers, so they fall back to streaming when there is no room.
 package spool
 
 import (
 	"cmp"
 	"errors"
+	"math"
 	"net/http"
 	"os"
 	"slices"
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -24,12 +29,15 @@ const (
 	stalledAfter    = 5 * time.Second // an upload is stalled if it takes longer than this for MaxInMemory bytes
 )
 
-// Spool buffers request bodies of unknown length. All of them share one size budget, because the temporary directory
+// Spool buffers request bodies. All of them share one size budget, because the temporary directory
 // is shared and may be backed by memory. A Spool is safe for concurrent use; do not change its fields while it is in
 // use.
 type Spool struct {
-	limit    int64 // max size of one body, in bytes
-	Capacity int64 // max total size of all temporary files, in bytes
+	Overloads connlimit.Overloads // chunked bodies that were refused or evicted
+
+	limitPost int64 // the argument of New
+	limit     int64 // max size of one body, in bytes
+	Capacity  int64 // max total size of all temporary files, in bytes
 
 	readAheadSlots   chan struct{} // semaphore for read-aheads that exceed MaxInMemory
 	ReadAheadTimeout time.Duration // max duration of a read-ahead; the client may be waiting for the response before it sends more
@@ -37,27 +45,69 @@ type Spool struct {
 	// Responses have their own budget, so that slow downloads cannot make uploads fail.
 	ResponseLimit    int64                              // max size of the temporary file of one response, in bytes
 	ResponseCapacity int64                              // max total size of those files, in bytes
-	Warn             func(message string, attrs ...any) // logs a failure of such a file
+	Warn             func(message string, attrs ...any) // logs a failure of a file that no request depends on
 	responseBuffers  sync.Pool
+
+	optionalCapacity int64 // max total size of prefetched bodies and responses, in bytes
 
 	mu            sync.Mutex
 	responseBytes int64
+	prefetched    int64 // the part of used that belongs to prefetched bodies
 	used          int64
-	uploads       []*spoolFile // bodies that are still being received
+	uploads       []*spoolFile // chunked bodies that are still being received
 }
 
 // New returns an empty Spool. limit is the max size of one body in bytes; 0 means 1 GiB.
 func New(limit int64) *Spool {
 	return &Spool{
+		limitPost:        limit,
 		limit:            cmp.Or(limit, defaultCapacity),
 		Capacity:         max(limit, defaultCapacity) + 1, // one extra byte, to detect a body that exceeds the limit
 		readAheadSlots:   make(chan struct{}, 256),
 		ReadAheadTimeout: 5 * time.Second,
 		ResponseLimit:    defaultResponseLimit,
 		ResponseCapacity: defaultCapacity,
+		optionalCapacity: math.MaxInt64,
 		Warn:             func(string, ...any) {},
 	}
 }
+
+// InMemory reports whether the files in the temporary directory occupy memory, as they do on tmpfs.
+func InMemory() bool {
+	var fs unix.Statfs_t
+	if unix.Statfs(os.TempDir(), &fs) != nil {
+		return false
+	}
+
+	kind := uint32(fs.Type)
+	return kind == unix.TMPFS_MAGIC || kind == unix.RAMFS_MAGIC
+}
+
+// FitMemory adapts the budgets to files that count against a memory limit of the given bytes. Prefetched bodies and responses
+// together get an eighth of it. All request bodies together get a quarter, unless limit-post allows a larger one.
+func (s *Spool) FitMemory(memory int64) {
+	s.optionalCapacity = memory / 8
+	s.Capacity = min(s.Capacity, max(memory/4, s.limitPost)+1)
+}
+
+// optionalRoom returns the unused part of optionalCapacity. The caller must hold s.mu.
+func (s *Spool) optionalRoom() int64 { return s.optionalCapacity - s.prefetched - s.responseBytes }
+
+// createFile returns a temporary file without a name, which exists until it is closed.
+func createFile(kind string) (*os.File, error) {
+	file, err := os.CreateTemp("", "cohort-"+kind+"-*")
+	if err != nil {
+		return nil, err
+	}
+
+	os.Remove(file.Name())
+	return file, nil
+}
+
+// chunk is a buffer for copying to a file. It is small, because every slow client holds one.
+type chunk [16 << 10]byte
+
+var chunks = sync.Pool{New: func() any { return new(chunk) }}
 
 // ErrFull is returned when the bodies of other requests have used up the capacity of the spool.
 var ErrFull = errors.New("the buffer for chunked request bodies is full; set limit-post above 1 GiB to enlarge it")
@@ -101,6 +151,7 @@ func (s *Spool) reserve(file *spoolFile, n int64) (slow *spoolFile, err error) {
 	}
 
 	if s.used+n > s.Capacity {
+		s.Overloads.Record()
 		if slow = s.slowest(file, now); slow == file {
 			return nil, &router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: ErrFull}
 		}
@@ -151,10 +202,16 @@ func (f *spoolFile) Write(p []byte) (int, error) {
 			return 0, err
 		}
 		if slow == nil {
-			return f.file.Write(p)
+			break
 		}
 		slow.cancel()
 	}
+
+	n, err := f.file.Write(p)
+	if err != nil {
+		f.spool.Overloads.Record()
+	}
+	return n, err
 }
 
 // finish marks the upload as complete. It returns errEvicted if the upload was evicted, and otherwise err, the result

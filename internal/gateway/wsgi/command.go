@@ -263,6 +263,8 @@ func (a *App) uwsgiArgs(s Server) []string {
 		"--post-buffering", "65536", // closing a socket with an unread body would reset it and truncate the response
 		"--socket", a.Socket, "--pythonpath", a.Dir, "--module", entryPoint, "--shared-import", preloadModule,
 		"--processes", strconv.Itoa(max(a.Processes, 1)), "--worker-reload-mercy", strconv.Itoa(ceilSeconds(a.Mercy)),
+		"--listen", strconv.Itoa(listenQueue()),
+		"--socket-timeout", strconv.Itoa(ceilSeconds(a.SocketTimeout)+1), // the gateway must time out first, and respond with 408
 	)
 
 	args = append(args, uwsgiStopHooks()...)
@@ -287,6 +289,15 @@ func (a *App) uwsgiArgs(s Server) []string {
 		args = append(args, "--max-requests", strconv.Itoa(a.MaxRequests))
 	}
 	return args
+}
+
+// listenQueue returns the length of uWSGI's listen queue. Two browsers can exceed its default of 100, and it does not start
+// with more than the kernel allows.
+func listenQueue() int {
+	allowed := 100
+	text, _ := os.ReadFile("/proc/sys/net/core/somaxconn")
+	_, _ = fmt.Sscan(string(text), &allowed) // keeps the default if the file is hidden
+	return min(allowed, 4096)
 }
 
 func ceilSeconds(d time.Duration) int { return int((d + time.Second - 1) / time.Second) }

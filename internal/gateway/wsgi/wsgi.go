@@ -42,6 +42,7 @@ type App struct {
 	MaxRequests      int           // requests after which a worker is replaced; 0 means no limit
 	MaxRequestsDelta int           // max random addition to MaxRequests; gunicorn only
 	Mercy            time.Duration // time to finish requests after the stop signal
+	SocketTimeout    time.Duration // max time for which the gateway lets a client pause; uWSGI only
 
 	Options []Option // in the order of the configuration
 

@@ -19,6 +19,8 @@ const warnInterval = time.Minute
 
 // Budget limits the descriptors that the clients of one server use. It is safe for concurrent use.
 type Budget struct {
+	Overloads Overloads
+
 	capacity int
 	log      *slog.Logger
 
@@ -72,6 +74,7 @@ func (b *Budget) Acquire(n int) bool {
 		victims = append(victims, b.idle.next.conn)
 		b.idle.next.release()
 		b.evicted++
+		b.Overloads.Record()
 	}
 
 	ok := b.used+n <= b.capacity
@@ -79,6 +82,7 @@ func (b *Budget) Acquire(n int) bool {
 		b.used += n
 	} else {
 		b.refused++
+		b.Overloads.Record()
 	}
 
 	evicted, refused := b.evicted, b.refused

@@ -75,7 +75,8 @@ func (l *http1Listener) Accept() (net.Conn, error) {
 		socket = t.NetConn() // a TLS close sends an alert, which may block
 	}
 
-	c := &HTTP1Conn{Conn: conn, socket: socket, anonymous: l.anonymous.Open(socket), authorized: l.authorized.Open(socket)}
+	peer := conn.RemoteAddr()
+	c := &HTTP1Conn{Conn: conn, socket: socket, anonymous: l.anonymous.Open(socket, peer), authorized: l.authorized.Open(socket, peer)}
 	c.current = c.anonymous
 	c.scanner.CountBodies = true
 	if encrypted, ok := socket.(*encryptedConn); ok {

@@ -3,17 +3,36 @@ package connlimit
 import (
 	"io"
 	"log/slog"
+	"net"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/KimMachineGun/automemlimit/memlimit"
+
 	"github.com/cohortd/cohort/internal/sys/clock"
 )
+
+// MemoryLimit returns the smallest memory limit of the machine, the cgroup of this process and its ancestors, in bytes.
+// It returns 0 if none is known.
+func MemoryLimit() int64 {
+	var smallest uint64
+	for _, read := range []memlimit.Provider{memlimit.FromSystem, memlimit.FromCgroup} {
+		limit, err := read()
+		if err == nil && (smallest == 0 || limit < smallest) {
+			smallest = limit
+		}
+	}
+	return int64(smallest)
+}
 
 // MemoryBudget limits the memory that the connections of one server hold together. A connection that holds no more than
 // the allowance is neither counted nor closed, so the budget does not limit the number of ordinary clients. It is safe
 // for concurrent use.
 type MemoryBudget struct {
+	Overloads Overloads
+
 	capacity, allowance int64
 	log                 *slog.Logger
 
@@ -37,14 +56,39 @@ type Account struct {
 	held   atomic.Int64
 
 	// The remaining fields are guarded by budget.mu.
-	counted int64     // the part of budget.used or budget.closing that belongs to this connection
-	since   time.Time // when the connection exceeded the allowance or last made progress
+	peer    netip.Prefix // the zero value stands for all peers without an IP address
+	counted int64        // the part of budget.used or budget.closing that belongs to this connection
+	since   time.Time    // when the connection exceeded the allowance or last made progress
 	evicted bool
 }
 
-// Open returns an empty Account for conn. The caller must subtract everything that it adds. conn.Close must not wait for
-// the peer.
-func (b *MemoryBudget) Open(conn io.Closer) *Account { return &Account{budget: b, conn: conn} }
+// Open returns an empty Account for conn, whose remote address is peer. The caller must subtract everything that it adds.
+// conn.Close must not wait for the peer.
+func (b *MemoryBudget) Open(conn io.Closer, peer net.Addr) *Account {
+	return &Account{budget: b, conn: conn, peer: peerPrefix(peer)}
+}
+
+// SetPeer replaces the remote address, for example with the one from a PROXY protocol header.
+func (a *Account) SetPeer(peer net.Addr) {
+	if a == nil {
+		return
+	}
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	a.peer = peerPrefix(peer)
+}
+
+// peerPrefix returns the addresses that count as one client: an IPv4 address, or the /64 of an IPv6 address.
+func peerPrefix(peer net.Addr) netip.Prefix {
+	tcp, ok := peer.(*net.TCPAddr)
+	if !ok {
+		return netip.Prefix{}
+	}
+
+	ip := tcp.AddrPort().Addr().Unmap()
+	prefix, _ := ip.Prefix(min(ip.BitLen(), 64)) // the length is valid
+	return prefix
+}
 
 // Add records that the connection holds n more bytes, or fewer if n is negative. If that exceeds the capacity, Add closes
 // connections, possibly this one.
@@ -94,17 +138,25 @@ func (a *Account) Add(n int64) {
 
 // HasRoom reports whether the connection may start a request. A request can outlive its connection, so closing
 // connections alone is not a bound. While closed connections still hold a whole capacity, the others are limited to the
-// allowance.
+// allowance. The caller must refuse the request if there is no room.
 func (a *Account) HasRoom() bool {
 	if a == nil || a.held.Load() <= a.budget.allowance {
 		return true
 	}
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	return !a.evicted && a.budget.closing <= a.budget.capacity
+
+	if a.evicted {
+		return false
+	}
+	if a.budget.closing > a.budget.capacity {
+		a.budget.Overloads.Record()
+		return false
+	}
+	return true
 }
 
-// Progress records that the connection has completed a request, which makes it less likely to be closed.
+// Progress records that the connection has transferred part of a body or completed a request, which makes it less likely to be closed.
 func (a *Account) Progress() {
 	if a == nil || a.held.Load() <= a.budget.allowance {
 		return
@@ -114,22 +166,48 @@ func (a *Account) Progress() {
 	a.since = time.Now()
 }
 
-// evict removes and returns the connection with the largest product of memory and time without progress. By size alone,
-// many small stalled connections would displace a busy one. By time alone, a few large new ones would displace all others.
-func (b *MemoryBudget) evict() io.Closer {
-	var victim *Account
-	now := time.Now()
-	worst := 0.0
+// The time without progress is clamped in a score. Without the minimum, a cheap request would hide any amount of memory.
+// Without the maximum, a few quiet event streams would outweigh it.
+const (
+	minScoredTime = time.Second
+	maxScoredTime = 30 * time.Second
+)
+
+// score returns the product of the connection's memory and its time without progress. By size alone, many small stalled
+// connections would displace a busy one. By time alone, a few large new ones would displace all others.
+func (a *Account) score(now time.Time) float64 {
+	stalled := min(max(now.Sub(a.since), minScoredTime), maxScoredTime)
+	return float64(a.counted) * stalled.Seconds()
+}
+
+// chooseVictim returns the connection with the highest score of the peer with the highest sum of scores. A client therefore
+// gains nothing by dividing its requests among connections. There must be a candidate.
+func (b *MemoryBudget) chooseVictim(now time.Time) *Account {
+	sums := map[netip.Prefix]float64{}
+	var worstPeer netip.Prefix
 	for a := range b.candidates {
-		if score := float64(a.counted) * float64(now.Sub(a.since)+1); score > worst {
-			victim = a
-			worst = score
+		sums[a.peer] += a.score(now)
+		if sums[a.peer] > sums[worstPeer] {
+			worstPeer = a.peer
 		}
 	}
 
+	var victim *Account
+	for a := range b.candidates {
+		if a.peer == worstPeer && (victim == nil || a.score(now) > victim.score(now)) {
+			victim = a
+		}
+	}
+	return victim
+}
+
+// evict removes one candidate, and returns its connection for the caller to close.
+func (b *MemoryBudget) evict() io.Closer {
+	victim := b.chooseVictim(time.Now())
 	b.used -= victim.counted
 	b.closing += victim.counted
 	b.evicted++
+	b.Overloads.Record()
 	victim.evicted = true
 	delete(b.candidates, victim)
 	return victim.conn

@@ -1,7 +1,9 @@
 package connlimit
 
 import (
+	"fmt"
 	"log/slog"
+	"net"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,7 +15,7 @@ func (c *closeFlag) Close() error { *c = true; return nil }
 
 func openAccount(b *MemoryBudget, held int64) (*Account, *closeFlag) {
 	closed := new(closeFlag)
-	a := b.Open(closed)
+	a := b.Open(closed, nil)
 	a.Add(held)
 	return a, closed
 }
@@ -24,7 +26,7 @@ func TestMemoryBudgetClosesStalledConnectionBeforeLargerBusyOne(t *testing.T) {
 		_, ordinary := openAccount(b, 10)
 		a, busy := openAccount(b, 60)
 		_, stalled := openAccount(b, 40)
-		time.Sleep(time.Second)
+		time.Sleep(2 * minScoredTime)
 		a.Progress()
 		_, fresh := openAccount(b, 20)
 		if *ordinary || *busy || !*stalled || *fresh {
@@ -43,5 +45,27 @@ func TestMemoryBudgetCountsRequestsThatOutliveTheirConnection(t *testing.T) {
 	}
 	if evicted.Add(-101); !large.HasRoom() {
 		t.Error("no room after the requests of the closed connection have ended")
+	}
+}
+
+func TestMemoryBudgetClosesConnectionsOfCostliestPeer(t *testing.T) {
+	for name, attacker := range map[string]func(i int) string{
+		"one IPv4 address": func(int) string { return "192.0.2.1" },
+		"one IPv6 network": func(i int) string { return fmt.Sprintf("2001:db8::%x", i) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			b := NewMemoryBudget(1000, 10, slog.New(slog.DiscardHandler))
+			quiet := new(closeFlag)
+			b.Open(quiet, &net.TCPAddr{IP: net.ParseIP("192.0.2.2")}).Add(20)
+			time.Sleep(time.Hour)
+
+			for i := range 100 {
+				b.Open(new(closeFlag), &net.TCPAddr{IP: net.ParseIP(attacker(i))}).Add(14)
+			}
+
+			if closed, _ := b.Overloads.Load(); *quiet || closed != 30 {
+				t.Errorf("%s: quiet connection closed: %v, closed in total: %d; want false and 30", name, *quiet, closed)
+			}
+		})
 	}
 }

@@ -3,15 +3,19 @@ package transform
 import (
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/andybalholm/brotli"
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zstd"
 
+	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -58,6 +62,41 @@ func newZstd() any {
 
 var codings = sync.OnceValue(newCodings)
 
+// encoderSlots limits the responses that are being compressed. An encoder holds 1 to 2 MiB until its client has read the
+// response, which the gateway's memory budget does not count.
+type encoderSlots struct {
+	mu       sync.Mutex
+	free     int64
+	warnings clock.Throttle
+}
+
+// encoders allows one encoder for each 16 MiB of memory, and at least 64.
+var encoders = sync.OnceValue(func() *encoderSlots {
+	return &encoderSlots{free: max(connlimit.MemoryLimit()/(16<<20), 64)}
+})
+
+// acquire takes a slot, and reports whether one was free.
+func (s *encoderSlots) acquire(log *slog.Logger) bool {
+	s.mu.Lock()
+	ok := s.free > 0
+	if ok {
+		s.free--
+	}
+	warn := !ok && s.warnings.Allow(time.Minute)
+	s.mu.Unlock()
+
+	if warn {
+		log.Warn("memory limit for compression reached; sending responses uncompressed")
+	}
+	return ok
+}
+
+func (s *encoderSlots) release() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.free++
+}
+
 // compress builds gzip:, brotli:, zstd: and compress:. They choose the coding with the highest q-value in
 // Accept-Encoding; ties go to the first of names. compress: accepts a comma-separated list of codings.
 func compress(names ...string) router.ActionBuilder {
@@ -89,9 +128,9 @@ type compressFilter struct {
 	out     *router.FilterOutput
 	offers  []*contentCoding
 	started bool
-	flushed bool           // a flush before the first byte was postponed
-	coding  *contentCoding // nil if the body is passed through uncompressed
-	w       encoder
+	flushed bool // a flush before the first byte was postponed
+	coding  *contentCoding
+	w       encoder // nil if the body is passed through uncompressed
 }
 
 func (c *compressFilter) begin() {
@@ -119,7 +158,7 @@ func (c *compressFilter) begin() {
 	if !given {
 		c.coding = c.defaultCoding()
 	}
-	if c.coding == nil {
+	if c.coding == nil || !encoders().acquire(c.out.Request().Logger()) {
 		return
 	}
 
@@ -209,5 +248,6 @@ func (c *compressFilter) Discard() {
 		c.w.Reset(io.Discard)
 		c.coding.pool.Put(c.w)
 		c.w = nil
+		encoders().release()
 	}
 }

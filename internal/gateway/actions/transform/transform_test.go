@@ -391,3 +391,24 @@ func TestContentLengthOfHeadResponse(t *testing.T) {
 		}
 	}
 }
+
+func TestResponsesBeyondEncoderLimitAreNotCompressed(t *testing.T) {
+	defer func(free int64) { encoders().free = free }(encoders().free)
+	encoders().free = 1
+	inner := newTestRouter(t, 0, chunksHandler(200, "inner"), "route-run = gzip:")
+	var during *httptest.ResponseRecorder
+	outer := newTestRouter(t, 0, func(r *router.Request) {
+		r.WriteString("outer")
+		during = sendRequest(inner, "GET", "/")
+	}, "route-run = gzip:")
+
+	sendRequest(outer, "GET", "/")
+	after := sendRequest(inner, "GET", "/")
+
+	if coding := during.Header().Get("Content-Encoding"); coding != "" || during.Body.String() != "inner" {
+		t.Errorf("beyond the limit: coding %q, body %q", coding, during.Body)
+	}
+	if coding := after.Header().Get("Content-Encoding"); coding != "gzip" {
+		t.Errorf("afterwards: coding %q, want gzip", coding)
+	}
+}
