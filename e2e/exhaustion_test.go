@@ -24,15 +24,15 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// stalledStreams returns the start of an HTTP/2 connection with a zero window and 100 requests. Each request repeats an
+// stalledStreams returns the start of an HTTP/2 connection with a zero window and n requests. Each request repeats an
 // indexed cookie of 4,000 bytes.
-func stalledStreams(path string, cookies int) []byte {
+func stalledStreams(path string, n uint32, cookies int) []byte {
 	out := bytes.NewBufferString(http2.ClientPreface)
 	framer := http2.NewFramer(out, nil)
 	framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize})
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)
-	for i := range uint32(100) {
+	for i := range n {
 		block.Reset()
 		for _, f := range [][2]string{{":method", "GET"}, {":scheme", "https"}, {":path", path}, {":authority", "a"}} {
 			encoder.WriteField(hpack.HeaderField{Name: f[0], Value: f[1], Sensitive: true})
@@ -61,15 +61,16 @@ func TestUnfinishedRequestsUseBoundedMemory(t *testing.T) {
 		conns          int
 		text           []byte
 	}{
-		{"served", "h2", 200, stalledStreams("/large", 15)},
-		{"served with small headers", "h2", 200, stalledStreams("/large", 0)},
-		{"refused by a rule", "h2", 200, stalledStreams("/refused", 15)},
-		{"refused by the gateway", "h2", 200, stalledStreams("/%00", 15)},
-		{"refused by net/http", "h2", 200, stalledStreams("/large", 17)},
+		{"served", "h2", 200, stalledStreams("/large", 100, 15)},
+		{"served with small headers", "h2", 200, stalledStreams("/large", 100, 0)},
+		{"refused by a rule", "h2", 200, stalledStreams("/refused", 100, 15)},
+		{"refused by the gateway", "h2", 200, stalledStreams("/%00", 100, 15)},
+		{"refused by net/http", "h2", 200, stalledStreams("/large", 100, 17)},
 		{"incomplete HTTP/1 headers", "http/1.1", 600, manyFields},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			addr := testenv.FreeAddr(t)
+			cgroup := newMemoryCgroup(t, smallNodeMemory)
 			c := newTestCluster(t, 1, "[cohort]\ndisable-logging = true\nmax-vars = 10000\nhttps = "+addr+","+cert+","+key+`
 route = ^/refused return:403
 route = ^/ file:filename=%dlarge
@@ -77,20 +78,16 @@ route = ^/ file:filename=%dlarge
 			const size = 100_000
 			writeFile(t, c.dir+"/large", strings.Repeat("x", size))
 			c.nodes[0].http = "" // the option would replace the listener of the file
+			c.nodes[0].wrapper = cgroup.wrapper()
 			c.startAll()
 			waitUntil(t, "the listener responds", func() bool { return strings.Contains(exchangeLine(addr, "GET / HTTP/1.0\r\n\r\n"), "400 Bad Request") })
-			peakMiB := func() (kiB int) {
-				status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.nodes[0].cmd.Process.Pid))
-				if _, err := fmt.Sscan(procStatusField(status, "VmHWM"), &kiB); err != nil {
-					t.Fatal(err)
-				}
-				return kiB >> 10
-			}
+			peakMiB := func() int { return peakResidentMiB(t, c.nodes[0].cmd.Process.Pid) }
 			before := peakMiB()
 			check := func() int {
-				added := peakMiB() - before
-				if added >= 256 {
-					t.Fatalf("the connections added %d MiB, want less than 256", added)
+				peak := peakMiB()
+				added := peak - before
+				if added >= 256 || peak >= smallNodePeakMiB {
+					t.Fatalf("the connections added %d MiB for a peak of %d MiB, want less than 256 and %d", added, peak, smallNodePeakMiB)
 				}
 				return added
 			}

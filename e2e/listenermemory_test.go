@@ -82,13 +82,7 @@ func TestFloodedAPIUsesBoundedMemory(t *testing.T) {
 				response, _ := io.ReadAll(conn)
 				return string(response)
 			}
-			peakMiB := func() (kiB int) {
-				status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.nodes[0].cmd.Process.Pid))
-				if _, err := fmt.Sscan(procStatusField(status, "VmHWM"), &kiB); err != nil {
-					t.Fatal(err)
-				}
-				return kiB >> 10
-			}
+			peakMiB := func() int { return peakResidentMiB(t, c.nodes[0].cmd.Process.Pid) }
 
 			// The peak of the startup would hide that of the flood.
 			t.Logf("the startup used %d MiB", peakMiB())

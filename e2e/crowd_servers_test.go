@@ -1,0 +1,286 @@
+//go:build integration
+
+package e2e
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"image"
+	"image/png"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/net/websocket"
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
+)
+
+const (
+	imageSize    = 60_000
+	downloadSize = 10_000_000
+)
+
+// crowdApp is an asynchronous upstream that accepts HTTP/1 and HTTP/2.
+type crowdApp struct {
+	addr          string
+	image         []byte
+	imageRequests atomic.Int64
+	release       chan struct{} // closing it ends the event streams, and lets the gRPC stream be read
+}
+
+func startCrowdApp(t *testing.T) *crowdApp {
+	t.Helper()
+	var pixel bytes.Buffer
+	if err := png.Encode(&pixel, image.NewGray(image.Rect(0, 0, 1, 1))); err != nil {
+		t.Fatal(err)
+	}
+	a := &crowdApp{image: make([]byte, imageSize), release: make(chan struct{})}
+	copy(a.image, pixel.Bytes()) // decoders ignore the padding
+
+	server := httptest.NewUnstartedServer(a)
+	server.Config.Protocols = new(http.Protocols)
+	server.Config.Protocols.SetHTTP1(true)
+	server.Config.Protocols.SetUnencryptedHTTP2(true)
+	server.Start()
+	t.Cleanup(server.Close)
+
+	a.addr = server.Listener.Addr().String()
+	return a
+}
+
+func (a *crowdApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	awaitRelease := func() {
+		select {
+		case <-a.release:
+		case <-r.Context().Done():
+		}
+	}
+
+	switch r.URL.Path {
+	case "/gallery":
+		io.WriteString(w, `<!DOCTYPE html><link rel="icon" href="data:,"><body>`)
+
+	case "/image.png":
+		a.imageRequests.Add(1)
+		w.Header().Set("Content-Length", fmt.Sprint(imageSize))
+		w.Write(a.image)
+
+	case "/download":
+		w.Header().Set("Content-Length", fmt.Sprint(downloadSize))
+		io.Copy(w, zeroBytes(downloadSize))
+
+	case "/events":
+		w.Header().Set("Content-Type", "text/event-stream")
+		w.Header().Set("X-Accel-Buffering", "no")
+		io.WriteString(w, "data: first\n\n")
+		http.NewResponseController(w).Flush()
+		awaitRelease()
+		io.WriteString(w, "data: last\n\n")
+
+	case "/socket":
+		websocket.Handler(func(conn *websocket.Conn) { io.CopyBuffer(conn, conn, make([]byte, 64)) }).ServeHTTP(w, r)
+
+	case "/grpc/Stream":
+		awaitRelease()
+		fallthrough
+
+	default:
+		size, _ := io.Copy(io.Discard, r.Body) // the client checks the size
+		fmt.Fprint(w, size)
+	}
+}
+
+// crowdSetup describes a gateway and its upstream.
+type crowdSetup struct {
+	memory  int64  // the limit of the cgroup; the default is 2 GiB
+	wsgi    string // "gunicorn" or "uwsgi", with two workers; the default upstream is a crowdApp
+	options string // additional configuration of cohort
+	tmpdir  string // cohort's TMPDIR; the default is on disk
+}
+
+// crowdGateway is cohort or nginx with an HTTPS listener, in a memory cgroup.
+type crowdGateway struct {
+	t      *testing.T
+	addr   string
+	pid    int
+	cgroup memoryCgroup
+	app    *crowdApp
+	dir    string // on disk; holds the static image and the WSGI application
+
+	cert, key string
+
+	node    *nodeProcess // nil for nginx
+	metrics string
+}
+
+// newCrowdGateway prepares what cohort and nginx have in common.
+func newCrowdGateway(t *testing.T, setup crowdSetup) *crowdGateway {
+	t.Helper()
+	var files unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil || files.Max < 20_000 {
+		testenv.SkipOrFail(t, "the hard descriptor limit must be at least 20,000")
+	}
+	if setup.wsgi != "" {
+		testenv.RequireProgram(t, setup.wsgi)
+	}
+
+	g := &crowdGateway{t: t, addr: testenv.FreeAddr(t), app: startCrowdApp(t), dir: diskDir(t)}
+	g.cgroup = newMemoryCgroup(t, cmp.Or(setup.memory, 2<<30))
+
+	writeFile(t, g.dir+"/static.png", string(g.app.image))
+	if err := os.CopyFS(g.dir, os.DirFS("testdata/crowd")); err != nil {
+		t.Fatal(err)
+	}
+
+	tlsServer := httptest.NewTLSServer(nil)
+	tlsServer.Close()
+	g.cert, g.key = writeKeyPair(t, tlsServer.TLS.Certificates[0])
+	return g
+}
+
+// diskDir returns a temporary directory that is not on tmpfs.
+func diskDir(t *testing.T) string {
+	t.Helper()
+	for _, parent := range []string{os.TempDir(), "/var/tmp"} {
+		var fs unix.Statfs_t
+		if err := unix.Statfs(parent, &fs); err != nil || fs.Type == unix.TMPFS_MAGIC {
+			continue
+		}
+
+		dir, err := os.MkdirTemp(parent, "cohort-crowd-")
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { os.RemoveAll(dir) })
+		return dir
+	}
+	testenv.SkipOrFail(t, "no temporary directory is on disk")
+	return ""
+}
+
+func startCrowdNode(t *testing.T, setup crowdSetup) *crowdGateway {
+	t.Helper()
+	g := newCrowdGateway(t, setup)
+	g.metrics = testenv.FreeAddr(t)
+
+	upstream := fmt.Sprintf("static-map = /static.png=%s/static.png\nroute = ^/grpc/ proxy:h2c://%s\nhttp-to = %[2]s", g.dir, g.app.addr)
+	if setup.wsgi != "" {
+		upstream = fmt.Sprintf("wsgi-file = %s/upload.py\nwsgi-server = %s\nprocesses = 2", g.dir, setup.wsgi)
+	}
+	c := newTestCluster(t, 1, fmt.Sprintf("[cohort]\ndisable-logging = true\nhttps = %s,%s,%s\nhttp-metrics = %s\n%s\n%s\n",
+		g.addr, g.cert, g.key, g.metrics, setup.options, upstream), nil)
+
+	g.node = c.nodes[0]
+	g.node.http = "" // the option would replace the listener of the file
+	g.node.wrapper = append(g.cgroup.wrapper(), "env", "-u", "GOGC", "TMPDIR="+cmp.Or(setup.tmpdir, g.dir))
+	c.startAll()
+	c.awaitReady()
+	g.pid = g.node.cmd.Process.Pid
+
+	waitUntil(t, "the application responds", func() bool {
+		if !g.node.running() {
+			t.Fatal("the node has exited")
+		}
+		return g.probe() == nil
+	})
+	return g
+}
+
+const crowdNginxConfig = `daemon off;
+master_process off;
+pid nginx.pid;
+error_log stderr;
+events { worker_connections 19000; }
+http {
+	access_log off;
+	client_max_body_size 0;
+	client_body_temp_path body;
+	proxy_temp_path proxy;
+	fastcgi_temp_path fastcgi;
+	uwsgi_temp_path uwsgi;
+	scgi_temp_path scgi;
+
+	map $http_upgrade $connection_option { default upgrade; "" close; }
+	proxy_http_version 1.1;
+	proxy_set_header Upgrade $http_upgrade;
+	proxy_set_header Connection $connection_option;
+	uwsgi_param REQUEST_METHOD $request_method;
+	uwsgi_param CONTENT_LENGTH $content_length;
+	uwsgi_param SERVER_PROTOCOL $server_protocol;
+
+	server {
+		listen %s ssl http2 backlog=4096;
+		ssl_certificate %s;
+		ssl_certificate_key %s;
+		location = /static.png { root .; }
+		location / { %s; }
+	}
+}
+`
+
+func startCrowdNginx(t *testing.T, setup crowdSetup) *crowdGateway {
+	t.Helper()
+	nginx := testenv.RequireProgram(t, "nginx")
+	prlimit := testenv.RequireProgram(t, "prlimit")
+	g := newCrowdGateway(t, setup)
+
+	run := func(ready func() bool, args ...string) (pid int) {
+		args = append(g.cgroup.wrapper(), args...)
+		cmd := exec.Command(args[0], args[1:]...)
+		cmd.Dir = g.dir
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+		testservers.Run(t, cmd, ready)
+		t.Cleanup(func() { unix.Kill(-cmd.Process.Pid, unix.SIGKILL) }) // includes the workers
+		return cmd.Process.Pid
+	}
+
+	socket := g.dir + "/app.sock"
+	pass := "proxy_pass http://" + g.app.addr
+	switch setup.wsgi {
+	case "gunicorn":
+		run(nil, "gunicorn", "--workers", "2", "--bind", "unix:"+socket, "upload")
+		pass = "proxy_pass http://unix:" + socket
+	case "uwsgi":
+		run(nil, "uwsgi", "--plugin", "python3", "--processes", "2", "--socket", socket, "--wsgi-file", "upload.py")
+		pass = "uwsgi_pass unix:" + socket
+	}
+
+	writeFile(t, g.dir+"/nginx.conf", fmt.Sprintf(crowdNginxConfig, g.addr, g.cert, g.key, pass))
+	g.pid = run(func() bool { return g.probe() == nil }, prlimit, "--nofile=20000", nginx, "-p", g.dir, "-c", "nginx.conf")
+	return g
+}
+
+// measure runs a load, and logs its duration and the peak resident memory of the gateway.
+func (g *crowdGateway) measure(load func(*crowdGateway)) (peakMiB int) {
+	g.t.Helper()
+	start := time.Now()
+	load(g)
+
+	g.cgroup.expectNoOOMKill(g.t)
+	peakMiB = peakResidentMiB(g.t, g.pid)
+	g.t.Logf("the load took %.1f s; the peak resident memory is %d MiB", time.Since(start).Seconds(), peakMiB)
+	return peakMiB
+}
+
+// overloads returns how often the node has closed or refused a request for lack of a resource.
+func (g *crowdGateway) overloads(resource string) float64 {
+	g.t.Helper()
+	for name, value := range scrapeTotals(g.t, g.metrics) {
+		if strings.HasPrefix(name, "cohort_http_overload_total{") && strings.Contains(name, `resource="`+resource+`"`) {
+			return value
+		}
+	}
+	g.t.Errorf("cohort_http_overload_total has no series for %s", resource)
+	return 0
+}

@@ -1,0 +1,245 @@
+//go:build integration
+
+package e2e
+
+import (
+	"cmp"
+	"crypto/tls"
+	"flag"
+	"io"
+	"net"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/net/websocket"
+)
+
+var galleryVisitors = flag.Int("visitors", 0, "run the gallery loads of TestOrdinaryLoadsFailNoRequest with this `number` of visitors")
+
+// TestOrdinaryLoadsFailNoRequest checks that legitimate clients reach none of the gateway's bounds. nginx is the control:
+// if it fails too, the fault is in the load or the machine.
+func TestOrdinaryLoadsFailNoRequest(t *testing.T) {
+	visitors := func(n int) int { return cmp.Or(*galleryVisitors, n) }
+	const twoSlots = "limit = name=slots,key=all,concurrency=2,wait=20s\nroute = ^/upload limit:slots"
+
+	for _, tt := range []struct {
+		name      string
+		setup     crowdSetup
+		load      func(*crowdGateway)
+		noControl bool
+	}{
+		{name: "gallery", load: galleryLoad(visitors(32), "/image.png")},
+		{name: "gallery in Chromium", load: chromiumGalleryLoad(visitors(32))},
+		{name: "gallery at capacity of 2 GiB", load: galleryLoad(visitors(60), "/image.png")},
+		{name: "gallery at capacity of 1 GiB", setup: crowdSetup{memory: 1 << 30}, load: galleryLoad(visitors(30), "/image.png")},
+		{name: "gallery of static files", load: galleryLoad(visitors(60), "/static.png")},
+		{name: "multiplexed uploads", setup: crowdSetup{wsgi: "gunicorn"}, load: loadMultiplexedUploads},
+		{name: "queued uploads", setup: crowdSetup{wsgi: "gunicorn", options: twoSlots}, load: loadQueuedUploads, noControl: true},
+		{name: "gRPC call beside a blocked stream", load: loadCallBesideBlockedStream, noControl: true},
+		{name: "slow uploads", setup: crowdSetup{wsgi: "gunicorn"}, load: loadSlowUploads},
+		{name: "paused upload", setup: crowdSetup{wsgi: "uwsgi"}, load: loadPausedUpload},
+		// Even root cannot create a file in /proc. nginx cannot accept an upload without its temporary directory.
+		{name: "paused upload with unwritable TMPDIR", setup: crowdSetup{wsgi: "uwsgi", tmpdir: "/proc"}, load: loadPausedUpload, noControl: true},
+		{name: "album uploads", load: loadAlbumUploads},
+		{name: "WebSockets", load: loadWebSockets},
+		{name: "direct event streams", load: loadDirectEventStreams},
+		{name: "multiplexed event streams", load: loadMultiplexedEventStreams},
+		{name: "idle connections and a burst", load: loadIdleConnectionsAndBurst},
+		{name: "slow downloads", load: loadSlowDownloads},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			t.Run("cohort", func(t *testing.T) {
+				g := startCrowdNode(t, tt.setup)
+				g.measure(tt.load)
+
+				for _, resource := range []string{"memory", "descriptors", "spool"} {
+					if n := g.overloads(resource); n != 0 {
+						t.Errorf("the node counted %v overloads of %s, want 0", n, resource)
+					}
+				}
+			})
+
+			if !tt.noControl {
+				t.Run("nginx", func(t *testing.T) { startCrowdNginx(t, tt.setup).measure(tt.load) })
+			}
+		})
+	}
+}
+
+// loadMultiplexedUploads sends more uploads on one connection than there are workers. They cannot finish before another
+// client has been served.
+func loadMultiplexedUploads(g *crowdGateway) {
+	const size = 10_000_000
+	conn := g.connect(1, overHTTP2, clientDialer)[0]
+	probe := sync.OnceFunc(g.expectAnotherClientServed)
+
+	g.atOnce("uploads", 4, func(int) error { return conn.post("/upload", pausedBody(size, probe), size) })
+	probe() // a failed upload does not wait for its body
+}
+
+// loadQueuedUploads sends more uploads on one connection than there are slots. The pause lets the waiting uploads fill
+// their windows before the admitted ones finish.
+func loadQueuedUploads(g *crowdGateway) {
+	const size = 1_000_000
+	conn := g.connect(1, overHTTP2, clientDialer)[0]
+	pause := func() { time.Sleep(200 * time.Millisecond) }
+
+	g.atOnce("uploads", 4, func(int) error { return conn.post("/upload", pausedBody(size, pause), size) })
+}
+
+// loadCallBesideBlockedStream makes a unary call on a connection with a client stream that the upstream reads only
+// afterwards. The gateway does not parse gRPC messages, so the bodies are zeros.
+func loadCallBesideBlockedStream(g *crowdGateway) {
+	const streamSize, callSize = 20_000_000, 10_000
+	conn := g.connect(1, overHTTP2, clientDialer)[0]
+
+	var progress uploadProgress
+	stream := make(chan error, 1)
+	go func() { stream <- conn.post("/grpc/Stream", progress.track(zeroBytes(streamSize)), streamSize) }()
+	progress.awaitStall(500 * time.Millisecond)
+
+	unblock := time.AfterFunc(10*time.Second, func() { close(g.app.release) })
+	if err := conn.post("/grpc/Unary", zeroBytes(callSize), callSize); err != nil {
+		g.t.Errorf("the unary call failed: %v", err)
+	}
+	if unblock.Stop() {
+		close(g.app.release)
+	} else {
+		g.t.Error("the unary call waited until the upstream read the stream")
+	}
+
+	if err := <-stream; err != nil {
+		g.t.Errorf("the stream failed: %v", err)
+	}
+}
+
+// loadSlowUploads sends one slow upload per worker. Except in the long tier, they speed up when another client has been
+// served.
+func loadSlowUploads(g *crowdGateway) {
+	const size = 4_000_000
+	conns := g.connect(2, overHTTP1, clientDialer)
+
+	fast := make(chan struct{})
+	var uploads sync.WaitGroup
+	uploads.Go(func() {
+		g.atOnce("uploads", len(conns), func(i int) error { return conns[i].post("/upload", slowUntil(fast, zeroBytes(size)), size) })
+	})
+	time.Sleep(2 * time.Second) // the bodies exceed what the gateway keeps in memory
+
+	g.expectAnotherClientServed()
+	if !long {
+		close(fast)
+	}
+	uploads.Wait()
+}
+
+// loadPausedUpload pauses for longer than uWSGI's default socket timeout of 4 s.
+func loadPausedUpload(g *crowdGateway) {
+	const size = 200_000
+	conn := g.connect(1, overHTTP1, clientDialer)[0]
+	pause := func() { time.Sleep(5 * time.Second) }
+
+	if err := conn.post("/upload", pausedBody(size, pause), size); err != nil {
+		g.t.Errorf("the upload failed: %v", err)
+	}
+}
+
+func loadAlbumUploads(g *crowdGateway) {
+	const clients, size = 10, 600_000
+	conns := g.connect(clients, overHTTP2, clientDialer)
+
+	g.atOnce("uploads", clients*80, func(i int) error { return conns[i%clients].post("/upload", zeroBytes(size), size) })
+}
+
+func loadWebSockets(g *crowdGateway) {
+	sockets := make([]*websocket.Conn, 4000)
+	g.rampUp("handshakes", len(sockets), func(i int) error {
+		config, err := websocket.NewConfig("wss://"+g.addr+"/socket", "https://example.com")
+		if err != nil {
+			return err
+		}
+		config.Dialer = clientDialer(i)
+		config.TlsConfig = &tls.Config{InsecureSkipVerify: true}
+
+		sockets[i], err = config.DialContext(g.t.Context())
+		if err != nil {
+			return err
+		}
+		g.t.Cleanup(func() { sockets[i].Close() })
+		return sockets[i].SetDeadline(time.Now().Add(waitTimeout))
+	})
+
+	g.expectAnotherClientServed()
+	g.atOnce("WebSockets", len(sockets), func(i int) error {
+		const message = "hello"
+		if _, err := io.WriteString(sockets[i], message); err != nil {
+			return err
+		}
+		return compareBody(io.NopCloser(io.LimitReader(sockets[i], int64(len(message)))), message)
+	})
+}
+
+// holdEventStreams opens perConn streams on each connection, calls during, and checks that every stream has survived.
+func (g *crowdGateway) holdEventStreams(conns []crowdConn, perConn int, during func()) {
+	streams := make([]io.ReadCloser, len(conns)*perConn)
+	g.rampUp("requests for event streams", len(streams), func(i int) (err error) {
+		streams[i], err = conns[i/perConn].send("/events", nil, 0)
+		return err
+	})
+
+	during()
+
+	close(g.app.release)
+	g.atOnce("event streams", len(streams), func(i int) error { return compareBody(streams[i], "data: first\n\ndata: last\n\n") })
+}
+
+func loadDirectEventStreams(g *crowdGateway) {
+	g.holdEventStreams(g.connect(4000, overHTTP2, clientDialer), 1, g.expectAnotherClientServed)
+}
+
+// loadMultiplexedEventStreams acts as an HTTP/2 proxy in front of the gateway: it has one address, and fills each connection.
+func loadMultiplexedEventStreams(g *crowdGateway) {
+	proxy := func(int) *net.Dialer { return clientDialer(0) }
+	g.holdEventStreams(g.connect(40, overHTTP2, proxy), 100, g.expectAnotherClientServed)
+}
+
+func loadIdleConnectionsAndBurst(g *crowdGateway) {
+	idle := g.connect(2000, overHTTP2, clientDialer)
+	idle = append(idle, g.connect(2000, overHTTP1, clientDialer)...)
+
+	g.atOnce("new connections", 1000, func(i int) error {
+		_, err := dialCrowdConn(g.t, clientDialer(len(idle)+i), g.addr, overHTTP2, waitTimeout)
+		return err
+	})
+
+	g.rampUp("requests on idle connections", len(idle), func(i int) error { return idle[i].get("/", "0") })
+}
+
+// loadSlowDownloads requests more than the spool can hold. The downloads stay slow for long enough that the gateway can
+// fill the spool and consider a client stalled.
+func loadSlowDownloads(g *crowdGateway) {
+	conns := g.connect(200, overHTTP1, narrowDialer)
+
+	fast := make(chan struct{})
+	var downloads sync.WaitGroup
+	downloads.Go(func() {
+		g.atOnce("downloads", len(conns), func(i int) error { return conns[i].downloadSlowly(fast) })
+	})
+	time.Sleep(8 * time.Second)
+
+	g.expectAnotherClientServed()
+	close(fast)
+	downloads.Wait()
+}
+
+func (c crowdConn) downloadSlowly(fast <-chan struct{}) error {
+	body, err := c.send("/download", nil, 0)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+
+	_, err = io.CopyN(io.Discard, slowUntil(fast, body), downloadSize)
+	return err
+}
