@@ -52,6 +52,8 @@ func startCrowdApp(t *testing.T) *crowdApp {
 	server.Config.Protocols = new(http.Protocols)
 	server.Config.Protocols.SetHTTP1(true)
 	server.Config.Protocols.SetUnencryptedHTTP2(true)
+	// As in a gRPC server, one unread stream cannot fill the window of its connection.
+	server.Config.HTTP2 = &http.HTTP2Config{MaxReceiveBufferPerStream: 256 << 10}
 	server.Start()
 	t.Cleanup(server.Close)
 
