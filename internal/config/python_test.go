@@ -51,7 +51,7 @@ attach-daemon = sleep 1`)
 	want := &wsgi.App{
 		Mounts:   []wsgi.Mount{{Module: "shop.wsgi"}, {Prefix: "/a", File: "a.py"}, {Prefix: "/b", Module: "pkg.wsgi", Callable: "create()"}},
 		Callable: "app", Virtualenv: "venv", PythonPath: []string{"lib"}, Locale: "C.UTF-8", Required: true, Processes: 4, Threads: 2, Lazy: true,
-		MaxRequests: 50, MaxRequestsDelta: 5, Mercy: time.Minute, Socket: "/d/app-wsgi", Dir: "/d/python",
+		MaxRequests: 50, MaxRequestsDelta: 5, SocketTimeout: time.Minute, Mercy: time.Minute, Socket: "/d/app-wsgi", Dir: "/d/python",
 	}
 	got, server := c.pythonApp()
 	if !reflect.DeepEqual(got, want) {

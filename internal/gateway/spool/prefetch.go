@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"sync"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/router"
 )
@@ -29,7 +32,7 @@ func (s *Spool) Prefetch(r *router.Request) error {
 		return nil
 	}
 
-	stored := &prefetchedBody{spool: s}
+	stored := &prefetchedBody{spool: s, maxTotal: s.prefetchCapacity()}
 	body.prefetched = stored
 	buf := chunks.Get().(*chunk)
 	defer chunks.Put(buf)
@@ -52,6 +55,7 @@ func (s *Spool) Prefetch(r *router.Request) error {
 type prefetchedBody struct {
 	spool    *Spool
 	file     *os.File // nil until the first write
+	maxTotal int64    // for all prefetched bodies, as of the start of this one
 	reserved int64    // bytes of the spool
 	size     int64    // bytes in file
 	offset   int64    // of the next read
@@ -63,7 +67,7 @@ type prefetchedBody struct {
 // write appends p to the file, and keeps what it cannot store in b.overflow. A full spool is not an error.
 func (b *prefetchedBody) write(p []byte) (err error) {
 	n := 0
-	if len(p) > 0 && b.spool.reservePrefetch(int64(len(p))) {
+	if len(p) > 0 && b.spool.reservePrefetch(int64(len(p)), b.maxTotal) {
 		b.reserved += int64(len(p))
 		if b.file == nil {
 			b.file, err = createFile("body")
@@ -122,12 +126,30 @@ func (b *prefetchedBody) free() {
 	})
 }
 
-// reservePrefetch reserves n bytes, and reports whether there was room. Half of the spool is left to chunked bodies, which
-// fail without room.
-func (s *Spool) reservePrefetch(n int64) bool {
+// prefetchCapacity returns the bytes that all prefetched bodies may use. It leaves half of the spool to chunked bodies, which
+// fail without room. It also leaves three quarters of the free space, because applications copy uploads to the same directory.
+func (s *Spool) prefetchCapacity() int64 {
+	free := s.freeSpace()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if n > min(s.Capacity-s.used, s.Capacity/2-s.prefetched, s.optionalRoom()) {
+	return min(s.Capacity/2, free/4+s.prefetched/4)
+}
+
+// freeSpace returns the bytes that are available in the temporary directory, or math.MaxInt64 if that is unknown.
+func freeSpace() int64 {
+	var fs unix.Statfs_t
+	if unix.Statfs(os.TempDir(), &fs) != nil || fs.Blocks == 0 {
+		return math.MaxInt64
+	}
+	return int64(fs.Bavail) * int64(fs.Bsize)
+}
+
+// reservePrefetch reserves n bytes, and reports whether there was room. maxTotal is a result of prefetchCapacity.
+func (s *Spool) reservePrefetch(n, maxTotal int64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if n > min(s.Capacity-s.used, maxTotal-s.prefetched, s.optionalRoom()) {
 		return false
 	}
 

@@ -37,7 +37,8 @@ func TestPrefetchStoresWhatFitsAndStreamsTheRest(t *testing.T) {
 			s.FitMemory(8 << 20)
 			s.reserveResponse(768 << 10)
 		}, 256 << 10},
-		"no directory": {func(t *testing.T, _ *Spool) { t.Setenv("TMPDIR", filepath.Join(t.TempDir(), "missing")) }, 0},
+		"a quarter of the free space": {func(_ *testing.T, s *Spool) { s.freeSpace = func() int64 { return 1 << 20 } }, 256 << 10},
+		"no directory":                {func(t *testing.T, _ *Spool) { t.Setenv("TMPDIR", filepath.Join(t.TempDir(), "missing")) }, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := New(0)

@@ -48,7 +48,8 @@ type Spool struct {
 	Warn             func(message string, attrs ...any) // logs a failure of a file that no request depends on
 	responseBuffers  sync.Pool
 
-	optionalCapacity int64 // max total size of prefetched bodies and responses, in bytes
+	freeSpace        func() int64 // of the temporary directory, in bytes
+	optionalCapacity int64        // max total size of prefetched bodies and responses, in bytes
 
 	mu            sync.Mutex
 	responseBytes int64
@@ -67,6 +68,7 @@ func New(limit int64) *Spool {
 		ReadAheadTimeout: 5 * time.Second,
 		ResponseLimit:    defaultResponseLimit,
 		ResponseCapacity: defaultCapacity,
+		freeSpace:        freeSpace,
 		optionalCapacity: math.MaxInt64,
 		Warn:             func(string, ...any) {},
 	}
@@ -110,7 +112,7 @@ type chunk [16 << 10]byte
 var chunks = sync.Pool{New: func() any { return new(chunk) }}
 
 // ErrFull is returned when the bodies of other requests have used up the capacity of the spool.
-var ErrFull = errors.New("the buffer for chunked request bodies is full; set limit-post above 1 GiB to enlarge it")
+var ErrFull = errors.New("the buffer for chunked request bodies is full; set limit-post above its size, normally 1 GiB, to enlarge it")
 
 // errEvicted is returned for a slow upload that was aborted to free space for a faster one.
 var errEvicted = &router.StatusError{

@@ -65,22 +65,28 @@ var codings = sync.OnceValue(newCodings)
 // encoderSlots limits the responses that are being compressed. An encoder holds 1 to 2 MiB until its client has read the
 // response, which the gateway's memory budget does not count.
 type encoderSlots struct {
-	mu       sync.Mutex
-	free     int64
-	warnings clock.Throttle
+	mu        sync.Mutex
+	used, max int64
+	warnings  clock.Throttle
 }
 
 // encoders allows one encoder for each 16 MiB of memory, and at least 64.
 var encoders = sync.OnceValue(func() *encoderSlots {
-	return &encoderSlots{free: max(connlimit.MemoryLimit()/(16<<20), 64)}
+	return &encoderSlots{max: max(connlimit.MemoryLimit()/(16<<20), 64)}
 })
 
-// acquire takes a slot, and reports whether one was free.
-func (s *encoderSlots) acquire(log *slog.Logger) bool {
+// acquire takes a slot, and reports whether one was free. An event stream keeps its slot indefinitely, so it leaves half of
+// the slots to other responses.
+func (s *encoderSlots) acquire(eventStream bool, log *slog.Logger) bool {
+	limit := s.max
+	if eventStream {
+		limit /= 2
+	}
+
 	s.mu.Lock()
-	ok := s.free > 0
+	ok := s.used < limit
 	if ok {
-		s.free--
+		s.used++
 	}
 	warn := !ok && s.warnings.Allow(time.Minute)
 	s.mu.Unlock()
@@ -94,7 +100,7 @@ func (s *encoderSlots) acquire(log *slog.Logger) bool {
 func (s *encoderSlots) release() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.free++
+	s.used--
 }
 
 // compress builds gzip:, brotli:, zstd: and compress:. They choose the coding with the highest q-value in
@@ -158,7 +164,7 @@ func (c *compressFilter) begin() {
 	if !given {
 		c.coding = c.defaultCoding()
 	}
-	if c.coding == nil || !encoders().acquire(c.out.Request().Logger()) {
+	if c.coding == nil || !encoders().acquire(isEventStream(header), c.out.Request().Logger()) {
 		return
 	}
 
@@ -182,6 +188,10 @@ func (c *compressFilter) defaultCoding() *contentCoding {
 		}
 	}
 	return nil
+}
+
+func isEventStream(header http.Header) bool {
+	return strings.HasPrefix(header.Get("Content-Type"), "text/event-stream")
 }
 
 // compressible reports whether a response may be compressed. It excludes responses that have no body, are already
@@ -216,7 +226,7 @@ func (c *compressFilter) Write(p []byte) (int, error) {
 // headers.
 func (c *compressFilter) Flush() error {
 	if header := c.out.Header(); !c.started && c.out.HeadersMutable() && compressible(c.out.Status(), header) &&
-		!strings.HasPrefix(header.Get("Content-Type"), "text/event-stream") {
+		!isEventStream(header) {
 		c.flushed = true
 		return nil
 	}

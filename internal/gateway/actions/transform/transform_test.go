@@ -393,8 +393,8 @@ func TestContentLengthOfHeadResponse(t *testing.T) {
 }
 
 func TestResponsesBeyondEncoderLimitAreNotCompressed(t *testing.T) {
-	defer func(free int64) { encoders().free = free }(encoders().free)
-	encoders().free = 1
+	defer func(was int64) { encoders().max = was }(encoders().max)
+	encoders().max = 1
 	inner := newTestRouter(t, 0, chunksHandler(200, "inner"), "route-run = gzip:")
 	var during *httptest.ResponseRecorder
 	outer := newTestRouter(t, 0, func(r *router.Request) {
@@ -404,7 +404,14 @@ func TestResponsesBeyondEncoderLimitAreNotCompressed(t *testing.T) {
 
 	sendRequest(outer, "GET", "/")
 	after := sendRequest(inner, "GET", "/")
+	stream := sendRequest(newTestRouter(t, 0, func(r *router.Request) {
+		r.Header().Set("Content-Type", "text/event-stream")
+		r.WriteString("event")
+	}, "route-run = gzip:"), "GET", "/")
 
+	if stream.Body.String() != "event" {
+		t.Error("an event stream took the last encoder")
+	}
 	if coding := during.Header().Get("Content-Encoding"); coding != "" || during.Body.String() != "inner" {
 		t.Errorf("beyond the limit: coding %q, body %q", coding, during.Body)
 	}
