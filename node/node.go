@@ -554,6 +554,7 @@ func (n *Node) components() (components []component) {
 	add(len(n.upgrader.removedLegions()) > 0, "removed legions", n.upgrader.stopRemovedLegions)
 	add(true, "voter addresses", n.guardians.watchVoters)
 	add(n.cluster != nil, "balance", n.balanceLeadership)
+	add(true, "upstream names", n.handlers.ResolveNames)
 	add(true, "upstream probes", n.handlers.ProbeOutages)
 	add(len(n.cfg.Apps) > 0, "applications", n.handlers.RunReadinessChecks)
 	add(n.cfg.Gateway.Subscriptions.Addr != "", "subscriptions", n.upgrader.withRetry(n.handlers.ListenForSubscriptions))

@@ -141,7 +141,7 @@ func gatewayMutants() []mutant {
 		},
 		{
 			"http-to may forward to the node itself",
-			one("internal/gateway/proxy/proxy.go", "case isSelf(bare):", "case false && isSelf(bare):"),
+			one("internal/gateway/proxy/proxy.go", "case p.isSelf(bare):", "case false && p.isSelf(bare):"),
 			gatewayTest("TestHTTPToSkipsOwnAddress"),
 		},
 	}

@@ -85,6 +85,7 @@ func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
 	h.proxy = proxy.New(proxy.Config{
 		ConnectTimeout: h.cfg.ConnectTimeout, Timeout: h.cfg.UpstreamTimeout, Harakiri: h.cfg.Harakiri, ForwardedVars: forwardedVars,
 		MaxIdleConns: h.cfg.MaxIdleUpstreamConns, AlwaysReuse: h.cfg.AlwaysReuse, WSGIForwardedHTTPS: h.cfg.WSGIForwardedHTTPS,
+		IsSelf: h.isOwnAddr,
 	}, h.spool, h.warn)
 
 	h.cgi = cgi.New(h.cfg.CGI, h.spool, h.log)
@@ -118,11 +119,11 @@ type DefaultUpstreams struct {
 // are not affected. Stage, the compilation and Activate must not run concurrently.
 func (h *Handlers) Stage(to, fallback []proxy.UpstreamConfig) (*DefaultUpstreams, error) {
 	h.proxy.StageUpstreams()
-	httpTo, err := h.proxy.NewGroup("http-to", to, h.isOwnAddr)
+	httpTo, err := h.proxy.NewGroup("http-to", to)
 	if err != nil {
 		return nil, err
 	}
-	httpFallback, err := h.proxy.NewGroup("http-fallback", fallback, h.isOwnAddr)
+	httpFallback, err := h.proxy.NewGroup("http-fallback", fallback)
 	if err != nil {
 		return nil, err
 	}
@@ -176,6 +177,13 @@ func (h *Handlers) RunReadinessChecks(ctx context.Context, ready func()) error {
 func (h *Handlers) ProbeOutages(ctx context.Context, ready func()) error {
 	ready()
 	h.proxy.ProbeOutages(ctx)
+	return nil
+}
+
+// ResolveNames runs [proxy.Proxy.ResolveNames] until ctx is canceled.
+func (h *Handlers) ResolveNames(ctx context.Context, ready func()) error {
+	ready()
+	h.proxy.ResolveNames(ctx, h.log)
 	return nil
 }
 

@@ -10,14 +10,38 @@ type Balancer interface {
 }
 
 // Next implements [Balancer] with round robin.
-func (g *Group) Next() string { return g.addrs[g.nextIndex()] }
+func (g *Group) Next() string {
+	usable, _ := g.endpoints()
+	if len(usable) == 0 {
+		return ""
+	}
+	return usable[g.nextIndex(usable)].String()
+}
+
+// endpoints returns the upstreams of the group, with each host name replaced by its addresses, and the names that have none.
+func (g *Group) endpoints() (usable, unresolved []endpoint) {
+	for _, addr := range g.addrs {
+		name := g.names[addr]
+		if name == nil {
+			usable = append(usable, direct(addr))
+			continue
+		}
+
+		current := name.endpoints()
+		usable = append(usable, current...)
+		if len(current) == 0 {
+			unresolved = append(unresolved, endpoint{addr: addr, name: name})
+		}
+	}
+	return usable, unresolved
+}
 
 // nextIndex returns the index of the next upstream that has not recently failed. It uses up the turns of those that it
 // skips; otherwise their successor would be chosen again for each of them.
-func (g *Group) nextIndex() int {
-	n := uint32(len(g.addrs))
+func (g *Group) nextIndex(all []endpoint) int {
+	n := uint32(len(all))
 	for skipped := uint32(0); ; skipped++ {
-		if i := g.next.Add(1) % n; skipped == n || !g.proxy.IsDown(g.addrs[i]) {
+		if i := g.next.Add(1) % n; skipped == n || !g.proxy.IsDown(all[i].String()) {
 			return int(i)
 		}
 	}
@@ -27,11 +51,11 @@ func (g *Group) nextIndex() int {
 // like a new request. Otherwise one upstream would get every request that finds its predecessor down.
 func (p *Proxy) rebalance(failed Candidate, rest []Candidate) {
 	b := failed.balancer
-	if rest[0].balancer != b || p.IsDown(rest[0].addr) {
+	if rest[0].balancer != b || p.IsDown(rest[0].to.String()) {
 		return // the set has no healthy upstream left
 	}
 	addr := b.Next()
-	if i := slices.IndexFunc(rest, func(c Candidate) bool { return c.balancer == b && c.addr == addr }); i > 0 {
+	if i := slices.IndexFunc(rest, func(c Candidate) bool { return c.balancer == b && c.to.String() == addr }); i > 0 {
 		chosen := rest[i]
 		copy(rest[1:], rest[:i])
 		rest[0] = chosen

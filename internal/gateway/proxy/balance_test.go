@@ -35,7 +35,7 @@ func TestRetriesAreSpreadEvenly(t *testing.T) {
 		}
 		to = append(to, UpstreamConfig{Target: "http:" + dir + "/" + name})
 	}
-	group, err := p.NewGroup("http-to", to, func(string) bool { return false })
+	group, err := p.NewGroup("http-to", to)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,18 +19,18 @@ func fastCGIBody(w io.Writer) io.WriteCloser { return fastcgi.BodyWriter{W: w} }
 
 // forwardFastCGI forwards a request over FastCGI on a new connection. Connections are not kept alive, because an idle
 // one would occupy an upstream worker, and php-fpm may have only a few.
-func (p *Proxy) forwardFastCGI(r *router.Request, addr string) error {
-	return p.forwardScript(r, addr, func(rt *roundTrip, payload *spool.Payload) (*bufio.Reader, error) {
+func (p *Proxy) forwardFastCGI(r *router.Request, to endpoint) error {
+	return p.forwardScript(r, to, func(rt *roundTrip, payload *spool.Payload) (*bufio.Reader, error) {
 		err := rt.send(fastcgi.AppendRequest(nil, false, p.FastCGIParams(r)), payload, fastCGIBody)
 		return bufio.NewReader(&fastcgi.ResponseReader{R: rt.in, Errors: func(line []byte) {
-			r.LogError(fmt.Errorf("upstream %s stderr: %.1000s", addr, line))
+			r.LogError(fmt.Errorf("upstream %s stderr: %.1000s", to, line))
 		}}), err
 	})
 }
 
 // forwardScript forwards a request to an upstream that responds in CGI format. The send function writes the request and
 // returns the reader for the response, even if writing failed.
-func (p *Proxy) forwardScript(r *router.Request, addr string, send func(*roundTrip, *spool.Payload) (*bufio.Reader, error)) error {
+func (p *Proxy) forwardScript(r *router.Request, to endpoint, send func(*roundTrip, *spool.Payload) (*bufio.Reader, error)) error {
 	if err := p.receiveUpload(r); err != nil {
 		return err
 	}
@@ -41,7 +41,7 @@ func (p *Proxy) forwardScript(r *router.Request, addr string, send func(*roundTr
 		return err
 	}
 
-	rt, err := p.dialUpstream(r, addr)
+	rt, err := p.dialUpstream(r, to)
 	if err != nil {
 		payload.Close()
 		return err
@@ -54,14 +54,14 @@ func (p *Proxy) forwardScript(r *router.Request, addr string, send func(*roundTr
 		if sendErr != nil {
 			err = sendErr
 		}
-		return p.noResponse(r, addr, rt.rootCause(err), true)
+		return p.noResponse(r, to, rt.rootCause(err), true)
 	}
 
 	rt.headersDone()
-	p.recordLatency(addr, rt.start)
+	p.recordLatency(to.addr, rt.start)
 	err = relay.CGIResponse(r, status, phrase, lines, in, relay.Upstream{Spool: p.spool, Conn: rt.conn})
 	if err = keepRefusal(r, status, lines["Content-Length"] == nil, err); err != nil {
-		return relay.UpstreamError(r.Context(), addr, rt.rootCause(err))
+		return relay.UpstreamError(r.Context(), to.String(), rt.rootCause(err))
 	}
 	return nil
 }

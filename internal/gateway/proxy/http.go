@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -53,7 +54,7 @@ func (p *Proxy) httpAction(mode httpMode) router.ActionBuilder {
 			if err != nil {
 				return r.Fail(err)
 			}
-			if err := p.recordResult(r, to, p.forwardHTTP(r, to, mode, host.Expand(r), target)); err != nil {
+			if err := p.recordResult(r, to, p.forwardHTTP(r, direct(to), mode, host.Expand(r), target)); err != nil {
 				p.abort(r, err, to)
 			}
 			return router.Break
@@ -70,13 +71,13 @@ func rejectConnectAction(string, *router.RuleScope) (router.Action, error) {
 
 // forwardHTTP forwards a request to an HTTP upstream. host and target, if not empty, replace those of the request. It
 // returns nil once the response has been relayed, even if the client disconnected early.
-func (p *Proxy) forwardHTTP(r *router.Request, addr string, mode httpMode, host, target string) error {
+func (p *Proxy) forwardHTTP(r *router.Request, to endpoint, mode httpMode, host, target string) error {
 	if err := p.receiveUpload(r); err != nil {
 		return err
 	}
 
 	r.BeginUpstream(p.timeout)
-	scheme, bare := splitScheme(addr)
+	scheme, bare := splitScheme(to.addr)
 	if scheme == schemeH2C {
 		mode = modePooled
 	}
@@ -88,7 +89,7 @@ func (p *Proxy) forwardHTTP(r *router.Request, addr string, mode httpMode, host,
 	}
 
 	if mode == modePooled && request.upgrade == "" {
-		return p.forwardPooled(r, addr, request)
+		return p.forwardPooled(r, to, request)
 	}
 	if request.host == "" && r.AwaitsField() {
 		request.host = poolKey(bare) // HTTP/1.1 requires a Host; forwardPooled sends the same
@@ -100,7 +101,7 @@ func (p *Proxy) forwardHTTP(r *router.Request, addr string, mode httpMode, host,
 	}
 
 	request.setContentLength(r, payload)
-	rt, err := p.dialUpstream(r, addr)
+	rt, err := p.dialUpstream(r, to)
 	if err != nil {
 		payload.Close()
 		return err
@@ -295,23 +296,24 @@ func (u *upstreamRequest) bytes() []byte {
 }
 
 // forwardPooled forwards a request in HTTP/1.1 or HTTP/2, reusing a connection where that is safe.
-func (p *Proxy) forwardPooled(r *router.Request, addr string, request *upstreamRequest) error {
-	ctx := context.WithValue(r.Context(), addrKey{}, addr)
-	to, err := url.ParseRequestURI("/" + strings.TrimLeft(request.target, "/"))
+func (p *Proxy) forwardPooled(r *router.Request, to endpoint, request *upstreamRequest) error {
+	ctx := context.WithValue(r.Context(), endpointKey{}, to)
+	target, err := url.ParseRequestURI("/" + strings.TrimLeft(request.target, "/"))
 	if err != nil {
 		return &router.StatusError{Status: http.StatusBadRequest, Err: err}
 	}
 
-	httpmsg.KeepEscapes(to)
-	scheme, bare := splitScheme(addr)
-	to.Scheme = schemeHTTP
-	to.Host = poolKey(bare)
+	httpmsg.KeepEscapes(target)
+	scheme, bare := splitScheme(to.addr)
+	target.Scheme = schemeHTTP
+	target.Host = p.poolPrefix(to) + poolKey(bare)
 	if scheme == schemeHTTPS {
-		to.Scheme = schemeHTTPS
+		target.Scheme = schemeHTTPS
 	}
 
 	req := &http.Request{
-		Method: request.method, Host: request.host, Header: request.header, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, URL: to,
+		Method: request.method, Host: cmp.Or(request.host, poolKey(bare)), Header: request.header,
+		Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, URL: target,
 	}
 	for _, name := range []string{"Connection", "Content-Length"} {
 		delete(request.header, name)
@@ -333,7 +335,7 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, request *upstreamR
 	req.ContentLength = r.HTTP.ContentLength
 	forwardTrailers(r, req)
 	if scheme == schemeH2C || (scheme == schemeHTTPS && isGRPC(request.header)) {
-		return p.forwardHTTP2(ctx, r, addr, req)
+		return p.forwardHTTP2(ctx, r, to, req)
 	}
 
 	if body, ok := req.Body.(*borrowedBody); ok {
@@ -344,17 +346,17 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, request *upstreamR
 	start := time.Now()
 	resp, err := p.roundTripHTTP1(ctx, req, buffered)
 	if err != nil {
-		return p.noResponse(r, addr, relay.AnnotateTimeout(err, "http-timeout", p.timeout), !isDialError(err))
+		return p.noResponse(r, to, relay.AnnotateTimeout(err, "http-timeout", p.timeout), !isDialError(err))
 	}
 	defer resp.Body.Close()
 
 	if resp.StatusCode < http.StatusOK {
-		return p.noResponse(r, addr, fmt.Errorf("unexpected informational response %s", resp.Status), true)
+		return p.noResponse(r, to, fmt.Errorf("unexpected informational response %s", resp.Status), true)
 	}
 
-	p.recordLatency(addr, start)
+	p.recordLatency(to.addr, start)
 	if err := relayHTTP(r, resp, relay.Upstream{Spool: p.spool, Conn: resp.Body}); err != nil {
-		return relay.UpstreamError(r.Context(), addr, err)
+		return relay.UpstreamError(r.Context(), to.String(), err)
 	}
 	return nil
 }

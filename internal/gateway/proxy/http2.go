@@ -3,6 +3,7 @@ package proxy
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -26,7 +27,7 @@ import (
 // connections, so http-timeout is applied to each stream by a streamTimeout.
 func (p *Proxy) newHTTP2Transport(secure bool) *http.Transport {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return p.dialConn(ctx, ctx.Value(addrKey{}).(string), true)
+		return p.dialConn(ctx, ctx.Value(endpointKey{}).(endpoint), true)
 	}
 	t := &http.Transport{
 		Protocols:              new(http.Protocols),
@@ -45,8 +46,11 @@ func (p *Proxy) newHTTP2Transport(secure bool) *http.Transport {
 
 // limitUnacknowledged makes a TCP connection fail if sent data is not acknowledged within limit. New requests would
 // otherwise use a shared connection to a vanished host for many minutes. HTTP/2 pings cannot detect that, because gRPC
-// servers close a connection that sends them often.
+// servers close a connection that sends them often. A limit of 0 restores the default of the kernel.
 func limitUnacknowledged(conn net.Conn, limit time.Duration) {
+	if secure, ok := conn.(*tls.Conn); ok {
+		conn = secure.NetConn()
+	}
 	tcp, ok := conn.(*net.TCPConn)
 	if !ok {
 		return
@@ -78,7 +82,7 @@ func splitRepeatedHeaders(header, client http.Header) {
 const noBodyTimeout = 10 * 365 * 24 * time.Hour
 
 // forwardHTTP2 sends req, which was built from r, on a shared HTTP/2 connection and relays the response.
-func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string, req *http.Request) error {
+func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, to endpoint, req *http.Request) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	grpc := isGRPC(req.Header)
@@ -124,7 +128,7 @@ func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string
 	resp, err := transport.RoundTrip(req.WithContext(limitResends(ctx, cancel)))
 	timeout.set(&timeout.awaitingUpstream, false)
 	if err != nil {
-		return p.noResponse(r, addr, classifyRejection(explain(err)), !isDialError(err))
+		return p.noResponse(r, to, classifyRejection(explain(err)), !isDialError(err))
 	}
 
 	body := &timedResponseBody{body: resp.Body, timeout: timeout}
@@ -132,10 +136,10 @@ func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string
 	// The transport does not watch ctx while it waits to read or send the request body.
 	defer context.AfterFunc(ctx, func() { body.Close() })()
 	if resp.StatusCode < http.StatusOK || resp.StatusCode > 999 {
-		return p.noResponse(r, addr, fmt.Errorf("invalid response status %d", resp.StatusCode), true)
+		return p.noResponse(r, to, fmt.Errorf("invalid response status %d", resp.StatusCode), true)
 	}
 
-	p.recordLatency(addr, start)
+	p.recordLatency(to.addr, start)
 	resp.Body = body
 	from := relay.Upstream{Spool: p.spool, Conn: body}
 	if grpc {
@@ -143,7 +147,7 @@ func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string
 	}
 
 	if err := relayHTTP(r, resp, from); err != nil {
-		return relay.UpstreamError(r.Context(), addr, explain(err))
+		return relay.UpstreamError(r.Context(), to.String(), explain(err))
 	}
 	return nil
 }

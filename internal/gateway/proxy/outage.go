@@ -39,7 +39,7 @@ func (p *Proxy) abort(r *router.Request, err error, addrs ...string) {
 }
 
 // recordOutage begins an outage if err is a failure to connect. It ignores addresses that come from requests or
-// subscriptions, so that a client cannot degrade the health. It sorts addrs.
+// subscriptions, so that a client cannot degrade the health. It modifies addrs.
 func (p *Proxy) recordOutage(err error, addrs []string) {
 	failure, ok := errors.AsType[noResponseError](err)
 	if !ok || failure.delivered {
@@ -47,6 +47,7 @@ func (p *Proxy) recordOutage(err error, addrs []string) {
 	}
 
 	slices.Sort(addrs)
+	addrs = slices.Compact(addrs)
 	name := strings.Join(addrs, ", ")
 	p.mu.Lock()
 	defer p.mu.Unlock()

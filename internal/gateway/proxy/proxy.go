@@ -1,8 +1,8 @@
 // Package proxy forwards requests to upstreams that speak HTTP/1, HTTP/2, uwsgi, FastCGI or SCGI.
 //
 // It balances requests round robin, retries on another upstream when that is safe, and tunnels protocol upgrades such as
-// WebSocket. For applications that the node supervises it also runs readiness checks and drains a worker before it is
-// replaced.
+// WebSocket. In a [Group], a host name stands for all its addresses. For applications that the node supervises it also runs
+// readiness checks and drains a worker before it is replaced.
 package proxy
 
 import (
@@ -12,6 +12,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"net/netip"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -32,6 +33,9 @@ type Config struct {
 	Harakiri       time.Duration // max time for a whole request, including retries; 0 means no limit
 
 	WSGIForwardedHTTPS bool // "X-Forwarded-Proto: https" from any client sets wsgi.url_scheme
+
+	// IsSelf reports whether an address is one of the listeners of this node. If it is nil, none is.
+	IsSelf func(addr string) bool
 
 	// ForwardedVars returns the variables that a reverse proxy sent with the request that has the given context, or nil.
 	ForwardedVars func(context.Context) [][2]string
@@ -61,12 +65,19 @@ type Proxy struct {
 
 	wsgiForwardedHTTPS bool
 
+	created        time.Time
+	isSelf         func(addr string) bool
+	lookupHost     func(ctx context.Context, host string) ([]netip.Addr, error)
+	namesPublished chan struct{} // makes ResolveNames look up all names
+	lookupDemanded chan struct{} // makes ResolveNames run the requested lookups
+	addressSerial  atomic.Uint64
+
 	published atomic.Pointer[upstreamSet] // the configured upstreams; read-only while serving
 	staged    upstreamSet                 // receives the upstreams of new groups and actions
 	permanent upstreamSet                 // see KeepUpstreams
 
 	mu      sync.Mutex
-	down    map[string]time.Time // time of the last failure, by upstream address
+	down    map[string]time.Time // time of the last failure, by endpoint.String
 	outages map[string]outage    // by their joined addresses
 }
 
@@ -76,7 +87,13 @@ func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *P
 		connectTimeout: cfg.ConnectTimeout, timeout: cfg.Timeout, harakiri: cfg.Harakiri, wsgiForwardedHTTPS: cfg.WSGIForwardedHTTPS,
 		spool: s, warn: warn, staged: upstreamSet{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
 		outages: map[string]outage{}, maxIdleConns: cfg.MaxIdleConns, alwaysReuse: cfg.AlwaysReuse,
+		created: time.Now(), isSelf: cfg.IsSelf, lookupHost: lookupHost,
+		namesPublished: make(chan struct{}, 1), lookupDemanded: make(chan struct{}, 1),
 	}
+	if p.isSelf == nil {
+		p.isSelf = func(string) bool { return false }
+	}
+
 	p.PublishUpstreams()
 	p.shared.Store(p.newSharedTransports())
 	p.unpooled = p.newHTTP1Transport(func(conn *timeoutConn) net.Conn { return &uploadConn{timeoutConn: conn} })
@@ -132,7 +149,7 @@ func (p *Proxy) RetireConnections() {
 // newHTTP1Transport returns an HTTP/1 transport that passes each new connection through wrap.
 func (p *Proxy) newHTTP1Transport(wrap func(*timeoutConn) net.Conn) *http.Transport {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-		conn, err := p.connect(ctx, ctx.Value(addrKey{}).(string))
+		conn, err := p.connect(ctx, ctx.Value(endpointKey{}).(endpoint))
 		if err != nil {
 			return nil, err
 		}
@@ -151,8 +168,8 @@ func (p *Proxy) newHTTP1Transport(wrap func(*timeoutConn) net.Conn) *http.Transp
 	}
 }
 
-// addrKey is the context key that passes the upstream address to the dialer.
-type addrKey struct{}
+// endpointKey is the context key that passes the endpoint to the dialer.
+type endpointKey struct{}
 
 // Close closes idle upstream connections. Requests in flight continue, and the Proxy remains usable.
 func (p *Proxy) Close() {
@@ -205,6 +222,7 @@ type Group struct {
 	proxy                *Proxy
 	protocol             protocol
 	addrs                []string
+	names                map[string]*hostName // by address; nil for one that is not expanded
 	modifier1, modifier2 uint8
 	next                 atomic.Uint32
 	wsgi                 bool // the upstreams run the loader of package wsgi
@@ -248,12 +266,13 @@ func (p *Proxy) ParseGroup(text string) (*Group, error) {
 
 	group.addrs = []string{addr}
 	p.register(addr)
+	group.names = map[string]*hostName{addr: p.expand(addr)}
 	return group, nil
 }
 
-// NewGroup combines the values of an option such as http-to into one Group. It skips addresses for which isSelf returns
-// true, and returns nil if none remain.
-func (p *Proxy) NewGroup(option string, to []UpstreamConfig, isSelf func(addr string) bool) (*Group, error) {
+// NewGroup combines the values of an option such as http-to into one Group. It skips the listeners of this
+// node, and returns nil if none remain.
+func (p *Proxy) NewGroup(option string, to []UpstreamConfig) (*Group, error) {
 	var all *Group
 	for _, one := range to {
 		group, err := p.ParseGroup(one.Target)
@@ -262,7 +281,7 @@ func (p *Proxy) NewGroup(option string, to []UpstreamConfig, isSelf func(addr st
 		}
 
 		switch _, bare := splitScheme(group.addrs[0]); {
-		case isSelf(bare): // this node serves the request directly
+		case p.isSelf(bare): // this node serves the request directly
 			if p.permanent[group.addrs[0]] == nil {
 				delete(p.staged, group.addrs[0])
 			}
@@ -273,6 +292,7 @@ func (p *Proxy) NewGroup(option string, to []UpstreamConfig, isSelf func(addr st
 			return nil, fmt.Errorf("%s: %s: all upstreams must use the same protocol", one.Where, option)
 		default:
 			all.addrs = append(all.addrs, group.addrs...)
+			maps.Copy(all.names, group.names)
 		}
 	}
 	return all, nil
@@ -300,13 +320,13 @@ func (p *Proxy) receiveUpload(r *router.Request) error {
 }
 
 // dialUpstream connects to an upstream, and marks it as down if that fails.
-func (p *Proxy) dialUpstream(r *router.Request, addr string) (*roundTrip, error) {
-	rt, err := p.dial(r.Context(), addr)
+func (p *Proxy) dialUpstream(r *router.Request, to endpoint) (*roundTrip, error) {
+	rt, err := p.dial(r.Context(), to)
 	if err == nil {
 		rt.awaitsResponse = r.AwaitsResponse()
 		return rt, nil
 	}
-	return nil, p.noResponse(r, addr, err, false)
+	return nil, p.noResponse(r, to, err, false)
 }
 
 func (p *Proxy) markDown(addr string) {
@@ -338,7 +358,7 @@ func (p *Proxy) scriptProtocolAction(kind protocol) router.ActionBuilder {
 			if err != nil {
 				return r.Fail(err)
 			}
-			if err := p.recordResult(r, to, forward(r, to)); err != nil {
+			if err := p.recordResult(r, to, forward(r, direct(to))); err != nil {
 				p.abort(r, err, to)
 			}
 			return router.Break

@@ -34,7 +34,7 @@ func (e blamelessError) Unwrap() error { return e.error }
 // noResponse classifies err, which ended an attempt before the response. If the upstream caused it, noResponse returns a
 // noResponseError and marks the upstream as down, so that it is tried last for a while. A stale connection
 // does not mark it.
-func (p *Proxy) noResponse(r *router.Request, addr string, err error, delivered bool) error {
+func (p *Proxy) noResponse(r *router.Request, to endpoint, err error, delivered bool) error {
 	ctx := r.Context()
 	body, _ := r.HTTP.Body.(*spool.Body)
 	stalled := delivered && body != nil && body.CheckStalled()
@@ -45,10 +45,10 @@ func (p *Proxy) noResponse(r *router.Request, addr string, err error, delivered 
 			case <-ctx.Done():
 			}
 		}
-		return blamelessError{relay.UpstreamError(ctx, addr, uploadErr)}
+		return blamelessError{relay.UpstreamError(ctx, to.String(), uploadErr)}
 	}
 
-	err = relay.UpstreamError(ctx, addr, err)
+	err = relay.UpstreamError(ctx, to.String(), err)
 	e, ok := errors.AsType[*router.StatusError](err)
 	switch {
 	case stalled, !ok, e.Status < http.StatusInternalServerError, errors.Is(ctx.Err(), context.Canceled),
@@ -56,7 +56,7 @@ func (p *Proxy) noResponse(r *router.Request, addr string, err error, delivered 
 		return blamelessError{err}
 	case errors.Is(err, errStaleConnection):
 	case ctx.Err() == nil: // the request's deadline may have left the upstream little time
-		p.markDown(addr)
+		p.markDown(to.String())
 	}
 	return noResponseError{err, delivered}
 }
@@ -64,7 +64,7 @@ func (p *Proxy) noResponse(r *router.Request, addr string, err error, delivered 
 // Candidate is one upstream that a request may be forwarded to.
 type Candidate struct {
 	group    *Group
-	addr     string
+	to       endpoint
 	balancer Balancer // the set that the upstream was chosen from
 }
 
@@ -77,7 +77,7 @@ func (g *Group) Serve(r *router.Request) { g.proxy.Serve(r, g.Candidates()) }
 func (p *Proxy) Serve(r *router.Request, candidates []Candidate) {
 	var body *spool.Payload
 	var err error
-	if len(candidates) > 1 {
+	if len(candidates) > 1 || candidates[0].to.name != nil { // a name may gain an address
 		if body, err = candidates[0].group.bufferForRetry(r); err != nil {
 			r.Abort(err)
 			return
@@ -87,24 +87,32 @@ func (p *Proxy) Serve(r *router.Request, candidates []Candidate) {
 		}
 	}
 
-	for i := range candidates {
-		s := candidates[i]
+	queue := attemptQueue{proxy: p, rest: candidates}
+	for attempt := 1; ; attempt++ {
+		c := queue.take(r.Context())
 		body.Rewind(r)
-		if err = p.recordResult(r, s.addr, s.group.forward(r, s.addr)); err == nil {
+		if err = p.recordResult(r, c.to.addr, c.group.forward(r, c.to)); err == nil {
 			return
 		}
-		if i == len(candidates)-1 || !canRetry(body, r, err) {
+		if !canRetry(body, r, err) {
 			break
 		}
-		p.rebalance(s, candidates[i+1:])
+
+		failure, _ := errors.AsType[noResponseError](err)
+		queue.failed(r.Context(), c, failure.delivered)
+		if len(queue.rest) == 0 {
+			break
+		}
+
+		p.rebalance(c, queue.rest)
 		p.retried.count(err)
-		p.warn("upstream did not respond; retrying on the next one", "err", err, "attempt", i+1, "next", candidates[i+1].addr,
+		p.warn("upstream did not respond; retrying on the next one", "err", err, "attempt", attempt, "next", queue.rest[0].to.String(),
 			"uri", redact.URL(r.HTTP.RequestURI))
 	}
 
 	addrs := make([]string, len(candidates))
 	for i, c := range candidates {
-		addrs[i] = c.addr
+		addrs[i] = c.to.addr
 	}
 	p.abort(r, err, addrs...)
 }
@@ -125,32 +133,46 @@ func (c *retryCounters) count(err error) {
 	}
 }
 
-// Candidates returns the upstreams of the group in round-robin order, with recently failed ones last.
+// Candidates returns the upstreams of the group in round-robin order. Recently failed ones follow, and then the names
+// without an address. The result is never empty.
 func (g *Group) Candidates() []Candidate {
-	if len(g.addrs) == 1 {
-		return []Candidate{{g, g.addrs[0], g}}
+	if len(g.addrs) == 1 && g.names[g.addrs[0]] == nil {
+		return []Candidate{{g, direct(g.addrs[0]), g}}
 	}
-	first := g.nextIndex()
-	all := make([]Candidate, len(g.addrs))
-	for i := range all {
-		all[i] = Candidate{g, g.addrs[(first+i)%len(g.addrs)], g}
+
+	usable, unresolved := g.endpoints()
+	all := make([]Candidate, len(usable))
+	if len(usable) > 0 {
+		first := g.nextIndex(usable)
+		for i := range all {
+			all[i] = Candidate{g, usable[(first+i)%len(usable)], g}
+		}
+		all = g.proxy.HealthyFirst(all)
 	}
-	return g.proxy.HealthyFirst(all)
+
+	for _, to := range unresolved {
+		all = append(all, Candidate{g, to, g})
+	}
+	return all
 }
 
-func (g *Group) forward(r *router.Request, addr string) error {
+func (g *Group) forward(r *router.Request, to endpoint) error {
+	if err := to.check(); err != nil {
+		return g.proxy.noResponse(r, to, err, false)
+	}
+
 	if g.wsgi {
-		return g.proxy.forwardWSGI(r, addr, g.protocol)
+		return g.proxy.forwardWSGI(r, to, g.protocol)
 	}
 	switch g.protocol {
 	case protocolHTTP:
-		return g.proxy.forwardHTTP(r, addr, modePooled, "", "")
+		return g.proxy.forwardHTTP(r, to, modePooled, "", "")
 	case protocolFCGI:
-		return g.proxy.forwardFastCGI(r, addr)
+		return g.proxy.forwardFastCGI(r, to)
 	case protocolSCGI:
-		return g.proxy.forwardSCGI(r, addr)
+		return g.proxy.forwardSCGI(r, to)
 	}
-	return g.adviseProtocol(addr, g.proxy.forwardUWSGI(r, addr, g.modifier1, g.modifier2, ""))
+	return g.adviseProtocol(to.addr, g.proxy.forwardUWSGI(r, to, g.modifier1, g.modifier2, ""))
 }
 
 // adviseProtocol returns err, the result of a uwsgi request, with advice if the protocol may be wrong. An HTTP
@@ -215,7 +237,7 @@ func canRetry(payload *spool.Payload, r *router.Request, err error) bool {
 func (p *Proxy) HealthyFirst(all []Candidate) []Candidate {
 	var up, down []Candidate
 	for _, s := range all {
-		if p.IsDown(s.addr) {
+		if p.IsDown(s.to.String()) {
 			down = append(down, s)
 		} else {
 			up = append(up, s)
@@ -227,5 +249,5 @@ func (p *Proxy) HealthyFirst(all []Candidate) []Candidate {
 // UWSGICandidate returns a Candidate for an upstream that is not in the configuration and speaks the uwsgi protocol. b is
 // the set that it was chosen from.
 func (p *Proxy) UWSGICandidate(addr string, modifier1, modifier2 uint8, b Balancer) Candidate {
-	return Candidate{&Group{proxy: p, modifier1: modifier1, modifier2: modifier2}, addr, b}
+	return Candidate{&Group{proxy: p, modifier1: modifier1, modifier2: modifier2}, direct(addr), b}
 }

@@ -38,7 +38,7 @@ func (p *Proxy) roundTripHTTP1(ctx context.Context, req *http.Request, buffered 
 	switch {
 	case req.Method == http.MethodHead, authenticatesConnection(req.Header):
 	case req.Body == nil && (req.Method == http.MethodGet || req.Method == http.MethodOptions):
-		a := new(pooledAttempt)
+		a := &pooledAttempt{ackTimeout: p.connectTimeout}
 		if resp, err := a.roundTrip(ctx, shared.pooled, req); !errors.Is(err, errResend) {
 			return resp, err
 		}
@@ -63,6 +63,10 @@ func (p *Proxy) roundTripUnsafe(
 	}
 
 	a := &pooledAttempt{needsSuccess: true}
+	if req.Body == nil {
+		a.ackTimeout = p.connectTimeout
+	}
+
 	resp, err := a.roundTrip(ctx, pool, req)
 	switch {
 	case err == nil, !a.reused, ctx.Err() != nil:
@@ -100,6 +104,10 @@ type pooledAttempt struct {
 	// needsSuccess closes the connection after any status but 2xx, with which a server is most likely to leave a body unread.
 	needsSuccess bool
 
+	// ackTimeout is how long a reused connection waits for the request to be acknowledged, which detects a host that has
+	// vanished. It is 0 for a request with a body, because the kernel also applies it to an upstream that reads slowly.
+	ackTimeout time.Duration
+
 	started      bool
 	conn         *pooledConn
 	reused       bool  // conn was idle in the pool
@@ -132,12 +140,19 @@ func (a *pooledAttempt) roundTrip(ctx context.Context, pool *http.Transport, req
 			a.reused = info.Reused
 			a.clean = a.conn.awaitClean()
 			a.writesBefore = a.conn.writes.Load()
+			if a.reused && a.clean {
+				a.conn.setAckTimeout(a.ackTimeout)
+			}
 		},
 		GotFirstResponseByte: func() { a.responded.Store(true) },
 		PutIdleConn:          func(error) { a.conn.idle = true },
 	})
 
 	resp, err := pool.RoundTrip(req.WithContext(ctx))
+	if err == nil && a.clean && (resp.ContentLength < 0 || resp.ContentLength > spool.MaxInMemory) {
+		a.conn.setAckTimeout(0) // one lost keep-alive probe would end a long response
+	}
+
 	switch {
 	case a.conn == nil:
 	case !a.clean: // closing does not discard what the transport has already read, which it takes for the response
@@ -189,6 +204,8 @@ type pooledConn struct {
 	checks chan struct{} // receives a value for each check that has passed
 	idle   bool          // the response has ended; used only by the transport's reading goroutine
 
+	ackTimeout time.Duration // used only by the attempt for which awaitClean has returned true
+
 	retired atomic.Bool  // the connection is closed with the body of its current response
 	writes  atomic.Int64 // calls of Write that may have sent something
 }
@@ -201,6 +218,14 @@ func newPooledConn(conn *timeoutConn) *pooledConn {
 		c.passed()
 	}
 	return c
+}
+
+// setAckTimeout calls limitUnacknowledged, unless the connection already has that limit.
+func (c *pooledConn) setAckTimeout(limit time.Duration) {
+	if c.ackTimeout != limit {
+		c.ackTimeout = limit
+		limitUnacknowledged(c.Conn, limit)
+	}
 }
 
 func (c *pooledConn) passed() {

@@ -110,7 +110,7 @@ type roundTrip struct {
 	conn              *timeoutConn
 	in                *bufio.Reader
 	payload           *spool.Payload
-	addr              string
+	to                endpoint
 	awaitsResponse    bool        // see router.Request.AwaitResponse
 	start             time.Time   // when dialing started
 	stopCloseOnCancel func() bool // stops closing the connection on context cancellation
@@ -123,13 +123,13 @@ type roundTrip struct {
 
 // dial connects to an upstream. The connection is closed when ctx is canceled, for example because the client
 // disconnected.
-func (p *Proxy) dial(ctx context.Context, addr string) (*roundTrip, error) {
+func (p *Proxy) dial(ctx context.Context, to endpoint) (*roundTrip, error) {
 	start := time.Now()
-	conn, err := p.connect(ctx, addr)
+	conn, err := p.connect(ctx, to)
 	if err != nil {
 		return nil, err
 	}
-	rt := &roundTrip{conn: conn, in: bufio.NewReader(conn), addr: addr, start: start}
+	rt := &roundTrip{conn: conn, in: bufio.NewReader(conn), to: to, start: start}
 	rt.closeOnCancel(ctx)
 	return rt, nil
 }
@@ -139,8 +139,8 @@ func (rt *roundTrip) closeOnCancel(ctx context.Context) {
 	rt.stopCloseOnCancel = context.AfterFunc(ctx, func() { rt.conn.Close() })
 }
 
-func (p *Proxy) connect(ctx context.Context, addr string) (*timeoutConn, error) {
-	conn, err := p.dialConn(ctx, addr, false)
+func (p *Proxy) connect(ctx context.Context, to endpoint) (*timeoutConn, error) {
+	conn, err := p.dialConn(ctx, to, false)
 	if err != nil {
 		return nil, err
 	}

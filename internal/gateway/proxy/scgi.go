@@ -9,8 +9,8 @@ import (
 )
 
 // forwardSCGI forwards a request over SCGI.
-func (p *Proxy) forwardSCGI(r *router.Request, addr string) error {
-	return p.forwardScript(r, addr, func(rt *roundTrip, payload *spool.Payload) (*bufio.Reader, error) {
+func (p *Proxy) forwardSCGI(r *router.Request, to endpoint) error {
+	return p.forwardScript(r, to, func(rt *roundTrip, payload *spool.Payload) (*bufio.Reader, error) {
 		return rt.in, rt.send(scgi.AppendRequest(nil, payload.Length, r.Vars()), payload, unframedBody)
 	})
 }

@@ -57,17 +57,16 @@ func checkHTTPAddr(addr string) error {
 
 // dialConn connects to an upstream within http-connect-timeout. For an https address, that includes the TLS handshake,
 // which negotiates HTTP/2 if http2 is true and HTTP/1.1 otherwise.
-func (p *Proxy) dialConn(ctx context.Context, addr string, http2 bool) (net.Conn, error) {
+func (p *Proxy) dialConn(ctx context.Context, to endpoint, http2 bool) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.connectTimeout)
 	defer cancel()
-	scheme, bare := splitScheme(addr)
-	network, address := SplitAddr(bare)
-	conn, err := new(net.Dialer).DialContext(ctx, network, address)
+	scheme, bare := splitScheme(to.addr)
+	conn, err := to.dial(ctx)
 	if err == nil && http2 {
 		limitUnacknowledged(conn, p.timeout)
 	}
 	if err == nil && scheme == schemeHTTPS {
-		conn, err = p.handshake(ctx, conn, address, http2)
+		conn, err = p.handshake(ctx, conn, bare, http2)
 	}
 	if err != nil {
 		return nil, relay.AnnotateTimeout(err, "http-connect-timeout", p.connectTimeout)
@@ -82,9 +81,9 @@ func (p *Proxy) CheckUpstream(ctx context.Context, addr string) error {
 		return nil
 	}
 
-	conn, err := p.dialConn(ctx, addr, false)
+	conn, err := p.dialConn(ctx, direct(addr), false)
 	if scheme, _ := splitScheme(addr); err != nil && scheme == schemeHTTPS { // a gRPC server may accept only HTTP/2
-		if h2, h2Err := p.dialConn(ctx, addr, true); h2Err == nil {
+		if h2, h2Err := p.dialConn(ctx, direct(addr), true); h2Err == nil {
 			conn = h2
 			err = nil
 		}

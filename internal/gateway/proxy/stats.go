@@ -43,6 +43,8 @@ type upstreamCounters struct {
 	responsesAtFailure atomic.Uint64       // responses, as of the latest failure
 	probing            atomic.Bool         // an upstream that drops packets must not delay the probes of the others
 	observeLatency     func(time.Duration) // latency callback, or nil
+
+	name atomic.Pointer[hostName] // set once a Group expands the upstream
 }
 
 // upstreamSet holds the counters of upstreams by address.
@@ -63,6 +65,7 @@ func (p *Proxy) StageUpstreams() {
 func (p *Proxy) PublishUpstreams() {
 	set := p.staged
 	p.published.Store(&set)
+	signal(p.namesPublished)
 	p.endOutages(func(_ string, o outage) bool { return !set.hasAll(o.addrs) })
 }
 
@@ -123,11 +126,19 @@ func (p *Proxy) Upstreams() []UpstreamStatus {
 		failed := u.failed.Load()
 		all = append(all, UpstreamStatus{
 			Address:    addr,
-			Up:         !p.IsDown(addr),
+			Up:         p.isUp(addr, u.name.Load()),
 			LastFailed: failed > 0 && u.responsesAtFailure.Load() == responses,
 			Responses:  responses,
 			Failed:     failed,
 		})
 	}
 	return all
+}
+
+// isUp reports whether the upstream at addr, or any address of its name, has not failed recently. name may be nil.
+func (p *Proxy) isUp(addr string, name *hostName) bool {
+	if name == nil || len(name.endpoints()) == 0 {
+		return !p.IsDown(addr)
+	}
+	return slices.ContainsFunc(name.endpoints(), func(e endpoint) bool { return !p.IsDown(e.String()) })
 }

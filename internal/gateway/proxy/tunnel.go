@@ -19,7 +19,7 @@ import (
 // goroutine has exited.
 func (p *Proxy) tunnel(r *router.Request, rt *roundTrip, resp *http.Response) error {
 	if upgradeProtocol(http.Header{"Connection": resp.Header["Connection"], "Upgrade": resp.Header["Upgrade"]}) == "" {
-		return relay.UpstreamError(r.Context(), rt.addr, fmt.Errorf("101 response has no Upgrade header"))
+		return relay.UpstreamError(r.Context(), rt.to.String(), fmt.Errorf("101 response has no Upgrade header"))
 	}
 
 	if rt.sent != nil { // sendBody and the tunnel must not both read from the client
@@ -27,13 +27,13 @@ func (p *Proxy) tunnel(r *router.Request, rt *roundTrip, resp *http.Response) er
 		case err := <-rt.sent:
 			rt.sent <- err // put it back, because close waits for it
 		case <-time.After(time.Second):
-			return relay.UpstreamError(r.Context(), rt.addr, errors.New("101 response arrived before the request body was sent"))
+			return relay.UpstreamError(r.Context(), rt.to.String(), errors.New("101 response arrived before the request body was sent"))
 		}
 	}
 
 	client, buf, err := r.Hijack(http.StatusSwitchingProtocols)
 	if err != nil {
-		return relay.UpstreamError(r.Context(), rt.addr, fmt.Errorf("hijack client connection for protocol upgrade: %w", err))
+		return relay.UpstreamError(r.Context(), rt.to.String(), fmt.Errorf("hijack client connection for protocol upgrade: %w", err))
 	}
 	defer client.Close()
 
@@ -64,7 +64,7 @@ func (p *Proxy) tunnel(r *router.Request, rt *roundTrip, resp *http.Response) er
 	if strings.EqualFold(resp.Header.Get("Upgrade"), "websocket") {
 		stopCloseOnCancel() // relayWebSocket sends close frames first
 		rt.stopCloseOnCancel()
-		p.webSockets.run(r.Context(), rt.addr, func(ctx context.Context) { relayWebSocket(ctx, client, backend, buf, rt.in) })
+		p.webSockets.run(r.Context(), rt.to.String(), func(ctx context.Context) { relayWebSocket(ctx, client, backend, buf, rt.in) })
 		return nil
 	}
 

@@ -69,7 +69,7 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 		if err != nil {
 			return r.Fail(err)
 		}
-		if err := p.recordResult(r, to, p.forwardUWSGI(r, to, m1, m2, appText.Expand(r))); err != nil {
+		if err := p.recordResult(r, to, p.forwardUWSGI(r, direct(to), m1, m2, appText.Expand(r))); err != nil {
 			p.abort(r, err, to)
 		}
 		return router.Break
@@ -78,7 +78,7 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 
 // forwardUWSGI forwards a request over the uwsgi protocol. It returns nil once the response has been relayed, even if
 // the client disconnected early.
-func (p *Proxy) forwardUWSGI(r *router.Request, addr string, m1, m2 uint8, app string) error {
+func (p *Proxy) forwardUWSGI(r *router.Request, to endpoint, m1, m2 uint8, app string) error {
 	if err := p.receiveUpload(r); err != nil {
 		return err
 	}
@@ -99,7 +99,7 @@ func (p *Proxy) forwardUWSGI(r *router.Request, addr string, m1, m2 uint8, app s
 		return &router.StatusError{Status: http.StatusRequestHeaderFieldsTooLarge, Err: err}
 	}
 
-	rt, err := p.dialUpstream(r, addr)
+	rt, err := p.dialUpstream(r, to)
 	if err != nil {
 		payload.Close()
 		return err
@@ -116,11 +116,11 @@ func (p *Proxy) sendAndRelay(r *router.Request, rt *roundTrip, header []byte, pa
 		if sendErr != nil {
 			err = sendErr
 		}
-		return p.noResponse(r, rt.addr, rt.rootCause(err), true)
+		return p.noResponse(r, rt.to, rt.rootCause(err), true)
 	}
 
 	rt.headersDone()
-	p.recordLatency(rt.addr, rt.start)
+	p.recordLatency(rt.to.addr, rt.start)
 	if rt.checkHeader != nil {
 		if err := rt.checkHeader(resp.Header); err != nil {
 			return err
@@ -131,7 +131,7 @@ func (p *Proxy) sendAndRelay(r *router.Request, rt *roundTrip, header []byte, pa
 		return p.tunnel(r, rt, resp)
 	}
 	if err := relayHTTP(r, resp, relay.Upstream{Spool: p.spool, Conn: rt.conn}); err != nil {
-		return relay.UpstreamError(r.Context(), rt.addr, rt.rootCause(err))
+		return relay.UpstreamError(r.Context(), rt.to.String(), rt.rootCause(err))
 	}
 	return nil
 }

@@ -151,7 +151,7 @@ func (p *workerPool) serve(r *router.Request) {
 // aborted response panics.
 func (p *workerPool) forwardTo(r *router.Request, w *worker) (err error) {
 	defer func() { p.release(w, err) }()
-	return p.proxy.recordResult(r, w.addr, p.forward(r, w.addr))
+	return p.proxy.recordResult(r, w.addr, p.forward(r, direct(w.addr)))
 }
 
 // acquire waits for a ready worker and increments its count of in-flight requests.
@@ -207,10 +207,7 @@ func (p *workerPool) leastLoaded() (best *worker) {
 func (w *worker) markNotReady(cause error) {
 	w.ready = false
 	w.err = cause
-	select {
-	case w.recheck <- struct{}{}:
-	default:
-	}
+	signal(w.recheck)
 }
 
 // release records that a request to the worker has finished. A worker that did not respond is marked as not ready.
@@ -258,10 +255,10 @@ func (p *workerPool) monitor(ctx context.Context, w *worker) {
 
 // probe performs one readiness check on the worker at addr.
 func (p *workerPool) probe(ctx context.Context, addr string) error {
-	ctx, cancel := context.WithTimeout(context.WithValue(ctx, addrKey{}, addr), p.proxy.connectTimeout)
+	ctx, cancel := context.WithTimeout(context.WithValue(ctx, endpointKey{}, direct(addr)), p.proxy.connectTimeout)
 	defer cancel()
 	if p.readyPath == "" {
-		conn, err := p.proxy.connect(ctx, addr)
+		conn, err := p.proxy.connect(ctx, direct(addr))
 		if err == nil {
 			conn.Close()
 		}

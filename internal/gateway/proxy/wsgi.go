@@ -29,7 +29,7 @@ const (
 
 // forwardWSGI forwards a request to the loader of a Python application. Both protocols carry the same variables. Over
 // HTTP they are all in one header, and no header of the client is sent as such, so a client cannot forge a variable.
-func (p *Proxy) forwardWSGI(r *router.Request, addr string, wire protocol) error {
+func (p *Proxy) forwardWSGI(r *router.Request, to endpoint, wire protocol) error {
 	if err := p.receiveUpload(r); err != nil {
 		return err
 	}
@@ -60,7 +60,7 @@ func (p *Proxy) forwardWSGI(r *router.Request, addr string, wire protocol) error
 		header = request.bytes()
 	}
 
-	rt, err := p.dialUpstream(r, addr)
+	rt, err := p.dialUpstream(r, to)
 	if err != nil {
 		payload.Close()
 		return err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"syscall"
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/spool"
@@ -20,7 +21,7 @@ const MaxHeaderBytes = 256 << 10
 // AnnotateTimeout adds the name and value of the responsible option to a timeout error. It returns other errors
 // unchanged.
 func AnnotateTimeout(err error, option string, limit time.Duration) error {
-	if !spool.IsTimeout(err) {
+	if !spool.IsTimeout(err) || errors.Is(err, syscall.ETIMEDOUT) { // the latter is a timeout of the kernel
 		return err
 	}
 	return fmt.Errorf("%s exceeded (%s): %w", option, limit, err)
