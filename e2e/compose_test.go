@@ -131,11 +131,11 @@ func TestComposeQuickStart(t *testing.T) {
 
 	// The output of docker exec is not a terminal, so it carries a backup.
 	const restore = "docker run --rm -i cohort-demo restore - --data /data"
-	if out := c.shell("docker compose exec n2 cohort backup - | command " + restore); !strings.Contains(out, "now contains cluster") {
+	if out := c.shell("docker compose exec n2 cohort backup - | " + restore); !strings.Contains(out, "now contains cluster") {
 		t.Errorf("backup and restore:\n%s", out)
 	}
 
-	const run = "chmod %s %s; command docker run --rm -v $PWD/examples/compose/web.ini:/web.ini -v %[2]s:/data cohort-demo run /web.ini"
+	const run = "chmod %s %s; docker run --rm -v $PWD/examples/compose/web.ini:/web.ini -v %[2]s:/data cohort-demo run /web.ini"
 	for _, mode := range []string{"755", "700"} {
 		if out := c.shell(fmt.Sprintf(run, mode, t.TempDir())); !strings.Contains(out, "`sudo chown -R 7400:") {
 			t.Errorf("another user's directory with mode %s as the volume:\n%s", mode, out)
@@ -159,7 +159,10 @@ func (c *composeProject) quickStartSteps() (steps []string) {
 
 // shell runs a script in which "docker compose" acts on the project, without a terminal. It ignores the exit code.
 func (c *composeProject) shell(script string) string {
-	const docker = `docker() { shift; verb=$1; shift; [ $verb = exec ] && set -- -T "$@"; docker-compose $verb "$@"; }`
+	const docker = `docker() {
+		[ $1 = compose ] || { command docker "$@"; return; }
+		verb=$2; shift 2; [ $verb = exec ] && set -- -T "$@"; docker-compose $verb "$@"
+	}`
 	cmd := exec.Command("bash", "-c", docker+"\n"+script)
 	cmd.Dir = ".."
 	cmd.Env = append(c.environ(), "COMPOSE_PROJECT_NAME="+c.project)
