@@ -38,7 +38,7 @@ type headerDigest [sha256.Size]byte
 type tokenCache struct {
 	mu     sync.Mutex
 	keys   []jose.JSONWebKey
-	tokens *simplelru.LRU // *verifiedToken by headerDigest
+	tokens *simplelru.LRU // *verifiedToken by headerDigest; nil after close
 	bytes  int
 }
 
@@ -63,6 +63,10 @@ func (c *tokenCache) get(digest headerDigest, keys []jose.JSONWebKey) *verifiedT
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
+	if c.tokens == nil {
+		return nil
+	}
+
 	c.useKeys(keys)
 	value, _ := c.tokens.Get(digest)
 	token, _ := value.(*verifiedToken)
@@ -74,6 +78,10 @@ func (c *tokenCache) add(digest headerDigest, keys []jose.JSONWebKey, token *ver
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
+	if c.tokens == nil {
+		return
+	}
+
 	c.useKeys(keys)
 	if c.tokens.Contains(digest) { // another request has verified it meanwhile
 		return
@@ -84,4 +92,11 @@ func (c *tokenCache) add(digest headerDigest, keys []jose.JSONWebKey, token *ver
 	for c.bytes > maxCacheBytes {
 		c.tokens.RemoveOldest()
 	}
+}
+
+// close frees the tokens. The cache then stays empty.
+func (c *tokenCache) close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.tokens = nil
 }

@@ -72,12 +72,6 @@ func TestCacheHasOnlyValidTokensAndBoundedMemory(t *testing.T) {
 		}
 	}
 
-	liveHeap := func() int {
-		var stats runtime.MemStats
-		runtime.GC()
-		runtime.ReadMemStats(&stats)
-		return int(stats.HeapAlloc)
-	}
 	var small strings.Builder // many small claims take the most memory for their length
 	for i := range 900 {
 		fmt.Fprintf(&small, `,"%x":1`, i)
@@ -93,4 +87,37 @@ func TestCacheHasOnlyValidTokensAndBoundedMemory(t *testing.T) {
 	if used, cached := liveHeap()-before, v.cache.tokens.Len(); used > maxCacheBytes || cached == 0 || cached == tokens {
 		t.Errorf("%d of %d tokens are cached in %d bytes", cached, tokens, used)
 	}
+}
+
+func TestReplacedRulesFreeTheirCache(t *testing.T) {
+	s := newService()
+	site := newSite(t, s, settledKeys(t, oldKey.set()))
+	s.Activate()
+
+	const tokens, tokenBytes = 500, 8000
+	useTokens := func() {
+		for i := range tokens {
+			token := oldKey.bearer(fmt.Sprintf(`%s,"sub":"%0*d"`, validClaims, tokenBytes, i))
+			if got := get(site, http.Header{"Authorization": {token}}).Code; got != http.StatusOK {
+				t.Fatalf("status %d, want 200", got)
+			}
+		}
+	}
+	useTokens()
+	s.Stage()
+	before := liveHeap()
+
+	s.Activate()
+	useTokens() // requests in flight must not fill it again
+	if freed := before - liveHeap(); freed < tokens*tokenBytes/2 {
+		t.Errorf("%d bytes were freed, want about %d", freed, tokens*tokenBytes)
+	}
+	runtime.KeepAlive(site)
+}
+
+func liveHeap() int {
+	var stats runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&stats)
+	return int(stats.HeapAlloc)
 }

@@ -49,10 +49,15 @@ type Service struct {
 	Log    *slog.Logger
 	staged []*keySet
 	active atomic.Pointer[[]*keySet]
+
+	stagedCaches, activeCaches []*tokenCache
 }
 
 // Stage begins a new list of key sets, to which the rules that are compiled next add theirs.
-func (s *Service) Stage() { s.staged = nil }
+func (s *Service) Stage() {
+	s.staged = nil
+	s.stagedCaches = nil
+}
 
 // FetchStaged makes one attempt to fetch each staged URL that is not active yet.
 func (s *Service) FetchStaged(ctx context.Context) {
@@ -65,12 +70,18 @@ func (s *Service) FetchStaged(ctx context.Context) {
 	wg.Wait()
 }
 
-// Activate replaces the active key sets with the staged ones. Those that remain are refreshed early.
+// Activate replaces the active key sets with the staged ones. Those that remain are refreshed early. It frees the token
+// caches of the replaced rules, because one WebSocket can keep those rules in memory for days.
 func (s *Service) Activate() {
 	for _, set := range s.sets() {
 		set.stale.Store(true)
 	}
 	s.active.Store(new(s.staged))
+
+	for _, cache := range s.activeCaches {
+		cache.close()
+	}
+	s.activeCaches = s.stagedCaches
 }
 
 func (s *Service) sets() []*keySet {
@@ -110,6 +121,7 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 		expected: josejwt.Expected{Issuer: opts["iss"], AnyAudience: josejwt.Audience{opts["aud"]}},
 		cache:    newTokenCache(),
 	}
+	s.stagedCaches = append(s.stagedCaches, v.cache)
 
 	header := scope.ParseIdentifier("${HTTP_AUTHORIZATION}")
 	return func(r *router.Request) router.Verdict {
