@@ -361,18 +361,16 @@ func printLimitTop(w io.Writer, top api.LimitTop) {
 }
 
 func printLimitKey(w io.Writer, s api.LimitKeyState) {
-	state := "not blocked"
-	if s.Blocked {
-		state = "blocked, retry in " + formatWait(s.RetryAfter)
-	}
-
+	state := "within its limit"
 	switch {
 	case s.Block == api.AutomaticBlock:
-		state += "; block= ends in " + formatWait(s.BlockLeft)
+		state = "blocked, retry in " + formatWait(s.RetryAfter) + "; block= ends in " + formatWait(s.BlockLeft)
 	case s.Block == api.ManualBlock && s.BlockLeft > 0:
 		state = "blocked by hand for another " + formatWait(s.BlockLeft)
 	case s.Block == api.ManualBlock:
 		state = "blocked by hand until `cohort limit unblock`"
+	case s.Blocked:
+		state = "over its limit, retry in " + formatWait(s.RetryAfter)
 	}
 
 	if s.Label != "" {

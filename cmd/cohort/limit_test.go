@@ -70,7 +70,7 @@ func TestLimitShowDoesNotCountHeldBackAllowanceAsUsed(t *testing.T) {
 			{Rate: "90000/day", Limit: 90000, Used: 100, Remaining: 89885, HeldBack: 15, Reset: time.Hour},
 		}})
 	})
-	const want = `limit api, key 203.0.113.7: not blocked
+	const want = `limit api, key 203.0.113.7: within its limit
 RATE       USED  REMAINING  MORE IN
 1000/s     0     1000       -
 5000/m     0     4985       -
