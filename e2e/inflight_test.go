@@ -100,3 +100,17 @@ func TestStopSignalCancelsWaitingUpgrade(t *testing.T) {
 	time.Sleep(time.Second) // the shutdown must still wait for the stream
 	app.finish(t, stream)
 }
+
+func TestUpgradeReportsThatNewRequestsWaited(t *testing.T) {
+	t.Parallel()
+	p := startSwapNode(t, plainGateway+startStreamingApp(t).option+"reload-mercy = 2s\n")
+	url := "http://" + p.http + "/events"
+
+	openResponse(t, url, 200)
+	result := p.startWaitingUpgrade(t)
+	openResponse(t, url, 200)
+
+	if out := <-result; !regexp.MustCompile(`new requests waited .*cohort drain`).MatchString(out) {
+		t.Errorf("want the pause and the advice:\n%s", out)
+	}
+}

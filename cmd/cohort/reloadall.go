@@ -56,6 +56,9 @@ func printNodeReload(w io.Writer, n rollout.NodeResult, nameWidth int) {
 		if outcome.AbortedRequests > 0 {
 			details = append(details, fmt.Sprintf("requests: %d aborted", outcome.AbortedRequests))
 		}
+		if outcome.RequestsWaited {
+			details = append(details, "pause: "+describePause(*outcome))
+		}
 
 		for _, l := range outcome.Changed {
 			details = append(details, "changed: "+l)

@@ -145,6 +145,9 @@ func printUpgradeResult(w io.Writer, outcome rollout.Outcome, reload bool) {
 	if outcome.AbortedRequests > 0 {
 		fmt.Fprintf(w, "requests\t%d aborted\n", outcome.AbortedRequests)
 	}
+	if outcome.RequestsWaited {
+		fmt.Fprintf(w, "pause\t%s\n", describePause(outcome))
+	}
 
 	for _, l := range outcome.Changed {
 		fmt.Fprintf(w, "changed\t%s\n", l)
@@ -153,6 +156,10 @@ func printUpgradeResult(w io.Writer, outcome rollout.Outcome, reload bool) {
 	for _, l := range outcome.Lost {
 		fmt.Fprintf(w, "lost\t%s\n", l)
 	}
+}
+
+func describePause(outcome rollout.Outcome) string {
+	return fmt.Sprintf("new requests waited for up to %s; to avoid that, run `cohort drain` first", outcome.Gap.Round(time.Millisecond))
 }
 
 func describeVersions(outcome rollout.Outcome) string {

@@ -12,6 +12,9 @@ import (
 // upgradeTimeout limits the time from the old binary's last response until the new binary is ready.
 const upgradeTimeout = 45 * time.Second
 
+// longPause is the gap above which the output says that new requests waited.
+const longPause = time.Second
+
 // Outcome is the output of "cohort upgrade" and "cohort reload".
 type Outcome struct {
 	Node    string        `json:"node"`
@@ -26,7 +29,8 @@ type Outcome struct {
 	Changed []string      `json:"changed"`      // what stopped because the configuration changed
 	Lost    []string      `json:"lost"`         // what stopped unexpectedly, and why
 
-	AbortedRequests int `json:"aborted_requests"` // requests that outlasted reload-mercy
+	AbortedRequests int  `json:"aborted_requests"` // requests that outlasted reload-mercy
+	RequestsWaited  bool `json:"requests_waited"`  // the node has HTTP listeners, and paused for more than longPause
 }
 
 // WaitUpgraded polls until the new binary responds and is ready. The timeout restarts with each response of the old
@@ -109,6 +113,7 @@ func DiffUpgrade(u api.UpgradeAccepted, before, after api.Status) Outcome {
 	if after.Upgrade != nil {
 		out.Gap = after.Upgrade.Gap
 		out.AbortedRequests = after.Upgrade.AbortedRequests
+		out.RequestsWaited = u.Method != api.MethodSwap && out.Gap > longPause && len(before.HTTPAddresses) > 0
 		reconfigured = slices.Clone(after.Upgrade.Changed)
 		changedDaemons = after.Upgrade.ChangedDaemons
 	}

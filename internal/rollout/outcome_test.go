@@ -68,3 +68,22 @@ func TestDiffUpgrade(t *testing.T) {
 		}
 	}
 }
+
+func TestRequestsWaitOnlyInLongPauseOfGateway(t *testing.T) {
+	for _, tt := range []struct {
+		method    string
+		gap       time.Duration
+		listeners []string
+		want      bool
+	}{
+		{api.MethodExec, 2 * time.Second, []string{":80"}, true},
+		{api.MethodExec, time.Second, []string{":80"}, false},
+		{api.MethodExec, 2 * time.Second, nil, false},
+		{api.MethodSwap, 2 * time.Second, []string{":80"}, false},
+	} {
+		s := api.Status{HTTPAddresses: tt.listeners, Upgrade: &api.UpgradeStatus{Gap: tt.gap}}
+		if got := DiffUpgrade(api.UpgradeAccepted{Method: tt.method}, s, s).RequestsWaited; got != tt.want {
+			t.Errorf("%+v: RequestsWaited = %t", tt, got)
+		}
+	}
+}
