@@ -8,8 +8,14 @@ import (
 )
 
 // connectLimiter connects the limiter to the cache group.
-func (n *Node) connectLimiter() {
-	n.limiter.Connect(limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}, Clock: n.deps.Clock, Dir: n.persistentDir()})
+func (n *Node) connectLimiter(inRollout func() bool) {
+	n.limiter.Connect(limiter.Cluster{
+		Counts:    n.limitClient,
+		Quorum:    limiterQuorum{n},
+		Clock:     n.deps.Clock,
+		Dir:       n.persistentDir(),
+		InRollout: inRollout,
+	})
 }
 
 // persistentDir returns the data directory, or "" if the node keeps its state in memory.

@@ -441,10 +441,10 @@ func (n *Node) open() (err error) {
 
 	n.openLockService()
 	n.shareLoginFailures()
-	n.connectLimiter()
+	rollouts := new(rollout.Exclusion)
+	n.connectLimiter(rollouts.InProgress)
 	n.acme.Connect(n.cache, n.derivedKeys("acme"), n.persistentDir())
 	n.registerFeatures()
-	rollouts := new(rollout.Exclusion)
 	n.configs = configdiff.NewChecker(n.host, n.policies.compared, rollouts.LastAnnounced)
 	rollout.RegisterUpstreamCheck(n.host, n.handlers.CheckUpstream)
 	rollouts.Register(n.host, n.configs.Compare)

@@ -3,14 +3,17 @@ package node
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/telemetry/stats"
 	"github.com/cohortd/cohort/node/upgrade"
@@ -178,5 +181,76 @@ func TestSwapYieldsToExecWhenRouteNamesAccumulate(t *testing.T) {
 				w.t.Fatalf("swap %d = %q, %v", i, reason, err)
 			}
 		}
+	})
+}
+
+func TestRequestOfReplacedPolicyDoesNotShortenWindow(t *testing.T) {
+	for name, actions := range map[string][]string{
+		"settles late": {"limit:a", "slow:", "respond:"},
+		"checks late":  {"slow:", "limit:a", "return:200"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				b := w.startReady(3)[0]
+				always := func(action router.Action) router.ActionBuilder {
+					return func(string, *router.RuleScope) (router.Action, error) { return action, nil }
+				}
+				b.running().deps.Embedding.Actions = map[string]router.ActionBuilder{
+					"slow": always(func(*router.Request) router.Verdict {
+						time.Sleep(4 * time.Second)
+						return router.Next
+					}),
+					"respond": always(func(r *router.Request) router.Verdict {
+						r.Header().Set("X-Cost", "2")
+						r.WriteHeader(http.StatusOK)
+						return router.Break
+					}),
+				}
+				swap := func(rate string, actions ...string) {
+					w.wantNoError(b.swap(func(c *config.Config) {
+						withLimits("name=a,settle=X-Cost,rate=" + rate)(c)
+						withRunRules(actions...)(c)
+					}))
+				}
+
+				swap("4/2s", actions...)
+				var old sync.WaitGroup
+				old.Go(func() { b.wantStatuses("/a/k", "200") })
+				time.Sleep(3 * time.Second)
+
+				swap("4/h", "limit:a", "return:200")
+				b.wantStatuses("/a/k", "200 200")
+				old.Wait()
+
+				time.Sleep(5 * time.Second)
+				b.wantStatuses("/a/k", "200 429")
+			})
+		})
+	}
+}
+
+func TestDifferingLimitIsWarningOnlyAfterRollout(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log := new(logBuffer)
+		w.log = slog.New(slog.NewTextHandler(log, nil))
+		w.rules = withLimits("name=a,rate=2/h")
+		all := w.startReady(3, withDisk)
+		wantWarnings := func(want int) {
+			w.t.Helper()
+			time.Sleep(5 * time.Second)
+			if got := strings.Count(log.take(), "defined differently"); got != want {
+				w.t.Errorf("%d warnings, want %d", got, want)
+			}
+		}
+
+		w.wantNoError(all[0].callAPI("POST /v1/rollout?id=a", new(api.Rollout)))
+		all[1].upgrade(0) // the new binary has no record of the rollout
+		time.Sleep(5 * time.Second)
+		w.wantNoError(all[0].swap(withLimits("name=a,rate=3/h")))
+		wantWarnings(0)
+
+		w.wantNoError(all[0].callAPI("POST /v1/rollout?id=a&done=1", new(api.Rollout)))
+		wantWarnings(4)
+		wantWarnings(0)
 	})
 }

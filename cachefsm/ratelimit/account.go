@@ -19,6 +19,8 @@ type account struct {
 	cal      calendar
 	reserved int64 // the cost of the key's open reservations
 	blocks   blockRules
+
+	copiedFrom map[series]series // the stored window of each temporary one; see accountKeepingWindows
 }
 
 // The longest RetryAfter of a refusal that can end at any moment.
@@ -29,9 +31,51 @@ const (
 
 // account loads a key of the table t, which may be nil, into buf.
 func (s *state) account(buf entries, t *table, key Key, configured []Rate, plans Plans, at time.Duration, cal calendar) account {
+	acct := s.storedAccount(buf, t, key, configured, plans, at, cal)
+	acct.entries = acct.inherit(acct.rates, at)
+	return acct
+}
+
+// accountKeepingWindows is like account, for an op whose rates may be outdated. Such rates must not take over a window of the
+// current ones, whose counts could then expire early. They get a temporary copy, and their costs count in the original.
+func (s *state) accountKeepingWindows(buf entries, t *table, c *debitItem) account {
+	acct := s.storedAccount(buf, t, c.key, c.rates, c.plans, s.at, c.cal)
+	taken := slices.Clip(acct.rates)
+	for _, r := range acct.rates {
+		original, ok := acct.inheritable(r, taken, s.at)
+		if !ok {
+			continue
+		}
+
+		temporary := windowSeries(r.Period)
+		for _, e := range slices.Clone(acct.entries) {
+			if e.series == original && e.latest()+r.Period > s.at {
+				acct.entries = acct.addToWindow(temporary, e.latest(), e.value)
+			}
+		}
+
+		if acct.copiedFrom == nil {
+			acct.copiedFrom = map[series]series{}
+		}
+		acct.copiedFrom[temporary] = original
+		taken = append(taken, Rate{Kind: Window, Period: original.period()})
+	}
+	return acct
+}
+
+// accountFor loads the key of an op into buf.
+func (s *state) accountFor(buf entries, t *table, c *debitItem) account {
+	if c.replaced {
+		return s.accountKeepingWindows(buf, t, c)
+	}
+	return s.account(buf, t, c.key, c.rates, c.plans, s.at, c.cal)
+}
+
+// storedAccount is like account, but leaves the windows as they are stored.
+func (s *state) storedAccount(buf entries, t *table, key Key, configured []Rate, plans Plans, at time.Duration, cal calendar) account {
 	acct := account{table: t, pos: t.find(key), at: at, applied: s.at, cal: cal}
 	acct.rates, acct.override = t.rates(key, acct.pos, configured, plans)
-	acct.entries = t.load(buf[:0], acct.pos, at).inherit(acct.rates, at)
+	acct.entries = t.load(buf[:0], acct.pos, at)
 	acct.rates = acct.withGrants(acct.rates, cal)
 	if acct.pos >= 0 && s.reservations.open > 0 {
 		acct.reserved = s.reservations.costByKey[limitKey{t.name, key}]
@@ -220,9 +264,27 @@ func (acct *account) timeToFree(r Rate, excess int64) time.Duration {
 func (acct *account) count(cost int64) {
 	for _, r := range acct.rates {
 		if r.Kind != Concurrency {
-			acct.entries, _ = acct.debit(r, cost, acct.at, acct.cal)
+			acct.countIn(r, cost, acct.at)
 		}
 	}
+}
+
+// countIn adds cost to one window or quota at the time at, and returns the series that stores it.
+func (acct *account) countIn(r Rate, cost int64, at time.Duration) (debited series) {
+	acct.entries, debited = acct.debit(r, cost, at, acct.cal)
+	if original, ok := acct.copiedFrom[debited]; ok {
+		acct.entries = acct.addToWindow(original, at, cost)
+		return original
+	}
+	return debited
+}
+
+// withoutCopies returns the entries that are not temporary.
+func (acct *account) withoutCopies() entries {
+	if acct.copiedFrom == nil {
+		return acct.entries
+	}
+	return slices.DeleteFunc(slices.Clone(acct.entries), func(e entry) bool { return acct.copiedFrom[e.series] != 0 })
 }
 
 // fenceIfNearLimit fences a key that is within one allowance of the reserve. Safety does not depend on it: it lets the

@@ -146,7 +146,7 @@ func (s *state) block(d *decoder, serial uint64) op.Code {
 		return op.Invalid
 	}
 
-	acct := s.account(nil, s.openTable(string(c.limit)), c.key, c.rates, c.plans, s.at, c.cal)
+	acct := s.accountFor(nil, s.openTable(string(c.limit)), &c)
 	acct.entries = acct.withoutKind(manualBlockKind)
 	switch duration {
 	case 0:

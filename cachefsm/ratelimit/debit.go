@@ -108,7 +108,7 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 	var accounts [MaxChecks]account
 	for i := range items {
 		c := &items[i]
-		accounts[i] = s.account(s.loaded[i], s.table(string(c.limit)), c.key, c.rates, c.plans, s.at, c.cal)
+		accounts[i] = s.accountFor(s.loaded[i], s.table(string(c.limit)), c)
 		accounts[i].ticket = terms.ticket
 		accounts[i].blocks = c.blockRules
 	}
@@ -185,9 +185,9 @@ func (s *state) debitLimit(token []byte, c *debitItem, acct *account, terms *deb
 		var debited series
 		switch {
 		case r.Kind == Window:
-			acct.entries, debited = acct.debit(r, c.cost, latest, c.cal)
+			debited = acct.countIn(r, c.cost, latest)
 		case r.Kind != Concurrency:
-			acct.entries, debited = acct.debit(r, c.cost, s.at, c.cal)
+			debited = acct.countIn(r, c.cost, s.at)
 		case terms.ttl > 0:
 			acct.entries = append(acct.entries, entry{slotSeries, s.at + delay + terms.ttl, cmp.Or(terms.ticket, int64(serial))})
 		case !terms.instant:

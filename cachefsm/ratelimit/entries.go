@@ -144,21 +144,12 @@ func (es entries) addToWindow(s series, at time.Duration, cost int64) entries {
 // a window that no rate uses any longer.
 func (es entries) inherit(rates []Rate, at time.Duration) entries {
 	for _, r := range rates {
+		unused, ok := es.inheritable(r, rates, at)
+		if !ok {
+			continue
+		}
+
 		s := windowSeries(r.Period)
-		if r.Kind != Window || slices.ContainsFunc(es, func(e entry) bool { return e.series == s }) {
-			continue
-		}
-
-		i := slices.IndexFunc(es, func(e entry) bool {
-			stillCounts := e.series.kind() == Window && e.latest()+r.Period > at
-			usesSeries := func(other Rate) bool { return other.Period == e.series.period() }
-			return stillCounts && !slices.ContainsFunc(rates, usesSeries)
-		})
-		if i < 0 {
-			continue
-		}
-
-		unused := es[i].series
 		kept := es[:0]
 		for _, e := range es { // kept grows by at most one entry for each entry read
 			if e.series != unused {
@@ -170,6 +161,24 @@ func (es entries) inherit(rates []Rate, at time.Duration) entries {
 		es = kept
 	}
 	return es
+}
+
+// inheritable returns a window that none of rates uses and that still counts for r, if r is a window without entries.
+func (es entries) inheritable(r Rate, rates []Rate, at time.Duration) (unused series, ok bool) {
+	s := windowSeries(r.Period)
+	if r.Kind != Window || slices.ContainsFunc(es, func(e entry) bool { return e.series == s }) {
+		return 0, false
+	}
+
+	i := slices.IndexFunc(es, func(e entry) bool {
+		stillCounts := e.series.kind() == Window && e.latest()+r.Period > at
+		usesSeries := func(other Rate) bool { return other.Period == e.series.period() }
+		return stillCounts && !slices.ContainsFunc(rates, usesSeries)
+	})
+	if i < 0 {
+		return 0, false
+	}
+	return es[i].series, true
 }
 
 // usage returns how much of a rate is used, and the value of RateStatus.Reset.

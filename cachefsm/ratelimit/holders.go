@@ -197,7 +197,7 @@ func (s *state) report(d *decoder, serial uint64) op.Code {
 
 	for i, item := range o.admitted {
 		o.key = item.key
-		acct := s.account(s.loaded[0], t, item.key, o.rates, o.plans, s.at, o.cal)
+		acct := s.accountFor(s.loaded[0], t, &o.debitItem)
 		acct.count(item.cost)
 		acct.fenceIfNearLimit(serial)
 		s.save(&acct, &o.debitItem, serial, uint64(i))
@@ -229,6 +229,7 @@ func (d *decoder) report() (o reportOp) {
 	o.seen = d.Uvarint()
 	o.voters = d.int(1, maxHolders)
 	o.final = d.int(0, 1) == 1
+	o.replaced = d.int(0, 1) == 1
 	d.require(AllowanceSize(o.rates) > 0 && (o.leaseEnd.now-o.cal.now)*int64(time.Millisecond) == int64(allowanceLease))
 	n := d.int(0, maxReportKeys)
 	o.admitted = make([]keyCost, 0, min(n, int64(d.Len())))
@@ -243,7 +244,7 @@ func (o *reportOp) encode() []byte {
 	b = appendInt(op.AppendBytes(b, o.limit), o.maxKeys)
 	b = op.AppendBytes(appendRates(appendCalendar(appendCalendar(b, o.cal), o.leaseEnd), o.rates), []byte(o.plans))
 	b = op.AppendUvarint(op.AppendUvarint(op.AppendUvarint(b, o.id), o.seq), o.seen)
-	b = appendInt(append(appendInt(b, o.voters), bitIf(o.final, 1)), len(o.admitted))
+	b = appendInt(append(appendInt(b, o.voters), bitIf(o.final, 1), bitIf(o.replaced, 1)), len(o.admitted))
 	for i := range o.admitted {
 		b = appendInt(op.AppendBytes(b, o.admitted[i].key[:]), o.admitted[i].cost)
 	}

@@ -21,8 +21,8 @@ import (
 //	block    = check duration
 //	change   = limit field count { key setting }
 //	settle   = reservation keep cost count { limit cost }
-//	report   = limit max-keys calendar calendar rates plans id seq seen voters final count { key cost }
-//	check    = limit key shadow only-manual-blocks cost wait block max-keys calendar rates plans
+//	report   = limit max-keys calendar calendar rates plans id seq seen voters final replaced count { key cost }
+//	check    = limit key shadow only-manual-blocks replaced cost wait block max-keys calendar rates plans
 //	receipt  = check slot token
 //	calendar = now day-left month-left
 //	rates    = count { kind n period }
@@ -144,6 +144,7 @@ func encodeDebit(checks []Check, t debitTerms) []byte {
 
 func appendCheck(b []byte, c *Check) []byte {
 	b = append(appendTarget(b, c.Limit, c.Key), bitIf(c.Shadow, 1), bitIf(c.OnlyManualBlocks, 1))
+	b = append(b, bitIf(c.Replaced != nil && c.Replaced.Load(), 1))
 	b = appendInt(appendInt(b, c.Cost), c.Wait)
 	b = appendInt(appendInt(b, c.Block), c.MaxKeys)
 	return op.AppendBytes(appendRates(appendCalendar(b, calendarAt(c.Now)), c.Rates), []byte(c.Plans))
@@ -265,6 +266,8 @@ type debitItem struct {
 	cal     calendar
 	rates   []Rate
 	plans   Plans
+
+	replaced bool // see Check.Replaced
 }
 
 // check decodes a check into c, and reuses its buffer.
@@ -273,6 +276,7 @@ func (d *decoder) check(c *debitItem) {
 	c.target = d.target()
 	c.shadow = d.int(0, 1) == 1
 	c.onlyManual = d.int(0, 1) == 1
+	c.replaced = d.int(0, 1) == 1
 	c.cost = d.int(1, math.MaxInt64)
 	c.wait = time.Duration(d.int(0, int64(MaxWait)))
 	c.block = time.Duration(d.int(0, int64(MaxPeriod)))

@@ -104,7 +104,7 @@ func (s *state) grant(d *decoder, serial uint64) op.Code {
 		return op.Invalid
 	}
 
-	acct := s.account(nil, s.openTable(string(c.limit)), c.key, c.rates, c.plans, s.at, c.cal)
+	acct := s.accountFor(nil, s.openTable(string(c.limit)), &c)
 	if acct.granted(quota, c.cal) == 0 {
 		end := c.cal.end(quota)
 		empty := entry{series: newSeries(quota.grant(), end), expires: s.at + c.cal.until(end) + quotaGrace(quota)}

@@ -68,6 +68,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 )
 
@@ -176,6 +177,10 @@ type Check struct {
 	Block            time.Duration // if positive, a request that exceeds a window blocks the key for this long; see Rate.StartsBlocks
 	OnlyManualBlocks bool          // blocks that requests have started do not apply, and Block must be 0
 	Refundable       bool          // requests of this limit may return a part of their cost with Client.Finish
+
+	// Replaced, if not nil, becomes true when a reload replaces Rates. From then on, the ops of this check do not change the
+	// period of a stored window.
+	Replaced *atomic.Bool
 }
 
 // calendar returns the calendar periods of c.Now. It saves that work if the key cannot have a quota in the table t.

@@ -119,7 +119,7 @@ func (as *Allowances) hold(ctx context.Context, a *allowance) (unfinished [][]by
 		report, seen := as.nextReport(a, own, final)
 		result, err := as.submit(ctx, report)
 		if err != nil && ctx.Err() != nil {
-			unfinished = append(unfinished, report)
+			unfinished = append(unfinished, markReplaced(report))
 			break
 		}
 		if final {
@@ -159,7 +159,15 @@ func (as *Allowances) hold(ctx context.Context, a *allowance) (unfinished [][]by
 	}
 
 	report, _ := as.nextReport(a, own, true)
-	return append(unfinished, report)
+	return append(unfinished, markReplaced(report))
+}
+
+// markReplaced returns a copy of a report for a holder that has stopped. It may be committed after the rates have changed.
+func markReplaced(report []byte) []byte {
+	d := newDecoder(report[2:]) // after the kind and the version
+	o := d.report()
+	o.replaced = true
+	return o.encode()
 }
 
 // nextReport moves the unsent admissions to a report, which acknowledges the fences up to the serial number seen.

@@ -163,7 +163,7 @@ func (s *state) save(acct *account, c *debitItem, serial, n uint64) {
 	t := acct.table
 	s.changed = s.changed || t.lastFence == serial
 	if acct.pos >= 0 {
-		t.store(acct.pos, acct.entries)
+		t.store(acct.pos, acct.withoutCopies())
 		return
 	}
 
@@ -272,7 +272,7 @@ func (s *state) finishLimit(f *debited, cost int64, serial uint64) {
 	}
 
 	if cost > f.cost {
-		acct := s.account(s.loaded[0], t, f.key, f.rates, f.plans, s.at, f.cal)
+		acct := s.accountKeepingWindows(s.loaded[0], t, &f.debitItem) // the rates are as old as the request
 		acct.count(min(cost-f.cost, MaxCount))
 		acct.fenceIfNearLimit(serial)
 		s.save(&acct, &f.debitItem, serial, 0)

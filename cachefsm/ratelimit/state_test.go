@@ -353,3 +353,26 @@ func TestLateDebitAfterAResetAddsToThePreviousCount(t *testing.T) {
 	g.debit(g.check(1, 2, quota))
 	g.wantUsage(1, Month, 26, 2)
 }
+
+func TestLateCostWithOldRatesKeepsTheNewWindow(t *testing.T) {
+	for _, old := range []Rate{window(1000, 2*time.Second), window(1000, 2*time.Hour)} {
+		g := newTestGroup(t)
+		hourly := window(1000, time.Hour)
+		reserved, err := g.Debit(t.Context(), []Check{g.check(1, 1, old)}, Terms{TTL: time.Minute})
+		if err != nil {
+			t.Fatal(err)
+		}
+		g.debit(g.check(1, 499, hourly))
+
+		if _, err := g.Settle(t.Context(), reserved.Reservation, 99, nil); err != nil {
+			t.Fatal(err)
+		}
+
+		elsewhere := newTestGroup(t)
+		elsewhere.report(1, 1, true, old, 1)
+		g.Do(t.Context(), markReplaced(elsewhere.log[len(elsewhere.log)-1]))
+
+		g.pass(time.Minute)
+		g.want(g.check(1, 1, hourly), true, 400)
+	}
+}

@@ -336,6 +336,7 @@ func (lim *limit) check(key ratelimit.Key, now time.Time) ratelimit.Check {
 		Now:        now.In(lim.Zone),
 		Shadow:     lim.Shadow,
 		Refundable: lim.correctsCost(),
+		Replaced:   &lim.policy.replaced,
 
 		OnlyManualBlocks: lim.Block == 0,
 	}

@@ -76,6 +76,8 @@ type Cluster struct {
 	Quorum Quorum
 	Clock  clock.Clock // measures the leases of allowances
 	Dir    string      // the data directory; empty if the node has none
+
+	InRollout func() bool // reports whether a rollout is in progress; may be nil
 }
 
 // Limiter decides whether requests are within the configured limits. It is safe for concurrent use after Connect
@@ -121,6 +123,8 @@ type limitStats struct {
 	// Only the monitor uses these.
 	loggedEviction bool
 	loggedHeldBack int64
+
+	loggedDiffers []string // the part of differs that has been logged; only compareDefinitions uses it
 }
 
 // New returns a Limiter for definitions, whose names must be distinct. Rules can be compiled at once, but no decision
@@ -171,6 +175,7 @@ func (l *Limiter) Run(ctx context.Context, ready func()) error {
 			return nil
 		}
 
+		p.replaced.Store(true)
 		l.policy.Store(swap.next)
 		ready = func() { close(swap.done) }
 	}

@@ -566,7 +566,7 @@ func TestPeerWireFormatIsStable(t *testing.T) {
 		peer := connect(caller.Limiter, f.Limiter)[1]
 		peer.Record = true
 		for want, call := range map[string]func(){
-			`{"version":1,"method":"limiter.definitions","body":{}} {"body":{"a":"name=a,rate=1/m"}}`:                                      func() { caller.compareDefinitions(t.Context()) },
+			`{"version":1,"method":"limiter.definitions","body":{}} {"body":{"limits":{"a":"name=a,rate=1/m"},"in_rollout":false}}`:        func() { caller.compareDefinitions(t.Context()) },
 			`{"version":1,"method":"limiter.top","body":"a"} {"body":[{"limit":"a","key":"192.0.2.1","id":"ID","allowed":1,"refused":2}]}`: func() { _, _ = caller.Top(t.Context(), "a", 1) },
 			`{"version":1,"method":"limiter.counts","body":{}} {"body":[{"name":"a","allowed":1,"refused":2}]}`:                            func() { caller.Counts(t.Context()) },
 		} {

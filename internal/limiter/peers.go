@@ -16,9 +16,15 @@ const (
 	maxPeerKeys = 1000 // in one reply
 )
 
+// definitionsReply describes the limits of one node.
+type definitionsReply struct {
+	Limits    map[string]string `json:"limits"` // the canonical form of each limit, by name
+	InRollout bool              `json:"in_rollout"`
+}
+
 var (
-	// definitionsMethod returns the canonical form of each limit, by name.
-	definitionsMethod = host.Method[host.None, map[string]string]{Name: "limiter.definitions", Timeout: peerTimeout}
+	// definitionsMethod returns the limits that a node applies.
+	definitionsMethod = host.Method[host.None, definitionsReply]{Name: "limiter.definitions", Timeout: peerTimeout}
 	// topMethod returns the busiest keys of the named limit, or of all limits if the name is empty.
 	topMethod = host.Method[string, []api.LimitTopKey]{Name: "limiter.top", Timeout: peerTimeout}
 	// countsMethod has a short timeout because clients poll the counts every second.
@@ -28,12 +34,13 @@ var (
 func (l *Limiter) registerPeerMethods(h *host.Host) {
 	l.host = h
 	historyMethod.Register(h, l.localHistory)
-	definitionsMethod.Register(h, func(context.Context, string, host.None) (map[string]string, error) {
-		definitions := map[string]string{}
+	definitionsMethod.Register(h, func(context.Context, string, host.None) (definitionsReply, error) {
+		reply := definitionsReply{Limits: map[string]string{}}
+		reply.InRollout = l.cluster.InRollout != nil && l.cluster.InRollout()
 		for _, lim := range l.Policy().limits {
-			definitions[lim.Name] = lim.withPlans()
+			reply.Limits[lim.Name] = lim.withPlans()
 		}
-		return definitions, nil
+		return reply, nil
 	})
 
 	topMethod.Register(h, func(_ context.Context, _, name string) ([]api.LimitTopKey, error) {
@@ -95,9 +102,11 @@ func (l *Limiter) localTop(name string) (keys []api.LimitTopKey) {
 }
 
 // compareDefinitions records which nodes define a limit differently, and logs changes. A node that does not define the
-// limit at all serves no requests for it, so it does not differ.
+// limit at all serves no requests for it, so it does not differ. Differences are expected during a rollout, so they are
+// logged only if they outlast it.
 func (l *Limiter) compareDefinitions(ctx context.Context) {
-	if len(l.Policy().limits) == 0 {
+	limits := l.Policy().limits
+	if len(limits) == 0 {
 		return
 	}
 
@@ -106,7 +115,13 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 		return
 	}
 
-	for _, lim := range l.Policy().limits {
+	// One reply is enough, because a node that has just been upgraded has no record of the rollout.
+	inRollout := false
+	for _, r := range replies {
+		inRollout = inRollout || r.Value.InRollout
+	}
+
+	for _, lim := range limits {
 		ours := lim.withPlans()
 		before := lim.differingNodes()
 		var differs []string
@@ -120,18 +135,21 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 				continue
 			}
 
-			if theirs, ok := r.Value[lim.Name]; ok && theirs != ours {
+			if theirs, ok := r.Value.Limits[lim.Name]; ok && theirs != ours {
 				differs = append(differs, p.Name)
-				if !known {
+				if !inRollout && !slices.Contains(lim.loggedDiffers, p.Name) {
+					lim.loggedDiffers = append(lim.loggedDiffers, p.Name)
 					l.log.Warn("limit is defined differently on another node; each node applies its own definition",
 						"limit", lim.Name, "peer", p.Name, "definition", ours, "peer_definition", theirs)
 				}
 			}
 		}
 
-		if len(before) > 0 && len(differs) == 0 {
+		if len(lim.loggedDiffers) > 0 && len(differs) == 0 {
 			l.log.Info("limit is defined identically on all reachable nodes again", "limit", lim.Name)
 		}
+		lim.loggedDiffers = slices.DeleteFunc(lim.loggedDiffers, func(name string) bool { return !slices.Contains(differs, name) })
+
 		slices.Sort(differs)
 		lim.differs.Store(&differs)
 	}

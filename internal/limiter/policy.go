@@ -4,6 +4,7 @@ import (
 	"context"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/router"
@@ -11,7 +12,7 @@ import (
 )
 
 // Policy is one version of the limit definitions. A request uses one Policy from start to end, so during a reload two
-// policies act like two nodes with different configurations. It must not change after Activate.
+// policies act like two nodes with different configurations. Only replaced changes after Activate.
 type Policy struct {
 	limiter        *Limiter
 	limits         []*limit
@@ -19,6 +20,7 @@ type Policy struct {
 	forwarded      *router.Router        // evaluates key= and cost= for CheckForwarded
 	forwardedLogin bool                  // that router verifies tokens
 	proxies        forwarded.Proxies     // may name the client of a forward-auth request
+	replaced       atomic.Bool           // a later policy has been activated
 }
 
 // policySwap is a request to Run to replace the policy.

@@ -52,6 +52,13 @@ func (e *Exclusion) LastAnnounced() time.Time {
 	return e.announced
 }
 
+// InProgress reports whether a rollout has been announced, and has neither ended nor expired.
+func (e *Exclusion) InProgress() bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.id != "" && time.Since(e.announced) < announcementTTL
+}
+
 // record records an announcement. It returns false if another rollout is in progress. Of two rollouts that start
 // together, every node refuses the second one that it receives.
 func (e *Exclusion) record(r api.RolloutRequest) bool {
