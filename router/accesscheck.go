@@ -58,6 +58,11 @@ type ruleRole struct {
 	dispatches   bool
 	limits       bool
 	endsFlow     bool // no request continues from this rule to the next one
+
+	terminal      bool
+	targets       []int
+	testsHost     bool
+	restrictsHost bool
 }
 
 // orderNotices returns a notice for each unconditional limit or authentication rule that a dispatching rule precedes.

@@ -93,11 +93,12 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		s := &RuleScope{registry: registry, chain: c, chainName: name, index: i, count: len(chainRules), earlierVars: rt.varUsage.set}
 		c.reach.enter(i)
 		run, err := s.compile(rule)
-		c.reach.leave(rule, s.terminal)
+		c.reach.leave(rule, s.terminal, s.targets)
 
 		roles = append(roles, ruleRole{
 			Rule: rule, access: s.access, rewritesPath: s.rewritesPath, rewritesURI: s.rewritesURI,
 			dispatches: s.dispatches, limits: s.limits, endsFlow: s.UnreachableAfter() != "",
+			terminal: s.terminal, targets: s.targets, testsHost: s.testsHost, restrictsHost: s.restrictsHost,
 		})
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), redact.Error(err)))
@@ -124,6 +125,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 	if name == "route" {
 		rt.notices = append(rt.notices, accessNotices(roles)...)
 		rt.notices = append(rt.notices, orderNotices(roles)...)
+		rt.notices = append(rt.notices, hostNotices(roles)...)
 	}
 	return errs
 }
@@ -146,10 +148,12 @@ type RuleScope struct {
 	testsPath       bool // the test compares PATH_INFO with a pattern or text
 	testsURI        bool // likewise for REQUEST_URI
 	testsHost       bool // the test reads the Host
+	restrictsHost   bool // the rule is an access rule that also tests the canonical Host
 	index           int
 	count           int
-	groups          bool // a template of the rule uses $0 to $9
-	maskGroups      bool // the action needs the decodedMask of the capture groups
+	groups          bool  // a template of the rule uses $0 to $9
+	maskGroups      bool  // the action needs the decodedMask of the capture groups
+	targets         []int // rules that the action can jump to
 	notices         []string
 	closers         []func()
 	secretFiles     []string
@@ -194,7 +198,7 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 	}
 
 	want := rule.Kind != KindIfNot
-	restrictsHost := s.access != accessNone && s.testsHost && want // a negated test already applies to unknown spellings
+	s.restrictsHost = s.access != accessNone && s.testsHost && want // a negated test already applies to unknown spellings
 	if s.access == accessNotFound {
 		s.access = accessNone
 		if (s.testsPath || s.testsURI) && !rule.matchesAll() {
@@ -208,7 +212,7 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 	if s.access.refuses() && s.testsPath {
 		test = inEitherPathForm(test, want)
 	}
-	if restrictsHost {
+	if s.restrictsHost {
 		test = inEitherHostForm(test)
 	}
 

@@ -59,7 +59,10 @@ func gotoAction(args string, s *RuleScope) (Action, error) {
 
 	label, ok := text.Constant()
 	if !ok {
-		c.reach.anyTarget = true
+		for target := from + 1; target < count; target++ {
+			s.targets = append(s.targets, target)
+		}
+
 		return func(r *Request) Verdict {
 			target, err := c.resolveTarget(text.Expand(r), from, count)
 			if err != nil {
@@ -75,7 +78,7 @@ func gotoAction(args string, s *RuleScope) (Action, error) {
 		return nil, err
 	}
 
-	c.reach.targets = append(c.reach.targets, target)
+	s.targets = []int{target}
 	return func(r *Request) Verdict {
 		r.target = target
 		return Goto

@@ -4,10 +4,9 @@ import "slices"
 
 // reachability tracks, while a chain is compiled, whether a request can reach the next rule.
 type reachability struct {
-	endedAt   string // position of the rule that no request passes; empty if the next rule is reachable
-	targets   []int  // rules that a goto names
-	anyTarget bool   // a goto has a variable target
-	exits     bool   // a reachable rule can pass the request straight to the handler
+	endedAt string // position of the rule that no request passes; empty if the next rule is reachable
+	targets []int  // rules that a goto can jump to
+	exits   bool   // a reachable rule can pass the request straight to the handler
 }
 
 // matchAllPatterns are common regular expressions that match every path.
@@ -20,13 +19,15 @@ func (r Rule) matchesAll() bool {
 
 // enter is called before the rule with the given index is compiled.
 func (r *reachability) enter(index int) {
-	if r.anyTarget || slices.Contains(r.targets, index) {
+	if slices.Contains(r.targets, index) {
 		r.endedAt = ""
 	}
 }
 
 // leave is called after rule is compiled. terminal is true if its action never continues with the next rule.
-func (r *reachability) leave(rule Rule, terminal bool) {
+// targets are the rules that it can jump to.
+func (r *reachability) leave(rule Rule, terminal bool, targets []int) {
+	r.targets = append(r.targets, targets...)
 	if terminal && rule.matchesAll() && r.endedAt == "" {
 		r.endedAt = rule.Where
 	}
