@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"bufio"
 	"context"
 	"fmt"
 	"io"
@@ -16,6 +17,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/internal/testenv/testservers"
@@ -25,7 +27,8 @@ import (
 // "open" or "closed".
 const (
 	flaskMiddlewareHost = `
-import sys, flask, middleware
+import sys, flask, middleware, werkzeug.serving
+werkzeug.serving.BaseWSGIServer.request_queue_size = 4096
 app = flask.Flask("app")
 app.add_url_rule("/", "index", lambda: "served")
 middleware.rate_limit(app, fail_open=sys.argv[2] == "open")
@@ -34,18 +37,19 @@ app.run("127.0.0.1", int(sys.argv[1]))
 	djangoMiddlewareHost = `
 import sys
 from django.conf import settings
-from django.core.servers.basehttp import run
+from django.core.servers.basehttp import WSGIServer, run
 from django.core.wsgi import get_wsgi_application
 from django.http import HttpResponse
 from django.urls import path
 settings.configure(SECRET_KEY="k", ALLOWED_HOSTS=["*"], ROOT_URLCONF="__main__", MIDDLEWARE=["middleware.rate_limit"],
                    RATE_LIMIT_FAIL_OPEN=sys.argv[2] == "open")
 urlpatterns = [path("", lambda request: HttpResponse("served"))]
+WSGIServer.request_queue_size = 4096
 run("127.0.0.1", int(sys.argv[1]), get_wsgi_application(), threading=True)
 `
 	goMiddlewareHost = `package main
 
-import ("context"; "errors"; "io"; "log"; "net"; "net/http"; "os"; "slices"; "time"; "github.com/cohortd/cohort/api")
+import ("context"; "errors"; "io"; "log"; "net"; "net/http"; "os"; "slices"; "sync"; "time"; "github.com/cohortd/cohort/api")
 
 func main() {
 	app := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "served") })
@@ -65,7 +69,7 @@ http.createServer((req, res) => limit(req, res, () => res.end("served"))).listen
 func middlewareCommand(n *nodeProcess, section, socket string) func(args ...string) *exec.Cmd {
 	t := n.cluster.t
 	t.Helper()
-	code := func(language string) string {
+	code := func(section, language string) string {
 		return strings.ReplaceAll(pageBlock(t, "rate-limit-middleware.md", section, language), "/run/cohort/app.sock", socket)
 	}
 	write := func(name, text string) string {
@@ -76,12 +80,12 @@ func middlewareCommand(n *nodeProcess, section, socket string) func(args ...stri
 
 	switch section {
 	case "Go":
-		program := goBuild(t, write("main.go", goMiddlewareHost+code("go")))
+		program := goBuild(t, write("main.go", goMiddlewareHost+code(section, "go")))
 		return func(args ...string) *exec.Cmd { return exec.Command(program, args...) }
 
 	case "Node":
 		node := testenv.RequireProgram(t, "node")
-		write("middleware.mjs", code("js"))
+		write("middleware.mjs", code(section, "js"))
 		host := write("host.mjs", nodeMiddlewareHost)
 		return func(args ...string) *exec.Cmd { return exec.Command(node, append([]string{host}, args...)...) }
 
@@ -90,7 +94,8 @@ func middlewareCommand(n *nodeProcess, section, socket string) func(args ...stri
 			testenv.SkipOrFail(t, fmt.Sprintf("%s is not installed: %s", section, out))
 		}
 
-		write("middleware.py", code("python"))
+		write("limitcheck.py", code("Python", "python"))
+		write("middleware.py", code(section, "python"))
 		host := write("host.py", map[string]string{"Flask": flaskMiddlewareHost, "Django": djangoMiddlewareHost}[section])
 		return func(args ...string) *exec.Cmd { return n.python(append([]string{host}, args...)...) }
 	}
@@ -149,10 +154,10 @@ func (a middlewareApp) expect(status, headers int) error {
 	return nil
 }
 
-func TestMiddlewaresOfTheGuide(t *testing.T) {
-	// The numbers of rate limit headers. A request that failed open has none.
-	const allowedHeaders, refusedHeaders = 5, 6
+// The numbers of rate limit headers. A request that failed open has none.
+const allowedHeaders, refusedHeaders = 5, 6
 
+func TestMiddlewaresOfTheGuide(t *testing.T) {
 	// config returns the configuration of the guide with another limit. The test's socket is on the command line.
 	page := readPage(t, "docs/rate-limit-middleware.md")
 	_, example, _ := strings.Cut(page, "```ini\n")
@@ -228,6 +233,92 @@ func TestMiddlewaresOfTheGuide(t *testing.T) {
 			n.signal(syscall.SIGCONT)
 			n.stop()
 			expect("after the node has stopped", http.StatusOK, http.StatusServiceUnavailable, 0)
+		})
+	}
+}
+
+// flood opens the connections, and then pipelines perConn requests on each. The channel receives the status of each
+// response, and is closed when all connections have ended.
+func (a middlewareApp) flood(t *testing.T, connections, perConn int) <-chan int {
+	t.Helper()
+	var conns []net.Conn
+	for range connections {
+		conn, err := net.Dial("tcp", string(a))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { conn.Close() })
+		conns = append(conns, conn)
+	}
+
+	statuses := make(chan int, connections*perConn)
+	var wg sync.WaitGroup
+	for _, conn := range conns {
+		conn.SetDeadline(time.Now().Add(waitTimeout))
+		wg.Go(func() { io.WriteString(conn, strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", perConn)) })
+		wg.Go(func() {
+			defer conn.Close()
+
+			reader := bufio.NewReader(conn)
+			for range perConn {
+				resp, err := http.ReadResponse(reader, nil)
+				if err != nil {
+					return
+				}
+
+				statuses <- resp.StatusCode
+				if resp.Close {
+					return
+				}
+				resp.Body.Close()
+			}
+		})
+	}
+
+	go func() {
+		wg.Wait()
+		close(statuses)
+	}()
+	return statuses
+}
+
+func TestMiddlewaresOfTheGuideBoundOpenChecks(t *testing.T) {
+	const maxOpenChecks = 128
+
+	for _, section := range []string{"Flask", "Django", "Go", "Node"} {
+		t.Run(section, func(t *testing.T) {
+			n, socket := startAppSocketNode(t, "[cohort]\nlimit = name=api,rate=100/h\n")
+			app := startMiddlewareApp(t, middlewareCommand(n, section, socket), "open")
+
+			expectOnly := func(what string, want, atLeast int, statuses <-chan int) {
+				t.Helper()
+				counts := map[int]int{}
+				for status := range statuses {
+					counts[status]++
+				}
+				if len(counts) != 1 || counts[want] < atLeast {
+					t.Errorf("%s: responses by status = %v, want only %d, at least %d times", what, counts, want, atLeast)
+				}
+			}
+
+			expectOnly("within the limit", http.StatusOK, 100, app.flood(t, 100, 1))
+			expectOnly("pipelined", http.StatusTooManyRequests, 1, app.flood(t, 1, 6000)) // the Python servers respond only once
+
+			// No check finishes while the node is paused, so only the request above the bound is refused.
+			n.pauseAndWait()
+			defer n.signal(syscall.SIGCONT)
+
+			statuses := app.flood(t, maxOpenChecks+1, 1)
+			if status := <-statuses; status != http.StatusTooManyRequests {
+				t.Errorf("above the bound: status %d, want 429", status)
+			}
+			expectOnly("within the bound", http.StatusOK, maxOpenChecks, statuses)
+
+			// The failed checks are no longer open, so this refusal has the node's headers.
+			n.signal(syscall.SIGCONT)
+			if err := app.expect(http.StatusTooManyRequests, refusedHeaders); err != nil {
+				t.Errorf("after the pause: %v", err)
+			}
 		})
 	}
 }
