@@ -153,6 +153,8 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 
 	if g.keepSockets.Load() {
 		err = errors.Join(err, g.dupListeners(listeners))
+	} else {
+		g.emptyAcceptQueues(listeners)
 	}
 
 	closeAll(listeners) // a failed listener is already closed
