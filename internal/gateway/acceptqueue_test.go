@@ -7,7 +7,7 @@ import (
 )
 
 func TestEmptiedAcceptQueueKeepsItsConnectionsAndGetsNoMore(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := loopbackConfig().Listen[0].open(t.Context(), Config{})
 	must(t, err)
 	defer l.Close()
 	queued := dialAndSend(t, l.Addr().String(), "")

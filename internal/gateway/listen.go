@@ -102,6 +102,7 @@ func (l ListenerConfig) open(ctx context.Context, c Config) (net.Listener, error
 		listener, err = listenUnix(ctx, l.Addr)
 	} else {
 		lc := net.ListenConfig{Control: c.setSocketOptions}
+		lc.SetMultipathTCP(false) // such a socket does not support dropSYN
 		listener, err = lc.Listen(ctx, "tcp", l.Addr)
 	}
 	if err != nil {
