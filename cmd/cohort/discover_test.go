@@ -164,3 +164,25 @@ func TestDiscoveryIgnoresLinksOfUntrustedUsers(t *testing.T) {
 		})
 	}
 }
+
+func TestRecoverUsesServiceDirectoryOnlyWithoutLocalNodes(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("COHORT_DATA", "")
+	c := &cli{fallbackDir: "service"}
+
+	for _, step := range []struct{ added, want string }{
+		{"elsewhere", ""},
+		{"service", "service"},
+		{"cohort-data/n1", "cohort-data/n1"},
+		{"cohort-data/n2", ""},
+	} {
+		os.MkdirAll(step.added, 0o700)
+		if err := os.WriteFile(filepath.Join(step.added, "identity"), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		if got, err := c.findDataDir(); got != step.want || (err == nil) != (step.want != "") {
+			t.Errorf("with a node in %s: findDataDir = %q, %v; want %q", step.added, got, err, step.want)
+		}
+	}
+}

@@ -217,7 +217,8 @@ func openBackup(cmd *cobra.Command, name string) (io.ReadCloser, error) {
 // recoverResult is the output of "cohort recover": the state of the data directory and whether it was recovered.
 type recoverResult struct {
 	backup.DataDirInfo
-	Recovered bool `json:"recovered"`
+	Data      string `json:"data"` // the directory
+	Recovered bool   `json:"recovered"`
 }
 
 func (c *cli) recoverCommand() *cobra.Command {
@@ -245,7 +246,7 @@ is no other survivor and no better backup; add --force.`,
 				return err
 			}
 
-			r := recoverResult{Recovered: yes}
+			r := recoverResult{Data: dir, Recovered: yes}
 			data, err := switchToDirOwner(dir)
 			if err != nil {
 				return err
@@ -262,7 +263,7 @@ is no other survivor and no better backup; add --force.`,
 			if err != nil {
 				return wrapDirError(dir, data, err)
 			}
-			return c.show(cmd, r, func(w io.Writer) { printRecoverResult(w, r, dir) })
+			return c.show(cmd, r, func(w io.Writer) { printRecoverResult(w, r) })
 		},
 	}
 
@@ -300,7 +301,8 @@ func wrapDirError(dir, named string, err error) error {
 	return fmt.Errorf("in %s: %w", dir, err)
 }
 
-func printRecoverResult(w io.Writer, r recoverResult, dir string) {
+func printRecoverResult(w io.Writer, r recoverResult) {
+	fmt.Fprintf(w, "data\t%s\n", r.Data)
 	fmt.Fprintf(w, "node\t%s\n", r.ID)
 	fmt.Fprintf(w, "cluster\t%s\n", r.Cluster)
 	group := func(name string, term, index uint64, voters []string) {
@@ -321,14 +323,14 @@ func printRecoverResult(w io.Writer, r recoverResult, dir string) {
 		fmt.Fprintf(w, "\nthis node's data is incomplete: %s\n", r.Incomplete)
 	}
 	if r.RebuildRequired != "" || r.Incomplete != "" {
-		fmt.Fprintf(w, "nothing was changed. Only if no other node survives, run: cohort recover --data %s --yes --force\n", dir)
+		fmt.Fprintf(w, "nothing was changed. Only if no other node survives, run: cohort recover --data %s --yes --force\n", r.Data)
 		return
 	}
-	fmt.Fprintf(w, "\nnothing was changed. If this survivor has the most recent log, run: cohort recover --data %s --yes\n", dir)
+	fmt.Fprintf(w, "\nnothing was changed. If this survivor has the most recent log, run: cohort recover --data %s --yes\n", r.Data)
 }
 
 // findDataDir returns the data directory of a stopped node: --data, $COHORT_DATA, or the only trusted one under
-// ./cohort-data.
+// ./cohort-data. If that holds no node at all, it is the directory of the service.
 func (c *cli) findDataDir() (string, error) {
 	if c.data != "" {
 		return c.data, nil
@@ -338,6 +340,13 @@ func (c *cli) findDataDir() (string, error) {
 	}
 
 	paths, _ := filepath.Glob(filepath.Join("cohort-data", "*", "identity")) // the pattern is valid
+	if len(paths) == 0 && c.fallbackDir != "" {
+		service := filepath.Join(c.fallbackDir, "identity")
+		if _, err := os.Lstat(service); !errors.Is(err, fs.ErrNotExist) {
+			paths = []string{service}
+		}
+	}
+
 	var found []string
 	for _, path := range paths {
 		identity, info, err := c.openTrusted(path)
