@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -45,10 +46,11 @@ type hostAddress struct {
 	removed    atomic.Bool
 }
 
-// lookup is one query for a hostName.
+// lookup is one query for a hostName, whose mutex guards it.
 type lookup struct {
 	requested time.Time
-	started   atomic.Bool
+	demanded  bool   // a request has caused or restarted it
+	restart   func() // abandons the query for a new one; nil until the lookup runs
 	done      chan struct{}
 }
 
@@ -76,13 +78,37 @@ func (n *hostName) request() {
 }
 
 // begin reports whether the caller must run a lookup, and then call finish. If due is false, it must only if one is requested.
-func (n *hostName) begin(due bool) bool {
+// The query must be repeated if first is canceled before ctx.
+func (n *hostName) begin(ctx context.Context, due bool) (first context.Context, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if due {
 		n.request()
 	}
-	return n.next != nil && !n.next.started.Swap(true)
+	if n.next == nil || n.next.restart != nil {
+		return nil, false
+	}
+
+	first, n.next.restart = context.WithTimeout(ctx, lookupTimeout)
+	return first, true
+}
+
+// demand requests a lookup, unless a request has done so recently. It restarts an overdue periodic lookup, whose query may
+// have been lost. The caller must hold n.mu.
+func (n *hostName) demand() {
+	l := n.next
+	overdue := l != nil && l.restart != nil && !l.demanded && time.Since(l.requested) >= lookupWait
+	if time.Since(n.demandedAt) < minDemandInterval || (l != nil && !overdue) {
+		return
+	}
+
+	if overdue {
+		l.restart()
+		l.requested = time.Now()
+	}
+	n.request()
+	n.next.demanded = true
+	n.demandedAt = time.Now()
 }
 
 // finish ends the running lookup. It reports whether the addresses have changed, or lookups have begun or ceased to fail.
@@ -100,6 +126,7 @@ func (n *hostName) finish(current []endpoint, err error) (changed bool) {
 	n.err = err
 	n.lookedUp = true
 
+	n.next.restart() // releases the context
 	close(n.next.done)
 	n.next = nil
 	return changed
@@ -137,8 +164,12 @@ func (p *Proxy) ResolveNames(ctx context.Context, log *slog.Logger) {
 		}
 
 		for _, u := range p.counters() {
-			if name := u.name.Load(); name != nil && name.begin(due) {
-				wg.Go(func() { p.resolve(ctx, name, log) })
+			name := u.name.Load()
+			if name == nil {
+				continue
+			}
+			if first, ok := name.begin(ctx, due); ok {
+				wg.Go(func() { p.resolve(ctx, first, name, log) })
 			}
 		}
 	}
@@ -155,20 +186,18 @@ func signal(c chan<- struct{}) {
 // demandLookup has a name looked up because none of its addresses accepts a connection, and waits briefly for the result.
 func (p *Proxy) demandLookup(ctx context.Context, n *hostName) {
 	n.mu.Lock()
-	if n.next == nil && time.Since(n.demandedAt) >= minDemandInterval {
-		n.demandedAt = time.Now()
-		n.request()
+	n.demand()
+	if n.next == nil {
+		n.mu.Unlock()
+		return
 	}
-	pending := n.next
+
+	pending := *n.next
 	wait := lookupWait
 	if !n.lookedUp {
 		wait = p.connectTimeout
 	}
 	n.mu.Unlock()
-
-	if pending == nil {
-		return
-	}
 
 	signal(p.lookupDemanded)
 	select {
@@ -180,12 +209,19 @@ func (p *Proxy) demandLookup(ctx context.Context, n *hostName) {
 
 // resolve runs the lookup that n.begin has granted. A temporary failure keeps the addresses. "No such host" drops them,
 // because Docker gives them to other containers.
-func (p *Proxy) resolve(ctx context.Context, n *hostName, log *slog.Logger) {
-	limited, cancel := context.WithTimeout(ctx, lookupTimeout)
-	defer cancel()
-	ips, err := p.lookupHost(limited, n.host)
+func (p *Proxy) resolve(ctx, first context.Context, n *hostName, log *slog.Logger) {
+	ips, err := p.lookupHost(first, n.host)
+	if err != nil && errors.Is(first.Err(), context.Canceled) {
+		second, cancel := context.WithTimeout(ctx, lookupTimeout)
+		defer cancel()
+		ips, err = p.lookupHost(second, n.host)
+	}
 
 	current := n.endpoints()
+	hasIPv4 := len(current) > 0 && !strings.HasPrefix(current[0].ip.primary, "[")
+	if len(ips) > 0 && !hasIPv4 {
+		err = nil // a partial answer loses nothing
+	}
 	if !isTemporary(err) {
 		current = p.endpointsOf(n, ips)
 	}
@@ -257,7 +293,8 @@ func isTemporary(err error) bool {
 }
 
 // lookupHost asks the system's resolver. That ignores a failed query if another one, for IPv6 or another search domain, gets
-// an answer. A result without an IPv4 address is therefore confirmed with strict errors.
+// an answer. A result without an IPv4 address is therefore confirmed with strict errors. If that fails, it is returned
+// with the error.
 func lookupHost(ctx context.Context, host string) ([]netip.Addr, error) {
 	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	if isTemporary(err) || slices.ContainsFunc(ips, isIPv4) {
@@ -265,5 +302,9 @@ func lookupHost(ctx context.Context, host string) ([]netip.Addr, error) {
 	}
 
 	strict := net.Resolver{StrictErrors: true, Dial: net.DefaultResolver.Dial}
-	return strict.LookupNetIP(ctx, "ip", host)
+	confirmed, err := strict.LookupNetIP(ctx, "ip", host)
+	if isTemporary(err) {
+		return ips, err
+	}
+	return confirmed, err
 }

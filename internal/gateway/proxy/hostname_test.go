@@ -35,7 +35,7 @@ type namedSite struct {
 	http.Handler
 	proxy   *Proxy
 	name    *hostName
-	answer  atomic.Pointer[any] // an error, or addresses separated by spaces
+	answer  atomic.Pointer[any] // an error, addresses separated by spaces, a partialAnswer, or nil for no answer
 	lookups atomic.Int64
 }
 
@@ -62,11 +62,20 @@ func startNamedSite(t *testing.T, target string, answer any) *namedSite {
 
 func (s *namedSite) set(answer any) { s.answer.Store(&answer) }
 
-func (s *namedSite) lookup(context.Context, string) (ips []netip.Addr, _ error) {
+// partialAnswer is an IPv6 address of a name whose query for IPv4 has failed.
+type partialAnswer string
+
+func (s *namedSite) lookup(ctx context.Context, _ string) (ips []netip.Addr, _ error) {
 	s.lookups.Add(1)
 	answer := *s.answer.Load()
-	if err, ok := answer.(error); ok {
-		return nil, err
+	switch answer := answer.(type) {
+	case nil:
+		<-ctx.Done()
+		return nil, ctx.Err()
+	case error:
+		return nil, answer
+	case partialAnswer:
+		return []netip.Addr{netip.MustParseAddr(string(answer))}, errDNSTimeout
 	}
 
 	for text := range strings.FieldsSeq(answer.(string)) {
@@ -156,7 +165,9 @@ func TestNameFollowsItsRecords(t *testing.T) {
 		}{
 			{"127.0.0.3 ::1 127.0.0.2", "127.0.0.2 127.0.0.3"},
 			{errDNSTimeout, "127.0.0.2 127.0.0.3"},
+			{partialAnswer("::2"), "127.0.0.2 127.0.0.3"},
 			{"::1", "::1"},
+			{partialAnswer("::2"), "::2"},
 			{errNoSuchHost, ""},
 		} {
 			s.set(step.answer)
@@ -283,6 +294,46 @@ func TestOnlyPoolsOfNamesChangeAfterThirtySeconds(t *testing.T) {
 			if second != first || (third != first) != isName {
 				t.Errorf("%s: pools %q, %q and %q", addr, first, second, third)
 			}
+		}
+	})
+}
+
+func TestDemandRestartsLostPeriodicLookup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startNamedSite(t, "http:web:80", "127.0.0.2")
+		synctest.Wait()
+		s.set(nil)
+		time.Sleep(lookupInterval + time.Second)
+
+		s.set("127.0.0.3")
+		s.proxy.demandLookup(t.Context(), s.name)
+
+		if got := s.addresses(); got != "127.0.0.3" {
+			t.Errorf("addresses %q, want the new one", got)
+		}
+	})
+}
+
+func TestAckTimeoutEndsBeforeFirstKeepAliveProbe(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newPooledConn(new(timeoutConn))
+		current := func() time.Duration {
+			c.ackMu.Lock()
+			defer c.ackMu.Unlock()
+			return c.ackTimeout
+		}
+
+		for range 2 {
+			c.setAckTimeout(5 * time.Second)
+			time.Sleep(6 * time.Second)
+			if current() == 0 {
+				t.Error("the timeout ended before the kernel could apply it")
+			}
+		}
+
+		time.Sleep(8 * time.Second)
+		if current() != 0 {
+			t.Error("the timeout still applies after 14 s")
 		}
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -149,10 +150,6 @@ func (a *pooledAttempt) roundTrip(ctx context.Context, pool *http.Transport, req
 	})
 
 	resp, err := pool.RoundTrip(req.WithContext(ctx))
-	if err == nil && a.clean && (resp.ContentLength < 0 || resp.ContentLength > spool.MaxInMemory) {
-		a.conn.setAckTimeout(0) // one lost keep-alive probe would end a long response
-	}
-
 	switch {
 	case a.conn == nil:
 	case !a.clean: // closing does not discard what the transport has already read, which it takes for the response
@@ -204,7 +201,10 @@ type pooledConn struct {
 	checks chan struct{} // receives a value for each check that has passed
 	idle   bool          // the response has ended; used only by the transport's reading goroutine
 
-	ackTimeout time.Duration // used only by the attempt for which awaitClean has returned true
+	ackMu      sync.Mutex
+	ackTimeout time.Duration // as set in the kernel
+	ackExpires time.Time
+	ackTimer   *time.Timer // runs expireAckTimeout
 
 	retired atomic.Bool  // the connection is closed with the body of its current response
 	writes  atomic.Int64 // calls of Write that may have sent something
@@ -220,12 +220,37 @@ func newPooledConn(conn *timeoutConn) *pooledConn {
 	return c
 }
 
-// setAckTimeout calls limitUnacknowledged, unless the connection already has that limit.
+// setAckTimeout calls limitUnacknowledged for the next request. The limit is removed once it would have ended the connection,
+// because the kernel also applies it to keep-alive probes: a single lost one would end a slow request.
 func (c *pooledConn) setAckTimeout(limit time.Duration) {
+	c.ackMu.Lock()
+	defer c.ackMu.Unlock()
 	if c.ackTimeout != limit {
 		c.ackTimeout = limit
 		limitUnacknowledged(c.Conn, limit)
 	}
+	if limit == 0 {
+		return
+	}
+
+	const margin = 3 * time.Second // the kernel counts from the first retransmission
+	c.ackExpires = time.Now().Add(limit + margin)
+	if c.ackTimer == nil {
+		c.ackTimer = time.AfterFunc(limit+margin, c.expireAckTimeout)
+		return
+	}
+	c.ackTimer.Reset(limit + margin)
+}
+
+func (c *pooledConn) expireAckTimeout() {
+	c.ackMu.Lock()
+	defer c.ackMu.Unlock()
+	if time.Now().Before(c.ackExpires) {
+		return // another request has begun since the timer fired
+	}
+
+	c.ackTimeout = 0
+	limitUnacknowledged(c.Conn, 0)
 }
 
 func (c *pooledConn) passed() {
