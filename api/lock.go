@@ -106,10 +106,15 @@ type ReleaseLockResponse struct {
 	Released bool `json:"released"` // false if the epoch had already ended
 }
 
-// LockList is the response of GET /v1/locks.
+// MaxStatusLocks is the number of locks in a [Status] beyond which it lists only required locks.
+const MaxStatusLocks = 10
+
+// LockList is the response of GET /v1/locks, and a part of [Status].
 type LockList struct {
-	Locks []Lock `json:"locks"` // sorted by name
+	Locks []Lock `json:"locks"` // sorted by name; in a Status, the required locks are first
 	Stale bool   `json:"stale"` // this is the node's local copy, because it has no quorum
+
+	Omitted int `json:"omitted,omitempty"` // in a Status, the number of held locks that are not listed
 }
 
 // Lock is a lock that is in use, is required, or had a holder in the last day.
@@ -118,6 +123,9 @@ type Lock struct {
 	Holder  string `json:"holder"` // name of the holder's node; empty between two holders
 	Epoch   uint64 `json:"epoch"`  // 0 between two holders
 	Waiters int    `json:"waiters"`
+
+	Required     bool     `json:"required,omitempty"`      // it is in lock-required on the queried node
+	WaitingNodes []string `json:"waiting_nodes,omitempty"` // sorted names of the live, undrained nodes that have a waiter
 
 	State     LockState `json:"state"`
 	Since     time.Time `json:"since,omitzero"`       // when the holder acquired it, on the clock of its node

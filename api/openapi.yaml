@@ -1359,6 +1359,7 @@ components:
         draining: {type: boolean}
         upgrade: {$ref: '#/components/schemas/UpgradeStatus'}
         health: {$ref: '#/components/schemas/Health'}
+        locks: {$ref: '#/components/schemas/LockList'}
         members:
           type: array
           items: {$ref: '#/components/schemas/Member'}
@@ -1767,13 +1768,17 @@ components:
         gap_ns: {type: integer, format: int64, description: time without a lord before this event}
     LockList:
       type: object
-      description: The locks of the cluster, sorted by name.
+      description: The locks of the cluster, sorted by name. In a status, the required locks are first.
       required: [locks, stale]
       properties:
         locks:
           type: array
           items: {$ref: '#/components/schemas/Lock'}
         stale: {type: boolean, description: 'the node has no quorum, so the list may be out of date'}
+        omitted:
+          type: integer
+          format: int64
+          description: number of held locks that a status omits. It lists all required locks first, and then held ones up to a total of ten.
     Lock:
       type: object
       description: A lock, its holder and the outcome of its last holder.
@@ -1783,6 +1788,11 @@ components:
         holder: {type: string, description: name of the holder's node; empty between two holders}
         epoch: {type: integer, format: int64, description: '0 between two holders'}
         waiters: {type: integer, format: int64}
+        required: {type: boolean, description: the lock is in lock-required on the queried node}
+        waiting_nodes:
+          type: array
+          items: {type: string}
+          description: sorted names of the live, undrained nodes that have a waiter
         state: {type: string, enum: [free, running, stopping, min-hold]}
         since: {type: string, format: date-time, description: when the holder acquired the lock}
         uid: {type: integer, format: int64, description: from the peer credentials of the holder's socket}

@@ -51,6 +51,7 @@ type Status struct {
 	Members         []Member       `json:"members"`
 	RaftGroups      []RaftGroup    `json:"raft_groups"`
 	Legions         []Legion       `json:"legions"`
+	Locks           LockList       `json:"locks,omitzero"` // from the local replica: required locks, then held ones; see MaxStatusLocks
 	Daemons         []Daemon       `json:"daemons"`
 	Crons           []CronJob      `json:"crons"`
 	Caches          []Cache        `json:"caches"`

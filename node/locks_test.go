@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http/httptest"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -40,7 +41,7 @@ func (b *simMachine) wantLocks(within time.Duration, want ...api.Lock) {
 				inUse = append(inUse, api.Lock{Name: l.Name, Holder: l.Holder, Epoch: l.Epoch, Waiters: l.Waiters})
 			}
 		}
-		return slices.Equal(inUse, want)
+		return slices.EqualFunc(inUse, want, func(x, y api.Lock) bool { return reflect.DeepEqual(x, y) })
 	})
 }
 

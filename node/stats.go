@@ -298,8 +298,10 @@ func (ss *statsService) snapshot() stats.Snapshot {
 }
 
 // publicStatus returns s for clients that are not authenticated. Any argument of a command can be a secret, and so can
-// its output, so only the name of the program remains.
+// its output, so only the name of the program remains. Locks are removed, because applications choose their names.
 func publicStatus(s api.Status) api.Status {
+	s.Locks = api.LockList{}
+
 	s.Daemons = slices.Clone(s.Daemons)
 	s.Crons = slices.Clone(s.Crons)
 	for i := range s.Daemons {

@@ -1,8 +1,14 @@
 package node
 
 import (
+	"fmt"
+	"reflect"
+	"slices"
 	"testing"
 	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/legion/lock"
 )
 
 // A node that restarts alone still reports its cluster ID, and lists the peers that it cannot join.
@@ -37,6 +43,42 @@ func TestStatusShowsNoLordAfterQuorumLoss(t *testing.T) {
 		w.eventually(10*time.Second, "the status shows no lord", func() bool { return n.Status().Legions[0].Lord == "" })
 		if reason := n.Status().Legions[0].Reason; reason != "there is no quorum" {
 			t.Errorf("reason %q, want the missing quorum", reason)
+		}
+	})
+}
+
+func TestStatusListsRequiredAndHeldLocksWithAndWithoutQuorum(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		users, leader, a, b := startLocks(w, requireJobLock)
+		n := b.running()
+		if got := n.Status().Locks.Locks; len(got) != 1 || !got[0].Required || got[0].State != api.LockFree {
+			t.Fatalf("locks = %+v, want the free required lock", got)
+		}
+
+		users.hold(a, "holder", lock.Options{})
+		users.start(b, "first standby", 0, lock.Options{})
+		users.start(b, "second standby", 0, lock.Options{})
+		for i := range 12 {
+			other := &lockUsers{w: w, name: fmt.Sprintf("customer-%02d", i)}
+			other.hold(a, "holder", lock.Options{})
+		}
+		time.Sleep(time.Second)
+
+		list := n.Status().Locks
+		if len(list.Locks) != 10 || list.Omitted != 3 || list.Stale || list.Locks[9].Name != "customer-08" {
+			t.Fatalf("locks = %+v, want ten current ones and three omitted", list)
+		}
+		if l := list.Locks[0]; l.Name != "job" || l.Holder != a.name || !slices.Equal(l.WaitingNodes, []string{b.name}) {
+			t.Errorf("first lock = %+v, want job on %s with %s waiting", l, a.name, b.name)
+		}
+		if public := publicStatus(n.Status()).Locks; !reflect.DeepEqual(public, api.LockList{}) {
+			t.Errorf("the public status has the locks %+v", public)
+		}
+
+		inParallel([]*simMachine{leader, a}, (*simMachine).kill)
+		w.eventually(10*time.Second, "the locks are stale", func() bool { return n.Status().Locks.Stale })
+		if l := n.Status().Locks.Locks[0]; l.Holder != a.name {
+			t.Errorf("first lock = %+v, want the last known holder %s", l, a.name)
 		}
 	})
 }

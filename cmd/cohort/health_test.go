@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -73,6 +74,34 @@ web     n2    4      n2 n3       2       0         app running
 `, "'", "`")
 		if out.String() != want {
 			t.Errorf("status is\n%s\nwant\n%s", &out, want)
+		}
+	})
+}
+
+func TestStatusShowsAtMostTenLocks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		since := time.Now().Add(-time.Minute)
+		locks := []api.Lock{
+			{Name: "beat", Required: true, State: api.LockRunning, Holder: "n2", Since: since, WaitingNodes: []string{"n1", "n3"}},
+			{Name: "mail", Required: true, State: api.LockFree},
+			{Name: "backup", State: api.LockInHold, Holder: "n1", Since: since},
+		}
+		const header = "LOCK\tHOLDER\tHELD FOR\tWAITING\tREQUIRED\n"
+		const free = "mail\tNONE\t-\t-\tyes\n"
+
+		for _, tt := range []struct {
+			list api.LockList
+			want string
+		}{
+			{api.LockList{Locks: locks}, "beat\tn2\t1m0s\tn1 n3\tyes\n" + free + "backup\tn1 (min-hold)\t1m0s\t-\tno\n"},
+			{api.LockList{Locks: locks[:1], Stale: true}, "beat\tn2 (last known)\t-\tn1 n3\tyes\n"},
+			{api.LockList{Locks: slices.Repeat(locks[1:2], 11), Omitted: 2}, strings.Repeat(free, 10) + "and 3 more locks; `cohort locks` lists all\n"},
+		} {
+			var out bytes.Buffer
+			printStatus(&out, api.Status{Locks: tt.list}, false)
+			if !strings.HasSuffix(out.String(), header+tt.want) {
+				t.Errorf("status is\n%s\nwant it to end with\n%s", &out, header+tt.want)
+			}
 		}
 	})
 }

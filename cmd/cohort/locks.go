@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -43,12 +44,11 @@ func printLocks(w io.Writer, locks []api.Lock) {
 		return
 	}
 
-	age := func(t time.Time) time.Duration { return max(time.Since(t), 0).Round(time.Second) }
 	fmt.Fprintln(w, "NAME\tHOLDER\tEPOCH\tWAITERS\tSTATE\tAGE\tUID\tPID\tLAST EXIT")
 	for _, l := range locks {
 		last := "-"
 		if l.LastExit.Reason != "" {
-			last = fmt.Sprintf("%v, %v ago", l.LastExit, age(l.LastExit.At))
+			last = fmt.Sprintf("%v, %v ago", l.LastExit, lockAge(l.LastExit.At))
 		}
 		if l.UID == nil {
 			fmt.Fprintf(w, "%s\t-\t-\t%d\t%s\t-\t-\t-\t%s\n", l.Name, l.Waiters, l.State, last)
@@ -59,7 +59,47 @@ func printLocks(w io.Writer, locks []api.Lock) {
 		if l.PID != 0 && l.State != api.LockInHold {
 			pid = fmt.Sprint(l.PID)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%s\t%v\t%d\t%s\t%s\n", l.Name, l.Holder, l.Epoch, l.Waiters, l.State, age(l.Since), *l.UID, pid, last)
+		fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%s\t%v\t%d\t%s\t%s\n", l.Name, l.Holder, l.Epoch, l.Waiters, l.State, lockAge(l.Since), *l.UID, pid, last)
+	}
+}
+
+// lockAge returns the time since t, which is from the clock of another node and can therefore be in the future.
+func lockAge(t time.Time) time.Duration { return max(time.Since(t), 0).Round(time.Second) }
+
+// printStatusLocks prints the table of the required and the held locks in "cohort status".
+func printStatusLocks(w io.Writer, s api.Status) {
+	list := s.Locks
+	rows := list.Locks[:min(len(list.Locks), api.MaxStatusLocks)]
+	if len(rows) == 0 {
+		return
+	}
+
+	fmt.Fprintln(w, "LOCK\tHOLDER\tHELD FOR\tWAITING\tREQUIRED")
+	for _, l := range rows {
+		holder := "NONE"
+		heldFor := "-"
+		if l.Holder != "" {
+			holder = l.Holder
+			heldFor = lockAge(l.Since).String()
+		}
+
+		switch {
+		case list.Stale:
+			holder += " (last known)"
+			heldFor = "-" // the holder may have stopped long ago
+		case l.State == api.LockStopping, l.State == api.LockInHold:
+			holder += " (" + string(l.State) + ")"
+		}
+
+		required := "no"
+		if l.Required {
+			required = "yes"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", l.Name, holder, heldFor, orDash(strings.Join(l.WaitingNodes, " ")), required)
+	}
+
+	if more := len(list.Locks) - len(rows) + list.Omitted; more > 0 {
+		fmt.Fprintf(w, "and %s; `cohort locks` lists all\n", pluralize(more, "more lock"))
 	}
 }
 

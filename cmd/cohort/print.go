@@ -44,7 +44,7 @@ func alignColumns(text func(w io.Writer)) string {
 
 // printStatus prints the output of "cohort status". If verbose is set, it includes the internals of Raft and of the limits.
 func printStatus(w io.Writer, s api.Status, verbose bool) {
-	sections := []func(io.Writer, api.Status){printProblems, printStatusNotices, printNodeHealth, printLegionHealth}
+	sections := []func(io.Writer, api.Status){printProblems, printStatusNotices, printNodeHealth, printLegionHealth, printStatusLocks}
 	if verbose {
 		sections = append(sections, printGroups)
 	}

@@ -30,7 +30,12 @@ func stateOf(l lord.Lock) api.LockState {
 }
 
 func (s *Service) describe(name string, l lord.Lock) api.Lock {
-	out := api.Lock{Name: name, State: stateOf(l), Waiters: len(l.Waiters)}
+	out := api.Lock{Name: name, State: stateOf(l), Waiters: len(l.Waiters), Required: slices.Contains(s.Required, name)}
+	for _, m := range s.waitingMembers(l) {
+		out.WaitingNodes = append(out.WaitingNodes, m.Name)
+	}
+	slices.Sort(out.WaitingNodes)
+
 	if out.State != api.LockFree {
 		out.Holder = s.host.Name(l.Holder)
 		out.Epoch = l.Epoch
@@ -38,7 +43,7 @@ func (s *Service) describe(name string, l lord.Lock) api.Lock {
 		out.UID = new(uint32(l.Run.UID))
 		out.PID = int(l.Run.PID)
 		out.HoldUntil = l.Run.HoldUntil
-		out.NoStandby = slices.Contains(s.Required, name) && !s.hasStandby(l)
+		out.NoStandby = out.Required && !s.hasStandby(l)
 	}
 	return out
 }
@@ -72,6 +77,34 @@ func (s *Service) list(r *host.Request) (any, error) {
 		list.Locks = append(list.Locks, entry)
 	}
 	return list, nil
+}
+
+// fillStatus adds the required locks and the first held ones. It reads the local replica, so it needs no quorum.
+func (s *Service) fillStatus(status *api.Status) {
+	locks := s.Leases.Locks().Locks
+	required := slices.Compact(slices.Sorted(slices.Values(s.Required)))
+	var held []string
+	for name, l := range locks {
+		if stateOf(l) != api.LockFree && !slices.Contains(required, name) {
+			held = append(held, name)
+		}
+	}
+	if len(required)+len(held) == 0 {
+		return
+	}
+
+	slices.Sort(held)
+	room := max(api.MaxStatusLocks-len(required), 0)
+	listed := held[:min(len(held), room)]
+
+	status.Locks = api.LockList{Stale: s.Group.Leader() == "", Omitted: len(held) - len(listed)}
+	for _, name := range slices.Concat(required, listed) {
+		entry := s.describe(name, locks[name])
+		if e := s.Leases.LastExit(name); time.Since(e.At) <= exitListedFor {
+			entry.LastExit = s.describeExit(e)
+		}
+		status.Locks.Locks = append(status.Locks.Locks, entry)
+	}
 }
 
 // stop commits the stop of a lock's holder (R43), and returns the lock as it was before.

@@ -76,10 +76,21 @@ func (s *Service) idleFor(name string) time.Duration {
 
 // hasStandby reports whether a waiter on another node than the holder's could be offered l.
 func (s *Service) hasStandby(l lord.Lock) bool {
-	return slices.ContainsFunc(s.host.LiveMembers(), func(m host.Member) bool {
-		waits := slices.ContainsFunc(l.Waiters, func(w lord.Waiter) bool { return w.Node == m.ID && !w.Paused })
-		return waits && m.ID != l.Holder
-	})
+	return slices.ContainsFunc(s.waitingMembers(l), func(m host.Member) bool { return m.ID != l.Holder })
+}
+
+// waitingMembers returns the nodes with a waiter that could be offered l.
+func (s *Service) waitingMembers(l lord.Lock) (members []host.Member) {
+	if len(l.Waiters) == 0 {
+		return nil
+	}
+
+	for _, m := range s.host.LiveMembers() {
+		if slices.ContainsFunc(l.Waiters, func(w lord.Waiter) bool { return w.Node == m.ID && !w.Paused }) {
+			members = append(members, m)
+		}
+	}
+	return members
 }
 
 // lacksStandby reports whether a required lock has the problem NoStandby.

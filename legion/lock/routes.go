@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/internal/host"
 )
 
-// Register adds the routes, metrics and handoff state of the service to h.
+// Register adds the routes, status, metrics and handoff state of the service to h.
 func (s *Service) Register(h *host.Host) {
 	s.host = h
 	s.wake = make(chan struct{}, 1)
@@ -71,6 +71,7 @@ func (s *Service) Register(h *host.Host) {
 		return s.stats
 	})
 
+	h.AddStatus(s.fillStatus)
 	h.AddMetrics(s.collectMetrics)
 	h.AddMetrics(s.collectRequiredMetrics)
 	h.AddProblems(s.problems)
