@@ -1599,7 +1599,7 @@ components:
         failure_tolerance:
           type: integer
           format: int64
-          description: number of further members that can fail before the legion loses its quorum or its last candidate
+          description: number of further members that can fail before the legion loses its quorum or its last candidate; never more than the Raft groups tolerate
         daemons:
           type: array
           items: {$ref: '#/components/schemas/DaemonHealth'}

@@ -79,10 +79,12 @@ func assess(nodes []observed, waiting string) api.Health {
 		}
 		a.add(a.self, host.Problem{Kind: NoCluster, Cause: "there is no cluster yet: " + waiting, Remedy: remedy})
 	} else {
-		h.FailureTolerance = a.checkQuorums()
+		raftTolerance := a.checkQuorums()
+		h.FailureTolerance = raftTolerance
 		a.checkVoters()
 		for _, name := range a.legionNames() {
 			l := a.checkLegion(name)
+			l.FailureTolerance = min(l.FailureTolerance, raftTolerance)
 			h.Legions = append(h.Legions, l)
 			h.FailureTolerance = min(h.FailureTolerance, l.FailureTolerance)
 		}

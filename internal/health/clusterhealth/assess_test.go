@@ -235,3 +235,16 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 		Problems: []host.Problem{{Kind: DiskSlow, Node: "n1", Subject: "subject", Cause: "cause", Remedy: "remedy"}},
 	})
 }
+
+func TestLegionToleratesNoMoreFailuresThanRaftGroups(t *testing.T) {
+	nodes := healthyNodes(4)
+	eachLegion(nodes, func(l *Legion) { l.Quorum = 2 })
+	if got := assess(nodes, "").Legions[0].FailureTolerance; got != 1 {
+		t.Errorf("tolerance with four voters = %d, want 1", got)
+	}
+
+	nodes[1].Alive = false
+	if got := assess(nodes, "").Legions[0].FailureTolerance; got != 0 {
+		t.Errorf("tolerance with three of four voters = %d, want 0", got)
+	}
+}
