@@ -500,6 +500,84 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 	}
 }
 
+// TestDashboardRequiredLockInBrowser follows a required lock through a crash loop and the loss of the quorum.
+func TestDashboardRequiredLockInBrowser(t *testing.T) {
+	b := startBrowser(t)
+	addr := testenv.FreeAddr(t)
+	const config = "[cohort]\napi-token = admin:admin-secret\nlock-required = scheduler\nlimit = name=api,rate=20/s\n"
+	c := newTestCluster(t, 3, config, func(int) []string { return []string{"--legion", "jobs 100"} })
+	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
+	n3.args = append(n3.args, "--api", addr)
+	c.startAll()
+	c.awaitReady()
+
+	contend := func(p *nodeProcess) {
+		t.Helper()
+		cmd := exec.Command(binary, "lock", "scheduler", "--data", p.data, "--", "sleep", "3600")
+		cmd.Env = append(os.Environ(), c.envTag)
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() {
+			_ = cmd.Process.Kill()
+			_ = cmd.Wait()
+		})
+	}
+	wantStatus := func(row string) {
+		t.Helper()
+		out, _ := c.cohort("status", "--data", n3.data)
+		t.Logf("cohort status:\n%s", out)
+		if !strings.Contains(out, "\nscheduler  "+row) {
+			t.Errorf("the status does not show the holder %s", row)
+		}
+	}
+	const card = "#legions [data-lock=scheduler] "
+
+	t.Log("a holder and a standby")
+	b.page.MustNavigate("http://" + addr + "/#token=admin-secret")
+	b.await(card+".badge", "No holder")
+	contend(n1)
+	b.await(card+".lord-name", "n1")
+	contend(n2)
+	b.await(card+".standbys", "n2")
+	b.await(card+"[data-change=lock-acquired]", "n1")
+	b.await("[data-node=n1]", "lock scheduler")
+	b.await("[data-health=healthy] .locks-held", "1")
+	wantStatus("n1")
+	saveScreenshots(b, "lock-healthy")
+
+	b.click("[data-node=n1] [data-action=drain]")
+	b.await("#confirm-text", "The holder of lock scheduler stops, and a standby takes over")
+	b.click("#confirm-cancel")
+
+	t.Log("both are stopped, and the next holders fail")
+	confirmAction(b, card+"[data-action=stop-lock]")
+	b.await(card+".lord-name", "n2")
+	confirmAction(b, card+"[data-action=stop-lock]")
+	for _, p := range c.nodes {
+		c.cohort("lock", "scheduler", "--data", p.data, "--", "false")
+	}
+	b.await(card, "Failing")
+	b.await(card, "Exit code 1")
+	b.await("[data-health=degraded] .locks-held", "0")
+	wantStatus("NONE")
+	saveScreenshots(b, "lock-failing")
+
+	t.Log("the quorum is lost")
+	contend(n1)
+	b.await(card+".lord-name", "n1")
+	n1.kill()
+	n2.kill()
+	b.await(card, "Last known")
+	b.await(".locks-held", "?")
+	wantStatus("n1 (last known)")
+	saveScreenshots(b, "lock-no-quorum")
+
+	if all := b.takeErrors(); len(all) > 0 {
+		t.Errorf("console errors: %q", all)
+	}
+}
+
 // confirmAction clicks a button, confirms its dialog, and waits until the action has succeeded.
 func confirmAction(b *browser, button string) {
 	b.t.Helper()

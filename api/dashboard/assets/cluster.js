@@ -5,6 +5,7 @@ import { Rates } from "./rates.js";
 
 const statusTimeout = 3000; // the node responds from memory, so a longer wait means that the connection is lost
 const maxEvents = 500; // as many lord changes as the cluster retains
+const maxLockEvents = 150; // likewise for the events of locks
 const outputLines = 50;
 const topKeys = 5;
 const handoverTime = 10000; // how long a daemon may be missing from a healthy cluster before it counts as removed
@@ -13,6 +14,7 @@ export class Cluster {
   status = null; // the response of /v1/status
   updated = 0; // when status arrived
   events = null; // the lord changes, oldest first
+  lockEvents = []; // the acquisitions and losses of locks, oldest first
   history = null; // the latest response of /v1/events
   daemons = null; // by name: {name, legion, instances, seen}
   unreachable = []; // names of the nodes whose daemons are missing
@@ -51,6 +53,15 @@ export class Cluster {
       const own = this.status.legions.find((l) => l.name === legion.name);
       if (!own || own.epoch < legion.epoch) return legion;
       return { ...legion, lord: own.lord, epoch: own.epoch, reason: own.reason, unhealthy: own.unhealthy, warning: own.warning };
+    });
+  }
+
+  // requiredLocks returns the locks in lock-required, each with the kinds of its problems.
+  get requiredLocks() {
+    const { locks = [], stale } = this.status?.locks ?? {};
+    return locks.filter((lock) => lock.required).map((lock) => {
+      const problems = this.status.health.problems.filter((p) => p.kind.startsWith("lock-") && p.subject === lock.name);
+      return { ...lock, stale, problems: problems.map((p) => p.kind) };
     });
   }
 
@@ -133,6 +144,12 @@ export class Cluster {
     this.history = await this.client.get(path`v1/events?after=${after}`);
     const changes = this.history.events.filter((e) => ["lord-changed", "no-lord", "external-lord"].includes(e.kind));
     this.events = [...(after ? this.events : []), ...changes].slice(-maxEvents);
+
+    // Each required lock has a limit of its own, so that a busy lock does not displace the events of another.
+    const all = [...(after ? this.lockEvents : []), ...this.history.events.filter((e) => e.lock)];
+    const required = this.requiredLocks.flatMap(({ name }) => all.filter((e) => e.lock === name).slice(-maxLockEvents));
+    const kept = new Set([...required, ...all.slice(-maxLockEvents)]);
+    this.lockEvents = all.filter((e) => kept.has(e));
   }
 
   async #loadDaemons() {

@@ -13,7 +13,7 @@ const kindHelp = "docs/troubleshooting.md has a section with this name";
 export function renderHealth(element, cluster) {
   const { health } = cluster.status;
   const { incidents = [] } = health;
-  const { legions, rates } = cluster;
+  const { legions, requiredLocks, rates } = cluster;
   const { tone, text } = cluster.lost
     ? { tone: "idle", text: "The current state is unknown." }
     : (states[health.state] ?? states.degraded);
@@ -31,6 +31,7 @@ export function renderHealth(element, cluster) {
         rates.samples.size > 0 && ["admitted", "refused"].map((series) => rate(rates, series)),
         figure("Nodes up", up, ` of ${health.nodes.length}`),
         legions.length > 0 && figure("Legions with a lord", legions.filter((l) => l.lord).length, ` of ${legions.length}`),
+        requiredLocks.length > 0 && heldLocks(requiredLocks),
         figure("Failure tolerance", health.failure_tolerance, health.failure_tolerance === 1 ? " node" : " nodes",
           "How many more nodes can fail before a quorum is lost"))),
     incidents.length > 0 &&
@@ -39,6 +40,12 @@ export function renderHealth(element, cluster) {
 
 const figure = (label, value, unit, title) =>
   h("div", { title }, h("dt", null, label), h("dd", null, h("strong", null, value), unit));
+
+function heldLocks(locks) {
+  const held = locks.filter((l) => l.state === "running" && !l.problems.includes("lock-not-held"));
+  return figure("Locks held", h("span.locks-held", null, locks[0].stale ? "?" : held.length), ` of ${locks.length}`,
+    "The required locks that have a running holder");
+}
 
 function rate(rates, series) {
   const total = rates.total(series);

@@ -1,13 +1,12 @@
-// The legions section: the lord of each legion, and a timeline of the earlier lords.
+// The legions section: the lord of each legion, a timeline of the earlier lords, and the required locks.
 
 import { actionButton } from "./actions.js";
 import { path } from "./api.js";
-import { h, patch } from "./dom.js";
-import { age, badge, capitalize, duration, empty, hint, notice, outdated, plural, prose, time, unformed } from "./ui.js";
+import { $, h, patch } from "./dom.js";
+import { lockCard } from "./locks.js";
+import { age, badge, capitalize, changes, duration, empty, hint, notice, plural, prose, time, unformed } from "./ui.js";
 
-const recentChanges = 3; // shown without opening the list
 const chartedChanges = 10;
-const listedChanges = 50;
 
 // causes explains why a lord's epoch ended, given the name of that lord. docs/events.md has the details.
 const causes = {
@@ -33,9 +32,10 @@ const causes = {
 };
 
 export function renderLegions(element, cluster) {
-  const { legions } = cluster;
-  patch(element, legions.length > 0
-    ? legions.map((legion) => card(cluster, legion))
+  const { legions, requiredLocks } = cluster;
+  patch($("#legions-title"), requiredLocks.length > 0 ? "Required locks and legions" : "Legions");
+  patch(element, legions.length + requiredLocks.length > 0
+    ? [requiredLocks.map((lock) => lockCard(cluster, lock)), legions.map((legion) => card(cluster, legion))]
     : unformed(cluster) || empty("No legions", "To elect a lord among the nodes, add this line to the configuration of each:", "legion = web 100"));
 }
 
@@ -64,7 +64,7 @@ function card(cluster, legion) {
         legion.paused && hint("Health checks restart and move nothing, and no member preempts the lord, until it is resumed."),
         [!legion.stopped && legion.reason, legion.unhealthy, legion.warning].map((text) => Boolean(text) && notice(prose(text))),
         events.length > 0 && timeline(cluster, legion, events.slice(-chartedChanges))),
-      h("div.pane", null, h("h4", null, "Changes of lord"), changes(cluster, events))));
+      h("div.pane", null, h("h4", null, "Changes of lord"), changes(cluster, events, change))));
 }
 
 const lordOf = (event) => (event.kind === "external-lord" ? event.node : event.new_lord);
@@ -92,17 +92,6 @@ function timeline(cluster, legion, events) {
         h(t.current ? "rect.current" : "rect", { x: `${t.x.toFixed(1)}%`, width: `${t.width.toFixed(1)}%`, height: "100%", rx: 3 }))),
     ]),
     h("div.axis", null, time(start), h("span", null, "now")));
-}
-
-function changes(cluster, events) {
-  const items = events.slice(-listedChanges).reverse().map(change);
-  const earlier = items.slice(recentChanges);
-  return [
-    items.length > 0 ? h("ol.changes", null, items.slice(0, recentChanges)) : hint(cluster.events ? "None recorded yet." : "Loading…"),
-    earlier.length > 0 && h("details", null, h("summary", null, `${earlier.length} earlier`), h("ol.changes", null, earlier)),
-    cluster.history?.stale && notice("This node has no quorum, so recent changes may be missing."),
-    outdated(cluster, "events"),
-  ];
 }
 
 function change(event) {

@@ -12,14 +12,18 @@ export function renderNodes(element, cluster) {
   const heading = (text, title) => h("th", { scope: "col", title }, text);
   patch(element, h("div.card", null, h("table.nodes", null,
     h("thead", null, h("tr", null,
-      heading("Node"), heading("State"), heading("Role"), heading("Lord of"), heading("Lag", lagHelp), heading("Version"),
+      heading("Node"), heading("State"), heading("Role"), heading(dutiesLabel(cluster)), heading("Lag", lagHelp), heading("Version"),
       cluster.admin && heading(h("span.offscreen", null, "Action")))),
     h("tbody", null, cluster.status.health.nodes.map((node) => row(cluster, node))))));
 }
 
+const dutiesLabel = (cluster) => (cluster.requiredLocks.length > 0 ? "Lord or holder of" : "Lord of");
+
 function row(cluster, node) {
   const cell = (label, ...content) => h("td", { "data-label": label }, content);
   const legions = cluster.legions.filter((l) => l.lord === node.name).map((l) => l.name);
+  const locks = cluster.requiredLocks.filter((l) => l.holder === node.name);
+  const duties = [...legions, ...locks.map((l) => `lock ${l.name}${l.stale ? " (last known)" : ""}`)];
   const leads = node.raft_groups.filter((g) => g.leader && node.state !== "down").map((g) => g.group);
   return h("tr", { key: node.id, "data-node": node.name, "data-state": node.state, "data-draining": String(node.draining) },
     h("th", { scope: "row" },
@@ -27,11 +31,11 @@ function row(cluster, node) {
       h("div.muted.small", null, node.address)),
     h("td.state", null, badge(...(states[node.state] ?? ["idle", node.state])), node.draining && [" ", badge("idle", "Drained")]),
     cell("Role", capitalize(node.role), leads.length > 0 && h("div.muted.small", null, `Raft leader: ${leads.join(", ")}`)),
-    cell("Lord of", legions.length > 0 ? legions.join(", ") : unknown("none")),
+    cell(dutiesLabel(cluster), duties.length > 0 ? duties.join(", ") : unknown("none")),
     cell("Lag", lag(node)),
     cell("Version", node.version || unknown("unknown")),
     cluster.admin && h("td.action", null, actionButton(cluster, {
-      ...(node.draining ? undrain(node) : drain(cluster, node, legions)),
+      ...(node.draining ? undrain(node) : drain(cluster, node, legions, locks)),
       subject: node.name,
       unavailable: node.state === "down" && "The node is down.",
     })));
@@ -54,12 +58,15 @@ function isLastCandidate(cluster, node, legion) {
     !members.some((m) => m.external && !m.arbiter); // uWSGI's members are not among the candidates
 }
 
-function drain(cluster, node, legions) {
+function drain(cluster, node, legions, locks) {
   const stopped = cluster.legions.filter((l) => isLastCandidate(cluster, node, l)).map((l) => l.name);
   const moved = legions.filter((name) => !stopped.includes(name));
   let handover = "";
   if (moved.length > 0) handover = `${node.name} stops the daemons of ${list(moved)}, and another member takes over if one can. `;
-  else if (stopped.length === 0) handover = `${node.name} is not lord of any legion, so no daemon moves. `;
+  else if (stopped.length === 0 && locks.length === 0) handover = `${node.name} is not lord of any legion, so no daemon moves. `;
+  for (const lock of locks) {
+    handover += `The holder of lock ${lock.name} stops, and ${lock.no_standby ? "no standby can take" : "a standby takes"} over. `;
+  }
   return {
     name: "drain",
     label: "Drain",

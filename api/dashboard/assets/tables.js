@@ -90,7 +90,7 @@ function lockHolder({ holder, epoch, state, uid, pid }) {
   return [holder, muted(` · epoch ${epoch}`), hint(pid && state !== "min-hold" ? `uid ${uid} · pid ${pid}` : `uid ${uid}`)];
 }
 
-function lastExit(cluster, exit) {
+export function lastExit(cluster, exit) {
   if (!exit) return muted("none");
   const exited = exit.reason === "exited";
   const failed = exit.killed || exit.reason === "lost" || (exited && exit.code !== 0);
@@ -100,7 +100,7 @@ function lastExit(cluster, exit) {
   ];
 }
 
-function stopLock({ name, holder, epoch, state }) {
+export function stopLock({ name, holder, epoch, state }) {
   return {
     name: "stop-lock",
     label: "Stop",

@@ -70,3 +70,18 @@ export const outdated = (cluster, source) =>
 
 // missing names the nodes whose data a view lacks.
 export const missing = (what, nodes = []) => nodes.length > 0 && notice(`No response from ${list(nodes)}, whose ${what} are not included.`);
+
+const recentChanges = 3; // shown without opening the list
+const listedChanges = 50;
+
+// changes lists events, newest first. The function change describes one of them.
+export function changes(cluster, events, change) {
+  const items = events.slice(-listedChanges).reverse().map(change);
+  const earlier = items.slice(recentChanges);
+  return [
+    items.length > 0 ? h("ol.changes", null, items.slice(0, recentChanges)) : hint(cluster.events ? "None recorded yet." : "Loading…"),
+    earlier.length > 0 && h("details", null, h("summary", null, `${earlier.length} earlier`), h("ol.changes", null, earlier)),
+    cluster.history?.stale && notice("This node has no quorum, so recent changes may be missing."),
+    outdated(cluster, "events"),
+  ];
+}
