@@ -63,7 +63,7 @@ func lockClientMutants() []mutant {
 		},
 		{
 			"lock: a waiter on the holder's node counts as a standby",
-			one("legion/lock/health.go", " && m.ID != l.Holder", ""),
+			one("legion/lock/health.go", "return m.ID != l.Holder", "return true"),
 			nodeTest("TestRequiredLockNeedsWaiterOnAnotherNode"),
 		},
 		{
