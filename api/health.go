@@ -119,7 +119,7 @@ type LegionHealth struct {
 	// candidate. It is never more than the Raft groups tolerate.
 	FailureTolerance int            `json:"failure_tolerance"`
 	Daemons          []DaemonHealth `json:"daemons"`
-	// Notice is set if the daemons on the lord are not isolated in a PID namespace, or if a member starts the
+	// Notice is set if the daemons on the lord are not isolated in a PID namespace and the lord is not PID 1, or if a member starts the
 	// legion's work through another supervisor, such as Docker. It states the reason and the consequence. It
 	// is not a problem, and does not affect Health.State.
 	Notice string `json:"notice,omitempty"`

@@ -1605,7 +1605,7 @@ components:
           items: {$ref: '#/components/schemas/DaemonHealth'}
         notice:
           type: string
-          description: set if the daemons on the lord are not isolated in a PID namespace, or if a member starts the legion's work through another supervisor such as Docker, with the reason and the consequence; it does not affect the health state
+          description: set if the daemons on the lord are not isolated in a PID namespace and the lord is not PID 1, or if a member starts the legion's work through another supervisor such as Docker, with the reason and the consequence; it does not affect the health state
         stopped: {type: boolean, description: 'an operator has stopped it, so no lord is elected'}
         paused: {type: boolean, description: an operator has suspended preemption and the effects of health checks}
     DaemonHealth:
@@ -1940,7 +1940,7 @@ components:
           description: runs in a PID namespace, which dies with the watchdog process (guardian)
         not_isolated:
           type: string
-          description: why a legion's daemon, or the work that it starts, runs outside a PID namespace
+          description: why a legion's daemon, or the work that it starts, runs outside a PID namespace. If the node is PID 1, it is set only for work under another supervisor.
         since:
           type: string
           format: date-time

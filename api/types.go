@@ -173,7 +173,8 @@ type Daemon struct {
 	LastExit string    `json:"last_exit,omitempty"` // such as "exit status 1" or "signal: killed"
 	Output   []string  `json:"output,omitempty"`    // most recent lines of output
 
-	// NotIsolated is why a legion's daemon runs outside a PID namespace; see [LegionHealth.Notice].
+	// NotIsolated is why a legion's daemon runs outside a PID namespace; see [LegionHealth.Notice]. If the node is PID 1,
+	// it is set only for a daemon that starts its work through another supervisor.
 	NotIsolated string `json:"not_isolated,omitempty"`
 
 	Health      string `json:"health,omitempty"`       // "starting", "healthy" or "unhealthy"

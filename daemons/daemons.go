@@ -71,7 +71,7 @@ type Status struct {
 	State         State
 	PID           int       // 0 if no process is running
 	Isolated      bool      // runs in a PID namespace, where it sees a different PID
-	NotIsolated   string    // why a legion's daemon, or its work, runs outside a PID namespace; empty if it is Isolated or not running
+	NotIsolated   string    // why a legion's daemon, or its work, can outlive the node and its guardian; empty if it cannot
 	Since         time.Time // when the daemon entered State
 	Restarts      int
 	Exits         ExitCounts

@@ -201,7 +201,7 @@ func (g *Guardian) Status() []Status {
 		if supervisor := external.Find(s.Command); supervisor != "" {
 			s.Isolated = false
 			s.NotIsolated = "it starts its work through " + supervisor
-		} else if !s.Isolated {
+		} else if !s.Isolated && os.Getpid() != 1 { // when PID 1 dies, the kernel kills every process in its namespace
 			s.NotIsolated = notIsolatedReason(g.spec.Daemons, capability.Has(unix.CAP_SYS_ADMIN))
 		}
 	}

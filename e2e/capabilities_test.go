@@ -238,3 +238,35 @@ func TestStatusOfEveryNodeSaysThatDaemonsAreNotIsolated(t *testing.T) {
 		}
 	}
 }
+
+func TestNodeAsPID1HasIsolationNoticeOnlyForOtherSupervisors(t *testing.T) {
+	t.Parallel()
+	const ini = "[cohort]\nlegion = own 100\nlegion = other 100\n" +
+		"legion-attach-daemon2 = own name=single,cmd=sleep 90013\n" +
+		"legion-attach-daemon2 = other name=client,cmd=sleep 90014 && docker run image\n"
+	c := newTestCluster(t, 1, ini, nil)
+	runAsServiceUser(c, "+net_bind_service")
+	p := c.nodes[0]
+	p.wrapper = append([]string{testenv.RequireProgram(t, "unshare"), "--pid", "--fork", "--mount-proc"}, p.wrapper...)
+	p.start()
+
+	var s api.Status
+	waitUntil(t, "the health report has both daemons", func() bool {
+		s, _ = p.status()
+		return len(s.Health.Legions) == 2 && !slices.ContainsFunc(s.Health.Legions, func(l api.LegionHealth) bool {
+			return len(l.Daemons) == 0 || l.Daemons[0].State != "running"
+		})
+	})
+
+	reasons := map[string]string{"other": "it starts its work through docker"}
+	for _, d := range s.Daemons {
+		if d.Isolated || d.NotIsolated != reasons[d.Legion] {
+			t.Errorf("daemon %s: isolated %t, reason %q", d.Name, d.Isolated, d.NotIsolated)
+		}
+	}
+	for _, l := range s.Health.Legions {
+		if (l.Notice != "") != (l.Name == "other") {
+			t.Errorf("legion %s has the notice %q", l.Name, l.Notice)
+		}
+	}
+}
