@@ -76,6 +76,24 @@ func TestDrainNamesStoppedHolderAndKeepsItsHold(t *testing.T) {
 	c.nodes[2].lockScript("report --nonblock", "true").expect(0, "")
 }
 
+const interruptedByUpgrade = "an upgrade or reload of the node interrupted the wait; the operation may still be in progress, so repeat the command"
+
+func TestDrainThatWaitsForLockHolderNamesUpgrade(t *testing.T) {
+	c, lord, other := startLockNodesWith(t, "")
+	job := lord.lockScript("backup", untilFinishScript).awaitOutput("ready")
+	interrupted := lord.startAdmin("drain --wait 1h")
+	other.awaitLordship()
+
+	lord.startAdmin("upgrade").expect(0, "")
+	interrupted.expect(1, interruptedByUpgrade)
+
+	repeated := lord.startAdmin("drain --wait 1h")
+	waitUntil(t, "the drain names the holder", func() bool { return strings.Contains(repeated.stderr.String(), "backup") })
+	writeFile(t, filepath.Join(c.dir, "finish"), "")
+	job.expect(0, "")
+	repeated.expect(0, "waiting for the holder")
+}
+
 func TestShutdownHandsOverLegionsBeforeLockHolderExits(t *testing.T) {
 	c, lord, other := startLockNodesWith(t, "")
 	job := lord.lockScript("slow --stop-grace 1h", "trap 'echo TERM' TERM; "+untilFinishScript).awaitOutput("ready")

@@ -151,12 +151,13 @@ func TestDrainLetsCronJobFinishAcrossUpgrade(t *testing.T) {
 	writeFile(t, filepath.Join(c.dir, "job"), "mkdir started || exit 0\n"+untilFinishScript+"\ntouch finished\n")
 	awaitFile("started")
 
-	lord.startAdmin("drain --wait 1h")
+	interrupted := lord.startAdmin("drain --wait 1h")
 	waitUntil(t, "the node is draining", func() bool {
 		s, err := lord.status()
 		return err == nil && s.Draining
 	})
 	lord.startAdmin("upgrade").expect(0, "")
+	interrupted.expect(1, interruptedByUpgrade)
 	time.Sleep(3 * time.Second) // a lord that does not wait stops within 2 s
 
 	drain := lord.startAdmin("drain --wait 1h")

@@ -33,6 +33,7 @@ func (n *Node) openAdminServer() {
 	s := n.adminServer
 	s.routes = n.host.Routes()
 	s.gate = apiserver.NewGate(n.upgrader.resumed != nil, n.upgrader.pending)
+	s.routes = s.gate.ExplainInterruptions(s.routes)
 	s.routes = s.gate.Guard(s.routes)
 }
 

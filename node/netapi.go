@@ -40,7 +40,8 @@ func (s *apiServer) run(ctx context.Context, ready func()) error {
 
 	log.Info("listening", "addr", l.Addr().String(), "tls", cfg.API.Listen.TLS != nil)
 	ready()
-	return apiserver.ServeNetwork(ctx, l, s.n.host.Routes(), s.access(), s.n.descriptors.api, log)
+	routes := s.n.adminServer.gate.ExplainInterruptions(s.n.host.Routes())
+	return apiserver.ServeNetwork(ctx, l, routes, s.access(), s.n.descriptors.api, log)
 }
 
 func (s *apiServer) access() apiserver.Access {

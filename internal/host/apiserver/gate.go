@@ -2,6 +2,7 @@ package apiserver
 
 import (
 	"context"
+	"errors"
 	"io"
 	"sync"
 	"time"
@@ -115,4 +116,27 @@ func (g *Gate) Guard(routes []host.Route) (guarded []host.Route) {
 		guarded = append(guarded, rt)
 	}
 	return guarded
+}
+
+var errWaitInterrupted = &api.Error{
+	Kind:    api.Failed,
+	Message: "an upgrade or reload of the node interrupted the wait; the operation may still be in progress, so repeat the command",
+}
+
+// ExplainInterruptions returns a copy of routes in which those that wait for programs to stop, such as a drain, report
+// that a reload or upgrade has canceled them.
+func (g *Gate) ExplainInterruptions(routes []host.Route) (explained []host.Route) {
+	for _, rt := range routes {
+		if next := rt.Handle; rt.StopTime != nil {
+			rt.Handle = func(r *host.Request) (any, error) {
+				result, err := next(r)
+				if err != nil && errors.Is(r.Context().Err(), context.Canceled) && g.reloading() {
+					return nil, errWaitInterrupted
+				}
+				return result, err
+			}
+		}
+		explained = append(explained, rt)
+	}
+	return explained
 }
