@@ -2369,6 +2369,12 @@ components:
           type: array
           items: {type: string}
           description: daemons of no legion that are stopped because they were changed or removed in the configuration
+        stopped_jobs:
+          type: object
+          additionalProperties:
+            type: array
+            items: {type: string}
+          description: by legion, the running cron jobs and touch commands that are stopped because the legion was reconfigured or removed
     Error:
       type: object
       description: The body of every error response. Programs should act on the kind; the wording of the message may change.

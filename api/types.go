@@ -442,6 +442,9 @@ type UpgradeStatus struct {
 	// ChangedDaemons lists the daemons of no legion that are stopped because they were changed or removed in the
 	// configuration.
 	ChangedDaemons []string `json:"changed_daemons,omitempty"`
+	// StoppedJobs lists, by legion, the running cron jobs and touch commands that are stopped because the legion was
+	// reconfigured or removed.
+	StoppedJobs map[string][]string `json:"stopped_jobs,omitempty"`
 	// AbortedRequests is the number of requests that outlasted reload-mercy. It does not include WebSockets.
 	AbortedRequests int `json:"aborted_requests"`
 }

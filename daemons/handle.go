@@ -51,7 +51,7 @@ type Guardian struct {
 	failedHook    protocol.Message          // of the kind KindLordHookFailed, or zero
 	jobs          map[uint64]chan JobResult // pending results by job ID; nil once no more results can arrive
 	unfinished    []UnfinishedJob           // submitted jobs without a result, including those of previous binaries
-	inherited     []inheritedResult         // not yet taken
+	inherited     []inheritedResult         // of the jobs that a previous binary started
 	changed       chan struct{}
 	reason        deadline.Reason
 	result        GuardianResult

@@ -214,8 +214,9 @@ func (g *Guardian) InheritedJobs() []UnfinishedJob {
 
 // inheritedResult is the result of a job that a previous binary started.
 type inheritedResult struct {
-	env    []string
+	job    UnfinishedJob
 	result JobResult
+	taken  bool
 }
 
 // TakeInheritedResult returns, once, the result of a job that a previous binary started with the given Env.
@@ -223,12 +224,32 @@ func (g *Guardian) TakeInheritedResult(env []string) (JobResult, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for i, r := range g.inherited {
-		if slices.Equal(r.env, env) {
-			g.inherited = slices.Delete(g.inherited, i, i+1)
+		if !r.taken && slices.Equal(r.job.Env, env) {
+			g.inherited[i].taken = true
 			return r.result, true
 		}
 	}
 	return JobResult{}, false
+}
+
+// StoppedJobs returns the sorted names of the jobs that an adopted guardian has interrupted or has yet to stop. It
+// applies to a guardian that is stopping.
+func (g *Guardian) StoppedJobs() (names []string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, j := range g.unfinished {
+		if g.jobs[j.ID] == nil {
+			names = append(names, j.Name)
+		}
+	}
+	for _, r := range g.inherited {
+		if errors.Is(r.result.Err, ErrJobInterrupted) {
+			names = append(names, r.job.Name)
+		}
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // submitJob sends a job to the guardian. The returned channel receives exactly one result.
@@ -273,7 +294,7 @@ func (g *Guardian) deliverJobResult(m protocol.Message) {
 	delete(g.jobs, m.JobID)
 	if i := slices.IndexFunc(g.unfinished, func(j UnfinishedJob) bool { return j.ID == m.JobID }); i >= 0 {
 		if result == nil {
-			g.inherited = append(g.inherited, inheritedResult{g.unfinished[i].Env, r})
+			g.inherited = append(g.inherited, inheritedResult{job: g.unfinished[i], result: r})
 		}
 		g.unfinished = slices.Delete(g.unfinished, i, i+1)
 	}

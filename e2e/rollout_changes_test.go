@@ -118,6 +118,45 @@ func TestRolloutAppliesInheritedSettings(t *testing.T) {
 	}
 }
 
+func TestRolloutReportsCronJobsThatItStops(t *testing.T) {
+	t.Parallel()
+	const ini = "[cohort]\nlegion = web $(VALOR)\nlegion-timing = web lease=30s\ndaemons-stop-grace = 1s\n" +
+		"cron2 = legion=web,name=backup,every=8760h sh job\n" +
+		"cron2 = legion=web,name=hung,every=8760h trap '' TERM; sh job\n" +
+		"cron2 = name=local,every=8760h sh job\n"
+	const job = "echo $COHORT_JOB >>started; exec sleep 1000"
+
+	for name, drained := range map[string]bool{"lord stays": false, "lord moves": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := startRolloutCluster(t, ini, map[string]string{"job": job})
+			lord := c.nodes[2]
+			lord.awaitAllLordships()
+			for _, name := range []string{"backup", "hung", "local"} {
+				lord.startAdmin("cron run " + name)
+				c.awaitFile("started", name)
+			}
+
+			out, code := c.cohort("upgrade", "--data", lord.data)
+			if code != 0 || strings.Contains(out, "stopped") {
+				t.Fatalf("upgrade without a change: exit code %d: %s", code, out)
+			}
+
+			if drained {
+				lord.startAdmin("drain --wait 1h")
+				lord.awaitAdminOutput("status --json", `"draining": true`)
+			}
+
+			c.reloadAllWith(ini+"env = A=a\n", 0, `new configuration\n +changed: job backup of legion web was stopped\n`+
+				` +changed: job hung of legion web was stopped\nn\d`)
+			for _, name := range []string{"backup", "hung"} {
+				c.nodes[0].awaitAdminOutput("cron history "+name, "interrupted.*a reload stopped it")
+			}
+			lord.awaitAdminOutput("cron history local", "running")
+		})
+	}
+}
+
 // awaitAllLordships waits until the node is lord of all its legions.
 func (p *nodeProcess) awaitAllLordships() {
 	waitUntil(p.cluster.t, p.name+" is lord", func() bool {

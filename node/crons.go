@@ -24,6 +24,7 @@ func (cs *cronService) resume(*upgrade.Handoff) error {
 	d := cron.Deps{
 		Node: n.cfg.Node, Incarnation: n.id.Incarnation(), Run: n.deps.RunJob, Group: n.control, Leases: n.leases, Publish: n.host.Publish,
 		Lordship: cs.lordship, Inherited: cs.inheritedRuns, InheritedResult: cs.inheritedResult, Log: n.log.With("component", "cron"),
+		EndedByReload: n.upgrader.endsEpoch,
 	}
 	if d.Run == nil {
 		d.Run = cs.runJob
@@ -51,8 +52,11 @@ func (cs *cronService) inheritedRuns(j cron.Job) (count int) {
 	return count
 }
 
-func (cs *cronService) inheritedResult(env []string) (cron.RunResult, bool) {
-	for _, g := range slices.Concat(cs.n.upgrader.adoptedJobs, cs.n.guardians.all()) {
+func (cs *cronService) inheritedResult(epoch uint64, env []string) (cron.RunResult, bool) {
+	for _, g := range slices.Concat(cs.n.upgrader.adoptedJobs, cs.n.upgrader.legionGuardians()) {
+		if g.Epoch() != epoch {
+			continue
+		}
 		if out, ok := g.TakeInheritedResult(env); ok {
 			return cronResult(out), true
 		}

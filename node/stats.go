@@ -320,6 +320,11 @@ func publicStatus(s api.Status) api.Status {
 			job.LastRun = &run
 		}
 	}
+
+	if s.Upgrade != nil {
+		s.Upgrade = new(*s.Upgrade)
+		s.Upgrade.StoppedJobs = nil // the name of a touch command contains a path
+	}
 	return s
 }
 

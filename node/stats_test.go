@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/jobs/cron"
@@ -350,5 +351,13 @@ func TestCountAsValidatesNames(t *testing.T) {
 		if _, err := n.countAs(fmt.Sprint(i), nil); (err == nil) != (i < stats.MaxRoutes) {
 			t.Fatalf("name %d: %v", i+1, err)
 		}
+	}
+}
+
+func TestPublicStatusOmitsStoppedJobs(t *testing.T) {
+	s := api.Status{Upgrade: &api.UpgradeStatus{StoppedJobs: map[string][]string{"web": {"touch /srv/private"}}}}
+	public := publicStatus(s)
+	if len(public.Upgrade.StoppedJobs) != 0 || len(s.Upgrade.StoppedJobs) != 1 {
+		t.Errorf("public: %+v, original: %+v", public.Upgrade, s.Upgrade)
 	}
 }

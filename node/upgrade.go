@@ -431,6 +431,34 @@ func (u *upgrader) adoptedFor(name string) lease.Workload {
 	return nil
 }
 
+// legionGuardians returns the guardians of the inherited epochs, including those that have exited.
+func (u *upgrader) legionGuardians() (all []*daemons.Guardian) {
+	for _, w := range u.adopted {
+		if g, ok := w.Workload.(guardianWorkload); ok {
+			all = append(all, g.Guardian)
+		}
+	}
+	return all
+}
+
+// endsEpoch reports whether epoch was inherited, and ends because its legion was reconfigured or removed.
+func (u *upgrader) endsEpoch(epoch uint64) bool {
+	return slices.ContainsFunc(u.adopted, func(w adoptedWorkload) bool {
+		return w.epoch == epoch && (slices.Contains(u.changedLegions, w.legion) || u.n.legion(w.legion) == nil)
+	})
+}
+
+// stoppedJobs returns the names of the jobs that stop with such an epoch, by legion.
+func (u *upgrader) stoppedJobs() map[string][]string {
+	jobs := map[string][]string{}
+	for _, g := range u.legionGuardians() {
+		if names := g.StoppedJobs(); len(names) > 0 && u.endsEpoch(g.Epoch()) {
+			jobs[g.Legion()] = names
+		}
+	}
+	return jobs
+}
+
 // removedLegions returns the inherited workloads of legions that are no longer configured.
 func (u *upgrader) removedLegions() []adoptedWorkload {
 	return slices.DeleteFunc(slices.Clone(u.adopted), func(w adoptedWorkload) bool {
@@ -512,6 +540,7 @@ func (u *upgrader) reportResumed() {
 		Ready:           true,
 		Changed:         u.changedLegions,
 		ChangedDaemons:  u.changedDaemons,
+		StoppedJobs:     u.stoppedJobs(),
 		AbortedRequests: h.AbortedRequests,
 	})
 

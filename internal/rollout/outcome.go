@@ -110,12 +110,14 @@ func DiffUpgrade(u api.UpgradeAccepted, before, after api.Status) Outcome {
 	changed := func(text string, args ...any) { out.Changed = append(out.Changed, fmt.Sprintf(text, args...)) }
 	var reconfigured []string // legions whose workload was changed or removed
 	var changedDaemons []string
+	var stoppedJobs map[string][]string
 	if after.Upgrade != nil {
 		out.Gap = after.Upgrade.Gap
 		out.AbortedRequests = after.Upgrade.AbortedRequests
 		out.RequestsWaited = u.Method != api.MethodSwap && out.Gap > longPause && len(before.HTTPAddresses) > 0
 		reconfigured = slices.Clone(after.Upgrade.Changed)
 		changedDaemons = after.Upgrade.ChangedDaemons
+		stoppedJobs = after.Upgrade.StoppedJobs
 	}
 
 	if after.Incarnation != before.Incarnation {
@@ -141,6 +143,10 @@ func DiffUpgrade(u api.UpgradeAccepted, before, after api.Status) Outcome {
 			reconfigured = append(reconfigured, l.Name)
 		default:
 			lost("legion %s: epoch %d has ended", l.Name, l.Epoch)
+		}
+
+		for _, job := range stoppedJobs[l.Name] {
+			changed("job %s of legion %s was stopped", job, l.Name)
 		}
 	}
 

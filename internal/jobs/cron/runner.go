@@ -66,8 +66,11 @@ type Deps struct {
 	// Inherited returns the number of runs of a job that began before an upgrade or reload and have not exited. A Job
 	// without a name stands for all jobs of its legion.
 	Inherited func(Job) int
-	// InheritedResult returns, once, the result of such a run that has exited. env is that of its RunRequest.
-	InheritedResult func(env []string) (RunResult, bool)
+	// InheritedResult returns, once, the result of such a run that has exited. env is that of its RunRequest, and
+	// epoch is 0 for a job without a legion.
+	InheritedResult func(epoch uint64, env []string) (RunResult, bool)
+	// EndedByReload reports whether the reload that started this binary ends epoch, and so stops its jobs.
+	EndedByReload func(epoch uint64) bool
 }
 
 // Runner schedules and runs the cron jobs of one node. Create it with New. It is safe for concurrent use.
@@ -172,6 +175,7 @@ func (r *Runner) step(j *jobState, now time.Time) {
 	last := state.Last(now)
 	lease := r.deps.Leases.State(j.Legion)
 	switch scheduled := state.Schedule == j.scheduleID() && !last.IsZero(); {
+	case !isLord && r.finishInherited(j, state): // only the former lord has the result
 	case !isLord && !(scheduled && lease.Maintenance.Stopped && lease.Phase == lord.Vacant): // then every node keeps the records
 		j.abandoned = time.Time{}
 	case !scheduled:
@@ -347,8 +351,8 @@ func (r *Runner) finishAbandoned(j *jobState, state lord.Job, now time.Time) boo
 		}
 
 		inherited := r.deps.Inherited(j.Job) // first, so that a run that exits now is found by one of the two calls
-		if o, ok := r.deps.InheritedResult(j.env(run)); ok {
-			run = withResult(run, o, false)
+		if finished, ok := r.inheritedOutcome(j, run); ok {
+			run = finished
 		} else if inherited > 0 {
 			continue
 		} else {
@@ -365,6 +369,36 @@ func (r *Runner) finishAbandoned(j *jobState, state lord.Job, now time.Time) boo
 		return true
 	}
 	return false
+}
+
+// finishInherited records the outcome of one run that a previous binary started and that has exited, and reports whether
+// it does. The caller holds r.mu.
+func (r *Runner) finishInherited(j *jobState, state lord.Job) bool {
+	for _, run := range state.Runs {
+		if run.Outcome != lord.RunRunning || slices.ContainsFunc(j.active, run.SameClaim) {
+			continue
+		}
+
+		if finished, ok := r.inheritedOutcome(j, run); ok {
+			r.write(j, func(context.Context) error { return r.finish(j, finished) })
+			return true
+		}
+	}
+	return false
+}
+
+// inheritedOutcome returns, once, run with its outcome if a previous binary started it and it has exited.
+func (r *Runner) inheritedOutcome(j *jobState, run lord.Run) (lord.Run, bool) {
+	result, ok := r.deps.InheritedResult(run.Epoch, j.env(run))
+	if !ok {
+		return run, false
+	}
+
+	run = withResult(run, result, false)
+	if run.Outcome == lord.RunInterrupted && r.deps.EndedByReload(run.Epoch) {
+		run.Error = "a reload stopped it"
+	}
+	return run, true
 }
 
 // finishRemoved gives an outcome to this lord's runs of jobs that a reload has removed or renamed, once they have exited.

@@ -87,7 +87,8 @@ func (b *fixture) deps() Deps {
 			b.locked(func() { n = b.inherited })
 			return n
 		},
-		InheritedResult: func([]string) (o RunResult, ok bool) {
+		EndedByReload: func(uint64) bool { return false },
+		InheritedResult: func(uint64, []string) (o RunResult, ok bool) {
 			b.locked(func() {
 				if ok = len(b.results) > 0; ok {
 					o, b.results = b.results[0], b.results[1:]
