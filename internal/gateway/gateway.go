@@ -28,6 +28,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
+	"github.com/cohortd/cohort/internal/gateway/spool"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/router"
@@ -42,6 +43,7 @@ type Gateway struct {
 	sni     sniMatchers // one matcher per entry of cfg.SNI
 	budget  *connlimit.Budget
 	memory  *connlimit.MemoryBudget
+	tempDir tempDirMonitor
 
 	keepSockets  atomic.Bool         // Run leaves the sockets bound when it returns
 	sockets      map[string]*os.File // by address: inherited sockets before Run, sockets to hand off after it
@@ -69,6 +71,7 @@ func New(cfg Config, handler http.Handler, log *slog.Logger) *Gateway {
 		log:      log,
 		budget:   budget,
 		memory:   memory,
+		tempDir:  tempDirMonitor{check: spool.CheckDir},
 		received: make([]atomic.Uint64, len(cfg.Listen)),
 	}
 }
@@ -142,6 +145,10 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 				failed <- fmt.Errorf("gateway: serve %s: %w", l.Addr(), err)
 			}
 		})
+	}
+
+	if len(listeners) > 0 {
+		go g.tempDir.run(requests) // the shutdown does not wait for it, because a check can hang in the file system
 	}
 
 	ready()

@@ -41,11 +41,12 @@ func collectUpstreams(m host.Metrics, upstreams []proxy.UpstreamStatus, retries 
 	}
 }
 
-// Register adds the counters and metrics of the listeners to h.
+// Register adds the counters, metrics and notices of the listeners to h.
 func (g *Gateway) Register(h *host.Host) {
 	host.Counters(h, "gateway", g.Stats)
 	g.memoryBound().register(h)
 	g.descriptorBound().register(h)
+	h.AddStatus(g.tempDir.addNotice)
 	h.AddMetrics(func(m host.Metrics) {
 		s := g.Stats()
 		m.Gauge("cohort_http_connections", "Open client connections.", float64(s.Connections))

@@ -9,6 +9,7 @@ package spool
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"math"
 	"net/http"
 	"os"
@@ -83,6 +84,17 @@ func InMemory() bool {
 
 	kind := uint32(fs.Type)
 	return kind == unix.TMPFS_MAGIC || kind == unix.RAMFS_MAGIC
+}
+
+// CheckDir returns an error if the process may not create files in the temporary directory. It writes nothing.
+func CheckDir() error {
+	dir := os.TempDir()
+
+	// With the trailing slash, the call fails for a regular file.
+	if err := unix.Faccessat(unix.AT_FDCWD, dir+"/", unix.W_OK|unix.X_OK, unix.AT_EACCESS); err != nil {
+		return fmt.Errorf("the temporary directory %s is not writable: %w", dir, err)
+	}
+	return nil
 }
 
 // FitMemory adapts the budgets to files that count against a memory limit of the given bytes. Prefetched bodies and responses
