@@ -65,6 +65,9 @@ func TestThreeHosts(t *testing.T) {
 		if files != want {
 			t.Errorf("the image contains %s, want %s", files, want)
 		}
+		if mode := h.sh(t, `docker export $(docker create cohort) | tar -tv | awk '$6 == "tmp/" {print $1}'`); mode != "drwxrwxrwt" {
+			t.Errorf("the mode of /tmp is %q, want drwxrwxrwt", mode)
+		}
 		if got := h.sh(t, findHolderPIDs); !strings.Contains(h.sh(t, got+"cat /proc/$node/status"), "Uid:\t7400\t") {
 			t.Error("the node does not run as user 7400")
 		}

@@ -1,4 +1,4 @@
-# The minimal image: the static binary, licenses, CA certificates and one user. It has no shell, so it can run no daemons or hooks.
+# The minimal image: the static binary, licenses, CA certificates, /tmp and one user. It has no shell, so it can run no daemons or hooks.
 # "make image" prepares the build context. No step runs a program, so any host can build it for any architecture.
 FROM golang:1.26-bookworm AS certificates
 

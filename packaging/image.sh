@@ -6,7 +6,8 @@ set -euo pipefail
 umask 022
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
-mkdir -p "$stage"/{root/etc,root/usr/local/bin,root/usr/share/doc/cohort,state/data,state/run/cohort}
+mkdir -p "$stage"/{root/etc,root/tmp,root/usr/local/bin,root/usr/share/doc/cohort,state/data,state/run/cohort}
+chmod 1777 "$stage/root/tmp"
 chmod 700 "$stage/state/data"
 echo 'cohort:x:7400:7401::/data:' >"$stage/root/etc/passwd"
 echo 'cohort-apps:x:7401:' >"$stage/root/etc/group"
