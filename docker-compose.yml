@@ -29,6 +29,7 @@ x-scheduler: &scheduler
 
 x-node: &node
   image: cohort-demo # built only by the "secret" service, because concurrent builds of one image conflict
+  pull_policy: never
   restart: unless-stopped
   stop_grace_period: 30s
   depends_on:
@@ -37,9 +38,10 @@ x-node: &node
 
 services:
   web:
-    # Replace the image and the command. The nodes connect to port 8000.
+    # Replace the image and the command, and delete pull_policy. The nodes connect to port 8000.
     image: cohort-demo
     command: ["run", "/web.ini"]
+    pull_policy: never # cohort-demo is in no registry
     volumes: ["./examples/compose/web.ini:/web.ini:ro"] # only the stand-in needs this
     restart: unless-stopped
     depends_on: [secret] # which builds cohort-demo
@@ -48,6 +50,7 @@ services:
   secret:
     image: cohort-demo
     build: .
+    pull_policy: never
     entrypoint:
       - sh
       - -ec

@@ -87,8 +87,8 @@ func composeUpAndKillLord(t *testing.T) (*composeProject, uint64) {
 func TestComposeQuickStart(t *testing.T) {
 	c := newComposeProject(t)
 	steps := c.quickStartSteps()
-	if len(steps) != 3 {
-		t.Fatalf("the quick start has the sh blocks %q, want start, flood and kill", steps)
+	if len(steps) != 4 {
+		t.Fatalf("the quick start has the sh blocks %q, want start, flood, kill and remove", steps)
 	}
 	settle := func(command string) {
 		c.wait(90*time.Second, "a healthy cluster with one scheduler", func() bool {
@@ -108,13 +108,7 @@ func TestComposeQuickStart(t *testing.T) {
 		t.Errorf("the flood got %q, want %q", got, want)
 	}
 
-	out := c.shell(steps[2])
-	if !strings.Contains(out, "memcached") || !strings.Contains(out, "http://127.0.0.1:7402/#token=") {
-		t.Errorf("the output lacks the daemon or the link:\n%s", out)
-	}
-	if running := c.schedulers("echo the scheduler"); len(running) != 1 || running[0] == "n1" {
-		t.Errorf("after the kill, the scheduler runs beside %v", running)
-	}
+	c.checkSchedulerMoves(steps[2])
 
 	c.replaceServices()
 	c.must("up", "-d", "--build")
@@ -141,6 +135,51 @@ func TestComposeQuickStart(t *testing.T) {
 			t.Errorf("another user's directory with mode %s as the volume:\n%s", mode, out)
 		}
 	}
+
+	out := c.shell(steps[3])
+	label := "label=com.docker.compose.project=" + c.project
+	if left := c.docker("ps", "-aq", "--filter", label) + c.docker("volume", "ls", "-q", "--filter", label); left != "" {
+		t.Errorf("the last step left %q:\n%s", left, out)
+	}
+}
+
+// checkSchedulerMoves runs the README's failover, and compares its output with the processes in the containers.
+func (c *composeProject) checkSchedulerMoves(script string) {
+	before := c.schedulers("echo the scheduler")
+	out := c.shell(script)
+	after := c.schedulers("echo the scheduler")
+	c.t.Log(out)
+	if len(before) != 1 || len(after) != 1 || before[0] == after[0] {
+		c.t.Fatalf("the scheduler ran beside %v and then beside %v, want two different nodes", before, after)
+	}
+
+	survivor := nodesExcept(before[0])[0]
+	for _, want := range []string{
+		`^The scheduler runs on ` + before[0] + `$`,
+		`^scheduler +` + after[0] + ` `,
+		`memcached`,
+		`^http://127\.0\.0\.1:740` + survivor[1:] + `/#token=\S+$`,
+	} {
+		if !regexp.MustCompile("(?m)" + want).MatchString(out) {
+			c.t.Errorf("the output does not match %s", want)
+		}
+	}
+}
+
+func TestComposeMisspelledSchedulerDegradesHealth(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "docker-compose.yml")
+	writeFile(t, file, strings.Replace(readPage(t, "docker-compose.yml"), `command: ["sh",`, `command: ["shh",`, 1))
+	c := newComposeProject(t)
+	c.file = file
+	c.must("up", "-d", "--build")
+
+	var out string
+	defer func() { t.Log(out) }()
+	c.wait(90*time.Second, "the status reports the scheduler", func() bool {
+		var code int
+		out, code = c.exec("n1", "cohort", "status")
+		return code == 5 && strings.Contains(out, "required lock scheduler")
+	})
 }
 
 // quickStartSteps returns the sh blocks of the README's quick start, with the project's ports.
@@ -180,7 +219,7 @@ while (my $client = $server->accept) {
 	print $client "HTTP/1.0 200 OK\r\n\r\n$line";
 }`
 
-// replaceServices switches to a Compose file in which only the images and commands of the web service and the scheduler differ.
+// replaceServices switches to a Compose file in which the web service and the scheduler are replaced as its comments say.
 func (c *composeProject) replaceServices() {
 	dir := c.t.TempDir()
 	image := c.project + "-own"
@@ -196,7 +235,7 @@ func (c *composeProject) replaceServices() {
 	}
 	text := regexp.MustCompile(`SCHEDULER_IMAGE: .*\n( *)command: .*`).
 		ReplaceAllString(string(original), "SCHEDULER_IMAGE: "+image+"\n${1}command: [/bin/sh, /jobs]")
-	text = regexp.MustCompile(`image: .*\n( *)command: .*`).ReplaceAllString(text, "image: "+image+"\n${1}command: [perl, /web]")
+	text = regexp.MustCompile(`image: .*\n( *)command: .*\n *pull_policy: .*`).ReplaceAllString(text, "image: "+image+"\n${1}command: [perl, /web]")
 	c.file = filepath.Join(dir, "docker-compose.yml")
 	writeFile(c.t, c.file, text)
 	c.t.Cleanup(func() { c.file = shippedComposeFile }) // before the directory is removed
