@@ -200,7 +200,7 @@ func (c *composeProject) quickStartSteps() (steps []string) {
 func (c *composeProject) shell(script string) string {
 	const docker = `docker() {
 		[ $1 = compose ] || { command docker "$@"; return; }
-		verb=$2; shift 2; [ $verb = exec ] && set -- -T "$@"; docker-compose $verb "$@"
+		verb=$2; shift 2; [ $verb = exec ] && [ $1 != -T ] && set -- -T "$@"; docker-compose $verb "$@"
 	}`
 	cmd := exec.Command("bash", "-c", docker+"\n"+script)
 	cmd.Dir = ".."
