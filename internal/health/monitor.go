@@ -240,7 +240,7 @@ func (m *Monitor) probeMachine(ctx context.Context, probes *sync.WaitGroup, mc *
 	})
 }
 
-// probeIfDue starts a probe of c unless one is in progress or the interval has not passed. Unless the probe is canceled,
+// probeIfDue starts a probe of c unless one is in progress or the next is not due yet. Unless the probe is canceled,
 // its result is passed to record, which reports whether the check changed state. m.mu must be held, and is held during
 // record.
 func (m *Monitor) probeIfDue(ctx context.Context, probes *sync.WaitGroup, s *schedule, c Check, record func(time.Time, error) bool) {
@@ -250,7 +250,7 @@ func (m *Monitor) probeIfDue(ctx context.Context, probes *sync.WaitGroup, s *sch
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
-	s.next = now.Add(c.Interval)
+	s.next = now.Add(c.untilNextProbe(now))
 	s.cancel = cancel
 	probes.Go(func() {
 		defer cancel()
@@ -263,6 +263,18 @@ func (m *Monitor) probeIfDue(ctx context.Context, probes *sync.WaitGroup, s *sch
 			m.logChange(c, err)
 		}
 	})
+}
+
+// untilNextProbe returns the time from a probe that starts now to the next one.
+//
+// A check of the machine runs at wall-clock multiples of its interval. All members then detect a shared fault together, and
+// the lord does not hand over to a member that is about to fail too. The result is between 0.5 and 1.5 intervals, and the
+// caller measures it on the monotonic clock, so a clock step neither suspends the probes nor causes a burst.
+func (c Check) untilNextProbe(now time.Time) time.Duration {
+	if c.Daemon != "" {
+		return c.Interval
+	}
+	return c.Interval + now.Round(c.Interval).Sub(now) // Round strips the monotonic reading
 }
 
 // logChange logs that c has become healthy or, if err is not nil, unhealthy.

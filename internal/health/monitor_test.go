@@ -459,3 +459,23 @@ func TestLoadErrorLastsUntilApplicationServes(t *testing.T) {
 		})
 	})
 }
+
+// A clock step leaves a probe at an arbitrary offset, as a start does.
+func TestOnlyMachineChecksAreAlignedToWallClock(t *testing.T) {
+	machine := defaultCheck("", "l")
+	daemon := defaultCheck("d", "l")
+	interval := machine.Interval
+
+	for offset := time.Duration(0); offset <= interval; offset += 50 * time.Millisecond {
+		now := time.Unix(1000, 0).Add(offset)
+		wait := machine.untilNextProbe(now)
+		aligned := now.Add(wait).UnixNano()%int64(interval) == 0
+		if !aligned || wait < interval/2 || wait > interval*3/2 {
+			t.Errorf("offset %v: the machine is probed after %v, want at a multiple, after 0.5 to 1.5 intervals", offset, wait)
+		}
+
+		if got := daemon.untilNextProbe(now); got != interval {
+			t.Errorf("offset %v: the daemon is probed after %v, want %v", offset, got, interval)
+		}
+	}
+}
