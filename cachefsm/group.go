@@ -78,7 +78,7 @@ type Options struct {
 	// without any load. A leader that the voters cannot reach then gives up the leadership.
 	ProbeIdle bool
 	// LeaveStalledDisk makes a leader step down after a write has hung for 1.5 times Timeout, if the disks of a majority
-	// work. It requires ProbeIdle.
+	// work. Otherwise it stays for 10 times Timeout, and at least 5 s. It requires ProbeIdle.
 	LeaveStalledDisk bool
 	// DetectLeaderExit makes the followers elect a new leader before the timeout if the leader's process has exited. RPC
 	// must then return an error that wraps syscall.ECONNREFUSED when a node refuses the connection.

@@ -61,7 +61,7 @@ func (g *Group) startRaft() (err error) {
 			// heartbeats hide it (hashicorp/raft issue 612). Only one batch is in flight anyway. A pipeline would also
 			// bypass raftTransport.AppendEntries, which OverlapWrites relies on.
 			MaxRPCsInFlight: 1,
-		}), g.disk, &g.gate, g.rollback.table)
+		}), g.disk, &g.gate, g.rollback.table, g.o.maxStall())
 
 		g.trans = trans
 		g.disk.FirstNeededIndex = trans.firstNeededIndex

@@ -25,7 +25,7 @@ type (
 type Signals struct {
 	Leader    string // "" if none is known
 	Term      uint64
-	Leading   bool // false on a leader whose disk is stalled: raft has not noticed, but it no longer sends heartbeats
+	Leading   bool // false on a leader whose disk is stalled: raft has not noticed, but it can commit nothing
 	Voters    []string
 	Nonvoters []string
 

@@ -48,6 +48,8 @@ type raftTransport struct {
 	acks *ackTable
 	raft atomic.Pointer[raft.Raft] // nil until raft has started
 
+	maxStall time.Duration // how long a write may hang before the leader stops its heartbeats
+
 	followers probe.Followers
 
 	requests chan raft.RPC
@@ -86,10 +88,22 @@ func (p catchUpProgress) advance(index, last uint64) catchUpProgress {
 // catchUpRetention is how long log compaction waits for a follower that makes no progress. It bounds the disk usage.
 const catchUpRetention = 5 * time.Minute
 
-func newRaftTransport(t *raft.NetworkTransport, st *store.Store, gate *raftGate, acks *ackTable) *raftTransport {
+// maxStall returns how long a write may hang before the leader stops its heartbeats, whatever the state of the other disks.
+//
+// With LeaveStalledDisk, probe.Prober.WatchDisk decides during the stalls that a lease can survive, and keeps the leader
+// if all disks hang. The limit then only replaces a leader that cannot confirm that the other disks work, because they
+// are slow or a link is broken.
+func (o *Options) maxStall() time.Duration {
+	if o.LeaveStalledDisk {
+		return max(10*o.Timeout, probe.StallThreshold)
+	}
+	return store.StallThreshold
+}
+
+func newRaftTransport(t *raft.NetworkTransport, st *store.Store, gate *raftGate, acks *ackTable, maxStall time.Duration) *raftTransport {
 	own := &raftTransport{
 		NetworkTransport: t, disk: st, unreachable: map[raft.ServerID]heartbeatFailure{}, catchingUp: map[raft.ServerID]catchUpProgress{},
-		gate: gate, acks: acks, requests: make(chan raft.RPC), closed: make(chan struct{}),
+		gate: gate, acks: acks, maxStall: maxStall, requests: make(chan raft.RPC), closed: make(chan struct{}),
 	}
 	go own.dispatchLoop()
 	return own
@@ -271,7 +285,7 @@ func (t *raftTransport) AppendEntries(
 	if !t.gate.wait(t.closed) {
 		return errOutOfService
 	}
-	if t.disk.IsStalled() {
+	if t.disk.UntilStalled(t.maxStall) < 0 {
 		return ErrDiskStalled
 	}
 

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -59,8 +60,9 @@ route-run = break:200
 	f.stopAndVerify(false, 0)
 }
 
-func TestSingletonsSurviveFrozenDiskOfControlLeader(t *testing.T) {
-	t.Parallel()
+// newClusterOnLoopDisks starts three nodes that have app sockets and disks that can be frozen. The first is not the control leader.
+func newClusterOnLoopDisks(t *testing.T) *faultCluster {
+	t.Helper()
 	disks := []string{mountLoopDisk(t), mountLoopDisk(t), mountLoopDisk(t)}
 	f := newFaultCluster(t, clusterSetup{run: []string{"plain"}, disks: disks, beforeStart: func(f *faultCluster) {
 		for _, p := range f.nodes {
@@ -69,16 +71,37 @@ func TestSingletonsSurviveFrozenDiskOfControlLeader(t *testing.T) {
 	}})
 	f.awaitHealthy()
 	f.placeLeader(f.nodes[0], false)
-	epoch := f.awaitLord(f.nodes[0])
-	victim := f.leader("control")
+	return f
+}
 
-	// The holders renew at different times, so the stall begins just before the renewal of one of them.
-	var holders []*lockProcess
+// holdLocks starts lock holders on the nodes. They renew at different times, so a stall begins just before one of the renewals.
+func holdLocks(nodes []*nodeProcess) (holders []*lockProcess) {
 	for i := range 8 {
-		holder := f.except(victim)[i%2].lockScript(fmt.Sprint("job", i), "echo held; until test -e finish; do sleep 0.5; done")
+		holder := nodes[i%len(nodes)].lockScript(fmt.Sprint("job", i), "echo held; until test -e finish; do sleep 0.5; done")
 		holders = append(holders, holder.awaitOutput("held"))
 		time.Sleep(100 * time.Millisecond)
 	}
+	return holders
+}
+
+// finishLocks ends the commands of holdLocks. It fails the test if one was killed, unless a machine stall explains that.
+func (f *faultCluster) finishLocks(holders []*lockProcess, stall time.Duration) {
+	f.t.Helper()
+	writeFile(f.t, filepath.Join(f.dir, "finish"), "")
+	for _, holder := range holders {
+		if code := holder.code(); code != 0 && stall <= harmlessStall {
+			f.t.Errorf("%q exited with %d: %s", holder.Args, code, &holder.stderr)
+		}
+	}
+	f.t.Logf("the longest machine stall was %v", stall)
+}
+
+func TestSingletonsSurviveFrozenDiskOfControlLeader(t *testing.T) {
+	t.Parallel()
+	f := newClusterOnLoopDisks(t)
+	epoch := f.awaitLord(f.nodes[0])
+	victim := f.leader("control")
+	holders := holdLocks(f.except(victim))
 
 	frozen := heartbeat.Now()
 	thaw := victim.freezeDisk()
@@ -89,18 +112,46 @@ func TestSingletonsSurviveFrozenDiskOfControlLeader(t *testing.T) {
 	f.awaitLord(f.nodes[0])
 	f.checkEpochUnchanged(epoch, frozen)
 
-	writeFile(t, filepath.Join(f.dir, "finish"), "")
 	stall := longestStall(frozen, heartbeat.Now())
-	for _, holder := range holders {
-		if code := holder.code(); code != 0 && stall <= harmlessStall {
-			t.Errorf("%q exited with %d: %s", holder.Args, code, &holder.stderr)
-		}
-	}
-	t.Logf("the longest machine stall was %v", stall)
+	f.finishLocks(holders, stall)
 	if stall <= harmlessStall && !t.Failed() {
 		f.awaitEvent(f.nodes[0], "reason disk-stalled")
 	}
 	f.stopAndVerify(false, 0)
+}
+
+// The test is not parallel, because the freeze leaves a renewal less than 0.5 s.
+func TestSingletonsSurviveShortFreezeOfAllDisks(t *testing.T) {
+	f := newClusterOnLoopDisks(t)
+	epoch := f.awaitLord(f.nodes[0])
+	holders := holdLocks(f.nodes)
+
+	start := heartbeat.Now()
+	for range 4 {
+		f.freezeAllDisks(2600 * time.Millisecond)
+		time.Sleep(3 * time.Second)
+		f.awaitHealthy()
+	}
+
+	f.awaitLord(f.nodes[0])
+	f.checkEpochUnchanged(epoch, start)
+	f.finishLocks(holders, longestStall(start, heartbeat.Now()))
+	f.stopAndVerify(false, 0)
+}
+
+// freezeAllDisks freezes the disk of every node, and thaws them together d after the first freeze.
+func (f *faultCluster) freezeAllDisks(d time.Duration) {
+	end := time.Now().Add(d)
+	var thaws sync.WaitGroup
+	defer thaws.Wait()
+
+	for _, p := range f.nodes {
+		thaw := p.freezeDisk()
+		thaws.Go(func() {
+			time.Sleep(time.Until(end))
+			thaw()
+		})
+	}
 }
 
 // awaitEvent waits until the output of cohort events on p contains text.

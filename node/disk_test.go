@@ -134,3 +134,11 @@ func (b *simMachine) restoreDisk(image diskImage) {
 		}
 	}
 }
+
+// stallAllDisks stalls the disk of every machine for d, and returns at once.
+func (w *simCluster) stallAllDisks(d time.Duration) {
+	for _, b := range w.all() {
+		b.stallDisk()
+		time.AfterFunc(d, b.resumeDisk)
+	}
+}

@@ -130,6 +130,54 @@ func TestControlLeaderStepsDownEarlyOnlyIfOtherDisksWork(t *testing.T) {
 	})
 }
 
+// The stalls begin at different times between two renewals.
+func TestStallOfAllDisksCausesNoControlElection(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		n1, _, n3 := w.startLedByFirst()
+		term, _ := n1.running().control.Leading()
+
+		for range 5 {
+			w.stallAllDisks(2750 * time.Millisecond)
+			w.wantStableLord(10*time.Second, n3)
+			if now, leads := n1.running().control.Leading(); !leads || now != term {
+				w.t.Fatalf("a stall of all disks caused an election\n%s", w.state())
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+	})
+}
+
+func TestControlLeaderIsReplacedWhenOnlyOtherDisksResume(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		n1, n2, n3 := w.startLedByFirst()
+		for _, b := range w.all() {
+			b.stallDisk()
+		}
+		time.AfterFunc(2500*time.Millisecond, n2.resumeDisk)
+		time.AfterFunc(2500*time.Millisecond, n3.resumeDisk)
+
+		w.wantStableLord(3500*time.Millisecond, n3)
+		if leader := n2.running().control.Leader(); leader == "" || leader == n1.id {
+			w.t.Errorf("the leader with the stalled disk has not been replaced\n%s", w.state())
+		}
+		w.wantStableLord(5*time.Second, n3)
+	})
+}
+
+// The leader cannot confirm that the disks of a majority work, but the other voters can elect a successor.
+func TestControlLeaderWithStalledDiskAndBrokenLinkIsReplaced(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		n1, n2, n3 := w.startLedByFirst()
+		w.net.Cut(n1.name, n3.name)
+		n1.stallDisk()
+
+		time.Sleep(15 * time.Second)
+		if leader := n2.running().control.Leader(); leader == "" || leader == n1.id {
+			w.t.Errorf("the leader with the stalled disk has not been replaced\n%s", w.state())
+		}
+	})
+}
+
 func TestLeadershipMoveForReloadIsNotInHistory(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.startReady(3, withDisk)

@@ -32,7 +32,7 @@ var roleLayouts = []roleLayout{
 	{5, 1, 2, []int{1, 2, 3, 5}},
 }
 
-// singleFault is a fault of one machine or link.
+// singleFault is a fault of one machine, of one link, or of the storage that all machines share.
 type singleFault struct {
 	name   string
 	faulty int // the machine of which nothing is expected, or 0
@@ -66,7 +66,8 @@ func (l roleLayout) faults() (faults []singleFault) {
 			}
 		}
 	}
-	return faults
+
+	return append(faults, singleFault{"all-disks-stall", 0, func(w *simCluster) { w.stallAllDisks(2500 * time.Millisecond) }})
 }
 
 // While one node or link is faulty, the singletons on the other nodes keep running, and those nodes decide requests.

@@ -19,5 +19,10 @@ func leadershipMutants() []mutant {
 			one("cachefsm/internal/probe/disk.go", "len(working) == 0 || ", ""),
 			nodeTest("TestControlLeaderStepsDownEarlyOnlyIfOtherDisksWork"),
 		},
+		{
+			"leadership: it moves after all disks have stalled for 2 s",
+			one("cachefsm/transport.go", "if o.LeaveStalledDisk {", "if false {"),
+			nodeTest("TestStallOfAllDisksCausesNoControlElection"),
+		},
 	}
 }

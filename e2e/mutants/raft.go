@@ -42,7 +42,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"a leader with a stalled disk remains leader",
-			one("cachefsm/internal/store/latency.go", "st.UntilStalled(StallThreshold) < 0", "false"),
+			one("cachefsm/transport.go", "t.disk.UntilStalled(t.maxStall) < 0", "false"),
 			cacheTest("TestLeaderWithStalledDiskIsReplaced"),
 		},
 		{
