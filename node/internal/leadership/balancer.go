@@ -25,6 +25,9 @@ const (
 	// A follower lags if it has accepted nothing for maxStall, or lacks more than maxLag entries.
 	maxStall = 2 * time.Second
 	maxLag   = 256
+
+	// hungWrite is the age from which a write that takes much longer than usual may be the start of a stall.
+	hungWrite = 100 * time.Millisecond
 )
 
 // minInterval is the shortest time between two moves of a group for the same reason, whichever nodes perform them.
@@ -195,5 +198,12 @@ func (b *Balancer) bestMove(g Group, reports map[string]clusterhealth.Report, di
 		v.lagging = f.Stalled > maxStall || f.Lag > maxLag || stalled > 0
 		others = append(others, v)
 	}
-	return choose(leader, others)
+
+	// A move away from a lord can wait. If all disks hang, its election would delay the renewals beyond the stall.
+	best := choose(leader, others)
+	writeHangs := s.Disk.SyncAge > max(hungWrite, 4*s.Disk.SyncLatency)
+	if best.reason == reasonLord && writeHangs {
+		return move{}
+	}
+	return best
 }
