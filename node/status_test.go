@@ -82,3 +82,18 @@ func TestStatusListsRequiredAndHeldLocksWithAndWithoutQuorum(t *testing.T) {
 		}
 	})
 }
+
+func TestStatusMarksLocksAsLastKnownWhileDiskStalls(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		users, _, a, b := startLocks(w, requireJobLock)
+		users.hold(a, "holder", lock.Options{})
+		stale := make(chan bool, 1)
+		time.AfterFunc(4*time.Second, func() { stale <- b.running().Status().Locks.Stale })
+
+		w.stallAllDisks(4500 * time.Millisecond)
+
+		if !<-stale {
+			t.Error("the holder is not marked as last known")
+		}
+	})
+}

@@ -354,6 +354,9 @@ func (c *cli) findDataDir() (string, error) {
 			identity.Close()
 			err = c.checkNodeUser(fileOwner(info))
 		}
+		if errors.Is(err, fs.ErrPermission) {
+			err = fmt.Errorf("%w; run the command as root or as its owner", err)
+		}
 		if err != nil {
 			c.warnOnce(fmt.Sprintf("ignoring the node in %q: %v", filepath.Dir(path), err))
 			continue

@@ -142,10 +142,8 @@ func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostR
 		peers = slices.DeleteFunc(peers, netip.Addr.IsLoopback)
 	}
 
-	// A container's own name may resolve to any of its networks, so the routes take precedence over a name. In IPv6 they do not,
-	// because a source address may be temporary (RFC 8981).
 	listed := slices.DeleteFunc(slices.Concat(four, six), func(ip netip.Addr) bool { return !slices.Contains(peers, ip) })
-	if len(listed) == 1 && (listed[0].Is6() || c.joinsLiterally(listed[0])) {
+	if len(listed) == 1 {
 		return listed[0], nil
 	}
 
@@ -163,7 +161,7 @@ func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostR
 
 	var used []netip.Addr
 	for _, other := range peers {
-		if slices.Contains(listed, other) {
+		if slices.Contains(listed, other) { // a container's own name resolves to an address in each of its networks
 			continue
 		}
 		if from, err := network.SourceAddr(other); err == nil && slices.Contains(candidates, from) && !slices.Contains(used, from) {
@@ -174,23 +172,12 @@ func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostR
 	if len(used) == 1 {
 		return used[0], nil
 	}
-	if len(listed) == 1 {
-		return listed[0], nil
-	}
 	if lookupErr != nil {
 		return netip.Addr{}, fmt.Errorf("resolve cluster-join to choose among this machine's addresses (%s): %w; "+
-			"check the name and DNS, or list IP addresses", joinWithCommas(candidates), lookupErr)
+			"start the other nodes, check the name and DNS, or list IP addresses", joinWithCommas(candidates), lookupErr)
 	}
 	return netip.Addr{}, fmt.Errorf("this machine has several addresses: %s; "+
 		"add cluster-advertise = IP:PORT to choose the one that peers use", joinWithCommas(candidates))
-}
-
-// joinsLiterally reports whether cluster-join has ip itself, and not only a name for it.
-func (c Config) joinsLiterally(ip netip.Addr) bool {
-	return slices.ContainsFunc(c.Join, func(entry string) bool {
-		addr, err := netip.ParseAddrPort(entry)
-		return err == nil && addr.Addr().Unmap() == ip
-	})
 }
 
 func joinWithCommas[T fmt.Stringer](all []T) string {

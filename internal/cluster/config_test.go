@@ -86,7 +86,7 @@ func TestAdvertise(t *testing.T) {
 		"several: ambiguous":            {bound: "0.0.0.0:7400", own: append(one, "172.17.0.1"), wantErr: "10.0.0.7, 172.17.0.1; add cluster-advertise"},
 		"several: route to peers":       {bound: "0.0.0.0:7400", join: []string{"10.0.0.7:7400", "one:7400", "none:7400"}, own: append(one, "172.17.0.1", "10.0.0.200"), want: "10.0.0.7:7400"},
 		"several: own name has both":    {bound: "[::]:7400", join: []string{"self:7400", "one:7400"}, own: append(one, "172.17.0.1"), want: "10.0.0.7:7400"},
-		"several: own name off route":   {bound: "[::]:7400", join: []string{"one:7400", "172.17.0.9:7400"}, own: []string{"10.0.0.9", "172.17.0.1"}, want: "172.17.0.1:7400"},
+		"several: own name off route":   {bound: "[::]:7400", join: []string{"one:7400", "172.17.0.9:7400"}, own: []string{"10.0.0.9", "172.17.0.1"}, want: "10.0.0.9:7400"},
 		"several: only own name known":  {bound: "[::]:7400", join: []string{"one:7400", "none:7400"}, own: []string{"10.0.0.9", "172.17.0.1"}, want: "10.0.0.9:7400"},
 		"several: peers on each":        {bound: "0.0.0.0:7400", join: []string{"one:7400", "172.17.0.9:7400"}, own: append(one, "172.17.0.1"), wantErr: "10.0.0.7, 172.17.0.1; add cluster-advertise"},
 		"several: one is listed":        {bound: "[::]:7400", join: []string{"10.0.0.8:7400", "10.0.0.200:7400", "172.17.0.9:7400"}, own: append(one, "172.17.0.1", "10.0.0.200"), want: "10.0.0.200:7400"},

@@ -325,8 +325,8 @@ func TestMachineCheckFailsAndRecoversAcrossAReload(t *testing.T) {
 		want(2*time.Second, true)
 		f.with(func() { f.result = nil })
 		f.reload()
-		want(time.Second, true)
-		want(2*time.Second, false)
+		want(900*time.Millisecond, true)
+		want(2200*time.Millisecond, false) // the second check is due 0.5 to 1.5 intervals after the first
 	}, defaultCheck("", "l"))
 }
 

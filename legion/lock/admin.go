@@ -97,7 +97,8 @@ func (s *Service) fillStatus(status *api.Status) {
 	room := max(api.MaxStatusLocks-len(required), 0)
 	listed := held[:min(len(held), room)]
 
-	status.Locks = api.LockList{Stale: s.Group.Leader() == "", Omitted: len(held) - len(listed)}
+	stale := s.Group.Leader() == "" || s.Group.Disk().Stalled // heartbeats continue during a stall, but entries do not
+	status.Locks = api.LockList{Stale: stale, Omitted: len(held) - len(listed)}
 	for _, name := range slices.Concat(required, listed) {
 		entry := s.describe(name, locks[name])
 		if e := s.Leases.LastExit(name); time.Since(e.At) <= exitListedFor {

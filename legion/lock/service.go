@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
@@ -35,6 +36,7 @@ type Group interface {
 	DoVia(ctx context.Context, via string, cmd []byte) (op.Result, error)
 	Read(ctx context.Context, cmd []byte, linearizable bool) (op.Result, error)
 	Leader() string
+	Disk() cachefsm.DiskSignals
 	Leading() (term uint64, ok bool)
 	Applied() <-chan struct{}
 }
