@@ -14,6 +14,7 @@ import (
 	"math"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -116,7 +117,9 @@ func serveRoute(w http.ResponseWriter, r *http.Request, rt host.Route, granted h
 
 // Serve serves routes on l until ctx is done, and closes l. In-flight requests then have one second to finish
 // before they are canceled. No handler is running when Serve returns. It returns an error only if the listener fails.
+// It also serves the profiles of the process, so l must be the admin socket.
 func Serve(ctx context.Context, l net.Listener, routes []host.Route) error {
+	routes = slices.Concat(routes, profileRoutes(ctx))
 	return runServer(ctx, l, Handler(routes), math.MaxInt, shutdownTimeout, nil)
 }
 
