@@ -66,3 +66,41 @@ func TestBurstOfExactlyTheLimitIsAdmittedWhileAllNodesAreBusy(t *testing.T) {
 		})
 	}
 }
+
+// withPaidPlan is a limit whose requests select the larger plan with the query "pro".
+const withPaidPlan = "name=a,rate=200/m,plan=${QUERY_STRING}+name=pro,rate=600/m"
+
+func TestBurstOnEachRequestPlanIsAdmittedExactly(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := startDelayed(w, withPaidPlan)
+		for plan, n := range map[string]int{"free": 200, "pro": 600} {
+			for _, size := range []int{2 * n, 30, 3} {
+				w.makeBusy(all...)
+
+				got := burst(all, fmt.Sprintf("/a/%s%d?%[1]s", plan, size), n+50, size, time.Millisecond)
+
+				if got != n {
+					w.t.Errorf("plan %s, %d at a time: %d requests were admitted, want %d", plan, size, got, n)
+				}
+			}
+		}
+	})
+}
+
+func TestPayingKeyAboveFreeRateIsAdmittedFromMemory(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := startDelayed(w, withPaidPlan)
+		w.makeBusy(all...)
+		before := all[0].fromMemory()
+
+		for range 300 {
+			all[0].wantResponse("/a/k?pro", 200)
+			time.Sleep(50 * time.Millisecond)
+		}
+
+		if got := all[0].fromMemory() - before; got != 300 {
+			w.t.Errorf("%d of 300 requests were admitted from memory", got)
+		}
+		all[0].wantResponse("/a/k", 429)
+	})
+}

@@ -3,6 +3,9 @@ package node
 import (
 	"fmt"
 	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"strings"
 	"time"
 
 	"github.com/cohortd/cohort/internal/limiter"
@@ -123,4 +126,84 @@ func (w *allowanceWorkload) check() {
 		time.Sleep(5*time.Second + w.period)
 	}
 	w.wantAdmitted("window", int(w.limits["window"].Rates[0].N))
+}
+
+// requestPlanWorkload has keys that use two plans at once, on nodes that admit requests from memory. The history of a key has
+// all its admissions, and that of its name with freeSuffix only those under the limit's own rate.
+type requestPlanWorkload struct {
+	*limitClients
+	n, allowance int // the plan pro has 3n
+	period       time.Duration
+}
+
+const freeSuffix = " without a plan"
+
+func addRequestPlans(s *faultSchedule) workload {
+	w := &requestPlanWorkload{limitClients: newLimitClients(s), n: oneOf(s.rng, 10, 64+s.rng.IntN(400)), period: time.Duration(1+s.rng.IntN(6)) * time.Second}
+	d := s.addLimit(fmt.Sprintf("name=paid,rate=%d/%v,cost=$2,plan=${PLAN}", w.n, w.period), fmt.Sprintf("name=pro,rate=%d/%v", 3*w.n, w.period))
+	w.allowance = int(d.Allowance())
+	s.addRule("^/pro/", "addvar:PLAN=pro")
+	s.addRule("^/pro/(.*)/(.*)", "limit:paid")
+	return w
+}
+
+func (w *requestPlanWorkload) start() {
+	w.keepBusy("paid")
+	w.repeat(2*time.Second, func(rng *rand.Rand, _ *simMachine, _ *Node) {
+		rng = fork(rng)
+		w.clients.Go(func() { w.exhaustKey(rng, fmt.Sprint("greedy", rng.Uint32())) })
+	})
+}
+
+// exhaustKey brings a key near the limit of each plan in turn, and then sends small requests under both to all nodes.
+func (w *requestPlanWorkload) exhaustKey(rng *rand.Rand, key string) {
+	for _, large := range []struct {
+		pro  bool
+		cost int
+	}{{false, w.n}, {true, 2 * w.n}} {
+		w.send(oneOf(rng, w.machines()...), key, large.pro, large.cost-rng.IntN(9*w.allowance))
+		for range 3 {
+			time.Sleep(between(rng, 0, 100*time.Millisecond))
+			for _, b := range w.machines() {
+				otherPlan := rng.IntN(5) == 0
+				w.send(b, key, large.pro != otherPlan, w.allowance)
+			}
+		}
+	}
+}
+
+// send starts one request, and records it if it is admitted.
+func (w *requestPlanWorkload) send(b *simMachine, key string, pro bool, cost int) {
+	n := b.running()
+	if n == nil {
+		return
+	}
+	prefix := "paid"
+	if pro {
+		prefix = "pro"
+	}
+
+	w.clients.Go(func() {
+		resp := httptest.NewRecorder()
+		sent := w.now()
+		serve(n, resp, fmt.Sprintf("/%s/%s/%d", prefix, key, cost))
+		if resp.Code != http.StatusOK {
+			return
+		}
+
+		w.record(limitedKey{"paid", key}, admission{sent, w.now(), cost})
+		if !pro {
+			w.record(limitedKey{"paid", key + freeSuffix}, admission{sent, w.now(), cost})
+		}
+	})
+}
+
+func (w *requestPlanWorkload) check() {
+	for k := range w.admitted {
+		n := 3 * w.n
+		if strings.HasSuffix(k.key, freeSuffix) {
+			n = w.n
+		}
+		w.checkWindow(k, n, w.period)
+	}
 }

@@ -51,6 +51,7 @@ var workloadKinds = []workloadKind{
 	{"cache", addCache},
 	{"window", addWindow},
 	{"allowances", addAllowances},
+	{"paid", addRequestPlans},
 	{"slots", addSlots},
 	{"reservations", addReservations},
 	{"quotas", addQuotas},
@@ -203,7 +204,7 @@ func (s *faultSchedule) wantEqualDigests() {
 var checkers = []string{
 	"digests of control", "digests of cache", "linearizability", "cron outcomes",
 	"status without a legion", "status without a required lock", "lock-not-held during faults",
-	"limit refunds", "limit window", "limit quota", "limit slots", "limit plans", "limit billed",
+	"limit refunds", "limit window", "limit quota", "limit slots", "limit plans", "limit billed", "limit paid",
 }
 
 // checked records that a checker had something to check.

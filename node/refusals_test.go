@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/router"
@@ -24,7 +25,7 @@ import (
 var refusalSeeds = flag.Int("refusal.seeds", 2, "number of runs of TestClientsWithinTheirLimitsAreNeverRefused")
 
 // startDelayed starts three nodes whose messages take 1 to 3 ms. A definition may be followed by "+" and a plan. The path
-// /NAMES/KEY applies one limit, or all of them. The short Content-Length of its response serves as a real cost.
+// /NAMES/KEY applies one limit, or the first eight. The short Content-Length of its response serves as a real cost.
 func startDelayed(w *simCluster, definitions ...string) []*simMachine {
 	w.rules = func(c *config.Config) {
 		c.Limits, c.Rules = nil, nil
@@ -44,7 +45,7 @@ func startDelayed(w *simCluster, definitions ...string) []*simMachine {
 			c.Limits = append(c.Limits, d)
 			names = append(names, d.Name)
 		}
-		for _, list := range slices.Compact(append(names, strings.Join(names, ","))) {
+		for _, list := range slices.Compact(append(names, strings.Join(names[:min(len(names), ratelimit.MaxChecks)], ","))) {
 			c.Rules = append(c.Rules, router.Rule{Chain: "route", Kind: router.KindMatch, Test: "^/" + list + "/(.*)", Action: "limit:" + list})
 		}
 		c.Rules = append(c.Rules, rulesFromActions("return:200")...)
@@ -405,6 +406,7 @@ func runObedientClients(w *simCluster, seed uint64) {
 		"name=paced,rate=5/s,wait=20s",
 		"name=paced2,rate=7/s,wait=20s",
 		"name=plans,rate=10/2s+name=pro,rate=40/2s,concurrency=1",
+		"name=paid,rate=10/s,rate=70/day,plan=${QUERY_STRING}+name=pro,rate=40/s,rate=5000/day",
 		"name=burst,rate=10/s,rate=50000/day",
 		"name=busy,rate=640/5s")
 	if err := all[0].running().limiter.Assign(w.t.Context(), "plans", []api.LimitAssignment{{LimitKey: api.LimitKey{Key: "pro"}, Plan: "pro"}}, false); err != nil {
@@ -460,6 +462,18 @@ func runObedientClients(w *simCluster, seed uint64) {
 		client(4*5*time.Second/576, get("/busy/k"))
 	}
 
+	// These clients change to the larger plan, one of them after it has used up its free quota.
+	for _, free := range []int{20, 70} {
+		path := fmt.Sprint("/paid/after", free)
+		client(time.Second/36, func(anyNode func() *simMachine) {
+			for ; free > 0; free-- {
+				anyNode().wantResponse(path, 200)
+				time.Sleep(time.Second / 9)
+			}
+			anyNode().wantResponse(path+"?pro", 200)
+		})
+	}
+
 	// These clients sleep for exactly one period after their last response. The interval adds no pause to that.
 	const noPause = time.Nanosecond
 	for _, size := range []int{6, 10} {
@@ -503,7 +517,7 @@ func runObedientClients(w *simCluster, seed uint64) {
 			waited += l.Waited
 		}
 	}
-	if fromMemory["busy"] == 0 || fromMemory["burst"] == 0 || waited == 0 {
+	if fromMemory["busy"] == 0 || fromMemory["burst"] == 0 || fromMemory["paid"] == 0 || waited == 0 {
 		w.t.Errorf("%v requests used an allowance and %d waited; want some of each", fromMemory, waited)
 	}
 }

@@ -31,6 +31,10 @@ type Limit struct {
 	Plans   Plans
 	MaxKeys int
 	Zone    *time.Location
+
+	// RequestPlans means that a check may have other rates, with the same periods and no lower N. A report does not know them,
+	// so it creates no fences: it would fence every key that has used more than Rates admit.
+	RequestPlans bool
 }
 
 // AllowanceConfig is the configuration of Allowances.

@@ -153,8 +153,15 @@ type reportOp struct {
 	seen      uint64
 	voters    int64
 	final     bool
+	noFences  bool // see Limit.RequestPlans
 	admitted  []keyCost
 }
+
+// The flags of a report.
+const (
+	reportFinal = 1 << iota
+	reportNoFences
+)
 
 type keyCost struct {
 	key  Key
@@ -199,7 +206,9 @@ func (s *state) report(d *decoder, serial uint64) op.Code {
 		o.key = item.key
 		acct := s.accountFor(s.loaded[0], t, &o.debitItem)
 		acct.count(item.cost)
-		acct.fenceIfNearLimit(serial)
+		if !o.noFences {
+			acct.fenceIfNearLimit(serial)
+		}
 		s.save(&acct, &o.debitItem, serial, uint64(i))
 		s.loaded[0] = acct.entries
 	}
@@ -228,7 +237,9 @@ func (d *decoder) report() (o reportOp) {
 	o.seq = uint64(d.int(1, math.MaxInt64))
 	o.seen = d.Uvarint()
 	o.voters = d.int(1, maxHolders)
-	o.final = d.int(0, 1) == 1
+	flags := d.int(0, reportFinal|reportNoFences)
+	o.final = flags&reportFinal != 0
+	o.noFences = flags&reportNoFences != 0
 	o.replaced = d.int(0, 1) == 1
 	d.require(AllowanceSize(o.rates) > 0 && (o.leaseEnd.now-o.cal.now)*int64(time.Millisecond) == int64(allowanceLease))
 	n := d.int(0, maxReportKeys)
@@ -244,7 +255,10 @@ func (o *reportOp) encode() []byte {
 	b = appendInt(op.AppendBytes(b, o.limit), o.maxKeys)
 	b = op.AppendBytes(appendRates(appendCalendar(appendCalendar(b, o.cal), o.leaseEnd), o.rates), []byte(o.plans))
 	b = op.AppendUvarint(op.AppendUvarint(op.AppendUvarint(b, o.id), o.seq), o.seen)
-	b = appendInt(append(appendInt(b, o.voters), bitIf(o.final, 1), bitIf(o.replaced, 1)), len(o.admitted))
+	b = appendInt(b, o.voters)
+	b = append(b, bitIf(o.final, reportFinal)|bitIf(o.noFences, reportNoFences))
+	b = append(b, bitIf(o.replaced, 1))
+	b = appendInt(b, len(o.admitted))
 	for i := range o.admitted {
 		b = appendInt(op.AppendBytes(b, o.admitted[i].key[:]), o.admitted[i].cost)
 	}

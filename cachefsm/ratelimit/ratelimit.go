@@ -34,6 +34,16 @@
 // not earlier than the admission, and so in used. Or it is missing, and so in R or held. The test at x therefore covered
 // all of them. The argument does not depend on how far a replica lags, or on any delay.
 //
+// # Plans that requests select
+//
+// The requests of one key may have different N, none of them below the limit's own. The bound is then: in any interval of one
+// period, the admissions under plans with at most N number at most N. The allowance is that of the limit's own rates,
+// so R and held do not depend on the plan, and all plans count in the same used. Take the admission with the highest
+// position among those under plans with at most N. As above, its test covered all the others, and it was made against at most N.
+//
+// The argument does not need a fence to exist. A report does not know the plans, so it creates none. The debit of a
+// key near its limit creates one, and waits for the acknowledgements.
+//
 // # Waiting
 //
 // A debit that does not fit yet may book the earliest time t at which it does: the entries that expire after t, its cost

@@ -189,6 +189,7 @@ func (as *Allowances) nextReport(a *allowance, own *holding, final bool) (report
 	o.limit = []byte(a.Name)
 	o.rates = a.Rates
 	o.plans = a.Plans
+	o.noFences = a.RequestPlans
 	o.maxKeys = a.MaxKeys
 	o.voters = int64(min(as.cfg.Voters(), maxHolders))
 	o.cal = calendarAt(now)

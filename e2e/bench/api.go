@@ -34,6 +34,7 @@ type apiWork struct {
 	upstreamTLS bool
 	clientTLS   bool
 	token       bool // an RS256 token names the customer, instead of the header X-Key
+	plan        bool // a claim of the token selects paidPlan
 	log         bool // each request is logged to a file
 }
 
@@ -114,7 +115,14 @@ func (w apiWork) cohort(reuse string) func(upstream string) server {
 				key = "${jwt[sub]}"
 				lines = append(lines, "route-run = jwt:jwks=DIR/jwks.json,iss="+apiIssuer+",aud="+apiAudience)
 			}
-			lines = append(lines, "limit = name=bench,rate=1000/m,unavailable=closed,key="+key, "route-run = limit:bench")
+
+			limit := "limit = name=bench,rate=1000/m,unavailable=closed,key=" + key
+			if w.plan {
+				lines = append(lines, limit+",plan=${jwt[plan]}", paidPlan)
+			} else {
+				lines = append(lines, limit)
+			}
+			lines = append(lines, "route-run = limit:bench")
 
 			e.cohortTLS = w.clientTLS
 			e.cohortLog = w.log
@@ -202,7 +210,7 @@ var base64URL = base64.RawURLEncoding.EncodeToString
 var customerTokens = sync.OnceValue(func() (tokens []string) {
 	now := time.Now().Unix()
 	for customer := range apiCustomers {
-		claims := fmt.Appendf(nil, `{"iss":%q,"aud":%q,"sub":"customer-%d","iat":%d,"exp":%d,"scope":"orders:read orders:write"}`,
+		claims := fmt.Appendf(nil, `{"iss":%q,"aud":%q,"sub":"customer-%d","iat":%d,"exp":%d,"plan":"pro","scope":"orders:read orders:write"}`,
 			apiIssuer, apiAudience, customer, now, now+86400)
 		signed := base64URL([]byte(`{"alg":"RS256","typ":"JWT","kid":"1"}`)) + "." + base64URL(claims)
 		digest := sha256.Sum256([]byte(signed))

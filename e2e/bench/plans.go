@@ -16,6 +16,18 @@ const (
 	snapshotDelay   = 12 * time.Second // raft checks every 5 to 10 s whether a snapshot is due
 )
 
+// paidPlan is the plan that requests select in a limit of 1000/m.
+const paidPlan = "limit-plan = bench name=pro,rate=10000/m"
+
+// paidLimiter is three nodes whose requests all select paidPlan.
+var paidLimiter = cohortGateway(3,
+	"limit = name=bench,key=${HTTP_X_KEY},rate=1000/m,unavailable=closed,plan=${PLAN}",
+	paidPlan,
+	"route-run = addvar:PLAN=pro",
+	"route-run = limit:bench",
+	"route-run = return:200",
+)
+
 // startWithPlans starts the three nodes of cohortLimiter with two plans, and writes the file for importKeys. It assigns
 // n keys that consist of prefix and a number from 1. Labels have about 40 bytes.
 func startWithPlans(e *env, prefix string, n int) (*cohortCluster, error) {

@@ -34,6 +34,7 @@ var plain = httpLoad{connections: 64}
 
 var (
 	tokenAPI = apiWork{token: true}
+	paidAPI  = apiWork{token: true, plan: true}
 	fullAPI  = apiWork{post: true, clientTLS: true, token: true, log: true}
 )
 
@@ -102,6 +103,17 @@ var mainRows = []row{
 		id: "main/api/token", title: "API, GET with a token", unit: "/s", goal: times(0.88, "no token"),
 		cohort: tokenAPI.on(tokenAPI.cohort("safe")),
 		others: []side{{"no token", apiWork{}.on(apiWork{}.cohort("safe"))}},
+	},
+	{
+		id: "main/plan/api", title: "API, GET with a token that selects a plan", unit: "/s", goal: times(0.9, "no plan"),
+		cohort: paidAPI.on(paidAPI.cohort("safe")),
+		others: []side{{"no plan", tokenAPI.on(tokenAPI.cohort("safe"))}},
+	},
+	{
+		id: "main/plan/slow-disk", title: "Slow disk, 60 requests/s that select a plan", unit: "ms", lowerIsBetter: true, goal: times(0.2, "etcd"),
+		cohort:   slowDiskLatency(limitedRequests(paidLimiter), independentClients(3*60)),
+		others:   []side{{"etcd", slowDiskLatency(etcdWrites, independentClients(3*60))}},
+		noWarmUp: true,
 	},
 	{
 		id: "main/reload", title: "Ten reloads, slowest new request", unit: "ms", lowerIsBetter: true, goal: absolute(250),

@@ -199,6 +199,16 @@ func allowanceMutants() []mutant {
 			one(account, "h.reserved(r, acct.override,", "h.reserved(r, nil,"),
 			unit("TestOverrideScalesTheAllowance"),
 		},
+		{
+			"request plans: the plan scales the allowance but not the reserve",
+			one(account, "pending <= h.allowance(acct.override)", "pending <= h.allowance(acct.rates)"),
+			suite{pkg: "./node", run: "TestAllFeaturesUnderRandomFaults", flags: "-workload=paid"},
+		},
+		{
+			"request plans: a report fences a paying key",
+			one(holders, "if !o.noFences {", "if true {"),
+			nodeTest("TestPayingKeyAboveFreeRateIsAdmittedFromMemory"),
+		},
 		{"allowances: a repeated report is counted again", one(holders, "case o.seq <= h.seq:", "case false:"), unit("TestStopLosesNothingEvenWithoutAQuorum")},
 	}
 }

@@ -397,12 +397,13 @@ func splitRates(rates []ratelimit.Rate) (formatted []string, concurrency int64) 
 }
 
 // Allowance returns the cost per key that one busy node may admit from memory. An admission from memory cannot be
-// refunded, so a limit with refund-on= or settle= has none. Neither does one whose rates depend on the request, or whose
-// constant cost would not fit.
+// refunded, so a limit with refund-on= or settle= has none. Neither does one whose requests can select a stricter plan,
+// or whose constant cost would not fit.
 func (d *Definition) Allowance() int64 {
 	size := ratelimit.AllowanceSize(d.Rates)
 	costIsFinal := len(d.RefundOn) == 0 && d.Settle == ""
-	eligible := d.allowance != "off" && costIsFinal && d.PlanFrom == ""
+	plansFit := d.PlanFrom == "" || !slices.ContainsFunc(d.Plans, d.isStricter)
+	eligible := d.allowance != "off" && costIsFinal && plansFit
 	if eligible && size >= d.Cost {
 		return size
 	}

@@ -66,6 +66,16 @@ func (d *Definition) plan(name string) []ratelimit.Rate {
 	return nil
 }
 
+// isStricter reports whether p lowers a rate of the limit, or has a concurrency.
+func (d *Definition) isStricter(p Plan) bool {
+	for i, r := range p.Rates {
+		if r.Kind == ratelimit.Concurrency || r.N < d.Rates[i].N {
+			return true
+		}
+	}
+	return false
+}
+
 // PlanSummary describes each plan, for `cohort check` and for the comparison with other nodes.
 func (d *Definition) PlanSummary() (lines []string) {
 	for _, p := range d.Plans {

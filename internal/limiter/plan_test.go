@@ -59,7 +59,7 @@ func TestPlanThatAClientCanChooseGetsANotice(t *testing.T) {
 	for variable, forgeable := range map[string]bool{"HTTP_X_PLAN": true, "lower[HTTP_X_PLAN]": true, "qs[plan]": true, "cookie[p]": true, "jwt[plan]": false, "PLAN": false} {
 		d := mustParse(t, "name=a,rate=100/s,plan=${"+variable+"}")
 		d.AddPlan("name=pro,rate=900/s")
-		if notices := d.Notices(); (len(notices) > 0) != forgeable || d.Allowance() != 0 {
+		if notices := d.Notices(); (len(notices) > 0) != forgeable || d.Allowance() != 1 {
 			t.Errorf("%s: notices %q, allowance %d", variable, notices, d.Allowance())
 		}
 	}
@@ -221,5 +221,23 @@ func TestForwardAuthRejectsLimitsThatItCannotApply(t *testing.T) {
 func TestSettleRequiresARate(t *testing.T) {
 	if _, err := ParseDefinition("name=a,concurrency=1,settle=X-Used"); err == nil || !strings.Contains(err.Error(), "needs a rate=") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestRequestPlansKeepAllowanceUnlessOneIsStricter(t *testing.T) {
+	for plan, want := range map[string]int64{
+		"rate=9000000/month,rate=10000/m":               15,
+		"rate=1000000/month,rate=1000/m":                15,
+		"rate=9000000/month,rate=999/m":                 0,
+		"rate=9000000/month,rate=10000/m,concurrency=9": 0,
+	} {
+		d := mustParse(t, "name=a,rate=1000/m,rate=1000000/month,plan=${HTTP_P}")
+		if err := d.AddPlan("name=pro," + plan); err != nil {
+			t.Fatal(err)
+		}
+
+		if got := d.Allowance(); got != want {
+			t.Errorf("%s: allowance %d, want %d", plan, got, want)
+		}
 	}
 }

@@ -104,6 +104,8 @@ func (p *Policy) connect(c Cluster) {
 				Plans:   lim.plans,
 				MaxKeys: lim.MaxKeys,
 				Zone:    lim.Zone,
+
+				RequestPlans: lim.PlanFrom != "",
 			})
 		}
 	}
