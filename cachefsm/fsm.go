@@ -223,11 +223,8 @@ func (f *fsm) notify() {
 	f.appliedMu.Unlock()
 }
 
-// snapshotVersion is the first byte of a snapshot. The cluster ID, the clock, the sessions and the state machine
-// follow; see [sections] for the state machines of a node.
-const snapshotVersion = 1
-
-// fsmSnapshot is the state as of one log entry. raft persists it while later entries are applied.
+// fsmSnapshot is the state as of one log entry. raft persists it while later entries are applied. It consists of the
+// format level, the cluster ID, the clock, the sessions and the state machine; see [sections] for the state machines of a node.
 type fsmSnapshot struct {
 	header   []byte
 	sessions func([]byte) []byte
@@ -251,7 +248,7 @@ func (f *fsm) capture() *fsmSnapshot {
 	if err := f.restoreErr; err != nil {
 		return &fsmSnapshot{sessions: func(b []byte) []byte { return b }, state: func(io.Writer) error { return err }}
 	}
-	head := op.AppendBytes([]byte{snapshotVersion}, f.cluster)
+	head := op.AppendBytes([]byte{op.FormatLevel}, f.cluster)
 	return &fsmSnapshot{op.AppendUvarint(head, uint64(f.at)), f.sessions.snapshot(), f.state.Snapshot()}
 }
 
@@ -296,7 +293,7 @@ func (f *fsm) restore(r io.Reader) error {
 // decode reads a snapshot and returns a function that replaces the state with it. That function requires f.mu.
 func (f *fsm) decode(r io.Reader) (adopt func(), err error) {
 	s := op.NewStream(r)
-	if v := s.Byte(); s.Err() == nil && v != snapshotVersion {
+	if v := s.Byte(); s.Err() == nil && v != op.FormatLevel {
 		return nil, fmt.Errorf("read snapshot: unsupported version %d", v)
 	}
 

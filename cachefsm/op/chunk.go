@@ -57,7 +57,7 @@ type Entry struct {
 
 // AppendEntryHeader appends the header of a log entry. The caller then appends each chunk with AppendBytes.
 func AppendEntryHeader(b []byte, stamp time.Duration) []byte {
-	return AppendUvarint(append(b, Version), uint64(stamp))
+	return AppendUvarint(append(b, FormatLevel), uint64(stamp))
 }
 
 // ParseEntry decodes the header of a log entry. ok is false if it is malformed.
@@ -65,7 +65,7 @@ func ParseEntry(b []byte) (e Entry, ok bool) {
 	e.chunks = NewReader(b)
 	v := e.chunks.Byte()
 	stamp := e.chunks.Uvarint()
-	if v != Version || !e.chunks.OK() || stamp > math.MaxInt64 {
+	if v != FormatLevel || !e.chunks.OK() || stamp > math.MaxInt64 {
 		return Entry{}, false
 	}
 	e.Timestamp = time.Duration(stamp)

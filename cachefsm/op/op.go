@@ -3,7 +3,7 @@
 // The codec is written by hand because an op is encoded and decoded on every request; see the benchmarks. Clients batch
 // ops into chunks, and the leader batches chunks into one log entry without decoding them:
 //
-//	entry  = version timestamp { length chunk }
+//	entry  = level timestamp { length chunk }
 //	chunk  = version length client first count { length op }
 //	op     = defined by the state machine; the first byte is its kind
 //
@@ -13,7 +13,11 @@ package op
 
 import "time"
 
-// Version is the first byte of entries, chunks and result lists. Any change to the framing requires a new version.
+// FormatLevel is the first byte of each log entry and snapshot. It is the one version of the replicated formats and of what
+// applying an op does, and the highest that this binary reads. Decision 0069 says when and how it is raised.
+const FormatLevel = 1
+
+// Version is the first byte of chunks and result lists. Any change to the framing requires a new version.
 const Version = 1
 
 const (
