@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// Limit is a rate limit and its state on the queried node. The request counts cover that node since it last started or
-// reloaded.
+// Limit is a rate limit and its state on the queried node. The request counts cover that node since it started, across
+// reloads and upgrades.
 type Limit struct {
 	Name        string   `json:"name"`
 	Definition  string   `json:"definition"`            // canonical form of the limit option
@@ -62,7 +62,7 @@ type LimitCounts struct {
 	Unreachable []string          `json:"unreachable"` // names of the nodes that are down or slow
 }
 
-// NodeLimitCounts holds the request counts of one node since it last started or reloaded.
+// NodeLimitCounts holds the request counts of one node since it started, across reloads and upgrades.
 type NodeLimitCounts struct {
 	Node   string       `json:"node"`
 	ID     string       `json:"id"`

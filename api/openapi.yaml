@@ -2402,8 +2402,8 @@ components:
         retry_at: {type: string, format: date-time, description: when that order is retried}
     Limit:
       type: object
-      description: A rate limit and its state on the queried node. The request counts cover that node since it last started
-        or reloaded.
+      description: A rate limit and its state on the queried node. The request counts cover that node since it started,
+        across reloads and upgrades.
       required: [name, definition, rates, mode, unavailable, keys, max_keys, evictions, allowance, held_back, allowed,
         allowed_from_memory, refused, refused_from_memory, shadow_refused, blocks_started, exempt, fallbacks, errors,
         fallback, waiting, waited]
@@ -2509,7 +2509,7 @@ components:
           description: names of the nodes that are down or slow
     NodeLimitCounts:
       type: object
-      description: The request counts of one node since it last started or reloaded.
+      description: The request counts of one node since it started, across reloads and upgrades.
       required: [node, id, limits]
       properties:
         node: {type: string}

@@ -21,6 +21,14 @@ func (b *simMachine) allCounts() map[string]float64 {
 		counts[c.Name] = float64(c.Value)
 	}
 	counts["status alarm"], counts["status limit"] = float64(status.Alarms[0].Raised), float64(status.Limits[0].Allowed)
+
+	var listed []api.Limit
+	b.w.wantNoError(b.callAPI("GET /v1/limits", &listed))
+	counts["limit list"] = float64(listed[0].Allowed)
+	for _, node := range n.limiter.Counts(b.w.t.Context()).Nodes {
+		counts["limit counts"] += float64(node.Limits[0].Allowed)
+	}
+
 	response := httptest.NewRecorder()
 	n.stats.httpHandler().ServeHTTP(response, httptest.NewRequest("GET", "/metrics", nil))
 	for line := range strings.Lines(response.Body.String()) {
@@ -52,7 +60,7 @@ func TestReloadNeitherResetsNorRepeatsCounts(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		first := b.allCounts()
 		unchanged := []string{
-			"status alarm", "status limit", "rules.requests", "legion.blue.gained", "legion.blue.lord_changes",
+			"status alarm", "status limit", "limit list", "limit counts", "rules.requests", "legion.blue.gained", "legion.blue.lord_changes",
 			`cohort_alarm_raised_total{alarm="ops"}`, `cohort_limit_requests_total{limit="api",result="allowed"}`,
 			`cohort_legion_lord_changes_total{legion="blue"}`, `cohort_events_total{event="rules.requests"}`,
 			`cohort_http_requests_total{code="200",listener="none",method="GET"}`,

@@ -47,9 +47,9 @@ func (c *cli) limitListCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List the limits and this node's request counts", Args: exactArgs(0),
 		Long: `Lists the limits. KEYS covers the cluster; for a plan, it counts the assigned
-keys. ALLOWED and REFUSED count requests to this node since it last started or
-reloaded. FROM MEMORY is the share of those that were decided without waiting
-for a Raft write.
+keys. ALLOWED and REFUSED count requests to this node since it started, across
+reloads and upgrades. FROM MEMORY is the share of those that were decided
+without waiting for a Raft write.
 
 Problems follow the table, including any allowance that is held back from every
 key because a busy node was lost.`,

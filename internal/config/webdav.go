@@ -70,13 +70,13 @@ func (p *webdavParser) options() []option {
 		},
 		{
 			name: "webdav-quota",
-			help: "[/PREFIX=]SIZE: storage quota of the share with this prefix, or of each share; usage is counted in 4K blocks",
+			help: "[/PREFIX=]SIZE: experimental storage quota of the share with this prefix, or of each share; usage is counted in 4K blocks",
 			kind: kindList,
 			set:  addQuota(&w.Quotas),
 		},
 		{
 			name: "webdav-home-quota",
-			help: "[USER=]SIZE: storage quota of this user's home, or of each home, under webdav-principal-base",
+			help: "[USER=]SIZE: experimental storage quota of this user's home, or of each home, under webdav-principal-base",
 			kind: kindList,
 			set:  addQuota(&w.HomeQuotas),
 		},

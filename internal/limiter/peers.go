@@ -31,7 +31,7 @@ var (
 	countsMethod = host.Method[host.None, []api.LimitCount]{Name: "limiter.counts", Timeout: 500 * time.Millisecond}
 )
 
-func (l *Limiter) registerPeerMethods(h *host.Host) {
+func (l *Limiter) registerPeerMethods(h *host.Host, totals func() []api.Limit) {
 	l.host = h
 	historyMethod.Register(h, l.localHistory)
 	definitionsMethod.Register(h, func(context.Context, string, host.None) (definitionsReply, error) {
@@ -48,8 +48,8 @@ func (l *Limiter) registerPeerMethods(h *host.Host) {
 	})
 	countsMethod.Register(h, func(context.Context, string, host.None) ([]api.LimitCount, error) {
 		counts := []api.LimitCount{}
-		for _, lim := range l.Policy().limits {
-			counts = append(counts, api.LimitCount{Name: lim.Name, Allowed: lim.allowed.Load(), Refused: lim.refused.Load()})
+		for _, lim := range totals() {
+			counts = append(counts, api.LimitCount{Name: lim.Name, Allowed: lim.Allowed, Refused: lim.Refused})
 		}
 		return counts, nil
 	})

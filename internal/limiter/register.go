@@ -7,14 +7,14 @@ import (
 
 // Register adds what the limiter offers to h.
 func (l *Limiter) Register(h *host.Host) {
-	h.AddRoutes(l.routes())
 	limits := host.Totals(h, "limit", l.List, func(s api.Limit) string { return s.Name })
+	h.AddRoutes(l.routes(limits))
 	h.AddStatus(func(s *api.Status) { s.Limits = limits() })
 	h.AddStatus(l.noticeUndefinedLimits)
 	h.AddProblems(l.undefinedPlans)
 	h.AddMetrics(l.collectMetrics)
 
-	l.registerPeerMethods(h)
+	l.registerPeerMethods(h, limits)
 
 	h.Stream("limiter", l.resume, l.export)
 }

@@ -13,7 +13,8 @@ import (
 // defaultTopKeys and maxTopKeys bound the length of an api.LimitTop.
 const defaultTopKeys, maxTopKeys = 20, 1000
 
-func (l *Limiter) routes() []host.Route {
+// routes returns the endpoints of the limiter. totals is List with the counts of earlier binaries.
+func (l *Limiter) routes(totals func() []api.Limit) []host.Route {
 	const (
 		read    = host.ScopeRead
 		use     = host.ScopeUse
@@ -23,7 +24,7 @@ func (l *Limiter) routes() []host.Route {
 
 	const waitTimeout = api.MaxLimitWait + 2*timeout
 	return []host.Route{
-		{Pattern: "GET /v1/limits", Scope: read, Handle: func(*host.Request) (any, error) { return l.List(), nil }},
+		{Pattern: "GET /v1/limits", Scope: read, Handle: func(*host.Request) (any, error) { return totals(), nil }},
 		{Pattern: "GET /v1/limits/counts", Scope: read, Handle: func(r *host.Request) (any, error) { return l.Counts(r.Context()), nil }},
 		{Pattern: "GET /v1/limits/history", Scope: read, Handle: func(r *host.Request) (any, error) { return l.History(r.Context()), nil }},
 		{
