@@ -31,21 +31,21 @@ const (
 	downloadSize = 10_000_000
 )
 
-// crowdApp is an asynchronous upstream that accepts HTTP/1 and HTTP/2.
-type crowdApp struct {
+// loadTestApp is an asynchronous upstream that accepts HTTP/1 and HTTP/2.
+type loadTestApp struct {
 	addr          string
 	image         []byte
 	imageRequests atomic.Int64
 	release       chan struct{} // closing it ends the event streams, and lets the gRPC stream be read
 }
 
-func startCrowdApp(t *testing.T) *crowdApp {
+func startLoadTestApp(t *testing.T) *loadTestApp {
 	t.Helper()
 	var pixel bytes.Buffer
 	if err := png.Encode(&pixel, image.NewGray(image.Rect(0, 0, 1, 1))); err != nil {
 		t.Fatal(err)
 	}
-	a := &crowdApp{image: make([]byte, imageSize), release: make(chan struct{})}
+	a := &loadTestApp{image: make([]byte, imageSize), release: make(chan struct{})}
 	copy(a.image, pixel.Bytes()) // decoders ignore the padding
 
 	server := httptest.NewUnstartedServer(a)
@@ -61,7 +61,7 @@ func startCrowdApp(t *testing.T) *crowdApp {
 	return a
 }
 
-func (a *crowdApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (a *loadTestApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	awaitRelease := func() {
 		select {
 		case <-a.release:
@@ -103,21 +103,21 @@ func (a *crowdApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// crowdSetup describes a gateway and its upstream.
-type crowdSetup struct {
+// loadTestSetup describes a gateway and its upstream.
+type loadTestSetup struct {
 	memory  int64  // the limit of the cgroup; the default is 2 GiB
-	wsgi    string // "gunicorn" or "uwsgi", with two workers; the default upstream is a crowdApp
+	wsgi    string // "gunicorn" or "uwsgi", with two workers; the default upstream is a loadTestApp
 	options string // additional configuration of cohort
 	tmpdir  string // cohort's TMPDIR; the default is on disk
 }
 
-// crowdGateway is cohort or nginx with an HTTPS listener, in a memory cgroup.
-type crowdGateway struct {
+// loadTestGateway is cohort or nginx with an HTTPS listener, in a memory cgroup.
+type loadTestGateway struct {
 	t      *testing.T
 	addr   string
 	pid    int
 	cgroup memoryCgroup
-	app    *crowdApp
+	app    *loadTestApp
 	dir    string // on disk; holds the static image and the WSGI application
 
 	cert, key string
@@ -126,8 +126,8 @@ type crowdGateway struct {
 	metrics string
 }
 
-// newCrowdGateway prepares what cohort and nginx have in common.
-func newCrowdGateway(t *testing.T, setup crowdSetup) *crowdGateway {
+// newLoadTestGateway prepares what cohort and nginx have in common.
+func newLoadTestGateway(t *testing.T, setup loadTestSetup) *loadTestGateway {
 	t.Helper()
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil || files.Max < 20_000 {
@@ -137,11 +137,11 @@ func newCrowdGateway(t *testing.T, setup crowdSetup) *crowdGateway {
 		testenv.RequireProgram(t, setup.wsgi)
 	}
 
-	g := &crowdGateway{t: t, addr: testenv.FreeAddr(t), app: startCrowdApp(t), dir: diskDir(t)}
+	g := &loadTestGateway{t: t, addr: testenv.FreeAddr(t), app: startLoadTestApp(t), dir: diskDir(t)}
 	g.cgroup = newMemoryCgroup(t, cmp.Or(setup.memory, 2<<30))
 
 	writeFile(t, g.dir+"/static.png", string(g.app.image))
-	if err := os.CopyFS(g.dir, os.DirFS("testdata/crowd")); err != nil {
+	if err := os.CopyFS(g.dir, os.DirFS("testdata/gatewayload")); err != nil {
 		t.Fatal(err)
 	}
 
@@ -160,7 +160,7 @@ func diskDir(t *testing.T) string {
 			continue
 		}
 
-		dir, err := os.MkdirTemp(parent, "cohort-crowd-")
+		dir, err := os.MkdirTemp(parent, "cohort-load-")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -171,9 +171,9 @@ func diskDir(t *testing.T) string {
 	return ""
 }
 
-func startCrowdNode(t *testing.T, setup crowdSetup) *crowdGateway {
+func startLoadTestNode(t *testing.T, setup loadTestSetup) *loadTestGateway {
 	t.Helper()
-	g := newCrowdGateway(t, setup)
+	g := newLoadTestGateway(t, setup)
 	g.metrics = testenv.FreeAddr(t)
 
 	upstream := fmt.Sprintf("static-map = /static.png=%s/static.png\nroute = ^/grpc/ proxy:h2c://%s\nhttp-to = %[2]s", g.dir, g.app.addr)
@@ -199,7 +199,7 @@ func startCrowdNode(t *testing.T, setup crowdSetup) *crowdGateway {
 	return g
 }
 
-const crowdNginxConfig = `daemon off;
+const loadTestNginxConfig = `daemon off;
 master_process off;
 pid nginx.pid;
 error_log stderr;
@@ -231,11 +231,11 @@ http {
 }
 `
 
-func startCrowdNginx(t *testing.T, setup crowdSetup) *crowdGateway {
+func startLoadTestNginx(t *testing.T, setup loadTestSetup) *loadTestGateway {
 	t.Helper()
 	nginx := testenv.RequireProgram(t, "nginx")
 	prlimit := testenv.RequireProgram(t, "prlimit")
-	g := newCrowdGateway(t, setup)
+	g := newLoadTestGateway(t, setup)
 
 	run := func(ready func() bool, args ...string) (pid int) {
 		args = append(g.cgroup.wrapper(), args...)
@@ -258,13 +258,13 @@ func startCrowdNginx(t *testing.T, setup crowdSetup) *crowdGateway {
 		pass = "uwsgi_pass unix:" + socket
 	}
 
-	writeFile(t, g.dir+"/nginx.conf", fmt.Sprintf(crowdNginxConfig, g.addr, g.cert, g.key, pass))
+	writeFile(t, g.dir+"/nginx.conf", fmt.Sprintf(loadTestNginxConfig, g.addr, g.cert, g.key, pass))
 	g.pid = run(func() bool { return g.probe() == nil }, prlimit, "--nofile=20000", nginx, "-p", g.dir, "-c", "nginx.conf")
 	return g
 }
 
 // measure runs a load, and logs its duration and the peak resident memory of the gateway.
-func (g *crowdGateway) measure(load func(*crowdGateway)) (peakMiB int) {
+func (g *loadTestGateway) measure(load func(*loadTestGateway)) (peakMiB int) {
 	g.t.Helper()
 	start := time.Now()
 	load(g)
@@ -276,7 +276,7 @@ func (g *crowdGateway) measure(load func(*crowdGateway)) (peakMiB int) {
 }
 
 // overloads returns how often the node has closed or refused a request for lack of a resource.
-func (g *crowdGateway) overloads(resource string) float64 {
+func (g *loadTestGateway) overloads(resource string) float64 {
 	g.t.Helper()
 	for name, value := range scrapeTotals(g.t, g.metrics) {
 		if strings.HasPrefix(name, "cohort_http_overload_total{") && strings.Contains(name, `resource="`+resource+`"`) {

@@ -50,12 +50,12 @@ func narrowSocket(_, _ string, conn syscall.RawConn) error {
 	return errors.Join(err, bufferErr, segmentErr)
 }
 
-// crowdConn is one HTTPS connection. It never reconnects or retries, because that would hide a failure.
-type crowdConn struct{ *http.ClientConn }
+// loadTestConn is one HTTPS connection. It never reconnects or retries, because that would hide a failure.
+type loadTestConn struct{ *http.ClientConn }
 
-// dialCrowdConn opens a connection and completes one request on it, as a browser does when it loads a page. The
+// dialLoadTestConn opens a connection and completes one request on it, as a browser does when it loads a page. The
 // connection is closed after timeout, so that a deadlock fails its requests.
-func dialCrowdConn(t *testing.T, dialer *net.Dialer, addr, protocol string, timeout time.Duration) (crowdConn, error) {
+func dialLoadTestConn(t *testing.T, dialer *net.Dialer, addr, protocol string, timeout time.Duration) (loadTestConn, error) {
 	transport := &http.Transport{
 		DialContext:         dialer.DialContext,
 		TLSClientConfig:     &tls.Config{InsecureSkipVerify: true},
@@ -67,7 +67,7 @@ func dialCrowdConn(t *testing.T, dialer *net.Dialer, addr, protocol string, time
 	transport.Protocols.SetHTTP2(protocol == overHTTP2)
 	conn, err := transport.NewClientConn(t.Context(), "https", addr)
 	if err != nil {
-		return crowdConn{}, err
+		return loadTestConn{}, err
 	}
 
 	timer := time.AfterFunc(timeout, func() { conn.Close() })
@@ -76,13 +76,13 @@ func dialCrowdConn(t *testing.T, dialer *net.Dialer, addr, protocol string, time
 		conn.Close()
 	})
 
-	c := crowdConn{conn}
+	c := loadTestConn{conn}
 	return c, c.get("/", "0")
 }
 
 // send sends a request with the headers of a browser, and returns the response body if the status is 200. A body makes
 // it a POST. A length of -1 is unknown.
-func (c crowdConn) send(path string, body io.Reader, length int64) (io.ReadCloser, error) {
+func (c loadTestConn) send(path string, body io.Reader, length int64) (io.ReadCloser, error) {
 	req, err := http.NewRequest(http.MethodGet, "https://example.com"+path, body)
 	if err != nil {
 		return nil, err
@@ -113,7 +113,7 @@ func (c crowdConn) send(path string, body io.Reader, length int64) (io.ReadClose
 	return resp.Body, nil
 }
 
-func (c crowdConn) get(path, want string) error {
+func (c loadTestConn) get(path, want string) error {
 	response, err := c.send(path, nil, 0)
 	if err != nil {
 		return err
@@ -122,7 +122,7 @@ func (c crowdConn) get(path, want string) error {
 }
 
 // post checks that the application receives size bytes. A gRPC call does not announce its length.
-func (c crowdConn) post(path string, body io.Reader, size int64) error {
+func (c loadTestConn) post(path string, body io.Reader, size int64) error {
 	length := size
 	if strings.HasPrefix(path, "/grpc/") {
 		length = -1
@@ -149,8 +149,8 @@ func compareBody(body io.ReadCloser, want string) error {
 }
 
 // probe sends the request of an unrelated client.
-func (g *crowdGateway) probe() error {
-	conn, err := dialCrowdConn(g.t, &net.Dialer{}, g.addr, overHTTP1, 15*time.Second)
+func (g *loadTestGateway) probe() error {
+	conn, err := dialLoadTestConn(g.t, &net.Dialer{}, g.addr, overHTTP1, 15*time.Second)
 	if err != nil {
 		return err
 	}
@@ -158,7 +158,7 @@ func (g *crowdGateway) probe() error {
 	return nil
 }
 
-func (g *crowdGateway) expectAnotherClientServed() {
+func (g *loadTestGateway) expectAnotherClientServed() {
 	g.t.Helper()
 	if err := g.probe(); err != nil {
 		g.t.Errorf("another client was not served: %v", err)
@@ -166,18 +166,18 @@ func (g *crowdGateway) expectAnotherClientServed() {
 }
 
 // connect opens n connections.
-func (g *crowdGateway) connect(n int, protocol string, dialer func(client int) *net.Dialer) []crowdConn {
+func (g *loadTestGateway) connect(n int, protocol string, dialer func(client int) *net.Dialer) []loadTestConn {
 	g.t.Helper()
-	conns := make([]crowdConn, n)
+	conns := make([]loadTestConn, n)
 	g.rampUp("connections", n, func(i int) (err error) {
-		conns[i], err = dialCrowdConn(g.t, dialer(i), g.addr, protocol, waitTimeout)
+		conns[i], err = dialLoadTestConn(g.t, dialer(i), g.addr, protocol, waitTimeout)
 		return err
 	})
 	return conns
 }
 
 // atOnce calls f concurrently with the numbers below n. It fails the test and returns false if a call fails.
-func (g *crowdGateway) atOnce(what string, n int, f func(i int) error) bool {
+func (g *loadTestGateway) atOnce(what string, n int, f func(i int) error) bool {
 	g.t.Helper()
 	errs := make([]error, n)
 	var calls sync.WaitGroup
@@ -194,7 +194,7 @@ func (g *crowdGateway) atOnce(what string, n int, f func(i int) error) bool {
 }
 
 // rampUp is like atOnce, but runs only a few calls at a time, and stops the test if one has failed.
-func (g *crowdGateway) rampUp(what string, n int, f func(i int) error) {
+func (g *loadTestGateway) rampUp(what string, n int, f func(i int) error) {
 	g.t.Helper()
 	slots := make(chan struct{}, 32)
 	ok := g.atOnce(what, n, func(i int) error {

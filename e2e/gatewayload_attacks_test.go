@@ -29,7 +29,7 @@ const (
 )
 
 // withstand runs an attack on a node with smallNodeMemory, and checks its peak memory and that it still serves.
-func (g *crowdGateway) withstand(attack func(*crowdGateway)) {
+func (g *loadTestGateway) withstand(attack func(*loadTestGateway)) {
 	g.t.Helper()
 	if peak := g.measure(attack); peak >= smallNodePeakMiB {
 		g.t.Errorf("the peak resident memory is %d MiB, want less than %d", peak, smallNodePeakMiB)
@@ -38,7 +38,7 @@ func (g *crowdGateway) withstand(attack func(*crowdGateway)) {
 }
 
 // expectEvictionReported checks that an eviction is visible in the metrics and the status, but does not degrade the health.
-func (g *crowdGateway) expectEvictionReported() {
+func (g *loadTestGateway) expectEvictionReported() {
 	g.t.Helper()
 	if g.overloads("memory") == 0 {
 		g.t.Fatal("the node counted no overload of memory")
@@ -56,7 +56,7 @@ func (g *crowdGateway) expectEvictionReported() {
 }
 
 // sendFrames opens an HTTP/2 connection from the address of an attacker, and writes frames to it.
-func (g *crowdGateway) sendFrames(attacker int, frames []byte) (net.Conn, error) {
+func (g *loadTestGateway) sendFrames(attacker int, frames []byte) (net.Conn, error) {
 	config := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{overHTTP2}}
 	conn, err := tls.DialWithDialer(clientDialer(firstAttacker+attacker), "tcp", g.addr, config)
 	if err != nil {
@@ -91,7 +91,7 @@ func sendCheapRequests(conn net.Conn, firstStream uint32) {
 // The attacker's connections always have a recent response, whereas those with event streams have none.
 func TestEvictionSparesEventStreamsBesideActiveAttacker(t *testing.T) {
 	const stalled = 90
-	g := startCrowdNode(t, crowdSetup{memory: smallNodeMemory})
+	g := startLoadTestNode(t, loadTestSetup{memory: smallNodeMemory})
 
 	attack := func() {
 		time.Sleep(8 * time.Second) // the score of the event streams grows with their age
@@ -105,16 +105,16 @@ func TestEvictionSparesEventStreamsBesideActiveAttacker(t *testing.T) {
 			return nil
 		})
 	}
-	g.withstand(func(g *crowdGateway) { g.holdEventStreams(g.connect(5, overHTTP2, clientDialer), 8, attack) })
+	g.withstand(func(g *loadTestGateway) { g.holdEventStreams(g.connect(5, overHTTP2, clientDialer), 8, attack) })
 
 	g.expectEvictionReported()
 }
 
 // Each stalled address holds less memory than the visitor, but has held it for longer.
 func TestEvictionSparesGalleryVisitorBesideStalledClients(t *testing.T) {
-	g := startCrowdNode(t, crowdSetup{memory: smallNodeMemory})
+	g := startLoadTestNode(t, loadTestSetup{memory: smallNodeMemory})
 
-	g.withstand(func(g *crowdGateway) {
+	g.withstand(func(g *loadTestGateway) {
 		g.rampUp("hostile connections", 200, func(i int) error {
 			_, err := g.sendFrames(i, stalledStreams("/static.png", 30, 0))
 			return err
@@ -153,10 +153,10 @@ func TestAbandonedUploadsUseBoundedMemory(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			options := fmt.Sprintf("limit = name=slots,key=all,%s\nroute = ^/upload limit:slots\nroute = ^/upload proxy:%s", tt.limit, startStalledUpstream(t))
-			g := startCrowdNode(t, crowdSetup{memory: smallNodeMemory, options: options})
+			g := startLoadTestNode(t, loadTestSetup{memory: smallNodeMemory, options: options})
 
 			var progress uploadProgress
-			g.withstand(func(g *crowdGateway) {
+			g.withstand(func(g *loadTestGateway) {
 				for first := 0; first < 20; first += tt.together {
 					conns := g.connect(tt.together, overHTTP2, func(i int) *net.Dialer { return clientDialer(first + i) })
 					abandonUploads(conns, &progress)
@@ -168,7 +168,7 @@ func TestAbandonedUploadsUseBoundedMemory(t *testing.T) {
 }
 
 // abandonUploads sends 99 uploads on each connection until the flow-control windows are full, and disconnects.
-func abandonUploads(conns []crowdConn, progress *uploadProgress) {
+func abandonUploads(conns []loadTestConn, progress *uploadProgress) {
 	const size = 100 << 20 // too large for the spool, so the unread part stays in memory
 	var uploads sync.WaitGroup
 	for _, conn := range conns {
@@ -204,14 +204,14 @@ func TestSpoolOnTmpfsDoesNotExhaustMemory(t *testing.T) {
 			t.Cleanup(func() { unix.Unmount(tmpdir, unix.MNT_DETACH) })
 
 			options := "attach-daemon = exec sleep 90201\nroute = ^/uwsgi uwsgi:" + startStalledUpstream(t) + ",0,0"
-			g := startCrowdNode(t, crowdSetup{memory: smallNodeMemory, tmpdir: tmpdir, options: options})
+			g := startLoadTestNode(t, loadTestSetup{memory: smallNodeMemory, tmpdir: tmpdir, options: options})
 			daemons := func() []clusterProcess {
 				return slices.DeleteFunc(g.node.cluster.processes(), func(p clusterProcess) bool { return p.command != "sleep 90201" })
 			}
 			waitUntil(t, "the daemon runs", func() bool { return len(daemons()) == 1 })
 			before := daemons()
 
-			g.withstand(func(g *crowdGateway) { fillSpool(g, tt.chunkedPath) })
+			g.withstand(func(g *loadTestGateway) { fillSpool(g, tt.chunkedPath) })
 
 			if after := daemons(); !slices.Equal(after, before) {
 				t.Errorf("the daemon is %v, want %v", after, before)
@@ -221,7 +221,7 @@ func TestSpoolOnTmpfsDoesNotExhaustMemory(t *testing.T) {
 }
 
 // fillSpool runs slow downloads, and uploads of known and unknown length that become slow near their end.
-func fillSpool(g *crowdGateway, chunkedPath string) {
+func fillSpool(g *loadTestGateway, chunkedPath string) {
 	const fastPart, slowPart = 50 << 20, 10 << 20
 	sized := g.connect(24, overHTTP1, clientDialer)
 	chunked := g.connect(24, overHTTP1, clientDialer)

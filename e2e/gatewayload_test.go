@@ -25,22 +25,22 @@ func TestOrdinaryLoadsFailNoRequest(t *testing.T) {
 
 	for _, tt := range []struct {
 		name      string
-		setup     crowdSetup
-		load      func(*crowdGateway)
+		setup     loadTestSetup
+		load      func(*loadTestGateway)
 		noControl bool
 	}{
 		{name: "gallery", load: galleryLoad(visitors(32), "/image.png")},
 		{name: "gallery in Chromium", load: chromiumGalleryLoad(visitors(32))},
 		{name: "gallery at capacity of 2 GiB", load: galleryLoad(visitors(60), "/image.png")},
-		{name: "gallery at capacity of 1 GiB", setup: crowdSetup{memory: 1 << 30}, load: galleryLoad(visitors(30), "/image.png")},
+		{name: "gallery at capacity of 1 GiB", setup: loadTestSetup{memory: 1 << 30}, load: galleryLoad(visitors(30), "/image.png")},
 		{name: "gallery of static files", load: galleryLoad(visitors(60), "/static.png")},
-		{name: "multiplexed uploads", setup: crowdSetup{wsgi: "gunicorn"}, load: loadMultiplexedUploads},
-		{name: "queued uploads", setup: crowdSetup{wsgi: "gunicorn", options: twoSlots}, load: loadQueuedUploads, noControl: true},
+		{name: "multiplexed uploads", setup: loadTestSetup{wsgi: "gunicorn"}, load: loadMultiplexedUploads},
+		{name: "queued uploads", setup: loadTestSetup{wsgi: "gunicorn", options: twoSlots}, load: loadQueuedUploads, noControl: true},
 		{name: "gRPC call beside a blocked stream", load: loadCallBesideBlockedStream, noControl: true},
-		{name: "slow uploads", setup: crowdSetup{wsgi: "gunicorn"}, load: loadSlowUploads},
-		{name: "paused upload", setup: crowdSetup{wsgi: "uwsgi"}, load: loadPausedUpload},
+		{name: "slow uploads", setup: loadTestSetup{wsgi: "gunicorn"}, load: loadSlowUploads},
+		{name: "paused upload", setup: loadTestSetup{wsgi: "uwsgi"}, load: loadPausedUpload},
 		// Even root cannot create a file in /proc. nginx cannot accept an upload without its temporary directory.
-		{name: "paused upload with unwritable TMPDIR", setup: crowdSetup{wsgi: "uwsgi", tmpdir: "/proc"}, load: loadPausedUpload, noControl: true},
+		{name: "paused upload with unwritable TMPDIR", setup: loadTestSetup{wsgi: "uwsgi", tmpdir: "/proc"}, load: loadPausedUpload, noControl: true},
 		{name: "album uploads", load: loadAlbumUploads},
 		{name: "WebSockets", load: loadWebSockets},
 		{name: "direct event streams", load: loadDirectEventStreams},
@@ -50,7 +50,7 @@ func TestOrdinaryLoadsFailNoRequest(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Run("cohort", func(t *testing.T) {
-				g := startCrowdNode(t, tt.setup)
+				g := startLoadTestNode(t, tt.setup)
 				g.measure(tt.load)
 
 				for _, resource := range []string{"memory", "descriptors", "spool"} {
@@ -61,7 +61,7 @@ func TestOrdinaryLoadsFailNoRequest(t *testing.T) {
 			})
 
 			if !tt.noControl {
-				t.Run("nginx", func(t *testing.T) { startCrowdNginx(t, tt.setup).measure(tt.load) })
+				t.Run("nginx", func(t *testing.T) { startLoadTestNginx(t, tt.setup).measure(tt.load) })
 			}
 		})
 	}
@@ -69,7 +69,7 @@ func TestOrdinaryLoadsFailNoRequest(t *testing.T) {
 
 // loadMultiplexedUploads sends more uploads on one connection than there are workers. They cannot finish before another
 // client has been served.
-func loadMultiplexedUploads(g *crowdGateway) {
+func loadMultiplexedUploads(g *loadTestGateway) {
 	const size = 10_000_000
 	conn := g.connect(1, overHTTP2, clientDialer)[0]
 	probe := sync.OnceFunc(g.expectAnotherClientServed)
@@ -80,7 +80,7 @@ func loadMultiplexedUploads(g *crowdGateway) {
 
 // loadQueuedUploads sends more uploads on one connection than there are slots. The pause lets the waiting uploads fill
 // their windows before the admitted ones finish.
-func loadQueuedUploads(g *crowdGateway) {
+func loadQueuedUploads(g *loadTestGateway) {
 	const size = 1_000_000
 	conn := g.connect(1, overHTTP2, clientDialer)[0]
 	pause := func() { time.Sleep(200 * time.Millisecond) }
@@ -90,7 +90,7 @@ func loadQueuedUploads(g *crowdGateway) {
 
 // loadCallBesideBlockedStream makes a unary call on a connection with a client stream that the upstream reads only
 // afterwards. The gateway does not parse gRPC messages, so the bodies are zeros.
-func loadCallBesideBlockedStream(g *crowdGateway) {
+func loadCallBesideBlockedStream(g *loadTestGateway) {
 	const streamSize, callSize = 20_000_000, 10_000
 	conn := g.connect(1, overHTTP2, clientDialer)[0]
 
@@ -116,7 +116,7 @@ func loadCallBesideBlockedStream(g *crowdGateway) {
 
 // loadSlowUploads sends one slow upload per worker. Except in the long tier, they speed up when another client has been
 // served.
-func loadSlowUploads(g *crowdGateway) {
+func loadSlowUploads(g *loadTestGateway) {
 	const size = 4_000_000
 	conns := g.connect(2, overHTTP1, clientDialer)
 
@@ -135,7 +135,7 @@ func loadSlowUploads(g *crowdGateway) {
 }
 
 // loadPausedUpload pauses for longer than uWSGI's default socket timeout of 4 s.
-func loadPausedUpload(g *crowdGateway) {
+func loadPausedUpload(g *loadTestGateway) {
 	const size = 200_000
 	conn := g.connect(1, overHTTP1, clientDialer)[0]
 	pause := func() { time.Sleep(5 * time.Second) }
@@ -145,14 +145,14 @@ func loadPausedUpload(g *crowdGateway) {
 	}
 }
 
-func loadAlbumUploads(g *crowdGateway) {
+func loadAlbumUploads(g *loadTestGateway) {
 	const clients, size = 10, 600_000
 	conns := g.connect(clients, overHTTP2, clientDialer)
 
 	g.atOnce("uploads", clients*80, func(i int) error { return conns[i%clients].post("/upload", zeroBytes(size), size) })
 }
 
-func loadWebSockets(g *crowdGateway) {
+func loadWebSockets(g *loadTestGateway) {
 	sockets := make([]*websocket.Conn, 4000)
 	g.rampUp("handshakes", len(sockets), func(i int) error {
 		config, err := websocket.NewConfig("wss://"+g.addr+"/socket", "https://example.com")
@@ -181,7 +181,7 @@ func loadWebSockets(g *crowdGateway) {
 }
 
 // holdEventStreams opens perConn streams on each connection, calls during, and checks that every stream has survived.
-func (g *crowdGateway) holdEventStreams(conns []crowdConn, perConn int, during func()) {
+func (g *loadTestGateway) holdEventStreams(conns []loadTestConn, perConn int, during func()) {
 	streams := make([]io.ReadCloser, len(conns)*perConn)
 	g.rampUp("requests for event streams", len(streams), func(i int) (err error) {
 		streams[i], err = conns[i/perConn].send("/events", nil, 0)
@@ -194,22 +194,22 @@ func (g *crowdGateway) holdEventStreams(conns []crowdConn, perConn int, during f
 	g.atOnce("event streams", len(streams), func(i int) error { return compareBody(streams[i], "data: first\n\ndata: last\n\n") })
 }
 
-func loadDirectEventStreams(g *crowdGateway) {
+func loadDirectEventStreams(g *loadTestGateway) {
 	g.holdEventStreams(g.connect(4000, overHTTP2, clientDialer), 1, g.expectAnotherClientServed)
 }
 
 // loadMultiplexedEventStreams acts as an HTTP/2 proxy in front of the gateway: it has one address, and fills each connection.
-func loadMultiplexedEventStreams(g *crowdGateway) {
+func loadMultiplexedEventStreams(g *loadTestGateway) {
 	proxy := func(int) *net.Dialer { return clientDialer(0) }
 	g.holdEventStreams(g.connect(40, overHTTP2, proxy), 100, g.expectAnotherClientServed)
 }
 
-func loadIdleConnectionsAndBurst(g *crowdGateway) {
+func loadIdleConnectionsAndBurst(g *loadTestGateway) {
 	idle := g.connect(2000, overHTTP2, clientDialer)
 	idle = append(idle, g.connect(2000, overHTTP1, clientDialer)...)
 
 	g.atOnce("new connections", 1000, func(i int) error {
-		_, err := dialCrowdConn(g.t, clientDialer(len(idle)+i), g.addr, overHTTP2, waitTimeout)
+		_, err := dialLoadTestConn(g.t, clientDialer(len(idle)+i), g.addr, overHTTP2, waitTimeout)
 		return err
 	})
 
@@ -218,7 +218,7 @@ func loadIdleConnectionsAndBurst(g *crowdGateway) {
 
 // loadSlowDownloads requests more than the spool can hold. The downloads stay slow for long enough that the gateway can
 // fill the spool and consider a client stalled.
-func loadSlowDownloads(g *crowdGateway) {
+func loadSlowDownloads(g *loadTestGateway) {
 	conns := g.connect(200, overHTTP1, narrowDialer)
 
 	fast := make(chan struct{})
@@ -233,7 +233,7 @@ func loadSlowDownloads(g *crowdGateway) {
 	downloads.Wait()
 }
 
-func (c crowdConn) downloadSlowly(fast <-chan struct{}) error {
+func (c loadTestConn) downloadSlowly(fast <-chan struct{}) error {
 	body, err := c.send("/download", nil, 0)
 	if err != nil {
 		return err

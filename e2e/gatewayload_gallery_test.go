@@ -27,7 +27,7 @@ type sharedLink struct {
 	busyUntil time.Time
 }
 
-func startSharedLink(g *crowdGateway) *sharedLink {
+func startSharedLink(g *loadTestGateway) *sharedLink {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		g.t.Fatal(err)
@@ -107,12 +107,12 @@ func (l *sharedLink) saturate(visitors int, requested func() bool, load func()) 
 }
 
 // galleryLoad returns a load in which each visitor requests all images at once, on one HTTP/2 connection.
-func galleryLoad(visitors int, path string) func(*crowdGateway) {
-	return func(g *crowdGateway) {
+func galleryLoad(visitors int, path string) func(*loadTestGateway) {
+	return func(g *loadTestGateway) {
 		link := startSharedLink(g)
-		conns := make([]crowdConn, visitors)
+		conns := make([]loadTestConn, visitors)
 		g.rampUp("connections", visitors, func(i int) (err error) {
-			conns[i], err = dialCrowdConn(g.t, &net.Dialer{}, link.addr, overHTTP2, waitTimeout)
+			conns[i], err = dialLoadTestConn(g.t, &net.Dialer{}, link.addr, overHTTP2, waitTimeout)
 			return err
 		})
 
@@ -138,8 +138,8 @@ const loadImagesScript = `async n => {
 }`
 
 // chromiumGalleryLoad is like galleryLoad, but each visitor is an isolated context of Chromium.
-func chromiumGalleryLoad(visitors int) func(*crowdGateway) {
-	return func(g *crowdGateway) {
+func chromiumGalleryLoad(visitors int) func(*loadTestGateway) {
+	return func(g *loadTestGateway) {
 		link := startSharedLink(g)
 		chromium := startBrowser(g.t).page.Browser().MustIgnoreCertErrors(true)
 		pages := make([]*rod.Page, visitors)
