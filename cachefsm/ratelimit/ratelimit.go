@@ -40,6 +40,7 @@
 // period, the admissions under plans with at most N number at most N. The allowance is that of the limit's own rates,
 // so R and held do not depend on the plan, and all plans count in the same used. Take the admission with the highest
 // position among those under plans with at most N. As above, its test covered all the others, and it was made against at most N.
+// N includes the key's assignment, override and grants. A reload that adds a stricter plan lowers N; see holder.reserved.
 //
 // The argument does not need a fence to exist. A report does not know the plans, so it creates none. The debit of a
 // key near its limit creates one, and waits for the acknowledgements.
