@@ -45,7 +45,6 @@ type Limit struct {
 
 	Fallback bool     `json:"fallback"`          // this node is applying the unavailable policy now
 	Differs  []string `json:"differs,omitempty"` // names of the nodes that define the limit differently
-	Error    string   `json:"error,omitempty"`   // why this node's replica cannot be used
 }
 
 // LimitPlan is one plan of a [Limit].

@@ -2483,7 +2483,6 @@ components:
           type: array
           items: {type: string}
           description: names of the nodes that define the limit differently
-        error: {type: string, description: why this node's replica cannot be used}
     LimitPlan:
       type: object
       description: One plan of a Limit.

@@ -57,6 +57,10 @@ func (bt *batcher) do(ctx context.Context, o []byte) (op.Result, error) {
 		return op.Result{Code: op.TooBig}, nil
 	}
 
+	if err := bt.g.refuseIfHalted(); err != nil {
+		return op.Result{}, err
+	}
+
 	b, i, err := bt.q.join(ctx, o)
 	if err != nil {
 		return op.Result{}, bt.g.wrapWaitError(err, false)
@@ -91,10 +95,10 @@ func (g *Group) wrapWaitError(err error, sent bool) error {
 	return fmt.Errorf("cachefsm: op not completed: %w", err)
 }
 
-// run executes or forwards batches, depending on which node is the leader, until ctx is canceled.
+// run executes or forwards batches, depending on which node is the leader, until ctx is canceled or the replica halts.
 func (bt *batcher) run(ctx context.Context) {
 	defer bt.stop()
-	for ctx.Err() == nil {
+	for ctx.Err() == nil && bt.g.Halted() == nil {
 		bt.gather()
 		v := bt.g.view.Load()
 		if bt.inFlight == nil {

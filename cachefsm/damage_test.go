@@ -14,6 +14,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/damage"
 	"github.com/cohortd/cohort/cachefsm/internal/store"
+	"github.com/cohortd/cohort/cachefsm/op"
 )
 
 func mustSucceed(t *testing.T, errs ...error) {
@@ -40,8 +41,9 @@ func TestStartAndReloadReportDamagedFile(t *testing.T) {
 		_, trans := raft.NewInmemTransport("n1")
 		sink, err := d.Snapshots.Create(raft.SnapshotVersionMax, 1, 1, singleVoterConfig("n1", "n1"), 1, trans)
 		mustSucceed(t, err)
-		_, err = sink.Write([]byte("intact"))
-		entries := []*raft.Log{{Index: 2, Term: 1, Data: []byte("intact")}, {Index: 3, Term: 1}}
+		data := append([]byte{op.FormatLevel}, "intact"...)
+		_, err = sink.Write(data)
+		entries := []*raft.Log{{Index: 2, Term: 1, Data: data}, {Index: 3, Term: 1}}
 		mustSucceed(t, err, sink.Close(), d.StoreLogs(entries), d.Close())
 		paths, _ := filepath.Glob(filepath.Join(o.Dir, pattern))
 		b, err := os.ReadFile(paths[0])

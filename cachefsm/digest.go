@@ -30,6 +30,7 @@ type Digester interface {
 // Digest is the SHA-256 hash of a replica's state after it applied the log entry Index.
 type Digest struct {
 	Index uint64
+	Level uint8 // format level of that entry
 	Sum   [sha256.Size]byte
 }
 
@@ -55,6 +56,7 @@ func (g *Group) RequestDigest(ctx context.Context) (index uint64, err error) {
 // digestCapture is a point-in-time view of the state that has not been hashed yet.
 type digestCapture struct {
 	index    uint64
+	level    uint8
 	restores uint64
 	write    func(context.Context, io.Writer) error
 }
@@ -62,7 +64,7 @@ type digestCapture struct {
 func (c digestCapture) hash(ctx context.Context) (Digest, error) {
 	h := sha256.New()
 	err := c.write(ctx, contextWriter{ctx.Err, h})
-	return Digest{c.index, [sha256.Size]byte(h.Sum(nil))}, err
+	return Digest{c.index, c.level, [sha256.Size]byte(h.Sum(nil))}, err
 }
 
 // digestLog holds the digests of an fsm.
@@ -135,7 +137,7 @@ func (f *fsm) captureDigest() digestCapture {
 	head := op.AppendUvarint(op.AppendBytes(nil, f.cluster), uint64(f.at))
 	sessions := f.sessions.digest(f.at)
 	state := stateDigest(f.state)
-	return digestCapture{f.digests.index.Load(), f.digests.restores, func(ctx context.Context, w io.Writer) error {
+	return digestCapture{f.digests.index.Load(), f.level, f.digests.restores, func(ctx context.Context, w io.Writer) error {
 		if _, err := w.Write(head); err != nil {
 			return err
 		}

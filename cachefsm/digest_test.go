@@ -3,7 +3,6 @@ package cachefsm
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -191,12 +190,6 @@ func TestDigestCoversEveryPartOfTheState(t *testing.T) {
 		if damage(m); hashOf(t, m.captureDigest()) == want {
 			t.Errorf("%s: a change does not affect the digest", name)
 		}
-	}
-
-	m := newReplica()
-	apply([]byte{ratelimit.FirstKind, 0xff, 0})(m) // an op of a later version
-	if _, err := m.captureDigest().hash(t.Context()); !errors.Is(err, ratelimit.ErrDiverged) {
-		t.Errorf("digest of a replica that discarded its rate limits: error %v, want ErrDiverged", err)
 	}
 }
 

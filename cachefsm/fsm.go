@@ -1,6 +1,7 @@
 package cachefsm
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"math"
@@ -38,11 +39,13 @@ type fsm struct {
 	state      StateMachine
 	sessions   sessionTable
 	at         time.Duration
+	level      uint8  // format level of the last applied entry
 	cluster    string // cluster ID, once committed
 	restoreErr error  // why the snapshot could not be restored in the background; the state is unusable then
 	// replayed is the last entry that Group.replayLocked has applied ahead of raft. It is 0 once raft has caught up.
 	replayed uint64
 
+	halt    haltState
 	timed   atomic.Bool
 	digests digestLog
 
@@ -51,7 +54,12 @@ type fsm struct {
 }
 
 func newFSM(t StateMachine) *fsm {
-	return &fsm{state: t, sessions: sessionTable{all: map[string]*clientSession{}}, digests: digestLog{captures: make(chan digestCapture, 1)}}
+	return &fsm{
+		state:    t,
+		sessions: sessionTable{all: map[string]*clientSession{}},
+		halt:     haltState{done: make(chan struct{})},
+		digests:  digestLog{captures: make(chan digestCapture, 1)},
+	}
 }
 
 // applyResult holds the results of all chunks of one log entry, concatenated.
@@ -77,21 +85,34 @@ func (f *fsm) Apply(l *raft.Log) any {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
-	case f.restoreErr != nil:
+	case f.unusableLocked() != nil:
 		return nil
 	case l.Index > f.replayed:
-		return f.applyLocked(l)
+		out, err := f.applyLocked(l)
+		if err != nil {
+			return nil
+		}
+		return out
 	case l.Index == f.replayed:
 		f.replayed = 0
 	}
 	return &applyResult{} // the entry is from before the reload, so no caller waits for its results
 }
 
-// applyLocked applies one entry. It requires f.mu.
-func (f *fsm) applyLocked(l *raft.Log) *applyResult {
+// unusableLocked returns why the state is not that of the log that raft has passed to Apply, or nil. It requires f.mu.
+func (f *fsm) unusableLocked() error { return cmp.Or(f.halt.err(), f.restoreErr) }
+
+// applyLocked applies one entry. If the entry has a higher format level, it halts the replica and returns the cause. It
+// requires f.mu.
+func (f *fsm) applyLocked(l *raft.Log) (*applyResult, error) {
+	if err := op.CheckEntryLevel(l.Data); err != nil {
+		return nil, f.halt.set(fmt.Errorf("apply log entry %d: %w", l.Index, err))
+	}
+
 	out := &applyResult{}
 	if e, ok := op.ParseEntry(l.Data); ok {
 		before := f.at
+		f.level = e.Level
 		f.at = max(f.at, e.Timestamp)
 		f.state.Advance(f.at)
 		for b, ok := e.Next(); ok; b, ok = e.Next() {
@@ -101,7 +122,7 @@ func (f *fsm) applyLocked(l *raft.Log) *applyResult {
 		f.timed.Store(f.state.Timed())
 		f.noteApplied(l.Index, before)
 	}
-	return out
+	return out, nil
 }
 
 func (f *fsm) applyChunk(out *applyResult, index uint64, b []byte) {
@@ -233,6 +254,10 @@ type fsmSnapshot struct {
 
 // Snapshot implements raft.FSM. raft calls it between two entries.
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
+	if err := f.halt.err(); err != nil { // raft would label the state with the index of an entry that was not applied
+		return nil, err
+	}
+
 	f.mu.RLock()
 	ahead := f.replayed != 0
 	f.mu.RUnlock()
@@ -245,7 +270,7 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 func (f *fsm) capture() *fsmSnapshot {
 	f.mu.Lock() // StateMachine.Read must not run concurrently with StateMachine.Snapshot
 	defer f.mu.Unlock()
-	if err := f.restoreErr; err != nil {
+	if err := f.unusableLocked(); err != nil {
 		return &fsmSnapshot{sessions: func(b []byte) []byte { return b }, state: func(io.Writer) error { return err }}
 	}
 	head := op.AppendBytes([]byte{op.FormatLevel}, f.cluster)
@@ -291,10 +316,15 @@ func (f *fsm) restore(r io.Reader) error {
 }
 
 // decode reads a snapshot and returns a function that replaces the state with it. That function requires f.mu.
+// A snapshot of a higher format level halts the replica.
 func (f *fsm) decode(r io.Reader) (adopt func(), err error) {
 	s := op.NewStream(r)
-	if v := s.Byte(); s.Err() == nil && v != op.FormatLevel {
-		return nil, fmt.Errorf("read snapshot: unsupported version %d", v)
+	level := s.Byte()
+	if err := op.CheckLevel(level); err != nil {
+		return nil, f.halt.set(fmt.Errorf("read snapshot: %w", err))
+	}
+	if level == 0 {
+		s.Fail(op.ErrCorrupt)
 	}
 
 	id := s.String(maxClientIDLen)

@@ -113,7 +113,7 @@ func TestFSMIgnoresMalformedEntries(t *testing.T) {
 	m := newCacheFSM()
 	for name, b := range map[string][]byte{
 		"empty":              nil,
-		"another version":    {7, 1, 2},
+		"level 0":            {0, 1, 2},
 		"truncated":          entryOf(5, chunkOf("a", 1, inc("k")))[:12],
 		"malformed chunk":    entryOf(5, []byte("nonsense")),
 		"client ID too long": entryOf(5, chunkOf(string(make([]byte, maxClientIDLen+1)), 1, inc("k"))),

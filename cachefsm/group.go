@@ -242,7 +242,7 @@ func Open(o Options) (*Group, error) {
 	return g, nil
 }
 
-// Run serves the group until ctx is canceled or the storage fails, in which case it returns the storage error. It calls
+// Run serves the group until ctx is canceled, or returns an error when the storage fails or the replica halts. It calls
 // ready once its goroutines have started. On cancellation a leader first transfers leadership.
 func (g *Group) Run(ctx context.Context, ready func()) error {
 	inner, cancel := context.WithCancel(context.WithoutCancel(ctx))
@@ -292,6 +292,9 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	case <-g.disk.Failed():
 		err = g.disk.Err()
 		g.stepDownAfterDiskFailure()
+	case <-g.fsm.halt.done:
+		err = g.Halted()
+		g.log.Error("format level is not supported; exiting", "err", err) // the node's daemons may take long to stop
 	case <-g.gate.shut:
 	}
 
@@ -387,7 +390,7 @@ func (g *Group) transferBeforeShutdown() {
 // most once however often it is retried.
 //
 // Do retries until ctx is done. The error then wraps ErrOutcomeUnknown if the op may still be applied, and ErrNoLeader
-// if no leader is known. It wraps ErrClosed if the group has shut down.
+// if no leader is known. It wraps ErrClosed if the group has shut down or halted.
 func (g *Group) Do(ctx context.Context, o []byte) (op.Result, error) {
 	r, err := g.writes.do(ctx, o)
 	if err == nil && r.Code == op.Stale {
@@ -437,6 +440,10 @@ func (g *Group) ClusterID() string { return g.fsm.clusterID() }
 // sendSingleOp sends a chunk of one op to the leader, or to the relay via, and returns its result. It does not batch or
 // retry.
 func (g *Group) sendSingleOp(ctx context.Context, via string, payload []byte) (op.Result, error) {
+	if err := g.refuseIfHalted(); err != nil {
+		return op.Result{}, err
+	}
+
 	to := g.Leader()
 	if via != "" && via != g.o.ID {
 		to = via
@@ -475,7 +482,11 @@ func (g *Group) sendSingleOp(ctx context.Context, via string, payload []byte) (o
 // requires a quorum and retries until ctx is done. Any other read uses this node's state machine, which may be stale.
 func (g *Group) Read(ctx context.Context, o []byte, linearizable bool) (op.Result, error) {
 	if !linearizable || g.isStandaloneLeader() {
-		return g.fsm.read(o), nil
+		r := g.fsm.read(o) // waits for a restore in the background, which may halt the replica
+		if err := g.refuseIfHalted(); err != nil {
+			return op.Result{}, err
+		}
+		return r, nil
 	}
 	return g.reads.do(ctx, o)
 }

@@ -122,6 +122,10 @@ func (g *Group) establishLeadership(ctx context.Context, v leaderView) {
 		return
 	}
 
+	if g.Halted() != nil { // the barrier succeeds even if earlier entries were not applied
+		return
+	}
+
 	v.leading = true
 	v.since = g.o.Clock.Now()
 	if v.stamp == 0 {

@@ -101,14 +101,7 @@ func (g *Group) startRaft() (err error) {
 	g.raft.RegisterObserver(raft.NewObserver(nil, false, g.observe))
 	if config.NoSnapshotRestoreOnStart {
 		g.restoring.Go(func() {
-			next := uint64(1)
-			if latest != nil {
-				g.fsm.restoreErr = g.disk.Fail("restore snapshot "+latest.ID, g.restoreLocked(latest.ID))
-				next = latest.Index + 1
-			}
-			if g.fsm.restoreErr == nil {
-				g.fsm.restoreErr = g.disk.Fail("replay log", g.replayLocked(next, lastApplied))
-			}
+			g.fsm.restoreErr = g.loadLocked(latest, lastApplied)
 			g.loading.Store(false)
 			g.fsm.mu.Unlock()
 			g.fsm.notify()
@@ -131,6 +124,26 @@ func newRaft(
 		}
 	}()
 	return raft.NewRaft(c, m, logs, stable, s, t)
+}
+
+// loadLocked restores the snapshot latest, which may be nil, and replays the log up to lastApplied. An error makes Run
+// return. It requires the state machine's lock.
+func (g *Group) loadLocked(latest *raft.SnapshotMeta, lastApplied uint64) error {
+	fail := func(action string, err error) error {
+		if g.Halted() != nil { // the disk is not at fault
+			return err
+		}
+		return g.disk.Fail(action, err)
+	}
+
+	next := uint64(1)
+	if latest != nil {
+		if err := g.restoreLocked(latest.ID); err != nil {
+			return fail("restore snapshot "+latest.ID, err)
+		}
+		next = latest.Index + 1
+	}
+	return fail("replay log", g.replayLocked(next, lastApplied))
 }
 
 // restoreLocked loads a snapshot into the state machine. It requires the state machine's lock.
@@ -156,7 +169,9 @@ func (g *Group) replayLocked(first, last uint64) error {
 			return err
 		}
 		if l.Type == raft.LogCommand {
-			g.fsm.applyLocked(&l)
+			if _, err := g.fsm.applyLocked(&l); err != nil {
+				return err
+			}
 			g.fsm.replayed = index
 		}
 	}

@@ -25,9 +25,9 @@ type section struct {
 //
 // The data comes in pieces, so that a large state is neither encoded twice nor buffered to learn its length.
 //
-// A missing section and an empty one are equivalent. A state machine that is added after the first release must
-// therefore write no bytes until its first op, and restore an empty input. Both versions of a rolling upgrade can then
-// read each other's snapshots. An unknown section that has data is an error, because the replica would lose state.
+// A missing section and an empty one are equivalent. A state machine that is added after the first release needs a new
+// format level. It must write no bytes at earlier levels, and restore an empty input. An unknown section that has data is an
+// error, because the replica would lose state.
 type sections []section
 
 const maxSectionName = 64 // bytes

@@ -311,8 +311,13 @@ func TestUpgradeUnderLoadLosesNothing(t *testing.T) {
 // buildNextProtocol builds a cohort binary with the version "next" that announces cluster protocol 2.
 func buildNextProtocol(t *testing.T) string {
 	t.Helper()
-	const current, next = "const Protocol = 1\n", "const Protocol = 2\n"
-	path, err := filepath.Abs("../internal/cluster/protocol.go")
+	return buildNext(t, "../internal/cluster/protocol.go", "const Protocol = 1\n", "const Protocol = 2\n")
+}
+
+// buildNext builds a cohort binary with the version "next", in which next replaces the text current of one source file.
+func buildNext(t *testing.T, file, current, next string) string {
+	t.Helper()
+	path, err := filepath.Abs(file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -321,7 +326,7 @@ func buildNextProtocol(t *testing.T) string {
 		t.Fatalf("%s does not contain %q: %v", path, current, err)
 	}
 	dir := t.TempDir()
-	changed, overlay := filepath.Join(dir, "protocol.go"), filepath.Join(dir, "overlay.json")
+	changed, overlay := filepath.Join(dir, "changed.go"), filepath.Join(dir, "overlay.json")
 	writeFile(t, changed, strings.Replace(string(source), current, next, 1))
 	writeFile(t, overlay, fmt.Sprintf(`{"Replace": {%q: %q}}`, path, changed))
 	return goBuild(t, "../cmd/cohort", "-overlay", overlay, "-ldflags", "-s -w -X main.version=next")

@@ -21,9 +21,9 @@ type component struct {
 var errUnexpectedExit = errors.New("exited unexpectedly")
 
 // runComponents starts the components in order, each after the previous one is ready, and calls up once all are ready.
-// When ctx is done or a component fails, it stops them in reverse order. It returns after all have stopped, with the
-// first failure, if any.
-func runComponents(ctx context.Context, log *slog.Logger, components []component, up func()) error {
+// When ctx is done or a component fails, it calls stopping and stops them in reverse order. It returns after all have
+// stopped, with the first failure, if any.
+func runComponents(ctx context.Context, log *slog.Logger, components []component, up, stopping func()) error {
 	exits := make(chan componentExit, len(components))
 	var running []runningComponent
 	var failed error
@@ -51,6 +51,7 @@ func runComponents(ctx context.Context, log *slog.Logger, components []component
 		}
 	}
 
+	stopping()
 	for i := len(running) - 1; i >= 0; i-- {
 		running[i].stop()
 		<-running[i].done

@@ -35,7 +35,7 @@ func TestComponentsStartInOrderAndStopInReverse(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		up := func() { seen = append(seen, "up"); cancel() }
-		if err := runComponents(ctx, slog.New(slog.DiscardHandler), []component{slow("a"), slow("b")}, up); err != nil {
+		if err := runComponents(ctx, slog.New(slog.DiscardHandler), []component{slow("a"), slow("b")}, up, func() {}); err != nil {
 			t.Fatalf("runComponents = %v, want no error", err)
 		}
 		if want := []string{"+a", "+b", "up", "-b", "-a"}; !slices.Equal(seen, want) {
@@ -64,15 +64,20 @@ func TestComponentFailureStopsAllComponents(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 				defer cancel()
 				firstGone := false
+				announced := false
+				stopping := func() { announced = !firstGone }
 				first := component{"first", func(ctx context.Context, ready func()) error {
 					ready()
 					<-ctx.Done()
 					firstGone = true
 					return nil
 				}}
-				err := runComponents(ctx, slog.New(slog.DiscardHandler), []component{first, {"second", tt.run}}, func() {})
+				err := runComponents(ctx, slog.New(slog.DiscardHandler), []component{first, {"second", tt.run}}, func() {}, stopping)
 				if !errors.Is(err, tt.want) {
 					t.Errorf("runComponents = %v, want %v", err, tt.want)
+				}
+				if !announced {
+					t.Error("stopping was not called before the first component stopped")
 				}
 				if !firstGone {
 					t.Error("the first component was left running")

@@ -40,7 +40,7 @@ type digestReplica struct{ *cachefsm.Group }
 
 func (r digestReplica) Digests() (all []statedigest.Digest) {
 	for _, d := range r.Group.Digests() {
-		all = append(all, statedigest.Digest{Index: d.Index, Sum: hex.EncodeToString(d.Sum[:])})
+		all = append(all, statedigest.Digest{Index: d.Index, Level: d.Level, Sum: hex.EncodeToString(d.Sum[:])})
 	}
 	return all
 }

@@ -54,3 +54,20 @@ func TestNodeThatDiffersFromTheMajorityStops(t *testing.T) {
 		})
 	}
 }
+
+func TestDifferenceBetweenVersionsIsReportedAndStopsNoNode(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk, func(b *simMachine) { b.version = "version of " + b.name })
+		bad := all[2]
+		w.mustInc(all[0], "n")
+
+		bad.damageState("cache")
+		w.eventually(3*cachefsm.DigestInterval, "all nodes report the difference", func() bool {
+			return !slices.ContainsFunc(all, func(b *simMachine) bool { return !b.reportsDifference(bad, "cache") })
+		})
+
+		time.Sleep(20 * time.Second)
+		w.wantNoError(cachefsm.CheckRebuildMarker(bad.cfg.Data))
+		w.mustInc(bad, "n")
+	})
+}

@@ -15,6 +15,7 @@ func (n *Node) connectLimiter(inRollout func() bool) {
 		Clock:     n.deps.Clock,
 		Dir:       n.persistentDir(),
 		InRollout: inRollout,
+		Halted:    n.cache.Halted,
 	})
 }
 

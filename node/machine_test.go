@@ -24,6 +24,7 @@ type simMachine struct {
 	w        *simCluster
 	name     string
 	ip       string
+	version  string
 	cfg      *config.Config
 	id       string // node ID; comes from the disk if there is one
 	counter  uint32
@@ -110,6 +111,7 @@ func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 	deps := Deps{
 		Log: b.w.log, Network: b.host, Clock: b.pausable, Keys: cmp.Or(b.keys, testKeys()), WorkloadStarter: b.starter, Memory: cfg.Data == "", Handoff: from,
 	}
+	deps.Version = b.version
 	deps.BeforeDiskWrite = b.disk.wait
 	deps.SnapshotEvery = b.w.snapshotEvery
 	if b.w.job != nil {

@@ -353,7 +353,8 @@ func (n *Node) runOpened(ctx context.Context, up func()) error {
 	n.opened.Store(true)
 	ctx, n.shutdown = context.WithCancel(ctx)
 	defer n.shutdown()
-	defer context.AfterFunc(ctx, func() { n.stopping.Store(true) })()
+	stopping := func() { n.stopping.Store(true) }
+	defer context.AfterFunc(ctx, stopping)()
 	if n.deps.WorkloadStarter == nil { // only real guardians make this process a subreaper
 		defer daemons.ReapOrphans(ctx)()
 	}
@@ -367,7 +368,7 @@ func (n *Node) runOpened(ctx context.Context, up func()) error {
 				n.shutdown()
 			}
 		}
-	})
+	}, stopping)
 
 	err = n.markIfStale(err)
 	if end := n.exit.Load(); err == nil && end != nil {

@@ -201,7 +201,7 @@ func TestCorruptBackupIsRejected(t *testing.T) {
 		all := w.startReady(1, withDisk)
 		w.mustInc(all[0], "n")
 		good := w.backupOf(all[0])
-		about, err := backup.Read(bytes.NewReader(good), nil)
+		about, err := backup.Verify(bytes.NewReader(good))
 		if err != nil {
 			w.t.Fatal(err)
 		}
@@ -210,12 +210,12 @@ func TestCorruptBackupIsRejected(t *testing.T) {
 		for at := control; at < control+int(about.Control.Bytes); at++ {
 			bad := bytes.Clone(good)
 			bad[at] ^= 0x20
-			if _, err := backup.Read(bytes.NewReader(bad), nil); err == nil {
+			if _, err := backup.Verify(bytes.NewReader(bad)); err == nil {
 				w.t.Errorf("corruption of byte %d was not detected", at)
 			}
 		}
 		for at := 0; at < len(good)-4*block; at += 97 {
-			if _, err := backup.Read(bytes.NewReader(good[:at]), nil); err == nil {
+			if _, err := backup.Verify(bytes.NewReader(good[:at])); err == nil {
 				w.t.Errorf("backup truncated to %d of %d bytes was accepted", at, len(good))
 			}
 		}

@@ -3,6 +3,7 @@ package node
 import (
 	"archive/zip"
 	"bytes"
+	"context"
 	"flag"
 	"io/fs"
 	"os"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/certstore"
+	"github.com/cohortd/cohort/internal/jobs/cron"
 	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/legion/lock"
 	"github.com/cohortd/cohort/node/backup"
@@ -42,6 +44,13 @@ func addFixtureMachine(w *simCluster) *simMachine {
 		w.wantNoError(os.WriteFile(filepath.Join(b.cfg.WebDAV.Mounts[0].Dir, name), nil, 0o600))
 	}
 
+	schedule, command, err := cron.ParseLine("0 0 1 7 -1 report") // not due during the tests
+	w.wantNoError(err)
+	for _, name := range []string{inSnapshot, inLog} {
+		b.cfg.Crons = append(b.cfg.Crons, cron.Job{Name: name, Named: true, Command: command, Legion: "blue", Schedule: schedule, Zone: time.UTC})
+	}
+	w.job = func(*simMachine, context.Context, cron.RunRequest) cron.RunResult { return cron.RunResult{Code: 3} }
+
 	limit, err := limiter.ParseDefinition("name=api,rate=10/h,rate=20/month,key=$1")
 	w.wantNoError(err)
 	w.wantNoError(limit.AddPlan("name=pro,rate=15/h,rate=30/month"))
@@ -67,6 +76,9 @@ func (b *simMachine) writeFixtureState(name string) {
 	w.wantNoError(n.limiter.Grant(ctx, "api", api.LimitGrantRequest{LimitKey: key, Amount: 5}))
 	b.wantResponse("/api/"+name, 200)
 	w.wantNoError(n.limiter.Block(ctx, "api", api.LimitBlockRequest{LimitKey: key}))
+
+	w.wantNoError(b.callAPI("POST /v1/crons/"+name+"/run", new(any)))
+	w.wantNoError(b.callAPI("POST /v1/crons/"+name+"/disable", new(any)))
 	time.Sleep(2 * time.Second) // until the events are recorded
 }
 
@@ -89,6 +101,11 @@ func (b *simMachine) wantFixtureState(name string) {
 	key := b.showKey("api", name)
 	if key.Rates[0].Used != 1 || key.Rates[1].Used != 1 || key.Rates[1].Limit != 35 || key.Block == "" {
 		t.Errorf("limit key %s = %+v, want one request, a quota of 35 and a block", name, key)
+	}
+
+	job := b.running().leases.Job("blue", name)
+	if !job.Disabled || len(job.Runs) != 1 || job.Runs[0].Code != 3 {
+		t.Errorf("cron job %s = %+v, want a disabled job with one run that exited with 3", name, job)
 	}
 }
 

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -185,6 +186,9 @@ func (u *upgrader) prepare(ctx context.Context) error {
 // probe opens the binary that r selects and has it validate the configuration. It changes nothing.
 func (u *upgrader) probe(ctx context.Context, r api.UpgradeRequest) (next *upgrade.Binary, version string, err error) {
 	n := u.n
+	if err := cmp.Or(n.control.Halted(), n.cache.Halted()); err != nil {
+		return nil, "", fmt.Errorf("the node is stopping, so start it again with the new binary: %w", err)
+	}
 	if err := n.control.CheckDisk(ctx); err != nil {
 		return nil, "", fmt.Errorf("%w; the node would hang while it restarts", err)
 	}
@@ -198,7 +202,16 @@ func (u *upgrader) probe(ctx context.Context, r api.UpgradeRequest) (next *upgra
 	if next, err = upgrade.OpenBinary(r); err != nil {
 		return nil, "", err
 	}
-	if version, err = next.Version(ctx); err == nil && r.Binary == "" { // an operator who names a file has chosen its version
+
+	var peers []cluster.Member
+	if !r.Reload { // a reload keeps the protocol, so no peer is a reason to refuse it
+		alive := n.aliveMembers()
+		delete(alive, n.id.ID)
+		peers = slices.Collect(maps.Values(alive))
+	}
+
+	version, err = next.Version(ctx, peers)
+	if err == nil && r.Binary == "" { // an operator who names a file has chosen its version
 		err = upgrade.CheckNotOlder(n.deps.Version, version)
 	}
 	if err == nil {

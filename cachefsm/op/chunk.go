@@ -51,6 +51,7 @@ func (c *Chunk) Next() ([]byte, bool) {
 
 // Entry is one raft log entry: a batch of chunks with the leader's timestamp.
 type Entry struct {
+	Level     uint8 // format level
 	Timestamp time.Duration
 	chunks    Reader
 }
@@ -60,12 +61,12 @@ func AppendEntryHeader(b []byte, stamp time.Duration) []byte {
 	return AppendUvarint(append(b, FormatLevel), uint64(stamp))
 }
 
-// ParseEntry decodes the header of a log entry. ok is false if it is malformed.
+// ParseEntry decodes the header of a log entry. ok is false if it is malformed, or if CheckEntryLevel rejects it.
 func ParseEntry(b []byte) (e Entry, ok bool) {
 	e.chunks = NewReader(b)
-	v := e.chunks.Byte()
+	e.Level = e.chunks.Byte()
 	stamp := e.chunks.Uvarint()
-	if v != FormatLevel || !e.chunks.OK() || stamp > math.MaxInt64 {
+	if e.Level == 0 || e.Level > FormatLevel || !e.chunks.OK() || stamp > math.MaxInt64 {
 		return Entry{}, false
 	}
 	e.Timestamp = time.Duration(stamp)

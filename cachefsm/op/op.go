@@ -13,10 +13,6 @@ package op
 
 import "time"
 
-// FormatLevel is the first byte of each log entry and snapshot. It is the one version of the replicated formats and of what
-// applying an op does, and the highest that this binary reads. Decision 0069 says when and how it is raised.
-const FormatLevel = 1
-
 // Version is the first byte of chunks and result lists. Any change to the framing requires a new version.
 const Version = 1
 

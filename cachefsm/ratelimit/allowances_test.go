@@ -310,8 +310,14 @@ func TestStopLosesNothingEvenWithoutAQuorum(t *testing.T) {
 func TestSavedFileCannotSubmitOtherOps(t *testing.T) {
 	runCluster(t, perMinute, func(c *testCluster) {
 		first := c.node("")
-		first.allowances.save([][]byte{{kindReport, opVersion + 1}})
-		want(c, "error", c.node(first.file).Err(), nil)
+		want(c, "debited", first.exhaust(1), 320)
+		check := first.checks(1, 1)[0]
+		reset := appendTarget(appendHeader(nil, kindReset), check.Limit, check.Key)
+		first.allowances.save([][]byte{appendCalendar(reset, calendarAt(check.Now))})
+
+		next := c.node(first.file)
+		time.Sleep(time.Second)
+		want(c, "debited after a restart", next.exhaust(1), 0)
 	})
 }
 

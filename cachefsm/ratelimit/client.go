@@ -19,9 +19,6 @@ import (
 var (
 	// ErrInvalid is returned for arguments that are outside the bounds of this package.
 	ErrInvalid = errors.New("invalid rate limit operation")
-	// ErrDiverged is returned if the replica of this node or of the raft leader has received an op of a later version.
-	ErrDiverged = errors.New("a node lost its rate limit state because it ran an older version than the cluster; " +
-		"upgrade it, move its data directory away and let it rejoin")
 	// ErrTooManySettings is returned by Set and Assign if the limit would have more than MaxSettings.
 	ErrTooManySettings = fmt.Errorf("a limit can have at most %d keys with a plan or an override", MaxSettings)
 	// ErrTooManyReservations is returned by Debit if one of the limits has MaxReservations open.
@@ -72,12 +69,11 @@ func NewClient(g Group, r *Replica, log *slog.Logger) *Client {
 	return &Client{group: g, replica: r, log: log, held: map[*Receipt]struct{}{}}
 }
 
-// Run renews the concurrency slots of unfinished receipts until ctx is done, and logs once if the replica has diverged.
+// Run renews the concurrency slots of unfinished receipts until ctx is done.
 func (c *Client) Run(ctx context.Context, ready func()) error {
 	ready()
 	ticker := time.NewTicker(renewInterval)
 	defer ticker.Stop()
-	logged := false
 	for {
 		select {
 		case <-ticker.C:
@@ -85,10 +81,6 @@ func (c *Client) Run(ctx context.Context, ready func()) error {
 			return nil
 		}
 
-		if err := c.Err(); err != nil && !logged {
-			logged = true
-			c.log.Error("this node's rate limit state has diverged from the cluster's", "err", err)
-		}
 		if err := c.renew(ctx); err != nil {
 			c.log.Debug("failed to renew concurrency slots", "err", err)
 		}
@@ -124,8 +116,6 @@ func (c *Client) do(ctx context.Context, o []byte) (op.Result, error) {
 		return r, err
 	case r.Code == op.Invalid:
 		return r, ErrInvalid
-	case r.Code == op.Refused:
-		return r, ErrDiverged
 	}
 	return r, nil
 }
@@ -419,12 +409,4 @@ func (c *Client) SettingCounts() map[string]int {
 		}
 	}
 	return counts
-}
-
-// Err returns ErrDiverged if the local replica has discarded its state, and nil otherwise.
-func (c *Client) Err() error {
-	if c.replica.diverged() {
-		return ErrDiverged
-	}
-	return nil
 }

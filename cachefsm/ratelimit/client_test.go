@@ -107,19 +107,15 @@ func TestOpThatLeaderRejectsIsAnError(t *testing.T) {
 	}
 }
 
-func TestReplicaThatReceivesLaterOpReportsDivergence(t *testing.T) {
+func TestOpOfLaterVersionIsInvalidAndChangesNothing(t *testing.T) {
 	g := newTestGroup(t)
-	checks := []Check{g.check(1, 1, window(5, time.Second))}
-	g.debit(checks...)
-	if r := g.replica.Apply(9, g.at, []byte{kindDebit, opVersion + 1}); r.Code != op.Refused {
-		t.Errorf("the op returned %v", r.Code)
+	check := g.check(1, 1, window(5, time.Second))
+	g.want(check, true, 4)
+
+	if r := g.replica.Apply(9, g.at, []byte{kindDebit, opVersion + 1}); r.Code != op.Invalid {
+		t.Errorf("the op returned %v, want invalid", r.Code)
 	}
-	if _, err := g.Debit(t.Context(), checks, Terms{}); !errors.Is(err, ErrDiverged) {
-		t.Errorf("Debit returned %v", err)
-	}
-	if err := NewClient(g, restored(t, snapshotOf(t, g.replica)), nil).Err(); !errors.Is(err, ErrDiverged) {
-		t.Errorf("after a restart, Err = %v", err)
-	}
+	g.want(check, true, 3)
 }
 
 func TestInvalidChecksAreRejectedByClientAndStateMachine(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// These constants determine the replicated state. Changing one requires a new opVersion.
+// These constants determine the replicated state. Changing one requires a new op.FormatLevel.
 const (
 	// allowanceLease is how long after a report its holder may admit requests from memory.
 	allowanceLease = 5 * time.Second

@@ -52,8 +52,8 @@ const (
 
 	kindSerial = 159 // read-only: returns the serial number of the last op in Num
 
-	// opVersion is the second byte of an op. A replica that receives a later version cannot compute
-	// the same state as its peers, and reports that it has diverged.
+	// opVersion is the second byte of an op. An op with another version is invalid; only the format level of a log entry
+	// can stop a replica.
 	opVersion = 1
 
 	maxRenewals = 1024 // slots in one renew op

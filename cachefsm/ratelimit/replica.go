@@ -151,19 +151,6 @@ func (r *Replica) Snapshot() func(io.Writer) error {
 	return r.state.snapshot()
 }
 
-// Digest is like Snapshot, whose bytes are canonical. It fails on a replica that has discarded its state: such replicas
-// are equal to each other, and must not outvote one that still has the state.
-func (r *Replica) Digest() func(context.Context, io.Writer) error {
-	diverged := r.diverged()
-	write := r.Snapshot()
-	return func(_ context.Context, w io.Writer) error {
-		if diverged {
-			return ErrDiverged
-		}
-		return write(w)
-	}
-}
-
 // Restore decodes a snapshot and returns a function that replaces the state with it.
 func (r *Replica) Restore(from io.Reader) (adopt func(), err error) {
 	s, err := readState(from)
@@ -215,12 +202,6 @@ func (r *Replica) salt() (s Salt, ok bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.state.salt, r.state.salted
-}
-
-func (r *Replica) diverged() bool {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	return r.state.diverged
 }
 
 // maxAnchorAge is how long clockEstimate prefers an earlier observation to newer ones that show a lower time.

@@ -240,7 +240,7 @@ func (as *Allowances) submit(ctx context.Context, report []byte) (op.Result, err
 		attempt, cancel := context.WithTimeout(ctx, allowanceLease)
 		result, err := as.client.do(attempt, report)
 		cancel()
-		if err == nil || errors.Is(err, ErrInvalid) || errors.Is(err, ErrDiverged) || !clock.Sleep(ctx, reportInterval) {
+		if err == nil || errors.Is(err, ErrInvalid) || !clock.Sleep(ctx, reportInterval) {
 			return result, err
 		}
 	}
@@ -273,7 +273,7 @@ func (as *Allowances) load() [][]byte {
 		err = json.Unmarshal(b, &saved)
 	}
 
-	// Any other op could change the state, or make the replicas discard it.
+	// Any other op could change the state.
 	isOther := func(o []byte) bool { return len(o) < 2 || o[0] != kindReport || o[1] != opVersion }
 	if err == nil && (saved.Version != opVersion || slices.ContainsFunc(saved.Reports, isOther)) {
 		err = errors.New("unsupported format")

@@ -16,7 +16,7 @@ import (
 
 // The encoding of a snapshot, with the conventions of the ops:
 //
-//	snapshot = version diverged time salted serial salt count { table } count { reserved } end
+//	snapshot = version time salted serial salt count { table } count { reserved } end
 //	table    = name cursor evictions periods periods last-fence count { holder } count { bucket } count { record }
 //	periods  = count { series }
 //	reserved = id created expires cost receipts
@@ -32,7 +32,7 @@ const (
 
 // snapshot captures the state and returns a function that encodes it. The function may run concurrently with later ops.
 func (s *state) snapshot() func(io.Writer) error {
-	head := appendInt([]byte{snapshotVersion, bitIf(s.diverged, 1)}, s.at)
+	head := appendInt([]byte{snapshotVersion}, s.at)
 	head = op.AppendBytes(op.AppendUvarint(append(head, bitIf(s.salted, 1)), s.serial), s.salt[:])
 	head = appendInt(head, len(s.tables))
 	var tables []*table
@@ -135,11 +135,9 @@ func (s *state) read(in snapshotReader) {
 		in.Fail(fmt.Errorf("unsupported version %d", version))
 	}
 
-	s.diverged = in.Count(1) == 1
 	s.at = time.Duration(in.int())
 	s.salted = in.Count(1) == 1
 	s.serial = uint64(in.int())
-	in.require(!s.diverged || !s.salted)
 	in.fill(s.salt[:])
 	previous := ""
 	for n := in.int(); n > 0 && in.Err() == nil; n-- {

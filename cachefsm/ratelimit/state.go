@@ -9,7 +9,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// These constants determine the replicated state. Changing one requires a new opVersion.
+// These constants determine the replicated state. Changing one requires a new op.FormatLevel.
 const (
 	// Each log entry sweeps minSweep records of every table, and one more for each sweepInterval since the previous
 	// entry. That is a pass over a million keys in about two minutes.
@@ -30,12 +30,11 @@ const (
 
 // state is the replicated state. It depends only on the applied ops and their timestamps.
 type state struct {
-	at       time.Duration
-	salt     Salt
-	salted   bool // the salt has been set
-	diverged bool
-	serial   uint64   // number of ops applied since the salt was set
-	tables   []*table // sorted by name
+	at     time.Duration
+	salt   Salt
+	salted bool     // the salt has been set
+	serial uint64   // number of ops applied since the salt was set
+	tables []*table // sorted by name
 
 	reservations reservations
 
@@ -89,19 +88,14 @@ func (s *state) advance(at time.Duration) {
 	})
 }
 
-// apply applies one op. A malformed op returns op.Invalid and changes nothing. If this replica has diverged,
-// the result is op.Refused.
+// apply applies one op. A malformed or unknown op returns op.Invalid and changes nothing.
 func (s *state) apply(o []byte) op.Result {
 	d := newDecoder(o)
 	kind := d.Byte()
 	version := d.Byte()
 	switch {
-	case version > opVersion:
-		return s.diverge()
 	case !d.OK() || version != opVersion || kind < kindInit || kind > kindBlock:
 		return op.Result{Code: op.Invalid}
-	case s.diverged:
-		return op.Result{Code: op.Refused}
 	case kind == kindInit:
 		return s.init(&d)
 	case !s.salted:
@@ -136,13 +130,6 @@ func (s *state) apply(o []byte) op.Result {
 		r.Num = int64(serial)
 	}
 	return r
-}
-
-// diverge discards the state, which is known to differ from that of the other replicas, so that no decision is based
-// on it. Only a snapshot from another replica repairs it.
-func (s *state) diverge() op.Result {
-	*s = state{at: s.at, diverged: true}
-	return op.Result{Code: op.Refused}
 }
 
 // init sets the salt. The first proposal wins, and every proposal returns the winner.

@@ -121,10 +121,10 @@ func (c *Client) Sync(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for c.Err() == nil && c.replica.serial() < uint64(leader.Num) {
+	for c.replica.serial() < uint64(leader.Num) {
 		if !clock.Sleep(ctx, 5*time.Millisecond) {
 			return ctx.Err()
 		}
 	}
-	return c.Err()
+	return nil
 }

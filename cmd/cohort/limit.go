@@ -311,10 +311,7 @@ func printLimits(w io.Writer, s api.Status, verbose bool) {
 			fmt.Fprintf(w, "limit %s: would have refused %s on this node\n", l.Name, pluralize(int(l.ShadowRefused), "request"))
 		}
 
-		switch {
-		case l.Error != "":
-			fmt.Fprintf(w, "limit %s: applying unavailable=%s: %s\n", l.Name, l.Unavailable, l.Error)
-		case l.Fallback:
+		if l.Fallback {
 			fmt.Fprintf(w, "limit %s: applying unavailable=%s: this node has no quorum\n", l.Name, l.Unavailable)
 		}
 

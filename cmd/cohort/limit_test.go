@@ -15,7 +15,6 @@ func TestStatusReportsLimitProblems(t *testing.T) {
 		{Name: "healthy"},
 		{Name: "api", Unavailable: "local", Fallback: true, Differs: []string{"n2", "n3"}, Evictions: 7, MaxKeys: 1000},
 		{Name: "paid", Waiting: 3, UnknownPlans: map[string]int{"gold": 2, "beta": 1}},
-		{Name: "plan", Unavailable: "closed", Fallback: true, Error: "the replica has diverged"},
 	}}, false)
 	const want = `
 limit api: applying unavailable=local: this node has no quorum
@@ -24,7 +23,6 @@ limit api: 7 keys evicted from a full table; raise max-keys (now 1000)
 limit paid: 3 requests waiting on this node
 limit paid: plan beta is not defined, but is assigned to 1 key; see ` + "`cohort limit keys paid`" + `
 limit paid: plan gold is not defined, but is assigned to 2 keys; see ` + "`cohort limit keys paid`" + `
-limit plan: applying unavailable=closed: the replica has diverged
 `
 	if got := out.String(); !strings.HasSuffix(got, want) || strings.Contains(got, "limit healthy") {
 		t.Errorf("status is\n%s\nwant it to end with%s", got, want)

@@ -178,11 +178,10 @@ func versionCommand(c *cli) *cobra.Command {
 		Use: "version", Short: "Print the version of this binary", Args: exactArgs(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			v := struct {
-				Version  string `json:"version"`
+				upgrade.VersionProbe
 				Go       string `json:"go"`
 				Platform string `json:"platform"`
-				Handoff  int    `json:"handoff"` // handoff format that this binary reads; checked before an upgrade
-			}{Version: versionText(), Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH, Handoff: upgrade.Format}
+			}{upgrade.NewVersionProbe(versionText()), runtime.Version(), runtime.GOOS + "/" + runtime.GOARCH}
 			return c.show(cmd, v, func(w io.Writer) { fmt.Fprintf(w, "cohort %s (%s, %s)\n", v.Version, v.Go, v.Platform) })
 		},
 	}

@@ -78,7 +78,7 @@ func (c *cli) streamBackup(cmd *cobra.Command, stale bool) (manifest backup.Mani
 
 	counted := &countingWriter{w: out}
 	data := io.TeeReader(received, counted)
-	manifest, err = backup.Read(bufio.NewReader(data), nil)
+	manifest, err = backup.Verify(bufio.NewReader(data))
 	if err == nil {
 		_, err = io.Copy(io.Discard, data) // the end of the archive
 	}
@@ -134,7 +134,7 @@ func (c *cli) backup(cmd *cobra.Command, path string, stale bool) (manifest back
 	if _, err = f.Seek(0, io.SeekStart); err != nil {
 		return manifest, 0, err
 	}
-	if manifest, err = backup.Read(bufio.NewReader(f), nil); err != nil {
+	if manifest, err = backup.Verify(bufio.NewReader(f)); err != nil {
 		return manifest, 0, err
 	}
 

@@ -369,7 +369,7 @@ func granterMutants() []mutant {
 		},
 		{
 			"R28: a restore does not start a new era",
-			one("node/backup/recovery.go", "result.Cluster, restoredEraCommand(at, m.At))", "result.Cluster, nil)"),
+			one("node/backup/recovery.go", "result.Cluster, restoredEraCommand(at, result.Backup.At))", "result.Cluster, nil)"),
 			nodeTest("TestEachRestoreCreatesNewClusterAndEra"),
 		},
 		{

@@ -16,6 +16,16 @@ func clusterTest(run string) suite { return suite{pkg: "./internal/cluster", run
 func raftMutants() []mutant {
 	return []mutant{
 		{
+			"Apply changes without a new format level",
+			one("cachefsm/ratelimit/state.go", "sweepInterval = 125 *", "sweepInterval = 100 *"),
+			cacheTest("TestRecordedLogsGiveTheSameResultsAndStates"),
+		},
+		{
+			"an entry of a higher format level is skipped",
+			one(fsmFile, "op.CheckEntryLevel(l.Data)", "op.CheckEntryLevel(nil)"),
+			cacheTest("TestFSMAppliesNothingAfterHigherLevel"),
+		},
+		{
 			"the checksum of a log entry is not verified",
 			one("cachefsm/internal/store/checked.go", " || !bytes.Equal(l.Extensions, entryChecksum(l))", " || !bytes.Equal(nil, nil)"),
 			storeTest("TestOpenReportsDamagedFile"),

@@ -60,7 +60,7 @@ func (d memberlistDelegate) NotifyAlive(n *memberlist.Node) error {
 		return err
 	}
 
-	if ours := d.c.dialer.protocol; !compatibleProtocols(ours, m.Protocol) {
+	if ours := d.c.dialer.protocol; !CompatibleProtocols(ours, m.Protocol) {
 		err := &protocolError{ours: ours, theirs: m.Protocol}
 		d.c.protocolLog.record(&net.TCPAddr{IP: n.Addr, Port: int(n.Port)}, err)
 		return err

@@ -140,7 +140,7 @@ func (c *Cluster) replyToHello(p *peerConn, h helloMessage) func(*peerConn) {
 		c.foreignClusterLog.record(p.RemoteAddr(), &ForeignClusterError{Addr: p.RemoteAddr().String(), Ours: ours, Theirs: h.cluster})
 		reply = append([]byte{helloForeign, byte(len(ours))}, ours...)
 		handler = nil
-	case !compatibleProtocols(c.dialer.protocol, h.protocol):
+	case !CompatibleProtocols(c.dialer.protocol, h.protocol):
 		c.protocolLog.record(p.RemoteAddr(), &protocolError{ours: c.dialer.protocol, theirs: h.protocol})
 		reply = []byte{helloIncompatible, c.dialer.protocol}
 		handler = nil
@@ -193,7 +193,7 @@ func (c *Cluster) readPackets() {
 			continue
 		}
 
-		if theirs := buf[0]; !compatibleProtocols(c.sealer.protocol, theirs) {
+		if theirs := buf[0]; !CompatibleProtocols(c.sealer.protocol, theirs) {
 			c.protocolLog.record(from, &protocolError{ours: c.sealer.protocol, theirs: theirs})
 			continue
 		}

@@ -5,8 +5,8 @@ import "fmt"
 // Protocol is the cluster protocol version of this binary. Every hello, every packet and the metadata carry it.
 const Protocol = 1
 
-// compatibleProtocols reports whether two nodes can communicate: their versions are at most one apart.
-func compatibleProtocols(a, b uint8) bool { return max(a, b)-min(a, b) <= 1 }
+// CompatibleProtocols reports whether two nodes can communicate: their versions are at most one apart.
+func CompatibleProtocols(a, b uint8) bool { return max(a, b)-min(a, b) <= 1 }
 
 // protocolError reports that a peer has an incompatible protocol version.
 type protocolError struct{ ours, theirs uint8 }

@@ -86,11 +86,6 @@ func (l *Limiter) List() []api.Limit {
 			HeldBack:          l.heldBack(lim),
 		}
 
-		if err := l.cluster.Counts.Err(); err != nil {
-			s.Error = err.Error()
-			s.Fallback = true
-		}
-
 		s.Rates, s.Concurrency = splitRates(lim.Rates)
 		s.Plans, s.UnknownPlans = lim.planStatus(stats.Plans)
 		all = append(all, s)

@@ -145,6 +145,10 @@ func invalidCost(lim *limit) error {
 
 // evaluate decides a request with attempt, or else with fallBack. It repeats the attempt after a hold.
 func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimit.Terms) (Decision, error) {
+	if err := l.halted(); err != nil {
+		return Decision{}, debitError(err)
+	}
+
 	start := time.Now()
 	salt, saltErr := l.salt(ctx, start)
 	checks := make([]ratelimit.Check, len(charges))
@@ -165,13 +169,8 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 		return l.conclude(charges, checks, result, debited)
 	}
 
-	// Only a lost quorum or a diverged replica permits unavailable=. A cluster that is merely slow must not raise the limit.
-	switch {
-	case errors.Is(err, ratelimit.ErrDiverged):
-		if l.unusableLog.Allow(logInterval) {
-			l.log.Warn("cannot count cluster-wide; limits are applying their unavailable= policy", "err", err)
-		}
-	case !errors.Is(err, errNoQuorum):
+	// Only a lost quorum permits unavailable=. A cluster that is merely slow must not raise the limit.
+	if !errors.Is(err, errNoQuorum) {
 		return Decision{}, debitError(err)
 	}
 
@@ -181,6 +180,14 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 		checks[i].Wait = 0 // a key that is blocked in the replica cannot book there
 	}
 	return l.fallBack(ctx, charges, checks, terms, err)
+}
+
+// halted returns why the local replica has stopped for good, or nil. The node is about to exit then.
+func (l *Limiter) halted() error {
+	if l.cluster.Halted == nil {
+		return nil
+	}
+	return l.cluster.Halted()
 }
 
 // salt returns the salt of the keys. If the cluster cannot be asked, it returns the reason and the best salt that it has.

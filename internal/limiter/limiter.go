@@ -77,7 +77,8 @@ type Cluster struct {
 	Clock  clock.Clock // measures the leases of allowances
 	Dir    string      // the data directory; empty if the node has none
 
-	InRollout func() bool // reports whether a rollout is in progress; may be nil
+	InRollout func() bool  // reports whether a rollout is in progress; may be nil
+	Halted    func() error // see cachefsm.Group.Halted; may be nil
 }
 
 // Limiter decides whether requests are within the configured limits. It is safe for concurrent use after Connect
@@ -96,7 +97,6 @@ type Limiter struct {
 	waiting                 atomic.Int64    // requests of all policies
 	stopping                context.Context // done when no request may wait any longer
 	stop                    context.CancelFunc
-	unusableLog             clock.Throttle
 }
 
 // limit is a definition and this node's statistics for it.

@@ -19,6 +19,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/host"
 )
 
@@ -28,13 +29,14 @@ const Format = 1
 // Manifest describes a backup. A backup is a tar archive of three files, in this order: about.json, which holds the
 // manifest, and control and cache, which hold the state of each raft group as cachefsm writes it.
 type Manifest struct {
-	Format  int       `json:"format_version"`
-	Node    string    `json:"node"`    // name of the node that created the backup
-	Cluster string    `json:"cluster"` // cluster ID
-	Version string    `json:"version"` // version of that node's binary
-	At      time.Time `json:"at"`      // wall-clock time of that node
-	Control GroupInfo `json:"control"`
-	Cache   GroupInfo `json:"cache"`
+	Format      int       `json:"format_version"`
+	FormatLevel uint8     `json:"format_level"` // of the groups' states; see op.FormatLevel
+	Node        string    `json:"node"`         // name of the node that created the backup
+	Cluster     string    `json:"cluster"`      // cluster ID
+	Version     string    `json:"version"`      // version of that node's binary
+	At          time.Time `json:"at"`           // wall-clock time of that node
+	Control     GroupInfo `json:"control"`
+	Cache       GroupInfo `json:"cache"`
 }
 
 // GroupInfo describes the state of one raft group in a backup.
@@ -60,7 +62,13 @@ type Source struct {
 // close. The backup contains everything that was committed before the call. Without a quorum, Create fails with an
 // api.NoQuorum error, unless stale is true; it then uses the node's local state.
 func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadCloser, err error) {
-	manifest := Manifest{Format: Format, Node: src.Node, Version: src.Version, At: time.Now().UTC().Truncate(time.Second)}
+	manifest := Manifest{
+		Format:      Format,
+		FormatLevel: op.FormatLevel,
+		Node:        src.Node,
+		Version:     src.Version,
+		At:          time.Now().UTC().Truncate(time.Second),
+	}
 	var files []*os.File
 	defer func() {
 		for _, f := range files {
@@ -173,11 +181,18 @@ func writeArchive(ctx context.Context, dir string, manifest Manifest, control, c
 	return size, out, nil
 }
 
-// Read reads a complete backup and verifies the size and SHA-256 digest of each group. If use is not nil, it is called
-// with the state of each group. That happens before the digest is verified, so the caller must discard its work if Read
-// fails.
-func Read(r io.Reader, use func(m Manifest, group string, info GroupInfo, body io.Reader) error) (manifest Manifest, err error) {
+// Verify reads a complete backup and verifies the size and SHA-256 digest of each group. It accepts any format level.
+func Verify(r io.Reader) (Manifest, error) {
 	t := tar.NewReader(r)
+	manifest, err := readManifest(t)
+	if err != nil {
+		return manifest, err
+	}
+	return manifest, readGroups(t, manifest, func(string, GroupInfo, io.Reader) error { return nil })
+}
+
+// readManifest reads the first file of a backup.
+func readManifest(t *tar.Reader) (manifest Manifest, err error) {
 	h, err := t.Next()
 	if err != nil {
 		return manifest, fmt.Errorf("not a cohort backup: %w", err)
@@ -204,19 +219,27 @@ func Read(r io.Reader, use func(m Manifest, group string, info GroupInfo, body i
 			return manifest, fmt.Errorf("backup manifest has an invalid size for %s: %d bytes", name, info.Bytes)
 		}
 	}
+	return manifest, nil
+}
 
+// groupFunc receives the state of one group in a backup.
+type groupFunc func(group string, info GroupInfo, state io.Reader) error
+
+// readGroups reads and verifies the files that follow the manifest. It calls use before it has verified the digest, so
+// the caller must discard its work after an error.
+func readGroups(t *tar.Reader, manifest Manifest, use groupFunc) error {
 	for _, part := range []struct {
 		name string
 		GroupInfo
 	}{{"control", manifest.Control}, {"cache", manifest.Cache}} {
-		if err := readGroup(t, manifest, part.name, part.GroupInfo, use); err != nil {
-			return manifest, fmt.Errorf("read %s from backup: %w", part.name, err)
+		if err := readGroup(t, part.name, part.GroupInfo, use); err != nil {
+			return fmt.Errorf("read %s from backup: %w", part.name, err)
 		}
 	}
-	return manifest, nil
+	return nil
 }
 
-func readGroup(t *tar.Reader, m Manifest, name string, info GroupInfo, use func(Manifest, string, GroupInfo, io.Reader) error) error {
+func readGroup(t *tar.Reader, name string, info GroupInfo, use groupFunc) error {
 	h, err := t.Next()
 	if err == io.EOF { // tar.Reader returns io.EOF unwrapped
 		return errors.New("file is missing")
@@ -230,19 +253,16 @@ func readGroup(t *tar.Reader, m Manifest, name string, info GroupInfo, use func(
 
 	sum := newDigestWriter()
 	body := io.TeeReader(t, sum)
-	if use != nil {
-		if err := use(m, name, info, body); err != nil {
-			return err
-		}
-	}
+	useErr := use(name, info, body)
 
+	// Damage is reported first, because it can look like any other error, such as a higher format level.
 	if _, err := io.Copy(io.Discard, body); err != nil {
 		return err
 	}
 	if sum.hexSum() != info.SHA256 {
 		return errors.New("SHA-256 mismatch; the backup is corrupt")
 	}
-	return nil
+	return useErr
 }
 
 // digestWriter computes the length and the SHA-256 digest of the bytes written to it.

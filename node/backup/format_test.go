@@ -12,7 +12,8 @@ import (
 
 func TestBackupManifestFormatMatchesGolden(t *testing.T) {
 	testenv.GoldenJSON(t, "backup-manifest", Manifest{
-		Format: 1, Node: "node-a", Cluster: "cluster-id", Version: "v1.0.0", At: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
+		Format: 1, FormatLevel: 1,
+		Node: "node-a", Cluster: "cluster-id", Version: "v1.0.0", At: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
 		Control: GroupInfo{Index: 2, Bytes: 3, SHA256: "aa"}, Cache: GroupInfo{Index: 4, Bytes: 5, SHA256: "bb"},
 	})
 }
@@ -27,7 +28,7 @@ func TestBackupOfUnknownFormatIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		b.WriteString(manifest)
-		if _, err := Read(&b, nil); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := Verify(&b); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: error %v, want %q", manifest, err, want)
 		}
 	}

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"archive/tar"
 	"errors"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/sys/atomicfile"
 	"github.com/cohortd/cohort/node/internal/bootstrap"
@@ -46,6 +48,13 @@ type lockedDataDir struct {
 }
 
 func lockDataDir(dir string) (*lockedDataDir, error) {
+	// Opening a group writes to its files, so both are checked first.
+	for _, group := range []string{"control", "cache"} {
+		if err := cachefsm.CheckLevel(filepath.Join(dir, group)); err != nil {
+			return nil, err
+		}
+	}
+
 	id, err := cluster.LockIdentity(dir)
 	if err != nil {
 		return nil, err
@@ -143,6 +152,7 @@ func Inspect(dir string) (s DataDirInfo, err error) {
 func Recover(dir string, at time.Time) (DataDirInfo, error) { return recoverDir(dir, at, false) }
 
 // ForceRecover is like Recover, but also accepts the directories that Recover refuses, and removes a rebuild mark.
+// Neither accepts a higher format level.
 func ForceRecover(dir string, at time.Time) (DataDirInfo, error) { return recoverDir(dir, at, true) }
 
 func recoverDir(dir string, at time.Time, force bool) (result DataDirInfo, err error) {
@@ -234,8 +244,18 @@ type RestoreResult struct {
 
 // Restore creates the data directory of the first node of a new cluster from a backup. dir must be missing, empty, or
 // left by an interrupted Restore. at is the current wall-clock time; it must not be more than an hour before the time
-// of the backup. On failure, Restore removes the files that it created.
+// of the backup. On failure, Restore removes the files that it created. It refuses a backup of a higher format level
+// before it writes anything.
 func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, err error) {
+	archive := tar.NewReader(backup)
+	result.Backup, err = readManifest(archive)
+	if err != nil {
+		return result, err
+	}
+	if err := op.CheckLevel(result.Backup.FormatLevel); err != nil {
+		return result, fmt.Errorf("backup of cohort %s: %w", result.Backup.Version, err)
+	}
+
 	if command, _ := os.ReadFile(filepath.Join(dir, interruptedMarker)); string(command) == restoreCommand {
 		if err := removeRestoredFiles(dir); err != nil {
 			return result, err
@@ -258,10 +278,10 @@ func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, 
 
 	result.ID = id.ID
 	result.Cluster = bootstrap.NewClusterID()
-	result.Backup, err = Read(backup, func(m Manifest, group string, info GroupInfo, body io.Reader) error {
+	err = readGroups(archive, result.Backup, func(group string, info GroupInfo, body io.Reader) error {
 		o := groupOptions(dir, group, id.ID)
 		if group == "control" {
-			return cachefsm.Restore(o, body, info.Index, result.Cluster, restoredEraCommand(at, m.At))
+			return cachefsm.Restore(o, body, info.Index, result.Cluster, restoredEraCommand(at, result.Backup.At))
 		}
 		return cachefsm.Restore(o, body, info.Index, "", nil)
 	})

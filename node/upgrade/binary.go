@@ -20,6 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/host/apiserver"
@@ -123,30 +125,54 @@ func (b *Binary) run(ctx context.Context, dir string, env []string, args ...stri
 	return out.Bytes(), nil
 }
 
-// versionProbe is the part of the output of `cohort version --json` that a node reads from a new binary.
-type versionProbe struct {
-	Version string `json:"version"`
-	Handoff int    `json:"handoff"`
+// VersionProbe is the part of the output of `cohort version --json` that a node reads from a new binary. Its JSON keys are
+// a format shared between versions.
+type VersionProbe struct {
+	Version     string `json:"version"`
+	Handoff     int    `json:"handoff"`      // handoff format that the binary reads
+	Protocol    uint8  `json:"protocol"`     // cluster protocol
+	FormatLevel uint8  `json:"format_level"` // highest format level that the binary reads
 }
 
-// Version runs `version --json` and returns the binary's version. It fails if the binary is not cohort or reads a
-// different handoff format.
-func (b *Binary) Version(ctx context.Context) (string, error) {
+// NewVersionProbe describes this binary, whose version is given.
+func NewVersionProbe(version string) VersionProbe {
+	return VersionProbe{Version: version, Handoff: Format, Protocol: cluster.Protocol, FormatLevel: op.FormatLevel}
+}
+
+// Version runs `version --json` and returns the binary's version. It fails if the binary is not cohort, cannot read the
+// handoff or the replicated state of this binary, or cannot communicate with one of peers.
+func (b *Binary) Version(ctx context.Context, peers []cluster.Member) (string, error) {
 	out, err := b.run(ctx, "", nil, "version", "--json")
 	if err != nil {
 		return "", err
 	}
 
-	var v versionProbe
+	var v VersionProbe
 	if err := json.Unmarshal(out, &v); err != nil || v.Version == "" {
 		return "", fmt.Errorf("%s is not a cohort binary: `version --json` printed %.200q", b.name, out)
 	}
+	return v.Version, v.checkCompatible(peers)
+}
+
+// checkCompatible reports a different handoff format last, because its remedy, a restart, would not help in the other cases.
+func (v VersionProbe) checkCompatible(peers []cluster.Member) error {
+	if v.FormatLevel < op.FormatLevel {
+		return fmt.Errorf("cohort %s reads only up to format level %d, but this node has level %d; downgrades are not supported",
+			v.Version, v.FormatLevel, op.FormatLevel)
+	}
+
+	for _, m := range peers {
+		if !cluster.CompatibleProtocols(v.Protocol, m.Meta.Protocol) {
+			return fmt.Errorf("cohort %s uses cluster protocol %d, but node %s uses protocol %d; they must be at most one apart, "+
+				"so first upgrade all nodes to a release in between", v.Version, v.Protocol, m.Name, m.Meta.Protocol)
+		}
+	}
 
 	if v.Handoff != Format {
-		return "", fmt.Errorf("cannot upgrade in place to cohort %s: it reads handoff format %d, but this binary writes %d; "+
+		return fmt.Errorf("cannot upgrade in place to cohort %s: it reads handoff format %d, but this binary writes %d; "+
 			"restart the node instead", v.Version, v.Handoff, Format)
 	}
-	return v.Version, nil
+	return nil
 }
 
 // CheckNotOlder returns an error if the version to is an earlier release than from. It compares only the three numbers of

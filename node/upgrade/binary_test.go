@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 )
 
@@ -46,6 +48,30 @@ func TestProbeRefusesLegionAddressThatCannotBeBound(t *testing.T) {
 		err := probeLegionAddresses(legions(ours), legions(tt.next...))
 		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: error = %v, want %q", name, err, tt.want)
+		}
+	}
+}
+
+func TestBinaryMustReadTheLevelAndReachEveryPeer(t *testing.T) {
+	for name, tt := range map[string]struct {
+		level, protocol uint8
+		peers           []uint8
+		want            string
+	}{
+		"next level and protocol": {op.FormatLevel + 1, 2, []uint8{1, 2}, ""},
+		"no peers":                {op.FormatLevel, 3, nil, ""},
+		"lower level":             {op.FormatLevel - 1, 1, nil, "reads only up to format level"},
+		"protocol too high":       {op.FormatLevel, 3, []uint8{2, 1}, "protocol 3, but node n1 uses protocol 1"},
+		"protocol too low":        {op.FormatLevel, 1, []uint8{3, 2}, "protocol 1, but node n0 uses protocol 3"},
+	} {
+		var peers []cluster.Member
+		for i, protocol := range tt.peers {
+			peers = append(peers, cluster.Member{Name: fmt.Sprint("n", i), Meta: cluster.Meta{Protocol: protocol}})
+		}
+
+		err := VersionProbe{Handoff: Format, Protocol: tt.protocol, FormatLevel: tt.level}.checkCompatible(peers)
+		if (err == nil) != (tt.want == "") || !strings.Contains(fmt.Sprint(err), tt.want) {
+			t.Errorf("%s: error %v, want %q", name, err, tt.want)
 		}
 	}
 }

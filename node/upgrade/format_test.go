@@ -60,7 +60,7 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 }
 
 func TestVersionProbeFormatMatchesGolden(t *testing.T) {
-	testenv.GoldenJSON(t, "version-probe", versionProbe{Version: "v1.0.0", Handoff: 1})
+	testenv.GoldenJSON(t, "version-probe", VersionProbe{Version: "v1.0.0", Handoff: 1, Protocol: 1, FormatLevel: 1})
 }
 
 func TestCheckProbeFormatMatchesGolden(t *testing.T) {

@@ -44,8 +44,7 @@ function card(cluster, limit) {
         chart(cluster.rates.samples.get(limit.name) ?? [], cluster.rates.time),
         limit.mode === "shadow" && hint(`Requests over the limit are admitted, and are not in the chart: ${number(limit.shadow_refused)} on ${node} so far.`),
         limit.fallback && notice(`${node} cannot reach a quorum, so it ${fallbacks[limit.unavailable] ?? "applies the fallback policy"}.`),
-        limit.differs?.length > 0 && notice(`This limit is defined differently on ${list(limit.differs)}.`),
-        Boolean(limit.error) && notice(limit.error)),
+        limit.differs?.length > 0 && notice(`This limit is defined differently on ${list(limit.differs)}.`)),
       cluster.managesLimits && h("div.pane", null,
         h("h4", null, "Top keys"), topKeys(cluster, limit),
         Boolean(limit.definition) && keySearch(cluster, limit, (key) => resetButton(cluster, key)))));

@@ -13,6 +13,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/cohortd/cohort/cachefsm/damage"
+	"github.com/cohortd/cohort/cachefsm/op"
 )
 
 // checksumTag starts a stored checksum and gives its version. The CRC-32C follows, big-endian.
@@ -144,8 +145,8 @@ func (s *checkedStore) Close() error {
 	return s.guard(s.store.Close)
 }
 
-// checkEntries verifies that the log continues the snapshot at index snapshot. Unless lazy is set, it also reads every
-// entry.
+// checkEntries verifies that the log continues the snapshot at index snapshot. Unless lazy is set, it also verifies the
+// checksum and the format level of every entry.
 func (s *checkedStore) checkEntries(snapshot uint64, lazy bool) error {
 	first, err := s.FirstIndex()
 	if err != nil {
@@ -162,10 +163,21 @@ func (s *checkedStore) checkEntries(snapshot uint64, lazy bool) error {
 	}
 
 	var l raft.Log
-	for i := max(first, 1); i <= last && !lazy && err == nil; i++ {
-		if err = s.GetLog(i, &l); errors.Is(err, raft.ErrLogNotFound) {
+	for i := max(first, 1); i <= last && !lazy; i++ {
+		err := s.GetLog(i, &l)
+		if errors.Is(err, raft.ErrLogNotFound) {
 			return damage.Errorf(s.path, "entry %d is missing", i)
 		}
+		if err != nil {
+			return err
+		}
+
+		if l.Type != raft.LogCommand {
+			continue
+		}
+		if err := op.CheckEntryLevel(l.Data); err != nil {
+			return fmt.Errorf("read entry %d of %s: %w", i, s.path, err)
+		}
 	}
-	return err
+	return nil
 }

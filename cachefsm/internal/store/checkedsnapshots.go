@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/cohortd/cohort/cachefsm/damage"
+	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/sys/atomicfile"
 )
 
@@ -179,6 +180,15 @@ func checkSnapshot(dir string, readState bool) error {
 
 	if size != meta.Size || !bytes.Equal(hash.Sum(nil), meta.CRC) {
 		return damage.Errorf(statePath, "it does not match the size and checksum in %s", snapshotMetaFile)
+	}
+
+	// The level is checked after the checksum, because damage can change it.
+	var level [1]byte
+	if _, err := state.ReadAt(level[:], 0); err != nil && err != io.EOF { // an empty state is rejected when it is decoded
+		return &damage.Error{Path: statePath, Cause: err}
+	}
+	if err := op.CheckLevel(level[0]); err != nil {
+		return fmt.Errorf("read %s: %w", statePath, err)
 	}
 	return nil
 }

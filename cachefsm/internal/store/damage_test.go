@@ -19,6 +19,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/cohortd/cohort/cachefsm/damage"
+	"github.com/cohortd/cohort/cachefsm/op"
 )
 
 func mustSucceed(t *testing.T, errs ...error) {
@@ -56,7 +57,7 @@ func newStoredGroup(t *testing.T) storedGroup {
 	mustSucceed(t, d.SetUint64(keyTerm, 3), d.SetUint64(keyVoteTerm, 3), d.Set(keyVote, []byte("n1")))
 	var batch []*raft.Log
 	for i := uint64(1); i <= storedEntries; i++ {
-		data := fmt.Appendf(nil, "entry %d;%s", i, strings.Repeat("x", int(i*i*i%700)))
+		data := fmt.Appendf([]byte{op.FormatLevel}, "entry %d;%s", i, strings.Repeat("x", int(i*i*i%700)))
 		if i%25 == 0 {
 			data = append(data, bytes.Repeat([]byte("overflow"), 1200)...)
 		}
@@ -68,7 +69,7 @@ func newStoredGroup(t *testing.T) storedGroup {
 	_, trans := raft.NewInmemTransport("n1")
 	sink, err := d.Snapshots.Create(raft.SnapshotVersionMax, storedSnapshot, 2, oneVoter("n1"), 1, trans)
 	mustSucceed(t, err)
-	_, err = sink.Write(bytes.Repeat([]byte("state"), 100))
+	_, err = sink.Write(append([]byte{op.FormatLevel}, strings.Repeat("state", 100)...))
 	mustSucceed(t, err, sink.Close(), d.DeleteRange(1, 10), d.Close())
 	return readStoredGroup(t, dir)
 }

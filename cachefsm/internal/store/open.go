@@ -15,10 +15,12 @@ import (
 	"go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/sys/atomicfile"
 )
 
-// Open opens or creates the stores. It returns a *damage.Error, and removes nothing, if a file is damaged.
+// Open opens or creates the stores. It returns a *damage.Error, and removes nothing, if a file is damaged. Unless
+// o.Lazy is set, it likewise returns an *op.LevelError if the log or the latest snapshot has a higher format level.
 func Open(o Options) (*Store, error) {
 	if o.BeforeWrite == nil {
 		o.BeforeWrite = func() error { return nil }
@@ -84,6 +86,38 @@ func (st *Store) openFiles(dir string) error {
 		return err
 	}
 	return atomicfile.SyncDir(dir)
+}
+
+// CheckLevel returns the error of Open if that wraps an *op.LevelError, and otherwise nil. Unlike Open, it writes nothing.
+func CheckLevel(dir string) error {
+	err := checkReadOnly(dir)
+	if _, ok := errors.AsType[*op.LevelError](err); ok {
+		return err
+	}
+	return nil
+}
+
+// checkReadOnly verifies the latest snapshot and the log in dir.
+func checkReadOnly(dir string) error {
+	snapshot, err := checkSnapshots(filepath.Join(dir, "snapshots"), true)
+	if err != nil {
+		return err
+	}
+
+	path := filepath.Join(dir, "log.db")
+	if err := checkBolt(path); err != nil {
+		return err
+	}
+
+	readOnly := &bbolt.Options{ReadOnly: true, Timeout: time.Millisecond} // fails at once if a node has the file open
+	b, err := raftboltdb.New(raftboltdb.Options{BoltOptions: readOnly, Path: path})
+	if err != nil {
+		return err
+	}
+
+	logs := &checkedStore{store: b, path: path, fail: func(_ string, err error) error { return err }}
+	defer logs.Close()
+	return logs.checkEntries(snapshot, false)
 }
 
 // removePartialSnapshots removes the unfinished snapshot id, or all unfinished snapshots if id is "". raft ignores them

@@ -35,14 +35,17 @@ func main() {
 		fmt.Println("hello")
 		return
 	case mode == "format" && verb == "version":
-		fmt.Println(`{"version":"from the future","handoff":99}`)
+		fmt.Println(`{"version":"from the future","handoff":99,"protocol":1,"format_level":1}`)
+		return
+	case mode == "protocol" && verb == "version":
+		fmt.Println(`{"version":"distant","handoff":1,"protocol":3,"format_level":9}`)
 		return
 	case mode == "vanish" && verb == "check": // passes the check, but is no longer executable afterwards
 		self, err := os.Executable()
 		check(err)
 		check(os.Chmod(self, 0))
 	case mode == "vanish" && verb == "version":
-		fmt.Println(`{"version":"gone","handoff":1}`)
+		fmt.Println(`{"version":"gone","handoff":1,"protocol":1,"format_level":1}`)
 		return
 	case verb != "run":
 	case mode == "die":

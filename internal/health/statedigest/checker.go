@@ -2,8 +2,8 @@
 // a bug can cause.
 //
 // Each replica of a raft group hashes its state at the same log indexes. A [Checker] exchanges these digests with the
-// voters and reports every difference. It takes its own replica out of service only if a majority of all voters runs
-// the same version and agrees on another digest. It never stops another node.
+// voters and reports every difference at an equal format level. It takes its own replica out of service only if a
+// majority of all voters has the same level and version, and agrees on another digest. It never stops another node.
 //
 // After a disk rollback the logs themselves may differ. The Checker then compares at once, and resolves the rollback when
 // a majority of the voters has the state of its replica.
@@ -55,7 +55,7 @@ type report struct {
 // Checker compares this node's replicas with those of other nodes. Set the exported fields and call Register first.
 // The other methods are safe for concurrent use.
 type Checker struct {
-	Version  string             // digests are compared only between nodes with equal versions
+	Version  string             // only voters with the same version can outvote this node
 	Replicas map[string]Replica // by group name
 	// LeaseWait is how long a lease may stay valid after its last renewal.
 	LeaseWait time.Duration
@@ -116,9 +116,14 @@ func (c *Checker) check(ctx context.Context) {
 	maps.DeleteFunc(c.peers, func(id string, _ report) bool { return !members[id] })
 	c.mu.Unlock()
 
+	// A release may have changed the state by mistake. That must not stop each node that is upgraded to it.
+	sameVersion := maps.Clone(replies)
+	maps.DeleteFunc(sameVersion, func(_ string, r report) bool { return r.Version != c.Version })
+
 	for group, r := range c.Replicas {
 		voting, _ := r.Members()
-		if index, ok := outvoted(c.host.ID(), voting, c.comparable(group, sent, replies)); ok && (rollback == nil || c.haveQuorums(replies)) {
+		index, ok := outvoted(c.host.ID(), voting, c.byNode(group, sent, sameVersion))
+		if ok && (rollback == nil || c.haveQuorums(replies)) {
 			r.RequireRebuild(fmt.Sprintf("the state of raft group %s differs from that of the majority at index %d", group, index) +
 				afterRollback(sent.RolledBack))
 		}
@@ -192,13 +197,11 @@ func (c *Checker) store(from string, r report) {
 	c.peers[from] = r
 }
 
-// comparable returns a group's digests by node ID, for this node and for the peers that run the same version.
-func (c *Checker) comparable(group string, local report, peers map[string]report) map[string][]Digest {
+// byNode returns a group's digests by node ID, for this node and for peers.
+func (c *Checker) byNode(group string, local report, peers map[string]report) map[string][]Digest {
 	digests := map[string][]Digest{}
 	for id, r := range peers {
-		if r.Version == c.Version {
-			digests[id] = r.Groups[group]
-		}
+		digests[id] = r.Groups[group]
 	}
 	digests[c.host.ID()] = local.Groups[group]
 	return digests
@@ -212,7 +215,7 @@ func (c *Checker) Differences() (found []Difference) {
 	local := c.localReport()
 	for _, group := range slices.Sorted(maps.Keys(c.Replicas)) {
 		voters, nonvoters := c.Replicas[group].Members()
-		found = append(found, differences(group, c.host.ID(), voters, slices.Concat(voters, nonvoters), c.comparable(group, local, peers))...)
+		found = append(found, differences(group, c.host.ID(), voters, slices.Concat(voters, nonvoters), c.byNode(group, local, peers))...)
 	}
 	return found
 }

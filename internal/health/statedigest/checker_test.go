@@ -8,6 +8,7 @@ import (
 	"sync"
 	"testing"
 	"time"
+	"unicode"
 
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/host/hosttest"
@@ -43,7 +44,8 @@ type fakeNode struct {
 }
 
 // newFakeCluster creates the nodes a, b, c and so on. Each spec has one letter for the digest at each index from 1, or
-// "-" for a skipped index. It may end in "/VERSION", and starts with "+" for a nonvoter.
+// "-" for a skipped index. It may end in "/VERSION", and starts with "+" for a nonvoter. A capital letter has format
+// level 2.
 func newFakeCluster(specs ...string) fakeCluster {
 	all := fakeCluster{}
 	var voters, nonvoters []string
@@ -58,8 +60,12 @@ func newFakeCluster(specs ...string) fakeCluster {
 		}
 		sums, version, _ := strings.Cut(spec, "/")
 		for j, sum := range sums {
+			level := uint8(1)
+			if unicode.IsUpper(sum) {
+				level = 2
+			}
 			if sum != '-' {
-				r.digests = append(r.digests, Digest{uint64(j + 1), string(sum)})
+				r.digests = append(r.digests, Digest{uint64(j + 1), level, string(sum)})
 			}
 		}
 		all[id] = &fakeNode{&Checker{Version: version, Replicas: map[string]Replica{"cache": r}}, peers[i]}
@@ -114,8 +120,10 @@ func TestCheckerStopsOnlyAnOutvotedReplica(t *testing.T) {
 		"two of five against one":       {[]string{"x", "x", "y", "", ""}, "", "abc"},
 		"no common index":               {[]string{"x-", "x-", "-y"}, "", ""},
 		"majority of different indexes": {[]string{"x-", "-x", "yy"}, "", "abc"},
-		"majority of another version":   {[]string{"x/1", "x/1", "y/2"}, "", ""},
-		"majority of mixed versions":    {[]string{"x/1", "x/2", "y/2"}, "", "bc"},
+		"majority of another version":   {[]string{"x/1", "x/1", "y/2"}, "", "c"},
+		"majority of another level":     {[]string{"x", "x", "Y"}, "", ""},
+		"majority of mixed levels":      {[]string{"x", "X", "Y"}, "", "bc"},
+		"majority of mixed versions":    {[]string{"x/1", "x/2", "y/2"}, "", "c"},
 		"nonvoter differs":              {[]string{"x", "x", "x", "+y"}, "d", "d"},
 		"nonvoters have no vote":        {[]string{"x", "y", "+y", "+y"}, "", "abcd"},
 	} {
@@ -142,7 +150,7 @@ func TestCheckerStopsOnlyForDigestThatItSent(t *testing.T) {
 	all := newFakeCluster("x", "x", "")
 	var once sync.Once
 	all["c"].peer.Intercept = func(_ string, deliver func()) {
-		once.Do(func() { all.replica("c").digests = []Digest{{1, "y"}} })
+		once.Do(func() { all.replica("c").digests = []Digest{{1, 1, "y"}} })
 		deliver()
 	}
 	for _, want := range []bool{false, true} {
@@ -158,7 +166,7 @@ func TestDelayedReplyDoesNotReplaceLaterRequest(t *testing.T) {
 	all["a"].peer.Intercept = func(to string, deliver func()) {
 		deliver()
 		if to == "c" {
-			all.replica("c").digests = []Digest{{1, "y"}}
+			all.replica("c").digests = []Digest{{1, 1, "y"}}
 			all["c"].check(t.Context())
 		}
 	}
@@ -182,7 +190,7 @@ func TestDifferenceClearsWhenTheNodeIsRemoved(t *testing.T) {
 }
 
 func TestReportEncodingIsStable(t *testing.T) {
-	const want = `digests.exchange {"version":"v1","groups":{"cache":[{"index":2,"sha256":"x"}]}}`
+	const want = `digests.exchange {"version":"v1","groups":{"cache":[{"index":2,"format_level":1,"sha256":"x"}]}}`
 	encoded, _ := json.Marshal(newFakeCluster("-x/v1")["a"].localReport())
 	if got := exchangeMethod.Name + " " + string(encoded); got != want {
 		t.Errorf("got %s, want %s", got, want)
@@ -190,8 +198,8 @@ func TestReportEncodingIsStable(t *testing.T) {
 }
 
 func FuzzReport(f *testing.F) {
-	f.Add([]byte(`{"groups":{"cache":[{"index":1,"sha256":"x"},{"index":2,"sha256":"z"}]}}`))
-	f.Add([]byte(`{"groups":{"cache":[{"index":1,"sha256":"z"},{"index":1,"sha256":"z"}]}}`))
+	f.Add([]byte(`{"groups":{"cache":[{"index":1,"format_level":1,"sha256":"x"},{"index":2,"format_level":1,"sha256":"z"}]}}`))
+	f.Add([]byte(`{"groups":{"cache":[{"index":1,"format_level":1,"sha256":"z"},{"index":1,"format_level":1,"sha256":"z"}]}}`))
 	f.Fuzz(func(t *testing.T, request []byte) {
 		all := newFakeCluster("xy", "xy", "xy")
 		var r report
@@ -216,14 +224,16 @@ func TestRollbackIsResolvedOnlyByMajorityOfNewDigests(t *testing.T) {
 		resolved bool
 		agreeing string
 	}{
-		"majority":            {"xx xx --", true, "[a b]"},
-		"other version":       {"xx xx/2 --", true, "[a b]"},
-		"only voter":          {"--", true, ""},
-		"no majority":         {"xx xy --", false, "[a] [b]"},
-		"only old digests":    {"x- x- x-", false, ""},
-		"nonvoter agrees":     {"xx xy -- +xx", false, "[a] [b]"},
-		"half of the voters":  {"xx xx -- --", false, "[a b]"},
-		"voter still differs": {"xx xy xx", false, "[a c] [b]"},
+		"majority":              {"xx xx --", true, "[a b]"},
+		"other version":         {"xx xx/2 --", true, "[a b]"},
+		"only voter":            {"--", true, ""},
+		"no majority":           {"xx xy --", false, "[a] [b]"},
+		"only old digests":      {"x- x- x-", false, ""},
+		"nonvoter agrees":       {"xx xy -- +xx", false, "[a] [b]"},
+		"half of the voters":    {"xx xx -- --", false, "[a b]"},
+		"other version differs": {"xx xy/2 xx", false, "[a c] [b]"},
+		"other level":           {"xx xY xx", true, "[a c] [b]"},
+		"voter still differs":   {"xx xy xx", false, "[a c] [b]"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			all := newFakeCluster(strings.Fields(tt.specs)...)

@@ -5,25 +5,31 @@ import "slices"
 // Digest is the hash of a replica's state after it applied the log entry Index.
 type Digest struct {
 	Index uint64 `json:"index"`
-	Sum   string `json:"sha256"` // hexadecimal
+	Level uint8  `json:"format_level"` // of that entry
+	Sum   string `json:"sha256"`       // hexadecimal
 }
 
-// latestCommon returns the two digests with the highest index that both lists contain. Lists are sorted by index.
+// isComparable reports whether d and other must be equal. The format level defines the state, whatever the nodes' versions.
+func (d Digest) isComparable(other Digest) bool {
+	return d.Index == other.Index && d.Level == other.Level
+}
+
+// latestCommon returns the comparable pair of digests with the highest index. Lists are sorted by index.
 func latestCommon(local, peer []Digest) (ours, theirs Digest, ok bool) {
 	for _, ours := range slices.Backward(local) {
-		if i := slices.IndexFunc(peer, func(d Digest) bool { return d.Index == ours.Index }); i >= 0 {
+		if i := slices.IndexFunc(peer, ours.isComparable); i >= 0 {
 			return ours, peer[i], true
 		}
 	}
 	return Digest{}, Digest{}, false
 }
 
-// majorityDigest returns the digest at index that a majority of all voters reported, or "" if there is none. A voter
-// without a report counts toward the total, so an unreachable voter or another version never makes a majority smaller.
-func majorityDigest(index uint64, voters []string, reports map[string][]Digest) string {
+// majorityDigest returns the sum that a majority of all voters reported at the index and level of ours, or "" if there is none.
+// A voter without a report counts toward the total, so an unreachable voter or another level never makes a majority smaller.
+func majorityDigest(ours Digest, voters []string, reports map[string][]Digest) string {
 	votes := map[string]int{}
 	for _, id := range voters {
-		if i := slices.IndexFunc(reports[id], func(d Digest) bool { return d.Index == index }); i >= 0 {
+		if i := slices.IndexFunc(reports[id], ours.isComparable); i >= 0 {
 			sum := reports[id][i].Sum
 			votes[sum]++
 			if votes[sum] > len(voters)/2 {
@@ -38,7 +44,7 @@ func majorityDigest(index uint64, voters []string, reports map[string][]Digest) 
 // index at which there is a majority decides.
 func outvoted(self string, voters []string, reports map[string][]Digest) (index uint64, ok bool) {
 	for _, d := range slices.Backward(reports[self]) {
-		if sum := majorityDigest(d.Index, voters, reports); sum != "" {
+		if sum := majorityDigest(d, voters, reports); sum != "" {
 			return d.Index, sum != d.Sum
 		}
 	}
@@ -62,7 +68,7 @@ func differences(group, self string, voters, members []string, reports map[strin
 			continue
 		}
 
-		majority := majorityDigest(ours.Index, voters, reports)
+		majority := majorityDigest(ours, voters, reports)
 		d := Difference{Group: group, Node: self, Other: id, Index: ours.Index, Outvoted: majority != ""}
 		if majority == ours.Sum {
 			d.Node = id

@@ -26,6 +26,13 @@ func (c *Checker) Problems() (problems []host.Problem) {
 		})
 	}
 
+	version := func(id string) string {
+		if id == c.host.ID() {
+			return c.Version
+		}
+		return peers[id].Version
+	}
+
 	local := c.localReport()
 	for _, d := range c.Differences() {
 		p := host.Problem{
@@ -40,6 +47,9 @@ func (c *Checker) Problems() (problems []host.Problem) {
 			p.Remedy = "start all voters with the same version; if the problem remains, choose one node to keep and rebuild the other"
 		}
 
+		if version(d.Node) != version(d.Other) {
+			p.Remedy = "the nodes run different versions, so report this as a bug; run one version on all nodes, and rebuild any that then stops"
+		}
 		if name := cmp.Or(local.RolledBack, peers[d.Node].RolledBack, peers[d.Other].RolledBack); name != "" {
 			p.Cause = p.Cause + afterRollback(name)
 			p.Remedy = procedure

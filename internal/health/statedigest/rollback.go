@@ -87,8 +87,8 @@ func (res *resolution) requestDigest(ctx context.Context, replica Replica, r *ca
 }
 
 // resolve resolves the rollback if a majority of the voters has the state of this node. If a voter has had another
-// state, it first waits for the leases that this voter may have confirmed as leader. Equal digests count even between
-// versions.
+// state, it first waits for the leases that this voter may have confirmed as leader. The versions of the
+// nodes do not matter.
 func (c *Checker) resolve(group string, reports map[string]report) {
 	res := &c.resolution
 	self := c.host.ID()
@@ -106,7 +106,7 @@ func (c *Checker) resolve(group string, reports map[string]report) {
 	for _, id := range voters {
 		if ours, theirs, ok := latestCommon(fresh[self], fresh[id]); ok && ours == theirs {
 			agree++
-		} else if ok && reports[id].Version == c.Version {
+		} else if ok {
 			res.differed = time.Now()
 		}
 	}
