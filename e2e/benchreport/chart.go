@@ -11,8 +11,8 @@ import (
 const (
 	margin     = 20
 	panelWidth = 440
-	labelWidth = 90  // the names of the sides
-	barWidth   = 250 // the longest bar of a panel
+	labelWidth = 120 // the names of the sides
+	barWidth   = 220 // the longest bar of a panel
 	lineHeight = 20
 )
 
@@ -23,9 +23,7 @@ text { font: 13px sans-serif; fill: #1f2328 }
 .note { font-size: 12px; fill: #59636e }
 .background { fill: #ffffff; stroke: #8c959f }
 .cohort { fill: #1f6feb }
-.before { fill: #9ec5fe }
 .other { fill: #8c959f }
-.goal { stroke: #d9600a; stroke-width: 2 }
 </style>
 `
 
@@ -38,7 +36,7 @@ func chart(rows []Row) string {
 			top = bottom
 		}
 		fmt.Fprintf(&body, "<g transform=\"translate(%d %d)\">\n%s</g>\n", margin+i%2*panelWidth, top, panel(r))
-		bottom = max(bottom, top+(len(r.Sides)+3)*lineHeight)
+		bottom = max(bottom, top+(len(r.published())+3)*lineHeight)
 	}
 
 	width := 2*panelWidth + margin
@@ -49,42 +47,27 @@ func chart(rows []Row) string {
 `, width, bottom, chartStyle, width-1, bottom-1, body.String())
 }
 
-// panel draws one bar per side, and marks the goal on cohort's bar.
+// panel draws one bar per side.
 func panel(r Row) string {
 	var b strings.Builder
-	better := "higher"
-	if r.LowerIsBetter {
-		better = "lower"
-	}
 	fmt.Fprintf(&b, "<text class=\"title\" y=\"12\">%s</text>\n", html.EscapeString(r.Title))
-	fmt.Fprintf(&b, "<text class=\"note\" y=\"30\">%s is better; goal %s: %s</text>\n", better, html.EscapeString(r.goalText()), r.Verdict())
+	fmt.Fprintf(&b, "<text class=\"note\" y=\"30\">%s is better</text>\n", r.better())
 
-	var goal float64 // the value at which cohort's median would just meet the goal
-	if v := r.Verdict(); v == Met || v == Missed {
-		goal = r.Goal.Value
-		if r.Goal.Against != "" {
-			goal *= median(r.values(Cohort)) / median(r.judged())
-		}
-	}
-
-	longest := goal
-	for _, s := range r.Sides {
+	var longest float64
+	for _, s := range r.published() {
 		longest = max(longest, median(s.Values))
 	}
 
 	scale := barWidth / cmp.Or(longest, 1)
-	for i, s := range r.Sides {
+	for i, s := range r.published() {
 		y, length := (i+2)*lineHeight, median(s.Values)*scale
 		class := "other"
-		if s.Name == Cohort || s.Name == Before {
+		if s.Name == Cohort {
 			class = s.Name
 		}
 		fmt.Fprintf(&b, "<text y=\"%d\">%s</text>\n", y+12, html.EscapeString(s.Name))
 		fmt.Fprintf(&b, "<rect class=\"%s\" x=\"%d\" y=\"%d\" width=\"%.1f\" height=\"14\"/>\n", class, labelWidth, y, length)
 		fmt.Fprintf(&b, "<text x=\"%d\" y=\"%d\">%s</text>\n", labelWidth+barWidth+8, y+12, html.EscapeString(r.medianText(s.Name)))
-		if s.Name == Cohort && goal > 0 {
-			fmt.Fprintf(&b, "<path class=\"goal\" d=\"M%.1f %dv20\"/>\n", labelWidth+goal*scale, y-3)
-		}
 	}
 	return b.String()
 }

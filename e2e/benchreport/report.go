@@ -170,6 +170,11 @@ const (
 	tableEnd    = "<!-- End of the generated table. -->\n"
 )
 
+// leadingRows are the rows that matter most to a reader who compares products. They have their own table, and the chart.
+var leadingRows = []string{
+	"main/over-admission-large", "main/limit/nginx", "main/limit/redis", "main/proxy", "main/api/full", "main/slow-disk/off-60",
+}
+
 // results is the content of resultsFile.
 type results struct {
 	Version int   `json:"version"`
@@ -186,15 +191,7 @@ func Update(docs string, ids []string, measured ...Row) error {
 		return err
 	}
 
-	all := slices.Concat(measured, saved)
-	var rows []Row
-	for _, id := range ids {
-		if i := slices.IndexFunc(all, func(r Row) bool { return r.ID == id }); i >= 0 {
-			rows = append(rows, all[i])
-		}
-	}
-
-	files, err := generate(docs, rows)
+	files, err := generate(docs, selectRows(slices.Concat(measured, saved), ids))
 	if err != nil {
 		return err
 	}
@@ -205,6 +202,16 @@ func Update(docs string, ids []string, measured ...Row) error {
 		}
 	}
 	return nil
+}
+
+// selectRows returns the first row with each of the IDs, in their order.
+func selectRows(all []Row, ids []string) (rows []Row) {
+	for _, id := range ids {
+		if i := slices.IndexFunc(all, func(r Row) bool { return r.ID == id }); i >= 0 {
+			rows = append(rows, all[i])
+		}
+	}
+	return rows
 }
 
 func load(docs string) ([]Row, error) {
@@ -240,34 +247,68 @@ func generate(docs string, rows []Row) (map[string]string, error) {
 		return nil, err
 	}
 
+	first := selectRows(rows, leadingRows)
+	further := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return slices.Contains(leadingRows, r.ID) })
+	body := table(first) + "\n![Bar chart of the table above](" + chartFile + ")\n"
+	body += "\n## Further results\n\n" + table(further) + conditions(rows)
+
 	return map[string]string{
 		resultsFile: string(data) + "\n",
-		chartFile:   chart(rows),
-		pageFile:    head + tableStart + "\n" + table(rows) + "\n" + tableEnd + tail,
+		chartFile:   chart(first),
+		pageFile:    head + tableStart + "\n" + body + "\n" + tableEnd + tail,
 	}, nil
 }
 
-// table returns the rows as a Markdown table, followed by the conditions of the measurements.
+// published returns the sides that the page shows. An older build matters only to the goals.
+func (r Row) published() []Side {
+	return slices.DeleteFunc(slices.Clone(r.Sides), func(s Side) bool { return s.Name == Before })
+}
+
+// better returns the direction in which a value is better.
+func (r Row) better() string {
+	if r.LowerIsBetter {
+		return "lower"
+	}
+	return "higher"
+}
+
+// ratioText returns the median and range of the ratio to the row's baseline, or "" if it has no published one.
+func (r Row) ratioText() string {
+	if r.Goal.Against == "" || r.Goal.Against == Before || len(r.judged()) == 0 {
+		return ""
+	}
+	r.Goal.Value = 0
+	return r.resultText()
+}
+
+// table returns the rows as a Markdown table, without their goals.
 func table(rows []Row) string {
-	text := "| Work | Before | cohort | In the same run | Goal | Result |\n|---|---|---|---|---|---|\n"
-	var conditions []string
+	text := "| Work | cohort | In the same run | Ratio | Better |\n|---|---|---|---|---|\n"
 	for _, r := range rows {
 		var others []string
-		for _, s := range r.Sides {
-			if s.Name != Cohort && s.Name != Before {
+		for _, s := range r.published() {
+			if s.Name != Cohort {
 				others = append(others, s.Name+" "+r.medianText(s.Name))
 			}
 		}
-		text += fmt.Sprintf("| %s | %s | **%s** | %s | %s | %s |\n",
-			r.Title, r.medianText(Before), cmp.Or(r.medianText(Cohort), "none"), strings.Join(others, ", "), r.goalText(), r.resultText())
+		text += fmt.Sprintf("| %s | **%s** | %s | %s | %s |\n",
+			r.Title, cmp.Or(r.medianText(Cohort), string(Failed)), strings.Join(others, ", "), r.ratioText(), r.better())
+	}
+	return text
+}
+
+// conditions returns a paragraph with the conditions of the measurements, or "" if all have failed.
+func conditions(rows []Row) string {
+	var all []string
+	for _, r := range rows {
 		condition := fmt.Sprintf("%s, %d cores, %d rounds", r.Date, r.Cores, len(r.values(Cohort)))
-		if len(r.Sides) > 0 && !slices.Contains(conditions, condition) {
-			conditions = append(conditions, condition)
+		if len(r.Sides) > 0 && !slices.Contains(all, condition) {
+			all = append(all, condition)
 		}
 	}
 
-	if len(conditions) == 0 {
-		return text
+	if len(all) == 0 {
+		return ""
 	}
-	return text + "\nMeasured: " + strings.Join(conditions, "; ") + ".\n"
+	return "\nMeasured: " + strings.Join(all, "; ") + ".\n"
 }

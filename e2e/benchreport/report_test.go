@@ -13,6 +13,10 @@ func TestGeneratedFilesMatchResults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if found := selectRows(rows, leadingRows); len(found) != len(leadingRows) {
+		t.Errorf("the results have only %d of the rows %q", len(found), leadingRows)
+	}
+
 	files, err := generate(docs, rows)
 	if err != nil {
 		t.Fatal(err)
@@ -65,19 +69,21 @@ func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
 			Sides: []Side{{Cohort, []float64{value}}, {Before, []float64{12.34}}, {"peer", []float64{40_049}}},
 		}
 	}
-	if err := Update(docs, []string{"a", "b", "removed", "c"}, row("c", 1), row("b", 1), row("a", 30_000), row("removed", 1)); err != nil {
+	if err := Update(docs, []string{"main/proxy", "b", "removed", "c"}, row("c", 1), row("b", 1), row("main/proxy", 30_000), row("removed", 1)); err != nil {
 		t.Fatal(err)
 	}
-	if err := Update(docs, []string{"a", "b", "c"}, row("b", 4000), Row{ID: "c", Title: "c"}); err != nil {
+	if err := Update(docs, []string{"main/proxy", "b", "c"}, row("b", 4000), Row{ID: "c", Title: "c"}); err != nil {
 		t.Fatal(err)
 	}
+	const header = "| Work | cohort | In the same run | Ratio | Better |\n|---|---|---|---|---|"
 	want := strings.Join([]string{
 		"head\n" + tableStart,
-		"| Work | Before | cohort | In the same run | Goal | Result |",
-		"|---|---|---|---|---|---|",
-		"| a | 12.3/s | **30,000/s** | peer 40,000/s | ≥ 0.50 × peer | met: 0.75 × (0.75-0.75) |",
-		"| b | 12.3/s | **4,000/s** | peer 40,000/s | ≥ 0.50 × peer | missed: 0.10 × (0.10-0.10) |",
-		"| c |  | **none** |  | none | failed |",
+		header,
+		"| main/proxy | **30,000/s** | peer 40,000/s | 0.75 × peer (0.75-0.75) | higher |",
+		"\n![Bar chart of the table above](performance.svg)\n\n## Further results\n",
+		header,
+		"| b | **4,000/s** | peer 40,000/s | 0.10 × peer (0.10-0.10) | higher |",
+		"| c | **failed** |  |  | higher |",
 		"\nMeasured: 2026-01-02, 2 cores, 1 rounds.\n",
 		tableEnd + "tail\n",
 	}, "\n")
