@@ -21,7 +21,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-race, test-integration, test-simulation, mutants, e2e, fuzz]
+        target: [test-race, test-integration, test-simulation, mutants, soak, e2e, fuzz]
     steps:
       - uses: actions/checkout@v5
         with:
