@@ -128,7 +128,7 @@ compose-test: ## the quick start of the README; docker-compose.yml with the lord
 mutants: tools ## removes one safety rule at a time and checks that a test fails; PKG=./legion selects a package
 	RAPID_NOFAILFILE=true $(GO) run ./e2e/mutants -pkg '$(PKG)'
 
-bench: tools ## benchmarks against peers in the same run; BENCH='-only ^main/' measures the table of docs/performance.md
+bench: tools ## benchmarks against peers in the same run; BENCH='-only ^main/' measures the table of docs/internals/performance.md
 	sh e2e/tools.sh bench
 	cd e2e/bench && $(GO) run . $(BENCH)
 

@@ -63,7 +63,7 @@ type AcquireLockResponse struct {
 	Holder string     `json:"holder,omitempty"` // if busy: the name of the holder's node
 }
 
-// LockTiming holds the timing parameters that were committed with a grant. docs/lease.md defines them.
+// LockTiming holds the timing parameters that were committed with a grant. docs/internals/lease.md defines them.
 type LockTiming struct {
 	Lease      time.Duration `json:"lease_ns"`
 	Renew      time.Duration `json:"renew_ns"`

@@ -1488,7 +1488,7 @@ components:
       properties:
         kind:
           type: string
-          description: docs/troubleshooting.md has a section for each kind
+          description: docs/guides/troubleshooting.md has a section for each kind
         severity: {type: string, enum: [degraded, unavailable]}
         node:
           type: string
@@ -1840,7 +1840,7 @@ components:
         holder: {type: string, description: 'if busy, the node of the holder'}
     LockTiming:
       type: object
-      description: The timing parameters of a grant, as docs/lease.md defines them.
+      description: The timing parameters of a grant, as docs/internals/lease.md defines them.
       required: [lease_ns, renew_ns, retry_ns, soft_ns, kill_ns, crash_grace_ns, stop_grace_ns]
       properties:
         lease_ns: {type: integer, format: int64}

@@ -129,7 +129,7 @@ app = name=peer,cmd=uwsgi --socket %(sock) --die-on-term --plugin router_static 
 app = name=dead,cmd=false,mount=/dead
 http-timeout = 15
 `, nil)
-	page, err := os.ReadFile("../docs/applications.md")
+	page, err := os.ReadFile("../docs/guides/applications.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -22,10 +22,10 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// availabilityRecipe returns the ini blocks in one section of docs/high-availability.md.
+// availabilityRecipe returns the ini blocks in one section of docs/guides/high-availability.md.
 func availabilityRecipe(t *testing.T, heading string, want int) (blocks []string) {
 	t.Helper()
-	page, err := os.ReadFile("../docs/high-availability.md")
+	page, err := os.ReadFile("../docs/guides/high-availability.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,7 +20,7 @@ var webMethods = []string{http.MethodGet, http.MethodPost}
 
 // TestComposeReplaceWeb replaces the web container with the commands of the guide, and then scales the service.
 func TestComposeReplaceWeb(t *testing.T) {
-	_, section, _ := strings.Cut(readPage(t, "docs/containers.md"), "\n## Replace the web container\n")
+	_, section, _ := strings.Cut(readPage(t, "docs/guides/containers.md"), "\n## Replace the web container\n")
 	_, recipe, _ := strings.Cut(section, "```sh\n")
 	recipe, _, found := strings.Cut(recipe, "```")
 	if !found {

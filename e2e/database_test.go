@@ -42,7 +42,7 @@ func TestRecipeApplicationWaitsForDatabase(t *testing.T) {
 	app := filepath.Join(t.TempDir(), "app")
 	writeFile(t, app, `psql -h 127.0.0.1 -p `+port+` -U postgres -Atc "select 'connected'" >>"$0.log" 2>&1; exec sleep 1000`)
 	recipe := strings.NewReplacer(documentedBinDir, bin, "/srv/db", data, "5432", port, "/srv/app/run", "sh "+app).
-		Replace(pageBlock(t, "high-availability.md", "A database and its application", "ini"))
+		Replace(pageBlock(t, "guides/high-availability.md", "A database and its application", "ini"))
 	c := newTestCluster(t, 3, "[cohort]\n"+recipe, nil)
 	for _, p := range c.nodes {
 		p.http = ""
@@ -74,7 +74,7 @@ func TestRecipeAddressReachesLockHolder(t *testing.T) {
 	proxyConfig := filepath.Join(t.TempDir(), "db.cfg")
 	block := func(language string) string {
 		return strings.NewReplacer(documentedBinDir, asPostgres+bin, "/srv/db", data, "10.0.0.", "10.78.0.", "/etc/haproxy/db.cfg", proxyConfig).
-			Replace(pageBlock(t, "high-availability.md", "An address for a service under a lock", language))
+			Replace(pageBlock(t, "guides/high-availability.md", "An address for a service under a lock", language))
 	}
 	writeFile(t, proxyConfig, block("haproxy"))
 	c := newTestCluster(t, 3, "[cohort]\n"+block("ini"), nil)

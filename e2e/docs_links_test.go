@@ -79,11 +79,16 @@ func headingAnchors(page string) (anchors []string) {
 }
 
 func TestIndexListsEveryPageOnce(t *testing.T) {
-	for _, dir := range []string{"docs", "docs/decisions"} {
-		index := dir + "/README.md"
+	for dir, index := range map[string]string{
+		"docs":           "docs/README.md",
+		"docs/guides":    "docs/README.md",
+		"docs/reference": "docs/README.md",
+		"docs/internals": "docs/README.md",
+		"docs/decisions": "docs/decisions/README.md",
+	} {
 		listed := map[string]int{index: 1}
 		for _, m := range listedPage.FindAllStringSubmatch(readPage(t, index), -1) {
-			listed[path.Join(dir, m[1])]++
+			listed[path.Join(path.Dir(index), m[1])]++
 		}
 		pages, err := fs.Glob(repository, dir+"/*.md")
 		if err != nil {
@@ -97,7 +102,7 @@ func TestIndexListsEveryPageOnce(t *testing.T) {
 	}
 }
 
-// The tutorial and the task guides are for operators. Test names and the rule numbers of docs/lease.md belong on the
+// The tutorial and the task guides are for operators. Test names and the rule numbers of docs/internals/lease.md belong on the
 // internals pages.
 func TestGuidesNameNoTestsOrLeaseRules(t *testing.T) {
 	guides, _, _ := strings.Cut(readPage(t, "docs/README.md"), "\n## Reference\n")

@@ -32,7 +32,7 @@ vrrp_instance v6 {
 }
 `
 
-// TestKeepalivedUnderTheSameFaults measures keepalived for docs/failover.md. Its overlaps also show that the sampler of
+// TestKeepalivedUnderTheSameFaults measures keepalived for docs/internals/failover.md. Its overlaps also show that the sampler of
 // TestFloatingIPAndForwardFollowTheLord detects two holders.
 func TestKeepalivedUnderTheSameFaults(t *testing.T) {
 	keepalived := testenv.RequireProgram(t, "keepalived")
@@ -94,7 +94,7 @@ func TestKeepalivedUnderTheSameFaults(t *testing.T) {
 			defer l.mu.Unlock()
 			for ip, s := range l.stats {
 				if fault.overlaps && s.overlapFirst.IsZero() {
-					t.Errorf("no overlap was seen for %s, but docs/failover.md reports one", ip)
+					t.Errorf("no overlap was seen for %s, but docs/internals/failover.md reports one", ip)
 				}
 			}
 		})

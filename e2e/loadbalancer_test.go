@@ -16,12 +16,12 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// TestLoadBalancerAvoidsNodeWhoseApplicationIsDown runs the recipe in docs/monitoring.md with HAProxy.
+// TestLoadBalancerAvoidsNodeWhoseApplicationIsDown runs the recipe in docs/guides/monitoring.md with HAProxy.
 func TestLoadBalancerAvoidsNodeWhoseApplicationIsDown(t *testing.T) {
 	t.Parallel()
 	haproxy := testenv.RequireProgram(t, "haproxy")
 	block := func(language string, replace ...string) string {
-		return strings.NewReplacer(replace...).Replace(pageBlock(t, "monitoring.md", "Load balancer checks", language))
+		return strings.NewReplacer(replace...).Replace(pageBlock(t, "guides/monitoring.md", "Load balancer checks", language))
 	}
 
 	c := &recipeCluster{testCluster: newTestCluster(t, 3, "", nil), front: testenv.FreeAddr(t)}

@@ -63,6 +63,6 @@ func TestLockAdviceOnAgentsAvoidsExitCode77(t *testing.T) {
 	testenv.RequireProgram(t, "gpg-agent")
 	n := startLockNodes(t, 1).nodes[0]
 	const startAgent = "export GNUPGHOME=$PWD; gpgconf --launch gpg-agent"
-	n.lockScript("x", pageBlock(t, "locks.md", "How CMD runs", "sh")+startAgent).expect(0, "")
+	n.lockScript("x", pageBlock(t, "reference/locks.md", "How CMD runs", "sh")+startAgent).expect(0, "")
 	n.lockScript("x --stop-grace 300ms", startAgent).expect(77, "gpg-agent")
 }

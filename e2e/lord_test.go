@@ -116,7 +116,7 @@ func (c *testCluster) epoch(p *nodeProcess) uint64 {
 }
 
 // TestFailoverTimeAfterKill measures the time from kill -9 of the lord until its daemons run on another node, with the
-// raft leader of the control group on the lord and elsewhere. The limit is two seconds. docs/failover.md quotes the
+// raft leader of the control group on the lord and elsewhere. The limit is two seconds. docs/internals/failover.md quotes the
 // results.
 func TestFailoverTimeAfterKill(t *testing.T) {
 	c := startLegionExample(t)

@@ -23,7 +23,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
-// These programs serve "served" through the middlewares of docs/rate-limit-middleware.md. Their arguments are a port, and
+// These programs serve "served" through the middlewares of docs/guides/rate-limit-middleware.md. Their arguments are a port, and
 // "open" or "closed".
 const (
 	flaskMiddlewareHost = `
@@ -70,7 +70,7 @@ func middlewareCommand(n *nodeProcess, section, socket string) func(args ...stri
 	t := n.cluster.t
 	t.Helper()
 	code := func(section, language string) string {
-		return strings.ReplaceAll(pageBlock(t, "rate-limit-middleware.md", section, language), "/run/cohort/app.sock", socket)
+		return strings.ReplaceAll(pageBlock(t, "guides/rate-limit-middleware.md", section, language), "/run/cohort/app.sock", socket)
 	}
 	write := func(name, text string) string {
 		path := filepath.Join(n.cluster.dir, name)
@@ -159,7 +159,7 @@ const allowedHeaders, refusedHeaders = 5, 6
 
 func TestMiddlewaresOfTheGuide(t *testing.T) {
 	// config returns the configuration of the guide with another limit. The test's socket is on the command line.
-	page := readPage(t, "docs/rate-limit-middleware.md")
+	page := readPage(t, "docs/guides/rate-limit-middleware.md")
 	_, example, _ := strings.Cut(page, "```ini\n")
 	example, _, _ = strings.Cut(example, "```")
 	config := func(limit string) string {

@@ -153,7 +153,7 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 		"-rw-r--r-- root/root /usr/share/fish/vendor_completions.d/cohort.fish",
 	}
 	// The package must contain each page that the binary names.
-	pages := strings.Fields(packagingOutput(t, dist, "sh", "-c", "grep -aoE 'docs/[a-z-]+\\.md' "+binary+" | sort -u"))
+	pages := strings.Fields(packagingOutput(t, dist, "sh", "-c", "grep -aoE 'docs/[a-z/-]+\\.md' "+binary+" | sort -u"))
 	if len(pages) < 5 {
 		t.Errorf("the binary names only %q", pages)
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// Runs the PHP recipe of docs/gateway.md against a real php-fpm.
+// Runs the PHP recipe of docs/reference/gateway.md against a real php-fpm.
 func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 	php := testenv.RequireProgram(t, "php-fpm", "php-fpm8.2", "php-fpm8.3", "php-fpm8.4")
 	c := newTestCluster(t, 1, "", nil)
@@ -40,7 +40,7 @@ func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 		_ = fpm.Process.Signal(syscall.SIGTERM) // fails only if it has already exited
 		_ = fpm.Wait()
 	})
-	page, err := os.ReadFile("../docs/gateway.md")
+	page, err := os.ReadFile("../docs/reference/gateway.md")
 	if err != nil {
 		t.Fatal(err)
 	}

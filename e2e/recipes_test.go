@@ -29,7 +29,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
-// recipeCluster is three nodes and an application, configured by a recipe in docs/rate-limit-recipes.md.
+// recipeCluster is three nodes and an application, configured by a recipe in docs/guides/rate-limit-recipes.md.
 type recipeCluster struct {
 	*testCluster
 	front     string            // address for nginx or Caddy
@@ -96,10 +96,10 @@ func startRecipe(t *testing.T, section string, beforeStart ...func(*testCluster)
 	return c
 }
 
-// recipeBlock returns the first code block of a language in a section of docs/rate-limit-recipes.md.
+// recipeBlock returns the first code block of a language in a section of docs/guides/rate-limit-recipes.md.
 func recipeBlock(t *testing.T, section, language string) string {
 	t.Helper()
-	return pageBlock(t, "rate-limit-recipes.md", section, language)
+	return pageBlock(t, "guides/rate-limit-recipes.md", section, language)
 }
 
 // pageBlock returns the first code block of a language in a section of a page in docs.

@@ -82,7 +82,7 @@ func TestDocumentedProcedureResolvesRollback(t *testing.T) {
 		t.Error("the status blames the hardware")
 	}
 
-	page, err := os.ReadFile("../docs/recovery.md")
+	page, err := os.ReadFile("../docs/guides/recovery.md")
 	must(err)
 	_, script, _ := strings.Cut(string(page), "To keep n2:\n\n```sh\n")
 	script, _, _ = strings.Cut(script, "```")

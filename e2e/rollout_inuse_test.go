@@ -72,7 +72,7 @@ func TestRolloutKeepsPlansAndLimitsWithKeys(t *testing.T) {
 	n1.awaitAdminOutput("status", `limit api is not defined`)
 
 	c.reloadAllWith(renamed, 0, "")
-	recipe := regexp.MustCompile(`(?s)for id in .*?done`).FindString(readPage(t, "docs/troubleshooting.md"))
+	recipe := regexp.MustCompile(`(?s)for id in .*?done`).FindString(readPage(t, "docs/guides/troubleshooting.md"))
 	cmd := exec.Command("sh", "-ec", recipe)
 	cmd.Env = append(os.Environ(), "COHORT_DATA="+n1.data, "PATH="+filepath.Dir(binary)+":"+os.Getenv("PATH"))
 	if out, err := cmd.CombinedOutput(); err != nil {

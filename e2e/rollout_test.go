@@ -45,11 +45,11 @@ func (c *testCluster) waitUntilHealthy() {
 	})
 }
 
-// deploy runs the recipe of docs/changing-configuration.md with ini, and checks its exit code and output. Its ssh
+// deploy runs the recipe of docs/guides/changing-configuration.md with ini, and checks its exit code and output. Its ssh
 // runs the command locally, with the directories of that node.
 func (c *testCluster) deploy(ini string, code int, patterns ...string) {
 	c.t.Helper()
-	recipe := regexp.MustCompile(`(?ms)^deploy\(\) \{.*?^\}$`).FindString(readPage(c.t, "docs/changing-configuration.md"))
+	recipe := regexp.MustCompile(`(?ms)^deploy\(\) \{.*?^\}$`).FindString(readPage(c.t, "docs/guides/changing-configuration.md"))
 	const ssh = `ssh() (
 		host=$1; shift
 		export VALOR=1 COHORT_DATA=$DATA/$host

@@ -220,16 +220,16 @@ func (m *systemdMachine) processes(t *testing.T, unit string) string {
 	return m.run(t, "ps -e -o pid=,comm=,cgroup:200= | grep -F /"+unit+".service | awk '{print $1, $2}'")
 }
 
-// guideFile returns the code block of docs/systemd.md whose first line is a comment with the given path.
+// guideFile returns the code block of docs/guides/systemd.md whose first line is a comment with the given path.
 func guideFile(t *testing.T, path string) string {
 	t.Helper()
-	page, err := os.ReadFile("../docs/systemd.md")
+	page, err := os.ReadFile("../docs/guides/systemd.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	block := regexp.MustCompile("(?s)```\\w*\n# " + regexp.QuoteMeta(path) + "\n(.*?)```").FindSubmatch(page)
 	if block == nil {
-		t.Fatalf("docs/systemd.md does not show %s", path)
+		t.Fatalf("docs/guides/systemd.md does not show %s", path)
 	}
 	return string(block[1])
 }

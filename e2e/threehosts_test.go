@@ -88,7 +88,7 @@ func TestThreeHosts(t *testing.T) {
 
 	t.Run("the recipe serves HTTPS on port 443", func(t *testing.T) {
 		h := c.hosts[0]
-		page, err := os.ReadFile("../docs/containers.md")
+		page, err := os.ReadFile("../docs/guides/containers.md")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -197,7 +197,7 @@ func TestThreeHosts(t *testing.T) {
 		c.checkNoOverlap(t)
 	})
 
-	// This is the exception in docs/guarantees.md. It comes last, because it leaves an overlap on the board.
+	// This is the exception in docs/internals/guarantees.md. It comes last, because it leaves an overlap on the board.
 	t.Run("PID 1 and guardian stopped", func(t *testing.T) {
 		h := c.settle(t)
 		pids := h.sh(t, findHolderPIDs)

@@ -12,7 +12,7 @@ import (
 type RaftTimeouts struct{ Heartbeat, Election, LeaderLease time.Duration }
 
 // ReelectionTime estimates how long raft needs to replace a lost leader: in 99 % of cases a new leader has committed an
-// entry by then. docs/lease.md calls this time E.
+// entry by then. docs/internals/lease.md calls this time E.
 func (r RaftTimeouts) ReelectionTime() time.Duration { return 3 * max(r.Heartbeat, r.Election) }
 
 // Default returns a Config with the default quorum, timeouts and lease timing.

@@ -4,7 +4,7 @@
 // Members gossip encrypted announcements that carry their valor (election priority) and their vote. Announcements only
 // select a candidate. The lord is decided by a lease committed in the raft control group: the granter, on the raft
 // leader, grants and expires the lease, and the holder renews it. The holder stops its daemons before the lease can be
-// granted to another node. Each grant has a higher epoch, which serves as a fencing token. docs/lease.md states the
+// granted to another node. Each grant has a higher epoch, which serves as a fencing token. docs/internals/lease.md states the
 // safety guarantee and the rules that are cited here as R1, R2 and so on.
 //
 // Decisions are separate from I/O. elect, granter and holder depend only on their arguments, including the current

@@ -58,7 +58,7 @@ var workloadKinds = []workloadKind{
 	{"locks", addLocks}, // last, because its check injects more faults
 }
 
-// Each seed runs a random subset of the workloads on whole nodes, under a random subset of the faults. docs/fault-tests.md
+// Each seed runs a random subset of the workloads on whole nodes, under a random subset of the faults. docs/internals/fault-tests.md
 // describes what is checked. A seed fixes the choices, but not the interleaving of goroutines.
 func TestAllFeaturesUnderRandomFaults(t *testing.T) {
 	t.Parallel()

@@ -3,7 +3,7 @@
 // Every command has a precondition. A command that is late, duplicated or from a deposed leader fails it, changes
 // nothing and returns op.Refused. The state machine reads no clock. The granter detects expiry on its own clock,
 // counting from when it saw the last renewal applied. Its Expire command names that renewal, so a newer renewal takes
-// precedence. docs/lease.md defines the rules that are cited here as R1, R2 and so on.
+// precedence. docs/internals/lease.md defines the rules that are cited here as R1, R2 and so on.
 //
 // The state machine also records the runs of cron jobs that must start at most once in the cluster; see [AddRun].
 // Hold-downs and the result of a step-down are stored beside the leases; see [Standing].
@@ -19,7 +19,7 @@ import (
 
 // LeaseTiming holds the timing parameters of one lease grant. The holder and its guardian use the parameters of the
 // grant, never their local configuration, so that differently configured nodes agree on when a lease expires. The
-// letters are the symbols used in docs/lease.md.
+// letters are the symbols used in docs/internals/lease.md.
 type LeaseTiming struct {
 	Lease     time.Duration `json:"lease"`      // L: a renewal sent at t is valid until t+L
 	Renew     time.Duration `json:"renew"`      // R: interval between renewals

@@ -19,8 +19,8 @@ func TestDocMonitoringExamplesAgainstRunningNode(t *testing.T) {
 	testenv.RequireProgram(t, "pkill")
 	// Log lines and alarms are written in the background, so a search for one is repeated until it succeeds.
 	search := regexp.MustCompile(`(?m)^\$ grep (.*)`)
-	for _, page := range []string{"monitoring", "metrics", "alarms", "alarms-reference", "logging"} {
-		t.Run(page, func(t *testing.T) {
+	for _, page := range []string{"guides/monitoring", "reference/metrics", "guides/alarms", "reference/alarms-reference", "guides/logging"} {
+		t.Run(filepath.Base(page), func(t *testing.T) {
 			t.Parallel()
 			text, err := os.ReadFile("../../docs/" + page + ".md")
 			if err != nil {
@@ -39,7 +39,7 @@ func TestDocMonitoringExamplesAgainstRunningNode(t *testing.T) {
 					"$ sudo cohort ", "$ cohort --data data ", "$ sudo ", "$ ",
 				).Replace("\n```ini\n" + example)
 				local = search.ReplaceAllString(local, "$$ until grep -s $1; do sleep 0.1; done")
-				path := filepath.Join(t.TempDir(), page+".md")
+				path := filepath.Join(t.TempDir(), filepath.Base(page)+".md")
 				if err := os.WriteFile(path, []byte(local), 0o600); err != nil {
 					t.Fatal(err)
 				}

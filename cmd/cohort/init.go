@@ -356,7 +356,7 @@ func initSteps(dir string, others []string, packaged bool) []initStep {
 
 	var steps []initStep
 	if len(others) > 0 {
-		step := initStep{Text: "Copy the files to the other machines once (for changes, see docs/changing-configuration.md)"}
+		step := initStep{Text: "Copy the files to the other machines once (for changes, see docs/guides/changing-configuration.md)"}
 		for _, host := range others {
 			// ssh passes its arguments to a second shell, so they are quoted twice.
 			remote := quoteWord(quoteWord(dir))

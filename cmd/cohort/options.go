@@ -10,10 +10,10 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-// optionsIntro is the introduction of docs/options.md, which precedes the generated tables.
+// optionsIntro is the introduction of docs/reference/options.md, which precedes the generated tables.
 const optionsIntro = `# Options
 
-This page lists every configuration option. Most clusters need only those in [Essentials](essentials.md). In a terminal,
+This page lists every configuration option. Most clusters need only those in [Essentials](../essentials.md). In a terminal,
 ` + "`cohort options`" + ` prints the same list, and ` + "`cohort options legions`" + ` prints one group.
 
 Options go in a ` + "`[cohort]`" + ` section. They can also follow the file on the command line, as ` + "`--name value`" + ` or
@@ -40,7 +40,7 @@ cohort run cohort.ini --node n2
 
 `
 
-// uwsgiOptionsIntro is the introduction of docs/uwsgi-options.md.
+// uwsgiOptionsIntro is the introduction of docs/reference/uwsgi-options.md.
 const uwsgiOptionsIntro = `# uWSGI options that cohort does not implement
 
 ` + "`cohort options psgi`" + ` explains how cohort treats one uWSGI option, and ` + "`cohort convert uwsgi.ini`" + ` reports on a whole file.
@@ -86,6 +86,6 @@ The groups are:
 		},
 	}
 
-	cmd.Flags().BoolVar(&markdown, "markdown", false, "print all options as Markdown (docs/options.md)")
+	cmd.Flags().BoolVar(&markdown, "markdown", false, "print all options as Markdown, as in the manual")
 	return cmd
 }

@@ -29,7 +29,7 @@ import (
 
 const (
 	repoRoot = "../.."
-	docsDir  = repoRoot + "/docs"
+	docsDir  = repoRoot + "/docs/internals"
 )
 
 var (

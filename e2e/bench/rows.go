@@ -38,7 +38,7 @@ var (
 	fullAPI  = apiWork{post: true, clientTLS: true, token: true, log: true}
 )
 
-// mainRows are the rows of the generated table in docs/performance.md.
+// mainRows are the rows of the generated table in docs/internals/performance.md.
 var mainRows = []row{
 	{
 		id: "main/no-limit", title: "Gateway without a limit", unit: "/s", goal: times(0.9, benchreport.Before),

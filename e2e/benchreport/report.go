@@ -1,5 +1,5 @@
 // Package benchreport stores the results of e2e/bench, judges them against their goals, and generates the table and the
-// chart of docs/performance.md from them.
+// chart of docs/internals/performance.md from them.
 //
 // It is not part of e2e/bench, which is a separate module, so that the quick tests can check the generated files.
 package benchreport

@@ -8,7 +8,7 @@ import (
 )
 
 func TestGeneratedFilesMatchResults(t *testing.T) {
-	const docs = "../../docs"
+	const docs = "../../docs/internals"
 	rows, err := load(docs)
 	if err != nil {
 		t.Fatal(err)
@@ -23,7 +23,7 @@ func TestGeneratedFilesMatchResults(t *testing.T) {
 	}
 	for name, want := range files {
 		if got, err := os.ReadFile(filepath.Join(docs, name)); err != nil || string(got) != want {
-			t.Errorf("docs/%s is out of date (%v); run `go run . -render` in e2e/bench", name, err)
+			t.Errorf("docs/internals/%s is out of date (%v); run `go run . -render` in e2e/bench", name, err)
 		}
 	}
 }

@@ -32,7 +32,7 @@ func (p *acmeParser) options() []option {
 		{
 			name: "acme",
 			help: "NAME[,NAME...]: obtain and renew a certificate for each name, once for the whole cluster. " +
-				"This accepts the authority's terms of service (docs/https.md)",
+				"This accepts the authority's terms of service (docs/guides/https.md)",
 			kind: kindList,
 			set: func(e entry) error {
 				p.names = append(p.names, e)

@@ -61,7 +61,7 @@ func (p *clusterParser) options() []option {
 		},
 		{
 			name:  "cluster-old-secret",
-			help:  "TEXT: a second accepted secret, for rotating the cluster secret (see changing-configuration.md)",
+			help:  "TEXT: a second accepted secret, for rotating the cluster secret (see docs/guides/changing-configuration.md)",
 			group: groupCluster,
 			slot:  "old-secret",
 			mask:  maskAll,

@@ -161,7 +161,7 @@ func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 		case strings.HasPrefix(kv.key, healthKeyPrefix):
 			k.healthSettings = append(k.healthSettings, kv)
 		case ignoredDaemonKeys[kv.key]:
-			p.notice(e.position, "%s: %s has no effect; see attach-daemon2 in docs/parity.md", e.key, kv.key)
+			p.notice(e.position, "%s: %s has no effect; see attach-daemon2 in docs/reference/parity.md", e.key, kv.key)
 		default:
 			return fmt.Errorf("unknown key %q; valid keys are cmd, name, legion, uid, gid, chdir, env, stopsignal, touch, control, "+
 				"health, pidfile, freq and daemonize", kv.key)

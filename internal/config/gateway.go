@@ -388,7 +388,7 @@ func (p *gatewayParser) options() []option {
 		{
 			name: "http-reuse",
 			help: "safe|always: which requests reuse connections to HTTP/1 upstreams. safe is GET and OPTIONS without a body; " +
-				"always adds those with a body of up to 64 KiB, and has risks (docs/gateway.md)",
+				"always adds those with a body of up to 64 KiB, and has risks (docs/reference/gateway.md)",
 			defaultText: "safe",
 			set:         setChoice(&g.AlwaysReuse, "safe", "always"),
 		},

@@ -73,7 +73,7 @@ func (p *hookParser) options() []option {
 			},
 			option{
 				name:  "hook-" + point.name,
-				help:  "HANDLER:ARGS: run a hook " + point.when + "; see commands.md",
+				help:  "HANDLER:ARGS: run a hook " + point.when + "; see docs/guides/commands.md",
 				group: groupDaemons,
 				kind:  kindList,
 				set:   p.setPhaseHook(point.steps),

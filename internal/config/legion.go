@@ -31,7 +31,7 @@ func (p *legionParser) options() []option {
 			help: "NAME VALOR [CIPHER:SECRET]: join a legion (an election group). " +
 				"The member with the highest valor (priority) becomes its lord (leader); a member with valor 0 only votes. " +
 				"Without a secret, the key is derived from the cluster secret. With NAME IP:PORT VALOR CIPHER:SECRET [IV], " +
-				"the node also takes part in uWSGI's election on that UDP address (see uwsgi-legion.md)",
+				"the node also takes part in uWSGI's election on that UDP address (see docs/reference/uwsgi-legion.md)",
 			group:    groupLegions,
 			kind:     kindList,
 			priority: true,
@@ -56,7 +56,7 @@ func (p *legionParser) options() []option {
 		},
 		{
 			name:  "legion-old-secret",
-			help:  "NAME SECRET: a second accepted secret, for rotating the legion secret (see changing-configuration.md)",
+			help:  "NAME SECRET: a second accepted secret, for rotating the legion secret (see docs/guides/changing-configuration.md)",
 			group: groupLegions,
 			kind:  kindList,
 			mask:  maskAfterFirstWord,
@@ -96,7 +96,7 @@ func (p *legionParser) options() []option {
 		{
 			name: "legion-vip",
 			help: "NAME ADDRESS/PREFIX INTERFACE: a floating IPv4 or IPv6 address that only the lord holds; " +
-				"requires CAP_NET_ADMIN and CAP_NET_RAW (see high-availability.md)",
+				"requires CAP_NET_ADMIN and CAP_NET_RAW (see docs/guides/high-availability.md)",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.setVIP,

@@ -32,7 +32,7 @@ func (p *limitParser) options() []option {
 			name: "limit",
 			help: "name=NAME,rate=N/PERIOD[,KEY=VALUE...]: define a cluster-wide rate limit for the limit: action. Further keys: " +
 				"concurrency, key, cost, plan, wait, block, settle, refund-on, exempt, ipv6-prefix, max-keys, tz, unavailable, headers, " +
-				"mode and allowance (docs/rate-limiting.md)",
+				"mode and allowance (docs/reference/rate-limiting.md)",
 			group:  groupLimits,
 			kind:   kindList,
 			policy: true,

@@ -161,7 +161,7 @@ func (p *ruleParser) responseOptions() []option {
 		{
 			name: "auth-throttle",
 			help: "ip=N/SECONDS,user=N/SECONDS,pair=N/SECONDS,ban=SECONDS,scope=cluster|node, or off: " +
-				"limits on failed logins per client address, per user, and per pair of user and address; see auth-reference.md",
+				"limits on failed logins per client address, per user, and per pair of user and address; see docs/reference/auth-reference.md",
 			group:       groupRules,
 			defaultText: auth.DefaultThrottle,
 			set:         p.setThrottle,

@@ -1,6 +1,6 @@
 // Package lease implements both sides of one lease. A [Holder] accepts, renews and releases it, and stops its [Workload]
 // before it can expire. A [Timer] decides when the cluster may take it away. Legions and locks share this code.
-// docs/lease.md states the safety guarantee and the rules that are cited here as R1, R2 and so on.
+// docs/internals/lease.md states the safety guarantee and the rules that are cited here as R1, R2 and so on.
 //
 // The package does no I/O and reads no clock, so a deterministic simulation can run it.
 //
