@@ -5,7 +5,6 @@ import (
 	"errors"
 
 	"github.com/cohortd/cohort/internal/jobs/mule"
-	"github.com/cohortd/cohort/node"
 )
 
 // ErrFull is returned by [Mule.Send] when the mule's queue is full.
@@ -32,7 +31,7 @@ func (n *Node) Mule(name string) *Mule { return &Mule{n, name} }
 // Call Work before [Node.Run], and at most once per mule. Run fails if the name is already in use.
 func (m *Mule) Work(goroutines int, f func(ctx context.Context, message []byte)) {
 	mules := &m.node.deps.Embedding.Mules
-	*mules = append(*mules, node.MuleFunc{Name: m.name, Workers: max(goroutines, 1), Run: f})
+	*mules = append(*mules, mule.Func{Name: m.name, Workers: max(goroutines, 1), Run: f})
 }
 
 // Send queues a copy of message, which must be between 1 byte and 64 KiB long. It never blocks. It returns [ErrFull] if

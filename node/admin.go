@@ -45,7 +45,7 @@ func (n *Node) registerFeatures() {
 	n.acme.Register(h)
 	n.jwt.Register(h)
 	n.handlers.Register(h)
-	n.mules.register(h)
+	n.mules.Register(h)
 	n.caches.Register(h)
 	for _, m := range n.memcached {
 		h.AddStatus(m.FillStatus)

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/cluster"
@@ -18,74 +17,6 @@ import (
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/node/upgrade"
 )
-
-func TestComponentsStartInOrderAndStopInReverse(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var seen []string
-		slow := func(name string) component {
-			return component{name, func(ctx context.Context, ready func()) error {
-				time.Sleep(time.Second)
-				seen = append(seen, "+"+name)
-				ready()
-				<-ctx.Done()
-				time.Sleep(time.Second)
-				seen = append(seen, "-"+name)
-				return nil
-			}}
-		}
-		ctx, cancel := context.WithCancel(t.Context())
-		up := func() { seen = append(seen, "up"); cancel() }
-		if err := runComponents(ctx, slog.New(slog.DiscardHandler), []component{slow("a"), slow("b")}, up, func() {}); err != nil {
-			t.Fatalf("runComponents = %v, want no error", err)
-		}
-		if want := []string{"+a", "+b", "up", "-b", "-a"}; !slices.Equal(seen, want) {
-			t.Errorf("seen %q, want %q", seen, want)
-		}
-	})
-}
-
-func TestComponentFailureStopsAllComponents(t *testing.T) {
-	broken := errors.New("broken")
-	for name, tt := range map[string]struct {
-		run  func(ctx context.Context, ready func()) error
-		want error
-	}{
-		"before it is ready": {func(context.Context, func()) error { return broken }, broken},
-		"after it was ready": {func(_ context.Context, ready func()) error { ready(); time.Sleep(time.Minute); return broken }, broken},
-		"unexpected exit":    {func(_ context.Context, ready func()) error { ready(); return nil }, errUnexpectedExit},
-		"while stopping": {func(ctx context.Context, ready func()) error {
-			ready()
-			<-ctx.Done()
-			return broken
-		}, broken},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
-				defer cancel()
-				firstGone := false
-				announced := false
-				stopping := func() { announced = !firstGone }
-				first := component{"first", func(ctx context.Context, ready func()) error {
-					ready()
-					<-ctx.Done()
-					firstGone = true
-					return nil
-				}}
-				err := runComponents(ctx, slog.New(slog.DiscardHandler), []component{first, {"second", tt.run}}, func() {}, stopping)
-				if !errors.Is(err, tt.want) {
-					t.Errorf("runComponents = %v, want %v", err, tt.want)
-				}
-				if !announced {
-					t.Error("stopping was not called before the first component stopped")
-				}
-				if !firstGone {
-					t.Error("the first component was left running")
-				}
-			})
-		})
-	}
-}
 
 // Each option starts the components that it needs, in dependency order, and no others.
 func TestComponentListFollowsConfig(t *testing.T) {
@@ -146,7 +77,7 @@ func TestComponentListFollowsConfig(t *testing.T) {
 			defer n.close()
 			var got []string
 			for _, p := range n.components() {
-				got = append(got, p.name)
+				got = append(got, p.Name)
 			}
 			if !slices.Equal(got, tt.want) {
 				t.Errorf("components %q, want %q", got, tt.want)

@@ -9,7 +9,9 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/jobs/mule"
 	"github.com/cohortd/cohort/internal/limiter"
+	"github.com/cohortd/cohort/internal/sys/lifecycle"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
 )
@@ -19,7 +21,7 @@ type Embedding struct {
 	Handlers map[string]http.Handler // by path prefix
 	Actions  map[string]router.ActionBuilder
 	Lords    []LordFunc
-	Mules    []MuleFunc
+	Mules    []mule.Func
 	OnExit   []func(context.Context) // called in order, after the last response has been sent
 }
 
@@ -28,9 +30,6 @@ type LordFunc struct {
 	Legion string
 	Run    func(context.Context)
 }
-
-// callbackTimeout is how long the node waits for a callback of the host application to return after cancelling it.
-const callbackTimeout = 5 * time.Second
 
 // validateEmbedding checks that every legion for which the host application has a callback is configured.
 func (n *Node) validateEmbedding() error {
@@ -109,7 +108,7 @@ func (r callbackRunner) lordComponent(callback LordFunc) func(context.Context, f
 }
 
 // runWhileLord calls callback with a context that is cancelled when lordCtx or ctx is done. It returns after that
-// cancellation, once the callback has returned. On shutdown it abandons a callback that exceeds callbackTimeout.
+// cancellation, once the callback has returned. On shutdown it abandons a callback that exceeds lifecycle.CallbackTimeout.
 func (r callbackRunner) runWhileLord(ctx, lordCtx context.Context, callback LordFunc) {
 	callCtx, cancel := context.WithCancel(lordCtx)
 	defer cancel()
@@ -124,7 +123,7 @@ func (r callbackRunner) runWhileLord(ctx, lordCtx context.Context, callback Lord
 	select {
 	case <-done:
 		return
-	case <-time.After(callbackTimeout):
+	case <-time.After(lifecycle.CallbackTimeout):
 		r.n.log.Error("OnLord callback is still running after the lordship ended", "legion", callback.Legion)
 	}
 
@@ -134,38 +133,15 @@ func (r callbackRunner) runWhileLord(ctx, lordCtx context.Context, callback Lord
 	}
 }
 
-// runOrAbandon calls do in a goroutine and reports whether it returned. After ctx is done it waits at most
-// callbackTimeout, so that a call that is stuck, for example on a hung file system, cannot block shutdown.
-func runOrAbandon(ctx context.Context, do func()) bool {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		do()
-	}()
-
-	select {
-	case <-done:
-		return true
-	case <-ctx.Done():
-	}
-
-	select {
-	case <-done:
-		return true
-	case <-time.After(callbackTimeout):
-		return false
-	}
-}
-
 // runExitCallbacks waits for shutdown and then calls the OnExit callbacks. At that point the gateway has stopped and
 // the caches still work.
 func (r callbackRunner) runExitCallbacks(ctx context.Context, ready func()) error {
 	ready()
 	<-ctx.Done()
 	for _, call := range r.n.deps.Embedding.OnExit {
-		limit, cancel := context.WithTimeout(context.WithoutCancel(ctx), callbackTimeout)
-		if !runOrAbandon(ctx, func() { call(limit) }) {
-			r.n.log.Error("OnExit callback timed out; continuing shutdown", "timeout", callbackTimeout)
+		limit, cancel := context.WithTimeout(context.WithoutCancel(ctx), lifecycle.CallbackTimeout)
+		if !lifecycle.RunOrAbandon(ctx, func() { call(limit) }) {
+			r.n.log.Error("OnExit callback timed out; continuing shutdown", "timeout", lifecycle.CallbackTimeout)
 		}
 		cancel()
 	}
@@ -173,12 +149,12 @@ func (r callbackRunner) runExitCallbacks(ctx context.Context, ready func()) erro
 }
 
 // components returns the components that run the callbacks of the host application.
-func (r callbackRunner) components() (components []component) {
+func (r callbackRunner) components() (components []lifecycle.Component) {
 	for _, callback := range r.n.deps.Embedding.Lords {
-		components = append(components, component{"lord of " + callback.Legion, r.lordComponent(callback)})
+		components = append(components, lifecycle.Component{Name: "lord of " + callback.Legion, Run: r.lordComponent(callback)})
 	}
 	if len(r.n.deps.Embedding.OnExit) > 0 {
-		components = append(components, component{"exit callbacks", r.runExitCallbacks})
+		components = append(components, lifecycle.Component{Name: "exit callbacks", Run: r.runExitCallbacks})
 	}
 	return components
 }

@@ -67,7 +67,7 @@ func (n *Node) statefulComponents() (all []statefulComponent) {
 		n.forwards,  // likewise
 		supervisorState{n},
 		gatewayState{n},
-		n.mules, n.jobs, buildStep(n.touches.open), n.crons,
+		muleState{n.mules}, n.jobs, buildStep(n.touches.open), n.crons,
 		buildStep(n.health.open),
 		gateState{n},
 		legionState{n},

@@ -46,10 +46,12 @@ import (
 	"github.com/cohortd/cohort/internal/jobs/cron"
 	"github.com/cohortd/cohort/internal/jobs/daemonsvc"
 	"github.com/cohortd/cohort/internal/jobs/hooks"
+	"github.com/cohortd/cohort/internal/jobs/mule"
 	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/internal/rollout"
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
+	"github.com/cohortd/cohort/internal/sys/lifecycle"
 	"github.com/cohortd/cohort/internal/telemetry/events"
 	"github.com/cohortd/cohort/internal/telemetry/stats"
 	"github.com/cohortd/cohort/internal/webdav"
@@ -139,7 +141,7 @@ type Node struct {
 	jobs           *jobService
 	crons          *cronService
 	touches        *touchService
-	mules          *muleService
+	mules          *mule.Service
 	daemonService  *daemonsvc.Service
 
 	// Request handling.
@@ -286,7 +288,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 		return nil, err
 	}
 
-	n.mules, err = newMuleService(cfg.Mules, deps.Embedding.Mules, n.upgrader.pending, n.log)
+	n.mules, err = mule.NewService(cfg.Mules, deps.Embedding.Mules, n.upgrader.pending, n.log)
 	if err != nil {
 		return nil, err
 	}
@@ -359,7 +361,7 @@ func (n *Node) runOpened(ctx context.Context, up func()) error {
 		defer daemons.ReapOrphans(ctx)()
 	}
 
-	err := runComponents(ctx, n.log, n.components(), func() {
+	err := lifecycle.Run(ctx, n.log, n.components(), func() {
 		n.up.Store(true)
 		up()
 		if n.upgrader.resumed != nil {
@@ -478,7 +480,7 @@ func (n *Node) openIdentity() (*cluster.Identity, error) {
 
 // close releases the resources that open acquired. Components that ran have already closed their own.
 func (n *Node) close() {
-	n.mules.close()
+	n.mules.Close()
 	for _, g := range n.gates {
 		g.Close()
 	}
@@ -507,10 +509,10 @@ func (n *Node) close() {
 // components returns the components in start order. They stop in reverse, so a lord's daemons exit before its lease is
 // released, and the lease is released before the node leaves the cluster. The legions start as early as possible,
 // because after an upgrade a lease is waiting to be renewed.
-func (n *Node) components() (components []component) {
+func (n *Node) components() (components []lifecycle.Component) {
 	add := func(wanted bool, name string, run func(ctx context.Context, ready func()) error) {
 		if wanted {
-			components = append(components, component{name, run})
+			components = append(components, lifecycle.Component{Name: name, Run: run})
 		}
 	}
 	first := n.upgrader.resumed == nil // cold start
@@ -582,7 +584,7 @@ func (n *Node) components() (components []component) {
 
 	add(n.shares != nil, "webdav", n.maintainShares)
 	add(first && len(phases.PostApp) > 0, "post-app", n.jobs.hookComponent(phases.PostApp))
-	add(len(n.mules.queues) > 0, "mules", n.mules.run)
+	add(n.mules.Len() > 0, "mules", n.mules.Run)
 	add(n.cfg.API.Listen.Addr != "", "api", n.apiServer.run)
 	components = append(components, callbackRunner{n}.components()...)
 	add(!first || len(n.cfg.Gateway.Listen) > 0, "gateway", n.runGateway) // closes inherited listeners too
@@ -597,7 +599,7 @@ func (n *Node) components() (components []component) {
 // backends and the request handlers.
 func (n *Node) runGateway(ctx context.Context, ready func()) error {
 	defer n.handlers.Close()
-	defer runOrAbandon(ctx, func() { n.auth.Close() }) // a login may be blocked reading a password file
+	defer lifecycle.RunOrAbandon(ctx, func() { n.auth.Close() }) // a login may be blocked reading a password file
 	return n.gateway.Run(ctx, ready)
 }
 

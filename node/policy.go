@@ -15,6 +15,8 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/health/configdiff"
 	"github.com/cohortd/cohort/internal/limiter"
+	"github.com/cohortd/cohort/internal/sys/lifecycle"
+	"github.com/cohortd/cohort/internal/telemetry/collect"
 	"github.com/cohortd/cohort/internal/telemetry/stats"
 	"github.com/cohortd/cohort/router"
 )
@@ -30,7 +32,7 @@ type policy struct {
 	protected *pathutil.Protected
 	notices   []string
 
-	routes          []string                          // countas: names, after those of earlier policies so that their numbers are stable
+	routes          collect.Routes                    // countas: names, after those of earlier policies so that their numbers are stable
 	upstreamLatency map[string]*stats.LatencyRecorder // by address
 
 	users    atomic.Int64  // requests in flight, plus one while the policy is current
@@ -193,7 +195,7 @@ func (s *policyService) run(ctx context.Context, ready func()) error {
 func (p *policy) closeWhenIdle(ctx context.Context) {
 	select {
 	case <-p.idle:
-		runOrAbandon(ctx, p.close) // a login may be blocked reading a password file
+		lifecycle.RunOrAbandon(ctx, p.close) // a login may be blocked reading a password file
 	case <-ctx.Done(): // only `cohort run` swaps, and its process is about to end
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
+	"github.com/cohortd/cohort/internal/sys/lifecycle"
 	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/router"
 )
@@ -55,7 +56,7 @@ func (n *Node) serveShare(r *router.Request) {
 // does not wait for it.
 func (n *Node) maintainShares(ctx context.Context, ready func()) error {
 	ready()
-	runOrAbandon(ctx, func() {
+	lifecycle.RunOrAbandon(ctx, func() {
 		var sweep sync.WaitGroup
 		sweep.Go(func() {
 			n.shares.Sweep(ctx)

@@ -3,27 +3,21 @@ package node
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"net"
 	"net/http"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/cache/cachesvc"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
+	"github.com/cohortd/cohort/internal/telemetry/collect"
 	"github.com/cohortd/cohort/internal/telemetry/stats"
-	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -74,13 +68,6 @@ func (ss *statsService) register(h *host.Host) {
 	}
 }
 
-// requestObserver records the start and end of each request in the request statistics. It implements router.Observer.
-type requestObserver struct {
-	requests *stats.RequestRecorder
-	gateway  *gateway.Gateway
-	vars     bool // publish the variables of in-flight requests
-}
-
 // observeRequests records the requests of p, per listener, route and upstream. The counts continue those of previous.
 func (ss *statsService) observeRequests(p, previous *policy) {
 	n := ss.n
@@ -90,65 +77,7 @@ func (ss *statsService) observeRequests(p, previous *policy) {
 		p.upstreamLatency[addr] = cmp.Or(previous.upstreamLatency[addr], new(stats.LatencyRecorder))
 		return p.upstreamLatency[addr].Add
 	})
-	p.router.SetObserver(&requestObserver{ss.requests, n.gateway, n.cfg.Stats.Vars})
-}
-
-// RequestStarted implements router.Observer.
-func (o *requestObserver) RequestStarted(r *router.Request) {
-	r.ObserverSlot = o.requests.Begin(r.ObserverSlot&slotMask, r.StartTime())
-	if o.vars {
-		o.requests.SetVars(r.ObserverSlot, stats.RedactVars(r.Vars()))
-	}
-}
-
-// RequestFinished implements router.Observer.
-func (o *requestObserver) RequestFinished(r *router.Request) {
-	now := time.Now()
-	place := r.ObserverSlot & slotMask
-	route := r.ObserverSlot >> slotBits
-	o.requests.End(place, now, stats.RequestResult{
-		Route:      route,
-		Listener:   o.gateway.ListenerIndex(r.Context()),
-		Method:     r.HTTP.Method,
-		Status:     r.Status(),
-		Size:       r.BytesWritten(),
-		Duration:   now.Sub(r.StartTime()),
-		FromFile:   r.Source == router.SourceFile,
-		FromRule:   r.Source == router.SourceRules,
-		ReadError:  r.Status() == http.StatusRequestTimeout,
-		WriteError: r.ClientGone(),
-		Uncounted:  !r.CountsInStats(),
-	})
-}
-
-// A request's Place field packs two values. The low slotBits bits are its slot ("core" in uWSGI's stats). The bits
-// above hold the 1-based index of the name that countas: assigned.
-const (
-	slotBits = 16
-	slotMask = 1<<slotBits - 1
-)
-
-var errTooManyRoutes = fmt.Errorf("more than %d distinct names", stats.MaxRoutes)
-
-// countAs builds the routing action "countas:NAME". Each name is a metric label, so it must be a constant that clients
-// cannot influence.
-func (p *policy) countAs(name string, _ *router.RuleScope) (router.Action, error) {
-	switch {
-	case name == "" || len(name) > 100 || strings.ContainsAny(name, "$ "):
-		return nil, errors.New("expected a NAME of 1 to 100 bytes, without spaces or variables")
-	case !slices.Contains(p.routes, name):
-		p.routes = append(p.routes, name)
-	}
-
-	if len(p.routes) > stats.MaxRoutes {
-		return nil, errTooManyRoutes
-	}
-
-	number := slices.Index(p.routes, name) + 1
-	return func(r *router.Request) router.Verdict {
-		r.ObserverSlot = r.ObserverSlot&slotMask | number<<slotBits
-		return router.Next
-	}, nil
+	p.router.SetObserver(collect.NewRequestObserver(ss.requests, n.gateway, n.cfg.Stats.Vars))
 }
 
 // notReadyReason returns why load balancers should not send requests to this node, or "" if it is ready.
@@ -164,22 +93,6 @@ func (n *Node) notReadyReason() string {
 	return cmp.Or(n.readiness.Fault(), n.health.monitor.LoadError())
 }
 
-// timedStore wraps a cache store and records the latency of successful writes.
-type timedStore struct {
-	cachesvc.Store
-	latency *stats.LatencyRecorder
-}
-
-// Do implements cachesvc.Store.
-func (t timedStore) Do(ctx context.Context, o []byte) (op.Result, error) {
-	start := time.Now()
-	r, err := t.Store.Do(ctx, o)
-	if err == nil {
-		t.latency.Add(time.Since(start))
-	}
-	return r, err
-}
-
 // httpHandler returns the handler for /metrics, /livez and /readyz.
 func (ss *statsService) httpHandler() http.Handler {
 	return stats.MonitoringHandler(ss.snapshot, ss.n.notReadyReason)
@@ -190,7 +103,7 @@ func (ss *statsService) httpHandler() http.Handler {
 func (ss *statsService) registry(p *policy) router.Registry {
 	return router.Registry{Actions: map[string]router.ActionBuilder{
 		"health":  router.Terminal(router.HealthAction(func() bool { return ss.n.notReadyReason() == "" })),
-		"countas": p.countAs,
+		"countas": p.routes.CountAs,
 	}}
 }
 
@@ -236,7 +149,8 @@ func (ss *statsService) listen(ctx context.Context, part, addr, where string) (n
 // snapshot returns the node's current statistics. It reads only local state and never waits for other nodes.
 func (ss *statsService) snapshot() stats.Snapshot {
 	n := ss.n
-	status := publicStatus(n.Status())
+	status := collect.PublicStatus(n.Status(), config.ProgramName)
+	_, leads := n.cache.Leading()
 	dir, _ := os.Getwd() // empty if the directory was removed
 	requests := n.policy().router.Stats()
 	t := stats.Snapshot{
@@ -250,9 +164,10 @@ func (ss *statsService) snapshot() stats.Snapshot {
 		Requests:                    ss.requests.Stats(),
 		DeadlineExceeded:            requests.Timeouts,
 		DeadlineExceededMidResponse: requests.Truncated,
-		Sockets:                     ss.socketStats(),
-		Caches:                      ss.cacheStats(),
-		Metrics:                     ss.customMetrics(),
+		Sockets:                     collect.Sockets(n.gateway, n.cfg.Gateway.Listen),
+		Caches:                      collect.Caches(n.caches),
+		Metrics:                     collect.CustomMetrics(n.policy().router, leads),
+		Crons:                       collect.CronJobs(status.Crons, n.crons.scheduler.Status()),
 		Cohort:                      status,
 		UpstreamLatency:             n.policy().upstreamLatency,
 		CommitLatency:               &ss.commitLatency,
@@ -261,7 +176,7 @@ func (ss *statsService) snapshot() stats.Snapshot {
 	}
 
 	for _, d := range n.allDaemons() {
-		entry := daemonStats(d, time.Now())
+		entry := collect.Daemon(d, time.Now())
 		entry.Ready = n.daemonReady(d)
 		h := n.health.monitor.Daemon(d.Name, d.Epoch)
 		entry.Monitored = h.State != ""
@@ -276,177 +191,9 @@ func (ss *statsService) snapshot() stats.Snapshot {
 		t.DroppedLogLines = lost.Load()
 	}
 
-	jobs := n.crons.scheduler.Status()
-	for i, c := range status.Crons {
-		entry := stats.CronJob{
-			Fields: c.Fields, Command: c.Command, Legion: c.Legion, Unique: c.Unique, Running: c.Running > 0,
-			Name: c.Name, Succeeded: jobs[i].Succeeded, Failed: jobs[i].Failed, Missed: jobs[i].Missed, Failing: c.Failed, Disabled: c.Disabled,
-		}
-		for _, run := range jobs[i].State.Runs {
-			if !run.Outcome.IsMissed() {
-				entry.LastStarted = run.Started
-				entry.LastDuration = cmp.Or(run.Duration, entry.LastDuration)
-			}
-		}
-		t.Crons = append(t.Crons, entry)
-	}
-
+	nodes := collect.Cluster{Address: n.advertisedAddr(), Alive: n.aliveMembers(), Name: n.host.Name}
 	for _, l := range n.legions {
-		t.Legions = append(t.Legions, ss.legionStats(l))
-	}
-	return t
-}
-
-// publicStatus returns s for clients that are not authenticated. Any argument of a command can be a secret, and so can
-// its output, so only the name of the program remains. Locks are removed, because applications choose their names.
-func publicStatus(s api.Status) api.Status {
-	s.Locks = api.LockList{}
-
-	s.Daemons = slices.Clone(s.Daemons)
-	s.Crons = slices.Clone(s.Crons)
-	for i := range s.Daemons {
-		d := &s.Daemons[i]
-		d.Command = config.ProgramName(d.Command)
-		d.Output = nil
-	}
-
-	for i := range s.Crons {
-		job := &s.Crons[i]
-		job.Command = config.ProgramName(job.Command)
-		if job.LastRun != nil {
-			run := *job.LastRun
-			run.Output = nil
-			run.Error = ""
-			job.LastRun = &run
-		}
-	}
-
-	if s.Upgrade != nil {
-		s.Upgrade = new(*s.Upgrade)
-		s.Upgrade.StoppedJobs = nil // the name of a touch command contains a path
-	}
-	return s
-}
-
-// daemonStats converts a daemon's status to statistics. The caller adds CPU and memory usage.
-func daemonStats(d daemons.Status, now time.Time) stats.Daemon {
-	out := stats.Daemon{
-		Name: d.Name, Legion: d.Legion, Command: d.Command, PID: d.PID, Running: d.State == daemons.Running, Restarts: d.Restarts,
-		Succeeded: d.Exits.Succeeded, Failed: d.Exits.Failed, Killed: d.Exits.Killed,
-	}
-	if d.State == daemons.Backoff {
-		out.Backoff = max(now.Sub(d.Since), time.Millisecond)
-	}
-	return out
-}
-
-func (ss *statsService) socketStats() (all []stats.Socket) {
-	n := ss.n
-	queues := n.gateway.AcceptQueues()
-	received := n.gateway.BytesReceived()
-	for i, l := range n.cfg.Gateway.Listen {
-		s := stats.Socket{Name: l.Addr, Protocol: "http", QueueLen: queues[i].Waiting, MaxQueueLen: queues[i].Max, ReceivedBytes: received[i]}
-		switch {
-		case l.Protocol != "":
-			s.Protocol = string(l.Protocol)
-		case l.TLS != nil:
-			s.Protocol = "https"
-		}
-		all = append(all, s)
-	}
-	return all
-}
-
-func (ss *statsService) cacheStats() (all []stats.Cache) {
-	for i, scope := range ss.n.caches.Infos() {
-		s := i.Spec
-		entry := stats.Cache{
-			Name:      s.Name,
-			Shared:    scope == "cluster",
-			Items:     i.Items,
-			Bytes:     i.Bytes,
-			MaxItems:  s.Items,
-			KeySize:   s.KeySize,
-			BlockSize: s.BlockSize,
-		}
-
-		u := ss.n.caches.Usage(s.Name)
-		entry.Hits = u.Hits
-		entry.Misses = u.Misses
-		entry.Full = u.Full
-		entry.Writes = u.Changes
-		entry.LastWrite = u.Changed
-		all = append(all, entry)
-	}
-
-	slices.SortFunc(all, func(a, b stats.Cache) int { return cmp.Compare(a.Name, b.Name) })
-	return all
-}
-
-func (ss *statsService) customMetrics() (all []stats.CustomMetric) {
-	_, leads := ss.n.cache.Leading()
-	metrics := ss.n.policy().router.Metrics()
-	for _, name := range metrics.Names() {
-		m, _ := metrics.Metric(name)
-		all = append(all, stats.CustomMetric{Name: name, Value: m.Value(), Shared: m.Shared(), Exported: !m.Shared() || leads})
-	}
-	return all
-}
-
-// legionStats returns the statistics of a legion. Times are converted to wall-clock time, as in uWSGI's stats.
-func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
-	n := ss.n
-	v := l.View()
-	now := n.deps.Clock.Now()
-	wall := time.Now()
-
-	t := stats.Legion{
-		Name:      l.Name(),
-		Address:   n.advertisedAddr(),
-		ID:        v.Self,
-		ViewHash:  uint32(v.Hash()),
-		Quorum:    v.Quorum,
-		Lord:      v.Lord,
-		IsLord:    l.IsLord(),
-		LordSince: l.LordSince(),
-		Epoch:     v.Epoch,
-	}
-
-	if lord, ok := v.Member(v.Lord); ok {
-		t.LordValor = lord.Valor
-	}
-	if lord, ok := v.ExternalLord(); ok {
-		t.Lord = lord.ID
-		t.LordValor = lord.Valor
-	}
-
-	for _, m := range v.Gate.Members {
-		t.Members = append(t.Members, stats.Member{
-			Name:     m.Name,
-			ID:       m.ID,
-			Address:  m.Host,
-			Valor:    m.Valor,
-			LastSeen: wall.Add(-m.Age),
-			Alive:    true,
-		})
-	}
-
-	alive := n.aliveMembers()
-	for _, m := range v.Members {
-		if m.ID == v.Self {
-			t.Valor = m.Valor
-			continue
-		}
-
-		t.Members = append(t.Members, stats.Member{
-			Name:     n.host.Name(m.ID),
-			ID:       m.ID,
-			Address:  alive[m.ID].Addr,
-			Valor:    m.Valor,
-			ViewHash: uint32(m.ViewHash),
-			LastSeen: wall.Add(m.LastSeen.Boot - now.Boot),
-			Alive:    m.Alive && m.Fresh,
-		})
+		t.Legions = append(t.Legions, collect.Legion(l, nodes, n.deps.Clock.Now()))
 	}
 	return t
 }

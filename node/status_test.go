@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/telemetry/collect"
 	"github.com/cohortd/cohort/legion/lock"
 )
 
@@ -71,7 +73,7 @@ func TestStatusListsRequiredAndHeldLocksWithAndWithoutQuorum(t *testing.T) {
 		if l := list.Locks[0]; l.Name != "job" || l.Holder != a.name || !slices.Equal(l.WaitingNodes, []string{b.name}) {
 			t.Errorf("first lock = %+v, want job on %s with %s waiting", l, a.name, b.name)
 		}
-		if public := publicStatus(n.Status()).Locks; !reflect.DeepEqual(public, api.LockList{}) {
+		if public := collect.PublicStatus(n.Status(), config.ProgramName).Locks; !reflect.DeepEqual(public, api.LockList{}) {
 			t.Errorf("the public status has the locks %+v", public)
 		}
 

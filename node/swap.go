@@ -13,6 +13,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/internal/telemetry/collect"
 	"github.com/cohortd/cohort/node/upgrade"
 )
 
@@ -81,7 +82,7 @@ func (u *upgrader) trySwap(ctx context.Context, probe upgrade.ConfigProbe) (exec
 		return "a log could not be reopened", nil
 	}
 	err = u.swap(ctx, cfg)
-	if errors.Is(err, errTooManyRoutes) {
+	if errors.Is(err, collect.ErrTooManyRoutes) {
 		return "the countas: names of earlier configurations must be discarded", nil
 	}
 	return "", err

@@ -578,3 +578,29 @@ func (u *upgrader) adoptJobs(h *upgrade.Handoff) error {
 	}
 	return nil
 }
+
+// withRetry wraps a component whose listener is not inherited across an upgrade. Another process may have taken the
+// port in the meantime, so an upgraded node retries instead of exiting. On a cold start, run is returned unchanged.
+func (u *upgrader) withRetry(run func(ctx context.Context, ready func()) error) func(ctx context.Context, ready func()) error {
+	if u.resumed == nil {
+		return run
+	}
+
+	return func(ctx context.Context, ready func()) error {
+		for logged := false; ctx.Err() == nil; logged = true {
+			err := run(ctx, ready)
+			if err == nil {
+				return nil
+			}
+			if !logged {
+				u.n.log.Error("component failed after upgrade; retrying", "err", err)
+			}
+			ready()
+			clock.Sleep(ctx, attemptInterval)
+		}
+		return nil
+	}
+}
+
+// attemptInterval is the time between two attempts of an operation that is repeated until it succeeds.
+const attemptInterval = 50 * time.Millisecond

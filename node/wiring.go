@@ -23,6 +23,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/actions/transform"
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/telemetry/collect"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/legion/lease"
 	"github.com/cohortd/cohort/node/internal/bootstrap"
@@ -107,7 +108,7 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 
 	n.host.SetGroups(n.control, n.cache)
 	n.limitClient = ratelimit.NewClient(n.cache, cache.Limits, n.log.With("component", "limiter"))
-	n.caches.SetGroup(timedStore{n.cache, &n.stats.commitLatency})
+	n.caches.SetGroup(collect.TimedStore{Store: n.cache, Latency: &n.stats.commitLatency})
 	n.replays.SetGroup(n.cache)
 	if n.sharedMetrics != nil {
 		n.sharedMetrics.SetGroup(n.cache)
@@ -405,7 +406,7 @@ func (n *Node) registry(p *policy) router.Registry {
 		With(n.lordVariable()).
 		With(n.stats.registry(p)).
 		With(n.alarms.Registry()).
-		With(router.Registry{Actions: map[string]router.ActionBuilder{"mule": n.mules.muleAction, "limit": p.limits.Action}})
+		With(router.Registry{Actions: map[string]router.ActionBuilder{"mule": n.mules.Action, "limit": p.limits.Action}})
 }
 
 // loginActions returns the actions that authenticate users.

@@ -33,6 +33,7 @@ import (
 	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/jobs/cron"
 	"github.com/cohortd/cohort/internal/jobs/hooks"
+	"github.com/cohortd/cohort/internal/jobs/mule"
 	"github.com/cohortd/cohort/internal/jobs/touch"
 	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/internal/telemetry/alarm"
@@ -63,7 +64,7 @@ type Config struct {
 	Daemons      []daemons.Daemon
 	HealthChecks []health.Check // of daemons, and of the machine for legion-check
 	Apps         []App          // each also has entries in Daemons and Gateway.Mounts
-	Mules        []Mule
+	Mules        []mule.Config
 	Crons        []cron.Job
 	StopGrace    time.Duration // time between SIGTERM and SIGKILL for one-shot commands
 	Touch        touch.Config

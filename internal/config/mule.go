@@ -6,20 +6,10 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/internal/config/syntax"
+	"github.com/cohortd/cohort/internal/jobs/mule"
 )
 
-// DefaultMuleQueueLen is the default capacity of a mule's queue, in messages of up to 64 KiB each.
-const DefaultMuleQueueLen = 100
-
-// Mule is a background worker: one or more daemon processes that read messages from a shared queue.
-type Mule struct {
-	Name   string
-	Queue  int    // queue capacity, in messages of up to 64 KiB each
-	Socket string // Unix socket from which the processes read messages
-	Where  string // "file:line" of the option, for error messages
-}
-
-// muleSpec is a parsed mule option. finishMule turns it into daemons and a Mule.
+// muleSpec is a parsed mule option. finishMule turns it into daemons and a mule.Config.
 type muleSpec struct {
 	entry
 	name, command    string
@@ -33,7 +23,7 @@ func (p *daemonParser) setMule(e entry) error {
 		return fmt.Errorf("%w. cohort does not embed code; use cmd=COMMAND to run a program that reads messages", err)
 	}
 
-	m := muleSpec{entry: e, instances: 1, queue: DefaultMuleQueueLen}
+	m := muleSpec{entry: e, instances: 1, queue: mule.DefaultQueueLen}
 	for _, kv := range pairs {
 		switch kv.key {
 		case "name":
@@ -91,6 +81,6 @@ func (p *daemonParser) finishMule(m muleSpec) error {
 		d.Touch = p.muleTouch
 	}
 
-	p.config.Mules = append(p.config.Mules, Mule{Name: m.name, Queue: m.queue, Socket: socket, Where: m.position.String()})
+	p.config.Mules = append(p.config.Mules, mule.Config{Name: m.name, Queue: m.queue, Socket: socket, Where: m.position.String()})
 	return nil
 }

@@ -1,4 +1,5 @@
-package node
+// Package lifecycle starts the long-running components of a process in order, and stops them in reverse.
+package lifecycle
 
 import (
 	"context"
@@ -6,24 +7,22 @@ import (
 	"fmt"
 	"log/slog"
 	"time"
-
-	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
-// component is a long-running part of a node. run calls ready once other components may use it, and returns only after
+// Component is a long-running part of a node. Run calls ready once other components may use it, and returns only after
 // ctx is done, or on failure, when all its goroutines have exited.
-type component struct {
-	name string
-	run  func(ctx context.Context, ready func()) error
+type Component struct {
+	Name string
+	Run  func(ctx context.Context, ready func()) error
 }
 
 // errUnexpectedExit reports that a component returned nil although its context was not cancelled.
 var errUnexpectedExit = errors.New("exited unexpectedly")
 
-// runComponents starts the components in order, each after the previous one is ready, and calls up once all are ready.
+// Run starts the components in order, each after the previous one is ready, and calls up once all are ready.
 // When ctx is done or a component fails, it calls stopping and stops them in reverse order. It returns after all have
 // stopped, with the first failure, if any.
-func runComponents(ctx context.Context, log *slog.Logger, components []component, up, stopping func()) error {
+func Run(ctx context.Context, log *slog.Logger, components []Component, up, stopping func()) error {
 	exits := make(chan componentExit, len(components))
 	var running []runningComponent
 	var failed error
@@ -33,7 +32,7 @@ func runComponents(ctx context.Context, log *slog.Logger, components []component
 		running = append(running, s)
 		select {
 		case <-readied:
-			log.Debug("component ready", "name", p.name)
+			log.Debug("component ready", "name", p.Name)
 			continue
 		case e := <-exits:
 			failed = e.failure()
@@ -66,29 +65,6 @@ func runComponents(ctx context.Context, log *slog.Logger, components []component
 	return failed
 }
 
-// withRetry wraps a component whose listener is not inherited across an upgrade. Another process may have taken the
-// port in the meantime, so an upgraded node retries instead of exiting. On a cold start, run is returned unchanged.
-func (u *upgrader) withRetry(run func(ctx context.Context, ready func()) error) func(ctx context.Context, ready func()) error {
-	if u.resumed == nil {
-		return run
-	}
-
-	return func(ctx context.Context, ready func()) error {
-		for logged := false; ctx.Err() == nil; logged = true {
-			err := run(ctx, ready)
-			if err == nil {
-				return nil
-			}
-			if !logged {
-				u.n.log.Error("component failed after upgrade; retrying", "err", err)
-			}
-			ready()
-			clock.Sleep(ctx, attemptInterval)
-		}
-		return nil
-	}
-}
-
 // runningComponent is the handle of a started component.
 type runningComponent struct {
 	name string
@@ -112,25 +88,48 @@ func (e componentExit) failure() error {
 
 // startComponent runs p in a new goroutine and returns a channel that is closed when p is ready. The context of p is
 // not cancelled with ctx, because components must stop one at a time, in reverse order.
-func startComponent(ctx context.Context, p component, exits chan<- componentExit) (runningComponent, <-chan struct{}) {
+func startComponent(ctx context.Context, p Component, exits chan<- componentExit) (runningComponent, <-chan struct{}) {
 	componentCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
-	s := runningComponent{p.name, stop, make(chan struct{})}
+	s := runningComponent{p.Name, stop, make(chan struct{})}
 	readied := make(chan struct{})
 	go func() {
 		defer close(s.done)
 		called := false
-		err := p.run(componentCtx, func() {
+		err := p.Run(componentCtx, func() {
 			if !called {
 				called = true
 				close(readied)
 			}
 		})
 		if err != nil || componentCtx.Err() == nil {
-			exits <- componentExit{p.name, err}
+			exits <- componentExit{p.Name, err}
 		}
 	}()
 	return s, readied
 }
 
-// attemptInterval is the time between two attempts of an operation that is repeated until it succeeds.
-const attemptInterval = 50 * time.Millisecond
+// CallbackTimeout is how long a shutdown waits for a call that it cannot interrupt, such as a callback of the host application.
+const CallbackTimeout = 5 * time.Second
+
+// RunOrAbandon calls do in a goroutine and reports whether it returned. After ctx is done it waits at most
+// CallbackTimeout, so that a call that is stuck, for example on a hung file system, cannot block shutdown.
+func RunOrAbandon(ctx context.Context, do func()) bool {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		do()
+	}()
+
+	select {
+	case <-done:
+		return true
+	case <-ctx.Done():
+	}
+
+	select {
+	case <-done:
+		return true
+	case <-time.After(CallbackTimeout):
+		return false
+	}
+}
