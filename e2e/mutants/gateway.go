@@ -51,7 +51,7 @@ func gatewayMutants() []mutant {
 		},
 		{
 			"a path with dot segments reaches the upstream",
-			one("router/path.go", "	return hasDotSegment(raw, percentEncoded)\n", "	return false\n"),
+			one("router/path.go", "return hasDotSegment(raw, percentEncoded) }", "return false }"),
 			gatewayTest("TestDotSegmentsAreRejectedOnEveryListener"),
 		},
 		{

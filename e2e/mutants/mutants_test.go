@@ -103,6 +103,18 @@ func TestApplyRequiresExactlyOneMatch(t *testing.T) {
 	}
 }
 
+func TestApplyIgnoresWhiteSpace(t *testing.T) {
+	root := t.TempDir()
+	if err := os.WriteFile(filepath.Join(root, "x.go"), []byte("first\n\tif a+b > 0 &&\n\t\tc {\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	files, err := mutant{edits: one("x.go", "if a + b>0 && c", "if true")}.apply(root)
+	if want := "first\n\tif true {\n"; err != nil || files["x.go"] != want {
+		t.Errorf("got %q, %v; want %q", files["x.go"], err, want)
+	}
+}
+
 func TestMutantsAreSelectedByPackage(t *testing.T) {
 	m := mutant{edits: one("cachefsm/lord/fsm.go", "a", "b")}
 	for dir, want := range map[string]bool{"": true, "./cachefsm": true, "cachefsm/lord/": true, "./cachefsm/...": true, "./cache": false, "./legion": false} {

@@ -16,7 +16,8 @@ type mutant struct {
 	killedBy suite
 }
 
-// edit replaces the single occurrence of old in a file with new.
+// edit replaces the single occurrence of old in a file with new. White space is ignored when old is matched, so a mutant
+// survives a change of formatting.
 type edit struct{ file, old, new string }
 
 // apply returns the contents of the mutated files by path. The old text of each edit must occur exactly once; otherwise
@@ -32,12 +33,41 @@ func (m mutant) apply(root string) (map[string]string, error) {
 			}
 			text = string(b)
 		}
-		if n := strings.Count(text, e.old); n != 1 || e.old == e.new {
-			return nil, fmt.Errorf("%s has %d occurrences of %q, want one; update the mutant", e.file, n, e.old)
+
+		found := occurrences(text, e.old)
+		if len(found) != 1 || e.old == e.new {
+			return nil, fmt.Errorf("%s has %d occurrences of %q, want one; update the mutant", e.file, len(found), e.old)
 		}
-		files[e.file] = strings.Replace(text, e.old, e.new, 1)
+		files[e.file] = text[:found[0].start] + e.new + text[found[0].end:]
 	}
 	return files, nil
+}
+
+// span is a range of byte offsets.
+type span struct{ start, end int }
+
+// occurrences returns the places at which text equals pattern, apart from white space. They exclude the surrounding space.
+func occurrences(text, pattern string) (found []span) {
+	text, offsets := withoutSpace(text)
+	pattern, _ = withoutSpace(pattern)
+	for i := range len(text) {
+		if pattern != "" && strings.HasPrefix(text[i:], pattern) {
+			found = append(found, span{offsets[i], offsets[i+len(pattern)-1] + 1})
+		}
+	}
+	return found
+}
+
+// withoutSpace removes the white space from s, and returns the offset in s of each remaining byte.
+func withoutSpace(s string) (rest string, offsets []int) {
+	var kept []byte
+	for i, c := range []byte(s) {
+		if c != ' ' && c != '\t' && c != '\n' {
+			kept = append(kept, c)
+			offsets = append(offsets, i)
+		}
+	}
+	return string(kept), offsets
 }
 
 // overlay writes the mutated files below work and returns the path of the overlay file for go build.
