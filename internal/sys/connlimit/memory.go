@@ -180,6 +180,15 @@ func (a *Account) score(now time.Time) float64 {
 	return float64(a.counted) * stalled.Seconds()
 }
 
+// closesBefore reports whether a has a higher score than other. The clamp makes equal scores common; the connection that has
+// been without progress for longer then goes first.
+func (a *Account) closesBefore(other *Account, now time.Time) bool {
+	if ours, theirs := a.score(now), other.score(now); ours != theirs {
+		return ours > theirs
+	}
+	return a.since.Before(other.since)
+}
+
 // chooseVictim returns the connection with the highest score of the peer with the highest sum of scores. A client therefore
 // gains nothing by dividing its requests among connections. There must be a candidate.
 func (b *MemoryBudget) chooseVictim(now time.Time) *Account {
@@ -194,7 +203,7 @@ func (b *MemoryBudget) chooseVictim(now time.Time) *Account {
 
 	var victim *Account
 	for a := range b.candidates {
-		if a.peer == worstPeer && (victim == nil || a.score(now) > victim.score(now)) {
+		if a.peer == worstPeer && (victim == nil || a.closesBefore(victim, now)) {
 			victim = a
 		}
 	}
