@@ -134,7 +134,8 @@ func (f *fsm) queueDigest() {
 
 // captureDigest takes as long as capturing a snapshot. It requires f.mu.
 func (f *fsm) captureDigest() digestCapture {
-	head := op.AppendUvarint(op.AppendBytes(nil, f.cluster), uint64(f.at))
+	head := op.AppendBytes(nil, f.cluster)
+	head = op.AppendUvarint(head, uint64(f.at))
 	sessions := f.sessions.digest(f.at)
 	state := stateDigest(f.state)
 	return digestCapture{f.digests.index.Load(), f.level, f.digests.restores, func(ctx context.Context, w io.Writer) error {

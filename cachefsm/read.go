@@ -128,5 +128,6 @@ func (g *Group) HandleTerm(ctx context.Context, from string, payload []byte) ([]
 		return g.prober.ExitReply(), nil
 	}
 	b := op.AppendUvarint([]byte{op.Version}, g.raft.CurrentTerm())
-	return op.AppendUvarint(op.AppendUvarint(b, g.raft.AppliedIndex()), g.raft.LastIndex()), nil
+	b = op.AppendUvarint(b, g.raft.AppliedIndex())
+	return op.AppendUvarint(b, g.raft.LastIndex()), nil
 }

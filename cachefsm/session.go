@@ -136,13 +136,15 @@ func (t *sessionTable) snapshot() func(b []byte) []byte {
 
 func appendSession(b []byte, s *clientSession) []byte {
 	b = op.AppendBytes(b, s.client)
-	b = op.AppendUvarint(op.AppendUvarint(b, s.highestSeq), uint64(s.lastUsed))
+	b = op.AppendUvarint(b, s.highestSeq)
+	b = op.AppendUvarint(b, uint64(s.lastUsed))
 	kept := s.resultsInWindow()
 	b = op.AppendUvarint(b, uint64(len(kept)))
 	var result []byte
 	for i := range kept {
 		result = op.AppendResult(result[:0], kept[i].result)
-		b = op.AppendBytes(op.AppendUvarint(b, kept[i].seq), result)
+		b = op.AppendUvarint(b, kept[i].seq)
+		b = op.AppendBytes(b, result)
 	}
 	return b
 }

@@ -124,7 +124,8 @@ func (s *announcementSealer) seal(plaintext []byte) ([]byte, error) {
 	s.seq++
 	putUint48(s.header[33:], s.seq)
 	b := make([]byte, 0, headerSize+len(plaintext)+macSize)
-	b = append(append(b, s.header[:]...), plaintext...)
+	b = append(b, s.header[:]...)
+	b = append(b, plaintext...)
 	s.keys.crypt(b[headerSize:], s.header[33:])
 	return append(b, s.keys.sum(b)...), nil
 }

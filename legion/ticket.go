@@ -46,7 +46,8 @@ func (t ReleaseTicket) Seal(key []byte) ([]byte, error) {
 		return nil, errNameTooLong
 	}
 	b := []byte{ticketVersion, byte(len(t.Legion))}
-	b = append(append(b, t.Legion...), byte(len(t.Node)))
+	b = append(b, t.Legion...)
+	b = append(b, byte(len(t.Node)))
 	b = append(b, t.Node...)
 	b = binary.BigEndian.AppendUint64(b, t.Incarnation)
 	b = binary.BigEndian.AppendUint64(b, t.Epoch)

@@ -15,7 +15,8 @@ func (m *StateMachine) Digest() func(context.Context, io.Writer) error {
 	at := m.at
 	all := m.freeze()
 	return func(ctx context.Context, w io.Writer) error {
-		b := op.AppendUvarint(op.AppendUvarint(nil, uint64(at)), uint64(len(all)))
+		b := op.AppendUvarint(nil, uint64(at))
+		b = op.AppendUvarint(b, uint64(len(all)))
 		for _, snapshot := range all {
 			sum, err := snapshot.sumItems(ctx)
 			if err != nil {

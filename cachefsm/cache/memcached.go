@@ -27,8 +27,12 @@ const (
 // Put returns an op that stores a byte value and its flags if the condition holds. expires is the TTL; 0 means no
 // expiry. With a negative TTL the item expires at once, so the op only removes the previous one.
 func Put(cache, key string, value []byte, flags uint32, expires time.Duration, when Condition) []byte {
-	b := appendLifetime(op.AppendBytes(opHeader(kindPut, cache, len(key)+len(value)+24), key), expires)
-	return op.AppendBytes(op.AppendUvarint(append(b, byte(when)), uint64(flags)), value)
+	b := opHeader(kindPut, cache, len(key)+len(value)+24)
+	b = op.AppendBytes(b, key)
+	b = appendLifetime(b, expires)
+	b = append(b, byte(when))
+	b = op.AppendUvarint(b, uint64(flags))
+	return op.AppendBytes(b, value)
 }
 
 // CompareAndSwap is like Put, but requires that the item still has the unique that Gets returned. The result is
@@ -50,14 +54,17 @@ func CutUnique(r op.Result) (value []byte, unique uint64) {
 
 // Touch returns an op that replaces the TTL of an existing item, and keeps its unique. expires is as for Put.
 func Touch(cache, key string, expires time.Duration) []byte {
-	return appendLifetime(op.AppendBytes(opHeader(kindTouch, cache, len(key)+16), key), expires)
+	b := opHeader(kindTouch, cache, len(key)+16)
+	b = op.AppendBytes(b, key)
+	return appendLifetime(b, expires)
 }
 
 // Count returns an op that changes an existing unsigned decimal value by delta, and keeps its flags and TTL. Inc wraps
 // at 2^64 and Dec stops at 0. The result's Num holds the bits of the new value.
 func Count(cache, key string, direction MathOp, delta uint64) []byte {
 	b := op.AppendBytes(opHeader(kindCount, cache, len(key)+16), key)
-	return op.AppendUvarint(append(b, byte(direction)), delta)
+	b = append(b, byte(direction))
+	return op.AppendUvarint(b, delta)
 }
 
 // Flags returns the flags of the item in the result of a Get. They are 0 unless Put stored the item.

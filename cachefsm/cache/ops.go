@@ -42,7 +42,9 @@ const (
 const maxTTL = 100 * 365 * 24 * time.Hour
 
 func opHeader(kind byte, cache string, extra int) []byte {
-	return op.AppendBytes(append(make([]byte, 0, 2+len(cache)+extra), kind), cache)
+	b := make([]byte, 0, 2+len(cache)+extra)
+	b = append(b, kind)
+	return op.AppendBytes(b, cache)
 }
 
 // appendTTL encodes a TTL in milliseconds, rounded up. Zero or a negative value means no expiry.
@@ -68,20 +70,24 @@ func Update(cache, key string, value []byte, expires time.Duration) []byte {
 
 func storeOp(kind byte, cache, key string, value []byte, expires time.Duration) []byte {
 	b := op.AppendBytes(opHeader(kind, cache, len(key)+len(value)+16), key)
-	return op.AppendBytes(appendTTL(b, expires), value)
+	b = appendTTL(b, expires)
+	return op.AppendBytes(b, value)
 }
 
 // Num returns an op that stores a number, replacing any existing item and resetting its TTL.
 func Num(cache, key string, n int64, expires time.Duration) []byte {
 	b := op.AppendBytes(opHeader(kindNum, cache, len(key)+24), key)
-	return op.AppendVarint(appendTTL(b, expires), n)
+	b = appendTTL(b, expires)
+	return op.AppendVarint(b, n)
 }
 
 // Math returns an op that applies an arithmetic operation to a number and yields the new value. A missing item is
 // created with the cache's MathInitial first; expires applies only in that case.
 func Math(cache, key string, kind MathOp, amount int64, expires time.Duration) []byte {
 	b := op.AppendBytes(opHeader(kindMath, cache, len(key)+24), key)
-	return op.AppendVarint(append(appendTTL(b, expires), byte(kind)), amount)
+	b = appendTTL(b, expires)
+	b = append(b, byte(kind))
+	return op.AppendVarint(b, amount)
 }
 
 // Del returns an op that deletes an item.

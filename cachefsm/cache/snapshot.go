@@ -107,7 +107,9 @@ func (s cacheSnapshot) items(yield func(*cacheItem) bool) {
 }
 
 func (s cacheSnapshot) appendHeader(b []byte) []byte {
-	return op.AppendUvarint(op.AppendUvarint(appendSpec(b, s.spec), uint64(s.live)), s.writes)
+	b = appendSpec(b, s.spec)
+	b = op.AppendUvarint(b, uint64(s.live))
+	return op.AppendUvarint(b, s.writes)
 }
 
 func (s cacheSnapshot) write(w *bufio.Writer) error {
@@ -137,7 +139,8 @@ func appendItem(b []byte, it *cacheItem) []byte {
 		flags |= itemFlagged
 	}
 
-	b = op.AppendBytes(append(b, flags), it.key())
+	b = append(b, flags)
+	b = op.AppendBytes(b, it.key())
 	if it.isBytes() {
 		b = op.AppendBytes(b, it.value())
 	} else {

@@ -97,7 +97,8 @@ func appendSpec(b []byte, s Spec) []byte {
 	if s.PurgeLRU {
 		flags |= specPurgeLRU
 	}
-	return op.AppendVarint(append(b, flags|specPolicy), s.MathInitial)
+	b = append(b, flags|specPolicy)
+	return op.AppendVarint(b, s.MathInitial)
 }
 
 func readSpec(r *op.Reader) Spec {

@@ -179,7 +179,9 @@ func (m *StateMachine) list(wellFormed bool) op.Result {
 	}
 	b := op.AppendUvarint(nil, uint64(len(m.order)))
 	for _, store := range m.order {
-		b = op.AppendUvarint(op.AppendUvarint(appendSpec(b, store.spec), uint64(store.live)), uint64(store.size))
+		b = appendSpec(b, store.spec)
+		b = op.AppendUvarint(b, uint64(store.live))
+		b = op.AppendUvarint(b, uint64(store.size))
 	}
 	return op.Result{Bytes: b}
 }

@@ -45,14 +45,17 @@ const (
 
 // Put returns an op that stores value, or deletes the key if value is empty. The result is op.Full if there is no room.
 func Put(key string, value []byte) []byte {
-	return op.AppendBytes(op.AppendBytes([]byte{kindPut}, key), value)
+	b := []byte{kindPut}
+	b = op.AppendBytes(b, key)
+	return op.AppendBytes(b, value)
 }
 
 // Swap is like Put, but returns op.Exists if the key has a value other than old. If ttl is positive, the value expires.
 func Swap(key string, old, value []byte, ttl time.Duration) []byte {
 	b := Put(key, value)
 	b[0] = kindSwap
-	return op.AppendUvarint(op.AppendBytes(b, old), uint64(ttl))
+	b = op.AppendBytes(b, old)
+	return op.AppendUvarint(b, uint64(ttl))
 }
 
 // Get returns a read-only op whose result has the value of key in Bytes, or is op.NotFound.
@@ -124,7 +127,8 @@ func (s *StateMachine) Read(o []byte) (result op.Result) {
 	default:
 		for _, other := range slices.Sorted(maps.Keys(s.items)) {
 			if strings.HasPrefix(other, key) {
-				result.Bytes = append(append(result.Bytes, other...), '\n')
+				result.Bytes = append(result.Bytes, other...)
+				result.Bytes = append(result.Bytes, '\n')
 			}
 		}
 	}
@@ -155,7 +159,9 @@ func (s *StateMachine) Snapshot() func(io.Writer) error {
 		}
 		b := op.AppendUvarint([]byte{snapshotVersion}, uint64(len(items)))
 		for _, key := range slices.Sorted(maps.Keys(items)) {
-			b = op.AppendUvarint(op.AppendBytes(op.AppendBytes(b, key), items[key].value), uint64(items[key].expires))
+			b = op.AppendBytes(b, key)
+			b = op.AppendBytes(b, items[key].value)
+			b = op.AppendUvarint(b, uint64(items[key].expires))
 		}
 		_, err := w.Write(b)
 		return err

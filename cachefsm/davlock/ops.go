@@ -39,7 +39,9 @@ func Fence() []byte { return []byte{kindFence} }
 // Create returns a command that grants l. Its result code is op.Exists if l conflicts with other locks, op.Full if a
 // lock limit is reached, op.TooBig if a field is too long, and op.Refused if fence is not the current fencing token.
 func Create(fence uint64, l Lock) []byte {
-	return appendLock(op.AppendUvarint([]byte{kindCreate}, fence), &l)
+	b := []byte{kindCreate}
+	b = op.AppendUvarint(b, fence)
+	return appendLock(b, &l)
 }
 
 // Refresh returns a command that makes the lock with the given token expire ttl after the command is applied. Its
@@ -54,7 +56,10 @@ func Unlock(token, path, principal string) []byte {
 }
 
 func encodeByToken(kind byte, token, path, principal string) []byte {
-	return op.AppendBytes(op.AppendBytes(op.AppendBytes([]byte{kind}, token), path), principal)
+	b := []byte{kind}
+	b = op.AppendBytes(b, token)
+	b = op.AppendBytes(b, path)
+	return op.AppendBytes(b, principal)
 }
 
 // Drop returns a command that removes all locks rooted below path and, if self is true, those rooted at path. Its
@@ -64,7 +69,10 @@ func Drop(fence uint64, path string, self bool) []byte {
 	if self {
 		flags = flagSelf
 	}
-	return append(op.AppendBytes(op.AppendUvarint([]byte{kindDrop}, fence), path), flags)
+	b := []byte{kindDrop}
+	b = op.AppendUvarint(b, fence)
+	b = op.AppendBytes(b, path)
+	return append(b, flags)
 }
 
 // Changed returns a query for StateMachine.Read. The result's Num is the index of the last log entry that changed a lock.

@@ -34,7 +34,8 @@ func (m *StateMachine) Snapshot() func(io.Writer) error {
 		w := bufio.NewWriter(to) // write errors are sticky and reported by Flush
 		for _, l := range locks {
 			w.Write(b)
-			b = op.AppendUvarint(appendLock(b[:0], l), uint64(l.Expires.UnixNano()))
+			b = appendLock(b[:0], l)
+			b = op.AppendUvarint(b, uint64(l.Expires.UnixNano()))
 		}
 		w.Write(append(b, snapshotEnd))
 		if err := w.Flush(); err != nil {

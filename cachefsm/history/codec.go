@@ -38,18 +38,26 @@ func Record(e Event) []byte { return appendEvent(newCommand(kindRecord), e.norma
 // Publish encodes a command that turns the pending change c into an event. It supplies what Apply cannot know: the
 // wall-clock time and the names of the nodes. A name is empty if it is unknown.
 func Publish(c Change, now time.Time, oldName, newName string) []byte {
-	b := op.AppendUvarint(op.AppendBytes(appendTime(newCommand(kindPublish), now), c.Legion), c.Epoch)
-	return op.AppendBytes(op.AppendBytes(b, clip(oldName, maxName)), clip(newName, maxName))
+	b := newCommand(kindPublish)
+	b = appendTime(b, now)
+	b = op.AppendBytes(b, c.Legion)
+	b = op.AppendUvarint(b, c.Epoch)
+	b = op.AppendBytes(b, clip(oldName, maxName))
+	return op.AppendBytes(b, clip(newName, maxName))
 }
 
 // SetMember encodes a command that updates a member and appends an event for each difference.
 func SetMember(m Member, now time.Time) []byte {
-	return appendMember(appendTime(newCommand(kindMember), now), m)
+	b := newCommand(kindMember)
+	b = appendTime(b, now)
+	return appendMember(b, m)
 }
 
 // RemoveMember encodes a command that removes a member and appends an event if it was one.
 func RemoveMember(id string, now time.Time) []byte {
-	return op.AppendBytes(appendTime(newCommand(kindRemove), now), id)
+	b := newCommand(kindRemove)
+	b = appendTime(b, now)
+	return op.AppendBytes(b, id)
 }
 
 // SetClock encodes a command that relates the timestamps of the log to the wall clock. The log's clock does not advance
@@ -64,20 +72,6 @@ func appendBool(b []byte, v bool) []byte {
 		return append(b, 1)
 	}
 	return append(b, 0)
-}
-
-func appendTexts(b []byte, all ...string) []byte {
-	for _, s := range all {
-		b = op.AppendBytes(b, s)
-	}
-	return b
-}
-
-func appendNumbers(b []byte, all ...uint64) []byte {
-	for _, v := range all {
-		b = op.AppendUvarint(b, v)
-	}
-	return b
 }
 
 // decoder wraps op.Reader and enforces the size limits of the history.
@@ -110,8 +104,21 @@ func (d *decoder) bool() bool              { return d.Byte() != 0 }
 func (d *decoder) done() bool              { return d.Done() && !d.invalid }
 
 func appendEvent(b []byte, e Event) []byte {
-	b = appendTime(appendNumbers(b, e.Seq, e.Token, e.Epoch, e.OldEpoch, e.Count), e.Time)
-	b = appendTexts(b, string(e.Kind), e.Node, e.Legion, e.Daemon, e.OldLord, string(e.Cause), e.Detail, e.Lock, e.Job)
+	b = op.AppendUvarint(b, e.Seq)
+	b = op.AppendUvarint(b, e.Token)
+	b = op.AppendUvarint(b, e.Epoch)
+	b = op.AppendUvarint(b, e.OldEpoch)
+	b = op.AppendUvarint(b, e.Count)
+	b = appendTime(b, e.Time)
+	b = op.AppendBytes(b, string(e.Kind))
+	b = op.AppendBytes(b, e.Node)
+	b = op.AppendBytes(b, e.Legion)
+	b = op.AppendBytes(b, e.Daemon)
+	b = op.AppendBytes(b, e.OldLord)
+	b = op.AppendBytes(b, string(e.Cause))
+	b = op.AppendBytes(b, e.Detail)
+	b = op.AppendBytes(b, e.Lock)
+	b = op.AppendBytes(b, e.Job)
 	return op.AppendVarint(b, int64(e.Gap))
 }
 
@@ -137,7 +144,10 @@ func (d *decoder) event() Event {
 }
 
 func appendMember(b []byte, m Member) []byte {
-	b = appendBool(appendBool(appendTexts(b, m.ID, clip(m.Name, maxName)), m.Voter), m.Down)
+	b = op.AppendBytes(b, m.ID)
+	b = op.AppendBytes(b, clip(m.Name, maxName))
+	b = appendBool(b, m.Voter)
+	b = appendBool(b, m.Down)
 	return op.AppendUvarint(b, m.Incarnation)
 }
 
@@ -146,8 +156,13 @@ func (d *decoder) member() Member {
 }
 
 func appendLordship(b []byte, l lordship) []byte {
-	b = appendNumbers(appendTexts(b, l.holder, l.name, string(l.explained), string(l.cause)), l.epoch)
-	b = op.AppendVarint(op.AppendVarint(b, int64(l.activeAt)), l.activeWall)
+	b = op.AppendBytes(b, l.holder)
+	b = op.AppendBytes(b, l.name)
+	b = op.AppendBytes(b, string(l.explained))
+	b = op.AppendBytes(b, string(l.cause))
+	b = op.AppendUvarint(b, l.epoch)
+	b = op.AppendVarint(b, int64(l.activeAt))
+	b = op.AppendVarint(b, l.activeWall)
 	return appendBool(b, l.reported)
 }
 
@@ -160,7 +175,10 @@ func (d *decoder) lordship() lordship {
 
 // encode returns the deterministic encoding of s.
 func (s *state) encode() []byte {
-	b := op.AppendVarint(appendBool(appendNumbers([]byte{version}, s.lastSeq), s.clockSet), s.wallOffset)
+	b := []byte{version}
+	b = op.AppendUvarint(b, s.lastSeq)
+	b = appendBool(b, s.clockSet)
+	b = op.AppendVarint(b, s.wallOffset)
 	b = op.AppendUvarint(b, uint64(len(s.events)))
 	for _, e := range s.events {
 		b = appendEvent(b, e)
@@ -173,12 +191,17 @@ func (s *state) encode() []byte {
 
 	b = op.AppendUvarint(b, uint64(len(s.lordships)))
 	for _, legion := range slices.Sorted(maps.Keys(s.lordships)) {
-		b = appendLordship(op.AppendBytes(b, legion), s.lordships[legion])
+		b = op.AppendBytes(b, legion)
+		b = appendLordship(b, s.lordships[legion])
 	}
 
 	b = op.AppendUvarint(b, uint64(len(s.pending)))
 	for _, p := range s.pending {
-		b = appendLordship(op.AppendVarint(appendNumbers(appendTexts(b, p.legion, p.holder), p.epoch), int64(p.at)), p.previous)
+		b = op.AppendBytes(b, p.legion)
+		b = op.AppendBytes(b, p.holder)
+		b = op.AppendUvarint(b, p.epoch)
+		b = op.AppendVarint(b, int64(p.at))
+		b = appendLordship(b, p.previous)
 	}
 	return b
 }

@@ -163,7 +163,9 @@ func (k jobKey) compare(other jobKey) int {
 }
 
 func jobCommand(kind byte, legion, name string) []byte {
-	return op.AppendBytes(op.AppendBytes(newCommand(kind), legion), name)
+	b := newCommand(kind)
+	b = op.AppendBytes(b, legion)
+	return op.AppendBytes(b, name)
 }
 
 // AddRun encodes a command that claims a run of a legion's job, or records missed times (R12). The caller starts the
@@ -171,7 +173,10 @@ func jobCommand(kind byte, legion, name string) []byte {
 // The command is refused unless last is the job's Last(run.Started), so the records leave no gaps. Only the holder of
 // run.Epoch may send it, but any node may record the skipped times of a stopped legion.
 func AddRun(legion, name string, incarnation uint64, last time.Time, run Run) []byte {
-	return appendRun(appendTimes(op.AppendUvarint(jobCommand(kindAddRun, legion, name), incarnation), last), run)
+	b := jobCommand(kindAddRun, legion, name)
+	b = op.AppendUvarint(b, incarnation)
+	b = appendTime(b, last)
+	return appendRun(b, run)
 }
 
 // FinishRun encodes a command that calls Job.Finish. With RunMissed, the caller guarantees that it did not start the
@@ -184,12 +189,18 @@ func FinishRun(legion, name string, run Run) []byte {
 // schedule. Earlier times need no record, so a new or edited job has missed nothing. The command is
 // refused unless index is the job's Index, because a replica that lags would take every job for a new one.
 func SetSchedule(legion, name string, epoch, index, schedule uint64, since time.Time) []byte {
-	return appendTimes(appendNumbers(jobCommand(kindSetSchedule, legion, name), epoch, index, schedule), since)
+	b := jobCommand(kindSetSchedule, legion, name)
+	b = op.AppendUvarint(b, epoch)
+	b = op.AppendUvarint(b, index)
+	b = op.AppendUvarint(b, schedule)
+	return appendTime(b, since)
 }
 
 // DisableJob encodes a command that disables or enables a job. legion is empty for a job that runs on every node.
 func DisableJob(legion, name string, disabled bool, now time.Time) []byte {
-	return appendTimes(append(jobCommand(kindDisableJob, legion, name), bit(disabled)), now)
+	b := jobCommand(kindDisableJob, legion, name)
+	b = append(b, bit(disabled))
+	return appendTime(b, now)
 }
 
 // Job returns the state of a cron job. It is safe for concurrent use.

@@ -43,7 +43,7 @@ func (d *decoder) duration() time.Duration {
 	return time.Duration(min(d.Uvarint(), math.MaxInt64))
 }
 
-// time reads a time that appendTimes wrote.
+// time reads a time that appendTime wrote.
 func (d *decoder) time() time.Time {
 	n := d.Uvarint()
 	d.invalid = d.invalid || n > math.MaxInt64
@@ -53,12 +53,9 @@ func (d *decoder) time() time.Time {
 	return time.Unix(0, int64(n))
 }
 
-// appendTimes appends times as Unix nanoseconds. A time before 1970, such as the zero time, becomes 0.
-func appendTimes(b []byte, all ...time.Time) []byte {
-	for _, t := range all {
-		b = op.AppendUvarint(b, uint64(max(t.Sub(time.Unix(0, 0)), 0)))
-	}
-	return b
+// appendTime appends t as Unix nanoseconds. A time before 1970, such as the zero time, becomes 0.
+func appendTime(b []byte, t time.Time) []byte {
+	return op.AppendUvarint(b, uint64(max(t.Sub(time.Unix(0, 0)), 0)))
 }
 
 func bit(set bool) byte {
@@ -110,17 +107,11 @@ func (d *decoder) timing() LeaseTiming {
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
-func appendNumbers(b []byte, all ...uint64) []byte {
-	for _, v := range all {
-		b = op.AppendUvarint(b, v)
-	}
-	return b
-}
-
 func appendMarks(b []byte, m map[string]uint64) []byte {
 	b = op.AppendUvarint(b, uint64(len(m)))
 	for _, name := range sortedKeys(m) {
-		b = op.AppendUvarint(op.AppendBytes(b, name), m[name])
+		b = op.AppendBytes(b, name)
+		b = op.AppendUvarint(b, m[name])
 	}
 	return b
 }
@@ -139,14 +130,22 @@ func (d *decoder) marks() map[string]uint64 {
 }
 
 func appendStanding(b []byte, s Standing) []byte {
-	b = appendNumbers(op.AppendBytes(b, s.Preferred), s.PreferredEpoch, uint64(len(s.HoldDowns)))
+	b = op.AppendBytes(b, s.Preferred)
+	b = op.AppendUvarint(b, s.PreferredEpoch)
+	b = op.AppendUvarint(b, uint64(len(s.HoldDowns)))
 	for _, node := range sortedKeys(s.HoldDowns) {
 		h := s.HoldDowns[node]
-		b = append(appendNumbers(op.AppendBytes(b, node), h.Count, h.Epoch), bit(h.Active), bit(h.CheckOnly))
+		b = op.AppendBytes(b, node)
+		b = op.AppendUvarint(b, h.Count)
+		b = op.AppendUvarint(b, h.Epoch)
+		b = append(b, bit(h.Active))
+		b = append(b, bit(h.CheckOnly))
 	}
-	b = appendNumbers(b, uint64(len(s.Unlord)))
+	b = op.AppendUvarint(b, uint64(len(s.Unlord)))
 	for _, node := range sortedKeys(s.Unlord) {
-		b = op.AppendBytes(appendNumbers(op.AppendBytes(b, node), s.Unlord[node].Epoch), s.Unlord[node].Failure)
+		b = op.AppendBytes(b, node)
+		b = op.AppendUvarint(b, s.Unlord[node].Epoch)
+		b = op.AppendBytes(b, s.Unlord[node].Failure)
 	}
 	return b
 }
@@ -166,15 +165,24 @@ func (d *decoder) standing() Standing {
 
 func appendState(b []byte, s State) []byte {
 	b = op.AppendBytes(b, s.Legion)
-	b = append(b, byte(s.Phase), byte(s.Reason))
+	b = append(b, byte(s.Phase))
+	b = append(b, byte(s.Reason))
 	b = op.AppendUvarint(b, s.Epoch)
 	b = op.AppendBytes(b, s.Holder)
 	b = op.AppendUvarint(b, s.Incarnation)
 	b = op.AppendBytes(b, s.Successor)
 	b = appendTiming(b, s.Timing)
-	b = appendNumbers(b, uint64(s.UnlordTime), s.RenewIndex, s.RenewSeq, s.VacancyIndex)
-	b = op.AppendBytes(appendMarks(appendMarks(b, s.Dead), s.Suspended), s.LastFailure)
-	return appendNumbers(appendMaintenance(appendStanding(b, s.Standing), s.Maintenance), s.Era, s.EraIndex)
+	b = op.AppendUvarint(b, uint64(s.UnlordTime))
+	b = op.AppendUvarint(b, s.RenewIndex)
+	b = op.AppendUvarint(b, s.RenewSeq)
+	b = op.AppendUvarint(b, s.VacancyIndex)
+	b = appendMarks(b, s.Dead)
+	b = appendMarks(b, s.Suspended)
+	b = op.AppendBytes(b, s.LastFailure)
+	b = appendStanding(b, s.Standing)
+	b = appendMaintenance(b, s.Maintenance)
+	b = op.AppendUvarint(b, s.Era)
+	return op.AppendUvarint(b, s.EraIndex)
 }
 
 func (d *decoder) state() State {
@@ -207,11 +215,16 @@ func (d *decoder) state() State {
 
 // appendRun appends run. It shortens texts that are too long, and keeps the end of the output.
 func appendRun(b []byte, run Run) []byte {
-	b = appendNumbers(appendTimes(b, run.Scheduled, run.Until, run.Started), run.Epoch, uint64(max(run.Duration, 0)))
+	b = appendTime(b, run.Scheduled)
+	b = appendTime(b, run.Until)
+	b = appendTime(b, run.Started)
+	b = op.AppendUvarint(b, run.Epoch)
+	b = op.AppendUvarint(b, uint64(max(run.Duration, 0)))
 	for _, text := range []string{run.Node, string(run.Outcome), run.Error} {
 		b = op.AppendBytes(b, text[:min(len(text), maxName)])
 	}
-	return op.AppendBytes(op.AppendVarint(b, int64(run.Code)), run.Output[max(len(run.Output)-maxOutput, 0):])
+	b = op.AppendVarint(b, int64(run.Code))
+	return op.AppendBytes(b, run.Output[max(len(run.Output)-maxOutput, 0):])
 }
 
 func (d *decoder) run() Run {

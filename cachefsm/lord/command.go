@@ -42,18 +42,25 @@ type Renewal struct {
 // State.VacancyIndex that the granter observed; the command is refused if that is out of date. On success the result's
 // Num is the new epoch.
 func Grant(legion, node string, incarnation, vacancyIndex uint64, timing LeaseTiming) []byte {
-	b := op.AppendBytes(op.AppendBytes(newCommand(kindGrant), legion), node)
-	b = op.AppendUvarint(op.AppendUvarint(b, incarnation), vacancyIndex)
+	b := newCommand(kindGrant)
+	b = op.AppendBytes(b, legion)
+	b = op.AppendBytes(b, node)
+	b = op.AppendUvarint(b, incarnation)
+	b = op.AppendUvarint(b, vacancyIndex)
 	return appendTiming(b, timing)
 }
 
 // Renew encodes a command that renews leases held by one incarnation of a node (R2). RenewCodes extracts the result for
 // each lease.
 func Renew(node string, incarnation uint64, renewals ...Renewal) []byte {
-	b := op.AppendUvarint(op.AppendBytes(newCommand(kindRenew), node), incarnation)
+	b := newCommand(kindRenew)
+	b = op.AppendBytes(b, node)
+	b = op.AppendUvarint(b, incarnation)
 	b = op.AppendUvarint(b, uint64(len(renewals)))
 	for _, r := range renewals {
-		b = op.AppendUvarint(op.AppendUvarint(op.AppendBytes(b, r.Legion), r.Epoch), r.Seq)
+		b = op.AppendBytes(b, r.Legion)
+		b = op.AppendUvarint(b, r.Epoch)
+		b = op.AppendUvarint(b, r.Seq)
 	}
 	return b
 }
@@ -71,24 +78,35 @@ func RenewCodes(r op.Result) []op.Code {
 // Handover encodes a command that requests the holder to stop and release the lease (R3a). to is the intended
 // successor, or "" for any member.
 func Handover(legion string, epoch uint64, to string) []byte {
-	return op.AppendBytes(op.AppendUvarint(op.AppendBytes(newCommand(kindHandover), legion), epoch), to)
+	b := newCommand(kindHandover)
+	b = op.AppendBytes(b, legion)
+	b = op.AppendUvarint(b, epoch)
+	return op.AppendBytes(b, to)
 }
 
 // Preempt is like Handover, but is refused while a cron job of the epoch is running.
 func Preempt(legion string, epoch uint64, to string) []byte {
-	return op.AppendBytes(op.AppendUvarint(op.AppendBytes(newCommand(kindPreempt), legion), epoch), to)
+	b := newCommand(kindPreempt)
+	b = op.AppendBytes(b, legion)
+	b = op.AppendUvarint(b, epoch)
+	return op.AppendBytes(b, to)
 }
 
 // Revoke encodes a command that blocks further renewals by a holder that has not completed a handover in time (R3b).
 func Revoke(legion string, epoch uint64) []byte {
-	return op.AppendUvarint(op.AppendBytes(newCommand(kindRevoke), legion), epoch)
+	b := newCommand(kindRevoke)
+	b = op.AppendBytes(b, legion)
+	return op.AppendUvarint(b, epoch)
 }
 
 // Release encodes a command that makes a lease vacant because all processes of the epoch have exited (R3c). It may be
 // sent only by the holder, for its guardian's release ticket, or by a later incarnation of the same node after its
 // sweep.
 func Release(legion string, epoch, incarnation uint64, reason Reason) []byte {
-	b := op.AppendUvarint(op.AppendUvarint(op.AppendBytes(newCommand(kindRelease), legion), epoch), incarnation)
+	b := newCommand(kindRelease)
+	b = op.AppendBytes(b, legion)
+	b = op.AppendUvarint(b, epoch)
+	b = op.AppendUvarint(b, incarnation)
 	return append(b, byte(reason))
 }
 
@@ -104,7 +122,10 @@ func WithCause(cmd []byte, cause string) []byte {
 // Expire encodes a command that makes an expired lease vacant (R3d). renewIndex is the State.RenewIndex of the renewal
 // that the granter timed; the command is refused if the lease has been renewed since.
 func Expire(legion string, epoch, renewIndex uint64) []byte {
-	return op.AppendUvarint(op.AppendUvarint(op.AppendBytes(newCommand(kindExpire), legion), epoch), renewIndex)
+	b := newCommand(kindExpire)
+	b = op.AppendBytes(b, legion)
+	b = op.AppendUvarint(b, epoch)
+	return op.AppendUvarint(b, renewIndex)
 }
 
 // NewEra encodes a command that starts a new era (R28) after recovery from a lost quorum, where log indexes may repeat
@@ -115,7 +136,9 @@ func NewEra(seconds uint64) []byte { return NewEraFromBackup(seconds, 0) }
 
 // NewEraFromBackup is like NewEra, for a state that was restored from a backup that is backupAge seconds old.
 func NewEraFromBackup(seconds, backupAge uint64) []byte {
-	return op.AppendUvarint(op.AppendUvarint(newCommand(kindEra), seconds), backupAge)
+	b := newCommand(kindEra)
+	b = op.AppendUvarint(b, seconds)
+	return op.AppendUvarint(b, backupAge)
 }
 
 // Query encodes a read-only request for a legion's State. DecodeState decodes the result.

@@ -82,7 +82,7 @@ type LockExit struct {
 func RenewLock(node string, client uint64, one Renewal, p LockProcess, at time.Time) []byte {
 	b := appendLockRenewal(newCommand(kindRenewLock), node, client, one)
 	b = appendProcess(b, p)
-	return ForLock(appendTimes(b, at))
+	return ForLock(appendTime(b, at))
 }
 
 // FinishLock encodes a command which asserts that all processes of an epoch have exited, and records how. It releases the
@@ -91,7 +91,7 @@ func RenewLock(node string, client uint64, one Renewal, p LockProcess, at time.T
 func FinishLock(node string, client uint64, one Renewal, exit ExitReport, holdUntil time.Time) []byte {
 	b := appendLockRenewal(newCommand(kindFinishLock), node, client, one)
 	b = appendExitReport(b, exit)
-	return ForLock(appendTimes(b, holdUntil))
+	return ForLock(appendTime(b, holdUntil))
 }
 
 // StopLock encodes a command that requests the planned stop of one epoch's holder, and ends or forbids its hold (R43).
@@ -253,7 +253,9 @@ func (sm *StateMachine) putExit(name string, e LockExit) {
 func appendLockRenewal(b []byte, node string, client uint64, one Renewal) []byte {
 	b = op.AppendBytes(b, node)
 	b = op.AppendBytes(b, one.Legion)
-	return appendNumbers(b, client, one.Epoch, one.Seq)
+	b = op.AppendUvarint(b, client)
+	b = op.AppendUvarint(b, one.Epoch)
+	return op.AppendUvarint(b, one.Seq)
 }
 
 func (d *decoder) lockRenewal() (node string, client uint64, one Renewal) {
@@ -266,7 +268,10 @@ func (d *decoder) lockRenewal() (node string, client uint64, one Renewal) {
 }
 
 func appendProcess(b []byte, p LockProcess) []byte {
-	return append(appendNumbers(b, p.UID, p.PID), bit(p.Required), bit(p.AppSocket))
+	b = op.AppendUvarint(b, p.UID)
+	b = op.AppendUvarint(b, p.PID)
+	b = append(b, bit(p.Required))
+	return append(b, bit(p.AppSocket))
 }
 
 func (d *decoder) process() LockProcess {
@@ -275,7 +280,9 @@ func (d *decoder) process() LockProcess {
 
 func appendLockRun(b []byte, run LockRun) []byte {
 	b = appendProcess(b, run.LockProcess)
-	b = appendTimes(b, run.Since, run.Renewed, run.HoldUntil)
+	b = appendTime(b, run.Since)
+	b = appendTime(b, run.Renewed)
+	b = appendTime(b, run.HoldUntil)
 	return append(b, bit(run.StopRequested))
 }
 
@@ -285,8 +292,9 @@ func (d *decoder) lockRun() LockRun {
 
 func appendExitReport(b []byte, e ExitReport) []byte {
 	b = op.AppendBytes(b, string(e.Reason))
-	b = append(b, e.Code, bit(e.Killed))
-	return appendTimes(b, e.At)
+	b = append(b, e.Code)
+	b = append(b, bit(e.Killed))
+	return appendTime(b, e.At)
 }
 
 func (d *decoder) exitReport() ExitReport {
@@ -302,7 +310,8 @@ func appendLockExits(b []byte, exits map[string]LockExit) []byte {
 		b = op.AppendBytes(b, name)
 		b = appendExitReport(b, e.ExitReport)
 		b = op.AppendBytes(b, e.Node)
-		b = appendNumbers(b, e.Epoch, e.Failures)
+		b = op.AppendUvarint(b, e.Epoch)
+		b = op.AppendUvarint(b, e.Failures)
 		b = append(b, bit(e.Required))
 	}
 	return b

@@ -86,16 +86,26 @@ func ForLock(cmd []byte) []byte { return append(newCommand(kindLock), cmd[1:]...
 // GrantLock encodes a command that offers a vacant lock to a waiter that is not paused. The waiter's stop-grace replaces
 // the one in timing, and so does its lease if that is longer. On success the result's Num is the new epoch.
 func GrantLock(name string, w Waiter, timing LeaseTiming) []byte {
-	return ForLock(appendTiming(op.AppendUvarint(op.AppendBytes(op.AppendBytes(newCommand(kindGrant), name), w.Node), w.Client), timing))
+	b := newCommand(kindGrant)
+	b = op.AppendBytes(b, name)
+	b = op.AppendBytes(b, w.Node)
+	b = op.AppendUvarint(b, w.Client)
+	return ForLock(appendTiming(b, timing))
 }
 
 // SetWaiters encodes a command that changes waiters of one node, in order. The result's Bytes has the op.Code of each
 // change, which is op.Full if there are too many locks or waiters. Pausing or removing a waiter withdraws its offer, but
 // never affects a lock that has been renewed.
 func SetWaiters(node string, changes []WaiterChange) []byte {
-	b := op.AppendUvarint(op.AppendBytes(newCommand(kindSetWaiters), node), uint64(len(changes)))
+	b := newCommand(kindSetWaiters)
+	b = op.AppendBytes(b, node)
+	b = op.AppendUvarint(b, uint64(len(changes)))
 	for _, c := range changes {
-		b = append(appendNumbers(op.AppendBytes(b, c.Lock), c.Client, uint64(c.StopGrace), uint64(c.Lease)), byte(c.Mode))
+		b = op.AppendBytes(b, c.Lock)
+		b = op.AppendUvarint(b, c.Client)
+		b = op.AppendUvarint(b, uint64(c.StopGrace))
+		b = op.AppendUvarint(b, uint64(c.Lease))
+		b = append(b, byte(c.Mode))
 	}
 	return ForLock(b)
 }
@@ -365,7 +375,11 @@ func appendLocks(b []byte, locks map[string]Lock) []byte {
 			if w.Paused {
 				mode = WaiterPaused
 			}
-			b = append(appendNumbers(op.AppendBytes(b, w.Node), w.Client, uint64(w.StopGrace), uint64(w.Lease)), byte(mode))
+			b = op.AppendBytes(b, w.Node)
+			b = op.AppendUvarint(b, w.Client)
+			b = op.AppendUvarint(b, uint64(w.StopGrace))
+			b = op.AppendUvarint(b, uint64(w.Lease))
+			b = append(b, byte(mode))
 		}
 	}
 	return b

@@ -21,7 +21,10 @@ func (m Maintenance) Latest(other Maintenance) Maintenance {
 // current one, so a delayed command cannot undo a later one. If m.Stopped is set, the command also withdraws an offer or
 // starts a handover (R42). node is the name of the node that received the request; it is passed to the observer.
 func SetMaintenance(legion string, m Maintenance, node string) []byte {
-	return WithCause(appendMaintenance(op.AppendBytes(newCommand(kindSetMaintenance), legion), m), node)
+	b := newCommand(kindSetMaintenance)
+	b = op.AppendBytes(b, legion)
+	b = appendMaintenance(b, m)
+	return WithCause(b, node)
 }
 
 func (sm *StateMachine) setMaintenance(index uint64, d *decoder) op.Result {
@@ -68,7 +71,8 @@ func appendMaintenance(b []byte, m Maintenance) []byte {
 	if m.Paused {
 		flags |= flagPaused
 	}
-	return op.AppendUvarint(append(b, flags), m.Seq)
+	b = append(b, flags)
+	return op.AppendUvarint(b, m.Seq)
 }
 
 func (d *decoder) maintenance() Maintenance {

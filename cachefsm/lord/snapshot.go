@@ -29,22 +29,35 @@ func (sm *StateMachine) Snapshot() func(io.Writer) error {
 	snap.lockEra = sm.lockEra
 	sm.mu.RUnlock()
 	return func(w io.Writer) error {
-		b := appendNumbers([]byte{version}, snap.maxEpoch, snap.era, snap.eraIndex, uint64(len(snap.legions)))
+		b := []byte{version}
+		b = op.AppendUvarint(b, snap.maxEpoch)
+		b = op.AppendUvarint(b, snap.era)
+		b = op.AppendUvarint(b, snap.eraIndex)
+		b = op.AppendUvarint(b, uint64(len(snap.legions)))
 		for _, name := range sortedKeys(snap.legions) {
 			b = appendState(b, snap.get(name))
 		}
 
-		b = appendNumbers(b, uint64(len(snap.jobs)))
+		b = op.AppendUvarint(b, uint64(len(snap.jobs)))
 		for _, key := range slices.SortedFunc(maps.Keys(snap.jobs), jobKey.compare) {
 			j := snap.jobs[key]
-			b = appendTimes(op.AppendBytes(op.AppendBytes(b, key.legion), key.name), j.floor, j.since, j.Switched)
-			b = appendNumbers(appendRun(append(b, bit(j.Disabled)), j.Failure), j.Index, j.Schedule, uint64(len(j.Runs)))
+			b = op.AppendBytes(b, key.legion)
+			b = op.AppendBytes(b, key.name)
+			b = appendTime(b, j.floor)
+			b = appendTime(b, j.since)
+			b = appendTime(b, j.Switched)
+			b = append(b, bit(j.Disabled))
+			b = appendRun(b, j.Failure)
+			b = op.AppendUvarint(b, j.Index)
+			b = op.AppendUvarint(b, j.Schedule)
+			b = op.AppendUvarint(b, uint64(len(j.Runs)))
 			for _, run := range j.Runs {
 				b = appendRun(b, run)
 			}
 		}
 
-		b = appendLocks(appendNumbers(b, snap.lockEra), snap.locks)
+		b = op.AppendUvarint(b, snap.lockEra)
+		b = appendLocks(b, snap.locks)
 		_, err := w.Write(appendLockExits(b, snap.lockExits))
 		return err
 	}

@@ -40,27 +40,38 @@ func (s State) Preferred() string {
 // StartHoldDown encodes a command that holds down the holder of an epoch for the count-th time. It is refused once the
 // epoch has ended. checkOnly is the new HoldDown.CheckOnly.
 func StartHoldDown(legion string, epoch, count uint64, checkOnly bool) []byte {
-	b := op.AppendUvarint(op.AppendUvarint(op.AppendBytes(newCommand(kindStartHoldDown), legion), epoch), count)
+	b := newCommand(kindStartHoldDown)
+	b = op.AppendBytes(b, legion)
+	b = op.AppendUvarint(b, epoch)
+	b = op.AppendUvarint(b, count)
 	return append(b, bit(checkOnly))
 }
 
 // EndHoldDown encodes a command that ends a node's hold-down but keeps its record. It is refused if h is not the
 // node's latest hold-down.
 func EndHoldDown(legion, node string, h HoldDown) []byte {
-	b := op.AppendBytes(op.AppendBytes(newCommand(kindEndHoldDown), legion), node)
-	return op.AppendUvarint(op.AppendUvarint(b, h.Epoch), h.Count)
+	b := newCommand(kindEndHoldDown)
+	b = op.AppendBytes(b, legion)
+	b = op.AppendBytes(b, node)
+	b = op.AppendUvarint(b, h.Epoch)
+	return op.AppendUvarint(b, h.Count)
 }
 
 // Prefer encodes a command that sets the preferred node: a node ID, AnyMember, or "" for none. It is refused unless the
 // lease is held in the given epoch.
 func Prefer(legion string, epoch uint64, node string) []byte {
-	return op.AppendBytes(op.AppendUvarint(op.AppendBytes(newCommand(kindPrefer), legion), epoch), node)
+	b := newCommand(kindPrefer)
+	b = op.AppendBytes(b, legion)
+	b = op.AppendUvarint(b, epoch)
+	return op.AppendBytes(b, node)
 }
 
 // ClearStanding encodes a command that deletes the hold-down record of a node. If node is "", it deletes all records
 // and the preferred node, ends all suspensions, and resolves all failures of unlord hooks.
 func ClearStanding(legion, node string) []byte {
-	return op.AppendBytes(op.AppendBytes(newCommand(kindClearStanding), legion), node)
+	b := newCommand(kindClearStanding)
+	b = op.AppendBytes(b, legion)
+	return op.AppendBytes(b, node)
 }
 
 // putStanding replaces the standing of a legion. A legion that was never granted has none.

@@ -31,13 +31,19 @@ func (s State) Blocked() bool {
 // ReserveUnlordTime encodes a command that raises State.UnlordTime to d (R16). The holder sends it, because the granter
 // may have other hooks or none. It is refused once the epoch has ended.
 func ReserveUnlordTime(legion string, epoch uint64, d time.Duration) []byte {
-	return appendNumbers(op.AppendBytes(newCommand(kindReserveUnlordTime), legion), epoch, uint64(max(d, 0)))
+	b := newCommand(kindReserveUnlordTime)
+	b = op.AppendBytes(b, legion)
+	b = op.AppendUvarint(b, epoch)
+	return op.AppendUvarint(b, uint64(max(d, 0)))
 }
 
 // ReportUnlord encodes a command that records the result of a node's unlord hooks. It is refused unless r supersedes
 // the node's record.
 func ReportUnlord(legion, node string, r UnlordResult) []byte {
-	b := op.AppendUvarint(op.AppendBytes(op.AppendBytes(newCommand(kindReportUnlord), legion), node), r.Epoch)
+	b := newCommand(kindReportUnlord)
+	b = op.AppendBytes(b, legion)
+	b = op.AppendBytes(b, node)
+	b = op.AppendUvarint(b, r.Epoch)
 	return op.AppendBytes(b, r.Failure[:min(len(r.Failure), maxName)])
 }
 

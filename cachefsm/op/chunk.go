@@ -17,8 +17,10 @@ type Chunk struct {
 // AppendChunkHeader appends the header of a chunk of count operations. The caller then appends each operation with
 // AppendBytes.
 func AppendChunkHeader(b []byte, client string, first uint64, count int) []byte {
-	b = AppendBytes(append(b, Version), client)
-	return AppendUvarint(AppendUvarint(b, first), uint64(count))
+	b = append(b, Version)
+	b = AppendBytes(b, client)
+	b = AppendUvarint(b, first)
+	return AppendUvarint(b, uint64(count))
 }
 
 // ParseChunk decodes the header of a chunk and leaves its operations undecoded. ok is false if the header is malformed
@@ -58,7 +60,8 @@ type Entry struct {
 
 // AppendEntryHeader appends the header of a log entry. The caller then appends each chunk with AppendBytes.
 func AppendEntryHeader(b []byte, stamp time.Duration) []byte {
-	return AppendUvarint(append(b, FormatLevel), uint64(stamp))
+	b = append(b, FormatLevel)
+	return AppendUvarint(b, uint64(stamp))
 }
 
 // ParseEntry decodes the header of a log entry. ok is false if it is malformed, or if CheckEntryLevel rejects it.

@@ -30,7 +30,8 @@ func AppendResult(b []byte, r Result) []byte {
 		flags |= isNumber
 	}
 
-	b = append(b, byte(r.Code), flags)
+	b = append(b, byte(r.Code))
+	b = append(b, flags)
 	if flags&hasNum != 0 {
 		b = AppendVarint(b, r.Num)
 	}

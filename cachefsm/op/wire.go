@@ -107,5 +107,6 @@ func AppendVarint(b []byte, v int64) []byte {
 
 // AppendBytes appends s to b with a varint length prefix.
 func AppendBytes[T string | []byte](b []byte, s T) []byte {
-	return append(AppendUvarint(b, uint64(len(s))), s...)
+	b = AppendUvarint(b, uint64(len(s)))
+	return append(b, s...)
 }

@@ -116,7 +116,8 @@ func (r *request) noticeBlock() bool {
 // Block blocks the key of check by hand, for a duration of up to MaxPeriod or Indefinitely. It replaces an earlier block that
 // was set by hand. The key is not evicted meanwhile.
 func (c *Client) Block(ctx context.Context, check Check, duration time.Duration) error {
-	o := appendCheck(appendHeader(nil, kindBlock), &check)
+	o := appendHeader(nil, kindBlock)
+	o = appendCheck(o, &check)
 	return c.changeKey(ctx, check.Key, appendInt(o, duration))
 }
 

@@ -315,7 +315,8 @@ func (c *Client) changeKey(ctx context.Context, key Key, o []byte) error {
 // Reset forgets the current counts, concurrency slots and automatic block of a key, and reports whether the key had any
 // state. It keeps previous counts, grants, a block that was set by hand and the Setting. now is as in Check.
 func (c *Client) Reset(ctx context.Context, limit string, key Key, now time.Time) (found bool, err error) {
-	o := appendTarget(appendHeader(nil, kindReset), limit, key)
+	o := appendHeader(nil, kindReset)
+	o = appendTarget(o, limit, key)
 	r, err := c.doSalted(ctx, appendCalendar(o, calendarAt(now)))
 	if err != nil {
 		return false, err
@@ -336,9 +337,13 @@ func (c *Client) Assign(ctx context.Context, limit string, settings []Setting) e
 }
 
 func (c *Client) change(ctx context.Context, limit string, field byte, settings []Setting) error {
-	o := appendInt(append(op.AppendBytes(appendHeader(nil, kindChange), limit), field), len(settings))
+	o := appendHeader(nil, kindChange)
+	o = op.AppendBytes(o, limit)
+	o = append(o, field)
+	o = appendInt(o, len(settings))
 	for _, s := range settings {
-		o = op.AppendBytes(op.AppendBytes(o, s.Key[:]), s.encode())
+		o = op.AppendBytes(o, s.Key[:])
+		o = op.AppendBytes(o, s.encode())
 	}
 
 	r, err := c.doSalted(ctx, o)

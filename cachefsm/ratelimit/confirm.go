@@ -152,7 +152,8 @@ func (r *Replica) Read(o []byte) op.Result {
 		if st.Over && !c.shadow && !st.mayFitWithin(c.wait) {
 			outcome = outcomeRefused
 		}
-		statuses = op.AppendBytes(appendStatus(statuses, st), "")
+		statuses = appendStatus(statuses, st)
+		statuses = op.AppendBytes(statuses, "")
 	}
 	return op.Result{Bytes: slices.Concat(appendOutcome(nil, at, outcome, 0), statuses)}
 }

@@ -131,7 +131,8 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 		case admitted:
 			token = s.debitLimit(token, c, acct, &terms, v.delay, serial)
 			if terms.ttl > 0 {
-				receipts = appendReceipt(append(receipts, c.encoded...), slot, token)
+				receipts = append(receipts, c.encoded...)
+				receipts = appendReceipt(receipts, slot, token)
 				receipts = appendInt(receipts, s.at)
 			}
 		case v.blocks[i]:
@@ -155,7 +156,8 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 
 		st.deferred = deferred
 		st.startedBlock = v.blocks[i]
-		b = op.AppendBytes(appendStatus(b, st), token)
+		b = appendStatus(b, st)
+		b = op.AppendBytes(b, token)
 
 		s.loaded[i] = acct.entries
 		*c = debitItem{rates: c.rates} // do not keep the log entry in memory
@@ -239,5 +241,6 @@ func (s *state) startToken(token []byte, c *debitItem, acct *account, at time.Du
 	if acct.pos >= 0 {
 		generation = acct.table.record(acct.pos).generation
 	}
-	return appendInt(op.AppendUvarint(token, generation), at)
+	b := op.AppendUvarint(token, generation)
+	return appendInt(b, at)
 }

@@ -252,15 +252,22 @@ func (d *decoder) report() (o reportOp) {
 
 func (o *reportOp) encode() []byte {
 	b := appendHeader(make([]byte, 0, 160+20*len(o.admitted)), kindReport)
-	b = appendInt(op.AppendBytes(b, o.limit), o.maxKeys)
-	b = op.AppendBytes(appendRates(appendCalendar(appendCalendar(b, o.cal), o.leaseEnd), o.rates), []byte(o.plans))
-	b = op.AppendUvarint(op.AppendUvarint(op.AppendUvarint(b, o.id), o.seq), o.seen)
+	b = op.AppendBytes(b, o.limit)
+	b = appendInt(b, o.maxKeys)
+	b = appendCalendar(b, o.cal)
+	b = appendCalendar(b, o.leaseEnd)
+	b = appendRates(b, o.rates)
+	b = op.AppendBytes(b, []byte(o.plans))
+	b = op.AppendUvarint(b, o.id)
+	b = op.AppendUvarint(b, o.seq)
+	b = op.AppendUvarint(b, o.seen)
 	b = appendInt(b, o.voters)
 	b = append(b, bitIf(o.final, reportFinal)|bitIf(o.noFences, reportNoFences))
 	b = append(b, bitIf(o.replaced, 1))
 	b = appendInt(b, len(o.admitted))
 	for i := range o.admitted {
-		b = appendInt(op.AppendBytes(b, o.admitted[i].key[:]), o.admitted[i].cost)
+		b = op.AppendBytes(b, o.admitted[i].key[:])
+		b = appendInt(b, o.admitted[i].cost)
 	}
 	return b
 }

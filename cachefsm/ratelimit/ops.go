@@ -90,11 +90,14 @@ func appendHeader(b []byte, kind byte) []byte { return append(b, kind, opVersion
 func appendInt[T ~int | ~int64](b []byte, v T) []byte { return op.AppendUvarint(b, uint64(v)) }
 
 func appendTarget(b []byte, limit string, key Key) []byte {
-	return op.AppendBytes(op.AppendBytes(b, limit), key[:])
+	b = op.AppendBytes(b, limit)
+	return op.AppendBytes(b, key[:])
 }
 
 func appendRate(b []byte, r Rate) []byte {
-	return appendInt(appendInt(append(b, byte(r.Kind)), r.N), r.Period)
+	b = append(b, byte(r.Kind))
+	b = appendInt(b, r.N)
+	return appendInt(b, r.Period)
 }
 
 func appendRates(b []byte, rates []Rate) []byte {
@@ -112,10 +115,15 @@ func bitIf(set bool, value byte) byte {
 	return 0
 }
 
-func encodeInit(salt Salt) []byte { return op.AppendBytes(appendHeader(nil, kindInit), salt[:]) }
+func encodeInit(salt Salt) []byte {
+	b := appendHeader(nil, kindInit)
+	return op.AppendBytes(b, salt[:])
+}
 
 func appendCalendar(b []byte, cal calendar) []byte {
-	return appendInt(appendInt(appendInt(b, cal.now), cal.dayEnd-cal.now/1000), cal.monthEnd-cal.now/1000)
+	b = appendInt(b, cal.now)
+	b = appendInt(b, cal.dayEnd-cal.now/1000)
+	return appendInt(b, cal.monthEnd-cal.now/1000)
 }
 
 // debitTerms are the fields of a debit op that concern all its limits.
@@ -131,8 +139,15 @@ type debitTerms struct {
 }
 
 func encodeDebit(checks []Check, t debitTerms) []byte {
-	b := append(appendHeader(make([]byte, 0, 96*len(checks)), kindDebit), bitIf(t.instant, 1), bitIf(t.completes, 1), t.awaited)
-	if b = appendInt(appendInt(appendInt(b, t.ticket), t.grace), t.ttl); t.ttl > 0 {
+	b := make([]byte, 0, 96*len(checks))
+	b = appendHeader(b, kindDebit)
+	b = append(b, bitIf(t.instant, 1))
+	b = append(b, bitIf(t.completes, 1))
+	b = append(b, t.awaited)
+	b = appendInt(b, t.ticket)
+	b = appendInt(b, t.grace)
+	b = appendInt(b, t.ttl)
+	if t.ttl > 0 {
 		b = op.AppendBytes(b, t.id[:])
 	}
 	b = appendInt(b, len(checks))
@@ -143,27 +158,37 @@ func encodeDebit(checks []Check, t debitTerms) []byte {
 }
 
 func appendCheck(b []byte, c *Check) []byte {
-	b = append(appendTarget(b, c.Limit, c.Key), bitIf(c.Shadow, 1), bitIf(c.OnlyManualBlocks, 1))
+	b = appendTarget(b, c.Limit, c.Key)
+	b = append(b, bitIf(c.Shadow, 1))
+	b = append(b, bitIf(c.OnlyManualBlocks, 1))
 	b = append(b, bitIf(c.Replaced != nil && c.Replaced.Load(), 1))
-	b = appendInt(appendInt(b, c.Cost), c.Wait)
-	b = appendInt(appendInt(b, c.Block), c.MaxKeys)
-	return op.AppendBytes(appendRates(appendCalendar(b, calendarAt(c.Now)), c.Rates), []byte(c.Plans))
+	b = appendInt(b, c.Cost)
+	b = appendInt(b, c.Wait)
+	b = appendInt(b, c.Block)
+	b = appendInt(b, c.MaxKeys)
+	b = appendCalendar(b, calendarAt(c.Now))
+	b = appendRates(b, c.Rates)
+	return op.AppendBytes(b, []byte(c.Plans))
 }
 
 func encodeSettle(id ReservationID, cost int64, byLimit map[string]int64) []byte {
-	b := op.AppendBytes(appendHeader(nil, kindSettle), id[:])
+	b := appendHeader(nil, kindSettle)
+	b = op.AppendBytes(b, id[:])
 	b = append(b, bitIf(cost == KeepEstimate, 1))
 	b = appendInt(b, max(cost, 0))
 	b = appendInt(b, len(byLimit))
 	for _, limit := range slices.Sorted(maps.Keys(byLimit)) {
-		b = appendInt(op.AppendBytes(b, limit), byLimit[limit])
+		b = op.AppendBytes(b, limit)
+		b = appendInt(b, byLimit[limit])
 	}
 	return b
 }
 
 // appendOutcome appends the start of the result of a debit.
 func appendOutcome(b []byte, at time.Duration, outcome byte, delay time.Duration) []byte {
-	return appendInt(append(appendInt(b, at), outcome), delay)
+	b = appendInt(b, at)
+	b = append(b, outcome)
+	return appendInt(b, delay)
 }
 
 func appendStatus(b []byte, st Status) []byte {
@@ -171,10 +196,14 @@ func appendStatus(b []byte, st Status) []byte {
 	flags |= bitIf(st.full, flagFull) | bitIf(st.reserved, flagReserved) | bitIf(st.deferred, flagDeferred)
 	flags |= bitIf(st.warrantsBlock, flagWarrantsBlock) | bitIf(st.startedBlock, flagStartedBlock)
 	b = appendInt(b, int(flags))
-	b = appendInt(appendInt(b, st.RetryAfter), st.delay)
-	b = appendInt(appendInt(b, st.BlockedFor), len(st.Rates))
+	b = appendInt(b, st.RetryAfter)
+	b = appendInt(b, st.delay)
+	b = appendInt(b, st.BlockedFor)
+	b = appendInt(b, len(st.Rates))
 	for _, r := range st.Rates {
-		b = appendInt(appendInt(appendRate(b, r.Rate), r.Remaining), r.Reset)
+		b = appendRate(b, r.Rate)
+		b = appendInt(b, r.Remaining)
+		b = appendInt(b, r.Reset)
 	}
 	return b
 }
@@ -321,7 +350,8 @@ type debited struct {
 }
 
 func appendReceipt(check []byte, slot int64, token []byte) []byte {
-	return op.AppendBytes(appendInt(check, slot), token)
+	b := appendInt(check, slot)
+	return op.AppendBytes(b, token)
 }
 
 func (d *decoder) receipt() (f debited) {

@@ -91,8 +91,11 @@ func (es entries) withGrants(rates []Rate, cal calendar) []Rate {
 // Grant raises the quota of the given kind by n for the key of c, until the current period ends. The key is not evicted
 // meanwhile. After an error the grant may still be applied.
 func (c *Client) Grant(ctx context.Context, check Check, quota Kind, n int64) error {
-	o := appendCheck(appendHeader(nil, kindGrant), &check)
-	return c.changeKey(ctx, check.Key, appendInt(append(o, byte(quota)), n))
+	o := appendHeader(nil, kindGrant)
+	o = appendCheck(o, &check)
+	o = append(o, byte(quota))
+	o = appendInt(o, n)
+	return c.changeKey(ctx, check.Key, o)
 }
 
 func (s *state) grant(d *decoder, serial uint64) op.Code {

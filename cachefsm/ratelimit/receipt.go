@@ -60,7 +60,9 @@ func encodeFinish(r *Receipt, costs []int64) []byte {
 		}
 		if len(item.token) > 0 && (item.slot != 0 || cost != item.Cost) {
 			item.Now = item.Now.Add(time.Since(r.issued))
-			body = appendInt(appendReceipt(appendCheck(body, &item.Check), item.slot, item.token), cost)
+			body = appendCheck(body, &item.Check)
+			body = appendReceipt(body, item.slot, item.token)
+			body = appendInt(body, cost)
 			count++
 		}
 	}
@@ -68,7 +70,9 @@ func encodeFinish(r *Receipt, costs []int64) []byte {
 	if count == 0 {
 		return nil
 	}
-	return append(appendInt(appendHeader(nil, kindFinish), count), body...)
+	b := appendHeader(nil, kindFinish)
+	b = appendInt(b, count)
+	return append(b, body...)
 }
 
 // encodeRenew returns the op that renews the slots of receipts, each of which must hold at least one.
@@ -78,10 +82,13 @@ func encodeRenew(receipts []*Receipt) []byte {
 	for _, r := range receipts {
 		for _, item := range r.debits {
 			if item.slot != 0 {
-				body = appendInt(appendTarget(body, item.Limit, item.Key), item.slot)
+				body = appendTarget(body, item.Limit, item.Key)
+				body = appendInt(body, item.slot)
 				count++
 			}
 		}
 	}
-	return append(appendInt(appendHeader(nil, kindRenew), count), body...)
+	b := appendHeader(nil, kindRenew)
+	b = appendInt(b, count)
+	return append(b, body...)
 }

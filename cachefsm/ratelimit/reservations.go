@@ -169,7 +169,8 @@ func (s *state) settle(d *decoder, serial uint64) (result op.Result) {
 		s.finishLimit(f, cost, serial)
 		keys = op.AppendBytes(keys, f.key[:])
 	}
-	result.Bytes = append(appendInt(nil, largest), keys...)
+	result.Bytes = appendInt(nil, largest)
+	result.Bytes = append(result.Bytes, keys...)
 
 	// Dropping the receipts ensures that a repeated settlement cannot refund twice.
 	s.reservations.byID[id] = reservation{created: s.at, cost: largest}

@@ -26,7 +26,8 @@ func (s *Setting) encode() []byte {
 	if !s.exists() {
 		return nil
 	}
-	body := op.AppendBytes(op.AppendBytes(nil, s.Plan), s.Label)
+	body := op.AppendBytes(nil, s.Plan)
+	body = op.AppendBytes(body, s.Label)
 	if s.Override != nil {
 		body = appendRates(body, s.Override)
 	}
@@ -179,7 +180,8 @@ type Plans []byte
 
 // Add returns p with another plan. For a key that is assigned to it, its rates replace those of the limit.
 func (p Plans) Add(name string, rates []Rate) Plans {
-	return op.AppendBytes(op.AppendBytes(p, name), appendRates(nil, rates))
+	b := op.AppendBytes(p, name)
+	return op.AppendBytes(b, appendRates(nil, rates))
 }
 
 // find returns the rates of a plan, or nil if there is no valid plan of that name.

@@ -33,7 +33,9 @@ const (
 // snapshot captures the state and returns a function that encodes it. The function may run concurrently with later ops.
 func (s *state) snapshot() func(io.Writer) error {
 	head := appendInt([]byte{snapshotVersion}, s.at)
-	head = op.AppendBytes(op.AppendUvarint(append(head, bitIf(s.salted, 1)), s.serial), s.salt[:])
+	head = append(head, bitIf(s.salted, 1))
+	head = op.AppendUvarint(head, s.serial)
+	head = op.AppendBytes(head, s.salt[:])
 	head = appendInt(head, len(s.tables))
 	var tables []*table
 	for _, t := range s.tables {
@@ -52,7 +54,11 @@ func (s *state) snapshot() func(io.Writer) error {
 		for _, id := range slices.SortedFunc(maps.Keys(reserved), func(a, b ReservationID) int { return bytes.Compare(a[:], b[:]) }) {
 			r := reserved[id]
 			w.Write(b)
-			b = op.AppendBytes(appendInt(appendInt(appendInt(op.AppendBytes(b[:0], id[:]), r.created), r.expires), r.cost), r.receipts)
+			b = op.AppendBytes(b[:0], id[:])
+			b = appendInt(b, r.created)
+			b = appendInt(b, r.expires)
+			b = appendInt(b, r.cost)
+			b = op.AppendBytes(b, r.receipts)
 		}
 
 		w.Write(append(b, snapshotEnd))
@@ -64,13 +70,22 @@ func (s *state) snapshot() func(io.Writer) error {
 }
 
 func (t *table) write(w *bufio.Writer) {
-	b := op.AppendUvarint(appendInt(op.AppendBytes(nil, t.name), t.cursor), t.evictions)
+	b := op.AppendBytes(nil, t.name)
+	b = appendInt(b, t.cursor)
+	b = op.AppendUvarint(b, t.evictions)
 	b = appendPeriods(b, t.evictedIn)
 	b = appendPeriods(b, t.resetIn)
-	b = appendInt(op.AppendUvarint(b, t.lastFence), len(t.holders))
+	b = op.AppendUvarint(b, t.lastFence)
+	b = appendInt(b, len(t.holders))
 	for _, h := range t.holders {
-		b = appendInt(appendInt(op.AppendUvarint(op.AppendUvarint(op.AppendUvarint(b, h.id), h.seq), h.seen), h.reported), h.expires)
-		b = appendRates(appendInt(appendInt(b, h.leaseEnd.dayEnd), h.leaseEnd.monthEnd), h.rates)
+		b = op.AppendUvarint(b, h.id)
+		b = op.AppendUvarint(b, h.seq)
+		b = op.AppendUvarint(b, h.seen)
+		b = appendInt(b, h.reported)
+		b = appendInt(b, h.expires)
+		b = appendInt(b, h.leaseEnd.dayEnd)
+		b = appendInt(b, h.leaseEnd.monthEnd)
+		b = appendRates(b, h.rates)
 	}
 
 	b = appendInt(b, len(t.settings.buckets))
@@ -83,7 +98,9 @@ func (t *table) write(w *bufio.Writer) {
 	for pos := range t.len {
 		r := t.record(pos)
 		rest := t.rest(pos)
-		b = appendInt(op.AppendUvarint(op.AppendBytes(b[:0], r.key[:]), r.generation), 1+len(rest))
+		b = op.AppendBytes(b[:0], r.key[:])
+		b = op.AppendUvarint(b, r.generation)
+		b = appendInt(b, 1+len(rest))
 		b = appendEntry(b, r.first)
 		for _, e := range rest {
 			b = appendEntry(b, e)
@@ -95,7 +112,9 @@ func (t *table) write(w *bufio.Writer) {
 }
 
 func appendEntry(b []byte, e entry) []byte {
-	return appendInt(appendInt(appendInt(b, e.series), e.expires), e.value)
+	b = appendInt(b, e.series)
+	b = appendInt(b, e.expires)
+	return appendInt(b, e.value)
 }
 
 // readState decodes a snapshot.

@@ -334,7 +334,8 @@ func (p probePacket) encode() []byte {
 		flags |= probeFlagCannotConnect
 	}
 	b := append([]byte{probeMarker, probeVersion, flags}, p.nonce[:]...)
-	return append(append(b, byte(len(p.node))), p.node...)
+	b = append(b, byte(len(p.node)))
+	return append(b, p.node...)
 }
 
 // parseProbePacket decodes the output of encode. ok is false for any other packet.

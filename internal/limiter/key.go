@@ -101,10 +101,12 @@ func (id *identity) hash(salt *ratelimit.Salt) ratelimit.Key {
 	}
 
 	var buf [192]byte
-	b := append(append(buf[:0], salt[:]...), id.namespace)
+	b := append(buf[:0], salt[:]...)
+	b = append(b, id.namespace)
 	if id.namespace == addressNamespace {
 		addr := id.prefix.Addr().As16()
-		b = append(append(b, addr[:]...), byte(id.prefix.Bits()))
+		b = append(b, addr[:]...)
+		b = append(b, byte(id.prefix.Bits()))
 	} else {
 		b = append(b, id.text...)
 	}

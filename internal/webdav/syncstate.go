@@ -34,8 +34,10 @@ var errInvalidSyncToken = errPrecondition(http.StatusForbidden, "valid-sync-toke
 // packState encodes a sync state and returns its token.
 func packState(entries []objectVersion) (text []byte, token string) {
 	for _, version := range entries {
-		text = append(append(text, version.base...), 0) // names and ETags never contain NUL
-		text = append(append(text, version.tag...), 0)
+		text = append(text, version.base...)
+		text = append(text, 0) // names and ETags never contain NUL
+		text = append(text, version.tag...)
+		text = append(text, 0)
 	}
 	sum := sha256.Sum256(text)
 	return text, statePrefix + hex.EncodeToString(sum[:16])

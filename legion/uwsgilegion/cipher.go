@@ -81,7 +81,9 @@ func (c *Cipher) padding(size int) []byte {
 
 func (c *Cipher) encrypt(cleartext []byte) []byte {
 	out := binary.LittleEndian.AppendUint16([]byte{legionModifier}, uint16(len(cleartext)))
-	out = append(append(append(out, 0), cleartext...), c.padding(len(cleartext))...)
+	out = append(out, 0)
+	out = append(out, cleartext...)
+	out = append(out, c.padding(len(cleartext))...)
 	cipher.NewCBCEncrypter(c.block, c.iv).CryptBlocks(out[headerSize:], out[headerSize:])
 	return out
 }

@@ -55,7 +55,8 @@ func (p Packet) marshal() []byte {
 	var out []byte
 	add := func(key string, value any) {
 		for _, s := range []string{key, fmt.Sprint(value)} {
-			out = append(binary.LittleEndian.AppendUint16(out, uint16(len(s))), s...)
+			out = binary.LittleEndian.AppendUint16(out, uint16(len(s)))
+			out = append(out, s...)
 		}
 	}
 

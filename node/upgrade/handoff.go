@@ -298,7 +298,9 @@ func (h *Handoff) Encode() ([]byte, error) {
 // addHeader prefixes text with the format line and its SHA-256 digest.
 func addHeader(text []byte) []byte {
 	sum := sha256.Sum256(text)
-	return append(append(fmt.Appendf(nil, "%s %d\n", handoffMagic, Format), sum[:]...), text...)
+	b := fmt.Appendf(nil, "%s %d\n", handoffMagic, Format)
+	b = append(b, sum[:]...)
+	return append(b, text...)
 }
 
 // Decode parses an encoded handoff, and verifies its format version, digest and contents.

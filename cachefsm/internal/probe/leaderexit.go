@@ -27,7 +27,9 @@ type exitReport struct {
 }
 
 func (r exitReport) encode() []byte {
-	return op.AppendUvarint(op.AppendUvarint([]byte{op.Version}, r.term), r.last)
+	b := []byte{op.Version}
+	b = op.AppendUvarint(b, r.term)
+	return op.AppendUvarint(b, r.last)
 }
 
 func parseExitReport(b []byte) (exitReport, error) {

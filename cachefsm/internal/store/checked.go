@@ -31,7 +31,9 @@ func checksum(parts ...[]byte) []byte {
 
 func entryChecksum(l *raft.Log) []byte {
 	header := binary.BigEndian.AppendUint64(make([]byte, 0, 17), l.Index)
-	return checksum(append(binary.BigEndian.AppendUint64(header, l.Term), byte(l.Type)), l.Data)
+	header = binary.BigEndian.AppendUint64(header, l.Term)
+	header = append(header, byte(l.Type))
+	return checksum(header, l.Data)
 }
 
 // checkedStore wraps a store to add checksums, and to report damage as a *damage.Error instead of a crash.

@@ -74,7 +74,8 @@ func AppendStdout(dst []byte, request uint16, p []byte) []byte {
 
 // AppendEnd appends the records that complete a response: an empty Stdout and an EndRequest.
 func AppendEnd(dst []byte, request uint16) []byte {
-	return appendRecordFor(appendRecordFor(dst, request, Stdout, nil), request, EndRequest, make([]byte, 8))
+	dst = appendRecordFor(dst, request, Stdout, nil)
+	return appendRecordFor(dst, request, EndRequest, make([]byte, 8))
 }
 
 func appendRecordFor(dst []byte, request uint16, kind RecordType, content []byte) []byte {

@@ -18,8 +18,10 @@ var ErrMalformed = errors.New("scgi: malformed request")
 func AppendRequest(dst []byte, length int64, vars iter.Seq2[string, string]) []byte {
 	var block []byte
 	add := func(name, value string) {
-		block = append(append(block, strings.ReplaceAll(name, "\x00", "")...), 0)
-		block = append(append(block, strings.ReplaceAll(value, "\x00", "")...), 0)
+		block = append(block, strings.ReplaceAll(name, "\x00", "")...)
+		block = append(block, 0)
+		block = append(block, strings.ReplaceAll(value, "\x00", "")...)
+		block = append(block, 0)
 	}
 
 	add("CONTENT_LENGTH", strconv.FormatInt(length, 10)) // the specification requires this to be first

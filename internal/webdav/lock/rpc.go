@@ -31,7 +31,9 @@ const maxReportedLocks = 100
 var errMalformed = errors.New("webdav: malformed lock RPC message")
 
 func encodeAcquire(id uint64, c Claim) []byte {
-	b := op.AppendBytes(op.AppendUvarint([]byte{kindAcquire}, id), c.Principal)
+	b := []byte{kindAcquire}
+	b = op.AppendUvarint(b, id)
+	b = op.AppendBytes(b, c.Principal)
 	b = op.AppendUvarint(b, uint64(len(c.Tokens)))
 	for _, token := range c.Tokens {
 		b = op.AppendBytes(b, token)
@@ -67,7 +69,8 @@ func appendTargets(b []byte, targets []Target) []byte {
 		if t.Deep {
 			flags |= 1
 		}
-		b = append(op.AppendBytes(b, t.Path), flags)
+		b = op.AppendBytes(b, t.Path)
+		b = append(b, flags)
 	}
 	return b
 }
@@ -101,12 +104,15 @@ type leaseReply struct {
 }
 
 func (r leaseReply) encode() []byte {
-	b := op.AppendUvarint(op.AppendUvarint([]byte{r.status}, r.term), r.changed)
+	b := []byte{r.status}
+	b = op.AppendUvarint(b, r.term)
+	b = op.AppendUvarint(b, r.changed)
 	b = appendUvarints(b, r.fences)
 	r.locks = r.locks[:min(len(r.locks), maxReportedLocks)]
 	b = op.AppendUvarint(b, uint64(len(r.locks)))
 	for _, l := range r.locks { // these are shown to the client, so omit the tokens
-		b = op.AppendBytes(op.AppendBytes(b, l.Path), l.Href)
+		b = op.AppendBytes(b, l.Path)
+		b = op.AppendBytes(b, l.Href)
 	}
 	return b
 }
@@ -127,7 +133,8 @@ func decodeReply(b []byte) (reply leaseReply, err error) {
 func encodeLeases(leases []*writeLease) []byte {
 	b := op.AppendUvarint(nil, uint64(len(leases)))
 	for _, lease := range leases {
-		b = appendTargets(op.AppendUvarint(b, lease.id), lease.targets)
+		b = op.AppendUvarint(b, lease.id)
+		b = appendTargets(b, lease.targets)
 	}
 	return b
 }
