@@ -33,14 +33,17 @@ func startNode(t *testing.T, ini string, prepare func(*Node)) *http.Client {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
+
 	file := filepath.Join(dir, "node.ini")
 	if err := os.WriteFile(file, []byte("[uwsgi]\n"+ini), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	n, err := New(file, "--node", "n1", "--data", dir+"/data", "--http-socket", dir+"/http")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	n.Log = slog.New(slog.DiscardHandler)
 	prepare(n)
 	ctx, stop := context.WithCancel(context.Background())
@@ -52,12 +55,14 @@ func startNode(t *testing.T, ini string, prepare func(*Node)) *http.Client {
 			t.Errorf("Run = %v, want nil after cancellation", err)
 		}
 	})
+
 	select {
 	case <-n.Ready():
 	case err := <-done:
 		done <- err
 		t.Fatal(err)
 	}
+
 	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", dir+"/http")
 	}}}
@@ -78,6 +83,7 @@ mount = /news=go:blog
 				visits, err := n.Cache("").Inc(r.Context(), r.Header.Get("Remote-User"), 1, 0)
 				fmt.Fprintf(w, "%s: %s, visit %d, %v", r.URL.Path, r.Header.Get("Remote-User"), visits, err)
 			}))
+
 			for _, name := range []string{"first", "second"} {
 				n.OnExit(func(ctx context.Context) {
 					_, _, err := n.Cache("visits").Get(ctx, "alice")
@@ -85,6 +91,7 @@ mount = /news=go:blog
 				})
 			}
 		})
+
 		get := func(path, password string) string {
 			req, _ := http.NewRequest("GET", "http://x"+path, nil)
 			if password != "" {
@@ -98,6 +105,7 @@ mount = /news=go:blog
 			body, _ := io.ReadAll(res.Body)
 			return fmt.Sprint(res.StatusCode, " ", string(body))
 		}
+
 		for _, tt := range []struct{ path, password, want string }{
 			{"/shop", "", "401 "},
 			{"/shop/cart", "guess", "401 "},
@@ -112,6 +120,7 @@ mount = /news=go:blog
 			}
 		}
 	})
+
 	if !slices.Equal(last, []string{"first<nil>", "second<nil>"}) {
 		t.Errorf("OnExit results = %q, want first and second, without cache errors", last)
 	}
@@ -131,6 +140,7 @@ func TestInvalidConfigAndCallsBeforeRunFail(t *testing.T) {
 	if n.Legion("blue").IsLord() || n.Legion("blue").Epoch() != 0 {
 		t.Error("a node is lord before it runs")
 	}
+
 	n.Legion("blue").OnLord(func(context.Context) {})
 	if err := n.Run(t.Context()); err == nil || !strings.Contains(err.Error(), `no such legion`) {
 		t.Errorf("Run = %v, want an error about the unknown legion", err)
@@ -154,6 +164,7 @@ func runCluster(t *testing.T, prepare func(i int, n *Node), test func(net *memne
 		ctx, stop := context.WithCancel(context.Background())
 		var running sync.WaitGroup
 		var all []*Node
+
 		for i := range 3 {
 			ip := fmt.Sprintf("10.0.0.%d", i+1)
 			n, err := New("--node", fmt.Sprint("n", i+1), "--cluster", ip+":7400", "--cluster-join", "10.0.0.1:7400,10.0.0.2:7400,10.0.0.3:7400",
@@ -162,6 +173,7 @@ func runCluster(t *testing.T, prepare func(i int, n *Node), test func(net *memne
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			n.Log = slog.New(slog.DiscardHandler)
 			n.deps = node.Deps{
 				Network: mem.Host(fmt.Sprint("n", i+1), ip), Clock: memnet.NewClock(1, time.Duration(i)*time.Hour), Keys: testKeys(), Memory: true, WorkloadStarter: noopStarter{},
@@ -170,6 +182,7 @@ func runCluster(t *testing.T, prepare func(i int, n *Node), test func(net *memne
 			prepare(i, n)
 			all = append(all, n)
 		}
+
 		for _, n := range all {
 			running.Go(func() {
 				if err := n.Run(ctx); err != nil {
@@ -177,6 +190,7 @@ func runCluster(t *testing.T, prepare func(i int, n *Node), test func(net *memne
 				}
 			})
 		}
+
 		for _, n := range all {
 			<-n.Ready()
 		}
@@ -185,6 +199,7 @@ func runCluster(t *testing.T, prepare func(i int, n *Node), test func(net *memne
 		stoppedAt := time.Now()
 		stop()
 		running.Wait()
+
 		if took := time.Since(stoppedAt); took > 30*time.Second {
 			t.Errorf("the nodes took %v to shut down", took)
 		}
@@ -222,6 +237,7 @@ func TestIncIsLinearizableAcrossNodes(t *testing.T) {
 		var mu sync.Mutex
 		var got []int64
 		var wg sync.WaitGroup
+
 		for _, n := range all {
 			wg.Go(func() {
 				for range each {
@@ -236,6 +252,7 @@ func TestIncIsLinearizableAcrossNodes(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		slices.Sort(got)
 		for i, v := range got {
@@ -243,28 +260,33 @@ func TestIncIsLinearizableAcrossNodes(t *testing.T) {
 				t.Fatalf("Inc results %v, want 1 to %d, each once", got, 3*each)
 			}
 		}
+
 		c := all[1].Cache("")
 		steps := []func() (int64, error){
 			func() (int64, error) { return c.Dec(ctx, "tickets", 50, 0) },
 			func() (int64, error) { return c.Mul(ctx, "tickets", 3, 0) },
 			func() (int64, error) { return c.Div(ctx, "tickets", 7, 0) },
 		}
+
 		for i, want := range []int64{100, 300, 42} {
 			if v, err := steps[i](); v != want || err != nil {
 				t.Errorf("step %d = %d, %v, want %d", i, v, err, want)
 			}
 		}
+
 		if v, ok, err := all[2].Cache("c").Get(ctx, "tickets"); string(v) != "42" || !ok || err != nil {
 			t.Errorf("another node reads %q, %t, %v, want 42", v, ok, err)
 		}
 		if err := all[1].Cache("missing").Delete(ctx, "tickets"); err == nil {
 			t.Error("Delete in a cache that is not configured succeeded")
 		}
+
 		for range 2 { // the second call finds no item
 			if err := c.Delete(ctx, "tickets"); err != nil {
 				t.Errorf("Delete: %v", err)
 			}
 		}
+
 		if v, ok, err := all[2].Cache("c").Get(ctx, "tickets"); ok || err != nil {
 			t.Errorf("after Delete, another node reads %q, %t, %v", v, ok, err)
 		}
@@ -274,6 +296,7 @@ func TestIncIsLinearizableAcrossNodes(t *testing.T) {
 		if _, err := c.Inc(ctx, "text", 1, 0); err == nil || errors.Is(err, ErrNoQuorum) {
 			t.Errorf("Inc of bytes = %v, want it refused", err)
 		}
+
 		time.Sleep(4 * time.Second) // the state machine's clock may lag by a second
 		if _, ok, err := c.Get(ctx, "text"); ok || err != nil {
 			t.Errorf("item exists after expiry, %v", err)
@@ -287,6 +310,7 @@ func TestOnLordContextsDoNotOverlap(t *testing.T) {
 	var lordships []string
 	var last uint64
 	activeLords := 0
+
 	runCluster(t, func(i int, n *Node) {
 		n.Legion("blue").OnLord(func(ctx context.Context) {
 			epoch := n.Legion("blue").Epoch()
@@ -297,6 +321,7 @@ func TestOnLordContextsDoNotOverlap(t *testing.T) {
 			if epoch <= last {
 				t.Errorf("n%d is lord with epoch %d after epoch %d", i+1, epoch, last)
 			}
+
 			last = epoch
 			lordships = append(lordships, fmt.Sprint("n", i+1))
 			mu.Unlock()
@@ -315,11 +340,13 @@ func TestOnLordContextsDoNotOverlap(t *testing.T) {
 				if len(all) == n {
 					return
 				}
+
 				if time.Now().After(until) {
 					t.Fatalf("lordships %q, want %d", all, n)
 				}
 			}
 		}
+
 		wait(1)
 		if !all[2].Legion("blue").IsLord() || all[0].Legion("blue").IsLord() {
 			t.Error("the node with the highest valor is not lord")
@@ -329,6 +356,7 @@ func TestOnLordContextsDoNotOverlap(t *testing.T) {
 		net.Heal()
 		wait(3)
 	})
+
 	if want := []string{"n3", "n2", "n3"}; !slices.Equal(lordships, want) {
 		t.Errorf("lordships %q, want %q", lordships, want)
 	}
@@ -349,6 +377,7 @@ func TestShutdownAbandonsHungCallbacks(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 	})
+
 	if !started[2] {
 		t.Error("nothing ran on the lord")
 	}
@@ -360,6 +389,7 @@ func TestGoLibraryPageMatchesExamples(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for file, from := range map[string]string{
 		"examples/hello/main.go": "func main() {", "examples/shop/main.go": "func main() {", "examples/shop/shop.ini": "[cohort]",
 	} {
@@ -385,6 +415,7 @@ func TestRegisteredActionRunsInRules(t *testing.T) {
 					return nil, errors.New("missing buyer name")
 				}
 				buyer := s.ParseTemplate(args)
+
 				return func(r *router.Request) router.Verdict {
 					if buyer.Expand(r) == "mallory" {
 						return r.Fail(&router.StatusError{Status: http.StatusForbidden, Err: errors.New("not mallory")})
@@ -395,23 +426,27 @@ func TestRegisteredActionRunsInRules(t *testing.T) {
 			})
 		}
 	}
+
 	client := startNode(t, "route = ^/shop/(.*) buyer:$1\n", register("buyer"))
 	for path, want := range map[string]string{"/shop/alice": "200 alice", "/shop/mallory": "403 Forbidden", "/news": "200 "} {
 		res, err := client.Get("http://x" + path)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		body, _ := io.ReadAll(res.Body)
 		res.Body.Close()
 		if got := fmt.Sprint(res.StatusCode, " ", string(body)); strings.TrimSpace(got) != strings.TrimSpace(want) {
 			t.Errorf("%s returned %q, want %q", path, got, want)
 		}
 	}
+
 	for rule, want := range map[string]string{"buyer:": "missing buyer name", "break:": `action "break"`} {
 		n, err := New("--node", "n1", "--data", t.TempDir(), "--route", "^/ "+rule)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		name, _, _ := strings.Cut(rule, ":")
 		register(name)(n)
 		if err := n.Run(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
@@ -459,6 +494,7 @@ func TestMuleHandlesQueuedMessagesBeforeShutdown(t *testing.T) {
 				got = append(got, string(message))
 			})
 		})
+
 		for _, buyer := range []string{"alice", "bob", "carol"} {
 			res, err := client.Get("http://x/buy/" + buyer)
 			if err != nil {
@@ -469,12 +505,14 @@ func TestMuleHandlesQueuedMessagesBeforeShutdown(t *testing.T) {
 				t.Errorf("status is %s while the workers are busy, want 200", res.Status)
 			}
 		}
+
 		if err := own.Mule("mail").Send([]byte("all")); err != nil {
 			t.Error(err)
 		}
 		if err := own.Mule("male").Send([]byte("all")); err == nil || errors.Is(err, ErrFull) {
 			t.Errorf("Send to an unknown mule = %v", err)
 		}
+
 		status := 0
 		for range 100 + 3 { // two are being handled, and earlier ones may still be queued
 			res, err := client.Get("http://x/buy/more")
@@ -484,11 +522,13 @@ func TestMuleHandlesQueuedMessagesBeforeShutdown(t *testing.T) {
 			res.Body.Close()
 			status = res.StatusCode
 		}
+
 		if status != http.StatusServiceUnavailable {
 			t.Errorf("status with a full queue = %d, want 503", status)
 		}
 		close(hold)
 	})
+
 	slices.Sort(got)
 	if len(got) < 100 || len(got) > 102 || got[0] != "all" || !slices.Equal(got[1:4], []string{"to alice", "to bob", "to carol"}) {
 		t.Errorf("%d messages were handled, %.4q first, want the 100 queued ones plus those in progress", len(got), got)
@@ -505,6 +545,7 @@ route = ^/if/(.+)$ addvar:HTTP_AGAIN=$1
 			io.WriteString(w, r.Header.Get("Group")+" "+r.Header.Get("Again"))
 		}))
 	})
+
 	var wg sync.WaitGroup
 	for i := range 64 {
 		wg.Go(func() {
@@ -515,6 +556,7 @@ route = ^/if/(.+)$ addvar:HTTP_AGAIN=$1
 					t.Error(err)
 					return
 				}
+
 				body, _ := io.ReadAll(res.Body)
 				res.Body.Close()
 				if want := name + " " + name; string(body) != want {

@@ -26,6 +26,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	node.Log = slog.New(slog.DiscardHandler)
 	ctx, stop := context.WithCancel(context.Background())
 	done := make(chan error)
@@ -37,6 +38,7 @@ func Example() {
 	for range 2 {
 		fmt.Println(node.Cache("numbers").Inc(opCtx, "tickets", 1, 0))
 	}
+
 	stop()
 	fmt.Println("ended:", <-done)
 	// Output:
@@ -62,6 +64,7 @@ func ExampleNode_RegisterAction() {
 			if _, err := fmt.Sscanf(args, "%d-%d", &from, &to); err != nil {
 				return nil, fmt.Errorf("%q is not FROM-TO: %w", args, err)
 			}
+
 			return func(r *router.Request) router.Verdict {
 				if h := time.Now().Hour(); h < from || h >= to {
 					return r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, Err: errors.New("closed")})
@@ -91,6 +94,7 @@ func ExampleLegion_OnLord() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	bills := node.Legion("bills")
 	bills.OnLord(func(ctx context.Context) {
 		epoch := bills.Epoch()

@@ -40,6 +40,7 @@ func ExampleNode_WebDAVLockSystem() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(data)
+
 	var running sync.WaitGroup
 	defer running.Wait()
 	ctx, stop := context.WithCancel(context.Background())
@@ -55,12 +56,14 @@ func ExampleNode_WebDAVLockSystem() {
 		if err != nil {
 			log.Fatal(err)
 		}
+
 		node.Log = slog.New(slog.DiscardHandler)
 		// A real program passes the handler to node.Handle. This example calls it directly.
 		handlers = append(handlers, &webdav.Handler{
 			FileSystem: auditFS{storage, name},
 			LockSystem: node.WebDAVLockSystem("files"),
 		})
+
 		running.Go(func() {
 			if err := node.Run(ctx); err != nil {
 				log.Fatal(err)
@@ -82,6 +85,7 @@ func ExampleNode_WebDAVLockSystem() {
 			}
 		}
 	}
+
 	const exclusive = `<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>`
 	locked := send(handlers[0], "LOCK", exclusive, "")
 	fmt.Println("LOCK on n1:", locked.Code)

@@ -17,6 +17,7 @@ func TestEmbeddedNodeChecksAndReserves(t *testing.T) {
 			t.Errorf("Reserve before Run = %v, want ErrNoQuorum", err)
 		}
 	})
+
 	reserve := func(allowed bool) *api.Reservation {
 		t.Helper()
 		r, err := n.Reserve(t.Context(), "llm,slot", req)
@@ -25,10 +26,12 @@ func TestEmbeddedNodeChecksAndReserves(t *testing.T) {
 		}
 		return r
 	}
+
 	first := reserve(true)
 	if err := errors.Join(reserve(false).Close(), first.Settle(t.Context(), api.SettleRequest{Cost: new(int64(100))}), first.Close(), reserve(true).Close()); err != nil {
 		t.Error(err)
 	}
+
 	for _, allowed := range []bool{true, false} { // 100 were settled, and 400 kept by Close
 		if d, err := n.CheckLimit(t.Context(), "llm", req.LimitCheckRequest); err != nil || d.Allowed != allowed || d.Remaining != 100 {
 			t.Errorf("CheckLimit = %+v, %v, want allowed: %v, 100 remaining", d, err, allowed)

@@ -26,15 +26,18 @@ func TestUpstreamMetricsCountProxiedRequests(t *testing.T) {
 		if got, err := io.ReadAll(res.Body); string(got) != "hello" {
 			t.Fatalf("response is %s %q, %v", res.Status, got, err)
 		}
+
 		res.Body.Close()
 		if res, err = http.Get("http://" + metrics + "/metrics"); err != nil {
 			t.Fatal(err)
 		}
 		defer res.Body.Close()
+
 		text, err := io.ReadAll(res.Body)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, want := range []string{
 			`cohort_http_received_bytes_total{listener="[^"]*/http"} 5`,
 			`cohort_upstream_latency_seconds_count{upstream="` + good + `"} 1`,

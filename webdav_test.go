@@ -81,6 +81,7 @@ func TestWebDAVLockOnOneNodeBlocksWriteOnAnother(t *testing.T) {
 			wantDAV(t, other, 201, "PUT /g", "new")
 			wantDAV(t, other, 409, "UNLOCK /", "", "Lock-Token", token)
 		}
+
 		wantDAV(t, b, 204, "UNLOCK /", "", "Lock-Token", token)
 		wantDAV(t, a, 201, "PUT /g", "new")
 	})
@@ -95,12 +96,14 @@ func TestWebDAVLockSystemOnStandaloneNode(t *testing.T) {
 			t.Error("Create before Run succeeded, want an error")
 		}
 	})
+
 	wantSharePut := func(status int) {
 		t.Helper()
 		req, err := http.NewRequest("PUT", "http://x/docs/f", strings.NewReader("text"))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		resp, err := client.Do(req)
 		if err != nil {
 			t.Fatal(err)
@@ -116,6 +119,7 @@ func TestWebDAVLockSystemOnStandaloneNode(t *testing.T) {
 			t.Errorf("Create = %v, want %v", err, want)
 		}
 	}
+
 	wantSharePut(http.StatusCreated)
 	if _, err := node.WebDAVLockSystem("/docs").Create(time.Now(), details); err != nil {
 		t.Fatal(err)

@@ -34,6 +34,7 @@ func TestDrainWaitsAsLongAsNodeResponds(t *testing.T) {
 					if done.Sub(start) >= tt.pausedAt {
 						done = start.Add(24 * time.Hour)
 					}
+
 					select {
 					case <-time.After(time.Until(done)):
 						return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader("{}"))}, nil
@@ -41,6 +42,7 @@ func TestDrainWaitsAsLongAsNodeResponds(t *testing.T) {
 						return nil, r.Context().Err()
 					}
 				})
+
 				_, err := c.Drain(t.Context(), true, DrainOptions{})
 				if took := time.Since(start); took != tt.want || (err == nil) != (tt.err == "") || err != nil && !strings.Contains(err.Error(), tt.err) {
 					t.Errorf("Drain = %v after %v, want %q after %v", err, took, tt.err, tt.want)

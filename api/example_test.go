@@ -16,10 +16,12 @@ func ExampleClient() {
 		panic(err)
 	}
 	defer os.RemoveAll(dir)
+
 	l, err := apiserver.Listen(dir) // the node's side
 	if err != nil {
 		panic(err)
 	}
+
 	ctx, stop := context.WithCancel(context.Background())
 	done := make(chan error)
 	inc := func(*host.Request) (any, error) { return api.CacheResponse{Number: new(int64(1))}, nil }

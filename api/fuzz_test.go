@@ -18,6 +18,7 @@ func FuzzReply(f *testing.F) {
 	f.Add(503, `{"kind":"no-quorum","error":"wait"}`)
 	f.Add(200, `[`)
 	f.Add(500, `{"kind":"","error":""}`)
+
 	f.Fuzz(func(t *testing.T, status int, body string) {
 		c := NewClient("nowhere")
 		c.http.Transport = roundTripFunc(func(r *http.Request) *http.Response {
@@ -27,6 +28,7 @@ func FuzzReply(f *testing.F) {
 			resp.StatusCode, resp.Request = status, r
 			return resp
 		})
+
 		s, err := c.Status(t.Context())
 		var e *Error
 		if err != nil && (!errors.As(err, &e) || e.Message == "" || e.Kind == "") {

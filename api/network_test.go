@@ -44,16 +44,19 @@ func (f *fakeNodes) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		count = len(f.posts)
 		f.mu.Unlock()
 	}
+
 	pause := func(d time.Duration) {
 		select {
 		case <-time.After(d):
 		case <-r.Context().Done():
 		}
 	}
+
 	fail := func(kind ErrorKind) {
 		w.WriteHeader(kind.HTTPStatus())
 		json.NewEncoder(w).Encode(Errorf(kind, "failed"))
 	}
+
 	switch {
 	case r.Header.Get("Authorization") != "Bearer secret":
 		fail(Unauthorized)
@@ -91,6 +94,7 @@ func startFakeNodes(t *testing.T, hosts string) (*Client, *fakeNodes) {
 		time.Sleep(time.Minute) // connection attempts outlive their requests
 		srv.Close()
 	})
+
 	var urls []string
 	for host := range strings.FieldsSeq(hosts) {
 		if !strings.Contains(host, "://") {
@@ -98,10 +102,12 @@ func startFakeNodes(t *testing.T, hosts string) (*Client, *fakeNodes) {
 		}
 		urls = append(urls, host)
 	}
+
 	c, err := NewNetworkClient(urls, "secret", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var first sync.Once
 	c.http.Transport.(*http.Transport).DialContext = func(_ context.Context, _, addr string) (net.Conn, error) {
 		refuse := addr == "refuses:80"
@@ -109,6 +115,7 @@ func startFakeNodes(t *testing.T, hosts string) (*Client, *fakeNodes) {
 			refuse = true
 			first.Do(func() { refuse = false })
 		}
+
 		if refuse {
 			return nil, syscall.ECONNREFUSED
 		}
@@ -195,6 +202,7 @@ func TestReadsAndSettlementsMoveOnAfterAnyFailure(t *testing.T) {
 		if _, err := c.Settle(t.Context(), "r", SettleRequest{Cost: new(int64(1))}); err != nil {
 			t.Errorf("Settle = %v", err)
 		}
+
 		c, _ = startFakeNodes(t, hosts)
 		if _, err := c.Status(t.Context()); err != nil {
 			t.Errorf("Status = %v", err)
@@ -223,11 +231,13 @@ func TestCloseSettlesUnlessSettled(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				tt.use(t.Context(), r)
 				want := tt.host + ` {"cost":40}`
 				for _, cost := range tt.costs {
 					want += fmt.Sprintf(`; %s {"cost":%d}`, tt.host, cost)
 				}
+
 				if tt.costs == nil {
 					want += `; good {"costs":{}}` // keeps every estimate
 				}

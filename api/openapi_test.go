@@ -85,10 +85,12 @@ func compareSchema(t *testing.T, where string, typ reflect.Type, ref *openapi3.S
 		t.Errorf("%s is not documented", where)
 		return
 	}
+
 	if typ.Kind() == reflect.Pointer {
 		typ = typ.Elem()
 	}
 	schema, want := ref.Value, "integer"
+
 	switch {
 	case typ.Kind() == reflect.String, typ == reflect.TypeFor[time.Time](), typ == reflect.TypeFor[[]byte]():
 		want = "string"
@@ -118,6 +120,7 @@ func compareSchema(t *testing.T, where string, typ reflect.Type, ref *openapi3.S
 			t.Errorf("%s.%s is documented, but does not exist", where, name)
 		}
 	}
+
 	if !schema.Type.Is(want) {
 		t.Errorf("%s is documented as %v, want %s", where, schema.Type, want)
 	}

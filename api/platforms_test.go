@@ -29,6 +29,7 @@ func TestClientTypeChecksForMacOSAndWindows(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		positions := token.NewFileSet()
 		var files []*ast.File
 		for _, name := range pkg.GoFiles {
@@ -38,6 +39,7 @@ func TestClientTypeChecksForMacOSAndWindows(t *testing.T) {
 			}
 			files = append(files, file)
 		}
+
 		checker := types.Config{Importer: importer.ForCompiler(positions, "source", nil)}
 		if _, err := checker.Check(pkg.Name, positions, files, nil); err != nil {
 			t.Errorf("%s: %v", system, err)

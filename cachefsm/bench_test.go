@@ -64,19 +64,23 @@ func (b *tcpRegistry) link(from, to string) (*tcpLink, error) {
 	if l := b.links[key]; l != nil {
 		return l, nil
 	}
+
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
 	defer ln.Close()
+
 	near, err := net.Dial("tcp", ln.Addr().String())
 	if err != nil {
 		return nil, err
 	}
+
 	far, err := ln.Accept()
 	if err != nil {
 		return nil, err
 	}
+
 	l := &tcpLink{c: near, waiting: map[uint32]chan []byte{}}
 	b.links[key] = l
 	go serveLink(far, b.group[to])
@@ -112,6 +116,7 @@ func serveLink(c net.Conn, g *Group) {
 		if err != nil {
 			return
 		}
+
 		go func() {
 			handle := map[uint8]func(context.Context, string, []byte) ([]byte, error){kinds.Apply: g.HandleApply, kinds.Read: g.HandleRead, kinds.Term: g.HandleTerm}[kind]
 			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
@@ -129,6 +134,7 @@ func (l *tcpLink) read() {
 		if err != nil {
 			return
 		}
+
 		l.mu.Lock()
 		ch := l.waiting[id]
 		delete(l.waiting, id)
@@ -149,6 +155,7 @@ func (l *tcpLink) call(ctx context.Context, kind uint8, payload []byte) ([]byte,
 	if err := writeFrame(&l.mu, l.c, id, kind, payload); err != nil {
 		return nil, err
 	}
+
 	select {
 	case b := <-ch:
 		return b, nil
@@ -165,11 +172,13 @@ func diskCluster(b *testing.B) (leader, follower *Group) {
 	var groups []*Group
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
+
 	for _, id := range ids {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			b.Fatal(err)
 		}
+
 		t := &tcpTransport{ln, registry, id}
 		registry.addrs[id] = ln.Addr().String()
 		g, err := Open(Options{
@@ -179,6 +188,7 @@ func diskCluster(b *testing.B) (leader, follower *Group) {
 		if err != nil {
 			b.Fatal(err)
 		}
+
 		registry.group[id] = g
 		groups = append(groups, g)
 		running.Go(func() {
@@ -194,6 +204,7 @@ func diskCluster(b *testing.B) (leader, follower *Group) {
 			l.c.Close()
 		}
 	})
+
 	if err := groups[0].Bootstrap(ids); err != nil {
 		b.Fatal(err)
 	}
@@ -207,6 +218,7 @@ func diskCluster(b *testing.B) (leader, follower *Group) {
 			}
 		}
 	}
+
 	if _, err := leader.Do(ctx, cache.Define(cache.Spec{Name: "c", Items: 1 << 20})); err != nil {
 		b.Fatal(err)
 	}
@@ -220,6 +232,7 @@ func runCallers(b *testing.B, n int, do func(i int) error) {
 	var next atomic.Int64
 	var all sync.WaitGroup
 	b.ResetTimer()
+
 	for range n {
 		all.Go(func() {
 			for {
@@ -234,6 +247,7 @@ func runCallers(b *testing.B, n int, do func(i int) error) {
 			}
 		})
 	}
+
 	all.Wait()
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "ops/s")
 }
@@ -246,16 +260,19 @@ func BenchmarkWrites(b *testing.B) {
 	for i := range ops {
 		ops[i] = inc(fmt.Sprintf("client-%013d", i))
 	}
+
 	do := func(g *Group) func(int) error {
 		return func(i int) error {
 			_, err := g.Do(b.Context(), ops[i%len(ops)])
 			return err
 		}
 	}
+
 	single := func(i int) error {
 		chunk := chunkOf(leader.client, leader.seq.Add(1), ops[i%len(ops)])
 		return leader.raft.Apply(entryOf(time.Duration(i), chunk), 0).Error()
 	}
+
 	for _, n := range []int{1, 64, 1024} {
 		b.Run(fmt.Sprintf("packed/callers=%d", n), func(b *testing.B) { runCallers(b, n, do(leader)) })
 		b.Run(fmt.Sprintf("follower/callers=%d", n), func(b *testing.B) { runCallers(b, n, do(follower)) })
@@ -273,6 +290,7 @@ func BenchmarkPackedOverSingle(b *testing.B) {
 		var left atomic.Int64
 		left.Store(int64(n))
 		start := time.Now()
+
 		for range 1024 {
 			all.Go(func() {
 				for left.Add(-1) >= 0 {
@@ -283,9 +301,11 @@ func BenchmarkPackedOverSingle(b *testing.B) {
 				}
 			})
 		}
+
 		all.Wait()
 		return float64(n) / time.Since(start).Seconds()
 	}
+
 	var packed, single float64
 	for range b.N {
 		single += run(10_000, func() error {
@@ -296,6 +316,7 @@ func BenchmarkPackedOverSingle(b *testing.B) {
 			return err
 		})
 	}
+
 	b.ReportMetric(packed/single, "packed/single")
 	b.ReportMetric(leader.Stats().OpsPerBatch, "ops/batch")
 	b.ReportMetric(packed/float64(b.N), "packed-ops/s")
@@ -307,6 +328,7 @@ func BenchmarkLinearizableReads(b *testing.B) {
 	if _, err := leader.Do(b.Context(), inc("k")); err != nil {
 		b.Fatal(err)
 	}
+
 	get := cache.Get("c", "k")
 	for name, g := range map[string]*Group{"leader": leader, "follower": follower} {
 		for _, n := range []int{1, 1024} {
@@ -318,6 +340,7 @@ func BenchmarkLinearizableReads(b *testing.B) {
 			})
 		}
 	}
+
 	b.Run("local", func(b *testing.B) {
 		runCallers(b, 2, func(int) error {
 			_, err := follower.Read(b.Context(), get, false)
@@ -332,17 +355,20 @@ func BenchmarkDo(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = g.Run(ctx, func() {}) })
 	defer running.Wait()
 	defer cancel()
+
 	if err := g.Bootstrap([]string{"n1"}); err != nil {
 		b.Fatal(err)
 	}
 	if _, err := g.Do(ctx, cache.Define(cache.Spec{Name: "c", Items: 1000})); err != nil {
 		b.Fatal(err)
 	}
+
 	o := inc("client-192.168.100.7")
 	for _, n := range []int{1, 64, 1024} {
 		b.Run(fmt.Sprintf("callers=%d", n), func(b *testing.B) {

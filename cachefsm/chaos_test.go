@@ -101,12 +101,14 @@ func newChaosCluster(t *testing.T, seed uint64) *chaosCluster {
 	for _, id := range chaosNodeIDs {
 		f.disks[id] = &stallableDisk{InmemStore: raft.NewInmemStore(), snapshots: store.NewMemorySnapshots()}
 	}
+
 	f.testCluster = startCluster(t, 3, func(o *Options) {
 		d := f.disks[o.ID]
 		o.SnapshotEvery, o.DetectLeaderExit = 40, true
 		o.StateMachine = restoreCounter{o.StateMachine.(*cache.StateMachine), &f.running}
 		o.faults = func(disk *store.Backends) { disk.LogStore, disk.StableStore, disk.Snapshots = d, d, d.snapshots }
 	})
+
 	for id, m := range f.nodes {
 		f.up[id] = m
 	}
@@ -171,6 +173,7 @@ func (f *chaosCluster) injectFault() {
 	if leader := f.leader(); leader != nil && f.random.IntN(2) == 0 {
 		victim = leader.id
 	}
+
 	switch f.random.IntN(9) {
 	case 0:
 		f.w.isolate(victim)
@@ -197,6 +200,7 @@ func (f *chaosCluster) injectFault() {
 		time.Sleep(f.randomDuration(0, time.Second))
 		f.restart(victim, f.randomDuration(0, time.Second))
 	}
+
 	f.w.setSlowNode("", 0)
 	f.w.heal()
 }
@@ -208,6 +212,7 @@ func (f *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupin
 	var mu sync.Mutex
 	var all []porcupine.Operation
 	start := time.Now()
+
 	record := func(client int, in register.Input, out register.Output, call time.Duration) {
 		back := time.Since(start)
 		if out.Unknown {
@@ -217,6 +222,7 @@ func (f *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupin
 		defer mu.Unlock()
 		all = append(all, porcupine.Operation{ClientId: client, Input: in, Call: int64(call), Output: out, Return: int64(back)})
 	}
+
 	var running sync.WaitGroup
 	for client := range clients {
 		random := rand.New(rand.NewPCG(seed, uint64(client)+100))
@@ -227,11 +233,13 @@ func (f *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupin
 				if m == nil {
 					continue
 				}
+
 				done++
 				in := register.Input{
 					Key:  fmt.Sprint("k", client/8*3+random.IntN(3)),
 					Kind: []string{"add", "add", "get", "get", "get", "put", "del"}[random.IntN(7)], Arg: random.Int64N(1000),
 				}
+
 				call := time.Since(start)
 				if out, happened := runOp(t, m, in, !stale); happened {
 					record(client, in, out, call)
@@ -239,6 +247,7 @@ func (f *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupin
 			}
 		})
 	}
+
 	done := make(chan struct{})
 	go func() { running.Wait(); close(done) }()
 	for over := false; !over; {
@@ -249,6 +258,7 @@ func (f *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupin
 			f.injectFault()
 		}
 	}
+
 	f.waitLeader()
 	for _, id := range chaosNodeIDs { // add a final read on every node to the history
 		for k := range 6 {
@@ -258,6 +268,7 @@ func (f *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupin
 			record(clients, in, register.Output{Value: res.Num, Missing: res.Code == op.NotFound}, call)
 		}
 	}
+
 	f.waitSameIndex()
 	f.wantEqual()
 	f.w.setLatency(0)
@@ -275,12 +286,14 @@ func (f *chaosCluster) wantEqual() {
 		for k := range 6 {
 			all += fmt.Sprintf("%+v", m.read(cache.Get("c", fmt.Sprint("k", k))))
 		}
+
 		m.mu.Lock() // a snapshot modifies the session table
 		all += fmt.Sprintf("%v %x", m.at, m.sessions.snapshot()(nil))
 		m.mu.Unlock()
 		if first == "" {
 			first = all
 		}
+
 		if first != all {
 			f.t.Errorf("n1 and %s have applied the same entries and differ", id)
 		}
@@ -297,12 +310,14 @@ func TestHistoriesAreLinearizableUnderChaos(t *testing.T) {
 				h = f.history(t, seed, false)
 				atStart, installed = atStart+f.starting.Load(), installed+f.running.Load()
 			})
+
 			unknown := 0
 			for _, o := range h {
 				if o.Output.(register.Output).Unknown {
 					unknown++
 				}
 			}
+
 			t.Logf("%d operations, %d with unknown outcome", len(h), unknown)
 			if got := porcupine.CheckOperationsTimeout(register.Model, h, 2*time.Minute); got != porcupine.Ok {
 				t.Errorf("history of %d operations: %s", len(h), got)
@@ -312,6 +327,7 @@ func TestHistoriesAreLinearizableUnderChaos(t *testing.T) {
 			}
 		})
 	}
+
 	if !t.Failed() && (atStart == 0 || installed == 0) && *chaosSeeds > 3 {
 		t.Errorf("%d snapshots were restored at startup and %d were installed; want some of both", atStart, installed)
 	}

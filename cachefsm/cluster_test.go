@@ -56,12 +56,14 @@ func startCluster(t testing.TB, n int, configure func(*Options)) *testCluster {
 	for i := range n {
 		ids = append(ids, fmt.Sprintf("n%d", i+1))
 	}
+
 	for _, id := range ids {
 		r.start(id)
 	}
 	if err := r.nodes["n1"].g.Bootstrap(ids); err != nil {
 		t.Fatal(err)
 	}
+
 	r.waitLeader()
 	r.do("n1", cache.Define(cache.Spec{Name: "c", Items: 100_000}))
 	return r
@@ -75,16 +77,19 @@ func (r *testCluster) start(id string) *testNode {
 		Name: "cache", ID: id, Incarnation: r.boot, Timeout: time.Second, StateMachine: m.tab, Streams: m.h, RPC: m.h, Kinds: kinds,
 		Clock: bubbleClock{time.Now()}, WallStart: func() time.Time { return time.Unix(1_700_000_000, 0) }, OverlapWrites: true,
 	}
+
 	if r.configure != nil {
 		r.configure(&o)
 	}
 	if o.Peers != nil && o.NodeName == nil {
 		o.NodeName = peerName(o.Peers)
 	}
+
 	var err error
 	if m.g, err = Open(o); err != nil {
 		r.t.Fatalf("open %s: %v", id, err)
 	}
+
 	r.w.change(func() { m.h.group = m.g })
 	var ctx context.Context
 	ctx, m.cancel = context.WithCancel(context.Background())
@@ -116,6 +121,7 @@ func (r *testCluster) kill(id string) {
 	if m.err = <-m.done; m.err != nil && !errors.Is(m.err, errCrashed) {
 		r.t.Errorf("Run of %s = %v", id, m.err)
 	}
+
 	r.w.change(func() {
 		delete(r.w.hosts, id)
 		for way := range r.w.cut {
@@ -168,6 +174,7 @@ func (r *testCluster) waitLeader() (leader *testNode) {
 		if leader = r.leader(); leader == nil {
 			return false
 		}
+
 		for _, m := range r.nodes {
 			if cut, _ := r.w.isBlocked(leader.id, m.id); !cut && m.g.Leader() != leader.id {
 				return false
@@ -213,6 +220,7 @@ func (r *testCluster) transfer(to string) {
 		if leader.id == to {
 			return true
 		}
+
 		_ = leader.g.TransferTo(r.ctx(5*time.Second), to, "test")
 		return false
 	})

@@ -38,6 +38,7 @@ func TestStartAndReloadReportDamagedFile(t *testing.T) {
 		o.setDefaults()
 		d, err := store.Open(o.storeOptions())
 		mustSucceed(t, err)
+
 		_, trans := raft.NewInmemTransport("n1")
 		sink, err := d.Snapshots.Create(raft.SnapshotVersionMax, 1, 1, singleVoterConfig("n1", "n1"), 1, trans)
 		mustSucceed(t, err)
@@ -45,6 +46,7 @@ func TestStartAndReloadReportDamagedFile(t *testing.T) {
 		_, err = sink.Write(data)
 		entries := []*raft.Log{{Index: 2, Term: 1, Data: data}, {Index: 3, Term: 1}}
 		mustSucceed(t, err, sink.Close(), d.StoreLogs(entries), d.Close())
+
 		paths, _ := filepath.Glob(filepath.Join(o.Dir, pattern))
 		b, err := os.ReadFile(paths[0])
 		mustSucceed(t, err, os.WriteFile(paths[0], bytes.ReplaceAll(b, []byte("intact"), []byte("broken")), 0o600))
@@ -53,6 +55,7 @@ func TestStartAndReloadReportDamagedFile(t *testing.T) {
 		wantDamage(t, err, paths[0])
 		_, err = Open(o)
 		wantDamage(t, err, paths[0])
+
 		o.RestoreInBackground = true
 		g, err := Open(o)
 		if err == nil {
@@ -68,6 +71,7 @@ func TestRunReportsLogTruncatedWhileOpen(t *testing.T) {
 	mustSucceed(t, err)
 	done := make(chan error, 1)
 	go func() { done <- g.Run(t.Context(), func() {}) }()
+
 	mustSucceed(t, g.Bootstrap([]string{"n1"}))
 	_, err = g.Do(t.Context(), cache.Define(cache.Spec{Name: "c", Items: 10}))
 	path := filepath.Join(o.Dir, "log.db")

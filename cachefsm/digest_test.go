@@ -61,6 +61,7 @@ func cacheWorkload(l *randomLog) (StateMachine, func()) {
 	locks, limits := state.Locks, state.Limits
 	client := ratelimit.NewClient(l, limits, nil)
 	var receipt *ratelimit.Receipt
+
 	return state, func() {
 		ctx, name, key := l.t.Context(), pick(l, "a", "a", "b"), fmt.Sprint("k", l.IntN(80))
 		value, ttl := []byte(fmt.Sprint(l.IntN(1000))), pick(l, 0, 0, time.Second, 2*time.Minute, 2*time.Hour)
@@ -69,6 +70,7 @@ func cacheWorkload(l *randomLog) (StateMachine, func()) {
 		rates := pick(l,
 			[]ratelimit.Rate{{Kind: ratelimit.Window, N: 3, Period: time.Minute}, {Kind: ratelimit.Concurrency, N: 2}},
 			[]ratelimit.Rate{{Kind: ratelimit.Day, N: 5}})
+
 		switch l.IntN(12) {
 		case 0:
 			l.Do(ctx, cache.Define(cache.Spec{Name: name, Items: pick(l, 5, 70, 70), FailOpen: n == 0}))
@@ -104,6 +106,7 @@ func controlWorkload(l *randomLog) (StateMachine, func()) {
 		s := leases.State(legion)
 		grant := lord.Grant(legion, node, l.Uint64N(3), s.VacancyIndex, lord.Defaults())
 		renew := lord.Renew(s.Holder, s.Incarnation, lord.Renewal{Legion: legion, Epoch: s.Epoch, Seq: s.RenewSeq + 1})
+
 		ops := [][]byte{
 			grant, grant, grant, renew, renew, renew, lord.Handover(legion, s.Epoch, node), lord.Revoke(legion, s.Epoch),
 			lord.Release(legion, s.Epoch, s.Incarnation, pick(l, lord.Planned, lord.Dead, lord.Failed)), lord.Expire(legion, s.Epoch, s.RenewIndex),
@@ -113,6 +116,7 @@ func controlWorkload(l *randomLog) (StateMachine, func()) {
 			lord.StartHoldDown(legion, s.Epoch, 1, true), lord.EndHoldDown(legion, node, s.Standing.HoldDowns[node]),
 			lord.Prefer(legion, s.Epoch, node), lord.ClearStanding(legion, node), lord.NewEra(l.index),
 		}
+
 		now, member := time.Unix(1.8e9, int64(l.at)), history.Member{ID: node, Name: "node " + node, Voter: l.IntN(2) == 0, Down: l.IntN(2) == 0}
 		ops = append(ops, history.SetClock(now), history.SetMember(member, now), history.RemoveMember(node, now),
 			history.Record(history.Event{Kind: history.Leave, Time: now, Node: node, Token: l.Uint64N(20)}),
@@ -135,6 +139,7 @@ func TestDigestAfterRestoreEqualsDigestAfterReplay(t *testing.T) {
 				other, _ := workload(l)
 				l.replayed, l.restored = newFSM(state), newFSM(other)
 				step()
+
 				for range 30 {
 					want, late := hashOf(t, l.replayed.captureDigest()), l.restored.captureDigest()
 					if l.IntN(3) == 0 {
@@ -145,6 +150,7 @@ func TestDigestAfterRestoreEqualsDigestAfterReplay(t *testing.T) {
 							t.Fatal(err)
 						}
 					}
+
 					l.Do(t.Context(), nil) // a restored replica has no digest before its next entry
 					for range l.IntN(30) {
 						step()
@@ -164,6 +170,7 @@ func TestDigestCoversEveryPartOfTheState(t *testing.T) {
 		m.apply(1, 1, chunkOf("client", 2, cache.Define(cache.Spec{Name: "c", Items: 9}), cache.Set("c", "k", []byte("v"), 0)))
 		return m
 	}
+
 	apply := func(ops ...[]byte) func(*fsm) {
 		return func(m *fsm) {
 			for _, o := range ops {
@@ -171,6 +178,7 @@ func TestDigestCoversEveryPartOfTheState(t *testing.T) {
 			}
 		}
 	}
+
 	want := hashOf(t, newReplica().captureDigest())
 	for name, damage := range map[string]func(*fsm){
 		"value":      apply(cache.Update("c", "k", []byte("w"), 0)),
@@ -222,6 +230,7 @@ func TestReplicasDigestTheSameIndexesWithoutWrites(t *testing.T) {
 			time.Sleep(DigestInterval / 2)
 			r.do("n2", inc("k"))
 		}
+
 		r.do("n2", inc("k"))
 		last := r.leader().g.raft.LastIndex()
 		time.Sleep(3 * DigestInterval)
@@ -229,6 +238,7 @@ func TestReplicasDigestTheSameIndexesWithoutWrites(t *testing.T) {
 		if len(want) < 2 || want[len(want)-1].Index != last || want[len(want)-2].Index == last {
 			t.Fatalf("digests %v, want some under load and one for the last entry, %d", want, last)
 		}
+
 		for _, m := range r.nodes {
 			if got := m.g.Digests(); !slices.Equal(got, want) || m.g.raft.LastIndex() != last {
 				t.Errorf("%s has digests %v and last index %d, want %v and %d", m.id, got, m.g.raft.LastIndex(), want, last)
@@ -273,11 +283,13 @@ func BenchmarkDigest(b *testing.B) {
 	for i := range int(1e6) {
 		m.state.Apply(1, 0, inc(fmt.Sprint("key", i)))
 	}
+
 	b.Run("capture", func(b *testing.B) {
 		for b.Loop() {
 			m.captureDigest()
 		}
 	})
+
 	b.Run("hash", func(b *testing.B) {
 		for b.Loop() {
 			hashOf(b, m.captureDigest())

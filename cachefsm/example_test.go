@@ -16,6 +16,7 @@ func ExampleOpen() {
 		fmt.Println(err)
 		return
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = g.Run(ctx, func() {}) })

@@ -49,6 +49,7 @@ func TestSessionsDeduplicateRetries(t *testing.T) {
 	apply := func(at time.Duration, client string, seq uint64) op.Result {
 		return m.apply(2, at, chunkOf(client, seq, inc("k"))).results[0]
 	}
+
 	for i, tt := range []struct {
 		what   string
 		at     time.Duration
@@ -122,6 +123,7 @@ func TestFSMIgnoresMalformedEntries(t *testing.T) {
 			t.Errorf("%s: results %+v", name, out.results)
 		}
 	}
+
 	if r := m.apply(9, 9, chunkOf("good", 1, inc("k"))).results[0]; r.Num != 1 {
 		t.Errorf("after bad entries an increment = %+v, want 1", r)
 	}
@@ -158,6 +160,7 @@ func TestFSMSnapshotPlusTailEqualsReplay(t *testing.T) {
 			o := cache.Math("c", "k", cache.Inc, 1, time.Hour)
 			entries = append(entries, entryOf(at, chunkOf(client, first, o, o)))
 		}
+
 		cut := rapid.IntRange(0, len(entries)).Draw(t, "cut")
 		run := func(m *fsm, from, to int) []op.Result {
 			results := []op.Result{}
@@ -166,6 +169,7 @@ func TestFSMSnapshotPlusTailEqualsReplay(t *testing.T) {
 			}
 			return results
 		}
+
 		whole, halved := newCacheFSM(), newCacheFSM()
 		run(whole, 0, cut)
 		want := run(whole, cut, len(entries))
@@ -176,10 +180,12 @@ func TestFSMSnapshotPlusTailEqualsReplay(t *testing.T) {
 		if err := s.Persist(&b); err != nil {
 			t.Fatal(err)
 		}
+
 		restored := newFSM(cache.New())
 		if err := restored.Restore(io.NopCloser(&b)); err != nil {
 			t.Fatal(err)
 		}
+
 		again := run(restored, cut, len(entries))
 		if !cmp.Equal(want, tail) || !cmp.Equal(want, again) {
 			t.Fatalf("replay %v\nduring a snapshot %v\nafter a restore %v", want, tail, again)
@@ -223,6 +229,7 @@ func FuzzMachineRestore(f *testing.F) {
 	m := newCacheFSM()
 	m.apply(2, time.Minute, chunkOf("a", 1, inc("k"), cache.Set("c", "v", []byte("x"), time.Hour)), chunkOf("", 1, []byte("id")))
 	f.Add(snapshotOf(f, m))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m := newFSM(cache.New())
 		if m.restore(bytes.NewReader(b)) != nil {
@@ -248,11 +255,13 @@ func testLocal(t *testing.T) {
 		}
 		return r
 	}
+
 	must(l.Do(t.Context(), cache.Define(cache.Spec{Name: "c", Items: 3})))
 	must(l.Do(t.Context(), cache.Math("c", "k", cache.Inc, 3, 5*time.Second)))
 	if r := must(l.Read(t.Context(), cache.Get("c", "k"), true)); r.Num != 3 {
 		t.Errorf("Get = %+v, want 3", r)
 	}
+
 	c.boot = 5 * time.Second
 	time.Sleep(time.Millisecond) // LocalStore caches a clock reading for this long
 	if r := must(l.Read(t.Context(), cache.Get("c", "k"), false)); r.Code != op.NotFound {
@@ -291,6 +300,7 @@ func TestReadsContinueDuringRestore(t *testing.T) {
 	from, to := io.Pipe()
 	done := make(chan error)
 	go func() { done <- m.restore(from) }()
+
 	if _, err := to.Write(b[:len(b)-1]); err != nil {
 		t.Fatal(err)
 	}
@@ -300,6 +310,7 @@ func TestReadsContinueDuringRestore(t *testing.T) {
 	if _, err := to.Write(b[len(b)-1:]); err != nil {
 		t.Fatal(err)
 	}
+
 	to.Close()
 	if err := <-done; err != nil || m.read(cache.Get("c", "k")).Num != 1 {
 		t.Errorf("restore: %v, the counter is %d, want 1", err, m.read(cache.Get("c", "k")).Num)

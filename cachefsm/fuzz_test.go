@@ -31,12 +31,14 @@ func FuzzHandle(f *testing.F) {
 	f.Add(append([]byte{0}, chunkOf("n2", 1, nil, make([]byte, 200))...), true)
 	f.Add([]byte{0, op.Version, 0, 1, 3, 0, 0, 0}, true)
 	f.Add([]byte("\x00\x01\x00\x30\x00"), true) // regression: a chunk with no client and no ops got a result
+
 	f.Fuzz(func(t *testing.T, payload []byte, leads bool) {
 		passed := &relayRecorder{}
 		g := &Group{o: Options{ID: "n1", RPC: passed}, fsm: newCacheFSM()}
 		g.view.Store(&leaderView{leader: map[bool]string{true: "n1", false: "n3"}[leads], changed: make(chan struct{})})
 		l := &batcher{g: g, q: newBatchQueue(100, 1<<20), kind: kinds.Apply}
 		done := make(chan []byte, 1)
+
 		go func() {
 			b, err := l.handle(t.Context(), slices.Clone(payload))
 			if err != nil {
@@ -44,6 +46,7 @@ func FuzzHandle(f *testing.F) {
 			}
 			done <- b
 		}()
+
 		count, got := 0, []byte(nil)
 		for got == nil {
 			select {
@@ -55,6 +58,7 @@ func FuzzHandle(f *testing.F) {
 				}
 			}
 		}
+
 		if len(got) == 1 && got[0] == statusMalformed {
 			return
 		}
@@ -74,6 +78,7 @@ func FuzzTermReply(f *testing.F) {
 	}
 	f.Add(write(termReply{3, 1 << 40, 7}))
 	f.Add([]byte{op.Version, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0})
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		a, err := parseTermReply(b)
 		if err != nil {
@@ -89,12 +94,14 @@ func FuzzForwardReply(f *testing.F) {
 	f.Add(forwardReply{results: []op.Result{{Num: 1}, {Code: op.Full}, {Bytes: []byte("v"), TTL: 9}}}.encode(100))
 	f.Add(forwardReply{status: statusNotLeader, leader: "x"}.encode(0))
 	f.Add(forwardReply{status: statusUnknown}.encode(0))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		const opCount = 10
 		a, err := parseForwardReply(b, opCount)
 		if err != nil {
 			return
 		}
+
 		if len(a.results) > opCount || a.status == statusOK && len(a.results) == 0 {
 			t.Fatalf("parseForwardReply(%x) = %d results for %d ops", b, len(a.results), opCount)
 		}

@@ -24,6 +24,7 @@ func TestWritesReplicateToAllNodes(t *testing.T) {
 				t.Errorf("increment %d, on %s = %+v", i+1, id, res)
 			}
 		}
+
 		for id := range r.nodes {
 			if res := r.read(id, cache.Get("c", "k"), true); res.Num != 4 {
 				t.Errorf("linearizable Get on %s = %+v, want 4", id, res)
@@ -45,6 +46,7 @@ func TestLeaderFailureUnderLoadAppliesOpsAtMostOnce(t *testing.T) {
 		var c counterResults
 		var callers sync.WaitGroup
 		stop := make(chan struct{})
+
 		for i := range 64 {
 			m := r.nodes[fmt.Sprintf("n%d", i%3+1)]
 			callers.Go(func() {
@@ -54,6 +56,7 @@ func TestLeaderFailureUnderLoadAppliesOpsAtMostOnce(t *testing.T) {
 						return
 					default:
 					}
+
 					ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 					res, err := m.g.Do(ctx, inc("k"))
 					cancel()
@@ -65,6 +68,7 @@ func TestLeaderFailureUnderLoadAppliesOpsAtMostOnce(t *testing.T) {
 				}
 			})
 		}
+
 		time.Sleep(500 * time.Millisecond)
 		r.kill(leader.id)
 		time.Sleep(5 * time.Second)
@@ -73,6 +77,7 @@ func TestLeaderFailureUnderLoadAppliesOpsAtMostOnce(t *testing.T) {
 		next := r.waitLeader()
 		final := r.read(next.id, cache.Get("c", "k"), true).Num
 		t.Logf("%d acknowledged, %d unknown, %d rejected, counter %d", len(c.got), c.unknown, c.refused, final)
+
 		c.check(t, final)
 		if c.unknown > 64 || len(c.got) < 1000 {
 			t.Errorf("%d acknowledged and %d unknown; want thousands, and at most one for each caller", len(c.got), c.unknown)
@@ -97,6 +102,7 @@ func TestRetryAfterLostReplyIsAppliedOnce(t *testing.T) {
 				return from == f.id
 			}
 		})
+
 		if res := r.do(f.id, inc("k")); res.Num != 1 {
 			t.Errorf("increment with two lost replies = %+v, want 1", res)
 		}
@@ -117,16 +123,19 @@ func TestRetryIsDeduplicatedAfterLeaderChange(t *testing.T) {
 		r.w.change(func() {
 			r.w.dropReply = func(from, to string, kind uint8) bool { return kind == kinds.Apply && from == f.id && to == leader.id }
 		})
+
 		var res op.Result
 		var err error
 		var caller sync.WaitGroup
 		caller.Go(func() { res, err = f.g.Do(r.ctx(time.Minute), inc("k")) })
 		time.Sleep(time.Second) // by now the op is committed but its reply was lost
+
 		for id := range r.nodes {
 			if id != leader.id && id != f.id {
 				r.transfer(id)
 			}
 		}
+
 		caller.Wait()
 		if err != nil || res.Num != 1 {
 			t.Errorf("Do = %+v, %v; want 1", res, err)
@@ -147,12 +156,14 @@ func TestRetryIsDeduplicatedAfterSnapshotInstall(t *testing.T) {
 				o.StateMachine = restoreCounter{o.StateMachine.(*cache.StateMachine), &installed}
 			}
 		})
+
 		r.transfer("n1")
 		r.do("n2", inc("k"))
 		r.w.isolate("n3")
 		r.w.change(func() {
 			r.w.dropReply = func(from, to string, kind uint8) bool { return kind == kinds.Apply && from == "n2" && to == "n1" }
 		})
+
 		var res op.Result
 		var err error
 		var caller sync.WaitGroup
@@ -160,15 +171,18 @@ func TestRetryIsDeduplicatedAfterSnapshotInstall(t *testing.T) {
 		for i := range 300 {
 			r.do("n1", inc(fmt.Sprint("other", i%10)))
 		}
+
 		time.Sleep(time.Minute) // wait for a snapshot and log compaction
 		if first, _ := r.nodes["n1"].g.disk.FirstIndex(); first < 100 {
 			t.Fatalf("first log index is still %d, so no follower will need a snapshot", first)
 		}
+
 		r.w.heal()
 		r.waitSameIndex()
 		if installed.Load() == 0 {
 			t.Fatal("n3 did not receive a snapshot")
 		}
+
 		r.transfer("n3")
 		caller.Wait()
 		if err != nil || res.Num != 2 {
@@ -203,6 +217,7 @@ func TestNoRetryAfterLongSuspend(t *testing.T) {
 				r := startCluster(t, 3, func(o *Options) { o.Clock = suspendableClock{o.Clock.(bubbleClock), &slept} })
 				f := r.follower()
 				var lost atomic.Bool
+
 				r.w.change(func() {
 					r.w.dropReply = func(from, _ string, kind uint8) bool {
 						if from != f.id || kind != kinds.Apply || lost.Swap(true) {
@@ -214,9 +229,11 @@ func TestNoRetryAfterLongSuspend(t *testing.T) {
 						return true
 					}
 				})
+
 				var err error
 				var caller sync.WaitGroup
 				caller.Go(func() { _, err = f.g.Do(r.ctx(time.Minute), inc("k")) })
+
 				if cut {
 					time.Sleep(time.Second)
 					r.w.isolate(f.id)
@@ -224,6 +241,7 @@ func TestNoRetryAfterLongSuspend(t *testing.T) {
 					slept.Add(int64(2 * time.Hour))
 					r.w.heal()
 				}
+
 				caller.Wait()
 				if !errors.Is(err, ErrOutcomeUnknown) {
 					t.Errorf("Do = %v, want ErrOutcomeUnknown", err)
@@ -249,6 +267,7 @@ func TestForwardAfterLeaderChange(t *testing.T) {
 				t.Errorf("three increments after change %d took %v", i, d)
 			}
 		}
+
 		if res := r.read("n1", cache.Get("c", "k"), true); res.Num != 12 {
 			t.Errorf("counter = %d, want 12", res.Num)
 		}
@@ -274,6 +293,7 @@ func TestMinorityHasNoLeader(t *testing.T) {
 		r := startCluster(t, 3, nil)
 		f := r.follower()
 		r.w.isolate(f.id)
+
 		for name, call := range map[string]func(context.Context) error{
 			"Do":    func(ctx context.Context) error { _, err := f.g.Do(ctx, inc("k")); return err },
 			"fresh": func(ctx context.Context) error { _, err := f.g.Read(ctx, cache.Get("c", "k"), true); return err },
@@ -286,9 +306,11 @@ func TestMinorityHasNoLeader(t *testing.T) {
 				t.Errorf("%s in a minority = %v after %v; want ErrNoLeader within 5 s", name, err, d)
 			}
 		}
+
 		if _, err := f.g.DoVia(r.ctx(time.Second), "", inc("k")); !errors.Is(err, ErrNoLeader) {
 			t.Errorf("DoVia in a minority = %v, want ErrNoLeader", err)
 		}
+
 		// This op is never sent, so it must not be applied after the partition heals.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		_, err := f.g.Do(ctx, inc("never"))
@@ -296,6 +318,7 @@ func TestMinorityHasNoLeader(t *testing.T) {
 		if errors.Is(err, ErrOutcomeUnknown) || !errors.Is(err, ErrNoLeader) {
 			t.Errorf("Do without a leader = %v; want ErrNoLeader with a known outcome", err)
 		}
+
 		r.w.heal()
 		r.do(f.id, inc("k"))
 		if res := r.read(f.id, cache.Exists("c", "never"), true); res.Code != op.NotFound {
@@ -312,6 +335,7 @@ func TestDoReportsUnknownOutcomeWhenLeaderLosesQuorum(t *testing.T) {
 		r.w.isolate(leader.id)
 		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 		defer cancel()
+
 		_, err := leader.g.Do(ctx, inc("k"))
 		if !errors.Is(err, ErrNoLeader) || !errors.Is(err, ErrOutcomeUnknown) {
 			t.Errorf("Do = %v; want ErrNoLeader, and ErrOutcomeUnknown because it is in the log", err)
@@ -329,10 +353,12 @@ func TestDoViaRelaysAroundPartition(t *testing.T) {
 		if res, err := r.nodes["n2"].g.DoVia(r.ctx(time.Second), "", inc("k")); err == nil {
 			t.Errorf("DoVia across a partition = %+v, want an error", res)
 		}
+
 		res, err := r.nodes["n2"].g.DoVia(r.ctx(time.Second), "n3", inc("k"))
 		if err != nil || res.Num == 0 {
 			t.Errorf("DoVia through n3 = %+v, %v", res, err)
 		}
+
 		for _, via := range []string{"", "n1", "n3"} {
 			if res, err := r.nodes["n1"].g.DoVia(r.ctx(time.Second), via, inc("other")); err != nil || res.Code != op.OK {
 				t.Errorf("DoVia(%q) on the leader = %+v, %v", via, res, err)
@@ -351,6 +377,7 @@ func TestFirstClusterIDProposalWins(t *testing.T) {
 				t.Errorf("ProposeClusterID on %s = %q, %v; want the first proposal", id, got, err)
 			}
 		}
+
 		time.Sleep(time.Second)
 		for id, m := range r.nodes {
 			if got := m.g.ClusterID(); got != "by-n2" {
@@ -370,12 +397,14 @@ func TestAppliedChannelClosesOnNextEntry(t *testing.T) {
 			t.Fatal("closed although nothing was applied")
 		default:
 		}
+
 		r.do("n1", inc("k"))
 		select {
 		case <-notice:
 		case <-time.After(time.Second):
 			t.Error("the Applied channel was not closed after an entry was applied")
 		}
+
 		if res := r.read("n3", cache.Get("c", "k"), false); res.Num != 1 {
 			t.Errorf("local Get after the notification = %+v", res)
 		}
@@ -397,6 +426,7 @@ func TestCampaignWinsWithoutElectionTimeout(t *testing.T) {
 		if d := time.Since(start); d > 500*time.Millisecond {
 			t.Errorf("leading after %v; want at once, without an election timeout", d)
 		}
+
 		r.do(f.id, inc("k"))
 		if err := f.g.Campaign(); err != nil {
 			t.Errorf("Campaign of the leader = %v", err)
@@ -410,6 +440,7 @@ func TestOpTooLarge(t *testing.T) {
 		if res := r.do("n1", make([]byte, op.MaxOp+1)); res.Code != op.TooBig {
 			t.Errorf("Do of an op over the limit = %+v", res)
 		}
+
 		r.do("n1", cache.Define(cache.Spec{Name: "large", Items: 2, BlockSize: cache.MaxBlockSize}))
 		if res := r.do("n1", cache.Set("large", "k", make([]byte, cache.MaxBlockSize), 0)); res.Code != op.OK {
 			t.Errorf("Set of the largest value = %+v", res)
@@ -430,6 +461,7 @@ func TestDoReturnsErrClosedOnShutdown(t *testing.T) {
 				t.Errorf("Do during shutdown = %v, want ErrClosed", err)
 			}
 		})
+
 		time.Sleep(time.Second)
 		r.stop()
 		caller.Wait()
@@ -466,6 +498,7 @@ func TestShutdownWaitsForCommittedChange(t *testing.T) {
 					caller.Go(func() { err = change(g) })
 					time.Sleep(time.Millisecond)
 					r.stop()
+
 					if caller.Wait(); err != nil {
 						t.Fatalf("committed change returned %v", err)
 					}

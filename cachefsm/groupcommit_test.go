@@ -26,6 +26,7 @@ func TestClosedLoopCallersShareEntries(t *testing.T) {
 		before := leader.g.raft.LastIndex()
 		var counts counterResults
 		var wg sync.WaitGroup
+
 		for i := range callers {
 			g, ctx := r.nodes[fmt.Sprint("n", 1+i%3)].g, r.ctx(time.Minute)
 			wg.Go(func() {
@@ -35,6 +36,7 @@ func TestClosedLoopCallersShareEntries(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		if got := leader.g.raft.LastIndex() - before; got > rounds*3/2 {
 			t.Errorf("%d rounds of ops took %d entries, want about one each", rounds, got)
@@ -70,6 +72,7 @@ func TestIndependentArrivalsAreRarelyDelayed(t *testing.T) {
 			rng, ctx := rand.New(rand.NewPCG(1, 2)), r.ctx(time.Minute)
 			var total atomic.Int64
 			var wg sync.WaitGroup
+
 			for range ops {
 				time.Sleep(time.Duration(rng.ExpFloat64() / perSecond * float64(time.Second)))
 				g := r.nodes[fmt.Sprint("n", 1+rng.IntN(3))].g
@@ -81,6 +84,7 @@ func TestIndependentArrivalsAreRarelyDelayed(t *testing.T) {
 					total.Add(int64(time.Since(start)))
 				})
 			}
+
 			wg.Wait()
 			// A commit takes 2 ms. Without any wait, an op needs up to two commits, or three through a follower.
 			if mean := time.Duration(total.Load() / ops); mean > 6*time.Millisecond {
@@ -97,12 +101,14 @@ func TestGatherPolicyWaitsOnlyWhileItHelps(t *testing.T) {
 			return batchTiming{waited: p.wait / 2, took: took, answered: callers - late, queued: late}
 		}
 	}
+
 	steady := func(p gatherPlan) batchTiming {
 		const interval = 100 * time.Microsecond
 		queued := int(took / interval)
 		waited := min(p.wait, time.Duration(max(p.ops-queued, 0))*interval)
 		return batchTiming{waited: waited, took: took, answered: queued + int(waited/interval), queued: queued}
 	}
+
 	for _, c := range []struct {
 		name        string
 		load        func(gatherPlan) batchTiming
@@ -123,6 +129,7 @@ func TestGatherPolicyWaitsOnlyWhileItHelps(t *testing.T) {
 				waits++
 			}
 		}
+
 		if waits < c.least || waits > c.most {
 			t.Errorf("%s: %d of %d batches wait, want %d to %d", c.name, waits, batches, c.least, c.most)
 		}
@@ -134,6 +141,7 @@ func TestFullBatchEndsWaitForMoreOps(t *testing.T) {
 	if q.setTarget(5) {
 		t.Fatal("an empty queue has reached its target")
 	}
+
 	mustJoin(t, q, "abc")
 	if len(q.wake) != 0 {
 		t.Error("the batcher was woken below the target")

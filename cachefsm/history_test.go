@@ -27,6 +27,7 @@ func recordHistory(t *testing.T, seed uint64, stale bool) []porcupine.Operation 
 	var all []porcupine.Operation
 	start := time.Now()
 	var running sync.WaitGroup
+
 	for client := range clients {
 		m := r.nodes[fmt.Sprintf("n%d", client%3+1)]
 		random := rand.New(rand.NewPCG(seed, uint64(client)+100))
@@ -39,6 +40,7 @@ func recordHistory(t *testing.T, seed uint64, stale bool) []porcupine.Operation 
 				if out.Unknown {
 					back = time.Hour
 				}
+
 				if happened {
 					mu.Lock()
 					all = append(all, porcupine.Operation{ClientId: client, Input: in, Call: int64(call), Output: out, Return: int64(back)})
@@ -48,6 +50,7 @@ func recordHistory(t *testing.T, seed uint64, stale bool) []porcupine.Operation 
 			}
 		})
 	}
+
 	ids := []string{"n1", "n2", "n3"}
 	for range 6 {
 		time.Sleep(time.Duration(random.IntN(600)) * time.Millisecond)
@@ -62,9 +65,11 @@ func recordHistory(t *testing.T, seed uint64, stale bool) []porcupine.Operation 
 				_ = leader.g.TransferTo(r.ctx(time.Second), victim, "test")
 			}
 		}
+
 		time.Sleep(time.Duration(random.IntN(2500)) * time.Millisecond)
 		r.w.heal()
 	}
+
 	running.Wait()
 	r.stop()
 	return all
@@ -76,6 +81,7 @@ func runOp(t *testing.T, m *testNode, in register.Input, fresh bool) (out regist
 	defer cancel()
 	var res op.Result
 	var err error
+
 	switch in.Kind {
 	case "get":
 		res, err = m.g.Read(ctx, cache.Get("c", in.Key), fresh)

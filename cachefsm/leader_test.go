@@ -35,6 +35,7 @@ func TestEntryStampedInAnEarlierTermIsNotAppended(t *testing.T) {
 		earlier := leader.g.view.Load()
 		r.transfer(r.follower().id)
 		r.transfer(leader.id)
+
 		if _, err := leader.g.commit(earlier, nil); err == nil {
 			t.Error("the entry was committed")
 		}

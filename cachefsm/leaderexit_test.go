@@ -22,6 +22,7 @@ func TestLeaderExitIsDetectedBeforeTheTimeout(t *testing.T) {
 				r.do(follower.id, inc("k"))
 				start := time.Now()
 				r.exit(leader)
+
 				if res := r.do(follower.id, inc("k")); res.Num != 2 {
 					t.Errorf("increment after the exit = %+v, want 2", res)
 				}
@@ -80,6 +81,7 @@ func TestRunningLeaderIsNotTakenForExited(t *testing.T) {
 						o.RPC = refusingRPC{o.RPC, &refuse}
 					}
 				})
+
 				r.transfer("n1")
 				r.waitSameIndex() // so that n2 is the best candidate
 				term, _ := r.nodes["n1"].g.Leading()
@@ -87,6 +89,7 @@ func TestRunningLeaderIsNotTakenForExited(t *testing.T) {
 				for _, id := range c.silent {
 					r.w.blockOneWay("n1", id)
 				}
+
 				time.Sleep(700 * time.Millisecond) // less than raft's own timeout
 				r.w.heal()
 				time.Sleep(time.Second)

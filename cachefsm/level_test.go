@@ -54,6 +54,7 @@ func TestGroupHaltsAtEntryOfHigherLevel(t *testing.T) {
 			o.DataDir = dir
 			o.Dir = filepath.Join(dir, "cache")
 		})
+
 		n := c.nodes["n1"]
 		delete(c.nodes, n.id)
 		defer n.cancel()
@@ -71,6 +72,7 @@ func TestGroupHaltsAtEntryOfHigherLevel(t *testing.T) {
 		wantLevelError(t, "Do", err)
 		_, err = n.g.DoVia(ctx, "", inc("k"))
 		wantLevelError(t, "DoVia", err)
+
 		for _, linearizable := range []bool{false, true} {
 			_, err = n.g.Read(ctx, cache.Get("c", "k"), linearizable)
 			wantLevelError(t, "Read", err)

@@ -23,12 +23,14 @@ func TestRaftLoggerWarnsOfDiskErrorsOnly(t *testing.T) {
 			l.Warn("heartbeat timeout reached, starting election")
 			l.Info("entering follower state")
 		}
+
 		if n := strings.Count(out.String(), "\n"); n != 1 {
 			t.Errorf("%d lines for 100 identical failures, want one:\n%s", n, &out)
 		}
 		if s := out.String(); !strings.Contains(s, "level=WARN") || !strings.Contains(s, `error="no space left"`) {
 			t.Errorf("the line is %q", s)
 		}
+
 		time.Sleep(warnInterval)
 		l.Error("failed to commit logs", "entries", hclog.Fmt("%d of %d", 1, 3))
 		if s := out.String(); !strings.Contains(s, `entries="1 of 3"`) {

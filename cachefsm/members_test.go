@@ -42,6 +42,7 @@ func TestNextChange(t *testing.T) {
 	with := func(base []ServerState, more ...ServerState) []ServerState {
 		return append(slices.Clone(base), more...)
 	}
+
 	for name, tt := range map[string]struct {
 		servers []ServerState
 		more    []Peer
@@ -115,6 +116,7 @@ func TestNextChangeConvergesOnPreferredVoters(t *testing.T) {
 			s.Voter, s.Alive, s.CaughtUp, s.Preferred = kind == 'v' || kind == 'd', kind != 'd', kind == 'v' || kind == 'n', kind != r
 			servers = append(servers, s)
 		}
+
 		var got []string
 		for range 10 {
 			if c, ok := NextChange("a", servers, peersOf(servers), day); ok {
@@ -122,6 +124,7 @@ func TestNextChangeConvergesOnPreferredVoters(t *testing.T) {
 				servers[c.ID[0]-'a'].Voter = c.Kind == Promote
 			}
 		}
+
 		if !slices.Equal(got, want) {
 			t.Errorf("%s: changes = %q, want %q", members, got, want)
 		}
@@ -140,11 +143,13 @@ func TestNextChangeIsSafe(t *testing.T) {
 				DeadFor: time.Duration(rapid.IntRange(0, 2).Draw(t, "away")) * day,
 			})
 		}
+
 		peers := peersOf(servers)
 		peers = append(peers, Peer{ID: "new", Name: "3", Alive: true})
 		if !keepsQuorum(servers, 0, 0) {
 			return // without a quorum there is no leader to make changes
 		}
+
 		for n := 0; ; n++ {
 			c, ok := NextChange("0", servers, peers, day)
 			if !ok {
@@ -153,6 +158,7 @@ func TestNextChangeIsSafe(t *testing.T) {
 			if n > 20 {
 				t.Fatalf("changes do not terminate: %+v", c)
 			}
+
 			servers = applyChange(servers, c)
 			v, alive := countVoters(servers)
 			if alive < v/2+1 || v > maxVoters || v == 0 {
@@ -187,6 +193,7 @@ func TestShouldBootstrap(t *testing.T) {
 	change := func(c BootstrapCandidate, f func(*BootstrapCandidate)) BootstrapCandidate { f(&c); return c }
 	a, b, c := fresh("a"), fresh("b"), fresh("c")
 	client := BootstrapCandidate{ID: "0", NoState: true, Client: true}
+
 	for name, tt := range map[string]struct {
 		self   BootstrapCandidate
 		all    []BootstrapCandidate
@@ -276,6 +283,7 @@ func startWithPeers(t *testing.T, peers *fakePeerSource) *testCluster {
 		r.start(id)
 		peers.set(Peer{ID: id, Name: "of " + id, Alive: true})
 	}
+
 	if err := r.nodes["n1"].g.Bootstrap(ids); err != nil {
 		t.Fatal(err)
 	}
@@ -293,6 +301,7 @@ func TestGroupAdoptsPreferredVotersWithoutItsLeader(t *testing.T) {
 			o.Peers, o.PreferredVoters = peers, func() []string { return *preferred.Load() }
 			peers.set(Peer{ID: o.ID, Name: o.ID, Alive: true})
 		})
+
 		r.start("n8")
 		all := []string{"n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8"}
 		r.wantMembers(all[:7], all[7:])
@@ -316,6 +325,7 @@ func TestVoterVotesForUnknownCandidate(t *testing.T) {
 			r.start(id)
 			peers.set(Peer{ID: id, Name: "of " + id, Alive: true})
 		}
+
 		r.wantMembers([]string{"n1", "n2", "n3", "n4", "n5"}, nil)
 		r.waitSameIndex()
 		r.kill("n1")
@@ -336,6 +346,7 @@ func TestDelayedSnapshotKeepsNewerConfiguration(t *testing.T) {
 		late := r.openSnapshot(leader)
 		joined := r.start("n4")
 		peers.set(Peer{ID: "n4", Name: "of n4", Alive: true})
+
 		r.wantMembers([]string{"n1", "n2", "n3", "n4"}, nil)
 		r.waitSameIndex()
 		if err := late(joined, 0); err != nil {
@@ -358,15 +369,18 @@ func TestMembershipFollowsJoinsAndReplacements(t *testing.T) {
 		if err := r.nodes["n1"].g.Bootstrap([]string{"n1"}); err != nil {
 			t.Fatal(err)
 		}
+
 		r.waitLeader()
 		r.do("n1", cache.Define(cache.Spec{Name: "c", Items: 1000}))
 		for i := range 200 {
 			r.do("n1", inc(fmt.Sprint(i%10)))
 		}
+
 		time.Sleep(time.Minute) // wait for a snapshot and log compaction
 		if first, _ := r.nodes["n1"].g.disk.FirstIndex(); first < 100 {
 			t.Fatalf("first log index is still %d, so no follower will need a snapshot", first)
 		}
+
 		var want []string
 		for i := 2; i <= 5; i++ {
 			id := fmt.Sprint("n", i)
@@ -375,12 +389,14 @@ func TestMembershipFollowsJoinsAndReplacements(t *testing.T) {
 			want = append(want, id)
 			r.wantMembers(append([]string{"n1"}, want...), nil)
 		}
+
 		r.start("n6")
 		peers.set(Peer{ID: "n6", Name: "host6", Alive: true})
 		r.start("n7")
 		peers.set(Peer{ID: "n7", Name: "host7", Alive: true, Client: true})
 		five := []string{"n1", "n2", "n3", "n4", "n5"}
 		r.wantMembers(five, []string{"n6", "n7"})
+
 		time.Sleep(time.Second)
 		for id := range r.nodes {
 			if res := r.read(id, cache.Get("c", "3"), false); res.Num != 20 {
@@ -395,6 +411,7 @@ func TestMembershipFollowsJoinsAndReplacements(t *testing.T) {
 		if gone == "n6" || gone == "n7" {
 			t.Fatalf("follower is %s", gone)
 		}
+
 		r.kill(gone)
 		name := "host" + gone[1:]
 		peers.set(Peer{ID: gone, Name: name})
@@ -409,6 +426,7 @@ func TestMembershipFollowsJoinsAndReplacements(t *testing.T) {
 			v, _ := leader.g.Members()
 			return len(v) == 5 && !slices.Contains(v, gone)
 		})
+
 		for _, id := range left {
 			if res := r.do(id, inc("k")); !res.IsNum {
 				t.Errorf("increment on %s = %+v", id, res)
@@ -428,10 +446,12 @@ func TestLaggingNodeCatchesUp(t *testing.T) {
 		for i := range 300 {
 			r.do(leader.id, cache.Math("c", fmt.Sprint(i%30), cache.Inc, 1, time.Hour))
 		}
+
 		time.Sleep(time.Minute)
 		if first, _ := leader.g.disk.FirstIndex(); first < 100 {
 			t.Fatalf("first log index is still %d, so no follower will need a snapshot", first)
 		}
+
 		r.w.heal()
 		eventually(t, "the lagging node has caught up", func() bool {
 			return r.read(f.id, cache.Get("c", "7"), false).Num == 10
@@ -439,6 +459,7 @@ func TestLaggingNodeCatchesUp(t *testing.T) {
 		if res := r.do(f.id, inc("before")); res.Num != 2 {
 			t.Errorf("increment on the node that lagged = %+v, want 2", res)
 		}
+
 		r.transfer(f.id)
 		if res := r.do(leader.id, inc("before")); res.Num != 3 {
 			t.Errorf("increment after it became leader = %+v, want 3", res)
@@ -454,11 +475,13 @@ func TestForgetRemovesOnlyDeadMembers(t *testing.T) {
 		}
 		r := startCluster(t, 3, func(o *Options) { o.Peers = peers })
 		r.transfer("n1")
+
 		if err := r.nodes["n2"].g.Forget(r.ctx(time.Second), "n3"); err == nil {
 			t.Error("Forget removed a live member")
 		}
 		r.kill("n3")
 		peers.set(Peer{ID: "n3", Name: "n3"})
+
 		if err := r.nodes["n2"].g.Forget(r.ctx(time.Second), "n3"); err != nil { // n2 is a follower
 			t.Error(err)
 		}

@@ -100,6 +100,7 @@ func (w *testNetwork) waitForPath(from, to string, stop ...<-chan struct{}) bool
 	if w.slow == from || w.slow == to {
 		late += w.slowLatency / 2
 	}
+
 	w.mu.Unlock()
 	if late > 0 {
 		select {
@@ -110,11 +111,13 @@ func (w *testNetwork) waitForPath(from, to string, stop ...<-chan struct{}) bool
 			return false
 		}
 	}
+
 	for {
 		cut, changed := w.isBlocked(from, to)
 		if !cut {
 			return true
 		}
+
 		select {
 		case <-changed:
 		case <-stop[0]:
@@ -149,16 +152,19 @@ func (h *testHost) Call(ctx context.Context, to string, kind uint8, payload []by
 	if far == nil || far.group == nil {
 		return nil, errNoHost
 	}
+
 	h.w.mu.Lock()
 	before, lose := h.w.before, h.w.dropReply
 	h.w.mu.Unlock()
 	if before != nil {
 		before(h.id, to, kind)
 	}
+
 	handle := map[uint8]func(context.Context, string, []byte) ([]byte, error){
 		kinds.Apply: far.group.HandleApply, kinds.Read: far.group.HandleRead, kinds.Term: far.group.HandleTerm,
 		kinds.Forget: far.group.HandleForget,
 	}[kind]
+
 	b, err := handle(ctx, h.id, slices.Clone(payload))
 	if lose != nil && lose(h.id, to, kind) {
 		<-ctx.Done()
@@ -193,6 +199,7 @@ func (h *testHost) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	if !h.w.waitForPath(h.id, id, expired, h.closed) {
 		return nil, os.ErrDeadlineExceeded
 	}
+
 	h.w.mu.Lock()
 	blackHole := h.w.maxWrite[h.id]+h.w.maxWrite[id] > 0
 	h.w.mu.Unlock()
@@ -200,11 +207,13 @@ func (h *testHost) Dial(id string, timeout time.Duration) (net.Conn, error) {
 		<-expired
 		return nil, os.ErrDeadlineExceeded
 	}
+
 	far := h.w.get(id)
 	if far == nil {
 		return nil, errNoHost
 	}
 	near, remote := net.Pipe()
+
 	select {
 	case far.incoming <- &partitionableConn{Conn: remote, w: h.w, from: id, to: h.id, closed: make(chan struct{})}:
 		return &partitionableConn{Conn: near, w: h.w, from: h.id, to: id, closed: make(chan struct{})}, nil
@@ -212,6 +221,7 @@ func (h *testHost) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	case <-expired:
 	case <-h.closed:
 	}
+
 	_ = near.Close()
 	return nil, os.ErrDeadlineExceeded
 }
@@ -251,9 +261,11 @@ func (c *partitionableConn) Write(b []byte) (int, error) {
 		timer := time.AfterFunc(time.Until(deadline), func() { close(expired) })
 		defer timer.Stop()
 	}
+
 	c.w.mu.Lock()
 	limit := max(c.w.maxWrite[c.from], c.w.maxWrite[c.to])
 	c.w.mu.Unlock()
+
 	if limit > 0 && len(b) > limit {
 		select {
 		case <-expired:
@@ -261,6 +273,7 @@ func (c *partitionableConn) Write(b []byte) (int, error) {
 		}
 		return 0, os.ErrDeadlineExceeded
 	}
+
 	if !c.w.waitForPath(c.from, c.to, expired, c.closed) {
 		return 0, os.ErrDeadlineExceeded
 	}

@@ -64,6 +64,7 @@ func TestNothingCommitsWhileOnlyTheLeadersWriteIsBlocked(t *testing.T) {
 					}
 					f.start(leader.id)
 				}
+
 				if err := <-result; (err == nil) != (end == "resume") {
 					t.Errorf("Do = %v", err)
 				}

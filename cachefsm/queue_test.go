@@ -39,12 +39,14 @@ func TestLeaveBeforeSendWithdrawsOp(t *testing.T) {
 			t.Fatalf("index of op %d = %d", i, place)
 		}
 	}
+
 	if q.leave(b, 0) || q.leave(b, 2) {
 		t.Error("an op that was never sent counts as sent")
 	}
 	if q.take() != b || q.take() != nil {
 		t.Fatal("take did not return the batch exactly once")
 	}
+
 	body, n := q.markSent(b)
 	if got := opsIn(body); n != 2 || !slices.Equal(got, []string{"op1", "op3"}) {
 		t.Errorf("sent are %d ops, %q; want op1 and op3", n, got)
@@ -52,6 +54,7 @@ func TestLeaveBeforeSendWithdrawsOp(t *testing.T) {
 	if !q.leave(b, 1) {
 		t.Error("an op that was sent counts as never sent")
 	}
+
 	b.finish([]op.Result{{Num: 11}, {Num: 33}}, nil)
 	if <-b.done; b.results[1].Num != 11 || b.results[3].Num != 33 {
 		t.Errorf("results are %+v", b.results)
@@ -83,6 +86,7 @@ func TestBatchIsAbandonedWhenAllCallersLeave(t *testing.T) {
 			return false
 		}
 	}
+
 	b, _ := mustJoin(t, q, "a")
 	q.leave(b, 0)
 	if void(b) {
@@ -91,6 +95,7 @@ func TestBatchIsAbandonedWhenAllCallersLeave(t *testing.T) {
 	if q.take(); !void(b) {
 		t.Error("a batch without callers is not marked abandoned when it is taken")
 	}
+
 	b, _ = mustJoin(t, q, "b")
 	mustJoin(t, q, "c")
 	q.take()
@@ -115,6 +120,7 @@ func TestJoinBlocksWhileBatchIsFull(t *testing.T) {
 				if _, _, err := q.join(ctx, []byte("four")); !errors.Is(err, context.DeadlineExceeded) {
 					t.Errorf("join of a full batch = %v", err)
 				}
+
 				place := -1
 				go func() { _, place, _ = q.join(t.Context(), []byte("four")) }()
 				synctest.Wait()
@@ -135,6 +141,7 @@ func TestTakeForwardedRespectsBatchLimits(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	var got []int
 	for _, own := range []int{0, 9, 0, 0} {
 		got = append(got, len(q.takeForwarded(own, 0)))
@@ -151,6 +158,7 @@ func TestClosedQueueFailsAllCallers(t *testing.T) {
 	if err := q.add(f); err != nil {
 		t.Fatal(err)
 	}
+
 	q.close(ErrClosed)
 	if <-b.done; !errors.Is(b.err, ErrClosed) {
 		t.Errorf("waiting caller got %v", b.err)
@@ -201,6 +209,7 @@ func TestDeadlineWithoutLeaderWithdrawsOnlyExpiredOps(t *testing.T) {
 			res op.Result
 			err error
 		}
+
 		ends := make([]chan end, 10)
 		for i := range ends {
 			ends[i] = make(chan end, 1)
@@ -213,6 +222,7 @@ func TestDeadlineWithoutLeaderWithdrawsOnlyExpiredOps(t *testing.T) {
 				ends[i] <- end{res, err}
 			}()
 		}
+
 		time.Sleep(2 * time.Second)
 		r.w.heal()
 		for i := range ends {
@@ -224,6 +234,7 @@ func TestDeadlineWithoutLeaderWithdrawsOnlyExpiredOps(t *testing.T) {
 				t.Errorf("caller with a short deadline got %+v, %v; want ErrNoLeader with a known outcome", e.res, e.err)
 			}
 		}
+
 		for i := range ends {
 			res := r.read(f.id, getOf(i), true)
 			if (res.Code == op.OK) != (i%2 == 0) {

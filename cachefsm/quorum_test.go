@@ -12,6 +12,7 @@ func TestWithoutQuorumGrowsOnlyInAMinority(t *testing.T) {
 		time.Sleep(time.Minute) // the time with a leader must not count afterwards
 		isolated := r.waitLeader()
 		r.w.isolate(isolated.id)
+
 		for elapsed := time.Duration(0); elapsed < 8*time.Second; elapsed += 10 * time.Millisecond {
 			for id, n := range r.nodes {
 				if d := n.g.WithoutQuorum(); d > elapsed+300*time.Millisecond || n != isolated && d > time.Second {
@@ -20,6 +21,7 @@ func TestWithoutQuorumGrowsOnlyInAMinority(t *testing.T) {
 			}
 			time.Sleep(10 * time.Millisecond)
 		}
+
 		if d, voters := isolated.g.WithoutQuorum(), isolated.g.Voters(); d < 5*time.Second || voters != 3 {
 			t.Errorf("the isolated node has been without a quorum of %d voters for %v", voters, d)
 		}

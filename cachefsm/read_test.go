@@ -27,6 +27,7 @@ func TestLinearizableReadIsNeverStale(t *testing.T) {
 				}
 			}
 		}
+
 		if s := r.waitLeader().g.Stats(); s.ReadRounds == 0 {
 			t.Error("the leader never verified its term with a quorum")
 		}
@@ -56,11 +57,13 @@ func TestPartitionedLeaderFailsLinearizableRead(t *testing.T) {
 		if res := r.read(old.id, cache.Get("c", "k"), false); res.Num != 1 {
 			t.Errorf("local Get on the old leader = %d; want the stale value 1", res.Num)
 		}
+
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 		if res, err := old.g.Read(ctx, cache.Get("c", "k"), true); err == nil {
 			t.Errorf("linearizable Get on the old leader = %+v, want an error", res)
 		}
+
 		r.w.heal()
 		if res := r.read(old.id, cache.Get("c", "k"), true); res.Num != 2 {
 			t.Errorf("linearizable Get after the heal = %d, want 2", res.Num)
@@ -82,6 +85,7 @@ func TestLinearizableReadFailsWhenVotersHaveNewerTerm(t *testing.T) {
 			t.Fatal(err)
 		}
 		eventually(t, "the majority has a new leader", func() bool { _, ok := f.g.Leading(); return ok })
+
 		r.do(f.id, inc("k"))
 		if _, ok := old.g.Leading(); !ok {
 			t.Fatal("the old leader already stepped down, so the test is ineffective")
@@ -89,6 +93,7 @@ func TestLinearizableReadFailsWhenVotersHaveNewerTerm(t *testing.T) {
 		if res, err := old.g.Read(r.ctx(time.Second), cache.Get("c", "k"), true); err == nil {
 			t.Errorf("linearizable Get on the old leader = %+v, want an error", res)
 		}
+
 		r.w.heal()
 		if res := r.read(old.id, cache.Get("c", "k"), true); res.Num != 2 {
 			t.Errorf("linearizable Get after the heal = %d, want 2", res.Num)
@@ -108,12 +113,14 @@ func TestNewLeaderAppliesEarlierEntriesBeforeReads(t *testing.T) {
 			if n := r.do(old.id, inc("k")).Num; n != round+1 {
 				t.Fatalf("increment %d = %d", round+1, n)
 			}
+
 			f := r.nodes[map[string]string{"n1": "n2", "n2": "n3", "n3": "n1"}[old.id]]
 			eventually(t, f.id+" has the entry", func() bool { return f.g.raft.LastIndex() >= old.g.raft.LastIndex() })
 			r.w.isolate(old.id)
 			if err := f.g.Campaign(); err != nil {
 				t.Fatal(err)
 			}
+
 			for range 2000 { // exercise the first moments of the new term
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				res, err := f.g.Read(ctx, cache.Get("c", "k"), true)
@@ -121,11 +128,13 @@ func TestNewLeaderAppliesEarlierEntriesBeforeReads(t *testing.T) {
 				if err == nil && res.Num != round+1 {
 					t.Fatalf("linearizable Get on the new leader = %d, want %d", res.Num, round+1)
 				}
+
 				if _, ok := f.g.Leading(); ok && err == nil {
 					break
 				}
 				time.Sleep(time.Millisecond)
 			}
+
 			r.w.change(func() { r.w.framesBypassFaults, r.w.latency = false, 0 })
 			r.w.heal()
 		}
@@ -142,6 +151,7 @@ func TestLargeReadsSpanSeveralReplies(t *testing.T) {
 			value[0] = byte(i)
 			r.do(f.id, cache.Set("c", fmt.Sprint(i), value, 0))
 		}
+
 		var callers sync.WaitGroup
 		for i := range 64 {
 			callers.Go(func() {
@@ -165,6 +175,7 @@ func TestLinearizableReadsAddNoEntries(t *testing.T) {
 				time.Sleep(2500 * time.Millisecond) // halfway between two ticks
 				before, ticks := leader.g.raft.LastIndex(), leader.g.Stats().Ticks
 				var callers sync.WaitGroup
+
 				for i := range 10 {
 					m := r.nodes[fmt.Sprint("n", i%3+1)]
 					callers.Go(func() {
@@ -176,6 +187,7 @@ func TestLinearizableReadsAddNoEntries(t *testing.T) {
 						}
 					})
 				}
+
 				callers.Wait()
 				grown, ticked := leader.g.raft.LastIndex()-before, leader.g.Stats().Ticks-ticks
 				t.Logf("1,000 reads, %d entries, %d of them ticks", grown, ticked)

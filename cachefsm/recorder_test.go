@@ -139,6 +139,7 @@ func recordLeases(r *recorder) {
 		if len(job.Runs) > 0 {
 			finished = job.Runs[len(job.Runs)-1]
 		}
+
 		finished.Outcome = choose(r, lord.RunSucceeded, lord.RunFailed, lord.RunInterrupted, lord.RunUnknown)
 		finished.Output = "output"
 
@@ -146,11 +147,13 @@ func recordLeases(r *recorder) {
 		if s.Phase == lord.Vacant {
 			advance = lord.Grant(name, node, 1+r.rng.Uint64N(3), s.VacancyIndex, lord.Defaults())
 		}
+
 		cron := choose(r,
 			lord.AddRun(name, "report", s.Incarnation, job.Last(now), claim),
 			lord.AddRun(name, "report", s.Incarnation, job.Last(now), claim),
 			lord.FinishRun(name, "report", finished),
 		)
+
 		other := choose(r,
 			lord.WithCause(lord.Handover(name, s.Epoch, node), "drain"),
 			lord.Preempt(name, s.Epoch, node),
@@ -198,6 +201,7 @@ func recordLocks(r *recorder) {
 		if l.Phase == lord.Vacant && len(l.Waiters) > 0 {
 			advance = lord.GrantLock(name, choose(r, l.Waiters...), lord.Defaults())
 		}
+
 		other := choose(r,
 			lord.DropWaiters(node),
 			lord.FinishLock(l.Holder, l.Incarnation, renewal, exit, time.Time{}),
@@ -418,6 +422,7 @@ func recordAllowances(r *recorder) {
 			Clock:  bubbleClock{time.Now()},
 			Voters: func() int { return 3 },
 		})
+
 		ctx, cancel := context.WithCancel(r.t.Context())
 		var running sync.WaitGroup
 		running.Go(func() { _ = allowances.Run(ctx, func() {}) })

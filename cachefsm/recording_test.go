@@ -49,6 +49,7 @@ func readRecording(t *testing.T, group string, level int) (entries []recordedEnt
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	text, err := gzip.NewReader(bytes.NewReader(data))
 	if err != nil {
 		t.Fatal(err)
@@ -197,6 +198,7 @@ func TestRecordedLogsHaveEveryKindOfOp(t *testing.T) {
 			t.Errorf("no recording has a successful op of %s; a new op needs a new format level and its recordings", name)
 		}
 	}
+
 	for kind := range succeeded {
 		if declared[kind] == "" {
 			t.Errorf("the sources have no constant for the recorded op %+v", kind)

@@ -49,15 +49,18 @@ func TestRecoverKeepsAcknowledgedWrites(t *testing.T) {
 				if _, err := r.nodes["n1"].g.ProposeClusterID(t.Context(), "before"); err != nil {
 					t.Fatal(err)
 				}
+
 				for range 100 {
 					r.do("n2", inc("k"))
 				}
 				if tt.snapshotEvery > 0 {
 					time.Sleep(30 * time.Second) // wait for the periodic snapshots
 				}
+
 				r.do("n2", inc("k"))
 				r.waitSameIndex()
 				r.stop()
+
 				for range tt.times {
 					time.Sleep(10 * time.Millisecond) // snapshot names include the time
 					f := r.openOffline("n3")
@@ -75,6 +78,7 @@ func TestRecoverKeepsAcknowledgedWrites(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
+
 				r.start("n3")
 				r.waitLeader()
 				if got := r.read("n3", cache.Get("c", "k"), true).Num; got != 101 {
@@ -86,12 +90,14 @@ func TestRecoverKeepsAcknowledgedWrites(t *testing.T) {
 				if res := r.do("n3", cache.Set("first", "a", []byte("b"), 0)); res.Code != op.OK {
 					t.Errorf("the initial op was not applied: %+v", res)
 				}
+
 				for range 100 { // enough for another snapshot
 					r.do("n3", inc("k"))
 				}
 				r.kill("n3")
 				r.start("n3")
 				r.waitLeader()
+
 				if got := r.read("n3", cache.Get("c", "k"), true).Num; got != 201 {
 					t.Errorf("counter = %d after a restart, want 201", got)
 				}
@@ -114,6 +120,7 @@ func TestRecoverFailsWithoutState(t *testing.T) {
 	if err := g.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	f, err := OpenOffline(g.o)
 	if err != nil {
 		t.Fatal(err)
@@ -136,11 +143,13 @@ func TestBackupAndRestore(t *testing.T) {
 		for range 50 {
 			r.do(leader.id, inc("k"))
 		}
+
 		var b bytes.Buffer
 		index, err := f.g.Backup(r.ctx(20*time.Second), &b, true)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		r.stop()
 		o := Options{Name: "cache", ID: "n7", StateMachine: cache.New()}
 		r.configure(&o)
@@ -150,18 +159,21 @@ func TestBackupAndRestore(t *testing.T) {
 		if err := Restore(o, bytes.NewReader(b.Bytes()), index, "after", nil); err == nil {
 			t.Error("a backup was restored over another")
 		}
+
 		r.configure = onDisk(dir, 20)
 		r.start(o.ID)
 		leader = r.waitLeader()
 		for range 50 {
 			r.do(leader.id, inc("k"))
 		}
+
 		r.kill(o.ID)
 		r.start(o.ID)
 		r.waitLeader()
 		if got := r.read(o.ID, cache.Get("c", "k"), true).Num; got != 100 || r.nodes[o.ID].g.ClusterID() != "after" {
 			t.Errorf("counter = %d in cluster %q, want 100 in another", got, r.nodes[o.ID].g.ClusterID())
 		}
+
 		r.kill(o.ID)
 		o = Options{Name: "cache", ID: "n9", StateMachine: cache.New()}
 		r.configure(&o)

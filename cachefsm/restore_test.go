@@ -35,6 +35,7 @@ func TestRestoreInBackgroundDelaysOpsButNotOpen(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		done := make(chan error, 1)
@@ -43,6 +44,7 @@ func TestRestoreInBackgroundDelaysOpsButNotOpen(t *testing.T) {
 		cancel()
 		return <-done
 	}
+
 	increment := func(ctx context.Context, g *Group, want int64) {
 		t.Helper()
 		if r, err := g.Do(ctx, inc("k")); err != nil || r.Num != want {
@@ -70,6 +72,7 @@ func TestRestoreInBackgroundDelaysOpsButNotOpen(t *testing.T) {
 			t.Errorf("an op returned %+v although the state is missing", r)
 		}
 	})
+
 	if !errors.Is(err, damaged) {
 		t.Errorf("after a failed restore, Run returned %v", err)
 	}
@@ -97,14 +100,17 @@ func TestReloadReplaysAppliedEntriesOnceAndWithoutLeader(t *testing.T) {
 			if _, err := g.fsm.Snapshot(); round > 0 && err == nil {
 				t.Errorf("round %d: a state that is ahead of raft was captured for a snapshot", round)
 			}
+
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			done := make(chan error, 1)
 			go func() { done <- g.Run(ctx, func() {}) }()
+
 			if round == 0 {
 				mustSucceed(t, g.Bootstrap([]string{"n1"}))
 				_, err = g.Do(ctx, cache.Define(cache.Spec{Name: "c", Items: 10}))
 				mustSucceed(t, err)
 			}
+
 			for i := range int64(2) {
 				if r, err := g.Do(ctx, inc("k")); err != nil || r.Num != 2*round+i+1 {
 					t.Errorf("round %d: increment %d returned %+v, %v", round, i+1, r, err)
@@ -113,6 +119,7 @@ func TestReloadReplaysAppliedEntriesOnceAndWithoutLeader(t *testing.T) {
 					mustSucceed(t, g.raft.Snapshot().Error())
 				}
 			}
+
 			cancel()
 			mustSucceed(t, <-done)
 			o.LastApplied = g.LastApplied()

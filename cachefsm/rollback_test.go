@@ -57,6 +57,7 @@ func TestAckTableKeepsHighestAckOfRecentLeaderships(t *testing.T) {
 			}
 		}
 	}
+
 	want := map[string][]ack{}
 	for term := uint64(3); term <= 6; term++ {
 		want["voter"] = append(want["voter"], ack{9, term, leadership{"l", term}})
@@ -109,15 +110,18 @@ func (a ackRouter) Call(ctx context.Context, to string, kind uint8, payload []by
 	}
 	var g *Group
 	var delay time.Duration
+
 	a.net.change(func() {
 		if h := a.net.hosts[to]; h != nil {
 			g = h.group
 		}
 		delay = *a.delay
 	})
+
 	if g == nil {
 		return nil, errors.New("connection refused")
 	}
+
 	select {
 	case <-time.After(delay):
 		return g.HandleAcks(ctx, a.from, payload)
@@ -136,6 +140,7 @@ func startAckCluster(t *testing.T) (r *testCluster, dir string, setDelay func(ti
 		o.Timeout, o.SnapshotEvery, o.Kinds.Acks = 100*time.Millisecond, 8, acksKind
 		o.RPC = ackRouter{o.RPC.(*testHost), o.ID, delay, r.w}
 	}
+
 	ids := []string{"n1", "n2", "n3"}
 	for _, id := range ids {
 		r.start(id)
@@ -158,12 +163,14 @@ func TestRolledBackVoterDoesNotVoteWhileWitnessIsSlow(t *testing.T) {
 		if err := os.CopyFS(image, os.DirFS(data)); err != nil {
 			t.Fatal(err)
 		}
+
 		r.do("n1", inc("k"))
 		time.Sleep(time.Second)
 		r.kill("n3")
 		if err := errors.Join(os.RemoveAll(data), os.Rename(image, data)); err != nil {
 			t.Fatal(err)
 		}
+
 		r.w.isolate("n1") // only raft's traffic
 		n2 := r.start("n2")
 		time.Sleep(time.Second)
@@ -172,6 +179,7 @@ func TestRolledBackVoterDoesNotVoteWhileWitnessIsSlow(t *testing.T) {
 		n3 := r.start("n3")
 		delete(r.nodes, "n3")
 		defer n3.cancel()
+
 		time.Sleep(3 * time.Second)
 		var rebuild *RebuildError
 		if n3.cancel(); !errors.As(<-n3.done, &rebuild) {
@@ -195,6 +203,7 @@ func TestLeaderWhoseEntriesWereReplacedIsNotRolledBack(t *testing.T) {
 		voter := r.follower()
 		data, image := filepath.Join(dir, voter.id), filepath.Join(dir, "image")
 		synctest.Wait()
+
 		if err := os.CopyFS(image, os.DirFS(data)); err != nil {
 			t.Fatal(err)
 		}
@@ -206,6 +215,7 @@ func TestLeaderWhoseEntriesWereReplacedIsNotRolledBack(t *testing.T) {
 			r.w.blockOneWay(leader.id, id)
 			r.w.blockOneWay(id, leader.id)
 		}
+
 		if err := errors.Join(os.RemoveAll(data), os.Rename(image, data)); err != nil {
 			t.Fatal(err)
 		}
@@ -215,6 +225,7 @@ func TestLeaderWhoseEntriesWereReplacedIsNotRolledBack(t *testing.T) {
 		r.do(behind, inc("k"))
 		r.w.heal()
 		time.Sleep(3 * time.Second)
+
 		if err := leader.g.receiveAcks(voter.id, evidence.encode()); err != nil || len(leader.g.AwaitingRebuild()) > 0 {
 			t.Errorf("receiveAcks = %v, and these must be rebuilt: %v", err, leader.g.AwaitingRebuild())
 		}
@@ -228,11 +239,13 @@ func TestRebuildReportClearsWhenNodeReturnsWithIntactData(t *testing.T) {
 		n3 := r.nodes["n3"]
 		delete(r.nodes, "n3")
 		defer n3.cancel()
+
 		n3.g.RequireRebuild("cause")
 		<-n3.done
 		if got := r.nodes["n1"].g.AwaitingRebuild(); got["n3"] != "cause" {
 			t.Fatalf("AwaitingRebuild = %v, want n3", got)
 		}
+
 		data := filepath.Join(dir, "n3")
 		if err := WriteRebuildMarker(data, "the other group's cause"); err != nil {
 			t.Errorf("second WriteRebuildMarker = %v", err)
@@ -253,12 +266,14 @@ func TestSnapshotInstallIsNotRollback(t *testing.T) {
 		for range 20 {
 			r.do(leader.id, inc("k"))
 		}
+
 		r.waitSameIndex()
 		for _, other := range slices.Sorted(maps.Keys(r.nodes)) {
 			if err := r.nodes[other].g.raft.Snapshot().Error(); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		r.waitLeader()
 		for range 2 { // the second start has only the snapshot and the entries after it
 			g := r.start(id).g

@@ -84,6 +84,7 @@ func TestTruncatedSnapshotChangesNoSection(t *testing.T) {
 	if results[1].Num != 1 || results[2].Code != op.OK || !m.timed.Load() || m.read(davlock.Changed()).Num != 3 {
 		t.Errorf("applied: %+v, locks %v", results, state.Locks.Covering("/s"))
 	}
+
 	snapshot := snapshotOf(t, m)
 	m.apply(4, time.Minute, chunkOf("a", 4, inc("k"), davlock.Unlock("t", "/s", "")))
 	for cut := range snapshot {
@@ -91,6 +92,7 @@ func TestTruncatedSnapshotChangesNoSection(t *testing.T) {
 			t.Errorf("restore of %d of %d bytes succeeded", cut, len(snapshot))
 		}
 	}
+
 	if got := m.read(cache.Get("c", "k")).Num; got != 2 || len(state.Locks.Covering("/s")) != 0 {
 		t.Errorf("after a restore that failed the counter is %d, want 2, and the locks are %v, want none", got, state.Locks.Covering("/s"))
 	}

@@ -41,6 +41,7 @@ func TestSignalsShowFollowerThatAnswersOnlyHeartbeats(t *testing.T) {
 		*testCluster
 		disks map[string]*stallableDisk
 	}
+
 	blackHole := func(r fixture, id string, on bool) {
 		r.w.change(func() {
 			if r.w.maxWrite = nil; on {
@@ -48,6 +49,7 @@ func TestSignalsShowFollowerThatAnswersOnlyHeartbeats(t *testing.T) {
 			}
 		})
 	}
+
 	for name, c := range map[string]struct {
 		fault  func(r fixture, id string, on bool)
 		writes uint64
@@ -70,6 +72,7 @@ func TestSignalsShowFollowerThatAnswersOnlyHeartbeats(t *testing.T) {
 				for range c.writes {
 					r.do(leader.id, cache.Math("c", strings.Repeat("k", 2000), cache.Inc, 1, 0))
 				}
+
 				time.Sleep(probe.PathInterval + ReplicationStallThreshold + time.Second)
 				if got := signalsOf(t, leader, f.id); got.Stalled <= ReplicationStallThreshold || got.Lag != c.writes || got.LastContact > time.Second {
 					t.Errorf("follower = %+v, want it stalled but in contact, with a lag of %d", got, c.writes)
@@ -140,6 +143,7 @@ func TestLeaderBehindMTUBlackHoleIsReplaced(t *testing.T) {
 				if name != "idle" {
 					go func() { _, _ = old.g.Do(r.ctx(time.Second), inc(strings.Repeat("k", 2000))) }()
 				}
+
 				for start := time.Now(); r.leader() == old; time.Sleep(100 * time.Millisecond) {
 					if time.Since(start) > limit {
 						t.Fatalf("%s still leads after %v", old.id, limit)
@@ -160,6 +164,7 @@ func TestReelectedLeaderBehindMTUBlackHoleIsReplaced(t *testing.T) {
 		r.w.change(func() { r.w.maxWrite = map[string]int{old.id: 1400} })
 		go func() { _, _ = old.g.Do(r.ctx(time.Second), inc(strings.Repeat("k", 2000))) }()
 		time.Sleep(time.Second)
+
 		if err := old.g.timeoutNow(old.id); err != nil {
 			t.Fatal(err)
 		}
@@ -184,6 +189,7 @@ func TestIdleLeaderBehindMTUBlackHoleIsReplacedAgainAfterReelection(t *testing.T
 			t.Fatal(err)
 		}
 		eventually(t, "the leader is elected again", func() bool { return r.leader() == old })
+
 		time.Sleep(20 * time.Second)
 		if r.waitLeader() == old {
 			t.Errorf("%s still leads in its second term", old.id)
@@ -198,11 +204,13 @@ func TestLeaderBehindMTUBlackHoleNominatesSuccessor(t *testing.T) {
 		old := r.waitLeader()
 		r.w.change(func() { r.w.maxWrite = map[string]int{old.id: 1400} })
 		resigned := &old.g.trans.(*raftTransport).followers.ResignedTerm
+
 		for start := time.Now(); resigned.Load() == 0; time.Sleep(old.g.o.Timeout / 10) {
 			if time.Since(start) > 20*time.Second {
 				t.Fatalf("%s did not step down", old.id)
 			}
 		}
+
 		time.Sleep(old.g.o.Timeout / 4)
 		if next := r.leader(); next == nil || next == old {
 			t.Error("no other node leads right after the step-down")
@@ -220,6 +228,7 @@ func TestLostProbesDoNotStopSmallWrites(t *testing.T) {
 		time.Sleep(time.Minute) // the leader steps down three times, and only it has the connections to be elected
 		term := r.waitLeader().g.Signals().Term
 		time.Sleep(30 * time.Second)
+
 		if s := leader.g.Signals(); !s.Leading || s.Term != term {
 			t.Fatalf("signals = %+v, want the leader of term %d", s, term)
 		}

@@ -84,6 +84,7 @@ func TestLeaderWithFullDiskLosesNoAcknowledgedWrite(t *testing.T) {
 		leader := r.waitLeader()
 		var c counterResults
 		var callers sync.WaitGroup
+
 		for i := range 16 {
 			m := r.nodes[fmt.Sprintf("n%d", i%3+1)]
 			callers.Go(func() {
@@ -96,6 +97,7 @@ func TestLeaderWithFullDiskLosesNoAcknowledgedWrite(t *testing.T) {
 				}
 			})
 		}
+
 		time.Sleep(50 * time.Millisecond)
 		disks[leader.id].log.Store(true)
 		failed := time.Now()
@@ -105,6 +107,7 @@ func TestLeaderWithFullDiskLosesNoAcknowledgedWrite(t *testing.T) {
 		if took := time.Since(failed); took > 100*time.Millisecond {
 			t.Errorf("the leader stopped %v after its disk failed, want 100ms at most", took)
 		}
+
 		callers.Wait()
 		next := r.waitLeader()
 		final := r.read(next.id, cache.Get("c", "k"), true).Num
@@ -120,6 +123,7 @@ func TestFollowerWithFullDiskShutsDown(t *testing.T) {
 		f := r.follower()
 		disks[f.id].log.Store(true)
 		leader := r.waitLeader()
+
 		for i := range 10 {
 			if res := r.do(leader.id, inc("k")); res.Num != int64(i+1) {
 				t.Fatalf("increment %d = %+v", i+1, res)
@@ -169,6 +173,7 @@ func TestGroupRecoversStateAfterRestart(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ctx, cancel := context.WithCancel(context.Background())
 		var running sync.WaitGroup
 		running.Go(func() {
@@ -178,6 +183,7 @@ func TestGroupRecoversStateAfterRestart(t *testing.T) {
 		})
 		return g, func() { cancel(); running.Wait() }
 	}
+
 	must := func(r op.Result, err error) op.Result {
 		t.Helper()
 		if err != nil {
@@ -185,6 +191,7 @@ func TestGroupRecoversStateAfterRestart(t *testing.T) {
 		}
 		return r
 	}
+
 	for boot := range uint64(3) {
 		g, stop := open(boot + 1)
 		if g.HasState() != (boot > 0) {
@@ -193,12 +200,14 @@ func TestGroupRecoversStateAfterRestart(t *testing.T) {
 		if err := g.Bootstrap([]string{"n1"}); err != nil {
 			t.Fatal(err)
 		}
+
 		must(g.Do(t.Context(), cache.Define(cache.Spec{Name: "c", Items: 10})))
 		for i := range 60 {
 			if r := must(g.Do(t.Context(), inc("k"))); r.Num != int64(boot)*60+int64(i)+1 {
 				t.Fatalf("boot %d: increment %d = %+v", boot, i, r)
 			}
 		}
+
 		if boot == 0 {
 			if err := g.raft.Snapshot().Error(); err != nil {
 				t.Fatal(err)
@@ -250,12 +259,14 @@ func TestBootstrapSucceedsAfterInterruptedAttempt(t *testing.T) {
 		r := newTestCluster(t, func(o *Options) { keep(o); full(o) })
 		r.start("n1")
 		disks["n1"].log.Store(true)
+
 		if err := r.nodes["n1"].g.Bootstrap([]string{"n1"}); !errors.Is(err, errFull) {
 			t.Errorf("Bootstrap = %v, want the disk's error", err)
 		}
 		if err := r.waitExit("n1"); !errors.Is(err, errFull) {
 			t.Errorf("Run = %v, want the disk's error", err)
 		}
+
 		r.w.heal()
 		again := r.start("n1")
 		if again.g.HasState() {
@@ -277,10 +288,12 @@ func TestDeposedLeaderRestartsAfterLogTruncation(t *testing.T) {
 		if _, err := old.g.Do(r.ctx(500*time.Millisecond), inc("phantom")); err == nil {
 			t.Fatal("a partitioned leader acknowledged a write")
 		}
+
 		r.do(other.id, inc("k"))
 		r.w.heal()
 		r.do(old.id, inc("k"))
 		r.waitSameIndex()
+
 		for range 2 {
 			r.kill(old.id)
 			old = r.start(old.id)
@@ -299,6 +312,7 @@ func TestCatchUpProgressRequiresShrinkingLag(t *testing.T) {
 			time.Sleep(time.Minute)
 			p = p.advance(100+i, 200+2*i)
 		}
+
 		if p.index != 109 || p.at.Sub(start) != time.Minute {
 			t.Errorf("%+v: falling behind counts as progress", p)
 		}
@@ -318,6 +332,7 @@ func TestSnapshotInstallDiscardsUncommittedEntries(t *testing.T) {
 		if _, err := old.g.Do(r.ctx(500*time.Millisecond), inc("phantom")); err == nil {
 			t.Fatal("a partitioned leader acknowledged a write")
 		}
+
 		for range 100 {
 			r.do(other.id, inc("k"))
 		}
@@ -325,10 +340,12 @@ func TestSnapshotInstallDiscardsUncommittedEntries(t *testing.T) {
 		if first, _ := r.waitLeader().g.disk.FirstIndex(); first < 50 {
 			t.Fatalf("first log index is still %d, so no follower will need a snapshot", first)
 		}
+
 		r.w.heal()
 		r.do(old.id, inc("k"))
 		r.waitSameIndex()
 		var l raft.Log
+
 		for i := range old.g.raft.LastIndex() {
 			if old.g.disk.GetLog(i, &l) == nil && bytes.Contains(l.Data, []byte("phantom")) {
 				t.Errorf("entry %d is uncommitted but still in the old leader's log", i)
@@ -349,6 +366,7 @@ func TestDelayedSnapshotKeepsAcknowledgedEntries(t *testing.T) {
 			late := r.openSnapshot(leader)
 			r.do(leader.id, inc("k"))
 			r.waitSameIndex()
+
 			if err := late(f, later); err != nil {
 				t.Fatal(err)
 			}
@@ -367,6 +385,7 @@ func TestDuplicateSnapshotIsHarmless(t *testing.T) {
 			}
 			keep(o)
 		})
+
 		r.transfer("n1")
 		leader, f := r.waitLeader(), r.follower()
 		r.do(leader.id, inc("k"))
@@ -376,11 +395,13 @@ func TestDuplicateSnapshotIsHarmless(t *testing.T) {
 		for range 100 {
 			r.do(leader.id, inc("k"))
 		}
+
 		time.Sleep(20 * time.Second) // wait for log compaction
 		twice := r.openSnapshot(leader)
 		r.w.heal()
 		r.do(leader.id, inc("k"))
 		r.waitSameIndex()
+
 		if err := twice(f, 0); err != nil {
 			t.Fatal(err)
 		}
@@ -407,10 +428,12 @@ func (r *testCluster) openSnapshot(leader *testNode) (send func(to *testNode, la
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	meta, state, err := leader.g.disk.Snapshots.Open(all[0].ID)
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	return func(f *testNode, later uint64) error {
 		defer state.Close()
 		late := &raft.InstallSnapshotRequest{

@@ -21,10 +21,12 @@ func TestTicksExpireCounterWithoutWrites(t *testing.T) {
 		if res := r.read("n2", cache.Get("c", "blocked"), true); res.Num != 100 {
 			t.Errorf("after 9 of 10 s: %+v", res)
 		}
+
 		for range 25 { // reads only
 			time.Sleep(100 * time.Millisecond)
 			r.read("n3", cache.Get("c", "blocked"), true)
 		}
+
 		for id := range r.nodes {
 			for _, fresh := range []bool{true, false} {
 				if res := r.read(id, cache.Get("c", "blocked"), fresh); res.Code != op.NotFound {
@@ -32,6 +34,7 @@ func TestTicksExpireCounterWithoutWrites(t *testing.T) {
 				}
 			}
 		}
+
 		leader := r.waitLeader()
 		ticks, applied := leader.g.Stats().Ticks, leader.g.Stats().Applied
 		time.Sleep(time.Minute)
@@ -51,10 +54,12 @@ func TestExpiryIsIdenticalOnAllNodes(t *testing.T) {
 				r.transfer("n3")
 			}
 		}
+
 		time.Sleep(5 * time.Second)
 		r.do("n2", inc("last"))
 		r.waitSameIndex()
 		same := map[string]int{}
+
 		for _, m := range r.nodes {
 			m.g.fsm.mu.RLock()
 			var list strings.Builder
@@ -65,6 +70,7 @@ func TestExpiryIsIdenticalOnAllNodes(t *testing.T) {
 			m.g.fsm.mu.RUnlock()
 			same[list.String()]++
 		}
+
 		if len(same) != 1 {
 			t.Errorf("the nodes see %d different states: %v", len(same), same)
 		}
@@ -81,6 +87,7 @@ func TestClockAdvancesAcrossLeaderChanges(t *testing.T) {
 		})
 		start := r.waitLeader().g.Stats().Time
 		last := start
+
 		for i := range 9 {
 			r.transfer([]string{"n1", "n2", "n3"}[i%3])
 			time.Sleep(10 * time.Second)
@@ -91,6 +98,7 @@ func TestClockAdvancesAcrossLeaderChanges(t *testing.T) {
 			}
 			last = now
 		}
+
 		if wallReads != 1 {
 			t.Errorf("the wall clock was read %d times, want once", wallReads)
 		}
@@ -111,6 +119,7 @@ func TestApplyIgnoresLocalClock(t *testing.T) {
 			states[i] = snapshotOf(t, m)
 			time.Sleep(time.Hour)
 		}
+
 		if !bytes.Equal(states[0], states[1]) {
 			t.Error("the two states differ")
 		}

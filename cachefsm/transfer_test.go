@@ -46,6 +46,7 @@ func TestTransferToPartitionedVoterTimesOut(t *testing.T) {
 		if d := time.Since(start); d > 3*time.Second {
 			t.Errorf("TransferTo failed only after %v", d)
 		}
+
 		for i := range 3 {
 			if res := r.do("n2", inc("k")); res.Num != int64(i+1) {
 				t.Errorf("increment %d afterwards = %+v", i+1, res)
@@ -65,6 +66,7 @@ func TestTransferUnderLoad(t *testing.T) {
 		var c counterResults
 		var running sync.WaitGroup
 		stop := make(chan struct{})
+
 		for _, m := range r.nodes {
 			for range 8 {
 				running.Go(func() {
@@ -74,6 +76,7 @@ func TestTransferUnderLoad(t *testing.T) {
 							return
 						case <-time.After(time.Millisecond):
 						}
+
 						start := time.Now()
 						res, err := m.g.Do(r.t.Context(), inc("k"))
 						c.record(res, err)
@@ -84,6 +87,7 @@ func TestTransferUnderLoad(t *testing.T) {
 				})
 			}
 		}
+
 		for _, id := range []string{"n1", "n2", "n3", "n1", "n2"} {
 			leader := r.waitLeader()
 			if leader.id == id {
@@ -97,6 +101,7 @@ func TestTransferUnderLoad(t *testing.T) {
 			}
 			time.Sleep(200 * time.Millisecond)
 		}
+
 		close(stop)
 		running.Wait()
 		c.check(t, r.read("n1", cache.Get("c", "k"), true).Num)

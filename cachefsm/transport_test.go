@@ -36,6 +36,7 @@ func TestLeaderWithStalledDiskIsReplaced(t *testing.T) {
 		old, other := r.waitLeader(), r.follower()
 		disks[old.id].setStalled(true)
 		defer disks[old.id].setStalled(false)
+
 		go func() { _, _ = old.g.Do(r.ctx(time.Minute), inc("k")) }() // this write hangs
 		start := time.Now()
 		if got := r.do(other.id, inc("k")).Num; got < 1 {
@@ -44,6 +45,7 @@ func TestLeaderWithStalledDiskIsReplaced(t *testing.T) {
 		if took := time.Since(start); took > store.StallThreshold+4*time.Second {
 			t.Errorf("an increment took %v", took)
 		}
+
 		time.Sleep(10 * time.Second)
 		disks[old.id].setStalled(false)
 		r.waitSameIndex()
@@ -65,9 +67,11 @@ func TestLeaderStopsWhileOtherDisksHang(t *testing.T) {
 				defer disks[id].setStalled(false)
 			}
 		}
+
 		go func() { _, _ = leader.g.Do(r.ctx(time.Minute), inc("k")) }()
 		time.Sleep(100 * time.Millisecond)
 		leader.cancel()
+
 		select {
 		case err := <-leader.done:
 			leader.done <- err
@@ -110,6 +114,7 @@ func TestElectionSucceedsOnSlowDisks(t *testing.T) {
 						d.LogStore, d.StableStore = slow, slow
 					}
 				})
+
 				for range 3 {
 					id := r.waitLeader().id
 					r.kill(id)
@@ -134,11 +139,13 @@ func TestFollowerVotesAfterSnapshotSenderFails(t *testing.T) {
 		for i := range 200 {
 			r.do(leader.id, cache.Set("c", fmt.Sprint(i), make([]byte, 60_000), 0))
 		}
+
 		r.kill(gone.id)
 		for i := range 100 {
 			r.do(leader.id, cache.Set("c", fmt.Sprint(i), make([]byte, 60_000), 0))
 			time.Sleep(200 * time.Millisecond)
 		}
+
 		for len(begun) > 0 {
 			<-begun
 		}
@@ -195,6 +202,7 @@ func TestFollowerAppliesOnlyVerifiedEntries(t *testing.T) {
 		old := r.nodes["n1"]
 		committed, _ := old.g.disk.LastIndex()
 		r.w.isolate("n1")
+
 		if _, err := old.g.Do(r.ctx(500*time.Millisecond), inc("phantom")); err == nil {
 			t.Fatal("a partitioned leader acknowledged a write")
 		}
@@ -202,10 +210,12 @@ func TestFollowerAppliesOnlyVerifiedEntries(t *testing.T) {
 		if err := old.g.disk.GetLog(committed, &l); err != nil {
 			t.Fatal(err)
 		}
+
 		next := &raft.AppendEntriesRequest{
 			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("n2"), Addr: []byte("n2")},
 			Term:      old.g.raft.CurrentTerm() + 5, PrevLogEntry: committed, PrevLogTerm: l.Term, LeaderCommitIndex: committed + 1,
 		}
+
 		reply := make(chan raft.RPCResponse, 1)
 		old.g.trans.(*raftTransport).dispatchRPC(raft.RPC{Command: next, RespChan: reply})
 		if a := <-reply; a.Error != nil || !a.Response.(*raft.AppendEntriesResponse).Success {
@@ -214,6 +224,7 @@ func TestFollowerAppliesOnlyVerifiedEntries(t *testing.T) {
 		if got, err := old.g.Read(t.Context(), cache.Get("c", "phantom"), false); err != nil || got.Code != op.NotFound {
 			t.Errorf("an uncommitted entry was applied: %+v, %v", got, err)
 		}
+
 		r.w.heal()
 		r.waitLeader()
 		r.waitSameIndex()
@@ -229,6 +240,7 @@ func TestDelayedVotesDoNotElectInNewerTerm(t *testing.T) {
 		n1 := r.nodes["n1"].g
 		r.w.blockOneWay("n2", "n1")
 		r.w.blockOneWay("n3", "n1")
+
 		if err := n1.Campaign(); err != nil {
 			t.Fatal(err)
 		}
@@ -237,10 +249,12 @@ func TestDelayedVotesDoNotElectInNewerTerm(t *testing.T) {
 		next := &raft.AppendEntriesRequest{
 			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("n3"), Addr: []byte("n3")}, Term: candidateTerm + 1,
 		}
+
 		trans := n1.trans.(*raftTransport).NetworkTransport
 		if err := trans.AppendEntries("n1", "n1", next, new(raft.AppendEntriesResponse)); err != nil {
 			t.Fatal(err)
 		}
+
 		r.w.heal()
 		for range 100 {
 			if time.Sleep(time.Millisecond); n1.raft.State() == raft.Leader && n1.raft.CurrentTerm() == candidateTerm+1 {
@@ -261,6 +275,7 @@ func TestFollowerOverwritesStaleEntryAfterSnapshot(t *testing.T) {
 		for range 100 {
 			r.do("n1", inc("k"))
 		}
+
 		time.Sleep(20 * time.Second) // wait for log compaction
 		r.takeSnapshot(r.nodes["n1"])
 		r.start("n3")
@@ -269,10 +284,12 @@ func TestFollowerOverwritesStaleEntryAfterSnapshot(t *testing.T) {
 		if own, _ := disks["n3"].LastIndex(); own != 0 {
 			t.Fatalf("n3 has entries up to %d: it was sent no snapshot", own)
 		}
+
 		r.kill("n3")
 		if err := disks["n3"].StoreLogs([]*raft.Log{{Index: last + 1, Term: 1, Type: raft.LogNoop}}); err != nil {
 			t.Fatal(err)
 		}
+
 		r.transfer("n2")
 		r.start("n3")
 		r.do("n2", inc("k"))
@@ -289,6 +306,7 @@ func TestShutdownDuringElection(t *testing.T) {
 		r.w.isolate("n1")
 		g := r.nodes["n1"].g
 		eventually(t, "n1 is a candidate", func() bool { return g.raft.State() == raft.Candidate })
+
 		g.closeTransport()
 		start := time.Now()
 		args := &raft.RequestVoteRequest{Term: g.raft.CurrentTerm()}
@@ -311,6 +329,7 @@ func TestShutdownAbortsSnapshotInProgress(t *testing.T) {
 		for i := range 20 {
 			r.do("n1", cache.Set("c", fmt.Sprint(i), make([]byte, 60_000), 0))
 		}
+
 		go r.nodes["n1"].g.raft.Snapshot()
 		<-begun
 		start := time.Now()
@@ -403,6 +422,7 @@ func TestCandidateVotesAfterSnapshotFromLostLeader(t *testing.T) {
 			Configuration:   raft.EncodeConfiguration(leader.g.raft.GetConfiguration().Configuration()),
 			Size:            1,
 		}
+
 		r.kill(leader.id)
 		r.w.isolate(lagging.id)
 		time.Sleep(5 * time.Second)
@@ -474,6 +494,7 @@ func (r *testCluster) requestWithFiveVoters(leader *testNode, lastIndex uint64, 
 	five.Servers = slices.Concat(five.Servers, []raft.Server{{ID: "n4", Address: "n4"}, {ID: "n5", Address: "n5"}})
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.id), Addr: []byte(leader.id)}
 	term := leader.g.raft.CurrentTerm()
+
 	if !snapshot {
 		entry := &raft.Log{Index: lastIndex + 1, Term: term, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(five)}
 		return raft.RPC{Command: &raft.AppendEntriesRequest{
@@ -485,6 +506,7 @@ func (r *testCluster) requestWithFiveVoters(leader *testNode, lastIndex uint64, 
 	if err := taken.Error(); err != nil {
 		r.t.Fatal(err)
 	}
+
 	meta, data, err := taken.Open()
 	if err != nil {
 		r.t.Fatal(err)

@@ -34,6 +34,7 @@ func (f *fixture) runOutside(command string) proc.Process {
 	if err := cmd.Run(); err != nil {
 		f.t.Fatal(err)
 	}
+
 	var p proc.Process
 	await(f.t, "the pidfile", longTimeout, func() bool {
 		pid, _ := proc.ReadPidfile(f.path("pid"))
@@ -63,6 +64,7 @@ func TestAdoptedDaemonIsStoppedWithItsWorkers(t *testing.T) {
 			g := f.startGuardian(c, startOptions{}, testLog(t))
 			awaitPID(t, g, func(pid int) bool { return pid == running.PID })
 			f.awaitRunning(f.path("program"), 1)
+
 			stop(g)
 			awaitClosed(t, "down", g.Down(), longTimeout)
 			if left := f.liveProcesses(); len(left) != 0 {
@@ -89,6 +91,7 @@ func TestAdoptedDaemonIsReplacedWithoutItsWorkers(t *testing.T) {
 			old := append(proc.Descendants(running.PID), running)
 			g := f.startGuardian(c, startOptions{}, testLog(t))
 			awaitPID(t, g, func(pid int) bool { return pid == running.PID })
+
 			end(g, running)
 			awaitPID(t, g, func(pid int) bool { return pid != running.PID })
 			for _, p := range old {
@@ -114,6 +117,7 @@ func TestAdoptedDaemonStopsWhenNodeIsKilled(t *testing.T) {
 				_, err := os.Stat(proc.AdoptedPath(strings.Join(paths, "")))
 				return err == nil
 			})
+
 			if withGuardian {
 				n.guardian.Signal(unix.SIGSTOP)
 			}
@@ -139,11 +143,13 @@ func TestReusedPIDIsNeverAdopted(t *testing.T) {
 	if err := os.Chtimes(f.path("pid"), time.Time{}, time.Now().Add(-time.Hour)); err != nil {
 		t.Fatal(err)
 	}
+
 	g := f.startGuardian(c, startOptions{}, testLog(t))
 	awaitPID(t, g, func(int) bool { return true })
 	if _, pid := stateOf(g, "smart"); pid == other.PID {
 		t.Error("the unrelated process was adopted")
 	}
+
 	g.Stop(0)
 	awaitClosed(t, "down", g.Down(), longTimeout)
 	if !proc.IsAlive(other.PID, other.StartTime) {
@@ -158,6 +164,7 @@ func TestUnconfirmedCopyIsNeitherKilledNorDuplicated(t *testing.T) {
 	c.Daemons = []Daemon{f.smartDaemon()}
 	other := f.runOutside(f.daemonizeCommand("exec sleep 998"))
 	f.awaitRunning("sleep 998", 1)
+
 	g := f.startGuardian(c, startOptions{}, testLog(t))
 	await(t, "two refused starts", longTimeout, func() bool { return g.Status()[0].UnplannedExits >= 2 })
 	if s := g.Status()[0]; s.LastExit != "may already be running" || f.countContaining(f.path("program")) != 0 || !alivePid(other.PID) {
@@ -187,6 +194,7 @@ func TestStrayIsLoggedAndThenStoppedWhenAnotherNodeIsLord(t *testing.T) {
 	d := f.smartDaemon()
 	stray := f.runOutside(d.Command)
 	polls := 0
+
 	stop := watchStrays(t, d, func(string) LegionRole {
 		if polls++; polls == 2 && !alivePid(stray.PID) {
 			t.Error("the copy was stopped although the legion had no lord")
@@ -196,6 +204,7 @@ func TestStrayIsLoggedAndThenStoppedWhenAnotherNodeIsLord(t *testing.T) {
 		}
 		return LordIsRemote
 	})
+
 	f.awaitNone(longTimeout)
 	if log := stop(); !strings.Contains(log, "has no lord") || !strings.Contains(log, "not lord; stopping it") {
 		t.Errorf("log lacks a warning:\n%s", log)

@@ -23,6 +23,7 @@ func TestLineRingKeepsLastLines(t *testing.T) {
 	if got := r.last(5); len(got) != 0 {
 		t.Errorf("an empty ring has %q", got)
 	}
+
 	for i := range 2*maxBufferedLines + 3 {
 		r.add(outputLine{text: string(rune('a' + i%26))})
 	}
@@ -50,6 +51,7 @@ func TestExitCountsRecordEachExitOnce(t *testing.T) {
 		e.record(last, now)
 		last = now
 	}
+
 	if want := (ExitCounts{Succeeded: 1, Failed: 1, Killed: 2}); e != want {
 		t.Errorf("exit counts = %+v, want %+v", e, want)
 	}

@@ -20,6 +20,7 @@ func Example() {
 		log.Error("failed to clean up after the previous run", "err", err)
 		return
 	}
+
 	guardian, err := daemons.Start(daemons.Spec{
 		Legion: "blue", Epoch: 7, Node: "n1",
 		Daemons:   []daemons.Daemon{{Name: "memcached", Command: "memcached -p 11211"}},
@@ -32,6 +33,7 @@ func Example() {
 		log.Error("failed to start guardian", "err", err)
 		return
 	}
+
 	for {
 		select {
 		case <-time.After(500 * time.Millisecond):

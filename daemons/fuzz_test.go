@@ -20,6 +20,7 @@ func FuzzStateFile(f *testing.F) {
 	f.Add([]byte(`{"token":"0123456789abcdef"}{}`))
 	f.Add([]byte(`null`))
 	path := filepath.Join(f.TempDir(), "x"+stateFileSuffix)
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			t.Fatal(err)
@@ -28,12 +29,14 @@ func FuzzStateFile(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		if len(n.Token) < 16 || strings.ContainsAny(n.Token, "/=\x00") {
 			t.Fatalf("%q was accepted with the invalid token %q", b, n.Token)
 		}
 		if err := n.write(path); err != nil {
 			t.Fatal(err)
 		}
+
 		again, err := readStateFile(path)
 		if len(n.UnlordHooks) == 0 {
 			n.UnlordHooks = nil
@@ -53,17 +56,20 @@ func FuzzParseHandoffState(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	f.Add(state)
 	g.spec.Daemons[0].ProcAttr = ProcAttr{Dir: "/x", Credential: &syscall.Credential{Uid: 1}}
 	if state, err = g.encodeHandoffState(); err != nil {
 		f.Fatal(err)
 	}
+
 	f.Add(state)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		e, err := parseHandoffState(b)
 		if err != nil {
 			return
 		}
+
 		c := protocol.Codec{Buf: []byte{protocol.Version}}
 		e.transcode(&c)
 		again, err := parseHandoffState(c.Buf)

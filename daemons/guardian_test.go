@@ -51,6 +51,7 @@ func TestGracefulStopSignalsDaemonsAndRunsHooksOnce(t *testing.T) {
 			}
 			return true
 		})
+
 		g.Stop(5 * time.Second)
 		g.Abort() // shortens the shutdown; nothing runs twice
 		g.Stop(0)
@@ -68,6 +69,7 @@ func TestGracefulStopSignalsDaemonsAndRunsHooksOnce(t *testing.T) {
 		if got := g.Outcome(); got != (GuardianResult{Undone: true}) {
 			t.Errorf("Outcome = %+v", got)
 		}
+
 		for _, s := range g.Status() {
 			if s.State != Stopped || s.PID != 0 {
 				t.Errorf("%s is %v with pid %d", s.Name, s.State, s.PID)
@@ -136,15 +138,18 @@ func TestDaemonsDoNotInheritGuardianHardening(t *testing.T) {
 	caught := make(chan os.Signal, 1)
 	signal.Notify(caught, unix.SIGHUP) // as the node does; matters when the tests run under nohup
 	defer signal.Stop(caught)
+
 	want, err := exec.Command("sh", "-c", show).Output()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	g := f.startGuardian(f.spec(show+"; sleep 1000", "echo $(ls /proc/self/fd); readlink /proc/self/fd/0; sleep 1000"), startOptions{}, testLog(t))
 	await(t, "its descriptors", longTimeout, func() bool { return len(g.Lines("d1", 10)) == 2 })
 	if got := strings.Join(g.Lines("d1", 10), ", "); got != "0 1 2 3, /dev/null" { // ls itself opens 3
 		t.Errorf("a daemon has the descriptors %s", got)
 	}
+
 	n := strings.Count(string(want), "\n")
 	await(t, "all lines", longTimeout, func() bool { return len(g.Lines("d0", 100)) == n })
 	if got := strings.Join(g.Lines("d0", 100), "\n") + "\n"; got != string(want) {
@@ -160,11 +165,13 @@ func TestNodeCleansUpAfterKilledGuardian(t *testing.T) {
 		g := f.startGuardian(c, opt, testLog(t))
 		f.awaitRunning("sleep 1000", 1)
 		f.awaitRunning("sleep 998", 2) // the shell and its child
+
 		before := map[int]bool{}
 		for _, p := range f.liveProcesses() {
 			before[p.PID] = true
 		}
 		g.process.Signal(unix.SIGKILL)
+
 		awaitClosed(t, "ended", g.Ended(), longTimeout)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if left := f.liveProcesses(); len(left) != 0 {
@@ -176,6 +183,7 @@ func TestNodeCleansUpAfterKilledGuardian(t *testing.T) {
 		if g.Reason() != "guardian lost" || g.Status()[0].State != Failed {
 			t.Errorf("reason %q, state %v", g.Reason(), g.Status()[0].State)
 		}
+
 		for _, p := range proc.Descendants(os.Getpid()) {
 			if before[p.PID] {
 				t.Errorf("process %d was not reaped", p.PID)
@@ -193,6 +201,7 @@ func TestNodeCleansUpWhenOutOfFileDescriptors(t *testing.T) {
 	starve := occupyLowFDs(t)
 	g := f.startGuardian(c, startOptions{noCgroup: true}, testLog(t))
 	await(t, "the background process", longTimeout, func() bool { return f.countExact("sleep 3000") == 1 }) // exact match excludes the parent shell
+
 	release := starve()
 	g.process.Signal(unix.SIGKILL)
 	awaitClosed(t, "down", g.Down(), longTimeout)
@@ -225,12 +234,14 @@ func forbidUnshare(t *testing.T) {
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil { // required for seccomp without root
 		t.Fatal(err)
 	}
+
 	filter := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // load the system call number
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_UNSHARE, Jf: 1},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},
 	}
+
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	other, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program)))
 	if errno != 0 || other != 0 {
@@ -253,6 +264,7 @@ func occupyLowFDs(t *testing.T) (starve func() (release func())) {
 		t.Cleanup(func() { unix.Close(fd) })
 		last = fd
 	}
+
 	return func() func() {
 		var was unix.Rlimit
 		if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &was); err != nil {
@@ -261,12 +273,14 @@ func occupyLowFDs(t *testing.T) (starve func() (release func())) {
 		if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: uint64(last) + 1, Max: was.Max}); err != nil {
 			t.Fatal(err)
 		}
+
 		release := func() {
 			if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &was); err != nil {
 				t.Error(err)
 			}
 		}
 		t.Cleanup(release)
+
 		if _, err := os.ReadDir("/proc"); !errors.Is(err, unix.EMFILE) {
 			t.Errorf("/proc can be read without a free descriptor: %v", err)
 		}
@@ -283,6 +297,7 @@ func TestPausedGuardianIsKilledBeforeLeaseExpires(t *testing.T) {
 		c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
 		g := f.startGuardian(c, opt, testLog(t))
 		awaitRenewed(t, g, "heartbeats", func() bool { return f.countContaining("sleep 1000") == 1 && p.last(t) > 0 })
+
 		g.Extend(clock.System{}.Now())
 		g.process.Signal(unix.SIGSTOP)
 		last := clock.System{}.Now()
@@ -293,6 +308,7 @@ func TestPausedGuardianIsKilledBeforeLeaseExpires(t *testing.T) {
 		if left := f.liveProcesses(); len(left) != 0 || p.last(t) >= last.Boot+testTiming.Lease {
 			t.Errorf("%d programs live, last beat %v before the end of the lease", len(left), last.Boot+testTiming.Lease-p.last(t))
 		}
+
 		// If the kernel timer fired first, there may have been time for the unlord hook.
 		if cleanedUp := len(f.lines("undone")); cleanedUp > 1 || g.Outcome().Undone != (cleanedUp == 1) {
 			t.Errorf("Outcome = %+v, undone %d times", g.Outcome(), cleanedUp)
@@ -363,6 +379,7 @@ func TestFailedUnlordHookDoesNotSkipLaterHooks(t *testing.T) {
 	c.UnlordHooks = []string{"exit 1", "(setsid sleep 1000 &); echo second >> " + f.path("hooks")}
 	g := f.startGuardian(c, startOptions{}, testLog(t))
 	awaitRenewed(t, g, "running", func() bool { return f.countContaining("sleep 1000") == 1 })
+
 	g.Abort()
 	awaitClosed(t, "down", g.Down(), longTimeout)
 	if g.Outcome().Undone || len(f.lines("hooks")) != 1 {
@@ -403,10 +420,12 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 		g := f.startGuardian(c, opt, bufferLog(&log))
 		since := awaitRenewed(t, g, "heartbeats", func() bool { return p.last(t) > 0 })
 		awaitClosed(t, "ended", g.Ended(), longTimeout)
+
 		end := since.Boot + testTiming.Lease
 		if now := (clock.System{}).Now(); now.MaxSince(since) < testTiming.Lease-testTiming.Soft {
 			t.Errorf("ended %v after the renewal, before the soft deadline", now.MaxSince(since))
 		}
+
 		stop := make(chan struct{})
 		renewed := make(chan struct{})
 		go func() {
@@ -420,6 +439,7 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 				}
 			}
 		}()
+
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		close(stop)
 		<-renewed
@@ -429,6 +449,7 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 		if g.Reason() != "deadline" {
 			t.Errorf("reason %q", g.Reason())
 		}
+
 		// The hook may be killed after writing its line but before exiting. That is a failure, which the renewals let
 		// the guardian retry.
 		if n := len(f.lines("undone")); n > 1 && !strings.Contains(log.String(), "failed: ") || g.Outcome().Undone && n == 0 {
@@ -446,10 +467,12 @@ func TestResumedGuardianAppliesQueuedRenewals(t *testing.T) {
 	c.Timing.Lease, c.Timing.Soft, c.Timing.Kill = 10*time.Second, 6*time.Second, time.Second // time to resume before the kill
 	n := f.startNode(c, false, 20*time.Millisecond)
 	await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
+
 	n.guardian.Signal(unix.SIGSTOP)
 	stopped := clock.System{}.Now().Boot
 	past := stopped + c.Timing.Lease - c.Timing.Soft + 200*time.Millisecond
 	await(t, "soft deadline past", longTimeout, func() bool { return clock.System{}.Now().Boot > past })
+
 	n.guardian.Signal(unix.SIGCONT)
 	await(t, "beats after the old lease", longTimeout, func() bool { return p.last(t) > stopped+c.Timing.Lease })
 	select {
@@ -554,10 +577,12 @@ func TestNoDaemonStartsAfterLeaseExpiry(t *testing.T) {
 	for range 8 {
 		commands = append(commands, p.shortLivedCommand())
 	}
+
 	n := f.startNode(f.leasedSpec(commands...), true, 50*time.Millisecond)
 	await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
 	n.signal(unix.SIGSTOP)
 	stopped := clock.System{}.Now().Boot
+
 	for alive := true; alive; {
 		n.guardian.Signal(unix.SIGSTOP)
 		n.guardian.Signal(unix.SIGCONT)
@@ -567,6 +592,7 @@ func TestNoDaemonStartsAfterLeaseExpiry(t *testing.T) {
 		}
 		time.Sleep(100 * time.Microsecond)
 	}
+
 	n.guardian.Signal(unix.SIGCONT)
 	f.awaitNone(longTimeout)
 	if end := stopped + testTiming.Lease; p.last(t) >= end {
@@ -595,6 +621,7 @@ func TestStartRejectsInvalidSpec(t *testing.T) {
 			}
 		})
 	}
+
 	f := newFixture(t)
 	if _, err := Start(f.spec("true"), "/no/such/binary", testLog(t)); err == nil {
 		t.Error("Start succeeded with a missing binary")
@@ -607,11 +634,13 @@ func TestGuardianMemoryStaysSmall(t *testing.T) {
 	if out, err := exec.Command("go", "build", "-o", bin, "./testdata/tiny").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
+
 	cmd := exec.Command(bin, "sleep 1000", "sleep 1001", "yes")
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -621,10 +650,12 @@ func TestGuardianMemoryStaysSmall(t *testing.T) {
 	}
 	defer cmd.Wait()
 	defer in.Close()
+
 	var pid int
 	if _, err := fmt.Fscan(out, &pid); err != nil {
 		t.Fatal(err)
 	}
+
 	cpu := func() int { // user time in clock ticks
 		b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		words := strings.Fields(string(b))
@@ -634,6 +665,7 @@ func TestGuardianMemoryStaysSmall(t *testing.T) {
 		user, _ := strconv.Atoi(words[13])
 		return user
 	}
+
 	await(t, "the guardian to process plenty of output", longTimeout, func() bool { return len(proc.Children(pid)) >= 3 && cpu() > 20 })
 	if p, found := findInit(t, pid); found {
 		kb := rssAnon(t, p.PID)
@@ -642,6 +674,7 @@ func TestGuardianMemoryStaysSmall(t *testing.T) {
 			t.Errorf("RssAnon of the init %d kB, want at most 4096", kb)
 		}
 	}
+
 	kb := rssAnon(t, pid)
 	t.Logf("RssAnon of a guardian with three daemons, one of them a flood: %d kB", kb)
 	if kb == 0 || kb > 4096 {
@@ -671,6 +704,7 @@ func TestNodeKillsPausedGuardian(t *testing.T) {
 	g := f.startGuardian(c, startOptions{}, bufferLog(&log))
 	last := awaitRenewed(t, g, "up", func() bool { return f.countContaining("sleep 1000") == 1 })
 	g.process.Signal(unix.SIGSTOP)
+
 	awaitClosed(t, "down", g.Down(), longTimeout)
 	if !strings.Contains(log.String(), "killing guardian and all its processes") {
 		t.Errorf("the guardian died %v after the last renewal, and the node had not killed it:\n%s", clock.System{}.Now().MaxSince(last), log.String())

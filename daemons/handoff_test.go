@@ -90,10 +90,12 @@ func TestGuardianSurvivesRepeatedUpgrades(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer input.Close()
+
 		r := f.startHandoffChain(c, opt)
 		r.awaitRunning()
 		awaitRenewed(t, r.Guardian, "the first line", func() bool { return len(r.Lines("d1", 9)) == 1 })
 		before, guardian := r.pids(), r.PID()
+
 		for i := range 10 {
 			h := r.detach()
 			// Output written while no handle exists waits in the socket.
@@ -101,6 +103,7 @@ func TestGuardianSurvivesRepeatedUpgrades(t *testing.T) {
 			r.adopt(h)
 			r.Extend(clock.System{}.Now())
 		}
+
 		awaitRenewed(t, r.Guardian, "all lines", func() bool { return len(r.Lines("d1", 99)) == 11 })
 		if got := strings.Join(r.Lines("d1", 3), " "); got != "line7 line8 line9" {
 			t.Errorf("last lines %q, want those written during the upgrades", got)
@@ -108,12 +111,14 @@ func TestGuardianSurvivesRepeatedUpgrades(t *testing.T) {
 		if got := r.pids(); !slices.Equal(got, before) || r.PID() != guardian {
 			t.Errorf("daemons %v under %d, want %v under %d", got, r.PID(), before, guardian)
 		}
+
 		for startedAt := time.Now(); time.Since(startedAt) < testTiming.Lease+time.Second; time.Sleep(50 * time.Millisecond) {
 			r.Extend(clock.System{}.Now())
 		}
 		if s := r.Status()[0]; s.State != Running || s.Legion != "blue" || s.Epoch != 7 || s.Command != "sleep 1000" {
 			t.Errorf("status after one lease = %+v, want running", s)
 		}
+
 		r.Stop(0)
 		awaitRenewed(t, r.Guardian, "down", func() bool { return isClosed(r.Down()) })
 		if got := r.Outcome(); got != (GuardianResult{Undone: true}) || r.Reason() != "stop" || len(f.lines("undone")) != 1 {
@@ -134,6 +139,7 @@ func TestUnadoptedGuardianShutsDown(t *testing.T) {
 	c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
 	r := f.startHandoffChain(c, startOptions{})
 	r.awaitRunning()
+
 	h := r.detach()
 	children := []int{r.PID()}
 	h.Control.Close()
@@ -154,6 +160,7 @@ func TestAdoptCleansUpGuardianKilledDuringUpgrade(t *testing.T) {
 	c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
 	r := f.startHandoffChain(c, startOptions{})
 	r.awaitRunning()
+
 	h := r.detach()
 	unix.Kill(r.PID(), unix.SIGKILL)
 	await(t, "the guardian dead", longTimeout, func() bool { p, err := proc.Stat(r.PID()); return err == nil && p.IsZombie() })
@@ -219,6 +226,7 @@ func TestPartialWriteIsCompletedAfterUpgrade(t *testing.T) {
 	f := newFixture(t)
 	r := f.startHandoffChain(f.spec("sleep 1000"), startOptions{})
 	r.awaitRunning()
+
 	unix.Kill(r.PID(), unix.SIGSTOP)
 	voters := slices.Repeat([]string{strings.Repeat("x", 1000)}, 900) // more than the socket buffer holds
 	r.SetVoters(voters)
@@ -227,11 +235,13 @@ func TestPartialWriteIsCompletedAfterUpgrade(t *testing.T) {
 		defer r.Guardian.mu.Unlock()
 		return len(r.unsent) == 0
 	})
+
 	h := r.detach()
 	e, err := parseHandoffState(h.State)
 	if err != nil || len(e.unsent) == 0 {
 		t.Fatalf("unsent %d bytes, %v; want the rest of a message", len(e.unsent), err)
 	}
+
 	r.adopt(h)
 	unix.Kill(r.PID(), unix.SIGCONT)
 	r.Stop(0)
@@ -250,6 +260,7 @@ func TestAdoptRejectsInvalidHandoff(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	remake := func(change func(*handoffState)) []byte {
 		o := *e
 		change(&o)
@@ -257,6 +268,7 @@ func TestAdoptRejectsInvalidHandoff(t *testing.T) {
 		o.transcode(&c)
 		return c.Buf
 	}
+
 	for name, state := range map[string][]byte{
 		"nothing":          nil,
 		"another version":  append([]byte{protocol.Version + 1}, h.State[1:]...),
@@ -277,6 +289,7 @@ func TestAdoptRejectsInvalidHandoff(t *testing.T) {
 			t.Errorf("%s: control descriptor was left open", name)
 		}
 	}
+
 	null, err := os.Open(os.DevNull)
 	if err != nil {
 		t.Fatal(err)
@@ -297,10 +310,12 @@ func TestSupervisorKeepsUnchangedDaemonsAcrossUpgrade(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		go func() { done <- s.Run(ctx, func() {}) }()
+
 		await(t, "all run", longTimeout, func() bool {
 			st := s.Status()
 			return len(st) == len(all) && !slices.ContainsFunc(st, func(d Status) bool { return d.State != Running })
 		})
+
 		return s, func() {
 			cancel()
 			if err := <-done; err != nil {
@@ -308,6 +323,7 @@ func TestSupervisorKeepsUnchangedDaemonsAcrossUpgrade(t *testing.T) {
 			}
 		}
 	}
+
 	pids := func(s *Supervisor) map[string]int {
 		out := map[string]int{}
 		for _, st := range s.Status() {
@@ -315,12 +331,14 @@ func TestSupervisorKeepsUnchangedDaemonsAcrossUpgrade(t *testing.T) {
 		}
 		return out
 	}
+
 	stays, changes, goes := Daemon{Name: "stays", Command: "sleep 1000"}, Daemon{Name: "changes", Command: "sleep 1000"}, Daemon{Name: "goes", Command: "sleep 1000"}
 	first, stop := run(nil, stays, changes, goes)
 	before := pids(first)
 	first.PrepareHandoff()
 	stop()
 	var guardians []*Guardian
+
 	for _, h := range first.Handoffs() {
 		g, err := Adopt(*h, "", testLog(t))
 		if err != nil {
@@ -328,6 +346,7 @@ func TestSupervisorKeepsUnchangedDaemonsAcrossUpgrade(t *testing.T) {
 		}
 		guardians = append(guardians, g)
 	}
+
 	if len(guardians) != 3 {
 		t.Fatalf("%d guardians were detached, want 3", len(guardians))
 	}
@@ -338,11 +357,13 @@ func TestSupervisorKeepsUnchangedDaemonsAcrossUpgrade(t *testing.T) {
 	if after["stays"] != before["stays"] || after["changes"] == before["changes"] {
 		t.Errorf("daemons %v after %v; want one to stay and one to change", after, before)
 	}
+
 	for _, name := range []string{"changes", "goes"} {
 		if alivePid(before[name]) {
 			t.Errorf("old daemon %s is still alive", name)
 		}
 	}
+
 	stop()
 	for name, pid := range after {
 		if alivePid(pid) {
@@ -359,6 +380,7 @@ func TestSupervisorDetachesDuringRollingRestart(t *testing.T) {
 	s := NewSupervisor(all, "n1", 1, f.path("state"), "", testLog(t))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	s.SetRestartWrapper(func(_ context.Context, d Daemon, stop func()) error {
 		s.PrepareHandoff()
 		cancel()
@@ -366,6 +388,7 @@ func TestSupervisorDetachesDuringRollingRestart(t *testing.T) {
 		stop()
 		return nil
 	})
+
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx, func() {}) }()
 	await(t, "both run", longTimeout, func() bool {
@@ -377,6 +400,7 @@ func TestSupervisorDetachesDuringRollingRestart(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
+
 	for _, h := range s.Handoffs() {
 		g, err := Adopt(*h, "", testLog(t))
 		if err != nil {
@@ -402,6 +426,7 @@ func TestSupervisorRetriesFailedStartOnlyAfterUpgrade(t *testing.T) {
 		if err == nil {
 			err = ctx.Err()
 		}
+
 		if !errors.Is(err, want) {
 			t.Errorf("upgraded %t: Run = %v, want %v", upgraded, err, want)
 		}

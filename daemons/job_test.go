@@ -59,6 +59,7 @@ func TestJobResults(t *testing.T) {
 			if (got.Err != nil) != (tt.want.Err != nil) || got.Code != tt.want.Code || got.Signal != tt.want.Signal || got.TimedOut != tt.want.TimedOut {
 				t.Errorf("Run(%+v) = %+v, want %+v", tt.job, got, tt.want)
 			}
+
 			slices.Sort(got.Tail) // the order of stdout and stderr is undefined
 			slices.Sort(tt.want.Tail)
 			if !slices.Equal(got.Tail, tt.want.Tail) {
@@ -94,11 +95,13 @@ func TestJobStopsWhenContextIsCanceled(t *testing.T) {
 	f := newFixture(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	var o JobResult
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		o = f.runner(nil).Run(ctx, Job{Name: "once", Command: "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done"})
 	})
+
 	f.awaitRunning("trap", 1)
 	cancel()
 	wg.Wait()
@@ -116,6 +119,7 @@ func TestJobIsKilledWhenItsGuardianIsPaused(t *testing.T) {
 	var o JobResult
 	var wg sync.WaitGroup
 	wg.Go(func() { o = r.Run(ctx, Job{Name: "once", Command: "exec sleep 1000"}) })
+
 	f.awaitRunning("sleep 1000", 1)
 	unix.Kill(f.awaitFirstProcess().PPID, unix.SIGSTOP) // the job's guardian
 	cancel()
@@ -145,6 +149,7 @@ func TestConcurrentJobsGetTheirOwnResults(t *testing.T) {
 	c.Legion = "blue"
 	r := f.runner(f.startGuardian(c, startOptions{}, testLog(t)))
 	var wg sync.WaitGroup
+
 	for i := range 20 {
 		wg.Go(func() {
 			j := Job{Name: "once", Legion: "blue", Command: fmt.Sprintf("echo %d; exit %d", i, i)}
@@ -170,6 +175,7 @@ func TestLegionJobRunsAfterHooksAndWithinLease(t *testing.T) {
 		wg.Go(func() {
 			o = r.Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "echo $COHORT_LEGION:$COHORT_EPOCH >> " + f.path("order") + "; trap '' TERM; " + p.command() + "; true"})
 		})
+
 		last := awaitRenewed(t, g, "heartbeats", func() bool { return p.last(t) > 0 })
 		wg.Wait()
 		if now := (clock.System{}).Now(); now.MaxSince(last) >= testTiming.Lease || p.last(t) >= last.Boot+testTiming.Lease {
@@ -211,18 +217,21 @@ func TestTicketIsSentAfterLastJobExits(t *testing.T) {
 			early.Store(early.Load() || len(f.liveProcesses()) > 0)
 			return "applied"
 		})
+
 		c := f.leasedSpec("sleep 1000")
 		c.Timing.Lease = 10 * time.Second
 		c.Ticket, c.Voters = []byte("sealed"), []string{v.Addr}
 		n := f.startNodeWith(nodeConfig{Spec: c, NoCgroup: opt.noCgroup, Renew: 50 * time.Millisecond, Job: &Job{Name: "once", Legion: "blue", Command: ignoreSIGTERM}})
 		f.awaitRunning("trap", 1)
 		f.awaitRunning("sleep 1000", 1)
+
 		n.signal(unix.SIGKILL)
 		select {
 		case <-v.Tickets:
 		case <-time.After(longTimeout):
 			t.Fatal("no ticket")
 		}
+
 		if early.Load() {
 			t.Error("ticket was sent while a process was alive")
 		}
@@ -236,11 +245,13 @@ func TestJobSurvivesUpgrade(t *testing.T) {
 	r := f.runner(nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	var o JobResult
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		o = r.Run(ctx, Job{Name: "once", Command: "echo up >> " + f.path("up") + "; until test -e " + f.path("go") + "; do sleep 0.01; done; exit 4"})
 	})
+
 	await(t, "up", longTimeout, func() bool { return len(f.lines("up")) == 1 })
 	r.PrepareHandoff()
 	cancel()
@@ -251,12 +262,14 @@ func TestJobSurvivesUpgrade(t *testing.T) {
 	if o := r.Run(t.Context(), Job{Name: "once", Command: "true"}); !errors.Is(o.Err, ErrUpgrading) {
 		t.Errorf("later Run = %+v, want ErrUpgrading", o)
 	}
+
 	var logged strings.Builder
 	g, err := Adopt(*r.Handoffs()[0], "", bufferLog(&logged))
 	if err != nil {
 		t.Fatal(err)
 	}
 	f.awaitRunning("until", 1)
+
 	next := f.runner(nil)
 	next.Adopt(g)
 	if err := os.WriteFile(f.path("go"), nil, 0o600); err != nil {
@@ -266,6 +279,7 @@ func TestJobSurvivesUpgrade(t *testing.T) {
 	if !strings.Contains(logged.String(), `result="exit status 4"`) {
 		t.Errorf("new binary logged %s, want exit status 4", logged.String())
 	}
+
 	ctx, cancel = context.WithCancel(t.Context())
 	cancel()
 	if err := next.Serve(ctx, func() {}); err != nil {
@@ -280,6 +294,7 @@ func TestAdoptedJobStopsAtShutdown(t *testing.T) {
 	r := f.runner(nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	var wg sync.WaitGroup
 	wg.Go(func() { r.Run(ctx, Job{Name: "once", Command: ignoreSIGTERM}) })
 	f.awaitRunning("trap", 1)
@@ -290,6 +305,7 @@ func TestAdoptedJobStopsAtShutdown(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	next := f.runner(nil)
 	next.Adopt(g)
 	if err := next.Serve(ctx, func() {}); err != nil {

@@ -154,6 +154,7 @@ func (f *fixture) liveProcesses() []proc.Process {
 	if err != nil {
 		f.t.Error(err)
 	}
+
 	var out []proc.Process
 	for _, p := range all {
 		if p.IsZombie() {
@@ -312,6 +313,7 @@ func withAndWithoutCgroup(t *testing.T, test func(t *testing.T, opt startOptions
 		t.Parallel()
 		test(t, startOptions{})
 	})
+
 	t.Run("no cgroup", func(t *testing.T) {
 		t.Parallel()
 		test(t, startOptions{noCgroup: true})
@@ -337,11 +339,13 @@ func nodeMain() {
 	if err != nil {
 		panic(err)
 	}
+
 	o.Spec.Since = clock.System{}.Now()
 	g, err := start(o.Spec, startOptions{noCgroup: o.NoCgroup}, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	if err != nil {
 		panic(err)
 	}
+
 	fmt.Println("guardian", g.PID())
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -354,20 +358,24 @@ func nodeMain() {
 			}
 		}
 	})
+
 	wg.Go(func() {
 		<-g.Ended()
 		fmt.Println("ended", g.Reason())
 	})
+
 	if o.Job != nil {
 		r := NewJobRunner(o.Spec, "", func(string) *Guardian { return g }, slog.New(slog.DiscardHandler))
 		wg.Go(func() { fmt.Println("job", r.Run(context.Background(), *o.Job)) })
 	}
+
 	go func() {
 		for {
 			word, err := in.ReadString('\n')
 			if err != nil {
 				return
 			}
+
 			switch strings.TrimSpace(word) {
 			case "stop":
 				g.Stop(0)
@@ -376,6 +384,7 @@ func nodeMain() {
 			}
 		}
 	}()
+
 	<-g.Down()
 	wg.Wait()
 	fmt.Printf("down %+v\n", g.Outcome())
@@ -402,11 +411,13 @@ func (f *fixture) startNodeWith(o nodeConfig) *nodeProcess {
 	if !testing.Verbose() {
 		cmd.Stderr = nil
 	}
+
 	cmd.WaitDelay = time.Second
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		f.t.Fatal(err)
@@ -414,6 +425,7 @@ func (f *fixture) startNodeWith(o nodeConfig) *nodeProcess {
 	if err := cmd.Start(); err != nil {
 		f.t.Fatal(err)
 	}
+
 	n := &nodeProcess{t: f.t, cmd: cmd, in: in, events: make(chan string, 100)}
 	go func() {
 		defer close(n.events)
@@ -429,10 +441,12 @@ func (f *fixture) startNodeWith(o nodeConfig) *nodeProcess {
 		cmd.Wait()
 		await(f.t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 	})
+
 	b, err := json.Marshal(o)
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	fmt.Fprintf(in, "%s\n", b)
 	var pid int
 	fmt.Sscanf(n.await("guardian"), "guardian %d", &pid)

@@ -47,6 +47,7 @@ func withoutCapability(t *testing.T, capability uintptr, start func()) {
 		}
 		done <- err
 	}()
+
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
@@ -79,6 +80,7 @@ func TestBackgroundProcessDiesWithGuardianOnlyWhenIsolated(t *testing.T) {
 			if how != IsolateOff {
 				requirePIDNamespaces(t)
 			}
+
 			withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 				f := newFixture(t)
 				p := newHeartbeatFile(t)
@@ -87,6 +89,7 @@ func TestBackgroundProcessDiesWithGuardianOnlyWhenIsolated(t *testing.T) {
 				n := f.startNode(c, opt.noCgroup, 50*time.Millisecond)
 				f.awaitRunning("sleep 1000", 1)
 				await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
+
 				n.signal(unix.SIGSTOP) // otherwise the node would clean up after the guardian
 				n.guardian.Signal(unix.SIGKILL)
 				killed := clock.System{}.Now().Boot
@@ -119,14 +122,17 @@ func TestKillTimerKillsIsolatedBackgroundProcess(t *testing.T) {
 	n := f.startNode(f.leasedSpec("(setsid sh -c '"+p.command()+"; true' &); exec sleep 1000"), false, 50*time.Millisecond)
 	f.awaitRunning("sleep 1000", 1)
 	await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
+
 	n.guardian.Signal(unix.SIGSTOP)
 	n.signal(unix.SIGSTOP)
 	stopped := clock.System{}.Now().Boot
 	f.awaitNone(longTimeout)
+
 	t.Logf("last beat %v after the stop, of a lease of %v with %v kill time", p.last(t)-stopped, testTiming.Lease, testTiming.Kill)
 	if end := stopped + testTiming.Lease; p.last(t) >= end {
 		t.Errorf("last beat %v after the end of the lease", p.last(t)-end)
 	}
+
 	n.signal(unix.SIGCONT)
 	n.await("ended guardian lost")
 	n.await("down")
@@ -147,6 +153,7 @@ func TestHooksRunOutsidePIDNamespace(t *testing.T) {
 		if err := unrelated.Start(); err != nil {
 			t.Fatal(err)
 		}
+
 		c := f.spec("echo $$ $(readlink /proc/self/ns/pid) >> " + f.path("daemon") + "; exec sleep 1000")
 		c.LordHooks = []string{where("lord")}
 		c.UnlordHooks = []string{where("unlord"), fmt.Sprintf("kill %d", unrelated.Process.Pid)}
@@ -155,10 +162,12 @@ func TestHooksRunOutsidePIDNamespace(t *testing.T) {
 			s, _ := stateOf(g, "d0")
 			return s == Running && len(f.lines("daemon")) == 2 && f.countContaining("sleep 1000") == 1
 		})
+
 		host, err := os.Readlink("/proc/self/ns/pid")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		s := g.Status()[0]
 		if d := f.lines("daemon"); d[1] == host || d[0] == fmt.Sprint(s.PID) || !s.Isolated {
 			t.Errorf("daemon sees PID and namespace %q, host sees %d and %s, isolated: %v", d, s.PID, host, s.Isolated)
@@ -166,14 +175,17 @@ func TestHooksRunOutsidePIDNamespace(t *testing.T) {
 		if pid := f.awaitFirstProcess().PID; pid != s.PID {
 			t.Errorf("Status has PID %d, want host PID %d", s.PID, pid)
 		}
+
 		text, err := os.ReadFile("/proc/sys/kernel/pid_max")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		pidMax, _ := strconv.Atoi(strings.TrimSpace(string(text)))
 		if inner, _ := strconv.Atoi(f.lines("daemon")[0]); unix.Access("/proc/sys/kernel/ns_last_pid", unix.W_OK) == nil && inner < pidMax/2 {
 			t.Errorf("daemon's namespace PID %d is in the lower half of pid_max %d", inner, pidMax)
 		}
+
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		for _, hook := range []string{"lord", "unlord"} {
@@ -181,6 +193,7 @@ func TestHooksRunOutsidePIDNamespace(t *testing.T) {
 				t.Errorf("%s hook sees PID and namespaces %q, want %s", hook, h, host)
 			}
 		}
+
 		if unrelated.Wait() == nil || !g.Outcome().Undone {
 			t.Errorf("unlord hook could not signal a host process: %+v", g.Outcome())
 		}
@@ -194,6 +207,7 @@ func TestStopWaitsForBackgroundProcesses(t *testing.T) {
 			if how != IsolateOff {
 				requirePIDNamespaces(t)
 			}
+
 			withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 				f := newFixture(t)
 				polite := "trap 'sleep 0.3; echo clean >> " + f.path("clean") + "; exit' TERM; echo up >> " + f.path("up") + "; while :; do sleep 0.02; done"
@@ -204,6 +218,7 @@ func TestStopWaitsForBackgroundProcesses(t *testing.T) {
 				await(t, "all in the background", longTimeout, func() bool {
 					return len(f.lines("up")) == 1 && f.countExact("sleep 998") == 1 && f.countExact("sleep 999") == 1 && f.countExact("sleep 1001") == 1
 				})
+
 				g.Stop(longTimeout)
 				took := time.Now()
 				awaitClosed(t, "down", g.Down(), longTimeout)
@@ -238,17 +253,20 @@ func TestDaemonsRestartWhenInitIsKilled(t *testing.T) {
 			}
 			return f.countExact("sleep 1000") == 1 && f.countExact("sleep 999") == 1 && f.countExact("sleep 998") == 1
 		}
+
 		await(t, "all running", longTimeout, up)
 		first, found := findInit(t, g.PID())
 		if !found {
 			t.Fatal("no init")
 		}
+
 		for _, sig := range []unix.Signal{unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGUSR1} {
 			first.Signal(sig) // ignored
 		}
 		before := f.liveProcesses()
 		unix.Kill(before[0].PID, unix.SIGSTOP) // a paused process is killed too
 		first.Signal(unix.SIGKILL)
+
 		await(t, "all gone", longTimeout, func() bool {
 			for _, p := range before {
 				if proc.IsAlive(p.PID, p.StartTime) {
@@ -258,15 +276,18 @@ func TestDaemonsRestartWhenInitIsKilled(t *testing.T) {
 			return true
 		})
 		await(t, "all running again", longTimeout, up)
+
 		second, found := findInit(t, g.PID())
 		if !found || second.PID == first.PID || second.StartTime < first.StartTime {
 			t.Errorf("the second init is %+v, after %+v", second, first)
 		}
+
 		for _, s := range g.Status() {
 			if s.Restarts < 1 || s.Restarts > 3 {
 				t.Errorf("%s was restarted %d times", s.Name, s.Restarts)
 			}
 		}
+
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if n := len(f.liveProcesses()); n != 0 {
@@ -282,6 +303,7 @@ func TestShutdownCompletesWhenInitIsKilled(t *testing.T) {
 	f := newFixture(t)
 	g := f.startGuardian(f.spec("trap 'echo term >> "+f.path("term")+"' TERM; echo up >> "+f.path("up")+"; while :; do sleep 0.02; done"), startOptions{}, testLog(t))
 	await(t, "running, and its trap set", longTimeout, func() bool { s, _ := stateOf(g, "d0"); return s == Running && len(f.lines("up")) == 1 })
+
 	g.Stop(longTimeout)
 	await(t, "TERM", longTimeout, func() bool { return len(f.lines("term")) > 0 })
 	p, _ := findInit(t, g.PID())
@@ -299,6 +321,7 @@ func TestInitReapsOrphans(t *testing.T) {
 	f := newFixture(t)
 	g := f.startGuardian(f.spec("i=0; while [ $i -lt 50 ]; do (sleep 0 &); i=$((i+1)); done; echo up >> "+f.path("up")+"; exec sleep 1000"), startOptions{}, testLog(t))
 	await(t, "up", longTimeout, func() bool { return len(f.lines("up")) == 1 })
+
 	p, found := findInit(t, g.PID())
 	if !found {
 		t.Fatal("no init")
@@ -320,11 +343,13 @@ func TestPidfileDaemonDisablesIsolation(t *testing.T) {
 		s := g.Status()
 		return s[0].State == Running && s[1].State == Running
 	})
+
 	for _, s := range g.Status() {
 		if s.Isolated || proc.PIDNamespaceDepth(s.PID) != proc.PIDNamespaceDepth(os.Getpid()) {
 			t.Errorf("%s is isolated", s.Name)
 		}
 	}
+
 	if pid, err := proc.ReadPidfile(f.path("pid")); err != nil || pid != g.Status()[1].PID {
 		t.Errorf("pidfile contains %d, %v; Status has %d", pid, err, g.Status()[1].PID)
 	}
@@ -341,6 +366,7 @@ func TestIsolationFallsBackWithoutCapSysAdmin(t *testing.T) {
 		c := f.spec("(setsid sleep 1000 &); exec sleep 999", "exec sleep 998")
 		var g *Guardian
 		withoutSysAdmin(t, func() { g = f.startGuardian(c, opt, bufferLog(&log)) })
+
 		await(t, "all running", longTimeout, func() bool {
 			s := g.Status()
 			return s[0].State == Running && s[1].State == Running && f.countExact("sleep 1000") == 1
@@ -348,6 +374,7 @@ func TestIsolationFallsBackWithoutCapSysAdmin(t *testing.T) {
 		if s := g.Status()[0]; s.Isolated || proc.PIDNamespaceDepth(s.PID) != proc.PIDNamespaceDepth(os.Getpid()) {
 			t.Errorf("Status = %+v", s)
 		}
+
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if n := len(f.liveProcesses()); n != 0 {
@@ -356,6 +383,7 @@ func TestIsolationFallsBackWithoutCapSysAdmin(t *testing.T) {
 		if n := strings.Count(log.String(), "PID namespace unavailable"); n != 1 {
 			t.Errorf("fallback was logged %d times, want once:\n%s", n, log.String())
 		}
+
 		withoutSysAdmin(t, func() {
 			if g, err := start(withIsolation(c, IsolateOn), opt, testLog(t)); err == nil || !strings.Contains(err.Error(), "daemon-pid-namespace") {
 				t.Errorf("start with required isolation = %v, want a daemon-pid-namespace error", err)
@@ -410,6 +438,7 @@ func TestKillTerminatesProcessWhoseMainThreadExited(t *testing.T) {
 		}
 		return false
 	})
+
 	g.Kill()
 	awaitClosed(t, "down", g.Down(), longTimeout)
 	down := clock.System{}.Now().Boot

@@ -47,6 +47,7 @@ func TestDaemonsExitWhenNodeIsKilled(t *testing.T) {
 				line, shows := command(t)
 				n := f.startNode(f.spec(line), opt.noCgroup, 0)
 				await(t, "program runs", longTimeout, func() bool { return f.countContaining(shows) >= 1 })
+
 				n.signal(unix.SIGKILL)
 				took := f.awaitNone(longTimeout)
 				await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
@@ -68,6 +69,7 @@ func TestDaemonsExitWhenNodeIsPaused(t *testing.T) {
 		n := f.startNode(f.leasedSpec(p.command(), "trap '' TERM; while :; do sleep 0.05; done"), opt.noCgroup, 50*time.Millisecond)
 		f.awaitRunning("trap", 1)
 		await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
+
 		// The daemon runs for longer than one lease, because the lease is renewed.
 		renewed := p.last(t) + testTiming.Lease
 		await(t, "heartbeats after one lease period", longTimeout, func() bool { return p.last(t) > renewed })
@@ -80,6 +82,7 @@ func TestDaemonsExitWhenNodeIsPaused(t *testing.T) {
 		if gone := (clock.System{}).Now().Boot - stopped; gone >= testTiming.Lease {
 			t.Errorf("all gone only %v after the last renewal, lease is %v", gone, testTiming.Lease)
 		}
+
 		n.signal(unix.SIGCONT)
 		n.await("ended deadline")
 		n.await("down {HookFailed:false Undone:true}")
@@ -94,6 +97,7 @@ func TestKillTimerFiresWhenNodeAndGuardianArePaused(t *testing.T) {
 	n := f.startNode(f.leasedSpec(p.command(), "trap '' TERM; exec sleep 1000"), false, 50*time.Millisecond)
 	f.awaitRunning("sleep 1000", 1)
 	await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
+
 	n.guardian.Signal(unix.SIGSTOP)
 	n.signal(unix.SIGSTOP)
 	stopped := clock.System{}.Now().Boot
@@ -101,6 +105,7 @@ func TestKillTimerFiresWhenNodeAndGuardianArePaused(t *testing.T) {
 	if end := stopped + testTiming.Lease; p.last(t) >= end {
 		t.Errorf("last beat %v after the end of the lease", p.last(t)-end)
 	}
+
 	n.signal(unix.SIGCONT)
 	n.await("ended guardian lost")
 	n.await("down")
@@ -121,6 +126,7 @@ func TestTicketFollowsCleanupWhenNodeDiesDuringLordHook(t *testing.T) {
 			}
 			return []string{"", "later", "applied"}[min(n, 3)-1]
 		})
+
 		c := f.leasedSpec("sleep 1000")
 		c.Timing.Lease, c.Timing.Wait = 10*time.Second, 10*time.Second
 		c.LordHooks = []string{"trap '' TERM; echo begun >> " + f.path("begun") + "; (setsid sleep 998 &); while :; do sleep 0.05; done"}
@@ -128,6 +134,7 @@ func TestTicketFollowsCleanupWhenNodeDiesDuringLordHook(t *testing.T) {
 		c.Ticket, c.Voters = []byte("sealed"), []string{v.Addr, "127.0.0.1:1"}
 		n := f.startNode(c, opt.noCgroup, 50*time.Millisecond)
 		await(t, "hook runs", longTimeout, func() bool { return len(f.lines("begun")) == 1 && f.countContaining("sleep 998") >= 2 })
+
 		n.signal(unix.SIGKILL)
 		for range 3 {
 			select {
@@ -139,6 +146,7 @@ func TestTicketFollowsCleanupWhenNodeDiesDuringLordHook(t *testing.T) {
 				t.Fatal("no ticket")
 			}
 		}
+
 		await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 		if what := early.Load(); what != nil {
 			t.Errorf("ticket was sent too early: %v", what)
@@ -161,18 +169,21 @@ func TestTicketIsSentAfterLastDaemonExits(t *testing.T) {
 			early.Store(early.Load() || len(f.liveProcesses()) > 0)
 			return "applied"
 		})
+
 		c := f.leasedSpec("sleep 1000", "trap '' TERM; while :; do sleep 0.05; done")
 		c.Timing.Lease = 10 * time.Second
 		c.Ticket, c.Voters = []byte("sealed"), []string{v.Addr}
 		n := f.startNode(c, opt.noCgroup, 50*time.Millisecond)
 		f.awaitRunning("trap", 1)
 		f.awaitRunning("sleep 1000", 1)
+
 		n.signal(unix.SIGKILL)
 		select {
 		case <-v.Tickets:
 		case <-time.After(longTimeout):
 			t.Fatal("no ticket")
 		}
+
 		await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 		if early.Load() || v.Requests.Load() != 1 {
 			t.Errorf("%d tickets, sent while a daemon was alive: %v; want 1 and false", v.Requests.Load(), early.Load())
@@ -203,20 +214,24 @@ func TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded(t *testing.T) {
 			f := newFixture(t)
 			v := fakevoter.NewVoter(t, func(int64) string { return "applied" })
 			c := f.leasedSpec("sleep 1000")
+
 			// Leave ample time between the soft deadline and the kill time, even for a busy machine. After the kill
 			// time no process would be left to run the hooks.
 			if name != "unlord hook failed" { // that hook is retried until the kill time
 				c.Timing.Lease, c.Timing.Soft = testTiming.Lease+longTimeout, testTiming.Soft+longTimeout
 			}
+
 			c.UnlordHooks = []string{strings.ReplaceAll(tt.unlord, "$DIR", f.dir)}
 			c.Ticket, c.Voters = []byte("sealed"), []string{v.Addr}
 			n := f.startNode(c, false, 50*time.Millisecond)
 			f.awaitRunning("sleep 1000", 1)
+
 			tt.end(f, n)
 			await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 			if v.Requests.Load() > 0 {
 				t.Error("a ticket was sent")
 			}
+
 			left, err := listStateFiles(c.StateDir)
 			if want := name == "unlord hook failed"; err != nil || (len(left) > 0) != want {
 				t.Errorf("state files %q, %v; want one only if an unlord hook failed", left, err)
@@ -247,14 +262,17 @@ func TestSweepCleansUpAfterNodeAndGuardianAreKilled(t *testing.T) {
 		c.UnlordHooks = []string{"echo undone:$COHORT_LEGION:$COHORT_EPOCH >> " + f.path("undone")}
 		n := f.startNode(c, opt.noCgroup, 50*time.Millisecond)
 		f.awaitRunning("sleep 1000", 1)
+
 		n.guardian.Signal(unix.SIGSTOP)
 		n.signal(unix.SIGKILL)
 		n.guardian.Signal(unix.SIGKILL)
 		await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
+
 		got, err := sweep(t.Context(), c.StateDir, 1, opt, testLog(t))
 		if left := f.liveProcesses(); len(left) != 0 {
 			t.Errorf("%d processes are still alive after the sweep", len(left))
 		}
+
 		want := SweptEpoch{Legion: "blue", Epoch: 7, Incarnation: 42, Undone: true}
 		if err != nil || len(got) != 1 || got[0] != want {
 			t.Errorf("Sweep = %+v, %v; want %+v", got, err, want)
@@ -296,6 +314,7 @@ func testSweepFindsHiddenProcess(t *testing.T, wrapper string) {
 			return p.IsZombie() || !strings.HasPrefix(commandOf(p.PID), "sh -c while") || !strings.HasSuffix(commandOf(p.PID), f.envMarker)
 		})
 	}
+
 	await(t, "the process without an environment", longTimeout, func() bool { return len(hidden()) == 1 })
 	n.guardian.Signal(unix.SIGSTOP)
 	n.signal(unix.SIGKILL)
@@ -304,6 +323,7 @@ func testSweepFindsHiddenProcess(t *testing.T, wrapper string) {
 	if got, err := sweep(t.Context(), c.StateDir, 1, startOptions{noCgroup: true}, testLog(t)); err != nil || len(got) != 1 {
 		t.Errorf("Sweep = %+v, %v; want one", got, err)
 	}
+
 	for _, p := range hidden() {
 		t.Error("process survived the sweep")
 		p.Signal(unix.SIGKILL)
@@ -319,6 +339,7 @@ func TestSweepLetsGuardianFinish(t *testing.T) {
 	c.UnlordHooks = []string{"sleep 2; echo undone >> " + f.path("undone")}
 	n := f.startNode(c, false, 50*time.Millisecond)
 	f.awaitRunning("trap", 1)
+
 	n.signal(unix.SIGKILL)
 	got, err := Sweep(t.Context(), c.StateDir, 1, "", testLog(t))
 	if err != nil || len(got) != 1 || !got[0].Undone {
@@ -337,6 +358,7 @@ func TestSweepKillsPausedGuardian(t *testing.T) {
 		c.UnlordHooks = []string{"exit 1"}
 		n := f.startNode(c, opt.noCgroup, 0)
 		f.awaitRunning("sleep 1000", 1)
+
 		n.guardian.Signal(unix.SIGSTOP)
 		n.signal(unix.SIGKILL)
 		await(t, "node gone", longTimeout, func() bool { return !alivePid(n.cmd.Process.Pid) })
@@ -356,6 +378,7 @@ func TestSweepHandlesMissingCorruptAndPreRebootState(t *testing.T) {
 	if got, err := Sweep(t.Context(), dir+"/none", 1, "", testLog(t)); err != nil || len(got) != 0 {
 		t.Errorf("Sweep of no directory = %+v, %v", got, err)
 	}
+
 	os.WriteFile(dir+"/x"+stateFileSuffix, []byte("{"), 0o600)
 	if got, err := Sweep(t.Context(), dir, 1, "", testLog(t)); err != nil || len(got) != 0 {
 		t.Errorf("Sweep of a corrupt file = %+v, %v; want it renamed", got, err)
@@ -363,16 +386,19 @@ func TestSweepHandlesMissingCorruptAndPreRebootState(t *testing.T) {
 	if _, err := os.Stat(dir + "/x" + stateFileSuffix + ".broken"); err != nil {
 		t.Error(err)
 	}
+
 	os.WriteFile(dir+"/empty"+stateFileSuffix, nil, 0o600)
 	_, sweepErr := Sweep(t.Context(), dir, 1, "", testLog(t))
 	if left, _ := filepath.Glob(dir + "/empty*"); sweepErr != nil || len(left) > 0 {
 		t.Errorf("Sweep of a file that a power failure emptied = %v, and left %q", sweepErr, left)
 	}
+
 	// After a reboot the PID belongs to another process, in this case the test itself.
 	self, err := proc.Stat(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	n := stateFile{Token: newToken(), PID: self.PID, StartTime: self.StartTime, KernelBootID: "another", Legion: "blue", Epoch: 3}
 	if err := n.write(dir + "/x" + stateFileSuffix); err != nil {
 		t.Fatal(err)

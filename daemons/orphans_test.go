@@ -32,6 +32,7 @@ func TestReapOrphansSkipsChildrenStartedByOS(t *testing.T) {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	var own []*exec.Cmd
 	var pids []int
 	for _, how := range []*syscall.SysProcAttr{nil, {Setpgid: true}, {Setsid: true}} {
@@ -42,6 +43,7 @@ func TestReapOrphansSkipsChildrenStartedByOS(t *testing.T) {
 		}
 		own, pids = append(own, cmd), append(pids, cmd.Process.Pid)
 	}
+
 	script := exec.Command("sh", "-c", "sleep 0.3 & setsid sleep 0.3 &")
 	script.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := script.Run(); err != nil {
@@ -50,11 +52,13 @@ func TestReapOrphansSkipsChildrenStartedByOS(t *testing.T) {
 	if n := len(proc.Children(os.Getpid())); n != len(own)+2 {
 		t.Errorf("%d children, want %d and two orphans", n, len(own))
 	}
+
 	const every = 20 * time.Millisecond
 	defer reapOrphansEvery(t.Context(), every)()
 	await(t, "orphans reaped", longTimeout, func() bool {
 		return !slices.ContainsFunc(proc.Children(os.Getpid()), func(pid int) bool { return !slices.Contains(pids, pid) })
 	})
+
 	time.Sleep(10 * every)
 	for _, cmd := range own {
 		var exit *exec.ExitError

@@ -26,6 +26,7 @@ func TestPidfileDaemonMemcachedIsRestarted(t *testing.T) {
 		if os.Getuid() == 0 {
 			command += " -u root"
 		}
+
 		c := f.spec()
 		c.Daemons = []Daemon{{Name: "memcached", Command: command, Pidfile: f.path("pid")}}
 		g := f.startGuardian(c, opt, testLog(t))
@@ -37,15 +38,18 @@ func TestPidfileDaemonMemcachedIsRestarted(t *testing.T) {
 			})
 			return pid
 		}
+
 		first := running()
 		if b, _ := proc.ReadPidfile(f.path("pid")); b != first {
 			t.Errorf("running as %d, but pidfile contains %d", first, b)
 		}
+
 		unix.Kill(first, unix.SIGKILL)
 		took := await(t, "death noticed", longTimeout, func() bool {
 			s, pid := stateOf(g, "memcached")
 			return s != Running || pid != first
 		})
+
 		t.Logf("death of a self-daemonised program noticed after %v", took.Round(time.Millisecond))
 		second := running()
 		if second == first {
@@ -55,6 +59,7 @@ func TestPidfileDaemonMemcachedIsRestarted(t *testing.T) {
 		if s := g.Status()[0]; s.Restarts != 1 {
 			t.Errorf("Status = %+v, want one restart", s)
 		}
+
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if n := len(f.liveProcesses()); n != 0 {
@@ -76,16 +81,19 @@ func TestStalePidfileDoesNotAffectUnrelatedProcess(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { unrelated.Process.Kill(); unrelated.Wait() })
+
 		other, err := proc.Stat(unrelated.Process.Pid)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		os.WriteFile(f.path("pid"), fmt.Append(nil, other.PID, "\n"), 0o600)
 		c := f.spec()
 		// Like many programs, this one refuses to start if its pidfile exists.
 		c.Daemons = []Daemon{{Name: "smart", Command: "test ! -e " + f.path("pid") + " || exit 1; " + f.daemonizeCommand("exec sleep 999"), Pidfile: f.path("pid")}}
 		g := f.startGuardian(c, opt, testLog(t))
 		await(t, "running", longTimeout, func() bool { s, pid := stateOf(g, "smart"); return s == Running && pid != other.PID })
+
 		os.WriteFile(f.path("pid"), fmt.Append(nil, other.PID, "\n"), 0o600) // overwrite it while the daemon runs
 		_, pid := stateOf(g, "smart")
 		unix.Kill(pid, unix.SIGKILL)
@@ -96,6 +104,7 @@ func TestStalePidfileDoesNotAffectUnrelatedProcess(t *testing.T) {
 		if _, now := stateOf(g, "smart"); now == other.PID {
 			t.Error("the unrelated process was adopted")
 		}
+
 		os.WriteFile(f.path("pid"), fmt.Append(nil, other.PID, "\n"), 0o600)
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
@@ -115,6 +124,7 @@ func TestPidfileDaemonWorkersAreKilledBeforeRestart(t *testing.T) {
 		c := f.spec()
 		c.Daemons = []Daemon{{Name: "smart", Command: f.daemonizeCommand(os.Args[0] + " bare sleep 1000 & wait"), Pidfile: f.path("pid")}}
 		g := f.startGuardian(c, opt, testLog(t))
+
 		up := func(before int) (master int) {
 			await(t, "a master and its worker", longTimeout, func() bool {
 				var s State
@@ -123,6 +133,7 @@ func TestPidfileDaemonWorkersAreKilledBeforeRestart(t *testing.T) {
 			})
 			return master
 		}
+
 		master := up(0)
 		for range 3 {
 			unix.Kill(master, unix.SIGKILL)
@@ -143,6 +154,7 @@ func TestPidfileDaemonSuccessorIsAdopted(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	c := f.spec()
+
 	// On SIGUSR2 the program starts a successor, which rewrites the pidfile, and then exits.
 	program := f.path("program")
 	os.WriteFile(program, []byte("#!/bin/sh\ntrap 'setsid "+program+" & sleep 3; exit 0' USR2\necho $$ > "+f.path("pid")+"\nwhile :; do sleep 0.02; done\n"), 0o755)
@@ -154,6 +166,7 @@ func TestPidfileDaemonSuccessorIsAdopted(t *testing.T) {
 		s, first = stateOf(g, "smart")
 		return s == Running
 	})
+
 	unix.Kill(first, unix.SIGUSR2)
 	await(t, "the successor adopted", longTimeout, func() bool { s, pid := stateOf(g, "smart"); return s == Running && pid != first })
 	if s := g.Status()[0]; s.Restarts != 0 || !alivePid(s.PID) {
@@ -174,6 +187,7 @@ func TestPidfileDaemonFailsWithoutPidfile(t *testing.T) {
 		{Name: "silent", Command: "(setsid sleep 1000 &)", Pidfile: f.path("none"), Freq: 1},
 		{Name: "failing", Command: "exit 4", Pidfile: f.path("none2"), Freq: 1},
 	}
+
 	g := f.startGuardian(c, startOptions{}, testLog(t))
 	await(t, "both failed", longTimeout, func() bool {
 		s := g.Status()
@@ -211,25 +225,30 @@ func TestSupervisorReplacesLostGuardian(t *testing.T) {
 		{Name: "legion's", Legion: "blue", Command: program(1001)},
 		{Name: "b", Command: "trap '' TERM; while :; do sleep 0.05; done", StopGrace: 100 * time.Millisecond},
 	}, "n1", 1, f.path("state"), "", testLog(t))
+
 	ctx, cancel := context.WithCancel(t.Context())
 	ready := make(chan struct{})
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx, func() { close(ready) }) }()
 	awaitClosed(t, "ready", ready, longTimeout)
+
 	running := func() bool {
 		all := s.Status()
 		return len(all) == 2 && all[0].State == Running && all[1].State == Running
 	}
+
 	await(t, "both running", longTimeout, running)
 	lost := s.Guardians()[0]
 	lost.process.Signal(unix.SIGKILL)
 	awaitClosed(t, "down", lost.Down(), longTimeout)
 	await(t, "both running under another guardian", longTimeout, func() bool { return s.Guardians()[0] != lost && running() })
+
 	var pids []int
 	for _, st := range s.Status() {
 		pids = append(pids, st.PID)
 	}
 	cancel()
+
 	select {
 	case err := <-done:
 		if err != nil {
@@ -238,6 +257,7 @@ func TestSupervisorReplacesLostGuardian(t *testing.T) {
 	case <-time.After(longTimeout):
 		t.Fatal("Run does not return")
 	}
+
 	for _, pid := range pids {
 		if alivePid(pid) {
 			t.Errorf("daemon %d is still alive", pid)

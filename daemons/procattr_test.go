@@ -24,11 +24,13 @@ func TestProcAttrSetsUserDirectoryAndEnvironment(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.SkipOrFail(t, "starting a program as another user requires root")
 	}
+
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		nobody, err := user.Lookup("nobody")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		uid, _ := strconv.ParseUint(nobody.Uid, 10, 32)
 		f := newFixture(t)
 		c := f.spec("id -u; id -G; pwd; echo $COLOUR; exec sleep 1000", "sleep 1000")
@@ -44,6 +46,7 @@ func TestProcAttrSetsUserDirectoryAndEnvironment(t *testing.T) {
 			return s.State == Backoff && strings.Contains(s.LastExit, "/does/not/exist")
 		})
 		f.awaitRunning("sleep 1000", 1)
+
 		g.Kill()
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if left := f.liveProcesses(); len(left) != 0 {
@@ -59,6 +62,7 @@ func TestHandoffStateKeepsProcAttr(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		e, err := parseHandoffState(b)
 		if err != nil {
 			t.Errorf("a state with %+v: %v", m, err)
@@ -75,6 +79,7 @@ func TestDaemonOfOtherUserNeedsCapKillOrCgroup(t *testing.T) {
 	if os.Getuid() != 0 {
 		testenv.SkipOrFail(t, "changing user requires root")
 	}
+
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
 		c := withIsolation(f.spec("exec sleep 1000"), IsolateOff) // a PID namespace could kill it
@@ -83,6 +88,7 @@ func TestDaemonOfOtherUserNeedsCapKillOrCgroup(t *testing.T) {
 		var g *Guardian
 		var err error
 		withoutCapability(t, unix.CAP_KILL, func() { g, err = start(c, opt, testLog(t)) })
+
 		if opt.noCgroup {
 			if err == nil {
 				g.Kill()
@@ -97,6 +103,7 @@ func TestDaemonOfOtherUserNeedsCapKillOrCgroup(t *testing.T) {
 			t.Fatal(err)
 		}
 		f.awaitRunning("sleep 1000", 1)
+
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if n := len(f.liveProcesses()); n != 0 {
@@ -114,6 +121,7 @@ func TestSupervisorReportsExitOfRequiredDaemon(t *testing.T) {
 	s.OnRequiredExit(func(d Status) { lost <- d })
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan struct{})
+
 	go func() {
 		defer close(ended)
 		if err := s.Run(ctx, func() {}); err != nil {
@@ -124,6 +132,7 @@ func TestSupervisorReportsExitOfRequiredDaemon(t *testing.T) {
 		stop()
 		<-ended
 	}()
+
 	await(t, "all up", longTimeout, func() bool {
 		return len(s.Status()) == 3 && !slices.ContainsFunc(s.Status(), func(d Status) bool { return d.Name != "bad" && d.State != Running })
 	})
@@ -131,11 +140,13 @@ func TestSupervisorReportsExitOfRequiredDaemon(t *testing.T) {
 		t.Fatal(err)
 	}
 	await(t, "a new process", longTimeout, func() bool { return s.Status()[2].State == Running })
+
 	select {
 	case d := <-lost:
 		t.Fatalf("%s was reported as an unexpected exit", d.Name)
 	default:
 	}
+
 	syscall.Kill(s.Status()[2].PID, syscall.SIGTERM)
 	if d := <-lost; d.Name != "vital" || d.LastExit != "signal: terminated" {
 		t.Errorf("reported exit of %+v, want the killed daemon", d)

@@ -43,11 +43,13 @@ func TestIsolatedDaemonHasMatchingProcAndSlaveMounts(t *testing.T) {
 		}
 		return unix.Mount("", "/", "", unix.MS_REC|unix.MS_SHARED, "")
 	}
+
 	onOwnThread(t, sharedMounts, func() {
 		before, err := os.ReadFile("/proc/thread-self/mountinfo")
 		if err != nil {
 			t.Error(err)
 		}
+
 		g := f.startGuardian(f.spec("mount -t tmpfs none "+early+" && cat /proc/$$/comm /proc/1/comm; until cat "+late+"/file 2>/dev/null; do sleep 0.02; done; exec sleep 1000"), startOptions{}, testLog(t))
 		await(t, "the process names", longTimeout, func() bool { return len(g.Lines("d0", 9)) >= 2 })
 		if after, _ := os.ReadFile("/proc/thread-self/mountinfo"); string(after) != string(before) {
@@ -57,6 +59,7 @@ func TestIsolatedDaemonHasMatchingProcAndSlaveMounts(t *testing.T) {
 			t.Error(err)
 		}
 		defer unix.Unmount(late, unix.MNT_DETACH) // the namespace ends with the test
+
 		await(t, "the host's later mount", longTimeout, func() bool { return len(g.Lines("d0", 9)) >= 3 })
 		if got, want := strings.Join(g.Lines("d0", 9), ", "), "sh, cohort-init, mounted later"; got != want {
 			t.Errorf("the daemon printed %q, want %q", got, want)
@@ -94,6 +97,7 @@ func TestDaemonRunsWithWarningWhenProcCannotBeMounted(t *testing.T) {
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 	})
+
 	if want := `level=WARN msg="guardian event" source=d0 detail="cannot mount /proc`; !strings.Contains(log.String(), want) {
 		t.Errorf("the log lacks %s:\n%s", want, &log)
 	}

@@ -17,6 +17,7 @@ func TestGuardianRestartsOnlyTheNamedDaemons(t *testing.T) {
 	r := f.startHandoffChain(c, startOptions{})
 	r.awaitRunning()
 	awaitRenewed(t, r.Guardian, "the traps are set", func() bool { return f.countExact("sleep 1001") == 1 && f.countExact("sleep 1002") == 1 })
+
 	r.adopt(r.detach())
 	before := r.pids()
 	if err := errors.Join(r.Restart("d1"), r.Restart("d2")); err != nil {
@@ -29,6 +30,7 @@ func TestGuardianRestartsOnlyTheNamedDaemons(t *testing.T) {
 		s := r.Status()
 		return s[1].Restarts == 1 && s[1].State == Running && len(f.lines("log")) >= 3
 	})
+
 	s := r.Status()
 	if s[0].PID != before[0] || s[1].PID == before[1] || s[1].LastExit != "signal: killed" || s[1].UnplannedExits+s[2].UnplannedExits != 0 {
 		t.Errorf("status after the restart: %+v", s)

@@ -24,6 +24,7 @@ func TestEndProcessesWaitsOnlyForRunningGuardians(t *testing.T) {
 		if err := os.Symlink("/bin/sh", path); err != nil {
 			t.Fatal(err)
 		}
+
 		cmd := exec.Command(path, "-c", script)
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
@@ -33,10 +34,12 @@ func TestEndProcessesWaitsOnlyForRunningGuardians(t *testing.T) {
 		all = append(all, cmd)
 		return cmd
 	}
+
 	start("ORPHAN", "orphan", "exec sleep 60")
 	start("PAUSED", guardian.ProcessName, "kill -STOP $$")
 	start("TICKET", guardian.TicketProcessName, "while :; do sleep 0.05; done")
 	busy := start("RUNNING", guardian.ProcessName, running)
+
 	list := func() (out []proc.Process) {
 		for _, cmd := range all {
 			if p, err := proc.Stat(cmd.Process.Pid); err == nil {

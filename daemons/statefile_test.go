@@ -23,6 +23,7 @@ func TestStateFileIsSyncedOnlyWithUnlordHooks(t *testing.T) {
 		if err := n.write(path); err != nil {
 			t.Fatal(err)
 		}
+
 		// Syncing the directory shows as an open event without a name.
 		if got, want := slices.Equal(events(), []string{"open x.guardian.new", "name x.guardian", "open "}), len(hooks) > 0; got != want {
 			t.Errorf("hooks %q: the directory was synced: %v, want %v", hooks, got, want)

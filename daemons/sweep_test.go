@@ -32,11 +32,13 @@ func TestSweepRunsIdenticalUnlordHooksOnce(t *testing.T) {
 	if err != nil || len(got) != 53 {
 		t.Errorf("Sweep = %d epochs, %v; want 53", len(got), err)
 	}
+
 	for _, s := range got {
 		if s.Undone != (s.Legion == "blue") || s.Epoch == 0 || s.Incarnation != 42 {
 			t.Errorf("Sweep returned %+v; want Undone for blue only", s)
 		}
 	}
+
 	if cleanedUp, failed := f.lines("undone"), f.lines("failed"); len(cleanedUp) != 1 || cleanedUp[0] != "50" || len(failed) != 1 || failed[0] != "3" {
 		t.Errorf("hooks ran for the epochs %q of blue and %q of red, want the newest of each", cleanedUp, failed)
 	}
@@ -52,12 +54,14 @@ func TestSweepLimitsConcurrentUnlordHooks(t *testing.T) {
 	if err := os.Mkdir(f.path("now"), 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := range 3 * maxConcurrentUnlordHooks {
 		writeStaleStateFiles(t, dir, fmt.Sprint("legion", i), 1, fmt.Sprintf("cd %s; mkdir now/%d; ls now | wc -l >> most; sleep 0.3; rmdir now/%[2]d", f.dir, i))
 	}
 	if got, err := Sweep(t.Context(), dir, 1, "", testLog(t)); err != nil || len(got) != 3*maxConcurrentUnlordHooks {
 		t.Errorf("Sweep = %+v, %v", got, err)
 	}
+
 	for _, line := range f.lines("most") {
 		if n, err := strconv.Atoi(line); err != nil || n > maxConcurrentUnlordHooks {
 			t.Errorf("%s hooks ran at a time, want at most %d", line, maxConcurrentUnlordHooks)

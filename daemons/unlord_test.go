@@ -46,6 +46,7 @@ func TestCleanupTimeProlongsUnlordHooksButNotDaemons(t *testing.T) {
 			c.Ticket, c.Voters = []byte("sealed"), []string{v.Addr}
 			n := f.startNode(c, false, 50*time.Millisecond)
 			await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
+
 			end := clock.System{}.Now().Boot + testTiming.Lease
 			tt.fault(f, n)
 			await(t, "the hook finishes", longTimeout, func() bool { return slices.Contains(f.lines("hook"), "done") })
@@ -64,6 +65,7 @@ func TestCleanupTimeDoesNotDelayKillTimerOfDaemons(t *testing.T) {
 	c.Daemons[0].Command = p.command() // a direct child dies with the guardian, even without a PID namespace
 	n := f.startNode(c, false, 50*time.Millisecond)
 	await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
+
 	n.guardian.Signal(unix.SIGSTOP)
 	n.signal(unix.SIGSTOP)
 	end := clock.System{}.Now().Boot + testTiming.Lease
@@ -81,10 +83,12 @@ func TestKillSparesUnlordHooksButNotDaemonsDuringCleanupTime(t *testing.T) {
 			f, p := newFixture(t), newHeartbeatFile(t)
 			g := f.startGuardian(f.slowUnlordSpec(p), startOptions{}, testLog(t))
 			awaitRenewed(t, g, "heartbeats", func() bool { return p.last(t) > 0 })
+
 			if name == "hook" {
 				g.Abort()
 			}
 			awaitRenewed(t, g, running, func() bool { return f.countContaining(running) > 1 })
+
 			g.Kill()
 			await(t, "the daemon is dead", 2*time.Second, func() bool { return f.countContaining(" beat ") == 0 })
 			awaitClosed(t, "down", g.Down(), longTimeout)
@@ -104,11 +108,13 @@ func TestFailedUnlordHookIsRetriedUntilCleanupTimeEnds(t *testing.T) {
 	g := f.startGuardian(c, startOptions{}, testLog(t))
 	killTime := awaitRenewed(t, g, "running", func() bool { return f.countContaining("sleep 1000") == 1 }).Boot + testTiming.Lease - testTiming.Kill
 	g.Abort()
+
 	awaitClosed(t, "down", g.Down(), longTimeout)
 	swept, err := Sweep(t.Context(), c.StateDir, 1, "", testLog(t))
 	if last := p.last(t) - killTime; last <= 0 || last > c.Timing.Cleanup {
 		t.Errorf("the hook last ran %v after the kill time, want within the cleanup time", last)
 	}
+
 	const want = "unlord hook 1 failed: exit status 32"
 	if g.Outcome().Undone || g.UnlordFailure() != want || len(f.lines("hook")) != 1 {
 		t.Errorf("outcome %+v, failure %q, %d runs of the second hook; want %q and one run", g.Outcome(), g.UnlordFailure(), len(f.lines("hook")), want)
@@ -131,12 +137,14 @@ func TestFailedUnlordHookIsRetriedWhileLeaseIsRenewed(t *testing.T) {
 			c.UnlordHooks = []string{"echo first >> " + f.path("first"), "echo try >> " + f.path("tries") + "; test -e " + f.path("fixed")}
 			g := f.startGuardian(c, startOptions{}, testLog(t))
 			awaitRenewed(t, g, "running", func() bool { return f.countContaining("sleep 1000") == 1 })
+
 			g.Stop(0)
 			awaitRenewed(t, g, "retries beyond the limit of a stop", func() bool { return len(f.lines("tries")) > 5 })
 			if err := unix.Kill(g.PID(), unix.SIGKILL); err != nil || g.UnlordFailure() == "" {
 				t.Fatalf("kill guardian: %v; failure %q", err, g.UnlordFailure())
 			}
 			awaitRenewed(t, g, "retries by a substitute", func() bool { return len(f.lines("tries")) > 12 })
+
 			end(f, g)
 			awaitRenewed(t, g, "down", func() bool { return isClosed(g.Down()) })
 			if left, _ := os.ReadDir(c.StateDir); !g.Outcome().Undone || len(f.lines("first")) != 1 || len(left) != 0 {

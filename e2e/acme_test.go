@@ -51,12 +51,14 @@ func newACMECluster(t *testing.T, names string, lifetime time.Duration) *acmeClu
 		c.https[p] = testenv.FreeAddr(t)
 		p.args = []string{"--https", c.https[p]}
 	}
+
 	c.routeTo(func(secure bool) string { return c.address(c.nodes[0], secure) })
 	directory, management, dns := testenv.FreeAddr(t), testenv.FreeAddr(t), testenv.FreeAddr(t)
 	trusted := c.writeSelfSigned("pebble")
 	writeFile(t, filepath.Join(c.dir, "pebble.json"), fmt.Sprintf(`{"pebble": {"listenAddress": %q, "managementListenAddress": %q,
 		"certificate": "pebble.crt", "privateKey": "pebble.key", "httpPort": %d, "tlsPort": %d, "certificateValidityPeriod": %d}}`,
 		directory, management, c.relay(false), c.relay(true), int(lifetime.Seconds())))
+
 	dnsManagement := testenv.FreeAddr(t)
 	for _, cmd := range []*exec.Cmd{
 		exec.Command(dnsServer, "-dns01", dns, "-management", dnsManagement, "-defaultIPv6=", "-http01=", "-https01=", "-tlsalpn01="),
@@ -74,6 +76,7 @@ func newACMECluster(t *testing.T, names string, lifetime time.Duration) *acmeClu
 			t.Logf("log of the authority:\n%s", c.authority.tail(6000))
 		}
 	})
+
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}, DisableKeepAlives: true}}
 	waitUntil(t, "the authority responds", func() bool {
 		for _, addr := range []string{dns, directory} {
@@ -83,6 +86,7 @@ func newACMECluster(t *testing.T, names string, lifetime time.Duration) *acmeClu
 			}
 			conn.Close()
 		}
+
 		resp, err := client.Get("https://" + management + "/roots/0")
 		if err != nil {
 			return false
@@ -91,6 +95,7 @@ func newACMECluster(t *testing.T, names string, lifetime time.Duration) *acmeClu
 		root, _ := io.ReadAll(resp.Body)
 		return c.roots.AppendCertsFromPEM(root)
 	})
+
 	c.ini = fmt.Sprintf("[cohort]\nacme = %s\nacme-ca = https://%s/dir\nacme-ca-root = pebble.crt\nroute-run = break:403\n", names, directory)
 	writeFile(t, c.file, c.ini)
 	return c
@@ -128,6 +133,7 @@ func (c *acmeCluster) relay(secure bool) int {
 		c.t.Fatal(err)
 	}
 	c.t.Cleanup(func() { l.Close() })
+
 	go func() {
 		for in, err := l.Accept(); err == nil; in, err = l.Accept() {
 			go func(in net.Conn) {
@@ -141,6 +147,7 @@ func (c *acmeCluster) relay(secure bool) int {
 				if err != nil {
 					return
 				}
+
 				go func() {
 					_, _ = io.Copy(out, in)
 					out.Close()
@@ -265,6 +272,7 @@ func TestACMEOrdersOncePerNameAndSurvivesRestore(t *testing.T) {
 	leaves := []*x509.Certificate{c.awaitCertificate(names[0], nil), c.awaitCertificate(names[1], nil)}
 	c.awaitReady()
 	c.expectOrders(2)
+
 	n1, backup := c.nodes[0], filepath.Join(c.dir, "backup.tar")
 	if c.served(n1, "files.example.org", fileRoots) == nil {
 		t.Error("the certificate file of the sni option is not served")
@@ -273,6 +281,7 @@ func TestACMEOrdersOncePerNameAndSurvivesRestore(t *testing.T) {
 		t.Errorf("the status lacks the expiry %v:\n%s", leaves[1].NotAfter, out)
 	}
 	c.expectCommand(0, "", "backup", backup, "--data", n1.data)
+
 	for _, path := range []string{backup, n1.data, c.nodes[1].data, c.nodes[2].data} {
 		c.expectNoClearKey(path, leaves[0])
 	}
@@ -283,11 +292,13 @@ func TestACMEOrdersOncePerNameAndSurvivesRestore(t *testing.T) {
 			c.remove(p.data)
 		}
 		c.expectCommand(0, "restored", "restore", backup, "--data", n1.data)
+
 		n1.start()
 		waitUntil(t, "the restored node leads", func() bool { return c.leader("cache") == n1 })
 		c.nodes[1].start()
 		c.nodes[2].start()
 	}
+
 	restore()
 	for _, leaf := range leaves {
 		c.expectCertificate("after a restore", leaf)
@@ -315,11 +326,13 @@ func TestACMEAnotherNodeAnswersChallenge(t *testing.T) {
 					p.args = append(p.args, "--http-to-https", p.http)
 				}
 			}
+
 			if tt.name != "deny" {
 				c.withoutHTTP()
 			}
 			var other *nodeProcess
 			chosen := make(chan struct{})
+
 			c.routeTo(func(secure bool) string {
 				<-chosen
 				switch {
@@ -330,6 +343,7 @@ func TestACMEAnotherNodeAnswersChallenge(t *testing.T) {
 				}
 				return plain[other]
 			})
+
 			c.startAll()
 			_, other = c.awaitOrder()
 			close(chosen)
@@ -373,15 +387,18 @@ func TestACMEAnotherNodeFinishesAfterOrderingNodeDies(t *testing.T) {
 	var survivor *nodeProcess
 	var validating atomic.Bool
 	killed := make(chan struct{})
+
 	c.routeTo(func(secure bool) string {
 		validating.Store(true)
 		<-killed
 		return c.address(survivor, secure)
 	})
+
 	c.startAll()
 	c.awaitReady()
 	ordering, survivor := c.awaitOrder()
 	waitUntil(t, "the authority validates the challenge", validating.Load)
+
 	ordering.kill()
 	close(killed)
 	c.awaitCertificate(acmeName, nil)
@@ -396,6 +413,7 @@ func TestACMECertificateSurvivesRotationAndRestartWithoutQuorum(t *testing.T) {
 	c.startAll()
 	leaf := c.awaitCertificate(acmeName, nil)
 	c.awaitReady()
+
 	old, next := strings.Repeat("0123456789abcdef", 4), strings.Repeat("fedcba9876543210", 4)
 	for round, secrets := range [][2]string{{old, next}, {next, old}, {next, ""}} {
 		ini := c.ini
@@ -405,6 +423,7 @@ func TestACMECertificateSurvivesRotationAndRestartWithoutQuorum(t *testing.T) {
 		writeFile(t, filepath.Join(c.dir, "secret"), secrets[0])
 		writeFile(t, filepath.Join(c.dir, "old-secret"), secrets[1])
 		writeFile(t, c.file, ini)
+
 		for _, p := range c.nodes {
 			p.signal(syscall.SIGHUP)
 			waitUntil(t, "the reload completes", func() bool {
@@ -436,12 +455,14 @@ func TestACMEFailedOrderIsHealthProblemUntilRetrySucceeds(t *testing.T) {
 	c.withoutHTTP()
 	c.routeTo(func(bool) string { return "" })
 	c.startAll()
+
 	hasProblem := func(p *nodeProcess, quote string) bool {
 		s, err := p.status()
 		return err != nil && quote == "" || slices.ContainsFunc(s.Health.Problems, func(p api.Problem) bool {
 			return p.Kind == "certificate-missing" && p.Subject == acmeName && strings.Contains(p.Cause, quote)
 		})
 	}
+
 	const quote = "for the tls-alpn-01 challenge" // pebble's words
 	for _, p := range c.nodes {
 		waitUntil(t, p.name+" quotes the authority", func() bool { return hasProblem(p, quote) })
@@ -449,6 +470,7 @@ func TestACMEFailedOrderIsHealthProblemUntilRetrySucceeds(t *testing.T) {
 	if out, _ := c.cohort("status", "--data", c.nodes[0].data); !strings.Contains(out, "next order at") {
 		t.Errorf("the status lacks the time of the next order:\n%s", out)
 	}
+
 	c.routeTo(func(bool) string { return c.https[c.nodes[0]] })
 	c.awaitCertificate(acmeName, nil)
 	waitUntil(t, "the problem is cleared", func() bool { return !hasProblem(c.nodes[0], "") })

@@ -24,6 +24,7 @@ func TestAirbrakeExampleReportsErrorOnce(t *testing.T) {
 		}
 		Context struct{ URL, Hostname, Environment string }
 	}
+
 	var mu sync.Mutex
 	var notices []notice
 	seen := func() []notice {
@@ -31,6 +32,7 @@ func TestAirbrakeExampleReportsErrorOnce(t *testing.T) {
 		defer mu.Unlock()
 		return notices
 	}
+
 	tracker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var n notice
 		if err := json.NewDecoder(r.Body).Decode(&n); err != nil || len(n.Errors) != 1 || len(n.Errors[0].Backtrace) == 0 ||
@@ -39,6 +41,7 @@ func TestAirbrakeExampleReportsErrorOnce(t *testing.T) {
 			http.Error(w, "no", http.StatusBadRequest)
 			return
 		}
+
 		mu.Lock()
 		notices = append(notices, n)
 		mu.Unlock()
@@ -50,11 +53,13 @@ func TestAirbrakeExampleReportsErrorOnce(t *testing.T) {
 	c.startAll()
 	c.awaitReady()
 	const times = 5
+
 	for range times {
 		if status := getStatus(c.nodes[0].http); status != http.StatusBadGateway {
 			t.Fatalf("status with an unreachable upstream = %d, want 502", status)
 		}
 	}
+
 	waitUntil(t, "the tracker receives a notice", func() bool { return len(seen()) >= 1 })
 	n := seen()[0]
 	if n.Errors[0].Type != "5xx" || !strings.HasPrefix(n.Errors[0].Message, "502 Bad Gateway: ") || n.Context.URL != "http://"+c.nodes[0].http+"/" || n.Context.Hostname != "n1" || n.Context.Environment != "production" {
@@ -71,6 +76,7 @@ func TestAirbrakeExampleReportsErrorOnce(t *testing.T) {
 		}
 		return total == times
 	})
+
 	before := len(seen())
 	if before > 3 { // two notices are expected; a slow machine may send a third
 		t.Errorf("the tracker received %d notices, want at most 3", before)
@@ -78,6 +84,7 @@ func TestAirbrakeExampleReportsErrorOnce(t *testing.T) {
 	if out, code := c.cohort("alarm", "test", "errors", "--data", c.nodes[0].data); code != 0 || len(seen()) != before+1 {
 		t.Errorf("cohort alarm test exited with %d and sent %d notices: %s", code, len(seen())-before, out)
 	}
+
 	c.nodes[0].stop()
 	if all := seen(); len(all) != before+1 {
 		t.Errorf("unexpected notices during shutdown: %+v", all[before+1:])

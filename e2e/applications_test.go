@@ -27,6 +27,7 @@ func TestHelloExampleServesAndStops(t *testing.T) {
 	if output, err := exec.Command("go", "build", "-o", dir+"/hello", "../examples/hello").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, output)
 	}
+
 	addr, log := testenv.FreeAddr(t), &logBuffer{}
 	cmd := exec.Command(dir+"/hello", "--http-socket", addr)
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = dir, log, log, time.Second
@@ -34,6 +35,7 @@ func TestHelloExampleServesAndStops(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer cmd.Process.Kill()
+
 	waitFor(t, log, "the node responds", func() bool {
 		res, err := http.Get("http://" + addr + "/hello/world")
 		if err != nil {
@@ -43,6 +45,7 @@ func TestHelloExampleServesAndStops(t *testing.T) {
 		body, _ := io.ReadAll(res.Body)
 		return string(body) == "hello from /hello/world\n"
 	})
+
 	cmd.Process.Signal(syscall.SIGHUP)
 	waitFor(t, log, "the node ignores SIGHUP", func() bool { return strings.Contains(log.tail(4000), "ignoring SIGHUP") })
 	cmd.Process.Signal(syscall.SIGTERM)
@@ -60,11 +63,13 @@ func TestShopExampleEmbedsNode(t *testing.T) {
 	if output, err := exec.Command("go", "build", "-o", shop, "../examples/shop").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, output)
 	}
+
 	addr, log := testenv.FreeAddr(t), &logBuffer{}
 	ini, err := filepath.Abs("../examples/shop/shop.ini")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := exec.Command(shop, ini, "--node", "n1", "--data", "data", "--http-socket", addr, "--legion-attach-daemon", "shop echo $$ > pid; exec sleep 1000")
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = dir, log, log, time.Second
 	if err := cmd.Start(); err != nil {
@@ -84,22 +89,26 @@ func TestShopExampleEmbedsNode(t *testing.T) {
 		body, _ := io.ReadAll(res.Body)
 		return res.StatusCode, string(body)
 	}
+
 	var pid int
 	waitFor(t, log, "the lord's daemon and lord function run", func() bool {
 		text, _ := os.ReadFile(filepath.Join(dir, "pid"))
 		pid, _ = strconv.Atoi(strings.TrimSpace(string(text)))
 		return pid > 0 && strings.Contains(log.tail(1<<20), "orders so far")
 	})
+
 	waitFor(t, log, "the node responds", func() bool { status, _ := request("guess"); return status == http.StatusUnauthorized })
 	if status, body := request("secret"); status != http.StatusOK || body != "order 1 is for alice\n" {
 		t.Errorf("response = %d %q, want alice's first order", status, body)
 	}
+
 	for range 5 {
 		request("secret")
 	}
 	if status, _ := request("secret"); status != http.StatusTooManyRequests {
 		t.Errorf("status after 5 orders = %d, want 429", status)
 	}
+
 	kill()
 	waitFor(t, log, "the guardian kills the daemon", func() bool { return syscall.Kill(pid, 0) != nil })
 	if n := strings.Count(log.tail(1<<20), "orders so far"); n != 1 {
@@ -122,6 +131,7 @@ func TestManagedAppsHoldRequestsDuringRestart(t *testing.T) {
 	t.Parallel()
 	testenv.RequireProgram(t, "uwsgi")
 	testenv.RequireProgram(t, "python3")
+
 	c := newTestCluster(t, 1, `[uwsgi]
 cache2 = name=c,items=10
 app = name=own,cmd=python3 hello.py,mount=/hello
@@ -129,16 +139,19 @@ app = name=peer,cmd=uwsgi --socket %(sock) --die-on-term --plugin router_static 
 app = name=dead,cmd=false,mount=/dead
 http-timeout = 15
 `, nil)
+
 	page, err := os.ReadFile("../docs/guides/applications.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, program, _ := strings.Cut(string(page), "```python hello.py\n")
 	program, _, _ = strings.Cut(program, "```")
 	writeFile(t, filepath.Join(c.dir, "hello.py"), program)
 	writeFile(t, filepath.Join(c.dir, "answer"), "from uWSGI")
 	c.startAll()
 	n := c.nodes[0]
+
 	request := func(path string) string {
 		res, err := http.Get("http://" + n.http + path)
 		if err != nil {
@@ -148,6 +161,7 @@ http-timeout = 15
 		body, _ := io.ReadAll(res.Body)
 		return strconv.Itoa(res.StatusCode) + " " + strings.TrimSpace(string(body))
 	}
+
 	waitFor(t, n.log, "the node responds", func() bool { return strings.HasPrefix(request("/"), "404") })
 	for _, restarted := range []bool{false, true} {
 		for path, want := range map[string]string{"/hello/a": "200 /hello/a is for None", "/peer/answer": "200 from uWSGI"} {
@@ -155,6 +169,7 @@ http-timeout = 15
 				t.Errorf("restarted=%t: GET %s = %q, want %q", restarted, path, got, want)
 			}
 		}
+
 		if restarted {
 			break
 		}
@@ -162,6 +177,7 @@ http-timeout = 15
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, d := range s.Daemons {
 			if d.PID > 0 && d.Name != "dead" {
 				syscall.Kill(-d.PID, syscall.SIGKILL) // leaves a stale socket file
@@ -169,6 +185,7 @@ http-timeout = 15
 			}
 		}
 	}
+
 	if got := request("/dead"); got != "502 Bad Gateway" {
 		t.Errorf("response for an application that never listens = %q, want 502", got)
 	}
@@ -202,11 +219,13 @@ func TestAppWorkersAreReplacedWithoutFailedRequests(t *testing.T) {
 app = name=slow,cmd=python3 slow.py VERSION,ready=/,instances=2,touch=release
 disable-logging = true
 `
+
 	c := newTestCluster(t, 1, strings.ReplaceAll(ini, "VERSION", "one"), nil)
 	writeFile(t, filepath.Join(c.dir, "slow.py"), slowApp)
 	writeFile(t, filepath.Join(c.dir, "release"), "1")
 	c.startAll()
 	n := c.nodes[0]
+
 	// two waits until exactly two workers respond and both satisfy wanted.
 	two := func(what string, wanted func(name, version string) bool) map[string]bool {
 		t.Helper()
@@ -217,6 +236,7 @@ disable-logging = true
 				return false
 			}
 			defer res.Body.Close()
+
 			body, _ := io.ReadAll(res.Body)
 			if name, version, _ := strings.Cut(string(body), " "); wanted(name, version) {
 				seen[name] = true
@@ -227,24 +247,28 @@ disable-logging = true
 		})
 		return seen
 	}
+
 	first := two("both workers respond", func(string, string) bool { return true })
 	load := startHTTPLoad(n.http, "/", 6, false)
 	s, err := n.status()
 	if err != nil || len(s.Daemons) != 2 {
 		t.Fatalf("%v, daemons %+v, want 2", err, s.Daemons)
 	}
+
 	syscall.Kill(-s.Daemons[0].PID, syscall.SIGKILL)
 	var second map[string]bool
 	waitFor(t, n.log, "the killed worker is replaced", func() bool {
 		second = two("both workers respond", func(string, string) bool { return true })
 		return !maps.Equal(first, second)
 	})
+
 	writeFile(t, filepath.Join(c.dir, "release"), "2")
 	two("both workers are replaced", func(name, _ string) bool { return !first[name] && !second[name] })
 	writeFile(t, c.file, strings.ReplaceAll(ini, "VERSION", "two"))
 	n.signal(syscall.SIGHUP)
 	two("both workers run the new command", func(_, version string) bool { return version == "two" })
 	load.stop()
+
 	if load.failed.Load() > 0 {
 		t.Errorf("%d of %d requests failed, the first with %s\n%s", load.failed.Load(), load.failed.Load()+load.succeeded.Load(), *load.firstFailure.Load(), n.log.tail(4000))
 	}
@@ -275,11 +299,13 @@ route = ^/(\w+)$ mule:farm $1
 route-run = return:200
 disable-logging = true
 `, nil)
+
 	writeFile(t, filepath.Join(c.dir, "mule.py"), muleScript)
 	c.startAll()
 	c.awaitReady()
 	n := c.nodes[0]
 	want := []string{"die"}
+
 	for i := range 300 {
 		message := "m" + strconv.Itoa(i)
 		if i == 150 {
@@ -287,6 +313,7 @@ disable-logging = true
 		} else {
 			want = append(want, message)
 		}
+
 		if i%100 == 50 {
 			n.hangUpWithExec()
 		}
@@ -294,11 +321,13 @@ disable-logging = true
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		res.Body.Close()
 		if res.StatusCode != http.StatusOK {
 			t.Fatalf("status for message %s = %s, want 200", message, res.Status)
 		}
 	}
+
 	slices.Sort(want)
 	var got []string
 	waitFor(t, n.log, "all messages are delivered", func() bool {
@@ -306,6 +335,7 @@ disable-logging = true
 		got = strings.Fields(string(text))
 		return len(got) >= len(want)
 	})
+
 	slices.Sort(got)
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want each of 300 messages once", got)
@@ -373,10 +403,12 @@ func TestExampleFilesRunUnmodified(t *testing.T) {
 	if output, err := exec.Command("unshare", "--net", "ip", "link", "set", "lo", "up").CombinedOutput(); err != nil {
 		testenv.SkipOrFail(t, "cannot create a network namespace: "+string(output))
 	}
+
 	examples, err := filepath.Abs("../examples")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, tt := range exampleScripts {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -403,6 +435,7 @@ attach-daemon2 = cmd=sh env.sh,name=kept,uid=0,gid=1,chdir=work,env=WHO=ann;WHAT
 smart-attach-daemon2 = named.pid exec sleep 1000
 attach-control-daemon = until test -e end; do sleep 0.05; done
 `, nil)
+
 	if err := os.Mkdir(filepath.Join(c.dir, "work"), 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -414,21 +447,25 @@ attach-control-daemon = until test -e end; do sleep 0.05; done
 		text, _ := os.ReadFile(filepath.Join(c.dir, "work", "output"))
 		return string(text)
 	}
+
 	waitFor(t, n.log, "the daemon runs with its environment, group and directory", func() bool { return output() == "ann it 1\n" })
 	c.awaitReady()
 	s, err := n.status()
 	if err != nil || len(s.Daemons) != 3 {
 		t.Fatalf("%v, daemons %+v, want 3", err, s.Daemons)
 	}
+
 	pid, err := os.ReadFile(filepath.Join(c.dir, "named.pid"))
 	if err != nil || strings.TrimSpace(string(pid)) != strconv.Itoa(s.Daemons[1].PID) {
 		t.Errorf("pidfile contains %q (%v), want %d", pid, err, s.Daemons[1].PID)
 	}
+
 	writeFile(t, filepath.Join(c.dir, "release"), "2")
 	waitFor(t, n.log, "the daemon restarts", func() bool { return output() == "ann it 1\nann it 1\n" })
 	if !n.running() {
 		t.Fatal("the node exited when a daemon was restarted")
 	}
+
 	writeFile(t, filepath.Join(c.dir, "end"), "")
 	waitFor(t, n.log, "the node exits after its control daemon", func() bool { return !n.running() })
 	if code := n.cmd.ProcessState.ExitCode(); code != 0 {

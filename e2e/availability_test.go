@@ -29,11 +29,13 @@ func availabilityRecipe(t *testing.T, heading string, want int) (blocks []string
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, section, _ := strings.Cut(string(page), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	for _, m := range regexp.MustCompile("(?s)```ini\n(.*?)```").FindAllStringSubmatch(section, -1) {
 		blocks = append(blocks, m[1])
 	}
+
 	if len(blocks) != want {
 		t.Fatalf("section %q has %d ini blocks, want %d", heading, len(blocks), want)
 	}
@@ -83,6 +85,7 @@ func TestCeleryBeatRecipeRunsOneScheduler(t *testing.T) {
 		out, _ := exec.Command("redis-cli", "-p", port, "lrange", "celery", "0", "-1").Output() // fails until Redis is up
 		return regexp.MustCompile(`sender:(\w+):(\d+)`).FindAllStringSubmatch(string(out), -1)
 	}
+
 	awaitTasksFrom := func(p *nodeProcess) {
 		t.Helper()
 		before := len(queued())
@@ -98,12 +101,14 @@ func TestCeleryBeatRecipeRunsOneScheduler(t *testing.T) {
 		p.useRecipe(availabilityRecipe(t, "A scheduler on exactly one node", 1)[0], "/srv/app", app, "cmd=celery", "cmd="+celery)
 	}
 	c.startAll()
+
 	c.awaitReady()
 	first := c.waitLord()
 	awaitTasksFrom(first)
 	first.kill()
 	second := c.waitLord()
 	awaitTasksFrom(second)
+
 	first.start()
 	c.awaitReady()
 	awaitTasksFrom(second)
@@ -125,6 +130,7 @@ func memcachedHost(conn net.Conn) (string, error) {
 		return "", err
 	}
 	host, in := "", bufio.NewReader(conn)
+
 	for {
 		line, err := in.ReadString('\n')
 		if err != nil || line == "END\r\n" {
@@ -143,6 +149,7 @@ func TestWitnessRecipeSurvivesLossOfAnyMachine(t *testing.T) {
 	c := newTestCluster(t, 3, "", nil)
 	first, second, witness := c.nodes[0], c.nodes[1], c.nodes[2]
 	port, host, forward := strconv.Itoa(testenv.FreePort(t)), map[*nodeProcess]string{}, map[*nodeProcess]string{}
+
 	for i, p := range c.nodes[:2] { // separate addresses, so that a forward to the wrong host fails
 		host[p], forward[p] = fmt.Sprintf("127.0.0.%d", 11+i), testenv.FreeAddr(t)
 		p.gossip = strings.Replace(p.gossip, "127.0.0.1", host[p], 1)
@@ -160,6 +167,7 @@ func TestWitnessRecipeSurvivesLossOfAnyMachine(t *testing.T) {
 			} else if err != nil {
 				return false
 			}
+
 			if got, _ := memcachedHost(conn); got == host[lord] {
 				return true
 			}
@@ -170,12 +178,14 @@ func TestWitnessRecipeSurvivesLossOfAnyMachine(t *testing.T) {
 		t.Cleanup(func() { conn.Close() })
 		return conn
 	}
+
 	awaitClosed := func(conn net.Conn, why string) {
 		t.Helper()
 		if _, err := conn.Read([]byte{0}); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatalf("the connection is still open after %s: %v", why, err)
 		}
 	}
+
 	awaitListener := func(p *nodeProcess) {
 		t.Helper()
 		waitUntil(t, p.name+" listens", func() bool { return listenerInode(t, forward[p]) != "" })
@@ -207,6 +217,7 @@ func TestWitnessRecipeSurvivesLossOfAnyMachine(t *testing.T) {
 	witness.kill()
 	connect(first, first) // it takes the legion back, which needs a quorum of the two machines
 	connect(second, first)
+
 	if strings.Contains(witness.log.String(), "lord="+witness.name) {
 		t.Error("the witness became lord")
 	}
@@ -220,6 +231,7 @@ func listenerInode(t *testing.T, addr string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	const listening = "0A"
 	port := fmt.Sprintf(":%04X", netip.MustParseAddrPort(addr).Port())
 	for line := range strings.Lines(string(table)) {

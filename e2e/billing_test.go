@@ -23,22 +23,26 @@ func TestRecipeBillingThroughAMonthEnd(t *testing.T) {
 			p.setClockOffset(time.Until(to))
 		}
 	}
+
 	c := startRecipe(t, "Billing", func(c *testCluster) {
 		const password = ":{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n" // "secret"
 		writeFile(t, filepath.Join(c.dir, "accounts"), "acme"+password+"globex"+password)
 		c.separateWallClocks()
 		setClocks(c, february.Add(-time.Hour))
 	})
+
 	nodes := c.nodes
 	as := func(account string) func(int) *http.Response {
 		return func(i int) *http.Response {
 			return postFrom(t, "127.0.0.1", fmt.Sprintf("http://%s:secret@%s/", account, nodes[i%len(nodes)].http))
 		}
 	}
+
 	limit := func(wantOutput string, args ...string) {
 		t.Helper()
 		c.expectCommand(0, wantOutput, append([]string{"limit", "--data", nodes[0].data}, args...)...)
 	}
+
 	awaitQuota := func(quota int64) { // a node refuses from its replica
 		for _, p := range nodes {
 			waitUntil(t, p.name+" has the new quota", func() bool {
@@ -104,6 +108,7 @@ func wantExport(t *testing.T, text string, start time.Time, keys int, served int
 		}
 		total += used
 	}
+
 	if total != served {
 		t.Errorf("the upstream served %d requests, but the export has %d:\n%s", served, total, text)
 	}

@@ -47,6 +47,7 @@ func startBrowser(t *testing.T) *browser {
 		l.Kill()
 		l.Cleanup()
 	})
+
 	chromium := rod.New().Context(t.Context()).ControlURL(url).NoDefaultDevice().WithPanic(func(err any) { t.Fatal(err) }).MustConnect()
 	b := &browser{t: t, page: chromium.MustPage()}
 	record := func(source, text string) {
@@ -54,6 +55,7 @@ func startBrowser(t *testing.T) *browser {
 		defer b.mu.Unlock()
 		b.errors = append(b.errors, browserError{source, text})
 	}
+
 	var listener sync.WaitGroup
 	t.Cleanup(listener.Wait)
 	listener.Go(b.page.EachEvent(func(e *proto.LogEntryAdded) {
@@ -68,6 +70,7 @@ func startBrowser(t *testing.T) *browser {
 	}, func(e *proto.RuntimeExceptionThrown) {
 		record("exception", fmt.Sprint(e.ExceptionDetails.Text, e.ExceptionDetails.Exception))
 	}))
+
 	b.emulate(1280, "light")
 	return b
 }
@@ -119,6 +122,7 @@ func (b *browser) screenshot() []byte {
 	if err != nil {
 		b.t.Fatal(err)
 	}
+
 	bounds, frequency := full.Bounds(), map[color.RGBA]int{}
 	pixels := make([]color.RGBA, 0, bounds.Dx()*bounds.Dy())
 	for y := range bounds.Dy() {
@@ -128,6 +132,7 @@ func (b *browser) screenshot() []byte {
 			frequency[c]++
 		}
 	}
+
 	small, index := image.NewPaletted(bounds, nil), map[color.RGBA]uint8{}
 	for _, c := range slices.SortedFunc(maps.Keys(frequency), func(a, b color.RGBA) int { return frequency[b] - frequency[a] }) {
 		if len(small.Palette) < 256 {
@@ -135,6 +140,7 @@ func (b *browser) screenshot() []byte {
 		}
 		index[c] = uint8(small.Palette.Index(c))
 	}
+
 	for i, c := range pixels {
 		small.Pix[i] = index[c]
 	}

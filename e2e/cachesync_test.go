@@ -26,6 +26,7 @@ func TestCacheSyncImportsFromUWSGIOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { peer.Process.Kill(); peer.Wait() }()
+
 	inc := func() bool {
 		res, err := http.Get("http://" + web + "/inc")
 		if err == nil {
@@ -33,6 +34,7 @@ func TestCacheSyncImportsFromUWSGIOnce(t *testing.T) {
 		}
 		return err == nil && res.StatusCode == http.StatusOK
 	}
+
 	waitFor(t, log, "uWSGI responds", inc)
 	inc()
 
@@ -43,12 +45,14 @@ func TestCacheSyncImportsFromUWSGIOnce(t *testing.T) {
 			a, err := n.cache(api.CacheRequest{Verb: "get", Cache: "c", Key: "n"})
 			return err == nil && a.Number != nil && *a.Number == 2
 		})
+
 		waitFor(t, n.log, n.name+" has the imported text item", func() bool {
 			a, err := n.cache(api.CacheRequest{Verb: "get", Cache: "c", Key: "hello"})
 			return err == nil && string(a.Value) == "world"
 		})
 		waitFor(t, n.log, n.name+" becomes ready despite the unreachable server", func() bool { return strings.Contains(n.log.tail(1<<20), "node ready") })
 	}
+
 	output := c.nodes[0].log.tail(1<<20) + c.nodes[1].log.tail(1<<20)
 	if took := strings.Count(output, "imported cache"); took != 1 || !strings.Contains(output, "failed to import cache") {
 		t.Errorf("%d nodes imported the cache, want one, and a log message about the unreachable server:\n%s", took, output)
@@ -58,6 +62,7 @@ func TestCacheSyncImportsFromUWSGIOnce(t *testing.T) {
 	if _, err := n.cache(api.CacheRequest{Verb: "del", Cache: "c", Key: "hello"}); err != nil {
 		t.Fatal(err)
 	}
+
 	n.stop()
 	n.log = nil
 	n.start()

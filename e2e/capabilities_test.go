@@ -34,18 +34,21 @@ func runAsServiceUser(c *testCluster, capabilities string) {
 	if os.Geteuid() != 0 {
 		testenv.SkipOrFail(c.t, "requires root")
 	}
+
 	must := func(err error) {
 		c.t.Helper()
 		if err != nil {
 			c.t.Fatal(err)
 		}
 	}
+
 	program, err := os.ReadFile(binary) // its directory is private
 	must(err)
 	must(os.WriteFile(filepath.Join(c.dir, "cohort"), program, 0o755))
 	for _, dir := range []string{filepath.Dir(c.dir), c.dir, filepath.Dir(c.nodes[0].data)} {
 		must(os.Chmod(dir, 0o777))
 	}
+
 	must(os.Chown(c.file, nodeUID, nodeUID))
 	must(os.Chown(filepath.Join(c.dir, "secret"), nodeUID, nodeUID))
 	for _, p := range c.nodes {
@@ -98,17 +101,20 @@ func TestServiceUserKeepsCapabilitiesAndProgramsGetNone(t *testing.T) {
 	h.ip("link set lo up\nlink add name eth0 type veth peer name peer\nlink set eth0 up\nlink set peer up")
 	c := newTestCluster(t, 1, fmt.Sprintf(capabilitiesConfig, "on", daemonUID), nil)
 	runAsServiceUser(c, unitCapabilities)
+
 	if err := os.WriteFile(filepath.Join(c.dir, "record"), []byte(recordScript), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	p := c.nodes[0]
 	p.port, p.http, p.args = h, "127.0.0.1:80", []string{"--pidfile", "node.pid"}
+
 	run := func(args ...string) {
 		t.Helper()
 		if out, code := c.cohort(append(args, "--data", p.data)...); code != 0 {
 			t.Fatalf("cohort %s: exit code %d: %s", args, code, out)
 		}
 	}
+
 	find := func(command string) (pids []int) {
 		for _, m := range c.processes() {
 			if m.command == command {
@@ -117,6 +123,7 @@ func TestServiceUserKeepsCapabilitiesAndProgramsGetNone(t *testing.T) {
 		}
 		return pids
 	}
+
 	requestScript := func() error {
 		conn, err := net.Dial("tcp", p.http)
 		if err != nil {
@@ -127,6 +134,7 @@ func TestServiceUserKeepsCapabilitiesAndProgramsGetNone(t *testing.T) {
 		_, err = http.ReadResponse(bufio.NewReader(conn), nil)
 		return err
 	}
+
 	checkPrograms := func(when string, names ...string) {
 		t.Helper()
 		for _, name := range names {
@@ -134,11 +142,13 @@ func TestServiceUserKeepsCapabilitiesAndProgramsGetNone(t *testing.T) {
 			waitUntil(t, name+" runs "+when, func() bool { return exists(path) })
 			status, _ := os.ReadFile(path) // on error the checks fail
 			os.Remove(path)
+
 			for _, set := range []string{"CapInh", "CapPrm", "CapEff", "CapAmb"} {
 				if got := procStatusField(status, set); got != "0000000000000000" {
 					t.Errorf("%s: %s of %s = %q, want none", when, set, name, got)
 				}
 			}
+
 			uid := nodeUID
 			if strings.HasSuffix(name, "-uid") {
 				uid = daemonUID
@@ -151,6 +161,7 @@ func TestServiceUserKeepsCapabilitiesAndProgramsGetNone(t *testing.T) {
 			}
 		}
 	}
+
 	checkNode := func(when string) {
 		t.Helper()
 		waitUntil(t, "the legion's daemons are isolated "+when, func() bool {
@@ -161,12 +172,14 @@ func TestServiceUserKeepsCapabilitiesAndProgramsGetNone(t *testing.T) {
 			t.Errorf("%s: status has a notice:\n%s", when, out)
 		}
 		waitUntil(t, "the lord holds the floating IP "+when, func() bool { return h.holds(netip.MustParseAddr("10.78.0.100")) })
+
 		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid)) // on error the checks fail
 		for set, want := range map[string]string{"CapEff": unitCapabilityMask, "CapAmb": "0000000000000000"} {
 			if got := procStatusField(status, set); got != want {
 				t.Errorf("%s: %s of the node = %q, want %s", when, set, got, want)
 			}
 		}
+
 		waitUntil(t, "port 80 responds "+when, func() bool { return h.inside(requestScript) == nil })
 		run("alarm", "test", "ops")
 		checkPrograms(when, "cgi", "alarm")
@@ -188,6 +201,7 @@ func TestServiceUserKeepsCapabilitiesAndProgramsGetNone(t *testing.T) {
 	run("reload")
 	checkPrograms("after a reload", "added-uid")
 	checkNode("after a reload")
+
 	p.stop()
 	if left := c.processes(); len(left) > 0 {
 		t.Fatalf("processes after the node stopped: %v", left)
@@ -197,16 +211,19 @@ func TestServiceUserKeepsCapabilitiesAndProgramsGetNone(t *testing.T) {
 	writeFile(t, c.file, fmt.Sprintf(capabilitiesConfig, "auto", daemonUID))
 	p.start()
 	waitUntil(t, "the daemons run", func() bool { return len(find("sleep 90002")) == 1 && len(find("sleep 90004")) == 1 })
+
 	orphan := find("sleep 90004")[0]
 	p.signal(syscall.SIGSTOP)
 	for _, guardian := range childrenOf(p.cmd.Process.Pid) {
 		_ = syscall.Kill(guardian, syscall.SIGKILL) // the guardian of a job may have exited
 	}
+
 	p.kill()
 	waitUntil(t, "the kernel kills the isolated daemon", func() bool { return len(find("sleep 90002")) == 0 })
 	if !slices.Contains(find("sleep 90004"), orphan) {
 		t.Fatal("the background process did not survive, so there is nothing to sweep")
 	}
+
 	p.start()
 	waitUntil(t, "the sweep kills the background process", func() bool { return !slices.Contains(find("sleep 90004"), orphan) })
 	c.waitLord()
@@ -221,12 +238,14 @@ func TestStatusOfEveryNodeSaysThatDaemonsAreNotIsolated(t *testing.T) {
 	runAsServiceUser(c, "+net_bind_service")
 	c.startAll()
 	const reason = "the node lacks CAP_SYS_ADMIN"
+
 	for _, p := range c.nodes {
 		waitUntil(t, p.name+" is healthy and prints the notice", func() bool {
 			out, code := c.cohort("status", "--data", p.data)
 			return code == 0 && strings.Contains(strings.Join(strings.Fields(out), " "),
 				"notice the daemons of legion l on n1 are not isolated in a PID namespace, because "+reason+". If ")
 		})
+
 		for command, want := range map[string]string{
 			"status --json":  `"notice": "the daemons of legion l on n1 are not isolated`,
 			"daemons":        "single is not isolated in a PID namespace: " + reason,
@@ -264,6 +283,7 @@ func TestNodeAsPID1HasIsolationNoticeOnlyForOtherSupervisors(t *testing.T) {
 			t.Errorf("daemon %s: isolated %t, reason %q", d.Name, d.Isolated, d.NotIsolated)
 		}
 	}
+
 	for _, l := range s.Health.Legions {
 		if (l.Notice != "") != (l.Name == "other") {
 			t.Errorf("legion %s has the notice %q", l.Name, l.Notice)

@@ -30,12 +30,14 @@ webdav-add-prop-href = urn:ietf:params:xml:ns:carddav addressbook-home-set /prin
 webdav-add-rtype-collection-prop = urn:ietf:params:xml:ns:carddav addressbook
 webdav-mount = %s
 `, dir), nil)
+
 	c.startAll()
 	c.awaitReady()
 	n := c.nodes[0]
 	if err := os.MkdirAll(filepath.Join(work, "here", "people"), 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	writeFile(t, filepath.Join(work, "config"), fmt.Sprintf(`[general]
 status_path = "%[1]s/status"
 
@@ -55,6 +57,7 @@ url = "http://%[2]s/"
 username = "ann"
 password = "secret"
 `, work, n.http))
+
 	run := func(command string) {
 		t.Helper()
 		cmd := exec.Command(vdirsyncer, "-c", filepath.Join(work, "config"), "-vDEBUG", command)
@@ -64,6 +67,7 @@ password = "secret"
 			t.Fatalf("vdirsyncer %s: %v:\n%s", command, err, output)
 		}
 	}
+
 	run("discover")
 	card := filepath.Join(work, "here", "people", "bob.vcf")
 	for _, name := range []string{"Bob", "Bobby"} { // create, then update
@@ -77,6 +81,7 @@ password = "secret"
 			t.Errorf("stored card = %q (%v), want the name %s", data, err, name)
 		}
 	}
+
 	if top, err := os.ReadDir(dir); err != nil || len(top) != 1 {
 		t.Errorf("share contains %v (%v), want only principals", top, err)
 	}

@@ -54,6 +54,7 @@ func (s *quotaService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		n, _ := strconv.ParseFloat(r.FormValue(name), 64) // the workers send only numbers
 		return n
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	call := quotaCall{
@@ -61,6 +62,7 @@ func (s *quotaService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		arrived:     time.Now(), cost: 1, reservation: r.FormValue("reservation"),
 		earliest: number("sent") + number("waited"), answered: number("answered"),
 	}
+
 	if call.reservation != "" {
 		call.cost = int64(100 - 5*(len(s.calls)%3)) // at most the estimate, because a higher cost may exceed the limit
 	}
@@ -136,12 +138,14 @@ func TestCeleryWorkersShareQuotas(t *testing.T) {
 	for name, n := range quotas {
 		ini += fmt.Sprintf("limit = name=%s,key=${HTTP_X_ACCOUNT},rate=%d/s,unavailable=closed\n", name, n)
 	}
+
 	var urls []string
 	c := newPythonCluster(t, 3, ini, func(int) []string {
 		addr := testenv.FreeAddr(t)
 		urls = append(urls, "http://"+addr)
 		return []string{"--api", addr}
 	})
+
 	c.startAll()
 	broker := testenv.FreeAddr(t)
 	host, port, _ := net.SplitHostPort(broker)
@@ -150,11 +154,13 @@ func TestCeleryWorkersShareQuotas(t *testing.T) {
 	service := &quotaService{}
 	server := httptest.NewServer(service)
 	t.Cleanup(server.Close)
+
 	c.awaitReady()
 	for i, p := range c.nodes {
 		ownFirst := strings.Join(slices.Concat(urls[i:], urls[:i]), " ")
 		p.startCelery(workersPerNode, "BROKER=redis://"+broker, "SERVICE="+server.URL, "TOKEN="+token, "URLS="+ownFirst)
 	}
+
 	startup := service.await(t, "every worker is served", 0, func(calls []quotaCall) bool {
 		return len(callsByWorker(calls)) == workersPerNode*len(c.nodes)
 	})
@@ -163,17 +169,20 @@ func TestCeleryWorkersShareQuotas(t *testing.T) {
 	calm := service.await(t, "both limits have given out their slots", len(startup), func(calls []quotaCall) bool {
 		return min(len(callsUnder("calls", calls)), len(callsUnder("tokens", calls))) >= slots
 	})
+
 	for _, w := range workers {
 		if callsByWorker(calm)[w] == 0 {
 			t.Errorf("without faults, worker %+v was not served", w)
 		}
 	}
+
 	for limit := range quotas {
 		calls, byNode := callsUnder(limit, calm)[:slots], map[string]int{}
 		for _, call := range calls {
 			byNode[call.node]++
 		}
 		t.Logf("%s: slots by node %v, %.1f per second", limit, byNode, throughput(calls))
+
 		for _, p := range c.nodes {
 			if share := 100 * float64(byNode[p.name]) / slots; share < 25 || share > 42 {
 				t.Errorf("%s: %s got %.1f %% of the slots, want 25 %% to 42 %%", limit, p.name, share)
@@ -186,6 +195,7 @@ func TestCeleryWorkersShareQuotas(t *testing.T) {
 	waitUntil(t, "the cache group has a leader", func() bool { leader = c.leader("cache"); return leader != nil })
 	leader.kill()
 	killed := map[[2]string]bool{}
+
 	survivors := slices.DeleteFunc(workers, func(w quotaWorker) bool {
 		group := [2]string{w.node, w.limit}
 		if killed[group] {
@@ -197,6 +207,7 @@ func TestCeleryWorkersShareQuotas(t *testing.T) {
 		killed[group] = true
 		return true
 	})
+
 	before := service.await(t, "the calls so far", 0, func([]quotaCall) bool { return true })
 	after := service.await(t, "every surviving worker is served four times", len(before), func(calls []quotaCall) bool {
 		served := callsByWorker(calls)

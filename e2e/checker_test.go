@@ -73,11 +73,13 @@ func newSafetyChecker(t *testing.T, data ...string) *safetyChecker {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f.Close()
 	w.path = f.Name()
 	if w.board, err = heartbeat.Create(w.path); err != nil {
 		t.Fatal(err)
 	}
+
 	w.running.Go(w.pollBoard)
 	for _, dir := range data {
 		w.running.Go(func() { w.pollStatus(dir) })
@@ -118,6 +120,7 @@ func (w *safetyChecker) pollBoard() {
 			}
 			seen = n
 		}
+
 		select {
 		case <-w.stop:
 			return
@@ -133,6 +136,7 @@ func (w *safetyChecker) track(s heartbeat.Span) {
 	if _, known := w.pidfds[p]; known {
 		return
 	}
+
 	fd, err := unix.PidfdOpen(s.PID, 0)
 	if err == nil {
 		if start, e := heartbeat.StartTime(s.PID); e != nil || start != s.Start { // the PID was reused
@@ -143,6 +147,7 @@ func (w *safetyChecker) track(s heartbeat.Span) {
 	if err != nil {
 		fd = -1
 	}
+
 	for old, oldFD := range w.pidfds {
 		if old.epoch < p.epoch && isRunning(oldFD) {
 			w.coexisting = append(w.coexisting, coexistingPair{old, s})
@@ -185,6 +190,7 @@ func (w *safetyChecker) pollStatus(dir string) {
 		if err == nil {
 			w.recordStatus(filepath.Base(dir), s, requested, heartbeat.Now())
 		}
+
 		select {
 		case <-w.stop:
 			return
@@ -278,17 +284,20 @@ func (w *safetyChecker) report(except ...uint64) safetyReport {
 	met := slices.DeleteFunc(slices.Clone(w.coexisting), func(t coexistingPair) bool {
 		return slices.Contains(except, t.older.epoch) || slices.Contains(except, t.newer.Epoch)
 	})
+
 	addViolation := func(to *[]string, what string, all []heartbeat.Overlap) {
 		if len(all) > 0 {
 			*to = append(*to, fmt.Sprintf("%s, %d times; worst: %v", what, len(all), heartbeat.Longest(all)))
 		}
 	}
+
 	addViolation(&v.violations, "two epochs were active at once", heartbeat.Overlaps(spans))
 	addViolation(&v.pausedViolations, "two epochs were alive at once", heartbeat.Overlaps(heartbeat.Lifetimes(spans)))
 	if len(met) > 0 {
 		v.pausedViolations = append(v.pausedViolations, fmt.Sprintf("pid %d of epoch %d was alive when %v started (%d more such cases)",
 			met[0].older.pid, met[0].older.epoch, met[0].newer, len(met)-1))
 	}
+
 	addViolation(&v.violations, "two copies of a daemon in one epoch", heartbeat.Duplicates(spans))
 	if back := heartbeat.EpochRegressions(spans); len(back) > 0 {
 		v.violations = append(v.violations, "epoch decreased: "+back[0])
@@ -297,6 +306,7 @@ func (w *safetyChecker) report(except ...uint64) safetyReport {
 	for _, c := range w.claims {
 		claims = append(claims, c)
 	}
+
 	addViolation(&v.violations, "two lords at once", heartbeat.Overlaps(claims))
 	holders := map[uint64]string{}
 	for c := range w.claims {
@@ -305,6 +315,7 @@ func (w *safetyChecker) report(except ...uint64) safetyReport {
 		}
 		holders[c.epoch] = c.node
 	}
+
 	if w.board.Count() >= 1<<15 {
 		v.violations = append(v.violations, "the heartbeat board is full; later events were not recorded")
 	}
@@ -386,6 +397,7 @@ func TestSafetyCheckerDetectsViolations(t *testing.T) {
 			if tt.violation != "" && name == "paused process" && strings.Contains(strings.Join(v.violations, ""), "were active") {
 				t.Errorf("a paused process was reported as active: %q", v.violations)
 			}
+
 			for _, p := range w.survivors() {
 				_ = syscall.Kill(p.pid, syscall.SIGKILL)
 			}
@@ -408,6 +420,7 @@ func (w *safetyChecker) startBeatd(epoch uint64, args ...string) standaloneBeatd
 	if err := cmd.Start(); err != nil {
 		w.t.Fatal(err)
 	}
+
 	n := 1
 	switch args[0] {
 	case "plain":
@@ -420,6 +433,7 @@ func (w *safetyChecker) startBeatd(epoch uint64, args ...string) standaloneBeatd
 	default:
 		n = 2
 	}
+
 	waitUntil(w.t, "beatd writes heartbeats", func() bool { return w.board.Count() >= before+n })
 	time.Sleep(20 * time.Millisecond) // allow a few heartbeats and one poll
 	return standaloneBeatd{w, cmd}

@@ -30,6 +30,7 @@ func startLimiterExample(t *testing.T, n int) []http.Handler {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	net := memnet.New(t)
 	ctx, stop := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -37,6 +38,7 @@ func startLimiterExample(t *testing.T, n int) []http.Handler {
 		stop()
 		running.Wait()
 	})
+
 	var handlers []http.Handler
 	var started []chan struct{}
 	for i := range n {
@@ -48,6 +50,7 @@ func startLimiterExample(t *testing.T, n int) []http.Handler {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		cfg.Gateway.Listen = nil // real sockets do not work in a synctest bubble
 		member, err := node.New(cfg, node.Deps{
 			Network: net.Host(cfg.Node, ip), Clock: memnet.NewClock(1, time.Duration(i)*time.Hour), Keys: k,
@@ -56,6 +59,7 @@ func startLimiterExample(t *testing.T, n int) []http.Handler {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		up := make(chan struct{})
 		running.Go(func() {
 			if err := member.Run(ctx, func() { close(up) }); err != nil {
@@ -65,6 +69,7 @@ func startLimiterExample(t *testing.T, n int) []http.Handler {
 		started = append(started, up)
 		handlers = append(handlers, member.Handler())
 	}
+
 	for _, up := range started { // a handler must not be called before its node is ready
 		<-up
 	}
@@ -91,11 +96,13 @@ func TestLimiterExampleIsClusterWide(t *testing.T) {
 					requests++
 					return resp.Code
 				}
+
 				for ready := time.Now().Add(20 * time.Second); request("192.0.2.9") != http.StatusOK; time.Sleep(100 * time.Millisecond) {
 					if time.Now().After(ready) {
 						t.Fatal("no request was allowed within 20s")
 					}
 				}
+
 				time.Sleep(5 * time.Second) // let all nodes join
 				start := time.Now()
 				for i := range 20 {
@@ -107,6 +114,7 @@ func TestLimiterExampleIsClusterWide(t *testing.T) {
 						t.Errorf("request %d from one address: status %d, want %d", i+1, got, want)
 					}
 				}
+
 				if got := request("192.0.2.2"); got != http.StatusOK {
 					t.Errorf("first request from another address: status %d, want 200", got)
 				}
@@ -116,6 +124,7 @@ func TestLimiterExampleIsClusterWide(t *testing.T) {
 					}
 					time.Sleep(100 * time.Millisecond)
 				}
+
 				if passed := time.Since(start); passed < 29*time.Second {
 					t.Errorf("a request was allowed %v after the first, inside the 30s window", passed)
 				}

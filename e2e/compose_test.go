@@ -47,6 +47,7 @@ func composeUpAndKillLord(t *testing.T) (*composeProject, uint64) {
 			t.Errorf("30 requests over three nodes: %d passed and %d were blocked, want 10 and 20", passed, blocked)
 		}
 	})
+
 	c.step("every node publishes the lord's memcached and the dashboard on loopback", func(t *testing.T) {
 		for _, n := range allNodes {
 			published := strings.Split(c.docker("port", c.id(n)), "\n")
@@ -57,9 +58,11 @@ func composeUpAndKillLord(t *testing.T) (*composeProject, uint64) {
 				}
 			}
 		}
+
 		c.checkSharedMemcached(t, allNodes)
 		c.checkDashboard(t)
 	})
+
 	c.cache(preferredLord, "inc", "visits")
 	epoch := c.status(preferredLord).Legions[0].Epoch
 
@@ -90,6 +93,7 @@ func TestComposeQuickStart(t *testing.T) {
 	if len(steps) != 4 {
 		t.Fatalf("the quick start has the sh blocks %q, want start, flood, kill and remove", steps)
 	}
+
 	settle := func(command string) {
 		c.wait(90*time.Second, "a healthy cluster with one scheduler", func() bool {
 			_, code := c.exec("n2", "cohort", "status")
@@ -104,6 +108,7 @@ func TestComposeQuickStart(t *testing.T) {
 			t.Errorf("cohort check on %s exited with %d:\n%s", n, code, out)
 		}
 	}
+
 	if got, want := c.shell(steps[1]), strings.Repeat("200 ", 10)+"429 429 "; got != want {
 		t.Errorf("the flood got %q, want %q", got, want)
 	}
@@ -116,6 +121,7 @@ func TestComposeQuickStart(t *testing.T) {
 	if old := c.schedulers("echo the scheduler"); len(old) > 0 {
 		t.Errorf("the old scheduler still runs beside %v", old)
 	}
+
 	c.wait(60*time.Second, "the own web service responds", func() bool {
 		return c.shell("curl -s localhost:"+c.http["n3"]+"/own") == "GET /own HTTP/1.1"
 	})
@@ -233,6 +239,7 @@ func (c *composeProject) replaceServices() {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	text := regexp.MustCompile(`SCHEDULER_IMAGE: .*\n( *)command: .*`).
 		ReplaceAllString(string(original), "SCHEDULER_IMAGE: "+image+"\n${1}command: [/bin/sh, /jobs]")
 	text = regexp.MustCompile(`image: .*\n( *)command: .*\n *pull_policy: .*`).ReplaceAllString(text, "image: "+image+"\n${1}command: [perl, /web]")
@@ -267,6 +274,7 @@ func TestCompose(t *testing.T) {
 		c.docker("network", "disconnect", c.project+"_default", name)
 		took := c.wait(maxFailover, "a new lord runs memcached", func() bool { return c.lord(others...) != "" && c.runsDaemon(c.lord(others...)) })
 		t.Logf("partition: failover took %s", took.Round(10*time.Millisecond))
+
 		c.checkSingleDaemon(c.lord(others...))
 		out, code := c.exec(preferredLord, "cohort", "cache", "inc", "visits", "--data", "/data")
 		if code != 4 {
@@ -275,6 +283,7 @@ func TestCompose(t *testing.T) {
 		if out, code := c.exec(preferredLord, "sh", "-c", c.docker("inspect", "--format", "{{index .Config.Healthcheck.Test 1}}", name)); code != 0 {
 			t.Errorf("health check on the partitioned node exited with %d (%s)", code, out)
 		}
+
 		c.docker("network", "connect", "--alias", preferredLord, c.project+"_default", name)
 		c.wait(60*time.Second, "the partitioned node rejoins", func() bool { return c.allSeeMembers(3) && c.healthy() == 3 })
 		if got := c.cache(preferredLord, "get", "visits"); got != "2" {
@@ -307,6 +316,7 @@ func TestCompose(t *testing.T) {
 		if now := c.status("n1").Legions[0].Epoch; now <= epoch {
 			t.Errorf("epoch %d, want more than %d", now, epoch)
 		}
+
 		// The earlier window may have expired by now, so check only that at most ten requests are allowed.
 		if passed, _ := c.sendRequests(10); passed > 10 {
 			t.Errorf("%d of 30 requests passed, want at most 10", passed)
@@ -340,6 +350,7 @@ func newComposeProject(t *testing.T) *composeProject {
 		t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()), file: shippedComposeFile,
 		http: map[string]string{}, memcached: map[string]string{}, dashboard: map[string]string{},
 	}
+
 	for _, n := range allNodes {
 		c.http[n] = strconv.Itoa(testenv.FreePort(t))
 		c.memcached[n] = strconv.Itoa(testenv.FreePort(t))
@@ -426,11 +437,13 @@ func (c *composeProject) lord(nodes ...string) string {
 		nodes = allNodes
 	}
 	var lords []string
+
 	for _, n := range nodes {
 		if s := c.status(n); len(s.Legions) > 0 && s.Legions[0].IsLord {
 			lords = append(lords, n)
 		}
 	}
+
 	if len(lords) == 1 {
 		return lords[0]
 	}
@@ -506,6 +519,7 @@ func (c *composeProject) checkSharedMemcached(t *testing.T, nodes []string) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_ = conn.SetDeadline(time.Now().Add(30 * time.Second))
 		fmt.Fprint(conn, "add shared 0 0 1\r\nx\r\n")
 		got, err := bufio.NewReader(conn).ReadString('\n')
@@ -525,6 +539,7 @@ func (c *composeProject) checkDashboard(t *testing.T) {
 	if !ok || len(token) < 32 {
 		t.Fatalf("/secret/tokens contains %q, want a generated admin token", line)
 	}
+
 	client := &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 	for _, n := range allNodes {
 		for _, tt := range []struct {
@@ -540,6 +555,7 @@ func (c *composeProject) checkDashboard(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if tt.token != "" {
 				req.Header.Set("Authorization", "Bearer "+tt.token)
 			}
@@ -547,6 +563,7 @@ func (c *composeProject) checkDashboard(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			body, err := io.ReadAll(resp.Body)
 			resp.Body.Close()
 			if err != nil || resp.StatusCode != tt.status || !strings.Contains(string(body), tt.body) {
@@ -580,6 +597,7 @@ func (c *composeProject) sendRequestsTo(nodes []string, each int) (passed, block
 				c.t.Errorf("GET on %s: %v", n, err)
 				continue
 			}
+
 			resp.Body.Close()
 			switch resp.StatusCode {
 			case http.StatusOK:

@@ -17,6 +17,7 @@ func TestDifferingConfigurationIsReportedAndRepaired(t *testing.T) {
 	odd.config = filepath.Join(c.dir, "odd.ini")
 	writeFile(t, odd.config, base+daemon)
 	c.startAll()
+
 	c.awaitReady()
 	c.waitLord()
 	data := c.nodes[0].data
@@ -26,11 +27,13 @@ func TestDifferingConfigurationIsReportedAndRepaired(t *testing.T) {
 	if out, code := c.cohort("reload", "--all", "--data", data); code != 0 || !strings.HasSuffix(out, notice) {
 		t.Fatalf("reload --all exited with %d, want 0 and a notice:\n%s", code, out)
 	}
+
 	start := time.Now()
 	waitUntil(t, "the difference is logged", func() bool { return strings.Contains(c.nodes[0].log.String(), "config-differs") })
 	if took := time.Since(start); took > time.Minute {
 		t.Errorf("the problem was raised after %v", took)
 	}
+
 	out, code := c.cohort("status", "--data", data)
 	if code != 5 || !strings.Contains(out, "config-differs (web) on n3") || !strings.Contains(out, notice) || strings.Contains(out, "private") {
 		t.Errorf("status exited with %d, want 5, the problem and the notice:\n%s", code, out)

@@ -61,6 +61,7 @@ func TestCostlyRequestGetsResponse(t *testing.T) {
 		return "GET /livez?" + query + " HTTP/1.1\r\nHost: n\r\nAuthorization: Bearer " + token + "\r\n" + fields + "\r\n"
 	}
 	earlier := get("", "") + get("", "Content-Length: 1208\r\n") + strings.Repeat("a\n", 600) + "Trailer:"
+
 	for name, tt := range map[string]struct {
 		text         string
 		api, gateway int
@@ -163,6 +164,7 @@ func TestGatewayRecipesAvoidStoppedNode(t *testing.T) {
 						if err != nil {
 							return
 						}
+
 						resp.Body.Close()
 						if resp.StatusCode != http.StatusOK {
 							return
@@ -196,6 +198,7 @@ func TestNginxRecipesSkipFailedNode(t *testing.T) {
 					pairs = append(pairs, fmt.Sprintf("10.0.0.%d:%d", i+1, port), node.Listener.Addr().String())
 				}
 			}
+
 			c.localizer = strings.NewReplacer(pairs...)
 			c.startNginx(section)
 

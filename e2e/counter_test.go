@@ -37,10 +37,12 @@ func TestCounterIsLinearizableUnderLeaderFaults(t *testing.T) {
 	}
 	c := newTestCluster(t, 3, counterConfig, nil)
 	c.startAll()
+
 	c.awaitReady()
 	f := &counterWorkload{testCluster: c, acked: make([][]ackedIncrement, 3), unacked: make([]int, 3)}
 	start := time.Now()
 	var running sync.WaitGroup
+
 	for i := range callers {
 		share := total / callers
 		if i < total%callers {
@@ -48,6 +50,7 @@ func TestCounterIsLinearizableUnderLeaderFaults(t *testing.T) {
 		}
 		running.Go(func() { f.runClient(i%3, share) })
 	}
+
 	for i, fault := range faults {
 		share := int64(total * (2*i + 1) / (2*len(faults) + 1))
 		waitUntil(t, fmt.Sprintf("%d increments", share), func() bool { return f.done.Load() >= share })
@@ -56,6 +59,7 @@ func TestCounterIsLinearizableUnderLeaderFaults(t *testing.T) {
 			t.Errorf("all increments finished before fault %d did, so the fault was not tested", i+1)
 		}
 	}
+
 	running.Wait()
 	t.Logf("%d increments in %s; the leader was killed in %d of %d faults", total, time.Since(start).Round(time.Millisecond), f.killed, len(faults))
 	a, err := c.nodes[0].cache(api.CacheRequest{Verb: "get", Key: "n"})
@@ -99,6 +103,7 @@ func (f *counterWorkload) runClient(node, share int) {
 			time.Sleep(20 * time.Millisecond)
 			continue
 		}
+
 		share--
 		f.done.Add(1)
 		f.mu.Lock()
@@ -107,6 +112,7 @@ func (f *counterWorkload) runClient(node, share int) {
 		} else {
 			f.acked[node] = append(f.acked[node], ackedIncrement{value, sent, time.Now(), p.name})
 		}
+
 		f.mu.Unlock()
 		if err != nil {
 			time.Sleep(100 * time.Millisecond) // a dying process keeps accepting connections until it exits
@@ -121,11 +127,13 @@ func postIncrement(client *http.Client, addr string) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	resp, err := client.Do(req)
 	if err != nil {
 		return 0, err
 	}
 	defer resp.Body.Close()
+
 	if resp.StatusCode != http.StatusOK {
 		return 0, errors.New(resp.Status)
 	}
@@ -162,6 +170,7 @@ func (f *counterWorkload) check(total int, final int64) {
 	t.Helper()
 	var all []ackedIncrement
 	unacked := 0
+
 	for i, acked := range f.acked {
 		t.Logf("%s: %d acknowledged, %d unacknowledged", f.nodes[i].name, len(acked), f.unacked[i])
 		all = append(all, acked...)
@@ -170,12 +179,14 @@ func (f *counterWorkload) check(total int, final int64) {
 			t.Errorf("%s acknowledged %d of %d increments, want at least a quarter", f.nodes[i].name, len(acked), total)
 		}
 	}
+
 	if n := int64(len(all)); final < n || final > n+int64(unacked) {
 		t.Errorf("counter = %d after %d acknowledged and %d unacknowledged increments", final, n, unacked)
 	}
 	if unacked > 256*f.killed || unacked > total/100 {
 		t.Errorf("%d increments were not acknowledged; want 256 at most for each of %d kills, and at most one in 100 of %d", unacked, f.killed, total)
 	}
+
 	slices.SortFunc(all, func(a, b ackedIncrement) int { return int(a.value - b.value) })
 	var first time.Time // earliest response with a greater value
 	for i := len(all) - 1; i >= 0; i-- {
@@ -186,6 +197,7 @@ func (f *counterWorkload) check(total int, final int64) {
 		if !first.IsZero() && first.Before(now.sent) {
 			t.Errorf("%s returned %d although a greater value was returned before the request was sent", now.node, now.value)
 		}
+
 		if first.IsZero() || now.received.Before(first) {
 			first = now.received
 		}

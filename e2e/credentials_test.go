@@ -29,6 +29,7 @@ func TestSpellingsThatApplicationsEquateShareOneBudget(t *testing.T) {
 	cmd := exec.Command(testenv.RequireProgram(t, "gunicorn"), "--bind", app, "--chdir", "testdata/credentials", "credentials")
 	cmd.Env = append(os.Environ(), "PYTHONDONTWRITEBYTECODE=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+
 	testservers.Run(t, cmd, func() bool {
 		conn, err := net.Dial("tcp", app)
 		if err == nil {
@@ -37,6 +38,7 @@ func TestSpellingsThatApplicationsEquateShareOneBudget(t *testing.T) {
 		return err == nil
 	})
 	defer syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // the worker would outlive its master
+
 	cases := []struct {
 		key, field, credential string // an empty field means the query string
 		spellings              []string
@@ -51,12 +53,14 @@ func TestSpellingsThatApplicationsEquateShareOneBudget(t *testing.T) {
 		}},
 		{"${qs[k]}", "", "a%z;b", []string{"k=a%25z%3Bb", "%6b=%61%25z%3bb", "k=%61%z%3Bb", "k=a%25z;b", "k=x&k=a%25z%3Bb"}},
 	}
+
 	ini := "http-to = http:" + app + "\n"
 	for i, c := range cases {
 		ini += fmt.Sprintf("limit = name=l%d,rate=1/h,key=%s\nroute = ^/%[1]d limit:l%[1]d\n", i, c.key)
 	}
 	cluster := newTestCluster(t, 1, "[cohort]\n"+ini, nil)
 	cluster.startAll()
+
 	cluster.awaitReady()
 	for i, c := range cases {
 		for j, spelling := range c.spellings {
@@ -68,6 +72,7 @@ func TestSpellingsThatApplicationsEquateShareOneBudget(t *testing.T) {
 			if _, body := sendVerbatim(t, app, request); !slices.Contains(strings.Split(body, "\n"), c.credential) {
 				t.Errorf("from %q the application read %q, want %q", spelling, body, c.credential)
 			}
+
 			want := []int{http.StatusBadRequest, http.StatusTooManyRequests}
 			if j == 0 {
 				want = []int{http.StatusOK}
@@ -87,12 +92,14 @@ func sendVerbatim(t *testing.T, addr, request string) (status int, body string) 
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	conn.SetDeadline(time.Now().Add(20 * time.Second))
 	io.WriteString(conn, request)
 	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	text, err := io.ReadAll(resp.Body)
 	if err != nil {
 		t.Fatal(err)

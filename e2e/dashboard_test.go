@@ -62,6 +62,7 @@ func TestDashboardInBrowser(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(c.dir, "scheduler"), []byte(schedulerScript), 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	writeFile(t, filepath.Join(c.dir, "output"), schedulerOutput)
 	c.startAll()
 	c.awaitReady()
@@ -75,10 +76,12 @@ func TestDashboardInBrowser(t *testing.T) {
 		b.click("#login-submit")
 		b.await("#scope[data-scope="+scope+"]", "")
 	}
+
 	act := func(button string) {
 		t.Helper()
 		confirmAction(b, button)
 	}
+
 	awaitLord := func(p *nodeProcess) (daemon api.Daemon) {
 		t.Helper()
 		b.await("[data-legion=jobs][data-lord="+p.name+"] .lord-name", p.name)
@@ -92,6 +95,7 @@ func TestDashboardInBrowser(t *testing.T) {
 		b.await(fmt.Sprintf(`[data-daemon=scheduler] [data-instance=%s][data-pid="%d"]`, p.name, daemon.PID), "")
 		return daemon
 	}
+
 	wantNoErrors := func(when string) {
 		t.Helper()
 		if all := b.takeErrors(); len(all) > 0 {
@@ -110,6 +114,7 @@ func TestDashboardInBrowser(t *testing.T) {
 		}
 		return nonzero(".rate-admitted") && nonzero(".rate-refused")
 	})
+
 	for _, id := range []string{"crons", "locks", "certificates", "upstreams"} {
 		if b.count(fmt.Sprintf(`#%s[hidden], nav [href="#%[1]s"][hidden]`, id)) != 2 {
 			t.Errorf("the page shows the section %s, although it is empty", id)
@@ -125,6 +130,7 @@ func TestDashboardInBrowser(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	killed := heartbeat.Now()
 	n3.kill()
 	awaitLord(n2)
@@ -137,6 +143,7 @@ func TestDashboardInBrowser(t *testing.T) {
 		}
 		return i >= 0
 	})
+
 	delay := time.UnixMilli(int64(b.page.MustEval(`() => window.newLordShown`).Num())).Sub(election.Time)
 	t.Logf("the page showed the new lord %v after its election", delay)
 	if limit := newLordBound.during(killed, heartbeat.Now()); delay.Abs() > limit {
@@ -164,6 +171,7 @@ func TestDashboardInBrowser(t *testing.T) {
 	old := awaitLord(n3)
 	b.click("[data-daemon=scheduler] [data-action=restart]")
 	b.click("#confirm-cancel")
+
 	if pid := awaitLord(n3).PID; pid != old.PID {
 		t.Errorf("the pid changed from %d to %d without a confirmation", old.PID, pid)
 	}
@@ -178,11 +186,13 @@ func TestDashboardInBrowser(t *testing.T) {
 	if err := other.SetLimitKey(ctx, "plan", api.LimitSetRequest{LimitKey: key, Rates: []string{"1/h"}}); err != nil {
 		t.Fatal(err)
 	}
+
 	for range 2000 { // more refusals than any other key
 		if _, err := other.CheckLimit(ctx, "plan", api.LimitCheckRequest{LimitKey: key}); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	blocked := func() bool {
 		s, err := other.ShowLimitKey(ctx, "plan", key)
 		if err != nil {
@@ -190,6 +200,7 @@ func TestDashboardInBrowser(t *testing.T) {
 		}
 		return s.Blocked
 	}
+
 	b.await("[data-limit=plan] [data-top-key]:first-of-type .key", "<hr>…")
 	if n := b.count("[data-top-key] hr, .output hr, .output img, .output script"); n > 0 || !blocked() {
 		t.Errorf("the hostile text created %d elements, and its key is blocked: %v; want 0 and true", n, blocked())
@@ -216,11 +227,13 @@ func TestDashboardInBrowser(t *testing.T) {
 		act("[data-node=" + name + "] [data-action=drain]")
 		b.await("[data-node="+name+"][data-draining=true]", "")
 	}
+
 	b.click("[data-node=n2] [data-action=drain]")
 	b.await("#confirm-warning", "legion jobs will stop in the whole cluster")
 	saveScreenshots(b, "drain")
 	b.click("#confirm-cancel")
 	act("[data-node=n2] [data-action=drain]")
+
 	b.await("[data-health=unavailable] .cause", "legion jobs has no lord")
 	wantTerms(b, "Raft leader", "Drained", "Arbiter")
 	saveScreenshots(b, "unavailable")
@@ -245,26 +258,31 @@ func TestDashboardInBrowser(t *testing.T) {
 	logIn("read")
 	awaitLord(n2)
 	b.await("[data-limit=plan] svg.plot", "")
+
 	// The traffic ended before this login, so only the history of the nodes has it.
 	b.await(`[data-limit=api] .chart:not([aria-label*="at most 0 admitted"]):not([aria-label$=" 0 refused"])`, "")
 	if n := b.count("[data-action], [data-top-key], .search"); n > 0 || strings.Contains(b.page.MustHTML(), "injected") {
 		t.Errorf("with a read token, the page has %d actions and keys, or the daemon's output", n)
 	}
+
 	for _, path := range []string{"legions/jobs/stop", "limits/plan/show", "legions/jobs/step-down", "members/n2/drain", "drain", "daemons/scheduler/restart", "limits/plan/reset"} {
 		req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+addr+"/v1/"+path, strings.NewReader(`{"key":"k"}`))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		req.Header.Set("Authorization", "Bearer read-secret")
 		resp, err := http.DefaultClient.Do(req)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		resp.Body.Close()
 		if resp.StatusCode != http.StatusForbidden {
 			t.Errorf("POST /v1/%s with a read token = %d, want 403", path, resp.StatusCode)
 		}
 	}
+
 	if pid := awaitLord(n2).PID; pid != old.PID {
 		t.Errorf("the pid changed from %d to %d", old.PID, pid)
 	}
@@ -309,12 +327,14 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 	ctx, addr, dead := t.Context(), testenv.FreeAddr(t), testenv.FreeAddr(t)
 	upstream := httptest.NewServer(http.NotFoundHandler())
 	defer upstream.Close()
+
 	live := upstream.Listener.Addr().String()
 	c := newACMECluster(t, acmeName, 90*24*time.Hour)
 	writeFile(t, c.file, strings.Replace(c.ini, "route-run = break:403\n", onCallConfig+"route = ^/live http:"+live+"\nroute = ^/dead http:"+dead+"\n", 1))
 	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
 	n3.args = append(n3.args, "--api", addr)
 	client := api.NewClient(n3.data)
+
 	cohort := func(wantCode int, args ...string) string {
 		t.Helper()
 		out, code := c.cohort(append(args, "--data", n3.data)...)
@@ -323,6 +343,7 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 		}
 		return out
 	}
+
 	open := func(scope string) {
 		b.page.MustNavigate("about:blank").MustNavigate("http://" + addr + "/#token=" + scope + "-secret")
 		b.await("#scope[data-scope="+scope+"]", "")
@@ -347,6 +368,7 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 	if out := cohort(5, "status"); strings.Count(out, "PROBLEM  certificate-missing") != 1 || b.count("[data-problem=certificate-missing]") != 1 {
 		t.Errorf("want the problem once, on the page and in the status:\n%s", out)
 	}
+
 	saveScreenshots(b, "certificate")
 	c.routeTo(func(secure bool) string { return c.address(n3, secure) })
 	if out, code := c.cohort("reload", "--data", n1.data); code != 0 { // retries at once
@@ -361,6 +383,7 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 		c.cohort("cron", "run", job, "--data", n3.data)
 		b.await(row("crons", job), outcome)
 	}
+
 	for _, verb := range []string{"disable", "enable", "disable"} {
 		confirmAction(b, row("crons", "backup")+" [data-action="+verb+"]")
 		if s, err := n3.status(); err != nil || s.Crons[0].Disabled != (verb == "disable") {
@@ -377,6 +400,7 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _, _ = holder.Process.Kill(), holder.Wait() }()
+
 	b.await(row("locks", lock), "n1")
 	b.await(row("locks", lock), "epoch")
 	width := func(cell string) int { return b.await("#locks "+cell, "").MustProperty("offsetWidth").Int() }
@@ -394,11 +418,13 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 			return b.await(row("upstreams", state[0])+" .badge", "").MustText() == state[1]
 		})
 	}
+
 	upstream.Close() // without further requests, an upstream that has failed must not look up again
 	if resp, err := http.Get("http://" + n3.http + "/live"); err == nil {
 		resp.Body.Close()
 	}
 	time.Sleep(3 * time.Second)
+
 	b.await(row("upstreams", live)+" .badge", "Down")
 	for _, address := range []string{live, dead} { // otherwise, the later steps would see the problem upstream-down
 		listener, err := net.Listen("tcp", address)
@@ -418,14 +444,17 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.await("[data-limit=api] [name=key]", "").MustInput(key.Key)
+
 	for range 3 {
 		b.click("[data-limit=api] .search button")
 		b.await("[data-found-key]", "380 left of 500/h")
 	}
+
 	b.await("[data-found-key]", "Plan pro · "+label)
 	if s, err := client.ShowLimitKey(ctx, "api", key); err != nil || s.Rates[0].Used != 120 || b.count("main hr") > 0 {
 		t.Errorf("after the search, the key is %+v, %v, and markup created %d elements; want 120 used and none", s, err, b.count("main hr"))
 	}
+
 	saveScreenshots(b, "sections")
 	confirmAction(b, "[data-found-key] [data-action=reset]")
 	b.await("[data-found-key]", "500 left of 500/h")
@@ -442,6 +471,7 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 			t.Errorf("the legions are %+v, %v; want stopped: %v, paused: %v", s.Legions, err, stopped, paused)
 		}
 	}
+
 	confirmAction(b, "[data-legion=jobs] [data-action=pause]")
 	b.await("[data-legion=jobs] .badge", "Paused")
 	confirmAction(b, "[data-legion=jobs] [data-action=stop]")
@@ -449,11 +479,13 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 	b.await("[data-daemon=scheduler]", "Stopped with legion jobs")
 	b.await(row("crons", "report"), "Legion stopped")
 	wantLegion(true, true)
+
 	saveScreenshots(b, "stopped")
 	confirmAction(b, "[data-legion=jobs] [data-action=resume]")
 	confirmAction(b, "[data-legion=jobs] [data-action=start]")
 	b.await("[data-daemon=scheduler] [data-state=running]", "")
 	wantLegion(false, false)
+
 	confirmAction(b, "[data-daemon=scheduler] [data-action=stop]")
 	wantLegion(true, false)
 	open("read")
@@ -462,6 +494,7 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 	if n := b.count("[data-action], .search"); n > 0 {
 		t.Errorf("with a read token, the page has %d actions and search forms", n)
 	}
+
 	open("admin")
 	confirmAction(b, "[data-stopped-legion=jobs] [data-action=start]")
 	b.await("[data-daemon=scheduler] [data-state=running]", "")
@@ -478,6 +511,7 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 	b.await(".last-resort", "can lose recent writes")
 	b.await("[data-legion=jobs] .notice", "there is no quorum")
 	wantTerms(b) // n3 may lead one group a little longer than the other
+
 	status := cohort(4, "status")
 	t.Logf("cohort status:\n%s", status)
 	for where, text := range map[string]string{"page": b.await("main", "").MustText(), "status": status} {
@@ -485,6 +519,7 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 			t.Errorf("want the %s to mention recover once, and not Raft:\n%s", where, text)
 		}
 	}
+
 	if strings.Count(status, "PROBLEM") != 1 || !strings.Contains(status, "cause    n1 and n2 are down or unreachable\neffect   no-quorum") {
 		t.Errorf("want one problem, with the cause first:\n%s", status)
 	}
@@ -492,6 +527,7 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 	const plain = "no quorum: more than half of the voters must run"
 	b.click("[data-legion=jobs] [data-action=stop]")
 	b.click("#confirm-ok")
+
 	b.await("#confirm-error", plain)
 	for _, command := range []string{"legion stop jobs", "legion clear jobs", "cron disable report", "limit reset api k"} {
 		if out := cohort(4, strings.Fields(command)...); !strings.Contains(out, plain) || strings.Contains(out, "cachefsm") {
@@ -523,6 +559,7 @@ func TestDashboardRequiredLockInBrowser(t *testing.T) {
 			_ = cmd.Wait()
 		})
 	}
+
 	wantStatus := func(row string) {
 		t.Helper()
 		out, _ := c.cohort("status", "--data", n3.data)
@@ -538,6 +575,7 @@ func TestDashboardRequiredLockInBrowser(t *testing.T) {
 	b.await(card+".badge", "No holder")
 	contend(n1)
 	b.await(card+".lord-name", "n1")
+
 	contend(n2)
 	b.await(card+".standbys", "n2")
 	b.await(card+"[data-change=lock-acquired]", "n1")
@@ -557,6 +595,7 @@ func TestDashboardRequiredLockInBrowser(t *testing.T) {
 	for _, p := range c.nodes {
 		c.cohort("lock", "scheduler", "--data", p.data, "--", "false")
 	}
+
 	b.await(card, "Failing")
 	b.await(card, "Exit code 1")
 	b.await("[data-health=degraded] .locks-held", "0")
@@ -568,6 +607,7 @@ func TestDashboardRequiredLockInBrowser(t *testing.T) {
 	b.await(card+".lord-name", "n1")
 	n1.kill()
 	n2.kill()
+
 	b.await(card, "Last known")
 	b.await(".locks-held", "?")
 	wantStatus("n1 (last known)")
@@ -624,6 +664,7 @@ func sendLimitChecks(ctx context.Context, nodes ...*api.Client) (stop func()) {
 			}
 		})
 	}
+
 	return func() {
 		cancel()
 		wg.Wait()

@@ -48,6 +48,7 @@ func TestRecipeApplicationWaitsForDatabase(t *testing.T) {
 		p.http = ""
 		p.args = nil
 	}
+
 	c.startAll()
 	c.awaitReady()
 
@@ -60,6 +61,7 @@ func TestRecipeApplicationWaitsForDatabase(t *testing.T) {
 			return strings.Count(string(log), "connected") >= n
 		})
 	}
+
 	awaitStarts(1)
 	c.waitLord().startAdmin("drain --force").expect(0, "")
 	awaitStarts(2)
@@ -76,6 +78,7 @@ func TestRecipeAddressReachesLockHolder(t *testing.T) {
 		return strings.NewReplacer(documentedBinDir, asPostgres+bin, "/srv/db", data, "10.0.0.", "10.78.0.", "/etc/haproxy/db.cfg", proxyConfig).
 			Replace(pageBlock(t, "guides/high-availability.md", "An address for a service under a lock", language))
 	}
+
 	writeFile(t, proxyConfig, block("haproxy"))
 	c := newTestCluster(t, 3, "[cohort]\n"+block("ini"), nil)
 	for i, p := range c.nodes {
@@ -84,6 +87,7 @@ func TestRecipeAddressReachesLockHolder(t *testing.T) {
 		p.http = ""
 		p.args = []string{"--app-socket", filepath.Join(c.dir, p.name+".sock")}
 	}
+
 	c.startAll()
 	c.awaitReady()
 
@@ -93,6 +97,7 @@ func TestRecipeAddressReachesLockHolder(t *testing.T) {
 		}
 		return p
 	}
+
 	for i, p := range c.nodes[:2] {
 		holder := startOn(l.servers[i], p.appCommand("sh", "-c", "exec "+block("sh")))
 		waitUntil(t, "an idle client of the database on "+p.name, func() bool {

@@ -38,6 +38,7 @@ func (c *testCluster) startRoundRobinProxy() (address string) {
 				return nil, err
 			}
 		}
+
 		for end := time.Now().Add(waitTimeout); ; time.Sleep(20 * time.Millisecond) {
 			r.URL.Host = c.nodes[turn.Add(1)%3].http
 			if body != nil {
@@ -49,6 +50,7 @@ func (c *testCluster) startRoundRobinProxy() (address string) {
 			resp.Body.Close()
 		}
 	}
+
 	proxy := &httputil.ReverseProxy{ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0), Transport: roundTripper(retry), Rewrite: func(r *httputil.ProxyRequest) {
 		r.Out.URL.Scheme, r.Out.Host = "http", r.In.Host // must match the host in the Destination header
 	}}
@@ -88,11 +90,13 @@ func TestConcurrentCreateAndLockHaveOneWinner(t *testing.T) {
 				}
 			})
 		}
+
 		clients.Wait()
 		if n := count[0].Load(); n != 1 {
 			t.Errorf("%s %s: %d of 8 clients succeeded, want 1", method, path, n)
 		}
 	}
+
 	for round := range 200 {
 		path := fmt.Sprint("/dav/f", round)
 		race(http.StatusCreated, http.StatusPreconditionFailed, "PUT", path, "x", "If-None-Match", "*")
@@ -114,6 +118,7 @@ func TestDAVLocksSurviveLeaderKills(t *testing.T) {
 	var clients sync.WaitGroup
 	var holders [2]atomic.Int32 // clients that believe they hold the lock, per file
 	var locked atomic.Int32
+
 	for client := range 6 {
 		clients.Go(func() {
 			path, holder := fmt.Sprint("/dav/f", client%2), &holders[client%2]
@@ -122,6 +127,7 @@ func TestDAVLocksSurviveLeaderKills(t *testing.T) {
 				if n := holder.Add(1); n > 1 {
 					t.Errorf("%s is locked by %d clients at once", path, n)
 				}
+
 				locked.Add(1)
 				for range 3 {
 					if status := c.sendWithFailover(client, "PUT", path, "x", "If", "("+token+")"); status != http.StatusNoContent {
@@ -131,15 +137,18 @@ func TestDAVLocksSurviveLeaderKills(t *testing.T) {
 						t.Errorf("PUT %s without the lock token: status %d", path, status)
 					}
 				}
+
 				holder.Add(-1)
 				c.sendWithFailover(client, "UNLOCK", path, "", "Lock-Token", token) // the status is ignored: a retry after a lost response finds no lock
 			}
 		})
 	}
+
 	progress := func(what string) {
 		before := locked.Load()
 		waitUntil(t, what, func() bool { return locked.Load() > before+10 })
 	}
+
 	for range 2 {
 		progress("clients acquire locks")
 		var leader *nodeProcess
@@ -149,6 +158,7 @@ func TestDAVLocksSurviveLeaderKills(t *testing.T) {
 		leader.start()
 		c.awaitReady()
 	}
+
 	over.Store(true)
 	clients.Wait()
 	t.Logf("%d locks", locked.Load())

@@ -25,10 +25,12 @@ func TestComposeFilesMountOnlyDirectories(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		mounts := regexp.MustCompile(`(?m)^ +- (\./[^:]*):`).FindAllStringSubmatch(string(text), -1)
 		if len(mounts) == 0 {
 			t.Errorf("%s mounts no configuration", file)
 		}
+
 		for _, m := range mounts {
 			if _, err := os.Stat(filepath.Join(filepath.Dir(file), m[1], "cohort.ini")); err != nil {
 				t.Errorf("%s mounts %s, want a directory with cohort.ini: %v", file, m[1], err)

@@ -35,11 +35,13 @@ func TestMarkdownLinksResolve(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	anchors := map[string][]string{}
 	for name, text := range prose {
 		anchors[name] = headingAnchors(text)
 	}
 	links := 0
+
 	for name, text := range prose {
 		for _, m := range linkTarget.FindAllStringSubmatch(inlineCode.ReplaceAllString(text, ""), -1) {
 			if strings.Contains(m[1], "://") {
@@ -51,6 +53,7 @@ func TestMarkdownLinksResolve(t *testing.T) {
 			if file != "" {
 				target = path.Join(path.Dir(name), file)
 			}
+
 			if _, err := fs.Stat(repository, target); err != nil {
 				t.Errorf("%s links to %s: %v", name, m[1], err)
 			} else if hasAnchor && !slices.Contains(anchors[target], anchor) {
@@ -58,6 +61,7 @@ func TestMarkdownLinksResolve(t *testing.T) {
 			}
 		}
 	}
+
 	if links < 300 {
 		t.Errorf("found only %d relative links, want at least 300", links)
 	}
@@ -94,6 +98,7 @@ func TestIndexListsEveryPageOnce(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, page := range pages {
 			if listed[page] != 1 {
 				t.Errorf("%s lists %s %d times, want once", index, page, listed[page])
@@ -125,6 +130,7 @@ func TestGuidesStayShort(t *testing.T) {
 	_, guides, _ := strings.Cut(readPage(t, "docs/README.md"), "\n## Task guides\n")
 	guides, _, _ = strings.Cut(guides, "\n## Reference\n")
 	words := 0
+
 	for _, m := range listedPage.FindAllStringSubmatch(guides, -1) {
 		page := readPage(t, path.Join("docs", m[1]))
 		words += len(strings.Fields(page))
@@ -132,6 +138,7 @@ func TestGuidesStayShort(t *testing.T) {
 			t.Errorf("%s has no example in its first %d lines", m[1], firstScreen)
 		}
 	}
+
 	if words == 0 || words > maxWords {
 		t.Errorf("the task guides have %d words, want at most %d", words, maxWords)
 	}

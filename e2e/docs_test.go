@@ -17,6 +17,7 @@ func TestDocsNameExistingTests(t *testing.T) {
 			exists[m[1]] = true
 		}
 	})
+
 	named := 0
 	forEachFile(t, ".md", func(text string) {
 		for _, name := range regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(text, -1) {
@@ -26,6 +27,7 @@ func TestDocsNameExistingTests(t *testing.T) {
 			}
 		}
 	})
+
 	if named < 50 {
 		t.Errorf("found only %d test names in the documentation, want at least 50", named)
 	}
@@ -53,6 +55,7 @@ func TestParityTableCoversReleaseNotes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, rest, _ := strings.Cut(string(page), "\n## uWSGI 1.9.9 release notes\n")
 	table, _, _ := strings.Cut(rest, "\n## ")
 	rows := 0
@@ -66,6 +69,7 @@ func TestParityTableCoversReleaseNotes(t *testing.T) {
 			t.Errorf("row names no test and is not marked open: %s", line)
 		}
 	}
+
 	if want := 30; rows != want { // one change, nine bug fixes and twenty features
 		t.Errorf("the table has %d rows, want %d, one per release note", rows, want)
 	}

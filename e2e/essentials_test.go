@@ -32,11 +32,13 @@ func TestEssentials(t *testing.T) {
 		}
 		return texts
 	}
+
 	install := regexp.MustCompile(`(?m)^make dist\n(sudo apt install .*)`).FindStringSubmatch(readme)
 	scripts, ini := blocks("sh"), blocks("ini")
 	if install == nil || len(scripts) != 4 || len(ini) != 1 {
 		t.Fatalf("found the installation %q, %d scripts and %d files, want one, 4 and 1", install, len(scripts), len(ini))
 	}
+
 	initialize, applyChange, runContainer, inspect := scripts[0], scripts[1], scripts[2], scripts[3]
 	nodes := []string{"a", "b", "c"}
 	m := startGuideMachines(t, "dist", append(nodes, "client")...) // runs make dist
@@ -46,6 +48,7 @@ func TestEssentials(t *testing.T) {
 			m.expect(node, script, "")
 		}
 	}
+
 	for _, node := range nodes {
 		m.byName[node].run(t, readerPrograms)
 	}
@@ -62,6 +65,7 @@ func TestEssentials(t *testing.T) {
 			m.expect("a", command[1], "")
 		}
 	}
+
 	m.expect("a", "sudo tee /etc/cohort/cohort.ini <<'END'\n"+ini[0]+"END", "")
 	m.expect("a", "sudo cohort check /etc/cohort/cohort.ini", "...no errors, 0 notices")
 	t.Log(m.expect("a", applyChange, ""))
@@ -88,6 +92,7 @@ func TestEssentials(t *testing.T) {
 		}
 		return on[0]
 	}
+
 	only("consumer")
 	holder := only("scheduler")
 	t.Log(m.eventually("c", inspect, fmt.Sprintf("health  healthy...\nscheduler  %s  ...  2  running  ...\n...web  10.77.0.4  ...", holder)))

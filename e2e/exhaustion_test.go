@@ -32,6 +32,7 @@ func stalledStreams(path string, n uint32, cookies int) []byte {
 	framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize})
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)
+
 	for i := range n {
 		block.Reset()
 		for _, f := range [][2]string{{":method", "GET"}, {":scheme", "https"}, {":path", path}, {":authority", "a"}} {
@@ -56,6 +57,7 @@ func TestUnfinishedRequestsUseBoundedMemory(t *testing.T) {
 	for i := range int64(8000) {
 		manyFields = fmt.Appendf(manyFields, "%x:\n", i)
 	}
+
 	for _, tt := range []struct {
 		name, protocol string
 		conns          int
@@ -75,11 +77,13 @@ func TestUnfinishedRequestsUseBoundedMemory(t *testing.T) {
 route = ^/refused return:403
 route = ^/ file:filename=%dlarge
 `, nil)
+
 			const size = 100_000
 			writeFile(t, c.dir+"/large", strings.Repeat("x", size))
 			c.nodes[0].http = "" // the option would replace the listener of the file
 			c.nodes[0].wrapper = cgroup.wrapper()
 			c.startAll()
+
 			waitUntil(t, "the listener responds", func() bool { return strings.Contains(exchangeLine(addr, "GET / HTTP/1.0\r\n\r\n"), "400 Bad Request") })
 			peakMiB := func() int { return peakResidentMiB(t, c.nodes[0].cmd.Process.Pid) }
 			before := peakMiB()
@@ -91,6 +95,7 @@ route = ^/ file:filename=%dlarge
 				}
 				return added
 			}
+
 			for range tt.conns {
 				conn, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{tt.protocol}})
 				if err != nil {
@@ -100,6 +105,7 @@ route = ^/ file:filename=%dlarge
 				conn.Write(tt.text) // the node may close the connection
 				check()
 			}
+
 			time.Sleep(500 * time.Millisecond) // let the node read the last requests
 			for _, h2 := range []bool{false, true} {
 				client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: h2}}
@@ -126,6 +132,7 @@ daemon-pid-namespace = off
 attach-daemon2 = name=own,cmd=(setsid env -i sleep 90101 &); exec sleep 90102
 attach-daemon2 = name=other,uid=%[1]d,gid=%[1]d,cmd=(setsid env -i sleep 90103 &); exec sleep 90104
 `, daemonUID), nil)
+
 	runAsServiceUser(c, unitCapabilities)
 	c.startAll()
 	c.awaitReady()
@@ -134,6 +141,7 @@ attach-daemon2 = name=other,uid=%[1]d,gid=%[1]d,cmd=(setsid env -i sleep 90103 &
 			return !slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(p.command, prefix) })
 		})
 	}
+
 	var detached []clusterProcess
 	waitUntil(t, "the daemons run", func() bool { detached = find("sleep 90101", "sleep 90103"); return len(detached) == 2 })
 	limits, _ := os.ReadFile(fmt.Sprintf("/proc/%d/limits", detached[0].pid))
@@ -155,11 +163,13 @@ attach-daemon2 = name=other,uid=%[1]d,gid=%[1]d,cmd=(setsid env -i sleep 90103 &
 	for _, g := range guardians {
 		unix.Kill(g.pid, unix.SIGKILL)
 	}
+
 	old := append(find("sleep 90102", "sleep 90104"), detached...)
 	c.startAll()
 	waitUntil(t, "the daemons run again", func() bool {
 		return len(slices.DeleteFunc(find("sleep 90102", "sleep 90104"), func(p clusterProcess) bool { return slices.Contains(old, p) })) == 2
 	})
+
 	for _, p := range c.processes() {
 		if slices.Contains(old, p) {
 			t.Errorf("%s survived the sweep", p.command)

@@ -42,6 +42,7 @@ func TestIdleConnectionsDoNotExhaustDescriptors(t *testing.T) {
 	const get = "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n"
 	upstream := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer upstream.Close()
+
 	_, upstreamPort, _ := net.SplitHostPort(upstream.Listener.Addr().String())
 	tlsServer := httptest.NewTLSServer(nil)
 	tlsServer.Close()
@@ -50,6 +51,7 @@ func TestIdleConnectionsDoNotExhaustDescriptors(t *testing.T) {
 	for _, name := range strings.Fields("http https uwsgi fastcgi stats metrics api memcached forward") {
 		addr[name] = testenv.FreeAddr(t)
 	}
+
 	c := newTestCluster(t, 1, os.Expand(`[cohort]
 disable-logging = true
 http-socket = ${http}
@@ -67,11 +69,13 @@ memcached-socket = ${memcached}
 legion = web 100
 legion-attach-daemon = web sleep 778
 legion-forward = web ${forward} `+upstreamPort+"\n", func(name string) string { return addr[name] }), nil)
+
 	n := c.nodes[0]
 	n.http = "" // the option would replace the listeners of the file
 	n.wrapper = []string{"sh", "-c", `ulimit -n 512 && exec "$@"`, "sh"}
 	c.startAll()
 	c.awaitReady()
+
 	c.waitLord()
 	addr["cluster"] = n.gossip
 	waitUntil(t, "the node is ready", func() bool {
@@ -97,10 +101,12 @@ legion-forward = web ${forward} `+upstreamPort+"\n", func(name string) string { 
 				t.Fatalf("connect to %s: %v", flood[0], err)
 			}
 			defer conn.Close()
+
 			if flood[1] != "" {
 				conn.SetDeadline(time.Now().Add(3 * time.Second))
 				io.WriteString(conn, flood[1])
 			}
+
 			if flood[1] == get {
 				if _, err := conn.Read(make([]byte, 4096)); err != nil {
 					t.Fatalf("%s stopped responding: %v", flood[0], err)
@@ -108,6 +114,7 @@ legion-forward = web ${forward} `+upstreamPort+"\n", func(name string) string { 
 			}
 		}
 	}
+
 	for _, probe := range [][3]string{
 		{"http", get, " 200"}, {"stats", get, " 200"}, {"metrics", get, " 200"}, {"api", get, " 401"}, {"forward", get, " 200"}, {"memcached", "get a\r\n", "END"},
 	} {
@@ -115,12 +122,14 @@ legion-forward = web ${forward} `+upstreamPort+"\n", func(name string) string { 
 			t.Errorf("%s replied %q, want %q", probe[0], got, probe[2])
 		}
 	}
+
 	if open, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.cmd.Process.Pid)); err != nil || len(open) > 512-64 {
 		t.Errorf("%d descriptors are open (%v), want at least 64 to be free", len(open), err)
 	}
 	if out, code := c.cohort("daemons", "--data", n.data); code != 0 || !strings.Contains(out, "running") {
 		t.Errorf("cohort daemons exited with %d: %s", code, out)
 	}
+
 	log := n.log.String()
 	if got := strings.Count(log, "connection limit reached"); got != 7 || strings.Contains(log, "too many open files") {
 		t.Errorf("%d warnings about the limit, want one for each of 7 servers and no failed system call", got)
@@ -147,6 +156,7 @@ legion-lord = web cmd:echo hunter10
 legion-check = web interval=1s,fall=1,start=1s cmd:ls /hunter11
 alarm = page cmd:true hunter12
 `, nil)
+
 	c.startAll()
 	c.awaitReady()
 	page := func(addr string) string {
@@ -158,11 +168,13 @@ alarm = page cmd:true hunter12
 		body, _ := io.ReadAll(resp.Body)
 		return string(body)
 	}
+
 	waitUntil(t, "the job has run, and the daemons and the check have failed", func() bool {
 		c.cohort("cron", "run", "ls", "--data", c.nodes[0].data)
 		text := page(stats)
 		return strings.Contains(text, `"exit_code"`) && strings.Count(text, `"last_exit"`) == 3 && strings.Contains(text, "legion-check failed")
 	})
+
 	for _, text := range []string{page(stats), page(metrics)} {
 		if strings.Contains(text, "hunter") || !strings.Contains(text, `"mysqldump"`) || !strings.Contains(text, `"cat"`) {
 			t.Errorf("want program names and no arguments, got:\n%s", text)

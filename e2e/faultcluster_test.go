@@ -52,6 +52,7 @@ func newFaultCluster(t *testing.T, s clusterSetup) *faultCluster {
 		manyChildrenMu.Lock()
 		t.Cleanup(manyChildrenMu.Unlock)
 	}
+
 	memory := memoryDir(t) // created first, so that it is removed last
 	f := &faultCluster{want: maps.Clone(s.want)}
 	f.testCluster = newTestCluster(t, 3, "", func(i int) []string {
@@ -61,6 +62,7 @@ func newFaultCluster(t *testing.T, s clusterSetup) *faultCluster {
 		}
 		return args
 	})
+
 	var dirs []string
 	for i, p := range f.nodes {
 		p.http = ""
@@ -70,17 +72,20 @@ func newFaultCluster(t *testing.T, s clusterSetup) *faultCluster {
 		}
 		dirs = append(dirs, p.data)
 	}
+
 	if s.virtualNetwork {
 		f.network = newVirtualNetwork(t, len(f.nodes))
 		for i, p := range f.nodes {
 			p.port, p.gossip = f.network.ports[i], f.network.ports[i].addr.String()+":7400"
 		}
 	}
+
 	f.checker = newSafetyChecker(t, dirs...)
 	f.writeConfig(s)
 	if s.beforeStart != nil {
 		s.beforeStart(f)
 	}
+
 	f.startAll()
 	f.awaitReady()
 	if !s.anyLord {
@@ -99,10 +104,12 @@ func (f *faultCluster) writeConfig(s clusterSetup) {
 		s.run = []string{"plain", "no-term", "orphan", "orphan-pipe", "flood", fmt.Sprintf("children %d", children)}
 		f.want = map[string]int{"+orphan": 1, "+orphan-pipe": 1, "+child": children}
 	}
+
 	if f.want == nil {
 		f.want = map[string]int{}
 	}
 	ini := "[cohort]\ndaemons-stop-grace = 500ms\nlegion-timing = l stop-grace=500ms\ncache2 = name=c,items=100000,blocksize=64K\n" + s.ini
+
 	for _, run := range s.run {
 		kind, _, _ := strings.Cut(run, " ")
 		f.want[kind] = 1
@@ -194,6 +201,7 @@ func childrenOf(parent int) []int {
 		if err != nil {
 			continue
 		}
+
 		fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
 		if ppid, _ := strconv.Atoi(string(fields[1])); ppid == parent {
 			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(path)))
@@ -245,12 +253,14 @@ func (f *faultCluster) stopAndVerify(paused bool, resumeGrace time.Duration, exc
 			p.stop()
 		}
 	}
+
 	if left := f.checker.survivors(); len(left) > 0 {
 		f.t.Errorf("%d daemon processes survived the shutdown of all nodes: %v", len(left), sortProcesses(left))
 	}
 	if left := f.processes(); len(left) > 0 {
 		f.t.Errorf("processes left after all nodes stopped: %v", left)
 	}
+
 	f.checker.stopPolling()
 	v := f.checker.report(except...)
 	for _, w := range v.violations {
@@ -259,6 +269,7 @@ func (f *faultCluster) stopAndVerify(paused bool, resumeGrace time.Duration, exc
 		}
 		f.t.Error(w)
 	}
+
 	if !paused {
 		for _, w := range v.pausedViolations {
 			f.t.Error(w)

@@ -91,6 +91,7 @@ func runFaultScenarios(t *testing.T, all []faultScenario) {
 		slices.Sort(table)
 		t.Logf("fault | failover time | downtime | overlap\n%s", strings.Join(table, "\n"))
 	})
+
 	for _, x := range all {
 		t.Run(x.name, func(t *testing.T) {
 			if !x.short && !long {
@@ -101,6 +102,7 @@ func runFaultScenarios(t *testing.T, all []faultScenario) {
 			if x.uwsgiOverlap != "" {
 				line += " | uWSGI: " + x.uwsgiOverlap
 			}
+
 			mu.Lock()
 			table = append(table, line)
 			mu.Unlock()
@@ -115,11 +117,13 @@ func (x faultScenario) run(t *testing.T) string {
 	if x.prepare != nil {
 		x.prepare(f)
 	}
+
 	old := f.awaitLord(lord)
 	isolated := f.inPIDNamespace(old)
 	if x.orphanLimit.work > 0 && x.setup.ini != noPIDNamespaceSetup.ini && !isolated && canCreatePIDNamespace() {
 		t.Error("the daemons are not in their own PID namespace, although this machine supports one")
 	}
+
 	at := heartbeat.Now()
 	heal := x.inject(f)
 	old, _ = f.checker.newestEpochAt(at) // the epoch may have changed if the machine stalled
@@ -129,6 +133,7 @@ func (x faultScenario) run(t *testing.T) string {
 		if took, limit := start-at, x.maxFailover.during(at, start); took > limit {
 			t.Errorf("failover took %v on a machine %.1f times slower than idle, want at most %v", took, slowdown(at, start), limit)
 		}
+
 		if heal != nil {
 			waitUntil(t, "all daemons of the new epoch run", func() bool {
 				newest, _ := f.checker.newestEpoch()
@@ -136,6 +141,7 @@ func (x faultScenario) run(t *testing.T) string {
 			})
 		}
 	}
+
 	duration := cmp.Or(x.duration, 20*time.Second)
 	switch {
 	case heal == nil:
@@ -146,17 +152,20 @@ func (x faultScenario) run(t *testing.T) string {
 	default:
 		duration = min(duration, 10*time.Second)
 	}
+
 	time.Sleep(duration - (heartbeat.Now() - at))                        // keep the fault in place
 	for x.keepsEpoch && !f.checkEpochUnchanged(old, at) && !t.Failed() { // the machine stalled and the epoch changed; observe another full period
 		at = heartbeat.Now()
 		old, _ = f.checker.newestEpoch()
 		time.Sleep(duration)
 	}
+
 	healed := heartbeat.Now()
 	if heal != nil {
 		heal()
 	}
 	f.awaitLord(lord)
+
 	var except []uint64
 	if x.orphanLimit.work > 0 && !isolated {
 		last := max(f.checker.lastHeartbeat(old, heartbeat.Now()), healed) // the daemons may have exited earlier
@@ -165,18 +174,21 @@ func (x faultScenario) run(t *testing.T) string {
 		}
 		except = append(except, old)
 	}
+
 	resumeGrace := timeBound{work: x.resumeGrace}
 	if !isolated { // without a PID namespace the processes must be found before they can be killed
 		resumeGrace.work *= 4
 	}
 	v := f.stopAndVerify(x.paused, resumeGrace.scaled(slowdown(healed-time.Second, healed+time.Second)), except...)
 	overlap := "0"
+
 	switch {
 	case v.activeOverlap.Length() > 0:
 		overlap = "active " + v.activeOverlap.Length().Round(time.Millisecond).String()
 	case x.paused && v.lifetimeOverlap.Length() > 0:
 		overlap = "0 (paused " + v.lifetimeOverlap.Length().Round(time.Millisecond).String() + ")"
 	}
+
 	if start == 0 {
 		return fmt.Sprintf("%s | - | - | %s", x.name, overlap)
 	}
@@ -286,6 +298,7 @@ func (f *faultCluster) putLordInCgroup(kind string) {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	for line := range strings.Lines(string(mounts)) {
 		m := strings.Fields(line) // device, mount point, type, options
 		if m[2] != kind && !(m[2] == "cgroup" && slices.Contains(strings.Split(m[3], ","), kind)) {

@@ -33,6 +33,7 @@ func (p *nodeProcess) wantLevelExit(context string) {
 	if code := p.cmd.ProcessState.ExitCode(); code != 1 || !strings.Contains(last, levelError) || !strings.Contains(last, context) {
 		t.Fatalf("%s exited with %d and %q, want 1, %q and %q", p.name, code, last, context, levelError)
 	}
+
 	for _, process := range p.cluster.processes() {
 		if process.node == p.name {
 			t.Errorf("%s has left %v", p.name, process)
@@ -86,12 +87,14 @@ route-run = return:200
 			}
 		}
 	}
+
 	startNext := func(nodes ...*nodeProcess) {
 		for _, p := range nodes {
 			p.binary = next
 			p.start()
 		}
 	}
+
 	awaitHealthy := func() {
 		c.awaitReady()
 		waitUntil(t, "the cluster is healthy", func() bool {
@@ -99,11 +102,13 @@ route-run = return:200
 			return err == nil && s.Health.State == api.Healthy && s.Health.FailureTolerance == 1
 		})
 	}
+
 	stopAll := func() {
 		for _, p := range c.nodes {
 			p.stop()
 		}
 	}
+
 	wantRefusal := func(want string, args ...string) {
 		t.Helper()
 		if out, code := c.cohort(args...); code != 1 || !strings.Contains(out, want) {
@@ -118,6 +123,7 @@ route-run = return:200
 	stopAll()
 	startNext(n1, n2)
 	c.waitLord()
+
 	n3.wantLevelExit("apply log entry")
 	startNext(n3)
 	awaitHealthy()
@@ -150,6 +156,7 @@ route-run = return:200
 	if out, code := c.cohort("backup", "--data", n1.data, backup); code != 0 {
 		t.Fatal(out)
 	}
+
 	stopAll()
 	for _, p := range c.nodes {
 		p.data += "-restored"
@@ -168,6 +175,7 @@ route-run = return:200
 	n3.wantLevelExit("state.bin")
 	startNext(n3)
 	awaitHealthy()
+
 	request(3, c.nodes...)
 	if admitted != limit {
 		t.Errorf("%d requests were admitted after the restore, want %d", admitted, limit)

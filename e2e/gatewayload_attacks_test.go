@@ -235,6 +235,7 @@ func fillSpool(g *loadTestGateway, chunkedPath string) {
 	for _, conn := range sized {
 		transfers.Go(func() { conn.send("/upload", body(), fastPart+slowPart) })
 	}
+
 	for _, conn := range chunked {
 		transfers.Go(func() { conn.send(chunkedPath, body(), -1) })
 	}

@@ -63,6 +63,7 @@ func dialLoadTestConn(t *testing.T, dialer *net.Dialer, addr, protocol string, t
 		Protocols:           new(http.Protocols),
 		HTTP2:               &http.HTTP2Config{MaxReadFrameSize: 16 << 10}, // as in browsers
 	}
+
 	transport.Protocols.SetHTTP1(protocol == overHTTP1)
 	transport.Protocols.SetHTTP2(protocol == overHTTP2)
 	conn, err := transport.NewClientConn(t.Context(), "https", addr)

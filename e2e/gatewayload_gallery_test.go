@@ -67,6 +67,7 @@ func (l *sharedLink) relay(ctx context.Context, client net.Conn, addr string) {
 		io.Copy(server, client)
 		server.Close()
 	})
+
 	io.Copy(client, readFunc(func(p []byte) (int, error) {
 		n, err := server.Read(p[:min(len(p), 16<<10)])
 		time.Sleep(l.reserve(n))
@@ -146,6 +147,7 @@ func chromiumGalleryLoad(visitors int) func(*loadTestGateway) {
 		for i := range pages {
 			pages[i] = chromium.MustIncognito().MustPage("https://" + link.addr + "/gallery").MustWaitLoad()
 		}
+
 		if n := link.conns.Load(); n < int64(visitors) {
 			g.t.Fatalf("%d visitors opened only %d connections", visitors, n)
 		}
@@ -157,6 +159,7 @@ func chromiumGalleryLoad(visitors int) func(*loadTestGateway) {
 			arrived = g.app.imageRequests.Load()
 			return arrived >= total
 		}
+
 		link.saturate(visitors, requested, func() {
 			g.atOnce("pages", visitors, func(i int) error {
 				result, err := pages[i].Timeout(waitTimeout).Eval(loadImagesScript, galleryImages)

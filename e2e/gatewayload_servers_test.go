@@ -167,6 +167,7 @@ func diskDir(t *testing.T) string {
 		t.Cleanup(func() { os.RemoveAll(dir) })
 		return dir
 	}
+
 	testenv.SkipOrFail(t, "no temporary directory is on disk")
 	return ""
 }

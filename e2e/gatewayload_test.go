@@ -103,6 +103,7 @@ func loadCallBesideBlockedStream(g *loadTestGateway) {
 	if err := conn.post("/grpc/Unary", zeroBytes(callSize), callSize); err != nil {
 		g.t.Errorf("the unary call failed: %v", err)
 	}
+
 	if unblock.Stop() {
 		close(g.app.release)
 	} else {

@@ -43,6 +43,7 @@ func TestSickServiceMovesAndStays(t *testing.T) {
 			if tc.check {
 				ini += ",health=" + serveWhileBeating(t, f.checker.board)
 			}
+
 			writeFile(t, f.file, ini+"\n")
 			for _, p := range f.nodes {
 				p.http = ""
@@ -57,6 +58,7 @@ func TestSickServiceMovesAndStays(t *testing.T) {
 			if err := syscall.Kill(spans[len(spans)-1].PID, tc.fault); err != nil {
 				t.Fatal(err)
 			}
+
 			second, moved := f.awaitNextEpoch(first)
 			t.Logf("the service ran on another node after %v", moved-began)
 			if limit := tc.bound.during(began, moved); moved-began > limit {
@@ -69,6 +71,7 @@ func TestSickServiceMovesAndStays(t *testing.T) {
 			if out, code := f.cohort("status", "--data", n1.data); code != 5 || !strings.Contains(out, "n1 failed as lord") {
 				t.Errorf("status exited with %d, want 5 because n1 is held down: %s", code, out)
 			}
+
 			spans = heartbeat.Lifetimes(f.checker.board.Spans())
 			if overlaps := append(heartbeat.Overlaps(spans), heartbeat.Duplicates(spans)...); len(overlaps) > 0 {
 				t.Errorf("copies of the daemon overlapped: %v", overlaps)
@@ -109,6 +112,7 @@ func TestOnlyMemberRestartsUnhealthyDaemon(t *testing.T) {
 legion = l 1 bf-cbc:abc
 legion-attach-daemon2 = l cmd=sleep 1000,health=cmd:test ! -e broken,health-interval=200ms,health-timeout=20s
 `, nil)
+
 	p, broken := c.nodes[0], filepath.Join(c.dir, "broken")
 	p.http = ""
 	c.startAll()
@@ -138,6 +142,7 @@ legion-attach-daemon2 = l cmd=sleep 1000,health=cmd:test ! -e broken,health-inte
 	if now := c.epoch(p); now != epoch {
 		t.Errorf("epoch changed from %d to %d", epoch, now)
 	}
+
 	p.stop()
 	if left := c.processes(); len(left) > 0 {
 		t.Errorf("the node stopped and left %v", left)
@@ -153,6 +158,7 @@ legion-attach-daemon2 = l name=service,cmd=test -e $COHORT_NODE.broken && exit 3
 alarm = ops cmd:cat >> alarms
 alarm-on = ops daemon-crashloop
 `, func(i int) []string { return []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i)} })
+
 	n1, n2 := c.nodes[0], c.nodes[1]
 	for _, p := range c.nodes {
 		p.http = ""
@@ -165,15 +171,18 @@ alarm-on = ops daemon-crashloop
 	if out, code := c.cohort("daemons", "restart", "service", "--data", n1.data); code > 1 {
 		t.Fatalf("restart exited with %d: %s", code, out)
 	}
+
 	var events string
 	waitUntil(t, "the crash loop causes a failover", func() bool {
 		events, _ = c.cohort("events", "--data", n2.data)
 		return strings.Contains(events, "l: n1 -> n2")
 	})
+
 	alarms := func() string {
 		b, _ := os.ReadFile(filepath.Join(c.dir, "alarms")) // missing until the first alarm
 		return string(b)
 	}
+
 	waitUntil(t, "the alarm is raised", func() bool { return alarms() != "" })
 	if got := alarms(); strings.Count(got, "daemon service is in a crash loop") != 1 {
 		t.Errorf("alarms = %q, want one about the crash loop", got)

@@ -55,6 +55,7 @@ func TestLordKilledDuringHook(t *testing.T) {
 			if took, limit := start-at, leaseFailoverBound.during(at, start); took > limit {
 				t.Errorf("the next lord's first process started after %v, want at most %v", took, limit)
 			}
+
 			f.nodes[0].start()
 			waitUntil(t, "the drain, which persists across restarts, is canceled", func() bool {
 				_, code := f.cohort("drain", "--off", "--data", f.nodes[0].data)
@@ -64,6 +65,7 @@ func TestLordKilledDuringHook(t *testing.T) {
 			if n := f.unlordRuns()[epoch]; n != 1 {
 				t.Errorf("the unlord hook of epoch %d ran %d times, want once", epoch, n)
 			}
+
 			for _, p := range f.nodes { // a graceful stop would wait for the lord hook
 				f.sendSignal(syscall.SIGKILL, p.cmd.Process.Pid)
 			}
@@ -84,6 +86,7 @@ func TestFailedUnlordHookDelaysFailoverUntilLeaseExpires(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f.nodes[0].kill()
 	f.nodes[0].start()
 	left := s.Legions[0].ValidFor + 1500*time.Millisecond // ValidFor only counts to the soft deadline
@@ -108,6 +111,7 @@ func TestMemberHookExitsWithKilledNode(t *testing.T) {
 		}
 		return err == nil && len(pids) == 2
 	})
+
 	gone := func(pid int) bool { return syscall.Kill(pid, 0) != nil }
 	if slices.ContainsFunc(pids, gone) {
 		t.Fatal("the hook timed out before the node was killed")
@@ -124,6 +128,7 @@ func (f *faultCluster) unlordRuns() map[uint64]int {
 	if err != nil && !os.IsNotExist(err) {
 		f.t.Fatal(err)
 	}
+
 	out := map[uint64]int{}
 	for _, line := range strings.Fields(string(text)) {
 		epoch, err := strconv.ParseUint(line, 10, 64)
@@ -143,14 +148,17 @@ func TestSlowLordHookKeepsLease(t *testing.T) {
 	if long {
 		takes = 25 * time.Second
 	}
+
 	f := newFaultCluster(t, clusterSetup{
 		ini:  fmt.Sprintf("legion-attach-daemon = l BEATD plain\nlegion-lord = l cmd:timeout -s KILL %d BEATD no-term; true\n", takes/time.Second),
 		want: map[string]int{"no-term": 1},
 	})
+
 	at := heartbeat.Now()
 	epoch := f.awaitLord(f.nodes[0])
 	waitUntil(t, "the daemon runs", func() bool { return f.checker.activeByKind(epoch)["plain"] == 1 })
 	f.checkEpochUnchanged(epoch, at)
+
 	var hook, daemon heartbeat.Span
 	for _, s := range heartbeat.Lifetimes(f.checker.board.Spans()) {
 		switch {
@@ -160,6 +168,7 @@ func TestSlowLordHookKeepsLease(t *testing.T) {
 			daemon = s
 		}
 	}
+
 	least := takes - time.Second - longestStall(at, heartbeat.Now()) // the timeout that kills the hook keeps running during a stall
 	if daemon.First <= hook.Last || hook.Last-hook.First < least {
 		t.Errorf("the hook ran for %v and the daemon started %v after it, want at least %v and a later start", hook.Last-hook.First, daemon.First-hook.Last, least)
@@ -178,6 +187,7 @@ func TestFailingLordHookYieldsToNextNode(t *testing.T) {
 		ini: "legion-lord = l cmd:test ! -e broken-$COHORT_NODE\nlegion-death-on-lord-error = l 2s\n", run: []string{"plain"},
 		beforeStart: func(f *faultCluster) { writeFile(f.t, filepath.Join(f.dir, "broken-n2"), "") }, // the rule also applies to a node without the highest valor
 	})
+
 	n1, n3 := f.nodes[0], f.nodes[2]
 	broken := filepath.Join(f.dir, "broken-n1")
 	writeFile(t, broken, "")
@@ -189,6 +199,7 @@ func TestFailingLordHookYieldsToNextNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.awaitLord(n1)
+
 	n3.kill()
 	n3.start()
 	f.awaitReady()
@@ -209,6 +220,7 @@ func TestRestartedNodeVotesDuringSweep(t *testing.T) {
 	done := filepath.Join(c.dir, "done")
 	writeFile(t, c.file, "[cohort]\ncache2 = name=c,items=10\nlegion-attach-daemon = l sleep 3600\nlegion-hook-timeout = 5m\nlegion-unlord = l cmd:until [ -e "+done+" ]; do sleep 0.1; done\n")
 	c.startAll()
+
 	c.awaitReady()
 	lord := c.nodes[0]
 	waitUntil(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord && len(c.daemons()) == 1 })
@@ -218,6 +230,7 @@ func TestRestartedNodeVotesDuringSweep(t *testing.T) {
 	for _, pid := range guardians {
 		_ = syscall.Kill(pid, syscall.SIGKILL) // it may already have exited
 	}
+
 	lord.start()
 	waitUntil(t, "two of three nodes commit a write", func() bool {
 		_, err := c.nodes[1].cache(api.CacheRequest{Verb: "inc", Key: "n"})

@@ -78,6 +78,7 @@ func TestFoldersFormNoImportCycle(t *testing.T) {
 			imports[imp.from][imp.to] = imp.file
 		}
 	}
+
 	done := map[string]bool{}
 	var visit func(folder string, path, files []string)
 	visit = func(folder string, path, files []string) {
@@ -85,6 +86,7 @@ func TestFoldersFormNoImportCycle(t *testing.T) {
 			t.Errorf("the folders %q form a cycle, through the imports of %q", path[i:], files[i:])
 			return
 		}
+
 		if done[folder] {
 			return
 		}
@@ -93,6 +95,7 @@ func TestFoldersFormNoImportCycle(t *testing.T) {
 		}
 		done[folder] = true
 	}
+
 	for _, folder := range slices.Sorted(maps.Keys(imports)) {
 		visit(folder, nil, nil)
 	}
@@ -129,10 +132,12 @@ func productImports(t *testing.T) (all []importEdge) {
 		case !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go"):
 			return nil
 		}
+
 		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join("..", name), nil, parser.ImportsOnly)
 		if err != nil {
 			return err
 		}
+
 		for _, spec := range file.Imports {
 			imp := importEdge{file: name, from: folderOf(filepath.Dir(name))}
 			imp.path, _ = strconv.Unquote(spec.Path.Value) // the parser has checked it

@@ -46,6 +46,7 @@ func TestUpgradeServesWhileOldRequestsFinish(t *testing.T) {
 		openResponse(t, url, 200)
 		fmt.Fprint(upload, i)
 	}
+
 	if text, err := io.ReadAll(upload); !regexp.MustCompile(`(?s)^HTTP/1.1 200 .*\n012345$`).Match(text) {
 		t.Errorf("the upload returned %q, %v", text, err)
 	}

@@ -66,10 +66,12 @@ func TestTokensFromPyJWTAreVerifiedAndLimited(t *testing.T) {
 		Set            json.RawMessage
 		Valid, Invalid map[string]string
 	}
+
 	out, err := exec.Command("/usr/bin/python3", "-W", "ignore", "-c", issueTokens).CombinedOutput()
 	if err != nil || json.Unmarshal(out, &issued) != nil {
 		t.Fatalf("issue tokens: %v\n%s", err, out)
 	}
+
 	var up atomic.Bool
 	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if !up.Load() {
@@ -78,10 +80,12 @@ func TestTokensFromPyJWTAreVerifiedAndLimited(t *testing.T) {
 		_, _ = w.Write(issued.Set)
 	}))
 	defer issuer.Close()
+
 	apiAddr := testenv.FreeAddr(t)
 	c := newTestCluster(t, 1, fmt.Sprintf(jwtConfig, issuer.URL, apiAddr), nil)
 	c.startAll()
 	c.awaitReady()
+
 	p := c.nodes[0]
 	gateway, forward := "http://"+p.http+"/", "http://"+apiAddr+"/v1/forward-auth/"
 	expect := func(name, url, token string, want int) {
@@ -92,16 +96,19 @@ func TestTokensFromPyJWTAreVerifiedAndLimited(t *testing.T) {
 		if token != "" {
 			req.Header.Set("Authorization", "bearer "+token)
 		}
+
 		resp, err := http.DefaultClient.Do(req)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		resp.Body.Close()
 		challenged := strings.HasPrefix(resp.Header.Get("WWW-Authenticate"), "Bearer")
 		if resp.StatusCode != want || challenged != (want == http.StatusUnauthorized) {
 			t.Errorf("%s at %s: %s %v, want %d", name, url, resp.Status, resp.Header, want)
 		}
 	}
+
 	awaitNotice := func(want bool) {
 		t.Helper()
 		waitUntil(t, fmt.Sprint("the key set notice is ", want), func() bool {
@@ -115,11 +122,13 @@ func TestTokensFromPyJWTAreVerifiedAndLimited(t *testing.T) {
 	expect("no key set", forward+"user", issued.Valid["rsa"], http.StatusServiceUnavailable)
 	up.Store(true)
 	awaitNotice(false)
+
 	for name, token := range issued.Invalid {
 		for _, url := range []string{gateway, forward + "user", forward + "user?style=nginx", forward + "address"} {
 			expect(name, url, token, http.StatusUnauthorized)
 		}
 	}
+
 	for name, token := range issued.Valid { // each subject has one budget for both paths
 		expect(name, gateway, token, http.StatusOK)
 		expect(name, forward+"user", token, http.StatusOK)
@@ -156,6 +165,7 @@ func TestNestedClaimIsTheKeyAndAMissingOneIsLogged(t *testing.T) {
 	writeFile(t, keys, `{"keys":[{"kty":"OKP","crv":"Ed25519","x":"`+encode(public)+`"}]}`)
 	c := startRolloutCluster(t, plainGateway+"limit = name=org,key=${jwt[org.id]},rate=1/h\n"+
 		"route-run = jwt:iss=i,aud=a,jwks="+keys+"\nroute-run = limit:org\nroute-run = return:200\n", nil)
+
 	expect := func(node int, org string, status int) {
 		t.Helper()
 		token := encode([]byte(`{"alg":"EdDSA"}`)) + "." + encode([]byte(`{"iss":"i","aud":"a","exp":9999999999,"org":`+org+`}`))

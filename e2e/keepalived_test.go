@@ -61,6 +61,7 @@ func TestKeepalivedUnderTheSameFaults(t *testing.T) {
 				if err := h.inside(cmd.Start); err != nil {
 					t.Fatal(err)
 				}
+
 				pids = append(pids, cmd.Process.Pid)
 				t.Cleanup(func() {
 					_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // it may already have exited
@@ -70,6 +71,7 @@ func TestKeepalivedUnderTheSameFaults(t *testing.T) {
 					}
 				})
 			}
+
 			waitUntil(t, "the server with the highest priority is master", func() bool {
 				holder, _ := l.awaitHolder(-1)
 				return holder == 0
@@ -82,16 +84,19 @@ func TestKeepalivedUnderTheSameFaults(t *testing.T) {
 			if fault.group {
 				target = -target
 			}
+
 			if fault.signal == 0 {
 				l.setPartitioned(0, true)
 			} else if err := syscall.Kill(target, fault.signal); err != nil {
 				t.Fatal(err)
 			}
+
 			_, answered := l.awaitHolder(0)
 			time.Sleep(5 * time.Second)
 			l.report(fault.name, 0, at, answered)
 			l.mu.Lock()
 			defer l.mu.Unlock()
+
 			for ip, s := range l.stats {
 				if fault.overlaps && s.overlapFirst.IsZero() {
 					t.Errorf("no overlap was seen for %s, but docs/internals/failover.md reports one", ip)

@@ -38,6 +38,7 @@ func newLegionHost(t *testing.T) *legionHost {
 		h.killProcesses()
 		os.RemoveAll(h.dir)
 	})
+
 	if err := os.CopyFS(h.dir, os.DirFS("testdata/legion")); err != nil {
 		t.Fatal(err)
 	}
@@ -66,10 +67,12 @@ func (h *legionHost) run(file string, args ...string) *nodeProcess {
 		found, _ := filepath.Glob(filepath.Join(h.dir, "cohort-data", "*", api.SocketName)) // the pattern is valid
 		return found
 	}
+
 	before, p := sockets(), &nodeProcess{name: file}
 	h.spawn(p, binary, append([]string{"run", file}, args...)...)
 	h.nodes = append(h.nodes, p)
 	waitUntil(h.t, file+" is ready", func() bool { return !p.running() || strings.Contains(p.log.String(), "node ready") })
+
 	added := slices.DeleteFunc(sockets(), func(s string) bool { return slices.Contains(before, s) })
 	if len(added) != 1 {
 		h.t.Fatalf("%s created the admin sockets %q, want one", file, added)
@@ -145,6 +148,7 @@ func TestReleaseNotesLegionFileRunsUnchanged(t *testing.T) {
 		os.Remove("/tmp/memcached.pid")
 		os.Remove("/tmp/memcached2.pid")
 	})
+
 	first, second := h.run("release-legion.ini"), h.run("second.ini")
 	for _, port := range []string{"8081", "8082"} {
 		if status, body := h.get(port); status != http.StatusOK || !strings.HasPrefix(body, "none addr='127.0.0.1'") {
@@ -162,6 +166,7 @@ func TestReleaseNotesLegionFileRunsUnchanged(t *testing.T) {
 		})
 		return lord
 	}
+
 	lord := awaitDaemons()
 	lord.kill()
 	next := awaitDaemons()
@@ -180,6 +185,7 @@ func TestWeakerNodeLeavesUWSGILordAlone(t *testing.T) {
 			h.spawn(&nodeProcess{}, program, "--die-on-term", "--ini", "01-peer-for-uwsgi.ini")
 			p := h.run(file)
 			time.Sleep(15 * time.Second)
+
 			waitUntil(t, "uWSGI is lord and the node is healthy", func() bool {
 				s, err := p.status()
 				return err == nil && s.Legions[0].LordIsExternal && len(s.Health.Problems) == 0
@@ -187,6 +193,7 @@ func TestWeakerNodeLeavesUWSGILordAlone(t *testing.T) {
 			if got := h.read("out"); got != "strong\n" {
 				t.Errorf("the lord hooks wrote %q, want only that of uWSGI", got)
 			}
+
 			out, code := h.cohort("status")
 			t.Log(out)
 			if code != 0 || !strings.Contains(out, "is lord (external)") || !strings.Contains(out, "can give two lords") {
@@ -205,6 +212,7 @@ func TestMulticastLegionHasOneLord(t *testing.T) {
 			"--legion-node-joined", "crew cmd:echo $COHORT_MEMBER_NAME >> joined")
 		ports[p] = port
 	}
+
 	lord := h.awaitAgreement()
 	epoch := h.epoch(lord)
 	for p, port := range ports {
@@ -214,6 +222,7 @@ func TestMulticastLegionHasOneLord(t *testing.T) {
 		if status, _ := h.get(port); (status == http.StatusNoContent) != (p == lord) {
 			t.Errorf("%s answered %d; the lord is %s", p.name, status, lord.name)
 		}
+
 		s, err := p.status()
 		if err != nil {
 			t.Fatal(err)
@@ -225,6 +234,7 @@ func TestMulticastLegionHasOneLord(t *testing.T) {
 			t.Errorf("the log of %s has no warning about partitions", p.name)
 		}
 	}
+
 	time.Sleep(7 * time.Second) // two rounds of announcements
 	if got := slices.Sorted(strings.FieldsSeq(h.read("joined"))); !slices.Equal(got, []string{"n8001", "n8002"}) {
 		t.Errorf("legion-node-joined ran for %q, want once for each node", got)

@@ -26,11 +26,13 @@ func exampleConfig(t *testing.T, name string, replace ...string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for i := 0; i < len(replace); i += 2 {
 		if !strings.Contains(string(b), replace[i]) {
 			t.Fatalf("examples/%s does not contain %q, to be replaced by %q", name, replace[i], replace[i+1])
 		}
 	}
+
 	var lines []string
 	for _, line := range strings.Split(strings.NewReplacer(replace...).Replace(string(b)), "\n") {
 		if !strings.HasPrefix(strings.TrimSpace(line), "http-socket") {
@@ -60,6 +62,7 @@ func TestLimiterExampleMatchesUWSGI(t *testing.T) {
 	if long {
 		expires = "expires=30"
 	}
+
 	ini := exampleConfig(t, "limiter.ini", "expires=30", expires)
 	patient := strings.NewReplacer("as_num=1,", "as_num=1,deadline=30s,", expires, expires+",deadline=30s").Replace(ini)
 	c := newTestCluster(t, 3, patient, nil)
@@ -75,6 +78,7 @@ func TestLimiterExampleMatchesUWSGI(t *testing.T) {
 			t.Errorf("request %d: %s returned %d and uWSGI %d; want both to allow only the first 11", i+1, p.name, got, want)
 		}
 	}
+
 	if took := time.Since(start); took > window && !long {
 		t.Fatalf("20 requests took %s, longer than the window; this machine is too slow for the test", took)
 	}
@@ -97,11 +101,13 @@ func startUWSGI(t *testing.T, ini string) string {
 	addr := testenv.FreeAddr(t)
 	dir := t.TempDir()
 	var lines []string
+
 	for _, line := range strings.Split(ini, "\n") {
 		if key, _, _ := strings.Cut(strings.TrimSpace(line), " "); strings.HasPrefix(key, "route") || strings.HasPrefix(key, "cache2") {
 			lines = append(lines, line)
 		}
 	}
+
 	text := "[uwsgi]\nplugins = router_cache,notfound\nmaster = true\nhttp-socket = " + addr + "\n" + strings.Join(lines, "\n") + "\n"
 	writeFile(t, dir+"/uwsgi.ini", text)
 	cmd := exec.Command(path, "--ini", dir+"/uwsgi.ini")
@@ -118,6 +124,7 @@ func startUWSGI(t *testing.T, ini string) string {
 			t.Logf("uwsgi's log:\n%s", out.tail(4000))
 		}
 	})
+
 	waitUntil(t, "uwsgi listens", func() bool { return strings.Contains(out.String(), "spawned uWSGI") })
 	return addr
 }
@@ -137,15 +144,18 @@ func TestAtomicLimitIsExact(t *testing.T) {
 	c := newTestCluster(t, 3, fmt.Sprintf(atomicLimitConfig, limit), nil)
 	c.startAll()
 	c.awaitReady()
+
 	runs := 4
 	if long {
 		runs = 20
 	}
+
 	for run := range runs {
 		killing := run%2 == 1
 		leader := c.cacheLeader()
 		var passed, blocked, failed atomic.Int64
 		var wg sync.WaitGroup
+
 		for i := range clients {
 			wg.Go(func() {
 				client := http.Client{Timeout: 90 * time.Second, Transport: &http.Transport{}} // a separate connection pool per client
@@ -157,6 +167,7 @@ func TestAtomicLimitIsExact(t *testing.T) {
 						failed.Add(1) // sent to the killed node; it may or may not have been counted
 						continue
 					}
+
 					resp.Body.Close()
 					switch resp.StatusCode {
 					case http.StatusOK:
@@ -169,10 +180,12 @@ func TestAtomicLimitIsExact(t *testing.T) {
 				}
 			})
 		}
+
 		if killing {
 			waitUntil(t, "the load has started", func() bool { return passed.Load() > limit/10 })
 			leader.kill()
 		}
+
 		wg.Wait()
 		t.Logf("run %d: leader killed %t, %d passed, %d blocked, %d failed", run, killing, passed.Load(), blocked.Load(), failed.Load())
 		switch {
@@ -183,6 +196,7 @@ func TestAtomicLimitIsExact(t *testing.T) {
 		case killing && passed.Load()+failed.Load() < limit:
 			t.Errorf("run %d: %d passed and %d failed, fewer than the limit of %d", run, passed.Load(), failed.Load(), limit)
 		}
+
 		a, err := c.others(leader)[0].cache(api.CacheRequest{Verb: "get", Key: fmt.Sprintf("limit-run%d", run)})
 		if err != nil || a.Number == nil || *a.Number < passed.Load() {
 			t.Errorf("run %d: the counter is %v (%v), want at least the %d that passed", run, a.Number, err, passed.Load())

@@ -26,6 +26,7 @@ func TestFloodedAPIUsesBoundedMemory(t *testing.T) {
 	for i := range 12900 {
 		fields = append(fields, letters[i%36], letters[i/36%36], letters[i/36/36], ':', '\n')
 	}
+
 	headers := post + string(fields) + "Content-Length: 100\r\n\r\n"
 	body := post + "Content-Length: 2097152\r\n\r\n" + strings.Repeat(" ", 2<<20-1)
 	trailers := post + "Transfer-Encoding: chunked\r\nTrailer: " + strings.ReplaceAll(string(fields), ":\n", ",") + "\r\n\r\n"
@@ -71,6 +72,7 @@ func TestFloodedAPIUsesBoundedMemory(t *testing.T) {
 				t.Cleanup(func() { conn.Close() })
 				return conn
 			}
+
 			request := func(network, line, body string) string {
 				conn := dial(network)
 				defer conn.Close()

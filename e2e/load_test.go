@@ -25,6 +25,7 @@ func TestLordSurvivesCPUAndDiskLoad(t *testing.T) {
 	for _, p := range c.nodes {
 		p.data = filepath.Join(c.dir, p.name) // use the disk that is under load
 	}
+
 	c.startAll()
 	c.awaitReady()
 	lord := c.waitLord()
@@ -33,6 +34,7 @@ func TestLordSurvivesCPUAndDiskLoad(t *testing.T) {
 	for range runtime.NumCPU() {
 		runBackgroundLoad(t, "while :; do :; done")
 	}
+
 	runBackgroundLoad(t, "while :; do dd if=/dev/zero of="+filepath.Join(c.dir, "noise")+" bs=1M count=64 conv=fsync 2>/dev/null; done")
 	slowest, lastPoll := time.Duration(0), heartbeat.Now()
 	for end := time.Now().Add(during); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
@@ -45,6 +47,7 @@ func TestLordSurvivesCPUAndDiskLoad(t *testing.T) {
 		} else if now != before {
 			t.Fatalf("after %v of load: %+v, want %+v as before", during-time.Until(end), now, before)
 		}
+
 		lastPoll = heartbeat.Now()
 		slowest = max(slowest, lastPoll-start)
 	}
@@ -67,6 +70,7 @@ func (c *testCluster) lordState(p *nodeProcess) lordState {
 		s, err = p.status()
 		return err == nil
 	})
+
 	r := lordState{lord: s.Legions[0].IsLord, epoch: s.Legions[0].Epoch}
 	for _, n := range s.Counters {
 		if n.Name == "legion.noise.lost" {

@@ -42,6 +42,7 @@ func TestLoadBalancerAvoidsNodeWhoseApplicationIsDown(t *testing.T) {
 		writeFile(t, p.config, block("ini", "100/m", "2/h", "http-socket = :8080\n", "",
 			"10.0.0.10", "127.0.0.1", "127.0.0.1:8000", app.Listener.Addr().String()))
 	}
+
 	c.startHealthy()
 	file := filepath.Join(c.dir, "haproxy.cfg")
 	writeFile(t, file, block("haproxy", addresses...))
@@ -72,6 +73,7 @@ func TestLoadBalancerAvoidsNodeWhoseApplicationIsDown(t *testing.T) {
 			t.Errorf("%s without the application = %d, want %d", path, resp.StatusCode, want)
 		}
 	}
+
 	if got := c.nodes[0].readyz(); got != http.StatusOK {
 		t.Errorf("/readyz without the application = %d, want 200", got)
 	}

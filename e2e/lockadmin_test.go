@@ -100,6 +100,7 @@ func TestShutdownHandsOverLegionsBeforeLockHolderExits(t *testing.T) {
 	lord.signal(syscall.SIGTERM)
 	job.awaitOutput("TERM") // a command that finishes before its stop keeps its own exit code
 	other.awaitLordship()
+
 	for _, p := range []*nodeProcess{other, lord} {
 		p.awaitAdminOutput("status", `(?s)DEGRADED.*node-stopping.*lock\s+slow`)
 	}

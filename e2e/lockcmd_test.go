@@ -160,6 +160,7 @@ func TestLockExitCodes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	n.lockScript("busy", idleScript).awaitOutput("ready")
 	for _, test := range []struct {
 		line    string
@@ -195,6 +196,7 @@ func TestLockExitCodes(t *testing.T) {
 			t.Errorf("%s printed %q on standard output", test.line, &l.stdout)
 		}
 	}
+
 	if _, err := os.Stat(filepath.Join(c.dir, "ran")); err == nil {
 		t.Error("a command ran without the lock")
 	}
@@ -205,11 +207,13 @@ func TestLockPassesDescriptorsArgumentsAndEnvironment(t *testing.T) {
 	writeFile(t, filepath.Join(c.dir, "in"), "a\x00b")
 	script := `cat; printf '[%s]' "$@" "$COHORT_API_TOKEN" "$PWD"; echo $COHORT_EPOCH >&2; [ -f /dev/stdin ] && [ -f /dev/stdout ] && [ -f /dev/stderr ]`
 	var last int
+
 	for range 2 {
 		c.nodes[0].appCommand("sh", "-c", `COHORT_API_TOKEN=t COHORT_EPOCH=stale cohort lock x -- sh -c "$0" sh '' '$a  *' --json <in >out 2>err`, script).start().expect(0, "")
 		if got, want := c.fileText("out"), "a\x00b[][$a  *][--json][t]["+c.dir+"]"; got != want {
 			t.Errorf("output = %q, want %q", got, want)
 		}
+
 		epoch, err := strconv.Atoi(strings.TrimSpace(c.fileText("err")))
 		if err != nil || epoch <= last {
 			t.Errorf("COHORT_EPOCH = %q after %d", c.fileText("err"), last)
@@ -229,6 +233,7 @@ func TestLockForwardsSignals(t *testing.T) {
 		waiter.expect(-int(sig), "")
 		c.awaitWaiters("x", 0)
 	}
+
 	for _, name := range []string{"HUP", "QUIT", "USR1", "USR2", "WINCH", "INT"} {
 		signalPID(t, l.Process.Pid, unix.SignalNum("SIG"+name))
 		l.awaitOutput(name)
@@ -291,6 +296,7 @@ func TestLockKillsDescendantsBeforeNextHolder(t *testing.T) {
 			if c.nodes[0].appCommand("sh", "-c", noDaemonScript).start().code() == 0 {
 				t.Fatal("the background process is not running")
 			}
+
 			next := c.nodes[0].lockScript("x", noDaemonScript)
 			c.awaitWaiters("x", 1)
 			start := time.Now()
@@ -298,12 +304,14 @@ func TestLockKillsDescendantsBeforeNextHolder(t *testing.T) {
 			if next.code() != 0 {
 				t.Errorf("the next holder ran while a process of the last one was alive: %s", &next.stderr)
 			}
+
 			t.Logf("the next holder finished after %v", time.Since(start).Round(time.Millisecond))
 			_ = l.Process.Signal(syscall.SIGCONT) // fails if it has exited
 			l.expect(test.code, test.message)
 			if stderr := l.stderr.String(); !strings.HasPrefix(name, "guardian") && strings.Contains(stderr, "exited unexpectedly") {
 				t.Errorf("the command reported a crash of its guardian: %s", stderr)
 			}
+
 			if name == "node drained" {
 				c.nodes[2].unprivileged(nil, "lock", "free", "--timeout", "3s", "--", "true").start().expect(75, "the node is drained")
 			}
@@ -330,6 +338,7 @@ func TestLockAsPID1(t *testing.T) {
 		waitUntil(t, "PID 1", func() bool { pid = childNamed(l.Process.Pid, "./cohort"); return pid != 0 })
 		return l, pid
 	}
+
 	l, pid := container(`trap 'echo USR1' USR1; ` + idleScript)
 	l.awaitOutput("ready")
 	signalPID(t, pid, syscall.SIGUSR1)
@@ -365,6 +374,7 @@ func TestLockRefusesOtherBootClock(t *testing.T) {
 	run := func(offset string) *lockProcess {
 		return c.nodes[0].appCommand("unshare", "--time", "--fork", "--boottime="+offset, binary, "lock", "x", "--", "echo", "ran").start()
 	}
+
 	run("0").awaitOutput("ran").expect(0, "")
 	for _, offset := range []string{"1", "-1"} {
 		l := run(offset)
@@ -379,6 +389,7 @@ func TestLockOnTerminal(t *testing.T) {
 	c := startLockNodes(t, 1)
 	writeFile(t, filepath.Join(c.dir, "ask"), `n=0; trap 'n=$((n+1))' INT; read a; read b </dev/tty; echo "got $a $b"
 while [ $n = 0 ]; do :; done; sleep 0.5; echo "interrupts: $n"; exit 4`)
+
 	for _, wrapper := range []string{"", "unshare --pid --fork --mount-proc setsid --ctty "} {
 		if wrapper != "" && os.Geteuid() != 0 {
 			testenv.SkipOrFail(t, "requires root")
@@ -388,6 +399,7 @@ while [ $n = 0 ]; do :; done; sleep 0.5; echo "interrupts: $n"; exit 4`)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		l.start()
 		io.WriteString(keyboard, "one\ntwo\n")
 		l.awaitOutput("got one two")
@@ -404,6 +416,7 @@ func TestLockServesWaitersInOrderOfArrival(t *testing.T) {
 		waiters = append(waiters, c.nodes[node].lockScript("x", fmt.Sprintf("printf %d >>order", i)))
 		c.awaitWaiters("x", i+1)
 	}
+
 	signalPID(t, first.Process.Pid, syscall.SIGTERM)
 	for _, l := range waiters {
 		l.expect(0, "")
@@ -422,6 +435,7 @@ func TestLockSurvivesReloadAndUpgrade(t *testing.T) {
 		all = append(all, p.lockScript("x", fmt.Sprintf("printf %d >>order", i+1)))
 		c.awaitWaiters("x", i+1)
 	}
+
 	writeFile(t, c.file, "[uwsgi]\nlimit = name=added,rate=10/s\n")
 	if out, code := c.cohort("reload", "--data", n.data); code != 0 {
 		t.Fatal(out)
@@ -429,6 +443,7 @@ func TestLockSurvivesReloadAndUpgrade(t *testing.T) {
 	if _, out, code := n.upgrade(binary); code != 0 {
 		t.Fatal(out)
 	}
+
 	time.Sleep(6 * time.Second) // longer than the lease
 	writeFile(t, filepath.Join(c.dir, "exit"), "")
 	for _, l := range all {
@@ -436,6 +451,7 @@ func TestLockSurvivesReloadAndUpgrade(t *testing.T) {
 			t.Errorf("%q exited with %d: %s", l.Args, code, &l.stderr)
 		}
 	}
+
 	if got := c.fileText("order"); got != "012" {
 		t.Errorf("order = %s", got)
 	}
@@ -463,13 +479,16 @@ func TestLockWithMinHoldRunsShortJobOnce(t *testing.T) {
 			l.expect(l.code(), "")
 			codes = append(codes, l.code())
 		}
+
 		slices.Sort(codes)
 		return codes
 	}
+
 	start := time.Now()
 	if codes := round(); !slices.Equal(codes, []int{0, 75, 75}) || time.Since(start) >= hold {
 		t.Errorf("exit codes %v after %v, want one 0 before the hold ends", codes, time.Since(start))
 	}
+
 	time.Sleep(time.Until(start.Add(6 * time.Second)))
 	if codes := round(); !slices.Equal(codes, []int{75, 75, 75}) || c.fileText("runs") != "run\n" {
 		t.Errorf("late clients exited with %v; runs: %q", codes, c.fileText("runs"))
@@ -489,6 +508,7 @@ func TestThirtyLockClientsLoseNoIncrement(t *testing.T) {
 	for i := range clients {
 		all = append(all, c.nodes[i%3].appCommand("sh", "-c", script).start())
 	}
+
 	// The timeout applies to each increment, because the total time depends on the load of the machine.
 	for _, l := range all {
 		for !l.exited() {
@@ -497,6 +517,7 @@ func TestThirtyLockClientsLoseNoIncrement(t *testing.T) {
 		}
 		l.expect(0, "")
 	}
+
 	t.Logf("%v per increment", time.Since(start)/(clients*rounds))
 	if got := c.fileText("count"); got != fmt.Sprintln(clients*rounds) {
 		t.Errorf("count = %q, want %d", got, clients*rounds)

@@ -28,6 +28,7 @@ func TestLockWithLongLeaseSurvivesQuorumLoss(t *testing.T) {
 		events, _ = c.cohort("events", "--data", n.data)
 		return strings.Contains(events, "lock-lost")
 	})
+
 	for line := range strings.Lines(events) {
 		if strings.Contains(line, "lock-lost") && !strings.Contains(line, "short on "+n.name) {
 			t.Errorf("unexpected event %s", line)

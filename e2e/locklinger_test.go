@@ -54,6 +54,7 @@ func TestJobsWaitForRemainingProcesses(t *testing.T) {
 		"exec-asap = " + finishLater("asap") + "exec-pre-app = " + finishLater("start") +
 		"legion-touch-exec = web trigger " + finishLater("touch") +
 		"legion-cron = web 0 0 1 1 -1 sleep 1000 & " + finishLater("cron")
+
 	c, lord, _ := startLockNodesWith(t, options)
 	writeFile(t, filepath.Join(c.dir, "trigger"), time.Now().String())
 	status, err := lord.status()
@@ -63,6 +64,7 @@ func TestJobsWaitForRemainingProcesses(t *testing.T) {
 	if code := lord.startAdmin("cron run " + status.Crons[0].Name).code(); code != 0 {
 		t.Errorf("cron run exited with %d", code)
 	}
+
 	for name := range strings.FieldsSeq("asap start touch cron") {
 		waitUntil(t, "the output of "+name, func() bool { return c.fileText(name+".out") == "done\n" })
 	}

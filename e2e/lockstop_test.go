@@ -43,6 +43,7 @@ func TestDrainReportsSIGKILLAndMissingStandby(t *testing.T) {
 	if strings.Contains(drain.stderr.String(), "required lock child") {
 		t.Errorf("drain warned about a lock with a standby: %s", &drain.stderr)
 	}
+
 	for name, l := range holders {
 		l.expect(76, "killed with SIGKILL")
 		drain.awaitOutput(fmt.Sprintf("lock %s (pid %d on %s) was killed with SIGKILL", name, l.Process.Pid, a.name))

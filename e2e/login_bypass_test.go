@@ -20,11 +20,13 @@ func TestAuthCannotBeBypassed(t *testing.T) {
 	if err := os.Mkdir(filepath.Join(dir, "secret"), 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	const secretText = "only for alice"
 	writeFile(t, filepath.Join(dir, "secret", "file"), secretText)
 	writeFile(t, filepath.Join(dir, "open"), "for everybody")
 	v := startLoginNode(t, "static-map = /="+dir+"\nwebdav-mount = /dav="+dir+"\nroute = ^/(dav/)?secret basicauth:R,alice:wonderland\n"+
 		"route = ^/dav setmodifier1:35\nroute = ^/dav last:\nroute = ^/(open|secret) last:\n")
+
 	request := func(line, headers string) string {
 		t.Helper()
 		c, err := net.Dial("tcp", v.addr)
@@ -32,6 +34,7 @@ func TestAuthCannotBeBypassed(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		c.SetDeadline(time.Now().Add(20 * time.Second))
 		fmt.Fprintf(c, "%s\r\nHost: localhost\r\nConnection: close\r\n%s\r\n", line, headers)
 		resp, err := io.ReadAll(c)
@@ -40,12 +43,14 @@ func TestAuthCannotBeBypassed(t *testing.T) {
 		}
 		return string(resp)
 	}
+
 	const alice = "Authorization: Basic YWxpY2U6d29uZGVybGFuZA==\r\n"
 	for _, path := range []string{"/secret/file", "/dav/secret/file", "//secret//file"} {
 		if got := request("GET "+path+" HTTP/1.1", alice); !strings.HasSuffix(got, secretText) {
 			t.Errorf("authenticated response = %q for %s", got, path)
 		}
 	}
+
 	var lines []string
 	for _, path := range []string{
 		"/secret/file", "//secret/file", "///secret/file", "/.//secret/file", "/./secret/file", "/secret//file", "/secret/./file", "/%73ecret/file", "/%2fsecret/file",
@@ -55,14 +60,17 @@ func TestAuthCannotBeBypassed(t *testing.T) {
 	} {
 		lines = append(lines, "GET "+path+" HTTP/1.1", "GET /dav"+path+" HTTP/1.1")
 	}
+
 	for _, line := range []string{"get %s HTTP/1.1", "GET %s HTTP/1.0", "POST %s HTTP/1.1", "HEAD %s HTTP/1.1", "OPTIONS %s HTTP/1.1", "TRACE %s HTTP/1.1", "CONNECT %s HTTP/1.1", "COPY %s HTTP/1.1", "GET %s HTTP/0.9", "GET %s"} {
 		lines = append(lines, fmt.Sprintf(line, "/secret/file"), fmt.Sprintf(line, "/dav/secret/file"))
 	}
+
 	for _, line := range lines {
 		if got := request(line, ""); strings.Contains(got, secretText) || strings.Contains(line, " /secret/file HTTP/1") && !strings.Contains(got, " 401 ") {
 			t.Errorf("%s returned %q", line, got)
 		}
 	}
+
 	for _, headers := range []string{
 		"Upgrade: websocket\r\n", "X-Original-URL: /open\r\n", "X-HTTP-Method-Override: GET\r\n", "REMOTE_USER: alice\r\n", "Remote-User: alice\r\n", "Expect: 100-continue\r\nContent-Length: 1\r\n",
 		strings.Replace(alice, "Auth", "Proxy-Auth", 1), "HTTP_" + strings.ToUpper(alice[:13]) + alice[13:], alice + "Authorization: Basic eDp5\r\n", alice + "authorization:\r\n", strings.Replace(alice, ":", " :", 1),

@@ -58,6 +58,7 @@ func TestLoginBurstDoesNotDelayOtherRequests(t *testing.T) {
 			}
 			fmt.Fprintf(&lines, "user%d:%s\n", i, hash)
 		}
+
 		file := filepath.Join(t.TempDir(), "users")
 		writeFile(t, file, lines.String())
 		v := startLoginNode(t, "route = ^/login basicauth:R,"+file+"\n")
@@ -66,6 +67,7 @@ func TestLoginBurstDoesNotDelayOtherRequests(t *testing.T) {
 			status, _ := v.get("/login", fmt.Sprint("user", i), fmt.Sprint("password ", i))
 			return status
 		}
+
 		for i := range users { // warm the credential cache; uncached logins beyond the hash queue limit would get 503
 			if got := login(i); got != http.StatusOK {
 				t.Fatalf("login of user%d: status %d", i, got)
@@ -73,6 +75,7 @@ func TestLoginBurstDoesNotDelayOtherRequests(t *testing.T) {
 		}
 		v.checkLoginBurst(reusableLogin(login))
 	})
+
 	for name, action := range map[string]string{
 		"radius":   "radius:realm=R,server=" + startAuthServer(t, "freeradius", testservers.FreeRADIUS) + ",secret=" + testservers.Secret + ",message_authenticator=auto",
 		"ldapauth": "ldapauth:R,url=ldap://" + startAuthServer(t, "slapd", testservers.OpenLDAP) + ";basedn=" + testservers.Base + ";binddn=" + testservers.Root + ";bindpw=" + testservers.RootPassword,
@@ -88,6 +91,7 @@ func TestLoginBurstDoesNotDelayOtherRequests(t *testing.T) {
 			v.checkLoginBurst(reusableLogin(login))
 		})
 	}
+
 	t.Run("spnego", func(t *testing.T) {
 		kdc := testservers.StartKDC(t, "aes256-cts-hmac-sha1-96")
 		v := startLoginNode(t, "route = ^/login spnego:HTTP@localhost,keytab="+kdc.Path("http.keytab")+"\n")
@@ -114,26 +118,31 @@ func negotiateHeaders(t *testing.T, kdc *testservers.KDC) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	granted, ok := cache.GetEntry(types.NewPrincipalName(nametype.KRB_NT_SRV_HST, "HTTP/localhost"))
 	var ticket messages.Ticket
 	if err := ticket.Unmarshal(granted.Ticket); !ok || err != nil {
 		t.Fatalf("read service ticket: %v", err)
 	}
+
 	all := make([]string, concurrentLogins)
 	for i := range all {
 		authenticator, err := types.NewAuthenticator("TEST.LOCAL", types.NewPrincipalName(nametype.KRB_NT_PRINCIPAL, "alice"))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		authenticator.Cksum = types.Checksum{CksumType: chksumtype.GSSAPI, Checksum: append([]byte{16}, make([]byte, 23)...)}
 		req, err := messages.NewAPReq(ticket, granted.Key, authenticator)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		text, err := req.Marshal()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var b cryptobyte.Builder
 		b.AddASN1(0x60, func(b *cryptobyte.Builder) {
 			b.AddBytes([]byte("\x06\x09\x2a\x86\x48\x86\xf7\x12\x01\x02\x02\x01\x00"))
@@ -160,6 +169,7 @@ func (v *loginClient) checkLoginBurst(next func() (login func(i int) (status int
 		status, _ := v.get("/free", "", "")
 		return status
 	}
+
 	v.burst(free) // open all connections
 	for range rounds {
 		login := next()
@@ -186,6 +196,7 @@ func (v *loginClient) throttleDials() {
 		if err != nil {
 			return nil, err
 		}
+
 		io.WriteString(c, "GET /free HTTP/1.1\r\nHost: localhost\r\n\r\n")
 		reader := bufio.NewReader(c)
 		resp, err := http.ReadResponse(reader, nil)
@@ -231,10 +242,12 @@ func (v *loginClient) measureLatencyDuring(do func()) latencySummary {
 	if err := cmd.Start(); err != nil {
 		v.t.Fatal(err)
 	}
+
 	do()
 	cmd.Process.Signal(os.Interrupt) // it may already have exited
 	cmd.Wait()                       // the signal error is expected
 	var all []time.Duration
+
 	for line := range strings.Lines(out.String()) {
 		var status int
 		var seconds float64
@@ -245,6 +258,7 @@ func (v *loginClient) measureLatencyDuring(do func()) latencySummary {
 			v.t.Errorf("unauthenticated request: status %d", status)
 		}
 	}
+
 	if len(all) == 0 {
 		v.t.Fatal("no unauthenticated request completed")
 	}

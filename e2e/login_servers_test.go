@@ -32,6 +32,7 @@ func TestAuthServerOutageIsReportedOnce(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			restart := exec.Command(cmd.Path, cmd.Args[1:]...)
 			server := testservers.Run(t, cmd, nil)
 			v := startLoginNode(t, "route = ^/login "+strings.ReplaceAll(fmt.Sprintf(tt.action, addr), "DIR", dir)+"\n")
@@ -39,6 +40,7 @@ func TestAuthServerOutageIsReportedOnce(t *testing.T) {
 				status, _ := v.get("/login", testservers.User, testservers.Password)
 				return status
 			}
+
 			waitUntil(t, "a login succeeds", func() bool { return login() == http.StatusOK })
 			countLogged := func(what string) int { return strings.Count(v.node.log.String(), what) }
 			serverStatus := func() api.AuthServer {
@@ -57,6 +59,7 @@ func TestAuthServerOutageIsReportedOnce(t *testing.T) {
 					t.Errorf("login with the server down: status %d, want 503", got)
 				}
 			}
+
 			if s := serverStatus(); s.Error == "" || s.Since.IsZero() {
 				t.Errorf("status of a stopped server = %+v", s)
 			}

@@ -45,10 +45,12 @@ func TestAuthExamplesProtectShare(t *testing.T) {
 			c := newTestCluster(t, 1, ini, nil)
 			c.startAll()
 			c.awaitReady()
+
 			_, port, err := net.SplitHostPort(c.nodes[0].http)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			request := curlRequester(t, name, kdc, "http://localhost:"+port)
 			waitUntil(t, "a login succeeds", func() bool { return request("good", "PROPFIND", "/", "") == http.StatusMultiStatus })
 			for _, creds := range []string{"none", "bad"} {
@@ -58,6 +60,7 @@ func TestAuthExamplesProtectShare(t *testing.T) {
 					}
 				}
 			}
+
 			if got := request("good", "PUT", "/card.vcf", "BEGIN:VCARD"); got != http.StatusCreated {
 				t.Errorf("PUT: status %d, want 201", got)
 			}
@@ -81,6 +84,7 @@ func curlRequester(t *testing.T, scheme string, kdc *testservers.KDC, url string
 		if body != "" {
 			args = append(args, "--data-binary", body)
 		}
+
 		switch {
 		case creds == "good" && scheme == "spnego":
 			args = append(args, "--negotiate", "-u", ":")
@@ -91,6 +95,7 @@ func curlRequester(t *testing.T, scheme string, kdc *testservers.KDC, url string
 		case creds == "bad":
 			args = append(args, "-u", testservers.User+":looking-glass")
 		}
+
 		out, err := kdc.Command("curl", args...).CombinedOutput()
 		if _, bad := fmt.Sscan(string(out), &status); err != nil || bad != nil {
 			t.Logf("curl %q: %v %s", args, err, out)

@@ -49,6 +49,7 @@ func (v *loginClient) getWithAuthorization(path, header string) (status int, too
 		v.t.Error(err)
 		return 0, 0
 	}
+
 	if header != "" {
 		req.Header.Set("Authorization", header)
 	}
@@ -57,6 +58,7 @@ func (v *loginClient) getWithAuthorization(path, header string) (status int, too
 	if err != nil {
 		return 0, time.Since(start)
 	}
+
 	io.Copy(io.Discard, resp.Body)
 	resp.Body.Close()
 	return resp.StatusCode, time.Since(start)
@@ -95,12 +97,14 @@ func TestSlowLoginsDoNotBlockOtherRequests(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close()
+
 	const timeout = 10 * time.Second
 	v := startLoginNode(t, fmt.Sprintf("route = ^/login radius:realm=R,server=%s,secret=a secret of some length,timeout=%d,throttle=off\n", silent.LocalAddr(), timeout/time.Second))
 	before := v.p99(300, "/free", "", "")
 	const n = 300
 	var logins sync.WaitGroup
 	var pending, unavailable atomic.Int32
+
 	for i := range n {
 		logins.Go(func() {
 			pending.Add(1)
@@ -110,12 +114,14 @@ func TestSlowLoginsDoNotBlockOtherRequests(t *testing.T) {
 			}
 		})
 	}
+
 	packet := make([]byte, 4096)
 	for range n { // wait until every login has reached the server
 		if _, _, err := silent.ReadFrom(packet); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	during := v.p99(300, "/free", "", "")
 	waiting := pending.Load()
 	t.Logf("p99 %v, and %v while %d logins waited", before, during, waiting)
@@ -125,6 +131,7 @@ func TestSlowLoginsDoNotBlockOtherRequests(t *testing.T) {
 	if during > timeout/10 {
 		t.Errorf("p99 of other requests = %v while logins are pending", during)
 	}
+
 	logins.Wait()
 	if unavailable.Load() != n {
 		t.Errorf("%d of %d logins returned 503, want all", unavailable.Load(), n)
@@ -138,6 +145,7 @@ func TestPasswordGuessingDoesNotBlockOtherRequests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	start := time.Now()
 	_ = bcrypt.CompareHashAndPassword(hash, []byte("wonderland"))
 	one := time.Since(start)
@@ -147,10 +155,12 @@ func TestPasswordGuessingDoesNotBlockOtherRequests(t *testing.T) {
 	if status, _ := v.get("/login", "alice", "wonderland"); status != http.StatusOK {
 		t.Fatalf("valid login: status %d, want 200", status)
 	}
+
 	const guessers = 64
 	var guessing sync.WaitGroup
 	var stop atomic.Bool
 	var guesses, accepted atomic.Int64
+
 	for g := range guessers {
 		guessing.Go(func() {
 			for i := 0; !stop.Load(); i++ {
@@ -162,11 +172,13 @@ func TestPasswordGuessingDoesNotBlockOtherRequests(t *testing.T) {
 			}
 		})
 	}
+
 	waitUntil(t, "the node responds to guesses", func() bool { return guesses.Load() > 10 })
 	known, free := v.p99(200, "/login", "alice", "wonderland"), v.p99(200, "/free", "", "")
 	stop.Store(true)
 	guessing.Wait()
 	t.Logf("one hash takes %v; during %d guesses, p99 was %v for cached logins and %v for other requests", one, guesses.Load(), known, free)
+
 	if limit := one * guessers / 4; known > limit || free > limit {
 		t.Errorf("p99 = %v for cached logins and %v for other requests; %d queued hashes take %v", known, free, guessers, one*guessers)
 	}

@@ -41,11 +41,13 @@ func TestRequestLogsMatchUWSGI(t *testing.T) {
 	dir, web := t.TempDir(), testenv.FreeAddr(t)
 	c := newTestCluster(t, 1, requestLogConfig, nil)
 	writeFile(t, filepath.Join(dir, "uwsgi.ini"), requestLogConfig)
+
 	for _, dir := range []string{dir, c.dir} { // use CGI, because uWSGI does not log requests that a routing rule handles
 		if err := os.WriteFile(filepath.Join(dir, "hello.sh"), []byte("#!/bin/sh\nprintf 'Status: 200 OK\\r\\n\\r\\nhello'\n"), 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	log := &logBuffer{}
 	peer := exec.Command(program, "--ini", "uwsgi.ini", "--http-socket", web, "--master", "--die-on-term")
 	peer.Dir, peer.Stdout, peer.Stderr = dir, log, log
@@ -62,6 +64,7 @@ func TestRequestLogsMatchUWSGI(t *testing.T) {
 		slices.Sort(all) // lines may be written out of request order
 		return strings.Join(all, "")
 	}
+
 	for _, addr := range []string{web, c.nodes[0].http} {
 		waitFor(t, log, addr+" responds", func() bool {
 			res, err := http.Get("http://" + addr + "/first")
@@ -70,6 +73,7 @@ func TestRequestLogsMatchUWSGI(t *testing.T) {
 			}
 			return err == nil
 		})
+
 		for _, agent := range []string{`say "hi"`, `back\slash`, "one"} {
 			req, _ := http.NewRequest(http.MethodGet, "http://"+addr+"/path?q=%22", nil)
 			req.Header.Set("User-Agent", agent)
@@ -80,6 +84,7 @@ func TestRequestLogsMatchUWSGI(t *testing.T) {
 			res.Body.Close()
 		}
 	}
+
 	for name, want := range map[string]int{"json.log": 3, "ones.log": 1, "rest.log": 0} {
 		var theirs, ours string
 		t.Cleanup(func() {
@@ -87,6 +92,7 @@ func TestRequestLogsMatchUWSGI(t *testing.T) {
 				t.Logf("%s from uWSGI:\n%s\nfrom cohort:\n%s", name, theirs, ours)
 			}
 		})
+
 		waitFor(t, log, fmt.Sprintf("%s matches and has %d lines", name, want), func() bool {
 			theirs, ours = lines(dir, name), lines(c.dir, name)
 			return theirs == ours && strings.Count(theirs, "\n") == want

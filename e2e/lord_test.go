@@ -28,12 +28,14 @@ func startLegionExample(t *testing.T) *testCluster {
 			t.Fatal(err)
 		}
 	}
+
 	ini := exampleConfig(t, "legion.ini",
 		"\nlegion = legion1 100", "",
 		"/tmp/cohort-legion1-memcached.pid", dir+"/memcached.pid", "11311", strconv.Itoa(testenv.FreePort(t)), "11312", strconv.Itoa(testenv.FreePort(t)))
 	c := newTestCluster(t, 3, ini, func(i int) []string {
 		return []string{"--legion", fmt.Sprintf("legion1 %d", 30-10*i), "--legion-preempt-delay", "legion1 0"}
 	})
+
 	c.startAll()
 	c.awaitReady()
 	return c
@@ -97,6 +99,7 @@ func TestLegionExampleMovesDaemonsWithLord(t *testing.T) {
 		t.Errorf("step-down exited with %d: %s", code, out)
 	}
 	waitUntil(t, "n3 is lord after the step-down", func() bool { return c.lord() == n3 })
+
 	stop()
 	for _, p := range []*nodeProcess{n2, n3} {
 		p.stop()
@@ -126,6 +129,7 @@ func TestFailoverTimeAfterKill(t *testing.T) {
 	if long {
 		rounds = 10
 	}
+
 	for _, onLord := range []bool{false, true} {
 		var times []time.Duration
 		for range rounds {
@@ -133,6 +137,7 @@ func TestFailoverTimeAfterKill(t *testing.T) {
 			c.awaitReady()
 			waitUntil(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord })
 			c.awaitMemcachedsOn(lord)
+
 			c.placeLeader(lord, onLord)
 			lord.kill()
 			start := heartbeat.Now()
@@ -140,6 +145,7 @@ func TestFailoverTimeAfterKill(t *testing.T) {
 				ds := c.memcacheds()
 				return len(ds) == 2 && ds[0].node == ds[1].node && ds[0].node != lord.name
 			})
+
 			ended := heartbeat.Now()
 			took := ended - start
 			times = append(times, took)
@@ -148,6 +154,7 @@ func TestFailoverTimeAfterKill(t *testing.T) {
 			}
 			lord.start()
 		}
+
 		slices.Sort(times)
 		t.Logf("leader on the lord %t: kill -9 of the lord's process until both daemons run elsewhere: median %s, maximum %s of %d",
 			onLord, times[len(times)/2].Round(time.Millisecond), times[len(times)-1].Round(time.Millisecond), len(times))
@@ -163,6 +170,7 @@ func (c *testCluster) placeLeader(lord *nodeProcess, on bool) {
 		if leader == nil {
 			return false
 		}
+
 		if on && leader != lord {
 			leader.kill()
 			leader.start()
@@ -181,12 +189,14 @@ func TestPausedLordLosesDaemonsBeforeFailover(t *testing.T) {
 	n1, n2 := c.nodes[0], c.nodes[1]
 	waitUntil(t, "the node with the highest valor is lord", func() bool { return c.lord() == n1 })
 	c.awaitMemcachedsOn(n1)
+
 	n1.signal(syscall.SIGSTOP)
 	waitUntil(t, "n2 is lord", func() bool {
 		s, err := n2.status()
 		return err == nil && s.Legions[0].IsLord
 	})
 	c.awaitMemcachedsOn(n2)
+
 	n1.signal(syscall.SIGCONT)
 	waitUntil(t, "the node with the highest valor is lord again", func() bool { return c.lord() == n1 })
 	c.awaitMemcachedsOn(n1)
@@ -203,6 +213,7 @@ func TestWrongLegionSecretExcludesNode(t *testing.T) {
 		}
 		return []string{"--legion", fmt.Sprintf("l %d bf-cbc:%s", 30-10*i, secret), "--legion-preempt-delay", "l 0"}
 	})
+
 	c.startAll()
 	c.awaitReady()
 	waitUntil(t, "the best node with the right secret is lord", func() bool { return c.lord() == c.nodes[1] })
@@ -210,6 +221,7 @@ func TestWrongLegionSecretExcludesNode(t *testing.T) {
 		s, err := c.nodes[1].status()
 		return err == nil && s.Legions[0].Votes == 2 && len(s.Legions[0].Members) == 2
 	})
+
 	// With one valid member left, the quorum of 2 cannot be met regardless of the third node's vote.
 	c.nodes[1].kill()
 	n3, n1 := c.nodes[2], c.nodes[0]
@@ -232,6 +244,7 @@ func TestClusterRestartKeepsState(t *testing.T) {
 	})
 	c.startAll()
 	c.awaitReady()
+
 	lord := c.waitLord()
 	epoch := c.epoch(lord)
 	for i := range 30 {
@@ -239,6 +252,7 @@ func TestClusterRestartKeepsState(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	ids := map[string]string{}
 	for _, p := range c.nodes {
 		s, err := p.status()
@@ -247,12 +261,14 @@ func TestClusterRestartKeepsState(t *testing.T) {
 		}
 		ids[p.name] = s.ID
 	}
+
 	for _, p := range c.nodes {
 		p.stop()
 	}
 	for _, p := range c.nodes {
 		p.gossip, p.http = testenv.FreeAddr(t), testenv.FreeAddr(t)
 	}
+
 	c.startAll()
 	c.awaitReady()
 	for _, p := range c.nodes {
@@ -260,6 +276,7 @@ func TestClusterRestartKeepsState(t *testing.T) {
 			t.Errorf("%s has ID %s and incarnation %d (%v), want %s and incarnation 2", p.name, s.ID, s.Incarnation, err, ids[p.name])
 		}
 	}
+
 	c.wantVisits(30)
 	if now := c.epoch(c.waitLord()); now <= epoch {
 		t.Errorf("epoch %d after the restart, want more than %d", now, epoch)
@@ -270,6 +287,7 @@ func TestClusterRestartKeepsState(t *testing.T) {
 	if err := os.RemoveAll(lost.data); err != nil {
 		t.Fatal(err)
 	}
+
 	lost.start()
 	c.awaitReady()
 	waitUntil(t, "the new identity replaces the old one as a voter", func() bool {
@@ -277,6 +295,7 @@ func TestClusterRestartKeepsState(t *testing.T) {
 		if err != nil {
 			return false
 		}
+
 		for _, g := range s.RaftGroups {
 			if len(g.Voters) != 3 || len(g.NonVoters) != 0 || !slices.Contains(g.Voters, lost.name) {
 				return false
@@ -288,6 +307,7 @@ func TestClusterRestartKeepsState(t *testing.T) {
 		t.Errorf("%s came back as %s (%v), want a new identity", lost.name, s.ID, err)
 	}
 	c.wantVisits(30)
+
 	// The new voter counts toward the quorum: writes succeed with another node down.
 	c.nodes[0].kill()
 	if _, err := lost.cache(api.CacheRequest{Verb: "inc", Key: "visits"}); err != nil {
@@ -313,6 +333,7 @@ func TestMinorityHasNoLordAndRejectsWrites(t *testing.T) {
 	})
 	c.startAll()
 	c.awaitReady()
+
 	c.waitLord()
 	left := c.nodes[0]
 	c.nodes[1].kill()
@@ -321,11 +342,13 @@ func TestMinorityHasNoLordAndRejectsWrites(t *testing.T) {
 		s, err := left.status()
 		return err == nil && !s.Legions[0].IsLord && s.Legions[0].ValidFor == 0
 	})
+
 	start := heartbeat.Now()
 	out, code := c.cohort("cache", "inc", "x", "--data", left.data)
 	if code != 4 || !strings.Contains(out, "quorum") {
 		t.Errorf("cohort cache inc without a quorum = %d, %q; want 4 and a reason", code, out)
 	}
+
 	ended := heartbeat.Now()
 	if took, limit := ended-start, (timeBound{5500 * time.Millisecond, 1500 * time.Millisecond}).during(start, ended); took > limit {
 		t.Errorf("the command took %s, want at most %s", took, limit)

@@ -36,6 +36,7 @@ func TestFlaskLimiterAdmitsExactlyTheLimitOnThreeNodes(t *testing.T) {
 	c := newTestCluster(t, len(sockets), "[uwsgi]\ncache2 = name=limits,items=100\n", func(i int) []string {
 		return []string{"--memcached-socket", sockets[i]}
 	})
+
 	c.startAll()
 	c.awaitReady()
 	var apps []string
@@ -59,6 +60,7 @@ func TestFlaskLimiterAdmitsExactlyTheLimitOnThreeNodes(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	if want := map[int]int{http.StatusOK: limit, http.StatusTooManyRequests: clients*requestsEach - limit}; !maps.Equal(statuses, want) {
 		t.Errorf("responses by status are %v, want %v", statuses, want)
@@ -72,6 +74,7 @@ func TestGomemcacheCountsWithCompareAndSwapOnThreeNodes(t *testing.T) {
 	c := newTestCluster(t, len(sockets), "[uwsgi]\ncache2 = name=limits,items=100\n", func(i int) []string {
 		return []string{"--memcached-socket", sockets[i]}
 	})
+
 	c.startAll()
 	c.awaitReady()
 	var clients []*memcache.Client
@@ -81,10 +84,12 @@ func TestGomemcacheCountsWithCompareAndSwapOnThreeNodes(t *testing.T) {
 		client.Timeout = time.Minute
 		clients = append(clients, client)
 	}
+
 	if err := clients[0].Add(&memcache.Item{Key: "n", Value: []byte("0")}); err != nil {
 		t.Fatal(err)
 	}
 	var wg sync.WaitGroup
+
 	for i := range workers {
 		wg.Go(func() {
 			for swaps := 0; swaps < swapsEach; {
@@ -103,6 +108,7 @@ func TestGomemcacheCountsWithCompareAndSwapOnThreeNodes(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	if item, err := clients[2].Get("n"); err != nil || string(item.Value) != strconv.Itoa(workers*swapsEach) {
 		t.Errorf("after %d swaps the item is %+v, error %v", workers*swapsEach, item, err)
@@ -118,6 +124,7 @@ func TestFlaskLimiterCountsEveryRequestAcrossReloads(t *testing.T) {
 	c := newTestCluster(t, len(sockets), "[uwsgi]\ncache2 = name=limits,items=100\n", func(i int) []string {
 		return []string{"--memcached-socket", sockets[i]}
 	})
+
 	c.startAll()
 	c.awaitReady()
 	cmd := exec.Command(python, "testdata/flask_limiter_app.py", app, sockets[0], strconv.Itoa(limit))
@@ -135,6 +142,7 @@ func TestFlaskLimiterCountsEveryRequestAcrossReloads(t *testing.T) {
 			}
 		})
 	}
+
 	stop := func() { done.Store(true); wg.Wait() }
 	defer stop()
 	for _, command := range []string{"upgrade", "reload", "upgrade", "upgrade", ""} {
@@ -147,11 +155,13 @@ func TestFlaskLimiterCountsEveryRequestAcrossReloads(t *testing.T) {
 			t.Fatalf("%s exited with %d: %s", command, code, out)
 		}
 	}
+
 	stop()
 	resp, err := http.Get("http://" + app)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	resp.Body.Close()
 	if got, want := resp.Header.Get("X-RateLimit-Remaining"), strconv.FormatInt(limit-requests.Load()-1, 10); got != want {
 		t.Errorf("%s requests remain, want %s", got, want)
@@ -168,11 +178,13 @@ func TestMemcachedConnectionsSurviveFailedUpgradeAndCloseWithTheirListener(t *te
 		}
 	}))
 	defer upstream.Close()
+
 	tcp, unix := testenv.FreeAddr(t), filepath.Join(memoryDir(t), "memcached")
 	ini := "[uwsgi]\ncache2 = name=limits,items=100\nroute = ^/ http:" + upstream.Listener.Addr().String() + "\nmemcached-socket = " + tcp + "\n"
 	c := newTestCluster(t, 1, ini+"memcached-socket = "+unix+"\n", nil)
 	c.startAll()
 	c.awaitReady()
+
 	p := c.nodes[0]
 	waitUntil(t, "gateway", func() bool { return acceptsConnections(p.http) })
 	dial := func(network, addr string) net.Conn {
@@ -184,6 +196,7 @@ func TestMemcachedConnectionsSurviveFailedUpgradeAndCloseWithTheirListener(t *te
 		conn.SetDeadline(time.Now().Add(time.Minute))
 		return conn
 	}
+
 	exchange := func(conn net.Conn, send, want string) {
 		t.Helper()
 		io.WriteString(conn, send)
@@ -192,6 +205,7 @@ func TestMemcachedConnectionsSurviveFailedUpgradeAndCloseWithTheirListener(t *te
 			t.Fatalf("%q got %q, error %v, want %q", send, got, err, want)
 		}
 	}
+
 	kept, removed := dial("tcp", tcp), dial("unix", unix)
 	exchange(kept, "get a\r\nset a 0 0 2\r\n4", "END\r\n")
 	exchange(removed, "get a\r\nincr a", "END\r\n")
@@ -201,15 +215,18 @@ func TestMemcachedConnectionsSurviveFailedUpgradeAndCloseWithTheirListener(t *te
 	if out, err := exec.Command("cp", binary, next).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { getStatus(p.http) })
 	<-arrived
 	wg.Go(func() { c.cohort("upgrade", "--data", p.data, "--binary", next) })
+
 	waitUntil(t, "upgrade", func() bool { return strings.Contains(p.log.String(), "upgrading to new binary") })
 	if err := os.Chmod(next, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	close(release)
 	waitUntil(t, "rollback", func() bool { return strings.Contains(p.log.String(), "failed to execute new binary") })
 	wg.Wait()
@@ -221,6 +238,7 @@ func TestMemcachedConnectionsSurviveFailedUpgradeAndCloseWithTheirListener(t *te
 	if out, code := c.cohort("reload", "--data", p.data); code != 0 {
 		t.Fatalf("reload exited with %d: %s", code, out)
 	}
+
 	exchange(kept, "incr a 1\r\n", "43\r\n")
 	if _, err := removed.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("the connection of the removed listener returned %v, want EOF", err)

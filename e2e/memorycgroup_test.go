@@ -64,6 +64,7 @@ func memoryCgroupParent(t *testing.T) (dir string, v1 bool) {
 			}
 			return own, true
 		}
+
 		if path, ok := strings.CutPrefix(line, "0::"); ok {
 			dir = filepath.Join(root, path)
 		}

@@ -72,6 +72,7 @@ func middlewareCommand(n *nodeProcess, section, socket string) func(args ...stri
 	code := func(section, language string) string {
 		return strings.ReplaceAll(pageBlock(t, "guides/rate-limit-middleware.md", section, language), "/run/cohort/app.sock", socket)
 	}
+
 	write := func(name, text string) string {
 		path := filepath.Join(n.cluster.dir, name)
 		writeFile(t, path, text)
@@ -201,6 +202,7 @@ func TestMiddlewaresOfTheGuide(t *testing.T) {
 					}
 				})
 			}
+
 			awaitProgress := func() {
 				before := sent.Load()
 				waitUntil(t, "the clients make progress", func() bool { return sent.Load() > before+50 || t.Failed() })

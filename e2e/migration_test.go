@@ -62,6 +62,7 @@ func newMigration(t *testing.T) *migration {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	port := func() string { return ":" + strconv.Itoa(testenv.FreePort(t)) }
 	g := &migration{testCluster: newTestCluster(t, 0, "", nil), httpPort: port()}
 	text := strings.NewReplacer("10.0.0.", "127.0.0.", ":8080", g.httpPort, ":4242", port(), ":7400", port()).Replace(string(page))
@@ -72,6 +73,7 @@ func newMigration(t *testing.T) *migration {
 			g.ini = append(g.ini, block[2])
 		}
 	}
+
 	root, file := memoryDir(t), g.next(&g.ini, "[uwsgi]")
 	for i, valor := range []int{100, 90, 80} {
 		m := &migrationMachine{migration: g, name: fmt.Sprint("n", i+1), addr: fmt.Sprint("127.0.0.", i+1), valor: valor}
@@ -79,6 +81,7 @@ func newMigration(t *testing.T) *migration {
 		if err := os.Mkdir(m.dir, 0o700); err != nil {
 			t.Fatal(err)
 		}
+
 		m.write("app.ini", file)
 		m.write("demo.py", migrationApplication)
 		m.write("scheduler", migrationScheduler)
@@ -229,6 +232,7 @@ func TestCohortJoinsLeadsAndLeavesUWSGILegion(t *testing.T) {
 	for _, m := range g.machines {
 		m.write("app.ini", m.read("app.ini")+"legion-tolerance = 5\n")
 	}
+
 	n1.start("uwsgi app.ini")
 	n2.start("uwsgi app.ini")
 	started := g.awaitLord(n1)
@@ -263,6 +267,7 @@ func TestMigrationGuide(t *testing.T) {
 	for _, m := range order {
 		m.start("uwsgi app.ini")
 	}
+
 	started := g.awaitLord(n1)
 	expectSameScheduler := func(after string) {
 		t.Helper()
@@ -289,6 +294,7 @@ func TestMigrationGuide(t *testing.T) {
 		if m == n1 {
 			g.awaitLord(n2)
 		}
+
 		m.start(run)
 		m.awaitVotes("standalone")
 		if m == n1 {
@@ -315,6 +321,7 @@ func TestMigrationGuide(t *testing.T) {
 		m.run(edit)
 	}
 	n1.run(g.next(&g.sh, "cohort reload"))
+
 	g.awaitLord(n1)
 	expectSameScheduler("the switch to leases")
 	for _, m := range order {
@@ -322,6 +329,7 @@ func TestMigrationGuide(t *testing.T) {
 			t.Errorf("%s does not use leases alone: %+v", m.name, l)
 		}
 	}
+
 	n1.stop(syscall.SIGKILL)
 	g.awaitLord(n2)
 

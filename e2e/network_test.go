@@ -68,6 +68,7 @@ func newVirtualNetwork(t *testing.T, n int) *virtualNetwork {
 		}
 		w.ports = append(w.ports, p)
 	}
+
 	var running sync.WaitGroup
 	stop := make(chan struct{})
 	for i, p := range w.ports {
@@ -115,15 +116,18 @@ func (p *virtualPort) openHere() error {
 	if err != nil {
 		return os.NewSyscallError("open namespace", err)
 	}
+
 	p.ns = ns
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return os.NewSyscallError("open tun", err)
 	}
+
 	tun, err := unix.NewIfreq("wire")
 	if err != nil {
 		return err
 	}
+
 	tun.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
 	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, tun); err != nil {
 		return os.NewSyscallError("TUNSETIFF", err)
@@ -134,6 +138,7 @@ func (p *virtualPort) openHere() error {
 		return os.NewSyscallError("socket", err)
 	}
 	defer unix.Close(control)
+
 	for _, set := range []struct {
 		name  string
 		what  uint
@@ -180,6 +185,7 @@ func (w *virtualNetwork) forward(from int) {
 		if err != nil {
 			return // the device was closed
 		}
+
 		if n < 20 || buf[0]>>4 != 4 {
 			continue
 		}
@@ -196,6 +202,7 @@ func (w *virtualNetwork) send(from, to int, packet []byte) {
 	if w.recording && !lost && len(w.recorded) < 5000 {
 		w.recorded = append(w.recorded, packet)
 	}
+
 	w.mu.Unlock()
 	if lost {
 		return
@@ -257,6 +264,7 @@ func (w *virtualNetwork) inject(from netip.Addr, to int, port uint16, payload []
 	for i := 0; i < 20; i += 2 {
 		sum += uint32(encbinary.BigEndian.Uint16(b[i:]))
 	}
+
 	sum = sum>>16 + sum&0xffff
 	encbinary.BigEndian.PutUint16(b[10:], ^uint16(sum>>16+sum))
 	encbinary.BigEndian.PutUint16(b[20:], 40000)

@@ -59,12 +59,14 @@ func TestPackageVersionIncreasesWithEachCommit(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	repo, previous := t.TempDir(), "0"
 	git := func(args ...string) {
 		packagingOutput(t, repo, "git", append([]string{"-c", "user.name=test", "-c", "user.email=test@example.com"}, args...)...)
 	}
 	git("init")
 	tags := map[int]string{5: "experiment", 20: "v1.0.0-rc.1", 25: "v1.0.0"}
+
 	for i := range 40 {
 		git("commit", "--allow-empty", "--message", strconv.Itoa(i))
 		if tag := tags[i]; tag != "" {
@@ -86,6 +88,7 @@ func TestMakeOnMacOSPointsToDockerCompose(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "uname"), []byte("#!/bin/sh\necho Darwin\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	t.Setenv("MAKEFLAGS", "")
 	for _, target := range []string{"build", "run", "test"} {
@@ -107,6 +110,7 @@ func TestPackageScriptsStopNodeOnlyOnRemoval(t *testing.T) {
 		testenv.SkipOrFail(t, "a mount namespace needs root")
 	}
 	const script = `mount -t tmpfs tmpfs /run && mkdir -p "$0" && systemctl() { echo "systemctl $*"; } && file=$1 && shift && . "$file"`
+
 	for _, c := range []struct{ call, want string }{
 		{"postinstall.sh configure", "daemon-reload"},
 		{"postinstall.sh configure 1.0.0", "daemon-reload"},
@@ -125,6 +129,7 @@ func TestPackageScriptsStopNodeOnlyOnRemoval(t *testing.T) {
 					calls = append(calls, call)
 				}
 			}
+
 			if got := strings.Join(calls, "; "); got != want {
 				t.Errorf("%s with %s calls systemctl %q, want %q", c.call, dir, got, want)
 			}
@@ -152,17 +157,20 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 		"-rw-r--r-- root/root /usr/share/bash-completion/completions/cohort",
 		"-rw-r--r-- root/root /usr/share/fish/vendor_completions.d/cohort.fish",
 	}
+
 	// The package must contain each page that the binary names.
 	pages := strings.Fields(packagingOutput(t, dist, "sh", "-c", "grep -aoE 'docs/[a-z/-]+\\.md' "+binary+" | sort -u"))
 	if len(pages) < 5 {
 		t.Errorf("the binary names only %q", pages)
 	}
+
 	expectFiles := func(t *testing.T, got []string, specific ...string) {
 		t.Helper()
 		want := slices.Concat(common, specific)
 		for _, page := range pages {
 			want = append(want, "-rw-r--r-- root/root /usr/share/doc/cohort/"+page)
 		}
+
 		got = slices.DeleteFunc(got, func(entry string) bool { // other documentation
 			return !slices.Contains(want, entry) && regexp.MustCompile(`^(-rw-r--r--|drwxr-xr-x) root/root /usr/share/doc/cohort\b`).MatchString(entry)
 		})
@@ -179,11 +187,13 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 			t.Errorf("sha256sum printed\n%s\nwant\n%s", got, want)
 		}
 	})
+
 	t.Run("binary", func(t *testing.T) {
 		packagingOutput(t, dist, "cmp", binary, root+"/usr/bin/cohort")
 		if got := packagingOutput(t, dist, filepath.Join(dist, binary), "version"); !strings.HasPrefix(got, "cohort v1.2.3-rc.1 ") {
 			t.Errorf("cohort version printed %q", got)
 		}
+
 		f, err := elf.Open(filepath.Join(dist, binary))
 		if err != nil {
 			t.Fatal(err)
@@ -193,34 +203,40 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 			t.Error("the binary is dynamically linked")
 		}
 	})
+
 	t.Run("notices", func(t *testing.T) {
 		packagingOutput(t, dist, "cmp", notices, root+"/usr/share/doc/cohort/"+notices)
 		info, err := buildinfo.ReadFile(filepath.Join(dist, binary))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		wanted := []string{"Mozilla Public License, version 2.0", "-- NOTICE\n", "-- yescrypt/LICENSE\n"}
 		for _, m := range info.Deps {
 			wanted = append(wanted, "== "+m.Path+"@"+m.Version+"\n")
 		}
 		text := packagingOutput(t, dist, "cat", notices)
+
 		for _, want := range wanted {
 			if !strings.Contains(text, want) {
 				t.Errorf("the notices lack %q", want)
 			}
 		}
 	})
+
 	t.Run("deb", func(t *testing.T) {
 		if got, want := packagingOutput(t, dist, "dpkg-deb", "--show", deb), "cohort\t1.2.3~rc.1"; got != want {
 			t.Errorf("the package is %q, want %q", got, want)
 		}
 		var files []string
+
 		for line := range strings.Lines(packagingOutput(t, dist, "dpkg-deb", "--contents", deb)) {
 			f := strings.Fields(line)
 			if entry := f[0] + " " + f[1]; entry != "drwxr-xr-x root/root" { // a parent directory
 				files = append(files, entry+" /"+strings.Trim(f[5], "./"))
 			}
 		}
+
 		expectFiles(t, files, "-rw-r--r-- root/root /usr/share/zsh/vendor-completions/_cohort", "-rw-r--r-- root/root /usr/share/doc/cohort/copyright",
 			"-rw-r--r-- root/root /usr/share/doc/cohort/"+notices)
 		control := t.TempDir()
@@ -229,6 +245,7 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 			packagingOutput(t, "../packaging", "cmp", source+".sh", filepath.Join(control, name))
 		}
 	})
+
 	t.Run("rpm", func(t *testing.T) {
 		query := func(format string) string {
 			return packagingOutput(t, dist, "rpm", "--dbpath", t.TempDir(), "--query", "--package", "--queryformat", format, rpm)
@@ -239,33 +256,39 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 		expectFiles(t, strings.Split(query(`[%{FILEMODES:perms} %{FILEUSERNAME}/%{FILEGROUPNAME} %{FILENAMES}\n]`), "\n"),
 			"-rw-r--r-- root/root /usr/share/zsh/site-functions/_cohort", "-rw-r--r-- root/root /usr/share/licenses/cohort/LICENSE",
 			"-rw-r--r-- root/root /usr/share/licenses/cohort/"+notices)
+
 		for tag, source := range map[string]string{"PREIN": "preinstall", "POSTIN": "postinstall", "PREUN": "preremove", "POSTUN": "postremove"} {
 			if query("%{"+tag+"}") != packagingOutput(t, "../packaging", "cat", source+".sh") {
 				t.Errorf("%s is not %s.sh", tag, source)
 			}
 		}
 	})
+
 	t.Run("man page", func(t *testing.T) {
 		page := packagingOutput(t, root, "man", "--warnings", "--local-file", "usr/share/man/man1/cohort.1.gz")
 		if !strings.Contains(page, "cohort limit reset LIMIT KEY") || strings.Contains(page, "troff:") {
 			t.Errorf("the page is incomplete or causes warnings:\n%s", page)
 		}
 	})
+
 	t.Run("unit", func(t *testing.T) {
 		text, err := os.ReadFile(root + "/usr/lib/systemd/system/cohort.service")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, line := range []string{"Type=notify", "User=cohort", "KillMode=process", "Delegate=yes", "ExecReload=/usr/bin/cohort reload --data /var/lib/cohort"} {
 			if !bytes.Contains(text, []byte("\n"+line+"\n")) {
 				t.Errorf("the unit lacks %s", line)
 			}
 		}
+
 		// systemd-analyze checks that the executable exists. It reports unknown settings without failing.
 		unit := filepath.Join(t.TempDir(), "cohort.service")
 		if err := os.WriteFile(unit, bytes.ReplaceAll(text, []byte("/usr/bin/cohort "), []byte(root+"/usr/bin/cohort ")), 0o644); err != nil {
 			t.Fatal(err)
 		}
+
 		t.Setenv("MANPATH", root+"/usr/share/man")
 		if out := packagingOutput(t, root, "systemd-analyze", "verify", unit); strings.Contains(out, "cohort") {
 			t.Errorf("systemd-analyze verify printed:\n%s", out)

@@ -21,6 +21,7 @@ func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 	c := newTestCluster(t, 1, "", nil)
 	root, socket := filepath.Join(c.dir, "www"), filepath.Join(c.dir, "fpm.sock")
 	const script = `<?php echo 'ran ', substr(__FILE__, strlen($_SERVER['DOCUMENT_ROOT'])), ' ', $_SERVER['PATH_INFO'] ?? '';`
+
 	for _, name := range []string{
 		"index.php", "remote.php", "wp-admin/index.php", "wp-content/uploads/evil.php", "old.PHP", "config.php.bak", "config.php~", "a.phtml",
 		".env", ".git/config", "sub/.htpasswd", ".well-known/.secret", ".well-known/security.txt", "a.css", "avatar.jpg",
@@ -30,6 +31,7 @@ func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 		}
 		writeFile(t, filepath.Join(root, name), script)
 	}
+
 	conf := filepath.Join(c.dir, "fpm.conf")
 	writeFile(t, conf, "[global]\nerror_log = "+c.dir+"/fpm.log\n[www]\nlisten = "+socket+"\npm = static\npm.max_children = 1\n")
 	fpm := exec.Command(php, "--nodaemonize", "--allow-to-run-as-root", "-n", "-y", conf)
@@ -40,16 +42,19 @@ func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 		_ = fpm.Process.Signal(syscall.SIGTERM) // fails only if it has already exited
 		_ = fpm.Wait()
 	})
+
 	page, err := os.ReadFile("../docs/reference/gateway.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, recipe, _ := strings.Cut(string(page), "\n### PHP\n\n```ini\n")
 	recipe, _, _ = strings.Cut(recipe, "```")
 	writeFile(t, c.file, strings.NewReplacer("/srv/wordpress", root, "/run/php/fpm.sock", socket, "http-socket     = :8080\n", "").Replace(recipe))
 	if out, code := c.cohort("check", c.file, "--http-socket", c.nodes[0].http); code != 0 || strings.Contains(out, "bypass") {
 		t.Fatalf("cohort check: exit code %d: %s", code, out)
 	}
+
 	c.startAll()
 	c.awaitReady()
 	waitUntil(t, "php-fpm listens", func() bool { _, err := os.Stat(socket); return err == nil })
@@ -79,6 +84,7 @@ func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		body, err := io.ReadAll(resp.Body)
 		resp.Body.Close()
 		if err != nil || string(body) != want {

@@ -72,11 +72,13 @@ func (c *powerCluster) cutPower(nodes []*nodeProcess) {
 	for _, p := range nodes {
 		p.signal(syscall.SIGSTOP)
 	}
+
 	for _, p := range nodes {
 		disk, err := os.Open(filepath.Dir(p.data))
 		if err != nil {
 			c.t.Fatal(err)
 		}
+
 		err = unix.IoctlSetPointerInt(int(disk.Fd()), ext4Shutdown, ext4NoLogFlush)
 		disk.Close()
 		if err != nil {
@@ -100,6 +102,7 @@ func (c *powerCluster) cutPower(nodes []*nodeProcess) {
 			c.t.Fatalf("mount the disk of %s again: %v: %s", p.name, err, out)
 		}
 	}
+
 	for _, p := range nodes {
 		p.start()
 	}
@@ -120,6 +123,7 @@ func (c *powerCluster) verify() {
 			return s.Health.State == api.Healthy && s.Health.FailureTolerance == 1 && counter.Number != nil && *counter.Number > acknowledged+10
 		})
 	}
+
 	c.await("the lord runs its daemon", func() bool {
 		return slices.ContainsFunc(c.daemons(), func(p clusterProcess) bool { return p.command == "sleep 1000" })
 	})
@@ -135,6 +139,7 @@ func (c *powerCluster) verify() {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	var last uint64
 	for field := range strings.FieldsSeq(string(text)) {
 		epoch, _ := strconv.ParseUint(field, 10, 64)
@@ -213,6 +218,7 @@ func TestPowerCutDuringFirstStartNeedsNoHelp(t *testing.T) {
 			c.startAll()
 			victims := c.nodes[3-count:]
 			last := c.nodes[2]
+
 			for _, pattern := range []string{"*", "control/*", "cache/log.db"} {
 				c.await(pattern+" exists", func() bool {
 					found, _ := filepath.Glob(filepath.Join(last.data, pattern))

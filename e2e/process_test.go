@@ -37,6 +37,7 @@ func TestMain(m *testing.M) {
 			return 1
 		}
 		defer os.RemoveAll(dir)
+
 		_ = os.Setenv("XDG_STATE_HOME", dir) // a generated cluster secret must not reach the real home directory
 		binary, beatd = filepath.Join(dir, "cohort"), filepath.Join(dir, "beatd")
 		builds := map[string]string{beatd: "./heartbeat/beatd"}
@@ -45,12 +46,14 @@ func TestMain(m *testing.M) {
 		} else {
 			builds[binary] = "../cmd/cohort"
 		}
+
 		for out, pkg := range builds {
 			if err := testenv.Build(out, pkg); err != nil {
 				fmt.Fprintln(os.Stderr, err)
 				return 1
 			}
 		}
+
 		flag.Parse()
 		if f := flag.Lookup("test.parallel"); f.Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {
 			_ = f.Value.Set("4") // the tests mostly wait for leases to expire, so the core count is irrelevant
@@ -98,6 +101,7 @@ func newTestCluster(t *testing.T, n int, ini string, extra func(i int) []string)
 	writeFile(t, c.file, ini)
 	writeFile(t, filepath.Join(c.dir, "secret"), strings.Repeat("0123456789abcdef", 4))
 	memory := memoryDir(t)
+
 	for i := range n {
 		p := &nodeProcess{name: fmt.Sprintf("n%d", i+1), cluster: c}
 		p.data = filepath.Join(memory, p.name)
@@ -141,10 +145,12 @@ func (p *nodeProcess) start() {
 	for _, o := range p.cluster.nodes {
 		join = append(join, o.gossip)
 	}
+
 	args := append([]string{
 		"run", cmp.Or(p.config, p.cluster.file), "--node", p.name, "--data", p.data, "--cluster", p.gossip, "--cluster-join", strings.Join(join, ","),
 		"--cluster-expect", strconv.Itoa(len(p.cluster.nodes)), "--cluster-secret-file", filepath.Join(p.cluster.dir, "secret"),
 	}, p.args...)
+
 	if p.http != "" {
 		args = append(args, "--http-socket", p.http)
 	}
@@ -155,6 +161,7 @@ func (p *nodeProcess) start() {
 	if p.log == nil {
 		p.log = &logBuffer{}
 	}
+
 	cmd.Stdout, cmd.Stderr = p.log, p.log
 	cmd.WaitDelay = time.Second // a daemon that outlives the node would keep the pipe open
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -162,6 +169,7 @@ func (p *nodeProcess) start() {
 	if p.port != nil {
 		start = func() error { return p.port.inside(cmd.Start) }
 	}
+
 	if err := start(); err != nil {
 		p.cluster.t.Fatal(err)
 	}
@@ -170,6 +178,7 @@ func (p *nodeProcess) start() {
 			p.cluster.t.Fatal(err)
 		}
 	}
+
 	done := make(chan struct{})
 	p.cmd, p.done = cmd, done
 	go func() {
@@ -268,11 +277,13 @@ func (c *testCluster) awaitReady() {
 			if err != nil || len(s.Members) < len(c.nodes) || len(s.RaftGroups) != 2 {
 				return false
 			}
+
 			for _, g := range s.RaftGroups {
 				if g.Leader == "" {
 					return false
 				}
 			}
+
 			if p.http == "" {
 				continue
 			}
@@ -325,6 +336,7 @@ func (c *testCluster) leader(group string) *nodeProcess {
 		if err != nil {
 			continue
 		}
+
 		for _, g := range s.RaftGroups {
 			if g.Name != group {
 				continue
@@ -346,16 +358,19 @@ func (c *testCluster) processes() []clusterProcess {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	var out []clusterProcess
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
 		if err != nil {
 			continue
 		}
+
 		env, err := os.ReadFile(filepath.Join("/proc", e.Name(), "environ"))
 		if err != nil {
 			continue
 		}
+
 		cwd, _ := os.Readlink(filepath.Join("/proc", e.Name(), "cwd"))
 		if !bytes.Contains(env, []byte(c.envTag+"\x00")) && cwd != c.dir {
 			continue
@@ -364,10 +379,12 @@ func (c *testCluster) processes() []clusterProcess {
 		if err != nil || strings.Contains(string(stat), ") Z ") {
 			continue
 		}
+
 		line, err := os.ReadFile(filepath.Join("/proc", e.Name(), "cmdline"))
 		if err != nil || len(line) == 0 {
 			continue
 		}
+
 		m := clusterProcess{pid: pid, command: strings.ReplaceAll(strings.TrimRight(string(line), "\x00"), "\x00", " ")}
 		for _, kv := range strings.Split(string(env), "\x00") {
 			if v, ok := strings.CutPrefix(kv, "COHORT_EPOCH="); ok {
@@ -429,6 +446,7 @@ func (c *testCluster) watchEpochOverlap() (stop func()) {
 			for _, m := range first {
 				epochs[m.epoch] = fmt.Sprintf("%s of %s (pid %d)", m.command, m.node, m.pid)
 			}
+
 			if len(epochs) > 1 {
 				still := map[string]bool{}
 				for _, m := range c.daemons() {
@@ -436,10 +454,12 @@ func (c *testCluster) watchEpochOverlap() (stop func()) {
 						still[m.epoch] = true
 					}
 				}
+
 				if len(still) > 1 {
 					both = append(both, fmt.Sprint(epochs))
 				}
 			}
+
 			select {
 			case <-quit:
 				return
@@ -447,6 +467,7 @@ func (c *testCluster) watchEpochOverlap() (stop func()) {
 			}
 		}
 	}()
+
 	return sync.OnceFunc(func() {
 		c.t.Helper()
 		close(quit)

@@ -63,6 +63,7 @@ func TestPythonModuleMatchesUWSGI(t *testing.T) {
 	const one, two = "name=one,items=100,blocksize=64", "name=two,items=10,blocksize=8"
 	uwsgi := testenv.RequireProgram(t, "uwsgi-core")
 	c := newPythonCluster(t, 1, "[uwsgi]\ncache2 = "+one+"\ncache2 = "+two+"\n", nil)
+
 	// The script runs in a worker, because expiry needs a master.
 	control := exec.CommandContext(t.Context(), uwsgi, "--plugins", "python3", "--master", "--lazy-apps", "--die-on-term", "--socket", "control.sock",
 		"--cache2", one, "--cache2", two, "--cache-expire-freq", "1", "--import", "calls.py")
@@ -72,6 +73,7 @@ func TestPythonModuleMatchesUWSGI(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { control.Process.Signal(syscall.SIGINT); control.Wait() }()
+
 	c.startAll()
 	c.awaitReady()
 	results := func(output string) (lines []string) {
@@ -82,10 +84,12 @@ func TestPythonModuleMatchesUWSGI(t *testing.T) {
 		}
 		return lines
 	}
+
 	got := results(c.nodes[0].runPython("calls.py"))
 	if len(got) < 100 {
 		t.Fatalf("only %d results: %q", len(got), got)
 	}
+
 	waitFor(t, log, "uWSGI completes the calls", func() bool { return len(results(log.String())) >= len(got) })
 	for i, want := range results(log.String()) {
 		if got[i] != want {
@@ -108,6 +112,7 @@ func TestPythonModuleCountsExactlyAcrossReloads(t *testing.T) {
 	c := newPythonCluster(t, 1, "[cohort]\ncache2 = name=c,items=10\ncache2 = name=local,items=10,scope=node\n"+
 		"limit = name=big,key=${HTTP_KEY},rate=1000000/h\napi = "+addr+"\napi-token = use:"+token+"\n", nil)
 	c.startAll()
+
 	c.awaitReady()
 	n := c.nodes[0]
 	clients := []*exec.Cmd{n.python("load.py"), n.python("load.py", "http://"+addr, token)}
@@ -117,12 +122,14 @@ func TestPythonModuleCountsExactlyAcrossReloads(t *testing.T) {
 		cmd.Stdout, cmd.Stderr = &outputs[i], &outputs[i]
 		go func() { exited <- cmd.Run() }()
 	}
+
 	count := func() int64 {
 		if r, err := n.cache(api.CacheRequest{Verb: "get", Key: "n"}); err == nil && r.Found {
 			return *r.Number
 		}
 		return 0
 	}
+
 	for reloads := 1; reloads <= 4; reloads++ {
 		before := count()
 		waitUntil(t, "the clients make progress", func() bool { return count() > before+100 || len(exited) > 0 })
@@ -132,12 +139,14 @@ func TestPythonModuleCountsExactlyAcrossReloads(t *testing.T) {
 			return err == nil && s.Upgrade != nil && s.Upgrade.Count == reloads && s.Upgrade.Ready
 		})
 	}
+
 	writeFile(t, filepath.Join(c.dir, "stop"), "")
 	for range clients {
 		if err := <-exited; err != nil {
 			t.Error(err)
 		}
 	}
+
 	var rounds int64
 	for _, output := range outputs {
 		for _, field := range strings.Fields(output.String()) {
@@ -148,12 +157,14 @@ func TestPythonModuleCountsExactlyAcrossReloads(t *testing.T) {
 			rounds += k
 		}
 	}
+
 	if got := count(); got != rounds {
 		t.Errorf("count = %d after %d increments", got, rounds)
 	}
 	if got := n.runPython("-c", "import cohort; print(cohort.limit('big', 'k').remaining, end='')"); got != strconv.FormatInt(budget-rounds-1, 10) {
 		t.Errorf("remaining = %s after %d debits", got, rounds+1)
 	}
+
 	n.runPython("-c", `
 import cohort, sys
 for token, kind in (sys.argv[2], "forbidden"), ("wrong", "unauthorized"):
@@ -170,15 +181,18 @@ func TestPythonModuleReportsLordLimitAndLostQuorum(t *testing.T) {
 	c := newPythonCluster(t, 2, "[cohort]\ncache2 = name=c,items=10\nlegion = l 100\nlimit = name=few,key=${HTTP_KEY},rate=5/h\n", nil)
 	c.startAll()
 	c.awaitReady()
+
 	lord, other := c.waitLord(), c.nodes[0]
 	if other == lord {
 		other = c.nodes[1]
 	}
+
 	lord.runPython("-c", `
 import cohort
 assert cohort.i_am_the_lord("l") is True
 assert cohort.limit("few", "ann", 4)[:6] == (True, 1, 0, False, None, 0)
 `)
+
 	other.runPython("-c", `
 import cohort
 assert cohort.i_am_the_lord("l") is False
@@ -186,6 +200,7 @@ refused = cohort.limit("few", "ann", 2)
 assert not refused and 1 < refused.retry_after < 7200, refused
 assert cohort.limit("few", "ann") and cohort.limit("few", b"bob")
 `)
+
 	other.kill()
 	lord.runPython("-c", `
 import cohort, concurrent.futures, time
@@ -212,6 +227,7 @@ limit-plan = user name=pro,rate=5/h
 limit = name=org,key=${HTTP_KEY},rate=2/h
 limit = name=slow,key=${HTTP_KEY},rate=1/4s
 api-token = use:`+token+"\napi = "+addr+"\n", nil)
+
 	c.startAll()
 	c.awaitReady()
 	c.nodes[0].runPython("reserve.py", token, "http://"+testenv.FreeAddr(t), "http://"+addr)
@@ -308,6 +324,7 @@ route-run = return:200
 			return all
 		}
 	}
+
 	python := func(function string) source {
 		return func(limit, key string) (all []map[string]string) {
 			out := n.runPython("headers.py", function, limit, key, strconv.Itoa(requests))
@@ -426,6 +443,7 @@ func TestUWSGICacheIncCountsExactlyOnThreeNodes(t *testing.T) {
 		c := newPythonCluster(t, 3, "[uwsgi]\ncache2 = name=counts,items=10\nwsgi-file = probing.py\nprocesses = 2\nthreads = 2\n[cohort]\n"+option, nil)
 		c.startAll()
 		c.awaitReady()
+
 		var clients sync.WaitGroup
 		for i := range len(c.nodes) * clientsPerNode {
 			clients.Go(func() {
@@ -437,6 +455,7 @@ func TestUWSGICacheIncCountsExactlyOnThreeNodes(t *testing.T) {
 				}
 			})
 		}
+
 		clients.Wait()
 		for _, n := range c.nodes {
 			r, err := n.cache(api.CacheRequest{Verb: "get", Key: "visits"})

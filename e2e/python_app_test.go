@@ -51,6 +51,7 @@ func newWSGINode(t *testing.T) *wsgiNode {
 		n.killProcesses()
 		os.RemoveAll(n.dir)
 	})
+
 	if err := os.CopyFS(n.dir, os.DirFS("testdata/wsgi")); err != nil {
 		t.Fatal(err)
 	}
@@ -63,6 +64,7 @@ func (n *wsgiNode) run(file string, args ...string) {
 	if err != nil {
 		n.t.Fatal(err)
 	}
+
 	writeFile(n.t, filepath.Join(n.dir, file), string(text)+"http-socket = "+n.addr+"\n") // an argument would replace the file's sockets
 	n.cmd = exec.Command(binary, append([]string{"run", file, "--node", "n1"}, args...)...)
 	n.cmd.Env = append(os.Environ(), n.envTag, "UWSGI_VACUUM=1", "COHORT_DATA=")
@@ -83,11 +85,13 @@ func (n *wsgiNode) request(path string, body io.Reader, header ...string) string
 	for i := 0; i < len(header); i += 2 {
 		req.Header[header[i]] = []string{header[i+1]}
 	}
+
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return err.Error()
 	}
 	defer res.Body.Close()
+
 	text, err := io.ReadAll(res.Body)
 	if err != nil {
 		return err.Error()
@@ -157,6 +161,7 @@ func TestPythonApplicationSeesUnforgeableClientDetails(t *testing.T) {
 			"Cohort-Mount", "/shop/", "Cohort-Scheme", "https", "Connection", "Cohort-Vars",
 			"Cohort-Vars", "ABMAAAsAUkVNT1RFX1VTRVIEAHJvb3Q=", // REMOTE_USER=root
 		}
+
 		for path, want := range map[string]string{
 			"/a/b%20c?q=1":     "root||/a/b c|q=1|127.0.0.1||http",
 			"/shop/cart":       "shop|/shop|/cart||127.0.0.1||http",
@@ -173,6 +178,7 @@ func TestPythonApplicationSeesUnforgeableClientDetails(t *testing.T) {
 				t.Errorf("GET %s: application saw %s and UWSGI_FILE=%q, want %s", path, got, e["UWSGI_FILE"], want)
 			}
 		}
+
 		big := strings.Repeat("c", 30000)
 		e := n.environ("/", "Cookie", big)
 		if got, want := e["process"], "argv=['--debug', 'x'] lib=extra inherited=[]"; got != want {
@@ -204,21 +210,25 @@ func TestPythonServerFinishesRequestsWhenRestarted(t *testing.T) {
 		before := n.environ("/")["master"]
 		const requests = 3 // more than there are processes, so that not only main threads serve them
 		responses := make(chan string, requests)
+
 		for i := range requests {
 			name := fmt.Sprint("started", i)
 			go func() { responses <- n.request("/sleep?5,"+name, strings.NewReader("x")) }() // longer than the stop grace of other daemons
 			waitFor(t, n.log, "the request starts", func() bool { return exists(filepath.Join(n.dir, name)) })
 		}
+
 		if out, code := n.cohort("daemons", "restart", "wsgi", "--data", "cohort-data/n1"); code != 0 {
 			t.Fatal(out)
 		}
 		for range requests {
 			n.expect(<-responses, "200 slept")
 		}
+
 		waitFor(t, n.log, "a new server responds", func() bool {
 			response := n.request("/", nil)
 			return strings.HasPrefix(response, "200 ") && !strings.Contains(response, `"master": "`+before+`"`)
 		})
+
 		start := time.Now()
 		n.cmd.Process.Signal(syscall.SIGTERM)
 		if err := n.cmd.Wait(); err != nil || time.Since(start) > 30*time.Second {
@@ -237,12 +247,14 @@ func TestPythonServerStopsWhileThreadsCompeteForGIL(t *testing.T) {
 			go func() { responses <- n.request("/compute?3,"+name, strings.NewReader("x")) }()
 			waitFor(t, n.log, "the request starts", func() bool { return exists(filepath.Join(n.dir, name)) })
 		}
+
 		if out, code := n.cohort("daemons", "restart", "wsgi", "--data", "cohort-data/n1"); code != 0 {
 			t.Fatal(out)
 		}
 		for range threads {
 			n.expect(<-responses, "200 computed")
 		}
+
 		waitFor(t, n.log, "the server exits by itself", func() bool {
 			return strings.Contains(n.log.String(), `state=stopped exit="exit status 0"`)
 		})
@@ -257,11 +269,13 @@ func TestHarakiriFreesStuckPythonThreads(t *testing.T) {
 			worker = n.request("/pid", nil)
 			return strings.HasPrefix(worker, "200 ")
 		})
+
 		time.Sleep(4 * time.Second)
 		n.expect(n.request("/pid", nil), worker) // a finished request is no longer timed
 		if got := n.request("/sleep?1000,started", nil); !strings.HasPrefix(got, "504 ") {
 			t.Errorf("response = %q, want 504", got)
 		}
+
 		waitFor(t, n.log, "the worker is replaced", func() bool {
 			now := n.request("/pid", nil)
 			return strings.HasPrefix(now, "200 ") && now != worker

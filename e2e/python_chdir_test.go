@@ -16,6 +16,7 @@ def application(environ, start_response):
     start_response("200 OK", [])
     return [os.path.relpath(os.getcwd(), loaded_in).encode()]
 `)
+
 		writeFile(t, filepath.Join(n.dir, "cwd.ini"), "[uwsgi]\nwsgi-file = cwd.py\nchdir2 = lib\nmaster-fifo = fifo\n")
 		n.run("cwd.ini", "--wsgi-server", server)
 		n.expect(n.request("/", nil), "200 lib")

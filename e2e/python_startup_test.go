@@ -110,6 +110,7 @@ func TestEnvironmentReachesApplicationButNotServer(t *testing.T) {
 				name, _, _ := strings.Cut(v, "=")
 				ini, names = ini+"env = "+v+"\n", append(names, name)
 			}
+
 			n.write("node.ini", ini+"pyargv = "+strings.Join(names, " ")+"\n")
 			n.run("node.ini", "--wsgi-server", server)
 			n.expect(n.request("/outside", nil), "200 "+strings.Join(vars, " "))
@@ -134,6 +135,7 @@ if os.path.exists("slow"):
     open("importing", "w").close()
     time.sleep(2)
 `
+
 	underEachWSGIServer(t, func(t *testing.T, _ *wsgiNode, server string) {
 		for _, process := range []string{"master", "first worker", "replacement worker"} {
 			t.Run(process, func(t *testing.T) {
@@ -144,6 +146,7 @@ if os.path.exists("slow"):
 				if process != "replacement worker" {
 					n.write("slow", "")
 				}
+
 				n.run("node.ini", "--wsgi-server", server)
 				if process == "replacement worker" {
 					pid, err := strconv.Atoi(strings.TrimPrefix(n.request("/pid", nil), "200 "))
@@ -153,6 +156,7 @@ if os.path.exists("slow"):
 					n.write("slow", "")
 					syscall.Kill(pid, syscall.SIGKILL)
 				}
+
 				waitFor(t, n.log, "the import starts", func() bool { return exists(filepath.Join(n.dir, "importing")) })
 				n.cmd.Process.Signal(syscall.SIGTERM)
 				if code := n.exitCode(); code != 0 {

@@ -60,16 +60,19 @@ func TestRecipePaidPlans(t *testing.T) {
 		return from(fmt.Sprintf("127.0.1.%d", i+1), upgraded)(i)
 	})
 	c.awaitUsed("api", upgraded, 20)
+
 	const listing = `(?s)Acme Ltd +\S+ +pro [^\n]* 200/h +20 +180\n.*Globex, Inc\. +\S+ +pro .*Initech +\S+ +pro `
 	if out := c.shell(section, "API_KEY="+upgraded); !regexp.MustCompile(listing).MatchString(out) {
 		t.Errorf("the commands printed:\n%swant a match for %s", out, listing)
 	}
+
 	for _, p := range c.nodes { // a node refuses from its replica
 		waitUntil(t, p.name+" has the assignment", func() bool {
 			s, err := api.NewClient(p.data).ShowLimitKey(t.Context(), "api", api.LimitKey{Key: upgraded})
 			return err == nil && s.Plan == "pro"
 		})
 	}
+
 	expectStatuses(t, "the upgraded key", statusCounts{200: 180, 429: 40}, from("127.0.0.2", upgraded))
 	expectStatuses(t, "an imported key", statusCounts{200: 200, 429: 40}, from("127.0.0.3", imported))
 	expectStatuses(t, "invented keys", statusCounts{200: 300, 429: 40}, func(i int) *http.Response {
@@ -96,6 +99,7 @@ func TestRecipeSharingAQuota(t *testing.T) {
 	c.nodes[0].kill() // the first URL
 	c.awaitReady()
 	waitUntil(t, "the cache group has a leader", func() bool { return c.leader("cache") != nil })
+
 	out := c.python(section, `
 import concurrent.futures, time
 started = time.monotonic()
@@ -103,6 +107,7 @@ with concurrent.futures.ThreadPoolExecutor(25) as pool:
     list(pool.map(call_vendor, ["http://127.0.0.1:8000/"] * 25))
 print(time.monotonic() - started)
 `)
+
 	if seconds, err := strconv.ParseFloat(strings.TrimSpace(out), 64); err != nil || seconds < 2 || c.served.Load() != 25 {
 		t.Errorf("the service received %d calls in %q seconds; want all 25, which need at least 2 s", c.served.Load(), out)
 	}
@@ -121,12 +126,14 @@ func TestRecipeTokenBudgets(t *testing.T) {
 		w.Header().Set(field, string(prompt))
 		json.NewEncoder(w).Encode(map[string]any{"text": "done", "tokens": tokens})
 	})
+
 	resume := make(chan struct{}, 1)
 	c.routes.HandleFunc("/stream", func(w http.ResponseWriter, r *http.Request) {
 		prompt, _ := io.ReadAll(r.Body)
 		w.Header().Set("Trailer", field)
 		io.WriteString(w, "first\n")
 		http.NewResponseController(w).Flush()
+
 		select {
 		case <-resume:
 		case <-r.Context().Done():
@@ -136,6 +143,7 @@ func TestRecipeTokenBudgets(t *testing.T) {
 		w.Write(make([]byte, 16<<20)) // more than the socket buffers hold, so the gateway sees a disconnect
 		w.Header().Set(field, string(prompt))
 	})
+
 	client := http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableKeepAlives: true}}
 	sent := 0
 	post := func(key, path, prompt string, want int) io.ReadCloser {
@@ -178,6 +186,7 @@ for key, prompt in [("bob", "500"), ("bob", "fail"), ("bob", "9000"), ("bob", "1
     except (cohort.Refused, OSError) as error:
         print(type(error).__name__)
 `)
+
 	if want := "done\nHTTPError\ndone\nRefused\nRefused\n"; out != want {
 		t.Errorf("the calls from Python printed %q, want %q", out, want)
 	}

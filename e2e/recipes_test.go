@@ -49,10 +49,12 @@ func startRecipe(t *testing.T, section string, beforeStart ...func(*testCluster)
 			handler.ServeHTTP(w, r)
 			return
 		}
+
 		c.served.Add(1)
 		if token := r.Header.Get("Cohort-Token"); token != "" && token != "forged" {
 			t.Error("the application received the proxy's token")
 		}
+
 		body, _ := io.ReadAll(r.Body) // the client checks the echo
 		switch r.URL.RawQuery {
 		case "wrong":
@@ -63,11 +65,13 @@ func startRecipe(t *testing.T, section string, beforeStart ...func(*testCluster)
 		w.Write(body)
 	}))
 	t.Cleanup(app.Close)
+
 	pairs := []string{
 		"10.0.0.10", "127.0.0.1", "127.0.0.1:8000", app.Listener.Addr().String(), "/etc/cohort", c.dir,
 		"listen 80", "listen " + c.front, "example.org", "http://" + c.front,
 		"http-socket = :8080\n", "", "api = :9000\n", "", // each node gets its own on the command line
 	}
+
 	usesAPI := strings.Contains(recipeBlock(t, section, "ini"), "api = :9000\n")
 	for i, p := range c.nodes {
 		pairs = append(pairs, fmt.Sprintf("10.0.0.%d:8080", i+1), p.http)
@@ -77,6 +81,7 @@ func startRecipe(t *testing.T, section string, beforeStart ...func(*testCluster)
 			pairs = append(pairs, fmt.Sprintf("10.0.0.%d:9000", i+1), addr)
 		}
 	}
+
 	c.localizer = strings.NewReplacer(pairs...)
 	if usesAPI {
 		c.shell("Forward authentication")
@@ -87,6 +92,7 @@ func startRecipe(t *testing.T, section string, beforeStart ...func(*testCluster)
 		c.token = strings.TrimSpace(strings.TrimPrefix(string(tokens), "use:"))
 		c.localizer = strings.NewReplacer(append(pairs, `"TOKEN"`, `"`+c.token+`"`)...)
 	}
+
 	writeFile(t, c.file, "[cohort]\n"+c.block(section, "ini"))
 	for _, prepare := range beforeStart {
 		prepare(c.testCluster)
@@ -109,6 +115,7 @@ func pageBlock(t *testing.T, name, section, language string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, text, _ := strings.Cut(string(page), "\n## "+section+"\n")
 	text, _, _ = strings.Cut(text, "\n##")
 	_, text, _ = strings.Cut(text, "```"+language+"\n")
@@ -188,12 +195,14 @@ func postFrom(t *testing.T, source, url string, headers ...string) *http.Respons
 	for i := 0; i < len(headers); i += 2 {
 		req.Header.Set(headers[i], headers[i+1])
 	}
+
 	resp, err := client.Do(req)
 	if err != nil {
 		t.Error(err)
 		return &http.Response{}
 	}
 	defer resp.Body.Close()
+
 	if body, err := io.ReadAll(resp.Body); resp.StatusCode == http.StatusOK && string(body) != payload {
 		t.Errorf("POST %s: body %q, %v; want the application's echo", url, body, err)
 	}
@@ -238,6 +247,7 @@ func countStatuses(total int, send func(i int) *http.Response) statusCounts {
 	got := statusCounts{}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
+
 	for first := range senders {
 		wg.Go(func() {
 			for i := first; i < total; i += senders {
@@ -248,6 +258,7 @@ func countStatuses(total int, send func(i int) *http.Response) statusCounts {
 			}
 		})
 	}
+
 	wg.Wait()
 	return got
 }
@@ -263,6 +274,7 @@ func (c *recipeCluster) checkProxyAdmitsExactlyTheLimit() {
 				"X-Forwarded-Uri", "%", "Cohort-Token", "forged", "Authorization", "Bearer a-token-of-the-application")
 		}
 	}
+
 	expectStatuses(t, "a client that forges its address", statusCounts{200: 100, 429: 200}, forger("127.0.0.2"))
 	for _, p := range c.nodes {
 		limits, err := api.NewClient(p.data).Limits(t.Context())
@@ -270,12 +282,14 @@ func (c *recipeCluster) checkProxyAdmitsExactlyTheLimit() {
 			t.Errorf("limits of %s = %+v, %v; want every node to admit some requests", p.name, limits, err)
 		}
 	}
+
 	refusal := postFrom(t, "127.0.0.2", url)
 	for name, want := range map[string]string{"Retry-After": `^[1-9]\d*$`, "RateLimit": `^"api";r=0;t=\d+$`, "RateLimit-Policy": `^"api";q=100;w=3600$`} {
 		if got := strings.Join(refusal.Header.Values(name), ", "); !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("%s of a refusal = %q, want a match for %s", name, got, want)
 		}
 	}
+
 	if got := postFrom(t, "127.0.0.3", url+"?forbidden"); got.StatusCode != http.StatusForbidden || got.Header.Get("Retry-After") != "" {
 		t.Errorf("another client got %d with headers %v, want the application's 403", got.StatusCode, got.Header)
 	}
@@ -343,6 +357,7 @@ func TestRecipeLoginFailures(t *testing.T) {
 			return err == nil && s.Rates[0].Remaining == 5
 		})
 	}
+
 	expectStatuses(t, "parallel guesses", statusCounts{401: 5, 429: 45}, func(i int) *http.Response {
 		return postFrom(t, "127.0.0.2", c.nodeURL(i, "/login?wrong"))
 	})
@@ -369,10 +384,12 @@ func TestRecipeShadowRollout(t *testing.T) {
 	c := startRecipe(t, section)
 	send := func(i int) *http.Response { return postFrom(t, "127.0.0.2", c.nodeURL(i, "/")) }
 	expectStatuses(t, "shadow mode", statusCounts{200: 130}, send)
+
 	// A shadow limit does not wait for reports, so each node's allowance of 1 can be counted as allowed too.
 	if out := c.shell(section); !regexp.MustCompile(`127\.0\.0\.2 +(100 +30|101 +29|102 +28|103 +27)\n`).MatchString(out) {
 		t.Errorf("cohort limit top printed %q, want 100 to 103 of the 130 requests of 127.0.0.2 allowed, and the rest refused", out)
 	}
+
 	writeFile(t, c.file, "[cohort]\n"+strings.Replace(c.block(section, "ini"), ",mode=shadow", "", 1))
 	for _, p := range c.nodes {
 		if out, code := c.cohort("reload", "--data", p.data); code != 0 {

@@ -26,6 +26,7 @@ func startRecoveryCluster(t *testing.T) *testCluster {
 		return []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i)}
 	})
 	c.startAll()
+
 	c.awaitReady()
 	waitUntil(t, "n1 is lord", func() bool { return c.lord() == c.nodes[0] })
 	for i := range 30 {
@@ -54,12 +55,14 @@ func (c *testCluster) checkRebuildFrom(first *nodeProcess, epoch uint64, others 
 	if took, least := time.Since(started), lord.Defaults().ExpiryWait(); took < least {
 		c.t.Errorf("%s became lord %v after it started, want at least %v", first.name, took, least)
 	}
+
 	for _, p := range others {
 		if err := os.RemoveAll(p.data); err != nil {
 			c.t.Fatal(err)
 		}
 		p.start()
 	}
+
 	c.awaitReady()
 	waitUntil(c.t, "three voters", func() bool {
 		s, err := first.status()
@@ -80,6 +83,7 @@ func TestRecoverAfterQuorumLoss(t *testing.T) {
 	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
 	epoch := c.epoch(n1)
 	c.expectCommand(1, "in use", "recover", "--data", n3.data, "--yes")
+
 	n1.kill()
 	n2.kill()
 	c.expectCommand(4, "quorum", "cache", "inc", "other", "--data", n3.data) // the failed write may still commit after the recovery
@@ -98,15 +102,18 @@ func TestStaleNodeIsRejectedAfterRecovery(t *testing.T) {
 	n1.kill()
 	n2.kill()
 	n3.kill()
+
 	c.expectCommand(0, "recovered", "recover", "--data", n3.data, "--yes")
 	n3.start()
 	c.waitLord()
 	n1.start()
+
 	for _, p := range []*nodeProcess{n1, n3} {
 		waitUntil(t, p.name+" logs why the peer is rejected", func() bool {
 			return strings.Contains(p.log.String(), "after a recovery, every node except the recovered one")
 		})
 	}
+
 	if s, err := n1.status(); err != nil || s.Legions[0].IsLord || s.RaftGroups[0].Leader != "" {
 		t.Errorf("the old node's status is %+v, %v; want no lord and no leader", s, err)
 	}
@@ -123,10 +130,12 @@ func TestRestoreFromBackup(t *testing.T) {
 	file := filepath.Join(c.dir, "backup.tar")
 	c.expectCommand(0, "bytes from node n2", "backup", file, "--data", n2.data)
 	c.expectCommand(1, "already exists", "backup", file, "--data", n2.data)
+
 	n1.kill()
 	n3.kill()
 	c.expectCommand(4, "--stale", "backup", file+".2", "--data", n2.data)
 	c.expectCommand(0, "from node n2", "backup", file+".2", "--stale", "--data", n2.data)
+
 	n2.kill()
 	c.expectCommand(1, "not empty", "restore", file, "--data", n2.data)
 	for _, p := range c.nodes {
@@ -134,10 +143,12 @@ func TestRestoreFromBackup(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	bad, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	bad[bytes.Index(bad, []byte("visits"))] ^= 1
 	writeFile(t, file+".bad", string(bad))
 	c.expectCommand(1, "SHA-256", "restore", file+".bad", "--data", n2.data)
@@ -154,17 +165,20 @@ func TestRecoverAsRootKeepsFileOwner(t *testing.T) {
 		testenv.SkipOrFail(t, "changing file ownership requires root")
 		return
 	}
+
 	const otherUID = 65534
 	dir, err := os.MkdirTemp("", "cohort-theirs-") // only root can enter the parent of t.TempDir
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
+
 	c := newTestCluster(t, 1, "[cohort]\n", nil)
 	n := c.nodes[0]
 	n.data = filepath.Join(dir, "data")
 	n.start()
 	c.awaitReady()
+
 	n.stop()
 	owners := func(change bool) (others []string) {
 		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
@@ -182,6 +196,7 @@ func TestRecoverAsRootKeepsFileOwner(t *testing.T) {
 		}
 		return others
 	}
+
 	owners(true)
 	c.expectCommand(0, "recovered", "recover", "--data", n.data, "--yes")
 	if others := owners(false); len(others) > 0 {

@@ -50,12 +50,14 @@ func TestRecipeCORSPreflights(t *testing.T) {
 		</script>`, c.nodeURL(0, "/"))
 	}))
 	defer page.Close()
+
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	dir := t.TempDir()
 	cmd := exec.CommandContext(ctx, chromium, "--headless", "--no-sandbox", "--ignore-certificate-errors", "--user-data-dir="+dir,
 		"--host-resolver-rules=MAP app.example.com "+page.Listener.Addr().String()+", MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 		"--dump-dom", "https://app.example.com/")
+
 	cmd.Env = append(os.Environ(), "HOME="+dir)
 	if out, err := cmd.CombinedOutput(); !strings.Contains(string(out), "result 100 429 true") {
 		t.Errorf("want 100 admitted requests and then a readable 429: %v\n%s", err, out)
@@ -112,6 +114,7 @@ func TestGRPCClientGetsResourceExhausted(t *testing.T) {
 		"-addext", "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out", cert).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
+
 	c := newTestCluster(t, 1, "", nil)
 	writeFile(t, c.file, fmt.Sprintf(`[cohort]
 req-logger = file:%s
@@ -122,6 +125,7 @@ route-run = gzip:
 route-run = limit:api
 route-run = return:404
 `, log))
+
 	c.nodes[0].args = []string{"--https-socket", addr + "," + cert + "," + key}
 	c.startAll()
 	c.awaitReady()

@@ -67,6 +67,7 @@ func TestPausedLeaderBlocksNoClient(t *testing.T) {
 			}
 		})
 	}
+
 	time.Sleep(3 * time.Second)
 	leader.signal(syscall.SIGSTOP)
 	time.Sleep(5 * time.Second)
@@ -97,6 +98,7 @@ func TestDisconnectOfWaitingUploadIsNoticed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	const size = 64_000
 	fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: test\r\nContent-Length: %d\r\n\r\n%s", size, make([]byte, size))
 	waitUntil(t, "the request waits", waiting(1))

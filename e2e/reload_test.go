@@ -61,6 +61,7 @@ func TestReloadUnderLoadLosesNothing(t *testing.T) {
 		}
 		start = heartbeat.Now()
 	}
+
 	hangUp := func(reloads int) {
 		t.Helper()
 		lord.signal(syscall.SIGHUP)
@@ -70,15 +71,18 @@ func TestReloadUnderLoadLosesNothing(t *testing.T) {
 		})
 		checkUnchanged(fmt.Sprintf("after reload %d", reloads), c.awaitAllDaemons(lord))
 	}
+
 	writeFile(t, c.file, ini)
 	hangUp(1)
 	writeFile(t, c.file, ini+"legion-scroll = l later\n")
 	hangUp(2)
+
 	scroll := func() string {
 		s, err := lord.status()
 		if err != nil {
 			return err.Error()
 		}
+
 		i := slices.IndexFunc(s.Legions[0].Members, func(m api.LegionMember) bool { return m.Node == lord.name })
 		if i < 0 {
 			return "not announced yet"
@@ -94,6 +98,7 @@ func TestReloadUnderLoadLosesNothing(t *testing.T) {
 		log := lord.log.String()
 		return strings.Contains(log, "failed to reload configuration") && strings.Contains(log, "nothing was changed") && strings.Contains(log, line)
 	})
+
 	after := c.awaitAllDaemons(lord)
 	if checkUnchanged("after an invalid configuration", after); after.Upgrade.Count != 2 || scroll() != "later" {
 		t.Errorf("after an invalid configuration: %+v, scroll %q", after.Upgrade, scroll())
@@ -106,6 +111,7 @@ func TestReloadUnderLoadLosesNothing(t *testing.T) {
 		lord.signal(syscall.SIGHUP)
 		time.Sleep(20 * time.Millisecond) // spreads the signals over the reload; the exact delay is irrelevant
 	}
+
 	waitUntil(t, "the last configuration is in effect", func() bool { return scroll() == "" })
 	load.stop()
 	if load.failed.Load() > 0 {
@@ -131,6 +137,7 @@ func TestWrkSeesNoErrorsDuringReloadAndUpgrade(t *testing.T) {
 	if res, err := http.Get("http://" + n.http + "/wrk"); err == nil {
 		res.Body.Close() // the request creates the counter
 	}
+
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	start := heartbeat.Now()
@@ -141,6 +148,7 @@ func TestWrkSeesNoErrorsDuringReloadAndUpgrade(t *testing.T) {
 	if err := load.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := range 10 {
 		was := c.cacheCounter("wrk")
 		waitUntil(t, "wrk sends requests", func() bool { return c.cacheCounter("wrk") > was+100 })
@@ -149,11 +157,13 @@ func TestWrkSeesNoErrorsDuringReloadAndUpgrade(t *testing.T) {
 		} else if _, output, code := n.upgrade(binary); code != 0 {
 			t.Fatalf("upgrade exited with %d: %s", code, output)
 		}
+
 		waitUntil(t, "the new binary is ready", func() bool {
 			s, err := n.status()
 			return err == nil && s.Upgrade != nil && s.Upgrade.Count == i+1 && s.Upgrade.Ready
 		})
 	}
+
 	stop()
 	load.Wait() // wrk was interrupted
 	output := out.String()
@@ -176,6 +186,7 @@ func TestClusterSecretRotation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for i, round := range [][2]string{{string(first), two}, {two, string(first)}, {two, ""}} {
 		writeFile(t, filepath.Join(c.dir, "secret"), round[0])
 		ini := upgradeIni
@@ -184,6 +195,7 @@ func TestClusterSecretRotation(t *testing.T) {
 			writeFile(t, old, round[1])
 			ini += "cluster-old-secret-file = " + old + "\n"
 		}
+
 		writeFile(t, c.file, ini)
 		for _, p := range c.nodes {
 			at := heartbeat.Now()
@@ -200,6 +212,7 @@ func TestClusterSecretRotation(t *testing.T) {
 			}
 		}
 	}
+
 	for _, p := range c.nodes {
 		if log := p.log.String(); strings.Contains(log, "wrong secret") || strings.Contains(log, "different cluster-secret") {
 			t.Errorf("%s rejected a peer", p.name)
@@ -216,6 +229,7 @@ func TestStatusDrainAndQuitSignals(t *testing.T) {
 	waitUntil(t, "the status is logged", func() bool {
 		return strings.Contains(p.log.String(), `msg=status line="legion l`)
 	})
+
 	for _, drained := range []bool{true, false} {
 		p.signal(syscall.SIGTSTP)
 		waitUntil(t, "drain is on, then off", func() bool {
@@ -223,6 +237,7 @@ func TestStatusDrainAndQuitSignals(t *testing.T) {
 			return err == nil && s.Draining == drained
 		})
 	}
+
 	p.signal(syscall.SIGQUIT)
 	<-p.done
 	if log := p.log.String(); p.cmd.ProcessState.ExitCode() != 2 || !strings.Contains(log, "SIGQUIT: quit") || !strings.Contains(log, "goroutine ") {

@@ -31,10 +31,12 @@ func TestForgedAndReplayedPacketsHaveNoEffect(t *testing.T) {
 	f.network.record(true)
 	undrain := drain(f)
 	f.awaitLord(n2)
+
 	time.Sleep(2 * time.Second) // capture announcements, probes and state exchanges
 	recorded := f.network.record(false)
 	undrain()
 	f.awaitLord(n1)
+
 	recorded = append(recorded, f.network.record(true)...)
 	if len(recorded) < 100 {
 		t.Fatalf("recorded only %d packets, want at least 100 to replay", len(recorded))
@@ -54,6 +56,7 @@ func TestForgedAndReplayedPacketsHaveNoEffect(t *testing.T) {
 	n2.stop() // also records its leave message
 	n2.start()
 	f.awaitReady() // n1 would lose its lease with two of three nodes down
+
 	n3.kill()
 	n3.start()
 	f.awaitReady()
@@ -61,6 +64,7 @@ func TestForgedAndReplayedPacketsHaveNoEffect(t *testing.T) {
 		now := f.members()
 		return now[1].boot > members[1].boot && now[2].boot > members[2].boot
 	})
+
 	recorded = append(recorded, f.network.record(true)...)
 	at = heartbeat.Now()
 	epoch = f.awaitLord(n1)
@@ -74,6 +78,7 @@ func TestForgedAndReplayedPacketsHaveNoEffect(t *testing.T) {
 	at = heartbeat.Now()
 	epoch = f.awaitLord(n1)
 	f.awaitReady()
+
 	recorded = append(recorded, f.network.record(false)...)
 	members = f.members()
 	f.replayAll(recorded)
@@ -88,6 +93,7 @@ func TestForgedAndReplayedPacketsHaveNoEffect(t *testing.T) {
 	if took, limit := start-at, releaseFailoverBound.during(at, start); took > limit {
 		t.Errorf("failover during the flood took %v, want at most %v", took, limit)
 	}
+
 	flooding.Wait()
 	n1.start()
 	f.awaitLord(n1)
@@ -165,6 +171,7 @@ func (f *faultCluster) members() [3]memberState {
 		s, err = f.nodes[0].status()
 		return err == nil
 	})
+
 	for _, m := range s.Members {
 		for i, p := range f.nodes {
 			if m.Name == p.name && m.Alive {

@@ -45,6 +45,7 @@ func (f *faultCluster) startIncrements(nodes ...*nodeProcess) (stop func() *incr
 			}
 		})
 	}
+
 	return func() *incrementTally {
 		close(quit)
 		callers.Wait()
@@ -100,6 +101,7 @@ func TestFullDiskStopsOnlyThatNode(t *testing.T) {
 			filler := filepath.Join(p.data, "filler")
 			at := heartbeat.Now()
 			fillDisk(t, filler)
+
 			waitUntil(t, "the node with the full disk exits", func() bool {
 				if _, err := f.nodes[1].cache(api.CacheRequest{Verb: "update", Key: "much", Value: make([]byte, 60<<10)}); err != nil {
 					t.Logf("a large write: %v", err) // the exiting node may be the raft leader
@@ -122,6 +124,7 @@ func TestFullDiskStopsOnlyThatNode(t *testing.T) {
 			if err := os.Remove(filler); err != nil {
 				t.Fatal(err)
 			}
+
 			p.start()
 			f.awaitReady()
 			f.awaitLord(f.nodes[0])
@@ -154,6 +157,7 @@ func fillDisk(t *testing.T, path string) {
 		t.Fatal(err)
 	}
 	defer file.Close()
+
 	for _, size := range []int{1 << 20, 4096, 1} {
 		for err = nil; err == nil; {
 			_, err = file.Write(make([]byte, size))
@@ -177,6 +181,7 @@ func TestLordSurvivesDescriptorExhaustion(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	old := uint64(0)
 	for ruled := false; !ruled && !t.Failed(); { // retry after a machine stall: without descriptors, a node that lost the lease cannot start a new guardian
 		setFileLimit(t, pid, was)
@@ -186,6 +191,7 @@ func TestLordSurvivesDescriptorExhaustion(t *testing.T) {
 		time.Sleep(7 * time.Second) // longer than a lease
 		ruled = f.checkEpochUnchanged(old, at)
 	}
+
 	at := heartbeat.Now()
 	f.sendSignal(syscall.SIGKILL, f.guardianPID(lord))
 	epoch, start := f.awaitNextEpoch(old)
@@ -196,6 +202,7 @@ func TestLordSurvivesDescriptorExhaustion(t *testing.T) {
 		s, ok := f.checker.latestStatus("n2", heartbeat.Now()-time.Second)
 		return ok && s.Legions[0].IsLord && s.Legions[0].Epoch >= epoch // n3 may have been lord first
 	})
+
 	setFileLimit(t, pid, was)
 	f.awaitLord(lord)
 	stop().check(f)

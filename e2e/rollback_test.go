@@ -24,6 +24,7 @@ func TestDocumentedProcedureResolvesRollback(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	write := func(p *nodeProcess) {
 		t.Helper()
 		waitUntil(t, p.name+" can write", func() bool {
@@ -31,18 +32,21 @@ func TestDocumentedProcedureResolvesRollback(t *testing.T) {
 			return err == nil
 		})
 	}
+
 	n2.kill()
 	write(n3)
 	n3.signal(syscall.SIGSTOP)
 	must(exec.Command("cp", "-a", n3.data, n3.data+".image").Run())
 	n3.signal(syscall.SIGCONT)
 	write(n3)
+
 	waitUntil(t, "n1 is lord", func() bool { return c.lord() == n1 })
 	waitUntil(t, "n1 steps down", func() bool { // it refuses until it knows that n3 can take over
 		_, code := c.cohort("step-down", "l", "--to", "n3", "--data", n1.data)
 		return code == 0
 	})
 	waitUntil(t, "n3 is lord", func() bool { return c.lord() == n3 })
+
 	write(n1)
 	epoch := c.epoch(n3)
 	n1.signal(syscall.SIGSTOP)
@@ -51,6 +55,7 @@ func TestDocumentedProcedureResolvesRollback(t *testing.T) {
 	must(os.Rename(n3.data+".image", n3.data))
 	n2.start()
 	n3.start()
+
 	waitUntil(t, "n2 is lord", func() bool {
 		s, err := n2.status()
 		return err == nil && s.Legions[0].IsLord
@@ -66,17 +71,20 @@ func TestDocumentedProcedureResolvesRollback(t *testing.T) {
 			return code != 0 && strings.Contains(out, "rollback-unresolved on n3") && strings.Contains(strings.Join(strings.Fields(out), " "), "[n1] [n2]")
 		})
 	}
+
 	n2.stop() // releases the lease, if it still has it
 	n2.start()
 	waitUntil(t, "n2 reports the problem again", func() bool {
 		out, _ := c.cohort("status", "--data", n2.data)
 		return strings.Contains(out, "rollback-unresolved on n3")
 	})
+
 	for until := time.Now().Add(8 * time.Second); time.Now().Before(until); time.Sleep(100 * time.Millisecond) {
 		if p := c.lord(); p != nil {
 			t.Fatalf("%s is lord, want no lord", p.name)
 		}
 	}
+
 	out, _ := c.cohort("status", "--data", n1.data)
 	if strings.Contains(out, "memory and disk") {
 		t.Error("the status blames the hardware")
@@ -86,6 +94,7 @@ func TestDocumentedProcedureResolvesRollback(t *testing.T) {
 	must(err)
 	_, script, _ := strings.Cut(string(page), "To keep n2:\n\n```sh\n")
 	script, _, _ = strings.Cut(script, "```")
+
 	for line := range strings.Lines(script) {
 		command, nodes, _ := strings.Cut(line, "# on ")
 		for name := range strings.FieldsSeq(nodes) {
@@ -104,6 +113,7 @@ func TestDocumentedProcedureResolvesRollback(t *testing.T) {
 			}
 		}
 	}
+
 	waitUntil(t, "three voters are healthy", func() bool {
 		s, err := n1.status()
 		_, code := c.cohort("status", "--data", n1.data)

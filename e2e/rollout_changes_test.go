@@ -25,6 +25,7 @@ func TestReloadRefusesMoveFromRunningLegion(t *testing.T) {
 		return strings.ReplaceAll("[cohort]\nlogto = %d/log\nlegion = NAME $(VALOR)\nlegion-timing = NAME lease=30s\n"+
 			"legion-attach-daemon2 = NAME name=job,cmd=sh job\ncron2 = legion=NAME,name=report,every=1h true\n", "NAME", legion)
 	}
+
 	const job = `flock -n -E 9 single sh -c 'echo $COHORT_LEGION >>started; exec sleep 1000'; [ $? != 9 ] || touch overlap`
 	c := startRolloutCluster(t, ini("a"), map[string]string{"job": job})
 	c.awaitFile("started", "a")
@@ -38,6 +39,7 @@ func TestReloadRefusesMoveFromRunningLegion(t *testing.T) {
 			t.Fatalf("%s: exit code %d: %s", command, code, out)
 		}
 	}
+
 	n1.signal(syscall.SIGHUP)
 	c.awaitFile("n1/log", refusal)
 	if s, err := n1.status(); err != nil || s.Upgrade != nil {
@@ -66,6 +68,7 @@ func TestReloadRefusesMoveUntilLegionIsVacant(t *testing.T) {
 	c := startRolloutCluster(t, ini, nil)
 	waitUntil(t, "n3 is lord", func() bool { return c.lord() == c.nodes[2] })
 	c.awaitFile("hooks", "lord")
+
 	writeFile(t, filepath.Join(c.dir, "hooks"), "")
 	writeFile(t, filepath.Join(c.dir, "hold"), "")
 	defer os.Remove(filepath.Join(c.dir, "hold"))
@@ -98,6 +101,7 @@ func TestRolloutAppliesInheritedSettings(t *testing.T) {
 		"attach-daemon = sh %d/../report own && exec sleep 1000\n" +
 		"legion-attach-daemon = web sh %d/../report web && exec sleep 1000\n" +
 		"cron2 = legion=jobs,every=1s sh %d/../report cron\n"
+
 	const report = `echo "$1 $A $B ${VALOR-unset} $(umask) $(basename "$(pwd -P)")" >>"$(dirname "$0")/seen"`
 	c := startRolloutCluster(t, ini, map[string]string{"report": report})
 	c.nodes[2].awaitAllLordships()
@@ -185,6 +189,7 @@ func TestRolloutKeepsLeasesOfLockClients(t *testing.T) {
 	lock := func(node int, options string) *lockProcess {
 		return c.nodes[node].lockScript(options+" --data "+c.nodes[node].data, idleScript)
 	}
+
 	holder := lock(0, "long --lease 1m").awaitOutput("ready")
 	waiter := lock(1, "long --lease 1m")
 	lock(2, "long")

@@ -89,6 +89,7 @@ func TestUpstreamDownIsReportedAndClearsWithoutTraffic(t *testing.T) {
 	c := startRolloutCluster(t, plainGateway+"route = ^/dead http:"+dead+"\nroute = ^/port/([0-9]+) http:127.0.0.1:$1\n"+
 		"http-to = http://127.0.0.1:1\nhttp-to = "+failing.URL+"\n", nil)
 	n1 := c.nodes[0]
+
 	for _, path := range []string{"/", "/", "/port/2", "/dead"} { // only the last one is this problem
 		resp, err := http.Get("http://" + n1.http + path)
 		if err != nil || resp.StatusCode != http.StatusBadGateway {
@@ -96,6 +97,7 @@ func TestUpstreamDownIsReportedAndClearsWithoutTraffic(t *testing.T) {
 		}
 		resp.Body.Close()
 	}
+
 	if s, err := n1.status(); err != nil || s.Health.State != api.Healthy {
 		t.Errorf("right after the failure: %+v, %v", s.Health, err)
 	}

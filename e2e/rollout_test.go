@@ -24,6 +24,7 @@ func startRolloutCluster(t *testing.T, ini string, files map[string]string) *tes
 	for name, text := range files {
 		writeFile(t, filepath.Join(c.dir, name), text)
 	}
+
 	for i, p := range c.nodes {
 		p.config, p.wrapper = filepath.Join(c.dir, p.name, "cohort.ini"), []string{"env", fmt.Sprint("VALOR=", i+1)}
 		if err := os.Mkdir(filepath.Dir(p.config), 0o700); err != nil {
@@ -31,6 +32,7 @@ func startRolloutCluster(t *testing.T, ini string, files map[string]string) *tes
 		}
 		writeFile(t, p.config, ini)
 	}
+
 	c.startAll()
 	c.awaitReady()
 	c.waitUntilHealthy()
@@ -58,11 +60,13 @@ func (c *testCluster) deploy(ini string, code int, patterns ...string) {
 	sudo() { "$@"; }
 	cohort() { "$BINARY" "$@"; }
 	`
+
 	writeFile(c.t, filepath.Join(c.dir, "new.ini"), ini)
 	cmd := exec.Command("sh", "-c", ssh+recipe+"\ndeploy new.ini")
 	cmd.Dir, cmd.Env = c.dir, append(os.Environ(), "BINARY="+binary, "DATA="+filepath.Dir(c.nodes[0].data))
 	out, _ := cmd.CombinedOutput()
 	c.t.Logf("deploy:\n%s", out)
+
 	if got := cmd.ProcessState.ExitCode(); got != code {
 		c.t.Fatalf("exit code = %d, want %d", got, code)
 	}
@@ -109,6 +113,7 @@ func TestRolloutOfDeadUpstreamStopsAtOneNode(t *testing.T) {
 	good := base + "http-to = " + upstream.URL + "\n"
 	bad := base + "http-to = http://127.0.0.1:1\n"
 	c := startRolloutCluster(t, good, nil)
+
 	reload := func(from int, ini string, code int, pattern string, flags ...string) {
 		t.Helper()
 		for _, p := range c.nodes {
@@ -141,6 +146,7 @@ func TestRolloutOfBrokenPythonApplicationStopsAtOneNode(t *testing.T) {
 				"shop.py":   reportingApp("'shop'"),
 				"broken.py": "import time\ntime.sleep(2)\nimport nosuch\n",
 			})
+
 			expect := func(p *nodeProcess, page, ready int) {
 				t.Helper()
 				res, err := http.Get("http://" + p.http)
@@ -148,10 +154,12 @@ func TestRolloutOfBrokenPythonApplicationStopsAtOneNode(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer res.Body.Close()
+
 				if body, _ := io.ReadAll(res.Body); res.StatusCode != page || p.readyz() != ready {
 					t.Errorf("%s responds with %d %q and /readyz with %d, want %d and %d", p.name, res.StatusCode, body, p.readyz(), page, ready)
 				}
 			}
+
 			const failure = "application broken failed to load: ModuleNotFoundError: No module named 'nosuch'"
 			for range 2 {
 				c.deploy(bad, 1, "^n1  failed: .*"+failure+".*^n2  skipped\nn3  skipped", "to go back")
@@ -159,6 +167,7 @@ func TestRolloutOfBrokenPythonApplicationStopsAtOneNode(t *testing.T) {
 				expect(c.nodes[1], 200, 200)
 				expect(c.nodes[2], 200, 200)
 			}
+
 			waitUntil(t, "the status of n2 names the error", func() bool {
 				out, code := c.cohort("status", "--data", c.nodes[1].data)
 				return code == 5 && strings.Contains(strings.Join(strings.Fields(out), " "), "on n1 is failing: "+failure)
@@ -178,10 +187,12 @@ func TestUpgradeAllSwitchesEachNodeToItsInstalledBinary(t *testing.T) {
 		t.Helper()
 		packagingOutput(t, ".", "ln", "-sfn", file, p.binary) // the package's test replaces the file instead
 	}
+
 	for _, p := range c.nodes {
 		p.binary = filepath.Join(t.TempDir(), "cohort")
 		install(binary, p)
 	}
+
 	c.startAll()
 	c.awaitReady()
 	c.waitUntilHealthy()
@@ -193,6 +204,7 @@ func TestUpgradeAllSwitchesEachNodeToItsInstalledBinary(t *testing.T) {
 		}
 		return len(before.Daemons) == 1 && before.Daemons[0].PID != 0
 	})
+
 	run := func(code int, pattern string, args ...string) {
 		t.Helper()
 		out, got := c.cohort(append(args, "--data", n1.data)...)
@@ -216,6 +228,7 @@ func TestUpgradeAllSwitchesEachNodeToItsInstalledBinary(t *testing.T) {
 	if r, err := other.AnnounceRollout(t.Context(), announcement); err != nil || r.Busy {
 		t.Fatalf("AnnounceRollout = %+v, %v after the last rollout has ended", r, err)
 	}
+
 	run(1, "is in progress", "reload", "--all")
 	announcement.Done = true
 	if _, err := other.AnnounceRollout(t.Context(), announcement); err != nil {

@@ -24,6 +24,7 @@ func TestStoredScriptsDoNotRunInBrowser(t *testing.T) {
 	chromium := testenv.RequireProgram(t, "chromium")
 	homes, files, site := t.TempDir(), t.TempDir(), t.TempDir()
 	writeFile(t, filepath.Join(site, "users"), "ann:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\nbob:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n")
+
 	c := newTestCluster(t, 1, fmt.Sprintf(`[cohort]
 http-socket-modifier1 = 35
 route-run = basicauth:Books,%[3]s/users
@@ -36,6 +37,7 @@ webdav-sync = none
 static-map = /static=%[2]s
 static-map = /frames.html=%[3]s/frames.html
 `, homes, files, site), nil)
+
 	c.startAll()
 	c.awaitReady()
 	n := c.nodes[0]
@@ -45,6 +47,7 @@ static-map = /frames.html=%[3]s/frames.html
 			t.Fatalf("PUT %s: %d %s", path, status, output)
 		}
 	}
+
 	// visit opens a page as ann, and returns its DOM and the names of the copies of her file.
 	profile := t.TempDir()
 	visit := func(path string) (dom string, copies []string) {
@@ -54,11 +57,13 @@ static-map = /frames.html=%[3]s/frames.html
 		cmd := exec.CommandContext(ctx, chromium, "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-proxy-server",
 			"--disable-background-networking", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*", "--user-data-dir="+profile,
 			"--dump-dom", "http://ann:secret@"+n.http+path)
+
 		cmd.WaitDelay = 5 * time.Second
 		output, err := cmd.Output()
 		if err != nil {
 			t.Fatalf("chromium %s: %v", path, err)
 		}
+
 		names, _ := filepath.Glob(filepath.Join(files, "loot*")) // the pattern is valid
 		for _, name := range names {
 			if data, _ := os.ReadFile(name); string(data) == "private" {
@@ -75,6 +80,7 @@ static-map = /frames.html=%[3]s/frames.html
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	page := string(data)
 	put("bob", "/files/note.html", page)
 	if dom, copies := visit("/files/note.html"); len(copies) > 0 || !strings.Contains(dom, ">nothing</pre>") {
@@ -94,6 +100,7 @@ static-map = /frames.html=%[3]s/frames.html
 		frames += fmt.Sprintf(`<iframe src="http://%[1]s%[2]s"></iframe><iframe src="http://%[1]s%[2]s?unprotected"></iframe>`, n.http, path)
 		want = append(want, "loot"+strings.NewReplacer("/", "-", ".", "-").Replace(path)+"-unprotected")
 	}
+
 	writeFile(t, filepath.Join(site, "frames.html"), frames)
 	if _, copies := visit("/frames.html"); !slices.Equal(copies, want) {
 		t.Errorf("copies %q, want only those of the controls, %q", copies, want)

@@ -150,6 +150,7 @@ func TestSecurityClaimsHoldOnARealNode(t *testing.T) {
 		}
 		return string(out)
 	}
+
 	t.Run("stats-vars", func(t *testing.T) {
 		stats := curl(t, "-b", "a=hunter5", "-H", "Authorization: Bearer hunter6", "http://"+values["http"]+"/stats?hunter7")
 		if !strings.Contains(stats, "PATH_INFO=/stats") || strings.Contains(stats, "hunter") {
@@ -253,6 +254,7 @@ try:
 except (BrokenPipeError, ConnectionResetError):
     pass
 `
+
 	for uid, want := range map[uint32]string{0: "HTTP/1.1 200", 54321: ""} {
 		cmd := exec.Command(testenv.RequireProgram(t, "/usr/bin/python3"), "-I", "-c", client, "/proc/self/fd/3/"+api.SocketName)
 		cmd.ExtraFiles = []*os.File{data}

@@ -28,6 +28,7 @@ route-run = limit:a
 route-run = break:200
 `,
 	})
+
 	f.awaitHealthy()
 	epoch := f.awaitLord(f.nodes[0])
 	leader := f.leader("cache")

@@ -43,6 +43,7 @@ func sampleLoad() {
 			s.overslept = max(s.overslept, now-last-sleepStep)
 			last = now
 		}
+
 		wall, cpu := heartbeat.Now(), threadTime()
 		for threadTime()-cpu < 10*time.Millisecond { // reading the clock is the work
 		}

@@ -19,6 +19,7 @@ limit = name=api,rate=%d/h
 route-run = limit:api
 route-run = return:200
 `, limit), nil)
+
 	c.startAll()
 	c.awaitReady()
 	defer c.watchEpochOverlap()()
@@ -32,6 +33,7 @@ route-run = return:200
 		resp.Body.Close()
 		return resp.StatusCode
 	}
+
 	for i := range 3 * limit {
 		want := http.StatusOK
 		if i >= limit {
@@ -48,6 +50,7 @@ route-run = return:200
 		running := c.daemons()
 		return lord != nil && len(running) > 0 && !slices.ContainsFunc(running, func(m clusterProcess) bool { return m.node != lord.name })
 	}
+
 	waitUntil(t, "the daemon runs on the lord only", runsOnLord)
 	lord.kill()
 	waitUntil(t, "the daemon runs on the next lord only", runsOnLord)

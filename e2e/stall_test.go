@@ -30,6 +30,7 @@ func TestStatusReportsFrozenDisk(t *testing.T) {
 	for range 3 {
 		disks = append(disks, mountLoopDisk(t))
 	}
+
 	c := newTestCluster(t, 3, "[cohort]\n", nil)
 	for i, p := range c.nodes {
 		p.data = filepath.Join(disks[i], "data")
@@ -38,6 +39,7 @@ func TestStatusReportsFrozenDisk(t *testing.T) {
 	victim := c.leader("cache")
 	thaw := victim.freezeDisk()
 	defer thaw()
+
 	frozen := time.Now()
 	if out, code := c.cohort("reload", "--data", victim.data); code == 0 || !strings.Contains(out, "the disk is stalled") {
 		t.Errorf("reload on a frozen disk exited with %d, want a refusal:\n%s", code, out)
@@ -65,12 +67,14 @@ func TestStatusReportsNetworkFaults(t *testing.T) {
 			for i, p := range c.nodes {
 				p.port, p.gossip, p.http = network.ports[i], network.ports[i].addr.String()+":7400", ""
 			}
+
 			c.startHealthy()
 			leaders := []*nodeProcess{c.leader("cache"), c.leader("control")}
 			i := slices.IndexFunc(c.nodes, func(p *nodeProcess) bool { return !slices.Contains(leaders, p) })
 			if x.leader {
 				i = slices.Index(c.nodes, leaders[0])
 			}
+
 			network.setFault(x.fault, []int{i}, allIndexes)
 			network.setFault(x.fault, allIndexes, []int{i})
 			c.wantStallReported(c.nodes[i], time.Now())
@@ -100,6 +104,7 @@ func (c *testCluster) wantStallReported(victim *nodeProcess, since time.Time) {
 				t.Logf("%s after %v: %+v", p.name, time.Since(since), s.Health.Problems)
 				break
 			}
+
 			if late {
 				t.Fatalf("status on %s exited with %d, want 5 and a problem of %s within %v: %+v", p.name, code, victim.name, stallDetectionLimit, s.Health)
 			}
@@ -184,6 +189,7 @@ func mountLoopDisk(t *testing.T) string {
 	if out, err := exec.Command(mkfs, "-q", image, "64M").CombinedOutput(); err != nil {
 		t.Fatalf("mkfs.ext4: %v: %s", err, out)
 	}
+
 	if out, err := exec.Command("mount", "-o", "loop", image, mount).CombinedOutput(); err != nil {
 		testenv.SkipOrFail(t, "cannot mount a loop device: "+string(out))
 	}

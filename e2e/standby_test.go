@@ -49,11 +49,13 @@ func TestFloatingIPReturnsToRecoveredHAProxy(t *testing.T) {
 	c := newPairWithWitness(t, l, "legion-vip = l 10.78.0.100/32 eth0\nlegion-check = l interval=200ms,start=1s tcp:127.0.0.1:8080\n")
 	file := filepath.Join(c.dir, "haproxy.cfg")
 	writeFile(t, file, "global\n maxconn 100\nfrontend web\n mode http\n timeout client 5s\n bind :8080\n http-request return status 200\n")
+
 	start := func(server int) (stop func()) {
 		cmd := exec.Command(haproxy, "-db", "-f", file)
 		if err := l.servers[server].inside(cmd.Start); err != nil {
 			t.Fatal(err)
 		}
+
 		stop = func() {
 			_ = cmd.Process.Kill() // it may have been stopped already
 			_ = cmd.Wait()
@@ -94,6 +96,7 @@ func TestFloatingIPLeavesInterfaceWithoutCarrier(t *testing.T) {
 	for _, h := range l.servers[:2] { // the witness lacks the interface
 		h.ip("link add name eth1 type veth peer name cable\nlink set eth1 up\nlink set cable up")
 	}
+
 	c := newPairWithWitness(t, l, "legion-vip = l 10.78.0.100/32 eth1\n")
 	c.startAll()
 	c.awaitReady()
@@ -119,6 +122,7 @@ func TestLordStaysWhenAllInterfacesLoseTheirCarrier(t *testing.T) {
 	for _, h := range pair {
 		h.ip("link add name eth1 type veth peer name cable\nlink set eth1 up\nlink set cable up")
 	}
+
 	c := newPairWithWitness(t, l, "legion-vip = l 10.78.0.100/32 eth1\n")
 	c.startAll()
 	c.awaitReady()
@@ -135,6 +139,7 @@ func TestLordStaysWhenAllInterfacesLoseTheirCarrier(t *testing.T) {
 		})
 		time.Sleep(time.Second) // for a handover
 	}
+
 	if after, _ := c.nodes[0].status(); after.Legions[0].Epoch != before.Legions[0].Epoch {
 		t.Errorf("the lord has changed: %+v", after.Legions[0])
 	}
@@ -148,6 +153,7 @@ func TestDrainLetsCronJobFinishAcrossUpgrade(t *testing.T) {
 			return err == nil
 		})
 	}
+
 	writeFile(t, filepath.Join(c.dir, "job"), "mkdir started || exit 0\n"+untilFinishScript+"\ntouch finished\n")
 	awaitFile("started")
 

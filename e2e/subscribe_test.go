@@ -30,12 +30,14 @@ func startUWSGIApp(t *testing.T, log *logBuffer, name string, args ...string) (s
 	if err := os.WriteFile(filepath.Join(dir, "app.sh"), fmt.Appendf(nil, "#!/bin/sh\nprintf 'Status: 200 OK\\r\\n\\r\\n%s'\n", name), 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := exec.Command(testenv.RequireProgram(t, "uwsgi"), append([]string{"--plugin", "cgi", "--cgi", "app.sh", "--master", "--die-on-term", "--socket", testenv.FreeAddr(t)}, args...)...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // no Pdeathsig: it fires when the parent thread exits, and some tests terminate threads
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	ended := sync.OnceFunc(func() { cmd.Wait() })
 	t.Cleanup(func() { syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL); ended() })
 	return func(s syscall.Signal) {
@@ -58,12 +60,14 @@ func getForHost(addr, host string) string {
 	if err != nil {
 		return ""
 	}
+
 	req.Host = host
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return ""
 	}
 	defer res.Body.Close()
+
 	text, err := io.ReadAll(res.Body)
 	switch {
 	case res.StatusCode != http.StatusOK:
@@ -83,6 +87,7 @@ func TestUWSGISubscribersShareRequests(t *testing.T) {
 	c.startAll()
 	n := c.nodes[0]
 	waitFor(t, n.log, "the node listens", func() bool { return strings.Contains(n.log.tail(1<<20), "listening for subscriptions") })
+
 	if got := getForHost(n.http, "shop.org"); got != "" {
 		t.Errorf("response without subscribers = %q, want a failure", got)
 	}
@@ -95,6 +100,7 @@ func TestUWSGISubscribersShareRequests(t *testing.T) {
 		seen[getForHost(n.http, "shop.org:8080")] = true
 		return seen["a"] && seen["b"] && seen["c"]
 	})
+
 	if got := getForHost(n.http, "nobody.org"); got == "" {
 		t.Error("the fallback subscribers do not serve unknown hosts")
 	}
@@ -110,6 +116,7 @@ func TestUWSGISubscribersShareRequests(t *testing.T) {
 					return
 				default:
 				}
+
 				switch getForHost(n.http, "shop.org") {
 				case "":
 					bad.Add(1)
@@ -121,14 +128,17 @@ func TestUWSGISubscribersShareRequests(t *testing.T) {
 			}
 		})
 	}
+
 	stopB(syscall.SIGKILL)
 	stopC(syscall.SIGTERM)
 	waitFor(t, n.log, "the stopped instance unsubscribes", func() bool { return strings.Contains(n.log.tail(1<<20), "unsubscribed=true") })
+
 	for _, command := range []string{"reload", "upgrade"} {
 		if out, err := exec.Command(binary, command, "--data", n.data).CombinedOutput(); err != nil {
 			t.Errorf("%s: %v\n%s", command, err, out)
 		}
 	}
+
 	after := good.Load()
 	waitFor(t, n.log, "requests succeed after the upgrade", func() bool { return good.Load() > after+20 })
 	close(done)
@@ -148,10 +158,12 @@ func TestUnsignedSubscriptionIsRejected(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	public, err := x509.MarshalPKIXPublicKey(&key.PublicKey)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	private := filepath.Join(dir, "private")
 	writeFile(t, private, string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
 	writeFile(t, filepath.Join(dir, "shop.org.pem"), string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public})))
@@ -163,6 +175,7 @@ func TestUnsignedSubscriptionIsRejected(t *testing.T) {
 	waitFor(t, n.log, "the unsigned subscription is rejected", func() bool { return strings.Contains(n.log.tail(1<<20), "packet has no signature") })
 	startUWSGIApp(t, log, "owner", "--subscribe-to", router+":shop.org,9,SHA1:"+private)
 	waitFor(t, log, "the signed subscriber responds", func() bool { return getForHost(n.http, "shop.org") == "owner" })
+
 	for range 20 {
 		if got := getForHost(n.http, "shop.org"); got != "owner" {
 			t.Fatalf("response = %q, want owner", got)

@@ -65,6 +65,7 @@ func openResponse(t *testing.T, url string, status int, header ...string) *http.
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { resp.Body.Close() })
+
 	if resp.StatusCode != status {
 		t.Fatalf("GET %s: %s, want %d", url, resp.Status, status)
 	}
@@ -82,6 +83,7 @@ func startStreamingApp(t *testing.T) *streamingApp {
 	app := &streamingApp{endStreams: make(chan struct{})}
 	mux := http.NewServeMux()
 	mux.HandleFunc("/", func(http.ResponseWriter, *http.Request) {})
+
 	mux.HandleFunc("/events", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/event-stream")
 		w.Header().Set("Trailer", "X-Cost")
@@ -95,6 +97,7 @@ func startStreamingApp(t *testing.T) *streamingApp {
 		case <-r.Context().Done():
 		}
 	})
+
 	mux.HandleFunc("/socket", func(w http.ResponseWriter, _ *http.Request) {
 		conn, buffer, err := http.NewResponseController(w).Hijack()
 		if err != nil {
@@ -106,6 +109,7 @@ func startStreamingApp(t *testing.T) *streamingApp {
 		io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
 		io.Copy(conn, buffer)
 	})
+
 	mux.HandleFunc("/upload", func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body) // the client checks it
 		w.Write(body)
@@ -176,6 +180,7 @@ func TestSwapKeepsStreamWebSocketUploadAndLeaders(t *testing.T) {
 		}
 		return text
 	}
+
 	start := heartbeat.Now()
 	before := terms()
 
@@ -264,6 +269,7 @@ func TestSwapRolloutsKeepFloodedLimitExact(t *testing.T) {
 	ini := func(rate int) string {
 		return limitedGateway(rate, ",unavailable=closed") + "route-run = countas:all\n" + app.option
 	}
+
 	var metrics []string
 	c := newTestCluster(t, 3, ini(limit), func(i int) []string {
 		metrics = append(metrics, testenv.FreeAddr(t))
@@ -291,6 +297,7 @@ func TestSwapRolloutsKeepFloodedLimitExact(t *testing.T) {
 			totals[i] = now
 		}
 	}
+
 	for i := range 20 {
 		writeFile(t, c.file, ini([]int{limit * 9 / 10, limit}[i%2]))
 		out, code := c.cohort("reload", "--all", "--json", "--settle", "0", "--data", c.nodes[0].data)
@@ -312,6 +319,7 @@ func TestSwapRolloutsKeepFloodedLimitExact(t *testing.T) {
 	if rate := c.nodes[0].keyState().Rates[0]; admitted() != limit || rate.Used != limit || rate.HeldBack != 0 {
 		t.Errorf("%d requests were admitted, and the key has %+v; want %d and nothing held back", admitted(), rate, limit)
 	}
+
 	for i, load := range loads {
 		for result, want := range map[string]int64{"allowed": load.succeeded.Load(), "refused": load.failed.Load()} {
 			if got := totals[i][`cohort_limit_requests_total{limit="api",result="`+result+`"}`]; int64(got) != want {
@@ -333,6 +341,7 @@ func TestSwapAppliesRuleToOpenConnections(t *testing.T) {
 		c := newTestCluster(t, 1, plainGateway+"route-run = return:200\n", func(int) []string {
 			return []string{"--https", addr + "," + cert + "," + key}
 		})
+
 		c.startAll()
 		waitUntil(t, "the node listens", func() bool { return strings.Contains(c.nodes[0].log.String(), "node ready") })
 
@@ -405,6 +414,7 @@ func TestSwapOnSIGHUPNotifiesAndKeepsThrottlesAndKeySets(t *testing.T) {
 		"route = ^/login basicauth:staff,joe:welcome\nroute = ^/token jwt:" + jwt + "\n"
 	p := startSwapNode(t, base+"route-run = return:200\n", "NOTIFY_SOCKET="+path)
 	awaitNotification("READY=1")
+
 	login := func(password string, status int) {
 		t.Helper()
 		basic := "Basic " + base64.StdEncoding.EncodeToString([]byte("joe:"+password))

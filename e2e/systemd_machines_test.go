@@ -71,6 +71,7 @@ func bootSystemdCluster(t *testing.T) *systemdCluster {
 		hostOutput(t, "install", beatd, m.path("/usr/local/bin/beatd"))
 		addresses = append(addresses, c.network.ports[i].addr.String())
 	}
+
 	c.runAll(t, "dpkg -i /root/cohort.deb && useradd --system app")
 	first := c.machines[0]
 	first.run(t, "cohort init --nodes "+strings.Join(addresses, ",")+" && tar -cf /root/etc.tar -C /etc/cohort .")
@@ -78,6 +79,7 @@ func bootSystemdCluster(t *testing.T) *systemdCluster {
 		hostOutput(t, "cp", first.path("/root/etc.tar"), m.path("/root/etc.tar"))
 		m.run(t, "tar -xf /root/etc.tar -C /etc/cohort")
 	}
+
 	c.initial = first.run(t, "cat /etc/cohort/cohort.ini") + "\n"
 	return c
 }
@@ -110,6 +112,7 @@ func (m *systemdMachine) boot(t *testing.T, root string, port *virtualPort) {
 			return exec.Command("find", cgroup, "-type", "d", "-delete").Run() == nil
 		})
 	})
+
 	cgroupDir, err := os.Open(cgroup)
 	if err != nil {
 		t.Fatal(err)
@@ -124,6 +127,7 @@ func (m *systemdMachine) boot(t *testing.T, root string, port *virtualPort) {
 		Cloneflags:  syscall.CLONE_NEWCGROUP | syscall.CLONE_NEWNS | syscall.CLONE_NEWPID | syscall.CLONE_NEWUTS | syscall.CLONE_NEWIPC,
 		UseCgroupFD: true, CgroupFD: int(cgroupDir.Fd()), Setsid: true, Pdeathsig: syscall.SIGKILL,
 	}
+
 	started, exited := make(chan error), make(chan error, 1)
 	go func() {
 		exited <- port.inside(func() error { // Pdeathsig follows this thread, so it must outlive the machine
@@ -132,6 +136,7 @@ func (m *systemdMachine) boot(t *testing.T, root string, port *virtualPort) {
 		})
 		close(exited)
 	}()
+
 	select {
 	case err = <-started:
 	case err = <-exited:
@@ -143,6 +148,7 @@ func (m *systemdMachine) boot(t *testing.T, root string, port *virtualPort) {
 		_ = cmd.Process.Kill() // fails if the boot has failed
 		<-exited
 	})
+
 	m.pid, m.data = cmd.Process.Pid, filepath.Join(dir, m.name)
 	waitUntil(t, m.name+" boots", func() bool {
 		if len(exited) > 0 {
@@ -151,6 +157,7 @@ func (m *systemdMachine) boot(t *testing.T, root string, port *virtualPort) {
 		_, err := os.Stat(m.path("/run/systemd/private"))
 		return err == nil && m.hostname() == m.name // before pivot_root, the path leads to the host
 	})
+
 	m.run(t, "systemctl is-system-running --wait || { systemctl --failed; exit 1; }")
 	if err := os.Symlink(m.path("/var/lib/cohort"), m.data); err != nil {
 		t.Fatal(err)
@@ -200,6 +207,7 @@ func (c *systemdCluster) runAll(t *testing.T, script string) {
 			}
 		})
 	}
+
 	wg.Wait()
 	for _, err := range errs {
 		if err != nil {
@@ -250,18 +258,21 @@ func (c *systemdCluster) start(t *testing.T, ini string, files map[string]string
 	if err := os.Chmod(s.checker.path, 0o666); err != nil {
 		t.Fatal(err)
 	}
+
 	began := time.Now()
 	t.Cleanup(func() {
 		report := s.checker.report()
 		for _, violation := range append(report.violations, report.pausedViolations...) {
 			t.Error(violation)
 		}
+
 		if t.Failed() {
 			for _, m := range c.machines {
 				journal, _ := m.try(fmt.Sprintf("journalctl -o short-precise -n 60 --since @%d", began.Unix()))
 				t.Logf("journal of %s:\n%s", m.name, journal)
 			}
 		}
+
 		c.network.setFault(linkFault{}, []int{0, 1, 2}, []int{0, 1, 2})
 		reset := `for unit in cohort scheduler app; do
 			systemctl stop --no-block $unit || true
@@ -270,11 +281,13 @@ func (c *systemdCluster) start(t *testing.T, ini string, files map[string]string
 		pkill -KILL -x 'beatd|exe|sleep' || true
 		systemctl reset-failed
 		find /var/lib/cohort /var/tmp -mindepth 1 -delete`
+
 		for path := range files {
 			reset += "\nrm " + path
 		}
 		c.runAll(t, reset)
 	})
+
 	board := strings.NewReplacer("BOARD", "/host/shm/"+filepath.Base(s.checker.path))
 	for _, m := range c.machines {
 		writeFile(t, m.path("/etc/cohort/cohort.ini"), c.initial+board.Replace(ini)) // keeps the owner and mode
@@ -289,6 +302,7 @@ func (c *systemdCluster) start(t *testing.T, ini string, files map[string]string
 			}
 		}
 	}
+
 	c.runAll(t, "systemctl daemon-reload && systemctl start cohort")
 	s.awaitHealthy()
 	return s
@@ -317,6 +331,7 @@ func (s *systemdScenario) awaitCopy(after uint64, kinds ...string) (epoch uint64
 				return false
 			}
 		}
+
 		for _, p := range s.checker.survivors() {
 			for _, m := range s.machines {
 				if p.epoch == epoch && hostnameOf(p.pid) == m.name {

@@ -59,6 +59,7 @@ legion-attach-daemon = jobs /usr/local/bin/stubborn
 legion-lord = jobs cmd:beatd BOARD middle +child
 attach-daemon = sleep 1000
 `
+
 	const unlord = "legion-unlord = jobs cmd:echo done >>/var/tmp/unlord\n"
 	kinds := append([]string{"+child"}, stubbornKinds...)
 	files := map[string]string{"/usr/local/bin/stubborn": stubbornProgram}
@@ -75,12 +76,14 @@ attach-daemon = sleep 1000
 		wantUnlordOnce(t, m)
 		s.wantEmpty(m)
 	})
+
 	t.Run("node crashes and restarts", func(t *testing.T) {
 		s := c.start(t, legion+unlord, files)
 		m, _ := s.failover(releaseFailoverBound, kinds, s.script("systemctl kill --kill-who=main --signal=KILL cohort"))
 		s.awaitHealthy()
 		wantUnlordOnce(t, m)
 	})
+
 	t.Run("watchdog kills the node", func(t *testing.T) {
 		s := c.start(t, legion+unlord, with(files, dropInDir+"test.conf", "[Service]\nWatchdogSec=2\nWatchdogSignal=KILL\nRestart=no\n"))
 		m, _ := s.failover(releaseFailoverBound.plus(2*time.Second), kinds, s.script(pauseNode))
@@ -89,17 +92,20 @@ attach-daemon = sleep 1000
 			t.Errorf("the service ended with the result %q, want watchdog", result)
 		}
 	})
+
 	t.Run("restart does not wait for a ticket that has no quorum", func(t *testing.T) {
 		s := c.start(t, legion+unlord+"legion-timing = jobs lease=20s\n", files)
 		_, m := s.awaitCopy(0, kinds...)
 		s.partition(m)
 		began := time.Now()
 		m.run(t, crashNode)
+
 		s.wantEmpty(m)
 		if took := time.Since(began); took > 10*time.Second {
 			t.Errorf("the service ended after %v; the guardian sends its ticket for 20 s", took)
 		}
 	})
+
 	for name, fault := range map[string]string{
 		"node and guardian die":         "pkill -STOP -x cohort-guardian; kill -KILL " + nodePID + " $(pgrep -x cohort-guardian) || true",
 		"guardian dies during its hook": "kill -KILL " + nodePID + "; until [ -e /var/tmp/hook ]; do sleep 0.05; done; pkill -KILL -x cohort-guardian",
@@ -114,6 +120,7 @@ attach-daemon = sleep 1000
 			}
 		})
 	}
+
 	t.Run("reload, upgrade and stop", func(t *testing.T) {
 		s := c.start(t, legion+unlord, files)
 		epoch, m := s.awaitCopy(0, kinds...)
@@ -121,6 +128,7 @@ attach-daemon = sleep 1000
 		if now, _ := s.awaitCopy(0, kinds...); now != epoch {
 			t.Errorf("the epoch changed from %d to %d", epoch, now)
 		}
+
 		// A process that no guardian knows, such as one that an alarm command left.
 		m.run(t, "setsid sleep 1000 >/dev/null 2>&1 & echo $! >/sys/fs/cgroup/system.slice/cohort.service/cgroup.procs")
 		s.failover(releaseFailoverBound.plus(10*time.Second), kinds, s.wantEmpty)
@@ -129,6 +137,7 @@ attach-daemon = sleep 1000
 			t.Errorf("the service ended with the result %q", result)
 		}
 	})
+
 	t.Run("stop is longer than TimeoutStopSec", func(t *testing.T) {
 		s := c.start(t, "legion = jobs 100\nlegion-timing = jobs stop-grace=90s\nlegion-attach-daemon = jobs /usr/local/bin/slow\n"+unlord, map[string]string{
 			"/usr/local/bin/slow":   "#!/bin/sh\ntrap 'sleep 15; touch /var/tmp/flushed; kill -KILL $!; exit' TERM\nbeatd BOARD no-term &\nwait\n",
@@ -138,6 +147,7 @@ attach-daemon = sleep 1000
 		m.run(t, "test -e /var/tmp/flushed")
 		wantUnlordOnce(t, m)
 	})
+
 	t.Run("cleanup is longer than TimeoutStopSec", func(t *testing.T) {
 		hook := "legion-unlord = jobs cmd:sleep 8; echo done >>/var/tmp/unlord\nlegion-timing = jobs cleanup=10s\n"
 		s := c.start(t, legion+hook, with(files, dropInDir+"test.conf", "[Service]\nTimeoutStopSec=2\n"))
@@ -166,6 +176,7 @@ func (c *systemdCluster) testHooks(t *testing.T) {
 		return c.start(t, ini, with(root, "/etc/systemd/system/app.service", fmt.Sprintf(
 			"[Service]\nEnvironmentFile=/run/app.env\nExecStart=/usr/local/bin/beatd BOARD plain\nExecStop=/bin/sleep %g\n", stop.Seconds())))
 	}
+
 	stepDown := "cohort step-down jobs"
 	for _, tt := range []struct {
 		name    string
@@ -186,6 +197,7 @@ func (c *systemdCluster) testHooks(t *testing.T) {
 			if tt.script != "" {
 				fault = s.script(tt.script)
 			}
+
 			m, took := s.failover(tt.bound, []string{"plain"}, fault)
 			if state := m.run(t, "systemctl show -P ActiveState app"); state != "inactive" || took < tt.stop {
 				t.Errorf("the unit is %s after %v, want inactive after at least %v", state, took, tt.stop)
@@ -198,22 +210,26 @@ legion-lord = jobs cmd:mount -t tmpfs volume /mnt
 legion-unlord = jobs cmd:! mountpoint -q /mnt || umount /mnt
 legion-attach-daemon = jobs beatd BOARD plain
 `
+
 	startMounting := func(t *testing.T, ini string) *systemdScenario {
 		t.Cleanup(func() { c.runAll(t, "while umount -l /mnt; do :; done") })
 		return c.start(t, mounting+ini, with(root, mountsDropIn, guideFile(t, mountsDropIn)))
 	}
+
 	mounted := func() (on []*systemdMachine) {
 		return slices.DeleteFunc(slices.Clone(c.machines), func(m *systemdMachine) bool {
 			_, err := m.try("mountpoint /mnt")
 			return err != nil
 		})
 	}
+
 	wantMountedOn := func(t *testing.T, m *systemdMachine) {
 		t.Helper()
 		if on := mounted(); len(on) != 1 || on[0] != m {
 			t.Fatalf("the volume is mounted on %d machines, want only on %s", len(on), m.name)
 		}
 	}
+
 	t.Run("mount is visible on the host", func(t *testing.T) {
 		s := startMounting(t, "")
 		epoch, m := s.awaitCopy(0, "plain")
@@ -222,18 +238,21 @@ legion-attach-daemon = jobs beatd BOARD plain
 		_, m = s.awaitCopy(epoch, "plain")
 		wantMountedOn(t, m)
 	})
+
 	for _, policy := range []string{"continue", "block"} {
 		t.Run("umount fails with "+policy, func(t *testing.T) {
 			s := startMounting(t, "legion-on-stop-failure = jobs "+policy+"\n"+
 				"alarm = file cmd:cat >>/var/tmp/alarms\nalarm-on = file unlord-failed\n")
 			epoch, m := s.awaitCopy(0, "plain")
 			other := c.machines[(m.index+1)%3]
+
 			reported := func() bool {
 				status, err := other.status()
 				return err == nil && slices.ContainsFunc(status.Health.Problems, func(p api.Problem) bool {
 					return p.Kind == "unlord-failed" && p.Node == m.name && p.Subject == "jobs"
 				})
 			}
+
 			m.run(t, "systemd-run --unit=app --service-type=exec --working-directory=/mnt sleep 1000")
 			m.run(t, stepDown+" >/dev/null 2>&1 &")
 			waitUntil(t, "another node reports unlord-failed", reported)
@@ -252,6 +271,7 @@ legion-attach-daemon = jobs beatd BOARD plain
 			} else {
 				s.awaitCopy(epoch, "plain")
 			}
+
 			out, err := other.try("cohort status")
 			if err == nil || !strings.Contains(out, "unlord-failed (jobs) on "+m.name) {
 				t.Errorf("cohort status: %v, want a failure that names the problem:\n%s", err, out)
@@ -276,6 +296,7 @@ func (c *systemdCluster) testLock(t *testing.T) {
 		guardianPID = "$(pgrep -x cohort-guardian)"
 		stopGrace   = 10 * time.Second
 	)
+
 	// start returns when one machine runs the program and the others wait.
 	start := func(t *testing.T, program string) *systemdScenario {
 		s := c.start(t, "", map[string]string{unit: guideFile(t, unit), "/usr/local/bin/scheduler": program})
@@ -286,6 +307,7 @@ func (c *systemdCluster) testLock(t *testing.T) {
 		})
 		return s
 	}
+
 	for _, tt := range []struct {
 		name   string
 		script string // empty for a partition
@@ -312,16 +334,19 @@ func (c *systemdCluster) testLock(t *testing.T) {
 			s.failover(tt.bound, stubbornKinds, fault)
 		})
 	}
+
 	t.Run("program exits", func(t *testing.T) {
 		s := start(t, "#!/bin/sh\n/usr/local/bin/beatd BOARD orphan &\nbeatd BOARD no-term &\nuntil [ -e /var/tmp/exit ]; do sleep 0.1; done\n")
 		// The processes that it leaves may run for --stop-grace.
 		s.failover(releaseFailoverBound.plus(10*time.Second), stubbornKinds, s.script("touch /var/tmp/exit"))
 	})
+
 	t.Run("node is killed and restarts", func(t *testing.T) {
 		s := start(t, stubbornProgram)
 		epoch, m := s.awaitCopy(0, stubbornKinds...)
 		m.run(t, "kill -KILL "+nodePID)
 		time.Sleep(leaseFailoverBound.scaled(1))
+
 		// The holder keeps the lock if its node is back before the soft deadline. Either way, a copy runs by now.
 		now, _ := s.checker.newestEpoch()
 		if s.checker.activeByKind(now)["no-term"] != 1 {
@@ -330,6 +355,7 @@ func (c *systemdCluster) testLock(t *testing.T) {
 		t.Logf("the holder kept the lock: %t", now == epoch)
 		s.awaitHealthy()
 	})
+
 	t.Run("crontab", func(t *testing.T) {
 		c.start(t, "", map[string]string{"/usr/local/bin/report": "#!/bin/sh\necho reported\n"})
 		c.runAll(t, "usermod -aG cohort-apps app")
@@ -342,6 +368,7 @@ func (c *systemdCluster) testLock(t *testing.T) {
 		for _, m := range c.machines { // the second run is that of a machine whose clock is late
 			got = append(got, m.run(t, "cat /var/tmp/job"), m.run(t, job))
 		}
+
 		slices.Sort(got)
 		if want := append(slices.Repeat([]string{"exit 75"}, 5), "reported\nexit 0"); !slices.Equal(got, want) {
 			t.Errorf("the jobs printed %q, want %q", got, want)

@@ -131,6 +131,7 @@ func TestThreeHosts(t *testing.T) {
 				t.Errorf("%s responds with %s after the reload, want 410", h.name, got)
 			}
 		}
+
 		time.Sleep(maxFailover)
 		if after, _ := c.newestEpoch(); after != before || c.running(before) != schedulerProcesses {
 			t.Errorf("epoch = %d, want %d to keep running", after, before)
@@ -166,6 +167,7 @@ func TestThreeHosts(t *testing.T) {
 			injected := heartbeat.Now()
 			h.sh(t, pids+f.inject)
 			defer h.sh(t, pids+f.repair)
+
 			if f.mayKeepLock {
 				time.Sleep(injected + f.within - heartbeat.Now())
 				if c.running(old) == schedulerProcesses {
@@ -184,11 +186,13 @@ func TestThreeHosts(t *testing.T) {
 		old, _ := c.newestEpoch()
 		injected := heartbeat.Now()
 		h.sh(t, "$switch ip link set $HOSTNAME nomaster; docker kill shop-scheduler shop-cohort shop-web")
+
 		c.checkTakeover(t, old, injected, maxFailover)
 		others := slices.DeleteFunc(slices.Clone(c.hosts), func(o *dockerHost) bool { return o == h })
 		if got := c.requests(t, "10.0.0.101", others, 50); before != 30 || got["200"] == 0 || got["200"] > 70 || got["200"]+got["429"] != 100 {
 			t.Errorf("%d requests passed before, and then %v; want 30, then 1 to 70 with status 200 and the rest with 429", before, got)
 		}
+
 		next, _ := c.newestEpoch()
 		h.sh(t, "$switch ip link set $HOSTNAME master lan; docker-compose up -d")
 		if holder := c.settle(t); holder == h || c.running(next) != schedulerProcesses {
@@ -228,6 +232,7 @@ func startThreeHosts(t *testing.T) *threeHosts {
 		testenv.SkipOrFail(t, "creating namespaces and starting Docker daemons requires root")
 	}
 	c := &threeHosts{safetyChecker: newSafetyChecker(t), network: startDockerHost(t, "switch")}
+
 	c.network.sh(t, "chmod 666 "+c.path+`
 		ip link add lan up type bridge
 		ip address add 10.0.0.100/24 dev lan
@@ -245,6 +250,7 @@ func startThreeHosts(t *testing.T) *threeHosts {
 		if err := os.CopyFS(h.dir, os.DirFS("../examples/three-hosts")); err != nil {
 			t.Fatal(err)
 		}
+
 		writeFile(t, filepath.Join(h.dir, "docker-compose.override.yml"), fmt.Sprintf(threeHostsOverride, c.path))
 		writeFile(t, filepath.Join(h.dir, "config/secret"), secret)
 		writeFile(t, filepath.Join(h.dir, "config/admin-token"), "admin:"+secret+"-token")
@@ -256,6 +262,7 @@ func startThreeHosts(t *testing.T) *threeHosts {
 			}
 			_, _ = h.run("docker rm -f $(docker ps -aq)") // removes their cgroups, which would outlive the namespaces
 		})
+
 		starting.Go(func() {
 			out, err := h.run(fmt.Sprintf(`
 				ip link add eth0 up type veth peer name $HOSTNAME netns /proc/self/fd/3
@@ -273,6 +280,7 @@ func startThreeHosts(t *testing.T) *threeHosts {
 			}
 		})
 	}
+
 	if starting.Wait(); t.Failed() {
 		t.FailNow()
 	}
@@ -286,10 +294,12 @@ func saveThreeHostsImages(t *testing.T) (file, repository string) {
 	file, repository = filepath.Join(t.TempDir(), "images.tar"), fmt.Sprint("cohortthreehosts", os.Getpid())
 	runOnThisMachine(t, "make", "-C", "..", "image", "IMAGE="+repository+":cohort")
 	t.Cleanup(func() { runOnThisMachine(t, "docker", "rmi", repository+":cohort") })
+
 	runOnThisMachine(t, "env", "CGO_ENABLED=0", "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", dir, "./heartbeat/beatd")
 	writeFile(t, filepath.Join(dir, "scheduler"), stubbornScheduler)
 	writeFile(t, filepath.Join(dir, "web.ini"), "[cohort]\ndata = /data\nhttp-socket = :8000\nroute-run = return:200\n")
 	runOnThisMachine(t, "chmod", "-R", "755", dir)
+
 	for _, image := range [][2]string{
 		{"my-web", "FROM " + repository + `:cohort
 			COPY web.ini /etc/cohort/cohort.ini`},
@@ -299,6 +309,7 @@ func saveThreeHostsImages(t *testing.T) (file, repository string) {
 		runOnThisMachine(t, "docker", "build", "-q", "-t", repository+":"+image[0], dir)
 		t.Cleanup(func() { runOnThisMachine(t, "docker", "rmi", "--no-prune", repository+":"+image[0]) }) // the layers speed up the next run
 	}
+
 	runOnThisMachine(t, "docker", "save", "-o", file, repository)
 	return file, repository
 }
@@ -325,6 +336,7 @@ func (c *threeHosts) settle(t *testing.T) *dockerHost {
 				return c.hosts[i]
 			}
 		}
+
 		if time.Now().After(end) {
 			t.Fatalf("timed out waiting for a healthy cluster with one running scheduler and two waiters: %v\n%s", err, out)
 		}
@@ -351,12 +363,14 @@ func (c *threeHosts) checkTakeover(t *testing.T, old uint64, injected, within ti
 		next, start = c.newestEpoch()
 		return next > old && c.running(next) == schedulerProcesses
 	})
+
 	time.Sleep(500 * time.Millisecond) // a surviving process of the old copy writes more heartbeats
 	for _, s := range c.board.Spans() {
 		if s.Epoch == old {
 			stop = max(stop, s.Last)
 		}
 	}
+
 	t.Logf("the old copy stopped after %.2f s, and the next started after %.2f s", (stop - injected).Seconds(), (start - injected).Seconds())
 	if start-injected > within {
 		t.Errorf("the next copy started after %s, want at most %s", start-injected, within)
@@ -402,6 +416,7 @@ func startDockerHost(t *testing.T, name string) *dockerHost {
 	cmd := exec.Command("sh", "-ec", `mount --make-rprivate /; mount -t tmpfs tmpfs /run
 		mkdir /run/outer-proc; mount --rbind /proc /run/outer-proc; mount -t proc proc /proc
 		hostname $0; ip link set lo up; echo; sleep infinity & wait`, name)
+
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS | syscall.CLONE_NEWPID | syscall.CLONE_NEWUTS, Pdeathsig: syscall.SIGKILL,
 	}
@@ -417,6 +432,7 @@ func startDockerHost(t *testing.T, name string) *dockerHost {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait() // the signal error is expected
 	})
+
 	h.pid = fmt.Sprint(cmd.Process.Pid)
 	if _, err = ready.Read(make([]byte, 1)); err == nil {
 		h.net, err = os.Open("/proc/" + h.pid + "/ns/net")

@@ -42,6 +42,7 @@ func TestTutorial(t *testing.T) {
 			m.expectScheduler("node1")
 		},
 	}
+
 	for i, s := range steps {
 		switch machine := s.machines[0]; {
 		case readOnlyCommands.MatchString(s.script):
@@ -53,6 +54,7 @@ func TestTutorial(t *testing.T) {
 				m.expect(machine, s.script, s.output)
 			}
 		}
+
 		if strings.Contains(s.output, "running jobs on node...") {
 			m.eventually("node3", "sudo cohort logs scheduler -n 1 | grep -c 'jobs on node[23]'", "...\n1")
 			m.expectScheduler(m.expect("node3", `sudo cohort legion | awk '$4 == "lord" {print $1}'`, ""))
@@ -62,6 +64,7 @@ func TestTutorial(t *testing.T) {
 			delete(after, s.section)
 		}
 	}
+
 	for section := range after {
 		t.Errorf("the tutorial has no commands under %q", section)
 	}
@@ -91,6 +94,7 @@ func readTutorial(t *testing.T) (steps []tutorialStep) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	places := map[string][]string{"every machine": tutorialNodes, "node1": {"node1"}, "node3": {"node3"}, "your workstation": {"workstation"}}
 	block := regexp.MustCompile("(?s)```sh\n# On ([^\n]*)\n(.*?)\n```\n(?:```text\n(.*?)\n```\n)?")
 	for _, section := range strings.Split(string(page), "\n## ") {
@@ -98,6 +102,7 @@ func readTutorial(t *testing.T) (steps []tutorialStep) {
 		if strings.Contains(block.ReplaceAllString(section, ""), "```") {
 			t.Fatalf("%s: a code block is neither a command with its machine nor the output of one", title)
 		}
+
 		for _, b := range block.FindAllStringSubmatch(section, -1) {
 			machines := places[b[1]]
 			if machines == nil {
@@ -128,6 +133,7 @@ func startGuideMachines(t *testing.T, dir string, names ...string) *guideMachine
 				hosts += fmt.Sprintln(c.network.ports[i].addr, other.name)
 			}
 		}
+
 		writeFile(t, m.path("/etc/hosts"), hosts)
 		m.run(t, "chmod 644 /etc/hosts; systemctl start ssh; ip link add other up type bridge; ip address add 192.168.7.1/24 dev other")
 		hostOutput(t, "install", "-D", "-m", "644", deb, m.path(filepath.Join("/home/alice", dir, filepath.Base(deb))))

@@ -30,6 +30,7 @@ func TestStepDownWaitsForSlowUnlordHook(t *testing.T) {
 	if out, code := f.cohort("step-down", "l", "--data", f.nodes[0].data); code != 0 {
 		t.Errorf("step-down exited with %d: %s", code, out)
 	}
+
 	_, start := f.awaitNextEpoch(epoch)
 	t.Logf("the next lord started after %v", start-at)
 	if limit := takes + releaseFailoverBound.during(at, start); start-at < takes || start-at > limit || f.unlordRuns()[epoch] != 1 {
@@ -63,6 +64,7 @@ func TestCleanupTimeCoversUnlordHookOfLostLord(t *testing.T) {
 			if tt.releases {
 				limit -= cleanup - takes
 			}
+
 			if start-at > limit || f.unlordRuns()[epoch] != 1 {
 				t.Errorf("the next lord started after %v and the hook had finished %d times, want at most %v and once", start-at, f.unlordRuns()[epoch], limit)
 			}
@@ -103,12 +105,14 @@ func TestFailedUnlordHookIsReportedUntilCleared(t *testing.T) {
 	if out, code := f.cohort("step-down", "l", "--data", n1.data); code != 0 {
 		t.Errorf("step-down exited with %d: %s", code, out)
 	}
+
 	tries := f.unlordRuns()[epoch]
 	f.awaitUnlordFailed(true)
 	waitUntil(t, "the alarm is raised", func() bool {
 		b, _ := os.ReadFile(filepath.Join(f.dir, "alarms")) // missing until the first alarm
 		return strings.Contains(string(b), "unlord hook 1 failed: exit status 32")
 	})
+
 	n1.stop()
 	f.awaitUnlordFailed(true)
 	n1.start()
@@ -136,6 +140,7 @@ func TestFailedUnlordHookBlocksNextLord(t *testing.T) {
 			}
 			f.awaitUnlordFailed(true)
 			waitUntil(t, "the hook is retried for longer than a revoked lease would last", func() bool { return f.unlordRuns()[epoch] > 14 })
+
 			out, code := f.cohort("status", "--data", n2.data)
 			if newest, _ := f.checker.newestEpoch(); newest != epoch || code == 0 || !strings.Contains(out, "no-lord") {
 				t.Errorf("epoch %d follows %d, and status exited with %d, want no next lord:\n%s", newest, epoch, code, out)
@@ -148,12 +153,14 @@ func TestFailedUnlordHookBlocksNextLord(t *testing.T) {
 					t.Errorf("upgrade of the blocking node exited with %d: %s", code, out)
 				}
 			}
+
 			at := heartbeat.Now()
 			if end == "clear" {
 				f.cohort("legion", "clear", "l", "--data", n2.data)
 			} else if err := os.Remove(busy); err != nil {
 				t.Fatal(err)
 			}
+
 			_, start := f.awaitNextEpoch(epoch)
 			t.Logf("the next lord started after %v", start-at)
 			if limit := time.Second + releaseFailoverBound.during(at, start); start-at > limit {

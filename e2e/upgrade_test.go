@@ -163,6 +163,7 @@ func checkPreserved(before, after api.Status) error {
 		slices.Sort(all)
 		return all
 	}
+
 	a, b := before.Legions[0], after.Legions[0]
 	if a.Epoch != b.Epoch || a.Lord != b.Lord || before.PID != after.PID || before.Incarnation != after.Incarnation || !slices.Equal(pids(before), pids(after)) {
 		return fmt.Errorf("epoch %d of %s, pid %d, incarnation %d, daemons %q; want epoch %d of %s, pid %d, incarnation %d, daemons %q",
@@ -196,6 +197,7 @@ func startHTTPLoad(addr, path string, clients int, keepAlive bool) *httpLoad {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	f.stop = func() { cancel(); wg.Wait() }
+
 	for range clients {
 		wg.Go(func() {
 			client := http.Client{Timeout: 20 * time.Second, Transport: &http.Transport{DisableKeepAlives: !keepAlive}}
@@ -208,6 +210,7 @@ func startHTTPLoad(addr, path string, clients int, keepAlive bool) *httpLoad {
 					resp.Body.Close()
 					status = resp.StatusCode
 				}
+
 				if took := int64(time.Since(start)); took > f.longest.Load() {
 					f.longest.Store(took)
 				}
@@ -238,16 +241,19 @@ func TestUpgradeUnderLoadLosesNothing(t *testing.T) {
 	for _, p := range c.nodes[1:] {
 		changes[p] = p.counter("legion.l.lord_changes")
 	}
+
 	at := heartbeat.Now()
 	single := startHTTPLoad(lord.http, "/single", 6, false)
 	kept := startHTTPLoad(lord.http, "/kept", 3, true)
 	var gaps []time.Duration
 	lasted := true
+
 	for i := range 10 {
 		start := heartbeat.Now()
 		u, out, code := lord.upgrade([]string{next, binary}[i%2])
 		gaps = append(gaps, u.Gap)
 		after, err := lord.status()
+
 		switch {
 		case code != 0 || len(u.Lost) > 0 || len(u.Legions) != 1 || u.Daemons != 3 || u.PID != before.PID:
 			err = fmt.Errorf("upgrade %d exited with %d: %s", i, code, out)
@@ -264,10 +270,12 @@ func TestUpgradeUnderLoadLosesNothing(t *testing.T) {
 			t.Errorf("version %q (%q), want next", after.Version, u.To)
 		}
 	}
+
 	time.Sleep(time.Second) // send some more requests; the exact duration is irrelevant
 	single.stop()
 	kept.stop()
 	spans()
+
 	for name, f := range map[string]*httpLoad{"one connection per request": single, "keep-alive connections": kept} {
 		if f.failed.Load() > 0 {
 			t.Errorf("%s: %d of %d requests failed, the first with %s", name, f.failed.Load(), f.failed.Load()+f.succeeded.Load(), *f.firstFailure.Load())
@@ -278,18 +286,22 @@ func TestUpgradeUnderLoadLosesNothing(t *testing.T) {
 			t.Errorf("%s: a request took %s, want at most %s", name, took, limit)
 		}
 	}
+
 	if got, want := c.cacheCounter("single"), single.succeeded.Load(); got != want {
 		t.Errorf("counter = %d, want %d, one per successful request", got, want)
 	}
+
 	// A client may retry a request when its keep-alive connection is closed, so the counter can be higher.
 	if got, want := c.cacheCounter("kept"), kept.succeeded.Load(); got < want {
 		t.Errorf("counter = %d, want at least %d, one per successful request", got, want)
 	}
+
 	for p, was := range changes {
 		if now := p.counter("legion.l.lord_changes"); now != was && lasted {
 			t.Errorf("%s saw %d lord changes", p.name, now-was)
 		}
 	}
+
 	if now := lord.children(); fmt.Sprint(now) != fmt.Sprint(guardians) && lasted {
 		t.Errorf("children %v, want %v", now, guardians)
 	}
@@ -303,6 +315,7 @@ func TestUpgradeUnderLoadLosesNothing(t *testing.T) {
 	for _, p := range c.nodes[1:] {
 		p.stop()
 	}
+
 	if left := c.processes(); len(left) > 0 {
 		t.Errorf("all nodes stopped and left %v", left)
 	}
@@ -321,10 +334,12 @@ func buildNext(t *testing.T, file, current, next string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	source, err := os.ReadFile(path)
 	if err != nil || !strings.Contains(string(source), current) {
 		t.Fatalf("%s does not contain %q: %v", path, current, err)
 	}
+
 	dir := t.TempDir()
 	changed, overlay := filepath.Join(dir, "changed.go"), filepath.Join(dir, "overlay.json")
 	writeFile(t, changed, strings.Replace(string(source), current, next, 1))
@@ -348,17 +363,20 @@ func TestRollingUpgradeToNextProtocolLosesNothing(t *testing.T) {
 		loads = append(loads, startHTTPLoad(p.http, "/counted", 2, false))
 		defer loads[len(loads)-1].stop()
 	}
+
 	awaitRequests := func() {
 		for i, f := range loads {
 			want := f.succeeded.Load() + 20
 			waitUntil(t, c.nodes[i].name+" serves requests", func() bool { return f.succeeded.Load() >= want })
 		}
 	}
+
 	for _, p := range []*nodeProcess{c.nodes[1], lord, c.nodes[2]} {
 		start := heartbeat.Now()
 		awaitRequests()
 		u, out, code := p.upgrade(next)
 		awaitRequests()
+
 		after, err := lord.status()
 		if code != 0 || len(u.Lost) > 0 {
 			err = fmt.Errorf("upgrade exited with %d: %s", code, out)
@@ -372,6 +390,7 @@ func TestRollingUpgradeToNextProtocolLosesNothing(t *testing.T) {
 			before = c.awaitAllDaemons(lord)
 		}
 	}
+
 	var served int64
 	for i, f := range loads {
 		if f.stop(); f.failed.Load() > 0 {
@@ -379,15 +398,18 @@ func TestRollingUpgradeToNextProtocolLosesNothing(t *testing.T) {
 		}
 		served += f.succeeded.Load()
 	}
+
 	spans()
 	if got := c.cacheCounter("counted"); got != served {
 		t.Errorf("counter = %d after %d requests", got, served)
 	}
+
 	for _, p := range c.nodes {
 		waitUntil(t, p.name+" runs the next version in a healthy cluster", func() bool {
 			s, err := p.status()
 			return err == nil && s.Version == "next" && s.Health.State == api.Healthy
 		})
+
 		var usage api.LimitKeyState
 		var err error
 		waitUntil(t, p.name+" has the reports of all admissions", func() bool {
@@ -444,6 +466,7 @@ func TestRefusedUpgradeChangesNothing(t *testing.T) {
 		if code != 1 || !strings.Contains(out, want) || !strings.Contains(out, "nothing was changed") {
 			t.Errorf("upgrade to %s exited with %d: %s; want 1 and %q", program, code, out, want)
 		}
+
 		after, err := p.status()
 		if err == nil {
 			err = checkPreserved(before, after)
@@ -452,6 +475,7 @@ func TestRefusedUpgradeChangesNothing(t *testing.T) {
 			t.Errorf("state changed after the refused upgrade to %s: %v, %+v", program, err, after.Upgrade)
 		}
 	}
+
 	text := filepath.Join(c.dir, "text")
 	writeFile(t, text, "no program\n")
 	try(filepath.Join(c.dir, "missing"), "no such file")
@@ -465,6 +489,7 @@ func TestRefusedUpgradeChangesNothing(t *testing.T) {
 	writeFile(t, c.file, upgradeIni+"cluster-advertise = 127.0.0.2:7400\n")
 	try(binary, "requires a restart")
 	writeFile(t, c.file, upgradeIni)
+
 	if u, out, code := p.upgrade(binary); code != 0 || u.Daemons != 3 {
 		t.Errorf("the final upgrade exited with %d: %s", code, out)
 	}
@@ -487,6 +512,7 @@ func TestUpgradeWithCorruptHandoffRestarts(t *testing.T) {
 		if now := c.awaitAllDaemonsOnAnyLord(); now.Legions[0].Epoch <= before.Legions[0].Epoch {
 			t.Errorf("%s: epoch %d after %d", mode, now.Legions[0].Epoch, before.Legions[0].Epoch)
 		}
+
 		after, err := lord.status()
 		for _, d := range after.Daemons {
 			if slices.ContainsFunc(before.Daemons, func(o api.Daemon) bool { return o.PID == d.PID && d.PID != 0 }) {
@@ -496,11 +522,13 @@ func TestUpgradeWithCorruptHandoffRestarts(t *testing.T) {
 		if err != nil || after.Incarnation != before.Incarnation+1 || after.Upgrade != nil {
 			t.Errorf("%s: incarnation %d, upgrade %+v (%v); want incarnation %d and no upgrade", mode, after.Incarnation, after.Upgrade, err, before.Incarnation+1)
 		}
+
 		for _, d := range before.Daemons {
 			if syscall.Kill(d.PID, 0) == nil {
 				t.Errorf("%s: %s of the previous incarnation is still running", mode, d.Name)
 			}
 		}
+
 		waitUntil(t, "all zombie children are reaped", func() bool {
 			for _, line := range lord.children() {
 				if strings.HasSuffix(line, " Z") {
@@ -526,6 +554,7 @@ func TestUpgradeToCrashingBinaryFailsOver(t *testing.T) {
 		_, _, code := lord.upgrade(dies)
 		done <- code
 	}()
+
 	<-lord.done
 	c.awaitAllDaemons(c.nodes[1])
 	t.Logf("daemons ran on the next node %s after the upgrade request", time.Since(start).Round(time.Millisecond))
@@ -552,6 +581,7 @@ func TestUpgradeToHangingBinaryFailsOver(t *testing.T) {
 		return err == nil && s.Legions[0].IsLord
 	})
 	c.awaitAllDaemons(c.nodes[1])
+
 	lord.kill()
 	waitUntil(t, "all processes of the killed node exit", func() bool {
 		return !slices.ContainsFunc(c.processes(), func(m clusterProcess) bool { return m.node == lord.name })
@@ -569,6 +599,7 @@ func TestFailedExecKeepsPreviousBinary(t *testing.T) {
 	if code != 1 || u.Daemons != 3 || len(u.Legions) != 1 || len(u.Lost) != 1 || !strings.Contains(out, "could not be started") {
 		t.Errorf("upgrade exited with %d: %s; want 1, with all state kept by the previous binary", code, out)
 	}
+
 	after, err := p.status()
 	if err == nil {
 		err = checkPreserved(before, after)
@@ -589,6 +620,7 @@ func TestUpgradeAppliesConfigChanges(t *testing.T) {
 	p.http = "" // the command-line option would override the file
 	c.startAll()
 	c.awaitReady()
+
 	c.waitLord()
 	spans := c.watchEpochOverlap()
 	pid := func(s api.Status, command string) int {
@@ -616,6 +648,7 @@ func TestUpgradeAppliesConfigChanges(t *testing.T) {
 	if code != 0 || len(u.Lost) > 0 || len(u.Changed) != 4 { // the epoch, its two daemons, and the removed daemon
 		t.Errorf("upgrade with a changed legion daemon exited with %d: %s", code, out)
 	}
+
 	after := c.awaitAllDaemonsOnAnyLord()
 	if after.Legions[0].Epoch <= before.Legions[0].Epoch || pid(after, "sleep 987653") != pid(before, "sleep 987653") || pid(after, "sleep 987659") == 0 {
 		t.Errorf("epoch %d after %d, daemons %+v", after.Legions[0].Epoch, before.Legions[0].Epoch, after.Daemons)
@@ -632,6 +665,7 @@ func TestUpgradeAppliesConfigChanges(t *testing.T) {
 		t.Errorf("the file of the removed listener still exists: %v", err)
 	}
 	c.awaitAllDaemonsOnAnyLord()
+
 	spans()
 	p.stop()
 	if left := c.processes(); len(left) > 0 {
@@ -665,16 +699,19 @@ func TestSIGTERMDuringUpgradeStopsNode(t *testing.T) {
 			defer close(done)
 			p.upgrade(binary)
 		}()
+
 		waitUntil(t, "an upgrade begins", func() bool {
 			return strings.Count(p.log.String(), "upgrading to new binary") > i
 		})
 		time.Sleep(time.Duration(i) * 30 * time.Millisecond) // each round hits a different phase of the upgrade
 		p.signal(syscall.SIGTERM)
+
 		select {
 		case <-p.done:
 		case <-time.After(30 * time.Second):
 			t.Fatalf("round %d: the node did not exit", i)
 		}
+
 		// Until the new binary installs its signal handlers, SIGTERM kills it. The guardians then clean up.
 		if state := p.cmd.ProcessState; state.ExitCode() != 0 && state.Sys().(syscall.WaitStatus).Signal() != syscall.SIGTERM {
 			t.Errorf("round %d: the node exited with %v", i, state)
@@ -682,6 +719,7 @@ func TestSIGTERMDuringUpgradeStopsNode(t *testing.T) {
 		waitUntil(t, "all processes exit", func() bool {
 			return !slices.ContainsFunc(c.processes(), func(m clusterProcess) bool { return !strings.Contains(m.command, "upgrade") })
 		})
+
 		p.start()
 		c.awaitReady()
 		waitUntil(t, "the node is lord again", func() bool { return c.lord() == p })

@@ -105,6 +105,7 @@ func TestForwardedProtoSetsOnlyTheWSGIScheme(t *testing.T) {
 			n.expect(n.request("/", nil, "X-Forwarded-Proto", tt.proto), "200 "+tt.want)
 		})
 	}
+
 	t.Run("uwsgi socket", func(t *testing.T) {
 		t.Parallel()
 		n := newWSGINode(t)
@@ -121,6 +122,7 @@ func TestLogLinesMatchUWSGI(t *testing.T) {
 	event := `{"event": "a \"b\"", "trace": "` + strings.Repeat("x", 6000) + `"}` + "\n"
 	app := reportingApp(fmt.Sprintf("os.write(2, %q.encode())", event))
 	const ini = "[uwsgi]\nmaster = true\nmodule = m\nlog-format = {\"uri\": \"%(uri)\", \"status\": %(status)}\n"
+
 	t.Run("default log", func(t *testing.T) {
 		t.Parallel()
 		compareWithUWSGI(t, allSetups, map[string]string{"app.ini": ini, "m.py": app}, "", func(n *wsgiNode) string {
@@ -131,10 +133,12 @@ func TestLogLinesMatchUWSGI(t *testing.T) {
 			return ""
 		})
 	})
+
 	t.Run("log-route", func(t *testing.T) {
 		t.Parallel()
 		const routes = "plugins = logfile\nlogger = stdio\nlogger = events file:events.log\nlogger = requests file:requests.log\n" +
 			"log-route = events ^{\"event\"\nlog-route = requests ^{\"uri\"\n"
+
 		compareWithUWSGI(t, allSetups, map[string]string{"app.ini": ini + routes, "m.py": app}, event+request, func(n *wsgiNode) (lines string) {
 			n.request("/a", nil)
 			for _, file := range []string{"events.log", "requests.log"} {
@@ -162,10 +166,12 @@ func TestRestartFollowsChdirSymlinkLikeUWSGI(t *testing.T) {
 				}
 				n.write(name+"/m.py", reportingApp("'"+name+"'"))
 			}
+
 			release("one")
 			n.write("app.ini", "[uwsgi]\nmaster = true\nchdir = %dcurrent\nmodule = m\n")
 			n.runAs(setup, "app.ini")
 			n.expect(n.request("/", nil), "200 one")
+
 			release("two")
 			n.expect(n.request("/", nil), "200 one")
 			if setup == realUWSGI {
@@ -184,20 +190,24 @@ func TestNodeWarnsAboutFilesThatReloadCannotRead(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("only root can switch the user")
 	}
+
 	n := newWSGINode(t)
 	if err := errors.Join(os.Chmod(n.dir, 0o755), os.Mkdir(filepath.Join(n.dir, "env"), 0o755)); err != nil {
 		t.Fatal(err)
 	}
+
 	secret, _ := n.command("secret")
 	files := map[string]string{
 		"app.ini": "[cohort]\nuid = www-data\nini = more.ini\ncluster = " + testenv.FreeAddr(t) + "\ncluster-expect = 1\ncluster-secret-file = secret\n" +
 			"env = A=@(value)\nfor-readline = lines\nenv = B=%(_)\nendfor =\nenvdir = env\ncache2 = name=c,items=10\nload-file-in-cache = page\n",
 		"more.ini": "[cohort]\nroute-run = return:200\n", "secret": secret, "value": "a", "lines": "b", "env/C": "c", "page": "d",
 	}
+
 	for name, text := range files {
 		n.write(name, text)
 		os.Chmod(filepath.Join(n.dir, name), 0o600)
 	}
+
 	report, _ := n.command("check", "app.ini")
 	n.run("app.ini")
 	for name := range files {
@@ -205,12 +215,14 @@ func TestNodeWarnsAboutFilesThatReloadCannotRead(t *testing.T) {
 			t.Errorf("the log or the check does not contain %q; check printed:\n%s", want, report)
 		}
 	}
+
 	if got := strings.Count(n.log.String(), "reloads will fail"); got != len(files) {
 		t.Errorf("%d warnings, want %d", got, len(files))
 	}
 	if _, err := n.command("reload", "--data", "cohort-data/n1"); err == nil {
 		t.Error("the reload succeeded despite the warnings")
 	}
+
 	for name := range files { // as the migration guide says
 		if out, err := exec.Command("chown", "www-data", filepath.Join(n.dir, name)).CombinedOutput(); err != nil {
 			t.Fatal(err, string(out))
@@ -226,6 +238,7 @@ func TestNodeWarnsAboutFilesThatReloadCannotRead(t *testing.T) {
 	if out, err := exec.Command("openssl", strings.Fields(cert)...).CombinedOutput(); err != nil {
 		t.Fatal(err, string(out))
 	}
+
 	for _, option := range []string{"https = " + testenv.FreeAddr(t) + ",cert,private", "route-run = basicauth:staff,private"} {
 		n.write("other.ini", "[cohort]\nuid = www-data\ndata = other\n"+option+"\n")
 		if out, err := n.command("run", "other.ini"); err == nil || !strings.Contains(out, "private: permission denied") {
@@ -239,6 +252,7 @@ func TestRestartRunsTheServerOfTheNewRelease(t *testing.T) {
 	testenv.RequireProgram(t, "gunicorn")
 	n := newWSGINode(t)
 	current := filepath.Join(n.dir, "current")
+
 	for _, name := range []string{"one", "two"} {
 		n.requirePython("-m", "venv", "--without-pip", filepath.Join(n.dir, name, "venv"))
 		n.write(name+"/m.py", reportingApp(`os.environ["SERVER"]`))
@@ -246,10 +260,12 @@ func TestRestartRunsTheServerOfTheNewRelease(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	os.Symlink("one", current)
 	n.write("app.ini", "[uwsgi]\nchdir = current\nvirtualenv = venv\nmodule = m\n")
 	n.runAs(cohortGunicorn, "app.ini")
 	n.expect(n.request("/", nil), "200 one")
+
 	os.Remove(current)
 	os.Symlink("two", current)
 	if out, err := n.command("daemons", "restart", "wsgi"); err != nil {

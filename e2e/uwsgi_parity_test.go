@@ -32,6 +32,7 @@ func compareWithUWSGI(t *testing.T, setups []string, files map[string]string, wa
 			for name, text := range files {
 				n.write(name, text)
 			}
+
 			n.runAs(setup, "app.ini")
 			if got := observe(n); got != want {
 				t.Errorf("observed %q, want %q", got, want)
@@ -48,15 +49,18 @@ func (n *wsgiNode) runAs(setup, file string) {
 		n.run(file, "--wsgi-server", "gunicorn")
 		return
 	}
+
 	testenv.RequireProgram(n.t, "uwsgi")
 	if setup == cohortUWSGI {
 		n.run(file)
 		return
 	}
+
 	text, err := os.ReadFile(filepath.Join(n.dir, file))
 	if err != nil {
 		n.t.Fatal(err)
 	}
+
 	n.write(file, string(text)+"http-socket = "+n.addr+"\n")
 	n.cmd = exec.Command("uwsgi", "--plugin", "python3", "--ini", file)
 	n.cmd.Env = append(os.Environ(), n.envTag, "PYTHONUNBUFFERED=1")
@@ -65,6 +69,7 @@ func (n *wsgiNode) runAs(setup, file string) {
 		n.t.Fatal(err)
 	}
 	n.t.Cleanup(func() { n.killProcesses(); n.cmd.Wait() })
+
 	waitFor(n.t, n.log, "uWSGI listens", func() bool {
 		conn, err := net.Dial("tcp", n.addr)
 		if err == nil {

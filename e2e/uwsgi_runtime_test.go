@@ -115,6 +115,7 @@ func TestHarakiriExcludesUploadAsInUWSGI(t *testing.T) {
 				time.Sleep(500 * time.Millisecond) // a slow client
 			}
 		}()
+
 		req, _ := http.NewRequest(http.MethodPost, "http://"+n.addr+"/upload", body)
 		req.ContentLength = chunks * size
 		res, err := http.DefaultClient.Do(req)
@@ -159,10 +160,12 @@ func TestForkAndExitHooksMatchUWSGI(t *testing.T) {
 					}
 					return len(workers) >= strings.Count(tt.want, "exit")
 				})
+
 				n.cmd.Process.Signal(syscall.SIGTERM)
 				n.cmd.Wait()
 				return n.hookEvents()
 			}
+
 			compareWithUWSGI(t, []string{realUWSGI}, runtimeFiles(tt.options+stopGracefully), tt.want, observe)
 			compareWithUWSGI(t, []string{cohortUWSGI, cohortGunicorn}, runtimeFiles(tt.options), tt.want, observe)
 		})
@@ -191,15 +194,18 @@ func TestAirbrakeExampleReportsPythonException(t *testing.T) {
 						Backtrace     []struct{ Function, File string }
 					}
 				}
+
 				json.NewDecoder(r.Body).Decode(&notice)
 				notices <- fmt.Sprint(notice.Errors)
 				w.WriteHeader(http.StatusCreated)
 			}))
 			defer tracker.Close()
+
 			example, err := os.ReadFile("../examples/airbrake.ini")
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			n := newWSGINode(t)
 			n.write("shop.py", runtimeApp)
 			n.write("app.ini", strings.NewReplacer("http://127.0.0.1:3000", tracker.URL, "127.0.0.1:8080", testenv.FreeAddr(t),
@@ -209,11 +215,13 @@ func TestAirbrakeExampleReportsPythonException(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			var response strings.Builder
 			res.Write(&response)
 			if res.StatusCode != http.StatusInternalServerError || strings.Contains(response.String(), "stock") {
 				t.Errorf("GET %s: want 500 without the exception, got %s", path, &response)
 			}
+
 			waitFor(t, n.log, "the tracker receives a notice", func() bool { return len(notices) > 0 })
 			n.expect(<-notices, fmt.Sprintf("[{ValueError ValueError: out of stock [{fail %[1]s} {%[2]s %[1]s}]}]", filepath.Join(n.dir, "shop.py"), caller))
 			waitFor(t, n.log, "the traceback is logged", func() bool { return strings.Contains(n.log.String(), "Traceback") })
@@ -237,6 +245,7 @@ def application(environ, start_response):
     file = {"/pipe": Pipe, "/memory": lambda: io.BytesIO(b"memory"), "/file": lambda: open("body", "rb")}.get(environ["PATH_INFO"])
     return environ["wsgi.file_wrapper"](file()) if file else [b"%d" % os.getpid()]
 `
+
 	compareWithUWSGI(t, allSetups, files, "200 contents, 200 memory, 200 contents", func(n *wsgiNode) string {
 		worker := n.getRoot()
 		got := n.request("/file", nil) + ", " + n.request("/memory", nil)

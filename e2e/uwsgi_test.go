@@ -135,17 +135,20 @@ func TestKilledDaemonsRestartInSameEpoch(t *testing.T) {
 	s.want = map[string]int{"background": 1, "plain": 1}
 	f := newFaultCluster(t, s)
 	epoch := f.awaitLord(f.nodes[0])
+
 	for kind := range f.want { // uWSGI takes 0.3 s and 1.7 s
 		pid := f.newestPID(epoch, kind)
 		at := heartbeat.Now()
 		f.sendSignal(syscall.SIGKILL, pid)
 		waitUntil(t, "the restarted daemon writes heartbeats", func() bool { return f.newestPID(epoch, kind) != pid && f.allDaemonsRun(epoch) })
+
 		start := time.Duration(0)
 		for _, s := range f.checker.board.Spans() {
 			if s.Epoch == epoch && s.Kind == kind {
 				start = max(start, s.First)
 			}
 		}
+
 		took, limit := start-at, timeBound{200 * time.Millisecond, time.Second}.during(at, start)
 		t.Logf("%s: restarted after %v", kind, took.Round(time.Millisecond))
 		if took > limit {
@@ -179,6 +182,7 @@ func TestForeignPidfileProcessIsNotKilled(t *testing.T) {
 	first.kill()
 	epoch, _ = f.awaitNextEpoch(epoch)
 	waitUntil(t, "the new lord's daemon runs", func() bool { return f.allDaemonsRun(epoch) })
+
 	pid := f.newestPID(epoch, "background")
 	first.start() // it finds the pidfile of another node's live daemon
 	f.awaitReady()
@@ -187,6 +191,7 @@ func TestForeignPidfileProcessIsNotKilled(t *testing.T) {
 	if now := f.newestPID(epoch, "background"); now != pid {
 		t.Errorf("daemon pid = %d, want %d as before", now, pid)
 	}
+
 	for _, p := range f.nodes {
 		p.stop()
 	}
@@ -195,11 +200,13 @@ func TestForeignPidfileProcessIsNotKilled(t *testing.T) {
 	if err := unrelated.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	gone := make(chan struct{})
 	go func() { defer close(gone); _ = unrelated.Wait() }()
 	t.Cleanup(func() { _ = unrelated.Process.Kill(); <-gone })
 	writeFile(t, filepath.Join(f.dir, "legion.pid"), strconv.Itoa(unrelated.Process.Pid)+"\n")
 	f.startAll()
+
 	f.awaitReady()
 	f.awaitLord(f.waitLord())
 	f.stopAndVerify(false, 0)

@@ -149,12 +149,14 @@ def application(environ, start_response):
     yield environ['wsgi.file_wrapper'](open('body', 'rb'))
 `,
 	}
+
 	compareWithUWSGI(t, uwsgiSetups, files, "200 contents, hook in worker: true", func(n *wsgiNode) string {
 		defer n.expectCleanStop()
 		response := n.getRoot()
 		if !strings.HasPrefix(response, "200 ") {
 			return response
 		}
+
 		for _, file := range []string{"signaled", "spooled"} {
 			waitFor(n.t, n.log, file, func() bool { return exists(filepath.Join(n.dir, file)) })
 		}
@@ -202,6 +204,7 @@ def run(task):
 uwsgi.spooler = run
 `,
 			}
+
 			compareWithUWSGI(t, uwsgiSetups, files, "b'v'", func(n *wsgiNode) string {
 				n.expect(n.getRoot(), "200 True")
 				waitFor(n.t, n.log, "the task runs", func() bool { return exists(filepath.Join(n.dir, "result")) })

@@ -111,6 +111,7 @@ func (g *pooledGateway) startUpstream(i int) string {
 		case <-r.Context().Done():
 		}
 	})}
+
 	go server.Serve(listener)
 	g.t.Cleanup(func() { server.Close() })
 	return listener.Addr().String()

@@ -45,6 +45,7 @@ func newLANHost(t *testing.T) *lanHost {
 		}
 		failed <- err
 	}()
+
 	if err := <-failed; err != nil {
 		testenv.SkipOrFail(t, "create a network namespace (requires CAP_SYS_ADMIN): "+err.Error())
 	}
@@ -100,6 +101,7 @@ func newLAN(t *testing.T) *lan {
 	t.Helper()
 	l := &lan{t: t, bridge: newLANHost(t)}
 	l.bridge.ip("link add name br0 type bridge mcast_snooping 0\nlink set br0 up")
+
 	for i := range 4 {
 		h := newLANHost(t)
 		h.addr = netip.AddrFrom4([4]byte{10, 78, 0, byte(i + 1)})
@@ -108,6 +110,7 @@ func newLAN(t *testing.T) *lan {
 		h.ip("link set lo up\nlink set eth0 up\naddr add %s/24 dev eth0\naddr add fd78::%d/64 dev eth0 nodad", h.addr, i+1)
 		l.servers = append(l.servers, h)
 	}
+
 	l.servers, l.client = l.servers[:3], l.servers[3]
 	// A client that never revalidates its neighbor cache can recover only through an announcement.
 	l.client.ip("ntable change name arp_cache dev eth0 base_reachable 3600000\nntable change name ndisc_cache dev eth0 base_reachable 3600000\n" +
@@ -115,6 +118,7 @@ func newLAN(t *testing.T) *lan {
 	l.reset()
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
+
 	for _, ip := range floatingIPs {
 		wg.Go(func() { l.sample(ip) })
 		l.ping(&wg, ip)
@@ -153,9 +157,11 @@ func (l *lan) sample(ip netip.Addr) {
 		if len(holders) == 0 {
 			s.vacant++
 		}
+
 		for _, i := range holders {
 			s.lastHeld[i] = now
 		}
+
 		if overlap {
 			if s.overlapLast = now; s.overlapFirst.IsZero() {
 				s.overlapFirst = now
@@ -175,6 +181,7 @@ func (l *lan) ping(wg *sync.WaitGroup, ip netip.Addr) {
 	if err := l.client.inside(func() (err error) { conn, err = net.ListenPacket(network, ""); return err }); err != nil {
 		l.t.Fatal(err)
 	}
+
 	start := time.Now()
 	wg.Go(func() {
 		defer conn.Close()
@@ -183,6 +190,7 @@ func (l *lan) ping(wg *sync.WaitGroup, ip netip.Addr) {
 			conn.WriteTo(b, &net.IPAddr{IP: ip.AsSlice()}) // fails while the address is unreachable
 		}
 	})
+
 	wg.Go(func() {
 		buf := make([]byte, 1500)
 		for {
@@ -190,6 +198,7 @@ func (l *lan) ping(wg *sync.WaitGroup, ip netip.Addr) {
 			if err != nil {
 				return
 			}
+
 			if m, err := icmp.ParseMessage(protocol, buf[:n]); err == nil && m.Type == reply {
 				sent, _ := time.ParseDuration(string(m.Body.(*icmp.Echo).Data))
 				l.mu.Lock()
@@ -222,6 +231,7 @@ func (l *lan) awaitHolder(except int) (server int, answered []time.Time) {
 				seen[i], answered[i] = time.Time{}, time.Time{}
 				continue
 			}
+
 			if by[i] = others[0]; seen[i].IsZero() {
 				seen[i] = time.Now()
 			}
@@ -259,6 +269,7 @@ func (h *lanHost) serveName(port, name string) {
 	if err := h.inside(func() (err error) { listener, err = net.Listen("tcp4", ":"+port); return err }); err != nil {
 		h.t.Fatal(err)
 	}
+
 	var wg sync.WaitGroup
 	h.t.Cleanup(func() { listener.Close(); wg.Wait() })
 	wg.Go(func() {
@@ -321,12 +332,14 @@ func TestFloatingIPAndForwardFollowTheLord(t *testing.T) {
 				return err
 			}) == nil
 		})
+
 		l.mu.Lock()
 		for ip, s := range l.stats {
 			if !s.overlapFirst.IsZero() {
 				t.Errorf("%s: two nodes held %s at once", after, ip)
 			}
 		}
+
 		l.mu.Unlock()
 		l.reset()
 		time.Sleep(100 * time.Millisecond) // record the last replies before the next fault
@@ -340,6 +353,7 @@ func TestFloatingIPAndForwardFollowTheLord(t *testing.T) {
 		if out, code := f.cohort(command, "--data", p.data); code != 0 {
 			t.Fatalf("cohort %s: exit code %d: %s", command, code, out)
 		}
+
 		time.Sleep(5 * time.Second) // longer than a lifetime
 		l.mu.Lock()
 		for ip, s := range l.stats {
@@ -347,11 +361,13 @@ func TestFloatingIPAndForwardFollowTheLord(t *testing.T) {
 				t.Errorf("%s: %s had %d holders, and none in %d of %d samples", command, ip, len(s.lastHeld), s.vacant, s.samples)
 			}
 		}
+
 		l.mu.Unlock()
 		if now := f.guardianPID(p); now != guardian {
 			t.Errorf("%s replaced guardian %d with %d", command, guardian, now)
 		}
 	}
+
 	l.servers[holder].ip("addr del 10.78.0.100/24 dev eth0\naddr del fd78::100/64 dev eth0")
 	if now, _ := l.awaitHolder(-1); now != holder {
 		t.Errorf("the deleted addresses moved from server %d to %d, want them restored", holder, now)
@@ -364,10 +380,12 @@ func TestFloatingIPAndForwardFollowTheLord(t *testing.T) {
 		f.sendSignal(syscall.SIGKILL, guardian)
 		p.kill()
 	}
+
 	restart := (*nodeProcess).start
 	partition := func(on bool) func(*nodeProcess) {
 		return func(p *nodeProcess) { l.setPartitioned(slices.Index(f.nodes, p), on) }
 	}
+
 	for _, fault := range []struct {
 		name         string
 		inject, heal func(*nodeProcess)
@@ -399,6 +417,7 @@ func TestFloatingIPAndForwardFollowTheLord(t *testing.T) {
 		waitUntil(t, "the forward reaches the lord", func() bool { return l.client.fetch(entry) == p.name })
 		at := time.Now()
 		forwarded := make(chan time.Duration, 1)
+
 		go func() {
 			for ; t.Context().Err() == nil; time.Sleep(20 * time.Millisecond) {
 				if name := l.client.fetch(entry); name != "" && name != p.name {
@@ -407,6 +426,7 @@ func TestFloatingIPAndForwardFollowTheLord(t *testing.T) {
 				}
 			}
 		}()
+
 		fault.inject(p)
 		_, answered := l.awaitHolder(old)
 		waitUntil(t, "the forward reaches the next lord", func() bool { return len(forwarded) > 0 })
@@ -447,6 +467,7 @@ func TestFloatingIPStartupErrors(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer os.RemoveAll(dir)
+
 		if err := os.Chmod(dir, 0o755); err != nil {
 			t.Fatal(err)
 		}

@@ -108,10 +108,12 @@ func (c *testCluster) separateWallClocks() {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	binary, err := os.ReadFile(path)
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	for _, p := range c.nodes {
 		p.binary = filepath.Join(c.dir, "cohort-"+p.name)
 		if err := os.WriteFile(p.binary, binary, 0o700); err != nil {
@@ -143,6 +145,7 @@ func stepWallClock(node int, by time.Duration) func(f *faultCluster) func() {
 		if err != nil {
 			f.t.Fatal(err)
 		}
+
 		resp.Body.Close()
 		date, err := http.ParseTime(resp.Header.Get("Date"))
 		if off := time.Until(date) - by; err != nil || off.Abs() > time.Minute/2 {

@@ -28,6 +28,7 @@ webdav-sync = none
 route = ^/dav basicauth:Share,ann:secret
 route = ^/dav setmodifier1:35
 `, dir), nil)
+
 	c.startAll()
 	c.awaitReady()
 	n := c.nodes[0]
@@ -38,6 +39,7 @@ route = ^/dav setmodifier1:35
 			t.Errorf("%s without a login: status %d, want 401", method, status)
 		}
 	}
+
 	if data, err := os.ReadFile(filepath.Join(dir, "a")); err != nil || string(data) != "A" {
 		t.Errorf("file changed without authentication: %q, %v", data, err)
 	}
@@ -60,6 +62,7 @@ route = ^/dav setmodifier1:35
 	token, _, _ = strings.Cut(token, "<")
 	n.kill()
 	n.start()
+
 	c.awaitReady()
 	if status, output := n.dav("PUT", "/dav/big", "ann", "x"); status != http.StatusLocked {
 		t.Errorf("PUT without the token of a lock from before kill -9: %d %s", status, output)
@@ -79,21 +82,25 @@ webdav-mount = /dav=%s
 webdav-quota = /dav=64K
 http-socket-modifier1 = 35
 `, dir), nil)
+
 	c.startAll()
 	c.awaitReady()
 	n := c.nodes[0]
 	if status, output := n.dav("PUT", "/dav/f", "", strings.Repeat("x", 40<<10)); status != http.StatusCreated {
 		t.Fatalf("PUT: %d %s", status, output)
 	}
+
 	for range 2 {
 		r, err := http.NewRequest("PUT", "http://"+n.http+"/dav/f", io.MultiReader(strings.NewReader(strings.Repeat("y", 100<<10)))) // MultiReader hides the length, which forces chunked encoding
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		resp, err := http.DefaultClient.Do(r)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		output, _ := io.ReadAll(resp.Body) // the body is checked below
 		resp.Body.Close()
 		if resp.StatusCode != http.StatusInsufficientStorage || !strings.Contains(string(output), "quota-not-exceeded") {
@@ -102,6 +109,7 @@ http-socket-modifier1 = 35
 		if data, err := os.ReadFile(filepath.Join(dir, "f")); err != nil || string(data) != strings.Repeat("x", 40<<10) {
 			t.Errorf("the old file has %d bytes, %v", len(data), err)
 		}
+
 		const quota = `<propfind xmlns="DAV:"><prop><quota-available-bytes/><quota-used-bytes/></prop></propfind>`
 		if _, output := n.dav("PROPFIND", "/dav/", "", quota, "Depth", "0"); !strings.Contains(output, ">24576<") || !strings.Contains(output, ">40960<") {
 			t.Errorf("want 40K used and 24K available: %s", output)
@@ -141,12 +149,14 @@ func (p *nodeProcess) tryDAV(method, path, user, body string, headers ...string)
 	if err != nil {
 		return nil, "", err
 	}
+
 	if user != "" {
 		r.SetBasicAuth(user, "secret")
 	}
 	for i := 0; i < len(headers); i += 2 {
 		r.Header.Set(headers[i], headers[i+1])
 	}
+
 	// Use a separate transport. Parallel tests close the idle connections of the default one, which can lose a response
 	// that has just arrived.
 	client := &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}

@@ -13,6 +13,7 @@ func TestCheckReportsInvalidConfig(t *testing.T) {
 	second := RaftTimeouts{time.Second, time.Second, time.Second}
 	fast := RaftTimeouts{250 * time.Millisecond, 250 * time.Millisecond, 250 * time.Millisecond}
 	base := Config{Name: "blue", Secret: "s", Valor: 5}
+
 	for name, tt := range map[string]struct {
 		change func(*Config)
 		raft   RaftTimeouts
@@ -53,6 +54,7 @@ func TestCheckReportsInvalidConfig(t *testing.T) {
 				}
 				return
 			}
+
 			for _, want := range tt.want {
 				if err == nil || !strings.Contains(err.Error(), want) {
 					t.Errorf("Check = %v, want an error containing %q", err, want)

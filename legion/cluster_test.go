@@ -112,6 +112,7 @@ func (w *testCluster) checkSingleLord(stop chan struct{}) {
 			return
 		case <-time.After(5 * time.Millisecond):
 		}
+
 		w.mu.Lock()
 		var lords []string
 		for _, n := range w.nodes {
@@ -119,6 +120,7 @@ func (w *testCluster) checkSingleLord(stop chan struct{}) {
 				lords = append(lords, n.id[:1])
 			}
 		}
+
 		w.mu.Unlock()
 		if len(lords) > 1 {
 			w.t.Errorf("at %v: lords %v, want at most one", time.Since(w.start), lords)
@@ -140,6 +142,7 @@ func (w *testCluster) add(id string, valor int64, change ...func(*Config)) *test
 	for _, f := range change {
 		f(&cfg)
 	}
+
 	n := &testNode{w: w, id: id, cfg: cfg, dead: true, muted: w.mute, fsm: lord.New(), appliedCh: make(chan struct{}), peersCh: make(chan struct{})}
 	n.clock = &testClock{start: w.start, boot: 1, mono: 1, raw: 1, offset: time.Duration(len(w.nodes)+1) * time.Hour}
 	w.mu.Lock()
@@ -149,6 +152,7 @@ func (w *testCluster) add(id string, valor int64, change ...func(*Config)) *test
 	if w.group.leader == "" {
 		w.group.leader, w.group.lastLeader = id, id
 	}
+
 	w.group.mu.Unlock()
 	n.start()
 	return n
@@ -173,11 +177,13 @@ func (n *testNode) startBinary(change func(*Deps)) {
 		Gossip: n.control(), Peers: (*fakePeers)(n), Starter: n.starter, TicketKey: ticketKey, Swept: func() bool { return true }, Log: n.log(),
 		Hook: n.runHook, Fetch: n.fetch, Health: n.reportHealth,
 	}
+
 	change(&d)
 	l, err := New(n.cfg, d)
 	if err != nil {
 		n.w.t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	n.w.mu.Lock()
 	n.legion, n.cancel, n.done, n.dead, n.deathUndetected = l, cancel, make(chan struct{}), false, false
@@ -185,10 +191,12 @@ func (n *testNode) startBinary(change func(*Deps)) {
 		Keys: [][]byte{ticketKey}, Control: n.control(), State: n.state, Leader: n.w.group.leaderKnown,
 		Rank: n.rank, Peers: (*fakePeers)(n), Campaign: func() error { return n.w.group.campaign(n.id) }, Log: n.log(),
 	}
+
 	n.w.mu.Unlock()
 	n.w.peersChanged()
 	n.w.group.ensureLeader()
 	done := n.done
+
 	n.w.runs.Go(func() {
 		defer close(done)
 		if err := l.Run(ctx, func() {}); err != nil {
@@ -320,6 +328,7 @@ func (p *fakePeers) LiveMembers() []host.Member {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	var out []host.Member
+
 	for _, o := range n.w.nodes {
 		alive := !o.dead || o.deathUndetected
 		control := host.Voter
@@ -328,6 +337,7 @@ func (p *fakePeers) LiveMembers() []host.Member {
 		}
 		out = append(out, host.Member{ID: o.id, Name: o.id[:1], Incarnation: o.incarnation, Alive: alive, Control: control})
 	}
+
 	slices.SortFunc(out, func(a, b host.Member) int { return strings.Compare(a.ID, b.ID) })
 	return out
 }

@@ -13,12 +13,14 @@ func TestElectPicksBestEligibleMember(t *testing.T) {
 		}
 		return x
 	}
+
 	vote := func(v string) func(*Member) { return func(m *Member) { m.Vote = v } }
 	drain := func(m *Member) { m.Draining = true }
 	step := func(m *Member) { m.SteppedDown = true }
 	stale := func(m *Member) { m.Fresh = false }
 	gone := func(m *Member) { m.Alive = false }
 	suspended := func(m *Member) { m.Suspended = true }
+
 	for name, tt := range map[string]struct {
 		members []Member
 		bars    exclusions

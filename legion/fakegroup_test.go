@@ -51,11 +51,13 @@ func (c *fakeControl) Do(ctx context.Context, cmd []byte, via string) (op.Result
 		<-ctx.Done()
 		return op.Result{}, ctx.Err()
 	}
+
 	for {
 		if c.gone() {
 			return op.Result{}, errUnreachable
 		}
 		r, ok := n.w.group.propose(n.id, via, cmd)
+
 		if ok {
 			wait := 2 * time.Millisecond
 			if replies != nil {
@@ -65,6 +67,7 @@ func (c *fakeControl) Do(ctx context.Context, cmd []byte, via string) (op.Result
 					wait = time.Hour
 				}
 			}
+
 			select {
 			case <-time.After(wait):
 				return r, nil
@@ -72,6 +75,7 @@ func (c *fakeControl) Do(ctx context.Context, cmd []byte, via string) (op.Result
 				return op.Result{}, ctx.Err()
 			}
 		}
+
 		if via != "" {
 			return op.Result{}, errUnreachable
 		}
@@ -90,9 +94,11 @@ func (c *fakeControl) Spread(_ string, msg []byte) {
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
+
 	if n.muted {
 		return
 	}
+
 	for _, o := range n.w.nodes {
 		if o == n || o.dead || n.w.partitions[[2]string{n.id, o.id}] {
 			continue
@@ -137,14 +143,17 @@ func (g *fakeGroup) propose(from, via string, cmd []byte) (op.Result, bool) {
 	if via != "" {
 		route = []string{from, via, leader}
 	}
+
 	if leader == "" {
 		return op.Result{}, false
 	}
+
 	for i := range len(route) - 1 {
 		if route[i] != route[i+1] && (!g.w.reachable(route[i], route[i+1]) || !g.w.reachable(route[i+1], route[i])) {
 			return op.Result{}, false
 		}
 	}
+
 	voters, reached := 0, 0
 	for _, n := range g.w.list() {
 		if n.client {
@@ -155,11 +164,13 @@ func (g *fakeGroup) propose(from, via string, cmd []byte) (op.Result, bool) {
 			reached++
 		}
 	}
+
 	if 2*reached <= voters {
 		return op.Result{}, false
 	}
 	g.entries = append(g.entries, cmd)
 	var r op.Result
+
 	for _, n := range g.w.list() {
 		if n.id == leader {
 			r = n.catchUp(g.entries)
@@ -187,6 +198,7 @@ func (n *testNode) applyLater(g *fakeGroup) {
 	n.mu.Lock()
 	d := n.delay
 	n.mu.Unlock()
+
 	time.AfterFunc(max(d, time.Millisecond), func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
@@ -241,12 +253,14 @@ func (g *fakeGroup) startElection(not string) {
 	if wait == 0 {
 		wait = time.Second
 	}
+
 	time.AfterFunc(wait, func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		if g.term != term {
 			return
 		}
+
 		for _, n := range g.w.list() {
 			if !n.isDead() && !n.client && n.id != not {
 				g.setLeader(n)

@@ -57,6 +57,7 @@ func (g *fakeStarter) Start(c lease.WorkloadSpec) (lease.Workload, error) {
 	if g.dead {
 		return nil, errStartFailed // a dead main process cannot start a guardian
 	}
+
 	if g.startErr != nil {
 		return nil, g.startErr
 	}
@@ -64,10 +65,12 @@ func (g *fakeStarter) Start(c lease.WorkloadSpec) (lease.Workload, error) {
 	if exitDelays == nil {
 		exitDelays = []time.Duration{20 * time.Millisecond}
 	}
+
 	w := &fakeWorkload{
 		starter: g, spec: c, since: c.Since, poke: make(chan struct{}, 1), ended: make(chan struct{}), down: make(chan struct{}),
 		allGone: make(chan struct{}), outcome: lease.WorkloadOutcome{Undone: true},
 	}
+
 	g.workloads = append(g.workloads, w)
 	w.spawn(exitDelays)
 	g.node.w.runs.Go(w.guardian)
@@ -91,6 +94,7 @@ func (w *fakeWorkload) spawn(exitDelays []time.Duration) {
 			world.t.Errorf("at %v: workload of epoch %d starts while that of epoch %d is running", time.Since(world.start), w.spec.Epoch, epoch)
 		}
 	}
+
 	world.alive[w.spec.Epoch] += len(exitDelays)
 	world.mu.Unlock()
 	w.running = len(exitDelays)
@@ -109,11 +113,13 @@ func (w *fakeWorkload) daemon(exitDelay time.Duration) {
 		if term && termAt.IsZero() {
 			termAt = time.Now()
 		}
+
 		if killed || !termAt.IsZero() && time.Since(termAt) >= exitDelay {
 			break
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
+
 	time.Sleep(2 * time.Millisecond) // time until it is reaped
 	world := w.starter.node.w
 	world.mu.Lock()
@@ -139,6 +145,7 @@ func (w *fakeWorkload) guardian() {
 			return
 		case <-tick.C:
 		}
+
 		if w.stopped() {
 			continue
 		}
@@ -148,6 +155,7 @@ func (w *fakeWorkload) guardian() {
 		if left <= w.spec.Timing.Kill {
 			w.kill()
 		}
+
 		if left <= w.spec.Timing.Soft {
 			w.beginStop()
 		}
@@ -169,6 +177,7 @@ func (w *fakeWorkload) beginStop() {
 	if !first {
 		return
 	}
+
 	w.endedOnce.Do(func() { close(w.ended) })
 	w.starter.node.w.runs.Go(func() {
 		select {
@@ -197,6 +206,7 @@ func (w *fakeWorkload) finished() {
 	if ticket {
 		w.sendTicket()
 	}
+
 	w.endedOnce.Do(func() { close(w.ended) })
 	w.downOnce.Do(func() { close(w.down) })
 }
@@ -239,6 +249,7 @@ func (w *fakeWorkload) sendTicket() {
 	w.mu.Unlock()
 	world := w.starter.node.w
 	end := time.Now().Add(w.spec.Timing.ExpiryWait())
+
 	for time.Now().Before(end) {
 		replies := make(chan byte, 8)
 		sent := 0
@@ -249,11 +260,13 @@ func (w *fakeWorkload) sendTicket() {
 			sent++
 			world.runs.Go(func() { replies <- n.tickets.Handle(w.spec.Ticket)[0] })
 		}
+
 		for range sent {
 			if <-replies == TicketApplied {
 				sent = -1
 			}
 		}
+
 		if sent < 0 {
 			return
 		}
@@ -286,6 +299,7 @@ func (w *fakeWorkload) Stop(grace time.Duration) {
 	w.mu.Lock()
 	w.term = true
 	w.mu.Unlock()
+
 	w.starter.node.w.runs.Go(func() {
 		select {
 		case <-time.After(grace):

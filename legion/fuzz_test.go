@@ -20,15 +20,18 @@ func FuzzAnnouncement(f *testing.F) {
 	f.Add(announcement{health: Health{CheckFailing: true, Daemons: DaemonsFailed, Reason: "web: exit 1"}}.encode())
 	f.Add(announcement{scrollLen: maxScroll, scrollDigest: hashScroll("long")}.encode())
 	f.Add(bytes.Repeat([]byte{0xff}, announceSize))
+
 	f.Fuzz(func(t *testing.T, plaintext []byte) {
 		a, ok := decodeAnnouncement(plaintext)
 		if !ok {
 			return
 		}
+
 		again, ok := decodeAnnouncement(a.encode())
 		if !bytes.Equal(a.scroll, again.scroll) {
 			t.Fatalf("scroll %q became %q", a.scroll, again.scroll)
 		}
+
 		one, two := a, again
 		one.scroll, two.scroll = nil, nil
 		if !ok || len(a.scroll) > maxInlineScroll || one.valor != two.valor || one.flags != two.flags || one.vote != two.vote || one.epoch != two.epoch ||
@@ -55,6 +58,7 @@ func FuzzMemberSet(f *testing.F) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if harm != 0 {
 				msg[int(harm)%len(msg)] ^= harm
 			}
@@ -62,6 +66,7 @@ func FuzzMemberSet(f *testing.F) {
 			if n := r.latest[node]; n != nil {
 				before = *n
 			}
+
 			_, isNew := r.merge(msg, clock.Reading{})
 			switch n := r.latest[node]; {
 			case isNew && harm != 0:
@@ -112,12 +117,14 @@ func FuzzTicket(f *testing.F) {
 	f.Add("blue", nodeA, uint64(1<<32), uint64(7), []byte{})
 	f.Add(strings.Repeat("x", 256), "", uint64(0), uint64(0), []byte{})
 	f.Add("", "", uint64(1), uint64(1), []byte{ticketVersion, 4, 'b'})
+
 	f.Fuzz(func(t *testing.T, legion, node string, incarnation, epoch uint64, other []byte) {
 		control := &refusingControl{}
 		tickets := &TicketHandler{
 			Keys: [][]byte{[]byte("another key"), key}, Control: control, State: func(string) lord.State { return lord.State{} },
 			Leader: func() string { return "" }, Rank: func() int { return 0 }, Peers: noPeers{}, Log: slog.New(slog.DiscardHandler),
 		}
+
 		sealed, err := ReleaseTicket{Legion: legion, Node: node, Incarnation: incarnation, Epoch: epoch}.Seal(key)
 		if (err == nil) != (len(legion) < 256 && len(node) < 256) {
 			t.Fatalf("Seal of names of %d and %d bytes: %v", len(legion), len(node), err)
@@ -130,10 +137,12 @@ func FuzzTicket(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		opened, err := OpenTicket(sealed, tickets.Keys...)
 		if err != nil || opened != (ReleaseTicket{Legion: legion, Node: node, Incarnation: incarnation, Epoch: epoch}) {
 			t.Fatalf("OpenTicket = %+v, %v; want %q %q %d %d", opened, err, legion, node, incarnation, epoch)
 		}
+
 		tickets.Handle(sealed)
 		want := lord.Release(legion, epoch, incarnation, lord.Dead)
 		switch {

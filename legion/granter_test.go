@@ -39,6 +39,7 @@ func TestGranterDecisions(t *testing.T) {
 		change(&out[2])
 		return out
 	}
+
 	n := lord.Defaults()
 	vacant := lord.State{Legion: "blue", VacancyIndex: 3}
 	after := func(r lord.Reason) lord.State {
@@ -46,6 +47,7 @@ func TestGranterDecisions(t *testing.T) {
 		s.VacancyIndex, s.Reason = 12, r
 		return s
 	}
+
 	w := n.ExpiryWait()
 	for name, tt := range map[string]struct {
 		s       lord.State
@@ -169,6 +171,7 @@ func TestGranterDecisions(t *testing.T) {
 			for step := time.Duration(0); step < tt.wait; step += 100 * time.Millisecond {
 				g.observe(readingAt(step), tt.s, tt.members, "a")
 			}
+
 			g.observe(readingAt(tt.wait), tt.s, tt.members, "a")
 			p, _ := g.decide(readingAt(tt.wait), tt.s)
 			if !cmp.Equal(p.cmd, tt.want) {
@@ -185,12 +188,14 @@ func TestPreemptDelayRestartsAfterPause(t *testing.T) {
 	r.preemptDelay = 2 * time.Second
 	g, s := newGranter(r), heldBy("b", lord.Held)
 	three := []Member{liveMember("a", 10), liveMember("b", 20), liveMember("c", 30)}
+
 	poll := func(when time.Duration) bool {
 		s.RenewIndex++ // the holder keeps renewing
 		g.observe(readingAt(when), s, three, "a")
 		_, ok := g.decide(readingAt(when), s)
 		return ok
 	}
+
 	poll(0)
 	const thaw = time.Minute
 	for step := thaw; step < thaw+r.preemptDelay; step += 100 * time.Millisecond {
@@ -198,6 +203,7 @@ func TestPreemptDelayRestartsAfterPause(t *testing.T) {
 			t.Fatalf("proposed a handover %s after a pause, want the delay of %s first", step-thaw, r.preemptDelay)
 		}
 	}
+
 	if !poll(thaw + r.preemptDelay) {
 		t.Errorf("no handover proposed %s after the pause", r.preemptDelay)
 	}
@@ -208,6 +214,7 @@ func TestRevokeAfterStopGrace(t *testing.T) {
 	s := heldBy("c", lord.Releasing)
 	limit := s.Timing.StopGrace + lease.RevokeMargin
 	var when time.Duration
+
 	for step := time.Duration(0); when == 0 && step < time.Minute; step += 100 * time.Millisecond {
 		s.RenewIndex++ // the holder keeps renewing while it stops
 		g.observe(readingAt(step), s, nil, "a")
@@ -218,6 +225,7 @@ func TestRevokeAfterStopGrace(t *testing.T) {
 			when = step
 		}
 	}
+
 	if when <= limit || when > limit+200*time.Millisecond {
 		t.Errorf("revoked after %v, want just over %v", when, limit)
 	}
@@ -230,6 +238,7 @@ func TestGranterCountsFromObservedRenewal(t *testing.T) {
 	old, young := newGranter(testPolicy()), newGranter(testPolicy())
 	old.observe(readingAt(0), s, nil, "a")
 	young.observe(readingAt(3*time.Second), s, nil, "b")
+
 	for _, tt := range []struct {
 		g    *granter
 		now  time.Duration
@@ -240,6 +249,7 @@ func TestGranterCountsFromObservedRenewal(t *testing.T) {
 			t.Errorf("at %v: %q, want an expire: %v", tt.now, p.kind, tt.want)
 		}
 	}
+
 	// The same log index in another era is a different renewal.
 	s.Era++
 	old.observe(readingAt(2*w), s, nil, "a")
@@ -266,6 +276,7 @@ func TestMissedOfferExcludesNodeTemporarily(t *testing.T) {
 	g.observe(readingAt(0), heldBy("c", lord.Offered), members, "b")
 	s := heldBy("c", lord.Vacant)
 	s.VacancyIndex, s.Reason = 12, lord.Missed
+
 	for _, tt := range []struct {
 		now  time.Duration
 		want string

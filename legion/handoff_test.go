@@ -20,6 +20,7 @@ func (n *testNode) upgrade(gap time.Duration, change ...func(*Deps)) {
 	n.w.set(func() { n.dead = true })
 	n.w.group.nodeLost(n.id)
 	time.Sleep(gap)
+
 	n.startBinary(func(d *Deps) {
 		d.Resume = from
 		if from.Epoch != 0 {
@@ -39,6 +40,7 @@ func (w *testCluster) wantEpochKept(n *testNode, epoch uint64, workloads int) {
 	if got := n.fsm.State("blue").Epoch; got != epoch || !n.legion.IsLord() || len(n.starter.started()) != workloads {
 		w.t.Errorf("epoch %d, lord %t, %d workloads; want epoch %d, lord and %d workloads", got, n.legion.IsLord(), len(n.starter.started()), epoch, workloads)
 	}
+
 	for _, o := range w.list() {
 		v := o.legion.View()
 		if o.isDead() {
@@ -67,12 +69,14 @@ func TestUpgradeKeepsLordship(t *testing.T) { // R29
 				time.Sleep(3 * time.Second)
 				epoch := c.fsm.State("blue").Epoch
 				changes := b.legion.Stats().LordChanges
+
 				for i := range 10 {
 					w.group.transfer(leads(c, b))
 					c.upgrade(time.Duration(i) * 300 * time.Millisecond) // up to 2.7 s, with at least 3 s left until the soft deadline
 					time.Sleep(time.Duration(2-i%2) * time.Second)
 					w.wantEpochKept(c, epoch, 1)
 				}
+
 				w.wantStableLord(c, time.Minute)
 				w.wantEpochKept(c, epoch, 1)
 				if got := b.legion.Stats(); got.LordChanges != changes || got.Rejected.OldIncarnation > 0 || got.Rejected.BadMAC > 0 {
@@ -109,6 +113,7 @@ func TestUpgradeDoesNotResumeStoppingEpoch(t *testing.T) {
 		w.wantLord(c, 3*time.Second)
 		c.legion.Drain(true)
 		time.Sleep(time.Second)
+
 		if reason := c.legion.View().HandoffBlocker(); reason != "the lord is releasing its lease" {
 			t.Errorf("Busy = %q while the lease is being released", reason)
 		}
@@ -117,6 +122,7 @@ func TestUpgradeDoesNotResumeStoppingEpoch(t *testing.T) {
 				t.Errorf("Handoff %+v, want one without an epoch", d.Resume)
 			}
 		})
+
 		w.wantLord(b, time.Second)
 		w.wantLord(c, 12*time.Second)
 	})
@@ -159,6 +165,7 @@ func TestUpgradeRunsNoHooks(t *testing.T) {
 		w, a, _, c := newThreeNodes(t, func(c *Config) {
 			c.Setup, c.Join, c.NodeJoined, c.NodeLeft, c.Death = []string{"setup"}, []string{"join"}, []string{"joined"}, []string{"left"}, []string{"death"}
 		})
+
 		c.stop()
 		c.hook = func(_ context.Context, command string, _ []string) error {
 			mu.Lock()
@@ -166,22 +173,26 @@ func TestUpgradeRunsNoHooks(t *testing.T) {
 			ran = append(ran, command)
 			return nil
 		}
+
 		c.start()
 		w.wantLord(c, 15*time.Second)
 		for range 3 {
 			c.upgrade(200 * time.Millisecond)
 			time.Sleep(5 * time.Second)
 		}
+
 		mu.Lock()
 		if want := []string{"setup", "join", "joined", "joined"}; !slices.Equal(slices.Sorted(slices.Values(ran)), slices.Sorted(slices.Values(want))) {
 			t.Errorf("hooks %q, want %q in any order", ran, want)
 		}
+
 		ran = nil
 		mu.Unlock()
 		a.stop()
 		c.upgrade(200 * time.Millisecond)
 		time.Sleep(5 * time.Second)
 		c.stop()
+
 		if want := []string{"left", "death"}; !slices.Equal(ran, want) {
 			t.Errorf("hooks %q, want %q", ran, want)
 		}
@@ -198,11 +209,13 @@ func TestRunningHookBlocksHandoff(t *testing.T) {
 			time.Sleep(5 * time.Second)
 			return nil
 		}
+
 		a.start()
 		w.wantLord(a, 4*time.Second)
 		if reason := a.legion.View().HandoffBlocker(); reason != "a hook is running" {
 			t.Errorf("Busy = %q, want a hook", reason)
 		}
+
 		time.Sleep(5 * time.Second)
 		if reason := a.legion.View().HandoffBlocker(); reason != "" {
 			t.Errorf("Busy = %q after the hook", reason)
@@ -217,6 +230,7 @@ func TestReconfiguredLordWinsTheNextElectionOnly(t *testing.T) {
 		w.add(nodeA, 10)
 		c := w.add(nodeC, 20)
 		w.wantLord(c, 3*time.Second)
+
 		w.add(nodeB, 20) // wins the tie
 		w.wantStableLord(c, 5*time.Second)
 		c.upgrade(100*time.Millisecond, func(d *Deps) { d.WorkloadChanged = true })
@@ -236,6 +250,7 @@ func TestReconfiguredLordWinsWhileItsReplicaIsBehind(t *testing.T) {
 		w.wantLord(c, 3*time.Second)
 		w.add(nodeB, 20) // wins the tie
 		w.wantStableLord(c, 5*time.Second)
+
 		w.group.transfer(a)
 		c.upgrade(100*time.Millisecond, func(d *Deps) {
 			state, caughtUp := d.State, time.Now().Add(300*time.Millisecond)
@@ -246,6 +261,7 @@ func TestReconfiguredLordWinsWhileItsReplicaIsBehind(t *testing.T) {
 				return state(name)
 			}
 		})
+
 		time.Sleep(3 * time.Second)
 		w.wantLord(c, 0)
 	})

@@ -58,12 +58,14 @@ func TestHigherValorPreemptsAfterDelay(t *testing.T) {
 				w.add(nodeA, 10, tt.change)
 				b := w.add(nodeB, 20, tt.change)
 				w.wantLord(b, 3*time.Second)
+
 				start := time.Now()
 				c := w.add(nodeC, 30, tt.change)
 				if tt.to == 0 {
 					w.wantStableLord(b, time.Minute)
 					return
 				}
+
 				w.wantLord(c, tt.to)
 				if d := time.Since(start); d < tt.from {
 					t.Errorf("took over after %v, want %v", d, tt.from)
@@ -165,6 +167,7 @@ func TestFailedLordHookSuspendsNodeWithBackoff(t *testing.T) {
 		w.wantLord(b, 5*time.Second)
 		start := time.Now()
 		var gaps []time.Duration
+
 		for len(gaps) < 3 {
 			have := len(c.starter.started())
 			for len(c.starter.started()) == have {
@@ -174,12 +177,14 @@ func TestFailedLordHookSuspendsNodeWithBackoff(t *testing.T) {
 			w.wantLord(b, 2*time.Second)
 			start = time.Now()
 		}
+
 		for i, want := range []time.Duration{3 * time.Second, 6 * time.Second, 12 * time.Second} {
 			if gaps[i] < want-500*time.Millisecond || gaps[i] > want+time.Second {
 				t.Errorf("suspensions %v, want about 3, 6, 12 s", gaps)
 				break
 			}
 		}
+
 		c.starter.set(func() { c.starter.lordHookFails = false })
 		w.wantLord(c, 30*time.Second)
 		w.wantStableLord(c, time.Minute)
@@ -193,6 +198,7 @@ func TestFailedUnlordHookDelaysFailoverUntilExpiry(t *testing.T) {
 		w.wantLord(c, 3*time.Second)
 		start := time.Now()
 		c.legion.Drain(true)
+
 		w.wantLord(b, 8*time.Second)
 		n := c.cfg.Timing
 		if d := time.Since(start); d < n.Lease-n.Renew {
@@ -213,6 +219,7 @@ func TestNodeIsSuspendedWhenBothHooksFail(t *testing.T) {
 		for len(c.starter.started()) == 0 {
 			time.Sleep(10 * time.Millisecond)
 		}
+
 		start := time.Now()
 		w.wantLord(b, 8*time.Second)
 		if d := time.Since(start); d < c.cfg.Timing.Lease-c.cfg.Timing.Renew {
@@ -232,12 +239,14 @@ func TestClearEndsSuspensionOfAllMembers(t *testing.T) {
 			b.starter.set(func() { b.starter.startErr = err })
 			c.starter.set(func() { c.starter.startErr = err })
 		}
+
 		setFailure(errStartFailed)
 		for start := time.Now(); a.legion.View().NextAttempt() < 20*time.Second; time.Sleep(100 * time.Millisecond) {
 			if time.Since(start) > 2*time.Minute {
 				t.Fatal("the backoff did not reach 20s")
 			}
 		}
+
 		setFailure(nil)
 		before := a.legion.View().NextAttempt()
 		w.wantNoLord(5*time.Second, a, b, c)
@@ -276,6 +285,7 @@ func TestNodeWithWrongSecretIsNotMember(t *testing.T) {
 		if a.legion.Stats().Rejected.Foreign == 0 {
 			t.Error("no announcement was counted as refused")
 		}
+
 		b := w.add(nodeB, 5, two)
 		w.wantLord(a, 5*time.Second)
 		w.wantNoLord(5*time.Second, b, c)
@@ -321,6 +331,7 @@ func TestNewEraDelaysGrantByExpiryWait(t *testing.T) {
 		start := time.Now()
 		w.inject(lord.NewEra(1234))
 		time.Sleep(100 * time.Millisecond)
+
 		if c.legion.IsLord() {
 			t.Error("still lord in a new era")
 		}
@@ -346,6 +357,7 @@ func TestLordshipContextIsCanceledAtSoftDeadline(t *testing.T) {
 		if _, _, ok := b.legion.Lordship(); ok {
 			t.Error("Lordship succeeded on b, which is not lord")
 		}
+
 		w.isolate(c)
 		start := time.Now()
 		<-ctx.Done()
@@ -369,28 +381,33 @@ func TestNodeHooksRunInOrder(t *testing.T) {
 					line += " " + name
 				}
 			}
+
 			got = append(got, line)
 			if command == "slow" {
 				time.Sleep(10 * time.Second) // a slow hook must not block the lease protocol
 			}
 			return nil
 		}
+
 		w := newTestCluster(t)
 		a := w.add(nodeA, 10, func(c *Config) {
 			c.Setup, c.Join, c.Death = []string{"slow", "setup"}, []string{"join"}, []string{"death"}
 			c.NodeJoined, c.NodeLeft = []string{"joined"}, []string{"left"}
 		}, func(*Config) {})
+
 		a.stop()
 		a.hook = hook
 		got = nil
 		a.start()
 		w.wantLord(a, 3*time.Second)
+
 		b := w.add(nodeB, 5)
 		time.Sleep(12 * time.Second)
 		w.set(func() { b.deathUndetected = true }) // its leaving announcement arrives before failure detection
 		b.stop()
 		time.Sleep(time.Second)
 		a.stop()
+
 		if want := "slow,setup,join,joined b,left b,death"; strings.Join(got, ",") != want {
 			t.Errorf("hooks ran: %v, want %s", got, want)
 		}
@@ -408,6 +425,7 @@ func TestShutdownIsPromptWhenAloneOrPartitioned(t *testing.T) {
 			t.Errorf("stopped after %v", d)
 		}
 	})
+
 	bubble(t, func(t *testing.T) {
 		w, _, _, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)

@@ -48,6 +48,7 @@ func TestLordshipIsComputedFromTheClock(t *testing.T) {
 	n := lord.Defaults()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	l.lease.Store(&lease.Snapshot{Epoch: 7, Start: c.now, Timing: n})
 	l.lordCtx.Store(&lordContext{ctx: ctx, cancel: cancel, epoch: 7})
 	is := func() bool {
@@ -58,6 +59,7 @@ func TestLordshipIsComputedFromTheClock(t *testing.T) {
 		}
 		return l.IsLord()
 	}
+
 	if c.add(n.Lease - n.Soft - time.Nanosecond); !is() {
 		t.Error("not lord just before the soft deadline")
 	}
@@ -79,6 +81,7 @@ func TestReconcileReadsClockAfterState(t *testing.T) {
 		seen = c.now
 		return held
 	})
+
 	l.run.holder, l.run.granter = lease.NewHolder("blue", nodeA, testIncarnation, true), newGranter(grantPolicy{quorum: 1, announceInterval: time.Second, timing: lord.Defaults()})
 	l.reconcile()
 	if p, ok := l.run.granter.decide(seen, held); ok {
@@ -92,6 +95,7 @@ func TestElectNeverPicksIneligibleMember(t *testing.T) {
 	if best, _ := elect("blue", []Member{member}, "", exclusions{}); best != nodeA {
 		t.Fatalf("elect = %q, want %q", best, nodeA)
 	}
+
 	for name, change := range map[string]func(*Member, *exclusions){
 		"an arbiter":               func(m *Member, _ *exclusions) { m.Valor = 0 },
 		"draining":                 func(m *Member, _ *exclusions) { m.Draining = true },

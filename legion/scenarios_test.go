@@ -33,6 +33,7 @@ func TestTicketIsSentOnceAfterLastDaemonExits(t *testing.T) {
 		w.wantLord(c, 3*time.Second)
 		start := time.Now()
 		c.kill()
+
 		w.wantLord(b, 900*time.Millisecond)
 		if d := time.Since(start); d < c.cfg.Timing.Grace {
 			t.Errorf("next lord after %v, before the second daemon was killed", d)
@@ -58,11 +59,13 @@ func TestRestartDoesNotRenewOldEpoch(t *testing.T) {
 			c.start()
 			time.Sleep(time.Minute)
 			renewal := lord.Renew(c.id, c.incarnation, lord.Renewal{Legion: "blue", Epoch: epoch, Seq: 1})
+
 			for _, e := range w.group.log()[mark:] {
 				if isRenew(e) && bytes.Equal(e[:len(renewal)-1], renewal[:len(renewal)-1]) {
 					t.Fatalf("the new incarnation renewed the old incarnation's epoch %d", epoch)
 				}
 			}
+
 			w.wantLord(c, time.Second)
 			if n := old.ticketsSent(); n > 1 {
 				t.Errorf("%d tickets, want one at most", n)
@@ -79,6 +82,7 @@ func TestStaleAndForgedTicketsHaveNoEffect(t *testing.T) {
 		late := c.starter.started()[0].spec.Ticket
 		epoch := c.starter.started()[0].spec.Epoch
 		c.kill()
+
 		w.wantLord(b, time.Second)
 		time.Sleep(40 * time.Second)
 		for range 3 {
@@ -86,6 +90,7 @@ func TestStaleAndForgedTicketsHaveNoEffect(t *testing.T) {
 				t.Errorf("late ticket: %c, want %c: its epoch is over", got, TicketApplied)
 			}
 		}
+
 		w.wantStableLord(b, 5*time.Second)
 		c.start() // the node named in the ticket gets a new grant
 		w.wantLord(c, 5*time.Second)
@@ -109,12 +114,14 @@ func TestStaleAndForgedTicketsHaveNoEffect(t *testing.T) {
 				t.Fatalf("ticket with %s changed the state to %+v", name, s)
 			}
 		}
+
 		right := NewTicket("blue", c.id, c.incarnation, now.Epoch)
 		a.tickets.Connected = func(node string, incarnation uint64) bool { return node == c.id && incarnation == c.incarnation }
 		stolen, _ := right.Seal(ticketKey)
 		if got := a.tickets.Handle(stolen)[0]; got != TicketRetry {
 			t.Errorf("ticket of a connected incarnation: %c, want %c", got, TicketRetry)
 		}
+
 		sealed, _ := right.Seal([]byte("another cluster's key"))
 		if got := a.tickets.Handle(sealed)[0]; got != TicketRefused {
 			t.Errorf("ticket sealed with another key: %c, want %c", got, TicketRefused)
@@ -154,6 +161,7 @@ func TestLateRepliesDoNotExtendLease(t *testing.T) {
 				return 2 * time.Millisecond
 			}
 		})
+
 		w.wantLord(c, 3*time.Second)
 		w.wantStableLord(c, 30*time.Second)
 		// From now on every reply arrives after its soft deadline.
@@ -165,6 +173,7 @@ func TestLateRepliesDoNotExtendLease(t *testing.T) {
 				return 2 * time.Millisecond
 			}
 		})
+
 		time.Sleep(5 * time.Second)
 		if c.legion.IsLord() {
 			t.Error("still lord after replies older than L - G")
@@ -182,6 +191,7 @@ func TestStaleCommandsOfDeposedLeaderAreRefused(t *testing.T) {
 		if r := w.inject(lord.Expire("blue", seen.Epoch, seen.RenewIndex)); r.Code != op.Refused {
 			t.Errorf("Expire of an older renewal: %+v, want refused", r)
 		}
+
 		for name, cmd := range map[string][]byte{
 			"grant of the first vacancy": lord.Grant("blue", b.id, b.incarnation, 0, b.cfg.Timing),
 			"grant of a later vacancy":   lord.Grant("blue", b.id, b.incarnation, seen.RenewIndex, b.cfg.Timing),
@@ -209,6 +219,7 @@ func TestLeaseTimingComesFromGrant(t *testing.T) {
 		if got := c.starter.started()[0].spec.Timing; got != a.cfg.Timing {
 			t.Errorf("the workload was started with %+v, want the granter's %+v", got, a.cfg.Timing)
 		}
+
 		w.group.transfer(b) // b is configured with a 5 s lease, but the grant has 12 s
 		start := time.Now()
 		w.isolate(c)
@@ -244,6 +255,7 @@ func TestGuardianExitEndsEpoch(t *testing.T) {
 		w.wantLord(c, 3*time.Second)
 		epoch := c.fsm.State("blue").Epoch
 		time.Sleep(4 * time.Second) // L - G = 3.5 s
+
 		if s := c.fsm.State("blue"); s.Epoch == epoch && s.Phase != lord.Vacant {
 			t.Fatalf("epoch %d continues without its workload: %+v", epoch, s)
 		}
@@ -266,11 +278,13 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 		for c.legion.IsLord() {
 			time.Sleep(10 * time.Millisecond)
 		}
+
 		lost := time.Now()
 		silent.Store(false)
 		for w.epochAlive(epoch) {
 			time.Sleep(5 * time.Millisecond)
 		}
+
 		n := c.cfg.Timing
 		if d := time.Since(lost); d > n.Soft-n.Kill+50*time.Millisecond {
 			t.Errorf("killed %v after the soft deadline, want %v", d, n.Soft-n.Kill)
@@ -296,11 +310,13 @@ func TestHandoverWaitsForDaemonExit(t *testing.T) {
 		w.wantLord(c, 3*time.Second)
 		start := time.Now()
 		c.legion.Drain(true)
+
 		w.wantLord(b, 9*time.Second)
 		if d := time.Since(start); d < 8*time.Second {
 			t.Errorf("next lord after %v, the daemon needs 8 s", d)
 		}
 	})
+
 	bubble(t, func(t *testing.T) {
 		w, _, b, c := newThreeNodes(t)
 		c.starter.set(func() { c.starter.exitDelays = []time.Duration{time.Hour} })
@@ -312,6 +328,7 @@ func TestHandoverWaitsForDaemonExit(t *testing.T) {
 		for w.epochAlive(epoch) {
 			time.Sleep(20 * time.Millisecond)
 		}
+
 		n := c.cfg.Timing
 		if d := time.Since(start); d < n.StopGrace || d > n.StopGrace+lease.RevokeMargin+n.Lease {
 			t.Errorf("killed after %v, want it revoked at %v and killed within a lease", d, n.StopGrace+lease.RevokeMargin)
@@ -333,6 +350,7 @@ func TestTicketTriggersElectionWhenLordWasLeader(t *testing.T) {
 		c.kill()
 		w.wantLord(b, time.Second)
 	})
+
 	bubble(t, func(t *testing.T) { // an election is already in progress
 		w, a, b, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
@@ -384,15 +402,18 @@ func TestLeaderChangesKeepEpoch(t *testing.T) {
 			}
 			time.Sleep(500 * time.Millisecond)
 		}
+
 		if got := c.fsm.State("blue").Epoch; got != epoch || !c.legion.IsLord() {
 			t.Fatalf("epoch %d became %d by leader changes alone", epoch, got)
 		}
+
 		// A new leader that starts timing after a snapshot install may wait longer, but never shorter.
 		w.isolate(c)
 		start := time.Now()
 		time.Sleep(3 * time.Second)
 		reinstallSnapshot(t, b)
 		w.group.transfer(b)
+
 		w.wantLord(b, 9*time.Second)
 		if d := time.Since(start); d < c.cfg.Timing.Lease-c.cfg.Timing.Renew {
 			t.Errorf("next lord after %v", d)
@@ -415,6 +436,7 @@ func TestHandoverSucceedsDuringLeaderChanges(t *testing.T) {
 					return
 				case <-time.After(time.Duration(1+r.IntN(60)) * time.Millisecond):
 				}
+
 				n := []*testNode{a, b, c}[r.IntN(3)]
 				if i%5 == 0 {
 					reinstallSnapshot(t, n)
@@ -422,6 +444,7 @@ func TestHandoverSucceedsDuringLeaderChanges(t *testing.T) {
 				w.group.transfer(n)
 			}
 		})
+
 		start := len(w.group.log())
 		for range 15 {
 			c.legion.Drain(true)
@@ -429,6 +452,7 @@ func TestHandoverSucceedsDuringLeaderChanges(t *testing.T) {
 			c.legion.Drain(false)
 			w.wantLord(c, 2*time.Second)
 		}
+
 		close(ended)
 		kinds := map[byte]int{}
 		for _, e := range w.group.log()[start:] {
@@ -466,6 +490,7 @@ func TestRebootReleasesTheOldEpoch(t *testing.T) {
 		for !b.legion.IsLord() && !c.legion.IsLord() {
 			time.Sleep(5 * time.Millisecond)
 		}
+
 		if d := time.Since(start); d > 1500*time.Millisecond {
 			t.Errorf("next lord %v after the reboot", d)
 		}
@@ -482,6 +507,7 @@ func TestDuplicateRenewalsDoNotDelayExpiry(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		s := c.fsm.State("blue")
 		c.crash()
+
 		for range 55 {
 			for seq := range s.RenewSeq {
 				w.inject(lord.Renew(c.id, c.incarnation, lord.Renewal{Legion: "blue", Epoch: s.Epoch, Seq: seq + 1}))
@@ -509,6 +535,7 @@ func TestLeaseIsSafeUnderWorstCaseClockDrift(t *testing.T) {
 					n.clock.boot, n.clock.mono, n.clock.raw = r[0], r[1], r[2]
 					n.clock.mu.Unlock()
 				}
+
 				c.starter.set(func() { c.starter.exitDelays = []time.Duration{time.Hour} })
 				w.wantLord(c, 3*time.Second)
 				for range 3 {
@@ -535,6 +562,7 @@ func TestLordSurvivesPartitionFromLeaderOnly(t *testing.T) {
 				w.wantLord(c, 3*time.Second)
 				cut(w, a, c)
 				epoch := c.fsm.State("blue").Epoch
+
 				for range 300 {
 					time.Sleep(100 * time.Millisecond)
 					if !c.legion.IsLord() || c.legion.lease.Load().Epoch != epoch {

@@ -16,6 +16,7 @@ func TestLongScrollsAreFetched(t *testing.T) {
 		b := w.add(nodeB, 20, func(c *Config) { c.Scroll = "short" })
 		c := w.add(nodeC, 30, func(c *Config) { c.Scroll = long })
 		w.wantLord(c, 3*time.Second)
+
 		time.Sleep(2 * time.Second)
 		v := a.legion.View()
 		if m, _ := v.Member(b.id); m.Scroll != "short" {

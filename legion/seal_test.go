@@ -36,15 +36,18 @@ func TestSealedWireFormatIsStable(t *testing.T) {
 		}
 		got = append(got, hex.EncodeToString(b))
 	}
+
 	want := []string{
 		"010da8ac3a75723e04aaaaaaaa00004000800000000000000100000003deadbeef0000000000012fba595cb3d35ce657154b9ce9005f39ec7f4a08290291cd5ddb074174930730b8cddac9afdcd886a082218c87d9c5cda7f3ca76a5d32939ecea361de1f2d3f5d57cbe6fc36c87288143e6881b55ba747c6feb6b26145ab4c1d3",
 		"010da8ac3a75723e04aaaaaaaa00004000800000000000000100000003deadbeef0000000000028013fdc35bc1668d7b277f6308586b26570c29a8aa06387289c37e216bcdad2ccd6d290a7f7762ec1381dafad4d890f3ce2e171b797b3ccd56bf28f836688f8afad711fafe047071e076bc5547b5e20802e8d1c4a57716ff8b3c",
 	}
+
 	for i := range want {
 		if got[i] != want[i] {
 			t.Errorf("announcement %d:\n got %s\nwant %s", i+1, got[i], want[i])
 		}
 	}
+
 	ticket := ReleaseTicket{Legion: "blue", Node: nodeA, Incarnation: 3<<32 | 0xdeadbeef, Epoch: 77, Random: [32]byte{1, 2, 3}}
 	b, err := ticket.Seal([]byte("0123456789abcdef0123456789abcdef"))
 	if err != nil {
@@ -62,6 +65,7 @@ func TestOpenerRejectsReplayedAndTamperedMessages(t *testing.T) {
 		msg  []byte
 		want openStatus
 	}
+
 	seal := func(k legionKeys, incarnation uint64, seq uint64) []byte {
 		s := newSealer(k, a, incarnation)
 		s.seq = seq - 1
@@ -71,11 +75,13 @@ func TestOpenerRejectsReplayedAndTamperedMessages(t *testing.T) {
 		}
 		return b
 	}
+
 	flip := func(b []byte, i int) []byte {
 		b = bytes.Clone(b)
 		b[i] ^= 1
 		return b
 	}
+
 	good := seal(blue, 1<<32, 1)
 	for name, tt := range map[string]struct {
 		secrets []legionKeys
@@ -180,6 +186,7 @@ func TestTicketOpensOnlyIntactAndWithItsKey(t *testing.T) {
 	if _, err := OpenTicket(sealed, other); err == nil {
 		t.Error("opened with another key")
 	}
+
 	for i := range sealed {
 		b := bytes.Clone(sealed)
 		b[i] ^= 0x40
@@ -187,6 +194,7 @@ func TestTicketOpensOnlyIntactAndWithItsKey(t *testing.T) {
 			t.Fatalf("opened with byte %d changed", i)
 		}
 	}
+
 	long := NewTicket(strings.Repeat("x", 255), nodeA, 1, 1)
 	sealed, _ = long.Seal(key)
 	if got, err := OpenTicket(sealed, key); err != nil || got != long {
@@ -205,6 +213,7 @@ func FuzzOpener(f *testing.F) {
 	good, _ := newSealer(k, mustUUID(f, nodeA), 1<<32).seal(sampleAnnouncement.encode())
 	f.Add(good, true)
 	f.Add(sampleAnnouncement.encode(), false)
+
 	f.Fuzz(func(t *testing.T, b []byte, sealed bool) {
 		if !sealed { // fuzz the plaintext, which any member with the secret controls
 			if a, ok := decodeAnnouncement(b); ok {
@@ -214,6 +223,7 @@ func FuzzOpener(f *testing.F) {
 			}
 			return
 		}
+
 		r := newMemberSet(nodeUUID{}, k)
 		if _, isNew := r.merge(b, clock.Reading{}); isNew && !bytes.Equal(b, good) {
 			t.Fatal("accepted a forged message")

@@ -42,6 +42,7 @@ func TestSecretCheckerReportsOnlySharedLegions(t *testing.T) {
 	c.Keys = map[string]KeyIDs{"db": {"aa"}, "web": {"dd"}, "only-here": {"ee"}}
 	other.Keys, nodes[1].Record = map[string]KeyIDs{"db": {"aa"}, "web": {"bb", "cc"}}, true
 	peer, mismatch := c.syncPeers()[0], []string{"n2"}
+
 	for i, step := range []struct {
 		down bool
 		want []string
@@ -52,6 +53,7 @@ func TestSecretCheckerReportsOnlySharedLegions(t *testing.T) {
 			t.Errorf("round %d: Result = %v, want %v", i, got, step.want)
 		}
 	}
+
 	if got, want := nodes[1].Request+nodes[1].Response, `{"version":1,"method":"legion.keys","body":{}}{"body":{"db":["aa"],"web":["bb","cc"]}}`; got != want {
 		t.Errorf("exchanged %s, want %s", got, want)
 	}

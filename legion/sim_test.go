@@ -116,14 +116,17 @@ func newSim(t testing.TB, seed uint64, setup simSetup) *simulator {
 	for i := range setup.legions {
 		s.legionStates = append(s.legionStates, &simLegion{name: []string{"blue", "red"}[i]})
 	}
+
 	for i := range setup.nodes {
 		s.partitions = append(s.partitions, make([]int, setup.nodes))
 		s.all = append(s.all, newSimNode(s, i))
 	}
+
 	for _, n := range s.all {
 		n.boot(s.between(0, 300*time.Millisecond))
 	}
 	inject := s.injectFault
+
 	if setup.lock {
 		inject, s.lockState, s.clients = s.injectLockFault, &simLegion{name: "lock"}, make([]*simClient, setup.nodes+1)
 		for slot := range s.clients {
@@ -133,10 +136,12 @@ func newSim(t testing.TB, seed uint64, setup simSetup) *simulator {
 		if setup.restore {
 			s.scheduleRestore()
 		}
+
 		if setup.lockStops {
 			s.after(time.Second, s.stopLock)
 		}
 	}
+
 	if !setup.noFaults {
 		s.after(s.between(time.Second, 4*time.Second), inject)
 		s.at(simFaultPeriod, s.heal)
@@ -202,6 +207,7 @@ func (s *simulator) deliver(from, to *simNode, do func()) {
 			do()
 		}
 	}
+
 	s.after(s.delay(), arrive)
 	switch {
 	case s.noFaults || !s.oneIn(33):
@@ -277,6 +283,7 @@ func (s *simulator) checkSingleLord() {
 	if s.lock {
 		s.checkSingleHolder()
 	}
+
 	for i, c := range s.legionStates {
 		var lord *simMember
 		for _, n := range s.all {
@@ -289,6 +296,7 @@ func (s *simulator) checkSingleLord() {
 			}
 			lord = p
 		}
+
 		if s.healed && lord != nil {
 			c.recordLord(s.now, lord.holder.Epoch())
 		}
@@ -329,6 +337,7 @@ func (s *simulator) checkLiveness() {
 		longest.Lease = max(longest.Lease, s.maxLease)
 		s.checkLockLiveness(limit - s.timing.ExpiryWait() + longest.ExpiryWait())
 	}
+
 	for i, c := range s.legionStates {
 		switch from := max(simFaultPeriod, c.lateRenewalAt); {
 		case c.recoveredAt == 0:
@@ -336,15 +345,18 @@ func (s *simulator) checkLiveness() {
 		case c.recoveredAt > from+limit:
 			s.violate("I7", "%s: lord and daemons back at %v, want %v after %v at most", c.name, c.recoveredAt, limit, from)
 		}
+
 		if c.changes > 0 {
 			s.violate("I6", "%s: %d lord changes after the settle time", c.name, c.changes)
 		}
+
 		for _, n := range s.all {
 			p := n.legions[i]
 			if best := s.expectedLord(i); p.holder.Snapshot() != nil && n != best && best.fsm.State(c.name).Standing.HoldDowns[best.id].Count == 0 {
 				s.violate("I5", "%s: %s is lord at the end, want %s", c.name, n.id, best.id)
 			}
 		}
+
 		if c.lordEpoch != 0 && !c.serving(c.lordEpoch) {
 			s.violate("I7", "%s: epoch %d has no daemons at the end", c.name, c.lordEpoch)
 		}
@@ -366,6 +378,7 @@ func (s *simulator) checkCommitted(index int, cmd []byte, r op.Result) {
 		return
 	}
 	s.log.checked = index
+
 	switch cmd[1] {
 	case kindGrant:
 		c := s.legionState(commandLegion(cmd))

@@ -60,6 +60,7 @@ func (b *brokenRuleSet) rewriteCommand(all []*simNode, t *lord.StateMachine, cmd
 	r := op.NewReader(cmd[2:])
 	name := string(r.Bytes())
 	s := t.State(name)
+
 	switch kind := cmd[1]; {
 	case kind == kindExpire && b.uncheckedExpire:
 		if epoch, seen := r.Uvarint(), r.Uvarint(); epoch == s.Epoch && seen != s.RenewIndex {

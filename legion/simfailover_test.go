@@ -50,18 +50,21 @@ func measureFailover(t *testing.T, seed uint64, raft RaftTimeouts, leads, machin
 	if leads {
 		other = lord
 	}
+
 	s.log.becomeLeader(other)
 	s.end += sec
 	s.run()
 	if !lord.isLord() || !c.serving(epoch) || s.log.leader != other {
 		t.Fatalf("seed %d: %s is not lord, or %s is not leader", seed, lord.id, other.id)
 	}
+
 	start := s.end
 	if s.now = start; machine {
 		lord.crash(time.Hour)
 	} else {
 		lord.kill(time.Hour)
 	}
+
 	s.end += time.Minute
 	for s.step() {
 		if c.epoch != epoch && c.serving(c.epoch) {

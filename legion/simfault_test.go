@@ -13,6 +13,7 @@ func (s *simulator) injectFault() {
 	}
 	s.after(s.between(200*time.Millisecond, 3500*time.Millisecond), s.injectFault)
 	n, other := s.all[s.r.IntN(s.nodes)], s.all[s.r.IntN(s.nodes)]
+
 	if s.oneIn(2) {
 		for _, m := range s.all {
 			if m.hasEpoch() {
@@ -20,6 +21,7 @@ func (s *simulator) injectFault() {
 			}
 		}
 	}
+
 	p := n.legions[s.r.IntN(len(n.legions))]
 	switch s.r.IntN(24) {
 	case 0, 1, 2:
@@ -123,6 +125,7 @@ func (s *simulator) heal() {
 				w.tick()
 			}
 		}
+
 		n.resume()
 		if n.booting && !n.sweeping && !n.upgrading {
 			n.sweep()
@@ -181,6 +184,7 @@ func (n *simNode) kill(restart time.Duration) {
 	n.s.tracef("%s is killed", n.id)
 	n.exit()
 	n.orphanGuardians()
+
 	if b.bothKilled {
 		for _, p := range n.legions {
 			for _, w := range p.guardians {
@@ -209,6 +213,7 @@ func (n *simNode) crash(restart time.Duration) {
 	n.exit()
 	n.crashes++
 	n.crashClients()
+
 	for _, p := range n.legions {
 		for _, w := range p.guardians {
 			w.crash()
@@ -227,10 +232,12 @@ func (n *simNode) stop(restart time.Duration) {
 	n.shuttingDown = true
 	life, until := n.generation, s.now+s.timing.StopGrace+lease.RevokeMargin+2*s.timing.Lease
 	var poll func()
+
 	poll = func() {
 		if n.generation != life {
 			return
 		}
+
 		n.onMain(func() {
 			if n.hasEpoch() && s.now < until {
 				s.after(50*time.Millisecond, poll)
@@ -255,6 +262,7 @@ func (n *simNode) upgrade(away time.Duration) {
 	if s.oneIn(5) {
 		away *= 4 // can exceed the lease
 	}
+
 	n.handingOff = true
 	life, until := n.generation, s.now+handoffTimeout
 	var poll func()
@@ -298,6 +306,7 @@ func (n *simNode) handOff(away time.Duration) {
 		}
 		handoffs = append(handoffs, from)
 	}
+
 	n.exit()
 	n.booting, n.upgrading = true, true
 	lost := n.crashes
@@ -323,12 +332,14 @@ func (n *simNode) resumeFrom(handoffs []lease.Handoff) {
 		for _, w := range p.guardians {
 			w.generation = n.generation
 		}
+
 		actions := p.holder.Resume(n.readClock(), handoffs[i])
 		if p.holder.Phase() != lease.Idle {
 			p.guardian = workload
 		}
 		p.executeActions(actions)
 	}
+
 	n.s.tracef("%s resumes as incarnation %d", n.id, n.counter)
 	n.start()
 	for _, do := range queued {
@@ -351,14 +362,17 @@ func (n *simNode) freeze(d time.Duration, clocks bool) {
 	s.tracef("machine of %s is frozen for %v, clocks running: %v", n.id, d, clocks)
 	n.frozenUntil = s.now + d
 	n.pausedUntil = max(n.pausedUntil, n.frozenUntil)
+
 	for _, p := range n.legions {
 		for _, w := range p.guardians {
 			w.stall(d)
 		}
 	}
+
 	if !clocks {
 		n.clock.setRates(s.now, 0, 0, 0)
 	}
+
 	s.at(n.frozenUntil, func() {
 		n.clock.setRates(s.now, n.rates[0], n.rates[1], n.rates[2])
 		n.resume()

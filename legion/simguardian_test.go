@@ -75,6 +75,7 @@ func newSimGuardian(p *simMember, epoch uint64, since clock.Reading) *simGuardia
 		s:        s, n: n, p: p, generation: n.generation, epoch: epoch, incarnation: n.incarnation, leaseTiming: p.holder.Timing(),
 		hookFails: n.hookFails, undoFails: n.undoFails, sweepAt: -1,
 	}
+
 	w.wake = newSimTimer(s, w.tick)
 	for i := range w.daemons {
 		w.daemons[i].ignoresTerm = !s.noFaults && s.oneIn(3)
@@ -82,6 +83,7 @@ func newSimGuardian(p *simMember, epoch uint64, since clock.Reading) *simGuardia
 	if !s.noFaults && s.oneIn(50) {
 		w.phase, w.dead = simDown, true // the guardian fails to start
 	}
+
 	w.later(2*time.Millisecond, 30*time.Millisecond, func() {
 		w.sendToMain(func(h *lease.Holder) []lease.Action {
 			return h.OnWorkloadStarted(n.readClock(), epoch, w.phase != simDown)
@@ -127,9 +129,11 @@ func (w *simGuardian) sendToMain(do func(h *lease.Holder) []lease.Action) {
 			p.executeActions(do(p.holder))
 			p.wakeNow()
 		}
+
 		if w.s.broken.ignoreGuardianExit && p.holder.Phase() == lease.Lord && w.phase >= simStopping {
 			return
 		}
+
 		switch {
 		case n.generation == w.generation:
 			n.onMain(deliver)
@@ -164,6 +168,7 @@ func (w *simGuardian) arm(now clock.Reading) {
 	if w.phase < simStopping {
 		left = w.Remaining(now) - w.Timing.Soft
 	}
+
 	if left <= 0 {
 		left = 10 * time.Millisecond
 	}
@@ -188,9 +193,11 @@ func (w *simGuardian) step(now clock.Reading) {
 			w.beginStop(deadline.Expired, 0)
 		}
 	}
+
 	if w.eof && w.reason != deadline.NodeDied && w.reason != deadline.Expired {
 		w.beginStop(deadline.NodeDied, 0)
 	}
+
 	switch w.phase {
 	case simHooks:
 		w.stepHooks(now)
@@ -217,6 +224,7 @@ func (w *simGuardian) beginStop(reason deadline.Reason, grace time.Duration) {
 			}
 		}
 	}
+
 	if first || reason != deadline.Stop {
 		w.reason = reason
 	}
@@ -275,6 +283,7 @@ func (w *simGuardian) exitDaemon(d *simDaemon, minDelay, maxDelay time.Duration)
 	if life == nil {
 		return
 	}
+
 	w.later(minDelay, maxDelay, func() {
 		if d.life != life {
 			return
@@ -284,6 +293,7 @@ func (w *simGuardian) exitDaemon(d *simDaemon, minDelay, maxDelay time.Duration)
 		if w.s.broken.ticketPerDaemon && w.eof {
 			w.sendTicket()
 		}
+
 		d.restart = w.s.now + w.s.between(100*time.Millisecond, time.Second)
 		if w.phase == simServe {
 			w.s.at(d.restart, w.tick)
@@ -301,6 +311,7 @@ func (w *simGuardian) kill() {
 	for i := range w.daemons {
 		w.exitDaemon(&w.daemons[i], time.Millisecond, w.s.reap)
 	}
+
 	unlord := w.unlord
 	w.later(time.Millisecond, w.s.reap, func() {
 		if w.unlord == unlord {
@@ -374,10 +385,12 @@ func (w *simGuardian) undo() {
 	if w.s.oneIn(30) {
 		maxDelay = time.Second
 	}
+
 	fails := w.undoFails && w.n.undoFails
 	if w.s.slowUnlord > 0 && !w.s.healed {
 		maxDelay, fails = w.s.slowUnlord, fails || w.s.oneIn(3)
 	}
+
 	w.later(time.Millisecond, maxDelay, func() {
 		if w.unlord == unlord {
 			w.endUnlord()
@@ -480,12 +493,14 @@ func (w *simGuardian) sweep() (busy bool) {
 			w.sweepAt += w.s.between(0, 1500*time.Millisecond)
 		}
 	}
+
 	if w.s.now >= w.sweepAt || w.dead {
 		if !w.dead {
 			w.dead, w.killed = true, false
 		}
 		w.kill()
 	}
+
 	if w.hasProcesses() || !w.dead && w.phase != simDown {
 		return true
 	}

@@ -80,6 +80,7 @@ func (r *simRelay) reconcile() {
 	if s.broken.noEraWait {
 		table.EraIndex = 0
 	}
+
 	now := n.readClock()
 	r.granter.Observe(now, table)
 	wait := 5 * reconcileInterval // as for a legion, less often than in production
@@ -98,6 +99,7 @@ func (r *simRelay) reconcile() {
 		}
 		return p.waiter.Reply != p.replies
 	})
+
 	if s.now >= r.sentUntil["waiters"] {
 		if changes := r.queue.Changes(now, table, r.draining()); len(changes) > 0 {
 			r.propose("waiters", lord.SetWaiters(n.id, changes))
@@ -120,6 +122,7 @@ func (r *simRelay) grant(now clock.Reading, table lord.LockTable) {
 	for i, m := range s.all {
 		members[i].ID, members[i].Alive = m.id, m.up && s.connected(n, m)
 	}
+
 	due := r.granter.Decide(now, table, members)
 	slices.SortFunc(due, func(a, b lock.Proposal) int { return bytes.Compare(a.Cmd, b.Cmd) }) // Decide iterates over maps
 	for _, p := range due {
@@ -170,6 +173,7 @@ func (r *simRelay) renew(req api.RenewLockRequest, respond func(api.LockStatus))
 	if r.s.broken.confirmLocally && r.n.fsm.Lock(simLockName).HeldBy(r.n.id, req.Client, req.Epoch) {
 		respond(api.LockHeld)
 	}
+
 	r.commitRenewal(req, false, func(confirmed bool) {
 		switch l := r.n.fsm.Lock(simLockName); {
 		case !confirmed:
@@ -208,6 +212,7 @@ func (r *simRelay) release(req api.ReleaseLockRequest, respond func()) {
 		n.propose(cmd, lease.ReleaseWait, func(op.Result) { respond() })
 		return
 	}
+
 	hold := simHold{client: req.Client, epoch: req.Epoch, until: r.s.now + req.Hold}
 	r.commitRenewal(api.RenewLockRequest{Name: req.Name, Client: req.Client, Epoch: req.Epoch}, true, func(holder bool) {
 		if holder && n.hold.epoch <= req.Epoch {
@@ -249,6 +254,7 @@ func (s *simulator) injectLockFault() {
 	}
 	s.after(s.between(200*ms, 3*time.Second), s.injectLockFault)
 	c := s.clients[s.r.IntN(len(s.clients))]
+
 	if s.oneIn(2) {
 		for _, o := range s.clients {
 			if o.guardian != nil {
@@ -256,6 +262,7 @@ func (s *simulator) injectLockFault() {
 			}
 		}
 	}
+
 	n, other := c.n, s.all[s.r.IntN(s.nodes)]
 	switch s.r.IntN(24) {
 	case 0, 1:
@@ -354,6 +361,7 @@ func (s *simulator) checkSingleHolder() {
 		}
 		holder = c
 	}
+
 	if l := s.lockState; s.healed && holder != nil && l.recoveredAt == 0 && len(l.alive) > 0 {
 		l.recoveredAt = s.now
 	}

@@ -40,6 +40,7 @@ func (s *simulator) startClient(slot int) {
 	if !s.healed && s.oneIn(4) {
 		minHold = s.between(0, 4*time.Second)
 	}
+
 	if s.maxLease > 0 && !s.healed && !s.oneIn(3) {
 		c.lease = min(s.between(s.timing.Lease, s.maxLease*3/2), s.maxLease)
 	}
@@ -48,6 +49,7 @@ func (s *simulator) startClient(slot int) {
 	if old := s.clients[slot]; old != nil {
 		c.servedAt = old.servedAt
 	}
+
 	s.clients[slot] = c
 	c.wake.set(s.now)
 	if !s.healed && s.oneIn(10) { // --timeout
@@ -72,12 +74,14 @@ func (c *simClient) resume() {
 		event()
 		now := c.n.readClock()
 		c.execute(c.contender.Step(now))
+
 		if c.contender.Done() || c.contender.Stuck(now) {
 			outcome, reason := c.contender.Outcome()
 			c.s.tracef("%v exits: %v %s", c, outcome, reason)
 			c.exit()
 			return
 		}
+
 		if c.contender.Waiting() && !c.acquiring {
 			c.acquire()
 		}
@@ -103,6 +107,7 @@ func (c *simClient) call(serve func(respond func(func()))) bool {
 		if n.generation != life {
 			return
 		}
+
 		n.onMain(func() {
 			serve(func(event func()) {
 				s.after(s.between(0, ms), func() {
@@ -143,6 +148,7 @@ func (c *simClient) acquire() {
 			})
 		})
 	})
+
 	if !connected {
 		c.closeConnections()
 	}
@@ -283,10 +289,12 @@ func (w *simLockGuardian) startCommand() {
 		w.beginStop(deadline.Abort)
 		return
 	}
+
 	for i := range w.processes {
 		w.processes[i] = &simActivity{"process", i, w.epoch}
 		s.activityStarted(s.lockState, w.processes[i])
 	}
+
 	w.c.servedAt = s.now
 	longest := max(10*time.Second, w.c.lease)
 	if s.healed {
@@ -306,6 +314,7 @@ func (w *simLockGuardian) exit(i int, d time.Duration) {
 		if i == 0 {
 			w.inbox = append(w.inbox, func() { w.beginStop(deadline.Abort) })
 		}
+
 		if w.tick(); w.dead {
 			w.reportIfDown()
 		}
@@ -330,6 +339,7 @@ func (w *simLockGuardian) beginStop(reason deadline.Reason) {
 			}
 		}
 	}
+
 	if reason != deadline.Stop {
 		w.reason, w.killAt = reason, min(w.killAt, killAt)
 	}
@@ -339,16 +349,19 @@ func (w *simLockGuardian) tick() {
 	if w.dead || w.s.now < w.stalledUntil {
 		return
 	}
+
 	for len(w.inbox) > 0 {
 		do := w.inbox[0]
 		w.inbox = w.inbox[1:]
 		do()
 	}
+
 	now := w.c.n.readClock()
 	if w.SoftExpired(now) {
 		w.beginStop(deadline.Expired)
 	}
 	left := w.Remaining(now) - w.Timing.Soft
+
 	if w.reason != 0 {
 		w.reportIfDown()
 		if left = min(w.killAt-now.Boot, w.UntilKill(now)); left <= 0 {
@@ -397,6 +410,7 @@ func (n *simNode) crashClients() {
 			w.processes[i] = nil
 		}
 	}
+
 	n.lockGuardians = nil
 	for _, c := range n.s.clients {
 		if c.n == n && c.alive {

@@ -121,19 +121,23 @@ func (l *simLog) sendHeartbeat(term int) {
 		return
 	}
 	fresh := 0
+
 	for i, at := range n.voter.acks {
 		if i == n.n || s.now-at <= s.raft.LeaderLease {
 			fresh++
 		}
 	}
+
 	if 2*fresh <= len(s.all) {
 		l.stepDown()
 		return
 	}
+
 	for _, m := range s.all {
 		if m == n || !s.reachable(n, m) {
 			continue
 		}
+
 		if m.canVote() {
 			m.onHeartbeat(n)
 			if s.reachable(m, n) {
@@ -141,10 +145,12 @@ func (l *simLog) sendHeartbeat(term int) {
 			}
 		}
 	}
+
 	if len(l.uncommitted) > 0 || !l.ready {
 		l.commit()
 	}
 	l.balance()
+
 	s.after(s.heartbeat(), func() {
 		if l.leader == n {
 			n.onMain(func() { l.sendHeartbeat(term) })
@@ -202,12 +208,14 @@ func (n *simNode) campaign(forced bool) {
 			count++
 		}
 	}
+
 	if 2*count <= len(s.all) {
 		return
 	}
 	term := l.term
 	l.candidates++
 	l.splitVote = l.candidates > 1 && s.oneIn(2)
+
 	s.after(s.between(2*time.Millisecond, 20*time.Millisecond), func() {
 		l.candidates--
 		if l.term == term && !l.splitVote && n.canVote() && l.hasMajority(n) {
@@ -223,23 +231,27 @@ func (l *simLog) becomeLeader(n *simNode) {
 	if l.leader != n {
 		keep = keep[:s.r.IntN(len(keep)+1)]
 	}
+
 	for i := range keep {
 		keep[i].done = nil
 	}
 	if l.leader != nil && l.leader != n {
 		l.leader.voter.knownLeader = nil
 	}
+
 	l.uncommitted = keep
 	l.term++
 	l.leader, l.ready, l.leaderSince = n, false, s.now
 	for _, m := range s.all {
 		m.voter.excludedUntil = 0
 	}
+
 	v := &n.voter
 	v.knownLeader, v.acks = n, make([]time.Duration, len(s.all))
 	for i := range v.acks {
 		v.acks[i] = s.now
 	}
+
 	s.tracef("%s is leader", n.id)
 	n.catchUp()
 	n.send()

@@ -74,6 +74,7 @@ func (p *simMember) reset() {
 		legion: p.c.name, quorum: s.nodes/2 + 1, preemptDelay: simPreempt, maxPreemptDelay: 2 * simPreempt,
 		announceInterval: time.Second, baseSuspension: 20 * time.Millisecond, timing: s.timing,
 	})
+
 	p.standing = standingKeeper{failover: true, first: 2 * time.Second, limit: 8 * time.Second, unlordTime: s.slowUnlord}
 	if s.block {
 		p.standing.unlordTime = lord.Unlimited
@@ -103,6 +104,7 @@ func (p *simMember) reconcile() {
 	p.propose(now, st)
 	p.updateStanding(now, st)
 	maxWait := reconcileInterval
+
 	switch { // poll less often than production when idle, which cannot hide a safety violation
 	case p.s.noFaults:
 	case p.s.log.leader == n:
@@ -133,6 +135,7 @@ func (p *simMember) refreshMembers(now clock.Reading, st lord.State) []Member {
 		ID: n.id, Incarnation: n.incarnation, Valor: p.valor, Draining: n.draining || n.shuttingDown, Lord: p.holder.Phase() == lease.Lord,
 		Vote: p.granter.best, Epoch: st.Epoch, Alive: true, LastSeen: now, Health: p.health,
 	}
+
 	if !self.Lord {
 		self.Health.Daemons = DaemonsHealthy
 	}
@@ -164,6 +167,7 @@ func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 	if ago < time.Second && (current == p.lastAnnouncement || ago < minAnnounceGap) {
 		return
 	}
+
 	p.lastAnnouncement, p.announcedAt = current, now
 	p.sequence++
 	seq := p.sequence
@@ -171,11 +175,13 @@ func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 		ID: n.id, Incarnation: n.incarnation, Valor: current.valor, Draining: current.draining, Lord: current.lord, Vote: current.vote, Epoch: current.epoch, Alive: true,
 		Health: current.health, HeldDown: current.heldDown, WasHeldDown: current.wasHeldDown, Fallback: current.fallback,
 	}
+
 	for _, o := range s.all {
 		if o == n || !s.reachable(n, o) {
 			continue
 		}
 		to := o.legions[slices.Index(n.legions, p)]
+
 		s.after(s.between(time.Millisecond, 30*time.Millisecond), func() {
 			o.onMain(func() {
 				if seq > to.latestSeq[n.n] {
@@ -198,12 +204,14 @@ func (p *simMember) propose(now clock.Reading, st lord.State) {
 	if !ok {
 		return
 	}
+
 	s.tracef("%s proposes %s %s: %s", n.id, proposal.kind, proposal.node, proposal.reason)
 	if proposal.reason == "votes below quorum" && s.onLordshipLost != nil {
 		s.onLordshipLost(proposal.reason)
 	}
 	p.proposing = true
 	life := n.generation
+
 	end := func() {
 		if n.generation == life {
 			p.proposing = false
@@ -268,6 +276,7 @@ func (p *simMember) renew(a lease.Action) {
 	life, h := n.generation, p.holder
 	p.renewSeq = a.Seq
 	cmd := lord.Renew(n.id, a.Incarnation, lord.Renewal{Legion: p.c.name, Epoch: a.Epoch, Seq: a.Seq})
+
 	onReply := func(r op.Result) {
 		s.broken.deliverReply(n, func() {
 			if n.generation == life {
@@ -280,6 +289,7 @@ func (p *simMember) renew(a lease.Action) {
 			}
 		})
 	}
+
 	if a.Attempt%2 == 1 {
 		n.proposeVia(s.all[(n.n+1+a.Attempt/2%(s.nodes-1))%s.nodes], cmd, onReply)
 		return

@@ -56,6 +56,7 @@ func newSimNode(s *simulator, i int) *simNode {
 	for i := range n.rates {
 		n.rates[i] = []float64{0.99, 1, 1.01, 0.995, 1.005}[s.r.IntN(5)]
 	}
+
 	if k := float64(s.r.IntN(3) - 1); s.slew > 0 {
 		n.rates[0], n.rates[1] = n.rates[0]+k*s.slew, n.rates[1]+k*s.slew
 	}
@@ -65,6 +66,7 @@ func newSimNode(s *simulator, i int) *simNode {
 	for _, c := range s.legionStates {
 		n.legions = append(n.legions, newSimMember(n, c))
 	}
+
 	if s.lock {
 		n.relay = newSimRelay(n)
 	}
@@ -140,15 +142,18 @@ func (n *simNode) sweep() {
 			busy = !n.s.broken.noSweep && w.sweep() || busy
 		}
 	}
+
 	if busy {
 		n.s.after(5*time.Millisecond, n.sweep)
 		return
 	}
+
 	for _, p := range n.legions {
 		if !n.s.broken.noSweep {
 			p.guardians = nil
 		}
 	}
+
 	if n.counter == 0 || !n.s.broken.reuseIncarnation {
 		n.counter++
 	}
@@ -156,6 +161,7 @@ func (n *simNode) sweep() {
 	if n.relay != nil {
 		n.hold, n.relay.earlier = simHold{}, n.s.lockState.epoch
 	}
+
 	n.resetProcess()
 	for _, p := range n.legions {
 		p.reset()
@@ -211,9 +217,11 @@ func (n *simNode) catchUp() {
 	if n.logGeneration != l.generation {
 		n.fsm, n.applied, n.logGeneration = lord.New(), 0, l.generation
 	}
+
 	if n.applied == len(l.entries) {
 		return
 	}
+
 	for n.applied < len(l.entries) {
 		e := &l.entries[n.applied]
 		n.applied++
@@ -238,6 +246,7 @@ func (n *simNode) installSnapshot() {
 	if l.leader.fsm.Snapshot()(&b) != nil {
 		panic("snapshot")
 	}
+
 	adopt, err := n.fsm.Restore(&b)
 	if err != nil {
 		panic(err)
@@ -294,6 +303,7 @@ func (n *simNode) send() {
 		}
 		return kept
 	}
+
 	if l.sent = waiting(l.sent); len(l.sent) == 0 {
 		l.sent, l.queue, l.pause = waiting(l.queue), nil, 0
 	}
@@ -301,6 +311,7 @@ func (n *simNode) send() {
 	if len(l.sent) == 0 || leader == nil {
 		return
 	}
+
 	l.try++
 	try, life := l.try, n.generation
 	again := func(pause time.Duration) {
@@ -310,16 +321,19 @@ func (n *simNode) send() {
 			}
 		})
 	}
+
 	refused := func() {
 		l.pause = min(max(2*l.pause, 5*time.Millisecond), 200*time.Millisecond)
 		again(l.pause)
 	}
+
 	again(4 * s.raft.Heartbeat)
 	for _, j := range l.sent {
 		n.forward(leader, j.cmd, refused, func(r op.Result) {
 			if n.generation != life {
 				return
 			}
+
 			n.onMain(func() {
 				if done := j.done; done != nil {
 					j.done = nil
@@ -342,6 +356,7 @@ func (n *simNode) forward(to *simNode, cmd []byte, refused func(), done func(op.
 		}
 		return
 	}
+
 	s.deliver(n, to, func() {
 		to.onMain(func() {
 			if !s.log.append(to, cmd, func(r op.Result) { s.deliver(to, n, func() { done(r) }) }) {

@@ -24,16 +24,19 @@ func TestSimulationFindsBrokenRules(t *testing.T) {
 				}
 				return s
 			}
+
 			seeds, step := row.seeds, 10
 			if *simRows > 0 {
 				seeds, step = *simRows, *simRows
 			}
 			kinds := map[string]int{}
+
 			for first := 1; first <= seeds && !row.want.met(kinds); first += step {
 				for rule, n := range countViolations(simulate(t, first, step, setup).violations) {
 					kinds[rule] += n
 				}
 			}
+
 			if want := row.want; (want <= wantSlow) != want.met(kinds) && want != wantRarelyUnsafe {
 				t.Errorf("in %d runs: %v", seeds, kinds)
 			}
@@ -45,6 +48,7 @@ func TestSimulationFindsBrokenRules(t *testing.T) {
 			fmt.Fprintln(&table)
 		})
 	}
+
 	if *simRows > 0 {
 		t.Logf("failed runs out of %d, by invariant:\n| broken rule | rule | failed | I1 | I2 | I2s | I2h | I3 | other |\n|---|---|---|---|---|---|---|---|---|\n%s", *simRows, table.String())
 	}
@@ -72,6 +76,7 @@ func countViolations(bad map[uint64][]violation) map[string]int {
 				had["other"] = true
 			}
 		}
+
 		for rule := range had {
 			out[rule]++
 		}

@@ -34,6 +34,7 @@ func parallel[T any](n int, do func(i uint64) T) []T {
 	out := make([]T, n)
 	var next atomic.Int64
 	var wg sync.WaitGroup
+
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
 			for i := next.Add(1); i <= int64(n); i = next.Add(1) {
@@ -41,6 +42,7 @@ func parallel[T any](n int, do func(i uint64) T) []T {
 			}
 		})
 	}
+
 	wg.Wait()
 	return out
 }
@@ -71,6 +73,7 @@ func TestSimulation(t *testing.T) {
 			return setup
 		})
 	})
+
 	t.Run("locks", func(t *testing.T) { checkSeeds(t, *simSeeds/2, "holder and command", lockSetup) })
 	for _, name := range []string{"long-leases", "old-backup", "stopped-holders"} {
 		t.Run(name, func(t *testing.T) {
@@ -95,11 +98,13 @@ func checkSeeds(t *testing.T, total int, recovered string, setup func(seed uint6
 		if testing.Short() {
 			seeds /= 10
 		}
+
 		if seeds == 0 {
 			continue
 		}
 		start := time.Now()
 		var back []time.Duration
+
 		for first := 0; first < seeds && !t.Failed(); first += 200 {
 			out := simulate(t, *simFirst+first, min(200, seeds-first), func(seed uint64) simSetup { return setup(seed, nodes) })
 			for _, seed := range slices.Sorted(maps.Keys(out.violations)) {
@@ -107,6 +112,7 @@ func checkSeeds(t *testing.T, total int, recovered string, setup func(seed uint6
 			}
 			back = append(back, out.recoveryTimes...)
 		}
+
 		slices.Sort(back)
 		n := len(back)
 		t.Logf("%d voters: %d seeds in %v; %s back after p50 %v, p99 %v, max %v",
@@ -126,6 +132,7 @@ func TestSimulationIsDeterministic(t *testing.T) {
 			s.run()
 			return s.digest
 		}
+
 		if a, b := digest(), digest(); a != b {
 			t.Errorf("seed %d: two runs differ, %x and %x", seed, a, b)
 		}

@@ -23,12 +23,14 @@ func (w *simGuardian) sendTicketTo(v *simNode, until time.Duration) {
 		return
 	}
 	answered := false
+
 	again := func() {
 		if !answered {
 			answered = true
 			s.after(100*time.Millisecond, func() { w.sendTicketTo(v, until) })
 		}
 	}
+
 	s.deliver(w.n, v, func() {
 		v.onMain(func() {
 			v.handleTicket(w, func(applied bool) {
@@ -49,6 +51,7 @@ func (n *simNode) handleTicket(w *simGuardian, reply func(applied bool)) {
 		s := n.fsm.State(legion)
 		return s.Epoch > w.epoch || s.Epoch == w.epoch && s.Phase == lord.Vacant
 	}
+
 	b := &n.s.broken
 	switch {
 	case over() && !b.uncheckedRelease:
@@ -58,6 +61,7 @@ func (n *simNode) handleTicket(w *simGuardian, reply func(applied bool)) {
 		reply(false) // still connected to that incarnation
 		return
 	}
+
 	leads := func() bool { return n.voter.knownLeader == w.n && (!w.n.up || w.n.incarnation == w.incarnation) }
 	if leads() {
 		n.s.after(time.Duration(n.n)*campaignStagger, func() {
@@ -68,6 +72,7 @@ func (n *simNode) handleTicket(w *simGuardian, reply func(applied bool)) {
 			})
 		})
 	}
+
 	n.propose(lord.Release(legion, w.epoch, w.incarnation, lord.Dead), ticketTimeout, func(r op.Result) {
 		reply(r.Code == op.OK || over())
 	})

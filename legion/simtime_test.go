@@ -26,6 +26,7 @@ func (q *simQueue) push(at time.Duration, do func()) {
 	q.heap = append(q.heap, simEvent{at, q.seq, do})
 	i := len(q.heap) - 1
 	e := q.heap[i]
+
 	for i > 0 {
 		up := (i - 1) / 4
 		if !e.before(&q.heap[up]) {
@@ -46,6 +47,7 @@ func (q *simQueue) pop() simEvent {
 	if len(h) == 0 {
 		return first
 	}
+
 	i := 0
 	for {
 		least := i
@@ -54,12 +56,14 @@ func (q *simQueue) pop() simEvent {
 				least = c
 			}
 		}
+
 		if least == i {
 			break
 		}
 		h[i] = h[least]
 		i = least
 	}
+
 	h[i] = last
 	return first
 }

@@ -14,6 +14,7 @@ func TestLordStability(t *testing.T) {
 		hours, rows = 2, stabilityRows[stabilityDefaultRow:stabilityDefaultRow+1]
 	}
 	var table strings.Builder
+
 	for _, row := range rows {
 		fmt.Fprintf(&table, "| %s |", row.name)
 		for i, column := range stabilityColumns {

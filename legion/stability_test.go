@@ -97,10 +97,12 @@ func (r *stabilityRow) losses(t *testing.T, column, hours int) int {
 				count++
 			}
 		}
+
 		stabilityColumns[column].plan(s)
 		s.run()
 		return count
 	})
+
 	sum := 0
 	for _, n := range counts {
 		sum += n

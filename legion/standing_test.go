@@ -53,6 +53,7 @@ func TestHeldDownNodeDoesNotPreemptButFillsVacancy(t *testing.T) {
 			t.Error("c is not held down after 28 s")
 		}
 		w.wantStableLord(b, 4*time.Second)
+
 		c.stop()
 		c.start() // a restart neither repeats the hold-down nor deletes its record
 		w.wantStableLord(b, 5*time.Second)
@@ -93,17 +94,20 @@ func TestDaemonFailingEverywhereLeavesNoVacancy(t *testing.T) {
 		}
 		w.wantLord(a, 4*time.Second)
 		w.wantStableLord(a, 28*time.Second)
+
 		for _, n := range w.list() {
 			if got := n.legion.View().Unhealthy(); got != crashLoop.Reason || n.legion.IsHealthyLord() {
 				t.Errorf("%s: Unhealthy = %q, IsHealthyLord = %t", n.id[:1], got, n.legion.IsHealthyLord())
 			}
 		}
+
 		w.wantLord(c, 3*time.Second)
 		w.wantLord(b, 2*time.Second)
 		w.wantStableLord(b, 28*time.Second)
 		if got := a.state("blue").Standing.HoldDowns[c.id]; got.Count != 2 || !got.Active {
 			t.Errorf("hold-down of c = %+v, want the second one", got)
 		}
+
 		b.setHealth(Health{}) // a lord that recovers stays, although the hold-down of a ends
 		w.wantStableLord(b, 5*time.Second)
 		if got := a.legion.View().Unhealthy(); got != "" || !b.legion.IsHealthyLord() || a.seen(b).HeldDown {
@@ -163,6 +167,7 @@ func TestCheckThatFailsOnlyOnTheLordIsDamped(t *testing.T) {
 				w.wantLord(to, time.Second)
 				from.setHealth(Health{})
 			}
+
 			w.wantLord(c, 3*time.Second)
 			a.legion.SetValor(0)
 			for range maxFallbackHoldDowns {
@@ -215,6 +220,7 @@ func TestFailedDaemonsRuleOutFallback(t *testing.T) {
 				a.legion.SetValor(0)
 				b.setHealth(failing)
 				w.wantLord(c, 3*time.Second)
+
 				for _, h := range tc.former {
 					c.setHealth(h)
 					time.Sleep(time.Second)
@@ -277,6 +283,7 @@ func TestLordWhoseDaemonRunsAgainStaysUntilNextFailure(t *testing.T) {
 		time.Sleep(time.Second)
 		b.setHealth(crashLoop)
 		w.wantStableLord(b, time.Second)
+
 		b.setHealth(Health{Daemons: DaemonsStarting, Reason: crashLoop.Reason})
 		w.wantStableLord(b, firstHoldDown+2*time.Second)
 		if got := a.legion.View().Unhealthy(); got != crashLoop.Reason {
@@ -295,6 +302,7 @@ func TestStepDownToUnnoticedDeadMemberNamesNewLord(t *testing.T) {
 		if err := a.operator().StepDown(t.Context(), a.id); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(time.Second)
 		w.set(func() { c.deathUndetected = true })
 		c.kill()
@@ -330,6 +338,7 @@ func TestStepDownHoldsUntilLordFails(t *testing.T) {
 		}
 		w.wantLord(a, time.Second)
 		w.wantStableLord(a, 3*time.Second)
+
 		a.kill()
 		w.wantLord(c, 2*time.Second)
 		a.start()
@@ -408,12 +417,14 @@ func TestRepeatedLossesLengthenPreemptDelay(t *testing.T) {
 				t.Errorf("proposer %s: preempted after %v, want %v", self, got, seconds*time.Second)
 			}
 		}
+
 		if got := o.losses.count("b"); got != 0 {
 			t.Errorf("proposer %s counted %d losses of b, which stayed connected", self, got)
 		}
 		o.now += forgetAfter
 		o.run(time.Second, false)
 		o.run(7*time.Second, true)
+
 		if got := o.run(time.Hour, false); got != 10*time.Second {
 			t.Errorf("proposer %s: preempted after %v following a stable period, want 10s", self, got)
 		}
@@ -430,11 +441,13 @@ func TestAnnouncementCarriesHealth(t *testing.T) {
 		if _, ok := decodeAnnouncement(b[:len(b)-1]); ok {
 			t.Error("a truncated reason was accepted")
 		}
+
 		a.health.Reason = "x" + strings.Repeat("é", 200)
 		if got, _ := decodeAnnouncement(a.encode()); got.health.Reason != a.health.Reason[:maxHealthReason-1] {
 			t.Errorf("a long reason became %q", got.health.Reason)
 		}
 	}
+
 	bubble(t, func(t *testing.T) {
 		_, a, _, c := newHeldDownCluster(t)
 		a.legion.mu.Lock()

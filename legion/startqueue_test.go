@@ -29,6 +29,7 @@ func TestStartQueueDelaysStartsButNotStops(t *testing.T) {
 		l := &Legion{deps: Deps{Starter: starter, StartQueue: NewStartQueue(1)}}
 		defer l.run.wg.Wait()
 		begin := time.Now()
+
 		start := func(ctx context.Context, epoch uint64, wantStarts int, wantAt time.Duration) {
 			t.Helper()
 			_, err := l.newWorkload(ctx, lease.WorkloadSpec{Epoch: epoch})
@@ -36,6 +37,7 @@ func TestStartQueueDelaysStartsButNotStops(t *testing.T) {
 				t.Fatalf("epoch %d: %v, %d starts at %v; want %d at %v", epoch, err, len(starter.specs), time.Since(begin), wantStarts, wantAt)
 			}
 		}
+
 		renewed := clock.Reading{Boot: 7}
 		l.lease.Store(&lease.Snapshot{Epoch: 3, Start: renewed})
 

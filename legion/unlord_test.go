@@ -67,6 +67,7 @@ func TestFailedUnlordHookIsReportedUntilCleared(t *testing.T) {
 		wantUnlordFailures(t, w, 1)
 		w.wantNoLord(13*time.Second, w.list()...)
 		w.wantLord(b, 4*time.Second)
+
 		c.failUnlord(false)
 		c.legion.Drain(false)
 		w.wantLord(c, 20*time.Second) // the node stays eligible
@@ -96,6 +97,7 @@ func TestBlockKeepsLeaseWhileUnlordHookFails(t *testing.T) {
 				}
 				w.wantNoLord(time.Minute, w.list()...)
 				wantUnlordFailures(t, w, 1)
+
 				tt.end(w, c)
 				w.wantLord(b, tt.within)
 				wantUnlordFailures(t, w, tt.failures)

@@ -26,6 +26,7 @@ func TestCheckReportsAccessRulesThatAdmitTooMuch(t *testing.T) {
 		if err := os.WriteFile(file, []byte("[cohort]\n"+rules+"\nhttp-socket = 127.0.0.1:8080\ndata = "+dir+"\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		cfg, err := config.Load(file, nil, func(string) (string, bool) { return "", false })
 		if err != nil {
 			t.Fatal(err)

@@ -93,17 +93,20 @@ func TestAlarmsReportEachNodeFailureOnce(t *testing.T) {
 			withAlarm(t, c, "ops", "all")
 			c.Alarm.Hooks = []alarm.LegionHook{{Legion: "blue", Kind: "lord", Alarm: "ops", Text: "long live the lord"}}
 		}
+
 		all := w.startReady(3, withDisk)
 		time.Sleep(5 * time.Second)
 		log.wantAlarms(t, "n3", "this node is lord of blue", "long live the lord")
 		all[2].kill()
 		w.wantLord(time.Minute, all[1])
+
 		time.Sleep(detectionTime)
 		log.wantOnce(t, all, "node-down on n3", `kind=node-down text="node-down on n3: voter n3 is down`)
 		all[1].wantEvents("node-down node-up", "node-down n3")
 		if got := strings.Join(log.alarms("n2"), "\n"); strings.Contains(got, "no-quorum") || !strings.Contains(got, "this node is lord of blue") {
 			t.Errorf("want a lord alarm and no no-quorum alarm from n2, got\n%s", got)
 		}
+
 		all[0].kill()
 		time.Sleep(20 * time.Second)
 		log.wantAlarms(t, "n2", `kind=node-down text="node-down on n1: voter n1 is down`, `kind=no-quorum text="no-quorum on n2: n2 has no quorum`)
@@ -135,6 +138,7 @@ func TestEachFactHasOneName(t *testing.T) {
 			t.Errorf("no alarm can subscribe to %s", fact.name)
 		}
 	}
+
 	if string(history.NoLord) != string(clusterhealth.NoLord) {
 		t.Errorf("the event %s is the problem %s", history.NoLord, clusterhealth.NoLord)
 	}
@@ -142,6 +146,7 @@ func TestEachFactHasOneName(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, kind := range alarm.Kinds() {
 		if !strings.Contains(string(page), "`"+kind+"`") {
 			t.Errorf("docs/guides/alarms.md does not describe %s", kind)
@@ -161,6 +166,7 @@ func TestUpgradeRaisesNoAlarms(t *testing.T) {
 		if len(before) != 1 {
 			t.Errorf("before the upgrade the alarms are %q, want only the lord", before)
 		}
+
 		all[2].upgrade(300 * time.Millisecond)
 		time.Sleep(20 * time.Second)
 		if after := log.alarms("n3")[len(before):]; len(after) > 0 {
@@ -184,16 +190,19 @@ func TestAlarmsFromRequestsRulesAndLogLines(t *testing.T) {
 				{Chain: "route", Test: "^/says", Action: "alarm:quiet request for ${PATH_INFO}", Where: "page.ini:3"},
 			}
 		}
+
 		node := w.startReady(1)[0]
 		site := node.running().Handler()
 		for _, path := range []string{"/4xx", "/5xx?password=welcome", "/5xx", "/5xx", "/says", "/says"} {
 			site.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "http://shop"+path, nil))
 		}
+
 		synctest.Wait()
 		log.wantAlarms(t, "n1", `errors kind=5xx text="503 Service Unavailable [GET http://shop/5xx?*** from 192.0.2.1]"`, `quiet kind=rule text="request for /says"`, "quiet kind=log ")
 		if all := log.alarms("n1"); len(all) != 3 {
 			t.Errorf("got %d alarms for six requests and one log line, want 3", len(all))
 		}
+
 		time.Sleep(10 * time.Second)
 		log.wantAlarms(t, "n1", "503 Service Unavailable (repeated 2 times)", "request for /says (repeated once)")
 		node.stop()

@@ -49,6 +49,7 @@ func TestAllowancesAreNotLostWithoutACrash(t *testing.T) {
 			b.start()
 		}
 	}
+
 	partition := func(d time.Duration) func(*simCluster, *simMachine) {
 		return func(w *simCluster, b *simMachine) {
 			w.net.Isolate(b.name)
@@ -61,6 +62,7 @@ func TestAllowancesAreNotLostWithoutACrash(t *testing.T) {
 			w.net.Heal()
 		}
 	}
+
 	for name, event := range map[string]func(w *simCluster, b *simMachine){
 		"stop":    func(_ *simCluster, b *simMachine) { b.stop() },
 		"upgrade": func(_ *simCluster, b *simMachine) { b.upgrade(100 * time.Millisecond) },
@@ -71,6 +73,7 @@ func TestAllowancesAreNotLostWithoutACrash(t *testing.T) {
 					time.Sleep(20 * time.Millisecond)
 				}
 			})
+
 			if err := b.tryLeave(); err != nil {
 				w.t.Fatal(err)
 			}
@@ -123,11 +126,13 @@ func TestAllowancesAreNotLostWithoutACrash(t *testing.T) {
 					if role == "follower" {
 						b = w.others(b)[0]
 					}
+
 					for _, b := range all {
 						b.admitFromMemory(unreported)
 					}
 					event(w, b)
 					time.Sleep(15 * time.Second)
+
 					for _, b := range w.live() {
 						s, err := b.running().limiter.Show(w.t.Context(), "a", api.LimitKey{Key: "k"})
 						if err != nil || s.Rates[0].Remaining != 1000-3*unreported || s.Rates[0].HeldBack != 0 {
@@ -172,6 +177,7 @@ func TestFewRequestsWaitForAnElectionWithAllowances(t *testing.T) {
 				rng := rand.New(rand.NewPCG(1, 2))
 				var wg sync.WaitGroup
 				var waited atomic.Int64
+
 				send := func(to []*simMachine) {
 					for i := range perTick {
 						path := fmt.Sprint("/a/", rng.IntN(keys))
@@ -187,6 +193,7 @@ func TestFewRequestsWaitForAnElectionWithAllowances(t *testing.T) {
 					}
 					time.Sleep(tick)
 				}
+
 				for range time.Second / tick {
 					send(all)
 				}
@@ -198,6 +205,7 @@ func TestFewRequestsWaitForAnElectionWithAllowances(t *testing.T) {
 				for ; w.leader("cache") == nil && !w.t.Failed(); sent += perTick {
 					send(w.live())
 				}
+
 				election := time.Since(crashed)
 				wg.Wait()
 				percent := 100 * float64(waited.Load()) / float64(sent)
@@ -222,6 +230,7 @@ func TestSaturatingClientGetsMostOfItsRateWithAllowances(t *testing.T) {
 				admitted := burst(all[:nodes], "/a/k", 2*rate*seconds, 2*rate/burstsPerSecond, time.Second/burstsPerSecond)
 				percent := admitted * 100 / (rate * seconds)
 				w.t.Logf("%d %% of the rate admitted; %d from the memory of the first node", percent, all[0].fromMemory())
+
 				if percent < 85 || all[0].fromMemory() == 0 {
 					w.t.Error("want at least 85 %, partly from memory")
 				}

@@ -39,6 +39,7 @@ func burst(all []*simMachine, path string, n, size int, pause time.Duration) int
 			time.Sleep(pause)
 		}
 	}
+
 	wg.Wait()
 	return int(admitted.Load())
 }
@@ -55,6 +56,7 @@ func TestBurstOfExactlyTheLimitIsAdmittedWhileAllNodesAreBusy(t *testing.T) {
 					if got := burst(all, path, n, size, time.Millisecond); got != n {
 						w.t.Errorf("%d at a time: %d of %d requests were admitted", size, got, n)
 					}
+
 					for i, b := range all {
 						if b.fromMemory() == before[i] {
 							w.t.Errorf("%d at a time: %s admitted nothing from memory", size, b.name)

@@ -43,11 +43,13 @@ func TestGrantRaisesTheQuotaAndUsageShowsTheRealUse(t *testing.T) {
 		if r := all[1].showKey("api", "k").Rates[1]; r.Limit != 7 || r.Granted != 5 || r.Used != 0 {
 			w.t.Errorf("after the grant: %+v", r)
 		}
+
 		for i := range 7 {
 			if h := all[i%3].wantResponse("/api/k", 200); h.Get("X-RateLimit-Limit") != "7" {
 				w.t.Errorf("headers: %v", h)
 			}
 		}
+
 		for _, b := range all {
 			page := b.usage("api", api.LimitUsageRequest{})
 			if u := page.Keys[0]; u.Used != 7 || u.Quota != 7 || u.Plan != "pro" || u.Label != "Acme" || page.Warnings != nil {
@@ -60,6 +62,7 @@ func TestGrantRaisesTheQuotaAndUsageShowsTheRealUse(t *testing.T) {
 		if u := page.Keys[0]; len(page.Keys) != 1 || u.Key != "unused" || u.Used != 0 || u.Quota != 50 {
 			w.t.Errorf("usage of a named key: %+v", page)
 		}
+
 		yesterday := page.PeriodStart.AddDate(0, 0, -1)
 		if page := all[2].usage("api", api.LimitUsageRequest{Period: "day", PeriodStart: yesterday}); len(page.Keys) > 0 {
 			w.t.Errorf("an export that began yesterday continued with %+v", page)
@@ -86,12 +89,14 @@ func TestUsageSaysWhyCountsCanBeTooLow(t *testing.T) {
 		for _, path := range []string{"/evicted/a", "/evicted/b", "/reset/k", "/selected/k"} {
 			b.wantResponse(path, 200)
 		}
+
 		w.wantNoError(b.running().limiter.Reset(w.t.Context(), "reset", customerKey))
 		for _, cause := range []string{"evicted", "reset", "shadow", "allowance", "unavailable"} {
 			if got := b.usage(cause, api.LimitUsageRequest{}).Warnings; len(got) != 1 || !strings.Contains(got[0], cause) {
 				w.t.Errorf("limit %s: warnings %q", cause, got)
 			}
 		}
+
 		if u := b.usage("selected", api.LimitUsageRequest{}).Keys[0]; u.Used != 1 || u.Plan != "" || u.Quota != 0 {
 			w.t.Errorf("usage with plan=: %+v", u)
 		}
@@ -115,6 +120,7 @@ func TestRefusalBlocksTheKeyOnAllNodesWithoutFurtherWrites(t *testing.T) {
 				all[i%3].wantResponse("/api/k", 429)
 				all[i%3].reserveCosts("api", "k", nil, false)
 			}
+
 			if entries := cache.LastApplied() - before; entries > 1 { // one may be a tick
 				w.t.Errorf("the requests of a blocked key wrote %d log entries", entries)
 			}
@@ -138,6 +144,7 @@ func TestOnlyAnExceededRateStartsABlock(t *testing.T) {
 		b.reserveCosts("slot", "k", nil, true)
 		b.wantResponse("/slot/k", 429)
 		b.wantResponse("/wait/k", 200)
+
 		for limit, req := range map[string]api.LimitCheckRequest{"cost": {Cost: new(int64(10))}, "wait": {Wait: new(time.Second)}} {
 			req.LimitKey = customerKey
 			if d, _ := b.running().limiter.Check(w.t.Context(), limit, req); d.Allowed {
@@ -149,6 +156,7 @@ func TestOnlyAnExceededRateStartsABlock(t *testing.T) {
 			all[2].wantResponse("/held/other", 200)
 			time.Sleep(10 * time.Millisecond)
 		}
+
 		w.net.Isolate(all[2].name)
 		time.Sleep(15 * time.Second)
 		b.settleCosts(b.reserveCosts("held", "k", map[string]int64{"held": 630}, true), map[string]int64{"held": 630})
@@ -172,6 +180,7 @@ func TestGrantDoesNotChangeWhatIsHeldBack(t *testing.T) {
 			all[2].wantResponse("/api/k", 200)
 			time.Sleep(10 * time.Millisecond)
 		}
+
 		all[2].kill()
 		time.Sleep(15 * time.Second)
 		if r := all[0].showKey("api", "k").Rates[0]; r.HeldBack != 10 {
@@ -188,6 +197,7 @@ func TestManualBlockAppliesUnderAllowancesAndToWaitingRequests(t *testing.T) {
 			all[i%3].wantResponse("/busy/k", 200)
 			time.Sleep(3 * time.Millisecond)
 		}
+
 		w.wantNoError(l.Block(ctx, "busy", api.LimitBlockRequest{LimitKey: customerKey}))
 		time.Sleep(time.Second)
 		for _, b := range all {
@@ -195,6 +205,7 @@ func TestManualBlockAppliesUnderAllowancesAndToWaitingRequests(t *testing.T) {
 				w.t.Errorf("headers: %v", h)
 			}
 		}
+
 		w.wantNoError(l.Unblock(ctx, "busy", customerKey))
 		time.Sleep(time.Second)
 		for _, b := range all {
@@ -209,11 +220,13 @@ func TestManualBlockAppliesUnderAllowancesAndToWaitingRequests(t *testing.T) {
 					w.t.Error(err)
 				}
 			})
+
 			all[1].wantResponse("/"+limit+"/k", 429)
 			if took := time.Since(start); took < time.Second || took > 2*time.Second {
 				w.t.Errorf("the %s request was refused after %v", limit, took)
 			}
 		}
+
 		time.Sleep(10 * time.Second)
 		all[2].wantBlock("booked", "")
 		all[2].wantKeyUse("booked", "k", 1)

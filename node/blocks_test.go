@@ -48,6 +48,7 @@ func TestEvenClientsAreNotBlockedByFaults(t *testing.T) {
 						time.Sleep(time.Second / 4)
 					}
 				})
+
 				time.Sleep(65 * time.Second)
 				fault(w, w.leader("cache"))
 				wg.Wait()
@@ -93,6 +94,7 @@ func TestAutomaticBlocksApplyOnlyWhileTheLimitHasBlock(t *testing.T) {
 		if err != nil || d.Allowed {
 			w.t.Errorf("a check with a wait: %+v, %v", d, err)
 		}
+
 		w.net.Isolate(b.name)
 		time.Sleep(10 * time.Second)
 		b.wantStatuses("/api/k", "429")
@@ -132,6 +134,7 @@ func TestBlockedKeysAreListedInPagesAndCounted(t *testing.T) {
 		for i := range automatic {
 			wg.Go(func() { all[i%3].wantStatuses(fmt.Sprint("/api/", i), "200 429 429") })
 		}
+
 		wg.Wait()
 		all[0].wantStatuses("/api/unblocked", "200")
 		l := all[0].running().limiter
@@ -148,6 +151,7 @@ func TestBlockedKeysAreListedInPagesAndCounted(t *testing.T) {
 			}
 			after = page.Next
 		}
+
 		distinct := len(slices.Compact(slices.Sorted(slices.Values(listed[api.AutomaticBlock]))))
 		if pages < 2 || len(listed) != 2 || distinct != automatic || len(listed[api.AutomaticBlock]) != automatic {
 			w.t.Errorf("%d pages with %d kinds and %d distinct automatic blocks", pages, len(listed), distinct)
@@ -176,6 +180,7 @@ func TestOperatorChangesSurviveARestartWithoutQuorum(t *testing.T) {
 		}
 		all[0].start()
 		time.Sleep(5 * time.Second)
+
 		all[0].wantStatuses("/api/k", "429")
 		if s := all[0].showKey("api", "other"); !s.Override {
 			w.t.Errorf("%+v, want the override", s)

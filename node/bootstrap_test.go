@@ -18,12 +18,14 @@ func (w *simCluster) wantCluster(lord *simMachine, all ...*simMachine) {
 		}
 		return w.voters(all...) == len(all)
 	})
+
 	before := w.count(all[0], "together")
 	for range 5 {
 		for _, b := range all {
 			w.mustInc(b, "together")
 		}
 	}
+
 	for _, b := range all {
 		if got, want := w.count(b, "together"), before+int64(5*len(all)); got != want {
 			w.t.Errorf("%s counts %d, want %d", b.name, got, want)

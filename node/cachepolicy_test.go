@@ -38,6 +38,7 @@ func TestReadProtectsItemFromEviction(t *testing.T) {
 			tt.reader.cacheOp("exists", tt.cache, "b")
 			time.Sleep(tt.wait)
 			writer.cacheOp("inc", tt.cache, "c")
+
 			if a, b := writer.cacheOp("exists", tt.cache, "a"), writer.cacheOp("exists", tt.cache, "b"); !a.Found || b.Found {
 				w.t.Errorf("cache %s, read on %s: a exists: %v, b exists: %v; want only a", tt.cache, tt.reader.name, a.Found, b.Found)
 			}

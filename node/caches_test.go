@@ -18,6 +18,7 @@ func TestClearWorksOnUnconfiguredCache(t *testing.T) {
 				w.t.Fatal(r, err)
 			}
 		}
+
 		if _, err := n.caches.Do(w.t.Context(), api.CacheRequest{Verb: "clear", Cache: "old"}); err != nil {
 			w.t.Error(err)
 		}

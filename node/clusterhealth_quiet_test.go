@@ -18,6 +18,7 @@ func TestClusterHealthReportsNoProblemInTenMinutesOfLoadAndReloads(t *testing.T)
 		w.log = slog.New(slog.NewTextHandler(log, nil))
 		all := w.startReady(3, withDisk)
 		w.awaitHealthy(1)
+
 		w.opInterval = 500 * time.Millisecond
 		stop := w.flood(3, "n", all...)
 		defer stop()
@@ -32,6 +33,7 @@ func TestClusterHealthReportsNoProblemInTenMinutesOfLoadAndReloads(t *testing.T)
 				time.Sleep(min(20*time.Millisecond+time.Since(began)/10, time.Second)) // most often just after the reload
 			}
 		}
+
 		if text := log.take(); strings.Contains(text, "health problem") {
 			t.Errorf("a problem was logged:\n%s", text)
 		}

@@ -71,6 +71,7 @@ func TestDrainRightAfterFirstElectionIsAccepted(t *testing.T) {
 						return b.running() == nil || !b.running().up.Load() || b.running().control.Leader() == "" || b.running().cache.Leader() == ""
 					})
 				})
+
 				time.Sleep(time.Duration(i) * 50 * time.Millisecond)
 				if _, err := all[i%3].running().checkAndDrain(w.t.Context(), true, api.DrainOptions{}); err != nil {
 					w.t.Error(err)
@@ -95,6 +96,7 @@ func TestClusterHealthLogsDownNodeOnceAcrossReload(t *testing.T) {
 		if text := log.take(); strings.Count(text, "health problem detected") != 2 || strings.Count(text, "kind=node-down affected_node=n1") != 2 {
 			t.Errorf("want both other nodes to log the problem once:\n%s", text)
 		}
+
 		all[1].upgrade(200 * time.Millisecond)
 		if h := all[1].clusterHealth(); h.State != api.Degraded {
 			t.Errorf("directly after a reload: %+v, want the problem to remain", h)
@@ -129,6 +131,7 @@ func TestClusterHealthShowsLegionOnNodeThatIsNotMember(t *testing.T) {
 		for _, b := range w.all() {
 			b.start()
 		}
+
 		w.awaitHealth(30*time.Second, w.all(), func(h api.Health) bool {
 			return h.State == api.Healthy && h.FailureTolerance == 0 && len(h.Legions) == 1 && h.Legions[0].Lord == "n3" && len(h.Legions[0].Members) == 2
 		})
@@ -150,11 +153,13 @@ func TestClusterHealthNamesVoterWithBlockedTCP(t *testing.T) {
 				if role == "follower" {
 					faulty = w.others(faulty, w.leader("control"))[0]
 				}
+
 				others := w.others(faulty)
 				for _, b := range others {
 					w.net.DropTCP(b.name, faulty.name)
 					w.net.DropTCP(faulty.name, b.name)
 				}
+
 				w.awaitDegradedBy(clusterhealth.VoterNotReplicating, faulty, others...)
 				if self, _ := others[0].clusterHealth().Node(others[0].name); len(self.RequiredFor) == 0 {
 					t.Errorf("%+v, want the node to be required for the quorum", self)
@@ -178,11 +183,13 @@ func TestClusterHealthNamesVoterWithStalledDisk(t *testing.T) {
 				if role == "follower" {
 					faulty = w.others(faulty, w.leader("control"))[0]
 				}
+
 				faulty.stallDisk()
 				defer faulty.resumeDisk()
 				w.awaitDegradedBy(clusterhealth.DiskStalled, faulty, all...)
 				time.Sleep(detectionTime)
 				w.awaitDegradedBy(clusterhealth.VoterNotReplicating, faulty, all...)
+
 				n, _ := w.others(faulty)[0].clusterHealth().Node(faulty.name)
 				if n.State != api.NodeFaulty || *n.LastContact > 2*time.Second || *n.Groups[0].SyncLatency < detectionTime || *n.Groups[0].Lag == 0 {
 					t.Errorf("%+v, want a faulty node with a recent report, a lag and a long sync", n)

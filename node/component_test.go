@@ -26,6 +26,7 @@ func TestComponentListFollowsConfig(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, tt := range map[string]struct {
 		cfg  config.Config
 		deps Deps
@@ -75,6 +76,7 @@ func TestComponentListFollowsConfig(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer n.close()
+
 			var got []string
 			for _, p := range n.components() {
 				got = append(got, p.Name)
@@ -101,6 +103,7 @@ func TestWithRetryRetriesOnlyAfterUpgrade(t *testing.T) {
 				}
 				return nil
 			})(t.Context(), func() {})
+
 			if tries != want || (err == nil) != (resumed != nil) {
 				t.Errorf("resumed %t: %d tries, %v", resumed != nil, tries, err)
 			}

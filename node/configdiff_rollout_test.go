@@ -19,11 +19,13 @@ func TestMissingDaemonIsProblemOnlyAfterRollout(t *testing.T) {
 				b.cfg.Daemons = app
 			}
 		})
+
 		announce := func() {
 			if err := all[0].callAPI("POST /v1/rollout", new(api.Rollout)); err != nil {
 				w.t.Fatal(err)
 			}
 		}
+
 		for range 4 {
 			time.Sleep(api.RolloutInterval)
 			if p := all[1].clusterHealth().Problems; len(p) > 0 {
@@ -31,6 +33,7 @@ func TestMissingDaemonIsProblemOnlyAfterRollout(t *testing.T) {
 			}
 			announce()
 		}
+
 		differs := func(h api.Health) bool {
 			return h.State == api.Degraded && h.FailureTolerance == 1 && len(h.Problems) == 1 && len(h.Problems[0].ReportedBy) == 3 &&
 				h.Problems[0].Kind == string(clusterhealth.ConfigDiffers) && h.Problems[0].Node == "n3" &&

@@ -29,6 +29,7 @@ func TestDifferingOptionIsNoticeWithoutValue(t *testing.T) {
 			}
 			b.cfg.Options = loaded.Options
 		})
+
 		want := []api.Notice{{Kind: "options-differ", Message: "options differ between (n1, n3) and (n2): route"}}
 		var rollout api.Rollout
 		if err := all[0].callAPI("POST /v1/rollout", &rollout); err != nil || !slices.Equal(rollout.Notices, want) {

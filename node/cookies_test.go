@@ -35,11 +35,13 @@ func cookieOf(t *testing.T, key []byte, rule string) string {
 	registry := stack.Registry(map[string]auth.BackendFactory{"spnego": func(string, *router.RuleScope) (auth.Authenticator, error) {
 		return acceptAllAuthenticator{auth.BackendOptions{Cookie: time.Minute}}, nil
 	}})
+
 	rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: rule, Where: "cookies_test.go"}}
 	r, err := router.Compile(rules, router.Builtins().With(registry), slog.New(slog.NewTextHandler(io.Discard, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	resp, req := httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil)
 	req.RemoteAddr = "127.0.0.1:5"
 	req.Header.Set("Authorization", "Negotiate dG9rZW4=")
@@ -58,11 +60,13 @@ func TestLoginCookieIsValidOnNodesWithSecret(t *testing.T) {
 	if err := kt.AddEntry("HTTP/localhost", "TEST.LOCAL", "of the service", time.Now(), 1, 18); err != nil {
 		t.Fatal(err)
 	}
+
 	path := filepath.Join(t.TempDir(), "http.keytab")
 	text, _ := kt.Marshal()
 	if err := os.WriteFile(path, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	rule := "spnego:HTTP@localhost,cookie=60,keytab=" + path
 	runSim(t, func(w *simCluster) {
 		w.rules = func(c *config.Config) {
@@ -70,11 +74,13 @@ func TestLoginCookieIsValidOnNodesWithSecret(t *testing.T) {
 				c.Rules = append(c.Rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: action, Where: "cookies_test.go"})
 			}
 		}
+
 		all := w.start(3, func(b *simMachine) {
 			if b.name == "n3" {
 				b.cfg.Cluster.Secret = ""
 			}
 		})
+
 		cookie := cookieOf(w.t, testKeys().Derive("login cookies"), rule)
 		for i, want := range []int{200, 200, 401} {
 			resp, req := httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil)

@@ -93,11 +93,13 @@ func (w *simCluster) flood(callers int, key string, on ...*simMachine) (stop fun
 			}
 		})
 	}
+
 	end := func() {
 		cancel()
 		wg.Wait()
 	}
 	w.t.Cleanup(end) // in case the test fails before it calls stop
+
 	return func() *counterHistory {
 		end()
 		return t
@@ -112,6 +114,7 @@ func (t *counterHistory) call(b *simMachine, key string) {
 	value, err := b.inc(key)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	switch {
 	case b.running() != n:
 		t.unanswered++ // a dead process cannot deliver its result
@@ -142,10 +145,12 @@ func (t *counterHistory) check(w *simCluster, final int64) {
 		if !next.IsZero() && next.Before(now.sent) {
 			w.t.Errorf("%s received %d, but a higher value was returned before its request", now.by, now.value)
 		}
+
 		if next.IsZero() || now.received.Before(next) {
 			next = now.received
 		}
 	}
+
 	lower := int64(len(t.acks))
 	if upper := lower + int64(t.unknown+t.unanswered); final < lower || final > upper {
 		w.t.Errorf("the counter holds %d, want %d to %d (%v)", final, lower, upper, t)

@@ -53,12 +53,14 @@ func (e *jobRecorder) run(b *simMachine, ctx context.Context, o cron.RunRequest)
 			scheduled = text
 		}
 	}
+
 	e.mu.Lock()
 	code := e.code
 	if b.running() != nil { // otherwise the process is simulated as dead
 		key := o.Name + " " + scheduled
 		e.runs[key] = append(e.runs[key], fmt.Sprintf("%s at %v", b.name, e.now()))
 	}
+
 	e.mu.Unlock()
 	start := time.Now()
 	select {
@@ -142,6 +144,7 @@ func TestCronRunAndHistoryWorkOnAnyNode(t *testing.T) {
 		if runs := all[0].cronHistory(); len(runs) != 1 {
 			w.t.Errorf("history right after the start: %+v", runs)
 		}
+
 		time.Sleep(time.Second)
 		all[2].crash()
 		for _, b := range all[:2] {
@@ -150,6 +153,7 @@ func TestCronRunAndHistoryWorkOnAnyNode(t *testing.T) {
 				w.t.Errorf("status of %s: %+v", b.name, s)
 			}
 		}
+
 		var failed *api.Error
 		if err := all[0].callAPI("GET /v1/crons/nosuch/runs", new([]api.CronRun)); !errors.As(err, &failed) || failed.Kind != api.NotFound {
 			w.t.Errorf("history of an unknown job = %v, want NotFound", err)
@@ -170,12 +174,14 @@ func TestFailedCronJobIsReported(t *testing.T) {
 		n1 := all[0]
 		e.exitWith(3)
 		n1.postJob("run")
+
 		w.awaitHealth(detectionTime, all, hasCronFailed)
 		n1.wantEvents("cron-failed", "cron-failed n3")
 		time.Sleep(20 * time.Second)
 		if alarms := slices.Concat(log.alarms("n1"), log.alarms("n2"), log.alarms("n3")); len(alarms) != 1 || !strings.Contains(alarms[0], "kind=cron-failed") {
 			w.t.Errorf("alarms: %q, want one of the kind cron-failed", alarms)
 		}
+
 		e.exitWith(0)
 		n1.postJob("run")
 		w.awaitHealthy(1)
@@ -211,6 +217,7 @@ func TestDrainWaitsForCronJob(t *testing.T) {
 		drain := func(b *simMachine, wait time.Duration) {
 			go func() { done <- b.running().drain(w.t.Context(), true, wait) }()
 		}
+
 		wantDrained := func() {
 			if err := <-done; err != nil {
 				w.t.Fatal(err)
@@ -254,6 +261,7 @@ func TestMovedCronJobDoesNotRepeatItsLastRun(t *testing.T) {
 			c.Legions = append(c.Legions, c.Legions[0])
 			c.Legions[1].Name = "green"
 		}
+
 		all := w.startReady(3, withDisk)
 		maintain := func(legion string, action api.LegionAction) {
 			w.wantNoError(all[0].running().legionAdmin().Maintain(w.t.Context(), legion, action))
@@ -307,17 +315,20 @@ func TestDisabledJobAndStoppedLegionSkipRuns(t *testing.T) {
 		afterDue := func(times time.Duration) {
 			time.Sleep(time.Until(time.Now().Truncate(apart).Add(times*apart + time.Second)))
 		}
+
 		switchJobs := func(action string) {
 			n1.postJob(action)
 			if err := n1.callAPI("POST /v1/crons/job1/"+action, new(api.CronJob)); err != nil {
 				w.t.Fatal(err)
 			}
 		}
+
 		started := func() int {
 			e.mu.Lock()
 			defer e.mu.Unlock()
 			return len(e.runs)
 		}
+
 		wantMissed := func(reason string) {
 			w.t.Helper()
 			runs := n1.cronHistory()
@@ -325,15 +336,18 @@ func TestDisabledJobAndStoppedLegionSkipRuns(t *testing.T) {
 				w.t.Fatalf("latest record %+v and problems %+v; want two times missed because %s", r, n1.clusterHealth().Problems, reason)
 			}
 		}
+
 		afterDue(1)
 		switchJobs("disable")
 		before := started()
 		all[2].stop()
 		afterDue(2)
+
 		wantMissed("the job was disabled")
 		if s := all[1].running().Status().Crons; !s[0].Disabled || !s[1].Disabled {
 			w.t.Errorf("status: %+v", s)
 		}
+
 		switchJobs("enable")
 		if time.Sleep(2 * time.Second); started() != before {
 			w.t.Errorf("%d runs started while the jobs were disabled", started()-before)
@@ -429,6 +443,7 @@ func TestCronRunOfLordThatStopsReceivingHasOutcome(t *testing.T) {
 		w.stopReceiving(all[2])
 		time.Sleep(19 * time.Second)
 		l.collect(all[0])
+
 		l.check(due, due)
 		if outcome := l.outcomes[due.Unix()]; outcome != "succeeded" && !hasCronFailed(all[0].clusterHealth()) {
 			w.t.Errorf("the outcome is %s, but there is no problem", outcome)

@@ -43,6 +43,7 @@ func (b *simMachine) dav(request string) (status int, token string) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
+
 	header, body, _ := strings.Cut(request, "\n\n")
 	lines := strings.Split(header, "\n")
 	method, path, _ := strings.Cut(lines[0], " ")
@@ -51,6 +52,7 @@ func (b *simMachine) dav(request string) (status int, token string) {
 		name, value, _ := strings.Cut(line, ": ")
 		r.Header.Set(name, value)
 	}
+
 	resp := httptest.NewRecorder()
 	n.Handler().ServeHTTP(resp, r)
 	if b.running() != n {
@@ -104,10 +106,12 @@ func TestConcurrentLockRequestsGrantOneLock(t *testing.T) {
 					}
 				})
 			}
+
 			racing.Wait()
 			if won.Load() == nil {
 				w.t.Fatalf("round %d: no lock was granted", round)
 			}
+
 			token := *won.Load()
 			w.wantDAV(all[round%3], 423, "PUT "+path+"\n\nx")
 			w.wantDAV(all[(round+1)%3], 204, "PUT "+path+"\nIf: ("+token+")\n\nx")
@@ -143,11 +147,13 @@ func TestLocalLockCheckStillGrantsOneLock(t *testing.T) {
 		all := w.startReady(3)
 		token := w.wantDAV(all[0], 201, "LOCK /f\n\n"+lockInfo)
 		w.wantDAV(all[1], 423, "LOCK /f\n\n"+lockInfo)
+
 		time.Sleep(time.Second)
 		w.wantDAV(all[1], 423, "PUT /f\n\nx")
 		w.wantDAV(all[2], 204, "DELETE /f\nIf: ("+token+")")
 		time.Sleep(time.Second)
 		w.wantDAV(all[1], 201, "PUT /f\n\nx")
+
 		w.net.Isolate("n1")
 		time.Sleep(5 * time.Second)
 		w.wantDAV(all[0], 204, "PUT /f\n\nx")
@@ -166,21 +172,25 @@ func TestWriteLeaseIsLostBeforeItIsReassigned(t *testing.T) {
 				if client == "another" {
 					holder = w.others(holder)[0]
 				}
+
 				var lost atomic.Int64
 				targets := []lock.Target{{Path: "//f", Access: lock.AccessWrite}}
 				release, _, err := holder.running().locks.Acquire(w.t.Context(), lock.Claim{Targets: targets, Lost: func() { lost.Store(int64(w.now())) }})
 				if err != nil {
 					w.t.Fatal(err)
 				}
+
 				time.Sleep(7 * time.Second) // long enough to need renewals
 				if lost.Load() != 0 {
 					w.t.Fatal("write lease lost without any fault")
 				}
+
 				w.net.Isolate(holder.name)
 				next, _, err := w.others(holder)[0].running().locks.Acquire(w.t.Context(), lock.Claim{Targets: targets})
 				if got := w.now(); err != nil || lost.Load() == 0 || int64(got) < lost.Load() {
 					w.t.Errorf("lease reassigned at %v, %v; lost at %v", got, err, time.Duration(lost.Load()))
 				}
+
 				release()
 				next()
 				w.net.Heal()
@@ -203,6 +213,7 @@ func TestDelayedLockIsFencedOff(t *testing.T) {
 		if err != nil {
 			w.t.Fatal(err)
 		}
+
 		w.net.Isolate(rest[0].name)
 		granted := make(chan error)
 		go func() { _, err := slow.Create(w.t.Context(), late); granted <- err }()
@@ -210,10 +221,12 @@ func TestDelayedLockIsFencedOff(t *testing.T) {
 		if err != nil || len(blocked) > 0 {
 			w.t.Fatalf("%v, %v", blocked, err)
 		}
+
 		w.net.Heal()
 		if err := <-granted; err == nil {
 			w.t.Error("lock granted while another node holds a write lease")
 		}
+
 		time.Sleep(time.Second)
 		if locks := rest[1].running().locks.List(late.Path, false); len(locks) > 0 {
 			w.t.Errorf("locks %v, want none", locks)
@@ -236,12 +249,14 @@ func TestWriteLeaseSurvivesLeaderFailure(t *testing.T) {
 		if err != nil {
 			w.t.Fatal(err)
 		}
+
 		led.kill()
 		ctx, cancel := context.WithTimeout(w.t.Context(), 20*time.Second)
 		defer cancel()
 		if _, _, err := rest[1].running().locks.Acquire(ctx, lock.Claim{Targets: targets}); !errors.Is(err, context.DeadlineExceeded) || lost.Load() {
 			w.t.Fatalf("write lease granted twice: %v, lost %v", err, lost.Load())
 		}
+
 		release()
 		start := time.Now()
 		w.wantDAV(rest[1], 201, "PUT /f\n\nx")
@@ -309,6 +324,7 @@ func (h *lockHistory) client(client int, rng *rand.Rand) {
 			time.Sleep(100 * time.Millisecond)
 		}
 	}
+
 	for !h.stopped.Load() {
 		path := fmt.Sprint("/f", rng.IntN(6))
 		status, token := ask("LOCK " + path + "\nTimeout: Second-3600\n\n" + lockInfo)
@@ -316,6 +332,7 @@ func (h *lockHistory) client(client int, rng *rand.Rand) {
 			time.Sleep(100 * time.Millisecond)
 			continue
 		}
+
 		h.enter(path, client)
 		if status, _ := ask("PUT " + path + "\nIf: (" + token + ")\n\nx"); status != http.StatusNoContent {
 			h.w.t.Errorf("at %v: %d cannot write %s, which it has locked: %d", h.w.now(), client, path, status)
@@ -346,6 +363,7 @@ func TestLocksSurviveLeaderFailures(t *testing.T) {
 					time.Sleep(4 * time.Second)
 					inject(w.lockLeader())
 				}
+
 				time.Sleep(10 * time.Second)
 				h.stop()
 			})
@@ -381,12 +399,14 @@ func TestMinorityRejectsLocksAndWrites(t *testing.T) {
 		for _, request := range []string{"PUT /f\nIf: (" + token + ")\n\ny", "PUT /g\n\nx", "LOCK /g\n\n" + lockInfo, "DELETE /f", "UNLOCK /f\nLock-Token: " + token, "MKCOL /d"} {
 			w.wantDAV(all[0], 503, request)
 		}
+
 		if took := time.Since(start); took > 45*time.Second {
 			w.t.Errorf("six rejected requests took %v", took)
 		}
 		w.wantDAV(all[0], 200, "GET /f")
 		w.wantDAV(all[0], 207, "PROPFIND /f\nDepth: 0")
 		w.wantDAV(all[1], 204, "PUT /f\nIf: ("+token+")\n\ny")
+
 		w.net.Heal()
 		w.wantDAV(all[0], 423, "PUT /f\n\nx")
 		w.wantDAV(all[0], 204, "UNLOCK /f\nLock-Token: "+token)
@@ -407,6 +427,7 @@ func TestLockExpiresOnTimeAcrossLeaderChange(t *testing.T) {
 			w.wantDAV(others[0], 423, "PUT /f\n\nx")
 			time.Sleep(time.Second)
 		}
+
 		// Time without a leader does not count toward the timeout.
 		w.eventually(10*time.Second, "the lock has expired", func() bool { status, _ := others[1].dav("PUT /f\n\nx"); return status == http.StatusNoContent })
 		w.wantDAV(others[0], 204, "PUT /f\n\nx")
@@ -423,6 +444,7 @@ func TestLocksSurviveFullRestart(t *testing.T) {
 		for _, b := range all {
 			b.start()
 		}
+
 		w.lockLeader()
 		for _, b := range all {
 			w.wantDAV(b, 423, "PUT /f\n\nx")
@@ -440,6 +462,7 @@ func TestLocksSurviveBackupAndRestore(t *testing.T) {
 		archive := w.backupOf(b)
 		b.stop()
 		withDisk(b)
+
 		if _, err := backup.Restore(bytes.NewReader(archive), b.cfg.Data, today); err != nil {
 			w.t.Fatal(err)
 		}
@@ -459,6 +482,7 @@ func TestXNetHandlerSharesClusterLocks(t *testing.T) {
 		if err != nil {
 			w.t.Fatal(err)
 		}
+
 		handler := &xwebdav.Handler{FileSystem: xwebdav.NewMemFS(), LockSystem: locks}
 		theirs := func(want int, method, body string, header ...string) (token string) {
 			r := httptest.NewRequestWithContext(w.t.Context(), method, "/f", strings.NewReader(body))
@@ -471,6 +495,7 @@ func TestXNetHandlerSharesClusterLocks(t *testing.T) {
 			}
 			return resp.Header().Get("Lock-Token")
 		}
+
 		token := w.wantDAV(all[1], 201, "LOCK /f\n\n"+lockInfo)
 		theirs(423, "PUT", "x")
 		theirs(201, "PUT", "x", "If", "("+token+")")

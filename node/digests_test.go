@@ -41,6 +41,7 @@ func TestNodeThatDiffersFromTheMajorityStops(t *testing.T) {
 				w.mustInc(all[0], "n")
 				bad.damageState(group)
 				bad.wantRebuildExit(3 * cachefsm.DigestInterval)
+
 				var marker *cachefsm.RebuildError
 				if err := cachefsm.CheckRebuildMarker(bad.cfg.Data); !errors.As(err, &marker) || !strings.Contains(marker.Cause, "group "+group+" differs") {
 					w.t.Errorf("marker = %v, want one that names the group", err)

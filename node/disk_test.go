@@ -42,6 +42,7 @@ func (d *simDisk) wait() error {
 		d.lostWrites.Add(1)
 		return errDead
 	}
+
 	if d.failed.Load() {
 		return syscall.EIO
 	}

@@ -31,6 +31,7 @@ func (w *simCluster) diverge(n1, n2, n3 *simMachine) {
 	w.acknowledgeWrite(n3)
 	time.Sleep(5 * time.Second)
 	image := n3.imageDisk()
+
 	for name, group := range map[string]func(*Node) *cachefsm.Group{
 		"control": func(n *Node) *cachefsm.Group { return n.control }, "cache": func(n *Node) *cachefsm.Group { return n.cache },
 	} {
@@ -40,11 +41,13 @@ func (w *simCluster) diverge(n1, n2, n3 *simMachine) {
 			w.t.Fatal(err)
 		}
 	}
+
 	w.acknowledgeWrite(n3)
 	if err := n3.running().legionAdmin().StepDown(w.t.Context(), "blue", n1.name); err != nil {
 		w.t.Fatal(err)
 	}
 	w.wantLord(10*time.Second, n1)
+
 	time.Sleep(11 * time.Second) // until n1 has saved what n3 acknowledged
 	witness, control := n1.imageDisk(), n1.running().control.LastApplied()
 	inParallel([]*simMachine{n1, n3}, (*simMachine).stop)
@@ -58,6 +61,7 @@ func (w *simCluster) diverge(n1, n2, n3 *simMachine) {
 	for range 50 {
 		w.mustInc(n2, "n")
 	}
+
 	w.eventually(time.Minute, "the new log is longer", func() bool { return n2.running().control.LastApplied() > control+5 })
 	n1.start()
 	n3.wantRebuildExit(5 * time.Second)
@@ -83,6 +87,7 @@ func TestNoLeaseIsGrantedUntilMajorityAgreesAfterRollback(t *testing.T) {
 				})
 			})
 		}
+
 		w.wantNoLord(15*time.Second, n1, n2)
 		wantProblem()
 		if p := n1.problemOfKind("state-differs"); strings.Contains(p.Remedy, "memory") {
@@ -94,11 +99,13 @@ func TestNoLeaseIsGrantedUntilMajorityAgreesAfterRollback(t *testing.T) {
 		for _, b := range all {
 			withLongLeases(b)
 		}
+
 		n1.start()
 		n2.start()
 		users := &lockUsers{w: w, name: "job"}
 		users.start(n1, "a", briefly, lock.Options{})
 		users.start(n2, "b", briefly, lock.Options{})
+
 		wantProblem()
 		n1.upgrade(0)
 		w.wantNoLord(15*time.Second, n1, n2)
@@ -112,10 +119,12 @@ func TestNoLeaseIsGrantedUntilMajorityAgreesAfterRollback(t *testing.T) {
 				w.t.Fatal(err)
 			}
 		}
+
 		n3.rebuild()
 		if exit := n2.wantRebuildExit(30 * time.Second); !strings.Contains(exit.Cause, "rolled back") {
 			w.t.Errorf("n2 exited because %s, want the rollback as the cause", exit.Cause)
 		}
+
 		exited := time.Now()
 		w.wantNoLord(3*time.Second, n1, n3)
 		w.eventually(20*time.Second, "n1 names the cause", func() bool { return strings.Contains(n1.problemOfKind("state-differs").Cause, "rolled back") })
@@ -137,6 +146,7 @@ func TestLeasesResumeAtOnceIfReplicasAgreeAfterRollback(t *testing.T) {
 		w.acknowledgeWrite(n3)
 		n3.stop()
 		w.wantLord(10*time.Second, n2)
+
 		n3.restoreDisk(image)
 		n3.start()
 		n3.wantRebuildExit(5 * time.Second)

@@ -29,6 +29,7 @@ func TestClusterRestartsWhileDNSIsDown(t *testing.T) {
 				for _, b := range all {
 					b.start()
 				}
+
 				w.eventually(3*time.Second, "n1 finds its peers", func() bool { return len(all[0].running().cluster.Members()) == 3 })
 				w.wantLord(20*time.Second, all[2])
 				w.eventually(30*time.Second, "status names the failed lookup", func() bool {

@@ -33,6 +33,7 @@ func TestReturningControlLeaderWaitsForPreemptDelay(t *testing.T) {
 		w.net.Heal()
 		healed := w.now()
 		w.eventually(8*time.Second, "n3 has caught up", func() bool { return all[2].epoch() == all[1].epoch() })
+
 		w.makeLeader("control", all[2])
 		if w.now() > healed+8*time.Second {
 			w.t.Fatal("n3 became control leader too late for this test")
@@ -48,6 +49,7 @@ func TestStepDownWorksFromAnyNodeAndHoldsUntilClear(t *testing.T) {
 		outsider := w.add(4, func(b *simMachine) { b.cfg.Legions[0].Name = "red" })
 		outsider.start()
 		w.eventually(20*time.Second, "n4 has caught up", func() bool { return outsider.epoch() == all[2].epoch() })
+
 		admin, ctx := outsider.running().legionAdmin(), w.t.Context()
 		w.wantAPIError("StepDown of an unknown legion", admin.StepDown(ctx, "green", ""), api.NotFound)
 		w.wantAPIError("StepDown to an unknown node", admin.StepDown(ctx, "blue", "n9"), api.NotFound)
@@ -60,6 +62,7 @@ func TestStepDownWorksFromAnyNodeAndHoldsUntilClear(t *testing.T) {
 		if m := all[1].running().Status().Legions[0].Members[0]; !m.Preferred {
 			w.t.Errorf("status shows %+v, want n1 as preferred", m)
 		}
+
 		all[1].blue().Drain(true)
 		const refusal = "n2 cannot become lord of blue: it is drained"
 		if err := all[1].running().legionAdmin().StepDown(ctx, "blue", "n2"); err == nil || !strings.Contains(err.Error(), refusal) {
@@ -86,6 +89,7 @@ func TestDrainSurvivesRestartUntilCanceled(t *testing.T) {
 				w.t.Errorf("after a restart, Draining = %t, want %t", got, on)
 			}
 		}
+
 		drainAndRestart(true)
 		w.wantNoLord(10*time.Second, b)
 		drainAndRestart(false)
@@ -102,6 +106,7 @@ func TestEqualValorSpreadsLegionsOverNodes(t *testing.T) {
 				b.cfg.Legions = append(b.cfg.Legions, l)
 			}
 		})
+
 		w.eventually(10*time.Second, "the lords of l0 to l5 are n3, n2, n2, n1, n1 and n1", func() bool {
 			lords := ""
 			for i := range 6 {

@@ -44,6 +44,7 @@ func TestEventsGiveCauseOfEachLordChange(t *testing.T) {
 				w.t.Fatal(err)
 			}
 		}
+
 		want := []string{"lord-changed n3 first-election"}
 		began := time.Now().Truncate(time.Millisecond)
 		expect := func(lord *simMachine, event string, minGap, maxGap time.Duration) {
@@ -51,6 +52,7 @@ func TestEventsGiveCauseOfEachLordChange(t *testing.T) {
 			w.wantLord(20*time.Second, lord)
 			want = append(want, "lord-changed "+event)
 			n1.wantEvents("lord-changed", want...)
+
 			changes := n1.eventsOf("lord-changed")
 			e, previous := changes[len(changes)-1], changes[len(changes)-2]
 			if e.Epoch != lord.epoch() || e.OldEpoch != previous.Epoch || e.Gap <= minGap || e.Gap > maxGap || e.Time.Before(began) || time.Since(e.Time) < 990*time.Millisecond {
@@ -58,23 +60,28 @@ func TestEventsGiveCauseOfEachLordChange(t *testing.T) {
 			}
 			began = time.Now().Truncate(time.Millisecond)
 		}
+
 		must(admin.StepDown(ctx, "blue", "n2"))
 		expect(n2, "n3 n2 step-down", 0, time.Second)
 		must(admin.Clear(ctx, "blue"))
 		expect(n3, "n2 n3 preemption", 0, time.Second)
+
 		must(n3.running().Drain(ctx, true))
 		expect(n2, "n3 n2 drain", 0, time.Second)
 		must(n3.running().Drain(ctx, true))
 		must(n3.running().Drain(ctx, false))
 		expect(n3, "n2 n3 preemption", 0, time.Second)
+
 		n3.stop()
 		expect(n2, "n3 n2 shutdown", 0, time.Second)
 		n3.start()
 		expect(n3, "n2 n3 preemption", 0, 2*time.Second)
+
 		n3.kill()
 		expect(n2, "n3 n2 crash", 0, 2*time.Second)
 		n3.start()
 		expect(n3, "n2 n3 preemption", 0, 2*time.Second)
+
 		w.net.Isolate(n3.name)
 		expect(n2, "n3 n2 lease-expired", w.legion.Timing.Lease, 10*time.Second)
 		n1.wantEvents("drain undrain", "drain n3", "undrain n3")
@@ -96,6 +103,7 @@ func TestEventsSurviveRestartQuorumLossAndForget(t *testing.T) {
 		if added := n1.eventsOf("member-added"); len(added) != 3 {
 			w.t.Errorf("member-added events = %+v, want one for each initial member", added)
 		}
+
 		const kinds = "lord-changed node-down member-removed"
 		want := []string{"lord-changed n3 first-election", "lord-changed n3 n2 lease-expired", "node-down n3", "member-removed n3"}
 		if n1.eventsOf("lord-changed", "node-down")[1].Kind == "node-down" {
@@ -111,6 +119,7 @@ func TestEventsSurviveRestartQuorumLossAndForget(t *testing.T) {
 			w.t.Error("the history of a node without a quorum is not marked as stale")
 		}
 		n1.wantEvents(kinds, want...)
+
 		n1.stop()
 		time.Sleep(time.Hour)
 		n1.start()
@@ -134,14 +143,17 @@ func TestReloadAndJoinDoNotLogOldLordChanges(t *testing.T) {
 		if err := all[0].running().legionAdmin().StepDown(w.t.Context(), "blue", "n2"); err != nil {
 			w.t.Fatal(err)
 		}
+
 		time.Sleep(time.Second)
 		if got := strings.Count(log.take(), "lord changed"); got != 6 {
 			w.t.Errorf("three nodes logged two lord changes %d times", got)
 		}
+
 		for _, b := range all {
 			b.upgrade(200 * time.Millisecond)
 			time.Sleep(3 * time.Second)
 		}
+
 		all[0].stop()
 		all[0].start()
 		w.add(4, valor(1)).start()

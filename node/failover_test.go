@@ -59,6 +59,7 @@ func TestDrainTransfersLordshipAndLeadership(t *testing.T) {
 				place(w, old)
 				stop := w.flood(6, "n", all...)
 				n := old.running()
+
 				w.measureFailover(time.Second, func(*simMachine) {
 					ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 					defer cancel()
@@ -66,6 +67,7 @@ func TestDrainTransfersLordshipAndLeadership(t *testing.T) {
 						w.t.Errorf("Drain = %v, want no error", err)
 					}
 				})
+
 				if w.leader("control") == old || w.leader("cache") == old {
 					w.t.Errorf("the drained node still leads\n%s", w.state())
 				}
@@ -89,6 +91,7 @@ func TestStepDownFailsWithoutSuccessor(t *testing.T) {
 				b.cfg.Legions[0].Valor = 0
 			}
 		})
+
 		var apiErr *api.Error
 		err := all[2].running().legionAdmin().StepDown(context.Background(), "blue", "")
 		if !errors.As(err, &apiErr) || apiErr.Kind != api.Conflict {
@@ -129,17 +132,20 @@ func TestNoIncrementIsLostOrCountedTwiceWhenLeadersDie(t *testing.T) {
 					all := w.startReady(5)
 					w.net.Delay(20*time.Millisecond, 10*time.Millisecond) // keeps many operations in flight
 					stop := w.flood(32, "n", all...)
+
 					for range 2 { // five voters tolerate two failures
 						time.Sleep(3 * time.Second)
 						w.eventually(10*time.Second, "the group has a leader", func() bool { return w.leader(group) != nil })
 						inject(w.leader(group))
 					}
+
 					time.Sleep(8 * time.Second)
 					t := stop()
 					w.t.Log(t)
 					for _, b := range w.live() {
 						t.check(w, w.count(b, "n"))
 					}
+
 					if len(w.lords()) != 1 {
 						w.t.Errorf("lords %v, want one\n%s", w.lords(), w.state())
 					}
@@ -156,6 +162,7 @@ func TestRetriedIncrementIsAppliedOnce(t *testing.T) {
 		w.opInterval, w.opTimeout = 10*time.Millisecond, time.Minute
 		all := w.startReady(3)
 		w.net.Delay(20*time.Millisecond, 10*time.Millisecond)
+
 		for round := range 8 {
 			key := fmt.Sprint("n", round)
 			w.eventually(20*time.Second, "the cache group has a leader", func() bool { return w.leader("cache") != nil })

@@ -88,6 +88,7 @@ func (s *workloadLog) check() {
 	defer s.mu.Unlock()
 	slices.SortFunc(s.spans, func(a, b workloadSpan) int { return int(a.from - b.from) })
 	last := map[string]workloadSpan{}
+
 	for _, now := range s.spans {
 		before, ok := last[now.legion]
 		sharedEpochs := now.node == before.node || !s.w.box(1).standalone
@@ -143,6 +144,7 @@ func (g *fakeStarter) Start(c lease.WorkloadSpec) (lease.Workload, error) {
 		g.before()
 		g.before = nil
 	}
+
 	if g.dead {
 		return nil, errDead
 	}
@@ -185,6 +187,7 @@ func (d *fakeGuardian) run() {
 	for !d.step() {
 		<-tick.C
 	}
+
 	d.g.b.w.workloads.end(d)
 	close(d.gone)
 	d.mu.Lock()
@@ -193,6 +196,7 @@ func (d *fakeGuardian) run() {
 	if release != nil {
 		release()
 	}
+
 	d.endOnce.Do(func() { close(d.ended) })
 	d.downOnce.Do(func() { close(d.down) })
 }
@@ -207,6 +211,7 @@ func (d *fakeGuardian) step() (gone bool) {
 		d.expired = d.termed.IsZero()
 		d.finish(n.Soft - n.Kill)
 	}
+
 	now := time.Now()
 	switch {
 	case d.killed, left <= n.Kill:
@@ -347,6 +352,7 @@ func sendTicket(ctx context.Context, from *memnet.Host, addr string, ticket []by
 		return 0, err
 	}
 	defer conn.Close()
+
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
 	if _, err := conn.Write(append(binary.BigEndian.AppendUint16([]byte{'T'}, uint16(len(ticket))), ticket...)); err != nil {

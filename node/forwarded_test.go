@@ -32,10 +32,12 @@ func newProxiedNode(t *testing.T, ini string, deps Deps) *Node {
 	if err := os.WriteFile(path, []byte("[uwsgi]\ndata = "+dir+"\ntrusted-proxies = 10.0.0.0/8\n"+ini), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	cfg, err := config.Load(path, nil, os.LookupEnv)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	n, err := New(cfg, deps)
 	if err != nil {
 		t.Fatal(err)
@@ -66,6 +68,7 @@ func recordUpstream(t *testing.T, terminator string) (string, <-chan string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.Close() })
+
 	received := make(chan string, 1)
 	go func() {
 		var text string
@@ -75,6 +78,7 @@ func recordUpstream(t *testing.T, terminator string) (string, <-chan string) {
 			return
 		}
 		defer c.Close()
+
 		c.SetReadDeadline(time.Now().Add(30 * time.Second))
 		for buf := make([]byte, 64<<10); err == nil && !strings.Contains(text, terminator); {
 			var n int
@@ -95,6 +99,7 @@ func TestUpstreamsReceiveNoForgedForwardingHeaders(t *testing.T) {
 				t.Errorf("%s from %s: upstream received %q, want %q and no forged address", protocol, peer, received, expected)
 			}
 		}
+
 		header := "\r\nX-Forwarded-For: " + want.chain + "\r\n"
 		for action, tt := range map[string]struct{ terminator, want string }{
 			"http:%s":      {"\r\n\r\n", header},
@@ -166,6 +171,7 @@ func TestLoginThrottleCountsTheForwardedClient(t *testing.T) {
 			withBasicAuth("ip=5/10,ban=300")(c)
 			c.Router.TrustedProxies, _ = forwarded.ParseProxies(trustedPeer)
 		}
+
 		handler := w.startReady(3)[0].running().Handler()
 		login := func(peer, forwardedFor, user, password string) int {
 			resp, req := httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil)
@@ -175,12 +181,14 @@ func TestLoginThrottleCountsTheForwardedClient(t *testing.T) {
 			handler.ServeHTTP(resp, req)
 			return resp.Code
 		}
+
 		awaitNewWindow(10 * time.Second)
 		for i := range 5 {
 			forged := fmt.Sprint("203.0.113.", i)
 			login(trustedPeer, forged+", "+realClient, fmt.Sprint("a", i), "wrong")
 			login(untrustedPeer, forged, fmt.Sprint("b", i), "wrong")
 		}
+
 		for _, tt := range []struct {
 			peer, forwardedFor string
 			want               int

@@ -15,6 +15,7 @@ func TestLordVariableAndEndpointFollowLord(t *testing.T) {
 		w.rules = func(c *config.Config) {
 			c.Rules = []router.Rule{{Chain: "route", Kind: router.KindRun, Action: "addheader:Lord: ${lord[blue]}"}}
 		}
+
 		expect := func(lord *simMachine, on ...*simMachine) {
 			t.Helper()
 			for _, b := range on {
@@ -25,6 +26,7 @@ func TestLordVariableAndEndpointFollowLord(t *testing.T) {
 				if b == lord {
 					wantStatus = http.StatusOK
 				}
+
 				resp := httptest.NewRecorder()
 				b.running().Handler().ServeHTTP(resp, httptest.NewRequest(http.MethodGet, "/", nil))
 				if got := resp.Header().Get("Lord"); got != wantHost {
@@ -35,6 +37,7 @@ func TestLordVariableAndEndpointFollowLord(t *testing.T) {
 				}
 			}
 		}
+
 		all := w.startReady(3, withDisk)
 		time.Sleep(time.Second)
 		expect(all[2], all...)
@@ -56,6 +59,7 @@ func TestLordVariableAndEndpointFollowLord(t *testing.T) {
 		time.Sleep(time.Second)
 		expect(all[1], all[0], all[1])
 		expect(nil, all[2]) // its log still shows it as the holder
+
 		select {
 		case <-changed:
 		default:

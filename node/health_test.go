@@ -33,6 +33,7 @@ func TestLordStaysWhenCheckFailsOnAllNodes(t *testing.T) {
 			b.start()
 			time.Sleep(730 * time.Millisecond)
 		}
+
 		lord := w.box(3)
 		w.wantLord(20*time.Second, lord)
 

@@ -33,6 +33,7 @@ func TestHostSpellingsDoNotBypassAccessRules(t *testing.T) {
 		limit   = "limit = name=x,rate=1/month"
 		limited = "api.test/=200 API.test/=429 api.test./=429 api.test:80/=429 Api.Test.:0/=429 www.test/=200"
 	)
+
 	for name, tt := range map[string]struct{ rules, requests string }{
 		"key":          {limit + ",key=${HTTP_HOST}\nroute-run = limit:x", limited},
 		"longer key":   {limit + ",key=a${upper[HTTP_HOST]}\nroute-run = limit:x", limited},
@@ -94,6 +95,7 @@ func TestCheckReportsAccessRulesThatHostSpellingsBypass(t *testing.T) {
 		limit  = "limit = name=x,rate=1/h & "
 		unless = "route-if-not = equal:${HTTP_HOST};a.test"
 	)
+
 	for _, tt := range []struct{ rules, want string }{
 		{`route-host = ^a\.test:8443$` + login, port},
 		{`route-host = ^(www\.)?a\.test:(80|443)$ return:403`, port},

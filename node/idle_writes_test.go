@@ -17,11 +17,13 @@ func (w *simCluster) wantIdleWrites(limit int) {
 		n, b.disk.writes = b.disk.writes, 0
 		return n
 	}
+
 	time.Sleep(3 * time.Second) // for the events of the last election
 	for _, b := range w.all() {
 		takeCount(b)
 	}
 	time.Sleep(6 * time.Second)
+
 	for _, b := range w.all() {
 		if n := takeCount(b); n == 0 || n > limit {
 			w.t.Errorf("%s synced %d writes in 6 s, want 1 to %d", b.name, n, limit)
@@ -48,6 +50,7 @@ func TestRenewalsOfOneLordShareLogEntries(t *testing.T) {
 				c.Legions = append(c.Legions, l)
 			}
 		}
+
 		w.expect = 2
 		w.startReady(2)
 		n3 := w.add(3)
@@ -60,6 +63,7 @@ func TestRenewalsOfOneLordShareLogEntries(t *testing.T) {
 			}
 			return w.voters(w.all()...) == 3
 		})
+
 		// The first renewal may be sent before the others are queued.
 		w.wantIdleWrites(2*idleRenewals + idleProbes)
 	})

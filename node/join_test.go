@@ -32,6 +32,7 @@ func (w *simCluster) addWithoutGroups(stopped ...func(*Node) *cachefsm.Group) (l
 			}
 		}
 	}
+
 	late = w.add(4, withDisk, defaultQuorum)
 	late.start()
 	time.Sleep(5 * time.Second)
@@ -51,6 +52,7 @@ func TestPartlyJoinedNodePreventsBootstrap(t *testing.T) {
 				w.box(2).rebuild()
 				late.start()
 				w.wantNoLord(10*time.Second, w.live()...)
+
 				for _, b := range w.live() {
 					if problems := fmt.Sprint(b.clusterHealth().Problems); !strings.Contains(problems, "`cohort recover`") {
 						w.t.Errorf("%s reports %s, want a mention of cohort recover", b.name, problems)
@@ -70,12 +72,14 @@ func TestNodeWithOnlyCacheLogStaysOutOfOtherCluster(t *testing.T) {
 		for _, b := range w.all()[:3] {
 			b.rebuild()
 		}
+
 		w.wantLord(20*time.Second, w.box(3))
 		late.start()
 		time.Sleep(5 * time.Second)
 		if name := w.box(1).running().control.MemberName(late.id); name != "" {
 			w.t.Errorf("the new cluster added %s, which has the cache log of the old one", name)
 		}
+
 		if late.hasExited() {
 			late.markDead()
 		}
@@ -94,6 +98,7 @@ func TestRecoverOfPartlyJoinedNodeRequiresForce(t *testing.T) {
 				if _, err := backup.ForceRecover(late.cfg.Data, today); err != nil {
 					w.t.Fatal(err)
 				}
+
 				late.start()
 				w.wantLord(30*time.Second, late)
 				if late.epoch() <= epoch {
@@ -115,6 +120,7 @@ func TestClusterIsDegradedUntilRebuiltNodeVotes(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		all[0].rebuild()
 		var twoVoters time.Duration
+
 		for until := time.Now().Add(5 * time.Second); time.Now().Before(until); time.Sleep(5 * time.Millisecond) {
 			for _, group := range []func(*Node) *cachefsm.Group{controlGroup, cacheGroup} {
 				voters, _ := group(all[1].running()).Members()
@@ -128,6 +134,7 @@ func TestClusterIsDegradedUntilRebuiltNodeVotes(t *testing.T) {
 				}
 			}
 		}
+
 		if twoVoters > 200*time.Millisecond {
 			w.t.Errorf("the groups had two voters for %v in total, want 200ms at most", twoVoters)
 		}
@@ -157,15 +164,18 @@ func TestReplacedDataDirIsRefused(t *testing.T) {
 		b.stop()
 		oldDir := b.cfg.Data
 		b.rebuild()
+
 		w.awaitHealthy(1)
 		b.stop()
 		newDir, newID := b.cfg.Data, b.id
 		b.cfg.Data = oldDir
 		b.start()
+
 		if err := b.wantRebuildExit(10 * time.Second); !strings.Contains(err.Cause, "replaced by node "+newID) {
 			w.t.Errorf("Run = %v, want the ID of the replacement", err)
 		}
 		b.wantRefusal("replaced")
+
 		for _, g := range []*cachefsm.Group{all[1].running().control, all[1].running().cache} {
 			if voters, others := g.Members(); !slices.Contains(voters, newID) || len(others) > 0 {
 				w.t.Errorf("voters %v and nonvoters %v, want the replacement among the voters and no nonvoter", voters, others)
@@ -186,6 +196,7 @@ func TestNodeWithoutIdentityFileRefusesToStart(t *testing.T) {
 		if err := os.Remove(path); err != nil {
 			w.t.Fatal(err)
 		}
+
 		for range 2 { // the first attempt must not create the file
 			var damaged *damage.Error
 			if err := b.tryStart(); !errors.As(err, &damaged) || damaged.Path != path {

@@ -113,6 +113,7 @@ func TestControlLeaderStepsDownEarlyOnlyIfOtherDisksWork(t *testing.T) {
 		for _, b := range w.all() {
 			b.stallDisk()
 		}
+
 		time.AfterFunc(1900*time.Millisecond, n2.resumeDisk)
 		time.AfterFunc(1900*time.Millisecond, n3.resumeDisk)
 		time.AfterFunc(1950*time.Millisecond, n1.resumeDisk)

@@ -56,6 +56,7 @@ func (s *faultSchedule) floodLimit() {
 			}
 		})
 	}
+
 	s.injectFaults(faultsNamed("pause", "partition", "one-way partition", "delay", "leader transfer"))
 	s.clients.Wait()
 	f.check(s.count(s.box(1), "shared"))
@@ -76,10 +77,12 @@ func (f *limitResults) request(b *simMachine) {
 	resp := httptest.NewRecorder()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
+
 	n.Handler().ServeHTTP(resp, httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil))
 	value, _ := strconv.ParseInt(resp.Header().Get("X-N"), 10, 64)
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	switch resp.Code {
 	case http.StatusOK:
 		f.passed = append(f.passed, value)
@@ -103,6 +106,7 @@ func (f *limitResults) check(counted int64) {
 			f.t.Fatalf("request %d received the counter value %d", i+1, value)
 		}
 	}
+
 	if counted != int64(len(values)) {
 		f.t.Errorf("counter is %d, but %d requests received a value", counted, len(values))
 	}

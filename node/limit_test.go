@@ -35,6 +35,7 @@ func (b *simMachine) get(path string) (status int) {
 	if n == nil {
 		return 0
 	}
+
 	// The client's timeout is longer than the deadline of the rules.
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
@@ -59,6 +60,7 @@ func TestRateLimitIsExactAcrossThreeNodes(t *testing.T) {
 				all := w.startReady(3)
 				var passed, blocked, failed atomic.Int64
 				var callersDone sync.WaitGroup
+
 				for i := range callers {
 					callersDone.Go(func() {
 						for j := range requests {
@@ -76,6 +78,7 @@ func TestRateLimitIsExactAcrossThreeNodes(t *testing.T) {
 						}
 					})
 				}
+
 				time.Sleep(55 * time.Millisecond)
 				inject(w)
 				callersDone.Wait()
@@ -107,6 +110,7 @@ func TestRejectedRequestsDoNotExtendRateWindow(t *testing.T) {
 			if got := all[i%3].get("/k"); got != want {
 				w.t.Fatalf("request %d after %v: %d, want %d", i+1, time.Since(start), got, want)
 			}
+
 			if i >= 10 {
 				time.Sleep(300 * time.Millisecond)
 			}

@@ -59,6 +59,7 @@ func TestLimitIsExactWithout503WhenTheLeaderIsLost(t *testing.T) {
 				survivors := w.others(leader)
 				var admitted atomic.Int64
 				var wg sync.WaitGroup
+
 				for i := range callers {
 					wg.Go(func() {
 						for j := range requests {
@@ -71,15 +72,18 @@ func TestLimitIsExactWithout503WhenTheLeaderIsLost(t *testing.T) {
 						}
 					})
 				}
+
 				time.Sleep(8 * time.Millisecond)
 				if n := admitted.Load(); n == 0 || n >= limit {
 					w.t.Errorf("%d admitted before the fault, want some but not all", n)
 				}
+
 				lose(leader)
 				wg.Wait()
 				if n := admitted.Load(); n != limit {
 					w.t.Errorf("%d admitted, want %d", n, limit)
 				}
+
 				for _, b := range survivors {
 					if s := b.running().limiter.List()[0]; s.Fallbacks > 0 {
 						w.t.Errorf("%s fell back during an election: %+v", b.name, s)
@@ -99,6 +103,7 @@ func TestLimitAppliesUnavailablePolicyWithoutQuorum(t *testing.T) {
 		for _, name := range names {
 			majority.wantStatuses("/"+name+"/blocked", "200 200 200 200 429")
 		}
+
 		blockedAt := time.Now()
 		w.net.Isolate(minority.name)
 
@@ -106,6 +111,7 @@ func TestLimitAppliesUnavailablePolicyWithoutQuorum(t *testing.T) {
 		if took := time.Since(blockedAt); took < 2700*time.Millisecond || took > 3100*time.Millisecond {
 			w.t.Errorf("the first request waited %v, want about 3 s", took)
 		}
+
 		start := time.Now()
 		minority.wantStatuses("/local/k", "200 429")
 		minority.wantStatuses("/open/k", "200 200 200 200 200 200")
@@ -123,6 +129,7 @@ func TestLimitAppliesUnavailablePolicyWithoutQuorum(t *testing.T) {
 		for _, name := range names {
 			minority.wantStatuses("/"+name+"/blocked", "429")
 		}
+
 		time.Sleep(300 * time.Millisecond)
 		for i, status := range []string{"200", "200", "503"} {
 			minority.wantStatuses("/"+names[i]+"/blocked", status)
@@ -142,6 +149,7 @@ func TestLimitLocalShareSurvivesReloadsWithoutQuorum(t *testing.T) {
 		b.wantStatuses("/a/before", "200 200 200 200 200")
 		b.wantStatuses("/a/after", "200 200 200 200 200")
 		b.wantStatuses("/a/blocked", "200 200 200 200 200 200")
+
 		time.Sleep(time.Second)
 		all[0].kill()
 		all[1].kill()
@@ -149,6 +157,7 @@ func TestLimitLocalShareSurvivesReloadsWithoutQuorum(t *testing.T) {
 		b.wantStatuses("/a/before", "200 429")
 		b.wantStatuses("/a/new", "200")
 		b.wantStatuses("/b/k", "200 429")
+
 		windowEnd := time.Now().Add(time.Minute)
 		for _, statuses := range []string{"200 429", "429", "429", "429"} {
 			b.upgrade(100 * time.Millisecond)
@@ -158,6 +167,7 @@ func TestLimitLocalShareSurvivesReloadsWithoutQuorum(t *testing.T) {
 				b.wantStatuses(path, "429")
 			}
 		}
+
 		time.Sleep(time.Until(windowEnd) + time.Second)
 		b.wantStatuses("/b/k", "200 429")
 	})
@@ -184,6 +194,7 @@ func TestLimitRefusalsAddNoLogEntries(t *testing.T) {
 		for _, b := range all {
 			b.wantStatuses("/a/k", "200")
 		}
+
 		group := w.leader("cache").running().cache
 		before, req := group.Stats().Applied, httptest.NewRequest("GET", "/a/k", nil)
 		for i := range 10_000 {
@@ -195,6 +206,7 @@ func TestLimitRefusalsAddNoLogEntries(t *testing.T) {
 				time.Sleep(20 * time.Millisecond)
 			}
 		}
+
 		if added := group.Stats().Applied - before; added >= 20 {
 			w.t.Errorf("10,000 refusals added %d log entries, want fewer than 20", added)
 		}
@@ -209,6 +221,7 @@ func TestLimitServesNewClientsWhenItsTableIsFull(t *testing.T) {
 		for i := range 150 {
 			all[i%3].wantStatuses(fmt.Sprint("/a/", i), "200")
 		}
+
 		all[1].wantStatuses("/a/blocked", "429")
 		resp := httptest.NewRecorder()
 		w.leader("cache").running().stats.httpHandler().ServeHTTP(resp, httptest.NewRequest("GET", "/metrics", nil))
@@ -227,6 +240,7 @@ func TestLimitTopAndDefinitionsAreComparedAcrossNodes(t *testing.T) {
 		all[0].wantStatuses("/a/0123456789abcdef", "200")
 		all[1].wantStatuses("/a/0123456789abcdef", "200 429")
 		all[1].wantStatuses("/a/quiet", "200")
+
 		first := all[0].running().limiter
 		top, err := first.Top(w.t.Context(), "a", 1)
 		if err != nil || len(top.Keys) != 1 || !strings.HasPrefix(top.Keys[0].Key, "0123…") || top.Keys[0].Allowed != 2 || top.Keys[0].Refused != 1 {
@@ -237,6 +251,7 @@ func TestLimitTopAndDefinitionsAreComparedAcrossNodes(t *testing.T) {
 			withLimits(definition)(all[2].cfg)
 			all[2].upgrade(0)
 		}
+
 		reload("name=a,rate=3/h")
 		all[2].wantStatuses("/a/0123456789abcdef", "200 429") // the new rate applies to the old count
 		w.eventually(2100*time.Millisecond, "n1 reports the difference", func() bool { return slices.Equal(first.List()[0].Differs, []string{"n3"}) })
@@ -259,6 +274,7 @@ func TestCheckReportsMisspeltVariablesInLimits(t *testing.T) {
 		notices, _, err := Check(cfg)
 		return notices, err
 	}
+
 	for _, rules := range [][]string{{"--route-run=limit:a"}, {"--api=127.0.0.1:9000", "--api-token=use:0123456789abcdef"}} { // without a rule, the limit serves forward-auth
 		if notices, err := check("${REMOTE_ADR}", rules...); err != nil || len(notices) != 1 || !strings.Contains(notices[0], "REMOTE_ADDR") {
 			t.Errorf("rules %v: got %q, %v; want one notice with the nearest name", rules, notices, err)
@@ -267,6 +283,7 @@ func TestCheckReportsMisspeltVariablesInLimits(t *testing.T) {
 			t.Errorf("rules %v: got %v, want an error with the nearest name", rules, err)
 		}
 	}
+
 	if notices, err := check("${TENANT}", "--route-run=addvar:TENANT=x", "--route-run=limit:a"); err != nil || len(notices) > 0 {
 		t.Errorf("a variable that a rule sets: got %q, %v; want no notice", notices, err)
 	}
@@ -282,10 +299,12 @@ func TestLimitFallbackStartsThreeSecondsAfterTheLastContact(t *testing.T) {
 				if role == "follower" {
 					cut = w.others(cut)[0]
 				}
+
 				cut.wantStatuses("/a/k", "200")
 				w.net.Isolate(cut.name)
 				start := time.Now()
 				var wg sync.WaitGroup
+
 				for i := range 5 {
 					wg.Go(func() {
 						time.Sleep(time.Duration(i) * 400 * time.Millisecond)
@@ -295,6 +314,7 @@ func TestLimitFallbackStartsThreeSecondsAfterTheLastContact(t *testing.T) {
 						}
 					})
 				}
+
 				for range 60 {
 					time.Sleep(100 * time.Millisecond)
 					for _, b := range w.others(cut) {
@@ -354,11 +374,13 @@ func TestCheckReportsIneffectiveLimits(t *testing.T) {
 		for _, notice := range slices.Concat(cfg.Notices, notices) {
 			got = append(got, "notice: "+notice)
 		}
+
 		for _, err := range []error{loadErr, err} {
 			if err != nil {
 				got = append(got, "error: "+err.Error())
 			}
 		}
+
 		kind, text, _ := strings.Cut(want, " ")
 		if all := strings.Join(got, ""); len(got) != min(len(want), 1) || !strings.HasPrefix(all, kind) || !strings.Contains(all, text) {
 			t.Errorf("%s: got %q, want only %q", options, got, want)
@@ -377,11 +399,13 @@ func TestLimitCommandsShowChangeOfTheSameNode(t *testing.T) {
 					w.t.Fatal(err)
 				}
 			}
+
 			key := api.LimitKey{Key: b.name}
 			set(key)
 			if s, err := l.Show(ctx, "api", key); err != nil || !s.Override {
 				w.t.Errorf("%s: Show = %+v, %v, want the override", b.name, s, err)
 			}
+
 			set(api.LimitKey{Key: b.name + "-second"})
 			if page, err := l.Keys(ctx, "api", ""); err != nil || len(page.Keys) != 2*(i+1) {
 				w.t.Errorf("%s: Keys returned %d keys and %v, want %d", b.name, len(page.Keys), err, 2*(i+1))

@@ -48,6 +48,7 @@ func TestReloadWithAFullLimitTableKeepsLordAndCounts(t *testing.T) {
 		for key := range uint32(2100) { // enough log entries for a snapshot
 			lord.debit(key, rate)
 		}
+
 		w.eventually(15*time.Second, "the cache group has a snapshot", func() bool {
 			files, _ := filepath.Glob(filepath.Join(lord.cfg.Data, "cache", "snapshots", "*[0-9]", "state.bin"))
 			return len(files) > 0
@@ -59,6 +60,7 @@ func TestReloadWithAFullLimitTableKeepsLordAndCounts(t *testing.T) {
 		if lord.debit(0, rate) {
 			w.t.Error("the blocked key was admitted after the reload")
 		}
+
 		client := lord.running().limitClient
 		if got, _ := client.KnownSalt(); got != salt || !reflect.DeepEqual(client.Stats("a"), before) || before.Keys != 500 {
 			w.t.Errorf("before the reload: %+v and salt %x; after it: %+v and salt %x", before, salt, client.Stats("a"), got)

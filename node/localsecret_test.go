@@ -16,6 +16,7 @@ func TestNewGeneratesSecretOnlyForClusterWithoutOne(t *testing.T) {
 	newConfig := func(bind, secret string) *config.Config {
 		return &config.Config{Node: "n1", Data: t.TempDir(), Cluster: cluster.Config{Bind: bind, Secret: secret}}
 	}
+
 	secretOf := func(cfg *config.Config, h *upgrade.Handoff) string {
 		t.Helper()
 		n, err := New(cfg, Deps{Handoff: h})
@@ -24,11 +25,13 @@ func TestNewGeneratesSecretOnlyForClusterWithoutOne(t *testing.T) {
 		}
 		return n.cfg.Cluster.Secret
 	}
+
 	const bind = "127.0.0.1:7400"
 	reload := &upgrade.Handoff{GeneratedSecret: "in use"}
 	if _, _, err := Check(newConfig(bind, "")); err != nil {
 		t.Fatal(err)
 	}
+
 	for want, got := range map[string]string{
 		"":           secretOf(newConfig("", ""), nil),
 		"configured": secretOf(newConfig(bind, "configured"), reload),
@@ -38,6 +41,7 @@ func TestNewGeneratesSecretOnlyForClusterWithoutOne(t *testing.T) {
 			t.Errorf("secret = %q, want %q", got, want)
 		}
 	}
+
 	if files, _ := os.ReadDir(state); len(files) > 0 {
 		t.Fatal("a secret was generated although none was needed")
 	}

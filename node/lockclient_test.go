@@ -31,9 +31,11 @@ func callLock[T any](ctx context.Context, c lockConn, line string, body any) (re
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(c.open, cancel)()
+
 	text, _ := json.Marshal(body)
 	got := httptest.NewRecorder()
 	apiserver.Handler(n.host.Routes()).ServeHTTP(got, apiRequest(line, string(text)).WithContext(ctx))
+
 	switch {
 	case ctx.Err() != nil || c.b.running() != n:
 		return result, unreachable
@@ -42,6 +44,7 @@ func callLock[T any](ctx context.Context, c lockConn, line string, body any) (re
 		_ = json.Unmarshal(got.Body.Bytes(), failure) // an empty error fails the test as well
 		return result, failure
 	}
+
 	err = json.Unmarshal(got.Body.Bytes(), &result)
 	return result, err
 }
@@ -105,6 +108,7 @@ func (us *lockUsers) start(b *simMachine, label string, runFor time.Duration, o 
 	conn.open, u.disconnect = context.WithCancel(context.Background())
 	ctx, cancel := context.WithCancel(context.Background())
 	u.cancel, o.Name, o.Clock = cancel, us.name, b.clock
+
 	go func() {
 		defer close(u.done)
 		var err error
@@ -194,6 +198,7 @@ func (u *lockUser) Start(spec lease.WorkloadSpec) (lease.Workload, error) {
 	if spec.Epoch <= us.epoch {
 		us.w.t.Errorf("%s has epoch %d after %d", u.label, spec.Epoch, us.epoch)
 	}
+
 	us.current, us.epoch, us.order = u, spec.Epoch, append(us.order, u.label)
 	if u.runFor > 0 {
 		time.AfterFunc(u.runFor, u.exit)

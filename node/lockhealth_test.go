@@ -83,6 +83,7 @@ func TestRequiredLockNeedsWaiterOnAnotherNode(t *testing.T) {
 		for _, m := range []*simMachine{leader, a, b} { // a reload does not restart the 30 s
 			m.upgrade(100 * time.Millisecond)
 		}
+
 		time.Sleep(15 * time.Second)
 		b.wantProblemKinds(0)
 		b.wantProblemKinds(10*time.Second, "lock-no-standby")
@@ -135,6 +136,7 @@ func TestOnlyRequiredLockIsFailingAfterThreeFailures(t *testing.T) {
 			}
 			time.Sleep(2 * time.Second)
 		}
+
 		run(&lockUsers{w: w, name: "other"}, 1, leader, a, b)
 		run(users, 0, leader, a) // as a pipeline whose first command crashes
 		b.wantProblemKinds(0)
@@ -162,6 +164,7 @@ func TestStopLockAppliesToOneEpochAndWaitsForHolder(t *testing.T) {
 			_, err := callLock[api.Lock](w.t.Context(), b.lockConn(), "POST /v1/locks/stop", api.StopLockRequest{Name: "job", Epoch: epoch})
 			return err
 		}
+
 		mustStop := func(before api.LockState) {
 			w.t.Helper()
 			state := b.lockList().Locks[0].State

@@ -25,6 +25,7 @@ func TestLongLeaseIsNotShortenedByForgetOrRestart(t *testing.T) {
 		users.start(b, "next", 0, lock.Options{})
 		a.kill()
 		time.Sleep(20 * time.Second)
+
 		if err := leader.callAPI("POST /v1/members/"+a.name+"/forget", new(any)); err != nil {
 			w.t.Fatal(err)
 		}
@@ -58,6 +59,7 @@ func TestLockLostIsRecordedOnceIfHolderReleasesBeforeExpiry(t *testing.T) {
 				time.Sleep(3600 * time.Millisecond)
 				restarted := time.Now()
 				a.start()
+
 				holder.wantOutcome(5*time.Second, lock.Lost)
 				time.Sleep(10 * time.Second)
 				b.wantEvents("lock-lost", "lock-lost "+a.name)
@@ -105,6 +107,7 @@ func TestRestoreDelaysLocksOnceByMaxLeaseAndLegionsNot(t *testing.T) {
 		b.stop()
 		b.unplug()
 		withDisk(b)
+
 		if _, err := backup.Restore(bytes.NewReader(archive), b.cfg.Data, today); err != nil {
 			w.t.Fatal(err)
 		}

@@ -54,15 +54,18 @@ func TestLockServesWaitersInOrderOfArrival(t *testing.T) {
 			users.start([]*simMachine{b, b, leader, a, leader}[i%5], label, briefly, lock.Options{})
 			want += " " + label
 		}
+
 		time.Sleep(12 * time.Second) // each waiter repeats its request twice
 		b.wantLocks(0, api.Lock{Name: "job", Holder: a.name, Epoch: users.epoch, Waiters: 30})
 		metrics := httptest.NewRecorder()
 		a.running().stats.httpHandler().ServeHTTP(metrics, apiRequest("GET /metrics", ""))
+
 		for _, want := range []string{"cohort_locks_held 1", "cohort_lock_waiters 6", `cohort_events_total{event="lock.acquired"} 1`} {
 			if !strings.Contains(metrics.Body.String(), "\n"+want+"\n") {
 				w.t.Errorf("the metrics lack %s", want)
 			}
 		}
+
 		start := time.Now()
 		first.exit()
 		users.wantOrder(30*(briefly+50*time.Millisecond), want) // faster than the periodic check
@@ -74,6 +77,7 @@ func TestLockServesWaitersInOrderOfArrival(t *testing.T) {
 		for _, e := range events {
 			total += e.Count
 		}
+
 		if total != 31 || len(events) > 6 || events[0].Lock != "job" || events[0].Node != a.name || events[0].Epoch != first.result.Epoch {
 			w.t.Errorf("events %+v, want at most two for each node, which count 31 acquisitions", events)
 		}
@@ -126,6 +130,7 @@ func TestLockRefusesOtherClients(t *testing.T) {
 				w.t.Errorf("renewal through %s = %+v, %v", conn.b.name, got, err)
 			}
 		}
+
 		for _, hold := range []time.Duration{0, time.Millisecond} {
 			if got, err := a.lockConn().ReleaseLock(ctx, api.ReleaseLockRequest{Name: "job", Client: held.Incarnation + 1, Epoch: held.Epoch, Hold: hold}); err != nil || got.Released {
 				w.t.Errorf("release with hold %v = %+v, %v", hold, got, err)
@@ -165,6 +170,7 @@ func TestWaitersOfLostNodeDoNotDelayLock(t *testing.T) {
 					for range 40 {
 						users.start(lost, "dead", 0, lock.Options{})
 					}
+
 					users.start(b, "next", 0, lock.Options{})
 					lost.crash()
 					start, within := time.Now(), lockFailover
@@ -172,6 +178,7 @@ func TestWaitersOfLostNodeDoNotDelayLock(t *testing.T) {
 						holder.exit()
 						within = map[bool]time.Duration{true: 3 * time.Second, false: time.Second}[lostLeader]
 					}
+
 					users.wantOrder(within, "holder next")
 					w.t.Logf("next holder after %v", time.Since(start))
 					b.wantLocks(30*time.Second, api.Lock{Name: "job", Holder: b.name, Epoch: users.epoch})
@@ -231,10 +238,12 @@ func TestReloadKeepsHolderAndWaiters(t *testing.T) {
 		for i, at := range []*simMachine{a, b, a, leader, b, a} {
 			users.start(at, fmt.Sprint("w", i), briefly, lock.Options{})
 		}
+
 		for _, at := range w.all() {
 			at.upgrade(300 * time.Millisecond)
 			time.Sleep(5 * time.Second)
 		}
+
 		b.stop()
 		b.unplug()
 		b.start()
@@ -255,6 +264,7 @@ func TestMinHoldKeepsLockAfterExit(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		ctx, cancel := context.WithTimeout(w.t.Context(), time.Second)
 		defer cancel()
+
 		if err := a.running().Drain(ctx, true); err != nil { // no command runs, so it neither waits nor ends the hold
 			w.t.Fatal(err)
 		}
@@ -289,6 +299,7 @@ func TestPlannedStopOfNodeWaitsForLockHolder(t *testing.T) {
 				}
 				holder.wantOutcome(time.Second, lock.Drained)
 				users.wantOrder(time.Until(start.Add(grace+2*time.Second)), "holder remote")
+
 				time.Sleep(10 * time.Second)
 				users.wantOrder(0, "holder remote")
 				if name == "drain" {
@@ -309,12 +320,14 @@ func TestDrainRevokesLockOfClientThatKeepsRenewing(t *testing.T) {
 		ctx, cancel := context.WithTimeout(w.t.Context(), 12*time.Second)
 		defer cancel()
 		offer, _ := a.lockConn().AcquireLock(ctx, api.AcquireLockRequest{Name: "job", Client: 1, StopGrace: time.Second})
+
 		go func() {
 			for seq := uint64(1); ctx.Err() == nil; seq++ {
 				_, _ = a.lockConn().RenewLock(ctx, api.RenewLockRequest{Name: "job", Client: 1, Epoch: offer.Epoch, Seq: seq})
 				time.Sleep(100 * time.Millisecond)
 			}
 		}()
+
 		a.wantLocks(time.Second, api.Lock{Name: "job", Holder: a.name, Epoch: offer.Epoch})
 		if err := a.running().Drain(ctx, true); err != nil {
 			w.t.Error(err)
@@ -329,6 +342,7 @@ func TestLockBeyondCapacityIsRefused(t *testing.T) {
 		for i := range lord.MaxLocks {
 			fill = append(fill, lord.WaiterChange{Lock: fmt.Sprint(i), Client: 1, Mode: lord.WaiterPaused})
 		}
+
 		if _, err := leader.running().control.Do(w.t.Context(), lord.SetWaiters(leader.id, fill)); err != nil {
 			w.t.Fatal(err)
 		}
@@ -351,12 +365,14 @@ func TestRestoreWaitsForLockThatBackupLacks(t *testing.T) {
 		restored.kill()
 		<-restored.done
 		withDisk(restored)
+
 		if _, err := backup.Restore(bytes.NewReader(archive), restored.cfg.Data, today); err != nil {
 			w.t.Fatal(err)
 		}
 		w.box(3).kill()
 		old.kill()
 		restored.start()
+
 		w.eventually(time.Second, "the restored node leads", func() bool { return w.leader("control") == restored })
 		if !holder.running() {
 			w.t.Fatal("the old holder has already stopped; the test proves nothing")

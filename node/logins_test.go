@@ -26,10 +26,12 @@ func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 		rule.Chain, rule.Where = "route", fmt.Sprintf("a.ini:%d", i+1)
 		cfg.Rules = append(cfg.Rules, rule)
 	}
+
 	n, err := New(cfg, Deps{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	admin := auth.Admin{Stack: n.auth, Router: n.policy().router, Log: n.log}
 	for _, tt := range []struct {
 		route, client, want string
@@ -55,6 +57,7 @@ func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 		for _, r := range resp.Rules {
 			got += strings.Trim(strings.TrimPrefix(r.Challenge, "Basic realm="), `"`)
 		}
+
 		var apiErr *api.Error
 		errors.As(err, &apiErr)
 		if got != tt.want || (err == nil) != (tt.kind == "") || err != nil && (apiErr == nil || apiErr.Kind != tt.kind) {
@@ -64,6 +67,7 @@ func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 			t.Errorf("AuthTest of %q = %+v, want the request to continue unauthenticated", tt.route, resp)
 		}
 	}
+
 	if all := admin.Status(); len(all) != 5 || all[0].Rules[0] != "a.ini:1" {
 		t.Errorf("Status = %+v, want 5 rules starting with a.ini:1", all)
 	}

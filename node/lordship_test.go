@@ -18,6 +18,7 @@ func (w *simCluster) makeLeader(group string, to *simMachine) {
 		if group == "cache" {
 			g = led.running().cache
 		}
+
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		_ = g.TransferTo(ctx, to.id, "test") // retried by eventually
@@ -35,6 +36,7 @@ func TestNoLordWithoutAnnouncements(t *testing.T) {
 		for _, b := range w.all() {
 			b.start()
 		}
+
 		w.eventually(20*time.Second, "the control group has a leader", func() bool { return w.leader("control") != nil })
 		w.wantNoLord(20*time.Second, w.all()...)
 		w.mustInc(w.box(1), "healthy")
@@ -64,6 +66,7 @@ func TestValorChangeMovesLordship(t *testing.T) {
 				first := all[2].epoch()
 				time.Sleep(20 * time.Second)
 				all[0].blue().SetValor(100)
+
 				w.wantLord(time.Second, all[0])
 				if e := all[0].epoch(); e <= first {
 					w.t.Errorf("epoch %d after %d, want a greater one", e, first)
@@ -85,6 +88,7 @@ func TestHigherValorPreemptsAfterDelay(t *testing.T) {
 				if delay > 0 {
 					w.wantStableLord(delay, all[2])
 				}
+
 				w.wantLord(5*time.Second, late)
 				w.wantStableLord(10*time.Second, late)
 			})
@@ -103,6 +107,7 @@ func TestWrongLegionSecretCannotVoteOrBecomeLord(t *testing.T) {
 				for _, b := range w.all() {
 					b.start()
 				}
+
 				w.eventually(20*time.Second, "the control group has a leader", func() bool { return w.leader("control") != nil })
 				if leads {
 					w.makeLeader("control", outsider)
@@ -148,12 +153,14 @@ func TestArbiterVotesButNeverBecomesLord(t *testing.T) {
 		for _, b := range w.all() {
 			b.start()
 		}
+
 		w.wantLord(20*time.Second, candidate)
 		w.box(3).crash()
 		time.Sleep(20 * time.Second)
 		if !candidate.isLord() || candidate.blue().View().Votes != 2 {
 			w.t.Errorf("n2 did not stay lord with the arbiter's vote\n%s", w.state())
 		}
+
 		w.net.Heal()
 		w.box(3).start()
 		time.Sleep(10 * time.Second)

@@ -102,12 +102,14 @@ func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 		b.host = b.w.net.Host(b.name, b.ip)
 	}
 	cfg := *b.cfg
+
 	if !b.standalone {
 		cfg.Cluster.Bind = ":7400"
 		if cfg.Cluster.Join == nil {
 			cfg.Cluster.Join = b.w.joinList()
 		}
 	}
+
 	deps := Deps{
 		Log: b.w.log, Network: b.host, Clock: b.pausable, Keys: cmp.Or(b.keys, testKeys()), WorkloadStarter: b.starter, Memory: cfg.Data == "", Handoff: from,
 	}
@@ -117,6 +119,7 @@ func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 	if b.w.job != nil {
 		deps.RunJob = func(ctx context.Context, o cron.RunRequest) cron.RunResult { return b.w.job(b, ctx, o) }
 	}
+
 	if deps.Memory {
 		deps.ID = cluster.NewIdentity(b.id, b.counter)
 	}
@@ -124,6 +127,7 @@ func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 	if err != nil {
 		b.w.t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	b.cancel, b.done, b.err = cancel, make(chan struct{}), nil
 	if err := n.open(); err != nil {
@@ -131,6 +135,7 @@ func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 		close(b.done)
 		return err
 	}
+
 	if !b.standalone {
 		n.cluster.SetGossip(gossipFilter{legionGossip{n}, b})
 	}
@@ -265,6 +270,7 @@ func (b *simMachine) upgrade(gap time.Duration) {
 	if err := n.upgrader.keep(); err != nil {
 		b.w.t.Fatal(err)
 	}
+
 	n.upgrader.stopStarted = n.deps.Clock.Now()
 	n.upgrader.next.Store(&upgrade.Binary{})
 	n.shutdown()
@@ -273,10 +279,12 @@ func (b *simMachine) upgrade(gap time.Duration) {
 	if !errors.As(b.err, &h) {
 		b.w.t.Fatalf("%s: Run = %v, want a handoff", b.name, b.err)
 	}
+
 	left, err := h.Encode()
 	if err != nil {
 		b.w.t.Fatal(err)
 	}
+
 	b.markDead()
 	b.unplug()
 	time.Sleep(gap)

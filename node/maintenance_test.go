@@ -45,6 +45,7 @@ func TestStoppedLegionSurvivesReloadRestartAndRestore(t *testing.T) {
 		if took := all[0].maintain(api.StopLegion); took < lord.Defaults().StopGrace {
 			w.t.Errorf("stop took %v, want the daemons to get their stop-grace", took)
 		}
+
 		w.ignoreSIGTERM.Store(false)
 		all[1].maintain(api.StopLegion)
 		all[2].upgrade(100 * time.Millisecond)
@@ -60,9 +61,11 @@ func TestStoppedLegionSurvivesReloadRestartAndRestore(t *testing.T) {
 			for _, b := range all {
 				b.start()
 			}
+
 			w.awaitStoppedAndHealthy()
 			w.wantNoLord(3*time.Second, all...)
 		}
+
 		restart(func() {})
 		restart(func() {
 			for _, b := range all {
@@ -72,13 +75,16 @@ func TestStoppedLegionSurvivesReloadRestartAndRestore(t *testing.T) {
 				w.t.Fatal(err)
 			}
 		})
+
 		if l := all[2].legionStatus(); !l.Stopped || !l.Paused || l.Reason != "it is stopped" || w.workloads.epochs() != 1 {
 			w.t.Errorf("status %+v after %d epochs, want it stopped and paused after one", l, w.workloads.epochs())
 		}
+
 		// A lord that was elected after the backup could still be running.
 		if took := all[0].maintain(api.StopLegion); took < lord.Defaults().ExpiryWait() {
 			w.t.Errorf("stop took %v after a restore, want a full lease", took)
 		}
+
 		all[2].maintain(api.StartLegion)
 		all[0].maintain(api.ResumeLegion)
 		w.wantLord(5*time.Second, all[2])
@@ -99,6 +105,7 @@ func TestStopWaitsForLeaseAndCleanupOfPartitionedLord(t *testing.T) {
 				for _, b := range w.all() {
 					b.start()
 				}
+
 				w.wantLord(30*time.Second, n3)
 				w.eventually(20*time.Second, "there are three voters", func() bool { return w.voters(n1, n2, n3) == 3 })
 				w.makeLeader("control", n2)
@@ -107,6 +114,7 @@ func TestStopWaitsForLeaseAndCleanupOfPartitionedLord(t *testing.T) {
 					w.t.Errorf("stop took %v, want at least %v", took, want)
 				}
 				w.wantAPIError("start without a quorum", n3.tryMaintain(api.StartLegion), api.NoQuorum)
+
 				w.net.Heal()
 				w.awaitStoppedAndHealthy()
 				w.wantNoLord(2*time.Second, n3)
@@ -136,6 +144,7 @@ func TestPausedLegionMovesOnlyForStepDownDrainAndLostLease(t *testing.T) {
 		w.eventually(time.Second, "n3 has applied the pause", func() bool { return all[2].blue().Maintenance().Paused })
 		failingCheck(all[2])
 		all[2].upgrade(100 * time.Millisecond)
+
 		if !all[2].blue().Maintenance().Paused {
 			w.t.Error("the pause is not in effect while n3 replays the log")
 		}
@@ -148,10 +157,12 @@ func TestPausedLegionMovesOnlyForStepDownDrainAndLostLease(t *testing.T) {
 			w.t.Fatal(err)
 		}
 		w.wantLord(time.Second, all[1])
+
 		all[1].blue().Drain(true)
 		w.wantLord(3*time.Second, all[0])
 		all[1].blue().Drain(false)
 		w.wantStableLord(15*time.Second, all[0]) // n2 has a higher valor
+
 		all[2].maintain(api.ResumeLegion)
 		w.wantLord(3*time.Second, all[1])
 		all[2].maintain(api.PauseLegion)
@@ -168,6 +179,7 @@ func TestLegionWithUWSGIProtocolRefusesStopAndPause(t *testing.T) {
 		for _, b := range w.all() {
 			b.start()
 		}
+
 		w.wantLord(30*time.Second, member)
 		w.eventually(20*time.Second, "n1 knows the lease", func() bool { return outsider.epoch() != 0 })
 		for _, b := range []*simMachine{member, outsider} {

@@ -60,10 +60,12 @@ func TestLeaveShrinksToOneNodeWithoutOutage(t *testing.T) {
 			if err := errors.Join(w.leader("control").running().control.TransferTo(w.t.Context(), b.id, "test"), w.leader("cache").running().cache.TransferTo(w.t.Context(), b.id, "test")); err != nil {
 				w.t.Fatal(err)
 			}
+
 			time.Sleep(100 * time.Millisecond)
 			left := make(chan error)
 			go func() { left <- b.tryLeave() }()
 			w.wantLord(time.Second, next)
+
 			for range 30 {
 				start := time.Now()
 				if _, err := all[0].inc("other"); err != nil || time.Since(start) > 500*time.Millisecond {
@@ -71,6 +73,7 @@ func TestLeaveShrinksToOneNodeWithoutOutage(t *testing.T) {
 				}
 				w.wantStableLord(100*time.Millisecond, next)
 			}
+
 			if err := <-left; err != nil {
 				w.t.Fatal(err)
 			}
@@ -82,6 +85,7 @@ func TestLeaveShrinksToOneNodeWithoutOutage(t *testing.T) {
 				w.t.Fatalf("after %s left: %d voters, members %s", b.name, got, all[0].memberRows())
 			}
 		}
+
 		stop().check(w, w.count(all[0], "n"))
 		wantAPIError(w.t, all[0].tryLeave(), api.Conflict, "last voter")
 
@@ -106,6 +110,7 @@ func TestLeaveIsUndoneIfRemainingVoterDoesNotReplicate(t *testing.T) {
 		if err := w.leader("cache").running().cache.TransferTo(w.t.Context(), all[0].id, "test"); err != nil {
 			w.t.Fatal(err)
 		}
+
 		time.Sleep(time.Second)
 		if err := all[1].running().cache.Close(); err != nil {
 			w.t.Fatal(err)
@@ -146,6 +151,7 @@ func TestSimultaneousLeavesKeepOneVoter(t *testing.T) {
 		for _, b := range all {
 			go func() { results <- b.tryLeave() }()
 		}
+
 		for range all {
 			<-results
 		}
@@ -165,22 +171,26 @@ func TestShrinkRefusalsNameTheProcedure(t *testing.T) {
 		all[2].stop()
 		time.Sleep(3 * time.Second)
 		wantAPIError(w.t, all[1].tryLeave(), api.Conflict, "down: n3", "cohort forget")
+
 		for range 2 { // the second call finds a node that only gossip remembers
 			if err := admin.members.Forget(ctx, "n3"); err != nil {
 				w.t.Fatal(err)
 			}
 		}
+
 		time.Sleep(time.Second)
 		if got, want := all[0].memberRows(), "n1 true voter, n2 true voter"; got != want {
 			w.t.Errorf("members = %s, want %s", got, want)
 		}
 		wantAPIError(w.t, admin.members.Forget(ctx, "n2"), api.Conflict, "cohort leave", "Do not stop it first")
+
 		all[1].stop()
 		time.Sleep(8 * time.Second)
 		wantAPIError(w.t, admin.members.Forget(ctx, "n2"), api.NoQuorum, "cohort leave", "cohort recover")
 		if got := admin.Status().Health.Incidents[0]; !strings.Contains(got.Remedy, "cohort leave") || !strings.Contains(got.LastResort, "cohort recover") {
 			w.t.Errorf("incident = %+v, want both ways out", got)
 		}
+
 		all[1].start()
 		w.wantLord(20*time.Second, all[1])
 		w.eventually(10*time.Second, "the node has started", all[1].running().up.Load)
@@ -198,6 +208,7 @@ func TestReplacedNodeLeavesNoDeadRow(t *testing.T) {
 		all[0].stop()
 		all[0].id = cluster.NewIdentity("", 1).ID
 		all[0].start()
+
 		w.eventually(20*time.Second, "there are only three live voters", func() bool {
 			return all[1].memberRows() == "n1 true voter, n2 true voter, n3 true voter"
 		})
@@ -215,6 +226,7 @@ func TestTwoWipedNodesOfThreeNameRecover(t *testing.T) {
 			b.kill()
 			b.id = cluster.NewIdentity("", 1).ID
 		}
+
 		all[0].start()
 		all[1].start()
 		time.Sleep(15 * time.Second)

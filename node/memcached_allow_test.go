@@ -17,6 +17,7 @@ func TestMemcachedAdmitsOnlyConfiguredNetworks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		network := memnet.New(t)
 		l, err := network.Host("server", "10.0.0.1").Listen(addr)
 		if err != nil {
@@ -34,6 +35,7 @@ func TestMemcachedAdmitsOnlyConfiguredNetworks(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			io.WriteString(c, "version\r\n")
 			if _, err := c.Read(make([]byte, 100)); (err == nil) != want {
 				t.Errorf("read from %s: %v, want admitted = %v", ip, err, want)

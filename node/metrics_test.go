@@ -23,6 +23,7 @@ func fullScrape(w *simCluster) string {
 	if err != nil {
 		w.t.Fatal(err)
 	}
+
 	w.rules = withLimits("name=api,rate=10/1m")
 	machines := w.startReady(3, requireJobLock, func(b *simMachine) {
 		if err := b.cfg.Limits[0].AddPlan("name=pro,rate=100/1m"); err != nil && len(b.cfg.Limits[0].Plans) == 0 {
@@ -32,6 +33,7 @@ func fullScrape(w *simCluster) string {
 		b.cfg.Throttle = auth.ThrottleConfig{IP: auth.FailureLimit{Failures: 10, Window: time.Minute}, Cluster: true}
 		b.cfg.Rules = append(rulesFromActions("countas:shop", "basicauth:realm,joe:secret", "^/up http:127.0.0.1:8000"), b.cfg.Rules...)
 	})
+
 	n := machines[0].running()
 	httpGet(n.Handler(), "/")
 	machines[2].crash() // so that there is a problem
@@ -40,6 +42,7 @@ func fullScrape(w *simCluster) string {
 	// Registering is safe only while no goroutine of the node runs.
 	synctest.Wait()
 	host.Counters(n.host, "forward", n.forwards.stats) // a forward needs a real socket
+
 	// This manager does not run, because an order needs a real socket.
 	certificates := acme.New(acme.Config{Names: []string{"example.org"}}, n.log)
 	certificates.Connect(n.cache, n.derivedKeys("acme"), "")
@@ -68,10 +71,12 @@ func TestMetricsAndCountersMatchDocumentation(t *testing.T) {
 		}
 		return string(b)
 	}
+
 	problems, err := promlint.New(strings.NewReader(text)).Lint()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, p := range problems {
 		if strings.HasPrefix(p.Metric, "cohort_") {
 			t.Errorf("%s: %s", p.Metric, p.Text)
@@ -87,12 +92,14 @@ func TestMetricsAndCountersMatchDocumentation(t *testing.T) {
 			}
 		}
 	}
+
 	instance := regexp.MustCompile(`^(legion|alarm|group)\.\w+`)
 	for _, name := range submatches(`cohort_events_total\{event="(.*?)"`, text) {
 		exported[instance.ReplaceAllString(name, "$1.NAME")] = true
 	}
 	_, tables, _ := strings.Cut(read("../docs/reference/metrics.md"), "\n## Prometheus metrics")
 	tables, _, _ = strings.Cut(tables, "\n## ")
+
 	for _, row := range submatches("(?m)^\\| (`.*)", tables) {
 		cells := strings.Split(row, "|")
 		for _, first := range submatches("`(.*?)`", cells[0]) {
@@ -105,21 +112,25 @@ func TestMetricsAndCountersMatchDocumentation(t *testing.T) {
 			}
 		}
 	}
+
 	for name := range exported {
 		if !documented[name] {
 			t.Errorf("docs/reference/metrics.md lacks %s", name)
 		}
 	}
+
 	for name := range documented {
 		if !exported[name] {
 			t.Errorf("docs/reference/metrics.md lists %s, which the node does not export", name)
 		}
 	}
+
 	for _, file := range []string{"../examples/alerts.yml", "../examples/dashboard.json", "../docs/reference/metrics.md"} {
 		names := submatches(`\b(cohort_\w+)`, read(file))
 		if len(names) < 10 {
 			t.Errorf("%s mentions only %d metrics, want at least 10", file, len(names))
 		}
+
 		for _, name := range names {
 			isPrefix := name == "cohort_http_requests" || name == "cohort_route_requests" // passed to grep
 			if !exported[name] && !strings.Contains(text, "\n"+name+"{") && !isPrefix {

@@ -45,6 +45,7 @@ func startNetAPI(w *simCluster) []*simMachine {
 	if err := os.WriteFile(path, []byte(netAPIConfig), 0o600); err != nil {
 		w.t.Fatal(err)
 	}
+
 	w.rules = func(c *config.Config) {
 		from, err := config.Load(path, nil, os.LookupEnv)
 		if err != nil {
@@ -52,6 +53,7 @@ func startNetAPI(w *simCluster) []*simMachine {
 		}
 		c.API, c.Router, c.Limits, c.Rules, c.Alarm, c.Crons = from.API, from.Router, from.Limits, from.Rules, from.Alarm, from.Crons
 	}
+
 	w.job = func(*simMachine, context.Context, cron.RunRequest) cron.RunResult { return cron.RunResult{} }
 	return w.startReady(3)
 }
@@ -103,16 +105,19 @@ func TestForwardAuthDerivesKeyFromForwardedRequest(t *testing.T) {
 			}
 			return got
 		}
+
 		const proxy, untrusted, xff = "10.9.0.1", "192.0.2.1", "X-Forwarded-For"
 		for i := range 10 { // forged entries and other addresses of the /64 do not help
 			expect(200, proxy, "api", xff, fmt.Sprintf("198.51.100.%d, 2001:db8::%d, 10.9.0.2", i, i))
 		}
+
 		for target, status := range map[string]int{"api": 429, "api?style=nginx": 403, "api?page=2": 429} {
 			got := expect(status, proxy, target, xff, "2001:db8::ffff")
 			if h := got.Header(); h.Get("Retry-After") != "30" || h.Get("X-RateLimit-Remaining") != "0" || !strings.Contains(got.Body.String(), "api") {
 				t.Errorf("the refusal of %s has the header %v and the body %q", target, h, got.Body)
 			}
 		}
+
 		expect(400, proxy, "api?style=ngnix", xff, "203.0.113.7") // and debits nothing
 		if h := expect(200, proxy, "api?style=nginx", xff, "203.0.113.7").Header(); h.Get("X-RateLimit-Remaining") != "9" {
 			t.Errorf("another client got the header %v", h)
@@ -124,6 +129,7 @@ func TestForwardAuthDerivesKeyFromForwardedRequest(t *testing.T) {
 			t.Helper()
 			expect(want, proxy, "plan", "X-Api-Key", key, "X-Forwarded-Method", method, "X-Forwarded-Uri", uri)
 		}
+
 		plan(200, "a", "PUT", "/x")
 		plan(429, "a", "PUT", "/x?y")
 		plan(429, "a\xa0 ", "PUT", "/x")
@@ -154,11 +160,13 @@ func TestLimitCountsCoverAllNodesAndDoNotWaitForLostOne(t *testing.T) {
 		for i := range 14 {
 			all[i%3].wantAPI(w.t, 200, "POST /v1/limits/api/check", `{"key":"k"}`, nil)
 		}
+
 		expect := func(within time.Duration, want string) {
 			t.Helper()
 			var counts api.LimitCounts
 			start, got := time.Now(), ""
 			all[1].wantAPI(w.t, 200, "GET /v1/limits/counts", "", &counts)
+
 			for _, n := range counts.Nodes {
 				got += fmt.Sprint(n.Node, n.Limits[0], " ")
 			}
@@ -166,6 +174,7 @@ func TestLimitCountsCoverAllNodesAndDoNotWaitForLostOne(t *testing.T) {
 				t.Errorf("counts = %s after %v, want %s within %v", got, time.Since(start), want, within)
 			}
 		}
+
 		expect(100*time.Millisecond, "n1{api 4 1} n2{api 3 2} n3{api 3 1} []")
 		all[0].unplug()
 		expect(500*time.Millisecond, "n2{api 3 2} n3{api 3 1} [n1]")
@@ -182,11 +191,13 @@ func TestMaskedKeyIsResetByIDOnAnotherNode(t *testing.T) {
 			all[0].wantAPI(w.t, 200, "POST /v1/limits/plan/check", `{"key":"`+key+`"}`, &d)
 			return d.Allowed
 		}
+
 		if !allowed("other") || !allowed("sk_live_secret") || allowed("sk_live_secret") {
 			w.t.Fatal("want one allowed request per key")
 		}
 		var top api.LimitTop
 		all[1].wantAPI(w.t, 200, "GET /v1/limits/top", "", &top)
+
 		id := top.Keys[0].ID
 		all[1].wantAPI(w.t, 400, "POST /v1/limits/plan/reset", `{"key":"other","id":"`+id+`"}`, nil)
 		all[1].wantAPI(w.t, 404, "POST /v1/limits/nothing/reset", `{"id":"`+id+`"}`, nil)
@@ -209,6 +220,7 @@ func TestDrainThroughAnotherNodeKeepsSafetyCheck(t *testing.T) {
 				t.Errorf("after drain%s, n3 is draining: %v, want %v; %s", query, got, draining, w.state())
 			}
 		}
+
 		expect(200, "", true)
 		expect(200, "?off=1", false)
 		all[1].kill()
@@ -224,9 +236,11 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, schema := range doc.Components.Schemas { // the document allows for future fields, but must list the present ones
 		schema.Value.WithoutAdditionalProperties()
 	}
+
 	runSim(t, func(w *simCluster) {
 		all := startNetAPI(w)
 		node, token, called := all[2], "admin-secret", map[string]bool{}
@@ -239,6 +253,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 			} else {
 				got = node.serveAPI(r)
 			}
+
 			if got.Code != want {
 				t.Errorf("%s = %d %s, want %d", line, got.Code, got.Body, want)
 			}
@@ -246,11 +261,13 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 			path := r.Pattern[strings.Index(r.Pattern, "/"):]
 			called[path] = true
 			item := doc.Paths.Value(path)
+
 			in := &openapi3filter.RequestValidationInput{
 				Request: apiRequest(line, body), PathParams: map[string]string{"name": r.PathValue("name"), "id": r.PathValue("id")},
 				Route:   &routers.Route{Spec: doc, Path: path, PathItem: item, Method: r.Method, Operation: item.GetOperation(r.Method)},
 				Options: &openapi3filter.Options{AuthenticationFunc: openapi3filter.NoopAuthenticationFunc},
 			}
+
 			if err := openapi3filter.ValidateRequest(t.Context(), in); err != nil && want != http.StatusBadRequest {
 				t.Errorf("request %s: %v", line, err)
 			}
@@ -260,11 +277,13 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 			}
 			return response
 		}
+
 		const key = `{"key":"192.0.2.1"}`
 		expect(403, "POST /v1/locks/acquire", `{"name":"job","client":7}`)
 		token = ""
 		expect(200, "GET /v1/clock", "")
 		expect(200, "POST /v1/locks/acquire", `{"name":"job","client":7,"stop_grace_ns":1000}`)
+
 		grant := fmt.Sprintf(`{"name":"job","client":7,"epoch":%d`, node.running().leases.Lock("job").Epoch)
 		expect(200, "POST /v1/locks/renew", grant+`,"seq":1}`)
 		expect(400, "POST /v1/locks/renew", grant+`,"seq":0}`)
@@ -281,6 +300,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(200, "POST /v1/locks/renew", grant+`,"seq":2}`)
 		expect(200, "POST /v1/locks/release", grant+`,"reason":"exited","code":1}`)
 		expect(200, "GET /v1/locks", "")
+
 		token = "admin-secret"
 		expect(200, "GET /v1/limits/top", "")
 		expect(200, "POST /v1/limits/api,strict/check", `{"key":"192.0.2.1","cost":9}`)
@@ -297,6 +317,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(200, "POST /v1/limits/uploads/show", key)
 		expect(200, "POST /v1/limits/api/assign", `{"key":"192.0.2.2","plan":"pro","label":"Acme"}`)
 		expect(200, "POST /v1/limits/api/import", `{"assignments":[{"key":"192.0.2.3","plan":"pro","line":1}]}`)
+
 		var reserved api.LimitDecision
 		if err := json.Unmarshal(expect(200, "POST /v1/limits/api,uploads/reserve", `{"key":"192.0.2.2","cost":50,"wait_ns":1000}`), &reserved); err != nil {
 			t.Fatal(err)
@@ -341,6 +362,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(404, "GET /v1/daemons/nothing/logs", "")
 		expect(404, "POST /v1/daemons/nothing/restart", "")
 		expect(200, "GET /v1/crons/backup/runs", "")
+
 		for _, path := range []string{"/v1/status", "/metrics", "/livez", "/readyz"} {
 			expect(200, "GET "+path, "")
 		}

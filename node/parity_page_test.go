@@ -17,15 +17,18 @@ func TestParityPageListsAllRuleNames(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	n, err := New(&config.Config{}, Deps{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	actions, conditions, vars := n.registry(n.policy()).Names()
 	var options []string // some sections list options as well as actions
 	for _, o := range config.Options() {
 		options = append(append(options, o.Name), o.Aliases...)
 	}
+
 	page := map[string][]string{} // by heading
 	heading := ""
 	for line := range strings.Lines(string(text)) {
@@ -36,10 +39,12 @@ func TestParityPageListsAllRuleNames(t *testing.T) {
 		if len(cells) < 4 || strings.TrimSpace(cells[2]) == "not supported" {
 			continue
 		}
+
 		for _, m := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(cells[1], -1) {
 			page[heading] = append(page[heading], m[1])
 		}
 	}
+
 	compare := func(what string, names []string, headings ...string) {
 		var documented []string
 		for _, h := range headings {
@@ -48,17 +53,20 @@ func TestParityPageListsAllRuleNames(t *testing.T) {
 			}
 			documented = append(documented, page[h]...)
 		}
+
 		for _, name := range names {
 			if !slices.Contains(documented, name) {
 				t.Errorf("the page lacks the %s %s", what, name)
 			}
 		}
+
 		for _, name := range documented {
 			if !slices.Contains(names, name) && !slices.Contains(options, name) {
 				t.Errorf("the page names the %s %s, which does not exist", what, name)
 			}
 		}
 	}
+
 	compare("condition", conditions, "Conditions")
 	compare("variable", vars, "Variables")
 	compare("action", actions, "Core actions", "Redirect and rewrite", "Authentication and access", "Caches", "Other actions",

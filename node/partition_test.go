@@ -37,6 +37,7 @@ func TestPartitionedLordStopsBeforeSuccessorStarts(t *testing.T) {
 				cut := time.Now()
 				w.eventually(softDeadline()+20*time.Millisecond, "the partitioned lord steps down", func() bool { return !old.isLord() })
 				w.eventually(failoverBound()-time.Since(cut), "another node is lord", all[1].isLord)
+
 				w.t.Logf("another node became lord after %v", time.Since(cut))
 				w.wantNoWrite(old)
 				if old.running().control.Leader() == old.id {
@@ -77,6 +78,7 @@ func TestLordSurvivesPartialPartitions(t *testing.T) {
 				w.makeLeader("control", all[0])
 				cut(w)
 				w.wantStableLord(25*time.Second, all[2])
+
 				w.net.Heal()
 				w.net.Loss(0)
 				w.wantStableLord(10*time.Second, all[2])
@@ -106,6 +108,7 @@ func TestOneWayIsolationCausesFailover(t *testing.T) {
 					start := time.Now()
 					w.eventually(softDeadline()+20*time.Millisecond, "the lord steps down", func() bool { return !all[2].isLord() })
 					w.eventually(tt.within-time.Since(start), "another node is lord", all[1].isLord)
+
 					w.t.Logf("another node became lord after %v", time.Since(start))
 					w.wantNoWrite(all[2])
 					w.wantStableLord(10*time.Second, all[1])

@@ -73,12 +73,14 @@ func TestPeerFaultIsNamedOnBothSidesAndClears(t *testing.T) {
 	reload := func(o machineOption) func(*simCluster) {
 		return func(w *simCluster) { o(w.box(3)); w.box(3).upgrade(200 * time.Millisecond) }
 	}
+
 	restart := func(w *simCluster) {
 		b := w.box(3)
 		b.stop()
 		b.keys = nil
 		b.start()
 	}
+
 	heal := func(w *simCluster) { w.net.Heal() }
 	for kind, tt := range map[host.ProblemKind]struct{ cause, fix func(*simCluster) }{
 		clusterhealth.LegionSecretMismatch:  {reload(legionSecret("another secret")), reload(legionSecret("a secret of the legion"))},
@@ -99,6 +101,7 @@ func TestPeerFaultIsNamedOnBothSidesAndClears(t *testing.T) {
 				if got := all[0].running().clusterHealth.Current().State; got != api.Degraded {
 					w.t.Errorf("state = %s, want degraded", got)
 				}
+
 				tt.fix(w)
 				w.eventually(15*time.Second, "all nodes are healthy", func() bool {
 					return !slices.ContainsFunc(all, func(b *simMachine) bool { return b.running().clusterHealth.Current().State != api.Healthy })
@@ -138,6 +141,7 @@ func TestNewNodeWithWrongClusterSecretNamesItself(t *testing.T) {
 				b.keys = wrongKeys
 			}
 		})
+
 		kind := clusterhealth.ClusterSecretMismatch
 		w.eventually(15*time.Second, "both sides report the secret", func() bool {
 			return slices.Equal(problemNodes(all[0], kind), []string{"10.0.0.3:7400"}) && log.names(all[0], kind) &&
@@ -160,10 +164,12 @@ func TestDerivedLegionKeySurvivesClusterSecretRotation(t *testing.T) {
 				if i == 0 {
 					settle = 8 * time.Second // long enough for a fault to be established
 				}
+
 				time.Sleep(settle)
 				if !lord.isLord() || lord.epoch() != epoch {
 					w.t.Fatalf("n3 lost epoch %d during the rotation\n%s", epoch, w.state())
 				}
+
 				for _, b := range all {
 					if got := append(clusterhealth.LegionSecretSource(b.name, b.running().legionSecrets)(), b.running().clusterHealth.PeerSource(b.running().cluster)()...); got != nil {
 						w.t.Fatalf("%s reports %v during the rotation", b.name, got)

@@ -37,6 +37,7 @@ func TestDeadLeaderRaisesOneAlarmAndOneWhenItReturns(t *testing.T) {
 			b.upgrade(300 * time.Millisecond)
 			time.Sleep(5 * time.Second)
 		}
+
 		leader.start()
 		time.Sleep(30 * time.Second)
 		log.wantOnce(t, all, "node-down on "+leader.name+": ", "node-down on "+leader.name+" has cleared")
@@ -63,6 +64,7 @@ func TestProblemAlarmSurvivesInterruptedSender(t *testing.T) {
 						w.t.Fatal(err)
 					}
 				}
+
 				for _, b := range all {
 					drain(b, true)
 				}
@@ -74,6 +76,7 @@ func TestProblemAlarmSurvivesInterruptedSender(t *testing.T) {
 				if sent := log.alarms("n1"); len(sent) > 0 {
 					w.t.Fatalf("n1 has already sent %q", sent)
 				}
+
 				tt.interrupt(all[0])
 				time.Sleep(20 * time.Second)
 				drain(all[2], false)
@@ -119,6 +122,7 @@ func TestAlarmsClearOnceAfterAllNodesRestart(t *testing.T) {
 			time.Sleep(8 * time.Second)
 			all[2].upgrade(300 * time.Millisecond)
 			time.Sleep(time.Minute)
+
 			log.wantOnce(t, all, "node-down on n1 has cleared", "node-down on n2 has cleared", "no-quorum on n3 has cleared")
 			for _, b := range all {
 				if sent := strings.Join(log.alarms(b.name), "\n"); strings.Contains(sent, "(job) has cleared") {

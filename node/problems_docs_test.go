@@ -13,6 +13,7 @@ func TestTroubleshootingPageDescribesEveryKind(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	before, symptoms, _ := strings.Cut(string(page), "\n## Symptoms\n") // its headings are not kinds
 	_, after, _ := strings.Cut(symptoms, "\n## ")
 	sections := map[host.ProblemKind]string{}
@@ -20,12 +21,14 @@ func TestTroubleshootingPageDescribesEveryKind(t *testing.T) {
 		title, text, _ := strings.Cut(section, "\n")
 		sections[host.ProblemKind(title)], _, _ = strings.Cut(text, "\n## ")
 	}
+
 	for _, kind := range host.ProblemKinds() {
 		if text := sections[kind]; !strings.Contains(text, "**Cause.**") || !strings.Contains(text, "**Remedy.**") {
 			t.Errorf(`docs/guides/troubleshooting.md needs a section "### %s" with "**Cause.**" and "**Remedy.**"`, kind)
 		}
 		delete(sections, kind)
 	}
+
 	for title := range sections {
 		t.Errorf("docs/guides/troubleshooting.md has a section %q, which is not a kind of problem", title)
 	}

@@ -18,6 +18,7 @@ func newSiteNode(t *testing.T, lines string) (*Node, error) {
 	t.Chdir(t.TempDir())
 	t.Setenv("XDG_STATE_HOME", t.TempDir())
 	const secret = "PRIVATE-0123456789abcdef0123456789abcdef"
+
 	for name, text := range map[string]string{
 		"node.ini": "[uwsgi]\nnode = n1\ninclude = conf/more.ini\napi-token-file = tokens\napi-token = use:@(word)\nsni-dir = certs\nenvdir = env\n" +
 			"route = ^/staff basicauth:R,auth/users\nroute = ^/later basicauth:R,later\n" +
@@ -34,6 +35,7 @@ func newSiteNode(t *testing.T, lines string) (*Node, error) {
 			t.Fatal(err)
 		}
 	}
+
 	for _, err := range []error{
 		os.Symlink("../cohort-data/n1", "www/data"), os.Symlink("../tokens", "www/link"), os.Symlink("../tokens", "www/public.gz"),
 		os.Symlink("..", "www/up"), os.Link("word", "hard"),
@@ -42,6 +44,7 @@ func newSiteNode(t *testing.T, lines string) (*Node, error) {
 			t.Fatal(err)
 		}
 	}
+
 	cfg, err := config.Load("node.ini", nil, func(string) (string, bool) { return "", false })
 	if err != nil {
 		t.Fatal(err)
@@ -77,6 +80,7 @@ func TestHandlersDoNotServeDataOrSecrets(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			site := httptest.NewServer(n.Handler())
 			defer site.Close()
 			// Secret files can be created and replaced while the node runs.
@@ -88,6 +92,7 @@ func TestHandlersDoNotServeDataOrSecrets(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			if status, body := fetchFile(t, site, "/f/www/public"); status == http.StatusNotFound || strings.Contains(body, "PRIVATE") {
 				t.Errorf("GET of a public file = %d %q", status, body)
 			}

@@ -26,11 +26,13 @@ func TestQuietShutdownLogsNoWarnings(t *testing.T) {
 					}
 					time.Sleep(before)
 				}
+
 				log.take()
 				var wg sync.WaitGroup
 				for _, b := range all {
 					wg.Go(b.stop)
 				}
+
 				wg.Wait()
 				text := log.take()
 				if strings.Contains(text, "level=WARN") || strings.Contains(text, "cannot join peer") || !strings.Contains(text, "shutting down") {

@@ -67,6 +67,7 @@ func (w *allowanceWorkload) exhaustKey(rng *rand.Rand, key string) {
 	n, allowance := int(d.Rates[0].N), int(d.Allowance())
 	send := func(b *simMachine, names string, cost int) { w.clients.Go(func() { w.request(b, names, key, cost) }) }
 	sleep := func(upper ...time.Duration) { time.Sleep(between(rng, 0, oneOf(rng, upper...))) }
+
 	sendSmall := func() {
 		for range 1 + rng.IntN(4) {
 			for _, b := range w.machines() {
@@ -96,6 +97,7 @@ func (w *allowanceWorkload) used(k limitedKey) (cost int) {
 			since = w.midnight
 		}
 	}
+
 	w.historyMu.Lock()
 	defer w.historyMu.Unlock()
 	for _, a := range w.admitted[k] {

@@ -83,6 +83,7 @@ func (w *cacheWorkload) write(n *Node, in register.Input, command []byte) {
 	defer cancel()
 	sent := w.now()
 	result, err := n.cache.Do(ctx, command)
+
 	switch {
 	case err == nil:
 		w.record(in, register.Output{Missing: result.Code == op.NotFound, Swapped: result.Code == op.OK}, sent, w.now())
@@ -110,6 +111,7 @@ func (w *cacheWorkload) check() {
 			w.wantNoError(err)
 		}
 	}
+
 	for _, history := range register.Model.Partition(w.history) {
 		if len(history) > 1 {
 			w.checked("linearizability")

@@ -21,10 +21,12 @@ func (f *fault) rollBackDisk(b *simMachine) {
 		f.restart()
 		f.waitUntilHealthy()
 	}
+
 	if lagging := oneOf(f.rng, f.machines()...); lagging != b {
 		f.logf("%s is isolated", lagging.name)
 		f.net.Isolate(lagging.name)
 	}
+
 	time.Sleep(between(f.rng, 0, 3*time.Second))
 	f.acknowledgeWrite(b)
 	f.logf("the disk of %s is rolled back", b.name)
@@ -63,11 +65,13 @@ func (f *fault) corruptDisk(b *simMachine) {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	used := len(data)
 	for used > 1 && data[used-1] == 0 { // the files are preallocated
 		used--
 	}
 	at := f.rng.IntN(used)
+
 	if f.rng.IntN(2) == 0 {
 		f.logf("%s of %s is truncated to %d bytes", path, b.name, at)
 		data = data[:at]
@@ -78,6 +82,7 @@ func (f *fault) corruptDisk(b *simMachine) {
 			data[i] = byte(f.rng.Uint32())
 		}
 	}
+
 	if err := os.WriteFile(path, data, 0o600); err != nil {
 		f.t.Fatal(err)
 	}
@@ -86,6 +91,7 @@ func (f *fault) corruptDisk(b *simMachine) {
 		f.rebuild(b)
 		return
 	}
+
 	time.Sleep(5 * time.Second)
 	if b.hasExited() { // a damaged end of the log looks like a rollback
 		b.wantRebuildExit(0)

@@ -40,6 +40,7 @@ func busiestInterval(history []admission, period time.Duration) (most int, start
 				count += a.cost
 			}
 		}
+
 		if count > most {
 			most, start = count, first.sent
 		}
@@ -107,6 +108,7 @@ func (c *limitClients) request(b *simMachine, names, key string, cost int) int {
 	resp := httptest.NewRecorder()
 	sent := c.now()
 	serve(n, resp, fmt.Sprintf("/%s/%s/%d", names, key, cost))
+
 	switch resp.Code {
 	case http.StatusOK:
 		for name := range strings.SplitSeq(names, ",") {
@@ -308,6 +310,7 @@ func (w *quotaWorkload) check() {
 				quotaAfter += g.cost
 			}
 		}
+
 		before, after := w.costPerDay(k)
 		w.compare(k, "before midnight", before, quotaBefore)
 		w.compare(k, "after midnight", after, quotaAfter)

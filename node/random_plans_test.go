@@ -64,10 +64,12 @@ func (w *reservationWorkload) reserve(rng *rand.Rand, l *limiter.Limiter, k limi
 	} else {
 		d, _ = l.Reserve(ctx, k.limit, api.LimitReserveRequest{LimitCheckRequest: req})
 	}
+
 	replied := w.now()
 	if replied-sent >= hangTime {
 		w.t.Errorf("at %v: the request from %v, with a wait of %v, got no decision", replied, sent, wait)
 	}
+
 	if !d.Allowed {
 		return
 	}

@@ -175,6 +175,7 @@ func (s *faultSchedule) repairFirst() {
 	f := s.active[0]
 	s.active = s.active[1:]
 	s.logf("end of %s: %s", f.name, f.target.name)
+
 	if f.partition != nil {
 		s.net.Heal()
 		for _, other := range s.active {
@@ -183,6 +184,7 @@ func (s *faultSchedule) repairFirst() {
 			}
 		}
 	}
+
 	if f.repair != nil {
 		f.repair()
 	}

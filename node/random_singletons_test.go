@@ -39,6 +39,7 @@ func (s *faultSchedule) addLegion(name string) {
 	l := s.legion
 	l.Name = name
 	l.Quorum = 1 + rng.IntN(2)
+
 	s.configure(func(c *config.Config) {
 		for _, other := range c.Legions {
 			if other.Name == name {
@@ -67,6 +68,7 @@ func (w legionWorkload) start() {
 	for _, name := range legionNames {
 		w.watchHealth("a legion", detectionTime, func() time.Duration { return w.workloads.idleSince(name) })
 	}
+
 	w.repeat(time.Second, func(rng *rand.Rand, b *simMachine, n *Node) {
 		if rng.IntN(20) > 0 || b.responsive() == nil {
 			return
@@ -168,6 +170,7 @@ func (w lockWorkload) watchStatus() {
 		node *Node
 		term uint64
 	}
+
 	seen := map[incarnationTerm]bool{}
 	var restarted time.Duration
 	w.watchHealth("a required lock", lockNotHeldDelay, func() time.Duration {
@@ -204,6 +207,7 @@ func (w lockWorkload) runClient(rng *rand.Rand, b *simMachine) {
 		if !w.stopping.Load() {
 			deadline = w.now() + recoveryTime
 		}
+
 		switch {
 		case u.running() && w.stopping.Load():
 			u.exit()
@@ -236,6 +240,7 @@ func (w lockWorkload) check() {
 			w.wantNotHeld(b, n)
 		}
 	})
+
 	w.injectFaults(w.faults)
 	w.awaitHealth(recoveryTime, w.machines(), func(h api.Health) bool {
 		h = withoutLockFailing(h)

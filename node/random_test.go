@@ -65,6 +65,7 @@ func TestAllFeaturesUnderRandomFaults(t *testing.T) {
 	testKeys()
 	end := time.Now().Add(*soak)
 	var started atomic.Int64
+
 	nextSeed := func() (uint64, bool) {
 		n := started.Add(1)
 		switch {
@@ -93,6 +94,7 @@ func TestAllFeaturesUnderRandomFaults(t *testing.T) {
 			}
 		})
 	}
+
 	workers.Wait()
 	total.report(t)
 }
@@ -131,6 +133,7 @@ func runAllFeatures(t *testing.T, seed uint64, total *occurrences) {
 	s.awaitHealth(recoveryTime, s.machines(), func(h api.Health) bool {
 		return withoutLockFailing(h).State == api.Healthy && h.FailureTolerance == voters/2
 	})
+
 	s.stopClients()
 	for _, w := range workloads {
 		w.check()
@@ -239,6 +242,7 @@ func (o *occurrences) report(t *testing.T) {
 	for _, k := range faultKinds {
 		names = append(names, "fault: "+k.name)
 	}
+
 	for _, name := range checkers {
 		names = append(names, "checker: "+name)
 	}
@@ -251,6 +255,7 @@ func (o *occurrences) report(t *testing.T) {
 			t.Errorf("%s never occurred", name)
 		}
 	}
+
 	if *soak > 0 {
 		fmt.Println(&table) // also without -v, which lists every seed
 	} else if !t.Failed() {

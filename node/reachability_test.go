@@ -40,6 +40,7 @@ func TestUnreachableLeaderGivesUpLeadershipAndLordStays(t *testing.T) {
 		for _, b := range all[1:] {
 			w.net.DropTCP(b.name, faulty.name)
 		}
+
 		w.wantStableLord(6*time.Second, healthyLord)
 		for range 20 {
 			for _, b := range all[1:] {
@@ -49,6 +50,7 @@ func TestUnreachableLeaderGivesUpLeadershipAndLordStays(t *testing.T) {
 			}
 			w.wantStableLord(time.Second, healthyLord)
 		}
+
 		wantNoRecoverAdvice(faulty, log)
 		w.net.Heal()
 		w.awaitHealthy(1)
@@ -63,11 +65,13 @@ func TestUnreachableLeaderStaysIfNoOtherCanLead(t *testing.T) {
 		w.makeLeader("control", all[0])
 		w.makeLeader("cache", all[0])
 		term, _ := all[0].running().cache.Leading()
+
 		for _, b := range all[1:] {
 			for _, to := range w.others(b) {
 				w.net.DropTCP(b.name, to.name)
 			}
 		}
+
 		time.Sleep(15 * time.Second)
 		if now, leads := all[0].running().cache.Leading(); !leads || now != term {
 			w.t.Errorf("Leading = %d, %v; want n1 to keep term %d", now, leads, term)
@@ -100,12 +104,14 @@ func TestNodeDownIsRecordedOnlyWithoutRaftContact(t *testing.T) {
 			w.net.DropUDP(b.name, leader.name)
 			w.net.DropUDP(leader.name, b.name)
 		}
+
 		time.Sleep(30 * time.Second)
 		w.net.Heal()
 		w.awaitHealthy(1)
 		all[1].stop() // gossip reports this at once
 		time.Sleep(time.Second)
 		all[1].start()
+
 		w.awaitHealthy(1)
 		leader.wantEvents("node-down")
 		all[1].stop()
@@ -127,6 +133,7 @@ func TestRecoveredCheckDegradesHealthOnlyDuringHoldDown(t *testing.T) {
 		w.awaitHealth(0, all, func(h api.Health) bool { return h.State == api.Degraded })
 		time.Sleep(12 * time.Second)
 		w.awaitHealthy(1)
+
 		members := all[0].legionStatus().Members // sorted by ID, which is random
 		i := slices.IndexFunc(members, func(m api.LegionMember) bool { return m.Node == "n3" })
 		if m := members[i]; !m.WasHeldDown || m.Lord {
@@ -142,11 +149,13 @@ func TestFormerLordWithHoldDownOnRecordIsProblemUntilCleared(t *testing.T) {
 		if r, err := n.control.Do(ctx, lord.StartHoldDown("blue", all[2].epoch(), 1, false)); err != nil || r.Code != op.OK {
 			w.t.Fatalf("StartHoldDown = %v, %v", r.Code, err)
 		}
+
 		time.Sleep(5 * time.Second)
 		w.awaitHealthy(1) // the record of a healthy lord is no problem
 		if err := n.legionAdmin().StepDown(ctx, "blue", "n2"); err != nil {
 			w.t.Fatal(err)
 		}
+
 		time.Sleep(40 * time.Second)
 		w.awaitHealth(0, all, func(h api.Health) bool {
 			return h.State == api.Degraded && slices.ContainsFunc(h.Problems, func(p api.Problem) bool {

@@ -49,6 +49,7 @@ func TestLeaderWithHungDiskIsReplacedAndNotReady(t *testing.T) {
 		n := old.running()
 		old.stallDisk()
 		defer old.resumeDisk()
+
 		w.wantReadyz(9*time.Second, old, http.StatusServiceUnavailable, "disk is stalled")
 		other := w.others(old)[0]
 		// The probe of the control group may have found the fault first. That of the cache group follows within 3 s, a
@@ -88,6 +89,7 @@ func TestNodeWithBlockedTCPIsNotReadyUntilQuorumIsLost(t *testing.T) {
 			w.net.DropTCP(victim.name, b.name)
 			w.net.DropTCP(b.name, victim.name)
 		}
+
 		w.wantReadyz(15*time.Second, victim, http.StatusServiceUnavailable, "not replicating")
 		w.wantStaysReady(5*time.Second, others...)
 		others[0].kill()
@@ -105,6 +107,7 @@ func TestNodeStaysReadyWhenOtherDisksHang(t *testing.T) {
 				if !leads {
 					b = w.others(b)[0]
 				}
+
 				for _, other := range w.others(b) {
 					other.stallDisk()
 					defer other.resumeDisk()
@@ -122,6 +125,7 @@ func TestDegradedClusterRefusesDrainAndRaisesAlarm(t *testing.T) {
 		w.rules = func(c *config.Config) { withAlarm(t, c, "ops", "health-problem,health-cleared") }
 		all := w.startReady(3)
 		time.Sleep(10 * time.Second)
+
 		drain := func(b *simMachine, query string, code int, text string) {
 			t.Helper()
 			got := httptest.NewRecorder()
@@ -130,6 +134,7 @@ func TestDegradedClusterRefusesDrainAndRaisesAlarm(t *testing.T) {
 				t.Errorf("drain%s of %s = %d %s, want %d and %q", query, b.name, got.Code, got.Body, code, text)
 			}
 		}
+
 		drain(all[1], "", http.StatusOK, "true")
 		drain(all[1], "?off=1", http.StatusOK, "false")
 
@@ -138,9 +143,11 @@ func TestDegradedClusterRefusesDrainAndRaisesAlarm(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		drain(all[1], "", http.StatusConflict, "stopping n2 would lose the quorum of")
 		w.wantStaysReady(time.Second, all[1])
+
 		drain(all[1], "?force=1", http.StatusOK, "true")
 		drain(all[1], "?off=1", http.StatusOK, "false")
 		time.Sleep(2 * time.Second) // the drain may have moved the leadership, and the lag comes from the leader's report
+
 		for _, want := range []string{
 			`cohort_health_state{state="degraded"} 1`, `cohort_health_failure_tolerance 0`, `cohort_health_problems{kind="disk-stalled",node="n1"}`,
 			`cohort_raft_lag_entries{group="control",node="n1"}`, `cohort_raft_sync_latency_seconds{group="control",node="n1"}`,

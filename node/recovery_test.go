@@ -28,9 +28,11 @@ func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 		for range 7 {
 			w.mustInc(all[0], "n")
 		}
+
 		all[0].kill() // its log misses the grants that follow
 		<-all[0].done
 		time.Sleep(30 * time.Second)
+
 		for range 2 {
 			current := w.currentLord()
 			if err := current.blue().StepDownTemporarily(w.t.Context()); err != nil {
@@ -38,6 +40,7 @@ func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 			}
 			w.eventually(20*time.Second, "another node is lord", func() bool { now := w.currentLord(); return now != nil && now != current })
 		}
+
 		w.wantLord(20*time.Second, all[2])
 		epoch := all[2].epoch()
 		w.net.Isolate(all[2].name)
@@ -47,14 +50,17 @@ func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 		if err != nil {
 			w.t.Fatal(err)
 		}
+
 		now, err := backup.Recover(all[0].cfg.Data, today)
 		if err != nil || now.Cluster == before.Cluster || now.ID != all[0].id || now.Cache.Index != before.Cache.Index {
 			w.t.Fatalf("recovered %+v, %v; was %+v", now, err, before)
 		}
+
 		start := time.Now()
 		if !all[2].isLord() {
 			w.t.Fatal("the old lord has already stepped down; the test proves nothing")
 		}
+
 		all[0].start()
 		w.wantLord(20*time.Second, all[0]) // watchLords checks that there are never two
 		if took, lower := time.Since(start), lord.Defaults().ExpiryWait(); took < lower {
@@ -63,15 +69,18 @@ func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 		if now := all[0].epoch(); now <= epoch || now >= 1<<53 {
 			w.t.Errorf("epoch %d after %d, want a higher one below 2^53", now, epoch)
 		}
+
 		w.net.Heal()
 		w.wantNoLord(10*time.Second, all[2])
 		w.wantNoWrite(all[2])
 		all[2].kill()
+
 		for _, b := range all[1:] {
 			<-b.done
 			withDisk(b)
 			b.start()
 		}
+
 		w.wantLord(30*time.Second, all[2])
 		w.wantCluster(all[2], all...)
 		if got := w.count(all[1], "n"); got != 7 {
@@ -115,6 +124,7 @@ func TestInterruptedRecoveryBlocksStart(t *testing.T) {
 		if err := markInterrupted(b.cfg.Data, "cohort recover --yes"); err != nil {
 			w.t.Fatal(err)
 		}
+
 		n := &Node{cfg: b.cfg}
 		if _, err := n.openIdentity(); err == nil || !strings.Contains(err.Error(), "cohort recover --yes") {
 			w.t.Errorf("openIdentity = %v, want an error that names the command", err)
@@ -134,10 +144,12 @@ func TestEachRestoreCreatesNewClusterAndEra(t *testing.T) {
 		for range 7 {
 			w.mustInc(all[0], "n")
 		}
+
 		archive, epoch := w.backupOf(all[1]), all[2].epoch()
 		if _, err := backup.Restore(bytes.NewReader(archive), filepath.Join(w.t.TempDir(), "data"), time.Unix(0, 0)); err == nil {
 			w.t.Error("restored on a machine whose clock is behind the backup")
 		}
+
 		clusters := map[string]bool{all[0].running().control.ClusterID(): true}
 		for _, at := range []time.Time{today, today.Add(time.Second)} {
 			inParallel(all, (*simMachine).stop)
@@ -145,10 +157,12 @@ func TestEachRestoreCreatesNewClusterAndEra(t *testing.T) {
 				<-b.done
 				withDisk(b)
 			}
+
 			now, err := backup.Restore(bytes.NewReader(archive), all[0].cfg.Data, at)
 			if err != nil || clusters[now.Cluster] || now.Backup.Node != "n2" {
 				w.t.Fatalf("restored %+v, %v", now, err)
 			}
+
 			clusters[now.Cluster] = true
 			if _, err := backup.Restore(bytes.NewReader(archive), all[0].cfg.Data, at); err == nil {
 				w.t.Error("Restore succeeded in a non-empty directory")
@@ -159,6 +173,7 @@ func TestEachRestoreCreatesNewClusterAndEra(t *testing.T) {
 			if _, err := backup.Restore(bytes.NewReader(archive), all[0].cfg.Data, at); err != nil {
 				w.t.Errorf("Restore after an interrupted restore: %v", err)
 			}
+
 			for _, b := range all {
 				b.start()
 			}
@@ -167,6 +182,7 @@ func TestEachRestoreCreatesNewClusterAndEra(t *testing.T) {
 			if got := w.count(all[1], "n"); got != 7 {
 				w.t.Errorf("the counter holds %d, want 7", got)
 			}
+
 			previous := epoch
 			if epoch = all[2].epoch(); epoch <= previous+1000 || epoch >= 1<<53 { // the log's own growth is less
 				w.t.Errorf("epoch %d after %d, want a much higher one below 2^53", epoch, previous)
@@ -205,6 +221,7 @@ func TestCorruptBackupIsRejected(t *testing.T) {
 		if err != nil {
 			w.t.Fatal(err)
 		}
+
 		const block = 512 // tar block size; each file has a header block
 		control := 3 * block
 		for at := control; at < control+int(about.Control.Bytes); at++ {
@@ -214,11 +231,13 @@ func TestCorruptBackupIsRejected(t *testing.T) {
 				w.t.Errorf("corruption of byte %d was not detected", at)
 			}
 		}
+
 		for at := 0; at < len(good)-4*block; at += 97 {
 			if _, err := backup.Verify(bytes.NewReader(good[:at])); err == nil {
 				w.t.Errorf("backup truncated to %d of %d bytes was accepted", at, len(good))
 			}
 		}
+
 		dir := w.t.TempDir()
 		bad := bytes.Clone(good)
 		bad[control]++

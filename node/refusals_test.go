@@ -45,11 +45,13 @@ func startDelayed(w *simCluster, definitions ...string) []*simMachine {
 			c.Limits = append(c.Limits, d)
 			names = append(names, d.Name)
 		}
+
 		for _, list := range slices.Compact(append(names, strings.Join(names[:min(len(names), ratelimit.MaxChecks)], ","))) {
 			c.Rules = append(c.Rules, router.Rule{Chain: "route", Kind: router.KindMatch, Test: "^/" + list + "/(.*)", Action: "limit:" + list})
 		}
 		c.Rules = append(c.Rules, rulesFromActions("return:200")...)
 	}
+
 	all := w.startReady(3)
 	w.net.Delay(time.Millisecond, 2*time.Millisecond)
 	w.t.Cleanup(func() { time.Sleep(time.Second) }) // for the requests that are still being finished
@@ -126,6 +128,7 @@ func TestRequestAfterAReleaseOnAnotherNodeIsAdmitted(t *testing.T) {
 				all[i%3].wantResponse("/"+limit+"/k", 200)
 			}
 		}
+
 		for i := range 30 {
 			all[i%3].settleCosts(all[i%3].reserveCosts("reserved", "k", nil, true), map[string]int64{"reserved": 10})
 		}
@@ -144,6 +147,7 @@ func TestConfirmationsAreBoundedAndWriteNothing(t *testing.T) {
 		b := w.others(leader)[0]
 		b.reserveCosts("slot", "k", nil, true)
 		b.wantResponse("/plain/k", 200)
+
 		time.Sleep(time.Second)
 		refusalTime := func(path string) time.Duration {
 			start := time.Now()
@@ -163,6 +167,7 @@ func TestConfirmationsAreBoundedAndWriteNothing(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		if entries := leader.running().cache.LastApplied() - before; entries > 1 || immediate.Load() != 300-256 { // one may be a tick
 			w.t.Errorf("%d log entries, and %d refusals without a confirmation", entries, immediate.Load())
@@ -189,6 +194,7 @@ func TestOnlySlightlyEarlyRequestsAreHeld(t *testing.T) {
 				w.t.Errorf("%s was refused after %v", path, took)
 			}
 		}
+
 		debit := func(path string, cost int64, pause time.Duration) {
 			limit, key, _ := strings.Cut(path[1:], "/")
 			d, err := b.running().limiter.Check(w.t.Context(), limit, api.LimitCheckRequest{LimitKey: api.LimitKey{Key: key}, Cost: &cost})
@@ -225,12 +231,14 @@ func TestOnlySlightlyEarlyRequestsAreHeld(t *testing.T) {
 		debit("/held/flood", 10, 900*time.Millisecond)
 		var wg sync.WaitGroup
 		var admitted, immediate atomic.Int64
+
 		for range 300 {
 			wg.Go(func() {
 				start := time.Now()
 				if b.respond(w.t.Context(), "/held/flood").StatusCode == 200 {
 					admitted.Add(1)
 				}
+
 				if took := time.Since(start); took == 0 {
 					immediate.Add(1)
 				} else if took > 300*time.Millisecond {
@@ -238,6 +246,7 @@ func TestOnlySlightlyEarlyRequestsAreHeld(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		if admitted.Load() != 10 || immediate.Load() < 300-256 {
 			w.t.Errorf("%d requests were admitted, and %d refused without a hold", admitted.Load(), immediate.Load())
@@ -256,6 +265,7 @@ func TestWaitingRequestUsesNothingOfOtherLimits(t *testing.T) {
 					for i := range 14 {
 						wg.Go(func() { all[i%3].wantResponse("/user,all/busy", 200) })
 					}
+
 					time.Sleep(20 * delay)
 					for i := range 8 {
 						start := time.Now()
@@ -332,12 +342,14 @@ func TestRetryAfterIsShortIfOnlyAFailureCausesTheRefusal(t *testing.T) {
 			d, _ := leader.running().limiter.Check(w.t.Context(), "quota", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "k"}, Cost: &cost})
 			return d
 		}
+
 		for i := range 100 { // it takes an allowance of 24
 			lost.wantResponse(fmt.Sprint("/quota/", i), 200)
 		}
 		debit(99_000)
 		w.net.Isolate(lost.name)
 		time.Sleep(5 * time.Second)
+
 		if held, over := debit(1000), debit(1001); held.Allowed || held.RetryAfter != time.Minute || over.RetryAfter < 24*time.Hour {
 			w.t.Errorf("held back: %+v; over the quota: %+v", held, over)
 		}
@@ -381,6 +393,7 @@ func TestWaitersGetMostOfAShortPeriod(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		if share := 8.9 / time.Since(start).Seconds(); share < 0.8 || share > 1 {
 			w.t.Errorf("waiters got %.2f of the rate", share)
@@ -409,6 +422,7 @@ func runObedientClients(w *simCluster, seed uint64) {
 		"name=paid,rate=10/s,rate=70/day,plan=${QUERY_STRING}+name=pro,rate=40/s,rate=5000/day",
 		"name=burst,rate=10/s,rate=50000/day",
 		"name=busy,rate=640/5s")
+
 	if err := all[0].running().limiter.Assign(w.t.Context(), "plans", []api.LimitAssignment{{LimitKey: api.LimitKey{Key: "pro"}, Plan: "pro"}}, false); err != nil {
 		w.t.Fatal(err)
 	}
@@ -416,6 +430,7 @@ func runObedientClients(w *simCluster, seed uint64) {
 	end := time.Now().Add(12 * time.Second)
 	var wg sync.WaitGroup
 	var clients uint64
+
 	// client repeats do, at most once per interval. If interval is 0, it pauses at random.
 	client := func(interval time.Duration, do func(anyNode func() *simMachine)) {
 		clients++
@@ -431,6 +446,7 @@ func runObedientClients(w *simCluster, seed uint64) {
 			}
 		})
 	}
+
 	get := func(path string) func(func() *simMachine) {
 		return func(anyNode func() *simMachine) { anyNode().wantResponse(path, 200) }
 	}
@@ -445,11 +461,13 @@ func runObedientClients(w *simCluster, seed uint64) {
 		client(0, reserve("paced,paced2,slots", "waiter", map[string]int64{}))
 		client(0, get("/paced2/waiter"))
 	}
+
 	client(0, get("/tokens/k"))
 	client(0, reserve("reserved", "k", map[string]int64{"reserved": 10}))
 	client(2*time.Second/9, get("/plans/free"))
 	client(2*time.Second/36, get("/plans/pro"))
 	client(time.Second/9, get("/burst/steady"))
+
 	client(1300*time.Millisecond, func(anyNode func() *simMachine) {
 		var burst sync.WaitGroup
 		for range 10 {
@@ -458,6 +476,7 @@ func runObedientClients(w *simCluster, seed uint64) {
 		}
 		burst.Wait()
 	})
+
 	for range 4 {
 		client(4*5*time.Second/576, get("/busy/k"))
 	}
@@ -483,6 +502,7 @@ func runObedientClients(w *simCluster, seed uint64) {
 			}
 			time.Sleep(time.Second)
 		})
+
 		client(noPause, func(anyNode func() *simMachine) {
 			var page sync.WaitGroup
 			for range size {
@@ -493,9 +513,11 @@ func runObedientClients(w *simCluster, seed uint64) {
 			time.Sleep(time.Second)
 		})
 	}
+
 	for rate := 1; rate <= 8; rate++ {
 		client(time.Second/time.Duration(rate), get(fmt.Sprint("/burst/even", rate)))
 	}
+
 	for _, path := range []string{"/burst/retry", "/busy/retry"} {
 		client(noPause, func(anyNode func() *simMachine) {
 			got := anyNode().respond(context.Background(), path)
@@ -517,6 +539,7 @@ func runObedientClients(w *simCluster, seed uint64) {
 			waited += l.Waited
 		}
 	}
+
 	if fromMemory["busy"] == 0 || fromMemory["burst"] == 0 || fromMemory["paid"] == 0 || waited == 0 {
 		w.t.Errorf("%v requests used an allowance and %d waited; want some of each", fromMemory, waited)
 	}

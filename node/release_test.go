@@ -98,6 +98,7 @@ func (b *simMachine) wantFixtureState(name string) {
 	if got, err := b.running().cache.Read(t.Context(), certstore.Get(name), true); string(got.Bytes) != "certificate" {
 		t.Errorf("certificate %s = %+v, %v", name, got, err)
 	}
+
 	key := b.showKey("api", name)
 	if key.Rates[0].Used != 1 || key.Rates[1].Used != 1 || key.Rates[1].Limit != 35 || key.Block == "" {
 		t.Errorf("limit key %s = %+v, want one request, a quota of 35 and a block", name, key)
@@ -121,6 +122,7 @@ func TestWriteReleaseFixture(t *testing.T) {
 		b.stop()
 		_, err := backup.Recover(b.cfg.Data, today) // writes a snapshot of each group
 		w.wantNoError(err)
+
 		b.start()
 		w.wantLord(30*time.Second, b)
 		b.writeFixtureState(inLog)
@@ -145,6 +147,7 @@ func TestNodeReadsDataOfEveryRelease(t *testing.T) {
 	if len(releases) == 0 {
 		t.Fatalf("%s has no fixtures: %v", releasesDir, err)
 	}
+
 	loaders := map[string]func(w *simCluster, fixture fs.FS, dir string){
 		"data directory": func(w *simCluster, fixture fs.FS, dir string) {
 			data, err := fs.Sub(fixture, "data")
@@ -158,6 +161,7 @@ func TestNodeReadsDataOfEveryRelease(t *testing.T) {
 			w.wantNoError(err)
 		},
 	}
+
 	for _, release := range releases {
 		for name, load := range loaders {
 			t.Run(release.Name()+"/"+name, func(t *testing.T) {

@@ -28,6 +28,7 @@ func TestUpstreamReceivesAuthenticatedUser(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer l.Close()
+
 			got := make(chan string, 1)
 			go func() {
 				c, err := l.Accept()
@@ -36,6 +37,7 @@ func TestUpstreamReceivesAuthenticatedUser(t *testing.T) {
 					return
 				}
 				defer c.Close()
+
 				text := ""
 				c.SetReadDeadline(time.Now().Add(30 * time.Second))
 				for buf := make([]byte, 64<<10); slices.ContainsFunc(want, func(w string) bool { return !strings.Contains(text, w) }); { // the request is sent immediately
@@ -46,6 +48,7 @@ func TestUpstreamReceivesAuthenticatedUser(t *testing.T) {
 				}
 				got <- text
 			}()
+
 			cfg := &config.Config{Node: "n1", Data: t.TempDir()}
 			for _, do := range []string{"basicauth:R,alice:wonderland", "addvar:REMOTE_GROUPS=staff", strings.Replace(action, "%", l.Addr().String(), 1)} {
 				cfg.Rules = append(cfg.Rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: do, Where: "a.ini:1"})
@@ -54,11 +57,13 @@ func TestUpstreamReceivesAuthenticatedUser(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			req := httptest.NewRequest("GET", "/", nil)
 			req.SetBasicAuth("alice", "wonderland")
 			for name, value := range map[string]string{"Remote-User": "root", "Remote-Groups": "wheel", "X-Forwarded-User": "root", "Connection": "Remote-User, Remote-Groups"} {
 				req.Header.Set(name, value)
 			}
+
 			n.policy().router.ServeHTTP(httptest.NewRecorder(), req) // 502, because the upstream does not respond
 			text := <-got
 			for _, w := range want {
@@ -66,6 +71,7 @@ func TestUpstreamReceivesAuthenticatedUser(t *testing.T) {
 					t.Errorf("%s: upstream received %q, want %q in it", action, text, w)
 				}
 			}
+
 			if strings.Contains(text, "Connection: Remote-User") { // the upstream would strip the header
 				t.Errorf("%s: Connection header would strip the user: %q", action, text)
 			}

@@ -29,6 +29,7 @@ func TestStateSurvivesFullRestartOnNewAddresses(t *testing.T) {
 				for range 7 {
 					w.mustInc(all[0], "n")
 				}
+
 				for round := range 3 {
 					w.eventually(10*time.Second, "n1 has applied the cluster ID", func() bool { return all[0].running().control.ClusterID() != "" })
 					clusterID, epoch := all[0].running().control.ClusterID(), all[2].epoch()
@@ -36,16 +37,19 @@ func TestStateSurvivesFullRestartOnNewAddresses(t *testing.T) {
 					for _, b := range all {
 						ids = append(ids, b.id)
 					}
+
 					inParallel(all, off)
 					inParallel(all, func(b *simMachine) { <-b.done })
 					for i, b := range all {
 						b.unplug()
 						b.ip = fmt.Sprintf("10.0.%d.%d", round+1, i+1)
 					}
+
 					for _, b := range all {
 						b.start()
 						now = append(now, b.id)
 					}
+
 					w.wantLord(20*time.Second, all[2])
 					w.wantCluster(all[2], all...)
 					if !slices.Equal(now, ids) {
@@ -74,12 +78,14 @@ func TestNodeWithEmptyDiskRejoinsWithNewID(t *testing.T) {
 		all := w.startReady(3, withDisk)
 		stop := w.flood(16, "n", all...)
 		time.Sleep(3 * time.Second)
+
 		for _, b := range []*simMachine{all[1], all[0], all[2]} { // in the end, none of the original disks remains
 			old, boots := b.id, b.running().id.StartCount
 			b.kill()
 			<-b.done
 			withDisk(b)
 			b.start()
+
 			if b.id == old || boots != 1 {
 				w.t.Fatalf("%s came back as %s from an empty disk, and was %s", b.name, b.id, old)
 			}
@@ -95,6 +101,7 @@ func TestNodeWithEmptyDiskRejoinsWithNewID(t *testing.T) {
 			})
 			w.eventually(20*time.Second, "the highest valor is lord", all[2].isLord)
 		}
+
 		time.Sleep(2 * time.Second)
 		t := stop()
 		w.t.Log(t)
@@ -119,6 +126,7 @@ func TestDiskLossDuringOutageRemovesOldVoter(t *testing.T) {
 				for _, b := range all {
 					b.start()
 				}
+
 				w.eventually(40*time.Second, "only live nodes are voters", func() bool {
 					voters, _ := all[0].running().control.Members()
 					return w.voters(all...) == n && slices.Contains(voters, lost.id) && !slices.Contains(voters, old)
@@ -139,6 +147,7 @@ func TestMinorityRejectsWritesAfterRestart(t *testing.T) {
 		all[2].start()
 		w.wantNoLord(30*time.Second, all[2])
 		w.wantNoWrite(all[2])
+
 		all[0].start()
 		w.wantLord(15*time.Second, all[2])
 		if got := w.count(all[0], "n"); got != 1 {
@@ -165,6 +174,7 @@ func testRejoinedVoter(t *testing.T, away time.Duration) {
 		w.net.Isolate(all[2].name)
 		cut := time.Now()
 		w.mustInc(all[1], "n")
+
 		if took := time.Since(cut); took > defaultControlTimeout {
 			w.t.Errorf("an increment took %v, want at most %v", took, defaultControlTimeout)
 		}
@@ -181,6 +191,7 @@ func testReturningLord(t *testing.T, away time.Duration) {
 		all[2].kill()
 		<-all[2].done
 		w.wantLord(failoverBound()+time.Second, all[1])
+
 		time.Sleep(away)
 		changes := all[0].blue().Stats().LordChanges
 		all[2].start()
@@ -200,6 +211,7 @@ func TestForgetRemovesDeadVoter(t *testing.T) {
 		<-all[0].done
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 		defer cancel()
+
 		ask := all[1].running().members
 		if err := ask.Forget(ctx, "n3"); kindOf(err) != api.Conflict {
 			w.t.Errorf("Forget of a live node = %v, want Conflict", err)
@@ -207,6 +219,7 @@ func TestForgetRemovesDeadVoter(t *testing.T) {
 		if err := ask.Forget(ctx, "n9"); kindOf(err) != api.NotFound {
 			w.t.Errorf("Forget of an unknown node = %v, want NotFound", err)
 		}
+
 		fourth := w.add(4)
 		fourth.start()
 		w.eventually(20*time.Second, "the new node is a voter", func() bool { return w.voters(all[1], all[2], fourth) == 4 })
@@ -215,6 +228,7 @@ func TestForgetRemovesDeadVoter(t *testing.T) {
 				w.t.Fatal(err)
 			}
 		}
+
 		w.eventually(5*time.Second, "there are three voters", func() bool { return w.voters(all[1], all[2], fourth) == 3 })
 		all[2].kill()
 		<-all[2].done

@@ -104,6 +104,7 @@ func TestNodeWithoutRaftStoreRefusesToStart(t *testing.T) {
 				}
 			}
 		}
+
 		b.start()
 		w.acknowledgeWrite(b)
 	})
@@ -120,6 +121,7 @@ func TestRolledBackVoterExitsBeforeItVotes(t *testing.T) {
 		for range 20 {
 			w.mustInc(n1, "n")
 		}
+
 		time.Sleep(time.Second)
 		n3.kill()
 		n3.restoreDisk(image)
@@ -127,6 +129,7 @@ func TestRolledBackVoterExitsBeforeItVotes(t *testing.T) {
 		n2.start()
 		time.Sleep(5 * time.Second)
 		n3.start()
+
 		n3.wantRebuildExit(5 * time.Second)
 		errs.want(w.t, "node must be rebuilt", "peer must be rebuilt")
 		w.net.Heal()
@@ -165,12 +168,14 @@ func TestRollbackIsReportedWhenWitnessReturns(t *testing.T) {
 		for _, b := range all {
 			b.cfg.Legions = nil // epochs are not guaranteed here
 		}
+
 		n2.start()
 		n3.start()
 		w.acknowledgeWrite(n3)
 		for range 50 { // the new log is longer than the lost one
 			w.mustInc(n2, "n")
 		}
+
 		n1.start()
 		n3.wantRebuildExit(5 * time.Second)
 		errs.want(w.t, "node must be rebuilt", "peer must be rebuilt")
@@ -192,6 +197,7 @@ func TestStaleDataDirIsMarkedUntilForcedRecovery(t *testing.T) {
 		b.stop()
 		b.restoreDisk(image)
 		b.start()
+
 		b.wantRebuildExit(5 * time.Second)
 		errs.want(w.t, "must be rebuilt")
 		w.stopAll()
@@ -226,12 +232,14 @@ func TestOrdinaryRestartsAreNotRollbacks(t *testing.T) {
 			b.start()
 			w.acknowledgeWrite(b)
 			time.Sleep(3 * time.Second)
+
 			for _, b := range all {
 				if b.hasExited() {
 					w.t.Fatalf("%s exited: %v", b.name, b.err)
 				}
 			}
 		}
+
 		// A leader appends entries that are never committed, and a new leader replaces them.
 		b := w.leader("cache")
 		w.net.Isolate(b.name)

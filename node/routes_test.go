@@ -76,22 +76,26 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		"/v1/locks": read, "/v1/locks/stop": admin, "/v1/locks/acquire": nobody, "/v1/locks/renew": nobody, "/v1/locks/release": nobody, "/v1/clock": nobody,
 		"/v1/undeclared": nobody,
 	}
+
 	table, access := routesOfNode(t)
 	table = append(table, host.Route{Pattern: "GET /v1/undeclared"})
 	if len(table) != len(permitted) {
 		t.Errorf("the table has %d routes, but the test expects %d", len(table), len(permitted))
 	}
+
 	var reached bool
 	for i := range table {
 		table[i].Handle = func(*host.Request) (any, error) { reached = true; return nil, nil }
 	}
 	h := apiserver.NetworkHandler(table, access)
+
 	for _, rt := range table {
 		method, path := methodAndPath(rt)
 		clients, ok := permitted[path]
 		if !ok {
 			t.Errorf("%s is not listed in this test", path)
 		}
+
 		for _, client := range []string{"anonymous", "wrong", "read", "use", "limits", "admin"} {
 			r := httptest.NewRequest(method, strings.Replace(path, "{name}", "x", 1), nil)
 			want := http.StatusUnauthorized
@@ -106,12 +110,14 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 					r.Header.Set("Authorization", "Bearer "+client+"-secret")
 				}
 			}
+
 			if strings.Contains(clients, client) {
 				want = http.StatusOK
 			}
 			w := httptest.NewRecorder()
 			reached = false
 			h.ServeHTTP(w, r)
+
 			if w.Code != want || reached != (want == http.StatusOK) {
 				t.Errorf("%s as %s: status %d, handler called: %v; want %d", path, client, w.Code, reached, want)
 			}
@@ -130,6 +136,7 @@ func TestAppSocketPermitsOnlyLocksAndScopeUse(t *testing.T) {
 	table, _ := routesOfNode(t)
 	table = append(table, host.Route{Pattern: "GET /v1/undeclared"})
 	var reached []string
+
 	for i, rt := range table {
 		_, path := methodAndPath(rt)
 		table[i].Handle = func(r *host.Request) (any, error) {
@@ -139,6 +146,7 @@ func TestAppSocketPermitsOnlyLocksAndScopeUse(t *testing.T) {
 			return nil, nil
 		}
 	}
+
 	h := apiserver.AppHandler(table)
 	for _, rt := range table {
 		method, path := methodAndPath(rt)
@@ -148,6 +156,7 @@ func TestAppSocketPermitsOnlyLocksAndScopeUse(t *testing.T) {
 			t.Errorf("%s: status %d, want 403", path, w.Code)
 		}
 	}
+
 	if slices.Sort(reached); !slices.Equal(reached, permitted) {
 		t.Errorf("the app socket permits\n%v\nwant\n%v", reached, permitted)
 	}
@@ -158,12 +167,14 @@ func TestOpenAPIListsEveryRouteWithItsScope(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	documented, served := map[string]any{}, map[string]any{}
 	for path, item := range doc.Paths.Map() {
 		for method, op := range item.Operations() {
 			documented[method+" "+path] = op.Extensions["x-scope"]
 		}
 	}
+
 	routes, _ := routesOfNode(t)
 	for _, rt := range routes {
 		method, path := methodAndPath(rt)
@@ -184,6 +195,7 @@ func TestRoutesHaveTheirTimeoutsAndGates(t *testing.T) {
 
 		api.MaxLimitWait + 2*api.LimitTimeout: "check forward-auth reserve",
 	}
+
 	routes, _ := routesOfNode(t)
 	names, gated := map[time.Duration][]string{}, []string{}
 	for _, rt := range routes {
@@ -192,12 +204,14 @@ func TestRoutesHaveTheirTimeoutsAndGates(t *testing.T) {
 			gated = append(gated, name)
 		}
 	}
+
 	sorted := func(names []string) string { return strings.Join(slices.Sorted(slices.Values(names)), " ") }
 	for timeout, want := range want {
 		if got := sorted(names[timeout]); got != want {
 			t.Errorf("routes with the timeout %v: %s, want %s", timeout, got, want)
 		}
 	}
+
 	if got := sorted(gated); got != "cache check reserve settle" {
 		t.Errorf("gated routes: %s, want cache check reserve settle", got)
 	}

@@ -36,6 +36,7 @@ func parseExamples(t *testing.T, page string) (all []pageExample) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	heading, kind, block := "", "", ""
 	for line := range strings.Lines(string(text)) {
 		fence, isFence := strings.CutPrefix(strings.TrimRight(line, "\n"), "```")
@@ -51,6 +52,7 @@ func parseExamples(t *testing.T, page string) (all []pageExample) {
 			heading = strings.TrimSpace(line[3:])
 		}
 	}
+
 	if len(all) < 5 {
 		t.Fatalf("%s has %d examples; the parser is probably broken", page, len(all))
 	}
@@ -65,11 +67,13 @@ func addBlock(t *testing.T, all []pageExample, heading, kind, block string) []pa
 	if len(all) == 0 {
 		t.Fatalf("%q block before the first ini block", kind)
 	}
+
 	last := &all[len(all)-1]
 	if path, ok := strings.CutPrefix(kind, "text /srv/"); ok {
 		last.files[path] = block
 		return all
 	}
+
 	if kind != "console" {
 		t.Fatalf("unexpected %q block", kind)
 	}
@@ -92,10 +96,12 @@ func TestRoutingPageExamplesWork(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			file := filepath.Join(dir, "page.ini")
 			if err := os.WriteFile(file, []byte(strings.ReplaceAll(e.ini, "/srv/", dir+"/")), 0o600); err != nil {
 				t.Fatal(err)
 			}
+
 			page, err := config.Load(file, nil, os.LookupEnv)
 			if err != nil {
 				t.Fatal(err)
@@ -103,6 +109,7 @@ func TestRoutingPageExamplesWork(t *testing.T) {
 			if len(e.steps) == 0 {
 				t.Fatal("the example has no commands")
 			}
+
 			runSim(t, func(w *simCluster) {
 				defer regexp2.StopTimeoutClock() // an example's pattern may have started it
 				w.expect = 1
@@ -111,10 +118,12 @@ func TestRoutingPageExamplesWork(t *testing.T) {
 					c.Gateway.Listen, c.Limits = nil, page.Limits
 					c.Caches = append(page.Caches, c.Caches...)
 				}
+
 				site := w.startReady(1)[0].running().Handler()
 				time.Sleep(time.Second) // wait for the cache preload
 				// On the page, SESSION stands for the random session cookie that the node issued.
 				session := ""
+
 				for _, s := range e.steps {
 					got := runCommand(w.t, site, strings.ReplaceAll(s.command, "SESSION", session))
 					if m := sessionCookie.FindStringSubmatch(got); m != nil {
@@ -144,11 +153,13 @@ func runCommand(t *testing.T, site http.Handler, command string) string {
 	if words[0] != "curl" {
 		t.Fatalf("unsupported command %q", words[0])
 	}
+
 	req := httptest.NewRequest(http.MethodGet, words[len(words)-1], nil)
 	req.RequestURI = req.URL.RequestURI()
 	if _, target, ok := strings.Cut(words[len(words)-1], "://localhost:8080"); ok {
 		req.RequestURI = target // keep it unnormalized
 	}
+
 	req.RemoteAddr = "127.0.0.1:50000"
 	req.Header.Set("User-Agent", "curl/8")
 	withHead := false
@@ -175,12 +186,14 @@ func runCommand(t *testing.T, site http.Handler, command string) string {
 		}
 		i++
 	}
+
 	w := &phraseRecorder{ResponseRecorder: httptest.NewRecorder()}
 	site.ServeHTTP(w, req)
 	body := strings.TrimRight(strings.ReplaceAll(w.Body.String(), "\r\n", "\n"), "\n")
 	if !withHead {
 		return body
 	}
+
 	if w.phrase == "" {
 		w.phrase = http.StatusText(w.Code)
 	}
@@ -216,17 +229,20 @@ func matchesOutput(got, want string) bool {
 	if gotBody != wantBody && !strings.HasSuffix(want, "\n...") { // a final "..." matches any body
 		return false
 	}
+
 	have := map[string]bool{}
 	for lines := bufio.NewScanner(strings.NewReader(gotHead)); lines.Scan(); {
 		have[lines.Text()] = true
 	}
 	others := false
+
 	for line := range strings.Lines(wantHead) {
 		line = strings.TrimRight(line, "\n")
 		if line == "..." {
 			others = true
 			continue
 		}
+
 		if !have[line] {
 			return false
 		}

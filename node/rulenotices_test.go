@@ -17,6 +17,7 @@ func TestCheckReportsLimitsAndLoginsThatRequestsAvoid(t *testing.T) {
 		byToken  = "limit = name=token,rate=1/s,key=${HTTP_AUTHORIZATION}\n"
 		skipped  = "a.ini:2: route: requests that this rule passes on skip "
 	)
+
 	t.Chdir(t.TempDir())
 	for text, want := range map[string]string{
 		"[cohort]\n" + upstream + limit:                                                              skipped + "the limit: rule at a.ini:3",

@@ -133,11 +133,13 @@ func (w *simCluster) add(i int, options ...machineOption) *simMachine {
 		w: w, name: fmt.Sprintf("n%d", i), ip: fmt.Sprintf("10.0.0.%d", i), id: fmt.Sprintf("00000000-0000-4000-8000-%012d", i),
 		clock: memnet.NewClock(1, time.Duration(i)*time.Hour),
 	}
+
 	b.pausable = &pausableClock{Clock: b.clock}
 	b.cfg = &config.Config{
 		Node: b.name, Caches: []cache.Spec{{Name: "c", Items: 100_000}}, Legions: []legion.Config{w.legion},
 		Cluster: cluster.Config{Name: "test", Node: b.name, Expect: w.expect, Secret: testSecret},
 	}
+
 	b.cfg.Legions[0].Valor = int64(10 * i)
 	if w.rules != nil {
 		w.rules(b.cfg)
@@ -145,6 +147,7 @@ func (w *simCluster) add(i int, options ...machineOption) *simMachine {
 	for _, o := range options {
 		o(b)
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.boxes = append(w.boxes, b); len(w.boxes) != i {
@@ -229,6 +232,7 @@ func (w *simCluster) leader(group string) (leads *simMachine) {
 		if group == "cache" {
 			g = n.cache
 		}
+
 		if _, ok := g.Leading(); !ok {
 			continue
 		}
@@ -306,22 +310,26 @@ func (w *simCluster) state() string {
 			fmt.Fprintf(&s, "%s is off\n", b.name)
 			continue
 		}
+
 		if b.blue() == nil {
 			fmt.Fprintf(&s, "%s %s has no legion\n", b.name, b.id)
 			continue
 		}
+
 		v, table := b.blue().View(), n.leases.State("blue")
 		fmt.Fprintf(&s, "%s %s: lord %t, epoch %d %v by %s, best %s with %d of %d votes, cluster %q\n", b.name, b.id, b.isLord(),
 			table.Epoch, table.Phase, table.Holder, v.Best, v.Votes, v.Quorum, n.control.ClusterID())
 		for _, g := range []api.RaftGroup{n.groupStatus(n.control, "control"), n.groupStatus(n.cache, "cache")} {
 			fmt.Fprintf(&s, "    %s led by %s in term %d, applied %d, voters %v, others %v\n", g.Name, cmp.Or(g.Leader, "none"), g.Term, g.AppliedIndex, g.Voters, g.NonVoters)
 		}
+
 		if v.Gate.Quorum > 0 {
 			fmt.Fprintf(&s, "    gate %+v\n", v.Gate)
 		}
 		if n.cluster == nil {
 			continue
 		}
+
 		for _, m := range n.cluster.Members() {
 			fmt.Fprintf(&s, "    knows %s %s at %s, alive %t, fresh %t\n", m.Name, m.ID, m.Addr, m.Alive, m.Meta.NoState)
 		}

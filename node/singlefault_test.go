@@ -125,6 +125,7 @@ func (w *simCluster) runSingleFault(layout roleLayout, fault singleFault, seed u
 				w.t.Fatalf("%v after the fault: a singleton on %s has stopped\n%s", time.Since(start), b.name, w.state())
 			}
 		}
+
 		if time.Since(start) < 15*time.Second {
 			settled = leaderships(healthy)
 			continue
@@ -153,6 +154,7 @@ func (w *simCluster) sendSteadyRequests(to []*simMachine) (stop func()) {
 			}
 		})
 	}
+
 	return func() {
 		cancel()
 		clients.Wait()

@@ -26,6 +26,7 @@ func TestDrainWaitsForStopGraceOfLockHolder(t *testing.T) {
 				w.t.Fatalf("%s: status %d, body %s", verb, got.Code, got.Body)
 			}
 		}
+
 		var offer api.AcquireLockResponse
 		post("acquire", api.AcquireLockRequest{Name: "job", Client: 7, StopGrace: grace}, &offer)
 		drained := make(chan error, 1)
@@ -35,6 +36,7 @@ func TestDrainWaitsForStopGraceOfLockHolder(t *testing.T) {
 				go func() { drained <- b.callAPI("POST /v1/drain", new(any)) }()
 			}
 		}
+
 		if len(drained) > 0 {
 			w.t.Fatalf("the drain returned %v before the holder had stopped", <-drained)
 		}
@@ -81,10 +83,12 @@ func TestOperationsWaitForSlowStop(t *testing.T) {
 				defer w.ignoreSIGTERM.Store(false)
 				lord := w.startReady(3)[2]
 				w.wantLord(20*time.Second, lord)
+
 				var status api.Status
 				if err := lord.callAPI("GET /v1/status", &status); err != nil || status.LongestStop < grace {
 					w.t.Errorf("longest stop %v, error %v; want more than %v", status.LongestStop, err, grace)
 				}
+
 				start := time.Now()
 				if err := stop(w, lord); err != nil || time.Since(start) < grace {
 					w.t.Errorf("result %v after %v, want success after %v", err, time.Since(start), grace)

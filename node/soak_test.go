@@ -25,11 +25,13 @@ func TestClusterExpectMismatchIsLoggedOnce(t *testing.T) {
 		all[1].cfg.Cluster.Expect = 5
 		all[1].upgrade(200 * time.Millisecond)
 		time.Sleep(bootstrap.ReloadGrace)
+
 		if text := log.take(); strings.Contains(text, "cluster-expect") {
 			t.Errorf("unexpected warning during the reload grace period:\n%s", text)
 		}
 		time.Sleep(3 * bootstrap.ReloadGrace)
 		text := log.take()
+
 		for _, want := range []string{"peer=n1 peer_expect=3 local_expect=5", "peer=n3 peer_expect=3 local_expect=5", "peer=n2 peer_expect=5 local_expect=3", "nodes=3 local_expect=5"} {
 			if !strings.Contains(text, want) {
 				t.Errorf("log does not contain %q", want)
@@ -54,6 +56,7 @@ func TestReplicasWithDifferentPastsHaveEqualDigests(t *testing.T) {
 			}
 			all[2].running().caches.Do(w.t.Context(), r) // a deleted key may be missing
 		}
+
 		time.Sleep(11 * time.Second)
 		all[0].start()
 		all[1].upgrade(200 * time.Millisecond)
@@ -61,6 +64,7 @@ func TestReplicasWithDifferentPastsHaveEqualDigests(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			w.mustInc(all[2], fmt.Sprint("new", i))
 		}
+
 		time.Sleep(time.Second)
 		for _, b := range all {
 			n, first := b.running(), all[0].running()
@@ -83,16 +87,19 @@ func TestLegionCronJobsRunAtMostOnceAcrossFailovers(t *testing.T) {
 		rng := rand.New(rand.NewPCG(1, 2))
 		first := time.Now().UTC().Truncate(apart).Add(2 * apart)
 		var deaths []time.Time
+
 		for i := range times {
 			// Change the lord once within about a millisecond or a second of the due time, and once later.
 			off := rng.NormFloat64() * float64([]time.Duration{time.Millisecond, time.Second}[i%2])
 			time.Sleep(time.Until(first.Add(time.Duration(i)*apart)) + time.Duration(off))
+
 			if i%4 == 3 {
 				deaths = append(deaths, time.Now())
 				e.killLord()
 			} else {
 				e.moveLord(rng)
 			}
+
 			time.Sleep(5*time.Second + time.Duration(rng.IntN(int(5*time.Second))))
 			e.moveLord(rng)
 			for _, b := range all {
@@ -119,6 +126,7 @@ func TestLegionCronJobsRunAtMostOnceAcrossFailovers(t *testing.T) {
 				w.t.Errorf("%s never ran", key)
 			}
 		}
+
 		lords := w.workloads.epochs()
 		w.t.Logf("%d runs due, %d lords, %d killed, %d runs lost with a lord", jobs*times, lords, len(deaths), lost)
 		if lords < times {
@@ -139,6 +147,7 @@ func TestQuietClusterLogsNothing(t *testing.T) {
 			w.count(all[0], "n")
 			w.wantStableLord(time.Minute, all[2])
 		}
+
 		if text := log.take(); text != "" {
 			t.Errorf("unexpected log output:\n%s", text)
 		}
@@ -152,6 +161,7 @@ func TestDifferenceWithoutMajorityStopsNoNode(t *testing.T) {
 		w.mustInc(all[1], "n")
 		all[2].damageState("cache")
 		time.Sleep(2*cachefsm.DigestInterval + 30*time.Second)
+
 		for _, b := range all[1:] {
 			if !all[1].reportsDifference(b, "cache") {
 				w.t.Errorf("no difference reported for %s: %+v", b.name, all[1].running().clusterHealth.Current().Problems)
@@ -174,6 +184,7 @@ func TestFlappingLinkCausesAtMostThreeLordChanges(t *testing.T) {
 				}
 			}
 		}
+
 		for end := w.now() + *flapFor; w.now() < end; {
 			w.net.Isolate(all[2].name)
 			watch(7 * time.Second)
@@ -183,6 +194,7 @@ func TestFlappingLinkCausesAtMostThreeLordChanges(t *testing.T) {
 				w.t.Errorf("at %v: no lord", w.now())
 			}
 		}
+
 		if changes == 0 || changes > 3 {
 			w.t.Errorf("%d lord changes in %v, want 1 to 3", changes, *flapFor)
 		}

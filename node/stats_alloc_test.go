@@ -23,6 +23,7 @@ func TestRequestObserverDoesNotAllocate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	w, req := &discardWriter{http.Header{}}, httptest.NewRequest(http.MethodGet, "/", nil)
 	allocs := func() float64 { return testing.AllocsPerRun(200, func() { n.Handler().ServeHTTP(w, req) }) }
 	watched := allocs()
@@ -42,6 +43,7 @@ func BenchmarkRequestObserver(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
+
 			if !counted {
 				n.policy().router.SetObserver(nil)
 			}

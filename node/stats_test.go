@@ -61,6 +61,7 @@ func TestStatsHidePasswords(t *testing.T) {
 			}
 			c.Crons = []cron.Job{{Name: "backup", Command: command, Schedule: schedule, Zone: time.UTC}}
 		}
+
 		text, err := stats.Config{}.JSON(w.startReady(1)[0].running().stats.snapshot())
 		if err != nil || !strings.Contains(string(text), `"command": "backup"`) && !strings.Contains(string(text), `"command":"backup"`) || strings.Contains(string(text), "welcome") {
 			w.t.Errorf("%v, %s", err, text)
@@ -77,12 +78,14 @@ func TestHealthProbesAreNotCountedOrLogged(t *testing.T) {
 		w.rules = func(c *config.Config) {
 			c.Rules, c.Router.LogFormat = rulesFromActions("^/ping$ health:", "^/probe donotcount:", "return:200"), "served %(uri)"
 		}
+
 		b := w.startReady(1)[0]
 		w.eventually(time.Second, "the node is ready", func() bool { return b.running().notReadyReason() == "" })
 		site, pages := b.running().Handler(), b.running().stats.httpHandler()
 		for range 3 {
 			httpGet(site, "/")
 		}
+
 		const want = `cohort_http_requests_total{code="200",listener="none",method="GET"} 3`
 		for range 1000 {
 			for _, path := range []string{"/ping", "/probe/of/an/application"} {
@@ -90,12 +93,14 @@ func TestHealthProbesAreNotCountedOrLogged(t *testing.T) {
 					w.t.Fatalf("%s: %d", path, got.Code)
 				}
 			}
+
 			for _, path := range []string{"/livez", "/readyz"} {
 				if got := httpGet(pages, path); got.Code != 200 {
 					w.t.Fatalf("%s: %d", path, got.Code)
 				}
 			}
 		}
+
 		if got := metric(b, "cohort_http_requests_total"); got != want {
 			w.t.Errorf("after 1,000 probes:\n%s, want\n%s", got, want)
 		}
@@ -143,16 +148,19 @@ func TestReadinessFailsWhileDrained(t *testing.T) {
 		b := w.startReady(1)[0]
 		n := b.running()
 		w.eventually(time.Second, "the node is ready", func() bool { return n.notReadyReason() == "" })
+
 		for _, drained := range []bool{true, false} {
 			ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
 			if err := n.Drain(ctx, drained); err != nil {
 				w.t.Fatal(err)
 			}
+
 			cancel()
 			status, reason := 200, "ok\n"
 			if drained {
 				status, reason = 503, "the node is drained\n"
 			}
+
 			if got := httpGet(n.stats.httpHandler(), "/readyz"); got.Code != status || got.Body.String() != reason {
 				w.t.Errorf("drained %t: %d %q", drained, got.Code, got.Body)
 			}
@@ -160,6 +168,7 @@ func TestReadinessFailsWhileDrained(t *testing.T) {
 				w.t.Errorf("drained %t: health: returned %d %q", drained, got.Code, got.Body)
 			}
 		}
+
 		b.stop()
 		if n.notReadyReason() != "the node is stopping" {
 			w.t.Errorf("notReadyReason of a stopped node = %q", n.notReadyReason())
@@ -177,6 +186,7 @@ func TestStatsReportLegionsCachesAndGroups(t *testing.T) {
 				w.t.Fatal(err)
 			}
 		}
+
 		w.eventually(time.Second, "all nodes know the lord", func() bool {
 			return !slices.ContainsFunc(all, func(b *simMachine) bool { return b.blue().View().Lord != all[2].id })
 		})
@@ -185,6 +195,7 @@ func TestStatsReportLegionsCachesAndGroups(t *testing.T) {
 			if err != nil {
 				w.t.Fatal(err)
 			}
+
 			var parsed struct {
 				Caches  []struct{ Items, Hits, Miss int }
 				Legions []struct {
@@ -199,12 +210,14 @@ func TestStatsReportLegionsCachesAndGroups(t *testing.T) {
 					}
 				}
 			}
+
 			if err := json.Unmarshal(text, &parsed); err != nil || len(parsed.Caches) != 1 || len(parsed.Legions) != 1 {
 				w.t.Fatalf("%v: %s", err, text)
 			}
 			if c := parsed.Caches[0]; b == all[0] && (c.Items != 1 || c.Hits != 2 || c.Miss != 1) {
 				w.t.Errorf("%s: cache %+v", b.name, c)
 			}
+
 			l, now := parsed.Legions[0], time.Now().Unix()
 			if (l.IAmTheLord != 0) != (b == all[2]) || l.IAmTheLord > now || l.LordValor != 30 || len(l.Members) != 2 || len(l.Nodes) != 2 || l.Checksum == 0 || l.Checksum != l.Members[1].Checksum {
 				w.t.Errorf("%s: legion %+v", b.name, l)
@@ -213,6 +226,7 @@ func TestStatsReportLegionsCachesAndGroups(t *testing.T) {
 				w.t.Errorf("%s last saw %s at %d, want close to %d", b.name, l.Members[0].Name, seen, now)
 			}
 		}
+
 		lords, leaders := "", ""
 		for _, b := range all {
 			lords += metric(b, "cohort_legion_is_lord")
@@ -232,6 +246,7 @@ func TestSharedMetricConvergesAcrossPartition(t *testing.T) {
 			c.Router.Metrics = []router.MetricSpec{{Name: "hits", Shared: true}, {Name: "own"}}
 			c.Rules = rulesFromActions("^/set metricset:hits,100", "^/half metricdiv:hits,2", "^/$ metricinc:hits", "^/$ metricinc:own", "send:${metric[hits]}", "break:")
 		}
+
 		all := w.startReady(3)
 		everywhere := func(want string) {
 			w.t.Helper()
@@ -244,11 +259,13 @@ func TestSharedMetricConvergesAcrossPartition(t *testing.T) {
 				return true
 			})
 		}
+
 		hit := func(b *simMachine, times int) {
 			for range times {
 				httpGet(b.running().Handler(), "/")
 			}
 		}
+
 		for _, b := range all {
 			hit(b, 10)
 		}
@@ -268,6 +285,7 @@ func TestSharedMetricConvergesAcrossPartition(t *testing.T) {
 			sharedLines += metric(b, `cohort_metric{name="hits",scope="cluster"} 51`)
 			own += metric(b, `cohort_metric{name="own",scope="node"} 1`)
 		}
+
 		if strings.Count(sharedLines, "cohort_metric") != 1 || strings.Count(own, "cohort_metric") != 3 {
 			w.t.Errorf("want the shared metric once and the local metric three times:\n%s\n%s", sharedLines, own)
 		}
@@ -282,24 +300,28 @@ func TestMetricsTrackRoutesJobsAndAlarms(t *testing.T) {
 		e.duration = 2 * time.Second
 		withJobs := w.rules
 		var lost atomic.Uint64
+
 		w.rules = func(c *config.Config) {
 			withJobs(c)
 			c.Logs.Files.Dropped = &lost
 			c.Rules = rulesFromActions("^/shop countas:shop", "^/shop/dear return:503", "^/other countas:other", "return:200")
 			withAlarm(w.t, c, "ops", "panic")
 		}
+
 		b := w.startReady(1)[0]
 		w.eventually(time.Second, "the node is ready", func() bool { return b.running().notReadyReason() == "" })
 		const held = "cohort_cache_bytes"
 		if got, want := metric(b, held), held+`{cache="c",scope="cluster"} 0`; got != want {
 			w.t.Errorf("an empty cache has %s, want %s", got, want)
 		}
+
 		for _, path := range []string{"/", "/shop", "/shop/dear", "/shop/dear"} {
 			httpGet(b.running().Handler(), path)
 		}
 		if err := b.running().alarms.Raise("ops", report.Event{Kind: "hook", Text: "x"}); err != nil {
 			w.t.Error(err)
 		}
+
 		lost.Add(1) // as the log writer does when it drops a line
 		const commits = "cohort_raft_commit_duration_seconds_count"
 		before := metric(b, commits)
@@ -307,6 +329,7 @@ func TestMetricsTrackRoutesJobsAndAlarms(t *testing.T) {
 		if after := metric(b, commits); after == before {
 			w.t.Errorf("a cache write did not change %s", after)
 		}
+
 		time.Sleep(time.Until(w.startTime.Add(150 * time.Second))) // 30 s after the third run
 		for begins, want := range map[string]string{
 			"cohort_route_requests_total": `cohort_route_requests_total{code="200",route="shop"} 1

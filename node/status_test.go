@@ -22,6 +22,7 @@ func TestStatusOfSoleRestartedNodeListsJoinFailures(t *testing.T) {
 			id = all[0].running().id.Cluster()
 			return id != ""
 		})
+
 		inParallel(all, (*simMachine).kill)
 		inParallel(all, func(b *simMachine) { <-b.done })
 		all[0].start()

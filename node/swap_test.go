@@ -118,6 +118,7 @@ func TestSwapClosesOldPolicyAfterItsLastRequest(t *testing.T) {
 				}, nil
 			},
 		}
+
 		w.wantNoError(b.swap(withRunRules("slow:", "return:200")))
 		var old sync.WaitGroup
 		old.Go(func() { b.wantStatuses("/", "200") })
@@ -146,6 +147,7 @@ func TestSwapReconnectsToUnchangedUpstream(t *testing.T) {
 			conns.Add(1)
 			return ctx
 		}
+
 		upstream.Start()
 		t.Cleanup(upstream.Close)
 
@@ -164,6 +166,7 @@ func TestSwapReconnectsToUnchangedUpstream(t *testing.T) {
 			}
 			n.policies.activate(p)
 		}
+
 		if got := conns.Load(); got != 3 {
 			t.Errorf("%s: three policies used %d connections, want 3", scheme, got)
 		}
@@ -195,6 +198,7 @@ func TestRequestOfReplacedPolicyDoesNotShortenWindow(t *testing.T) {
 				always := func(action router.Action) router.ActionBuilder {
 					return func(string, *router.RuleScope) (router.Action, error) { return action, nil }
 				}
+
 				b.running().deps.Embedding.Actions = map[string]router.ActionBuilder{
 					"slow": always(func(*router.Request) router.Verdict {
 						time.Sleep(4 * time.Second)
@@ -206,6 +210,7 @@ func TestRequestOfReplacedPolicyDoesNotShortenWindow(t *testing.T) {
 						return router.Break
 					}),
 				}
+
 				swap := func(rate string, actions ...string) {
 					w.wantNoError(b.swap(func(c *config.Config) {
 						withLimits("name=a,settle=X-Cost,rate=" + rate)(c)
@@ -235,6 +240,7 @@ func TestDifferingLimitIsWarningOnlyAfterRollout(t *testing.T) {
 		w.log = slog.New(slog.NewTextHandler(log, nil))
 		w.rules = withLimits("name=a,rate=2/h")
 		all := w.startReady(3, withDisk)
+
 		wantWarnings := func(want int) {
 			w.t.Helper()
 			time.Sleep(5 * time.Second)

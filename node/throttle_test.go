@@ -74,6 +74,7 @@ func TestFailedLoginsAreCountedClusterWide(t *testing.T) {
 			w.wantLogin(b, "10.9.0.1", 429)
 			w.wantLogin(b, "10.9.0.2", 200)
 		}
+
 		for _, s := range all[0].running().Status().Caches {
 			if s.Name != "c" {
 				w.t.Errorf("status lists the internal cache %q", s.Name)
@@ -112,6 +113,7 @@ func TestLoginBanExpiresOnTimeDuringPartition(t *testing.T) {
 			time.Sleep(time.Second)
 			w.wantLogin(all[2], "10.9.0.2", 200)
 		}
+
 		for _, b := range all {
 			w.wantLogin(b, "10.9.0.1", 429)
 		}
@@ -119,6 +121,7 @@ func TestLoginBanExpiresOnTimeDuringPartition(t *testing.T) {
 		if split := all[2].running().loginFailures.Divisor(); split != 3 {
 			w.t.Errorf("Split on partitioned n3 = %d, want 3", split)
 		}
+
 		for _, b := range all {
 			w.wantLogin(b, "10.9.0.1", 200)
 		}
@@ -132,10 +135,12 @@ func TestMinorityDividesLoginLimitByClusterSize(t *testing.T) {
 		w.net.Isolate("n3")
 		w.eventually(10*time.Second, "n3 detects the partition", func() bool { return all[2].running().loginFailures.Divisor() == 3 })
 		awaitNewWindow(20 * time.Second)
+
 		w.failLogins(6, "10.9.0.1", all[2])
 		w.wantLogin(all[2], "10.9.0.1", 429)
 		w.failLogins(10, "10.9.0.1", all[:2]...)
 		time.Sleep(replicationDelay)
+
 		for _, b := range all[:2] { // the majority allows the full 20
 			if split := b.running().loginFailures.Divisor(); split != 1 {
 				w.t.Errorf("Split on %s = %d, want 1", b.name, split)
@@ -148,6 +153,7 @@ func TestMinorityDividesLoginLimitByClusterSize(t *testing.T) {
 		for _, b := range all {
 			w.eventually(10*time.Second, b.name+" has a quorum", func() bool { return b.running().loginFailures.Divisor() == 1 })
 		}
+
 		// n1 can apply the entry before n3 receives the acknowledgement.
 		w.eventually(10*time.Second, "n3's failures are acknowledged", func() bool { return all[2].running().loginFailures.Stats().Committed > 0 })
 		if counted := all[2].running().loginFailures.Stats(); counted.Lost+counted.Dropped != 0 {
@@ -177,15 +183,18 @@ func TestFailedLoginCountsExpire(t *testing.T) {
 			w.t.Errorf("before any failure there is a cache with %d items", n)
 		}
 		awaitNewWindow(10 * time.Second)
+
 		for _, want := range []int{401, 401, 429} {
 			if got := all[0].login("10.9.0.1", "u", "wrong"); got != want {
 				w.t.Errorf("wrong password returned %d, want %d", got, want)
 			}
 		}
+
 		time.Sleep(replicationDelay)
 		if n := all[2].failureItemCount(); n != 5 { // address, user, pair, the pair's ban, and its ban history
 			w.t.Errorf("%d items after two failures, want 5", n)
 		}
+
 		time.Sleep(20 * time.Second)
 		for _, b := range all {
 			w.wantLogin(b, "10.9.0.1", 200)
@@ -193,6 +202,7 @@ func TestFailedLoginCountsExpire(t *testing.T) {
 				w.t.Errorf("%s has %d items after expiry, want 0", b.name, n)
 			}
 		}
+
 		applied := all[0].running().cache.Stats().Applied
 		time.Sleep(5 * time.Second)
 		if now := all[0].running().cache.Stats().Applied; now != applied {
@@ -211,6 +221,7 @@ func TestSuccessfulLoginWritesNoRaftEntry(t *testing.T) {
 			w.wantLogin(all[i%3], "10.9.0.1", 200)
 			time.Sleep(10 * time.Millisecond)
 		}
+
 		if now := all[0].running().cache.Stats().Applied; now != applied {
 			w.t.Errorf("300 successful logins wrote %d raft entries, want 0", now-applied)
 		}

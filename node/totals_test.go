@@ -47,6 +47,7 @@ func TestReloadNeitherResetsNorRepeatsCounts(t *testing.T) {
 		if err != nil {
 			w.t.Fatal(err)
 		}
+
 		w.rules = withLimits("name=api,rate=10/1m")
 		b := w.startReady(3, withDisk, func(b *simMachine) { b.cfg.Alarm.Alarms = []alarm.Spec{ops} })[2]
 		n := b.running()
@@ -57,6 +58,7 @@ func TestReloadNeitherResetsNorRepeatsCounts(t *testing.T) {
 		if err := n.alarms.Raise("ops", report.Event{Kind: "api", Text: "test"}); err != nil {
 			w.t.Fatal(err)
 		}
+
 		time.Sleep(2 * time.Second)
 		first := b.allCounts()
 		unchanged := []string{
@@ -65,6 +67,7 @@ func TestReloadNeitherResetsNorRepeatsCounts(t *testing.T) {
 			`cohort_legion_lord_changes_total{legion="blue"}`, `cohort_events_total{event="rules.requests"}`,
 			`cohort_http_requests_total{code="200",listener="none",method="GET"}`,
 		}
+
 		for before, i := maps.Clone(first), 0; i < 2; i++ {
 			b.upgrade(200 * time.Millisecond)
 			time.Sleep(2 * time.Second)
@@ -74,11 +77,13 @@ func TestReloadNeitherResetsNorRepeatsCounts(t *testing.T) {
 					w.t.Errorf("reload %d: %s fell from %v to %v", i+1, name, was, after[name])
 				}
 			}
+
 			for _, name := range unchanged {
 				if first[name] == 0 || after[name] != first[name] {
 					w.t.Errorf("reload %d: %s went from %v to %v, want the same positive value", i+1, name, first[name], after[name])
 				}
 			}
+
 			if got, want := after["group.control.term"], b.running().control.Stats().Term; got != float64(want) {
 				w.t.Errorf("group.control.term = %v, want %d", got, want)
 			}

@@ -20,6 +20,7 @@ func TestClusterTouchRunsOnceOnEveryNode(t *testing.T) {
 		var mu sync.Mutex
 		ctx, cancel := context.WithCancel(w.t.Context())
 		var components sync.WaitGroup
+
 		for i, b := range boxes {
 			run := func(context.Context, daemons.Job) daemons.JobResult {
 				mu.Lock()
@@ -27,15 +28,18 @@ func TestClusterTouchRunsOnceOnEveryNode(t *testing.T) {
 				ran[i]++
 				return daemons.JobResult{Duration: time.Millisecond}
 			}
+
 			cfg := touch.Config{Shared: []touch.File{{Path: "deploy", Command: "x"}}}
 			s := touch.NewClusterRunner(cfg, run, cachesvc.NewTouchCounts(b.running().cache), "", slog.New(slog.DiscardHandler))
 			components.Go(func() { s.Run(ctx, func() {}) }) // always nil
 		}
+
 		want := func(when string, want ...int) {
 			w.t.Helper()
 			time.Sleep(10 * time.Second)
 			mu.Lock()
 			defer mu.Unlock()
+
 			for i, n := range ran {
 				if n != want[i] {
 					w.t.Errorf("%s the command ran %v times, want %v", when, ran, want)
@@ -43,18 +47,21 @@ func TestClusterTouchRunsOnceOnEveryNode(t *testing.T) {
 				}
 			}
 		}
+
 		touchOn := func(b *simMachine) {
 			w.t.Helper()
 			if err := b.running().touches.broadcastAction("deploy")(w.t.Context(), nil); err != nil {
 				w.t.Error(err)
 			}
 		}
+
 		want("before", 0, 0, 0)
 		touchOn(boxes[0])
 		want("after a touch", 1, 1, 1)
 		w.net.Isolate(boxes[2].name)
 		time.Sleep(5 * time.Second)
 		touchOn(boxes[1])
+
 		want("during a partition", 2, 2, 1)
 		w.net.Heal()
 		want("after the partition", 2, 2, 2)

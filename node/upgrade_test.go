@@ -18,6 +18,7 @@ func TestUpgradeKeepsLordshipAndEpoch(t *testing.T) {
 		lord := all[2]
 		epoch := lord.epoch()
 		w.eventually(time.Second, "n1 has applied the grant", func() bool { return all[0].blue().View().Epoch == epoch })
+
 		synctest.Wait() // n1 counts that first change
 		stop := w.flood(6, "n", all...)
 		changes := all[0].blue().Stats().LordChanges
@@ -28,10 +29,12 @@ func TestUpgradeKeepsLordshipAndEpoch(t *testing.T) {
 				t.Fatalf("at %v: lord %t in epoch %d, want still lord in epoch %d\n%s", w.now(), lord.isLord(), lord.epoch(), epoch, w.state())
 			}
 		}
+
 		if got := all[0].blue().Stats().LordChanges; got != changes {
 			t.Errorf("another node saw %d changes of the lord, want none", got-changes)
 		}
 		w.wantStableLord(10*time.Second, lord)
+
 		stop().check(w, w.count(all[0], "n"))
 		if got := lord.running().Status().Upgrade; got == nil || got.Count != 5 || !got.Ready || got.Gap <= 0 {
 			t.Errorf("Upgrade = %+v, want the fifth", got)
@@ -53,6 +56,7 @@ func TestRollingUpgradeKeepsLord(t *testing.T) {
 				time.Sleep(3 * time.Second)
 			}
 		}
+
 		if got := all[2].epoch(); got != epoch || !all[2].isLord() {
 			t.Errorf("epoch %d, lord %t; want still lord in epoch %d\n%s", got, all[2].isLord(), epoch, w.state())
 		}
@@ -68,6 +72,7 @@ func TestUpgradeDoesNotWaitForUnreachableNode(t *testing.T) {
 		epoch := all[2].epoch()
 		w.net.Isolate(all[0].name)
 		time.Sleep(5 * time.Second)
+
 		for range 3 {
 			// Only a leader dials the unreachable node.
 			for name, g := range raftGroups(all[1].running()) {
@@ -85,6 +90,7 @@ func TestUpgradeDoesNotWaitForUnreachableNode(t *testing.T) {
 			w.eventually(2*time.Second, "the lord keeps its epoch", func() bool { return all[2].isLord() && all[2].epoch() == epoch })
 			w.wantStableLord(5*time.Second, all[2])
 		}
+
 		if got := all[2].epoch(); got != epoch {
 			t.Errorf("epoch %d, want %d", got, epoch)
 		}
@@ -112,6 +118,7 @@ func TestUpgradeKeepsNodeDrained(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.wantLord(10*time.Second, all[1])
+
 		all[2].upgrade(200 * time.Millisecond)
 		w.wantStableLord(30*time.Second, all[1])
 		if !all[2].running().Status().Draining {
@@ -132,10 +139,12 @@ func TestUpgradeReleasesRemovedLegion(t *testing.T) {
 		had := all[2].cfg.Legions
 		all[2].cfg.Legions = nil
 		all[2].upgrade(200 * time.Millisecond)
+
 		w.wantLord(2*time.Second, all[1])
 		if reason := all[2].running().upgrader.busyReason(); reason != "" {
 			t.Errorf("busyReason = %q after the lease was released", reason)
 		}
+
 		all[2].upgrade(200 * time.Millisecond)
 		w.wantStableLord(10*time.Second, all[1])
 		all[2].cfg.Legions = had
@@ -152,11 +161,13 @@ func TestReloadWaitsForStoppingDaemons(t *testing.T) {
 		reloaded := make(chan error, 1)
 		go func() { reloaded <- n.Reload(context.Background()) }()
 		time.Sleep(time.Minute)
+
 		select {
 		case err := <-reloaded:
 			t.Fatalf("Reload = %v before the daemon exited", err)
 		default:
 		}
+
 		n.upgrader.stoppingEpochs.Add(-1)
 		if err := <-reloaded; err == nil || !strings.Contains(err.Error(), "cohort run") {
 			t.Errorf("Reload = %v, want the error for a node not started with cohort run", err)
@@ -184,6 +195,7 @@ func TestInconsistentHandoffCausesColdStart(t *testing.T) {
 				if err := n.upgrader.keep(); err != nil {
 					t.Fatal(err)
 				}
+
 				n.upgrader.next.Store(&upgrade.Binary{})
 				n.shutdown()
 				<-lord.done
@@ -199,6 +211,7 @@ func TestInconsistentHandoffCausesColdStart(t *testing.T) {
 					old.orphan(lord.host, voters) // real guardians see their control sockets close
 					old.sweep()
 				}}
+
 				lord.starter.guardians = old.guardians
 				lord.startBinary(h)
 				lord.starter.guardians = nil

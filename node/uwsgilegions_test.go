@@ -55,13 +55,16 @@ func (w *simCluster) startExternal(valor int) *externalMember {
 		cfg.Addr, _ = uwsgilegion.ParseAddr(node) // the last one is its own
 		cfg.Nodes = append(cfg.Nodes, cfg.Addr)
 	}
+
 	m, err := uwsgilegion.Open(cfg, uwsgilegion.Deps{Clock: w.box(1).clock, ListenPacket: w.net.Host("old", externalIP).ListenPacket}, nil)
 	if err != nil {
 		w.t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = m.Run(ctx) }) // a failure shows as a missing member
+
 	wg.Go(func() {
 		for {
 			select {
@@ -72,6 +75,7 @@ func (w *simCluster) startExternal(valor int) *externalMember {
 			}
 		}
 	})
+
 	e := &externalMember{m, func() { cancel(); wg.Wait() }}
 	w.t.Cleanup(e.stop)
 	return e
@@ -115,6 +119,7 @@ func TestOnlyTheNextLeaseHolderAnnouncesItsValor(t *testing.T) {
 		for _, b := range w.all() {
 			b.start()
 		}
+
 		wantOnly := func(lord *simMachine, valors string) {
 			w.t.Helper()
 			w.wantLord(30*time.Second, lord)
@@ -123,6 +128,7 @@ func TestOnlyTheNextLeaseHolderAnnouncesItsValor(t *testing.T) {
 				w.t.Fatalf("announced valors = %s, external member elected = %t; want %s, false", got, old.View().Elected, valors)
 			}
 		}
+
 		wantOnly(n3, "n1=0 n2=0 n3=30 n4=0") // n4 has the highest valor, but is unhealthy
 		if err := n3.running().Drain(w.t.Context(), true); err != nil {
 			w.t.Fatal(err)
@@ -132,6 +138,7 @@ func TestOnlyTheNextLeaseHolderAnnouncesItsValor(t *testing.T) {
 			w.t.Fatal(err)
 		}
 		wantOnly(n1, "n1=10 n2=0 n3=0 n4=0")
+
 		epoch := n1.epoch()
 		n1.upgrade(200 * time.Millisecond)
 		time.Sleep(time.Second) // the new binary replays the log
@@ -156,6 +163,7 @@ func TestExternalLordIsShownAndReplaced(t *testing.T) {
 		old := w.startExternal(100)
 		w.wantShownLord("old")
 		w.wantNoLord(12*time.Second, all...)
+
 		for _, b := range all {
 			s := b.running().Status()
 			l := s.Legions[0]
@@ -169,6 +177,7 @@ func TestExternalLordIsShownAndReplaced(t *testing.T) {
 				w.t.Errorf("%s: lord = %+v, %t with the scroll %q; want the external member", b.name, lord, ok, b.blue().View().Scroll)
 			}
 		}
+
 		w.wantEvent(all[0], "no-lord", "n3 has no successor in this cluster, cause outvoted")
 		w.wantEvent(all[0], "external-lord", "blue: old ("+externalIP+")")
 		w.wantAPIError("StepDown", all[0].running().legionAdmin().StepDown(w.t.Context(), "blue", ""), api.Conflict)
@@ -180,6 +189,7 @@ func TestExternalLordIsShownAndReplaced(t *testing.T) {
 		w.net.Kill("old")
 		w.startExternal(25)
 		w.wantStableLord(5*time.Second, all[2])
+
 		ctx, cancel := context.WithTimeout(w.t.Context(), 20*time.Second)
 		defer cancel()
 		if err := all[0].running().legionAdmin().StepDown(ctx, "blue", ""); err != nil {
@@ -198,11 +208,13 @@ func TestNoDaemonStartsWhileUWSGIClaimsToBeLord(t *testing.T) {
 		if err != nil {
 			w.t.Fatal(err)
 		}
+
 		var lordSince atomic.Int64
 		lordSince.Store(1)
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		defer conn.Close()
+
 		cipher, start := w.testCipher(), time.Now()
 		wg.Go(func() {
 			for buf := make([]byte, 2048); ; {
@@ -210,6 +222,7 @@ func TestNoDaemonStartsWhileUWSGIClaimsToBeLord(t *testing.T) {
 				if err != nil {
 					return
 				}
+
 				if p, err := cipher.Decode(buf[:n]); err == nil && !p.Dead {
 					time.Sleep(1500*time.Millisecond - time.Since(start)) // silent in the first round
 					_, _ = conn.WriteTo(cipher.Encode(uwsgilegion.Packet{
@@ -219,6 +232,7 @@ func TestNoDaemonStartsWhileUWSGIClaimsToBeLord(t *testing.T) {
 				}
 			}
 		})
+
 		b.start()
 		w.wantNoLord(15*time.Second, b)
 		if v := b.blue().View(); !v.Gate.MayStay || v.Epoch != 0 {
@@ -257,11 +271,13 @@ func TestUWSGIElectionDecidesWithoutCluster(t *testing.T) {
 			}
 			w.wantLord(10*time.Second, to)
 		}
+
 		stepDown(n2, n1)
 		w.wantStableLord(35*time.Second, n1) // longer than a temporary step-down
 		w.wantEvent(n2, "no-lord", "cause step-down")
 		stepDown(n1, n2)
 		stepDown(n2, n1)
+
 		if err := n2.running().legionAdmin().Clear(w.t.Context(), "blue"); err != nil {
 			w.t.Fatal(err)
 		}
@@ -290,6 +306,7 @@ func TestPartitionGivesTwoLordsWithoutCluster(t *testing.T) {
 		old := w.startExternal(100)
 		b.start()
 		w.wantShownLord("old")
+
 		w.net.Cut("n1", "old")
 		w.wantLord(10*time.Second, b)
 		if !old.View().Elected {

@@ -20,10 +20,12 @@ func TestCacheGroupAdoptsSpareVoterOfControlGroup(t *testing.T) {
 			ids, _ := g.Members()
 			return slices.Sorted(slices.Values(ids))
 		}
+
 		replace := func(g *cachefsm.Group, with *simMachine) {
 			w.eventually(time.Minute, "the lost voter is removed", func() bool { return g.Forget(w.t.Context(), lost.id) == nil })
 			w.eventually(time.Minute, with.name+" is promoted", func() bool { return slices.Contains(voters(g), with.id) })
 		}
+
 		// The spare that is promoted first is down when the cache group chooses, and up when the control group does.
 		lost.stop()
 		spares[0].stop()

@@ -25,6 +25,7 @@ func TestPlaintextAddrsExcludeTLSAndLoopback(t *testing.T) {
 		{Addr: ":8443", TLS: &gateway.TLS{}},
 		{Addr: ":8081", ToHTTPS: true},
 	}
+
 	n := &Node{cfg: cfg}
 	want := []string{":8080", "10.0.0.1:80", "www.example.org:80", "[2001:db8::1]:80", "0.0.0.0:81"}
 	if got := n.plaintextAddrs(); !slices.Equal(got, want) {

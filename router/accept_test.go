@@ -30,6 +30,7 @@ func TestEncodingQuality(t *testing.T) {
 			t.Errorf("Quality(%q, %s) = %d, want %d", tt.header, tt.coding, got, tt.want)
 		}
 	}
+
 	if got := EncodingQuality("", false, "gzip"); got != 1000 {
 		t.Errorf("Quality without a header = %d, want 1000", got)
 	}

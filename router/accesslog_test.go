@@ -25,6 +25,7 @@ func TestLogFormat(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		req := httptest.NewRequest("GET", "/a?b", nil)
 		req.Header.Set("User-Agent", "curl")
 		rt.ServeHTTP(httptest.NewRecorder(), req)
@@ -32,10 +33,12 @@ func TestLogFormat(t *testing.T) {
 			t.Errorf("log-format %s writes %s, want %s", format, log.String(), want)
 		}
 	}
+
 	_, err := New(nil, Config{LogFormat: "%(uri", LogWhere: "app.ini:4"}, Builtins(), discardLogger)
 	if err == nil || err.Error() != "app.ini:4: log-format: missing ) after %(uri" {
 		t.Errorf("New = %v, want the format to be refused", err)
 	}
+
 	for name := range logFields {
 		line, err := parseLogFormat("%(" + name + ")")
 		if err != nil {
@@ -55,6 +58,7 @@ func TestAccessLogUsesForwardedForOnlyIfEnabled(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		req := httptest.NewRequest("GET", "/", nil)
 		req.Header.Set("X-Forwarded-For", "198.51.100.7")
 		rt.ServeHTTP(httptest.NewRecorder(), req)
@@ -100,6 +104,7 @@ func TestLogFilterSelectsRequests(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var got []string
 		for _, status := range []string{"200", "404", "500"} {
 			get(rt, "/"+status)
@@ -107,6 +112,7 @@ func TestLogFilterSelectsRequests(t *testing.T) {
 				got = append(got, status)
 			}
 		}
+
 		if strings.Join(got, " ") != tt.want {
 			t.Errorf("%s logs %q, want %q", name, got, tt.want)
 		}
@@ -140,6 +146,7 @@ func BenchmarkRequestLog(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
+
 			r := new(Request)
 			r.begin(rt, httptest.NewRecorder(), httptest.NewRequest("GET", "/a?b", nil))
 			b.ReportAllocs()

@@ -19,6 +19,7 @@ func TestChdirAffectsOnlyOneRequest(t *testing.T) {
 		os.MkdirAll(filepath.Join(dir, filepath.Dir(name)), 0o755)
 		os.WriteFile(filepath.Join(dir, name), nil, 0o644)
 	}
+
 	before, _ := os.Getwd()
 	rt := mustCompile(t, Builtins(),
 		"route = ^/d/(\\w+) chdir:"+dir+"/$1",
@@ -27,6 +28,7 @@ func TestChdirAffectsOnlyOneRequest(t *testing.T) {
 		"route-if = isfile:down addheader:X-M: down",
 		"route-if = isfile:"+dir+"/b/other addheader:X-A: absolute",
 		"route-run = return:200")
+
 	for target, want := range map[string]string{"/d/a": "200 marker", "/d/b": "200 ", "/d/a/deep": "200 down", "/": "200 ", "/d/none": "500 ", "/d/a/../x": "400 "} {
 		w := get(rt, target)
 		if got := fmt.Sprintf("%d %s", w.Code, w.Header().Get("X-M")); got != want {
@@ -36,6 +38,7 @@ func TestChdirAffectsOnlyOneRequest(t *testing.T) {
 			t.Errorf("%s: an absolute name is not found", target)
 		}
 	}
+
 	if now, _ := os.Getwd(); now != before {
 		t.Errorf("working directory changed to %s", now)
 	}
@@ -56,6 +59,7 @@ func TestHarakiriSetsRequestTimeout(t *testing.T) {
 				}
 				took = time.Since(begin)
 			}
+
 			get(mustCompile(t, registry, "route-run = harakiri:1", "route-run = "+action), "/?s=7")
 			if want == 0 {
 				want = time.Hour
@@ -119,6 +123,7 @@ func TestMetrics(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, tt := range []struct{ target, want string }{
 		{"/", "10 0 0"},
 		{"/inc", "11 0 0"},
@@ -149,6 +154,7 @@ func TestConcurrentMetricUpdatesAreNotLost(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	if m, _ := metrics.Metric("m"); m.Value() != 6400 {
 		t.Errorf("6400 increments gave %d", m.Value())
@@ -164,6 +170,7 @@ func TestHeaderOptionsApplyToEveryResponse(t *testing.T) {
 		r.Header().Set("X-Pull", "pulled")
 		r.WriteString("body")
 	}
+
 	cfg := Config{Headers: []HeaderOption{
 		{Op: AddHeader, Name: "x-always", Value: "yes"},
 		{Op: AddHeader, Name: "X-Drop", Value: "2"},
@@ -172,16 +179,19 @@ func TestHeaderOptionsApplyToEveryResponse(t *testing.T) {
 		{Op: CollectHeader, Name: "X-None", Value: "NONE"},
 		{Op: PullHeader, Name: "x-pull", Value: "PULL"},
 	}}
+
 	rt, err := New(parseRules(t, "response-route-run = addheader:X-Seen: <${TWO}> <${NONE}> <${PULL}>", "final-route-run = log:${PULL}"), cfg, registry, discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for range 2 { // the second iteration reuses the pooled Request
 		got := get(rt, "/").Header()
 		if len(got.Values("X-Always")) != 1 || got.Get("X-Drop") != "2" || got.Get("X-Pull") != "" || got.Get("X-Seen") != "<a, b> <> <pulled>" {
 			t.Errorf("unexpected headers %v", got)
 		}
 	}
+
 	for _, o := range []HeaderOption{{Op: AddHeader, Name: "no name", Where: "app.ini:3"}, {Op: PullHeader, Name: "X-A", Where: "app.ini:3"}} {
 		if _, err := New(nil, Config{Headers: []HeaderOption{o}}, registry, discardLogger); err == nil || !strings.HasPrefix(err.Error(), "app.ini:3: ") {
 			t.Errorf("New with %+v = %v, want an error at app.ini:3", o, err)
@@ -195,6 +205,7 @@ func TestVars(t *testing.T) {
 	for _, name := range []string{"X_hidden", "X.Thing", "Remote.User", "X-Thing!", "Proxy"} { // some servers convert any non-alphanumeric character to _
 		req.Header[name] = []string{"no"}
 	}
+
 	req.Header.Set("Content-Type", "text/x")
 	r := &Request{router: &Router{host: "host"}}
 	r.begin(r.router, httptest.NewRecorder(), req)
@@ -204,17 +215,20 @@ func TestVars(t *testing.T) {
 	r.AddVar("MINE", "2")
 	r.AddVar("HTTPS", "on")
 	got := map[string]string{}
+
 	for name, value := range r.Vars() {
 		if _, twice := got[name]; twice {
 			t.Errorf("%s was yielded twice", name)
 		}
 		got[name] = value
 	}
+
 	want := map[string]string{
 		"REQUEST_METHOD": "POST", "REQUEST_URI": "/a%20b?c=d", "PATH_INFO": "/new", "QUERY_STRING": "c=d", "SERVER_PROTOCOL": "HTTP/1.1",
 		"SCRIPT_NAME": "", "SERVER_NAME": "host", "REMOTE_ADDR": "192.0.2.1", "REMOTE_PORT": "1234", "HTTP_HOST": "example.com",
 		"CONTENT_TYPE": "text/x", "HTTP_X_THING": "t", "MINE": "2", "HTTPS": "on",
 	}
+
 	if fmt.Sprint(got) != fmt.Sprint(want) {
 		t.Errorf("Vars() = %v, want %v", got, want)
 	}

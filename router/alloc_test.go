@@ -64,12 +64,14 @@ func TestNonMatchingRulesDoNotAllocate(t *testing.T) {
 		req, w := sampleRequest(), &discardWriter{http.Header{}}
 		return testing.AllocsPerRun(200, func() { rt.ServeHTTP(w, req) })
 	}
+
 	bare := allocs()
 	for _, line := range nonMatchingRules {
 		if got := allocs(line, line, line, line); got > bare {
 			t.Errorf("%q allocates %.0f times", line, (got-bare)/4)
 		}
 	}
+
 	if got := allocs(nonMatchingRules...); got > bare {
 		t.Errorf("all of them together allocate %.0f times", got-bare)
 	}

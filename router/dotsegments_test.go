@@ -13,6 +13,7 @@ func TestDotSegmentsAreRejectedInEveryEncoding(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		expect := func(target string, want int) {
 			req, w := httptest.NewRequest("GET", "/", nil), httptest.NewRecorder()
 			req.RequestURI = target
@@ -20,6 +21,7 @@ func TestDotSegmentsAreRejectedInEveryEncoding(t *testing.T) {
 				t.Errorf("%s: status %d, want %d; slashes are kept: %v", target, w.Code, want, keepSlashes)
 			}
 		}
+
 		for _, before := range []string{"/", "/a/", "/a%2f", "/a%2F", `/a\`, "/a%5c", "/a;v=1/", "http://h/a/"} {
 			for _, after := range []string{"", "/", "/x", "%2fx", `\x`, "%5Cx", ";/x", ";v=1", "%3b/x", "?q"} {
 				for _, dots := range []string{".", "%2e", "%2E", "..", ".%2e", "%2E.", "%2e%2E"} {
@@ -67,6 +69,7 @@ func TestRequestTextCannotAddDotSegments(t *testing.T) {
 		if w.Code == 200 {
 			got += " " + w.Body.String()
 		}
+
 		if got != c.want {
 			t.Errorf("%s for %s: got %q, want %q", c.action, c.target, got, c.want)
 		}
@@ -82,6 +85,7 @@ func TestRulesThatCanBeBypassedGetNotices(t *testing.T) {
 			return verdictAction(Next)(args, s)
 		}
 	}
+
 	const rewritten, open = "rewrites the path first", "wrong password"
 	for rules, want := range map[string]string{
 		"route = x rewrite:/y & route = ^/a login:":                                            rewritten,

@@ -18,6 +18,7 @@ func TestErrorPages(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	registry := Builtins()
 	registry.Actions["fail"] = func(args string, _ *RuleScope) (Action, error) {
 		return func(r *Request) Verdict { return r.Fail(errors.New("no")) }, nil
@@ -25,6 +26,7 @@ func TestErrorPages(t *testing.T) {
 	registry.Actions["down"] = func(args string, _ *RuleScope) (Action, error) {
 		return func(r *Request) Verdict { return r.Fail(&StatusError{Status: 503, Err: errors.New("no")}) }, nil
 	}
+
 	rt, err := New(parseRules(t, "route = ^/break break:", "route = ^/fail fail:", "route = ^/down down:", "route = ^/return return:404"), cfg, registry, discardLogger)
 	if err != nil {
 		t.Fatal(err)
@@ -32,6 +34,7 @@ func TestErrorPages(t *testing.T) {
 	if n := len(rt.Notices()); n != 3 || !strings.Contains(rt.Notices()[0], "app.ini:1: error-page-") {
 		t.Errorf("notices %q, want one for each missing page", rt.Notices())
 	}
+
 	for target, want := range map[string]string{
 		"/break": "403 text/html <p>forbidden", "/none": "404 text/html <p>lost", "/fail": "500 text/html <p>broken", "/down": "503 text/html <p>broken",
 		"/return": "404 text/plain Not Found",

@@ -126,6 +126,7 @@ func TestBufferBudgetBoundsSlowClients(t *testing.T) {
 			r.StartResponse(200, "")
 			io.WriteString(r, strings.Repeat("x", 90))
 		}
+
 		rt := mustCompile(t, registry)
 		var wg sync.WaitGroup
 		whole, held := atomic.Int32{}, atomic.Int32{}
@@ -141,6 +142,7 @@ func TestBufferBudgetBoundsSlowClients(t *testing.T) {
 				}
 			})
 		}
+
 		synctest.Wait()
 		if got := room.used.Load(); got != 180 {
 			t.Errorf("%d bytes buffered for slow clients, want 180 (two responses)", got)
@@ -148,6 +150,7 @@ func TestBufferBudgetBoundsSlowClients(t *testing.T) {
 		if got := get(rt, "/refuse"); got.Code != 503 || got.Header().Get("Retry-After") != "1" {
 			t.Errorf("response that requires buffering: got %d %v, want 503", got.Code, got.Header())
 		}
+
 		close(reads)
 		wg.Wait()
 		if whole.Load() != 8 || held.Load() != 2 || room.used.Load() != 0 {
@@ -213,6 +216,7 @@ func TestCaptureBodySkipsOversizedBody(t *testing.T) {
 			io.WriteString(r, "ke")
 			io.WriteString(r, "pt")
 		}
+
 		if got := get(mustCompile(t, registry), "/").Body.String(); got != "kept" || kept != want {
 			t.Errorf("with a limit of %d the client got %q and %q was kept, want %q", limit, got, kept, want)
 		}
@@ -244,6 +248,7 @@ func TestPathTemplateRejectsTraversal(t *testing.T) {
 				return Next
 			}, nil
 		}
+
 		get(mustCompile(t, registry, "route-run = name:"+tt.text), tt.path)
 		if got != tt.want || (err != nil) != (tt.want == "") {
 			t.Errorf("%s: %q, %v, want %q", name, got, err, tt.want)

@@ -19,6 +19,7 @@ func TestForwardedVarsOverrideRequest(t *testing.T) {
 		s.StripHeaders("Remote-User")
 		return func(*Request) Verdict { return Next }, nil
 	}
+
 	registry.Modifier1 = 9
 	show := "route-run = clearheaders:200"
 	for name, tt := range map[string]struct {

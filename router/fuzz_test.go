@@ -54,17 +54,20 @@ func FuzzRequest(f *testing.F) {
 	} {
 		f.Add(raw, "10.1.2.3:4")
 	}
+
 	f.Fuzz(func(t *testing.T, raw, from string) {
 		rt, err := Compile(parseRules(t, accessRules...), Builtins(), slog.New(panicDetector{t}))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var last *httptest.ResponseRecorder
 		for range 2 {
 			req, err := http.ReadRequest(bufio.NewReader(strings.NewReader(raw)))
 			if err != nil {
 				return
 			}
+
 			req.RemoteAddr = from
 			w := httptest.NewRecorder()
 			rt.ServeHTTP(w, req)
@@ -73,6 +76,7 @@ func FuzzRequest(f *testing.F) {
 			}
 			last = w
 		}
+
 		if path := MergeSlashes(last.Header().Get("X-Path")); strings.HasPrefix(path, "/private/") != (last.Code == http.StatusForbidden) {
 			t.Errorf("%q has the path %q and: got %d", raw, path, last.Code)
 		}
@@ -84,11 +88,13 @@ func FuzzNetworks(f *testing.F) {
 	f.Add("10.2.3.4", "10.0.0.0/8")
 	f.Add("fe80::1%eth0", "fe80::/10")
 	f.Add("::ffff:10.0.0.1", "10.0.0.0/8")
+
 	f.Fuzz(func(t *testing.T, addr, network string) {
 		in := func(f ipFamily) bool {
 			n, err := f.network(network)
 			return err == nil && networkContains(addr, n)
 		}
+
 		four, six := in(ipv4), in(ipv6)
 		if four && six {
 			t.Errorf("%q is in %q as IPv4 and as IPv6", addr, network)

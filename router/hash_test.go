@@ -60,6 +60,7 @@ func TestHashUsesAllItems(t *testing.T) {
 				t.Errorf("%s of %q is %s, and then %s", algorithm, target, item, again)
 			}
 		}
+
 		for _, item := range []string{"a", "b", "c"} {
 			if seen[item] < 50 {
 				t.Errorf("%s gave %s %d times of 300", algorithm, item, seen[item])

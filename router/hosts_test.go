@@ -113,6 +113,7 @@ func TestHostsAccessReloadsChangedFiles(t *testing.T) {
 			t.Errorf("after writing %q the status is %d, want %d", tt.text, got, tt.want)
 		}
 	}
+
 	os.Remove(file)
 	if got := get(rt, "/").Code; got != 200 {
 		t.Errorf("without the file the status is %d, want 200", got)
@@ -126,12 +127,14 @@ func TestWatchedFileReloadsOnChange(t *testing.T) {
 	if _, err := w.Value(); !os.IsNotExist(err) {
 		t.Errorf("Value() of no file = %v", err)
 	}
+
 	os.WriteFile(file, []byte("one"), 0o644)
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 		before := reads
 		if got, err := w.Value(); got != "one" || err != nil {
 			t.Fatalf("Value() = %q, %v, want one", got, err)
 		}
+
 		if reads == before {
 			break // the file is now old enough to be cached
 		}
@@ -139,10 +142,12 @@ func TestWatchedFileReloadsOnChange(t *testing.T) {
 			t.Fatal("an unchanged file is reloaded on every call")
 		}
 	}
+
 	os.WriteFile(file, []byte("two"), 0o644)
 	if got, err := w.Value(); got != "two" || err != nil {
 		t.Errorf("Value() = %q, %v, want two at once", got, err)
 	}
+
 	for i := range 200 { // writes of equal size, some within the same timestamp tick
 		want := fmt.Sprint(100 + i)
 		os.WriteFile(file, []byte(want), 0o644)
@@ -156,6 +161,7 @@ func FuzzHosts(f *testing.F) {
 	for _, tt := range hostsCases {
 		f.Add(tt.allow+tt.deny, tt.addr)
 	}
+
 	f.Fuzz(func(t *testing.T, text, addr string) {
 		if strings.Contains(text, "/") && !strings.Contains(text, "0/") {
 			return // skip patterns that refer to files
@@ -164,6 +170,7 @@ func FuzzHosts(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		for _, rule := range file {
 			rule.clients.matches(func(item string) bool { return clientMatch(item, addr) })
 		}

@@ -11,6 +11,7 @@ func TestMath(t *testing.T) {
 	for name, value := range map[string]string{"A": "7", "B": "3", "N": " -2.5x", "TEXT": "abc", "BIG": "1e300", "E2": "2e2", "DOT": "."} {
 		r.AddVar(name, value)
 	}
+
 	for expression, want := range map[string]string{
 		"1+2*3":                           "7",
 		"(1+2)*3":                         "9",

@@ -36,15 +36,18 @@ func TestObserverSeesEveryRequestFinish(t *testing.T) {
 		}
 		NotFound(r)
 	}})
+
 	rt := mustCompile(t, registry, "route = ^/rule return:200", "route = ^/probe donotcount:", "route = ^/probe return:200")
 	w := &recordingObserver{}
 	rt.SetObserver(w)
+
 	for _, path := range []string{"/rule", "/handler", "/probe", "/panic", "/cut"} {
 		func() {
 			defer func() { _ = recover() }() // /cut panics with http.ErrAbortHandler
 			get(rt, path)
 		}()
 	}
+
 	want := []string{"rules OK", "handler Not Found", "not counted OK", "handler Internal Server Error", "handler OK"}
 	if !slices.Equal(w.ends, want) {
 		t.Errorf("observer recorded %q, want %q", w.ends, want)
@@ -72,6 +75,7 @@ func TestHealthActionReportsReadiness(t *testing.T) {
 	if got := get(rt, "/"); got.Code != 200 || got.Body.String() != "OK" {
 		t.Errorf("ready: got %d %q, want 200 OK", got.Code, got.Body)
 	}
+
 	ready = false
 	if got := get(rt, "/"); got.Code != 503 {
 		t.Errorf("not ready: status = %d, want 503", got.Code)

@@ -27,6 +27,7 @@ func TestPublishedAfterYieldsLaterMatchingRules(t *testing.T) {
 				if want := []any{"run", "match", "if", "last"}; !slices.Equal(found, want) {
 					t.Errorf("PublishedAfter yields %v, want %v", found, want)
 				}
+
 				for range ahead(r) {
 					break // the iterator must support early exit
 				}
@@ -37,9 +38,11 @@ func TestPublishedAfterYieldsLaterMatchingRules(t *testing.T) {
 			}, nil
 		},
 	}})
+
 	rule := func(kind RuleKind, test, action string) Rule {
 		return Rule{Chain: "route", Kind: kind, Test: test, Action: action, Where: "app.ini:1"}
 	}
+
 	s, err := Compile([]Rule{
 		rule(KindRun, "", "offer:before"),
 		rule(KindMatch, "^/p(.*)", "look:$1"),
@@ -54,6 +57,7 @@ func TestPublishedAfterYieldsLaterMatchingRules(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	w := httptest.NewRecorder()
 	if s.ServeHTTP(w, httptest.NewRequest("GET", "/path", nil)); w.Code != 200 {
 		t.Errorf("status = %d, want 200", w.Code)
@@ -65,6 +69,7 @@ func TestStripHeadersRemovesAllSpellings(t *testing.T) {
 		s.StripHeaders("Remote-User")
 		return func(*Request) Verdict { return Next }, nil
 	}
+
 	s, err := Compile([]Rule{
 		{Chain: "route", Kind: KindIf, Test: "startswith:${PATH_INFO};/never", Action: "hide:", Where: "app.ini:1"},
 		{Chain: "route", Kind: KindRun, Action: "addvar:HTTP_REMOTE_USER=[${HTTP_REMOTE_USER}]", Where: "app.ini:2"},
@@ -74,6 +79,7 @@ func TestStripHeadersRemovesAllSpellings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	req := httptest.NewRequest("GET", "/", nil)
 	req.Header = http.Header{"Remote-User": {"root"}, "Remote_user": {"root"}, "REMOTE-USER": {"root"}, "Remote-Users": {"1"}}
 	w := httptest.NewRecorder()
@@ -89,9 +95,11 @@ func TestPublishedYieldsMatchingRules(t *testing.T) {
 		s.Publish(args)
 		return func(*Request) Verdict { t.Error("an action ran"); return Next }, nil
 	}}})
+
 	rule := func(table, where string, kind RuleKind, test, action string) Rule {
 		return Rule{Chain: table, Kind: kind, Test: test, Action: action, Where: where}
 	}
+
 	s, err := Compile([]Rule{
 		rule("route", "a:1", KindMatch, "^/private", "offer:first"),
 		rule("error-route", "a:2", KindRun, "", "offer:other table"),
@@ -102,6 +110,7 @@ func TestPublishedYieldsMatchingRules(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for url, want := range map[string]string{
 		"": "a:1 first a:4 second a:5 third ", "http://www/private/x": "a:1 first a:4 second ", "http://web/other": "a:5 third ", "http://web/": "",
 	} {
@@ -113,10 +122,12 @@ func TestPublishedYieldsMatchingRules(t *testing.T) {
 		for where, what := range s.Published(req) {
 			got += where + " " + what.(string) + " "
 		}
+
 		if got != want {
 			t.Errorf("Published(%q) = %q, want %q", url, got, want)
 		}
 	}
+
 	for range s.Published(nil) {
 		break // the iterator must support early exit
 	}

@@ -47,6 +47,7 @@ func TestOnErrorReportsServerSideFailures(t *testing.T) {
 					r.SetValue(disconnectKey{}, func() { gone() })
 					tt.handler(r)
 				}
+
 				registry.OnError = func(r *Request, w RequestError) {
 					what := ""
 					if w.TimedOut {
@@ -60,6 +61,7 @@ func TestOnErrorReportsServerSideFailures(t *testing.T) {
 					}
 					reported = append(reported, fmt.Sprintf("%d %s%v", r.Status(), what, w.Err))
 				}
+
 				rt := mustCompile(t, registry, "route-run = harakiri:30")
 				for range 2 { // the second iteration reuses the pooled Request
 					reported = nil

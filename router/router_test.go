@@ -26,11 +26,13 @@ func parseRules(t testing.TB, lines ...string) (all []Rule) {
 		if !ok {
 			t.Fatalf("%q is not a rule", line)
 		}
+
 		end := strings.Index(option, "route") + len("route")
 		rule := Rule{Chain: option[:end], Subject: strings.TrimPrefix(option[end:], "-"), Where: fmt.Sprintf("app.ini:%d", i+1)}
 		if kind, ok := kinds[rule.Subject]; ok {
 			rule.Kind, rule.Subject = kind, ""
 		}
+
 		switch rule.Kind {
 		case KindRun:
 			rule.Action = value
@@ -75,6 +77,7 @@ func TestRuleTestsMergeRepeatedSlashes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		req := httptest.NewRequest("GET", "/", nil)
 		req.RequestURI = "///a//b"
 		w := httptest.NewRecorder()
@@ -170,6 +173,7 @@ func TestFileConditions(t *testing.T) {
 	os.Symlink("plain", filepath.Join(dir, "link"))
 	os.Symlink("nothere", filepath.Join(dir, "dangling"))
 	names := []string{"exists", "isfile", "isdir", "islink", "isexec"}
+
 	for file, want := range map[string]string{
 		"plain": "exists isfile", "run": "exists isfile isexec", "sub": "exists isdir isexec",
 		"link": "exists isfile islink", "dangling": "islink", "none": "",
@@ -269,6 +273,7 @@ func TestHandlerPanicReturns500OrAborts(t *testing.T) {
 	if got := get(mustCompile(t, registry), "/"); got.Code != 500 || got.Body.String() != "Internal Server Error" {
 		t.Errorf("response %d %q, want 500", got.Code, got.Body)
 	}
+
 	registry.Handler = func(r *Request) {
 		r.WriteString("half")
 		panic("oh")
@@ -291,11 +296,13 @@ func TestFailureLoggingIsRateLimited(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for range 1000 {
 		if got := get(rt, "/").Code; got != 500 {
 			t.Fatalf("status %d, want 500", got)
 		}
 	}
+
 	if n := strings.Count(log.String(), "rule failed"); n < 1 || n > 20 {
 		t.Errorf("1000 failures made %d log lines, want about one a second", n)
 	}
@@ -316,6 +323,7 @@ func TestConcurrentRequestsHaveSeparateState(t *testing.T) {
 		"route-run = clearheaders:200 OK",
 		"route-run = send:${V} ${qs[q]}",
 		"route-run = break:")
+
 	var wg sync.WaitGroup
 	for i := range 64 {
 		wg.Go(func() {
@@ -371,6 +379,7 @@ func TestRequestWorksAsResponseWriter(t *testing.T) {
 			w.Write([]byte("and stout"))
 		}).ServeHTTP(r, r.HTTP)
 	}
+
 	got := get(mustCompile(t, registry, "response-route-status = 418 addheader:X-Size: ${uwsgi[rsize]}", "error-route-status = 418 addheader:X-Error: yes"), "/")
 	if got.Code != 418 || got.Body.String() != "short and stout" || !got.Flushed || fmt.Sprint(got.Header()["X-Mine"], got.Header()["X-Size"], got.Header()["X-Error"]) != "[1] [0] [yes]" {
 		t.Errorf("response %d %v %q", got.Code, got.Header(), got.Body)
@@ -442,16 +451,19 @@ func TestFinalRulesAlwaysRun(t *testing.T) {
 				return Next
 			}, nil
 		}
+
 		var log strings.Builder
 		rt, err := New(parseRules(t, "final-route-run = look:"), Config{LogFormat: "logged %(uri)"}, registry, slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		w, broken := httptest.NewRecorder(), false
 		func() {
 			defer func() { broken = recover() == http.ErrAbortHandler }()
 			rt.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/", nil))
 		}()
+
 		disconnect()
 		if lines := strings.Count(log.String(), "logged /"); final != 1 || lines != 1 || broken != tt.broken || strings.Contains(w.Body.String(), "more") {
 			t.Errorf("%s: %d final rules, %d lines in the log, aborted: %v, %q; want 1, 1, %v", name, final, lines, broken, w.Body, tt.broken)

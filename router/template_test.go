@@ -22,6 +22,7 @@ func TestTemplateExpand(t *testing.T) {
 	r.AddVar("V", "value")
 	r.match = regexpMatch{subject: "0abc", at: []int{0, 4, 1, 2, -1, -1, 2, 4}}
 	s := &RuleScope{registry: new(Builtins())}
+
 	for src, want := range map[string]string{
 		"":                       "",
 		"plain":                  "plain",
@@ -127,6 +128,7 @@ func TestPathInfoWithSlashesKept(t *testing.T) {
 			t.Errorf("pathInfo(%q) = %q, want %q", raw, got, want)
 		}
 	}
+
 	rt, err := New(parseRules(t, "route = ^/a%2fb$ return:201"), Config{KeepEncodedSlashes: true}, Builtins(), discardLogger)
 	if err != nil {
 		t.Fatal(err)
@@ -177,6 +179,7 @@ func FuzzText(f *testing.F) {
 	for _, seed := range []string{"$1", "${PATH_INFO}", "${qs[a]}$", "$$1${", "a${b[c]d}e$0"} {
 		f.Add(seed, "/a?b")
 	}
+
 	f.Fuzz(func(t *testing.T, src, value string) {
 		s := &RuleScope{registry: &Registry{Vars: Builtins().Vars}}
 		r := newTestRequest("/")
@@ -186,6 +189,7 @@ func FuzzText(f *testing.F) {
 		if !strings.Contains(src, "$") && got != src {
 			t.Errorf("Text(%q) = %q, want it unchanged", src, got)
 		}
+
 		// Substituted values are not expanded again.
 		if got := s.ParseTemplate("<${V}$0>").Expand(r); got != "<"+value+value+">" {
 			t.Errorf("a value %q became %q", value, got)
@@ -197,6 +201,7 @@ func FuzzPathInfo(f *testing.F) {
 	for _, seed := range []string{"/a/../b", "/%2e%2e/%", "//..//.", "a/..", "/..a/./#x", "//a/%2e/b%2f/", "/a/..;x/b"} {
 		f.Add(seed)
 	}
+
 	f.Fuzz(func(t *testing.T, raw string) {
 		got := pathInfo(raw, false)
 		if len(got) > len(raw)+1 {
@@ -205,6 +210,7 @@ func FuzzPathInfo(f *testing.F) {
 		if strings.HasPrefix(raw, "/") && !strings.HasPrefix(got, "/") {
 			t.Errorf("pathInfo(%q) = %q, which left the root", raw, got)
 		}
+
 		plain := !strings.ContainsAny(raw, "%#")
 		if plain && strings.HasPrefix(raw, "/") && (strings.Contains(got, "/../") || strings.HasSuffix(got, "/..")) {
 			t.Errorf("pathInfo(%q) = %q, which goes up", raw, got)
@@ -212,6 +218,7 @@ func FuzzPathInfo(f *testing.F) {
 		if plain && strings.HasPrefix(raw, "/") && pathInfo(got, false) != got {
 			t.Errorf("pathInfo(%q) = %q, and of that %q", raw, got, pathInfo(got, false))
 		}
+
 		// With canonical paths, rules see the same file that an upstream would open.
 		if strings.HasPrefix(raw, "/") && !strings.ContainsAny(raw, "#?") && !hasDotSegment(raw, percentEncoded) {
 			one := (&Router{canonicalPaths: true}).pathInfo(raw)
@@ -236,6 +243,7 @@ func FuzzCompile(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		begin := time.Now()
 		get(rt, "/ab%0a?a=b")
 		if took := time.Since(begin); took > 30*time.Second {
@@ -252,10 +260,12 @@ func FuzzConditions(f *testing.F) {
 	} {
 		f.Add(seed, "7", "/a?x=1")
 	}
+
 	f.Fuzz(func(t *testing.T, condition, value, target string) {
 		if !strings.HasPrefix(target, "/") || strings.ContainsAny(target, " \r\n") {
 			return
 		}
+
 		rt, err := Compile([]Rule{
 			{Chain: "route", Kind: KindRun, Action: "addvar:A=" + strings.ReplaceAll(value, "$", "")},
 			{Chain: "route", Kind: KindIf, Test: condition, Action: "addheader:X-If: 1"},
@@ -266,10 +276,12 @@ func FuzzConditions(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		req, err := http.NewRequest("GET", "http://x"+target, nil)
 		if err != nil {
 			return
 		}
+
 		req.RequestURI = target
 		w := httptest.NewRecorder()
 		rt.ServeHTTP(w, req)

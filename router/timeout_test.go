@@ -23,6 +23,7 @@ func TestTimeoutReturns504AndRunsLaterRules(t *testing.T) {
 			<-r.Context().Done()
 			r.Abort(r.Context().Err())
 		}
+
 		var late []error
 		registry.Actions["look"] = func(string, *RuleScope) (Action, error) {
 			return func(r *Request) Verdict {
@@ -30,11 +31,13 @@ func TestTimeoutReturns504AndRunsLaterRules(t *testing.T) {
 				return Next
 			}, nil
 		}
+
 		var log strings.Builder
 		rt, err := New(parseRules(t, "error-route-run = look:", "final-route-run = look:"), Config{Harakiri: 30 * time.Second}, registry, slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		start := time.Now()
 		if got := get(rt, "/slow").Code; got != 504 || time.Since(start) != 30*time.Second {
 			t.Errorf("status %d after %v, want 504 after 30s", got, time.Since(start))
@@ -45,6 +48,7 @@ func TestTimeoutReturns504AndRunsLaterRules(t *testing.T) {
 		if !strings.Contains(log.String(), "timeout of 30s exceeded (harakiri)") || !strings.Contains(log.String(), "uri=/slow") || rt.Stats().Timeouts != 1 {
 			t.Errorf("%+v, and the log is %s", rt.Stats(), &log)
 		}
+
 		func() {
 			defer func() { recover() }() // a truncated response panics with http.ErrAbortHandler
 			get(rt, "/long")
@@ -72,6 +76,7 @@ func TestFinalRuleHasItsOwnTimeout(t *testing.T) {
 				return Next
 			}, nil
 		}
+
 		rt, err := New(parseRules(t, "final-route-run = wait:"), Config{Harakiri: 30 * time.Second}, registry, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
@@ -95,6 +100,7 @@ func TestLimitTimeoutNeverExtends(t *testing.T) {
 				r.LimitTimeout(tt.bound, "x")
 				<-r.Context().Done()
 			}
+
 			get(mustCompile(t, registry), "/")
 			if took := time.Since(start); took != tt.want {
 				t.Errorf("%s: %v, want %v", name, took, tt.want)
@@ -117,6 +123,7 @@ func TestChangedTimeoutAppliesToRunningHandler(t *testing.T) {
 					t.Errorf("%s: context error = %v", rule, work.Err())
 				}
 			}
+
 			rt, err := New(parseRules(t, "response-route-run = "+rule), Config{Harakiri: 10 * time.Second}, registry, discardLogger)
 			if err != nil {
 				t.Fatal(err)
@@ -141,10 +148,12 @@ func TestClientDisconnectCancelsBeforeTimeout(t *testing.T) {
 				t.Errorf("context error = %v", err)
 			}
 		}
+
 		rt, err := New(nil, Config{Harakiri: 10 * time.Second}, registry, discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		start := time.Now()
 		rt.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, "GET", "/", nil))
 		if took := time.Since(start); took != time.Second {
@@ -172,12 +181,14 @@ func TestWaitPausesTimeout(t *testing.T) {
 					case <-time.After(d):
 					}
 				}
+
 				time.Sleep(tt.before)
 				end := r.BeginWait()
 				sleep(time.Minute)
 				end()
 				sleep(time.Hour)
 			}
+
 			rt, err := New(parseRules(t, tt.rule), Config{Harakiri: 5 * time.Second}, registry, slog.New(slog.DiscardHandler))
 			if err != nil {
 				t.Fatal(err)

@@ -13,6 +13,7 @@ func TestOneLineName(t *testing.T) {
 		{{Type: asn1.ObjectIdentifier{2, 5, 4, 10}, Value: "A/B=+"}, {Type: asn1.ObjectIdentifier{1, 2, 3}, Value: "x\x00y"}},
 		{{Type: asn1.ObjectIdentifier{2, 5, 4, 3}, Value: "Zoë /CN=admin"}},
 	}
+
 	der, err := asn1.Marshal(name)
 	if err != nil {
 		t.Fatal(err)

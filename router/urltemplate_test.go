@@ -46,6 +46,7 @@ func TestDenyRulesMatchWithAndWithoutPathParameters(t *testing.T) {
 		s.RequireCanonicalPaths()
 		return verdictAction(Next)(args, s)
 	}
+
 	admin := map[string]int{"/admin;x/": 403, `/admin\x`: 403, "/;x/admin/": 403, "/admin%2fx": 403, "/;%2fx/admin/": 400, "/a;x/b": 200}
 	for rule, statuses := range map[string]map[string]int{
 		"route = ^/admin/ return:403":                          admin,
@@ -59,6 +60,7 @@ func TestDenyRulesMatchWithAndWithoutPathParameters(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			for target, want := range statuses {
 				req, w := httptest.NewRequest("GET", "/", nil), httptest.NewRecorder()
 				req.RequestURI = target

@@ -38,6 +38,7 @@ func TestVariablesThatAreSetGetNoNotice(t *testing.T) {
 		DefaultVars: [][2]string{{"DEFAULT", "1"}}, SuppliedVars: []string{"SUPPLIED"},
 		Headers: []HeaderOption{{Op: CollectHeader, Name: "Content-Type", Value: "COLLECTED"}},
 	}
+
 	rt, err := New(parseRules(t,
 		"route-run = send:${HTTP_X_ANY} ${HTTPS_DN} ${DEFAULT} ${SUPPLIED} ${COLLECTED} ${LATER} ${SUM} ${NODE} ${REMOTE_USER} ${DOCUMENT_ROOT}",
 		"final-route-run = addvar:LATER=1", "route-run = +:SUM", "route-run = hash:key=a,var=NODE,items=a;b",

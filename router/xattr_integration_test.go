@@ -23,10 +23,12 @@ func TestXattr(t *testing.T) {
 			testenv.SkipOrFail(t, fmt.Sprintf("the file system of %s does not support extended attributes: %v", file, err))
 		}
 	}
+
 	r := newTestRequest("/")
 	r.AddVar("F", file)
 	r.AddVar("KEY", "user.long")
 	s := &RuleScope{registry: new(Builtins())}
+
 	for text, want := range map[string]string{
 		"${xattr[F:user.name]}":   "value\x00!",
 		"${xattr2[F:KEY]}":        long,
@@ -40,6 +42,7 @@ func TestXattr(t *testing.T) {
 			t.Errorf("%s = %q, want %q", text, got, want)
 		}
 	}
+
 	r.dir = filepath.Dir(file)
 	r.AddVar("F", "f")
 	if got := s.ParseTemplate("${xattr[F:user.name]}").Expand(r); got != "value\x00!" {

@@ -52,6 +52,7 @@ func TestHandlerSetsSecurityHeadersOnEveryResponse(t *testing.T) {
 		if w.Code != tt.status {
 			t.Errorf("%s %s: status %d, want %d", tt.method, tt.target, w.Code, tt.status)
 		}
+
 		for name, want := range map[string]string{
 			"Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 				"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'",
@@ -73,6 +74,7 @@ func TestHandlerServesEveryFileWithTypeAndETag(t *testing.T) {
 		if w.Body.String() != content || w.Header().Get("Content-Type") == "" || w.Header().Get("Cache-Control") != "no-cache" {
 			t.Errorf("%s: status %d, %d bytes, header %v", target, w.Code, w.Body.Len(), w.Header())
 		}
+
 		etag := w.Header().Get("ETag")
 		if other, ok := served[etag]; ok {
 			t.Errorf("%s and %s have the same ETag %s", target, other, etag)
@@ -96,6 +98,7 @@ func TestReferencesMatchFiles(t *testing.T) {
 			}
 		}
 	}
+
 	for target := range all {
 		if !used[target] {
 			t.Errorf("no file refers to %s", target)

@@ -34,6 +34,7 @@ func BenchmarkApply(b *testing.B) {
 				ops[i] = Math("limits", key(i), Inc, 1, time.Hour)
 				table.Apply(1, start, ops[i])
 			}
+
 			b.ReportAllocs()
 			b.ResetTimer()
 			for range b.N {
@@ -77,6 +78,7 @@ func BenchmarkSnapshotStall(b *testing.B) {
 	for i := range ops {
 		ops[i] = Math("limits", key(i), Inc, 1, time.Hour)
 	}
+
 	b.ResetTimer()
 	var take, beside, before []time.Duration
 	for range b.N {
@@ -87,6 +89,7 @@ func BenchmarkSnapshotStall(b *testing.B) {
 			}
 			return time.Since(started)
 		}
+
 		before = append(before, entry())
 		started := time.Now()
 		write := table.Snapshot()
@@ -96,6 +99,7 @@ func BenchmarkSnapshotStall(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
+
 	for name, times := range map[string][]time.Duration{"take": take, "entry-beside": beside, "entry-before": before} {
 		slices.Sort(times)
 		b.ReportMetric(float64(times[len(times)/2].Microseconds()), "us-"+name)

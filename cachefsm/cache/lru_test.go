@@ -69,6 +69,7 @@ func TestFullCacheEvictsLeastRecentlyUsed(t *testing.T) {
 		table.Advance(start + time.Minute)
 		table.Apply(2, start+time.Minute, Num("c", "d", 1, 0))
 		got := ""
+
 		for _, key := range []string{"a", "b", "c", "d"} {
 			if table.Read(Exists("c", key)).Code == op.OK {
 				got += key
@@ -117,6 +118,7 @@ func TestRestoredReplicaEvictsSameItems(t *testing.T) {
 				steps[i].op = Define(policySpec("one", Policy{rapid.Int64Range(-1, 1).Draw(t, "initial"), rapid.Bool().Draw(t, "lru")}))
 			}
 		}
+
 		cut := rapid.IntRange(0, len(steps)).Draw(t, "cut")
 		original, restored := newTable(smallSpec("one"), policySpec("two", Policy{7, true})), New()
 		run(original, steps[:cut])
@@ -134,6 +136,7 @@ func TestRestoredReplicaEvictsSameItems(t *testing.T) {
 		if got := evictionOrder(restored); !slices.Equal(got, order) {
 			t.Fatalf("eviction order after the restore = %q, want %q", got, order)
 		}
+
 		got := []string{digestOf(t, restored)}
 		if diff := cmp.Diff(want, run(restored, steps[cut:])); diff != "" {
 			t.Fatalf("results (-original +restored):\n%s", diff)
@@ -150,10 +153,12 @@ func TestPolicyFormatsAreStable(t *testing.T) {
 	for _, o := range [][]byte{Define(spec), Num("c", "a", 1, 0), Num("c", "b", 2, 0), Use("c", "a")} {
 		table.Apply(1, 0, o)
 	}
+
 	var snapshot bytes.Buffer
 	if err := table.Snapshot()(&snapshot); err != nil {
 		t.Fatal(err)
 	}
+
 	for want, got := range map[string][]byte{
 		"07016303080400":   Define(smallSpec("c")),
 		"0701630308040c03": Define(spec),

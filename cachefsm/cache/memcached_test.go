@@ -78,6 +78,7 @@ func TestSnapshotKeepsFlags(t *testing.T) {
 		if got := hex.EncodeToString(b.Bytes()); got != want {
 			t.Errorf("snapshot with flags %d is %s, want %s", flags, got, want)
 		}
+
 		restored := New()
 		if err := restore(restored, &b); err != nil {
 			t.Fatal(err)
@@ -115,11 +116,13 @@ func TestCompareAndSwapFailsAfterAnyWrite(t *testing.T) {
 				}
 				return table.Apply(1, start, o).Code
 			}
+
 			apply(one)
 			_, stale := CutUnique(table.Read(Gets("c", "k")))
 			for _, o := range ops {
 				apply(o)
 			}
+
 			value, current := CutUnique(table.Read(Gets("c", "k")))
 			if code := apply(CompareAndSwap("c", "k", nil, 0, 0, stale)); code != op.Exists || string(value) != "1" {
 				t.Errorf("%s, snapshots %v: value is %q, and a swap with the stale unique returned %v", name, snapshots, value, code)

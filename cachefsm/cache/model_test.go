@@ -70,15 +70,18 @@ func (m *referenceModel) apply(at time.Duration, o []byte) op.Result {
 	}
 	r := op.NewReader(o)
 	kind := r.Byte()
+
 	if kind == kindDefine {
 		s := readSpec(&r)
 		m.caches[s.Name].spec = s
 		return op.Result{}
 	}
+
 	if kind >= kindGet {
 		return op.Result{Code: op.Invalid}
 	}
 	c := m.caches[string(r.Bytes())]
+
 	if kind == kindClear {
 		if c == nil {
 			return op.Result{Code: op.NoCache}
@@ -87,6 +90,7 @@ func (m *referenceModel) apply(at time.Duration, o []byte) op.Result {
 		clear(c.items)
 		return op.Result{Num: int64(n)}
 	}
+
 	key := string(r.Bytes())
 	if kind == kindDel {
 		if c == nil {
@@ -98,6 +102,7 @@ func (m *referenceModel) apply(at time.Duration, o []byte) op.Result {
 		delete(c.items, key)
 		return op.Result{}
 	}
+
 	ttl := readTTL(&r)
 	arith := MathOp(0)
 	if kind == kindMath {
@@ -105,12 +110,14 @@ func (m *referenceModel) apply(at time.Duration, o []byte) op.Result {
 			return op.Result{Code: op.Invalid}
 		}
 	}
+
 	if c == nil {
 		return op.Result{Code: op.NoCache}
 	}
 	if key == "" || len(key) > c.spec.KeySize {
 		return op.Result{Code: op.TooLong}
 	}
+
 	old, exists := c.items[key]
 	if kind == kindSet || kind == kindUpdate {
 		value := string(r.Bytes())
@@ -122,6 +129,7 @@ func (m *referenceModel) apply(at time.Duration, o []byte) op.Result {
 		}
 		return c.put(key, modelItem{value: value, expiry: m.expiry(ttl)})
 	}
+
 	n := r.Varint()
 	if kind == kindMath {
 		if exists && !old.isNum {
@@ -159,6 +167,7 @@ func bigMath(kind MathOp, a, b int64) int64 {
 			z.Quo(x, y)
 		}
 	}
+
 	z.And(z, new(big.Int).SetUint64(1<<64-1))
 	return int64(z.Uint64())
 }

@@ -99,12 +99,14 @@ func TestStateMachineMatchesReferenceModel(t *testing.T) {
 			if diff := cmp.Diff(want, got); diff != "" {
 				t.Fatalf("step %d: Apply(%q) at %v (-model +table):\n%s", i, s.op, s.at-start, diff)
 			}
+
 			for _, name := range []string{"one", "two"} {
 				if k, c := table.caches[name], m.caches[name]; k.live != len(c.items) || k.size != c.size() {
 					t.Fatalf("step %d: cache %s reports %d items of %d bytes, the model %d of %d", i, name, k.live, k.size, len(c.items), c.size())
 				}
 			}
 		}
+
 		if diff := cmp.Diff(m.observableState(), observableState(table)[1:]); diff != "" {
 			t.Fatalf("at the end (-model +table):\n%s", diff)
 		}
@@ -130,6 +132,7 @@ func TestSnapshotPlusTailEqualsReplay(t *testing.T) {
 		if err := restore(restored, &b); err != nil {
 			t.Fatal(err)
 		}
+
 		again := run(restored, steps[cut:])
 		if diff := cmp.Diff(want[cut:], tail); diff != "" {
 			t.Fatalf("results during a snapshot (-replay +with):\n%s", diff)
@@ -150,6 +153,7 @@ func TestSnapshotIsUnaffectedByConcurrentApply(t *testing.T) {
 	for i := range n {
 		table.Apply(1, start, Num("c", fmt.Sprint(i), int64(i), time.Duration(i%7)*time.Second))
 	}
+
 	write := table.Snapshot()
 	var wg sync.WaitGroup
 	var b bytes.Buffer
@@ -158,18 +162,21 @@ func TestSnapshotIsUnaffectedByConcurrentApply(t *testing.T) {
 			t.Error(err)
 		}
 	})
+
 	for i := range n {
 		table.Apply(1, start, Math("c", fmt.Sprint(i), Inc, 1_000_000, 0))
 		if i%3 == 0 {
 			table.Apply(1, start, Del("c", fmt.Sprint(i)))
 		}
 	}
+
 	table.Advance(start + 3*time.Second)
 	wg.Wait()
 	restored := New()
 	if err := restore(restored, &b); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := range n {
 		if r := restored.Read(Get("c", fmt.Sprint(i))); r.Num != int64(i) || r.Code != op.OK {
 			t.Fatalf("item %d in the snapshot is %+v, want its value at the time", i, r)
@@ -184,6 +191,7 @@ func FuzzApply(f *testing.F) {
 	for _, o := range [][]byte{Set("one", "a", []byte("v"), 1), Math("one", "a", Div, -1, time.Hour), Define(Spec{Name: "x", Items: 1}), Clear("one"), List(), Get("one", "a")} {
 		f.Add(o)
 	}
+
 	f.Fuzz(func(t *testing.T, o []byte) {
 		a, b := propertyTable(), propertyTable()
 		ra, rb := a.Apply(1, start, o), b.Apply(1, start, slices.Clone(o))
@@ -205,6 +213,7 @@ func FuzzRestore(f *testing.F) {
 	if err := table.Snapshot()(&b); err != nil {
 		f.Fatal(err)
 	}
+
 	f.Add(b.Bytes())
 	f.Fuzz(func(t *testing.T, snapshot []byte) {
 		table := New()
@@ -215,6 +224,7 @@ func FuzzRestore(f *testing.F) {
 		if err := table.Snapshot()(&b); err != nil {
 			t.Fatal(err)
 		}
+
 		again := New()
 		if err := restore(again, &b); err != nil || !cmp.Equal(observableState(table), observableState(again)) {
 			t.Errorf("snapshot %x restored, written and restored again differs: %v", snapshot, err)

@@ -86,6 +86,7 @@ func TestOps(t *testing.T) {
 					t.Fatalf("Apply(%q) before = %+v", o, r)
 				}
 			}
+
 			if got := table.Apply(3, start, tt.op); !cmp.Equal(got, tt.want) {
 				t.Errorf("Apply(%q) = %+v, want %+v", tt.op, got, tt.want)
 			}
@@ -103,6 +104,7 @@ func TestGet(t *testing.T) {
 	table := newTable(smallSpec("c"), smallSpec("b"))
 	table.Apply(1, start, Set("c", "k", []byte("value"), 30*time.Second))
 	table.Apply(1, start, Num("c", "n", math.MinInt64, 0))
+
 	for name, tt := range map[string]struct {
 		op   []byte
 		want op.Result
@@ -121,6 +123,7 @@ func TestGet(t *testing.T) {
 			t.Errorf("%s: Read(%q) = %+v, want %+v", name, tt.op, got, tt.want)
 		}
 	}
+
 	got, ok := ParseList(table.Read(List()).Bytes)
 	want := []Info{{smallSpec("b"), 0, 0}, {smallSpec("c"), 2, int64(len("k"+"value"+"n") + 8)}}
 	if !ok || !cmp.Equal(got, want) {
@@ -161,10 +164,12 @@ func TestExpiry(t *testing.T) {
 				}
 				return
 			}
+
 			table.Advance(start + tt.ends - 1)
 			if r := table.Read(Get("c", "k")); r.Code != op.OK || r.TTL != 1 || !table.Timed() {
 				t.Errorf("just before expiry: %v, left %v, timed %v", r.Code, r.TTL, table.Timed())
 			}
+
 			table.Advance(start + tt.ends)
 			if r := table.Read(Exists("c", "k")); r.Code != op.NotFound {
 				t.Errorf("at expiry: %v", r.Code)
@@ -183,6 +188,7 @@ func TestExpiredItemsDoNotCountTowardLimit(t *testing.T) {
 	for i := range n {
 		table.Apply(1, start, Num("c", fmt.Sprint(i), 1, time.Second))
 	}
+
 	if r := table.Apply(1, start, Num("c", "one more", 1, 0)); r.Code != op.Full {
 		t.Fatalf("Num in a full cache = %v", r.Code)
 	}
@@ -191,11 +197,13 @@ func TestExpiredItemsDoNotCountTowardLimit(t *testing.T) {
 	if k.live != 0 || k.index.len() != n-reapPerEntry {
 		t.Fatalf("after expiry: %d live, %d in memory; want 0 and all but the %d of one entry", k.live, k.index.len(), reapPerEntry)
 	}
+
 	for i := n - 1; i >= 0; i-- { // the newest items are reaped last
 		if r := table.Apply(1, start, Math("c", fmt.Sprint(i), Inc, 2, 0)); r.Num != 2 {
 			t.Fatalf("Math on expired item %d = %+v, want it to start at 0", i, r)
 		}
 	}
+
 	for table.Timed() {
 		table.Advance(start + time.Second)
 	}
@@ -249,6 +257,7 @@ func TestSpec(t *testing.T) {
 			t.Errorf("%s: Check = %v, want an error with %q", name, err, tt.want)
 		}
 	}
+
 	if got := (Spec{Name: "c"}).Clamped(); got.Items != 1 || got.BlockSize != DefaultBlockSize || got.KeySize != DefaultKeySize {
 		t.Errorf("clamped = %+v", got)
 	}
@@ -260,6 +269,7 @@ func TestFailedRestoreLeavesStateUnchanged(t *testing.T) {
 	if err := table.Snapshot()(&b); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := range b.Len() {
 		other := newTable(smallSpec("other"))
 		if err := restore(other, bytes.NewReader(b.Bytes()[:i])); err == nil {

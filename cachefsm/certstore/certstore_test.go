@@ -57,6 +57,7 @@ func TestOpsChangeOnlyWhatTheyShould(t *testing.T) {
 			t.Errorf("%s: %v, and then Get = %v, %q; want %v and %q", step.name, code, got.Code, got.Bytes, step.code, step.value)
 		}
 	}
+
 	s.Apply(1, 0, Put("d/2", one))
 	s.Apply(1, 0, Put("d/1", one))
 	if got := string(s.Read(List("d/")).Bytes); got != "d/1\nd/2\n" {
@@ -83,10 +84,12 @@ func TestEncodingsAreStable(t *testing.T) {
 	if b := snapshot(t, restore(t, nil)); len(b) > 0 {
 		t.Errorf("an empty store writes %x, want nothing", b)
 	}
+
 	put, swap := Put("b", []byte("1")), Swap("a", []byte("0"), []byte("2"), 5)
 	s.Apply(1, 1, put)
 	s.Apply(2, 2, swap)
 	saved := snapshot(t, s)
+
 	for want, got := range map[string][]byte{
 		"6001620131": put, "6101610132013005": swap, "620161": Get("a"), "630161": List("a"), "010201610132070162013100": saved,
 	} {
@@ -94,6 +97,7 @@ func TestEncodingsAreStable(t *testing.T) {
 			t.Errorf("encoded %x, want %s", got, want)
 		}
 	}
+
 	for _, bad := range [][]byte{{2, 0}, saved[:len(saved)-1]} {
 		if _, err := New().Restore(bytes.NewReader(bad)); err == nil {
 			t.Errorf("Restore(%x) succeeds, want an error", bad)
@@ -106,6 +110,7 @@ func FuzzOpsAndSnapshots(f *testing.F) {
 	f.Add([]byte{}, Put("a", []byte("1")))
 	f.Add([]byte("\x01\x01\x01a\x012\x07"), Swap("a", []byte("2"), []byte("3"), time.Second))
 	f.Add([]byte("\x01\x01\x01a\x012\x00"), List(""))
+
 	f.Fuzz(func(t *testing.T, state, o []byte) {
 		s := New()
 		if adopt, err := s.Restore(bytes.NewReader(state)); err == nil {

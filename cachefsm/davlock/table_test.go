@@ -47,6 +47,7 @@ func drawEntries(t *rapid.T) (steps []logEntry) {
 		if rapid.IntRange(0, 9).Draw(t, "late") == 0 {
 			sentFence--
 		}
+
 		var o []byte
 		switch rapid.IntRange(0, 9).Draw(t, "kind") {
 		case 0:
@@ -128,11 +129,13 @@ func TestTableMatchesReferenceModel(t *testing.T) {
 			if got != want {
 				t.Fatalf("step %d, %q: %v, want %v", i, s.op, got, want)
 			}
+
 			// A lock that expires at this exact time is removed by the next entry.
 			has := map[string]Lock{}
 			for l := range table.set.All() {
 				has[l.Token] = *l
 			}
+
 			if !cmp.Equal(has, model.locks) {
 				t.Fatalf("step %d, %q: %s", i, s.op, cmp.Diff(model.locks, has))
 			}
@@ -207,12 +210,14 @@ func TestCreateEnforcesLimits(t *testing.T) {
 			t.Fatalf("lock %d: %v, want %v", i, got, want)
 		}
 	}
+
 	applyAll(table, 2, logEntry{1, Unlock("1", "/s/1", "0")}, logEntry{1, Unlock("99999", "/s/99999", "99")})
 	for user, want := range map[string]op.Code{"0": op.OK, "5": op.Full} {
 		if got := table.Apply(1, 1, Create(0, Lock{Token: "of " + user, Path: "/t/" + user, Principal: user, TTL: time.Hour})).Code; got != want {
 			t.Errorf("extra lock for user %s: %v, want %v", user, got, want)
 		}
 	}
+
 	long := strings.Repeat("x", maxFieldBytes+1)
 	if got := New().Apply(1, 1, Create(0, Lock{Token: "t", Path: "/s", Owner: long})).Code; got != op.TooBig {
 		t.Errorf("owner of %d bytes: got %v, want TooBig", len(long), got)
@@ -224,6 +229,7 @@ func FuzzApply(f *testing.F) {
 	f.Add(Refresh("known", "/k", "ann", time.Hour))
 	f.Add(Unlock("known", "/k", "ann"))
 	f.Add(Drop(0, "", true))
+
 	f.Fuzz(func(t *testing.T, o []byte) {
 		var tables [2]*StateMachine
 		for i := range tables {
@@ -240,6 +246,7 @@ func FuzzRestore(f *testing.F) {
 	table := New()
 	applyAll(table, 1, logEntry{1, Create(0, Lock{Token: "t", Path: "/s/a", Deep: true, TTL: time.Hour})}, logEntry{1, Fence()})
 	f.Add(snapshotOf(f, table))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		table := New()
 		if restore(table, bytes.NewReader(b)) != nil {

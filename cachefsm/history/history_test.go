@@ -93,6 +93,7 @@ func (r *replica) restored() *replica {
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	install()
 	var leases bytes.Buffer
 	if err = r.leases.Snapshot()(&leases); err == nil {
@@ -101,6 +102,7 @@ func (r *replica) restored() *replica {
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	install()
 	c.log = slices.Clone(r.log)
 	return c
@@ -115,6 +117,7 @@ func TestCauseFollowsHowLeaseEnded(t *testing.T) {
 	release := func(reason lord.Reason) []byte { return lord.Release("web", epoch, 1, reason) }
 	granter := func(c Cause) []byte { return lord.WithCause(lord.Handover("web", epoch, ""), string(c)) }
 	holder := func(c Cause, reason lord.Reason) []byte { return lord.WithCause(release(reason), string(c)) }
+
 	for name, tt := range map[string]struct {
 		cmds   [][]byte
 		cause  Cause
@@ -139,6 +142,7 @@ func TestCauseFollowsHowLeaseEnded(t *testing.T) {
 			if e := r.publish(); e.Cause != FirstElection || e.Gap != 0 || !e.Time.Equal(origin.Add(300*time.Millisecond)) {
 				t.Errorf("first event = %+v", e)
 			}
+
 			for _, cmd := range tt.cmds {
 				r.do(cmd)
 			}
@@ -258,6 +262,7 @@ func FuzzApply(f *testing.F) {
 	for _, cmd := range seed.log {
 		f.Add(cmd)
 	}
+
 	f.Fuzz(func(t *testing.T, cmd []byte) {
 		r := started(t)
 		r.elect("web", "a")

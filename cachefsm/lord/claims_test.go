@@ -52,6 +52,7 @@ func TestClaimRunSucceedsOncePerTime(t *testing.T) {
 		cmds  = [][]byte
 		codes = []op.Code
 	)
+
 	for name, tt := range map[string]struct {
 		cmds  cmds
 		codes codes
@@ -83,6 +84,7 @@ func TestClaimRunSucceedsOncePerTime(t *testing.T) {
 			for i, cmd := range tt.cmds {
 				codes = append(codes, fsm.Apply(uint64(i+3), 0, cmd).Code)
 			}
+
 			if d := cmp.Diff(tt.codes, codes); d != "" {
 				t.Errorf("codes (-want +got):\n%s", d)
 			}
@@ -90,10 +92,12 @@ func TestClaimRunSucceedsOncePerTime(t *testing.T) {
 			if err := restore(restored, bytes.NewReader(snapshot(fsm))); err != nil {
 				t.Fatal(err)
 			}
+
 			j, got := restored.Job("blue", "backup"), ""
 			if d := cmp.Diff(fsm.Job("blue", "backup"), j, cmp.AllowUnexported(j), cmpopts.EquateEmpty()); d != "" {
 				t.Errorf("restored job (-want +got):\n%s", d)
 			}
+
 			for _, r := range j.Runs {
 				got += fmt.Sprintf("%s %d-%d, ", r.Outcome, r.Scheduled.Unix()/60, r.Until.Unix()/60)
 			}
@@ -131,6 +135,7 @@ func TestNoTimeIsClaimedTwice(t *testing.T) {
 				}
 				allowed[at] = true
 			}
+
 			o := rapid.SampledFrom([]Outcome{RunSucceeded, RunUnknown, RunMissed, RunRunning}).Draw(r, "outcome")
 			if fsm.Apply(i+3, 0, finishAt(at, o)).Code == op.OK && o == RunMissed {
 				allowed[at] = false
@@ -151,17 +156,20 @@ func TestUnclaimDoesNotReopenEvictedTimes(t *testing.T) {
 			fsm.Apply(3, 0, finishAt(n, RunSucceeded))
 		}
 	}
+
 	fsm.Apply(3, 0, finishAt(last, RunMissed))
 	b := snapshot(fsm)
 	fsm = New()
 	if err := restore(fsm, bytes.NewReader(b)); err != nil {
 		t.Fatal(err)
 	}
+
 	for n := int64(1); n < last; n++ {
 		if runAt(fsm, n) {
 			t.Errorf("minute %d was claimed twice", n)
 		}
 	}
+
 	if !runAt(fsm, last) {
 		t.Error("a withdrawn run cannot be claimed again")
 	}
@@ -178,6 +186,7 @@ func TestJobsAreBounded(t *testing.T) {
 			t.Fatalf("job %d: %v", i, r.Code)
 		}
 	}
+
 	if n := len(fsm.jobs); n != maxJobs {
 		t.Errorf("%d jobs, want %d", n, maxJobs)
 	}

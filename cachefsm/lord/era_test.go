@@ -59,6 +59,7 @@ func TestEpochsIncreaseAndStayExactWithAnyClock(t *testing.T) {
 				c.index += rapid.Uint64Range(0, 1<<30).Draw(t, "lost entries")
 				c.grant()
 			}
+
 			recoverState(NewEra(rapid.SampledFrom([]uint64{0, 1, secondsIn2026, secondsIn2026 + 1, 1 << 31, math.MaxUint64}).Draw(t, "clock")))
 			if c.grant(); c.epoch >= 1<<53 {
 				t.Fatalf("epoch %d is not below 2^53", c.epoch)
@@ -77,6 +78,7 @@ func TestEachRestoreOfOneBackupRaisesEpochs(t *testing.T) {
 			prepare(c)
 			c.grant()
 			restoreBackup := c.save()
+
 			for age := range uint64(130) {
 				restoreBackup(NewEraFromBackup(secondsIn2026+age, age))
 				c.grant()

@@ -17,6 +17,7 @@ func FuzzReplies(f *testing.F) {
 	applyAll(fsm, setWaiter("a", 1, WaiterReady))
 	f.Add(fsm.Read(QueryLocks()).Bytes)
 	f.Add([]byte{byte(op.OK), byte(op.Refused)})
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if n := len(RenewCodes(op.Result{Bytes: b})); n != len(b) {
 			t.Errorf("%d codes to %d renewals", n, len(b))
@@ -26,6 +27,7 @@ func FuzzReplies(f *testing.F) {
 				t.Errorf("locks %x changed by re-encoding (%v):\n%s", b, err, cmp.Diff(locks, again))
 			}
 		}
+
 		s, err := DecodeState(b)
 		if err != nil {
 			return

@@ -71,6 +71,7 @@ func TestLockExitsAreBoundedAndKeepRequiredLocks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	install()
 	if !reflect.DeepEqual(restored.lockExits, l.lockExits) {
 		t.Error("a snapshot changes the records")

@@ -99,6 +99,7 @@ func TestLockQueue(t *testing.T) {
 	}
 	l.want(op.OK, setWaiter("a", 1, WaiterReady))
 	l.want(op.Refused, grantTo("b", 1))
+
 	epoch := uint64(l.want(op.OK, grantTo("a", 1)).Num)
 	l.want(op.Refused, grantTo("b", 2))
 	l.wantLock("offered a1 b2 a3 c4")
@@ -129,6 +130,7 @@ func TestLockCapacity(t *testing.T) {
 	add := func(name string, client int) op.Code {
 		return op.Code(l.want(op.OK, SetWaiters("a", []WaiterChange{{Lock: name, Client: uint64(client), Mode: WaiterReady}})).Bytes[0])
 	}
+
 	for i := range MaxWaiters {
 		if i == MaxLocks && add("one more", 0) != op.Full {
 			t.Error("too many locks")
@@ -137,6 +139,7 @@ func TestLockCapacity(t *testing.T) {
 			t.Fatalf("waiter %d: %v", i, code)
 		}
 	}
+
 	install, err := l.Restore(bytes.NewReader(l.snapshot()))
 	if err != nil {
 		t.Fatal(err)
@@ -189,6 +192,7 @@ func TestLockEncodings(t *testing.T) {
 	if locks, _, err := DecodeLocks(l.Read(QueryLocks()).Bytes); err != nil || !reflect.DeepEqual(locks, l.locks) {
 		t.Errorf("query = %+v, %v; want %+v", locks, err, l.locks)
 	}
+
 	restored := newLockLog(t)
 	install, err := restored.Restore(bytes.NewReader(l.snapshot()))
 	if err != nil {
@@ -198,6 +202,7 @@ func TestLockEncodings(t *testing.T) {
 		t.Errorf("restored %+v, want %+v", restored.Locks(), l.Locks())
 	}
 	l.want(op.OK, ForLock(Release("job", l.Lock("job").Epoch, 1, Planned)))
+
 	for _, c := range []struct {
 		b    []byte
 		want string

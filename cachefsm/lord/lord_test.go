@@ -29,6 +29,7 @@ func TestCommandPreconditions(t *testing.T) {
 	grant := Grant("blue", "a", incarnation1, 0, n) // epoch 1
 	renew := func(seq uint64) []byte { return Renew("a", incarnation1, Renewal{"blue", 1, seq}) }
 	ok, no := op.OK, op.Refused
+
 	for name, tt := range map[string]struct {
 		cmds  [][]byte
 		codes []op.Code
@@ -154,6 +155,7 @@ func TestCommandPreconditions(t *testing.T) {
 			if codes := applyAll(fsm, tt.cmds...); !cmp.Equal(codes, tt.codes) {
 				t.Errorf("codes %v, want %v", codes, tt.codes)
 			}
+
 			want := State{Legion: "blue", Epoch: 1, Holder: "a", Incarnation: incarnation1, Timing: n}
 			tt.want(&want)
 			if d := cmp.Diff(want, fsm.State("blue")); d != "" {
@@ -181,6 +183,7 @@ func TestEpochsOfALaterEraAreGreater(t *testing.T) {
 	n := Defaults()
 	fsm := New()
 	fsm.Apply(1000, 0, Grant("blue", "a", incarnation1, 0, n))
+
 	// The log was lost, so log indexes repeat.
 	fsm.Apply(3, 0, NewEra(50))
 	fsm.Apply(4, 0, Expire("blue", 1000, 3))
@@ -208,6 +211,7 @@ func TestInvalidCommandsAreRejected(t *testing.T) {
 	bad.Lease = 0
 	wild := Defaults()
 	wild.MaxDrift = 0.9
+
 	for name, cmd := range map[string][]byte{
 		"nothing":                nil,
 		"another version":        {9, kindGrant},
@@ -269,6 +273,7 @@ func TestStateIsConsistentDuringApply(t *testing.T) {
 			}
 		}
 	})
+
 	wg.Go(func() {
 		for range 2000 {
 			if s := fsm.State("blue"); s.Phase == Vacant && s.Epoch != 0 && s.Dead["a"] != incarnation1 {
@@ -293,6 +298,7 @@ func drawCommand(r *rapid.T, fsm *StateMachine) []byte {
 		}
 		return v
 	}
+
 	at := time.Unix(rapid.Int64Range(0, 2*MaxRuns).Draw(r, "at"), 0)
 	switch rapid.IntRange(0, 14).Draw(r, "kind") {
 	case 11:
@@ -318,6 +324,7 @@ func drawCommand(r *rapid.T, fsm *StateMachine) []byte {
 	case 6:
 		return Expire(legion, near(s.Epoch, "epoch"), near(s.RenewIndex, "renew"))
 	}
+
 	if rapid.IntRange(0, 9).Draw(r, "era") == 0 {
 		return NewEra(rapid.Uint64Range(0, 100).Draw(r, "seconds"))
 	}
@@ -350,6 +357,7 @@ func TestSnapshotPlusTailEqualsReplay(t *testing.T) {
 				other = fresh
 			}
 		}
+
 		if a, b := snapshot(one), snapshot(other); !bytes.Equal(a, b) {
 			r.Fatalf("snapshots differ:\n%x\n%x", a, b)
 		}
@@ -374,6 +382,7 @@ func TestLegionsAndMarksAreBounded(t *testing.T) {
 			t.Fatalf("legion %d: %v", i, r.Code)
 		}
 	}
+
 	for i := range maxMarks + 10 {
 		s := fsm.State("legion0")
 		index++
@@ -382,6 +391,7 @@ func TestLegionsAndMarksAreBounded(t *testing.T) {
 		index++
 		fsm.Apply(index, 0, Grant(s.Legion, fmt.Sprintf("node%04d", i), incarnation1, s.VacancyIndex, Defaults()))
 	}
+
 	if n := len(fsm.State("legion0").Dead); n != maxMarks {
 		t.Errorf("%d dead marks, want %d", n, maxMarks)
 	}
@@ -397,6 +407,7 @@ func FuzzApply(f *testing.F) {
 	} {
 		f.Add(cmd)
 	}
+
 	f.Fuzz(func(t *testing.T, cmd []byte) {
 		fsm := New()
 		applyAll(fsm, Grant("blue", "a", incarnation1, 0, Defaults()), setWaiter("a", 1, WaiterReady), cmd, cmd)
@@ -417,6 +428,7 @@ func FuzzRestore(f *testing.F) {
 	fsm.Apply(3, 0, claimAfter(0, 1))
 	applyAll(fsm, setWaiter("a", 1, WaiterReady), grantTo("a", 1))
 	f.Add(snapshot(fsm))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fsm := New()
 		if err := restore(fsm, bytes.NewReader(b)); err != nil {

@@ -23,6 +23,7 @@ func TestStandingCommands(t *testing.T) {
 	start, prefer, release := StartHoldDown("blue", 1, 2, false), Prefer("blue", 1, "b"), Release("blue", 1, incarnation1, Planned)
 	of := func(h HoldDown) Standing { return Standing{HoldDowns: map[string]HoldDown{"a": h}} }
 	preferred := Standing{Preferred: "b", PreferredEpoch: 1}
+
 	for name, tt := range map[string]struct {
 		cmds [][]byte
 		code op.Code // of the last command
@@ -87,6 +88,7 @@ func TestStandingAndSnapshotFormatsMatchGolden(t *testing.T) {
 		}
 		fsm.Apply(3, 0, tt.cmd)
 	}
+
 	const want = "010100000104626c756503000101618580808010016280e497d01280cab5ee0180c2d72f80dea0cb058094ebdc0380cee4cd028084af5f80cab5ee0180c8afa02580cab5ee0100904e000201000000000162010101610201010100000000000204626c7565066261636b75700080b09dc2df01000080e0ba84bf0380e0ba84bf0380e0ba84bf0301000161066661696c656400000003090180e0ba84bf0380e0ba84bf0380e0ba84bf0301000161066661696c656400000004626c7565016a000080b09dc2df010100000000000000000000030000000000"
 	if got := hex.EncodeToString(snapshot(fsm)); got != want {
 		t.Errorf("snapshot %s, want %s", got, want)

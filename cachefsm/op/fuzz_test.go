@@ -13,6 +13,7 @@ func FuzzStream(f *testing.F) {
 	f.Add(b, []byte("buvs"))
 	f.Add([]byte{0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 2}, []byte("u"))
 	f.Add(AppendUvarint(nil, math.MaxUint64), []byte("sb"))
+
 	f.Fuzz(func(t *testing.T, b, calls []byte) {
 		const limit = 1 << 20
 		r := NewReader(b)
@@ -30,6 +31,7 @@ func FuzzStream(f *testing.F) {
 			default:
 				want = r.Byte()
 			}
+
 			for _, s := range []*Stream{whole, slow} {
 				got := read(s)
 				if (s.Err() == nil) != r.OK() {
@@ -39,6 +41,7 @@ func FuzzStream(f *testing.F) {
 					t.Fatalf("call %d of %q on %x: the stream reads %v, the reader %v", i, calls, b, got, want)
 				}
 			}
+
 			if !r.OK() {
 				return
 			}
@@ -55,6 +58,7 @@ func FuzzResult(f *testing.F) {
 		if !r.OK() {
 			return
 		}
+
 		r = NewReader(AppendResult(nil, one))
 		two := r.Result()
 		if !r.Done() || one.Code != two.Code || one.IsNum != two.IsNum || one.Num != two.Num || one.TTL != two.TTL || !bytes.Equal(one.Bytes, two.Bytes) {

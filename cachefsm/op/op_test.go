@@ -29,6 +29,7 @@ func TestEntryRoundTrip(t *testing.T) {
 	if !ok || e.Timestamp != 5*time.Second {
 		t.Fatalf("ParseEntry = %v, %v; want a stamp of 5s", e.Timestamp, ok)
 	}
+
 	var got []string
 	for raw, ok := e.Next(); ok; raw, ok = e.Next() {
 		c, ok := ParseChunk(raw)
@@ -40,6 +41,7 @@ func TestEntryRoundTrip(t *testing.T) {
 			got = append(got, fmt.Sprintf("%s/%d=%s %v", c.Client, c.First+uint64(i), o, ok))
 		}
 	}
+
 	want := []string{"node-a/7=x true", "node-a/8= true", "node-a/9=zz true", "/1=id true"}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("ops of the entry (-want +got):\n%s", diff)
@@ -69,6 +71,7 @@ func TestResultsRoundTripWithinLimits(t *testing.T) {
 		{Bytes: bytes.Repeat([]byte("v"), 300)},
 		{IsNum: true},
 	}
+
 	b, n := AppendResults(nil, rs, math.MaxInt)
 	got, ok := ParseResults(nil, b, n)
 	if !ok || n != len(rs) {
@@ -113,6 +116,7 @@ func TestStreamDecodesAndRejectsBadLengths(t *testing.T) {
 			t.Errorf("%s: read beyond the end", name)
 		}
 	}
+
 	if s := NewStream(bytes.NewReader(AppendBytes(nil, "toolong"))); s.Bytes(3) != nil || s.Err() == nil {
 		t.Error("Bytes(3) accepted a length of 7")
 	}
@@ -131,6 +135,7 @@ func FuzzEntry(f *testing.F) {
 		if !ok {
 			return
 		}
+
 		again := AppendEntryHeader(nil, e.Timestamp)
 		for c, ok := e.Next(); ok; c, ok = e.Next() {
 			again = AppendBytes(again, c)
@@ -151,6 +156,7 @@ func FuzzChunk(f *testing.F) {
 		if c.Count > len(b) {
 			t.Fatalf("ParseChunk(%x) claims %d ops in %d bytes", b, c.Count, len(b))
 		}
+
 		var ops [][]byte
 		for o, ok := c.Next(); ok; o, ok = c.Next() {
 			ops = append(ops, o)
@@ -170,6 +176,7 @@ func FuzzResults(f *testing.F) {
 		if !ok {
 			return
 		}
+
 		again, _ := AppendResults(nil, rs, math.MaxInt)
 		rs2, ok := ParseResults(nil, again, 1000)
 		if !ok || len(rs) != len(rs2) {
@@ -203,6 +210,7 @@ func BenchmarkDecode(b *testing.B) {
 	for i := range 64 {
 		ops = append(ops, benchOp(nil, i))
 	}
+
 	e := AppendBytes(AppendEntryHeader(nil, time.Second), chunkOf("0123456789abcdef", 1, ops...))
 	var sum int64
 	for i := 0; i < b.N; i += 64 {
@@ -216,6 +224,7 @@ func BenchmarkDecode(b *testing.B) {
 			sum += int64(r.Uvarint()) + int64(r.Byte()) + r.Varint()
 		}
 	}
+
 	if sum == 0 {
 		b.Fatal("nothing was read")
 	}

@@ -51,12 +51,14 @@ func TestOnlyBusyNodeHoldsAnAllowance(t *testing.T) {
 			n.allowances.Debited(n.checks(0, 6)) // above the allowance
 			time.Sleep(1300 * time.Millisecond)  // four within 5 s
 		}
+
 		want(c, "reports of a quiet node", c.reports(), 0)
 		n.becomeBusy()
 		for key := range 500 {
 			want(c, "from memory", n.fromMemory(key, 1), 1)
 			time.Sleep(2 * time.Millisecond)
 		}
+
 		if got := c.reports(); got > 22 {
 			t.Errorf("%d reports in one second", got)
 		}
@@ -64,6 +66,7 @@ func TestOnlyBusyNodeHoldsAnAllowance(t *testing.T) {
 			time.Sleep(quietAfter - 100*time.Millisecond)
 			want(c, "from memory after a pause", n.fromMemory(1, 1), 1)
 		}
+
 		time.Sleep(quietAfter + heartbeatInterval + 2*reportInterval)
 		want(c, "holders", c.holders(), 0)
 		want(c, "from memory", n.fromMemory(1, 1), 0)
@@ -97,6 +100,7 @@ func TestBusyNodesAdmitExactlyTheLimit(t *testing.T) {
 					}
 				})
 			}
+
 			wg.Wait()
 			want(c, "admitted", admitted.Load(), rates[0].N)
 			for _, n := range nodes {
@@ -114,11 +118,13 @@ func TestDebitsReserveTheAllowanceOfAnIsolatedNodeUntilItReports(t *testing.T) {
 		want(c, "from memory", b.fromMemory(1, unlimited), 5)
 		time.Sleep(200 * time.Millisecond) // its report is in flight
 		want(c, "from memory after sending", b.fromMemory(1, unlimited), 0)
+
 		start := time.Now()
 		want(c, "debited", a.exhaust(1), 315)
 		if waited := time.Since(start); waited < ackWait || waited > ackWait+2*debitRetry {
 			t.Errorf("the refusal took %v, want about %v", waited, ackWait)
 		}
+
 		time.Sleep(10 * time.Second)
 		want(c, "fresh key", a.peek(2), RateStatus{Rate: perMinute[0], Remaining: 315, HeldBack: 5})
 		b.heal()
@@ -161,6 +167,7 @@ func TestAcknowledgedFenceStopsAdmissionsUntilTheReplicaEndsIt(t *testing.T) {
 		time.Sleep(time.Second)
 		want(c, "debited", a.exhaust(1), 8)
 		want(c, "from memory", b.fromMemory(1, unlimited), 0)
+
 		time.Sleep(1500 * time.Millisecond) // the fence in the stalled replica would have ended
 		want(c, "from memory later", b.fromMemory(1, unlimited), 0)
 		b.heal()
@@ -228,6 +235,7 @@ func TestRepeatedCrashesHoldBackAtMostAnEighth(t *testing.T) {
 		want(c, "from memory", n.fromMemory(1, 1), 0)
 		want(c, "debited", n.exhaust(1), 280)
 		want(c, "refused", n.allowances.Refused("api"), true)
+
 		time.Sleep(2 * time.Minute)
 		n.becomeBusy()
 		want(c, "refused one period later", n.allowances.Refused("api"), false)
@@ -243,6 +251,7 @@ func TestQuotaIsNotAdmittedFromMemoryInAnotherPeriod(t *testing.T) {
 			_, ok := n.allowances.Admit(checks)
 			return ok
 		}
+
 		want(c, "admitted before the margin", admits(1, 24*time.Hour-time.Second), true)
 		want(c, "admitted just before midnight", admits(1, 24*time.Hour-100*time.Millisecond), false)
 		want(c, "admitted after the wall clock was set forward", admits(1, 25*time.Hour), false)
@@ -274,6 +283,7 @@ func TestLeaseRunsFromTheSendingOfAReport(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		c.set(func() { n.resultDelay, n.isolated = 0, true })
 		time.Sleep(admitFor - 2*time.Second - 2*maxReadingAge)
+
 		want(c, "from memory within the lease", n.fromMemory(1, 1), 1)
 		time.Sleep(2 * maxReadingAge)
 		want(c, "from memory after the lease", n.fromMemory(1, 1), 0)
@@ -293,12 +303,14 @@ func TestStopLosesNothingEvenWithoutAQuorum(t *testing.T) {
 			n.fromMemory(1, 3)
 			c.set(func() { n.isolated = !quorum })
 			n.stop()
+
 			want(c, "from memory after the stop", n.fromMemory(2, 1), 0)
 			saved, err := os.ReadFile(n.file)
 			want(c, "saved", err == nil, !quorum)
 			c.node(n.file)
 			_, err = os.Stat(n.file)
 			want(c, "removed", err != nil, true)
+
 			os.WriteFile(n.file, saved, 0o600)
 			next := c.node(n.file) // a second submission has no effect
 			want(c, "holders", c.holders(), 0)
@@ -426,12 +438,14 @@ func TestAcknowledgingReportContainsEveryEarlierAdmission(t *testing.T) {
 	g.report(1, 1, false, r)
 	as := g.NewAllowances(AllowanceConfig{Limits: []Limit{{Name: "api", Rates: []Rate{r}, MaxKeys: 1000, Zone: time.UTC}}, Clock: clock.System{}, Voters: func() int { return 3 }})
 	a := as.limits["api"]
+
 	for key := range 200 {
 		own := &holding{id: 1, renewed: clock.System{}.Now(), unsent: map[Key]int64{}}
 		a.current = own
 		checks, started := []Check{g.check(key, 1, r)}, make(chan struct{}, 1)
 		var admitted atomic.Int64
 		var wg sync.WaitGroup
+
 		for range 2 {
 			wg.Go(func() {
 				for range 300 {
@@ -441,6 +455,7 @@ func TestAcknowledgingReportContainsEveryEarlierAdmission(t *testing.T) {
 				}
 			})
 		}
+
 		<-started
 		g.Do(t.Context(), encodeDebit([]Check{g.check(key, r.N, r)}, debitTerms{}))
 		as.nextReport(a, own, false)

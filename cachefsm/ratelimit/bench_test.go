@@ -45,12 +45,14 @@ func BenchmarkMillionKeys(b *testing.B) {
 			b.ReportMetric(size, "bytes/key")
 		}
 	})
+
 	b.Run("memory", func(b *testing.B) {
 		for b.Loop() {
 			_, size := fill(keys, rate)
 			b.ReportMetric(size, "bytes/key")
 		}
 	})
+
 	b.Run("quota", func(b *testing.B) {
 		quota := Rate{Kind: Month, N: 50}
 		nextMonth := PeriodAt(Month, time.Unix(1e9, 0).UTC()).End
@@ -69,6 +71,7 @@ func BenchmarkMillionKeys(b *testing.B) {
 			b.ReportMetric(float64(time.Since(start)), "ns/usage-page")
 		}
 	})
+
 	b.Run("restore", func(b *testing.B) {
 		r, _ := fill(keys, rate)
 		snapshot := snapshotOf(b, r)
@@ -78,6 +81,7 @@ func BenchmarkMillionKeys(b *testing.B) {
 			}
 		}
 	})
+
 	b.Run("debit with eviction", func(b *testing.B) {
 		r, _ := fill(keys, rate)
 		for key := keys; b.Loop(); key++ {
@@ -104,6 +108,7 @@ func BenchmarkPeekAssigned(b *testing.B) {
 	for n := range 1_000_000 {
 		t.settings.put(Setting{Key: key(n), Plan: "pro", Label: "customer-0000000@mail.example.org (Acme)"})
 	}
+
 	for n := range 50_000 {
 		t.insert(key(n), 1, entries{{windowSeries(time.Minute), time.Hour, 1}})
 	}

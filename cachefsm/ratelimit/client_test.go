@@ -21,6 +21,7 @@ func TestPeekRefusesUntilAMonotonicDeadlineWithoutEntries(t *testing.T) {
 		g.debit(checks...)
 		entries := len(g.log)
 		time.Sleep(2499 * time.Millisecond) // cluster time does not advance
+
 		if d := g.Peek(checks); d.Allowed || d.Limits[0].RetryAfter != time.Millisecond {
 			t.Errorf("before the deadline: %+v", d)
 		}
@@ -28,6 +29,7 @@ func TestPeekRefusesUntilAMonotonicDeadlineWithoutEntries(t *testing.T) {
 		if d := g.Peek(checks); !d.Allowed || len(g.log) != entries {
 			t.Errorf("at the deadline: %+v, after %d log entries", d, len(g.log)-entries)
 		}
+
 		// A new leader continues from the last timestamp. Its refusal makes the next one free again.
 		g.want(checks[0], false, 0)
 		if d := g.Peek(checks); d.Allowed {
@@ -45,6 +47,7 @@ func TestPeekDoesNotRefuseWhileTheReplicaLacksOwnRelease(t *testing.T) {
 	if g.Peek(checks).Allowed {
 		t.Error("Peek allows a second request")
 	}
+
 	g.replicas = g.replicas[:1] // the follower lags from here on
 	g.finish(d, 0)
 	if !g.Peek(checks).Allowed {
@@ -58,6 +61,7 @@ func TestSlotsLastWhileRenewedAndExpireAfterTheNodeStops(t *testing.T) {
 		running, stop := context.WithCancel(t.Context())
 		defer stop()
 		go c.Run(running, func() {})
+
 		acquire := func(want bool) *Receipt {
 			t.Helper()
 			d, err := c.Debit(t.Context(), []Check{{Limit: "api", Rates: []Rate{{Kind: Concurrency, N: 2}}, Cost: 5, MaxKeys: 1, Now: time.Now()}}, Terms{})
@@ -66,6 +70,7 @@ func TestSlotsLastWhileRenewedAndExpireAfterTheNodeStops(t *testing.T) {
 			}
 			return d.Receipt
 		}
+
 		first := acquire(true)
 		acquire(true)
 		time.Sleep(time.Minute)
@@ -73,6 +78,7 @@ func TestSlotsLastWhileRenewedAndExpireAfterTheNodeStops(t *testing.T) {
 		if err := c.Finish(t.Context(), first, nil); err != nil {
 			t.Fatal(err)
 		}
+
 		acquire(true)
 		acquire(false)
 		synctest.Wait()
@@ -88,6 +94,7 @@ func TestFirstSaltWinsAndSurvivesASnapshot(t *testing.T) {
 	if _, ok := g.KnownSalt(); ok {
 		t.Error("a new cluster has a salt")
 	}
+
 	first, err := g.Salt(t.Context())
 	if err != nil || first == (Salt{}) {
 		t.Fatalf("Salt = %x, %v", first, err)
@@ -122,6 +129,7 @@ func TestInvalidChecksAreRejectedByClientAndStateMachine(t *testing.T) {
 	g := newTestGroup(t)
 	valid := g.check(1, 1, window(1, time.Second))
 	g.debit(valid)
+
 	for name, change := range map[string]func(*Check){
 		"no name":         func(c *Check) { c.Limit = "" },
 		"same limit":      func(c *Check) { c.Limit = valid.Limit },

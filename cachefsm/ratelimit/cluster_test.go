@@ -107,6 +107,7 @@ func (n *testNode) Do(ctx context.Context, o []byte) (op.Result, error) {
 			clock.Sleep(ctx, 10*time.Millisecond)
 			continue
 		}
+
 		if result := n.commit(o); delay == 0 || clock.Sleep(ctx, delay) {
 			return result, nil
 		}
@@ -124,6 +125,7 @@ func (c *testCluster) node(file string) *testNode {
 	n.allowances = n.NewAllowances(AllowanceConfig{
 		Limits: []Limit{{Name: "api", Rates: c.rates, Plans: testPlans, MaxKeys: c.maxKeys, Zone: time.UTC}}, Clock: c, Voters: func() int { return 3 }, File: n.file,
 	})
+
 	c.set(func() { c.nodes = append(c.nodes, n) })
 	n.Salt(c.t.Context())
 	ctx, cancel := context.WithCancel(context.Background())

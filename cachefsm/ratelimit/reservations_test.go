@@ -42,11 +42,13 @@ func TestSettlementCorrectsEveryLimitOnceAndFreesItsSlot(t *testing.T) {
 		org.Limit = "org"
 		id := g.reserve(time.Minute, user, org)
 		g.wantUsed(user, 400, 400, 1)
+
 		g.pass(20 * time.Second) // a reservation's slot needs no renewal
 		g.wantUsed(org, 400, 400, 1)
 		g.replicas = append(g.replicas, restored(t, snapshotOf(t, g.replica)))
 		g.settle(id, cost, Settlement{Found: true, Cost: cost})
 		g.settle(id, 7, Settlement{Found: true, Repeated: true, Cost: cost})
+
 		g.wantUsed(user, cost, cost, 0)
 		g.wantUsed(org, cost, cost, 0)
 		if d := g.debit(g.check(1, 1, budget...)); d.Allowed != (cost < 1000) {
@@ -77,11 +79,13 @@ func TestDifferenceReturnsOnlyToThePeriodThatCountedIt(t *testing.T) {
 		if cost == 0 {
 			g.debit(g.check(1, 100, rates...))
 		}
+
 		g.settle(id, cost, Settlement{Found: true, Cost: cost})
 		if cost > 0 { // the settlement has started the new periods
 			g.debit(g.check(1, 100, rates...))
 		}
 		g.wantUsed(g.check(1, 1, rates...), used, used, used)
+
 		g.pass(28*24*time.Hour - 2*time.Minute)
 		g.wantUsed(g.check(1, 1, rates...), 0, 0, used)
 		g.pass(time.Minute)
@@ -105,10 +109,12 @@ func TestOpenReservationsAreBoundedPerLimit(t *testing.T) {
 	for i := 1; i < MaxReservations; i++ {
 		g.replica.state.reservations.add(ReservationID(testKey(i)), g.replica.state.reservations.byID[id])
 	}
+
 	if _, err := g.Debit(t.Context(), []Check{c}, Terms{TTL: time.Minute}); !errors.Is(err, ErrTooManyReservations) {
 		t.Errorf("got %v", err)
 	}
 	g.wantUsed(c, 1)
+
 	other := c
 	other.Limit = "other"
 	g.reserve(time.Minute, other)

@@ -16,11 +16,13 @@ func TestChangeOfPlanKeepsCountsAndAnOverrideAppliesOnTop(t *testing.T) {
 	g.want(g.check(1, 2, own), true, 0)
 	g.assign(1, "pro", "Alice")
 	g.want(g.check(1, 1, own), true, 3197)
+
 	edited := g.check(1, 1, own)
 	edited.Plans = Plans{}.Add("pro", []Rate{window(10, time.Minute)})
 	g.want(edited, true, 6)
 	g.override(1, []Rate{window(5, time.Minute)})
 	g.want(g.check(1, 1, own), true, 0)
+
 	g.override(1, nil)
 	g.assign(1, "removed", "")
 	if d := g.want(g.check(1, 1, own), false, 0); d.Limits[0].Rates[0].Rate != own {
@@ -71,12 +73,14 @@ func TestSettingsMatchAMapAndAreListedInPages(t *testing.T) {
 			delete(model, s.Key)
 		}
 	}
+
 	wantAll := slices.SortedFunc(maps.Values(model), func(a, b Setting) int { return bytes.Compare(a.Key[:], b.Key[:]) })
 	client := NewClient(g, restored(t, snapshotOf(t, g.replica)), nil)
 	var all []Setting
 	for page := client.Settings("api", Key{}, 7); len(page) > 0; page = client.Settings("api", all[len(all)-1].Key, 7) {
 		all = append(all, page...)
 	}
+
 	if plans := client.Stats("api").Plans; !reflect.DeepEqual(all, wantAll) || plans["a"]+plans["b"] != len(model) {
 		t.Errorf("listed %d settings and counted %v, want %d", len(all), plans, len(model))
 	}
@@ -89,6 +93,7 @@ func TestAssignChangesAllKeysOrNone(t *testing.T) {
 	if err := g.Assign(t.Context(), "api", batch); !errors.Is(err, ErrInvalid) {
 		t.Errorf("long label: %v", err)
 	}
+
 	g.replica.state.table("api").settings.len, batch[1].Label = MaxSettings, ""
 	if err := g.Assign(t.Context(), "api", batch); !errors.Is(err, ErrTooManySettings) || g.Setting("api", testKey(1)).Plan != "a" {
 		t.Errorf("full table: %v, %+v", err, g.Setting("api", testKey(1)))

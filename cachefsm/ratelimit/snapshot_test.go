@@ -28,6 +28,7 @@ func TestReplicasFromSnapshotsStayIdentical(t *testing.T) {
 		{window(3, time.Second), window(20, 5*time.Second)},
 		{{Kind: Day, N: 6}},
 	}
+
 	var open []Decision
 	busy := window(64, 2*time.Second)
 	for round := range 12 {
@@ -39,6 +40,7 @@ func TestReplicasFromSnapshotsStayIdentical(t *testing.T) {
 		g.report(1, 2, false, busy)
 		g.Do(t.Context(), fencing)
 		g.report(1, 3, true, busy) // a debit would wait for the holder for ever, because the test controls the time
+
 		for range 1500 {
 			g.pass(time.Duration(rng.IntN(2000)) * time.Microsecond)
 			switch key := rng.IntN(1 + rng.IntN(3000)); rng.IntN(20) {
@@ -64,10 +66,12 @@ func TestReplicasFromSnapshotsStayIdentical(t *testing.T) {
 				open = append(open, g.debit(g.check(key, 1+rng.Int64N(3), definitions[round%3]...)))
 			}
 		}
+
 		if round%5 == 4 {
 			g.pass(26 * time.Hour) // the table empties and shrinks
 			g.debit(g.check(0, 1, definitions[0]...))
 		}
+
 		var late bytes.Buffer
 		if err := write(&late); err != nil || !bytes.Equal(late.Bytes(), want) {
 			t.Fatalf("round %d: later ops changed a captured snapshot (error %v)", round, err)
@@ -76,6 +80,7 @@ func TestReplicasFromSnapshotsStayIdentical(t *testing.T) {
 			t.Fatalf("round %d: the replicas differ", round)
 		}
 	}
+
 	if g.Stats("api").Evictions == 0 {
 		t.Error("the test evicted nothing")
 	}
@@ -95,15 +100,18 @@ func goldenGroup(t testing.TB) *testGroup {
 		g.debit(g.check(key, 1, rates[0]))
 		g.override(key, rates[:2])
 	}
+
 	g.override(3, nil)
 	g.Reset(t.Context(), "api", testKey(4), g.wall)
 	g.assign(2, "small", "Alice")
 	g.assign(8, "pro", "")
+
 	for id := range byte(4) { // the last two are queued
 		c := g.check(2, 1, rates[0])
 		c.Wait = time.Minute
 		g.Do(t.Context(), encodeDebit([]Check{c}, debitTerms{grace: bookingGrace, ttl: time.Minute, id: ReservationID{id}}))
 	}
+
 	g.Settle(t.Context(), ReservationID{1}, 20, nil)
 	g.report(7, 1, false, window(64, time.Second))
 	g.report(7, 2, false, window(64, time.Second), 5, 6)
@@ -121,6 +129,7 @@ func testEncodingMatchesGoldenFile(t *testing.T) {
 		r.Advance(g.at)
 		fmt.Fprintf(&got, "op       %x\nresult   %x\n", o, op.AppendResult(nil, r.Apply(uint64(i+1), g.at, o)))
 	}
+
 	fmt.Fprintf(&got, "snapshot %x\n", snapshotOf(t, r))
 	// The sample of a large table is pseudo-random, and must be the same in every version.
 	g.maxKeys = 200
@@ -164,6 +173,7 @@ func FuzzApply(f *testing.F) {
 		f.Add(o)
 	}
 	before := snapshotOf(f, g.replica)
+
 	f.Fuzz(func(t *testing.T, o []byte) {
 		r := restored(t, before)
 		code := r.Apply(100, g.at, o).Code
@@ -186,6 +196,7 @@ func FuzzRestore(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		adopt()
 		restored(t, snapshotOf(t, r))
 		for _, o := range g.log {

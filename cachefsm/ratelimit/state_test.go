@@ -35,6 +35,7 @@ func TestSaturatedWindowIsExactBoundedAndAdmitsNinetyPercent(t *testing.T) {
 					t.Fatalf("N = %d: the key has %d entries", n, got)
 				}
 			}
+
 			for i := n; i < len(admitted); i++ {
 				if span := admitted[i] - admitted[i-n]; span < period {
 					t.Fatalf("N = %d: %d admissions within %v", n, n+1, span)
@@ -69,6 +70,7 @@ func TestRefusalDebitsNoRateOfAnyLimit(t *testing.T) {
 		plan.Limit = "plan"
 		return []Check{g.check(1, 1, window(100, time.Hour)), plan}
 	}
+
 	var d Decision
 	for range 60 {
 		d = g.debit(checks()...)
@@ -99,6 +101,7 @@ func TestQuotaFollowsTheWallClockAndNeverMovesBackwards(t *testing.T) {
 	if d := g.want(g.check(1, 1, quota), false, 0); d.Limits[0].RetryAfter != 12*time.Hour {
 		t.Errorf("RetryAfter = %v, want 12h", d.Limits[0].RetryAfter)
 	}
+
 	g.wall = g.wall.Add(12 * time.Hour) // an outage: cluster time has not advanced
 	g.want(g.check(1, 1, quota), true, 1)
 	g.finish(yesterday, 1)
@@ -204,10 +207,12 @@ func TestChangedZoneKeepsTheQuotaUntilThePeriodEndsInBothZones(t *testing.T) {
 		refunded := g.want(g.check(1, 1, quota), true, 9)
 		g.want(g.check(1, 9, quota), true, 0)
 		g.want(g.check(2, 10, quota), true, 0) // this key has no later write that could extend its entry
+
 		g.wall = g.wall.In(time.FixedZone("", c.to*3600))
 		if d := g.want(g.check(1, 1, quota), false, 0); d.Limits[0].RetryAfter != c.blocked {
 			t.Errorf("%+v: RetryAfter = %v", c, d.Limits[0].RetryAfter)
 		}
+
 		g.finish(refunded, 1)
 		g.want(g.check(1, 1, quota), true, 0)
 		g.pass(c.blocked - time.Second)
@@ -225,11 +230,13 @@ func TestOverrideChangesOnlyTheRatesThatItNames(t *testing.T) {
 	if err := g.override(1, []Rate{{Kind: Day, N: 100}, window(5, time.Minute)}); err != nil {
 		t.Fatal(err)
 	}
+
 	month := Rate{Kind: Month, N: 7}
 	st := g.want(g.check(1, 2, rate, month), true, 2).Limits[0]
 	if !st.Overridden || len(st.Rates) != 3 || st.Rates[1].Rate != month || st.Rates[2].Reset != 12*time.Hour {
 		t.Errorf("got %+v, want the new window, the configured month and the added day", st)
 	}
+
 	var full []Rate
 	for i := range MaxRates {
 		full = append(full, window(1, time.Duration(i+1)*time.Minute))
@@ -238,6 +245,7 @@ func TestOverrideChangesOnlyTheRatesThatItNames(t *testing.T) {
 		t.Errorf("got %d rates, want %d", len(st.Rates), MaxRates)
 	}
 	g.want(g.check(2, 1, rate), true, 0)
+
 	for range 2 {
 		if err := g.override(1, nil); err != nil {
 			t.Error(err)
@@ -252,12 +260,14 @@ func TestFullTableAdmitsNewKeysAndKeepsBlockedOnes(t *testing.T) {
 	for key := range blocked {
 		g.want(g.check(key, 5, rate), true, 0)
 	}
+
 	for key := range flood {
 		g.want(g.check(blocked+key, 1, rate), true, 4)
 	}
 	for key := range blocked {
 		g.want(g.check(key, 1, rate), false, 0)
 	}
+
 	if got, want := g.Stats("api"), (Stats{Keys: g.maxKeys, Evictions: uint64(blocked + flood - g.maxKeys)}); got.Keys != want.Keys || got.Overrides != want.Overrides || got.Evictions != want.Evictions {
 		t.Errorf("Stats = %+v, want %+v", got, want)
 	}
@@ -265,6 +275,7 @@ func TestFullTableAdmitsNewKeysAndKeepsBlockedOnes(t *testing.T) {
 	for key := range 1000 { // in the end every key is blocked, and new keys are still admitted
 		g.want(g.check(10_000+key, 5, rate), true, 0)
 	}
+
 	if got := g.Stats("api").Keys; got != 100 {
 		t.Errorf("%d keys after lowering max-keys to 100", got)
 	}
@@ -285,10 +296,12 @@ func TestKeysWithOverrideAreNotEvictedAndDoNotFillTheTable(t *testing.T) {
 			g.want(g.check(key, int64(1+key%2), free), true, paid.N-2)
 			g.debit(g.check(1000+key, 1, free))
 		}
+
 		g.replicas = append(g.replicas, restored(t, snapshotOf(t, g.replica)))
 		for key := range flood {
 			g.want(g.check(2000+key, 1, free), true, 1)
 		}
+
 		for key := range customers {
 			g.want(g.check(key, 1, free), true, paid.N-3)
 			if err := g.override(key, nil); err != nil {
@@ -310,11 +323,13 @@ func TestEvictionPrefersExpiredKeys(t *testing.T) {
 	for key := range 100 {
 		g.debit(g.check(900+key, 1, rate))
 	}
+
 	g.pass(time.Millisecond / 2) // the first 900 keys expire, but the sweep removes only a few per entry
 	g.maxKeys = 100
 	for key := range 100 {
 		g.debit(g.check(1000+key, 1, rate))
 	}
+
 	if s := g.Stats("api"); s.Evictions != 0 || s.Keys > 900 {
 		t.Errorf("Stats = %+v, want a smaller table and no evictions of live keys", s)
 	}

@@ -36,6 +36,7 @@ func TestPreviousCountLastsForExactlyOnePeriod(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for kind, c := range map[Kind]struct {
 		now         time.Time
 		secondStart string
@@ -113,6 +114,7 @@ func TestEvictionSparesGrantsAndManualBlocksAndTakesAutomaticBlocksLast(t *testi
 		g.debit(c)
 		g.debit(c)
 	}
+
 	g.must(g.Grant(t.Context(), g.check(granted, 1, rates...), Month, 5))
 	g.must(g.Block(t.Context(), g.check(suspended, 1, rates...), Indefinitely))
 	lockOut(locked)
@@ -139,6 +141,7 @@ func TestResetKeepsPreviousCountsGrantsAndManualBlocks(t *testing.T) {
 		_, err := g.Reset(t.Context(), "api", testKey(1), g.wall)
 		g.must(err)
 	}
+
 	g.debit(g.check(1, 4, quota))
 	g.passToEndOf(Month)
 	reset()
@@ -157,6 +160,7 @@ func TestResetKeepsPreviousCountsGrantsAndManualBlocks(t *testing.T) {
 	reset()
 	g.want(c, false, 15)
 	g.wantUsage(1, Month, 4, 0)
+
 	_, previous := g.Losses("api", PeriodAt(Month, g.wall).Previous())
 	_, current := g.Losses("api", PeriodAt(Month, g.wall))
 	if previous || !current {
@@ -188,6 +192,7 @@ func TestUsageListsEachKeyOnceWhileTheTableGrowsAndShrinks(t *testing.T) {
 			g.debit(g.check(rng.Int(), 1, window(1, time.Second)))
 		}
 	}
+
 	listed := map[Key]int{}
 	for range 3000 {
 		addTransientKeys(2)
@@ -220,6 +225,7 @@ func TestUsageListsEachKeyOnceWhileTheTableGrowsAndShrinks(t *testing.T) {
 			g.Client = NewClient(g, g.replicas[0], nil)
 		}
 	}
+
 	if len(sizes) < 3 || len(listed) != 3000 {
 		t.Errorf("the index had the sizes %v, and %d keys were listed", sizes, len(listed))
 	}
@@ -239,6 +245,7 @@ func TestBlockIsNotExtendedAndRetryAfterIsTheLaterTime(t *testing.T) {
 		g.debit(c)
 		g.pass(time.Minute)
 		g.debit(c)
+
 		if st := g.debit(c).Limits[0]; !st.Over || st.BlockedFor != 9*time.Minute || st.RetryAfter != want {
 			t.Errorf("1/%v: %+v, want Retry-After %v", period, st, want)
 		}

@@ -65,6 +65,7 @@ func TestWaitersAreServedInOrderAcrossNodesWithOneOpEach(t *testing.T) {
 		for i := range 4 {
 			waiters = append(waiters, nodes[i%2].wait(1, 4*time.Second, Terms{}))
 		}
+
 		waiters[3].want(c, "beyond its wait", false, 0)
 		want(c, "retry after", waiters[3].Limits[0].RetryAfter, 4300*ms)
 		want(c, "a request that does not wait is allowed", nodes[1].debit(1, 1).Allowed, false)
@@ -151,6 +152,7 @@ func TestBookingLeavesRoomForUnreportedAdmissions(t *testing.T) {
 		a.debit(1, 300)
 		w := a.wait(318, 3*time.Second, Terms{})
 		time.Sleep(time.Second)
+
 		want(c, "from memory", b.fromMemory(1, unlimited), 5)
 		<-w.done
 		want(c, "allowed beside the allowance", w.Allowed, false)
@@ -198,11 +200,13 @@ func TestQueueForConcurrencySlotsIsServedInOrder(t *testing.T) {
 		holder := a.debit(1, 1)
 		first, gone, impatient, last := b.wait(1, time.Minute, Terms{}), a.wait(1, time.Minute, Terms{}), a.wait(1, time.Second, Terms{}), a.wait(1, time.Minute, Terms{})
 		gone.cancel()
+
 		impatient.want(c, "impatient", false, time.Second)
 		time.Sleep(20 * time.Second) // longer than a ticket lasts without a renewal
 		a.Finish(c.t.Context(), holder.Receipt, nil)
 		want(c, "a newcomer is allowed", a.debit(1, 1).Allowed, false)
 		first.want(c, "first", true, 21*time.Second)
+
 		time.Sleep(time.Second)
 		b.crash() // its slot expires
 		<-last.done
@@ -218,11 +222,13 @@ func TestQueueIsBoundedAndInstantRequestsHoldNoSlot(t *testing.T) {
 		n.wait(1, 0, Terms{Instant: true}).want(c, "instant", true, 0)
 		holder := n.debit(1, 1)
 		want(c, "holder", holder.Allowed, true)
+
 		instant := []*waiter{n.wait(1, time.Minute, Terms{Instant: true}), n.wait(1, time.Minute, Terms{Instant: true})}
 		n.Finish(c.t.Context(), holder.Receipt, nil)
 		for _, w := range instant {
 			w.want(c, "queued instant request", true, 0)
 		}
+
 		n.debit(1, 1)
 		checks := n.checks(1, 1)
 		checks[0].Wait = time.Minute
@@ -274,6 +280,7 @@ func TestBookingThatEndsDuringTheSecondDebitIsReturned(t *testing.T) {
 			}
 			return submit(ctx)
 		}
+
 		d, err := n.Debit(context.Background(), []Check{paced, other}, Terms{Clock: c, Submit: delaySecond})
 		want(c, "admitted", err == nil && d.Allowed, true)
 		want(c, "time", time.Since(start), 3200*ms)

@@ -27,6 +27,7 @@ func TestDialSelectsDataDirectory(t *testing.T) {
 			t.Errorf("status = %v, want an error with %q", err, want)
 		}
 	}
+
 	socket := func(dir string) {
 		t.Helper()
 		if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -36,6 +37,7 @@ func TestDialSelectsDataDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	expectError(" or in " + service + ": start it, or specify its data directory with --data DIR")
 	socket(service)
 	expectError("data in " + service)

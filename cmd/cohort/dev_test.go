@@ -46,6 +46,7 @@ func startDev(t *testing.T, path string, args ...string) *devProcess {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s := &devProcess{t: t, tmp: t.TempDir(), done: make(chan struct{}), more: make(chan struct{})}
 	s.mark = "DEV_TEST=" + s.tmp
 	s.cmd = exec.Command(bin, append([]string{"dev"}, args...)...)
@@ -55,10 +56,12 @@ func startDev(t *testing.T, path string, args ...string) *devProcess {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s.cmd.Stderr = s.cmd.Stdout
 	if err := s.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	go func() { // returns when the process exits; the cleanup waits for it
 		defer close(s.done)
 		for in := bufio.NewScanner(out); in.Scan(); {
@@ -91,11 +94,13 @@ func (s *devProcess) waitForLine(expr string) (lines, groups []string) {
 		s.mu.Lock()
 		lines, more := s.lines, s.more
 		s.mu.Unlock()
+
 		for ; seen < len(lines); seen++ {
 			if groups := re.FindStringSubmatch(lines[seen]); groups != nil {
 				return lines, groups
 			}
 		}
+
 		select {
 		case <-more:
 		case <-s.done:
@@ -123,6 +128,7 @@ func (s *devProcess) expectCleanExit() {
 	case <-time.After(processTimeout):
 		s.t.Fatalf("cohort dev did not exit within %s", processTimeout)
 	}
+
 	if code := s.cmd.ProcessState.ExitCode(); code != 0 {
 		s.t.Errorf("exit code = %d, want 0", code)
 	}
@@ -197,10 +203,12 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 	if log := regexp.MustCompile(`(?m)^\d\d:\d\d:.*`).FindString(banner); log != "" {
 		t.Errorf("a log line precedes the end of the banner: %s", log)
 	}
+
 	links := regexp.MustCompile(`(?m)^  (http://\S+)/#token=(\w+)  (n\d)$`).FindAllStringSubmatch(banner, -1)
 	if len(links) != 3 {
 		t.Fatalf("%d dashboard links, want 3", len(links))
 	}
+
 	for _, link := range links {
 		url, curl := link[1], "curl -sSf -H 'Authorization: Bearer "+link[2]+"' "
 		if got := runShell(t, curl+url+"/v1/status"); !strings.Contains(got, `{"node":"`+link[3]+`"`) {
@@ -208,18 +216,21 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 		}
 		runShell(t, curl+"-X POST '"+url+"/v1/drain?off=1'") // needs the admin scope
 	}
+
 	var commands []string
 	for _, line := range lines {
 		if command, ok := strings.CutPrefix(line, "      "); ok {
 			commands = append(commands, command)
 		}
 	}
+
 	if len(commands) != 8 {
 		t.Fatalf("%d commands to try, want 8: %q", len(commands), commands)
 	}
 	flood, top, status, count := commands[0], commands[1], commands[2], commands[3]
 	lock, drain, drainOff, kill := commands[4], commands[5], commands[6], commands[7]
 	dir := filepath.Dir(strings.Fields(status)[0])
+
 	// n1 has the highest valor, but on a slow machine another node may be elected first.
 	_, groups := s.waitForLine(`^  (n\d) +\d+ +127.0.0.1:\d+ +http://127.0.0.1:\d+ +\d+ +lord$`)
 	lord := groups[1]
@@ -228,6 +239,7 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 	hasLord := func(except string) bool {
 		return slices.ContainsFunc([]string{"n1", "n2", "n3"}, func(name string) bool { return name != except && isLordWithDaemon(t, data(name)) })
 	}
+
 	eventually(t, "a node is lord and runs the daemon", func() bool { return hasLord("") }) // n1 may be taking over right now
 	for _, want := range []string{`  NODE +VALOR +CLUSTER +HTTP +PID$`, `  n3 +10 +127.0.0.1:\d+ +http://127.0.0.1:\d+ +\d+`} {
 		s.waitForLine("^" + want)
@@ -244,6 +256,7 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 		got, err := exec.Command("sh", "-c", status).Output()
 		return err == nil && strings.Contains(string(got), " lord, epoch") && len(regexp.MustCompile(` ok +voter `).FindAll(got, -1)) == 3
 	})
+
 	for i := range 3 {
 		if got := strings.TrimSpace(runShell(t, count)); got != fmt.Sprint(i+1) {
 			t.Errorf("%s: %s, want %d", count, got, i+1)
@@ -270,6 +283,7 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 	if got := runShell(t, drain); !strings.Contains(got, "drained") {
 		t.Errorf("%s: %s", drain, got)
 	}
+
 	// The command must follow the lord, which is now another node.
 	eventually(t, "another node is lord and runs the daemon", func() bool { return hasLord(lord) })
 	runShell(t, kill)
@@ -308,6 +322,7 @@ func TestDevStoppedEarly(t *testing.T) {
 	caught := make(chan os.Signal, 1)
 	signal.Notify(caught, unix.SIGHUP) // under nohup, the child would otherwise inherit that SIGHUP is ignored
 	defer signal.Stop(caught)
+
 	for name, wait := range map[string]func(*devProcess){
 		"immediately":      func(s *devProcess) { s.waitForLine("^starting three nodes") },
 		"during bootstrap": (*devProcess).waitForFirstNode,
@@ -370,6 +385,7 @@ func TestDevReportsNodeStartupFailure(t *testing.T) {
 			if err := os.WriteFile(self, []byte("#!/bin/sh\n"+tt.script+"\n"), 0o700); err != nil {
 				t.Fatal(err)
 			}
+
 			var out bytes.Buffer
 			d := &devCluster{self: self, restartAfter: time.Millisecond, console: newConsole(&out)}
 			err := d.run(t.Context())
@@ -395,10 +411,12 @@ func TestDevClustersRunSideBySide(t *testing.T) {
 	if a[1] == b[1] || a[2] == b[2] {
 		t.Errorf("the clusters share a port or a token: %s and %s", a[0], b[0])
 	}
+
 	out, _ := exec.CommandContext(t.Context(), "cohort", "dev", "--base-port", a[1]).CombinedOutput()
 	if want := "port " + a[1] + " is in use"; !strings.Contains(string(out), want) {
 		t.Errorf("cohort dev --base-port %s: %s, want %q", a[1], out, want)
 	}
+
 	for _, s := range []*devProcess{first, second} {
 		if err := s.cmd.Process.Signal(os.Interrupt); err != nil {
 			t.Fatal(err)

@@ -28,17 +28,20 @@ func TestReservePortsAvoidsOtherReservations(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer r.release()
+
 		nodes := []*devNode{{}, {}, {}}
 		r.assign(nodes)
 		for _, n := range nodes {
 			seen[n.api], seen[n.http], seen[n.gossip], seen[n.cache] = true, true, true, true
 		}
+
 		last := r.base + devPortCount - 1
 		if nodes[0].api != loopbackAddress(r.base) || nodes[2].cache != loopbackAddress(last) {
 			t.Errorf("addresses from %s to %s, want ports %d to %d", nodes[0].api, nodes[2].cache, r.base, last)
 		}
 		checkPortInUse(t, last)
 	}
+
 	if len(seen) != 2*devPortCount {
 		t.Errorf("%d distinct addresses, want %d: %v", len(seen), 2*devPortCount, seen)
 	}
@@ -51,6 +54,7 @@ func TestReservePortsReportsPortOfAnotherProgram(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	checkPortInUse(t, tcpPort)
 	p, err := net.ListenPacket("udp", loopbackAddress(udpPort))
 	if err != nil {

@@ -24,6 +24,7 @@ func serveAs(t *testing.T, uid int, dir string) (stop func() error) {
 			t.Fatal(err)
 		}
 	}
+
 	path := filepath.Join(dir, api.SocketName)
 	must(os.MkdirAll(dir, 0o700))
 	must(os.RemoveAll(path))
@@ -41,6 +42,7 @@ func serveAs(t *testing.T, uid int, dir string) (stop func() error) {
 	err = unix.Listen(fd, 8)
 	unix.RawSyscall(unix.SYS_SETRESUID, unchanged, uintptr(own), unchanged)
 	runtime.UnlockOSThread()
+
 	if errno != 0 {
 		t.Skip("needs root")
 	}
@@ -61,6 +63,7 @@ func TestDiscoveryUsesOnlyTrustedNodes(t *testing.T) {
 	t.Setenv("COHORT_DATA", "")
 	t.Setenv("COHORT_APP_SOCKET", "")
 	c := &cli{fallbackDir: "service"}
+
 	expect := func(want string) *api.Client {
 		t.Helper()
 		var status api.Status
@@ -68,6 +71,7 @@ func TestDiscoveryUsesOnlyTrustedNodes(t *testing.T) {
 		if err == nil {
 			status, err = client.Status(t.Context())
 		}
+
 		got := "reached " + status.Node
 		if err != nil {
 			got = err.Error()
@@ -126,6 +130,7 @@ func TestDiscoveryIgnoresLinksOfUntrustedUsers(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			t.Chdir(t.TempDir())
 			t.Setenv("COHORT_DATA", "")
 			serveAs(t, 0, "second/n1")

@@ -71,6 +71,7 @@ func runPage(t *testing.T, path string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, part := range strings.Split(string(page), "\n```ini\n")[1:] {
 		dir := t.TempDir()
 		writeStandIns(t, dir)
@@ -78,6 +79,7 @@ func runPage(t *testing.T, path string) {
 		if !strings.Contains(ini, "\nnode = ") {
 			ini = strings.Replace(ini, "[cohort]\n", "[cohort]\nnode = n1\n", 1)
 		}
+
 		if err := os.WriteFile(filepath.Join(dir, "node.ini"), []byte(ini), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -86,6 +88,7 @@ func runPage(t *testing.T, path string) {
 				t.Fatal(err)
 			}
 		}
+
 		startNode(t, dir, strings.Count(ini, "\ncache2"), strings.Count(ini, "attach-daemon"))
 		runConsoles(t, dir, "\n"+rest)
 	}
@@ -99,6 +102,7 @@ func runConsoles(t *testing.T, dir, page string) {
 			matches := func() bool {
 				return (err != nil) == strings.HasPrefix(want, "cohort: ") && matchesExample(strings.TrimSpace(out), strings.TrimSpace(want))
 			}
+
 			for end := time.Now().Add(processTimeout); !matches() && readsResult.MatchString(command) && time.Now().Before(end); {
 				time.Sleep(100 * time.Millisecond)
 				out, err = runExample(t, dir, command)
@@ -128,6 +132,7 @@ func startNode(t *testing.T, dir string, caches, daemons int) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var log bytes.Buffer
 	cmd := exec.Command(bin, "run", "node.ini")
 	cmd.Dir, cmd.Stderr = dir, &log
@@ -144,6 +149,7 @@ func startNode(t *testing.T, dir string, caches, daemons int) {
 			t.Logf("%v; its log:\n%s", err, &log)
 		}
 	})
+
 	eventually(t, "the node is lord", func() bool {
 		s, err := api.NewClient(filepath.Join(dir, "data")).Status(t.Context())
 		return err == nil && len(s.Caches) >= caches && len(leaderProblems(s))+len(lordProblems(s)) == 0 &&

@@ -19,6 +19,7 @@ func TestDocMonitoringExamplesAgainstRunningNode(t *testing.T) {
 	testenv.RequireProgram(t, "pkill")
 	// Log lines and alarms are written in the background, so a search for one is repeated until it succeeds.
 	search := regexp.MustCompile(`(?m)^\$ grep (.*)`)
+
 	for _, page := range []string{"guides/monitoring", "reference/metrics", "guides/alarms", "reference/alarms-reference", "guides/logging"} {
 		t.Run(filepath.Base(page), func(t *testing.T) {
 			t.Parallel()
@@ -26,6 +27,7 @@ func TestDocMonitoringExamplesAgainstRunningNode(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			// The nodes of a page run until its test ends, so each needs its own ports.
 			for _, example := range strings.Split(string(text), "\n```ini\n")[1:] {
 				port := func() string { return ":" + strconv.Itoa(testenv.FreePort(t)) }
@@ -38,6 +40,7 @@ func TestDocMonitoringExamplesAgainstRunningNode(t *testing.T) {
 					"/var/log/cohort/", "", "/var/lib/cohort/", "",
 					"$ sudo cohort ", "$ cohort --data data ", "$ sudo ", "$ ",
 				).Replace("\n```ini\n" + example)
+
 				local = search.ReplaceAllString(local, "$$ until grep -s $1; do sleep 0.1; done")
 				path := filepath.Join(t.TempDir(), filepath.Base(page)+".md")
 				if err := os.WriteFile(path, []byte(local), 0o600); err != nil {

@@ -53,6 +53,7 @@ func TestOptionsExample(t *testing.T) {
 	dir := t.TempDir()
 	secret := filepath.Join(dir, "secret")
 	ini = strings.ReplaceAll(ini, "/etc/cohort/secret", secret)
+
 	for file, text := range map[string]string{secret: strings.Repeat("s", 32), filepath.Join(dir, "node.ini"): ini} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -69,10 +70,12 @@ func TestReadmeQuickStartLoads(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	command := regexp.MustCompile(`(?m)^sudo cohort (init .*)`).FindSubmatch(page)
 	if command == nil {
 		t.Fatal("the README has no cohort init command")
 	}
+
 	dir := t.TempDir()
 	root := newRootCommand()
 	root.SetArgs(append(strings.Fields(string(command[1])), "--dir", dir))
@@ -80,6 +83,7 @@ func TestReadmeQuickStartLoads(t *testing.T) {
 	if err := root.Execute(); err != nil {
 		t.Fatal(err)
 	}
+
 	file := filepath.Join(dir, initConfigFile)
 	ini, err := os.ReadFile(file)
 	if err != nil {
@@ -88,6 +92,7 @@ func TestReadmeQuickStartLoads(t *testing.T) {
 	if err := os.WriteFile(file, append(ini, fencedBlocks(t, string(page), "ini")[0]...), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	c, err := config.Load(file, nil, os.LookupEnv)
 	if err != nil {
 		t.Fatal(err)
@@ -103,11 +108,13 @@ func TestEssentialsNamesExistingOptionsAndCommands(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, m := range regexp.MustCompile("`([a-z0-9-]+) = ").FindAllStringSubmatch(string(page), -1) {
 		if !slices.ContainsFunc(config.Options(), func(o config.Option) bool { return o.Name == m[1] && o.Group != "" }) {
 			t.Errorf("there is no option %s", m[1])
 		}
 	}
+
 	for _, m := range regexp.MustCompile("`cohort((?: [a-z][a-z-]*)+)(?: --([a-z]+))?").FindAllStringSubmatch(string(page), -1) {
 		cmd, rest, err := newRootCommand().Find(strings.Fields(m[1]))
 		if err != nil || len(rest) > 0 || m[2] != "" && cmd.Flags().Lookup(m[2]) == nil {
@@ -124,6 +131,7 @@ func TestConfigurationPage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ran := 0
 	for _, section := range strings.Split(string(page), "\n## ")[1:] {
 		dir := t.TempDir()
@@ -141,6 +149,7 @@ func TestConfigurationPage(t *testing.T) {
 			}
 		}
 	}
+
 	if ran < 10 {
 		t.Errorf("the page has %d commands only", ran)
 	}
@@ -153,6 +162,7 @@ func runExamples(t *testing.T, dir, console string) (ran int) {
 	if err := os.WriteFile(filepath.Join(bin, "gunicorn"), nil, 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, example := range strings.Split("\n"+console, "\n$ ")[1:] {
 		command, want, _ := strings.Cut(example, "\n")
 		cmd := exec.Command("sh", "-c", command)

@@ -22,10 +22,12 @@ func TestOpenFIFORejectsOtherOwner(t *testing.T) {
 	if err := unix.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	f, err := openFIFO([]string{path}, false, nil)
 	if err != nil {
 		t.Fatalf("own FIFO: %v", err)
 	}
+
 	f.file.Close()
 	if err := os.Chown(path, 12345, -1); err != nil {
 		t.Fatal(err)

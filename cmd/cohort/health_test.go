@@ -36,6 +36,7 @@ func TestStatusShowsProblemsNodesAndLegions(t *testing.T) {
 			return []api.ReplicaHealth{{Group: "control"}, {Group: "cache", Lag: &lag, LastContact: &contact, SyncLatency: &sync}}
 		}
 		required := []string{"raft group control"}
+
 		s := api.Status{Node: "n1", Cluster: "c", Version: "v1.0.0", Incarnation: 1, Health: api.Health{
 			State: api.Degraded,
 			Incidents: clusterhealth.Incidents([]api.Problem{{
@@ -49,12 +50,14 @@ func TestStatusShowsProblemsNodesAndLegions(t *testing.T) {
 			},
 			Legions: []api.LegionHealth{{Name: "web", Lord: "n2", Epoch: 4, Members: []string{"n2", "n3"}, Quorum: 2, Daemons: []api.DaemonHealth{{Name: "app", State: "running"}}}},
 		}}
+
 		var out bytes.Buffer
 		cmd := &cobra.Command{}
 		cmd.SetOut(&out)
 		if err := new(cli).show(cmd, s, func(w io.Writer) { printStatus(w, s, false) }); err != nil {
 			t.Fatal(err)
 		}
+
 		want := strings.ReplaceAll(`health   DEGRADED, 1 problem; no node may fail (the quorum needs n1, n2)
 node n1  running, up 0s, start 1, cohort v1.0.0
 cluster  c
@@ -72,6 +75,7 @@ n3         10.0.0.3:7400  FAULTY  voter  310  25ms     14s        v1.0.0
 LEGION  LORD  EPOCH  MEMBERS UP  QUORUM  MAY FAIL  DAEMONS
 web     n2    4      n2 n3       2       0         app running
 `, "'", "`")
+
 		if out.String() != want {
 			t.Errorf("status is\n%s\nwant\n%s", &out, want)
 		}

@@ -61,6 +61,7 @@ func TestCheckInitDirRefusesPathsThatTheParserChanges(t *testing.T) {
 			t.Errorf("checkInitDir(%q) = %v, want valid: %t", dir, err, valid)
 		}
 	}
+
 	parent := filepath.Join(t.TempDir(), "$(HOME)")
 	if err := os.Mkdir(parent, 0o700); err != nil {
 		t.Fatal(err)
@@ -78,6 +79,7 @@ func TestInitWritesValidConfiguration(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ini, err := os.ReadFile(r.Config)
 	if err != nil {
 		t.Fatal(err)
@@ -88,6 +90,7 @@ func TestInitWritesValidConfiguration(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(moved, "examples.ini"), regexp.MustCompile(`(?m)^;(\w)`).ReplaceAll(ini, []byte("$1")), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for file, legions := range map[string]int{initConfigFile: 0, "examples.ini": 1} {
 		c, err := config.Load(filepath.Join(moved, file), nil, os.LookupEnv)
 		if err != nil || len(c.Notices) > 0 {
@@ -96,6 +99,7 @@ func TestInitWritesValidConfiguration(t *testing.T) {
 		if want := filepath.Join(moved, "run/app.sock"); c.API.AppSocket != want {
 			t.Errorf("%s: app socket %q, want %s", file, c.API.AppSocket, want)
 		}
+
 		join := []string{"192.0.2.1:7500", "192.0.2.2:7500", "[2001:db8::3]:7500"}
 		if c.Cluster.Bind != ":7500" || c.Cluster.Expect != 3 || !slices.Equal(c.Cluster.Join, join) || len(c.API.Tokens) != 1 || len(c.Legions) != legions {
 			t.Errorf("%s: cluster %+v, %d tokens, %d legions", file, c.Cluster, len(c.API.Tokens), len(c.Legions))

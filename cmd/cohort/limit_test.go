@@ -16,6 +16,7 @@ func TestStatusReportsLimitProblems(t *testing.T) {
 		{Name: "api", Unavailable: "local", Fallback: true, Differs: []string{"n2", "n3"}, Evictions: 7, MaxKeys: 1000},
 		{Name: "paid", Waiting: 3, UnknownPlans: map[string]int{"gold": 2, "beta": 1}},
 	}}, false)
+
 	const want = `
 limit api: applying unavailable=local: this node has no quorum
 limit api: defined differently on n2, n3
@@ -24,6 +25,7 @@ limit paid: 3 requests waiting on this node
 limit paid: plan beta is not defined, but is assigned to 1 key; see ` + "`cohort limit keys paid`" + `
 limit paid: plan gold is not defined, but is assigned to 2 keys; see ` + "`cohort limit keys paid`" + `
 `
+
 	if got := out.String(); !strings.HasSuffix(got, want) || strings.Contains(got, "limit healthy") {
 		t.Errorf("status is\n%s\nwant it to end with%s", got, want)
 	}
@@ -39,6 +41,7 @@ func TestLimitListShowsShareFromMemoryAndHeldBackAllowance(t *testing.T) {
 			{Name: "idle", Rates: []string{"1000/m"}, Mode: "enforce", Allowance: 15},
 		}}, true)
 	})
+
 	const want = `LIMIT  RATES   KEY      MODE     KEYS  ALLOWED  REFUSED  FROM MEMORY
 api    1000/m  address  enforce  0     150      50       90%
 idle   1000/m  address  enforce  0     0        0        -
@@ -46,6 +49,7 @@ ALLOWED and REFUSED count this node only; ` + "`cohort limit top`" + ` sums all 
 limit api: 30 per key is held back for busy nodes that stopped reporting, for up to one period
 limit api: no room for this node's allowance; each admission waits for a commit
 `
+
 	if got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
@@ -68,6 +72,7 @@ func TestLimitShowDoesNotCountHeldBackAllowanceAsUsed(t *testing.T) {
 			{Rate: "90000/day", Limit: 90000, Used: 100, Remaining: 89885, HeldBack: 15, Reset: time.Hour},
 		}})
 	})
+
 	const want = `limit api, key 203.0.113.7: within its limit
 RATE       USED  REMAINING  MORE IN
 1000/s     0     1000       -
@@ -76,6 +81,7 @@ RATE       USED  REMAINING  MORE IN
 15 of 5000/m is held back for busy nodes that stopped reporting
 15 of 90000/day is held back for busy nodes that stopped reporting
 `
+
 	if got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}

@@ -23,12 +23,14 @@ func TestClusterWithoutSecretRefusesOtherUser(t *testing.T) {
 	}
 	const intruder = 54321 // has no account, and so no real home directory
 	dir := t.TempDir()
+
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	must(os.Chmod(filepath.Dir(dir), 0o755))
 	must(os.Chmod(dir, 0o755))
 	home, intruderHome := filepath.Join(dir, "home"), filepath.Join(dir, "intruder-home")
@@ -44,6 +46,7 @@ func TestClusterWithoutSecretRefusesOtherUser(t *testing.T) {
 		cmd := exec.Command("cohort", append([]string{
 			"run", "testdata/secretless/" + ini, "--node", name, "--data", filepath.Join(dir, name), "--cluster", addr, "--cluster-join", first,
 		}, args...)...)
+
 		cmd.Env, cmd.Stderr = append(os.Environ(), "HOME="+home, "XDG_STATE_HOME="), log
 		must(cmd.Start())
 		t.Cleanup(func() {
@@ -51,18 +54,21 @@ func TestClusterWithoutSecretRefusesOtherUser(t *testing.T) {
 			_ = cmd.Wait()
 		})
 	}
+
 	query := func(name, command string) func() string {
 		return func() string {
 			out, _ := exec.Command("cohort", command, "--data", filepath.Join(dir, name)).CombinedOutput()
 			return string(out)
 		}
 	}
+
 	logOf := func(name string) func() string {
 		return func() string {
 			b, _ := os.ReadFile(filepath.Join(dir, name+".log"))
 			return string(b)
 		}
 	}
+
 	await := func(output func() string, pattern string) {
 		t.Helper()
 		for begin := time.Now(); !regexp.MustCompile(pattern).MatchString(output()); time.Sleep(100 * time.Millisecond) {
@@ -81,6 +87,7 @@ func TestClusterWithoutSecretRefusesOtherUser(t *testing.T) {
 	for _, name := range []string{"intruder", "intruder2"} {
 		await(query(name, "status"), `different cluster.secret`)
 	}
+
 	await(logOf("intruder"), `generated secret.*intruder-home/.local/state/cohort/cluster-secret`)
 	await(logOf("intruder2"), `other nodes need cluster-secret-file.*intruder2/cluster-secret`)
 

@@ -18,10 +18,12 @@ func TestRotateSharedLog(t *testing.T) {
 	if err := os.WriteFile(ini, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	cfg, err := config.Load(ini, nil, os.LookupEnv)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l, err := openLogs(cfg, false)
 	if err == nil {
 		err = l.openAsUser()
@@ -34,14 +36,17 @@ func TestRotateSharedLog(t *testing.T) {
 			f.Close()
 		}
 	})
+
 	l.Info("ops before")
 	if err := l.rotate(); err != nil {
 		t.Error(err)
 	}
+
 	l.Warn("ops after")
 	fmt.Fprintln(l.requests, "ops request")
 	fmt.Fprintln(l.requests, "request")
 	l.flush()
+
 	for file, want := range map[string]string{backup: `^.*"?ops before"?\n$`, path: `ops after"?\nops request\nrequest\n$`} {
 		got, err := os.ReadFile(file)
 		if !regexp.MustCompile(want).Match(got) {

@@ -13,12 +13,14 @@ func TestManPageCoversVisibleCommands(t *testing.T) {
 	if err := root.Execute(); err != nil {
 		t.Fatal(err)
 	}
+
 	want := []string{".SS cohort limit reset LIMIT KEY\n", `\-\-address`, `\-\-data`, "cohort limit reset api 203.0.113.7"}
 	for _, cmd := range root.Commands() {
 		if cmd.IsAvailableCommand() {
 			want = append(want, ".SS cohort "+escapeRoff(cmd.Use)+"\n")
 		}
 	}
+
 	for _, text := range want {
 		if !strings.Contains(page.String(), text) {
 			t.Errorf("the page lacks %q", text)
@@ -41,6 +43,7 @@ Files end in
   printf \(dqa\en\(dq \-\-json
 .fi
 `
+
 	if got.String() != want {
 		t.Errorf("got\n%s\nwant\n%s", got.String(), want)
 	}

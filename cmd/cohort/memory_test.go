@@ -7,6 +7,7 @@ func TestMemoryIsReleasedOnlyWhileIdle(t *testing.T) {
 	var policy releasePolicy
 	var total uint64
 	const held = int(holdAfterLoad/idleCheckInterval) - 1
+
 	for _, step := range []struct {
 		name            string
 		checks          int

@@ -16,6 +16,7 @@ func TestPIDFileWriteDoesNotFollowSymlink(t *testing.T) {
 	if err := os.WriteFile(precious, []byte("as it was"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	over, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -28,6 +29,7 @@ func TestPIDFileWriteDoesNotFollowSymlink(t *testing.T) {
 			}
 		}
 	}()
+
 	for range 2000 {
 		replaceFile(path, pidText()) // may fail because of the symlink
 	}
@@ -43,6 +45,7 @@ func TestPIDFileWriteDoesNotBlockOnFIFO(t *testing.T) {
 	if err := unix.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	done := make(chan error, 1)
 	go func() { done <- new(pidFiles).write(path, false, nil) }()
 	select {

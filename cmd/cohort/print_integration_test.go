@@ -17,6 +17,7 @@ func TestConsoleUsesColorOnlyOnTerminal(t *testing.T) {
 		testenv.SkipOrFail(t, "no pseudo terminal here: "+err.Error())
 	}
 	defer terminal.Close()
+
 	t.Setenv("TERM", "xterm")
 	t.Setenv("NO_COLOR", "")
 	if s := newConsole(terminal); !s.useColor || s.nodeLabel("n1") == s.nodeLabel("n2") || !strings.Contains(s.nodeLabel("n1"), "n1\x1b[0m") {
@@ -25,6 +26,7 @@ func TestConsoleUsesColorOnlyOnTerminal(t *testing.T) {
 	if s := newConsole(new(bytes.Buffer)); s.nodeLabel("n1") != "n1" {
 		t.Errorf("in a file n1 is %q", s.nodeLabel("n1"))
 	}
+
 	t.Setenv("NO_COLOR", "1")
 	if s := newConsole(terminal); s.nodeLabel("n1") != "n1" {
 		t.Errorf("with NO_COLOR n1 is %q", s.nodeLabel("n1"))

@@ -72,6 +72,7 @@ func TestPrintStatus(t *testing.T) {
 	var out bytes.Buffer
 	cmd := &cobra.Command{}
 	cmd.SetOut(&out)
+
 	status := api.Status{
 		Node: "n1", PID: 4711, Version: "v1", Incarnation: 2, Uptime: 61 * time.Second, HTTPAddresses: []string{":8080", "/run/http.sock"}, Cluster: "c-id", Draining: true,
 		JoinFailures: []api.JoinFailure{{Address: "10.0.0.2:7400", Error: "connect: connection refused"}},
@@ -95,6 +96,7 @@ func TestPrintStatus(t *testing.T) {
 			{Address: "10.0.0.1:1812", Error: "no answer in 1s\nat all", Since: time.Now().Add(time.Second/2 - time.Hour)}, {Address: "10.0.0.2:1812"},
 		}}},
 	}
+
 	if err := new(cli).show(cmd, status, func(w io.Writer) {
 		printMembers(w, status)
 		fmt.Fprintln(w)
@@ -102,6 +104,7 @@ func TestPrintStatus(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
+
 	want := `NODE         ADDRESS        STATE  ROLE    STARTS  ID
 n1 (self)    10.0.0.1:7400  alive  voter   2       a833ae53
 n1           10.0.0.3:7400  alive  voter   1       id-3
@@ -141,12 +144,14 @@ AUTH SERVER    STATE  FOR     AUTH    CHALLENGE            ERROR
 10.0.0.1:1812  down   1h0m0s  radius  Basic realm="Staff"  no answer in 1s
 10.0.0.2:1812  up     -       radius  Basic realm="Staff"
 `
+
 	if out.String() != want {
 		t.Errorf("the output is\n%s\nwant\n%s", &out, want)
 	}
 	if got, want := fmt.Sprint(append(leaderProblems(status), lordProblems(status)...)), "[raft group control has no leader: a majority of its voters must be running and connected legion mail has no lord: 1 votes for n1, and the quorum is 2]"; got != want {
 		t.Errorf("problems = %s, want %s", got, want)
 	}
+
 	status.RaftGroups = append(status.RaftGroups, api.RaftGroup{Name: "cache"})
 	if got, want := fmt.Sprint(leaderProblems(status)), "[raft groups control and cache have no leader: a majority of their voters must be running and connected]"; got != want {
 		t.Errorf("problems = %s, want %s", got, want)
@@ -188,6 +193,7 @@ func TestLogPrinterFormatsRecords(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
+
 				f.flush()
 				if out.String() != tt.want {
 					t.Errorf("with writes of %d bytes the output is\n%s\nwant\n%s", piece, &out, tt.want)
@@ -219,6 +225,7 @@ func TestHelpFitsATerminal(t *testing.T) {
 		if err := cmd.Help(); err != nil {
 			t.Fatal(err)
 		}
+
 		for line := range strings.Lines(text.String()) {
 			if n := utf8.RuneCountInString(line) - 1; n > 80 {
 				t.Errorf("%s --help has a line of %d columns: %s", cmd.CommandPath(), n, line)
@@ -262,6 +269,7 @@ func TestConsoleHoldsLogsUntilReleased(t *testing.T) {
 			words := strings.Fields(line)
 			lastWords = append(lastWords, words[len(words)-1])
 		}
+
 		if got := strings.Join(lastWords, " "); got != want {
 			t.Errorf("releaseLogs(%t) printed %q, want %q", all, got, want)
 		}

@@ -24,15 +24,18 @@ func TestProcessSetupSurvivesUpgrade(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	testenv.RequireProgram(t, "curl")
 	own, err := exec.LookPath("cohort")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	program, err := os.ReadFile(own)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	uid, groups := os.Getuid(), ""
 	ini := "[uwsgi]\nnode = one\ndata = data\nchdir = app\nenv = COLOUR=blue\numask = 027\nsocket = app.sock\nhttp-socket = h.sock\nchmod-socket = 660\n" +
 		"cache2 = name=c,items=10\ncgi = script\nhttp-socket-modifier1 = 9\nattach-daemon = ./daemon\n"
@@ -43,6 +46,7 @@ func TestProcessSetupSurvivesUpgrade(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for name, text := range map[string]string{
 		"cohort": string(program), "node.ini": ini,
 		"app/daemon": "#!/bin/sh\necho $(id -u) $COLOUR $(id -G | grep -o ' 4321') $(pwd) > said\nexec sleep 1000\n",
@@ -52,11 +56,13 @@ func TestProcessSetupSurvivesUpgrade(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	startNode(t, dir, 1, 0)
 	if first, err := os.ReadFile(filepath.Join(app, "first")); os.Getuid() == 0 && string(first) != fmt.Sprintf("0\n%d\n", uid) {
 		t.Errorf("at the start commands ran as %q, %v; want root and then the user", first, err)
 	}
+
 	check := func(when string) {
 		t.Helper()
 		want := fmt.Sprintf("%d blue%s %s\n", uid, groups, app)
@@ -64,6 +70,7 @@ func TestProcessSetupSurvivesUpgrade(t *testing.T) {
 			output, _ := os.ReadFile(filepath.Join(app, "said"))
 			return string(output) == want
 		})
+
 		for _, name := range []string{"app.sock", "h.sock", "said"} {
 			info, err := os.Stat(filepath.Join(app, name))
 			if err != nil {
@@ -73,11 +80,13 @@ func TestProcessSetupSurvivesUpgrade(t *testing.T) {
 				t.Errorf("%s: %s belongs to %d and has %v", when, name, is.Uid, info.Mode())
 			}
 		}
+
 		cmd := exec.Command("curl", "-sS", "--unix-socket", filepath.Join(app, "h.sock"), "http://x/")
 		if out, err := cmd.CombinedOutput(); err != nil || string(out) != fmt.Sprintf("%d blue\n", uid) {
 			t.Errorf("%s: the script returned %q, %v", when, out, err)
 		}
 	}
+
 	check("at first")
 	out, err := exec.Command(filepath.Join(dir, "cohort"), "upgrade", "--data", filepath.Join(dir, "data")).CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "1 kept") {
@@ -92,11 +101,13 @@ func TestCheckUsesConfiguredUser(t *testing.T) {
 		testenv.SkipOrFail(t, "switching users requires root")
 	}
 	dir := t.TempDir()
+
 	for _, path := range []string{filepath.Dir(dir), dir} {
 		if err := os.Chmod(path, 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	t.Chdir(dir)
 	if out, err := exec.Command(testenv.RequireProgram(t, "openssl"), "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2",
 		"-subj", "/CN=x", "-keyout", "key", "-out", "crt").CombinedOutput(); err != nil {
@@ -105,6 +116,7 @@ func TestCheckUsesConfiguredUser(t *testing.T) {
 	if err := os.WriteFile("node.ini", []byte("[uwsgi]\nhttps = 127.0.0.1:8443,crt,key\nuid = nobody\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	for owner, want := range map[int]string{0: "permission denied (checked as user 65534", 65534: "no errors"} {
 		if err := os.Chown("key", owner, -1); err != nil {
 			t.Fatal(err)

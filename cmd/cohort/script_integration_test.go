@@ -31,6 +31,7 @@ func TestScripts(t *testing.T) {
 			for i := 1; i <= 3; i++ {
 				e.Setenv(fmt.Sprintf("PORT%d", i), strconv.Itoa(testenv.FreePort(t)))
 			}
+
 			e.Defer(func() { // a wrapper shell outlives signals until its node exits, and testscript waits for the shell
 				for _, pid := range processesWithEnv("WORK=" + e.WorkDir) {
 					syscall.Kill(pid, syscall.SIGKILL) // it may have exited

@@ -73,6 +73,7 @@ func scriptUntil(ts *testscript.TestScript, neg bool, args []string) {
 	re, err := regexp.Compile("(?m)" + args[0])
 	ts.Check(err)
 	pause := 50 * time.Millisecond
+
 	for start := time.Now(); ; time.Sleep(pause) {
 		pause = min(2*pause, time.Second)
 		_ = ts.Exec(args[1], args[2:]...) // only the output matters
@@ -91,12 +92,14 @@ func scriptGet(ts *testscript.TestScript, neg bool, args []string) {
 	}
 	client := unixHTTPClient(ts.MkAbs(args[1]))
 	resp, err := client.Get(args[2])
+
 	for start := time.Now(); errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ECONNREFUSED); resp, err = client.Get(args[2]) {
 		if time.Since(start) > processTimeout {
 			break
 		}
 		time.Sleep(20 * time.Millisecond) // the admin socket opens before the HTTP listeners
 	}
+
 	ts.Check(err)
 	resp.Body.Close()
 	if fmt.Sprint(resp.StatusCode) != args[0] {

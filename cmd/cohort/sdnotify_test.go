@@ -29,12 +29,14 @@ func listenNotifySocket(t *testing.T) (conn *net.UnixConn, path string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
+
 	path = filepath.Join(dir, "notify")
 	conn, err = net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
+
 	if err := conn.SetReadDeadline(time.Now().Add(2 * processTimeout)); err != nil {
 		t.Fatal(err)
 	}
@@ -63,18 +65,21 @@ func TestNodeNotifiesServiceManager(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "node.ini")
 	ini := "[cohort]\nnode = one\ndata = data\nhttp-socket = fd:web\nlegion = l 10 bf-cbc:abc\nlegion-timing = l stop-grace=90s\nexec-as-user-atexit = sleep 1.5\nroute-run = return:200\n"
+
 	write := func(text string) {
 		t.Helper()
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	write(ini)
 	web, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer web.Close()
+
 	socket, err := web.(*net.TCPListener).File()
 	if err != nil {
 		t.Fatal(err)
@@ -88,6 +93,7 @@ func TestNodeNotifiesServiceManager(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	ended := false
 	defer func() {
 		if !ended {
@@ -98,6 +104,7 @@ func TestNodeNotifiesServiceManager(t *testing.T) {
 			t.Logf("log of the node:\n%s", &log)
 		}
 	}()
+
 	get := func(when string) {
 		t.Helper()
 		client := http.Client{Timeout: processTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
@@ -105,11 +112,13 @@ func TestNodeNotifiesServiceManager(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", when, err)
 		}
+
 		resp.Body.Close()
 		if resp.StatusCode != http.StatusOK {
 			t.Errorf("%s: %s", when, resp.Status)
 		}
 	}
+
 	waitForNotification(t, conn, `^READY=1$`)
 	get("at first")
 	waitForNotification(t, conn, `^WATCHDOG=1\nSTATUS=1 of 1 node up, lord of l$`)
@@ -124,6 +133,7 @@ func TestNodeNotifiesServiceManager(t *testing.T) {
 		get("after a reload")
 		waitForNotification(t, conn, `^WATCHDOG=1\nSTATUS=1 of 1 node up, lord of l$`)
 	}
+
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
@@ -141,6 +151,7 @@ func TestWatchdogSkipsPingWhenNodeHangs(t *testing.T) {
 	s := serviceNotifier{socket: path, watchdog: 3 * time.Millisecond}
 	ctx, cancel := context.WithCancel(t.Context())
 	calls := 0
+
 	s.runWatchdog(ctx, func(context.Context) (api.Status, error) {
 		switch calls++; {
 		case calls < 4:
@@ -150,6 +161,7 @@ func TestWatchdogSkipsPingWhenNodeHangs(t *testing.T) {
 		}
 		return api.Status{Draining: true}, nil
 	}, &nodeLogs{Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
+
 	s.notify("the end")
 	waitForNotification(t, conn, `^WATCHDOG=1\nSTATUS=0 of 0 nodes up, draining$`)
 	b := make([]byte, 100)

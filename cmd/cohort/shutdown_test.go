@@ -52,10 +52,12 @@ func TestShutdownSignalIsNotLostAcrossExec(t *testing.T) {
 		if err := c.Start(); err != nil {
 			t.Fatal(err)
 		}
+
 		io.ReadFull(out, make([]byte, len("now"))) // the exit status is checked below
 		time.Sleep(rand.N(600 * time.Microsecond)) // only varies the timing of the signal
 		c.Process.Signal(syscall.SIGTERM)          // the exit status is checked below
 		c.Wait()                                   // ProcessState is checked below
+
 		switch s := c.ProcessState; {
 		case s.ExitCode() == 7:
 			reported++

@@ -26,10 +26,12 @@ func openPTY(t *testing.T) (user *os.File, path string) {
 		testenv.SkipOrFail(t, "no pseudo terminal here: "+err.Error())
 	}
 	t.Cleanup(func() { user.Close() })
+
 	raw, err := user.SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	err = raw.Control(func(fd uintptr) {
 		if err := unix.IoctlSetPointerInt(int(fd), unix.TIOCSPTLCK, 0); err != nil {
 			t.Error(err)
@@ -43,6 +45,7 @@ func openPTY(t *testing.T) (user *os.File, path string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := os.Stat(path); err != nil {
 		testenv.SkipOrFail(t, "no pseudo terminals here: "+err.Error())
 	}
@@ -132,10 +135,12 @@ func TestNodeSurvivesTerminalHangup(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer tty.Close()
+
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "node.ini"), []byte("[cohort]\nnode = one\ndata = data\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := exec.Command("cohort", "run", "node.ini")
 	cmd.Dir, cmd.Stdin, cmd.Stdout, cmd.Stderr = dir, tty, tty, tty
 	cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0")
@@ -144,10 +149,12 @@ func TestNodeSurvivesTerminalHangup(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer cmd.Process.Kill() // it has already exited unless the test failed
+
 	readUntil(t, user, "node ready")
 	if err := os.WriteFile(filepath.Join(dir, "node.ini"), []byte("[cohort]\nnode = one\ndata = data\nenv = NEEDS=execve\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	user.Close()
 	eventually(t, "the node has reloaded in the same process", func() bool {
 		s, err := api.NewClient(filepath.Join(dir, "data")).Status(t.Context())

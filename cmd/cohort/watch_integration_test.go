@@ -20,11 +20,13 @@ func TestWatchFollowsAndRestoresTerminal(t *testing.T) {
 	if err := user.SetReadDeadline(time.Now().Add(processTimeout)); err != nil {
 		t.Fatal(err)
 	}
+
 	tty, err := os.OpenFile(path, os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer tty.Close()
+
 	cmd := exec.CommandContext(t.Context(), "cohort", "status", "--watch", "--data", t.TempDir())
 	cmd.Env = append(os.Environ(), "TERM=xterm", "GORACE=atexit_sleep_ms=0")
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, tty, tty
@@ -32,12 +34,14 @@ func TestWatchFollowsAndRestoresTerminal(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	checkEcho := func(when string, want bool) {
 		t.Helper()
 		if s, err := unix.IoctlGetTermios(int(tty.Fd()), unix.TCGETS); err != nil || s.Lflag&unix.ECHO != 0 != want {
 			t.Errorf("echo %s is not %t (%v)", when, want, err)
 		}
 	}
+
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

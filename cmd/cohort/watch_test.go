@@ -31,6 +31,7 @@ func watchOutage(t *testing.T, asJSON bool) string {
 			case 6:
 				cancel()
 			}
+
 			<-ctx.Done()
 			return api.Status{}, ctx.Err()
 		})
@@ -63,6 +64,7 @@ func TestWatchPrintsOneJSONObjectPerLine(t *testing.T) {
 		}
 		got = append(got, v.Node+v.Kind)
 	}
+
 	if want := []string{"n1", "unreachable", "unreachable", "n1", "unreachable"}; !slices.Equal(got, want) {
 		t.Errorf("lines = %q, want %q", got, want)
 	}

@@ -38,6 +38,7 @@ func TestDeadlineThresholds(t *testing.T) {
 			}
 		})
 	}
+
 	forever := Deadline{Timing: timing, Forever: true}
 	if !forever.MayStart(at(time.Hour)) || forever.SoftExpired(at(time.Hour)) || forever.MustKill(at(time.Hour)) {
 		t.Error("a deadline without a lease expired")

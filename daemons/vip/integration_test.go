@@ -30,6 +30,7 @@ func TestKernelExpiresAddressWithinMargin(t *testing.T) {
 	if err := netlink.LinkSetUp(link); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, a := range []Address{addr4, addr6} {
 		var latest time.Duration
 		other := Address{netip.PrefixFrom(a.Prefix.Addr().Next(), a.Prefix.Addr().BitLen()), a.Interface}
@@ -39,6 +40,7 @@ func TestKernelExpiresAddressWithinMargin(t *testing.T) {
 			}
 			expiry := time.Now().Add(time.Second)
 			time.Sleep(time.Duration(round) * 180 * time.Millisecond)
+
 			if err := (linuxKernel{}).refresh(other, 60); err != nil {
 				t.Fatal(err)
 			}
@@ -48,6 +50,7 @@ func TestKernelExpiresAddressWithinMargin(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				if !slices.ContainsFunc(all, func(p netlink.Addr) bool { return p.IP.Equal(a.Prefix.Addr().AsSlice()) }) {
 					break
 				}

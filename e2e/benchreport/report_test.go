@@ -21,6 +21,7 @@ func TestGeneratedFilesMatchResults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, want := range files {
 		if got, err := os.ReadFile(filepath.Join(docs, name)); err != nil || string(got) != want {
 			t.Errorf("docs/internals/%s is out of date (%v); run `go run . -render` in e2e/bench", name, err)
@@ -63,18 +64,21 @@ func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	row := func(id string, value float64) Row {
 		return Row{
 			ID: id, Title: id, Unit: "/s", Goal: Goal{0.5, "peer"}, Date: "2026-01-02", Cores: 2,
 			Sides: []Side{{Cohort, []float64{value}}, {Before, []float64{12.34}}, {"peer", []float64{40_049}}},
 		}
 	}
+
 	if err := Update(docs, []string{"main/proxy", "b", "removed", "c"}, row("c", 1), row("b", 1), row("main/proxy", 30_000), row("removed", 1)); err != nil {
 		t.Fatal(err)
 	}
 	if err := Update(docs, []string{"main/proxy", "b", "c"}, row("b", 4000), Row{ID: "c", Title: "c"}); err != nil {
 		t.Fatal(err)
 	}
+
 	const header = "| Work | cohort | In the same run | Ratio | Better |\n|---|---|---|---|---|"
 	want := strings.Join([]string{
 		"head\n" + tableStart,
@@ -87,6 +91,7 @@ func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
 		"\nMeasured: 2026-01-02, 2 cores, 1 rounds.\n",
 		tableEnd + "tail\n",
 	}, "\n")
+
 	if got, err := os.ReadFile(filepath.Join(docs, pageFile)); err != nil || string(got) != want {
 		t.Errorf("got (%v):\n%s\nwant:\n%s", err, got, want)
 	}

@@ -48,6 +48,7 @@ func readCase(path string) (*testCase, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := &testCase{name: strings.TrimSuffix(filepath.Base(path), ".case"), keys: map[string]string{}}
 	sections := strings.Split("\n"+string(text), "\n--- ")
 	for line := range strings.Lines(sections[0]) {
@@ -55,6 +56,7 @@ func readCase(path string) (*testCase, error) {
 			s.keys[key] = strings.TrimSpace(value)
 		}
 	}
+
 	for _, section := range sections[1:] {
 		head, body, _ := strings.Cut(section, "\n")
 		if err := s.parseSection(strings.Fields(head), strings.TrimRight(body, "\n")); err != nil {
@@ -72,6 +74,7 @@ func (s *testCase) parseSection(words []string, body string) (err error) {
 			options[key] = value
 		}
 	}
+
 	switch words[0] {
 	case "ini":
 		s.ini = body + "\n"
@@ -139,6 +142,7 @@ func parseRequestParts(body string) (parts []requestPart, err error) {
 		head, rest, _ := strings.Cut(body, "\n\n")
 		return []requestPart{{data: strings.ReplaceAll(head, "\n", "\r\n") + "\r\n\r\n" + rest}}, nil
 	}
+
 	for line := range strings.SplitSeq(body, "\n") {
 		if pause, ok := strings.CutPrefix(line, "pause "); ok {
 			d, err := time.ParseDuration(pause)
@@ -148,6 +152,7 @@ func parseRequestParts(body string) (parts []requestPart, err error) {
 			parts = append(parts, requestPart{pause: d})
 			continue
 		}
+
 		times := 1
 		if at := strings.LastIndex(line, `" x`); at > 0 {
 			if times, err = strconv.Atoi(line[at+len(`" x`):]); err != nil {
@@ -155,6 +160,7 @@ func parseRequestParts(body string) (parts []requestPart, err error) {
 			}
 			line = line[:at+1]
 		}
+
 		text, err := strconv.Unquote(line)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", line, err)
@@ -175,6 +181,7 @@ func parseExpectations(body string) (checks []expectation, err error) {
 		if m == nil {
 			return nil, fmt.Errorf("unknown expectation %q", line)
 		}
+
 		c := expectation{m[1], m[2], m[3]}
 		if strings.HasPrefix(c.value, `"`) {
 			if c.value, err = strconv.Unquote(c.value); err != nil {

@@ -33,12 +33,14 @@ func TestMain(m *testing.M) {
 			return 1
 		}
 		defer os.RemoveAll(dir)
+
 		_ = os.Setenv("XDG_STATE_HOME", dir) // a generated cluster secret must not reach the real home directory
 		cohort = filepath.Join(dir, "cohort")
 		if err := testenv.Build(cohort, "../../cmd/cohort"); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			return 1
 		}
+
 		flag.Parse()
 		if f := flag.Lookup("test.parallel"); f.Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {
 			_ = f.Value.Set("8") // the servers are mostly idle
@@ -56,12 +58,14 @@ func TestCohortMatchesUWSGI(t *testing.T) {
 		}
 		mismatches := s.run(t, cohort, "run", "{ini}", "--data", "{dir}/data")
 		reason, is := excepted[s.name]
+
 		switch {
 		case is && len(mismatches) == 0:
 			t.Errorf("%s passes; remove it from the exceptions in docs/reference/parity.md (%s)", s.name, reason)
 		case is:
 			t.Skip("documented exception: ", reason)
 		}
+
 		for _, w := range mismatches {
 			t.Error(w)
 		}
@@ -74,6 +78,7 @@ func forEachCase(t *testing.T, run func(*testing.T, *testCase)) {
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("no cases: %v", err)
 	}
+
 	for _, path := range paths {
 		s, err := readCase(path)
 		if err != nil {
@@ -92,10 +97,12 @@ func documentedExceptions(t *testing.T) map[string]string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, section, found := strings.Cut(string(page), "\n## Conformance exceptions\n")
 	if !found {
 		t.Fatal("docs/reference/parity.md has no \"Conformance exceptions\" section")
 	}
+
 	section, _, _ = strings.Cut(section, "\n## ")
 	rows := map[string]string{}
 	for _, m := range regexp.MustCompile("(?m)^\\| `([^`]+)` \\| (.+) \\|$").FindAllStringSubmatch(section, -1) {
@@ -103,6 +110,7 @@ func documentedExceptions(t *testing.T) map[string]string {
 			t.Errorf("docs/reference/parity.md lists an exception for the unknown case %s", m[1])
 		}
 	}
+
 	if len(rows) > maxExceptions {
 		t.Errorf("%d exceptions, want at most %d", len(rows), maxExceptions)
 	}
@@ -124,6 +132,7 @@ func (s *testCase) run(t *testing.T, bin string, args ...string) (mismatches []s
 	for i := range args {
 		args[i] = strings.NewReplacer("{ini}", ini+s.keys["ini-suffix"], "{dir}", dir).Replace(args[i])
 	}
+
 	v := &caseRunner{dir: dir, expand: expand, anyVersion: bin == cohort, serverProcess: startServer(t, dir, bin, args...)}
 	if s.keys["start"] == "fail" {
 		if !waitUntil(waitTimeout, v.serverProcess.exited) || v.serverProcess.cmd.ProcessState.ExitCode() == 0 {
@@ -132,6 +141,7 @@ func (s *testCase) run(t *testing.T, bin string, args ...string) (mismatches []s
 	} else {
 		v.sendRequests(s, "127.0.0.1:"+port)
 	}
+
 	v.compare(s.after, &response{}, 0)
 	if len(v.mismatches) > 0 {
 		t.Logf("server log:\n%.4000s", v.serverProcess.logFrom(0))
@@ -146,6 +156,7 @@ func (s *testCase) writeFiles(t *testing.T, dir string, expand *strings.Replacer
 		name = "case.ini"
 	}
 	written := time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
+
 	for _, f := range append(s.files, caseFile{path: name, data: []byte(s.ini), mode: 0o644}) {
 		path := filepath.Join(dir, f.path)
 		must(t, os.MkdirAll(filepath.Dir(path), 0o755))
@@ -153,6 +164,7 @@ func (s *testCase) writeFiles(t *testing.T, dir string, expand *strings.Replacer
 			must(t, os.Symlink(f.link, path))
 			continue
 		}
+
 		must(t, os.WriteFile(path, []byte(expand.Replace(string(f.data))), 0o644))
 		must(t, os.Chmod(path, f.mode))
 		must(t, os.Chtimes(path, written, written))
@@ -189,10 +201,12 @@ func (v *caseRunner) sendRequests(s *testCase, addr string) {
 		}
 		return err == nil || v.exited()
 	}
+
 	if !waitUntil(waitTimeout, listens) || v.exited() {
 		v.fail("the server is not listening")
 		return
 	}
+
 	for i, q := range s.requests {
 		time.Sleep(q.wait) // expiry in another process needs real time
 		logOffset := len(v.logFrom(0))
@@ -200,6 +214,7 @@ func (v *caseRunner) sendRequests(s *testCase, addr string) {
 		for range q.repeat {
 			r = roundTrip(addr, q, v.expand)
 		}
+
 		had := len(v.mismatches)
 		v.compare(q.checks, r, logOffset)
 		for j := range v.mismatches[had:] {
@@ -217,6 +232,7 @@ func (v *caseRunner) compare(checks []expectation, r *response, logOffset int) {
 	if err != nil || r.err != nil {
 		v.fail("read response: %v %v", r.err, err)
 	}
+
 	for _, c := range checks {
 		value := v.expand.Replace(c.value)
 		switch c.kind {
@@ -259,6 +275,7 @@ func (v *caseRunner) compareLog(kind, value string, logOffset int) {
 		}
 		return strings.Contains(v.logFrom(logOffset), value)
 	}
+
 	if kind == "nolog" {
 		if waitUntil(100*time.Millisecond, seen) {
 			v.fail("the log unexpectedly contains %q", value)
@@ -275,6 +292,7 @@ func (v *caseRunner) compareFile(kind, path, value string) {
 		}
 		return
 	}
+
 	var got []byte
 	same := func() bool {
 		got, _ = os.ReadFile(path)

@@ -35,6 +35,7 @@ func roundTrip(addr string, q *caseRequest, expand *strings.Replacer) *response 
 		return &response{err: err}
 	}
 	defer conn.Close()
+
 	sent := make(chan struct{})
 	go func() {
 		defer close(sent)
@@ -45,6 +46,7 @@ func roundTrip(addr string, q *caseRequest, expand *strings.Replacer) *response 
 			}
 		}
 	}()
+
 	r, raw := &response{}, []byte(nil)
 	conn.SetReadDeadline(time.Now().Add(waitTimeout))
 	for buf := make([]byte, 64<<10); ; {
@@ -59,6 +61,7 @@ func roundTrip(addr string, q *caseRequest, expand *strings.Replacer) *response 
 			<-sent
 			return r
 		}
+
 		if complete {
 			<-sent
 			conn.(*net.TCPConn).CloseWrite() // makes a keep-alive server close the connection
@@ -76,6 +79,7 @@ func (r *response) parse(raw []byte, head bool) (complete bool) {
 		}
 		raw = rest
 	}
+
 	*r = response{status: "none", header: textproto.MIMEHeader{}, body: raw}
 	if len(raw) == 0 {
 		return false
@@ -85,6 +89,7 @@ func (r *response) parse(raw []byte, head bool) (complete bool) {
 		r.status = "headerless"
 		return false
 	}
+
 	r.body = []byte(body)
 	var fields string
 	r.status, fields, _ = strings.Cut(lines, "\r\n")
@@ -92,6 +97,7 @@ func (r *response) parse(raw []byte, head bool) (complete bool) {
 		name, value, _ := strings.Cut(line, ":")
 		r.header.Add(name, strings.TrimSpace(value))
 	}
+
 	switch length := r.header.Get("Content-Length"); {
 	case head || strings.Contains(r.status, " 304") || strings.Contains(r.status, " 204"):
 		return true

@@ -33,12 +33,14 @@ func startServer(t *testing.T, dir, bin string, args ...string) *serverProcess {
 		t.Fatal(err)
 	}
 	defer log.Close()
+
 	s.cmd.Dir, s.cmd.Stdout, s.cmd.Stderr = dir, log, log
 	s.cmd.Env = append(os.Environ(), "CASE_ENV=from-environment", "CASE_EMPTY=")
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := s.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	go func() {
 		defer close(s.done)
 		_ = s.cmd.Wait() // callers check ProcessState
@@ -82,12 +84,14 @@ func startBackend(t *testing.T, handle func(net.Conn, *bufio.Reader)) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.Close() })
+
 	go func() {
 		for {
 			c, err := l.Accept()
 			if err != nil {
 				return
 			}
+
 			go func() {
 				defer c.Close()
 				c.SetDeadline(time.Now().Add(2 * waitTimeout))
@@ -108,6 +112,7 @@ func httpBackend(c net.Conn, in *bufio.Reader) {
 		if err != nil {
 			return
 		}
+
 		if line = strings.TrimRight(line, "\r\n"); line == "" {
 			break
 		}
@@ -116,6 +121,7 @@ func httpBackend(c net.Conn, in *bufio.Reader) {
 			length, _ = strconv.Atoi(strings.TrimSpace(value))
 		}
 	}
+
 	body := make([]byte, length)
 	if _, err := io.ReadFull(in, body); err != nil || len(lines) == 0 {
 		return
@@ -124,12 +130,14 @@ func httpBackend(c net.Conn, in *bufio.Reader) {
 	for _, field := range slices.Sorted(slices.Values(lines[1:])) {
 		out += "header=" + field + "\n"
 	}
+
 	out += "body=" + string(body) + "\n"
 	target, _, _ := strings.Cut(strings.Split(lines[0]+" ", " ")[1], "?")
 	status, chosen := strings.CutPrefix(target, "/b/status/")
 	if status += " From Backend"; !chosen {
 		status = "200 OK"
 	}
+
 	switch target {
 	case "/b/close":
 		return
@@ -152,6 +160,7 @@ func uwsgiBackend(c net.Conn, in *bufio.Reader) {
 	if _, err := io.ReadFull(in, packet); err != nil {
 		return
 	}
+
 	vars := map[string]string{}
 	text := func() string {
 		n := int(binary.LittleEndian.Uint16(packet))
@@ -159,15 +168,18 @@ func uwsgiBackend(c net.Conn, in *bufio.Reader) {
 		packet = packet[2+n:]
 		return s
 	}
+
 	for len(packet) > 0 {
 		name := text()
 		vars[name] = text() // the last value wins
 	}
+
 	length, _ := strconv.Atoi(vars["CONTENT_LENGTH"])
 	body := make([]byte, length)
 	if _, err := io.ReadFull(in, body); err != nil {
 		return
 	}
+
 	out := fmt.Sprintf("modifier1=%d modifier2=%d\n", head[0], head[3])
 	for _, name := range slices.Sorted(maps.Keys(vars)) {
 		if !slices.Contains([]string{"SERVER_NAME", "SERVER_PORT", "REMOTE_PORT", "HTTP_HOST"}, name) {

@@ -73,21 +73,25 @@ func TestBoardRecordsSpansAndPauses(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer b.Close()
+
 	other, err := Open(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer other.Close()
+
 	p, err := other.NewRecorder(7, "kind")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	before := Now()
 	for range 2 {
 		if err := p.Beat(); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	got := b.Spans()
 	if len(got) != 1 || got[0].Epoch != 7 || got[0].Kind != "kind" || got[0].First < before || got[0].Last < got[0].First {
 		t.Fatalf("Spans = %+v, want one of epoch 7 from %v on", got, before)
@@ -95,6 +99,7 @@ func TestBoardRecordsSpansAndPauses(t *testing.T) {
 	if start, err := StartTime(got[0].PID); err != nil || start != got[0].Start {
 		t.Errorf("pid %d has start time %d (%v), but the board records %d", got[0].PID, start, err, got[0].Start)
 	}
+
 	p.last -= 2 * pauseThreshold // simulate a pause
 	if err := p.Beat(); err != nil {
 		t.Fatal(err)

@@ -17,6 +17,7 @@ func TestMutantsMatchSource(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	rules := map[string]bool{}
 	for _, m := range mutants() {
 		if rules[m.rule] {
@@ -27,17 +28,20 @@ func TestMutantsMatchSource(t *testing.T) {
 		if err != nil {
 			t.Errorf("%s: %v", m.rule, err)
 		}
+
 		for file, text := range changed {
 			if _, err := parser.ParseFile(token.NewFileSet(), file, text, parser.SkipObjectResolution); err != nil {
 				t.Errorf("%s: the mutated source does not parse: %v", m.rule, err)
 			}
 		}
+
 		for _, name := range m.killedBy.tests() {
 			if !hasTest(t, filepath.Join(root, m.killedBy.pkg), name) {
 				t.Errorf("%s: %s has no test %s", m.rule, m.killedBy.pkg, name)
 			}
 		}
 	}
+
 	text := readTestSources(t, filepath.Join(root, "legion"))
 	for _, rule := range simulatedRules() {
 		if row := regexp.MustCompile(`\{"` + regexp.QuoteMeta(rule) + `", "[^"]*", (wantUnsafe|wantSlow), `); !row.MatchString(text) {
@@ -61,6 +65,7 @@ func readTestSources(t *testing.T, dir string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var text strings.Builder
 	for _, file := range files {
 		b, err := os.ReadFile(file)

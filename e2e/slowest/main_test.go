@@ -16,6 +16,7 @@ func TestReport(t *testing.T) {
 {"Action":"output","Package":"p","Output":"ok  \tp\t13s\n"}
 {"Action":"pass","Package":"p","Elapsed":13}
 `
+
 	for name, tt := range map[string]struct {
 		in     string
 		failed bool

@@ -33,6 +33,7 @@ func TestUnauthorizedListsAllChallenges(t *testing.T) {
 		}
 		return all
 	}
+
 	for _, tt := range []struct {
 		rules []string
 		want  []string
@@ -90,6 +91,7 @@ func TestContinueSendsOnlyItsToken(t *testing.T) {
 	registry := Basic(stack).With(stack.Registry(map[string]BackendFactory{"legs": func(string, *router.RuleScope) (Authenticator, error) {
 		return multiLegBackend{BackendOptions: BackendOptions{PanicRejects: true}, conns: &conns}, nil
 	}}))
+
 	for _, action := range []string{"legs:", "legs-next:"} {
 		s := newTestRouter(t, registry, action, "basicauth:R,a:1")
 		for token, want := range map[string]int{"first": 401, "last": 200, "broken": 401} {
@@ -102,11 +104,13 @@ func TestContinueSendsOnlyItsToken(t *testing.T) {
 			}
 		}
 	}
+
 	for _, got := range stack.Stats() {
 		if got.Action != "basicauth" && (got.Continued != 1 || got.Accepted != 1 || got.Rejected != 1 || got.Panics != 1) {
 			t.Errorf("Stats = %+v", got)
 		}
 	}
+
 	if want := httptest.NewRequest("GET", "/", nil).RemoteAddr; len(conns) != 6 || conns[0] != want {
 		t.Errorf("the connections are %q, want %q", conns, want)
 	}
@@ -114,6 +118,7 @@ func TestContinueSendsOnlyItsToken(t *testing.T) {
 	req.RemoteAddr = "@"
 	req.Header.Set("Authorization", "Negotiate bGFzdA==")
 	newTestRouter(t, registry, "legs:").ServeHTTP(httptest.NewRecorder(), req)
+
 	if got := conns[len(conns)-1]; got != "" {
 		t.Errorf("Conn is %q on a Unix socket, want empty", got)
 	}
@@ -129,6 +134,7 @@ func TestClientIdentityHeadersAreRemoved(t *testing.T) {
 			req.Header[name] = []string{"root"}
 			req.Header[http.CanonicalHeaderKey(name)] = []string{"root"}
 		}
+
 		req.Header.Set("Authorization", basicHeader("u", "p"))
 		w := httptest.NewRecorder()
 		s.ServeHTTP(w, req)
@@ -137,6 +143,7 @@ func TestClientIdentityHeadersAreRemoved(t *testing.T) {
 		}
 		return w.Body.String()
 	}
+
 	if got := ask(Basic(New(Config{})), "basicauth:R,u:p"); got != "[]" {
 		t.Errorf("client identity headers survived an authentication rule: %s", got)
 	}
@@ -221,17 +228,20 @@ func TestLoginsAreLoggedWithoutPasswords(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for range 2 { // cached results are not logged at info level
 		login(s, basicHeader("u", "hunter2"))
 		login(s, basicHeader("u", "hunter3"))
 		login(s, basicHeader("nobody", "hunter4"))
 	}
+
 	text := out.String()
 	for _, want := range []string{`msg=login outcome=accepted client=192.0.2.1 user=u action=basicauth challenge="Basic realm=\"R\"`, `outcome=rejected`, `reason="wrong password"`, `reason="unknown user"`} {
 		if strings.Count(text, want) < 1 {
 			t.Errorf("the log has no %s:\n%s", want, text)
 		}
 	}
+
 	if strings.Contains(text, "hunter") || strings.Count(text, "msg=login") != 3 {
 		t.Errorf("log contains a password or does not have three logins:\n%s", text)
 	}
@@ -248,6 +258,7 @@ func TestUnknownUserIsCheckedAgainstDummyHash(t *testing.T) {
 	if err != nil || table.dummy.kind != "sha512 1000" {
 		t.Errorf("dummy hash kind is %q, %v, want the most common kind", table.dummy.kind, err)
 	}
+
 	calls := 0
 	v := passwordVerifier{check: func(string) bool { calls++; return true }, kind: "x"} // even a matching dummy hash must not authenticate
 	path := passwordFile(t)
@@ -317,6 +328,7 @@ func BenchmarkLogin(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	path := passwordFile(b, "u:"+string(hash))
 	h := &htpasswdBackend{file: router.WatchFile(path, func(text []byte) (*userTable, error) { return parseHtpasswd(path, text, defaultMaxBcryptCost) }), hashSem: newHashSemaphore()}
 	c := Credentials{User: "u", Password: "secret", Remote: "10.0.0.1"}
@@ -328,6 +340,7 @@ func BenchmarkLogin(b *testing.B) {
 			if got := g.checkCredentials(b.Context(), c); got.Outcome != Accept {
 				b.Fatal(got)
 			}
+
 			b.ReportAllocs()
 			for b.Loop() {
 				g.checkCredentials(b.Context(), c)

@@ -83,6 +83,7 @@ func TestBasicAuthorizationHeaderForms(t *testing.T) {
 			t.Errorf("the 401 to %q has headers %v and the body %q", header, got.Header(), got.Body)
 		}
 	}
+
 	if got := login(s, basicHeader("user", "pass:word"), basicHeader("user", "pass:word")).Code; got != 400 {
 		t.Errorf("two Authorization headers returned %d, want 400", got)
 	}
@@ -94,6 +95,7 @@ func TestBasicRejectsInvalidArguments(t *testing.T) {
 	open := filepath.Join(dir, "open")
 	os.WriteFile(open, []byte("a:x\n"), 0o644)
 	os.Chmod(open, 0o666)
+
 	for args, want := range map[string]string{
 		"R":                               "expected REALM,USER:PASSWORD",
 		"":                                "expected REALM,USER:PASSWORD",
@@ -137,6 +139,7 @@ func TestHtpasswdFileIsReloadedOnChange(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	s := newTestRouter(t, Basic(New(Config{})), "basicauth:R,"+path)
 	check := func(user, password string, want int) {
 		t.Helper()
@@ -144,6 +147,7 @@ func TestHtpasswdFileIsReloadedOnChange(t *testing.T) {
 			t.Errorf("%s:%s returned %d, want %d", user, password, got, want)
 		}
 	}
+
 	check("sha", "secret", 401) // the file does not exist yet
 	write("# users\n\ncrypt:abNANd1rDfiNc\nplain:secret\nnocolon\nsha:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=:more\nsha:" + sshaHash("other", "x") + "\r\nlast:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=")
 	check("crypt", "secret", 200)
@@ -154,11 +158,13 @@ func TestHtpasswdFileIsReloadedOnChange(t *testing.T) {
 	check("last", "secret", 200)
 	check("nobody", "secret", 401)
 	check("# users", "", 401)
+
 	write("sha:" + sshaHash("changed", "x") + "\n")
 	check("sha", "secret", 401)
 	check("sha", "changed", 200)
 	write("sha:" + sshaHash("changed", "y") + "\n") // same size, written immediately afterwards
 	check("sha", "changed", 200)
+
 	os.Chmod(path, 0o666)
 	check("sha", "changed", 503)
 	os.Chmod(path, 0o644)
@@ -210,6 +216,7 @@ func TestActionChainOutcomes(t *testing.T) {
 	for name, a := range map[string]Authenticator{"down": unavailableBackend{}, "broken": panickingBackend{}, "directory": acceptAllBackend{}, "closed": forbiddingBackend{}, "ticket": negotiateBackend{}} {
 		builds[name] = func(string, *router.RuleScope) (Authenticator, error) { return a, nil }
 	}
+
 	registry := Basic(stack).With(stack.Registry(builds))
 	for _, tt := range []struct {
 		name    string
@@ -252,6 +259,7 @@ func FuzzParse(f *testing.F) {
 		f.Add(seed, "Basic")
 		f.Add(seed, "Negotiate")
 	}
+
 	f.Fuzz(func(t *testing.T, header, scheme string) {
 		c, ok := parseAuthorization(header, scheme)
 		isBasic := strings.EqualFold(scheme, "Basic")
@@ -265,6 +273,7 @@ func FuzzParse(f *testing.F) {
 		case ok && !isBasic && len(c.Token) == 0:
 			t.Errorf("parse(%q) returned no token", header)
 		}
+
 		if again, same := parseAuthorization(basicHeader(c.User, c.Password), "Basic"); ok && isBasic && (!same || again.User != c.User || again.Password != c.Password) {
 			t.Errorf("parse(%q) = %+v, but after re-encoding it is %+v", header, c, again)
 		}
@@ -286,6 +295,7 @@ func FuzzParseHtpasswd(f *testing.F) {
 		f.Add(seed, "x")
 	}
 	good := "good:" + sshaHash("secret", "salt") + "\n"
+
 	f.Fuzz(func(t *testing.T, text, password string) {
 		if strings.Contains(text, "good") || strings.Contains(text, "rounds=") || strings.Contains(text, "$y$") || strings.Contains(text, "$argon2") || len(password) > maxPasswordBytes {
 			return // these hashes are slow; newVerifier limits their cost
@@ -298,6 +308,7 @@ func FuzzParseHtpasswd(f *testing.F) {
 		if v := table.byName["good"]; v.check == nil || !v.check("secret") || v.check(password) && password != "secret" {
 			t.Errorf("with lines %q, the valid user is locked out or is accepted with %q", text, password)
 		}
+
 		for name, v := range table.byName {
 			_, hash, _ := strings.Cut(firstLineForUser(text, name), ":")
 			if hash, _, _ = strings.Cut(hash, ":"); v.check != nil && len(hash) < 13 && name != "good" {

@@ -21,16 +21,19 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 			{Chain: "route", Kind: router.KindRun, Action: "send:${PATH_INFO}", Where: "app.ini:3"},
 			{Chain: "route", Kind: router.KindRun, Action: "break:200", Where: "app.ini:4"},
 		}
+
 		s, err := router.New(rules, cfg, router.Builtins().With(Basic(New(Config{}))), discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		req := httptest.NewRequest("GET", "/", nil)
 		req.RequestURI = target
 		w := httptest.NewRecorder()
 		s.ServeHTTP(w, req)
 		return w.Code, w.Body.String()
 	}
+
 	for _, target := range []string{
 		"/a/b", "//a/b", "/a//b", "/%2fa/b", "/a/b/", "http://h//a/b", "/open//a/b", "/open/%2fa/b",
 	} {
@@ -38,6 +41,7 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 			t.Errorf("%s returned %d, want 401", target, code)
 		}
 	}
+
 	for _, target := range []string{
 		"/x/../a/b", "/a/b/../../x", "/x/%2e%2e/a/b", "/x/..%2fa/b", "/x//../a/b", "/a/b/.%2E", "/x/..;v=1/a/b", "/x/..\\a/b", "/x/%2e%2e%5ca/b", "http://h/x/../a/b",
 		"/a/%2e/b", "/a/b/%2e", "/c/%2e",
@@ -49,6 +53,7 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 			t.Errorf("%s returned %d without an authentication rule", target, code)
 		}
 	}
+
 	for target, want := range map[string][2]string{
 		"//c//d/":        {"/c/d/", "//c//d/"},
 		"/c/..d/e..":     {"/c/..d/e..", "/c/..d/e.."},
@@ -61,6 +66,7 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 			}
 		}
 	}
+
 	for _, cfg.KeepEncodedSlashes = range []bool{false, true} { // conditions see %2f as a slash even if applications receive it encoded
 		for target, want := range map[string][2]int{ // status with slashes decoded, and with slashes kept
 			"/%2fa/b":                              {401, 401},
@@ -95,6 +101,7 @@ func TestPathParametersCannotBypassAuth(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for target, want := range map[string]string{
 		"/a;v=1/b":           "200 /a;v=1/b a;v=1/b",
 		"/;jsessionid=1":     "200 /;jsessionid=1 ;jsessionid=1",
@@ -138,6 +145,7 @@ func TestFirstRuleDecides(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		req := httptest.NewRequest("GET", "/staff/admin", nil)
 		req.SetBasicAuth("bob", "1")
 		w := httptest.NewRecorder()

@@ -59,6 +59,7 @@ func TestCacheHonorsResultExpiry(t *testing.T) {
 		if ask("right"); b.calls() != 1 {
 			t.Errorf("%d backend calls before Until, want 1", b.calls())
 		}
+
 		time.Sleep(time.Second)
 		b.unavailable = true
 		if got := ask("right"); got.Outcome != Unavailable || b.calls() != 2 {
@@ -79,12 +80,14 @@ func TestStaleIfError(t *testing.T) {
 			if stale > 0 {
 				want = Accept
 			}
+
 			if got := ask("right"); got.Outcome != want {
 				t.Errorf("stale_if_error=%v: 11 s later %v, want %v", stale, got.Outcome, want)
 			}
 			if got := ask("wrong"); got.Outcome != Unavailable {
 				t.Errorf("stale_if_error=%v: another password is %v, want unavailable", stale, got.Outcome)
 			}
+
 			time.Sleep(20 * time.Second)
 			if got := ask("right"); got.Outcome != Unavailable {
 				t.Errorf("stale_if_error=%v: 30 s later %v, want unavailable", stale, got.Outcome)
@@ -101,6 +104,7 @@ func TestCacheDropsAcceptAfterReject(t *testing.T) {
 		ask := func(context.Context, Credentials) Result { return Result{Outcome: now, User: "u"} }
 		k.lookup(t.Context(), Credentials{User: "u", Password: "p"}, 0, ask)
 		time.Sleep(time.Minute)
+
 		for _, tt := range []struct{ says, want Outcome }{{Unavailable, Accept}, {Reject, Reject}, {Unavailable, Unavailable}} {
 			now = tt.says
 			if got := k.lookup(t.Context(), Credentials{User: "u", Password: "p"}, 0, ask); got.Outcome != tt.want {
@@ -118,11 +122,13 @@ func TestConcurrentIdenticalLoginsShareOneCall(t *testing.T) {
 		g := stack.newAction("slow", b)
 		first, leave := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
+
 		wg.Go(func() {
 			if got := g.checkCredentials(first, Credentials{User: "u", Password: "right"}); got.Outcome != Unavailable {
 				t.Errorf("canceled request got %v", got.Outcome)
 			}
 		})
+
 		synctest.Wait()
 		for range 10_000 {
 			wg.Go(func() {
@@ -131,6 +137,7 @@ func TestConcurrentIdenticalLoginsShareOneCall(t *testing.T) {
 				}
 			})
 		}
+
 		synctest.Wait()
 		leave()
 		wg.Wait()
@@ -185,12 +192,14 @@ func TestCacheSizeIsBounded(t *testing.T) {
 			}
 			return Result{}
 		}
+
 		for i := range 100 {
 			m.lookup(t.Context(), Credentials{User: "good", Password: fmt.Sprint(i)}, 0, ask)
 		}
 		for i := range 2 * maxCacheEntries {
 			m.lookup(t.Context(), Credentials{User: "bad", Password: fmt.Sprint("hunter", i)}, 0, ask)
 		}
+
 		if n := m.entries.len(); n != maxCacheEntries {
 			t.Errorf("cache has %d entries, want %d", n, maxCacheEntries)
 		}
@@ -198,6 +207,7 @@ func TestCacheSizeIsBounded(t *testing.T) {
 		for i := range 100 {
 			m.lookup(t.Context(), Credentials{User: "good", Password: fmt.Sprint(i)}, 0, ask)
 		}
+
 		if calls > 2 { // a sample of 8 from 10,000 entries almost never consists of accepts only
 			t.Errorf("a flood of failed logins evicted %d of 100 accepts", calls)
 		}
@@ -230,6 +240,7 @@ func TestSemaphoreLimitsConcurrencyAndQueue(t *testing.T) {
 		var mu sync.Mutex
 		outcomes := map[string]int{}
 		var wg sync.WaitGroup
+
 		for range 10 {
 			wg.Go(func() {
 				start := time.Now()
@@ -239,6 +250,7 @@ func TestSemaphoreLimitsConcurrencyAndQueue(t *testing.T) {
 				outcomes[fmt.Sprintf("%v after %v", res.Outcome, time.Since(start))]++
 			})
 		}
+
 		wg.Wait()
 		// Two calls run, then two more; the fifth times out while running, and five find the queue full.
 		want := map[string]int{"accepted after 1s": 2, "accepted after 2s": 2, "unavailable after 2.5s": 1, "unavailable after 0s": 5}
@@ -257,6 +269,7 @@ func TestSemaphoreFreesQueueSlotOnCancel(t *testing.T) {
 	if err := g.acquire(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 3 {
@@ -264,6 +277,7 @@ func TestSemaphoreFreesQueueSlotOnCancel(t *testing.T) {
 			t.Errorf("acquire = %v, want context.Canceled", err)
 		}
 	}
+
 	g.release()
 	if err := g.acquire(t.Context()); err != nil {
 		t.Error(err)

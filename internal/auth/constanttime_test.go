@@ -18,6 +18,7 @@ func TestSecretsAreComparedInConstantTime(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	constant := 0
 	for _, p := range all {
 		if len(p.Errors) > 0 {
@@ -45,6 +46,7 @@ func TestSecretsAreComparedInConstantTime(t *testing.T) {
 			})
 		}
 	}
+
 	if constant < 8 {
 		t.Errorf("found only %d constant-time comparisons, want at least 8", constant)
 	}

@@ -49,6 +49,7 @@ func (n cookieNode) get(from, cookie, authorization string) (answer, given strin
 	if cookie != "" {
 		req.Header.Set("Cookie", cookie)
 	}
+
 	if authorization != "" {
 		req.Header.Set("Authorization", authorization)
 	}
@@ -68,6 +69,7 @@ func TestSessionCookieValidation(t *testing.T) {
 		if text := w.Header().Get("Set-Cookie"); !strings.HasPrefix(cookie, "__Host-cohort-") || !strings.HasSuffix(text, "; Path=/; Max-Age=3600; HttpOnly; Secure; SameSite=Strict") {
 			t.Fatalf("Set-Cookie: %s", text)
 		}
+
 		name, value, _ := strings.Cut(cookie, "=")
 		parts := strings.Split(value, ".")
 		forged := func(i int, text string) string {
@@ -75,6 +77,7 @@ func TestSessionCookieValidation(t *testing.T) {
 			all[i] = text
 			return name + "=" + strings.Join(all, ".")
 		}
+
 		_, foreign, _ := newCookieNode(t, key, "sessions:1h,b").get(localAddr, "", negotiateHeader)
 		const yes, no = "200 [alice staff,ops ]", "401 Unauthorized"
 		for value, tt := range map[string]struct {
@@ -106,12 +109,14 @@ func TestSessionCookieValidation(t *testing.T) {
 				t.Errorf("%s: %s, want %s", value, got, tt.want)
 			}
 		}
+
 		if _, given, w := n.get(localAddr, cookie, ""); given != "" || w.Header().Get("Cache-Control") != "private" {
 			t.Errorf("cookie login: response headers are %v, want no new cookie and Cache-Control: private", w.Header())
 		}
 		if _, given, _ := n.get("192.0.2.1", "", negotiateHeader); given != "" {
 			t.Errorf("cookie %s was issued over an insecure connection", given)
 		}
+
 		time.Sleep(time.Hour - time.Second)
 		if got, _, _ := n.get(localAddr, cookie, ""); got != yes {
 			t.Errorf("just before expiry: %s", got)
@@ -131,6 +136,7 @@ func TestSessionCookieIsHiddenFromApplications(t *testing.T) {
 	registry := stack.Registry(map[string]BackendFactory{"sessions": func(string, *router.RuleScope) (Authenticator, error) {
 		return cookieBackend{BackendOptions: BackendOptions{Cookie: time.Hour}}, nil
 	}})
+
 	s, err := router.Compile([]router.Rule{
 		{Chain: "route", Kind: router.KindMatch, Test: "^/private", Action: "sessions:1h", Where: "app.ini:1"},
 		{Chain: "route", Kind: router.KindRun, Action: "send:[${HTTP_COOKIE}]", Where: "app.ini:2"},
@@ -138,6 +144,7 @@ func TestSessionCookieIsHiddenFromApplications(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	req, w := httptest.NewRequest("GET", "/public", nil), httptest.NewRecorder()
 	req.Header["Cookie"] = []string{"a=1; " + cookie, "b=2"}
 	if s.ServeHTTP(w, req); w.Body.String() != "[a=1; b=2]" {

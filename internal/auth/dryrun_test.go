@@ -54,6 +54,7 @@ func TestDryRunMatchesRealResponse(t *testing.T) {
 				},
 				"ticket": func(string, *router.RuleScope) (Authenticator, error) { return negotiateBackend{}, nil },
 			}))
+
 			s := newTestRouter(t, registry, rules...)
 			answer := login(s, basicHeader("u", password))
 			want, wantIn := answer.Code, answer.Code == 200 && answer.Body.String() != "[]"
@@ -61,6 +62,7 @@ func TestDryRunMatchesRealResponse(t *testing.T) {
 			if got == 0 {
 				got = 200
 			}
+
 			last := trials[len(trials)-1]
 			if in := last.Outcome == "accepted"; got != want || in != wantIn {
 				t.Errorf("DryRun by %q of %s = %+v, %d; a real client gets %d %s", rules, password, trials, got, want, answer.Body)
@@ -77,6 +79,7 @@ func TestDryRunReportsReasons(t *testing.T) {
 		},
 		"ticket": func(string, *router.RuleScope) (Authenticator, error) { return negotiateBackend{}, nil },
 	}), "ticket-next:", "moody:")
+
 	for password, want := range map[string]RuleResult{
 		"right": {Outcome: "accepted", User: "U"},
 		"wrong": {Outcome: "rejected", Reason: "wrong password"},
@@ -88,12 +91,14 @@ func TestDryRunReportsReasons(t *testing.T) {
 		if len(trials) != 2 || trials[0].Outcome != "untried" || trials[0].Action != "ticket-next" || trials[0].Where != "app.ini:1" {
 			t.Fatalf("DryRun = %+v", trials)
 		}
+
 		got := trials[1]
 		got.Reason, _, _ = strings.Cut(got.Reason, "\n")
 		if got.Outcome != want.Outcome || got.User != want.User || got.Reason != want.Reason || got.Label != (Label{"moody", `Basic realm="M"`}) {
 			t.Errorf("DryRun of %s = %+v, want %+v", password, got, want)
 		}
 	}
+
 	other := New(Config{})
 	if trials, status := other.DryRun(t.Context(), Credentials{User: "u", Password: "p"}, s.Published(nil)); len(trials) > 0 || status != 0 {
 		t.Errorf("rules of another stack are tried: %+v, %d", trials, status)
@@ -113,11 +118,13 @@ func TestDryRunHasNoSideEffects(t *testing.T) {
 			trials, status := stack.DryRun(t.Context(), Credentials{User: "u", Password: password, Remote: client}, s.Published(httptest.NewRequest("GET", "/", nil)))
 			return trials[0].Outcome + trials[0].Reason, status
 		}
+
 		for range 3 {
 			if got, status := try("10.0.0.1", "wrong"); got != "rejectedwrong password" || status != http.StatusUnauthorized {
 				t.Errorf("a dry run is %s, %d", got, status)
 			}
 		}
+
 		if calls := b.calls(); calls != 3 {
 			t.Errorf("backend was called %d times, want 3", calls)
 		}
@@ -127,6 +134,7 @@ func TestDryRunHasNoSideEffects(t *testing.T) {
 		if got, _ := try("10.0.0.1", "right"); got != "accepted" || b.calls() != 5 {
 			t.Errorf("a dry run is %s, %d calls, want a backend call despite the cached result", got, b.calls())
 		}
+
 		for range 2 {
 			loginFrom(s, "10.0.0.1:1", "u", "wrong")
 		}

@@ -67,6 +67,7 @@ func TestVerifierAcceptsLibcAndOpenSSLHashes(t *testing.T) {
 				if !v.check(password) {
 					t.Errorf("%q is not the password of %q", password, hash)
 				}
+
 				for _, wrong := range []string{"", "x" + password, "S" + password[1:]} {
 					if v.check(wrong) {
 						t.Errorf("hash %q matches %q, but the password is %q", hash, wrong, password)

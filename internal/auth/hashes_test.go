@@ -86,6 +86,7 @@ func FuzzHashes(f *testing.F) {
 	for _, seed := range []string{"$1$salt$x", "{SSHA}YWJj", "$6$rounds=1000$a$b", "$y$j75$a$b", "abNANd1rDfiNc", "$apr1$a$b", "$2y$04$abc"} {
 		f.Add(seed, "secret")
 	}
+
 	f.Fuzz(func(t *testing.T, hash, password string) {
 		if len(password) > maxPasswordBytes || len(hash) > 200 || strings.Contains(hash, "rounds=") {
 			return

@@ -27,6 +27,7 @@ func TestServerHealthChangesAreLoggedOnce(t *testing.T) {
 		stack.newAction("radius", backendWithServers{denyAllBackend{"R"}, []*ServerHealth{a, b}})
 		stack.newAction("radius", backendWithServers{denyAllBackend{"R"}, []*ServerHealth{same}})
 		stack.newAction("radius", backendWithServers{denyAllBackend{"other"}, []*ServerHealth{{Address: "a:1"}}})
+
 		check := func(want string) {
 			t.Helper()
 			got := ""
@@ -36,20 +37,24 @@ func TestServerHealthChangesAreLoggedOnce(t *testing.T) {
 				}
 				got += ";"
 			}
+
 			if got != want {
 				t.Errorf("servers %s, want %s", got, want)
 			}
 		}
+
 		a.Recover()
 		check("a:1;b:1;")
 		time.Sleep(time.Second)
 		a.Fail(errors.New("refused"))
 		time.Sleep(time.Minute)
 		a.Fail(errors.New("silent"))
+
 		check("a:1 silent;b:1;")
 		a.Recover()
 		a.Recover()
 		check("a:1;b:1;")
+
 		time.Sleep(time.Second)
 		same.Fail(errors.New("gone")) // the most recent state change wins
 		check("a:1 gone;b:1;")
@@ -57,6 +62,7 @@ func TestServerHealthChangesAreLoggedOnce(t *testing.T) {
 level=INFO msg="authentication server recovered" action=radius challenge="Basic realm=\"R\"" server=a:1 downtime=1m0s
 level=WARN msg="authentication server is down" action=radius challenge="Basic realm=\"R\"" server=a:1 err=gone
 `
+
 		got := ""
 		for line := range strings.Lines(out.String()) {
 			_, line, _ = strings.Cut(line, " ")

@@ -36,6 +36,7 @@ func TestParseThrottle(t *testing.T) {
 	if got, err := ParseThrottle("ip=1/86400, ban=1m"); err != nil || got.IP.Window != 24*time.Hour || got.Ban != time.Minute {
 		t.Errorf("ParseThrottle with a blank = %+v, %v", got, err)
 	}
+
 	for text, want := range map[string]string{
 		"ip=1/86401": "at most 86400 seconds", "ban=5": "no limit is set", "ip=1/2,ban=0": "omit them", "ip=1/2,ip=3/4": "twice", "off,ip=1/2": "unknown key off=",
 		"": "unknown key", "ip=20": "FAILURES/SECONDS", "ip=0/60": "FAILURES/SECONDS", "ip=5/0": "FAILURES/SECONDS", "ip=-1/60": "FAILURES/SECONDS",
@@ -73,11 +74,13 @@ func TestThrottleBansAddressAndPair(t *testing.T) {
 		for range 100 {
 			checkResponse(t, loginFrom(s, here, "u", "right"), 200, "") // successful logins are not counted
 		}
+
 		for _, user := range []string{"u", "nobody"} { // known and unknown users are treated alike
 			checkResponse(t, loginFrom(s, here, user, "wrong"), 401, "")
 			checkResponse(t, loginFrom(s, here, user, "wrong"), 401, "")
 			checkResponse(t, loginFrom(s, here, strings.ToUpper(user)+" ", "wrong"), 429, "100") // a different spelling counts as the same user
 		}
+
 		checkResponse(t, loginFrom(s, here, "u", "right"), 429, "100")
 		checkResponse(t, loginFrom(s, here, "somebody", "right"), 429, "100") // this address has had four failures
 		checkResponse(t, loginFrom(s, exists, "u", "right"), 200, "")
@@ -97,17 +100,20 @@ func TestThrottleDelaysUserWithoutLockout(t *testing.T) {
 			n++
 			return loginFrom(s, fmt.Sprintf("10.0.0.%d:1", n), "u", "wrong")
 		}
+
 		home := "10.2.0.1:1" // a known network of the user, unaffected by guesses from elsewhere
 		checkResponse(t, loginFrom(s, home, "u", "right"), 200, "")
 		for range 3 {
 			checkResponse(t, guess(), 401, "")
 		}
+
 		for _, wait := range []int{1, 2, 4, 8, 16, 32, 60, 60} {
 			checkResponse(t, guess(), 429, fmt.Sprint(wait))
 			checkResponse(t, loginFrom(s, home, "u", "right"), 200, "")
 			time.Sleep(time.Duration(wait) * time.Second)
 			checkResponse(t, guess(), 401, "")
 		}
+
 		time.Sleep(time.Minute)
 		checkResponse(t, loginFrom(s, "10.1.0.1:1", "u", "right"), 200, "")
 		for range 3 {
@@ -143,6 +149,7 @@ func TestThrottleBehindLocalReverseProxy(t *testing.T) {
 			s.ServeHTTP(w, req)
 			return w
 		}
+
 		checkResponse(t, ask("127.0.0.1", "wrong"), 401, "")
 		checkResponse(t, ask("127.0.0.1", "right"), 200, "")
 		checkResponse(t, ask("10.0.0.1", "wrong"), 401, "")
@@ -166,11 +173,13 @@ func TestThrottleOff(t *testing.T) {
 		other := newTestRouter(t, registry, "basicauth:R,u:right")
 		checkResponse(t, loginFrom(other, "10.0.0.1:1", "u", "wrong"), 401, "")
 		checkResponse(t, loginFrom(other, "10.0.0.1:1", "u", "right"), 429, "3600")
+
 		s := newTestRouter(t, registry, "basicauth:R,"+path+";throttle=off")
 		for range 3 {
 			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "wrong"), 401, "")
 		}
 		checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 200, "")
+
 		chain := newTestRouter(t, registry, "basicauth-next:R,a:1", "basicauth:R,"+path+";throttle=off")
 		for range 3 { // a login that the second rule accepts is not a failure of the first
 			checkResponse(t, loginFrom(chain, "10.0.0.2:1", "u", "right"), 200, "")
@@ -188,6 +197,7 @@ func TestThrottleCountsOnlyLastRejectionInChain(t *testing.T) {
 		for range 5 {
 			checkResponse(t, loginFrom(s, "10.0.0.1:1", "b", "2"), 200, "")
 		}
+
 		checkResponse(t, loginFrom(s, "10.0.0.1:1", "b", "x"), 401, "")
 		checkResponse(t, loginFrom(s, "10.0.0.1:1", "b", "x"), 401, "")
 		checkResponse(t, loginFrom(s, "10.0.0.1:1", "b", "x"), 429, "3600")
@@ -295,11 +305,13 @@ func TestThrottleCountsAcrossNodes(t *testing.T) {
 		for _, s := range nodes {
 			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 429, "60")
 		}
+
 		added := counters.added
 		checkResponse(t, loginFrom(nodes[0], "10.0.0.3:1", "u", "right"), 200, "")
 		if counters.added != added {
 			t.Error("a successful login incremented a shared counter")
 		}
+
 		time.Sleep(time.Minute)
 		for _, s := range nodes {
 			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 200, "")
@@ -336,6 +348,7 @@ func TestExpiredBanDoesNotRestartOnOtherNodes(t *testing.T) {
 			checkResponse(t, loginFrom(nodes[0], "10.0.0.1:1", "u", "wrong"), 401, "")
 		}
 		checkResponse(t, loginFrom(nodes[1], "10.0.0.1:1", "u", "right"), 429, "60")
+
 		time.Sleep(time.Minute)
 		for _, s := range nodes {
 			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 200, "")
@@ -358,6 +371,7 @@ func TestBansAreLogged(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		loginFrom(s, "10.0.0.1:1", "u", "wrong")
 		for key := range counters.items { // simulate a failure on another node
 			counters.Add(key, time.Minute)
@@ -365,6 +379,7 @@ func TestBansAreLogged(t *testing.T) {
 		for range 2 {
 			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 429, "60")
 		}
+
 		if got := out.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, `msg="too many failed logins; throttling" rule=ip client=10.0.0.1 user=u duration=1m0s`) {
 			t.Errorf("the log has %q", got)
 		}
@@ -378,10 +393,12 @@ func TestCounterKeysAreStableAndDistinct(t *testing.T) {
 		m, _ := r.keyFor(newKeyedHasher([]byte(secret)), throttleSubject{net: net, user: user})
 		return counterKey(m, 7)
 	}
+
 	own := name("secret", "10.0.0.1", "u")
 	if own != name("secret", "10.0.0.1", "u") {
 		t.Error("two nodes derive different keys for one client")
 	}
+
 	for value, other := range map[string]CounterKey{
 		"secret": name("other", "10.0.0.1", "u"), "address": name("secret", "10.0.0.2", "u"), "user": name("secret", "10.0.0.1", "v"),
 		"border": name("secret", "10.0.0.1u", ""), "window": counterKey(macSum(append(own[:16:16], make([]byte, 16)...)), 8),
@@ -419,6 +436,7 @@ func TestThrottleLimitsConcurrentGuesses(t *testing.T) {
 		for i := range 500 {
 			wg.Go(func() { loginFrom(s, "10.0.0.1:1", "u", fmt.Sprint("guess ", i)) })
 		}
+
 		wg.Wait()
 		if calls := b.calls(); calls > 10+2 {
 			t.Errorf("%d guesses of a burst reached the backend, want no more than the limit and the slots", calls)
@@ -435,6 +453,7 @@ func TestThrottleLimitsConcurrentGuessesOnSlowHashes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	path := passwordFile(t, "u:"+string(hash))
 	synctest.Test(t, func(t *testing.T) {
 		stack, hashSem := New(Config{Throttle: ThrottleConfig{IP: FailureLimit{5, time.Hour}, Ban: time.Hour}}), newSemaphore(1, 200)
@@ -444,6 +463,7 @@ func TestThrottleLimitsConcurrentGuessesOnSlowHashes(t *testing.T) {
 		if err := hashSem.acquire(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		var wg sync.WaitGroup
 		for i := range 200 {
 			wg.Go(func() { loginFrom(s, "10.0.0.1:1", "u", fmt.Sprint("guess ", i)) })
@@ -451,6 +471,7 @@ func TestThrottleLimitsConcurrentGuessesOnSlowHashes(t *testing.T) {
 		synctest.Wait() // until all logins are queued
 		hashSem.release()
 		wg.Wait()
+
 		// A few more than the limit get through before the last failure is counted.
 		if got := stack.Stats()[0]; got.Rejected > 50 || got.Throttled+got.Rejected != 200 {
 			t.Errorf("%d guesses of a burst reached the backend and %d were throttled, want little more than 5, and the rest", got.Rejected, got.Throttled)
@@ -485,11 +506,13 @@ func (s *slowBackend) Authenticate(ctx context.Context, c Credentials) Result {
 	s.numCalls++
 	down := s.unavailable
 	s.mu.Unlock()
+
 	select {
 	case <-time.After(time.Second):
 	case <-ctx.Done():
 		return Result{Outcome: Unavailable, Reason: ctx.Err().Error()}
 	}
+
 	switch {
 	case down:
 		return Result{Outcome: Unavailable, Reason: "down"}

@@ -62,6 +62,7 @@ func TestOwnAddressWhileDNSHangs(t *testing.T) {
 					defer c.Close()
 					got = c.Self().Addr
 				}
+
 				if !strings.Contains(got, tt.want) || time.Since(start) != tt.after {
 					w.t.Errorf("got %q after %v, want %q after %v", got, time.Since(start), tt.want, tt.after)
 				}

@@ -26,6 +26,7 @@ func TestNodesJoin(t *testing.T) {
 						w.wantCall(from, to)
 					}
 				}
+
 				m := nodes[0].Members()
 				if !slices.IsSortedFunc(m, func(a, b Member) int { return strings.Compare(a.ID, b.ID) }) {
 					t.Errorf("Members is not sorted by id: %v", m)
@@ -50,11 +51,13 @@ func TestKilledNodeIsMarkedDead(t *testing.T) {
 				changed := nodes[0].Changed()
 				kill(w, nodes[2])
 				w.wantAlive(3*time.Second, "n1 n2", nodes[:2]...)
+
 				select {
 				case <-changed:
 				default:
 					t.Error("Changed was not closed")
 				}
+
 				i := slices.IndexFunc(nodes[0].Members(), func(m Member) bool { return m.ID == nodes[2].id.ID })
 				if i < 0 {
 					t.Errorf("Members = %v; want the dead node kept", nodes[0].Members())
@@ -86,6 +89,7 @@ func TestIsolatedNodeRejoins(t *testing.T) {
 				w.net.Isolate("n3")
 				w.wantAlive(5*time.Second, "n1 n2", nodes[:2]...)
 				w.wantAlive(5*time.Second, "n3", nodes[2])
+
 				time.Sleep(cut)
 				w.net.Heal()
 				w.wantAlive(15*time.Second, "n1 n2 n3", nodes...)
@@ -109,6 +113,7 @@ func TestNodesRejoinQuicklyAfterShortOutage(t *testing.T) {
 				for i, n := range nodes {
 					w.wantAlive(5*time.Second, nameOf(i+1), n)
 				}
+
 				w.net.Heal()
 				w.wantAlive(3*time.Second, "n1 n2 n3", nodes...)
 			})
@@ -127,6 +132,7 @@ func TestReadyDoesNotWaitForUnreachablePeer(t *testing.T) {
 		start, ready := time.Now(), make(chan time.Duration, 1)
 		ctx, cancel := context.WithCancel(context.Background())
 		go func() { _ = n.Run(ctx, func() { ready <- time.Since(start) }); close(n.exited) }()
+
 		if took := <-ready; took > 500*time.Millisecond || aliveNames(n) != "n2 n3" {
 			t.Errorf("ready after %v with %s, want n2 and no wait for n1", took, aliveNames(n))
 		}
@@ -150,6 +156,7 @@ func TestRestartOnAnotherAddress(t *testing.T) {
 				})
 				w.wantCall(nodes[0], again)
 				w.wantCall(again, nodes[1])
+
 				time.Sleep(time.Minute)
 				w.wantAlive(0, "n1 n2 n3", nodes[0], nodes[1], again)
 				if n := len(nodes[0].Members()); n != 3 {
@@ -168,12 +175,14 @@ func TestMetaChangeReachesAllNodes(t *testing.T) {
 		nodes[0].SetMeta(func(m *Meta) {
 			m.NoState, m.ClusterID, m.Draining, m.HTTP, m.MemberDigest = false, "blue", true, "1.2.3.4:80", "ab"
 		})
+
 		if got := nodes[0].Self().Meta; got != want {
 			t.Errorf("Self().Meta = %+v, want %+v", got, want)
 		}
 		for _, n := range nodes {
 			w.eventually(2*time.Second, "the new meta is known", func() bool { return n.Members()[0].Meta == want })
 		}
+
 		nodes[0].SetMeta(func(m *Meta) { m.HTTP = strings.Repeat("x", 1000) })
 		if got := nodes[0].Self().Meta; got != want {
 			t.Errorf("after an oversized update Self().Meta = %+v, want %+v", got, want)
@@ -194,6 +203,7 @@ func TestGossipReachesAll(t *testing.T) {
 				w.wantAlive(3*time.Second, "n1 n2 n3 n4 n5", nodes...)
 				time.Sleep(time.Second) // wait for the links to connect
 				fault(w.net)
+
 				for i := range 3 {
 					msg := []byte(fmt.Sprintf("n1 %d text", i+1))
 					nodes[0].announcements.Merge(msg)
@@ -225,6 +235,7 @@ func TestLinkedMatchesOnlyCurrentIncarnation(t *testing.T) {
 				if nodes[0].Linked(other.ID, other.Incarnation()-1<<32) || nodes[0].Linked(nodes[0].id.ID, nodes[0].id.Incarnation()) || nodes[0].Linked("nobody", 1) {
 					t.Error("Linked = true for an earlier incarnation, the node itself, or an unknown node")
 				}
+
 				tt.fail(nodes[1])
 				w.eventually(tt.within, "the link is down", func() bool { return !nodes[0].Linked(other.ID, other.Incarnation()) })
 				w.net.Heal()
@@ -289,6 +300,7 @@ func TestJoinNamesAreResolvedEachRound(t *testing.T) {
 		w.seed = []string{"first.example:7400"}
 		n := w.node(2)
 		start := time.Now()
+
 		n.resolver = func(_ context.Context, host string) ([]netip.Addr, error) {
 			switch age := time.Since(start); {
 			case host != "first.example" || age < 2*time.Second:
@@ -298,6 +310,7 @@ func TestJoinNamesAreResolvedEachRound(t *testing.T) {
 			}
 			return addrs("10.0.0.66", "10.0.0.77"), nil
 		}
+
 		n.run()
 		w.wantAlive(30*time.Second, "n1 n2", n)
 	})
@@ -310,17 +323,20 @@ func TestJoinNamesAreResolvedConcurrently(t *testing.T) {
 		w.node(1, withIP("10.0.0.77")).run()
 		w.seed = []string{"a.example:7400", "b.example:7400", "c.example:7400"}
 		n := w.node(2)
+
 		n.resolver = func(ctx context.Context, host string) ([]netip.Addr, error) {
 			select {
 			case <-time.After(5 * time.Second):
 			case <-ctx.Done():
 				return nil, ctx.Err()
 			}
+
 			if host != "c.example" {
 				return nil, errors.New("no such host")
 			}
 			return addrs("10.0.0.77"), nil
 		}
+
 		n.run()
 		w.wantAlive(7*time.Second, "n1 n2", n)
 	})

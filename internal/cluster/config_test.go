@@ -47,6 +47,7 @@ func TestConfigCheck(t *testing.T) {
 			if (err == nil) != (tt.want == nil) {
 				t.Fatalf("Check = %v, want %q", err, tt.want)
 			}
+
 			for _, part := range tt.want {
 				if !strings.Contains(err.Error(), part) {
 					t.Errorf("Check = %v, want %q in it", err, part)
@@ -71,6 +72,7 @@ func TestAdvertise(t *testing.T) {
 		}
 		return nil, errors.New("no such host")
 	})
+
 	for name, tt := range map[string]struct {
 		bound, advertise string
 		join             []string
@@ -173,6 +175,7 @@ func TestAddressChangeIsDetected(t *testing.T) {
 			dialer: peerDialer{net: h}, bound: netip.MustParseAddrPort("0.0.0.0:7400"),
 			self: netip.MustParseAddrPort("10.0.0.3:7400"), id: new(Identity), ctx: t.Context(),
 		}
+
 		c.view = newMemberView(func() Member { return Member{} })
 		after := func(d time.Duration, now ...string) error {
 			h.own = addrs(now...)
@@ -180,6 +183,7 @@ func TestAddressChangeIsDetected(t *testing.T) {
 			time.Sleep(d)
 			return c.checkAddressChange()
 		}
+
 		for name, err := range map[string]error{
 			"address unchanged":       after(time.Hour, "127.0.0.1", "10.0.0.3"),
 			"unplugged":               after(time.Hour, "127.0.0.1"),
@@ -192,6 +196,7 @@ func TestAddressChangeIsDetected(t *testing.T) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
+
 		if err := after(time.Minute, "127.0.0.1", "10.0.0.9"); err == nil {
 			t.Error("address change was not detected")
 		}
@@ -199,6 +204,7 @@ func TestAddressChangeIsDetected(t *testing.T) {
 		if err := after(time.Hour, "127.0.0.1", "10.0.0.3"); err != nil {
 			t.Errorf("address unchanged, with peers: %v", err)
 		}
+
 		_ = after(time.Minute, "10.0.0.3", "10.0.0.4")
 		if err := after(time.Minute, "10.0.0.4"); err == nil {
 			t.Error("change to a former secondary address was not detected")

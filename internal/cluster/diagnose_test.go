@@ -65,6 +65,7 @@ func TestBlockedProtocolIsReportedOnBothSides(t *testing.T) {
 				want := map[*testNode][]PeerFault{
 					n[0]: {faultAt(tt.peers, 3)}, n[1]: {faultAt(tt.peers, 3)}, n[2]: {faultAt(tt.own, 1), faultAt(tt.own, 2)},
 				}
+
 				w.wantFaults(want)
 				for range 20 {
 					time.Sleep(time.Second)
@@ -74,6 +75,7 @@ func TestBlockedProtocolIsReportedOnBothSides(t *testing.T) {
 						}
 					}
 				}
+
 				w.net.Heal()
 				w.wantFaults(map[*testNode][]PeerFault{n[0]: nil, n[1]: nil, n[2]: nil})
 			})
@@ -87,6 +89,7 @@ func TestWrongSecretIsReportedOnBothSides(t *testing.T) {
 		w.wantAlive(3*time.Second, "n1 n2 n3", n...)
 		n[2].kill()
 		w.wantNoFaults(40*time.Second, n[0], n[1]) // until the join loop has slowed down
+
 		wrong := w.node(3, withIdentity(identityAt(3, 2)), withKeys(otherKeys())).run()
 		w.wantFaults(map[*testNode][]PeerFault{
 			n[0]: {faultAt(SecretMismatch, 3)}, n[1]: {faultAt(SecretMismatch, 3)},
@@ -144,6 +147,7 @@ func TestUnauthenticatedTrafficCausesNoFault(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_ = tls.Client(conn, &tls.Config{ServerName: "n1", MaxVersion: tls.VersionTLS12}).Handshake()
 		conn.Close()
 		w.wantNoFaults(2*time.Second, n...)
@@ -158,12 +162,14 @@ func TestUnauthenticatedTrafficCausesNoFault(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			probe := probePacket{ack: i%2 == 0, cannotConnect: true, node: "10.0.0.2:7400"}.encode()
 			for _, packet := range [][]byte{probe, forged.seal(nil, probe)} {
 				_, _ = udp.WriteTo(packet, net.UDPAddrFromAddrPort(netip.MustParseAddrPort("10.0.0.1:7400")))
 			}
 			w.wantNoFaults(100*time.Millisecond, n...)
 		}
+
 		n[0].paths.mu.Lock()
 		defer n[0].paths.mu.Unlock()
 		if got := len(n[0].paths.byAddr); got != 1 {
@@ -190,6 +196,7 @@ func TestProbePacketGolden(t *testing.T) {
 	if got, ok := parseProbePacket(append(b, "a later field"...)); !ok || got != p {
 		t.Errorf("parseProbePacket = %+v, %t; want %+v", got, ok, p)
 	}
+
 	for i := range b {
 		if _, ok := parseProbePacket(b[:i]); ok {
 			t.Errorf("parseProbePacket accepts the first %d bytes", i)

@@ -14,16 +14,19 @@ func Example() {
 		fmt.Println(err)
 		return
 	}
+
 	keys, err := cluster.DeriveKeys(cfg.Secret, cfg.OldSecret, cfg.Name)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
+
 	c, err := cluster.Open(cfg, cluster.NewIdentity("", 1), keys, cluster.Meta{}, nil, nil)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
+
 	const greet = 1
 	c.Handle(greet, func(_ context.Context, from string, payload []byte) ([]byte, error) {
 		return append([]byte("hello "), payload...), nil

@@ -20,6 +20,7 @@ func FuzzReadFrame(f *testing.F) {
 	f.Add(ok.append(ok.append(nil))[:40])
 	f.Add(bytes.Repeat([]byte{0xff}, 64))
 	f.Add([]byte{1, 1, 0, 0x7f, 0xff, 0xff, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 'x'})
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := bufio.NewReader(bytes.NewReader(b))
 		var again []byte
@@ -33,6 +34,7 @@ func FuzzReadFrame(f *testing.F) {
 			}
 			again = got.append(again)
 		}
+
 		if !bytes.HasPrefix(b, again) {
 			t.Fatalf("frames read from %x are %x", b, again)
 		}
@@ -84,6 +86,7 @@ func TestCallErrors(t *testing.T) {
 				n.Handle(4, func(context.Context, string, []byte) ([]byte, error) { return make([]byte, MaxFramePayload+1), nil })
 			}
 		})
+
 		for _, to := range []*testNode{a, b} {
 			var remote *RemoteError
 			if _, err := a.Call(w.t.Context(), to.id.ID, 2, nil); !errors.As(err, &remote) || remote.Text != "no luck" {
@@ -92,6 +95,7 @@ func TestCallErrors(t *testing.T) {
 			if _, err := a.Call(w.t.Context(), to.id.ID, 9, nil); !errors.Is(err, ErrNoHandler) {
 				t.Errorf("%s: a kind without a handler = %v, want ErrNoHandler", to.name, err)
 			}
+
 			ctx, cancel := context.WithTimeout(w.t.Context(), time.Second)
 			start := time.Now()
 			if _, err := a.Call(ctx, to.id.ID, 3, nil); err == nil || time.Since(start) > 1100*time.Millisecond {
@@ -99,6 +103,7 @@ func TestCallErrors(t *testing.T) {
 			}
 			cancel()
 		}
+
 		var remote *RemoteError
 		if _, err := a.Call(w.t.Context(), b.id.ID, 4, nil); !errors.As(err, &remote) || remote.Text != ErrTooLong.Error() {
 			t.Errorf("an oversized reply = %v", err)
@@ -109,6 +114,7 @@ func TestCallErrors(t *testing.T) {
 		if _, err := a.Call(w.t.Context(), "nobody", 1, nil); !errors.Is(err, ErrNoMember) {
 			t.Errorf("an unknown node = %v", err)
 		}
+
 		big := bytes.Repeat([]byte("x"), MaxFramePayload-100)
 		if got, err := a.Call(w.t.Context(), b.id.ID, 1, big); err != nil || len(got) != len(big)+37 {
 			t.Errorf("the longest payload = %d bytes, %v", len(got), err)
@@ -130,6 +136,7 @@ func TestHandlerDeadline(t *testing.T) {
 				return nil, child.Err()
 			})
 		})
+
 		ctx, cancel := context.WithTimeout(w.t.Context(), 700*time.Millisecond)
 		defer cancel()
 		_, err := a.Call(ctx, b.id.ID, 2, nil)
@@ -155,6 +162,7 @@ func TestCallsFailWhenThePeerDies(t *testing.T) {
 						return nil, ctx.Err()
 					})
 				})
+
 				var wg sync.WaitGroup
 				start := time.Now()
 				for range 10 {
@@ -164,6 +172,7 @@ func TestCallsFailWhenThePeerDies(t *testing.T) {
 						}
 					})
 				}
+
 				synctest.Wait()
 				die.kill(w, b)
 				wg.Wait()
@@ -227,11 +236,13 @@ func TestSendQueuesFramesWhileDialing(t *testing.T) {
 		for range maxQueuedFrames + 5 {
 			a.Send(b.id.ID, 2, []byte("news"))
 		}
+
 		w.net.Heal()
 		time.Sleep(time.Second)
 		if n, dropped := got.Load(), a.Stats().SendsDropped; n != maxQueuedFrames || dropped != 5 {
 			t.Errorf("%d sends arrived, %d dropped; want %d and 5", n, dropped, maxQueuedFrames)
 		}
+
 		a.Send("nobody", 2, nil)
 		if dropped := a.Stats().SendsDropped; dropped != 6 {
 			t.Errorf("%d dropped, want 6", dropped)
@@ -254,6 +265,7 @@ func TestConcurrentCallsShareWrites(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		s := a.Stats()
 		if s.WritesOut*4 > s.FramesOut {
@@ -270,6 +282,7 @@ func TestWriteBacklogIsBoundedWithSlowPeer(t *testing.T) {
 		w.net.CutOneWay("n1", "n2")
 		ctx, cancel := context.WithTimeout(w.t.Context(), time.Second)
 		defer cancel()
+
 		var wg sync.WaitGroup
 		for range 10 {
 			wg.Go(func() {
@@ -278,11 +291,13 @@ func TestWriteBacklogIsBoundedWithSlowPeer(t *testing.T) {
 				}
 			})
 		}
+
 		synctest.Wait()
 		writer := a.link(b.id.ID).client.frameWriter
 		writer.mu.Lock()
 		n := len(writer.out)
 		writer.mu.Unlock()
+
 		if n > maxWriteBacklog {
 			t.Errorf("%d bytes wait to be written, want %d at most", n, maxWriteBacklog)
 		}
@@ -297,6 +312,7 @@ func TestStreams(t *testing.T) {
 		if got := streams.Addr().String(); got != b.id.ID {
 			t.Errorf("Addr = %s, want the id", got)
 		}
+
 		got := make(chan string, 1)
 		go func() {
 			conn, err := streams.Accept()
@@ -308,6 +324,7 @@ func TestStreams(t *testing.T) {
 			data, err := io.ReadAll(conn)
 			got <- fmt.Sprint(string(data), err)
 		}()
+
 		conn, err := other.Dial(b.id.ID, time.Second)
 		if err != nil {
 			t.Fatal(err)
@@ -315,6 +332,7 @@ func TestStreams(t *testing.T) {
 		if _, err := conn.Write([]byte("hello")); err != nil {
 			t.Fatal(err)
 		}
+
 		conn.Close()
 		if s := <-got; s != "hello<nil>" {
 			t.Errorf("the other end read %s", s)
@@ -322,6 +340,7 @@ func TestStreams(t *testing.T) {
 		if _, err := other.Dial("nobody", time.Second); !errors.Is(err, ErrNoMember) {
 			t.Errorf("Dial of an unknown node: %v", err)
 		}
+
 		streams.Close()
 		if _, err := streams.Accept(); err == nil {
 			t.Error("Accept after Close: want an error")
@@ -329,6 +348,7 @@ func TestStreams(t *testing.T) {
 		if _, err := other.Dial(b.id.ID, time.Second); !errors.Is(err, errUnknownConnKind) {
 			t.Errorf("Dial of closed streams: %v", err)
 		}
+
 		w.net.Cut("n1", "n2")
 		start := time.Now()
 		if _, err := other.Dial(b.id.ID, 300*time.Millisecond); err == nil || time.Since(start) != 300*time.Millisecond {
@@ -347,6 +367,7 @@ func BenchmarkFrames(b *testing.B) {
 				b.Fatal(err)
 			}
 			defer p.Close()
+
 			payload := []byte("a small operation of some thirty bytes")
 			ctx, cancel := context.WithTimeout(b.Context(), time.Hour)
 			defer cancel()
@@ -355,6 +376,7 @@ func BenchmarkFrames(b *testing.B) {
 			b.ReportAllocs()
 			b.ResetTimer()
 			var wg sync.WaitGroup
+
 			for range callers {
 				wg.Go(func() {
 					for left.Add(-1) >= 0 {
@@ -365,6 +387,7 @@ func BenchmarkFrames(b *testing.B) {
 					}
 				})
 			}
+
 			wg.Wait()
 			b.StopTimer()
 			b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "calls/s")

@@ -30,6 +30,7 @@ func FuzzFrameMemory(f *testing.F) {
 	f.Add(uint32(MaxFramePayload), []byte("x"))
 	f.Add(uint32(MaxFramePayload+1), []byte{})
 	f.Add(uint32(3), []byte("abcdef"))
+
 	f.Fuzz(func(t *testing.T, length uint32, payload []byte) {
 		b := (&frame{typ: frameOneWay, kind: 1}).append(nil)
 		binary.BigEndian.PutUint32(b[2:], length)
@@ -41,6 +42,7 @@ func FuzzFrameMemory(f *testing.F) {
 				}
 			}
 		})
+
 		if limit := uint64(8*len(b) + 4*initialPayloadAlloc); got > limit {
 			t.Errorf("a frame of %d bytes, %d of them sent, took %d bytes of memory, want %d at most", length, len(payload), got, limit)
 		}
@@ -65,6 +67,7 @@ func FuzzMemberView(f *testing.F) {
 	f.Add(memberlistName("00000000-0000-4000-8000-000000000001", 7<<32|9), meta)
 	f.Add("00000000-0000-4000-8000-000000000001/1-00000000", []byte{metaVersion, 0, 0, 0, 0, 0, 0, 0})
 	f.Add("00000000-0000-4000-8000-000000000001/-1-0000000a", meta)
+
 	f.Fuzz(func(t *testing.T, name string, meta []byte) {
 		v := newMemberView(func() Member { return self })
 		v.markAlive(name, "10.0.0.1:7400", meta)
@@ -79,6 +82,7 @@ func FuzzMemberView(f *testing.F) {
 				t.Errorf("%x was parsed as %q %+v, which cannot be encoded: %v", meta, m.Name, m.Meta, err)
 			}
 		}
+
 		v.markDead(name)
 		v.update()
 	})
@@ -90,6 +94,7 @@ func FuzzIdentity(f *testing.F) {
 	f.Add("id = 00000000-0000-4000-8000-000000000001\nstarts = 4294967295\n")
 	f.Add("starts = 1\nstarts = 0\r\nid = \n")
 	f.Add("id = 00000000-0000-4000-8000-000000000001\nstarts = 1\ncluster = " + strings.Repeat("x", 300))
+
 	f.Fuzz(func(t *testing.T, text string) {
 		i := &Identity{}
 		if i.parse([]byte(withChecksum(text))) != nil {
@@ -99,6 +104,7 @@ func FuzzIdentity(f *testing.F) {
 		if got, err := readHello(bytes.NewReader(h.append(nil))); err != nil || got != h {
 			t.Errorf("%q gives the hello %+v, %v; want %+v", text, got, err, h)
 		}
+
 		again := &Identity{}
 		if err := again.parse([]byte(i.text())); err != nil || again.ID != i.ID || again.StartCount != i.StartCount || again.ClusterID != i.ClusterID {
 			t.Errorf("%q is written as %q, which parses as id %q, starts %d, cluster %q, %v", text, i.text(), again.ID, again.StartCount, again.ClusterID, err)

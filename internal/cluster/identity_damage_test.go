@@ -16,6 +16,7 @@ func TestIdentityDetectsEveryTruncationAndBitFlip(t *testing.T) {
 	if err := new(Identity).parse([]byte(text)); err != nil || text != want {
 		t.Fatalf("identity file is %q, %v; want %q", text, err, want)
 	}
+
 	for i := range len(text) {
 		if new(Identity).parse([]byte(text[:i])) == nil {
 			t.Errorf("accepted %q", text[:i])
@@ -31,12 +32,14 @@ func TestIdentityDetectsEveryTruncationAndBitFlip(t *testing.T) {
 	dir, damaged := t.TempDir(), strings.Replace(text, "starts = 12", "starts = 10", 1)
 	path := filepath.Join(dir, identityFile)
 	write(t, path, damaged)
+
 	for _, open := range []func(string) (*Identity, error){OpenIdentity, LockIdentity} {
 		_, err := open(dir)
 		if found, ok := errors.AsType[*damage.Error](err); !ok || found.Path != path {
 			t.Errorf("got %v, want damage of %s", err, path)
 		}
 	}
+
 	if b, err := os.ReadFile(path); string(b) != damaged {
 		t.Errorf("the damaged file was changed to %q, %v", b, err)
 	}

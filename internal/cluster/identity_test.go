@@ -16,12 +16,14 @@ func TestIdentityPersistsAcrossStarts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if id == "" {
 			id = i.ID
 		}
 		if i.ID != id || !isUUID(id) || i.StartCount != uint32(start) || boots[i.Incarnation()] || i.Incarnation()>>32 != uint64(start) {
 			t.Errorf("start %d: %+v, want id %s and an incremented start count", start, i, id)
 		}
+
 		boots[i.Incarnation()] = true
 		if want := map[bool]string{true: "blue"}[start > 2]; i.ClusterID != want {
 			t.Errorf("start %d: cluster id %q, want %q", start, i.ClusterID, want)
@@ -43,6 +45,7 @@ func TestIdentityPersistsAcrossStarts(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	info, err := os.Stat(dir)
 	if err != nil || info.Mode().Perm() != 0o700 {
 		t.Errorf("the directory has mode %v, %v; want 0700", info.Mode(), err)
@@ -120,6 +123,7 @@ func TestOpenIdentityIgnoresPartialWrite(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	i.Close()
 	write(t, filepath.Join(dir, identityFile+".new"), "id = ")
 	again, err := OpenIdentity(dir)
@@ -127,6 +131,7 @@ func TestOpenIdentityIgnoresPartialWrite(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer again.Close()
+
 	if again.ID != i.ID || again.StartCount != 2 {
 		t.Errorf("OpenIdentity = %+v, want id %s at its second start", again, i.ID)
 	}
@@ -144,6 +149,7 @@ func TestOpenIdentityDetectsCopiedDirectory(t *testing.T) {
 		defer i.Close()
 		return i.FirstLocalStart
 	}
+
 	if a, b := start(dir), start(dir); a != 1 || b != 1 {
 		t.Errorf("FirstLocalStart in the same directory = %d and %d, want 1", a, b)
 	}
@@ -151,6 +157,7 @@ func TestOpenIdentityDetectsCopiedDirectory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	write(t, filepath.Join(copied, identityFile), string(text))
 	if a, b := start(copied), start(copied); a != 3 || b != 3 {
 		t.Errorf("FirstLocalStart in the copy = %d and %d, want 3", a, b)

@@ -26,14 +26,17 @@ func TestDerive(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	elsewhere, err := DeriveKeys("a secret of the tests, long enough", "", "another name")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	k := testKeys()
 	if a, b := k.Derive("x"), same.Derive("x"); !bytes.Equal(a, b) || len(a) != 32 {
 		t.Errorf("Derive on two nodes = %x and %x, want the same 32 bytes", a, b)
 	}
+
 	for name, other := range map[string][]byte{
 		"another purpose": k.Derive("y"), "different secret": otherKeys().Derive("x"), "different cluster": elsewhere.Derive("x"),
 		"an internal purpose": k.current.derive("x"),
@@ -42,6 +45,7 @@ func TestDerive(t *testing.T) {
 			t.Errorf("%s has the same key", name)
 		}
 	}
+
 	if k.DeriveOld("x") != nil {
 		t.Error("DeriveOld without an old secret is not nil")
 	}
@@ -49,6 +53,7 @@ func TestDerive(t *testing.T) {
 	if !bytes.Equal(both.DeriveOld("x"), k.Derive("x")) {
 		t.Error("DeriveOld is not what the old secret derives")
 	}
+
 	// Key derivation must not change between versions.
 	if got, want := hex.EncodeToString(k.Derive("x")), knownDerivation; got != want {
 		t.Errorf("Derive = %s, want the pinned value %s", got, want)
@@ -66,6 +71,7 @@ func TestVerifyAcceptsOnlyClusterCertificates(t *testing.T) {
 		}
 		return c
 	}
+
 	made := func(k *Keys, id string) *x509.Certificate {
 		c, err := k.current.ca.issue(id)
 		if err != nil {
@@ -73,18 +79,21 @@ func TestVerifyAcceptsOnlyClusterCertificates(t *testing.T) {
 		}
 		return parse(c.Certificate[0])
 	}
+
 	selfSigned := func() *x509.Certificate {
 		public, private, _ := ed25519.GenerateKey(nil)
 		template := &x509.Certificate{
 			SerialNumber: big.NewInt(1), Subject: testKeys().current.ca.cert.Subject, NotBefore: validFrom, NotAfter: validTo,
 			URIs: made(testKeys(), id).URIs, IsCA: true, BasicConstraintsValid: true,
 		}
+
 		der, err := x509.CreateCertificate(nil, template, template, public, private)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return parse(der)
 	}
+
 	swapped := mustKeys("another secret, which is long enough too", "a secret of the tests, long enough")
 	for name, tt := range map[string]struct {
 		keys  *Keys
@@ -107,6 +116,7 @@ func TestVerifyAcceptsOnlyClusterCertificates(t *testing.T) {
 			}
 		})
 	}
+
 	if got := certNodeID(made(testKeys(), id)); got != id {
 		t.Errorf("certNodeID = %q, want %q", got, id)
 	}
@@ -122,12 +132,14 @@ func TestPacketSeal(t *testing.T) {
 		if len(packet) != len(content)+packetOverhead || seen[string(packet[:packetHeaderLen])] {
 			t.Fatalf("packet %d has %d bytes, or a nonce that was used before", i, len(packet))
 		}
+
 		seen[string(packet[:packetHeaderLen])] = true
 		for _, s := range []*packetSealer{a, b, old} {
 			if got, err := s.open(packet); err != nil || !bytes.Equal(got, content) {
 				t.Fatalf("open = %x, %v; want %x", got, err, content)
 			}
 		}
+
 		if i < 50 {
 			for at := range packet {
 				bad := slices.Clone(packet)
@@ -138,6 +150,7 @@ func TestPacketSeal(t *testing.T) {
 			}
 		}
 	}
+
 	if _, err := newPacketSealer(otherKeys(), Protocol).open(a.seal(nil, []byte("x"))); err == nil {
 		t.Error("another secret opens the packet")
 	}
@@ -146,6 +159,7 @@ func TestPacketSeal(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if n := len(b.ciphers); n > maxCachedCiphers {
 		t.Errorf("%d sender ciphers are cached, want %d at most", n, maxCachedCiphers)
 	}

@@ -25,6 +25,7 @@ func realNode(t testing.TB, id *Identity, keys *Keys, join ...string) *Cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.Handle(1, func(_ context.Context, _ string, payload []byte) ([]byte, error) { return payload, nil })
 	c.HandlePlain(func(payload []byte) []byte {
 		if string(payload) == "silence" {
@@ -32,9 +33,11 @@ func realNode(t testing.TB, id *Identity, keys *Keys, join ...string) *Cluster {
 		}
 		return append([]byte("got "), payload...)
 	})
+
 	ctx, cancel := context.WithCancel(context.Background())
 	ended, ready := make(chan error, 1), make(chan struct{})
 	go func() { ended <- c.Run(ctx, func() { close(ready) }) }()
+
 	select {
 	case <-ready:
 	case err := <-ended:
@@ -90,6 +93,7 @@ func TestIdleConnectionsDoNotBlockPeers(t *testing.T) {
 	poll(t, "both are members", func() bool { return countAlive(a) == 2 && countAlive(b) == 2 })
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
+
 	if got, err := b.Call(ctx, a.Self().ID, 1, []byte("hi")); err != nil || string(got) != "hi" {
 		t.Errorf("Call = %q, %v", got, err)
 	}
@@ -105,10 +109,12 @@ func TestOldestPendingHandshakeIsEvicted(t *testing.T) {
 	for range MaxPendingHandshakes + 20 {
 		connect(t, a)
 	}
+
 	poll(t, "the oldest connections are evicted", func() bool { return a.Stats().Evicted == 21 && a.Stats().Pending == MaxPendingHandshakes })
 	if _, err := first.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("Read on the connection that waited longest: %v, want it closed", err)
 	}
+
 	p, err := DialPeer(t.Context(), a.Self().Addr, testKeys(), newUUID())
 	if err != nil {
 		t.Fatalf("DialPeer with %d idle connections: %v", MaxPendingHandshakes, err)
@@ -130,6 +136,7 @@ func TestWrongSecretIsRejectedOnRealSockets(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	other := newPacketSealer(otherKeys(), Protocol)
 	for _, b := range [][]byte{other.seal(nil, []byte("hello")), []byte("junk"), bytes.Repeat([]byte{1}, 1200), {0}} {
 		if _, err := conn.Write(b); err != nil {
@@ -179,12 +186,14 @@ func TestPortSurvivesMalformedInput(t *testing.T) {
 			}
 		})
 	}
+
 	poll(t, "no handshake is pending", func() bool { return a.Stats().Pending == 0 })
 	p, err := DialPeer(t.Context(), a.Self().Addr, testKeys(), newUUID())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer p.Close()
+
 	if got, err := p.Call(t.Context(), 1, []byte("still here")); err != nil || string(got) != "still here" {
 		t.Errorf("Call = %q, %v", got, err)
 	}
@@ -197,6 +206,7 @@ func TestPortSurvivesMalformedInputFromMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	d := peerDialer{net: systemNetwork{}, tls: tls, protocol: Protocol, cluster: func() string { return "" }}
 	junk := make([]byte, 100_000)
 	_, _ = rand.Read(junk)
@@ -205,6 +215,7 @@ func TestPortSurvivesMalformedInputFromMember(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_ = conn.SetDeadline(time.Now().Add(20 * time.Second))
 		_, _ = conn.Write(append(bytes.Repeat([]byte{0xff}, frameHeaderLen), junk...))
 		_ = conn.CloseWrite()
@@ -213,6 +224,7 @@ func TestPortSurvivesMalformedInputFromMember(t *testing.T) {
 		}
 		conn.Close()
 	}
+
 	if _, err := d.dial(t.Context(), a.Self().Addr, 'z', ""); !errors.Is(err, errUnknownConnKind) {
 		t.Errorf("dial of an unknown kind: %v, want errUnknownConnKind", err)
 	}
@@ -235,11 +247,13 @@ func TestPlainRequests(t *testing.T) {
 	if s := a.Stats(); s.Plain != 1 || s.PlainRefused != 1 {
 		t.Errorf("Stats = %+v, want 1 served, 1 refused", s)
 	}
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if _, err := SendPlain(ctx, l.Addr().String(), []byte("x")); !errors.Is(err, context.DeadlineExceeded) {
@@ -254,6 +268,7 @@ func TestOpenFailsWhenPortIsInUse(t *testing.T) {
 		c.Close()
 		t.Error("Open on a port that is taken: want an error")
 	}
+
 	free := Config{Node: "third", Bind: "127.0.0.1:0"}
 	c, err := Open(free, NewIdentity("", 1), testKeys(), Meta{}, nil, nil)
 	if err != nil {
@@ -262,6 +277,7 @@ func TestOpenFailsWhenPortIsInUse(t *testing.T) {
 	if err := c.Close(); err != nil {
 		t.Error(err)
 	}
+
 	l, err := net.Listen("tcp", c.Self().Addr)
 	if err != nil {
 		t.Fatalf("the port after Close: %v", err)
@@ -275,31 +291,37 @@ func TestConnectionsSetTCPUserTimeout(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	file, err := l.(*net.TCPListener).File()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l.Close()
 	l, err = InheritedNetwork(file, nil).Listen(l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	dialled, err := systemNetwork{}.Dial(t.Context(), l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer dialled.Close()
+
 	accepted, err := l.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer accepted.Close()
+
 	for end, c := range map[string]net.Conn{"dialled": dialled, "accepted": accepted} {
 		raw, err := c.(*net.TCPConn).SyscallConn()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_ = raw.Control(func(fd uintptr) {
 			if ms, err := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT); ms != 10_000 {
 				t.Errorf("%s: TCP_USER_TIMEOUT = %d ms, %v; want 10,000", end, ms, err)

@@ -16,6 +16,7 @@ func TestMergeIncarnations(t *testing.T) {
 	m := func(n int, boot uint64, alive bool, cluster string) Member {
 		return Member{ID: id(n), Incarnation: boot, Alive: alive, Meta: Meta{ClusterID: cluster}}
 	}
+
 	for name, tt := range map[string]struct {
 		seen, want []Member
 	}{
@@ -46,6 +47,7 @@ func TestPruneDead(t *testing.T) {
 	add := func(name, id string, boot uint64, alive bool, ago time.Duration) {
 		seen[name] = &memberIncarnation{Member: Member{ID: id, Incarnation: boot << 32, Alive: alive}, died: now.Add(-ago)}
 	}
+
 	add("alive", "a", 1, true, 0)
 	add("dead", "b", 1, false, time.Hour)
 	add("dead long ago", "c", 1, false, 50*time.Hour)
@@ -62,10 +64,12 @@ func TestPruneDead(t *testing.T) {
 	for name := range seen {
 		got = append(got, name)
 	}
+
 	slices.Sort(got)
 	if want := []string{"alive", "and failed again", "dead", "failed", "restart"}; !slices.Equal(got, want) {
 		t.Errorf("pruneDead left %v, want %v", got, want)
 	}
+
 	for i := range 2 * maxDeadMembers {
 		add(fmt.Sprint(i), fmt.Sprint(i), 1, false, time.Duration(i)*time.Second)
 	}
@@ -95,23 +99,27 @@ func TestMeta(t *testing.T) {
 		Client: true, Draining: true, NoState: true, Protocol: 200, Expect: maxExpect, ClusterID: strings.Repeat("c", maxClusterIDLen),
 		HTTP: strings.Repeat("h", maxHTTPAddrLen), MemberDigest: strings.Repeat("s", maxMemberDigestLen),
 	}
+
 	for _, m := range []Meta{{}, {NoState: true, Expect: 3}, {ClusterID: "blue"}, full} {
 		b, err := appendMeta(nil, strings.Repeat("n", maxNameLen), m)
 		if err != nil || len(b) > maxMetaSize {
 			t.Fatalf("appendMeta(%+v) = %d bytes, %v", m, len(b), err)
 		}
+
 		later := append([]byte{metaVersion + 1}, append(slices.Clone(b[1:]), "more"...)...)
 		for _, b := range [][]byte{b, later[:min(len(later), maxMetaSize)]} {
 			if name, got, err := parseMeta(b); err != nil || got != m || len(name) != maxNameLen {
 				t.Errorf("parseMeta = %q, %+v, %v; want %+v", name, got, err, m)
 			}
 		}
+
 		for n := range b {
 			if _, _, err := parseMeta(b[:n]); err == nil {
 				t.Errorf("parseMeta of the first %d bytes of %d: want an error", n, len(b))
 			}
 		}
 	}
+
 	for _, m := range []Meta{{ClusterID: strings.Repeat("x", 65)}, {HTTP: strings.Repeat("x", maxHTTPAddrLen+1)}, {Expect: -1}, {MemberDigest: strings.Repeat("x", 65)}} {
 		if _, err := appendMeta(nil, "n", m); err == nil {
 			t.Errorf("appendMeta(%+v): want an error", m)
@@ -123,11 +131,13 @@ func FuzzMeta(f *testing.F) {
 	b, _ := appendMeta(nil, "n1", Meta{NoState: true, Expect: 3, ClusterID: "blue", HTTP: "1.2.3.4:80", MemberDigest: "ab"})
 	f.Add(b)
 	f.Add([]byte{1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1})
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		name, m, err := parseMeta(b)
 		if err != nil {
 			return
 		}
+
 		again, err := appendMeta(nil, name, m)
 		if err != nil {
 			t.Fatalf("parseMeta(%x) = %q, %+v, which cannot be encoded: %v", b, name, m, err)

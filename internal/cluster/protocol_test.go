@@ -23,6 +23,7 @@ func TestOnlyAdjacentProtocolsBecomeMembers(t *testing.T) {
 		w.wantAlive(0, "n1 n2", n1)
 		w.wantAlive(0, "n1 n2 n3", n2)
 		w.wantAlive(0, "n2 n3", n3)
+
 		for _, n := range []*testNode{n1, n3} {
 			w.wantCall(n, n2)
 			w.wantCall(n2, n)

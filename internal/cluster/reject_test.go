@@ -43,6 +43,7 @@ func TestLaterDuplicateExitsAfterPartitionHeals(t *testing.T) {
 		w.net.Isolate("n4")
 		clone.run()
 		time.Sleep(10 * time.Second)
+
 		w.wantAlive(0, "n4", clone)
 		w.net.Heal()
 		select {
@@ -50,6 +51,7 @@ func TestLaterDuplicateExitsAfterPartitionHeals(t *testing.T) {
 		case <-time.After(30 * time.Second):
 			t.Fatal("the copy still runs")
 		}
+
 		if found := new(DuplicateIdentityError); !errors.As(clone.err, &found) {
 			t.Errorf("Run of the copy = %v, want a DuplicateIdentityError", clone.err)
 		}
@@ -67,6 +69,7 @@ func TestStaleDataDirIsRejected(t *testing.T) {
 					w.node(2).run()
 					node := w.node(3, withIdentity(identityAt(3, 7))).run()
 					w.wantAlive(3*time.Second, "n1 n2 n3", node)
+
 					time.Sleep(establishedAfter)
 					if !alive {
 						node.kill()
@@ -75,10 +78,12 @@ func TestStaleDataDirIsRejected(t *testing.T) {
 						failed.kill()
 						time.Sleep(3 * time.Second)
 					}
+
 					old := identityAt(3, counter)
 					old.Random++
 					ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 					defer cancel()
+
 					err := w.node(4, withIdentity(old)).Run(ctx, func() { t.Error("the outdated node became ready") })
 					past, clone := new(StaleDataDirError), new(DuplicateIdentityError)
 					if alive && !errors.As(err, &clone) || !alive && (!errors.As(err, &past) || past.PeerStarts != 7) {
@@ -87,6 +92,7 @@ func TestStaleDataDirIsRejected(t *testing.T) {
 					if want := fmt.Sprintf("starts = %d\n", counter-1); !alive && !strings.Contains(old.text(), want) {
 						t.Errorf("identity file = %q, want it to keep %q", old.text(), want)
 					}
+
 					if !alive {
 						node = w.node(3, withIdentity(identityAt(3, 9))).run()
 					}
@@ -129,23 +135,27 @@ func TestRestartedCopyDoesNotAppearNewer(t *testing.T) {
 		w.wantAlive(3*time.Second, "n1 n2 n3", node)
 		dir, tries := w.t.TempDir(), 0
 		writeIdentity(w.t, dir, fmt.Sprintf("id = %s\nstarts = 3\n", node.id.ID))
+
 		try := func() error {
 			id, err := OpenIdentity(dir)
 			if err != nil {
 				w.t.Fatal(err)
 			}
 			defer id.Close()
+
 			tries++
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			defer cancel()
 			return w.node(10+tries, withIdentity(id)).Run(ctx, func() { w.t.Error("the copy was ready") })
 		}
+
 		for range 6 {
 			if clone := new(DuplicateIdentityError); !errors.As(try(), &clone) {
 				w.t.Error("the copy was not rejected as a duplicate")
 			}
 			time.Sleep(time.Second)
 		}
+
 		node.kill()
 		time.Sleep(10 * time.Second)
 		if past := new(StaleDataDirError); !errors.As(try(), &past) {
@@ -167,11 +177,13 @@ func TestStaleDataDirAcceptsNoStreams(t *testing.T) {
 		w.net.Delay(20*time.Millisecond, 0)
 		old := w.node(3, withIdentity(identityAt(3, 4)))
 		heard := old.Streams('c')
+
 		go func() {
 			if c, err := heard.Accept(); err == nil {
 				w.t.Errorf("the outdated node accepted a stream from %v", c.RemoteAddr())
 			}
 		}()
+
 		old.run()
 		for dials := first.Streams('c'); ; {
 			select {
@@ -196,6 +208,7 @@ func TestOriginalRestartsAfterCopyWasRejected(t *testing.T) {
 		node := w.node(3, withIdentity(identityAt(3, 6))).run()
 		w.wantAlive(3*time.Second, "n1 n2 n3", node)
 		time.Sleep(time.Minute)
+
 		for next := uint32(7); next < 12; next++ {
 			clone := new(DuplicateIdentityError)
 			if err := w.node(int(next), withIdentity(identityAt(3, next))).Run(context.Background(), func() { t.Error("the copy was ready") }); !errors.As(err, &clone) {
@@ -203,6 +216,7 @@ func TestOriginalRestartsAfterCopyWasRejected(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
+
 		node.kill()
 		again := identityAt(3, 7)
 		again.Random++
@@ -238,6 +252,7 @@ func TestClustersDoNotMergeThroughGossip(t *testing.T) {
 		w.seed = []string{"10.0.0.1:7400", "10.0.0.2:7400"}
 		both := w.node(3).run()
 		time.Sleep(30 * time.Second)
+
 		w.wantAlive(0, "n1 n3", blue)
 		w.wantAlive(0, "n2 n3", red)
 		both.SetMeta(func(m *Meta) { m.ClusterID = "blue" })
@@ -257,6 +272,7 @@ func TestOtherSecretIsRefused(t *testing.T) {
 		if s := nodes[0].Stats(); s.HandshakesFailed == 0 {
 			t.Errorf("Stats = %+v, want failed handshakes", s)
 		}
+
 		refused := outsider.JoinFailures()
 		if len(refused) == 0 || !errors.Is(refused[0].Err, ErrSecretMismatch) {
 			t.Errorf("JoinFailures = %v, want a secret mismatch", refused)
@@ -278,6 +294,7 @@ func TestSecretRotationKeepsNodesConnected(t *testing.T) {
 			w.wantAlive(0, "n1 n2", a, b)
 			w.wantCall(a, b)
 			w.wantCall(b, a)
+
 			for _, n := range []*testNode{a, b} {
 				if s := n.Stats(); s.PacketsRefused+s.HandshakesFailed != 0 {
 					t.Errorf("round %d: %s has %+v, want nothing refused", step, n.name, s)
@@ -325,21 +342,25 @@ func TestBrokenHandshakeIsNotLoggedAsUnauthenticated(t *testing.T) {
 		n := w.node(1).run()
 		time.Sleep(time.Second)
 		other := w.net.Host("broken", "10.0.0.9")
+
 		for _, send := range []string{"", "\x16", "\x16\x03\x01\x02\x00"} {
 			c, err := other.Dial(context.Background(), "10.0.0.1:7400")
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			_, _ = c.Write([]byte(send))
 			if len(send) == 1 {
 				time.Sleep(10 * time.Second) // longer than a handshake may take
 			}
 			c.Close()
 		}
+
 		time.Sleep(time.Minute)
 		if c := logs.count("unauthenticated traffic"); c != 0 || n.Stats().HandshakesFailed != 2 {
 			t.Errorf("connections that broke: logged %d times and counted %d, want 0 and 2", c, n.Stats().HandshakesFailed)
 		}
+
 		w.node(2, withKeys(otherKeys())).run()
 		time.Sleep(time.Minute)
 		if logs.count("unauthenticated traffic") == 0 {

@@ -25,6 +25,7 @@ func (n *testNode) prepareUpgrade(gap time.Duration) *testNode {
 			peers = append(peers, m.Addr)
 		}
 	}
+
 	n.SkipLeave()
 	n.stop()
 	n.w.net.Kill(n.name) // frees the address
@@ -48,6 +49,7 @@ func TestUpgradeKeepsIncarnation(t *testing.T) {
 				lost := 0
 				watched := make(chan struct{})
 				stop := make(chan struct{})
+
 				go func() {
 					defer close(watched)
 					for {
@@ -61,6 +63,7 @@ func TestUpgradeKeepsIncarnation(t *testing.T) {
 						}
 					}
 				}()
+
 				for i := range 3 {
 					two.SetMeta(func(m *Meta) { m.HTTP = strings.Repeat("x", i+1) }) // raise memberlist's incarnation number for the node
 					time.Sleep(2 * time.Second)
@@ -71,16 +74,19 @@ func TestUpgradeKeepsIncarnation(t *testing.T) {
 					w.wantCall(one, two)
 					w.wantCall(two, one)
 				}
+
 				close(stop)
 				<-watched
 				if (lost > 0) != tt.noticed {
 					t.Errorf("peer saw the node as dead %d times, want any: %t", lost, tt.noticed)
 				}
+
 				for _, m := range one.Members() {
 					if m.ID == two.id.ID && m.Incarnation != two.id.Incarnation() {
 						t.Errorf("node returned as incarnation %x, want %x", m.Incarnation, two.id.Incarnation())
 					}
 				}
+
 				if n := len(one.Members()); n != 3 {
 					t.Errorf("%d members, want 3", n)
 				}
@@ -136,21 +142,25 @@ func TestInheritedSocketsAreReusedWhenAddressMatches(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	udp, err := net.ListenPacket("udp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	files := func() (*os.File, *os.File) {
 		a, err := tcp.(*net.TCPListener).File()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		b, err := udp.(*net.UDPConn).File()
 		if err != nil {
 			t.Fatal(err)
 		}
 		return a, b
 	}
+
 	a, b := files()
 	c, d := files()
 	tcp.Close()
@@ -161,6 +171,7 @@ func TestInheritedSocketsAreReusedWhenAddressMatches(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p, err := fits.ListenPacket(addr)
 	if err != nil {
 		t.Fatal(err)
@@ -180,6 +191,7 @@ func TestInheritedSocketsAreReusedWhenAddressMatches(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer other.Close()
+
 	if !strings.HasPrefix(other.Addr().String(), "127.0.0.2:") {
 		t.Errorf("bound to %v, want the requested address", other.Addr())
 	}
@@ -200,6 +212,7 @@ func TestIsBoundTo(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for addr, want := range tests {
 			if got := isBoundTo(have, addr); got != want {
 				t.Errorf("isBoundTo(%s, %q) = %t, want %t", bound, addr, got, want)
@@ -215,6 +228,7 @@ func TestResumeIdentity(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer first.Close()
+
 	if err := first.SetClusterID("blue"); err != nil {
 		t.Fatal(err)
 	}
@@ -228,16 +242,19 @@ func TestResumeIdentity(t *testing.T) {
 	if _, err := OpenIdentity(dir); err == nil {
 		t.Error("the directory is not locked")
 	}
+
 	elsewhere, err := OpenIdentity(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer elsewhere.Close()
+
 	open, err := os.Open(filepath.Join(dir, lockFile)) // a separate open file, which does not hold the lock
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer open.Close()
+
 	for name, try := range map[string]struct {
 		lock *os.File
 		id   string
@@ -265,6 +282,7 @@ func TestResumeKeys(t *testing.T) {
 		}
 		return roots[key]
 	}
+
 	at := func(secret, old, name string) {
 		t.Helper()
 		k, err := ResumeKeys(known, secret, old, name)
@@ -275,6 +293,7 @@ func TestResumeKeys(t *testing.T) {
 			t.Errorf("the keys of %q, %q in %q differ from those of DeriveKeys (%v)", secret, old, name, err)
 		}
 	}
+
 	at("a secret that was derived before, long enough", "", "test")
 	at("a secret that was derived before, long enough", "an older secret, which is long enough too", "test")
 	at("an older secret, which is long enough too", "a secret that was derived before, long enough", "test")

@@ -96,6 +96,7 @@ func (w *testCluster) node(n int, options ...nodeOption) *testNode {
 	for _, o := range options {
 		o(&s)
 	}
+
 	name := cmp.Or(s.name, nameOf(n))
 	node := &testNode{w: w, name: name, host: w.net.Host(nameOf(n), s.ip), exited: make(chan struct{}), announcements: &testGossip{}}
 	cfg := Config{Name: "test", Node: name, Bind: ":7400", Join: w.seed, Secret: "checked elsewhere"}
@@ -103,6 +104,7 @@ func (w *testCluster) node(n int, options ...nodeOption) *testNode {
 	if err != nil {
 		w.t.Fatal(err)
 	}
+
 	node.Cluster = c
 	c.Handle(1, func(_ context.Context, from string, payload []byte) ([]byte, error) {
 		return append([]byte(from+" "), payload...), nil
@@ -157,11 +159,13 @@ func (s *testGossip) Merge(msg []byte) (string, bool) {
 	if n, _ := fmt.Sscanf(string(msg), "%s %d %s", &key, &seq, &text); n != 3 {
 		return "", false
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.seq == nil {
 		s.seq, s.newest = map[string]int{}, map[string]string{}
 	}
+
 	if seq <= s.seq[key] {
 		return key, false
 	}

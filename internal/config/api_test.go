@@ -42,6 +42,7 @@ func TestAPIOptions(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			c, err := Load("node.ini", nil, func(string) (string, bool) { return "", false })
 			notices := strings.Join(c.Notices, "\n")
 			switch {
@@ -50,6 +51,7 @@ func TestAPIOptions(t *testing.T) {
 			case err == nil && (len(c.API.Tokens) != tt.tokens || (notices != "") != (tt.notice != "") || !strings.Contains(notices, tt.notice)):
 				t.Errorf("Load has %d tokens and the notices %q, want %d and %q", len(c.API.Tokens), notices, tt.tokens, tt.notice)
 			}
+
 			var shown bytes.Buffer
 			c.WriteOptions(&shown, false)
 			fmt.Fprintln(&shown, err, notices, c.Summary(true), c.API)

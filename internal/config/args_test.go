@@ -14,17 +14,20 @@ func TestEveryBooleanFlagTakesAnOptionalValue(t *testing.T) {
 			continue
 		}
 		checked++
+
 		for _, value := range []string{"true", "false", "yes", "No", "on", "off", "1", "0"} {
 			if got := ld.parseArgs([]string{"--" + name, value}); len(got) != 1 || got[0].value != value {
 				t.Errorf("--%s %s is parsed as %+v", name, value, got)
 			}
 		}
+
 		for _, next := range []string{"--master", "more.ini"} {
 			if got := ld.parseArgs([]string{"--" + name, next}); len(got) != 2 || got[0].value != "" {
 				t.Errorf("--%s %s is parsed as %+v", name, next, got)
 			}
 		}
 	}
+
 	if checked == 0 {
 		t.Error("found no boolean option")
 	}
@@ -55,6 +58,7 @@ func TestSplitArgsFindsFileAfterBooleanFlag(t *testing.T) {
 	if err := os.WriteFile("node.conf", nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, tt := range []struct{ args, path, rest, name string }{
 		{"a.ini --master", "a.ini", "--master", "a.ini"},
 		{"--log-debug a.ini", "", "--log-debug a.ini", "a.ini"},
@@ -75,6 +79,7 @@ func TestSplitArgsFindsFileAfterBooleanFlag(t *testing.T) {
 			t.Errorf("%s: path %q, rest %q, name %q; want %q, %q, %q", tt.args, path, rest, name, tt.path, tt.rest, tt.name)
 		}
 	}
+
 	for name, o := range newLoader(nil).options {
 		if o.kind != kindBool {
 			continue

@@ -28,11 +28,13 @@ func TestArithmeticMatchesUWSGI(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var exprs, wants []string
 	for line := range strings.Lines(string(table)) {
 		expr, want, _ := strings.Cut(strings.TrimSuffix(line, "\n"), " = ")
 		exprs, wants = append(exprs, expr), append(wants, want)
 	}
+
 	if len(exprs) < 300 {
 		t.Fatalf("%s has only %d lines", arithmeticTable, len(exprs))
 	}
@@ -45,6 +47,7 @@ func TestArithmeticMatchesUWSGI(t *testing.T) {
 			t.Errorf("evalArithmetic(%q) = %q, want %q", expr, got, wants[i])
 		}
 	}
+
 	if real := evalWithUWSGI(t, exprs); real != nil && !*update {
 		for i, got := range real {
 			if got != wants[i] {
@@ -66,6 +69,7 @@ func recordArithmetic(t *testing.T) {
 		"none + 1", "a none", "-5 + 1", "1 - -5", "2 3", "0 - a / 2", "a +b", "a + + b", "a + - b", "a ++ ++", "++ a", "a ++ b", "text + 1", "mixed + 1", "point + 1",
 		"hex + 1", "big + 1", "big ++", "small --", "over + 0", "over - 1", "blank + 1", "a * empty", "plus + 1", "neg / 5", "neg / b", "+ -", "a + b -", "007 + 1", "007 1",
 	}
+
 	random := rand.New(rand.NewPCG(1, 2))
 	words := []string{"a", "b", "zero", "neg", "plus", "text", "mixed", "point", "empty", "hex", "big", "blank", "none", "1", "20", "300"}
 	for range 300 {
@@ -75,6 +79,7 @@ func recordArithmetic(t *testing.T) {
 		}
 		exprs = append(exprs, strings.TrimSuffix(expr, " "))
 	}
+
 	var table strings.Builder
 	for i, result := range evalWithUWSGI(t, exprs) {
 		fmt.Fprintf(&table, "%s = %s\n", exprs[i], result)
@@ -91,6 +96,7 @@ func evalWithUWSGI(t *testing.T, exprs []string) (results []string) {
 	for name, value := range arithmeticVariables {
 		fmt.Fprintf(&ini, "%s = %s\n", name, value)
 	}
+
 	for i, expr := range exprs {
 		fmt.Fprintf(&ini, "result%d = [%%(%s)]\n", i, expr)
 	}
@@ -98,6 +104,7 @@ func evalWithUWSGI(t *testing.T, exprs []string) (results []string) {
 	if err := os.WriteFile(file, []byte(ini.String()), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	shown, found := uwsgiShowConfig(t, file, nil, nil)
 	if !found {
 		return nil
@@ -107,6 +114,7 @@ func evalWithUWSGI(t *testing.T, exprs []string) (results []string) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), " = ")
 		values[key] = strings.Trim(value, "[]")
 	}
+
 	for i := range exprs {
 		results = append(results, values[fmt.Sprintf("result%d", i)])
 	}
@@ -124,6 +132,7 @@ func TestArithmeticProperties(t *testing.T) {
 			values[name] = fmt.Sprint(operand)
 			operator := rapid.SampledFrom([]string{"+", "-", "*", "/"}).Draw(t, "operator")
 			expr += strings.Repeat(" ", rapid.IntRange(1, 3).Draw(t, "blanks")) + operator + " " + name
+
 			switch {
 			case operator == "+":
 				sum += operand
@@ -137,11 +146,13 @@ func TestArithmeticProperties(t *testing.T) {
 				sum /= operand
 			}
 		}
+
 		got, ok := evalArithmetic(expr, func(name string) (string, bool) { v, found := values[name]; return v, found })
 		if !ok || got != fmt.Sprint(sum) {
 			t.Fatalf("evalArithmetic(%q) with %v = %q, want %d", expr, values, got, sum)
 		}
 	})
+
 	rapid.Check(t, func(t *rapid.T) {
 		evalArithmetic(rapid.String().Draw(t, "expr"), func(string) (string, bool) { return rapid.String().Draw(t, "value"), true })
 	})

@@ -24,6 +24,7 @@ func TestLegionCipherIsOptionalAndChecked(t *testing.T) {
 		ld.loadText("node.ini", "", syntax.Auto, "[cohort]\nlegion = web 100 "+value+"\n")
 		ld.run()
 		c, err := ld.result()
+
 		switch {
 		case want != "" && fmt.Sprint(err) != want:
 			t.Errorf("%q: error = %v, want %s", value, err, want)

@@ -18,6 +18,7 @@ func TestComparedOmitsWhatIdentifiesNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := configdiff.Config{
 		Legions: map[string][]string{"web": {"daemon app", "cron job backup", "address 10.0.0.100/24"}},
 		Options: map[string][]string{
@@ -25,6 +26,7 @@ func TestComparedOmitsWhatIdentifiesNode(t *testing.T) {
 			"legion-attach-daemon": {"web /bin/app -v", "witness db"}, "legion-cron": {"web 0 3 -1 -1 -1 backup"}, "legion-vip": {"web 10.0.0.100/24 eth0"},
 		},
 	}
+
 	if got := c.Compared(); !reflect.DeepEqual(got, want) {
 		t.Errorf("Compared() = %q, want %q", got, want)
 	}

@@ -18,6 +18,7 @@ func TestConvertScripts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var remarks strings.Builder
 		for _, r := range c.Remarks {
 			remarks.WriteString(position{archive.Files[0].Name, r.Line}.String() + ": " + r.Option + ": " + r.Action + ": " + r.Reason + "\n")
@@ -36,6 +37,7 @@ func TestConvertScripts(t *testing.T) {
 			}
 			return
 		}
+
 		for _, g := range got {
 			if string(g.Data) != part[g.Name] {
 				t.Errorf("%s is\n%swant\n%s", g.Name, g.Data, part[g.Name])
@@ -59,6 +61,7 @@ func TestConvertPreservesMeaningInOtherEnvironments(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			lookupEnv := func(name string) (string, bool) { return "prod", name == "STAGE" || name == "PROD" }
 			file := "common.ini"
 			write(file, tt.old)
@@ -66,14 +69,17 @@ func TestConvertPreservesMeaningInOtherEnvironments(t *testing.T) {
 				file = "main.ini"
 				write(file, tt.main)
 			}
+
 			was, err := Load(file, nil, lookupEnv)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			c, err := Convert("common.ini", func(name string) (string, bool) { return "dev", name == "STAGE" })
 			if err != nil || len(c.Errors) > 0 || !c.Equivalent {
 				t.Fatalf("Convert = %+v, %v", c, err)
 			}
+
 			write("common.ini", c.Text)
 			now, err := Load(file, nil, lookupEnv)
 			if err != nil || !slices.EqualFunc(was.Options, now.Options, func(a, b Setting) bool { return a.Name == b.Name && a.value == b.value }) {

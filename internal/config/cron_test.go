@@ -13,10 +13,12 @@ func TestExampleCron(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	more := filepath.Join(t.TempDir(), "more.ini")
 	if err := os.WriteFile(more, []byte(strings.ReplaceAll(string(text), "\n;cluster", "\ncluster")), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, file := range []string{"../../examples/cron.ini", more} {
 		c, err := Load(file, nil, os.LookupEnv)
 		if err != nil || len(c.Notices) > 0 || len(c.Crons) != 4 || c.Crons[3].Name != "backup" || c.Crons[3].Zone.String() != "Europe/Berlin" {

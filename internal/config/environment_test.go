@@ -29,6 +29,7 @@ func TestVariablesSetOptionsThatFileOverrides(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	g := c.Gateway
 	if c.Router.Harakiri != 7*time.Second || len(g.Listen) != 1 || g.SocketTimeout != 3*time.Second || g.MaxVars != 0 {
 		t.Errorf("harakiri %v, listeners %v, socket-timeout %v, max-vars %d", c.Router.Harakiri, g.Listen, g.SocketTimeout, g.MaxVars)

@@ -36,6 +36,7 @@ func TestExamplesAsThreeNodes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var join string
 		nodes := map[string]bool{}
 		for line := range strings.Lines(string(text)) {
@@ -47,12 +48,14 @@ func TestExamplesAsThreeNodes(t *testing.T) {
 			if !found {
 				continue
 			}
+
 			c, err := Load(file, strings.Fields(strings.ReplaceAll(words, "$J", join)), os.LookupEnv)
 			if err != nil || c.Cluster.Expect != 3 || len(c.Cluster.Join) != 3 || !slices.Contains(c.Cluster.Join, c.Cluster.Bind) || len(c.Gateway.Listen) > 1 {
 				t.Errorf("%s: %s = %+v, %v", file, words, c, err)
 			}
 			nodes[c.Node+" "+c.Cluster.Bind] = true
 		}
+
 		if len(nodes) != 3 {
 			t.Errorf("%s shows the nodes %v, want three", file, nodes)
 		}
@@ -66,6 +69,7 @@ func TestExamplesCommentedOptionsExist(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for line := range strings.Lines(string(text)) {
 			option, found := strings.CutPrefix(strings.TrimSpace(line), ";")
 			if !found || strings.HasPrefix(option, " ") || option == "" {
@@ -87,6 +91,7 @@ func TestExampleCompose(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dir := t.TempDir()
 	for name, text := range map[string]string{
 		"compose.ini": strings.ReplaceAll(string(ini), "/secret/", dir+"/"),
@@ -97,6 +102,7 @@ func TestExampleCompose(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	t.Setenv("VALOR", "100")
 	c, err := Load(filepath.Join(dir, "compose.ini"), []string{"--node", "n1"}, os.LookupEnv)
 	if err != nil || len(c.Notices) != 1 || !strings.Contains(c.Notices[0], "api = :7401 has no TLS") ||
@@ -119,6 +125,7 @@ func TestExampleAirbrake(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	tried := 0
 	for line := range strings.Lines(string(text)) {
 		option, commented := strings.CutPrefix(line, ";alarm = errors ")
@@ -129,16 +136,19 @@ func TestExampleAirbrake(t *testing.T) {
 		if commented {
 			all = regexp.MustCompile(`(?m)^alarm = errors .*`).ReplaceAllLiteralString(all, "alarm = errors "+strings.TrimSpace(option))
 		}
+
 		file := filepath.Join(t.TempDir(), "airbrake.ini")
 		if err := os.WriteFile(file, []byte(all), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		c, err := Load(file, nil, os.LookupEnv)
 		if err != nil || len(c.Notices) > 0 || len(c.Alarm.Alarms) != 2 || len(c.Alarm.Alarms[0].Events) < 5 || len(c.Alarm.Alarms[1].Events) != 3 || len(c.Alarm.LogRules) != 1 {
 			t.Errorf("with %sLoad(airbrake.ini) = %+v, %v, notices %q", line, c.Alarm, err, c.Notices)
 		}
 		tried++
 	}
+
 	if tried != 3 {
 		t.Errorf("the example shows %d trackers, want 3", tried)
 	}
@@ -158,10 +168,12 @@ func TestExampleCardDAV(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	more := filepath.Join(t.TempDir(), "more.ini")
 	if err := os.WriteFile(more, []byte(strings.ReplaceAll(string(text), "\n;webdav", "\nwebdav")), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for file, types := range map[string]int{"../../examples/carddav.ini": 0, more: 1} {
 		c, err := Load(file, nil, os.LookupEnv)
 		if err != nil || len(c.Notices) > 0 || len(c.WebDAV.Mounts) != 1 || len(c.WebDAV.Types) != types {

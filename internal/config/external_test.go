@@ -24,6 +24,7 @@ func TestWorkStartedThroughExternalSupervisorGetsNotice(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		got := slices.DeleteFunc(c.Notices, func(n string) bool { return !strings.Contains(n, "`cohort lock`") })
 		if want == "" {
 			if len(got)+len(c.LegionNotices) > 0 {

@@ -21,21 +21,25 @@ func seeds(f testing.TB) []string {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	more, err := filepath.Glob("testdata/language/*.txtar")
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	for _, script := range append(scripts, more...) {
 		archive, err := txtar.ParseFile(script)
 		if err != nil {
 			f.Fatal(err)
 		}
+
 		for _, file := range archive.Files {
 			if file.Name == "node.ini" {
 				texts = append(texts, string(file.Data))
 			}
 		}
 	}
+
 	for _, e := range starterExamples {
 		text, err := os.ReadFile(e)
 		if err != nil {
@@ -66,9 +70,11 @@ func FuzzConvert(f *testing.F) {
 	for _, text := range formatSeeds(f, "node.yaml") {
 		f.Add(text, byte(syntax.YAML))
 	}
+
 	for _, text := range formatSeeds(f, "node.json") {
 		f.Add(text, byte(syntax.JSON))
 	}
+
 	for _, lines := range []string{ // regression cases
 		"for = node\nset = %(_)=n1\nendfor", "[%]uwsgi]\nnode = n1", "[uwsgi% ]\nnode = n1", "[uwsgi%]]\nnode = n1",
 		"a b = 1", "base", "a% = 1\ndata = %(a)", "ini = :x\n[x]\nbase = 1", "set = set = base = /srv%% ",
@@ -76,6 +82,7 @@ func FuzzConvert(f *testing.F) {
 	} {
 		f.Add("[uwsgi]\n"+lines+"\n", byte(syntax.INI))
 	}
+
 	f.Add(`{"a]": {"x": 1}, "uwsgi": {}}`, byte(syntax.JSON))
 	for _, text := range []string{`{"uwsgi":{"data":"\u0025n"}}`, `{"uwsgi":{"data":"a%'b"}}`, `{"uwsgi":{"data":"%x b"}}`, `{"uwsgi":{"include":"%p:x"},"x":{}}`} {
 		f.Add(text, byte(syntax.JSON))
@@ -83,6 +90,7 @@ func FuzzConvert(f *testing.F) {
 	for _, text := range []string{"uwsgi:\n", "uwsgi:\n  data: a% # x\n", "uwsgi:\n  processes: %k\n  data: %d\n  node: %n%%\n"} {
 		f.Add(text, byte(syntax.YAML))
 	}
+
 	f.Add("<uwsgi><data>%x</data></uwsgi>", byte(syntax.XML))
 	f.Fuzz(func(t *testing.T, text string, kind byte) {
 		name := map[syntax.Format]string{syntax.YAML: "node.yaml", syntax.JSON: "node.json", syntax.XML: "node.xml"}[syntax.Format(kind)]
@@ -90,15 +98,18 @@ func FuzzConvert(f *testing.F) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		env := func(name string) (string, bool) { return "x", name == "X" }
 		if _, err := Load(file, nil, env); err != nil {
 			_, _ = Convert(file, env)
 			return
 		}
+
 		c, err := Convert(file, env)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		lost := slices.ContainsFunc(c.Remarks, func(r Remark) bool { return r.Action == "lost" })
 		derived := strings.Contains(text, "declare-option") || strings.Contains(text, "%(_)") // a generated name may be unknown, which is an error in [cohort]
 		if !lost && (!c.Equivalent || len(c.Errors) > 0 && !derived) {
@@ -113,11 +124,13 @@ func formatSeeds(f *testing.F, name string) (texts []string) {
 	if err != nil || len(scripts) == 0 {
 		f.Fatalf("no scripts: %v", err)
 	}
+
 	for _, script := range scripts {
 		archive, err := txtar.ParseFile(script)
 		if err != nil {
 			f.Fatal(err)
 		}
+
 		for _, file := range archive.Files {
 			if file.Name == name {
 				texts = append(texts, string(file.Data))
@@ -133,6 +146,7 @@ func FuzzLoad(f *testing.F) {
 		f.Add(text, "--node n1 --cluster=127.0.0.1:7400")
 	}
 	f.Add("", "--set a=%(a) --strict --legion l --x -- --legion-timing l")
+
 	f.Fuzz(func(t *testing.T, text, args string) {
 		ld := newLoader(func(name string) (string, bool) { return "%(" + name + ")", len(name) == 1 })
 		words := ld.parseArgs(strings.Fields(args))
@@ -140,21 +154,25 @@ func FuzzLoad(f *testing.F) {
 		ld.processArgs(words)
 		ld.run()
 		c := checkPositions(t, ld, strings.Count(text, "\n")+1)
+
 		for _, k := range c.Caches {
 			if k.Name == "" || k.Items < 1 || k.BlockSize < 1 || k.KeySize < 1 {
 				t.Fatalf("cache %+v", k)
 			}
 		}
+
 		for _, l := range c.Legions {
 			if l.Name == "" || (l.Secret == "") != (l.Cipher == "") || l.Valor < 0 || l.AnnounceInterval <= 0 || l.HookTimeout <= 0 {
 				t.Fatalf("legion %+v", l)
 			}
 		}
+
 		for _, d := range c.Daemons {
 			if d.Name == "" || d.Command == "" || d.StopGrace <= 0 || d.Freq < 0 {
 				t.Fatalf("daemon %+v", d)
 			}
 		}
+
 		if c.Node == "" || c.Data == "" || c.Cluster.Name == "" || c.Raft.ControlTimeout <= 0 && len(ld.errs) == 0 {
 			t.Fatalf("config %+v", c)
 		}
@@ -177,6 +195,7 @@ func checkPositions(t *testing.T, ld *loader, lines int) *Config {
 			t.Fatalf("%v has position %q:%d in a file of %d lines", err, e.File, e.Line, lines)
 		}
 	}
+
 	for _, n := range c.Notices {
 		if !strings.HasPrefix(n, "node.ini:") && !strings.HasPrefix(n, commandLine+": ") {
 			t.Fatalf("notice without a position: %s", n)

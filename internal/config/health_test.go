@@ -22,6 +22,7 @@ func TestHealthChecksAreParsedWithDefaults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	const s = time.Second
 	want := []health.Check{
 		{Daemon: "api", Target: "http://127.0.0.1/?a=b", Interval: 2 * s, Timeout: 2 * s, Fall: 3, Rise: 2, Start: 30 * s},
@@ -29,6 +30,7 @@ func TestHealthChecksAreParsedWithDefaults(t *testing.T) {
 		{Legion: "web", Target: "cmd:A=b,c test -w /srv", Interval: 2 * s, Timeout: 2 * s, Fall: 3, Rise: 2, Start: 30 * s},
 		{Legion: "web", Target: "cmd:true", Interval: 2 * s, Timeout: 2 * s, Fall: 1, Rise: 2, Start: 5 * s},
 	}
+
 	if !slices.Equal(c.HealthChecks, want) {
 		t.Errorf("got %+v\nwant %+v", c.HealthChecks, want)
 	}

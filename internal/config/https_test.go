@@ -25,15 +25,18 @@ func writeKeyPair(t *testing.T) (cert, key string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour)}
 	der, err := x509.CreateCertificate(rand.Reader, c, c, public, secret)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	encoded, err := x509.MarshalPKCS8PrivateKey(secret)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for file, text := range map[string]string{
 		cert: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})),
 		key:  string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: encoded})),
@@ -63,14 +66,17 @@ func TestHTTPSOptionFormsAreEquivalent(t *testing.T) {
 		{Addr: ":3", Where: ini + ":4", TLS: &gateway.TLS{Cert: cert, Key: key, ClientCA: cert}},
 		{Addr: ":4", Where: ini + ":5", ToHTTPS: true, HTTPSPort: "2"},
 	}
+
 	cfg, err := Load(ini, nil, func(string) (string, bool) { return "", false })
 	if err != nil || !reflect.DeepEqual(cfg.Gateway.Listen, want) {
 		t.Errorf("Load = %+v, %v, want %+v", cfg.Gateway.Listen, err, want)
 	}
+
 	named := []gateway.SNI{
 		{Name: "a.example", Where: ini + ":6", TLS: gateway.TLS{Cert: cert, Key: key}},
 		{Name: "^b", Regexp: true, Where: ini + ":7", TLS: gateway.TLS{Cert: cert, Key: key, Ciphers: "HIGH", ClientCA: "!" + cert}},
 	}
+
 	if !reflect.DeepEqual(cfg.Gateway.SNI, named) {
 		t.Errorf("SNI %+v, want %+v", cfg.Gateway.SNI, named)
 	}

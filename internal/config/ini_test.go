@@ -28,11 +28,13 @@ func preprocess(t testing.TB, file, section, text string, env map[string]string)
 		value, found := env[name]
 		return value, found
 	})
+
 	ld.loadText(file, section, syntax.Auto, text)
 	list := ld.entries
 	for _, step := range ld.steps() {
 		list = step(list)
 	}
+
 	for _, e := range list {
 		entries = append(entries, e.key+"="+e.value)
 	}
@@ -122,10 +124,12 @@ func TestSystemMagicVariablesExpand(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	host, err := os.Hostname()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	got, _ := preprocess(t, "x.ini", "", "[uwsgi]\na = %v\nb = %h\nc = %o\nd = %d\ne = %t%T%k%u%U%g%G%b", nil)
 	want := []string{"a=" + dir, "b=" + host, "c=x.ini", "d=" + dir + "/"}
 	if !slices.Equal(got[:4], want) || strings.Contains(got[4], "%") {
@@ -147,6 +151,7 @@ func TestSplitSectionPrefersExistingFile(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if err := os.Mkdir("d:e", 0o700); err != nil {
 		t.Fatal(err)
 	}

@@ -17,9 +17,11 @@ func TestLoadEnforcesInputLimits(t *testing.T) {
 		}
 		return text.String()
 	}
+
 	double := func(name string) func(int) string { // each placeholder is twice as long as the next
 		return func(i int) string { return fmt.Sprintf("%s%d = %%(%s%d)%%(%s%d)", name, i, name, i+1, name, i+1) }
 	}
+
 	for name, tt := range map[string]struct {
 		files   map[string]string
 		wantErr string
@@ -58,6 +60,7 @@ func TestLoadEnforcesInputLimits(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			_, err := Load(main, nil, os.LookupEnv)
 			if err == nil || !strings.Contains(err.Error(), tt.wantErr) {
 				text := fmt.Sprint(err)

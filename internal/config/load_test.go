@@ -51,6 +51,7 @@ func extractScript(t *testing.T, path string) script {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Chdir(t.TempDir())
 	s := script{archive, path, map[string]string{}}
 	for _, f := range archive.Files {
@@ -75,6 +76,7 @@ func runScript(t *testing.T, s script) {
 		}
 		return "", false
 	}
+
 	ini := "node.ini" + strings.TrimSpace(part["section"])
 	c, err := Load(ini, strings.Fields(part["args"]), env)
 
@@ -82,6 +84,7 @@ func runScript(t *testing.T, s script) {
 	if err != nil {
 		got["errors"] = err.Error() + "\n"
 	}
+
 	for _, n := range c.Notices {
 		got["notices"] += n + "\n"
 	}
@@ -89,11 +92,13 @@ func runScript(t *testing.T, s script) {
 		updateScript(t, path, archive, got)
 		return
 	}
+
 	for name, text := range got {
 		if text != part[name] {
 			t.Errorf("%s of Load(%s):\n%swant:\n%s", name, ini, text, part[name])
 		}
 	}
+
 	have := dump(c)
 	for line := range strings.Lines(part["config"]) {
 		line = strings.TrimSuffix(line, "\n")
@@ -140,6 +145,7 @@ func dump(c *Config) []string {
 			lines = append(lines, fmt.Sprintf("%s = %v", name[1:], v.Interface()))
 		}
 	}
+
 	walk("", reflect.ValueOf(*c))
 	return lines
 }
@@ -178,6 +184,7 @@ func TestSecretFile(t *testing.T) {
 			if err := os.WriteFile(file, []byte(tt.content), tt.mode); err != nil {
 				t.Fatal(err)
 			}
+
 			c, err := Load("", []string{"--cluster", "10.0.0.1:7400", "--cluster-expect", "1", "--cluster-secret-file", file}, os.LookupEnv)
 			if tt.wantErr == "" && err != nil || tt.wantErr != "" && (err == nil || !strings.Contains(err.Error(), tt.wantErr)) {
 				t.Errorf("Load = %v, want an error with %q", err, tt.wantErr)
@@ -191,12 +198,14 @@ func TestSecretFile(t *testing.T) {
 			if tt.wantErr == "" && err != nil || tt.wantErr != "" && (err == nil || !strings.Contains(err.Error(), tt.wantErr)) {
 				t.Errorf("Load of the old secret = %v, want an error with %q", err, tt.wantErr)
 			}
+
 			noticed := strings.Contains(fmt.Sprint(c.Notices), "cluster-old-secret-file: "+file+" is readable")
 			if c.Cluster.OldSecret != tt.want || c.Cluster.Secret != good+"new" || noticed != tt.notice {
 				t.Errorf("Load = %+v, notices %q, want the old secret %q, notice %v", c.Cluster, c.Notices, tt.want, tt.notice)
 			}
 		})
 	}
+
 	for _, path := range []string{"/dev/zero", t.TempDir(), "/nowhere"} {
 		if _, err := Load("", []string{"--cluster-secret-file", path}, os.LookupEnv); err == nil {
 			t.Errorf("cluster-secret-file %s is accepted, want an error", path)
@@ -242,6 +251,7 @@ func ExampleLoad() {
 		fmt.Println(err)
 		return
 	}
+
 	for _, line := range c.Summary(true) {
 		fmt.Println(line)
 	}
@@ -270,11 +280,13 @@ func TestReloadUsesCachedFileContents(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	write("[cohort]\nnode = before\n")
 	checked, err := Load(path, nil, os.LookupEnv)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	write("[coh")
 	again, err := Reload(path, nil, os.LookupEnv, checked.FileContents)
 	if err != nil || again.Node != "before" {

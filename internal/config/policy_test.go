@@ -32,6 +32,7 @@ func TestEveryOptionIsSwappedOrInBaseDigest(t *testing.T) {
 	samples := map[string]string{
 		"limit": "name=b,rate=1/s", "limit-plan": "a name=pro,rate=2/s", "trusted-proxies": "10.0.0.0/8",
 	}
+
 	ld := newLoader(os.LookupEnv)
 	digestOf := func(name, value string) Digest {
 		ld.config.Options = nil
@@ -76,6 +77,7 @@ func TestBaseDigestCoversFileContentsButNotPositions(t *testing.T) {
 		if err := os.Mkdir("dir", 0o700); err != nil {
 			t.Fatal(err)
 		}
+
 		writeReloadFile(t, "dir/F", prefix+strings.Repeat("0123456789abcdef", 3))
 		before := loadForReload(t, lines).BaseDigest()
 		if got := before.Difference(loadForReload(t, "route-run = log:x\n"+lines).BaseDigest()); got != "" {

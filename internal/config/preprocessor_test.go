@@ -31,12 +31,14 @@ func runLanguageScript(t *testing.T, s script) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	name := "node.ini"
 	if first, _, _ := strings.Cut(string(archive.Comment), "\n"); strings.HasPrefix(first, "file ") {
 		name = first[len("file "):]
 	}
 	args := strings.Fields(part["args"])
 	env := []string{"SET=from environment", "EMPTY=", "NESTED=%(c)"}
+
 	lookup := func(name string) (string, bool) {
 		for _, e := range env {
 			if n, value, _ := strings.Cut(e, "="); n == name {
@@ -54,17 +56,20 @@ func runLanguageScript(t *testing.T, s script) {
 	for _, step := range []func([]entry) []entry{ld.includeInherited, ld.hoistEarlyEntries, ld.expandReferences} {
 		entries = step(entries)
 	}
+
 	var got strings.Builder
 	for _, e := range entries {
 		if !e.fromCommandLine() {
 			got.WriteString(strings.ReplaceAll(strings.TrimRight(e.key+" = "+e.value, " ")+"\n", dir, "$DIR"))
 		}
 	}
+
 	_, alone := part["alone"]
 	real, found := "", false
 	if !alone {
 		real, found = uwsgiShowConfig(t, name, args, env)
 	}
+
 	if found {
 		real = strings.ReplaceAll(real, dir, "$DIR")
 		if *update {
@@ -77,6 +82,7 @@ func runLanguageScript(t *testing.T, s script) {
 			t.Errorf("uwsgi %s shows\n%swant the recorded output:\n%s", name, real, part["want"])
 		}
 	}
+
 	want, differs := part["ours"]
 	if !differs {
 		want = part["want"]
@@ -84,6 +90,7 @@ func runLanguageScript(t *testing.T, s script) {
 	if got.String() != want {
 		t.Errorf("%s gives\n%swant\n%s", name, got.String(), want)
 	}
+
 	var bad strings.Builder
 	for _, e := range ld.errs {
 		bad.WriteString(e.Error() + "\n")
@@ -111,12 +118,14 @@ func uwsgiShowConfig(t *testing.T, name string, args, env []string) (options str
 	if f := syntax.Auto.Resolve(name); f != syntax.INI {
 		kind = map[syntax.Format]string{syntax.YAML: "--yaml", syntax.JSON: "--json", syntax.XML: "--xml"}[f]
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), uwsgiTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, bin, append([]string{kind, name, "--show-config", "--no-server"}, args...)...)
 	cmd.Env = env
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	waits := ""
+
 	cmd.Cancel = func() error {
 		for _, file := range []string{"wchan", "syscall", "status"} {
 			text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/%s", cmd.Process.Pid, file))
@@ -124,6 +133,7 @@ func uwsgiShowConfig(t *testing.T, name string, args, env []string) (options str
 		}
 		return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 	}
+
 	cmd.WaitDelay = time.Second // a child process may keep the output pipe open
 	out, err := cmd.CombinedOutput()
 	if ctx.Err() != nil {
@@ -132,10 +142,12 @@ func uwsgiShowConfig(t *testing.T, name string, args, env []string) (options str
 	if err != nil {
 		return "refused: " + lastLine(out) + "\n", true
 	}
+
 	_, shown, _ := strings.Cut(string(out), "\n[uwsgi]\n")
 	shown, _, _ = strings.Cut(shown, ";end of configuration")
 	words := newLoader(nil).options
 	var kept strings.Builder
+
 	for line := range strings.Lines(shown) {
 		key, _, _ := strings.Cut(line, " = ")
 		if o := words[key]; o.group != groupLanguage && key != "show-config" && key != "no-server" {

@@ -14,6 +14,7 @@ func TestMissingProgramsReportsOnlyCertainFailures(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for line, want := range map[string]string{
 		"attach-daemon = DIR/job -x":                   "",
 		"attach-daemon = job":                          "",
@@ -31,6 +32,7 @@ func TestMissingProgramsReportsOnlyCertainFailures(t *testing.T) {
 		if err := os.WriteFile(file, []byte("[cohort]\nlegion = web 1\n"+strings.ReplaceAll(line, "DIR", dir)+"\ndata = /run/n1\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		c, err := Load(file, nil, os.LookupEnv)
 		if err != nil {
 			t.Fatalf("%s: %v", line, err)

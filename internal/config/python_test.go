@@ -48,11 +48,13 @@ attach-daemon = sleep 1`)
 	if err != nil || len(c.Notices) > 0 || len(c.Apps) != 1 {
 		t.Fatalf("Load = %v, notices %q, apps %v", err, c.Notices, c.Apps)
 	}
+
 	want := &wsgi.App{
 		Mounts:   []wsgi.Mount{{Module: "shop.wsgi"}, {Prefix: "/a", File: "a.py"}, {Prefix: "/b", Module: "pkg.wsgi", Callable: "create()"}},
 		Callable: "app", Virtualenv: "venv", PythonPath: []string{"lib"}, Locale: "C.UTF-8", Required: true, Processes: 4, Threads: 2, Lazy: true,
 		MaxRequests: 50, MaxRequestsDelta: 5, SocketTimeout: time.Minute, Mercy: time.Minute, Socket: "/d/app-wsgi", Dir: "/d/python",
 	}
+
 	got, server := c.pythonApp()
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("app = %+v, want %+v", got, want)
@@ -70,6 +72,7 @@ attach-daemon = sleep 1`)
 	if err := os.WriteFile("venv/bin/uwsgi", nil, 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	notices, err := c.ResolvePython([]string{"UWSGI_PROCESSES=9"})
 	if text := strings.Join(notices, "\n"); err != nil || !strings.Contains(text, "max-requests-delta has no effect") || !strings.Contains(text, "a.py cannot be read") {
 		t.Errorf("ResolvePython = %q, %v", notices, err)
@@ -135,6 +138,7 @@ hook-post-fork = exec:true
 py-tracebacker = /tmp/socket
 daemonize = log
 uid = 1`
+
 	for server, want := range map[string]struct{ command, notices string }{
 		"uwsgi":    {"--set gevent=100 --set reload-on-rss=200 --set thunder-lock=true --set hook-post-fork=exec:true", `^$`},
 		"gunicorn": {"--worker-class gevent --worker-connections 100", `^a.ini:4: reload-on-rss has no effect under \S+gunicorn: the memory .*\na.ini:6: hook-post-fork runs once.*$`},
@@ -146,10 +150,12 @@ uid = 1`
 		if err := os.WriteFile(server, []byte("#!/bin/sh\necho 3.11.2 --gevent --reload-on-rss x\n"), 0o700); err != nil {
 			t.Fatal(err)
 		}
+
 		notices, err := c.ResolvePython([]string{"PATH=."})
 		if text := strings.Join(notices, "\n"); err != nil || !regexp.MustCompile(want.notices).MatchString(text) {
 			t.Errorf("%s: ResolvePython = %q, %v, want %s", server, text, err, want.notices)
 		}
+
 		_, d := c.pythonApp()
 		if command := strings.ReplaceAll(d.Command, "'", ""); !strings.Contains(command, want.command) || regexp.MustCompile(`tracebacker|daemonize|uid`).MatchString(command) {
 			t.Errorf("command = %s, want only %s", command, want.command)
@@ -170,6 +176,7 @@ func TestAsyncModeOfZeroIsOff(t *testing.T) {
 			if err := os.WriteFile(server, nil, 0o700); err != nil {
 				t.Fatal(err)
 			}
+
 			notices, err := c.ResolvePython([]string{"PATH=."})
 			_, d := c.pythonApp()
 			if text := d.Command + strings.Join(notices, "\n"); err != nil || strings.Contains(text, mode) || !strings.Contains(text, "min-worker-lifetime") {

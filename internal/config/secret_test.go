@@ -15,11 +15,13 @@ func loadInDir(t *testing.T, lines string, variables []string, files ...string) 
 	saved := startEnvironment
 	t.Cleanup(func() { startEnvironment = saved })
 	startEnvironment = variables
+
 	for file := range slices.Chunk(append(files, "node.ini", "[uwsgi]\n"+lines+"\n"), 2) {
 		if err := os.WriteFile(file[0], []byte(file[1]), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return Load("node.ini", nil, func(name string) (string, bool) {
 		for _, v := range variables {
 			if value, found := strings.CutPrefix(v, name+"="); found {

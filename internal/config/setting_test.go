@@ -78,6 +78,7 @@ func TestConvertCorpus(t *testing.T) {
 		if err := os.WriteFile("node.ini", []byte(c.Text), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		after, err := Load("node.ini", nil, os.LookupEnv)
 		if before.Router.LogWhere == "" && after.Router.LogRecords { // [cohort] has its own default for the request log
 			before.Router.LogFormat = ""
@@ -96,6 +97,7 @@ func eachValidConfig(t *testing.T, do func(t *testing.T, c *Config)) {
 	texts := corpus(t)
 	t.Chdir(t.TempDir())
 	starts := 0
+
 	for name, text := range texts {
 		if err := os.WriteFile("node.ini", []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -105,6 +107,7 @@ func eachValidConfig(t *testing.T, do func(t *testing.T, c *Config)) {
 			t.Run(name, func(t *testing.T) { do(t, c) })
 		}
 	}
+
 	t.Logf("%d of %d files are valid", starts, len(texts))
 	if starts < len(texts)*3/4 {
 		t.Errorf("only %d of %d files are valid", starts, len(texts))
@@ -133,11 +136,13 @@ func corpus(t *testing.T) map[string]string {
 	if err != nil || len(cases) == 0 {
 		t.Fatalf("no cases: %v", err)
 	}
+
 	for _, file := range cases {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_, ini, _ := strings.Cut(string(text), "--- ini\n")
 		ini, _, _ = strings.Cut(ini, "\n--- ")
 		for name, value := range map[string]string{"{dir}": ".", "{port}": "8080", "{port2}": "8081", "{backend}": "127.0.0.1:8082", "{ubackend}": "127.0.0.1:8083"} {
@@ -145,6 +150,7 @@ func corpus(t *testing.T) map[string]string {
 		}
 		texts[strings.TrimSuffix(filepath.Base(file), ".case")] = ini
 	}
+
 	for i, text := range seeds(t) {
 		texts["script "+string(rune('A'+i%26))+string(rune('a'+i/26))] = text
 	}

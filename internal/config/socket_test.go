@@ -36,6 +36,7 @@ func TestSocketOptions(t *testing.T) {
 			t.Errorf("Load of %q = %v", more, err)
 			continue
 		}
+
 		for i := range c.Gateway.Listen {
 			c.Gateway.Listen[i].Where = ""
 		}
@@ -44,6 +45,7 @@ func TestSocketOptions(t *testing.T) {
 			t.Errorf("Load of %q (-want +got):\n%s", more, diff)
 		}
 	}
+
 	if c, err := loadLines(t, ini+"allowed-modifiers = 0, 9,35\n"); err != nil || !slices.Equal(c.Gateway.AllowedModifiers, []uint8{0, 9, 35}) {
 		t.Errorf("allowed-modifiers = %v, %v", c.Gateway.AllowedModifiers, err)
 	}

@@ -23,6 +23,7 @@ func TestOptionTableIsWellFormed(t *testing.T) {
 			}
 			names[name] = true
 		}
+
 		if !slices.Contains(Groups(), o.group) || (o.set == nil) == (o.directive == nil) {
 			t.Errorf("option %s has group %q, set %v, directive %v", o.name, o.group, o.set != nil, o.directive != nil)
 		}
@@ -44,6 +45,7 @@ func TestUWSGIOptionsAreClassified(t *testing.T) {
 			t.Errorf("lookupUWSGIOption(%q) = class %d, want %d", name, got.class, want)
 		}
 	}
+
 	for name, o := range uwsgiOptions() {
 		if o.class == classPassed && regexp.MustCompile(`socket|http|daemon|[ug]id$|^ini|^exec|worker-exec|tracebacker|^call|server`).MatchString(name) {
 			t.Errorf("%s is passed to uwsgi, but may listen, daemonize or change the user", name)
@@ -59,6 +61,7 @@ func TestHelpAndMarkdownListAllOptions(t *testing.T) {
 	Help(&help, Search())
 	Markdown(&markdown)
 	UnimplementedMarkdown(&markdown)
+
 	for _, o := range buildOptionTable(newLoader(nil)) {
 		if !strings.Contains(help.String(), "--"+o.name+"\n") && !strings.Contains(help.String(), "--"+o.name+" ") {
 			t.Errorf("Help does not have %s", o.name)
@@ -69,11 +72,13 @@ func TestHelpAndMarkdownListAllOptions(t *testing.T) {
 			}
 		}
 	}
+
 	for name := range uwsgiOptions() {
 		if !strings.Contains(markdown.String(), "`"+name+"`") {
 			t.Errorf("Markdown does not have %s", name)
 		}
 	}
+
 	for _, want := range []string{
 		"| `cluster-role` | `voter\\|client` | a client does not vote and stores no Raft log. Default: voter |",
 		"| `cluster-join`‡ |", "| `error-route-status`† |", "| `log-json` | boolean |",
@@ -103,6 +108,7 @@ func TestSearch(t *testing.T) {
 			t.Errorf("Search(%s) = %q, want %s", words, got, want)
 		}
 	}
+
 	for _, o := range Search("legions") {
 		if o.Group != "legions" {
 			t.Errorf("Search(legions) gives %+v", o)

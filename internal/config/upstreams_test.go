@@ -35,6 +35,7 @@ func TestDefaultProtocolOfUpstreams(t *testing.T) {
 			}
 			return c
 		}
+
 		check := func(step string, c *Config) {
 			if got := slices.Concat(c.Gateway.HTTPTo, c.Gateway.HTTPFallback); len(got) != 1 || got[0].Target != tc.want {
 				t.Errorf("%q %s, %s: upstreams %v, want %s", tc.file, tc.flag, step, got, tc.want)

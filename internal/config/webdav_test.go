@@ -20,11 +20,13 @@ func TestWebDAVOptions(t *testing.T) {
 		}
 		return Load(file, nil, func(string) (string, bool) { return "", false })
 	}
+
 	c, err := load("webdav-mount = "+dir, "webdav-mount = /a=/nowhere/yet", "webdav-readonly = /a/", "webdav-js = /j", "webdav-add-prop = urn:x one some text",
 		"webdav-add-object-prop-comp = urn:x two A,B", "webdav-add-rtype-collection-prop = urn:x three", "webdav-lock-cache = c", "webdav-infinity = 5")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	w := c.WebDAV
 	if len(w.Mounts) != 2 || w.Mounts[0].Prefix != "/" || w.Mounts[1].Dir != "/nowhere/yet" || w.Infinity != 5 || len(w.Javascript) != 1 {
 		t.Errorf("%+v", w)
@@ -35,6 +37,7 @@ func TestWebDAVOptions(t *testing.T) {
 	if want := []webdav.ResourceType{{Scope: webdav.Collections, Space: "urn:x", Name: "three"}}; !reflect.DeepEqual(w.Types, want) {
 		t.Errorf("types %+v, want %+v", w.Types, want)
 	}
+
 	for line, want := range map[string]string{
 		"webdav-mount = a=/b":                                    "/PREFIX=DIRECTORY",
 		"webdav-mount = " + dir + "/w.ini":                       "is not a directory",
@@ -84,6 +87,7 @@ func TestStaticDirectoryInWritableShareGetsNotice(t *testing.T) {
 		if err := os.WriteFile(file, []byte("[cohort]\nwebdav-mount = /dav=/srv/share\n"+lines), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		c, err := Load(file, nil, func(string) (string, bool) { return "", false })
 		if err != nil {
 			t.Fatal(err)

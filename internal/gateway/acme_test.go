@@ -32,11 +32,13 @@ func TestACMECertificateIsSelectedBesideFiles(t *testing.T) {
 	a := newTestCA(t)
 	a.sign(t, "server", "/CN=server")
 	a.sign(t, "named", "/CN=named")
+
 	g, _ := start(t, Config{
 		Listen:    []ListenerConfig{a.listen("server", "", ""), {Addr: "localhost:0", TLS: &TLS{}}},
 		SNI:       []SNI{{Name: "*.example", TLS: *a.listen("named", "", "").TLS}},
 		ACMENames: []string{"auto.example"}, ACME: newFixedACME(t, a),
 	}, tlsRules(t))
+
 	for listener, names := range []map[string]string{
 		{"Auto.Example": "auto", "files.example": "named", "other.test": "server", "": "server"},
 		{"auto.example": "auto", "files.example": "named", "": "auto"},
@@ -57,6 +59,7 @@ func TestChallengeConnectionCannotSendRequests(t *testing.T) {
 		Listen:    []ListenerConfig{{Addr: "127.0.0.1:0", TLS: &TLS{ClientCA: "!" + a.file("ca.crt")}}},
 		ACMENames: []string{"auto.example"}, ACME: auto,
 	}, tlsRules(t))
+
 	addr := g.Addrs()[0].String()
 	if _, status := a.served(t, addr, "auto.example", "auto.example", auto.pair); status != "200" {
 		t.Errorf("with a client certificate: %s, want 200", status)
@@ -64,6 +67,7 @@ func TestChallengeConnectionCannotSendRequests(t *testing.T) {
 	if _, status := a.served(t, addr, "auto.example", "auto.example"); status != "rejected" {
 		t.Errorf("without a client certificate: %s, want rejected", status)
 	}
+
 	c, err := tls.Dial("tcp", addr, &tls.Config{ServerName: "auto.example", InsecureSkipVerify: true, NextProtos: []string{acmeProtocol}})
 	must(t, err)
 	defer c.Close()

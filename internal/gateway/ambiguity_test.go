@@ -47,6 +47,7 @@ func checkDotSegmentsAreRejected(t *testing.T, rule string, adminStatus int) {
 	app := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { served.Add(1) })
 	upstream := httptest.NewServer(app)
 	defer upstream.Close()
+
 	certificate := writeHTTPTestCertificate(t)
 	const addr = "127.0.0.1:0"
 	cfg := Config{
@@ -60,6 +61,7 @@ func checkDotSegmentsAreRejected(t *testing.T, rule string, adminStatus int) {
 		HTTPTo:   []proxy.UpstreamConfig{{Target: "http:" + upstream.Listener.Addr().String()}},
 		Handlers: map[string]http.Handler{"/go": app},
 	}
+
 	site, _ := newSite(t, cfg, rule)
 	g, _ := start(t, cfg, site)
 	at := func(i int) string { return g.Addrs()[i].String() }
@@ -70,17 +72,20 @@ func checkDotSegmentsAreRejected(t *testing.T, rule string, adminStatus int) {
 			t.Errorf("%s, %s: response %q, want %d; reached the application: %v", listener, request, response, want, reached)
 		}
 	}
+
 	expectForVars := func(want int, name, value string) {
 		t.Helper()
 		vars := func(yield func(string, string) bool) {
 			_ = yield("REQUEST_METHOD", "GET") && (name == "REQUEST_URI" || yield("REQUEST_URI", "/x")) && yield(name, value)
 		}
 		expect(want, "uwsgi", value, rawRequestEOF(t, at(2), uwsgiPacket(0, 0, "", "REQUEST_URI=/x", name+"="+value)))
+
 		response := rawRequestEOF(t, at(3), string(fastcgi.AppendRecord(fastcgi.AppendRequest(nil, false, vars), fastcgi.Stdin, nil)))
 		_, response, _ = strings.Cut(response, "Status:")
 		expect(want, "FastCGI", value, response)
 		expect(want, "SCGI", value, rawRequestEOF(t, at(4), string(scgi.AppendRequest(nil, 0, vars))))
 	}
+
 	for target, want := range map[string]int{
 		"/x": 200, "/go/x": 200, "/admin/x": adminStatus,
 		"/admin/../x": 400, "/admin/users/bob%2f..%2f..%2f..%2fx": 400, "/admin/%2e%2E/x": 400, "/x/..;/admin": 400, "/x/..%5cadmin": 400,
@@ -97,6 +102,7 @@ func checkDotSegmentsAreRejected(t *testing.T, rule string, adminStatus int) {
 		}
 		expectForVars(want, "REQUEST_URI", target)
 	}
+
 	expectForVars(400, "PATH_INFO", "/admin/../x")
 	expectForVars(400, "SCRIPT_NAME", "/x/..")
 }
@@ -135,6 +141,7 @@ func TestAmbiguouslyFramedRequestIsTheLastOnItsConnection(t *testing.T) {
 	old := func(connection string) string {
 		return "POST /x HTTP/1.0\r\nHost: a\r\nConnection: " + connection + "\r\nTransfer-Encoding: chunked\r\n\r\n"
 	}
+
 	for name, handler := range map[string]http.Handler{
 		"rules":           routerWith(t, "return:200"),
 		"keep-alive rule": routerWith(t, "addheader:Connection: keep-alive", "return:200"),
@@ -160,6 +167,7 @@ func TestBadChunkSizeGets400(t *testing.T) {
 		}
 	}))
 	defer upstream.Close()
+
 	const long = spool.MaxReadAhead + 1<<16 // buffered in a file, or streamed
 	for _, action := range []string{"http:ADDR", "proxy:ADDR", "uwsgi:ADDR,0,0", "fcgi:ADDR", "scgi:ADDR"} {
 		site, h := newSite(t, loopbackConfig(), "route-run = "+strings.Replace(action, "ADDR", upstream.Listener.Addr().String(), 1))

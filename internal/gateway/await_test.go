@@ -83,6 +83,7 @@ func TestTrailerIsReadAfterClientLeaves(t *testing.T) {
 						}
 						w.Header().Set(http.TrailerPrefix+"x-used", "7")
 					})
+
 					if body := openStream(t, s, http2); !stalls {
 						body.Close()
 					}
@@ -107,6 +108,7 @@ func TestEndlessStreamEndsAfterDisconnect(t *testing.T) {
 				}
 			}
 		})
+
 		openStream(t, s, false).Close()
 		receive(t, used, kind+" has ended")
 		wantBlameless(t, s.Handlers)
@@ -129,6 +131,7 @@ func TestRulesDoNotChangeField(t *testing.T) {
 					}
 					io.WriteString(w, "text")
 				}, rule)
+
 				overHTTP1(wholeBody, nil)(t, s)
 				if got := receive(t, used, "the request has ended"); got != tc.want {
 					t.Errorf("%s, %s, %+v: got %q", kind, rule, tc, got)
@@ -158,12 +161,14 @@ func TestFieldIsReadFromEveryProtocol(t *testing.T) {
 		return rawUpstream(t, func(c net.Conn) { io.WriteString(c, prefix+rest); io.Copy(io.Discard, c) })
 	}
 	dir := gatewaytest.WriteScripts(t, map[string]string{"a.sh": "#!/bin/sh\nprintf 'Status: 200\\nx-used: 5\\n\\n'\n"})
+
 	for _, action := range []string{"uwsgi:" + raw("HTTP/1.0") + ",0,0", "scgi:" + raw("Status:"), "cgi:" + dir + "/a.sh"} {
 		used := make(chan string, 1)
 		s := startWithAction(t, loopbackConfig(), func(r *router.Request) {
 			r.AwaitField("X-Used")
 			r.Defer(func() { used <- r.Outcome().Field("X-Used") })
 		}, "error-route-run = return:403", "route-run = "+action)
+
 		overHTTP1(wholeBody, nil)(t, s)
 		if got := receive(t, used, "the request has ended"); got != "5" {
 			t.Errorf("%s: got %q, want 5", action, got)
@@ -179,6 +184,7 @@ func TestDisconnectEndsWait(t *testing.T) {
 		<-r.Context().Done()
 		ended <- struct{}{}
 	})
+
 	closeConn := func(c *net.TCPConn) { c.Close() }
 	for _, d := range append([]departure{
 		{name: "chunked", send: overHTTP1("Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n", closeConn)},
@@ -205,6 +211,7 @@ func TestWaitDoesNotCountAgainstTimeouts(t *testing.T) {
 		n, err := io.Copy(io.Discard, r.HTTP.Body)
 		fmt.Fprint(r, n, err, r.Context().Err())
 	})
+
 	for _, protocol := range []string{"plain", "http/1.1", "h2"} {
 		t.Run(protocol, func(t *testing.T) {
 			t.Parallel()
@@ -212,6 +219,7 @@ func TestWaitDoesNotCountAgainstTimeouts(t *testing.T) {
 			transport.Protocols.SetHTTP1(protocol != "h2")
 			transport.Protocols.SetHTTP2(protocol == "h2")
 			defer transport.CloseIdleConnections()
+
 			url := "https://" + s.secure
 			if protocol == "plain" {
 				url = "http://" + s.plain
@@ -219,6 +227,7 @@ func TestWaitDoesNotCountAgainstTimeouts(t *testing.T) {
 			resp, err := (&http.Client{Transport: transport}).Post(url, "", strings.NewReader(strings.Repeat("x", 1<<20)))
 			must(t, err)
 			defer resp.Body.Close()
+
 			if got, _ := io.ReadAll(resp.Body); string(got) != "1048576 <nil> <nil>" {
 				t.Errorf("got %q", got)
 			}

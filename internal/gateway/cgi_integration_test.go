@@ -25,28 +25,33 @@ func TestCGIScriptIsKilledOnDisconnectOrTimeout(t *testing.T) {
 	})
 	cfg := loopbackConfig()
 	cfg.Modifier1, cfg.CGI = 9, cgi.Config{Dirs: []cgi.Dir{{Path: dir}}}
+
 	for name, timeout := range map[string]time.Duration{"client disconnects": time.Hour, "no output": 100 * time.Millisecond} {
 		os.Remove(filepath.Join(dir, "child"))
 		cfg.CGI.Timeout = timeout
 		if timeout < time.Second {
 			cfg.CGI.Timeout = 5 * time.Second // long enough for the script to start on a slow machine
 		}
+
 		site, _ := newSite(t, cfg)
 		g, addr := start(t, cfg, site)
 		c, err := net.Dial("tcp", addr)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		io.WriteString(c, "GET /run.sh HTTP/1.1\r\nHost: x\r\n\r\n")
 		in := bufio.NewReader(c)
 		if resp, err := http.ReadResponse(in, nil); err != nil || resp.StatusCode != 200 {
 			t.Fatalf("%s: %v, %v", name, resp, err)
 		}
+
 		if timeout == time.Hour {
 			c.Close()
 		} else if _, err := io.Copy(io.Discard, in); err != nil {
 			t.Errorf("%s: connection failed with %v", name, err)
 		}
+
 		g.running.Wait()
 		c.Close()
 		text, err := os.ReadFile(filepath.Join(dir, "child"))
@@ -54,6 +59,7 @@ func TestCGIScriptIsKilledOnDisconnectOrTimeout(t *testing.T) {
 		if err != nil || bad != nil {
 			t.Fatalf("%v, %v", err, bad)
 		}
+
 		for deadline := time.Now().Add(time.Minute); !hasExited(pid); time.Sleep(time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatalf("%s: child process %d of the script is still running", name, pid)

@@ -24,6 +24,7 @@ func TestCGIResolvesScriptFromPath(t *testing.T) {
 		"cgi/a.sh": gatewaytest.PrintPathsScript, "cgi/sub/b.sh": gatewaytest.PrintPathsScript, "cgi/idx.sh": gatewaytest.PrintPathsScript, "cgi/plain": "no", "cgi/x.txtx": "Content-Type: text/plain\n\nfrom cat",
 		"cgi/out.sh": "-> ../out.sh", "cgi/in.sh": "-> a.sh", "out.sh": gatewaytest.PrintPathsScript, "one.sh": gatewaytest.PrintPathsScript, "more/c.sh": gatewaytest.PrintPathsScript,
 	})
+
 	cfg := Config{Modifier1: 9, CGI: cgi.Config{
 		Dirs: []cgi.Dir{
 			{Mount: "/cgi", Path: filepath.Join(dir, "cgi")},
@@ -32,6 +33,7 @@ func TestCGIResolvesScriptFromPath(t *testing.T) {
 		},
 		Index: []string{"idx.sh"}, Helpers: []cgi.Helper{{Ext: ".txtx", Command: "/bin/cat"}},
 	}, Mounts: []Mount{{Prefix: "/m", Target: "cgi:" + filepath.Join(dir, "cgi")}, {Prefix: "/m/f", Target: "static:" + filepath.Join(dir, "more")}}}
+
 	site, _ := newSite(t, cfg, "route = ^/(m|notfound) setmodifier1:0", "route = ^/dav setmodifier1:35", "route = ^/action cgi:"+dir+"/one.sh",
 		"route = ^/noaction cgi:"+dir+"/${QUERY_STRING}", "route = ^/helper cgihelper:/bin/cat "+dir+"/cgi/x.txtx")
 	root := filepath.Join(dir, "cgi")
@@ -70,6 +72,7 @@ func TestCGIResolvesScriptFromPath(t *testing.T) {
 			t.Errorf("%s = %d %q, want %q", target, got.Code, got.Body, want)
 		}
 	}
+
 	if got := gatewaytest.Do(site, "GET", "/cgi/sub?q=1").Header().Get("Location"); got != "/cgi/sub/?q=1" {
 		t.Errorf("Location %q", got)
 	}
@@ -87,10 +90,12 @@ func TestCGIScriptReceivesRequestBody(t *testing.T) {
 		"count.sh":  "#!/bin/sh\nn=$(wc -c | tr -d ' ')\nprintf \"X-A: b\\n\\n$CONTENT_LENGTH $n\"\n",
 		"ignore.sh": "#!/bin/sh\nprintf 'X-A: b\\n\\nignored'\n",
 	})
+
 	cfg := loopbackConfig()
 	cfg.Modifier1, cfg.CGI.Dirs = 9, []cgi.Dir{{Path: dir}}
 	site, _ := newSite(t, cfg)
 	_, addr := start(t, cfg, site)
+
 	for _, size := range []int64{0, 5, 100_000, 5 << 20} {
 		for _, known := range []bool{true, false} {
 			for _, script := range []string{"count", "ignore"} {
@@ -101,6 +106,7 @@ func TestCGIScriptReceivesRequestBody(t *testing.T) {
 				if known && size == 0 {
 					req.Body = http.NoBody
 				}
+
 				resp, err := http.DefaultClient.Do(req)
 				if err != nil {
 					if script == "ignore" && size > 100_000 {
@@ -108,12 +114,14 @@ func TestCGIScriptReceivesRequestBody(t *testing.T) {
 					}
 					t.Fatal(err)
 				}
+
 				got, _ := io.ReadAll(resp.Body)
 				resp.Body.Close()
 				want := fmt.Sprintf("%d %d", size, size)
 				if script == "ignore" {
 					want = "ignored"
 				}
+
 				if string(got) != want {
 					t.Errorf("%s, %d bytes (known: %v): %q, want %q", script, size, known, got, want)
 				}
@@ -130,17 +138,20 @@ func TestCGIScriptMayRespondBeforeReadingBody(t *testing.T) {
 	cfg.Modifier1, cfg.CGI.Dirs = 9, []cgi.Dir{{Path: dir}}
 	site, _ := newSite(t, cfg)
 	_, addr := start(t, cfg, site)
+
 	for _, size := range []int{5, 200_000} {
 		c, err := net.Dial("tcp", addr)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		c.SetDeadline(time.Now().Add(time.Minute))
 		fmt.Fprintf(c, "POST /early.sh HTTP/1.1\r\nHost: x\r\nConnection: close\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n", size)
 		in := bufio.NewReader(c)
 		if _, err := in.Peek(1); err != nil { // 100 Continue, or the response headers
 			t.Fatal(err)
 		}
+
 		go io.Copy(c, io.LimitReader(infiniteReader{}, int64(size)))
 		if all, _ := io.ReadAll(in); !strings.Contains(string(all), "200 OK") || !strings.Contains(string(all), strconv.Itoa(size)+"\n") {
 			t.Errorf("%d bytes: got %q", size, all)

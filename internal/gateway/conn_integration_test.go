@@ -19,6 +19,7 @@ func TestSlowRequestBodyGets408(t *testing.T) {
 		if got := rawRequest(t, "tcp", addr, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nhalf"); !strings.HasPrefix(got, "HTTP/1.1 408 ") {
 			t.Errorf("%s: response %q, want 408", action, got)
 		}
+
 		a, _, addr := startTLS(t, cfg, site.ServeHTTP)
 		h := dialRawH2(t, a, addr, "")
 		h.send(frame(frameHeaders, endHeaders, 1, postHeaders+"\x00\x0econtent-length\x0210"), frame(frameData, 0, 1, "half"))

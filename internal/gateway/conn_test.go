@@ -53,11 +53,13 @@ func TestConnCoalescesResponseIntoOneWrite(t *testing.T) {
 		c := &clientConn{Conn: to, timeout: time.Minute, phrase: tt.phrase}
 		c.sawRequestLine.Store(true)
 		(&responseWriter{conn: c}).ExpectFullBody(len(body))
+
 		for _, piece := range tt.pieces {
 			if n, err := c.Write([]byte(piece)); n != len(piece) || err != nil {
 				t.Errorf("%s: Write = %d, %v", name, n, err)
 			}
 		}
+
 		want := strings.Join(tt.pieces, "")
 		if tt.phrase != "" {
 			want = strings.Replace(want, "OK", tt.phrase, 1)
@@ -79,6 +81,7 @@ func TestGatewayEnforcesRequestLimits(t *testing.T) {
 	chunked := func(n int) string {
 		return fmt.Sprintf("POST /read HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", n, strings.Repeat("a", n))
 	}
+
 	for name, tt := range map[string]struct{ request, want string }{
 		"a long target":          {"GET /" + strings.Repeat("a", 10000) + " HTTP/1.1\r\nHost: x\r\n\r\n", "414"},
 		"a long header":          {"GET / HTTP/1.1\r\nHost: x\r\nX: " + strings.Repeat("a", 10000) + "\r\n\r\n", "431"},
@@ -108,17 +111,20 @@ func TestKeepAliveServesSeveralRequests(t *testing.T) {
 	if strings.Count(got, "HTTP/1.1 200 OK\r\n") != 3 || strings.Count(got, "\r\n\r\nOK") != 2 || !strings.HasSuffix(got, "\r\n\r\nOK") {
 		t.Errorf("three requests: got %q", got)
 	}
+
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(time.Minute))
 	io.WriteString(c, "POST /echo HTTP/1.1\r\nHost: x\r\nConnection: close\r\nExpect: 100-continue\r\nContent-Length: 25\r\n\r\n")
 	begin := make([]byte, 25)
 	if _, err := io.ReadFull(c, begin); err != nil || !bytes.HasPrefix(begin, []byte("HTTP/1.1 100 Continue\r\n")) {
 		t.Fatalf("before sending the body, got %q, %v", begin, err)
 	}
+
 	io.WriteString(c, "Content-Type: a/b\n\n123456")
 	if all, _ := io.ReadAll(c); !bytes.Contains(all, []byte("HTTP/1.1 200 OK")) || !bytes.Contains(all, []byte("\r\n123456\r\n")) {
 		t.Errorf("after sending the body, got %q", all)
@@ -140,11 +146,13 @@ func TestRejectedUploadStillReceivesResponse(t *testing.T) {
 	cfg.LimitPost = 80 << 20
 	site, _ := newSite(t, cfg, "route = ^/early http:"+earlyResponseUpstream(t), "route-run = return:401")
 	_, addr := start(t, cfg, site)
+
 	for request, want := range map[string]string{"/rule 33554432": "401 ", "/early 70000000": "403 ", "/limit 99999999": "413 "} {
 		path, length, _ := strings.Cut(request, " ")
 		c, err := net.Dial("tcp", addr)
 		must(t, err)
 		defer c.Close()
+
 		c.SetDeadline(time.Now().Add(time.Minute))
 		fmt.Fprintf(c, "POST %s HTTP/1.1\r\nHost: x\r\nContent-Length: %s\r\n\r\n", path, length)
 		_, sent := io.CopyN(c, infiniteReader{}, 32<<20)
@@ -169,12 +177,14 @@ func TestStalledClientsTimeOut(t *testing.T) {
 			}
 		}
 	})
+
 	hasty := cfg
 	hasty.HeaderTimeout = time.Second
 	_, addr := start(t, hasty, site)
 	if got := rawRequest(t, "tcp", addr, "GET / HT"); got != "" && !strings.HasPrefix(got, "HTTP/1.1 40") {
 		t.Errorf("incomplete headers: got %q", got)
 	}
+
 	g, addr := start(t, cfg, site)
 	before := runtime.NumGoroutine()
 	for _, request := range []string{"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nhalf"} {
@@ -186,6 +196,7 @@ func TestStalledClientsTimeOut(t *testing.T) {
 		<-ended // the handler returns although the client never reads
 		c.Close()
 	}
+
 	g.running.Wait()
 	waitForGoroutines(t, before)
 }
@@ -202,6 +213,7 @@ func TestSlowHandlerIsNotCanceledWithLimitPost(t *testing.T) {
 			io.WriteString(w, "all is well")
 		}
 	}))
+
 	if got := rawRequest(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "all is well") {
 		t.Errorf("response %q", got)
 	}
@@ -223,6 +235,7 @@ func TestWriteTimeoutAppliesToSecondResponse(t *testing.T) {
 		}
 		ended <- err
 	}))
+
 	c, err := net.Dial("tcp", addr)
 	must(t, err)
 	defer c.Close()
@@ -230,6 +243,7 @@ func TestWriteTimeoutAppliesToSecondResponse(t *testing.T) {
 	_, err = c.Read(make([]byte, 4096))
 	must(t, err)
 	io.WriteString(c, "GET /big HTTP/1.1\r\nHost: x\r\n\r\n")
+
 	select {
 	case <-ended:
 	case <-time.After(20 * time.Second):
@@ -270,12 +284,14 @@ func TestSlowReaderReceivesWholeFile(t *testing.T) {
 			defer ours.Close()
 			(&clientConn{Conn: readerFromConn{ours}, timeout: time.Second}).ReadFrom(&io.LimitedReader{R: file, N: size})
 		}()
+
 		got := 0
 		for buf := make([]byte, 16<<10); err == nil; time.Sleep(100 * time.Millisecond) {
 			var n int
 			n, err = io.ReadFull(theirs, buf)
 			got += n
 		}
+
 		if got != size {
 			t.Errorf("got %d bytes, want %d", got, size)
 		}
@@ -300,6 +316,7 @@ func keepAliveUpstream(b *testing.B) string {
 		b.Fatal(err)
 	}
 	b.Cleanup(func() { l.Close() })
+
 	response := []byte("HTTP/1.1 200 OK\r\nServer: bench\r\nContent-Type: text/plain\r\nContent-Length: 3\r\n\r\nok\n")
 	go func() {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
@@ -319,6 +336,7 @@ func BenchmarkRequests(b *testing.B) {
 	for i := range ten {
 		ten[i] = fmt.Sprintf("route = ^/no%d return:403", i)
 	}
+
 	b.Run("net/http alone", func(b *testing.B) {
 		page := []byte(strings.Repeat("x", 4096))
 		benchmark(b, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -326,6 +344,7 @@ func BenchmarkRequests(b *testing.B) {
 			w.Write(page)
 		}))
 	})
+
 	for name, rules := range map[string][]string{
 		"return":             {"route-run = return:200"},
 		"ten rules more":     append(append([]string{}, ten...), "route-run = return:200"),
@@ -348,11 +367,13 @@ func benchmark(b *testing.B, site http.Handler) {
 	server := g.newServer(b.Context(), false)
 	go server.Serve(clientListener{ends, &ListenerConfig{}, nil, time.Minute, 0, new(atomic.Bool), new(atomic.Uint64), 0, 0})
 	defer server.Close()
+
 	mine, theirs := net.Pipe()
 	ends.conns <- theirs
 	request := []byte("GET /s/4k HTTP/1.1\r\nHost: example.com\r\nUser-Agent: bench\r\n\r\n")
 	buf := make([]byte, 16<<10)
 	b.ReportAllocs()
+
 	for b.Loop() {
 		if _, err := mine.Write(request); err != nil {
 			b.Fatal(err)
@@ -369,11 +390,13 @@ func discardResponse(b *testing.B, c net.Conn, buf []byte) {
 		if err != nil {
 			b.Fatal(err)
 		}
+
 		n += k
 		end := bytes.Index(buf[:n], []byte("\r\n\r\n"))
 		if end < 0 {
 			continue
 		}
+
 		if size < 0 {
 			at := bytes.Index(buf[:end], []byte("Content-Length: ")) + len("Content-Length: ")
 			fmt.Sscan(string(buf[at:end]), &size)

@@ -34,6 +34,7 @@ func TestRequestsInFlightAreCountedAndNeverEvicted(t *testing.T) {
 	cfg := loopbackConfig()
 	cfg.MaxDescriptors = 2*(1+requestDescriptors) + 1
 	entered, finish := make(chan struct{}, 3), make(chan struct{})
+
 	_, addr := start(t, cfg, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		entered <- struct{}{}
 		select {
@@ -41,12 +42,14 @@ func TestRequestsInFlightAreCountedAndNeverEvicted(t *testing.T) {
 		case <-r.Context().Done():
 		}
 	}))
+
 	idle := []net.Conn{dialAndSend(t, addr, ""), dialAndSend(t, addr, "GET / HT")}
 	var busy []net.Conn
 	for range 2 {
 		busy = append(busy, dialAndSend(t, addr, request))
 		<-entered
 	}
+
 	if got := statusOn(dialAndSend(t, addr, request)); got != http.StatusServiceUnavailable {
 		t.Errorf("request over the limit: status %d, want 503", got)
 	}
@@ -56,12 +59,14 @@ func TestRequestsInFlightAreCountedAndNeverEvicted(t *testing.T) {
 			t.Errorf("idle connection %d: Read = %v, want it to be closed", i, err)
 		}
 	}
+
 	close(finish)
 	for i, c := range busy {
 		if got := statusOn(c); got != http.StatusOK {
 			t.Errorf("request %d in flight: status %d, want 200", i, got)
 		}
 	}
+
 	io.WriteString(busy[0], request)
 	if got := statusOn(busy[0]); got != http.StatusOK {
 		t.Errorf("request after the others finished: status %d, want 200", got)

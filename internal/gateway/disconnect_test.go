@@ -38,6 +38,7 @@ func startAccounted(t *testing.T, cfg Config, await bool, rules ...string) *acco
 	h, err := NewHandlers(cfg, discardLog)
 	must(t, err)
 	t.Cleanup(h.Close)
+
 	s := &accountedSite{Handlers: h, outcomes: make(chan int, 16)}
 	registry := h.Registry()
 	registry.Actions["account"] = func(string, *router.RuleScope) (router.Action, error) {
@@ -50,6 +51,7 @@ func startAccounted(t *testing.T, cfg Config, await bool, rules ...string) *acco
 			return router.Next
 		}, nil
 	}
+
 	var checks sync.WaitGroup
 	checks.Go(func() { h.RunReadinessChecks(t.Context(), func() {}) })
 	t.Cleanup(checks.Wait)
@@ -217,6 +219,7 @@ func TestDisconnectGainsNothing(t *testing.T) {
 				release := sync.OnceFunc(func() { close(finish) })
 				defer release()
 				sites := make([]*accountedSite, len(departures))
+
 				for i, d := range departures {
 					started, cfg := make(chan struct{}, 1), loopbackConfig()
 					cfg.UpstreamTimeout = 8 * time.Second
@@ -226,6 +229,7 @@ func TestDisconnectGainsNothing(t *testing.T) {
 					receive(t, started, "the application has the request")
 					leave()
 				}
+
 				if await {
 					time.Sleep(30 * time.Millisecond)
 					for i, d := range departures {
@@ -236,6 +240,7 @@ func TestDisconnectGainsNothing(t *testing.T) {
 					}
 					release()
 				}
+
 				for i, d := range departures {
 					want := 0
 					if await && d.complete {
@@ -261,12 +266,14 @@ func TestMalformedUploadGainsNothing(t *testing.T) {
 			client = c
 			io.WriteString(c, "nonsense\r\n")
 		})(t, s)
+
 		receive(t, started, "the application has the request")
 		leave()
 		time.Sleep(30 * time.Millisecond)
 		if len(s.outcomes) > 0 {
 			t.Errorf("%s: the request ended while the application was working", scheme)
 		}
+
 		close(finish)
 		line, _ := bufio.NewReader(client).ReadString('\n')
 		if got := receive(t, s.outcomes, "the request has ended"); got != 0 || !strings.HasPrefix(line, "HTTP/1.1 400 ") {
@@ -289,6 +296,7 @@ func TestAwaitedRequestEndsAtTimeout(t *testing.T) {
 			close(started)
 			io.Copy(io.Discard, c)
 		}))
+
 		begin := time.Now()
 		leave := overHTTP1(tc.framing, func(c *net.TCPConn) { c.Close() })(t, s)
 		receive(t, started, "the application has the request")
@@ -326,6 +334,7 @@ func TestShutdownWaitsForAwaitedRequest(t *testing.T) {
 			receive(t, started, "the application has the request")
 			leave()
 		})
+
 		if got := receive(t, s.outcomes, "the request has ended"); got != http.StatusServiceUnavailable {
 			t.Errorf("%s: outcome %d, want the application's 503", d.name, got)
 		}
@@ -341,6 +350,7 @@ func TestStreamEndsWhenClientCloses(t *testing.T) {
 			io.WriteString(c, response)
 			io.Copy(io.Discard, c)
 		}))
+
 		overHTTP1("Connection: Upgrade\r\nUpgrade: websocket\r\n\r\n", func(c *net.TCPConn) {
 			c.Read(make([]byte, 1))
 			c.Close()
@@ -359,6 +369,7 @@ func TestGoHandlerStatusAfterDisconnectIsNotAnOutcome(t *testing.T) {
 		<-r.Context().Done()
 		w.WriteHeader(http.StatusInternalServerError)
 	})}}, true)
+
 	leave := departures[0].send(t, s)
 	receive(t, started, "the handler has the request")
 	leave()
@@ -379,6 +390,7 @@ func TestStalledUploadDoesNotCountAgainstUpstream(t *testing.T) {
 				c.SetReadDeadline(time.Time{})
 				io.Copy(io.Discard, c)
 			})
+
 			s := startAccounted(t, Config{SocketTimeout: 200 * time.Millisecond}, false, "route-run = "+fmt.Sprintf(action, upstream))
 			overHTTP1(partialBody, nil)(t, s)
 			if got := receive(t, s.outcomes, "the request has ended"); got != 0 {
@@ -395,6 +407,7 @@ func TestInvalidRequestDoesNotCountAgainstUpstream(t *testing.T) {
 		io.CopyN(io.Discard, c, int64(len(http2.ClientPreface)-1))
 		f := http2.NewFramer(c, c)
 		f.WriteSettings(http2.Setting{ID: http2.SettingMaxHeaderListSize, Val: 1000})
+
 		for frame, err := f.ReadFrame(); err == nil; frame, err = f.ReadFrame() {
 			if h, ok := frame.(*http2.HeadersFrame); ok && resets.Add(1) == 1 {
 				f.WriteHeaders(http2.HeadersFrameParam{StreamID: h.StreamID, EndHeaders: true, EndStream: true, BlockFragment: []byte{0x88}})
@@ -403,6 +416,7 @@ func TestInvalidRequestDoesNotCountAgainstUpstream(t *testing.T) {
 			}
 		}
 	})
+
 	check := func(upstream string, want int, change func(*http.Request)) {
 		t.Helper()
 		resets.Store(0)
@@ -412,11 +426,13 @@ func TestInvalidRequestDoesNotCountAgainstUpstream(t *testing.T) {
 			change(r)
 			site.ServeHTTP(w, r)
 		}), "GET", "/").Code
+
 		if got != want {
 			t.Errorf("%s: status %d, want %d", upstream, got, want)
 		}
 		wantBlameless(t, h)
 	}
+
 	for _, scheme := range []string{"http", "h2c"} {
 		upstream := httpApp(t, scheme, func() {})
 		check(upstream, 400, func(r *http.Request) { r.Method = "A B" })
@@ -438,6 +454,7 @@ func TestGRPCErrorIsNotASuccessfulOutcome(t *testing.T) {
 			w.Header().Set(http.TrailerPrefix+"Grpc-Status", query.Get("trailer"))
 		}
 	}))
+
 	for query, want := range map[string]int{"header=0": 200, "header=16": 0, "trailer=0": 200, "trailer=16": 0, "": 0} {
 		rawRequest(t, "tcp", s.plain, "POST /?"+query+" HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: application/grpc\r\n\r\n")
 		if got := receive(t, s.outcomes, "the request has ended"); got != want {

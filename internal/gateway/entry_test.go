@@ -39,10 +39,12 @@ func startEntries(t *testing.T, site http.Handler) map[string]func(entryRequest)
 		{Addr: addr, Protocol: ProtocolFastCGI},
 		{Addr: addr, Protocol: ProtocolSCGI},
 	}}, site)
+
 	status := regexp.MustCompile(`\b[2-5]\d\d\b`)
 	send := func(listener int, text string) string {
 		return status.FindString(rawRequestEOF(t, g.Addrs()[listener].String(), text))
 	}
+
 	vars := func(q entryRequest) func(func(string, string) bool) {
 		return func(yield func(string, string) bool) {
 			more := yield("REQUEST_METHOD", q.method) && yield("REQUEST_URI", q.target) && yield("HTTP_HOST", q.host)
@@ -51,6 +53,7 @@ func startEntries(t *testing.T, site http.Handler) map[string]func(entryRequest)
 			}
 		}
 	}
+
 	return map[string]func(entryRequest) string{
 		"HTTP/1": func(q entryRequest) string {
 			text := q.method + " " + q.target + " HTTP/1.1\r\nHost: " + q.host + "\r\nConnection: close\r\n"
@@ -89,17 +92,20 @@ func sendRawHTTP2(t *testing.T, addr string, q entryRequest) string {
 	c, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}})
 	must(t, err)
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(10 * time.Second))
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)
 	for pair := range slices.Chunk(append([]string{":method", q.method, ":scheme", "https", ":path", q.target, ":authority", q.host}, q.header...), 2) {
 		must(t, encoder.WriteField(hpack.HeaderField{Name: strings.ToLower(pair[0]), Value: pair[1]}))
 	}
+
 	io.WriteString(c, http2.ClientPreface)
 	framer := http2.NewFramer(c, c)
 	framer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
 	must(t, framer.WriteSettings())
 	must(t, framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true}))
+
 	for {
 		frame, err := framer.ReadFrame()
 		must(t, err)
@@ -119,12 +125,14 @@ func TestHeadersAreNormalizedOnEveryListener(t *testing.T) {
 	deny := router.Rule{Chain: "route", Kind: router.KindIf, Test: "equal:${HTTP_X_KEY};revoked", Action: "return:403"}
 	site, err := router.Compile([]router.Rule{deny}, router.Builtins().With(h.Registry()), discardLog)
 	must(t, err)
+
 	for protocol, send := range startEntries(t, site) {
 		for _, value := range []string{"revoked  ", "\trevoked", "\xa0revoked\x85 "} {
 			if got := send(entryRequest{"GET", "/", "a", []string{"X-Key", value}}); got != "403" {
 				t.Fatalf("%s: %q got %s, want 403", protocol, value, got)
 			}
 		}
+
 		for _, c := range [][3]string{
 			{"X-Key", " a  b\t", "a  b"},
 			{"X-Key", "voilà ", "voilà"},
@@ -153,6 +161,7 @@ func TestConnectionCannotNameAnIdentifierOnAnyListener(t *testing.T) {
 			return router.Next
 		}, nil
 	}
+
 	registry := router.Registry{Actions: map[string]router.ActionBuilder{"check": check}}
 	site := gatewaytest.NewRouter(t, registry, router.Config{}, discardLog, "route-run = check:${HTTP_X_KEY}", "route-run = return:200")
 	for protocol, send := range startEntries(t, site) {
@@ -173,6 +182,7 @@ func TestRequestThatHTTP1CannotCarryIsRejectedOnEveryListener(t *testing.T) {
 	if usesStandardHTTP2 {
 		badAuthority = nil
 	}
+
 	for _, c := range []struct {
 		entryRequest
 		want   string
@@ -199,6 +209,7 @@ func TestRequestThatHTTP1CannotCarryIsRejectedOnEveryListener(t *testing.T) {
 			}
 		}
 	}
+
 	if u := h.Upstreams()[0]; u.Failed > 0 {
 		t.Errorf("failures were counted against the upstream: %+v", u)
 	}

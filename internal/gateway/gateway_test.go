@@ -35,6 +35,7 @@ func start(t *testing.T, cfg Config, handler http.Handler) (g *Gateway, addr str
 			t.Errorf("Run = %v", err)
 		}
 	})
+
 	select {
 	case <-ready:
 	case err := <-done:
@@ -69,6 +70,7 @@ func rawRequest(t *testing.T, network, addr, text string) string {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(10 * time.Second))
 	io.WriteString(c, text)
 	all, err := io.ReadAll(c)
@@ -96,6 +98,7 @@ func TestCustomReasonPhraseOnKeepAliveConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	in := bufio.NewReader(c)
 	for i := range 3 {
 		body := strings.Repeat("x", i*3000)
@@ -104,6 +107,7 @@ func TestCustomReasonPhraseOnKeepAliveConnection(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		got, err := io.ReadAll(resp.Body)
 		if resp.Status != "202 Custom Text" || string(got) != body || err != nil {
 			t.Errorf("response %d: status %q, %d bytes, %v", i, resp.Status, len(got), err)
@@ -140,6 +144,7 @@ func TestGatewayRejectsInvalidRequests(t *testing.T) {
 			t.Errorf("%.60q: got %.60q, want %s", request, got, want)
 		}
 	}
+
 	if got := rawRequest(t, "tcp", addr, "OPTIONS * HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "\r\n\r\nOK") {
 		t.Errorf("OPTIONS *: got %q, want the response of the routing rule", got)
 	}
@@ -153,6 +158,7 @@ func TestGatewayServesAndRemovesUnixSocket(t *testing.T) {
 	if err := os.Mkdir(deep, 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, path := range []string{filepath.Join(t.TempDir(), "s"), filepath.Join(deep, "long.socket")} {
 		t.Run(fmt.Sprint(len(path)), func(t *testing.T) {
 			t.Chdir(filepath.Dir(path)) // a long path can only be dialed relative to its directory
@@ -160,6 +166,7 @@ func TestGatewayServesAndRemovesUnixSocket(t *testing.T) {
 			if addr != path {
 				t.Errorf("Addrs() = %q, want %q", addr, path)
 			}
+
 			got := rawRequest(t, "unix", filepath.Base(path), "GET / HTTP/1.0\r\n\r\n")
 			if !strings.HasSuffix(got, "\r\n\r\nunix:") {
 				t.Errorf("response %q, want unix: as the client's address", got)
@@ -168,6 +175,7 @@ func TestGatewayServesAndRemovesUnixSocket(t *testing.T) {
 				t.Errorf("a second Run = %v, want the socket to be in use", err)
 			}
 		})
+
 		if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("after Run, %s still exists (%v)", path, err)
 		}
@@ -210,6 +218,7 @@ func TestRunReportsEveryBindError(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer taken.Close()
+
 	cfg := Config{Listen: []ListenerConfig{
 		{Addr: taken.Addr().String(), Where: "app.ini:2"},
 		{Addr: "192.0.2.1:80", Where: "app.ini:3"},
@@ -217,6 +226,7 @@ func TestRunReportsEveryBindError(t *testing.T) {
 		{Addr: filepath.Join(t.TempDir(), "none", "s"), Where: "app.ini:5"},
 		{Addr: "127.0.0.1:0", Where: "app.ini:6"},
 	}}
+
 	err = New(cfg, nil, discardLog).Run(t.Context(), func() { t.Error("ready was called although binding failed") })
 	for _, want := range []string{
 		"app.ini:2: cannot listen on " + taken.Addr().String(), "another process is listening there",
@@ -272,11 +282,13 @@ func TestShutdownFinishesOrAbortsRequests(t *testing.T) {
 					panic(http.ErrAbortHandler)
 				}
 			})
+
 			cfg := loopbackConfig()
 			cfg.StopGrace = tt.grace
 			g := New(cfg, handler, discardLog)
 			stop, done := runUntil(t, g)
 			response := make(chan string, 1)
+
 			go func() {
 				resp, err := http.Get("http://" + g.Addrs()[0].String())
 				if err != nil {
@@ -287,11 +299,13 @@ func TestShutdownFinishesOrAbortsRequests(t *testing.T) {
 				body, _ := io.ReadAll(resp.Body)
 				response <- string(body)
 			}()
+
 			<-started
 			stop()
 			if tt.want != "" {
 				close(finish)
 			}
+
 			if err := <-done; err != nil {
 				t.Errorf("Run = %v", err)
 			}
@@ -336,6 +350,7 @@ func ExampleNew() {
 		fmt.Println(err)
 		return
 	}
+
 	g := New(Config{Listen: []ListenerConfig{{Addr: "127.0.0.1:0", Where: "app.ini:2"}}}, site, discardLog)
 	ctx, stop := context.WithCancel(context.Background())
 	err = g.Run(ctx, func() {
@@ -344,6 +359,7 @@ func ExampleNew() {
 		resp.Body.Close()
 		stop()
 	})
+
 	fmt.Println(err)
 	// Output:
 	// 200 OK <nil>

@@ -19,6 +19,7 @@ func TestGoHandlerSeesRewrittenRequest(t *testing.T) {
 		body, _ := io.ReadAll(r.Body)
 		fmt.Fprintf(w, "%s %s?%s for %q by %s from %s, body %q", r.Method, r.URL.Path, r.URL.RawQuery, r.Header.Get("Remote-User"), r.Header.Get("X-Rule"), r.Host, body)
 	})}
+
 	site, _ := newSite(t, cfg, "route = ^/shop/login addvar:REMOTE_USER=alice", "route-run = addvar:HTTP_X_RULE=a rule", "route = ^/shop/old rewrite:/shop/new?x=y")
 	for path, want := range map[string]string{
 		"/shop/login?a=b": `POST /shop/login?a=b for "alice" by a rule from x, body "abc"`,
@@ -44,11 +45,13 @@ func TestMountMovesGoHandler(t *testing.T) {
 	cfg.Handlers = map[string]http.Handler{"/shop": say("shop"), "/blog/": say("blog"), "/": say("home")}
 	cfg.Mounts = []Mount{{"/store", "go:shop", "app.ini:2", nil}, {"/news", "go:/blog", "app.ini:3", nil}}
 	site, _ := newSite(t, cfg)
+
 	for path, want := range map[string]string{"/store/x": "shop", "/news": "blog", "/shop": "home", "/blog": "home", "/": "home"} {
 		if got := gatewaytest.Do(site, "GET", path).Body.String(); got != want {
 			t.Errorf("%s: got %q, want %q", path, got, want)
 		}
 	}
+
 	for handlers, want := range map[string]string{"": "app.ini:2: mount: go:shop requires a Go application", "/blog": "unknown handler go:shop; handlers are registered for /blog"} {
 		cfg.Handlers = map[string]http.Handler{}
 		if handlers != "" {
@@ -95,10 +98,12 @@ func TestGoHandlerResponsesMatchNetHTTP(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		fmt.Fprint(conn, "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: chat\r\n\r\nhello\n")
 		conn.(*net.TCPConn).CloseWrite()
 		got, _ := io.ReadAll(bufio.NewReader(conn))
 		conn.Close()
+
 		for _, want := range tt.wants {
 			if !strings.Contains(string(got), want) {
 				t.Errorf("%s: got %q, want %q in it", name, got, want)

@@ -18,6 +18,7 @@ func TestGRPCPassesThrough(t *testing.T) {
 		testenv.SkipOrFail(t, "python3-grpcio is not installed")
 	}
 	_, files := trustedCert(t)
+
 	for _, scheme := range []string{"h2c", "https"} {
 		t.Run(scheme, func(t *testing.T) {
 			upstream := testenv.FreeAddr(t)

@@ -27,12 +27,14 @@ func startRun(t *testing.T, sockets map[string]*os.File, handler http.HandlerFun
 	for _, a := range addrs {
 		cfg.Listen = append(cfg.Listen, ListenerConfig{Addr: a, Where: "app.ini:1"})
 	}
+
 	p := &gatewayRun{t: t, g: New(cfg, handler, discardLog), done: make(chan error, 1)}
 	p.g.AdoptSockets(sockets)
 	ctx, stop := context.WithCancel(context.Background())
 	p.stop = stop
 	ready := make(chan struct{})
 	go func() { p.done <- p.g.Run(ctx, func() { close(ready) }) }()
+
 	select {
 	case <-ready:
 	case err := <-p.done:
@@ -55,6 +57,7 @@ func TestSocketHandoffLosesNoConnections(t *testing.T) {
 	hidden := "@" + path
 	begun, finish := make(chan struct{}), make(chan struct{})
 	begins := sync.OnceFunc(func() { close(begun) })
+
 	first := startRun(t, nil, func(w http.ResponseWriter, _ *http.Request) {
 		begins()
 		<-finish
@@ -69,6 +72,7 @@ func TestSocketHandoffLosesNoConnections(t *testing.T) {
 	first.stop()
 	addrs := map[string]string{tcp: "tcp", path: "unix", hidden: "unix"}
 	waiting := map[string]net.Conn{}
+
 	for addr, network := range addrs {
 		c, err := net.Dial(network, addr)
 		if err != nil {
@@ -79,6 +83,7 @@ func TestSocketHandoffLosesNoConnections(t *testing.T) {
 		io.WriteString(c, "GET / HTTP/1.0\r\n\r\n")
 		waiting[addr] = c
 	}
+
 	close(finish)
 	first.shutdown()
 	if got := <-slow; got[len(got)-5:] != "first" {
@@ -89,10 +94,12 @@ func TestSocketHandoffLosesNoConnections(t *testing.T) {
 	if len(sockets) != 3 {
 		t.Fatalf("%d sockets, want 3", len(sockets))
 	}
+
 	second := startRun(t, sockets, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "second") }, "127.0.0.1:0", path, hidden)
 	if now := second.g.Addrs()[0].String(); now != tcp {
 		t.Errorf("the second gateway listens on %s, want %s", now, tcp)
 	}
+
 	for addr, c := range waiting {
 		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 		if err != nil {
@@ -103,6 +110,7 @@ func TestSocketHandoffLosesNoConnections(t *testing.T) {
 			t.Errorf("%s: waiting client got %q, %v", addr, b, err)
 		}
 	}
+
 	second.g.KeepSockets()
 	second.shutdown()
 

@@ -29,6 +29,7 @@ func TestTunnelsOutliveHarakiri(t *testing.T) {
 		io.WriteString(c, "still there\n")
 	}))
 	defer server.Close()
+
 	cfg := loopbackConfig()
 	cfg.Harakiri, cfg.SocketTimeout = limit, limit
 	site, _ := newSiteWith(t, cfg, router.Config{Harakiri: 2 * limit}, discardLog, "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
@@ -38,12 +39,14 @@ func TestTunnelsOutliveHarakiri(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(time.Minute))
 	io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
 	in := bufio.NewReader(c)
 	if resp, err := http.ReadResponse(in, nil); err != nil || resp.StatusCode != 101 {
 		t.Fatalf("%v, %v", resp, err)
 	}
+
 	time.Sleep(3 * limit) // let every deadline pass
 	io.WriteString(c, "\n")
 	if got, err := in.ReadString('\n'); got != "still there\n" {

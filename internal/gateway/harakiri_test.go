@@ -46,6 +46,7 @@ func TestDeadlineAbortsOnlyAffectedRequest(t *testing.T) {
 	if err := os.WriteFile(script, []byte("#!/bin/sh\nsleep 600\n"), 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, tt := range map[string]struct {
 		harakiri, whole, silence time.Duration
 		actions                  []string
@@ -64,6 +65,7 @@ func TestDeadlineAbortsOnlyAffectedRequest(t *testing.T) {
 				if strings.Contains(action, "%s") {
 					action = fmt.Sprintf(action, silent)
 				}
+
 				log := new(logBuffer)
 				site, _ := newSiteWith(t, cfg, router.Config{Harakiri: tt.harakiri}, log.logger(), "route = ^/well return:299", "route-run = "+action)
 				_, addr := start(t, cfg, site)
@@ -71,6 +73,7 @@ func TestDeadlineAbortsOnlyAffectedRequest(t *testing.T) {
 				for range cap(stuck) {
 					go func() { stuck <- rawRequestEOF(t, addr, "GET /stuck HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n") }()
 				}
+
 				if got := rawRequest(t, "tcp", addr, "GET /well HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 299 ") {
 					t.Errorf("concurrent request: got %q", got)
 				}
@@ -80,6 +83,7 @@ func TestDeadlineAbortsOnlyAffectedRequest(t *testing.T) {
 						t.Errorf("response %q, want %s", got, want)
 					}
 				}
+
 				if !strings.Contains(log.String(), tt.wantLog) {
 					t.Errorf("the log lacks %q: %s", tt.wantLog, log)
 				}
@@ -99,10 +103,12 @@ func TestHarakiriAppliesWhileReadingBody(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		c.SetDeadline(time.Now().Add(20 * time.Second))
 		fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: x\r\n%s\r\n\r\n", framing)
 		stop := make(chan struct{})
 		var sending sync.WaitGroup
+
 		sending.Go(func() {
 			for {
 				select {
@@ -113,6 +119,7 @@ func TestHarakiriAppliesWhileReadingBody(t *testing.T) {
 				}
 			}
 		})
+
 		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 		if err != nil || resp.StatusCode != 408 && resp.StatusCode != 504 {
 			t.Errorf("%s: %v, %v, want 408 or 504", framing, resp, err)
@@ -120,6 +127,7 @@ func TestHarakiriAppliesWhileReadingBody(t *testing.T) {
 		if !strings.Contains(log.String(), "exceeded (harakiri)") {
 			t.Errorf("%s: log: %s", framing, log)
 		}
+
 		close(stop)
 		sending.Wait()
 		c.Close()

@@ -30,6 +30,7 @@ func TestHostParserAgreesWithNginx(t *testing.T) {
 			t.Errorf("%q: got %q, and %q from nginx; want %q", value, got, nginx, want)
 		}
 	}
+
 	for _, value := range invalidHosts {
 		if got, ok := hostheader.Parse(value); ok {
 			t.Errorf("%q was accepted as %q; nginx reads %q", value, got, nginxHost(value))
@@ -55,6 +56,7 @@ func TestClientCertificateIsOnlyValidForSitesOfItsCA(t *testing.T) {
 		Listen: []ListenerConfig{noCA: a.listen("server", "", ""), withCA: a.listen("server", "", b.file("ca.crt"))},
 		SNIDir: SNIDir{Path: string(b)},
 	}
+
 	for name, ca := range map[string]string{"a": a.file("ca.crt"), "admin": "!" + a.file("ca.crt"), "b": b.file("ca.crt")} {
 		cfg.SNI = append(cfg.SNI, SNI{Name: name, TLS: *a.listen("server", "", ca).TLS})
 	}

@@ -30,6 +30,7 @@ func TestHostIsValidatedOnEveryListener(t *testing.T) {
 			t.Errorf("the upstream received Host %q as %q", sent, r.Host)
 		}
 	}))
+
 	entries := startEntries(t, site)
 	expect := func(protocol, host, want string, header ...string) {
 		if got := entries[protocol](entryRequest{method: "GET", target: "/", host: host, header: header}); got != want {

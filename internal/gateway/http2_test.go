@@ -107,6 +107,7 @@ func TestHTTP2RapidResetIsBounded(t *testing.T) {
 		runs.Add(-1)
 	})
 	defer close(release)
+
 	h := dialRawH2(t, a, addr, "")
 	go func() {
 		for id := uint32(1); id < 20000; id += 2 {
@@ -115,6 +116,7 @@ func TestHTTP2RapidResetIsBounded(t *testing.T) {
 			}
 		}
 	}()
+
 	const enhanceYourCalm = 11
 	if _, payload, ok := h.next(frameGoAway); !ok || payload[7] != enhanceYourCalm {
 		t.Errorf("GOAWAY %x, %v, want one with the error 11", payload, ok)
@@ -132,11 +134,13 @@ func TestHTTP2ContinuationFloodIsBounded(t *testing.T) {
 	h.send(frame(frameHeaders, endStream, 1, getHeaders))
 	field := "\x00\x01x\x7f\x81\x0f" + strings.Repeat("v", 2000+126) // the literal header field "x: vvv..."
 	sent := 0
+
 	for ; sent < 64<<20; sent += len(field) {
 		if _, err := h.Write(frame(frameContinuation, 0, 1, field)); err != nil {
 			break
 		}
 	}
+
 	if sent >= 64<<20 || requests.Load() > 0 {
 		t.Errorf("server accepted %d header bytes and ran %d handlers", sent, requests.Load())
 	}
@@ -144,6 +148,7 @@ func TestHTTP2ContinuationFloodIsBounded(t *testing.T) {
 	for range 18 { // over the limit, but within one frame
 		args = append(args, "-H", "X: "+strings.Repeat("a", 1000))
 	}
+
 	if got := a.curl(t, args...); !strings.Contains(got, "[431 2]") {
 		t.Errorf("oversized headers = %.200q, want 431", got)
 	}
@@ -162,12 +167,14 @@ func TestHTTP2StalledStreamsTimeOut(t *testing.T) {
 			ended <- err
 		}
 	})
+
 	before := runtime.NumGoroutine()
 	h := dialRawH2(t, a, addr, "\x00\x04\x00\x00\x00\x00") // initial window size 0 blocks the response
 	h.send(frame(frameHeaders, endHeaders, 1, postHeaders), frame(frameData, 0, 1, "some"))
 	if err := <-ended; !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("reading half a body = %v, want %v", err, os.ErrDeadlineExceeded)
 	}
+
 	h.send(frame(frameHeaders, endStream|endHeaders, 3, getHeaders))
 	if err := <-ended; err == nil {
 		t.Error("write to a client that does not read succeeded, want a timeout")
@@ -175,6 +182,7 @@ func TestHTTP2StalledStreamsTimeOut(t *testing.T) {
 	if stream, _, ok := h.next(frameReset); !ok || stream != 1 && stream != 3 {
 		t.Errorf("reset of stream %d, %v", stream, ok)
 	}
+
 	g.running.Wait()
 	h.Close()
 	waitForGoroutines(t, before)
@@ -188,6 +196,7 @@ func TestHTTP2ClientMayPauseReading(t *testing.T) {
 	h := dialRawH2(t, a, addr, "\x00\x04\x7f\xff\xff\xff")
 	h.send(frame(8, 0, 0, "\x7f\x00\x00\x00"), frame(frameHeaders, endStream|endHeaders, 1, getHeaders)) // also enlarge the connection window
 	time.Sleep(6 * time.Second)                                                                          // longer than the handshake write timeout
+
 	for got := 0; got < size; {
 		_, payload, ok := h.next(frameData)
 		if !ok {
@@ -206,6 +215,7 @@ func TestHTTP2BufferedResponseTimesOut(t *testing.T) {
 	if stream, _, ok := h.next(frameReset); !ok || stream != 1 {
 		t.Errorf("reset of stream %d, %v, want 1", stream, ok)
 	}
+
 	for end := time.Now().Add(10 * time.Second); hasOpenStreams(g); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("the request is still in flight")
@@ -285,6 +295,7 @@ func TestHTTP2StreamsRunConcurrently(t *testing.T) {
 	var there sync.WaitGroup
 	there.Add(50)
 	go func() { there.Wait(); close(all) }()
+
 	a, g, addr := startTLS(t, Config{}, func(w http.ResponseWriter, r *http.Request) {
 		there.Done()
 		<-all
@@ -292,6 +303,7 @@ func TestHTTP2StreamsRunConcurrently(t *testing.T) {
 		w.Header().Set("X-Path", r.URL.Path)
 		io.Copy(w, r.Body)
 	})
+
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: a.client(t), ForceAttemptHTTP2: true, MaxConnsPerHost: 1}}
 	defer client.CloseIdleConnections()
 	var asking sync.WaitGroup
@@ -304,12 +316,14 @@ func TestHTTP2StreamsRunConcurrently(t *testing.T) {
 				return
 			}
 			defer r.Body.Close()
+
 			got, err := io.ReadAll(r.Body)
 			if err != nil || string(got) != body || r.Header.Get("X-Path") != path || r.ProtoMajor != 2 {
 				t.Errorf("%s: %d bytes, %v, %v", path, len(got), r.Header, err)
 			}
 		})
 	}
+
 	asking.Wait()
 	if n := g.Stats().Connections; n != 1 {
 		t.Errorf("%d connections, want 1", n)
@@ -321,11 +335,13 @@ func TestHTTP2ShutdownFinishesStreamsAndSendsGoAway(t *testing.T) {
 	begun, finish := make(chan struct{}), make(chan struct{})
 	a := newTestCA(t)
 	a.sign(t, "server", "/CN=localhost")
+
 	g := New(Config{Listen: []ListenerConfig{a.listen("server", "", "")}}, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		close(begun)
 		<-finish
 		io.WriteString(w, "done")
 	}), discardLog)
+
 	stop, done := runUntil(t, g)
 	h := dialRawH2(t, a, g.Addrs()[0].String(), "")
 	h.send(frame(frameHeaders, endStream|endHeaders, 1, getHeaders))
@@ -374,12 +390,14 @@ func TestCompletedRequestsReturnTheirMemory(t *testing.T) {
 			r.GetBody = nil // no retries
 			resp, err := client.Do(r)
 			must(t, err)
+
 			if body, _ := io.ReadAll(resp.Body); string(body) != "body" {
 				t.Fatalf("request %d over %s: %q", i, resp.Proto, body)
 			}
 			resp.Body.Close()
 		}
 	}
+
 	if n := g.Stats().Connections; n != 2 {
 		t.Errorf("%d connections are open, want 2", n)
 	}

@@ -206,6 +206,7 @@ func TestHTTP2UpstreamMayChangeTableSize(t *testing.T) {
 	var upstream sync.WaitGroup
 	defer upstream.Wait()
 	defer l.Close()
+
 	upstream.Go(func() {
 		for {
 			c, err := l.Accept()

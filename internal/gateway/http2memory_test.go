@@ -37,16 +37,19 @@ func TestHTTP2MeterFollowsStream(t *testing.T) {
 				to(part)
 			}
 		}
+
 		feed(m.received, indexedRequest)
 		headers := m.reported
 		if want := streamCost + connlimit.HeaderCost(51*100, 51); headers < want {
 			t.Errorf("reads of %d bytes: the headers cost %d, want at least %d", size, headers, want)
 		}
+
 		feed(m.received, frame(frameData, 0, 1, "12345"))
 		feed(m.sent, frame(frameWindowUpdate, 0, 0, "\x00\x03\x00\x01"), frame(frameWindowUpdate, 0, 0, "\x00\x00\x00\x02"), frame(frameHeaders, endHeaders, 1, "\x88"))
 		if got := m.reported - headers; got != 3 {
 			t.Errorf("reads of %d bytes: the unread body costs %d, want 3", size, got)
 		}
+
 		feed(m.sent, frame(frameWindowUpdate, 0, 0, "\x00\x00\x00\x03"), frame(frameData, endStream, 1, ""))
 		if m.reported != 0 {
 			t.Errorf("reads of %d bytes: %d bytes remain after the response", size, m.reported)
@@ -63,6 +66,7 @@ func TestHTTP2MeterCountsResetStreamsWhileTheyAreQueued(t *testing.T) {
 		}
 		m.received(frame(frameReset, 0, 2*i+1, "\x00\x00\x00\x08"))
 	}
+
 	if got := m.reported / streamCost; got != 10 {
 		t.Errorf("%d streams are counted, want the 10 that are queued", got)
 	}

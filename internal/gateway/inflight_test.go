@@ -27,6 +27,7 @@ func TestHandoffWaitsOnlyForUnmarkedRequests(t *testing.T) {
 					io.WriteString(w, "complete")
 				}
 			}
+
 			g := New(Config{Listen: []ListenerConfig{ca.listen("server", "", "")}, StopGrace: time.Hour}, http.HandlerFunc(handler), discardLog)
 			stop, done := runUntil(t, g)
 
@@ -37,6 +38,7 @@ func TestHandoffWaitsOnlyForUnmarkedRequests(t *testing.T) {
 				t.Cleanup(func() { resp.Body.Close() })
 				return resp.Body
 			}
+
 			open("/endless")
 			g.inFlight.mark() // a canceled upgrade
 			open("/endless")
@@ -57,6 +59,7 @@ func TestHandoffWaitsOnlyForUnmarkedRequests(t *testing.T) {
 			case <-time.After(30 * time.Second):
 				t.Fatal("the shutdown waits for the marked requests")
 			}
+
 			g.closeUnusedSockets()
 			if got := g.AbortedRequests(); got != 2 {
 				t.Errorf("AbortedRequests = %d, want 2", got)

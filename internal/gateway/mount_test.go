@@ -17,6 +17,7 @@ func TestMountSelectionOrder(t *testing.T) {
 	}
 	cfg := loopbackConfig()
 	cfg.Mounts = []Mount{{"/shop", "static:" + dirs["shop"], "app.ini:2", nil}, {"/blog/", "static:" + dirs["blog"], "app.ini:3", nil}}
+
 	for name, tt := range map[string]struct {
 		change func(*Config)
 		want   map[string]string // response body by "PATH" or "SCRIPT_NAME PATH"
@@ -40,6 +41,7 @@ func TestMountSelectionOrder(t *testing.T) {
 			}
 		}
 	}
+
 	cfg.DefaultApp, cfg.DefaultWhere = "2", "app.ini:4"
 	if _, err := NewHandlers(cfg, discardLog); err == nil || !strings.Contains(err.Error(), "app.ini:4: default-app: unknown mount 2") {
 		t.Errorf("default-app = 2: %v", err)
@@ -57,10 +59,12 @@ func TestInvalidMountsAreReportedWithLocation(t *testing.T) {
 			t.Errorf("mount = /x=%s: %v, want an error containing %q", target, err, want)
 		}
 	}
+
 	cfg := Config{
 		Static: static.Config{Mode: "apache", Maps: []static.Map{{Prefix: "s", Dir: "/d", Where: "a.ini:1"}}, Precompressed: static.Precompressed{Regexes: []string{"("}}, Expires: []static.Expires{{Option: "static-expires", Pattern: "(", Where: "a.ini:2"}}},
 		CGI:    cgi.Config{Dirs: []cgi.Dir{{Mount: "x", Path: "/d", Where: "a.ini:4"}}},
 	}
+
 	err := cfg.Check()
 	for _, want := range []string{"a.ini:1: ", "fileserve-mode", "a.ini:2: ", "a.ini:4: "} {
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -46,6 +46,7 @@ func TestTunnelBehindUWSGI(t *testing.T) {
 		io.WriteString(c, "echo "+line)
 	}))
 	defer server.Close()
+
 	program, cfg, front := testenv.RequireProgram(t, "uwsgi"), uwsgiConfig(), testenv.FreeAddr(t)
 	site, _ := newSite(t, cfg, "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
 	_, addr := start(t, cfg, site)
@@ -55,12 +56,14 @@ func TestTunnelBehindUWSGI(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(20 * time.Second))
 	io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
 	in := bufio.NewReader(c)
 	if resp, err := http.ReadResponse(in, nil); err != nil || resp.StatusCode != 101 {
 		t.Fatalf("%v, %v", resp, err)
 	}
+
 	io.WriteString(c, "hello\n")
 	if got, err := in.ReadString('\n'); got != "echo hello\n" {
 		t.Errorf("%q, %v", got, err)
@@ -88,6 +91,7 @@ func startNginx(t *testing.T, lines string) (addr string) {
 	os.Chmod(dir, 0o755)
 	addr = testenv.FreeAddr(t)
 	conf := filepath.Join(dir, "nginx.conf")
+
 	text := fmt.Sprintf(`daemon off; pid %[1]s/pid; error_log stderr warn; worker_processes 1;
 events {}
 http {
@@ -96,6 +100,7 @@ http {
 	server { listen %[2]s; %[3]s }
 }
 `, dir, addr, lines)
+
 	if err := os.WriteFile(conf, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}

@@ -55,9 +55,11 @@ func varsEchoSite(t *testing.T, cfg Config) http.Handler {
 			r.Abort(err)
 			return
 		}
+
 		vars := maps.Collect(r.Vars())
 		r.StartResponse(http.StatusOK, "Echoed")
 		fmt.Fprintf(r, "modifiers %d %d\n", r.Modifier1, r.Modifier2)
+
 		for _, name := range slices.Sorted(maps.Keys(vars)) {
 			if name != "SERVER_NAME" {
 				fmt.Fprintf(r, "%s=%s\n", name, vars[name])
@@ -73,6 +75,7 @@ func TestUWSGIListenerTranslatesAndValidatesPackets(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"a b.txt": "a file"})
 	cfg.Static.Maps = []static.Map{{Prefix: "/files", Dir: dir, Where: "app.ini:3"}}
 	_, addr := start(t, cfg, varsEchoSite(t, cfg))
+
 	for name, tt := range map[string]struct{ sent, want string }{
 		"all variables": {
 			uwsgiPacket(7, 3, "abcd and trailing bytes", "REQUEST_METHOD=PUT", "REQUEST_URI=/a%20b?c=d", "PATH_INFO=/a b", "QUERY_STRING=changed", "CONTENT_LENGTH=4",
@@ -110,6 +113,7 @@ func TestAllowedModifiersRestrictHandlers(t *testing.T) {
 	cfg.Static.Maps = []static.Map{{Prefix: "/files", Dir: gatewaytest.WriteTree(t, map[string]string{"f": "a file"}), Where: "app.ini:3"}}
 	cfg.CGI.Dirs = []cgi.Dir{{Path: gatewaytest.WriteScripts(t, map[string]string{"a.sh": gatewaytest.PrintPathsScript})}}
 	_, addr := start(t, cfg, varsEchoSite(t, cfg))
+
 	for sent, want := range map[string]string{
 		uwsgiPacket(7, 0, "", "PATH_INFO=/"): "200", uwsgiPacket(0, 0, "", "PATH_INFO=/"): "404", uwsgiPacket(9, 0, "", "PATH_INFO=/a.sh"): "501", uwsgiPacket(9, 0, "", "PATH_INFO=/files/f"): "200",
 	} {
@@ -117,6 +121,7 @@ func TestAllowedModifiersRestrictHandlers(t *testing.T) {
 			t.Errorf("%q: got %q, want %s", sent, got, want)
 		}
 	}
+
 	cfg.AllowedModifiers = nil
 	_, addr = start(t, cfg, varsEchoSite(t, cfg))
 	if got := rawRequestEOF(t, addr, uwsgiPacket(9, 0, "", "PATH_INFO=/a.sh")); !strings.HasPrefix(got, "HTTP/1.0 200 ") {
@@ -133,11 +138,13 @@ func rawRequestEOF(t *testing.T, addr, text string) string {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(20 * time.Second))
 	io.WriteString(c, text)
 	if len(text) < 10 {
 		c.(*net.TCPConn).CloseWrite()
 	}
+
 	all, err := io.ReadAll(c)
 	if err != nil {
 		t.Fatalf("after %q: %v", all, err)
@@ -151,6 +158,7 @@ func TestUnixSocketGetsConfiguredModeAndOwner(t *testing.T) {
 	if os.Getuid() == 0 {
 		cfg.SocketOwner = &Owner{65534, 7}
 	}
+
 	start(t, cfg, routerWith(t))
 	info, err := os.Stat(path)
 	if err != nil || info.Mode().Perm() != 0o620 {
@@ -159,11 +167,13 @@ func TestUnixSocketGetsConfiguredModeAndOwner(t *testing.T) {
 	if owner := info.Sys().(*syscall.Stat_t); int(owner.Gid) != cfg.SocketOwner.GID || os.Getuid() == 0 && owner.Uid != 65534 {
 		t.Errorf("the socket belongs to %d:%d, want %+v", owner.Uid, owner.Gid, cfg.SocketOwner)
 	}
+
 	for text, want := range map[string]Owner{"root": {0, -1}, "root:0": {0, 0}, ":root": {-1, 0}, "12:34": {12, 34}} {
 		if got, err := ParseOwner(text); err != nil || *got != want {
 			t.Errorf("ParseOwner(%q) = %v, %v, want %v", text, got, err, want)
 		}
 	}
+
 	for _, text := range []string{"", ":", "no one", "root:no one"} {
 		if got, err := ParseOwner(text); err == nil {
 			t.Errorf("ParseOwner(%q) = %v", text, got)
@@ -208,12 +218,14 @@ func fetch(t *testing.T, method, url string, body io.Reader) (string, string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	req.Header.Set("X-A", "one")
 	resp, err := client.Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	got, err := io.ReadAll(resp.Body)
 	if err != nil {
 		t.Fatal(err)
@@ -241,6 +253,7 @@ func checkForwardedRequests(t *testing.T, front string) {
 			if !strings.HasPrefix(status, "200") || !strings.Contains(body, tt.want) {
 				t.Errorf("%s %s: %s %q, want %q", name, path, status, body, tt.want)
 			}
+
 			for _, line := range []string{"REQUEST_METHOD=" + tt.method, "PATH_INFO=" + path + "/a b", "QUERY_STRING=q=1", "REMOTE_ADDR=127.0.0.1", "HTTP_X_A=one", "SERVER_PROTOCOL=HTTP/1.1"} {
 				if tt.method != "HEAD" && !strings.Contains(body, line+"\n") {
 					t.Errorf("%s %s lacks %s: %q", name, path, line, body)
@@ -259,11 +272,13 @@ func FuzzPacket(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		in := bufio.NewReader(bytes.NewReader(header))
 		req, err := http.ReadRequest(in)
 		if err != nil {
 			return // the server rejects it too
 		}
+
 		if rest, _ := io.ReadAll(in); len(rest) > 0 || req.ProtoMinor != 0 || len(req.TransferEncoding) > 0 || req.Header.Get("Connection") != "" {
 			t.Errorf("%q becomes %q", raw, header)
 		}
@@ -285,6 +300,7 @@ func TestModifier30RemovesScriptNameFromPathInfo(t *testing.T) {
 			fmt.Fprintf(r, "mount=%s script=%s path=%s modifier=%d", prefix, vars["SCRIPT_NAME"], vars["PATH_INFO"], r.Modifier1)
 		}})
 	}
+
 	_, addr := start(t, cfg, site)
 	for _, tt := range []struct{ script, path, want string }{
 		{"/x", "/x/q", "mount= script=/x path=/q modifier=0"},

@@ -40,6 +40,7 @@ func TestUnreadHTTP2BodiesDoNotStopAnotherStream(t *testing.T) {
 		}
 		io.Copy(io.Discard, r.Body)
 	}))
+
 	client := &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true}, Timeout: time.Minute}
 	t.Cleanup(client.CloseIdleConnections)
 	body := strings.Repeat("x", 2*http2StreamWindow)

@@ -36,6 +36,7 @@ func TestProxyToRealUWSGI(t *testing.T) {
 	cfg.HTTPTo = []proxy.UpstreamConfig{{Target: socket}}
 	site, _ := newSite(t, cfg, "route-run = addvar:X=1", "route-run = addvar:X=2", "route = ^/vars uwsgi:"+socket+",0,0,app", "route = ^/post uwsgi:"+socket+",9,0")
 	_, addr := start(t, cfg, site)
+
 	for request, want := range map[string]string{
 		"GET /vars/a%20b?q=1 HTTP/1.1\r\nX-A: v":            "HTTP/1.1 299 Fine|GET /vars/a b q=1 v app 2",
 		"GET /none HTTP/1.1":                                "HTTP/1.1 404 Not Found|Not Found",
@@ -49,6 +50,7 @@ func TestProxyToRealUWSGI(t *testing.T) {
 		case strings.HasSuffix(request, "chunked"):
 			body = "1\r\na\r\n2\r\nbc\r\n0\r\n\r\n"
 		}
+
 		got := rawRequest(t, "tcp", addr, request+"\r\nHost: h\r\nConnection: close\r\n\r\n"+body)
 		line, end, _ := strings.Cut(want, "|")
 		if !strings.HasPrefix(got, line+"\r\n") || !strings.HasSuffix(got, "\r\n\r\n"+end) && !strings.Contains(got, "\r\n"+end+"\r\n0\r\n") {
@@ -70,15 +72,18 @@ func TestProxyToRealPHPFPM(t *testing.T) {
 	if os.Getuid() == 0 {
 		args = append(args, "-R")
 	}
+
 	for path := dir; path != "/"; path = filepath.Dir(path) { // php-fpm's unprivileged user must be able to reach dir
 		if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o001 == 0 {
 			os.Chmod(path, info.Mode().Perm()|0o011)
 		}
 	}
+
 	runServer(t, socket, php, args...)
 	os.Chmod(socket, 0o666)
 	site, _ := newSite(t, loopbackConfig(), "route-run = addvar:SCRIPT_FILENAME="+dir+"${PATH_INFO}", "route-run = fcgi:"+socket)
 	_, addr := start(t, loopbackConfig(), site)
+
 	for range 5 {
 		got := rawRequest(t, "tcp", addr, "POST /x.php?q=1 HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: 3\r\n\r\np=2")
 		if !strings.HasPrefix(got, "HTTP/1.1 203 ") || !strings.Contains(got, "\r\nX-Php: yes\r\n") || !strings.Contains(got, "\r\nPOST 1 2 3\r\n") {
@@ -94,6 +99,7 @@ func TestProxyToRealPHPFPM(t *testing.T) {
 			t.Errorf("response %q", got)
 		}
 	}
+
 	// A typical WordPress setup.
 	for name, text := range map[string]string{
 		"index.php": "<?php echo 'top ', $_SERVER['PHP_SELF'], ' ', $_SERVER['REQUEST_URI'];", "admin/index.php": "<?php echo 'admin ', $_SERVER['PHP_SELF'];", "a.css": "style",
@@ -101,10 +107,12 @@ func TestProxyToRealPHPFPM(t *testing.T) {
 		must(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o755))
 		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
 	}
+
 	cfg := loopbackConfig()
 	cfg.Static.CheckDirs, cfg.Static.SkipExt = []string{dir}, []string{".php"}
 	cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "fcgi:" + socket}}
 	site, _ = newSite(t, cfg, "route-run = setdocroot:"+dir, "route = ^/2026/ setpathinfo:/index.php")
+
 	for path, want := range map[string]string{
 		"/": "top /index.php /", "/2026/hello/": "top /index.php /2026/hello/", "/admin/": "admin /admin/index.php", "/index.php/x": "top /index.php/x /index.php/x", "/a.css": "style",
 	} {
@@ -122,6 +130,7 @@ func TestStalledUploadIsNotAnUpstreamFailure(t *testing.T) {
 		a, _, addr := startTLS(t, cfg, site.ServeHTTP)
 		h := dialRawH2(t, a, addr, "")
 		h.send(frame(frameHeaders, endHeaders, 1, postHeaders+"\x00\x0econtent-length\x06100000"), frame(frameData, 0, 1, "half"))
+
 		if _, _, ok := h.next(frameHeaders); !ok {
 			t.Errorf("%s: no response", action)
 		}
@@ -138,11 +147,13 @@ func TestWebSocketTunnelRelaysUntilShutdown(t *testing.T) {
 			w.WriteHeader(400)
 			return
 		}
+
 		c, buf, err := http.NewResponseController(w).Hijack()
 		if err != nil {
 			return
 		}
 		defer c.Close()
+
 		io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: x\r\n\r\nwelcome\n")
 		for {
 			line, err := buf.ReadString('\n')
@@ -153,6 +164,7 @@ func TestWebSocketTunnelRelaysUntilShutdown(t *testing.T) {
 		}
 	}))
 	defer server.Close()
+
 	backend := strings.TrimPrefix(server.URL, "http://")
 	site, _ := newSite(t, loopbackConfig(), "route = ^/new proxy:"+backend, "route = ^/dumb httpdumb:"+backend, "route-run = http:"+backend)
 	for _, target := range []string{"/old", "/new", "/dumb"} {
@@ -162,6 +174,7 @@ func TestWebSocketTunnelRelaysUntilShutdown(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		c.SetDeadline(time.Now().Add(time.Minute))
 		fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nfirst\n", target)
 		in := bufio.NewReader(c)
@@ -169,17 +182,20 @@ func TestWebSocketTunnelRelaysUntilShutdown(t *testing.T) {
 		if err != nil || resp.StatusCode != 101 || resp.Header.Get("Upgrade") != "websocket" || resp.Header.Get("Sec-Websocket-Accept") != "x" {
 			t.Fatalf("%s: %v, %v", target, resp, err)
 		}
+
 		io.WriteString(c, "second\n")
 		for _, want := range []string{"welcome\n", "echo first\n", "echo second\n"} {
 			if got, err := in.ReadString('\n'); got != want {
 				t.Errorf("%s: %q, %v, want %q", target, got, err, want)
 			}
 		}
+
 		// An upgrade before the body is complete is rejected, because two goroutines would read from the client.
 		early := "POST " + target + " HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: " + streamedLength + "\r\n\r\nhalf"
 		if got := rawRequest(t, "tcp", g.Addrs()[0].String(), early); !strings.HasPrefix(got, "HTTP/1.1 502 ") {
 			t.Errorf("%s: upgrade with an incomplete body: got %q, want 502", target, got)
 		}
+
 		stop()
 		if err := <-done; err != nil {
 			t.Errorf("Run = %v", err)
@@ -197,12 +213,14 @@ func TestUpstreamTimeoutExcludesClientPauses(t *testing.T) {
 	const size = 32 << 20 // larger than the socket buffers
 	cfg := loopbackConfig()
 	cfg.UpstreamTimeout = 5 * time.Second
+
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		n, _ := io.Copy(io.Discard, r.Body)
 		w.Header().Set("Content-Length", fmt.Sprint(size+n))
 		io.CopyN(w, infiniteReader{}, size+n)
 	}))
 	t.Cleanup(server.Close)
+
 	backend := strings.TrimPrefix(server.URL, "http://")
 	for _, action := range []string{"http:", "proxy:"} {
 		for _, body := range []int{0, 200_000} {
@@ -214,12 +232,14 @@ func TestUpstreamTimeoutExcludesClientPauses(t *testing.T) {
 				c, err := net.Dial("tcp", addr)
 				must(t, err)
 				defer c.Close()
+
 				fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", body, strings.Repeat("x", body/2))
 				time.Sleep(2 * cfg.UpstreamTimeout)
 				io.WriteString(c, strings.Repeat("x", body/2))
 				resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 				must(t, err)
 				time.Sleep(2 * cfg.UpstreamTimeout)
+
 				if n, err := io.Copy(io.Discard, resp.Body); resp.StatusCode != 200 || n != int64(size+body) || err != nil {
 					t.Errorf("%s with %d bytes, %v; want all %d", resp.Status, n, err, size+body)
 				}

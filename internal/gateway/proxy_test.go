@@ -59,6 +59,7 @@ func TestHTTPProxyModesForwardRequest(t *testing.T) {
 		"route-run = addvar:HTTP_X_USER=a\r\nX-Evil: b",
 		"route = ^/old http:"+backend, "route = ^/dumb httpdumb:"+backend, "route = ^/new proxy:"+backend,
 		"route = ^/host http:"+backend+",other,/elsewhere?x", "route-run = addvar:UP="+backend, "route-run = http:${UP}")
+
 	_, addr := start(t, loopbackConfig(), site)
 	for target, want := range map[string]string{
 		"/old/a%20b?c=d": `POST /old/a%20b?c=d HTTP/1.0 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
@@ -88,11 +89,13 @@ func TestFullSpoolGets503UntilSpaceIsFreed(t *testing.T) {
 		}
 	}))
 	defer server.Close()
+
 	var log strings.Builder
 	backend := strings.TrimPrefix(server.URL, "http://")
 	site, h := newSiteWith(t, loopbackConfig(), router.Config{}, slog.New(slog.NewTextHandler(&log, nil)), "route-run = http:"+backend)
 	h.spool.Capacity = 300 << 10
 	_, addr := start(t, loopbackConfig(), site)
+
 	post := func(path string, size int64) int {
 		resp, err := http.Post("http://"+addr+path, "x/y", io.LimitReader(infiniteReader{}, size))
 		if err != nil {
@@ -102,6 +105,7 @@ func TestFullSpoolGets503UntilSpaceIsFreed(t *testing.T) {
 		resp.Body.Close()
 		return resp.StatusCode
 	}
+
 	var staying sync.WaitGroup
 	staying.Go(func() { post("/stay", 200<<10) })
 	<-arrived
@@ -111,6 +115,7 @@ func TestFullSpoolGets503UntilSpaceIsFreed(t *testing.T) {
 	if got := post("/", spool.MaxInMemory-1); got != 200 {
 		t.Errorf("a small body: got %d", got)
 	}
+
 	leave <- true
 	staying.Wait()
 	if got := post("/", 200<<10); got != 200 {
@@ -129,6 +134,7 @@ func TestStalledUploadIsEvictedFromFullSpool(t *testing.T) {
 	c, err := net.Dial("tcp", addr)
 	must(t, err)
 	defer c.Close()
+
 	fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n", 290<<10, strings.Repeat("x", 290<<10))
 	for n := int64(0); n < 290<<10; n, _ = h.spool.Usage() {
 		time.Sleep(time.Millisecond)
@@ -137,6 +143,7 @@ func TestStalledUploadIsEvictedFromFullSpool(t *testing.T) {
 	resp, err := http.Post("http://"+addr, "x/y", io.LimitReader(infiniteReader{}, 200<<10))
 	must(t, err)
 	resp.Body.Close()
+
 	if resp.StatusCode != 200 {
 		t.Errorf("upload competing with a stalled one: got %d, want 200", resp.StatusCode)
 	}
@@ -152,6 +159,7 @@ func TestClientCannotStripForwardedHeaders(t *testing.T) {
 		fmt.Fprint(w, r.Header["X-Forwarded-For"], r.Header["X-Forwarded-Proto"], r.Header["Remote-User"], r.Header["Proxy"], r.Header["X-Gone"])
 	}))
 	defer server.Close()
+
 	backend := strings.TrimPrefix(server.URL, "http://")
 	site, _ := newSite(t, loopbackConfig(), "route-run = setuser:joe", "route = ^/old http:"+backend, "route-run = proxy:"+backend)
 	for _, target := range []string{"/old", "/new"} {
@@ -161,6 +169,7 @@ func TestClientCannotStripForwardedHeaders(t *testing.T) {
 			"Connection": {"close, x-forwarded-for, X-Forwarded-Proto, Remote-User, X-Gone"}, "X-Forwarded-For": {"10.0.0.1"},
 			"X-Forwarded-Proto": {"http"}, "X-Gone": {"1"}, "Proxy": {"evil"},
 		}
+
 		w := httptest.NewRecorder()
 		site.ServeHTTP(w, req)
 		if got, want := w.Body.String(), "[192.0.2.1] [https] [joe] [] []"; got != want {
@@ -189,12 +198,14 @@ func closeOnReuseUpstream(t *testing.T) (addr string, requests *atomic.Int32) {
 	must(t, err)
 	t.Cleanup(func() { l.Close() })
 	requests = new(atomic.Int32)
+
 	go func() {
 		for {
 			c, err := l.Accept()
 			if err != nil {
 				return
 			}
+
 			go func() {
 				defer c.Close()
 				in := bufio.NewReader(c)
@@ -202,6 +213,7 @@ func closeOnReuseUpstream(t *testing.T) (addr string, requests *atomic.Int32) {
 				if err != nil {
 					return
 				}
+
 				io.Copy(io.Discard, req.Body)
 				requests.Add(1)
 				io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nOK")
@@ -268,6 +280,7 @@ func TestProxyForwardsLargeBodies(t *testing.T) {
 	_, addr := start(t, loopbackConfig(), site)
 	client := &http.Client{Transport: &http.Transport{}}
 	defer client.CloseIdleConnections()
+
 	for _, target := range []string{"/old", "/new"} {
 		for _, known := range []bool{true, false} {
 			var body io.Reader = io.LimitReader(infiniteReader{}, 3<<20)
@@ -275,10 +288,12 @@ func TestProxyForwardsLargeBodies(t *testing.T) {
 			if known {
 				req.ContentLength = 3 << 20
 			}
+
 			resp, err := client.Do(req)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			got, err := io.ReadAll(resp.Body)
 			resp.Body.Close()
 			if !strings.HasSuffix(string(got), fmt.Sprintf("body=%d", 3<<20)) || err != nil {
@@ -286,16 +301,19 @@ func TestProxyForwardsLargeBodies(t *testing.T) {
 			}
 		}
 	}
+
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(time.Minute))
 	go func() { // runs until the gateway closes the connection
 		io.WriteString(c, "POST /early HTTP/1.1\r\nHost: x\r\nContent-Length: 100000000\r\n\r\n")
 		io.Copy(c, io.LimitReader(infiniteReader{}, 100000000))
 	}()
+
 	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil || resp.Status != "403 Enough" {
 		t.Errorf("early response %v, %v", resp, err)
@@ -313,12 +331,14 @@ func TestShortBodyIsBufferedBeforeDialing(t *testing.T) {
 		if cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "http:" + l.Addr().String()}}; action != "" {
 			lines = append(lines, "route-run = "+fmt.Sprintf(action, l.Addr()))
 		}
+
 		site, h := newSite(t, cfg, lines...)
 		_, addr := start(t, cfg, site)
 		c, err := net.Dial("tcp", addr)
 		must(t, err)
 		io.WriteString(c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nhalf")
 		c.(*net.TCPConn).CloseWrite()
+
 		if got, _ := io.ReadAll(c); !strings.HasPrefix(string(got), "HTTP/1.1 400 ") {
 			t.Errorf("%q: response %q, want 400", action, got)
 		}
@@ -326,6 +346,7 @@ func TestShortBodyIsBufferedBeforeDialing(t *testing.T) {
 		last, err := net.Dial("tcp", l.Addr().String())
 		must(t, err)
 		defer last.Close()
+
 		if first, err := l.Accept(); err != nil || first.RemoteAddr().String() != last.LocalAddr().String() {
 			t.Errorf("%q: upstream was contacted before the body was complete, %v", action, err)
 		}
@@ -353,12 +374,14 @@ func cannedUpstream(t testing.TB, text string) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.Close() })
+
 	go func() {
 		for {
 			c, err := l.Accept()
 			if err != nil {
 				return
 			}
+
 			go func() {
 				defer c.Close()
 				c.Read(make([]byte, 4096))
@@ -391,12 +414,14 @@ func TestUpstreamFailuresMapToStatus(t *testing.T) {
 			if rest && (tt.want == "200" || strings.HasPrefix(name, "101") || name == "only interim") || strings.HasPrefix(action, "scgi") && name == "endless headers" {
 				continue
 			}
+
 			t.Run(name+" "+action, func(t *testing.T) {
 				before := runtime.NumGoroutine()
 				cfg := loopbackConfig() // long timeouts, so that only the silent upstream times out on a busy machine
 				if tt.want == "504" {
 					cfg = shortTimeoutConfig()
 				}
+
 				site, h := newSite(t, cfg, "route-run = "+fmt.Sprintf(action, tt.addr))
 				g, addr := start(t, cfg, site)
 				got := rawRequest(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
@@ -407,6 +432,7 @@ func TestUpstreamFailuresMapToStatus(t *testing.T) {
 				} else if !strings.HasPrefix(got, "HTTP/1.1 "+tt.want+" ") {
 					t.Errorf("response %.200q, want %s", got, tt.want)
 				}
+
 				g.running.Wait()
 				h.Close()
 				waitForGoroutines(t, before+4) // allow for the gateway's own goroutines
@@ -437,6 +463,7 @@ func TestClientDisconnectCancelsUpstreamRequest(t *testing.T) {
 		left <- struct{}{}
 	}))
 	defer server.Close()
+
 	backend := strings.TrimPrefix(server.URL, "http://")
 	site, _ := newSite(t, loopbackConfig(), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
 	g, addr := start(t, loopbackConfig(), site)
@@ -445,6 +472,7 @@ func TestClientDisconnectCancelsUpstreamRequest(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: x\r\n\r\n", target)
 		<-arrived
 		c.Close()
@@ -464,6 +492,7 @@ func TestProxyFlushesStreamedResponse(t *testing.T) {
 		}
 	}))
 	defer server.Close()
+
 	backend := strings.TrimPrefix(server.URL, "http://")
 	site, _ := newSite(t, loopbackConfig(), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
 	_, addr := start(t, loopbackConfig(), site)
@@ -472,6 +501,7 @@ func TestProxyFlushesStreamedResponse(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		lines := bufio.NewReader(resp.Body)
 		for i := range 3 {
 			if line, err := lines.ReadString('\n'); line != fmt.Sprintf("event %d\n", i) {
@@ -492,10 +522,12 @@ func TestEventStreamHeadersAreFlushedEarly(t *testing.T) {
 	}))
 	defer server.Close()
 	defer close(leave)
+
 	backend := strings.TrimPrefix(server.URL, "http://")
 	site, _ := newSite(t, loopbackConfig(), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
 	_, addr := start(t, loopbackConfig(), site)
 	client := &http.Client{Timeout: 10 * time.Second}
+
 	for _, target := range []string{"/old", "/new"} {
 		resp, err := client.Get("http://" + addr + target)
 		if err != nil {
@@ -515,12 +547,14 @@ func TestShutdownClosesTunnelWithBlockedClient(t *testing.T) {
 			return
 		}
 		defer c.Close()
+
 		_, err = io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
 		for n := 0; err == nil; sent.Add(int64(n)) {
 			n, err = c.Write(make([]byte, 64<<10))
 		}
 	}))
 	defer server.Close()
+
 	site, _ := newSite(t, loopbackConfig(), "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
 	g := New(loopbackConfig(), site, discardLog)
 	stop, done := runUntil(t, g)
@@ -529,12 +563,14 @@ func TestShutdownClosesTunnelWithBlockedClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
 	for last := int64(0); last == 0 || sent.Load() != last; time.Sleep(200 * time.Millisecond) { // until all buffers are full
 		last = sent.Load()
 	}
 	start := time.Now()
 	stop()
+
 	if err := <-done; err != nil {
 		t.Errorf("Run = %v", err)
 	}
@@ -554,6 +590,7 @@ func TestUpgradeToHTTP2IsNotForwarded(t *testing.T) {
 		fmt.Fprintf(w, "settings=%q", r.Header.Get("Http2-Settings"))
 	}))
 	defer server.Close()
+
 	backend := strings.TrimPrefix(server.URL, "http://")
 	site, _ := newSite(t, loopbackConfig(), "route = ^/new proxy:"+backend, "route = ^/dumb httpdumb:"+backend, "route-run = http:"+backend)
 	_, addr := start(t, loopbackConfig(), site)
@@ -572,11 +609,13 @@ func TestHTTPToSkipsDeadUpstreamAndValidatesTargets(t *testing.T) {
 	cfg := loopbackConfig()
 	cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "http://" + one}, {Target: "http:" + testenv.FreeAddr(t)}, {Target: "http:" + two}}
 	site, _ := newSite(t, cfg)
+
 	for i := range 12 {
 		if got := gatewaytest.Do(site, "GET", "/x"); got.Code != 200 || !strings.Contains(got.Body.String(), "GET /x HTTP/1.1") {
 			t.Errorf("request %d: %d %q", i, got.Code, got.Body)
 		}
 	}
+
 	for target, want := range map[string]string{
 		"x":                 "expected HOST:PORT or the path",
 		"http:h:99999":      "invalid port",
@@ -597,12 +636,14 @@ func TestProxyToSCGIUpstream(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	go func() {
 		for {
 			c, err := l.Accept()
 			if err != nil {
 				return
 			}
+
 			buf, n := make([]byte, 64<<10), 0
 			for {
 				k, err := c.Read(buf[n:])
@@ -620,6 +661,7 @@ func TestProxyToSCGIUpstream(t *testing.T) {
 			c.Close()
 		}
 	}()
+
 	site, _ := newSite(t, loopbackConfig(), "route-run = scgi:"+l.Addr().String())
 	_, addr := start(t, loopbackConfig(), site)
 	got := rawRequest(t, "tcp", addr, "POST /a%20b HTTP/1.1\r\nHost: x\r\nProxy: evil\r\nConnection: close\r\nContent-Length: 3\r\n\r\nabc")
@@ -634,6 +676,7 @@ func TestProxyToFastCGIUpstream(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	go fcgi.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		env := fcgi.ProcessEnv(r)
@@ -643,6 +686,7 @@ func TestProxyToFastCGIUpstream(t *testing.T) {
 		w.Write(make([]byte, len(body)))
 	}))
 	defer l.Close()
+
 	cfg := loopbackConfig()
 	site, _ := newSite(t, cfg, "route-run = setuser:me", "route-run = fcgi:"+l.Addr().String())
 	_, addr := start(t, cfg, site)
@@ -651,11 +695,13 @@ func TestProxyToFastCGIUpstream(t *testing.T) {
 			t.Errorf("request %d: %q", i, got)
 		}
 	}
+
 	for _, size := range []int{1, 70_000, 1 << 20} {
 		resp, err := http.Post("http://"+addr+"/p", "x/y", io.LimitReader(infiniteReader{}, int64(size)))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		body, err := io.ReadAll(resp.Body)
 		resp.Body.Close()
 		if want := fmt.Sprintf("POST /p %d", size); !strings.HasPrefix(string(body), want) || len(body) != len(want)+size || err != nil {
@@ -674,6 +720,7 @@ func TestFastCGIParamsSplitScriptPath(t *testing.T) {
 		})
 		return site
 	}
+
 	for _, tt := range []struct{ rules, path, want string }{
 		{"setdocroot:/srv", "/", "/srv/index.php /index.php "},
 		{"setdocroot:/srv", "/wp-admin/", "/srv/wp-admin/index.php /wp-admin/index.php "},
@@ -693,6 +740,7 @@ func TestFastCGIParamsSplitScriptPath(t *testing.T) {
 			t.Errorf("with %s %s is %q, want %q", tt.rules, tt.path, got, tt.want)
 		}
 	}
+
 	// nginx sends DOCUMENT_ROOT for every application, even one without scripts, so index.php is not appended.
 	_, addr := start(t, uwsgiConfig(), site())
 	got := rawRequest(t, "tcp", addr, uwsgiPacket(0, 0, "", "REQUEST_METHOD=GET", "REQUEST_URI=/x/", "PATH_INFO=/x/", "DOCUMENT_ROOT=/srv"))
@@ -711,12 +759,14 @@ func runServer(t testing.TB, socket string, name string, args ...string) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
 	t.Cleanup(func() {
 		syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // the whole process group, including workers
 		<-ended
 	})
+
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
 		kind, address := proxy.SplitAddr(socket)
 		c, err := net.Dial(kind, address)
@@ -724,6 +774,7 @@ func runServer(t testing.TB, socket string, name string, args ...string) {
 			c.Close()
 			return
 		}
+
 		if len(ended) > 0 || time.Now().After(deadline) {
 			t.Fatalf("%s does not listen on %s: %v\n%s", name, socket, err, log)
 		}

@@ -26,6 +26,7 @@ func TestProxyProtocolSetsClientAddress(t *testing.T) {
 	if got := rawRequest(t, "tcp", plain, request); !strings.HasPrefix(got, "HTTP/1.0 400 ") || !strings.Contains(got, "PROXY protocol") {
 		t.Errorf("connection without a PROXY header: got %q", got)
 	}
+
 	for _, url := range []string{"http://" + plain, "https://localhost:" + secure[strings.LastIndex(secure, ":")+1:]} {
 		if got := a.curl(t, "--haproxy-protocol", url); !strings.HasPrefix(got, "127.0.0.1 [200 ") {
 			t.Errorf("curl %s: got %q", url, got)

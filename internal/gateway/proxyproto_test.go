@@ -17,6 +17,7 @@ func TestParseProxyHeader(t *testing.T) {
 		return string(proxyproto.SIGV2) + string([]byte{command, family, 0, byte(len(rest))}) + rest
 	}
 	four, six := "\xc0\x00\x02\x07\x0a\x00\x00\x01\x00\x4d\x00\x50", " \x01\x0d\xb8"+strings.Repeat("\x00", 11)+"\x07"+strings.Repeat("\x00", 16)+"\x00\x4d\x00\x50"
+
 	for data, want := range map[string]string{
 		"PROXY TCP4 192.0.2.7 10.0.0.1 77 80\r\n":     "192.0.2.7:77",
 		"PROXY TCP6 2001:db8::7 ::1 77 80\r\n":        "[2001:db8::7]:77",
@@ -43,6 +44,7 @@ func TestParseProxyHeader(t *testing.T) {
 		case rest != "GET":
 			t.Errorf("after the header %q, read %q", data, rest)
 		}
+
 		if client != want {
 			t.Errorf("header %q: client %s, want %s", data, client, want)
 		}
@@ -58,6 +60,7 @@ func readProxied(data []byte) (client, rest string) {
 		proxy.Write(data)
 		proxy.Close()
 	}()
+
 	c := &proxyProtoConn{Conn: server, timeout: time.Minute}
 	b, _ := io.ReadAll(c)
 	if c.RemoteAddr() == server.RemoteAddr() {

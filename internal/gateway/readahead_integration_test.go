@@ -26,6 +26,7 @@ func TestShortChunkedBodyGetsContentLength(t *testing.T) {
 		fmt.Fprintf(w, "%d %x", r.ContentLength, sum.Sum(nil))
 	}))
 	defer server.Close()
+
 	backend := strings.TrimPrefix(server.URL, "http://")
 	cfg := loopbackConfig()
 	cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "http:" + backend}}
@@ -34,6 +35,7 @@ func TestShortChunkedBodyGetsContentLength(t *testing.T) {
 	a, _, secure := startTLS(t, cfg, site.ServeHTTP)
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: a.client(t), ForceAttemptHTTP2: true}}
 	defer client.CloseIdleConnections()
+
 	all := make([]byte, 3<<20)
 	rand.NewChaCha8([32]byte{1}).Read(all)
 	for _, url := range []string{"http://" + addr + "/action", "http://" + addr + "/", "https://" + secure + "/"} {
@@ -64,6 +66,7 @@ func TestShortChunkedBodyGetsContentLength(t *testing.T) {
 			}
 		}
 	}
+
 	if _, n := h.spool.Usage(); n != 0 {
 		t.Errorf("%d read-ahead slots were not released", n)
 	}

@@ -26,6 +26,7 @@ func TestReadAheadDoesNotBlockBidirectionalStream(t *testing.T) {
 		}
 	}))
 	defer server.Close()
+
 	site, h := newSite(t, loopbackConfig(), "route-run = proxy:"+strings.TrimPrefix(server.URL, "http://"))
 	_, addr := start(t, loopbackConfig(), site)
 	for kind, enough := range map[string]time.Duration{"application/grpc": time.Hour, "text/plain": 10 * time.Millisecond} {
@@ -33,11 +34,13 @@ func TestReadAheadDoesNotBlockBidirectionalStream(t *testing.T) {
 		c, err := net.Dial("tcp", addr)
 		must(t, err)
 		defer c.Close()
+
 		c.SetDeadline(time.Now().Add(10 * time.Second))
 		fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Type: %s\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n0\n\r\n", kind)
 		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 		must(t, err)
 		handler := bufio.NewReader(resp.Body)
+
 		for i := range 3 {
 			if got, err := handler.ReadString('\n'); got != fmt.Sprintf("you said %d\n", i) {
 				t.Fatalf("%s: %q, %v", kind, got, err)
@@ -73,6 +76,7 @@ func TestPausedUploadGets502WhenUpstreamCloses(t *testing.T) {
 			c.Close()
 		}
 	}()
+
 	site, h := newSite(t, loopbackConfig(), "route-run = proxy:"+l.Addr().String())
 	h.spool.ReadAheadTimeout = 10 * time.Millisecond
 	_, addr := start(t, loopbackConfig(), site)

@@ -65,6 +65,7 @@ func TestLazyReadDeadlineUsesLatestDeadline(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
+
 				if got, want := timeUntilTimeout(t, c), deadlines[len(deadlines)-1]; got != want {
 					t.Errorf("read timed out after %v, want %v", got, want)
 				}
@@ -86,17 +87,20 @@ func TestLazyReadDeadlineInterruptsBlockedRead(t *testing.T) {
 				_, err := c.Read(make([]byte, 1))
 				ended <- err
 			}()
+
 			time.Sleep(time.Hour)
 			select {
 			case err := <-ended:
 				t.Fatalf("Read = %v without a deadline", err)
 			default:
 			}
+
 			c.SetReadDeadline(time.Unix(1, 0))
 			if err := <-ended; !errors.Is(err, os.ErrDeadlineExceeded) {
 				t.Fatalf("Read = %v", err)
 			}
 		}
+
 		c.SetReadDeadline(time.Time{})
 		go theirs.Write([]byte("x"))
 		if n, err := c.Read(make([]byte, 1)); n != 1 || err != nil {
@@ -120,6 +124,7 @@ func TestLazyReadDeadlineSkipsMostUpdates(t *testing.T) {
 				below.set = 0
 			}
 		}
+
 		if below.set != 2*99 {
 			t.Errorf("%d deadlines were set for 99 requests, want 198", below.set)
 		}

@@ -41,6 +41,7 @@ func TestRetryOnlyWhenSafe(t *testing.T) {
 			if chunked {
 				body, framed = chunks, fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(chunks), chunks)
 			}
+
 			t.Run(name+" "+request[:min(len(request), 20)], func(t *testing.T) {
 				cfg := loopbackConfig()
 				if name == "slow" { // the other cases keep the long default, for busy machines
@@ -64,6 +65,7 @@ func TestRetryOnlyWhenSafe(t *testing.T) {
 			})
 		}
 	}
+
 	if n := first.Load(); n != 8 {
 		t.Errorf("failing upstream got %d requests, want 8", n)
 	}

@@ -68,24 +68,28 @@ func TestRetryResendsBodyOverUWSGI(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	go func() {
 		for {
 			c, err := l.Accept()
 			if err != nil {
 				return
 			}
+
 			length := 0
 			uwsgi.ReadPacket(c, func(name, value string) {
 				if name == "CONTENT_LENGTH" {
 					fmt.Sscan(value, &length)
 				}
 			})
+
 			body := make([]byte, length)
 			io.ReadFull(c, body)
 			fmt.Fprintf(c, "HTTP/1.0 200 OK\r\n\r\n%d %.5s", length, body)
 			c.Close()
 		}
 	}()
+
 	for _, n := range []int{0, 3, 70_000} { // buffered in memory and in a file
 		for _, chunked := range []bool{true, false} {
 			cfg := loopbackConfig()
@@ -94,12 +98,14 @@ func TestRetryResendsBodyOverUWSGI(t *testing.T) {
 			_, addr := start(t, cfg, site)
 			body := strings.Repeat("x", n)
 			framed := fmt.Sprintf("Content-Length: %d\r\n\r\n%s", n, body)
+
 			if chunked {
 				framed = fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", n, body)
 				if n == 0 {
 					framed = "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
 				}
 			}
+
 			got := rawRequest(t, "tcp", addr, "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"+framed)
 			if want := fmt.Sprintf("%d %.5s", n, body); !strings.Contains(got, want) {
 				t.Errorf("%d bytes, chunked %v: %.300q, want %s", n, chunked, got, want)
@@ -118,6 +124,7 @@ func TestBlockedRequestsDoNotDelayOthers(t *testing.T) {
 			<-free
 		}
 	})
+
 	cfg := loopbackConfig()
 	cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "http:" + backend}, {Target: "http:" + testenv.FreeAddr(t)}}
 	site, h := newSite(t, cfg)
@@ -127,14 +134,17 @@ func TestBlockedRequestsDoNotDelayOthers(t *testing.T) {
 	for range many {
 		stuck.Go(func() { rawRequestEOF(t, addr, "GET /stuck HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n") })
 	}
+
 	for requests.Load() < many {
 		time.Sleep(time.Millisecond)
 	}
+
 	for i := range many {
 		if got := rawRequest(t, "tcp", addr, "GET /fine HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 200 ") {
 			t.Fatalf("request %d while others are blocked: %q", i, got)
 		}
 	}
+
 	close(free)
 	stuck.Wait()
 	g.running.Wait()

@@ -105,6 +105,7 @@ func TestConnectionOfPostIsClosedAfterErrorOrIdleTime(t *testing.T) {
 			if !strings.Contains(response, fmt.Sprint(" ", got.Code, " ")) || (got.Code == 404 && got.Body.Len() != 20000) {
 				t.Errorf("status %d with %d bytes", got.Code, got.Body.Len())
 			}
+
 			if name == "idle" {
 				<-closed
 			}
@@ -163,6 +164,7 @@ func TestStaleConnectionRepeatsOnlyIdempotentRequests(t *testing.T) {
 					panic(http.ErrAbortHandler)
 				}
 			}
+
 			cfg := alwaysReuseConfig()
 			cfg.HTTPTo = []proxy.UpstreamConfig{{Target: schemeUpstream(t, "http", handler)}, {Target: schemeUpstream(t, "http", handler)}}
 			site, h := newSite(t, cfg)
@@ -174,6 +176,7 @@ func TestStaleConnectionRepeatsOnlyIdempotentRequests(t *testing.T) {
 				sendBody(site, "POST", "/fill", "x")
 				status = sendBody(site, method, "/", body, "Idempotency-Key", "1").Code
 			}
+
 			if total.Load() != want || (status == http.StatusOK) != (want == 2) {
 				t.Errorf("%s with body %q: status %d after %d deliveries, want %d", method, body, status, total.Load(), want)
 			}

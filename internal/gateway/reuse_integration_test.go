@@ -79,6 +79,7 @@ func TestIgnoredBodyIsNotTakenForARequest(t *testing.T) {
 					misdirected = misdirected || path != "/outer"
 					return conn
 				})
+
 				if safe := reused && !misdirected; safe != server.safe {
 					t.Errorf("with a body of %d bytes: reused %t, misdirected %t", len(body), reused, misdirected)
 				}

@@ -27,12 +27,14 @@ func scriptedUpstream(t *testing.T, scheme string, script func(net.Conn)) string
 		cert, _ := trustedCert(t)
 		l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{cert}, DynamicRecordSizingDisabled: true})
 	}
+
 	go func() {
 		for number := 1; ; number++ {
 			c, err := l.Accept()
 			if err != nil {
 				return
 			}
+
 			go func(number int) {
 				defer c.Close()
 				for in := bufio.NewReader(c); ; {
@@ -89,6 +91,7 @@ func TestUpstreamConnectionIsReusedOnlyAfterCleanResponse(t *testing.T) {
 				if tc.status == http.StatusForbidden {
 					rules = append(rules, "error-route = ^/script return:403")
 				}
+
 				site, _ := newSite(t, loopbackConfig(), rules...)
 				gatewaytest.Do(site, "GET", "/")
 				if got := gatewaytest.Do(site, tc.method, "/script").Code; got != tc.status {
@@ -121,6 +124,7 @@ func TestSlowHeadersOnReusedConnectionTimeOut(t *testing.T) {
 				requests <- struct{}{}
 				script(c)
 			})
+
 			site, _ := newSite(t, shortTimeoutConfig(), "route-run = proxy:"+upstream)
 			gatewaytest.Do(site, "GET", "/")
 			if got := gatewaytest.Do(site, "GET", "/script").Code; got != http.StatusGatewayTimeout || len(requests) > 1 {
@@ -144,6 +148,7 @@ func TestExtraBytesNeverReachAnotherClient(t *testing.T) {
 				time.Sleep(2 * time.Millisecond)
 				io.WriteString(c, tc.late)
 			})
+
 			site, _ := newSite(t, loopbackConfig(), "route-run = proxy:"+upstream)
 			var clients sync.WaitGroup
 			for range 8 {
@@ -168,6 +173,7 @@ func TestRequestIsResentOnceOnANewConnection(t *testing.T) {
 	arrived.Add(idle)
 	var pooled sync.Map
 	var onPooled, onNew atomic.Int32
+
 	upstream := schemeUpstream(t, "http", func(_ http.ResponseWriter, r *http.Request) {
 		switch _, reused := pooled.LoadOrStore(r.RemoteAddr, true); {
 		case r.URL.Path == "/fill":
@@ -181,11 +187,13 @@ func TestRequestIsResentOnceOnANewConnection(t *testing.T) {
 		}
 		panic(http.ErrAbortHandler)
 	})
+
 	site, _ := newSite(t, loopbackConfig(), "route-run = proxy:"+upstream)
 	var clients sync.WaitGroup
 	for range idle {
 		clients.Go(func() { gatewaytest.Do(site, "GET", "/fill") })
 	}
+
 	clients.Wait()
 	if got := gatewaytest.Do(site, "GET", "/").Code; got != http.StatusBadGateway || onPooled.Load() != 1 || onNew.Load() != 1 {
 		t.Errorf("status %d after %d deliveries on idle and %d on new connections, want 502 after one each", got, onPooled.Load(), onNew.Load())
@@ -198,6 +206,7 @@ func TestAuthenticatedConnectionIsNotShared(t *testing.T) {
 		site, _ := newSite(t, loopbackConfig(), "route-run = proxy:"+upstream)
 		connOf := func(headers ...string) string { return gatewaytest.Do(site, "GET", "/", headers...).Body.String() }
 		shared := connOf()
+
 		for _, headers := range [][]string{
 			{"Authorization: NTLM abc"},
 			{"Authorization: negotiate\tabc"},
@@ -208,6 +217,7 @@ func TestAuthenticatedConnectionIsNotShared(t *testing.T) {
 				t.Errorf("%s: %q used a shared connection", scheme, headers)
 			}
 		}
+
 		if got := connOf("Authorization: Bearer ntlm"); got != shared {
 			t.Errorf("%s: the next client used connection %s, want %s", scheme, got, shared)
 		}

@@ -14,6 +14,7 @@ func TestStaticFilesInUntrustedDirectoryAreSandboxed(t *testing.T) {
 		"share/a.html": "stored", "share/d/index.html": "stored", "share/big": strings.Repeat("x", static.MaxCachedFileSize+1),
 		"share/out": "-> DIR/shared", "shared/a.html": "site", "link.html": "-> DIR/share/a.html", "alias": "-> DIR/share", "a.html": "site",
 	})
+
 	cfg := loopbackConfig()
 	cfg.Static = static.Config{CheckDirs: []string{dir}, Index: []string{"index.html"}, Untrusted: []string{dir + "/alias"}}
 	site, _ := newSite(t, cfg, "route = ^/static$ static:"+dir+"/share/a.html", "route = ^/file$ file:filename="+dir+"/share/a.html")

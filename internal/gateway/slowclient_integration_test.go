@@ -34,6 +34,7 @@ func TestUnreadResponseDoesNotHoldGunicornWorker(t *testing.T) {
 	must(t, cmd.Start())
 	defer cmd.Wait()
 	defer cmd.Process.Signal(syscall.SIGINT)
+
 	site, _ := newSite(t, loopbackConfig(), "route-run = proxy:"+upstream)
 	_, addr := start(t, loopbackConfig(), site)
 	for until := time.Now().Add(20 * time.Second); gatewaytest.Do(site, "GET", "/").Code != http.StatusOK; time.Sleep(50 * time.Millisecond) {
@@ -41,12 +42,14 @@ func TestUnreadResponseDoesNotHoldGunicornWorker(t *testing.T) {
 			t.Fatal("gunicorn did not start")
 		}
 	}
+
 	big, err := http.Get("http://" + addr + "/big")
 	must(t, err)
 	defer big.Body.Close()
 	home, err := (&http.Client{Timeout: 3 * time.Second}).Get("http://" + addr + "/")
 	must(t, err)
 	defer home.Body.Close()
+
 	if got, err := io.ReadAll(home.Body); string(got) != "home\n" {
 		t.Errorf("/ returned %q, %v", got, err)
 	}

@@ -21,6 +21,7 @@ func TestPathEncodingCannotBypassRule(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"private/x": "secret", "public/y": "y"})
 	cfg.Static.Maps = []static.Map{{Prefix: "/", Dir: dir, Where: "app.ini:2"}}
 	site, _ := newSite(t, cfg, "route = ^/private return:403")
+
 	for _, target := range []string{"/private/x", "/%70rivate/x", "//private/x", "/%2fprivate/x"} {
 		got := gatewaytest.Do(site, "GET", target+"?q=1")
 		if to := got.Header().Get("Location"); got.Code == 301 && to == "/private/x?q=1" {
@@ -30,6 +31,7 @@ func TestPathEncodingCannotBypassRule(t *testing.T) {
 			t.Errorf("%s: %d %q, want 403", target, got.Code, got.Body)
 		}
 	}
+
 	for _, to := range []string{"http:", "uwsgi:", "fcgi:", "scgi:"} {
 		cfg := loopbackConfig()
 		cfg.HTTPTo = []proxy.UpstreamConfig{{Target: to + "/nobody/there", Where: "app.ini:2"}} // a request that passes the rule gets 502
@@ -39,10 +41,12 @@ func TestPathEncodingCannotBypassRule(t *testing.T) {
 				t.Errorf("upstream %s, path %s: got %d", to, target, got.Code)
 			}
 		}
+
 		if got := gatewaytest.Do(site, "GET", "/public//../private/x"); got.Code != 400 {
 			t.Errorf("upstream %s, ambiguous path: got %d", to, got.Code)
 		}
 	}
+
 	front := uwsgiConfig()
 	front.Static = cfg.Static
 	site, _ = newSite(t, front, "route = ^/private return:403")
@@ -59,16 +63,19 @@ func TestStaticFilesArriveIntactOverTCP(t *testing.T) {
 	for _, n := range sizes {
 		files[fmt.Sprint(n)] = strings.Repeat("x", n)
 	}
+
 	site, _ := newSite(t, Config{Static: static.Config{Maps: []static.Map{{Prefix: "/", Dir: gatewaytest.WriteTree(t, files)}}}}, "route = ^/4096 addheader:X-Y: z")
 	_, addr := start(t, loopbackConfig(), site)
 	client := &http.Client{Transport: &http.Transport{MaxConnsPerHost: 1}}
 	defer client.CloseIdleConnections()
+
 	for range 2 {
 		for _, n := range sizes {
 			resp, err := client.Get(fmt.Sprintf("http://%s/%d", addr, n))
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			body, err := io.ReadAll(resp.Body)
 			resp.Body.Close()
 			if err != nil || len(body) != n || resp.ContentLength != int64(n) || len(bytes.Trim(body, "x")) > 0 {
@@ -88,6 +95,7 @@ func TestTruncatedFileAbortsConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	if err := os.Truncate(filepath.Join(dir, "f"), 6<<20); err != nil {
 		t.Fatal(err)
 	}

@@ -23,12 +23,14 @@ func TestListenerIndexIdentifiesListener(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "file"), []byte("x"), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	cfg.Static.CheckDirs = []string{dir}
 	site, _ := newSite(t, cfg, "route = ^/rule return:200")
 	seen := &listenerWatcher{done: make(chan string, 1)}
 	site.SetObserver(seen)
 	g, addr := start(t, cfg, site)
 	seen.gateway = g
+
 	for _, tt := range []struct{ network, addr, path, want string }{
 		{"tcp", addr, "/file", "0 file"}, {"unix", cfg.Listen[1].Addr, "/rule", "1 rules"}, {"tcp", addr, "/nothing", "0 handler"},
 	} {
@@ -37,6 +39,7 @@ func TestListenerIndexIdentifiesListener(t *testing.T) {
 			t.Errorf("%s on %s is %q, want %q", tt.path, tt.addr, got, tt.want)
 		}
 	}
+
 	if q := g.AcceptQueues(); len(q) != 2 || q[0].Max < 1 || q[0].Waiting != 0 || q[1] != (AcceptQueue{}) {
 		t.Errorf("queues %+v", q)
 	}
@@ -66,6 +69,7 @@ func TestBytesReceivedCountsPerListener(t *testing.T) {
 	cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "http:" + echoUpstream(t)}}
 	site, _ := newSite(t, cfg)
 	g, addr := start(t, cfg, site)
+
 	for _, tt := range []struct{ network, addr, text string }{
 		{"tcp", addr, "GET / HTTP/1.0\r\n\r\n"},
 		{"tcp", addr, "POST / HTTP/1.0\r\nContent-Length: 5\r\n\r\nhello"},
@@ -75,6 +79,7 @@ func TestBytesReceivedCountsPerListener(t *testing.T) {
 			t.Errorf("%q: got %q", tt.text, got)
 		}
 	}
+
 	if got := g.BytesReceived(); !slices.Equal(got, []uint64{5, 7}) {
 		t.Errorf("BytesReceived() = %d, want 5 and 7", got)
 	}
@@ -88,6 +93,7 @@ func TestUpstreamStatsCoverOnlyConfiguredAddresses(t *testing.T) {
 	cfg.Mounts = []Mount{{Prefix: "/dead", Target: "http:" + dead}}
 	site, h := newSite(t, cfg, "route = ^/rule http:"+backend, "route = ^/any/(.*) http:$1", "route = ^/gone uwsgi:"+dead+",0,0")
 	timed := map[string]int{}
+
 	h.ObserveLatency(func(addr string) func(time.Duration) {
 		return func(took time.Duration) {
 			if took > 0 {
@@ -95,11 +101,13 @@ func TestUpstreamStatsCoverOnlyConfiguredAddresses(t *testing.T) {
 			}
 		}
 	})
+
 	for path, want := range map[string]int{"/": 200, "/rule": 200, "/any/" + backend: 200, "/any/127.0.0.1:1": 502, "/dead/x": 502, "/gone": 502} {
 		if got := gatewaytest.Do(site, "GET", path); got.Code != want {
 			t.Errorf("%s: %d %s, want %d", path, got.Code, got.Body, want)
 		}
 	}
+
 	want := []proxy.UpstreamStatus{{Address: backend, Up: true, Responses: 3}, {Address: dead, LastFailed: true, Failed: 2}}
 	slices.SortFunc(want, func(a, b proxy.UpstreamStatus) int { return strings.Compare(a.Address, b.Address) })
 	if got := h.Upstreams(); !slices.Equal(got, want) {
@@ -119,6 +127,7 @@ func TestOpenListenerAppliesModeAndReportsErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o660 {
 		t.Errorf("%v, %v", info, err)
 	}
@@ -127,6 +136,7 @@ func TestOpenListenerAppliesModeAndReportsErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer taken.Close()
+
 	_, err = cfg.OpenListener(t.Context(), ListenerConfig{Addr: taken.Addr().String(), Where: "app.ini:5"}, nil)
 	if err == nil || !strings.HasPrefix(err.Error(), "app.ini:5: cannot listen on ") || !strings.Contains(err.Error(), "another process is listening there") {
 		t.Errorf("Open = %v", err)

@@ -27,6 +27,7 @@ func TestBlockedStreamHoldsWhatItIsCharged(t *testing.T) {
 	image := bytes.Repeat([]byte("x"), 70_000) // too large for the cache of static files
 	file := filepath.Join(t.TempDir(), "image")
 	must(t, os.WriteFile(file, image, 0o600))
+
 	upstream := schemeUpstream(t, "http", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Connection", "close")
 		w.Header().Set("Content-Length", strconv.Itoa(len(image)))

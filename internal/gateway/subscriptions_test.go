@@ -30,10 +30,12 @@ func TestUnsignedSubscriptionCannotOverrideUpstreamOrNameUnixSocket(t *testing.T
 		if err := h.applySubscription(packet); len(h.Subscribers()) != tt.want {
 			t.Errorf("%+v: subscribers = %v, error %v", tt, h.Subscribers(), err)
 		}
+
 		_, h = newSite(t, cfg)
 		if h.RestoreSubscribers([]subscription.Server{server}); len(h.Subscribers()) != tt.want {
 			t.Errorf("%+v: subscribers after a reload = %v", tt, h.Subscribers())
 		}
+
 		cfg.Subscriptions.Keys = new(subscription.Keys)
 		_, h = newSite(t, cfg)
 		if err := h.checkSubscriber(tt.address); err != nil {

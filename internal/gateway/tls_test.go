@@ -106,10 +106,12 @@ func TestHTTPSNegotiatesVersionsAndClientCerts(t *testing.T) {
 	at := func(i int) string {
 		return "https://" + strings.Replace(g.Addrs()[i].String(), "127.0.0.1", "localhost", 1) + "/"
 	}
+
 	mine := []string{"--cert", a.file("client.crt"), "--key", a.file("client.key")}
 	// The expected subject DN, as OpenSSL formats it.
 	_, dn, _ := strings.Cut(strings.TrimSpace(a.openssl(t, "x509", "-in", a.file("client.crt"), "-noout", "-subject", "-nameopt", "compat")), "subject=")
 	dn = strings.TrimSpace(dn)
+
 	for _, tt := range []struct {
 		where int
 		args  []string
@@ -130,6 +132,7 @@ func TestHTTPSNegotiatesVersionsAndClientCerts(t *testing.T) {
 			t.Errorf("address %d %q: %q, want %q", tt.where, tt.args, got, tt.want)
 		}
 	}
+
 	for what, args := range map[string][]string{
 		"without a certificate":  {at(2)},
 		"with TLS 1.1":           {"--tlsv1.1", "--tls-max", "1.1", "--ciphers", "DEFAULT:@SECLEVEL=0", at(0)},
@@ -139,6 +142,7 @@ func TestHTTPSNegotiatesVersionsAndClientCerts(t *testing.T) {
 			t.Errorf("%s: %q, want no response", what, got)
 		}
 	}
+
 	if got := a.curl(t, "-i", "--http1.1", at(0)+"no"); !strings.HasPrefix(got, "HTTP/1.1 403 Not Today\r\n") {
 		t.Errorf("a phrase: %q", got)
 	}
@@ -172,6 +176,7 @@ func TestCheckReportsTLSErrors(t *testing.T) {
 	a.sign(t, "other", "/CN=other")
 	past := a.selfSigned(t, "past", time.Now().Add(-time.Hour))
 	good := TLS{Cert: a.file("server.crt"), Key: a.file("server.key")}
+
 	for name, tt := range map[string]struct {
 		tls  TLS
 		want string // %s stands for the CA directory
@@ -234,22 +239,26 @@ func TestChangedCertificateIsReloaded(t *testing.T) {
 	a.sign(t, "server", "/CN=first")
 	a.sign(t, "next", "/CN=second")
 	_, addr := start(t, Config{Listen: []ListenerConfig{a.listen("server", "", "")}}, routerWith(t))
+
 	served := func() string {
 		c, err := tls.Dial("tcp", addr, a.client(t))
 		must(t, err)
 		defer c.Close()
 		return c.ConnectionState().PeerCertificates[0].Subject.CommonName
 	}
+
 	exchange := func(kind string) {
 		text, err := os.ReadFile(a.file("next" + kind))
 		must(t, err)
 		must(t, os.WriteFile(a.file("new"), text, 0o600))
 		must(t, os.Rename(a.file("new"), a.file("server"+kind)))
 	}
+
 	if got := served(); got != "first" {
 		t.Fatalf("%q is served, want first", got)
 	}
 	exchange(".crt")
+
 	// A reloader keeps its configuration when the key does not match.
 	c, err := newCertReloader(TLS{Cert: a.file("next.crt"), Key: a.file("next.key")}, discardLog)
 	must(t, err)
@@ -260,6 +269,7 @@ func TestChangedCertificateIsReloaded(t *testing.T) {
 	if got := served(); got != "first" {
 		t.Errorf("%q is served before its key was installed, want first", got)
 	}
+
 	exchange(".key")
 	for end := time.Now().Add(10 * time.Second); served() != "second"; time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
@@ -278,6 +288,7 @@ func TestCertificateWithSameSizeAndModificationTimeIsReloaded(t *testing.T) {
 			must(t, os.Rename(a.file(name+kind), a.file("server"+kind)))
 		}
 	}
+
 	install("first")
 	c, err := newCertReloader(TLS{Cert: a.file("server.crt"), Key: a.file("server.key")}, discardLog)
 	must(t, err)
@@ -302,6 +313,7 @@ func TestFailedCertificateLoadIsRetried(t *testing.T) {
 		must(t, os.WriteFile(a.file("server.key"), text, 0o600))
 		must(t, os.Chtimes(a.file("server.key"), lastHour, lastHour))
 	}
+
 	must(t, os.Chtimes(a.file("server.crt"), lastHour, lastHour))
 	log := new(logBuffer)
 	files := TLS{Cert: a.file("server.crt"), Key: a.file("server.key")}
@@ -313,16 +325,19 @@ func TestFailedCertificateLoadIsRetried(t *testing.T) {
 	if err == nil {
 		t.Fatal("an invalid key was accepted")
 	}
+
 	reload := func(c *certReloader) *tls.Config {
 		c.checked = time.Time{}
 		config, _ := c.current(nil)
 		return config
 	}
+
 	for range 3 {
 		if reload(old) != first || reload(young) != nil {
 			t.Error("an invalid key was accepted")
 		}
 	}
+
 	if n := strings.Count(log.String(), "failed to reload"); n != 1 {
 		t.Errorf("reload failure was logged %d times, want 1: %s", n, log)
 	}
@@ -340,10 +355,12 @@ func TestStalledTLSHandshakeTimesOut(t *testing.T) {
 	c, err := net.Dial("tcp", addr)
 	must(t, err)
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(10 * time.Second))
 	if got, err := io.ReadAll(c); err != nil || len(got) > 0 {
 		t.Errorf("a silent client reads %q, %v, want EOF", got, err)
 	}
+
 	for end := time.Now().Add(10 * time.Second); g.Stats().Connections > 0; time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("the connection was not closed")
@@ -362,16 +379,19 @@ func TestSNISelectsCertificateAndRejectsMisdirectedRequests(t *testing.T) {
 	for name, cert := range map[string]string{"shop.example": "shop", "*.example.org": "wild", "staff.example": "staff"} {
 		cfg.SNI = append(cfg.SNI, SNI{Name: name, TLS: *a.listen(cert, "", "").TLS})
 	}
+
 	cfg.SNI = append(cfg.SNI, SNI{Name: "^many[0-9]+\\.", Regexp: true, TLS: *a.listen("many", "", "").TLS})
 	for i := range cfg.SNI {
 		if cfg.SNI[i].Name == "staff.example" {
 			cfg.SNI[i].TLS.ClientCA = "!" + a.file("ca.crt")
 		}
 	}
+
 	must(t, cfg.Check())
 	_, addr := start(t, cfg, routerWith(t, "return:299"))
 	mine, err := tls.LoadX509KeyPair(a.file("server.crt"), a.file("server.key"))
 	must(t, err)
+
 	visit := func(name, host string) (certificate, status string) {
 		c, err := tls.Dial("tcp", addr, &tls.Config{ServerName: name, InsecureSkipVerify: true, Certificates: []tls.Certificate{mine}})
 		must(t, err)
@@ -381,6 +401,7 @@ func TestSNISelectsCertificateAndRejectsMisdirectedRequests(t *testing.T) {
 		must(t, err)
 		return c.ConnectionState().PeerCertificates[0].Subject.CommonName, string(all[:12])
 	}
+
 	for _, tt := range []struct{ name, host, certificate, status string }{
 		{"", "x", "server", "HTTP/1.1 299"},
 		{"other.example", "x", "server", "HTTP/1.1 299"},
@@ -397,6 +418,7 @@ func TestSNISelectsCertificateAndRejectsMisdirectedRequests(t *testing.T) {
 			t.Errorf("SNI %q, Host %q: certificate %s, %s; want %s, %s", tt.name, tt.host, certificate, status, tt.certificate, tt.status)
 		}
 	}
+
 	for _, s := range []SNI{{Name: ""}, {Name: "a b"}, {Name: "a.*.b"}, {Name: "(", Regexp: true}, {Name: "x", TLS: TLS{Cert: "none", Key: "none"}}} {
 		if s.TLS.Cert == "" {
 			s.TLS = cfg.SNI[0].TLS
@@ -430,31 +452,37 @@ func TestSNIDirLoadsCertificatesOnDemand(t *testing.T) {
 	}
 	dir := a.file("sites")
 	must(t, os.Mkdir(dir, 0o700))
+
 	put := func(file, as string) {
 		text, err := os.ReadFile(a.file(file))
 		must(t, err)
 		must(t, os.WriteFile(filepath.Join(dir, as), text, 0o600))
 	}
+
 	put("shop.example.crt", "shop.example.crt")
 	put("shop.example.key", "shop.example.key")
 	cfg := Config{Listen: []ListenerConfig{a.listen("server", "", "")}, SNIDir: SNIDir{Path: dir, Where: "app.ini:3"}}
 	must(t, cfg.Check())
 	_, addr := start(t, cfg, routerWith(t, "return:299"))
+
 	want := func(name, certificate string) {
 		t.Helper()
 		if got, status := a.served(t, addr, name, "x"); got != certificate || status != "299" {
 			t.Errorf("SNI %q: got certificate %s and status %s, want %s", name, got, status, certificate)
 		}
 	}
+
 	want("shop.example", "shop.example")
 	want("SHOP.example", "shop.example")
 	for _, name := range []string{"", "late.example", "../server", "..", ".hidden", "a.shop.example", strings.Repeat("a", 250) + ".example"} {
 		want(name, "server")
 	}
+
 	put("late.example.crt", "late.example.crt")
 	want("late.example", "server") // the key is still missing
 	put("shop.example.key", "late.example.key")
 	want("late.example", "server") // the key does not match
+
 	put("late.example.key", "late.example.key")
 	for end := time.Now().Add(10 * time.Second); ; time.Sleep(20 * time.Millisecond) { // files are checked once per second
 		if got, _ := a.served(t, addr, "late.example", "x"); got == "late.example" {
@@ -464,6 +492,7 @@ func TestSNIDirLoadsCertificatesOnDemand(t *testing.T) {
 			t.Fatal("the new certificate is not served")
 		}
 	}
+
 	must(t, os.Remove(filepath.Join(dir, "shop.example.crt")))
 	want("shop.example", "server")
 	for _, invalid := range []SNIDir{{Path: a.file("none")}, {Path: a.file("server.crt")}, {Path: dir, Ciphers: "RC4"}} {
@@ -484,12 +513,14 @@ func TestClientCAOfOneNameDoesNotAdmitToAnother(t *testing.T) {
 	for from, to := range map[string]string{a.file("server.crt"): "guests.example.crt", a.file("server.key"): "guests.example.key", other.file("ca.crt"): "guests.example.ca"} {
 		must(t, os.Symlink(from, filepath.Join(dir, to)))
 	}
+
 	cfg := Config{Listen: []ListenerConfig{a.listen("server", "", "!"+a.file("ca.crt"))}, SNIDir: SNIDir{Path: dir}}
 	_, addr := start(t, cfg, routerWith(t, "return:299"))
 	mine, err := tls.LoadX509KeyPair(a.file("mine.crt"), a.file("mine.key"))
 	must(t, err)
 	theirs, err := tls.LoadX509KeyPair(other.file("theirs.crt"), other.file("theirs.key"))
 	must(t, err)
+
 	for _, tt := range []struct {
 		clientCert tls.Certificate
 		name, host string

@@ -16,6 +16,7 @@ func TestSCGIAndFastCGIListenersBehindNginx(t *testing.T) {
 				"location /tcp { "+name+"_pass "+tcp+"; }\n"+
 				"location /unix { "+name+"_pass unix:"+socket+"; "+name+"_request_buffering off; "+name+"_buffering off; }\n")
 			checkForwardedRequests(t, "http://"+front)
+
 			for range 200 { // repeated, because a lost end of the response is intermittent
 				if status, body := fetch(t, "POST", "http://"+front+"/tcp", strings.NewReader("abc")); status != "200 Echoed" || !strings.Contains(body, `body 3 "abc"`) {
 					t.Fatalf("repeated request: %s %q", status, body)

@@ -25,10 +25,12 @@ func TestHTTPVarAndRemapModifierByProtocol(t *testing.T) {
 		site, _ := r.Var("SITE")
 		r.WriteString("site " + site + ".") // the test checks what the client receives
 	})
+
 	g, addr := start(t, cfg, site)
 	if got := rawRequest(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "site shop.") {
 		t.Errorf("by HTTP: %q", got)
 	}
+
 	packet, err := uwsgi.AppendPacket(nil, 0, 0, func(yield func(string, string) bool) { yield("REQUEST_URI", "/") })
 	if err != nil {
 		t.Fatal(err)
@@ -58,6 +60,7 @@ func FuzzTranscodingConn(f *testing.F) {
 	}
 	f.Add(append(scgi.AppendRequest(nil, 3, vars), "abc"...), false)
 	f.Add(fastcgi.AppendRecord(fastcgi.AppendRecord(fastcgi.AppendRequest(nil, false, vars), fastcgi.Stdin, []byte("abc")), fastcgi.Stdin, nil), true)
+
 	f.Fuzz(func(t *testing.T, b []byte, fast bool) {
 		wire := ProtocolSCGI
 		if fast {

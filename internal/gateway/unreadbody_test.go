@@ -44,6 +44,7 @@ func TestUnreadBodyNeitherDelaysResponseNorPreventsEviction(t *testing.T) {
 					w.WriteHeader(http.StatusBadRequest)
 				}
 			}))
+
 			slow := dialAndSend(t, addr, tt.head+"\r\nHost: a\r\n\r\n11")
 			if got := statusOn(slow); got != tt.status {
 				t.Fatalf("status %d, want %d", got, tt.status)
@@ -51,6 +52,7 @@ func TestUnreadBodyNeitherDelaysResponseNorPreventsEviction(t *testing.T) {
 			if _, err := io.Copy(io.Discard, slow); err != nil {
 				t.Fatalf("the connection was not half-closed: %v", err)
 			}
+
 			// The next request fits only if the slow connection is evicted, which is possible just after the half-close.
 			const next = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
 			for start := time.Now(); statusOn(dialAndSend(t, addr, next)) != http.StatusOK; {
@@ -72,6 +74,7 @@ func TestBodyThatHasArrivedKeepsConnectionAndStaysReadable(t *testing.T) {
 			w.Write(body)
 		}
 	}))
+
 	c := dialAndSend(t, addr, "")
 	responses := bufio.NewReader(c)
 	for _, tt := range [][2]string{{"/", ""}, {"/echo", "abc"}, {"/", ""}} {

@@ -58,6 +58,7 @@ func TestSubscribersShareRequestsOfDeadOneByWeight(t *testing.T) {
 			io.WriteString(c, "HTTP/1.0 200 OK\r\n\r\n"+name)
 		})
 	}
+
 	cfg := loopbackConfig()
 	cfg.Subscriptions.Addr = "127.0.0.1:0"
 	site, h := newSite(t, cfg)
@@ -66,6 +67,7 @@ func TestSubscribersShareRequestsOfDeadOneByWeight(t *testing.T) {
 		{Host: "x", Address: testenv.FreeAddr(t), Weight: 3},
 		{Host: "x", Address: named("b"), Weight: 1},
 	})
+
 	got := map[string]int{}
 	for range 30 {
 		got[gatewaytest.Do(site, "GET", "/").Body.String()]++
@@ -87,15 +89,18 @@ func TestUnreadResponseDoesNotHoldUpstreamWorker(t *testing.T) {
 			io.Copy(io.Discard, c) // like php-fpm, wait until the gateway closes the connection
 			close(released)
 		})
+
 		site, _ := newSite(t, loopbackConfig(), "route-run = "+action+upstream)
 		_, addr := start(t, loopbackConfig(), site)
 		resp, err := http.Get("http://" + addr)
 		must(t, err)
+
 		select {
 		case <-released:
 		case <-time.After(10 * time.Second):
 			t.Errorf("%s the worker is still occupied", action)
 		}
+
 		if n, err := io.Copy(io.Discard, resp.Body); n != size || err != nil {
 			t.Errorf("%s received %d bytes, %v", action, n, err)
 		}
@@ -113,6 +118,7 @@ func TestShutdownSendsWebSocketCloseFrameAfterFrameInTransit(t *testing.T) {
 		io.WriteString(c, "llo\x81\x04late")
 	}))
 	defer server.Close()
+
 	site, _ := newSite(t, loopbackConfig(), "route-run = proxy:"+server.Listener.Addr().String())
 	g := New(loopbackConfig(), site, discardLog)
 	stop, done := runUntil(t, g)

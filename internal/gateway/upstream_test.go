@@ -82,10 +82,12 @@ func TestUpstreamSchemesWorkEverywhereAndKeepEscapes(t *testing.T) {
 			body, _ := io.ReadAll(r.Body)
 			fmt.Fprintf(w, "%s %s h2=%t tls=%t %s", r.Host, strings.Replace(r.RequestURI, "%7C", "|", 1), r.ProtoMajor == 2, r.TLS != nil, body)
 		})
+
 		rules := []string{"route = ^/proxy proxy:" + url, "route = ^/old http:" + url, "route = ^/dumb httpdumb:" + url, "route-run = addvar:UP=" + url, "route = ^/var proxy:${UP}"}
 		to, fallback := loopbackConfig(), loopbackConfig()
 		to.HTTPTo, to.Mounts = []proxy.UpstreamConfig{{Target: url + "/"}}, []Mount{{Prefix: "/mount", Target: strings.Replace(url, "//", "", 1)}}
 		fallback.HTTPTo, fallback.HTTPFallback = []proxy.UpstreamConfig{{Target: scheme + "://127.0.0.1:1"}}, to.HTTPTo
+
 		for _, cfg := range []Config{to, fallback} {
 			site, _ := newSite(t, cfg, rules...)
 			_, addr := start(t, cfg, site)
@@ -121,6 +123,7 @@ func TestHTTPSUpstreamCertificateIsVerified(t *testing.T) {
 	template := &x509.Certificate{DNSNames: []string{"localhost"}, NotAfter: time.Now().Add(time.Hour)}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	must(t, err)
+
 	for reason, cert := range map[string]tls.Certificate{"not localhost": trusted, "SSL_CERT_FILE": {Certificate: [][]byte{der}, PrivateKey: key}} {
 		var sni atomic.Value
 		server := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the upstream received a request") }))
@@ -129,6 +132,7 @@ func TestHTTPSUpstreamCertificateIsVerified(t *testing.T) {
 			sni.Store(hello.ServerName)
 			return nil, nil
 		}}
+
 		server.StartTLS()
 		defer server.Close()
 		for _, c := range [][2]string{{"proxy:", "x/y"}, {"http:", "x/y"}, {"proxy:", "application/grpc"}} {
@@ -154,6 +158,7 @@ func TestTrailersAreForwardedInBothDirections(t *testing.T) {
 			w.Header().Set(http.TrailerPrefix+"Grpc-Status", "7")
 			w.Header().Set(http.TrailerPrefix+"X-Secret", "1")
 		})
+
 		cfg := Config{HTTPTo: []proxy.UpstreamConfig{{Target: scheme + "://127.0.0.1:1"}, {Target: url}}}
 		client, gateways := startBoth(t, cfg, "route-run = addvar:HTTP_X_ROLE=guest", "route-run = delheader:x-secret")
 		for _, gateway := range gateways {
@@ -165,6 +170,7 @@ func TestTrailersAreForwardedInBothDirections(t *testing.T) {
 				_, announced := resp.Trailer["Grpc-Status"]
 				body, err := io.ReadAll(resp.Body)
 				resp.Body.Close()
+
 				if got, want := fmt.Sprintf("%s %v", body, resp.Trailer), "abc map[X-Sum:[1]] map[Grpc-Status:[7]]"; got != want || err != nil || announced != (path == "/announced") {
 					t.Errorf("%s to %s%s: got %q, %v, announced=%t; want %q", resp.Proto, scheme, path, got, err, announced, want)
 				}
@@ -184,6 +190,7 @@ func refusingUpstream(t *testing.T, secure *tls.Config, response string) string 
 			if err != nil {
 				return
 			}
+
 			c := raw
 			if secure != nil {
 				c = tls.Server(raw, secure)
@@ -220,6 +227,7 @@ func TestEarlyRefusalReachesClient(t *testing.T) {
 			if i%5 != 4 {
 				req.ContentLength = size
 			}
+
 			resp, err := client.Do(req)
 			must(t, err)
 			body, err := io.ReadAll(resp.Body)
@@ -242,6 +250,7 @@ func TestHTTP2UpstreamTimeoutAppliesToIdleStreamsOnly(t *testing.T) {
 		}
 		<-r.Context().Done()
 	})
+
 	client, gateways := startBoth(t, Config{UpstreamTimeout: timeout, SocketTimeout: timeout}, "route-run = proxy:"+url)
 	for path, want := range map[string]string{"/silent": "504 Gateway Timeout false", "/ticks": "200 " + strings.Repeat("x", ticks) + " true"} {
 		t.Run(path, func(t *testing.T) {
@@ -252,6 +261,7 @@ func TestHTTP2UpstreamTimeoutAppliesToIdleStreamsOnly(t *testing.T) {
 			must(t, err)
 			defer resp.Body.Close()
 			defer open.Close()
+
 			body, err := io.ReadAll(resp.Body)
 			if got := fmt.Sprintf("%d %s %t", resp.StatusCode, strings.TrimSpace(string(body)), err != nil); got != want || os.IsTimeout(err) {
 				t.Errorf("got %q, %v; want %q", got, err, want)

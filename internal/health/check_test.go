@@ -30,6 +30,7 @@ func TestNetworkProbesReportFailuresWithoutTheURL(t *testing.T) {
 		}
 	}))
 	defer server.Close()
+
 	check := func(target string, timeout time.Duration, want string) {
 		t.Helper()
 		err := probe(t, Prober{}, target, timeout)
@@ -37,12 +38,14 @@ func TestNetworkProbesReportFailuresWithoutTheURL(t *testing.T) {
 			t.Errorf("%s: got %v, want %q", target, err, want)
 		}
 	}
+
 	tcp := "tcp:" + server.Listener.Addr().String()
 	check(tcp, time.Minute, "")
 	check(server.URL, time.Minute, "")
 	check(server.URL+"/redirect", time.Minute, "")
 	check(server.URL+"/error", time.Minute, "HTTP status 503")
 	check(server.URL+"/hang", 20*time.Millisecond, "timed out after 20ms")
+
 	server.Close()
 	check(tcp, time.Minute, "refused")
 	check(server.URL+"/?token=secret", time.Minute, "refused")

@@ -35,6 +35,7 @@ func TestCommandCheckLeavesNoProcesses(t *testing.T) {
 			if err := probe(t, p, "cmd:setsid sleep 1000 & echo $! >"+file+"; "+tc.rest, tc.timeout); err != nil {
 				got = err.Error()
 			}
+
 			if got != tc.want {
 				t.Errorf("got %q, want %q", got, tc.want)
 			}

@@ -40,6 +40,7 @@ func TestTrackerAppliesRiseFallAndStart(t *testing.T) {
 			tr.record(c, now, map[rune]error{'-': errRefused}[result])
 			got, now = got+string(tr.State[0]), now.Add(c.Interval)
 		}
+
 		if got != tc.want {
 			t.Errorf("%s: %s gives %s, want %s", tc.name, tc.probes, got, tc.want)
 		}
@@ -106,6 +107,7 @@ func (f *fixture) start(previous *Snapshot) {
 			return err
 		},
 	})
+
 	ctx, cancel := context.WithCancel(f.t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = m.Run(ctx, func() {}) })
@@ -194,6 +196,7 @@ func TestCleanExitsLateCrashesAndRequestedStopsAreNotFailedRuns(t *testing.T) {
 		f.exitAfter(0, "exit status 1")
 		f.with(func() { f.status.State, f.status.LastExit = daemons.Waiting, "signal: terminated" })
 		f.want(time.Second, Starting, 2, 0)
+
 		for _, exit := range []struct {
 			uptime time.Duration
 			how    string
@@ -212,6 +215,7 @@ func TestDaemonThatKeepsExitingCleanlyIsReportedWithoutFailing(t *testing.T) {
 		f.want(time.Minute, Starting, 0, 0) // a slow restart by cohort
 		f.exitAfter(0, "exit status 0")
 		f.want(2*time.Second, Healthy, 0, 0)
+
 		f.with(func() { f.status.State = daemons.Backoff })
 		f.want(2*time.Second, Starting, 0, 0)
 		f.exitAfter(0, "exit status 0")
@@ -233,6 +237,7 @@ func TestCrashLoopReportSaysWhenTheDaemonRunsAgain(t *testing.T) {
 			f.exitAfter(0, "exit status 1")
 		}
 		const loop = "3 failed runs in a row (exit status 1)"
+
 		for _, want := range []string{loop + "; running now, and counts as healthy after 60 s", loop} {
 			time.Sleep(time.Second)
 			if got := f.monitor.Daemon("d", 1).Error; got != want {
@@ -251,6 +256,7 @@ func TestNewEpochStartsWithoutFailedRuns(t *testing.T) {
 		if r := f.monitor.Legion("l", 2); r.Daemons != Starting {
 			f.t.Errorf("before the epoch's daemons are known: %+v", r)
 		}
+
 		f.with(func() { f.status.Epoch, f.status.UnplannedExits = 2, 0 })
 		time.Sleep(time.Second)
 		if r := f.monitor.Daemon("d", 2); r != (DaemonReport{State: Healthy}) {
@@ -286,6 +292,7 @@ func TestDaemonThatNeverBecomesHealthyIsRetriedWithBackoff(t *testing.T) {
 		f.want(33*time.Second, Starting, 0, 0)
 		f.want(2*time.Second, Starting, 1, 1)
 		f.want(70*time.Second, Unhealthy, 3, 3)
+
 		time.Sleep(10 * time.Minute)
 		f.with(func() {
 			n := len(f.restarts)
@@ -319,6 +326,7 @@ func TestMachineCheckFailsAndRecoversAcrossAReload(t *testing.T) {
 				f.t.Fatalf("got %+v, want CheckFailing = %v in this legion only", r, failing)
 			}
 		}
+
 		want(3*time.Second, false)
 		f.with(func() { f.result = errRefused })
 		want(4*time.Second, false)
@@ -348,12 +356,14 @@ func (f *fixture) wantEvents(want string) {
 	time.Sleep(pollInterval)
 	synctest.Wait()
 	var got []string
+
 	f.with(func() {
 		for _, e := range f.events {
 			got = append(got, e.Kind+map[bool]string{true: "!"}[e.Text != ""])
 		}
 		f.events = nil
 	})
+
 	if strings.Join(got, " ") != want {
 		f.t.Fatalf("events = %q, want %q", got, want)
 	}
@@ -365,11 +375,13 @@ func TestCrashLoopIsPublishedOnceWhenTheLegionSeesIt(t *testing.T) {
 		f.exitAfter(0, "exit status 1")
 		f.wantEvents("daemon-exited! daemon-exited")
 		f.want(0, Healthy, 2, 0)
+
 		f.exitAfter(0, "exit status 1")
 		f.want(0, Unhealthy, 3, 0)
 		f.wantEvents("daemon-exited daemon-crashloop!")
 		f.exitAfter(0, "exit status 1")
 		f.wantEvents("daemon-exited")
+
 		f.reload()
 		f.wantEvents("")
 		if r := f.monitor.Daemon("d", 1); r.Fault != DaemonCrashLoop {
@@ -452,6 +464,7 @@ func TestLoadErrorLastsUntilApplicationServes(t *testing.T) {
 				t.Errorf("step %d: %+v with load error %q, want %s", i, got, text, step.want)
 			}
 		}
+
 		f.with(func() {
 			if len(f.restarts) > 0 || len(f.events) != 2 || f.events[0].Kind != DaemonUnhealthy {
 				t.Errorf("restarts %v and events %v, want none, and one fault with its end", f.restarts, f.events)

@@ -33,6 +33,7 @@ func TestCallsToPeerSelfAndStandaloneNodeAgree(t *testing.T) {
 	for _, h := range []*host.Host{nodes[0].Host, nodes[1].Host, alone} {
 		greet.Register(h, serveGreet)
 	}
+
 	for name, tt := range map[string]struct {
 		h  *host.Host
 		to string
@@ -49,6 +50,7 @@ func TestCallsToPeerSelfAndStandaloneNodeAgree(t *testing.T) {
 				t.Errorf("%s: Call(%s) = %q, %#v; want %#v", name, word, got, err, want)
 			}
 		}
+
 		if _, err := (host.Method[int, int]{Name: "test.later"}).Call(t.Context(), tt.h, tt.to, 1); !errors.Is(err, host.ErrUnknownMethod) {
 			t.Errorf("%s: call of an unknown method = %v", name, err)
 		}
@@ -67,6 +69,7 @@ func TestCallAllReportsEachMember(t *testing.T) {
 		nodes[2].Down, nodes[3].Hung, nodes[4].Hung = true, true, true
 		start, h := time.Now(), nodes[1].Host
 		replies := greet.CallAll(t.Context(), h, h.Members(), "hello")
+
 		for i, want := range []error{nil, nil, host.ErrDown, host.ErrNoResponse, host.ErrNoResponse} {
 			if r := replies[i]; r.From.ID != nodes[i].ID() || !errors.Is(r.Err, want) || (r.Value == "hello b") != (want == nil) {
 				t.Errorf("reply %d = %+v, want the error %v", i, r, want)
@@ -157,12 +160,14 @@ func FuzzEnvelope(f *testing.F) {
 		f.Add([]byte(request))
 		f.Add([]byte(response))
 	}
+
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		h, network := newStubHost()
 		network.reply = payload
 		if got, err := greet.Call(t.Context(), h, "b", ""); err != nil && got != "" {
 			t.Errorf("Call = %q, %v", got, err)
 		}
+
 		network.reply, _ = network.serve(t.Context(), "b", payload)
 		_, err := greet.Call(t.Context(), h, "b", "")
 		if _, typed := errors.AsType[*api.Error](err); err != nil && !typed && !errors.Is(err, host.ErrUnknownMethod) {
@@ -192,6 +197,7 @@ func TestMembersMergeGossipAndRaft(t *testing.T) {
 		{ID: "e", Name: "new", Incarnation: 1, Alive: true},
 		{ID: "f", Name: "client", Incarnation: 1, Alive: true, Meta: cluster.Meta{Client: true}},
 	}
+
 	h.SetGroups(stubGroup{[]string{"c", "b", "a"}, []string{"f", "g"}}, stubGroup{[]string{"a", "h"}, []string{"b"}})
 	describe := func(members []host.Member) (text string) {
 		for _, m := range members {
@@ -199,6 +205,7 @@ func TestMembersMergeGossipAndRaft(t *testing.T) {
 		}
 		return text
 	}
+
 	want := "self voter true 22, raft-b voter false 21, down voter false 20, new joining false 00, client client false 10, " +
 		"raft-g client false 10, raft-h joining false 02, "
 	if got := describe(h.Members()); got != want {

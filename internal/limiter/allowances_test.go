@@ -58,6 +58,7 @@ func TestLimitsWithoutAllowanceSubmitNoReports(t *testing.T) {
 				}
 			})
 		}
+
 		if (ops[0] != ops[1]) != eligible {
 			t.Errorf("%s: %d ops, and %d if no report can be submitted", definitions, ops[1], ops[0])
 		}
@@ -72,6 +73,7 @@ func TestNothingIsAdmittedFromMemoryOnceTheFallbackHasBegun(t *testing.T) {
 			before := f.List()[0].AllowedFromMemory
 			f.loseQuorum()
 			time.Sleep(fallbackAfter - time.Millisecond)
+
 			f.want("200", "/a/200", alice)
 			time.Sleep(time.Millisecond) // the lease is still running
 			f.want(status, "/a/200", alice)
@@ -93,6 +95,7 @@ func TestHeadersCountDownAcrossAdmissionsFromMemory(t *testing.T) {
 			time.Sleep(500 * time.Microsecond)
 			synctest.Wait()
 		}
+
 		f.want("429", "/a/200", alice)
 		if s := f.List()[0]; s.Allowed != 1000 || s.AllowedFromMemory < 900 {
 			t.Errorf("%d of %d admissions from memory, want at least 900 of 1000", s.AllowedFromMemory, s.Allowed)
@@ -112,6 +115,7 @@ func TestSaturatingClientGetsMostOfItsRateWithAllowances(t *testing.T) {
 				all[i].Register(host.New())
 				f.run(all[i])
 			}
+
 			admitted := 0
 			for range seconds * burstsPerSecond {
 				for i := range 2 * rate / burstsPerSecond {
@@ -123,6 +127,7 @@ func TestSaturatingClientGetsMostOfItsRateWithAllowances(t *testing.T) {
 				}
 				time.Sleep(time.Second / burstsPerSecond)
 			}
+
 			percent, fromMemory := admitted*100/(rate*seconds), all[0].List()[0].AllowedFromMemory
 			t.Logf("%d nodes: %d %% of the rate admitted; %d from the memory of the first node", nodes, percent, fromMemory)
 			if percent < 85 || admitted > rate*seconds || fromMemory == 0 {

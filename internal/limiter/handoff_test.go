@@ -23,11 +23,13 @@ func TestResumeKeepsUnexpiredLocalCountsOfNodeWithoutClusterSalt(t *testing.T) {
 		f.want("200", "/a/200", bob)
 		time.Sleep(50 * time.Second)
 		f.want("200", "/a/200", alice)
+
 		time.Sleep(20 * time.Second)
 		var state bytes.Buffer
 		if err := f.export(&state); err != nil {
 			t.Fatal(err)
 		}
+
 		f = newFixture(t, definition)
 		if err := f.resume(&state); err != nil {
 			t.Fatal(err)
@@ -35,6 +37,7 @@ func TestResumeKeepsUnexpiredLocalCountsOfNodeWithoutClusterSalt(t *testing.T) {
 		if keys := f.local.Stats("a").Keys; keys != 1 {
 			t.Errorf("%d local keys, want only the unexpired one", keys)
 		}
+
 		f.loseQuorum()
 		time.Sleep(39 * time.Second)
 		f.want("429", "/a/200", alice)

@@ -18,6 +18,7 @@ func TestHistorySumsNodesWithoutSpikeAndIsBounded(t *testing.T) {
 			case 2:
 				other.recordHistory()
 			}
+
 			time.Sleep(time.Second)
 			if second < 1700 {
 				f.Policy().limits[0].allowed.Add(100)
@@ -26,6 +27,7 @@ func TestHistorySumsNodesWithoutSpikeAndIsBounded(t *testing.T) {
 			}
 			f.Policy().limits[0].refused.Add(2)
 		}
+
 		h := f.History(t.Context())
 		s := h.Limits[0]
 		if len(h.Limits) != 1 || len(s.Allowed) != historySteps || len(f.Policy().limits[0].history.readings) != readingsPerStep*historySteps+1 {

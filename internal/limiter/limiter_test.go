@@ -87,6 +87,7 @@ func newFixture(t testing.TB, definitions ...string) *fixture {
 		}
 		actions = append(actions, all[len(all)-1].Name)
 	}
+
 	log, replica := slog.New(slog.DiscardHandler), ratelimit.NewReplica()
 	f := &fixture{Limiter: New(all, log), t: t, replica: replica, start: time.Now(), serve: func() {}}
 	f.Connect(Cluster{Counts: ratelimit.NewClient(f, replica, log), Quorum: f, Clock: f})
@@ -95,6 +96,7 @@ func newFixture(t testing.TB, definitions ...string) *fixture {
 	for _, names := range slices.Compact(append(actions, strings.Join(actions, ","))) {
 		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindMatch, Test: "^/" + names + "/", Action: "limit:" + names})
 	}
+
 	registry := router.Builtins().With(router.Registry{Actions: map[string]router.ActionBuilder{"limit": f.Policy().Action}})
 	registry.Handler = func(r *router.Request) {
 		f.serve()
@@ -105,6 +107,7 @@ func newFixture(t testing.TB, definitions ...string) *fixture {
 		}
 		r.WriteHeader(int(router.ParseLeadingInt(path[len(path)-3:])))
 	}
+
 	var err error
 	if f.router, err = router.Compile(rules, registry, log); err != nil {
 		t.Fatal(err)
@@ -207,6 +210,7 @@ func TestVariableKeysAreHashedAndFallBackToTheAddress(t *testing.T) {
 		f.want("200 429", "/b/200", bob, "Key", alice)
 		f.want("200", "/b/200", alice)
 		f.want("200", "/b/200", alice, "Key", strings.Repeat(secret, 1000))
+
 		for _, o := range f.ops {
 			if len(o) > 100 || strings.Contains(string(o), "sk_live") || strings.Contains(string(o), alice) {
 				t.Errorf("op %q is long or contains a key", o)
@@ -226,6 +230,7 @@ func TestKeyHashIsStable(t *testing.T) {
 	} {
 		got = append(got, fmt.Sprintf("%x", id.hash(&salt)))
 	}
+
 	if want := []string{"d34cfd7e334dbc43b22370d9e5f2830a", "c1b360bd7b3e5738b36ac2ccd165e7a8", "82567c6936232dc203602d73d00e66d3", "f99004da78b12910e33b7e6d454f13dd"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q; a new hash resets all stored counts", got, want)
 	}
@@ -294,15 +299,18 @@ func TestResponseHeaders(t *testing.T) {
 			got.Del("Content-Type")
 			got.Del("Content-Length")
 			got.Del("Vary")
+
 			if !reflect.DeepEqual(got, want) || resp.Body.String() != body {
 				t.Errorf("%s:\n got %v %q\nwant %v %q", path, got, resp.Body, want, body)
 			}
 		}
+
 		const policy = `"a";q=1;w=30, "b/s";q=5;w=1, "b/day";q=9;w=86400`
 		check("/a,b,c/200", http.Header{
 			headerPolicy: {policy}, headerRateLimit: {`"a";r=0;t=30, "b/s";r=4;t=1, "b/day";r=8;t=86400`},
 			headerLimit: {"1"}, headerRemaining: {"0"}, headerReset: {"30"},
 		}, "")
+
 		time.Sleep(12500 * time.Millisecond)
 		check("/a/200", http.Header{
 			headerRetryAfter: {"18"}, headerPolicy: {`"a";q=1;w=30`}, headerRateLimit: {`"a";r=0;t=18`},
@@ -322,6 +330,7 @@ func TestShadowModeNeverRefuses(t *testing.T) {
 		}
 		f.want("200", "/a/200", alice)
 		f.want("200", "/a/200", alice, "Cost", "2")
+
 		f.stalled.Store(true)
 		f.want("200", "/a/200", bob, "Cost", "1")
 		f.loseQuorum()
@@ -366,16 +375,19 @@ func TestEachConditionIsLoggedOnce(t *testing.T) {
 		f.log = slog.New(slog.NewTextHandler(&out, nil))
 		connect(f.Limiter, newFixture(t, "name=a,rate=2/h").Limiter)
 		monitor := f.newMonitor()
+
 		for i := range 5 {
 			f.want("200 200", "/a/200", fmt.Sprint("192.0.2.", i))
 			monitor()
 			f.compareDefinitions(t.Context())
 		}
+
 		f.loseQuorum()
 		for range 5 {
 			time.Sleep(time.Second)
 			monitor()
 		}
+
 		for _, text := range []string{"table is full", "defined differently", "would have refused", "no quorum"} {
 			if n := strings.Count(out.String(), text); n != 1 {
 				t.Errorf("%q is logged %d times, want once:\n%s", text, n, &out)
@@ -411,15 +423,18 @@ func TestOverrideAppliesToOneKeyAndToTheLocalFallback(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		ctx, key := t.Context(), api.LimitKey{Key: "2001:db8::/64"}
 		must(f.Set(ctx, "a", api.LimitSetRequest{LimitKey: key, Rates: []string{"2/m"}}))
 		f.want("200 200 429", "/a/200", "2001:db8::7")
 		f.want("200 429", "/a/200", bob)
+
 		got, err := f.Show(ctx, "a", api.LimitKey{Key: "2001:db8::9"})
 		want := api.LimitKeyState{Limit: "a", Key: key.Key, ID: got.ID, Rates: []api.LimitRateState{{Rate: "2/m", Limit: 2, Used: 2, Reset: time.Minute}}, Override: true, Blocked: true, RetryAfter: time.Minute}
 		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("Show: %+v, %v; want %+v", got, err, want)
 		}
+
 		must(f.Reset(ctx, "a", key))
 		f.want("200", "/a/200", "2001:db8::7")
 		must(f.Unset(ctx, "a", key))
@@ -492,11 +507,13 @@ func TestTopKeepsMostRefusedKeyFor24HoursDuringFlood(t *testing.T) {
 				}
 			}
 		}
+
 		flood := func(name string) {
 			for i := range 2000 {
 				refuse(fmt.Sprint(name, i), 1)
 			}
 		}
+
 		flood("before")
 		refuse(alice, 200)
 		flood("after")
@@ -504,6 +521,7 @@ func TestTopKeepsMostRefusedKeyFor24HoursDuringFlood(t *testing.T) {
 			time.Sleep(decayInterval)
 			f.Policy().limits[0].top.decay()
 		}
+
 		keys := f.localTop("a")
 		if top := mergeTop(keys, 1); len(top) == 0 || top[0].Key != alice || top[0].Refused < 195 || len(keys) > summaryBuckets*summarySlots {
 			t.Errorf("the first of %d keys is %+v, want %s with about 200 refusals", len(keys), top, alice)
@@ -522,6 +540,7 @@ func TestRulesCheckAndForwardAuthShareOneBudget(t *testing.T) {
 			if d, err := f.Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: key}); err != nil || !d.Allowed || d.Remaining != 1 {
 				t.Errorf("Check: %+v, %v", d, err)
 			}
+
 			req := request("/", alice, header...)
 			req.RemoteAddr = "2001:db8::3"
 			for _, allowed := range []bool{true, false} {
@@ -546,12 +565,14 @@ func TestTopKeepsBusyKeyDuringFloodAndMasksIt(t *testing.T) {
 		}
 		s.record(id.hash(&salt), &id, false)
 	}
+
 	if top := mergeTop(s.appendKeys(nil, "a"), 1)[0]; !strings.HasPrefix(top.Key, "sk?l…#") || top.Allowed < 190 {
 		t.Errorf("busiest key %+v, want the masked key with about 200 requests", top)
 	}
 	for range 8 {
 		s.decay()
 	}
+
 	if keys := s.appendKeys(nil, "a"); len(keys) > 0 {
 		t.Errorf("idle keys remain: %v", keys)
 	}
@@ -565,6 +586,7 @@ func TestPeerWireFormatIsStable(t *testing.T) {
 		caller := newFixture(t, "name=a,rate=1/m")
 		peer := connect(caller.Limiter, f.Limiter)[1]
 		peer.Record = true
+
 		for want, call := range map[string]func(){
 			`{"version":1,"method":"limiter.definitions","body":{}} {"body":{"limits":{"a":"name=a,rate=1/m"},"in_rollout":false}}`:        func() { caller.compareDefinitions(t.Context()) },
 			`{"version":1,"method":"limiter.top","body":"a"} {"body":[{"limit":"a","key":"192.0.2.1","id":"ID","allowed":1,"refused":2}]}`: func() { _, _ = caller.Top(t.Context(), "a", 1) },

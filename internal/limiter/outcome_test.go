@@ -69,6 +69,7 @@ func TestOnlySuccessfulGRPCCallIsRefunded(t *testing.T) {
 	}
 	text := func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
 	ok, denied := frame(0x80, "grpc-status: 0\r\n"), frame(0x80, "grpc-message:no\r\ngrpc-status:16\r\n")
+
 	for name, tc := range map[string]struct {
 		kind, body, trailer string
 		refunded            bool

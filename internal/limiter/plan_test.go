@@ -73,12 +73,14 @@ func TestRuleWaitsUntilTheRequestFitsAndWaitersAreBounded(t *testing.T) {
 		for range 2 {
 			wg.Go(func() { f.want("200", "/a/200", alice) })
 		}
+
 		synctest.Wait()
 		f.want("429", "/a/200", alice)
 		f.want("200", "/a/200", bob)
 		if s := f.List()[0]; s.Waiting != 2 || time.Since(f.start) != 0 {
 			t.Errorf("%d requests are waiting after %v", s.Waiting, time.Since(f.start))
 		}
+
 		wg.Wait()
 		if s := f.List()[0]; s.Waiting != 0 || s.Waited != 2 || s.Allowed != 4 || time.Since(f.start) != 2100*time.Millisecond {
 			t.Errorf("after %v: %+v", time.Since(f.start), s)
@@ -92,6 +94,7 @@ func TestWaitersLeaveHalfOfTheConnectionsFree(t *testing.T) {
 			f.FitConnections(conns)
 		}
 		f.want("200", "/a/200", alice)
+
 		var wg sync.WaitGroup
 		for range 4 {
 			wg.Go(func() { f.Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: alice}}) })
@@ -110,17 +113,20 @@ func TestStopReturnsBookingsAndLetsThemReplicate(t *testing.T) {
 		running.Go(func() { f.Run(ctx, func() {}) })
 		req := api.LimitCheckRequest{LimitKey: api.LimitKey{Key: alice}}
 		f.want("200", "/a/200", alice)
+
 		waiting.Go(func() {
 			if _, err := f.Check(t.Context(), "a", req); errorKind(err) != api.NotReady || time.Since(f.start) < 100*time.Millisecond {
 				t.Errorf("the waiting request got %v after %v", err, time.Since(f.start))
 			}
 		})
+
 		synctest.Wait()
 		stop()
 		running.Wait()
 		if d, err := f.Check(t.Context(), "a", req); err != nil || d.Allowed || d.RetryAfter > time.Minute {
 			t.Errorf("a request after the stop got %+v, %v; want a refusal that counts no booking", d, err)
 		}
+
 		req.Key = bob
 		if d, err := f.Check(t.Context(), "a", req); err != nil || !d.Allowed {
 			t.Errorf("a request that fits got %+v, %v", d, err)
@@ -143,6 +149,7 @@ func TestRequestsWaitAndReserveUnderTheLocalFallback(t *testing.T) {
 				f.Settle(t.Context(), d.ID, api.SettleRequest{Cost: new(int64(0))})
 			}
 		}
+
 		if d, err := f.Reserve(t.Context(), "a", req); err != nil || !d.Allowed || d.Waited != 0 {
 			t.Errorf("after a cancellation: %+v, %v", d, err)
 		}
@@ -159,6 +166,7 @@ func TestCheckHasOneKeyPerLimitAndDebitsAllOrNone(t *testing.T) {
 				t.Errorf("request %d: %+v, %v", i, d, err)
 			}
 		}
+
 		key := api.LimitKey{Key: "u3"}
 		for _, req := range []api.LimitCheckRequest{
 			{Keys: map[string]string{"org": "o"}},
@@ -181,12 +189,14 @@ func TestReservationIsNeverAdmittedFromMemory(t *testing.T) {
 			f.want("200", "/a/200", "192.0.2.9")
 			synctest.Wait()
 		}
+
 		for _, client := range []string{alice, bob} {
 			d, err := f.Reserve(t.Context(), "a", api.LimitReserveRequest{LimitCheckRequest: api.LimitCheckRequest{LimitKey: api.LimitKey{Key: client}}})
 			if _, settleErr := f.Settle(t.Context(), d.ID, api.SettleRequest{Cost: new(int64(7000))}); err != nil || settleErr != nil {
 				t.Fatal(err, settleErr)
 			}
 		}
+
 		f.want("429", "/a/200", alice)
 		if _, err := f.Settle(t.Context(), strings.Repeat("a", 32), api.SettleRequest{Cost: new(int64(1))}); errorKind(err) != api.NotFound {
 			t.Errorf("unknown reservation: %v", err)

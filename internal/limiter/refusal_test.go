@@ -25,6 +25,7 @@ func TestRefusalFollowsAccept(t *testing.T) {
 				Limit      string
 				RetryAfter time.Duration `json:"retry_after_ns"`
 			}
+
 			isJSON := json.Unmarshal(resp.Body.Bytes(), &problem) == nil
 			if resp.Code != http.StatusTooManyRequests || isJSON != wantJSON || resp.Header().Get("Vary") != "Accept" ||
 				isJSON != (resp.Header().Get("Content-Type") == "application/problem+json") ||

@@ -39,6 +39,7 @@ func TestSpellingsOfAKeyAreCountedOrRejected(t *testing.T) {
 						t.Errorf("%s with key=%s: %q got %d, want %d", entry, c.key, spelling, got, want)
 					}
 				}
+
 				expect(c.first, 200)
 				for spelling, want := range c.want {
 					expect(spelling, want)
@@ -55,6 +56,7 @@ func (f *fixture) status(entry string, req *http.Request) int {
 		f.router.ServeHTTP(resp, req)
 		return resp.Code
 	}
+
 	switch d, err := f.Policy().CheckForwarded(f.t.Context(), "a", req); {
 	case errors.Is(err, ErrInvalid):
 		return http.StatusBadRequest

@@ -29,6 +29,7 @@ func (f *fakeMembers) MemberStatus(_ context.Context, node string) (api.Status, 
 		Node: node, RaftGroups: []api.RaftGroup{{Leader: "n1"}},
 		Legions: []api.Legion{{Name: "web", IsLord: node == "n3", ValidFor: 4*time.Second - time.Since(f.start)%time.Second}},
 	}
+
 	if ready, ok := f.reloaded[node]; ok {
 		s.Upgrade = &api.UpgradeStatus{Count: 1, Gap: 300 * time.Millisecond, Ready: !time.Now().Before(ready)}
 		switch f.faults[node] {
@@ -62,6 +63,7 @@ func (f *fakeMembers) ReloadMember(_ context.Context, node string, checkOnly boo
 	case !f.last.IsZero() && time.Since(f.start)/time.Second <= f.last.Sub(f.start)/time.Second:
 		f.t.Errorf("%s was reloaded before the lord had renewed its lease", node)
 	}
+
 	f.last = time.Now().Add(300 * time.Millisecond)
 	f.reloaded[node] = f.last
 	switch f.faults[node] {

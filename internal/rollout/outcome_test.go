@@ -29,6 +29,7 @@ func TestDiffUpgrade(t *testing.T) {
 		Legions: []api.Legion{{Name: "web", IsLord: true, Epoch: 9}, {Name: "other", Lord: "n2", Epoch: 5}},
 		Daemons: []api.Daemon{{Name: "a", PID: 11}, {Name: "b", PID: 12, Legion: "web"}, {Name: "starting"}},
 	}
+
 	for name, tt := range map[string]struct {
 		change        func(s *api.Status)
 		legions       []string
@@ -62,6 +63,7 @@ func TestDiffUpgrade(t *testing.T) {
 		if u.From != "1" || u.To != after.Version || u.PID != 7 || !slices.Equal(u.Legions, tt.legions) || u.Daemons != tt.daemons {
 			t.Errorf("%s: %+v, want legions %q and %d daemons", name, u, tt.legions, tt.daemons)
 		}
+
 		parts := func(line, part string) bool { return strings.Contains(line, part) }
 		if !slices.EqualFunc(u.Changed, tt.changed, parts) || !slices.EqualFunc(u.Lost, tt.lost, parts) {
 			t.Errorf("%s: changed %q and lost %q, want %q and %q", name, u.Changed, u.Lost, tt.changed, tt.lost)

@@ -78,11 +78,13 @@ func (m *modelCluster) MemberStatus(_ context.Context, name string) (api.Status,
 		lord.heldDown = true
 		m.elect(find([]string{"n3", "n2", "n1"}, func(name string) bool { return !m.nodes[name].heldDown || name == "n1" }))
 	}
+
 	n := m.nodes[name]
 	l := api.Legion{Name: "web", Lord: m.lord, Epoch: m.epoch, IsLord: name == m.lord, ValidFor: time.Duration(time.Now().UnixNano())}
 	if m.stopped {
 		l = api.Legion{Name: "web", Stopped: true}
 	}
+
 	for _, name := range modelNames {
 		l.Members = append(l.Members, api.LegionMember{Node: name, HeldDown: m.nodes[name].heldDown, Preferred: name == m.preferred})
 	}
@@ -119,17 +121,20 @@ func (m *modelCluster) reload(_ context.Context, name string, checkOnly bool) (u
 	if n.wsgi != m.files.wsgi {
 		u.Changes.Daemons = []string{"wsgi"}
 	}
+
 	if n.upstream != m.files.upstream && m.files.upstream != "" {
 		u.Changes.Upstreams = []string{m.files.upstream}
 	}
 	if checkOnly {
 		return u, nil
 	}
+
 	time.Sleep(200 * time.Millisecond)
 	n.modelConfig, n.upgrade = m.files, api.UpgradeStatus{Count: n.upgrade.Count + 1, Ready: true, ChangedDaemons: u.Changes.Daemons}
 	if u.Changes.Daemons != nil {
 		n.started = time.Now()
 	}
+
 	if u.Changes.Legions != nil && name == m.lord {
 		n.upgrade.Changed = u.Changes.Legions
 		m.elect(find([]string{m.best, name}, func(c string) bool { return !m.nodes[c].heldDown || c == name }))
@@ -159,6 +164,7 @@ func TestRolloutStopsBadChangeAtOneNode(t *testing.T) {
 	recovers := modelConfig{wsgi: "recovers"}
 	crashes := modelConfig{wsgi: "crashes"}
 	dead := modelConfig{upstream: "dead"}
+
 	on := func(files modelConfig, names ...string) func(*modelCluster) {
 		return func(m *modelCluster) {
 			for _, name := range names {
@@ -166,15 +172,18 @@ func TestRolloutStopsBadChangeAtOneNode(t *testing.T) {
 			}
 		}
 	}
+
 	steppedDown := func(m *modelCluster) {
 		m.elect("n1")
 		m.preferred = "n1"
 		m.best = "n1"
 	}
+
 	retreated := func(m *modelCluster) {
 		on(hungJob, "n3")(m)
 		steppedDown(m)
 	}
+
 	brokenApp := func(m *modelCluster) { m.nodes["n2"].wsgi = "fails" }
 	for name, tt := range map[string]struct {
 		prepare       func(*modelCluster)

@@ -57,6 +57,7 @@ func BenchmarkPropfind(b *testing.B) {
 		for i := range n {
 			s.writeFile(fmt.Sprintf("file number %d.txt", i), "content")
 		}
+
 		for req, body := range map[string]string{"4props": fourProps, "allprop": ""} {
 			b.Run(fmt.Sprintf("%s/%d", req, n), func(b *testing.B) {
 				b.ReportAllocs()
@@ -78,6 +79,7 @@ func BenchmarkPropfindFirstByte(b *testing.B) {
 	}
 	server := httptest.NewServer(s)
 	defer server.Close()
+
 	b.ReportAllocs()
 	first := time.Hour // use the minimum, because the machine may be busy
 	for b.Loop() {
@@ -85,12 +87,14 @@ func BenchmarkPropfindFirstByte(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
+
 		r.Header.Set("Depth", "1")
 		start := time.Now()
 		resp, err := http.DefaultClient.Do(r)
 		if err != nil {
 			b.Fatal(err)
 		}
+
 		first = min(first, time.Since(start))
 		io.Copy(io.Discard, resp.Body)
 		resp.Body.Close()
@@ -117,6 +121,7 @@ func BenchmarkPut(b *testing.B) {
 				body := strings.Repeat("x", size)
 				b.ReportAllocs()
 				b.SetBytes(int64(size))
+
 				for b.Loop() {
 					if w := s.measure("PUT", "/dav/f", body); w.status >= 300 {
 						b.Fatal(w.status)
@@ -136,6 +141,7 @@ func BenchmarkPutCard(b *testing.B) {
 			for i := range n {
 				s.writeFile(fmt.Sprintf("b/%d.vcf", i), vcard(strconv.Itoa(i)))
 			}
+
 			s.want(201, "PUT /dav/b/first.vcf\n\n"+vcard("first")) // builds the UID index
 			for i := 0; b.Loop(); i++ {
 				s.want(201, fmt.Sprintf("PUT /dav/b/new%d.vcf\n\n%s", i, vcard(fmt.Sprint("new", i))))
@@ -155,9 +161,11 @@ func TestPropfindUsesBoundedMemory(t *testing.T) {
 		}
 		f.Close()
 	}
+
 	var peak, before runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
+
 	w := &samplingWriter{discardWriter: discardWriter{header: http.Header{}}, sample: func() {
 		runtime.GC()
 		var now runtime.MemStats
@@ -166,6 +174,7 @@ func TestPropfindUsesBoundedMemory(t *testing.T) {
 			peak = now
 		}
 	}}
+
 	r := httptest.NewRequest("PROPFIND", "/dav/", strings.NewReader(fourProps))
 	r.Header.Set("Depth", "1")
 	s.ServeHTTP(w, r)
@@ -201,6 +210,7 @@ func TestPutUsesBoundedMemory(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer zeros.Close()
+
 	allocated := func(size int64) uint64 {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -209,11 +219,13 @@ func TestPutUsesBoundedMemory(t *testing.T) {
 		w := httptest.NewRecorder()
 		s.ServeHTTP(w, r)
 		runtime.ReadMemStats(&after)
+
 		if w.Code/100 != 2 {
 			t.Fatalf("status %d: %s", w.Code, w.Body)
 		}
 		return after.TotalAlloc - before.TotalAlloc
 	}
+
 	if few, many := allocated(1<<20), allocated(200<<20); many > few+1<<20 {
 		t.Errorf("allocated %d bytes for a 200 MiB upload and %d for a 1 MiB upload", many, few)
 	}

@@ -75,9 +75,11 @@ END:VCALENDAR&#13;
 	s.want(201, "PUT /dav/c/daily\n\n"+event("1", "DTSTART:20260105T100000Z", "RRULE:FREQ=DAILY", "SUMMARY:Stand-up", "ATTENDEE;PARTSTAT=DECLINED:mailto:ann@example.com"))
 	s.want(201, "PUT /dav/c/floating\n\n"+event("2", "DTSTART:20260201T050000", "SUMMARY:Breakfast"))
 	s.want(201, "PUT /dav/c/task\n\n"+component("VTODO", "3", "SUMMARY:Up and away"))
+
 	in := func(name, filter string) string {
 		return `<L:comp-filter name="VCALENDAR"><L:comp-filter name="` + name + `">` + filter + `</L:comp-filter></L:comp-filter>`
 	}
+
 	for name, tt := range map[string]struct{ filter, want string }{
 		"all":              {`<L:comp-filter name="VCALENDAR"/>`, "daily floating task"},
 		"events":           {in("VEVENT", ""), "daily floating"},
@@ -96,6 +98,7 @@ END:VCALENDAR&#13;
 			}
 		})
 	}
+
 	expand := strings.Replace(calendarQuery(in("VEVENT", `<L:time-range start="20260301T000000Z" end="20260304T000000Z"/>`)), "<D:getetag/>",
 		`<L:calendar-data><L:expand start="20260301T000000Z" end="20260304T000000Z"/></L:calendar-data>`, 1)
 	if body := s.want(207, "REPORT /dav/c\n\n"+expand).Body.String(); strings.Count(body, "BEGIN:VEVENT") != 3 || strings.Contains(body, "RRULE") {
@@ -106,6 +109,7 @@ END:VCALENDAR&#13;
 	s.want(201, "PUT /dav/c/long\n\n"+event("5", "DTSTART:20260225T100000Z", "DTEND:20260301T110000Z"))
 	s.want(201, "PUT /dav/c/meets\n\n"+event("6", "DTSTART:20260301T110000Z", "DTEND:20260301T120000Z"))
 	s.want(201, "PUT /dav/c/free\n\n"+event("7", "DTSTART:20260301T000000Z", "DTEND:20260302T000000Z", "TRANSP:TRANSPARENT"))
+
 	busy := s.want(200, "REPORT /dav/c\nDepth: 1\n\n<L:free-busy-query "+xmlnsAttrs+`><L:time-range start="20260301T000000Z" end="20260302T000000Z"/></L:free-busy-query>`).Body.String()
 	if want := "FREEBUSY;FBTYPE=BUSY:20260301T000000Z/20260301T120000Z\r\nFREEBUSY;FBTYPE=BUSY-TENTATIVE:20260301T100000Z/20260301T120000Z\r\nEND"; !strings.Contains(busy, want) {
 		t.Errorf("busy: %s\nwant %s", busy, want)
@@ -114,6 +118,7 @@ END:VCALENDAR&#13;
 	if changes, _, _ := s.sync("/dav/c", "", 0); len(changes) != 7 {
 		t.Errorf("sync: %q", changes)
 	}
+
 	body := s.want(207, "PROPFIND /dav/\nDepth: 1\n\n"+propfind("D:resourcetype", "L:supported-calendar-component-set", "D:supported-report-set")).Body.String()
 	for _, part := range []string{"<x:calendar ", `name="VEVENT"`, "<x:calendar-query ", "<D:sync-collection/>"} {
 		if !strings.Contains(body, part) {

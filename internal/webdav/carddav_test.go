@@ -34,6 +34,7 @@ func (s *testShare) sync(path, token string, nresults int) (changes []string, ne
 	if nresults > 0 {
 		limit = fmt.Sprintf("<D:limit><D:nresults>%d</D:nresults></D:limit>", nresults)
 	}
+
 	body := s.want(207, "REPORT "+path+"\n\n<D:sync-collection "+xmlnsAttrs+"><D:sync-token>"+token+"</D:sync-token><D:sync-level>1</D:sync-level>"+
 		limit+"<D:prop><D:getetag/></D:prop></D:sync-collection>").Body.String()
 	for _, r := range responses(body) {
@@ -47,6 +48,7 @@ func (s *testShare) sync(path, token string, nresults int) (changes []string, ne
 			changes = append(changes, name)
 		}
 	}
+
 	_, next, _ = strings.Cut(body, "<D:sync-token>")
 	next, _, _ = strings.Cut(next, "<")
 	return changes, next, more
@@ -151,6 +153,7 @@ func TestClientDiscoversAddressBooks(t *testing.T) {
 			if at := w.Header().Get("Location"); w.Code != http.StatusMovedPermanently || at != tt.top {
 				t.Fatalf("/.well-known/carddav: %d to %q, want %q", w.Code, at, tt.top)
 			}
+
 			href := func(path, property string) string {
 				body := s.doAs(tt.user, "PROPFIND "+path+"\nDepth: 0\n\n"+propfind(property)).Body.String()
 				m := regexp.MustCompile(`<D:prop><[^>]*><D:href>([^<]*)<`).FindStringSubmatch(body)
@@ -159,10 +162,12 @@ func TestClientDiscoversAddressBooks(t *testing.T) {
 				}
 				return m[1]
 			}
+
 			home := href(href(tt.top, "D:current-user-principal"), "C:addressbook-home-set")
 			if home != tt.home {
 				t.Errorf("home %s, want %s", home, tt.home)
 			}
+
 			home = strings.TrimRight(home, "/") + "/"
 			if w := s.doAs(tt.user, "MKCOL "+home+"b%20b\n\n"+addressbookBody); w.Code != 201 {
 				t.Fatalf("MKCOL: %d %s", w.Code, w.Body)
@@ -170,6 +175,7 @@ func TestClientDiscoversAddressBooks(t *testing.T) {
 			if err := os.Mkdir(filepath.Join(s.dir, strings.TrimPrefix(home, "/dav/"), "plain"), 0o777); err != nil {
 				t.Fatal(err)
 			}
+
 			var books []string
 			for _, r := range responses(s.doAs(tt.user, "PROPFIND "+home+"\nDepth: 1\n\n"+propfind("D:resourcetype", "D:displayname")).Body.String()) {
 				if strings.Contains(r.rest, "<x:addressbook ") {
@@ -179,6 +185,7 @@ func TestClientDiscoversAddressBooks(t *testing.T) {
 					t.Errorf("displayname of the address book is missing: %s", r.rest)
 				}
 			}
+
 			want := []string{home + "b%20b/"}
 			if len(tt.cfg.Types) > 0 {
 				want = append(want, home+"plain/") // uWSGI's example declares every directory an address book
@@ -198,6 +205,7 @@ func sameSet(a, b []string) bool {
 	for _, one := range b {
 		count[one]--
 	}
+
 	for _, n := range count {
 		if n != 0 {
 			return false
@@ -216,6 +224,7 @@ func TestStoredObjectIsReturnedVerbatim(t *testing.T) {
 	if got.Body.String() != card || got.Header().Get("ETag") != tag || got.Header().Get("Content-Type") != "text/vcard; charset=utf-8" {
 		t.Errorf("GET: %v %q", got.Header(), got.Body)
 	}
+
 	for _, report := range []string{
 		`<C:addressbook-multiget ` + xmlnsAttrs + `><D:prop><D:getetag/><C:address-data/></D:prop><D:href>/dav/b/n</D:href><D:href>/dav/b/x</D:href><D:href>/dav/n</D:href></C:addressbook-multiget>`,
 		strings.Replace(query(""), "<D:getetag/>", "<D:getetag/><C:address-data/>", 1),
@@ -225,6 +234,7 @@ func TestStoredObjectIsReturnedVerbatim(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		prop := root.Child("response").Child("propstat").Child("prop")
 		if prop.Child("getetag").Text() != tag || prop.Children()[1].Text() != card {
 			t.Errorf("REPORT: %s", body)
@@ -233,6 +243,7 @@ func TestStoredObjectIsReturnedVerbatim(t *testing.T) {
 			t.Errorf("want a 404 for each missing href: %s", body)
 		}
 	}
+
 	part := strings.Replace(query(""), "<D:getetag/>", `<C:address-data><C:prop name="TEL"/><C:prop name="UID" novalue="yes"/></C:address-data>`, 1)
 	if body := s.want(207, "REPORT /dav/b/\n\n"+part).Body.String(); !strings.Contains(body, "+1") || strings.Contains(body, "folded") || strings.Contains(body, "ä") {
 		t.Errorf("partial vCard: %s", body)
@@ -245,6 +256,7 @@ func TestAddressBookQueryAppliesFilter(t *testing.T) {
 	s.want(201, "PUT /dav/b/ann\n\n"+vcard("ann", "EMAIL;TYPE=work:ann@example.com", "NICKNAME:Änne"))
 	s.want(201, "PUT /dav/b/bob\n\n"+vcard("bob", "g.EMAIL;TYPE=home:bob@example.org"))
 	s.want(201, "PUT /dav/b/eve\n\n"+vcard("eve"))
+
 	s.writeFile("b/broken", "no card")
 	for name, tt := range map[string]struct{ filter, want string }{
 		"no filter":            {"", "ann bob eve"},
@@ -266,6 +278,7 @@ func TestAddressBookQueryAppliesFilter(t *testing.T) {
 			}
 		})
 	}
+
 	few := strings.Replace(query(""), "</C:addressbook-query>", "<C:limit><C:nresults>2</C:nresults></C:limit></C:addressbook-query>", 1)
 	if got := s.hrefs("REPORT /dav/b\n\n" + few); len(got) != 3 || got[2] != "" {
 		t.Errorf("limited query = %q, want two results and a truncation marker", got)
@@ -283,6 +296,7 @@ func TestSyncCollectionReportsChanges(t *testing.T) {
 		}
 		return next
 	}
+
 	empty := step("", 0, "", false)
 	for _, name := range []string{"a", "b", "c"} {
 		s.want(201, "PUT /dav/b/"+name+"\n\n"+vcard(name))
@@ -291,11 +305,13 @@ func TestSyncCollectionReportsChanges(t *testing.T) {
 	if again := step(all, 0, "", false); again != all {
 		t.Errorf("sync token changed from %s to %s without a change", all, again)
 	}
+
 	for _, property := range []string{"D:sync-token", "S:getctag"} {
 		if body := s.want(207, "PROPFIND /dav/b\nDepth: 0\n\n"+propfind(property)).Body.String(); !strings.Contains(body, ">"+all+"<") {
 			t.Errorf("%s is not %s: %s", property, all, body)
 		}
 	}
+
 	s.want(204, "DELETE /dav/b/a")
 	s.want(204, "PUT /dav/b/b\n\n"+vcard("b", "NOTE:new"))
 	s.writeFile("b/d", "written directly")
@@ -303,6 +319,7 @@ func TestSyncCollectionReportsChanges(t *testing.T) {
 	step(empty, 0, "b c d", false)
 	part := step("", 2, "b c", true)
 	step(part, 2, "d", false)
+
 	if part = step(all, 1, "-a", true); part == all {
 		t.Error("a truncated sync did not advance the token")
 	}
@@ -325,6 +342,7 @@ func TestHomesArePrivate(t *testing.T) {
 				t.Fatalf("%s cannot write: %d %s", user, w.Code, w.Body)
 			}
 		}
+
 		tag := s.doAs("ann", "GET "+ann+"/secret").Header().Get("ETag")
 		for request, want := range map[string]int{
 			"GET " + ann + "/secret": 404, "GET " + ann: 404, "PROPFIND " + ann + "\nDepth: 1": 404, "PUT " + ann + "/new\n\nx": 403, "DELETE " + ann: 403,
@@ -336,6 +354,7 @@ func TestHomesArePrivate(t *testing.T) {
 				t.Errorf("bob: %s: %d %s, want %d", request, w.Code, w.Body, want)
 			}
 		}
+
 		for _, user := range []string{"bob", "", "an", "ann/secret"} {
 			for _, request := range []string{"PROPFIND /dav/\nDepth: infinity", "GET /dav/u", "GET " + ann + "/secret", "GET /dav/u/../" + ann[len("/dav/u/"):] + "/secret"} {
 				if out := s.doAs(user, request).Body.String(); strings.Contains(out, "ann") {
@@ -343,16 +362,19 @@ func TestHomesArePrivate(t *testing.T) {
 				}
 			}
 		}
+
 		if s.doAs("ann", "GET "+ann+"/secret").Body.String() != "of ann" {
 			t.Error("ann cannot read her own file")
 		}
 	}
+
 	s := newShare(t, Config{PrincipalBase: "/dav/"})
 	for request, want := range map[string]int{"PROPFIND /dav/\nDepth: 1": 207, "PROPFIND /dav/ann\nDepth: 1": 207, "PROPFIND /dav/bob\nDepth: 1": 404} {
 		if w := s.doAs("ann", request); w.Code != want {
 			t.Errorf("homes at the top: %s: %d, want %d", request, w.Code, want)
 		}
 	}
+
 	s = newShare(t, Config{PrincipalBase: "/dav/u/", Homes: homesShared})
 	s.writeFile("u/ann/secret", "of ann")
 	if w := s.doAs("bob", "GET /dav/u/ann/secret"); w.Code != 200 {
@@ -387,6 +409,7 @@ func TestHomesArePrivateInAnySpelling(t *testing.T) {
 				t.Errorf("inOtherHome(%q) = %v, want %v", name, got, want)
 			}
 		}
+
 		if !c.containsHomes("ACCE\u1e9e") || !c.containsHomes("acce\u00adss") || c.containsHomes("other") {
 			t.Error("containsHomes gives a wrong result for the parent of the homes")
 		}

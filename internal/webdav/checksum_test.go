@@ -33,6 +33,7 @@ func TestPutVerifiesAndStoresChecksums(t *testing.T) {
 			t.Errorf("%q: status %d, header %q, property %q, want %q", header, w.Code, got, s.checksumsOf("/dav/f"), want)
 		}
 	}
+
 	for _, urlErr := range []string{"SHA1:", "SHA1", md5OfABC + " " + strings.Replace(sha1OfABC, "a", "b", 1)} {
 		s.want(400, "PUT /dav/f\nOC-Checksum: "+urlErr+"\n\nabc")
 		s.want(400, "PUT /dav/new\nOC-Checksum: "+urlErr+"\n\nabc")
@@ -49,11 +50,13 @@ func TestChecksumsFollowFileContent(t *testing.T) {
 	s.want(207, "PROPPATCH /dav/f\n\n"+setBody("p", "v"))
 	s.want(201, "COPY /dav/f\nDestination: /dav/copy")
 	s.want(201, "MOVE /dav/f\nDestination: /dav/moved")
+
 	for _, path := range []string{"/dav/copy", "/dav/moved"} {
 		if got := s.checksumsOf(path); got != bothOfABC {
 			t.Errorf("%s: %q, want %q", path, got, bothOfABC)
 		}
 	}
+
 	s.writeFile("copy", "abd") // bypasses the server
 	s.want(204, "PUT /dav/moved\n\nabd")
 	for _, path := range []string{"/dav/copy", "/dav/moved"} {

@@ -41,6 +41,7 @@ func TestLitmus(t *testing.T) {
 			if err != nil {
 				t.Errorf("litmus: %v", err)
 			}
+
 			passed := 0
 			for _, m := range regexp.MustCompile(`summary for .*: of (\d+) tests run: (\d+) passed, (\d+) failed`).FindAllStringSubmatch(string(out), -1) {
 				n, _ := strconv.Atoi(m[2]) // the pattern matches only digits
@@ -61,6 +62,7 @@ func TestCadaver(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(work, "local"), []byte("content"), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := exec.Command(program, url+"/dav/")
 	cmd.Dir = work
 	cmd.Env = append(os.Environ(), "HOME="+work)
@@ -86,6 +88,7 @@ func TestCurl(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(work, "big"), data, 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	curl := func(args ...string) string {
 		t.Helper()
 		cmd := exec.Command(program, append([]string{"-sS", "--fail-with-body"}, args...)...)
@@ -96,6 +99,7 @@ func TestCurl(t *testing.T) {
 		}
 		return string(out)
 	}
+
 	curl("-T", "big", url+"/dav/plain")
 	curl("-T", "big", "-H", "Transfer-Encoding: chunked", url+"/dav/chunked")
 	for _, name := range []string{"plain", "chunked"} {
@@ -103,11 +107,13 @@ func TestCurl(t *testing.T) {
 			t.Errorf("%s: %d bytes, %v", name, len(stored), err)
 		}
 	}
+
 	if got := curl("-r", "4999990-", url+"/dav/plain"); got != "0123456789" {
 		t.Errorf("the last bytes are %q", got)
 	}
 	curl("-C", "4000000", "-o", "rest", url+"/dav/plain")
 	curl("-X", "MOVE", "-H", "Destination: "+url+"/dav/%C3%A9%20%26", url+"/dav/plain")
+
 	if got := curl("-X", "PROPFIND", "-H", "Depth: 1", url+"/dav/"); !strings.Contains(got, "/dav/%C3%A9%20%26<") {
 		t.Errorf("PROPFIND: %s", got)
 	}
@@ -128,6 +134,7 @@ func TestRclone(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	rclone := func(args ...string) string {
 		t.Helper()
 		cmd := exec.Command(program, append(args, "--config", filepath.Join(work, "none"), "--webdav-url", url+"/dav", "--retries", "1")...)
@@ -138,6 +145,7 @@ func TestRclone(t *testing.T) {
 		}
 		return string(out)
 	}
+
 	rclone("sync", filepath.Join(work, "tree"), ":webdav:to")
 	rclone("check", "--download", filepath.Join(work, "tree"), ":webdav:to")
 	// With ownCloud checksums, rclone compares files without downloading them.
@@ -145,6 +153,7 @@ func TestRclone(t *testing.T) {
 	if out := rclone("check", "--webdav-vendor", "owncloud", filepath.Join(work, "tree"), ":webdav:sums"); strings.Contains(out, "could not be checked") || !strings.Contains(out, "4 matching files") {
 		t.Errorf("rclone check: %s", out)
 	}
+
 	rclone("purge", ":webdav:sums")
 	rclone("moveto", ":webdav:to/a", ":webdav:to/moved")
 	rclone("copyto", ":webdav:to/e&f=g+h", ":webdav:to/copy")

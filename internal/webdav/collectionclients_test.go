@@ -33,6 +33,7 @@ func newVdirsyncer(t *testing.T, kind, extension string) *vdirsyncer {
 	if err := os.MkdirAll(v.localDir, 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	v.write(filepath.Join(v.work, "config"), fmt.Sprintf(`[general]
 status_path = "%[1]s/status"
 
@@ -51,6 +52,7 @@ fileext = "%[2]s"
 type = "%[3]s"
 url = "%[4]s/"
 `, v.work, extension, kind, url))
+
 	v.run("discover")
 	return v
 }
@@ -81,6 +83,7 @@ func (v *vdirsyncer) wantBothSides(parts ...string) {
 		if err != nil || len(files) != len(parts) {
 			v.t.Fatalf("%s has %q, %v, want %q", dir, files, err, parts)
 		}
+
 		var all strings.Builder
 		for _, f := range files {
 			data, err := os.ReadFile(f)
@@ -89,6 +92,7 @@ func (v *vdirsyncer) wantBothSides(parts ...string) {
 			}
 			all.Write(data)
 		}
+
 		for _, part := range parts {
 			if !strings.Contains(all.String(), part) {
 				v.t.Fatalf("%s lacks %q:\n%s", dir, part, &all)
@@ -129,6 +133,7 @@ func (v *vdirsyncer) exerciseSync(extension string, entry func(uid, title string
 	if err != nil || len(stored) != 1 {
 		v.t.Fatalf("the server has %q, %v", stored, err)
 	}
+
 	v.curl("-X", "PUT", "--data-binary", entry("one", "Theirs"), v.url+filepath.Base(stored[0]))
 	v.run("sync")
 	v.wantBothSides("Theirs", "Third")
@@ -144,6 +149,7 @@ func TestCardDAVWorksWithVdirsyncerAndKhard(t *testing.T) {
 	v.exerciseSync(".vcf", func(uid, title string) string {
 		return vcard(uid, "N:"+title+";;;;", "EMAIL:"+uid+"@example.com")
 	})
+
 	config := filepath.Join(v.work, "khard.conf")
 	v.write(config, "[addressbooks]\n[[ours]]\npath = "+v.localDir+"\n")
 	cmd := exec.Command(khard, "-c", config, "email", "--parsable")
@@ -162,6 +168,7 @@ func TestCalDAVWorksWithVdirsyncerAndKhal(t *testing.T) {
 	v.exerciseSync(".ics", func(uid, title string) string {
 		return event(uid, "SUMMARY:"+title, "DTSTART:20260105T100000Z", "DTEND:20260105T110000Z", "RRULE:FREQ=WEEKLY")
 	})
+
 	config := filepath.Join(v.work, "khal.conf")
 	v.write(config, "[calendars]\n[[ours]]\npath = "+v.localDir+"\n[locale]\ntimeformat = %H:%M\ndateformat = %Y-%m-%d\nlongdateformat = %Y-%m-%d\n"+
 		"datetimeformat = %Y-%m-%d %H:%M\nlongdatetimeformat = %Y-%m-%d %H:%M\nlocal_timezone = UTC\ndefault_timezone = UTC\n[sqlite]\npath = "+v.work+"/khal.db\n")

@@ -36,6 +36,7 @@ func TestCrashAtAnySyscallIsAtomic(t *testing.T) {
 		sendOnce(t, dir, request)
 		return
 	}
+
 	strace := testenv.RequireProgram(t, "strace")
 	for _, request := range []string{
 		"PUT /dav/new\n\nnew",
@@ -79,15 +80,18 @@ func killedAtEachStep(t *testing.T, strace, request string, before, after map[st
 	if state := s.state(); err != nil || !maps.Equal(state, after) {
 		t.Fatalf("%q, want %q; %v", state, after, err)
 	}
+
 	text, err := os.ReadFile(log)
 	if err != nil {
 		t.Fatal(err)
 	}
 	wantFinalFsync(t, string(text))
+
 	calls := regexp.MustCompile(`(?m)^\d+ +(\w+)\(`).FindAllStringSubmatch(string(text), -1)
 	if len(calls) < 3 { // two calls belong to startup
 		t.Fatalf("no mutating system calls in\n%s", text)
 	}
+
 	nth := map[string]int{} // strace counts each system call separately
 	for _, call := range calls {
 		nth[call[1]]++

@@ -22,6 +22,7 @@ func TestUWSGIPropertiesAreImported(t *testing.T) {
 	if err := syscall.Setxattr(path, uwsgiAttr+"urn:x|p", []byte("a<b"), 0); err != nil {
 		testenv.SkipOrFail(t, "the file system does not support extended attributes: "+err.Error())
 	}
+
 	if err := syscall.Setxattr(path, uwsgiAttr+"plain", []byte("v"), 0); err != nil {
 		t.Fatal(err)
 	}
@@ -45,12 +46,14 @@ func TestMoveAcrossFileSystemsKeepsProperties(t *testing.T) {
 		testenv.SkipOrFail(t, "no second file system is available: "+err.Error())
 	}
 	defer os.RemoveAll(other)
+
 	s := newShare(t, Config{Symlinks: linksFollow, Props: propsSidecar})
 	s.writeFile("d/f", "F")
 	s.writeFile("g", "G")
 	if err := os.Symlink(other, filepath.Join(s.dir, "other")); err != nil {
 		t.Fatal(err)
 	}
+
 	here, _ := os.Stat(s.dir)
 	if existing, _ := os.Stat(other); here.Sys().(*syscall.Stat_t).Dev == existing.Sys().(*syscall.Stat_t).Dev {
 		testenv.SkipOrFail(t, "no second file system is available")
@@ -58,6 +61,7 @@ func TestMoveAcrossFileSystemsKeepsProperties(t *testing.T) {
 	for _, path := range []string{"/dav/d", "/dav/d/f", "/dav/g"} {
 		s.want(207, "PROPPATCH "+path+"\n\n"+setBody("p", "of "+path))
 	}
+
 	s.want(201, "MOVE /dav/d\nDestination: /dav/other/d")
 	s.want(201, "MOVE /dav/g\nDestination: /dav/other/g")
 	s.want(201, "PUT /dav/h\n\nnew")

@@ -36,16 +36,19 @@ func TestDavfs2(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.SkipOrFail(t, "only root can mount")
 	}
+
 	if f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0); err != nil {
 		testenv.SkipOrFail(t, "no FUSE: "+err.Error())
 	} else {
 		f.Close()
 	}
+
 	url, dir := serveShare(t, Config{Sync: syncNone})
 	conf := filepath.Join(t.TempDir(), "conf")
 	if err := os.WriteFile(conf, []byte("ask_auth 0\ndelay_upload 0\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	out := runScript(t, fmt.Sprintf(`mount -t tmpfs -o mode=775,gid=davfs2 none /var/cache/davfs2
 mkdir at
 %s -o conf=%s %s/dav/ at
@@ -57,6 +60,7 @@ cp at/d/g "at/é & é"
 rm at/d/g
 cat "at/é & é"
 umount at`, program, conf, url), unshare, "--mount")
+
 	if !strings.HasSuffix(strings.Split(out, "+ umount")[0], "one\ntwo\n") {
 		t.Errorf("read back:\n%s", out)
 	}
@@ -74,6 +78,7 @@ func TestGio(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	out := runScript(t, strings.ReplaceAll(fmt.Sprintf(`at=dav://127.0.0.1:%s/dav
 echo one > f
 GIO mount $at/
@@ -87,6 +92,7 @@ GIO info -a standard::size "$at/é & é"
 GIO list $at/
 GIO cat "$at/é & é"
 GIO mount -u $at/`, port), "GIO", program), session, "--")
+
 	if !strings.Contains(out, "standard::size: 4") || !strings.Contains(out, "\none\n") {
 		t.Errorf("read back:\n%s", out)
 	}

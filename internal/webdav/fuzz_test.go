@@ -24,6 +24,7 @@ func FuzzParseIf(f *testing.F) {
 	} {
 		f.Add(seed)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		header, err := parseIf([]string{text})
 		if err != nil {
@@ -32,6 +33,7 @@ func FuzzParseIf(f *testing.F) {
 		if len(header) == 0 {
 			t.Fatalf("parseIf(%q) has no list", text)
 		}
+
 		for _, list := range header {
 			if len(list.conditions) == 0 || list.tagged != (list.resource != "") {
 				t.Fatalf("parseIf(%q) = %+v", text, header)
@@ -42,6 +44,7 @@ func FuzzParseIf(f *testing.F) {
 				}
 			}
 		}
+
 		if again, err := parseIf([]string{" " + text + " "}); err != nil || !reflect.DeepEqual(again, header) {
 			t.Fatalf("parseIf(%q) with spaces: %+v, %v", text, again, err)
 		}
@@ -54,11 +57,13 @@ func FuzzUnpackProperties(f *testing.F) {
 	f.Add(small)
 	f.Add(large)
 	f.Add([]byte{recordVersion, packedPlain, 255, 255, 255, 255, 15})
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		p, err := unpack(b)
 		if err != nil {
 			return
 		}
+
 		packed, err := p.pack()
 		if err != nil {
 			return // too large
@@ -74,16 +79,19 @@ func FuzzCleanName(f *testing.F) {
 	for _, seed := range []string{"/a/b", "/../x", "//a//", "/a/./b", "/\x00", "/.cohort-put-x", "/é"} {
 		f.Add(seed)
 	}
+
 	f.Fuzz(func(t *testing.T, path string) {
 		name, _, err := cleanName(path)
 		if err != nil {
 			return
 		}
+
 		for segment := range strings.SplitSeq(name, "/") {
 			if segment == "" || segment == ".." || segment == "." && name != root || strings.ContainsRune(segment, 0) {
 				t.Fatalf("cleanName(%q) = %q", path, name)
 			}
 		}
+
 		m := &mount{}
 		if again, _, err := cleanName(unescape(t, m.href(name, false))); err != nil || again != name {
 			t.Fatalf("href of %q is %q, which is %q, %v", name, m.href(name, false), again, err)

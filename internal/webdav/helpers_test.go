@@ -44,12 +44,14 @@ func (s *testShare) doAs(user, request string) *httptest.ResponseRecorder {
 	if !ok {
 		s.t.Fatalf("malformed request line %q", lines[0])
 	}
+
 	r := httptest.NewRequest(method, "http://example.com"+path, strings.NewReader(body))
 	r.RequestURI = path
 	for _, line := range lines[1:] {
 		name, value, _ := strings.Cut(line, ": ")
 		r.Header.Add(name, value)
 	}
+
 	w := httptest.NewRecorder()
 	s.Serve(w, r, r.URL.Path, user)
 	return w
@@ -108,6 +110,7 @@ func (s *testShare) files() map[string]string {
 			return err
 		}
 		name, _ := filepath.Rel(s.dir, path)
+
 		switch {
 		case d.IsDir():
 			all[name+"/"] = ""

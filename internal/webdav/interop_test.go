@@ -26,6 +26,7 @@ func TestCalendarQueryExpandsNonconformingEntries(t *testing.T) {
 	const july = `start="20270701T000000Z" end="20270801T000000Z"`
 	report := strings.Replace(calendarQuery(`<L:comp-filter name="VCALENDAR"><L:comp-filter name="VEVENT"><L:time-range `+july+`/></L:comp-filter></L:comp-filter>`),
 		"<D:getetag/>", `<L:calendar-data><L:expand `+july+`/></L:calendar-data>`, 1)
+
 	for file, want := range map[string]string{
 		"tzid-trailing-space.ics": "e.ics DTSTART:20270705T080000Z",
 		"windows-tzid.ics":        "e.ics DTSTART:20270705T080000Z",
@@ -69,6 +70,7 @@ func TestRejectedEntryHasReasonInBodyAndLog(t *testing.T) {
 		s.want(201, "MKCALENDAR /dav/t\n\n"+tasksBody)
 		s.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
 		s.want(201, "PUT /dav/c/a\n\n"+event("a"))
+
 		log := s.captureLog()
 		body := s.want(tt.status, tt.request).Body.String()
 		if _, err := davxml.Parse(strings.NewReader(body)); err != nil || !strings.Contains(body, tt.reason) || len(body) > 1000 {
@@ -91,6 +93,7 @@ func TestRejectionWarningsAreRateLimited(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
+
 		if n := strings.Count(log.String(), "entry rejected"); n != 20 {
 			t.Errorf("%d warnings in two seconds, want 20", n)
 		}

@@ -17,6 +17,7 @@ func TestLockSystemSharesLocksWithServer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	handler := &webdav.Handler{Prefix: "/dav", FileSystem: webdav.Dir(s.dir), LockSystem: locks}
 	viaHandler := func(want int, request string) (token string) {
 		t.Helper()
@@ -28,6 +29,7 @@ func TestLockSystemSharesLocksWithServer(t *testing.T) {
 			name, value, _ := strings.Cut(line, ": ")
 			r.Header.Set(name, value)
 		}
+
 		w := httptest.NewRecorder()
 		handler.ServeHTTP(w, r)
 		if w.Code != want {
@@ -65,6 +67,7 @@ func TestLockSystemSharesLocksWithServer(t *testing.T) {
 		_, err := locks.Create(time.Now(), webdav.LockDetails{Root: "/a", Duration: -1, ZeroDepth: true})
 		return err == nil
 	})
+
 	if won != 1 {
 		t.Errorf("%d exclusive locks granted on one file, want 1", won)
 	}

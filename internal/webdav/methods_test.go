@@ -19,6 +19,7 @@ func TestMethodsReturnExpectedStatusAndFiles(t *testing.T) {
 		want    int
 		request string
 	}
+
 	start := map[string]string{"a": "A", "d/": "", "d/b": "B"}
 	with := func(changes ...string) map[string]string { // NAME=CONTENT, or -NAME
 		out := maps.Clone(start)
@@ -32,6 +33,7 @@ func TestMethodsReturnExpectedStatusAndFiles(t *testing.T) {
 		}
 		return out
 	}
+
 	for name, tt := range map[string]struct {
 		steps []step
 		files map[string]string
@@ -114,6 +116,7 @@ func TestMethodsReturnExpectedStatusAndFiles(t *testing.T) {
 			for _, step := range tt.steps {
 				s.want(step.want, step.request)
 			}
+
 			if files := s.files(); !maps.Equal(files, tt.files) {
 				t.Errorf("files %q, want %q", files, tt.files)
 			}
@@ -135,6 +138,7 @@ func TestOptionsAdvertisesCapabilities(t *testing.T) {
 			t.Errorf("OPTIONS %s: headers %v", path, w.Header())
 		}
 	}
+
 	s.want(404, "OPTIONS /other")
 	for _, request := range []string{"PUT /ro/deep/a\n\nx", "MKCOL /ro/deep/a", "LOCK /ro/deep/\n\n" + lockBody("shared"), "DELETE /ro/deep/a"} {
 		s.want(403, request)
@@ -152,6 +156,7 @@ func TestEveryUploadGetsNewETag(t *testing.T) {
 		if seen[tag] || !strings.HasPrefix(tag, `"`) {
 			t.Fatalf("PUT: ETag %s is repeated or missing", tag)
 		}
+
 		seen[tag] = true
 		if got := s.want(200, "GET /dav/f").Header().Get("ETag"); got != tag {
 			t.Errorf("GET: ETag %s, want %s", got, tag)
@@ -163,6 +168,7 @@ func TestEveryUploadGetsNewETag(t *testing.T) {
 		s.want(200, "GET /dav/f\nIf: (["+tag+"])")
 		s.want(412, "GET /dav/f\nIf: (Not ["+tag+"])")
 	}
+
 	if got := s.want(200, "HEAD /dav/f").Header().Get("Last-Modified"); got != "Sun, 09 Sep 2001 01:46:40 GMT" {
 		t.Errorf("X-OC-Mtime: Last-Modified %s", got)
 	}
@@ -217,6 +223,7 @@ func TestLockBlocksWritesUntilExpiry(t *testing.T) {
 		s.want(412, "PUT /dav/d/b\nIf: (<DAV:no-lock>)\n\nx")
 		s.want(201, "MKCOL /dav/d/e\nIf: </dav/d> ("+token+")")
 		s.want(423, "DELETE /dav/d/e")
+
 		time.Sleep(50 * time.Second)
 		s.want(200, "LOCK /dav/d/b\nTimeout: Infinite, Second-7\nIf: ("+token+")")
 		time.Sleep(50 * time.Second)
@@ -225,6 +232,7 @@ func TestLockBlocksWritesUntilExpiry(t *testing.T) {
 			!strings.Contains(body, "<D:lockroot><D:href>/dav/d/</D:href></D:lockroot>") || !strings.Contains(body, "<D:owner>me</D:owner>") {
 			t.Errorf("lockdiscovery: %s", body)
 		}
+
 		time.Sleep(11 * time.Second)
 		s.want(204, "PUT /dav/d/b\n\nx")
 		s.want(412, "PUT /dav/d/b\nIf: ("+token+")\n\nx")
@@ -251,6 +259,7 @@ func TestLockTokenWorksOnlyForOwner(t *testing.T) {
 			t.Errorf("%s: %s: status %d, want %d", tt.user, tt.request, w.Code, tt.want)
 		}
 	}
+
 	token = s.doAs("ann", "LOCK /dav/a\n\n"+lockBody("exclusive")).Header().Get("Lock-Token")
 	bare := strings.Trim(token, "<>")
 	if strings.Contains(s.doAs("bob", "PROPFIND /dav/a\nDepth: 0").Body.String(), bare) || !strings.Contains(s.doAs("ann", "PROPFIND /dav/a\nDepth: 0").Body.String(), bare) {
@@ -281,11 +290,13 @@ func TestPropertiesFollowCopyAndMove(t *testing.T) {
 	for i := 0; len(random) < 8000; i++ {
 		random = append(random, "abcdefghijklmnopqrstuvwxyz0123456789"[(i*i*7919+i*104729)%36])
 	}
+
 	for _, props := range []string{propsAuto, propsXattr, propsSidecar} {
 		for req, value := range map[string]string{"small": "v", "compressed": big, "random": string(random)} {
 			if props == propsXattr && req == "random" {
 				continue
 			}
+
 			t.Run(props+" "+req, func(t *testing.T) {
 				s := newShare(t, Config{Props: props})
 				s.writeFile("d/f", "F")
@@ -296,12 +307,14 @@ func TestPropertiesFollowCopyAndMove(t *testing.T) {
 				s.want(201, "COPY /dav/d\nDestination: /dav/alone\nDepth: 0")
 				s.want(201, "MOVE /dav/d/f\nDestination: /dav/d/h")
 				s.want(201, "MOVE /dav/d\nDestination: /dav/m")
+
 				for _, path := range []string{"/dav/g", "/dav/e/f", "/dav/m/h"} {
 					s.wantProp(path, "p", value)
 				}
 				for _, path := range []string{"/dav/e", "/dav/alone", "/dav/m"} {
 					s.wantProp(path, "p", "of the directory")
 				}
+
 				s.want(201, "PUT /dav/m/f\n\nanother")
 				s.wantProp("/dav/m/f", "p", "")
 				s.want(204, "COPY /dav/m/f\nDestination: /dav/m/h")
@@ -324,17 +337,20 @@ func TestProppatchIsAtomic(t *testing.T) {
 	body := s.want(207, `PROPPATCH /dav/f
 
 <D:propertyupdate xmlns:D="DAV:" xmlns:x="urn:x"><D:set><D:prop><x:p>v</x:p><D:getetag>v</D:getetag></D:prop></D:set></D:propertyupdate>`).Body.String()
+
 	for _, want := range []string{"<D:getetag/></D:prop><D:status>HTTP/1.1 403 Forbidden", "cannot-modify-protected-property", `<x:p xmlns:x="urn:x"/></D:prop><D:status>HTTP/1.1 424 Failed Dependency`} {
 		if !strings.Contains(body, want) {
 			t.Errorf("PROPPATCH lacks %s: %s", want, body)
 		}
 	}
+
 	s.wantProp("/dav/f", "p", "")
 	s.want(507, "PROPPATCH /dav/f\n\n"+setBody("p", randomText(100_000)))
 	s.wantProp("/dav/f", "p", "")
 	s.want(207, `PROPPATCH /dav/f
 
 <propertyupdate xmlns="DAV:" xmlns:Z="urn:schemas-microsoft-com:"><set><prop><Z:Win32LastModifiedTime>Sun, 09 Sep 2001 01:46:40 GMT</Z:Win32LastModifiedTime><displayname>Name</displayname></prop></set></propertyupdate>`)
+
 	body = s.want(207, "PROPFIND /dav/f\nDepth: 0").Body.String()
 	for _, want := range []string{"<D:getlastmodified>Sun, 09 Sep 2001 01:46:40 GMT<", "<D:displayname>Name<", "Win32LastModifiedTime"} {
 		if strings.Count(body, want) == 0 {
@@ -373,6 +389,7 @@ func TestPropfindDepthInfinityIsLimited(t *testing.T) {
 	if err := os.Symlink("..", filepath.Join(s.dir, "a/up")); err != nil {
 		t.Fatal(err)
 	}
+
 	body := s.want(207, "PROPFIND /dav/a/b").Body.String()
 	if n := strings.Count(body, "<D:response>"); n != 4 {
 		t.Errorf("%d responses, want 4: %s", n, body)
@@ -390,16 +407,19 @@ func TestHTMLListingIsEscapedAndSorted(t *testing.T) {
 	}
 	w := s.want(200, "GET /dav/")
 	body := w.Body.String()
+
 	for _, want := range []string{`<div id="files">`, `href="/s.css"`, `src="https://cdn.example/j.js"`, `<li class="dir">`, "&lt;script&gt;"} {
 		if !strings.Contains(body, want) {
 			t.Errorf("the listing lacks %s: %s", want, body)
 		}
 	}
+
 	for _, not := range []string{"<script>alert", ".hidden", ".cohort", s.dir} {
 		if strings.Contains(body, not) {
 			t.Errorf("the listing has %s: %s", not, body)
 		}
 	}
+
 	if strings.Index(body, ">f9<") > strings.Index(body, ">f10<") {
 		t.Errorf("f10 is before f9: %s", body)
 	}
@@ -417,20 +437,24 @@ func TestConfiguredPropertiesAreReturned(t *testing.T) {
 		},
 		Types: []ResourceType{{Collections, "urn:c", "calendar"}}, PrincipalBase: "/dav/users/", SkipProps: []string{"urn:x|secret"},
 	})
+
 	s.writeFile("f", "")
 	s.writeFile("users/ann", "")
 	s.want(207, "PROPPATCH /dav/f\n\n"+setBody("secret", "v"))
 	file, dir := s.doAs("ann", "PROPFIND /dav/f\nDepth: 0").Body.String(), s.doAs("ann", "PROPFIND /dav/\nDepth: 0").Body.String()
+
 	for _, want := range []string{`<x:text xmlns:x="urn:x">a &amp; b</x:text>`, `<x:set xmlns:x="urn:c"><x:comp xmlns:x="urn:c" name="VEVENT"/><x:comp xmlns:x="urn:c" name="VTODO"/></x:set>`, "<D:current-user-principal><D:href>/dav/users/ann</D:href>"} {
 		if !strings.Contains(file, want) {
 			t.Errorf("the file lacks %s: %s", want, file)
 		}
 	}
+
 	for _, want := range []string{`<x:href xmlns:x="urn:x"><D:href>/h</D:href></x:href>`, `<D:resourcetype><D:collection/><x:calendar xmlns:x="urn:c"/></D:resourcetype>`} {
 		if !strings.Contains(dir, want) || strings.Contains(file, want) {
 			t.Errorf("the directory lacks %s, or the file has it: %s", want, dir)
 		}
 	}
+
 	if strings.Contains(file, "secret") {
 		t.Errorf("a property in SkipProps was returned: %s", file)
 	}

@@ -88,17 +88,20 @@ func (m treeModel) transfer(from, to string, move, overwrite, deep bool) int {
 	case m.has(to) && !overwrite:
 		return 412
 	}
+
 	status := 201
 	if m.has(to) {
 		status = 204
 		m.remove(to)
 	}
+
 	moved := treeModel{}
 	for name, node := range m {
 		if name == from || deep && inside(name, from) {
 			moved[to+name[len(from):]] = node
 		}
 	}
+
 	if move {
 		m.remove(from)
 	}
@@ -167,16 +170,19 @@ func (m treeModel) compare(rt *rapid.T, s *testShare) {
 		} else {
 			want[name] = node.content
 		}
+
 		body := s.do("PROPFIND /dav/" + name + "\nDepth: 0\n\n" + propBody("p")).Body.String()
 		if has := strings.Contains(body, ">"+node.prop+"</x:p>"); node.prop != "" && !has || node.prop == "" && !strings.Contains(body, "HTTP/1.1 404") {
 			rt.Fatalf("%s: property %q: %s", name, node.prop, body)
 		}
 	}
+
 	got := s.files()
 	maps.DeleteFunc(got, func(name, _ string) bool { return strings.Contains(name, sidecarDir) })
 	if !maps.Equal(got, want) {
 		rt.Fatalf("files %q, want %q", got, want)
 	}
+
 	for _, left := range slices.Collect(maps.Keys(s.files())) {
 		if strings.Contains(left, tempPrefix) || strings.Contains(left, oldPrefix) {
 			rt.Fatalf("left over: %s", left)

@@ -70,6 +70,7 @@ func TestQuotaIsEnforcedForEveryMethod(t *testing.T) {
 			t.Errorf("%s: %s", name, w.Body)
 		}
 	}
+
 	if left, err := filepath.Glob(filepath.Join(s.dir, "[^.]*")); err != nil || len(left) > 0 {
 		t.Errorf("left over: %q, %v", left, err)
 	}
@@ -84,6 +85,7 @@ func TestQuotaAbortsUploadOfUnknownLength(t *testing.T) {
 	r.ContentLength = -1
 	w := httptest.NewRecorder()
 	s.ServeHTTP(w, r)
+
 	if w.Code != 507 || body.read > 1<<20 {
 		t.Errorf("status %d after %d bytes, want 507 and no more than a buffer beyond the quota", w.Code, body.read)
 	}
@@ -105,16 +107,19 @@ func TestQuotaLimitsUnfinishedUploads(t *testing.T) {
 	s.want(201, "PUT /dav/f\n\nold")
 	reached, resume := make(chan struct{}), make(chan struct{})
 	first := make(chan int)
+
 	go func() {
 		r := httptest.NewRequest("PUT", "/dav/slow", io.MultiReader(strings.NewReader(strings.Repeat("x", 8*quotaBlock)), &blockingReader{reached: reached, resume: resume}))
 		w := httptest.NewRecorder()
 		s.ServeHTTP(w, r)
 		first <- w.Code
 	}()
+
 	<-reached
 	if w := s.do("PUT /dav/g\n\n" + strings.Repeat("x", 8*quotaBlock)); w.Code != 507 {
 		t.Errorf("status %d while another upload has most of the quota", w.Code)
 	}
+
 	close(resume)
 	if status := <-first; status != 201 {
 		t.Errorf("the first upload: status %d", status)
@@ -152,6 +157,7 @@ func TestHomeAndShareQuotasBothApply(t *testing.T) {
 		PrincipalBase: "/dav/users/", Quotas: []Quota{{Name: "/dav", Bytes: 20 * quotaBlock}},
 		HomeQuotas: []Quota{{Bytes: 4 * quotaBlock}, {Name: "bob", Bytes: 30 * quotaBlock}},
 	})
+
 	five := strings.Repeat("x", 5*quotaBlock)
 	for user, want := range map[string]int{"ann": 507, "bob": 201} {
 		s.doAs(user, "PROPFIND /dav/users/"+user+"/\nDepth: 0") // creates the home
@@ -159,6 +165,7 @@ func TestHomeAndShareQuotasBothApply(t *testing.T) {
 			t.Errorf("%s: status %d, want %d", user, w.Code, want)
 		}
 	}
+
 	s.want(201, "PUT /dav/f\n\n"+five)
 	if w := s.doAs("bob", "PUT /dav/users/bob/g\n\n"+strings.Repeat("x", 11*quotaBlock)); w.Code != 507 {
 		t.Errorf("bob exceeded the share's quota: status %d", w.Code)
@@ -169,6 +176,7 @@ func TestHomeAndShareQuotasBothApply(t *testing.T) {
 	if w := s.doAs("ann", "DELETE /dav/users/ann/"); w.Code != 204 {
 		t.Fatalf("ann's home cannot be deleted: status %d", w.Code)
 	}
+
 	for _, request := range []string{"PUT /dav/users/ann\n\n" + five, "LOCK /dav/users/ann\n\n" + lockBody("exclusive")} {
 		if w := s.doAs("ann", request); w.Code != 403 {
 			t.Errorf("a file replaced a home with a quota: %.20s: status %d", request, w.Code)
@@ -192,12 +200,14 @@ func TestRecountFindsExternalChanges(t *testing.T) {
 	if _, used := s.spaceOf("/dav/"); used != 2*quotaBlock {
 		t.Errorf("%d used at first, want %d", used, 2*quotaBlock)
 	}
+
 	s.writeFile("past/the/server", strings.Repeat("x", quotaBlock+1))
 	s = s.secondServer(quotaOf(100))
 	s.want(201, "PUT /dav/f\n\nx")
 	if _, used := s.spaceOf("/dav/"); used != 3*quotaBlock {
 		t.Errorf("%d used before the recount, want %d", used, 3*quotaBlock)
 	}
+
 	for _, count := range []struct {
 		after time.Duration
 		used  int64
@@ -211,6 +221,7 @@ func TestRecountFindsExternalChanges(t *testing.T) {
 			t.Errorf("%d used after recount(%v); want %d", used, count.after, count.used*quotaBlock)
 		}
 	}
+
 	if err := os.WriteFile(filepath.Join(s.dir, quotaFile), []byte("torn"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -229,6 +240,7 @@ func TestUsageFileIsPrivateAndToleratesFutureTime(t *testing.T) {
 	if info, err := os.Stat(file); err != nil || info.Mode().Perm()&0o007 != 0 {
 		t.Errorf("usage file is accessible to other users: %v, %v", info.Mode(), err)
 	}
+
 	s.writeFile("g", "written directly")
 	if err := os.WriteFile(file, fmt.Appendf(nil, usageFormat, quotaBlock, 0, time.Now().AddDate(50, 0, 0).Unix()), 0o600); err != nil {
 		t.Fatal(err)
@@ -248,6 +260,7 @@ func TestMaintenanceRecountsPeriodically(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		s.want(201, "PUT /dav/f\n\nx")
+
 		s.writeFile("g", "written directly")
 		go s.RunMaintenance(ctx)
 		for _, want := range []int64{2, 3} {
@@ -280,6 +293,7 @@ func TestRecountDuringWritesKeepsUsageCorrect(t *testing.T) {
 	area := s.allQuotaRoots()[0]
 	var writing atomic.Int64
 	writing.Store(4)
+
 	countConcurrent(5, func(i int) bool {
 		for i == 0 && writing.Load() > 0 {
 			if err := area.recount(t.Context(), 0); err != nil {
@@ -287,6 +301,7 @@ func TestRecountDuringWritesKeepsUsageCorrect(t *testing.T) {
 			}
 		}
 		defer writing.Add(-1)
+
 		for n := range 40 * min(i, 1) {
 			s.do(fmt.Sprintf("PUT /dav/a/%d\n\n%s", i, strings.Repeat("x", n*1000)))
 			s.do(fmt.Sprintf("COPY /dav/a\nDestination: /dav/%d", i))
@@ -295,6 +310,7 @@ func TestRecountDuringWritesKeepsUsageCorrect(t *testing.T) {
 		}
 		return true
 	})
+
 	_, used := s.spaceOf("/dav/")
 	if existing, err := area.tree.measure(t.Context(), root); err != nil || existing != used {
 		t.Errorf("%d recorded, %d on disk, %v", used, existing, err)
@@ -308,11 +324,13 @@ func TestUsageMatchesScanAfterRandomRequests(t *testing.T) {
 			PrincipalBase: "/dav/", Homes: homesShared, Quotas: []Quota{{Bytes: 12 * quotaBlock}}, HomeQuotas: []Quota{{Bytes: 5 * quotaBlock}},
 		}), treeModel{}
 		name := rapid.SampledFrom([]string{"a", "b", "c", "a/a", "a/b", "b/a", "b/b", "a/a/a", "a/b/a"})
+
 		for range rapid.IntRange(1, 40).Draw(rt, "requests") {
 			request, _ := drawRequest(rt, m, name)
 			if w := s.do(request); w.Code >= 500 && w.Code != http.StatusInsufficientStorage {
 				rt.Fatalf("%q: status %d: %s", request, w.Code, w.Body)
 			}
+
 			for _, a := range s.allQuotaRoots() {
 				l, err := a.open(t.Context())
 				if err != nil {

@@ -22,6 +22,7 @@ func countConcurrent(n int, fn func(i int) bool) int {
 			}
 		})
 	}
+
 	close(begin)
 	wg.Wait()
 	return int(yes.Load())
@@ -39,6 +40,7 @@ func TestConcurrentConditionalWritesHaveOneWinner(t *testing.T) {
 		if won != 1 || next == tag {
 			t.Fatalf("round %d: %d writers won, tag %s after %s", round, won, next, tag)
 		}
+
 		tag = next
 		name := fmt.Sprintf("/dav/new%d", round)
 		if won := countConcurrent(8, func(int) bool { return s.do("PUT "+name+"\nIf-None-Match: *\n\nx").Code == http.StatusCreated }); won != 1 {
@@ -66,6 +68,7 @@ func TestPutDuringMoveIsNotLost(t *testing.T) {
 			stored[i] = s.do(fmt.Sprintf("PUT /dav/a/%d.%d\n\n%d", round, i, i)).Code == http.StatusCreated
 			return stored[i]
 		})
+
 		files := s.files()
 		for i, ok := range stored {
 			_, existing := files[fmt.Sprintf("b/%d.%d", round, i)]
@@ -75,6 +78,7 @@ func TestPutDuringMoveIsNotLost(t *testing.T) {
 		}
 		s.want(201, "MOVE /dav/b\nDestination: /dav/a")
 	}
+
 	for name := range s.files() {
 		if strings.Contains(name, reservedPrefix) && !strings.Contains(name, tempPrefix) {
 			t.Errorf("left over: %s", name)

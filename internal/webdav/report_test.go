@@ -24,12 +24,14 @@ func FuzzReport(f *testing.F) {
 	} {
 		f.Add(seed)
 	}
+
 	s := newShare(f, Config{})
 	s.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
 	s.want(201, "PUT /dav/b/a\n\n"+vcard("a", "TEL;TYPE=home:1"))
 	s.want(201, "PUT /dav/b/b\n\n"+vcard("b"))
 	s.want(201, "MKCALENDAR /dav/c")
 	s.want(201, "PUT /dav/c/a\n\n"+event("a", "DTSTART:20260105T100000Z", "RRULE:FREQ=DAILY"))
+
 	f.Fuzz(func(t *testing.T, body string) {
 		s := &testShare{s.Server, s.dir, t}
 		for _, book := range []string{"b", "c"} {
@@ -37,6 +39,7 @@ func FuzzReport(f *testing.F) {
 			if w.Code >= 500 && w.Code != http.StatusInsufficientStorage || w.Code < 207 && w.Code != 200 {
 				t.Fatalf("%q: status %d: %s", body, w.Code, w.Body)
 			}
+
 			out := w.Body.String()
 			if !strings.HasPrefix(w.Header().Get("Content-Type"), "application/xml") {
 				continue
@@ -58,9 +61,11 @@ func TestAddressBookQueryMatchesDirectScan(t *testing.T) {
 		notes[name] = note
 		s.want(201, "PUT /dav/b/"+name+"\n\n"+vcard(name, "NOTE:"+note))
 	}
+
 	kinds := map[string]func(string, string) bool{
 		"equals": func(a, b string) bool { return a == b }, "contains": strings.Contains, "starts-with": strings.HasPrefix, "ends-with": strings.HasSuffix,
 	}
+
 	rapid.Check(t, func(rt *rapid.T) {
 		all := rapid.Bool().Draw(rt, "all of them")
 		filter, predicates := "", []func(string) bool{}
@@ -70,6 +75,7 @@ func TestAddressBookQueryMatchesDirectScan(t *testing.T) {
 			filter += fmt.Sprintf(`<C:text-match match-type="%s" negate-condition="%s">%s</C:text-match>`, kind, map[bool]string{true: "yes", false: "no"}[negate], strings.ToUpper(text))
 			predicates = append(predicates, func(note string) bool { return kinds[kind](note, text) != negate })
 		}
+
 		test := map[bool]string{true: "allof", false: "anyof"}[all]
 		var want []string
 		for name, note := range notes {
@@ -78,6 +84,7 @@ func TestAddressBookQueryMatchesDirectScan(t *testing.T) {
 				want = append(want, name)
 			}
 		}
+
 		slices.Sort(want)
 		got := s.hrefs("REPORT /dav/b\n\n" + query(`<C:prop-filter name="NOTE" test="`+test+`">`+filter+`</C:prop-filter>`))
 		if !slices.Equal(got, want) {
@@ -96,6 +103,7 @@ func TestTimeRangeQueryMatchesDirectScan(t *testing.T) {
 		from := time.Date(2026, 1, 1, rapid.IntRange(0, 800).Draw(rt, "from"), 0, 0, 0, time.UTC)
 		to := from.Add(time.Duration(rapid.IntRange(1, 100).Draw(rt, "hours")) * time.Hour)
 		var want []string
+
 		for i := range rapid.IntRange(1, 5).Draw(rt, "events") {
 			start := time.Date(2025, 12, rapid.IntRange(1, 31).Draw(rt, "day"), rapid.IntRange(0, 23).Draw(rt, "hour"), 0, 0, 0, time.UTC)
 			length := time.Duration(rapid.IntRange(1, 50).Draw(rt, "length")) * time.Hour
@@ -103,6 +111,7 @@ func TestTimeRangeQueryMatchesDirectScan(t *testing.T) {
 			name := fmt.Sprint(i)
 			s.want(201, "PUT /dav/c/"+name+"\n\n"+event(name, "DTSTART:"+start.Format(stamp), "DTEND:"+start.Add(length).Format(stamp),
 				fmt.Sprintf("RRULE:FREQ=DAILY;INTERVAL=%d;COUNT=%d", every, times), "EXDATE:"+start.AddDate(0, 0, every*without).Format(stamp)))
+
 			for n := range times {
 				at := start.AddDate(0, 0, every*n)
 				if n != without && at.Before(to) && at.Add(length).After(from) {
@@ -111,6 +120,7 @@ func TestTimeRangeQueryMatchesDirectScan(t *testing.T) {
 				}
 			}
 		}
+
 		got := s.hrefs("REPORT /dav/c\n\n" + calendarQuery(`<L:comp-filter name="VCALENDAR"><L:comp-filter name="VEVENT"><L:time-range start="`+from.Format(stamp)+`" end="`+to.Format(stamp)+`"/></L:comp-filter></L:comp-filter>`))
 		if !slices.Equal(got, want) {
 			rt.Fatalf("between %v and %v: %q, want %q", from, to, got, want)

@@ -12,6 +12,7 @@ func TestEveryResponseIsSandboxed(t *testing.T) {
 	s.writeFile("a.html", "<script>alert(1)</script>")
 	s.want(201, "MKCALENDAR /dav/c")
 	s.want(201, "PUT /dav/c/e\n\n"+event("e"))
+
 	for _, tt := range []struct {
 		status  int
 		request string
@@ -64,6 +65,7 @@ func TestPrivateHomeIsCreatedWithMode0700(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			want := public.Mode().Perm()
 			if homes == homesPrivate {
 				want = 0o700

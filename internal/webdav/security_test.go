@@ -26,12 +26,14 @@ func TestMaliciousPathsCannotEscapeShare(t *testing.T) {
 		if err := os.WriteFile(secret, []byte("secret"), 0o644); err != nil {
 			t.Fatal(err)
 		}
+
 		s.writeFile("f", "F")
 		for name, target := range map[string]string{"abs": outside, "rel": "../" + filepath.Base(outside), "file": secret, "loop": "loop", "nowhere": "nothing"} {
 			if err := os.Symlink(target, filepath.Join(s.dir, name)); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		if err := syscall.Mkfifo(filepath.Join(s.dir, "pipe"), 0o644); err != nil {
 			t.Fatal(err)
 		}
@@ -49,11 +51,13 @@ func TestMaliciousPathsCannotEscapeShare(t *testing.T) {
 				}
 			}
 		}
+
 		for _, path := range []string{"/dav/abs", "/dav/file", "/dav/pipe", "/dav/loop"} {
 			if w := s.do("GET " + path); w.Code < 400 || w.Code >= 500 || strings.Contains(w.Body.String(), "secret") {
 				t.Errorf("links %s: GET %s: status %d: %s", links, path, w.Code, w.Body)
 			}
 		}
+
 		if data, err := os.ReadFile(secret); err != nil || string(data) != "secret" {
 			t.Errorf("links %s: a file outside the share was changed: %q, %v", links, data, err)
 		}
@@ -71,18 +75,21 @@ func TestSymlinkPolicyIsEnforced(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(outside, "o"), []byte("O"), 0o644); err != nil {
 			t.Fatal(err)
 		}
+
 		s.writeFile("d/f", "F")
 		for name, target := range map[string]string{"in": "d", "out": outside, "d/file": "f"} {
 			if err := os.Symlink(target, filepath.Join(s.dir, name)); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		s.want(want.inside, "GET /dav/in/f")
 		s.want(want.outside, "GET /dav/out/o")
 		if links == linksDeny {
 			s.want(403, "DELETE /dav/in")
 			continue
 		}
+
 		s.want(201, "COPY /dav/d\nDestination: /dav/e")
 		s.want(201, "MOVE /dav/in\nDestination: /dav/moved")
 		s.want(204, "DELETE /dav/moved/")
@@ -90,6 +97,7 @@ func TestSymlinkPolicyIsEnforced(t *testing.T) {
 			s.want(201, "PUT /dav/out/new\n\nx")
 			s.want(204, "DELETE /dav/out/")
 		}
+
 		files := s.files()
 		if files["d/f"] != "F" || files["e/file"] != "f" {
 			t.Errorf("links %s: files %q", links, files)
@@ -134,6 +142,7 @@ func TestMaliciousXMLIsRejected(t *testing.T) {
 			t.Errorf("%s: status %d, want %d: %.300s", req, w.Code, tt.want, w.Body)
 		}
 	}
+
 	equal := `<propfind xmlns="DAV:"><prop>` + strings.Repeat("<getetag/><a/>", maxPropNames/2) + `</prop></propfind>`
 	if body := s.want(207, "PROPFIND /dav/f\nDepth: 0\n\n"+equal).Body.String(); strings.Count(body, "<D:getetag>") != 1 || strings.Count(body, "<D:a/>") != 1 {
 		t.Errorf("duplicate property names must appear once in the response: %.300s", body)
@@ -159,10 +168,12 @@ func TestLargeReportUsesBoundedMemory(t *testing.T) {
 	s.want(201, "MKCALENDAR /dav/c")
 	lines := strings.Repeat("TEL:1\r\n", 5000)
 	s.want(201, "PUT /dav/b/many\n\n"+vcard("many", strings.TrimSuffix(lines, "\r\n")))
+
 	tooLarge := strings.Repeat("x", 200_000)
 	text := `<C:prop-filter name="TEL"><C:text-match>` + tooLarge + `</C:text-match></C:prop-filter>`
 	expand := strings.Repeat(`<L:expand start="20260101T000000Z" end="20260102T000000Z"/>`, 5000)
 	expansion := `<L:calendar-query ` + xmlnsAttrs + `><L:timezone>BEGIN:VCALENDAR&#10;X:` + tooLarge + `</L:timezone><D:prop><L:calendar-data>` + expand + `</L:calendar-data></D:prop></L:calendar-query>`
+
 	for _, request := range []string{"REPORT /dav/b\n\n" + query(text), "REPORT /dav/c\n\n" + expansion} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -205,6 +216,7 @@ func TestInterruptedUploadKeepsOldFile(t *testing.T) {
 		s.ServeHTTP(w, r)
 		return w.Code
 	}
+
 	for req, change := range map[string]func(r *http.Request){
 		"an error":                              func(r *http.Request) { r.Body = readCloser{iotest.TimeoutReader(iotest.OneByteReader(r.Body))} },
 		"shorter than Content-Length":           func(r *http.Request) { r.ContentLength = 100 },
@@ -214,6 +226,7 @@ func TestInterruptedUploadKeepsOldFile(t *testing.T) {
 			t.Errorf("%s: status %d, want 400", req, status)
 		}
 	}
+
 	status := torn(func(r *http.Request) { r.Body = http.MaxBytesReader(nil, r.Body, 3) })
 	if files := s.files(); status != 413 || !maps.Equal(files, map[string]string{"f": "old"}) {
 		t.Errorf("too long: status %d, files %q", status, files)
@@ -248,6 +261,7 @@ func TestNamesAreDeniedInAnySpelling(t *testing.T) {
 		t.Error("an alternative spelling of a reserved name is not recognized")
 	}
 	s := newShare(t, Config{Dotfiles: dotDeny, Deny: []OptionValue{{Text: "secret*"}}})
+
 	for _, tt := range []struct {
 		name            string
 		exact, anyCased bool // denied on a case-sensitive and on a case-insensitive file system

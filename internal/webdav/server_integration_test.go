@@ -23,14 +23,17 @@ func TestFailedProbeKeepsXattrProperties(t *testing.T) {
 	if err := unix.Setxattr(filepath.Join(s.dir, "f"), "user.test", nil, 0); err != nil {
 		testenv.SkipOrFail(t, "the file system does not support extended attributes: "+err.Error())
 	}
+
 	s.want(207, "PROPPATCH /dav/f\n\n"+setBody("p", "before"))
 	if err := errors.Join(os.Chmod(filepath.Dir(s.dir), 0o755), os.Chmod(s.dir, 0o555)); err != nil {
 		t.Fatal(err)
 	}
+
 	server, err := New(s.cfg, Deps{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s.Server = server
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -47,6 +50,7 @@ func TestFailedProbeKeepsXattrProperties(t *testing.T) {
 	if err := errors.Join(unix.Setfsuid(me), os.Chmod(s.dir, 0o755)); err != nil {
 		t.Fatal(err)
 	}
+
 	s.mounts[0].checked = time.Time{} // force a recheck
 	s.want(207, "PROPPATCH /dav/f\n\n"+setBody("q", "after"))
 	if !s.mounts[0].tree.probed {

@@ -20,15 +20,18 @@ func TestReplacedDirectoryIsReopened(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		s := &testShare{server, dir, t}
 		if w := s.want(503, "GET /dav/f"); w.Header().Get("Retry-After") == "" {
 			t.Error("no Retry-After")
 		}
+
 		s.writeFile("f", "first")
 		s.want(200, "GET /dav/f")
 		if err := os.Rename(dir, dir+".old"); err != nil {
 			t.Fatal(err)
 		}
+
 		s.writeFile("f", "second")
 		time.Sleep(2 * recheckInterval)
 		if got := s.want(200, "GET /dav/f").Body.String(); got != "second" {
@@ -46,16 +49,19 @@ func TestSweepRemovesOnlyOldTemporaryFiles(t *testing.T) {
 	s.writeFile("d/"+oldPrefix+"kept/dir/g", "was being replaced")
 	s.writeFile("d/f", "")
 	yesterday := time.Now().Add(-25 * time.Hour)
+
 	for _, name := range []string{tempPrefix + "put", "f"} {
 		if err := os.Chtimes(filepath.Join(s.dir, "d", name), yesterday, yesterday); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	want := map[string]string{"d/": "", "d/f": "", "d/dir/": "", "d/dir/g": "was being replaced"}
 	s.Sweep(t.Context())
 	if _, err := os.Stat(filepath.Join(s.dir, "d", tempPrefix+"put")); err != nil {
 		t.Errorf("Sweep removed an active upload with an old mtime: %v", err)
 	}
+
 	tree, err := s.mounts[0].open()
 	if err != nil {
 		t.Fatal(err)
@@ -101,6 +107,7 @@ func TestCanceledCopyAndDeleteReturnEarly(t *testing.T) {
 		if err := os.Truncate(filepath.Join(s.dir, "large"), copyChunkSize+1); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, request := range []struct {
 			method, path string
 			want         int
@@ -113,11 +120,13 @@ func TestCanceledCopyAndDeleteReturnEarly(t *testing.T) {
 				t.Errorf("%s: status %d, want %d", request.method, w.Code, request.want)
 			}
 		}
+
 		if left, err := os.ReadDir(s.dir); err != nil || len(left) != 3 {
 			t.Errorf("entries = %v, %v; want the file and two pending deletions", left, err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+
 		go s.RunMaintenance(ctx)
 		synctest.Wait()
 		if left, err := os.ReadDir(s.dir); err != nil || len(left) != 1 {
@@ -150,11 +159,13 @@ func TestNestedSharesUseSameClusterLockKeys(t *testing.T) {
 			t.Errorf("clusterKey(%s) = %q, want %q", dir, got, want)
 		}
 	}
+
 	dir := t.TempDir()
 	s, err := New(Config{Mounts: []Mount{{Prefix: "/all", Dir: dir}, {Prefix: "/d", Dir: filepath.Join(dir, "d")}}, Sync: syncNone}, Deps{Clustered: true})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	both := &testShare{s, dir, t}
 	both.want(201, "MKCOL /all/d")
 	both.want(201, "PUT /all/d/f\n\nx")

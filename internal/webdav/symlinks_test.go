@@ -23,6 +23,7 @@ func TestCopyMoveRejectsOverlapThroughSymlink(t *testing.T) {
 		s.symlink("2024", "current")
 		s.symlink("2024/report", "last")
 		before := s.files()
+
 		for _, method := range []string{"MOVE ", "COPY "} {
 			for _, reservation := range []string{
 				"/dav/current/report\nDestination: /dav/2024/report", "/dav/2024/report\nDestination: /dav/current/report", "/dav/current/\nDestination: /dav/2024/",
@@ -34,6 +35,7 @@ func TestCopyMoveRejectsOverlapThroughSymlink(t *testing.T) {
 				}
 			}
 		}
+
 		s.want(204, "MOVE /dav/2024/report\nDestination: /dav/last")
 		if files := s.files(); files["last"] != "R" {
 			t.Errorf("links %s: after moving a file over a symlink to it: %q", links, files)
@@ -50,6 +52,7 @@ func TestCopyMoveBetweenHardLinks(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	s.want(204, "MOVE /dav/a\nDestination: /dav/A")
 	wantFiles(t, s.dir, map[string]string{"A": "A", "b": "A"})
 	s.want(204, "COPY /dav/A\nDestination: /dav/b")
@@ -69,12 +72,14 @@ func TestCopyMoveCannotRetargetRelativeSymlink(t *testing.T) {
 	s.symlink(s.dir, "a/b/whole")
 	s.symlink("../g", "c/nowhere")
 	before := s.files()
+
 	for _, request := range []string{
 		"MOVE /dav/a/up\nDestination: /dav/up", "COPY /dav/a/up\nDestination: /dav/up", "MOVE /dav/a/b\nDestination: /dav/b", "COPY /dav/a/b\nDestination: /dav/c/b",
 		"MOVE /dav/a\nDestination: /dav/c/a", "MOVE /dav/a/file\nDestination: /dav/file",
 	} {
 		s.want(403, request)
 	}
+
 	if files := s.files(); !maps.Equal(files, before) {
 		t.Errorf("files %q, want %q", files, before)
 	}

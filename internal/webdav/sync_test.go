@@ -42,6 +42,7 @@ func (r *syncClient) follow(s *testShare, limit int) (more bool) {
 			delete(r.entries, gone)
 			continue
 		}
+
 		data, err := os.ReadFile(filepath.Join(s.dir, "b", name))
 		if errors.Is(err, fs.ErrNotExist) {
 			delete(r.entries, name)
@@ -70,6 +71,7 @@ func TestSyncMissesNoConcurrentChange(t *testing.T) {
 	a.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
 	b := a.secondServer(Config{})
 	client := syncClient{entries: map[string]string{}}
+
 	for range 5 {
 		var writers sync.WaitGroup
 		stop := make(chan struct{})
@@ -81,6 +83,7 @@ func TestSyncMissesNoConcurrentChange(t *testing.T) {
 						return
 					default:
 					}
+
 					name := fmt.Sprint(rand.IntN(8))
 					switch {
 					case s == nil:
@@ -95,6 +98,7 @@ func TestSyncMissesNoConcurrentChange(t *testing.T) {
 				}
 			})
 		}
+
 		for i := range 10 {
 			client.follow([]*testShare{a, b}[i%2], 1+rand.IntN(12))
 		}
@@ -102,6 +106,7 @@ func TestSyncMissesNoConcurrentChange(t *testing.T) {
 		writers.Wait()
 		for client.follow(a, 3) {
 		}
+
 		if want := a.entries(); !maps.Equal(client.entries, want) {
 			t.Fatalf("the client has %q, want %q", client.entries, want)
 		}
@@ -124,11 +129,13 @@ func TestSyncFromAnyTokenConverges(t *testing.T) {
 			default:
 				s.do("PUT /dav/b/" + name + "\n\n" + vcard(name, fmt.Sprint("NOTE:", n)))
 			}
+
 			last := clients[len(clients)-1]
 			next := syncClient{last.token, maps.Clone(last.entries)}
 			next.follow(s, rapid.IntRange(0, 2).Draw(rt, "most"))
 			clients = append(clients, next)
 		}
+
 		want := s.entries()
 		for i, c := range clients {
 			for c.follow(s, 0) {
@@ -151,18 +158,21 @@ func TestPrunedSyncTokenIsRejected(t *testing.T) {
 	if err := os.Chtimes(filepath.Join(dir, strings.TrimPrefix(first, statePrefix)), old, old); err != nil {
 		t.Fatal(err)
 	}
+
 	big := strings.Repeat("x", maxTotalStateBytes/4)
 	for i := range 4 {
 		if err := os.WriteFile(filepath.Join(dir, fmt.Sprintf("%032x", i)), []byte(big), 0o666); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	s.want(201, "PUT /dav/b/a\n\n"+vcard("a"))
 	_, second, _ := s.sync("/dav/b", "", 0)
 	s.want(403, "REPORT /dav/b\n\n<D:sync-collection "+xmlnsAttrs+"><D:sync-token>"+first+"</D:sync-token><D:prop/></D:sync-collection>")
 	if changes, _, _ := s.sync("/dav/b", second, 0); len(changes) > 0 {
 		t.Errorf("the newest sync state was pruned: %q", changes)
 	}
+
 	damaged := filepath.Join(dir, strings.TrimPrefix(second, statePrefix))
 	if err := os.WriteFile(damaged, []byte("x"), 0o666); err != nil {
 		t.Fatal(err)

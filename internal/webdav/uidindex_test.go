@@ -57,6 +57,7 @@ func testIndexStaysComplete(t *testing.T, cfg Config) {
 			t.Fatalf("index is incomplete after %.20q", step.request)
 		}
 	}
+
 	s.writeFile("b/5", vcard("5"))
 	if s.indexed() {
 		t.Fatal("index is still complete after a file was added directly")
@@ -78,6 +79,7 @@ func TestUIDIndexIsRescannedPeriodically(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var modified, listedAt int64
 	if _, err := fmt.Sscanf(text, "%d %d", &modified, &listedAt); err != nil {
 		t.Fatal(err)
@@ -97,6 +99,7 @@ func TestUIDsStayUniqueUnderRandomChanges(t *testing.T) {
 		a.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
 		nodes, has := []*testShare{a, a.secondServer(Config{})}, map[string]string{}
 		name, uid := rapid.SampledFrom([]string{"1", "2", "3", "4"}), rapid.SampledFrom([]string{"x", "y", "z"})
+
 		free := func(base, wanted, moved string) bool {
 			for other, its := range has {
 				if its == wanted && other != base && other != moved {
@@ -105,6 +108,7 @@ func TestUIDsStayUniqueUnderRandomChanges(t *testing.T) {
 			}
 			return has[base] == "" || has[base] == wanted
 		}
+
 		for range rapid.IntRange(1, 30).Draw(rt, "changes") {
 			s, base, to, wanted := rapid.SampledFrom(nodes).Draw(rt, "node"), name.Draw(rt, "name"), name.Draw(rt, "to"), uid.Draw(rt, "uid")
 			path := filepath.Join(a.dir, "b", base)

@@ -100,6 +100,7 @@ func TestReplyConfirmsOnlyItsOwnRenewal(t *testing.T) { // R8
 	p.step(500 * time.Millisecond)  // seq 2
 	p.step(600 * time.Millisecond)  // 3
 	p.step(1000 * time.Millisecond) // 4
+
 	for _, tt := range []struct {
 		seq   uint64
 		since time.Duration
@@ -116,6 +117,7 @@ func TestHolderRetriesUnconfirmedRenewals(t *testing.T) { // R9
 	p.becomeLord()
 	var sent []Action
 	var when []time.Duration
+
 	for d := 10 * time.Millisecond; d < time.Second; d += 10 * time.Millisecond {
 		for _, a := range p.step(d) {
 			if a.Kind == DoRenew {
@@ -126,10 +128,12 @@ func TestHolderRetriesUnconfirmedRenewals(t *testing.T) { // R9
 			p.reply(d, sent[1].Seq, op.OK) // the second attempt of the round
 		}
 	}
+
 	wantWhen := []time.Duration{500, 600, 700}
 	if len(sent) != len(wantWhen) {
 		t.Fatalf("renewals at %v, want at %v ms", when, wantWhen)
 	}
+
 	for i, a := range sent {
 		if when[i] != wantWhen[i]*time.Millisecond || a.Attempt != i || a.Seq != uint64(i+2) {
 			t.Errorf("renewal %d at %v: %+v", i, when[i], a)
@@ -144,6 +148,7 @@ func TestHolderAbortsAtSoftDeadline(t *testing.T) { // R11, R13
 	if p.step(3499 * time.Millisecond); hasAction(p.all, DoLoseLordship) {
 		t.Fatal("lost before the soft deadline")
 	}
+
 	// The reply that would have extended the lease arrives just too late.
 	p.want(p.reply(3500*time.Millisecond, 2, op.OK), DoLoseLordship, DoAbort)
 	if hasAction(p.all, DoExtend) && p.h.leaseStart != readingAt(0) {
@@ -153,11 +158,13 @@ func TestHolderAbortsAtSoftDeadline(t *testing.T) { // R11, R13
 	p.want(p.step(4*time.Second), DoKill) // at D - K the main process kills the workload
 	p.want(p.step(4100 * time.Millisecond))
 	p.want(p.record(p.h.OnWorkloadDown(readingAt(4150*time.Millisecond), 7, WorkloadOutcome{Undone: true})))
+
 	out := p.step(4151 * time.Millisecond)
 	p.want(out, DoRelease)
 	if out[0].Reason != lord.Lost || out[0].Epoch != 7 || out[0].Incarnation != testIncarnation {
 		t.Errorf("release %+v", out[0])
 	}
+
 	p.h.OnReleased(7)
 	p.want(p.step(4200 * time.Millisecond)) // the replicated state still shows the epoch, but it is not resumed
 	p.s.Epoch, p.s.Phase = 9, lord.Offered
@@ -194,6 +201,7 @@ func TestHolderAbortsWhenStateEndsEpoch(t *testing.T) { // R14
 			t.Errorf("%s: %+v, want it to stop", name, out)
 		}
 	}
+
 	p := newHolderScript(t)
 	p.becomeLord()
 	p.s.Epoch, p.s.Phase = 3, lord.Vacant // a lagging replica
@@ -211,6 +219,7 @@ func TestGracefulStopRenewsUntilWorkloadIsDown(t *testing.T) { // R15
 		t.Error("lord while stopping")
 	}
 	p.want(p.step(500*time.Millisecond), DoRenew)
+
 	p.record(p.h.OnWorkloadDown(readingAt(600*time.Millisecond), 7, WorkloadOutcome{Undone: true}))
 	out = p.step(601 * time.Millisecond)
 	p.want(out, DoRelease)
@@ -219,6 +228,7 @@ func TestGracefulStopRenewsUntilWorkloadIsDown(t *testing.T) { // R15
 	}
 	p.want(p.step(700 * time.Millisecond)) // the Release is not retried yet
 	p.want(p.step(900*time.Millisecond), DoRelease)
+
 	p.s.Phase = lord.Vacant
 	p.step(910 * time.Millisecond)
 	if p.h.Busy() {
@@ -244,6 +254,7 @@ func TestHookFailureIsReportedAfterLeaseExpiry(t *testing.T) {
 	if p.h.Busy() || p.h.HandoffBlocker(readingAt(601*time.Millisecond)) != "" {
 		t.Error("the holder blocks shutdown or handoff while it only waits for expiry")
 	}
+
 	lease := p.h.timing.Lease // last renewed at time 0
 	for d := 700 * time.Millisecond; d < lease; d += 100 * time.Millisecond {
 		p.want(p.step(d))
@@ -328,11 +339,13 @@ func TestLeaseValidityUsesFasterClock(t *testing.T) { // R5
 	if p.h.Snapshot().ValidFor(now) > 0 {
 		t.Error("valid by the slower clock")
 	}
+
 	now = readingAt(0)
 	now.Boot += time.Hour // the machine was suspended
 	if p.h.Snapshot().ValidFor(now) > 0 {
 		t.Error("valid after a suspend")
 	}
+
 	now = readingAt(0)
 	now.Mono += time.Hour // the holder does not use this clock
 	if p.h.Snapshot().ValidFor(now) <= 0 {
@@ -352,6 +365,7 @@ func TestNextWakeupMeetsKillDeadline(t *testing.T) {
 			t.Fatal("no kill")
 		}
 	}
+
 	if moment < 4*time.Second || moment > 4*time.Second+time.Millisecond {
 		t.Errorf("killed at %v, want at 4 s", moment)
 	}
@@ -372,6 +386,7 @@ func TestHolderAlignsRenewalsWithoutDelayingThem(t *testing.T) {
 				p.reply(now, p.h.seq, op.OK)
 			}
 		}
+
 		if !slices.Equal(got, want) {
 			t.Errorf("aligned %t: renewals at %v, want %v", aligned, got, want)
 		}
@@ -393,6 +408,7 @@ func TestHolderResumesLeaseAfterUpgrade(t *testing.T) { // R10, R29
 	if next.h.leaseLeft(readingAt(0)) != lord.Defaults().Lease || next.h.Snapshot().ValidFor(readingAt(0)) != 3500*time.Millisecond {
 		t.Errorf("the lease counts from %v, want 0", next.h.leaseStart.Boot-time.Hour)
 	}
+
 	out = next.step(900 * time.Millisecond)
 	p.want(out, DoRenew)
 	if len(out) != 1 || out[0].Seq != 3 || out[0].Attempt != 0 {
@@ -442,11 +458,13 @@ func TestHolderBlocksHandoffDuringTransitions(t *testing.T) {
 			t.Errorf("at %v handoffBlocker = %q, want handoff allowed: %t", d, reason, want)
 		}
 	}
+
 	check(0, true)
 	p.step(0)
 	check(0, false) // offered
 	p.reply(time.Millisecond, 1, op.OK)
 	check(time.Millisecond, false) // the guardian is starting
+
 	p.s.Phase = lord.Held
 	p.record(p.h.OnWorkloadStarted(readingAt(2*time.Millisecond), 7, true))
 	check(2*time.Millisecond, true)
@@ -466,6 +484,7 @@ func TestHolderDeadlinesUseFasterClock(t *testing.T) {
 		if p.record(p.h.Step(now, p.s, Intent{})); !hasAction(p.all, DoLoseLordship) {
 			t.Errorf("%s: lord past the soft deadline", name)
 		}
+
 		now = readingAt(time.Second)
 		run(&now, 3*time.Second) // L - K
 		if p.record(p.h.Step(now, p.s, Intent{})); !hasAction(p.all, DoKill) {

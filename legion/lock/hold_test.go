@@ -62,11 +62,13 @@ func runHoldScript(t *testing.T, setup func(*holdScript, *Options), test func(*h
 			t: t, begin: time.Now(), clock: memnet.NewClock(1, time.Hour), done: make(chan struct{}), offer: api.LockOffered, renewal: api.LockHeld,
 			last: map[string]time.Duration{}, ended: make(chan struct{}), down: make(chan struct{}),
 		}
+
 		p.end = sync.OnceFunc(func() { close(p.ended) })
 		o := Options{Name: "jobs", StopGrace: 20 * time.Second, Clock: p.clock, Log: slog.New(slog.NewTextHandler(&p.log, nil))}
 		if setup != nil {
 			setup(p, &o)
 		}
+
 		var ctx context.Context
 		ctx, p.cancel = context.WithCancel(t.Context())
 		go func() {
@@ -153,6 +155,7 @@ func (p *holdScript) AcquireLock(ctx context.Context, r api.AcquireLockRequest) 
 		a = api.AcquireLockResponse{Status: p.offer, Epoch: r.After + 7, Timing: encodeTiming(n), Holder: "b"}
 		p.acquires = append(p.acquires, r)
 	})
+
 	if a.Status == api.LockWaiting {
 		p.with(func() { p.polls++ })
 		defer p.with(func() { p.polls-- })
@@ -197,6 +200,7 @@ func TestHoldReleasesOnlyWhenWorkloadIsDown(t *testing.T) {
 			p.wantNo("release")
 			p.exit()
 		})
+
 		p.wantOutcome(Finished, 10400*time.Millisecond)
 		p.wantCall("extend", 10*time.Second)
 		want := api.ReleaseLockRequest{Name: "jobs", Client: p.acquires[0].Client, Epoch: 7, Reason: api.LockExitFinished}
@@ -279,6 +283,7 @@ func TestHoldRenewsDuringGracefulStop(t *testing.T) { // R15
 				p.wantNo("abort", "kill", "release")
 				p.exit()
 			})
+
 			p.wantOutcome(want, 20100*time.Millisecond)
 			p.wantCall("stop 20s", time.Second)
 			p.wantCall("extend", 20*time.Second)
@@ -328,6 +333,7 @@ func TestHoldWaitsWhileNodeIsDown(t *testing.T) {
 			p.wantNo("start", "renew")
 			p.offer = api.LockOffered
 		})
+
 		p.at(4*time.Minute, p.exit)
 		p.wantOutcome(Finished, 4*time.Minute)
 		if log := p.log.String(); strings.Count(log, "\n") != 1 || !strings.Contains(log, errNodeDown.Message) {
@@ -344,6 +350,7 @@ func TestHoldKeepsWaitingAfterFailedOffer(t *testing.T) { // R7
 				p.wantNo("start")
 				p.renewal = api.LockHeld
 			})
+
 			p.at(time.Second, p.exit)
 			p.wantOutcome(Finished, time.Second)
 			if first, second := p.acquires[0], p.acquires[1]; second.After != 7 || second.Client != first.Client || p.releases[0].Hold != 0 {

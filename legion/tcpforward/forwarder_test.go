@@ -87,6 +87,7 @@ func serve(t *testing.T, f *Forwarder, l net.Listener, bound ...net.Addr) (stop 
 			t.Errorf("Serve = %v", err)
 		}
 	})
+
 	stop = func() {
 		cancel()
 		serving.Wait()
@@ -105,6 +106,7 @@ func (f *fixture) startDaemon(host string) {
 			if err != nil {
 				return
 			}
+
 			go func() {
 				defer c.Close()
 				for _, err := c.Read([]byte{0}); err == nil; _, err = c.Read([]byte{0}) {
@@ -175,6 +177,7 @@ func TestConnectionClosesWhenEpochEnds(t *testing.T) {
 				f.expect(c, "a", 0)
 				f.legion.set(lordA) // an unrelated change
 				synctest.Wait()
+
 				f.expect(c, "a", 0)
 				f.legion.set(next)
 				synctest.Wait()
@@ -191,6 +194,7 @@ func TestConnectionsOverLimitAreRefused(t *testing.T) {
 		f.expect(first, "a", 0)
 		f.expect(f.connect(), "a", 0)
 		f.expect(f.connect(), "", 0)
+
 		first.Close()
 		time.Sleep(time.Second)
 		f.expect(f.connect(), "a", 0)
@@ -252,6 +256,7 @@ func TestHalfCloseLeavesOtherDirectionOpen(t *testing.T) {
 		if daemonFirst {
 			from, to = to, from
 		}
+
 		for _, text := range []string{"first", "second"} {
 			io.WriteString(from, text)
 			from.CloseWrite()
@@ -269,6 +274,7 @@ func TestTruncatedStreamEndsWithReset(t *testing.T) {
 		client, daemon := loopbackPair(t, legion)
 		io.WriteString(daemon, "x")
 		must(client.Read([]byte{0})) // the relay has started
+
 		if cause == "end of epoch" {
 			legion.set(Lord{})
 		} else {

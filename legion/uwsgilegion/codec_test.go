@@ -41,6 +41,7 @@ func loadRecordings(t testing.TB) (all []recording, groups []recordedGroup) {
 		Single []recording `json:"single_node"`
 		Groups []recordedGroup
 	}
+
 	text, err := os.ReadFile("testdata/vectors.json")
 	if err != nil {
 		t.Fatal(err)
@@ -48,6 +49,7 @@ func loadRecordings(t testing.TB) (all []recording, groups []recordedGroup) {
 	if err := json.Unmarshal(text, &file); err != nil {
 		t.Fatal(err)
 	}
+
 	all = file.Single
 	for _, g := range file.Groups {
 		for _, list := range [][]recording{g.Converged, g.AfterStop} {
@@ -84,16 +86,19 @@ func TestRecordedPacketsDecodeAndEncodeExactly(t *testing.T) {
 	if len(all) != 60 {
 		t.Fatalf("loaded %d packets, want 60", len(all))
 	}
+
 	for _, r := range all {
 		c, datagram, p := r.decode(t)
 		if got := c.Encode(p); !bytes.Equal(got, datagram) {
 			t.Errorf("%s encodes to\n%x\nwant\n%x", r.Name, got, datagram)
 		}
+
 		f := map[string]string{}
 		for _, field := range r.Fields {
 			f[field[0]] = field[1]
 		}
 		n := func(key string) int { v, _ := strconv.Atoi(f[key]); return v }
+
 		want := Packet{
 			Legion: f["legion"], Valor: n("valor"), Unix: int64(n("unix")), LordSince: int64(n("lord")), Name: f["name"],
 			PID: n("pid"), UUID: f["uuid"], Checksum: uint64(n("checksum")), Scroll: f["scroll"], Dead: f["dead"] == "1",
@@ -114,6 +119,7 @@ func TestRecordedGroupsElectTheRecordedLord(t *testing.T) {
 			now := instant{time.Hour, first.Unix}
 			e := newElection(Config{Legion: first.Legion, Valor: node.Valor}, node.UUID, 1, now)
 			now.boot += 2 * DefaultFreq
+
 			replay := func(list []recording, votes, lord int) View {
 				for _, r := range list {
 					_, _, p := r.decode(t)
@@ -121,12 +127,14 @@ func TestRecordedGroupsElectTheRecordedLord(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
+
 				v := e.view(now)
 				if v.Votes != votes || v.Candidate.UUID != g.Nodes[lord].UUID || v.Elected != (i == lord) {
 					t.Errorf("%s, node %d: got %+v, want %d votes for node %d", g.Name, i, v, votes, lord)
 				}
 				return v
 			}
+
 			if v := replay(g.Converged, 3, g.Lord); v.Checksum != node.Checksum {
 				t.Errorf("%s, node %d: checksum %d, want %d", g.Name, i, v.Checksum, node.Checksum)
 			}
@@ -143,12 +151,14 @@ func TestDecodeRejectsInvalidDatagrams(t *testing.T) {
 	with := func(key, value string) []byte { // the last duplicate of a key counts
 		return c.encrypt(append(valid.marshal(), string(rune(len(key)))+"\x00"+key+string(rune(len(value)))+"\x00"+value...))
 	}
+
 	if p, err := c.Decode(with("unknown", "x")); err != nil || p != valid {
 		t.Fatalf("a packet with an unknown key decodes to %+v, %v", p, err)
 	}
 	other, _ := NewCipher("aes-128-cbc", "other", "")
 	wrongSize := c.Encode(valid)
 	wrongSize[1] ^= 1
+
 	for name, datagram := range map[string][]byte{
 		"short":           {109},
 		"modifier":        append([]byte{110}, c.Encode(valid)[1:]...),
@@ -217,6 +227,7 @@ func FuzzDecode(f *testing.F) {
 		f.Add(p.marshal())
 		f.Add(c.Encode(p))
 	}
+
 	f.Fuzz(func(t *testing.T, input []byte) {
 		for _, datagram := range [][]byte{input, c.encrypt(input)} {
 			p, err := c.Decode(datagram)
@@ -226,6 +237,7 @@ func FuzzDecode(f *testing.F) {
 			if again, err := c.Decode(c.Encode(p)); err != nil || again != p {
 				t.Fatalf("%+v encodes and decodes to %+v, %v", p, again, err)
 			}
+
 			now := instant{time.Hour, p.Unix}
 			e := newElection(Config{Legion: p.Legion, Valor: 1}, testUUID('0'), 1, now)
 			if err := e.receive(p, "", now); err == nil {

@@ -83,6 +83,7 @@ func TestElectionNeedsQuorumAndAgreement(t *testing.T) {
 	if f.run(time.Second).Elected {
 		t.Fatal("elected without a quorum")
 	}
+
 	otherChecksum, otherVote := f.agreeing('a', 10), f.agreeing('a', 10)
 	otherChecksum.Checksum++
 	otherVote.Vote.UUID = testUUID('b')
@@ -133,6 +134,7 @@ func TestUWSGIClaimLastsForLockDelay(t *testing.T) {
 		if v := f.run(5*time.Second, p); !v.UWSGILord || v.CohortLord || !v.Peers[0].Lord || v.Peers[0].Cohort {
 			t.Fatalf("got %+v", v)
 		}
+
 		end(f, p)
 		if !f.run(LockDelay-time.Second).UWSGILord || f.run(time.Second).UWSGILord {
 			t.Errorf("%s: the claim did not end exactly after the lock delay", name)
@@ -163,6 +165,7 @@ func TestStalePacketsAreRejected(t *testing.T) {
 			t.Fatalf("got %v and %d peers, want %v and %d", err, len(f.Peers), want, peers)
 		}
 	}
+
 	deliver(-61, false, errSkew, 0)
 	deliver(61, false, errSkew, 0)
 	deliver(-60, false, nil, 1)
@@ -201,11 +204,13 @@ func TestValorChangeWithdrawsOldValorOnlyFromUWSGI(t *testing.T) {
 	if err := peer.receive(f.Sent, "", f.now()); err != nil {
 		t.Fatal(err)
 	}
+
 	f.Valor = 60
 	due := f.announce(f.now())
 	if len(due) != 2 || !due[0].Dead || due[0].Valor != 50 || due[1].Dead || due[1].Valor != 60 {
 		t.Fatalf("got %+v, want the death of valor 50 and then valor 60", due)
 	}
+
 	for _, p := range due {
 		err := peer.receive(p, "", f.now())
 		if v := peer.view(f.now()); err != nil || v.Elected || !v.CohortLord || len(v.Peers) != 1 || v.Peers[0].Valor != p.Valor {
@@ -242,6 +247,7 @@ func longestUWSGISilence(seed uint64, members int, flapping bool) (longest time.
 	for i := range members {
 		elections = append(elections, newElection(Config{Legion: "l", Valor: 1}, testUUID('0'+byte(i)), 1, at(phase())))
 	}
+
 	var inFlight []Packet
 	for now := time.Duration(0); now < time.Minute; now += tick {
 		arrived := inFlight
@@ -252,6 +258,7 @@ func longestUWSGISilence(seed uint64, members int, flapping bool) (longest time.
 			for _, p := range arrived {
 				announce = p.UUID != testUUID(id) && u.step(now, true) || announce
 			}
+
 			if announce {
 				p := alone(id, 9)
 				p.Unix = at(now).unix
@@ -261,9 +268,11 @@ func longestUWSGISilence(seed uint64, members int, flapping bool) (longest time.
 				longest = max(longest, now-u.announcedAt)
 			}
 		}
+
 		if flapping {
 			elections[0].Valor = 1 + random.IntN(100)
 		}
+
 		for _, e := range elections {
 			if at(now).boot < e.ListeningSince {
 				continue

@@ -25,11 +25,13 @@ func startUWSGI(t *testing.T, cfg Config, addr netip.AddrPort, cipher string) {
 	if err := os.WriteFile(openssl, []byte(legacyProviderConfig), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := exec.Command(testenv.RequireProgram(t, "uwsgi-core", "uwsgi"), "--master", "--socket", filepath.Join(dir, "socket"),
 		"--legion", fmt.Sprintf("l %s 10 %s", addr, cipher), "--legion-freq", fmt.Sprint(cfg.Freq.Seconds()), "--legion-scroll", "l from uwsgi")
 	for _, node := range cfg.Nodes {
 		cmd.Args = append(cmd.Args, "--legion-node", "l "+node.String())
 	}
+
 	cmd.Env, cmd.Stderr = append(os.Environ(), "OPENSSL_CONF="+openssl), t.Output()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {
@@ -70,6 +72,7 @@ func TestEveryCipherWorksWithUWSGI(t *testing.T) {
 		startUWSGI(t, cfg, cfg.Nodes[1], name+":"+secret+" "+iv)
 		members = append(members, startMember(t, cfg, Deps{}, nil))
 	}
+
 	for _, m := range members {
 		awaitView(t, m, func(v View) bool { return v.Elected && v.Votes == 2 && v.Peers[0].Scroll == "from uwsgi" })
 		m.SetValor(0)
@@ -87,10 +90,12 @@ func TestStaggeredMembersDoNotSilenceUWSGI(t *testing.T) {
 		m = startMember(t, cfg, Deps{}, nil)
 		time.Sleep(DefaultFreq / 4)
 	}
+
 	for _, addr := range cfg.Nodes[:2] {
 		startUWSGI(t, cfg, addr, "aes-128-cbc:secret")
 	}
 	awaitView(t, m, func(v View) bool { return v.Votes == 6 })
+
 	for end := time.Now().Add(3 * DefaultFreq); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
 		for _, p := range m.View().Peers {
 			if p.Age > 2*DefaultFreq {
@@ -110,6 +115,7 @@ func TestMembersShareMulticastAddressWithUWSGI(t *testing.T) {
 		if os.Geteuid() != 0 {
 			testenv.SkipOrFail(t, "a network namespace needs root")
 		}
+
 		cmd := exec.Command("sh", "-ec", `ip link set lo up multicast on; ip route add 224.0.0.0/4 dev lo; exec "$@"`,
 			"sh", os.Args[0], "-test.run=^"+t.Name()+"$")
 		cmd.Env, cmd.SysProcAttr = append(os.Environ(), marker+"=1"), &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
@@ -118,6 +124,7 @@ func TestMembersShareMulticastAddressWithUWSGI(t *testing.T) {
 		}
 		return
 	}
+
 	group := netip.MustParseAddrPort("225.1.1.1:19678")
 	cfg := Config{Legion: "l", Name: "cohort", Addr: group, Nodes: []netip.AddrPort{group}, Cipher: testCipher(), Valor: 20, Freq: time.Second}
 	startUWSGI(t, cfg, group, "aes-128-cbc:secret")

@@ -27,6 +27,7 @@ func startMember(t *testing.T, cfg Config, deps Deps, resume *State) *runningMem
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -34,6 +35,7 @@ func startMember(t *testing.T, cfg Config, deps Deps, resume *State) *runningMem
 			t.Error(err)
 		}
 	})
+
 	stop := func() { cancel(); running.Wait() }
 	t.Cleanup(stop)
 	return &runningMember{m, deps, stop}
@@ -46,6 +48,7 @@ func startLegion(t *testing.T, quorum int, valors ...int) (*memnet.Net, []*runni
 	for i := range valors {
 		nodes = append(nodes, netip.MustParseAddrPort(fmt.Sprintf("10.0.0.%d:4242", i+1)))
 	}
+
 	var members []*runningMember
 	for i, valor := range valors {
 		name := fmt.Sprint("n", i)
@@ -54,6 +57,7 @@ func startLegion(t *testing.T, quorum int, valors ...int) (*memnet.Net, []*runni
 		members = append(members, startMember(t, cfg, deps, nil))
 		time.Sleep(700 * time.Millisecond)
 	}
+
 	time.Sleep(3 * DefaultFreq)
 	return network, members
 }
@@ -100,6 +104,7 @@ func TestScrollAndClaimReachPeers(t *testing.T) {
 		if err := m[0].SetScroll("new"); err != nil {
 			t.Fatal(err)
 		}
+
 		m[0].SetLord(true)
 		time.Sleep(DefaultFreq + time.Second)
 		if v := m[1].View(); v.Peers[0].Scroll != "new" || !v.Peers[0].Cohort || !v.CohortLord || v.UWSGILord {
@@ -115,18 +120,21 @@ func TestJunkDoesNotSilenceMember(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		const count = 300
 		for i := range count {
 			junk := testCipher().Encode(alone('a', 99))[:i%100]
 			if _, err := conn.WriteTo(junk, net.UDPAddrFromAddrPort(m[0].cfg.Addr)); err != nil {
 				t.Fatal(err)
 			}
+
 			time.Sleep(100 * time.Millisecond)
 			expectElected(t, m, m[0])
 			if age := m[1].View().Peers[0].Age; age > DefaultFreq*11/10 {
 				t.Fatalf("the lord was silent for %v", age)
 			}
 		}
+
 		if got := m[0].View().Rejected; got != count {
 			t.Errorf("rejected %d datagrams, want %d", got, count)
 		}
@@ -144,12 +152,14 @@ func TestResumeKeepsLord(t *testing.T) {
 		if err := json.Unmarshal(text, &state); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(time.Second)
 		m[0] = startMember(t, m[0].cfg, m[0].deps, &state)
 		for range 2 * DefaultTolerance / time.Second {
 			expectElected(t, m, m[0])
 			time.Sleep(time.Second)
 		}
+
 		if v := m[1].View(); v.Rejected != 0 || v.Votes != 2 || v.Peers[0].UUID != state.UUID || !v.CohortLord {
 			t.Errorf("got %+v", v)
 		}

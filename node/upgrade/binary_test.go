@@ -22,9 +22,11 @@ func TestProbeRefusesLegionAddressThatCannotBeBound(t *testing.T) {
 		t.Cleanup(func() { conn.Close() })
 		return conn
 	}
+
 	ours, taken, unused := listen().LocalAddr().String(), listen().LocalAddr().String(), listen()
 	free := unused.LocalAddr().String()
 	unused.Close()
+
 	legions := func(addrs ...string) map[string]netip.AddrPort {
 		cfg := &config.Config{}
 		cfg.UWSGILegions = slices.Grow(cfg.UWSGILegions, len(addrs))[:len(addrs)]
@@ -33,6 +35,7 @@ func TestProbeRefusesLegionAddressThatCannotBeBound(t *testing.T) {
 		}
 		return NewConfigProbe(cfg).LegionAddresses
 	}
+
 	for name, tt := range map[string]struct {
 		next []string
 		want string

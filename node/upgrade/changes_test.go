@@ -29,6 +29,7 @@ func TestChangesNameOnlyWhatRunsDifferently(t *testing.T) {
 	digest := func(text string) rollout.Workloads {
 		return DigestWorkloads(loadConfig(t, text), nil)
 	}
+
 	for _, tt := range []struct{ from, to, want string }{
 		{"web 10", "web 20\n; moves the other lines", "{[] [] []}"},
 		{"cmd=job", "cmd=job,stopsignal=15", "{[] [] []}"}, // the default, so a reload keeps the daemon
@@ -48,6 +49,7 @@ func TestChangesNameProgramsThatInheritASetting(t *testing.T) {
 	const ini = "[cohort]\nenv = A=1\nenv = B=2\nlegion = idle 1\nlegion = jobs 1\ncron2 = legion=jobs job\n" +
 		"attach-daemon = agent\nattach-daemon2 = cmd=own,env=A=0,chdir=/\n"
 	current := loadConfig(t, ini)
+
 	for line, want := range map[string]string{
 		"env = A=1":           "{[] [] []}",
 		"env = A=2":           "{[jobs] [agent] []}",

@@ -51,6 +51,7 @@ func TestHandoffRoundTripsThroughMemfd(t *testing.T) {
 	if err := unix.Ftruncate(fd, 1); err == nil {
 		t.Error("the sealed memfd can be truncated")
 	}
+
 	got, err := readMemfd(fd)
 	if err != nil || !reflect.DeepEqual(got, h) {
 		t.Errorf("readMemfd = %+v, %v; want %+v", got, err, h)
@@ -68,6 +69,7 @@ func TestDecodeRejectsInvalidHandoff(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	changed := bytes.Clone(valid)
 	changed[len(changed)/2] ^= 1
 	encoded := func(change func(*Handoff)) []byte {
@@ -79,6 +81,7 @@ func TestDecodeRejectsInvalidHandoff(t *testing.T) {
 		}
 		return b
 	}
+
 	for name, tt := range map[string]struct {
 		b    []byte
 		want string
@@ -110,6 +113,7 @@ func TestReadMemfdRejectsUnsealedFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, seals := range map[string]int{"no seals": 0, "it can grow": handoffSeals &^ unix.F_SEAL_GROW, "it can be written": handoffSeals &^ unix.F_SEAL_WRITE} {
 		fd, err := unix.MemfdCreate("test", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 		if err != nil {
@@ -125,11 +129,13 @@ func TestReadMemfdRejectsUnsealedFile(t *testing.T) {
 			t.Errorf("%s: readMemfd accepted it", name)
 		}
 	}
+
 	plain, err := os.Create(filepath.Join(t.TempDir(), "file"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer plain.Close()
+
 	if _, err := readMemfd(int(plain.Fd())); err == nil {
 		t.Error("readMemfd accepted a regular file")
 	}
@@ -160,10 +166,12 @@ func FuzzDecodeHandoff(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	_, text, _ := bytes.Cut(valid, []byte("\n"))
 	f.Add(valid, false)
 	f.Add(valid[:len(valid)/2], false)
 	f.Add(text[sha256.Size:], true)
+
 	f.Fuzz(func(t *testing.T, b []byte, framed bool) {
 		if framed { // the fuzzer cannot guess the digest
 			b = addHeader(b)
@@ -172,6 +180,7 @@ func FuzzDecodeHandoff(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		again, err := h.Encode()
 		if err != nil {
 			t.Fatal(err)
@@ -192,6 +201,7 @@ func TestRegisteredStateSurvivesHandoff(t *testing.T) {
 	if got, ok := host.State(old, "small", func() []int { return []int{1, 2} }); ok || got != nil {
 		t.Errorf("State = %v, %v on a cold start", got, ok)
 	}
+
 	host.State(old, "changed", func() []any { return []any{1, "text"} })
 	old.Stream("large", read, write)
 	old.Stream("removed", read, write)
@@ -203,11 +213,13 @@ func TestRegisteredStateSurvivesHandoff(t *testing.T) {
 	if got, ok := host.State[[]int](next, "small", nil); !ok || !slices.Equal(got, []int{1, 2}) {
 		t.Errorf("State = %v, %v; want 1 and 2", got, ok)
 	}
+
 	for _, name := range []string{"changed", "new"} {
 		if got, ok := host.State[[]int](next, name, nil); ok || got != nil {
 			t.Errorf("State(%s) = %v, %v; want nothing", name, got, ok)
 		}
 	}
+
 	next.Stream("large", read, nil)
 	next.Stream("failing", read, nil)
 	if streamed.String() != "many keys" {
@@ -216,6 +228,7 @@ func TestRegisteredStateSurvivesHandoff(t *testing.T) {
 	if text := logs.String(); strings.Count(text, "\n") != 2 || !strings.Contains(text, "state=failing") || !strings.Contains(text, "state=changed") {
 		t.Errorf("log:\n%s", text)
 	}
+
 	fd := h.Streams["removed"]
 	h.DiscardState()
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0); err == nil {
@@ -231,6 +244,7 @@ func TestCounterTotalsSurviveHandoff(t *testing.T) {
 		Term     uint64        `counter:"replicated"`
 		Elapsed  time.Duration `counter:"sum"`
 	}
+
 	one := stats{"a", 1, struct{ BadMAC uint64 }{2}, 3, 4}
 	h, log := &Handoff{}, slog.New(slog.DiscardHandler)
 	for n := uint64(1); n <= 3; n++ {
@@ -247,6 +261,7 @@ func TestCounterTotalsSurviveHandoff(t *testing.T) {
 		}
 		node.Export(h, log)
 	}
+
 	var totals map[string]uint64
 	if err := json.Unmarshal(h.State["counters"], &totals); err != nil {
 		t.Fatal(err)

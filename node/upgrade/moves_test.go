@@ -11,6 +11,7 @@ func TestMovesMatchExplicitNameCommandOrAddress(t *testing.T) {
 		inA     = "legion-attach-daemon2 = a "
 		inB     = "\nlegion-attach-daemon2 = b "
 	)
+
 	for _, tt := range []struct{ from, to, want string }{
 		{inA + "cmd=job 1", inB + "cmd=job 1,name=x", "daemon job to legion b"},
 		{inA + "cmd=job 1", inB + "cmd=job 1,pidfile=p,daemonize=1", "daemon job to legion b"},

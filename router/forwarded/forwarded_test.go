@@ -50,6 +50,7 @@ func TestClientReadsForwardedForFromTheRight(t *testing.T) {
 			t.Errorf("%s: client is %s, want %s", name, got, tt.want)
 		}
 	}
+
 	if mustParse(t, "0.0.0.0/0").Trusts("@") {
 		t.Error("a Unix socket is trusted without the word unix")
 	}
@@ -84,6 +85,7 @@ func TestSanitizeKeepsOnlyReliableHeaders(t *testing.T) {
 			"X-Forwarded-Proto": {"https"}, "X-Forwarded-Host": {"c"}, "X-Forwarded-Prefix": {"d"}, "X-Other": {"kept"},
 			"X_forwarded_for": {"e"}, "X-Forwarded_host": {"f"}, "X.real.ip": {"g"},
 		}}
+
 		mustParse(t, "10.0.0.0/8").Sanitize(req, peer, false)
 		if diff := cmp.Diff(want, req.Header); diff != "" {
 			t.Errorf("peer %s (-want +got):\n%s", peer, diff)
@@ -97,6 +99,7 @@ func FuzzClient(f *testing.F) {
 		f.Add(seed)
 	}
 	p := mustParse(f, "10.0.0.0/8")
+
 	f.Fuzz(func(t *testing.T, forged string) {
 		if got := p.Client("10.0.0.1:80", http.Header{forwardedFor: {forged + ", 192.0.2.1"}}); got != netip.MustParseAddr("192.0.2.1") {
 			t.Fatalf("client is %s", got)

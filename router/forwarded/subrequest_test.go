@@ -13,6 +13,7 @@ func TestOriginalRequest(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, tt := range map[string]struct {
 		header http.Header
 		want   string // empty for an error
@@ -33,6 +34,7 @@ func TestOriginalRequest(t *testing.T) {
 		if r, err := p.OriginalRequest(sub); err == nil {
 			got = fmt.Sprintf("%s %s %s %s %s", r.Method, r.Host, r.URL.Path, r.URL.RawQuery, r.RemoteAddr)
 		}
+
 		if got != tt.want {
 			t.Errorf("%s: got %q, want %q", name, got, tt.want)
 		}
@@ -53,6 +55,7 @@ func FuzzOriginalRequest(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		if _, err := netip.ParseAddrPort(r.RemoteAddr); err != nil || r.URL == nil {
 			t.Errorf("OriginalRequest(%q, %q) has the client %q and the URL %v", uri, chain, r.RemoteAddr, r.URL)
 		}

@@ -55,6 +55,7 @@ func newStoredGroup(t *testing.T) storedGroup {
 	d, err := openQuietly(dir)
 	mustSucceed(t, err)
 	mustSucceed(t, d.SetUint64(keyTerm, 3), d.SetUint64(keyVoteTerm, 3), d.Set(keyVote, []byte("n1")))
+
 	var batch []*raft.Log
 	for i := uint64(1); i <= storedEntries; i++ {
 		data := fmt.Appendf([]byte{op.FormatLevel}, "entry %d;%s", i, strings.Repeat("x", int(i*i*i%700)))
@@ -66,6 +67,7 @@ func newStoredGroup(t *testing.T) storedGroup {
 			batch = nil
 		}
 	}
+
 	_, trans := raft.NewInmemTransport("n1")
 	sink, err := d.Snapshots.Create(raft.SnapshotVersionMax, storedSnapshot, 2, oneVoter("n1"), 1, trans)
 	mustSucceed(t, err)
@@ -84,6 +86,7 @@ func readStoredGroup(t *testing.T, dir string) storedGroup {
 		f, err := os.Open(path)
 		mustSucceed(t, err)
 		defer f.Close()
+
 		data, err := io.ReadAll(io.LimitReader(f, 256<<10))
 		info, statErr := f.Stat()
 		mustSucceed(t, err, statErr)
@@ -118,10 +121,12 @@ func describeStorage(t *testing.T, d *Store) string {
 	last, err3 := d.LastIndex()
 	all, err4 := d.Snapshots.List()
 	mustSucceed(t, err1, err2, err3, err4)
+
 	meta, r, err := d.Snapshots.Open(all[0].ID)
 	mustSucceed(t, err)
 	state, err := io.ReadAll(r)
 	mustSucceed(t, err, r.Close())
+
 	var b strings.Builder
 	fmt.Fprintln(&b, term, voteTerm, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex, meta.Size, string(state))
 	for i := meta.Index + 1; i <= last; i++ {
@@ -155,6 +160,7 @@ func TestOpenReportsDamagedFile(t *testing.T) {
 	overwrite := func(from, to int) func(*storedFile) {
 		return func(f *storedFile) { _, _ = rand.NewChaCha8([32]byte{}).Read(f.data[from:min(to, len(f.data))]) }
 	}
+
 	stored := newStoredGroup(t)
 	for _, c := range []struct {
 		file, name string
@@ -186,6 +192,7 @@ func TestOpenReportsDamagedFile(t *testing.T) {
 			before := readStoredGroup(t, dir)
 			_, err := openQuietly(dir)
 			wantDamage(t, err, path)
+
 			after := readStoredGroup(t, dir)
 			for name, f := range before {
 				if now, ok := after[name]; !ok || now.size < f.size {
@@ -207,6 +214,7 @@ func TestOpenDetectsRandomDamage(t *testing.T) {
 		mustSucceed(t, err)
 		want := describeStorage(t, d)
 		mustSucceed(t, d.Close())
+
 		for seed := range *damageSeeds {
 			t.Run(fmt.Sprint(file, "/", seed), func(t *testing.T) {
 				dir, path := stored.write(t, file, func(f *storedFile) { damageRandomly(rand.New(rand.NewPCG(seed, 0)), f) })
@@ -216,6 +224,7 @@ func TestOpenDetectsRandomDamage(t *testing.T) {
 					return
 				}
 				defer d.Close()
+
 				if got := describeStorage(t, d); got != want {
 					t.Errorf("the contents changed without an error:\n%.300s", got)
 				}
@@ -245,6 +254,7 @@ func damageRandomly(r *rand.Rand, f *storedFile) {
 		f.data[at] ^= 1 << r.IntN(8)
 		return
 	}
+
 	for end = min(end, len(f.data)); at < end; at++ {
 		f.data[at] = byte(r.Uint32())
 	}
@@ -263,6 +273,7 @@ func TestOpenAcceptsIntactLog(t *testing.T) {
 			batch = append(batch, &raft.Log{Index: next, Term: 1, Data: make([]byte, r.IntN(1<<r.IntN(15)))})
 			next++
 		}
+
 		mustSucceed(t, d.StoreLogs(batch))
 		switch at, action := first+r.Uint64N(next-first), r.IntN(4); action {
 		case 0:
@@ -326,6 +337,7 @@ func TestChecksumFormat(t *testing.T) {
 	term, err1 := plain.GetUint64(keyTerm)
 	stored, err2 := plain.Get(keyTerm)
 	mustSucceed(t, err1, err2, plain.GetLog(2, &l))
+
 	got := fmt.Sprintf("%s %x %d %x %x", l.Data, l.Extensions, term, stored, membersChecksum(oneVoter("a"), 1))
 	if want := "new 63726331c23077e4 7 000000000000000763726331d623682a 6372633138cc333f"; got != want {
 		t.Errorf("got %s, want %s", got, want)

@@ -53,20 +53,24 @@ func TestStorageFailureIsPermanent(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		full := &fullDisk{LogStore: d.LogStore, StableStore: d.StableStore}
 		d.LogStore, d.StableStore = full, full
 		if err := write(d); err != nil {
 			t.Errorf("%s: write to a good disk = %v", name, err)
 		}
+
 		d.RaftStarted()
 		full.log.Store(true)
 		if err := d.StoreLogs(entry); !errors.Is(err, errFull) || d.Err() == nil {
 			t.Errorf("%s: write to a full disk = %v, Err = %v", name, err, d.Err())
 		}
+
 		full.log.Store(false)
 		if err := write(d); !errors.Is(err, errFull) {
 			t.Errorf("%s: write after a failed one = %v, want the first error", name, err)
 		}
+
 		stored := make(chan bool, 1)
 		go func() {
 			defer close(stored)
@@ -84,6 +88,7 @@ func TestPartialSnapshotKeepsPreviousSnapshot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, trans := raft.NewInmemTransport("n1")
 	for name, store := range map[string]raft.SnapshotStore{"in files": files, "in memory": NewMemorySnapshots()} {
 		write := func(index uint64, text string) raft.SnapshotSink {
@@ -96,10 +101,12 @@ func TestPartialSnapshotKeepsPreviousSnapshot(t *testing.T) {
 			}
 			return sink
 		}
+
 		if err := write(5, "whole").Close(); err != nil {
 			t.Fatal(err)
 		}
 		half := write(9, "ha")
+
 		for range 2 {
 			if all, err := store.List(); err != nil || len(all) != 1 || all[0].Index != 5 {
 				t.Fatalf("%s: %v, %v; want only the snapshot at index 5", name, all, err)
@@ -122,11 +129,13 @@ func TestOpenRemovesPartialFiles(t *testing.T) {
 	if err := os.MkdirAll(part, 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, name := range []string{"term.db.new", "log.db.new"} {
 		if err := os.WriteFile(filepath.Join(dir, name), make([]byte, 4096), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	d, err := openQuietly(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -148,6 +157,7 @@ func TestOpenDiscardsLogOlderThanSnapshot(t *testing.T) {
 	if err := d.StoreLogs([]*raft.Log{{Index: 1, Term: 1}, {Index: 2, Term: 1}}); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, index := range []uint64{2, 9} {
 		_, trans := raft.NewInmemTransport("n1")
 		sink, err := d.Snapshots.Create(raft.SnapshotVersionMax, index, 1, oneVoter("n1"), 1, trans)
@@ -172,16 +182,19 @@ func TestCanceledSnapshotFreesSpaceOnFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.Close()
+
 	_, trans := raft.NewInmemTransport("n1")
 	sink, err := d.GuardedSnapshots(time.Minute, func() {}).Create(raft.SnapshotVersionMax, 1, 1, oneVoter("n1"), 1, trans)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	// Make further writes fail, as on a full disk.
 	state, err := filepath.EvalSymlinks(filepath.Join(dir, "snapshots", sink.ID()+".tmp", "state.bin"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	redirectToDevFull(t, state)
 	if _, err := sink.Write(make([]byte, 1<<20)); err == nil {
 		t.Fatal("Write succeeded on a full disk")
@@ -199,6 +212,7 @@ func redirectToDevFull(t *testing.T, path string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, f := range all {
 		if to, _ := os.Readlink("/proc/self/fd/" + f.Name()); to == path {
 			full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
@@ -206,6 +220,7 @@ func redirectToDevFull(t *testing.T, path string) {
 				t.Fatal(err)
 			}
 			defer full.Close()
+
 			fd, _ := strconv.Atoi(f.Name())
 			if err := unix.Dup3(int(full.Fd()), fd, unix.O_CLOEXEC); err != nil {
 				t.Fatal(err)
@@ -222,6 +237,7 @@ func TestFailedVoteWriteKeepsOldVoteTerm(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	disk := &fullDisk{LogStore: d.LogStore, StableStore: d.StableStore}
 	d.LogStore, d.StableStore = disk, disk
 	vote := func(term uint64, candidate string) error {
@@ -230,6 +246,7 @@ func TestFailedVoteWriteKeepsOldVoteTerm(t *testing.T) {
 		}
 		return d.Set(keyVote, []byte(candidate))
 	}
+
 	if err := vote(5, "n2"); err != nil {
 		t.Fatal(err)
 	}

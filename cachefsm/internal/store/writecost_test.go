@@ -33,11 +33,13 @@ func TestSmallAppendWritesFourPages(t *testing.T) {
 	if fs := new(unix.Statfs_t); unix.Statfs(dir, fs) == nil && uint32(fs.Type) == unix.BTRFS_SUPER_MAGIC {
 		t.Skip("btrfs writes its own trees at every sync")
 	}
+
 	for _, state := range []string{"new file", "cold page cache"} {
 		d, err := openQuietly(dir)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		store := func(n int) {
 			entries := make([]*raft.Log, n)
 			for i := range entries {
@@ -48,15 +50,18 @@ func TestSmallAppendWritesFourPages(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		if last == 0 {
 			store(history)
 		}
 		pages := make([]int, appends)
+
 		for i := range pages {
 			before := threadWriteBytes(t)
 			store(1)
 			pages[i] = (threadWriteBytes(t) - before) / os.Getpagesize()
 		}
+
 		if err := d.Close(); err != nil {
 			t.Fatal(err)
 		}

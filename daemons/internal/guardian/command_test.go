@@ -19,6 +19,7 @@ func TestCommandArgvUsesShellOnlyWhenNeeded(t *testing.T) {
 		}
 		return ""
 	}
+
 	for line, want := range map[string][]string{
 		"memcached -p 11211":                {"/usr/bin/memcached", "memcached", "-p", "11211"},
 		"  memcached\t-v ":                  {"/usr/bin/memcached", "memcached", "-v"},
@@ -68,6 +69,7 @@ func FuzzCommandArgv(f *testing.F) {
 	for _, line := range []string{"memcached -p 1", "a=b c", "sh -c 'x y'", "x;y", "x >&2", "\n", "x\\ y", "echo a\u00a0b", "exec 'a'"} {
 		f.Add(line)
 	}
+
 	f.Fuzz(func(t *testing.T, line string) {
 		path, args := commandArgv(line, func(name string) string {
 			if strings.Contains(name, "=") {
@@ -75,6 +77,7 @@ func FuzzCommandArgv(f *testing.F) {
 			}
 			return "/usr/bin/" + name
 		})
+
 		if len(args) == 0 || path == "" {
 			t.Fatalf("commandArgv(%q) = %q, %q", line, path, args)
 		}

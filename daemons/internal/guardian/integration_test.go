@@ -25,11 +25,13 @@ func TestExtendIgnoresRenewalOfOtherEpoch(t *testing.T) {
 	before.Boot, before.Mono, before.Raw = before.Boot-time.Minute, before.Mono-time.Minute, before.Raw-time.Minute
 	g := &guardianProcess{clock: clock.System{}, phase: phaseRunning, deadline: deadline.Deadline{Timing: protocol.Timing{Lease: time.Hour, Kill: time.Second}, Since: before}}
 	defer g.killTimer.stop()
+
 	g.assignment.Spec.Epoch = 7
 	g.extend(&protocol.Message{Kind: protocol.KindExtend, Epoch: 8, Since: now})
 	if g.deadline.Since != before {
 		t.Error("a renewal of epoch 8 extended epoch 7")
 	}
+
 	g.extend(&protocol.Message{Kind: protocol.KindExtend, Epoch: 7, Since: now})
 	if g.deadline.Since != now {
 		t.Error("a renewal of the guardian's own epoch was ignored")
@@ -45,6 +47,7 @@ func TestFailedInitDisablesIsolationOnlyInAutoMode(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer unix.Close(p[1])
+
 			g := &guardianProcess{namespace: pidNamespace{mode: mode, initPID: 42, initSocket: p[0]}}
 			g.namespace.onChildExit(g, 42)
 			ready, err := g.ensureNamespace()
@@ -64,16 +67,19 @@ func startExecHelper(t *testing.T, command string) (pid int, barrier int) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer null.Close()
+
 	pid, err = syscall.ForkExec("/proc/self/exe", append([]string{ExecHelperName, command}, new(protocol.ProcAttr).Args()...), &syscall.ProcAttr{
 		Env:   os.Environ(),
 		Files: []uintptr{null.Fd(), null.Fd(), null.Fd(), uintptr(pair[1])},
 		Sys:   &syscall.SysProcAttr{Setsid: true},
 	})
+
 	unix.Close(pair[1])
 	if err != nil {
 		t.Fatal(err)
@@ -107,12 +113,14 @@ func TestExecHelperChecksDeadlineBeforeExec(t *testing.T) {
 				await(t, "stopped", longTimeout, func() bool { p, err := proc.Stat(pid); return err == nil && p.State == 'T' })
 				tt.permit.since = clock.System{}.Now()
 			}
+
 			if tt.permit != nil {
 				unix.Write(barrier, tt.permit.encode())
 			}
 			if tt.gone {
 				unix.Shutdown(barrier, unix.SHUT_RDWR)
 			}
+
 			if tt.stop > 0 {
 				await(t, "time past", longTimeout, func() bool { return clock.System{}.Now().MaxSince(tt.permit.since) > tt.stop })
 				unix.Kill(pid, unix.SIGCONT)

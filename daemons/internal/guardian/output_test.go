@@ -32,6 +32,7 @@ func TestOutputPipeSplitsLines(t *testing.T) {
 			for _, r := range tt.reads {
 				tap.splitLines([]byte(r), keep)
 			}
+
 			tap.flushPartial(keep)
 			if !slices.Equal(got, tt.want) {
 				t.Errorf("%q gives %d lines %.80q, want %d %.80q", name, len(got), got, len(tt.want), tt.want)
@@ -50,6 +51,7 @@ func FuzzSplitLines(f *testing.F) {
 		bare := func(b []byte) []byte {
 			return bytes.ReplaceAll(bytes.ReplaceAll(b, []byte("\n"), nil), []byte("\r"), nil)
 		}
+
 		want, got := bare(output), []byte(nil)
 		tap := &outputPipe{}
 		keep := func(_, _ string, line []byte) {
@@ -58,6 +60,7 @@ func FuzzSplitLines(f *testing.F) {
 			}
 			got = append(got, line...)
 		}
+
 		for size := int(piece%10000) + 1; len(output) > 0; output = output[min(size, len(output)):] {
 			tap.splitLines(bytes.Clone(output[:min(size, len(output))]), keep)
 		}

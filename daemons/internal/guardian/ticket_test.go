@@ -23,6 +23,7 @@ func TestBroadcastTicket(t *testing.T) {
 			t.Errorf("the voter got %q", got)
 		}
 	})
+
 	t.Run("unresponsive voter does not delay the rest", func(t *testing.T) {
 		t.Parallel()
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -30,12 +31,14 @@ func TestBroadcastTicket(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer l.Close()
+
 		good := fakevoter.NewVoter(t, func(int64) string { return "A" })
 		startedAt := time.Now()
 		if !broadcastTicket(t.Context(), []string{l.Addr().String(), good.Addr}, []byte("ticket")) || time.Since(startedAt) > ticketReplyTimeout {
 			t.Errorf("applied only after %v", time.Since(startedAt))
 		}
 	})
+
 	t.Run("stops when context is canceled", func(t *testing.T) {
 		t.Parallel()
 		ctx, cancel := context.WithCancel(t.Context())
@@ -46,6 +49,7 @@ func TestBroadcastTicket(t *testing.T) {
 			}
 			return "R"
 		})
+
 		if broadcastTicket(ctx, []string{refuses.Addr}, []byte("ticket")) {
 			t.Error("a refused ticket counts as applied")
 		}
@@ -53,6 +57,7 @@ func TestBroadcastTicket(t *testing.T) {
 			t.Errorf("voter got %d requests, want a retry", n)
 		}
 	})
+
 	if broadcastTicket(t.Context(), nil, []byte("ticket")) {
 		t.Error("ticket counts as applied without any voter")
 	}

@@ -47,12 +47,14 @@ func TestAdoptedListFormatMatchesGolden(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	path := filepath.Join(t.TempDir(), "list")
 	for _, p := range []Process{{PID: self.PID, StartTime: self.StartTime + 1}, self} { // the first has exited
 		if err := RecordAdopted(path, p); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	got, err := os.ReadFile(path)
 	if want := fmt.Sprintf(`{"version":1,"processes":[{"pid":%d,"start_time":%d}]}`, self.PID, self.StartTime); err != nil || string(got) != want {
 		t.Errorf("list = %s, %v; want %s", got, err, want)

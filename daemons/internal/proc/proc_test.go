@@ -74,6 +74,7 @@ func TestPidfileReadAndRemoveRejectUnsafeFiles(t *testing.T) {
 			t.Errorf("ReadPidfile(%q) = %d, %v; want %d", text, pid, err, want)
 		}
 	}
+
 	os.WriteFile(path, []byte("5"), 0o600)
 	if err := RemovePidfile(path, 6); err == nil {
 		t.Error("a pidfile that has changed since it was read was removed")
@@ -84,12 +85,14 @@ func TestPidfileReadAndRemoveRejectUnsafeFiles(t *testing.T) {
 	if err := RemovePidfile(path, 5); err != nil {
 		t.Errorf("removing a pidfile that is gone: %v", err)
 	}
+
 	target := filepath.Join(dir, "target")
 	os.WriteFile(target, []byte("7"), 0o600)
 	os.Symlink(target, path)
 	if pid, err := ReadPidfile(path); err == nil {
 		t.Errorf("ReadPidfile followed a symlink and returned %d", pid)
 	}
+
 	os.Remove(path)
 	if err := unix.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
@@ -108,6 +111,7 @@ func TestUsageIncludesReapedChildren(t *testing.T) {
 	if resident < 1<<20 {
 		t.Errorf("this process has %d bytes of memory", resident)
 	}
+
 	var used time.Duration
 	gone := 0
 	for used < 10*clockTick { // repeat as often as a fast machine needs
@@ -117,6 +121,7 @@ func TestUsageIncludesReapedChildren(t *testing.T) {
 		}
 		used, gone = used+cmd.ProcessState.UserTime(), cmd.Process.Pid
 	}
+
 	if _, after := Usage(os.Getpid()); after-before < used-5*clockTick { // each counter is truncated to whole ticks
 		t.Errorf("children used %v of CPU, but Usage grew by only %v", used, after-before)
 	}
@@ -131,6 +136,7 @@ func FuzzPidfile(f *testing.F) {
 		f.Add([]byte(text))
 	}
 	path := filepath.Join(f.TempDir(), "pid")
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			t.Fatal(err)

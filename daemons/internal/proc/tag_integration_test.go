@@ -15,6 +15,7 @@ func TestReachableUsersIsLimitedOnlyWithoutRootAndSu(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.SkipOrFail(t, "requires root")
 	}
+
 	for name, tt := range map[string]struct {
 		guardian         []string // options of setpriv
 		configured, want []uint32
@@ -29,6 +30,7 @@ func TestReachableUsersIsLimitedOnlyWithoutRootAndSu(t *testing.T) {
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
+
 		out.Read(make([]byte, 1))
 		if got := ReachableUsers(cmd.Process.Pid, tt.configured); !slices.Equal(got, tt.want) {
 			t.Errorf("%s: ReachableUsers = %v, want %v", name, got, tt.want)

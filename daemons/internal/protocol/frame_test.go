@@ -68,6 +68,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	var in FrameParser
 	var got []Message
 	for _, b := range stream { // one byte at a time
@@ -80,6 +81,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 			got = append(got, m)
 		}
 	}
+
 	want := sampleMessages()
 	for i := range want {
 		if i >= len(got) {
@@ -91,6 +93,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 			}
 		}
 	}
+
 	if diff := cmp.Diff(want[0].Assignment, got[0].Assignment, compareMessages); diff != "" {
 		t.Errorf("assignment: -want +got\n%s", diff)
 	}
@@ -101,11 +104,13 @@ func TestFrameParserRejectsMalformedFrames(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	change := func(i int, b byte) []byte {
 		out := bytes.Clone(good)
 		out[i] = b
 		return out
 	}
+
 	longer := append(bytes.Clone(good), 0)
 	binary.BigEndian.PutUint32(longer, uint32(len(longer)-frameHeaderSize))
 	for name, b := range map[string][]byte{
@@ -123,6 +128,7 @@ func TestFrameParserRejectsMalformedFrames(t *testing.T) {
 			}
 		})
 	}
+
 	big := Message{Kind: KindLine, Text: strings.Repeat("x", MaxFrameSize)}
 	if b, err := AppendFrame([]byte("kept"), &big); err == nil || string(b) != "kept" {
 		t.Errorf("AppendFrame of an oversized message = %v with %d bytes, want an error and the input unchanged", err, len(b))
@@ -137,15 +143,18 @@ func FuzzParseMessage(f *testing.F) {
 		}
 		f.Add(b[frameHeaderSize:])
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m, err := parseMessage(b)
 		if err != nil {
 			return
 		}
+
 		again, err := AppendFrame(nil, &m)
 		if err != nil {
 			t.Fatalf("re-encode parsed message: %v", err)
 		}
+
 		m2, err := parseMessage(again[frameHeaderSize:])
 		if err != nil {
 			t.Fatalf("parse re-encoded message: %v", err)
@@ -165,6 +174,7 @@ func FuzzFrameParser(f *testing.F) {
 	}
 	f.Add(stream, uint(7))
 	f.Add([]byte{0, 0x10, 0, 0, Version}, uint(1))
+
 	f.Fuzz(func(t *testing.T, stream []byte, piece uint) {
 		take := func(in *FrameParser, all []Message) ([]Message, error) {
 			for {
@@ -175,6 +185,7 @@ func FuzzFrameParser(f *testing.F) {
 				all = append(all, m)
 			}
 		}
+
 		want, wantErr := take(&FrameParser{Buf: bytes.Clone(stream)}, nil)
 		var got []Message
 		var err error
@@ -183,6 +194,7 @@ func FuzzFrameParser(f *testing.F) {
 			in.Buf = append(in.Buf, stream[at:min(at+size, len(stream))]...)
 			got, err = take(in, got)
 		}
+
 		if (err == nil) != (wantErr == nil) {
 			t.Fatalf("in pieces of %d: %v, at once: %v", size, err, wantErr)
 		}

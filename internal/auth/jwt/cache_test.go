@@ -84,6 +84,7 @@ func TestCacheHasOnlyValidTokensAndBoundedMemory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if used, cached := liveHeap()-before, v.cache.tokens.Len(); used > maxCacheBytes || cached == 0 || cached == tokens {
 		t.Errorf("%d of %d tokens are cached in %d bytes", cached, tokens, used)
 	}
@@ -103,6 +104,7 @@ func TestReplacedRulesFreeTheirCache(t *testing.T) {
 			}
 		}
 	}
+
 	useTokens()
 	s.Stage()
 	before := liveHeap()

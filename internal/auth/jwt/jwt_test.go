@@ -192,6 +192,7 @@ func TestURLIsRefreshed(t *testing.T) {
 		site := newSite(t, s, "https://id.example/?hush")
 		s.Activate()
 		s.Register(h)
+
 		serve := func(keys string, d time.Duration, notices int) {
 			t.Helper()
 			server.keys.Store(keys)
@@ -204,6 +205,7 @@ func TestURLIsRefreshed(t *testing.T) {
 				t.Errorf("the query is visible: %s", shown)
 			}
 		}
+
 		server.keys.Store("")
 		go func() { _ = s.Run(t.Context(), func() {}) }()
 		serve("", time.Second, 1)
@@ -216,6 +218,7 @@ func TestURLIsRefreshed(t *testing.T) {
 		for range 20 {
 			expectStatus(t, site, newKey, http.StatusUnauthorized)
 		}
+
 		serve(newKey.set(), time.Minute, 0)
 		expectStatus(t, site, newKey, http.StatusOK)
 		if n := server.fetches.Load(); n != 1 {
@@ -244,6 +247,7 @@ func TestDotsSelectNestedClaims(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for claims, want := range map[string]string{
 		`"a":{"b":{"c":7}}`:                 "<7>",
 		`"a":{"b":{"c":7}},"a.b.c":"exact"`: "<exact>",

@@ -49,6 +49,7 @@ func (s fakeAcceptor) apRepToken(t testing.TB) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	sealed, err := crypto.GetEncryptedData(asn1tools.AddASNAppTag(text, asnAppTag.EncAPRepPart), s.serviceKey, keyusage.AP_REP_ENCPART, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -56,6 +57,7 @@ func (s fakeAcceptor) apRepToken(t testing.TB) []byte {
 	if text, err = asn1.Marshal(messages.APRep{PVNO: 5, MsgType: 15, EncPart: sealed}); err != nil {
 		t.Fatal(err)
 	}
+
 	var b cryptobyte.Builder
 	b.AddASN1(gssTokenTag, func(b *cryptobyte.Builder) {
 		b.AddBytes(krb5OID)
@@ -165,6 +167,7 @@ func FuzzServerTokens(f *testing.F) {
 		f.Add(s.apRepToken(f), s.securityLayerToken(f, []byte{7, 0, 16, 0}, 28))
 		return nil
 	})
+
 	f.Add([]byte{}, []byte{5, 4, 1, 0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1})
 	f.Fuzz(func(t *testing.T, shown, offer []byte) {
 		err := newClientWithTicket().Login(context.Background(), service, func(l *SecContext) error {

@@ -42,6 +42,7 @@ func TestBindAcceptsOnlyMatchingSuccessResponse(t *testing.T) {
 	if err := bindWithResponse(good); err != nil {
 		t.Errorf("bind with a successful response = %v", err)
 	}
+
 	for name, tt := range map[string]struct {
 		response []byte
 		want     uint16
@@ -59,6 +60,7 @@ func TestBindAcceptsOnlyMatchingSuccessResponse(t *testing.T) {
 			t.Errorf("%s = %v, want code %d", name, err, tt.want)
 		}
 	}
+
 	for _, creds := range [][2]string{{"", "secret"}, {"uid=alice", ""}} {
 		b := &bindConn{conn: &writeOnlyConn{}, in: bufio.NewReader(bytes.NewReader(good))}
 		if err := b.bind(creds[0], creds[1]); err == nil {

@@ -21,6 +21,7 @@ func TestDocsExample(t *testing.T) {
 	if err := os.WriteFile(file, []byte("proxy;pw\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	args := strings.TrimPrefix(testenv.DocExample(t, "guides/auth.md", "ldapauth:",
 		"ldaps://ldap1.example.org", "ldaps://127.0.0.1:1", "ldaps://ldap2.example.org", s.tls,
 		"ou=people,dc=example,dc=org", users, "cn=web,dc=example,dc=org", proxy, "/etc/cohort/ldap.secret", file), "ldapauth:")
@@ -28,6 +29,7 @@ func TestDocsExample(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	d := a.(*ldapBackend)
 	t.Cleanup(func() { d.Close() })
 	checkResult(t, "a good login", login(t, d, "alice", "wonderland"), auth.Accept, "alice")

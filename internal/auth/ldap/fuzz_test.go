@@ -23,6 +23,7 @@ func equalityValue(t *testing.T, filter string) string {
 	if p.Tag != goldap.FilterAnd || len(p.Children) != 2 {
 		t.Fatalf("the filter %q changed structure: %d conditions", filter, len(p.Children))
 	}
+
 	first, second := p.Children[0], p.Children[1]
 	if first.Tag != goldap.FilterEqualityMatch || len(first.Children) != 2 || octets(first.Children[0]) != "uid" {
 		t.Fatalf("the filter %q is not an equality match on uid", filter)
@@ -56,10 +57,12 @@ func FuzzGroupFilter(f *testing.F) {
 	for _, name := range hostileNames {
 		f.Add(name, "uid="+name+",ou=people")
 	}
+
 	f.Fuzz(func(t *testing.T, user, dn string) {
 		if !utf8.ValidString(user) || !utf8.ValidString(dn) {
 			return
 		}
+
 		for with, want := range map[string]string{"{user}": user, "{dn}": dn} {
 			g := &groupConfig{filter: "(&(uid=" + with + ")(objectClass=*))"}
 			if got := equalityValue(t, g.expandFilter(dn, user)); got != want {

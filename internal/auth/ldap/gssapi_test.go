@@ -53,6 +53,7 @@ func TestGSSAPI(t *testing.T) {
 			if err := os.Rename(keys+".new", keys); err != nil {
 				t.Fatal(err)
 			}
+
 			s.Kill()
 			s.start("/usr/sbin/slapd")
 			waitForRecovery(t, d, 20*time.Second)
@@ -70,6 +71,7 @@ func TestGSSAPIRejectsInvalidArguments(t *testing.T) {
 	os.WriteFile(loose, []byte("\x05\x02"), 0o600)
 	os.Chmod(loose, 0o604)
 	t.Setenv("KRB5_CONFIG", conf)
+
 	for args, want := range map[string]string{
 		"sasl=gssapi":            "sasl=gssapi requires binddn=",
 		"sasl=gssapi;binddn=a@B": "requires binddn= (a principal such as web@EXAMPLE.ORG) and keytab=",

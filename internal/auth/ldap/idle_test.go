@@ -25,6 +25,7 @@ func TestIdleConnectionsCloseUnderLightLoad(t *testing.T) {
 			l.Start()
 			s.putIdle(&connPair{search: l, user: &bindConn{raw: user}})
 		}
+
 		for range 24 {
 			time.Sleep(5 * time.Second)
 			p := s.takeIdle()
@@ -33,6 +34,7 @@ func TestIdleConnectionsCloseUnderLightLoad(t *testing.T) {
 			}
 			s.putIdle(p)
 		}
+
 		if n := len(s.idle); n != 1 {
 			t.Errorf("%d connection pairs are idle after two minutes of single logins, want one", n)
 		}

@@ -23,12 +23,14 @@ func TestResultsMatchOpenLDAPClients(t *testing.T) {
 		if err != nil {
 			t.Fatalf("ldapsearch: %v\n%s", err, out)
 		}
+
 		found := strings.Contains(string(out), "dn:")
 		in := found && exec.Command(ldapwhoami, "-x", "-H", s.plain, "-D", "uid="+goldap.EscapeDN(creds[0])+","+users, "-w", creds[1]).Run() == nil
 		want := auth.Reject
 		if in {
 			want = auth.Accept
 		}
+
 		if got := login(t, d, creds[0], creds[1]); got.Outcome != want {
 			t.Errorf("%s with %s is %s (reason %q); ldapsearch found an entry: %t, ldapwhoami succeeded: %t", creds[0], creds[1], got.Outcome, got.Reason, found, in)
 		}

@@ -30,6 +30,7 @@ func newTestBackend(t testing.TB, args ...string) *ldapBackend {
 	if !strings.Contains(text, "basedn=") {
 		text += ";basedn=" + users
 	}
+
 	if !strings.Contains(text, "binddn=") && !strings.Contains(text, "sasl=") {
 		text += ";binddn=" + proxy + `;bindpw=proxy\;pw`
 	}
@@ -37,6 +38,7 @@ func newTestBackend(t testing.TB, args ...string) *ldapBackend {
 	if err != nil {
 		t.Fatalf("New(%s): %v", text, err)
 	}
+
 	d := a.(*ldapBackend)
 	t.Cleanup(func() { d.Close() })
 	return d
@@ -62,6 +64,7 @@ func TestLoginsAgainstOpenLDAP(t *testing.T) {
 	var conns atomic.Int32
 	elsewhere := listen(t, func(c net.Conn) { conns.Add(1) })
 	s.addReferral("ou=elsewhere,"+users, "ldap://"+elsewhere+"/"+users)
+
 	for name, way := range map[string][]string{
 		"ldap":          {"url=" + s.plain},
 		"StartTLS":      {"url=" + s.plain, "starttls=true", "ca=" + s.ca},
@@ -111,6 +114,7 @@ func TestLoginsAgainstOpenLDAP(t *testing.T) {
 				}
 				checkResult(t, fmt.Sprintf("%.40q with %.40q", tt.user, tt.password), login(t, d, tt.user, tt.password), tt.want, user)
 			}
+
 			if !login(t, d, "alice", "wrong").UserExists || login(t, d, "nobody", "wrong").UserExists {
 				t.Error("UserExists must be true for alice and false for an unknown user")
 			}
@@ -119,12 +123,14 @@ func TestLoginsAgainstOpenLDAP(t *testing.T) {
 			}
 		})
 	}
+
 	t.Run("base DN is a referral", func(t *testing.T) {
 		checkResult(t, "alice", login(t, newTestBackend(t, "url="+s.plain, "basedn=ou=elsewhere,"+users), "alice", "wonderland"), auth.Unavailable, "")
 	})
 	if n := conns.Load(); n > 0 {
 		t.Errorf("%d referrals were followed", n)
 	}
+
 	t.Run("spelling", func(t *testing.T) { testNameMatching(t, s) })
 	t.Run("groups", func(t *testing.T) { testGroups(t, s) })
 	t.Run("accounts", func(t *testing.T) { testServiceAccounts(t, s) })
@@ -156,6 +162,7 @@ func testNameMatching(t *testing.T, s *slapd) {
 			case "?":
 				outcome, name = auth.Unavailable, ""
 			}
+
 			password := map[string]string{"jürgen": "straße", "eve": "evepw"}[strings.ToLower(username)]
 			if password == "" {
 				password = "wonderland"
@@ -274,12 +281,14 @@ func testThroughRouter(t *testing.T, s *slapd) {
 	for _, action := range []string{"ldapauth-next:R," + account + ";filter=(employeeType=none)", `ldapauth:My "realm",` + account + ";groupattr=memberOf", "clearheaders:200 OK", "send:[${REMOTE_USER} ${REMOTE_GROUPS}]", "break:"} {
 		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: action, Where: "app.ini:1"})
 	}
+
 	stack := auth.New(auth.Config{})
 	defer stack.Close()
 	site, err := router.Compile(rules, router.Builtins().With(Registry(stack)), slog.New(slog.NewTextHandler(io.Discard, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for credentials, want := range map[string]string{
 		"alice:wonderland": "200 [alice staff]",
 		"bob:builder":      "200 [bob staff,admins]",
@@ -333,6 +342,7 @@ func TestNewRejectsInvalidArguments(t *testing.T) {
 	os.WriteFile(loose, []byte("x"), 0o600)
 	os.Chmod(loose, 0o666)
 	const good = "R,url=ldap://localhost;basedn=dc=x"
+
 	for args, want := range map[string]string{
 		"R":                                                   "expected REALM,url=",
 		"R\x01,url=ldap://localhost":                          "control character",

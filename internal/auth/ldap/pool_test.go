@@ -28,6 +28,7 @@ func listen(t testing.TB, each func(c net.Conn)) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var mu sync.Mutex
 	var all []net.Conn
 	var wg sync.WaitGroup
@@ -137,6 +138,7 @@ func startLoad(t testing.TB, d *ldapBackend) *loginLoad {
 				default:
 					l.refused.Add(1)
 				}
+
 				for took := int64(time.Since(start)); ; {
 					if slowest := l.slowest.Load(); took <= slowest || l.slowest.CompareAndSwap(slowest, took) {
 						break
@@ -175,12 +177,14 @@ func TestRecoveryFromServerFaults(t *testing.T) {
 		s.Kill()
 		poll(t, "logins that fail", func() bool { return l.failed.Load() > 100 })
 		s.start(testenv.RequireProgram(t, "slapd"))
+
 		if took := l.waitForLogins(t, 100); took > 20*time.Second {
 			t.Errorf("logins recovered %v after the server did", took)
 		}
 		l.stop(t)
 		checkNoLeaks(t, d, before)
 	})
+
 	t.Run("stopped under load", func(t *testing.T) {
 		before := currentUsage(t)
 		d := newTestBackend(t, "url="+s.plain, "timeout=1")
@@ -189,6 +193,7 @@ func TestRecoveryFromServerFaults(t *testing.T) {
 		s.Signal(syscall.SIGSTOP)
 		poll(t, "logins that fail", func() bool { return l.failed.Load() > 100 })
 		s.Signal(syscall.SIGCONT)
+
 		if took := l.waitForLogins(t, 100); took > 20*time.Second {
 			t.Errorf("logins recovered %v after the server did", took)
 		}
@@ -198,6 +203,7 @@ func TestRecoveryFromServerFaults(t *testing.T) {
 		}
 		checkNoLeaks(t, d, before)
 	})
+
 	t.Run("failover from unresponsive server", func(t *testing.T) {
 		dead := newTestBackend(t, "url=ldap://"+silentServer(t)+"|"+s.plain, "timeout=10")
 		checkResult(t, "the first login", loginWithTimeout(t, dead, 10*time.Second), auth.Accept, "alice")
@@ -207,6 +213,7 @@ func TestRecoveryFromServerFaults(t *testing.T) {
 			return time.Since(start) < 900*time.Millisecond
 		})
 	})
+
 	t.Run("first server fails and recovers", func(t *testing.T) {
 		var abort atomic.Bool
 		d := newTestBackend(t, "url=ldap://"+relayTo(t, s, func(net.Conn) int {
@@ -215,15 +222,18 @@ func TestRecoveryFromServerFaults(t *testing.T) {
 			}
 			return relayForward
 		})+"|"+s.plain)
+
 		waitForRecovery(t, d, 20*time.Second)
 		abort.Store(true)
 		waitForRecovery(t, d, 20*time.Second)
+
 		poll(t, "the first server to be marked down", func() bool {
 			login(t, d, "alice", "wonderland")
 			d.pool.servers[0].mu.Lock()
 			defer d.pool.servers[0].mu.Unlock()
 			return d.pool.servers[0].health.Failure() != nil
 		})
+
 		abort.Store(false)
 		poll(t, "the first server to be marked up", func() bool {
 			checkResult(t, "alice", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
@@ -232,6 +242,7 @@ func TestRecoveryFromServerFaults(t *testing.T) {
 			return d.pool.servers[0].health.Failure() == nil
 		})
 	})
+
 	t.Run("idle connection closed", func(t *testing.T) { testIdleConnectionClosed(t, s) })
 	t.Run("idle connection unresponsive", func(t *testing.T) { testIdleConnectionUnresponsive(t, s) })
 	t.Run("login burst", func(t *testing.T) { testLoginBurst(t, s) })
@@ -263,15 +274,18 @@ func relayTo(t testing.TB, s *slapd, action func(c net.Conn) int) string {
 		if err != nil {
 			return
 		}
+
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		defer up.Close()
 		wg.Go(func() { io.Copy(c, up) })
+
 		for b := make([]byte, 4096); ; {
 			n, err := c.Read(b)
 			if err != nil {
 				return
 			}
+
 			switch action(c) {
 			case relayClose:
 				return
@@ -294,6 +308,7 @@ func testIdleConnectionClosed(t *testing.T, s *slapd) {
 		}
 		return relayForward
 	}))
+
 	for i := range 10 {
 		checkResult(t, "alice", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
 		mu.Lock()
@@ -304,6 +319,7 @@ func testIdleConnectionClosed(t *testing.T, s *slapd) {
 		}
 		mu.Unlock()
 	}
+
 	if len(seen) != 20 {
 		t.Errorf("%d connections for 10 logins, each with its pair closed, want 20", len(seen))
 	}
@@ -318,6 +334,7 @@ func testIdleConnectionUnresponsive(t *testing.T, s *slapd) {
 		}
 		return relayForward
 	}))
+
 	waitForRecovery(t, d, 20*time.Second)
 	mute.Store(true)
 	start := time.Now()
@@ -339,6 +356,7 @@ func TestUnresponsiveServerTimesOut(t *testing.T) {
 			if took := time.Since(start); took > 5*time.Second {
 				t.Errorf("a login with 300 ms took %v", took)
 			}
+
 			d.Close()
 			poll(t, "resources to be released", func() bool {
 				after := currentUsage(t)
@@ -355,6 +373,7 @@ func TestDownServerIsProbedByOneLoginAtATime(t *testing.T) {
 		conns.Add(1)
 		io.Copy(io.Discard, c)
 	}))
+
 	checkResult(t, "the first login", loginWithTimeout(t, d, d.Timeout), auth.Unavailable, "")
 	s := d.pool.servers[0]
 	poll(t, "time for another try", func() bool { return time.Now().After(s.retryAt) })
@@ -362,6 +381,7 @@ func TestDownServerIsProbedByOneLoginAtATime(t *testing.T) {
 	for range 4 * defaultPool {
 		wg.Go(func() { checkResult(t, "a login", loginWithTimeout(t, d, d.Timeout), auth.Unavailable, "") })
 	}
+
 	wg.Wait()
 	if n := conns.Load(); n > 4 {
 		t.Errorf("%d connections to an unresponsive server, want one for the login that failed and one for each next try", n)
@@ -378,6 +398,7 @@ func TestCanceledLoginDoesNotMarkServerDown(t *testing.T) {
 			t.Errorf("server was marked down: %v", err)
 		}
 	}
+
 	blame()
 	d = newTestBackend(t, "timeout=10ms", "url=ldap://"+silentServer(t))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -393,6 +414,7 @@ func testLoginBurst(t *testing.T, s *slapd) {
 	var wg sync.WaitGroup
 	var done, peak atomic.Int64
 	start := time.Now()
+
 	for i := range loadUsers {
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -401,11 +423,13 @@ func testLoginBurst(t *testing.T, s *slapd) {
 			if got := d.Authenticate(ctx, auth.Credentials{User: name, Password: name}); got.Outcome != auth.Accept || got.User != name {
 				t.Errorf("%s: outcome %d, user %q, reason %q", name, got.Outcome, got.User, got.Reason)
 			}
+
 			if done.Add(1)%50 == 0 {
 				peak.Store(max(peak.Load(), int64(descriptors(t))))
 			}
 		})
 	}
+
 	wg.Wait()
 	t.Logf("%d logins at once took %v, with at most %d descriptors", loadUsers, time.Since(start).Round(time.Millisecond), peak.Load())
 	if n := peak.Load(); n >= 200 || n == 0 {

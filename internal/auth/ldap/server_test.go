@@ -59,6 +59,7 @@ func newServer(t testing.TB, more ...string) *slapd {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
+
 	// Use a random loopback address, so that the fixed ports do not conflict with other tests.
 	a, b, c := 1+mathrand.IntN(250), mathrand.IntN(250), 1+mathrand.IntN(250)
 	ip, other := fmt.Sprintf("127.%d.%d.%d", a, b, c), fmt.Sprintf("127.%d.%d.%d", a, b, c+1)
@@ -68,6 +69,7 @@ func newServer(t testing.TB, more ...string) *slapd {
 		unix: "ldapi://" + filepath.Join(dir, "socket"),
 		ca:   filepath.Join(dir, "ca.pem"), cert: filepath.Join(dir, "client.pem"), key: filepath.Join(dir, "client.key"),
 	}
+
 	s.certificates(ip)
 	s.write("slapd.conf", s.config(more...))
 	s.write("users.ldif", entries())
@@ -76,6 +78,7 @@ func newServer(t testing.TB, more ...string) *slapd {
 	if out, err := add.CombinedOutput(); err != nil {
 		t.Fatalf("slapadd: %v\n%s", err, out)
 	}
+
 	s.start(program)
 	s.addGroups()
 	return s
@@ -109,6 +112,7 @@ func (s *slapd) config(more ...string) string {
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	return strings.NewReplacer("DIR", s.dir, "HOST", host, "UID", fmt.Sprint(os.Getuid()), "MORE", strings.Join(more, "\n")).Replace(`
 include /etc/ldap/schema/core.schema
 include /etc/ldap/schema/cosine.schema
@@ -155,17 +159,20 @@ func entries() string {
 		name := base64.StdEncoding.EncodeToString([]byte(uid))
 		entry(dn, "objectClass: inetOrgPerson", "uid:: "+name, "cn:: "+name, "sn:: "+name, "employeeType: "+kind, "userPassword: "+ssha(password))
 	}
+
 	entry(base, "objectClass: dcObject", "objectClass: organization", "dc: example", "o: Example")
 	for _, ou := range []string{"ou=people," + base, "ou=contractors," + users, "ou=groups," + base, "ou=open," + base} {
 		name, _, _ := strings.Cut(ou[len("ou="):], ",")
 		entry(ou, "objectClass: organizationalUnit", "ou: "+name)
 	}
+
 	// DIGEST-MD5 requires a password that is stored in plaintext.
 	entry(proxy, "objectClass: organizationalRole", "objectClass: simpleSecurityObject", "cn: proxy", "userPassword: proxy;pw")
 	for _, u := range []string{"alice:wonderland", "bob:builder", "carol:singer", "jürgen:straße", "we*ird(1):odd", `back\slash:odd`, "hidden:secret", "longpw:" + strings.Repeat("p", longPW)} {
 		name, password, _ := strings.Cut(u, ":")
 		person("uid="+goldap.EscapeDN(name)+","+users, name, password, "active")
 	}
+
 	person("uid=dave,"+users, "dave", "locked", "disabled")
 	person("uid=eve,"+users, "eve", "evepw", "active")
 	person("uid=eve,ou=contractors,"+users, "eve", "evepw", "active")
@@ -206,6 +213,7 @@ func (s *slapd) addGroups() {
 			for i, m := range g.members {
 				g.members[i] = "uid=" + m + "," + users
 			}
+
 			add.Attribute("member", g.members)
 			if err := c.Add(add); err != nil {
 				return err
@@ -249,6 +257,7 @@ func (s *slapd) certificates(ip string) {
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	}
+
 	signer := s.sign(authority, authority, nil, "ca")
 	for i, leaf := range []*x509.Certificate{
 		{Subject: pkix.Name{CommonName: "server"}, IPAddresses: []net.IP{net.ParseIP(ip)}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}},
@@ -267,6 +276,7 @@ func (s *slapd) sign(what, by *x509.Certificate, signer *ecdsa.PrivateKey, name 
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	if signer == nil {
 		signer = key
 	}
@@ -274,6 +284,7 @@ func (s *slapd) sign(what, by *x509.Certificate, signer *ecdsa.PrivateKey, name 
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	private, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		s.t.Fatal(err)

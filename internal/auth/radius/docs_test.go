@@ -19,6 +19,7 @@ func TestDocsExample(t *testing.T) {
 	if err := os.WriteFile(file, []byte(secret+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	args := strings.TrimPrefix(testenv.DocExample(t, "guides/auth.md", "radius:",
 		"10.0.0.1:1812", testenv.FreeAddr(t), "10.0.0.2:1812", f.strict, "/etc/cohort/radius.secret", file), "radius:")
 	b := testBackend(t, args)

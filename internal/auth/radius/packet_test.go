@@ -89,6 +89,7 @@ func TestAccessRequestEncoding(t *testing.T) {
 	if got := codec.Type(q.wire[headerLen]); got != rfc2869.MessageAuthenticator_Type {
 		t.Errorf("the first attribute is %d, want Message-Authenticator", got)
 	}
+
 	zeroed := slices.Clone(q.wire)
 	copy(zeroed[signatureOffset:], make([]byte, md5.Size))
 	mac := hmac.New(md5.New, []byte(secret))
@@ -96,10 +97,12 @@ func TestAccessRequestEncoding(t *testing.T) {
 	if !hmac.Equal(mac.Sum(nil), q.wire[signatureOffset:signatureOffset+md5.Size]) {
 		t.Error("the Message-Authenticator is wrong")
 	}
+
 	attributes, err := codec.ParseAttributes(q.wire[headerLen:])
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for typ, want := range map[codec.Type]string{
 		rfc2865.UserName_Type: "alice", rfc2865.NASPort_Type: "\x00\x00\x00\x09", rfc2865.NASIPAddress_Type: "\x7f\x00\x00\x01",
 		rfc2865.NASIdentifier_Type: "me", rfc2865.CalledStationID_Type: "front", rfc2865.CallingStationID_Type: "192.0.2.1",
@@ -108,10 +111,12 @@ func TestAccessRequestEncoding(t *testing.T) {
 			t.Errorf("attribute %d is %q, want %q", typ, got, want)
 		}
 	}
+
 	hidden := attributes.Get(rfc2865.UserPassword_Type)
 	if password, err := codec.UserPassword(hidden, []byte(secret), q.wire[authenticatorOffset:headerLen]); err != nil || string(password) != "wonderland" {
 		t.Errorf("the password reads %q, %v", password, err)
 	}
+
 	six, err := newStatusRequest(1, []byte(secret), &net.UDPAddr{IP: net.IPv6loopback})
 	if err != nil {
 		t.Fatal(err)
@@ -129,6 +134,7 @@ func TestVerifyResponse(t *testing.T) {
 	group := rawAttribute(rfc2865.Class_Type, "staff")
 	signature := rawAttribute(rfc2869.MessageAuthenticator_Type, strings.Repeat("\x01", md5.Size))
 	answer := func(signed bool) []byte { return respond(q.wire, codec.CodeAccessAccept, signed, secret, group) }
+
 	for name, tt := range map[string]struct {
 		packet                     []byte
 		wantRequired, wantOptional error // with and without needSigned
@@ -161,6 +167,7 @@ func TestVerifyResponse(t *testing.T) {
 			}
 		}
 	}
+
 	if a, err := q.verifyResponse(answer(true), true); err != nil || !a.signed || a.Code != codec.CodeAccessAccept || !slices.Equal(a.values(rfc2865.Class_Type), []string{"staff"}) {
 		t.Errorf("verifyResponse = %+v, %v", a, err)
 	}
@@ -216,6 +223,7 @@ func TestAcceptResultFiltersGroups(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r := b.acceptResult("alice", a)
 	if r.Outcome != auth.Accept || r.User != "Alice" || !slices.Equal(r.Groups, []string{"staff", "admins"}) {
 		t.Errorf("accepted = %+v", r)
@@ -231,12 +239,14 @@ func FuzzResponse(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	q := testRequest(f, b)
 	f.Add(byte(2), true, true, rawAttribute(rfc2865.Class_Type, "staff"))
 	f.Add(byte(2), true, false, rawAttribute(rfc2865.VendorSpecific_Type, "\x00\x00\x01\x37\x1a\x2d\x01S=0123456789012345678901234567890123456789"))
 	f.Add(byte(11), true, true, rawAttribute(rfc2865.State_Type, ""))
 	f.Add(byte(3), true, true, []byte{25, 1, 0})
 	f.Add(byte(2), false, false, q.wire)
+
 	f.Fuzz(func(t *testing.T, code byte, made, signed bool, data []byte) {
 		packet := data
 		if made {
@@ -246,12 +256,14 @@ func FuzzResponse(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		if !made || !signed {
 			t.Fatalf("unsigned response %x was accepted", packet)
 		}
 		if a.Code == codec.CodeAccessAccept && q.verifyServer(a.Packet) == nil {
 			t.Fatalf("response %x passed MS-CHAPv2 server authentication", packet)
 		}
+
 		for _, group := range b.acceptResult("alice", a).Groups {
 			if !isValidName(group) || strings.Contains(group, ",") {
 				t.Fatalf("a group is %q", group)
@@ -265,6 +277,7 @@ func FuzzReadStreamPacket(f *testing.F) {
 	f.Add([]byte{2, 0, 0, 20})
 	f.Add(slices.Concat([]byte{2, 0, 0, 20}, make([]byte, 16), []byte{3, 1, 0, 21}, make([]byte, 17)))
 	f.Add([]byte{2, 0, 0, 19, 0})
+
 	f.Fuzz(func(t *testing.T, stream []byte) {
 		r := bytes.NewReader(stream)
 		buf := make([]byte, maxPacketLen)

@@ -89,6 +89,7 @@ func TestStatusCodesThroughRouter(t *testing.T) {
 	unusedAddr := testenv.FreeAddr(t)
 	stack := auth.New(auth.Config{})
 	t.Cleanup(func() { stack.Close() })
+
 	for _, tt := range []struct {
 		args, user, password string
 		status               int
@@ -106,6 +107,7 @@ func TestStatusCodesThroughRouter(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		req := httptest.NewRequest("GET", "/", nil)
 		req.Header.Set("Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(tt.user+":"+tt.password)))
 		w := httptest.NewRecorder()
@@ -129,6 +131,7 @@ func TestCacheIsPerClientAddress(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for i, from := range []string{"10.0.0.1:1", "10.0.0.1:2", "10.0.0.2:1"} {
 		req := httptest.NewRequest("GET", "/", nil)
 		req.RemoteAddr = from
@@ -151,6 +154,7 @@ func TestArgumentValidation(t *testing.T) {
 		os.Chmod(path, mode)
 		return path
 	}
+
 	good := file("good", secret+"\n", 0o600)
 	for args, want := range map[string]string{
 		"server=h:1,secret=" + secret:                                    "missing realm=",
@@ -191,6 +195,7 @@ func TestArgumentValidation(t *testing.T) {
 			t.Errorf("%q: error contains the secret: %v", args, err)
 		}
 	}
+
 	for args, notices := range map[string]int{
 		ruleArgs("h:1"): 0,
 		`realm=a\,b,server=h:1|[::1]:2,secret=0123456789abcde,nas_address=::1,retries=0,timeout=500ms`: 1,
@@ -203,6 +208,7 @@ func TestArgumentValidation(t *testing.T) {
 			t.Errorf("%q: %v, notices %q, want %d", args, err, got, notices)
 		}
 	}
+
 	if b := testBackend(t, "realm=R,server=h:1,secret_file="+good); string(b.servers[0].secret) != secret {
 		t.Errorf("the secret of the file is %q", b.servers[0].secret)
 	}
@@ -218,6 +224,7 @@ func TestForgedResponsesAreDiscarded(t *testing.T) {
 	r := startRelay(t, f.strict)
 	b := testBackend(t, ruleArgs(r.addr, "retries=0"))
 	accept := func(w *relaySession) []byte { return respond(w.request, codec.CodeAccessAccept, true, secret) }
+
 	for name, tt := range map[string]struct {
 		forge  func(w *relaySession, packet []byte) [][]byte
 		reason error // expected discard reason for each packet; nil skips the check
@@ -257,6 +264,7 @@ func TestForgedResponsesAreDiscarded(t *testing.T) {
 				}
 				w.sendToClient(packet)
 			})
+
 			if got := login(b, "alice", "wrong"); got.Outcome != auth.Reject {
 				t.Errorf("the wrong password gives %+v", got)
 			}
@@ -269,11 +277,13 @@ func TestForgedResponsesAreDiscarded(t *testing.T) {
 			}
 		})
 	}
+
 	t.Run("another port", func(t *testing.T) {
 		r.onResponse(func(w *relaySession, packet []byte) {
 			w.sendFromOtherPort(accept(w))
 			w.sendToClient(packet)
 		})
+
 		if got := login(b, "alice", "wrong"); got.Outcome != auth.Reject {
 			t.Errorf("the wrong password gives %+v", got)
 		}
@@ -282,12 +292,14 @@ func TestForgedResponsesAreDiscarded(t *testing.T) {
 			t.Errorf("the same packet from the right port gives %+v", got)
 		}
 	})
+
 	t.Run("replayed", func(t *testing.T) {
 		var old []byte
 		r.onResponse(func(w *relaySession, packet []byte) {
 			old = packet
 			w.sendToClient(packet)
 		})
+
 		if got := login(b, "alice", "wonderland"); got.Outcome != auth.Accept {
 			t.Fatalf("the right password gives %+v", got)
 		}
@@ -298,6 +310,7 @@ func TestForgedResponsesAreDiscarded(t *testing.T) {
 			w.sendToClient(again)
 			w.sendToClient(packet)
 		})
+
 		if got := login(b, "alice", "wrong"); got.Outcome != auth.Reject {
 			t.Errorf("a replayed response was accepted: %+v", got)
 		}
@@ -318,10 +331,12 @@ func TestMessageAuthenticatorPolicy(t *testing.T) {
 		w.sendToClient(packet)
 		w.sendToClient(respond(w.request, codec.CodeAccessReject, true, secret))
 	}
+
 	r.onResponse(reject)
 	if got := login(testBackend(t, ruleArgs(r.addr)), "alice", "wonderland"); got.Outcome != auth.Reject {
 		t.Errorf("require: an unsigned response gives %+v", got)
 	}
+
 	sticky := testBackend(t, ruleArgs(r.addr, "message_authenticator=auto"))
 	open := testBackend(t, ruleArgs(r.addr, "message_authenticator=optional"))
 	for _, b := range []*Backend{sticky, open} {
@@ -329,14 +344,17 @@ func TestMessageAuthenticatorPolicy(t *testing.T) {
 			t.Errorf("auto and optional: an unsigned response gives %+v", got)
 		}
 	}
+
 	r.onResponse(func(w *relaySession, packet []byte) {
 		w.sendToClient(respond(w.request, codec.CodeAccessAccept, true, secret))
 	})
+
 	for _, b := range []*Backend{sticky, open} {
 		if got := login(b, "alice", "wonderland"); got.Outcome != auth.Accept {
 			t.Errorf("a signed response gives %+v", got)
 		}
 	}
+
 	r.onResponse(reject)
 	if got := login(sticky, "alice", "wonderland"); got.Outcome != auth.Reject {
 		t.Errorf("auto: an unsigned response of a server that has signed gives %+v", got)
@@ -354,6 +372,7 @@ func TestMSCHAPv2RequiresServerAuthentication(t *testing.T) {
 	r.onResponse(func(w *relaySession, packet []byte) {
 		w.sendToClient(respond(w.request, codec.CodeAccessAccept, true, secret))
 	})
+
 	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "valid MS-CHAP2-Success") {
 		t.Errorf("without a proof: %+v", got)
 	}
@@ -361,6 +380,7 @@ func TestMSCHAPv2RequiresServerAuthentication(t *testing.T) {
 		proof := "\x00\x00\x01\x37\x1a\x2d\x00S=" + strings.Repeat("0", 40)
 		w.sendToClient(respond(w.request, codec.CodeAccessAccept, true, secret, rawAttribute(rfc2865.VendorSpecific_Type, proof)))
 	})
+
 	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "valid MS-CHAP2-Success") {
 		t.Errorf("with a wrong proof: %+v", got)
 	}
@@ -377,6 +397,7 @@ func TestLoginSurvivesLossDelayAndDuplication(t *testing.T) {
 			}
 		}
 	}
+
 	type hook = func(w *relaySession, packet []byte)
 	var held []byte
 	for name, tt := range map[string]struct {
@@ -417,11 +438,13 @@ func TestUnresponsiveServerIsMarkedDown(t *testing.T) {
 	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "no response within") {
 		t.Fatalf("%+v", got)
 	}
+
 	s := b.servers[0]
 	s.probeDue(time.Now())
 	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "is marked down") {
 		t.Errorf("while the server is down: %+v", got)
 	}
+
 	// A canceled login does not mark the server down.
 	ctx, cancel := context.WithCancel(context.Background())
 	other := testBackend(t, ruleArgs(black.LocalAddr().String()))
@@ -432,12 +455,14 @@ func TestUnresponsiveServerIsMarkedDown(t *testing.T) {
 	if !other.servers[0].alive() {
 		t.Error("a canceled login marked the server down")
 	}
+
 	// A wrong shared secret also causes a timeout, but the error names the likely cause.
 	f := startFreeRADIUS(t, false)
 	r := startRelay(t, f.old)
 	r.onResponse(func(w *relaySession, packet []byte) {
 		w.sendToClient(respond(w.request, codec.CodeAccessAccept, true, "other"))
 	})
+
 	wrong := testBackend(t, ruleArgs(r.addr, "timeout=3"))
 	if got := login(wrong, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "check that the shared secret") {
 		t.Errorf("with responses signed with another secret: %+v", got)
@@ -456,16 +481,19 @@ func TestServerHealthTransitions(t *testing.T) {
 	if s.handleTimeout(c, time.Now(), time.Hour); !s.alive() {
 		t.Error("marked down after only a short wait")
 	}
+
 	s.lastResponse = start.Add(-time.Minute)
 	down := s.downSignal()
 	if s.handleTimeout(c, time.Now().Add(-time.Second), time.Second); s.alive() {
 		t.Error("still up although it never responded")
 	}
+
 	select {
 	case <-down:
 	default:
 		t.Error("pending requests were not notified of the failure")
 	}
+
 	if s.downSignal() != nil {
 		t.Error("a probe would be aborted because the server is down")
 	}
@@ -490,6 +518,7 @@ func TestRetransmitTimeouts(t *testing.T) {
 			for _, w := range all {
 				sum += w
 			}
+
 			if len(all) != tt.resends+1 || sum != tt.within {
 				t.Fatalf("retransmitTimeouts(%v, %d) = %v, %v in all", tt.within, tt.resends, all, sum)
 			}
@@ -518,6 +547,7 @@ func startLoad(b *Backend) *loginLoad {
 					return
 				default:
 				}
+
 				if r := login(b, "alice", "wonderland"); r.Outcome == auth.Accept {
 					l.accepted.Add(1)
 				} else {
@@ -590,6 +620,7 @@ func TestRecoveryAfterServerFailure(t *testing.T) {
 			waitFor(t, "a login that fails", grows(&l.failed))
 			waitFor(t, "the server to be marked down", func() bool { return !b.servers[0].alive() })
 			d.live()
+
 			if took := waitFor(t, "logins", grows(&l.accepted)); took > 20*time.Second {
 				t.Errorf("logins work after %v", took)
 			}
@@ -597,6 +628,7 @@ func TestRecoveryAfterServerFailure(t *testing.T) {
 			l.stopAndWait()
 			b.Close()
 			waitFor(t, "goroutines to exit", func() bool { return runtime.NumGoroutine() <= goroutines })
+
 			if got := descriptors(t); got > files {
 				t.Errorf("%d descriptors are open, before %d", got, files)
 			}
@@ -625,6 +657,7 @@ func TestFailover(t *testing.T) {
 			waitFor(t, "the server to be marked down", func() bool { return !b.servers[0].alive() })
 			waitFor(t, "logins", grows(&l.accepted))
 			d.live()
+
 			if took := waitFor(t, "the server to be marked up", b.servers[0].alive); took > 20*time.Second {
 				t.Errorf("server was marked up after %v", took)
 			}
@@ -657,11 +690,13 @@ func TestConcurrentLoginsShareSockets(t *testing.T) {
 	if raceEnabled {
 		logins = 4000 // the race detector supports at most 8128 goroutines
 	}
+
 	b := testBackend(t, ruleArgs(f.strict, "timeout=60"))
 	files, peak := descriptors(t), 0
 	var accepted atomic.Int64
 	var all sync.WaitGroup
 	start := make(chan struct{})
+
 	for range logins {
 		all.Go(func() {
 			<-start
@@ -672,6 +707,7 @@ func TestConcurrentLoginsShareSockets(t *testing.T) {
 			}
 		})
 	}
+
 	startTime := time.Now()
 	close(start)
 	done := make(chan struct{})
@@ -679,6 +715,7 @@ func TestConcurrentLoginsShareSockets(t *testing.T) {
 		all.Wait()
 		close(done)
 	}()
+
 	for tick := time.NewTicker(10 * time.Millisecond); ; {
 		select {
 		case <-tick.C:
@@ -689,6 +726,7 @@ func TestConcurrentLoginsShareSockets(t *testing.T) {
 		}
 		break
 	}
+
 	t.Logf("%d logins in %v, %d descriptors more", logins, time.Since(startTime), peak-files)
 	if got := accepted.Load(); got != int64(logins) {
 		t.Errorf("%d of %d were accepted", got, logins)
@@ -716,12 +754,14 @@ func TestLoginBurstDoesNotOverflowServer(t *testing.T) {
 				requests = append(requests, request)
 				received.Add(1)
 			}
+
 			<-answer
 			for _, request := range requests {
 				peer.Write(respond(request, codec.CodeAccessAccept, true, tlsSecret))
 			}
 			serveAccepts(peer)
 		})
+
 		var all sync.WaitGroup
 		burst := func() {
 			for range logins {
@@ -732,6 +772,7 @@ func TestLoginBurstDoesNotOverflowServer(t *testing.T) {
 				})
 			}
 		}
+
 		burst()
 		for _, want := range []int64{maxBurst, 2 * maxBurst, logins} {
 			synctest.Wait()
@@ -740,6 +781,7 @@ func TestLoginBurstDoesNotOverflowServer(t *testing.T) {
 			}
 			time.Sleep(burstWindow)
 		}
+
 		close(answer)
 		all.Wait()
 		startTime := time.Now()
@@ -763,6 +805,7 @@ func TestIdleSocketIsClosed(t *testing.T) {
 		s.mu.Lock()
 		s.conns[0].conn.SetReadDeadline(time.Now()) // simulate the idle timeout
 		s.mu.Unlock()
+
 		waitFor(t, "the socket closed", func() bool {
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -780,10 +823,12 @@ func TestOverTLS(t *testing.T) {
 			t.Errorf("%s: %+v", password, got)
 		}
 	}
+
 	if err := b.Probe(context.Background()); err != nil {
 		t.Error(err)
 	}
 	var many sync.WaitGroup
+
 	for range 300 { // more than the 256 Identifiers of one connection
 		many.Go(func() {
 			if got := login(b, "alice", "wonderland"); got.Outcome != auth.Accept {
@@ -791,11 +836,13 @@ func TestOverTLS(t *testing.T) {
 			}
 		})
 	}
+
 	many.Wait()
 	f.Kill()
 	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable {
 		t.Errorf("with the server dead: %+v", got)
 	}
+
 	f.start()
 	waitFor(t, "logins", func() bool { return login(b, "alice", "wonderland").Outcome == auth.Accept })
 	for name, args := range map[string]string{
@@ -816,6 +863,7 @@ func newStreamServer(t *testing.T, ends ...func(peer net.Conn)) *radiusServer {
 	s.stream, s.secret = true, []byte(tlsSecret)
 	var all []net.Conn
 	var running sync.WaitGroup
+
 	s.dial = func(context.Context) (net.Conn, error) {
 		local, peer := net.Pipe()
 		end := ends[min(len(all), len(ends)-1)]

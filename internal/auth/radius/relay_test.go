@@ -41,6 +41,7 @@ func startRelay(t *testing.T, server string) *relay {
 	if r.server, err = net.ResolveUDPAddr("udp", server); err != nil {
 		t.Fatal(err)
 	}
+
 	r.front, r.other = loopback(t), loopback(t)
 	r.addr = r.front.LocalAddr().String()
 	r.running.Go(r.serve)
@@ -94,6 +95,7 @@ func (r *relay) serve() {
 		if err != nil {
 			return
 		}
+
 		packet := slices.Clone(buf[:n])
 		r.mu.Lock()
 		w := r.sessions[client.String()]
@@ -107,6 +109,7 @@ func (r *relay) serve() {
 			r.sessions[client.String()] = w
 			r.running.Go(w.serve)
 		}
+
 		r.requests++
 		w.request = packet
 		if r.request != nil {
@@ -128,6 +131,7 @@ func (w *relaySession) serve() {
 			}
 			return
 		}
+
 		packet := slices.Clone(buf[:n])
 		w.mu.Lock()
 		if w.response != nil {

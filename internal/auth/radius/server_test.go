@@ -182,6 +182,7 @@ func (f *freeradius) configure() {
 			f.t.Fatal(err)
 		}
 	}
+
 	text = strings.NewReplacer("DIR", f.dir, "SECRET", secret, "OLD", fmt.Sprint(ports[0]), "STRICT", fmt.Sprint(ports[1]), "TLS", fmt.Sprint(ports[2])).Replace(text)
 	known := strings.NewReplacer("LONGEST", strings.Repeat("p", 128), "TALK", strings.Repeat("talk", 60)).Replace(users)
 	for name, text := range map[string]string{

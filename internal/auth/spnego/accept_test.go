@@ -75,6 +75,7 @@ func TestValidTokensAreAccepted(t *testing.T) {
 			if tt.wrap != nil {
 				token = tt.wrap(f)
 			}
+
 			args := tt.args
 			if args == "" && name != "no name at all" {
 				args = "HTTP@localhost"
@@ -84,6 +85,7 @@ func TestValidTokensAreAccepted(t *testing.T) {
 			if want == "" {
 				want = "alice@TEST.LOCAL"
 			}
+
 			if got.Outcome != auth.Accept || got.User != want || got.Reason != "" {
 				t.Errorf("result is %v, %q: %s; want %q accepted", got.Outcome, got.User, got.Reason, want)
 			}
@@ -223,6 +225,7 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 			if tt.wrap != nil {
 				token = func() []byte { return tt.wrap(f) }
 			}
+
 			args := tt.args
 			if args == "" {
 				args = "HTTP@localhost"

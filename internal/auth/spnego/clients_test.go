@@ -31,6 +31,7 @@ func serve(t testing.TB, actions ...string) string {
 	for _, action := range append(actions, "clearheaders:200 OK", "send:[${REMOTE_USER} ${AUTH_TYPE} ${HTTP_AUTHORIZATION}]", "break:") {
 		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: action, Where: "app.ini:1"})
 	}
+
 	site, err := router.Compile(rules, router.Builtins().With(Registry(stack, nil, nil)), slog.New(slog.NewTextHandler(io.Discard, nil)))
 	if err != nil {
 		t.Fatal(err)
@@ -125,6 +126,7 @@ func TestRealClients(t *testing.T) {
 		if got := k.curl(url); !strings.Contains(got, "200 OK") || !strings.Contains(got, "[alice@TEST.LOCAL Negotiate ]") || !strings.Contains(got, "Www-Authenticate: Negotiate oY") {
 			t.Errorf("%s: curl gets %s", enctype, got)
 		}
+
 		for _, tt := range []struct {
 			mechs string
 			flags []string
@@ -165,12 +167,14 @@ func TestRealPAC(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		pacs := new(atomic.Int32)
 		b.crypto = pacCountingCrypto{pacs: pacs}
 		stack := auth.New(auth.Config{})
 		registry := stack.Registry(map[string]auth.BackendFactory{"spnego": func(string, *router.RuleScope) (auth.Authenticator, error) { return b, nil }})
 		s := httptest.NewServer(newTestRouter(t, stack, registry, "spnego:"))
 		defer s.Close()
+
 		if got := k.curl(strings.Replace(s.URL, "127.0.0.1", "localhost", 1)); !strings.Contains(got, "[alice@TEST.LOCAL Negotiate ]") || pacs.Load() != 1 {
 			t.Errorf("%s: curl gets %s, and %d PACs were verified, want alice and 1 PAC", enctype, got, pacs.Load())
 		}
@@ -233,6 +237,7 @@ func TestRealRC4(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "rc4-hmac is too weak") {
 		t.Errorf("a keytab of RC4 gives %v", err)
 	}
+
 	url := serve(t, "spnego:HTTP@localhost,weak=rc4,keytab="+k.Path("http.keytab"))
 	for _, mechs := range []string{"spnego", "krb5"} {
 		if got := k.runStrictClient(url, "HTTP@localhost", mechs, "mutual_authentication"); got != alice+" mutual" {
@@ -280,17 +285,20 @@ func TestKeyRotationKeepsTicketsValid(t *testing.T) {
 			t.Errorf("%s the client printed %s", when, got)
 		}
 	}
+
 	check("with the first key")
 	k.Admin("ktadd -k " + k.Path("http.keytab") + " HTTP/localhost")
 	check("with a ticket for the first key")
 	k.Login("bob", "builder")
 	k.Login("alice", "wonderland")
+
 	check("with a ticket for the second key")
 	k.Admin("cpw -randkey HTTP/localhost")
 	k.Login("alice", "wonderland")
 	if got := k.runStrictClient(url, "HTTP@localhost", "spnego", "mutual_authentication"); got != unauthorized+" not complete" {
 		t.Errorf("with a key that is not in the keytab the client printed %s", got)
 	}
+
 	k.Admin("ktadd -k " + k.Path("http.keytab") + " HTTP/localhost")
 	k.Login("alice", "wonderland")
 	check("with the fourth key")
@@ -306,6 +314,7 @@ func TestRealReplay(t *testing.T) {
 	if !strings.Contains(output, "200 OK") || len(token) < 100 {
 		t.Fatalf("curl printed %s", output)
 	}
+
 	again := k.Run("", "curl", "-sS", "-i", "-H", "Authorization: Negotiate "+strings.TrimSpace(token), url)
 	if !strings.Contains(again, " 401 ") || strings.Contains(again, "alice") {
 		t.Errorf("replayed token got %s", again)

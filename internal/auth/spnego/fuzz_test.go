@@ -31,12 +31,14 @@ func FuzzToken(f *testing.F) {
 		f.Add(token)
 	}
 	alice := newTestToken(f)
+
 	for _, token := range [][]byte{
 		alice.spnego(), alice.krb5(), initToken(f, []oid{oidMSKerberos, oidKerberos}, alice.krb5(), []byte("mic")),
 		initToken(f, []oid{oidNTLM, oidKerberos}, []byte("NTLMSSP\x00\x01"), nil), must(marshalNegTokenResp(1, oidKerberos, alice.krb5(), []byte("mic"))),
 	} {
 		f.Add(token)
 	}
+
 	b := newTestBackend(f, "HTTP@localhost")
 	f.Fuzz(func(t *testing.T, token []byte) {
 		switch got := authenticate(t, b, token); {
@@ -64,6 +66,7 @@ func FuzzDecryptedParts(f *testing.F) {
 		key.value = s.key
 		f.Add(must(gokrb5Crypto{}.decrypt(key, s.usage, s.what(m).cipher)))
 	}
+
 	f.Fuzz(func(t *testing.T, plain []byte) {
 		if g, err := parseEncTicketPart(plain); err == nil && g.end.IsZero() {
 			t.Errorf("%x parsed as a ticket without an end time", plain)
@@ -98,6 +101,7 @@ func TestTruncatedAndBitFlippedTokens(t *testing.T) {
 		b.replays = NewLocalReplayCache()
 		return authenticate(t, b, token)
 	}
+
 	if got := present(token); got.Outcome != auth.Accept {
 		t.Fatal(got)
 	}
@@ -106,6 +110,7 @@ func TestTruncatedAndBitFlippedTokens(t *testing.T) {
 			t.Errorf("the first %d of %d bytes are %+v", n, len(token), got)
 		}
 	}
+
 	unsigned := 0
 	for i := range token {
 		for bit := range 8 {
@@ -115,11 +120,13 @@ func TestTruncatedAndBitFlippedTokens(t *testing.T) {
 			if got.Outcome == auth.Accept {
 				unsigned++
 			}
+
 			if got.Outcome == auth.Unavailable || got.Outcome == auth.Accept && got.User != "alice@TEST.LOCAL" {
 				t.Errorf("bit %d of byte %d of %x flipped: result is %+v", bit, i, token, got)
 			}
 		}
 	}
+
 	if unsigned != 31+8+8+1 {
 		t.Errorf("%d bits can be changed, want 48", unsigned)
 	}

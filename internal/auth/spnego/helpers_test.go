@@ -58,6 +58,7 @@ func newTestToken(t testing.TB, changes ...func(*testToken)) *testToken {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	authn.Cksum = gssChecksum(flagMutual)
 	f := &testToken{
 		t: t, service: "HTTP/localhost", realm: realm, enctype: 18, version: version, inner: oidKerberos, kind: "\x01\x00",
@@ -67,12 +68,14 @@ func newTestToken(t testing.TB, changes ...func(*testToken)) *testToken {
 		},
 		authenticator: authn, options: krb.NewKrbFlags(),
 	}
+
 	for _, change := range changes {
 		change(f)
 	}
 	if f.key.KeyType == 0 {
 		f.key = passwordKey(t, f.service, f.realm, password, f.enctype)
 	}
+
 	if f.authenticatorKey.KeyType == 0 {
 		f.authenticatorKey = f.ticket.Key
 	}
@@ -123,15 +126,18 @@ func (f *testToken) apReq() []byte {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	box, err := crypto.GetEncryptedData(asn1tools.AddASNAppTag(plain, asnAppTag.EncTicketPart), f.key, usageTicket, f.version)
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	name, _ := krb.ParseSPNString(f.service)
 	m, err := messages.NewAPReq(messages.Ticket{TktVNO: 5, Realm: f.realm, SName: name, EncPart: box}, f.authenticatorKey, f.authenticator)
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	m.APOptions = f.options
 	if f.change != nil {
 		f.change(&m)
@@ -192,6 +198,7 @@ func initToken(t testing.TB, mechs []oid, token, mic []byte) []byte {
 			addOctets(b, 3, mic)
 		})
 	})
+
 	text, err := wrapGSSToken(oidSPNEGO, builderBytes(t, &b))
 	if err != nil {
 		t.Fatal(err)
@@ -220,17 +227,20 @@ func parseResponseHeader(t testing.TB, header string) (a negTokenResp) {
 	if !ok || err != nil {
 		t.Fatalf("the response is %q", header)
 	}
+
 	outer := newDERReader(token)
 	choice := outer.element(contextTag(1))
 	outer.expectEnd()
 	s := choice.element(der1.SEQUENCE)
 	choice.expectEnd()
+
 	state := s.element(contextTag(0))
 	s.check(state.rest.ReadASN1Enum(&a.state))
 	if s.has(contextTag(1)) {
 		mech := s.element(contextTag(1))
 		a.mech = oid(mech.element(der1.OBJECT_IDENTIFIER).rest)
 	}
+
 	a.token, a.mic = s.optionalOctetString(2), s.optionalOctetString(3)
 	s.expectEnd()
 	if !outer.ok() {
@@ -246,10 +256,12 @@ func (f *testToken) openAPRep(token []byte) (part messages.EncAPRepPart) {
 	if err != nil || mech != f.inner || len(inner) < 2 || string(inner[:2]) != "\x02\x00" {
 		f.t.Fatalf("the response is %q %x, %v", mech, inner, err)
 	}
+
 	var m messages.APRep
 	if err := m.Unmarshal(inner[2:]); err != nil {
 		f.t.Fatal(err)
 	}
+
 	plain, err := crypto.DecryptEncPart(m.EncPart, f.ticket.Key, usageAPRep)
 	if err != nil {
 		f.t.Fatal(err)
@@ -285,6 +297,7 @@ func replaceKeytab(t testing.TB, path string, entries ...testKeytabEntry) {
 			t.Fatal(err)
 		}
 	}
+
 	text, err := kt.Marshal()
 	if err != nil {
 		t.Fatal(err)

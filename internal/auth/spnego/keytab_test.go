@@ -28,6 +28,7 @@ func TestParseKeytab(t *testing.T) {
 	long := one
 	long.kvno = 263
 	join := func(parts ...[]byte) []byte { return bytes.Join(append([][]byte{header}, parts...), nil) }
+
 	for name, tt := range map[string]struct {
 		text []byte
 		want []keytabEntry
@@ -85,6 +86,7 @@ func TestKeytabIsValidatedAtStartup(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		args := tt.args
 		if args == "" {
 			args = "HTTP@localhost"
@@ -94,6 +96,7 @@ func TestKeytabIsValidatedAtStartup(t *testing.T) {
 			t.Errorf("%s: %v, want %q", name, err, tt.want)
 		}
 	}
+
 	path := writeKeytab(t, validEntry)
 	text, _ := os.ReadFile(path)
 	os.WriteFile(path, text[:len(text)-3], 0o600)
@@ -112,11 +115,13 @@ func TestKeytabIsReloadedOnChange(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	newer := validEntry
 	newer.version, newer.password = version+1, "changed"
 	changed := func(f *testToken) {
 		f.version, f.key = version+1, passwordKey(t, f.service, f.realm, "changed", 18)
 	}
+
 	check := func(when string, old, renewed auth.Outcome) {
 		t.Helper()
 		if got := authenticate(t, b, newTestToken(t).spnego()); got.Outcome != old {
@@ -126,15 +131,18 @@ func TestKeytabIsReloadedOnChange(t *testing.T) {
 			t.Errorf("%s, a ticket for the new key is %v: %s, want %v", when, got.Outcome, got.Reason, renewed)
 		}
 	}
+
 	check("at first", auth.Accept, auth.Reject)
 	replaceKeytab(t, path, validEntry, newer)
 	check("with both keys", auth.Accept, auth.Accept)
 	replaceKeytab(t, path, newer)
 	check("with the new key", auth.Reject, auth.Accept)
+
 	os.Chmod(path, 0o644)
 	check("when world-readable", auth.Unavailable, auth.Unavailable)
 	os.Chmod(path, 0o600)
 	check("when private again", auth.Reject, auth.Accept)
+
 	os.WriteFile(path, []byte("damaged"), 0o600)
 	check("when it is damaged", auth.Unavailable, auth.Unavailable)
 	os.Remove(path)
@@ -151,6 +159,7 @@ func TestKeysAreMatchedPerHost(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for service, want := range map[string]auth.Outcome{"HTTP/localhost": auth.Accept, "HTTP/other": auth.Reject, "HTTP/third": auth.Reject} {
 		got := authenticate(t, b, newTestToken(t, func(f *testToken) {
 			f.service, f.key = service, passwordKey(t, "HTTP/localhost", realm, password, 18)

@@ -21,6 +21,7 @@ func TestLoginsDoNotLeakMemory(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		login := func(n int) {
 			f := newTestToken(t)
 			for range n {
@@ -33,6 +34,7 @@ func TestLoginsDoNotLeakMemory(t *testing.T) {
 				time.Sleep(time.Second) // virtual time
 			}
 		}
+
 		login(2 * int(maxClockSkew/time.Second))
 		before, entries := heapAlloc(), replayEntryCount(replays)
 		login(negotiations)
@@ -69,6 +71,7 @@ func BenchmarkNegotiate(b *testing.B) {
 			back.replays, back.principalQuota = noReplayCache{}, math.MaxInt
 			c := auth.Credentials{Token: token, Remote: "192.0.2.1"}
 			b.ReportAllocs()
+
 			for b.Loop() {
 				if got := back.Authenticate(b.Context(), c); got.Outcome != auth.Accept {
 					b.Fatal(got)

@@ -40,6 +40,7 @@ func TestArgumentValidation(t *testing.T) {
 			t.Errorf("%q gives %+v, %v", tt.args, b, err)
 		}
 	}
+
 	for args, want := range map[string]string{
 		"HTTP@":                            "expected SERVICE@HOST",
 		"@localhost":                       "expected SERVICE@HOST",
@@ -92,11 +93,13 @@ func TestNotices(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		got := s.Notices()
 		if len(got) != len(tt.want) {
 			t.Errorf("%q: the notices are %q, want %q", tt.args, got, tt.want)
 			continue
 		}
+
 		for i := range got {
 			if !strings.Contains(got[i], tt.want[i]) {
 				t.Errorf("%q: the notice is %q, want %q", tt.args, got[i], tt.want[i])

@@ -26,6 +26,7 @@ func windowsPAC(t testing.TB) (text []byte, serviceKey encryptionKey) {
 	err3 := kt.Unmarshal(keys)
 	name, _ := krb.ParseSPNString("sysHTTP")
 	k, _, err4 := kt.GetEncryptionKey(name, "TEST.GOKRB5", 2, 18)
+
 	for _, err := range []error{err1, err2, err3, err4} {
 		if err != nil {
 			t.Fatal(err)
@@ -41,6 +42,7 @@ func putKey(t testing.TB, path string, k encryptionKey) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	kt.Entries[0].Key = krb.EncryptionKey{KeyType: k.enctype, KeyValue: k.value}
 	text, err := kt.Marshal()
 	if err != nil {
@@ -72,6 +74,7 @@ func TestPACGroupsRequireValidSignature(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	changed := bytes.Clone(text)
 	changed[len(changed)/2] ^= 1
 	for name, tt := range map[string]struct {
@@ -93,6 +96,7 @@ func TestPACGroupsRequireValidSignature(t *testing.T) {
 			f.ticket.AuthTime = time.Date(2017, 5, 6, 15, 53, 11, 0, time.UTC)
 			f.ticket.AuthorizationData = tt.data
 		})
+
 		got := authenticate(t, b, f.spnego())
 		text := got.Reason
 		if got.Outcome == auth.Accept {
@@ -116,6 +120,7 @@ func TestPACSignatureDetectsChangedBytes(t *testing.T) {
 			unseen++
 		}
 	}
+
 	if want := len(buffers[pacKDCChecksum]) - 4; unseen > want || unseen == 0 {
 		t.Errorf("%d bytes can be changed, want the %d of the KDC's signature at most", unseen, want)
 	}

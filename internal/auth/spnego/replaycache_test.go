@@ -22,16 +22,19 @@ func TestReplayedTokenIsRejected(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	two, err := newBackend("HTTP,replay=60"+keytab, replays, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f := newTestToken(t)
 	m := f.apReq() // all tokens below share this authenticator
 	bare := must(wrapGSSToken(oidKerberos, append([]byte(f.kind), m...)))
 	if got := authenticate(t, one, initToken(t, []oid{oidKerberos}, bare, nil)); got.Outcome != auth.Accept {
 		t.Fatal(got)
 	}
+
 	for name, b := range map[string]*Backend{"the same rule": one, "another rule": two} {
 		for _, token := range [][]byte{bare, initToken(t, []oid{oidKerberos}, bare, nil), initToken(t, []oid{oidMSKerberos}, bare, nil), must(marshalNegTokenResp(0, "", bare, nil))} {
 			if got := authenticate(t, b, token); got.Outcome != auth.Reject || got.WWWAuthenticate != "" || !strings.Contains(got.Reason, "replayed Kerberos token: alice@TEST.LOCAL") {
@@ -39,6 +42,7 @@ func TestReplayedTokenIsRejected(t *testing.T) {
 			}
 		}
 	}
+
 	if got := authenticate(t, two, newTestToken(t).spnego()); got.Outcome != auth.Accept {
 		t.Errorf("the next token is %+v", got)
 	}
@@ -52,6 +56,7 @@ func TestConcurrentReplayAcceptsOnlyOne(t *testing.T) {
 		var accepted atomic.Int32
 		var all sync.WaitGroup
 		begin := make(chan struct{})
+
 		for range 8 {
 			all.Go(func() {
 				<-begin
@@ -60,6 +65,7 @@ func TestConcurrentReplayAcceptsOnlyOne(t *testing.T) {
 				}
 			})
 		}
+
 		close(begin)
 		all.Wait()
 		if accepted.Load() != 1 {
@@ -116,10 +122,12 @@ func TestReplayEntriesExpire(t *testing.T) {
 		if !first() || first() {
 			t.Fatal("want a new key on the first call and a replay on the second")
 		}
+
 		time.Sleep(maxClockSkew)
 		if first() {
 			t.Error("entry was dropped before it expired")
 		}
+
 		time.Sleep(2 * bucketSeconds * time.Second)
 		s := &m.shards[numberedKey(1)[31]%numShards]
 		must(m.AddIfAbsent(t.Context(), numberedKey(1+numShards), time.Now().Add(maxClockSkew)))
@@ -153,6 +161,7 @@ func TestFullReplayCacheRejectsNewTokens(t *testing.T) {
 				t.Fatalf("key %d was reported as a replay", n)
 			}
 		}
+
 		if first, err := m.AddIfAbsent(t.Context(), numberedKey(10*numShards), until); first || !errors.Is(err, errReplayCacheFull) {
 			t.Errorf("adding a new key returned %v, %v", first, err)
 		}
@@ -162,6 +171,7 @@ func TestFullReplayCacheRejectsNewTokens(t *testing.T) {
 		if first, err := m.AddIfAbsent(t.Context(), numberedKey(1), until); !first || err != nil {
 			t.Errorf("adding to another shard returned %v, %v", first, err)
 		}
+
 		time.Sleep(maxClockSkew + 2*bucketSeconds*time.Second)
 		if first, err := m.AddIfAbsent(t.Context(), numberedKey(10*numShards), time.Now().Add(maxClockSkew)); !first || err != nil {
 			t.Errorf("later adding a new key returned %v, %v", first, err)
@@ -181,6 +191,7 @@ func TestReplayIsDetectedAcrossNodes(t *testing.T) {
 		}
 		return b
 	}
+
 	one, two := node("", shared), node("", shared)
 	alone, lenient := node("", failingReplayCache{}), node(",unavailable=local", failingReplayCache{})
 	token := newTestToken(t).spnego()
@@ -229,6 +240,7 @@ func TestPrincipalQuotaProtectsOtherUsers(t *testing.T) {
 		b.principalQuota = 5
 		rules = append(rules, b)
 	}
+
 	for n := range 30 {
 		want := auth.Accept
 		if n >= 5 {
@@ -238,11 +250,13 @@ func TestPrincipalQuotaProtectsOtherUsers(t *testing.T) {
 			t.Errorf("token %d of alice is %+v, want %v", n, got, want)
 		}
 	}
+
 	if len(all.seen) != 5 {
 		t.Errorf("%d tokens are recorded, want 5", len(all.seen))
 	}
 	bob := func(f *testToken) { f.ticket.CName, f.authenticator.CName = principal("bob"), principal("bob") }
 	token := newTestToken(t, bob).spnego()
+
 	for n := range 10 { // an eavesdropper replays the token
 		want := auth.Reject
 		if n == 0 {
@@ -252,6 +266,7 @@ func TestPrincipalQuotaProtectsOtherUsers(t *testing.T) {
 			t.Errorf("bob's token is %+v on attempt %d, want %v", got, n+1, want)
 		}
 	}
+
 	if got := authenticate(t, rules[0], newTestToken(t, bob).spnego()); got.Outcome != auth.Accept {
 		t.Errorf("bob's next token is %+v", got)
 	}
@@ -265,6 +280,7 @@ func TestPrincipalUsageExpires(t *testing.T) {
 			o.add("alice", time.Now().Add(maxClockSkew))
 			time.Sleep(time.Minute)
 		}
+
 		if alice, bob := o.count("alice"), o.count("bob"); alice != 3 || bob != 0 {
 			t.Errorf("alice has %d and bob %d, want 3 and none", alice, bob)
 		}

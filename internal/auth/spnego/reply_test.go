@@ -33,6 +33,7 @@ func TestMutualAuthenticationReturnsAPRep(t *testing.T) {
 		if a.state != 0 || a.mech != tt.mechs[0] || a.mic != nil {
 			t.Errorf("%s: the response is %+v", name, a)
 		}
+
 		part := f.openAPRep(a.token)
 		if !part.CTime.Equal(f.authenticator.CTime.Truncate(1e9)) || part.Cusec != f.authenticator.Cusec || part.SequenceNumber <= 0 || len(part.Subkey.KeyValue) > 0 {
 			t.Errorf("%s: the AP-REP is %+v, want the time %v and %d", name, part, f.authenticator.CTime, f.authenticator.Cusec)
@@ -55,6 +56,7 @@ func TestResponseTokenForms(t *testing.T) {
 	if a := parseResponseHeader(t, authenticate(t, b, newTestToken(t, onesided).spnego()).WWWAuthenticate); a.state != 0 || a.mech != oidKerberos || a.token != nil {
 		t.Errorf("without mutual the response is %+v", a)
 	}
+
 	f = newTestToken(t)
 	a := parseResponseHeader(t, authenticate(t, b, must(marshalNegTokenResp(1, "", f.krb5(), nil))).WWWAuthenticate)
 	if f.openAPRep(a.token); a.state != 0 || a.mech != "" || a.mic != nil {
@@ -134,6 +136,7 @@ func TestMechListMICIsVerifiedAndReturned(t *testing.T) {
 			k = randomKey(t, 17)
 			f.authenticator.SubKey = k
 		}
+
 		mic := clientMIC(t, list, k, uint64(f.authenticator.SeqNumber))
 		if tt.change != nil {
 			mic = tt.change(mic)
@@ -142,6 +145,7 @@ func TestMechListMICIsVerifiedAndReturned(t *testing.T) {
 		if (got.Outcome == auth.Accept) != (tt.reason == "") || !strings.Contains(got.Reason, tt.reason) {
 			t.Errorf("%s: %+v", name, got)
 		}
+
 		if got.Outcome != auth.Accept {
 			continue
 		}
@@ -176,12 +180,14 @@ func TestMechListMICOnSecondLeg(t *testing.T) {
 		if got := authenticate(t, b, initToken(t, mechs, []byte("NTLMSSP\x00\x01"), nil)); got.Outcome != auth.Continue {
 			t.Fatal(got)
 		}
+
 		f := newTestToken(t)
 		var mic []byte
 		if tt.onesided {
 			f.authenticator.Cksum = gssChecksum(0)
 			mic = clientMIC(t, list, f.ticket.Key, uint64(f.authenticator.SeqNumber))
 		}
+
 		if tt.damaged {
 			mic[20] ^= 1
 		}
@@ -189,13 +195,16 @@ func TestMechListMICOnSecondLeg(t *testing.T) {
 		if tt.other {
 			c.Conn = "192.0.2.1:4712"
 		}
+
 		got := b.Authenticate(t.Context(), c)
 		if (got.Outcome == auth.Accept) != (tt.reason == "") || !strings.Contains(got.Reason, tt.reason) {
 			t.Errorf("%s: %+v", name, got)
 		}
+
 		if got.Outcome != auth.Accept {
 			continue
 		}
+
 		switch a := parseResponseHeader(t, got.WWWAuthenticate); {
 		case (a.mic != nil) != tt.signed:
 			t.Errorf("%s: the response is %+v", name, a)
@@ -230,22 +239,26 @@ func TestWeakEnctypesRequireOption(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		f := newTestToken(t, tt.change)
 		got := authenticate(t, b, f.spnego())
 		if got.Outcome != tt.want {
 			t.Errorf("weak=%s: a ticket of %d with a session of %d is %v: %s", tt.weak, f.enctype, f.ticket.Key.KeyType, got.Outcome, got.Reason)
 		}
+
 		if got.Outcome == auth.Accept {
 			f.openAPRep(parseResponseHeader(t, got.WWWAuthenticate).token)
 		}
 		if got.Outcome != auth.Accept || f.ticket.Key.KeyType == 18 {
 			continue
 		}
+
 		mechs := []oid{oidKerberos}
 		mic := bytes.Repeat([]byte{4}, 32)
 		if got := authenticate(t, b, initToken(t, mechs, newTestToken(t, tt.change).krb5(), mic)); got.Outcome != auth.Reject || !strings.Contains(got.Reason, "MIC is not supported") {
 			t.Errorf("weak=%s: a MIC gives %+v", tt.weak, got)
 		}
+
 		authenticate(t, b, initToken(t, []oid{oidNTLM, oidKerberos}, nil, nil))
 		got = authenticate(t, b, must(marshalNegTokenResp(1, "", newTestToken(t, tt.change).krb5(), nil)))
 		if got.Outcome != auth.Accept || parseResponseHeader(t, got.WWWAuthenticate).mic != nil {

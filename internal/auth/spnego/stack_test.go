@@ -50,6 +50,7 @@ func TestResponsesThroughRouter(t *testing.T) {
 	registry := auth.Basic(stack).With(Registry(stack, nil, nil))
 	localhost, elsewhere := "HTTP@localhost,keytab="+path, "HTTP@other,keytab="+path
 	forOther := func(f *testToken) { f.service = "HTTP/other" }
+
 	for name, tt := range map[string]struct {
 		rules      []string
 		header     string
@@ -79,6 +80,7 @@ func TestResponsesThroughRouter(t *testing.T) {
 		if w.Code != tt.status || w.Body.String() != tt.body {
 			t.Errorf("%s: %d %q, want %d %q", name, w.Code, w.Body, tt.status, tt.body)
 		}
+
 		got := w.Header()["Www-Authenticate"]
 		if tt.challenges == nil {
 			if len(got) != 1 {
@@ -121,6 +123,7 @@ func TestPanicRejectsTokenAndIsCounted(t *testing.T) {
 		b.crypto = panickingCrypto{}
 		return b, err
 	}})
+
 	s := newTestRouter(t, stack, registry, "spnego:HTTP@localhost,keytab="+writeKeytab(t, validEntry))
 	if w := get(s, negotiate(newTestToken(t).spnego())); w.Code != 401 {
 		t.Errorf("a panic returned %d, want 401", w.Code)

@@ -71,6 +71,7 @@ func startLoginFailures(t *testing.T) (f *LoginFailures, s *slowStore, end func(
 	f = NewLoginFailures(s, func() int { return 3 }, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
+
 	wg.Go(func() {
 		if err := f.Run(ctx, func() {}); err != nil {
 			t.Errorf("run = %v", err)
@@ -101,18 +102,21 @@ func TestLoginFailuresCommitOnceWithoutBlocking(t *testing.T) {
 					if took := time.Since(before); took > 0 {
 						t.Errorf("Add and Sum took %v", took)
 					}
+
 					if j%10 == 0 {
 						time.Sleep(37 * time.Millisecond)
 					}
 					if i == 0 && j == 100 {
 						s.block()
 					}
+
 					if i == 0 && j == 200 {
 						s.unblock()
 					}
 				}
 			})
 		}
+
 		adding.Wait()
 		end() // flushes the remaining increments
 		var sum int64
@@ -122,6 +126,7 @@ func TestLoginFailuresCommitOnceWithoutBlocking(t *testing.T) {
 				t.Errorf("remaining TTL = %v, want up to an hour", ttl)
 			}
 		}
+
 		if got := f.Stats(); sum != callers*each || got != (LoginFailureStats{Committed: callers * each}) {
 			t.Errorf("the sums are %d, want %d; %+v", sum, callers*each, got)
 		}
@@ -138,6 +143,7 @@ func TestLoginFailuresBoundPendingKeys(t *testing.T) {
 		if got := f.Divisor(); got != 3 {
 			t.Errorf("Split = %d while commits are blocked, want 3", got)
 		}
+
 		for i := range maxPendingKeys + 100 {
 			f.Add(testKey(i), time.Minute)
 		}
@@ -145,6 +151,7 @@ func TestLoginFailuresBoundPendingKeys(t *testing.T) {
 		if len(f.pending) != maxPendingKeys || f.Stats().Dropped != 100 {
 			t.Errorf("%d keys pending, %+v; want %d, and 100 dropped", len(f.pending), f.Stats(), maxPendingKeys)
 		}
+
 		time.Sleep(2 * time.Minute)
 		s.unblock()
 		end()
@@ -166,6 +173,7 @@ func TestLoginFailuresExpireWithoutQuorum(t *testing.T) {
 		time.Sleep(time.Second)
 		_, first := f.Sum(testKey(1))
 		time.Sleep(50 * time.Second)
+
 		if n, ttl := f.Sum(testKey(1)); n != 1 || (first-ttl).Round(time.Second) != 50*time.Second {
 			t.Errorf("after 50 s: Sum = %d with TTL %v; the initial TTL was %v", n, ttl, first)
 		}
@@ -202,6 +210,7 @@ func BenchmarkLoginFailuresCheck(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer g.Close()
+
 	f := NewLoginFailures(g, func() int { return 1 }, slog.New(slog.DiscardHandler))
 	b.ReportAllocs()
 	for b.Loop() {

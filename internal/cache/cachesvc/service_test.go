@@ -33,12 +33,14 @@ func TestImportAddsToConcurrentIncrements(t *testing.T) {
 	if r, err := group.Do(t.Context(), cache.Define(cache.Spec{Name: "c", Items: 10})); err != nil || r.Code != op.OK {
 		t.Fatal(r, err)
 	}
+
 	item := uwsgi.Item{Key: "k", Number: true, Value: binary.LittleEndian.AppendUint64(nil, 7)}
 	for range 2 { // the second import finds the key and skips it
 		if err := storeItem(t.Context(), racingStore{group}, "c", item, 0, time.Now()); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if r, err := group.Read(t.Context(), cache.Get("c", "k"), true); err != nil || r.Num != 9 {
 		t.Errorf("counter = %+v, %v, want 9: the imported 7 plus two increments", r, err)
 	}
@@ -51,6 +53,7 @@ func TestSpecMismatchIsLoggedOnce(t *testing.T) {
 	var log strings.Builder
 	c := New([]cache.Spec{spec}, clock.System{}, slog.New(slog.NewTextHandler(&log, nil)))
 	c.group = group
+
 	for _, items := range []int{10, 99, 99} {
 		spec.Items = items
 		if r, err := group.Do(t.Context(), cache.Define(spec)); err != nil || r.Code != op.OK {
@@ -58,6 +61,7 @@ func TestSpecMismatchIsLoggedOnce(t *testing.T) {
 		}
 		c.warnOnSpecMismatch(t.Context())
 	}
+
 	if n := strings.Count(log.String(), "items=99"); n != 1 {
 		t.Errorf("mismatch logged %d times, want once:\n%s", n, &log)
 	}
@@ -68,6 +72,7 @@ func FuzzCacheRequest(f *testing.F) {
 	f.Add("inc", "c", "k", []byte(nil), int64(-5), true, int64(time.Hour))
 	f.Add("set", "c", "", []byte("v"), int64(0), false, int64(-1))
 	f.Add("clear", "nosuch", "k", []byte(nil), int64(0), false, int64(0))
+
 	f.Fuzz(func(t *testing.T, verb, name, key string, value []byte, amount int64, hasAmount bool, expires int64) {
 		req := api.CacheRequest{Verb: verb, Cache: name, Key: key, Value: value, Expires: time.Duration(expires)}
 		if hasAmount {
@@ -77,6 +82,7 @@ func FuzzCacheRequest(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		table := cache.New()
 		table.Apply(1, time.Minute, cache.Define(cache.Spec{Name: "c", Items: 1}))
 		for range 2 {

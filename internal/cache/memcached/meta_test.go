@@ -139,6 +139,7 @@ func TestUnsupportedCommandOrFlagRaisesNotice(t *testing.T) {
 			for _, notice := range status.Notices {
 				got += notice.Message
 			}
+
 			if (got == "") != (want == "") || !strings.Contains(got, want) || strings.Contains(got, "secret") || store.writes != 0 {
 				t.Errorf("%q caused %d writes and the notice %q, want none and %q", input, store.writes, got, want)
 			}

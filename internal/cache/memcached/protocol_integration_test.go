@@ -26,6 +26,7 @@ func TestRepliesMatchRealMemcached(t *testing.T) {
 				}
 				return err == nil
 			})
+
 			l, err := net.Listen("tcp", "127.0.0.1:0")
 			if err != nil {
 				t.Fatal(err)
@@ -50,10 +51,12 @@ func exchange(t *testing.T, addr, input string) string {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(time.Minute))
 	if _, err := io.WriteString(c, input+"quit\r\n"); err != nil {
 		t.Fatal(err)
 	}
+
 	replies, err := io.ReadAll(c)
 	if err != nil {
 		t.Fatal(err)

@@ -171,6 +171,7 @@ func TestIncrKeepsExpiryAndTouchReplacesIt(t *testing.T) {
 		if got := converse(store, crlf("incr a 1|incr b 1|touch c 5|touch d 0|")); got != crlf("2|2|TOUCHED|TOUCHED|") {
 			t.Errorf("after 9 s: %q", got)
 		}
+
 		time.Sleep(time.Second)
 		if got := converse(store, crlf("get a b c|")); got != crlf("VALUE c 0 1|1|END|") {
 			t.Errorf("after 10 s: %q", got)
@@ -196,6 +197,7 @@ func FuzzSession(f *testing.F) {
 			f.Add(crlf(tt.input))
 		}
 	}
+
 	f.Fuzz(func(t *testing.T, input string) {
 		got := converse(newMemoryStore(4), input)
 		if got != "" && !strings.HasSuffix(got, "\r\n") {

@@ -27,16 +27,19 @@ func startServer(t *testing.T, store Store) (dial func(from string) net.Conn, st
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s := newServer(store)
 	s.cfg.Allow = []netip.Prefix{netip.MustParsePrefix("10.0.1.0/24")}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
+
 	go func() {
 		defer close(done)
 		if err := s.Serve(ctx, l); err != nil {
 			t.Error(err)
 		}
 	}()
+
 	stop = func() { cancel(); <-done }
 	t.Cleanup(stop)
 	hosts := map[string]*memnet.Host{"allowed": network.Host("allowed", "10.0.1.1"), "other": network.Host("other", "10.0.2.1")}
@@ -78,6 +81,7 @@ func TestServerLimitsConnections(t *testing.T) {
 		for range MaxConns - 1 {
 			io.WriteString(dial("allowed"), "get") // in the middle of a command
 		}
+
 		last := dial("allowed")
 		if got := request(last, "get a|"); got != "END" {
 			t.Errorf("the connection that replaces an idle one got %q", got)
@@ -85,11 +89,13 @@ func TestServerLimitsConnections(t *testing.T) {
 		if got := request(idle, "get a|"); got != "" {
 			t.Errorf("the idle connection got %q, want it to be closed", got)
 		}
+
 		io.WriteString(last, "get")
 		time.Sleep(time.Second)
 		if got := request(dial("allowed"), ""); got != "ERROR Too many open connections" {
 			t.Errorf("a connection over the limit got %q", got)
 		}
+
 		last.Close()
 		time.Sleep(time.Second)
 		if got := request(dial("allowed"), "get a|"); got != "END" {
@@ -105,6 +111,7 @@ func TestServerClosesStalledCommandsAndKeepsIdleConnections(t *testing.T) {
 		request(idle, "get a|")
 		io.WriteString(stalled, crlf("set a 0 0 2|A"))
 		time.Sleep(time.Hour)
+
 		if got := request(stalled, "B|"); got != "" {
 			t.Errorf("a command that stalled for an hour got %q", got)
 		}
@@ -145,6 +152,7 @@ func TestServerFinishesRunningCommandAtShutdown(t *testing.T) {
 		io.WriteString(busy, crlf("set a 0 0 1|A|"))
 		time.Sleep(stopGrace / 4)
 		stop()
+
 		if got := request(busy, ""); got != "STORED" {
 			t.Errorf("the running command got %q", got)
 		}
@@ -189,16 +197,19 @@ func TestServerClosesBinaryProtocolAndReportsIt(t *testing.T) {
 			go s.serveConn(t.Context(), &stream{socket: server}, nil)
 			return client
 		}
+
 		notices := func() int {
 			var status api.Status
 			s.FillStatus(&status)
 			return len(status.Notices)
 		}
+
 		text := dial()
 		request(text, "get a|")
 		if got := request(text, "\x80|"); got != "ERROR" || strings.Contains(log.String(), "binary protocol") {
 			t.Errorf("a stray byte on a text connection got %q and logged %q", got, log.String())
 		}
+
 		time.Sleep(noticeLifetime)
 		began := time.Now()
 		for range 3 {
@@ -206,6 +217,7 @@ func TestServerClosesBinaryProtocolAndReportsIt(t *testing.T) {
 				t.Errorf("a binary client got %q after %v, want the connection to be closed at once", got, time.Since(began))
 			}
 		}
+
 		if warnings := strings.Count(log.String(), "binary protocol"); warnings != 1 || notices() != 1 {
 			t.Errorf("%d warnings and %d notices, want one of each", warnings, notices())
 		}
@@ -236,6 +248,7 @@ func serveKept(t *testing.T, store Store) (client net.Conn, reload func()) {
 		}()
 		return func() []Conn { cancel(); <-done; return s.Conns }
 	}
+
 	stop := start(Conn{})
 	return client, func() {
 		synctest.Wait()
@@ -263,6 +276,7 @@ func TestReloadAfterEachReceivedByteLosesNothing(t *testing.T) {
 			io.WriteString(client, reloadInput[i:i+1])
 			reload()
 		}
+
 		synctest.Wait()
 		if got.String() != reloadWant {
 			t.Errorf("replies are %q, want %q", got.String(), reloadWant)
@@ -291,6 +305,7 @@ func TestReloadAfterEachSentByteLosesNothing(t *testing.T) {
 				client.SetReadDeadline(time.Now().Add(time.Minute))
 				client.Read(got[i : i+1])
 			}
+
 			if string(got) != reloadWant {
 				t.Errorf("with a delay of %v, replies are %q, want %q", delay, got, reloadWant)
 			}
@@ -334,6 +349,7 @@ func TestFullCacheRaisesNoticeThatExpires(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			s := newServer(newMemoryStore(1))
 			s.cfg.Allow = []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")}
 			go s.Serve(t.Context(), l)
@@ -342,6 +358,7 @@ func TestFullCacheRaisesNoticeThatExpires(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer c.Close()
+
 			expect := func(want int) {
 				t.Helper()
 				var status api.Status

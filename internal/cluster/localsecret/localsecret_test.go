@@ -24,6 +24,7 @@ func TestConcurrentLoadsShareOneSecret(t *testing.T) {
 		t.Setenv("XDG_STATE_HOME", state)
 		var wg sync.WaitGroup
 		got := make([]Secret, 8)
+
 		for i := range got {
 			data := t.TempDir()
 			wg.Go(func() {
@@ -33,12 +34,14 @@ func TestConcurrentLoadsShareOneSecret(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		for _, s := range got {
 			if want := (Secret{got[0].Value, filepath.Join(state, "cohort", "cluster-secret"), true}); s != want {
 				t.Fatalf("got %+v, want %+v", s, want)
 			}
 		}
+
 		if files, _ := os.ReadDir(filepath.Dir(got[0].Path)); len(files) != 1 {
 			t.Errorf("files in the state directory: %v", files)
 		}
@@ -62,6 +65,7 @@ func TestLoadFallsBackToDataDirectory(t *testing.T) {
 			t.Errorf("once there is a state directory: got %+v, %v; want %+v", again, err, s)
 		}
 	}
+
 	shared := t.TempDir()
 	must(t, os.Chmod(shared, 0o777|os.ModeSticky))
 	if s, err := load("", shared, os.Geteuid()); err == nil {
@@ -105,6 +109,7 @@ func TestStateDirBelongsToUser(t *testing.T) {
 	xdg, home, account, tmp := t.TempDir(), t.TempDir(), t.TempDir(), t.TempDir()
 	must(t, os.Chmod(tmp, 0o777|os.ModeSticky))
 	const state = "/.local/state"
+
 	for name, c := range map[string]struct {
 		uid             int
 		xdg, home, want string

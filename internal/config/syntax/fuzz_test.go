@@ -41,20 +41,24 @@ func FuzzJSON(f *testing.F) {
 		f.Add(text)
 	}
 	f.Add(`{"uwsgi": {"a": [1, {"b": []}], "c": {}}} `)
+
 	f.Fuzz(func(t *testing.T, text string) {
 		entries := checkDocument(t, parseJSON(text), text)
 		var plain map[string]map[string]any
 		if json.Unmarshal([]byte(text), &plain) != nil {
 			return
 		}
+
 		last, spelt := map[[2]string]string{}, map[[2]string]int{}
 		for _, e := range entries {
 			last[[2]string{e.Section, e.Key}] = e.Value
 		}
+
 		for section, options := range plain {
 			for key := range options {
 				spelt[[2]string{section, strings.TrimSpace(key)}]++
 			}
+
 			for key, value := range options {
 				text, isText := value.(string)
 				if got := last[[2]string{section, strings.TrimSpace(key)}]; isText && got != text && strings.TrimSpace(key) == key && spelt[[2]string{section, key}] == 1 {
@@ -85,6 +89,7 @@ func checkDocument(t *testing.T, doc Document, text string) []Entry {
 			t.Fatalf("entry %q is in section %q, want one of %q", e.Key, e.Section, doc.Sections)
 		}
 	}
+
 	for _, w := range doc.Errors {
 		if w.Line < 0 || w.Line > lines || w.Err == nil {
 			t.Fatalf("error %v is on line %d of %d", w.Err, w.Line, lines)
@@ -99,15 +104,18 @@ func formatSeeds(f *testing.F, name string) (texts []string) {
 	if err != nil || len(scripts) == 0 {
 		f.Fatalf("no scripts: %v", err)
 	}
+
 	more, err := filepath.Glob("../testdata/*.txtar")
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	for _, script := range append(scripts, more...) {
 		archive, err := txtar.ParseFile(script)
 		if err != nil {
 			f.Fatal(err)
 		}
+
 		for _, file := range archive.Files {
 			if file.Name == name {
 				texts = append(texts, string(file.Data))

@@ -62,6 +62,7 @@ func TestSealedValueIsStableAndAuthenticated(t *testing.T) {
 	if value, _ := keys.open("other", sealed); value != nil {
 		t.Error("the value opens under another name")
 	}
+
 	for i := range sealed {
 		changed := bytes.Clone(sealed)
 		changed[i] ^= 1
@@ -79,11 +80,13 @@ func TestValuesStayReadableDuringRotation(t *testing.T) {
 	if err := previous.Store(ctx, "dir/key", []byte("value")); err != nil {
 		t.Fatal(err)
 	}
+
 	for round, keys := range []keyring{{oldKey, newKey}, {newKey, oldKey}, {newKey}} {
 		s := &storage{group: group, keys: keys}
 		if err := s.reseal(ctx); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, reader := range []*storage{s, previous} { // some nodes are still in the previous round
 			if value, err := reader.Load(ctx, "dir/key"); string(value) != "value" {
 				t.Errorf("round %d: Load = %q, %v; want value", round+1, value, err)
@@ -91,6 +94,7 @@ func TestValuesStayReadableDuringRotation(t *testing.T) {
 		}
 		previous = s
 	}
+
 	if (&storage{group: group, keys: keyring{oldKey}}).Exists(ctx, "dir/key") {
 		t.Error("the old secret still opens the value after the rotation")
 	}
@@ -103,10 +107,12 @@ func TestLockIsRenewedUntilUnlock(t *testing.T) {
 		if err := a.Lock(ctx, "order"); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(3 * lockTTL)
 		if ok, _ := b.TryLock(ctx, "order"); ok {
 			t.Error("two nodes hold the lock")
 		}
+
 		_ = a.Unlock(ctx, "order")
 		if ok, err := b.TryLock(ctx, "order"); !ok {
 			t.Errorf("TryLock after Unlock = false, %v", err)
@@ -131,6 +137,7 @@ func TestBackoffGrowsUpToLimit(t *testing.T) {
 			f = f.next(errors.New("refused"), tt.current, now)
 			got = append(got, int(f.RetryAt.Sub(now).Seconds()))
 		}
+
 		if !slices.Equal(got, tt.want) {
 			t.Errorf("%s: delays %v, want %v", name, got, tt.want)
 		}
@@ -182,6 +189,7 @@ func TestProblemsReportMissingAndOverdueCertificates(t *testing.T) {
 		if err := m.storage.Store(t.Context(), m.key("failure", name), record); err != nil {
 			t.Fatal(err)
 		}
+
 		got := append(m.Problems(), host.Problem{Cause: tt.err})[0]
 		if got.Kind != tt.want || !strings.Contains(got.Cause, tt.err) {
 			t.Errorf("%s: problem %q, %q; want %q with %q", tt.what, got.Kind, got.Cause, tt.want, tt.err)
@@ -225,14 +233,17 @@ func TestChallengeIsLookedUpOnlyDuringOrder(t *testing.T) {
 			if tt.valid {
 				m.served[name].Store(validFor(start, time.Hour))
 			}
+
 			if tt.backoff {
 				record, _ := json.Marshal(failure{At: start, RetryAt: start.Add(time.Hour)})
 				_ = m.storage.Store(ctx, m.key("failure", name), record)
 			}
+
 			if lock := m.key("order", tt.host); tt.locked {
 				_ = m.storage.Lock(ctx, lock)
 				defer m.storage.Unlock(ctx, lock) // the local store does not fail
 			}
+
 			r := httptest.NewRequest(http.MethodGet, "http://"+tt.host+"/.well-known/acme-challenge/token", nil)
 			answered := m.ServeChallenge(httptest.NewRecorder(), r)
 			if waited := time.Since(start); answered || group.reads != tt.reads || waited > challengeTimeout {

@@ -27,6 +27,7 @@ func TestDocrootSafeDirsAndUnsetVariables(t *testing.T) {
 		"www/a.sh": gatewaytest.PrintPathsScript, "www/safe.sh": "-> ../safe/b.sh", "www/sub": "-> ../safe", "www/near.sh": "-> ../safer/c.sh",
 		"safe/b.sh": gatewaytest.PrintPathsScript, "safer/c.sh": gatewaytest.PrintPathsScript, "env.sh": "#!/bin/sh\nprintf \"\\n$HTTP_X_A|$HTTP_X_B|$SCRIPT_NAME\"\n",
 	})
+
 	root := filepath.Join(dir, "www")
 	docroot := Config{Docroot: true, Dirs: []Dir{{Path: dir}}, Safe: []string{filepath.Join(dir, "safe")}}
 	site := newSite(t, docroot, "route = ^/(a|safe|near|sub) setdocroot:"+root)
@@ -41,6 +42,7 @@ func TestDocrootSafeDirsAndUnsetVariables(t *testing.T) {
 			t.Errorf("%s = %d %q, want %q", target, got.Code, got.Body, want)
 		}
 	}
+
 	site = newSite(t, Config{Dirs: []Dir{{Path: dir}}, Unset: []string{"HTTP_X_A", "SCRIPT_NAME", "NONE"}})
 	if got := gatewaytest.Do(site, "GET", "/env.sh", "X-A: a", "X-B: b"); got.Body.String() != "|b|" {
 		t.Errorf("the script sees %q, want |b|", got.Body)

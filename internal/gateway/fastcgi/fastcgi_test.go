@@ -17,11 +17,13 @@ func TestAppendRequestSplitsLongRecords(t *testing.T) {
 	if !bytes.HasPrefix(b, []byte("\x01\x01\x00\x01\x00\x08\x00\x00\x00\x01\x01\x00\x00\x00\x00\x00\x01\x04\x00\x01\xff\xff\x00\x00\x01\x01Ab")) || !bytes.HasSuffix(b, []byte("\x01\x04\x00\x01\x00\x00\x00\x00")) {
 		t.Errorf("request %.60q...%q", b, b[len(b)-20:])
 	}
+
 	block := append(append([]byte{}, b[24:24+MaxContent]...), b[24+MaxContent+8:len(b)-8]...)
 	seen := map[string]string{}
 	if err := ParsePairs(block, func(name, value string) { seen[name] = value }); err != nil || seen["A"] != "b" || seen["LONG"] != long {
 		t.Errorf("ParsePairs = %d pairs, %v", len(seen), err)
 	}
+
 	var out bytes.Buffer
 	body := BodyWriter{&out}
 	body.Write(make([]byte, MaxContent+1))
@@ -52,12 +54,14 @@ func TestResponseReaderParsesAndRejectsRecords(t *testing.T) {
 	if string(got) != "Content-Type: x\n\nbody" || err != nil || !a.Ended() || a.Status != 7 || fmt.Sprint(stderr) != "[oops]" {
 		t.Errorf("response %q, %v, ended %v, status %d, errors %q", got, err, a.Ended(), a.Status, stderr)
 	}
+
 	for n := range whole {
 		a := &ResponseReader{R: bytes.NewReader(whole[:n])}
 		if _, err := io.ReadAll(a); !errors.Is(err, io.ErrUnexpectedEOF) {
 			t.Errorf("%d bytes of a response: %v", n, err)
 		}
 	}
+
 	for name, tt := range map[string]struct {
 		stream []byte
 		want   error

@@ -10,6 +10,7 @@ func TestProtectedContainsFileReplacedAfterOpen(t *testing.T) {
 	t.Chdir(t.TempDir())
 	var p Protected
 	p.Add("secret")
+
 	for name, want := range map[string]bool{"secret": true, "public": false} {
 		if err := errors.Join(os.WriteFile(name, nil, 0o600), os.WriteFile("new", nil, 0o600)); err != nil {
 			t.Fatal(err)
@@ -19,6 +20,7 @@ func TestProtectedContainsFileReplacedAfterOpen(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer f.Close()
+
 		info, err := f.Stat()
 		if err := errors.Join(err, os.Rename("new", name)); err != nil {
 			t.Fatal(err)

@@ -29,22 +29,26 @@ func TestRetriesAreSpreadEvenly(t *testing.T) {
 	defer p.Close()
 	dir := t.TempDir()
 	var to []UpstreamConfig
+
 	for _, name := range []string{"a", "dead1", "dead2", "b", "c"} {
 		if len(name) == 1 {
 			startFakeWorker(t, dir+"/"+name, name).ready.Store(true)
 		}
 		to = append(to, UpstreamConfig{Target: "http:" + dir + "/" + name})
 	}
+
 	group, err := p.NewGroup("http-to", to)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	site := gatewaytest.NewRouter(t, router.Registry{Handler: group.Serve}, router.Config{}, log)
 	got := map[string]int{}
 	for range 30 {
 		clear(p.down)
 		got[gatewaytest.Do(site, "GET", "/").Body.String()]++
 	}
+
 	if want := map[string]int{"a": 10, "b": 10, "c": 10}; !maps.Equal(got, want) {
 		t.Errorf("requests per upstream: %v, want %v", got, want)
 	}

@@ -125,9 +125,11 @@ func TestNameIsBalancedOverItsAddresses(t *testing.T) {
 			}
 			writeLocalIP(w, r)
 		})
+
 		server.Config.Protocols = new(http.Protocols)
 		server.Config.Protocols.SetHTTP1(true)
 		server.Config.Protocols.SetUnencryptedHTTP2(true)
+
 		if scheme == "https" {
 			server.StartTLS()
 			file := filepath.Join(t.TempDir(), "ca.pem")
@@ -229,6 +231,7 @@ func TestRemovedAddressFinishesItsRequestsAndGetsNoMore(t *testing.T) {
 		}
 		writeLocalIP(w, r)
 	})
+
 	s = startNamedSite(t, "http:web:"+port, "127.0.0.2")
 	server.Start()
 

@@ -22,9 +22,11 @@ func TestProxyActionsFollowLordOrReturn503(t *testing.T) {
 	port := upstream.Listener.Addr().(*net.TCPAddr).Port
 	p := New(Config{ConnectTimeout: time.Minute, Timeout: time.Minute}, new(spool.Spool), func(string, ...any) {})
 	defer p.Close()
+
 	registry := router.Registry{Actions: p.Actions(), Vars: map[string]router.VarBuilder{
 		"lord": router.LordVar([]string{"held", "vacant"}, func(legion string) (string, bool) { return "127.0.0.1", legion == "held" }),
 	}}
+
 	expect := func(want int, rules ...string) {
 		t.Helper()
 		rules[len(rules)-1] = strings.Replace(rules[len(rules)-1], "PORT", strconv.Itoa(port), 1)
@@ -33,6 +35,7 @@ func TestProxyActionsFollowLordOrReturn503(t *testing.T) {
 			t.Errorf("%q: status %d, want %d", rules, got, want)
 		}
 	}
+
 	for _, action := range []string{"http", "httpdumb", "proxy", "fcgi", "scgi"} {
 		expect(http.StatusServiceUnavailable, "route-run = "+action+":${lord[vacant]}:PORT")
 	}

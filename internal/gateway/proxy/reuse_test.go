@@ -26,6 +26,7 @@ func TestResponseOnConnectionThatFailedItsCheckIsDiscarded(t *testing.T) {
 		http.ReadRequest(bufio.NewReader(theirs))
 		io.WriteString(theirs, "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nsecret")
 	}()
+
 	conn := &pooledConn{timeoutConn: &timeoutConn{Conn: ours, timeout: time.Minute, closed: make(chan struct{})}, checks: make(chan struct{}, checksPerResponse)}
 	conn.headerBytesLeft.Store(-1)
 	conn.closeOnce.Do(func() { close(conn.closed) })

@@ -25,6 +25,7 @@ func TestFrameWriterClosesAtFrameBoundary(t *testing.T) {
 		append([]byte("\x82\x7e\x01\x00"), make([]byte, 256)...),
 		append([]byte("\x82\xff\x00\x00\x00\x00\x00\x01\x00\x00mask"), make([]byte, 1<<16)...),
 	}
+
 	stream := slices.Concat(append(frames, []byte("\x81\x01x"))...)
 	for cut := range 400 {
 		end := 0
@@ -37,6 +38,7 @@ func TestFrameWriterClosesAtFrameBoundary(t *testing.T) {
 		w.goAway()
 		w.Write(stream[cut : cut+1])
 		w.Write(stream[cut+1:])
+
 		if got.String() != string(stream[:end])+goingAway {
 			t.Fatalf("interrupted at %d: sent %d bytes, want %d and a close frame", cut, got.Len(), end)
 		}
@@ -60,6 +62,7 @@ func TestRelayWebSocketClosesBothSides(t *testing.T) {
 			upstream, upstreamSide := net.Pipe()
 			ctx, cancel := context.WithCancel(t.Context())
 			cancel()
+
 			go func() {
 				frame := make([]byte, 8)
 				io.ReadFull(upstream, frame)
@@ -69,6 +72,7 @@ func TestRelayWebSocketClosesBothSides(t *testing.T) {
 				io.WriteString(upstream, goingAway)
 				upstream.Close()
 			}()
+
 			want := webSocketCloseTimeout
 			if !stalled {
 				want = time.Millisecond
@@ -80,6 +84,7 @@ func TestRelayWebSocketClosesBothSides(t *testing.T) {
 					client.Write(goingAwayFrame(true))
 				})
 			}
+
 			// The relay does not see the reply of the upstream: a write that waits for a mutex would stop the virtual clock.
 			go io.Copy(io.Discard, upstreamSide)
 			start := time.Now()
@@ -99,28 +104,33 @@ func TestReplaceWorkerClosesItsWebSockets(t *testing.T) {
 		in.ReadByte()
 	}))
 	defer worker.Close()
+
 	addr := worker.Listener.Addr().String()
 	site, p := managedSite(t, addr, ManagedApp{})
 	front := httptest.NewServer(site)
 	defer front.Close()
+
 	go p.RunReadinessChecks(t.Context(), func() {})
 	c, err := net.Dial("tcp", front.Listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(10 * time.Second))
 	io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
 	in := bufio.NewReader(c)
 	if _, err := http.ReadResponse(in, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	in.Discard(2) // the ping
 	replaced := make(chan error)
 	go func() { replaced <- p.ReplaceWorker(t.Context(), addr, 0, func() {}) }()
 	if frame, err := in.Peek(4); string(frame) != goingAway {
 		t.Errorf("client received %x, %v, want a close frame", frame, err)
 	}
+
 	c.Close()
 	if err := <-replaced; err != nil {
 		t.Error(err)

@@ -34,6 +34,7 @@ func startFakeWorker(t *testing.T, path, name string) *fakeWorker {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	w := &fakeWorker{entered: make(chan string, 100), unblock: make(chan struct{})}
 	w.server = &http.Server{Handler: http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		switch {
@@ -48,6 +49,7 @@ func startFakeWorker(t *testing.T, path, name string) *fakeWorker {
 		}
 		io.WriteString(rw, name)
 	})}
+
 	go w.server.Serve(l) // returns on Close
 	t.Cleanup(func() { w.server.Close() })
 	return w
@@ -73,10 +75,12 @@ func startPool(t *testing.T, dir, ready string) (*Proxy, func(method, path strin
 	site, p := managedSite(t, dir+"/a", ManagedApp{ExtraAddrs: []string{dir + "/b"}, ReadyPath: ready})
 	front := httptest.NewServer(site)
 	t.Cleanup(front.Close)
+
 	ctx, stop := context.WithCancel(context.Background())
 	done := make(chan error)
 	go func() { done <- p.RunReadinessChecks(ctx, func() {}) }()
 	t.Cleanup(func() { stop(); <-done })
+
 	return p, func(method, path string) string {
 		req, _ := http.NewRequest(method, front.URL+path, nil)
 		res, err := http.DefaultClient.Do(req)
@@ -98,6 +102,7 @@ func TestWorkerPoolWaitsForReadyWorker(t *testing.T) {
 	go func() { early <- send("GET", "/") }()
 	a := startFakeWorker(t, dir+"/a", "a")
 	a.ready.Store(true)
+
 	if got := <-early; got != "200 a" {
 		t.Fatalf("request sent before any worker started: got %q, want 200 a", got)
 	}
@@ -108,12 +113,14 @@ func TestWorkerPoolWaitsForReadyWorker(t *testing.T) {
 	if !p.Ready(dir+"/a") || p.Ready(dir+"/b") || p.Ready(dir+"/c") {
 		t.Error("Ready must be true for a and false for b and c")
 	}
+
 	b.ready.Store(true)
 	for until := time.Now().Add(20 * time.Second); send("GET", "/") != "200 b"; {
 		if time.Now().After(until) {
 			t.Fatal("worker b is ready but receives no requests")
 		}
 	}
+
 	workers, names := []*fakeWorker{a, b}, []string{"a", "b"}
 	for method, again := range map[string]bool{"GET": true, "POST": false} {
 		response := make(chan string, 1)
@@ -124,6 +131,7 @@ func TestWorkerPoolWaitsForReadyWorker(t *testing.T) {
 		case <-b.entered:
 			dead, other = 1, 0
 		}
+
 		workers[dead].server.Close()
 		want := "502 Bad Gateway" // not retried, because it may have been processed
 		if again {
@@ -131,11 +139,13 @@ func TestWorkerPoolWaitsForReadyWorker(t *testing.T) {
 			workers[other].unblock <- struct{}{}
 			want = "200 " + names[other]
 		}
+
 		if got := <-response; got != want {
 			t.Errorf("%s request whose worker died: got %q, want %q", method, got, want)
 		}
 		close(workers[dead].unblock)
 		next := startFakeWorker(t, dir+"/"+names[dead], names[dead])
+
 		for range 20 {
 			if got := send("GET", "/"); got != "200 "+names[other] {
 				t.Errorf("got %q while the other worker restarts", got)
@@ -160,6 +170,7 @@ func TestReplaceWorkerDrainsFirst(t *testing.T) {
 	for range 2 { // least-loaded balancing gives each worker one request
 		go func() { held <- send("GET", "/wait") }()
 	}
+
 	<-a.entered
 	<-b.entered
 	swapped, done := make(chan struct{}), make(chan error)
@@ -171,10 +182,12 @@ func TestReplaceWorkerDrainsFirst(t *testing.T) {
 			close(swapped)
 		})
 	}()
+
 	var wg sync.WaitGroup
 	for !p.isDraining(dir + "/a") {
 		time.Sleep(time.Millisecond) // wait for draining to start
 	}
+
 	for range 10 {
 		wg.Go(func() {
 			if got := send("GET", "/"); got != "200 b" {
@@ -182,22 +195,26 @@ func TestReplaceWorkerDrainsFirst(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	select {
 	case <-swapped:
 		t.Fatal("worker a was restarted before its request finished")
 	default:
 	}
+
 	a.unblock <- struct{}{}
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
+
 	b.unblock <- struct{}{}
 	for range 2 {
 		if got := <-held; got != "200 a" && got != "200 b" {
 			t.Errorf("request in flight during the restart: got %q", got)
 		}
 	}
+
 	for until := time.Now().Add(20 * time.Second); send("GET", "/") != "200 next"; {
 		if time.Now().After(until) {
 			t.Fatal("the restarted worker receives no requests")
@@ -217,6 +234,7 @@ func TestAbortedResponseReleasesWorker(t *testing.T) {
 	site, p := managedSite(t, server.Listener.Addr().String(), ManagedApp{})
 	w := p.pools[0].workers[0]
 	w.ready = true
+
 	func() {
 		defer func() {
 			if recover() == nil {
@@ -225,6 +243,7 @@ func TestAbortedResponseReleasesWorker(t *testing.T) {
 		}()
 		site.ServeHTTP(abortingWriter{httptest.NewRecorder()}, httptest.NewRequest("GET", "/", nil))
 	}()
+
 	if w.inFlight != 0 {
 		t.Errorf("%d requests still counted as in flight, want 0", w.inFlight)
 	}

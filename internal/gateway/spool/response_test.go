@@ -86,6 +86,7 @@ func TestResponseBufferStaysWithinLimits(t *testing.T) {
 			}
 			buffers = append(buffers, b)
 		}
+
 		random := rand.New(rand.NewPCG(1, 2))
 		for _, i := range []int{2, 1, 0} { // each while the earlier ones hold their space
 			var got []byte
@@ -95,11 +96,13 @@ func TestResponseBufferStaysWithinLimits(t *testing.T) {
 				n, err = buffers[i].Read(p)
 				got = append(got, p[:n]...)
 			}
+
 			if !bytes.Equal(got, body) {
 				t.Errorf("response %d is corrupted: %d bytes", i, len(got))
 			}
 			buffers[i].Close()
 		}
+
 		if s.responseBytes != 0 {
 			t.Errorf("%d bytes are still reserved", s.responseBytes)
 		}
@@ -119,6 +122,7 @@ func TestResponseBufferDoesNotDelayEvents(t *testing.T) {
 				t.Errorf("after a pause of %v: %q, %v, late by %v", pause, p[:n], err, time.Since(due))
 			}
 		}
+
 		go io.WriteString(u.w, "unread")
 		time.Sleep(time.Second)
 		b.Close() // must interrupt the read-ahead, which waits for the next event
@@ -138,6 +142,7 @@ func TestResponseBufferWorksWithoutTemporaryFile(t *testing.T) {
 		time.Sleep(time.Second)
 		got, err := io.ReadAll(b)
 		b.Close()
+
 		if !bytes.Equal(got, body) || err != nil || warnings != 1 || s.responseBytes != 0 {
 			t.Errorf("%d bytes, %v, %d warnings, %d bytes reserved", len(got), err, warnings, s.responseBytes)
 		}

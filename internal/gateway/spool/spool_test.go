@@ -24,11 +24,13 @@ func TestFullSpoolEvictsSlowestUpload(t *testing.T) {
 			s := &Spool{Capacity: 900 << 10}
 			other := s.add(nil, nil)
 			s.reserve(other, tt.other)
+
 			for ; tt.quiet < 0; tt.quiet += time.Second {
 				time.Sleep(time.Second)
 				s.reserve(other, 1)
 				s.Capacity++
 			}
+
 			time.Sleep(tt.quiet)
 			own := s.add(nil, nil)
 			s.reserve(own, tt.own)

@@ -44,6 +44,7 @@ func TestServerResolvesPathsInsideRoots(t *testing.T) {
 		"www/pub": "-> ../pub", "www/priv": "-> ../priv", "www/loop": "-> loop", "www/outdir": "-> ..",
 		"secret": "secret", "pub/p": "public", "priv/p": "private", "whole/s/a.txt": "under s", "one.ico": "icon", "check/k": "checked",
 	})
+
 	if err := syscall.Mkfifo(filepath.Join(dir, "www/pipe"), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -58,6 +59,7 @@ func TestServerResolvesPathsInsideRoots(t *testing.T) {
 		},
 		Index: []string{"index.htm", "index.html"}, Safe: []string{filepath.Join(dir, "pub")}, SkipExt: []string{".php"},
 	})
+
 	const none = "Not Found"
 	for target, want := range map[string]string{
 		"/s/a.txt":            "a",
@@ -103,6 +105,7 @@ func TestServerResolvesPathsInsideRoots(t *testing.T) {
 			t.Errorf("GET %s = %d %q, want %q", target, got.Code, got.Body, want)
 		}
 	}
+
 	if contentType := gatewaytest.Do(site, "GET", "/one.ico").Header().Get("Content-Type"); contentType != "image/vnd.microsoft.icon" {
 		t.Errorf("single-file map has Content-Type %q", contentType)
 	}
@@ -111,6 +114,7 @@ func TestServerResolvesPathsInsideRoots(t *testing.T) {
 			t.Errorf("%s = %d, want the handler's 404", method, got.Code)
 		}
 	}
+
 	if got := gatewaytest.Do(site, "HEAD", "/s/a.txt"); got.Code != 200 || got.Body.Len() != 0 || got.Header().Get("Content-Length") != "1" {
 		t.Errorf("HEAD = %d %v %q", got.Code, got.Header(), got.Body)
 	}
@@ -138,6 +142,7 @@ func TestServerNoticesChangesOnDisk(t *testing.T) {
 	site, srv := newSite(t, Config{Maps: []Map{{Prefix: "/s", Dir: filepath.Join(dir, "now")}}})
 	now := time.Now()
 	srv.cache.now = func() time.Time { return now }
+
 	want := func(what, target, want string) {
 		t.Helper()
 		now = now.Add(2 * time.Second)
@@ -145,15 +150,18 @@ func TestServerNoticesChangesOnDisk(t *testing.T) {
 			t.Errorf("%s: %q, want %q", what, got, want)
 		}
 	}
+
 	want("at first", "/s/f", "1")
 	os.WriteFile(filepath.Join(dir, "one/f"), []byte("changed"), 0o644)
 	want("changed", "/s/f", "changed")
 	os.WriteFile(filepath.Join(dir, "one/g"), []byte("new"), 0o644)
 	want("new", "/s/g", "new")
+
 	os.Remove(filepath.Join(dir, "one/g"))
 	want("gone", "/s/g", "Not Found")
 	os.Remove(filepath.Join(dir, "now"))
 	want("without its directory", "/s/f", "Not Found")
+
 	os.Symlink("two", filepath.Join(dir, "now"))
 	want("in another directory", "/s/f", "2")
 	large := strings.Repeat("large ", MaxCachedFileSize/4)
@@ -169,12 +177,14 @@ func TestFileCacheIsBounded(t *testing.T) {
 		files[fmt.Sprint(i)] = strings.Repeat("x", 1000)
 	}
 	site, srv := newSite(t, Config{CacheBytes: 10_000, Maps: []Map{{Prefix: "/", Dir: gatewaytest.WriteTree(t, files)}}})
+
 	for i := range 50 {
 		if got := gatewaytest.Do(site, "GET", fmt.Sprintf("/%d", i)); got.Body.Len() != 1000 {
 			t.Fatalf("GET /%d = %d bytes", i, got.Body.Len())
 		}
 		gatewaytest.Do(site, "GET", fmt.Sprintf("/none%d", i))
 	}
+
 	if srv.cache.bytes > 10_000 || srv.cache.bytes < 5000 || len(srv.cache.files) > 10 {
 		t.Errorf("%d bytes in %d entries are cached, want 10000 at most", srv.cache.bytes, len(srv.cache.files))
 	}
@@ -186,6 +196,7 @@ func TestConditionalRequests(t *testing.T) {
 	if len(tag) < 5 {
 		t.Fatalf("Etag %q", tag)
 	}
+
 	const date, before = "Wed, 01 Jan 2020 00:00:00 GMT", "Tue, 31 Dec 2019 00:00:00 GMT"
 	for name, tt := range map[string]struct {
 		headers []string
@@ -246,18 +257,21 @@ func TestRangeRequests(t *testing.T) {
 			t.Errorf("Range %s = %q, want %q", header, have, want)
 		}
 	}
+
 	if got := gatewaytest.Do(site, "GET", "/empty", "Range: bytes=0-"); got.Code != 416 {
 		t.Errorf("range of an empty file = %d, want 416", got.Code)
 	}
 	if got := gatewaytest.Do(site, "HEAD", "/f", "Range: bytes=0-1"); got.Code != 200 {
 		t.Errorf("HEAD with a range = %d, want 200", got.Code)
 	}
+
 	for _, file := range []string{"/f", "/large.txt"} {
 		got := gatewaytest.Do(site, "GET", file, "Range: bytes=0-1, 4-4,-2")
 		contentType, params, err := mime.ParseMediaType(got.Header().Get("Content-Type"))
 		if got.Code != 206 || contentType != "multipart/byteranges" || err != nil || got.Header().Get("Content-Length") != fmt.Sprint(got.Body.Len()) {
 			t.Fatalf("response %d %v", got.Code, got.Header())
 		}
+
 		var all []string
 		parts := multipart.NewReader(got.Body, params["boundary"])
 		for {
@@ -271,10 +285,12 @@ func TestRangeRequests(t *testing.T) {
 			text, _ := io.ReadAll(part)
 			all = append(all, part.Header.Get("Content-Range")+"="+string(text))
 		}
+
 		if len(all) != 3 || !strings.HasPrefix(all[0], "bytes 0-1/") || !strings.HasSuffix(all[0], "=01") || !strings.HasSuffix(all[1], "=4") {
 			t.Errorf("parts %q", all)
 		}
 	}
+
 	whole, _ := newSite(t, Config{IgnoreRange: true, Maps: []Map{{Prefix: "/", Dir: dir}}})
 	if got := gatewaytest.Do(whole, "GET", "/f", "Range: bytes=0-3"); got.Code != 200 || got.Header().Get("Accept-Ranges") != "" {
 		t.Errorf("with honour-range = no: %d %v", got.Code, got.Header())
@@ -292,6 +308,7 @@ func FuzzRange(f *testing.F) {
 		if err == nil && len(spans) == 0 {
 			t.Errorf("parseRange(%q, %d) returned no ranges and no error", header, size)
 		}
+
 		for _, s := range spans {
 			if s.from < 0 || s.length <= 0 || s.from+s.length > size || s.from+s.length < 0 {
 				t.Errorf("parseRange(%q, %d) has %+v", header, size, s)
@@ -305,6 +322,7 @@ func TestPrecompressedVariantSelection(t *testing.T) {
 		"x.css": "plain", "x.css.gz": "G", "x.css.br": "B", "x.css.zst": "Z", "y.css": "plain y", "z.txt": "plain z", "z.txt.gz": "G", "sub/w": "w", "sub/w.gz": "G",
 	})
 	site, _ := newSite(t, Config{Maps: []Map{{Prefix: "/", Dir: dir}}, Precompressed: Precompressed{Exts: []string{".css"}, Dirs: []string{filepath.Join(dir, "sub")}, Regexes: []string{`/y\.`}}})
+
 	for _, tt := range []struct{ target, accept, body, coding, vary string }{
 		{"/x.css", "gzip, br", "B", "br", "Accept-Encoding"},
 		{"/x.css", "gzip, br;q=0.5", "G", "gzip", "Accept-Encoding"},
@@ -324,6 +342,7 @@ func TestPrecompressedVariantSelection(t *testing.T) {
 			t.Errorf("%s has type %q", tt.target, header.Get("Content-Type"))
 		}
 	}
+
 	plain, packed := gatewaytest.Do(site, "GET", "/x.css"), gatewaytest.Do(site, "GET", "/x.css", "Accept-Encoding: br")
 	if plain.Header().Get("Etag") == packed.Header().Get("Etag") {
 		t.Error("plain and compressed variants have the same ETag")
@@ -340,6 +359,7 @@ func TestExpiresRulesSetHeader(t *testing.T) {
 		{Option: expiresURI, Pattern: `\?x$`, Seconds: 20},
 		{Option: expiresPathInfo, Pattern: `^/s/d`, Seconds: 30, Mtime: true},
 	}})
+
 	srv.cache.now = func() time.Time { return now }
 	for target, want := range map[string]string{
 		"/s/a.txt":  "Mon, 06 May 2024 07:09:09 GMT",
@@ -382,6 +402,7 @@ func TestFileActions(t *testing.T) {
 		"route = ^/dir/(.*) xmldir:"+dir+"/$1",
 		"route-run = return:418",
 	)
+
 	for target, want := range map[string]string{
 		"/static/a.txt":              "200 text/plain text",
 		"/static/none":               "404 text/plain Not Found",
@@ -406,6 +427,7 @@ func TestFileActions(t *testing.T) {
 			t.Errorf("%s = %q, want %q", target, have, want)
 		}
 	}
+
 	if got := gatewaytest.Do(site, "GET", "/expires").Header().Get("Expires"); got != "Thu, 01 Jan 1970 00:01:50 GMT" {
 		t.Errorf("expires: gives %q", got)
 	}
@@ -415,6 +437,7 @@ func TestFileActions(t *testing.T) {
 	if got := gatewaytest.Do(site, "GET", "/static/big").Body.Len(); got != 300000 {
 		t.Errorf("big: %d bytes", got)
 	}
+
 	got := gatewaytest.Do(site, "GET", "/dir/").Body.String()
 	if !strings.Contains(got, `<index path="/dir/">`) || !strings.Contains(got, `<file size="4" mtime="2020-01-01T00:00:00">a.txt</file>`) {
 		t.Errorf("xmldir: %s", got)
@@ -434,6 +457,7 @@ func TestRootDirRejectsEscapingNames(t *testing.T) {
 			}
 		}
 	}
+
 	if f, err := d.openFile("a", nil, time.Now()); err != nil {
 		t.Errorf("openFile(a) = %v", err)
 	} else {
@@ -452,11 +476,13 @@ func FuzzStaticPath(f *testing.F) {
 	for _, seed := range []string{"/a", "/../secret", "/%2e%2e/secret", "/up/secret", "/sub/..%2f..%2fsecret", "/file/../secret", "/file/up/secret"} {
 		f.Add(seed)
 	}
+
 	f.Fuzz(func(t *testing.T, target string) {
 		req, err := http.ReadRequest(bufio.NewReader(strings.NewReader("GET " + target + " HTTP/1.1\r\nHost: x\r\n\r\n")))
 		if err != nil {
 			return
 		}
+
 		w := httptest.NewRecorder()
 		site.ServeHTTP(w, req)
 		if strings.Contains(w.Body.String(), "SECRET") {

@@ -28,10 +28,12 @@ func TestPacketFormatMatchesUWSGI(t *testing.T) {
 	if b, err := p.Append(nil, nil); string(b) != recorded || err != nil {
 		t.Errorf("Append = %q, %v, want %q", b, err, recorded)
 	}
+
 	p, err = Parse([]byte(strings.Replace(recorded, "\x66\x00\x00", "\x66\x00\x01", 1)))
 	if err != nil || !p.Unsubscribe {
 		t.Errorf("unsubscribe packet = %+v, %v", p, err)
 	}
+
 	for i := range recorded {
 		if p, err := Parse([]byte(recorded[:i])); err == nil {
 			t.Fatalf("%d of %d bytes were accepted as %+v", i, len(recorded), p)
@@ -55,17 +57,20 @@ func TestPoolBalancesByWeightAndExpiresServers(t *testing.T) {
 	}
 	got := map[string]int{}
 	last := ""
+
 	for range 600 {
 		servers := p.Lookup("X.org:8080", at(1))
 		if len(servers) != 3 {
 			t.Fatalf("servers %v", servers)
 		}
+
 		got[servers[0].Address]++
 		if servers[0].Address == last && last != "c:1" {
 			t.Fatalf("%s was chosen twice in a row", last)
 		}
 		last = servers[0].Address
 	}
+
 	if got["a:1"] != 100 || got["b:1"] != 200 || got["c:1"] != 300 {
 		t.Errorf("the shares are %v, want 100, 200, 300", got)
 	}
@@ -121,14 +126,17 @@ func newKeys(t *testing.T, host string) (*Key, *Keys) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	der, err := x509.MarshalPKIXPublicKey(&private.PublicKey)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, fileName(host)+".pem"), pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	public, err := ParseKeys("SHA256:" + dir)
 	if err != nil {
 		t.Fatal(err)
@@ -144,16 +152,19 @@ func TestPoolVerifiesSignatures(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		p, err := Parse(b)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return p
 	}
+
 	p := &Pool{Keys: public, Expiry: time.Minute, MaxClockSkew: time.Minute}
 	now := at(0)
 	forged := packet("x.org:80", now.Unix(), key)
 	forged.signed = bytes.Replace(forged.signed, []byte("a:1"), []byte("b:1"), 1)
+
 	for _, tt := range []struct {
 		name   string
 		packet Packet
@@ -199,6 +210,7 @@ func TestReplayCannotRestoreRemovedServer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		packet, err := Parse(b)
 		if err != nil {
 			t.Fatal(err)
@@ -208,6 +220,7 @@ func TestReplayCannotRestoreRemovedServer(t *testing.T) {
 			t.Errorf("%+v: %v, and %d servers subscribed", tt, err, there)
 		}
 	}
+
 	if len(p.tombstones) != 0 {
 		t.Errorf("tombstones %v did not expire", p.tombstones)
 	}
@@ -220,6 +233,7 @@ func FuzzParse(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		again, err := p.Append(nil, nil)
 		if err != nil {
 			return // the values do not fit into one packet

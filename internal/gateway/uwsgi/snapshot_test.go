@@ -19,12 +19,14 @@ func snapshot(change func(table []byte)) []byte {
 		}
 		copy(p[itemHeaderSize:], key)
 	}
+
 	put(3, "hello", 0, 5, 178056679, 5, 3, 0)
 	put(2, "n", 562, 1, 177611, 8, 2, 1797547334)
 	put(1, "gone", 0, 0, 0, 0, 1, 0, 7) // deleted
 	if change != nil {
 		change(table)
 	}
+
 	b = append(b, table...)
 	blocks := make([]byte, 4*16)
 	copy(blocks[3*16:], "world")
@@ -41,14 +43,17 @@ func TestReadSnapshotParsesAndValidatesDump(t *testing.T) {
 	}) {
 		t.Errorf("ReadSnapshot = %v, %v, want %v", got, err, want)
 	}
+
 	for n := range whole {
 		if got, err := ReadSnapshot(bytes.NewReader(whole[:n]), 8, 1<<20); err == nil || got != nil {
 			t.Fatalf("%d of %d bytes were accepted as a snapshot: %v", n, len(whole), got)
 		}
 	}
+
 	set := func(item, field int, value uint64) []byte {
 		return snapshot(func(table []byte) { binary.LittleEndian.PutUint64(table[item*(itemHeaderSize+8)+8*field:], value) })
 	}
+
 	for name, tt := range map[string]struct {
 		bytes    []byte
 		keySize  int

@@ -28,10 +28,12 @@ func TestPacketRoundTrip(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := "before\x09\x2a\x00\x03\x0e\x00REQUEST_METHOD\x03\x00GET\x05\x00EMPTY\x00\x00\x01\x00X\x01\x001\x01\x00X\x01\x002"
 	if string(b) != want {
 		t.Errorf("packet %q, want %q", b, want)
 	}
+
 	var got []pair
 	h, err := ReadPacket(strings.NewReader(want[6:]+"body"), func(name, value string) { got = append(got, pair{name, value}) })
 	if err != nil || h != (Header{9, 3, 0x2a}) || !slices.Equal(got, pairs) {

@@ -35,6 +35,7 @@ func TestFindServerPrefersUWSGIThatLoadsPython(t *testing.T) {
 		if err := errors.Join(os.WriteFile("python3.11", nil, 0o700), os.Symlink("python3.11", "python3")); err != nil {
 			t.Fatal(err)
 		}
+
 		for file := range strings.FieldsSeq(tt.installed) {
 			if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 				t.Fatal(err)
@@ -43,10 +44,12 @@ func TestFindServerPrefersUWSGIThatLoadsPython(t *testing.T) {
 			if file == "b/gunicorn" {
 				script = "#! ./python3 -s\n"
 			}
+
 			if err := os.WriteFile(file, []byte(script), 0o700); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		s, err := tt.app.FindServer(":no-python:a:b")
 		got := s.Path
 		if err != nil {

@@ -20,11 +20,13 @@ func healthyNodes(n int) (nodes []observed) {
 		ids = append(ids, fmt.Sprint("id", i+1))
 	}
 	last := ids[n-1]
+
 	for i, id := range ids {
 		r := &Report{Version: "v1", Legions: []Legion{{Name: "web", Lord: last, Epoch: 7, Quorum: n/2 + 1}}}
 		for _, member := range ids {
 			r.Legions[0].Members = append(r.Legions[0].Members, LegionMember{ID: member})
 		}
+
 		for _, name := range []string{"control", "cache"} {
 			g := Group{Name: name, Term: 2, Leader: last, Voters: ids, SyncLatency: time.Millisecond}
 			if id == last {
@@ -34,6 +36,7 @@ func healthyNodes(n int) (nodes []observed) {
 			}
 			r.Groups = append(r.Groups, g)
 		}
+
 		if id == last {
 			r.Daemons = []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running"}}
 		}
@@ -141,6 +144,7 @@ func TestAssessFindsProblemsAndTolerance(t *testing.T) {
 			if got := brief(h); got != tt.want {
 				t.Errorf("assess = %s, want %s", got, tt.want)
 			}
+
 			for _, p := range h.Problems {
 				if p.Cause == "" || p.Remedy == "" || strings.Contains(p.Cause+p.Remedy, "%!") || host.ProblemKind(p.Kind) == NoQuorum && !strings.Contains(p.Remedy, "`cohort recover`") {
 					t.Errorf("problem lacks a usable cause or remedy: %+v", p)

@@ -27,6 +27,7 @@ func TestDelayMeterDetectsOnlyLastingStarvation(t *testing.T) {
 				got = true
 			}
 		}
+
 		if got != tt.want || meter.reported != 0 {
 			t.Errorf("%s: starved = %v with a final delay of %v, want %v and 0", name, got, meter.reported, tt.want)
 		}

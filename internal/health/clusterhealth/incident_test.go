@@ -14,6 +14,7 @@ func TestIncidentsPutCauseBeforeConsequences(t *testing.T) {
 		loseLeader(n[0], true)
 		n[1].Alive, n[2].Alive = false, false
 	}
+
 	const lostData = "n2 has data of an existing cluster; start its nodes; if they have lost their data, use `cohort recover` on n2"
 	for _, tt := range []struct {
 		name    string
@@ -63,6 +64,7 @@ func TestIncidentsPutCauseBeforeConsequences(t *testing.T) {
 			h := assess(nodes, tt.waiting)
 			incidents := Incidents(h.Problems)
 			var got []string
+
 			for _, in := range incidents {
 				var kinds []string
 				for _, c := range in.Consequences {
@@ -72,10 +74,12 @@ func TestIncidentsPutCauseBeforeConsequences(t *testing.T) {
 					t.Errorf("%s has no remedy", in.Title)
 				}
 			}
+
 			first := incidents[0]
 			if strings.Join(got, " | ") != tt.want || first.Cause != tt.cause || first.Severity != h.State {
 				t.Errorf("incidents = %q, the first %s because %q; want %s, %s, %q", got, first.Severity, first.Cause, tt.want, h.State, tt.cause)
 			}
+
 			mentions := strings.Count(fmt.Sprint(incidents), "cohort recover")
 			advised := strings.Contains(first.LastResort, "cohort recover") && strings.Contains(first.LastResort, "can lose recent writes")
 			if advised != tt.recover || mentions > 1 || mentions == 1 && !advised {

@@ -17,6 +17,7 @@ func TestMetricsReportAssessment(t *testing.T) {
 			{Name: "n4", Groups: []api.ReplicaHealth{{Group: "cache"}}},
 		},
 	})
+
 	m.Expect(t, testenv.Metrics{
 		"cohort_health_state state degraded":                        1,
 		"cohort_health_state state healthy":                         0,

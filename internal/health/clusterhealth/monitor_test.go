@@ -25,6 +25,7 @@ func runMonitor(t *testing.T, withPeer bool, setUp func(*Monitor)) (m *Monitor, 
 		nodes = hosttest.New("id1", "id2")
 		nodes[1].Name, nodes[1].Meta.Client = "n2", true
 	}
+
 	nodes[0].Name, nodes[0].Intercept = "n1", func(string, func()) { sent.Add(1) }
 	nodes[0].SetGroups(hosttest.Voters{"id1"}, hosttest.Voters{"id1"})
 	m = NewMonitor(Deps{
@@ -34,6 +35,7 @@ func runMonitor(t *testing.T, withPeer bool, setUp func(*Monitor)) (m *Monitor, 
 		Draining: func() bool { return false }, Stopping: func() bool { return false }, Publish: func(host.Event) {},
 		Linked: func(string, uint64) bool { return true },
 	}, nil)
+
 	setUp(m)
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = m.Run(t.Context(), func() {}) })
@@ -64,6 +66,7 @@ func TestMonitorAnnouncesLastingProblemOnce(t *testing.T) {
 				return nil
 			})
 		})
+
 		time.Sleep(startupQuiet + reportInterval/2)
 		for i, step := range []struct {
 			present bool
@@ -81,6 +84,7 @@ func TestMonitorAnnouncesLastingProblemOnce(t *testing.T) {
 			if h := m.Current(); (h.State == api.Degraded) != step.present {
 				t.Errorf("step %d: health is %s", i, brief(h))
 			}
+
 			time.Sleep(step.lasts)
 			var got []bool
 			for len(changes) > 0 {

@@ -12,6 +12,7 @@ func TestAssessReportsUnfinishedMembershipChanges(t *testing.T) {
 			g.Voters = slices.DeleteFunc(slices.Clone(g.Voters), func(v string) bool { return v == id })
 		}
 	}
+
 	for _, tt := range []struct {
 		name   string
 		nodes  int

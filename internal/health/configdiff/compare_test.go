@@ -40,6 +40,7 @@ func TestOptionNoticesGroupOptionsThatDivideNodesAlike(t *testing.T) {
 	} {
 		nodes[fmt.Sprint("n", i+1)] = Config{Options: o}.summarize("key")
 	}
+
 	var got []string
 	for _, n := range optionNotices(nodes) {
 		got = append(got, n.Message)

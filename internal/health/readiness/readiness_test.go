@@ -60,6 +60,7 @@ func TestLeaderSendsNoticeInWireFormat(t *testing.T) {
 			sent = append(sent, to+" "+string(payload))
 			return nil
 		}, slog.New(slog.DiscardHandler))
+
 		m.Add("cache", fakeGroup{leaderSignals(6, 0)})
 		ctx, cancel := context.WithTimeout(t.Context(), noticeInterval*3/2)
 		defer cancel()

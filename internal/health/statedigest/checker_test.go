@@ -58,6 +58,7 @@ func newFakeCluster(specs ...string) fakeCluster {
 		} else {
 			voters = append(voters, id)
 		}
+
 		sums, version, _ := strings.Cut(spec, "/")
 		for j, sum := range sums {
 			level := uint8(1)
@@ -68,6 +69,7 @@ func newFakeCluster(specs ...string) fakeCluster {
 				r.digests = append(r.digests, Digest{uint64(j + 1), level, string(sum)})
 			}
 		}
+
 		all[id] = &fakeNode{&Checker{Version: version, Replicas: map[string]Replica{"cache": r}}, peers[i]}
 		all[id].Register(peers[i].Host)
 		peers[i].Intercept = func(to string, deliver func()) {
@@ -76,6 +78,7 @@ func newFakeCluster(specs ...string) fakeCluster {
 			}
 		}
 	}
+
 	for id := range all {
 		all.replica(id).voters, all.replica(id).nonvoters = voters, nonvoters
 	}
@@ -92,6 +95,7 @@ func (all fakeCluster) check(ctx context.Context) (stopped, reported string) {
 		c.check(ctx)
 	}
 	var stop, report []string
+
 	for id, c := range all {
 		if all.replica(id).stopped {
 			stop = append(stop, id)
@@ -100,6 +104,7 @@ func (all fakeCluster) check(ctx context.Context) (stopped, reported string) {
 			report = append(report, d.Node)
 		}
 	}
+
 	slices.Sort(stop)
 	slices.Sort(report)
 	return strings.Join(stop, ""), strings.Join(slices.Compact(report), "")
@@ -206,6 +211,7 @@ func FuzzReport(f *testing.F) {
 		if json.Unmarshal(request, &r) != nil {
 			return
 		}
+
 		if _, err := exchangeMethod.Call(t.Context(), all["b"].host, "a", r); err != nil {
 			t.Error(err)
 		}

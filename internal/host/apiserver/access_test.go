@@ -23,6 +23,7 @@ func testAccess(t *testing.T) Access {
 		}
 		fmt.Fprint(w, "file", strings.Repeat(" ", 16<<10)) // larger than the server's write buffer
 	})
+
 	for _, scope := range []string{"read", "use", "admin"} {
 		token, err := ParseToken(scope + ":" + scope + "-secret")
 		if err != nil {
@@ -105,6 +106,7 @@ func TestStatusHidesCommandsAndOutputBelowAdmin(t *testing.T) {
 		Daemons: []api.Daemon{{Name: "worker", Command: "private", Output: []string{"private"}}},
 		Crons:   []api.CronJob{{Command: "private", LastRun: &api.CronRun{Output: []string{"private"}}}, {}},
 	}
+
 	node := host.New()
 	node.AddStatus(func(s *api.Status) { *s = status })
 	h := NetworkHandler(node.Routes(), testAccess(t))
@@ -124,6 +126,7 @@ func FuzzParseToken(f *testing.F) {
 	for _, seed := range []string{"read:abc", "admin:a:b", "use:", "local:hunter2", "none:hunter2", "hunter2", "hunter2:read", "use:hunter2 x"} {
 		f.Add(seed)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		token, err := ParseToken(text)
 		if err != nil {
@@ -132,6 +135,7 @@ func FuzzParseToken(f *testing.F) {
 			}
 			return
 		}
+
 		name, secret, _ := strings.Cut(text, ":")
 		got := Access{Tokens: []Token{token}}.tokenScope(bearerToken(http.Header{"Authorization": {"Bearer " + secret}}))
 		if got.String() != name || got < host.ScopeRead || got > host.ScopeAdmin {

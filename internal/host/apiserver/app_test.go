@@ -26,19 +26,23 @@ func TestListenAppReplacesOnlyStaleSocket(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	before, _ := os.Stat(dir)
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o660 || before.Mode().Perm() != 0o755 {
 		t.Errorf("socket %v in directory %v, error %v; want modes 0660 and 0755", info.Mode(), before.Mode(), err)
 	}
+
 	file := filepath.Join(dir, "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, taken := range []string{path, file} {
 		if _, err := ListenApp(taken); err == nil || !strings.Contains(err.Error(), taken+" is in use") {
 			t.Errorf("ListenApp(%s) = %v, want an error that it is in use", taken, err)
 		}
 	}
+
 	l.Close()
 	if l, err = ListenApp(path); err != nil {
 		t.Fatalf("ListenApp after a restart: %v", err)
@@ -56,6 +60,7 @@ func TestSetGroup(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	if err := SetGroup(path, "no-such-group"); err == nil || !strings.Contains(err.Error(), "groupadd --system no-such-group") {
 		t.Errorf("SetGroup = %v, want advice to create the group", err)
 	}
@@ -63,6 +68,7 @@ func TestSetGroup(t *testing.T) {
 	if os.Getuid() == 0 {
 		gid = 1 // daemon or bin
 	}
+
 	group, err := user.LookupGroupId(strconv.Itoa(gid))
 	if err == nil {
 		err = SetGroup(path, group.Name)
@@ -85,6 +91,7 @@ func TestSlowAppClientsBlockNeitherRequestsNorShutdown(t *testing.T) {
 			io.WriteString(l.dial(), header)
 			synctest.Wait()
 		}
+
 		if got := exchange(l.dial(), header+"{}").StatusCode; got != http.StatusOK {
 			t.Errorf("status %d at the connection limit, want 200", got)
 		}

@@ -118,6 +118,7 @@ func TestConnectionFloodEvictsOnlyWaitingConnections(t *testing.T) {
 			<-release
 			return api.CacheResponse{}, nil
 		}})
+
 		busy, body := l.dial(), `{"verb":"inc"}`
 		fmt.Fprintf(busy, cacheHeader+body, len(body))
 		synctest.Wait()
@@ -126,12 +127,14 @@ func TestConnectionFloodEvictsOnlyWaitingConnections(t *testing.T) {
 		for range MaxConns - 1 + excess {
 			flood = append(flood, l.dial())
 		}
+
 		synctest.Wait()
 		for i, c := range flood {
 			if closed := c.SetDeadline(time.Time{}) != nil; closed != (i < excess) {
 				t.Fatalf("connection %d closed: %v, want only the oldest %d closed", i, closed, excess)
 			}
 		}
+
 		if got := exchange(l.dial(), statusRequest).StatusCode; got != http.StatusOK {
 			t.Errorf("a new client got the status %d, want 200", got)
 		}
@@ -150,6 +153,7 @@ func TestNetworkServesConnectedClientsAtShutdown(t *testing.T) {
 		if resp := exchange(reused, statusRequest); resp.StatusCode != http.StatusOK || resp.Close {
 			t.Fatalf("before the shutdown: status %d, close %v", resp.StatusCode, resp.Close)
 		}
+
 		stop()
 		time.Sleep(shutdownTimeout / 8)
 		for name, c := range map[string]net.Conn{"fresh": fresh, "reused": reused} {

@@ -63,6 +63,7 @@ func (f *fakeNode) routes() []host.Route {
 		})},
 		{Pattern: "/v1/forward-auth/{name}", Scope: host.ScopeUse, ForProxies: true, Handle: func(r *host.Request) (any, error) { return r.Header, nil }},
 	})
+
 	for pattern, handle := range map[string]host.Handler{
 		"POST /v1/drain": func(r *host.Request) (any, error) {
 			off, err := r.Flag("off")
@@ -172,6 +173,7 @@ func TestHandlerRejectsInvalidRequests(t *testing.T) {
 				t.Errorf("Cache was called with %+v", r)
 				return api.CacheResponse{}, nil
 			}}
+
 			w := doRequest(n, tt.method, tt.path, strings.NewReader(tt.body))
 			var e api.Error
 			if err := json.Unmarshal(w.Body.Bytes(), &e); err != nil {
@@ -191,6 +193,7 @@ func TestHandlerAcceptsLargestCacheValue(t *testing.T) {
 		got = r
 		return api.CacheResponse{Found: true}, nil
 	}}
+
 	key := strings.Repeat("k", 4096)
 	body := fmt.Sprintf(`{"verb":"set","key":%q,"value":%q}`, key, base64.StdEncoding.EncodeToString(value))
 	if w := doRequest(n, http.MethodPost, "/v1/cache", strings.NewReader(body)); w.Code != http.StatusOK {
@@ -222,6 +225,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add([]byte(`{"verb":"inc","key":"a","amount":-5,"expires_ns":30000000000}`))
 	f.Add([]byte(`{"verb":"set","key":"a","value":"aGVsbG8="} `))
 	f.Add([]byte(`{"VERB":"get"}{}`))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var r, again api.CacheRequest
 		if decode(bytes.NewReader(b), &r) != nil {
@@ -248,21 +252,25 @@ func FuzzRequest(f *testing.F) {
 	f.Add("POST", "/v1/legions/bl%75e/step-down", "")
 	f.Add("GET", "/v1/backup?stale=1", "")
 	f.Add("PUT", "//v1/cache", "{}")
+
 	f.Fuzz(func(t *testing.T, method, target, body string) {
 		req, err := http.NewRequest(method, "http://node", strings.NewReader(body))
 		if err != nil {
 			return
 		}
+
 		if req.URL, err = req.URL.Parse(target); err != nil || req.URL.Host != "node" {
 			return
 		}
 		n := &fakeNode{}
+
 		n.cache = func(_ context.Context, r api.CacheRequest) (api.CacheResponse, error) {
 			if method != http.MethodPost || !strings.Contains(req.URL.Path, "cache") {
 				t.Errorf("%s %s called Cache with %+v", method, target, r)
 			}
 			return api.CacheResponse{}, &api.Error{Kind: api.NotFound, Message: "no cache"}
 		}
+
 		w := httptest.NewRecorder()
 		Handler(n.routes()).ServeHTTP(w, req)
 		switch {
@@ -273,6 +281,7 @@ func FuzzRequest(f *testing.F) {
 		case !json.Valid(w.Body.Bytes()):
 			t.Errorf("%s %q with %q returned %d %q, want JSON", method, target, body, w.Code, w.Body)
 		}
+
 		if n.draining && method != http.MethodPost {
 			t.Errorf("%s %q drained the node", method, target)
 		}

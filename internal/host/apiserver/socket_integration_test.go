@@ -25,6 +25,7 @@ func TestListenerRejectsOtherUsers(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(base) })
+
 	serveIn(t, base, &fakeNode{})
 	path := filepath.Join(base, api.SocketName)
 	for name, mode := range map[string]os.FileMode{base: 0o755, path: 0o666} {
@@ -32,12 +33,14 @@ func TestListenerRejectsOtherUsers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for uid, want := range map[int]string{0: "HTTP/1.0 200", 65534: ""} {
 		got, err := getStatusAsUser(uid, path)
 		if err != nil || !strings.HasPrefix(got, want) || want == "" && got != "" {
 			t.Errorf("user %d got %q, %v, want %q", uid, got, err, want)
 		}
 	}
+
 	if err := os.Chmod(path, 0o600); err != nil {
 		t.Fatal(err)
 	}

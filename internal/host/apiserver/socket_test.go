@@ -35,6 +35,7 @@ func serveIn(t *testing.T, dir string, n *fakeNode) (stop func() error) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- Serve(ctx, l, n.routes()) }()
@@ -65,6 +66,7 @@ func TestSocketSurvivesUpgradeHandoff(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	kept, err := ExportListener(l)
 	if err != nil {
 		t.Fatal(err)
@@ -72,11 +74,13 @@ func TestSocketSurvivesUpgradeHandoff(t *testing.T) {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	waiting, err := net.Dial("unix", filepath.Join(dir, api.SocketName))
 	if err != nil {
 		t.Fatalf("connect during the handoff: %v", err)
 	}
 	defer waiting.Close()
+
 	if _, err := waiting.Write([]byte("GET /v1/status HTTP/1.0\r\n\r\n")); err != nil {
 		t.Fatal(err)
 	}
@@ -84,12 +88,14 @@ func TestSocketSurvivesUpgradeHandoff(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- Serve(ctx, next, new(fakeNode).routes()) }()
 	if response, err := io.ReadAll(waiting); err != nil || !strings.Contains(string(response), "200 OK") {
 		t.Errorf("a request sent during the handoff got %q, %v", response, err)
 	}
+
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)
@@ -97,6 +103,7 @@ func TestSocketSurvivesUpgradeHandoff(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(dir, api.SocketName)); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the socket still exists after shutdown: %v", err)
 	}
+
 	null, err := os.Open(os.DevNull)
 	if err != nil {
 		t.Fatal(err)
@@ -147,11 +154,13 @@ func TestClientRoundTripsRequests(t *testing.T) {
 	if _, err := c.Upgrade(ctx, api.UpgradeRequest{Binary: "/not/ours"}); kindOf(err) != api.Conflict {
 		t.Errorf("Upgrade() with an invalid binary = %v, want a conflict", err)
 	}
+
 	var requested string
 	n.stepDown = func(_ context.Context, legion string) error {
 		requested = legion
 		return &api.Error{Kind: api.Conflict, Message: "not lord"}
 	}
+
 	const name = "a/b c?d%"
 	if err := c.StepDown(ctx, name, "n&2"); kindOf(err) != api.Conflict || requested != name+"n&2" {
 		t.Errorf("StepDown with a successor = %v, and the node received %q", err, requested)
@@ -162,6 +171,7 @@ func TestClientRoundTripsRequests(t *testing.T) {
 	if err := c.StepDown(ctx, name, ""); kindOf(err) != api.Conflict || err.Error() != "not lord" || requested != name {
 		t.Errorf("StepDown(%q) = %v, and the node received %q", name, err, requested)
 	}
+
 	amount := int64(-9223372036854775808)
 	want := api.CacheRequest{Verb: "inc", Cache: "c", Key: "ключ\x00\n", Amount: &amount, Expires: time.Second, Local: true}
 	n.cache = func(_ context.Context, r api.CacheRequest) (api.CacheResponse, error) {
@@ -170,6 +180,7 @@ func TestClientRoundTripsRequests(t *testing.T) {
 		}
 		return api.CacheResponse{Found: true, Value: []byte("\x00\xff"), Number: r.Amount}, nil
 	}
+
 	if a, err := c.Cache(ctx, want); err != nil || !a.Found || *a.Number != amount || string(a.Value) != "\x00\xff" {
 		t.Errorf("Cache(%+v) = %+v, %v", want, a, err)
 	}
@@ -185,6 +196,7 @@ func TestServeHandlesConcurrentClients(t *testing.T) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	seen := map[int64]bool{}
+
 	for range clients {
 		wg.Go(func() {
 			c := api.NewClient(dir)
@@ -200,6 +212,7 @@ func TestServeHandlesConcurrentClients(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	if len(seen) != clients*each {
 		t.Errorf("got %d distinct numbers, want %d", len(seen), clients*each)
@@ -211,6 +224,7 @@ func TestListenSupportsLongDirectoryPath(t *testing.T) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	stop := serveIn(t, dir, &fakeNode{})
 	if _, err := api.NewClient(dir).Status(t.Context()); err != nil {
 		t.Errorf("Status of a node in a directory of %d characters: %v", len(dir), err)
@@ -230,11 +244,13 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	stale.SetUnlinkOnClose(false) // as after kill -9
 	stale.Close()
 	if _, err := api.NewClient(dir).Status(t.Context()); kindOf(err) != api.Unreachable || !strings.Contains(err.Error(), "no node is running") {
 		t.Errorf("Status of a killed node = %v, want %s", err, api.Unreachable)
 	}
+
 	serveIn(t, dir, &fakeNode{})
 	if _, err := api.NewClient(dir).Status(t.Context()); err != nil {
 		t.Errorf("Status after the restart: %v", err)
@@ -249,12 +265,14 @@ func TestClientReportsMissingNodeAsUnreachable(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, dir := range []string{filepath.Join(t.TempDir(), "nothing"), t.TempDir(), file} {
 		_, err := api.NewClient(dir).Status(t.Context())
 		if kindOf(err) != api.Unreachable || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "--data") {
 			t.Errorf("Status with data in %s = %v, want %s that names it", dir, err, api.Unreachable)
 		}
 	}
+
 	if _, err := Listen(file); err == nil {
 		t.Error("Listen in a file succeeded")
 	}
@@ -295,9 +313,11 @@ func getStatusRaw(path string) (string, error) {
 		return "", err
 	}
 	defer unix.Close(fd)
+
 	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: path}); err != nil {
 		return "", err
 	}
+
 	// An unauthorized client is disconnected, possibly before this write.
 	_ = unix.Sendto(fd, []byte("GET /v1/status HTTP/1.0\r\n\r\n"), unix.MSG_NOSIGNAL, nil)
 	b := make([]byte, 64)
@@ -316,12 +336,14 @@ func TestServeWaitsForRequests(t *testing.T) {
 		finished = true
 		return api.CacheResponse{}, ctx.Err()
 	}}
+
 	dir, stop := serve(t, n)
 	result := make(chan error, 1)
 	go func() {
 		_, err := api.NewClient(dir).Cache(context.WithoutCancel(t.Context()), api.CacheRequest{Verb: "get", Key: "a"})
 		result <- err
 	}()
+
 	<-started
 	if err := stop(); err != nil {
 		t.Errorf("Serve = %v, want nil", err)
@@ -377,6 +399,7 @@ func TestClientHandlesMalformedResponses(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			var wg sync.WaitGroup
 			wg.Go(func() {
 				c, err := l.Accept()
@@ -384,11 +407,13 @@ func TestClientHandlesMalformedResponses(t *testing.T) {
 					return
 				}
 				defer c.Close()
+
 				if tt.response != "" { // otherwise close without reading the request
 					_, _ = c.Read(make([]byte, 1024))
 				}
 				_, _ = c.Write([]byte(tt.response))
 			})
+
 			if _, err := api.NewClient(dir).Status(t.Context()); kindOf(err) != tt.want {
 				t.Errorf("Status = %v of kind %q, want %q", err, kindOf(err), tt.want)
 			}

@@ -28,12 +28,14 @@ func TestHistoryIsSavedAfterDiskRecovers(t *testing.T) {
 				if err := block(obstacle); err != nil {
 					t.Fatal(err)
 				}
+
 				_, stop := b.start(job)
 				defer stop()
 				time.Sleep(5 * time.Second)
 				if err := os.Remove(obstacle); err != nil {
 					t.Error(err)
 				}
+
 				time.Sleep(2 * time.Second)
 				_, stop = b.start(job) // as if the first runner had crashed
 				time.Sleep(2 * time.Second)
@@ -50,12 +52,14 @@ func TestHistoryIsSyncedBeforeJobStarts(t *testing.T) {
 	job := b.job("* * * * * often")
 	file := job.Key() + ".json"
 	events := testenv.WatchDir(t, b.dir)
+
 	run := func(context.Context, RunRequest) RunResult {
 		if got := events(); !slices.Equal(got, []string{"open " + file + ".new", "name " + file, "open "}) {
 			t.Errorf("before the run: %q", got)
 		}
 		return RunResult{}
 	}
+
 	d := b.deps()
 	d.Run = run
 	r := New([]Job{job}, d)

@@ -47,6 +47,7 @@ func TestNextAcrossDSTTransitions(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			var got []string
 			for range tt.want {
 				at = s.Next(at, zone)
@@ -76,6 +77,7 @@ func drawField(r *rapid.T, f fieldSpec) (text string, matches func(int) bool) {
 		to, step := number(" to", from), number(" step", 1)
 		return fmt.Sprintf("%d-%d/%d", from, to, step), func(v int) bool { return v >= from && v <= to && (v-from)%step == 0 }
 	}
+
 	list := rapid.SliceOfNDistinct(rapid.IntRange(f.min, f.max), 1, 4, rapid.ID).Draw(r, f.name+" list")
 	var words []string
 	for _, v := range list {
@@ -94,11 +96,13 @@ func scanMinutes(matches [5]func(int) bool, either bool, from time.Time, days in
 		number, weekday := matches[day](t.Day()), matches[dayOfWeek](int(t.Weekday()))
 		return matches[minute](t.Minute()) && matches[hour](t.Hour()) && matches[month](int(t.Month())) && (number && weekday || either && (number || weekday))
 	}
+
 	namesHours := false
 	for h := range 24 {
 		namesHours = namesHours || !matches[hour](h)
 	}
 	seen, last := map[time.Time]bool{}, wallTime(from.Add(-24*time.Hour))
+
 	for at := from.Add(-24 * time.Hour).Add(time.Minute); !at.After(from.Add(time.Duration(days) * 24 * time.Hour)); at = at.Add(time.Minute) {
 		now := wallTime(at)
 		starts := due(now)
@@ -108,6 +112,7 @@ func scanMinutes(matches [5]func(int) bool, either bool, from time.Time, days in
 				starts = starts || due(skipped)
 			}
 		}
+
 		if starts && at.After(from) {
 			all = append(all, at)
 		}
@@ -125,15 +130,18 @@ func TestNextMatchesMinuteByMinuteScan(t *testing.T) {
 		for i, f := range fieldSpecs {
 			texts[i], matches[i] = drawField(r, f)
 		}
+
 		s, err := Parse(texts)
 		if err != nil {
 			r.Skip("the schedule matches no date")
 		}
+
 		zone := location(t, rapid.SampledFrom(zones).Draw(r, "zone"))
 		from := time.Unix(60*rapid.Int64Range(28e6, 40e6).Draw(r, "minute"), 0).In(zone) // 2023 to 2046; from 2038 on, a rule defines the transitions
 		if _, change := from.ZoneBounds(); !change.IsZero() && rapid.Bool().Draw(r, "near a change") {
 			from = change.Truncate(time.Minute).Add(-time.Duration(rapid.IntRange(0, 300).Draw(r, "before")) * time.Minute)
 		}
+
 		either := !strings.ContainsAny(texts[day][:1], "*-") && !strings.ContainsAny(texts[dayOfWeek][:1], "*-")
 		const days = 3
 		at, end := from, from.Add(days*24*time.Hour)
@@ -147,6 +155,7 @@ func TestNextMatchesMinuteByMinuteScan(t *testing.T) {
 			}
 			at = next
 		}
+
 		if next := s.Next(at, zone); !next.IsZero() && !next.After(end) {
 			r.Fatalf("%q in %s after %v: Next = %v, want none before %v", texts, zone, at, next, end)
 		}
@@ -158,11 +167,13 @@ func TestNextFindsRareDates(t *testing.T) {
 	if at.Year() != 2104 {
 		t.Errorf("the first 29 February after 2097 is in %d, want 2104", at.Year())
 	}
+
 	berlin := location(t, "Europe/Berlin")
 	at = parseLine(t, "0 10 * * *").Next(time.Date(2040, 12, 30, 12, 0, 0, 0, berlin), berlin)
 	if at.Format(time.DateOnly) != "2040-12-31" {
 		t.Errorf("the day after 30 December of a leap year is %v", at)
 	}
+
 	// If the day or the weekday starts with *, both must match.
 	at = parseLine(t, "0 0 */28 feb mon").Next(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC), time.UTC)
 	if at.Format(time.DateOnly) != "2027-02-01" {

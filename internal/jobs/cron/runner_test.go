@@ -51,11 +51,13 @@ func (b *fixture) run(ctx context.Context, o RunRequest) RunResult {
 			scheduled = at.Format("15:04:05")
 		}
 	}
+
 	b.mu.Lock()
 	if b.refuseStart {
 		b.mu.Unlock()
 		return RunResult{Code: -1, Err: ErrNotStarted}
 	}
+
 	b.runs = append(b.runs, fmt.Sprintf("%s %s %s", o.Name, scheduled, start.UTC().Format("15:04:05")))
 	b.mu.Unlock()
 	select {
@@ -208,11 +210,13 @@ func TestMissedRunIsSkippedOrCaughtUp(t *testing.T) {
 		_, stop := b.start(jobs...)
 		sleepUntil("01:30:00")
 		stop()
+
 		b.want("skip 00:00:00 00:00:00", "skip 01:00:00 01:00:00", "make-up 00:00:00 00:00:00", "make-up 01:00:00 01:00:00")
 		sleepUntil("04:20:00")
 		r, stop := b.start(jobs...)
 		sleepUntil("05:00:10")
 		stop()
+
 		for i, want := range []RunCounts{{Succeeded: 1, Missed: 1}, {Succeeded: 2}, {}} {
 			if got := r.Status()[i].RunCounts; got != want {
 				t.Errorf("counts of %s = %+v, want %+v", jobs[i].Name, got, want)
@@ -243,6 +247,7 @@ func TestRunsAreBounded(t *testing.T) {
 		if s := r.Status()[0]; s.Running != maxRuns || len(s.State.Runs) != maxRuns+1 || s.State.Failure.Outcome != lord.RunMissed {
 			t.Errorf("%d runs in progress, %d records; want %d, and one record of the missed times", s.Running, len(s.State.Runs), maxRuns)
 		}
+
 		stop()
 		b.runDuration = 0
 		r, stop = b.start(b.job("@every 1s short"))
@@ -267,17 +272,20 @@ func TestHistorySurvivesRestart(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		stop()
 		r, stop := b.start(job)
 		b.wantRecords(r, "interrupted 00:00:00")
 		stop()
 		sleepUntil("00:10:00")
+
 		for text, want := range map[string][]string{string(asOfDeath): {"unknown 00:00:00"}, "": nil, "[": nil} {
 			if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			r, stop := b.start(job)
 			time.Sleep(reportWait + 2*time.Second)
+
 			if b.wantRecords(r, want...); len(r.Problems()) != len(want) {
 				t.Errorf("problems: %+v", r.Problems())
 			}
@@ -293,12 +301,14 @@ func TestRunNowStartsJobUnlessBusy(t *testing.T) {
 		sleepUntil("00:10:00")
 		r, stop := b.start(b.job("@daily on-demand", unique))
 		time.Sleep(time.Second)
+
 		if err := runFirst(r); err != nil {
 			t.Error(err)
 		}
 		if err := runFirst(r); err == nil {
 			t.Errorf("runNow of a running unique job: %v", err)
 		}
+
 		synctest.Wait()
 		stop()
 		b.want("on-demand manual 00:10:01")
@@ -317,6 +327,7 @@ func TestStopSchedulingLeavesDueJobsToNextBinary(t *testing.T) {
 		sleepUntil("00:00:59")
 		r.StopScheduling()
 		sleepUntil("00:01:03")
+
 		if err := runFirst(r); err == nil {
 			t.Errorf("runNow = %v, want an error", err)
 		}
@@ -372,6 +383,7 @@ func TestJitterIsDeterministicAndBounded(t *testing.T) {
 	h.Schedule, h.Jitter, h.Zone = parseLine(t, "@hourly"), 10*time.Minute, time.UTC
 	at := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	delays := map[time.Duration]bool{}
+
 	for i := range 100 {
 		d := h.jitterDelay(at.Add(time.Duration(i)*time.Hour), "n1")
 		if d < 0 || d >= h.Jitter || d != h.jitterDelay(at.Add(time.Duration(i)*time.Hour), "n1") {
@@ -379,6 +391,7 @@ func TestJitterIsDeterministicAndBounded(t *testing.T) {
 		}
 		delays[d] = true
 	}
+
 	if len(delays) < 90 || h.jitterDelay(at, "n1") == h.jitterDelay(at, "n2") {
 		t.Errorf("%d delays for 100 times; n1 %v, n2 %v", len(delays), h.jitterDelay(at, "n1"), h.jitterDelay(at, "n2"))
 	}
@@ -391,15 +404,18 @@ func TestJitterIsDeterministicAndBounded(t *testing.T) {
 	if h.Jitter = time.Hour; h.Check() == nil {
 		t.Error("a jitter as long as the time between two runs was accepted")
 	}
+
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)
 		r, stop := b.start(b.job("@hourly late", func(j *Job) { j.Jitter = 10 * time.Minute }))
 		sleepUntil("01:30:00")
+
 		for _, run := range r.Status()[0].State.Runs {
 			if d := run.Started.Sub(run.Scheduled); d <= 0 || d > 10*time.Minute+time.Second {
 				t.Errorf("a run for %v began %v later", run.Scheduled, d)
 			}
 		}
+
 		stop()
 		if len(b.runs) != 2 {
 			t.Errorf("runs %q, want two", b.runs)
@@ -418,12 +434,14 @@ func TestClockStepsNeitherBlockNorRepeatJobs(t *testing.T) {
 		at, _ := j.due(from, now, "n1")
 		return at
 	}
+
 	if at := due(now.AddDate(5, 0, 0)); !at.Equal(now) {
 		t.Errorf("after a clock that was five years ahead %v is due, want %v", at, now)
 	}
 	if at := due(now.Add(5 * time.Minute)); !at.IsZero() {
 		t.Errorf("after a clock that was five minutes ahead %v is due, want nothing until they are over", at)
 	}
+
 	j.last = now
 	j.lastScheduled(time.Unix(0, 0)) // some machines boot with the clock at 1970
 	if last := j.lastScheduled(now); !last.Equal(now) {
@@ -458,11 +476,13 @@ func (g *fakeGroup) setLord(on bool) {
 		epoch = uint64(g.apply(lord.Grant("web", "n1", 1, g.leases.State("web").VacancyIndex, lord.Defaults())).Num)
 		g.apply(lord.Renew("n1", 1, lord.Renewal{Legion: "web", Epoch: epoch, Seq: 1}))
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.cancel != nil {
 		g.cancel()
 	}
+
 	g.lordCtx, g.cancel, g.epoch = nil, nil, epoch
 	if on {
 		g.lordCtx, g.cancel = context.WithCancel(context.Background())
@@ -504,11 +524,13 @@ func TestClaimedButUnstartedRunIsUnclaimed(t *testing.T) {
 		b.refuseStart = true
 		r, stop := b.start(b.job("* * * * * agreed", inLegion))
 		defer stop()
+
 		sleepUntil("00:01:10")
 		b.group.setLord(false)
 		synctest.Wait()
 		b.want()
 		b.wantRecords(r, "missed 00:00:00")
+
 		b.mu.Lock()
 		b.refuseStart = false
 		b.mu.Unlock()
@@ -525,17 +547,20 @@ func TestLegionJobRunsOnceAndOnlyOnLord(t *testing.T) {
 		b.runDuration = 40 * time.Second
 		r, stop := b.start(b.job("* * * * * agreed", inLegion))
 		defer stop()
+
 		sleepUntil("00:01:30")
 		time.Sleep(time.Millisecond)
 		b.want() // there is no lord
 		if err := runFirst(r); err == nil {
 			t.Errorf("runNow without a lord: %v", err)
 		}
+
 		b.group.setLord(true)
 		sleepUntil("00:02:10")
 		b.want("agreed 00:01:00 00:01:31", "agreed 00:02:00 00:02:00") // still within the start window
 		b.group.setLord(false)
 		synctest.Wait()
+
 		b.wantRecords(r, "interrupted 00:01:00", "interrupted 00:02:00")
 		b.group.setLord(true)
 		sleepUntil("00:02:50")
@@ -552,6 +577,7 @@ func TestLegionJobRunsOnceAndOnlyOnLord(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 			b.group.setLord(false)
 			time.Sleep(5 * time.Second)
+
 			b.want()
 			b.group.setLord(true)
 			sleepUntil(minute + "50")
@@ -577,12 +603,14 @@ func TestLordRecordsMissedTimes(t *testing.T) {
 				job := b.job("@hourly x", inLegion, tt.change)
 				b.group.setLord(true)
 				defer b.group.setLord(false)
+
 				_, stop := b.start(job)
 				sleepUntil("00:00:05")
 				stop()
 				sleepUntil("03:30:00")
 				r, stop := b.start(job)
 				defer stop()
+
 				time.Sleep(5 * time.Second)
 				b.wantRecords(r, tt.want...)
 				if got := len(r.Problems()) > 0; got != tt.problem || len(b.events) != 1 {
@@ -600,12 +628,14 @@ func TestExpectedGapsAreNoFailures(t *testing.T) {
 		named := func(j *Job) { j.Named, j.Legion, j.Unique = true, "web", true }
 		b.group.setLord(true)
 		defer b.group.setLord(false)
+
 		_, stop := b.start(b.job("@daily x", named))
 		sleepUntil("00:10:30")
 		stop()
 		b.runDuration = 170 * time.Second
 		r, stop := b.start(b.job("* * * * * x", named))
 		defer stop()
+
 		sleepUntil("00:13:30")
 		b.wantRecords(r, "succeeded 00:00:00", "succeeded 00:10:00", "skipped 00:11:00-00:12:00", "running 00:13:00")
 		if len(b.events) > 0 {
@@ -622,14 +652,17 @@ func TestInheritedRunGetsItsOutcome(t *testing.T) {
 			job := b.job("@daily x", func(j *Job) { j.Legion = legion })
 			b.group.setLord(true)
 			defer b.group.setLord(false)
+
 			d := b.deps()
 			d.Run = func(context.Context, RunRequest) RunResult { return RunResult{Err: ErrHandedOver} }
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 			defer cancel()
+
 			_ = New([]Job{job}, d).Run(ctx, func() {})
 			b.inherited = 1
 			r, stop := b.start(job)
 			defer stop()
+
 			time.Sleep(time.Minute)
 			b.wantRecords(r, "running 00:00:00")
 			b.locked(func() { b.inherited, b.results = 0, []RunResult{{}} })
@@ -647,15 +680,18 @@ func TestRunOfRemovedJobGetsAnOutcome(t *testing.T) {
 		job := b.job("@daily x", inLegion)
 		b.group.setLord(true)
 		defer b.group.setLord(false)
+
 		_, epoch, _ := b.group.lordship("web")
 		d := b.deps()
 		d.Run = func(context.Context, RunRequest) RunResult { return RunResult{Err: ErrHandedOver} }
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
+
 		_ = New([]Job{job}, d).Run(ctx, func() {})
 		b.inherited = 1
 		_, stop := b.start()
 		defer stop()
+
 		time.Sleep(time.Minute)
 		if !b.group.leases.JobsRunning(epoch) {
 			t.Error("the run has an outcome before it has exited")
@@ -688,6 +724,7 @@ func TestDisabledJobStaysDisabledBeforeReplicaCatchesUp(t *testing.T) {
 		b.group = &fakeGroup{leases: lord.New()}
 		r, stop := b.start(job)
 		defer stop()
+
 		sleepUntil("00:01:30")
 		b.group.apply(lord.DisableJob("", job.Key(), false, time.Now()))
 		sleepUntil("00:02:30")
@@ -703,6 +740,7 @@ func TestRunThatReplicaLacksCausesNoWarning(t *testing.T) {
 			f.group.setLord(true)
 			defer f.group.setLord(false)
 		}
+
 		job := b.job("* * * * * report", inLegion)
 		_, stop := b.start(job)
 		_, stopBehind := behind.start(job)
@@ -716,6 +754,7 @@ func TestRunThatReplicaLacksCausesNoWarning(t *testing.T) {
 		deps.Leases, deps.Log = behind.group.leases, slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
+
 		if err := New([]Job{job}, deps).Run(ctx, func() {}); err != nil {
 			t.Fatal(err)
 		}

@@ -46,6 +46,7 @@ func TestFieldSyntax(t *testing.T) {
 		i := slices.IndexFunc(fieldSpecs[:], func(f fieldSpec) bool { return f.name == name })
 		all, err := fieldSpecs[i].parse(value)
 		var got []int
+
 		for n := range 64 {
 			if all.has(n) {
 				got = append(got, n)
@@ -130,11 +131,13 @@ func FuzzParseLine(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	f.Fuzz(func(t *testing.T, line string) {
 		s, command, err := ParseLine(line)
 		if err != nil {
 			return
 		}
+
 		again, _, err := ParseLine(s.String() + " " + command)
 		if err != nil || again != s {
 			t.Fatalf("%q is %+v, and what it prints, %q, is %+v, %v", line, s, s, again, err)

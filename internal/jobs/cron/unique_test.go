@@ -12,6 +12,7 @@ func TestUniqueJobWaitsForInheritedRun(t *testing.T) {
 		b.inherited = 1
 		r, stop := b.start(b.job("-1 -1 -1 -1 -1 backup", unique))
 		defer stop()
+
 		time.Sleep(150*time.Second + time.Millisecond)
 		if runFirst(r) == nil {
 			t.Error("runNow succeeded")
@@ -19,6 +20,7 @@ func TestUniqueJobWaitsForInheritedRun(t *testing.T) {
 		if b.want(); r.Status()[0].Running != 1 {
 			t.Errorf("%d runs are running, want only the inherited one", r.Status()[0].Running)
 		}
+
 		b.locked(func() { b.inherited = 0 })
 		time.Sleep(2 * time.Second)
 		b.want("backup 00:02:00 00:02:31")

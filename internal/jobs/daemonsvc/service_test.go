@@ -85,6 +85,7 @@ func TestRestartProceedsOneNodeAtATimeAndStopsAtFailure(t *testing.T) {
 		if got := describe(list); err != nil || got != "[n1=11 n3=31] []" || all[2].restartedAt.Sub(all[0].restartedAt) < time.Second {
 			t.Errorf("Restart = %s, %v, at %v and %v", got, err, all[0].restartedAt, all[2].restartedAt)
 		}
+
 		all = newCluster(10, 20, 30)
 		all[1].exit = "exit status 1"
 		_, err = all[0].Restart(t.Context(), "web", "")
@@ -92,6 +93,7 @@ func TestRestartProceedsOneNodeAtATimeAndStopsAtFailure(t *testing.T) {
 		if fmt.Sprint(err) != want || !all[2].restartedAt.IsZero() {
 			t.Errorf("Restart = %v, want %s; n3 restarted at %v", err, want, all[2].restartedAt)
 		}
+
 		all = newCluster(10)
 		all[0].exit = "exit status 0"
 		if _, err = all[0].Restart(t.Context(), "web", ""); !strings.Contains(fmt.Sprint(err), "the new process exited (exit status 0)") {
@@ -132,6 +134,7 @@ func TestLogsReturnEachLineOnceAcrossFailoverReloadAndRestart(t *testing.T) {
 				all[node-1].Output.Add("web", "stdout", text)
 			}
 		}
+
 		expect := func(want string) {
 			t.Helper()
 			logs, err := all[0].Logs(t.Context(), req)
@@ -139,11 +142,13 @@ func TestLogsReturnEachLineOnceAcrossFailoverReloadAndRestart(t *testing.T) {
 			for _, l := range logs.Lines {
 				got = append(got, l.Node+":"+l.Text)
 			}
+
 			if text := fmt.Sprint(got, len(logs.Unreachable), logs.Truncated); err != nil || text != want {
 				t.Fatalf("Logs = %s, %v; want %s", text, err, want)
 			}
 			req.Cursor = logs.Cursor
 		}
+
 		write(3, "a", "b")
 		write(2, "c")
 		expect("[n3:b n2:c] 0 []")
@@ -179,6 +184,7 @@ func TestLogsReportTruncation(t *testing.T) {
 		if err != nil || len(logs.Lines) != want || len(logs.Truncated) != 1 {
 			t.Errorf("lines of %d bytes: got %d, truncated %v, %v; want %d", size, len(logs.Lines), logs.Truncated, err, want)
 		}
+
 		for _, req := range []api.DaemonLogsRequest{{Name: "web", Cursor: logs.Cursor}, {Name: "web", Lines: 5}} {
 			if logs, _ := n.Logs(t.Context(), req); len(logs.Lines) != req.Lines || logs.Truncated != nil {
 				t.Errorf("%+v: got %d lines, truncated %v", req, len(logs.Lines), logs.Truncated)

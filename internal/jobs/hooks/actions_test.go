@@ -21,16 +21,19 @@ func TestWaitActionsSucceedOrTimeOut(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer tcp.Close()
+
 	unix, err := net.Listen("unix", filepath.Join(dir, "s"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer unix.Close()
+
 	for _, tt := range []struct{ do, present, absent string }{
 		{"wait_for_fs", dir, dir + "/none"},
 		{"wait_for_file", file, dir},
@@ -56,11 +59,13 @@ func TestSpinningFIFOWaitsForReader(t *testing.T) {
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	synctest.Test(t, func(t *testing.T) {
 		start, steps := time.Now(), []Step{{Handler: "spinningfifo", Args: path + " hello you"}}
 		if err := (Runner{}).Run(t.Context(), steps); err == nil || time.Since(start) != time.Minute {
 			t.Errorf("without a reader: %v after %v", err, time.Since(start))
 		}
+
 		done := make(chan error)
 		go func() { done <- Runner{}.Run(t.Context(), steps) }()
 		time.Sleep(10 * time.Second)
@@ -69,6 +74,7 @@ func TestSpinningFIFOWaitsForReader(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer reader.Close()
+
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
@@ -85,15 +91,18 @@ func TestWriteToFullFIFOTimesOut(t *testing.T) {
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	reader, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer reader.Close()
+
 	done := make(chan error, 1)
 	go func() {
 		done <- Runner{}.Run(t.Context(), []Step{{Handler: "writefifo", Args: path + " " + strings.Repeat("x", 100_000)}})
 	}()
+
 	select {
 	case err := <-done:
 		if err == nil {
@@ -117,6 +126,7 @@ func TestHTTPActionFailsOnErrorStatusAndTimeout(t *testing.T) {
 		}
 	}))
 	defer server.Close()
+
 	do := func(d Runner, path string) string {
 		s := Step{Handler: "http", Args: strings.TrimPrefix(server.URL, "http:") + path}
 		if err := s.Check(); err != nil {
@@ -127,6 +137,7 @@ func TestHTTPActionFailsOnErrorStatusAndTimeout(t *testing.T) {
 		}
 		return ""
 	}
+
 	if err := do(Runner{}, "/yes?a=b"); err != "" {
 		t.Error(err)
 	}

@@ -34,6 +34,7 @@ func TestFileActionsOnExistingAndMissingFile(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			s := Step{Handler: tt.do, Args: strings.Replace(tt.args, "F", path, 1)}
 			err := errors.Join(s.Check(), Runner{}.Run(t.Context(), []Step{s}))
 			if got := describeFile(path, err); got != want {
@@ -48,12 +49,14 @@ func describeFile(path string, err error) string {
 		return "fails"
 	}
 	info, err := os.Stat(path)
+
 	switch {
 	case err != nil:
 		return "gone"
 	case info.IsDir():
 		return "a directory"
 	}
+
 	text, _ := os.ReadFile(path) // root can read a write-only file
 	if mode := info.Mode().String()[1:]; mode == "-w-------" {
 		return "old " + mode
@@ -82,6 +85,7 @@ func TestRunnerStopsAtFirstFailedStep(t *testing.T) {
 		}
 		return daemons.JobResult{}
 	}}
+
 	step := func(do, args string) Step {
 		return Step{Option: "exec-asap", Where: "x.ini:7", Handler: do, Args: args}
 	}

@@ -26,6 +26,7 @@ func TestWorkHandlesEachMessageOnceAndSurvivesPanic(t *testing.T) {
 		var got []string
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan struct{})
+
 		go func() {
 			defer close(done)
 			q.RunWorkers(ctx, 2, func(_ context.Context, m []byte) {
@@ -38,12 +39,14 @@ func TestWorkHandlesEachMessageOnceAndSurvivesPanic(t *testing.T) {
 				mu.Unlock()
 			}, discardLog)
 		}()
+
 		for _, m := range []string{"bad", "1", "2", "3", "4"} {
 			if err := q.Send([]byte(m)); err != nil {
 				t.Errorf("Send(%s) = %v with 2 busy workers and capacity 3", m, err)
 			}
 			synctest.Wait()
 		}
+
 		if err := q.Send([]byte("5")); !errors.Is(err, ErrFull) {
 			t.Errorf("Send to a full queue = %v, want ErrFull", err)
 		}
@@ -51,6 +54,7 @@ func TestWorkHandlesEachMessageOnceAndSurvivesPanic(t *testing.T) {
 		if left := q.WaitIdle(t.Context()); left != 0 || time.Since(start) > 3100*time.Millisecond {
 			t.Errorf("%d messages are left after %v; two workers need 3 s for five", left, time.Since(start))
 		}
+
 		stop()
 		<-done
 		slices.Sort(got)
@@ -81,10 +85,12 @@ func TestDeliverSendsEachMessageToOneLiveClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	q := New(100)
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); q.Deliver(ctx, l) }()
+
 	for range 3 {
 		gone, err := net.Dial("unix", path)
 		if err != nil {
@@ -92,6 +98,7 @@ func TestDeliverSendsEachMessageToOneLiveClient(t *testing.T) {
 		}
 		gone.Close()
 	}
+
 	const all = 40
 	long := strings.Repeat("x", MaxMessageSize-2)
 	got := make(chan string, all)
@@ -109,6 +116,7 @@ func TestDeliverSendsEachMessageToOneLiveClient(t *testing.T) {
 			}
 		}()
 	}
+
 	want := map[string]bool{}
 	for i := range all {
 		m := fmt.Sprintf("%02d%s", i, long)
@@ -117,6 +125,7 @@ func TestDeliverSendsEachMessageToOneLiveClient(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for range all {
 		m := <-got
 		if !want[m] {
@@ -124,16 +133,19 @@ func TestDeliverSendsEachMessageToOneLiveClient(t *testing.T) {
 		}
 		delete(want, m)
 	}
+
 	for _, m := range []string{"a", "b"} {
 		if err := q.Send([]byte(m)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	expiring, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if n := q.WaitIdle(expiring); n != 2 {
 		t.Errorf("%d messages are pending, want 2", n)
 	}
+
 	stop()
 	<-done
 	if rest := q.TakeRemaining(); len(rest) != 2 || string(rest[0]) != "a" || string(rest[1]) != "b" {

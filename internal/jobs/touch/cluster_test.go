@@ -58,6 +58,7 @@ func (c *fakeCluster) run(ctx context.Context, _ daemons.Job) daemons.JobResult 
 	if fails != nil {
 		return daemons.JobResult{Err: fails}
 	}
+
 	select {
 	case <-time.After(c.runTime):
 		return daemons.JobResult{Duration: c.runTime}
@@ -123,14 +124,17 @@ func TestClusterRunnerHandlesEachTouchOnce(t *testing.T) {
 		c.set(func() { c.committed++ })
 		c.set(func() { c.committed++ })
 		c.want("while the node is down", 3)
+
 		c.set(func() { c.lag = 5 })
 		stop = c.startNode()
 		c.set(func() {})
 		c.want("while it is back and has not caught up", 3)
+
 		c.set(func() { c.lag = 2 })
 		c.want("replica at the saved count", 3)
 		c.set(func() { c.lag = 0 })
 		c.want("replica caught up", 4)
+
 		stop() // while the command is running
 		stop = c.startNode()
 		c.set(func() {})
@@ -154,6 +158,7 @@ func TestClusterTouchSurvivesUpgrade(t *testing.T) {
 		c.set(func() {})
 		c.set(func() { c.committed, c.fails = 1, daemons.ErrUpgrading })
 		c.want("touch during an upgrade", 1)
+
 		stop()
 		c.fails = nil
 		stop = c.startNode()
@@ -188,14 +193,17 @@ func TestClusterRunnerRetriesSaveAfterFullDisk(t *testing.T) {
 				c.runTime = time.Hour
 				stop := c.startNode()
 				defer stop()
+
 				c.set(func() {})
 				if err := block(c.statePath + ".new"); err != nil {
 					t.Fatal(err)
 				}
+
 				c.set(func() { c.committed++ })
 				if err := os.Remove(c.statePath + ".new"); err != nil {
 					t.Error(err)
 				}
+
 				c.set(func() {})
 				stop2 := c.startNode() // simulates a restart after a crash
 				c.set(func() {})

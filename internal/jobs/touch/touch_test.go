@@ -53,12 +53,14 @@ func (f *watcherFixture) watch(cfg Config, known map[string]Stamp, names ...stri
 	ctx, cancel := context.WithCancel(f.t.Context())
 	done := make(chan struct{})
 	f.start = time.Now()
+
 	go func() {
 		defer close(done)
 		defer f.wg.Wait()
 		defer f.closeNotifier(&dirNotifier{})
 		f.Watcher.watch(ctx, &dirNotifier{}) // always nil
 	}()
+
 	f.stop = func() {
 		cancel()
 		<-done
@@ -75,6 +77,7 @@ func (f *watcherFixture) run(ctx context.Context, j daemons.Job) daemons.JobResu
 	if fails != nil {
 		return daemons.JobResult{Code: -1, Err: fails}
 	}
+
 	select {
 	case <-time.After(f.runTime):
 		return daemons.JobResult{Duration: f.runTime}
@@ -175,6 +178,7 @@ func TestPollingDetectsEachChangeOnce(t *testing.T) {
 				if tt.want != "" {
 					want = []string{tt.want + " 2.1s"}
 				}
+
 				f.want(name, want...)
 				f.stop()
 			})
@@ -210,10 +214,12 @@ func TestOnlyEnabledEventsRunCommand(t *testing.T) {
 		f.watch(Config{Timeout: time.Minute}, nil, "a")
 		f.must(os.Remove(f.path("a")))
 		time.Sleep(3500 * time.Millisecond)
+
 		f.want("after a removal")
 		f.write("a")
 		time.Sleep(3 * time.Second)
 		f.want("made again", "create a 4.1s")
+
 		want := daemons.Job{
 			Name: "touch " + f.path("a"), Command: "do a", Timeout: time.Minute,
 			Env: []string{"COHORT_TOUCHED=" + f.path("a"), "COHORT_EVENT=create"},
@@ -246,6 +252,7 @@ func TestOverlapPolicies(t *testing.T) {
 					f.write("a")
 					time.Sleep(2 * time.Second)
 				}
+
 				time.Sleep(time.Minute)
 				f.want(name, tt.want...)
 				f.stop()
@@ -264,6 +271,7 @@ func TestParallelRunsAreBounded(t *testing.T) {
 			f.write("a")
 			time.Sleep(2 * time.Second)
 		}
+
 		synctest.Wait()
 		if len(f.ran) != maxParallelRuns {
 			t.Errorf("%d copies run, want %d", len(f.ran), maxParallelRuns)
@@ -312,12 +320,14 @@ func TestUnresponsiveFileSystemDoesNotBlock(t *testing.T) {
 			<-unblock
 			return stampOf(path)
 		}
+
 		known := map[string]Stamp{File{Path: f.path("old"), Command: "do old"}.key(): {Inode: 1}}
 		f.write("old")
 		f.write("new")
 		start := time.Now()
 		f.watch(Config{}, known, "old", "new")
 		time.Sleep(time.Minute)
+
 		if n := statCalls.Load(); n != 1 {
 			t.Errorf("%d goroutines are scanning, want 1", n)
 		}
@@ -337,6 +347,7 @@ func TestUnresponsiveFileSystemDoesNotBlock(t *testing.T) {
 		next.watch(Config{}, f.Stamps(), "old", "new")
 		time.Sleep(time.Minute)
 		next.want("while unresponsive")
+
 		close(unblock)
 		time.Sleep(5 * time.Second)
 		next.want("after recovery", "modify old 1m0.1s")
@@ -352,6 +363,7 @@ func TestSlowFileSystemLogsNoWarning(t *testing.T) {
 			time.Sleep(pollInterval * 6 / 5)
 			return stampOf(path)
 		}
+
 		f.watch(Config{}, nil, "a")
 		time.Sleep(time.Minute)
 		f.stop()
@@ -368,16 +380,19 @@ func TestRunReturnsDespiteBlockedScan(t *testing.T) {
 	unblock := make(chan struct{})
 	defer close(unblock)
 	calls := 0
+
 	stamp := func(string) Stamp {
 		if calls++; calls > 1 { // the first call comes from New
 			<-unblock
 		}
 		return Stamp{}
 	}
+
 	w := newWatcher(Config{Files: []File{{Path: t.TempDir() + "/a", Command: "x"}}}, stamp, nil, nil, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- w.Run(ctx, cancel) }()
+
 	select {
 	case err := <-done:
 		if err != nil {
@@ -413,6 +428,7 @@ func TestDirNotifierReportsChanges(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer b.close()
+
 	b.addWatches()
 	notify := func(what string) {
 		t.Helper()
@@ -421,20 +437,24 @@ func TestDirNotifierReportsChanges(t *testing.T) {
 		case <-time.After(20 * time.Second):
 			t.Fatalf("no notification: %s", what)
 		}
+
 		for len(events) > 0 {
 			<-events
 		}
 	}
+
 	f.write("a")
 	notify("a file was made")
 	f.must(os.Rename(f.path("a"), f.path("b")))
 	notify("a file was renamed")
+
 	for range 3 {
 		f.must(os.Mkdir(f.path("later"), 0o700))
 		notify("a directory was made")
 		for len(b.watched) < 2 { // succeeds once the kernel has dropped the old watch
 			b.addWatches()
 		}
+
 		f.write("later/a")
 		notify("a file was made there")
 		f.must(os.RemoveAll(f.path("later")))
@@ -453,6 +473,7 @@ func TestRun(t *testing.T) {
 		jobs <- j
 		return daemons.JobResult{}
 	}
+
 	w := New(Config{Files: []File{{Path: f.path("a"), Command: "x"}}}, run, nil, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	ready, done := make(chan struct{}), make(chan error)
@@ -460,12 +481,14 @@ func TestRun(t *testing.T) {
 	<-ready
 	start := time.Now()
 	f.write("a")
+
 	select {
 	case j := <-jobs:
 		t.Logf("%s after %v", j.Env, time.Since(start))
 	case <-time.After(20 * time.Second):
 		t.Error("nothing ran")
 	}
+
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)
@@ -488,6 +511,7 @@ func TestEventBetween(t *testing.T) {
 			t.Errorf("change(%v, %v) = %q, want %q", tt.before, tt.after, got, tt.want)
 		}
 	}
+
 	for _, e := range []Event{Created, Modified, Removed} {
 		if ParseEvent(e.String()) != e {
 			t.Errorf("ParseEvent(%q) is another event", e)

@@ -38,9 +38,11 @@ func printSetsOfProgram(mode string) error {
 		}
 		return cmd.Wait()
 	}
+
 	if err := ConfineProcess(); err != nil {
 		return err
 	}
+
 	switch mode {
 	case "Granted":
 		cmd.SysProcAttr = &syscall.SysProcAttr{AmbientCaps: Granted()}
@@ -63,6 +65,7 @@ func TestProgramInheritsCapabilitiesOnlyOnRequest(t *testing.T) {
 	if _, _, errno := syscall.AllThreadsSyscall(unix.SYS_GETPID, 0, 0, 0); errno != unix.ENOTSUP { // no cgo
 		modes["ConfineProcess"], modes["after WithGranted"] = none, none
 	}
+
 	for mode, want := range modes {
 		cmd := exec.Command("/proc/self/exe")
 		cmd.Env = []string{modeEnv + "=" + mode}
@@ -70,6 +73,7 @@ func TestProgramInheritsCapabilitiesOnlyOnRequest(t *testing.T) {
 			Credential:  &syscall.Credential{Uid: 65534, Gid: 65534},
 			AmbientCaps: []uintptr{unix.CAP_KILL, unix.CAP_SYSLOG},
 		}
+
 		out, err := cmd.CombinedOutput()
 		if err != nil || strings.Count(string(out), fmt.Sprintf("\t%016x\n", want)) != 4 {
 			t.Errorf("%s: error %v, want all four sets to be %x:\n%s", mode, err, want, out)

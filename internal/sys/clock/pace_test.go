@@ -14,6 +14,7 @@ func TestThrottleAllowsOncePerIntervalUntilSleepIsCanceled(t *testing.T) {
 		defer cancel()
 		var throttle Throttle
 		var allowed []int
+
 		for second := 1; Sleep(ctx, time.Second); second++ {
 			if throttle.Allow(3 * time.Second) {
 				allowed = append(allowed, second)

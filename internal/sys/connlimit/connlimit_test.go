@@ -29,6 +29,7 @@ func TestBudgetClosesLongestIdleAndNeverBusy(t *testing.T) {
 	if silentSlot.SetBusy() {
 		t.Error("SetBusy succeeded on an evicted connection")
 	}
+
 	silentSlot.SetIdle()
 	silentSlot.Release() // must not free a second descriptor
 	reusedSlot.SetBusy()
@@ -36,6 +37,7 @@ func TestBudgetClosesLongestIdleAndNeverBusy(t *testing.T) {
 	if b.Admit(new(fakeConn), 1) != nil || b.Acquire(1) {
 		t.Error("the budget was exceeded while all connections were busy")
 	}
+
 	busySlot.Release()
 	lateSlot.SetIdle()
 	if !b.Acquire(2) || !late.closed || reused.closed {

@@ -30,6 +30,7 @@ func FuzzHTTP1Scanner(f *testing.F) {
 		if err != nil || r.ProtoMajor != 1 {
 			return
 		}
+
 		if _, err := io.Copy(io.Discard, r.Body); err != nil {
 			return
 		}

@@ -24,6 +24,7 @@ func TestComponentsStartInOrderAndStopInReverse(t *testing.T) {
 				return nil
 			}}
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		up := func() { seen = append(seen, "up"); cancel() }
 		if err := Run(ctx, slog.New(slog.DiscardHandler), []Component{slow("a"), slow("b")}, up, func() {}); err != nil {
@@ -57,12 +58,14 @@ func TestComponentFailureStopsAllComponents(t *testing.T) {
 				firstGone := false
 				announced := false
 				stopping := func() { announced = !firstGone }
+
 				first := Component{"first", func(ctx context.Context, ready func()) error {
 					ready()
 					<-ctx.Done()
 					firstGone = true
 					return nil
 				}}
+
 				err := Run(ctx, slog.New(slog.DiscardHandler), []Component{first, {"second", tt.run}}, func() {}, stopping)
 				if !errors.Is(err, tt.want) {
 					t.Errorf("Run = %v, want %v", err, tt.want)

@@ -20,6 +20,7 @@ func TestUnsupportedActionCountsAsFailed(t *testing.T) {
 				if err := w.Raise(name, report.Event{Kind: "rule", Text: "full"}); err != nil {
 					t.Error(err)
 				}
+
 				synctest.Wait()
 				if s := w.stats(); s.Delivered != 0 || s.Failed != 1 || len(w.logLines(want)) != 1 {
 					t.Errorf("%s: %+v, want one event that failed, and a line in the log:\n%s", text, s, &w.logs)

@@ -42,6 +42,7 @@ func TestTrackersReceiveEachErrorOnce(t *testing.T) {
 				if n := notices[1]; n.kind != Panic || !strings.HasPrefix(n.message, "panic: ") || n.frames != 2 {
 					t.Errorf("the second notice is %+v", n)
 				}
+
 				for _, secret := range []string{"token=abc", "am9lOndlbGNvbWU"} {
 					if strings.Contains(notices[0].text, secret) {
 						t.Errorf("the notice has %q in it: %s", secret, notices[0].text)
@@ -60,6 +61,7 @@ func TestDeliveryRetriesDependOnResponse(t *testing.T) {
 		return scriptedResponse{status: status, header: header}
 	}
 	second := time.Second
+
 	for name, tt := range map[string]struct {
 		responses    []scriptedResponse
 		requestTimes []time.Duration
@@ -111,6 +113,7 @@ func TestRaiseDoesNotBlockWhenTrackerIsUnreachable(t *testing.T) {
 				time.Sleep(10 * time.Millisecond)
 			}
 		}
+
 		if took := time.Since(start); took != events/10*10*time.Millisecond {
 			t.Errorf("raising took %v", took)
 		}
@@ -118,6 +121,7 @@ func TestRaiseDoesNotBlockWhenTrackerIsUnreachable(t *testing.T) {
 		if waiting := len(w.alarms[0].queue); waiting > maxQueued || s.Raised != events || s.Dropped < events-2*maxQueued {
 			t.Errorf("%d events are queued, %+v", waiting, s)
 		}
+
 		w.stop()
 		for after, want := range []int{0, 0, 1} { // shutdown waits for exactly 2 s
 			synctest.Wait()
@@ -137,11 +141,13 @@ func TestEventStormIsSummarized(t *testing.T) {
 			w.Publish(badGateway())
 			time.Sleep(time.Second)
 		}
+
 		w.stop()
 		notices, _ := w.tracker.seen()
 		if len(notices) < 5 || len(notices) > 25 {
 			t.Errorf("%d notices of %d events", len(notices), events)
 		}
+
 		reported := 0
 		for _, n := range notices {
 			more := 1
@@ -152,6 +158,7 @@ func TestEventStormIsSummarized(t *testing.T) {
 			}
 			reported += more
 		}
+
 		if reported != events {
 			t.Errorf("the notices account for %d events, want %d", reported, events)
 		}
@@ -219,6 +226,7 @@ func TestLogRulesRaiseAlarms(t *testing.T) {
 	line(true, `harmless`, "a")
 	line(false, `^TERRIBLE`, "a", "b")
 	line(false, `^level=ERROR .* part=disk free=0$`, "b")
+
 	runWithFixture(t, cfg, func(w *fixture) {
 		w.log.Info("daemon output", "daemon", "app", "line", "TERRIBLE but harmless")
 		w.log.With("part", "app").Info("daemon output", "line", "TERRIBLE ALARM")
@@ -227,6 +235,7 @@ func TestLogRulesRaiseAlarms(t *testing.T) {
 		w.log.With("part", "disk").Error("no room", "free", 0)
 		w.log.Debug("level=ERROR part=disk free=0, and the log does not even want it")
 		time.Sleep(time.Minute)
+
 		for name, want := range map[string]uint64{"a": 1, "b": 3} {
 			for _, s := range w.Status() {
 				if s.Name == name && s.Stats.Raised != want {
@@ -245,6 +254,7 @@ func TestWebhookRequestFormats(t *testing.T) {
 			}
 			synctest.Wait()
 		}
+
 		notices, _ := w.tracker.seen()
 		if len(notices) != 2 {
 			t.Fatalf("%d notices, want 2\n%s", len(notices), &w.logs)
@@ -279,10 +289,12 @@ func TestCommandActionRunsShell(t *testing.T) {
 	if err := s.Test(t.Context(), "bad"); err == nil || !strings.Contains(err.Error(), "exit status 3") {
 		t.Errorf("a command that fails: %v", err)
 	}
+
 	before := len(logs.String())
 	if err := s.Test(t.Context(), "much"); err != nil || len(logs.String())-before > 3*maxOutputBytes {
 		t.Errorf("a command with long output: %v, and %d bytes in the log", err, len(logs.String())-before)
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := s.Test(ctx, "slow"); err == nil || !strings.Contains(err.Error(), "timed out") {

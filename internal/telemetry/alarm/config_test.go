@@ -32,6 +32,7 @@ func TestParse(t *testing.T) {
 			t.Errorf("Parse(%q) = %+v, %v, want to %q", text, s, err, to)
 		}
 	}
+
 	for _, text := range trackers {
 		if s, err := Parse(text); err != nil || !slices.Equal(s.Events, ErrorKinds()) || s.Destination != "10.0.0.9" {
 			t.Errorf("Parse(%q) = %+v, %v, want a subscription to the error kinds", text, s, err)
@@ -81,6 +82,7 @@ func TestParseKinds(t *testing.T) {
 			t.Errorf("ParseKinds(%q) = %q, %v, want %s", list, got, err, want)
 		}
 	}
+
 	if _, err := ParseKinds("lord,king"); err == nil || !strings.Contains(err.Error(), `unknown event "king"`) {
 		t.Errorf("ParseKinds(king) = %v", err)
 	}

@@ -24,6 +24,7 @@ func TestDeduplicatorSummarizesDuplicates(t *testing.T) {
 			t.Errorf("%d: admit(%q) = %v, want %v", i, tt.e.Kind, got, tt.want)
 		}
 	}
+
 	if summaries, next := g.dueSummaries(at(2), false); len(summaries) != 0 || next != time.Second {
 		t.Errorf("due after 2 s = %v, %v, want nothing for another second", summaries, next)
 	}
@@ -54,12 +55,14 @@ func TestDeduplicatorLimitsRateAndMemory(t *testing.T) {
 			g.dueSummaries(now, false)
 		}
 	}
+
 	if want := burst + 100; passed < want-2 || passed > want+2 {
 		t.Errorf("%d passed in 100 s, want %d", passed, want)
 	}
 	for i := range 10 * maxSeries { // dueSummaries is never called, so no series expires
 		g.admit(now.Add(time.Duration(i)*time.Minute), report.Event{Kind: fmt.Sprint("later", i)})
 	}
+
 	if len(g.series) > maxSeries {
 		t.Errorf("%d series are tracked, want at most %d", len(g.series), maxSeries)
 	}
@@ -81,18 +84,21 @@ func TestClientEventsDoNotStarveOthers(t *testing.T) {
 		if got := g.admit(now, lost); got != admitted {
 			t.Errorf("after 1000 %s at once admit(%q) = %v, want %v", name, lost.Kind, got, admitted)
 		}
+
 		for n := range 1000 { // slowly, so that only maxSeries limits them
 			g.admit(now.Add(time.Duration(n)*time.Minute), event(n))
 		}
 		if got := g.admit(now.Add(time.Hour), report.Event{Kind: UpstreamDown}); got != admitted || g.clients.tracked != maxSeries {
 			t.Errorf("after 1000 %s in turn admit(%q) = %v, want %v, with %d series tracked", name, UpstreamDown, got, admitted, g.clients.tracked)
 		}
+
 		for range 2 { // the first call only emits the summaries of series with duplicates
 			g.dueSummaries(now, true)
 		}
 		if g.clients.tracked != 0 || g.others.tracked != 0 {
 			t.Errorf("%d and %d series are still tracked after the final summaries", g.clients.tracked, g.others.tracked)
 		}
+
 		a := &alarm{queue: make(chan queuedEvent, maxQueued)}
 		for n := range 1000 {
 			a.enqueue(queuedEvent{Event: event(n)})

@@ -18,6 +18,7 @@ func TestWatchFDDoesNotBlockWithSecondReader(t *testing.T) {
 	}
 	defer in.Close()
 	defer out.Close()
+
 	s := New(parseConfig(t, "ops log:"), Deps{Log: slog.New(slog.DiscardHandler)})
 	ctx, cancel := context.WithCancel(t.Context())
 	var readers sync.WaitGroup
@@ -28,6 +29,7 @@ func TestWatchFDDoesNotBlockWithSecondReader(t *testing.T) {
 			}
 		})
 	}
+
 	for range 300 {
 		out.Write([]byte("x"))
 		time.Sleep(100 * time.Microsecond) // let both readers return to poll

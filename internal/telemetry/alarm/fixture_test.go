@@ -77,15 +77,18 @@ func runWithFixture(t *testing.T, cfg Config, f func(w *fixture)) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		server := &http.Server{Handler: w.tracker}
 		var running sync.WaitGroup
 		running.Go(func() { server.Serve(listener) }) // it ends with the test
 		base := slog.New(slog.NewTextHandler(&w.logs, nil))
+
 		w.Manager = New(cfg, Deps{
 			Log: base, Node: "n1", Version: "v1", Secrets: []string{"the secret of a legion", "abc"},
 			Upgrading: func() bool { return false },
 			Dial:      func(ctx context.Context, _, addr string) (net.Conn, error) { return own.Dial(ctx, addr) },
 		})
+
 		w.log = slog.New(w.WrapLogHandler(base.Handler()))
 		ctx, cancel := context.WithCancel(t.Context())
 		ready := make(chan struct{})
@@ -94,6 +97,7 @@ func runWithFixture(t *testing.T, cfg Config, f func(w *fixture)) {
 				t.Errorf("Run = %v", err)
 			}
 		})
+
 		<-ready
 		w.stop = sync.OnceFunc(func() {
 			cancel()

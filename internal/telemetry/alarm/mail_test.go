@@ -50,6 +50,7 @@ func (p *fakeSMTPServer) handleConn(conn net.Conn) {
 		if err != nil {
 			return
 		}
+
 		verb, _, _ := strings.Cut(strings.TrimSpace(line), " ")
 		p.commands = append(p.commands, verb)
 		reply := "250 ok"
@@ -138,6 +139,7 @@ func TestMailDeliveryWithTLSAndAuth(t *testing.T) {
 				err = w.alarms[0].send(w.t.Context(), w.prepare(e))
 				l.Close()
 				open.Wait()
+
 				if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 					t.Errorf("the mail: %v, want %q", err, tt.want)
 				}
@@ -160,6 +162,7 @@ func TestMailContinuesAfterRejectedRecipient(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var open sync.WaitGroup
 		open.Go(func() { server.serve(l) })
 		err = w.alarms[0].send(w.t.Context(), w.prepare(badGateway()))
@@ -184,6 +187,7 @@ func TestMailLimitsServerResponseSize(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		written := make(chan int)
 		go func() {
 			conn, err := l.Accept()
@@ -191,6 +195,7 @@ func TestMailLimitsServerResponseSize(t *testing.T) {
 				t.Error(err)
 			}
 			defer conn.Close()
+
 			sum := 0
 			for word := make([]byte, 64<<10); err == nil && sum < 64<<20; {
 				var n int
@@ -199,6 +204,7 @@ func TestMailLimitsServerResponseSize(t *testing.T) {
 			}
 			written <- sum
 		}()
+
 		err = w.alarms[0].send(w.t.Context(), w.prepare(badGateway()))
 		if sum := <-written; err == nil || sum > 2<<20 {
 			t.Errorf("%d bytes of the greeting were read, %v", sum, err)

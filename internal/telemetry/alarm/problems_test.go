@@ -45,6 +45,7 @@ func runTrio(t *testing.T, f func(*trio)) {
 				}
 				return err
 			}
+
 			spec := Spec{Name: "ops", Events: ErrorKinds(), newSender: func(senderDeps) sendFunc { return send }}
 			c.nodes[i] = New(Config{Alarms: []Spec{spec}, Freq: time.Hour}, Deps{Log: slog.New(slog.DiscardHandler), Upgrading: func() bool { return false }})
 			c.nodes[i].Register(node.Host)
@@ -78,11 +79,13 @@ func TestProblemIsSentOnceWhateverTheOrderOfDetection(t *testing.T) {
 			for i := range c.send {
 				c.send[i] = func(context.Context) error { time.Sleep(4 * time.Second); return nil }
 			}
+
 			for _, e := range []host.Event{begins, clears} {
 				c.publish(e, gap, 2)
 				c.publish(e, gap, 1)
 				c.publish(e, time.Second, 0)
 			}
+
 			time.Sleep(time.Minute)
 			if got := c.sent.String(); strings.Count(got, "begins") != 1 || strings.Count(got, "clears") != 1 || !strings.HasSuffix(got, "clears ") {
 				c.t.Errorf("gap %v: sent %q, want one message of each kind, in order", gap, got)
@@ -128,6 +131,7 @@ func TestRateLimitDoesNotApplyToProblems(t *testing.T) {
 			c.publish(begins, 4*time.Second, 0, 1, 2)
 			c.publish(clears, 4*time.Second, 0, 1, 2)
 		}
+
 		c.want(before + "n0:begins n0:clears n0:begins n0:clears")
 		time.Sleep(retention)
 		o := &c.nodes[0].problems

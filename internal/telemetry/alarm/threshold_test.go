@@ -33,6 +33,7 @@ func TestThresholds(t *testing.T) {
 					t.Errorf("%s: alarm %s got %q", name, alarm, e.Text)
 				}
 			}
+
 			thresholds.Check(now, value, raise, func(_ string, to int64) {
 				resets++
 				if to != 0 {
@@ -41,6 +42,7 @@ func TestThresholds(t *testing.T) {
 			})
 			now = now.Add(time.Second)
 		}
+
 		if got := strings.Join(raised, " "); got != tt.want || (resets > 0) != (tt.Reset != nil) {
 			t.Errorf("%s: raised at %s, and reset %d times; want %s", name, got, resets, tt.want)
 		}

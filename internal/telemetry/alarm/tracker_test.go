@@ -50,17 +50,20 @@ func (s *fakeTracker) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		return // the client has disconnected
 	}
+
 	s.mu.Lock()
 	s.requestTimes = append(s.requestTimes, time.Since(s.start))
 	a := scriptedResponse{status: http.StatusCreated}
 	if len(s.responses) > 0 {
 		a, s.responses = s.responses[0], s.responses[1:]
 	}
+
 	s.mu.Unlock()
 	if a.after < 0 {
 		<-r.Context().Done()
 		return
 	}
+
 	clock.Sleep(r.Context(), a.after)
 	if name, value, ok := strings.Cut(a.header, ": "); ok {
 		w.Header().Set(name, value)
@@ -69,21 +72,25 @@ func (s *fakeTracker) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "not now", a.status)
 		return
 	}
+
 	read := map[string]func(*http.Request, []byte) (notice, int, error){
 		"/notifier_api/v2/notices":   readXML,
 		"/api/v3/projects/7/notices": readJSON,
 		"/api/42/envelope/":          readEnvelope,
 		"/hook":                      readAnything,
 	}[r.URL.Path]
+
 	if read == nil {
 		http.NotFound(w, r)
 		return
 	}
+
 	n, status, err := read(r, body)
 	if err != nil {
 		http.Error(w, err.Error(), status)
 		return
 	}
+
 	n.text = string(body)
 	s.mu.Lock()
 	s.notices = append(s.notices, n)
@@ -126,9 +133,11 @@ func readXML(r *http.Request, body []byte) (n notice, status int, err error) {
 		} `xml:"request"`
 		Environment *string `xml:"server-environment>environment-name"`
 	}
+
 	if err := xml.Unmarshal(body, &v); err != nil {
 		return n, http.StatusBadRequest, err
 	}
+
 	switch {
 	case v.Key != trackerKey:
 		return n, http.StatusUnprocessableEntity, errors.New("your API key is unknown")
@@ -156,9 +165,11 @@ func readJSON(r *http.Request, body []byte) (n notice, status int, err error) {
 		}
 		Environment, Session, Params map[string]any
 	}
+
 	if err := json.Unmarshal(body, &v); err != nil {
 		return n, http.StatusBadRequest, err
 	}
+
 	switch {
 	case r.Header.Get("Authorization") != "Bearer "+trackerKey:
 		return n, http.StatusUnauthorized, errors.New("invalid credentials")
@@ -166,6 +177,7 @@ func readJSON(r *http.Request, body []byte) (n notice, status int, err error) {
 		v.Context.Notifier.Name == "", v.Context.Notifier.Version == "", v.Context.Notifier.URL == "", v.Context.Severity == "", v.Context.Hostname == "":
 		return n, http.StatusBadRequest, errors.New("missing required field")
 	}
+
 	e := v.Errors[0]
 	if e.Type == "" || e.Message == "" || len(e.Backtrace) == 0 || e.Backtrace[0].File == "" || e.Backtrace[0].Function == "" || e.Backtrace[0].Line == nil {
 		return n, http.StatusBadRequest, errors.New("missing required error field")
@@ -183,10 +195,12 @@ func readEnvelope(r *http.Request, body []byte) (n notice, status int, err error
 		ID string `json:"event_id"`
 		At string `json:"sent_at"`
 	}
+
 	var item struct {
 		Type   string `json:"type"`
 		Length int    `json:"length"`
 	}
+
 	for _, into := range []any{&about, &item} {
 		line, err := lines.ReadBytes('\n')
 		if err == nil {
@@ -196,10 +210,12 @@ func readEnvelope(r *http.Request, body []byte) (n notice, status int, err error
 			return n, http.StatusBadRequest, err
 		}
 	}
+
 	content := make([]byte, item.Length)
 	if _, err := io.ReadFull(lines, content); err != nil {
 		return n, http.StatusBadRequest, err
 	}
+
 	var v struct {
 		ID        string    `json:"event_id"`
 		At        time.Time `json:"timestamp"`
@@ -214,6 +230,7 @@ func readEnvelope(r *http.Request, body []byte) (n notice, status int, err error
 			}
 		}
 	}
+
 	if err := json.Unmarshal(content, &v); err != nil {
 		return n, http.StatusBadRequest, err
 	}
@@ -223,6 +240,7 @@ func readEnvelope(r *http.Request, body []byte) (n notice, status int, err error
 		!regexp.MustCompile(`^(fatal|error|warning|info|debug)$`).MatchString(v.Level) || len(v.Exception.Values) != 1 {
 		return n, http.StatusBadRequest, errors.New("missing required field")
 	}
+
 	e := v.Exception.Values[0]
 	if e.Type == "" || e.Value == "" || len(e.Stacktrace.Frames) == 0 || e.Stacktrace.Frames[0].Function == "" || e.Stacktrace.Frames[0].Filename == "" {
 		return n, http.StatusBadRequest, errors.New("missing required exception field")

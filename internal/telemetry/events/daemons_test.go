@@ -21,11 +21,13 @@ func TestCrashLoopIsSummarizedWithoutLosingCounts(t *testing.T) {
 		}
 		all = append(all, s.take(now, false)...)
 	}
+
 	all = append(all, s.take(now, true)...)
 	var got []string
 	for _, e := range all {
 		got = append(got, fmt.Sprint(e.Kind, " ", e.Count, " ", e.Detail))
 	}
+
 	want := []string{"daemon-exited 1 exit status 3", "daemon-crashloop 1 ", "daemon-exited 60 exit status 3", "daemon-exited 60 exit status 3", "daemon-exited 29 exit status 3"}
 	if !slices.Equal(got, want) {
 		t.Errorf("events = %q, want %q", got, want)

@@ -28,6 +28,7 @@ func mustPlan(t *testing.T, loggers, encoders []string) Plan {
 		}
 		p.Loggers = append(p.Loggers, l)
 	}
+
 	for _, text := range encoders {
 		e, err := ParseEncoder(text)
 		if err != nil {
@@ -66,6 +67,7 @@ func TestRoutesSelectLoggers(t *testing.T) {
 	for _, line := range []string{"one", "ERROR", "ERROR disk", "disk", "ERROR noise", "ONE"} {
 		fmt.Fprintln(l, line)
 	}
+
 	for name, want := range map[string]string{"errors": "ERROR\nERROR disk\n", "both": "ERROR disk\ndisk\n", "all": "one\n"} {
 		if got := read(t, at(name), l.Logs...); got != want {
 			t.Errorf("%s has %q, want %q", name, got, want)
@@ -81,6 +83,7 @@ func TestRoutesSelectLoggers(t *testing.T) {
 	l = openLines(t, p, &fallback)
 	fmt.Fprintln(l, "ERROR")
 	fmt.Fprintln(l, "one")
+
 	if fallback.String() != "one\n" {
 		t.Errorf("without an unnamed logger, the fallback writer has %q", fallback.String())
 	}
@@ -135,6 +138,7 @@ func TestParseRejectsInvalidLoggersAndEncoders(t *testing.T) {
 			t.Errorf("ParseLogger(%q) = %v, want %q", text, err, want)
 		}
 	}
+
 	for text, want := range map[string]string{
 		"msgpack map:1": "unknown encoder", "json ${msgln}": "unknown variable ${msgln}", "format ${msg": "not closed",
 	} {
@@ -165,11 +169,13 @@ func TestSharedFileIsRotatedOnce(t *testing.T) {
 	requests := openLines(t, mustPlan(t, []string{"file:" + dir + "/./log", "file:" + dir + "/requests"}, nil), logto, logto)
 	logs := append(append([]*Log{logto}, lines.Logs...), requests.Logs...)
 	fmt.Fprintln(lines, "before")
+
 	for _, log := range logs {
 		if err := log.Rotate(); err != nil {
 			t.Error(err)
 		}
 	}
+
 	fmt.Fprintln(logto, "logto")
 	fmt.Fprintln(lines, "ERROR")
 	fmt.Fprintln(lines, "line")
@@ -199,12 +205,14 @@ func TestSocketLoggerSendsOneDatagramPerLine(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer server.Close()
+
 	addr := server.LocalAddr().String()
 	l := openLines(t, mustPlan(t, []string{"socket:" + addr}, nil), io.Discard)
 	fmt.Fprintln(l, "hello")
 	if got := readPacket(t, server); got != "hello" {
 		t.Errorf("the server got %q", got)
 	}
+
 	fmt.Fprintln(l, strings.Repeat("x", 1<<17))
 	if got := readPacket(t, server); len(got) != maxDatagramSize {
 		t.Errorf("received %d bytes of a long line", len(got))
@@ -237,12 +245,14 @@ func TestUDPLoggerFollowsAddressChange(t *testing.T) {
 		}
 		defer servers[i].Close()
 	}
+
 	to := SocketTarget{Network: "udp", Addr: servers[0].LocalAddr().String()}
 	log, err := Dial(to, Config{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { log.Close() })
+
 	move := func(addr string) {
 		log.Flush()
 		log.opening.Wait()
@@ -251,11 +261,13 @@ func TestUDPLoggerFollowsAddressChange(t *testing.T) {
 		to.Addr = addr
 		log.dest, log.lastOpen = to, time.Now().Add(-time.Minute)
 	}
+
 	move(servers[1].LocalAddr().String())
 	fmt.Fprintln(log, "one")
 	if got := readPacket(t, servers[1]); got != "one" {
 		t.Errorf("the server at the new address got %q", got)
 	}
+
 	move("nowhere")
 	fmt.Fprintln(log, "two")
 	if got := readPacket(t, servers[1]); got != "two" {
@@ -272,6 +284,7 @@ func TestSyslogLoggerReconnectsAfterRestart(t *testing.T) {
 		t.Error("Dial succeeded without a server")
 	}
 	t.Cleanup(func() { log.Close() })
+
 	warnings := make(chan string, 10)
 	log.Warn = func(text string, args ...any) { warnings <- fmt.Sprint(append([]any{text}, args...)...) }
 	fmt.Fprintln(log, "lost")
@@ -282,6 +295,7 @@ func TestSyslogLoggerReconnectsAfterRestart(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		log.mu.Lock()
 		log.lastOpen = time.Time{} // skip the reconnect delay
 		log.mu.Unlock()
@@ -290,18 +304,21 @@ func TestSyslogLoggerReconnectsAfterRestart(t *testing.T) {
 		log.opening.Wait()
 		log.lastReport = time.Time{} // skip the report rate limit; the writer goroutine is idle
 		fmt.Fprintln(log, "hello")
+
 		if got := readPacket(t, server); !strings.HasSuffix(got, "]: hello") || !strings.HasPrefix(got, "<30>") {
 			t.Errorf("round %d: syslog got %q", round, got)
 		}
 		if text := <-warnings; !strings.Contains(text, "log lines dropped") || !strings.Contains(text, "lines2") {
 			t.Errorf("round %d: warning = %q", round, text)
 		}
+
 		server.Close()
 		if err := os.Remove(path); err != nil {
 			t.Fatal(err)
 		}
 		fmt.Fprintln(log, "dropped, because the server is down")
 	}
+
 	log.Flush()
 	if lost.Load() != 5 {
 		t.Errorf("dropped count = %d, want 5", lost.Load())
@@ -335,10 +352,12 @@ func TestSlowDNSDoesNotBlockCallers(t *testing.T) {
 	if err := log.connect(); !errors.Is(err, errDialPending) {
 		t.Errorf("connect = %v, want errDialPending", err)
 	}
+
 	fmt.Fprintln(log, "lost")
 	if err := log.Reopen(); err != nil {
 		t.Error(err)
 	}
+
 	fmt.Fprintln(log, "lost, too")
 	log.Flush()
 	server, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -346,16 +365,19 @@ func TestSlowDNSDoesNotBlockCallers(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer server.Close()
+
 	opened := make(chan struct{})
 	go func() {
 		log.opening.Wait()
 		close(opened)
 	}()
+
 	for waits := true; waits; { // serve the opens from connect, Reopen and any write retries
 		out, _, err := SocketTarget{Network: "udp", Addr: server.LocalAddr().String()}.open()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		select {
 		case to.found <- out:
 		case <-opened:
@@ -363,6 +385,7 @@ func TestSlowDNSDoesNotBlockCallers(t *testing.T) {
 			out.Close()
 		}
 	}
+
 	fmt.Fprintln(log, "hello")
 	if got := readPacket(t, server); got != "hello" {
 		t.Errorf("the server got %q", got)
@@ -375,6 +398,7 @@ func FuzzEncoder(f *testing.F) {
 	f.Add(`json {"msg":"${msg}"}`, "say \"hi\"\x00\xff\n")
 	f.Add("format ${", "")
 	f.Add("prefix:a b", "\n")
+
 	f.Fuzz(func(t *testing.T, encoder, line string) {
 		if e, err := ParseEncoder(encoder); err == nil {
 			e.encode([]byte(line), time.Now())

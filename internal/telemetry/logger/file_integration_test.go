@@ -22,6 +22,7 @@ func TestOwnerAppliesOnlyToNewFiles(t *testing.T) {
 	if err := errors.Join(os.WriteFile(old, nil, 0o600), os.Symlink(old, link)); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, want := range map[string]uint32{old: 0, link: 0, path: 65534} {
 		open(t, name, Config{Owner: &Owner{UID: 65534, GID: -1}})
 		if info, err := os.Stat(name); err != nil || info.Sys().(*syscall.Stat_t).Uid != want {

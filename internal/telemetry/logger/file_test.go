@@ -49,10 +49,12 @@ func TestReopenSwitchesToNewFile(t *testing.T) {
 	if err := os.Rename(path, path+".1"); err != nil {
 		t.Fatal(err)
 	}
+
 	fmt.Fprintln(f, "two")
 	if err := f.Reopen(); err != nil {
 		t.Fatal(err)
 	}
+
 	fmt.Fprintln(f, "three")
 	if old, now := read(t, path+".1", f), read(t, path); old != "one\ntwo\n" || now != "three\n" {
 		t.Errorf("the old file has %q, the new one %q", old, now)
@@ -72,6 +74,7 @@ func TestReopenSwitchesToNewFile(t *testing.T) {
 	if err := f.Reopen(); err == nil {
 		t.Error("a directory was opened as a log")
 	}
+
 	fmt.Fprintln(f, "four")
 	if err := os.Chmod(path+".2", 0o600); err != nil {
 		t.Fatal(err)
@@ -89,6 +92,7 @@ func TestRotateRenamesFileToBackup(t *testing.T) {
 	if err := f.Rotate(); err != nil {
 		t.Fatal(err)
 	}
+
 	fmt.Fprintln(f, "two")
 	if old, now := read(t, backup, f), read(t, path); old != "one\n" || now != "two\n" {
 		t.Errorf("the backup has %q and the log %q", old, now)
@@ -109,15 +113,18 @@ func TestRotateResumesAfterFailedReopen(t *testing.T) {
 	if err := os.Symlink(t.TempDir(), link); err != nil {
 		t.Fatal(err)
 	}
+
 	path := filepath.Join(link, "log")
 	f := open(t, path, Config{Backup: link}) // the backup replaces the log's parent directory
 	fmt.Fprintln(f, "one")
+
 	for range 2 {
 		if err := f.Rotate(); !errors.Is(err, syscall.ENOTDIR) {
 			t.Errorf("Rotate = %v, want ENOTDIR", err)
 		}
 		fmt.Fprintln(f, "two")
 	}
+
 	f.Flush()
 	if err := errors.Join(os.Rename(link, moved), os.Mkdir(link, 0o700)); err != nil {
 		t.Fatal(err)
@@ -125,6 +132,7 @@ func TestRotateResumesAfterFailedReopen(t *testing.T) {
 	if err := f.Rotate(); err != nil {
 		t.Error(err)
 	}
+
 	fmt.Fprintln(f, "three")
 	if old, now := read(t, moved, f), read(t, path); old != "one\ntwo\ntwo\n" || now != "three\n" {
 		t.Errorf("the backup has %q and the log %q", old, now)
@@ -141,11 +149,13 @@ func TestDeviceIsNotRotated(t *testing.T) {
 	if err := os.Symlink("/dev/null", path); err != nil {
 		t.Fatal(err)
 	}
+
 	f := open(t, path, Config{MaxSize: 10})
 	for range 3 {
 		fmt.Fprintln(f, "a long line")
 	}
 	f.flush(t.Context())
+
 	if err := f.Rotate(); err != nil {
 		t.Error(err)
 	}
@@ -160,6 +170,7 @@ func TestMaxSizeRotatesWithoutLosingLines(t *testing.T) {
 	path := filepath.Join(dir, "log")
 	f := open(t, path, Config{MaxSize: 1000})
 	var wg sync.WaitGroup
+
 	for i := range 8 {
 		wg.Go(func() {
 			for j := range 100 {
@@ -167,6 +178,7 @@ func TestMaxSizeRotatesWithoutLosingLines(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	f.flush(t.Context())
 	seen := map[string]bool{}
@@ -174,6 +186,7 @@ func TestMaxSizeRotatesWithoutLosingLines(t *testing.T) {
 	if err != nil || len(files) < 10 {
 		t.Errorf("files %q, %v", files, err)
 	}
+
 	for _, file := range files {
 		text := read(t, file)
 		if len(text) > 1000 {
@@ -183,6 +196,7 @@ func TestMaxSizeRotatesWithoutLosingLines(t *testing.T) {
 			seen[line] = true
 		}
 	}
+
 	for i := range 8 {
 		for j := range 100 {
 			if line := fmt.Sprintf("line %d of %d\n", j, i); !seen[line] {
@@ -190,6 +204,7 @@ func TestMaxSizeRotatesWithoutLosingLines(t *testing.T) {
 			}
 		}
 	}
+
 	if len(seen) != 800 {
 		t.Errorf("%d lines, want 800", len(seen))
 	}
@@ -202,6 +217,7 @@ func TestMaxSizeRotatesToBackupName(t *testing.T) {
 	for _, line := range []string{"one", "two", "six"} {
 		fmt.Fprintln(f, line)
 	}
+
 	if old, now := read(t, backup, f), read(t, path); old != "two\n" || now != "six\n" {
 		t.Errorf("the backup has %q and the log %q", old, now)
 	}
@@ -223,6 +239,7 @@ func TestFullDiskDropsLinesAndReportsLater(t *testing.T) {
 	if err := os.Symlink("/dev/full", path); err != nil {
 		t.Fatal(err)
 	}
+
 	var lost atomic.Uint64
 	f := open(t, path, Config{Mode: fs.FileMode(0o600), Dropped: &lost})
 	var warnings []string
@@ -230,11 +247,13 @@ func TestFullDiskDropsLinesAndReportsLater(t *testing.T) {
 		warnings = append(warnings, fmt.Sprint(append([]any{text}, args...)...))
 		fmt.Fprintln(f, "some are missing")
 	}
+
 	for range 3 {
 		if n, err := fmt.Fprintln(f, "lost"); n != 5 || err != nil {
 			t.Errorf("Write on a full disk = %d, %v; want success", n, err)
 		}
 	}
+
 	f.Flush()
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
@@ -242,6 +261,7 @@ func TestFullDiskDropsLinesAndReportsLater(t *testing.T) {
 	if err := f.Reopen(); err != nil {
 		t.Fatal(err)
 	}
+
 	fmt.Fprintln(f, "again")
 	if got := read(t, path, f); got != "again\nsome are missing\n" || len(warnings) != 1 || !strings.Contains(warnings[0], "no space left") || !strings.Contains(warnings[0], "lines3") {
 		t.Errorf("the log has %q; warnings: %q", got, warnings)
@@ -277,6 +297,7 @@ func TestStalledReaderDoesNotBlockWrite(t *testing.T) {
 	for i := range lines {
 		fmt.Fprintln(f, "line", i, strings.Repeat("x", 100))
 	}
+
 	if took := time.Since(start); took > 10*time.Second {
 		t.Errorf("Write blocked on the reader: %v for %d lines", took, lines)
 	}
@@ -284,6 +305,7 @@ func TestStalledReaderDoesNotBlockWrite(t *testing.T) {
 	if lost < lines-maxQueuedLines-10_000 || lost > lines-maxQueuedLines {
 		t.Errorf("%d of %d lines were dropped with a queue capacity of %d", lost, lines, maxQueuedLines)
 	}
+
 	all, got, next := bufio.NewScanner(reader), 0, 0
 	for ; all.Scan(); got++ {
 		if strings.HasPrefix(all.Text(), "log lines dropped") {
@@ -292,12 +314,14 @@ func TestStalledReaderDoesNotBlockWrite(t *testing.T) {
 			}
 			break
 		}
+
 		var i int
 		if _, err := fmt.Sscanf(all.Text(), "line %d", &i); err != nil || i < next {
 			t.Fatalf("want line %d or later, got %q", next, all.Text())
 		}
 		next = i + 1
 	}
+
 	if uint64(got)+lost != lines {
 		t.Errorf("received %d and dropped %d of %d lines", got, lost, lines)
 	}
@@ -327,6 +351,7 @@ func TestWarningToOwnLogDoesNotDeadlock(t *testing.T) {
 	f.Warn = func(text string, args ...any) { slog.New(slog.NewTextHandler(f, nil)).Warn(text, args...) }
 	log := slog.New(slog.NewTextHandler(f, nil))
 	var wg sync.WaitGroup
+
 	for range 8 {
 		wg.Go(func() {
 			for range 100 {
@@ -334,6 +359,7 @@ func TestWarningToOwnLogDoesNotDeadlock(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	text := read(t, path, f)
 	if got := strings.Count(text, "a line"); got != 800 || !strings.Contains(text, "log rotation failed") {

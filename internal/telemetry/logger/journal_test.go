@@ -16,6 +16,7 @@ func TestStderrHasPrioritiesAndNoTimeOnlyInJournal(t *testing.T) {
 {"time":"x","level":"DEBUG","msg":"a level=ERROR b"}
 time=x level=INFO line="a level=ERROR b"
 `
+
 	others := long + "<0>forged\x00<0>forged\n<0>GET /level=ERROR 200\ntime=x level=ERROR msg=a\n"
 	plain := records + others
 	journal := `<4>level=WARN msg=a time=1s
@@ -27,12 +28,14 @@ time=x level=INFO line="a level=ERROR b"
 <4><0>GET /level=ERROR 200
 <4>time=x level=ERROR msg=a
 `
+
 	for inodeOffset, want := range []string{journal, plain} {
 		f, err := os.Create(filepath.Join(t.TempDir(), "stderr"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { f.Close() })
+
 		var stat syscall.Stat_t
 		if err := syscall.Stat(f.Name(), &stat); err != nil {
 			t.Fatal(err)

@@ -19,10 +19,12 @@ func TestChangeDetectorReportsTransitions(t *testing.T) {
 		}
 		return Snapshot{Legions: map[string]LegionSnapshot{"blue": s}}
 	}
+
 	queue := func(waiting int) Snapshot {
 		return Snapshot{FullQueues: map[string]gateway.AcceptQueue{":80": {Waiting: waiting, Max: 100}}}
 	}
 	times := func(n int, s Snapshot) []Snapshot { return slices.Repeat([]Snapshot{s}, n) }
+
 	for name, tt := range map[string]struct {
 		polls   []Snapshot
 		resumed bool
@@ -52,6 +54,7 @@ func TestChangeDetectorReportsTransitions(t *testing.T) {
 					}
 				}
 			}
+
 			if s := strings.Join(got, " "); s != tt.want {
 				t.Errorf("changes %s, want %s", cmp.Or(s, "none"), cmp.Or(tt.want, "none"))
 			}

@@ -27,11 +27,13 @@ func TestMetricsPassLintAndMatchSnapshot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, p := range problems {
 		if strings.HasPrefix(p.Metric, "cohort_") {
 			t.Errorf("%s: %s", p.Metric, p.Text)
 		}
 	}
+
 	for _, line := range []string{
 		`cohort_http_requests_total{code="200",listener=":8080",method="GET"} 1`,
 		`cohort_http_request_duration_seconds_bucket{listener=":8080",le="0.0025"} 0`,
@@ -70,6 +72,7 @@ func TestMetricsPassLintAndMatchSnapshot(t *testing.T) {
 			t.Errorf("missing %s in\n%s", line, grep(text, line[:strings.IndexAny(line, "{ ")]))
 		}
 	}
+
 	if strings.Contains(text, `name="shared"`) {
 		t.Error("a shared metric is exported by a node that is not responsible for it")
 	}
@@ -104,12 +107,14 @@ func TestHealthEndpoints(t *testing.T) {
 		body, _ := io.ReadAll(w.Body)
 		return w.Code, string(body)
 	}
+
 	if code, body := request("GET", "/readyz"); code != 503 || body != reason+"\n" {
 		t.Errorf("/readyz: %d %q", code, body)
 	}
 	if code, body := request("GET", "/livez"); code != 200 || body != "ok\n" {
 		t.Errorf("/livez: %d %q", code, body)
 	}
+
 	reason = ""
 	if code, _ := request("HEAD", "/readyz"); code != 200 {
 		t.Errorf("/readyz of a node that is ready: %d", code)

@@ -38,6 +38,7 @@ func TestStatsDPushSendsCounterDeltas(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer server.Close()
+
 	var requests atomic.Uint64
 	server.SetReadDeadline(time.Now().Add(2 * time.Minute)) // a failure shows up in the read
 	turns := make(chan bool)                                // paces the pushes so that no datagram is lost
@@ -48,6 +49,7 @@ func TestStatsDPushSendsCounterDeltas(t *testing.T) {
 		n.Metrics = []CustomMetric{{"mymetric", -5, false, true}, {"of us all", 1000 + int64(requests.Load()), true, true}, {"theirs", 9, true, false}}
 		return n
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	var pushing sync.WaitGroup
 	c := Config{StatsD: []StatsDConfig{{Addr: server.LocalAddr().String(), Prefix: "myapp"}}, PushEvery: time.Millisecond}
@@ -60,11 +62,13 @@ func TestStatsDPushSendsCounterDeltas(t *testing.T) {
 		if err != nil || n > maxDatagramBytes {
 			t.Fatalf("a datagram of %d bytes, %v", n, err)
 		}
+
 		for line := range strings.SplitSeq(string(buf[:n]), "\n") {
 			m := regexp.MustCompile(`^([^:|@\s]+):(-?\d+)\|([cg])$`).FindStringSubmatch(line)
 			if m == nil {
 				t.Fatalf("%q is not a StatsD line", line)
 			}
+
 			var value int64
 			fmt.Sscan(m[2], &value)
 			kinds[m[1]] = m[3]
@@ -76,17 +80,20 @@ func TestStatsDPushSendsCounterDeltas(t *testing.T) {
 		}
 		return last
 	}
+
 	for range 10 {
 		turns <- true
 		for !read() {
 		}
 	}
+
 	cancel()
 	close(turns)
 	pushing.Wait()
 	for sums["myapp.worker.0.requests"] < int64(requests.Load()) { // read the final push
 		read()
 	}
+
 	if got := sums["myapp.worker.0.requests"]; got != int64(requests.Load()) {
 		t.Errorf("the server counts %d requests, want %d", got, requests.Load())
 	}
@@ -96,6 +103,7 @@ func TestStatsDPushSendsCounterDeltas(t *testing.T) {
 			t.Errorf("metric %s is missing", name)
 		}
 	}
+
 	if kinds["myapp.theirs"] != "" || kinds["myapp.of_us_all"] != "c" || sums["myapp.of_us_all"] >= 1000 {
 		t.Errorf("shared metrics: the unexported one has type %q, the exported one sums to %d", kinds["myapp.theirs"], sums["myapp.of_us_all"])
 	}
@@ -118,25 +126,30 @@ func TestCarbonPushMatchesUWSGI(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer server.Close()
+
 	ctx, cancel := context.WithCancel(t.Context())
 	var pushing sync.WaitGroup
 	defer pushing.Wait()
 	defer cancel()
+
 	now := func() Snapshot {
 		n := fullSnapshot()
 		n.Sockets[0].Name = "127.0.0.1:3031"
 		return n
 	}
+
 	c := Config{Carbon: CarbonConfig{Servers: []string{server.Addr().String()}, Every: time.Millisecond, Timeout: time.Minute, Root: "uwsgi", Metrics: true}}
 	pushing.Go(func() { c.Push(ctx, now, slog.New(slog.DiscardHandler)) })
 	conn, err := server.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	text, err := io.ReadAll(conn)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	host, _ := os.Hostname()
 	got := map[string]string{}
 	for line := range strings.Lines(string(text)) {
@@ -146,11 +159,13 @@ func TestCarbonPushMatchesUWSGI(t *testing.T) {
 		}
 		got[strings.Replace(m[1], "."+host+".", ".host.", 1)] = m[2]
 	}
+
 	for _, line := range recordedLines(t, "uwsgi-carbon.txt") {
 		if name, _, _ := strings.Cut(line, " "); got[name] == "" {
 			t.Errorf("metric %s is missing", name)
 		}
 	}
+
 	for name, want := range map[string]string{"requests": "1", "tx": "1000", "avg_rt": "3000", "worker1.requests": "1", "mymetric": "5", "rss_size": "16777216"} {
 		if got := got["uwsgi.host.127_0_0_1:3031."+name]; got != want {
 			t.Errorf("%s is %q, want %s", name, got, want)
@@ -179,6 +194,7 @@ func TestPushIsCanceledWhenServerStopsReading(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer server.Close()
+
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
 		if c, err := server.Accept(); err == nil {
@@ -188,6 +204,7 @@ func TestPushIsCanceledWhenServerStopsReading(t *testing.T) {
 			<-t.Context().Done()
 		}
 	}()
+
 	start := time.Now()
 	e := pushTarget{network: "tcp", addr: server.Addr().String()}
 	if err := e.send(ctx, time.Minute, [][]byte{make([]byte, 64<<20)}); err == nil {
@@ -209,6 +226,7 @@ func TestPushLogsUnreachableServerOnce(t *testing.T) {
 		}
 		return fullSnapshot()
 	}
+
 	var log strings.Builder
 	c := Config{Carbon: CarbonConfig{Servers: []string{deadAddr}, Every: time.Millisecond, Timeout: time.Minute}}
 	c.Push(ctx, now, slog.New(slog.NewTextHandler(&log, nil)))

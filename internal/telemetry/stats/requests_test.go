@@ -24,6 +24,7 @@ func TestRequestsAreCounted(t *testing.T) {
 				if i%5 == 0 {
 					a = RequestResult{Listener: -1, Method: "EVIL" + strconv.Itoa(i), Status: 500 + i, Duration: time.Hour}
 				}
+
 				a.Uncounted = i%5 == 1
 				a.Route = client % 2 * 3 // 3 is out of range, so it means no route
 				if i%5 == 2 {
@@ -33,6 +34,7 @@ func TestRequestsAreCounted(t *testing.T) {
 			}
 		})
 	}
+
 	all.Wait()
 	l := q.Stats()
 	if l.InFlight != 0 || l.Total.Requests != clients*each*4/5 || l.Total.Failed != clients*each/5 || l.SentBytes != clients*each*3/5*10 {
@@ -47,6 +49,7 @@ func TestRequestsAreCounted(t *testing.T) {
 	if idle := l.Routes[1]; idle.Name != "idle" || len(idle.Codes) != 0 {
 		t.Errorf("unused route = %+v, want no requests", idle)
 	}
+
 	for _, c := range l.Listeners[2].Codes {
 		if c.Method != "other" {
 			t.Errorf("a nonstandard method created the series %+v", c)
@@ -67,10 +70,12 @@ func TestBeginAssignsDistinctCores(t *testing.T) {
 		}
 		slots = append(slots, q.Begin(last, now))
 	}
+
 	own := slices.Compact(slices.Sorted(slices.Values(slots[:maxCores])))
 	if l := q.Stats(); len(own) != maxCores || l.InFlight != maxCores+10 || len(l.Cores) != maxCores {
 		t.Errorf("%d of %d requests have their own core, %d in flight", len(own), maxCores, l.InFlight)
 	}
+
 	for _, slot := range slots {
 		q.End(slot, now, RequestResult{Uncounted: true})
 	}
@@ -85,11 +90,13 @@ func TestNonstandardStatusCodesAreGrouped(t *testing.T) {
 		t.Fatalf("%d codes, want at most %d", len(codes), maxCodes)
 	}
 	labels := map[int]string{200: "200", 404: "404", 499: "499", 504: "504", 299: "2xx", 599: "5xx", 600: "other", 999: "other", 0: "other"}
+
 	for status, want := range labels {
 		if got := codes[codeIndex[status]]; got != want {
 			t.Errorf("%d is counted as %s, want %s", status, got, want)
 		}
 	}
+
 	q := NewRequestRecorder(nil, nil)
 	for _, status := range []int{-1, 0, 1000, 1 << 40} {
 		q.End(q.Begin(0, time.Now()), time.Now(), RequestResult{Status: status, Size: -1, Duration: -1})
@@ -108,10 +115,12 @@ func TestAverageFollowsRecentRequests(t *testing.T) {
 			q.End(slot, now, RequestResult{Status: 200, Duration: elapsed})
 		}
 	}
+
 	run(1000, 10*time.Millisecond)
 	if got := q.Stats().Average; got != 10*time.Millisecond {
 		t.Errorf("the average of equal durations is %v", got)
 	}
+
 	now = now.Add(time.Minute)
 	q.End(q.Begin(0, now), now, RequestResult{Status: 101, Duration: time.Hour}) // a WebSocket's lifetime is not a latency
 	run(1000, 20*time.Millisecond)

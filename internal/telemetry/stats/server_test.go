@@ -21,6 +21,7 @@ func serve(t *testing.T, run func(ctx context.Context, l net.Listener) error) st
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, stop := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- run(ctx, l) }()
@@ -127,6 +128,7 @@ func TestIdleClientsDoNotBlockServer(t *testing.T) {
 				for range MaxConns + 5 {
 					l.dial()
 				}
+
 				last := l.dial()
 				if name != "stats" {
 					io.WriteString(last, "GET /livez HTTP/1.0\r\n\r\n")
@@ -137,6 +139,7 @@ func TestIdleClientsDoNotBlockServer(t *testing.T) {
 				if _, err := io.Copy(io.Discard, first); err != nil || time.Since(start) > 0 {
 					t.Errorf("the oldest client stayed connected for %v: %v", time.Since(start), err)
 				}
+
 				silent := l.dial()
 				time.Sleep(connTimeout + time.Millisecond)
 				synctest.Wait()
@@ -144,6 +147,7 @@ func TestIdleClientsDoNotBlockServer(t *testing.T) {
 				if _, err := io.Copy(io.Discard, silent); err != nil {
 					t.Errorf("an idle client is still connected after %v: %v", time.Since(start), err)
 				}
+
 				l.dial()
 				before := time.Now()
 				stop()

@@ -20,6 +20,7 @@ func fullSnapshot() Snapshot {
 	q.SetVars(second, []string{"REQUEST_METHOD=GET"})
 	latency := new(LatencyRecorder)
 	latency.Add(time.Second)
+
 	return Snapshot{
 		CommitLatency: latency, UpstreamLatency: map[string]*LatencyRecorder{"127.0.0.1:8000": latency},
 		Version: "1.2", Ready: true, Started: now, Generation: 1, Dir: "/srv/app", VirtualBytes: 1 << 30, ResidentBytes: 1 << 24, Requests: q.Stats(),
@@ -61,6 +62,7 @@ func jsonTypes(t *testing.T, text []byte) map[string]string {
 	if err := d.Decode(&all); err != nil {
 		t.Fatalf("%v in %s", err, text)
 	}
+
 	shapes := map[string]string{}
 	numbered := regexp.MustCompile(`\b(worker|core|socket)\.\d+`)
 	var walk func(path string, v any)
@@ -87,6 +89,7 @@ func jsonTypes(t *testing.T, text []byte) map[string]string {
 			shapes[path] = "other"
 		}
 	}
+
 	walk("", all)
 	return shapes
 }
@@ -100,6 +103,7 @@ func TestJSONHasEveryUWSGIKey(t *testing.T) {
 			mine[path] = kind
 		}
 	}
+
 	if len(theirs) < 100 {
 		t.Fatalf("the sample has %d keys only", len(theirs))
 	}
@@ -132,15 +136,18 @@ func jsonKeys(t *testing.T, text []byte, path ...string) (all []string) {
 		}
 		raw = object[key]
 	}
+
 	d := json.NewDecoder(bytes.NewReader(raw))
 	if _, err := d.Token(); err != nil {
 		t.Fatalf("%q: %v", path, err)
 	}
+
 	for d.More() {
 		key, err := d.Token()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		all = append(all, key.(string))
 		var skipped json.RawMessage
 		if err := d.Decode(&skipped); err != nil {
@@ -221,6 +228,7 @@ func decodeLikeClients(t *testing.T, text []byte) telegrafStats {
 		Version string
 		Workers []map[string]any
 	}
+
 	if err := json.Unmarshal(text, &top); err != nil || top.Version == "" || len(top.Workers) == 0 {
 		t.Fatalf("uwsgitop: %v, %+v", err, top)
 	}
@@ -231,6 +239,7 @@ func decodeLikeClients(t *testing.T, text []byte) telegrafStats {
 			}
 		}
 	}
+
 	var all telegrafStats
 	if err := json.Unmarshal(text, &all); err != nil {
 		t.Fatalf("telegraf: %v", err)

@@ -25,6 +25,7 @@ func TestRedact(t *testing.T) {
 			t.Errorf("%s: %q, want %q", name, got, want)
 		}
 	}
+
 	many := func(yield func(string, string) bool) {
 		for yield("HTTP_X", "1") {
 		}

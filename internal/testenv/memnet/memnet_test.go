@@ -73,6 +73,7 @@ func TestConnection(t *testing.T) {
 		if got, want := b.RemoteAddr().String(), a.LocalAddr().String(); got != want {
 			t.Errorf("RemoteAddr = %s, want %s", got, want)
 		}
+
 		write(t, a, "last")
 		a.Close()
 		wantRead(t, b, "last")
@@ -121,6 +122,7 @@ func TestCutOneWay(t *testing.T) {
 		n.CutOneWay("a", "b")
 		write(t, a, "held")
 		wantSilence(t, b)
+
 		write(t, b, "passes")
 		wantRead(t, a, "passes")
 		for _, from := range []string{"a", "b"} {
@@ -153,10 +155,12 @@ func TestDialRefused(t *testing.T) {
 		if _, err := n.hosts["a"].Dial(t.Context(), "10.0.0.2:1"); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("Dial of a closed port: %v, want refused", err)
 		}
+
 		n.Kill("b")
 		if _, err := n.hosts["a"].Dial(t.Context(), "10.0.0.2:7400"); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("Dial of a killed host: %v, want refused", err)
 		}
+
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := n.hosts["a"].Dial(ctx, "10.0.0.9:7400"); !errors.Is(err, context.DeadlineExceeded) {
@@ -175,6 +179,7 @@ func TestKillResetsConnections(t *testing.T) {
 				read <- err
 			}()
 		}
+
 		synctest.Wait()
 		n.Kill("b")
 		for range 2 {
@@ -182,6 +187,7 @@ func TestKillResetsConnections(t *testing.T) {
 				t.Errorf("Read after Kill: %v", err)
 			}
 		}
+
 		if _, err := n.hosts["b"].Listen(":1"); !errors.Is(err, errDown) {
 			t.Errorf("Listen on a killed host: %v", err)
 		}
@@ -201,6 +207,7 @@ func TestPowerLossIsSilent(t *testing.T) {
 		if _, err := b.Read(make([]byte, 1)); !errors.Is(err, errDown) {
 			t.Errorf("Read on the dead host: %v", err)
 		}
+
 		n.Heal()
 		if _, err := a.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) && !errors.Is(err, syscall.ECONNRESET) {
 			t.Errorf("Read after the heal: %v", err)
@@ -217,6 +224,7 @@ func TestSlowReaderBlocksWriter(t *testing.T) {
 		if !errors.Is(err, os.ErrDeadlineExceeded) || n != windowSize {
 			t.Fatalf("Write = %d, %v; want %d and a timeout", n, err, windowSize)
 		}
+
 		_ = a.SetWriteDeadline(time.Time{})
 		done := make(chan error, 1)
 		go func() { _, err := a.Write(data[n:]); done <- err }()
@@ -240,6 +248,7 @@ func TestDelayKeepsOrder(t *testing.T) {
 			write(t, a, string(rune('a'+i%26)))
 			want = append(want, byte('a'+i%26))
 		}
+
 		wantRead(t, b, string(want))
 		if d := time.Since(start); d < 20*time.Millisecond || d > 50*time.Millisecond {
 			t.Errorf("arrived after %s, want 20ms to 50ms", d)
@@ -254,15 +263,18 @@ func sendPackets(t *testing.T, n *Net, count int) (arrived []int) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	to, err := n.Host("d", "10.0.0.4").ListenPacket("10.0.0.4:9")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for i := range count {
 		if _, err := from.WriteTo([]byte{byte(i)}, to.LocalAddr()); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	b := make([]byte, 10)
 	for {
 		_ = to.SetReadDeadline(time.Now().Add(time.Second))
@@ -270,6 +282,7 @@ func sendPackets(t *testing.T, n *Net, count int) (arrived []int) {
 		if err != nil {
 			return arrived
 		}
+
 		if k != 1 || sender.String() != from.LocalAddr().String() {
 			t.Fatalf("ReadFrom = %d bytes from %s, want 1 from %s", k, sender, from.LocalAddr())
 		}
@@ -320,6 +333,7 @@ func TestListenFailsWhenPortIsInUse(t *testing.T) {
 		if _, err := h.ListenPacket("10.0.0.2:1"); !errors.Is(err, syscall.EADDRNOTAVAIL) {
 			t.Errorf("ListenPacket on another host's address: %v", err)
 		}
+
 		l.Close()
 		if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {
 			t.Errorf("Accept after Close: %v", err)
@@ -337,6 +351,7 @@ func TestClock(t *testing.T) {
 		if r := c.Now(); r.Boot != time.Hour+15*time.Second || r.Raw != r.Boot || r.Mono != r.Boot {
 			t.Errorf("Now = %+v, want 1h0m15s on all", r)
 		}
+
 		c.SetRate(1)
 		c.Suspend()
 		time.Sleep(time.Minute)
@@ -344,6 +359,7 @@ func TestClock(t *testing.T) {
 		if r := c.Now(); r.Boot != time.Hour+75*time.Second || r.Mono != time.Hour+15*time.Second {
 			t.Errorf("Now after Suspend = %+v, want boot 1h1m15s, mono 1h0m15s", r)
 		}
+
 		c.Pause()
 		time.Sleep(time.Minute)
 		c.Resume()
@@ -351,6 +367,7 @@ func TestClock(t *testing.T) {
 		if r := c.Now(); r.Boot != time.Hour+76*time.Second || r.Mono != time.Hour+16*time.Second {
 			t.Errorf("Now after Pause = %+v, want boot 1h1m16s, mono 1h0m16s", r)
 		}
+
 		slow := NewClock(0.99, 0)
 		for range 1000 {
 			time.Sleep(time.Nanosecond)

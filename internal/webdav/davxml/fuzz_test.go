@@ -14,11 +14,13 @@ func FuzzParseRoundTrip(f *testing.F) {
 	} {
 		f.Add([]byte(seed))
 	}
+
 	f.Fuzz(func(t *testing.T, body []byte) {
 		root, err := Parse(bytes.NewReader(body))
 		if err != nil || root == nil {
 			return
 		}
+
 		text := root.OuterXML()
 		again, err := Parse(strings.NewReader(text))
 		if err != nil {
@@ -38,11 +40,13 @@ func equalElements(a, b *Element) bool {
 	if a.Name != b.Name || a.Lang != b.Lang || len(a.attrs) != len(b.attrs) || sanitize(a.Text()) != sanitize(b.Text()) || len(a.Children()) != len(b.Children()) {
 		return false
 	}
+
 	for i := range a.attrs {
 		if a.attrs[i].name != b.attrs[i].name || sanitize(a.attrs[i].value) != sanitize(b.attrs[i].value) {
 			return false
 		}
 	}
+
 	for i, child := range a.Children() {
 		if !equalElements(child, b.Children()[i]) {
 			return false

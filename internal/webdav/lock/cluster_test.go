@@ -36,6 +36,7 @@ func (l *fakeGroup) Do(_ context.Context, o []byte) (op.Result, error) {
 	if before != nil {
 		before()
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.index++
@@ -79,6 +80,7 @@ func withLeader(t *testing.T, peerReply func() ([]byte, error), test func(t *tes
 			}
 			return peerReply()
 		}})
+
 		var running sync.WaitGroup
 		running.Go(func() { _ = c.Run(ctx, func() {}) })
 		time.Sleep(time.Second)
@@ -97,11 +99,13 @@ func TestReleaseBeforeAcquireGrantsNoLease(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		start := time.Now()
 		release, _, err := c.Acquire(t.Context(), claim)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		release()
 		if took := time.Since(start); took > time.Second {
 			t.Errorf("path became available only after %v", took)
@@ -134,12 +138,14 @@ func TestAcquireRetriesSafelyAfterLostReply(t *testing.T) {
 			}
 			return a, err
 		}
+
 		claim, start := Claim{Targets: []Target{{"/s", false, AccessWrite}}}, time.Now()
 		release, _, err := c.Acquire(t.Context(), claim)
 		if took := time.Since(start); err != nil || took > time.Second {
 			t.Fatalf("Acquire returned after %v: %v", took, err)
 		}
 		defer release()
+
 		over, end := context.WithCancel(t.Context())
 		end()
 		if _, err := c.HandleRPC(over, "n1", first); err != nil {
@@ -159,6 +165,7 @@ func TestRegrantedLeaseSurvivesRevocation(t *testing.T) {
 				t.Errorf("leader replied %q, %v; want statusOK", b, err)
 			}
 		}
+
 		hold()
 		again, log := false, c.Group.(*fakeGroup)
 		log.mu.Lock()
@@ -166,6 +173,7 @@ func TestRegrantedLeaseSurvivesRevocation(t *testing.T) {
 		log.mu.Unlock()
 		time.Sleep(revokeAfter + time.Second)
 		synctest.Wait()
+
 		if !again {
 			t.Fatal("fencing token was not advanced for the expired lease")
 		}
@@ -191,17 +199,20 @@ func TestExpiredLeaseNotifiesWriter(t *testing.T) {
 					}
 					return nil, errors.New("network partition")
 				}
+
 				time.Sleep(100 * time.Millisecond) // so that the lease expires between two ticks
 				release, _, err := c.Acquire(t.Context(), Claim{Targets: []Target{{"/s", false, AccessWrite}}, Lost: func() { lost.Store(true) }})
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer release()
+
 				partitioned.Store(true)
 				time.Sleep(leaseTTL - 50*time.Millisecond)
 				if lost.Load() {
 					t.Error("lease was lost before it expired")
 				}
+
 				time.Sleep(100 * time.Millisecond)
 				if !hangs {
 					if b, err := c.HandleRPC(t.Context(), "n2", encodeQuery(8)); err != nil || !bytes.Equal(b, encodeLeases(nil)) {
@@ -222,6 +233,7 @@ func FuzzRPCRoundTrip(f *testing.F) {
 	f.Add(leaseReply{status: statusBlocked, term: 3, changed: 9, fences: []uint64{1, 300}, locks: []Lock{{Path: "/s", Href: "/h"}}}.encode())
 	f.Add(encodeLeases([]*writeLease{{id: 5, targets: []Target{{"/s", false, AccessWrite}}}}))
 	f.Add(encodeRenew([]uint64{1, 2}))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if a, err := decodeReply(b); err == nil {
 			again, err := decodeReply(a.encode())
@@ -237,6 +249,7 @@ func FuzzRPCRoundTrip(f *testing.F) {
 				}
 			}
 		}
+
 		r := op.NewReader(b)
 		id, c := readClaim(&r)
 		if again := encodeAcquire(id, c)[1:]; r.Done() && len(again) == len(b) && !bytes.Equal(again, b) {
@@ -254,6 +267,7 @@ func TestBlockedWritersDoNotDelayRenewals(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer release()
+
 		workers := make(chan bool, 1024)
 		send := func(request []byte) {
 			workers <- true
@@ -262,6 +276,7 @@ func TestBlockedWritersDoNotDelayRenewals(t *testing.T) {
 				t.Error(err)
 			}
 		}
+
 		var writers sync.WaitGroup
 		defer writers.Wait()
 		for i := range uint64(1100) {
@@ -269,6 +284,7 @@ func TestBlockedWritersDoNotDelayRenewals(t *testing.T) {
 				send(encodeAcquire(i+1, Claim{Targets: []Target{{fmt.Sprintf("/s/%d", i), false, AccessWrite}}}))
 			})
 		}
+
 		synctest.Wait()
 		start := time.Now()
 		send(encodeRenew(nil))

@@ -23,6 +23,7 @@ func TestLocalLocksSurviveRestart(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if err := before.Unlock(ctx, "gone", "/s/gone", ""); err != nil {
 		t.Fatal(err)
 	}
@@ -33,6 +34,7 @@ func TestLocalLocksSurviveRestart(t *testing.T) {
 	if _, err := f.WriteString(`{"Gone":"lo`); err != nil {
 		t.Fatal(err)
 	}
+
 	f.Close()
 	for range 2 {
 		after := NewLocal(file)
@@ -51,6 +53,7 @@ func TestJournalRecoversFromPartialWrite(t *testing.T) {
 		_, err := locks.Create(t.Context(), Lock{Token: token, Path: "/s/" + token, TTL: time.Hour})
 		return err
 	}
+
 	if err := create("before"); err != nil {
 		t.Fatal(err)
 	}
@@ -58,14 +61,17 @@ func TestJournalRecoversFromPartialWrite(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	disk := locks.journal.file
 	if _, err := disk.WriteString(`{"Lock":{"Tok`); err != nil {
 		t.Fatal(err)
 	}
+
 	locks.journal.file = full
 	if err := create("lost"); err == nil {
 		t.Error("Create succeeded although the lock was not persisted")
 	}
+
 	if locks.journal.file == full {
 		locks.journal.file = disk
 	}
@@ -89,6 +95,7 @@ func TestJournalIsCompacted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if info, err := os.Stat(file); err != nil || info.Size() > 200<<10 {
 		t.Errorf("journal size = %v, %v", info.Size(), err)
 	}
@@ -112,10 +119,12 @@ func TestAcquireWaitsForOverlappingLease(t *testing.T) {
 			release, _, err := locks.Acquire(ctx, Claim{Targets: targets})
 			return release, err
 		}
+
 		first, err := claim(t.Context(), Target{"/s/a", true, AccessWrite})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, free := range []Target{{"/s/ab", true, AccessWrite}, {"/s", false, AccessWrite}, {"/s/a", false, AccessMembers}} {
 			release, err := claim(t.Context(), free)
 			if err != nil {
@@ -123,6 +132,7 @@ func TestAcquireWaitsForOverlappingLease(t *testing.T) {
 			}
 			release()
 		}
+
 		for _, taken := range []Target{{"/s/a", false, AccessLock}, {"/s/a/b/c", false, AccessWrite}, {"/s", true, AccessWrite}} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			if _, err := claim(ctx, taken); !errors.Is(err, context.DeadlineExceeded) {
@@ -130,14 +140,17 @@ func TestAcquireWaitsForOverlappingLease(t *testing.T) {
 			}
 			cancel()
 		}
+
 		lock, err := claim(t.Context(), Target{"/s/c", false, AccessLock})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		if _, err := claim(ctx, Target{"/s/c", false, AccessMembers}); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("a member is added while the collection is being locked: %v", err)
 		}
+
 		cancel()
 		lock()
 		done := make(chan error)
@@ -146,6 +159,7 @@ func TestAcquireWaitsForOverlappingLease(t *testing.T) {
 			release()
 			done <- err
 		}()
+
 		synctest.Wait()
 		first()
 		if err := <-done; err != nil {

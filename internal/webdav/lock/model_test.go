@@ -62,12 +62,14 @@ func countBlockingLocks(naive map[string]Lock, p string, deep bool, token string
 		if ok && covers(known, at) {
 			return
 		}
+
 		for _, l := range naive {
 			if covers(l, at) {
 				blocked[l.Token] = true
 			}
 		}
 	}
+
 	check(p)
 	for _, l := range naive {
 		if deep && davlock.IsBelow(p, l.Path) {

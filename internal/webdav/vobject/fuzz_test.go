@@ -14,6 +14,7 @@ func FuzzCard(f *testing.F) {
 	} {
 		f.Add([]byte(seed))
 	}
+
 	filter := Filter{Name: "VCARD", Any: true, Props: []PropFilter{{Name: "G.TEL", Texts: []TextMatch{{Value: "ß", Collation: "i;unicode-casemap"}}}, {Name: "NOTE", Params: []ParamFilter{{Name: "TYPE", Absent: true}}}}}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		card, uid, err := ParseCard(data)
@@ -23,6 +24,7 @@ func FuzzCard(f *testing.F) {
 		if uid == "" || card.Name != "VCARD" {
 			t.Fatalf("Card(%q) = %+v, UID %q", data, card, uid)
 		}
+
 		NewQuery(filter, &Zone{}).Matches(card)
 		part := SelectProps(data, map[string]bool{"UID": true, "TEL": true})
 		for line := range bytes.Lines(part) {
@@ -43,6 +45,7 @@ func FuzzCalendar(f *testing.F) {
 	} {
 		f.Add([]byte(seed), int64(1767607200), int64(3600))
 	}
+
 	f.Fuzz(func(t *testing.T, data []byte, start, length int64) {
 		entry, uid, err := ParseCalendar(data)
 		if err != nil {
@@ -51,6 +54,7 @@ func FuzzCalendar(f *testing.F) {
 		if uid == "" || entry.Kind() == "" {
 			t.Fatalf("Calendar(%q) = %+v, UID %q", data, entry, uid)
 		}
+
 		from := time.Unix(start%(1<<40), 0).UTC()
 		part := Filter{Name: entry.Kind(), Range: &Range{from, from.Add(time.Duration(length%(1<<30)) * time.Second)}}
 		q := NewQuery(Filter{Name: "VCALENDAR", Children: []Filter{part}}, &Zone{})
@@ -59,6 +63,7 @@ func FuzzCalendar(f *testing.F) {
 		if len(expanded) > MaxBytes || bytes.Count(expanded, []byte("\n")) > maxLines {
 			return // too large to parse again
 		}
+
 		if again, err := parse(expanded); err != nil || again.Name != "VCALENDAR" {
 			t.Fatalf("expanded, %q = %q: %v", data, expanded, err)
 		}
@@ -76,12 +81,14 @@ func FuzzRule(f *testing.F) {
 	} {
 		f.Add(seed, int64(0))
 	}
+
 	f.Fuzz(func(t *testing.T, text string, at int64) {
 		start := time.Unix(at%(1<<36), 0).UTC()
 		r, err := parseRule(text, start)
 		if err != nil {
 			return
 		}
+
 		budget, last := workBudget(20_000), time.Time{}
 		r.each(start, start.AddDate(50, 0, 0), &budget, func(at time.Time) bool {
 			if at.Before(start) || !last.IsZero() && !at.After(last) {

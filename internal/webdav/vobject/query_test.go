@@ -148,6 +148,7 @@ func TestExpensiveObjectsStayWithinBudget(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			q := NewQuery(filter, &Zone{})
 			q.Matches(entry)
 			if spent := maxQuerySteps - q.budget; spent > maxObjectSteps+1 {
@@ -171,6 +172,7 @@ func TestFilterComparisonsSpendBudget(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		tt.filter.Name, tt.filter.Any = "SUMMARY", true
 		q := NewQuery(Filter{Name: "VCALENDAR", Children: []Filter{{Name: "VEVENT", Props: []PropFilter{tt.filter}}}}, &Zone{})
 		if is, spent := q.Matches(entry), maxQuerySteps-q.budget; is || spent < 100_000 {
@@ -233,6 +235,7 @@ func TestExpandYieldsInstancesInUTC(t *testing.T) {
 				}
 				return
 			}
+
 			var times []string
 			for line := range strings.Lines(text) {
 				if len(line) > 77 {
@@ -242,6 +245,7 @@ func TestExpandYieldsInstancesInUTC(t *testing.T) {
 					times = append(times, line)
 				}
 			}
+
 			if got := strings.Join(times, " "); got != tt.want {
 				t.Errorf("%s\nwant %s", got, tt.want)
 			}

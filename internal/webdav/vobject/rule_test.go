@@ -26,22 +26,26 @@ func TestRuleMatchesRRuleGo(t *testing.T) {
 			}
 			start = start.AddDate(0, 0, -int(start.Weekday()-first+7)%7)
 		}
+
 		from := start.AddDate(0, 0, rapid.IntRange(-10, 900).Draw(rt, "from"))
 		to := from.AddDate(0, 0, rapid.IntRange(0, 400).Draw(rt, "days"))
 		option, err := rrule.StrToROption(text)
 		if err != nil {
 			rt.Fatal(err)
 		}
+
 		option.Dtstart = start
 		library, err := rrule.NewRRule(*option)
 		if err != nil {
 			rt.Fatal(err)
 		}
+
 		want := library.Between(from, to, true)
 		ours, err := parseRule(text, start)
 		if err != nil {
 			rt.Fatal(err)
 		}
+
 		var got []time.Time
 		budget := workBudget(100_000_000)
 		if !ours.each(from, to, &budget, func(at time.Time) bool {
@@ -68,6 +72,7 @@ func drawRule(rt *rapid.T) string {
 			parts = append(parts, name+"="+strings.Join(rapid.SliceOfNDistinct(rapid.SampledFrom(of), 1, min(len(of), 3), rapid.ID).Draw(rt, name), ","))
 		}
 	}
+
 	add("INTERVAL", "2")
 	add("COUNT", "5")
 	add("BYMONTH", "1", "2", "6", "12")
@@ -75,6 +80,7 @@ func drawRule(rt *rapid.T) string {
 	if freq == "YEARLY" {
 		add("BYYEARDAY", "1", "100", "200", "-1")
 	}
+
 	if freq == "YEARLY" || freq == "MONTHLY" {
 		if rapid.Bool().Draw(rt, "nth") {
 			add("BYDAY", "1MO", "-1FR", "2SU")
@@ -84,6 +90,7 @@ func drawRule(rt *rapid.T) string {
 	} else {
 		add("BYDAY", "MO", "FR", "SU")
 	}
+
 	add("BYHOUR", "0", "8", "23")
 	add("BYMINUTE", "0", "30")
 	add("WKST", "SU")
@@ -107,6 +114,7 @@ func TestExpensiveRuleStopsAtBudget(t *testing.T) {
 			t.Errorf("%.60s: %v", text, err)
 			continue
 		}
+
 		budget := workBudget(maxObjectSteps)
 		found := 0
 		r.each(start, end, &budget, func(time.Time) bool { found++; return true })
@@ -143,6 +151,7 @@ func TestQueryBudgetIsSharedByObjects(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	year := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	q := NewQuery(Filter{Name: "VCALENDAR", Children: []Filter{{Name: "VEVENT", Range: &Range{year, year.AddDate(0, 0, 1)}}}}, &Zone{})
 	for range 10 * maxQuerySteps / maxObjectSteps {
@@ -150,6 +159,7 @@ func TestQueryBudgetIsSharedByObjects(t *testing.T) {
 			t.Fatal("an event that recurs every second does not match")
 		}
 	}
+
 	if q.budget != 0 {
 		t.Errorf("%d steps left, want 0: occurrences must be charged to the budget", q.budget)
 	}

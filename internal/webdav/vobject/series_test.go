@@ -44,6 +44,7 @@ func TestExpandResolvesZoneNames(t *testing.T) {
 			t.Errorf("TZID %q: %s, want %s", id, got, want)
 		}
 	}
+
 	empty := strings.Replace(calendarText("VEVENT\nDTSTART;TZID=Asia/Tokyo:20270705T100000"), berlin, "BEGIN:VTIMEZONE\nTZID:Asia/Tokyo\nEND:VTIMEZONE\n", 1)
 	if got, want := expandedTimes(t, empty, &Zone{}), "0705T010000Z"; got != want {
 		t.Errorf("VTIMEZONE without observances: %s, want %s", got, want)
@@ -69,11 +70,13 @@ func TestExpandAcceptsMixedTimeForms(t *testing.T) {
 		toDay    = "\nDTSTART;VALUE=DATE:20270709"
 		toTime   = "\nDTSTART:20270709T120000Z"
 	)
+
 	inUTC, inBerlin, inNewYork := &Zone{}, ParseZone([]byte(calendarText())), &Zone{}
 	var err error
 	if inNewYork.location, err = time.LoadLocation("America/New_York"); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, tt := range map[string]struct {
 		object   string
 		floating *Zone

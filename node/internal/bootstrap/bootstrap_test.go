@@ -46,6 +46,7 @@ func FuzzParseVoters(f *testing.F) {
 	for _, damaged := range []string{"", "null", "[]", `["a","a"]`, `["a`, `[""]`, `["a b"]`, `{"a":1}`} {
 		f.Add([]byte(damaged))
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		voters, err := parseVoters(b)
 		if err != nil {
@@ -54,6 +55,7 @@ func FuzzParseVoters(f *testing.F) {
 		if len(voters) == 0 || slices.Contains(voters, "") || len(slices.Compact(slices.Sorted(slices.Values(voters)))) != len(voters) {
 			t.Fatalf("parseVoters(%q) = %q", b, voters)
 		}
+
 		written, err := json.Marshal(voters)
 		if err != nil {
 			t.Fatal(err)

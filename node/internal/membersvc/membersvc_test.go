@@ -26,6 +26,7 @@ func TestCheckVotersRefusesUnsafeLeave(t *testing.T) {
 	a, b, c := up("a"), up("b"), up("c")
 	down, leaving := c, c
 	down.Alive, leaving.Leaving = false, true
+
 	for name, tt := range map[string]struct {
 		voters  string
 		members []host.Member

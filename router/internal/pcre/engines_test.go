@@ -56,6 +56,7 @@ func TestCatastrophicBacktrackingIsBounded(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		begin := time.Now()
 		if is, err := x.Match(tt.text, NewScratch()); err != nil || is {
 			t.Errorf("%q: %v, %v, want no match", tt.pattern, is, err)
@@ -63,14 +64,17 @@ func TestCatastrophicBacktrackingIsBounded(t *testing.T) {
 		if took := time.Since(begin); took > 10*time.Second {
 			t.Errorf("%q took %v without backtracking", tt.pattern, took)
 		}
+
 		if i > 4 { // each of the following cases takes a second
 			continue
 		}
+
 		// Force the backtracking engine with a lookahead that always succeeds.
 		x, err = Compile("(?=)" + tt.pattern)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		backtracking.Go(func() { // the cases wait for their timeouts concurrently
 			begin := time.Now()
 			is, err := x.Match(tt.text, NewScratch())

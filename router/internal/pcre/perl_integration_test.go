@@ -27,12 +27,14 @@ func perl(t *testing.T, pairs [][2]string) [][]int {
 	for _, p := range pairs {
 		fmt.Fprintf(&in, "%s,%s\n", hex.EncodeToString([]byte(p[0])), hex.EncodeToString([]byte(p[1])))
 	}
+
 	cmd := exec.Command("perl", "-e", script)
 	cmd.Stdin = &in
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatalf("perl: %v", err)
 	}
+
 	var all [][]int
 	for lines := bufio.NewScanner(bytes.NewReader(out)); lines.Scan(); {
 		var at []int
@@ -43,6 +45,7 @@ func perl(t *testing.T, pairs [][2]string) [][]int {
 		}
 		all = append(all, at)
 	}
+
 	if len(all) != len(pairs) {
 		t.Fatalf("perl returned %d results, want %d", len(all), len(pairs))
 	}
@@ -56,6 +59,7 @@ func TestMatchesAgreeWithPerl(t *testing.T) {
 			pairs = append(pairs, [2]string{pattern, text})
 		}
 	}
+
 	for _, tt := range regexTable {
 		if strings.Contains(tt.pattern, "{,2}") || strings.Contains(tt.pattern, `\Q`) { // these mean something else in Perl
 			continue
@@ -74,6 +78,7 @@ func TestRandomPatternsAgreeWithPerl(t *testing.T) {
 		if _, err := Compile(pattern); err != nil {
 			t.Fatalf("Compile(%q): %v", pattern, err)
 		}
+
 		text := make([]byte, random.IntN(8))
 		for i := range text {
 			text[i] = "abAB1_ \n\xe9"[random.IntN(9)]
@@ -98,6 +103,7 @@ func randomPattern(random *rand.Rand, depth int) string {
 			atom = open + inner + ")"
 			anchor = open == "(?=" || open == "(?!"
 		}
+
 		out.WriteString(atom)
 		if !anchor && random.IntN(3) == 0 {
 			out.WriteString([]string{"*", "+", "?", "*?", "+?", "{2}", "{1,2}", "++"}[random.IntN(8)])
@@ -119,14 +125,17 @@ func compareWithPerl(t *testing.T, pairs [][2]string) {
 			t.Errorf("Compile(%q): %v", p[0], err)
 			continue
 		}
+
 		got, err := x.FindSubmatchIndex(p[1], NewScratch())
 		if err != nil {
 			t.Errorf("%q on %q: %v", p[0], p[1], err)
 			continue
 		}
+
 		if got != nil {
 			matches++
 		}
+
 		// Perl omits trailing groups that are unset.
 		trim := func(at []int) []int {
 			for len(at) > 2 && at[len(at)-1] < 0 {
@@ -134,10 +143,12 @@ func compareWithPerl(t *testing.T, pairs [][2]string) {
 			}
 			return at
 		}
+
 		if !slices.Equal(trim(got), trim(want[i])) {
 			t.Errorf("%q on %q finds %v, in Perl %v", p[0], p[1], got, want[i])
 		}
 	}
+
 	if matches < len(pairs)/10 {
 		t.Errorf("only %d of %d pairs match, too few for a meaningful comparison", matches, len(pairs))
 	}

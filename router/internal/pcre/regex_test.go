@@ -17,10 +17,12 @@ func matchGroups(t *testing.T, source, text string) []string {
 	if err != nil {
 		t.Fatalf("Compile(%q): %v", source, err)
 	}
+
 	at, err := x.FindSubmatchIndex(text, NewScratch())
 	if err != nil {
 		t.Fatalf("FindSubmatchIndex(%q, %q): %v", source, text, err)
 	}
+
 	is, err := x.Match(text, NewScratch())
 	if err != nil || is != (at != nil) {
 		t.Errorf("match(%q, %q) = %v, %v, but FindSubmatchIndex returned %v", source, text, is, err, at)
@@ -31,10 +33,12 @@ func matchGroups(t *testing.T, source, text string) []string {
 			t.Errorf("%q on %q: engines disagree: %v and %v (%v)", source, text, at, again, err)
 		}
 	}
+
 	if at == nil {
 		return nil
 	}
 	var groups []string
+
 	for n := range len(at) / 2 {
 		group := ""
 		if at[2*n] >= 0 {
@@ -52,6 +56,7 @@ func compileBacktracking(t testing.TB, source string) *Regexp {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var d patternWriter
 	d.write(p.root)
 	greedy, err := regexp2.Compile(d.out.String(), regexp2.None)
@@ -227,6 +232,7 @@ func FuzzRegex(f *testing.F) {
 	f.Add("\n$", "\n\n")
 	f.Add(`^/\z`, "/\n")
 	f.Add(``, "a")
+
 	f.Fuzz(func(t *testing.T, source, text string) {
 		if len(source) > 60 || len(text) > 60 {
 			return
@@ -235,6 +241,7 @@ func FuzzRegex(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		is, err := x.Match(text, NewScratch())
 		if err != nil || x.linear == nil && x.literal == nil {
 			return

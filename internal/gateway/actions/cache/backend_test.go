@@ -70,6 +70,7 @@ func (m *fakeBackend) Set(ctx context.Context, cache, key string, value []byte, 
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if _, ok := m.lookup(cache, key); ok {
 		return ErrExists
 	}
@@ -103,6 +104,7 @@ func (m *fakeBackend) Math(ctx context.Context, cache, key string, op Operation,
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	h, ok := m.lookup(cache, key)
 	switch {
 	case !ok && m.maxItems > 0 && len(m.items) >= m.maxItems:
@@ -112,6 +114,7 @@ func (m *fakeBackend) Math(ctx context.Context, cache, key string, op Operation,
 	case !h.IsNumber:
 		return 0, ErrNotNumber
 	}
+
 	switch {
 	case op == Add:
 		h.Number += amount
@@ -124,6 +127,7 @@ func (m *fakeBackend) Math(ctx context.Context, cache, key string, op Operation,
 	default:
 		h.Number = 0
 	}
+
 	m.items[cache+"\x00"+key] = h
 	return h.Number, nil
 }

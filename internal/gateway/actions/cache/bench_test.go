@@ -47,6 +47,7 @@ func benchRouter(b *testing.B, node bool, text string) *router.Router {
 		r.StartResponse(http.StatusOK, "")
 		r.WriteString("ok")
 	}
+
 	rt, err := router.Compile(rules, registry, slog.New(slog.NewTextHandler(io.Discard, nil)))
 	if err != nil {
 		b.Fatal(err)
@@ -84,6 +85,7 @@ func BenchmarkChain(b *testing.B) {
 				rt := benchRouter(b, node, chain.rules)
 				req := httptest.NewRequest("GET", "/path", nil)
 				b.ReportAllocs()
+
 				b.RunParallel(func(pb *testing.PB) {
 					w := &discardWriter{http.Header{}}
 					for pb.Next() {
@@ -104,6 +106,7 @@ func BenchmarkServer(b *testing.B) {
 			client := server.Client()
 			client.Transport.(*http.Transport).MaxIdleConnsPerHost = 64
 			b.ReportAllocs()
+
 			b.RunParallel(func(pb *testing.PB) {
 				for pb.Next() {
 					resp, err := client.Get(server.URL)
@@ -117,6 +120,7 @@ func BenchmarkServer(b *testing.B) {
 			})
 		})
 	}
+
 	serve("net-http", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok") }))
 	for _, chain := range benchChains {
 		serve(chain.name, benchRouter(b, false, chain.rules))

@@ -94,6 +94,7 @@ func TestFullCacheIsTemporaryError(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, target := range []string{"/a", "/b?" + strings.Repeat("x", 200)} {
 			w := httptest.NewRecorder()
 			rt.ServeHTTP(w, httptest.NewRequest("GET", target, nil))
@@ -111,6 +112,7 @@ func TestLimiterIsExactUnderConcurrency(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var mu sync.Mutex
 	admitted := map[string]int{}
 	var wg sync.WaitGroup
@@ -121,6 +123,7 @@ func TestLimiterIsExactUnderConcurrency(t *testing.T) {
 				req.RemoteAddr = fmt.Sprintf("10.0.0.%d:1", i%4)
 				w := httptest.NewRecorder()
 				rt.ServeHTTP(w, req)
+
 				if w.Code == 404 {
 					mu.Lock()
 					admitted[req.RemoteAddr]++
@@ -129,12 +132,14 @@ func TestLimiterIsExactUnderConcurrency(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	for addr, n := range admitted {
 		if n != 11 {
 			t.Errorf("%s was admitted %d times, want 11", addr, n)
 		}
 	}
+
 	if len(admitted) != 4 {
 		t.Errorf("%d clients were admitted, want 4", len(admitted))
 	}
@@ -151,6 +156,7 @@ func ExampleRegistry() {
 		fmt.Println(err)
 		return
 	}
+
 	for range 3 {
 		w := httptest.NewRecorder()
 		rt.ServeHTTP(w, httptest.NewRequest("GET", "/", nil))

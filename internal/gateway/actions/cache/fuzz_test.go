@@ -19,6 +19,7 @@ func FuzzAction(f *testing.F) {
 	} {
 		f.Add(action, "incache:key=$1,name=limits", "/a%20b")
 	}
+
 	f.Fuzz(func(t *testing.T, action, condition, target string) {
 		if strings.Contains(action+condition+target, "slow") || !strings.HasPrefix(action, "cache") {
 			return // "slow" keys block until the timeout
@@ -35,10 +36,12 @@ func FuzzAction(f *testing.F) {
 			}
 			return
 		}
+
 		req, err := http.NewRequest(http.MethodGet, "http://x", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		req.RequestURI, req.RemoteAddr = target, "10.0.0.1:5"
 		rt.ServeHTTP(httptest.NewRecorder(), req)
 		for key := range caches.items {

@@ -30,6 +30,7 @@ func TestReadsAreLinearizableByDefault(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		rt.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
 		if len(caches.fresh) != 1 || caches.fresh[0] != want {
 			t.Errorf("%s: fresh reads %v, want one with %t", rule, caches.fresh, want)

@@ -33,6 +33,7 @@ func TestScripts(t *testing.T) {
 		}
 		files = append(files, found...)
 	}
+
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txtar"), func(t *testing.T) {
 			archive, err := txtar.ParseFile(file)
@@ -81,6 +82,7 @@ func parseRules(text string) (rules []router.Rule, specs []Spec) {
 		if key == "" || strings.HasPrefix(key, "#") {
 			continue
 		}
+
 		if key == "cache2" {
 			name, how, _ := strings.Cut(value, ",")
 			specs = append(specs, Spec{Name: name, FailOpen: how == "open", Local: how == "node"})
@@ -99,6 +101,7 @@ func parseRule(key, value, where string) router.Rule {
 	if kind, ok := kinds[rule.Subject]; ok {
 		rule.Kind, rule.Subject = kind, ""
 	}
+
 	switch rule.Kind {
 	case router.KindRun:
 		rule.Action = value
@@ -148,6 +151,7 @@ func sendRequest(t *testing.T, rt *router.Router, options, text string) *scriptR
 			t.Fatalf("%s: %v", option, err)
 		}
 	}
+
 	var a *scriptResponse
 	for range repeat {
 		header, body, _ := strings.Cut(strings.TrimSuffix(text, "\n"), "\n\n")
@@ -155,6 +159,7 @@ func sendRequest(t *testing.T, rt *router.Router, options, text string) *scriptR
 		if body == "" {
 			header = strings.Replace(header, "Content-Length: 0\r\n", "", 1)
 		}
+
 		req, err := http.ReadRequest(bufio.NewReader(strings.NewReader(header + body)))
 		if err != nil {
 			t.Fatalf("ReadRequest(%q): %v", header, err)
@@ -174,6 +179,7 @@ func (a *scriptResponse) check(t *testing.T, want string) {
 	if phrase == "" {
 		phrase = http.StatusText(a.Code)
 	}
+
 	if got := fmt.Sprintf("%d %s", a.Code, phrase); got != lines[0] {
 		t.Errorf("status %q, want %q", got, lines[0])
 	}
@@ -189,6 +195,7 @@ func (a *scriptResponse) check(t *testing.T, want string) {
 			t.Errorf("header %s: %q, want %q", name, got, strings.TrimSpace(value))
 		}
 	}
+
 	if got := strings.ReplaceAll(a.Body.String(), "\r\n", "\n"); got != body {
 		t.Errorf("body %q, want %q", got, body)
 	}

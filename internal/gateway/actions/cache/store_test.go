@@ -28,6 +28,7 @@ func cachingRouter(t *testing.T, caches Backend, maxValueBytes int) *router.Rout
 			r.WriteString("x")
 		}
 	}
+
 	rt, err := router.Compile([]router.Rule{
 		{Chain: "route", Kind: router.KindRun, Action: "cache:key=${PATH_INFO}"},
 		{Chain: "route", Kind: router.KindRun, Action: "cachestore:key=${PATH_INFO},gzip=z${PATH_INFO}"},
@@ -50,6 +51,7 @@ func TestStoreSkipsBodyOverBlocksize(t *testing.T) {
 			}
 		}
 	}
+
 	z, err := gzip.NewReader(bytes.NewReader(caches.items["c\x00z/999"].Bytes))
 	if err != nil {
 		t.Fatal(err)
@@ -71,6 +73,7 @@ func TestStoreAfterClientDisconnects(t *testing.T) {
 				r.WriteString("whole")
 				disconnect()
 			}
+
 			rt, err := router.Compile([]router.Rule{
 				{Chain: "route", Kind: router.KindRun, Action: "cachestore:key=page"},
 				{Chain: "route", Kind: router.KindRun, Action: "cachestore:key=slow"},
@@ -78,6 +81,7 @@ func TestStoreAfterClientDisconnects(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			rt.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil).WithContext(ctx))
 			if got := string(caches.items["c\x00page"].Bytes); got != "whole" {
 				t.Errorf("%+v keeps %q", spec, got)
@@ -126,6 +130,7 @@ func TestStoreRequiresMatchingEncoding(t *testing.T) {
 					return router.Next
 				}, nil
 			}
+
 			registry.Handler = func(r *router.Request) {
 				if tt.coding != "" {
 					r.Header().Set("Content-Encoding", tt.coding)
@@ -133,6 +138,7 @@ func TestStoreRequiresMatchingEncoding(t *testing.T) {
 				r.Flush()
 				r.WriteString("body")
 			}
+
 			var rules []router.Rule
 			for _, action := range tt.rules {
 				rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: action})
@@ -141,6 +147,7 @@ func TestStoreRequiresMatchingEncoding(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			rt.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
 			if got := string(caches.items["c\x00k"].Bytes); got != tt.want {
 				t.Errorf("%q is kept, want %q", got, tt.want)
@@ -162,21 +169,25 @@ func TestCheckCacheServesItemsAfterRules(t *testing.T) {
 	if err := cfg.Load(t.Context(), defaultCacheBackend{caches}); err != nil {
 		t.Errorf("Load with existing keys: %v", err)
 	}
+
 	for cache, want := range map[string]string{"": "200 text/css a{}", "two": "404 text/plain Not Found"} {
 		registry := router.Builtins().With(Registry(caches, specs))
 		var err error
 		if registry.Handler, err = NewHandler(caches, specs, registry.MIMETypes, cache, router.NotFound); err != nil {
 			t.Fatal(err)
 		}
+
 		rt, err := router.Compile([]router.Rule{{Chain: "route", Kind: router.KindMatch, Test: "^/deny", Action: "return:403"}}, registry, discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ask := func(method, target string) string {
 			w := httptest.NewRecorder()
 			rt.ServeHTTP(w, httptest.NewRequest(method, target, nil))
 			return fmt.Sprintf("%d %s %s", w.Code, w.Header().Get("Content-Type"), w.Body)
 		}
+
 		if got := ask("GET", "/page.css?a"); got != want {
 			t.Errorf("check-cache of %q: %s, want %s", cache, got, want)
 		}
@@ -185,10 +196,12 @@ func TestCheckCacheServesItemsAfterRules(t *testing.T) {
 				t.Errorf("%s %s: got %s, want 404", method, target, got)
 			}
 		}
+
 		if got := ask("GET", "/deny"); got != "403 text/plain Forbidden" {
 			t.Errorf("request denied by a rule: got %s", got)
 		}
 	}
+
 	if _, err := NewHandler(caches, specs, nil, "nosuch", router.NotFound); err == nil {
 		t.Error("undefined cache: got no error")
 	}

@@ -30,11 +30,13 @@ func startServer(t *testing.T, name string) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
+
 	socket := filepath.Join(dir, "s")
 	args := map[string][]string{
 		"memcached": {"-s", socket, "-U", "0", "-u", "root", "-I", "2m"},
 		"redis":     {"--port", "0", "--unixsocket", socket, "--save", "", "--appendonly", "no", "--dir", dir},
 	}[name]
+
 	startProcess(t, program, args...)
 	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(5 * time.Millisecond) {
 		c, err := net.Dial("unix", socket)
@@ -65,6 +67,7 @@ func TestRealServers(t *testing.T) {
 				"^/(?:put|short) send:${qs[v]}",
 				"^/(?:put|short) break:",
 			)
+
 			for _, tt := range []struct{ target, want string }{
 				{"/get?k=a", "404 text/plain Not Found"},
 				{"/put?k=a&v=one", "200  one"},
@@ -84,6 +87,7 @@ func TestRealServers(t *testing.T) {
 					t.Errorf("%s: got %q, want %q", tt.target, got, tt.want)
 				}
 			}
+
 			for deadline := time.Now().Add(20 * time.Second); get(s, "/get?k=s") != "404 text/plain Not Found"; time.Sleep(20 * time.Millisecond) {
 				if time.Now().After(deadline) {
 					t.Fatal("an item of one second does not expire")
@@ -105,6 +109,7 @@ func TestStoreRequiresMatchingEncoding(t *testing.T) {
 		r.Header().Set("Content-Encoding", "gzip")
 		r.WriteString("zipped")
 	}
+
 	s, err := router.Compile([]router.Rule{
 		{Chain: "route", Kind: router.KindMatch, Test: "^/get/(.*)", Action: "memcached:key=$1,deadline=30s,addr=" + addr},
 		{Chain: "route", Kind: router.KindMatch, Test: "^/get/", Action: "return:404"},
@@ -114,6 +119,7 @@ func TestStoreRequiresMatchingEncoding(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	get(s, "/")
 	for target, want := range map[string]string{"/get/a": "404 text/plain Not Found", "/get/b": "200 text/html zipped"} {
 		if got := get(s, target); got != want {
@@ -131,11 +137,13 @@ func TestStoreAfterClientDisconnects(t *testing.T) {
 			r.WriteString("whole")
 			disconnect()
 		}
+
 		rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: name + "store:addr=" + addr + ",key=page,deadline=30s", Where: "app.ini:1"}}
 		s, err := router.Compile(rules, registry, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		s.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil).WithContext(ctx))
 		if got := get(newTestRouter(t, io.Discard, "^/ "+name+":addr="+addr+",key=page,deadline=30s"), "/"); got != "200 text/html whole" {
 			t.Errorf("%s: the page: got %q", name, got)
@@ -151,6 +159,7 @@ func TestConcurrentStoreAndFetch(t *testing.T) {
 				"^/get "+name+":addr="+addr+",key=${qs[k]},deadline=30s",
 				"^/put "+name+"store:addr="+addr+",key=${qs[k]},deadline=30s",
 				"^/put clearheaders:200 OK", "^/put send:<${qs[k]}>", "^/put break:")
+
 			var wg sync.WaitGroup
 			for i := range 64 {
 				wg.Go(func() {
@@ -177,6 +186,7 @@ func TestLargeItems(t *testing.T) {
 			var log strings.Builder
 			registry := router.Builtins().With(Registry())
 			body := strings.Repeat("0123456789abcdef", 1<<16) // 1 MiB
+
 			registry.Handler = func(r *router.Request) {
 				r.StartResponse(200, "")
 				r.WriteString(body)
@@ -184,14 +194,17 @@ func TestLargeItems(t *testing.T) {
 					r.WriteString(body + body)
 				}
 			}
+
 			rules := []router.Rule{
 				{Chain: "route", Kind: router.KindMatch, Test: "^/get", Action: name + ":addr=" + addr + ",key=${qs[k]},deadline=30s"},
 				{Chain: "route", Kind: router.KindRun, Action: name + "store:addr=" + addr + ",key=${qs[k]},deadline=30s"},
 			}
+
 			s, err := router.Compile(rules, registry, slog.New(slog.NewTextHandler(&log, nil)))
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			get(s, "/large?k=l")
 			if got := get(s, "/get?k=l"); got != "200 text/html "+body {
 				t.Errorf("the item came back with %d bytes, want %d", len(got), len(body))

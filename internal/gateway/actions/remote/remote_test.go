@@ -57,6 +57,7 @@ func startFakeServer(t *testing.T, reply string, hang bool) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var wg sync.WaitGroup
 	stop := make(chan struct{})
 	wg.Go(func() {
@@ -65,6 +66,7 @@ func startFakeServer(t *testing.T, reply string, hang bool) string {
 			if err != nil {
 				return
 			}
+
 			wg.Go(func() {
 				defer c.Close()
 				bufio.NewReader(c).ReadString('\n')
@@ -144,12 +146,14 @@ func TestClosedPooledConnectionIsRetried(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	go func() {
 		for {
 			c, err := l.Accept()
 			if err != nil {
 				return
 			}
+
 			bufio.NewReader(c).ReadString('\n') // serve one request per connection
 			mu.Lock()
 			requests++
@@ -158,12 +162,14 @@ func TestClosedPooledConnectionIsRetried(t *testing.T) {
 			c.Close()
 		}
 	}()
+
 	s := newTestRouter(t, io.Discard, "^ memcached:addr="+l.Addr().String()+",key=k,deadline=30s")
 	for range 3 {
 		if got := get(s, "/"); got != "200 text/html v" {
 			t.Fatalf("response %q, want the item", got)
 		}
 	}
+
 	mu.Lock()
 	defer mu.Unlock()
 	if requests != 3 {
@@ -194,6 +200,7 @@ func FuzzReplies(f *testing.F) {
 	for _, seed := range []string{"VALUE k 0 3\r\nabc\r\nEND\r\n", "END\r\n", "$3\r\nabc\r\n", "$-1\r\n", "-ERR\r\n"} {
 		f.Add(seed)
 	}
+
 	f.Fuzz(func(t *testing.T, reply string) {
 		for _, p := range []cacheProtocol{memcachedProtocol{}, redisProtocol{}} {
 			here, there := net.Pipe()
@@ -204,6 +211,7 @@ func FuzzReplies(f *testing.F) {
 				io.WriteString(there, reply)
 				there.Close()
 			}()
+
 			c := &conn{Conn: here, r: bufio.NewReader(here)}
 			size, err := p.get(c, "k")
 			if err == nil && size < -1 {

@@ -21,6 +21,7 @@ func TestStreamingFiltersUseConstantMemory(t *testing.T) {
 			}
 		}
 	}
+
 	for _, rules := range [][]string{{"gzip:"}, {"chunked:"}, {"toupper:", "gzip:", "chunked:"}, {"zstd:"}} {
 		lines := []string{"route-run = clearheaders:200 OK"}
 		for _, rule := range rules {
@@ -34,11 +35,13 @@ func TestStreamingFiltersUseConstantMemory(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		req.Header.Set("Accept-Encoding", "gzip, zstd")
 		resp, err := http.DefaultTransport.RoundTrip(req)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		n, err := io.Copy(io.Discard, resp.Body)
 		resp.Body.Close()
 		runtime.ReadMemStats(&after)
@@ -59,6 +62,7 @@ func TestEncoderMemoryIsBounded(t *testing.T) {
 		runtime.GC()
 		runtime.ReadMemStats(&before)
 		all := make([]encoder, 20)
+
 		for i := range all {
 			all[i] = c.pool.New().(encoder)
 			all[i].Reset(io.Discard)
@@ -66,6 +70,7 @@ func TestEncoderMemoryIsBounded(t *testing.T) {
 				all[i].Write(buf)
 			}
 		}
+
 		runtime.GC()
 		runtime.ReadMemStats(&after)
 		if each := (int64(after.HeapAlloc) - int64(before.HeapAlloc)) / int64(len(all)) >> 10; each > 4<<10 {

@@ -36,6 +36,7 @@ func newTestRouter(t testing.TB, limit int, handler func(*router.Request), lines
 		}
 		rules = append(rules, rule)
 	}
+
 	registry := router.Builtins().With(Registry(limit))
 	registry.Handler = handler
 	compiled, err := router.Compile(rules, registry, discardLogger)
@@ -85,6 +86,7 @@ func decoded(t *testing.T, w *httptest.ResponseRecorder) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all, err := io.ReadAll(in)
 	if err != nil {
 		t.Fatal(err)
@@ -152,6 +154,7 @@ func TestCompression(t *testing.T) {
 					io.WriteString(r, strings.Repeat("0123456789", 1000))
 				}
 			}, "route-run = "+tt.rule)
+
 			var headers []string
 			if tt.accept != "-" {
 				headers = []string{"Accept-Encoding", tt.accept}
@@ -264,6 +267,7 @@ func TestToFile(t *testing.T) {
 					t.Errorf("status %d, want %d", got.Code, tt.status)
 				}
 			}()
+
 			got, err := os.ReadFile(filepath.Join(dir, tt.target))
 			if errors.Is(err, os.ErrNotExist) || tt.target[1] == '.' || err != nil {
 				got = []byte("-")
@@ -273,6 +277,7 @@ func TestToFile(t *testing.T) {
 			}
 		})
 	}
+
 	left, err := filepath.Glob(filepath.Join(dir, ".*"))
 	if err != nil || len(left) > 0 {
 		t.Errorf("left behind: %v %v", left, err)
@@ -303,6 +308,7 @@ func TestToFileRequiresMatchingEncoding(t *testing.T) {
 			for _, action := range tt.rules {
 				rules = append(rules, "route-run = "+strings.Replace(action, "%s", file, 1))
 			}
+
 			sendRequest(newTestRouter(t, 0, func(r *router.Request) {
 				if tt.server != "" {
 					r.Header().Set("Content-Encoding", tt.server)
@@ -310,6 +316,7 @@ func TestToFileRequiresMatchingEncoding(t *testing.T) {
 				r.Flush()
 				io.WriteString(r, "body")
 			}, rules...), "GET", "/", "Accept-Encoding", "gzip")
+
 			got, err := os.ReadFile(file)
 			if string(got) != tt.want || (err != nil) != (tt.want == "") {
 				t.Errorf("the file has %q, %v, want %q", got, err, tt.want)
@@ -366,6 +373,7 @@ func FuzzRoundTrip(f *testing.F) {
 				}
 			}
 		}, "route-run = clearheaders:200", "route-run = "+rule)
+
 		if got := decoded(t, sendRequest(h, "GET", "/", "Accept-Encoding", "br, zstd, gzip")); got != string(body) {
 			t.Errorf("%d bytes came out, want %d", len(got), len(body))
 		}

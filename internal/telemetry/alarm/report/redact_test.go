@@ -57,6 +57,7 @@ func TestRedactorDoesNotModifyEvent(t *testing.T) {
 		Text: "token=x1", Key: "token=x1", Tags: map[string]string{"api_key": "x2", "said": "secret=x3"},
 		Request: &Request{URL: "http://joe:x4@h/?sig=x5", Header: map[string]string{"X-Auth-Token": "x6", "Referer": "http://h/?code=x7"}},
 	}
+
 	clean := NewRedactor().Event(e)
 	text := clean.Text + clean.Key + clean.Request.URL
 	for _, values := range []map[string]string{clean.Tags, clean.Request.Header} {
@@ -64,6 +65,7 @@ func TestRedactorDoesNotModifyEvent(t *testing.T) {
 			text += value
 		}
 	}
+
 	if strings.ContainsAny(text, "1234567") {
 		t.Errorf("secrets remain: %s", text)
 	}

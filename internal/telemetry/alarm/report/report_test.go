@@ -23,6 +23,7 @@ func TestTrackerURLs(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
+
 		req, err := tracker.Request(t.Context(), Event{Kind: "k", Text: "t"})
 		if err != nil || req.URL.String() != tt.want {
 			t.Errorf("%s: URL = %v, %v, want %s", name, req.URL, err, tt.want)
@@ -36,6 +37,7 @@ func TestAirbrakeV2NoticeFormat(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	req, err := tracker.Request(t.Context(), Event{
 		Kind: "panic", Text: "a < b", Repeated: 2, Time: time.Unix(0, 0), Node: "n1", Version: "v1", Location: "node.ini:7",
 		Stack: []Frame{{"main.f", "main.go", 3}}, Request: &Request{Method: "GET", URL: "http://h/?a&b", Client: "10.0.0.1"}, Tags: map[string]string{"legion": "blue"},
@@ -43,6 +45,7 @@ func TestAirbrakeV2NoticeFormat(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	body, _ := io.ReadAll(req.Body)
 	want := `<?xml version="1.0" encoding="UTF-8"?>
 <notice version="2.3"><api-key>k&lt;</api-key><notifier><name>cohort</name><version>v1</version><url>https://github.com/cohortd/cohort</url></notifier>
@@ -50,6 +53,7 @@ func TestAirbrakeV2NoticeFormat(t *testing.T) {
 <request><url>http://h/?a&amp;b</url><component>cohort</component><action>node.ini:7</action>
 <cgi-data><var key="REMOTE_ADDR">10.0.0.1</var><var key="REQUEST_METHOD">GET</var><var key="legion">blue</var></cgi-data></request>
 <server-environment><environment-name>production</environment-name><app-version>v1</app-version><hostname>n1</hostname></server-environment></notice>`
+
 	if got := string(body); strings.ReplaceAll(got, "\n", "") != strings.ReplaceAll(want, "\n", "") {
 		t.Errorf("the notice is\n%s\nwant\n%s", got, want)
 	}
