@@ -14,7 +14,8 @@ import (
 // On success, the result has the Num of the first step, and the item's final TTL and unique, but not its value. Get the
 // unique with CutUnique. Both are 0 if the steps removed the item.
 func Atomic(cache, key string, unique uint64, steps ...[]byte) []byte {
-	b := op.AppendBytes(opHeader(kindAtomic, cache, len(key)+16), key)
+	b := opHeader(kindAtomic, cache, len(key)+16)
+	b = op.AppendBytes(b, key)
 	b = op.AppendUvarint(b, unique)
 	for _, step := range steps {
 		b = op.AppendBytes(b, step)

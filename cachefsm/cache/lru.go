@@ -10,7 +10,8 @@ import (
 // Use returns an op that marks the items with the given keys as used, in that order. A read cannot do that, because
 // only one replica executes it. The op skips missing keys, and does nothing in a cache without PurgeLRU.
 func Use(cache string, keys ...string) []byte {
-	b := op.AppendUvarint(opHeader(kindUse, cache, 64), uint64(len(keys)))
+	b := opHeader(kindUse, cache, 64)
+	b = op.AppendUvarint(b, uint64(len(keys)))
 	for _, key := range keys {
 		b = op.AppendBytes(b, key)
 	}

@@ -38,12 +38,14 @@ func Put(cache, key string, value []byte, flags uint32, expires time.Duration, w
 // CompareAndSwap is like Put, but requires that the item still has the unique that Gets returned. The result is
 // op.Exists if its value has been written since, and op.NotFound if it is missing.
 func CompareAndSwap(cache, key string, value []byte, flags uint32, expires time.Duration, unique uint64) []byte {
-	return op.AppendUvarint(Put(cache, key, value, flags, expires, ifUnchanged), unique)
+	b := Put(cache, key, value, flags, expires, ifUnchanged)
+	return op.AppendUvarint(b, unique)
 }
 
 // Gets is like Get, but the result's Bytes end with the item's unique. Split them with CutUnique.
 func Gets(cache, key string) []byte {
-	return op.AppendBytes(opHeader(kindGets, cache, len(key)+4), key)
+	b := opHeader(kindGets, cache, len(key)+4)
+	return op.AppendBytes(b, key)
 }
 
 // CutUnique returns the value and the unique in the result of a successful Gets or Atomic.
@@ -62,7 +64,8 @@ func Touch(cache, key string, expires time.Duration) []byte {
 // Count returns an op that changes an existing unsigned decimal value by delta, and keeps its flags and TTL. Inc wraps
 // at 2^64 and Dec stops at 0. The result's Num holds the bits of the new value.
 func Count(cache, key string, direction MathOp, delta uint64) []byte {
-	b := op.AppendBytes(opHeader(kindCount, cache, len(key)+16), key)
+	b := opHeader(kindCount, cache, len(key)+16)
+	b = op.AppendBytes(b, key)
 	b = append(b, byte(direction))
 	return op.AppendUvarint(b, delta)
 }

@@ -69,14 +69,16 @@ func Update(cache, key string, value []byte, expires time.Duration) []byte {
 }
 
 func storeOp(kind byte, cache, key string, value []byte, expires time.Duration) []byte {
-	b := op.AppendBytes(opHeader(kind, cache, len(key)+len(value)+16), key)
+	b := opHeader(kind, cache, len(key)+len(value)+16)
+	b = op.AppendBytes(b, key)
 	b = appendTTL(b, expires)
 	return op.AppendBytes(b, value)
 }
 
 // Num returns an op that stores a number, replacing any existing item and resetting its TTL.
 func Num(cache, key string, n int64, expires time.Duration) []byte {
-	b := op.AppendBytes(opHeader(kindNum, cache, len(key)+24), key)
+	b := opHeader(kindNum, cache, len(key)+24)
+	b = op.AppendBytes(b, key)
 	b = appendTTL(b, expires)
 	return op.AppendVarint(b, n)
 }
@@ -84,14 +86,18 @@ func Num(cache, key string, n int64, expires time.Duration) []byte {
 // Math returns an op that applies an arithmetic operation to a number and yields the new value. A missing item is
 // created with the cache's MathInitial first; expires applies only in that case.
 func Math(cache, key string, kind MathOp, amount int64, expires time.Duration) []byte {
-	b := op.AppendBytes(opHeader(kindMath, cache, len(key)+24), key)
+	b := opHeader(kindMath, cache, len(key)+24)
+	b = op.AppendBytes(b, key)
 	b = appendTTL(b, expires)
 	b = append(b, byte(kind))
 	return op.AppendVarint(b, amount)
 }
 
 // Del returns an op that deletes an item.
-func Del(cache, key string) []byte { return op.AppendBytes(opHeader(kindDel, cache, len(key)+4), key) }
+func Del(cache, key string) []byte {
+	b := opHeader(kindDel, cache, len(key)+4)
+	return op.AppendBytes(b, key)
+}
 
 // Clear returns an op that deletes all items of a cache. The result's Num is the number deleted.
 func Clear(cache string) []byte { return opHeader(kindClear, cache, 0) }
@@ -102,11 +108,15 @@ func Define(s Spec) []byte { return appendSpec([]byte{kindDefine}, s) }
 
 // Get returns a read-only op that fetches an item. The result has Bytes set, and for a number also Num and IsNum. For
 // the flags of a byte value, see Flags.
-func Get(cache, key string) []byte { return op.AppendBytes(opHeader(kindGet, cache, len(key)+4), key) }
+func Get(cache, key string) []byte {
+	b := opHeader(kindGet, cache, len(key)+4)
+	return op.AppendBytes(b, key)
+}
 
 // Exists returns a read-only op that checks whether a key is present.
 func Exists(cache, key string) []byte {
-	return op.AppendBytes(opHeader(kindExists, cache, len(key)+4), key)
+	b := opHeader(kindExists, cache, len(key)+4)
+	return op.AppendBytes(b, key)
 }
 
 // List returns a read-only op that lists all caches. Decode its result with ParseList.

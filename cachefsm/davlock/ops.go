@@ -47,7 +47,8 @@ func Create(fence uint64, l Lock) []byte {
 // Refresh returns a command that makes the lock with the given token expire ttl after the command is applied. Its
 // result code is op.NotFound if no such lock covers path, and op.Refused if the lock belongs to another principal.
 func Refresh(token, path, principal string, ttl time.Duration) []byte {
-	return op.AppendUvarint(encodeByToken(kindRefresh, token, path, principal), uint64(max(ttl, 0)))
+	b := encodeByToken(kindRefresh, token, path, principal)
+	return op.AppendUvarint(b, uint64(max(ttl, 0)))
 }
 
 // Unlock returns a command that removes the lock with the given token. Its result codes are those of Refresh.

@@ -182,7 +182,8 @@ func AddRun(legion, name string, incarnation uint64, last time.Time, run Run) []
 // FinishRun encodes a command that calls Job.Finish. With RunMissed, the caller guarantees that it did not start the
 // job and never will.
 func FinishRun(legion, name string, run Run) []byte {
-	return appendRun(jobCommand(kindFinishRun, legion, name), run)
+	b := jobCommand(kindFinishRun, legion, name)
+	return appendRun(b, run)
 }
 
 // SetSchedule encodes a command with which the lord of epoch declares that a job is due after since, on the identified

@@ -74,8 +74,10 @@ func (memcachedProtocol) put(c *conn, key string, value []byte, expires int64) e
 		expires += time.Now().Unix()
 	}
 
-	header := fmt.Sprintf("set %s 0 %d %d\r\n", key, expires, len(value))
-	if _, err := c.Write(append(append([]byte(header), value...), '\r', '\n')); err != nil {
+	request := fmt.Appendf(nil, "set %s 0 %d %d\r\n", key, expires, len(value))
+	request = append(request, value...)
+	request = append(request, "\r\n"...)
+	if _, err := c.Write(request); err != nil {
 		return err
 	}
 
