@@ -19,7 +19,7 @@ func (c *cli) upgradeCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "upgrade", Short: "Replace a running node's binary in place", Args: exactArgs(0),
 		Long: `Replaces the binary of a running node in place and reloads the configuration.
-The node keeps its PID and leadership, daemons keep running, and new connections
+The node keeps its PID and lordships, daemons keep running, and new connections
 wait instead of being refused. The new binary is first checked for compatibility
 and validates the configuration. If either check fails, nothing is changed.
 

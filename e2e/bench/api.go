@@ -42,7 +42,7 @@ type apiWork struct {
 func apiRow(id, title string, w apiWork, goal benchreport.Goal, more ...side) row {
 	r := row{id: id, title: title, unit: "/s", goal: goal, cohort: w.on(w.cohort("safe")), others: []side{{"Caddy", w.on(w.caddy)}}}
 	if w.post {
-		r.others = append(r.others, side{"http-reuse = safe", r.cohort})
+		r.others = append(r.others, side{"cohort, default", r.cohort})
 		r.cohort = w.on(w.cohort("always"))
 	}
 	r.others = append(r.others, more...)

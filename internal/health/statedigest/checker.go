@@ -116,7 +116,7 @@ func (c *Checker) check(ctx context.Context) {
 	maps.DeleteFunc(c.peers, func(id string, _ report) bool { return !members[id] })
 	c.mu.Unlock()
 
-	// A release may have changed the state by mistake. That must not stop each node that is upgraded to it.
+	// A release may have changed the state unintentionally. That must not stop each node that is upgraded to it.
 	sameVersion := maps.Clone(replies)
 	maps.DeleteFunc(sameVersion, func(_ string, r report) bool { return r.Version != c.Version })
 
