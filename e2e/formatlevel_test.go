@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -21,11 +23,16 @@ const levelError = "format level 2, but this binary reads only up to level 1; up
 
 // wantLevelExit starts the node with the current binary, which must exit with levelError and the given context.
 func (p *nodeProcess) wantLevelExit(context string) {
-	t := p.cluster.t
-	t.Helper()
+	p.cluster.t.Helper()
 	p.binary = ""
 	p.log = nil
 	p.start()
+	p.awaitLevelExit(context)
+}
+
+func (p *nodeProcess) awaitLevelExit(context string) {
+	t := p.cluster.t
+	t.Helper()
 	waitUntil(t, p.name+" exits", func() bool { return !p.running() })
 
 	lines := strings.Split(strings.TrimSpace(p.log.tail(4000)), "\n")
@@ -121,10 +128,28 @@ route-run = return:200
 	awaitHealthy()
 	request(6, c.nodes...)
 	stopAll()
-	startNext(n1, n2)
-	c.waitLord()
 
-	n3.wantLevelExit("apply log entry")
+	n3.args = []string{"--exit-timeout", "2m", "--exec-as-user-atexit", "until test -e may-exit; do sleep 0.1; done"}
+	n3.start()
+	waitUntil(t, "n3 listens", func() bool {
+		conn, err := net.Dial("tcp", n3.http)
+		return err == nil && conn.Close() == nil
+	})
+	n3.signal(syscall.SIGSTOP) // as a leader, it would write level 1
+	startNext(n1, n2)
+	waitUntil(t, "the daemon runs", func() bool { return len(c.daemons()) > 0 })
+	n3.signal(syscall.SIGCONT)
+
+	waitUntil(t, "n3 halts", func() bool { return strings.Contains(n3.log.tail(1<<20), levelError) })
+	for _, command := range []string{"status", "legion", "locks", "cache list", "limit list", "upgrade"} {
+		out, code := c.cohort(append(strings.Fields(command), "--data", n3.data)...)
+		if code != 4 || !strings.Contains(out, levelError) {
+			t.Errorf("cohort %s on the halted node exited with %d and %q, want 4 and the cause", command, code, out)
+		}
+	}
+
+	writeFile(t, filepath.Join(c.dir, "may-exit"), "")
+	n3.awaitLevelExit("apply log entry")
 	startNext(n3)
 	awaitHealthy()
 	request(6, c.nodes...)

@@ -170,5 +170,8 @@ func (s *adminServer) export(*upgrade.Handoff) error { return nil }
 // StatusViaSocket fetches the node's status through its admin socket, as an external client would. It serves as a
 // liveness check.
 func (n *Node) StatusViaSocket(ctx context.Context) (api.Status, error) {
+	if n.opened.Load() && n.halted() != nil { // the API refuses the request, but the daemons may need time to stop
+		return n.Status(), nil
+	}
 	return api.NewClient(n.cfg.Data).Status(ctx)
 }

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -186,7 +185,7 @@ func (u *upgrader) prepare(ctx context.Context) error {
 // probe opens the binary that r selects and has it validate the configuration. It changes nothing.
 func (u *upgrader) probe(ctx context.Context, r api.UpgradeRequest) (next *upgrade.Binary, version string, err error) {
 	n := u.n
-	if err := cmp.Or(n.control.Halted(), n.cache.Halted()); err != nil {
+	if err := n.halted(); err != nil {
 		return nil, "", fmt.Errorf("the node is stopping, so start it again with the new binary: %w", err)
 	}
 	if err := n.control.CheckDisk(ctx); err != nil {

@@ -107,6 +107,7 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	}
 
 	n.host.SetGroups(n.control, n.cache)
+	n.host.SetHalted(n.halted)
 	n.limitClient = ratelimit.NewClient(n.cache, cache.Limits, n.log.With("component", "limiter"))
 	n.caches.SetGroup(collect.TimedStore{Store: n.cache, Latency: &n.stats.commitLatency})
 	n.replays.SetGroup(n.cache)
@@ -135,6 +136,9 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	n.openDigestChecker()
 	return nil
 }
+
+// halted returns an error once a raft group has met a higher format level. The node is then stopping.
+func (n *Node) halted() error { return cmp.Or(n.control.Halted(), n.cache.Halted()) }
 
 // controlSnapshotEvery keeps the control log short enough for a B+tree of two levels. With a third level, every lease
 // renewal would write five pages instead of four.

@@ -11,6 +11,7 @@ import "github.com/cohortd/cohort/api"
 type Host struct {
 	// API routes; see routes.go.
 	routes []Route
+	halted func() error // see SetHalted; may be nil
 	status []func(*api.Status)
 
 	peers peers // members and peer RPCs; see peers.go and rpc.go

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 	"unicode/utf8"
@@ -70,7 +71,7 @@ func (h *Host) AddRoutes(routes []Route) {
 
 // Routes returns the registered routes and the two that belong to no feature.
 func (h *Host) Routes() []Route {
-	return append([]Route{
+	routes := append([]Route{
 		{Pattern: "GET /v1/status", Scope: ScopeRead, Handle: func(r *Request) (any, error) { return r.Redact(h.Status()), nil }},
 		{
 			Pattern: "GET /v1/token",
@@ -78,6 +79,30 @@ func (h *Host) Routes() []Route {
 			Handle:  func(r *Request) (any, error) { return api.TokenResponse{Scope: r.Scope.String()}, nil },
 		},
 	}, h.routes...)
+
+	for i, rt := range routes {
+		// Monitoring continues. So do the routes of lock holders, which commit their ops and must be able to stop in order.
+		if strings.Contains(rt.Pattern, "/v1/") && rt.Scope != ScopeApp {
+			routes[i].Handle = h.unlessHalted(rt.Handle)
+		}
+	}
+	return routes
+}
+
+// SetHalted supplies a function that returns why a replica of this node has stopped for good, or nil. From then on, the API
+// responds with that error, because most routes read a replica directly and would present its frozen state as current.
+func (h *Host) SetHalted(halted func() error) { h.halted = halted }
+
+func (h *Host) unlessHalted(next Handler) Handler {
+	return func(r *Request) (any, error) {
+		if h.halted == nil {
+			return next(r)
+		}
+		if err := h.halted(); err != nil {
+			return nil, api.Errorf(api.NotReady, "the node is stopping: %v", err)
+		}
+		return next(r)
+	}
 }
 
 // AddStatus registers a function that fills in a feature's fields of the node's status.

@@ -718,24 +718,13 @@ func TestUnconfirmedChangeIsLogged(t *testing.T) {
 	})
 }
 
-func TestHaltedReplicaDecidesAndShowsNothing(t *testing.T) {
+func TestHaltedReplicaDecidesNothing(t *testing.T) {
 	runFixture(t, "name=api,rate=1/m,unavailable=open", func(t *testing.T, f *fixture) {
 		f.want("200 429", "/api/200", "192.0.2.1")
-		h := host.New()
-		f.Register(h)
 
 		f.cluster.Halted = func() error { return &op.LevelError{Level: 2} }
 
 		f.want("503", "/api/200", "192.0.2.1")
 		f.want("503", "/api/200", "192.0.2.2")
-		for _, route := range h.Routes() {
-			if !strings.Contains(route.Pattern, "/v1/limits") {
-				continue
-			}
-			_, err := route.Handle(&host.Request{Request: request("/", "192.0.2.1")})
-			if err == nil || !strings.Contains(err.Error(), "format level 2") {
-				t.Errorf("%s returned %v, want the cause of the halt", route.Pattern, err)
-			}
-		}
 	})
 }

@@ -8,7 +8,7 @@ import (
 // Register adds what the limiter offers to h.
 func (l *Limiter) Register(h *host.Host) {
 	limits := host.Totals(h, "limit", l.List, func(s api.Limit) string { return s.Name })
-	h.AddRoutes(l.refuseWhenHalted(l.routes(limits)))
+	h.AddRoutes(l.routes(limits))
 	h.AddStatus(func(s *api.Status) { s.Limits = limits() })
 	h.AddStatus(l.noticeUndefinedLimits)
 	h.AddProblems(l.undefinedPlans)

@@ -77,21 +77,6 @@ func (l *Limiter) routes(totals func() []api.Limit) []host.Route {
 	}
 }
 
-// refuseWhenHalted returns a copy of routes that fail once the local replica has halted. Many of them read it directly.
-func (l *Limiter) refuseWhenHalted(routes []host.Route) (guarded []host.Route) {
-	for _, route := range routes {
-		next := route.Handle
-		route.Handle = func(r *host.Request) (any, error) {
-			if err := l.halted(); err != nil {
-				return nil, api.Errorf(api.NotReady, "the node is stopping: %v", err)
-			}
-			return next(r)
-		}
-		guarded = append(guarded, route)
-	}
-	return guarded
-}
-
 // changeRoute returns the route of an operator's change to the keys of a limit.
 func changeRoute[T any](verb string, change func(ctx context.Context, name string, body T) error) host.Route {
 	handle := func(r *host.Request, body T) (any, error) {
