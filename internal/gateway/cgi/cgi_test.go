@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
+	"github.com/cohortd/cohort/internal/gateway/relay"
 	"github.com/cohortd/cohort/internal/gateway/spool"
 	"github.com/cohortd/cohort/router"
 )
@@ -86,5 +87,18 @@ func TestScriptFailuresMapToStatus(t *testing.T) {
 		if got := gatewaytest.Do(site, "GET", target); got.Code != want {
 			t.Errorf("%s = %d, want %d", target, got.Code, want)
 		}
+	}
+}
+
+func TestBodyMayExceedHeaderSizeLimit(t *testing.T) {
+	const size = 4 * relay.MaxHeaderBytes
+	dir := gatewaytest.WriteScripts(t, map[string]string{
+		"large.sh": fmt.Sprintf("#!/bin/sh\nprintf 'Content-Type: text/plain\\n\\n'\nhead -c %d /dev/zero\n", size),
+	})
+	site := newSite(t, Config{Dirs: []Dir{{Path: dir}}})
+
+	got := gatewaytest.Do(site, "GET", "/large.sh")
+	if got.Code != 200 || got.Body.Len() != size {
+		t.Errorf("status %d with %d bytes, want 200 with %d", got.Code, got.Body.Len(), size)
 	}
 }

@@ -145,41 +145,48 @@ func (p *scriptProcess) writeStdin(body *spool.Payload) {
 }
 
 func (p *scriptProcess) relay(r *router.Request, timeout time.Duration) error {
-	in := bufio.NewReader(&timeoutReader{f: p.stdout, timeout: timeout, left: relay.MaxHeaderBytes})
+	stdout := &timeoutReader{f: p.stdout, timeout: timeout, left: relay.MaxHeaderBytes}
+	in := bufio.NewReader(stdout)
 	status, phrase, header, err := relay.ReadCGIHeader(in)
 	if err != nil {
-		return err
+		return cmp.Or(stdout.timeoutErr, err) // the parser reports a line that a timeout interrupted as malformed
 	}
-	return relay.CGIResponse(r, status, phrase, header, &timeoutReader{f: p.stdout, in: in, timeout: timeout, left: -1}, relay.Upstream{})
+
+	stdout.left = -1
+	return relay.CGIResponse(r, status, phrase, header, in, relay.Upstream{})
 }
 
 // timeoutReader reads from a pipe with a timeout on each read and an optional size limit.
 type timeoutReader struct {
-	f       *os.File
-	in      io.Reader // reader to use instead of f, if not nil
-	timeout time.Duration
-	left    int // bytes that may still be read; negative means no limit
+	f          *os.File
+	timeout    time.Duration
+	left       int   // bytes that may still be read; negative means no limit
+	timeoutErr error // of the read that timed out; every later read returns it too
 }
 
 func (r *timeoutReader) Read(b []byte) (int, error) {
+	if r.timeoutErr != nil {
+		return 0, r.timeoutErr
+	}
 	if r.left == 0 {
 		return 0, relay.ErrHeaderTooLarge
-	}
-
-	r.f.SetReadDeadline(time.Now().Add(r.timeout)) // cannot fail: pipes support deadlines
-	if r.in != nil {
-		return r.in.Read(b)
 	}
 
 	if r.left > 0 && len(b) > r.left {
 		b = b[:r.left]
 	}
 
+	r.f.SetReadDeadline(time.Now().Add(r.timeout)) // cannot fail: pipes support deadlines
 	n, err := r.f.Read(b)
 	if r.left > 0 {
 		r.left -= n
 	}
-	return n, relay.AnnotateTimeout(err, "cgi-timeout", r.timeout)
+
+	if spool.IsTimeout(err) {
+		r.timeoutErr = relay.AnnotateTimeout(err, "cgi-timeout", r.timeout)
+		return n, r.timeoutErr
+	}
+	return n, err
 }
 
 // kill sends SIGKILL to the script's process group, unless the script has already been reaped.

@@ -46,7 +46,21 @@ func (p *Proxy) roundTripHTTP1(ctx context.Context, req *http.Request, buffered 
 	case shared.unsafe != nil && (req.Body == nil || buffered != nil):
 		return p.roundTripUnsafe(ctx, shared.unsafe, req, buffered)
 	}
-	return p.unpooled.RoundTrip(req.WithContext(ctx))
+	return p.roundTripUnpooled(ctx, req)
+}
+
+// roundTripUnpooled sends req on a new connection.
+func (p *Proxy) roundTripUnpooled(ctx context.Context, req *http.Request) (*http.Response, error) {
+	var conn *uploadConn
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GotConn: func(info httptrace.GotConnInfo) { conn, _ = info.Conn.(*uploadConn) },
+	})
+
+	resp, err := p.unpooled.RoundTrip(req.WithContext(ctx))
+	if err != nil && conn != nil {
+		return nil, conn.timeoutOr(err)
+	}
+	return resp, err
 }
 
 // errStaleConnection is wrapped by the failure of a request that cannot be repeated, if the upstream may merely have closed
@@ -77,7 +91,7 @@ func (p *Proxy) roundTripUnsafe(
 		if buffered != nil {
 			req.Body = io.NopCloser(&unread)
 		}
-		return p.unpooled.RoundTrip(req)
+		return p.roundTripUnpooled(ctx, req)
 	case a.responded.Load(), spool.IsTimeout(err):
 		return nil, err
 	}
@@ -158,7 +172,10 @@ func (a *pooledAttempt) roundTrip(ctx context.Context, pool *http.Transport, req
 			resp.Body.Close()
 		}
 		return nil, errResend
-	case err != nil, mayHaveLateBody(resp):
+	case err != nil:
+		a.conn.Close()
+		return nil, a.conn.timeoutOr(err)
+	case mayHaveLateBody(resp):
 		a.conn.Close()
 	case a.needsSuccess && resp.StatusCode/100 != 2:
 		resp.Body = closingBody{resp.Body, a.conn}

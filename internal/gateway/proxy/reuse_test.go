@@ -11,7 +11,9 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/spool"
@@ -69,4 +71,57 @@ func TestHeadersAndSmallBodyAreOneWrite(t *testing.T) {
 	}
 	theirs.Close()
 	request.Wait()
+}
+
+// If the process is not scheduled for a while, the read timeout of the connection can precede the timer of the transport.
+func TestReadTimeoutBeforeTransportTimerIsReportedAndNotResent(t *testing.T) {
+	for name, text := range map[string]string{"silent": "", "status line": "HTTP/1.1 2", "header name": "HTTP/1.1 200 OK\r\nX-"} {
+		for _, method := range []string{http.MethodGet, http.MethodPost} {
+			t.Run(name+" "+method, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					var stalled atomic.Int32
+					serve := func(c net.Conn) {
+						in := bufio.NewReader(c)
+						for r, err := http.ReadRequest(in); err == nil; r, err = http.ReadRequest(in) {
+							if r.URL.Path == "/stall" {
+								stalled.Add(1)
+								io.WriteString(c, text)
+							} else {
+								io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+							}
+						}
+					}
+
+					connect := func() *timeoutConn {
+						ours, theirs := net.Pipe()
+						go serve(theirs)
+						conn := &timeoutConn{Conn: ours, timeout: time.Second, closed: make(chan struct{})}
+						conn.headerBytesLeft.Store(-1)
+						return conn
+					}
+
+					p := New(Config{Timeout: time.Minute}, nil, nil)
+					defer p.Close()
+					p.shared.Load().pooled.DialContext = func(context.Context, string, string) (net.Conn, error) {
+						return newPooledConn(connect()), nil
+					}
+					p.unpooled.DialContext = func(context.Context, string, string) (net.Conn, error) {
+						return &uploadConn{timeoutConn: connect()}, nil
+					}
+
+					req, _ := http.NewRequest(method, "http://upstream/", nil)
+					if _, err := p.roundTripHTTP1(t.Context(), req, nil); err != nil {
+						t.Fatal(err)
+					}
+					synctest.Wait()
+
+					req, _ = http.NewRequest(method, "http://upstream/stall", nil)
+					_, err := p.roundTripHTTP1(t.Context(), req, nil)
+					if !spool.IsTimeout(err) || stalled.Load() != 1 {
+						t.Errorf("error %q after %d requests, want a timeout after one", err, stalled.Load())
+					}
+				})
+			})
+		}
+	}
 }

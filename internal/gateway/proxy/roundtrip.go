@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,6 +23,7 @@ type timeoutConn struct {
 	net.Conn
 	timeout         time.Duration // 0 means no timeout
 	headerBytesLeft atomic.Int64  // bytes left before the response headers must be complete; negative means no limit
+	timedOut        atomic.Bool   // a read has timed out, so every later read fails too
 	closed          chan struct{} // closed by Close
 	closeOnce       sync.Once
 
@@ -77,7 +79,24 @@ func (u uploadReader) Read(p []byte) (int, error) {
 	return n, spool.BodyError(err)
 }
 
+// timeoutOr returns the timeout if a read has timed out, and otherwise err. The header parsers discard a read error that
+// follows part of a line (see [bufio.Reader.ReadLine]), and report the line as malformed.
+func (c *timeoutConn) timeoutOr(err error) error {
+	if c.timedOut.Load() && !spool.IsTimeout(err) {
+		return c.timeoutError()
+	}
+	return err
+}
+
+func (c *timeoutConn) timeoutError() error {
+	return relay.AnnotateTimeout(os.ErrDeadlineExceeded, "http-timeout", c.timeout)
+}
+
 func (c *timeoutConn) Read(p []byte) (int, error) {
+	if c.timedOut.Load() { // a parser would take the rest of an interrupted line for a new line
+		return 0, c.timeoutError()
+	}
+
 	if left := c.headerBytesLeft.Load(); left == 0 {
 		return 0, relay.ErrHeaderTooLarge
 	} else if left > 0 && int64(len(p)) > left {
@@ -87,6 +106,7 @@ func (c *timeoutConn) Read(p []byte) (int, error) {
 	c.resetReadDeadline()
 	n, err := c.Conn.Read(p)
 	if err != nil {
+		c.timedOut.Store(errors.Is(err, os.ErrDeadlineExceeded))
 		err = relay.AnnotateTimeout(err, "http-timeout", c.timeout)
 	}
 
@@ -238,9 +258,9 @@ func (rt *roundTrip) rootCause(err error) error {
 		}
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return fmt.Errorf("connection closed before the response was complete: %w", err)
+		err = fmt.Errorf("connection closed before the response was complete: %w", err)
 	}
-	return err
+	return rt.conn.timeoutOr(err)
 }
 
 // close closes the connection, waits for the goroutine that sends the body, and releases the body.
