@@ -31,6 +31,8 @@ var (
 //   - A leader whose disk is stalled stops sending heartbeats. raft would keep sending them, because they need no disk
 //     write: no entry commits, and no follower starts an election. So does a leader whose appends do not reach a
 //     majority (see probe.Prober.WatchPaths).
+//   - A voter whose disk is stalled refuses pre-votes. It could not store the vote that follows, so the candidate would
+//     start an election that it cannot win.
 //   - A follower trusts the leader's commit index only as far as the request verifies its log (see sanitizeAppend), and
 //     ignores delayed snapshots (see isStaleSnapshot).
 //   - A voter may vote for a candidate that was added while the voter was down (see knownVoterID).
@@ -165,6 +167,11 @@ func (t *raftTransport) dispatchRPC(r raft.RPC) {
 			a.LeadershipTransfer = true // skips only the test for a known leader
 		}
 	case *raft.RequestPreVoteRequest:
+		if t.disk.IsStalled() {
+			r.Respond(nil, ErrDiskStalled)
+			return
+		}
+
 		a.ID = t.knownVoterID(a.ID)
 		if leader := t.staleLeader(); leader != "" {
 			a.Addr = []byte(leader) // likewise; a pre-vote is not stored

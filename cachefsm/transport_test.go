@@ -34,6 +34,7 @@ func TestLeaderWithStalledDiskIsReplaced(t *testing.T) {
 		disks := map[string]*stallableDisk{}
 		r := startCluster(t, 3, withStallableDisks(disks))
 		old, other := r.waitLeader(), r.follower()
+		term := old.g.Signals().Term
 		disks[old.id].setStalled(true)
 		defer disks[old.id].setStalled(false)
 
@@ -44,6 +45,9 @@ func TestLeaderWithStalledDiskIsReplaced(t *testing.T) {
 		}
 		if took := time.Since(start); took > store.StallThreshold+4*time.Second {
 			t.Errorf("an increment took %v", took)
+		}
+		if elections := other.g.Signals().Term - term; elections != 1 {
+			t.Errorf("replacing the leader took %d elections, want 1", elections)
 		}
 
 		time.Sleep(10 * time.Second)
