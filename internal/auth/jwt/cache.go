@@ -22,7 +22,13 @@ type verifiedToken struct {
 
 // size returns an upper estimate of the bytes that t takes in a tokenCache.
 func (t *verifiedToken) size() int {
-	const perToken, perClaim = 768, 128 // the structures of the cache and of the map, and the rounding of allocations
+	const (
+		perToken = 768 // the structures of the cache and of the map
+
+		// A map that has just grown takes 110 bytes per entry. A short name and a short value can take 16 bytes each.
+		perClaim = 144
+	)
+
 	size := perToken
 	for name, value := range t.claims {
 		size += perClaim + len(name) + cap(value)
