@@ -17,7 +17,10 @@ func TestUpgradeKeepsLordshipAndEpoch(t *testing.T) {
 		all := w.startReady(3, withDisk)
 		lord := all[2]
 		epoch := lord.epoch()
-		w.eventually(time.Second, "n1 has applied the grant", func() bool { return all[0].blue().View().Epoch == epoch })
+		w.eventually(time.Second, "n1 knows the lord", func() bool {
+			v := all[0].blue().View()
+			return v.Epoch == epoch && v.Lord == lord.id // the epoch begins with the offer, before there is a lord
+		})
 
 		synctest.Wait() // n1 counts that first change
 		stop := w.flood(6, "n", all...)
