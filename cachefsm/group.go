@@ -199,7 +199,7 @@ type Group struct {
 	observed    chan struct{}
 	lastAppend  time.Time      // time of the last entry appended here; used only by the write batcher
 	stamps      stampClock     // used only by the write batcher
-	leaving     atomic.Bool    // the leader is serving a Leave
+	voterChange atomic.Bool    // the leader is serving a Leave or promoting a nonvoter
 	loading     atomic.Bool    // the state is being restored in the background
 	restoring   sync.WaitGroup // the goroutine that loads the snapshot; Close waits for it
 	raftWaiters sync.WaitGroup // goroutines that wait on raft futures, which may never resolve after raft shuts down

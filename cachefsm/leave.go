@@ -47,6 +47,8 @@ var (
 	ErrLeaveLostQuorum = errors.New("too few of the remaining voters are replicating to form a majority")
 )
 
+var errVoterChange = errors.New("another change of the voters is in progress")
+
 // leaveRetry is the pause between two rounds of leave requests.
 const leaveRetry = 100 * time.Millisecond
 
@@ -118,10 +120,10 @@ func (g *Group) handleLeave(ctx context.Context, id string) ([]byte, error) {
 	if !g.peersByID()[id].Leaving {
 		return nil, errors.New("the leader has not received the announcement of the departure yet")
 	}
-	if !g.leaving.CompareAndSwap(false, true) { // two removals that are safe separately may not be safe together
-		return nil, errors.New("another node is being removed")
+	if !g.voterChange.CompareAndSwap(false, true) { // two removals that are safe separately may not be safe together
+		return nil, errVoterChange
 	}
-	defer g.leaving.Store(false)
+	defer g.voterChange.Store(false)
 
 	committed := make(chan error, 1) // also confirms a removal whose reply was lost
 	g.raftWaiters.Go(func() { committed <- g.raft.Barrier(g.o.Timeout).Error() })

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/cohortd/cohort/cachefsm/op"
 )
 
 // Peer is a node known through gossip. It may or may not be a member of the raft group yet.
@@ -337,23 +339,49 @@ func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, le
 	}
 
 	id := raft.ServerID(c.ID)
-	var f raft.IndexFuture
 	switch c.Kind {
 	case AddNonvoter, Rename: // for an existing voter, AddNonvoter only updates the address
-		f = g.raft.AddNonvoter(id, serverAddress(c.ID, c.Name), 0, g.o.Timeout)
+		err = g.raft.AddNonvoter(id, serverAddress(c.ID, c.Name), 0, g.o.Timeout).Error()
 	case Promote:
-		f = g.raft.AddVoter(id, serverAddress(c.ID, c.Name), 0, g.o.Timeout)
+		err = g.promote(ctx, c.ID, c.Name)
 	case Demote:
-		f = g.raft.DemoteVoter(id, 0, g.o.Timeout)
+		err = g.raft.DemoteVoter(id, 0, g.o.Timeout).Error()
 	case Remove:
-		f = g.raft.RemoveServer(id, 0, g.o.Timeout)
+		err = g.raft.RemoveServer(id, 0, g.o.Timeout).Error()
 	}
 
-	if err := f.Error(); err != nil {
+	if err != nil {
 		return false, fmt.Errorf("%v %s: %w", c.Kind, c.ID, err)
 	}
 	g.log.Info("raft membership changed", "change", c.Kind.String(), "member", g.o.NodeName(c.ID), "reason", c.Reason)
 	return true, nil
+}
+
+// promotionQuery asks a nonvoter for the result of checkPromotion. Package probe defines the queries 1 to 3.
+var promotionQuery = []byte{op.Version, 4}
+
+// promote makes the nonvoter id a voter, unless it is leaving. The leader asks the node itself, because an earlier leader
+// may have removed it before gossip reached this one. The node would then stop while the quorum depends on it.
+func (g *Group) promote(ctx context.Context, id, name string) error {
+	if !g.voterChange.CompareAndSwap(false, true) { // the node must not leave between its reply and its promotion
+		return errVoterChange
+	}
+	defer g.voterChange.Store(false)
+
+	ctx, cancel := context.WithTimeout(ctx, g.o.Timeout)
+	defer cancel()
+	if _, err := g.o.RPC.Call(ctx, id, g.o.Kinds.Term, promotionQuery); err != nil {
+		return err
+	}
+	return g.raft.AddVoter(raft.ServerID(id), serverAddress(id, name), 0, g.o.Timeout).Error()
+}
+
+// checkPromotion returns an error if this node must not become a voter.
+func (g *Group) checkPromotion() error {
+	if g.peersByID()[g.o.ID].Leaving {
+		return errors.New("the node is leaving the cluster")
+	}
+	return nil
 }
 
 // transferToPreferred transfers the leadership to the first preferred voter that accepts it.

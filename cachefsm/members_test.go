@@ -489,3 +489,34 @@ func TestForgetRemovesOnlyDeadMembers(t *testing.T) {
 		r.do("n2", inc("k"))
 	})
 }
+
+// The leader that removed a node may be followed by one that gossip has not reached. If that leader made the node a voter
+// again, the node would stop while the quorum depends on it.
+func TestLeaderWithStaleGossipDoesNotPromoteLeavingNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		current := newFakePeerSource()
+		stale := newFakePeerSource()
+		for _, id := range []string{"n1", "n2", "n3"} {
+			current.set(Peer{ID: id, Name: id, Alive: true})
+			stale.set(Peer{ID: id, Name: id, Alive: true})
+		}
+		sources := map[string]PeerSource{"n1": current, "n2": stale, "n3": current}
+		r := startCluster(t, 3, func(o *Options) { o.Peers = sources[o.ID] })
+		r.transfer("n1")
+
+		current.set(Peer{ID: "n3", Name: "n3", Alive: true, Leaving: true})
+		if err := r.nodes["n3"].g.Leave(r.ctx(10 * time.Second)); err != nil {
+			t.Fatal(err)
+		}
+
+		r.transfer("n2")
+		time.Sleep(5 * reconcileInterval)
+		if voters, _ := r.nodes["n2"].g.Members(); slices.Contains(voters, "n3") {
+			t.Fatalf("voters = %v after n3 has left", voters)
+		}
+
+		// A node that withdraws its departure becomes a voter again.
+		current.set(Peer{ID: "n3", Name: "n3", Alive: true})
+		r.wantMembers([]string{"n1", "n2", "n3"}, nil)
+	})
+}

@@ -106,14 +106,17 @@ func parseTermReply(b []byte) (termReply, error) {
 }
 
 // HandleTerm serves frames of kind FrameKinds.Term: it returns this node's current term and log position. raft persists
-// a term before the node can vote in it. It also serves a leader's request to call it back, probe.DiskQuery and
-// probe.ExitQuery.
+// a term before the node can vote in it. It also serves a leader's request to call it back, probe.DiskQuery,
+// probe.ExitQuery and promotionQuery.
 func (g *Group) HandleTerm(ctx context.Context, from string, payload []byte) ([]byte, error) {
 	if slices.Equal(payload, probe.CallbackRequest) {
 		return []byte{g.prober.CallBack(ctx, from)}, nil
 	}
 	if slices.Equal(payload, probe.DiskQuery) {
 		return nil, errors.Join(g.disk.Check(ctx), g.disk.Err())
+	}
+	if slices.Equal(payload, promotionQuery) {
+		return nil, g.checkPromotion()
 	}
 
 	isExitQuery := slices.Equal(payload, probe.ExitQuery)

@@ -191,6 +191,11 @@ func raftMutants() []mutant {
 			nodeTest("TestNodeThatLeavesRightAfterACrashIsNotAddedAgain"),
 		},
 		{
+			"a leader with stale gossip promotes a node that leaves",
+			one("cachefsm/members.go", "if g.peersByID()[g.o.ID].Leaving {", "if false {"),
+			cacheTest("TestLeaderWithStaleGossipDoesNotPromoteLeavingNode"),
+		},
+		{
 			"the default legion quorum stays high after nodes have left",
 			one("legion/run.go", "return min(l.cfg.Quorum, limit)", "return l.cfg.Quorum"),
 			nodeTest("TestLeaveShrinksToOneNodeWithoutOutage"),
