@@ -450,3 +450,24 @@ func TestCronRunOfLordThatStopsReceivingHasOutcome(t *testing.T) {
 		}
 	})
 }
+
+// The scheduler polls during the pause, and the commit of the outcome completes after that. See callersWithMutex.
+func TestCronOutcomeIsCommittedWhileLordIsPaused(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.withJobs(rarely).duration = 950 * time.Millisecond
+		all := w.startReady(3)
+		w.net.Delay(0, 0)
+		nextPoll := time.Now().Truncate(time.Second).Add(time.Second)
+		time.Sleep(time.Until(nextPoll))
+		all[2].postJob("run")
+
+		w.net.Delay(40*time.Millisecond, 0)
+		time.Sleep(time.Until(nextPoll.Add(990 * time.Millisecond)))
+		all[2].pause()
+		time.Sleep(time.Second)
+		all[2].resume()
+
+		time.Sleep(time.Second)
+		all[0].wantOutcomes("succeeded n3")
+	})
+}

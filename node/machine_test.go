@@ -6,6 +6,9 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"runtime/debug"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -193,10 +196,23 @@ type pausableClock struct {
 }
 
 func (g *pausableClock) Now() clock.Reading {
-	if shut := g.pausedChan(); shut != nil {
+	if shut := g.pausedChan(); shut != nil && !callerHoldsMutex() {
 		<-shut
 	}
 	return g.Clock.Now()
+}
+
+// callersWithMutex lists the functions that read the clock while they hold a mutex. A pause must not block them: virtual
+// time stops while another goroutine waits for the mutex, so the pause would never end.
+var callersWithMutex = []string{
+	"cachefsm.(*LocalStore).advance",
+	"cron.(*Runner).poll",
+	"node.(*Node).applyDrain",
+}
+
+func callerHoldsMutex() bool {
+	stack := string(debug.Stack())
+	return slices.ContainsFunc(callersWithMutex, func(name string) bool { return strings.Contains(stack, name+"(") })
 }
 
 func (g *pausableClock) pausedChan() <-chan struct{} {
@@ -205,7 +221,7 @@ func (g *pausableClock) pausedChan() <-chan struct{} {
 	return g.paused
 }
 
-// pause blocks every goroutine of the node that reads the clock. The guardians keep running.
+// pause blocks every goroutine of the node that reads the clock, except callersWithMutex. The guardians keep running.
 func (b *simMachine) pause() {
 	b.pausable.mu.Lock()
 	defer b.pausable.mu.Unlock()
