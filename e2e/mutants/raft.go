@@ -188,7 +188,7 @@ func raftMutants() []mutant {
 		{
 			"a node that leaves right after a crash is added again",
 			one("internal/cluster/members.go", "if i.Meta.Leaving {", "if false {"),
-			nodeTest("TestNodeThatLeavesRightAfterACrashIsNotAddedAgain"),
+			clusterTest("TestCrashedIncarnationDoesNotReplaceOneThatLeft"),
 		},
 		{
 			"a leader with stale gossip promotes a node that leaves",

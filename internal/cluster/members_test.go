@@ -94,6 +94,27 @@ func TestMemberlistNameRoundTrip(t *testing.T) {
 	}
 }
 
+// The raft leaders add every node that is alive and not leaving.
+func TestCrashedIncarnationDoesNotReplaceOneThatLeft(t *testing.T) {
+	v := newMemberView(func() Member { return Member{ID: identity(1).ID, Alive: true} })
+	id := identity(2).ID
+	markAlive := func(incarnation uint64, m Meta) {
+		meta, err := appendMeta(nil, "n2", m)
+		if err != nil {
+			t.Fatal(err)
+		}
+		v.markAlive(memberlistName(id, incarnation), "10.0.0.2:7400", meta)
+	}
+
+	markAlive(1, Meta{}) // its crash has not been detected
+	markAlive(2, Meta{Leaving: true})
+	v.markDead(memberlistName(id, 2))
+
+	if got := v.snapshot()[1]; got.ID != id || got.Alive {
+		t.Errorf("member = %+v, want %s dead", got, id)
+	}
+}
+
 func TestMeta(t *testing.T) {
 	full := Meta{
 		Client: true, Draining: true, NoState: true, Protocol: 200, Expect: maxExpect, ClusterID: strings.Repeat("c", maxClusterIDLen),
