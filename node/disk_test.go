@@ -8,9 +8,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 )
 
@@ -49,10 +51,14 @@ func (d *simDisk) wait() error {
 	return nil
 }
 
+// recoveredLatency is the least that a write takes after a fault. A real write never takes zero time, and the store treats
+// a probe of that duration as missing, so it would keep reporting the latency of the fault.
+const recoveredLatency = time.Nanosecond
+
 func (d *simDisk) setLatency(latency time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.latency = latency
+	d.latency = max(latency, recoveredLatency)
 }
 
 // stallDisk blocks all raft writes until resumeDisk is called or the node is stopped.
@@ -70,6 +76,7 @@ func (b *simMachine) resumeDisk() {
 	if b.disk.stalled != nil {
 		close(b.disk.stalled)
 		b.disk.stalled = nil
+		b.disk.latency = max(b.disk.latency, recoveredLatency)
 	}
 }
 
@@ -142,4 +149,24 @@ func (w *simCluster) stallAllDisks(d time.Duration) {
 		b.stallDisk()
 		time.AfterFunc(d, b.resumeDisk)
 	}
+}
+
+// An idle group has no new writes to replace the slow ones, so only the probe shows the recovery.
+func TestDiskSlowEndsInIdleGroup(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		b := w.startReady(3)[0]
+		g := b.running().cache
+		b.disk.setLatency(300 * time.Millisecond)
+		for range 4 {
+			if _, err := g.RequestDigest(w.t.Context()); err != nil {
+				w.t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+		}
+		w.awaitHealth(detectionTime, w.live(), func(h api.Health) bool { return h.State == api.Degraded })
+
+		b.disk.setLatency(0)
+		w.eventually(10*time.Second, "the disk is fast again", func() bool { return g.Disk().SyncLatency < time.Millisecond })
+		w.awaitHealthy(1)
+	})
 }
