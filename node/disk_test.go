@@ -164,6 +164,7 @@ func TestDiskSlowEndsInIdleGroup(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		w.awaitHealth(detectionTime, w.live(), func(h api.Health) bool { return h.State == api.Degraded })
+		time.Sleep(20 * time.Second) // leader moves and events cause more writes
 
 		b.disk.setLatency(0)
 		w.eventually(10*time.Second, "the disk is fast again", func() bool { return g.Disk().SyncLatency < time.Millisecond })
