@@ -6,6 +6,9 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
 )
 
 const (
@@ -24,7 +27,23 @@ const (
 
 // gcBallast allocates memory that is never touched and therefore never resident. The garbage collector paces itself by
 // the live heap, which is so small in a node that it would otherwise run after every few megabytes of requests.
-func gcBallast() []byte { return make([]byte, ballastSize) }
+func gcBallast() []byte {
+	ballast := make([]byte, ballastSize)
+
+	// If the allocation includes a page that was used before, the runtime clears all of it, which makes it resident.
+	unix.Madvise(wholePages(ballast), unix.MADV_DONTNEED) // a failure only costs memory
+	return ballast
+}
+
+// wholePages returns the part of b that starts and ends at page boundaries. b must be at least one page long.
+func wholePages(b []byte) []byte {
+	pageSize := os.Getpagesize()
+	offset := int(uintptr(unsafe.Pointer(&b[0])) % uintptr(pageSize))
+	if offset != 0 {
+		b = b[pageSize-offset:]
+	}
+	return b[:len(b)-len(b)%pageSize]
+}
 
 // gcPercent returns the value of GOGC for a live heap that includes the ballast. A larger heap is collected rarely enough
 // without the ballast, so the garbage stays at enoughGarbage, and grows again only when the heap is twice that size.

@@ -1,6 +1,33 @@
 package main
 
-import "testing"
+import (
+	"bytes"
+	"os"
+	"runtime"
+	"testing"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+func TestBallastInReusedMemoryIsNotResident(t *testing.T) {
+	runtime.KeepAlive(bytes.Repeat([]byte{1}, 2*ballastSize))
+	runtime.GC()
+
+	pages := wholePages(gcBallast())
+
+	states := make([]byte, len(pages)/os.Getpagesize())
+	_, _, errno := unix.Syscall(unix.SYS_MINCORE,
+		uintptr(unsafe.Pointer(&pages[0])), uintptr(len(pages)), uintptr(unsafe.Pointer(&states[0])))
+	if errno != 0 {
+		t.Fatal(errno)
+	}
+
+	// The kernel can merge either end of the ballast into a huge page.
+	if resident := bytes.Count(states, []byte{1}); resident > len(states)/4 {
+		t.Errorf("%d of the ballast's %d pages are resident", resident, len(states))
+	}
+}
 
 func TestMemoryIsReleasedOnlyWhileIdle(t *testing.T) {
 	const mib = 1 << 20
