@@ -321,6 +321,35 @@ func TestRecipeCaddyForwardAuth(t *testing.T) {
 	c.checkProxyAdmitsExactlyTheLimit()
 }
 
+// If a check takes an idle connection while its own dial is pending, Caddy can dial the application instead, and pool that
+// connection for later checks (caddyserver/caddy#7859). The race is rare, so the test checks for its precondition.
+func TestCaddyRecipeReusesNoConnectionForChecks(t *testing.T) {
+	var checks atomic.Int64
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case "/livez":
+			w.WriteHeader(http.StatusUnauthorized)
+		case "/v1/forward-auth/api":
+			checks.Add(1)
+			if !r.Close {
+				t.Error("Caddy keeps the connection of a check open")
+			}
+		}
+	}))
+	defer server.Close()
+
+	c := &recipeCluster{testCluster: newTestCluster(t, 0, "", nil), front: testenv.FreeAddr(t)}
+	addr := server.Listener.Addr().String()
+	c.localizer = strings.NewReplacer("example.org", "http://"+c.front, "127.0.0.1:8000", addr,
+		"10.0.0.1:9000", addr, "10.0.0.2:9000", addr, "10.0.0.3:9000", addr)
+	c.startCaddy("Caddy forward_auth")
+
+	got := rawStatuses(t, c.front, "GET / HTTP/1.1\r\nHost: "+c.front+"\r\n\r\n", 1)
+	if !slices.Equal(got, []int{200}) || checks.Load() != 1 {
+		t.Errorf("statuses %v after %d checks, want 200 after one check", got, checks.Load())
+	}
+}
+
 // A stopped node accepts connections but never responds. The leader is the worst case, because the other nodes cannot
 // respond either until they have elected a new one.
 func TestForwardAuthRecipesSurviveStoppedNode(t *testing.T) {
