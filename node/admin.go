@@ -9,6 +9,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/health/overload"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/host/apiserver"
 	"github.com/cohortd/cohort/legion"
@@ -69,6 +70,7 @@ func (n *Node) registerFeatures() {
 	n.lockService.Register(h)
 	n.crons.scheduler.Register(h)
 	n.gateway.Register(h)
+	overload.Register(h, n.overload)
 	n.clusterHealth.RegisterMetrics(h)
 	for _, l := range n.legions {
 		l.RegisterMetrics(h)

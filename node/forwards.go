@@ -78,6 +78,7 @@ func newForwardService(n *Node) *forwardService {
 	s := &forwardService{n: n, inherited: make([]*os.File, len(n.cfg.Forwards))}
 	for _, cfg := range n.cfg.Forwards {
 		cfg.MaxDescriptors = n.descriptors.forward
+		cfg.Overload = n.overload
 		s.forwarders = append(s.forwarders, tcpforward.New(cfg, lordLocator{n, cfg.Legion}, n.log))
 	}
 	s.previousAddrs, _ = host.State(n.host, "member_addresses", s.memberAddrs)

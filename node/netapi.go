@@ -41,7 +41,7 @@ func (s *apiServer) run(ctx context.Context, ready func()) error {
 	log.Info("listening", "addr", l.Addr().String(), "tls", cfg.API.Listen.TLS != nil)
 	ready()
 	routes := s.n.adminServer.gate.ExplainInterruptions(s.n.host.Routes())
-	return apiserver.ServeNetwork(ctx, l, routes, s.access(), s.n.descriptors.api, log)
+	return apiserver.ServeNetwork(ctx, l, routes, s.access(), s.n.descriptors.api, s.n.overload, log)
 }
 
 func (s *apiServer) access() apiserver.Access {

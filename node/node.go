@@ -86,6 +86,7 @@ type Deps struct {
 	Args            []string              // arguments of `cohort run`; required for upgrades and reloads
 	Handoff         *upgrade.Handoff      // result of upgrade.Inherit; nil on a cold start
 	Process         procsetup.State       // result of procsetup.Apply, if it was called
+	ProcessMemory   ProcessMemory         // determines the bound on memory
 	Embedding       Embedding             // extensions of the host application, if any
 
 	Requests io.Writer    // request log; nil: requests are written to Log
@@ -109,6 +110,7 @@ type Node struct {
 
 	generatedSecret string // the cluster secret, if none is configured
 	descriptors     descriptorShares
+	overload        *connlimit.OverloadManager
 
 	// Cluster membership and replicated state.
 	id            *cluster.Identity
@@ -230,6 +232,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 		n.host.Inherit(deps.Handoff, n.log)
 	}
 
+	n.overload = newOverloadManager(n)
 	n.clusterHealth = newClusterHealth(n)
 	n.balancer = leadership.New(n.host, n.clusterHealth, n.log)
 	n.adminServer = &adminServer{dir: cfg.Data}
@@ -250,6 +253,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	n.caches = cachesvc.New(cfg.Caches, deps.Clock, n.log)
 	for _, m := range cfg.Memcached {
 		m.MaxConns = n.descriptors.memcached
+		m.Overload = n.overload
 		server := memcached.New(m, n.caches.MemcachedStore(m.Cache), n.log)
 		n.memcached = append(n.memcached, &memcachedListener{Server: server, n: n, cfg: gateway.ListenerConfig{Addr: m.Addr, Where: m.Where}})
 	}
@@ -272,7 +276,8 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	gatewayCfg.CGI.Protected = n.protected
 	n.acme = acme.New(cfg.ACME, n.log.With("component", "acme"))
 	gatewayCfg.ACME = n.acme
-	gatewayCfg.Memory = connlimit.MemoryLimit()
+	gatewayCfg.Memory = n.overload.Limit()
+	gatewayCfg.Overload = n.overload
 	gatewayCfg.MaxDescriptors = n.descriptors.gateway
 	gatewayCfg.MaxIdleUpstreamConns = n.descriptors.idleUpstreams
 
@@ -519,6 +524,7 @@ func (n *Node) components() (components []lifecycle.Component) {
 	alarms := len(n.cfg.Alarm.Alarms) > 0
 	phases := n.cfg.Hooks
 
+	add(true, "client turns", n.overload.RunTurns) // stops last, because a handover needs the CPU too
 	add(n.deps.Network == nil, "admin socket", n.adminServer.run)
 	add(n.cfg.API.AppSocket != "", "app socket", n.appServer.run) // stops late, because lock holders renew through it
 	add(n.cfg.Stats.Addr != "", "stats", n.upgrader.withRetry(n.stats.serveStats))
@@ -578,6 +584,7 @@ func (n *Node) components() (components []lifecycle.Component) {
 	add(n.sharedMetrics != nil, "shared metrics", n.sharedMetrics.Run)
 	add(len(n.cfg.CacheSync) > 0, "cache-sync", n.importCaches)
 	add(true, "policy", n.policies.run)
+	add(n.hasClientListener(), "memory bound", n.overload.RunMemory)
 	for _, m := range n.memcached {
 		add(true, "memcached "+m.cfg.Addr, m.run)
 	}

@@ -14,8 +14,8 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/health"
+	"github.com/cohortd/cohort/internal/health/overload"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/internal/telemetry/collect"
 	"github.com/cohortd/cohort/internal/telemetry/stats"
 	"github.com/cohortd/cohort/router"
@@ -90,7 +90,7 @@ func (n *Node) notReadyReason() string {
 	case n.draining.Load():
 		return "the node is drained"
 	}
-	return cmp.Or(n.readiness.Fault(), n.health.monitor.LoadError())
+	return cmp.Or(overload.NotReadyReason(n.overload), n.readiness.Fault(), n.health.monitor.LoadError())
 }
 
 // httpHandler returns the handler for /metrics, /livez and /readyz.
@@ -115,7 +115,7 @@ func (ss *statsService) serveStats(ctx context.Context, ready func()) error {
 		return err
 	}
 	ready()
-	return n.cfg.Stats.Serve(ctx, l, connlimit.NewBudget(n.descriptors.monitoring, n.log.With("component", "stats")), ss.snapshot)
+	return n.cfg.Stats.Serve(ctx, l, stats.NewLimits(n.descriptors.monitoring, n.overload, n.log.With("component", "stats")), ss.snapshot)
 }
 
 // serveMetrics serves httpHandler on the http-metrics address.
@@ -127,7 +127,7 @@ func (ss *statsService) serveMetrics(ctx context.Context, ready func()) error {
 	}
 	ready()
 	log := n.log.With("component", "metrics")
-	return stats.ServeMonitoring(ctx, l, connlimit.NewBudget(n.descriptors.monitoring, log), ss.httpHandler(), log)
+	return stats.ServeMonitoring(ctx, l, stats.NewLimits(n.descriptors.monitoring, n.overload, log), ss.httpHandler(), log)
 }
 
 // pushStats sends statistics to the stats-push and carbon targets.

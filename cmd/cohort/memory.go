@@ -83,6 +83,31 @@ func releaseIdleMemory(ctx context.Context) {
 	}
 }
 
+// limitRuntimeMemory keeps the memory limit of the Go runtime at the result of limit until ctx is done, unless GOMEMLIMIT is
+// set or the result is 0. Without a limit, the runtime lets garbage grow as if the memory were endless.
+func limitRuntimeMemory(ctx context.Context, limit func() int64) {
+	if os.Getenv("GOMEMLIMIT") != "" || limit() == 0 {
+		return
+	}
+
+	ticker := time.NewTicker(idleCheckInterval)
+	defer ticker.Stop()
+	var current int64
+	for {
+		// Setting the limit stops all goroutines briefly, so small changes are skipped.
+		if next := limit(); max(next-current, current-next) > current/64 {
+			current = next
+			debug.SetMemoryLimit(next)
+		}
+
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
 // releasePolicy decides when to release memory.
 type releasePolicy struct {
 	checked, released uint64        // total bytes allocated at the last check and at the last release

@@ -114,6 +114,7 @@ func runNode(cmd *cobra.Command, args []string) error {
 	n, err := node.New(cfg, node.Deps{
 		Log: log.Logger, Requests: log.requests, Reopen: log.reopen, Rotate: log.rotate,
 		Version: versionText(), Args: args, Handoff: handoff, Process: procState,
+		ProcessMemory: node.ProcessMemory{Exclusive: true, Ballast: ballastSize},
 	})
 	if err != nil {
 		return newConfigErrors(config.NameOf(args), err)
@@ -163,6 +164,7 @@ func serve(
 	untilExit, exited := context.WithCancel(context.WithoutCancel(ctx)) // a shutdown may outlast the watchdog
 	defer exited()
 	wg.Go(func() { releaseIdleMemory(runCtx) })
+	wg.Go(func() { limitRuntimeMemory(runCtx, n.RuntimeMemoryLimit) })
 	defer context.AfterFunc(ctx, func() { notifier.notifyStopping(n.LongestStop()) })()
 
 	return n.Run(ctx, func() {

@@ -11,6 +11,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/cgi"
 	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/gateway/static"
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 // DefaultStopGrace is the default of Config.StopGrace.
@@ -35,6 +36,8 @@ type Config struct {
 	Memory               int64 // the memory limit of the node in bytes, from which budgets are derived; default 1 GiB
 	MaxDescriptors       int   // file descriptors for client connections and their requests; 0 means no limit
 	MaxIdleUpstreamConns int   // pooled connections to all upstreams together; 0 means no limit
+
+	Overload *connlimit.OverloadManager // bounds the memory and CPU time of all clients of the node; may be nil
 
 	ACMENames   []string // the names for which ACME provides certificates
 	ACME        ACME     // required by Gateway.Run if there are ACMENames

@@ -28,6 +28,7 @@ import (
 type clientConn struct {
 	net.Conn                              // the TLS connection on an HTTPS listener
 	socket           net.Conn             // the accepted connection, below TLS and the other protocols
+	proxied          *proxyProtoConn      // nil without the PROXY protocol
 	listener         *ListenerConfig      // the listener that accepted it
 	shuttingDown     *atomic.Bool         // the gateway is shutting down; close after each response
 	received         *atomic.Uint64       // counts request body bytes
@@ -56,6 +57,8 @@ type clientConn struct {
 	maxHeaderBytes int
 	prefaceLeft    string                     // the rest of the HTTP/2 preface, while all bytes have matched it
 	http2          atomic.Pointer[http2Meter] // nil for HTTP/1
+	resetFloods    *connlimit.Overloads       // counts the connection if it resets too many streams
+	injected       []byte                     // the rest of a frame that Read passes to net/http in place of input
 	http1          connlimit.HTTP1Scanner
 	hijacked       atomic.Bool  // the remaining bytes are not HTTP
 	withheld       []byte       // refused by http1; they are tunnel data if an earlier request hijacks the connection
@@ -133,6 +136,7 @@ func (c *clientConn) bodyPending() bool {
 // unread data sends a TCP reset, which can discard the response before the client reads it.
 func (c *clientConn) Close() error {
 	defer c.slot.Release()
+	defer c.memory.Close()
 	c.releaseHeaders()
 	c.http2.Load().close()
 	if c.noReuse.Load() && c.CloseWrite() == nil {
@@ -223,8 +227,15 @@ func (c *clientConn) Read(p []byte) (int, error) {
 		return n, nil
 	}
 
+	if m := c.http2.Load(); m != nil {
+		return c.readFrames(p, m)
+	}
+
 	n, err := c.readRequest(p)
 	n = c.meterRead(p[:n])
+	if n > 0 && !c.memory.AwaitTurn() {
+		return 0, net.ErrClosed
+	}
 	if !c.sawRequestLine.Load() && bytes.IndexByte(p[:n], '\n') >= 0 {
 		c.sawRequestLine.Store(true)
 	}
@@ -239,8 +250,11 @@ func (c *clientConn) readRequest(p []byte) (int, error) {
 	return c.readPacket(p)
 }
 
-// send writes to the client with the write timeout applied.
+// send writes to the client with the write timeout applied. It takes a turn, because one read can cause any amount of work.
 func (c *clientConn) send(p []byte) (int, error) {
+	if !c.memory.AwaitTurn() {
+		return 0, net.ErrClosed
+	}
 	c.extendWriteDeadline()
 	return c.Conn.Write(p)
 }
@@ -347,6 +361,10 @@ func (c *clientConn) writeWithPhrase(p []byte) (int, error) {
 		return c.send(p)
 	}
 
+	if !c.memory.AwaitTurn() {
+		return 0, net.ErrClosed
+	}
+
 	c.extendWriteDeadline()
 	line := append(append(append([]byte{}, p[:upToStatus]...), ' '), c.phrase...)
 	c.phrase = ""
@@ -373,6 +391,10 @@ func (c *clientConn) ReadFrom(src io.Reader) (int64, error) {
 
 	var sent int64
 	for l.N > 0 {
+		if !c.memory.AwaitTurn() {
+			return sent, net.ErrClosed
+		}
+
 		c.extendWriteDeadline()
 		part := &io.LimitedReader{R: l.R, N: min(l.N, sendfileChunk)} // sendfile needs the file inside a single LimitedReader
 		n, err := io.Copy(c.Conn, part)
@@ -422,45 +444,36 @@ type clientListener struct {
 }
 
 func (l clientListener) Accept() (net.Conn, error) {
-	c, err := l.Listener.Accept()
+	socket, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
 
-	socket := c
-	if l.proxyProtoTimeout > 0 && l.config.Protocol == "" {
-		c = &proxyProtoConn{Conn: c, timeout: l.proxyProtoTimeout}
-	}
-
-	if l.config.Protocol == ProtocolSCGI || l.config.Protocol == ProtocolFastCGI {
-		c = &transcodingConn{Conn: c, protocol: l.config.Protocol, modifier1: l.modifier1, modifier2: l.modifier2}
-	}
-
-	if l.tls == nil {
-		plain := &clientConn{
-			Conn:         c,
-			socket:       socket,
-			listener:     l.config,
-			timeout:      l.timeout,
-			shuttingDown: l.shuttingDown,
-			received:     l.received,
-		}
-		if l.config.Protocol != "" {
-			plain.uwsgi = new(uwsgiRequest)
-		}
-		return plain, nil
-	}
-
-	secure := tls.Server(c, l.tls)
-	return &clientConn{
-		Conn:         secure,
+	c := &clientConn{
+		Conn:         socket,
 		socket:       socket,
 		listener:     l.config,
 		timeout:      l.timeout,
-		tlsConn:      secure,
 		shuttingDown: l.shuttingDown,
 		received:     l.received,
-	}, nil
+	}
+
+	if l.proxyProtoTimeout > 0 && l.config.Protocol == "" {
+		c.proxied = &proxyProtoConn{Conn: c.Conn, timeout: l.proxyProtoTimeout}
+		c.Conn = c.proxied
+	}
+
+	if l.config.Protocol == ProtocolSCGI || l.config.Protocol == ProtocolFastCGI {
+		c.Conn = &transcodingConn{Conn: c.Conn, protocol: l.config.Protocol, modifier1: l.modifier1, modifier2: l.modifier2}
+	}
+
+	if l.tls != nil {
+		c.tlsConn = tls.Server(handshakeConn{Conn: c.Conn, client: c}, l.tls)
+		c.Conn = c.tlsConn
+	} else if l.config.Protocol != "" {
+		c.uwsgi = new(uwsgiRequest)
+	}
+	return c, nil
 }
 
 // responseWriter adds custom reason phrases to the ResponseWriter of net/http. Each clientConn has one and reuses it

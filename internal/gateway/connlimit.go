@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"net"
 	"net/http"
 
 	"github.com/cohortd/cohort/internal/gateway/spool"
@@ -27,28 +28,7 @@ const uncountedLines = 4
 func (g *Gateway) updateSlot(c *clientConn, state http.ConnState) {
 	switch state {
 	case http.StateNew: // called from the accept loop, so no further connection is accepted until there is room
-		socket := c.Conn
-		if c.tlsConn != nil {
-			socket = c.tlsConn.NetConn() // a TLS close sends an alert, which may block
-		}
-
-		if t, ok := socket.(*transcodingConn); ok {
-			socket = t.Conn // its Close writes the end of the response
-		}
-
-		c.memory = g.memory.Open(socket, c.socket.RemoteAddr())
-		if proxied, ok := socket.(*proxyProtoConn); ok {
-			proxied.memory = c.memory
-		}
-
-		c.maxHeaderBytes = g.cfg.MaxHeaderBytes
-		c.http1.MaxLines = g.cfg.MaxVars + uncountedLines
-		c.prefaceLeft = http2Preface
-		c.slot = g.budget.Admit(socket, 1)
-		if c.slot == nil {
-			c.evicted.Store(true)
-			socket.Close()
-		}
+		g.admit(c)
 	case http.StateActive:
 		if !c.slot.SetBusy() {
 			c.evicted.Store(true)
@@ -62,4 +42,42 @@ func (g *Gateway) updateSlot(c *clientConn, state http.ConnState) {
 	case http.StateHijacked:
 		c.hijacked.Store(true)
 	}
+}
+
+// admit enters a new connection into the budgets, or closes it if there is no room.
+func (g *Gateway) admit(c *clientConn) {
+	// The budgets close the socket. Closing TLS or a transcoded protocol writes to the client, which may block.
+	c.memory = g.memory.Open(c.socket, c.socket.RemoteAddr())
+	if c.proxied != nil {
+		c.proxied.memory = c.memory
+	}
+
+	c.maxHeaderBytes = g.cfg.MaxHeaderBytes
+	c.resetFloods = &g.resets
+	c.http1.MaxLines = g.cfg.MaxVars + uncountedLines
+	c.prefaceLeft = http2Preface
+
+	if g.cfg.Overload.AdmitConn() {
+		c.slot = g.budget.Admit(c.memory, 1)
+	}
+	if c.slot == nil {
+		c.evicted.Store(true)
+		c.memory.Close()
+	}
+}
+
+// handshakeConn is the connection below TLS. It takes a turn for each read of the handshake, whose work is done before
+// clientConn.Read returns.
+type handshakeConn struct {
+	net.Conn
+	client *clientConn
+}
+
+// Read implements net.Conn.
+func (c handshakeConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if n > 0 && c.client.tlsState == nil && !c.client.memory.AwaitTurn() {
+		return 0, net.ErrClosed
+	}
+	return n, err
 }

@@ -125,6 +125,7 @@ func (g *Gateway) drain() int {
 func (g *Gateway) trackConnState(nc net.Conn, state http.ConnState) {
 	c := nc.(*clientConn)
 	g.updateSlot(c, state)
+	c.setHTTP2IdleDeadline(state, g.cfg.IdleTimeout)
 	was := c.state
 	c.state = state
 

@@ -43,6 +43,7 @@ type Gateway struct {
 	sni     sniMatchers // one matcher per entry of cfg.SNI
 	budget  *connlimit.Budget
 	memory  *connlimit.MemoryBudget
+	resets  connlimit.Overloads // HTTP/2 connections that were closed because they reset too many streams
 	tempDir tempDirMonitor
 
 	keepSockets  atomic.Bool         // Run leaves the sockets bound when it returns
@@ -65,6 +66,7 @@ type Gateway struct {
 func New(cfg Config, handler http.Handler, log *slog.Logger) *Gateway {
 	budget := connlimit.NewBudget(cmp.Or(cfg.MaxDescriptors, math.MaxInt), log)
 	memory := connlimit.NewMemoryBudget(memoryCapacity(cfg.Memory), memoryAllowance, log)
+	cfg.Overload.Manage(memory, connlimit.RoleGateway, connCost)
 	return &Gateway{
 		cfg:      cfg.withDefaults(),
 		handler:  handler,
@@ -113,7 +115,7 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 	plain := g.newServer(requests, false)
 	secure := g.newServer(requests, true)
 	//lint:ignore SA1019 any client can crash the HTTP/2 server of Go 1.26.8; decision 0113 says when this call can go
-	if err := http2.ConfigureServer(secure, nil); err != nil {
+	if err := http2.ConfigureServer(secure, &http2.Server{IdleTimeout: -1}); err != nil { // see setHTTP2IdleDeadline
 		return errors.Join(fmt.Errorf("gateway: configure HTTP/2: %w", err), closeAll(listeners))
 	}
 
@@ -310,6 +312,12 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 		return
 	case g.cfg.LimitPost > 0 && r.Body != http.NoBody: // leave NoBody unwrapped, so that net/http does not wait for a body
 		r.Body = http.MaxBytesReader(w, r.Body, g.cfg.LimitPost)
+	}
+
+	if !g.cfg.Overload.AdmitRequest() {
+		w.Header().Set("Connection", "close") // in HTTP/2, this sends GOAWAY
+		g.reject(w, r, http.StatusServiceUnavailable)
+		return
 	}
 
 	descriptors := descriptorsFor(r)

@@ -34,7 +34,7 @@ func newHTTP2Writer(w http.ResponseWriter, r *http.Request, c *clientConn) *http
 	writer := &http2Writer{ResponseWriter: w, control: http.NewResponseController(w), timeout: c.timeout, memory: c.memory, cost: handlerCost(r)}
 	writer.shuttingDown = c.shuttingDown
 	writer.memory.Add(writer.cost)
-	writer.control.SetWriteDeadline(time.Time{}) // clear the WriteTimeout of the server
+	writer.SetWriteDeadline(time.Time{}) // clear the WriteTimeout of the server
 	if r.Body != nil && r.Body != http.NoBody {
 		writer.body = &spool.Body{ReadCloser: r.Body, Control: writer.control, Timeout: c.timeout, Received: c.received, HTTP2: true}
 		r.Body = writer.body
@@ -108,8 +108,20 @@ func (w *http2Writer) withDeadline(write func() (int, error)) (int, error) {
 	w.memory.Add(writeCost)
 	defer w.memory.Add(-writeCost)
 	w.control.SetWriteDeadline(time.Now().Add(w.timeout))
-	defer w.control.SetWriteDeadline(time.Time{})
+	defer w.SetWriteDeadline(time.Time{})
 	return write()
+}
+
+// SetWriteDeadline sets the write deadline of the stream. It is called by http.ResponseController.
+//
+// It replaces the zero time with a distant one. net/http does not restart the timer of a closed stream, but if the deadline
+// was cleared, it creates a new timer, which keeps the stream and its connection in memory until it fires.
+func (w *http2Writer) SetWriteDeadline(t time.Time) error {
+	const century = 100 * 365 * 24 * time.Hour
+	if t.IsZero() {
+		t = time.Now().Add(century)
+	}
+	return w.control.SetWriteDeadline(t)
 }
 
 // Unwrap returns the underlying ResponseWriter, for http.ResponseController.

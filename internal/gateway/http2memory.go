@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/net/http2/hpack"
 
@@ -69,7 +70,7 @@ func (f *frameScanner) scan(p []byte, visit func(part []byte, offset int, last b
 // whose streams were reset, and keeps a request until its response is sent. The meter decodes the headers, because one
 // byte of HPACK can stand for 4 KiB. It validates nothing; net/http rejects invalid frames.
 //
-// The methods of a nil http2Meter do nothing.
+// The methods of a nil http2Meter that return nothing do nothing.
 type http2Meter struct {
 	account *connlimit.Account
 
@@ -91,6 +92,7 @@ type http2Meter struct {
 	reset       int64 // cost of reset streams that net/http may have queued
 	unstarted   int   // streams whose handler has not started
 	handlers    int   // that are running
+	resets      resetCounter
 
 	body         int64  // received body bytes that no handler has read
 	increment    uint32 // of the current WINDOW_UPDATE frame
@@ -147,6 +149,21 @@ func (m *http2Meter) handlerStarted() {
 }
 func (m *http2Meter) handlerReturned() { m.update(func() { m.handlers-- }) }
 func (m *http2Meter) close()           { m.update(func() { m.closed = true }) }
+
+// betweenFrames reports whether the client has completed its last frame and its last header block.
+func (m *http2Meter) betweenFrames() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	inBlock := (m.in.kind() == frameHeaders || m.in.kind() == frameContinuation) && !m.in.has(endHeaders)
+	return m.in.seen == 0 && !inBlock
+}
+
+// resetFlood reports whether so many streams were reset that the connection must be closed.
+func (m *http2Meter) resetFlood() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.resets.exceeded()
+}
 
 func (m *http2Meter) visitReceived(part []byte, offset int, last bool) {
 	switch f := &m.in; f.kind() {
@@ -220,6 +237,10 @@ func (m *http2Meter) endBlock(stream uint32) {
 // closeStream moves the cost of a stream to m.reset, which update clears unless net/http may have a queue.
 func (m *http2Meter) closeStream(stream uint32) {
 	const maxQueued = 4 * maxConcurrentStreams // net/http closes the connection beyond this
+	if _, open := m.streams[stream]; open {
+		m.resets.addReset(time.Now())
+	}
+
 	m.reset = min(m.reset+m.streams[stream], maxQueued*m.maxCost)
 	m.removeStream(stream)
 }
@@ -230,6 +251,10 @@ func (m *http2Meter) removeStream(stream uint32) {
 }
 
 func (m *http2Meter) visitSent(part []byte, _ int, last bool) {
+	if last && m.out.kind() == frameHeaders {
+		m.resets.addResponse()
+	}
+
 	switch f := &m.out; {
 	case f.kind() == frameWindowUpdate && f.stream() == 0:
 		for _, b := range part {

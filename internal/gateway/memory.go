@@ -14,6 +14,7 @@ const (
 	minMemoryCapacity = 128 << 20
 	memoryAllowance   = 128 << 10 // per connection; enough for one ordinary request in any protocol
 
+	connCost   = 40 << 10          // the goroutines and buffers of a connection; only the overload manager counts it
 	streamCost = 26 << 10          // the goroutine, the state and the response buffer of an HTTP/2 stream
 	writeCost  = copybuf.HTTP2Size // the copy buffer of a handler while it writes to an HTTP/2 stream
 

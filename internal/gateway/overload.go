@@ -1,17 +1,12 @@
 package gateway
 
 import (
-	"cmp"
 	"fmt"
 	"time"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
-
-// overloadNoticeLifetime is how long the status reports that a bound has closed or refused a request.
-const overloadNoticeLifetime = 10 * time.Minute
 
 // bound describes a limited resource of the gateway to the operator.
 type bound struct {
@@ -29,24 +24,9 @@ func (b bound) register(h *host.Host) {
 			"Connections and requests that the gateway closed or refused, by the resource that was used up.", count, "resource", b.resource)
 	})
 
-	var beforeReload time.Time
-	latest := func() time.Time {
-		_, last := b.overloads.Load()
-		return cmp.Or(last, beforeReload)
-	}
-	beforeReload, _ = host.State(h, "overload_"+b.resource, latest)
-
-	h.AddStatus(func(s *api.Status) {
-		age := time.Since(latest())
-		if age >= overloadNoticeLifetime {
-			return
-		}
-
-		s.Notices = append(s.Notices, api.Notice{
-			Kind: "gateway-" + b.resource + "-full",
-			Message: fmt.Sprintf("the gateway closed a connection or refused a request %s ago because %s; unless that was an attack, %s",
-				age.Round(time.Second), b.cause, b.remedy),
-		})
+	h.AddRecentNotice("gateway-"+b.resource+"-full", b.overloads.Last, func(age time.Duration) string {
+		return fmt.Sprintf("the gateway closed a connection or refused a request %s ago because %s; unless that was an attack, %s",
+			age, b.cause, b.remedy)
 	})
 }
 
@@ -65,6 +45,15 @@ func (g *Gateway) descriptorBound() bound {
 		overloads: &g.budget.Overloads,
 		cause:     fmt.Sprintf("its share of %d file descriptors was used up", g.cfg.MaxDescriptors),
 		remedy:    "raise LimitNOFILE or `ulimit -n`, and restart the node",
+	}
+}
+
+func (g *Gateway) resetBound() bound {
+	return bound{
+		resource:  "resets",
+		overloads: &g.resets,
+		cause:     fmt.Sprintf("an HTTP/2 client reset more than %d streams that had no response yet", maxUnansweredResets),
+		remedy:    "check why the client cancels its requests; an upstream may be slow",
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"net"
 	"net/netip"
 	"strconv"
+
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 // Config describes one forward.
@@ -13,7 +15,8 @@ type Config struct {
 	Port   uint16 // port on the lord's host
 	Where  string // file:line, for error messages
 
-	MaxDescriptors int // default MaxDescriptors
+	MaxDescriptors int                        // default MaxDescriptors
+	Overload       *connlimit.OverloadManager // bounds the memory and CPU time of all clients of the node; may be nil
 }
 
 // Accepts reports whether the listener of c would accept a connection to port on host, as far as that can be determined

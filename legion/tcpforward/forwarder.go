@@ -31,6 +31,7 @@ const MaxDescriptors = 4096 * connDescriptors
 const (
 	connDescriptors = 2                      // one for the client and one for the lord
 	bufferBytes     = 16 << 10               // per direction of a connection
+	connCost        = 2*bufferBytes + 16<<10 // bytes of the buffers and stacks of a connection
 	connectTimeout  = 10 * time.Second       // how long a new connection waits for a lord that accepts it
 	retryInterval   = 100 * time.Millisecond // pause after a failed dial or accept
 	stopGrace       = time.Second            // time that open connections get to finish at shutdown
@@ -75,6 +76,7 @@ type Forwarder struct {
 	log    *slog.Logger
 	dial   func(ctx context.Context, network, addr string) (net.Conn, error)
 	budget *connlimit.Budget
+	memory *connlimit.MemoryBudget // connects to the overload manager; nothing is added to its accounts
 
 	forwarded, failed, refused atomic.Uint64
 	warnings                   clock.Throttle
@@ -84,7 +86,9 @@ type Forwarder struct {
 func New(cfg Config, legion Legion, log *slog.Logger) *Forwarder {
 	log = log.With("component", "forward", "legion", cfg.Legion, "addr", cfg.Addr)
 	budget := connlimit.NewBudget(cmp.Or(cfg.MaxDescriptors, MaxDescriptors), log)
-	return &Forwarder{cfg: cfg, legion: legion, dial: new(net.Dialer).DialContext, budget: budget, log: log}
+	memory := connlimit.NewMemoryBudget(0, 0, log)
+	cfg.Overload.Manage(memory, connlimit.RoleService, connCost)
+	return &Forwarder{cfg: cfg, legion: legion, dial: new(net.Dialer).DialContext, budget: budget, memory: memory, log: log}
 }
 
 // Stats returns the current counters. It is safe to call while Serve is running.
@@ -122,16 +126,17 @@ func (f *Forwarder) Serve(ctx context.Context, l net.Listener, bound []net.Addr)
 		default:
 			ctx, cancel := context.WithCancel(connCtx)
 			c := &clientConn{Conn: client, cancel: cancel}
-			c.slot = f.budget.Admit(c, connDescriptors)
+			c.account = f.memory.Open(c, client.RemoteAddr())
+			c.slot = f.budget.Admit(c.account, connDescriptors)
 			if c.slot == nil {
 				f.refused.Add(1)
-				c.Close()
+				c.account.Close()
 				continue
 			}
 
 			conns.Go(func() {
 				defer c.slot.Release()
-				defer cancel()
+				defer c.account.Close()
 				if err := f.forward(ctx, c, bound); err != nil {
 					f.failed.Add(1)
 					f.warn("failed to forward connection", "port", f.cfg.Port, "err", err)
@@ -143,12 +148,13 @@ func (f *Forwarder) Serve(ctx context.Context, l net.Listener, bound []net.Addr)
 }
 
 // clientConn is an accepted connection. It counts as idle until its first byte has been read. After that it is never
-// closed to make room, because the forwarder cannot know whether a quiet connection is in the middle of a transaction.
+// closed to free a descriptor, because the forwarder cannot know whether a quiet connection is in the middle of a transaction.
 type clientConn struct {
 	net.Conn
-	cancel context.CancelFunc // stops forwarding
-	slot   *connlimit.Slot
-	busy   bool
+	cancel  context.CancelFunc // stops forwarding
+	slot    *connlimit.Slot
+	account *connlimit.Account
+	busy    bool
 }
 
 func (c *clientConn) Read(p []byte) (int, error) {
@@ -158,6 +164,20 @@ func (c *clientConn) Read(p []byte) (int, error) {
 		if !c.busy {
 			return 0, net.ErrClosed
 		}
+	}
+	return n, err
+}
+
+// turnReader takes a turn of a connection after each read.
+type turnReader struct {
+	io.Reader
+	account *connlimit.Account
+}
+
+func (r turnReader) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
+	if n > 0 && !r.account.AwaitTurn() {
+		return 0, net.ErrClosed
 	}
 	return n, err
 }
@@ -173,6 +193,10 @@ func (c *clientConn) Close() error {
 func (f *Forwarder) forward(ctx context.Context, client *clientConn, bound []net.Addr) error {
 	deadline := time.Now().Add(connectTimeout)
 	for {
+		if !client.account.AwaitTurn() {
+			return net.ErrClosed
+		}
+
 		err := errNoLord
 		if lord, ok := f.legion.Lord(); ok {
 			if slices.ContainsFunc(bound, func(a net.Addr) bool { return Config{Addr: a.String()}.Accepts(lord.Host, f.cfg.Port) }) {
@@ -214,7 +238,7 @@ func (f *Forwarder) forwardTo(ctx context.Context, client *clientConn, lord Lord
 		return err
 	}
 	f.forwarded.Add(1)
-	relay(ctx, client.Conn, upstream, client)
+	relay(ctx, client, upstream)
 	return nil
 }
 
@@ -235,19 +259,18 @@ func (f *Forwarder) awaitEpochEnd(ctx context.Context, epoch uint64) {
 
 // relay copies data in both directions and closes both connections. The end of one direction is passed on as a
 // half-close, and the other direction continues. If a copy fails or ctx is done, both connections are reset.
-// The data of a is read through fromA.
-func relay(ctx context.Context, a, b net.Conn, fromA io.Reader) {
-	defer a.Close()
-	defer b.Close()
+func relay(ctx context.Context, client *clientConn, upstream net.Conn) {
+	defer client.Conn.Close()
+	defer upstream.Close()
 	abort := sync.OnceFunc(func() {
-		reset(a)
-		reset(b)
+		reset(client.Conn)
+		reset(upstream)
 	})
 	defer context.AfterFunc(ctx, abort)()
 
 	pipe := func(dst net.Conn, src io.Reader) {
 		// The wrappers disable splice(2), which would hold four more file descriptors for each idle connection.
-		_, err := io.CopyBuffer(struct{ io.Writer }{dst}, struct{ io.Reader }{src}, make([]byte, bufferBytes))
+		_, err := io.CopyBuffer(struct{ io.Writer }{dst}, turnReader{src, client.account}, make([]byte, bufferBytes))
 		if half, ok := dst.(interface{ CloseWrite() error }); ok && err == nil {
 			_ = half.CloseWrite() // if dst is broken, the read from it fails
 			return
@@ -256,8 +279,8 @@ func relay(ctx context.Context, a, b net.Conn, fromA io.Reader) {
 	}
 
 	var reverse sync.WaitGroup
-	reverse.Go(func() { pipe(a, b) })
-	pipe(b, fromA)
+	reverse.Go(func() { pipe(client.Conn, upstream) })
+	pipe(upstream, client)
 	reverse.Wait()
 }
 

@@ -4,6 +4,7 @@ package memcached
 const (
 	memoryCapacity  = 64 << 20
 	memoryAllowance = 32 << 10 // per connection
+	connCost        = 16 << 10 // the stack and the buffers of a connection; only the overload manager counts it
 	lineByteCost    = 10       // per byte of a command line, because two bytes can become a string of their own
 )
 

@@ -39,7 +39,10 @@ const maxRelativeExptime = 30 * 24 * 60 * 60
 // unsupportedCommands are the commands that a notice names. Any other word could be part of a client's data.
 var unsupportedCommands = []string{"append", "prepend", "gat", "gats", "me", "flush_all", "stats", "verbosity", "config"}
 
-var errLineTooLong = errors.New("line too long")
+var (
+	errLineTooLong = errors.New("line too long")
+	errOverloaded  = errors.New("the node is out of memory")
+)
 
 // session is the protocol state of one connection.
 type session struct {
@@ -211,6 +214,10 @@ func (s *session) get(ctx context.Context, name string, keys []string) {
 }
 
 func (s *session) read(ctx context.Context, name, key string) (op.Result, error) {
+	if !s.cfg.Overload.AdmitRequest() {
+		return op.Result{}, errOverloaded
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
 	if name == "gets" {
@@ -334,6 +341,10 @@ func (s *session) touch(ctx context.Context, args []string) {
 }
 
 func (s *session) do(ctx context.Context, o []byte) (op.Result, error) {
+	if !s.cfg.Overload.AdmitRequest() {
+		return op.Result{}, errOverloaded
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
 	return s.store.Do(ctx, o)

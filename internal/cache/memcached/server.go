@@ -51,6 +51,8 @@ type Config struct {
 
 	MaxValue int // the cache's blocksize; larger values are discarded without being buffered
 	MaxConns int // default MaxConns
+
+	Overload *connlimit.OverloadManager // bounds the memory and CPU time of all clients of the node; may be nil
 }
 
 // Allows reports whether clients may connect from addr.
@@ -84,10 +86,12 @@ type Server struct {
 // New returns a Server for the cache cfg.Cache in store.
 func New(cfg Config, store Store, log *slog.Logger) *Server {
 	log = log.With("component", "memcached", "addr", cfg.Addr)
+	memory := connlimit.NewMemoryBudget(memoryCapacity, memoryAllowance, log)
+	cfg.Overload.Manage(memory, connlimit.RoleService, connCost)
 	return &Server{
 		cfg: cfg, store: store, log: log,
 		budget: connlimit.NewBudget(cmp.Or(cfg.MaxConns, MaxConns), log),
-		memory: connlimit.NewMemoryBudget(memoryCapacity, memoryAllowance, log),
+		memory: memory,
 	}
 }
 
@@ -138,8 +142,9 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	stopping, stop := context.WithCancel(ctx)
 	defer stop()
 	start := func(c net.Conn, state Conn) {
-		if slot := s.admit(c); slot != nil {
-			conns.Go(func() { s.serveConn(stopping, &stream{Conn: state, socket: c}, slot) })
+		conn := &stream{Conn: state, socket: c}
+		if slot := s.admit(conn); slot != nil {
+			conns.Go(func() { s.serveConn(stopping, conn, slot) })
 		}
 	}
 
@@ -171,18 +176,21 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	}
 }
 
-// admit returns the slot of a new or inherited connection. If it refuses c, it closes it and returns nil.
-func (s *Server) admit(c net.Conn) *connlimit.Slot {
+// admit returns the slot of a new or inherited connection. If it refuses conn, it closes it and returns nil.
+func (s *Server) admit(conn *stream) *connlimit.Slot {
+	c := conn.socket
 	if !s.allows(c.RemoteAddr()) {
 		s.warn("memcached connection refused: peer is not in allow=", "peer", c.RemoteAddr())
 		c.Close()
 		return nil
 	}
-	slot := s.budget.Admit(c, 1)
+
+	conn.memory = s.memory.Open(c, c.RemoteAddr())
+	slot := s.budget.Admit(conn.memory, 1)
 	if slot == nil {
 		c.SetWriteDeadline(time.Now().Add(acceptBackoff))
 		io.WriteString(c, "ERROR Too many open connections\r\n")
-		c.Close()
+		conn.memory.Close()
 	}
 	return slot
 }
@@ -208,9 +216,8 @@ func (s *Server) warn(msg string, args ...any) {
 // most commitTimeout, so that the client gets the result of an operation that is committed.
 // Idle connections have no timeout, because client libraries pool them and report a closed one as an error.
 func (s *Server) serveConn(ctx context.Context, c *stream, slot *connlimit.Slot) {
-	defer c.socket.Close()
+	defer c.memory.Close()
 	defer slot.Release()
-	c.memory = s.memory.Open(c.socket, c.socket.RemoteAddr())
 	c.stopping = func() bool { return ctx.Err() != nil }
 	defer context.AfterFunc(ctx, c.interrupt)()
 	session := &session{Server: s, peer: c.socket.RemoteAddr(), conn: c, in: bufio.NewReader(c), out: bufio.NewWriter(c)}
@@ -299,6 +306,10 @@ func (s *stream) Read(p []byte) (n int, err error) {
 	default:
 		n, err = s.socket.Read(p)
 	}
+
+	if n > 0 && !s.memory.AwaitTurn() {
+		return 0, net.ErrClosed
+	}
 	s.suspended = s.stopping() && errors.Is(err, os.ErrDeadlineExceeded)
 	return n, err
 }
@@ -307,6 +318,9 @@ func (s *stream) Read(p []byte) (n int, err error) {
 func (s *stream) Write(p []byte) (n int, err error) {
 	s.memory.Add(int64(len(p)))
 	defer s.memory.Add(-int64(len(p)))
+	if !s.memory.AwaitTurn() {
+		return 0, net.ErrClosed
+	}
 
 	if len(s.Output) == 0 {
 		s.socket.SetWriteDeadline(time.Now().Add(ioTimeout))

@@ -21,21 +21,23 @@ type Body struct {
 	io.ReadCloser
 	Control    *http.ResponseController
 	Timeout    time.Duration
-	Received   *atomic.Uint64  // counts the body bytes read on this listener
-	HTTP2      bool            // in HTTP/2 an expired deadline aborts the body even when no Read is in progress
+	Received   *atomic.Uint64 // counts the body bytes read on this listener
+	HTTP2      bool
 	ahead      *readAheadState // nil if nothing was read ahead
 	prefetched *prefetchedBody // nil unless Prefetch has read from the body
 
 	mu             sync.Mutex
 	canceled       bool
-	sawEOF         bool      // the body was read to EOF
-	reading        bool      // a read of the underlying body is in progress
-	stalled        bool      // see CheckStalled
-	err            error     // see Err
-	failedAt       time.Time // when err was set
-	arrived        []byte    // bytes that TakeArrived has read and Read has not yet returned
-	deadline       time.Time // deadline of the whole request; zero means none
-	ExpectContinue bool      // the client waits for 100 Continue; net/http cannot see that through this wrapper and would wait for the body
+	sawEOF         bool        // the body was read to EOF
+	reading        bool        // a read of the underlying body is in progress
+	stalled        bool        // see CheckStalled
+	err            error       // see Err
+	failedAt       time.Time   // when err was set
+	arrived        []byte      // bytes that TakeArrived has read and Read has not yet returned
+	deadline       time.Time   // deadline of the whole request; zero means none
+	timer          *time.Timer // runs during a read of an HTTP/2 body
+	timedOut       bool        // timer has closed the body
+	ExpectContinue bool        // the client waits for 100 Continue; net/http cannot see that through this wrapper and would wait for the body
 }
 
 // Until sets the deadline of the whole request. It applies to later reads; the zero time means no deadline.
@@ -113,7 +115,7 @@ func (b *Body) readFromClient(p []byte) (int, error) {
 		deadline = b.deadline
 	}
 
-	b.Control.SetReadDeadline(deadline)
+	b.setReadDeadline(deadline)
 	b.mu.Unlock()
 	n, err := b.ReadCloser.Read(p)
 	b.Received.Add(uint64(n))
@@ -122,10 +124,16 @@ func (b *Body) readFromClient(p []byte) (int, error) {
 	b.reading = false
 	b.sawEOF = b.sawEOF || errors.Is(err, io.EOF)
 
-	if b.sawEOF || (b.HTTP2 && !b.canceled) {
+	if b.timer != nil {
+		b.timer.Stop()
+	} else if b.sawEOF && !b.HTTP2 {
 		b.Control.SetReadDeadline(time.Time{}) // clear the deadline so that the connection can wait for its next request
 	}
+
 	if err != nil && !b.sawEOF {
+		if b.timedOut {
+			err = os.ErrDeadlineExceeded
+		}
 		err = classifyReadError(err)
 		if now := time.Now(); b.err == nil && (!b.canceled || now.After(deadline)) {
 			b.err = BodyError(err)
@@ -133,6 +141,33 @@ func (b *Body) readFromClient(p []byte) (int, error) {
 		}
 	}
 	return n, err
+}
+
+// setReadDeadline limits the read that is about to start. b.mu must be held.
+//
+// An HTTP/2 body has its own timer. That of net/http can outlive a closed stream, and keeps its connection in memory.
+func (b *Body) setReadDeadline(deadline time.Time) {
+	left := time.Until(deadline)
+	switch {
+	case !b.HTTP2:
+		b.Control.SetReadDeadline(deadline)
+	case left <= 0:
+		b.timeOut()
+	case b.timer != nil:
+		b.timer.Reset(left)
+	default:
+		b.timer = time.AfterFunc(left, func() {
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			b.timeOut()
+		})
+	}
+}
+
+// timeOut makes the current and all later reads of an HTTP/2 body fail with a timeout. b.mu must be held.
+func (b *Body) timeOut() {
+	b.timedOut = true
+	b.ReadCloser.Close()
 }
 
 // Err returns the error with which the client's upload has failed, or nil. A read that Cancel interrupts is not a failure.

@@ -121,5 +121,5 @@ func AppHandler(routes []host.Route) http.Handler {
 // closes the connection with the oldest request, even if that is still running. Slow requests and waiters for a lock
 // therefore cannot keep out the renewal of a lock, which needs its connection for milliseconds.
 func ServeApp(ctx context.Context, l net.Listener, routes []host.Route, maxConns int, log *slog.Logger) error {
-	return runServer(ctx, l, AppHandler(routes), maxConns, appShutdownTimeout, log)
+	return runServer(ctx, l, AppHandler(routes), maxConns, nil, appShutdownTimeout, log)
 }

@@ -69,9 +69,11 @@ func (f *notFoundFilter) Write(b []byte) (int, error) {
 
 // ServeNetwork is like [Serve] for a TCP listener, which may be wrapped by [connlimit.NewTLSListener]. It serves
 // [NetworkHandler] over HTTP/1.1 on at most maxConns connections. Connection errors are logged at debug level, because
-// anyone who can reach the port can cause them.
-func ServeNetwork(ctx context.Context, l net.Listener, routes []host.Route, access Access, maxConns int, log *slog.Logger) error {
-	return runServer(ctx, l, NetworkHandler(routes, access), maxConns, shutdownTimeout, log)
+// anyone who can reach the port can cause them. overload may be nil.
+func ServeNetwork(
+	ctx context.Context, l net.Listener, routes []host.Route, access Access, maxConns int, overload *connlimit.OverloadManager, log *slog.Logger,
+) error {
+	return runServer(ctx, l, NetworkHandler(routes, access), maxConns, overload, shutdownTimeout, log)
 }
 
 // connSet tracks and limits the connections of a server. At the limit it closes the connection that has waited longest

@@ -48,7 +48,7 @@ func startNetwork(t *testing.T, n *fakeNode) (l *pipeListener, stop func()) {
 	l = &pipeListener{conns: make(chan net.Conn), closed: make(chan struct{})}
 	ctx, stop := context.WithCancel(t.Context())
 	access, done := testAccess(t), make(chan error, 1)
-	go func() { done <- ServeNetwork(ctx, l, n.routes(), access, MaxConns, slog.New(slog.DiscardHandler)) }()
+	go func() { done <- ServeNetwork(ctx, l, n.routes(), access, MaxConns, nil, slog.New(slog.DiscardHandler)) }()
 	t.Cleanup(func() {
 		if err := <-done; err != nil {
 			t.Errorf("ServeNetwork = %v", err)

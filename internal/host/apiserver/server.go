@@ -120,12 +120,14 @@ func serveRoute(w http.ResponseWriter, r *http.Request, rt host.Route, granted h
 // It also serves the profiles of the process, so l must be the admin socket.
 func Serve(ctx context.Context, l net.Listener, routes []host.Route) error {
 	routes = slices.Concat(routes, profileRoutes(ctx))
-	return runServer(ctx, l, Handler(routes), math.MaxInt, shutdownTimeout, nil)
+	return runServer(ctx, l, Handler(routes), math.MaxInt, nil, shutdownTimeout, nil)
 }
 
 // runServer implements [Serve] with a limit on open connections. It does not use http.Server.Shutdown, which drops the
 // request of a connection that has just been accepted.
-func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLimit int, stopTimeout time.Duration, logger *slog.Logger) error {
+func runServer(
+	ctx context.Context, l net.Listener, handler http.Handler, connLimit int, overload *connlimit.OverloadManager, stopTimeout time.Duration, logger *slog.Logger,
+) error {
 	var errorLog *log.Logger
 	if logger != nil { // nil only without a limit
 		errorLog = slog.NewLogLogger(logger.Handler(), slog.LevelDebug)
@@ -165,7 +167,7 @@ func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLi
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          errorLog,
 	}
-	l = connlimit.MeterHTTP1(srv, l, cmp.Or(logger, slog.Default()))
+	l = connlimit.MeterHTTP1(srv, l, overload, cmp.Or(logger, slog.Default()))
 
 	accepting := make(chan error, 1)
 	go func() { accepting <- srv.Serve(l) }()

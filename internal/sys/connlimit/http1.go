@@ -18,6 +18,9 @@ const (
 	authorizedCapacity = 128 << 20
 	http1Allowance     = 32 << 10
 
+	// http1ConnCost estimates the bytes of a connection without its request: a stack, and the buffers of HTTP and TLS.
+	http1ConnCost = 48 << 10
+
 	// maxQueryParameters limits the temporary map into which a handler splits the query.
 	maxQueryParameters = 4096
 
@@ -30,8 +33,9 @@ func HeaderCost(size, fields int) int64 { return int64(2*size + 192*fields) }
 
 // MeterHTTP1 gives srv a memory budget for the headers, bodies and trailers of its requests. It wraps srv.Handler and
 // srv.ConnState, and returns the listener that srv must serve, whose connections are of type [*HTTP1Conn]. l may be from
-// [NewTLSListener], but http.Request.TLS is not set.
-func MeterHTTP1(srv *http.Server, l net.Listener, log *slog.Logger) net.Listener {
+// [NewTLSListener], but http.Request.TLS is not set. Unless overload is nil, the connections take turns, and those without an
+// authorized request may be closed to free memory.
+func MeterHTTP1(srv *http.Server, l net.Listener, overload *OverloadManager, log *slog.Logger) net.Listener {
 	handler := srv.Handler
 	srv.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.Count(r.URL.RawQuery, "&") >= maxQueryParameters {
@@ -51,9 +55,11 @@ func MeterHTTP1(srv *http.Server, l net.Listener, log *slog.Logger) net.Listener
 		}
 	}
 
+	anonymous := NewMemoryBudget(anonymousCapacity, http1Allowance, log)
+	overload.Manage(anonymous, RoleService, http1ConnCost)
 	return &http1Listener{
 		Listener:   l,
-		anonymous:  NewMemoryBudget(anonymousCapacity, http1Allowance, log),
+		anonymous:  anonymous,
 		authorized: NewMemoryBudget(authorizedCapacity, http1Allowance, log),
 	}
 }
@@ -76,7 +82,9 @@ func (l *http1Listener) Accept() (net.Conn, error) {
 	}
 
 	peer := conn.RemoteAddr()
-	c := &HTTP1Conn{Conn: conn, socket: socket, anonymous: l.anonymous.Open(socket, peer), authorized: l.authorized.Open(socket, peer)}
+	c := &HTTP1Conn{Conn: conn, socket: socket}
+	c.anonymous = l.anonymous.Open(socket, peer)
+	c.authorized = l.authorized.Open(c.anonymous, peer) // an eviction from either budget must interrupt AwaitTurn
 	c.current = c.anonymous
 	c.scanner.CountBodies = true
 	if encrypted, ok := socket.(*encryptedConn); ok {
@@ -112,6 +120,10 @@ func (c *HTTP1Conn) Read(p []byte) (int, error) {
 		c.Abort()
 	}
 
+	if n > 0 && !c.anonymous.AwaitTurn() {
+		return 0, net.ErrClosed
+	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	decrypted := min(n, c.encrypted)
@@ -123,6 +135,20 @@ func (c *HTTP1Conn) Read(p []byte) (int, error) {
 		return 0, net.ErrClosed
 	}
 	return n, err
+}
+
+// Write implements net.Conn. It takes a turn, because one read can contain many requests.
+func (c *HTTP1Conn) Write(p []byte) (int, error) {
+	if !c.anonymous.AwaitTurn() {
+		return 0, net.ErrClosed
+	}
+	return c.Conn.Write(p)
+}
+
+// Close implements net.Conn.
+func (c *HTTP1Conn) Close() error {
+	defer c.Abort()
+	return c.Conn.Close()
 }
 
 // refuseHeader responds with 431 and closes the connection. It discards input first, because closing a socket with unread
@@ -164,7 +190,7 @@ func (c *HTTP1Conn) CloseWrite() error {
 }
 
 // Abort closes the connection without waiting for the peer.
-func (c *HTTP1Conn) Abort() { c.socket.Close() }
+func (c *HTTP1Conn) Abort() { c.authorized.Close() }
 
 // SetAuthorized moves the current request to a larger budget, from which anonymous clients cannot evict it.
 func (c *HTTP1Conn) SetAuthorized() {
@@ -188,6 +214,7 @@ func (c *HTTP1Conn) endRequest(closed bool) {
 // transfer empties the current account, and continues with held bytes in the account to.
 func (c *HTTP1Conn) transfer(to *Account, held int64) {
 	c.current.Add(-c.held)
+	c.anonymous.protected.Store(to == c.authorized)
 	c.current = to
 	c.held = held
 	c.current.Add(held)

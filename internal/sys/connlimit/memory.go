@@ -36,7 +36,15 @@ type MemoryBudget struct {
 	capacity, allowance int64
 	log                 *slog.Logger
 
+	// These are set by OverloadManager.Manage.
+	manager  *OverloadManager
+	role     Role
+	connCost int64
+
 	mu         sync.Mutex
+	open       map[*Account]struct{}
+	opened     uint64 // number of calls of Open
+	waiting    turnQueue
 	used       int64                 // by the candidates
 	closing    int64                 // by evicted connections whose requests have not ended yet
 	candidates map[*Account]struct{} // open connections that exceed the allowance; at most capacity/allowance
@@ -46,14 +54,23 @@ type MemoryBudget struct {
 
 // NewMemoryBudget returns a MemoryBudget of capacity bytes, with an allowance in bytes for each connection.
 func NewMemoryBudget(capacity, allowance int64, log *slog.Logger) *MemoryBudget {
-	return &MemoryBudget{capacity: capacity, allowance: allowance, log: log, candidates: map[*Account]struct{}{}}
+	return &MemoryBudget{
+		capacity:   capacity,
+		allowance:  allowance,
+		log:        log,
+		open:       map[*Account]struct{}{},
+		candidates: map[*Account]struct{}{},
+	}
 }
 
-// Account is the memory of one connection in a MemoryBudget. The methods of a nil Account do nothing.
+// Account is one connection in a MemoryBudget. The methods of a nil Account do nothing.
 type Account struct {
-	budget *MemoryBudget
-	conn   io.Closer
-	held   atomic.Int64
+	budget    *MemoryBudget
+	conn      io.Closer
+	serial    uint64        // the order of opening
+	closed    chan struct{} // closed by Close
+	held      atomic.Int64
+	protected atomic.Bool // the OverloadManager must not close the connection
 
 	// The remaining fields are guarded by budget.mu.
 	peer    netip.Prefix // the zero value stands for all peers without an IP address
@@ -62,10 +79,36 @@ type Account struct {
 	evicted bool
 }
 
-// Open returns an empty Account for conn, whose remote address is peer. The caller must subtract everything that it adds.
-// conn.Close must not wait for the peer.
+// Open returns an empty Account for conn, whose remote address is peer. The caller must subtract everything that it adds,
+// and must close the Account. conn.Close must not wait for the peer.
 func (b *MemoryBudget) Open(conn io.Closer, peer net.Addr) *Account {
-	return &Account{budget: b, conn: conn, peer: peerPrefix(peer)}
+	a := &Account{budget: b, conn: conn, closed: make(chan struct{}), peer: peerPrefix(peer)}
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.opened++
+	a.serial = b.opened
+	b.open[a] = struct{}{}
+	return a
+}
+
+// Close closes the connection and interrupts AwaitTurn. Later calls do nothing. The memory of the Account counts until
+// it is subtracted, because a request can outlive its connection.
+func (a *Account) Close() error {
+	if a == nil {
+		return nil
+	}
+
+	a.budget.mu.Lock()
+	_, open := a.budget.open[a]
+	delete(a.budget.open, a)
+	a.budget.mu.Unlock()
+	if !open {
+		return nil
+	}
+
+	close(a.closed)
+	return a.conn.Close()
 }
 
 // SetPeer replaces the remote address, for example with the one from a PROXY protocol header.
@@ -210,7 +253,7 @@ func (b *MemoryBudget) chooseVictim(now time.Time) *Account {
 	return victim
 }
 
-// evict removes one candidate, and returns its connection for the caller to close.
+// evict removes one candidate, and returns it for the caller to close.
 func (b *MemoryBudget) evict() io.Closer {
 	victim := b.chooseVictim(time.Now())
 	b.used -= victim.counted
@@ -219,5 +262,5 @@ func (b *MemoryBudget) evict() io.Closer {
 	b.Overloads.Record()
 	victim.evicted = true
 	delete(b.candidates, victim)
-	return victim.conn
+	return victim
 }

@@ -27,3 +27,9 @@ func (o *Overloads) Load() (count uint64, last time.Time) {
 	defer o.mu.Unlock()
 	return o.count, o.last
 }
+
+// Last returns the time of the latest Record, which is zero if there was none.
+func (o *Overloads) Last() time.Time {
+	_, last := o.Load()
+	return last
+}

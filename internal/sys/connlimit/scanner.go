@@ -39,7 +39,7 @@ type fieldKind uint8
 const (
 	undecided fieldKind = iota // the field name or the chunk size is incomplete
 	ignored
-	list
+	listField
 	contentLength
 )
 
@@ -205,7 +205,7 @@ func (r *requestState) scanField(text []byte) {
 	}
 
 	switch r.field {
-	case list:
+	case listField:
 		commas := bytes.Count(text, []byte{','})
 		r.commas += commas
 		r.cost += HeaderCost(0, commas)
@@ -225,7 +225,7 @@ func (r *requestState) startValue() {
 	r.field = ignored
 	switch {
 	case is("trailer"), is("connection"): // net/http splits the first into a map, and the proxy the second into a slice
-		r.field = list
+		r.field = listField
 	case is("content-length"):
 		r.field = contentLength
 		r.length = 0 // the field may be repeated

@@ -38,6 +38,10 @@ func (c *encryptedConn) Read(p []byte) (int, error) {
 		return n, err
 	}
 
+	if !m.anonymous.AwaitTurn() { // a handshake does its work before HTTP1Conn.Read returns
+		return 0, net.ErrClosed
+	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.encrypted += n

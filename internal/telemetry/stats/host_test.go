@@ -12,10 +12,10 @@ import (
 func TestServersRejectInvalidHost(t *testing.T) {
 	for name, run := range map[string]func(context.Context, net.Listener) error{
 		"stats": func(ctx context.Context, l net.Listener) error {
-			return Config{HTTP: true}.Serve(ctx, l, testBudget(), fullSnapshot)
+			return Config{HTTP: true}.Serve(ctx, l, testLimits(), fullSnapshot)
 		},
 		"metrics": func(ctx context.Context, l net.Listener) error {
-			return ServeMonitoring(ctx, l, testBudget(), MonitoringHandler(fullSnapshot, nil), slog.New(slog.DiscardHandler))
+			return ServeMonitoring(ctx, l, testLimits(), MonitoringHandler(fullSnapshot, nil), slog.New(slog.DiscardHandler))
 		},
 	} {
 		addr := serve(t, run)
@@ -31,7 +31,7 @@ func TestServersRejectInvalidHost(t *testing.T) {
 
 func TestMonitoringRejectsUncleanPath(t *testing.T) {
 	conn := dial(t, serve(t, func(ctx context.Context, l net.Listener) error {
-		return ServeMonitoring(ctx, l, testBudget(), MonitoringHandler(fullSnapshot, nil), slog.New(slog.DiscardHandler))
+		return ServeMonitoring(ctx, l, testLimits(), MonitoringHandler(fullSnapshot, nil), slog.New(slog.DiscardHandler))
 	}))
 
 	io.WriteString(conn, "GET //livez HTTP/1.0\r\n\r\n")

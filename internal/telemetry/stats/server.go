@@ -24,10 +24,23 @@ const (
 	connTimeout = 5 * time.Second
 )
 
+// Limits bounds the connections of one address.
+type Limits struct {
+	descriptors *connlimit.Budget
+	accounts    *connlimit.MemoryBudget // connects to the overload manager; nothing is added to its accounts
+}
+
+// NewLimits returns Limits for maxConns connections. They take turns unless overload is nil.
+func NewLimits(maxConns int, overload *connlimit.OverloadManager, log *slog.Logger) Limits {
+	accounts := connlimit.NewMemoryBudget(0, 0, log)
+	overload.Manage(accounts, connlimit.RoleService, 0) // so few connections are never worth closing
+	return Limits{descriptors: connlimit.NewBudget(maxConns, log), accounts: accounts}
+}
+
 // Serve runs a uWSGI stats server on l until ctx is done. It writes the statistics to each connection and then closes
 // it.
-func (c Config) Serve(ctx context.Context, l net.Listener, budget *connlimit.Budget, snapshot func() Snapshot) error {
-	limited := &limitListener{Listener: l, budget: budget}
+func (c Config) Serve(ctx context.Context, l net.Listener, limits Limits, snapshot func() Snapshot) error {
+	limited := &limitListener{Listener: l, limits: limits}
 	defer context.AfterFunc(ctx, limited.closeAll)()
 	var handlers sync.WaitGroup
 	defer handlers.Wait()
@@ -50,7 +63,9 @@ func (c Config) Serve(ctx context.Context, l net.Listener, budget *connlimit.Bud
 
 		handlers.Go(func() {
 			defer conn.Close()
-			c.serveConn(conn, snapshot)
+			if conn.(*trackedConn).account.AwaitTurn() {
+				c.serveConn(conn, snapshot)
+			}
 		})
 	}
 }
@@ -94,7 +109,7 @@ func MonitoringHandler(snapshot func() Snapshot, unready func() string) http.Han
 }
 
 // ServeMonitoring serves HTTP on l until ctx is done. No handler is running when it returns.
-func ServeMonitoring(ctx context.Context, l net.Listener, budget *connlimit.Budget, pages http.Handler, log *slog.Logger) error {
+func ServeMonitoring(ctx context.Context, l net.Listener, limits Limits, pages http.Handler, log *slog.Logger) error {
 	var inFlight sync.RWMutex // read-locked by each request; the final Lock waits for them and blocks new ones
 	server := &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -116,7 +131,7 @@ func ServeMonitoring(ctx context.Context, l net.Listener, budget *connlimit.Budg
 	}
 	defer context.AfterFunc(ctx, func() { server.Close() })()
 
-	err := server.Serve(connlimit.MeterHTTP1(server, &limitListener{Listener: l, budget: budget}, log))
+	err := server.Serve(connlimit.MeterHTTP1(server, &limitListener{Listener: l, limits: limits}, nil, log))
 	server.Close()
 	inFlight.Lock()
 	if ctx.Err() == nil {
@@ -129,7 +144,7 @@ func ServeMonitoring(ctx context.Context, l net.Listener, budget *connlimit.Budg
 // block new ones.
 type limitListener struct {
 	net.Listener
-	budget *connlimit.Budget
+	limits Limits
 	mu     sync.Mutex
 	conns  []*trackedConn
 	closed bool
@@ -139,6 +154,7 @@ type trackedConn struct {
 	net.Conn
 	listener *limitListener
 	slot     *connlimit.Slot
+	account  *connlimit.Account
 }
 
 // Accept implements net.Listener.
@@ -155,9 +171,27 @@ func (l *limitListener) Accept() (net.Conn, error) {
 		return nil, net.ErrClosed
 	}
 
-	c := &trackedConn{conn, l, l.budget.Admit(conn, 1)} // succeeds, because no connection is marked busy
+	c := &trackedConn{Conn: conn, listener: l, account: l.limits.accounts.Open(conn, conn.RemoteAddr())}
+	c.slot = l.limits.descriptors.Admit(c.account, 1) // succeeds, because no connection is marked busy
 	l.conns = append(l.conns, c)
 	return c, nil
+}
+
+// Read implements net.Conn.
+func (c *trackedConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if n > 0 && !c.account.AwaitTurn() {
+		return 0, net.ErrClosed
+	}
+	return n, err
+}
+
+// Write implements net.Conn. It takes a turn, because one read can contain many requests.
+func (c *trackedConn) Write(p []byte) (int, error) {
+	if !c.account.AwaitTurn() {
+		return 0, net.ErrClosed
+	}
+	return c.Conn.Write(p)
 }
 
 // Close implements net.Conn.
@@ -167,7 +201,7 @@ func (c *trackedConn) Close() error {
 	listener.mu.Lock()
 	listener.conns = slices.DeleteFunc(listener.conns, func(o *trackedConn) bool { return o == c })
 	listener.mu.Unlock()
-	return c.Conn.Close()
+	return c.account.Close()
 }
 
 // closeAll closes the listener and all of its connections.
@@ -177,6 +211,6 @@ func (l *limitListener) closeAll() {
 	defer l.mu.Unlock()
 	l.closed = true
 	for _, c := range l.conns {
-		c.Conn.Close()
+		c.account.Close()
 	}
 }

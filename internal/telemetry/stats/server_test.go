@@ -10,8 +10,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 // serve runs a server for the duration of the test and returns its address.
@@ -52,7 +50,7 @@ func dial(t *testing.T, addr string) net.Conn {
 
 func TestServe(t *testing.T) {
 	addr := serve(t, func(ctx context.Context, l net.Listener) error {
-		return Config{}.Serve(ctx, l, testBudget(), fullSnapshot)
+		return Config{}.Serve(ctx, l, testLimits(), fullSnapshot)
 	})
 	text, err := io.ReadAll(dial(t, addr)) // the client sends nothing
 	if err != nil || string(text) != string(cohortStats(t, Config{})) {
@@ -62,7 +60,7 @@ func TestServe(t *testing.T) {
 
 func TestServeHTTP(t *testing.T) {
 	addr := serve(t, func(ctx context.Context, l net.Listener) error {
-		return Config{HTTP: true}.Serve(ctx, l, testBudget(), fullSnapshot)
+		return Config{HTTP: true}.Serve(ctx, l, testLimits(), fullSnapshot)
 	})
 	resp, err := http.Get("http://" + addr + "/whatever")
 	if err != nil {
@@ -108,13 +106,13 @@ func (l *pipeListener) dial() net.Conn {
 func TestIdleClientsDoNotBlockServer(t *testing.T) {
 	for name, run := range map[string]func(ctx context.Context, l net.Listener) error{
 		"stats": func(ctx context.Context, l net.Listener) error {
-			return Config{}.Serve(ctx, l, testBudget(), fullSnapshot)
+			return Config{}.Serve(ctx, l, testLimits(), fullSnapshot)
 		},
 		"stats-http": func(ctx context.Context, l net.Listener) error {
-			return Config{HTTP: true}.Serve(ctx, l, testBudget(), fullSnapshot)
+			return Config{HTTP: true}.Serve(ctx, l, testLimits(), fullSnapshot)
 		},
 		"http-metrics": func(ctx context.Context, l net.Listener) error {
-			return ServeMonitoring(ctx, l, testBudget(), MonitoringHandler(fullSnapshot, func() string { return "" }), slog.New(slog.DiscardHandler))
+			return ServeMonitoring(ctx, l, testLimits(), MonitoringHandler(fullSnapshot, func() string { return "" }), slog.New(slog.DiscardHandler))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -159,6 +157,6 @@ func TestIdleClientsDoNotBlockServer(t *testing.T) {
 	}
 }
 
-func testBudget() *connlimit.Budget {
-	return connlimit.NewBudget(MaxConns, slog.New(slog.DiscardHandler))
+func testLimits() Limits {
+	return NewLimits(MaxConns, nil, slog.New(slog.DiscardHandler))
 }

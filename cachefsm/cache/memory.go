@@ -1,0 +1,27 @@
+package cache
+
+import "unsafe"
+
+// MemoryUsage estimates the bytes of heap that the caches hold. It may run concurrently with reads.
+func (m *StateMachine) MemoryUsage() (bytes int64) {
+	for _, store := range m.order {
+		bytes += store.memoryUsage()
+	}
+	return bytes
+}
+
+func (c *cacheStore) memoryUsage() int64 {
+	const (
+		pageBytes   = int64(unsafe.Sizeof(itemPage{}))
+		bucketBytes = int64(unsafe.Sizeof(expiryBucket{})) + 40 // with its places in the map and the heap
+	)
+
+	bytes := c.size + c.size/16 // the allocator rounds sizes up
+	bytes += int64(len(c.slab.pages)) * pageBytes
+	bytes += int64(len(c.expiries.buckets)) * bucketBytes
+	bytes += int64(cap(c.recency)) * 8
+	for i := range c.index.shards {
+		bytes += int64(len(c.index.shards[i].slots)) * 8
+	}
+	return bytes
+}

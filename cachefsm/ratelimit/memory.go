@@ -1,0 +1,50 @@
+package ratelimit
+
+import "unsafe"
+
+// memorySample is the number of records and of setting buckets from which the size of a table is extrapolated.
+const memorySample = 256
+
+// MemoryUsage estimates the bytes of heap that the replica holds.
+func (r *Replica) MemoryUsage() int64 {
+	const reservationBytes = 300 // with its receipts and map entries
+
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	bytes := int64(len(r.state.reservations.byID)) * reservationBytes
+	for _, t := range r.state.tables {
+		bytes += t.memoryUsage() + t.settings.memoryUsage()
+	}
+	return bytes
+}
+
+func (t *table) memoryUsage() int64 {
+	bytes := int64(len(t.pages)) * pageSize * int64(unsafe.Sizeof(record{}))
+	bytes += int64(len(t.index)) * 4
+	bytes += int64(cap(t.plans)) * 8
+
+	samples := min(t.len, memorySample)
+	var sampled int64
+	for i := range samples {
+		pos := i * t.len / samples
+		if t.pages[pos/pageSize].rest != nil {
+			sampled += int64(unsafe.Sizeof([]entry{}))
+			sampled += int64(cap(t.rest(pos))) * int64(unsafe.Sizeof(entry{}))
+		}
+	}
+	return bytes + sampled*int64(t.len)/int64(max(samples, 1))
+}
+
+func (s *settings) memoryUsage() int64 {
+	const mapEntryBytes = 64
+
+	var samples, sampled int64
+	for _, bucket := range s.buckets {
+		if samples == memorySample {
+			break
+		}
+		samples++
+		sampled += int64(cap(bucket)) + mapEntryBytes
+	}
+	return sampled * int64(len(s.buckets)) / max(samples, 1)
+}

@@ -1,0 +1,301 @@
+package connlimit
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
+)
+
+const (
+	// checkInterval is the longest time between two measurements of the memory. While clients are active, it is measured
+	// every probeInterval.
+	checkInterval = time.Second
+	// releaseDelay is the time in which the goroutines of closed connections usually exit.
+	releaseDelay = 50 * time.Millisecond
+)
+
+// ErrMemoryExhausted reports that the memory in use did not fall although the node refused new work.
+var ErrMemoryExhausted = errors.New("memory is exhausted")
+
+// OverloadConfig configures an [OverloadManager]. All sizes are in bytes.
+type OverloadConfig struct {
+	Limit int64 // the memory of the node; 0 disables the bound on memory
+	Heap  Heap  // nil: the Go runtime
+
+	// StateSize estimates the memory of the replicated state. It is called only when memory is scarce.
+	StateSize func() int64
+	// Ballast is the part of the heap that is never resident.
+	Ballast int64
+	// Embedded is set if the process belongs to a host application. Its memory is then measured together with the node's.
+	Embedded bool
+
+	Log *slog.Logger
+}
+
+// OverloadManager bounds the memory and the CPU time that all clients of a node take together. The budgets count what a
+// connection is predicted to hold. The manager measures what the process really uses, so it also holds against inputs that
+// the budgets miss. The design follows the overload manager of Envoy; see decision 0123.
+//
+// It acts on the connections of the budgets that were passed to [OverloadManager.Manage]. It is safe for concurrent use.
+type OverloadManager struct {
+	Closed  Overloads // connections that were closed to free memory
+	Refused Overloads // requests and connections that were refused for lack of memory
+
+	cfg      OverloadConfig
+	turns    turnScheduler
+	activity chan struct{} // requests a measurement
+	stage    atomic.Int32  // a Stage
+	warnings clock.Throttle
+
+	mu      sync.Mutex
+	budgets []*MemoryBudget // only appended to
+	policy  memoryPolicy
+}
+
+// NewOverloadManager returns a manager that does nothing until RunTurns and RunMemory are called.
+func NewOverloadManager(cfg OverloadConfig) *OverloadManager {
+	if cfg.Heap == nil {
+		cfg.Heap = runtimeHeap{}
+	}
+
+	m := &OverloadManager{cfg: cfg, activity: make(chan struct{}, 1), policy: memoryPolicy{limit: cfg.Limit, embedded: cfg.Embedded}}
+	m.turns.start = time.Now()
+	m.turns.wake = make(chan struct{}, 1)
+	return m
+}
+
+// Role determines when the manager closes the connections of a server.
+type Role int
+
+const (
+	// RoleGateway is for a server whose connections can hold any amount of memory, because they reach arbitrary handlers.
+	// They are closed whenever memory is scarce.
+	RoleGateway Role = iota
+	// RoleService is for a server whose estimates are reliable. Its connections are closed only while all such servers
+	// together hold a large part of the memory, so a flood on the gateway does not affect them.
+	RoleService
+)
+
+// Manage subjects the connections of b to the manager. connCost estimates the bytes that a connection holds besides those in
+// its Account. Manage must be called before b is used. It does nothing if m is nil.
+func (m *OverloadManager) Manage(b *MemoryBudget, role Role, connCost int64) {
+	if m == nil {
+		return
+	}
+
+	b.manager = m
+	b.role = role
+	b.connCost = connCost
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.budgets = append(m.budgets, b)
+}
+
+func (m *OverloadManager) managed() []*MemoryBudget {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.budgets
+}
+
+// Stage returns the current stage. That of a nil manager is StageNormal.
+func (m *OverloadManager) Stage() Stage {
+	if m == nil {
+		return StageNormal
+	}
+	return Stage(m.stage.Load())
+}
+
+// AdmitRequest reports whether there is memory for a new request, and counts a refusal. m may be nil.
+func (m *OverloadManager) AdmitRequest() bool { return m.admitBelow(StageRefusing) }
+
+// AdmitConn reports whether there is memory for a new connection to the gateway, and counts a refusal. m may be nil.
+func (m *OverloadManager) AdmitConn() bool { return m.admitBelow(StageCritical) }
+
+func (m *OverloadManager) admitBelow(stage Stage) bool {
+	if m.Stage() < stage {
+		return true
+	}
+	m.Refused.Record()
+	return false
+}
+
+// Exhausted reports whether an embedded node has stopped refusing work because that brought no relief, and the memory has
+// not fallen since.
+func (m *OverloadManager) Exhausted() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.policy.exhaustedAbove > 0
+}
+
+// Limit returns the memory of the node in bytes, or 0 if it is unknown.
+func (m *OverloadManager) Limit() int64 { return m.cfg.Limit }
+
+// RuntimeLimit returns a value for [runtime/debug.SetMemoryLimit] that keeps garbage from filling the memory, and leaves a
+// part of it to other processes. It grows with the replicated state. It is 0 if the memory of the node is unknown.
+func (m *OverloadManager) RuntimeLimit() int64 {
+	if m.cfg.Limit == 0 {
+		return 0
+	}
+	state := m.cfg.StateSize()
+	return m.cfg.Ballast + state + availableMemory(m.cfg.Limit, state)*2/3
+}
+
+// RunMemory enforces the bound on memory until ctx is done. Unless the node is embedded, it returns ErrMemoryExhausted
+// after [MaxRefusal] without relief.
+func (m *OverloadManager) RunMemory(ctx context.Context, ready func()) error {
+	if m.cfg.Embedded {
+		usage := m.measure()
+		m.mu.Lock()
+		m.policy.foreign = max(usage.live, 0)
+		m.mu.Unlock()
+	}
+
+	ready()
+	if m.cfg.Limit == 0 {
+		<-ctx.Done()
+		return nil
+	}
+
+	ticker := time.NewTicker(checkInterval)
+	defer ticker.Stop()
+	for {
+		periodic := false
+		select {
+		case <-m.activity:
+		case <-ticker.C:
+			periodic = true
+		case <-ctx.Done():
+			return nil
+		}
+
+		if err := m.check(ctx, periodic); err != nil {
+			return err
+		}
+	}
+}
+
+// check measures the memory, sets the stage, and closes connections for as long as that is necessary and possible.
+func (m *OverloadManager) check(ctx context.Context, periodic bool) error {
+	usage := m.measure()
+	m.mu.Lock()
+	collect := m.policy.needsCollection(usage, periodic)
+	m.mu.Unlock()
+
+	if !collect && m.Stage() != StageNormal {
+		return nil // only a collection shows relief
+	}
+
+	for ctx.Err() == nil {
+		if collect {
+			m.cfg.Heap.Collect()
+			usage = m.measure()
+		}
+
+		m.mu.Lock()
+		d := m.policy.decide(usage, time.Now())
+		m.mu.Unlock()
+
+		m.setStage(d.stage, usage)
+		if d.exhausted {
+			return m.reportExhausted(usage)
+		}
+		if d.stage == StageNormal {
+			return nil
+		}
+
+		if m.closeConns(d) == 0 {
+			m.mu.Lock()
+			m.policy.nothingToClose(usage)
+			m.mu.Unlock()
+			return nil
+		}
+
+		time.Sleep(releaseDelay)
+		collect = true
+	}
+	return nil
+}
+
+// measure returns the memory in use.
+func (m *OverloadManager) measure() memoryUsage {
+	live, allocated := m.cfg.Heap.Read()
+	usage := memoryUsage{live: live - m.cfg.Ballast, allocated: allocated - m.cfg.Ballast}
+	if max(usage.live, usage.allocated) < m.cfg.Limit/closingDivisor {
+		return usage // no threshold is reached, whatever the size of the state
+	}
+
+	usage.state = m.cfg.StateSize()
+	usage.live -= usage.state
+	usage.allocated -= usage.state
+	return usage
+}
+
+// setStage publishes the stage, and logs the start and the end of the refusals.
+func (m *OverloadManager) setStage(stage Stage, usage memoryUsage) {
+	previous := Stage(m.stage.Swap(int32(stage)))
+	switch {
+	case stage >= StageRefusing && previous < StageRefusing:
+		m.cfg.Log.Warn("memory is nearly exhausted; refusing new requests", m.logAttrs(usage)...)
+	case stage < StageRefusing && previous >= StageRefusing:
+		m.cfg.Log.Info("accepting new requests again", m.logAttrs(usage)...)
+	}
+}
+
+func (m *OverloadManager) logAttrs(usage memoryUsage) []any {
+	return []any{"used_bytes", usage.live, "state_bytes", usage.state, "limit_bytes", m.cfg.Limit}
+}
+
+// reportExhausted returns the error that stops the node, or logs the condition if the node is embedded.
+func (m *OverloadManager) reportExhausted(usage memoryUsage) error {
+	if m.cfg.Embedded {
+		m.cfg.Log.Error("refusing requests did not free memory; attributing it to the host application", m.logAttrs(usage)...)
+		return nil
+	}
+
+	return fmt.Errorf("%w: %d MiB of %d MiB are still in use, besides %d MiB of replicated state, after refusing requests for %s; "+
+		"give the node more memory, or report a leak", ErrMemoryExhausted, usage.live>>20, m.cfg.Limit>>20, usage.state>>20, MaxRefusal)
+}
+
+// closeConns closes the connections that d requires, and returns their number.
+func (m *OverloadManager) closeConns(d decision) int {
+	var servers []serverUsage
+	for _, b := range m.managed() {
+		servers = append(servers, b.usage())
+	}
+
+	victims := chooseVictims(servers, d)
+	for _, a := range victims {
+		m.Closed.Record()
+		a.Close()
+	}
+
+	if len(victims) > 0 && m.warnings.Allow(warnInterval) {
+		closed, _ := m.Closed.Load()
+		m.cfg.Log.Warn("memory is scarce; closing connections of the peers that hold the most", "limit_bytes", m.cfg.Limit, "closed_total", closed)
+	}
+	return len(victims)
+}
+
+// usage returns the open connections of b with their estimated memory, oldest first.
+func (b *MemoryBudget) usage() serverUsage {
+	b.mu.Lock()
+	s := serverUsage{role: b.role, conns: make([]connUsage, 0, len(b.open))}
+	for a := range b.open {
+		if !a.protected.Load() {
+			s.conns = append(s.conns, connUsage{account: a, peer: a.peer, bytes: b.connCost + a.held.Load()})
+		}
+	}
+	b.mu.Unlock()
+
+	slices.SortFunc(s.conns, func(x, y connUsage) int { return cmp.Compare(x.account.serial, y.account.serial) })
+	return s
+}

@@ -1,0 +1,232 @@
+package connlimit
+
+import (
+	"container/list"
+	"context"
+	"net/netip"
+	"runtime"
+	"sync/atomic"
+	"time"
+)
+
+// Go's scheduler has no priorities, so each step of a lease renewal waits in the run queue behind every connection that has
+// work. A goroutine measures that wait by yielding. While it is long, connections wait in a turnQueue before each read and
+// write, and the same goroutine releases only as many at a time as keep the run queue short.
+const (
+	probeInterval = 25 * time.Millisecond // between two measurements of the wait, while clients are active
+	congestedWait = 50 * time.Millisecond // the wait from which connections take turns
+	targetWait    = 10 * time.Millisecond // the wait while they do
+	congestedFor  = 2 * time.Second       // how long they still take turns after the last backlog
+
+	// The number of turns that are granted at a time. The minimum keeps clients served while other goroutines cause the wait.
+	minBatch = 8
+	maxBatch = 64
+)
+
+// turnScheduler detects a congested run queue. Its times are durations since start.
+type turnScheduler struct {
+	start time.Time
+	wake  chan struct{} // signals RunTurns that there is a probe to make or a turn to grant
+
+	running        atomic.Bool
+	nextProbe      atomic.Int64
+	probeStarted   atomic.Int64 // 0 unless a probe waits in the run queue
+	congestedUntil atomic.Int64
+	granted        atomic.Uint64
+}
+
+func (s *turnScheduler) now() int64 { return int64(time.Since(s.start)) }
+
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// Turns returns the number of reads and writes that have waited for their turn.
+func (m *OverloadManager) Turns() uint64 { return m.turns.granted.Load() }
+
+// congested reports whether connections must take turns. The callers also trigger the measurements, so an idle node makes
+// none, and a congestion is detected while the probe still waits.
+func (m *OverloadManager) congested() bool {
+	s := &m.turns
+	if !s.running.Load() {
+		return false
+	}
+
+	now := s.now()
+	if next := s.nextProbe.Load(); now > next && s.nextProbe.CompareAndSwap(next, now+int64(probeInterval)) {
+		s.probeStarted.CompareAndSwap(0, now)
+		signal(s.wake)
+		signal(m.activity)
+	}
+
+	if started := s.probeStarted.Load(); started != 0 && now-started > int64(congestedWait) {
+		s.congestedUntil.Store(now + int64(congestedFor))
+	}
+	return now < s.congestedUntil.Load()
+}
+
+// RunTurns measures the wait in the run queue and grants turns until ctx is done.
+func (m *OverloadManager) RunTurns(ctx context.Context, ready func()) error {
+	s := &m.turns
+	s.running.Store(true)
+	ready()
+
+	batch := minBatch
+	for ctx.Err() == nil {
+		granted := m.grantTurns(batch)
+		backlog := granted == batch
+		if backlog {
+			s.congestedUntil.Store(s.now() + int64(congestedFor))
+		}
+
+		yielded := time.Now()
+		runtime.Gosched()
+		s.probeStarted.Store(0)
+		batch = nextBatch(batch, time.Since(yielded))
+
+		if !backlog {
+			select {
+			case <-s.wake:
+			case <-ctx.Done():
+			}
+		}
+	}
+
+	s.running.Store(false)
+	for m.grantTurns(maxBatch) > 0 {
+	}
+	return nil
+}
+
+// nextBatch returns the number of turns to grant, after batch turns have caused the given wait in the run queue.
+func nextBatch(batch int, wait time.Duration) int {
+	if wait <= targetWait {
+		return min(batch+1, maxBatch)
+	}
+	return max(int(time.Duration(batch)*targetWait/wait), minBatch)
+}
+
+// grantTurns releases up to n waiting connections, from each server in turn, and returns their number.
+func (m *OverloadManager) grantTurns(n int) (granted int) {
+	budgets := m.managed()
+	for {
+		before := granted
+		for _, b := range budgets {
+			if granted < n && b.grantTurn() {
+				granted++
+			}
+		}
+
+		if granted == before || granted == n {
+			m.turns.granted.Add(uint64(granted))
+			return granted
+		}
+	}
+}
+
+func (b *MemoryBudget) grantTurn() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	w := b.waiting.pop()
+	if w == nil {
+		return false
+	}
+	close(w.granted)
+	return true
+}
+
+// AwaitTurn must be called before work that the client has caused. It blocks only while the run queue is congested. It
+// returns false if the Account is closed meanwhile; the caller must then drop the work.
+func (a *Account) AwaitTurn() bool {
+	if a == nil || a.budget.manager == nil || !a.budget.manager.congested() {
+		return true
+	}
+
+	b := a.budget
+	b.mu.Lock()
+	if !b.manager.turns.running.Load() { // RunTurns may already have emptied the queue for the last time
+		b.mu.Unlock()
+		return true
+	}
+	w := b.waiting.push(a.peer)
+	b.mu.Unlock()
+	signal(b.manager.turns.wake)
+
+	select {
+	case <-w.granted:
+		return true
+	case <-a.closed:
+	}
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.waiting.remove(w)
+	return false
+}
+
+// turnQueue holds the connections of one server that wait for a turn. It serves the peers in rotation, so a peer gains
+// nothing by opening more connections. The zero value is empty.
+type turnQueue struct {
+	peers    map[netip.Prefix]*peerQueue
+	rotation list.List // of *peerQueue, none of them empty; the first one is served next
+}
+
+// peerQueue holds the waiters of one peer.
+type peerQueue struct {
+	peer    netip.Prefix
+	waiters list.List     // of *turnWaiter, in order of arrival
+	element *list.Element // in turnQueue.rotation
+}
+
+type turnWaiter struct {
+	granted chan struct{}
+	queue   *peerQueue    // nil once the waiter has been removed
+	element *list.Element // in queue.waiters
+}
+
+func (q *turnQueue) push(peer netip.Prefix) *turnWaiter {
+	p := q.peers[peer]
+	if p == nil {
+		if q.peers == nil {
+			q.peers = map[netip.Prefix]*peerQueue{}
+		}
+		p = &peerQueue{peer: peer}
+		p.element = q.rotation.PushBack(p)
+		q.peers[peer] = p
+	}
+
+	w := &turnWaiter{granted: make(chan struct{}), queue: p}
+	w.element = p.waiters.PushBack(w)
+	return w
+}
+
+// pop removes and returns the next waiter, or nil if there is none.
+func (q *turnQueue) pop() *turnWaiter {
+	first := q.rotation.Front()
+	if first == nil {
+		return nil
+	}
+	q.rotation.MoveToBack(first)
+
+	w := first.Value.(*peerQueue).waiters.Front().Value.(*turnWaiter)
+	q.remove(w)
+	return w
+}
+
+// remove removes w, unless that has already happened.
+func (q *turnQueue) remove(w *turnWaiter) {
+	p := w.queue
+	if p == nil {
+		return
+	}
+	w.queue = nil
+	p.waiters.Remove(w.element)
+
+	if p.waiters.Len() == 0 {
+		q.rotation.Remove(p.element)
+		delete(q.peers, p.peer)
+	}
+}
