@@ -57,6 +57,7 @@ type ruleRole struct {
 	rewritesURI  bool
 	dispatches   bool
 	limits       bool
+	streamsBody  bool
 	endsFlow     bool // no request continues from this rule to the next one
 
 	terminal      bool

@@ -99,6 +99,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 			Rule: rule, access: s.access, rewritesPath: s.rewritesPath, rewritesURI: s.rewritesURI,
 			dispatches: s.dispatches, limits: s.limits, endsFlow: s.UnreachableAfter() != "",
 			terminal: s.terminal, targets: s.targets, testsHost: s.testsHost, restrictsHost: s.restrictsHost,
+			streamsBody: s.streamsBody,
 		})
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), redact.Error(err)))
@@ -126,6 +127,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		rt.notices = append(rt.notices, accessNotices(roles)...)
 		rt.notices = append(rt.notices, orderNotices(roles)...)
 		rt.notices = append(rt.notices, hostNotices(roles)...)
+		rt.notices = append(rt.notices, bufferingNotices(roles)...)
 	}
 	return errs
 }
@@ -142,6 +144,7 @@ type RuleScope struct {
 	terminal        bool // the action never continues with the next rule
 	dispatches      bool // the action passes the request to an application, upstream or share
 	limits          bool // the action applies a rate limit
+	streamsBody     bool // the action is donotbuffer:
 	access          accessKind
 	rewritesPath    bool // the action changes PATH_INFO
 	rewritesURI     bool // the action changes REQUEST_URI

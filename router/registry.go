@@ -90,6 +90,7 @@ func Builtins() Registry {
 			"logvar":            logVar,
 			"donotlog":          doNotLog,
 			"donotcount":        doNotCount,
+			"donotbuffer":       doNotBuffer,
 			"donotoffload":      verdictAction(Next), // cohort has no offload threads
 			"harakiri":          harakiri,
 			"chdir":             changeDir,

@@ -371,7 +371,7 @@ func poolKey(addr string) string {
 }
 
 // transportBody returns the request body for http.Transport. A small body is buffered first, as in [spool.Spool.Load], and
-// is also returned as buffered. A larger one, or one with trailers, is streamed.
+// is also returned as buffered. A larger one, one with trailers, or one for which [spool.IsStreamed] is true, is streamed.
 func (p *Proxy) transportBody(r *router.Request) (_ io.ReadCloser, buffered *bytes.Reader, err error) {
 	length := int64(-1)
 	if !hasTrailers(r) {
@@ -386,7 +386,7 @@ func (p *Proxy) transportBody(r *router.Request) (_ io.ReadCloser, buffered *byt
 		return nil, nil, nil
 	}
 
-	if length > 0 && length <= spool.MaxInMemory {
+	if length > 0 && length <= spool.MaxInMemory && !spool.IsStreamed(r) {
 		payload, err := p.spool.Load(r)
 		if err != nil {
 			return nil, nil, err

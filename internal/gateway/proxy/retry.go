@@ -207,7 +207,8 @@ func (g *Group) bufferForRetry(r *router.Request) (*spool.Payload, error) {
 		return nil, err
 	}
 
-	if g.protocol == protocolHTTP {
+	acceptsChunks := g.protocol == protocolHTTP && !g.wsgi
+	if acceptsChunks {
 		if hasTrailers(r) {
 			return nil, nil
 		}
@@ -217,7 +218,8 @@ func (g *Group) bufferForRetry(r *router.Request) (*spool.Payload, error) {
 	}
 
 	length := r.HTTP.ContentLength
-	if length > spool.MaxInMemory || (length < 0 && g.protocol == protocolHTTP) {
+	streamed := length > spool.MaxInMemory || (length > 0 && spool.IsStreamed(r))
+	if streamed || (length < 0 && acceptsChunks) {
 		return nil, nil
 	}
 	return g.proxy.spool.Load(r)
@@ -228,6 +230,9 @@ func (g *Group) bufferForRetry(r *router.Request) (*spool.Payload, error) {
 func canRetry(payload *spool.Payload, r *router.Request, err error) bool {
 	var e noResponseError
 	if !errors.As(err, &e) || r.Context().Err() != nil {
+		return false
+	}
+	if payload == nil && spool.IsConsumed(r) { // the failed attempt has buffered the body, and has discarded it
 		return false
 	}
 	return !e.delivered || (payload != nil && isIdempotent(r))

@@ -170,11 +170,11 @@ func (p *Proxy) connect(ctx context.Context, to endpoint) (*timeoutConn, error) 
 }
 
 // send writes the request headers and body to the upstream. A small body goes in the same write as the headers. A large
-// one is sent from a goroutine, because some upstreams respond before they have read it. The body function wraps the
-// connection in the framing of the protocol.
+// or streamed one is sent from a goroutine, because some upstreams respond before they have read it. The body function
+// wraps the connection in the framing of the protocol.
 func (rt *roundTrip) send(header []byte, payload *spool.Payload, body func(io.Writer) io.WriteCloser) error {
 	rt.payload = payload
-	if payload.Length <= spool.MaxInMemory {
+	if payload.Length <= spool.MaxInMemory && !payload.Streamed {
 		framed := &appendWriter{header}
 		w := body(framed)
 		io.Copy(w, payload) // appendWriter cannot fail

@@ -51,7 +51,8 @@ func Response(r *router.Request, status int, phrase string, header http.Header, 
 func streamBody(r *router.Request, status int, body io.Reader, length int64, from Upstream) error {
 	// Flush the headers early only for 2xx responses to HTTP/1.1 clients. Other statuses usually have no body and
 	// should keep Content-Length: 0, and HTTP/1.0 clients need a length where one can be computed.
-	flushHeaders := length < 0 && status < http.StatusMultipleChoices && r.HTTP.ProtoAtLeast(1, 1) && !hasBufferedData(body)
+	incremental := length < 0 || spool.IsFullDuplex(r)
+	flushHeaders := incremental && status < http.StatusMultipleChoices && r.HTTP.ProtoAtLeast(1, 1) && !hasBufferedData(body)
 	if from.Spool != nil {
 		buffer := from.Spool.BufferResponse(r, body, from.Conn)
 		defer buffer.Close()
@@ -60,7 +61,7 @@ func streamBody(r *router.Request, status int, body io.Reader, length int64, fro
 	if flushHeaders {
 		r.Flush() // an event stream may send its headers long before its first event
 	}
-	return copyBody(r, body, length < 0)
+	return copyBody(r, body, incremental)
 }
 
 // hasBufferedData reports whether part of the body has already been read with the headers, so that both can be sent
@@ -71,7 +72,8 @@ func hasBufferedData(body io.Reader) bool {
 }
 
 // copyBody copies a response body to the client. If flush is true, it flushes after every read, because a body of
-// unknown length may be an event stream. It returns only read errors, and nil if the client disconnects.
+// unknown length may be an event stream, and a full-duplex client may wait for it. It returns only read errors, and nil if
+// the client disconnects.
 func copyBody(r *router.Request, src io.Reader, flush bool) error {
 	pool := copybuf.For(r.HTTP.ProtoMajor)
 	buf := pool.Get()

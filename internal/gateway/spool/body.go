@@ -25,6 +25,8 @@ type Body struct {
 	HTTP2      bool
 	ahead      *readAheadState // nil if nothing was read ahead
 	prefetched *prefetchedBody // nil unless Prefetch has read from the body
+	unbuffered bool            // see DisableBuffering
+	consumed   bool            // see IsConsumed
 
 	mu             sync.Mutex
 	canceled       bool

@@ -14,19 +14,21 @@ import (
 // file, if any. Cancel interrupts a Read that is blocked on the client.
 type Payload struct {
 	io.Reader
-	Length int64
-	Close  func()
-	Cancel func()
+	Length   int64
+	Streamed bool // a Read may wait for the client
+	Close    func()
+	Cancel   func()
 }
 
 // Load returns the request body together with its length. A chunked body is read to the end to learn its length. A
 // small body is also read in full, so that a slow client does not occupy an upstream worker and an early response does
-// not interrupt the upload. A large body of known length is streamed, starting with what Prefetch has stored. The
-// caller must close the Payload.
+// not interrupt the upload. A large body of known length is streamed, starting with what Prefetch has stored. So is
+// a small one if [IsStreamed] is true. The caller must close the Payload.
 func (s *Spool) Load(r *router.Request) (*Payload, error) {
 	body := r.HTTP.Body
 	payload := &Payload{Reader: body, Length: r.HTTP.ContentLength, Close: func() {}, Cancel: func() {}}
-	if timed, ok := body.(*Body); ok {
+	timed, isTimed := body.(*Body)
+	if isTimed {
 		payload.Cancel = timed.Cancel
 	}
 
@@ -36,11 +38,16 @@ func (s *Spool) Load(r *router.Request) (*Payload, error) {
 		return payload, nil
 	}
 
-	if payload.Length > MaxInMemory {
-		if timed, ok := body.(*Body); ok {
+	payload.Streamed = payload.Length > MaxInMemory || (payload.Length > 0 && IsStreamed(r))
+	if payload.Streamed {
+		if isTimed {
 			timed.EnableFullDuplex()
 		}
 		return payload, nil
+	}
+
+	if isTimed {
+		timed.consumed = true
 	}
 
 	if payload.Length > 0 {

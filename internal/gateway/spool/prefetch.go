@@ -21,14 +21,15 @@ const MaxPrefetch = 64 << 20
 // worker. Reads of the body then start with the stored bytes. If the spool has no room or the file fails, Prefetch
 // returns early, and the rest is read from the client later. It returns an error only if the client's upload fails.
 //
-// Prefetch ignores a body that fits in MaxInMemory or exceeds MaxPrefetch, a streaming RPC, and a second call.
+// Prefetch ignores a body that fits in MaxInMemory or exceeds MaxPrefetch, a streaming RPC, and a second call. It also
+// ignores a request for which [IsStreamed] is true.
 func (s *Spool) Prefetch(r *router.Request) error {
 	length := r.HTTP.ContentLength
 	if length <= MaxInMemory || length > MaxPrefetch {
 		return nil
 	}
 	body, ok := r.HTTP.Body.(*Body)
-	if !ok || body.prefetched != nil || isStreamingRPC(r) {
+	if !ok || body.prefetched != nil || isStreamingRPC(r) || IsStreamed(r) {
 		return nil
 	}
 

@@ -19,10 +19,11 @@ import (
 const MaxReadAhead = 1 << 20 // max bytes of one body that are read ahead
 
 // Measure reads ahead in a chunked request body. If the body ends within MaxReadAhead bytes and ReadAheadTimeout,
-// Measure replaces it with a buffered copy and sets the content length of the request.
+// Measure replaces it with a buffered copy and sets the content length of the request. It ignores a streaming RPC,
+// and a request for which [IsStreamed] is true.
 func (s *Spool) Measure(r *router.Request) error {
 	body, ok := r.HTTP.Body.(*Body)
-	if !ok || r.HTTP.ContentLength >= 0 || body.ahead != nil || isStreamingRPC(r) {
+	if !ok || r.HTTP.ContentLength >= 0 || body.ahead != nil || isStreamingRPC(r) || IsStreamed(r) {
 		return nil
 	}
 
