@@ -1405,7 +1405,7 @@ components:
       required: [address, up, responses, failed]
       properties:
         address: {type: string}
-        up: {type: boolean, description: false if it failed within the last two seconds}
+        up: {type: boolean, description: false for two seconds after a failure and while it is unreachable}
         last_failed: {type: boolean, description: "the latest request to it failed, however long ago"}
         responses: {type: integer, format: int64}
         failed: {type: integer, format: int64}

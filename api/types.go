@@ -67,7 +67,7 @@ type Status struct {
 // Upstream is a configured upstream server, with the requests that the queried node sent since it started or reloaded.
 type Upstream struct {
 	Address    string `json:"address"`
-	Up         bool   `json:"up"`          // false if it failed within the last two seconds
+	Up         bool   `json:"up"`          // false for two seconds after a failure, and while it is unreachable
 	LastFailed bool   `json:"last_failed"` // the latest request to it failed, however long ago
 	Responses  uint64 `json:"responses"`
 	Failed     uint64 `json:"failed"`

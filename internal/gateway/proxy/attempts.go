@@ -5,10 +5,15 @@ import (
 	"slices"
 )
 
+// maxConnectTimeouts is how many connect timeouts a request spends on one set of upstreams before it prefers the fallback.
+const maxConnectTimeouts = 2
+
 // attemptQueue holds the candidates that one request has yet to try. The addresses of a host name can change meanwhile,
 // for example during an upload.
 type attemptQueue struct {
 	proxy     *Proxy
+	primary   Balancer         // the set of the candidates that are not the fallback
+	timeouts  map[Balancer]int // connect timeouts of this request, by set
 	rest      []Candidate
 	tried     []endpoint
 	delivered []*hostName // names of which one address may have received the request
@@ -33,9 +38,51 @@ func (q *attemptQueue) take(ctx context.Context) Candidate {
 	}
 }
 
+// reorder puts the remaining candidates in the order of their expected delay, and has the unreachable ones probed.
+//
+// Unreachable candidates go last, even behind the fallback. Once a set has used up maxConnectTimeouts, its unreachable
+// candidates are dropped, and its other candidates go behind the fallback.
+func (q *attemptQueue) reorder() {
+	unreachable := q.proxy.unreachableAmong(q.rest)
+	if len(unreachable) == 0 && len(q.timeouts) == 0 {
+		return
+	}
+
+	var preferred, deferred, last []Candidate
+	for _, c := range q.rest {
+		exhausted := q.timeouts[c.balancer] >= maxConnectTimeouts
+		switch {
+		case unreachable[c.to] && exhausted:
+			q.tried = append(q.tried, c.to) // keeps refill from adding it again
+		case unreachable[c.to]:
+			last = append(last, c)
+		case exhausted:
+			deferred = append(deferred, c)
+		default:
+			preferred = append(preferred, c)
+		}
+	}
+
+	wantsFallback := len(preferred) == 0 || preferred[0].balancer != q.primary
+	for _, c := range q.rest {
+		if unreachable[c.to] && (c.balancer == q.primary || wantsFallback) {
+			q.proxy.markWanted(c.to)
+		}
+	}
+
+	q.rest = slices.Concat(preferred, deferred, last)
+}
+
 // failed records a failed attempt. A request is delivered to at most two addresses of a name, because it may be what
 // crashes them.
-func (q *attemptQueue) failed(ctx context.Context, c Candidate, delivered bool) {
+func (q *attemptQueue) failed(ctx context.Context, c Candidate, failure noResponseError) {
+	if failure.connectTimeout {
+		if q.timeouts == nil {
+			q.timeouts = map[Balancer]int{}
+		}
+		q.timeouts[c.balancer]++
+	}
+
 	name := c.to.name
 	if name == nil {
 		return
@@ -43,7 +90,7 @@ func (q *attemptQueue) failed(ctx context.Context, c Candidate, delivered bool) 
 
 	q.tried = append(q.tried, c.to)
 	switch {
-	case !delivered:
+	case !failure.delivered:
 		q.refill(ctx, c)
 	case slices.Contains(q.delivered, name):
 		q.rest = slices.DeleteFunc(slices.Clone(q.rest), func(other Candidate) bool { return other.to.name == name })

@@ -21,6 +21,10 @@ var UpstreamDown = host.DefineProblem("upstream-down", host.Advisory)
 const (
 	outageReportedAfter = 10 * time.Second
 	outageProbeInterval = time.Second
+
+	// probeTCPTimeout is how long a probe waits for one address to accept a connection. The kernel doubles the time between
+	// its SYN packets, so a longer attempt would notice a recovery later than a new one.
+	probeTCPTimeout = 5 * time.Second
 )
 
 // outage begins when a request cannot connect to the upstreams of its rule. It lasts until one of them accepts a
@@ -71,31 +75,48 @@ func (p *Proxy) currentOutages() map[string]outage {
 	return maps.Clone(p.outages)
 }
 
-// ProbeOutages connects to the upstreams of each outage until ctx is done, so that an outage ends without traffic.
+// ProbeOutages connects in the background until ctx is done. It connects to the upstreams of each outage, so that an outage
+// ends without traffic, and to the unreachable endpoints that requests want. Each has at most one probe at a time.
 func (p *Proxy) ProbeOutages(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	var probing sync.Map // by endpoint.String; an endpoint that drops packets must not delay the probes of the others
 
 	for clock.Sleep(ctx, outageProbeInterval) {
+		p.forgetUnreachable(func(to endpoint) bool { return to.check() != nil }) // its name no longer has the address
+		targets := p.wantedEndpoints()
+
 		for name, o := range p.currentOutages() {
 			if p.responsesOf(o.addrs) > o.responses {
 				p.endOutages(func(other string, _ outage) bool { return other == name })
 				continue
 			}
-
 			for _, addr := range o.addrs {
-				u := p.counters()[addr]
-				if u == nil || u.probing.Swap(true) {
-					continue
-				}
-				wg.Go(func() {
-					defer u.probing.Store(false)
-					if p.CheckUpstream(ctx, addr) == nil {
-						p.endOutages(func(_ string, o outage) bool { return slices.Contains(o.addrs, addr) })
-					}
-				})
+				targets = append(targets, direct(addr))
 			}
 		}
+
+		for _, to := range targets {
+			if _, running := probing.LoadOrStore(to.String(), true); running {
+				continue
+			}
+			wg.Go(func() {
+				defer probing.Delete(to.String())
+				p.probe(ctx, to)
+			})
+		}
+	}
+}
+
+// probe connects to an endpoint. Success makes it reachable, and ends the outages of its upstream.
+func (p *Proxy) probe(ctx context.Context, to endpoint) {
+	tcpTimeout := probeTCPTimeout
+	if _, _, isName := splitHostName(to.addr); isName && to.ip == nil {
+		tcpTimeout = p.connectTimeout // the dial looks up the name, and tries its addresses in turn
+	}
+
+	if p.checkEndpoint(ctx, to, tcpTimeout) == nil {
+		p.endOutages(func(_ string, o outage) bool { return slices.Contains(o.addrs, to.addr) })
 	}
 }
 

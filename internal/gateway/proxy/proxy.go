@@ -68,6 +68,7 @@ type Proxy struct {
 	created        time.Time
 	isSelf         func(addr string) bool
 	lookupHost     func(ctx context.Context, host string) ([]netip.Addr, error)
+	dialEndpoint   func(context.Context, endpoint) (net.Conn, error)
 	namesPublished chan struct{} // makes ResolveNames look up all names
 	lookupDemanded chan struct{} // makes ResolveNames run the requested lookups
 	addressSerial  atomic.Uint64
@@ -77,17 +78,18 @@ type Proxy struct {
 	permanent upstreamSet                 // see KeepUpstreams
 
 	mu      sync.Mutex
-	down    map[string]time.Time // time of the last failure, by endpoint.String
-	outages map[string]outage    // by their joined addresses
+	down    map[string]failureMark // by endpoint.String
+	outages map[string]outage      // by their joined addresses
 }
 
 // New returns a Proxy that buffers request bodies in s and logs retries through warn.
 func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *Proxy {
 	p := &Proxy{
 		connectTimeout: cfg.ConnectTimeout, timeout: cfg.Timeout, harakiri: cfg.Harakiri, wsgiForwardedHTTPS: cfg.WSGIForwardedHTTPS,
-		spool: s, warn: warn, staged: upstreamSet{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
+		spool: s, warn: warn, staged: upstreamSet{}, down: map[string]failureMark{}, forwardedVars: cfg.ForwardedVars,
 		outages: map[string]outage{}, maxIdleConns: cfg.MaxIdleConns, alwaysReuse: cfg.AlwaysReuse,
 		created: time.Now(), isSelf: cfg.IsSelf, lookupHost: lookupHost,
+		dialEndpoint:   func(ctx context.Context, to endpoint) (net.Conn, error) { return to.dial(ctx) },
 		namesPublished: make(chan struct{}, 1), lookupDemanded: make(chan struct{}, 1),
 	}
 	if p.isSelf == nil {
@@ -298,20 +300,6 @@ func (p *Proxy) NewGroup(option string, to []UpstreamConfig) (*Group, error) {
 	return all, nil
 }
 
-const downDuration = 2 * time.Second
-
-// IsDown reports whether the upstream at addr has failed within the last two seconds.
-func (p *Proxy) IsDown(addr string) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	at, ok := p.down[addr]
-	if ok && time.Since(at) > downDuration {
-		delete(p.down, addr)
-		return false
-	}
-	return ok
-}
-
 // receiveUpload starts http-harakiri, which also covers reading the body, and prefetches the body. It may be called
 // repeatedly.
 func (p *Proxy) receiveUpload(r *router.Request) error {
@@ -327,18 +315,6 @@ func (p *Proxy) dialUpstream(r *router.Request, to endpoint) (*roundTrip, error)
 		return rt, nil
 	}
 	return nil, p.noResponse(r, to, err, false)
-}
-
-func (p *Proxy) markDown(addr string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	const maxEntries = 1024 // bound the map, because addresses may come from requests
-	if len(p.down) >= maxEntries {
-		maps.DeleteFunc(p.down, func(_ string, at time.Time) bool { return time.Since(at) > downDuration })
-	}
-	if len(p.down) < maxEntries {
-		p.down[addr] = time.Now()
-	}
 }
 
 // scriptProtocolAction builds the routing actions fcgi:ADDRESS and scgi:ADDRESS.

@@ -20,7 +20,8 @@ import (
 // retry.
 type noResponseError struct {
 	error
-	delivered bool // the upstream may have received and processed the request
+	delivered      bool // the upstream may have received and processed the request
+	connectTimeout bool // the upstream did not accept a connection within http-connect-timeout
 }
 
 func (e noResponseError) Unwrap() error { return e.error }
@@ -49,6 +50,7 @@ func (p *Proxy) noResponse(r *router.Request, to endpoint, err error, delivered 
 	}
 
 	err = relay.UpstreamError(ctx, to.String(), err)
+	failure := noResponseError{error: err, delivered: delivered}
 	e, ok := errors.AsType[*router.StatusError](err)
 	switch {
 	case stalled, !ok, e.Status < http.StatusInternalServerError, errors.Is(ctx.Err(), context.Canceled),
@@ -57,8 +59,9 @@ func (p *Proxy) noResponse(r *router.Request, to endpoint, err error, delivered 
 	case errors.Is(err, errStaleConnection):
 	case ctx.Err() == nil: // the request's deadline may have left the upstream little time
 		p.markDown(to.String())
+		failure.connectTimeout = !delivered && spool.IsTimeout(err) && to.check() == nil // check returns the timeout of a lookup
 	}
-	return noResponseError{err, delivered}
+	return failure
 }
 
 // Candidate is one upstream that a request may be forwarded to.
@@ -73,7 +76,8 @@ type Candidate struct {
 func (g *Group) Serve(r *router.Request) { g.proxy.Serve(r, g.Candidates()) }
 
 // Serve forwards the request to the first candidate. If there is no response, it tries the next one, provided that the
-// request was not delivered or can safely be repeated. There must be at least one candidate.
+// request was not delivered or can safely be repeated. There must be at least one candidate. Those that are not
+// from the same set as the first are the fallback; see [attemptQueue.reorder].
 func (p *Proxy) Serve(r *router.Request, candidates []Candidate) {
 	var body *spool.Payload
 	var err error
@@ -87,19 +91,25 @@ func (p *Proxy) Serve(r *router.Request, candidates []Candidate) {
 		}
 	}
 
-	queue := attemptQueue{proxy: p, rest: candidates}
+	queue := attemptQueue{proxy: p, primary: candidates[0].balancer, rest: candidates}
+	queue.reorder()
 	for attempt := 1; ; attempt++ {
 		c := queue.take(r.Context())
 		body.Rewind(r)
 		if err = p.recordResult(r, c.to.addr, c.group.forward(r, c.to)); err == nil {
 			return
 		}
+
+		failure, _ := errors.AsType[noResponseError](err)
+		if failure.connectTimeout && len(candidates) > 1 { // the only candidate gets every request anyway
+			p.markUnreachable(c.to)
+		}
 		if !canRetry(body, r, err) {
 			break
 		}
 
-		failure, _ := errors.AsType[noResponseError](err)
-		queue.failed(r.Context(), c, failure.delivered)
+		queue.failed(r.Context(), c, failure)
+		queue.reorder()
 		if len(queue.rest) == 0 {
 			break
 		}

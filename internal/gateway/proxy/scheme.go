@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/relay"
 	"github.com/cohortd/cohort/internal/sys/redact"
@@ -58,10 +59,22 @@ func checkHTTPAddr(addr string) error {
 // dialConn connects to an upstream within http-connect-timeout. For an https address, that includes the TLS handshake,
 // which negotiates HTTP/2 if http2 is true and HTTP/1.1 otherwise.
 func (p *Proxy) dialConn(ctx context.Context, to endpoint, http2 bool) (net.Conn, error) {
+	return p.dialConnWithin(ctx, to, http2, p.connectTimeout)
+}
+
+// dialConnWithin is like dialConn, but also limits the time before the TLS handshake to tcpTimeout.
+func (p *Proxy) dialConnWithin(ctx context.Context, to endpoint, http2 bool, tcpTimeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.connectTimeout)
 	defer cancel()
+	tcpCtx := ctx
+	if tcpTimeout < p.connectTimeout {
+		var cancelTCP context.CancelFunc
+		tcpCtx, cancelTCP = context.WithTimeout(ctx, tcpTimeout)
+		defer cancelTCP()
+	}
+
 	scheme, bare := splitScheme(to.addr)
-	conn, err := to.dial(ctx)
+	conn, err := p.dialEndpoint(tcpCtx, to)
 	if err == nil && http2 {
 		limitUnacknowledged(conn, p.timeout)
 	}
@@ -71,6 +84,8 @@ func (p *Proxy) dialConn(ctx context.Context, to endpoint, http2 bool) (net.Conn
 	if err != nil {
 		return nil, relay.AnnotateTimeout(err, "http-connect-timeout", p.connectTimeout)
 	}
+
+	p.markReachable(to)
 	return conn, nil
 }
 
@@ -80,10 +95,14 @@ func (p *Proxy) CheckUpstream(ctx context.Context, addr string) error {
 	if p.counters()[addr] == nil {
 		return nil
 	}
+	return p.checkEndpoint(ctx, direct(addr), p.connectTimeout)
+}
 
-	conn, err := p.dialConn(ctx, direct(addr), false)
-	if scheme, _ := splitScheme(addr); err != nil && scheme == schemeHTTPS { // a gRPC server may accept only HTTP/2
-		if h2, h2Err := p.dialConn(ctx, direct(addr), true); h2Err == nil {
+// checkEndpoint opens and closes a connection to an endpoint. See dialConnWithin for tcpTimeout.
+func (p *Proxy) checkEndpoint(ctx context.Context, to endpoint, tcpTimeout time.Duration) error {
+	conn, err := p.dialConnWithin(ctx, to, false, tcpTimeout)
+	if scheme, _ := splitScheme(to.addr); err != nil && scheme == schemeHTTPS { // a gRPC server may accept only HTTP/2
+		if h2, h2Err := p.dialConnWithin(ctx, to, true, tcpTimeout); h2Err == nil {
 			conn = h2
 			err = nil
 		}

@@ -32,7 +32,7 @@ func (p *Proxy) Stats() RetryStats {
 // UpstreamStatus is the health and the request counters of one configured upstream.
 type UpstreamStatus struct {
 	Address           string
-	Up                bool // false if it failed within the last two seconds
+	Up                bool // false if it failed within the last two seconds, or is unreachable
 	LastFailed        bool // the latest request to it failed, however long ago
 	Responses, Failed uint64
 }
@@ -41,7 +41,6 @@ type UpstreamStatus struct {
 type upstreamCounters struct {
 	responses, failed  atomic.Uint64
 	responsesAtFailure atomic.Uint64       // responses, as of the latest failure
-	probing            atomic.Bool         // an upstream that drops packets must not delay the probes of the others
 	observeLatency     func(time.Duration) // latency callback, or nil
 
 	name atomic.Pointer[hostName] // set once a Group expands the upstream
@@ -61,12 +60,14 @@ func (p *Proxy) StageUpstreams() {
 	maps.Copy(p.staged, p.permanent)
 }
 
-// PublishUpstreams replaces the configured upstreams with the staged ones. It ends the outages that include a removed one.
+// PublishUpstreams replaces the configured upstreams with the staged ones. It ends the outages that include a removed one,
+// and forgets that a removed one was unreachable.
 func (p *Proxy) PublishUpstreams() {
 	set := p.staged
-	p.published.Store(&set)
+	old := p.published.Swap(&set)
 	signal(p.namesPublished)
 	p.endOutages(func(_ string, o outage) bool { return !set.hasAll(o.addrs) })
+	p.forgetUnreachable(func(to endpoint) bool { return (*old)[to.addr] != nil && set[to.addr] == nil })
 }
 
 func (s upstreamSet) hasAll(addrs []string) bool {
