@@ -185,7 +185,8 @@ func startLoadTestNode(t *testing.T, setup loadTestSetup) *loadTestGateway {
 		g.addr, g.cert, g.key, g.metrics, setup.options, upstream), nil)
 
 	g.node = c.nodes[0]
-	g.node.http = "" // the option would replace the listener of the file
+	g.node.data = g.dir + "/data" // on tmpfs, the Raft log would count toward the memory limit
+	g.node.http = ""              // the option would replace the listener of the file
 	g.node.wrapper = append(g.cgroup.wrapper(), "env", "-u", "GOGC", "TMPDIR="+cmp.Or(setup.tmpdir, g.dir))
 	c.startAll()
 	c.awaitReady()
@@ -286,4 +287,21 @@ func (g *loadTestGateway) overloads(resource string) float64 {
 	}
 	g.t.Errorf("cohort_http_overload_total has no series for %s", resource)
 	return 0
+}
+
+// expectNoOverload checks that no bound has closed a connection or refused a request.
+func (g *loadTestGateway) expectNoOverload() {
+	g.t.Helper()
+	for _, resource := range []string{"memory", "descriptors", "spool", "resets"} {
+		if n := g.overloads(resource); n != 0 {
+			g.t.Errorf("the node counted %v overloads of %s, want 0", n, resource)
+		}
+	}
+
+	totals := scrapeTotals(g.t, g.metrics)
+	for _, name := range []string{"cohort_overload_closed_total", "cohort_overload_refused_total"} {
+		if n, ok := totals[name]; !ok || n != 0 {
+			g.t.Errorf("%s is %v (present: %t), want 0", name, n, ok)
+		}
+	}
 }

@@ -46,18 +46,14 @@ func TestOrdinaryLoadsFailNoRequest(t *testing.T) {
 		{name: "direct event streams", load: loadDirectEventStreams},
 		{name: "multiplexed event streams", load: loadMultiplexedEventStreams},
 		{name: "idle connections and a burst", load: loadIdleConnectionsAndBurst},
+		{name: "busy clients behind a proxy", load: loadBusyClientsBehindProxy},
 		{name: "slow downloads", load: loadSlowDownloads},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Run("cohort", func(t *testing.T) {
 				g := startLoadTestNode(t, tt.setup)
 				g.measure(tt.load)
-
-				for _, resource := range []string{"memory", "descriptors", "spool"} {
-					if n := g.overloads(resource); n != 0 {
-						t.Errorf("the node counted %v overloads of %s, want 0", n, resource)
-					}
-				}
+				g.expectNoOverload()
 			})
 
 			if !tt.noControl {
@@ -215,6 +211,22 @@ func loadIdleConnectionsAndBurst(g *loadTestGateway) {
 	})
 
 	g.rampUp("requests on idle connections", len(idle), func(i int) error { return idle[i].get("/", "0") })
+}
+
+// loadBusyClientsBehindProxy sends requests without pause on 5,000 connections from one address.
+func loadBusyClientsBehindProxy(g *loadTestGateway) {
+	proxy := func(int) *net.Dialer { return clientDialer(0) }
+	conns := g.connect(5000, overHTTP1, proxy)
+
+	end := time.Now().Add(10 * time.Second)
+	g.atOnce("clients", len(conns), func(i int) error {
+		for time.Now().Before(end) {
+			if err := conns[i].get("/", "0"); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 // loadSlowDownloads requests more than the spool can hold. The downloads stay slow for long enough that the gateway can

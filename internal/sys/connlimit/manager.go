@@ -55,6 +55,11 @@ type OverloadManager struct {
 	stage    atomic.Int32  // a Stage
 	warnings clock.Throttle
 
+	// A leak can fill the memory before a collection is complete. The gateway therefore gets no turns from the time when
+	// the allocated bytes exceed pauseAbove until the stage has been decided.
+	pauseAbove atomic.Int64 // 0 unless RunMemory runs
+	paused     atomic.Bool
+
 	mu      sync.Mutex
 	budgets []*MemoryBudget // only appended to
 	policy  memoryPolicy
@@ -165,6 +170,12 @@ func (m *OverloadManager) RunMemory(ctx context.Context, ready func()) error {
 		return nil
 	}
 
+	m.resume(m.measure())
+	defer func() {
+		m.pauseAbove.Store(0)
+		signal(m.turns.wake)
+	}()
+
 	ticker := time.NewTicker(checkInterval)
 	defer ticker.Stop()
 	for {
@@ -191,6 +202,7 @@ func (m *OverloadManager) check(ctx context.Context, periodic bool) error {
 	m.mu.Unlock()
 
 	if !collect && m.Stage() != StageNormal {
+		m.resume(usage)
 		return nil // only a collection shows relief
 	}
 
@@ -205,6 +217,12 @@ func (m *OverloadManager) check(ctx context.Context, periodic bool) error {
 		m.mu.Unlock()
 
 		m.setStage(d.stage, usage)
+		if d.pause {
+			m.paused.Store(true)
+		} else {
+			m.resume(usage)
+		}
+
 		if d.exhausted {
 			return m.reportExhausted(usage)
 		}
@@ -212,17 +230,44 @@ func (m *OverloadManager) check(ctx context.Context, periodic bool) error {
 			return nil
 		}
 
-		if m.closeConns(d) == 0 {
-			m.mu.Lock()
-			m.policy.nothingToClose(usage)
-			m.mu.Unlock()
-			return nil
+		collect = m.closeConns(d) > 0
+		if collect {
+			time.Sleep(releaseDelay)
+			continue
 		}
 
-		time.Sleep(releaseDelay)
-		collect = true
+		m.mu.Lock()
+		m.policy.nothingToClose(usage)
+		m.mu.Unlock()
+		if !d.pause {
+			return nil
+		}
 	}
 	return nil
+}
+
+// requestCheck makes RunMemory measure the memory, and pauses the gateway until then if the heap has grown too far.
+func (m *OverloadManager) requestCheck() {
+	if above := m.pauseAbove.Load(); above != 0 {
+		if _, allocated := m.cfg.Heap.Read(); allocated > above {
+			m.paused.Store(true)
+		}
+	}
+	signal(m.activity)
+}
+
+func (m *OverloadManager) isPaused() bool { return m.paused.Load() && m.pauseAbove.Load() != 0 }
+
+// resume ends a pause, and sets the threshold for the next one.
+func (m *OverloadManager) resume(usage memoryUsage) {
+	m.mu.Lock()
+	above := m.policy.pauseThreshold(usage)
+	m.mu.Unlock()
+
+	m.pauseAbove.Store(m.cfg.Ballast + usage.state + above)
+	if m.paused.Swap(false) {
+		signal(m.turns.wake)
+	}
 }
 
 // measure returns the memory in use.

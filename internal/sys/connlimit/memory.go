@@ -70,7 +70,8 @@ type Account struct {
 	serial    uint64        // the order of opening
 	closed    chan struct{} // closed by Close
 	held      atomic.Int64
-	protected atomic.Bool // the OverloadManager must not close the connection
+	turnEnds  atomic.Int64 // in the time of turnScheduler
+	protected atomic.Bool  // the OverloadManager must not close the connection
 
 	// The remaining fields are guarded by budget.mu.
 	peer    netip.Prefix // the zero value stands for all peers without an IP address

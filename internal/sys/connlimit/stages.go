@@ -22,6 +22,9 @@ const (
 	// criticalAfter is the time after which StageRefusing becomes StageCritical.
 	criticalAfter = 30 * time.Second
 
+	// maxPausedRounds is how often connections are closed while the gateway is paused, before requests are refused.
+	maxPausedRounds = 3
+
 	// minAvailable keeps the thresholds above what an idle node needs, however large the replicated state is.
 	minAvailable = 96 << 20
 	// closingDivisor is the inverse of the part of the available memory at which StageClosing starts.
@@ -55,6 +58,7 @@ type decision struct {
 	stage     Stage
 	excess    float64 // the part of the memory in use that should be freed, from 0 to 1
 	available int64   // see thresholds
+	pause     bool    // the gateway must wait for the next decision, which may be to refuse requests
 	exhausted bool    // requests have been refused for MaxRefusal
 }
 
@@ -69,6 +73,7 @@ type memoryPolicy struct {
 	// so memory that does not belong to clients does not keep them out.
 	retained int64
 
+	pausedRounds   int       // consecutive decisions to pause
 	refusingSince  time.Time // zero below StageRefusing
 	exhaustedAbove int64     // the node counts as exhausted until the memory in use falls below this; 0 if it does not
 }
@@ -99,6 +104,13 @@ func (p *memoryPolicy) needsCollection(u memoryUsage, periodic bool) bool {
 	return grown || periodic
 }
 
+// pauseThreshold returns the value of memoryUsage.allocated at which requests must wait for a collection: they may have to
+// be refused, and needsCollection is true.
+func (p *memoryPolicy) pauseThreshold(u memoryUsage) int64 {
+	t := p.thresholds(u)
+	return max(t.refusing, max(t.closing, u.live)+t.step)
+}
+
 // decide returns the stage for u.
 func (p *memoryPolicy) decide(u memoryUsage, now time.Time) decision {
 	live := max(u.live, 0)
@@ -111,11 +123,20 @@ func (p *memoryPolicy) decide(u memoryUsage, now time.Time) decision {
 	t := p.thresholds(u)
 	if live < t.relief {
 		p.refusingSince = time.Time{}
-	} else if live >= t.refusing && p.refusingSince.IsZero() {
+	}
+
+	// A refusal affects every client, so closing connections gets its chance first.
+	d := decision{available: t.available}
+	switch {
+	case live < t.refusing || !p.refusingSince.IsZero():
+		p.pausedRounds = 0
+	case p.pausedRounds < maxPausedRounds:
+		p.pausedRounds++
+		d.pause = true
+	default:
 		p.refusingSince = now
 	}
 
-	d := decision{available: t.available}
 	refused := now.Sub(p.refusingSince)
 	switch {
 	case p.refusingSince.IsZero() && live < t.closing:
@@ -152,4 +173,9 @@ func (p *memoryPolicy) exhaust(live int64, t thresholds) decision {
 }
 
 // nothingToClose records that closing connections cannot reduce u any further.
-func (p *memoryPolicy) nothingToClose(u memoryUsage) { p.retained = u.live }
+func (p *memoryPolicy) nothingToClose(u memoryUsage) {
+	p.retained = u.live
+	if p.pausedRounds > 0 {
+		p.pausedRounds = maxPausedRounds
+	}
+}

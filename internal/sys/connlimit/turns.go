@@ -16,6 +16,7 @@ const (
 	probeInterval = 25 * time.Millisecond // between two measurements of the wait, while clients are active
 	congestedWait = 50 * time.Millisecond // the wait from which connections take turns
 	targetWait    = 10 * time.Millisecond // the wait while they do
+	turnLength    = time.Millisecond      // how long a connection may read and write once it has its turn
 	congestedFor  = 2 * time.Second       // how long they still take turns after the last backlog
 
 	// The number of turns that are granted at a time. The minimum keeps clients served while other goroutines cause the wait.
@@ -47,25 +48,24 @@ func signal(c chan<- struct{}) {
 // Turns returns the number of reads and writes that have waited for their turn.
 func (m *OverloadManager) Turns() uint64 { return m.turns.granted.Load() }
 
-// congested reports whether connections must take turns. The callers also trigger the measurements, so an idle node makes
-// none, and a congestion is detected while the probe still waits.
-func (m *OverloadManager) congested() bool {
+// congested reports whether connections must take turns at the time now. The callers also trigger the measurements, so an
+// idle node makes none, and an overload is detected while the goroutines of the manager still wait in the run queue.
+func (m *OverloadManager) congested(now int64) bool {
 	s := &m.turns
 	if !s.running.Load() {
 		return false
 	}
 
-	now := s.now()
 	if next := s.nextProbe.Load(); now > next && s.nextProbe.CompareAndSwap(next, now+int64(probeInterval)) {
 		s.probeStarted.CompareAndSwap(0, now)
 		signal(s.wake)
-		signal(m.activity)
+		m.requestCheck()
 	}
 
 	if started := s.probeStarted.Load(); started != 0 && now-started > int64(congestedWait) {
 		s.congestedUntil.Store(now + int64(congestedFor))
 	}
-	return now < s.congestedUntil.Load()
+	return now < s.congestedUntil.Load() || m.isPaused()
 }
 
 // RunTurns measures the wait in the run queue and grants turns until ctx is done.
@@ -115,7 +115,8 @@ func (m *OverloadManager) grantTurns(n int) (granted int) {
 	for {
 		before := granted
 		for _, b := range budgets {
-			if granted < n && b.grantTurn() {
+			paused := b.role == RoleGateway && m.isPaused()
+			if granted < n && !paused && b.grantTurn() {
 				granted++
 			}
 		}
@@ -138,25 +139,31 @@ func (b *MemoryBudget) grantTurn() bool {
 	return true
 }
 
-// AwaitTurn must be called before work that the client has caused. It blocks only while the run queue is congested. It
+// AwaitTurn must be called before work that the client has caused. It blocks only while the node is overloaded. It
 // returns false if the Account is closed meanwhile; the caller must then drop the work.
 func (a *Account) AwaitTurn() bool {
-	if a == nil || a.budget.manager == nil || !a.budget.manager.congested() {
+	if a == nil || a.budget.manager == nil {
 		return true
 	}
 
 	b := a.budget
+	s := &b.manager.turns
+	if now := s.now(); !b.manager.congested(now) || now < a.turnEnds.Load() {
+		return true
+	}
+
 	b.mu.Lock()
-	if !b.manager.turns.running.Load() { // RunTurns may already have emptied the queue for the last time
+	if !s.running.Load() { // RunTurns may already have emptied the queue for the last time
 		b.mu.Unlock()
 		return true
 	}
 	w := b.waiting.push(a.peer)
 	b.mu.Unlock()
-	signal(b.manager.turns.wake)
+	signal(s.wake)
 
 	select {
 	case <-w.granted:
+		a.turnEnds.Store(s.now() + int64(turnLength))
 		return true
 	case <-a.closed:
 	}
