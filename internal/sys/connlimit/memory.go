@@ -70,8 +70,10 @@ type Account struct {
 	serial    uint64        // the order of opening
 	closed    chan struct{} // closed by Close
 	held      atomic.Int64
-	turnEnds  atomic.Int64 // in the time of turnScheduler
-	protected atomic.Bool  // the OverloadManager must not close the connection
+	protected atomic.Bool // the OverloadManager must not close the connection
+
+	turnEnds       atomic.Int64 // in the time of turnScheduler
+	turnOperations atomic.Int64 // reads and writes in the current turn
 
 	// The remaining fields are guarded by budget.mu.
 	peer    netip.Prefix // the zero value stands for all peers without an IP address
@@ -86,10 +88,12 @@ func (b *MemoryBudget) Open(conn io.Closer, peer net.Addr) *Account {
 	a := &Account{budget: b, conn: conn, closed: make(chan struct{}), peer: peerPrefix(peer)}
 
 	b.mu.Lock()
-	defer b.mu.Unlock()
 	b.opened++
 	a.serial = b.opened
 	b.open[a] = struct{}{}
+	b.mu.Unlock()
+
+	b.manager.yieldAccept(a.serial)
 	return a
 }
 

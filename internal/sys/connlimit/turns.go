@@ -16,12 +16,18 @@ const (
 	probeInterval = 25 * time.Millisecond // between two measurements of the wait, while clients are active
 	congestedWait = 50 * time.Millisecond // the wait from which connections take turns
 	targetWait    = 10 * time.Millisecond // the wait while they do
-	turnLength    = time.Millisecond      // how long a connection may read and write once it has its turn
 	congestedFor  = 2 * time.Second       // how long they still take turns after the last backlog
 
-	// The number of turns that are granted at a time. The minimum keeps clients served while other goroutines cause the wait.
-	minBatch = 8
-	maxBatch = 64
+	// A turn ends after a time or a number of reads and writes. Time alone does not count the handlers that they start.
+	turnLength     = time.Millisecond
+	turnOperations = 16
+
+	// The number of turns that are granted at a time. It falls below usualBatch only if the wait approaches congestedWait, so
+	// clients are still served while other goroutines cause the wait.
+	usualBatch = 8
+	maxBatch   = 64
+
+	acceptBatch = 32 // connections that a server accepts before it yields
 )
 
 // turnScheduler detects a congested run queue. Its times are durations since start.
@@ -74,7 +80,7 @@ func (m *OverloadManager) RunTurns(ctx context.Context, ready func()) error {
 	s.running.Store(true)
 	ready()
 
-	batch := minBatch
+	batch := usualBatch
 	for ctx.Err() == nil {
 		granted := m.grantTurns(batch)
 		backlog := granted == batch
@@ -103,10 +109,15 @@ func (m *OverloadManager) RunTurns(ctx context.Context, ready func()) error {
 
 // nextBatch returns the number of turns to grant, after batch turns have caused the given wait in the run queue.
 func nextBatch(batch int, wait time.Duration) int {
-	if wait <= targetWait {
+	switch {
+	case wait <= targetWait:
 		return min(batch+1, maxBatch)
+	case wait <= congestedWait/2 && batch < usualBatch:
+		return batch + 1
+	case wait <= congestedWait:
+		return max(int(time.Duration(batch)*targetWait/wait), min(batch, usualBatch))
 	}
-	return max(int(time.Duration(batch)*targetWait/wait), minBatch)
+	return max(min(batch, usualBatch)/2, 1)
 }
 
 // grantTurns releases up to n waiting connections, from each server in turn, and returns their number.
@@ -139,6 +150,13 @@ func (b *MemoryBudget) grantTurn() bool {
 	return true
 }
 
+// yieldAccept keeps an accept loop from filling a congested run queue with new connections. serial counts them.
+func (m *OverloadManager) yieldAccept(serial uint64) {
+	if m != nil && serial%acceptBatch == 0 && m.congested(m.turns.now()) {
+		runtime.Gosched()
+	}
+}
+
 // AwaitTurn must be called before work that the client has caused. It blocks only while the node is overloaded. It
 // returns false if the Account is closed meanwhile; the caller must then drop the work.
 func (a *Account) AwaitTurn() bool {
@@ -148,7 +166,11 @@ func (a *Account) AwaitTurn() bool {
 
 	b := a.budget
 	s := &b.manager.turns
-	if now := s.now(); !b.manager.congested(now) || now < a.turnEnds.Load() {
+	now := s.now()
+	if !b.manager.congested(now) {
+		return true
+	}
+	if now < a.turnEnds.Load() && a.turnOperations.Add(1) < turnOperations {
 		return true
 	}
 
@@ -163,6 +185,7 @@ func (a *Account) AwaitTurn() bool {
 
 	select {
 	case <-w.granted:
+		a.turnOperations.Store(0)
 		a.turnEnds.Store(s.now() + int64(turnLength))
 		return true
 	case <-a.closed:
