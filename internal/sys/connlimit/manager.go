@@ -201,7 +201,7 @@ func (m *OverloadManager) check(ctx context.Context, periodic bool) error {
 	collect := m.policy.needsCollection(usage, periodic)
 	m.mu.Unlock()
 
-	if !collect && m.Stage() != StageNormal {
+	if !collect && m.Stage() >= StageRefusing {
 		m.resume(usage)
 		return nil // only a collection shows relief
 	}
