@@ -113,9 +113,8 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 	requests, abort := context.WithCancel(context.WithoutCancel(ctx))
 	defer abort()
 	plain := g.newServer(requests, false)
-	secure := g.newServer(requests, true)
-	//lint:ignore SA1019 any client can crash the HTTP/2 server of Go 1.26.8; decision 0113 says when this call can go
-	if err := http2.ConfigureServer(secure, &http2.Server{IdleTimeout: -1}); err != nil { // see setHTTP2IdleDeadline
+	secure, err := g.newSecureServer(requests)
+	if err != nil {
 		return errors.Join(fmt.Errorf("gateway: configure HTTP/2: %w", err), closeAll(listeners))
 	}
 
@@ -228,6 +227,14 @@ func (g *Gateway) newServer(requests context.Context, secure bool) *http.Server 
 		ConnContext:                  func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
 		ConnState:                    g.trackConnState,
 	}
+}
+
+// newSecureServer returns the server for TLS listeners, which also speaks HTTP/2.
+func (g *Gateway) newSecureServer(requests context.Context) (*http.Server, error) {
+	server := g.newServer(requests, true)
+	//lint:ignore SA1019 any client can crash the HTTP/2 server of Go 1.26.8; decision 0113 says when this call can go
+	err := http2.ConfigureServer(server, &http2.Server{IdleTimeout: -1}) // see setHTTP2IdleDeadline
+	return server, err
 }
 
 // maxConcurrentStreams limits the concurrent HTTP/2 requests on one connection. It also bounds a client that resets its

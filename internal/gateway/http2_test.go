@@ -19,11 +19,6 @@ import (
 	"time"
 )
 
-const (
-	frameSettings = 4
-	frameGoAway   = 7
-)
-
 func hasOpenStreams(g *Gateway) bool {
 	g.inFlight.mu.Lock()
 	defer g.inFlight.mu.Unlock()
