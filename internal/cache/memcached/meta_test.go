@@ -131,7 +131,7 @@ func TestUnsupportedCommandOrFlagRaisesNotice(t *testing.T) {
 			defer client.Close()
 			go io.Copy(io.Discard, client)
 			go io.WriteString(client, crlf(input+"quit|"))
-			s.serveConn(t.Context(), &stream{socket: server}, nil)
+			s.serveConn(t.Context(), openStream(s, server, Conn{}), nil)
 
 			var status api.Status
 			s.FillStatus(&status)

@@ -178,7 +178,8 @@ func TestServerHoldsOneValueForClientThatDoesNotRead(t *testing.T) {
 		store := new(largeValueStore)
 		client, server := net.Pipe()
 		defer client.Close()
-		go newServer(store).serveConn(t.Context(), &stream{socket: server}, nil)
+		s := newServer(store)
+		go s.serveConn(t.Context(), openStream(s, server, Conn{}), nil)
 		io.WriteString(client, crlf("get"+strings.Repeat(" a", 100)+"|get a|"))
 		synctest.Wait()
 		if n := store.reads.Load(); n != 1 {
@@ -194,7 +195,7 @@ func TestServerClosesBinaryProtocolAndReportsIt(t *testing.T) {
 		dial := func() net.Conn {
 			client, server := net.Pipe()
 			t.Cleanup(func() { client.Close() })
-			go s.serveConn(t.Context(), &stream{socket: server}, nil)
+			go s.serveConn(t.Context(), openStream(s, server, Conn{}), nil)
 			return client
 		}
 
@@ -244,7 +245,7 @@ func serveKept(t *testing.T, store Store) (client net.Conn, reload func()) {
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() {
 			defer close(done)
-			s.serveConn(ctx, &stream{Conn: state, socket: keptPipe{server}}, nil)
+			s.serveConn(ctx, openStream(s, keptPipe{server}, state), nil)
 		}()
 		return func() []Conn { cancel(); <-done; return s.Conns }
 	}
@@ -379,4 +380,9 @@ func TestFullCacheRaisesNoticeThatExpires(t *testing.T) {
 			expect(0)
 		})
 	}
+}
+
+// openStream returns a connection with the account that Server.admit would open.
+func openStream(s *Server, socket net.Conn, state Conn) *stream {
+	return &stream{Conn: state, socket: socket, memory: s.memory.Open(socket, nil)}
 }
