@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cohortd/cohort/internal/cache/memcached"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/jobs/cron"
@@ -36,6 +37,8 @@ type simMachine struct {
 	pausable *pausableClock
 	keys     *cluster.Keys // nil for testKeys
 	disk     simDisk
+
+	memory ProcessMemory // if it has a Heap, the node enforces the bound on memory
 
 	standalone bool // it has no cluster port
 	killed     bool // the last run ended with kill or crash
@@ -117,6 +120,7 @@ func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 		Log: b.w.log, Network: b.host, Clock: b.pausable, Keys: cmp.Or(b.keys, testKeys()), WorkloadStarter: b.starter, Memory: cfg.Data == "", Handoff: from,
 	}
 	deps.Version = b.version
+	deps.ProcessMemory = b.memory
 	deps.BeforeDiskWrite = b.disk.wait
 	deps.SnapshotEvery = b.w.snapshotEvery
 	if b.w.job != nil {
@@ -129,6 +133,10 @@ func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 	n, err := New(&cfg, deps)
 	if err != nil {
 		b.w.t.Fatal(err)
+	}
+	if b.memory.Heap != nil {
+		// The bound needs a client listener, but a real socket would stop virtual time. One that is added after New is not bound.
+		n.cfg.Memcached = []memcached.Config{{}}
 	}
 
 	ctx, cancel := context.WithCancel(context.Background())
