@@ -95,6 +95,13 @@ func (k *Keeper) run() {
 	if err := k.hold(); err != nil {
 		k.report(Event{Text: err.Error(), Warn: true}, func(s *State) { s.Failed = true })
 	}
+
+	for _, a := range k.addrs {
+		if a.Prefix.Addr().Is4() {
+			_ = k.kernel.promoteSecondaries(a.Interface) // it may have been reset since the last check; the address must go anyway
+		}
+	}
+
 	err := k.kernel.remove(k.addrs)
 	e := Event{Text: "floating IPs removed"}
 	if err != nil {
@@ -112,10 +119,11 @@ func (k *Keeper) hold() error {
 	defer ticker.Stop()
 	seen := make([]bool, len(k.addrs))
 	unannounced := make([]int, len(k.addrs)) // announcements still to send
+	subnets := make([]subnetHistory, len(k.addrs))
 	missing := len(k.addrs)
 	for renewed := true; ; {
 		for i, a := range k.addrs {
-			present, added, err := k.ensure(a, renewed)
+			present, added, err := k.ensure(a, &subnets[i], renewed)
 			if err != nil {
 				return fmt.Errorf("set floating IP %s: %w", a, err)
 			}
@@ -152,8 +160,12 @@ func (k *Keeper) hold() error {
 }
 
 // ensure adds a if it is missing. It refreshes an existing address only after a renewal, because rounding down would
-// otherwise shorten the lifetime. If too little of the lease is left, it does nothing.
-func (k *Keeper) ensure(a Address, renewed bool) (present, added bool, err error) {
+// otherwise shorten the lifetime. If too little of the lease is left, or if a is withheld, it does neither.
+func (k *Keeper) ensure(a Address, subnet *subnetHistory, renewed bool) (present, added bool, err error) {
+	if err := k.protectSubnet(a, subnet); err != nil || subnet.withheld { // before the lifetime is computed, because it may block
+		return false, false, err
+	}
+
 	seconds := lifetime(k.remaining())
 	if seconds == 0 {
 		return false, false, nil

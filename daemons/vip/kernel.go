@@ -16,6 +16,8 @@ type kernel interface {
 	refresh(a Address, lifetime int) error
 	announce(a Address) error
 	remove(addrs []Address) error
+	promoteSecondaries(name string) error      // sets promote_secondaries on the named interface
+	subnet(a Address) ([]subnetAddress, error) // lists the addresses of the interface in the IPv4 subnet of a
 }
 
 // linuxKernel implements kernel with netlink and packet sockets.

@@ -88,10 +88,12 @@ func TestAnnouncementsMatchGolden(t *testing.T) {
 // fakeKernel holds one address and records the calls that have an effect.
 type fakeKernel struct {
 	addErr, removeErr error
+	promoteErr        error
 	block             chan struct{} // if not nil, add waits until it is closed
 
 	mu       sync.Mutex
 	present  bool
+	others   []subnetAddress
 	calls    []string
 	deadline time.Time
 }
@@ -123,6 +125,14 @@ func (f *fakeKernel) refresh(_ Address, lifetime int) error {
 
 func (f *fakeKernel) announce(Address) error { f.record("announce", true); return nil }
 func (f *fakeKernel) remove([]Address) error { f.record("remove", false); return f.removeErr }
+
+func (f *fakeKernel) promoteSecondaries(string) error { return f.promoteErr }
+
+func (f *fakeKernel) subnet(Address) ([]subnetAddress, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.others, nil
+}
 
 func (f *fakeKernel) setLease(d time.Duration) {
 	f.mu.Lock()
