@@ -34,6 +34,7 @@ type simMachine struct {
 	counter  uint32
 	clock    *memnet.Clock
 	host     *memnet.Host
+	network  func(*memnet.Host) cluster.Network // nil: the host itself
 	pausable *pausableClock
 	keys     *cluster.Keys // nil for testKeys
 	disk     simDisk
@@ -118,6 +119,9 @@ func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 
 	deps := Deps{
 		Log: b.w.log, Network: b.host, Clock: b.pausable, Keys: cmp.Or(b.keys, testKeys()), WorkloadStarter: b.starter, Memory: cfg.Data == "", Handoff: from,
+	}
+	if b.network != nil {
+		deps.Network = b.network(b.host)
 	}
 	deps.Version = b.version
 	deps.ProcessMemory = b.memory

@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 )
 
 // advertise returns the address at which other nodes reach this one. bound is the address that the port is actually
@@ -55,41 +54,6 @@ func (c Config) joinIPs(ctx context.Context, resolver hostResolver) (all []netip
 		all = append(all, a.Addr())
 	}
 	return all, cmp.Or(errs...)
-}
-
-// checkAddressChange returns an error if this machine no longer has its advertised address and has another one instead.
-// Replies from peers are then lost, and a restart picks up the new address.
-//
-// It is not an error if the machine is merely disconnected: it has no address, or it sees no peers and has only
-// addresses that it had before, such as a container bridge. A configured address is never checked, because it may be
-// that of a NAT router.
-func (c *Cluster) checkAddressChange() error {
-	if c.cfg.Advertise != "" || !c.bound.Addr().IsUnspecified() {
-		return nil
-	}
-
-	own, err := c.dialer.net.Addresses()
-	if slices.Contains(own, c.self.Addr()) {
-		c.lastLocalAddrs = own
-		c.addrLostAt = time.Time{}
-		return nil
-	}
-
-	ctx, cancel := context.WithTimeout(c.ctx, joinInterval)
-	defer cancel()
-	now, errGuess := c.cfg.detectOwnIP(ctx, c.dialer.net, c.lookup)
-	if err != nil || errGuess != nil || (slices.Contains(c.lastLocalAddrs, now) && c.hasNoLivePeer()) || now.Is4() != c.self.Addr().Is4() {
-		c.addrLostAt = time.Time{}
-		return nil
-	}
-
-	if c.addrLostAt.IsZero() {
-		c.addrLostAt = time.Now()
-	}
-	if time.Since(c.addrLostAt) < joinInterval { // the address may come back
-		return nil
-	}
-	return fmt.Errorf("cluster: this machine's address changed from the advertised %v to %v; restart the node", c.self.Addr(), now)
 }
 
 // singleAddress returns the only IPv4 address in addrs, or the only IPv6 address if there is no IPv4 address. A

@@ -50,7 +50,6 @@ type Cluster struct {
 	tcp      net.Listener
 	udp      net.PacketConn
 	bound    netip.AddrPort // listening address
-	self     netip.AddrPort // advertised address
 	resolver hostResolver   // queries DNS; lookup adds the address book
 	book     addressBook
 	sealer   *packetSealer
@@ -68,7 +67,8 @@ type Cluster struct {
 
 	transport  *memberlistTransport
 	datagrams  func(payload []byte)
-	list       *memberlist.Memberlist
+	list       atomic.Pointer[memberlist.Memberlist] // replaced when the advertised address changes
+	events     *memberEvents                         // those of list; used only by Run
 	queue      memberlist.TransmitLimitedQueue
 	view       *memberView
 	joins      joinTracker
@@ -79,8 +79,7 @@ type Cluster struct {
 
 	unauthenticatedLog, foreignClusterLog, protocolLog rateLimitedLog
 
-	addrLostAt     time.Time    // when the machine lost its advertised address; used only by joinLoop
-	lastLocalAddrs []netip.Addr // the machine's addresses when it last had the advertised one; used only by joinLoop
+	addrWatch addressWatch
 
 	identityChecked bool // peers know no later incarnation of this node; used only by Run and then watchDuplicates
 
@@ -91,6 +90,7 @@ type Cluster struct {
 	links   map[string]*peerLink // by node ID
 
 	mu           sync.Mutex
+	self         netip.AddrPort // advertised address
 	stopped      bool
 	meta         Meta
 	metaChanged  chan struct{} // capacity 1; signals that meta must be gossiped
@@ -235,10 +235,8 @@ func (c *Cluster) Run(ctx context.Context, ready func()) error {
 	defer c.stop()
 	c.spawn(c.acceptLoop)
 	c.spawn(c.readPackets)
-	var err error
-	c.list, err = memberlist.Create(c.memberlistConfig())
-	if err != nil {
-		return fmt.Errorf("start memberlist: %w", err)
+	if err := c.startMemberlist(); err != nil {
+		return err
 	}
 	defer c.leave()
 
@@ -271,12 +269,32 @@ func (c *Cluster) Run(ctx context.Context, ready func()) error {
 	c.admitted.Store(true)
 	c.spawn(c.watchDuplicates)
 	ready()
-	select {
-	case <-ctx.Done():
-		return nil
-	case <-c.ctx.Done():
-		return context.Cause(c.ctx)
+	for {
+		select {
+		case <-time.After(addressCheckInterval):
+		case <-ctx.Done():
+			return nil
+		case <-c.ctx.Done():
+			return context.Cause(c.ctx)
+		}
+
+		if ip, change := c.nextAddress(ctx); change && ctx.Err() == nil {
+			if err := c.changeAddress(ip); err != nil {
+				return err
+			}
+		}
 	}
+}
+
+// startMemberlist starts an instance of memberlist at the advertised address.
+func (c *Cluster) startMemberlist() error {
+	c.events = &memberEvents{view: c.view}
+	list, err := memberlist.Create(c.memberlistConfig())
+	if err != nil {
+		return fmt.Errorf("start memberlist: %w", err)
+	}
+	c.list.Store(list)
+	return nil
 }
 
 // Close releases the port if Run was not called. After Run it does nothing.
@@ -289,11 +307,12 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m := memberlist.DefaultLANConfig()
 	m.Name = memberlistName(c.id.ID, c.id.Incarnation())
 	m.Transport = c.transport
-	m.BindPort = int(c.self.Port())
-	m.AdvertisePort = int(c.self.Port())
+	m.BindPort = int(c.advertised().Port())
+	m.AdvertisePort = m.BindPort
+	m.DeadNodeReclaimTime = time.Nanosecond // a dead member may return at another address at once; see changeAddress
 	m.LogOutput = memberlistLogWriter{c.log}
 	m.Delegate = memberlistDelegate{c}
-	m.Events = memberlistDelegate{c}
+	m.Events = c.events
 	m.Alive = memberlistDelegate{c}
 
 	// A failure is detected in 1 to 1.5 seconds. That only speeds up elections; safety depends on leases.
@@ -315,14 +334,18 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 // leave broadcasts that this incarnation is leaving, so that peers need not detect a failure. Before an in-place
 // upgrade it sends nothing, and peers may not notice the gap at all.
 func (c *Cluster) leave() {
+	list := c.list.Load()
 	if c.skipLeave.Load() {
-		_ = c.list.Shutdown()
+		c.transport.close()
+		_ = list.Shutdown()
 		return // the exec of the new binary ends any probe in flight
 	}
-	_ = c.list.Leave(time.Second) // on failure, peers detect the departure by probing
-	_ = c.list.Shutdown()         // cannot fail, because memberlistTransport.Shutdown does not
+
+	_ = list.Leave(time.Second) // on failure, peers detect the departure by probing
+	c.transport.close()
+	_ = list.Shutdown() // cannot fail, because memberlistTransport.Shutdown does not
 	// memberlist offers no way to wait for its goroutines, so sleep until any probe in flight has timed out.
-	time.Sleep(time.Duration(c.list.GetHealthScore()+1)*probeInterval + probeTimeout)
+	time.Sleep(time.Duration(list.GetHealthScore()+1)*probeInterval + probeTimeout)
 }
 
 // maintenanceLoop keeps the links in sync with the members, runs their keepalives, and flushes the rate-limited logs.
@@ -350,7 +373,7 @@ func (c *Cluster) gossipMetaLoop() {
 	for {
 		select {
 		case <-c.metaChanged:
-			if c.list.UpdateNode(500*time.Millisecond) != nil && clock.Sleep(c.ctx, time.Second) {
+			if c.list.Load().UpdateNode(500*time.Millisecond) != nil && clock.Sleep(c.ctx, time.Second) {
 				// The update may be delayed or lost, so repeat it. memberlist drops it if this node is suspected at
 				// that moment.
 				c.signalMetaChange()

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
@@ -179,9 +180,14 @@ func TestAddressChangeIsDetected(t *testing.T) {
 		c.view = newMemberView(func() Member { return Member{} })
 		after := func(d time.Duration, now ...string) error {
 			h.own = addrs(now...)
-			_ = c.checkAddressChange()
+			for range unreachedChecks {
+				c.nextAddress(t.Context())
+			}
 			time.Sleep(d)
-			return c.checkAddressChange()
+			if ip, change := c.nextAddress(t.Context()); change {
+				return fmt.Errorf("changes to %v", ip)
+			}
+			return nil
 		}
 
 		for name, err := range map[string]error{

@@ -21,7 +21,7 @@ func (c *Cluster) SendDatagram(to string, payload []byte) error {
 	if !ok {
 		return fmt.Errorf("send datagram to node %s: %w", to, ErrNoMember)
 	}
-	return c.list.SendToAddress(memberlist.Address{Addr: addr, Name: to}, append([]byte(datagramPrefix), payload...))
+	return c.list.Load().SendToAddress(memberlist.Address{Addr: addr, Name: to}, append([]byte(datagramPrefix), payload...))
 }
 
 // receiveDatagram passes msg to the handler if it is a datagram, and reports whether it is one.

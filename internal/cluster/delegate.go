@@ -5,11 +5,12 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"sync"
 
 	"github.com/hashicorp/memberlist"
 )
 
-// memberlistDelegate implements memberlist's Delegate, EventDelegate and AliveDelegate. memberlist calls it with its
+// memberlistDelegate implements memberlist's Delegate and AliveDelegate. memberlist calls it with its
 // locks held, so the methods only record state and must not block.
 type memberlistDelegate struct{ c *Cluster }
 
@@ -68,15 +69,36 @@ func (d memberlistDelegate) NotifyAlive(n *memberlist.Node) error {
 	return nil
 }
 
-func (d memberlistDelegate) NotifyJoin(n *memberlist.Node) {
-	d.c.view.markAlive(n.Name, n.Address(), n.Meta)
+// memberEvents implements memberlist's EventDelegate for one instance of memberlist.
+type memberEvents struct {
+	mu   sync.Mutex
+	view *memberView // nil after detach
 }
 
-func (d memberlistDelegate) NotifyUpdate(n *memberlist.Node) {
-	d.c.view.markAlive(n.Name, n.Address(), n.Meta)
+func (e *memberEvents) NotifyJoin(n *memberlist.Node) { e.NotifyUpdate(n) }
+
+func (e *memberEvents) NotifyUpdate(n *memberlist.Node) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.view != nil {
+		e.view.markAlive(n.Name, n.Address(), n.Meta)
+	}
 }
 
-func (d memberlistDelegate) NotifyLeave(n *memberlist.Node) { d.c.view.markDead(n.Name) }
+func (e *memberEvents) NotifyLeave(n *memberlist.Node) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.view != nil {
+		e.view.markDead(n.Name)
+	}
+}
+
+// detach discards all later events. The timers and joins of an instance can outlive its shutdown.
+func (e *memberEvents) detach() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.view = nil
+}
 
 // appendState encodes length-prefixed announcements for a push/pull sync. Announcements beyond maxStateSize are left to
 // their own broadcasts.

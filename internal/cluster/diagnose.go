@@ -258,7 +258,7 @@ func handleProbeFrame(context.Context, string, []byte) ([]byte, error) { return 
 
 // probeUDP sends UDP probes to addr until one is acknowledged or diagnoseInterval has passed.
 func (c *Cluster) probeUDP(addr string) (ack probePacket, ok bool) {
-	probe := probePacket{node: c.self.String()}
+	probe := probePacket{node: c.advertised().String()}
 	_, _ = rand.Read(probe.nonce[:])
 	acks := make(chan probePacket, 1)
 	c.paths.mu.Lock()

@@ -91,11 +91,6 @@ func (j *joinTracker) take(addr string) error {
 // round. A permanent error shuts the node down.
 func (c *Cluster) joinLoop(first func()) {
 	for {
-		if err := c.checkAddressChange(); err != nil {
-			c.cancel(err)
-			return
-		}
-
 		err := c.joinRound(first)
 		first()
 		c.resumeAddrs = nil // later rounds use cluster-join as usual
@@ -173,7 +168,7 @@ func (c *Cluster) joinRound(first func()) error {
 // addressesToJoin returns the addresses to try in this round, and the names that could not be resolved. mayRecover is
 // true if a later round could still succeed, because a lookup failed or this node has had peers.
 func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed []JoinFailure, mayRecover bool) {
-	taken := map[string]bool{c.self.String(): true, c.bound.String(): true}
+	taken := map[string]bool{c.advertised().String(): true, c.bound.String(): true}
 	for _, m := range c.Members() {
 		if m.Alive {
 			taken[m.Addr] = true
@@ -234,7 +229,7 @@ func (c *Cluster) addDeadMembers(add func(string)) bool {
 
 func (c *Cluster) joinOne(addr string) error {
 	c.joins.track(addr)
-	_, err := c.list.Join([]string{addr})
+	_, err := c.list.Load().Join([]string{addr})
 	if dialled := c.joins.take(addr); dialled != nil {
 		err = dialled
 	}

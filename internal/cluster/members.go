@@ -99,6 +99,18 @@ func (v *memberView) markDead(name string) {
 	v.refresh()
 }
 
+// markAllDead records that no incarnation is known to be alive.
+func (v *memberView) markAllDead() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, i := range v.seen {
+		if i.Alive {
+			i.markDead()
+		}
+	}
+	v.refresh()
+}
+
 // update rebuilds the snapshot after this node's metadata changed or time passed.
 func (v *memberView) update() {
 	v.mu.Lock()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"net/netip"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -20,7 +19,6 @@ type memberlistTransport struct {
 	packets chan *memberlist.Packet
 	streams chan net.Conn
 	done    chan struct{}
-	once    sync.Once
 }
 
 var _ memberlist.NodeAwareTransport = (*memberlistTransport)(nil)
@@ -35,7 +33,8 @@ func newMemberlistTransport(c *Cluster) *memberlistTransport {
 }
 
 func (t *memberlistTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
-	return t.c.self.Addr().AsSlice(), int(t.c.self.Port()), nil
+	self := t.c.advertised()
+	return self.Addr().AsSlice(), int(self.Port()), nil
 }
 
 func (t *memberlistTransport) WriteTo(b []byte, addr string) (time.Time, error) {
@@ -58,6 +57,7 @@ func (t *memberlistTransport) StreamCh() <-chan net.Conn           { return t.st
 // deliver queues a packet for memberlist, and returns false if the queue is full. Gossip is retransmitted, so dropping
 // a packet is better than delivering it late.
 func (t *memberlistTransport) deliver(content []byte, from net.Addr) bool {
+	t.c.addrWatch.reached.Store(true) // memberlist sends even its acks to the advertised address
 	select {
 	case t.packets <- &memberlist.Packet{Buf: content, From: from, Timestamp: time.Now()}:
 		return true
@@ -66,8 +66,13 @@ func (t *memberlistTransport) deliver(content []byte, from net.Addr) bool {
 	}
 }
 
-// enqueue passes an incoming connection to memberlist. After Shutdown it closes the connection instead.
+// enqueue passes an incoming connection to memberlist. After close it closes the connection instead.
 func (t *memberlistTransport) enqueue(p *peerConn) {
+	local, err := netip.ParseAddrPort(p.LocalAddr().String())
+	if err == nil && p.id != t.c.id.ID && unmap(local) == t.c.advertised() {
+		t.c.addrWatch.reached.Store(true)
+	}
+
 	select {
 	case t.streams <- p:
 	case <-t.done:
@@ -92,7 +97,8 @@ func (t *memberlistTransport) DialAddressTimeout(a memberlist.Address, timeout t
 	return conn, nil
 }
 
-func (t *memberlistTransport) Shutdown() error {
-	t.once.Do(func() { close(t.done) })
-	return nil
-}
+// Shutdown does nothing, because another instance of memberlist may continue with the transport.
+func (t *memberlistTransport) Shutdown() error { return nil }
+
+// close refuses further connections.
+func (t *memberlistTransport) close() { close(t.done) }
