@@ -30,7 +30,7 @@ command -v sha256sum >/dev/null || checksum=(shasum -a 256)
 
 install -m 644 packaging/generated/* "$stage"
 gzip -9n "$stage/cohort.1"
-install -m 644 LICENSE packaging/cohort.{service,tmpfiles} packaging/nfpm.yaml packaging/{pre,post}{install,remove}.sh "$stage"
+install -m 644 LICENSE packaging/cohort.{service,tmpfiles,needrestart} packaging/nfpm.yaml packaging/{pre,post}{install,remove}.sh "$stage"
 mkdir "$stage/doc" # messages and the pages refer to these files by their paths in the repository
 # The guide for examples/three-hosts puts secrets beside its configuration, so only that file is taken.
 tar -cf - --exclude examples/three-hosts/config --exclude '*.go' ./*.md docs examples api/openapi.yaml | tar -xf - -C "$stage/doc"

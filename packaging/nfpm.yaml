@@ -17,6 +17,7 @@ contents:
   - {src: cohort, dst: /usr/bin/cohort, file_info: {mode: 0755}}
   - {src: cohort.service, dst: /usr/lib/systemd/system/cohort.service}
   - {src: cohort.tmpfiles, dst: /usr/lib/tmpfiles.d/cohort.conf}
+  - {src: cohort.needrestart, dst: /etc/needrestart/conf.d/cohort.conf, type: config|noreplace}
   - {src: cohort.1.gz, dst: /usr/share/man/man1/cohort.1.gz}
   - {src: cohort.bash, dst: /usr/share/bash-completion/completions/cohort}
   - {src: cohort.fish, dst: /usr/share/fish/vendor_completions.d/cohort.fish}
