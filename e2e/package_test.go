@@ -153,6 +153,7 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 		"-rwxr-xr-x root/root /usr/bin/cohort",
 		"-rw-r--r-- root/root /usr/lib/systemd/system/cohort.service",
 		"-rw-r--r-- root/root /usr/lib/tmpfiles.d/cohort.conf",
+		"-rw-r--r-- root/root /etc/needrestart/conf.d/cohort.conf",
 		"-rw-r--r-- root/root /usr/share/man/man1/cohort.1.gz",
 		"-rw-r--r-- root/root /usr/share/bash-completion/completions/cohort",
 		"-rw-r--r-- root/root /usr/share/fish/vendor_completions.d/cohort.fish",
@@ -271,13 +272,25 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 		}
 	})
 
+	t.Run("needrestart", func(t *testing.T) {
+		const exempt = `do "./etc/needrestart/conf.d/cohort.conf"; %rc = %{$nrconf{override_rc}};
+			for $unit (@ARGV) { print "$unit " if grep { $unit =~ $_ && !$rc{$_} } keys %rc }`
+		got := packagingOutput(t, root, "perl", "-e", exempt, "cohort.service", "cohort-job.service", "cohorts.service", "my-cohort.service")
+		if want := "cohort.service cohort-job.service"; strings.TrimSpace(got) != want {
+			t.Errorf("the exempt units are %q, want %q", got, want)
+		}
+	})
+
 	t.Run("unit", func(t *testing.T) {
 		text, err := os.ReadFile(root + "/usr/lib/systemd/system/cohort.service")
 		if err != nil {
 			t.Fatal(err)
 		}
 
-		for _, line := range []string{"Type=notify", "User=cohort", "KillMode=process", "Delegate=yes", "ExecReload=/usr/bin/cohort reload --data /var/lib/cohort"} {
+		for _, line := range []string{
+			"Type=notify", "User=cohort", "KillMode=process", "Delegate=yes", "ExecReload=/usr/bin/cohort reload --data /var/lib/cohort",
+			"OOMScoreAdjust=-999", "OOMPolicy=continue", "TasksMax=infinity",
+		} {
 			if !bytes.Contains(text, []byte("\n"+line+"\n")) {
 				t.Errorf("the unit lacks %s", line)
 			}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/sys/headroom"
 	"github.com/cohortd/cohort/internal/telemetry/logger"
 	"github.com/cohortd/cohort/node"
 	"github.com/cohortd/cohort/node/procsetup"
@@ -143,7 +144,9 @@ func setUpProcess(ctx context.Context, cfg *config.Config, resumed bool, log *no
 	if err = pids.write(cfg.Process.PIDFile, resumed, log); err != nil {
 		return s, pids, err
 	}
-	if s, err = procsetup.Apply(ctx, cfg, resumed, log.Logger); err != nil {
+
+	headroom.RankNode(func() { s, err = procsetup.Apply(ctx, cfg, resumed, log.Logger) })
+	if err != nil {
 		return s, pids, err
 	}
 	if err = log.openAsUser(); err == nil {

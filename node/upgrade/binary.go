@@ -28,6 +28,7 @@ import (
 	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/internal/rollout"
 	"github.com/cohortd/cohort/internal/sys/capability"
+	"github.com/cohortd/cohort/internal/sys/headroom"
 	"github.com/cohortd/cohort/legion/lock"
 	"github.com/cohortd/cohort/legion/uwsgilegion"
 	"github.com/cohortd/cohort/node/procsetup"
@@ -111,7 +112,13 @@ func (b *Binary) run(ctx context.Context, dir string, env []string, args ...stri
 	cmd.Stdout = &out
 	cmd.Stderr = &errs
 
-	if err := cmd.Run(); err != nil {
+	err := cmd.Start()
+	if err == nil {
+		headroom.RankProgram(cmd.Process.Pid)
+		err = cmd.Wait()
+	}
+
+	if err != nil {
 		output := strings.TrimSpace(cmp.Or(errs.String(), out.String()))
 		if exit := (*exec.ExitError)(nil); args[0] == "check" && errors.As(err, &exit) && exit.ExitCode() == 2 && output != "" {
 			return nil, errors.New(output) // configuration errors, each prefixed with file and line

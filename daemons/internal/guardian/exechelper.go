@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"os"
 	"runtime"
-	"strconv"
 	"syscall"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/sys/capability"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/internal/sys/headroom"
 )
 
 // The guardian may be paused between any two instructions, including between checking the lease and starting a program.
@@ -42,20 +42,15 @@ const (
 type execPermit struct {
 	since       clock.Reading
 	maxAge      time.Duration // the permit expires this long after since; negative means never
-	oomScoreAdj int64         // this and nice restore the values from before harden
+	oomScoreAdj int64         // this and nice replace the values of harden
 	nice        int64
-	keepOOM     bool
 }
 
-const execPermitSize = 7 * 8
+const execPermitSize = 6 * 8
 
 func (p execPermit) encode() []byte {
 	b := make([]byte, 0, execPermitSize)
-	keep := int64(0)
-	if p.keepOOM {
-		keep = 1
-	}
-	for _, v := range []int64{int64(p.since.Boot), int64(p.since.Mono), int64(p.since.Raw), int64(p.maxAge), p.oomScoreAdj, p.nice, keep} {
+	for _, v := range []int64{int64(p.since.Boot), int64(p.since.Mono), int64(p.since.Raw), int64(p.maxAge), p.oomScoreAdj, p.nice} {
 		b = binary.BigEndian.AppendUint64(b, uint64(v))
 	}
 	return b
@@ -65,7 +60,7 @@ func decodeExecPermit(b []byte) execPermit {
 	at := func(i int) int64 { return int64(binary.BigEndian.Uint64(b[8*i:])) }
 	return execPermit{
 		since:  clock.Reading{Boot: time.Duration(at(0)), Mono: time.Duration(at(1)), Raw: time.Duration(at(2))},
-		maxAge: time.Duration(at(3)), oomScoreAdj: at(4), nice: at(5), keepOOM: at(6) == 1,
+		maxAge: time.Duration(at(3)), oomScoreAdj: at(4), nice: at(5),
 	}
 }
 
@@ -90,12 +85,9 @@ func execHelperMain(args []string) int {
 	}
 
 	p := decodeExecPermit(b)
-	if !p.keepOOM {
-		os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.FormatInt(p.oomScoreAdj, 10)), 0) // best effort
-	}
-
+	headroom.SetScore(int(p.oomScoreAdj))
 	unix.Setpriority(unix.PRIO_PROCESS, 0, int(p.nice)) // best effort
-	if args[1] == execProgram && len(args) > 3 {        // it keeps the caller's capabilities
+	if args[1] == execProgram && len(args) > 3 {        // it keeps the caller's capabilities and limits
 		return execWithPermit(p, args[2], args[3:])
 	}
 
@@ -117,6 +109,7 @@ func execHelperMain(args []string) int {
 
 	dieWithParent() // changing credentials cleared the setting
 	path, words := commandArgv(args[1], func(name string) string { return lookPath(name, os.Getenv("PATH")) })
+	headroom.ReserveTasks()
 	return execWithPermit(p, path, words)
 }
 

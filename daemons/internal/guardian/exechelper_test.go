@@ -13,7 +13,7 @@ import (
 func at(d time.Duration) clock.Reading { return clock.Reading{Boot: d, Mono: d, Raw: d} }
 
 func TestExecPermitRoundTripAndExpiry(t *testing.T) {
-	p := execPermit{since: clock.Reading{Boot: 1, Mono: 2, Raw: 3}, maxAge: -1, oomScoreAdj: -900, nice: -10, keepOOM: true}
+	p := execPermit{since: clock.Reading{Boot: 1, Mono: 2, Raw: 3}, maxAge: -1, oomScoreAdj: -900, nice: -10}
 	if got := decodeExecPermit(p.encode()); got != p {
 		t.Errorf("decodeExecPermit(encode(%+v)) = %+v", p, got)
 	}

@@ -15,7 +15,6 @@ import (
 	"os/signal"
 	"runtime"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -26,6 +25,7 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/internal/sys/headroom"
 )
 
 // init runs the guardian, the exec helper or the namespace init instead of main if argv[0] names one of them. This is
@@ -141,8 +141,7 @@ type guardianProcess struct {
 	fds          []unix.PollFd
 	buf          [16 << 10]byte // shared read buffer
 
-	oomScoreAdj int64
-	oomChanged  bool
+	oomScoreAdj int // this and nice are the values from before harden
 	nice        int
 }
 
@@ -195,10 +194,8 @@ func (g *guardianProcess) forwardSignals(signals <-chan os.Signal) {
 // allow. The lease guarantee does not depend on any of this.
 func (g *guardianProcess) harden() {
 	setProcessName(ProcessName)
-	if b, err := os.ReadFile("/proc/self/oom_score_adj"); err == nil {
-		g.oomScoreAdj, _ = strconv.ParseInt(strings.TrimSpace(string(b)), 10, 32)
-		g.oomChanged = g.oomScoreAdj > -900 && os.WriteFile("/proc/self/oom_score_adj", []byte("-900"), 0) == nil
-	}
+	g.oomScoreAdj = headroom.Score()
+	headroom.RankGuardian()
 
 	if raw, err := unix.Getpriority(unix.PRIO_PROCESS, 0); err == nil {
 		g.nice = 20 - raw // the system call returns 20-nice, from 1 to 40

@@ -13,6 +13,7 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/internal/sys/headroom"
 )
 
 // childProcess is a forked child of the guardian. It starts as the exec helper and then executes its program.
@@ -77,7 +78,7 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 
 	g.readControl() // honor a stop request or EOF that arrived during the fork
 	now := g.clock.Now()
-	p := execPermit{since: g.deadline.Since, maxAge: -1, oomScoreAdj: g.oomScoreAdj, nice: int64(g.nice), keepOOM: !g.oomChanged}
+	p := execPermit{since: g.deadline.Since, maxAge: -1, oomScoreAdj: int64(g.programScore()), nice: int64(g.nice)}
 	switch t := g.deadline.Timing; {
 	case g.deadline.Forever:
 	case unlordHook:
@@ -96,6 +97,15 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 	g.pendingExecs = append(g.pendingExecs, process)
 	g.lastFork = now.Boot
 	return process, nil
+}
+
+// programScore returns the OOM score for the guardian's programs. A foreground program keeps the score of its caller, which
+// chose it for that program.
+func (g *guardianProcess) programScore() int {
+	if g.assignment.Spec.Program.Path != "" {
+		return g.oomScoreAdj
+	}
+	return headroom.ProgramScore(g.oomScoreAdj)
 }
 
 // untilNextFork returns how long the next daemon must wait, unless a pending exec finishes first. Exec helpers start with the

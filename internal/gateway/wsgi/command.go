@@ -13,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/capability"
 )
 
 // Kind names a WSGI server. The empty Kind lets [App.FindServer] choose.
@@ -96,8 +98,14 @@ func (a *App) query(s Server, option string) string {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, s.Path, append(a.pluginArgs(s), option)...)
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "UWSGI_") })
-	out, _ := cmd.CombinedOutput() // the exit code is not 0 even on success
-	return string(out)
+
+	var out strings.Builder
+	cmd.Stdout = &out
+	cmd.Stderr = &out
+	if capability.Start(cmd) == nil {
+		_ = cmd.Wait() // the exit code is not 0 even on success
+	}
+	return out.String()
 }
 
 // Notices returns a notice for each of a.Options that changes the application's behavior, but that s does not have

@@ -17,6 +17,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/headroom"
 )
 
 // granted is the ambient set with which this process started. It is empty for root.
@@ -96,14 +98,14 @@ func ConfineThread() error {
 	return os.NewSyscallError("capset", unix.Capset(header(), &s[0]))
 }
 
-// Start is like cmd.Start, but the program inherits no capabilities.
+// Start is like cmd.Start, but the program inherits no capabilities, and no protection from the OOM killer.
 func Start(cmd *exec.Cmd) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := ConfineThread(); err != nil {
 		return err
 	}
-	return cmd.Start()
+	return headroom.Start(cmd)
 }
 
 // WithGranted calls f on a thread whose ambient set is [Granted], so that a binary that f executes keeps those
