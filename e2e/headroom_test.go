@@ -148,6 +148,13 @@ func TestProgramsRunOutOfMemoryAndTasksBeforeNode(t *testing.T) {
 	run("reload")
 	guardians := check("after a reload", "added")
 
+	lock := exec.Command("choom", "-n", "7", "--", "prlimit", "--nproc=2000", p.binary, "lock", "--data", p.data, "job", "--", "./record", "lock")
+	lock.Dir = c.dir
+	out, err := lock.CombinedOutput()
+	if got := read(filepath.Join(c.dir, "lock.limits")); err != nil || got != "7 2000" {
+		t.Errorf("score and task limit under cohort lock = %q, want those of the caller; error %v: %s", got, err, out)
+	}
+
 	writeFile(t, filepath.Join(c.dir, "grow.now"), "")
 	waitUntil(t, "the OOM killer has taken five processes", func() bool {
 		var kills int

@@ -11,6 +11,7 @@ import (
 )
 
 func TestLauncherPassesOnCommandAndNothingElse(t *testing.T) {
+	syscall.CloseOnExec(3) // if the test inherited this descriptor, only the launcher would replace it
 	run := func(start func(*exec.Cmd) error) string {
 		var out strings.Builder
 		cmd := exec.Command("sh", "-c", `echo "$0" "$1"; pwd; env; cat; ls /proc/$$/fd; grep ^SigBlk /proc/self/status; exit 3`, "", "a b")
