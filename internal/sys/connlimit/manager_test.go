@@ -337,3 +337,28 @@ func TestManagerSparesConnectionOnlyDuringAuthorizedRequest(t *testing.T) {
 		}
 	})
 }
+
+func TestSuddenFloodPausesGatewayInsteadOfRefusing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := startManager(t, OverloadConfig{}, 0)
+		visitor := m.gateway.Open(http.NoBody, peerAddr(1))
+		client := m.service.Open(http.NoBody, peerAddr(1))
+		flood := m.open(m.gateway, 2, 700, mib) // beyond the critical threshold
+
+		go m.RunTurns(t.Context(), func() {})
+		synctest.Wait()
+
+		start := time.Now()
+		if !client.AwaitTurn() || time.Since(start) > 0 {
+			t.Errorf("the client of a service waited for %s", time.Since(start))
+		}
+
+		if !visitor.AwaitTurn() || time.Since(start) < releaseDelay {
+			t.Errorf("the visitor got its turn after %s, before the memory was freed", time.Since(start))
+		}
+		if !m.AdmitRequest() || countClosed(flood) == 0 {
+			t.Errorf("stage = %d with %d closed connections, want no refusal", m.Stage(), countClosed(flood))
+		}
+		time.Sleep(checkInterval)
+	})
+}
