@@ -24,7 +24,7 @@ func newClusterHealth(n *Node) *clusterhealth.Monitor {
 		file = filepath.Join(n.cfg.Data, "problems.json")
 	}
 	return clusterhealth.NewMonitor(clusterhealth.Deps{
-		Host: n.host, Clock: n.deps.Clock, Report: r.report, Waiting: func() string { return n.bootstrap.WaitReason() },
+		Host: n.host, Clock: n.deps.Clock, Wall: n.deps.Wall, Report: r.report, Waiting: func() string { return n.bootstrap.WaitReason() },
 		Draining: n.draining.Load, Stopping: n.stopping.Load, Publish: n.host.Publish, Log: n.log, File: file,
 		Linked: func(id string, incarnation uint64) bool { return n.cluster.Linked(id, incarnation) },
 	}, previous)

@@ -22,7 +22,7 @@ func TestHandoffStateFormatsMatchGolden(t *testing.T) {
 	}
 
 	testenv.GoldenJSON(t, "state-cluster-health", &clusterhealth.Snapshot{
-		Version: 1, Logged: []api.Problem{problem},
+		Version: 1, Logged: []api.Problem{problem}, Calendar: time.Hour,
 		Health: api.Health{
 			State: api.Degraded, FailureTolerance: 1, Problems: []api.Problem{problem},
 			Incidents: []api.Incident{{

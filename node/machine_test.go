@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cohortd/cohort/internal/cache/memcached"
@@ -33,6 +34,7 @@ type simMachine struct {
 	id       string // node ID; comes from the disk if there is one
 	counter  uint32
 	clock    *memnet.Clock
+	wall     atomic.Int64 // nanoseconds by which the wall clock is ahead of virtual time
 	host     *memnet.Host
 	network  func(*memnet.Host) cluster.Network // nil: the host itself
 	pausable *pausableClock
@@ -123,6 +125,8 @@ func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 	if b.network != nil {
 		deps.Network = b.network(b.host)
 	}
+
+	deps.Wall = func() time.Time { return time.Now().Add(time.Duration(b.wall.Load())) }
 	deps.Version = b.version
 	deps.ProcessMemory = b.memory
 	deps.BeforeDiskWrite = b.disk.wait

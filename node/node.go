@@ -22,6 +22,7 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/davlock"
@@ -75,6 +76,7 @@ type Deps struct {
 	Version         string
 	Network         cluster.Network       // nil: the host's network, plus the admin socket
 	Clock           clock.Clock           // nil: the kernel's clocks
+	Wall            func() time.Time      // the wall clock that nodes compare; nil: time.Now
 	Keys            *cluster.Keys         // nil: derived from the cluster secret, which is slow
 	WorkloadStarter lease.WorkloadStarter // nil: guardian processes
 	RunJob          cronRunFunc           // nil: cron jobs run as processes
@@ -213,6 +215,9 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if deps.Clock == nil {
 		deps.Clock = clock.System{}
+	}
+	if deps.Wall == nil {
+		deps.Wall = time.Now
 	}
 
 	n := &Node{cfg: cfg, deps: deps, host: host.New(), started: deps.Clock.Now()}

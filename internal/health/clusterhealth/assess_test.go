@@ -224,7 +224,7 @@ func TestAssessFindsNoProblemInStoppedLegion(t *testing.T) {
 
 func TestReportFormatMatchesGolden(t *testing.T) {
 	testenv.GoldenJSON(t, "report", Report{
-		Version: "v1.0.0", StarvedDelay: 11, Reaches: []string{"id2"}, Departing: true,
+		Version: "v1.0.0", Sent: Timestamp{Wall: 12, Boot: 13, Calendar: 14}, StarvedDelay: 11, Reaches: []string{"id2"}, Departing: true,
 		Groups: []Group{{
 			Name: "control", Term: 1, Leader: "id1", Voters: []string{"id1"}, Leaderless: true, SyncLatency: 2, SyncStalled: 3,
 			Followers: []Follower{{ID: "id2", Lag: 4, LastContact: 5, Stalled: 6}},

@@ -38,6 +38,7 @@ const (
 type Deps struct {
 	Host     *host.Host
 	Clock    clock.Clock
+	Wall     func() time.Time // reads the wall clock
 	Report   func() Report    // this node's observations, without Problems
 	Waiting  func() string    // what the formation of the cluster waits for; "" once there is a cluster
 	Draining func() bool      // whether the node is draining
@@ -55,6 +56,7 @@ type Deps struct {
 type Monitor struct {
 	deps    Deps
 	started time.Time
+	clocks  *Clocks
 
 	starvedDelay atomic.Int64 // see Report.StarvedDelay
 
@@ -94,8 +96,10 @@ func NewMonitor(deps Deps, previous *Snapshot) *Monitor {
 		tracked:    map[problemKey]*trackedProblem{},
 	}
 
+	var calendar time.Duration
 	m.resumed = previous != nil
 	if m.resumed && previous.Version == snapshotVersion {
+		calendar = previous.Calendar
 		m.latest = previous.Health
 		m.warmingUp = previous.Health.State != ""
 		for _, p := range previous.Logged {
@@ -103,6 +107,7 @@ func NewMonitor(deps Deps, previous *Snapshot) *Monitor {
 		}
 	}
 
+	m.clocks = newClocks(&m.deps, calendar)
 	reportMethod.Register(deps.Host, m.receiveReport)
 	return m
 }
@@ -137,18 +142,23 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 
 func (m *Monitor) sendReport() {
 	if len(m.deps.Host.LiveMembers()) == 1 {
+		m.clocks.compare()
 		return
 	}
+
 	r := m.localReport()
 	for i := range r.Groups {
 		r.Groups[i].Voters = nil
 	}
 	r.Reaches = slices.Sorted(maps.Keys(m.Reachable()))
 	r.Departing = m.deps.Draining() || m.deps.Stopping()
+	r.Sent = m.clocks.compare().stamp
 	_ = reportMethod.Broadcast(m.deps.Host, r) // a Report cannot fail to encode
 }
 
 func (m *Monitor) receiveReport(_ context.Context, from string, r Report) (host.None, error) {
+	m.clocks.receive(from, r.Sent)
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := m.peer(from)
@@ -218,6 +228,7 @@ func (m *Monitor) localReport() Report {
 	r := m.deps.Report()
 	r.StarvedDelay = time.Duration(m.starvedDelay.Load())
 	r.Problems = append(r.Problems, m.deps.Host.Problems()...)
+	r.Problems = append(r.Problems, m.clocks.problems()...)
 	if r.waitsForLocks() { // its legions have stopped, so their views are out of date
 		r.Legions = nil
 	}
@@ -362,6 +373,9 @@ type Snapshot struct {
 	Version int           `json:"version"`
 	Health  api.Health    `json:"health"` // the latest assessment
 	Logged  []api.Problem `json:"logged"` // the problems that were logged as detected, and not yet as cleared
+
+	// Calendar is the Unix time of the calendar clock less the boot clock, or 0 if no median has confirmed it.
+	Calendar time.Duration `json:"calendar_ns,omitempty"`
 }
 
 // snapshotVersion is the version of Snapshot. The contents of a snapshot of another version are ignored.
@@ -372,6 +386,10 @@ func (m *Monitor) Snapshot() *Snapshot {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s := &Snapshot{Version: snapshotVersion, Health: m.latest}
+	if c := m.clocks.latest.Load(); c.confirmed {
+		s.Calendar = c.calendar
+	}
+
 	for _, t := range m.tracked {
 		if t.logged {
 			s.Logged = append(s.Logged, t.Problem)

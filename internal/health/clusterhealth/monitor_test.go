@@ -31,6 +31,7 @@ func runMonitor(t *testing.T, withPeer bool, setUp func(*Monitor)) (m *Monitor, 
 	m = NewMonitor(Deps{
 		Host:   nodes[0].Host,
 		Clock:  memnet.NewClock(1, 0),
+		Wall:   time.Now,
 		Report: func() Report { return *healthyNodes(1)[0].report }, Waiting: func() string { return "" },
 		Draining: func() bool { return false }, Stopping: func() bool { return false }, Publish: func(host.Event) {},
 		Linked: func(string, uint64) bool { return true },

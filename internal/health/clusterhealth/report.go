@@ -10,8 +10,8 @@ import (
 // reportMethod delivers the report of a node. It is sent without waiting for a reply.
 var reportMethod = host.Method[Report, host.None]{Name: "health.report"}
 
-// Report is one node's observations. It names other nodes by ID, except in Problems. It contains durations but no
-// timestamps, so the clocks of the nodes need not agree.
+// Report is one node's observations. It names other nodes by ID, except in Problems. Its only timestamp is
+// Sent, so the clocks of the nodes need not agree.
 type Report struct {
 	Version  string         `json:"version"` // of the binary
 	Groups   []Group        `json:"groups"`
@@ -23,8 +23,9 @@ type Report struct {
 	StarvedDelay time.Duration `json:"starved_delay_ns,omitempty"`
 
 	// The Monitor sets these when it sends the report.
-	Reaches   []string `json:"reaches,omitempty"`   // the nodes of Monitor.Reachable
-	Departing bool     `json:"departing,omitempty"` // the node is drained or stopping
+	Sent      Timestamp `json:"sent"`
+	Reaches   []string  `json:"reaches,omitempty"`   // the nodes of Monitor.Reachable
+	Departing bool      `json:"departing,omitempty"` // the node is drained or stopping
 }
 
 // Disk returns the highest SyncLatency and SyncStalled of the groups, which share a disk.
