@@ -420,6 +420,7 @@ func recordAllowances(r *recorder) {
 		allowances := client.NewAllowances(ratelimit.AllowanceConfig{
 			Limits: []ratelimit.Limit{{Name: "busy", Rates: rates, MaxKeys: 10, Zone: time.UTC}},
 			Clock:  bubbleClock{time.Now()},
+			Now:    time.Now,
 			Voters: func() int { return 3 },
 		})
 

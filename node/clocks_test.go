@@ -1,6 +1,7 @@
 package node
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -81,5 +82,152 @@ func TestClockSkewIsNotReportedForPausedSlowOrSlightlyWrongNode(t *testing.T) {
 		wantNoSkew(9 * time.Second)
 		w.net.Delay(time.Millisecond, 0)
 		wantNoSkew(10 * time.Second)
+	})
+}
+
+const (
+	oneDay = 24 * time.Hour
+	// trueDate is how far correct clocks are from virtual time, so that a test fails if a quota reads time.Now.
+	trueDate = 100*oneDay + 12*time.Hour
+)
+
+func withTrueDate(b *simMachine) { b.stepWall(trueDate) }
+
+// startWithQuotas starts voters with correct clocks, and uses up the quotas of the key k.
+func (w *simCluster) startWithQuotas(voters int) []*simMachine {
+	w.t.Helper()
+	w.rules = withLimits("name=day,rate=2/day", "name=month,rate=2/month", "name=busy,rate=640/day")
+	all := w.startReady(voters, withTrueDate, withDisk)
+	all[0].wantStatuses("/day/k", "200 200 429")
+	all[0].wantStatuses("/month/k", "200 200 429")
+	return all
+}
+
+// wantTrueDate checks that b refuses the key k, and counts a new key in the same periods as witness.
+func (b *simMachine) wantTrueDate(witness *simMachine) {
+	b.w.t.Helper()
+	for _, limit := range []string{"/day/", "/month/"} {
+		b.wantStatuses(limit+"k", "429")
+		fresh := fmt.Sprint(limit, int64(b.w.now()))
+		b.wantStatuses(fresh, "200")
+		witness.wantStatuses(fresh, "200 429")
+	}
+}
+
+func TestQuotaIgnoresOneWrongClock(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startWithQuotas(3)
+		check := func(b *simMachine) {
+			for _, step := range []time.Duration{40 * oneDay, -40 * oneDay} {
+				b.stepWall(step)
+				b.wantTrueDate(all[0])
+				time.Sleep(12 * time.Second)
+				b.wantTrueDate(all[0])
+				b.stepWall(-step)
+			}
+		}
+
+		check(w.addClient(withTrueDate))
+		check(all[1])
+		all[2].crash()
+		time.Sleep(10 * time.Second)
+		check(all[1])
+
+		w.net.Isolate(all[1].name)
+		time.Sleep(10 * time.Second)
+		all[1].stepWall(40 * oneDay)
+		all[1].wantStatuses("/day/k", "429")
+	})
+}
+
+func TestQuotaIgnoresWrongClockAtStartAndReload(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startWithQuotas(3)
+		b := all[1]
+		restart := func() {
+			b.stop()
+			b.unplug()
+			b.start()
+			w.eventually(time.Minute, "the node is up", b.running().up.Load)
+		}
+
+		b.stepWall(40 * oneDay)
+		restart()
+		b.wantTrueDate(all[0])
+		w.addClient(func(b *simMachine) { b.stepWall(trueDate + 80*oneDay) }).wantTrueDate(all[0])
+
+		w.net.Isolate(b.name)
+		b.upgrade(100 * time.Millisecond)
+		time.Sleep(5 * time.Second)
+		b.wantStatuses("/day/k", "429")
+
+		restart()
+		time.Sleep(5 * time.Second)
+		b.wantStatuses("/day/local", "200")
+		w.net.Heal()
+		w.eventually(time.Minute, "the node has a leader", func() bool { return b.running().cache.Leader() != "" })
+		b.wantTrueDate(all[0])
+
+		all[2].stop()
+		restart()
+		w.eventually(time.Minute, "the node has a leader", func() bool { return b.running().cache.Leader() != "" })
+		b.wantTrueDate(all[0])
+	})
+}
+
+func TestQuotaFollowsCorrectionOfAllClocks(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startWithQuotas(3)
+		for range 2 { // the second time with a voter down
+			for _, b := range w.live() {
+				b.stepWall(oneDay)
+			}
+			time.Sleep(10 * time.Second)
+			all[0].wantStatuses("/day/k", "200")
+			all[1].wantStatuses("/day/k", "200 429")
+			all[2].stop()
+		}
+	})
+}
+
+func TestQuotaFollowsWallClockWithTwoVoters(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.expect, w.legion.Quorum = 2, 2
+		b := w.startWithQuotas(2)[0]
+		b.stepWall(oneDay)
+		b.wantStatuses("/day/k", "200 200 429")
+	})
+}
+
+func TestAllowanceReportsAndAdminOperationsUseCalendarClock(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		b := w.startWithQuotas(3)[1]
+		b.stepWall(40 * oneDay)
+		l, ctx := b.running().limiter, w.t.Context()
+		for range 30 {
+			b.wantStatuses("/busy/k", "200")
+			time.Sleep(50 * time.Millisecond)
+		}
+		time.Sleep(time.Second)
+		if l.List()[2].AllowedFromMemory == 0 {
+			w.t.Error("no request was admitted from memory")
+		}
+
+		key := api.LimitKey{Key: "k"}
+		if page, err := l.Usage(ctx, "busy", api.LimitUsageRequest{}); err != nil || len(page.Keys) != 1 || page.Keys[0].Used != 30 {
+			w.t.Errorf("Usage = %+v, %v, want 30 used", page, err)
+		}
+		if state, err := l.Show(ctx, "day", key); err != nil || state.Rates[0].Used != 2 || state.Rates[0].Reset > 12*time.Hour {
+			w.t.Errorf("Show = %+v, %v, want 2 used until midnight", state, err)
+		}
+
+		if err := l.Grant(ctx, "day", api.LimitGrantRequest{LimitKey: key, Amount: 1}); err != nil {
+			w.t.Fatal(err)
+		}
+		b.wantStatuses("/day/k", "200 429")
+		if err := l.Reset(ctx, "month", key); err != nil {
+			w.t.Fatal(err)
+		}
+		b.wantStatuses("/month/k", "200 200 429")
 	})
 }

@@ -26,7 +26,8 @@ func newClusterHealth(n *Node) *clusterhealth.Monitor {
 	return clusterhealth.NewMonitor(clusterhealth.Deps{
 		Host: n.host, Clock: n.deps.Clock, Wall: n.deps.Wall, Report: r.report, Waiting: func() string { return n.bootstrap.WaitReason() },
 		Draining: n.draining.Load, Stopping: n.stopping.Load, Publish: n.host.Publish, Log: n.log, File: file,
-		Linked: func(id string, incarnation uint64) bool { return n.cluster.Linked(id, incarnation) },
+		HasLeader: func() bool { return n.cache.Leader() != "" },
+		Linked:    func(id string, incarnation uint64) bool { return n.cluster.Linked(id, incarnation) },
 	}, previous)
 }
 

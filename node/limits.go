@@ -13,6 +13,7 @@ func (n *Node) connectLimiter(inRollout func() bool) {
 		Counts:    n.limitClient,
 		Quorum:    limiterQuorum{n},
 		Clock:     n.deps.Clock,
+		Calendar:  n.clusterHealth.Clocks(),
 		Dir:       n.persistentDir(),
 		InRollout: inRollout,
 		Halted:    n.cache.Halted,

@@ -40,9 +40,10 @@ type Limit struct {
 // AllowanceConfig is the configuration of Allowances.
 type AllowanceConfig struct {
 	Limits []Limit
-	Clock  clock.Clock // measures the leases
-	Voters func() int  // returns the number of voters of the raft group
-	File   string      // keeps the reports that a shutdown could not commit; empty to discard them
+	Clock  clock.Clock      // measures the leases
+	Now    func() time.Time // reads the clock of Check.Now
+	Voters func() int       // returns the number of voters of the raft group
+	File   string           // keeps the reports that a shutdown could not commit; empty to discard them
 }
 
 // Allowances admits requests from this node's memory, and reports them to the raft group. It holds allowances only

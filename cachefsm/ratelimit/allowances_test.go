@@ -436,7 +436,7 @@ func TestRepeatedAndUnknownReportsCountNothing(t *testing.T) {
 func TestAcknowledgingReportContainsEveryEarlierAdmission(t *testing.T) {
 	g, r := newTestGroup(t), window(1<<30, time.Minute)
 	g.report(1, 1, false, r)
-	as := g.NewAllowances(AllowanceConfig{Limits: []Limit{{Name: "api", Rates: []Rate{r}, MaxKeys: 1000, Zone: time.UTC}}, Clock: clock.System{}, Voters: func() int { return 3 }})
+	as := g.NewAllowances(AllowanceConfig{Limits: []Limit{{Name: "api", Rates: []Rate{r}, MaxKeys: 1000, Zone: time.UTC}}, Clock: clock.System{}, Now: time.Now, Voters: func() int { return 3 }})
 	a := as.limits["api"]
 
 	for key := range 200 {

@@ -123,7 +123,7 @@ func (c *testCluster) node(file string) *testNode {
 	}
 	n.Client = NewClient(n, NewReplica(), nil)
 	n.allowances = n.NewAllowances(AllowanceConfig{
-		Limits: []Limit{{Name: "api", Rates: c.rates, Plans: testPlans, MaxKeys: c.maxKeys, Zone: time.UTC}}, Clock: c, Voters: func() int { return 3 }, File: n.file,
+		Limits: []Limit{{Name: "api", Rates: c.rates, Plans: testPlans, MaxKeys: c.maxKeys, Zone: time.UTC}}, Clock: c, Now: time.Now, Voters: func() int { return 3 }, File: n.file,
 	})
 
 	c.set(func() { c.nodes = append(c.nodes, n) })

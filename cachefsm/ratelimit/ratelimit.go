@@ -182,7 +182,7 @@ type Check struct {
 	Cost    int64
 	Wait    time.Duration // how long the request may be delayed until it fits in this limit
 	MaxKeys int           // number of keys without a Setting, above which a new key evicts another
-	Now     time.Time     // the wall clock in the limit's time zone; always required, because an override may be a quota
+	Now     time.Time     // the calendar clock in the limit's time zone; always required, because an override may be a quota
 	Shadow  bool          // if the limit is exceeded, it is not debited and does not refuse the request
 
 	Block            time.Duration // if positive, a request that exceeds a window blocks the key for this long; see Rate.StartsBlocks

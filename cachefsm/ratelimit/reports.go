@@ -185,7 +185,7 @@ func (as *Allowances) nextReport(a *allowance, own *holding, final bool) (report
 	o := reportOp{id: own.id, seq: own.seq, seen: as.client.replica.serial(), final: final}
 	as.mu.Unlock()
 
-	now := time.Now().In(a.Zone)
+	now := as.cfg.Now().In(a.Zone)
 	o.limit = []byte(a.Name)
 	o.rates = a.Rates
 	o.plans = a.Plans

@@ -95,7 +95,7 @@ func (l *Limiter) List() []api.Limit {
 
 // heldBack returns the cost that a key without an override lacks, because nodes have stopped reporting.
 func (l *Limiter) heldBack(lim *limit) (cost int64) {
-	unusedKey := lim.check(ratelimit.Key{}, time.Now())
+	unusedKey := lim.check(ratelimit.Key{}, l.now())
 	for _, r := range l.cluster.Counts.Peek([]ratelimit.Check{unusedKey}).Limits[0].Rates {
 		cost = max(cost, r.HeldBack)
 	}
@@ -108,7 +108,9 @@ func (l *Limiter) Show(ctx context.Context, name string, key api.LimitKey) (api.
 	if err != nil {
 		return api.LimitKeyState{}, err
 	}
-	return l.keyState(lim, l.settingOf(ctx, name, id), id.label(), time.Now()), nil
+
+	_ = l.awaitCalendar(ctx, time.Now()) // a read needs no quorum
+	return l.keyState(lim, l.settingOf(ctx, name, id), id.label(), l.now()), nil
 }
 
 // settingOf returns the setting of a key, once the local replica has this node's changes.
@@ -275,7 +277,7 @@ func (l *Limiter) BlockedKeys(ctx context.Context, name, after string) (api.Limi
 
 	counts := l.cluster.Counts
 	counts.CatchUp(ctx)
-	now := time.Now()
+	now := l.now()
 	page := api.LimitKeyPage{Keys: []api.LimitKeyState{}}
 	for len(page.Keys) < keysPerPage {
 		var keys []ratelimit.Key
@@ -312,7 +314,10 @@ func (l *Limiter) updateKey(
 		return err
 	}
 	return l.update(ctx, command, name, []identity{id}, func(ctx context.Context, s []ratelimit.Setting) error {
-		return op(ctx, lim.check(s[0].Key, time.Now()))
+		if err := l.pollCalendar(ctx); err != nil {
+			return err
+		}
+		return op(ctx, lim.check(s[0].Key, l.now()))
 	}, attrs...)
 }
 

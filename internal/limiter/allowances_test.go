@@ -111,7 +111,7 @@ func TestSaturatingClientGetsMostOfItsRateWithAllowances(t *testing.T) {
 			all := make([]*Limiter, nodes)
 			for i := range all {
 				all[i] = New([]Definition{f.Policy().limits[0].Definition}, slog.New(slog.DiscardHandler))
-				all[i].Connect(Cluster{Counts: ratelimit.NewClient(f, f.replica, nil), Quorum: f, Clock: f})
+				all[i].Connect(Cluster{Counts: ratelimit.NewClient(f, f.replica, nil), Quorum: f, Clock: f, Calendar: wallCalendar{}})
 				all[i].Register(host.New())
 				f.run(all[i])
 			}

@@ -151,10 +151,15 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 
 	start := time.Now()
 	salt, saltErr := l.salt(ctx, start)
+	if saltErr == nil { // without the date, as without the salt, nothing may be counted in the cluster
+		saltErr = l.awaitCalendarFor(ctx, charges, salt, start)
+	}
+
 	checks := make([]ratelimit.Check, len(charges))
 	makeChecks := func(now time.Time) {
+		date := l.now()
 		for i := range charges {
-			checks[i] = charges[i].check(&salt, now)
+			checks[i] = charges[i].check(&salt, date)
 			checks[i].Wait = max(charges[i].wait-now.Sub(start), 0)
 		}
 	}

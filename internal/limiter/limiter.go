@@ -77,6 +77,7 @@ type Cluster struct {
 	Clock  clock.Clock // measures the leases of allowances
 	Dir    string      // the data directory; empty if the node has none
 
+	Calendar  Calendar
 	InRollout func() bool  // reports whether a rollout is in progress; may be nil
 	Halted    func() error // see cachefsm.Group.Halted; may be nil
 }

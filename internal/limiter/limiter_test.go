@@ -60,6 +60,11 @@ func (f *fixture) Now() clock.Reading {
 	return clock.Reading{Boot: d, Mono: d, Raw: d}
 }
 
+type wallCalendar struct{}
+
+func (wallCalendar) Now() time.Time { return time.Now() }
+func (wallCalendar) Ready() bool    { return true }
+
 func (f *fixture) Voters() int { return 3 }
 
 func (f *fixture) WithoutQuorum() time.Duration {
@@ -90,7 +95,7 @@ func newFixture(t testing.TB, definitions ...string) *fixture {
 
 	log, replica := slog.New(slog.DiscardHandler), ratelimit.NewReplica()
 	f := &fixture{Limiter: New(all, log), t: t, replica: replica, start: time.Now(), serve: func() {}}
-	f.Connect(Cluster{Counts: ratelimit.NewClient(f, replica, log), Quorum: f, Clock: f})
+	f.Connect(Cluster{Counts: ratelimit.NewClient(f, replica, log), Quorum: f, Clock: f, Calendar: wallCalendar{}})
 	f.Register(host.New())
 	var rules []router.Rule
 	for _, names := range slices.Compact(append(actions, strings.Join(actions, ","))) {

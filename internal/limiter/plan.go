@@ -165,7 +165,8 @@ func (l *Limiter) Keys(ctx context.Context, name, after string) (api.LimitKeyPag
 
 	l.cluster.Counts.CatchUp(ctx)
 	page := api.LimitKeyPage{Keys: []api.LimitKeyState{}}
-	now := time.Now()
+	_ = l.awaitCalendar(ctx, time.Now()) // a read needs no quorum
+	now := l.now()
 	for _, s := range l.cluster.Counts.Settings(name, start, keysPerPage) {
 		page.Keys = append(page.Keys, l.keyState(lim, s, label{}, now))
 		if len(page.Keys) == keysPerPage {

@@ -91,7 +91,7 @@ func (l *Limiter) runAllowances(ctx context.Context, as *ratelimit.Allowances, r
 
 // connect creates the allowances of p.
 func (p *Policy) connect(c Cluster) {
-	cfg := ratelimit.AllowanceConfig{Clock: c.Clock, Voters: c.Quorum.Voters}
+	cfg := ratelimit.AllowanceConfig{Clock: c.Clock, Now: c.Calendar.Now, Voters: c.Quorum.Voters}
 	if c.Dir != "" {
 		cfg.File = filepath.Join(c.Dir, ReportsFile)
 	}

@@ -62,7 +62,11 @@ func (l *Limiter) Usage(ctx context.Context, name string, req api.LimitUsageRequ
 		return api.LimitUsagePage{}, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 
-	period, err := lim.usagePeriod(req, time.Now())
+	if err := l.awaitCalendar(ctx, time.Now()); err != nil {
+		return api.LimitUsagePage{}, fmt.Errorf("%w: %w", ErrUnavailable, err)
+	}
+
+	period, err := lim.usagePeriod(req, l.now())
 	if err != nil {
 		return api.LimitUsagePage{}, err
 	}
@@ -119,7 +123,7 @@ func (l *Limiter) describeUsage(lim *limit, period ratelimit.Period, k ratelimit
 	}
 
 	row.Plan = setting.Plan
-	now := time.Now()
+	now := l.now()
 	for _, r := range l.ratesOf(lim, k.Key, now) {
 		switch {
 		case r.Kind != period.Kind:

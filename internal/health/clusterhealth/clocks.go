@@ -74,6 +74,8 @@ type clockInput struct {
 	calendars []time.Duration // the confirmed calendar clocks of the other voters
 }
 
+func (in clockInput) tooFewVoters() bool { return in.voters > 0 && in.voters < minMedianVoters }
+
 // clockVerdict is the result of a comparison of the clocks.
 type clockVerdict struct {
 	skew      time.Duration // of the wall clock from the median; 0 if there is no median
@@ -84,9 +86,8 @@ type clockVerdict struct {
 // judgeClocks compares the wall clock with the median of the voters, and adjusts the calendar clock of previous.
 func judgeClocks(in clockInput, previous clockVerdict) clockVerdict {
 	v := clockVerdict{calendar: in.wall}
-	tooFew := in.voters > 0 && in.voters < minMedianVoters
 	switch {
-	case tooFew:
+	case in.tooFewVoters():
 	case previous.confirmed:
 		v.calendar = previous.calendar
 		v.confirmed = true
@@ -111,7 +112,7 @@ func judgeClocks(in clockInput, previous clockVerdict) clockVerdict {
 	v.skew = in.wall - median
 
 	switch {
-	case tooFew:
+	case in.tooFewVoters():
 		return v
 	case !v.confirmed && high-low > maxSkew:
 		// It is unknown which clock is wrong. All nodes choose the earlier one, because a period never moves backwards.
@@ -131,14 +132,17 @@ type Clocks struct {
 	deps   *Deps
 	latest atomic.Pointer[comparison] // never nil
 
-	mu    sync.Mutex
-	peers map[string]*peerClock // by ID
+	mu       sync.Mutex
+	peers    map[string]*peerClock // by ID
+	ledSince time.Time             // zero while the node has no leader
 }
 
 // comparison is a verdict with the time at which it was reached. It is never modified.
 type comparison struct {
 	clockVerdict
 	stamp Timestamp
+	began time.Time // taken just before stamp
+	ready bool      // see Clocks.Ready
 }
 
 // newClocks returns the clocks of a node. calendar is the confirmed offset from before a reload, or 0.
@@ -173,11 +177,14 @@ func (c *Clocks) read() Timestamp {
 // compare reads the clocks of this node, and compares them with the latest reports.
 func (c *Clocks) compare() *comparison {
 	members := c.deps.Host.Members()
-	next := &comparison{stamp: c.read()}
+	hasLeader := c.deps.HasLeader()
+	next := &comparison{began: time.Now(), stamp: c.read()}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	next.clockVerdict = judgeClocks(c.input(members, next.stamp), c.latest.Load().clockVerdict)
+	in := c.input(members, next.stamp)
+	next.clockVerdict = judgeClocks(in, c.latest.Load().clockVerdict)
+	next.ready = c.ready(in, next.clockVerdict, hasLeader)
 	if next.confirmed {
 		next.stamp.Calendar = next.stamp.Boot + next.calendar
 	}

@@ -36,16 +36,17 @@ const (
 
 // Deps connects a Monitor to the node. The functions are called concurrently, and must not block.
 type Deps struct {
-	Host     *host.Host
-	Clock    clock.Clock
-	Wall     func() time.Time // reads the wall clock
-	Report   func() Report    // this node's observations, without Problems
-	Waiting  func() string    // what the formation of the cluster waits for; "" once there is a cluster
-	Draining func() bool      // whether the node is draining
-	Stopping func() bool      // whether the node is shutting down
-	Publish  func(host.Event) // may block
-	Log      *slog.Logger
-	File     string // keeps the published problems across a restart; "" for none
+	Host      *host.Host
+	Clock     clock.Clock
+	Wall      func() time.Time // reads the wall clock
+	Report    func() Report    // this node's observations, without Problems
+	Waiting   func() string    // what the formation of the cluster waits for; "" once there is a cluster
+	HasLeader func() bool      // whether the raft group that holds the quotas has a leader
+	Draining  func() bool      // whether the node is draining
+	Stopping  func() bool      // whether the node is shutting down
+	Publish   func(host.Event) // may block
+	Log       *slog.Logger
+	File      string // keeps the published problems across a restart; "" for none
 
 	// Linked reports whether this node has a connection to the given incarnation of another node.
 	Linked func(id string, incarnation uint64) bool
