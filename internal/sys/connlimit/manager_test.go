@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -295,6 +296,32 @@ func TestServiceFloodClosesNoGatewayConnection(t *testing.T) {
 			t.Errorf("closed %d of the flood, %d of another client and %d of the gateway", countClosed(flood), countClosed(client), countClosed(gateway))
 		}
 	})
+}
+
+// Clients of a service reconnect at once, so the services can be above their part of the memory in every round.
+func TestBusyServiceDoesNotShieldGatewayFlood(t *testing.T) {
+	conns := func(n int) (conns []connUsage) {
+		for range n {
+			conns = append(conns, connUsage{account: new(Account), bytes: mib})
+		}
+		return conns
+	}
+	flood := conns(400)
+	servers := []serverUsage{{role: RoleGateway, conns: flood}, {role: RoleService, conns: conns(testLimit/8/mib + 1)}}
+
+	for stage, want := range map[Stage]int{StageClosing: 200, StageCritical: 400} {
+		victims := chooseVictims(servers, decision{stage: stage, excess: 0.5, available: testLimit})
+		closed := 0
+		for _, c := range flood {
+			if slices.Contains(victims, c.account) {
+				closed++
+			}
+		}
+
+		if closed != want || len(victims) != want+1 {
+			t.Errorf("stage %d: %d victims, %d of them of the gateway; want %d and %d", stage, len(victims), closed, want+1, want)
+		}
+	}
 }
 
 func TestManagerSparesConnectionOnlyDuringAuthorizedRequest(t *testing.T) {

@@ -46,22 +46,25 @@ func chooseVictims(servers []serverUsage, d decision) []*Account {
 		}
 	}
 
-	if surplus := services - d.available/8; surplus > 0 {
-		share := int64(d.excess * float64(services))
-		return largestFirst(largestService, min(surplus, share), 0)
-	}
+	surplus := max(services-d.available/8, 0)
+	serviceShare := int64(d.excess * float64(services))
+	victims := largestFirst(largestService, min(surplus, serviceShare), 0)
 
 	total := totalBytes(gateway)
 	if d.stage == StageCritical {
-		return largestFirst(gateway, total, 0)
+		return append(victims, largestFirst(gateway, total, 0)...)
 	}
+
+	// The gateway is spared only as far as the surplus of the services can cover its share. Their clients may reconnect at
+	// once, so waiting until there is no surplus would let a flood on the gateway keep its memory.
+	share := int64(d.excess*float64(total)) - max(surplus-serviceShare, 0)
 
 	// A few ordinary visitors are unlikely to be the cause. If they are, the stage becomes critical.
 	var spared int64
 	if total <= d.available/32 {
 		spared = ordinaryPeerBytes
 	}
-	return largestFirst(gateway, int64(d.excess*float64(total)), spared)
+	return append(victims, largestFirst(gateway, share, spared)...)
 }
 
 // largestFirst returns connections that hold at least the given bytes together. Each is the largest connection of the peer
