@@ -213,6 +213,14 @@ func replayClientHello() func(net.Conn) {
 	}
 }
 
+// sendUnreadBody sends an endless body to a route that responds without reading it, so the gateway discards it.
+func sendUnreadBody(conn net.Conn) {
+	_, err := io.WriteString(conn, "POST /fixed HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000000\r\n\r\n")
+	for data := make([]byte, 64<<10); err == nil; {
+		_, err = conn.Write(data)
+	}
+}
+
 var unfinishedHeader = "GET / HTTP/1.1\r\nHost: a\r\nA: " + strings.Repeat("a", 64_000)
 
 // pipelinedRequests is the flood of HTTP/1 requests for the gateway.
@@ -243,6 +251,7 @@ func gatewayFloods() []flood {
 		{name: "unfinished chunked posts", listener: "http-socket", clients: 3000, send: sendAndHold(chunk)},
 		{name: "client resets", listener: "https", protocol: overHTTP2, clients: 100, send: resetStreams(cancel)},
 		{name: "provoked resets", listener: "https", protocol: overHTTP2, clients: 100, send: resetStreams(provoke)},
+		{name: "unread bodies", listener: "https", protocol: overHTTP1, clients: 300, send: sendUnreadBody},
 		pipelinedRequests(),
 		replayedHandshakes("https"),
 	}
@@ -250,12 +259,14 @@ func gatewayFloods() []flood {
 
 // serviceFloods returns the corresponding inputs for the other listeners.
 func serviceFloods() []flood {
+	const emptyStdinRecord = "\x01\x05\x00\x01\x00\x00\x00\x00"
 	return []flood{
 		replayedHandshakes("api"),
 		{name: "pipelined requests", listener: "api", protocol: overHTTP1, clients: 1000, send: sendForever("GET / HTTP/1.1\r\nHost: a\r\n\r\n")},
 		{name: "unfinished headers", listener: "api", protocol: overHTTP1, clients: 4400, send: sendAndHold(unfinishedHeader)},
 		{name: "pipelined requests", listener: "http-metrics", clients: 32, send: sendForever("GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n")},
 		{name: "reconnects", listener: "http-metrics", clients: 1000, send: sendForever("GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n")},
+		{name: "ignored records", listener: "fastcgi-socket", clients: 1000, send: sendForever(strings.Repeat(emptyStdinRecord, 100))},
 		{name: "reconnects", listener: "stats", clients: 1000, send: sendAndHold("")},
 		{name: "pipelined commands", listener: "memcached-socket", clients: 1000, send: sendForever("version\r\n")},
 		{name: "unfinished commands", listener: "memcached-socket", clients: 3000, send: sendAndHold("get " + strings.Repeat("k ", 30_000))},

@@ -165,7 +165,7 @@ func (c *clientConn) linger() {
 			return
 		}
 		c.Conn.SetReadDeadline(time.Now().Add(min(left, lingerIdle)))
-		if _, err := c.Conn.Read(buf); err != nil {
+		if _, err := c.Conn.Read(buf); err != nil || !c.memory.AwaitTurn() {
 			return
 		}
 	}

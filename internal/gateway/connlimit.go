@@ -51,6 +51,9 @@ func (g *Gateway) admit(c *clientConn) {
 	if c.proxied != nil {
 		c.proxied.memory = c.memory
 	}
+	if transcoder, ok := c.Conn.(*transcodingConn); ok {
+		transcoder.memory = c.memory
+	}
 
 	c.maxHeaderBytes = g.cfg.MaxHeaderBytes
 	c.resetFloods = &g.resets

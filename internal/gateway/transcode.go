@@ -12,6 +12,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/fastcgi"
 	"github.com/cohortd/cohort/internal/gateway/scgi"
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 // Protocol is a protocol in which a reverse proxy forwards requests to the gateway.
@@ -29,6 +30,7 @@ const (
 type transcodingConn struct {
 	net.Conn
 	protocol Protocol
+	memory   *connlimit.Account
 
 	raw  []byte // received bytes that are not a complete record yet
 	next []byte // translated bytes that Read has not returned yet
@@ -66,7 +68,7 @@ func (c *transcodingConn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// fill reads until exactly n bytes are buffered.
+// fill reads until exactly n bytes are buffered. Each read takes a turn, because Read does not return while it skips records.
 func (c *transcodingConn) fill(n int) error {
 	for len(c.raw) < n {
 		have := len(c.raw)
@@ -75,6 +77,9 @@ func (c *transcodingConn) fill(n int) error {
 		c.raw = c.raw[:have+m]
 		if err != nil {
 			return err
+		}
+		if !c.memory.AwaitTurn() {
+			return net.ErrClosed
 		}
 	}
 	return nil
