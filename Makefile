@@ -9,7 +9,7 @@ SLOWEST  = | $(GO) run ./e2e/slowest
 SHELL    = bash
 .SHELLFLAGS = -o pipefail -c
 
-.PHONY: build dist image run lint lint-workflows cross-api vulncheck test test-race-core test-race test-integration test-simulation test-arm64 test-all e2e compose-test mutants bench fuzz tools site soak clean
+.PHONY: build dist image run lint lint-workflows cross-api vulncheck test test-race-core test-race test-integration test-simulation test-arm64 test-all e2e compose-test test-vm mutants bench fuzz tools site soak clean
 
 ifneq ($(shell uname -s),Linux)
 ifneq ($(filter build run test,$(or $(MAKECMDGOALS),build)),)
@@ -36,8 +36,8 @@ run: ## three nodes on this machine, with commands to try
 lint:
 	@bad=$$($(TOOL) gofumpt -l .) && test -z "$$bad" || { echo "$$bad"; echo "gofumpt -w the files above"; exit 1; }
 	$(GO) run ./e2e/statements
-	$(GO) vet -tags integration,compose,simulation ./...
-	$(TOOL) staticcheck -tags integration,compose,simulation ./...
+	$(GO) vet -tags integration,compose,simulation,vm ./...
+	$(TOOL) staticcheck -tags integration,compose,simulation,vm ./...
 
 lint-workflows: ## the GitHub Actions workflows; separate from lint because it downloads and builds actionlint
 	CGO_ENABLED=0 $(GO) run -trimpath github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 .github/workflows/*.yml
@@ -124,6 +124,10 @@ compose-test: ## the quick start of the README; docker-compose.yml with the lord
 	sh e2e/tools.sh compose
 	bash e2e/base-images.sh
 	$(GO) test -count=1 -timeout 60m -tags compose -run '^$(COMPOSE_TEST)$$' -v ./e2e
+
+test-vm: ## the package in a virtual machine with Debian's kernel; VM_CASE=reboot selects a case
+	sh e2e/tools.sh vm
+	$(GO) test -count=1 -timeout 40m -tags vm -run '^TestVirtualMachine$$/$(VM_CASE)' -v ./e2e
 
 mutants: tools ## removes one safety rule at a time and checks that a test fails; PKG=./legion selects a package
 	RAPID_NOFAILFILE=true $(GO) run ./e2e/mutants -pkg '$(PKG)'

@@ -1,4 +1,4 @@
-//go:build integration || compose
+//go:build integration || compose || vm
 
 package e2e
 
@@ -8,7 +8,9 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"os"
+	"os/exec"
 	"runtime"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -271,4 +273,42 @@ func (w *virtualNetwork) inject(from netip.Addr, to int, port uint16, payload []
 	encbinary.BigEndian.PutUint16(b[22:], port)
 	encbinary.BigEndian.PutUint16(b[24:], uint16(8+len(payload))) // the UDP checksum is optional in IPv4
 	w.replay(append(b, payload...))
+}
+
+// lanHost is a network namespace with one Ethernet interface, eth0.
+type lanHost struct {
+	virtualPort
+	t *testing.T
+}
+
+func newLANHost(t *testing.T) *lanHost {
+	t.Helper()
+	h := &lanHost{t: t}
+	failed := make(chan error)
+	go func() {
+		runtime.LockOSThread() // never unlocked, so the thread exits with this goroutine
+		err := unix.Unshare(unix.CLONE_NEWNET)
+		if err == nil {
+			h.ns, err = unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+		}
+		failed <- err
+	}()
+
+	if err := <-failed; err != nil {
+		testenv.SkipOrFail(t, "create a network namespace (requires CAP_SYS_ADMIN): "+err.Error())
+	}
+	t.Cleanup(func() { unix.Close(h.ns) })
+	return h
+}
+
+// ip runs ip(8) commands, one per line, in the namespace.
+func (h *lanHost) ip(format string, args ...any) string {
+	h.t.Helper()
+	cmd := exec.Command(testenv.RequireProgram(h.t, "ip"), "-batch", "-")
+	cmd.Stdin = strings.NewReader(fmt.Sprintf(format+"\n", args...))
+	var out []byte
+	if err := h.inside(func() (err error) { out, err = cmd.CombinedOutput(); return err }); err != nil {
+		h.t.Fatalf("ip %s: %v: %s", fmt.Sprintf(format, args...), err, out)
+	}
+	return string(out)
 }

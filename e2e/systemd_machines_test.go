@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -33,20 +32,6 @@ type systemdMachine struct {
 	index int
 	pid   int    // of its systemd, on the host
 	data  string // path of its node's data directory on the host
-}
-
-// packageUnderTest returns the path of the .deb package. It builds one unless COHORT_TEST_DEB is set to an absolute path.
-func packageUnderTest(t *testing.T) string {
-	if deb := os.Getenv("COHORT_TEST_DEB"); deb != "" {
-		return deb
-	}
-	dist := t.TempDir()
-	hostOutput(t, "make", "-C", "..", "dist", "ARCHS="+hostOutput(t, "go", "env", "GOHOSTARCH"), "DIST="+dist)
-	debs, _ := filepath.Glob(filepath.Join(dist, "*.deb")) // the pattern is valid
-	if len(debs) != 1 {
-		t.Fatalf("make dist built %q, want one .deb", debs)
-	}
-	return debs[0]
 }
 
 // bootSystemdMachines boots a machine for each name, and returns the path of the .deb package.
@@ -82,19 +67,6 @@ func bootSystemdCluster(t *testing.T) *systemdCluster {
 
 	c.initial = first.run(t, "cat /etc/cohort/cohort.ini") + "\n"
 	return c
-}
-
-// hostOutput runs a command outside the machines, and returns its standard output.
-func hostOutput(t *testing.T, command ...string) string {
-	t.Helper()
-	var stderr strings.Builder
-	cmd := exec.Command(command[0], command[1:]...)
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		t.Fatalf("%q: %v\n%s%s", command, err, out, &stderr)
-	}
-	return strings.TrimSpace(string(out))
 }
 
 // boot starts systemd and waits until it is ready. The machine is killed when the test ends, or when its process does.
@@ -226,20 +198,6 @@ func (m *systemdMachine) status() (api.Status, error) {
 func (m *systemdMachine) processes(t *testing.T, unit string) string {
 	t.Helper()
 	return m.run(t, "ps -e -o pid=,comm=,cgroup:200= | grep -F /"+unit+".service | awk '{print $1, $2}'")
-}
-
-// guideFile returns the code block of docs/guides/systemd.md whose first line is a comment with the given path.
-func guideFile(t *testing.T, path string) string {
-	t.Helper()
-	page, err := os.ReadFile("../docs/guides/systemd.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	block := regexp.MustCompile("(?s)```\\w*\n# " + regexp.QuoteMeta(path) + "\n(.*?)```").FindSubmatch(page)
-	if block == nil {
-		t.Fatalf("docs/guides/systemd.md does not show %s", path)
-	}
-	return string(block[1])
 }
 
 // systemdScenario is a new cohort cluster on the machines of a systemdCluster, observed by a safetyChecker.

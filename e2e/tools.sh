@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs the Debian packages that the named test tiers need. The quick tier (go test ./...) needs none.
 #
-#	sh e2e/tools.sh integration|compose|bench|site...
+#	sh e2e/tools.sh integration|compose|vm|bench|site...
 #
 # Without root it only lists what is missing. A test whose tool is missing is skipped, or fails if CI is set.
 set -eu
@@ -78,6 +78,14 @@ for tier in "$@"; do
 		want curl curl
 		want ip iproute2
 		want pgrep procps
+		;;
+	vm)
+		want debootstrap debootstrap
+		want qemu-system-x86_64 qemu-system-x86
+		want qemu-img qemu-utils
+		want mke2fs e2fsprogs
+		want ip iproute2
+		want ssh-keygen openssh-client
 		;;
 	bench)
 		want etcd etcd-server

@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -26,44 +25,6 @@ import (
 )
 
 var floatingIPs = []netip.Addr{netip.MustParseAddr("10.78.0.100"), netip.MustParseAddr("fd78::100")}
-
-// lanHost is a network namespace with one Ethernet interface, eth0.
-type lanHost struct {
-	virtualPort
-	t *testing.T
-}
-
-func newLANHost(t *testing.T) *lanHost {
-	t.Helper()
-	h := &lanHost{t: t}
-	failed := make(chan error)
-	go func() {
-		runtime.LockOSThread() // never unlocked, so the thread exits with this goroutine
-		err := unix.Unshare(unix.CLONE_NEWNET)
-		if err == nil {
-			h.ns, err = unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0)
-		}
-		failed <- err
-	}()
-
-	if err := <-failed; err != nil {
-		testenv.SkipOrFail(t, "create a network namespace (requires CAP_SYS_ADMIN): "+err.Error())
-	}
-	t.Cleanup(func() { unix.Close(h.ns) })
-	return h
-}
-
-// ip runs ip(8) commands, one per line, in the namespace.
-func (h *lanHost) ip(format string, args ...any) string {
-	h.t.Helper()
-	cmd := exec.Command(testenv.RequireProgram(h.t, "ip"), "-batch", "-")
-	cmd.Stdin = strings.NewReader(fmt.Sprintf(format+"\n", args...))
-	var out []byte
-	if err := h.inside(func() (err error) { out, err = cmd.CombinedOutput(); return err }); err != nil {
-		h.t.Fatalf("ip %s: %v: %s", fmt.Sprintf(format, args...), err, out)
-	}
-	return string(out)
-}
 
 // holds reports whether the host has the address, by binding to it.
 func (h *lanHost) holds(ip netip.Addr) bool {

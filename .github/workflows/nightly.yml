@@ -14,14 +14,14 @@ jobs:
     name: make ${{ matrix.target }}
     runs-on: ubuntu-24.04
     timeout-minutes: 180
-    # The tests use the packages of Debian 12, and create namespaces, cgroups and loop devices.
+    # The tests use the packages of Debian 12, create namespaces, cgroups and loop devices, and use /dev/kvm.
     container:
       image: golang:1.26-bookworm
       options: --privileged --init
     strategy:
       fail-fast: false
       matrix:
-        target: [test-race, test-integration, test-simulation, mutants, soak, e2e, fuzz]
+        target: [test-race, test-integration, test-simulation, test-vm, mutants, soak, e2e, fuzz]
     steps:
       - uses: actions/checkout@v5
         with:
