@@ -35,6 +35,8 @@ type turnScheduler struct {
 	start time.Time
 	wake  chan struct{} // signals RunTurns that there is a probe to make or a turn to grant
 
+	nextServer int // continues the rotation in the next batch; used only by RunTurns
+
 	running        atomic.Bool
 	nextProbe      atomic.Int64
 	probeStarted   atomic.Int64 // 0 unless a probe waits in the run queue
@@ -123,20 +125,21 @@ func nextBatch(batch int, wait time.Duration) int {
 // grantTurns releases up to n waiting connections, from each server in turn, and returns their number.
 func (m *OverloadManager) grantTurns(n int) (granted int) {
 	budgets := m.managed()
-	for {
-		before := granted
-		for _, b := range budgets {
-			paused := b.role == RoleGateway && m.isPaused()
-			if granted < n && !paused && b.grantTurn() {
-				granted++
-			}
-		}
+	for skipped := 0; granted < n && skipped < len(budgets); {
+		b := budgets[m.turns.nextServer%len(budgets)]
+		m.turns.nextServer++
 
-		if granted == before || granted == n {
-			m.turns.granted.Add(uint64(granted))
-			return granted
+		paused := b.role == RoleGateway && m.isPaused()
+		if paused || !b.grantTurn() {
+			skipped++
+			continue
 		}
+		granted++
+		skipped = 0
 	}
+
+	m.turns.granted.Add(uint64(granted))
+	return granted
 }
 
 func (b *MemoryBudget) grantTurn() bool {

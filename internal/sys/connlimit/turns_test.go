@@ -63,7 +63,9 @@ func TestTurnsAreDividedAmongServers(t *testing.T) {
 		_, quiet := awaitTurns(m, 2)
 		defer m.grantTurns(20)
 
-		m.grantTurns(5)
+		for range 5 { // the rotation must continue across the smallest batches
+			m.grantTurns(1)
+		}
 		synctest.Wait()
 		if len(flooded) != 3 || len(quiet) != 2 || m.Turns() != 5 {
 			t.Errorf("granted %d and %d turns, and counted %d; want 3, 2 and 5", len(flooded), len(quiet), m.Turns())
