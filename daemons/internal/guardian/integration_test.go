@@ -98,12 +98,12 @@ func TestExecHelperChecksDeadlineBeforeExec(t *testing.T) {
 		gone   bool          // the guardian died meanwhile
 		want   int
 	}{
-		"in time":                        {&execPermit{since: since, maxAge: time.Hour, keepOOM: true}, 0, false, 42},
-		"no limit":                       {&execPermit{since: since, maxAge: -1, keepOOM: true}, 0, false, 42},
-		"too late":                       {&execPermit{since: since, maxAge: 0, keepOOM: true}, 0, false, exitTooLate},
+		"in time":                        {&execPermit{since: since, maxAge: time.Hour}, 0, false, 42},
+		"no limit":                       {&execPermit{since: since, maxAge: -1}, 0, false, 42},
+		"too late":                       {&execPermit{since: since, maxAge: 0}, 0, false, exitTooLate},
 		"guardian died":                  {nil, 0, true, exitTooLate},
-		"paused past the deadline":       {&execPermit{since: since, maxAge: 50 * time.Millisecond, keepOOM: true}, 50 * time.Millisecond, false, exitTooLate},
-		"guardian died after the permit": {&execPermit{since: since, maxAge: -1, keepOOM: true}, time.Millisecond, true, exitTooLate},
+		"paused past the deadline":       {&execPermit{since: since, maxAge: 50 * time.Millisecond}, 50 * time.Millisecond, false, exitTooLate},
+		"guardian died after the permit": {&execPermit{since: since, maxAge: -1}, time.Millisecond, true, exitTooLate},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
