@@ -75,6 +75,12 @@ func TestRecipeBillingThroughAMonthEnd(t *testing.T) {
 		_, err := api.NewClient(nodes[0].data).LimitUsage(t.Context(), "api", api.LimitUsageRequest{})
 		return err == nil
 	})
+	for _, p := range nodes { // a node follows a step of its clock once another voter has reported it too
+		waitUntil(t, p.name+" is in the new month", func() bool {
+			s, err := api.NewClient(p.data).ShowLimitKey(t.Context(), "api", api.LimitKey{Key: "acme"})
+			return err == nil && s.Rates[0].Used == 0
+		})
+	}
 	expectStatuses(t, "the new month", statusCounts{200: 30}, as("acme"))
 	leader.start()
 	c.awaitReady()
