@@ -45,6 +45,7 @@ func (c *clientConn) readFrames(p []byte, m *http2Meter) (int, error) {
 	m.received(p[:n])
 	if m.resetFlood() {
 		c.resetFloods.Record()
+		time.Sleep(resetFloodGrace)
 		c.memory.Close()
 		return 0, net.ErrClosed
 	}
@@ -61,6 +62,10 @@ const (
 	maxUnansweredResets = 10 * maxConcurrentStreams
 	resetInterval       = time.Second / maxConcurrentStreams
 )
+
+// resetFloodGrace is how long a connection that has reset too many streams stays open without being read. net/http may
+// have detected the flood too, and then needs time to send its GOAWAY frame.
+const resetFloodGrace = time.Second
 
 // resetCounter detects a connection that does little but reset streams, or provoke resets by the server. It is a leaky
 // bucket. Each response and each resetInterval removes one reset.

@@ -286,6 +286,9 @@ func TestHTTP2ConnectionIsClosedOnlyForResetFlood(t *testing.T) {
 					time.Sleep(tt.pause)
 				}
 
+				time.Sleep(resetFloodGrace)
+				synctest.Wait()
+
 				var want uint64
 				if tt.flood {
 					want = 1
