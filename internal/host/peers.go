@@ -34,12 +34,22 @@ type Member struct {
 	Leaving     bool // it is leaving the cluster permanently
 }
 
-// Role returns the role of the member, as in api.Member. A nonvoter that gossip does not know counts as a client.
+// IsClient reports whether the member has the role of a client and votes in neither group. A nonvoter that gossip does
+// not know counts as a client.
+func (m Member) IsClient() bool {
+	if m.Control == Voter || m.Cache == Voter {
+		return false
+	}
+	isNonvoter := m.Control == Nonvoter || m.Cache == Nonvoter
+	return m.Client || (isNonvoter && m.Incarnation == 0)
+}
+
+// Role returns the role of the member, as in api.Member.
 func (m Member) Role() string {
 	switch {
 	case m.Control == Voter:
 		return "voter"
-	case m.Client, m.Control == Nonvoter && m.Incarnation == 0:
+	case m.Client, m.IsClient():
 		return "client"
 	}
 	return "joining"
