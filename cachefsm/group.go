@@ -257,6 +257,9 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	if g.o.RPC != nil {
 		g.raftWaiters.Go(func() { g.computeDigests(inner) })
 	}
+	if t, ok := g.trans.(*raftTransport); ok {
+		g.raftWaiters.Go(func() { t.releaseFormerMembers(inner) })
+	}
 	if g.o.ProbeQuorum {
 		g.raftWaiters.Go(func() { g.prober.WatchQuorum(inner) })
 	}

@@ -120,10 +120,12 @@ func (g *Group) handleLeave(ctx context.Context, id string) ([]byte, error) {
 	if !g.peersByID()[id].Leaving {
 		return nil, errors.New("the leader has not received the announcement of the departure yet")
 	}
-	if !g.voterChange.CompareAndSwap(false, true) { // two removals that are safe separately may not be safe together
-		return nil, errVoterChange
+	if !g.isNonvotingClient(id) { // a client is never promoted, so any number of them may leave at once
+		if !g.voterChange.CompareAndSwap(false, true) { // two removals that are safe separately may not be safe together
+			return nil, errVoterChange
+		}
+		defer g.voterChange.Store(false)
 	}
-	defer g.voterChange.Store(false)
 
 	committed := make(chan error, 1) // also confirms a removal whose reply was lost
 	g.raftWaiters.Go(func() { committed <- g.raft.Barrier(g.o.Timeout).Error() })
@@ -150,6 +152,12 @@ func (g *Group) handleLeave(ctx context.Context, id string) ([]byte, error) {
 	}
 	g.log.Info("raft membership changed", "change", Remove.String(), "member", g.o.NodeName(id), "reason", "node is leaving")
 	return []byte{leaveDone}, nil
+}
+
+// isNonvotingClient reports whether id gossips that it is a client, and is not a voter.
+func (g *Group) isNonvotingClient(id string) bool {
+	voters, _ := g.Members()
+	return g.peersByID()[id].Client && !slices.Contains(voters, id)
 }
 
 // majorityStores reports whether a majority of the given voters have the log up to index within three timeouts.

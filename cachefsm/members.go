@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -47,7 +46,7 @@ type ServerState struct {
 	Name     string // node name stored in the raft configuration
 	Voter    bool
 	Alive    bool
-	Client   bool
+	Client   bool          // according to the raft configuration
 	CaughtUp bool          // its applied index is close to the leader's
 	Silent   bool          // it failed to answer the leader, which asks only if a nonvoter has the same name
 	DeadFor  time.Duration // if not alive: for how long, as far as this leader knows
@@ -76,19 +75,29 @@ type MembershipChange struct {
 	Kind   ChangeKind
 	ID     string
 	Name   string // name of the node that is added or renamed
+	Client bool   // whether that node is a client
 	Reason string
+}
+
+// address returns the raft address of the node that is added or renamed.
+func (c MembershipChange) address() raft.ServerAddress {
+	if c.Client {
+		return clientAddress(c.ID, c.Name)
+	}
+	return serverAddress(c.ID, c.Name)
 }
 
 // NextChange returns the next membership change that the leader should make, if there is one. In order of priority:
 //
 //   - a nonvoter that is leaving is removed;
 //   - a live node that is not a member, and is not leaving, is added as a nonvoter;
-//   - a member whose name changed is recorded under its new name;
+//   - a member whose name or role changed is recorded with the new one;
 //   - a dead member is removed if a live nonvoter has its name; a voter only after that nonvoter has caught up;
 //   - a nonvoter that has caught up is promoted while there are fewer than seven voters, unless it would be the sixth
 //     and no seventh is ready, or it may have to replace a member (see isPromotable);
 //   - a voter that became a client is demoted;
-//   - a member that has been dead for reap is removed; a voter stays longer if fewer than three would remain;
+//   - a member that has been dead for reap is removed; a voter stays longer if fewer than three would remain, and a
+//     client stays for at most ClientReapAfter;
 //   - a preferred nonvoter that has caught up replaces a voter that is not preferred, which may be self.
 //
 // No change may leave the live voters without a quorum.
@@ -128,19 +137,29 @@ func addNewPeer(servers []ServerState, peers []Peer) (MembershipChange, bool) {
 	for _, p := range peers {
 		member := slices.ContainsFunc(servers, func(s ServerState) bool { return s.ID == p.ID })
 		if p.Alive && !p.Leaving && !member && (c.ID == "" || p.ID < c.ID) {
-			c = MembershipChange{Kind: AddNonvoter, ID: p.ID, Name: p.Name, Reason: "new node " + p.Name}
+			c = MembershipChange{Kind: AddNonvoter, ID: p.ID, Name: p.Name, Client: p.Client, Reason: "new node " + p.Name}
 		}
 	}
 	return c, c.ID != ""
 }
 
-// rename keeps the node names in the raft configuration current. They are persisted on every node, so a dead voter can
-// be matched to its replacement even after the whole cluster restarts.
+// rename keeps the node names and roles in the raft configuration current. They are persisted on every node, so a dead
+// voter can be matched to its replacement, and a dead client is removed in time, even after the whole cluster restarts.
 func rename(servers []ServerState, peers []Peer) (MembershipChange, bool) {
 	for _, s := range servers {
 		for _, p := range peers {
-			if p.ID == s.ID && p.Alive && p.Name != "" && p.Name != s.Name {
-				return MembershipChange{Kind: Rename, ID: s.ID, Name: p.Name, Reason: "node renamed to " + p.Name}, true
+			if p.ID != s.ID || !p.Alive || p.Name == "" {
+				continue
+			}
+
+			c := MembershipChange{Kind: Rename, ID: s.ID, Name: p.Name, Client: p.Client}
+			switch {
+			case p.Name != s.Name:
+				c.Reason = "node renamed to " + p.Name
+				return c, true
+			case p.Client != s.Client:
+				c.Reason = "cluster-role changed"
+				return c, true
 			}
 		}
 	}
@@ -208,11 +227,19 @@ func demoteClient(self string, servers []ServerState) (MembershipChange, bool) {
 	return MembershipChange{}, false
 }
 
+// ClientReapAfter is the longest time for which a dead client stays a member. Its removal affects no quorum, lease or
+// count, and the leader adds it again if it returns.
+const ClientReapAfter = 5 * time.Minute
+
 func reapDead(servers []ServerState, reap time.Duration) (MembershipChange, bool) {
 	voters, _ := countVoters(servers)
 	spare := slices.ContainsFunc(servers, func(s ServerState) bool { return isPromotable(s, servers) })
 	for _, s := range servers {
-		if s.Alive || s.DeadFor < reap {
+		after := reap
+		if s.Client && !s.Voter {
+			after = min(reap, ClientReapAfter)
+		}
+		if s.Alive || s.DeadFor < after {
 			continue
 		}
 		if !s.Voter || ((voters > 3 || spare) && keepsQuorum(servers, -1, 0)) {
@@ -231,6 +258,7 @@ func swapForPreferred(self string, servers []ServerState, peers []Peer) (Members
 	for _, s := range servers {
 		hasPreference = hasPreference || s.Preferred
 		switch {
+		case s.Client && !s.Voter:
 		case s.Alive && slices.ContainsFunc(peers, func(p Peer) bool { return p.ID == s.ID && p.Leaving }):
 			return MembershipChange{}, false // it leaves one group after the other
 		case s.Voter && !s.Preferred && (surplus.ID == "" || surplus.ID == self):
@@ -322,14 +350,12 @@ const reapGracePeriod = 30 * time.Second
 
 // reconcileOnce commits the next membership change, and reports whether there was one.
 func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, leaderFor time.Duration) (applied bool, err error) {
-	reap := g.o.ReapAfter
-	if leaderFor < reapGracePeriod {
-		reap = math.MaxInt64
-	}
-
 	peers := slices.DeleteFunc(slices.Clone(g.o.Peers.Peers()), func(p Peer) bool { return g.mayBeReplaced(ctx, p) })
+	if leaderFor < reapGracePeriod {
+		seen = nil // every member counts as seen just now
+	}
 	servers := g.servers(ctx, seen)
-	c, ok := NextChange(g.o.ID, servers, peers, reap)
+	c, ok := NextChange(g.o.ID, servers, peers, g.o.ReapAfter)
 	if !ok {
 		return false, nil
 	}
@@ -341,7 +367,7 @@ func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, le
 	id := raft.ServerID(c.ID)
 	switch c.Kind {
 	case AddNonvoter, Rename: // for an existing voter, AddNonvoter only updates the address
-		err = g.raft.AddNonvoter(id, serverAddress(c.ID, c.Name), 0, g.o.Timeout).Error()
+		err = g.raft.AddNonvoter(id, c.address(), 0, g.o.Timeout).Error()
 	case Promote:
 		err = g.promote(ctx, c.ID, c.Name)
 	case Demote:
@@ -380,6 +406,9 @@ func (g *Group) promote(ctx context.Context, id, name string) error {
 func (g *Group) checkPromotion() error {
 	if g.peersByID()[g.o.ID].Leaving {
 		return errors.New("the node is leaving the cluster")
+	}
+	if g.peersByID()[g.o.ID].Client {
+		return errors.New("the node is a client")
 	}
 	return nil
 }
@@ -487,7 +516,8 @@ func (g *Group) servers(ctx context.Context, seen map[string]time.Time) []Server
 	for _, m := range members {
 		id := string(m.ID)
 		p := known[id]
-		s := ServerState{ID: id, Name: nameFromAddress(m.Address), Voter: m.Suffrage == raft.Voter, Alive: p.Alive, Client: p.Client}
+		s := ServerState{ID: id, Name: nameFromAddress(m.Address), Voter: m.Suffrage == raft.Voter, Alive: p.Alive}
+		_, s.Client = parseAddress(m.Address)
 		s.Preferred = slices.Contains(preferred, id)
 		if at, ok := seen[id]; ok {
 			s.DeadFor = time.Since(at)

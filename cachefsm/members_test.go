@@ -69,6 +69,9 @@ func TestNextChange(t *testing.T) {
 		"spare waits with seven voters":         {with(seven[:6], voter("g").dead(time.Hour), nonvoter("x").ready()), nil, ""},
 		"reaping makes room for a spare":        {with(seven[:6], voter("g").dead(day), nonvoter("x").ready()), nil, "remove g"},
 		"dead nonvoter is reaped after a day":   {with(three, nonvoter("x").dead(day)), nil, "remove x"},
+		"dead client is reaped after 5 minutes": {with(three, nonvoter("x").client().dead(5*time.Minute)), nil, "remove x"},
+		"dead client stays until then":          {with(three, nonvoter("x").client().dead(299*time.Second)), nil, ""},
+		"dead spare outlasts a client":          {with(three, nonvoter("x").dead(time.Hour)), nil, ""},
 		"same name, new id, still behind":       {with(three[:2], voter("c").dead(time.Second), nonvoter("x").named("host-c")), nil, ""},
 		"same name, new id, caught up":          {with(three[:2], voter("c").dead(time.Second), nonvoter("x").named("host-c").ready()), nil, "remove c"},
 		"replacement is promoted":               {with(three[:2], nonvoter("x").named("host-c").ready()), nil, "promote x"},
@@ -172,9 +175,10 @@ func applyChange(servers []ServerState, c MembershipChange) []ServerState {
 	i := slices.IndexFunc(servers, func(s ServerState) bool { return s.ID == c.ID })
 	switch c.Kind {
 	case AddNonvoter:
-		return append(servers, ServerState{ID: c.ID, Name: c.Name, Alive: true})
+		return append(servers, ServerState{ID: c.ID, Name: c.Name, Alive: true, Client: c.Client})
 	case Rename:
 		servers[i].Name = c.Name
+		servers[i].Client = c.Client
 	case Promote:
 		servers[i].Voter = true
 	case Demote:

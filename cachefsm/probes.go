@@ -3,7 +3,6 @@ package cachefsm
 import (
 	"context"
 	"errors"
-	"net"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -39,13 +38,7 @@ func (g *Group) newProber() *probe.Prober {
 
 // probePaths runs the path probes until ctx is done.
 func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
-	// The probes have their own connections. A lost probe ruins its connection, and behind an MTU black hole the TLS
-	// handshake of a new one fails too, so sharing raft's connections would stop heartbeats and small entries.
-	probes := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: dialOnlyLayer{g.layer, make(chan struct{})}, MaxPool: 1, Timeout: 4 * g.o.Timeout, Logger: newRaftLogger(g.log),
-	})
-	defer probes.Close()
-	g.prober.WatchPaths(ctx, &t.followers, func(to raft.Server) error { return sendPathProbe(probes, g.o.ID, to) })
+	g.prober.WatchPaths(ctx, &t.followers, func(to raft.Server) error { return sendPathProbe(t.pools.probes, g.o.ID, to) })
 }
 
 // sendPathProbe sends a padded AppendEntries request of term 0, which every version of raft rejects without any effect.
@@ -59,24 +52,6 @@ func sendPathProbe(t raft.Transport, self string, to raft.Server) error {
 	return retryOnBrokenConn(func() error {
 		return t.AppendEntries(to.ID, to.Address, args, &raft.AppendEntriesResponse{})
 	})
-}
-
-// dialOnlyLayer shares the dialer of a stream layer. It accepts no connections, and closing it leaves that layer open.
-type dialOnlyLayer struct {
-	raft.StreamLayer
-	closed chan struct{}
-}
-
-// Accept blocks until the layer is closed.
-func (l dialOnlyLayer) Accept() (net.Conn, error) {
-	<-l.closed
-	return nil, net.ErrClosed
-}
-
-// Close ends Accept. raft calls it once.
-func (l dialOnlyLayer) Close() error {
-	close(l.closed)
-	return nil
 }
 
 // WithoutQuorum returns the time since this node's last contact with a leader or with a majority of the voters. It is 0

@@ -62,6 +62,7 @@ func (g *Group) startRaft() (err error) {
 			// bypass raftTransport.AppendEntries, which OverlapWrites relies on.
 			MaxRPCsInFlight: 1,
 		}), g.disk, &g.gate, g.rollback.table, g.o.maxStall())
+		trans.pools = newConnPools(g.layer, 4*g.o.Timeout, logger)
 
 		g.trans = trans
 		g.disk.FirstNeededIndex = trans.firstNeededIndex
@@ -273,6 +274,18 @@ func serverAddress(id, name string) raft.ServerAddress {
 	return raft.ServerAddress(id + " " + name)
 }
 
+// clientSuffix follows the ID in the raft address of a client, so that its role is known while it is down.
+const clientSuffix = "/client"
+
+// clientAddress is like serverAddress, for a node that never votes.
+func clientAddress(id, name string) raft.ServerAddress { return serverAddress(id+clientSuffix, name) }
+
+// parseAddress returns the node ID in a raft address, and whether the node is a client.
+func parseAddress(a raft.ServerAddress) (id string, client bool) {
+	id, _, _ = strings.Cut(string(a), " ")
+	return strings.CutSuffix(id, clientSuffix)
+}
+
 // nameFromAddress returns the node name in a raft address.
 func nameFromAddress(a raft.ServerAddress) string {
 	_, name, _ := strings.Cut(string(a), " ")
@@ -290,6 +303,17 @@ func (g *Group) MemberName(id string) string {
 		}
 	}
 	return ""
+}
+
+// IsClient reports whether id is a member that was a client when it last ran.
+func (g *Group) IsClient(id string) bool {
+	for _, s := range g.raft.GetConfiguration().Configuration().Servers {
+		if string(s.ID) == id {
+			_, client := parseAddress(s.Address)
+			return client
+		}
+	}
+	return false
 }
 
 // Members returns the IDs of the group's voters and nonvoters.

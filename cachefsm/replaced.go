@@ -33,6 +33,9 @@ func (g *Group) mayBeReplaced(ctx context.Context, p Peer) bool {
 	if !p.Alive || p.Leaving || p.Name == "" || g.o.Kinds.NameConflict == 0 {
 		return false
 	}
+	if p.Client { // it evicts no voter, so it may return with any of its data directories
+		return false
+	}
 
 	notice := nameConflict{Version: nameConflictVersion, Term: g.raft.CurrentTerm()}
 	for _, s := range g.raft.GetConfiguration().Configuration().Servers {

@@ -3,7 +3,6 @@ package cachefsm
 import (
 	"errors"
 	"net"
-	"strings"
 	"sync"
 	"time"
 
@@ -77,7 +76,7 @@ func (l *raftStreamLayer) Accept() (net.Conn, error) {
 
 // Dial implements raft.StreamLayer.
 func (l *raftStreamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	id, _, _ := strings.Cut(string(address), " ")
+	id, _ := parseAddress(address)
 	if id == l.id {
 		near, far := net.Pipe()
 		l.offer(far)

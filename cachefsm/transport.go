@@ -53,6 +53,7 @@ type raftTransport struct {
 	maxStall time.Duration // how long a write may hang before the leader stops its heartbeats
 
 	followers probe.Followers
+	pools     *connPools
 
 	requests chan raft.RPC
 	closing  sync.Once
@@ -114,6 +115,7 @@ func newRaftTransport(t *raft.NetworkTransport, st *store.Store, gate *raftGate,
 // Close implements raft.WithClose.
 func (t *raftTransport) Close() error {
 	t.closing.Do(func() { close(t.closed) })
+	t.pools.close()
 	return t.NetworkTransport.Close()
 }
 
@@ -304,7 +306,7 @@ func (t *raftTransport) AppendEntries(
 	}
 
 	if isHeartbeat(args) {
-		err := t.NetworkTransport.AppendEntries(id, target, args, resp)
+		err := t.outgoing(id, target).AppendEntries(id, target, args, resp)
 		t.followers.RecordHeartbeat(id, args.Term, err)
 		t.recordHeartbeat(id, args.Term, err == nil)
 		return err
@@ -316,7 +318,7 @@ func (t *raftTransport) AppendEntries(
 
 	committed := committedPrefix(args)
 	t.acks.observeAsLeader(committed)
-	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
+	err := t.outgoing(id, target).AppendEntries(id, target, args, resp)
 	t.followers.RecordAppend(id, args, resp, err)
 	if err != nil || !resp.Success {
 		return err
@@ -410,7 +412,7 @@ func (t *raftTransport) InstallSnapshot(
 	t.catchingUp[id] = catchUpProgress{args.LastLogIndex, math.MaxUint64, time.Now()}
 	t.mu.Unlock()
 	sent := 0
-	err := t.NetworkTransport.InstallSnapshot(id, target, args, resp, store.ReaderFunc(func(b []byte) (int, error) {
+	err := t.outgoing(id, target).InstallSnapshot(id, target, args, resp, store.ReaderFunc(func(b []byte) (int, error) {
 		// Abort early: the follower cannot accept another leader or vote until the transfer ends.
 		if t.disk.IsStalled() || !t.inState(raft.Leader, args.Term) {
 			return 0, ErrDiskStalled

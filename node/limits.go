@@ -1,6 +1,7 @@
 package node
 
 import (
+	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm"
@@ -35,7 +36,24 @@ func (q limiterQuorum) WithoutQuorum() time.Duration {
 	return max(q.n.cache.WithoutQuorum(), q.n.readiness.CutOffFor("cache"))
 }
 
-// Voters uses cluster-expect until the node has joined a cluster, so that it does not take the whole rate as its share.
+// Shares counts all members that the node last knew. A client that is not one of them has no share, because the others
+// have divided the whole rate among themselves. Any other node uses cluster-expect until it has joined a cluster.
+func (q limiterQuorum) Shares() int {
+	voters, nonvoters := q.n.cache.Members()
+	members := slices.Concat(voters, nonvoters)
+	isMember := slices.Contains(members, q.n.id.ID)
+	switch {
+	case isMember && len(members) > 1:
+		return len(members)
+	case q.n.isClient():
+		return 0
+	case isMember || len(members) == 0:
+		return max(q.n.cfg.Cluster.Expect, 1)
+	}
+	return max(q.n.cfg.Cluster.Expect, len(members)+1)
+}
+
+// Voters uses cluster-expect until the node has joined a cluster.
 func (q limiterQuorum) Voters() int {
 	if voters := q.n.cache.Voters(); voters > 1 {
 		return voters

@@ -60,6 +60,13 @@ type machineOption func(*simMachine)
 
 func valor(v int64) machineOption { return func(b *simMachine) { b.cfg.Legions[0].Valor = v } }
 
+// asClient gives a machine cluster-role = client. It joins the first three machines.
+func asClient(b *simMachine) {
+	b.cfg.Cluster.Client = true
+	b.cfg.Cluster.Expect = 0
+	b.cfg.Cluster.Join = []string{"10.0.0.1:7400", "10.0.0.2:7400", "10.0.0.3:7400"}
+}
+
 func legionSecret(s string) machineOption { return func(b *simMachine) { b.cfg.Legions[0].Secret = s } }
 
 // withDisk gives a machine an empty data directory, on tmpfs if possible, because fsync costs real time.

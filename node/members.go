@@ -35,6 +35,23 @@ func (n *Node) maxDefaultQuorum() int {
 	return len(voters)/2 + 1
 }
 
+// leaveOnStop is the component that makes a client leave the cluster when it stops, but not for a reload or an upgrade.
+func (n *Node) leaveOnStop(ctx context.Context, ready func()) error {
+	ready()
+	<-ctx.Done()
+	if n.upgrader.pending() {
+		return nil
+	}
+
+	n.members.LeaveAsClient(func() {
+		n.cluster.SetMeta(func(m *cluster.Meta) { m.Leaving = true })
+	})
+	return nil
+}
+
+// isClient reports whether the node has cluster-role = client.
+func (n *Node) isClient() bool { return n.cluster != nil && n.cfg.Cluster.Client }
+
 // memberHost adapts the node to membersvc.Node.
 type memberHost struct{ n *Node }
 

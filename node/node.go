@@ -541,6 +541,7 @@ func (n *Node) components() (components []lifecycle.Component) {
 	add(true, "cache group", n.cache.Run)
 	add(true, "bootstrap", n.bootstrap.Run)
 	add(true, "cluster health", n.clusterHealth.Run) // stops late, so that a slow shutdown does not look like a fault
+	add(n.isClient(), "leave", n.leaveOnStop)        // stops after everything that holds a lease, a lock or an allowance
 
 	// Start the sweep after the raft groups, so that this node can vote while hooks from the previous run finish. Skip
 	// it in tests, which have no guardian state files, and after an in-place upgrade, which hands over all guardians.
@@ -583,6 +584,7 @@ func (n *Node) components() (components []lifecycle.Component) {
 	add(true, "caches", n.caches.Run)
 	add(true, "limit slots", n.limitClient.Run)
 	add(true, "limiter", n.limiter.Run)
+	add(n.isClient(), "join", n.readiness.RunJoin)
 	add(true, "key sets", n.jwt.Run)
 	add(true, "admin gate", n.adminServer.gate.Run)
 	add(n.loginFailures != nil, "failed logins", n.loginFailures.Run)

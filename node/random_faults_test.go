@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // fault is one fault of a schedule. Unless it is over once it has been injected, it sets repair or partition.
@@ -28,7 +29,8 @@ type fault struct {
 type faultKind struct {
 	name      string
 	inject    func(*fault)
-	losesDisk bool // the cluster tolerates the loss of one disk at a time, so the fault starts from a healthy cluster
+	losesDisk bool   // the cluster tolerates the loss of one disk at a time, so the fault starts from a healthy cluster
+	role      string // of the target: "voter", "client", or "" for either
 }
 
 var faultKinds = []faultKind{
@@ -44,26 +46,29 @@ var faultKinds = []faultKind{
 	{name: "slow disk", inject: (*fault).slowDisk},
 	{name: "stalled replica", inject: (*fault).stallReplica},
 	{name: "clock rate", inject: (*fault).changeClockRates},
-	{name: "leader transfer", inject: (*fault).transferLeadership},
+	{name: "leader transfer", inject: (*fault).transferLeadership, role: "voter"},
 	{name: "reload", inject: (*fault).reload},
 	{name: "swap", inject: (*fault).swap},
 	{name: "upgrade", inject: (*fault).upgrade},
 	{name: "drain", inject: (*fault).drain},
-	{name: "leave", inject: (*fault).leave},
-	{name: "forget", inject: (*fault).forget, losesDisk: true},
-	{name: "lost disk", inject: (*fault).damageDisk, losesDisk: true},
+	{name: "leave", inject: (*fault).leave, role: "voter"},
+	{name: "forget", inject: (*fault).forget, losesDisk: true, role: "voter"},
+	{name: "lost disk", inject: (*fault).damageDisk, losesDisk: true, role: "voter"},
+	{name: "client joins", inject: (*fault).joinClient},
+	{name: "client is replaced", inject: (*fault).replaceClient, role: "client"},
+	{name: "client is removed", inject: (*fault).removeClient, role: "client"},
 }
 
 func faultsNamed(names ...string) []faultKind {
 	return slices.DeleteFunc(slices.Clone(faultKinds), func(k faultKind) bool { return !slices.Contains(names, k.name) })
 }
 
-// pickTarget prefers the lord or a raft leader. It returns nil if all nodes are down or paused.
-func (f *fault) pickTarget() (target *simMachine) {
+// pickTarget prefers the lord or a raft leader. It returns nil if all nodes with the cluster role are down or paused.
+func (f *fault) pickTarget(clusterRole string) (target *simMachine) {
 	role := oneOf(f.rng, "lord", "control", "cache", "any", "any")
 	for _, b := range f.shuffled() {
 		n := b.responsive()
-		if n == nil {
+		if n == nil || (clusterRole != "" && b.cfg.Cluster.Client != (clusterRole == "client")) {
 			continue
 		}
 		g := raftGroups(n)[role]
@@ -304,10 +309,71 @@ func (f *fault) forget() {
 // replaceTarget starts a new machine, with its own name and address, in place of the target.
 func (f *fault) replaceTarget() {
 	b := f.add(len(f.all())+1, f.options...)
+	b.cfg.Cluster.Client = f.target.cfg.Cluster.Client
 	f.logf("%s replaces %s", b.name, f.target.name)
 	b.start()
 
 	members := slices.Clone(f.machines())
 	members[slices.Index(members, f.target)] = b
 	f.members.Store(&members)
+}
+
+// maxClients bounds the number of nodes with cluster-role = client in a schedule.
+const maxClients = 3
+
+func (f *fault) joinClient() {
+	if len(f.machines())-len(f.voterMachines()) == maxClients {
+		f.skip("there are enough clients")
+		return
+	}
+	f.startClient()
+}
+
+// replaceClient stops or terminates a client, as an autoscaler does. A new one takes its place, sometimes with its name.
+func (f *fault) replaceClient() {
+	if f.rng.IntN(2) == 0 {
+		f.target.stop()
+		f.kills.Add(1) // the final reports of its allowances may be on its disk
+	} else {
+		f.target.kill()
+	}
+
+	f.repair = f.replaceTarget
+	if f.rng.IntN(2) == 0 {
+		f.repair = func() {
+			withDisk(f.target)
+			f.restart()
+		}
+	}
+}
+
+// removeClient has the leaders remove a client that has crashed or lost its network, and that returns afterwards. It uses
+// `cohort forget`, so that the removal can precede the end of the client's leases.
+func (f *fault) removeClient() {
+	repair := func() {}
+	if f.rng.IntN(2) == 0 {
+		f.crash()
+		repair = f.repair
+	} else {
+		f.partition = func() { f.net.Isolate(f.target.name) }
+		f.partition()
+	}
+
+	ctx, cancel := context.WithCancel(context.Background())
+	f.clients.Go(func() {
+		for clock.Sleep(ctx, 500*time.Millisecond) && !f.stopping.Load() {
+			for _, b := range f.voterMachines() {
+				if n := b.responsive(); n != nil && n.members.Forget(ctx, f.target.name) == nil {
+					f.total.add("event: client removed")
+					return
+				}
+			}
+		}
+	})
+
+	f.duration += 3 * time.Second
+	f.repair = func() {
+		cancel()
+		repair()
+	}
 }

@@ -76,12 +76,28 @@ func (s *faultSchedule) startCluster(voters int) {
 	s.setNormalDelay()
 }
 
+// startClient adds a machine with cluster-role = client. It has the workloads of the voters, and can become lord.
+func (s *faultSchedule) startClient() {
+	b := s.add(len(s.all())+1, s.options...)
+	b.cfg.Cluster.Client = true
+	s.logf("%s joins as a client", b.name)
+	b.start()
+
+	members := append(slices.Clone(s.machines()), b)
+	s.members.Store(&members)
+}
+
 func (s *faultSchedule) setNormalDelay() {
 	s.net.Loss(0)
 	s.net.Delay(time.Millisecond, 4*time.Millisecond)
 }
 
 func (s *faultSchedule) machines() []*simMachine { return *s.members.Load() }
+
+// voterMachines returns the machines without those that have cluster-role = client.
+func (s *faultSchedule) voterMachines() []*simMachine {
+	return slices.DeleteFunc(slices.Clone(s.machines()), func(b *simMachine) bool { return b.cfg.Cluster.Client })
+}
 
 func (s *faultSchedule) responsiveNodes() map[*simMachine]*Node {
 	nodes := map[*simMachine]*Node{}
@@ -123,7 +139,7 @@ func (s *faultSchedule) injectFaults(kinds []faultKind) {
 		}
 
 		f.duration = between(f.rng, 0, oneOf(f.rng, time.Second, 4*time.Second, 15*time.Second))
-		f.target = f.pickTarget()
+		f.target = f.pickTarget(kind.role)
 		if f.target == nil {
 			continue
 		}
@@ -202,7 +218,8 @@ func (s *faultSchedule) waitUntilHealthy() {
 	s.replacing = false
 }
 
-// seesAllVote reports whether b knows a leader of both groups, and exactly the schedule's machines as their live voters.
+// seesAllVote reports whether b knows a leader of both groups, and exactly the schedule's voters as their live voters. The
+// clients must be live members that have joined.
 func (s *faultSchedule) seesAllVote(b *simMachine) bool {
 	if b.hasExited() {
 		s.t.Fatalf("at %v: %s has exited: %v", s.now(), b.name, b.err)
@@ -211,12 +228,15 @@ func (s *faultSchedule) seesAllVote(b *simMachine) bool {
 	alive := b.running().aliveMembers()
 	for _, g := range raftGroups(b.running()) {
 		voters, _ := g.Members()
-		isMissing := func(o *simMachine) bool { return !alive[o.id].Alive || !slices.Contains(voters, o.id) }
-		if g.Leader() == "" || len(voters) != len(s.machines()) || slices.ContainsFunc(s.machines(), isMissing) {
+		isMissing := func(o *simMachine) bool {
+			isMember := slices.Contains(voters, o.id) || (o.cfg.Cluster.Client && g.IsClient(o.id))
+			return !alive[o.id].Alive || !isMember
+		}
+		if g.Leader() == "" || len(voters) != len(s.voterMachines()) || slices.ContainsFunc(s.machines(), isMissing) {
 			return false
 		}
 	}
-	return true
+	return !b.running().readiness.Joining()
 }
 
 func (s *faultSchedule) undrain() {

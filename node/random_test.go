@@ -123,6 +123,10 @@ func runAllFeatures(t *testing.T, seed uint64, total *occurrences) {
 	workloads := s.addWorkloads()
 
 	s.startCluster(voters)
+	for range oneOf(s.rng, 0, 1, 2) {
+		s.startClient()
+	}
+	s.waitUntilHealthy()
 	s.watchDigests()
 	for _, w := range workloads {
 		w.start()

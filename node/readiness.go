@@ -2,6 +2,7 @@ package node
 
 import (
 	"github.com/cohortd/cohort/internal/health/readiness"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // openReadiness connects the readiness monitor to the raft groups and the cluster port.
@@ -12,5 +13,11 @@ func (n *Node) openReadiness() {
 	n.readiness.Add("cache", n.cache)
 	if n.cluster != nil {
 		n.cluster.HandleDatagrams(n.readiness.Receive)
+	}
+
+	// A client that has joined stays ready across a reload.
+	wasJoining, resumed := host.State(n.host, "client-joining", n.readiness.Joining)
+	if n.isClient() && (wasJoining || !resumed) {
+		n.readiness.RequireJoin(n.limiter)
 	}
 }

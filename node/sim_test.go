@@ -130,7 +130,7 @@ func (w *simCluster) lords() []string {
 // add creates machine i without starting it. Its default valor is 10*i.
 func (w *simCluster) add(i int, options ...machineOption) *simMachine {
 	b := &simMachine{
-		w: w, name: fmt.Sprintf("n%d", i), ip: fmt.Sprintf("10.0.0.%d", i), id: fmt.Sprintf("00000000-0000-4000-8000-%012d", i),
+		w: w, name: fmt.Sprintf("n%d", i), ip: fmt.Sprintf("10.0.%d.%d", i/250, i%250), id: fmt.Sprintf("00000000-0000-4000-8000-%012d", i),
 		clock: memnet.NewClock(1, time.Duration(i)*time.Hour),
 	}
 

@@ -481,8 +481,8 @@ func (c *Cluster) Self() Member {
 	return Member{ID: c.id.ID, Name: c.cfg.Node, Addr: c.self.String(), Incarnation: c.id.Incarnation(), Alive: true, Meta: c.meta}
 }
 
-// Members returns one entry for each known node, including this one, sorted by ID. Dead nodes are kept for two days.
-// The slice is shared and must not be modified.
+// Members returns one entry for each known node, including this one, sorted by ID. Dead nodes are kept for two days,
+// and dead clients for 20 minutes. The slice is shared and must not be modified.
 func (c *Cluster) Members() []Member { return c.view.snapshot() }
 
 // Changed returns a channel that is closed when Members next changes.

@@ -156,7 +156,7 @@ func (t *pathTable) targets(self Member, members []Member) []probeTarget {
 	defer t.mu.Unlock()
 	known := map[string]Member{}
 	liveAt := map[string]string{}
-	dead := 0
+	deadVoters, deadClients := 0, 0 // counted apart, so that departed clients do not displace the other nodes
 	for _, addr := range t.joinAddrs {
 		known[addr] = Member{Addr: addr}
 	}
@@ -166,9 +166,13 @@ func (t *pathTable) targets(self Member, members []Member) []probeTarget {
 		case m.Alive:
 			known[m.Addr] = m
 			liveAt[m.ID] = m.Addr
-		case !known[m.Addr].Alive && dead < maxDeadToRejoin:
+		case known[m.Addr].Alive:
+		case !m.Meta.Client && deadVoters < maxDeadToRejoin:
 			known[m.Addr] = m
-			dead++
+			deadVoters++
+		case m.Meta.Client && !m.Meta.Leaving && deadClients < maxDeadToRejoin:
+			known[m.Addr] = m
+			deadClients++
 		}
 	}
 

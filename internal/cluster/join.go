@@ -215,11 +215,12 @@ func (c *Cluster) resolveJoin(ctx context.Context) ([][]netip.AddrPort, []error)
 }
 
 // addDeadMembers adds the addresses of dead members, which memberlist forgets during a long partition. It reports
-// whether there were any.
+// whether there were any. A client is omitted: its address may belong to another machine by now, and it joins the voters
+// itself if it returns.
 func (c *Cluster) addDeadMembers(add func(string)) bool {
 	lost := 0
 	for _, m := range c.Members() {
-		if !m.Alive && lost < maxDeadToRejoin {
+		if !m.Alive && !m.Meta.Client && lost < maxDeadToRejoin {
 			add(m.Addr)
 			lost++
 		}

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"sync"
@@ -20,7 +21,9 @@ type Member struct {
 const (
 	// deadRetention is how long a dead node stays in the member list.
 	deadRetention = 48 * time.Hour
-	// maxDeadMembers limits the number of dead nodes kept. The longest dead are dropped first.
+	// deadClientRetention replaces deadRetention for a client. It outlasts the client's membership and any lease of its locks.
+	deadClientRetention = 20 * time.Minute
+	// maxDeadMembers limits the number of dead nodes kept. Clients are dropped first, and then the longest dead.
 	maxDeadMembers = 256
 )
 
@@ -174,11 +177,14 @@ func (v *memberView) lastIncarnation(id string, except uint64) (incarnation uint
 	return incarnation
 }
 
-// hasRecentFailure reports whether a node died in the last 30 seconds and has not restarted.
+// hasRecentFailure reports whether a node other than a client died in the last 30 seconds and has not restarted.
 func (v *memberView) hasRecentFailure() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, m := range v.members {
+		if m.Meta.Client {
+			continue
+		}
 		if i := v.seen[memberlistName(m.ID, m.Incarnation)]; i != nil && !i.Alive && time.Since(i.died) < 3*joinInterval {
 			return true
 		}
@@ -220,6 +226,14 @@ func (i *memberIncarnation) markDead() {
 	i.died = time.Now()
 }
 
+// retention returns how long the incarnation stays in the member list after it has died.
+func (i *memberIncarnation) retention() time.Duration {
+	if i.Meta.Client {
+		return deadClientRetention
+	}
+	return deadRetention
+}
+
 // established reports whether an incarnation lived long enough to count as a real start of its node. A rejected copy
 // exits sooner.
 func (i *memberIncarnation) established(now time.Time) bool {
@@ -248,7 +262,7 @@ func pruneDead(seen map[string]*memberIncarnation, now time.Time) {
 		}
 		switch {
 		case i.Alive:
-		case i.Incarnation < later[i.ID] || now.Sub(i.died) > deadRetention:
+		case i.Incarnation < later[i.ID] || now.Sub(i.died) > i.retention():
 			delete(seen, name)
 		default:
 			dead = append(dead, name)
@@ -259,7 +273,9 @@ func pruneDead(seen map[string]*memberIncarnation, now time.Time) {
 		return
 	}
 
-	slices.SortFunc(dead, func(a, b string) int { return seen[a].died.Compare(seen[b].died) })
+	slices.SortFunc(dead, func(a, b string) int {
+		return cmp.Or(cmp.Compare(seen[a].retention(), seen[b].retention()), seen[a].died.Compare(seen[b].died))
+	})
 	for _, name := range dead[:len(dead)-maxDeadMembers] {
 		delete(seen, name)
 	}

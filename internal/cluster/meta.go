@@ -10,7 +10,7 @@ import (
 type Meta struct {
 	Client       bool   // the node never becomes a voter
 	Draining     bool   // the node is handing off its work
-	Leaving      bool   // the node is leaving the cluster permanently, so it must not be added to a raft group
+	Leaving      bool   // this incarnation is leaving the cluster, so it must not be added to a raft group
 	NoState      bool   // the node has no raft state yet
 	Protocol     uint8  // protocol version; Open replaces 0 with the constant Protocol
 	Expect       int    // number of nodes required to bootstrap

@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -100,18 +101,23 @@ func (c *Config) limitSummary() (lines []string) {
 	switch {
 	case c.Cluster.Bind == "":
 		nodes = 1
-	case nodes == 1: // more nodes may join
+	case nodes == 1, c.Cluster.Client: // more nodes may join
 		nodes = 0
 	}
 
+	voters := cachefsm.VotersFor(nodes)
+	if nodes == 0 {
+		voters = cachefsm.VotersFor(math.MaxInt)
+	}
+
 	for _, d := range c.Limits {
-		lines = append(lines, d.Summary(nodes, cachefsm.VotersFor(nodes)))
+		lines = append(lines, d.Summary(nodes))
 		lines = append(lines, d.PlanSummary()...)
 		if d.Settle != "" {
 			lines = append(lines, fmt.Sprintf("limit %s: uwsgi, FastCGI, SCGI, CGI and WSGI cannot carry trailers; "+
 				"such applications must send %s as a header", d.Name, d.Settle))
 		}
-		if line := d.AllowanceSummary(cachefsm.VotersFor(nodes)); line != "" {
+		if line := d.AllowanceSummary(voters); line != "" {
 			lines = append(lines, line)
 		}
 	}

@@ -16,7 +16,7 @@ func TestLimitSummaryUsesExpectedClusterSize(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const want = "limit api: 10/30s per ${HTTP_X_API_KEY}; worst case during a partition (unavailable=local): 22/30s with 6 nodes, plus 2/30s for each restart of a node"
+	const want = "limit api: 10/30s per ${HTTP_X_API_KEY}; worst case during a partition (unavailable=local): 22/30s with 6 nodes, plus 2/30s for each restart of a node; with clients, at most twice the rate plus 1 per member"
 	if got := c.Summary(true); !slices.Contains(got, want) {
 		t.Errorf("summary %q lacks %q", got, want)
 	}

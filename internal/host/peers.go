@@ -24,32 +24,25 @@ type Member struct {
 	Name           string // the ID if the name is unknown
 	Self           bool
 	Control, Cache Suffrage
+	Client         bool // it is configured never to vote
 
 	// The remaining fields come from gossip. They are zero for a node that has been down since this node started.
 	Alive       bool
 	Addr        string // of the cluster port; empty for a standalone node
 	Incarnation uint64
-	Client      bool // it is configured never to vote
 	Draining    bool
-	Leaving     bool // it is leaving the cluster permanently
+	Leaving     bool // it is leaving the cluster: permanently, or because it is a client that stops
 }
 
-// IsClient reports whether the member has the role of a client and votes in neither group. A nonvoter that gossip does
-// not know counts as a client.
-func (m Member) IsClient() bool {
-	if m.Control == Voter || m.Cache == Voter {
-		return false
-	}
-	isNonvoter := m.Control == Nonvoter || m.Cache == Nonvoter
-	return m.Client || (isNonvoter && m.Incarnation == 0)
-}
+// IsClient reports whether the member has the role of a client and votes in neither group.
+func (m Member) IsClient() bool { return m.Client && m.Control != Voter && m.Cache != Voter }
 
 // Role returns the role of the member, as in api.Member.
 func (m Member) Role() string {
 	switch {
 	case m.Control == Voter:
 		return "voter"
-	case m.Client, m.IsClient():
+	case m.Client:
 		return "client"
 	}
 	return "joining"
@@ -68,6 +61,7 @@ type Network interface {
 type Group interface {
 	Members() (voters, nonvoters []string)
 	MemberName(id string) string
+	IsClient(id string) bool
 }
 
 // peers is the part of a Host that knows the other nodes. The zero value is a standalone node without a name.
@@ -121,7 +115,7 @@ func (h *Host) Members() []Member {
 			i := slices.IndexFunc(all, func(m Member) bool { return m.ID == id })
 			if i < 0 {
 				i = len(all)
-				all = append(all, Member{ID: id, Name: h.Name(id)})
+				all = append(all, Member{ID: id, Name: h.Name(id), Client: g.IsClient(id)})
 			}
 
 			suffrage := Nonvoter

@@ -181,6 +181,8 @@ type stubGroup struct{ voters, nonvoters []string }
 
 func (g stubGroup) Members() (voters, nonvoters []string) { return g.voters, g.nonvoters }
 
+func (g stubGroup) IsClient(id string) bool { return id == "g" }
+
 func (g stubGroup) MemberName(id string) string {
 	if slices.Contains(slices.Concat(g.voters, g.nonvoters), id) {
 		return "raft-" + id

@@ -429,14 +429,18 @@ func (l *Limiter) fallBack(
 
 	var localCharges []charge
 	var localChecks []ratelimit.Check
-	voters := l.cluster.Quorum.Voters()
+	shares := l.cluster.Quorum.Shares()
 	for i, c := range charges {
 		if c.limit.Unavailable == Closed && !c.limit.Shadow {
 			return Decision{}, fmt.Errorf("%w: limit %s has unavailable=closed: %w", ErrUnavailable, c.limit.Name, cause)
 		}
 
-		if c.limit.Unavailable != Local {
+		if c.limit.Unavailable != Local || (shares == 0 && c.limit.Shadow) {
 			continue
+		}
+		if shares == 0 {
+			return Decision{}, fmt.Errorf("%w: this client has no share of limit %s, because it has not joined the cluster: %w",
+				ErrUnavailable, c.limit.Name, cause)
 		}
 
 		check := checks[i]
@@ -446,7 +450,7 @@ func (l *Limiter) fallBack(
 		check.Wait = c.wait
 
 		for _, r := range seen.Limits[i].Rates {
-			r.N = share(r.N, voters)
+			r.N = share(r.N, shares)
 			needed := c.cost
 			if r.Kind == ratelimit.Concurrency {
 				needed = 1

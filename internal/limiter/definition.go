@@ -477,9 +477,9 @@ func (d Definition) ShortSummary() string {
 	return strings.Join(text, "")
 }
 
-// Summary describes the limit and its worst case during a partition, for `cohort check`. nodes and voters are the
-// expected size of the cluster: 1 for a standalone node, and 0 if it is unknown.
-func (d Definition) Summary(nodes, voters int) string {
+// Summary describes the limit and its worst case during a partition, for `cohort check`. nodes is the expected
+// number of members, including clients: 1 for a standalone node, and 0 if it is unknown.
+func (d Definition) Summary(nodes int) string {
 	s := d.rateSummary()
 	switch {
 	case d.Shadow:
@@ -495,7 +495,7 @@ func (d Definition) Summary(nodes, voters int) string {
 	case d.Unavailable == Open:
 		return s + "unlimited"
 	case nodes == 0:
-		return s + "that, plus that divided by the number of voters on each node and again after each restart"
+		return s + "twice that, plus 1 per member for rounding, plus that divided by the number of members for each restart of a node"
 	}
 
 	// Every node may admit its share, and the cluster the full rate afterwards, because local counts are not added to its
@@ -503,14 +503,15 @@ func (d Definition) Summary(nodes, voters int) string {
 	worst := slices.Clone(d.Rates)
 	shares := slices.Clone(d.Rates)
 	for i, r := range d.Rates {
-		shares[i].N = share(r.N, voters)
+		shares[i].N = share(r.N, nodes)
 		worst[i].N += int64(nodes) * shares[i].N
 	}
-	return s + fmt.Sprintf("%s with %d nodes, plus %s for each restart of a node", formatRates(worst), nodes, formatRates(shares))
+	s += fmt.Sprintf("%s with %d nodes, plus %s for each restart of a node", formatRates(worst), nodes, formatRates(shares))
+	return s + "; with clients, at most twice the rate plus 1 per member"
 }
 
 // AllowanceSummary describes what the loss of a busy node costs, for `cohort check`. It is empty if the limit has no
-// allowance or refuses nothing. voters is as for Summary.
+// allowance or refuses nothing. voters is the expected number of voters.
 func (d Definition) AllowanceSummary(voters int) string {
 	a := d.Allowance()
 	if a == 0 || d.Shadow {
@@ -526,5 +527,5 @@ func (d Definition) AllowanceSummary(voters int) string {
 		"and up to %[2]d per key may stay uncounted; allowance=off prevents both", d.Name, a, formatRates(one), formatRates(repeated))
 }
 
-// share returns one node's part of n under unavailable=local.
-func share(n int64, voters int) int64 { return (n + int64(voters) - 1) / int64(voters) }
+// share returns the part of n that each of the given number of members has under unavailable=local.
+func share(n int64, members int) int64 { return (n + int64(members) - 1) / int64(members) }

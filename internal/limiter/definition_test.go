@@ -64,19 +64,19 @@ func TestParseDefinitionExplainsErrors(t *testing.T) {
 
 func TestSummaryStatesWorstCase(t *testing.T) {
 	for _, c := range []struct {
-		options       string
-		nodes, voters int
-		want          string
+		options string
+		nodes   int
+		want    string
 	}{
-		{"", 3, 3, "limit a: 10/30s per client address; worst case during a partition (unavailable=local): 22/30s with 3 nodes, plus 4/30s for each restart of a node"},
-		{"concurrency=1", 9, 7, "28/30s and 10 in flight with 9 nodes, plus 2/30s and 1 in flight for each restart of a node"},
-		{"", 0, 0, "divided by the number of voters on each node and again after each restart"},
-		{"", 1, 1, "cannot be partitioned"},
-		{"unavailable=open", 3, 3, "unlimited"},
-		{"unavailable=closed", 3, 3, "503 from nodes without a quorum"},
-		{"mode=shadow", 3, 3, "never refuses"},
+		{"", 3, "limit a: 10/30s per client address; worst case during a partition (unavailable=local): 22/30s with 3 nodes, plus 4/30s for each restart of a node; with clients, at most twice the rate plus 1 per member"},
+		{"concurrency=1", 10, "20/30s and 11 in flight with 10 nodes, plus 1/30s and 1 in flight for each restart of a node; with clients, at most twice the rate plus 1 per member"},
+		{"", 0, "twice that, plus 1 per member for rounding, plus that divided by the number of members for each restart of a node"},
+		{"", 1, "cannot be partitioned"},
+		{"unavailable=open", 3, "unlimited"},
+		{"unavailable=closed", 3, "503 from nodes without a quorum"},
+		{"mode=shadow", 3, "never refuses"},
 	} {
-		if got := mustParse(t, "name=a,rate=10/30s,"+c.options).Summary(c.nodes, c.voters); !strings.HasSuffix(got, c.want) {
+		if got := mustParse(t, "name=a,rate=10/30s,"+c.options).Summary(c.nodes); !strings.HasSuffix(got, c.want) {
 			t.Errorf("got %q, want the suffix %q", got, c.want)
 		}
 	}

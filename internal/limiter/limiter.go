@@ -66,8 +66,10 @@ type Quorum interface {
 	// WithoutQuorum returns how long this node has had neither a leader nor contact with a majority of the voters, or
 	// how long it has been cut off from a leader that works for other nodes.
 	WithoutQuorum() time.Duration
-	// Voters returns the number of voters, which is at least 1.
+	// Voters returns the number of voters, which is at least 1. It bounds the sum of the allowances.
 	Voters() int
+	// Shares returns the number of nodes among which unavailable=local divides a rate, or 0 if this node has no share.
+	Shares() int
 }
 
 // Cluster holds the dependencies of a Limiter that exist only in a running node.
@@ -257,6 +259,18 @@ func (l *Limiter) newMonitor() func() {
 }
 
 func (l *Limiter) lostQuorum() bool { return l.cluster.Quorum.WithoutQuorum() >= fallbackAfter }
+
+// UsesLocalShare reports whether this node has lost the quorum, and has a share for unavailable=local.
+func (l *Limiter) UsesLocalShare() bool { return l.lostQuorum() && l.cluster.Quorum.Shares() > 0 }
+
+// Sync waits until the local replica is current and the calendar clock is ready, so that no decision has to wait for
+// either. It returns an error if ctx is done first.
+func (l *Limiter) Sync(ctx context.Context) error {
+	if err := l.cluster.Counts.Sync(ctx); err != nil {
+		return err
+	}
+	return l.pollCalendar(ctx)
+}
 
 func (p *Policy) find(name string) (*limit, error) {
 	for _, lim := range p.limits {

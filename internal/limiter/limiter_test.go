@@ -66,6 +66,7 @@ func (wallCalendar) Now() time.Time { return time.Now() }
 func (wallCalendar) Ready() bool    { return true }
 
 func (f *fixture) Voters() int { return 3 }
+func (f *fixture) Shares() int { return 3 }
 
 func (f *fixture) WithoutQuorum() time.Duration {
 	if at := f.lostAt.Load(); at != nil {

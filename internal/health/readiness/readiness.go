@@ -1,5 +1,5 @@
 // Package readiness detects the faults for which a node should receive no traffic although the other nodes can serve it:
-// a hung disk, and a replica that does not replicate while its raft group works.
+// a hung disk, a replica that does not replicate while its raft group works, and a client that has not joined yet.
 //
 // A node that is cut off cannot tell its own fault from a lost quorum, and must stay ready in the second case. The leader
 // can tell them apart. While it replicates to a majority, it sends a notice every second to each follower that makes no
@@ -15,6 +15,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm"
@@ -70,6 +71,9 @@ type Monitor struct {
 	send func(to string, payload []byte) error
 	log  *slog.Logger
 
+	limits  Limits // nil unless RequireJoin was called
+	joining atomic.Bool
+
 	mu       sync.Mutex // guards the state of the replicas
 	replicas []*replica
 }
@@ -98,6 +102,9 @@ func (m *Monitor) DiskStalled() bool {
 func (m *Monitor) Fault() string {
 	if m.DiskStalled() {
 		return "the node's disk is stalled"
+	}
+	if m.Joining() {
+		return "the client has not joined the cluster and caught up yet"
 	}
 	for _, r := range m.replicas {
 		if m.CutOffFor(r.name) > 0 {

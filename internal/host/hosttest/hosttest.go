@@ -44,6 +44,7 @@ type Voters []string
 
 func (v Voters) Members() (voters, nonvoters []string) { return v, nil }
 func (v Voters) MemberName(string) string              { return "" }
+func (v Voters) IsClient(string) bool                  { return false }
 
 type network struct{ from *Node }
 

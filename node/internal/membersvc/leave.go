@@ -114,7 +114,7 @@ func checkVoters(self string, voters []string, members []host.Member) *api.Error
 		case m.ID == self:
 		case !m.Alive && slices.Contains(voters, m.ID):
 			down = append(down, m.Name)
-		case m.Alive && m.Leaving:
+		case m.Alive && m.Leaving && !m.IsClient():
 			return errorf(api.Conflict, "node %s is leaving; remove one node at a time", m.Name)
 		}
 	}

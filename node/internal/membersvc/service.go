@@ -1,7 +1,8 @@
 // Package membersvc removes nodes from the cluster, and relays status, reload and drain requests to other nodes.
 //
 // A running node leaves: it hands over its roles, has the leaders remove it from the raft groups, records that in its
-// data directory, and stops. A dead node is forgotten: any other node has the leaders remove it.
+// data directory, and stops. A dead node is forgotten: any other node has the leaders remove it. A client also leaves
+// whenever it stops, but records nothing, and so joins again at its next start.
 package membersvc
 
 import (

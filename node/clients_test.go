@@ -1,0 +1,326 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/legion/lock"
+)
+
+// asGateway makes a machine a client without legions.
+func asGateway(b *simMachine) {
+	asClient(b)
+	b.cfg.Legions = nil
+}
+
+// startGateways adds n gateways to the cluster, and waits until all are ready.
+func (s *simCluster) startGateways(n int, options ...machineOption) (gateways []*simMachine) {
+	s.t.Helper()
+	for range n {
+		b := s.add(len(s.all())+1, append([]machineOption{asGateway}, options...)...)
+		b.start()
+		gateways = append(gateways, b)
+	}
+	for _, b := range gateways {
+		s.wantReadyz(10*time.Second, b, http.StatusOK, "")
+	}
+	return gateways
+}
+
+// nonvoters returns the number of nonvoters in both groups according to m, or -1 if the groups differ.
+func (m *simMachine) nonvoters() int {
+	_, control := m.running().control.Members()
+	_, cache := m.running().cache.Members()
+	if len(control) != len(cache) {
+		return -1
+	}
+	return len(control)
+}
+
+func (s *simCluster) wantNonvoters(within time.Duration, on *simMachine, n int) {
+	s.t.Helper()
+	s.eventually(within, fmt.Sprintf("%s knows %d nonvoters", on.name, n), func() bool { return on.nonvoters() == n })
+}
+
+// stopTogether stops the machines at the same time, and returns how long that took.
+func stopTogether(machines ...*simMachine) time.Duration {
+	start := time.Now()
+	var wg sync.WaitGroup
+	for _, b := range machines {
+		wg.Go(b.stop)
+	}
+	wg.Wait()
+	return time.Since(start)
+}
+
+func TestClientsDivideRateWithoutQuorum(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=api,rate=100/h,allowance=off")
+		voters := w.startReady(3)
+		gateways := w.startGateways(5)
+		if got := burst(gateways, "/api/exact", 200, 10, time.Millisecond); got != 100 {
+			t.Errorf("admitted %d requests with a quorum, want 100", got)
+		}
+
+		for _, b := range voters {
+			b.crash()
+		}
+		time.Sleep(5 * time.Second)
+		if got := burst(gateways, "/api/k", 600, 10, time.Millisecond); got != 5*13 {
+			t.Errorf("admitted %d requests, want 13 on each of 5 clients: 100 divided by 8 members", got)
+		}
+		w.wantStaysReady(time.Second, gateways...)
+	})
+}
+
+func TestClientsDoNotRaiseTheBoundOnAllowances(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=api,rate=16/10s") // an allowance of 1, and room for one per voter
+		voters := w.startReady(3)
+		gateways := w.startGateways(5)
+		for i := range 100 {
+			for _, b := range gateways {
+				b.get(fmt.Sprintf("/api/%s-%d", b.name, i))
+			}
+			time.Sleep(20 * time.Millisecond)
+		}
+
+		holders := slices.DeleteFunc(gateways, func(b *simMachine) bool { return b.fromMemory() == 0 })
+		if len(holders) != len(voters) {
+			t.Errorf("%d clients have had an allowance, want %d", len(holders), len(voters))
+		}
+	})
+}
+
+func TestClientThatIsNoMemberHasNoShareAndIsNotReady(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=api,rate=100/h")
+		voters := w.startReady(3, withDisk)
+		gateways := w.startGateways(2, withDisk)
+		left, killed := gateways[0], gateways[1]
+		left.stop()
+		left.unplug()
+		time.Sleep(time.Second)
+		killed.kill()
+		for _, b := range voters {
+			b.kill()
+		}
+
+		fresh := w.add(6, asGateway)
+		for _, b := range []*simMachine{left, killed, fresh} {
+			b.start()
+		}
+		time.Sleep(8 * time.Second)
+		for _, b := range []*simMachine{left, fresh} {
+			b.wantStatuses("/api/k", "503")
+			w.wantReadyz(0, b, http.StatusServiceUnavailable, "has not joined")
+		}
+
+		w.wantReadyz(0, killed, http.StatusOK, "")
+		if got := burst([]*simMachine{killed}, "/api/k", 100, 10, time.Millisecond); got != 25 {
+			t.Errorf("a restarted member admitted %d requests, want a quarter of 100", got)
+		}
+
+		fresh.upgrade(0)
+		time.Sleep(5 * time.Second)
+		w.wantReadyz(0, fresh, http.StatusServiceUnavailable, "has not joined")
+
+		for _, b := range voters {
+			b.start()
+		}
+		for _, b := range []*simMachine{left, fresh} {
+			w.wantReadyz(20*time.Second, b, http.StatusOK, "")
+			b.wantStatuses("/api/k", "200")
+		}
+	})
+}
+
+func TestNewClientIsNotReadyUntilItsDecisionsAreExact(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=api,rate=2/day")
+		voters := w.startReady(3)
+		voters[0].wantStatuses("/api/used", "200 200")
+
+		b := w.add(4, asGateway)
+		b.start()
+		b.stallDisk() // the client is added, but cannot catch up
+		w.wantNonvoters(5*time.Second, voters[0], 1)
+		for range 10 {
+			if code, _ := b.readyz(); code == http.StatusOK {
+				t.Fatalf("at %v: the client is ready without a replica", w.now())
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+
+		b.resumeDisk()
+		w.wantReadyz(5*time.Second, b, http.StatusOK, "")
+		start := time.Now()
+		b.wantStatuses("/api/used", "429")
+		b.wantStatuses("/api/new", "200 200 429")
+		if took := time.Since(start); took > 200*time.Millisecond {
+			t.Errorf("the first decisions of a ready client took %v", took)
+		}
+	})
+}
+
+func TestClientsLeaveWhenTheyStopAndRejoinWhenTheyStart(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=api,rate=640/m")
+		voters := w.startReady(3)
+		gateways := w.startGateways(6, withDisk)
+		w.makeBusy(gateways...)
+		lord := voters[2]
+		epoch := lord.epoch()
+
+		if took := stopTogether(gateways...); took > 2*time.Second {
+			t.Errorf("six clients took %v to stop", took)
+		}
+		for _, b := range voters {
+			w.wantNonvoters(100*time.Millisecond, b, 0)
+		}
+		if got := burst(voters, "/api/k", 700, 10, time.Millisecond); got != 640 {
+			t.Errorf("admitted %d requests, want 640: the clients must return their allowances before they leave", got)
+		}
+
+		for i, b := range gateways {
+			for _, name := range []string{"left", "drained"} {
+				if _, err := os.Stat(filepath.Join(b.cfg.Data, name)); !errors.Is(err, fs.ErrNotExist) {
+					t.Errorf("%s has written the file %s", b.name, name)
+				}
+			}
+			if i%2 == 0 {
+				withDisk(b)
+			}
+			b.unplug()
+			b.start()
+		}
+		for _, b := range gateways {
+			w.wantReadyz(5*time.Second, b, http.StatusOK, "")
+			b.wantStatuses("/api/k", "429")
+		}
+
+		w.wantNonvoters(time.Second, lord, 6)
+		if !lord.isLord() || lord.epoch() != epoch {
+			t.Error("the lord has changed")
+		}
+	})
+}
+
+func TestClientReturnsWithEarlierDataDirectory(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		voters := w.startReady(3)
+		b := w.startGateways(1, withDisk)[0]
+		first := b.cfg.Data
+		b.kill()
+		withDisk(b)
+		b.start()
+		w.wantReadyz(10*time.Second, b, http.StatusOK, "")
+		time.Sleep(5 * time.Second)
+
+		b.kill()
+		b.cfg.Data = first
+		b.start()
+		w.wantReadyz(10*time.Second, b, http.StatusOK, "")
+		w.wantNonvoters(10*time.Second, voters[0], 1)
+	})
+}
+
+func TestClientHandsOverItsLegionAndLockBeforeItLeaves(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		voters := w.startReady(3)
+		b := w.add(4, asClient)
+		b.start()
+		w.wantLord(20*time.Second, b)
+		users := &lockUsers{w: w, name: "job"}
+		users.hold(b, "client", lock.Options{})
+		users.start(voters[0], "voter", 0, lock.Options{})
+
+		b.stop()
+		w.wantNonvoters(100*time.Millisecond, voters[0], 0)
+		w.wantLord(time.Second, voters[2]) // long before the lease would expire
+		users.wantOrder(time.Second, "client voter")
+	})
+}
+
+func TestClientStopsInTimeWithoutQuorum(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		voters := w.startReady(3, withDisk)
+		gateways := w.startGateways(2)
+		voters[1].kill()
+		voters[2].kill()
+		time.Sleep(5 * time.Second)
+
+		if took := stopTogether(gateways...); took > 5*time.Second {
+			t.Errorf("the clients took %v to stop", took)
+		}
+
+		voters[1].start()
+		w.wantNonvoters(cachefsm.ClientReapAfter+time.Minute, voters[0], 0)
+	})
+}
+
+func TestClientStaysMemberAcrossUpgrade(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		voters := w.startReady(3)
+		b := w.startGateways(1, withDisk)[0]
+
+		b.upgrade(200 * time.Millisecond)
+		w.wantNonvoters(0, voters[0], 1)
+		w.eventually(2*time.Second, "the client is up", b.running().up.Load)
+		w.wantStaysReady(time.Second, b)
+	})
+}
+
+func TestLeavingClientDoesNotPreventLeaveOfVoter(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		voters := w.startReady(3)
+		b := w.startGateways(1)[0]
+		b.running().cluster.SetMeta(func(m *cluster.Meta) { m.Leaving = true })
+		time.Sleep(time.Second)
+		if err := voters[0].tryLeave(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestDeadClientIsRemovedWithoutFreeingItsLockOrAllowance(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		const reap = 35 * time.Second
+		shortReap := func(b *simMachine) { b.cfg.Raft.ReapAfter = reap }
+		w.rules = withLimits("name=api,rate=640/m") // an allowance of 10
+		voters := w.startReady(3, shortReap, withLongLeases)
+		b := w.startGateways(1, withLongLeases)[0]
+		w.makeBusy(b)
+		users := &lockUsers{w: w, name: "job"}
+		holder := users.hold(b, "holder", lock.Options{Lease: longLease})
+		users.start(voters[0], "next", 0, lock.Options{})
+
+		w.net.Isolate(b.name)
+		time.Sleep(reap - time.Second)
+		w.wantNonvoters(0, voters[0], 1)
+		w.wantNonvoters(10*time.Second, voters[0], 0)
+		if got := burst(voters, "/api/k", 700, 10, time.Millisecond); got != 630 {
+			t.Errorf("admitted %d requests, want 630 while the allowance of the client is held back", got)
+		}
+		time.Sleep(10 * time.Second)
+		users.wantOrder(0, "holder")
+
+		w.net.Heal()
+		w.wantNonvoters(15*time.Second, voters[0], 1)
+		w.wantReadyz(5*time.Second, b, http.StatusOK, "")
+		b.wantStatuses("/api/new", "200")
+		if !holder.running() {
+			t.Error("the client has lost its lock")
+		}
+	})
+}
