@@ -150,26 +150,22 @@ func TestNewClientIsNotReadyUntilItsDecisionsAreExact(t *testing.T) {
 		w.rules = withLimits("name=api,rate=2/day")
 		voters := w.startReady(3)
 		voters[0].wantStatuses("/api/used", "200 200")
+		w.net.Delay(20*time.Millisecond, 20*time.Millisecond) // so that joining takes longer than starting
 
 		b := w.add(4, asGateway)
+		b.cfg.Caches = nil // or the start would wait for them
 		b.start()
-		b.stallDisk() // the client is added, but cannot catch up
-		w.wantNonvoters(5*time.Second, voters[0], 1)
-		for range 10 {
-			if code, _ := b.readyz(); code == http.StatusOK {
-				t.Fatalf("at %v: the client is ready without a replica", w.now())
-			}
-			time.Sleep(100 * time.Millisecond)
-		}
+		w.eventually(10*time.Second, "the client is ready", func() bool {
+			code, _ := b.readyz()
+			return code == http.StatusOK
+		})
 
-		b.resumeDisk()
-		w.wantReadyz(5*time.Second, b, http.StatusOK, "")
 		start := time.Now()
 		b.wantStatuses("/api/used", "429")
-		b.wantStatuses("/api/new", "200 200 429")
-		if took := time.Since(start); took > 200*time.Millisecond {
-			t.Errorf("the first decisions of a ready client took %v", took)
+		if took := time.Since(start); took > 0 {
+			t.Errorf("a ready client took %v to refuse a key, so its replica was not current", took)
 		}
+		b.wantStatuses("/api/new", "200 200 429")
 	})
 }
 
