@@ -196,6 +196,21 @@ func raftMutants() []mutant {
 			cacheTest("TestLeaderWithStaleGossipDoesNotPromoteLeavingNode"),
 		},
 		{
+			"a client takes the share of a voter",
+			one("node/limits.go", "return len(members)\n", "return len(voters)\n"),
+			nodeTest("TestClientsDivideRateWithoutQuorum"),
+		},
+		{
+			"a client that is no member has a share",
+			one("node/limits.go", "case q.n.isClient():", "case false:"),
+			nodeTest("TestClientThatIsNoMemberHasNoShareAndIsNotReady"),
+		},
+		{
+			"clients raise the bound on allowances",
+			one("internal/limiter/policy.go", "Voters: c.Quorum.Voters", "Voters: c.Quorum.Shares"),
+			nodeTest("TestClientsDoNotRaiseTheBoundOnAllowances"),
+		},
+		{
 			"the default legion quorum stays high after nodes have left",
 			one("legion/run.go", "return min(l.cfg.Quorum, limit)", "return l.cfg.Quorum"),
 			nodeTest("TestLeaveShrinksToOneNodeWithoutOutage"),
