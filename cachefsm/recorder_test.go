@@ -240,6 +240,7 @@ func recordEvents(r *recorder) {
 		now := time.Now()
 		node := choose(r, "n1", "n1", "n2", "n3")
 		member := history.Member{ID: node, Name: node, Voter: choose(r, false, true), Down: choose(r, false, true), Incarnation: i / 10}
+		member.Client = !member.Voter && node != "n1"
 
 		r.do(choose(r,
 			history.Record(history.Event{Token: i / 2, Time: now, Kind: history.LockLost, Node: node, Lock: node, Count: 1}),

@@ -45,7 +45,7 @@ func TestHandoffStateFormatsMatchGolden(t *testing.T) {
 	testenv.GoldenJSON(t, "state-metrics", stats.Totals{"cohort_cache_hits_total\x00cache\x00c": {Value: 9, Buckets: []uint64{10}, Sum: 11}})
 	testenv.GoldenJSON(t, "state-events", []history.Event{{
 		Seq: 1, Token: 2, Time: time.Unix(3, 0).UTC(), Kind: history.Drain, Node: "node-a", Legion: "web", Daemon: "worker", Lock: "job", Job: "backup", Epoch: 4, Count: 5,
-		Detail: "detail", OldLord: "node-b", OldEpoch: 6, Cause: history.Crash, Gap: 7,
+		Detail: "detail", Client: true, OldLord: "node-b", OldEpoch: 6, Cause: history.Crash, Gap: 7,
 	}})
 
 	testenv.GoldenJSON(t, "state-touch", map[string]touch.Stamp{"/run/trigger": {Inode: 23, Size: 24, Time: 25}})

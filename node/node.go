@@ -229,7 +229,9 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 
 	n.alarms = newAlarmService(cfg, deps, n.upgrader.pending)
 	n.log = n.alarms.log
-	n.events = &events.Service{Self: cfg.Node, Host: n.host, Upgrading: n.upgrader.pending, Log: n.log.With("component", "events")}
+	n.events = &events.Service{
+		Self: cfg.Node, Client: cfg.Cluster.Client, Host: n.host, Upgrading: n.upgrader.pending, Log: n.log.With("component", "events"),
+	}
 	n.host.Subscribe(n.events.HandleEvent)
 	n.host.Subscribe(n.alarms.HandleEvent)
 	n.host.Subscribe(host.LogEvents(n.log)) // last, because the log may block

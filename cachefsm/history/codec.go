@@ -119,6 +119,7 @@ func appendEvent(b []byte, e Event) []byte {
 	b = op.AppendBytes(b, e.Detail)
 	b = op.AppendBytes(b, e.Lock)
 	b = op.AppendBytes(b, e.Job)
+	b = appendBool(b, e.Client)
 	return op.AppendVarint(b, int64(e.Gap))
 }
 
@@ -139,6 +140,7 @@ func (d *decoder) event() Event {
 		Detail:   d.text(maxDetail),
 		Lock:     d.text(maxName),
 		Job:      d.text(maxName),
+		Client:   d.bool(),
 		Gap:      d.duration(),
 	}
 }
@@ -147,12 +149,13 @@ func appendMember(b []byte, m Member) []byte {
 	b = op.AppendBytes(b, m.ID)
 	b = op.AppendBytes(b, clip(m.Name, maxName))
 	b = appendBool(b, m.Voter)
+	b = appendBool(b, m.Client)
 	b = appendBool(b, m.Down)
 	return op.AppendUvarint(b, m.Incarnation)
 }
 
 func (d *decoder) member() Member {
-	return Member{ID: d.text(maxKey), Name: d.text(maxName), Voter: d.bool(), Down: d.bool(), Incarnation: d.Uvarint()}
+	return Member{ID: d.text(maxKey), Name: d.text(maxName), Voter: d.bool(), Client: d.bool(), Down: d.bool(), Incarnation: d.Uvarint()}
 }
 
 func appendLordship(b []byte, l lordship) []byte {
@@ -220,7 +223,7 @@ func decodeState(b []byte) (state, error) {
 		s.events = append(s.events, d.event())
 	}
 
-	for range d.count(maxMembers) {
+	for range d.count(MaxMembers) {
 		m := d.member()
 		s.members[m.ID] = m
 	}

@@ -18,7 +18,7 @@ const (
 
 	MemberAdded   Kind = "member-added"
 	MemberRemoved Kind = "member-removed"
-	MemberRole    Kind = "member-role" // a member became a voter or a non-voter
+	MemberRole    Kind = "member-role" // a member became a voter, a non-voter or a client
 	Leave         Kind = "leave"       // a node began to leave at the request of an operator
 
 	NodeDown Kind = "node-down" // the control leader lost contact with a member
@@ -122,6 +122,7 @@ type Event struct {
 	Epoch  uint64    `json:"epoch"`
 	Count  uint64    `json:"count"` // for a daemon, lock or job, the number of occurrences that the event summarizes
 	Detail string    `json:"detail"`
+	Client bool      `json:"client,omitempty"` // Node is a client
 
 	OldLord  string        `json:"old_lord"`
 	OldEpoch uint64        `json:"old_epoch"`
@@ -129,7 +130,8 @@ type Event struct {
 	Gap      time.Duration `json:"gap"` // time without a lord; 0 if unknown
 }
 
-// subject identifies what an event is about, for fair eviction within a class.
+// subject identifies what an event is about, for fair eviction within a class. All clients are one subject, because each may
+// have a new name.
 func (e Event) subject() [2]string {
 	switch {
 	case e.Lock != "" || e.Job != "":
@@ -138,6 +140,8 @@ func (e Event) subject() [2]string {
 		return [2]string{e.Legion, e.Daemon}
 	case e.Legion != "":
 		return [2]string{e.Legion, ""}
+	case e.Client:
+		return [2]string{}
 	}
 	return [2]string{"", e.Node}
 }
@@ -168,13 +172,17 @@ func (e Event) normalized() Event {
 type Member struct {
 	ID, Name    string
 	Voter       bool
+	Client      bool // it is configured never to vote
 	Down        bool
 	Incarnation uint64 // 0 if unknown
 }
 
 func (m Member) role() string {
-	if m.Voter {
+	switch {
+	case m.Voter:
 		return "voter"
+	case m.Client:
+		return "client"
 	}
 	return "non-voter"
 }

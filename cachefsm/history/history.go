@@ -22,8 +22,10 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
+// MaxMembers is the number of members that the history tracks. It refuses further ones.
+const MaxMembers = 256
+
 const (
-	maxMembers = 256
 	maxLegions = 256
 	maxPending = 64
 
@@ -201,18 +203,20 @@ func (s *state) record(e Event) op.Code {
 
 func (s *state) setMember(m Member, now time.Time) op.Code {
 	old, known := s.members[m.ID]
-	if !known && len(s.members) >= maxMembers {
+	if !known && len(s.members) >= MaxMembers {
 		return op.Full
 	}
 
 	s.members[m.ID] = m
-	add := func(kind Kind, detail string) { s.add(Event{Kind: kind, Time: now, Node: m.Name, Detail: detail}) }
+	add := func(kind Kind, detail string) {
+		s.add(Event{Kind: kind, Time: now, Node: m.Name, Client: m.Client, Detail: detail})
+	}
 	if !known {
 		add(MemberAdded, m.role())
 		return op.OK
 	}
 
-	if old.Voter != m.Voter {
+	if old.role() != m.role() {
 		add(MemberRole, m.role())
 	}
 
@@ -233,7 +237,7 @@ func (s *state) removeMember(id string, now time.Time) op.Code {
 		return op.NotFound
 	}
 	delete(s.members, id)
-	s.add(Event{Kind: MemberRemoved, Time: now, Node: m.Name, Detail: m.role()})
+	s.add(Event{Kind: MemberRemoved, Time: now, Node: m.Name, Client: m.Client, Detail: m.role()})
 	return op.OK
 }
 

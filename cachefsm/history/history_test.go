@@ -193,6 +193,38 @@ func TestFloodEvictsOnlyItsOwnEvents(t *testing.T) {
 	}
 }
 
+func TestScalingOfClientsEvictsNoEventOfVoters(t *testing.T) {
+	r := started(t)
+	for _, name := range []string{"n2", "n3"} {
+		r.must(SetMember(Member{ID: name, Name: name, Incarnation: 1}, r.now()))
+		r.must(SetMember(Member{ID: name, Name: name, Voter: true, Incarnation: 1}, r.now()))
+		r.must(SetMember(Member{ID: name, Name: name, Voter: true, Incarnation: 2}, r.now()))
+		r.must(Record(Event{Kind: Reload, Node: name, Time: r.now()}), Record(Event{Kind: Drain, Node: name, Time: r.now()}))
+	}
+	r.elect("web", "a")
+	r.publish()
+	want := r.Events()
+
+	for i := range 500 {
+		name := fmt.Sprint("gateway-", i)
+		r.must(SetMember(Member{ID: name, Name: name, Client: true, Incarnation: 1}, r.now()))
+		r.must(SetMember(Member{ID: name, Name: name, Client: true, Incarnation: 2}, r.now()))
+		r.must(Record(Event{Kind: Reload, Node: name, Client: true, Time: r.now()}), RemoveMember(name, r.now()))
+	}
+
+	r = r.restored()
+	all := r.Events()
+	if last := all[len(all)-1]; last.Kind != MemberRemoved || last.Node != "gateway-499" || last.Detail != "client" {
+		t.Errorf("the last event is %+v, want the removal of the last client", last)
+	}
+	if len(all) != 1+3*150 || len(r.Members()) != 3 {
+		t.Errorf("the history has %d events and %d members, want three full classes, the lord change and 3 members", len(all), len(r.Members()))
+	}
+	if got := slices.DeleteFunc(all, func(e Event) bool { return strings.HasPrefix(e.Node, "gateway-") }); !slices.Equal(got, want) {
+		t.Errorf("the events of the voters are\n%+v\nwant\n%+v", got, want)
+	}
+}
+
 // script applies one command of each kind, and calls step after each part.
 func script(r *replica, step func()) {
 	var epoch uint64
@@ -204,7 +236,7 @@ func script(r *replica, step func()) {
 		func() { r.must(lord.Release("web", epoch, 1, lord.Planned)) },
 		func() { r.elect("web", "b") },
 		func() {
-			r.must(SetMember(Member{ID: "b", Name: "n2", Incarnation: 2}, r.now()), RemoveMember("a", r.now()))
+			r.must(SetMember(Member{ID: "b", Name: "n2", Client: true, Incarnation: 2}, r.now()), RemoveMember("a", r.now()))
 		},
 		func() {
 			r.must(Record(Event{Kind: DaemonExited, Token: 1, Time: r.now(), Node: "n2", Daemon: "d", Count: 2, Detail: "x\xff"}))

@@ -10,6 +10,9 @@ import (
 	"github.com/cohortd/cohort/internal/host"
 )
 
+// maxWithClients is the number of recorded members at which no further client is recorded. The rest is left for voters.
+const maxWithClients = history.MaxMembers - 32
+
 func (s *Service) dueMembers() (all []command) {
 	recorded := s.History.Members()
 	members := slices.DeleteFunc(s.Host.Members(), func(m host.Member) bool { return m.Control == host.Absent })
@@ -26,12 +29,21 @@ func (s *Service) dueMembers() (all []command) {
 
 // memberUpdates returns the members that differ from their records.
 func (s *Service) memberUpdates(recorded map[string]history.Member, members []host.Member) (out []history.Member) {
+	count := len(recorded)
 	for _, m := range members {
-		old := recorded[m.ID]
+		old, known := recorded[m.ID]
+		if !known && m.IsClient() && count >= maxWithClients {
+			continue
+		}
+		if !known {
+			count++
+		}
+
 		next := history.Member{
 			ID:          m.ID,
 			Name:        history.ClipName(cmp.Or(s.knownName(m.ID), old.Name, m.ID)),
 			Voter:       m.Control == host.Voter,
+			Client:      m.IsClient(),
 			Down:        old.Down,
 			Incarnation: old.Incarnation,
 		}

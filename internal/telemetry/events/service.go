@@ -48,6 +48,7 @@ type Group interface {
 // Service records and lists events. Set the exported fields before calling any method other than HandleEvent.
 type Service struct {
 	Self    string // name of this node
+	Client  bool   // this node is configured as a client
 	File    string // holds a copy of the events; empty for none
 	Host    *host.Host
 	Group   Group
@@ -86,6 +87,7 @@ func (s *Service) HandleEvent(published host.Event) {
 		Epoch:  published.Epoch,
 		Detail: published.Detail,
 	}
+	e.Client = s.Client && e.Node == s.Self
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
