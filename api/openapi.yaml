@@ -1345,6 +1345,7 @@ components:
           items: {$ref: '#/components/schemas/Notice'}
         join_failures:
           type: array
+          description: the addresses in cluster-join that the node cannot join
           items: {$ref: '#/components/schemas/JoinFailure'}
         address:
           type: string

@@ -135,6 +135,12 @@ func (t *pathTable) setJoinAddrs(addrs []string) {
 	t.joinAddrs = addrs
 }
 
+func (t *pathTable) isJoinAddr(addr string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Contains(t.joinAddrs, addr)
+}
+
 // recordDial stores whether a new connection to addr failed. It ignores an address that is not being diagnosed.
 func (t *pathTable) recordDial(addr string, err error) {
 	t.mu.Lock()

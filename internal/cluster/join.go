@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -34,7 +35,7 @@ type joinTracker struct {
 	last   []JoinFailure         // failures of the last round
 }
 
-// JoinFailure is an address that could not be joined in the last round, with the error.
+// JoinFailure is an address in cluster-join that could not be joined in the last round, with the error.
 type JoinFailure struct {
 	Addr string // the address, or the name that could not be resolved
 	Err  error
@@ -51,11 +52,28 @@ func (c *Cluster) JoinFailures() []JoinFailure {
 	})
 }
 
-// setFailures stores the failures of a completed round.
-func (j *joinTracker) setFailures(failed []JoinFailure) {
+// IsFormerClient reports whether addr is not in cluster-join, and only clients that are down have had it. Such an address
+// is often gone for good, or reused by a node of another cluster, so a failure to reach it is expected.
+func (c *Cluster) IsFormerClient(addr string) bool {
+	found := false
+	for _, m := range c.Members() {
+		if m.Addr != addr {
+			continue
+		}
+		if m.Alive || !m.Meta.Client {
+			return false
+		}
+		found = true
+	}
+	return found && !c.paths.isJoinAddr(addr)
+}
+
+// finishRound stores the failures of a completed round, and forgets the logged results for which keep returns false.
+func (j *joinTracker) finishRound(failed []JoinFailure, keep func(addr string) bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.last = failed
+	maps.DeleteFunc(j.logged, func(addr string, _ joinResult) bool { return !keep(addr) })
 }
 
 func (j *joinTracker) recordDial(addr string, err error) {
@@ -153,12 +171,14 @@ func (c *Cluster) joinRound(first func()) error {
 		if !errors.As(err, &foreign) {
 			mayRecover = true
 		}
-		if err != nil {
+		if err != nil && c.paths.isJoinAddr(addrs[i]) {
 			failed = append(failed, JoinFailure{addrs[i], err})
 		}
 	}
 
-	c.joins.setFailures(failed)
+	c.joins.finishRound(failed, func(addr string) bool {
+		return slices.Contains(addrs, addr) || slices.Contains(c.cfg.Join, addr) || c.paths.isJoinAddr(addr)
+	})
 	if len(addrs) == 0 || mayRecover || c.ctx.Err() != nil || !c.hasNoLivePeer() || (c.isSoleVoter != nil && c.isSoleVoter()) {
 		return nil
 	}
