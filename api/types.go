@@ -48,7 +48,7 @@ type Status struct {
 	Upgrade         *UpgradeStatus `json:"upgrade,omitempty"` // latest upgrade or reload of this incarnation; nil if none
 	Health          Health         `json:"health"`
 	Notices         []Notice       `json:"notices,omitempty"`
-	Members         []Member       `json:"members"`
+	Members         []Member       `json:"members"` // voters first, then by name in natural order
 	RaftGroups      []RaftGroup    `json:"raft_groups"`
 	Legions         []Legion       `json:"legions"`
 	Locks           LockList       `json:"locks,omitzero"` // from the local replica: required locks, then held ones; see MaxStatusLocks

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/sys/natural"
 )
 
 // Suffrage is the part that a node has in a raft group.
@@ -46,6 +47,13 @@ func (m Member) Role() string {
 		return "client"
 	}
 	return "joining"
+}
+
+// CompareMembers orders members for display: the voters, the nodes that are joining, and then the clients, each by name
+// in natural order.
+func CompareMembers(a, b Member) int {
+	rank := func(m Member) int { return slices.Index([]string{"voter", "joining", "client"}, m.Role()) }
+	return cmp.Or(cmp.Compare(rank(a), rank(b)), natural.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
 }
 
 // Network connects a host to the hosts of the other nodes. [cluster.Cluster] implements it.

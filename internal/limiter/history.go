@@ -8,6 +8,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/natural"
 )
 
 // The history covers 15 minutes, in 10 KB per limit. Two readings per step halve the error of the interpolation.
@@ -95,7 +96,7 @@ func (l *Limiter) History(ctx context.Context) api.LimitHistory {
 		}
 	}
 
-	slices.Sort(out.Unreachable)
+	slices.SortFunc(out.Unreachable, natural.Compare)
 	return out
 }
 

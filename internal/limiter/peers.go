@@ -1,7 +1,6 @@
 package limiter
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -9,6 +8,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/natural"
 )
 
 const (
@@ -65,8 +65,8 @@ func (l *Limiter) Counts(ctx context.Context) api.LimitCounts {
 			out.Nodes = append(out.Nodes, api.NodeLimitCounts{Node: r.From.Name, ID: r.From.ID, Limits: r.Value})
 		}
 	}
-	slices.Sort(out.Unreachable)
-	slices.SortStableFunc(out.Nodes, func(a, b api.NodeLimitCounts) int { return cmp.Compare(a.Node, b.Node) })
+	slices.SortFunc(out.Unreachable, natural.Compare)
+	slices.SortStableFunc(out.Nodes, func(a, b api.NodeLimitCounts) int { return natural.Compare(a.Node, b.Node) })
 	return out
 }
 
@@ -87,7 +87,7 @@ func (l *Limiter) Top(ctx context.Context, name string, n int) (api.LimitTop, er
 		top.Keys = append(top.Keys, r.Value...)
 	}
 
-	slices.Sort(top.Unreachable)
+	slices.SortFunc(top.Unreachable, natural.Compare)
 	top.Keys = mergeTop(top.Keys, n)
 	return top, nil
 }

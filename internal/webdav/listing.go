@@ -8,6 +8,8 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/sys/natural"
 )
 
 // listingStyle holds the appearance settings of HTML directory listings. They match those of uWSGI's plugin: style
@@ -100,7 +102,7 @@ func (d *davRequest) serveListing() error {
 		return err
 	}
 
-	slices.SortFunc(s.Entries, func(a, b listingEntry) int { return compareVersions(a.Name, b.Name) })
+	slices.SortFunc(s.Entries, func(a, b listingEntry) int { return natural.Compare(a.Name, b.Name) })
 	var body bytes.Buffer
 	if err := pageTemplate.Execute(&body, s); err != nil {
 		return err
@@ -109,44 +111,4 @@ func (d *davRequest) serveListing() error {
 	d.w.Header().Set("Content-Security-Policy", d.s.listing.policy)
 	d.send(http.StatusOK, "text/html; charset=utf-8", body.Bytes())
 	return nil
-}
-
-// compareVersions compares names in natural order, in which file9 sorts before file10.
-func compareVersions(a, b string) int {
-	x, y := a, b
-	for x != "" && y != "" {
-		if isDigit(x[0]) && isDigit(y[0]) {
-			var m, n string
-			m, x = cutDigits(x)
-			n, y = cutDigits(y)
-			if len(m) != len(n) {
-				return len(m) - len(n)
-			}
-			if m != n {
-				return strings.Compare(m, n)
-			}
-			continue
-		}
-
-		if x[0] != y[0] {
-			return int(x[0]) - int(y[0])
-		}
-		x, y = x[1:], y[1:]
-	}
-
-	if len(x) != len(y) {
-		return len(x) - len(y)
-	}
-	return strings.Compare(a, b) // equal except for leading zeros
-}
-
-func isDigit(c byte) bool { return c >= '0' && c <= '9' }
-
-// cutDigits splits text after its leading digits, and strips leading zeros from them.
-func cutDigits(text string) (digits, rest string) {
-	end := 0
-	for end < len(text) && isDigit(text[end]) {
-		end++
-	}
-	return strings.TrimLeft(text[:end], "0"), text[end:]
 }

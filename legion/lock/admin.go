@@ -10,6 +10,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/natural"
 )
 
 const (
@@ -34,7 +35,7 @@ func (s *Service) describe(name string, l lord.Lock) api.Lock {
 	for _, m := range s.waitingMembers(l) {
 		out.WaitingNodes = append(out.WaitingNodes, m.Name)
 	}
-	slices.Sort(out.WaitingNodes)
+	slices.SortFunc(out.WaitingNodes, natural.Compare)
 
 	if out.State != api.LockFree {
 		out.Holder = s.host.Name(l.Holder)

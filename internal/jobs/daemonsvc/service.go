@@ -50,7 +50,7 @@ func (s *Service) members(name string) ([]host.Member, error) {
 	if len(all) == 0 {
 		return nil, &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("node %s is not a member of the cluster", name)}
 	}
-	slices.SortFunc(all, func(a, b host.Member) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID)) })
+	slices.SortFunc(all, host.CompareMembers)
 	return all, nil
 }
 

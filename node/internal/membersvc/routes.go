@@ -70,12 +70,13 @@ func (s *Service) Register(h *host.Host) {
 	})
 
 	h.AddStatus(func(status *api.Status) {
-		for _, m := range h.Members() {
+		members := h.Members()
+		slices.SortFunc(members, host.CompareMembers)
+		for _, m := range members {
 			status.Members = append(status.Members, api.Member{
 				Name: m.Name, ID: m.ID, Address: m.Addr, Alive: m.Alive, Self: m.Self, Role: m.Role(), Incarnation: uint32(m.Incarnation >> 32),
 			})
 		}
-		slices.SortStableFunc(status.Members, func(a, b api.Member) int { return cmp.Compare(a.Name, b.Name) })
 	})
 }
 
