@@ -3,10 +3,16 @@ groups:
   - name: cohort
     rules:
       - alert: CohortScrapeFails
-        expr: up{job="cohort"} == 0
+        expr: up{job="cohort", role!="client"} == 0
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} is not responding"
+      - alert: CohortClientScrapeFails
+        # Give the targets that are clients this label. Service discovery drops a terminated one within minutes.
+        expr: up{job="cohort", role="client"} == 0
+        for: 15m
+        annotations:
+          summary: "client {{ $labels.instance }} is not responding, but is still a target"
       - alert: CohortNodeNotReady
         expr: cohort_node_ready == 0
         for: 5m

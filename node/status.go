@@ -11,6 +11,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/sys/natural"
 )
 
 // Status returns the node's view of itself and of the cluster. It must not be used before Run has called up.
@@ -37,7 +38,7 @@ func (n *Node) fillStatus(s *api.Status) {
 		APIAddress:      n.cfg.API.Listen.Addr,
 		Health:          n.clusterHealth.Current(),
 		LongestStop:     n.LongestStop(),
-		Notices:         n.bootstrap.Notices(),
+		Notices:         slices.Concat(n.bootstrap.Notices(), n.clusterHealth.Notices()),
 	}
 
 	for _, server := range n.handlers.Subscribers() {
@@ -102,7 +103,7 @@ func (n *Node) nodeNames(ids []string) []string {
 	for _, id := range ids {
 		out = append(out, n.host.Name(id))
 	}
-	slices.Sort(out)
+	slices.SortFunc(out, natural.Compare)
 	return out
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/natural"
 )
 
 const (
@@ -55,9 +56,9 @@ type assessment struct {
 // of the cluster waits for, if anything. The result depends only on the arguments, and has no Problem.Since.
 func assess(nodes []observed, waiting string) api.Health {
 	a := &assessment{nodes: slices.Clone(nodes), problems: []api.Problem{}, required: map[string][]string{}}
-	slices.SortFunc(a.nodes, func(x, y observed) int { return cmp.Or(cmp.Compare(x.Name, y.Name), cmp.Compare(x.ID, y.ID)) })
+	slices.SortFunc(a.nodes, func(x, y observed) int { return host.CompareMembers(x.Member, y.Member) })
 	a.self = a.nodes[slices.IndexFunc(a.nodes, func(o observed) bool { return o.Self })]
-	h := api.Health{State: api.Healthy, Nodes: []api.NodeHealth{}, Legions: []api.LegionHealth{}}
+	h := api.Health{Nodes: []api.NodeHealth{}, Legions: []api.LegionHealth{}}
 
 	// The problems of single nodes come first, because they decide which nodes count toward a quorum.
 	for _, o := range a.nodes {
@@ -100,10 +101,16 @@ func assess(nodes []observed, waiting string) api.Health {
 		return cmp.Compare(host.ProblemKind(y.Kind).Impact(), host.ProblemKind(x.Kind).Impact())
 	})
 	h.Problems = a.problems
-	if len(h.Problems) > 0 {
-		h.State = h.Problems[0].Severity
-	}
+	h.State = stateOf(h.Problems)
 	return h
+}
+
+// stateOf returns the state of a cluster with the given problems, of which the first is the most severe.
+func stateOf(problems []api.Problem) api.HealthState {
+	if len(problems) == 0 {
+		return api.Healthy
+	}
+	return problems[0].Severity
 }
 
 // add records a problem that reporter observes, and merges it with an equal one from another node.
@@ -168,7 +175,7 @@ func (g Group) follower(id string) (Follower, bool) {
 func (a *assessment) checkNode(o observed) {
 	if !o.Alive {
 		// Clients may come and go, unless a legion depends on them.
-		if o.Control == host.Voter || (o.report != nil && len(o.report.Legions) > 0) {
+		if o.Control == host.Voter || o.inLegion() {
 			a.add(a.self, host.Problem{
 				Kind: NodeDown, Node: o.Name, Cause: fmt.Sprintf("%s %s is down or unreachable", o.Role(), o.Name),
 				Remedy: fmt.Sprintf("start %s or repair its network; if it is lost for good, run `cohort forget %[1]s`", o.Name),
@@ -180,7 +187,7 @@ func (a *assessment) checkNode(o observed) {
 	a.checkName(o)
 	a.checkDisk(o)
 	for _, g := range a.self.report.Groups {
-		if slices.Contains(g.Voters, o.ID) {
+		if slices.Contains(g.Voters, o.ID) || (o.IsClient() && !o.Leaving) {
 			a.checkReplication(o, g.Name)
 		}
 	}
@@ -238,6 +245,14 @@ func (a *assessment) checkReplication(o observed, group string) {
 		return
 	}
 
+	if o.IsClient() {
+		a.add(reporter, host.Problem{
+			Kind: ClientNotReplicating, Node: o.Name, Cause: "client " + o.Name + " " + cause,
+			Remedy: fmt.Sprintf("check the log and the disk of %s, TCP to its cluster port, and the path MTU, or replace it", o.Name),
+		})
+		return
+	}
+
 	a.add(reporter, host.Problem{
 		Kind: VoterNotReplicating, Node: o.Name, Cause: "voter " + o.Name + " " + cause,
 		Remedy: fmt.Sprintf("check the log and the disk of %s, TCP to its cluster port, and the path MTU; "+
@@ -248,14 +263,15 @@ func (a *assessment) checkReplication(o observed, group string) {
 // leaderReachesNoFollower reports whether there are several followers and all respond to heartbeats but are stalled
 // although their disks work. The likely fault is then the leader's network path. The stalls begin at different times.
 func (a *assessment) leaderReachesNoFollower(view Group) bool {
+	followers := slices.DeleteFunc(slices.Clone(view.Followers), func(f Follower) bool { return a.node(f.ID).isDownClient() })
 	var longest time.Duration
-	for _, f := range view.Followers {
+	for _, f := range followers {
 		if f.LastContact > stalledAfter/5 || f.Stalled <= stalledAfter/5 {
 			return false
 		}
 		longest = max(longest, f.Stalled)
 	}
-	return len(view.Followers) > 1 && longest > stalledAfter && !slices.ContainsFunc(a.nodes, func(o observed) bool {
+	return len(followers) > 1 && longest > stalledAfter && !slices.ContainsFunc(a.nodes, func(o observed) bool {
 		g, _ := o.reportWithin(silentAfter).group(view.Name)
 		return g.SyncStalled > 0
 	})
@@ -289,7 +305,7 @@ func (a *assessment) checkQuorums() (tolerance int) {
 
 		lost = append(lost, groupTasks[g.Name])
 		detail = fmt.Sprintf("%d of the %d voters must be running and connected", quorum, len(g.Voters))
-		slices.Sort(missing)
+		slices.SortFunc(missing, natural.Compare)
 		if len(missing) > 0 {
 			detail += "; missing: " + strings.Join(missing, ", ")
 		}

@@ -100,7 +100,7 @@ func (m *Monitor) peerStarved(id string) bool {
 }
 
 func (a *assessment) checkCPU(o observed) {
-	if !o.starved() {
+	if !o.starved() || o.isDownClient() {
 		return
 	}
 
@@ -115,7 +115,7 @@ func (a *assessment) checkCPU(o observed) {
 }
 
 // timeoutKinds are the problems that are inferred from a slow response, and whose remedy is about the disk or the network.
-var timeoutKinds = []host.ProblemKind{DiskSlow, DiskStalled, UDPBlocked, TCPBlocked, NodeNotReporting, VoterNotReplicating}
+var timeoutKinds = []host.ProblemKind{DiskSlow, DiskStalled, UDPBlocked, TCPBlocked, NodeNotReporting, VoterNotReplicating, ClientNotReplicating}
 
 // explainedByStarvation reports whether p is a timeout that a starved node has caused or measured.
 func (a *assessment) explainedByStarvation(reporter observed, p host.Problem) bool {

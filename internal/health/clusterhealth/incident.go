@@ -28,7 +28,7 @@ const (
 var stages = map[host.ProblemKind]int{
 	ClusterSecretMismatch: stageFault, UDPBlocked: stageFault, TCPBlocked: stageFault, DiskStalled: stageFault, RebuildRequired: stageFault,
 	ProtocolMismatch: stageFault, CPUStarved: stageFault,
-	NodeDown: stageDown, NodeNotReporting: stageSymptom, VoterNotReplicating: stageSymptom,
+	NodeDown: stageDown, NodeNotReporting: stageSymptom, VoterNotReplicating: stageSymptom, ClientNotReplicating: stageSymptom,
 	NoQuorum: stageQuorum, NoCluster: stageQuorum, NoLord: stageLord,
 }
 

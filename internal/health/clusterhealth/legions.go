@@ -9,6 +9,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/natural"
 )
 
 // legionView is a legion as one member reports it.
@@ -170,8 +171,8 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 		}
 	}
 
-	slices.Sort(out.Members)
-	slices.Sort(out.Candidates)
+	slices.SortFunc(out.Members, natural.Compare)
+	slices.SortFunc(out.Candidates, natural.Compare)
 	out.FailureTolerance = min(a.spare("legion "+name, working, v.Quorum), max(len(out.Candidates)-1, 0))
 	return out
 }

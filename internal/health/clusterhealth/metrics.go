@@ -27,6 +27,11 @@ func collectMetrics(m host.Metrics, h api.Health) {
 	}
 
 	for _, node := range h.Nodes {
+		// Otherwise each new client would add series to every node.
+		if node.Role == "client" && !node.Self {
+			continue
+		}
+
 		for _, r := range node.Groups {
 			labels := []string{"group", r.Group, "node", node.Name}
 			if r.Lag != nil {

@@ -67,8 +67,9 @@ type Monitor struct {
 	tracked    map[problemKey]*trackedProblem
 	restored   []restoredProblem
 	latest     api.Health
-	resumed    bool // this binary continues the incarnation of another one
-	warmingUp  bool // latest is from the previous binary
+	notices    []api.Notice // of the latest assessment
+	resumed    bool         // this binary continues the incarnation of another one
+	warmingUp  bool         // latest is from the previous binary
 }
 
 type peer struct {
@@ -266,8 +267,20 @@ func (m *Monitor) Current() api.Health {
 
 	m.latest = assess(nodes, waiting)
 	m.track(m.latest.Problems, now)
-	m.latest.Incidents = Incidents(m.latest.Problems)
+
+	lasting, recent := splitClientFaults(m.latest.Problems, nodes, now)
+	m.latest.Problems = lasting
+	m.latest.State = stateOf(lasting)
+	m.latest.Incidents = Incidents(lasting)
+	m.notices = clientNotices(nodes, lasting, recent)
 	return m.latest
+}
+
+// Notices returns the notices about clients that belong to the latest result of Current. The caller must not modify them.
+func (m *Monitor) Notices() []api.Notice {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.notices
 }
 
 // observe pairs the members with their reports, and deletes the reports of former members. m.mu must be held.
@@ -348,7 +361,11 @@ func (m *Monitor) publishChanges() {
 func (m *Monitor) settled(h api.Health) (changed []trackedProblem) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.resumed && time.Since(m.started) < startupQuiet {
+	quiet := startupQuiet
+	if self, _ := h.Node(m.deps.Host.ID()); self.Role == "client" { // its view of the cluster is wrong until it has caught up
+		quiet = clientGrace
+	}
+	if !m.resumed && time.Since(m.started) < quiet {
 		return nil
 	}
 

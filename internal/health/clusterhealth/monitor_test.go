@@ -2,6 +2,7 @@ package clusterhealth
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
@@ -49,8 +50,29 @@ func TestMonitorSendsAndExpectsReports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, sent := runMonitor(t, true, func(*Monitor) {})
 		time.Sleep(time.Minute)
+		if got, want := brief(m.Current()), "healthy 0"; got != want || len(m.Notices()) != 1 {
+			t.Errorf("within the grace period, health is %s with the notices %v, want %s and one notice", got, m.Notices(), want)
+		}
+
+		time.Sleep(2 * silentAfter)
 		if got, want := brief(m.Current()), "degraded 0, node-not-reporting n2"; got != want || sent.Load() == 0 {
 			t.Errorf("sent %d reports, health is %s, want %s", sent.Load(), got, want)
+		}
+	})
+}
+
+func TestMonitorKeepsNoStateOfDepartedClients(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _ := runMonitor(t, false, func(*Monitor) {})
+		for i := range 500 {
+			_, _ = m.receiveReport(t.Context(), fmt.Sprint("client", i), Report{})
+			time.Sleep(100 * time.Millisecond)
+		}
+		time.Sleep(2 * silentAfter)
+		synctest.Wait()
+
+		if len(m.peers) > 0 || len(m.clocks.peers) > 0 {
+			t.Errorf("%d reports and %d clocks remain", len(m.peers), len(m.clocks.peers))
 		}
 	})
 }
@@ -112,9 +134,9 @@ func TestMonitorKeepsReportingWhileLogIsBlocked(t *testing.T) {
 		m, sent := runMonitor(t, true, func(m *Monitor) {
 			m.deps.Publish = host.LogEvents(slog.New(slog.NewTextHandler(blockedLog{t.Context}, nil)))
 		})
-		time.Sleep(time.Minute)
-		if h := m.Current(); h.State != api.Degraded || sent.Load() < 60 {
-			t.Errorf("sent %d reports in a minute with health %s, want 60 and a problem", sent.Load(), brief(h))
+		time.Sleep(2 * time.Minute)
+		if h := m.Current(); h.State != api.Degraded || sent.Load() < 120 {
+			t.Errorf("sent %d reports in two minutes with health %s, want 120 and a problem", sent.Load(), brief(h))
 		}
 	})
 }

@@ -7,16 +7,17 @@ import (
 
 // The kinds that this package detects. docs/guides/troubleshooting.md describes them.
 var (
-	NoCluster           = host.DefineProblem("no-cluster", host.Interrupts)
-	NoQuorum            = host.DefineProblem("no-quorum", host.Interrupts)
-	NodeDown            = host.DefineProblem("node-down", host.DisablesNode)
-	NodeNotReporting    = host.DefineProblem("node-not-reporting", host.DisablesNode)
-	VoterNotReplicating = host.DefineProblem("voter-not-replicating", host.DisablesNode)
-	DiskStalled         = host.DefineProblem("disk-stalled", host.DisablesNode)
-	DiskSlow            = host.DefineProblem("disk-slow", host.Degrades)
-	NoLord              = host.DefineProblem("no-lord", host.Interrupts)
-	LegionUnhealthy     = host.DefineProblem("legion-unhealthy", host.Interrupts)
-	StandbyUnhealthy    = host.DefineProblem("standby-unhealthy", host.Degrades)
+	NoCluster            = host.DefineProblem("no-cluster", host.Interrupts)
+	NoQuorum             = host.DefineProblem("no-quorum", host.Interrupts)
+	NodeDown             = host.DefineProblem("node-down", host.DisablesNode)
+	NodeNotReporting     = host.DefineProblem("node-not-reporting", host.DisablesNode)
+	VoterNotReplicating  = host.DefineProblem("voter-not-replicating", host.DisablesNode)
+	ClientNotReplicating = host.DefineProblem("client-not-replicating", host.DisablesNode)
+	DiskStalled          = host.DefineProblem("disk-stalled", host.DisablesNode)
+	DiskSlow             = host.DefineProblem("disk-slow", host.Degrades)
+	NoLord               = host.DefineProblem("no-lord", host.Interrupts)
+	LegionUnhealthy      = host.DefineProblem("legion-unhealthy", host.Interrupts)
+	StandbyUnhealthy     = host.DefineProblem("standby-unhealthy", host.Degrades)
 )
 
 // The faults of a daemon, which package health detects.

@@ -163,7 +163,7 @@ func LegionSecretSource(self string, c *legion.SecretChecker) func() []host.Prob
 func (m *Monitor) PeerSource(c *cluster.Cluster) func() []host.Problem {
 	return func() (problems []host.Problem) {
 		self := c.Self()
-		faults := c.PeerFaults()
+		faults := slices.DeleteFunc(c.PeerFaults(), func(f cluster.PeerFault) bool { return c.IsFormerClient(f.Addr) })
 		working := 0
 		for _, o := range c.Members() {
 			if o.Alive && o.ID != self.ID && !slices.ContainsFunc(faults, func(f cluster.PeerFault) bool { return f.Addr == o.Addr }) {

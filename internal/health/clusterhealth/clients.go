@@ -1,0 +1,100 @@
+package clusterhealth
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/natural"
+	"github.com/cohortd/cohort/legion/lock"
+)
+
+// This file keeps the scaling of clients from degrading the cluster; see docs/decisions/0131-scaling-is-not-a-problem.md.
+
+// clientGrace is how long a fault that scaling can cause must last on a client before it is a problem. It exceeds the time
+// that gossip needs to detect a killed node.
+const clientGrace = time.Minute
+
+// scalingKinds are the faults that a client can show while its machine starts, catches up or is terminated.
+var scalingKinds = slices.Concat(timeoutKinds, []host.ProblemKind{CPUStarved, lock.NodeStopping})
+
+// inLegion reports whether the node's latest report has a legion.
+func (o observed) inLegion() bool { return o.report != nil && len(o.report.Legions) > 0 }
+
+// isReplaceable reports whether the node is a client on which no legion depends.
+func (o observed) isReplaceable() bool { return o.IsClient() && !o.inLegion() }
+
+// isDownClient reports whether the node is a replaceable client that is down.
+func (o observed) isDownClient() bool { return !o.Alive && o.isReplaceable() }
+
+// splitClientFaults separates the faults of replaceable clients that are within clientGrace from the other problems.
+func splitClientFaults(problems []api.Problem, nodes []observed, now time.Time) (lasting, recent []api.Problem) {
+	lasting = []api.Problem{}
+	for _, p := range problems {
+		// A client that has the name of a voter must not delay the voter's problems.
+		isNeeded := slices.ContainsFunc(nodes, func(o observed) bool { return o.Name == p.Node && !o.isReplaceable() })
+		isClient := slices.ContainsFunc(nodes, func(o observed) bool { return o.Name == p.Node && o.isReplaceable() })
+		mayBeScaling := isClient && !isNeeded && slices.Contains(scalingKinds, host.ProblemKind(p.Kind))
+		if mayBeScaling && now.Sub(p.Since) < clientGrace {
+			recent = append(recent, p)
+		} else {
+			lasting = append(lasting, p)
+		}
+	}
+	return lasting, recent
+}
+
+// clientNotices names the clients that are down, and the recent faults of splitClientFaults.
+func clientNotices(nodes []observed, lasting, recent []api.Problem) (notices []api.Notice) {
+	// Without a quorum no client is removed, and this node may be the one that is cut off.
+	if slices.ContainsFunc(lasting, func(p api.Problem) bool { return stage(p) == stageQuorum }) {
+		return nil
+	}
+
+	var down []string
+	for _, o := range nodes {
+		if o.isDownClient() {
+			down = append(down, o.Name)
+		}
+	}
+
+	if len(down) > 0 {
+		format := "client %s is down; it is removed automatically within 5 minutes, and rejoins if it returns"
+		if len(down) > 1 {
+			format = "clients %s are down; they are removed automatically within 5 minutes, and rejoin if they return"
+		}
+		notices = append(notices, api.Notice{Kind: "clients-down", Message: fmt.Sprintf(format, listNames(down))})
+	}
+
+	var faults []string
+	for _, kind := range scalingKinds {
+		var names []string
+		for _, p := range recent {
+			if p.Kind == string(kind) {
+				names = append(names, p.Node)
+			}
+		}
+		if len(names) > 0 {
+			faults = append(faults, fmt.Sprintf("%s on %s", kind, listNames(names)))
+		}
+	}
+
+	if len(faults) > 0 {
+		message := strings.Join(faults, "; ") + "; this is normal while a client starts or stops, and becomes a problem after a minute"
+		notices = append(notices, api.Notice{Kind: "client-faults", Message: message})
+	}
+	return notices
+}
+
+// listNames formats one or more names as in "n2, n9 and n10".
+func listNames(names []string) string {
+	names = slices.SortedFunc(slices.Values(names), natural.Compare)
+	last := len(names) - 1
+	if last == 0 {
+		return names[0]
+	}
+	return strings.Join(names[:last], ", ") + " and " + names[last]
+}
