@@ -80,6 +80,8 @@ status or error is one JSON object on one line.`,
 func (c *cli) membersCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "members", Short: "List the cluster members", Args: exactArgs(0),
+		Long: `Lists every member of the cluster, voters first. That includes the healthy
+clients, which "cohort status" shows as one line if there are more than five.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := c.showStatus(cmd, func(s api.Status) any { return s.Members }, printMembers)
 			return err

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/sys/natural"
 )
 
 // degradedError is the result of "cohort status" for a degraded cluster. It results in exit code 5.
@@ -113,14 +114,35 @@ func printWrapped(w io.Writer, label, text string) {
 	fmt.Fprintln(w, line)
 }
 
-// printNodeHealth prints a row for each node. A measurement is the worst of the node's Raft groups.
+// maxListedClients is the largest number of healthy clients that have a row each. The dashboard uses the same number.
+const maxListedClients = 5
+
+// foldClients separates the healthy clients from the other nodes if there are more than maxListedClients of them.
+func foldClients(h api.Health) (listed, folded []api.NodeHealth) {
+	for _, n := range h.Nodes {
+		hasProblem := slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return p.Node == n.Name })
+		if n.Role == "client" && n.State == api.NodeOK && !n.Draining && !hasProblem {
+			folded = append(folded, n)
+		} else {
+			listed = append(listed, n)
+		}
+	}
+
+	if len(folded) <= maxListedClients {
+		return h.Nodes, nil
+	}
+	return listed, folded
+}
+
+// printNodeHealth prints a row for each node, and one for all the clients that foldClients folds.
 func printNodeHealth(w io.Writer, s api.Status) {
 	if len(s.Health.Nodes) == 0 {
 		return
 	}
 
+	listed, folded := foldClients(s.Health)
 	fmt.Fprintln(w, "NODE\tADDRESS\tSTATE\tROLE\tLAG\tCONTACT\tDISK SYNC\tVERSION")
-	for _, n := range s.Health.Nodes {
+	for _, n := range listed {
 		name, state := n.Name, n.State
 		if n.Self {
 			name += " (self)"
@@ -131,26 +153,44 @@ func printNodeHealth(w io.Writer, s api.Status) {
 		} else if n.Draining {
 			state = "draining"
 		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", name, orDash(n.Address), state, n.Role, formatMeasurements(n))
+	}
 
-		var lag *uint64
-		var contact, sync *time.Duration
+	if len(folded) > 0 {
+		fmt.Fprintf(w, "%d clients\t(cohort members)\t%s\tclient\t%s\n", len(folded), api.NodeOK, formatMeasurements(folded...))
+	}
+}
+
+// formatMeasurements returns the columns from LAG to VERSION. A measurement is the worst of all Raft groups of the nodes.
+func formatMeasurements(nodes ...api.NodeHealth) string {
+	var lag *uint64
+	var contact, sync *time.Duration
+	var versions []string
+	for _, n := range nodes {
+		var nodeContact *time.Duration
 		for _, g := range n.Groups {
 			lag = larger(lag, g.Lag)
-			contact = larger(contact, g.LastContact)
+			nodeContact = larger(nodeContact, g.LastContact)
 			sync = larger(sync, g.SyncLatency)
 		}
 
-		if contact == nil && !n.Self { // no leader measures it
-			contact = n.LastContact
+		if nodeContact == nil && !n.Self { // no leader measures it
+			nodeContact = n.LastContact
 		}
+		contact = larger(contact, nodeContact)
 
-		lagText := "-"
-		if lag != nil {
-			lagText = fmt.Sprint(*lag)
+		if n.Version != "" && !slices.Contains(versions, n.Version) {
+			versions = append(versions, n.Version)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
-			name, orDash(n.Address), state, n.Role, lagText, formatLatency(contact), formatLatency(sync), orDash(n.Version))
 	}
+
+	lagText := "-"
+	if lag != nil {
+		lagText = fmt.Sprint(*lag)
+	}
+
+	slices.SortFunc(versions, natural.Compare)
+	return fmt.Sprintf("%s\t%s\t%s\t%s", lagText, formatLatency(contact), formatLatency(sync), orDash(strings.Join(versions, ", ")))
 }
 
 // larger returns the larger of two measurements, either of which may be unknown.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -108,4 +109,55 @@ func TestStatusShowsAtMostTenLocks(t *testing.T) {
 			}
 		}
 	})
+}
+
+// statusWithClients returns the status of the voter n1 with healthy clients from n2 on. The lag of each is its number.
+func statusWithClients(clients int) api.Status {
+	s := api.Status{RaftGroups: []api.RaftGroup{{Name: "cache", Leader: "n1", Voters: []string{"n1"}}}}
+	s.Health.Nodes = []api.NodeHealth{{Name: "n1", Role: "voter", State: api.NodeOK}}
+	for i := 2; i < 2+clients; i++ {
+		name := fmt.Sprint("n", i)
+		s.RaftGroups[0].NonVoters = append(s.RaftGroups[0].NonVoters, name)
+		s.Health.Nodes = append(s.Health.Nodes, api.NodeHealth{
+			Name: name, Role: "client", State: api.NodeOK, Version: "v1", Groups: []api.ReplicaHealth{{Lag: new(uint64(i))}},
+		})
+	}
+	return s
+}
+
+func TestStatusFoldsMoreThanFiveHealthyClients(t *testing.T) {
+	tables := func(s api.Status) string {
+		return alignColumns(func(w io.Writer) {
+			printNodeHealth(w, s)
+			fmt.Fprintln(w)
+			printGroups(w, s)
+		})
+	}
+
+	for clients, folds := range map[int]bool{5: false, 6: true} {
+		if got := tables(statusWithClients(clients)); strings.Contains(got, "n2") == folds {
+			t.Errorf("with %d clients, the tables are\n%s", clients, got)
+		}
+	}
+
+	s := statusWithClients(30)
+	s.Health.Nodes[1].State = api.NodeDown
+	s.Health.Nodes[2].Draining = true
+	s.Health.Nodes[3].Version = "v2"
+	s.Health.Nodes[30].State = api.NodeFaulty
+	s.Health.Problems = []api.Problem{{Kind: "clock-skew", Node: "n10"}}
+	want := `NODE        ADDRESS           STATE     ROLE    LAG  CONTACT  DISK SYNC  VERSION
+n1          -                 ok        voter   -    -        -          -
+n2          -                 DOWN      client  2    -        -          v1
+n3          -                 draining  client  3    -        -          v1
+n10         -                 ok        client  10   -        -          v1
+n31         -                 FAULTY    client  31   -        -          v1
+26 clients  (cohort members)  ok        client  30   -        -          v1, v2
+
+GROUP  LEADER  VOTERS  NON-VOTERS                  TERM  APPLIED  OPS  BATCHES
+cache  n1      n1      n2 n3 n10 n31 + 26 clients  0     0        0    0
+`
+	if got := tables(s); got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/sys/natural"
 )
 
 // show prints v as JSON if --json is set. Otherwise it prints the output of text, with tab-separated columns aligned.
@@ -126,7 +127,7 @@ func printMembers(w io.Writer, s api.Status) {
 		return
 	}
 
-	fmt.Fprintln(w, "NODE\tADDRESS\tSTATE\tROLE\tSTARTS\tID")
+	fmt.Fprintln(w, "NODE\tADDRESS\tSTATE\tROLE\tSTARTS\tID\tVERSION")
 	for _, m := range s.Members {
 		name, state := m.Name, "dead"
 		if m.Self {
@@ -135,7 +136,10 @@ func printMembers(w io.Writer, s api.Status) {
 		if m.Alive {
 			state = "alive"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%s\n", name, orDash(m.Address), state, m.Role, m.Incarnation, m.ID[:min(8, len(m.ID))]) // the full ID would not fit in 80 columns
+
+		id := m.ID[:min(8, len(m.ID))] // the full ID would not fit in 80 columns
+		health, _ := s.Health.Node(m.ID)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%s\t%s\n", name, orDash(m.Address), state, m.Role, m.Incarnation, id, orDash(health.Version))
 	}
 }
 
@@ -143,12 +147,30 @@ func printGroups(w io.Writer, s api.Status) {
 	if len(s.RaftGroups) == 0 {
 		return
 	}
+
+	_, folded := foldClients(s.Health)
 	fmt.Fprintln(w, "GROUP\tLEADER\tVOTERS\tNON-VOTERS\tTERM\tAPPLIED\tOPS\tBATCHES")
 	for _, g := range s.RaftGroups {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%d\n",
-			g.Name, orDash(g.Leader), orDash(strings.Join(g.Voters, " ")), orDash(strings.Join(g.NonVoters, " ")), g.Term, g.AppliedIndex,
+			g.Name, orDash(g.Leader), orDash(strings.Join(g.Voters, " ")), orDash(formatNonVoters(g.NonVoters, folded)), g.Term, g.AppliedIndex,
 			g.Ops, g.Batches)
 	}
+}
+
+// formatNonVoters lists the names, with a count in place of those that are among the folded clients.
+func formatNonVoters(names []string, folded []api.NodeHealth) string {
+	listed := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		return slices.ContainsFunc(folded, func(n api.NodeHealth) bool { return n.Name == name })
+	})
+
+	count := len(names) - len(listed)
+	switch {
+	case count == 0:
+		return strings.Join(listed, " ")
+	case len(listed) == 0:
+		return pluralize(count, "client")
+	}
+	return strings.Join(listed, " ") + " + " + pluralize(count, "client")
 }
 
 func printLegions(w io.Writer, s api.Status) {
@@ -179,7 +201,7 @@ func printLegions(w io.Writer, s api.Status) {
 		}
 
 		members := slices.Clone(l.Members)
-		slices.SortFunc(members, func(a, b api.LegionMember) int { return strings.Compare(a.Node, b.Node) })
+		slices.SortFunc(members, func(a, b api.LegionMember) int { return natural.Compare(a.Node, b.Node) })
 		fmt.Fprintln(w, "NODE\tVALOR\tVOTES FOR\tNOTE")
 		for _, m := range members {
 			var notes []string

@@ -105,10 +105,10 @@ func TestPrintStatus(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	want := `NODE         ADDRESS        STATE  ROLE    STARTS  ID
-n1 (self)    10.0.0.1:7400  alive  voter   2       a833ae53
-n1           10.0.0.3:7400  alive  voter   1       id-3
-longer-name  10.0.0.2:7400  dead   client  11      id-2
+	want := `NODE         ADDRESS        STATE  ROLE    STARTS  ID        VERSION
+n1 (self)    10.0.0.1:7400  alive  voter   2       a833ae53  -
+n1           10.0.0.3:7400  alive  voter   1       id-3      -
+longer-name  10.0.0.2:7400  dead   client  11      id-2      -
 
 node n1     draining, up 1m1s, start 2, pid 4711, cohort v1
 cluster     c-id

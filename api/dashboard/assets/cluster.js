@@ -65,6 +65,22 @@ export class Cluster {
     });
   }
 
+  // downClients returns the names of the clients that are down without being a problem, as after a scale-in.
+  get downClients() {
+    const { nodes } = this.status.health;
+    return nodes.filter((n) => n.role === "client" && n.state === "down" && !this.hasProblem(n)).map((n) => n.name);
+  }
+
+  hasProblem(node) {
+    return this.status.health.problems.some((p) => p.node === node.name);
+  }
+
+  // withoutDownClients omits the downClients from a list of names.
+  withoutDownClients(names) {
+    const down = this.downClients;
+    return names.filter((name) => !down.includes(name));
+  }
+
   isStopped(legion) {
     return Boolean(this.status?.health.legions.some((l) => l.name === legion && l.stopped));
   }

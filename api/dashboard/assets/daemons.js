@@ -31,7 +31,7 @@ export function renderDaemons(element, cluster) {
 
   patch(element,
     outdated(cluster, "daemons"),
-    missing("daemons", cluster.unreachable),
+    missing("daemons", cluster.withoutDownClients(cluster.unreachable)),
     daemons.map((d) => card(cluster, d, lines(d.name), paused.has(d.name))),
     unlisted.map(({ name }) => h("div.card.card-head", { key: name, "data-stopped-legion": name },
       h("p", null, badge("idle", "Stopped"), ` Any daemons of legion ${name} are stopped with it.`),

@@ -4,7 +4,7 @@ import { h, patch } from "./dom.js";
 import { age, capitalize, icon, list, plural, prose, shortNumber, tag } from "./ui.js";
 
 const states = {
-  healthy: { tone: "good", text: "All nodes are up, and none reports a problem." },
+  healthy: { tone: "good", text: "No node reports a problem." },
   degraded: { tone: "warn", text: "The cluster works, but needs attention." },
   unavailable: { tone: "bad", text: "Some or all of the cluster's work has stopped." },
 };
@@ -17,6 +17,7 @@ export function renderHealth(element, cluster) {
   const { tone, text } = cluster.lost
     ? { tone: "idle", text: "The current state is unknown." }
     : (states[health.state] ?? states.degraded);
+  const clientNotices = (cluster.status.notices ?? []).filter((n) => ["clients-down", "client-faults"].includes(n.kind));
   const up = health.nodes.filter((n) => n.state === "ok").length;
   const stopped = legions.filter((l) => l.stopped).map((l) => l.name);
   patch(element, h(`div.card.health.${tone}`, { "data-health": health.state },
@@ -35,7 +36,8 @@ export function renderHealth(element, cluster) {
         figure("Failure tolerance", health.failure_tolerance, health.failure_tolerance === 1 ? " node" : " nodes",
           "How many more nodes can fail before a quorum is lost"))),
     incidents.length > 0 &&
-      h("ul.problems", { "aria-label": plural(incidents.length, "problem") }, incidents.map((i) => incident(i, cluster.now)))));
+      h("ul.problems", { "aria-label": plural(incidents.length, "problem") }, incidents.map((i) => incident(i, cluster.now))),
+    clientNotices.map((n) => h("p.card-note", { key: n.kind, "data-notice": n.kind }, icon("idle"), `Notice: ${n.message}.`))));
 }
 
 const figure = (label, value, unit, title) =>

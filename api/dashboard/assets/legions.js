@@ -4,7 +4,7 @@ import { actionButton } from "./actions.js";
 import { path } from "./api.js";
 import { $, h, patch } from "./dom.js";
 import { lockCard } from "./locks.js";
-import { age, badge, capitalize, changes, duration, empty, hint, notice, plural, prose, time, unformed } from "./ui.js";
+import { age, badge, capitalize, changes, compareNames, duration, empty, hint, notice, plural, prose, time, unformed } from "./ui.js";
 
 const chartedChanges = 10;
 
@@ -84,7 +84,7 @@ function timeline(cluster, legion, events) {
     const width = Math.max(to - from, 0.6); // keeps a short term visible
     return { lord: lordOf(event), x: Math.min(from, 100 - width), width, current: !next && lordOf(event) === legion.lord };
   });
-  const nodes = [...new Set([...legion.members, ...terms.map((t) => t.lord).filter(Boolean)])].sort();
+  const nodes = [...new Set([...legion.members, ...terms.map((t) => t.lord).filter(Boolean)])].sort(compareNames);
   return h("div.lanes", { role: "img", "aria-label": "Timeline of the lords; the list of changes has the same information" },
     nodes.map((node) => [
       h("span.lane-name", null, node),

@@ -22,7 +22,7 @@ export function renderLimits(element, cluster) {
   patch(element, limits.length > 0
     ? [
       outdated(cluster, "counts"),
-      missing("requests", rates.unreachable),
+      missing("requests", cluster.withoutDownClients(rates.unreachable)),
       missing("earlier requests", rates.incomplete.filter((node) => !rates.unreachable.includes(node))),
       limits.map((limit) => card(cluster, limit)),
       !cluster.managesLimits && hint("Keys identify clients, so the top keys and the search need a limits or admin token."),

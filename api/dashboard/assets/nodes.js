@@ -3,36 +3,73 @@
 import { actionButton } from "./actions.js";
 import { path } from "./api.js";
 import { h, patch } from "./dom.js";
-import { badge, capitalize, list, plural, tag } from "./ui.js";
+import { badge, capitalize, compareNames, list, plural, tag } from "./ui.js";
 
 const states = { ok: ["good", "Up"], faulty: ["warn", "Faulty"], down: ["bad", "Down"] };
 const lagHelp = "Entries of the Raft leader's log that the node lacks";
+const maxListedClients = 5; // more healthy clients are one row, as in cohort status
+
+let expanded = false; // whether the healthy clients are listed below their row
 
 export function renderNodes(element, cluster) {
+  const { nodes } = cluster.status.health;
+  const healthy = nodes.filter((n) => n.role === "client" && n.state === "ok" && !n.draining && !cluster.hasProblem(n));
+  const folded = healthy.length > maxListedClients ? healthy : [];
+  const toggle = () => {
+    expanded = !expanded;
+    renderNodes(element, cluster);
+  };
   const heading = (text, title) => h("th", { scope: "col", title }, text);
   patch(element, h("div.card", null, h("table.nodes", null,
     h("thead", null, h("tr", null,
       heading("Node"), heading("State"), heading("Role"), heading(dutiesLabel(cluster)), heading("Lag", lagHelp), heading("Version"),
       cluster.admin && heading(h("span.offscreen", null, "Action")))),
-    h("tbody", null, cluster.status.health.nodes.map((node) => row(cluster, node))))));
+    h("tbody", null,
+      nodes.filter((node) => !folded.includes(node)).map((node) => row(cluster, node)),
+      folded.length > 0 && clientsRow(cluster, folded, toggle),
+      expanded && folded.map((node) => row(cluster, node))))));
 }
 
 const dutiesLabel = (cluster) => (cluster.requiredLocks.length > 0 ? "Lord or holder of" : "Lord of");
 
+const cell = (label, ...content) => h("td", { "data-label": label }, content);
+
+// dutiesOf returns the legions and required locks that the nodes hold, and the content of their cell.
+function dutiesOf(cluster, nodes) {
+  const names = nodes.map((n) => n.name);
+  const legions = cluster.legions.filter((l) => names.includes(l.lord)).map((l) => l.name);
+  const locks = cluster.requiredLocks.filter((l) => names.includes(l.holder));
+  const all = [...legions, ...locks.map((l) => `lock ${l.name}${l.stale ? " (last known)" : ""}`)];
+  return { legions, locks, duties: all.length > 0 ? all.join(", ") : unknown("none") };
+}
+
+// clientsRow summarizes healthy clients, with a button that lists them.
+function clientsRow(cluster, clients, toggle) {
+  const versions = [...new Set(clients.map((n) => n.version).filter(Boolean))].sort(compareNames);
+  return h("tr", { "data-clients": clients.length },
+    h("th", { scope: "row" },
+      h("strong", null, plural(clients.length, "client")),
+      h("div", null, h("button.link", { "aria-expanded": String(expanded), onclick: toggle }, expanded ? "Hide the list" : "Show the list"))),
+    h("td.state", null, badge(...states.ok)),
+    cell("Role", "Client"),
+    cell(dutiesLabel(cluster), dutiesOf(cluster, clients).duties),
+    cell("Lag", lag(clients)),
+    cell("Version", versions.join(", ") || unknown("unknown")),
+    cluster.admin && h("td.action"));
+}
+
 function row(cluster, node) {
-  const cell = (label, ...content) => h("td", { "data-label": label }, content);
-  const legions = cluster.legions.filter((l) => l.lord === node.name).map((l) => l.name);
-  const locks = cluster.requiredLocks.filter((l) => l.holder === node.name);
-  const duties = [...legions, ...locks.map((l) => `lock ${l.name}${l.stale ? " (last known)" : ""}`)];
+  const { legions, locks, duties } = dutiesOf(cluster, [node]);
+  const state = cluster.downClients.includes(node.name) ? ["idle", "Down"] : (states[node.state] ?? ["idle", node.state]);
   const leads = node.raft_groups.filter((g) => g.leader && node.state !== "down").map((g) => g.group);
   return h("tr", { key: node.id, "data-node": node.name, "data-state": node.state, "data-draining": String(node.draining) },
     h("th", { scope: "row" },
       h("strong", null, node.name), node.self && [" ", tag("this node", "The node that serves this page")],
       h("div.muted.small", null, node.address)),
-    h("td.state", null, badge(...(states[node.state] ?? ["idle", node.state])), node.draining && [" ", badge("idle", "Drained")]),
+    h("td.state", null, badge(...state), node.draining && [" ", badge("idle", "Drained")]),
     cell("Role", capitalize(node.role), leads.length > 0 && h("div.muted.small", null, `Raft leader: ${leads.join(", ")}`)),
-    cell(dutiesLabel(cluster), duties.length > 0 ? duties.join(", ") : unknown("none")),
-    cell("Lag", lag(node)),
+    cell(dutiesLabel(cluster), duties),
+    cell("Lag", lag([node])),
     cell("Version", node.version || unknown("unknown")),
     cluster.admin && h("td.action", null, actionButton(cluster, {
       ...(node.draining ? undrain(node) : drain(cluster, node, legions, locks)),
@@ -43,10 +80,11 @@ function row(cluster, node) {
 
 const unknown = (text) => h("span.muted", null, text);
 
-// lag returns the largest lag of the node's replicas.
-function lag(node) {
-  const known = node.raft_groups.map((g) => g.lag_entries ?? (g.leader ? 0 : null)).filter((n) => n !== null);
-  return known.length > 0 && node.state !== "down" ? plural(Math.max(...known), "entry", "entries") : unknown("unknown");
+// lag returns the largest lag of the replicas of the nodes that are up.
+function lag(nodes) {
+  const replicas = nodes.filter((n) => n.state !== "down").flatMap((n) => n.raft_groups);
+  const known = replicas.map((g) => g.lag_entries ?? (g.leader ? 0 : null)).filter((n) => n !== null);
+  return known.length > 0 ? plural(Math.max(...known), "entry", "entries") : unknown("unknown");
 }
 
 // isLastCandidate reports whether node can be lord of the legion, and no other member can.

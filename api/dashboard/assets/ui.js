@@ -5,12 +5,14 @@ import { h } from "./dom.js";
 const exact = new Intl.NumberFormat("en");
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
 const names = new Intl.ListFormat("en");
+const natural = new Intl.Collator("en", { numeric: true });
 const clock = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" });
 const day = new Intl.DateTimeFormat("en", { month: "short", day: "numeric" });
 
 export const number = (n) => exact.format(n);
 export const shortNumber = (n) => compact.format(n >= 100 ? Math.round(n) : n);
 export const list = (items) => names.format(items);
+export const compareNames = natural.compare; // n2 before n10
 export const plural = (n, one, many = `${one}s`) => `${number(n)} ${n === 1 ? one : many}`;
 export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 

@@ -1,0 +1,96 @@
+//go:build integration
+
+package e2e
+
+import (
+	"fmt"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+const clientsConfig = `[cohort]
+api-token = admin:admin-secret
+limit = name=api,rate=20/s
+`
+
+// TestDashboardWithThirtyNodesInBrowser runs 3 voters and 27 clients, and kills three of the clients.
+func TestDashboardWithThirtyNodesInBrowser(t *testing.T) {
+	addr := testenv.FreeAddr(t)
+	c := newTestCluster(t, 30, clientsConfig, func(i int) []string {
+		if i < 3 {
+			return []string{"--legion", fmt.Sprint("jobs ", 100*(i+1))}
+		}
+		return []string{"--cluster-role", "client"}
+	})
+
+	all := c.nodes
+	n1 := all[0]
+	n1.args = append(n1.args, "--api", addr)
+	c.nodes = all[:3] // for cluster-join and cluster-expect
+	c.startAll()
+	c.awaitReady()
+	for _, p := range all[3:] {
+		p.start()
+		waitUntil(t, p.name+" is healthy", func() bool { // one at a time, because all share the CPUs of one machine
+			s, err := p.status()
+			return err == nil && s.Health.State == api.Healthy
+		})
+	}
+	c.nodes = all
+
+	b := startBrowser(t)
+	b.page.MustNavigate("http://" + addr + "/#token=admin-secret")
+	b.await(`[data-clients="27"]`, "27 clients")
+	killed := []*nodeProcess{all[4], all[11], all[28]}
+	for _, p := range killed {
+		p.kill()
+	}
+
+	b.await("[data-health=healthy] [data-notice=clients-down]", "n5, n12 and n29")
+	b.await(`[data-clients="24"]`, "24 clients")
+	wantRows := func(want []string) {
+		t.Helper()
+		rows := b.page.MustEval(`() => [...document.querySelectorAll("#nodes [data-node]")].map(e => e.dataset.node).join(" ")`).Str()
+		if rows != strings.Join(want, " ") {
+			t.Errorf("the rows are %s, want %s", rows, want)
+		}
+	}
+
+	names := []string{"n1", "n2", "n3", "n5", "n12", "n29"}
+	wantRows(names)
+	if n := b.count("#limits .notice, #daemons .notice"); n > 0 {
+		t.Errorf("the page has %d warnings, want none", n)
+	}
+	saveScreenshots(b, "clients")
+
+	for _, args := range [][]string{{"status", "--verbose"}, {"members"}} {
+		out, err := exec.Command(binary, append(args, "--data", n1.data)...).CombinedOutput()
+		t.Logf("cohort %s\n%s", args, out)
+		hasRow := strings.Contains(string(out), "\nn30 ")
+		if err != nil || strings.Contains(string(out), "not joined") || hasRow != (args[0] == "members") {
+			t.Errorf("cohort %s: error %v or unexpected output", args, err)
+		}
+	}
+
+	b.click("[data-clients] button")
+	b.await("[data-node=n30]", "")
+	for _, p := range all[3:] {
+		if !slices.Contains(killed, p) {
+			names = append(names, p.name)
+		}
+	}
+	wantRows(names)
+	saveScreenshots(b, "clients-listed")
+
+	if s, err := n1.status(); err != nil || s.Health.State != api.Healthy {
+		t.Errorf("the problems are %+v, %v; want none", s.Health.Problems, err)
+	}
+	if errs := b.takeErrors(); len(errs) > 0 {
+		t.Errorf("console errors: %q", errs)
+	}
+}
