@@ -54,7 +54,7 @@ func TestScalingOfClientsRaisesNoAlarm(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		log, voters := startAlarmedVoters(w)
 		stopped := w.addClient()
-		killed := w.addClient()
+		killed := w.addClient(asArbiter) // as for forwarding to the lord
 		crashed := w.addClient()
 		observers := append(voters, w.addClient())
 		w.wantHealthyFor(12*time.Second, observers...)

@@ -56,10 +56,6 @@ func TestFiveHundredDepartedClientsLeaveBoundedState(t *testing.T) {
 		voters := w.startReady(3, func(b *simMachine) { b.cfg.Raft.ReapAfter = 40 * time.Second })
 		lord := voters[2]
 		epoch := lord.epoch()
-		asArbiter := func(b *simMachine) {
-			b.cfg.Legions = append(b.cfg.Legions, w.legion)
-			b.cfg.Legions[0].Valor = 0
-		}
 
 		var heapAfterFirstHalf uint64
 		for round := range rounds {

@@ -23,6 +23,13 @@ func asGateway(b *simMachine) {
 	b.cfg.Legions = nil
 }
 
+// asArbiter makes a gateway a member of the legion with valor 0.
+func asArbiter(b *simMachine) {
+	l := b.w.legion
+	l.Valor = 0
+	b.cfg.Legions = append(b.cfg.Legions, l)
+}
+
 // startGateways adds n gateways to the cluster, and waits until all are ready.
 func (s *simCluster) startGateways(n int, options ...machineOption) (gateways []*simMachine) {
 	s.t.Helper()

@@ -16,9 +16,7 @@ func (b *simMachine) stepWall(d time.Duration) { b.wall.Add(int64(d)) }
 // addClient creates and starts a machine that never votes, and waits until it has joined.
 func (w *simCluster) addClient(options ...machineOption) *simMachine {
 	w.t.Helper()
-	b := w.add(len(w.all())+1, options...)
-	b.cfg.Cluster.Client = true
-	b.cfg.Legions = nil
+	b := w.add(len(w.all())+1, append([]machineOption{asGateway}, options...)...)
 	b.start()
 	w.eventually(20*time.Second, b.name+" has joined", func() bool { return b.running().cache.Leader() != "" })
 	return b

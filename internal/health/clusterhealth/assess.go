@@ -174,8 +174,8 @@ func (g Group) follower(id string) (Follower, bool) {
 
 func (a *assessment) checkNode(o observed) {
 	if !o.Alive {
-		// Clients may come and go, unless a legion depends on them.
-		if o.Control == host.Voter || o.inLegion() {
+		// Clients may come and go, unless they can be lord.
+		if o.Control == host.Voter || o.canBeLord() {
 			a.add(a.self, host.Problem{
 				Kind: NodeDown, Node: o.Name, Cause: fmt.Sprintf("%s %s is down or unreachable", o.Role(), o.Name),
 				Remedy: fmt.Sprintf("start %s or repair its network; if it is lost for good, run `cohort forget %[1]s`", o.Name),

@@ -21,11 +21,13 @@ const clientGrace = time.Minute
 // scalingKinds are the faults that a client can show while its machine starts, catches up or is terminated.
 var scalingKinds = slices.Concat(timeoutKinds, []host.ProblemKind{CPUStarved, lock.NodeStopping})
 
-// inLegion reports whether the node's latest report has a legion.
-func (o observed) inLegion() bool { return o.report != nil && len(o.report.Legions) > 0 }
+// canBeLord reports whether the node's latest report has a legion in which it is more than an arbiter.
+func (o observed) canBeLord() bool {
+	return o.report != nil && slices.ContainsFunc(o.report.Legions, func(l Legion) bool { return l.CanBeLord })
+}
 
-// isReplaceable reports whether the node is a client on which no legion depends.
-func (o observed) isReplaceable() bool { return o.IsClient() && !o.inLegion() }
+// isReplaceable reports whether the node is a client that runs no singleton. A legion that lacks its vote has a problem of its own.
+func (o observed) isReplaceable() bool { return o.IsClient() && !o.canBeLord() }
 
 // isDownClient reports whether the node is a replaceable client that is down.
 func (o observed) isDownClient() bool { return !o.Alive && o.isReplaceable() }

@@ -15,7 +15,7 @@ func newClient(name string) observed {
 
 func TestOnlyScalingFaultsOfReplaceableClientsAreDelayed(t *testing.T) {
 	inLegion := newClient("member")
-	inLegion.report.Legions = []Legion{{Name: "web"}}
+	inLegion.report.Legions = []Legion{{Name: "web", CanBeLord: true}}
 	nodes := append(healthyNodes(3), newClient("client"), newClient("n2"), inLegion)
 
 	now := time.Now()

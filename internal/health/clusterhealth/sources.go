@@ -49,6 +49,9 @@ func LegionReport(name string, v *legion.View, lord string, epoch uint64) Legion
 	}
 
 	for _, m := range v.Members {
+		if m.ID == v.Self {
+			out.CanBeLord = !m.Arbiter()
+		}
 		if m.Alive && m.Fresh {
 			member := LegionMember{
 				ID:          m.ID,
