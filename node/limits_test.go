@@ -331,12 +331,15 @@ func TestLimitFallbackStartsThreeSecondsAfterTheLastContact(t *testing.T) {
 
 func TestCheckReportsIneffectiveLimits(t *testing.T) {
 	const a, use = "limit=name=a,rate=1/s", " route-run=limit:a"
+	const voter = "cluster=127.0.0.1:7400 cluster-expect=3 cluster-secret=0123456789abcdef0123456789abcdef"
 	for options, want := range map[string]string{
 		a + use:                   "",
 		a + ",key=everyone" + use: "",
 		a + ",key=${HTTP_X_API_KEY}-${qs[a-b]}" + use: "",
 		a:                                                                     "notice: no rule uses limit a",
 		a + " app-socket=/run/cohort/app.sock":                                "",
+		a + ",key=${jwt[sub]} " + voter:                                       "",
+		a + " http-socket=:80 " + voter:                                       "notice: no rule uses limit a",
 		a + ",key=$HTTP_X" + use:                                              "error: write ${HTTP_X}",
 		a + ",key=${HTTP_X" + use:                                             "error: write ${HTTP_X}",
 		a + ",key=${HTTP_X:${HTTP_Y}" + use:                                   "error: write ${HTTP_X}",

@@ -38,7 +38,11 @@ func (n *Node) compileRules(p *policy, previous *router.Router) (*router.Router,
 	}
 
 	limitNotices, err := p.limits.CompileForwarded(registry, p.cfg.ForwardAuthJWT)
-	if n.cfg.API.Listen.Addr == "" && n.cfg.API.AppSocket == "" {
+	switch {
+	case n.cfg.API.Listen.Addr != "" || n.cfg.API.AppSocket != "":
+	case n.cfg.Cluster.Bind != "" && len(n.cfg.Gateway.Listen) == 0: // other nodes serve the requests; this one runs `cohort limit`
+		limitNotices = nil
+	default:
 		limitNotices = append(limitNotices, p.limits.UnusedNotices()...)
 	}
 

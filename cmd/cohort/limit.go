@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // limitKeyHelp explains the KEY argument of the limit subcommands.
@@ -327,7 +328,7 @@ func printLimits(w io.Writer, s api.Status, verbose bool) {
 			fmt.Fprintf(w, "limit %s: no room for this node's allowance; each admission waits for a commit\n", l.Name)
 		}
 		if len(l.Differs) > 0 {
-			fmt.Fprintf(w, "limit %s: defined differently on %s\n", l.Name, strings.Join(l.Differs, ", "))
+			fmt.Fprintf(w, "limit %s: defined differently on %s\n", l.Name, host.ListNames(l.Differs))
 		}
 		if l.Evictions > 0 {
 			fmt.Fprintf(w, "limit %s: %s evicted from a full table; raise max-keys (now %d)\n",

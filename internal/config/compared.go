@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -14,15 +15,29 @@ var (
 	// listeners lists the options that contain a local address. Only the number of their values is compared.
 	listeners = strings.Fields(`api app-socket memcached-socket legion-forward http-socket http socket fastrouter scgi-socket
 		fastcgi-socket shared-socket https https2 http-to-https http-subscription-server stats http-metrics`)
+
+	// clusterWide lists the options that must agree among all nodes that set them, in either role.
+	clusterWide = strings.Fields(`cluster-expect cluster-reap control-timeout cache-timeout lock-max-lease auth-throttle
+		acme-ca acme-email legion-freq legion-tolerance legion-skew-tolerance`)
+	// legionWide is like clusterWide for the options that must agree for each legion.
+	legionWide = strings.Fields(`legion-quorum legion-timing legion-announce legion-preempt legion-preempt-delay legion-failover
+		legion-on-stop-failure`)
 )
 
-// Compared returns the part of c that is expected to be the same on all nodes. It contains secrets.
+// Compared returns the part of c that is expected to be the same on other nodes. It contains secrets. Of a setting that is
+// compared across the roles, the options have only the name, so that a difference is reported once.
 func (c *Config) Compared() configdiff.Config {
 	legions := map[string][]string{}
 	options := map[string][]string{}
+	shared := map[string][]string{}
 	for _, s := range c.Options {
 		switch value := s.value; {
 		case slices.Contains(notCompared, s.Name):
+		case s.Name == "limit", s.Name == "limit-plan", s.Name == "cache2": // their parsed form is compared below
+		case slices.Contains(clusterWide, s.Name):
+			options[s.Name] = nil
+			shared[s.Name] = []string{value}
+		case slices.Contains(legionWide, s.Name): // compared for each legion below
 		case slices.Contains(listeners, s.Name):
 			options[s.Name] = append(options[s.Name], "")
 		case s.Name == "legion", s.Name == "legion-mcast": // without the address, valor and secret
@@ -33,7 +48,29 @@ func (c *Config) Compared() configdiff.Config {
 		}
 	}
 
+	for _, d := range c.Limits {
+		options["limit "+d.Name] = nil
+		shared["limit "+d.Name] = []string{d.WithPlans()}
+	}
+
+	for _, spec := range c.Caches { // in order, because the first is the default
+		if spec.NodeLocal {
+			options["cache2"] = append(options["cache2"], fmt.Sprint(spec))
+			continue
+		}
+		options["cache2"] = append(options["cache2"], fmt.Sprint(spec.Name, spec.FailOpen))
+		spec.FailOpen = false // the cluster does not store it
+		shared["cache2 "+spec.Name] = []string{fmt.Sprint(spec.Clamped())}
+	}
+
 	for _, l := range c.Legions {
+		for _, option := range legionWide {
+			if values := c.legionValues(option, l.Name); values != nil {
+				options[option+" "+l.Name] = nil
+				shared[option+" "+l.Name] = values
+			}
+		}
+
 		if l.Valor > 0 {
 			legions[l.Name] = nil
 		}
@@ -56,5 +93,24 @@ func (c *Config) Compared() configdiff.Config {
 	for _, v := range c.VIPs {
 		add(v.Legion, "address "+v.Address.Prefix.String())
 	}
-	return configdiff.Config{Legions: legions, Options: options}
+	return configdiff.Config{Legions: legions, Options: options, Shared: shared, Client: c.Cluster.Client}
+}
+
+// legionValues returns the values of an option that name the legion, or else those that name none.
+func (c *Config) legionValues(option, legion string) []string {
+	var named, unnamed []string
+	for _, s := range c.Options {
+		switch first, rest := cutWord(s.value); {
+		case s.Name != option:
+		case rest == "":
+			unnamed = append(unnamed, first)
+		case first == legion:
+			named = append(named, rest)
+		}
+	}
+
+	if named != nil {
+		return named
+	}
+	return unnamed
 }

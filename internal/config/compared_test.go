@@ -3,6 +3,7 @@ package config
 import (
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/cohortd/cohort/internal/health/configdiff"
@@ -25,18 +26,58 @@ func TestComparedOmitsWhatIdentifiesNode(t *testing.T) {
 			"http-socket": {""}, "env": {"PASSWORD=a", "B=b"}, "legion": {"web", "witness"}, "attach-daemon": {"agent"},
 			"legion-attach-daemon": {"web /bin/app -v", "witness db"}, "legion-cron": {"web 0 3 -1 -1 -1 backup"}, "legion-vip": {"web 10.0.0.100/24 eth0"},
 		},
+		Shared: map[string][]string{},
 	}
 
 	if got := c.Compared(); !reflect.DeepEqual(got, want) {
-		t.Errorf("Compared() = %q, want %q", got, want)
+		t.Errorf("Compared() = %+v, want %+v", got, want)
 	}
 }
 
 func TestExceptionsFromComparisonAreOptionNames(t *testing.T) {
 	options := newLoader(nil).options
-	for _, name := range slices.Concat(notCompared, listeners) {
+	for _, name := range slices.Concat(notCompared, listeners, clusterWide, legionWide) {
 		if options[name].name != name {
 			t.Errorf("%s is not the main name of an option", name)
+		}
+	}
+}
+
+func TestComparedSharesSettingsByItem(t *testing.T) {
+	shared := func(options string) map[string][]string {
+		var args []string
+		for option := range strings.SplitSeq("legion=web 1;legion=db 1;"+options, ";") {
+			args = append(args, "--"+option)
+		}
+		c, err := Load("", args, func(string) (string, bool) { return "", false })
+		if err != nil {
+			t.Fatal(err)
+		}
+		return c.Compared().Shared
+	}
+
+	const limit = "limit=name=a,rate=1/s"
+	for _, tt := range []struct{ a, b, differs string }{
+		{limit, "limit=name=b,rate=5/s;limit=rate=1/1s,name=a", ""},
+		{limit, "limit=name=a,rate=2/s", "limit a"},
+		{limit, limit + ";limit-plan=a name=pro,rate=9/s", "limit a"},
+		{"cache2=name=c,items=5", "cache2=name=c,items=5,blocksize=64K,unavailable=open", ""},
+		{"cache2=name=c,items=5", "cache2=name=c,items=6", "cache2 c"},
+		{"cache2=name=c,items=5,scope=node", "cache2=name=c,items=6,scope=node", ""},
+		{"legion-quorum=web 2;legion-quorum=db 1", "legion-quorum=web 3", "legion-quorum web"},
+		{"legion-announce=2s", "legion-announce=db 3s;legion-announce=2s", "legion-announce db"},
+		{"control-timeout=600ms", "control-timeout=400ms", "control-timeout"},
+		{"harakiri=1", "harakiri=2", ""},
+	} {
+		var differs []string
+		b := shared(tt.b)
+		for name, values := range shared(tt.a) {
+			if other, set := b[name]; set && !slices.Equal(values, other) {
+				differs = append(differs, name)
+			}
+		}
+		if got := strings.Join(differs, ", "); got != tt.differs {
+			t.Errorf("%s and %s differ in %q, want %q", tt.a, tt.b, got, tt.differs)
 		}
 	}
 }

@@ -100,6 +100,9 @@ type Limiter struct {
 	waiting                 atomic.Int64    // requests of all policies
 	stopping                context.Context // done when no request may wait any longer
 	stop                    context.CancelFunc
+
+	peerLimits atomic.Pointer[peerLimits] // nil if the other nodes have not been queried
+	peerQuery  chan struct{}              // capacity 1; held by nodesWithLimit
 }
 
 // limit is a definition and this node's statistics for it.
@@ -133,7 +136,7 @@ type limitStats struct {
 // New returns a Limiter for definitions, whose names must be distinct. Rules can be compiled at once, but no decision
 // can be made before Connect.
 func New(definitions []Definition, log *slog.Logger) *Limiter {
-	l := &Limiter{log: log, localGroup: ratelimit.NewLocal(), swaps: make(chan policySwap)}
+	l := &Limiter{log: log, localGroup: ratelimit.NewLocal(), swaps: make(chan policySwap), peerQuery: make(chan struct{}, 1)}
 	l.local = l.localGroup.NewClient()
 	l.ruleWaiters.free.Store(maxRuleWaiters)
 	l.apiWaiters.free.Store(maxAPIWaiters)
@@ -167,10 +170,11 @@ func (l *Limiter) Run(ctx context.Context, ready func()) error {
 	defer wg.Wait()
 	defer l.endWaits()
 	startLoops := sync.OnceFunc(func() { l.startLoops(ctx, &wg) })
+	wg.Go(func() { every(ctx, compareInterval, func() { l.compareDefinitions(ctx) }) })
 
 	for {
 		p := l.Policy()
-		if len(p.limits) > 0 { // a node that has never had a limit needs no timers
+		if len(p.limits) > 0 { // a node that has never had a limit needs no other timers
 			startLoops()
 		}
 		swap, ok := l.runAllowances(ctx, p.allowances, ready)
@@ -190,7 +194,6 @@ func (l *Limiter) startLoops(ctx context.Context, wg *sync.WaitGroup) {
 	wg.Go(func() { every(ctx, monitorInterval, l.newMonitor()) })
 	l.recordHistory()
 	wg.Go(func() { every(ctx, historyStep/readingsPerStep, l.recordHistory) })
-	wg.Go(func() { every(ctx, compareInterval, func() { l.compareDefinitions(ctx) }) })
 	wg.Go(func() {
 		every(ctx, decayInterval, func() {
 			for _, lim := range l.Policy().limits {
@@ -285,10 +288,18 @@ func (p *Policy) find(name string) (*limit, error) {
 	}
 
 	if near, ok := suggest.Nearest(name, names, 2); ok {
-		return nil, fmt.Errorf("%w %q; did you mean %s?", ErrUnknownLimit, name, near)
+		return nil, &unknownLimitError{name: name, advice: "did you mean " + near + "?"}
 	}
-	return nil, fmt.Errorf("%w %q; define it with limit = name=NAME,rate=N/PERIOD", ErrUnknownLimit, name)
+	return nil, &unknownLimitError{name: name, advice: "define it with limit = name=NAME,rate=N/PERIOD"}
 }
+
+// unknownLimitError is ErrUnknownLimit for one name.
+type unknownLimitError struct{ name, advice string }
+
+func (e *unknownLimitError) Error() string {
+	return fmt.Sprintf("%v %q; %s", ErrUnknownLimit, e.name, e.advice)
+}
+func (e *unknownLimitError) Unwrap() error { return ErrUnknownLimit }
 
 // findAll resolves the comma-separated limits of one decision.
 func (p *Policy) findAll(names string) (limits []*limit, err error) {

@@ -38,7 +38,7 @@ func (l *Limiter) registerPeerMethods(h *host.Host, totals func() []api.Limit) {
 		reply := definitionsReply{Limits: map[string]string{}}
 		reply.InRollout = l.cluster.InRollout != nil && l.cluster.InRollout()
 		for _, lim := range l.Policy().limits {
-			reply.Limits[lim.Name] = lim.withPlans()
+			reply.Limits[lim.Name] = lim.WithPlans()
 		}
 		return reply, nil
 	})
@@ -101,16 +101,62 @@ func (l *Limiter) localTop(name string) (keys []api.LimitTopKey) {
 	return keys
 }
 
+// peerLimits says which nodes defined each limit when they were last queried. It is immutable.
+type peerLimits struct {
+	nodes   map[string][]string // sorted node names, by the name of the limit
+	queried time.Time
+}
+
+// requestDefinitions queries all members for their limits, and updates l.peerLimits.
+func (l *Limiter) requestDefinitions(ctx context.Context) []host.Reply[definitionsReply] {
+	replies := definitionsMethod.CallAll(ctx, l.host, l.host.Members(), host.None{})
+	if ctx.Err() != nil {
+		return replies
+	}
+
+	nodes := map[string][]string{}
+	for _, r := range replies {
+		for name := range r.Value.Limits {
+			nodes[name] = append(nodes[name], r.From.Name)
+		}
+	}
+	for _, names := range nodes {
+		slices.Sort(names)
+	}
+
+	l.peerLimits.Store(&peerLimits{nodes: nodes, queried: time.Now()})
+	return replies
+}
+
+// nodesWithLimit returns the names of the reachable nodes that define a limit. Callers share one recent query, because an
+// application may repeat an unknown name in every request.
+func (l *Limiter) nodesWithLimit(ctx context.Context, name string) []string {
+	select {
+	case l.peerQuery <- struct{}{}:
+		defer func() { <-l.peerQuery }()
+	case <-ctx.Done():
+		return nil
+	}
+
+	if known := l.peerLimits.Load(); known == nil || time.Since(known.queried) > compareInterval {
+		l.requestDefinitions(ctx)
+	}
+	if known := l.peerLimits.Load(); known != nil {
+		return known.nodes[name]
+	}
+	return nil
+}
+
 // compareDefinitions records which nodes define a limit differently, and logs changes. A node that does not define the
 // limit at all serves no requests for it, so it does not differ. Differences are expected during a rollout, so they are
 // logged only if they outlast it.
 func (l *Limiter) compareDefinitions(ctx context.Context) {
 	limits := l.Policy().limits
-	if len(limits) == 0 {
+	if len(limits) == 0 && len(l.cluster.Counts.SettingCounts()) == 0 { // see noticeUndefinedLimits
 		return
 	}
 
-	replies := definitionsMethod.CallAll(ctx, l.host, l.host.Members(), host.None{})
+	replies := l.requestDefinitions(ctx)
 	if ctx.Err() != nil {
 		return
 	}
@@ -122,7 +168,7 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 	}
 
 	for _, lim := range limits {
-		ours := lim.withPlans()
+		ours := lim.WithPlans()
 		before := lim.differingNodes()
 		var differs []string
 		for _, r := range replies {
@@ -155,9 +201,9 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 	}
 }
 
-// withPlans returns the form in which nodes compare a limit.
-func (lim *limit) withPlans() string {
-	return strings.Join(append([]string{lim.String()}, slices.Sorted(slices.Values(lim.PlanSummary()))...), "; ")
+// WithPlans returns the form in which nodes compare a limit.
+func (d *Definition) WithPlans() string {
+	return strings.Join(append([]string{d.String()}, slices.Sorted(slices.Values(d.PlanSummary()))...), "; ")
 }
 
 func (lim *limit) differingNodes() []string {

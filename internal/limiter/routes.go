@@ -2,6 +2,7 @@ package limiter
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net/http"
 	"strconv"
@@ -23,7 +24,7 @@ func (l *Limiter) routes(totals func() []api.Limit) []host.Route {
 	)
 
 	const waitTimeout = api.MaxLimitWait + 2*timeout
-	return []host.Route{
+	routes := []host.Route{
 		{Pattern: "GET /v1/limits", Scope: read, Handle: func(*host.Request) (any, error) { return totals(), nil }},
 		{Pattern: "GET /v1/limits/counts", Scope: read, Handle: func(r *host.Request) (any, error) { return l.Counts(r.Context()), nil }},
 		{Pattern: "GET /v1/limits/history", Scope: read, Handle: func(r *host.Request) (any, error) { return l.History(r.Context()), nil }},
@@ -74,6 +75,32 @@ func (l *Limiter) routes(totals func() []api.Limit) []host.Route {
 		changeRoute("import", func(ctx context.Context, name string, req api.LimitImportRequest) error {
 			return l.Assign(ctx, name, req.Assignments, req.DryRun)
 		}),
+	}
+
+	for i, rt := range routes {
+		if !rt.ForProxies { // a proxy may pass the error on to its client, which must not learn the names of nodes
+			routes[i].Handle = l.explainUnknownLimit(rt.Handle)
+		}
+	}
+	return routes
+}
+
+// explainUnknownLimit wraps a handler, and replaces its error about an unknown limit if other nodes define that limit.
+func (l *Limiter) explainUnknownLimit(next host.Handler) host.Handler {
+	return func(r *host.Request) (any, error) {
+		result, err := next(r)
+		unknown, ok := errors.AsType[*unknownLimitError](err)
+		if !ok {
+			return result, err
+		}
+
+		nodes := l.nodesWithLimit(r.Context(), unknown.name)
+		if len(nodes) == 0 {
+			return nil, err
+		}
+		return nil, api.Errorf(api.NotFound, "limit %q is not defined on this node, but other nodes use it: %s; "+
+			"put the limits into one file that both voters and clients include, or use one of those nodes",
+			unknown.name, host.ListNames(nodes))
 	}
 }
 

@@ -71,15 +71,24 @@ func (l *Limiter) undefinedPlans() (problems []host.Problem) {
 	return problems
 }
 
+// noticeUndefinedLimits reports the limits that have settings, but that no reachable node defines.
 func (l *Limiter) noticeUndefinedLimits(s *api.Status) {
+	peers := l.peerLimits.Load()
+	if peers == nil {
+		return
+	}
+
 	settings := l.cluster.Counts.SettingCounts()
+	for name := range peers.nodes {
+		delete(settings, name)
+	}
 	for _, lim := range l.Policy().limits {
 		delete(settings, lim.Name)
 	}
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		s.Notices = append(s.Notices, api.Notice{
 			Kind: "limit-undefined",
-			Message: fmt.Sprintf("limit %s is not defined on this node, but has %s with a plan or an override; "+
+			Message: fmt.Sprintf("limit %s is not defined on any reachable node, but has %s with a plan or an override; "+
 				"to delete them, see limit-undefined in docs/guides/troubleshooting.md", name, countKeys(settings[name])),
 		})
 	}

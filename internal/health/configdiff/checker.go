@@ -1,5 +1,6 @@
 // Package configdiff compares the running configurations of the live nodes. Candidates of a legion that would run
-// different things as lord are a health problem. Any other difference may be intended, and is a notice.
+// different things as lord are a health problem. Any other difference may be intended, and is a notice. Voters are
+// compared with voters and clients with clients, except in the settings that must agree across the cluster.
 //
 // Option values can contain secrets. Nodes exchange only their HMACs, over the cluster connection and with a new key
 // for each comparison. Neither is stored, logged or returned by the API.

@@ -17,23 +17,31 @@ import (
 // Config is the part of a node's configuration that is compared.
 type Config struct {
 	Legions map[string][]string // what the node would run as lord, such as "daemon app", by legion; none for an arbiter
-	Options map[string][]string // the values of each option, in order
+	Options map[string][]string // the values of each option, in order; compared among the nodes of a role
+	Shared  map[string][]string // settings such as "limit api"; compared among the nodes that have them, in either role
+	Client  bool                // the node's role
 }
 
-// summary is a Config with an HMAC in place of the values of each option.
+// summary is a Config with an HMAC in place of the values of each option and setting.
 type summary struct {
 	Legions map[string][]string `json:"legions"`
 	Options map[string][]byte   `json:"options"` // nil if the node did not reply
+	Shared  map[string][]byte   `json:"shared"`
+	Client  bool                `json:"client"`
 }
 
 func (c Config) summarize(key string) summary {
-	s := summary{Legions: c.Legions, Options: map[string][]byte{}}
-	for name, values := range c.Options {
+	return summary{Legions: c.Legions, Options: hashValues(key, c.Options), Shared: hashValues(key, c.Shared), Client: c.Client}
+}
+
+func hashValues(key string, byName map[string][]string) map[string][]byte {
+	sums := map[string][]byte{}
+	for name, values := range byName {
 		mac := hmac.New(sha256.New, []byte(key))
 		fmt.Fprintf(mac, "%s %q", name, values)
-		s.Options[name] = mac.Sum(nil)
+		sums[name] = mac.Sum(nil)
 	}
-	return s
+	return sums
 }
 
 // legionProblems returns one problem for each legion whose candidates differ. nodes is indexed by node name.
@@ -63,7 +71,7 @@ func legionProblems(nodes map[string]summary) (problems []host.Problem) {
 			if len(without) > 0 {
 				blamed = cmp.Or(blamed, without[0])
 				details = append(details, fmt.Sprintf("%s is configured on %s but not on %s",
-					item, strings.Join(with, ", "), strings.Join(without, ", ")))
+					item, host.ListNames(with), host.ListNames(without)))
 			}
 		}
 
@@ -80,37 +88,75 @@ func legionProblems(nodes map[string]summary) (problems []host.Problem) {
 
 // optionNotices returns one notice for each way in which options divide the nodes. nodes is indexed by node name.
 func optionNotices(nodes map[string]summary) (notices []api.Notice) {
-	names := map[string][]byte{}
-	for _, s := range nodes {
-		maps.Copy(names, s.Options)
-	}
-
-	differing, order := map[string][]string{}, slices.Sorted(maps.Keys(nodes)) // option names, by division
-	for _, name := range slices.Sorted(maps.Keys(names)) {
-		agreeing := map[string][]string{} // node names, by HMAC
-		for _, node := range order {
-			if options := nodes[node].Options; options != nil {
-				agreeing[string(options[name])] = append(agreeing[string(options[name])], node)
-			}
-		}
-
-		var groups []string
-		for _, group := range agreeing {
-			groups = append(groups, "("+strings.Join(group, ", ")+")")
-		}
-
-		slices.Sort(groups)
-		if len(groups) > 1 {
-			division := strings.Join(groups, " and ")
-			differing[division] = append(differing[division], name)
+	voters := map[string]map[string][]byte{}
+	clients := map[string]map[string][]byte{}
+	shared := map[string]map[string][]byte{}
+	for node, s := range nodes {
+		shared[node] = s.Shared
+		switch {
+		case s.Options == nil:
+		case s.Client:
+			clients[node] = s.Options
+		default:
+			voters[node] = s.Options
 		}
 	}
+
+	differing := divisions{}
+	differing.add(voters, true)
+	differing.add(clients, true)
+	differing.add(shared, false)
 
 	for _, division := range slices.Sorted(maps.Keys(differing)) {
+		names := differing[division]
+		slices.Sort(names)
 		notices = append(notices, api.Notice{
 			Kind:    "options-differ",
-			Message: "options differ between " + division + ": " + strings.Join(differing[division], ", "),
+			Message: "options differ between " + division + ": " + strings.Join(slices.Compact(names), ", "),
 		})
 	}
 	return notices
+}
+
+// divisions holds the names of the options that differ, by the description of the groups of nodes that agree.
+type divisions map[string][]string
+
+// add compares sums, which is indexed by node and option. If unsetDiffers is false, it compares each option only among the
+// nodes that have it.
+func (d divisions) add(sums map[string]map[string][]byte, unsetDiffers bool) {
+	names := map[string][]byte{}
+	for _, options := range sums {
+		maps.Copy(names, options)
+	}
+
+	order := slices.Sorted(maps.Keys(sums))
+	for name := range names {
+		agreeing := map[string][]string{} // node names, by HMAC
+		for _, node := range order {
+			if sum, set := sums[node][name]; set || unsetDiffers {
+				agreeing[string(sum)] = append(agreeing[string(sum)], node)
+			}
+		}
+
+		if len(agreeing) > 1 {
+			division := describeGroups(slices.Collect(maps.Values(agreeing)))
+			d[division] = append(d[division], name)
+		}
+	}
+}
+
+// maxGroups is the number of groups that a notice lists. A value that depends on the machine makes one group of each node.
+const maxGroups = 3
+
+func describeGroups(groups [][]string) string {
+	var texts []string
+	for _, group := range groups {
+		texts = append(texts, "("+host.ListNames(group)+")")
+	}
+
+	slices.Sort(texts)
+	if len(texts) > maxGroups+1 {
+		texts = append(texts[:maxGroups], fmt.Sprintf("%d more groups", len(texts)-maxGroups))
+	}
+	return strings.Join(texts, " and ")
 }

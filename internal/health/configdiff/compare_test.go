@@ -57,3 +57,24 @@ func TestSummaryOfValueDependsOnKey(t *testing.T) {
 		t.Errorf("both keys give %x", a)
 	}
 }
+
+func TestOptionNoticesStayShortWithManyClients(t *testing.T) {
+	nodes := map[string]summary{"v1": Config{Shared: map[string][]string{"limit api": {"1/s"}}}.summarize("key")}
+	for i := 10; i < 40; i++ {
+		name := fmt.Sprint("c", i)
+		c := Config{Client: true, Options: map[string][]string{"env": {name}}, Shared: map[string][]string{"limit api": {"2/s"}}}
+		nodes[name] = c.summarize("key")
+	}
+
+	var got []string
+	for _, n := range optionNotices(nodes) {
+		got = append(got, n.Message)
+	}
+	want := []string{
+		"options differ between (c10) and (c11) and (c12) and 27 more groups: env",
+		"options differ between (c10, c11, c12 and 27 more) and (v1): limit api",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("notices = %q, want %q", got, want)
+	}
+}
