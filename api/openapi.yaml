@@ -1358,6 +1358,7 @@ components:
           type: string
           description: TCP address of the admin API, if it has one
         draining: {type: boolean}
+        stop_requested: {type: boolean, description: "the node is stopping on request, such as SIGTERM, and not after a failure"}
         upgrade: {$ref: '#/components/schemas/UpgradeStatus'}
         health: {$ref: '#/components/schemas/Health'}
         locks: {$ref: '#/components/schemas/LockList'}

@@ -44,8 +44,9 @@ type Status struct {
 	HTTPAddresses   []string       `json:"http_addresses"`        // addresses of the HTTP listeners
 	APIAddress      string         `json:"api_address,omitempty"` // TCP address of the admin API, if it has one
 	Draining        bool           `json:"draining"`
-	LongestStop     time.Duration  `json:"longest_stop_ns"`   // how long its daemons, hooks and lock holders may take to stop
-	Upgrade         *UpgradeStatus `json:"upgrade,omitempty"` // latest upgrade or reload of this incarnation; nil if none
+	StopRequested   bool           `json:"stop_requested,omitempty"` // it is stopping on request, such as SIGTERM, and not after a failure
+	LongestStop     time.Duration  `json:"longest_stop_ns"`          // how long its daemons, hooks and lock holders may take to stop
+	Upgrade         *UpgradeStatus `json:"upgrade,omitempty"`        // latest upgrade or reload of this incarnation; nil if none
 	Health          Health         `json:"health"`
 	Notices         []Notice       `json:"notices,omitempty"`
 	Members         []Member       `json:"members"` // voters first, then by name in natural order

@@ -186,6 +186,7 @@ type Node struct {
 	opened               atomic.Bool // all components are built, so the host application may call the node
 	up                   atomic.Bool // all components are ready
 	stopping             atomic.Bool
+	stopRequested        atomic.Bool           // the context of Run is done
 	exit                 atomic.Pointer[error] // result of Run, if a hook or need-app stopped the node
 	requiredDaemonExited atomic.Bool           // a required daemon has exited
 }
@@ -365,6 +366,7 @@ func (n *Node) Run(ctx context.Context, up func()) error {
 func (n *Node) runOpened(ctx context.Context, up func()) error {
 	defer n.close()
 	n.opened.Store(true)
+	defer context.AfterFunc(ctx, func() { n.stopRequested.Store(true) })()
 	ctx, n.shutdown = context.WithCancel(ctx)
 	defer n.shutdown()
 	stopping := func() { n.stopping.Store(true) }

@@ -33,6 +33,7 @@ func (n *Node) fillStatus(s *api.Status) {
 		Address:         n.advertisedAddr(),
 		HTTPAddresses:   n.ListenAddrs(),
 		Draining:        n.draining.Load(),
+		StopRequested:   n.stopRequested.Load(),
 		RaftGroups:      []api.RaftGroup{n.groupStatus(n.control, "control"), n.groupStatus(n.cache, "cache")},
 		Counters:        n.host.CounterValues(),
 		APIAddress:      n.cfg.API.Listen.Addr,

@@ -69,6 +69,10 @@ func printNodeReload(w io.Writer, n rollout.NodeResult, nameWidth int) {
 		}
 	}
 
+	if n.Down && n.State == rollout.StateSkipped {
+		summary += ": the client is down or stopping"
+	}
+
 	if n.Error != "" {
 		lines := strings.Split(n.Error, "\n")
 		summary = summary + ": " + lines[0]

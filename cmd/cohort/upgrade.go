@@ -57,12 +57,13 @@ changed.
 Returns when the node responds again. Exits with code 1 if an epoch ended or a
 daemon stopped although its configuration did not change.
 
-With --all, every node first checks its own configuration. If one fails or is
-unreachable, no node is reloaded. The nodes are then reloaded one at a time:
-first those that are not ready, then the lord of a changed legion, then this
-one. After each, the changed daemons and applications must stay healthy for the
-time of --settle, and new upstreams must accept a connection. Otherwise the
-command stops, says how to go back, and exits with code 1.`,
+With --all, every node first checks its own configuration. If one fails, or a
+voter is unreachable, no node is reloaded. Clients that are down are skipped and
+named. The nodes are then reloaded one at a time: first those that are not
+ready, then the lord of a changed legion, then this one. After each, the changed
+daemons and applications must stay healthy for the time of --settle, and new
+upstreams must accept a connection. Otherwise the command stops, says how to go
+back, and exits with code 1.`,
 	}
 
 	c.runUpgrade(cmd, &api.UpgradeRequest{Reload: true})

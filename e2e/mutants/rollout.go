@@ -48,6 +48,11 @@ func rolloutMutants() []mutant {
 			suite{pkg: "./internal/rollout", run: "TestReloadAllStopsAtFirstFailure"},
 		},
 		{
+			"rollout: a change can kill one client after the other",
+			one("internal/rollout/clients.go", "cause == nil || !n.hasChange()", "true || !n.hasChange()"),
+			suite{pkg: "./internal/rollout", run: "TestRolloutSkipsOnlyClientsThatChangeHasNotHarmed"},
+		},
+		{
 			"rollout: another member takes over from a reconfigured lord",
 			one("legion/handoff.go", "		r.standing.reconfigured = from.Epoch\n", ""),
 			suite{pkg: "./legion", run: "TestReconfiguredLordWinsTheNextElectionOnly"},

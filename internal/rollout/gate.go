@@ -38,6 +38,7 @@ type fault struct {
 	text   string
 	legion string // empty if it concerns none
 	daemon string // set if it is the state of a daemon
+	absent string // the ID of the node whose stop or death would explain the fault; empty if none would
 	final  bool   // waiting is pointless
 }
 
@@ -54,8 +55,17 @@ func (g *settleGate) watch(c api.Changes) {
 	}
 }
 
+// forget stops watching a node.
+func (g *settleGate) forget(id string) {
+	g.nodes = slices.DeleteFunc(g.nodes, func(n changedNode) bool { return n.id == id })
+}
+
 // wait returns nil when the gate opens. It returns at once if the last node has started nothing new.
 func (g *settleGate) wait(ctx context.Context, client memberClient) error {
+	if len(g.nodes) == 0 {
+		return nil
+	}
+
 	newest := g.nodes[len(g.nodes)-1]
 	unconnected := g.watched.Upstreams // those that have not accepted a connection from newest yet
 
@@ -64,9 +74,9 @@ func (g *settleGate) wait(ctx context.Context, client memberClient) error {
 		var runs []string
 		var faults []*fault
 		for _, n := range g.nodes {
-			s, err := waitForStatus(ctx, client, n.id, reconnectTimeout, func(api.Status) bool { return true })
+			s, err := waitForResponse(ctx, client, n.id)
 			if err != nil {
-				return fmt.Errorf("node %s stopped responding: %w", n.before.Node, err)
+				return &fault{text: fmt.Sprintf("node %s stopped responding: %v", n.before.Node, err), absent: n.id}
 			}
 			r, f := n.inspect(s, g.watched)
 			runs = append(runs, r...)
@@ -98,12 +108,13 @@ func (g *settleGate) wait(ctx context.Context, client memberClient) error {
 		case settled && len(unconnected) == 0:
 			return nil
 		case settled && connectErr != nil && time.Since(start) >= g.settle:
-			return fmt.Errorf("%w\nthis node already has the change; start the upstream, and run the command again\n"+
-				"--force or --settle 0 skips this check, for example for an upstream that runs only on the lord", connectErr)
+			text := connectErr.Error() + "\nthis node already has the change; start the upstream, and run the command again\n" +
+				"--force or --settle 0 skips this check, for example for an upstream that runs only on the lord"
+			return &fault{text: text, absent: newest.id}
 		case len(faults) > 0 && time.Since(start) > timeout:
 			return &fault{text: fmt.Sprintf("after %v, %v", timeout, faults[0]), legion: faults[0].legion}
 		case g.since.Sub(start) > 2*timeout: // the polls have missed every fault
-			return fmt.Errorf("the changed daemons did not keep running for %v", g.settle)
+			return &fault{text: fmt.Sprintf("the changed daemons did not keep running for %v", g.settle)}
 		}
 	}
 	return nil
@@ -112,7 +123,10 @@ func (g *settleGate) wait(ctx context.Context, client memberClient) error {
 // inspect returns the new binary and the watched epochs and processes in the node's status s, and what is wrong with them.
 func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, faults []*fault) {
 	if s.Incarnation != n.before.Incarnation || s.Upgrade == nil {
-		return nil, []*fault{{text: "node " + s.Node + " has restarted; see its log", final: true}}
+		return nil, []*fault{{text: "node " + s.Node + " has restarted; see its log", absent: n.id, final: true}}
+	}
+	if s.StopRequested {
+		return nil, []*fault{{text: "node " + s.Node + " is stopping", absent: n.id, final: true}}
 	}
 	if s.Version != n.before.Version {
 		runs = append(runs, fmt.Sprint(s.Node, s.Version))

@@ -55,10 +55,35 @@ func retreatedBefore(s api.Status, changes api.Changes, nodes []NodeResult) (leg
 
 func hasFailed(m api.LegionMember) bool { return m.HeldDown || m.WasHeldDown || m.SuspendedFor > 0 }
 
+// initialOrder returns the members in the order that applies among nodes of the same rank. The local node is first: if a
+// change cuts a node off, it is then the one that the operator can still reach. The clients follow each other, so that the
+// first one does not stay the only client with the change for long; see dropLostClients.
+func initialOrder(members []api.Member) []NodeResult {
+	var local, voters, clients []NodeResult
+	for _, m := range members {
+		n := NodeResult{Node: m.Name, ID: m.ID, State: StateSkipped, client: m.Role == "client"}
+		switch {
+		case m.Self:
+			local = append(local, n)
+		case n.client:
+			n.Down = !m.Alive
+			clients = append(clients, n)
+		default:
+			voters = append(voters, n)
+		}
+	}
+	return slices.Concat(local, voters, clients)
+}
+
 // moveNextToFront selects the next of the remaining nodes. It is called before each one, because a reload can move a lord.
 func (r *rollout) moveNextToFront(ctx context.Context, remaining []NodeResult) {
 	ranks := map[string]int{}
 	for _, n := range remaining {
+		if n.Down {
+			ranks[n.ID] = -2 // it is only reported
+			continue
+		}
+
 		s, _ := r.client.MemberStatus(ctx, n.ID) // apply reports a node that does not respond
 		ranks[n.ID] = rolloutRank(s, n.changes)
 		if r.failsGate(ctx, s) {

@@ -2,7 +2,7 @@
 //
 // Run executes in the command's process and uses only the admin API, so it outlives the reload of every node. It has all
 // nodes check the change, orders them, waits at a gate after each, and moves a failed legion back to an unchanged node.
-// Exclusion runs in each node, and admits one rollout at a time.
+// It skips the clients that are down. Exclusion runs in each node, and admits one rollout at a time.
 package rollout
 
 import (
@@ -10,11 +10,14 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 const (
@@ -40,12 +43,20 @@ type NodeResult struct {
 	Node   string   `json:"node"`
 	ID     string   `json:"id"`
 	State  string   `json:"state"`
+	Down   bool     `json:"down,omitempty"` // it is a client that was down, or that stopped or went down during the rollout
 	Error  string   `json:"error,omitempty"`
 	Reload *Outcome `json:"reload,omitempty"` // nil unless the node came back from a reload
+
+	client bool // it has the role of a client
 
 	// According to its check.
 	changes api.Changes
 	version string
+
+	// When the change was requested, and of which process. Zero while the node cannot have the change.
+	changedAt   time.Time
+	incarnation uint32
+	pid         int
 }
 
 // memberClient reaches all nodes of a cluster through one of them. It is implemented by *api.Client.
@@ -102,8 +113,9 @@ func Run(ctx context.Context, client *api.Client, opts Options) ([]NodeResult, [
 
 	notices := []api.Notice{}
 	if err == nil {
-		notices = append(notices, remainingDifferences(ctx, client, id, nodes)...)
-		notices = append(notices, versionDifferences(nodes)...)
+		notices = append(notices, lostClients(nodes)...)
+		notices = append(notices, remainingDifferences(ctx, client, id, withoutDown(nodes))...)
+		notices = append(notices, versionDifferences(withoutDown(nodes))...)
 	}
 	return nodes, notices, err
 }
@@ -120,6 +132,10 @@ type rollout struct {
 	force   bool // see Options.Force
 
 	steppedDown []string // the legions whose lord was chosen by a step-down before this rollout
+
+	local      string        // the ID of the node through which client reaches the others
+	observer   *stopObserver // wraps client
+	lostInTurn string        // the name of the client that went down in its own turn, without a requested stop
 }
 
 // done returns the state of a node that has applied the change.
@@ -137,36 +153,40 @@ func (r *rollout) run(ctx context.Context) ([]NodeResult, error) {
 		return nil, err
 	}
 
-	var nodes []NodeResult
+	r.local = local.ID
+	r.observer = &stopObserver{memberClient: r.client}
+	r.client = r.observer
+
+	nodes := initialOrder(local.Members)
 	width := 0
-	for _, m := range local.Members {
-		at := len(nodes)
-		if m.Self { // if a change cuts a node off, it is then the one that the operator can still reach
-			at = 0
-		}
-		nodes = slices.Insert(nodes, at, NodeResult{Node: m.Name, ID: m.ID, State: StateSkipped})
-		width = max(width, len(m.Name))
+	for _, n := range nodes {
+		width = max(width, len(n.Node))
 	}
 
+	succeeded := 0
 	failure := r.check(ctx, nodes)
 	for i := range nodes {
-		if n := &nodes[i]; failure == nil {
+		if failure == nil {
 			r.moveNextToFront(ctx, nodes[i:])
-			n.State = r.done()
-			if err = r.apply(ctx, n); err == nil {
-				err = r.gate.wait(ctx, r.client)
-			}
-			if err == nil && i < len(nodes)-1 {
-				err = waitForRenewals(ctx, r.client, nodes)
-			}
+		}
+
+		if n := &nodes[i]; failure == nil && !n.Down {
+			err := r.takeTurn(ctx, nodes, i)
 			if err != nil && ctx.Err() != nil {
 				err = errors.New("the command was interrupted; this node may already have the change")
 			}
-			if err != nil {
+
+			switch {
+			case err != nil:
 				n.State = StateFailed
 				n.Error = err.Error()
 				failure = fmt.Errorf("stopped at node %s, after %d of %d nodes were %s successfully\n%s",
-					n.Node, i, len(nodes), r.done(), r.retreat(ctx, err, nodes[i+1:]))
+					n.Node, succeeded, len(nodes), r.done(), r.retreat(ctx, err, withoutDown(nodes[i+1:])))
+			case n.Down:
+				n.Reload = nil
+			default:
+				n.State = r.done()
+				succeeded++
 			}
 		}
 		r.report(nodes[i], width)
@@ -174,12 +194,57 @@ func (r *rollout) run(ctx context.Context) ([]NodeResult, error) {
 	return nodes, failure
 }
 
+// takeTurn applies the change to nodes[i], and waits until the next node may follow. If a step fails only because a client
+// has been lost, it continues without that client, which may be nodes[i].
+func (r *rollout) takeTurn(ctx context.Context, nodes []NodeResult, i int) error {
+	n := &nodes[i]
+	err := r.apply(ctx, n)
+	if err == nil {
+		err = r.gate.wait(ctx, r.client)
+	}
+
+	// Each further round follows the loss of another client.
+	for isLast := i == len(nodes)-1; err != nil || !isLast; {
+		if f, ok := errors.AsType[*fault](err); ok && f.absent == "" {
+			return err
+		}
+		if lossErr := r.dropLostClients(ctx, nodes, n.ID); lossErr != nil {
+			return lossErr
+		}
+
+		switch {
+		case err == nil:
+			if err = waitForRenewals(ctx, r.client, withoutDown(nodes)); err == nil {
+				return nil
+			}
+		case isCausedByLostClient(err, nodes, n.ID):
+			err = r.gate.wait(ctx, r.client)
+		default:
+			return err
+		}
+	}
+	return nil
+}
+
 // check has every node validate the change, and records what it would change there.
 func (r *rollout) check(ctx context.Context, nodes []NodeResult) error {
 	var rejected []string
 	for i := range nodes {
 		n := &nodes[i]
+		if n.Down {
+			continue
+		}
+
 		accepted, err := r.start(ctx, n.ID, true)
+		if err != nil && n.client && r.dropLostClients(ctx, nodes, "") == nil {
+			if n.Down {
+				continue
+			}
+			if isNoResponse(err) { // it responds again, for example after a restart
+				accepted, err = r.start(ctx, n.ID, true)
+			}
+		}
+
 		if err == nil && len(accepted.RemovedInUse) > 0 && !r.force {
 			err = fmt.Errorf("the change removes %s; use --force to apply it anyway", strings.Join(accepted.RemovedInUse, ", and "))
 		}
@@ -195,9 +260,10 @@ func (r *rollout) check(ctx context.Context, nodes []NodeResult) error {
 	}
 
 	if len(rejected) > 0 {
-		return fmt.Errorf("no node was %s, because the check failed on %s", r.done(), strings.Join(rejected, ", "))
+		return fmt.Errorf("no node was %s, because the check failed on %s", r.done(), host.ListNames(rejected))
 	}
 
+	nodes = withoutDown(nodes)
 	for _, n := range nodes {
 		s, _ := r.client.MemberStatus(ctx, n.ID) // apply reports a node that does not respond
 		for _, l := range s.Legions {
@@ -222,13 +288,20 @@ func (r *rollout) check(ctx context.Context, nodes []NodeResult) error {
 
 // apply starts the change on one node, waits until that node is ready, and sets n.Reload if it came back.
 func (r *rollout) apply(ctx context.Context, n *NodeResult) error {
-	before, err := waitForStatus(ctx, r.client, n.ID, reconnectTimeout, func(api.Status) bool { return true })
+	before, err := waitForResponse(ctx, r.client, n.ID)
 	if err != nil {
 		return err
 	}
 
+	requested := time.Now()
 	accepted, err := r.start(ctx, n.ID, false)
-	if e, ok := errors.AsType[*api.Error](err); ok && (e.Kind == api.NoQuorum || e.Kind == api.Unreachable) {
+	if err == nil || isNoResponse(err) {
+		n.changedAt = requested
+		n.incarnation = before.Incarnation
+		n.pid = before.PID
+	}
+
+	if isNoResponse(err) {
 		// The node closes its connections to reload, so its reply may be lost. It may still be draining requests.
 		if _, again := waitForStatus(ctx, r.client, n.ID, reconnectTimeout+before.LongestStop, func(s api.Status) bool {
 			return upgradeCount(s) > upgradeCount(before)
@@ -260,6 +333,12 @@ func (r *rollout) apply(ctx context.Context, n *NodeResult) error {
 	return nil
 }
 
+// isNoResponse reports whether err leaves open what the node has done with a request.
+func isNoResponse(err error) bool {
+	e, ok := errors.AsType[*api.Error](err)
+	return ok && (e.Kind == api.NoQuorum || e.Kind == api.Unreachable)
+}
+
 // waitForRenewals waits until every lord has renewed its lease. Each reload may delay renewals briefly, and the delays
 // of consecutive reloads must not add up. It fails if a node cannot be reached, since the next reload could then cost
 // the quorum.
@@ -278,10 +357,15 @@ func waitForRenewals(ctx context.Context, client memberClient, nodes []NodeResul
 			return all
 		})
 		if err != nil {
-			return fmt.Errorf("wait for node %s to respond and renew its leases: %w", n.Node, err)
+			return &fault{text: fmt.Sprintf("wait for node %s to respond and renew its leases: %v", n.Node, err), absent: n.ID}
 		}
 	}
 	return nil
+}
+
+// waitForResponse returns the status of a node that may still be reconnecting.
+func waitForResponse(ctx context.Context, client memberClient, id string) (api.Status, error) {
+	return waitForStatus(ctx, client, id, reconnectTimeout, func(api.Status) bool { return true })
 }
 
 // waitForStatus polls a node until its status satisfies ok.
@@ -308,25 +392,33 @@ func waitForStatus(ctx context.Context, client memberClient, id string, timeout 
 
 // remainingDifferences returns the notices about the options that differ after a rollout.
 func remainingDifferences(ctx context.Context, client *api.Client, id string, nodes []NodeResult) []api.Notice {
+	var wg sync.WaitGroup
 	for _, n := range nodes { // the comparison skips a node that has not reconnected yet
-		_, _ = waitForStatus(ctx, client, n.ID, reconnectTimeout, func(api.Status) bool { return true })
+		wg.Go(func() { _, _ = waitForResponse(ctx, client, n.ID) })
 	}
+	wg.Wait()
+
 	r, _ := client.AnnounceRollout(ctx, api.RolloutRequest{ID: id}) // the rollout has succeeded, and cohort status shows the notices too
 	return r.Notices
 }
 
 // versionDifferences returns a notice if the nodes run different versions after a rollout.
 func versionDifferences(nodes []NodeResult) []api.Notice {
-	var versions []string
+	names := map[string][]string{} // by version
 	for _, n := range nodes {
-		versions = append(versions, n.version+" on "+n.Node)
+		names[n.version] = append(names[n.version], n.Node)
 	}
-	if !slices.ContainsFunc(nodes, func(n NodeResult) bool { return n.version != nodes[0].version }) {
+	if len(names) < 2 {
 		return nil
+	}
+
+	var versions []string
+	for _, version := range slices.Sorted(maps.Keys(names)) {
+		versions = append(versions, version+" on "+host.ListNames(names[version]))
 	}
 	return []api.Notice{{
 		Kind: "versions-differ",
-		Message: "the nodes run different versions: " + strings.Join(versions, ", ") +
+		Message: "the nodes run different versions: " + strings.Join(versions, "; ") +
 			"; install the same one on each, and run `cohort upgrade --all`",
 	}}
 }

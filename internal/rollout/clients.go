@@ -1,0 +1,156 @@
+package rollout
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
+)
+
+// This file decides whether a rollout continues without a client. Clients stop and are killed at any time, but a bad
+// change also makes them exit. See docs/decisions/0130-compare-by-role-and-skip-clients.md.
+
+var errStopRequested = errors.New("the node has been requested to stop")
+
+// stopObserver remembers the nodes that have reported a requested stop, because they report it only briefly.
+type stopObserver struct {
+	memberClient
+	stopped sync.Map // the keys are node IDs
+}
+
+func (o *stopObserver) MemberStatus(ctx context.Context, id string) (api.Status, error) {
+	s, err := o.memberClient.MemberStatus(ctx, id)
+	if err == nil && s.StopRequested {
+		o.stopped.Store(id, true)
+	}
+	return s, err
+}
+
+func (o *stopObserver) hasStopped(id string) bool {
+	_, stopped := o.stopped.Load(id)
+	return stopped
+}
+
+// hasChange reports whether the node may have applied the change.
+func (n *NodeResult) hasChange() bool { return !n.changedAt.IsZero() }
+
+// withoutDown returns a copy of nodes without the clients that are down.
+func withoutDown(nodes []NodeResult) []NodeResult {
+	return slices.DeleteFunc(slices.Clone(nodes), func(n NodeResult) bool { return n.Down })
+}
+
+// dropLostClients sets Down for the clients that are stopping, do not respond, or have restarted since they got the change.
+// It fails if the change may be the cause. current is the ID of the node whose turn it is.
+func (r *rollout) dropLostClients(ctx context.Context, nodes []NodeResult, current string) error {
+	for {
+		causes := r.pollClients(ctx, nodes, current)
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+
+		var wait time.Duration
+		for i, cause := range causes {
+			n := &nodes[i]
+			if cause == nil || !n.hasChange() || r.observer.hasStopped(n.ID) {
+				continue
+			}
+
+			survivor := firstSurvivor(nodes, causes)
+			switch {
+			case survivor == nil:
+				return fmt.Errorf("client %s went down after it got the change: %w\n"+
+					"no other client runs the change, so it may be the cause; if it is not, run the command again", n.Node, cause)
+			case n.ID == current && r.lostInTurn != "":
+				return fmt.Errorf("client %s went down after it got the change, as %s did: %w", n.Node, r.lostInTurn, cause)
+			case n.ID == current:
+				r.lostInTurn = n.Node
+			}
+			wait = max(wait, survivor.changedAt.Sub(n.changedAt))
+		}
+
+		for i, cause := range causes {
+			if cause != nil {
+				nodes[i].Down = true
+				r.gate.forget(nodes[i].ID)
+			}
+		}
+		if wait <= 0 {
+			return nil
+		}
+
+		// The survivor must run the change for as long as the lost clients did.
+		select {
+		case <-time.After(wait):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// firstSurvivor returns the client that has run the change for the longest time, or nil. causes is from pollClients.
+func firstSurvivor(nodes []NodeResult, causes []error) (first *NodeResult) {
+	for i := range nodes {
+		n := &nodes[i]
+		runsChange := n.client && !n.Down && n.Reload != nil && causes[i] == nil
+		if runsChange && (first == nil || n.changedAt.Before(first.changedAt)) {
+			first = n
+		}
+	}
+	return first
+}
+
+// pollClients returns, for each of nodes, why it is a client that has been lost since the last call, or nil.
+func (r *rollout) pollClients(ctx context.Context, nodes []NodeResult, current string) []error {
+	causes := make([]error, len(nodes))
+	var wg sync.WaitGroup
+	for i, n := range nodes {
+		if n.client && !n.Down && n.ID != r.local {
+			wg.Go(func() { causes[i] = r.pollClient(ctx, n, n.ID == current) })
+		}
+	}
+	wg.Wait()
+	return causes
+}
+
+func (r *rollout) pollClient(ctx context.Context, n NodeResult, isCurrent bool) error {
+	s, err := waitForResponse(ctx, r.client, n.ID)
+	switch {
+	case s.StopRequested:
+		return errStopRequested
+	case err != nil:
+		return err
+	case !n.hasChange() || s.Incarnation == n.incarnation:
+		return nil
+	case isCurrent && s.PID == n.pid: // it was not killed: the new binary could not resume, which fails its turn
+		return nil
+	}
+	return errors.New("it has restarted; see its log")
+}
+
+// isCausedByLostClient reports whether err, from the turn of the node current, concerns only a client that is down.
+func isCausedByLostClient(err error, nodes []NodeResult, current string) bool {
+	id := current
+	if f, ok := errors.AsType[*fault](err); ok {
+		id = f.absent
+	}
+	return slices.ContainsFunc(nodes, func(n NodeResult) bool { return n.ID == id && n.Down })
+}
+
+// lostClients returns a notice that names the clients that went down after their result was reported.
+func lostClients(nodes []NodeResult) []api.Notice {
+	var names []string
+	for _, n := range nodes {
+		if n.Down && n.State != StateSkipped {
+			names = append(names, n.Node)
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return []api.Notice{{Kind: "clients-down", Message: "clients stopped or went down after their turn: " + host.ListNames(names)}}
+}
