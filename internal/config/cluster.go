@@ -54,7 +54,7 @@ func (p *clusterParser) options() []option {
 		},
 		{
 			name:  "cluster-secret-file",
-			help:  "FILE: read cluster-secret from this file, which should be readable only by its owner",
+			help:  "FILE: read cluster-secret from this file, which should be readable only by its owner and group",
 			group: groupCluster,
 			slot:  "secret",
 			set:   p.setSecretFile(&c.Cluster.Secret),
@@ -69,7 +69,7 @@ func (p *clusterParser) options() []option {
 		},
 		{
 			name:  "cluster-old-secret-file",
-			help:  "FILE: read cluster-old-secret from this file, which should be readable only by its owner",
+			help:  "FILE: read cluster-old-secret from this file, which should be readable only by its owner and group",
 			group: groupCluster,
 			slot:  "old-secret",
 			set:   p.setSecretFile(&c.Cluster.OldSecret),
@@ -157,8 +157,8 @@ func (p *clusterParser) readSecretFile(e entry, secret *string) error {
 		return fmt.Errorf("%s %w", e.value, errSecretFile)
 	}
 
-	if info.Mode()&0o044 != 0 {
-		p.notice(e.position, "%s: %s is readable by other users; run chmod 600 on it", e.key, e.value)
+	if info.Mode()&0o004 != 0 { // a voter and a gateway on one machine share the file through its group
+		p.notice(e.position, "%s: %s is readable by all users; run chmod o-r on it", e.key, e.value)
 	}
 
 	*secret = value

@@ -175,6 +175,7 @@ func TestSecretFile(t *testing.T) {
 		wantErr string
 	}{
 		"trailing newline is removed": {content: good + "\n", mode: 0o600, want: good},
+		"readable by its group":       {content: good, mode: 0o640, want: good},
 		"readable by other users":     {content: good, mode: 0o644, want: good, notice: true},
 		"empty":                       {content: "\n", mode: 0o600, wantErr: "must contain exactly one line"},
 		"too long":                    {content: strings.Repeat("x", 5000), mode: 0o600, wantErr: "must contain exactly one line"},
