@@ -117,8 +117,8 @@ func TestPackageScriptsStopNodeOnlyOnRemoval(t *testing.T) {
 		{"postinstall.sh 2", "daemon-reload"},
 		{"preremove.sh upgrade 1.0.1", ""},
 		{"preremove.sh 1", ""},
-		{"preremove.sh remove", "disable --now cohort.service"},
-		{"preremove.sh 0", "disable --now cohort.service"},
+		{"preremove.sh remove", "disable --now cohort-gateway.service; disable --now cohort.service"},
+		{"preremove.sh 0", "disable --now cohort-gateway.service; disable --now cohort.service"},
 		{"postremove.sh purge", "daemon-reload"},
 	} {
 		for dir, want := range map[string]string{"/run/systemd/system": c.want, "/run/other": ""} {
@@ -150,7 +150,10 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 	common := []string{
 		"drwxr-x--- root/cohort /etc/cohort",
 		"drwx------ cohort/cohort /var/lib/cohort",
+		"drwx------ cohort-gateway/cohort-gateway /var/lib/cohort-gateway",
 		"-rwxr-xr-x root/root /usr/bin/cohort",
+		"-rw-r--r-- root/root /usr/lib/cohort/gateway-defaults.ini",
+		"-rw-r--r-- root/root /usr/lib/systemd/system/cohort-gateway.service",
 		"-rw-r--r-- root/root /usr/lib/systemd/system/cohort.service",
 		"-rw-r--r-- root/root /usr/lib/tmpfiles.d/cohort.conf",
 		"-rw-r--r-- root/root /etc/needrestart/conf.d/cohort.conf",
@@ -186,6 +189,15 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 		want := deb + ": OK\n" + rpm + ": OK\n" + archive + ": OK"
 		if got := packagingOutput(t, dist, "sha256sum", "--check", "SHA256SUMS"); got != want {
 			t.Errorf("sha256sum printed\n%s\nwant\n%s", got, want)
+		}
+	})
+
+	t.Run("archive", func(t *testing.T) {
+		guide := packagingOutput(t, "..", "cat", "docs/guides/install.md")
+		for _, file := range regexp.MustCompile(`packaging/[\w.-]+`).FindAllString(guide, -1) {
+			if packagingOutput(t, dist, "tar", "-xOf", archive, file) != packagingOutput(t, "..", "cat", file) {
+				t.Errorf("%s differs from that of the repository", file)
+			}
 		}
 	})
 
@@ -297,14 +309,14 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 		}
 
 		// systemd-analyze checks that the executable exists. It reports unknown settings without failing.
-		unit := filepath.Join(t.TempDir(), "cohort.service")
-		if err := os.WriteFile(unit, bytes.ReplaceAll(text, []byte("/usr/bin/cohort "), []byte(root+"/usr/bin/cohort ")), 0o644); err != nil {
-			t.Fatal(err)
-		}
-
 		t.Setenv("MANPATH", root+"/usr/share/man")
-		if out := packagingOutput(t, root, "systemd-analyze", "verify", unit); strings.Contains(out, "cohort") {
-			t.Errorf("systemd-analyze verify printed:\n%s", out)
+		for _, name := range []string{"cohort.service", "cohort-gateway.service"} {
+			packaged := packagingOutput(t, root, "cat", "usr/lib/systemd/system/"+name)
+			unit := filepath.Join(t.TempDir(), name)
+			writeFile(t, unit, strings.ReplaceAll(packaged, "/usr/bin/cohort ", root+"/usr/bin/cohort "))
+			if out := packagingOutput(t, root, "systemd-analyze", "verify", unit); strings.Contains(out, "cohort") {
+				t.Errorf("systemd-analyze verify %s printed:\n%s", name, out)
+			}
 		}
 	})
 }

@@ -27,7 +27,7 @@ func TestTutorial(t *testing.T) {
 	after := map[string]func(){
 		"2. Create the configuration": func() {
 			for _, node := range tutorialNodes {
-				m.expect(node, "sudo sh -c 'cd /etc/cohort && stat -c \"%n %U:%G %a\" *'", "admin-token cohort:cohort 600\ncohort.ini root:cohort 640\nsecret cohort:cohort 600")
+				m.expect(node, "sudo sh -c 'cd /etc/cohort && stat -c \"%n %U:%G %a\" *'", "admin-token cohort:cohort 600\ncohort.ini root:cohort 640\nsecret cohort:cohort-gateway 640")
 				m.expect(node, "sudo -u cohort cohort check /etc/cohort/cohort.ini", "...no errors, 0 notices")
 			}
 		},

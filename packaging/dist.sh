@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the files of a release: an archive of the static binary, a .deb and an .rpm for each architecture, and their checksums.
+# Builds the files of a release: an archive of the static binary and the units, a .deb and an .rpm for each architecture, and their checksums.
 # "make dist" runs it in the root of the repository. It runs no Linux binary, and accepts the BSD tools of macOS.
 #
 #	bash packaging/dist.sh DIR VERSION ARCH...
@@ -30,7 +30,12 @@ command -v sha256sum >/dev/null || checksum=(shasum -a 256)
 
 install -m 644 packaging/generated/* "$stage"
 gzip -9n "$stage/cohort.1"
-install -m 644 LICENSE packaging/cohort.{service,tmpfiles,needrestart} packaging/nfpm.yaml packaging/{pre,post}{install,remove}.sh "$stage"
+# The archives have the files that docs/guides/install.md installs by hand, under the same paths as the repository.
+service_files=(packaging/{cohort.{service,tmpfiles,needrestart},cohort-gateway.service,gateway-defaults.ini,preinstall.sh})
+install -m 644 LICENSE "${service_files[@]}" packaging/{nfpm.yaml,postinstall.sh,preremove.sh,postremove.sh} "$stage"
+mkdir "$stage/packaging"
+install -m 644 "${service_files[@]}" "$stage/packaging"
+touch -d "$modified" "$stage"/packaging/*
 mkdir "$stage/doc" # messages and the pages refer to these files by their paths in the repository
 # The guide for examples/three-hosts puts secrets beside its configuration, so only that file is taken.
 tar -cf - --exclude examples/three-hosts/config --exclude '*.go' ./*.md docs examples api/openapi.yaml | tar -xf - -C "$stage/doc"
@@ -43,7 +48,7 @@ for arch in "$@"; do
 	GOOS=linux GOARCH=$arch $go build -trimpath -ldflags "-s -w -X main.version=$version" -o "$stage/cohort" ./cmd/cohort
 	bash packaging/notices.sh "$arch" >"$stage/THIRD-PARTY-NOTICES"
 	touch -d "$modified" "$stage"/{cohort,LICENSE,THIRD-PARTY-NOTICES}
-	tar -cf - --format ustar --numeric-owner "${owner[@]}" -C "$stage" cohort LICENSE THIRD-PARTY-NOTICES |
+	tar -cf - --format ustar --numeric-owner "${owner[@]}" -C "$stage" cohort LICENSE THIRD-PARTY-NOTICES "${service_files[@]}" |
 		gzip -n >"$stage/out/${name}_linux_$arch.tar.gz"
 	for format in deb rpm; do
 		(cd "$stage" && ARCH=$arch $go run -trimpath $nfpm package --packager $format --target "out/${name}_$arch.$format" >/dev/null)

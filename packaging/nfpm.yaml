@@ -16,6 +16,8 @@ description: |-
 contents:
   - {src: cohort, dst: /usr/bin/cohort, file_info: {mode: 0755}}
   - {src: cohort.service, dst: /usr/lib/systemd/system/cohort.service}
+  - {src: cohort-gateway.service, dst: /usr/lib/systemd/system/cohort-gateway.service}
+  - {src: gateway-defaults.ini, dst: /usr/lib/cohort/gateway-defaults.ini}
   - {src: cohort.tmpfiles, dst: /usr/lib/tmpfiles.d/cohort.conf}
   - {src: cohort.needrestart, dst: /etc/needrestart/conf.d/cohort.conf, type: config|noreplace}
   - {src: cohort.1.gz, dst: /usr/share/man/man1/cohort.1.gz}
@@ -31,6 +33,7 @@ contents:
   # The package owns no file in these directories, so removing it keeps the configuration and the data.
   - {dst: /etc/cohort, type: dir, file_info: {owner: root, group: cohort, mode: 0750}}
   - {dst: /var/lib/cohort, type: dir, file_info: {owner: cohort, group: cohort, mode: 0700}}
+  - {dst: /var/lib/cohort-gateway, type: dir, file_info: {owner: cohort-gateway, group: cohort-gateway, mode: 0700}}
 
 scripts:
   preinstall: preinstall.sh

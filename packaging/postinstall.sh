@@ -1,5 +1,5 @@
 #!/bin/sh
-# Creates the directory of the app socket, and prints the next step. It never starts or restarts a node:
+# Applies cohort.tmpfiles, and prints the next step. It never starts or restarts a node:
 # upgrading several machines at once would lose the quorum.
 set -e
 case $1 in
@@ -8,13 +8,14 @@ configure | [1-9]*) ;; # dpkg passes an action, and rpm the number of installed 
 esac
 install -d -m 2755 -o cohort -g cohort-apps /run/cohort || true # as cohort.tmpfiles does at boot
 if [ -d /run/systemd/system ]; then
+	systemd-tmpfiles --create cohort.conf || true
 	systemctl daemon-reload || true
 fi
-if [ -S /var/lib/cohort/cohort.sock ]; then
+if [ -S /var/lib/cohort/cohort.sock ] || [ -S /var/lib/cohort-gateway/cohort.sock ]; then
 	echo "A running cohort node keeps its previous version. To switch in place,"
 	echo "install the package on every machine, and then run this on one of them:"
 	echo "  sudo cohort upgrade --all"
-elif [ ! -e /etc/cohort/cohort.ini ]; then
+elif [ ! -e /etc/cohort/cohort.ini ] && [ ! -e /etc/cohort/gateway.ini ]; then
 	echo "To configure a cluster, run this on one of its machines:"
 	echo "  sudo cohort init --nodes ADDRESS1,ADDRESS2,ADDRESS3"
 	echo "The documentation starts at /usr/share/doc/cohort/docs/essentials.md."

@@ -1,9 +1,13 @@
 #!/bin/sh
-# Creates the user and groups before the package's directories, which they own, are unpacked.
+# Creates the users and groups before the package's directories, which they own, are unpacked.
 set -e
 getent group cohort >/dev/null || groupadd --system cohort
 getent passwd cohort >/dev/null ||
 	useradd --system --gid cohort --home-dir /var/lib/cohort --no-create-home --shell /usr/sbin/nologin --comment "cohort node" cohort
+getent group cohort-gateway >/dev/null || groupadd --system cohort-gateway
+getent passwd cohort-gateway >/dev/null ||
+	useradd --system --gid cohort-gateway --home-dir /var/lib/cohort-gateway --no-create-home --shell /usr/sbin/nologin \
+		--comment "cohort gateway node" cohort-gateway
 # The members of this group may use the app socket.
 getent group cohort-apps >/dev/null || groupadd --system cohort-apps
 usermod --append --groups cohort-apps cohort || true # fails for a user that is not in /etc/passwd

@@ -17,10 +17,10 @@ import (
 
 // cli holds the global flags, which the subcommands share.
 type cli struct {
-	data        string
-	json        bool
-	fallbackDir string   // data directory to try when no other is found
-	warned      []string // warnings that were printed
+	data    string
+	json    bool
+	service service  // the node to use when no other is named or found
+	warned  []string // warnings that were printed
 }
 
 // showStatus fetches the node's status and prints it: the part that pick selects with --json, or the output of text

@@ -15,10 +15,10 @@ import (
 func TestDialSelectsDataDirectory(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("COHORT_DATA", "")
-	service := t.TempDir()
+	serviceDir := t.TempDir()
 	expectError := func(want string) {
 		t.Helper()
-		c := &cli{fallbackDir: service}
+		c := &cli{service: service{dataDir: serviceDir}}
 		node, err := c.dial()
 		if err == nil {
 			_, err = node.Status(t.Context())
@@ -38,9 +38,9 @@ func TestDialSelectsDataDirectory(t *testing.T) {
 		}
 	}
 
-	expectError(" or in " + service + ": start it, or specify its data directory with --data DIR")
-	socket(service)
-	expectError("data in " + service)
+	expectError(" or in " + serviceDir + ": start it, or specify its data directory with --data DIR")
+	socket(serviceDir)
+	expectError("data in " + serviceDir)
 	socket("cohort-data/n1")
 	expectError("data in cohort-data/n1")
 	t.Setenv("COHORT_DATA", "elsewhere")

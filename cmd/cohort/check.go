@@ -61,17 +61,15 @@ type checkReport struct {
 	upgrade.ConfigProbe // settings that an in-place upgrade must not change
 }
 
-// serviceConfigFile is the file that packaging/cohort.service runs.
-const serviceConfigFile = serviceConfigDir + "/" + initConfigFile
-
-func checkCommand(c *cli, serviceFile string) *cobra.Command {
+func checkCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "check [FILE.ini] [--verbose] [--option value ...]",
 		Short: "Validate a configuration without starting a node",
 		Long: `Loads a configuration as "cohort run" would. Prints all errors with their file
 and line, notices about ignored options and missing programs, and a summary of
 what the node would do. --verbose adds how each limit behaves during failures.
-The default file is that of the service, ` + serviceFile + `.
+The default file is that of the service, ` + voterService.configFile + `. On a
+machine with a gateway and no voter, it is ` + gatewayService.configFile + `.
 
 Exits with code 0 if the node would start, and 2 otherwise. For JSON output, put
 --json before or after the file.`,
@@ -81,11 +79,11 @@ Exits with code 0 if the node would start, and 2 otherwise. For JSON output, put
 			var verbose bool
 			args = takeBoolFlag(args, "--verbose", &verbose)
 			if !wantsHelp(args) && !namesConfigFile(takeBoolFlag(args, "--json", &c.json)) {
-				if _, err := os.Stat(serviceFile); errors.Is(err, os.ErrNotExist) {
-					return usageError{fmt.Errorf("missing configuration file: %s does not exist; name a file, or run `cohort init`", serviceFile)}
+				if _, err := os.Stat(c.service.configFile); errors.Is(err, os.ErrNotExist) {
+					return usageError{fmt.Errorf("missing configuration file: %s does not exist; name a file, or run `cohort init`", c.service.configFile)}
 				}
-				data := cmp.Or(os.Getenv("COHORT_DATA"), c.fallbackDir) // as in the image, or in the unit's ExecStart
-				args = append([]string{serviceFile, "--data", data}, args...)
+				data := cmp.Or(os.Getenv("COHORT_DATA"), c.service.dataDir) // as in the image, or in the unit's ExecStart
+				args = append(c.service.runArgs(data), args...)
 			}
 
 			return c.withConfig(cmd, args, func(args []string, cfg *config.Config, loadErr error) error {

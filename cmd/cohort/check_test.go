@@ -10,7 +10,7 @@ import (
 func TestCheckDefaultsToServiceFile(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "cohort.ini")
-	cmd := checkCommand(&cli{fallbackDir: dir}, file)
+	cmd := checkCommand(&cli{service: service{configFile: file, dataDir: dir}})
 	var out strings.Builder
 	cmd.SetOut(&out)
 	if err := cmd.RunE(cmd, nil); exitCode(err) != 2 || !strings.Contains(err.Error(), file+" does not exist") {

@@ -18,9 +18,6 @@ import (
 	"github.com/cohortd/cohort/internal/sys/peercred"
 )
 
-// serviceDataDir is the data directory that packaging/cohort.service uses.
-const serviceDataDir = "/var/lib/cohort"
-
 // dial returns a client for the node that --data or $COHORT_DATA names, or else for the one that discover finds.
 func (c *cli) dial() (*api.Client, error) {
 	if dir := cmp.Or(c.data, os.Getenv("COHORT_DATA")); dir != "" {
@@ -137,7 +134,7 @@ func (c *cli) checkNodeUser(uid uint32) error {
 	if uid == 0 || int(uid) == os.Geteuid() {
 		return nil
 	}
-	if service, err := os.Stat(c.fallbackDir); err == nil && fileOwner(service) == uid {
+	if dir, err := os.Stat(c.service.dataDir); err == nil && fileOwner(dir) == uid {
 		return nil
 	}
 	return fmt.Errorf("it belongs to another user (uid %d); to use it, name it with --data", uid)
@@ -163,19 +160,19 @@ func (c *cli) discover() (string, error) {
 		localListens = localListens || listens
 	}
 
-	_, serviceListens, err := c.probeSocket(c.fallbackDir)
+	_, serviceListens, err := c.probeSocket(c.service.dataDir)
 	serviceExists := err == nil || errors.Is(err, os.ErrPermission) // the client reports a permission error with advice
 	switch {
 	case serviceListens && localListens:
-		dirs = append(dirs, c.fallbackDir)
+		dirs = append(dirs, c.service.dataDir)
 	case serviceListens, serviceExists && len(dirs) == 0:
-		return c.fallbackDir, nil
+		return c.service.dataDir, nil
 	}
 
 	switch len(dirs) {
 	case 0:
 		return "", api.Errorf(api.Unreachable, "no running node found at cohort-data/*/%s or in %s: start it, or specify its data directory with --data DIR",
-			api.SocketName, c.fallbackDir)
+			api.SocketName, c.service.dataDir)
 	case 1:
 		return dirs[0], nil
 	}

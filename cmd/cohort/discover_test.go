@@ -62,7 +62,7 @@ func TestDiscoveryUsesOnlyTrustedNodes(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("COHORT_DATA", "")
 	t.Setenv("COHORT_APP_SOCKET", "")
-	c := &cli{fallbackDir: "service"}
+	c := &cli{service: service{dataDir: "service"}}
 
 	expect := func(want string) *api.Client {
 		t.Helper()
@@ -140,7 +140,7 @@ func TestDiscoveryIgnoresLinksOfUntrustedUsers(t *testing.T) {
 				must(os.Symlink(os.ExpandEnv(link[1]), link[0]))
 			}
 
-			c := &cli{fallbackDir: "service"}
+			c := &cli{service: service{dataDir: "service"}}
 			client, err := c.dial()
 			must(err)
 			_, err = client.Status(t.Context())
@@ -173,7 +173,7 @@ func TestDiscoveryIgnoresLinksOfUntrustedUsers(t *testing.T) {
 func TestRecoverUsesServiceDirectoryOnlyWithoutLocalNodes(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("COHORT_DATA", "")
-	c := &cli{fallbackDir: "service"}
+	c := &cli{service: service{dataDir: "service"}}
 
 	for _, step := range []struct{ added, want string }{
 		{"elsewhere", ""},

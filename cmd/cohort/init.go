@@ -29,6 +29,7 @@ const (
 	serviceConfigDir = "/etc/cohort"
 	serviceAppSocket = "/run/cohort/app.sock" // packaging/cohort.tmpfiles creates its directory
 	serviceUser      = "cohort"
+	gatewayGroup     = "cohort-gateway"
 
 	initClusterPort = 7400
 	initAPIPort     = 7401
@@ -66,8 +67,9 @@ func initCommand(c *cli) *cobra.Command {
 secret (secret) and a token for the dashboard (admin-token), and prints the next
 commands. Run it once, and copy the three files to the other machines.
 
-If root runs it and the user cohort exists, that user can read the files. No
-other user can. If one of the files exists or cannot be written, it writes none.`,
+If root runs it and the user cohort exists, that user can read the files, and
+the group cohort-gateway can read the secret. No other user can. If one of the
+files exists or cannot be written, it writes none.`,
 		Example: `  sudo cohort init --nodes 10.0.0.1,10.0.0.2,10.0.0.3
   sudo cohort init --nodes web1:7500,web2:7500,web3:7500
   cohort init --nodes fd00::1,fd00::2,fd00::3 --dir conf`,
@@ -234,10 +236,17 @@ func initCluster(ctx context.Context, dir string, hosts []string, port int) (ini
 		configMode = 0o640
 	}
 
+	// The gateway's unit needs the secret, and neither of the other files.
+	secret := newFile{path: r.Secret, text: cluster.NewSecret() + "\n", mode: 0o600, uid: uid, gid: gid}
+	if gateway, exists := lookupGroup(gatewayGroup); exists && uid >= 0 {
+		secret.gid = gateway
+		secret.mode = 0o640
+	}
+
 	err = createFiles(dir, gid, []newFile{
-		{path: r.Config, text: ini.String(), mode: configMode, uid: -1},
-		{path: r.Secret, text: cluster.NewSecret() + "\n", mode: 0o600, uid: uid},
-		{path: r.Token, text: "admin:" + cluster.NewSecret() + "\n", mode: 0o600, uid: uid},
+		{path: r.Config, text: ini.String(), mode: configMode, uid: -1, gid: gid},
+		secret,
+		{path: r.Token, text: "admin:" + cluster.NewSecret() + "\n", mode: 0o600, uid: uid, gid: gid},
 	})
 	switch {
 	case errors.Is(err, fs.ErrExist):
@@ -275,14 +284,24 @@ func serviceOwner() (uid, gid int) {
 	return uid, gid
 }
 
+// lookupGroup returns the ID of the named group.
+func lookupGroup(name string) (gid int, exists bool) {
+	g, err := user.LookupGroup(name)
+	if err != nil {
+		return 0, false
+	}
+	gid, err = strconv.Atoi(g.Gid)
+	return gid, err == nil
+}
+
 // newFile describes a file for createFiles.
 type newFile struct {
 	path, text string
 	mode       fs.FileMode
-	uid        int // -1 for the current user
+	uid, gid   int // -1 for the current user and group
 }
 
-// createFiles creates dir if necessary, and the files in it, with the group gid unless that is -1. It fails if a file
+// createFiles creates dir if necessary, with the group gid unless that is -1, and the files in it. It fails if a file
 // exists. After an error, it removes everything that it has created.
 func createFiles(dir string, gid int, files []newFile) (err error) {
 	var created []string
@@ -311,7 +330,7 @@ func createFiles(dir string, gid int, files []newFile) (err error) {
 		}
 		created = append(created, file.path)
 		_, err = f.WriteString(file.text)
-		if err := errors.Join(err, f.Chown(file.uid, gid), f.Chmod(file.mode), f.Sync(), f.Close()); err != nil {
+		if err := errors.Join(err, f.Chown(file.uid, file.gid), f.Chmod(file.mode), f.Sync(), f.Close()); err != nil {
 			return err
 		}
 	}

@@ -110,8 +110,8 @@ func TestInitWritesValidConfiguration(t *testing.T) {
 func TestCreateFilesRemovesEverythingAfterAnError(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new")
 	err := createFiles(dir, -1, []newFile{
-		{path: filepath.Join(dir, "first"), mode: 0o600, uid: -1},
-		{path: filepath.Join(dir, "missing", "second"), mode: 0o600, uid: -1},
+		{path: filepath.Join(dir, "first"), mode: 0o600, uid: -1, gid: -1},
+		{path: filepath.Join(dir, "missing", "second"), mode: 0o600, uid: -1, gid: -1},
 	})
 	if _, errStat := os.Lstat(dir); err == nil || !os.IsNotExist(errStat) {
 		t.Errorf("createFiles = %v, and then Lstat = %v; want an error and no directory", err, errStat)

@@ -125,7 +125,7 @@ func (c *cli) dialForLock(socket string) (*api.Client, error) {
 	}
 	client, err := c.dial()
 	if errors.As(err, new(*api.Error)) {
-		return c.discoveredClient(c.fallbackDir), nil
+		return c.discoveredClient(c.service.dataDir), nil
 	}
 	return client, err
 }

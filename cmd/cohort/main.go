@@ -133,9 +133,9 @@ under /usr/share/doc/cohort.`,
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		return usageError{fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())}
 	})
-	c := &cli{fallbackDir: serviceDataDir}
+	c := &cli{service: defaultService(voterService, gatewayService)}
 	root.PersistentFlags().StringVar(&c.data, "data",
-		"", "data `directory` of the node (default: $COHORT_DATA, the only one under ./cohort-data, or "+serviceDataDir+")")
+		"", "data `directory` of the node (default: $COHORT_DATA, the only one under ./cohort-data, or that of the service)")
 	root.PersistentFlags().BoolVar(&c.json, "json", false, "print JSON")
 	_ = root.MarkPersistentFlagDirname("data") // fails only for an unknown flag
 
@@ -160,7 +160,7 @@ under /usr/share/doc/cohort.`,
 		}
 	}
 
-	add(groupRun, devCommand(), initCommand(c), runCommand(), checkCommand(c, serviceConfigFile), showConfigCommand(c), convertCommand(c))
+	add(groupRun, devCommand(), initCommand(c), runCommand(), checkCommand(c), showConfigCommand(c), convertCommand(c))
 	add(groupInspect, c.statusCommand(), c.membersCommand(), c.legionCommand(), c.locksCommand(), c.eventsCommand(), c.daemonsCommand(),
 		c.logsCommand(), c.cronCommand(), c.authCommand(), c.alarmCommand())
 	add(groupManage, c.lockCommand(), c.limitCommand(), c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.leaveCommand(),

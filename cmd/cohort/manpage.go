@@ -57,6 +57,12 @@ lists the options.
 .TP
 .I ` + serviceDataDir + `
 The data directory of the systemd service.
+.TP
+.I /etc/cohort/gateway.ini
+The configuration of cohort-gateway.service.
+.TP
+.I ` + gatewayDataDir + `
+Its data directory. Commands use it by default only if no voter is configured on the machine.
 .SH SEE ALSO
 https://github.com/cohortd/cohort
 `

@@ -340,8 +340,8 @@ func (c *cli) findDataDir() (string, error) {
 	}
 
 	paths, _ := filepath.Glob(filepath.Join("cohort-data", "*", "identity")) // the pattern is valid
-	if len(paths) == 0 && c.fallbackDir != "" {
-		service := filepath.Join(c.fallbackDir, "identity")
+	if len(paths) == 0 && c.service.dataDir != "" {
+		service := filepath.Join(c.service.dataDir, "identity")
 		if _, err := os.Lstat(service); !errors.Is(err, fs.ErrNotExist) {
 			paths = []string{service}
 		}
