@@ -28,6 +28,7 @@ func TestVirtualMachine(t *testing.T) {
 	t.Run("needrestart", m.testNeedrestart)
 	t.Run("clock skew", m.testClockSkew)
 	t.Run("quotas", m.testQuotas)
+	t.Run("gateway", m.testGateway)
 	t.Run("reboot", m.testReboot)
 	t.Run("power cut", m.testPowerCut)
 }
