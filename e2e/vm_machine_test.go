@@ -401,7 +401,7 @@ func (s *vmScenario) reset(setup vmSetup) {
 		s.powerOn(s.t)
 	}
 	if s.t.Failed() {
-		s.t.Logf("journal of the machine:\n%s", s.journal("-o short-monotonic -n 80 | cut -c 1-400"))
+		s.t.Logf("journal of the machine:\n%s", s.journal("-o short-monotonic | tail -n 80 | cut -c 1-400"))
 	}
 
 	units, remove := "", ""
