@@ -7,8 +7,9 @@ import "github.com/cohortd/cohort/internal/host"
 // field is false if the leader is unknown or unreachable.
 //
 // The proposer is normally the raft leader. If the leader is not a member of the legion, it cannot decrypt the legion's
-// announcements, and the live member with the lowest ID proposes instead. Two simultaneous proposers are safe: the state
-// machine checks the precondition of every command, and every proposer waits for the full lease.
+// announcements, and the live member with the lowest ID proposes instead. Arbiters are skipped, because the proposer's
+// timing and preemption settings apply, and a node that only follows the lord usually lacks them. Two simultaneous proposers
+// are safe: the state machine checks the precondition of every command, and every proposer waits for the full lease.
 //
 // A node that receives announcements from less than a quorum (after a partition, or because its legion secret differs)
 // must not replace a lord that other members still vote for. A node that is alive but no longer announces itself has
@@ -26,7 +27,7 @@ func (v *View) ShouldPropose(self string, isLeader bool, leader host.Member) boo
 	}
 
 	for _, m := range v.Members { // sorted by ID
-		if m.Alive && m.Fresh {
+		if m.live() && !m.Arbiter() {
 			return m.ID == self
 		}
 	}
