@@ -119,8 +119,8 @@ e2e: tools ## the long fault tests
 	$(GO) test -count=1 -timeout 5m -run UnderChaos ./cachefsm -v -chaos.seeds=200
 	RAPID_CHECKS=1000 $(GO) test -count=1 -timeout 15m $$(grep -rl pgregory.net/rapid --include=*_test.go . | xargs dirname | sort -u)
 
-COMPOSE_TEST ?= (TestCompose|TestComposeQuickStart|TestComposeReplaceWeb|TestSystemd|TestThreeHosts|TestTutorial|TestEssentials)
-compose-test: ## the quick start of the README; docker-compose.yml with the lord killed, partitioned, paused and restarted, and the web container replaced; examples/three-hosts; the package under systemd; the tutorial; and Essentials
+COMPOSE_TEST ?= (TestCompose|TestComposeQuickStart|TestComposeReplaceWeb|TestComposeScalesGateways|TestSystemd|TestThreeHosts|TestTutorial|TestEssentials)
+compose-test: ## the quick start of the README; docker-compose.yml with the lord killed, partitioned, paused and restarted, and the web container replaced; examples/three-hosts; examples/gateways; the package under systemd; the tutorial; and Essentials
 	sh e2e/tools.sh compose
 	bash e2e/base-images.sh
 	$(GO) test -count=1 -timeout 60m -tags compose -run '^$(COMPOSE_TEST)$$' -v ./e2e

@@ -10,16 +10,18 @@ import (
 
 // Compose 2 tries to pull a missing image before it builds any, and prints an error for each service that uses it.
 func TestDemoImageIsNeverPulled(t *testing.T) {
-	var file struct {
-		Services map[string]map[string]any
-	}
-	if err := yaml.Unmarshal([]byte(readPage(t, "docker-compose.yml")), &file); err != nil || len(file.Services) == 0 {
-		t.Fatalf("found %d services: %v", len(file.Services), err)
-	}
+	for _, path := range []string{"docker-compose.yml", "examples/gateways/docker-compose.yml"} {
+		var file struct {
+			Services map[string]map[string]any
+		}
+		if err := yaml.Unmarshal([]byte(readPage(t, path)), &file); err != nil || len(file.Services) == 0 {
+			t.Fatalf("found %d services in %s: %v", len(file.Services), path, err)
+		}
 
-	for name, service := range file.Services {
-		if service["image"] == "cohort-demo" && service["pull_policy"] != "never" {
-			t.Errorf("pull_policy of %s = %v, want never", name, service["pull_policy"])
+		for name, service := range file.Services {
+			if service["image"] == "cohort-demo" && service["pull_policy"] != "never" {
+				t.Errorf("pull_policy of %s in %s = %v, want never", name, path, service["pull_policy"])
+			}
 		}
 	}
 }

@@ -339,6 +339,7 @@ type composeProject struct {
 	dashboard map[string]string // likewise, for the API listener
 
 	file   string
+	dir    string   // the project directory
 	images []string // are removed with the project
 }
 
@@ -347,7 +348,7 @@ const shippedComposeFile = "../docker-compose.yml"
 // newComposeProject returns the shipped docker-compose.yml with free ports. It starts nothing.
 func newComposeProject(t *testing.T) *composeProject {
 	c := &composeProject{
-		t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()), file: shippedComposeFile,
+		t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()), file: shippedComposeFile, dir: "..",
 		http: map[string]string{}, memcached: map[string]string{}, dashboard: map[string]string{},
 	}
 
@@ -380,7 +381,7 @@ func (c *composeProject) environ() []string {
 }
 
 func (c *composeProject) compose(args ...string) string {
-	cmd := exec.Command("docker-compose", append([]string{"-p", c.project, "-f", c.file, "--project-directory", ".."}, args...)...)
+	cmd := exec.Command("docker-compose", append([]string{"-p", c.project, "-f", c.file, "--project-directory", c.dir}, args...)...)
 	cmd.Env = c.environ()
 	out, err := cmd.CombinedOutput()
 	if err != nil {
