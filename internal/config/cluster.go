@@ -38,7 +38,7 @@ func (p *clusterParser) options() []option {
 		},
 		{
 			name: "cluster-expect",
-			help: "N: total number of nodes. A new cluster bootstraps when this many have found each other, " +
+			help: "N: total number of nodes, without clients. A new cluster bootstraps when this many have found each other, " +
 				"and a legion needs a majority of them by default",
 			group: groupCluster,
 			set:   setInt(&c.Cluster.Expect, 1, 1000),
@@ -83,14 +83,15 @@ func (p *clusterParser) options() []option {
 		},
 		{
 			name:        "cluster-role",
-			help:        "voter|client: a client does not vote and stores no Raft log",
+			help:        "voter|client: a client stores the Raft logs like a voter, but does not vote",
 			group:       groupCluster,
 			defaultText: "voter",
 			set:         setChoice(&c.Cluster.Client, "voter", "client"),
 		},
 		{
-			name:        "cluster-reap",
-			help:        "TIME: how long an unreachable node remains a voter; `cohort forget` removes it immediately",
+			name: "cluster-reap",
+			help: "TIME: how long an unreachable node remains a voter; `cohort forget` removes it immediately. " +
+				"A client that is down is removed after 5 minutes, or after this time if it is shorter",
 			group:       groupCluster,
 			defaultText: "24h",
 			set:         setPositiveDuration(&c.Raft.ReapAfter),

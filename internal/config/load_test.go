@@ -269,7 +269,7 @@ func ExampleHelp() {
 	// Output:
 	// cluster:
 	//   --cluster-role voter|client
-	//       a client does not vote and stores no Raft log (default voter)
+	//       a client stores the Raft logs like a voter, but does not vote (default voter)
 }
 
 // A reload uses the file contents that were validated, even if the file has changed since.
