@@ -108,6 +108,10 @@ func (s *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew
 		return o.node, false
 	}
 
+	if s.latest[o.node] == nil {
+		s.forgetSilent(now)
+	}
+
 	s.latest[o.node] = &latestAnnouncement{
 		announcement: a,
 		incarnation:  o.incarnation,
@@ -116,6 +120,17 @@ func (s *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew
 		sealed:       append([]byte(nil), msg...),
 	}
 	return o.node, true
+}
+
+// forgetSilent drops the state of the senders that have been silent for forgetAfter. Clients that an autoscaler replaces
+// never return, and would otherwise accumulate.
+func (s *memberSet) forgetSilent(now clock.Reading) {
+	for id, a := range s.latest {
+		if now.MinSince(a.receivedAt) >= forgetAfter {
+			delete(s.latest, id)
+			delete(s.opener.peers, id)
+		}
+	}
 }
 
 // freshAnnouncements returns the latest sealed announcement of each node that is not stale. A stale one must not be
