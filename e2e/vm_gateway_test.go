@@ -214,6 +214,8 @@ func (s *gatewayScenario) checkProcess() {
 }
 
 // checkMemoryBound checks that the gateway defends itself at its MemoryMax. It lowers that, to keep the flood short.
+// The flood waits until the gateway has read each batch. The kernel's socket buffers count toward MemoryMax too, and the node
+// does not bound them.
 func (s *gatewayScenario) checkMemoryBound() {
 	s.t.Helper()
 	const memoryMax = 160 << 20
@@ -231,7 +233,7 @@ func (s *gatewayScenario) checkMemoryBound() {
 	var match []string
 	s.await("the gateway finds its memory scarce", func() bool {
 		err := s.bridge.inside(func() error {
-			for range 400 {
+			for range 200 {
 				conn, err := net.DialTimeout("tcp", "10.77.0.1:80", 10*time.Second)
 				if err != nil {
 					return err
@@ -243,8 +245,9 @@ func (s *gatewayScenario) checkMemoryBound() {
 			return nil
 		})
 		if err != nil {
-			s.t.Logf("flood: %v", err)
+			s.t.Fatalf("flood: %v", err)
 		}
+		s.awaitScript(`awk '$1 == "sock" { exit $2 > 4000000 }' /sys/fs/cgroup/system.slice/cohort-gateway.service/memory.stat`)
 
 		match = limit.FindStringSubmatch(s.journal("-o cat -u cohort-gateway"))
 		return match != nil
