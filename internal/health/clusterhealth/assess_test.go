@@ -157,12 +157,12 @@ func TestAssessFindsProblemsAndTolerance(t *testing.T) {
 	}
 }
 
-func TestAssessIgnoresClientThatIsDownUnlessItIsInLegion(t *testing.T) {
-	client := observed{Member: host.Member{ID: "id4", Name: "c", Control: host.Nonvoter}, report: &Report{}}
+func TestAssessIgnoresClientThatIsDownUnlessItCanBeLord(t *testing.T) {
+	client := observed{Member: host.Member{ID: "id4", Name: "c", Control: host.Nonvoter, Client: true}, report: &Report{Legions: []Legion{{Name: "web"}}}}
 	if got := brief(assess(append(healthyNodes(3), client), "")); got != "healthy 1" {
 		t.Errorf("assess = %s, want no problem", got)
 	}
-	client.report.Legions = []Legion{{Name: "web"}}
+	client.report.Legions = []Legion{{Name: "web", CanBeLord: true}}
 	if got := brief(assess(append(healthyNodes(3), client), "")); got != "degraded 1, node-down c" {
 		t.Errorf("assess = %s, want the client to be down", got)
 	}
@@ -230,7 +230,7 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 			Followers: []Follower{{ID: "id2", Lag: 4, LastContact: 5, Stalled: 6}},
 		}},
 		Legions: []Legion{{
-			Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Blocked: true, Suspended: true, Ended: true,
+			CanBeLord: true, Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Blocked: true, Suspended: true, Ended: true,
 			Unhealthy: "unhealthy", Notice: "notice",
 			Members:     []LegionMember{{ID: "id2", Ineligible: true, HeldDown: true, WasHeldDown: true, CheckError: "error"}},
 			Maintenance: lord.Maintenance{Stopped: true, Paused: true, Seq: 10},
