@@ -43,8 +43,9 @@ type Limit struct {
 	Fallbacks         uint64 `json:"fallbacks"` // requests decided by the unavailable policy
 	Errors            uint64 `json:"errors"`
 
-	Fallback bool     `json:"fallback"`          // this node is applying the unavailable policy now
-	Differs  []string `json:"differs,omitempty"` // names of the nodes that define the limit differently
+	Fallback bool     `json:"fallback"`           // this node is applying the unavailable policy now
+	NoShare  bool     `json:"no_share,omitempty"` // it is a client that has not joined, so unavailable=local admits nothing
+	Differs  []string `json:"differs,omitempty"`  // names of the nodes that define the limit differently
 }
 
 // LimitPlan is one plan of a [Limit].

@@ -11,6 +11,7 @@ import (
 type LeaveResponse struct {
 	Node    string   `json:"node"`
 	Voters  []string `json:"voters"`            // names of the remaining voters
+	Client  bool     `json:"client,omitempty"`  // the node has cluster-role = client
 	Warning string   `json:"warning,omitempty"` // set if the departure could not be recorded in the data directory
 }
 
@@ -23,7 +24,7 @@ func (c *Client) Leave(ctx context.Context) (LeaveResponse, error) {
 }
 
 // MemberStatus returns the status of any node of the cluster, given by name or ID. It does not need a quorum. If that
-// node does not respond, the kind of the error is [NoQuorum].
+// node does not respond, the kind of the error is [NoQuorum]. It is [Conflict] for the ID of a client that has been stopped.
 //
 // Unstable: see the package documentation.
 func (c *Client) MemberStatus(ctx context.Context, node string) (Status, error) {

@@ -2253,6 +2253,7 @@ components:
           type: array
           description: names of the remaining voters
           items: {type: string}
+        client: {type: boolean, description: "the node has cluster-role = client"}
         warning:
           type: string
           description: set if the departure could not be recorded in the data directory
@@ -2478,6 +2479,7 @@ components:
           format: int64
           description: requests decided by the unavailable policy
         errors: {type: integer, format: int64}
+        no_share: {type: boolean, description: "this node is a client that has not joined, so unavailable=local admits nothing"}
         fallback:
           type: boolean
           description: this node is applying the unavailable policy now

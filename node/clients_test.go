@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/legion/lock"
@@ -131,6 +132,9 @@ func TestClientThatIsNoMemberHasNoShareAndIsNotReady(t *testing.T) {
 		for _, b := range []*simMachine{left, fresh} {
 			b.wantStatuses("/api/k", "503")
 			w.wantReadyz(0, b, http.StatusServiceUnavailable, "has not joined")
+			if !b.running().limiter.List()[0].NoShare {
+				t.Errorf("%s does not report that it has no share", b.name)
+			}
 		}
 
 		w.wantReadyz(0, killed, http.StatusOK, "")
@@ -269,6 +273,26 @@ func TestClientStopsInTimeWithoutQuorum(t *testing.T) {
 
 		voters[1].start()
 		w.wantNonvoters(cachefsm.ClientReapAfter+time.Minute, voters[0], 0)
+	})
+}
+
+// A rollout continues without a client that was stopped, but must not mistake one that has failed for it.
+func TestOnlyClientThatIsRequestedToStopLeaves(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		voter := w.startReady(3)[0]
+		gateways := w.startGateways(2)
+		stopped, failed := gateways[0], gateways[1]
+		stopped.stop()
+		failed.running().shutdown() // as when a required daemon exits
+		<-failed.done
+		failed.markDead()
+		time.Sleep(time.Second)
+
+		w.wantNonvoters(0, voter, 1)
+		_, err := voter.running().members.Status(t.Context(), stopped.id)
+		wantAPIError(t, err, api.Conflict, "n4 has been stopped")
+		_, err = voter.running().members.Status(t.Context(), failed.id)
+		wantAPIError(t, err, api.NoQuorum, "n5 is down")
 	})
 }
 

@@ -35,11 +35,12 @@ func (n *Node) maxDefaultQuorum() int {
 	return len(voters)/2 + 1
 }
 
-// leaveOnStop is the component that makes a client leave the cluster when it stops, but not for a reload or an upgrade.
+// leaveOnStop is the component that makes a client leave the cluster when it is requested to stop. A client that is
+// reloaded or upgraded stays a member. So does one that fails, so that status and rollouts show it as down.
 func (n *Node) leaveOnStop(ctx context.Context, ready func()) error {
 	ready()
 	<-ctx.Done()
-	if n.upgrader.pending() {
+	if n.upgrader.pending() || !n.stopRequested.Load() {
 		return nil
 	}
 

@@ -186,7 +186,7 @@ type Node struct {
 	opened               atomic.Bool // all components are built, so the host application may call the node
 	up                   atomic.Bool // all components are ready
 	stopping             atomic.Bool
-	stopRequested        atomic.Bool           // the context of Run is done
+	stopRequested        atomic.Bool           // the context of Run is done, or was during the last upgrade
 	exit                 atomic.Pointer[error] // result of Run, if a hook or need-app stopped the node
 	requiredDaemonExited atomic.Bool           // a required daemon has exited
 }
@@ -381,6 +381,7 @@ func (n *Node) runOpened(ctx context.Context, up func()) error {
 		if n.upgrader.resumed != nil {
 			n.upgrader.reportResumed()
 			if n.upgrader.resumed.ExitRequested {
+				n.stopRequested.Store(true)
 				n.shutdown()
 			}
 		}

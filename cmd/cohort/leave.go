@@ -37,8 +37,10 @@ down, use "cohort forget".`,
 				if len(r.Voters) == 2 {
 					fmt.Fprintln(w, "two voters tolerate no failure; to remove another, use `cohort leave` again")
 				}
-				fmt.Fprintln(w,
-					"next: update cluster-expect and cluster-join on the remaining nodes, and run\n`cohort reload --all` on one of them")
+				if !r.Client {
+					fmt.Fprintln(w,
+						"next: update cluster-expect and cluster-join on the remaining nodes, and run\n`cohort reload --all` on one of them")
+				}
 				if r.Warning != "" {
 					fmt.Fprintln(w, "warning:", r.Warning)
 				}

@@ -312,7 +312,10 @@ func printLimits(w io.Writer, s api.Status, verbose bool) {
 			fmt.Fprintf(w, "limit %s: would have refused %s on this node\n", l.Name, pluralize(int(l.ShadowRefused), "request"))
 		}
 
-		if l.Fallback {
+		switch {
+		case l.NoShare:
+			fmt.Fprintf(w, "limit %s: responding with 503: this client has not joined the cluster, and has no share\n", l.Name)
+		case l.Fallback:
 			fmt.Fprintf(w, "limit %s: applying unavailable=%s: this node has no quorum\n", l.Name, l.Unavailable)
 		}
 

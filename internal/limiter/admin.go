@@ -77,6 +77,7 @@ func (l *Limiter) List() []api.Limit {
 			Fallbacks:         lim.fallbacks.Load(),
 			Errors:            lim.errors.Load(),
 			Fallback:          l.lostQuorum(),
+			NoShare:           lim.Unavailable == Local && l.lostQuorum() && !l.UsesLocalShare(),
 			Differs:           lim.differingNodes(),
 			Waiting:           lim.waiting.Load(),
 			Waited:            lim.waited.Load(),

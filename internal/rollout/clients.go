@@ -17,7 +17,8 @@ import (
 
 var errStopRequested = errors.New("the node has been requested to stop")
 
-// stopObserver remembers the nodes that have reported a requested stop, because they report it only briefly.
+// stopObserver remembers the nodes that have reported a requested stop, because they report it only briefly. For a client
+// that has stopped and left, MemberStatus returns errStopRequested.
 type stopObserver struct {
 	memberClient
 	stopped sync.Map // the keys are node IDs
@@ -27,6 +28,11 @@ func (o *stopObserver) MemberStatus(ctx context.Context, id string) (api.Status,
 	s, err := o.memberClient.MemberStatus(ctx, id)
 	if err == nil && s.StopRequested {
 		o.stopped.Store(id, true)
+	}
+
+	if e, ok := errors.AsType[*api.Error](err); ok && e.Kind == api.Conflict { // the client has left
+		o.stopped.Store(id, true)
+		return s, errStopRequested
 	}
 	return s, err
 }

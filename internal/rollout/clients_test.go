@@ -26,6 +26,7 @@ type tieredNode struct {
 	restarts       bool          // one second after its death
 	dies           time.Duration // this long after its reload, if positive
 	unhealthy      bool          // after its reload
+	leaves         bool          // its death is a requested stop that no poll has seen
 }
 
 func newTieredCluster() *tieredCluster {
@@ -46,6 +47,9 @@ func (n *tieredNode) hasRestarted() bool { return n.restarts && n.diedBefore(tim
 
 func (n *tieredNode) call() error {
 	time.Sleep(10 * time.Millisecond)
+	if n.diedBefore(0) && n.leaves {
+		return api.Errorf(api.Conflict, "the client has left")
+	}
 	if n.diedBefore(0) && !n.hasRestarted() {
 		return api.Errorf(api.NoQuorum, "no response")
 	}
@@ -146,6 +150,20 @@ func TestRolloutSkipsOnlyClientsThatChangeHasNotHarmed(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestRolloutSkipsAtOnceClientThatIsStoppedDuringItsReload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTieredCluster()
+		c.nodes["c1"].dies = time.Millisecond
+		c.nodes["c1"].leaves = true
+
+		start := time.Now()
+		_, got, err := c.rollOut(t.Context())
+		if took := time.Since(start); got != "c1 skipped down" || err != nil || took > 10*time.Second {
+			t.Errorf("after %v: %s, error %v; want c1 to be skipped without a timeout", took, got, err)
+		}
+	})
 }
 
 func TestRolloutWaitsUntilSurvivorOutlastsLostClient(t *testing.T) {

@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -45,6 +46,8 @@ func WaitUpgraded(ctx context.Context, status func(context.Context) (api.Status,
 		s, err := status(attempt)
 		cancel()
 		switch {
+		case errors.Is(err, errStopRequested):
+			return after, err
 		case err != nil:
 		case s.Incarnation != before.Incarnation || upgradeCount(s) > upgradeCount(before):
 			after = s

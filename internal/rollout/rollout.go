@@ -375,6 +375,8 @@ func waitForStatus(ctx context.Context, client memberClient, id string, timeout 
 		switch {
 		case err == nil && ok(s):
 			return s, nil
+		case errors.Is(err, errStopRequested):
+			return s, err
 		case time.Since(start) <= timeout:
 		case err == nil:
 			return s, fmt.Errorf("timed out after %v", timeout)

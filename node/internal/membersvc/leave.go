@@ -71,6 +71,7 @@ func (s *Service) Leave(ctx context.Context) (api.LeaveResponse, error) {
 	}
 
 	r := api.LeaveResponse{Node: name}
+	r.Client = slices.ContainsFunc(members, func(m host.Member) bool { return m.Self && m.IsClient() })
 	for _, id := range voters {
 		r.Voters = append(r.Voters, groups[0].MemberName(id))
 	}

@@ -3,9 +3,11 @@ package membersvc
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/host"
 )
 
@@ -69,6 +71,8 @@ func relay[Req, Resp any](ctx context.Context, h *host.Host, method host.Method[
 	}
 
 	switch {
+	case !to.Alive && hasStopped(h, node):
+		return resp, errorf(api.Conflict, "client %s has been stopped, and has left the cluster", h.Name(node))
 	case to.ID == "":
 		return resp, errorf(api.NotFound, "node %s is not a member of the cluster", node)
 	case !to.Alive:
@@ -83,4 +87,11 @@ func relay[Req, Resp any](ctx context.Context, h *host.Host, method host.Method[
 		return resp, errorf(api.Conflict, "node %s runs an older version of cohort; run the command there", to.Name)
 	}
 	return resp, errorf(api.NoQuorum, "node %s did not respond: %v", to.Name, err)
+}
+
+// hasStopped reports whether id is the ID of a client that announced its departure before it exited.
+func hasStopped(h *host.Host, id string) bool {
+	return slices.ContainsFunc(h.Gossiped(), func(m cluster.Member) bool {
+		return m.ID == id && !m.Alive && m.Meta.Client && m.Meta.Leaving
+	})
 }
