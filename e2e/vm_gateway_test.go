@@ -260,7 +260,7 @@ func (s *gatewayScenario) checkMemoryBound() {
 // checkDefaultNode checks which node a command without --data uses. It removes the machine's voter.
 func (s *gatewayScenario) checkDefaultNode() {
 	s.t.Helper()
-	const printNode = `cohort status --json | grep -o '"node": *"[^"]*"' | head -n 1 | cut -d '"' -f 4`
+	const printNode = `cohort status --json 2>/dev/null | grep -o '"node": *"[^"]*"' | head -n 1 | cut -d '"' -f 4`
 	if got := s.run(s.t, printNode); got != "vm" {
 		s.t.Errorf("beside a voter, status uses the node %q, want vm", got)
 	}
