@@ -25,6 +25,9 @@ func TestDashboardWithThirtyNodesInBrowser(t *testing.T) {
 		if i < 3 {
 			return []string{"--legion", fmt.Sprint("jobs ", 100*(i+1))}
 		}
+		if i%5 == 0 {
+			return []string{"--cluster-role", "client", "--legion", "jobs 0"}
+		}
 		return []string{"--cluster-role", "client"}
 	})
 
@@ -53,6 +56,10 @@ func TestDashboardWithThirtyNodesInBrowser(t *testing.T) {
 
 	b.await("[data-health=healthy] [data-notice=clients-down]", "n5, n12 and n29")
 	b.await(`[data-clients="24"]`, "24 clients")
+	if lanes := b.page.MustElements(".lane-name"); len(lanes) != 3 {
+		t.Errorf("the legion has %d lanes, want one for each voter", len(lanes))
+	}
+
 	wantRows := func(want []string) {
 		t.Helper()
 		rows := b.page.MustEval(`() => [...document.querySelectorAll("#nodes [data-node]")].map(e => e.dataset.node).join(" ")`).Str()

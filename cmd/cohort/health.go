@@ -222,6 +222,7 @@ func printLegionHealth(w io.Writer, s api.Status) {
 		return
 	}
 
+	_, folded := foldClients(s.Health)
 	fmt.Fprintln(w, "LEGION\tLORD\tEPOCH\tMEMBERS UP\tQUORUM\tMAY FAIL\tDAEMONS")
 	for _, l := range s.Health.Legions {
 		var daemons []string
@@ -230,7 +231,7 @@ func printLegionHealth(w io.Writer, s api.Status) {
 		}
 		slices.Sort(daemons)
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n",
-			l.Name, cmp.Or(l.Lord, "NONE"), orDash(l.Epoch), orDash(strings.Join(l.Members, " ")), orDash(l.Quorum), l.FailureTolerance,
+			l.Name, cmp.Or(l.Lord, "NONE"), orDash(l.Epoch), orDash(formatNodeList(l.Members, folded)), orDash(l.Quorum), l.FailureTolerance,
 			orDash(strings.Join(daemons, ", ")))
 	}
 

@@ -161,3 +161,30 @@ cache  n1      n1      n2 n3 n10 n31 + 26 clients  0     0        0    0
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }
+
+func TestStatusFoldsClientsThatAreArbiters(t *testing.T) {
+	s := statusWithClients(7)
+	s.Health.Nodes[0].Name = "voter"
+	s.Health.Legions = []api.LegionHealth{{Name: "jobs", Lord: "voter", Members: []string{"voter"}}}
+	s.Legions = []api.Legion{{Name: "jobs", Lord: "voter"}}
+	for _, n := range s.Health.Nodes {
+		m := api.LegionMember{Node: n.Name, Arbiter: true, Vote: "voter"}
+		if n.Name == "voter" || n.Name == "n2" {
+			m = api.LegionMember{Node: n.Name, Valor: 1, Vote: "voter"}
+		}
+		s.Legions[0].Members = append(s.Legions[0].Members, m)
+		if n.Role == "client" {
+			s.Health.Legions[0].Members = append(s.Health.Legions[0].Members, n.Name)
+		}
+	}
+
+	got := strings.Join(strings.Fields(alignColumns(func(w io.Writer) {
+		printLegionHealth(w, s)
+		printLegions(w, s)
+	})), " ")
+	for _, want := range []string{"voter + 7 clients", "NOTE voter 1 voter n2 1 voter 6 clients 0 voter arbiter"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("got %q, want it to contain %q", got, want)
+		}
+	}
+}

@@ -152,13 +152,13 @@ func printGroups(w io.Writer, s api.Status) {
 	fmt.Fprintln(w, "GROUP\tLEADER\tVOTERS\tNON-VOTERS\tTERM\tAPPLIED\tOPS\tBATCHES")
 	for _, g := range s.RaftGroups {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%d\n",
-			g.Name, orDash(g.Leader), orDash(strings.Join(g.Voters, " ")), orDash(formatNonVoters(g.NonVoters, folded)), g.Term, g.AppliedIndex,
+			g.Name, orDash(g.Leader), orDash(strings.Join(g.Voters, " ")), orDash(formatNodeList(g.NonVoters, folded)), g.Term, g.AppliedIndex,
 			g.Ops, g.Batches)
 	}
 }
 
-// formatNonVoters lists the names, with a count in place of those that are among the folded clients.
-func formatNonVoters(names []string, folded []api.NodeHealth) string {
+// formatNodeList lists the names, with a count in place of those that are among the folded clients.
+func formatNodeList(names []string, folded []api.NodeHealth) string {
 	listed := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
 		return slices.ContainsFunc(folded, func(n api.NodeHealth) bool { return n.Name == name })
 	})
@@ -200,8 +200,7 @@ func printLegions(w io.Writer, s api.Status) {
 			fmt.Fprintf(w, "warning: %s\n", l.Warning)
 		}
 
-		members := slices.Clone(l.Members)
-		slices.SortFunc(members, func(a, b api.LegionMember) int { return natural.Compare(a.Node, b.Node) })
+		members, arbiters := foldArbiters(l.Members, s.Health)
 		fmt.Fprintln(w, "NODE\tVALOR\tVOTES FOR\tNOTE")
 		for _, m := range members {
 			var notes []string
@@ -236,7 +235,33 @@ func printLegions(w io.Writer, s api.Status) {
 			}
 			fmt.Fprintf(w, "%s\t%d\t%s\t%s\n", m.Node, m.Valor, orDash(m.Vote), strings.Join(notes, ", "))
 		}
+
+		for _, vote := range slices.SortedFunc(maps.Keys(arbiters), natural.Compare) {
+			fmt.Fprintf(w, "%s\t0\t%s\tarbiter\n", pluralize(arbiters[vote], "client"), orDash(vote))
+		}
 	}
+}
+
+// foldArbiters returns the members of a legion that have a row each, with the clients last. It counts the arbiters among the
+// clients that foldClients folds, by their vote.
+func foldArbiters(members []api.LegionMember, h api.Health) (listed []api.LegionMember, arbiters map[string]int) {
+	_, folded := foldClients(h)
+	arbiters = map[string]int{}
+	var clients []api.LegionMember
+
+	byName := func(a, b api.LegionMember) int { return natural.Compare(a.Node, b.Node) }
+	for _, m := range slices.SortedFunc(slices.Values(members), byName) {
+		isThisClient := func(n api.NodeHealth) bool { return n.Name == m.Node && n.Role == "client" }
+		switch {
+		case m.Arbiter && slices.ContainsFunc(folded, isThisClient):
+			arbiters[m.Vote]++
+		case slices.ContainsFunc(h.Nodes, isThisClient):
+			clients = append(clients, m)
+		default:
+			listed = append(listed, m)
+		}
+	}
+	return append(listed, clients...), arbiters
 }
 
 func formatVotes(l api.Legion) string {

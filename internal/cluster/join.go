@@ -235,12 +235,15 @@ func (c *Cluster) resolveJoin(ctx context.Context) ([][]netip.AddrPort, []error)
 }
 
 // addDeadMembers adds the addresses of dead members, which memberlist forgets during a long partition. It reports
-// whether there were any. A client is omitted: its address may belong to another machine by now, and it joins the voters
-// itself if it returns.
+// whether there were any. A client is omitted unless it still has a connection: its address may belong to another machine
+// by now, and it joins the voters itself if it returns.
 func (c *Cluster) addDeadMembers(add func(string)) bool {
 	lost := 0
 	for _, m := range c.Members() {
-		if !m.Alive && !m.Meta.Client && lost < maxDeadToRejoin {
+		if m.Alive || lost == maxDeadToRejoin {
+			continue
+		}
+		if !m.Meta.Client || c.Linked(m.ID, m.Incarnation) {
 			add(m.Addr)
 			lost++
 		}

@@ -84,7 +84,11 @@ function timeline(cluster, legion, events) {
     const width = Math.max(to - from, 0.6); // keeps a short term visible
     return { lord: lordOf(event), x: Math.min(from, 100 - width), width, current: !next && lordOf(event) === legion.lord };
   });
-  const nodes = [...new Set([...legion.members, ...terms.map((t) => t.lord).filter(Boolean)])].sort(compareNames);
+  // A client has a lane only if it can be lord, or has been.
+  const isClient = (name) => cluster.status.health.nodes.some((n) => n.name === name && n.role === "client");
+  const members = legion.members.filter((name) => !isClient(name) || legion.candidates?.includes(name));
+  const nodes = [...new Set([...members, ...terms.map((t) => t.lord).filter(Boolean)])]
+    .sort((a, b) => isClient(a) - isClient(b) || compareNames(a, b));
   return h("div.lanes", { role: "img", "aria-label": "Timeline of the lords; the list of changes has the same information" },
     nodes.map((node) => [
       h("span.lane-name", null, node),

@@ -9,7 +9,6 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/internal/sys/natural"
 )
 
 // legionView is a legion as one member reports it.
@@ -171,10 +170,18 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 		}
 	}
 
-	slices.SortFunc(out.Members, natural.Compare)
-	slices.SortFunc(out.Candidates, natural.Compare)
+	slices.SortFunc(out.Members, a.compareNames)
+	slices.SortFunc(out.Candidates, a.compareNames)
 	out.FailureTolerance = min(a.spare("legion "+name, working, v.Quorum), max(len(out.Candidates)-1, 0))
 	return out
+}
+
+// compareNames orders the names of nodes as a.nodes is ordered, with the voters first.
+func (a *assessment) compareNames(x, y string) int {
+	position := func(name string) int {
+		return slices.IndexFunc(a.nodes, func(o observed) bool { return o.Name == name })
+	}
+	return cmp.Compare(position(x), position(y))
 }
 
 // addNoLord reports a legion without a lord. blameDown states that a member that is down, if there is one, is the cause.

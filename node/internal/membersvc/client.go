@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// stopLeaveTimeout is the longest time that LeaveAsClient adds to a shutdown. It outlasts an election.
-	stopLeaveTimeout = 4 * time.Second
+	// stopLeaveTimeout is the longest time that LeaveAsClient adds to a shutdown. It outlasts an election. If the
+	// other nodes stop meanwhile, the last gossip message waits for another second.
+	stopLeaveTimeout = 3500 * time.Millisecond
 	// announceTime is how long gossip normally needs to reach every node.
 	announceTime = 500 * time.Millisecond
 )
