@@ -276,7 +276,7 @@ func TestClientStopsInTimeWithoutQuorum(t *testing.T) {
 	})
 }
 
-// A rollout continues without a client that was stopped, but must not mistake one that has failed for it.
+// A rollout continues without a client that was stopped, but must detect one that has failed.
 func TestOnlyClientThatIsRequestedToStopLeaves(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		voter := w.startReady(3)[0]

@@ -42,16 +42,19 @@ func (c *limitClients) keepBusy(names string) {
 
 func (w *allowanceWorkload) start() {
 	w.keepBusy("window,quota")
-	for _, b := range w.machines() {
-		w.eventually(recoveryTime, b.name+" admits from memory", func() bool {
+
+	// A small limit has room for only one allowance per voter, which any node may get.
+	w.eventually(recoveryTime, "as many nodes as there are voters admit from memory", func() bool {
+		holders := 0
+		for _, b := range w.machines() {
 			for _, l := range b.running().limiter.List() {
-				if l.Name == "window" {
-					return l.AllowedFromMemory > 0
+				if l.Name == "window" && l.AllowedFromMemory > 0 {
+					holders++
 				}
 			}
-			return false
-		})
-	}
+		}
+		return holders >= len(w.voterMachines())
+	})
 
 	w.repeat(time.Second, func(rng *rand.Rand, _ *simMachine, _ *Node) {
 		rng = fork(rng)

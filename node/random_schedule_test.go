@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // faultsPerSchedule is the number of faults that a schedule tries to inject.
@@ -216,6 +217,21 @@ func (s *faultSchedule) waitUntilHealthy() {
 		return !slices.ContainsFunc(s.machines(), func(b *simMachine) bool { return !s.seesAllVote(b) })
 	})
 	s.replacing = false
+	s.forgetReplacedClients()
+}
+
+// forgetReplacedClients saves the 5 minutes until their removal. A client that can be lord degrades the cluster while it is down.
+func (s *faultSchedule) forgetReplacedClients() {
+	operator := s.voterMachines()[0].running()
+	for _, b := range s.all() {
+		if !b.cfg.Cluster.Client || slices.Contains(s.machines(), b) {
+			continue
+		}
+		s.eventually(recoveryTime, b.name+" is removed", func() bool {
+			_ = operator.members.Forget(context.Background(), b.name) // fails until gossip has detected its death
+			return !slices.ContainsFunc(operator.host.Members(), func(m host.Member) bool { return m.Name == b.name })
+		})
+	}
 }
 
 // seesAllVote reports whether b knows a leader of both groups, and exactly the schedule's voters as their live voters. The
