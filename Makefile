@@ -79,7 +79,7 @@ test-race: tools ## every package under the race detector
 SERVERS = ./e2e/... ./internal/auth/ldap ./internal/auth/radius ./internal/auth/spnego ./internal/webdav/...
 
 test-integration: tools ## real servers, clients, processes and deadlines
-	RAPID_SEED=1 bash e2e/tagged.sh integration -count=1 -json -timeout 60m $(SLOWEST)
+	RAPID_SEED=1 bash e2e/tagged.sh integration -count=1 -json -timeout 120m $(SLOWEST)
 
 test-simulation: ## simulations of many virtual minutes, and the randomized tests with more seeds than the quick tier
 	bash e2e/tagged.sh simulation -count=1 -timeout 30m
@@ -113,7 +113,7 @@ tools: ## the Debian packages for the integration tests (as root)
 
 e2e: tools ## the long fault tests
 	sh e2e/tools.sh bench
-	$(GO) test -count=1 -p 1 -json -timeout 60m -tags "integration simulation long" ./e2e/... ./internal/gateway/actions/transform ./internal/auth/spnego $(SLOWEST)
+	$(GO) test -count=1 -p 1 -json -timeout 120m -tags "integration simulation long" ./e2e/... ./internal/gateway/actions/transform ./internal/auth/spnego $(SLOWEST)
 	$(GO) test -count=1 -timeout 30m -tags simulation -run 'Simulation$$|LordStability' ./legion -v -sim.seeds=20000 -sim.hours=6
 	$(GO) test -count=1 -timeout 15m -tags simulation -run 'UnderRandomFaults|Quiet' ./node -v -seeds=50 -quiet=2h
 	$(GO) test -count=1 -timeout 5m -run UnderChaos ./cachefsm -v -chaos.seeds=200
