@@ -114,6 +114,46 @@ func TestThirdPartyModulesHaveOneOwner(t *testing.T) {
 	}
 }
 
+// A directory that has only tests needs no package comment.
+func TestEveryPackageHasDocComment(t *testing.T) {
+	documented := map[string]bool{} // by directory
+	err := fs.WalkDir(os.DirFS(".."), ".", func(name string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case d.IsDir() && name != "." && (strings.HasPrefix(d.Name(), ".") || d.Name() == "testdata"):
+			return fs.SkipDir
+		case !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go"):
+			return nil
+		}
+
+		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join("..", name), nil, parser.PackageClauseOnly|parser.ParseComments)
+		if err != nil {
+			return err
+		}
+
+		// The comment of a command may start with any word.
+		comment := file.Doc.Text()
+		describesCommand := file.Name.Name == "main" && comment != ""
+		describesLibrary := strings.HasPrefix(comment, "Package "+file.Name.Name+" ")
+		dir := filepath.Dir(name)
+		documented[dir] = documented[dir] || describesCommand || describesLibrary
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(documented) == 0 {
+		t.Fatal("found no packages")
+	}
+
+	for _, dir := range slices.Sorted(maps.Keys(documented)) {
+		if !documented[dir] {
+			t.Errorf(`%s has no package comment; write one that starts with "Package NAME" and explains the design`, dir)
+		}
+	}
+}
+
 // importEdge is one import declaration.
 type importEdge struct {
 	file, path string
