@@ -41,8 +41,8 @@ the command line, where it overrides the files:
 A boolean flag means yes on its own, and also accepts a value: --log-debug no.
 It can come before the file: cohort run --log-debug node.ini
 
-Files can be INI, .yaml, .json or .xml. --ini FILE also names a file, and
-FILE:SECTION selects one section.
+Files can be INI, or the experimental .yaml, .json or .xml. --ini FILE also
+names a file, and FILE:SECTION selects one section.
 
 On SIGTERM or SIGINT, the node hands over its leadership, stops its daemons and
 exits with code 0. A second signal terminates it immediately. SIGHUP reloads the

@@ -11,11 +11,12 @@ func (pp *preprocessor) directives() []option {
 	rows := []option{
 		row("set", "NAME=VALUE: same as the line NAME = VALUE", pp.setDirective),
 		row("set-placeholder", "NAME=VALUE: define %(NAME) without setting an option", pp.setDirective, "set-ph"),
-		row("include", "FILE[:SECTION]: include a file here; its extension selects INI, YAML, JSON or XML", pp.includeDirective(syntax.Auto)),
+		row("include", "FILE[:SECTION]: include a file here; its extension selects INI, or the experimental YAML, JSON or XML",
+			pp.includeDirective(syntax.Auto)),
 		row("ini", "[FILE]:SECTION or FILE: include an INI file, or another section of this file", pp.includeDirective(syntax.INI)),
-		row("yaml", "FILE[:SECTION]: include a YAML file", pp.includeDirective(syntax.YAML), "yml"),
-		row("json", "FILE[:SECTION]: include a JSON file", pp.includeDirective(syntax.JSON), "js"),
-		row("xml", "FILE[:ID]: include an XML file", pp.includeDirective(syntax.XML), "xmlconfig"),
+		row("yaml", "FILE[:SECTION]: include a YAML file (experimental)", pp.includeDirective(syntax.YAML), "yml"),
+		row("json", "FILE[:SECTION]: include a JSON file (experimental)", pp.includeDirective(syntax.JSON), "js"),
+		row("xml", "FILE[:ID]: include an XML file (experimental)", pp.includeDirective(syntax.XML), "xmlconfig"),
 		{
 			name:  "inherit",
 			help:  "FILE[:SECTION]: include a file after all other files; its name may contain %(), $() and @()",

@@ -69,7 +69,7 @@ func (p *gatewayParser) options() []option {
 		{
 			name:        "protocol",
 			aliases:     []string{"socket-protocol"},
-			help:        "uwsgi|http|scgi|fastcgi: protocol of the socket option",
+			help:        "uwsgi|http|scgi|fastcgi: protocol of the socket option; scgi and fastcgi are experimental",
 			defaultText: "uwsgi",
 			priority:    true,
 			set:         p.setProtocol,
@@ -83,14 +83,14 @@ func (p *gatewayParser) options() []option {
 		},
 		{
 			name: "scgi-socket",
-			help: "HOST:PORT|PATH: like socket, with the SCGI protocol",
+			help: "HOST:PORT|PATH: experimental listener like socket, with the SCGI protocol",
 			kind: kindAddressList,
 			slot: "listen",
 			set:  p.listenProtocol(gateway.ProtocolSCGI),
 		},
 		{
 			name: "fastcgi-socket",
-			help: "HOST:PORT|PATH: like socket, with the FastCGI protocol",
+			help: "HOST:PORT|PATH: experimental listener like socket, with the FastCGI protocol",
 			kind: kindAddressList,
 			slot: "listen",
 			set:  p.listenProtocol(gateway.ProtocolFastCGI),
@@ -314,8 +314,8 @@ func (p *gatewayParser) options() []option {
 		{
 			name:    subscriptionServer,
 			aliases: []string{"fastrouter-subscription-server"},
-			help: "HOST:PORT: UDP address at which uWSGI applications subscribe (subscribe-to) to receive the requests for a host " +
-				"name. Any sender is trusted unless subscriptions-sign-check is set",
+			help: "HOST:PORT: experimental UDP address at which uWSGI applications subscribe (subscribe-to) to receive the requests " +
+				"for a host name. Any sender is trusted unless subscriptions-sign-check is set",
 			set: p.setSubscriptions,
 		},
 		{
@@ -347,15 +347,15 @@ func (p *gatewayParser) options() []option {
 			name:    "subscribe-to",
 			aliases: []string{"subscribe", "st"},
 			help: "HOST:PORT:NAME[,MODIFIER1[,DIGEST:FILE]]: " +
-				"subscribe this node to a uWSGI router or another node for the host NAME; requests arrive at the socket address. " +
-				"FILE is an RSA private key for signing",
+				"experimental subscription of this node to a uWSGI router or another node for the host NAME; " +
+				"requests arrive at the socket address. FILE is an RSA private key for signing",
 			kind: kindList,
 			set:  p.setSubscribe,
 		},
 		{
 			name: "subscribe2",
 			help: "server=HOST:PORT,key=NAME[,addr=ADDRESS][,weight=N][,modifier1=N][,modifier2=N][,sign=DIGEST:FILE]: " +
-				"like subscribe-to, with named keys",
+				"experimental subscription like subscribe-to, with named keys",
 			kind: kindList,
 			set:  p.setSubscribe2,
 		},

@@ -108,8 +108,8 @@ func (p *processParser) processOptions() []option {
 		},
 		{
 			name: "master-fifo",
-			help: "FILE: a FIFO that accepts one-letter commands, such as r (reload), q (stop) and s (status); see docs/reference/process.md. " +
-				"If there are several, writing a digit selects the active one",
+			help: "FILE: experimental FIFO that accepts one-letter commands, such as r (reload), q (stop) and s (status); " +
+				"see docs/reference/process.md. If there are several, writing a digit selects the active one",
 			group: groupNode,
 			kind:  kindList,
 			set:   p.addFIFO,

@@ -74,7 +74,7 @@ func (p *statsParser) pushOptions() []option {
 	return []option{
 		{
 			name:        "stats-push",
-			help:        "statsd:HOST:PORT[,PREFIX]: push uWSGI's metrics to a StatsD server",
+			help:        "statsd:HOST:PORT[,PREFIX]: experimental push of uWSGI's metrics to a StatsD server",
 			defaultText: "PREFIX is uwsgi",
 			kind:        kindList,
 			set:         p.setPush,
@@ -86,7 +86,7 @@ func (p *statsParser) pushOptions() []option {
 			defaultText: "3s",
 			set:         setPositiveDuration(&s.PushEvery),
 		},
-		{name: "carbon", help: "HOST:PORT: push uWSGI's statistics to a Graphite (Carbon) server", kind: kindList, set: func(e entry) error {
+		{name: "carbon", help: "HOST:PORT: experimental push of uWSGI's statistics to Graphite (Carbon)", kind: kindList, set: func(e entry) error {
 			c.Servers = append(c.Servers, e.value)
 			return checkHostPort(e.value, false)
 		}},
