@@ -48,6 +48,28 @@ jobs:
         run: printf '#!/bin/sh\nexec docker compose "$@"\n' | sudo install /dev/stdin /usr/local/bin/docker-compose
       - run: sudo --preserve-env=CI env "PATH=$PATH" make compose-test
 
+  # The gateway relies on internals of net/http; see "Upgrading Raft and Go" in CONTRIBUTING.md.
+  next-go:
+    name: gateway on the next Go release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
+      # The list is in ascending order and includes release candidates. GOTOOLCHAIN overrides the toolchain of go.mod.
+      - name: Test with the newest release or release candidate
+        shell: bash
+        run: |
+          newest=$(go list -m -versions go | awk '{print $NF}')
+          export GOTOOLCHAIN="go$newest"
+          go version
+          go test -count=1 ./internal/gateway/... ./internal/sys/connlimit
+
   vulncheck:
     name: make vulncheck
     runs-on: ubuntu-24.04
