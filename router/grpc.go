@@ -59,7 +59,7 @@ func (g *grpcStatus) readFrames(p []byte) {
 	for len(p) > 0 {
 		if g.skip > 0 {
 			n := min(g.skip, int64(len(p)))
-			g.skip = g.skip - n
+			g.skip -= n
 			p = p[n:]
 			continue
 		}

@@ -79,7 +79,7 @@ func (s *state) add(e Event) {
 	for _, e := range s.events {
 		if e.Kind.class() == c {
 			counts[e.subject()]++
-			total = total + 1
+			total++
 			largest = max(largest, counts[e.subject()])
 		}
 	}

@@ -54,7 +54,7 @@ integers. Negative numbers need no escaping: cohort cache inc balance -5`,
 		use := v.name + " KEY"
 		if v.argument != "" {
 			maxArgs = 2
-			use = use + " " + v.argument
+			use += " " + v.argument
 		}
 
 		if v.argument == "N" {

@@ -75,7 +75,7 @@ func printNodeReload(w io.Writer, n rollout.NodeResult, nameWidth int) {
 
 	if n.Error != "" {
 		lines := strings.Split(n.Error, "\n")
-		summary = summary + ": " + lines[0]
+		summary += ": " + lines[0]
 		details = append(lines[1:], details...)
 	}
 

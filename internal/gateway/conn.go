@@ -398,8 +398,8 @@ func (c *clientConn) ReadFrom(src io.Reader) (int64, error) {
 		c.extendWriteDeadline()
 		part := &io.LimitedReader{R: l.R, N: min(l.N, sendfileChunk)} // sendfile needs the file inside a single LimitedReader
 		n, err := io.Copy(c.Conn, part)
-		sent = sent + n
-		l.N = l.N - n
+		sent += n
+		l.N -= n
 		if err != nil || part.N > 0 {
 			return sent, err
 		}

@@ -46,7 +46,7 @@ func (f *frameScanner) scan(p []byte, visit func(part []byte, offset int, last b
 	for len(p) > 0 {
 		if f.seen < frameHeaderSize {
 			n := copy(f.header[f.seen:], p)
-			f.seen = f.seen + n
+			f.seen += n
 			p = p[n:]
 			if f.seen < frameHeaderSize || (len(p) == 0 && f.length() > 0) {
 				return
@@ -57,7 +57,7 @@ func (f *frameScanner) scan(p []byte, visit func(part []byte, offset int, last b
 		n := min(len(p), f.length()-offset)
 		last := offset+n == f.length()
 		visit(p[:n], offset, last)
-		f.seen = f.seen + n
+		f.seen += n
 		p = p[n:]
 		if last {
 			f.seen = 0

@@ -34,8 +34,8 @@ func handlerCost(r *http.Request) int64 {
 	size := len(r.Method) + len(r.Host) + len(r.RequestURI)
 	fields := len(r.Trailer)
 	for name, values := range r.Header {
-		size = size + len(name)
-		fields = fields + len(values)
+		size += len(name)
+		fields += len(values)
 		for _, v := range values {
 			size += len(v)
 		}

@@ -63,7 +63,7 @@ func (s *summary) record(key ratelimit.Key, id *identity, refused bool) {
 		switch slot := &b.refused[i]; {
 		case slot.Refused == 0 || slot.Key != key:
 		case refused:
-			slot.Refused = slot.Refused + 1
+			slot.Refused++
 			slot.Last = time.Now()
 			return
 		default:

@@ -72,6 +72,6 @@ func (e *election) death(now instant) Packet {
 	p := e.Sent
 	p.Unix = now.unix
 	p.Dead = true
-	p.Sequence = p.Sequence + 1
+	p.Sequence++
 	return p
 }

@@ -130,7 +130,7 @@ func (fl *Followers) cannotReachMajority(members []raft.Server, self string, ter
 
 		fl.update(m.ID, term, func(s *followerState) {
 			if countProbes && !s.unanswered.IsZero() && time.Since(s.unanswered) > ResignAfter {
-				stalled = stalled + 1
+				stalled++
 				lost = true
 			} else if time.Since(s.progress) > StallThreshold {
 				stalled++

@@ -19,8 +19,8 @@ func Usage(pid int) (resident int64, cpu time.Duration) {
 	resident, cpu = processUsage(pid)
 	for _, p := range Descendants(pid) {
 		r, c := processUsage(p.PID)
-		resident = resident + r
-		cpu = cpu + c
+		resident += r
+		cpu += c
 	}
 	return resident, cpu
 }

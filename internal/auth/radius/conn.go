@@ -140,7 +140,7 @@ func (s *radiusServer) discard(r *pendingRequest, err error) {
 	defer s.mu.Unlock()
 	s.discarded[err]++
 	if r != nil {
-		r.discarded = r.discarded + 1
+		r.discarded++
 		r.lastDiscardErr = err
 	}
 }

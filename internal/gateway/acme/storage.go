@@ -67,7 +67,7 @@ func (keys keyring) open(name string, sealed []byte) (value []byte, exact bool) 
 			if aead, _ := chacha20poly1305.NewX(key); n == aead.NonceSize() {
 				if plain, err := aead.Open(nil, b[:n], b[n:], []byte(name)); err == nil {
 					value = plain
-					opened = opened + 1
+					opened++
 				}
 			}
 		}

@@ -235,7 +235,7 @@ func (f *fileRing) read(p []byte) (int, error) {
 		return 0, fmt.Errorf("read buffered response: %v", err) // not wrapped: io.EOF would mean a complete body
 	}
 	f.head = (f.head + int64(n)) % f.size
-	f.length = f.length - int64(n)
+	f.length -= int64(n)
 	return n, nil
 }
 

@@ -51,7 +51,7 @@ func (c *Checker) Problems() (problems []host.Problem) {
 			p.Remedy = "the nodes run different versions, so report this as a bug; run one version on all nodes, and rebuild any that then stops"
 		}
 		if name := cmp.Or(local.RolledBack, peers[d.Node].RolledBack, peers[d.Other].RolledBack); name != "" {
-			p.Cause = p.Cause + afterRollback(name)
+			p.Cause += afterRollback(name)
 			p.Remedy = procedure
 		}
 		problems = append(problems, p)

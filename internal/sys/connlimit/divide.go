@@ -45,7 +45,7 @@ func Divide(available int, demands []Demand) {
 	smallestFirst := func(a, b Demand) int { return cmp.Compare(a.Max/a.Weight, b.Max/b.Weight) }
 	for _, d := range slices.SortedStableFunc(slices.Values(demands), smallestFirst) {
 		*d.Share = max(min(int(int64(available)*int64(d.Weight)/int64(weights)), d.Max), minShare)
-		available = available - *d.Share
-		weights = weights - d.Weight
+		available -= *d.Share
+		weights -= d.Weight
 	}
 }

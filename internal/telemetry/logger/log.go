@@ -245,7 +245,7 @@ func (l *Log) run() {
 			err := l.write(w.line, w.info)
 			l.queuedBytes.Add(-int64(len(w.line)))
 			if err != nil {
-				l.dropped = l.dropped + 1
+				l.dropped++
 				l.dropErr = err
 				l.countDropped()
 			} else if len(l.queue) <= maxQueuedLines/2 && l.queuedBytes.Load() <= maxQueuedBytes/2 { // otherwise the report could overflow the queue
@@ -267,7 +267,7 @@ func (l *Log) reportProblems() {
 		return
 	}
 	if overflowed := int(l.overflowed.Swap(0)); overflowed > 0 {
-		l.dropped = l.dropped + overflowed
+		l.dropped += overflowed
 		l.dropErr = errQueueFull
 	}
 
@@ -332,7 +332,7 @@ func (l *Log) tryWrite(line []byte, info recordInfo) (n int, err error) {
 	timedOut := errors.Is(err, os.ErrDeadlineExceeded)
 	if l.partialLine && n > 0 {
 		l.partialLine = false
-		n = n - 1
+		n--
 	}
 	l.partialLine = l.partialLine || (err != nil && !timedOut && n > 0)
 	return n, err

@@ -170,9 +170,9 @@ func (e metricEmitter) daemons(all []Daemon) {
 		s.Healthy = s.Healthy || d.Healthy
 		s.FailedRuns = max(s.FailedRuns, d.FailedRuns)
 		s.Restarts += d.Restarts
-		s.Succeeded = s.Succeeded + d.Succeeded
-		s.Failed = s.Failed + d.Failed
-		s.Killed = s.Killed + d.Killed
+		s.Succeeded += d.Succeeded
+		s.Failed += d.Failed
+		s.Killed += d.Killed
 		s.ResidentBytes += d.ResidentBytes
 		s.CPU += d.CPU
 		s.Backoff = max(s.Backoff, d.Backoff)

@@ -40,8 +40,8 @@ func seriesKey(name string, labels []string) string {
 func (e metricEmitter) carry(name string, labels []string, t Total) Total {
 	key := seriesKey(name, labels)
 	before := e.carried[key]
-	t.Value = t.Value + before.Value
-	t.Sum = t.Sum + before.Sum
+	t.Value += before.Value
+	t.Sum += before.Sum
 	if len(before.Buckets) == len(t.Buckets) { // another version may have other buckets
 		for i, n := range before.Buckets {
 			t.Buckets[i] += n
