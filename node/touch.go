@@ -36,7 +36,6 @@ func (ts *touchService) open() {
 		}
 	}
 
-	// These names are part of the keys in upgrade.Handoff.Touched, so they must not change.
 	add("cohort reload", ts.reload, n.cfg.Process.TouchReload...)
 	add("reopen logs", logAction(n.deps.Reopen), n.cfg.Logs.TouchReopen...)
 	add("rotate logs", logAction(n.deps.Rotate), n.cfg.Logs.TouchRotate...)
