@@ -215,7 +215,7 @@ func TestTicketIsSentAfterLastJobExits(t *testing.T) {
 		var early atomic.Bool
 		v := fakevoter.NewVoter(t, func(int64) string {
 			early.Store(early.Load() || len(f.liveProcesses()) > 0)
-			return "applied"
+			return "A"
 		})
 
 		c := f.leasedSpec("sleep 1000")

@@ -124,7 +124,7 @@ func TestTicketFollowsCleanupWhenNodeDiesDuringLordHook(t *testing.T) {
 			if cleanedUp := f.lines("undone"); len(cleanedUp) != 1 {
 				early.Store(fmt.Sprintf("undone %d times", len(cleanedUp)))
 			}
-			return []string{"", "later", "applied"}[min(n, 3)-1]
+			return []string{"", "L", "A"}[min(n, 3)-1]
 		})
 
 		c := f.leasedSpec("sleep 1000")
@@ -167,7 +167,7 @@ func TestTicketIsSentAfterLastDaemonExits(t *testing.T) {
 		var early atomic.Bool
 		v := fakevoter.NewVoter(t, func(int64) string {
 			early.Store(early.Load() || len(f.liveProcesses()) > 0)
-			return "applied"
+			return "A"
 		})
 
 		c := f.leasedSpec("sleep 1000", "trap '' TERM; while :; do sleep 0.05; done")
@@ -212,7 +212,7 @@ func TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			f := newFixture(t)
-			v := fakevoter.NewVoter(t, func(int64) string { return "applied" })
+			v := fakevoter.NewVoter(t, func(int64) string { return "A" })
 			c := f.leasedSpec("sleep 1000")
 
 			// Leave ample time between the soft deadline and the kill time, even for a busy machine. After the kill

@@ -41,7 +41,7 @@ func TestCleanupTimeProlongsUnlordHooksButNotDaemons(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			f, p := newFixture(t), newHeartbeatFile(t)
-			v := fakevoter.NewVoter(t, func(int64) string { return "applied" })
+			v := fakevoter.NewVoter(t, func(int64) string { return "A" })
 			c := f.slowUnlordSpec(p)
 			c.Ticket, c.Voters = []byte("sealed"), []string{v.Addr}
 			n := f.startNode(c, false, 50*time.Millisecond)

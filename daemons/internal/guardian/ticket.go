@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"strings"
 	"sync"
 	"time"
 )
@@ -19,6 +18,7 @@ import (
 //	reply:   length (2 bytes, big endian) | text
 const (
 	ticketFrameType     = 'T'
+	ticketApplied       = "A" // the reply that confirms the release; see legion.TicketApplied
 	ticketRetryInterval = 100 * time.Millisecond
 	ticketReplyTimeout  = 3 * time.Second // a voter may need this long to commit the release
 )
@@ -36,7 +36,7 @@ func broadcastTicket(ctx context.Context, voters []string, ticket []byte) (appli
 	for _, addr := range voters {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				if reply, err := sendTicket(ctx, addr, ticket); err == nil && isApplied(reply) {
+				if reply, err := sendTicket(ctx, addr, ticket); err == nil && reply == ticketApplied {
 					acks <- struct{}{}
 					done()
 					return
@@ -51,11 +51,6 @@ func broadcastTicket(ctx context.Context, voters []string, ticket []byte) (appli
 
 	wg.Wait()
 	return len(acks) > 0
-}
-
-// isApplied reports whether a voter's reply confirms the release: "applied", or "A" for short.
-func isApplied(reply string) bool {
-	return reply == "A" || strings.EqualFold(reply, "applied")
 }
 
 // sendTicket sends the release ticket to one voter and returns its reply.

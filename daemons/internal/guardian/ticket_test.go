@@ -12,7 +12,7 @@ import (
 func TestBroadcastTicket(t *testing.T) {
 	t.Run("repeated until applied", func(t *testing.T) {
 		t.Parallel()
-		later := fakevoter.NewVoter(t, func(n int64) string { return []string{"", "later", "L", "applied"}[min(n, 4)-1] })
+		later := fakevoter.NewVoter(t, func(n int64) string { return []string{"", "R", "L", "A"}[min(n, 4)-1] })
 		if !broadcastTicket(t.Context(), []string{"127.0.0.1:1", later.Addr}, []byte("ticket")) {
 			t.Error("the ticket was not applied")
 		}
