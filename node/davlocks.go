@@ -7,22 +7,22 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
-// openLockService connects the WebDAV lock service to the cache group. It does so even if this node has no shares,
+// openDAVLockService connects the WebDAV lock service to the cache group. It does so even if this node has no shares,
 // because any node may become the leader that grants write leases.
-func (n *Node) openLockService() {
+func (n *Node) openDAVLockService() {
 	if n.cluster == nil {
 		return
 	}
-	n.locks.SetDeps(lock.ClusterDeps{
+	n.davLocks.SetDeps(lock.ClusterDeps{
 		Group: n.cache,
-		Table: n.lockState,
-		Call:  n.callLockService,
+		Table: n.davLockState,
+		Call:  n.callDAVLockService,
 		Clock: n.deps.Clock,
 		Log:   n.log.With("component", "webdav"),
 	})
-	n.cluster.Handle(cluster.KindLocks, n.locks.HandleRPC)
+	n.cluster.Handle(cluster.KindLocks, n.davLocks.HandleRPC)
 }
 
-func (n *Node) callLockService(ctx context.Context, to string, request []byte) ([]byte, error) {
+func (n *Node) callDAVLockService(ctx context.Context, to string, request []byte) ([]byte, error) {
 	return n.cluster.Call(ctx, to, cluster.KindLocks, request)
 }

@@ -32,7 +32,7 @@ func enableWebDAV(w *simCluster) {
 	}
 }
 
-const lockInfo = `<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>`
+const davLockInfo = `<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>`
 
 // dav sends a request written as "METHOD PATH", header lines, an empty line and the body. The status is 0 if the node
 // died in the meantime.
@@ -61,8 +61,8 @@ func (b *simMachine) dav(request string) (status int, token string) {
 	return resp.Code, resp.Header().Get("Lock-Token")
 }
 
-// lockLeader waits for and returns the leader of the cache group, which stores the locks.
-func (w *simCluster) lockLeader() (b *simMachine) {
+// davLockLeader waits for and returns the leader of the cache group, which stores the locks.
+func (w *simCluster) davLockLeader() (b *simMachine) {
 	w.t.Helper()
 	w.eventually(20*time.Second, "the cache group has a leader", func() bool { b = w.leader("cache"); return b != nil })
 	return b
@@ -85,7 +85,7 @@ func (w *simCluster) wantDAV(b *simMachine, want int, request string) (token str
 }
 
 // Exactly one of several concurrent LOCK requests on different nodes succeeds, and all nodes enforce that lock.
-func TestConcurrentLockRequestsGrantOneLock(t *testing.T) {
+func TestConcurrentDAVLockRequestsGrantOneLock(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
 		all := w.startReady(3)
@@ -95,7 +95,7 @@ func TestConcurrentLockRequestsGrantOneLock(t *testing.T) {
 			var racing sync.WaitGroup
 			for i := range 8 {
 				racing.Go(func() {
-					switch status, token := all[i%3].dav("LOCK " + path + "\n\n" + lockInfo); status {
+					switch status, token := all[i%3].dav("LOCK " + path + "\n\n" + davLockInfo); status {
 					case http.StatusOK, http.StatusCreated:
 						if !won.CompareAndSwap(nil, &token) {
 							w.t.Errorf("round %d: two locks of one file", round)
@@ -122,13 +122,13 @@ func TestConcurrentLockRequestsGrantOneLock(t *testing.T) {
 }
 
 // As soon as a LOCK response has been sent, every node rejects writes without the token.
-func TestLockIsEnforcedOnAllNodesImmediately(t *testing.T) {
+func TestDAVLockIsEnforcedOnAllNodesImmediately(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
 		all := w.startReady(3)
 		w.wantDAV(all[0], 201, "MKCOL /d")
 		for round := range 30 {
-			token := w.wantDAV(all[round%3], 200, "LOCK /d\n\n"+lockInfo)
+			token := w.wantDAV(all[round%3], 200, "LOCK /d\n\n"+davLockInfo)
 			w.wantDAV(all[(round+1)%3], 423, "PUT /d/new\n\nx")
 			w.wantDAV(all[(round+2)%3], 200, "LOCK /d\nIf: ("+token+")")
 			w.wantDAV(all[round%3], 204, "UNLOCK /d\nLock-Token: "+token)
@@ -139,14 +139,14 @@ func TestLockIsEnforcedOnAllNodesImmediately(t *testing.T) {
 }
 
 // With local lock checks a node may miss a very recent lock, but a second lock is never granted.
-func TestLocalLockCheckStillGrantsOneLock(t *testing.T) {
+func TestLocalDAVLockCheckStillGrantsOneLock(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
 		share := w.rules
 		w.rules = func(c *config.Config) { share(c); c.WebDAV.LockCheck = "local" }
 		all := w.startReady(3)
-		token := w.wantDAV(all[0], 201, "LOCK /f\n\n"+lockInfo)
-		w.wantDAV(all[1], 423, "LOCK /f\n\n"+lockInfo)
+		token := w.wantDAV(all[0], 201, "LOCK /f\n\n"+davLockInfo)
+		w.wantDAV(all[1], 423, "LOCK /f\n\n"+davLockInfo)
 
 		time.Sleep(time.Second)
 		w.wantDAV(all[1], 423, "PUT /f\n\nx")
@@ -157,7 +157,7 @@ func TestLocalLockCheckStillGrantsOneLock(t *testing.T) {
 		w.net.Isolate("n1")
 		time.Sleep(5 * time.Second)
 		w.wantDAV(all[0], 204, "PUT /f\n\nx")
-		w.wantDAV(all[0], 503, "LOCK /f\n\n"+lockInfo)
+		w.wantDAV(all[0], 503, "LOCK /f\n\n"+davLockInfo)
 	})
 }
 
@@ -168,14 +168,14 @@ func TestWriteLeaseIsLostBeforeItIsReassigned(t *testing.T) {
 			runSim(t, func(w *simCluster) {
 				enableWebDAV(w)
 				all := w.startReady(3)
-				holder := w.lockLeader()
+				holder := w.davLockLeader()
 				if client == "another" {
 					holder = w.others(holder)[0]
 				}
 
 				var lost atomic.Int64
 				targets := []lock.Target{{Path: "//f", Access: lock.AccessWrite}}
-				release, _, err := holder.running().locks.Acquire(w.t.Context(), lock.Claim{Targets: targets, Lost: func() { lost.Store(int64(w.now())) }})
+				release, _, err := holder.running().davLocks.Acquire(w.t.Context(), lock.Claim{Targets: targets, Lost: func() { lost.Store(int64(w.now())) }})
 				if err != nil {
 					w.t.Fatal(err)
 				}
@@ -186,7 +186,7 @@ func TestWriteLeaseIsLostBeforeItIsReassigned(t *testing.T) {
 				}
 
 				w.net.Isolate(holder.name)
-				next, _, err := w.others(holder)[0].running().locks.Acquire(w.t.Context(), lock.Claim{Targets: targets})
+				next, _, err := w.others(holder)[0].running().davLocks.Acquire(w.t.Context(), lock.Claim{Targets: targets})
 				if got := w.now(); err != nil || lost.Load() == 0 || int64(got) < lost.Load() {
 					w.t.Errorf("lease reassigned at %v, %v; lost at %v", got, err, time.Duration(lost.Load()))
 				}
@@ -202,12 +202,12 @@ func TestWriteLeaseIsLostBeforeItIsReassigned(t *testing.T) {
 }
 
 // A lock command that a partition delayed must not take effect while another node holds a write lease on the path.
-func TestDelayedLockIsFencedOff(t *testing.T) {
+func TestDelayedDAVLockIsFencedOff(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
 		w.startReady(3)
-		rest := w.others(w.lockLeader())
-		slow := rest[0].running().locks
+		rest := w.others(w.davLockLeader())
+		slow := rest[0].running().davLocks
 		late := lock.Lock{Token: "late", Path: "//f", TTL: time.Hour}
 		done, _, err := slow.Acquire(w.t.Context(), lock.Claim{Targets: []lock.Target{{Path: late.Path}}})
 		if err != nil {
@@ -217,7 +217,7 @@ func TestDelayedLockIsFencedOff(t *testing.T) {
 		w.net.Isolate(rest[0].name)
 		granted := make(chan error)
 		go func() { _, err := slow.Create(w.t.Context(), late); granted <- err }()
-		release, blocked, err := rest[1].running().locks.Acquire(w.t.Context(), lock.Claim{Targets: []lock.Target{{Path: late.Path, Access: lock.AccessWrite}}})
+		release, blocked, err := rest[1].running().davLocks.Acquire(w.t.Context(), lock.Claim{Targets: []lock.Target{{Path: late.Path, Access: lock.AccessWrite}}})
 		if err != nil || len(blocked) > 0 {
 			w.t.Fatalf("%v, %v", blocked, err)
 		}
@@ -228,7 +228,7 @@ func TestDelayedLockIsFencedOff(t *testing.T) {
 		}
 
 		time.Sleep(time.Second)
-		if locks := rest[1].running().locks.List(late.Path, false); len(locks) > 0 {
+		if locks := rest[1].running().davLocks.List(late.Path, false); len(locks) > 0 {
 			w.t.Errorf("locks %v, want none", locks)
 		}
 		release()
@@ -241,11 +241,11 @@ func TestWriteLeaseSurvivesLeaderFailure(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
 		w.startReady(3)
-		led := w.lockLeader()
+		led := w.davLockLeader()
 		rest := w.others(led)
 		var lost atomic.Bool
 		targets := []lock.Target{{Path: "//f", Access: lock.AccessWrite}}
-		release, _, err := rest[0].running().locks.Acquire(w.t.Context(), lock.Claim{Targets: targets, Lost: func() { lost.Store(true) }})
+		release, _, err := rest[0].running().davLocks.Acquire(w.t.Context(), lock.Claim{Targets: targets, Lost: func() { lost.Store(true) }})
 		if err != nil {
 			w.t.Fatal(err)
 		}
@@ -253,7 +253,7 @@ func TestWriteLeaseSurvivesLeaderFailure(t *testing.T) {
 		led.kill()
 		ctx, cancel := context.WithTimeout(w.t.Context(), 20*time.Second)
 		defer cancel()
-		if _, _, err := rest[1].running().locks.Acquire(ctx, lock.Claim{Targets: targets}); !errors.Is(err, context.DeadlineExceeded) || lost.Load() {
+		if _, _, err := rest[1].running().davLocks.Acquire(ctx, lock.Claim{Targets: targets}); !errors.Is(err, context.DeadlineExceeded) || lost.Load() {
 			w.t.Fatalf("write lease granted twice: %v, lost %v", err, lost.Load())
 		}
 
@@ -266,8 +266,8 @@ func TestWriteLeaseSurvivesLeaderFailure(t *testing.T) {
 	})
 }
 
-// lockHistory tracks clients that repeatedly lock, write and unlock files.
-type lockHistory struct {
+// davLockHistory tracks clients that repeatedly lock, write and unlock files.
+type davLockHistory struct {
 	w       *simCluster
 	stopped atomic.Bool
 	clients sync.WaitGroup
@@ -277,16 +277,16 @@ type lockHistory struct {
 	locked  int
 }
 
-// startLockClients starts n clients. They continue after an error, because later errors help with diagnosis.
-func (w *simCluster) startLockClients(n int, seed uint64) *lockHistory {
-	h := &lockHistory{w: w, holders: map[string]int{}}
+// startDAVLockClients starts n clients. They continue after an error, because later errors help with diagnosis.
+func (w *simCluster) startDAVLockClients(n int, seed uint64) *davLockHistory {
+	h := &davLockHistory{w: w, holders: map[string]int{}}
 	for client := range n {
 		h.clients.Go(func() { h.client(client, rand.New(rand.NewPCG(seed, uint64(client)))) })
 	}
 	return h
 }
 
-func (h *lockHistory) stop() {
+func (h *davLockHistory) stop() {
 	h.w.t.Helper()
 	h.stopped.Store(true)
 	h.clients.Wait()
@@ -295,7 +295,7 @@ func (h *lockHistory) stop() {
 	}
 }
 
-func (h *lockHistory) enter(path string, client int) {
+func (h *davLockHistory) enter(path string, client int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if other, ok := h.holders[path]; ok {
@@ -305,7 +305,7 @@ func (h *lockHistory) enter(path string, client int) {
 	h.locked++
 }
 
-func (h *lockHistory) leave(path string) {
+func (h *davLockHistory) leave(path string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.holders, path)
@@ -313,7 +313,7 @@ func (h *lockHistory) leave(path string) {
 
 // client sends each request to a random node, and retries if the node died or had no quorum. If a LOCK response is
 // lost, that lock stays, and the clients continue with the other files.
-func (h *lockHistory) client(client int, rng *rand.Rand) {
+func (h *davLockHistory) client(client int, rng *rand.Rand) {
 	all := h.w.all()
 	ask := func(request string) (int, string) {
 		for i := rng.IntN(len(all)); ; i++ {
@@ -327,7 +327,7 @@ func (h *lockHistory) client(client int, rng *rand.Rand) {
 
 	for !h.stopped.Load() {
 		path := fmt.Sprint("/f", rng.IntN(6))
-		status, token := ask("LOCK " + path + "\nTimeout: Second-3600\n\n" + lockInfo)
+		status, token := ask("LOCK " + path + "\nTimeout: Second-3600\n\n" + davLockInfo)
 		if status == http.StatusLocked {
 			time.Sleep(100 * time.Millisecond)
 			continue
@@ -349,7 +349,7 @@ func (h *lockHistory) client(client int, rng *rand.Rand) {
 }
 
 // No lock is lost or granted twice while leaders fail.
-func TestLocksSurviveLeaderFailures(t *testing.T) {
+func TestDAVLocksSurviveLeaderFailures(t *testing.T) {
 	for name, inject := range map[string]func(b *simMachine){
 		"killed":  func(b *simMachine) { b.kill(); time.Sleep(5 * time.Second); b.start() },
 		"stopped": func(b *simMachine) { b.stop(); time.Sleep(time.Second); b.start() },
@@ -358,10 +358,10 @@ func TestLocksSurviveLeaderFailures(t *testing.T) {
 			runSim(t, func(w *simCluster) {
 				enableWebDAV(w)
 				w.startReady(3, withDisk)
-				h := w.startLockClients(4, 1)
+				h := w.startDAVLockClients(4, 1)
 				for range 2 {
 					time.Sleep(4 * time.Second)
-					inject(w.lockLeader())
+					inject(w.davLockLeader())
 				}
 
 				time.Sleep(10 * time.Second)
@@ -372,14 +372,14 @@ func TestLocksSurviveLeaderFailures(t *testing.T) {
 }
 
 // No lock is lost or granted twice under random faults.
-func TestLocksStayExclusiveUnderRandomFaults(t *testing.T) {
+func TestDAVLocksStayExclusiveUnderRandomFaults(t *testing.T) {
 	for s := range uint64(*seeds/5 + 1) {
 		t.Run(fmt.Sprint("seed ", s+1), func(t *testing.T) {
 			runSim(t, func(w *simCluster) {
 				enableWebDAV(w)
 				s := newFaultSchedule(w, s+1)
 				s.startCluster(3)
-				h := w.startLockClients(4, s.rng.Uint64())
+				h := w.startDAVLockClients(4, s.rng.Uint64())
 				s.injectFaults(faultsNamed("kill", "crash", "stop", "pause", "partition", "one-way partition", "delay", "leader transfer"))
 				time.Sleep(10 * time.Second)
 				h.stop()
@@ -388,15 +388,15 @@ func TestLocksStayExclusiveUnderRandomFaults(t *testing.T) {
 	}
 }
 
-func TestMinorityRejectsLocksAndWrites(t *testing.T) {
+func TestMinorityRejectsDAVLocksAndWrites(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
 		all := w.startReady(3)
 		w.wantDAV(all[0], 201, "PUT /f\n\nx")
-		token := w.wantDAV(all[1], 200, "LOCK /f\n\n"+lockInfo)
+		token := w.wantDAV(all[1], 200, "LOCK /f\n\n"+davLockInfo)
 		w.net.Isolate("n1")
 		start := time.Now()
-		for _, request := range []string{"PUT /f\nIf: (" + token + ")\n\ny", "PUT /g\n\nx", "LOCK /g\n\n" + lockInfo, "DELETE /f", "UNLOCK /f\nLock-Token: " + token, "MKCOL /d"} {
+		for _, request := range []string{"PUT /f\nIf: (" + token + ")\n\ny", "PUT /g\n\nx", "LOCK /g\n\n" + davLockInfo, "DELETE /f", "UNLOCK /f\nLock-Token: " + token, "MKCOL /d"} {
 			w.wantDAV(all[0], 503, request)
 		}
 
@@ -414,13 +414,13 @@ func TestMinorityRejectsLocksAndWrites(t *testing.T) {
 }
 
 // A lock expires no earlier than its timeout and not much later, even if the leader changes.
-func TestLockExpiresOnTimeAcrossLeaderChange(t *testing.T) {
+func TestDAVLockExpiresOnTimeAcrossLeaderChange(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
 		all := w.startReady(3, withDisk)
-		w.wantDAV(all[0], 201, "LOCK /f\nTimeout: Second-30\n\n"+lockInfo)
+		w.wantDAV(all[0], 201, "LOCK /f\nTimeout: Second-30\n\n"+davLockInfo)
 		granted := time.Now()
-		led := w.lockLeader()
+		led := w.davLockLeader()
 		led.kill()
 		others := w.others()
 		for time.Since(granted) < 29*time.Second {
@@ -434,18 +434,18 @@ func TestLockExpiresOnTimeAcrossLeaderChange(t *testing.T) {
 	})
 }
 
-func TestLocksSurviveFullRestart(t *testing.T) {
+func TestDAVLocksSurviveFullRestart(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
 		all := w.startReady(3, withDisk)
-		token := w.wantDAV(all[0], 201, "LOCK /f\n\n"+lockInfo)
+		token := w.wantDAV(all[0], 201, "LOCK /f\n\n"+davLockInfo)
 		inParallel(all, (*simMachine).kill)
 		inParallel(all, func(b *simMachine) { <-b.done })
 		for _, b := range all {
 			b.start()
 		}
 
-		w.lockLeader()
+		w.davLockLeader()
 		for _, b := range all {
 			w.wantDAV(b, 423, "PUT /f\n\nx")
 			w.wantDAV(b, 204, "PUT /f\nIf: ("+token+")\n\nx")
@@ -453,12 +453,12 @@ func TestLocksSurviveFullRestart(t *testing.T) {
 	})
 }
 
-func TestLocksSurviveBackupAndRestore(t *testing.T) {
+func TestDAVLocksSurviveBackupAndRestore(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
 		w.expect = 1
 		b := w.startReady(1, withDisk)[0]
-		token := w.wantDAV(b, 201, "LOCK /f\n\n"+lockInfo)
+		token := w.wantDAV(b, 201, "LOCK /f\n\n"+davLockInfo)
 		archive := w.backupOf(b)
 		b.stop()
 		withDisk(b)
@@ -467,14 +467,14 @@ func TestLocksSurviveBackupAndRestore(t *testing.T) {
 			w.t.Fatal(err)
 		}
 		b.start()
-		w.lockLeader()
+		w.davLockLeader()
 		w.wantDAV(b, 423, "PUT /f\n\nx")
 		w.wantDAV(b, 204, "PUT /f\nIf: ("+token+")\n\nx")
 	})
 }
 
 // A golang.org/x/net/webdav Handler on one node shares its locks with the shares of all nodes.
-func TestXNetHandlerSharesClusterLocks(t *testing.T) {
+func TestXNetHandlerSharesClusterDAVLocks(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
 		all := w.startReady(3)
@@ -496,7 +496,7 @@ func TestXNetHandlerSharesClusterLocks(t *testing.T) {
 			return resp.Header().Get("Lock-Token")
 		}
 
-		token := w.wantDAV(all[1], 201, "LOCK /f\n\n"+lockInfo)
+		token := w.wantDAV(all[1], 201, "LOCK /f\n\n"+davLockInfo)
 		theirs(423, "PUT", "x")
 		theirs(201, "PUT", "x", "If", "("+token+")")
 		theirs(204, "UNLOCK", "", "Lock-Token", token)

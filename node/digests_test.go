@@ -19,7 +19,7 @@ import (
 func (b *simMachine) damageState(group string) {
 	synctest.Wait()
 	if n := b.running(); group == "cache" {
-		n.lockState.Apply(1, 0, davlock.Create(n.lockState.Fence(), davlock.Lock{Token: "phantom", Path: "p", TTL: time.Hour}))
+		n.davLockState.Apply(1, 0, davlock.Create(n.davLockState.Fence(), davlock.Lock{Token: "phantom", Path: "p", TTL: time.Hour}))
 	} else {
 		n.leases.Apply(1, 0, lord.Grant("phantom", "x", 1, 0, lord.Defaults()))
 	}

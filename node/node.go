@@ -126,7 +126,7 @@ type Node struct {
 	leases        *lord.StateMachine
 	digests       *statedigest.Checker  // nil for a standalone node
 	history       *history.StateMachine // wraps leases
-	lockState     *davlock.StateMachine
+	davLockState  *davlock.StateMachine
 	limitClient   *ratelimit.Client
 	caches        *cachesvc.Service
 	replays       cachesvc.ReplayCache
@@ -159,9 +159,9 @@ type Node struct {
 	jwt       *jwt.Service
 	auth      *auth.Stack         // state shared by all authentication rules
 	shares    *webdav.Server      // nil if no WebDAV share is configured
-	locks     *webdavlock.Cluster // WebDAV lock service; nil for a standalone node
+	davLocks  *webdavlock.Cluster // WebDAV lock service; nil for a standalone node
 
-	lockManager webdavlock.Manager // locks, or the local WebDAV locks of a standalone node
+	davLockManager webdavlock.Manager // davLocks, or the local WebDAV locks of a standalone node
 
 	// Operations.
 	adminServer *adminServer
@@ -295,7 +295,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	}
 
 	if cfg.Cluster.Bind != "" {
-		n.locks = webdavlock.NewCluster(cfg.WebDAV.LocalLockCheck())
+		n.davLocks = webdavlock.NewCluster(cfg.WebDAV.LocalLockCheck())
 	}
 	if err = n.openShares(n.protected); err != nil {
 		return nil, err
@@ -457,7 +457,7 @@ func (n *Node) open() (err error) {
 		n.caches.SkipQuorumWait()
 	}
 
-	n.openLockService()
+	n.openDAVLockService()
 	n.shareLoginFailures()
 	rollouts := new(rollout.Exclusion)
 	n.connectLimiter(rollouts.InProgress)
@@ -552,7 +552,7 @@ func (n *Node) components() (components []lifecycle.Component) {
 	// it in tests, which have no guardian state files, and after an in-place upgrade, which hands over all guardians.
 	add(first && n.deps.WorkloadStarter == nil && !n.deps.Memory, "sweep", n.sweep)
 	add(n.digests != nil, "state digests", n.digests.Run)
-	add(n.locks != nil, "locks", n.locks.Run)
+	add(n.davLocks != nil, "webdav locks", n.davLocks.Run)
 	add(alarms || len(n.cfg.Alarm.Hooks) > 0, "monitor", newMonitor(n).Run)
 	add(n.cluster != nil && !n.cfg.Cluster.Client, "cluster-expect check", n.bootstrap.WatchExpect)
 	add(n.cluster != nil, "readiness", n.readiness.Run)

@@ -67,7 +67,7 @@ func (b *simMachine) writeFixtureState(name string) {
 	users := &lockUsers{w: w, name: name}
 	users.start(b, name, briefly, lock.Options{}).wantOutcome(lockFailover, lock.Finished)
 	w.mustInc(b, name)
-	w.wantDAV(b, 200, "LOCK /"+name+"\nTimeout: Second-3600\n\n"+lockInfo)
+	w.wantDAV(b, 200, "LOCK /"+name+"\nTimeout: Second-3600\n\n"+davLockInfo)
 	_, err := n.cache.Do(ctx, certstore.Put(name, []byte("certificate")))
 	w.wantNoError(err)
 

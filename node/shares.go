@@ -14,14 +14,14 @@ import (
 
 // openShares builds the WebDAV server, if any share is configured, and registers it for the WebDAV modifier.
 func (n *Node) openShares(protected *pathutil.Protected) (err error) {
-	n.lockManager = n.newLockManager()
+	n.davLockManager = n.newDAVLockManager()
 	if len(n.cfg.WebDAV.Mounts) == 0 {
 		return nil
 	}
 
 	d := webdav.Deps{
-		Locks:       n.lockManager,
-		Clustered:   n.locks != nil,
+		Locks:       n.davLockManager,
+		Clustered:   n.davLocks != nil,
 		ContentType: n.handlers.ContentType,
 		Log:         n.log.With("component", "webdav"),
 	}

@@ -64,7 +64,7 @@ func (ss *statsService) register(h *host.Host) {
 	}
 	if n.cluster != nil {
 		host.Counters(h, "port", n.cluster.Stats)
-		host.Counters(h, "locks", n.locks.Stats)
+		host.Counters(h, "locks", n.davLocks.Stats)
 	}
 }
 

@@ -88,7 +88,7 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	cache := cachefsm.NewCacheState()
 	n.leases = control.Leases
 	n.history = control.History
-	n.lockState = cache.Locks
+	n.davLockState = cache.Locks
 
 	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), control, controlStream,
 		cluster.ControlKinds)

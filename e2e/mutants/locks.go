@@ -8,7 +8,7 @@ func davLockMutants() []mutant {
 		{
 			"locks: a write checks only the local node's lock state",
 			one("internal/webdav/lock/cluster.go", "	if c.localCheck && claim.writes() {", "	if claim.writes() {"),
-			nodeTest("TestLockIsEnforcedOnAllNodesImmediately"),
+			nodeTest("TestDAVLockIsEnforcedOnAllNodesImmediately"),
 		},
 		{
 			"locks: a new leader does not wait for the write leases of unreachable nodes",
@@ -23,12 +23,12 @@ func davLockMutants() []mutant {
 		{
 			"locks: an unreleased write lease is reassigned without a new fencing token",
 			one(leaseManagerFile, "len(expired) > 0 && m.advanceFence()", "len(expired) > 0"),
-			nodeTest("TestDelayedLockIsFencedOff"),
+			nodeTest("TestDelayedDAVLockIsFencedOff"),
 		},
 		{
 			"locks: the fencing token is not checked",
 			one("cachefsm/davlock/table.go", "	case fence != m.fence:\n		return op.Refused\n	case len", "	case fence < 0:\n		return op.Refused\n	case len"),
-			nodeTest("TestDelayedLockIsFencedOff"),
+			nodeTest("TestDelayedDAVLockIsFencedOff"),
 		},
 		{
 			"locks: expiry uses each node's local clock",

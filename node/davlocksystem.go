@@ -9,12 +9,12 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
-// newLockManager returns the store for WebDAV locks: the cluster's, or on a standalone node a journal in the data
+// newDAVLockManager returns the store for WebDAV locks: the cluster's, or on a standalone node a journal in the data
 // directory. The journal is not opened until it is used.
-func (n *Node) newLockManager() lock.Manager {
+func (n *Node) newDAVLockManager() lock.Manager {
 	switch {
-	case n.locks != nil:
-		return n.locks
+	case n.davLocks != nil:
+		return n.davLocks
 	case n.deps.Memory:
 		return lock.NewLocal("")
 	}
@@ -29,7 +29,7 @@ func (n *Node) WebDAVLockSystem(name string) (webdav.LockSystem, error) {
 	case !n.opened.Load():
 		return nil, fmt.Errorf("use WebDAV locks %q: node is not running", name)
 	case !strings.HasPrefix(name, "/"):
-		return webdav.NewLockSystem(n.lockManager, name), nil
+		return webdav.NewLockSystem(n.davLockManager, name), nil
 	case n.shares == nil:
 		return nil, fmt.Errorf("no WebDAV share has the prefix %q", name)
 	}
