@@ -57,11 +57,11 @@ type tcpLink struct {
 	waiting map[uint32]chan []byte
 }
 
-func (b *tcpRegistry) link(from, to string) (*tcpLink, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (r *tcpRegistry) link(from, to string) (*tcpLink, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	key := from + ">" + to
-	if l := b.links[key]; l != nil {
+	if l := r.links[key]; l != nil {
 		return l, nil
 	}
 
@@ -82,8 +82,8 @@ func (b *tcpRegistry) link(from, to string) (*tcpLink, error) {
 	}
 
 	l := &tcpLink{c: near, waiting: map[uint32]chan []byte{}}
-	b.links[key] = l
-	go serveLink(far, b.group[to])
+	r.links[key] = l
+	go serveLink(far, r.group[to])
 	go l.read()
 	return l, nil
 }

@@ -119,95 +119,95 @@ func newChaosCluster(t *testing.T, seed uint64) *chaosCluster {
 var chaosNodeIDs = []string{"n1", "n2", "n3"}
 
 // node returns the node id if it is running, or nil.
-func (f *chaosCluster) node(id string) *testNode {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.up[id]
+func (c *chaosCluster) node(id string) *testNode {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.up[id]
 }
 
-func (f *chaosCluster) set(id string, m *testNode) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.up[id] = m
+func (c *chaosCluster) set(id string, m *testNode) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.up[id] = m
 }
 
 // freeze blocks a node's network traffic and disk writes for d.
-func (f *chaosCluster) freeze(id string, d time.Duration) {
-	f.w.isolate(id)
-	f.disks[id].setStalled(true)
+func (c *chaosCluster) freeze(id string, d time.Duration) {
+	c.w.isolate(id)
+	c.disks[id].setStalled(true)
 	time.Sleep(d)
-	f.disks[id].setStalled(false)
-	f.w.heal()
+	c.disks[id].setStalled(false)
+	c.w.heal()
 }
 
 // crash kills a node. Its blocked writes never reach the disk.
-func (f *chaosCluster) crash(id string) {
-	f.set(id, nil)
-	f.w.isolate(id)
-	disk := f.disks[id]
+func (c *chaosCluster) crash(id string) {
+	c.set(id, nil)
+	c.w.isolate(id)
+	disk := c.disks[id]
 	disk.crashed.Store(true)
 	disk.setStalled(false)
-	f.kill(id)
+	c.kill(id)
 	disk.crashed.Store(false)
 }
 
 // restart crashes a node and starts it again with the same disk after d.
-func (f *chaosCluster) restart(id string, d time.Duration) {
-	f.crash(id)
+func (c *chaosCluster) restart(id string, d time.Duration) {
+	c.crash(id)
 	time.Sleep(d)
-	before := f.running.Load()
-	m := f.start(id)
-	more := f.running.Load() - before
-	f.running.Add(-more)
-	f.starting.Add(more)
-	f.set(id, m)
+	before := c.running.Load()
+	m := c.start(id)
+	more := c.running.Load() - before
+	c.running.Add(-more)
+	c.starting.Add(more)
+	c.set(id, m)
 }
 
-func (f *chaosCluster) randomDuration(lo, hi time.Duration) time.Duration {
-	return lo + time.Duration(f.random.Int64N(int64(hi-lo)))
+func (c *chaosCluster) randomDuration(lo, hi time.Duration) time.Duration {
+	return lo + time.Duration(c.random.Int64N(int64(hi-lo)))
 }
 
 // injectFault injects one random fault and then heals it. No fault may affect linearizability.
-func (f *chaosCluster) injectFault() {
-	victim, other := chaosNodeIDs[f.random.IntN(3)], chaosNodeIDs[f.random.IntN(3)]
-	if leader := f.leader(); leader != nil && f.random.IntN(2) == 0 {
+func (c *chaosCluster) injectFault() {
+	victim, other := chaosNodeIDs[c.random.IntN(3)], chaosNodeIDs[c.random.IntN(3)]
+	if leader := c.leader(); leader != nil && c.random.IntN(2) == 0 {
 		victim = leader.id
 	}
 
-	switch f.random.IntN(9) {
+	switch c.random.IntN(9) {
 	case 0:
-		f.w.isolate(victim)
-		time.Sleep(f.randomDuration(0, 3*time.Second))
+		c.w.isolate(victim)
+		time.Sleep(c.randomDuration(0, 3*time.Second))
 	case 1:
-		f.w.isolate(victim) // long enough for the other nodes to compact their logs
-		time.Sleep(f.randomDuration(8*time.Second, 12*time.Second))
+		c.w.isolate(victim) // long enough for the other nodes to compact their logs
+		time.Sleep(c.randomDuration(8*time.Second, 12*time.Second))
 	case 2:
-		f.w.blockOneWay(victim, other)
-		time.Sleep(f.randomDuration(0, 3*time.Second))
+		c.w.blockOneWay(victim, other)
+		time.Sleep(c.randomDuration(0, 3*time.Second))
 	case 3, 4:
-		f.freeze(victim, f.randomDuration(100*time.Millisecond, 4*time.Second))
+		c.freeze(victim, c.randomDuration(100*time.Millisecond, 4*time.Second))
 	case 5:
-		f.w.setSlowNode(victim, 500*time.Millisecond)
-		time.Sleep(f.randomDuration(time.Second, 4*time.Second))
+		c.w.setSlowNode(victim, 500*time.Millisecond)
+		time.Sleep(c.randomDuration(time.Second, 4*time.Second))
 	case 6:
-		f.restart(victim, f.randomDuration(0, 2*time.Second))
+		c.restart(victim, c.randomDuration(0, 2*time.Second))
 	case 7:
-		if leader := f.leader(); leader != nil {
-			_ = leader.g.TransferTo(f.ctx(2*time.Second), victim, "test")
+		if leader := c.leader(); leader != nil {
+			_ = leader.g.TransferTo(c.ctx(2*time.Second), victim, "test")
 		}
 	case 8:
-		f.disks[victim].setStalled(true) // a leader replicates an entry that its own log will lack
-		time.Sleep(f.randomDuration(0, time.Second))
-		f.restart(victim, f.randomDuration(0, time.Second))
+		c.disks[victim].setStalled(true) // a leader replicates an entry that its own log will lack
+		time.Sleep(c.randomDuration(0, time.Second))
+		c.restart(victim, c.randomDuration(0, time.Second))
 	}
 
-	f.w.setSlowNode("", 0)
-	f.w.heal()
+	c.w.setSlowNode("", 0)
+	c.w.heal()
 }
 
 // history records about 1,000 operations by 16 clients on 6 keys. Each client uses three keys, so a key has at most 8
 // clients.
-func (f *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupine.Operation {
+func (c *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupine.Operation {
 	const clients, opsEach = 16, 63
 	var mu sync.Mutex
 	var all []porcupine.Operation
@@ -229,7 +229,7 @@ func (f *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupin
 		running.Go(func() {
 			for done := 0; done < opsEach; {
 				time.Sleep(time.Duration(random.IntN([]int{20, 1500}[random.IntN(2)])+1) * time.Millisecond)
-				m := f.node(chaosNodeIDs[client%3])
+				m := c.node(chaosNodeIDs[client%3])
 				if m == nil {
 					continue
 				}
@@ -254,34 +254,34 @@ func (f *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupin
 		select {
 		case <-done:
 			over = true
-		case <-time.After(f.randomDuration(0, time.Second)):
-			f.injectFault()
+		case <-time.After(c.randomDuration(0, time.Second)):
+			c.injectFault()
 		}
 	}
 
-	f.waitLeader()
+	c.waitLeader()
 	for _, id := range chaosNodeIDs { // add a final read on every node to the history
 		for k := range 6 {
 			in := register.Input{Key: fmt.Sprint("k", k), Kind: "get"}
 			call := time.Since(start)
-			res := f.read(id, cache.Get("c", in.Key), true)
+			res := c.read(id, cache.Get("c", in.Key), true)
 			record(clients, in, register.Output{Value: res.Num, Missing: res.Code == op.NotFound}, call)
 		}
 	}
 
-	f.waitSameIndex()
-	f.wantEqual()
-	f.w.setLatency(0)
-	f.stop()
+	c.waitSameIndex()
+	c.wantEqual()
+	c.w.setLatency(0)
+	c.stop()
 	return all
 }
 
 // wantEqual checks that all nodes have the same items and client sessions.
-func (f *chaosCluster) wantEqual() {
-	f.t.Helper()
+func (c *chaosCluster) wantEqual() {
+	c.t.Helper()
 	var first string
 	for _, id := range chaosNodeIDs {
-		m := f.nodes[id].g.fsm
+		m := c.nodes[id].g.fsm
 		all := fmt.Sprintf("%+v", m.read(cache.List()))
 		for k := range 6 {
 			all += fmt.Sprintf("%+v", m.read(cache.Get("c", fmt.Sprint("k", k))))
@@ -295,7 +295,7 @@ func (f *chaosCluster) wantEqual() {
 		}
 
 		if first != all {
-			f.t.Errorf("n1 and %s have applied the same entries and differ", id)
+			c.t.Errorf("n1 and %s have applied the same entries and differ", id)
 		}
 	}
 }

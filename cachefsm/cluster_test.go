@@ -69,17 +69,17 @@ func startCluster(t testing.TB, n int, configure func(*Options)) *testCluster {
 	return r
 }
 
-func (r *testCluster) start(id string) *testNode {
-	r.t.Helper()
-	r.boot++
-	m := &testNode{id: id, h: r.w.host(id), tab: cache.New(), done: make(chan error, 1)}
+func (c *testCluster) start(id string) *testNode {
+	c.t.Helper()
+	c.boot++
+	m := &testNode{id: id, h: c.w.host(id), tab: cache.New(), done: make(chan error, 1)}
 	o := Options{
-		Name: "cache", ID: id, Incarnation: r.boot, Timeout: time.Second, StateMachine: m.tab, Streams: m.h, RPC: m.h, Kinds: kinds,
+		Name: "cache", ID: id, Incarnation: c.boot, Timeout: time.Second, StateMachine: m.tab, Streams: m.h, RPC: m.h, Kinds: kinds,
 		Clock: bubbleClock{time.Now()}, WallStart: func() time.Time { return time.Unix(1_700_000_000, 0) }, OverlapWrites: true,
 	}
 
-	if r.configure != nil {
-		r.configure(&o)
+	if c.configure != nil {
+		c.configure(&o)
 	}
 	if o.Peers != nil && o.NodeName == nil {
 		o.NodeName = peerName(o.Peers)
@@ -87,14 +87,14 @@ func (r *testCluster) start(id string) *testNode {
 
 	var err error
 	if m.g, err = Open(o); err != nil {
-		r.t.Fatalf("open %s: %v", id, err)
+		c.t.Fatalf("open %s: %v", id, err)
 	}
 
-	r.w.change(func() { m.h.group = m.g })
+	c.w.change(func() { m.h.group = m.g })
 	var ctx context.Context
 	ctx, m.cancel = context.WithCancel(context.Background())
 	go func() { m.done <- m.g.Run(ctx, func() {}) }()
-	r.nodes[id] = m
+	c.nodes[id] = m
 	return m
 }
 
@@ -113,38 +113,38 @@ func peerName(peers PeerSource) func(id string) string {
 }
 
 // kill partitions a node and then stops it, so that it cannot transfer leadership.
-func (r *testCluster) kill(id string) {
-	r.w.isolate(id)
-	m := r.nodes[id]
-	delete(r.nodes, id)
+func (c *testCluster) kill(id string) {
+	c.w.isolate(id)
+	m := c.nodes[id]
+	delete(c.nodes, id)
 	m.cancel()
 	if m.err = <-m.done; m.err != nil && !errors.Is(m.err, errCrashed) {
-		r.t.Errorf("Run of %s = %v", id, m.err)
+		c.t.Errorf("Run of %s = %v", id, m.err)
 	}
 
-	r.w.change(func() {
-		delete(r.w.hosts, id)
-		for way := range r.w.cut {
+	c.w.change(func() {
+		delete(c.w.hosts, id)
+		for way := range c.w.cut {
 			if way[0] == id || way[1] == id {
-				delete(r.w.cut, way)
+				delete(c.w.cut, way)
 			}
 		}
 	})
 }
 
-func (r *testCluster) stop() {
-	r.w.heal()
+func (c *testCluster) stop() {
+	c.w.heal()
 	var wg sync.WaitGroup
-	for _, m := range r.nodes {
+	for _, m := range c.nodes {
 		wg.Go(func() {
 			m.cancel()
 			if m.err = <-m.done; m.err != nil {
-				r.t.Errorf("Run of %s = %v", m.id, m.err)
+				c.t.Errorf("Run of %s = %v", m.id, m.err)
 			}
 		})
 	}
 	wg.Wait()
-	clear(r.nodes)
+	clear(c.nodes)
 }
 
 // eventually polls ok for up to a minute.
@@ -158,8 +158,8 @@ func eventually(t testing.TB, what string, ok func() bool) {
 }
 
 // leader returns the current leader, or nil.
-func (r *testCluster) leader() *testNode {
-	for _, m := range r.nodes {
+func (c *testCluster) leader() *testNode {
+	for _, m := range c.nodes {
 		if _, ok := m.g.Leading(); ok {
 			return m
 		}
@@ -168,15 +168,15 @@ func (r *testCluster) leader() *testNode {
 }
 
 // waitLeader waits until there is a leader and all nodes that it can reach know it.
-func (r *testCluster) waitLeader() (leader *testNode) {
-	r.t.Helper()
-	eventually(r.t, "all nodes know the same leader", func() bool {
-		if leader = r.leader(); leader == nil {
+func (c *testCluster) waitLeader() (leader *testNode) {
+	c.t.Helper()
+	eventually(c.t, "all nodes know the same leader", func() bool {
+		if leader = c.leader(); leader == nil {
 			return false
 		}
 
-		for _, m := range r.nodes {
-			if cut, _ := r.w.isBlocked(leader.id, m.id); !cut && m.g.Leader() != leader.id {
+		for _, m := range c.nodes {
+			if cut, _ := c.w.isBlocked(leader.id, m.id); !cut && m.g.Leader() != leader.id {
 				return false
 			}
 		}
@@ -186,11 +186,11 @@ func (r *testCluster) waitLeader() (leader *testNode) {
 }
 
 // waitSameIndex waits until all nodes have the same applied index.
-func (r *testCluster) waitSameIndex() {
-	r.t.Helper()
-	eventually(r.t, "all nodes have the same applied index", func() bool {
+func (c *testCluster) waitSameIndex() {
+	c.t.Helper()
+	eventually(c.t, "all nodes have the same applied index", func() bool {
 		seen := map[uint64]bool{}
-		for _, m := range r.nodes {
+		for _, m := range c.nodes {
 			seen[m.g.raft.AppliedIndex()] = true
 		}
 		return len(seen) == 1
@@ -199,21 +199,21 @@ func (r *testCluster) waitSameIndex() {
 }
 
 // follower returns a node that is not the leader.
-func (r *testCluster) follower() *testNode {
-	leader := r.waitLeader()
+func (c *testCluster) follower() *testNode {
+	leader := c.waitLeader()
 	ids := []string{}
-	for id := range r.nodes {
+	for id := range c.nodes {
 		if id != leader.id {
 			ids = append(ids, id)
 		}
 	}
-	return r.nodes[slices.Min(ids)]
+	return c.nodes[slices.Min(ids)]
 }
 
-func (r *testCluster) transfer(to string) {
-	r.t.Helper()
-	eventually(r.t, "leadership is transferred to "+to, func() bool {
-		leader := r.leader()
+func (c *testCluster) transfer(to string) {
+	c.t.Helper()
+	eventually(c.t, "leadership is transferred to "+to, func() bool {
+		leader := c.leader()
 		if leader == nil {
 			return false
 		}
@@ -221,33 +221,33 @@ func (r *testCluster) transfer(to string) {
 			return true
 		}
 
-		_ = leader.g.TransferTo(r.ctx(5*time.Second), to, "test")
+		_ = leader.g.TransferTo(c.ctx(5*time.Second), to, "test")
 		return false
 	})
-	r.waitLeader()
+	c.waitLeader()
 }
 
 // ctx returns a context that expires after d. Test cleanup cancels it.
-func (r *testCluster) ctx(d time.Duration) context.Context {
+func (c *testCluster) ctx(d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
-	r.t.Cleanup(cancel)
+	c.t.Cleanup(cancel)
 	return ctx
 }
 
-func (r *testCluster) do(id string, o []byte) op.Result {
-	r.t.Helper()
-	res, err := r.nodes[id].g.Do(r.ctx(30*time.Second), o)
+func (c *testCluster) do(id string, o []byte) op.Result {
+	c.t.Helper()
+	res, err := c.nodes[id].g.Do(c.ctx(30*time.Second), o)
 	if err != nil {
-		r.t.Fatalf("Do on %s = %v", id, err)
+		c.t.Fatalf("Do on %s = %v", id, err)
 	}
 	return res
 }
 
-func (r *testCluster) read(id string, o []byte, fresh bool) op.Result {
-	r.t.Helper()
-	res, err := r.nodes[id].g.Read(r.ctx(30*time.Second), o, fresh)
+func (c *testCluster) read(id string, o []byte, fresh bool) op.Result {
+	c.t.Helper()
+	res, err := c.nodes[id].g.Read(c.ctx(30*time.Second), o, fresh)
 	if err != nil {
-		r.t.Fatalf("Read on %s = %v", id, err)
+		c.t.Fatalf("Read on %s = %v", id, err)
 	}
 	return res
 }

@@ -39,8 +39,8 @@ func newCacheFSM() *fsm {
 	return m
 }
 
-func (m *fsm) apply(index uint64, at time.Duration, chunks ...[]byte) *applyResult {
-	return m.Apply(&raft.Log{Index: index, Data: entryOf(at, chunks...)}).(*applyResult)
+func (f *fsm) apply(index uint64, at time.Duration, chunks ...[]byte) *applyResult {
+	return f.Apply(&raft.Log{Index: index, Data: entryOf(at, chunks...)}).(*applyResult)
 }
 
 func TestSessionsDeduplicateRetries(t *testing.T) {

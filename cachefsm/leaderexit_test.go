@@ -38,14 +38,14 @@ func TestLeaderExitIsDetectedBeforeTheTimeout(t *testing.T) {
 }
 
 // exit closes a node's connections and refuses new ones at once, without a leadership transfer.
-func (r *testCluster) exit(m *testNode) {
-	r.w.change(func() { delete(r.w.hosts, m.id) })
+func (c *testCluster) exit(m *testNode) {
+	c.w.change(func() { delete(c.w.hosts, m.id) })
 	if err := m.g.Close(); err != nil {
-		r.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 	m.cancel()
 	<-m.done
-	delete(r.nodes, m.id)
+	delete(c.nodes, m.id)
 }
 
 // refusingRPC refuses the calls to n1 while refuse is set.

@@ -262,11 +262,11 @@ func (p *fakePeerSource) Changed() <-chan struct{} {
 	return p.changed
 }
 
-func (r *testCluster) wantMembers(voters, others []string) {
-	r.t.Helper()
+func (c *testCluster) wantMembers(voters, others []string) {
+	c.t.Helper()
 	var v, o []string
-	eventually(r.t, fmt.Sprintf("voters %v and nonvoters %v", voters, others), func() bool {
-		leader := r.leader()
+	eventually(c.t, fmt.Sprintf("voters %v and nonvoters %v", voters, others), func() bool {
+		leader := c.leader()
 		if leader == nil {
 			return false
 		}

@@ -44,64 +44,64 @@ type testHost struct {
 	group    *Group
 }
 
-func (w *testNetwork) host(id string) *testHost {
-	h := &testHost{w: w, id: id, incoming: make(chan net.Conn), closed: make(chan struct{})}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.hosts[id] = h
+func (n *testNetwork) host(id string) *testHost {
+	h := &testHost{w: n, id: id, incoming: make(chan net.Conn), closed: make(chan struct{})}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.hosts[id] = h
 	return h
 }
 
-func (w *testNetwork) change(f func()) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (n *testNetwork) change(f func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
 	f()
-	close(w.changed)
-	w.changed = make(chan struct{})
+	close(n.changed)
+	n.changed = make(chan struct{})
 }
 
 // isolate partitions a node from all others.
-func (w *testNetwork) isolate(id string) {
-	w.change(func() {
-		for other := range w.hosts {
-			w.cut[[2]string{id, other}], w.cut[[2]string{other, id}] = true, true
+func (n *testNetwork) isolate(id string) {
+	n.change(func() {
+		for other := range n.hosts {
+			n.cut[[2]string{id, other}], n.cut[[2]string{other, id}] = true, true
 		}
-		delete(w.cut, [2]string{id, id})
+		delete(n.cut, [2]string{id, id})
 	})
 }
 
 // blockOneWay blocks traffic from one node to another.
-func (w *testNetwork) blockOneWay(from, to string) {
-	w.change(func() { w.cut[[2]string{from, to}] = true })
+func (n *testNetwork) blockOneWay(from, to string) {
+	n.change(func() { n.cut[[2]string{from, to}] = true })
 }
 
 // setLatency sets the latency of every message.
-func (w *testNetwork) setLatency(d time.Duration) { w.change(func() { w.latency = d }) }
+func (n *testNetwork) setLatency(d time.Duration) { n.change(func() { n.latency = d }) }
 
 // setSlowNode adds round-trip latency to one node. An empty id removes it.
-func (w *testNetwork) setSlowNode(id string, late time.Duration) {
-	w.change(func() { w.slow, w.slowLatency = id, late })
+func (n *testNetwork) setSlowNode(id string, late time.Duration) {
+	n.change(func() { n.slow, n.slowLatency = id, late })
 }
 
-func (w *testNetwork) heal() { w.change(func() { clear(w.cut) }) }
+func (n *testNetwork) heal() { n.change(func() { clear(n.cut) }) }
 
-func (w *testNetwork) isBlocked(from, to string) (bool, <-chan struct{}) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.cut[[2]string{from, to}], w.changed
+func (n *testNetwork) isBlocked(from, to string) (bool, <-chan struct{}) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.cut[[2]string{from, to}], n.changed
 }
 
 // waitForPath waits until traffic can pass from one node to another. It returns false if a stop channel is closed
 // first.
-func (w *testNetwork) waitForPath(from, to string, stop ...<-chan struct{}) bool {
+func (n *testNetwork) waitForPath(from, to string, stop ...<-chan struct{}) bool {
 	stop = append(stop, nil, nil)
-	w.mu.Lock()
-	late := w.latency
-	if w.slow == from || w.slow == to {
-		late += w.slowLatency / 2
+	n.mu.Lock()
+	late := n.latency
+	if n.slow == from || n.slow == to {
+		late += n.slowLatency / 2
 	}
 
-	w.mu.Unlock()
+	n.mu.Unlock()
 	if late > 0 {
 		select {
 		case <-time.After(late):
@@ -113,7 +113,7 @@ func (w *testNetwork) waitForPath(from, to string, stop ...<-chan struct{}) bool
 	}
 
 	for {
-		cut, changed := w.isBlocked(from, to)
+		cut, changed := n.isBlocked(from, to)
 		if !cut {
 			return true
 		}
@@ -128,17 +128,17 @@ func (w *testNetwork) waitForPath(from, to string, stop ...<-chan struct{}) bool
 	}
 }
 
-func (w *testNetwork) waitForFramePath(from, to string, stop <-chan struct{}) bool {
-	w.mu.Lock()
-	spared := w.framesBypassFaults
-	w.mu.Unlock()
-	return spared || w.waitForPath(from, to, stop)
+func (n *testNetwork) waitForFramePath(from, to string, stop <-chan struct{}) bool {
+	n.mu.Lock()
+	spared := n.framesBypassFaults
+	n.mu.Unlock()
+	return spared || n.waitForPath(from, to, stop)
 }
 
-func (w *testNetwork) get(id string) *testHost {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.hosts[id]
+func (n *testNetwork) get(id string) *testHost {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.hosts[id]
 }
 
 var errNoHost = fmt.Errorf("no such host: %w", syscall.ECONNREFUSED)

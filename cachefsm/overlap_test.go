@@ -13,20 +13,20 @@ import (
 
 // wantNoCommit starts an increment on the leader, and checks that it is not committed within a second. It returns the
 // channel that receives its result.
-func (r *testCluster) wantNoCommit(leader *testNode) <-chan error {
-	r.t.Helper()
+func (c *testCluster) wantNoCommit(leader *testNode) <-chan error {
+	c.t.Helper()
 	before := leader.g.raft.LastIndex()
 	result := make(chan error, 1)
-	ctx := r.ctx(10 * time.Second)
+	ctx := c.ctx(10 * time.Second)
 	go func() {
 		_, err := leader.g.Do(ctx, inc("k"))
 		result <- err
 	}()
 
 	time.Sleep(time.Second)
-	for id, m := range r.nodes {
+	for id, m := range c.nodes {
 		if got := m.g.raft.CommitIndex(); got > before {
-			r.t.Errorf("%s has committed entry %d while its write is blocked", id, got)
+			c.t.Errorf("%s has committed entry %d while its write is blocked", id, got)
 		}
 	}
 	return result

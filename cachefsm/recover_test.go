@@ -21,13 +21,13 @@ func onDisk(dir string, snapshotEvery int) func(*Options) {
 }
 
 // openOffline opens the stored state of a stopped node.
-func (r *testCluster) openOffline(id string) *OfflineGroup {
-	r.t.Helper()
+func (c *testCluster) openOffline(id string) *OfflineGroup {
+	c.t.Helper()
 	o := Options{Name: "cache", ID: id, StateMachine: cache.New()}
-	r.configure(&o)
+	c.configure(&o)
 	f, err := OpenOffline(o)
 	if err != nil {
-		r.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 	return f
 }

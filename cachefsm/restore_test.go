@@ -17,11 +17,11 @@ type gatedRestore struct {
 	gate chan error
 }
 
-func (m gatedRestore) Restore(r io.Reader) (func(), error) {
-	if err := <-m.gate; err != nil {
+func (g gatedRestore) Restore(r io.Reader) (func(), error) {
+	if err := <-g.gate; err != nil {
 		return nil, err
 	}
-	return m.StateMachine.Restore(r)
+	return g.StateMachine.Restore(r)
 }
 
 // This test uses real time, because goroutines that wait for a mutex stop virtual time.

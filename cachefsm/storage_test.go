@@ -62,16 +62,16 @@ func withFullDisks(disks map[string]*fullDisk) func(*Options) {
 }
 
 // waitExit waits for a node's Run to return and returns its error.
-func (r *testCluster) waitExit(id string) error {
-	r.t.Helper()
-	m := r.nodes[id]
-	delete(r.nodes, id)
+func (c *testCluster) waitExit(id string) error {
+	c.t.Helper()
+	m := c.nodes[id]
+	delete(c.nodes, id)
 	select {
 	case err := <-m.done:
-		r.w.isolate(id)
+		c.w.isolate(id)
 		return err
 	case <-time.After(time.Minute):
-		r.t.Fatalf("Run on %s did not return after its disk failed", id)
+		c.t.Fatalf("Run on %s did not return after its disk failed", id)
 		return nil
 	}
 }
@@ -413,25 +413,25 @@ func TestDuplicateSnapshotIsHarmless(t *testing.T) {
 	})
 }
 
-func (r *testCluster) takeSnapshot(on *testNode) {
-	r.t.Helper()
+func (c *testCluster) takeSnapshot(on *testNode) {
+	c.t.Helper()
 	if err := on.g.raft.Snapshot().Error(); err != nil {
-		r.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 }
 
 // openSnapshot opens a node's latest snapshot and returns a function that sends it to another node, possibly much
 // later. later is added to the sender's term.
-func (r *testCluster) openSnapshot(leader *testNode) (send func(to *testNode, later uint64) error) {
-	r.t.Helper()
+func (c *testCluster) openSnapshot(leader *testNode) (send func(to *testNode, later uint64) error) {
+	c.t.Helper()
 	all, err := leader.g.disk.Snapshots.List()
 	if err != nil {
-		r.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 
 	meta, state, err := leader.g.disk.Snapshots.Open(all[0].ID)
 	if err != nil {
-		r.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 
 	return func(f *testNode, later uint64) error {
@@ -445,10 +445,10 @@ func (r *testCluster) openSnapshot(leader *testNode) (send func(to *testNode, la
 	}
 }
 
-func (r *testCluster) wantCount(on *testNode, want int64) {
-	r.t.Helper()
-	r.waitSameIndex()
-	if res := r.read(on.id, cache.Get("c", "k"), false); res.Num != want {
-		r.t.Errorf("local counter = %+v, want %d", res, want)
+func (c *testCluster) wantCount(on *testNode, want int64) {
+	c.t.Helper()
+	c.waitSameIndex()
+	if res := c.read(on.id, cache.Get("c", "k"), false); res.Num != want {
+		c.t.Errorf("local counter = %+v, want %d", res, want)
 	}
 }

@@ -493,7 +493,7 @@ func TestCandidateAcceptsNoConfiguration(t *testing.T) {
 }
 
 // requestWithFiveVoters returns a request of leader that adds two voters, for a follower whose log ends at lastIndex.
-func (r *testCluster) requestWithFiveVoters(leader *testNode, lastIndex uint64, snapshot bool) raft.RPC {
+func (c *testCluster) requestWithFiveVoters(leader *testNode, lastIndex uint64, snapshot bool) raft.RPC {
 	five := leader.g.raft.GetConfiguration().Configuration()
 	five.Servers = slices.Concat(five.Servers, []raft.Server{{ID: "n4", Address: "n4"}, {ID: "n5", Address: "n5"}})
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.id), Addr: []byte(leader.id)}
@@ -508,12 +508,12 @@ func (r *testCluster) requestWithFiveVoters(leader *testNode, lastIndex uint64, 
 
 	taken := leader.g.raft.Snapshot()
 	if err := taken.Error(); err != nil {
-		r.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 
 	meta, data, err := taken.Open()
 	if err != nil {
-		r.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 	return raft.RPC{Reader: data, Command: &raft.InstallSnapshotRequest{
 		RPCHeader: header, SnapshotVersion: meta.Version, Term: term, LastLogIndex: meta.Index, LastLogTerm: meta.Term,

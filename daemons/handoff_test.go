@@ -44,37 +44,37 @@ func (f *fixture) startHandoffChain(c Spec, opt startOptions) *handoffChain {
 }
 
 // detach does what the previous binary does in an upgrade.
-func (r *handoffChain) detach() *Handoff {
-	r.f.t.Helper()
-	h, err := r.Detach()
+func (c *handoffChain) detach() *Handoff {
+	c.f.t.Helper()
+	h, err := c.Detach()
 	if err != nil {
-		r.f.t.Fatal(err)
+		c.f.t.Fatal(err)
 	}
 	return h
 }
 
 // adopt does what the new binary does in an upgrade.
-func (r *handoffChain) adopt(h *Handoff) {
-	r.f.t.Helper()
-	g, err := Adopt(*h, "", r.log)
+func (c *handoffChain) adopt(h *Handoff) {
+	c.f.t.Helper()
+	g, err := Adopt(*h, "", c.log)
 	if err != nil {
-		r.f.t.Fatal(err)
+		c.f.t.Fatal(err)
 	}
-	r.Guardian = g
+	c.Guardian = g
 }
 
-func (r *handoffChain) pids() []int {
+func (c *handoffChain) pids() []int {
 	var out []int
-	for _, s := range r.Status() {
+	for _, s := range c.Status() {
 		out = append(out, s.PID)
 	}
 	return out
 }
 
-func (r *handoffChain) awaitRunning() {
-	r.f.t.Helper()
-	awaitRenewed(r.f.t, r.Guardian, "all run", func() bool {
-		return !slices.ContainsFunc(r.Status(), func(s Status) bool { return s.State != Running })
+func (c *handoffChain) awaitRunning() {
+	c.f.t.Helper()
+	awaitRenewed(c.f.t, c.Guardian, "all run", func() bool {
+		return !slices.ContainsFunc(c.Status(), func(s Status) bool { return s.State != Running })
 	})
 }
 

@@ -100,13 +100,13 @@ func newHeartbeatFile(t *testing.T) heartbeatFile {
 	return p
 }
 
-func (p heartbeatFile) command() string { return os.Args[0] + " beat " + p.path }
+func (f heartbeatFile) command() string { return os.Args[0] + " beat " + f.path }
 
 // shortLivedCommand is like command, but the program exits shortly after its first heartbeat, however slowly it starts.
-func (p heartbeatFile) shortLivedCommand() string { return os.Args[0] + " flutter " + p.path }
+func (f heartbeatFile) shortLivedCommand() string { return os.Args[0] + " flutter " + f.path }
 
-func (p heartbeatFile) last(t *testing.T) time.Duration {
-	b, err := os.ReadFile(p.path)
+func (f heartbeatFile) last(t *testing.T) time.Duration {
+	b, err := os.ReadFile(f.path)
 	if err != nil || len(b) < 8 {
 		t.Fatalf("read heartbeat file: %v, %d bytes", err, len(b))
 	}

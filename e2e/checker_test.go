@@ -88,11 +88,11 @@ func newSafetyChecker(t *testing.T, data ...string) *safetyChecker {
 	return w
 }
 
-func (w *safetyChecker) close() {
-	w.stopPolling()
-	os.Remove(w.path)
-	w.board.Close()
-	for _, fd := range w.pidfds {
+func (sc *safetyChecker) close() {
+	sc.stopPolling()
+	os.Remove(sc.path)
+	sc.board.Close()
+	for _, fd := range sc.pidfds {
 		if fd >= 0 {
 			unix.Close(fd)
 		}
@@ -100,40 +100,40 @@ func (w *safetyChecker) close() {
 }
 
 // stopPolling stops the checker's goroutines and waits for them.
-func (w *safetyChecker) stopPolling() {
+func (sc *safetyChecker) stopPolling() {
 	select {
-	case <-w.stop:
+	case <-sc.stop:
 	default:
-		close(w.stop)
+		close(sc.stop)
 	}
-	w.running.Wait()
+	sc.running.Wait()
 }
 
 // pollBoard opens a pidfd for each new process on the board and checks whether a process of an older epoch is still
 // alive. Heartbeats alone would miss a process that is alive but not scheduled.
-func (w *safetyChecker) pollBoard() {
+func (sc *safetyChecker) pollBoard() {
 	seen := 0
 	for {
-		if n := w.board.Count(); n != seen {
-			for _, s := range w.board.Since(max(0, seen-512)) { // reread recent entries, which may have been incomplete at the last poll
-				w.track(s)
+		if n := sc.board.Count(); n != seen {
+			for _, s := range sc.board.Since(max(0, seen-512)) { // reread recent entries, which may have been incomplete at the last poll
+				sc.track(s)
 			}
 			seen = n
 		}
 
 		select {
-		case <-w.stop:
+		case <-sc.stop:
 			return
 		case <-time.After(time.Millisecond):
 		}
 	}
 }
 
-func (w *safetyChecker) track(s heartbeat.Span) {
+func (sc *safetyChecker) track(s heartbeat.Span) {
 	p := processID{s.PID, s.Start, s.Epoch}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if _, known := w.pidfds[p]; known {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	if _, known := sc.pidfds[p]; known {
 		return
 	}
 
@@ -148,12 +148,12 @@ func (w *safetyChecker) track(s heartbeat.Span) {
 		fd = -1
 	}
 
-	for old, oldFD := range w.pidfds {
+	for old, oldFD := range sc.pidfds {
 		if old.epoch < p.epoch && isRunning(oldFD) {
-			w.coexisting = append(w.coexisting, coexistingPair{old, s})
+			sc.coexisting = append(sc.coexisting, coexistingPair{old, s})
 		}
 	}
-	w.pidfds[p] = fd
+	sc.pidfds[p] = fd
 }
 
 // isRunning reports whether the process that a pidfd refers to has not exited.
@@ -167,11 +167,11 @@ func isRunning(fd int) bool {
 }
 
 // survivors returns the processes that wrote a heartbeat and are still alive.
-func (w *safetyChecker) survivors() []processID {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (sc *safetyChecker) survivors() []processID {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	var out []processID
-	for p, fd := range w.pidfds {
+	for p, fd := range sc.pidfds {
 		if isRunning(fd) {
 			out = append(out, p)
 		}
@@ -180,7 +180,7 @@ func (w *safetyChecker) survivors() []processID {
 }
 
 // pollStatus requests a node's status every 100 ms until the checker stops.
-func (w *safetyChecker) pollStatus(dir string) {
+func (sc *safetyChecker) pollStatus(dir string) {
 	client := api.NewClient(dir)
 	for {
 		requested := heartbeat.Now()
@@ -188,11 +188,11 @@ func (w *safetyChecker) pollStatus(dir string) {
 		s, err := client.Status(ctx)
 		cancel()
 		if err == nil {
-			w.recordStatus(filepath.Base(dir), s, requested, heartbeat.Now())
+			sc.recordStatus(filepath.Base(dir), s, requested, heartbeat.Now())
 		}
 
 		select {
-		case <-w.stop:
+		case <-sc.stop:
 			return
 		case <-time.After(100 * time.Millisecond):
 		}
@@ -201,40 +201,40 @@ func (w *safetyChecker) pollStatus(dir string) {
 
 // recordStatus stores a status response and any claim to be lord. A lost epoch is never regained, so a node that claims
 // one twice was lord from the first response until the last request.
-func (w *safetyChecker) recordStatus(node string, s api.Status, requested, at time.Duration) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.statuses[node] = statusSample{s, requested}
+func (sc *safetyChecker) recordStatus(node string, s api.Status, requested, at time.Duration) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.statuses[node] = statusSample{s, requested}
 	for _, l := range s.Legions {
 		if !l.IsLord {
 			continue
 		}
 		key := lordClaim{node, l.Epoch}
-		c, ok := w.claims[key]
+		c, ok := sc.claims[key]
 		if !ok {
 			c = heartbeat.Span{Epoch: l.Epoch, Kind: "lord " + node, First: at, Last: at}
 		}
 		c.Last = max(c.Last, requested)
-		w.claims[key] = c
+		sc.claims[key] = c
 	}
 }
 
 // latestStatus returns a node's latest status, and whether it was requested at or after since.
-func (w *safetyChecker) latestStatus(node string, since time.Duration) (api.Status, bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	v, ok := w.statuses[node]
+func (sc *safetyChecker) latestStatus(node string, since time.Duration) (api.Status, bool) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	v, ok := sc.statuses[node]
 	return v.Status, ok && v.requested >= since
 }
 
 // newestEpoch returns the greatest epoch that wrote a heartbeat, and the time of its first one.
-func (w *safetyChecker) newestEpoch() (epoch uint64, start time.Duration) {
-	return w.newestEpochAt(heartbeat.Now())
+func (sc *safetyChecker) newestEpoch() (epoch uint64, start time.Duration) {
+	return sc.newestEpochAt(heartbeat.Now())
 }
 
 // newestEpochAt is like newestEpoch but ignores processes that started after at.
-func (w *safetyChecker) newestEpochAt(at time.Duration) (epoch uint64, start time.Duration) {
-	for _, s := range w.board.Spans() {
+func (sc *safetyChecker) newestEpochAt(at time.Duration) (epoch uint64, start time.Duration) {
+	for _, s := range sc.board.Spans() {
 		if s.First <= at && (s.Epoch > epoch || s.Epoch == epoch && s.First < start) {
 			epoch, start = s.Epoch, s.First
 		}
@@ -243,10 +243,10 @@ func (w *safetyChecker) newestEpochAt(at time.Duration) (epoch uint64, start tim
 }
 
 // activeByKind counts, by kind, the processes of an epoch that wrote a heartbeat in the last 200 ms.
-func (w *safetyChecker) activeByKind(epoch uint64) map[string]int {
+func (sc *safetyChecker) activeByKind(epoch uint64) map[string]int {
 	out := map[string]int{}
 	now := heartbeat.Now()
-	for _, s := range w.board.Spans() {
+	for _, s := range sc.board.Spans() {
 		if s.Epoch == epoch && now-s.Last < 200*time.Millisecond {
 			out[s.Kind]++
 		}
@@ -255,9 +255,9 @@ func (w *safetyChecker) activeByKind(epoch uint64) map[string]int {
 }
 
 // lastHeartbeat returns the time of the last heartbeat, no later than until, of the given epoch or an earlier one.
-func (w *safetyChecker) lastHeartbeat(epoch uint64, until time.Duration) time.Duration {
+func (sc *safetyChecker) lastHeartbeat(epoch uint64, until time.Duration) time.Duration {
 	last := time.Duration(0)
-	for _, s := range w.board.Spans() {
+	for _, s := range sc.board.Spans() {
 		if s.Epoch <= epoch && s.First <= until {
 			last = max(last, min(s.Last, until))
 		}
@@ -274,14 +274,14 @@ type safetyReport struct {
 }
 
 // report evaluates everything recorded so far, ignoring violations by the epochs in except.
-func (w *safetyChecker) report(except ...uint64) safetyReport {
-	spans := w.board.Spans()
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (sc *safetyChecker) report(except ...uint64) safetyReport {
+	spans := sc.board.Spans()
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	var v safetyReport
 	v.activeOverlap, v.lifetimeOverlap = heartbeat.Longest(heartbeat.Overlaps(spans)), heartbeat.Longest(heartbeat.Overlaps(heartbeat.Lifetimes(spans)))
 	spans = slices.DeleteFunc(spans, func(s heartbeat.Span) bool { return slices.Contains(except, s.Epoch) })
-	met := slices.DeleteFunc(slices.Clone(w.coexisting), func(t coexistingPair) bool {
+	met := slices.DeleteFunc(slices.Clone(sc.coexisting), func(t coexistingPair) bool {
 		return slices.Contains(except, t.older.epoch) || slices.Contains(except, t.newer.Epoch)
 	})
 
@@ -303,20 +303,20 @@ func (w *safetyChecker) report(except ...uint64) safetyReport {
 		v.violations = append(v.violations, "epoch decreased: "+back[0])
 	}
 	claims := []heartbeat.Span{}
-	for _, c := range w.claims {
+	for _, c := range sc.claims {
 		claims = append(claims, c)
 	}
 
 	addViolation(&v.violations, "two lords at once", heartbeat.Overlaps(claims))
 	holders := map[uint64]string{}
-	for c := range w.claims {
+	for c := range sc.claims {
 		if other, ok := holders[c.epoch]; ok {
 			v.violations = append(v.violations, fmt.Sprintf("epoch %d was claimed by both %s and %s", c.epoch, other, c.node))
 		}
 		holders[c.epoch] = c.node
 	}
 
-	if w.board.Count() >= 1<<15 {
+	if sc.board.Count() >= 1<<15 {
 		v.violations = append(v.violations, "the heartbeat board is full; later events were not recorded")
 	}
 	return v
@@ -412,13 +412,13 @@ type standaloneBeatd struct {
 	cmd *exec.Cmd
 }
 
-func (w *safetyChecker) startBeatd(epoch uint64, args ...string) standaloneBeatd {
-	w.t.Helper()
-	cmd := exec.Command(beatd, append([]string{w.path}, args...)...)
+func (sc *safetyChecker) startBeatd(epoch uint64, args ...string) standaloneBeatd {
+	sc.t.Helper()
+	cmd := exec.Command(beatd, append([]string{sc.path}, args...)...)
 	cmd.Env = append(os.Environ(), fmt.Sprintf("COHORT_EPOCH=%d", epoch))
-	before := w.board.Count()
+	before := sc.board.Count()
 	if err := cmd.Start(); err != nil {
-		w.t.Fatal(err)
+		sc.t.Fatal(err)
 	}
 
 	n := 1
@@ -427,37 +427,37 @@ func (w *safetyChecker) startBeatd(epoch uint64, args ...string) standaloneBeatd
 	case "children": // wait for every child, or some would start after the test has killed the survivors
 		children, err := strconv.Atoi(args[1])
 		if err != nil {
-			w.t.Fatal(err)
+			sc.t.Fatal(err)
 		}
 		n += children
 	default:
 		n = 2
 	}
 
-	waitUntil(w.t, "beatd writes heartbeats", func() bool { return w.board.Count() >= before+n })
+	waitUntil(sc.t, "beatd writes heartbeats", func() bool { return sc.board.Count() >= before+n })
 	time.Sleep(20 * time.Millisecond) // allow a few heartbeats and one poll
-	return standaloneBeatd{w, cmd}
+	return standaloneBeatd{sc, cmd}
 }
 
-func (l standaloneBeatd) signal(sig syscall.Signal) {
-	l.w.t.Helper()
-	if err := l.cmd.Process.Signal(sig); err != nil {
-		l.w.t.Fatal(err)
+func (b standaloneBeatd) signal(sig syscall.Signal) {
+	b.w.t.Helper()
+	if err := b.cmd.Process.Signal(sig); err != nil {
+		b.w.t.Fatal(err)
 	}
 }
 
 // awaitOverlapWith waits until an older epoch writes a heartbeat while this process runs, which can take a while on a
 // busy machine.
-func (l standaloneBeatd) awaitOverlapWith(epoch uint64) standaloneBeatd {
-	l.w.t.Helper()
-	_, start := l.w.newestEpoch()
-	waitUntil(l.w.t, "the older epoch also writes a heartbeat", func() bool { return l.w.lastHeartbeat(epoch, heartbeat.Now()) > start })
-	return l
+func (b standaloneBeatd) awaitOverlapWith(epoch uint64) standaloneBeatd {
+	b.w.t.Helper()
+	_, start := b.w.newestEpoch()
+	waitUntil(b.w.t, "the older epoch also writes a heartbeat", func() bool { return b.w.lastHeartbeat(epoch, heartbeat.Now()) > start })
+	return b
 }
 
-func (l standaloneBeatd) stop() {
-	l.signal(syscall.SIGTERM)
-	_ = l.cmd.Wait() // the signal error is expected
+func (b standaloneBeatd) stop() {
+	b.signal(syscall.SIGTERM)
+	_ = b.cmd.Wait() // the signal error is expected
 }
 
 // sortProcesses sorts ps by epoch and PID, and returns it.

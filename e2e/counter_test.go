@@ -91,8 +91,8 @@ type counterWorkload struct {
 
 // runClient sends share increments to one node. It retries dial errors without counting them, because no request was
 // sent.
-func (f *counterWorkload) runClient(node, share int) {
-	p := f.nodes[node]
+func (w *counterWorkload) runClient(node, share int) {
+	p := w.nodes[node]
 	client := http.Client{Timeout: 2 * time.Minute, Transport: &http.Transport{}} // a separate connection pool per client
 	defer client.CloseIdleConnections()
 	for share > 0 {
@@ -105,15 +105,15 @@ func (f *counterWorkload) runClient(node, share int) {
 		}
 
 		share--
-		f.done.Add(1)
-		f.mu.Lock()
+		w.done.Add(1)
+		w.mu.Lock()
 		if err != nil {
-			f.unacked[node]++
+			w.unacked[node]++
 		} else {
-			f.acked[node] = append(f.acked[node], ackedIncrement{value, sent, time.Now(), p.name})
+			w.acked[node] = append(w.acked[node], ackedIncrement{value, sent, time.Now(), p.name})
 		}
 
-		f.mu.Unlock()
+		w.mu.Unlock()
 		if err != nil {
 			time.Sleep(100 * time.Millisecond) // a dying process keeps accepting connections until it exits
 		}
@@ -147,44 +147,44 @@ func (c *testCluster) cacheLeader() (p *nodeProcess) {
 }
 
 // killLeader kills the cache leader with SIGKILL and restarts it a second later.
-func (f *counterWorkload) killLeader() {
-	p := f.cacheLeader()
+func (w *counterWorkload) killLeader() {
+	p := w.cacheLeader()
 	p.kill()
-	f.killed++
+	w.killed++
 	time.Sleep(time.Second)
 	p.start()
-	f.awaitReady()
+	w.awaitReady()
 }
 
 // pauseLeader stops the cache leader long enough for another to be elected, and then resumes it.
-func (f *counterWorkload) pauseLeader() {
-	p := f.cacheLeader()
+func (w *counterWorkload) pauseLeader() {
+	p := w.cacheLeader()
 	p.signal(syscall.SIGSTOP)
 	time.Sleep(4 * time.Second)
 	p.signal(syscall.SIGCONT)
-	f.awaitReady()
+	w.awaitReady()
 }
 
-func (f *counterWorkload) check(total int, final int64) {
-	t := f.t
+func (w *counterWorkload) check(total int, final int64) {
+	t := w.t
 	t.Helper()
 	var all []ackedIncrement
 	unacked := 0
 
-	for i, acked := range f.acked {
-		t.Logf("%s: %d acknowledged, %d unacknowledged", f.nodes[i].name, len(acked), f.unacked[i])
+	for i, acked := range w.acked {
+		t.Logf("%s: %d acknowledged, %d unacknowledged", w.nodes[i].name, len(acked), w.unacked[i])
 		all = append(all, acked...)
-		unacked += f.unacked[i]
+		unacked += w.unacked[i]
 		if len(acked) < total/4 {
-			t.Errorf("%s acknowledged %d of %d increments, want at least a quarter", f.nodes[i].name, len(acked), total)
+			t.Errorf("%s acknowledged %d of %d increments, want at least a quarter", w.nodes[i].name, len(acked), total)
 		}
 	}
 
 	if n := int64(len(all)); final < n || final > n+int64(unacked) {
 		t.Errorf("counter = %d after %d acknowledged and %d unacknowledged increments", final, n, unacked)
 	}
-	if unacked > 256*f.killed || unacked > total/100 {
-		t.Errorf("%d increments were not acknowledged; want 256 at most for each of %d kills, and at most one in 100 of %d", unacked, f.killed, total)
+	if unacked > 256*w.killed || unacked > total/100 {
+		t.Errorf("%d increments were not acknowledged; want 256 at most for each of %d kills, and at most one in 100 of %d", unacked, w.killed, total)
 	}
 
 	slices.SortFunc(all, func(a, b ackedIncrement) int { return int(a.value - b.value) })

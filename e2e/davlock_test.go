@@ -61,7 +61,7 @@ func (c *testCluster) startRoundRobinProxy() (address string) {
 
 type roundTripper func(*http.Request) (*http.Response, error)
 
-func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+func (rt roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return rt(r) }
 
 // TestLitmusPassesAcrossThreeNodes checks that three nodes behind a round-robin proxy behave as one WebDAV server.
 func TestLitmusPassesAcrossThreeNodes(t *testing.T) {

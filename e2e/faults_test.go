@@ -111,26 +111,26 @@ func runFaultScenarios(t *testing.T, all []faultScenario) {
 }
 
 // run executes the scenario and returns its row of the result table.
-func (x faultScenario) run(t *testing.T) string {
-	f := newFaultCluster(t, x.setup)
+func (s faultScenario) run(t *testing.T) string {
+	f := newFaultCluster(t, s.setup)
 	lord := f.nodes[0]
-	if x.prepare != nil {
-		x.prepare(f)
+	if s.prepare != nil {
+		s.prepare(f)
 	}
 
 	old := f.awaitLord(lord)
 	isolated := f.inPIDNamespace(old)
-	if x.orphanLimit.work > 0 && x.setup.ini != noPIDNamespaceSetup.ini && !isolated && canCreatePIDNamespace() {
+	if s.orphanLimit.work > 0 && s.setup.ini != noPIDNamespaceSetup.ini && !isolated && canCreatePIDNamespace() {
 		t.Error("the daemons are not in their own PID namespace, although this machine supports one")
 	}
 
 	at := heartbeat.Now()
-	heal := x.inject(f)
+	heal := s.inject(f)
 	old, _ = f.checker.newestEpochAt(at) // the epoch may have changed if the machine stalled
 	start := time.Duration(0)
-	if x.maxFailover.work > 0 {
+	if s.maxFailover.work > 0 {
 		_, start = f.awaitNextEpoch(old)
-		if took, limit := start-at, x.maxFailover.during(at, start); took > limit {
+		if took, limit := start-at, s.maxFailover.during(at, start); took > limit {
 			t.Errorf("failover took %v on a machine %.1f times slower than idle, want at most %v", took, slowdown(at, start), limit)
 		}
 
@@ -142,7 +142,7 @@ func (x faultScenario) run(t *testing.T) string {
 		}
 	}
 
-	duration := cmp.Or(x.duration, 20*time.Second)
+	duration := cmp.Or(s.duration, 20*time.Second)
 	switch {
 	case heal == nil:
 		duration = 0
@@ -154,7 +154,7 @@ func (x faultScenario) run(t *testing.T) string {
 	}
 
 	time.Sleep(duration - (heartbeat.Now() - at))                        // keep the fault in place
-	for x.keepsEpoch && !f.checkEpochUnchanged(old, at) && !t.Failed() { // the machine stalled and the epoch changed; observe another full period
+	for s.keepsEpoch && !f.checkEpochUnchanged(old, at) && !t.Failed() { // the machine stalled and the epoch changed; observe another full period
 		at = heartbeat.Now()
 		old, _ = f.checker.newestEpoch()
 		time.Sleep(duration)
@@ -167,32 +167,32 @@ func (x faultScenario) run(t *testing.T) string {
 	f.awaitLord(lord)
 
 	var except []uint64
-	if x.orphanLimit.work > 0 && !isolated {
+	if s.orphanLimit.work > 0 && !isolated {
 		last := max(f.checker.lastHeartbeat(old, heartbeat.Now()), healed) // the daemons may have exited earlier
-		if limit := x.orphanLimit.during(healed, last); last > healed+limit {
+		if limit := s.orphanLimit.during(healed, last); last > healed+limit {
 			t.Errorf("daemons of the old epoch ran until %v after the node recovered, want at most %v", last-healed, limit)
 		}
 		except = append(except, old)
 	}
 
-	resumeGrace := timeBound{work: x.resumeGrace}
+	resumeGrace := timeBound{work: s.resumeGrace}
 	if !isolated { // without a PID namespace the processes must be found before they can be killed
 		resumeGrace.work *= 4
 	}
-	v := f.stopAndVerify(x.paused, resumeGrace.scaled(slowdown(healed-time.Second, healed+time.Second)), except...)
+	v := f.stopAndVerify(s.paused, resumeGrace.scaled(slowdown(healed-time.Second, healed+time.Second)), except...)
 	overlap := "0"
 
 	switch {
 	case v.activeOverlap.Length() > 0:
 		overlap = "active " + v.activeOverlap.Length().Round(time.Millisecond).String()
-	case x.paused && v.lifetimeOverlap.Length() > 0:
+	case s.paused && v.lifetimeOverlap.Length() > 0:
 		overlap = "0 (paused " + v.lifetimeOverlap.Length().Round(time.Millisecond).String() + ")"
 	}
 
 	if start == 0 {
-		return fmt.Sprintf("%s | - | - | %s", x.name, overlap)
+		return fmt.Sprintf("%s | - | - | %s", s.name, overlap)
 	}
-	return fmt.Sprintf("%s | %v | %v | %s", x.name, (start - at).Round(10*time.Millisecond), (start - f.checker.lastHeartbeat(old, start)).Round(10*time.Millisecond), overlap)
+	return fmt.Sprintf("%s | %v | %v | %s", s.name, (start - at).Round(10*time.Millisecond), (start - f.checker.lastHeartbeat(old, start)).Round(10*time.Millisecond), overlap)
 }
 
 // canCreatePIDNamespace reports whether this process may create PID namespaces.

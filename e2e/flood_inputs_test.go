@@ -123,14 +123,14 @@ func startRawHTTP2(conn net.Conn, settings ...http2.Setting) *rawHTTP2 {
 }
 
 // open starts a request, and returns its stream.
-func (c *rawHTTP2) open(block []byte, endStream bool) uint32 {
-	c.lastStream = (c.lastStream + 1) | 1
-	c.WriteHeaders(http2.HeadersFrameParam{StreamID: c.lastStream, BlockFragment: block, EndStream: endStream, EndHeaders: true})
-	return c.lastStream
+func (r *rawHTTP2) open(block []byte, endStream bool) uint32 {
+	r.lastStream = (r.lastStream + 1) | 1
+	r.WriteHeaders(http2.HeadersFrameParam{StreamID: r.lastStream, BlockFragment: block, EndStream: endStream, EndHeaders: true})
+	return r.lastStream
 }
 
-func (c *rawHTTP2) flush() bool {
-	_, err := c.batch.WriteTo(c.conn)
+func (r *rawHTTP2) flush() bool {
+	_, err := r.batch.WriteTo(r.conn)
 	return err == nil
 }
 

@@ -161,33 +161,33 @@ func reusableLogin(login func(i int) (status int)) func() func(int) int {
 // checkLoginBurst compares the latency of unauthenticated requests during a burst of logins with their latency during
 // an unauthenticated burst of the same size. Each round gets its login function from next. One good round is enough:
 // delay caused by logins appears in every round, whereas machine noise does not.
-func (v *loginClient) checkLoginBurst(next func() (login func(i int) (status int))) {
-	v.t.Helper()
+func (l *loginClient) checkLoginBurst(next func() (login func(i int) (status int))) {
+	l.t.Helper()
 	const rounds, limit = 5, 10
-	v.throttleDials()
+	l.throttleDials()
 	free := func(int) int {
-		status, _ := v.get("/free", "", "")
+		status, _ := l.get("/free", "", "")
 		return status
 	}
 
-	v.burst(free) // open all connections
+	l.burst(free) // open all connections
 	for range rounds {
 		login := next()
-		without, with := v.measureLatencyDuring(func() { v.burst(free) }), v.measureLatencyDuring(func() { v.burst(login) })
-		v.t.Logf("latency during %d logins: %v; during as many unauthenticated requests: %v", concurrentLogins, with, without)
+		without, with := l.measureLatencyDuring(func() { l.burst(free) }), l.measureLatencyDuring(func() { l.burst(login) })
+		l.t.Logf("latency during %d logins: %v; during as many unauthenticated requests: %v", concurrentLogins, with, without)
 		if with.p99 <= limit*without.p99 {
 			return
 		}
 	}
-	v.t.Errorf("in all %d rounds, p99 latency during logins was more than %d times the baseline", rounds, limit)
+	l.t.Errorf("in all %d rounds, p99 latency during logins was more than %d times the baseline", rounds, limit)
 }
 
 // throttleDials makes the client keep concurrentLogins connections but open at most 100 at a time. A dial completes
 // only after the node has served a request on the connection, because connections that overflow the listen backlog can
 // stall for a minute.
-func (v *loginClient) throttleDials() {
+func (l *loginClient) throttleDials() {
 	turns := make(chan struct{}, 100)
-	transport := v.http.Transport.(*http.Transport)
+	transport := l.http.Transport.(*http.Transport)
 	transport.MaxIdleConnsPerHost = concurrentLogins
 	transport.DialContext = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		turns <- struct{}{}
@@ -208,8 +208,8 @@ func (v *loginClient) throttleDials() {
 }
 
 // burst sends concurrentLogins requests at once and expects status 200 for each.
-func (v *loginClient) burst(request func(i int) (status int)) {
-	v.t.Helper()
+func (l *loginClient) burst(request func(i int) (status int)) {
+	l.t.Helper()
 	var statuses [600]atomic.Int64
 	var clients sync.WaitGroup
 	for i := range concurrentLogins {
@@ -218,7 +218,7 @@ func (v *loginClient) burst(request func(i int) (status int)) {
 	clients.Wait()
 	for status := range statuses {
 		if n := statuses[status].Load(); n > 0 && status != http.StatusOK {
-			v.t.Errorf("%d requests returned status %d", n, status)
+			l.t.Errorf("%d requests returned status %d", n, status)
 		}
 	}
 }
@@ -229,18 +229,18 @@ type latencySummary struct {
 	median, p99 time.Duration
 }
 
-func (w latencySummary) String() string {
-	return fmt.Sprintf("%d, median %v, p99 %v", w.n, w.median, w.p99)
+func (s latencySummary) String() string {
+	return fmt.Sprintf("%d, median %v, p99 %v", s.n, s.median, s.p99)
 }
 
 // measureLatencyDuring requests /free sequentially from a curl process while do runs. Every request must succeed.
-func (v *loginClient) measureLatencyDuring(do func()) latencySummary {
-	v.t.Helper()
-	cmd := exec.Command(testenv.RequireProgram(v.t, "curl"), "-s", "-o", "/dev/null", "-w", "%{stderr}%{http_code} %{time_total}\\n", "http://"+v.addr+"/free?[1-10000000]")
+func (l *loginClient) measureLatencyDuring(do func()) latencySummary {
+	l.t.Helper()
+	cmd := exec.Command(testenv.RequireProgram(l.t, "curl"), "-s", "-o", "/dev/null", "-w", "%{stderr}%{http_code} %{time_total}\\n", "http://"+l.addr+"/free?[1-10000000]")
 	var out bytes.Buffer
 	cmd.Stderr = &out // curl does not buffer stderr
 	if err := cmd.Start(); err != nil {
-		v.t.Fatal(err)
+		l.t.Fatal(err)
 	}
 
 	do()
@@ -255,12 +255,12 @@ func (v *loginClient) measureLatencyDuring(do func()) latencySummary {
 			continue // the last line may be incomplete
 		}
 		if all = append(all, time.Duration(seconds*float64(time.Second))); status != http.StatusOK {
-			v.t.Errorf("unauthenticated request: status %d", status)
+			l.t.Errorf("unauthenticated request: status %d", status)
 		}
 	}
 
 	if len(all) == 0 {
-		v.t.Fatal("no unauthenticated request completed")
+		l.t.Fatal("no unauthenticated request completed")
 	}
 	slices.Sort(all)
 	return latencySummary{len(all), all[len(all)/2], all[len(all)*99/100]}

@@ -34,19 +34,19 @@ func newLoginClient(t *testing.T, addr string) *loginClient {
 
 // get sends a GET request, with Basic authentication if user is set. It returns the status, or 0 on failure, and the
 // latency.
-func (v *loginClient) get(path, user, password string) (status int, took time.Duration) {
+func (l *loginClient) get(path, user, password string) (status int, took time.Duration) {
 	header := ""
 	if user != "" {
 		header = "Basic " + base64.StdEncoding.EncodeToString([]byte(user+":"+password))
 	}
-	return v.getWithAuthorization(path, header)
+	return l.getWithAuthorization(path, header)
 }
 
 // getWithAuthorization is like get but takes the value of the Authorization header.
-func (v *loginClient) getWithAuthorization(path, header string) (status int, took time.Duration) {
-	req, err := http.NewRequest(http.MethodGet, "http://"+v.addr+path, nil)
+func (l *loginClient) getWithAuthorization(path, header string) (status int, took time.Duration) {
+	req, err := http.NewRequest(http.MethodGet, "http://"+l.addr+path, nil)
 	if err != nil {
-		v.t.Error(err)
+		l.t.Error(err)
 		return 0, 0
 	}
 
@@ -54,7 +54,7 @@ func (v *loginClient) getWithAuthorization(path, header string) (status int, too
 		req.Header.Set("Authorization", header)
 	}
 	start := time.Now()
-	resp, err := v.http.Do(req)
+	resp, err := l.http.Do(req)
 	if err != nil {
 		return 0, time.Since(start)
 	}
@@ -65,13 +65,13 @@ func (v *loginClient) getWithAuthorization(path, header string) (status int, too
 }
 
 // p99 sends n sequential requests and returns their 99th percentile latency.
-func (v *loginClient) p99(n int, path, user, password string) time.Duration {
-	v.t.Helper()
+func (l *loginClient) p99(n int, path, user, password string) time.Duration {
+	l.t.Helper()
 	var all []time.Duration
 	for range n {
-		status, took := v.get(path, user, password)
+		status, took := l.get(path, user, password)
 		if status != http.StatusOK {
-			v.t.Errorf("GET %s: status %d, want 200", path, status)
+			l.t.Errorf("GET %s: status %d, want 200", path, status)
 		}
 		all = append(all, took)
 	}

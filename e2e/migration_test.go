@@ -103,10 +103,10 @@ func newMigration(t *testing.T) *migration {
 }
 
 // next takes the next code block from a list. The block must contain want.
-func (g *migration) next(blocks *[]string, want string) string {
-	g.t.Helper()
+func (m *migration) next(blocks *[]string, want string) string {
+	m.t.Helper()
 	if len(*blocks) == 0 || !strings.Contains((*blocks)[0], want) {
-		g.t.Fatalf("the next block of the page does not contain %q: %q", want, *blocks)
+		m.t.Fatalf("the next block of the page does not contain %q: %q", want, *blocks)
 	}
 	block := (*blocks)[0]
 	*blocks = (*blocks)[1:]
@@ -174,25 +174,25 @@ func (m *migrationMachine) legion(data string) api.Legion {
 	return s.Legions[0]
 }
 
-func (g *migration) await(what string, ok func() bool) {
-	g.t.Helper()
+func (m *migration) await(what string, ok func() bool) {
+	m.t.Helper()
 	for end := time.Now().Add(40 * time.Second); !ok(); time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(end) {
-			g.t.Fatalf("timed out waiting until %s; schedulers: %v", what, g.schedulers())
+			m.t.Fatalf("timed out waiting until %s; schedulers: %v", what, m.schedulers())
 		}
 	}
 }
 
 // schedulers maps each machine that runs the scheduler to its start time.
-func (g *migration) schedulers() map[string]string {
+func (m *migration) schedulers() map[string]string {
 	running := map[string]string{}
-	for _, m := range g.machines {
-		f, err := os.Open(filepath.Join(m.dir, "started"))
+	for _, host := range m.machines {
+		f, err := os.Open(filepath.Join(host.dir, "started"))
 		if err != nil {
 			continue
 		}
 		if syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) != nil {
-			running[m.name] = m.read("started")
+			running[host.name] = host.read("started")
 		}
 		f.Close()
 	}
@@ -201,18 +201,18 @@ func (g *migration) schedulers() map[string]string {
 
 // awaitLord waits until the scheduler has run on lord, and nowhere else, for two rounds of announcements. It returns the
 // start time. Unlike uWSGI, cohort must never have started the scheduler beside another copy.
-func (g *migration) awaitLord(lord *migrationMachine) (started string) {
-	g.t.Helper()
+func (m *migration) awaitLord(lord *migrationMachine) (started string) {
+	m.t.Helper()
 	since := time.Now()
-	g.await("only "+lord.name+" runs the scheduler", func() bool {
-		running := g.schedulers()
+	m.await("only "+lord.name+" runs the scheduler", func() bool {
+		running := m.schedulers()
 		if len(running) != 1 || running[lord.name] == "" || running[lord.name] != started {
 			since, started = time.Now(), running[lord.name]
 		}
 		return time.Since(since) > 2*time.Second
 	})
 	if overlaps := lord.read("../overlaps"); strings.Count(overlaps, "\n") != strings.Count(overlaps, " uwsgi\n") {
-		g.t.Fatalf("schedulers that started while another one was running:\n%s", overlaps)
+		m.t.Fatalf("schedulers that started while another one was running:\n%s", overlaps)
 	}
 	return started
 }

@@ -180,10 +180,10 @@ func (p *virtualPort) inside(f func() error) error {
 }
 
 // forward routes the packets that one node sends until its TUN device is closed.
-func (w *virtualNetwork) forward(from int) {
+func (v *virtualNetwork) forward(from int) {
 	buf := make([]byte, 64<<10)
 	for {
-		n, err := w.ports[from].tun.Read(buf)
+		n, err := v.ports[from].tun.Read(buf)
 		if err != nil {
 			return // the device was closed
 		}
@@ -191,26 +191,26 @@ func (w *virtualNetwork) forward(from int) {
 		if n < 20 || buf[0]>>4 != 4 {
 			continue
 		}
-		if to := int(buf[19]) - 1; [3]byte(buf[16:19]) == [3]byte{10, 77, 0} && to >= 0 && to < len(w.ports) {
-			w.send(from, to, append([]byte(nil), buf[:n]...))
+		if to := int(buf[19]) - 1; [3]byte(buf[16:19]) == [3]byte{10, 77, 0} && to >= 0 && to < len(v.ports) {
+			v.send(from, to, append([]byte(nil), buf[:n]...))
 		}
 	}
 }
 
-func (w *virtualNetwork) send(from, to int, packet []byte) {
-	w.mu.Lock()
-	f := w.faults[[2]int{from, to}]
+func (v *virtualNetwork) send(from, to int, packet []byte) {
+	v.mu.Lock()
+	f := v.faults[[2]int{from, to}]
 	lost := rand.Float64() < f.loss || f.noTCP && packet[9] == unix.IPPROTO_TCP || f.mtu > 0 && len(packet) > f.mtu
-	if w.recording && !lost && len(w.recorded) < 5000 {
-		w.recorded = append(w.recorded, packet)
+	if v.recording && !lost && len(v.recorded) < 5000 {
+		v.recorded = append(v.recorded, packet)
 	}
 
-	w.mu.Unlock()
+	v.mu.Unlock()
 	if lost {
 		return
 	}
 	select {
-	case w.ports[to].out[from] <- delayedPacket{packet, time.Now().Add(f.delay)}:
+	case v.ports[to].out[from] <- delayedPacket{packet, time.Now().Add(f.delay)}:
 	default: // the queue is full; drop the packet as a router would
 	}
 }
@@ -228,40 +228,40 @@ func (p *virtualPort) deliver(packets <-chan delayedPacket, stop <-chan struct{}
 }
 
 // setFault applies f to every link from a node in from to a node in to. The zero linkFault heals the links.
-func (w *virtualNetwork) setFault(f linkFault, from, to []int) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (v *virtualNetwork) setFault(f linkFault, from, to []int) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
 	for _, i := range from {
 		for _, j := range to {
-			w.faults[[2]int{i, j}] = f
+			v.faults[[2]int{i, j}] = f
 		}
 	}
 }
 
 // record turns recording on or off and returns the packets recorded so far. Each recording keeps at most 5000 packets.
-func (w *virtualNetwork) record(on bool) [][]byte {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	kept := w.recorded
-	w.recording, w.recorded = on, nil
+func (v *virtualNetwork) record(on bool) [][]byte {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	kept := v.recorded
+	v.recording, v.recorded = on, nil
 	return kept
 }
 
 // replay delivers a packet again, ignoring link faults.
-func (w *virtualNetwork) replay(packet []byte) {
-	w.ports[packet[19]-1].tun.Write(packet) // packet loss is acceptable
+func (v *virtualNetwork) replay(packet []byte) {
+	v.ports[packet[19]-1].tun.Write(packet) // packet loss is acceptable
 }
 
 // nonMemberAddr is an address on the virtual network that belongs to no node.
 var nonMemberAddr = netip.AddrFrom4([4]byte{10, 77, 0, 99})
 
 // inject sends a UDP datagram with the forged source address from to a node's port.
-func (w *virtualNetwork) inject(from netip.Addr, to int, port uint16, payload []byte) {
+func (v *virtualNetwork) inject(from netip.Addr, to int, port uint16, payload []byte) {
 	b := make([]byte, 28, 28+len(payload))
 	b[0], b[8], b[9] = 0x45, 64, unix.IPPROTO_UDP
 	encbinary.BigEndian.PutUint16(b[2:], uint16(28+len(payload)))
 	copy(b[12:], from.AsSlice())
-	copy(b[16:], w.ports[to].addr.AsSlice())
+	copy(b[16:], v.ports[to].addr.AsSlice())
 	var sum uint32
 	for i := 0; i < 20; i += 2 {
 		sum += uint32(encbinary.BigEndian.Uint16(b[i:]))
@@ -272,7 +272,7 @@ func (w *virtualNetwork) inject(from netip.Addr, to int, port uint16, payload []
 	encbinary.BigEndian.PutUint16(b[20:], 40000)
 	encbinary.BigEndian.PutUint16(b[22:], port)
 	encbinary.BigEndian.PutUint16(b[24:], uint16(8+len(payload))) // the UDP checksum is optional in IPv4
-	w.replay(append(b, payload...))
+	v.replay(append(b, payload...))
 }
 
 // lanHost is a network namespace with one Ethernet interface, eth0.

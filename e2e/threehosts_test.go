@@ -324,16 +324,16 @@ func runOnThisMachine(t *testing.T, command ...string) string {
 }
 
 // settle waits until the cluster is healthy, the scheduler runs and the other two hosts wait. It returns the holder.
-func (c *threeHosts) settle(t *testing.T) *dockerHost {
+func (th *threeHosts) settle(t *testing.T) *dockerHost {
 	t.Helper()
 	for end := time.Now().Add(90 * time.Second); ; time.Sleep(500 * time.Millisecond) {
-		out, err := c.hosts[0].run(`status=$(docker exec shop-cohort cohort status) || { echo "$status"; exit 1; }; docker exec shop-cohort cohort locks --json`)
+		out, err := th.hosts[0].run(`status=$(docker exec shop-cohort cohort status) || { echo "$status"; exit 1; }; docker exec shop-cohort cohort locks --json`)
 		var list api.LockList
 		if err == nil && json.Unmarshal([]byte(out), &list) == nil && len(list.Locks) == 1 {
 			l := list.Locks[0]
-			i := slices.IndexFunc(c.hosts, func(h *dockerHost) bool { return h.name == l.Holder })
-			if i >= 0 && l.Waiters == 2 && c.running(l.Epoch) == schedulerProcesses {
-				return c.hosts[i]
+			i := slices.IndexFunc(th.hosts, func(h *dockerHost) bool { return h.name == l.Holder })
+			if i >= 0 && l.Waiters == 2 && th.running(l.Epoch) == schedulerProcesses {
+				return th.hosts[i]
 			}
 		}
 
@@ -344,9 +344,9 @@ func (c *threeHosts) settle(t *testing.T) *dockerHost {
 }
 
 // running returns the number of processes of an epoch that wrote a heartbeat in the last half second.
-func (c *threeHosts) running(epoch uint64) (n int) {
+func (th *threeHosts) running(epoch uint64) (n int) {
 	now := heartbeat.Now()
-	for _, s := range heartbeat.Lifetimes(c.board.Spans()) {
+	for _, s := range heartbeat.Lifetimes(th.board.Spans()) {
 		if s.Epoch == epoch && now-s.Last < 500*time.Millisecond {
 			n++
 		}
@@ -355,17 +355,17 @@ func (c *threeHosts) running(epoch uint64) (n int) {
 }
 
 // checkTakeover checks that a copy after the epoch old starts in time, and alone.
-func (c *threeHosts) checkTakeover(t *testing.T, old uint64, injected, within time.Duration) {
+func (th *threeHosts) checkTakeover(t *testing.T, old uint64, injected, within time.Duration) {
 	t.Helper()
 	var next uint64
 	var start, stop time.Duration
 	waitUntil(t, "the next copy runs", func() bool {
-		next, start = c.newestEpoch()
-		return next > old && c.running(next) == schedulerProcesses
+		next, start = th.newestEpoch()
+		return next > old && th.running(next) == schedulerProcesses
 	})
 
 	time.Sleep(500 * time.Millisecond) // a surviving process of the old copy writes more heartbeats
-	for _, s := range c.board.Spans() {
+	for _, s := range th.board.Spans() {
 		if s.Epoch == old {
 			stop = max(stop, s.Last)
 		}
@@ -375,27 +375,27 @@ func (c *threeHosts) checkTakeover(t *testing.T, old uint64, injected, within ti
 	if start-injected > within {
 		t.Errorf("the next copy started after %s, want at most %s", start-injected, within)
 	}
-	c.checkNoOverlap(t)
+	th.checkNoOverlap(t)
 }
 
 // checkNoOverlap checks all heartbeats so far. A process counts as alive during its pauses.
-func (c *threeHosts) checkNoOverlap(t *testing.T) {
+func (th *threeHosts) checkNoOverlap(t *testing.T) {
 	t.Helper()
-	r := c.report()
+	r := th.report()
 	for _, v := range append(r.violations, r.pausedViolations...) {
 		t.Error(v)
 	}
 }
 
 // requests sends each requests from the address client to every host, round-robin, and counts the responses by status.
-func (c *threeHosts) requests(t *testing.T, client string, hosts []*dockerHost, each int) map[string]int {
+func (th *threeHosts) requests(t *testing.T, client string, hosts []*dockerHost, each int) map[string]int {
 	t.Helper()
 	round := ""
 	for _, h := range hosts {
 		round += " -o /dev/null " + h.addr + ":8080"
 	}
 	counts := map[string]int{}
-	for status := range strings.FieldsSeq(c.network.sh(t, "curl -s -m 10 -w '%{http_code} ' --interface "+client+strings.Repeat(round, each))) {
+	for status := range strings.FieldsSeq(th.network.sh(t, "curl -s -m 10 -w '%{http_code} ' --interface "+client+strings.Repeat(round, each))) {
 		counts[status]++
 	}
 	return counts

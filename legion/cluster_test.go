@@ -105,7 +105,7 @@ func newTestCluster(t *testing.T) *testCluster {
 }
 
 // checkSingleLord polls all nodes until stop is closed, and fails the test if more than one is lord.
-func (w *testCluster) checkSingleLord(stop chan struct{}) {
+func (c *testCluster) checkSingleLord(stop chan struct{}) {
 	for {
 		select {
 		case <-stop:
@@ -113,47 +113,47 @@ func (w *testCluster) checkSingleLord(stop chan struct{}) {
 		case <-time.After(5 * time.Millisecond):
 		}
 
-		w.mu.Lock()
+		c.mu.Lock()
 		var lords []string
-		for _, n := range w.nodes {
+		for _, n := range c.nodes {
 			if !n.dead && n.legion != nil && n.legion.IsLord() {
 				lords = append(lords, n.id[:1])
 			}
 		}
 
-		w.mu.Unlock()
+		c.mu.Unlock()
 		if len(lords) > 1 {
-			w.t.Errorf("at %v: lords %v, want at most one", time.Since(w.start), lords)
+			c.t.Errorf("at %v: lords %v, want at most one", time.Since(c.start), lords)
 		}
 	}
 }
 
 // set runs change under the cluster's lock, for modifying state that running nodes read.
-func (w *testCluster) set(change func()) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (c *testCluster) set(change func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	change()
 }
 
 // add creates and starts a node. The first node becomes the raft leader.
-func (w *testCluster) add(id string, valor int64, change ...func(*Config)) *testNode {
+func (c *testCluster) add(id string, valor int64, change ...func(*Config)) *testNode {
 	cfg := Default()
 	cfg.Name, cfg.Secret, cfg.Valor = "blue", "a secret of the legion", valor
 	for _, f := range change {
 		f(&cfg)
 	}
 
-	n := &testNode{w: w, id: id, cfg: cfg, dead: true, muted: w.mute, fsm: lord.New(), appliedCh: make(chan struct{}), peersCh: make(chan struct{})}
-	n.clock = &testClock{start: w.start, boot: 1, mono: 1, raw: 1, offset: time.Duration(len(w.nodes)+1) * time.Hour}
-	w.mu.Lock()
-	w.nodes[id] = n
-	w.mu.Unlock()
-	w.group.mu.Lock()
-	if w.group.leader == "" {
-		w.group.leader, w.group.lastLeader = id, id
+	n := &testNode{w: c, id: id, cfg: cfg, dead: true, muted: c.mute, fsm: lord.New(), appliedCh: make(chan struct{}), peersCh: make(chan struct{})}
+	n.clock = &testClock{start: c.start, boot: 1, mono: 1, raw: 1, offset: time.Duration(len(c.nodes)+1) * time.Hour}
+	c.mu.Lock()
+	c.nodes[id] = n
+	c.mu.Unlock()
+	c.group.mu.Lock()
+	if c.group.leader == "" {
+		c.group.leader, c.group.lastLeader = id, id
 	}
 
-	w.group.mu.Unlock()
+	c.group.mu.Unlock()
 	n.start()
 	return n
 }
@@ -259,11 +259,11 @@ func (n *testNode) rank() int {
 	return slices.Index(ids, n.id)
 }
 
-func (w *testCluster) list() []*testNode {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (c *testCluster) list() []*testNode {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	var out []*testNode
-	for _, n := range w.nodes {
+	for _, n := range c.nodes {
 		out = append(out, n)
 	}
 	slices.SortFunc(out, func(a, b *testNode) int { return compareIDs(a.id, b.id) })
@@ -283,36 +283,36 @@ func compareIDs(a, b string) int {
 func (n *testNode) state(legion string) lord.State { return n.fsm.State(legion) }
 
 // partition drops all traffic from one node to another, in that direction only.
-func (w *testCluster) partition(from, to *testNode) {
-	w.mu.Lock()
-	w.partitions[[2]string{from.id, to.id}] = true
-	w.mu.Unlock()
+func (c *testCluster) partition(from, to *testNode) {
+	c.mu.Lock()
+	c.partitions[[2]string{from.id, to.id}] = true
+	c.mu.Unlock()
 }
 
-func (w *testCluster) isolate(n *testNode) {
-	for _, o := range w.list() {
+func (c *testCluster) isolate(n *testNode) {
+	for _, o := range c.list() {
 		if o != n {
-			w.partition(n, o)
-			w.partition(o, n)
+			c.partition(n, o)
+			c.partition(o, n)
 		}
 	}
-	w.group.nodeLost(n.id)
+	c.group.nodeLost(n.id)
 }
 
-func (w *testCluster) heal() {
-	w.mu.Lock()
-	clear(w.partitions)
-	w.mu.Unlock()
+func (c *testCluster) heal() {
+	c.mu.Lock()
+	clear(c.partitions)
+	c.mu.Unlock()
 }
 
-func (w *testCluster) reachable(from, to string) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return !w.partitions[[2]string{from, to}]
+func (c *testCluster) reachable(from, to string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !c.partitions[[2]string{from, to}]
 }
 
-func (w *testCluster) peersChanged() {
-	for _, n := range w.list() {
+func (c *testCluster) peersChanged() {
+	for _, n := range c.list() {
 		n.mu.Lock()
 		close(n.peersCh)
 		n.peersCh = make(chan struct{})
@@ -350,25 +350,25 @@ func (p *fakePeers) Changed() <-chan struct{} {
 }
 
 // wantLord fails the test unless n becomes lord within the given time.
-func (w *testCluster) wantLord(n *testNode, within time.Duration) {
-	w.t.Helper()
+func (c *testCluster) wantLord(n *testNode, within time.Duration) {
+	c.t.Helper()
 	end := time.Now().Add(within)
 	for n.isDead() || !n.legion.IsLord() {
 		if time.Now().After(end) {
-			w.t.Fatalf("at %v: %s is not lord within %v; state %+v", time.Since(w.start), n.id[:1], within, n.fsm.State("blue"))
+			c.t.Fatalf("at %v: %s is not lord within %v; state %+v", time.Since(c.start), n.id[:1], within, n.fsm.State("blue"))
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
 	time.Sleep(50 * time.Millisecond) // let its workload start
 }
 
-func (w *testCluster) wantNoLord(during time.Duration, nodes ...*testNode) {
-	w.t.Helper()
+func (c *testCluster) wantNoLord(during time.Duration, nodes ...*testNode) {
+	c.t.Helper()
 	end := time.Now().Add(during)
 	for time.Now().Before(end) {
 		for _, n := range nodes {
 			if n.legion.IsLord() {
-				w.t.Fatalf("at %v: %s is lord, want no lord", time.Since(w.start), n.id[:1])
+				c.t.Fatalf("at %v: %s is lord, want no lord", time.Since(c.start), n.id[:1])
 			}
 		}
 		time.Sleep(10 * time.Millisecond)
@@ -376,23 +376,23 @@ func (w *testCluster) wantNoLord(during time.Duration, nodes ...*testNode) {
 }
 
 // wantStableLord fails the test unless n stays lord of the same epoch for the given time.
-func (w *testCluster) wantStableLord(n *testNode, during time.Duration) {
-	w.t.Helper()
+func (c *testCluster) wantStableLord(n *testNode, during time.Duration) {
+	c.t.Helper()
 	epoch := n.fsm.State("blue").Epoch
 	end := time.Now().Add(during)
 	for time.Now().Before(end) {
 		if s := n.fsm.State("blue"); !n.legion.IsLord() || s.Epoch != epoch {
-			w.t.Fatalf("at %v: %s lost epoch %d, state %+v", time.Since(w.start), n.id[:1], epoch, s)
+			c.t.Fatalf("at %v: %s lost epoch %d, state %+v", time.Since(c.start), n.id[:1], epoch, s)
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
 }
 
 // inject commits a command that no node proposed.
-func (w *testCluster) inject(cmd []byte) op.Result {
-	r, ok := w.group.propose(w.group.leaderNow(), "", cmd)
+func (c *testCluster) inject(cmd []byte) op.Result {
+	r, ok := c.group.propose(c.group.leaderNow(), "", cmd)
 	if !ok {
-		w.t.Fatal("injected command was not committed: no leader or no majority")
+		c.t.Fatal("injected command was not committed: no leader or no majority")
 	}
 	return r
 }

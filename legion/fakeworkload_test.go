@@ -51,30 +51,30 @@ type fakeWorkload struct {
 
 var errStartFailed = errors.New("cannot fork")
 
-func (g *fakeStarter) Start(c lease.WorkloadSpec) (lease.Workload, error) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.dead {
+func (s *fakeStarter) Start(c lease.WorkloadSpec) (lease.Workload, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.dead {
 		return nil, errStartFailed // a dead main process cannot start a guardian
 	}
 
-	if g.startErr != nil {
-		return nil, g.startErr
+	if s.startErr != nil {
+		return nil, s.startErr
 	}
-	exitDelays := g.exitDelays
+	exitDelays := s.exitDelays
 	if exitDelays == nil {
 		exitDelays = []time.Duration{20 * time.Millisecond}
 	}
 
 	w := &fakeWorkload{
-		starter: g, spec: c, since: c.Since, poke: make(chan struct{}, 1), ended: make(chan struct{}), down: make(chan struct{}),
+		starter: s, spec: c, since: c.Since, poke: make(chan struct{}, 1), ended: make(chan struct{}), down: make(chan struct{}),
 		allGone: make(chan struct{}), outcome: lease.WorkloadOutcome{Undone: true},
 	}
 
-	g.workloads = append(g.workloads, w)
+	s.workloads = append(s.workloads, w)
 	w.spawn(exitDelays)
-	g.node.w.runs.Go(w.guardian)
-	if g.lordHookFails {
+	s.node.w.runs.Go(w.guardian)
+	if s.lordHookFails {
 		w.outcome.HookFailed = true
 		w.beginStop()
 	}
@@ -344,11 +344,11 @@ func (w *fakeWorkload) Outcome() lease.WorkloadOutcome {
 }
 
 // orphan simulates the death of the main process: each guardian stops its workload and then sends its ticket.
-func (g *fakeStarter) orphan() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.dead = true
-	for _, w := range g.workloads {
+func (s *fakeStarter) orphan() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.dead = true
+	for _, w := range s.workloads {
 
 		w.mu.Lock()
 		w.orphan = true
@@ -361,11 +361,11 @@ func (g *fakeStarter) orphan() {
 }
 
 // crash simulates the loss of the machine.
-func (g *fakeStarter) crash() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.dead = true
-	for _, w := range g.workloads {
+func (s *fakeStarter) crash() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.dead = true
+	for _, w := range s.workloads {
 
 		w.mu.Lock()
 		w.orphan, w.killed = true, true
@@ -376,10 +376,10 @@ func (g *fakeStarter) crash() {
 	}
 }
 
-func (g *fakeStarter) ticketsSent() (n int) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for _, w := range g.workloads {
+func (s *fakeStarter) ticketsSent() (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, w := range s.workloads {
 
 		w.mu.Lock()
 		n += w.tickets
@@ -389,10 +389,10 @@ func (g *fakeStarter) ticketsSent() (n int) {
 }
 
 // sweep kills leftover daemons and waits for them to exit, as a starting node does.
-func (g *fakeStarter) sweep() {
-	g.mu.Lock()
-	workloads := g.workloads
-	g.mu.Unlock()
+func (s *fakeStarter) sweep() {
+	s.mu.Lock()
+	workloads := s.workloads
+	s.mu.Unlock()
 	for _, w := range workloads {
 		w.kill()
 		<-w.allGone
@@ -400,17 +400,17 @@ func (g *fakeStarter) sweep() {
 }
 
 // setRunning resumes or pauses the guardians.
-func (g *fakeStarter) setRunning(on bool) { g.set(func() { g.paused = !on }) }
+func (s *fakeStarter) setRunning(on bool) { s.set(func() { s.paused = !on }) }
 
-func (g *fakeStarter) set(change func()) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+func (s *fakeStarter) set(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	change()
 }
 
 // started returns all workloads started so far.
-func (g *fakeStarter) started() []*fakeWorkload {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return slices.Clone(g.workloads)
+func (s *fakeStarter) started() []*fakeWorkload {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.workloads)
 }

@@ -35,22 +35,22 @@ func (n *testNode) upgrade(gap time.Duration, change ...func(*Deps)) {
 
 // wantEpochKept checks that n is still lord of epoch in the view of all nodes, and has started the expected number of
 // workloads.
-func (w *testCluster) wantEpochKept(n *testNode, epoch uint64, workloads int) {
-	w.t.Helper()
+func (c *testCluster) wantEpochKept(n *testNode, epoch uint64, workloads int) {
+	c.t.Helper()
 	if got := n.fsm.State("blue").Epoch; got != epoch || !n.legion.IsLord() || len(n.starter.started()) != workloads {
-		w.t.Errorf("epoch %d, lord %t, %d workloads; want epoch %d, lord and %d workloads", got, n.legion.IsLord(), len(n.starter.started()), epoch, workloads)
+		c.t.Errorf("epoch %d, lord %t, %d workloads; want epoch %d, lord and %d workloads", got, n.legion.IsLord(), len(n.starter.started()), epoch, workloads)
 	}
 
-	for _, o := range w.list() {
+	for _, o := range c.list() {
 		v := o.legion.View()
 		if o.isDead() {
 			continue
 		}
 		if v.Lord != n.id || v.Epoch != epoch {
-			w.t.Errorf("%s sees lord %q in epoch %d, want %s in %d", o.id[:1], v.Lord, v.Epoch, n.id, epoch)
+			c.t.Errorf("%s sees lord %q in epoch %d, want %s in %d", o.id[:1], v.Lord, v.Epoch, n.id, epoch)
 		}
 		if m, _ := v.Member(n.id); !m.live() || o != n && o.clock.Now().MaxSince(m.LastSeen) > 1200*time.Millisecond {
-			w.t.Errorf("%s sees %s as %+v, want it live with an announcement in the last interval", o.id[:1], n.id[:1], m)
+			c.t.Errorf("%s sees %s as %+v, want it live with an announcement in the last interval", o.id[:1], n.id[:1], m)
 		}
 	}
 }

@@ -296,10 +296,10 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 	})
 }
 
-func (w *testCluster) epochAlive(epoch uint64) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.alive[epoch] > 0
+func (c *testCluster) epochAlive(epoch uint64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.alive[epoch] > 0
 }
 
 // Scenario 14: a handover with a daemon that needs 8 s to exit, and one with a daemon that never exits.

@@ -102,7 +102,7 @@ type simActivity struct {
 	epoch uint64
 }
 
-func (l *simActivity) hook() bool { return l.index < 0 }
+func (a *simActivity) hook() bool { return a.index < 0 }
 
 // violation names an invariant that a simulation run broke and describes what happened.
 type violation struct{ rule, text string }
@@ -265,9 +265,9 @@ func (s *simulator) activityEnded(c *simLegion, life *simActivity) {
 }
 
 // serving reports whether both daemons of an epoch are running.
-func (c *simLegion) serving(epoch uint64) bool {
+func (s *simLegion) serving(epoch uint64) bool {
 	n := 0
-	for _, l := range c.alive {
+	for _, l := range s.alive {
 		if l.epoch == epoch && !l.hook() {
 			n++
 		}
@@ -304,14 +304,14 @@ func (s *simulator) checkSingleLord() {
 }
 
 // recordLord records the current lord's epoch after the fault period.
-func (c *simLegion) recordLord(now time.Duration, epoch uint64) {
-	if c.recoveredAt == 0 && c.serving(epoch) {
-		c.recoveredAt = now
+func (s *simLegion) recordLord(now time.Duration, epoch uint64) {
+	if s.recoveredAt == 0 && s.serving(epoch) {
+		s.recoveredAt = now
 	}
-	if c.lordEpoch != epoch {
-		c.lordEpoch = epoch
+	if s.lordEpoch != epoch {
+		s.lordEpoch = epoch
 		if now > simFaultPeriod+simSettleTime {
-			c.changes++
+			s.changes++
 		}
 	}
 }

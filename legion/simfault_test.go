@@ -164,16 +164,16 @@ func (n *simNode) pause(d time.Duration) {
 
 // stall pauses the member's guardian. If the main process is not running either, the pause is limited to the stall
 // budget.
-func (p *simMember) stall(d time.Duration) {
-	n, s := p.n, p.s
+func (sm *simMember) stall(d time.Duration) {
+	n, s := sm.n, sm.s
 	if !n.running() && !s.broken.bothStop {
-		if p.guardian.stopped() {
+		if sm.guardian.stopped() {
 			return
 		}
 		d = min(d, s.timing.Stall)
 	}
 	s.tracef("guardian of %s is paused for %v", n.id, d)
-	p.guardian.stall(d)
+	sm.guardian.stall(d)
 }
 
 func (n *simNode) kill(restart time.Duration) {
@@ -347,9 +347,9 @@ func (n *simNode) resumeFrom(handoffs []lease.Handoff) {
 	}
 }
 
-func (w *simGuardian) crashDaemon(i int) {
-	if w != nil {
-		w.exitDaemon(&w.daemons[i], 0, 0)
+func (g *simGuardian) crashDaemon(i int) {
+	if g != nil {
+		g.exitDaemon(&g.daemons[i], 0, 0)
 	}
 }
 

@@ -94,431 +94,431 @@ func newSimGuardian(p *simMember, epoch uint64, since clock.Reading) *simGuardia
 }
 
 // later runs do after a random delay, unless the machine crashes first.
-func (w *simGuardian) later(minDelay, maxDelay time.Duration, do func()) {
-	lost := w.n.crashes
-	w.s.after(w.s.between(minDelay, maxDelay), func() {
-		if w.n.crashes == lost {
-			w.n.whenUnfrozen(do)
+func (g *simGuardian) later(minDelay, maxDelay time.Duration, do func()) {
+	lost := g.n.crashes
+	g.s.after(g.s.between(minDelay, maxDelay), func() {
+		if g.n.crashes == lost {
+			g.n.whenUnfrozen(do)
 		}
 	})
 }
 
 // stall pauses the guardian for d.
-func (w *simGuardian) stall(d time.Duration) {
-	if w != nil {
-		w.stalledUntil = max(w.stalledUntil, w.s.now+d)
-		w.s.at(w.stalledUntil, w.tick)
+func (g *simGuardian) stall(d time.Duration) {
+	if g != nil {
+		g.stalledUntil = max(g.stalledUntil, g.s.now+d)
+		g.s.at(g.stalledUntil, g.tick)
 	}
 }
 
-func (w *simGuardian) stopped() bool { return w != nil && !w.dead && w.s.now < w.stalledUntil }
+func (g *simGuardian) stopped() bool { return g != nil && !g.dead && g.s.now < g.stalledUntil }
 
 // sendToGuardian delivers a message from the main process over the pipe.
-func (w *simGuardian) sendToGuardian(do func()) {
-	w.later(0, time.Millisecond, func() {
-		w.inbox = append(w.inbox, do)
-		w.tick()
+func (g *simGuardian) sendToGuardian(do func()) {
+	g.later(0, time.Millisecond, func() {
+		g.inbox = append(g.inbox, do)
+		g.tick()
 	})
 }
 
 // sendToMain delivers a report to the holder, if the main process that owns this guardian is still alive.
-func (w *simGuardian) sendToMain(do func(h *lease.Holder) []lease.Action) {
-	n, p := w.n, w.p
-	w.later(0, time.Millisecond, func() {
+func (g *simGuardian) sendToMain(do func(h *lease.Holder) []lease.Action) {
+	n, p := g.n, g.p
+	g.later(0, time.Millisecond, func() {
 		deliver := func() {
 			p.executeActions(do(p.holder))
 			p.wakeNow()
 		}
 
-		if w.s.broken.ignoreGuardianExit && p.holder.Phase() == lease.Lord && w.phase >= simStopping {
+		if g.s.broken.ignoreGuardianExit && p.holder.Phase() == lease.Lord && g.phase >= simStopping {
 			return
 		}
 
 		switch {
-		case n.generation == w.generation:
+		case n.generation == g.generation:
 			n.onMain(deliver)
-		case n.upgrading && !w.eof:
+		case n.upgrading && !g.eof:
 			n.pipeBuffer = append(n.pipeBuffer, deliver) // buffered in the pipe during the upgrade
 		}
 	})
 }
 
 // tick runs one iteration of the guardian's loop. It drains the pipe before it checks the clock.
-func (w *simGuardian) tick() {
-	if w.dead || w.s.now < w.stalledUntil || w.phase == simDown {
+func (g *simGuardian) tick() {
+	if g.dead || g.s.now < g.stalledUntil || g.phase == simDown {
 		return
 	}
-	for len(w.inbox) > 0 {
-		do := w.inbox[0]
-		w.inbox = w.inbox[1:]
+	for len(g.inbox) > 0 {
+		do := g.inbox[0]
+		g.inbox = g.inbox[1:]
 		do()
 	}
-	w.step(w.n.readClock())
-	if w.phase != simDown {
-		w.arm(w.n.readClock())
+	g.step(g.n.readClock())
+	if g.phase != simDown {
+		g.arm(g.n.readClock())
 	}
 }
 
 // arm sets the wakeup timer on the boot clock, as the real guardian does.
-func (w *simGuardian) arm(now clock.Reading) {
-	left := w.UntilKill(now)
-	if w.phase == simUndo {
-		left = w.UntilCleanupEnds(now)
+func (g *simGuardian) arm(now clock.Reading) {
+	left := g.UntilKill(now)
+	if g.phase == simUndo {
+		left = g.UntilCleanupEnds(now)
 	}
-	if w.phase < simStopping {
-		left = w.Remaining(now) - w.Timing.Soft
+	if g.phase < simStopping {
+		left = g.Remaining(now) - g.Timing.Soft
 	}
 
 	if left <= 0 {
 		left = 10 * time.Millisecond
 	}
-	next := deadline.TimerInterval(left, w.SoftExpired(now) || w.phase >= simStopping)
-	if w.phase == simStopping && w.killAt > now.Boot {
-		next = min(next, w.killAt-now.Boot)
+	next := deadline.TimerInterval(left, g.SoftExpired(now) || g.phase >= simStopping)
+	if g.phase == simStopping && g.killAt > now.Boot {
+		next = min(next, g.killAt-now.Boot)
 	}
-	w.wake.set(w.s.now + time.Duration(float64(max(next, time.Millisecond))/max(w.n.clock.boot, 0.01)))
+	g.wake.set(g.s.now + time.Duration(float64(max(next, time.Millisecond))/max(g.n.clock.boot, 0.01)))
 }
 
 // extendDeadline moves the deadline, unless a forced stop has begun (R19).
-func (w *simGuardian) extendDeadline(since clock.Reading) {
-	if w.phase < simStopping || w.reason == deadline.Stop || w.reason == deadline.HookFailed {
-		w.Extend(since, w.n.readClock())
+func (g *simGuardian) extendDeadline(since clock.Reading) {
+	if g.phase < simStopping || g.reason == deadline.Stop || g.reason == deadline.HookFailed {
+		g.Extend(since, g.n.readClock())
 	}
 }
 
-func (w *simGuardian) step(now clock.Reading) {
-	if w.SoftExpired(now) {
-		w.noTicket = w.noTicket || !w.eof
-		if w.reason != deadline.Expired {
-			w.beginStop(deadline.Expired, 0)
+func (g *simGuardian) step(now clock.Reading) {
+	if g.SoftExpired(now) {
+		g.noTicket = g.noTicket || !g.eof
+		if g.reason != deadline.Expired {
+			g.beginStop(deadline.Expired, 0)
 		}
 	}
 
-	if w.eof && w.reason != deadline.NodeDied && w.reason != deadline.Expired {
-		w.beginStop(deadline.NodeDied, 0)
+	if g.eof && g.reason != deadline.NodeDied && g.reason != deadline.Expired {
+		g.beginStop(deadline.NodeDied, 0)
 	}
 
-	switch w.phase {
+	switch g.phase {
 	case simHooks:
-		w.stepHooks(now)
+		g.stepHooks(now)
 	case simServe:
-		w.stepServe(now)
+		g.stepServe(now)
 	case simStopping:
-		w.stepStopping(now)
+		g.stepStopping(now)
 	case simUndo:
-		w.stepUndo(now)
+		g.stepUndo(now)
 	}
 }
 
 // beginStop starts to stop the workload, or moves the kill time forward if it is already stopping.
-func (w *simGuardian) beginStop(reason deadline.Reason, grace time.Duration) {
-	now := w.n.readClock()
-	killAt := now.Boot + deadline.Grace(reason, w.Deadline, now, grace, true)
-	first := w.phase < simStopping
+func (g *simGuardian) beginStop(reason deadline.Reason, grace time.Duration) {
+	now := g.n.readClock()
+	killAt := now.Boot + deadline.Grace(reason, g.Deadline, now, grace, true)
+	first := g.phase < simStopping
 	if first {
-		w.phase, w.killAt = simStopping, killAt
-		w.sendToMain(func(h *lease.Holder) []lease.Action { return h.OnWorkloadStopping(w.n.readClock(), w.epoch) })
-		for i := range w.daemons {
-			if d := &w.daemons[i]; !d.ignoresTerm {
-				w.exitDaemon(d, 5*time.Millisecond, 80*time.Millisecond) // SIGTERM
+		g.phase, g.killAt = simStopping, killAt
+		g.sendToMain(func(h *lease.Holder) []lease.Action { return h.OnWorkloadStopping(g.n.readClock(), g.epoch) })
+		for i := range g.daemons {
+			if d := &g.daemons[i]; !d.ignoresTerm {
+				g.exitDaemon(d, 5*time.Millisecond, 80*time.Millisecond) // SIGTERM
 			}
 		}
 	}
 
 	if first || reason != deadline.Stop {
-		w.reason = reason
+		g.reason = reason
 	}
-	w.killAt = min(w.killAt, killAt)
+	g.killAt = min(g.killAt, killAt)
 }
 
-func (w *simGuardian) stepHooks(now clock.Reading) {
+func (g *simGuardian) stepHooks(now clock.Reading) {
 	switch {
-	case !w.hookStarted && w.MayStart(now):
-		w.hookStarted = true
-		w.fork(func() {
-			w.hook = &simActivity{"lord hook", -1, w.epoch}
-			w.s.activityStarted(w.p.c, w.hook)
-			w.later(time.Millisecond, 20*time.Millisecond, func() { w.hookExited = true; w.tick() })
-		}, func() { w.hookStarted = false })
-	case w.hookExited && w.hookFails:
-		w.beginStop(deadline.HookFailed, 0)
-	case w.hookExited:
-		w.phase = simServe
-		w.stepServe(now)
+	case !g.hookStarted && g.MayStart(now):
+		g.hookStarted = true
+		g.fork(func() {
+			g.hook = &simActivity{"lord hook", -1, g.epoch}
+			g.s.activityStarted(g.p.c, g.hook)
+			g.later(time.Millisecond, 20*time.Millisecond, func() { g.hookExited = true; g.tick() })
+		}, func() { g.hookStarted = false })
+	case g.hookExited && g.hookFails:
+		g.beginStop(deadline.HookFailed, 0)
+	case g.hookExited:
+		g.phase = simServe
+		g.stepServe(now)
 	}
 }
 
 // fork starts a child process. The child checks the deadline itself before exec, and a stopping guardian kills it.
-func (w *simGuardian) fork(born, not func()) {
-	w.later(time.Millisecond, 5*time.Millisecond, func() {
+func (g *simGuardian) fork(born, not func()) {
+	g.later(time.Millisecond, 5*time.Millisecond, func() {
 		switch {
-		case w.dead || w.phase >= simStopping:
-		case w.MayStart(w.n.readClock()):
+		case g.dead || g.phase >= simStopping:
+		case g.MayStart(g.n.readClock()):
 			born()
 		default:
 			not()
 		}
-		w.tick()
+		g.tick()
 	})
 }
 
-func (w *simGuardian) stepServe(now clock.Reading) {
-	for i := range w.daemons {
-		d := &w.daemons[i]
-		if d.life != nil || d.starting || w.s.now < d.restart || !w.MayStart(now) {
+func (g *simGuardian) stepServe(now clock.Reading) {
+	for i := range g.daemons {
+		d := &g.daemons[i]
+		if d.life != nil || d.starting || g.s.now < d.restart || !g.MayStart(now) {
 			continue
 		}
 		d.starting = true
-		w.fork(func() {
+		g.fork(func() {
 			d.starting = false
-			d.life = &simActivity{"daemon", i, w.epoch}
-			w.s.activityStarted(w.p.c, d.life)
+			d.life = &simActivity{"daemon", i, g.epoch}
+			g.s.activityStarted(g.p.c, d.life)
 		}, func() { d.starting = false })
 	}
 }
 
 // exitDaemon makes a daemon exit after a random delay, unless it has exited by then.
-func (w *simGuardian) exitDaemon(d *simDaemon, minDelay, maxDelay time.Duration) {
+func (g *simGuardian) exitDaemon(d *simDaemon, minDelay, maxDelay time.Duration) {
 	life := d.life
 	if life == nil {
 		return
 	}
 
-	w.later(minDelay, maxDelay, func() {
+	g.later(minDelay, maxDelay, func() {
 		if d.life != life {
 			return
 		}
 		d.life = nil
-		w.s.activityEnded(w.p.c, life)
-		if w.s.broken.ticketPerDaemon && w.eof {
-			w.sendTicket()
+		g.s.activityEnded(g.p.c, life)
+		if g.s.broken.ticketPerDaemon && g.eof {
+			g.sendTicket()
 		}
 
-		d.restart = w.s.now + w.s.between(100*time.Millisecond, time.Second)
-		if w.phase == simServe {
-			w.s.at(d.restart, w.tick)
+		d.restart = g.s.now + g.s.between(100*time.Millisecond, time.Second)
+		if g.phase == simServe {
+			g.s.at(d.restart, g.tick)
 		}
-		w.reaped()
+		g.reaped()
 	})
 }
 
 // kill sends SIGKILL to all running processes.
-func (w *simGuardian) kill() {
-	if w.killed {
+func (g *simGuardian) kill() {
+	if g.killed {
 		return
 	}
-	w.killed = true
-	for i := range w.daemons {
-		w.exitDaemon(&w.daemons[i], time.Millisecond, w.s.reap)
+	g.killed = true
+	for i := range g.daemons {
+		g.exitDaemon(&g.daemons[i], time.Millisecond, g.s.reap)
 	}
 
-	unlord := w.unlord
-	w.later(time.Millisecond, w.s.reap, func() {
-		if w.unlord == unlord {
-			w.endUnlord()
+	unlord := g.unlord
+	g.later(time.Millisecond, g.s.reap, func() {
+		if g.unlord == unlord {
+			g.endUnlord()
 		}
-		if !w.s.broken.hookInMain {
-			w.dropHook()
+		if !g.s.broken.hookInMain {
+			g.dropHook()
 		}
-		w.reaped()
+		g.reaped()
 	})
 }
 
-func (w *simGuardian) dropHook() {
-	if w.hook != nil {
-		w.s.activityEnded(w.p.c, w.hook)
-		w.hook = nil
+func (g *simGuardian) dropHook() {
+	if g.hook != nil {
+		g.s.activityEnded(g.p.c, g.hook)
+		g.hook = nil
 	}
 }
 
-func (w *simGuardian) endUnlord() {
-	if w.unlord != nil {
-		w.s.activityEnded(w.p.c, w.unlord)
-		w.unlord = nil
+func (g *simGuardian) endUnlord() {
+	if g.unlord != nil {
+		g.s.activityEnded(g.p.c, g.unlord)
+		g.unlord = nil
 	}
 }
 
 // hasProcesses reports whether a daemon or the unlord hook is running.
-func (w *simGuardian) hasProcesses() bool {
-	for i := range w.daemons {
-		if w.daemons[i].life != nil {
+func (g *simGuardian) hasProcesses() bool {
+	for i := range g.daemons {
+		if g.daemons[i].life != nil {
 			return true
 		}
 	}
-	return w.unlord != nil
+	return g.unlord != nil
 }
 
 // reaped handles the exit of a process, in the guardian or, if the guardian is dead, in the main process.
-func (w *simGuardian) reaped() {
-	w.tick()
-	if w.dead && w.phase != simDown && !w.hasProcesses() && w.hook == nil {
-		w.cleanUpAfterGuardian()
+func (g *simGuardian) reaped() {
+	g.tick()
+	if g.dead && g.phase != simDown && !g.hasProcesses() && g.hook == nil {
+		g.cleanUpAfterGuardian()
 	}
 }
 
-func (w *simGuardian) stepStopping(now clock.Reading) {
-	late := now.Boot >= w.killAt || w.MustKill(now)
+func (g *simGuardian) stepStopping(now clock.Reading) {
+	late := now.Boot >= g.killAt || g.MustKill(now)
 	switch {
-	case w.hasProcesses() && late:
-		w.kill()
-	case w.hasProcesses():
-	case !w.hookStarted:
-		w.finish(true)
-	case w.UntilCleanupEnds(now) <= 0:
-		w.kill()
-		w.finish(false)
-	case w.s.broken.hookInMain && w.eof:
-		w.later(time.Second, 5*time.Second, w.dropHook) // the guardian does not wait for a hook that main started
-		w.finish(true)
+	case g.hasProcesses() && late:
+		g.kill()
+	case g.hasProcesses():
+	case !g.hookStarted:
+		g.finish(true)
+	case g.UntilCleanupEnds(now) <= 0:
+		g.kill()
+		g.finish(false)
+	case g.s.broken.hookInMain && g.eof:
+		g.later(time.Second, 5*time.Second, g.dropHook) // the guardian does not wait for a hook that main started
+		g.finish(true)
 	default:
-		w.phase = simUndo
-		w.undo()
+		g.phase = simUndo
+		g.undo()
 	}
 }
 
 // undo runs the unlord hook.
-func (w *simGuardian) undo() {
-	unlord := &simActivity{"unlord hook", -1, w.epoch}
-	w.unlord, w.killed = unlord, false
-	w.s.activityStarted(w.p.c, unlord)
+func (g *simGuardian) undo() {
+	unlord := &simActivity{"unlord hook", -1, g.epoch}
+	g.unlord, g.killed = unlord, false
+	g.s.activityStarted(g.p.c, unlord)
 	maxDelay := 30 * time.Millisecond
-	if w.s.oneIn(30) {
+	if g.s.oneIn(30) {
 		maxDelay = time.Second
 	}
 
-	fails := w.undoFails && w.n.undoFails
-	if w.s.slowUnlord > 0 && !w.s.healed {
-		maxDelay, fails = w.s.slowUnlord, fails || w.s.oneIn(3)
+	fails := g.undoFails && g.n.undoFails
+	if g.s.slowUnlord > 0 && !g.s.healed {
+		maxDelay, fails = g.s.slowUnlord, fails || g.s.oneIn(3)
 	}
 
-	w.later(time.Millisecond, maxDelay, func() {
-		if w.unlord == unlord {
-			w.endUnlord()
-			w.undone, w.failing, w.retryAt = !fails, fails, w.s.now+deadline.UnlordRetry
+	g.later(time.Millisecond, maxDelay, func() {
+		if g.unlord == unlord {
+			g.endUnlord()
+			g.undone, g.failing, g.retryAt = !fails, fails, g.s.now+deadline.UnlordRetry
 			if !fails {
-				w.dropHook()
+				g.dropHook()
 			}
-			w.tick()
+			g.tick()
 		}
 	})
 }
 
-func (w *simGuardian) stepUndo(now clock.Reading) {
+func (g *simGuardian) stepUndo(now clock.Reading) {
 	switch {
-	case w.unlord == nil && (w.undone || !w.MayUnlord(now)):
-		w.dropHook() // the effect of a hook that was never undone is outside the guarantee
-		w.finish(w.undone)
-	case w.unlord == nil && w.s.now >= w.retryAt:
-		w.undo()
-	case w.UntilCleanupEnds(now) <= 0:
-		w.kill()
+	case g.unlord == nil && (g.undone || !g.MayUnlord(now)):
+		g.dropHook() // the effect of a hook that was never undone is outside the guarantee
+		g.finish(g.undone)
+	case g.unlord == nil && g.s.now >= g.retryAt:
+		g.undo()
+	case g.UntilCleanupEnds(now) <= 0:
+		g.kill()
 	}
 }
 
 // killAtDeadline models the main process at the kill time, which spares unlord hooks during the cleanup time (R13).
-func (w *simGuardian) killAtDeadline() {
-	if w == nil || w.phase != simUndo || w.Timing.Cleanup == 0 || w.UntilCleanupEnds(w.n.readClock()) <= 0 {
-		w.killAll()
+func (g *simGuardian) killAtDeadline() {
+	if g == nil || g.phase != simUndo || g.Timing.Cleanup == 0 || g.UntilCleanupEnds(g.n.readClock()) <= 0 {
+		g.killAll()
 		return
 	}
-	w.later(20*time.Millisecond, 20*time.Millisecond, func() {
-		if w.n.generation == w.generation {
-			w.n.onMain(w.killAtDeadline)
+	g.later(20*time.Millisecond, 20*time.Millisecond, func() {
+		if g.n.generation == g.generation {
+			g.n.onMain(g.killAtDeadline)
 		}
 	})
 }
 
 // finish is the guardian's last step, after all processes of the epoch have exited. It sends the ticket or reports to
 // the main process.
-func (w *simGuardian) finish(undone bool) {
-	w.phase = simDown
-	if w.eof && undone && !w.noTicket || w.s.broken.alwaysSendTicket {
-		w.sendTicket()
+func (g *simGuardian) finish(undone bool) {
+	g.phase = simDown
+	if g.eof && undone && !g.noTicket || g.s.broken.alwaysSendTicket {
+		g.sendTicket()
 	}
-	if !w.eof {
-		o := lease.WorkloadOutcome{HookFailed: w.hookFails, Undone: undone}
-		w.sendToMain(func(h *lease.Holder) []lease.Action { return h.OnWorkloadDown(w.n.readClock(), w.epoch, o) })
+	if !g.eof {
+		o := lease.WorkloadOutcome{HookFailed: g.hookFails, Undone: undone}
+		g.sendToMain(func(h *lease.Holder) []lease.Action { return h.OnWorkloadDown(g.n.readClock(), g.epoch, o) })
 	}
 }
 
 // killAll models the main process killing the guardian and its workload at the kill time.
-func (w *simGuardian) killAll() {
-	if w != nil && w.phase != simDown {
-		w.dead, w.killed = true, false
-		w.kill()
+func (g *simGuardian) killAll() {
+	if g != nil && g.phase != simDown {
+		g.dead, g.killed = true, false
+		g.kill()
 	}
 }
 
 // killGuardian sends SIGKILL to the guardian only. The main process then kills the remaining processes (R22).
-func (w *simGuardian) killGuardian() {
-	if w == nil || w.dead || w.phase == simDown {
+func (g *simGuardian) killGuardian() {
+	if g == nil || g.dead || g.phase == simDown {
 		return
 	}
-	w.s.tracef("guardian of %s is killed", w.n.id)
-	w.dead = true
-	w.later(0, 5*time.Millisecond, func() {
-		if w.n.generation == w.generation {
-			w.n.onMain(w.killAll)
+	g.s.tracef("guardian of %s is killed", g.n.id)
+	g.dead = true
+	g.later(0, 5*time.Millisecond, func() {
+		if g.n.generation == g.generation {
+			g.n.onMain(g.killAll)
 		}
 	})
 }
 
 // cleanUpAfterGuardian models the main process after a guardian and all its processes have died: it undoes the hooks if
 // there is enough time.
-func (w *simGuardian) cleanUpAfterGuardian() {
-	if w.eof || w.sweepAt >= 0 || w.n.generation != w.generation {
+func (g *simGuardian) cleanUpAfterGuardian() {
+	if g.eof || g.sweepAt >= 0 || g.n.generation != g.generation {
 		return
 	}
-	w.phase = simDown
-	now := w.n.readClock()
-	undone := !w.hookStarted || w.abandoned || !w.undoFails && !w.failing && w.MayUnlord(now)
-	w.later(5*time.Millisecond, 50*time.Millisecond, func() {
-		w.sendToMain(func(h *lease.Holder) []lease.Action { return h.OnWorkloadStopping(w.n.readClock(), w.epoch) })
-		w.sendToMain(func(h *lease.Holder) []lease.Action {
-			return h.OnWorkloadDown(w.n.readClock(), w.epoch, lease.WorkloadOutcome{Undone: undone})
+	g.phase = simDown
+	now := g.n.readClock()
+	undone := !g.hookStarted || g.abandoned || !g.undoFails && !g.failing && g.MayUnlord(now)
+	g.later(5*time.Millisecond, 50*time.Millisecond, func() {
+		g.sendToMain(func(h *lease.Holder) []lease.Action { return h.OnWorkloadStopping(g.n.readClock(), g.epoch) })
+		g.sendToMain(func(h *lease.Holder) []lease.Action {
+			return h.OnWorkloadDown(g.n.readClock(), g.epoch, lease.WorkloadOutcome{Undone: undone})
 		})
 	})
 }
 
 // orphan closes the pipe, as the death of the main process does. The guardian then stops the workload and sends its
 // ticket (R21).
-func (w *simGuardian) orphan() { w.sendToGuardian(func() { w.eof = true }) }
+func (g *simGuardian) orphan() { g.sendToGuardian(func() { g.eof = true }) }
 
 // sweep models a starting node that kills a guardian of an earlier incarnation. It reports whether any process remains
 // (R30).
-func (w *simGuardian) sweep() (busy bool) {
-	if w.sweepAt < 0 {
-		w.sweepAt = w.s.now // kill immediately, or leave it some time to finish
-		if w.s.oneIn(2) {
-			w.sweepAt += w.s.between(0, 1500*time.Millisecond)
+func (g *simGuardian) sweep() (busy bool) {
+	if g.sweepAt < 0 {
+		g.sweepAt = g.s.now // kill immediately, or leave it some time to finish
+		if g.s.oneIn(2) {
+			g.sweepAt += g.s.between(0, 1500*time.Millisecond)
 		}
 	}
 
-	if w.s.now >= w.sweepAt || w.dead {
-		if !w.dead {
-			w.dead, w.killed = true, false
+	if g.s.now >= g.sweepAt || g.dead {
+		if !g.dead {
+			g.dead, g.killed = true, false
 		}
-		w.kill()
+		g.kill()
 	}
 
-	if w.hasProcesses() || !w.dead && w.phase != simDown {
+	if g.hasProcesses() || !g.dead && g.phase != simDown {
 		return true
 	}
-	w.dropHook()
+	g.dropHook()
 	return false
 }
 
 // crash removes the guardian and all its processes, as the loss of the machine does.
-func (w *simGuardian) crash() {
-	w.dead = true
-	for i := range w.daemons {
-		if d := &w.daemons[i]; d.life != nil {
-			w.s.activityEnded(w.p.c, d.life)
+func (g *simGuardian) crash() {
+	g.dead = true
+	for i := range g.daemons {
+		if d := &g.daemons[i]; d.life != nil {
+			g.s.activityEnded(g.p.c, d.life)
 			d.life = nil
 		}
 	}
-	w.dropHook()
-	w.endUnlord()
+	g.dropHook()
+	g.endUnlord()
 }
 
 // timingOf converts the lease timing of a grant to guardian deadlines, as package node does.

@@ -269,133 +269,133 @@ func (c *simClient) handleLater(d time.Duration, event func()) {
 }
 
 // send delivers a message to the guardian, and report one to the client. Both keep the order of messages.
-func (w *simLockGuardian) send(do func()) {
-	w.s.after(ms, func() {
-		w.inbox = append(w.inbox, do)
-		w.tick()
+func (g *simLockGuardian) send(do func()) {
+	g.s.after(ms, func() {
+		g.inbox = append(g.inbox, do)
+		g.tick()
 	})
 }
 
-func (w *simLockGuardian) report(do func()) { w.c.handleLater(ms, do) }
+func (g *simLockGuardian) report(do func()) { g.c.handleLater(ms, do) }
 
-func (w *simLockGuardian) stall(d time.Duration) {
-	w.stalledUntil = max(w.stalledUntil, w.s.now+d)
-	w.s.at(w.stalledUntil, w.tick)
+func (g *simLockGuardian) stall(d time.Duration) {
+	g.stalledUntil = max(g.stalledUntil, g.s.now+d)
+	g.s.at(g.stalledUntil, g.tick)
 }
 
-func (w *simLockGuardian) startCommand() {
-	s := w.s
-	if w.reason != 0 || !w.MayStart(w.c.n.readClock()) {
-		w.beginStop(deadline.Abort)
+func (g *simLockGuardian) startCommand() {
+	s := g.s
+	if g.reason != 0 || !g.MayStart(g.c.n.readClock()) {
+		g.beginStop(deadline.Abort)
 		return
 	}
 
-	for i := range w.processes {
-		w.processes[i] = &simActivity{"process", i, w.epoch}
-		s.activityStarted(s.lockState, w.processes[i])
+	for i := range g.processes {
+		g.processes[i] = &simActivity{"process", i, g.epoch}
+		s.activityStarted(s.lockState, g.processes[i])
 	}
 
-	w.c.servedAt = s.now
-	longest := max(10*time.Second, w.c.lease)
+	g.c.servedAt = s.now
+	longest := max(10*time.Second, g.c.lease)
 	if s.healed {
 		longest = 2 * time.Second // so that all clients are served before the run ends
 	}
-	w.exit(0, s.between(10*ms, longest))
+	g.exit(0, s.between(10*ms, longest))
 }
 
 // exit makes a process exit after d, unless it has exited by then.
-func (w *simLockGuardian) exit(i int, d time.Duration) {
-	w.s.after(d, func() {
-		if w.processes[i] == nil {
+func (g *simLockGuardian) exit(i int, d time.Duration) {
+	g.s.after(d, func() {
+		if g.processes[i] == nil {
 			return
 		}
-		w.s.activityEnded(w.s.lockState, w.processes[i])
-		w.processes[i] = nil
+		g.s.activityEnded(g.s.lockState, g.processes[i])
+		g.processes[i] = nil
 		if i == 0 {
-			w.inbox = append(w.inbox, func() { w.beginStop(deadline.Abort) })
+			g.inbox = append(g.inbox, func() { g.beginStop(deadline.Abort) })
 		}
 
-		if w.tick(); w.dead {
-			w.reportIfDown()
+		if g.tick(); g.dead {
+			g.reportIfDown()
 		}
 	})
 }
 
-func (w *simLockGuardian) extend(a lease.Action) {
-	if w.reason == 0 || w.reason == deadline.Stop {
-		w.Extend(a.LeaseStart, w.c.n.readClock())
+func (g *simLockGuardian) extend(a lease.Action) {
+	if g.reason == 0 || g.reason == deadline.Stop {
+		g.Extend(a.LeaseStart, g.c.n.readClock())
 	}
 }
 
-func (w *simLockGuardian) beginStop(reason deadline.Reason) {
-	c, now := w.c, w.c.n.readClock()
-	killAt := now.Boot + deadline.Grace(reason, w.Deadline, now, w.Timing.StopGrace, false)
-	if w.reason == 0 {
-		w.reason, w.killAt = reason, killAt
-		w.report(func() { c.execute(c.contender.OnWorkloadStopping(c.n.readClock())) })
-		for i := range w.processes {
-			if w.s.oneIn(2) { // the other processes ignore SIGTERM
-				w.exit(i, w.s.between(5*ms, 80*ms))
+func (g *simLockGuardian) beginStop(reason deadline.Reason) {
+	c, now := g.c, g.c.n.readClock()
+	killAt := now.Boot + deadline.Grace(reason, g.Deadline, now, g.Timing.StopGrace, false)
+	if g.reason == 0 {
+		g.reason, g.killAt = reason, killAt
+		g.report(func() { c.execute(c.contender.OnWorkloadStopping(c.n.readClock())) })
+		for i := range g.processes {
+			if g.s.oneIn(2) { // the other processes ignore SIGTERM
+				g.exit(i, g.s.between(5*ms, 80*ms))
 			}
 		}
 	}
 
 	if reason != deadline.Stop {
-		w.reason, w.killAt = reason, min(w.killAt, killAt)
+		g.reason, g.killAt = reason, min(g.killAt, killAt)
 	}
 }
 
-func (w *simLockGuardian) tick() {
-	if w.dead || w.s.now < w.stalledUntil {
+func (g *simLockGuardian) tick() {
+	if g.dead || g.s.now < g.stalledUntil {
 		return
 	}
 
-	for len(w.inbox) > 0 {
-		do := w.inbox[0]
-		w.inbox = w.inbox[1:]
+	for len(g.inbox) > 0 {
+		do := g.inbox[0]
+		g.inbox = g.inbox[1:]
 		do()
 	}
 
-	now := w.c.n.readClock()
-	if w.SoftExpired(now) {
-		w.beginStop(deadline.Expired)
+	now := g.c.n.readClock()
+	if g.SoftExpired(now) {
+		g.beginStop(deadline.Expired)
 	}
-	left := w.Remaining(now) - w.Timing.Soft
+	left := g.Remaining(now) - g.Timing.Soft
 
-	if w.reason != 0 {
-		w.reportIfDown()
-		if left = min(w.killAt-now.Boot, w.UntilKill(now)); left <= 0 {
-			w.kill()
+	if g.reason != 0 {
+		g.reportIfDown()
+		if left = min(g.killAt-now.Boot, g.UntilKill(now)); left <= 0 {
+			g.kill()
 			return
 		}
 	}
-	w.wake.set(w.s.now + time.Duration(float64(max(deadline.TimerInterval(left, w.reason != 0), ms))/w.c.n.clock.boot))
+	g.wake.set(g.s.now + time.Duration(float64(max(deadline.TimerInterval(left, g.reason != 0), ms))/g.c.n.clock.boot))
 }
 
-func (w *simLockGuardian) kill() {
-	if !w.killed {
-		w.killed = true
-		for i := range w.processes {
-			w.exit(i, w.s.between(ms, w.s.reap))
+func (g *simLockGuardian) kill() {
+	if !g.killed {
+		g.killed = true
+		for i := range g.processes {
+			g.exit(i, g.s.between(ms, g.s.reap))
 		}
 	}
 }
 
 // die models the client killing the guardian and all its processes.
-func (w *simLockGuardian) die() {
-	w.dead = true
-	w.kill()
-	w.reportIfDown()
+func (g *simLockGuardian) die() {
+	g.dead = true
+	g.kill()
+	g.reportIfDown()
 }
 
 // reportIfDown reports the end of the workload once all its processes are reaped.
-func (w *simLockGuardian) reportIfDown() {
-	c := w.c
-	if w.down || w.processes[0] != nil || w.processes[1] != nil && !w.s.broken.releaseBeforeChildren {
+func (g *simLockGuardian) reportIfDown() {
+	c := g.c
+	if g.down || g.processes[0] != nil || g.processes[1] != nil && !g.s.broken.releaseBeforeChildren {
 		return
 	}
-	w.down, w.dead = true, w.dead || w.processes[1] == nil
-	w.report(func() {
+	g.down, g.dead = true, g.dead || g.processes[1] == nil
+	g.report(func() {
 		c.execute(c.contender.OnWorkloadDown(c.n.readClock(), lease.WorkloadOutcome{Undone: true}))
 		c.guardian = nil
 	})

@@ -58,119 +58,119 @@ func newSimMember(n *simNode, c *simLegion) *simMember {
 }
 
 // defaultValor returns the member's valor in the absence of faults. The second legion ranks the nodes in reverse order.
-func (p *simMember) defaultValor() int64 {
-	if p.c == p.s.legionStates[0] {
-		return int64(p.n.n+1) * 10
+func (sm *simMember) defaultValor() int64 {
+	if sm.c == sm.s.legionStates[0] {
+		return int64(sm.n.n+1) * 10
 	}
-	return int64(p.s.nodes-p.n.n) * 10
+	return int64(sm.s.nodes-sm.n.n) * 10
 }
 
 // reset initializes the member as Legion.Run does at startup.
-func (p *simMember) reset() {
-	n, s := p.n, p.s
-	p.holder = lease.NewHolder(p.c.name, n.id, n.incarnation, !s.broken.keepStaleEpoch)
-	p.holder.AlignRenewals = len(s.legionStates) > 1
-	p.granter = newGranter(grantPolicy{
-		legion: p.c.name, quorum: s.nodes/2 + 1, preemptDelay: simPreempt, maxPreemptDelay: 2 * simPreempt,
+func (sm *simMember) reset() {
+	n, s := sm.n, sm.s
+	sm.holder = lease.NewHolder(sm.c.name, n.id, n.incarnation, !s.broken.keepStaleEpoch)
+	sm.holder.AlignRenewals = len(s.legionStates) > 1
+	sm.granter = newGranter(grantPolicy{
+		legion: sm.c.name, quorum: s.nodes/2 + 1, preemptDelay: simPreempt, maxPreemptDelay: 2 * simPreempt,
 		announceInterval: time.Second, baseSuspension: 20 * time.Millisecond, timing: s.timing,
 	})
 
-	p.standing = standingKeeper{failover: true, first: 2 * time.Second, limit: 8 * time.Second, unlordTime: s.slowUnlord}
+	sm.standing = standingKeeper{failover: true, first: 2 * time.Second, limit: 8 * time.Second, unlordTime: s.slowUnlord}
 	if s.block {
-		p.standing.unlordTime = lord.Unlimited
+		sm.standing.unlordTime = lord.Unlimited
 	}
-	p.members, p.latestSeq = nil, make([]uint64, s.nodes)
-	p.proposing, p.guardian = false, nil
-	p.lastAnnouncement, p.announcedAt = simAnnouncement{}, clock.Reading{}
+	sm.members, sm.latestSeq = nil, make([]uint64, s.nodes)
+	sm.proposing, sm.guardian = false, nil
+	sm.lastAnnouncement, sm.announcedAt = simAnnouncement{}, clock.Reading{}
 }
 
 // wakeNow schedules an immediate reconcile.
-func (p *simMember) wakeNow() { p.wake.set(p.s.now) }
+func (sm *simMember) wakeNow() { sm.wake.set(sm.s.now) }
 
 // reconcile mirrors Legion.reconcile.
-func (p *simMember) reconcile() {
-	n := p.n
-	st := n.fsm.State(p.c.name)
+func (sm *simMember) reconcile() {
+	n := sm.n
+	st := n.fsm.State(sm.c.name)
 	now := n.readClock()
-	members := p.refreshMembers(now, st)
-	p.granter.leaderless = p.s.log.leader == nil || !p.s.connected(n, p.s.log.leader)
-	p.granter.observe(now, st, members, n.id)
-	p.announceIfDue(now, st)
-	quit := n.shuttingDown || n.draining && p.s.now-n.drainingSince >= drainTimeout
+	members := sm.refreshMembers(now, st)
+	sm.granter.leaderless = sm.s.log.leader == nil || !sm.s.connected(n, sm.s.log.leader)
+	sm.granter.observe(now, st, members, n.id)
+	sm.announceIfDue(now, st)
+	quit := n.shuttingDown || n.draining && sm.s.now-n.drainingSince >= drainTimeout
 	w := lease.Intent{Decline: n.shuttingDown || n.draining || n.handingOff, Quit: quit}
-	w.Block, w.UnlordFailed = p.s.block && !n.shuttingDown, p.pollUnlord()
-	p.executeActions(p.holder.Step(now, p.s.broken.holderState(st), w))
-	p.s.broken.afterHolderStep(p, now)
-	p.propose(now, st)
-	p.updateStanding(now, st)
+	w.Block, w.UnlordFailed = sm.s.block && !n.shuttingDown, sm.pollUnlord()
+	sm.executeActions(sm.holder.Step(now, sm.s.broken.holderState(st), w))
+	sm.s.broken.afterHolderStep(sm, now)
+	sm.propose(now, st)
+	sm.updateStanding(now, st)
 	maxWait := reconcileInterval
 
 	switch { // poll less often than production when idle, which cannot hide a safety violation
-	case p.s.noFaults:
-	case p.s.log.leader == n:
+	case sm.s.noFaults:
+	case sm.s.log.leader == n:
 		maxWait *= 2
 	default:
 		maxWait *= 5
 	}
-	p.wake.set(p.s.now + p.holder.NextWakeup(now, maxWait))
+	sm.wake.set(sm.s.now + sm.holder.NextWakeup(now, maxWait))
 }
 
 // pollUnlord mirrors Legion.pollUnlord. An operator occasionally clears the failure.
-func (p *simMember) pollUnlord() bool {
-	w := p.guardian
-	if w == nil || !w.failing || w.epoch != p.holder.Epoch() {
+func (sm *simMember) pollUnlord() bool {
+	w := sm.guardian
+	if w == nil || !w.failing || w.epoch != sm.holder.Epoch() {
 		return false
 	}
-	p.standing.unlord = lord.UnlordResult{Epoch: w.epoch, Failure: "busy"}
-	if p.s.block && !p.s.healed && p.s.oneIn(100) {
-		p.n.propose(lord.ClearStanding(p.c.name, ""), proposeTimeout, func(op.Result) {})
+	sm.standing.unlord = lord.UnlordResult{Epoch: w.epoch, Failure: "busy"}
+	if sm.s.block && !sm.s.healed && sm.s.oneIn(100) {
+		sm.n.propose(lord.ClearStanding(sm.c.name, ""), proposeTimeout, func(op.Result) {})
 	}
 	return true
 }
 
 // refreshMembers updates this node's own entry and the freshness of all members, and returns them.
-func (p *simMember) refreshMembers(now clock.Reading, st lord.State) []Member {
-	n := p.n
+func (sm *simMember) refreshMembers(now clock.Reading, st lord.State) []Member {
+	n := sm.n
 	self := Member{
-		ID: n.id, Incarnation: n.incarnation, Valor: p.valor, Draining: n.draining || n.shuttingDown, Lord: p.holder.Phase() == lease.Lord,
-		Vote: p.granter.best, Epoch: st.Epoch, Alive: true, LastSeen: now, Health: p.health,
+		ID: n.id, Incarnation: n.incarnation, Valor: sm.valor, Draining: n.draining || n.shuttingDown, Lord: sm.holder.Phase() == lease.Lord,
+		Vote: sm.granter.best, Epoch: st.Epoch, Alive: true, LastSeen: now, Health: sm.health,
 	}
 
 	if !self.Lord {
 		self.Health.Daemons = DaemonsHealthy
 	}
-	p.standing.observe(now, st, &self)
-	p.put(self)
-	for i := range p.members {
-		p.members[i].Fresh = now.MaxSince(p.members[i].LastSeen) <= staleAfterIntervals*time.Second
+	sm.standing.observe(now, st, &self)
+	sm.put(self)
+	for i := range sm.members {
+		sm.members[i].Fresh = now.MaxSince(sm.members[i].LastSeen) <= staleAfterIntervals*time.Second
 	}
-	return p.members
+	return sm.members
 }
 
 // put inserts or updates a member, keeping the list sorted. It updates in place because the granter holds the same
 // slice.
-func (p *simMember) put(m Member) {
-	i, ok := slices.BinarySearchFunc(p.members, m.ID, func(o Member, id string) int { return cmp.Compare(o.ID, id) })
+func (sm *simMember) put(m Member) {
+	i, ok := slices.BinarySearchFunc(sm.members, m.ID, func(o Member, id string) int { return cmp.Compare(o.ID, id) })
 	if !ok {
-		p.members = slices.Insert(p.members, i, m)
+		sm.members = slices.Insert(sm.members, i, m)
 		return
 	}
-	p.members[i] = m
+	sm.members[i] = m
 }
 
 // announceIfDue sends an announcement if this node's state has changed or one second has passed.
-func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
-	n, s := p.n, p.s
-	self, _ := findMember(p.members, n.id)
-	current := simAnnouncement{p.valor, self.Draining, self.Lord, p.granter.best, st.Epoch, self.Health, self.HeldDown, self.WasHeldDown, self.Fallback}
-	ago := now.MaxSince(p.announcedAt)
-	if ago < time.Second && (current == p.lastAnnouncement || ago < minAnnounceGap) {
+func (sm *simMember) announceIfDue(now clock.Reading, st lord.State) {
+	n, s := sm.n, sm.s
+	self, _ := findMember(sm.members, n.id)
+	current := simAnnouncement{sm.valor, self.Draining, self.Lord, sm.granter.best, st.Epoch, self.Health, self.HeldDown, self.WasHeldDown, self.Fallback}
+	ago := now.MaxSince(sm.announcedAt)
+	if ago < time.Second && (current == sm.lastAnnouncement || ago < minAnnounceGap) {
 		return
 	}
 
-	p.lastAnnouncement, p.announcedAt = current, now
-	p.sequence++
-	seq := p.sequence
+	sm.lastAnnouncement, sm.announcedAt = current, now
+	sm.sequence++
+	seq := sm.sequence
 	m := Member{
 		ID: n.id, Incarnation: n.incarnation, Valor: current.valor, Draining: current.draining, Lord: current.lord, Vote: current.vote, Epoch: current.epoch, Alive: true,
 		Health: current.health, HeldDown: current.heldDown, WasHeldDown: current.wasHeldDown, Fallback: current.fallback,
@@ -180,7 +180,7 @@ func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 		if o == n || !s.reachable(n, o) {
 			continue
 		}
-		to := o.legions[slices.Index(n.legions, p)]
+		to := o.legions[slices.Index(n.legions, sm)]
 
 		s.after(s.between(time.Millisecond, 30*time.Millisecond), func() {
 			o.onMain(func() {
@@ -195,12 +195,12 @@ func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 }
 
 // propose submits the granter's next command if this node is the raft leader.
-func (p *simMember) propose(now clock.Reading, st lord.State) {
-	n, s := p.n, p.s
-	if s.log.leader != n || !s.log.ready || p.proposing {
+func (sm *simMember) propose(now clock.Reading, st lord.State) {
+	n, s := sm.n, sm.s
+	if s.log.leader != n || !s.log.ready || sm.proposing {
 		return
 	}
-	proposal, ok := p.granter.decide(now, s.broken.granterState(st))
+	proposal, ok := sm.granter.decide(now, s.broken.granterState(st))
 	if !ok {
 		return
 	}
@@ -209,12 +209,12 @@ func (p *simMember) propose(now clock.Reading, st lord.State) {
 	if proposal.reason == "votes below quorum" && s.onLordshipLost != nil {
 		s.onLordshipLost(proposal.reason)
 	}
-	p.proposing = true
+	sm.proposing = true
 	life := n.generation
 
 	end := func() {
 		if n.generation == life {
-			p.proposing = false
+			sm.proposing = false
 		}
 	}
 	s.after(proposeRetry+s.between(0, proposeRetry), end)
@@ -222,46 +222,46 @@ func (p *simMember) propose(now clock.Reading, st lord.State) {
 }
 
 // updateStanding mirrors Legion.updateStanding.
-func (p *simMember) updateStanding(now clock.Reading, st lord.State) {
-	self, _ := findMember(p.members, p.n.id)
-	if cmd := p.standing.decide(now, st, self, p.granter); cmd != nil && p.s.now-p.standingSentAt >= proposeRetry {
-		p.standingSentAt = p.s.now
-		p.n.propose(cmd, proposeTimeout, func(op.Result) {})
+func (sm *simMember) updateStanding(now clock.Reading, st lord.State) {
+	self, _ := findMember(sm.members, sm.n.id)
+	if cmd := sm.standing.decide(now, st, self, sm.granter); cmd != nil && sm.s.now-sm.standingSentAt >= proposeRetry {
+		sm.standingSentAt = sm.s.now
+		sm.n.propose(cmd, proposeTimeout, func(op.Result) {})
 	}
 }
 
 // executeActions mirrors Legion.executeActions.
-func (p *simMember) executeActions(actions []lease.Action) {
-	n, s := p.n, p.s
+func (sm *simMember) executeActions(actions []lease.Action) {
+	n, s := sm.n, sm.s
 	s.dirty = s.dirty || len(actions) > 0
 	for _, a := range actions {
 		switch a.Kind {
 		case lease.DoRenew:
-			p.renew(a)
+			sm.renew(a)
 		case lease.DoStart:
-			s.tracef("%s is lord of %s, epoch %d", n.id, p.c.name, a.Epoch)
-			p.guardian = newSimGuardian(p, a.Epoch, a.LeaseStart)
-			p.guardians = append(p.guardians, p.guardian)
+			s.tracef("%s is lord of %s, epoch %d", n.id, sm.c.name, a.Epoch)
+			sm.guardian = newSimGuardian(sm, a.Epoch, a.LeaseStart)
+			sm.guardians = append(sm.guardians, sm.guardian)
 		case lease.DoExtend:
-			w := p.guardian
+			w := sm.guardian
 			w.sendToGuardian(func() { w.extendDeadline(a.LeaseStart) })
 		case lease.DoStop:
-			w := p.guardian
+			w := sm.guardian
 			w.sendToGuardian(func() { w.beginStop(deadline.Stop, w.leaseTiming.StopGrace) })
 		case lease.DoAbort:
-			w := p.guardian
+			w := sm.guardian
 			w.sendToGuardian(func() { w.beginStop(deadline.Abort, 0) })
 		case lease.DoKill:
 			if !s.broken.oneKiller {
-				p.guardian.killAtDeadline()
+				sm.guardian.killAtDeadline()
 			}
 		case lease.DoAbandon:
-			p.guardian.abandoned = true
-			p.guardian.killAll()
+			sm.guardian.abandoned = true
+			sm.guardian.killAll()
 		case lease.DoRelease:
-			p.release(a)
+			sm.release(a)
 		case lease.DoLoseLordship:
-			s.tracef("%s is no longer lord of %s, epoch %d: %s", n.id, p.c.name, a.Epoch, a.Detail)
+			s.tracef("%s is no longer lord of %s, epoch %d: %s", n.id, sm.c.name, a.Epoch, a.Detail)
 			if s.onLordshipLost != nil {
 				s.onLordshipLost(a.Detail)
 			}
@@ -271,21 +271,21 @@ func (p *simMember) executeActions(actions []lease.Action) {
 	}
 }
 
-func (p *simMember) renew(a lease.Action) {
-	n, s := p.n, p.s
-	life, h := n.generation, p.holder
-	p.renewSeq = a.Seq
-	cmd := lord.Renew(n.id, a.Incarnation, lord.Renewal{Legion: p.c.name, Epoch: a.Epoch, Seq: a.Seq})
+func (sm *simMember) renew(a lease.Action) {
+	n, s := sm.n, sm.s
+	life, h := n.generation, sm.holder
+	sm.renewSeq = a.Seq
+	cmd := lord.Renew(n.id, a.Incarnation, lord.Renewal{Legion: sm.c.name, Epoch: a.Epoch, Seq: a.Seq})
 
 	onReply := func(r op.Result) {
 		s.broken.deliverReply(n, func() {
 			if n.generation == life {
 				seq := a.Seq
 				if s.broken.replyConfirmsNewest {
-					seq = p.renewSeq
+					seq = sm.renewSeq
 				}
-				p.executeActions(h.OnRenewalReply(n.readClock(), a.Epoch, seq, lord.RenewCodes(r)[0]))
-				p.wakeNow()
+				sm.executeActions(h.OnRenewalReply(n.readClock(), a.Epoch, seq, lord.RenewCodes(r)[0]))
+				sm.wakeNow()
 			}
 		})
 	}
@@ -297,13 +297,13 @@ func (p *simMember) renew(a lease.Action) {
 	n.propose(cmd, h.Timing().Lease-h.Timing().Soft, onReply)
 }
 
-func (p *simMember) release(a lease.Action) {
-	n := p.n
+func (sm *simMember) release(a lease.Action) {
+	n := sm.n
 	life := n.generation
-	n.propose(lord.Release(p.c.name, a.Epoch, a.Incarnation, a.Reason), releaseTimeout, func(r op.Result) {
+	n.propose(lord.Release(sm.c.name, a.Epoch, a.Incarnation, a.Reason), releaseTimeout, func(r op.Result) {
 		if n.generation == life && a.Incarnation == n.incarnation && (r.Code == op.OK || r.Code == op.Refused) {
-			p.holder.OnReleased(a.Epoch)
-			p.wakeNow()
+			sm.holder.OnReleased(a.Epoch)
+			sm.wakeNow()
 		}
 	})
 }

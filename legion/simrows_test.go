@@ -55,8 +55,8 @@ func TestSimulationFindsBrokenRules(t *testing.T) {
 }
 
 // met reports whether the runs so far contain the kind of violation that the expectation requires or forbids.
-func (w expectation) met(kinds map[string]int) bool {
-	switch w {
+func (e expectation) met(kinds map[string]int) bool {
+	switch e {
 	case wantSlow, wantClean:
 		return kinds["runs"] > 0
 	}

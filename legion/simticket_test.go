@@ -9,17 +9,17 @@ import (
 
 // sendTicket sends the release ticket to all voters and retries until one reports it applied or the expiry wait W has
 // passed (R25).
-func (w *simGuardian) sendTicket() {
-	for _, v := range w.s.all {
-		if !w.s.broken.noTicket {
-			w.sendTicketTo(v, w.s.now+w.leaseTiming.ExpiryWait())
+func (g *simGuardian) sendTicket() {
+	for _, v := range g.s.all {
+		if !g.s.broken.noTicket {
+			g.sendTicketTo(v, g.s.now+g.leaseTiming.ExpiryWait())
 		}
 	}
 }
 
-func (w *simGuardian) sendTicketTo(v *simNode, until time.Duration) {
-	s := w.s
-	if w.ticketApplied || w.dead || s.now > until {
+func (g *simGuardian) sendTicketTo(v *simNode, until time.Duration) {
+	s := g.s
+	if g.ticketApplied || g.dead || s.now > until {
 		return
 	}
 	answered := false
@@ -27,15 +27,15 @@ func (w *simGuardian) sendTicketTo(v *simNode, until time.Duration) {
 	again := func() {
 		if !answered {
 			answered = true
-			s.after(100*time.Millisecond, func() { w.sendTicketTo(v, until) })
+			s.after(100*time.Millisecond, func() { g.sendTicketTo(v, until) })
 		}
 	}
 
-	s.deliver(w.n, v, func() {
+	s.deliver(g.n, v, func() {
 		v.onMain(func() {
-			v.handleTicket(w, func(applied bool) {
-				s.deliver(v, w.n, func() {
-					w.ticketApplied = w.ticketApplied || applied
+			v.handleTicket(g, func(applied bool) {
+				s.deliver(v, g.n, func() {
+					g.ticketApplied = g.ticketApplied || applied
 					again()
 				})
 			})

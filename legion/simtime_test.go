@@ -83,25 +83,25 @@ func newSimTimer(s *simulator, ring func()) *simTimer {
 	return a
 }
 
-func (a *simTimer) set(at time.Duration) {
-	a.due = at
-	if a.queued > a.s.now && a.queued <= at {
+func (s *simTimer) set(at time.Duration) {
+	s.due = at
+	if s.queued > s.s.now && s.queued <= at {
 		return // the pending event fires earlier and reschedules itself
 	}
-	a.queued = max(at, a.s.now)
-	a.s.at(at, a.fire)
+	s.queued = max(at, s.s.now)
+	s.s.at(at, s.fire)
 }
 
-func (a *simTimer) fired() {
-	if a.s.now != a.queued {
+func (s *simTimer) fired() {
+	if s.s.now != s.queued {
 		return // superseded by an earlier event
 	}
-	a.queued = -1
-	if a.s.now < a.due {
-		a.set(a.due)
+	s.queued = -1
+	if s.s.now < s.due {
+		s.set(s.due)
 		return
 	}
-	a.callback()
+	s.callback()
 }
 
 // simClock models the three clocks of one machine, each with its own rate.

@@ -28,17 +28,17 @@ type alarmLog struct {
 	b  strings.Builder
 }
 
-func (d *alarmLog) Write(p []byte) (int, error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.b.Write(p)
+func (l *alarmLog) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.b.Write(p)
 }
 
 // alarms returns the lines that the log alarms of node have written, as "alarm kind text".
-func (d *alarmLog) alarms(node string) (lines []string) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for line := range strings.Lines(d.b.String()) {
+func (l *alarmLog) alarms(node string) (lines []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for line := range strings.Lines(l.b.String()) {
 		if _, text, ok := strings.Cut(line, "msg=alarm node="+node+" component=alarms alarm="); ok {
 			lines = append(lines, strings.TrimSpace(text))
 		}
@@ -60,9 +60,9 @@ func withAlarm(t *testing.T, c *config.Config, name, kinds string) {
 }
 
 // wantAlarms checks that each text occurs in exactly one alarm of node.
-func (d *alarmLog) wantAlarms(t *testing.T, node string, want ...string) {
+func (l *alarmLog) wantAlarms(t *testing.T, node string, want ...string) {
 	t.Helper()
-	got := strings.Join(d.alarms(node), "\n")
+	got := strings.Join(l.alarms(node), "\n")
 	for _, w := range want {
 		if n := strings.Count(got, w); n != 1 {
 			t.Errorf("%d alarms of %s contain %q, want 1:\n%s", n, node, w, got)
@@ -71,11 +71,11 @@ func (d *alarmLog) wantAlarms(t *testing.T, node string, want ...string) {
 }
 
 // wantOnce checks that each text occurs in exactly one alarm of all the given nodes.
-func (d *alarmLog) wantOnce(t *testing.T, nodes []*simMachine, want ...string) {
+func (l *alarmLog) wantOnce(t *testing.T, nodes []*simMachine, want ...string) {
 	t.Helper()
 	var got string
 	for _, b := range nodes {
-		got += strings.Join(d.alarms(b.name), "\n") + "\n"
+		got += strings.Join(l.alarms(b.name), "\n") + "\n"
 	}
 	for _, w := range want {
 		if n := strings.Count(got, w); n != 1 {

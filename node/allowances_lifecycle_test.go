@@ -18,27 +18,27 @@ import (
 )
 
 // admitFromMemory sends n requests for the key k of limit a, which must all be admitted from memory.
-func (b *simMachine) admitFromMemory(n int) {
-	b.w.t.Helper()
-	before := b.fromMemory()
+func (m *simMachine) admitFromMemory(n int) {
+	m.w.t.Helper()
+	before := m.fromMemory()
 	for range n {
-		b.get("/a/k")
+		m.get("/a/k")
 	}
-	if got := b.fromMemory() - before; got != uint64(n) {
-		b.w.t.Fatalf("%s admitted %d of %d requests from memory", b.name, got, n)
+	if got := m.fromMemory() - before; got != uint64(n) {
+		m.w.t.Fatalf("%s admitted %d of %d requests from memory", m.name, got, n)
 	}
 }
 
 // wantHeldBack checks the status of all running nodes, and that a fresh key of limit a gets exactly the rest of 1000.
-func (w *simCluster) wantHeldBack(want int) {
-	w.t.Helper()
-	for _, b := range w.live() {
+func (c *simCluster) wantHeldBack(want int) {
+	c.t.Helper()
+	for _, b := range c.live() {
 		if got := b.running().Status().Limits[0].HeldBack; got != int64(want) {
-			w.t.Errorf("at %v: %s shows %d held back, want %d", w.now(), b.name, got, want)
+			c.t.Errorf("at %v: %s shows %d held back, want %d", c.now(), b.name, got, want)
 		}
 	}
-	if got := burst(w.live(), fmt.Sprint("/a/fresh-", w.now()), 1010, 100, time.Millisecond); got != 1000-want {
-		w.t.Errorf("at %v: a fresh key got %d, want %d", w.now(), got, 1000-want)
+	if got := burst(c.live(), fmt.Sprint("/a/fresh-", c.now()), 1010, 100, time.Millisecond); got != 1000-want {
+		c.t.Errorf("at %v: a fresh key got %d, want %d", c.now(), got, 1000-want)
 	}
 }
 

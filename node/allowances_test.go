@@ -10,15 +10,15 @@ import (
 )
 
 // fromMemory returns how many requests the node has admitted from memory under its first limit.
-func (b *simMachine) fromMemory() uint64 { return b.running().limiter.List()[0].AllowedFromMemory }
+func (m *simMachine) fromMemory() uint64 { return m.running().limiter.List()[0].AllowedFromMemory }
 
 // makeBusy sends requests until each machine holds an allowance of its first limit. It keeps that for at least 5 s.
-func (w *simCluster) makeBusy(all ...*simMachine) {
-	w.t.Helper()
+func (c *simCluster) makeBusy(all ...*simMachine) {
+	c.t.Helper()
 	for _, b := range all {
 		before := b.fromMemory()
-		w.eventually(5*time.Second, b.name+" admits from memory", func() bool {
-			b.get(fmt.Sprintf("/%s/busy-%v", b.cfg.Limits[0].Name, w.now()))
+		c.eventually(5*time.Second, b.name+" admits from memory", func() bool {
+			b.get(fmt.Sprintf("/%s/busy-%v", b.cfg.Limits[0].Name, c.now()))
 			return b.fromMemory() > before
 		})
 	}

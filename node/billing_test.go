@@ -13,24 +13,24 @@ import (
 
 var customerKey = api.LimitKey{Key: "k"}
 
-func (w *simCluster) wantNoError(err error) {
-	w.t.Helper()
+func (c *simCluster) wantNoError(err error) {
+	c.t.Helper()
 	if err != nil {
-		w.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 }
 
-func (b *simMachine) usage(limit string, req api.LimitUsageRequest) api.LimitUsagePage {
-	b.w.t.Helper()
-	page, err := b.running().limiter.Usage(context.Background(), limit, req)
-	b.w.wantNoError(err)
+func (m *simMachine) usage(limit string, req api.LimitUsageRequest) api.LimitUsagePage {
+	m.w.t.Helper()
+	page, err := m.running().limiter.Usage(context.Background(), limit, req)
+	m.w.wantNoError(err)
 	return page
 }
 
-func (b *simMachine) wantBlock(limit, kind string) {
-	b.w.t.Helper()
-	if s := b.showKey(limit, "k"); s.Block != kind {
-		b.w.t.Errorf("limit %s on %s: %+v, want the block %q", limit, b.name, s, kind)
+func (m *simMachine) wantBlock(limit, kind string) {
+	m.w.t.Helper()
+	if s := m.showKey(limit, "k"); s.Block != kind {
+		m.w.t.Errorf("limit %s on %s: %+v, want the block %q", limit, m.name, s, kind)
 	}
 }
 

@@ -11,10 +11,10 @@ import (
 )
 
 // swapLimits replaces the limits of all nodes, and waits until their replicas have caught up.
-func (w *simCluster) swapLimits(definitions ...string) {
-	w.t.Helper()
-	for _, b := range w.all() {
-		w.wantNoError(b.swap(withLimits(definitions...)))
+func (c *simCluster) swapLimits(definitions ...string) {
+	c.t.Helper()
+	for _, b := range c.all() {
+		c.wantNoError(b.swap(withLimits(definitions...)))
 	}
 	time.Sleep(time.Second)
 }

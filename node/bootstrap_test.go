@@ -6,9 +6,9 @@ import (
 )
 
 // wantCluster checks that the machines are the voters of one cluster, report the given lord, and share a counter.
-func (w *simCluster) wantCluster(lord *simMachine, all ...*simMachine) {
-	w.t.Helper()
-	w.eventually(10*time.Second, "all nodes are in one cluster and report the same lord", func() bool {
+func (c *simCluster) wantCluster(lord *simMachine, all ...*simMachine) {
+	c.t.Helper()
+	c.eventually(10*time.Second, "all nodes are in one cluster and report the same lord", func() bool {
 		for _, b := range all {
 			n := b.running()
 			id := n.control.ClusterID()
@@ -16,19 +16,19 @@ func (w *simCluster) wantCluster(lord *simMachine, all ...*simMachine) {
 				return false
 			}
 		}
-		return w.voters(all...) == len(all)
+		return c.voters(all...) == len(all)
 	})
 
-	before := w.count(all[0], "together")
+	before := c.count(all[0], "together")
 	for range 5 {
 		for _, b := range all {
-			w.mustInc(b, "together")
+			c.mustInc(b, "together")
 		}
 	}
 
 	for _, b := range all {
-		if got, want := w.count(b, "together"), before+int64(5*len(all)); got != want {
-			w.t.Errorf("%s counts %d, want %d", b.name, got, want)
+		if got, want := c.count(b, "together"), before+int64(5*len(all)); got != want {
+			c.t.Errorf("%s counts %d, want %d", b.name, got, want)
 		}
 	}
 }
@@ -58,8 +58,8 @@ func TestNodesStartedAMinuteApartFormOneCluster(t *testing.T) {
 			time.Sleep(time.Minute)
 			b.start()
 		}
-		w.wantLord(20*time.Second, w.box(3))
-		w.wantCluster(w.box(3), w.all()...)
+		w.wantLord(20*time.Second, w.machine(3))
+		w.wantCluster(w.machine(3), w.all()...)
 	})
 }
 

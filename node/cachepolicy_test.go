@@ -13,11 +13,11 @@ func withPolicyCaches(b *simMachine) {
 	b.cfg.Caches = []cache.Spec{{Name: "c", Items: 2, Policy: policy}, {Name: "local", Items: 2, Policy: policy, NodeLocal: true}}
 }
 
-func (b *simMachine) cacheOp(verb, name, key string) api.CacheResponse {
-	b.w.t.Helper()
-	r, err := b.running().caches.Do(b.w.t.Context(), api.CacheRequest{Verb: verb, Cache: name, Key: key})
+func (m *simMachine) cacheOp(verb, name, key string) api.CacheResponse {
+	m.w.t.Helper()
+	r, err := m.running().caches.Do(m.w.t.Context(), api.CacheRequest{Verb: verb, Cache: name, Key: key})
 	if err != nil {
-		b.w.t.Fatalf("%s %s on %s: %v", verb, key, b.name, err)
+		m.w.t.Fatalf("%s %s on %s: %v", verb, key, m.name, err)
 	}
 	return r
 }

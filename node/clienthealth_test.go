@@ -29,12 +29,12 @@ func startAlarmedVoters(w *simCluster) (*logBuffer, []*simMachine) {
 }
 
 // wantHealthyFor checks that the given machines report a healthy cluster for the given time.
-func (s *simCluster) wantHealthyFor(during time.Duration, on ...*simMachine) {
-	s.t.Helper()
+func (c *simCluster) wantHealthyFor(during time.Duration, on ...*simMachine) {
+	c.t.Helper()
 	for until := time.Now().Add(during); time.Now().Before(until); time.Sleep(500 * time.Millisecond) {
 		for _, b := range on {
 			if h := b.clusterHealth(); h.State != api.Healthy {
-				s.t.Fatalf("at %v: %s reports %+v", s.now(), b.name, h.Problems)
+				c.t.Fatalf("at %v: %s reports %+v", c.now(), b.name, h.Problems)
 			}
 		}
 	}
@@ -171,7 +171,7 @@ func TestStatusListsVotersFirstInNaturalOrder(t *testing.T) {
 		w.addClient(named("c2"))
 		time.Sleep(3 * time.Second)
 
-		s := w.box(1).running().Status()
+		s := w.machine(1).running().Status()
 		var members, nodes []string
 		for _, m := range s.Members {
 			members = append(members, m.Name)

@@ -32,15 +32,15 @@ func asArbiter(b *simMachine) {
 }
 
 // startGateways adds n gateways to the cluster, and waits until all are ready.
-func (s *simCluster) startGateways(n int, options ...machineOption) (gateways []*simMachine) {
-	s.t.Helper()
+func (c *simCluster) startGateways(n int, options ...machineOption) (gateways []*simMachine) {
+	c.t.Helper()
 	for range n {
-		b := s.add(len(s.all())+1, append([]machineOption{asGateway}, options...)...)
+		b := c.add(len(c.all())+1, append([]machineOption{asGateway}, options...)...)
 		b.start()
 		gateways = append(gateways, b)
 	}
 	for _, b := range gateways {
-		s.wantReadyz(10*time.Second, b, http.StatusOK, "")
+		c.wantReadyz(10*time.Second, b, http.StatusOK, "")
 	}
 	return gateways
 }
@@ -55,9 +55,9 @@ func (m *simMachine) nonvoters() int {
 	return len(control)
 }
 
-func (s *simCluster) wantNonvoters(within time.Duration, on *simMachine, n int) {
-	s.t.Helper()
-	s.eventually(within, fmt.Sprintf("%s knows %d nonvoters", on.name, n), func() bool { return on.nonvoters() == n })
+func (c *simCluster) wantNonvoters(within time.Duration, on *simMachine, n int) {
+	c.t.Helper()
+	c.eventually(within, fmt.Sprintf("%s knows %d nonvoters", on.name, n), func() bool { return on.nonvoters() == n })
 }
 
 // stopTogether stops the machines at the same time, and returns how long that took.

@@ -11,14 +11,14 @@ import (
 )
 
 // stepWall changes the wall clock of the machine by d.
-func (b *simMachine) stepWall(d time.Duration) { b.wall.Add(int64(d)) }
+func (m *simMachine) stepWall(d time.Duration) { m.wall.Add(int64(d)) }
 
 // addClient creates and starts a machine that never votes, and waits until it has joined.
-func (w *simCluster) addClient(options ...machineOption) *simMachine {
-	w.t.Helper()
-	b := w.add(len(w.all())+1, append([]machineOption{asGateway}, options...)...)
+func (c *simCluster) addClient(options ...machineOption) *simMachine {
+	c.t.Helper()
+	b := c.add(len(c.all())+1, append([]machineOption{asGateway}, options...)...)
 	b.start()
-	w.eventually(20*time.Second, b.name+" has joined", func() bool { return b.running().cache.Leader() != "" })
+	c.eventually(20*time.Second, b.name+" has joined", func() bool { return b.running().cache.Leader() != "" })
 	return b
 }
 
@@ -92,22 +92,22 @@ const (
 func withTrueDate(b *simMachine) { b.stepWall(trueDate) }
 
 // startWithQuotas starts voters with correct clocks, and uses up the quotas of the key k.
-func (w *simCluster) startWithQuotas(voters int) []*simMachine {
-	w.t.Helper()
-	w.rules = withLimits("name=day,rate=2/day", "name=month,rate=2/month", "name=busy,rate=640/day")
-	all := w.startReady(voters, withTrueDate, withDisk)
+func (c *simCluster) startWithQuotas(voters int) []*simMachine {
+	c.t.Helper()
+	c.rules = withLimits("name=day,rate=2/day", "name=month,rate=2/month", "name=busy,rate=640/day")
+	all := c.startReady(voters, withTrueDate, withDisk)
 	all[0].wantStatuses("/day/k", "200 200 429")
 	all[0].wantStatuses("/month/k", "200 200 429")
 	return all
 }
 
-// wantTrueDate checks that b refuses the key k, and counts a new key in the same periods as witness.
-func (b *simMachine) wantTrueDate(witness *simMachine) {
-	b.w.t.Helper()
+// wantTrueDate checks that m refuses the key k, and counts a new key in the same periods as witness.
+func (m *simMachine) wantTrueDate(witness *simMachine) {
+	m.w.t.Helper()
 	for _, limit := range []string{"/day/", "/month/"} {
-		b.wantStatuses(limit+"k", "429")
-		fresh := fmt.Sprint(limit, int64(b.w.now()))
-		b.wantStatuses(fresh, "200")
+		m.wantStatuses(limit+"k", "429")
+		fresh := fmt.Sprint(limit, int64(m.w.now()))
+		m.wantStatuses(fresh, "200")
 		witness.wantStatuses(fresh, "200 429")
 	}
 }

@@ -16,33 +16,33 @@ import (
 // detectionTime is the time within which every node must report a fault.
 const detectionTime = 15 * time.Second
 
-func (b *simMachine) clusterHealth() api.Health { return b.running().clusterHealth.Current() }
+func (m *simMachine) clusterHealth() api.Health { return m.running().clusterHealth.Current() }
 
 // awaitHealthy waits until all live nodes report a healthy cluster with the given failure tolerance.
-func (w *simCluster) awaitHealthy(tolerance int) {
-	w.t.Helper()
-	w.awaitHealth(30*time.Second, w.live(), func(h api.Health) bool { return h.State == api.Healthy && h.FailureTolerance == tolerance })
+func (c *simCluster) awaitHealthy(tolerance int) {
+	c.t.Helper()
+	c.awaitHealth(30*time.Second, c.live(), func(h api.Health) bool { return h.State == api.Healthy && h.FailureTolerance == tolerance })
 }
 
 // awaitDegradedBy waits until the given nodes report a degraded cluster without failure tolerance, because of a problem
 // of the node faulty.
-func (w *simCluster) awaitDegradedBy(kind host.ProblemKind, faulty *simMachine, on ...*simMachine) {
-	w.t.Helper()
-	w.awaitHealth(detectionTime, on, func(h api.Health) bool {
+func (c *simCluster) awaitDegradedBy(kind host.ProblemKind, faulty *simMachine, on ...*simMachine) {
+	c.t.Helper()
+	c.awaitHealth(detectionTime, on, func(h api.Health) bool {
 		return h.State == api.Degraded && h.FailureTolerance == 0 &&
 			slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return p.Kind == string(kind) && p.Node == faulty.name })
 	})
 }
 
-func (w *simCluster) awaitHealth(within time.Duration, on []*simMachine, wanted func(api.Health) bool) {
-	w.t.Helper()
+func (c *simCluster) awaitHealth(within time.Duration, on []*simMachine, wanted func(api.Health) bool) {
+	c.t.Helper()
 	for until := time.Now().Add(within); ; time.Sleep(100 * time.Millisecond) {
 		i := slices.IndexFunc(on, func(b *simMachine) bool { return !wanted(b.running().Status().Health) })
 		if i < 0 {
 			return
 		}
 		if h := on[i].clusterHealth(); time.Now().After(until) {
-			w.t.Fatalf("at %v: after %v, %s reports %s with tolerance %d and problems %+v", w.now(), within, on[i].name, h.State, h.FailureTolerance, h.Problems)
+			c.t.Fatalf("at %v: after %v, %s reports %s with tolerance %d and problems %+v", c.now(), within, on[i].name, h.State, h.FailureTolerance, h.Problems)
 		}
 	}
 }
@@ -135,7 +135,7 @@ func TestClusterHealthShowsLegionOnNodeThatIsNotMember(t *testing.T) {
 		w.awaitHealth(30*time.Second, w.all(), func(h api.Health) bool {
 			return h.State == api.Healthy && h.FailureTolerance == 0 && len(h.Legions) == 1 && h.Legions[0].Lord == "n3" && len(h.Legions[0].Members) == 2
 		})
-		w.box(3).stop() // n2 alone is not a quorum of the legion
+		w.machine(3).stop() // n2 alone is not a quorum of the legion
 		w.awaitHealth(detectionTime, w.live(), func(h api.Health) bool {
 			return h.State == api.Unavailable && h.Problems[0].Kind == string(clusterhealth.NoLord) && h.Problems[0].Subject == "blue"
 		})

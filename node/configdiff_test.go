@@ -9,10 +9,10 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-func (w *simCluster) awaitNotices(want ...api.Notice) {
-	w.t.Helper()
-	for _, b := range w.live() {
-		w.eventually(10*time.Second, b.name+" has the expected notices", func() bool { return slices.Equal(b.running().Status().Notices, want) })
+func (c *simCluster) awaitNotices(want ...api.Notice) {
+	c.t.Helper()
+	for _, b := range c.live() {
+		c.eventually(10*time.Second, b.name+" has the expected notices", func() bool { return slices.Equal(b.running().Status().Notices, want) })
 	}
 }
 

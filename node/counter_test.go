@@ -14,38 +14,38 @@ import (
 )
 
 // inc increments a counter through this machine's node, as a routing rule would.
-func (b *simMachine) inc(key string) (int64, error) {
-	n := b.running()
+func (m *simMachine) inc(key string) (int64, error) {
+	n := m.running()
 	if n == nil {
 		return 0, errDead
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), b.w.opTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), m.w.opTimeout)
 	defer cancel()
 	return n.caches.Math(ctx, "c", key, routercache.Add, 1, 0)
 }
 
-func (w *simCluster) mustInc(b *simMachine, key string) {
-	w.t.Helper()
+func (c *simCluster) mustInc(b *simMachine, key string) {
+	c.t.Helper()
 	if _, err := b.inc(key); err != nil {
-		w.t.Fatalf("at %v: %s: inc %s: %v\n%s", w.now(), b.name, key, err, w.state())
+		c.t.Fatalf("at %v: %s: inc %s: %v\n%s", c.now(), b.name, key, err, c.state())
 	}
 }
 
 // count reads a counter through b with a linearizable read.
-func (w *simCluster) count(b *simMachine, key string) int64 {
-	w.t.Helper()
+func (c *simCluster) count(b *simMachine, key string) int64 {
+	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	item, err := b.running().caches.Get(ctx, "c", key, true)
 	if err != nil {
-		w.t.Fatalf("at %v: %s: get %s: %v\n%s", w.now(), b.name, key, err, w.state())
+		c.t.Fatalf("at %v: %s: get %s: %v\n%s", c.now(), b.name, key, err, c.state())
 	}
 	return item.Number
 }
 
 // wantNoWrite checks that cache operations on b fail with NoQuorum by the caller's deadline.
-func (w *simCluster) wantNoWrite(b *simMachine) {
-	w.t.Helper()
+func (c *simCluster) wantNoWrite(b *simMachine) {
+	c.t.Helper()
 	const timeout = 2 * time.Second
 	for _, verb := range []string{"inc", "set", "get"} {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
@@ -54,10 +54,10 @@ func (w *simCluster) wantNoWrite(b *simMachine) {
 		cancel()
 		var apiErr *api.Error
 		if !errors.As(err, &apiErr) || apiErr.Kind != api.NoQuorum {
-			w.t.Errorf("at %v: %s: %s without a quorum = %+v, %v; want a NoQuorum error", w.now(), b.name, verb, a, err)
+			c.t.Errorf("at %v: %s: %s without a quorum = %+v, %v; want a NoQuorum error", c.now(), b.name, verb, a, err)
 		}
 		if took := time.Since(start); took > timeout+10*time.Millisecond {
-			w.t.Errorf("at %v: %s: %s without a quorum took %v, want %v", w.now(), b.name, verb, took, timeout)
+			c.t.Errorf("at %v: %s: %s without a quorum took %v, want %v", c.now(), b.name, verb, took, timeout)
 		}
 	}
 }
@@ -80,7 +80,7 @@ type incrementAck struct {
 
 // flood increments a counter from concurrent callers on the given machines. stop waits for the callers and returns
 // their history.
-func (w *simCluster) flood(callers int, key string, on ...*simMachine) (stop func() *counterHistory) {
+func (c *simCluster) flood(callers int, key string, on ...*simMachine) (stop func() *counterHistory) {
 	ctx, cancel := context.WithCancel(context.Background())
 	t := &counterHistory{}
 	var wg sync.WaitGroup
@@ -89,7 +89,7 @@ func (w *simCluster) flood(callers int, key string, on ...*simMachine) (stop fun
 			b := on[i%len(on)]
 			for ctx.Err() == nil {
 				t.call(b, key)
-				time.Sleep(w.opInterval)
+				time.Sleep(c.opInterval)
 			}
 		})
 	}
@@ -98,7 +98,7 @@ func (w *simCluster) flood(callers int, key string, on ...*simMachine) (stop fun
 		cancel()
 		wg.Wait()
 	}
-	w.t.Cleanup(end) // in case the test fails before it calls stop
+	c.t.Cleanup(end) // in case the test fails before it calls stop
 
 	return func() *counterHistory {
 		end()
@@ -106,41 +106,41 @@ func (w *simCluster) flood(callers int, key string, on ...*simMachine) (stop fun
 	}
 }
 
-func (t *counterHistory) call(b *simMachine, key string) {
+func (h *counterHistory) call(b *simMachine, key string) {
 	n, asked := b.running(), time.Now()
 	if n == nil {
 		return
 	}
 	value, err := b.inc(key)
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	h.mu.Lock()
+	defer h.mu.Unlock()
 
 	switch {
 	case b.running() != n:
-		t.unanswered++ // a dead process cannot deliver its result
+		h.unanswered++ // a dead process cannot deliver its result
 	case err == nil:
-		t.acks = append(t.acks, incrementAck{value, asked, time.Now(), b.name})
+		h.acks = append(h.acks, incrementAck{value, asked, time.Now(), b.name})
 	case errors.Is(err, cachefsm.ErrOutcomeUnknown):
-		t.unknown++
+		h.unknown++
 	default:
-		t.refused++
+		h.refused++
 	}
 }
 
-func (t *counterHistory) String() string {
-	return fmt.Sprintf("%d acknowledged, %d unknown, %d refused, %d unanswered", len(t.acks), t.unknown, t.refused, t.unanswered)
+func (h *counterHistory) String() string {
+	return fmt.Sprintf("%d acknowledged, %d unknown, %d refused, %d unanswered", len(h.acks), h.unknown, h.refused, h.unanswered)
 }
 
 // check verifies the history against the counter's final value: the returned values are unique and consistent with
 // real-time order, and no increment was lost or applied twice.
-func (t *counterHistory) check(w *simCluster, final int64) {
+func (h *counterHistory) check(w *simCluster, final int64) {
 	w.t.Helper()
-	slices.SortFunc(t.acks, func(a, b incrementAck) int { return int(a.value - b.value) })
+	slices.SortFunc(h.acks, func(a, b incrementAck) int { return int(a.value - b.value) })
 	var next time.Time // earliest response with a higher value
-	for i := len(t.acks) - 1; i >= 0; i-- {
-		now := t.acks[i]
-		if i > 0 && t.acks[i-1].value == now.value {
-			w.t.Errorf("%s and %s both received %d", t.acks[i-1].by, now.by, now.value)
+	for i := len(h.acks) - 1; i >= 0; i-- {
+		now := h.acks[i]
+		if i > 0 && h.acks[i-1].value == now.value {
+			w.t.Errorf("%s and %s both received %d", h.acks[i-1].by, now.by, now.value)
 		}
 		if !next.IsZero() && next.Before(now.sent) {
 			w.t.Errorf("%s received %d, but a higher value was returned before its request", now.by, now.value)
@@ -151,11 +151,11 @@ func (t *counterHistory) check(w *simCluster, final int64) {
 		}
 	}
 
-	lower := int64(len(t.acks))
-	if upper := lower + int64(t.unknown+t.unanswered); final < lower || final > upper {
-		w.t.Errorf("the counter holds %d, want %d to %d (%v)", final, lower, upper, t)
+	lower := int64(len(h.acks))
+	if upper := lower + int64(h.unknown+h.unanswered); final < lower || final > upper {
+		w.t.Errorf("the counter holds %d, want %d to %d (%v)", final, lower, upper, h)
 	}
 	if lower == 0 {
-		w.t.Errorf("no increment succeeded: %v", t)
+		w.t.Errorf("no increment succeeded: %v", h)
 	}
 }

@@ -31,22 +31,22 @@ type jobRecorder struct {
 }
 
 // withJobs configures the cron lines as jobs of the legion blue, on all machines added afterwards.
-func (w *simCluster) withJobs(lines ...string) *jobRecorder {
-	e := &jobRecorder{simCluster: w, runs: map[string][]string{}}
-	w.rules = func(c *config.Config) {
+func (c *simCluster) withJobs(lines ...string) *jobRecorder {
+	e := &jobRecorder{simCluster: c, runs: map[string][]string{}}
+	c.rules = func(cfg *config.Config) {
 		for i, line := range lines {
 			s, command, err := cron.ParseLine(line)
 			if err != nil {
-				w.t.Fatal(err)
+				c.t.Fatal(err)
 			}
-			c.Crons = append(c.Crons, cron.Job{Name: fmt.Sprint("job", i), Named: true, Command: command, Legion: "blue", Schedule: s, Zone: time.UTC})
+			cfg.Crons = append(cfg.Crons, cron.Job{Name: fmt.Sprint("job", i), Named: true, Command: command, Legion: "blue", Schedule: s, Zone: time.UTC})
 		}
 	}
-	w.job = e.run
+	c.job = e.run
 	return e
 }
 
-func (e *jobRecorder) run(b *simMachine, ctx context.Context, o cron.RunRequest) cron.RunResult {
+func (r *jobRecorder) run(b *simMachine, ctx context.Context, o cron.RunRequest) cron.RunResult {
 	scheduled := ""
 	for _, v := range o.Env {
 		if text, ok := strings.CutPrefix(v, "COHORT_SCHEDULED="); ok {
@@ -54,26 +54,26 @@ func (e *jobRecorder) run(b *simMachine, ctx context.Context, o cron.RunRequest)
 		}
 	}
 
-	e.mu.Lock()
-	code := e.code
+	r.mu.Lock()
+	code := r.code
 	if b.running() != nil { // otherwise the process is simulated as dead
 		key := o.Name + " " + scheduled
-		e.runs[key] = append(e.runs[key], fmt.Sprintf("%s at %v", b.name, e.now()))
+		r.runs[key] = append(r.runs[key], fmt.Sprintf("%s at %v", b.name, r.now()))
 	}
 
-	e.mu.Unlock()
+	r.mu.Unlock()
 	start := time.Now()
 	select {
-	case <-time.After(e.duration):
-		return cron.RunResult{Code: code, Duration: e.duration, Tail: []string{"output of " + b.name}}
+	case <-time.After(r.duration):
+		return cron.RunResult{Code: code, Duration: r.duration, Tail: []string{"output of " + b.name}}
 	case <-ctx.Done():
 		return cron.RunResult{Signal: syscall.SIGTERM, Duration: time.Since(start)}
 	}
 }
 
 // moveLord gives the highest valor to a random live machine, which may already be the lord.
-func (e *jobRecorder) moveLord(rng *rand.Rand) {
-	live := e.live()
+func (r *jobRecorder) moveLord(rng *rand.Rand) {
+	live := r.live()
 	next := live[rng.IntN(len(live))]
 	for i, b := range live {
 		if b == next {
@@ -84,8 +84,8 @@ func (e *jobRecorder) moveLord(rng *rand.Rand) {
 	}
 }
 
-func (e *jobRecorder) killLord() {
-	for _, b := range e.live() {
+func (r *jobRecorder) killLord() {
+	for _, b := range r.live() {
 		if b.isLord() {
 			b.kill()
 			return
@@ -93,38 +93,38 @@ func (e *jobRecorder) killLord() {
 	}
 }
 
-func (e *jobRecorder) exitWith(code int) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.code = code
+func (r *jobRecorder) exitWith(code int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.code = code
 }
 
 // cronHistory returns the records of job0, oldest first.
-func (b *simMachine) cronHistory() (runs []api.CronRun) {
-	b.w.t.Helper()
-	if err := b.callAPI("GET /v1/crons/job0/runs", &runs); err != nil {
-		b.w.t.Fatal(err)
+func (m *simMachine) cronHistory() (runs []api.CronRun) {
+	m.w.t.Helper()
+	if err := m.callAPI("GET /v1/crons/job0/runs", &runs); err != nil {
+		m.w.t.Fatal(err)
 	}
 	slices.Reverse(runs)
 	return runs
 }
 
-func (b *simMachine) wantOutcomes(want ...string) {
-	b.w.t.Helper()
+func (m *simMachine) wantOutcomes(want ...string) {
+	m.w.t.Helper()
 	var got []string
-	for _, r := range b.cronHistory() {
+	for _, r := range m.cronHistory() {
 		got = append(got, r.Outcome+" "+r.Node)
 	}
 	if !slices.Equal(got, want) {
-		b.w.t.Fatalf("at %v: %s has the outcomes %q, want %q", b.w.now(), b.name, got, want)
+		m.w.t.Fatalf("at %v: %s has the outcomes %q, want %q", m.w.now(), m.name, got, want)
 	}
 }
 
 // postJob calls an action of job0.
-func (b *simMachine) postJob(action string) {
-	b.w.t.Helper()
-	if err := b.callAPI("POST /v1/crons/job0/"+action, new(map[string]any)); err != nil {
-		b.w.t.Fatalf("%s on %s: %v", action, b.name, err)
+func (m *simMachine) postJob(action string) {
+	m.w.t.Helper()
+	if err := m.callAPI("POST /v1/crons/job0/"+action, new(map[string]any)); err != nil {
+		m.w.t.Fatalf("%s on %s: %v", action, m.name, err)
 	}
 }
 
@@ -410,9 +410,9 @@ func (l *outcomeLog) check(first, last time.Time) {
 	}
 }
 
-func (w *simCluster) stopReceiving(b *simMachine) {
-	for _, other := range w.others(b) {
-		w.net.CutOneWay(other.name, b.name)
+func (c *simCluster) stopReceiving(b *simMachine) {
+	for _, other := range c.others(b) {
+		c.net.CutOneWay(other.name, b.name)
 	}
 }
 

@@ -36,8 +36,8 @@ const davLockInfo = `<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><
 
 // dav sends a request written as "METHOD PATH", header lines, an empty line and the body. The status is 0 if the node
 // died in the meantime.
-func (b *simMachine) dav(request string) (status int, token string) {
-	n := b.running()
+func (m *simMachine) dav(request string) (status int, token string) {
+	n := m.running()
 	if n == nil {
 		return 0, ""
 	}
@@ -55,22 +55,22 @@ func (b *simMachine) dav(request string) (status int, token string) {
 
 	resp := httptest.NewRecorder()
 	n.Handler().ServeHTTP(resp, r)
-	if b.running() != n {
+	if m.running() != n {
 		return 0, ""
 	}
 	return resp.Code, resp.Header().Get("Lock-Token")
 }
 
 // davLockLeader waits for and returns the leader of the cache group, which stores the locks.
-func (w *simCluster) davLockLeader() (b *simMachine) {
-	w.t.Helper()
-	w.eventually(20*time.Second, "the cache group has a leader", func() bool { b = w.leader("cache"); return b != nil })
+func (c *simCluster) davLockLeader() (b *simMachine) {
+	c.t.Helper()
+	c.eventually(20*time.Second, "the cache group has a leader", func() bool { b = c.leader("cache"); return b != nil })
 	return b
 }
 
 // wantDAV sends a request, retries on an unexpected 503, and checks the status. It returns the lock token.
-func (w *simCluster) wantDAV(b *simMachine, want int, request string) (token string) {
-	w.t.Helper()
+func (c *simCluster) wantDAV(b *simMachine, want int, request string) (token string) {
+	c.t.Helper()
 	for {
 		status, token := b.dav(request)
 		if status == http.StatusServiceUnavailable && want != status {
@@ -78,7 +78,7 @@ func (w *simCluster) wantDAV(b *simMachine, want int, request string) (token str
 			continue
 		}
 		if status != want {
-			w.t.Errorf("at %v: %s: %q returned status %d, want %d", w.now(), b.name, request, status, want)
+			c.t.Errorf("at %v: %s: %q returned status %d, want %d", c.now(), b.name, request, status, want)
 		}
 		return token
 	}
@@ -278,8 +278,8 @@ type davLockHistory struct {
 }
 
 // startDAVLockClients starts n clients. They continue after an error, because later errors help with diagnosis.
-func (w *simCluster) startDAVLockClients(n int, seed uint64) *davLockHistory {
-	h := &davLockHistory{w: w, holders: map[string]int{}}
+func (c *simCluster) startDAVLockClients(n int, seed uint64) *davLockHistory {
+	h := &davLockHistory{w: c, holders: map[string]int{}}
 	for client := range n {
 		h.clients.Go(func() { h.client(client, rand.New(rand.NewPCG(seed, uint64(client)))) })
 	}

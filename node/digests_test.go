@@ -15,19 +15,19 @@ import (
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
 )
 
-// damageState changes the state of one raft group on b, bypassing the log.
-func (b *simMachine) damageState(group string) {
+// damageState changes the state of one raft group on m, bypassing the log.
+func (m *simMachine) damageState(group string) {
 	synctest.Wait()
-	if n := b.running(); group == "cache" {
+	if n := m.running(); group == "cache" {
 		n.davLockState.Apply(1, 0, davlock.Create(n.davLockState.Fence(), davlock.Lock{Token: "phantom", Path: "p", TTL: time.Hour}))
 	} else {
 		n.leases.Apply(1, 0, lord.Grant("phantom", "x", 1, 0, lord.Defaults()))
 	}
 }
 
-// reportsDifference reports whether the health of b names the node at fault and the group.
-func (b *simMachine) reportsDifference(faulty *simMachine, group string) bool {
-	return slices.ContainsFunc(b.running().clusterHealth.Current().Problems, func(p api.Problem) bool {
+// reportsDifference reports whether the health of m names the node at fault and the group.
+func (m *simMachine) reportsDifference(faulty *simMachine, group string) bool {
+	return slices.ContainsFunc(m.running().clusterHealth.Current().Problems, func(p api.Problem) bool {
 		return p.Kind == string(clusterhealth.StateDiffers) && p.Node == faulty.name && p.Subject == group
 	})
 }

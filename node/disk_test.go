@@ -62,28 +62,28 @@ func (d *simDisk) setLatency(latency time.Duration) {
 }
 
 // stallDisk blocks all raft writes until resumeDisk is called or the node is stopped.
-func (b *simMachine) stallDisk() {
-	b.disk.mu.Lock()
-	defer b.disk.mu.Unlock()
-	if b.disk.stalled == nil {
-		b.disk.stalled = make(chan struct{})
+func (m *simMachine) stallDisk() {
+	m.disk.mu.Lock()
+	defer m.disk.mu.Unlock()
+	if m.disk.stalled == nil {
+		m.disk.stalled = make(chan struct{})
 	}
 }
 
-func (b *simMachine) resumeDisk() {
-	b.disk.mu.Lock()
-	defer b.disk.mu.Unlock()
-	if b.disk.stalled != nil {
-		close(b.disk.stalled)
-		b.disk.stalled = nil
-		b.disk.latency = max(b.disk.latency, recoveredLatency)
+func (m *simMachine) resumeDisk() {
+	m.disk.mu.Lock()
+	defer m.disk.mu.Unlock()
+	if m.disk.stalled != nil {
+		close(m.disk.stalled)
+		m.disk.stalled = nil
+		m.disk.latency = max(m.disk.latency, recoveredLatency)
 	}
 }
 
 // hasExited reports whether the node's Run has returned.
-func (b *simMachine) hasExited() bool {
+func (m *simMachine) hasExited() bool {
 	select {
-	case <-b.done:
+	case <-m.done:
 		return true
 	default:
 		return false
@@ -91,33 +91,33 @@ func (b *simMachine) hasExited() bool {
 }
 
 // wantRebuildExit waits until the node exits because it must be rebuilt.
-func (b *simMachine) wantRebuildExit(within time.Duration) *cachefsm.RebuildError {
-	b.w.t.Helper()
-	b.w.eventually(within, b.name+" exits", b.hasExited)
-	b.markDead()
+func (m *simMachine) wantRebuildExit(within time.Duration) *cachefsm.RebuildError {
+	m.w.t.Helper()
+	m.w.eventually(within, m.name+" exits", m.hasExited)
+	m.markDead()
 	var rebuild *cachefsm.RebuildError
-	if !errors.As(b.err, &rebuild) {
-		b.w.t.Fatalf("%s: Run = %v, want a RebuildError", b.name, b.err)
+	if !errors.As(m.err, &rebuild) {
+		m.w.t.Fatalf("%s: Run = %v, want a RebuildError", m.name, m.err)
 	}
 	return rebuild
 }
 
 // rebuild follows the documented procedure: it starts the stopped machine with an empty data directory.
-func (b *simMachine) rebuild() {
-	b.w.t.Helper()
-	<-b.done
-	withDisk(b)
-	b.start()
+func (m *simMachine) rebuild() {
+	m.w.t.Helper()
+	<-m.done
+	withDisk(m)
+	m.start()
 }
 
 // diskImage is a copy of the files in a data directory, by relative path.
 type diskImage map[string][]byte
 
 // imageDisk copies the data directory at a moment when no write is in progress.
-func (b *simMachine) imageDisk() diskImage {
-	b.w.t.Helper()
+func (m *simMachine) imageDisk() diskImage {
+	m.w.t.Helper()
 	synctest.Wait()
-	image, dir := diskImage{}, os.DirFS(b.cfg.Data)
+	image, dir := diskImage{}, os.DirFS(m.cfg.Data)
 	err := fs.WalkDir(dir, ".", func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.Type().IsRegular() {
 			image[path], err = fs.ReadFile(dir, path)
@@ -125,27 +125,27 @@ func (b *simMachine) imageDisk() diskImage {
 		return err
 	})
 	if err != nil {
-		b.w.t.Fatal(err)
+		m.w.t.Fatal(err)
 	}
 	return image
 }
 
 // restoreDisk replaces the data directory of a stopped machine with an image.
-func (b *simMachine) restoreDisk(image diskImage) {
-	b.w.t.Helper()
-	<-b.done
-	withDisk(b)
+func (m *simMachine) restoreDisk(image diskImage) {
+	m.w.t.Helper()
+	<-m.done
+	withDisk(m)
 	for name, data := range image {
-		path := filepath.Join(b.cfg.Data, name)
+		path := filepath.Join(m.cfg.Data, name)
 		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, data, 0o600)); err != nil {
-			b.w.t.Fatal(err)
+			m.w.t.Fatal(err)
 		}
 	}
 }
 
 // stallAllDisks stalls the disk of every machine for d, and returns at once.
-func (w *simCluster) stallAllDisks(d time.Duration) {
-	for _, b := range w.all() {
+func (c *simCluster) stallAllDisks(d time.Duration) {
+	for _, b := range c.all() {
 		b.stallDisk()
 		time.AfterFunc(d, b.resumeDisk)
 	}

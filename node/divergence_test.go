@@ -14,9 +14,9 @@ import (
 	"github.com/cohortd/cohort/legion/lock"
 )
 
-// problemOfKind returns the first health problem of a kind that b reports, or the zero Problem.
-func (b *simMachine) problemOfKind(kind string) api.Problem {
-	all := b.running().clusterHealth.Current().Problems
+// problemOfKind returns the first health problem of a kind that m reports, or the zero Problem.
+func (m *simMachine) problemOfKind(kind string) api.Problem {
+	all := m.running().clusterHealth.Current().Problems
 	if i := slices.IndexFunc(all, func(p api.Problem) bool { return p.Kind == kind }); i >= 0 {
 		return all[i]
 	}
@@ -25,53 +25,53 @@ func (b *simMachine) problemOfKind(kind string) api.Problem {
 
 // diverge gives n1 and n2 different entries with equal indexes and terms, in both groups, which raft cannot tell apart.
 // n3 takes part in both histories, because its disk is rolled back in between. It has exited when diverge returns.
-func (w *simCluster) diverge(n1, n2, n3 *simMachine) {
-	w.t.Helper()
+func (c *simCluster) diverge(n1, n2, n3 *simMachine) {
+	c.t.Helper()
 	n2.kill()
-	w.acknowledgeWrite(n3)
+	c.acknowledgeWrite(n3)
 	time.Sleep(5 * time.Second)
 	image := n3.imageDisk()
 
 	for name, group := range map[string]func(*Node) *cachefsm.Group{
 		"control": func(n *Node) *cachefsm.Group { return n.control }, "cache": func(n *Node) *cachefsm.Group { return n.cache },
 	} {
-		ctx, cancel := context.WithTimeout(w.t.Context(), time.Second)
+		ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
 		defer cancel()
-		if err := group(w.leader(name).running()).TransferTo(ctx, "", "test"); err != nil { // starts the term that is used twice
-			w.t.Fatal(err)
+		if err := group(c.leader(name).running()).TransferTo(ctx, "", "test"); err != nil { // starts the term that is used twice
+			c.t.Fatal(err)
 		}
 	}
 
-	w.acknowledgeWrite(n3)
-	if err := n3.running().legionAdmin().StepDown(w.t.Context(), "blue", n1.name); err != nil {
-		w.t.Fatal(err)
+	c.acknowledgeWrite(n3)
+	if err := n3.running().legionAdmin().StepDown(c.t.Context(), "blue", n1.name); err != nil {
+		c.t.Fatal(err)
 	}
-	w.wantLord(10*time.Second, n1)
+	c.wantLord(10*time.Second, n1)
 
 	time.Sleep(11 * time.Second) // until n1 has saved what n3 acknowledged
 	witness, control := n1.imageDisk(), n1.running().control.LastApplied()
 	inParallel([]*simMachine{n1, n3}, (*simMachine).stop)
 	n1.restoreDisk(witness)
 	n3.restoreDisk(image)
-	w.forgetEpochs()
+	c.forgetEpochs()
 
 	n2.start()
 	n3.start()
-	w.acknowledgeWrite(n3)
+	c.acknowledgeWrite(n3)
 	for range 50 {
-		w.mustInc(n2, "n")
+		c.mustInc(n2, "n")
 	}
 
-	w.eventually(time.Minute, "the new log is longer", func() bool { return n2.running().control.LastApplied() > control+5 })
+	c.eventually(time.Minute, "the new log is longer", func() bool { return n2.running().control.LastApplied() > control+5 })
 	n1.start()
 	n3.wantRebuildExit(5 * time.Second)
 }
 
 // forgetEpochs exempts the workloads that have exited from the check that epochs increase.
-func (w *simCluster) forgetEpochs() {
-	w.workloads.mu.Lock()
-	defer w.workloads.mu.Unlock()
-	w.workloads.spans = nil
+func (c *simCluster) forgetEpochs() {
+	c.workloads.mu.Lock()
+	defer c.workloads.mu.Unlock()
+	c.workloads.spans = nil
 }
 
 func TestNoLeaseIsGrantedUntilMajorityAgreesAfterRollback(t *testing.T) {

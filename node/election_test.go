@@ -18,10 +18,10 @@ func defaultElection(b *simMachine) {
 	b.cfg.Legions[0].PreemptDelay, b.cfg.Legions[0].Quorum = legion.Default().PreemptDelay, 2
 }
 
-func (w *simCluster) wantAPIError(what string, err error, kind api.ErrorKind) {
-	w.t.Helper()
+func (c *simCluster) wantAPIError(what string, err error, kind api.ErrorKind) {
+	c.t.Helper()
 	if apiErr := (*api.Error)(nil); !errors.As(err, &apiErr) || apiErr.Kind != kind {
-		w.t.Errorf("%s = %v, want an error of kind %v", what, err, kind)
+		c.t.Errorf("%s = %v, want an error of kind %v", what, err, kind)
 	}
 }
 

@@ -12,25 +12,25 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-func (b *simMachine) events() api.EventList {
-	return b.running().events.List(b.w.t.Context(), api.EventsRequest{})
+func (m *simMachine) events() api.EventList {
+	return m.running().events.List(m.w.t.Context(), api.EventsRequest{})
 }
 
 // eventsOf returns the events of the given kinds.
-func (b *simMachine) eventsOf(kinds ...string) []api.Event {
-	return slices.DeleteFunc(b.events().Events, func(e api.Event) bool { return !slices.Contains(kinds, e.Kind) })
+func (m *simMachine) eventsOf(kinds ...string) []api.Event {
+	return slices.DeleteFunc(m.events().Events, func(e api.Event) bool { return !slices.Contains(kinds, e.Kind) })
 }
 
 // wantEvents checks the events of the given kinds, after those in flight have had time to commit.
-func (b *simMachine) wantEvents(kinds string, want ...string) {
-	b.w.t.Helper()
+func (m *simMachine) wantEvents(kinds string, want ...string) {
+	m.w.t.Helper()
 	time.Sleep(time.Second)
 	var got []string
-	for _, e := range b.eventsOf(strings.Fields(kinds)...) {
+	for _, e := range m.eventsOf(strings.Fields(kinds)...) {
 		got = append(got, strings.Join(strings.Fields(fmt.Sprint(e.Kind, " ", e.OldLord, " ", e.Node, " ", e.Cause)), " "))
 	}
 	if !slices.Equal(got, want) {
-		b.w.t.Fatalf("%s has the events\n%s\nwant\n%s", b.name, strings.Join(got, "\n"), strings.Join(want, "\n"))
+		m.w.t.Fatalf("%s has the events\n%s\nwant\n%s", m.name, strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 }
 

@@ -11,18 +11,18 @@ import (
 )
 
 // measureFailover injects a fault into the lord n3, and checks that n2 becomes lord in time, with a higher epoch.
-func (w *simCluster) measureFailover(within time.Duration, inject func(old *simMachine)) {
-	w.t.Helper()
-	successor, old := w.box(2), w.box(3)
+func (c *simCluster) measureFailover(within time.Duration, inject func(old *simMachine)) {
+	c.t.Helper()
+	successor, old := c.machine(2), c.machine(3)
 	first := old.epoch()
 	start := time.Now()
 	inject(old)
-	w.eventually(within-time.Since(start), successor.name+" is lord", successor.isLord)
-	w.t.Logf("%s became lord after %v", successor.name, time.Since(start))
+	c.eventually(within-time.Since(start), successor.name+" is lord", successor.isLord)
+	c.t.Logf("%s became lord after %v", successor.name, time.Since(start))
 	if e := successor.epoch(); e <= first {
-		w.t.Errorf("epoch %d after %d, want a greater one", e, first)
+		c.t.Errorf("epoch %d after %d, want a greater one", e, first)
 	}
-	w.wantStableLord(10*time.Second, successor)
+	c.wantStableLord(10*time.Second, successor)
 }
 
 func TestFailoverElectsNextHighestValor(t *testing.T) {

@@ -34,36 +34,36 @@ type workloadSpan struct {
 	from, to time.Duration
 }
 
-func (s *workloadLog) begin(d *fakeGuardian) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	all := s.alive[d.c.Legion]
+func (l *workloadLog) begin(d *fakeGuardian) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	all := l.alive[d.c.Legion]
 	if all == nil {
 		all = map[*fakeGuardian]bool{}
-		s.alive[d.c.Legion] = all
+		l.alive[d.c.Legion] = all
 	}
 	for o := range all {
-		s.w.t.Errorf("at %v: %s starts epoch %d while epoch %d is running on %s", s.w.now(), d.g.b.name, d.c.Epoch, o.c.Epoch, o.g.b.name)
+		l.w.t.Errorf("at %v: %s starts epoch %d while epoch %d is running on %s", l.w.now(), d.g.b.name, d.c.Epoch, o.c.Epoch, o.g.b.name)
 	}
 	all[d] = true
-	d.started = s.w.now()
+	d.started = l.w.now()
 }
 
-func (s *workloadLog) end(d *fakeGuardian) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.alive[d.c.Legion], d)
-	s.spans = append(s.spans, workloadSpan{d.c.Legion, d.c.Epoch, d.g.b.name, d.started, s.w.now()})
+func (l *workloadLog) end(d *fakeGuardian) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.alive[d.c.Legion], d)
+	l.spans = append(l.spans, workloadSpan{d.c.Legion, d.c.Epoch, d.g.b.name, d.started, l.w.now()})
 }
 
 // idleSince returns the time at which the last workload of a legion ended, or the current time if one is running.
-func (s *workloadLog) idleSince(legion string) (since time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.alive[legion]) > 0 {
-		return s.w.now()
+func (l *workloadLog) idleSince(legion string) (since time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.alive[legion]) > 0 {
+		return l.w.now()
 	}
-	for _, span := range s.spans {
+	for _, span := range l.spans {
 		if span.legion == legion {
 			since = max(since, span.to)
 		}
@@ -72,28 +72,28 @@ func (s *workloadLog) idleSince(legion string) (since time.Duration) {
 }
 
 // epochs returns the number of epochs whose workload has finished.
-func (s *workloadLog) epochs() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (l *workloadLog) epochs() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	all := map[uint64]bool{}
-	for _, one := range s.spans {
+	for _, one := range l.spans {
 		all[one.epoch] = true
 	}
 	return len(all)
 }
 
 // check verifies that no two workloads of a legion overlapped and that epochs only increased.
-func (s *workloadLog) check() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	slices.SortFunc(s.spans, func(a, b workloadSpan) int { return int(a.from - b.from) })
+func (l *workloadLog) check() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	slices.SortFunc(l.spans, func(a, b workloadSpan) int { return int(a.from - b.from) })
 	last := map[string]workloadSpan{}
 
-	for _, now := range s.spans {
+	for _, now := range l.spans {
 		before, ok := last[now.legion]
-		sharedEpochs := now.node == before.node || !s.w.box(1).standalone
+		sharedEpochs := now.node == before.node || !l.w.machine(1).standalone
 		if ok && (now.from < before.to || sharedEpochs && now.epoch <= before.epoch) {
-			s.w.t.Errorf("epoch %d ran on %s %v to %v, and epoch %d on %s %v to %v: want increasing epochs without overlap",
+			l.w.t.Errorf("epoch %d ran on %s %v to %v, and epoch %d on %s %v to %v: want increasing epochs without overlap",
 				before.epoch, before.node, before.from, before.to, now.epoch, now.node, now.from, now.to)
 		}
 		last[now.legion] = now
@@ -137,27 +137,27 @@ type fakeGuardian struct {
 
 var errDead = errors.New("the process is dead")
 
-func (g *fakeStarter) Start(c lease.WorkloadSpec) (lease.Workload, error) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.before != nil {
-		g.before()
-		g.before = nil
+func (s *fakeStarter) Start(c lease.WorkloadSpec) (lease.Workload, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.before != nil {
+		s.before()
+		s.before = nil
 	}
 
-	if g.dead {
+	if s.dead {
 		return nil, errDead
 	}
-	d := &fakeGuardian{g: g, c: c, since: c.Since, ended: make(chan struct{}), down: make(chan struct{}), gone: make(chan struct{})}
-	g.guardians = append(g.guardians, d)
-	g.b.w.workloads.begin(d)
-	g.b.w.runs.Go(d.run)
+	d := &fakeGuardian{g: s, c: c, since: c.Since, ended: make(chan struct{}), down: make(chan struct{}), gone: make(chan struct{})}
+	s.guardians = append(s.guardians, d)
+	s.b.w.workloads.begin(d)
+	s.b.w.runs.Go(d.run)
 	return d, nil
 }
 
 // Leave and Adopt hand a guardian over between binaries, without affecting it.
-func (g *fakeStarter) Leave(legion string, epoch uint64) (*daemons.Handoff, error) {
-	for _, d := range g.guardians {
+func (s *fakeStarter) Leave(legion string, epoch uint64) (*daemons.Handoff, error) {
+	for _, d := range s.guardians {
 		if d.c.Legion == legion && d.c.Epoch == epoch {
 			select {
 			case <-d.ended:
@@ -171,8 +171,8 @@ func (g *fakeStarter) Leave(legion string, epoch uint64) (*daemons.Handoff, erro
 	return nil, errDead
 }
 
-func (g *fakeStarter) Adopt(h daemons.Handoff) (lease.Workload, string, uint64, error) {
-	for _, d := range g.guardians {
+func (s *fakeStarter) Adopt(h daemons.Handoff) (lease.Workload, string, uint64, error) {
+	for _, d := range s.guardians {
 		if string(h.State) == fmt.Sprintf("%s %d", d.c.Legion, d.c.Epoch) {
 			return d, d.c.Legion, d.c.Epoch, nil
 		}
@@ -181,100 +181,100 @@ func (g *fakeStarter) Adopt(h daemons.Handoff) (lease.Workload, string, uint64, 
 }
 
 // run is the main loop of the guardian.
-func (d *fakeGuardian) run() {
+func (g *fakeGuardian) run() {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	for !d.step() {
+	for !g.step() {
 		<-tick.C
 	}
 
-	d.g.b.w.workloads.end(d)
-	close(d.gone)
-	d.mu.Lock()
-	release := d.release
-	d.mu.Unlock()
+	g.g.b.w.workloads.end(g)
+	close(g.gone)
+	g.mu.Lock()
+	release := g.release
+	g.mu.Unlock()
 	if release != nil {
 		release()
 	}
 
-	d.endOnce.Do(func() { close(d.ended) })
-	d.downOnce.Do(func() { close(d.down) })
+	g.endOnce.Do(func() { close(g.ended) })
+	g.downOnce.Do(func() { close(g.down) })
 }
 
 // step enforces the deadlines and reports whether the daemons have exited.
-func (d *fakeGuardian) step() (gone bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	n := d.c.Timing
-	left := n.Lease - d.g.b.clock.Now().MaxSince(d.since)
-	if left <= n.Soft && !d.final {
-		d.expired = d.termed.IsZero()
-		d.finish(n.Soft - n.Kill)
+func (g *fakeGuardian) step() (gone bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	n := g.c.Timing
+	left := n.Lease - g.g.b.clock.Now().MaxSince(g.since)
+	if left <= n.Soft && !g.final {
+		g.expired = g.termed.IsZero()
+		g.finish(n.Soft - n.Kill)
 	}
 
 	now := time.Now()
 	switch {
-	case d.killed, left <= n.Kill:
+	case g.killed, left <= n.Kill:
 		return true
-	case d.termed.IsZero():
+	case g.termed.IsZero():
 		return false
 	}
-	return now.Sub(d.termed) >= sigtermDelay && !d.g.b.w.ignoreSIGTERM.Load() || !now.Before(d.killAt)
+	return now.Sub(g.termed) >= sigtermDelay && !g.g.b.w.ignoreSIGTERM.Load() || !now.Before(g.killAt)
 }
 
-// finish starts an irrevocable termination. The caller must hold d.mu.
-func (d *fakeGuardian) finish(grace time.Duration) {
-	d.final = true
-	d.term(grace)
-	d.endOnce.Do(func() { close(d.ended) })
+// finish starts an irrevocable termination. The caller must hold g.mu.
+func (g *fakeGuardian) finish(grace time.Duration) {
+	g.final = true
+	g.term(grace)
+	g.endOnce.Do(func() { close(g.ended) })
 }
 
-func (d *fakeGuardian) term(grace time.Duration) {
+func (g *fakeGuardian) term(grace time.Duration) {
 	now := time.Now()
-	if d.termed.IsZero() {
-		d.termed = now
+	if g.termed.IsZero() {
+		g.termed = now
 	}
-	if at := now.Add(grace); d.killAt.IsZero() || at.Before(d.killAt) {
-		d.killAt = at
+	if at := now.Add(grace); g.killAt.IsZero() || at.Before(g.killAt) {
+		g.killAt = at
 	}
 }
 
 // ifConnected executes a command from the node, unless the node has died.
-func (d *fakeGuardian) ifConnected(do func()) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if !d.orphan {
+func (g *fakeGuardian) ifConnected(do func()) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !g.orphan {
 		do()
 	}
 }
 
-func (d *fakeGuardian) Extend(since clock.Reading) {
-	d.ifConnected(func() {
-		if !d.final {
-			d.since = since
+func (g *fakeGuardian) Extend(since clock.Reading) {
+	g.ifConnected(func() {
+		if !g.final {
+			g.since = since
 		}
 	})
 }
-func (d *fakeGuardian) Stop(grace time.Duration) { d.ifConnected(func() { d.term(grace) }) }
-func (d *fakeGuardian) Abort()                   { d.ifConnected(func() { d.finish(d.c.Timing.Grace) }) }
+func (g *fakeGuardian) Stop(grace time.Duration) { g.ifConnected(func() { g.term(grace) }) }
+func (g *fakeGuardian) Abort()                   { g.ifConnected(func() { g.finish(g.c.Timing.Grace) }) }
 
-func (d *fakeGuardian) Kill()                  { d.ifConnected(func() { d.killed = true }) }
-func (d *fakeGuardian) Ended() <-chan struct{} { return d.ended }
-func (d *fakeGuardian) Down() <-chan struct{}  { return d.down }
+func (g *fakeGuardian) Kill()                  { g.ifConnected(func() { g.killed = true }) }
+func (g *fakeGuardian) Ended() <-chan struct{} { return g.ended }
+func (g *fakeGuardian) Down() <-chan struct{}  { return g.down }
 
-func (d *fakeGuardian) Outcome() lease.WorkloadOutcome {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return lease.WorkloadOutcome{Undone: true, Expired: d.expired}
+func (g *fakeGuardian) Outcome() lease.WorkloadOutcome {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return lease.WorkloadOutcome{Undone: true, Expired: g.expired}
 }
 
-// disconnectGuardians makes the running guardians of b receive no further commands, such as renewals.
-func (b *simMachine) disconnectGuardians() {
-	b.w.workloads.mu.Lock()
-	defer b.w.workloads.mu.Unlock()
-	for _, guardians := range b.w.workloads.alive {
+// disconnectGuardians makes the running guardians of m receive no further commands, such as renewals.
+func (m *simMachine) disconnectGuardians() {
+	m.w.workloads.mu.Lock()
+	defer m.w.workloads.mu.Unlock()
+	for _, guardians := range m.w.workloads.alive {
 		for d := range guardians {
-			if d.g.b == b {
+			if d.g.b == m {
 				d.ifConnected(func() { d.orphan = true })
 			}
 		}
@@ -282,23 +282,23 @@ func (b *simMachine) disconnectGuardians() {
 }
 
 // orphan simulates the death of the node process: each guardian stops its daemons and then delivers its release ticket.
-func (g *fakeStarter) orphan(from *memnet.Host, voters []string) {
-	g.each(func(d *fakeGuardian) {
+func (s *fakeStarter) orphan(from *memnet.Host, voters []string) {
+	s.each(func(d *fakeGuardian) {
 		d.release = func() { deliverTicket(from, voters, d.c.Ticket, d.c.Timing.ExpiryWait()) }
 		d.finish(d.c.Timing.Grace)
 	})
 }
 
 // powerOff simulates the loss of the machine: all daemons stop at once, and no ticket is sent.
-func (g *fakeStarter) powerOff() {
-	g.each(func(d *fakeGuardian) { d.killed = true })
+func (s *fakeStarter) powerOff() {
+	s.each(func(d *fakeGuardian) { d.killed = true })
 }
 
-func (g *fakeStarter) each(do func(d *fakeGuardian)) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.dead = true
-	for _, d := range g.guardians {
+func (s *fakeStarter) each(do func(d *fakeGuardian)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.dead = true
+	for _, d := range s.guardians {
 		d.mu.Lock()
 		select {
 		case <-d.gone:
@@ -314,9 +314,9 @@ func (g *fakeStarter) each(do func(d *fakeGuardian)) {
 }
 
 // sweep kills the workloads of a dead incarnation and waits for them, as a starting node does.
-func (g *fakeStarter) sweep() {
-	g.each(func(d *fakeGuardian) { d.killed, d.release = true, nil })
-	for _, d := range g.guardians {
+func (s *fakeStarter) sweep() {
+	s.each(func(d *fakeGuardian) { d.killed, d.release = true, nil })
+	for _, d := range s.guardians {
 		<-d.gone
 	}
 }

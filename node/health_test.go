@@ -34,7 +34,7 @@ func TestLordStaysWhenCheckFailsOnAllNodes(t *testing.T) {
 			time.Sleep(730 * time.Millisecond)
 		}
 
-		lord := w.box(3)
+		lord := w.machine(3)
 		w.wantLord(20*time.Second, lord)
 
 		// The outages begin at different times between two probes.

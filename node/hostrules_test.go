@@ -13,18 +13,18 @@ import (
 )
 
 // loadRules gives all nodes the rules, limits and API tokens in lines. A request that passes the rules gets 200.
-func (w *simCluster) loadRules(lines string) {
-	path := filepath.Join(w.t.TempDir(), "node.ini")
+func (c *simCluster) loadRules(lines string) {
+	path := filepath.Join(c.t.TempDir(), "node.ini")
 	if err := os.WriteFile(path, []byte("[cohort]\n"+lines+"\nroute-run = return:200\n"), 0o600); err != nil {
-		w.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 
-	w.rules = func(c *config.Config) {
+	c.rules = func(cfg *config.Config) {
 		from, err := config.Load(path, nil, os.LookupEnv)
 		if err != nil {
-			w.t.Fatal(err)
+			c.t.Fatal(err)
 		}
-		c.API, c.Router, c.Limits, c.Rules = from.API, from.Router, from.Limits, from.Rules
+		cfg.API, cfg.Router, cfg.Limits, cfg.Rules = from.API, from.Router, from.Limits, from.Rules
 	}
 }
 

@@ -9,8 +9,8 @@ import (
 )
 
 // wantIdleWrites fails if any machine syncs more than limit times in six idle seconds.
-func (w *simCluster) wantIdleWrites(limit int) {
-	w.t.Helper()
+func (c *simCluster) wantIdleWrites(limit int) {
+	c.t.Helper()
 	takeCount := func(b *simMachine) (n int) {
 		b.disk.mu.Lock()
 		defer b.disk.mu.Unlock()
@@ -19,14 +19,14 @@ func (w *simCluster) wantIdleWrites(limit int) {
 	}
 
 	time.Sleep(3 * time.Second) // for the events of the last election
-	for _, b := range w.all() {
+	for _, b := range c.all() {
 		takeCount(b)
 	}
 	time.Sleep(6 * time.Second)
 
-	for _, b := range w.all() {
+	for _, b := range c.all() {
 		if n := takeCount(b); n == 0 || n > limit {
-			w.t.Errorf("%s synced %d writes in 6 s, want 1 to %d", b.name, n, limit)
+			c.t.Errorf("%s synced %d writes in 6 s, want 1 to %d", b.name, n, limit)
 		}
 	}
 }

@@ -21,22 +21,22 @@ func cacheGroup(n *Node) *cachefsm.Group   { return n.cache }
 
 // addWithoutGroups stops the given raft groups on three ready machines and starts a fourth, which only the remaining
 // groups can add. It then stops all machines. The counter "k" is 1. It returns the fourth machine and the last epoch.
-func (w *simCluster) addWithoutGroups(stopped ...func(*Node) *cachefsm.Group) (late *simMachine, epoch uint64) {
-	all := w.startReady(3, withDisk, defaultQuorum)
-	w.mustInc(all[0], "k")
+func (c *simCluster) addWithoutGroups(stopped ...func(*Node) *cachefsm.Group) (late *simMachine, epoch uint64) {
+	all := c.startReady(3, withDisk, defaultQuorum)
+	c.mustInc(all[0], "k")
 	epoch = all[2].epoch()
 	for _, b := range all {
 		for _, group := range stopped {
 			if err := group(b.running()).Close(); err != nil {
-				w.t.Fatal(err)
+				c.t.Fatal(err)
 			}
 		}
 	}
 
-	late = w.add(4, withDisk, defaultQuorum)
+	late = c.add(4, withDisk, defaultQuorum)
 	late.start()
 	time.Sleep(5 * time.Second)
-	w.stopAll()
+	c.stopAll()
 	return late, epoch
 }
 
@@ -48,8 +48,8 @@ func TestPartlyJoinedNodePreventsBootstrap(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runSim(t, func(w *simCluster) {
 				late, _ := w.addWithoutGroups(stopped...)
-				w.box(1).rebuild()
-				w.box(2).rebuild()
+				w.machine(1).rebuild()
+				w.machine(2).rebuild()
 				late.start()
 				w.wantNoLord(10*time.Second, w.live()...)
 
@@ -73,10 +73,10 @@ func TestNodeWithOnlyCacheLogStaysOutOfOtherCluster(t *testing.T) {
 			b.rebuild()
 		}
 
-		w.wantLord(20*time.Second, w.box(3))
+		w.wantLord(20*time.Second, w.machine(3))
 		late.start()
 		time.Sleep(5 * time.Second)
-		if name := w.box(1).running().control.MemberName(late.id); name != "" {
+		if name := w.machine(1).running().control.MemberName(late.id); name != "" {
 			w.t.Errorf("the new cluster added %s, which has the cache log of the old one", name)
 		}
 

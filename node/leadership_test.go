@@ -11,18 +11,18 @@ import (
 )
 
 // startLedByFirst starts three nodes of which n1 leads both groups and n3 is lord.
-func (w *simCluster) startLedByFirst() (n1, n2, n3 *simMachine) {
-	all := w.startReady(3, defaultQuorum)
-	w.makeLeader("control", all[0])
-	w.makeLeader("cache", all[0])
+func (c *simCluster) startLedByFirst() (n1, n2, n3 *simMachine) {
+	all := c.startReady(3, defaultQuorum)
+	c.makeLeader("control", all[0])
+	c.makeLeader("cache", all[0])
 	time.Sleep(2 * time.Second)
 	return all[0], all[1], all[2]
 }
 
-func (b *simMachine) wantLeaderMove(detail string) {
-	b.w.t.Helper()
-	b.w.eventually(3*time.Second, "the history has the move of the "+detail, func() bool {
-		return slices.ContainsFunc(b.eventsOf("leader-moved"), func(e api.Event) bool { return e.Detail == detail })
+func (m *simMachine) wantLeaderMove(detail string) {
+	m.w.t.Helper()
+	m.w.eventually(3*time.Second, "the history has the move of the "+detail, func() bool {
+		return slices.ContainsFunc(m.eventsOf("leader-moved"), func(e api.Event) bool { return e.Detail == detail })
 	})
 }
 

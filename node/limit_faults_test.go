@@ -51,7 +51,7 @@ func (s *faultSchedule) floodLimit() {
 	for i := range callers {
 		s.clients.Go(func() {
 			for j := range requests {
-				f.request(s.box(1 + (i+j)%3))
+				f.request(s.machine(1 + (i+j)%3))
 				time.Sleep(time.Duration(50+97*(i+j)%1400) * time.Millisecond)
 			}
 		})
@@ -59,7 +59,7 @@ func (s *faultSchedule) floodLimit() {
 
 	s.injectFaults(faultsNamed("pause", "partition", "one-way partition", "delay", "leader transfer"))
 	s.clients.Wait()
-	f.check(s.count(s.box(1), "shared"))
+	f.check(s.count(s.machine(1), "shared"))
 }
 
 // limitResults collects the outcomes of all requests.
@@ -72,7 +72,7 @@ type limitResults struct {
 }
 
 // request sends one request and records the outcome.
-func (f *limitResults) request(b *simMachine) {
+func (r *limitResults) request(b *simMachine) {
 	n := b.running()
 	resp := httptest.NewRecorder()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
@@ -80,34 +80,34 @@ func (f *limitResults) request(b *simMachine) {
 
 	n.Handler().ServeHTTP(resp, httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil))
 	value, _ := strconv.ParseInt(resp.Header().Get("X-N"), 10, 64)
-	f.mu.Lock()
-	defer f.mu.Unlock()
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
 	switch resp.Code {
 	case http.StatusOK:
-		f.passed = append(f.passed, value)
+		r.passed = append(r.passed, value)
 	case http.StatusTooManyRequests:
-		f.blocked = append(f.blocked, value)
+		r.blocked = append(r.blocked, value)
 	default:
-		f.refused++
+		r.refused++
 	}
 }
 
-func (f *limitResults) check(counted int64) {
-	if len(f.passed) != sharedLimitSize || f.refused > 0 {
-		f.t.Errorf("%d requests passed and %d were not counted; want exactly %d, and none", len(f.passed), f.refused, sharedLimitSize)
+func (r *limitResults) check(counted int64) {
+	if len(r.passed) != sharedLimitSize || r.refused > 0 {
+		r.t.Errorf("%d requests passed and %d were not counted; want exactly %d, and none", len(r.passed), r.refused, sharedLimitSize)
 	}
 
-	slices.Sort(f.passed)
-	slices.Sort(f.blocked)
-	values := slices.Concat(f.passed, f.blocked)
+	slices.Sort(r.passed)
+	slices.Sort(r.blocked)
+	values := slices.Concat(r.passed, r.blocked)
 	for i, value := range values {
 		if value != int64(i+1) {
-			f.t.Fatalf("request %d received the counter value %d", i+1, value)
+			r.t.Fatalf("request %d received the counter value %d", i+1, value)
 		}
 	}
 
 	if counted != int64(len(values)) {
-		f.t.Errorf("counter is %d, but %d requests received a value", counted, len(values))
+		r.t.Errorf("counter is %d, but %d requests received a value", counted, len(values))
 	}
 }

@@ -30,8 +30,8 @@ func oneStepLimit(limit, seconds int) func(*config.Config) {
 }
 
 // get sends one request through the node's rules and returns the status, or 0 if the node died in the meantime.
-func (b *simMachine) get(path string) (status int) {
-	n := b.running()
+func (m *simMachine) get(path string) (status int) {
+	n := m.running()
 	if n == nil {
 		return 0
 	}
@@ -41,7 +41,7 @@ func (b *simMachine) get(path string) (status int) {
 	defer cancel()
 	resp := httptest.NewRecorder()
 	n.Handler().ServeHTTP(resp, httptest.NewRequestWithContext(ctx, "GET", path, nil))
-	if b.running() != n {
+	if m.running() != n {
 		return 0
 	}
 	return resp.Code

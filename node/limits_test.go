@@ -34,14 +34,14 @@ func withLimits(definitions ...string) func(*config.Config) {
 }
 
 // wantStatuses requests path once for each status in statuses.
-func (b *simMachine) wantStatuses(path, statuses string) {
-	b.w.t.Helper()
+func (m *simMachine) wantStatuses(path, statuses string) {
+	m.w.t.Helper()
 	var got []string
 	for range strings.Fields(statuses) {
-		got = append(got, fmt.Sprint(b.get(path)))
+		got = append(got, fmt.Sprint(m.get(path)))
 	}
 	if strings.Join(got, " ") != statuses {
-		b.w.t.Errorf("at %v: %s on %s: got %v, want [%s]", b.w.now(), path, b.name, got, statuses)
+		m.w.t.Errorf("at %v: %s on %s: got %v, want [%s]", m.w.now(), path, m.name, got, statuses)
 	}
 }
 

@@ -12,15 +12,15 @@ import (
 )
 
 // debit submits one debit for a numbered key directly to the state machine, whose table holds 500 keys.
-func (b *simMachine) debit(key uint32, rate ratelimit.Rate) bool {
-	b.w.t.Helper()
+func (m *simMachine) debit(key uint32, rate ratelimit.Rate) bool {
+	m.w.t.Helper()
 	c := ratelimit.Check{Limit: "a", Rates: []ratelimit.Rate{rate}, Cost: 1, MaxKeys: 500, Now: time.Now()}
 	binary.LittleEndian.PutUint32(c.Key[:], key)
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	d, err := b.running().limitClient.Debit(ctx, []ratelimit.Check{c}, ratelimit.Terms{})
+	d, err := m.running().limitClient.Debit(ctx, []ratelimit.Check{c}, ratelimit.Terms{})
 	if err != nil {
-		b.w.t.Fatalf("at %v: debit on %s: %v", b.w.now(), b.name, err)
+		m.w.t.Fatalf("at %v: debit on %s: %v", m.w.now(), m.name, err)
 	}
 	return d.Allowed
 }

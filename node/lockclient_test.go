@@ -65,13 +65,13 @@ func (c lockConn) ReleaseLock(ctx context.Context, r api.ReleaseLockRequest) (ap
 	return callLock[api.ReleaseLockResponse](ctx, c, "POST /v1/locks/release", r)
 }
 
-func (b *simMachine) lockConn() lockConn { return lockConn{b, context.Background()} }
+func (m *simMachine) lockConn() lockConn { return lockConn{m, context.Background()} }
 
-func (b *simMachine) lockList() api.LockList {
-	b.w.t.Helper()
+func (m *simMachine) lockList() api.LockList {
+	m.w.t.Helper()
 	var list api.LockList
-	if err := b.callAPI("GET /v1/locks", &list); err != nil {
-		b.w.t.Fatal(err)
+	if err := m.callAPI("GET /v1/locks", &list); err != nil {
+		m.w.t.Fatal(err)
 	}
 	return list
 }
@@ -102,21 +102,21 @@ type lockUser struct {
 }
 
 // start starts a client on b, and gives it time to reach the queue.
-func (us *lockUsers) start(b *simMachine, label string, runFor time.Duration, o lock.Options) *lockUser {
-	u := &lockUser{users: us, label: label, runFor: runFor, done: make(chan struct{}), down: make(chan struct{})}
+func (l *lockUsers) start(b *simMachine, label string, runFor time.Duration, o lock.Options) *lockUser {
+	u := &lockUser{users: l, label: label, runFor: runFor, done: make(chan struct{}), down: make(chan struct{})}
 	conn := lockConn{b: b}
 	conn.open, u.disconnect = context.WithCancel(context.Background())
 	ctx, cancel := context.WithCancel(context.Background())
-	u.cancel, o.Name, o.Clock = cancel, us.name, b.clock
+	u.cancel, o.Name, o.Clock = cancel, l.name, b.clock
 
 	go func() {
 		defer close(u.done)
 		var err error
 		if u.result, err = lock.Hold(ctx, conn, o, u); err != nil {
-			us.w.t.Errorf("%s: %v", label, err)
+			l.w.t.Errorf("%s: %v", label, err)
 		}
 	}()
-	us.w.t.Cleanup(func() {
+	l.w.t.Cleanup(func() {
 		cancel()
 		u.exit()
 		<-u.done
@@ -126,35 +126,35 @@ func (us *lockUsers) start(b *simMachine, label string, runFor time.Duration, o 
 }
 
 // hold starts a client on b and waits until its command runs.
-func (us *lockUsers) hold(b *simMachine, label string, o lock.Options) *lockUser {
-	us.w.t.Helper()
-	u := us.start(b, label, 0, o)
-	us.w.eventually(time.Second, label+" runs", u.running)
+func (l *lockUsers) hold(b *simMachine, label string, o lock.Options) *lockUser {
+	l.w.t.Helper()
+	u := l.start(b, label, 0, o)
+	l.w.eventually(time.Second, label+" runs", u.running)
 	return u
 }
 
 // idleSince returns the time at which the last command exited, or the current time if one is running.
-func (us *lockUsers) idleSince() time.Duration {
-	us.mu.Lock()
-	defer us.mu.Unlock()
-	if us.current != nil {
-		return us.w.now()
+func (l *lockUsers) idleSince() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.current != nil {
+		return l.w.now()
 	}
-	return us.exited
+	return l.exited
 }
 
 // wantOrder waits until as many commands have started as want lists, and compares them.
-func (us *lockUsers) wantOrder(within time.Duration, want string) {
-	us.w.t.Helper()
+func (l *lockUsers) wantOrder(within time.Duration, want string) {
+	l.w.t.Helper()
 	var got []string
-	us.w.eventually(within, "the commands "+want+" have started", func() bool {
-		us.mu.Lock()
-		defer us.mu.Unlock()
-		got = slices.Clone(us.order)
+	l.w.eventually(within, "the commands "+want+" have started", func() bool {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		got = slices.Clone(l.order)
 		return len(got) >= len(strings.Fields(want))
 	})
 	if !slices.Equal(got, strings.Fields(want)) {
-		us.w.t.Fatalf("commands started in the order %v, want %s", got, want)
+		l.w.t.Fatalf("commands started in the order %v, want %s", got, want)
 	}
 }
 

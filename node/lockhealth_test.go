@@ -16,11 +16,11 @@ func exitWith(code uint8) lock.Options {
 	return lock.Options{Exit: func(lock.Result) lock.Exit { return lock.Exit{Code: code} }}
 }
 
-// wantProblemKinds waits until the problems in the status of b have exactly the given kinds.
-func (b *simMachine) wantProblemKinds(within time.Duration, want ...string) {
-	b.w.t.Helper()
-	b.w.eventually(within, b.name+" has the problems ["+strings.Join(want, " ")+"]", func() bool {
-		h := b.running().clusterHealth.Current()
+// wantProblemKinds waits until the problems in the status of m have exactly the given kinds.
+func (m *simMachine) wantProblemKinds(within time.Duration, want ...string) {
+	m.w.t.Helper()
+	m.w.eventually(within, m.name+" has the problems ["+strings.Join(want, " ")+"]", func() bool {
+		h := m.running().clusterHealth.Current()
 		matches := slices.EqualFunc(h.Problems, want, func(p api.Problem, kind string) bool { return p.Kind == kind })
 		return matches && (h.State == api.Degraded) == (len(want) > 0) && h.FailureTolerance == 1
 	})
@@ -48,12 +48,12 @@ func TestRequiredLockWithoutRunningHolderDegradesHealth(t *testing.T) {
 	})
 }
 
-// wantNotHeldRemedy checks that b reports lock-not-held with a remedy that contains text.
-func (b *simMachine) wantNotHeldRemedy(text string) {
-	b.w.t.Helper()
-	problems := b.running().clusterHealth.Current().Problems
+// wantNotHeldRemedy checks that m reports lock-not-held with a remedy that contains text.
+func (m *simMachine) wantNotHeldRemedy(text string) {
+	m.w.t.Helper()
+	problems := m.running().clusterHealth.Current().Problems
 	if !slices.ContainsFunc(problems, func(p api.Problem) bool { return p.Kind == "lock-not-held" && strings.Contains(p.Remedy, text) }) {
-		b.w.t.Errorf("problems = %+v, want lock-not-held with the remedy %q", problems, text)
+		m.w.t.Errorf("problems = %+v, want lock-not-held with the remedy %q", problems, text)
 	}
 }
 

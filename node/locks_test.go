@@ -32,11 +32,11 @@ func startLocks(w *simCluster, options ...machineOption) (users *lockUsers, lead
 	return &lockUsers{w: w, name: "job"}, leader, followers[0], followers[1]
 }
 
-func (b *simMachine) wantLocks(within time.Duration, want ...api.Lock) {
-	b.w.t.Helper()
-	b.w.eventually(within, fmt.Sprintf("%s lists the locks %+v", b.name, want), func() bool {
+func (m *simMachine) wantLocks(within time.Duration, want ...api.Lock) {
+	m.w.t.Helper()
+	m.w.eventually(within, fmt.Sprintf("%s lists the locks %+v", m.name, want), func() bool {
 		var inUse []api.Lock
-		for _, l := range b.lockList().Locks {
+		for _, l := range m.lockList().Locks {
 			if l.State != api.LockFree || l.Waiters > 0 {
 				inUse = append(inUse, api.Lock{Name: l.Name, Holder: l.Holder, Epoch: l.Epoch, Waiters: l.Waiters})
 			}
@@ -359,7 +359,7 @@ func TestLockBeyondCapacityIsRefused(t *testing.T) {
 func TestRestoreWaitsForLockThatBackupLacks(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		users, _, _, _ := startLocks(w, withDisk)
-		restored, old := w.box(1), w.box(2)
+		restored, old := w.machine(1), w.machine(2)
 		archive := w.backupOf(restored)
 		holder := users.hold(old, "old", lock.Options{})
 		restored.kill()
@@ -369,7 +369,7 @@ func TestRestoreWaitsForLockThatBackupLacks(t *testing.T) {
 		if _, err := backup.Restore(bytes.NewReader(archive), restored.cfg.Data, today); err != nil {
 			w.t.Fatal(err)
 		}
-		w.box(3).kill()
+		w.machine(3).kill()
 		old.kill()
 		restored.start()
 

@@ -7,10 +7,10 @@ import (
 )
 
 // makeLeader transfers the leadership of a raft group to the given machine.
-func (w *simCluster) makeLeader(group string, to *simMachine) {
-	w.t.Helper()
-	w.eventually(20*time.Second, to.name+" leads the "+group+" group", func() bool {
-		led := w.leader(group)
+func (c *simCluster) makeLeader(group string, to *simMachine) {
+	c.t.Helper()
+	c.eventually(20*time.Second, to.name+" leads the "+group+" group", func() bool {
+		led := c.leader(group)
 		if led == nil || led == to {
 			return led == to
 		}
@@ -39,7 +39,7 @@ func TestNoLordWithoutAnnouncements(t *testing.T) {
 
 		w.eventually(20*time.Second, "the control group has a leader", func() bool { return w.leader("control") != nil })
 		w.wantNoLord(20*time.Second, w.all()...)
-		w.mustInc(w.box(1), "healthy")
+		w.mustInc(w.machine(1), "healthy")
 		for _, b := range w.all() {
 			if e := b.epoch(); e != 0 {
 				w.t.Errorf("%s knows of a grant, epoch %d, want none", b.name, e)
@@ -47,12 +47,12 @@ func TestNoLordWithoutAnnouncements(t *testing.T) {
 		}
 
 		w.dropAnnouncements(false)
-		w.wantLord(5*time.Second, w.box(3))
+		w.wantLord(5*time.Second, w.machine(3))
 
 		w.dropAnnouncements(true)
-		w.eventually(15*time.Second, "the lord steps down after losing its votes", func() bool { return !w.box(3).isLord() })
+		w.eventually(15*time.Second, "the lord steps down after losing its votes", func() bool { return !w.machine(3).isLord() })
 		w.wantNoLord(20*time.Second, w.all()...)
-		w.mustInc(w.box(1), "healthy")
+		w.mustInc(w.machine(1), "healthy")
 	})
 }
 
@@ -112,16 +112,16 @@ func TestWrongLegionSecretCannotVoteOrBecomeLord(t *testing.T) {
 				if leads {
 					w.makeLeader("control", outsider)
 				}
-				w.wantLord(10*time.Second, w.box(2))
-				if v := w.box(2).blue().View(); v.Votes != 2 {
+				w.wantLord(10*time.Second, w.machine(2))
+				if v := w.machine(2).blue().View(); v.Votes != 2 {
 					w.t.Errorf("the lord has %d votes, want 2: its own and n1's", v.Votes)
 				}
-				w.wantStableLord(15*time.Second, w.box(2))
+				w.wantStableLord(15*time.Second, w.machine(2))
 
 				// Without n1, only one of the two required votes remains. The outsider's vote does not count.
-				w.box(1).stop()
-				w.eventually(15*time.Second, "the lord without a quorum stops", func() bool { return !w.box(2).isLord() })
-				w.wantNoLord(20*time.Second, w.box(2), outsider)
+				w.machine(1).stop()
+				w.eventually(15*time.Second, "the lord without a quorum stops", func() bool { return !w.machine(2).isLord() })
+				w.wantNoLord(20*time.Second, w.machine(2), outsider)
 			})
 		})
 	}
@@ -155,17 +155,17 @@ func TestArbiterVotesButNeverBecomesLord(t *testing.T) {
 		}
 
 		w.wantLord(20*time.Second, candidate)
-		w.box(3).crash()
+		w.machine(3).crash()
 		time.Sleep(20 * time.Second)
 		if !candidate.isLord() || candidate.blue().View().Votes != 2 {
 			w.t.Errorf("n2 did not stay lord with the arbiter's vote\n%s", w.state())
 		}
 
 		w.net.Heal()
-		w.box(3).start()
+		w.machine(3).start()
 		time.Sleep(10 * time.Second)
 		candidate.crash()
-		w.wantNoLord(20*time.Second, arbiter, w.box(3))
+		w.wantNoLord(20*time.Second, arbiter, w.machine(3))
 		w.mustInc(arbiter, "healthy")
 	})
 }

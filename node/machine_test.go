@@ -81,97 +81,97 @@ func withDisk(b *simMachine) {
 }
 
 // start starts the node cold, as a new incarnation.
-func (b *simMachine) start() {
-	b.w.t.Helper()
-	if err := b.tryStart(); err != nil {
-		b.w.t.Fatalf("%s: %v", b.name, err)
+func (m *simMachine) start() {
+	m.w.t.Helper()
+	if err := m.tryStart(); err != nil {
+		m.w.t.Fatalf("%s: %v", m.name, err)
 	}
 }
 
 // tryStart is like start, but returns the error if the node refuses to start.
-func (b *simMachine) tryStart() error {
-	b.w.t.Helper()
-	if b.done != nil {
-		<-b.done
-		b.starter.sweep()
+func (m *simMachine) tryStart() error {
+	m.w.t.Helper()
+	if m.done != nil {
+		<-m.done
+		m.starter.sweep()
 	}
-	if b.killed && b.cfg.Data != "" { // the simulation shuts a killed node down, but a real one saves nothing
-		_ = os.Remove(filepath.Join(b.cfg.Data, limiter.ReportsFile))
+	if m.killed && m.cfg.Data != "" { // the simulation shuts a killed node down, but a real one saves nothing
+		_ = os.Remove(filepath.Join(m.cfg.Data, limiter.ReportsFile))
 	}
-	b.killed = false
-	b.counter++
-	b.starter = &fakeStarter{b: b}
-	return b.tryStartBinary(nil)
+	m.killed = false
+	m.counter++
+	m.starter = &fakeStarter{b: m}
+	return m.tryStartBinary(nil)
 }
 
 // startBinary starts the node. If from is not nil, the node resumes from that handoff.
-func (b *simMachine) startBinary(from *upgrade.Handoff) {
-	b.w.t.Helper()
-	if err := b.tryStartBinary(from); err != nil {
-		b.w.t.Fatalf("%s: %v", b.name, err)
+func (m *simMachine) startBinary(from *upgrade.Handoff) {
+	m.w.t.Helper()
+	if err := m.tryStartBinary(from); err != nil {
+		m.w.t.Fatalf("%s: %v", m.name, err)
 	}
 }
 
-func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
-	b.w.t.Helper()
-	if b.host == nil {
-		b.host = b.w.net.Host(b.name, b.ip)
+func (m *simMachine) tryStartBinary(from *upgrade.Handoff) error {
+	m.w.t.Helper()
+	if m.host == nil {
+		m.host = m.w.net.Host(m.name, m.ip)
 	}
-	cfg := *b.cfg
+	cfg := *m.cfg
 
-	if !b.standalone {
+	if !m.standalone {
 		cfg.Cluster.Bind = ":7400"
 		if cfg.Cluster.Join == nil {
-			cfg.Cluster.Join = b.w.joinList()
+			cfg.Cluster.Join = m.w.joinList()
 		}
 	}
 
 	deps := Deps{
-		Log: b.w.log, Network: b.host, Clock: b.pausable, Keys: cmp.Or(b.keys, testKeys()), WorkloadStarter: b.starter, Memory: cfg.Data == "", Handoff: from,
+		Log: m.w.log, Network: m.host, Clock: m.pausable, Keys: cmp.Or(m.keys, testKeys()), WorkloadStarter: m.starter, Memory: cfg.Data == "", Handoff: from,
 	}
-	if b.network != nil {
-		deps.Network = b.network(b.host)
+	if m.network != nil {
+		deps.Network = m.network(m.host)
 	}
 
-	deps.Wall = func() time.Time { return time.Now().Add(time.Duration(b.wall.Load())) }
-	deps.Version = b.version
-	deps.ProcessMemory = b.memory
-	deps.BeforeDiskWrite = b.disk.wait
-	deps.SnapshotEvery = b.w.snapshotEvery
-	if b.w.job != nil {
-		deps.RunJob = func(ctx context.Context, o cron.RunRequest) cron.RunResult { return b.w.job(b, ctx, o) }
+	deps.Wall = func() time.Time { return time.Now().Add(time.Duration(m.wall.Load())) }
+	deps.Version = m.version
+	deps.ProcessMemory = m.memory
+	deps.BeforeDiskWrite = m.disk.wait
+	deps.SnapshotEvery = m.w.snapshotEvery
+	if m.w.job != nil {
+		deps.RunJob = func(ctx context.Context, o cron.RunRequest) cron.RunResult { return m.w.job(m, ctx, o) }
 	}
 
 	if deps.Memory {
-		deps.ID = cluster.NewIdentity(b.id, b.counter)
+		deps.ID = cluster.NewIdentity(m.id, m.counter)
 	}
 	n, err := New(&cfg, deps)
 	if err != nil {
-		b.w.t.Fatal(err)
+		m.w.t.Fatal(err)
 	}
-	if b.memory.Heap != nil {
+	if m.memory.Heap != nil {
 		// The bound needs a client listener, but a real socket would stop virtual time. One that is added after New is not bound.
 		n.cfg.Memcached = []memcached.Config{{}}
 	}
 
 	ctx, cancel := context.WithCancel(context.Background())
-	b.cancel, b.done, b.err = cancel, make(chan struct{}), nil
+	m.cancel, m.done, m.err = cancel, make(chan struct{}), nil
 	if err := n.open(); err != nil {
 		cancel()
-		close(b.done)
+		close(m.done)
 		return err
 	}
 
-	if !b.standalone {
-		n.cluster.SetGossip(gossipFilter{legionGossip{n}, b})
+	if !m.standalone {
+		n.cluster.SetGossip(gossipFilter{legionGossip{n}, m})
 	}
-	b.mu.Lock()
-	b.id, b.node = n.id.ID, n
-	b.mu.Unlock()
-	done := b.done
-	b.w.runs.Go(func() {
+	m.mu.Lock()
+	m.id, m.node = n.id.ID, n
+	m.mu.Unlock()
+	done := m.done
+	m.w.runs.Go(func() {
 		defer close(done)
-		b.err = n.runOpened(ctx, func() {})
+		m.err = n.runOpened(ctx, func() {})
 	})
 	return nil
 }
@@ -182,31 +182,31 @@ type gossipFilter struct {
 	b *simMachine
 }
 
-func (t gossipFilter) Merge(msg []byte) (string, bool) {
-	t.b.mu.Lock()
-	deaf := t.b.dropAnnouncements
-	t.b.mu.Unlock()
+func (f gossipFilter) Merge(msg []byte) (string, bool) {
+	f.b.mu.Lock()
+	deaf := f.b.dropAnnouncements
+	f.b.mu.Unlock()
 	if deaf {
 		return "", false
 	}
-	return t.legionGossip.Merge(msg)
+	return f.legionGossip.Merge(msg)
 }
 
 // running returns the machine's node, or nil if it is not running.
-func (b *simMachine) running() *Node {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.node
+func (m *simMachine) running() *Node {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.node
 }
 
 // markDead hides the node from the test's checks and returns it.
-func (b *simMachine) markDead() *Node {
-	b.resume()
-	b.resumeDisk()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	n := b.node
-	b.node = nil
+func (m *simMachine) markDead() *Node {
+	m.resume()
+	m.resumeDisk()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	n := m.node
+	m.node = nil
 	return n
 }
 
@@ -218,11 +218,11 @@ type pausableClock struct {
 	paused chan struct{} // nil while running; closed on resume
 }
 
-func (g *pausableClock) Now() clock.Reading {
-	if shut := g.pausedChan(); shut != nil && !callerHoldsMutex() {
+func (c *pausableClock) Now() clock.Reading {
+	if shut := c.pausedChan(); shut != nil && !callerHoldsMutex() {
 		<-shut
 	}
-	return g.Clock.Now()
+	return c.Clock.Now()
 }
 
 // callersWithMutex lists the functions that read the clock while they hold a mutex. A pause must not block them: virtual
@@ -238,135 +238,135 @@ func callerHoldsMutex() bool {
 	return slices.ContainsFunc(callersWithMutex, func(name string) bool { return strings.Contains(stack, name+"(") })
 }
 
-func (g *pausableClock) pausedChan() <-chan struct{} {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.paused
+func (c *pausableClock) pausedChan() <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.paused
 }
 
 // pause blocks every goroutine of the node that reads the clock, except callersWithMutex. The guardians keep running.
-func (b *simMachine) pause() {
-	b.pausable.mu.Lock()
-	defer b.pausable.mu.Unlock()
-	if b.pausable.paused == nil {
-		b.pausable.paused = make(chan struct{})
+func (m *simMachine) pause() {
+	m.pausable.mu.Lock()
+	defer m.pausable.mu.Unlock()
+	if m.pausable.paused == nil {
+		m.pausable.paused = make(chan struct{})
 	}
 }
 
 // responsive returns the machine's node, or nil if it is not running or is paused.
-func (b *simMachine) responsive() *Node {
-	if b.pausable.pausedChan() != nil {
+func (m *simMachine) responsive() *Node {
+	if m.pausable.pausedChan() != nil {
 		return nil
 	}
-	return b.running()
+	return m.running()
 }
 
-func (b *simMachine) resume() {
-	b.pausable.mu.Lock()
-	defer b.pausable.mu.Unlock()
-	if b.pausable.paused != nil {
-		close(b.pausable.paused)
-		b.pausable.paused = nil
+func (m *simMachine) resume() {
+	m.pausable.mu.Lock()
+	defer m.pausable.mu.Unlock()
+	if m.pausable.paused != nil {
+		close(m.pausable.paused)
+		m.pausable.paused = nil
 	}
 }
 
 // stop shuts the node down gracefully.
-func (b *simMachine) stop() {
-	if b.running() == nil {
+func (m *simMachine) stop() {
+	if m.running() == nil {
 		return
 	}
-	b.resumeDisk()
-	b.cancel()
-	<-b.done
-	b.markDead()
-	if b.err != nil {
-		b.w.t.Errorf("%s: Run = %v, want no error", b.name, b.err)
+	m.resumeDisk()
+	m.cancel()
+	<-m.done
+	m.markDead()
+	if m.err != nil {
+		m.w.t.Errorf("%s: Run = %v, want no error", m.name, m.err)
 	}
 }
 
 // kill simulates SIGKILL of the node process. Its guardians keep running on the same machine.
-func (b *simMachine) kill() {
-	b.disk.deaths.Add(1)
-	n := b.markDead()
+func (m *simMachine) kill() {
+	m.disk.deaths.Add(1)
+	n := m.markDead()
 	if n == nil {
 		return
 	}
 	voters := n.voterAddresses()
-	b.w.net.Kill(b.name)
-	b.host = b.w.net.Host(b.name, b.ip)
-	b.starter.orphan(b.host, voters)
-	b.killed = true
-	b.w.kills.Add(1)
-	b.cancel()
+	m.w.net.Kill(m.name)
+	m.host = m.w.net.Host(m.name, m.ip)
+	m.starter.orphan(m.host, voters)
+	m.killed = true
+	m.w.kills.Add(1)
+	m.cancel()
 }
 
 // upgrade simulates an in-place upgrade during which no binary runs for gap. The handoff is encoded and decoded, as in
 // a real upgrade.
-func (b *simMachine) upgrade(gap time.Duration) {
-	b.w.t.Helper()
-	n := b.running()
-	b.w.eventually(idleTimeout, b.name+" can be upgraded", func() bool { return n.upgrader.busyReason() == "" })
+func (m *simMachine) upgrade(gap time.Duration) {
+	m.w.t.Helper()
+	n := m.running()
+	m.w.eventually(idleTimeout, m.name+" can be upgraded", func() bool { return n.upgrader.busyReason() == "" })
 	if err := n.upgrader.keep(); err != nil {
-		b.w.t.Fatal(err)
+		m.w.t.Fatal(err)
 	}
 
 	n.upgrader.stopStarted = n.deps.Clock.Now()
 	n.upgrader.next.Store(&upgrade.Binary{})
 	n.shutdown()
-	<-b.done
+	<-m.done
 	var h *upgrade.Handoff
-	if !errors.As(b.err, &h) {
-		b.w.t.Fatalf("%s: Run = %v, want a handoff", b.name, b.err)
+	if !errors.As(m.err, &h) {
+		m.w.t.Fatalf("%s: Run = %v, want a handoff", m.name, m.err)
 	}
 
 	left, err := h.Encode()
 	if err != nil {
-		b.w.t.Fatal(err)
+		m.w.t.Fatal(err)
 	}
 
-	b.markDead()
-	b.unplug()
+	m.markDead()
+	m.unplug()
 	time.Sleep(gap)
 	if h, err = upgrade.Decode(left); err != nil {
-		b.w.t.Fatal(err)
+		m.w.t.Fatal(err)
 	}
-	b.startBinary(h)
+	m.startBinary(h)
 }
 
 // crash simulates a power failure: the machine sends nothing more. Heal the network before restarting it.
-func (b *simMachine) crash() {
-	b.disk.deaths.Add(1)
-	if b.markDead() == nil {
+func (m *simMachine) crash() {
+	m.disk.deaths.Add(1)
+	if m.markDead() == nil {
 		return
 	}
-	b.w.net.Isolate(b.name)
-	b.w.net.Kill(b.name)
-	b.host = nil
-	b.starter.powerOff()
-	b.killed = true
-	b.w.kills.Add(1)
-	b.cancel()
+	m.w.net.Isolate(m.name)
+	m.w.net.Kill(m.name)
+	m.host = nil
+	m.starter.powerOff()
+	m.killed = true
+	m.w.kills.Add(1)
+	m.cancel()
 }
 
 // unplug releases the network address of a stopped machine.
-func (b *simMachine) unplug() {
-	b.w.net.Kill(b.name)
-	b.host = nil
+func (m *simMachine) unplug() {
+	m.w.net.Kill(m.name)
+	m.host = nil
 }
 
 // blue returns the node's legion, or nil if the node is not running.
-func (b *simMachine) blue() *legion.Legion {
-	if n := b.running(); n != nil {
+func (m *simMachine) blue() *legion.Legion {
+	if n := m.running(); n != nil {
 		return n.legion("blue")
 	}
 	return nil
 }
 
 // isLord reports whether the node considers itself lord. It is false for a paused node.
-func (b *simMachine) isLord() bool {
-	l := b.blue()
-	return l != nil && b.pausable.pausedChan() == nil && l.IsLord()
+func (m *simMachine) isLord() bool {
+	l := m.blue()
+	return l != nil && m.pausable.pausedChan() == nil && l.IsLord()
 }
 
 // epoch returns the latest epoch that the node has applied.
-func (b *simMachine) epoch() uint64 { return b.running().leases.State("blue").Epoch }
+func (m *simMachine) epoch() uint64 { return m.running().leases.State("blue").Epoch }

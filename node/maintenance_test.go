@@ -11,16 +11,16 @@ import (
 	"github.com/cohortd/cohort/node/backup"
 )
 
-func (b *simMachine) tryMaintain(action api.LegionAction) error {
-	return b.callAPI("POST /v1/legions/blue/"+string(action), new(api.MaintenanceResponse))
+func (m *simMachine) tryMaintain(action api.LegionAction) error {
+	return m.callAPI("POST /v1/legions/blue/"+string(action), new(api.MaintenanceResponse))
 }
 
 // maintain performs an action on the legion blue, and returns how long it took. After a stop, no workload may remain.
-func (b *simMachine) maintain(action api.LegionAction) time.Duration {
-	w, start := b.w, time.Now()
+func (m *simMachine) maintain(action api.LegionAction) time.Duration {
+	w, start := m.w, time.Now()
 	w.t.Helper()
-	if err := b.tryMaintain(action); err != nil {
-		w.t.Fatalf("%s on %s: %v", action, b.name, err)
+	if err := m.tryMaintain(action); err != nil {
+		w.t.Fatalf("%s on %s: %v", action, m.name, err)
 	}
 	w.workloads.mu.Lock()
 	defer w.workloads.mu.Unlock()
@@ -30,9 +30,9 @@ func (b *simMachine) maintain(action api.LegionAction) time.Duration {
 	return time.Since(start)
 }
 
-func (w *simCluster) awaitStoppedAndHealthy() {
-	w.t.Helper()
-	w.awaitHealth(30*time.Second, w.live(), func(h api.Health) bool {
+func (c *simCluster) awaitStoppedAndHealthy() {
+	c.t.Helper()
+	c.awaitHealth(30*time.Second, c.live(), func(h api.Health) bool {
 		return h.State == api.Healthy && len(h.Legions) == 1 && h.Legions[0].Stopped && h.Legions[0].Lord == ""
 	})
 }

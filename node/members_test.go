@@ -19,26 +19,26 @@ func defaultQuorum(b *simMachine) {
 }
 
 // tryLeave runs `cohort leave` on the machine. If that succeeds, it waits for the node to exit.
-func (b *simMachine) tryLeave() error {
-	b.w.t.Helper()
+func (m *simMachine) tryLeave() error {
+	m.w.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	if _, err := b.running().members.Leave(ctx); err != nil {
+	if _, err := m.running().members.Leave(ctx); err != nil {
 		return err
 	}
-	<-b.done
-	b.markDead()
-	if !errors.Is(b.err, ErrLeft) {
-		b.w.t.Errorf("%s: Run = %v, want ErrLeft", b.name, b.err)
+	<-m.done
+	m.markDead()
+	if !errors.Is(m.err, ErrLeft) {
+		m.w.t.Errorf("%s: Run = %v, want ErrLeft", m.name, m.err)
 	}
 	return nil
 }
 
 // memberRows returns the rows of `cohort members`.
-func (b *simMachine) memberRows() string {
+func (m *simMachine) memberRows() string {
 	var rows []string
-	for _, m := range b.running().Status().Members {
-		rows = append(rows, fmt.Sprintf("%s %t %s", m.Name, m.Alive, m.Role))
+	for _, member := range m.running().Status().Members {
+		rows = append(rows, fmt.Sprintf("%s %t %s", member.Name, member.Alive, member.Role))
 	}
 	return strings.Join(rows, ", ")
 }

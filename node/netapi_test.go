@@ -69,8 +69,8 @@ func apiRequest(line, body string, header ...string) *http.Request {
 	return r
 }
 
-func (b *simMachine) serveAPI(r *http.Request) *httptest.ResponseRecorder {
-	n, w := b.running(), httptest.NewRecorder()
+func (m *simMachine) serveAPI(r *http.Request) *httptest.ResponseRecorder {
+	n, w := m.running(), httptest.NewRecorder()
 	apiserver.NetworkHandler(n.host.Routes(), n.apiServer.access()).ServeHTTP(w, r)
 	return w
 }
@@ -141,9 +141,9 @@ func TestForwardAuthDerivesKeyFromForwardedRequest(t *testing.T) {
 }
 
 // wantAPI sends a request with the admin token, checks the status, and decodes the response into result unless it is nil.
-func (b *simMachine) wantAPI(t *testing.T, status int, line, body string, result any) {
+func (m *simMachine) wantAPI(t *testing.T, status int, line, body string, result any) {
 	t.Helper()
-	got := b.serveAPI(apiRequest(line, body, "Authorization", "Bearer admin-secret"))
+	got := m.serveAPI(apiRequest(line, body, "Authorization", "Bearer admin-secret"))
 	if got.Code != status {
 		t.Fatalf("%s %s = %d %s, want %d", line, body, got.Code, got.Body, status)
 	}

@@ -71,11 +71,11 @@ func problemNodes(b *simMachine, kind host.ProblemKind) (nodes []string) {
 func TestPeerFaultIsNamedOnBothSidesAndClears(t *testing.T) {
 	wrongKeys := rotationKeys()[2]
 	reload := func(o machineOption) func(*simCluster) {
-		return func(w *simCluster) { o(w.box(3)); w.box(3).upgrade(200 * time.Millisecond) }
+		return func(w *simCluster) { o(w.machine(3)); w.machine(3).upgrade(200 * time.Millisecond) }
 	}
 
 	restart := func(w *simCluster) {
-		b := w.box(3)
+		b := w.machine(3)
 		b.stop()
 		b.keys = nil
 		b.start()

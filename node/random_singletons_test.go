@@ -113,7 +113,7 @@ func addCron(s *faultSchedule) workload {
 
 func (w *cronWorkload) start() {
 	// Outcomes are recorded from the first lord on.
-	w.eventually(recoveryTime, "the job has a record", func() bool { return len(w.box(1).cronHistory()) > 0 })
+	w.eventually(recoveryTime, "the job has a record", func() bool { return len(w.machine(1).cronHistory()) > 0 })
 	w.first = time.Now().Truncate(cronInterval).Add(cronInterval)
 	w.repeat(2*time.Second, func(_ *rand.Rand, b *simMachine, _ *Node) {
 		if b.responsive() != nil {

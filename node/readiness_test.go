@@ -13,15 +13,15 @@ import (
 	"github.com/cohortd/cohort/internal/host/apiserver"
 )
 
-func (b *simMachine) readyz() (int, string) {
-	got := httpGet(b.running().stats.httpHandler(), "/readyz")
+func (m *simMachine) readyz() (int, string) {
+	got := httpGet(m.running().stats.httpHandler(), "/readyz")
 	return got.Code, got.Body.String()
 }
 
 // wantReadyz waits until /readyz of b contains text.
-func (w *simCluster) wantReadyz(within time.Duration, b *simMachine, code int, text string) {
-	w.t.Helper()
-	w.eventually(within, "/readyz of "+b.name+" returns "+text, func() bool {
+func (c *simCluster) wantReadyz(within time.Duration, b *simMachine, code int, text string) {
+	c.t.Helper()
+	c.eventually(within, "/readyz of "+b.name+" returns "+text, func() bool {
 		time.Sleep(100 * time.Millisecond)
 		got, body := b.readyz()
 		return got == code && strings.Contains(body, text)
@@ -29,12 +29,12 @@ func (w *simCluster) wantReadyz(within time.Duration, b *simMachine, code int, t
 }
 
 // wantStaysReady checks that the machines are ready throughout a period.
-func (w *simCluster) wantStaysReady(during time.Duration, all ...*simMachine) {
-	w.t.Helper()
+func (c *simCluster) wantStaysReady(during time.Duration, all ...*simMachine) {
+	c.t.Helper()
 	for end := time.Now().Add(during); time.Now().Before(end); time.Sleep(250 * time.Millisecond) {
 		for _, b := range all {
 			if code, body := b.readyz(); code != http.StatusOK {
-				w.t.Fatalf("at %v: /readyz of %s = %d %s", w.now(), b.name, code, body)
+				c.t.Fatalf("at %v: /readyz of %s = %d %s", c.now(), b.name, code, body)
 			}
 		}
 	}

@@ -90,8 +90,8 @@ func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 }
 
 // currentLord returns the machine that considers itself lord, or nil.
-func (w *simCluster) currentLord() *simMachine {
-	for _, b := range w.all() {
+func (c *simCluster) currentLord() *simMachine {
+	for _, b := range c.all() {
 		if b.isLord() {
 			return b
 		}
@@ -100,16 +100,16 @@ func (w *simCluster) currentLord() *simMachine {
 }
 
 // backupOf returns a backup taken through b.
-func (w *simCluster) backupOf(b *simMachine) []byte {
-	w.t.Helper()
-	size, r, err := backup.Create(w.t.Context(), b.running().backupSource(), false)
+func (c *simCluster) backupOf(b *simMachine) []byte {
+	c.t.Helper()
+	size, r, err := backup.Create(c.t.Context(), b.running().backupSource(), false)
 	if err != nil {
-		w.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 	defer r.Close()
 	all, err := io.ReadAll(r)
 	if err != nil || int64(len(all)) != size {
-		w.t.Fatalf("%d bytes of %d, %v", len(all), size, err)
+		c.t.Fatalf("%d bytes of %d, %v", len(all), size, err)
 	}
 	return all
 }

@@ -69,53 +69,53 @@ func (h headerWatcher) WriteHeader(status int) {
 }
 
 // respond returns the response to a request as a client receives it: before the node frees its slots and settles its cost.
-func (b *simMachine) respond(ctx context.Context, path string) http.Response {
+func (m *simMachine) respond(ctx context.Context, path string) http.Response {
 	h := headerWatcher{httptest.NewRecorder(), make(chan http.Response, 1)}
-	go b.running().Handler().ServeHTTP(h, httptest.NewRequestWithContext(ctx, "GET", path, nil))
+	go m.running().Handler().ServeHTTP(h, httptest.NewRequestWithContext(ctx, "GET", path, nil))
 	return <-h.started
 }
 
-func (b *simMachine) wantResponse(path string, status int) http.Header {
-	b.w.t.Helper()
-	got := b.respond(context.Background(), path)
+func (m *simMachine) wantResponse(path string, status int) http.Header {
+	m.w.t.Helper()
+	got := m.respond(context.Background(), path)
 	if got.StatusCode != status {
-		b.w.t.Errorf("at %v: %s on %s: status %d, want %d; %v", b.w.now(), path, b.name, got.StatusCode, status, got.Header)
+		m.w.t.Errorf("at %v: %s on %s: status %d, want %d; %v", m.w.now(), path, m.name, got.StatusCode, status, got.Header)
 	}
 	return got.Header
 }
 
-func (b *simMachine) reserveCosts(limits, key string, costs map[string]int64, allowed bool) api.LimitDecision {
-	b.w.t.Helper()
+func (m *simMachine) reserveCosts(limits, key string, costs map[string]int64, allowed bool) api.LimitDecision {
+	m.w.t.Helper()
 	check := api.LimitCheckRequest{LimitKey: api.LimitKey{Key: key}, Costs: costs}
-	d, err := b.running().limiter.Reserve(context.Background(), limits, api.LimitReserveRequest{LimitCheckRequest: check})
+	d, err := m.running().limiter.Reserve(context.Background(), limits, api.LimitReserveRequest{LimitCheckRequest: check})
 	if err != nil || d.Allowed != allowed {
-		b.w.t.Errorf("at %v: reserve %s on %s: %+v, %v; want allowed %t", b.w.now(), limits, b.name, d, err, allowed)
+		m.w.t.Errorf("at %v: reserve %s on %s: %+v, %v; want allowed %t", m.w.now(), limits, m.name, d, err, allowed)
 	}
 	return d
 }
 
-func (b *simMachine) settleCosts(d api.LimitDecision, costs map[string]int64) {
-	b.w.t.Helper()
-	if _, err := b.running().limiter.Settle(context.Background(), d.ID, api.SettleRequest{Costs: costs}); err != nil {
-		b.w.t.Errorf("settle on %s: %v", b.name, err)
+func (m *simMachine) settleCosts(d api.LimitDecision, costs map[string]int64) {
+	m.w.t.Helper()
+	if _, err := m.running().limiter.Settle(context.Background(), d.ID, api.SettleRequest{Costs: costs}); err != nil {
+		m.w.t.Errorf("settle on %s: %v", m.name, err)
 	}
 }
 
 // showKey returns the state of a key once the replica has caught up.
-func (b *simMachine) showKey(limit, key string) api.LimitKeyState {
-	b.w.t.Helper()
+func (m *simMachine) showKey(limit, key string) api.LimitKeyState {
+	m.w.t.Helper()
 	time.Sleep(200 * time.Millisecond)
-	s, err := b.running().limiter.Show(context.Background(), limit, api.LimitKey{Key: key})
+	s, err := m.running().limiter.Show(context.Background(), limit, api.LimitKey{Key: key})
 	if err != nil {
-		b.w.t.Fatal(err)
+		m.w.t.Fatal(err)
 	}
 	return s
 }
 
-func (b *simMachine) wantKeyUse(limit, key string, used int64) {
-	b.w.t.Helper()
-	if s := b.showKey(limit, key); s.Rates[0].Used != used || s.InFlight != 0 {
-		b.w.t.Errorf("%s in %s: %+v, want %d used and none in flight", key, limit, s, used)
+func (m *simMachine) wantKeyUse(limit, key string, used int64) {
+	m.w.t.Helper()
+	if s := m.showKey(limit, key); s.Rates[0].Used != used || s.InFlight != 0 {
+		m.w.t.Errorf("%s in %s: %+v, want %d used and none in flight", key, limit, s, used)
 	}
 }
 

@@ -62,49 +62,49 @@ func addFixtureMachine(w *simCluster) *simMachine {
 }
 
 // writeFixtureState stores something under name in every state machine.
-func (b *simMachine) writeFixtureState(name string) {
-	w, n, ctx := b.w, b.running(), b.w.t.Context()
+func (m *simMachine) writeFixtureState(name string) {
+	w, n, ctx := m.w, m.running(), m.w.t.Context()
 	users := &lockUsers{w: w, name: name}
-	users.start(b, name, briefly, lock.Options{}).wantOutcome(lockFailover, lock.Finished)
-	w.mustInc(b, name)
-	w.wantDAV(b, 200, "LOCK /"+name+"\nTimeout: Second-3600\n\n"+davLockInfo)
+	users.start(m, name, briefly, lock.Options{}).wantOutcome(lockFailover, lock.Finished)
+	w.mustInc(m, name)
+	w.wantDAV(m, 200, "LOCK /"+name+"\nTimeout: Second-3600\n\n"+davLockInfo)
 	_, err := n.cache.Do(ctx, certstore.Put(name, []byte("certificate")))
 	w.wantNoError(err)
 
 	key := api.LimitKey{Key: name}
 	w.wantNoError(n.limiter.Assign(ctx, "api", []api.LimitAssignment{{LimitKey: key, Plan: "pro"}}, false))
 	w.wantNoError(n.limiter.Grant(ctx, "api", api.LimitGrantRequest{LimitKey: key, Amount: 5}))
-	b.wantResponse("/api/"+name, 200)
+	m.wantResponse("/api/"+name, 200)
 	w.wantNoError(n.limiter.Block(ctx, "api", api.LimitBlockRequest{LimitKey: key}))
 
-	w.wantNoError(b.callAPI("POST /v1/crons/"+name+"/run", new(any)))
-	w.wantNoError(b.callAPI("POST /v1/crons/"+name+"/disable", new(any)))
+	w.wantNoError(m.callAPI("POST /v1/crons/"+name+"/run", new(any)))
+	w.wantNoError(m.callAPI("POST /v1/crons/"+name+"/disable", new(any)))
 	time.Sleep(2 * time.Second) // until the events are recorded
 }
 
 // wantFixtureState checks what writeFixtureState stored.
-func (b *simMachine) wantFixtureState(name string) {
-	w, t := b.w, b.w.t
-	if got := w.count(b, name); got != 1 {
+func (m *simMachine) wantFixtureState(name string) {
+	w, t := m.w, m.w.t
+	if got := w.count(m, name); got != 1 {
 		t.Errorf("counter %s = %d, want 1", name, got)
 	}
-	if !slices.ContainsFunc(b.eventsOf("lock-acquired"), func(e api.Event) bool { return e.Lock == name }) {
+	if !slices.ContainsFunc(m.eventsOf("lock-acquired"), func(e api.Event) bool { return e.Lock == name }) {
 		t.Errorf("the history lacks the lock %s", name)
 	}
-	if !slices.ContainsFunc(b.lockList().Locks, func(l api.Lock) bool { return l.Name == name }) {
+	if !slices.ContainsFunc(m.lockList().Locks, func(l api.Lock) bool { return l.Name == name }) {
 		t.Errorf("the lock %s is not listed", name)
 	}
-	w.wantDAV(b, 423, "PUT /"+name+"\n\nx")
-	if got, err := b.running().cache.Read(t.Context(), certstore.Get(name), true); string(got.Bytes) != "certificate" {
+	w.wantDAV(m, 423, "PUT /"+name+"\n\nx")
+	if got, err := m.running().cache.Read(t.Context(), certstore.Get(name), true); string(got.Bytes) != "certificate" {
 		t.Errorf("certificate %s = %+v, %v", name, got, err)
 	}
 
-	key := b.showKey("api", name)
+	key := m.showKey("api", name)
 	if key.Rates[0].Used != 1 || key.Rates[1].Used != 1 || key.Rates[1].Limit != 35 || key.Block == "" {
 		t.Errorf("limit key %s = %+v, want one request, a quota of 35 and a block", name, key)
 	}
 
-	job := b.running().leases.Job("blue", name)
+	job := m.running().leases.Job("blue", name)
 	if !job.Disabled || len(job.Runs) != 1 || job.Runs[0].Code != 3 {
 		t.Errorf("cron job %s = %+v, want a disabled job with one run that exited with 3", name, job)
 	}

@@ -19,12 +19,12 @@ import (
 
 // requireKerberos protects /closed and /local with the unavailable= policies of those names. It returns a function that
 // creates a valid token.
-func (w *simCluster) requireKerberos() (newToken func() string) {
+func (c *simCluster) requireKerberos() (newToken func() string) {
 	const realm, aes256 = "TEST.LOCAL", 18
 	check := func(err error) {
-		w.t.Helper()
+		c.t.Helper()
 		if err != nil {
-			w.t.Fatal(err)
+			c.t.Fatal(err)
 		}
 	}
 
@@ -33,11 +33,11 @@ func (w *simCluster) requireKerberos() (newToken func() string) {
 	check(keys.AddEntry("HTTP/localhost", realm, "of the service", now, 1, aes256))
 	text, err := keys.Marshal()
 	check(err)
-	path := filepath.Join(w.t.TempDir(), "http.keytab")
+	path := filepath.Join(c.t.TempDir(), "http.keytab")
 	check(os.WriteFile(path, text, 0o600))
 
 	action := "spnego:HTTP@localhost,keytab=" + path
-	w.loadRules("route = ^/closed " + action + "\nroute = ^/local " + action + ",unavailable=local")
+	c.loadRules("route = ^/closed " + action + "\nroute = ^/local " + action + ",unavailable=local")
 
 	alice := types.NewPrincipalName(1, "alice")
 	end := now.Add(time.Hour)
@@ -61,35 +61,35 @@ func (w *simCluster) requireKerberos() (newToken func() string) {
 	}
 }
 
-func (b *simMachine) negotiate(ctx context.Context, path, token string) (status int) {
+func (m *simMachine) negotiate(ctx context.Context, path, token string) (status int) {
 	req := httptest.NewRequestWithContext(ctx, "GET", path, nil)
 	req.Header.Set("Authorization", "Negotiate "+token)
 	resp := httptest.NewRecorder()
-	b.running().Handler().ServeHTTP(resp, req)
+	m.running().Handler().ServeHTTP(resp, req)
 	return resp.Code
 }
 
-func (b *simMachine) wantNegotiate(path, token string, want int) {
-	b.w.t.Helper()
-	if got := b.negotiate(b.w.t.Context(), path, token); got != want {
-		b.w.t.Errorf("at %v: GET %s on %s = %d, want %d", b.w.now(), path, b.name, got, want)
+func (m *simMachine) wantNegotiate(path, token string, want int) {
+	m.w.t.Helper()
+	if got := m.negotiate(m.w.t.Context(), path, token); got != want {
+		m.w.t.Errorf("at %v: GET %s on %s = %d, want %d", m.w.now(), path, m.name, got, want)
 	}
 }
 
 // wantOneLogin sends the token to the nodes concurrently.
-func (w *simCluster) wantOneLogin(path, token string, nodes []*simMachine) {
-	w.t.Helper()
+func (c *simCluster) wantOneLogin(path, token string, nodes []*simMachine) {
+	c.t.Helper()
 	got := make([]int, len(nodes))
 	var clients sync.WaitGroup
 	for i, b := range nodes {
-		clients.Go(func() { got[i] = b.negotiate(w.t.Context(), path, token) })
+		clients.Go(func() { got[i] = b.negotiate(c.t.Context(), path, token) })
 	}
 	clients.Wait()
 
 	slices.Sort(got)
 	want := append([]int{200}, slices.Repeat([]int{401}, len(nodes)-1)...)
 	if !slices.Equal(got, want) {
-		w.t.Errorf("at %v: GET %s = %v, want %v", w.now(), path, got, want)
+		c.t.Errorf("at %v: GET %s = %v, want %v", c.now(), path, got, want)
 	}
 }
 

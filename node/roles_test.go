@@ -35,12 +35,12 @@ func withComparedOptions(options string) machineOption {
 }
 
 // wantLimitResponse sends a request to the admin API, and checks the status code and a part of the body.
-func (b *simMachine) wantLimitResponse(line, body string, code int, text string) {
-	b.w.t.Helper()
+func (m *simMachine) wantLimitResponse(line, body string, code int, text string) {
+	m.w.t.Helper()
 	got := httptest.NewRecorder()
-	apiserver.Handler(b.running().host.Routes()).ServeHTTP(got, apiRequest(line, body))
+	apiserver.Handler(m.running().host.Routes()).ServeHTTP(got, apiRequest(line, body))
 	if got.Code != code || !strings.Contains(got.Body.String(), text) {
-		b.w.t.Errorf("%s on %s: %d %s; want %d and %q", line, b.name, got.Code, got.Body, code, text)
+		m.w.t.Errorf("%s on %s: %d %s; want %d and %q", line, m.name, got.Code, got.Body, code, text)
 	}
 }
 

@@ -34,10 +34,10 @@ type errorLog struct {
 	text bytes.Buffer
 }
 
-func (w *simCluster) recordErrors() *errorLog {
+func (c *simCluster) recordErrors() *errorLog {
 	l := &errorLog{}
 	if !*logs {
-		w.log = slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelError}))
+		c.log = slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelError}))
 	}
 	return l
 }
@@ -60,27 +60,27 @@ func (l *errorLog) want(t *testing.T, phrases ...string) {
 }
 
 // acknowledgeWrite commits a write through b, and waits until b has acknowledged it as committed.
-func (w *simCluster) acknowledgeWrite(b *simMachine) {
-	w.t.Helper()
-	w.eventually(30*time.Second, b.name+" can write", func() bool {
+func (c *simCluster) acknowledgeWrite(b *simMachine) {
+	c.t.Helper()
+	c.eventually(30*time.Second, b.name+" can write", func() bool {
 		_, err := b.inc("acknowledged")
 		return err == nil
 	})
 	time.Sleep(time.Second)
 }
 
-// reportsRebuildOf reports whether b has the health problem that the named node must be rebuilt.
-func (b *simMachine) reportsRebuildOf(name string) bool {
-	return slices.ContainsFunc(b.running().clusterHealth.Current().Problems, func(p api.Problem) bool {
+// reportsRebuildOf reports whether m has the health problem that the named node must be rebuilt.
+func (m *simMachine) reportsRebuildOf(name string) bool {
+	return slices.ContainsFunc(m.running().clusterHealth.Current().Problems, func(p api.Problem) bool {
 		return p.Kind == "rebuild-required" && p.Node == name
 	})
 }
 
-func (b *simMachine) wantRefusal(cause string) {
-	b.w.t.Helper()
+func (m *simMachine) wantRefusal(cause string) {
+	m.w.t.Helper()
 	var rebuild *cachefsm.RebuildError
-	if err := b.tryStart(); !errors.As(err, &rebuild) || !strings.Contains(rebuild.Cause, cause) {
-		b.w.t.Fatalf("start of %s = %v, want a RebuildError about %q", b.name, err, cause)
+	if err := m.tryStart(); !errors.As(err, &rebuild) || !strings.Contains(rebuild.Cause, cause) {
+		m.w.t.Fatalf("start of %s = %v, want a RebuildError about %q", m.name, err, cause)
 	}
 }
 

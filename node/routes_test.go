@@ -33,9 +33,9 @@ func routesOfNode(t *testing.T) (routes []host.Route, access apiserver.Access) {
 }
 
 // callAPI sends "METHOD PATH" as a client of the admin socket. It decodes the response into result, or returns it as an error.
-func (b *simMachine) callAPI(line string, result any) error {
+func (m *simMachine) callAPI(line string, result any) error {
 	got := httptest.NewRecorder()
-	apiserver.Handler(b.running().host.Routes()).ServeHTTP(got, apiRequest(line, ""))
+	apiserver.Handler(m.running().host.Routes()).ServeHTTP(got, apiRequest(line, ""))
 	if got.Code != http.StatusOK {
 		failure := new(api.Error)
 		return cmp.Or(json.Unmarshal(got.Body.Bytes(), failure), error(failure))

@@ -53,8 +53,8 @@ type simCluster struct {
 	kills         atomic.Int64 // nodes that were killed or have crashed
 	snapshotEvery int          // see Deps
 
-	mu    sync.Mutex
-	boxes []*simMachine // machine i is at index i-1; modified only by the test goroutine
+	mu       sync.Mutex
+	machines []*simMachine // machine i is at index i-1; modified only by the test goroutine
 
 	expect     int           // cluster-expect for machines added afterwards
 	opInterval time.Duration // pause between the increments of one caller
@@ -98,10 +98,10 @@ func newSimCluster(t *testing.T) *simCluster {
 }
 
 // now returns the virtual time since the test started, for messages.
-func (w *simCluster) now() time.Duration { return time.Since(w.startTime) }
+func (c *simCluster) now() time.Duration { return time.Since(c.startTime) }
 
 // watchLords polls all nodes and fails the test if more than one is lord.
-func (w *simCluster) watchLords(ctx context.Context) {
+func (c *simCluster) watchLords(ctx context.Context) {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -110,16 +110,16 @@ func (w *simCluster) watchLords(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		if lords := w.lords(); len(lords) > 1 {
-			w.t.Errorf("at %v: lords %v, want at most one", w.now(), lords)
+		if lords := c.lords(); len(lords) > 1 {
+			c.t.Errorf("at %v: lords %v, want at most one", c.now(), lords)
 		}
 	}
 }
 
 // lords returns the names of the nodes that currently consider themselves lord.
-func (w *simCluster) lords() []string {
+func (c *simCluster) lords() []string {
 	var names []string
-	for _, b := range w.all() {
+	for _, b := range c.all() {
 		if b.isLord() {
 			names = append(names, b.name)
 		}
@@ -128,105 +128,105 @@ func (w *simCluster) lords() []string {
 }
 
 // add creates machine i without starting it. Its default valor is 10*i.
-func (w *simCluster) add(i int, options ...machineOption) *simMachine {
+func (c *simCluster) add(i int, options ...machineOption) *simMachine {
 	b := &simMachine{
-		w: w, name: fmt.Sprintf("n%d", i), ip: fmt.Sprintf("10.0.%d.%d", i/250, i%250), id: fmt.Sprintf("00000000-0000-4000-8000-%012d", i),
+		w: c, name: fmt.Sprintf("n%d", i), ip: fmt.Sprintf("10.0.%d.%d", i/250, i%250), id: fmt.Sprintf("00000000-0000-4000-8000-%012d", i),
 		clock: memnet.NewClock(1, time.Duration(i)*time.Hour),
 	}
 
 	b.pausable = &pausableClock{Clock: b.clock}
 	b.cfg = &config.Config{
-		Node: b.name, Caches: []cache.Spec{{Name: "c", Items: 100_000}}, Legions: []legion.Config{w.legion},
-		Cluster: cluster.Config{Name: "test", Node: b.name, Expect: w.expect, Secret: testSecret},
+		Node: b.name, Caches: []cache.Spec{{Name: "c", Items: 100_000}}, Legions: []legion.Config{c.legion},
+		Cluster: cluster.Config{Name: "test", Node: b.name, Expect: c.expect, Secret: testSecret},
 	}
 
 	b.cfg.Legions[0].Valor = int64(10 * i)
-	if w.rules != nil {
-		w.rules(b.cfg)
+	if c.rules != nil {
+		c.rules(b.cfg)
 	}
 	for _, o := range options {
 		o(b)
 	}
 
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.boxes = append(w.boxes, b); len(w.boxes) != i {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.machines = append(c.machines, b); len(c.machines) != i {
 		panic("machines are numbered in order")
 	}
 	return b
 }
 
 // start creates and starts machines 1 to n.
-func (w *simCluster) start(n int, options ...machineOption) []*simMachine {
-	w.t.Helper()
+func (c *simCluster) start(n int, options ...machineOption) []*simMachine {
+	c.t.Helper()
 	for i := range n {
-		w.add(i+1, options...)
+		c.add(i+1, options...)
 	}
-	for _, b := range w.all() {
+	for _, b := range c.all() {
 		b.start()
 	}
-	return w.all()
+	return c.all()
 }
 
 // all returns the machines in order.
-func (w *simCluster) all() []*simMachine {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return slices.Clone(w.boxes)
+func (c *simCluster) all() []*simMachine {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.machines)
 }
 
-// box returns machine i, counting from 1.
-func (w *simCluster) box(i int) *simMachine { return w.all()[i-1] }
+// machine returns machine i, counting from 1.
+func (c *simCluster) machine(i int) *simMachine { return c.all()[i-1] }
 
 // startReady starts n machines and waits until they form a cluster with a lord and a working cache.
-func (w *simCluster) startReady(n int, options ...machineOption) []*simMachine {
-	w.t.Helper()
-	all := w.start(n, options...)
-	w.wantLord(20*time.Second, all[n-1])
-	w.eventually(10*time.Second, "all are voters of both groups", func() bool { return w.voters(all...) == n })
+func (c *simCluster) startReady(n int, options ...machineOption) []*simMachine {
+	c.t.Helper()
+	all := c.start(n, options...)
+	c.wantLord(20*time.Second, all[n-1])
+	c.eventually(10*time.Second, "all are voters of both groups", func() bool { return c.voters(all...) == n })
 	return all
 }
 
 // joinList returns the value of cluster-join, which is the same on every machine.
-func (w *simCluster) joinList() []string {
+func (c *simCluster) joinList() []string {
 	var list []string
-	for _, b := range w.all() {
+	for _, b := range c.all() {
 		list = append(list, b.ip+":7400")
 	}
 	return list
 }
 
 // dropAnnouncements turns the loss of all legion announcements on or off. Other traffic is unaffected.
-func (w *simCluster) dropAnnouncements(on bool) {
-	for _, b := range w.all() {
+func (c *simCluster) dropAnnouncements(on bool) {
+	for _, b := range c.all() {
 		b.mu.Lock()
 		b.dropAnnouncements = on
 		b.mu.Unlock()
 	}
 }
 
-func (w *simCluster) stopAll() {
-	w.net.Heal()
+func (c *simCluster) stopAll() {
+	c.net.Heal()
 	var wg sync.WaitGroup
-	for _, b := range w.live() {
+	for _, b := range c.live() {
 		wg.Go(b.stop)
 	}
 	wg.Wait()
 }
 
 // live returns the machines whose node is running.
-func (w *simCluster) live() []*simMachine {
-	return slices.DeleteFunc(w.all(), func(b *simMachine) bool { return b.running() == nil })
+func (c *simCluster) live() []*simMachine {
+	return slices.DeleteFunc(c.all(), func(b *simMachine) bool { return b.running() == nil })
 }
 
 // others returns the live machines except the given ones.
-func (w *simCluster) others(not ...*simMachine) []*simMachine {
-	return slices.DeleteFunc(w.live(), func(b *simMachine) bool { return slices.Contains(not, b) })
+func (c *simCluster) others(not ...*simMachine) []*simMachine {
+	return slices.DeleteFunc(c.live(), func(b *simMachine) bool { return slices.Contains(not, b) })
 }
 
 // leader returns the live machine that considers itself the leader of group, or nil unless there is exactly one.
-func (w *simCluster) leader(group string) (leads *simMachine) {
-	for _, b := range w.live() {
+func (c *simCluster) leader(group string) (leads *simMachine) {
+	for _, b := range c.live() {
 		n := b.running()
 		g := n.control
 		if group == "cache" {
@@ -246,65 +246,65 @@ func (w *simCluster) leader(group string) (leads *simMachine) {
 
 // voters returns the number of voters that all given nodes see in both groups. It returns -1 if the numbers differ or a
 // node lacks the test cache.
-func (w *simCluster) voters(all ...*simMachine) int {
+func (c *simCluster) voters(all ...*simMachine) int {
 	count := -1
 	for _, b := range all {
-		c, _ := b.running().control.Members()
-		k, _ := b.running().cache.Members()
+		control, _ := b.running().control.Members()
+		data, _ := b.running().cache.Members()
 		r, err := b.running().cache.Read(context.Background(), cache.Get("c", ""), false)
 		if err != nil || r.Code == op.NoCache || // nodes create the cache as soon as they can write
-			len(c) != len(k) || count >= 0 && len(c) != count {
+			len(control) != len(data) || count >= 0 && len(control) != count {
 			return -1
 		}
-		count = len(c)
+		count = len(control)
 	}
 	return count
 }
 
 // eventually polls holds in virtual time, and fails the test if it is not true within the given time.
-func (w *simCluster) eventually(within time.Duration, what string, holds func() bool) {
-	w.t.Helper()
+func (c *simCluster) eventually(within time.Duration, what string, holds func() bool) {
+	c.t.Helper()
 	for until := time.Now().Add(within); !holds(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(until) {
-			w.t.Fatalf("at %v: timed out after %v waiting until %s\n%s", w.now(), within, what, w.state())
+			c.t.Fatalf("at %v: timed out after %v waiting until %s\n%s", c.now(), within, what, c.state())
 		}
 	}
 }
 
 // wantLord waits until b is lord and its workload has started.
-func (w *simCluster) wantLord(within time.Duration, b *simMachine) {
-	w.t.Helper()
-	w.eventually(within, b.name+" is lord", b.isLord)
+func (c *simCluster) wantLord(within time.Duration, b *simMachine) {
+	c.t.Helper()
+	c.eventually(within, b.name+" is lord", b.isLord)
 	time.Sleep(30 * time.Millisecond)
 }
 
 // wantNoLord checks that none of the given machines is lord for the given time.
-func (w *simCluster) wantNoLord(during time.Duration, among ...*simMachine) {
-	w.t.Helper()
+func (c *simCluster) wantNoLord(during time.Duration, among ...*simMachine) {
+	c.t.Helper()
 	for until := time.Now().Add(during); time.Now().Before(until); time.Sleep(10 * time.Millisecond) {
 		for _, b := range among {
 			if b.isLord() {
-				w.t.Fatalf("at %v: %s is lord, want no lord\n%s", w.now(), b.name, w.state())
+				c.t.Fatalf("at %v: %s is lord, want no lord\n%s", c.now(), b.name, c.state())
 			}
 		}
 	}
 }
 
 // wantStableLord checks that b remains lord, in the same epoch, for the given time.
-func (w *simCluster) wantStableLord(during time.Duration, b *simMachine) {
-	w.t.Helper()
+func (c *simCluster) wantStableLord(during time.Duration, b *simMachine) {
+	c.t.Helper()
 	epoch := b.epoch()
 	for until := time.Now().Add(during); time.Now().Before(until); time.Sleep(10 * time.Millisecond) {
 		if !b.isLord() || b.epoch() != epoch {
-			w.t.Fatalf("at %v: %s lost epoch %d\n%s", w.now(), b.name, epoch, w.state())
+			c.t.Fatalf("at %v: %s lost epoch %d\n%s", c.now(), b.name, epoch, c.state())
 		}
 	}
 }
 
 // state describes all nodes, for failure messages.
-func (w *simCluster) state() string {
+func (c *simCluster) state() string {
 	var s strings.Builder
-	for _, b := range w.all() {
+	for _, b := range c.all() {
 		n := b.running()
 		if n == nil {
 			fmt.Fprintf(&s, "%s is off\n", b.name)

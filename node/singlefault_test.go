@@ -51,7 +51,7 @@ func (l roleLayout) faults() (faults []singleFault) {
 			"slow-disk":   func(b *simMachine) { b.disk.setLatency(600 * time.Millisecond) },
 			"failed-disk": func(b *simMachine) { b.disk.failed.Store(true) },
 		} {
-			faults = append(faults, singleFault{fmt.Sprintf("%s-n%d", name, i), i, func(w *simCluster) { inject(w.box(i)) }})
+			faults = append(faults, singleFault{fmt.Sprintf("%s-n%d", name, i), i, func(w *simCluster) { inject(w.machine(i)) }})
 		}
 
 		from := fmt.Sprint("n", i)
@@ -87,14 +87,14 @@ func TestSingleFaultSparesHealthyNodes(t *testing.T) {
 	}
 }
 
-func (w *simCluster) runSingleFault(layout roleLayout, fault singleFault, seed uint64) {
-	w.net.Seed(seed)
-	w.expect = layout.voters
-	w.legion.Quorum = layout.voters/2 + 1
-	w.legion.QuorumIsDefault = true
-	w.legion.NoPreempt = true
-	w.rules = withLimits("name=a,rate=1000/m,allowance=off,unavailable=closed")
-	all := w.startReady(layout.voters, func(b *simMachine) { b.disk.setLatency(2 * time.Millisecond) })
+func (c *simCluster) runSingleFault(layout roleLayout, fault singleFault, seed uint64) {
+	c.net.Seed(seed)
+	c.expect = layout.voters
+	c.legion.Quorum = layout.voters/2 + 1
+	c.legion.QuorumIsDefault = true
+	c.legion.NoPreempt = true
+	c.rules = withLimits("name=a,rate=1000/m,allowance=off,unavailable=closed")
+	all := c.startReady(layout.voters, func(b *simMachine) { b.disk.setLatency(2 * time.Millisecond) })
 	lord := all[len(all)-1]
 	epoch := lord.epoch()
 
@@ -103,18 +103,18 @@ func (w *simCluster) runSingleFault(layout roleLayout, fault singleFault, seed u
 	for i, b := range all {
 		if i+1 != fault.faulty {
 			healthy = append(healthy, b)
-			holders[b] = (&lockUsers{w: w, name: "job-" + b.name}).hold(b, b.name, lock.Options{})
+			holders[b] = (&lockUsers{w: c, name: "job-" + b.name}).hold(b, b.name, lock.Options{})
 		}
 	}
-	defer w.sendSteadyRequests(healthy)()
+	defer c.sendSteadyRequests(healthy)()
 
-	w.makeLeader("cache", w.box(layout.cacheLeader))
-	w.makeLeader("control", w.box(layout.controlLeader))
+	c.makeLeader("cache", c.machine(layout.cacheLeader))
+	c.makeLeader("control", c.machine(layout.controlLeader))
 	time.Sleep(between(rand.New(rand.NewPCG(seed, 0)), time.Second, 2*time.Second))
-	fault.inject(w)
+	fault.inject(c)
 	start := time.Now()
 	if fault.faulty != 0 {
-		defer w.box(fault.faulty).kill()
+		defer c.machine(fault.faulty).kill()
 	}
 
 	var settled string
@@ -122,7 +122,7 @@ func (w *simCluster) runSingleFault(layout roleLayout, fault singleFault, seed u
 		time.Sleep(250 * time.Millisecond)
 		for _, b := range healthy {
 			if !holders[b].running() || (b == lord && (!b.isLord() || b.epoch() != epoch)) {
-				w.t.Fatalf("%v after the fault: a singleton on %s has stopped\n%s", time.Since(start), b.name, w.state())
+				c.t.Fatalf("%v after the fault: a singleton on %s has stopped\n%s", time.Since(start), b.name, c.state())
 			}
 		}
 
@@ -132,19 +132,19 @@ func (w *simCluster) runSingleFault(layout roleLayout, fault singleFault, seed u
 		}
 
 		if now := leaderships(healthy); now != settled {
-			w.t.Fatalf("%v after the fault: the leadership moved from\n%sto\n%s", time.Since(start), settled, now)
+			c.t.Fatalf("%v after the fault: the leadership moved from\n%sto\n%s", time.Since(start), settled, now)
 		}
 		for _, b := range healthy {
 			sent := time.Now()
 			if status := b.get("/a/probe"); status != http.StatusOK || time.Since(sent) > time.Second {
-				w.t.Fatalf("%v after the fault: %s responded %d after %v\n%s", sent.Sub(start), b.name, status, time.Since(sent), w.state())
+				c.t.Fatalf("%v after the fault: %s responded %d after %v\n%s", sent.Sub(start), b.name, status, time.Since(sent), c.state())
 			}
 		}
 	}
 }
 
 // sendSteadyRequests sends two requests per second to each machine, until stop is called.
-func (w *simCluster) sendSteadyRequests(to []*simMachine) (stop func()) {
+func (c *simCluster) sendSteadyRequests(to []*simMachine) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var clients sync.WaitGroup
 	for _, b := range to {

@@ -59,7 +59,7 @@ func TestOperationsWaitForSlowStop(t *testing.T) {
 			return call(outside, "POST /v1/legions/blue/step-down")
 		},
 		"drain":                      func(_ *simCluster, lord *simMachine) error { return call(lord, "POST /v1/drain") },
-		"drain through another node": func(w *simCluster, _ *simMachine) error { return call(w.box(1), "POST /v1/members/n3/drain") },
+		"drain through another node": func(w *simCluster, _ *simMachine) error { return call(w.machine(1), "POST /v1/members/n3/drain") },
 		"leave": func(_ *simCluster, lord *simMachine) error {
 			err := call(lord, "POST /v1/leave")
 			if err == nil {
@@ -93,7 +93,7 @@ func TestOperationsWaitForSlowStop(t *testing.T) {
 				if err := stop(w, lord); err != nil || time.Since(start) < grace {
 					w.t.Errorf("result %v after %v, want success after %v", err, time.Since(start), grace)
 				}
-				w.wantLord(5*time.Second, w.box(2))
+				w.wantLord(5*time.Second, w.machine(2))
 			})
 		})
 	}

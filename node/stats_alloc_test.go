@@ -13,9 +13,9 @@ import (
 // discardWriter is a ResponseWriter that discards the response without allocating.
 type discardWriter struct{ header http.Header }
 
-func (n *discardWriter) Header() http.Header         { return n.header }
-func (n *discardWriter) WriteHeader(int)             {}
-func (n *discardWriter) Write(p []byte) (int, error) { return len(p), nil }
+func (w *discardWriter) Header() http.Header         { return w.header }
+func (w *discardWriter) WriteHeader(int)             {}
+func (w *discardWriter) Write(p []byte) (int, error) { return len(p), nil }
 
 // Recording request statistics adds no allocations to a request.
 func TestRequestObserverDoesNotAllocate(t *testing.T) {

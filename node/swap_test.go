@@ -21,8 +21,8 @@ import (
 )
 
 // swap applies change to a copy of the node's current configuration, and swaps the policy.
-func (b *simMachine) swap(change func(*config.Config)) error {
-	n := b.running()
+func (m *simMachine) swap(change func(*config.Config)) error {
+	n := m.running()
 	n.upgrader.inProgress.Lock()
 	defer n.upgrader.inProgress.Unlock()
 	cfg := *n.policy().cfg

@@ -28,29 +28,29 @@ func withBasicAuth(throttle string) func(*config.Config) {
 }
 
 // login sends a request with basic authentication and returns the status.
-func (b *simMachine) login(client, user, password string) (status int) {
+func (m *simMachine) login(client, user, password string) (status int) {
 	resp := httptest.NewRecorder()
 	req := httptest.NewRequest("GET", "/", nil)
 	req.RemoteAddr = client + ":5"
 	req.SetBasicAuth(user, password)
-	b.running().Handler().ServeHTTP(resp, req)
+	m.running().Handler().ServeHTTP(resp, req)
 	return resp.Code
 }
 
 // wantLogin logs in with the correct password and checks the status.
-func (w *simCluster) wantLogin(b *simMachine, client string, want int) {
-	w.t.Helper()
+func (c *simCluster) wantLogin(b *simMachine, client string, want int) {
+	c.t.Helper()
 	if got := b.login(client, "u", "right"); got != want {
-		w.t.Errorf("at %v: %s: valid login from %s returned %d, want %d", w.now(), b.name, client, got, want)
+		c.t.Errorf("at %v: %s: valid login from %s returned %d, want %d", c.now(), b.name, client, got, want)
 	}
 }
 
 // failLogins makes n failed logins, each as a different user, round-robin over the machines.
-func (w *simCluster) failLogins(n int, client string, on ...*simMachine) {
-	w.t.Helper()
+func (c *simCluster) failLogins(n int, client string, on ...*simMachine) {
+	c.t.Helper()
 	for i := range n {
 		if got := on[i%len(on)].login(client, fmt.Sprint("user", i), "wrong"); got != 401 {
-			w.t.Fatalf("at %v: failure %d on %s returned %d, want 401", w.now(), i+1, on[i%len(on)].name, got)
+			c.t.Fatalf("at %v: failure %d on %s returned %d, want 401", c.now(), i+1, on[i%len(on)].name, got)
 		}
 	}
 }
@@ -164,8 +164,8 @@ func TestMinorityDividesLoginLimitByClusterSize(t *testing.T) {
 
 // failureItemCount returns the number of items in the local replica of the login failure cache, or -1 if the cache does
 // not exist.
-func (b *simMachine) failureItemCount() int {
-	r, _ := b.running().cache.Read(context.Background(), cache.List(), false)
+func (m *simMachine) failureItemCount() int {
+	r, _ := m.running().cache.Read(context.Background(), cache.List(), false)
 	infos, _ := cache.ParseList(r.Bytes)
 	for _, i := range infos {
 		if i.Spec.Name == "auth/failures" {

@@ -14,8 +14,8 @@ import (
 )
 
 // allCounts returns the counters of the node's status, and its Prometheus counters and histograms.
-func (b *simMachine) allCounts() map[string]float64 {
-	counts, n := map[string]float64{}, b.running()
+func (m *simMachine) allCounts() map[string]float64 {
+	counts, n := map[string]float64{}, m.running()
 	status := n.Status()
 	for _, c := range status.Counters {
 		counts[c.Name] = float64(c.Value)
@@ -23,9 +23,9 @@ func (b *simMachine) allCounts() map[string]float64 {
 	counts["status alarm"], counts["status limit"] = float64(status.Alarms[0].Raised), float64(status.Limits[0].Allowed)
 
 	var listed []api.Limit
-	b.w.wantNoError(b.callAPI("GET /v1/limits", &listed))
+	m.w.wantNoError(m.callAPI("GET /v1/limits", &listed))
 	counts["limit list"] = float64(listed[0].Allowed)
-	for _, node := range n.limiter.Counts(b.w.t.Context()).Nodes {
+	for _, node := range n.limiter.Counts(m.w.t.Context()).Nodes {
 		counts["limit counts"] += float64(node.Limits[0].Allowed)
 	}
 

@@ -15,13 +15,13 @@ import (
 // Touching a file on one node runs the command once on every node, including one that was partitioned at the time.
 func TestClusterTouchRunsOnceOnEveryNode(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		boxes := w.startReady(3)
+		machines := w.startReady(3)
 		ran := make([]int, 3)
 		var mu sync.Mutex
 		ctx, cancel := context.WithCancel(w.t.Context())
 		var components sync.WaitGroup
 
-		for i, b := range boxes {
+		for i, b := range machines {
 			run := func(context.Context, daemons.Job) daemons.JobResult {
 				mu.Lock()
 				defer mu.Unlock()
@@ -56,11 +56,11 @@ func TestClusterTouchRunsOnceOnEveryNode(t *testing.T) {
 		}
 
 		want("before", 0, 0, 0)
-		touchOn(boxes[0])
+		touchOn(machines[0])
 		want("after a touch", 1, 1, 1)
-		w.net.Isolate(boxes[2].name)
+		w.net.Isolate(machines[2].name)
 		time.Sleep(5 * time.Second)
-		touchOn(boxes[1])
+		touchOn(machines[1])
 
 		want("during a partition", 2, 2, 1)
 		w.net.Heal()

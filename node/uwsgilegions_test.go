@@ -41,24 +41,24 @@ type externalMember struct {
 	stop func()
 }
 
-func (w *simCluster) testCipher() *uwsgilegion.Cipher {
-	c, err := uwsgilegion.NewCipher("aes-128-cbc", "word", "")
+func (c *simCluster) testCipher() *uwsgilegion.Cipher {
+	cipher, err := uwsgilegion.NewCipher("aes-128-cbc", "word", "")
 	if err != nil {
-		w.t.Fatal(err)
+		c.t.Fatal(err)
 	}
-	return c
+	return cipher
 }
 
-func (w *simCluster) startExternal(valor int) *externalMember {
-	cfg := uwsgilegion.Config{Legion: "blue", Name: "old", Cipher: w.testCipher(), Valor: valor, Scroll: "old scroll", Freq: time.Second, Tolerance: 4 * time.Second}
+func (c *simCluster) startExternal(valor int) *externalMember {
+	cfg := uwsgilegion.Config{Legion: "blue", Name: "old", Cipher: c.testCipher(), Valor: valor, Scroll: "old scroll", Freq: time.Second, Tolerance: 4 * time.Second}
 	for _, node := range legionNodes {
 		cfg.Addr, _ = uwsgilegion.ParseAddr(node) // the last one is its own
 		cfg.Nodes = append(cfg.Nodes, cfg.Addr)
 	}
 
-	m, err := uwsgilegion.Open(cfg, uwsgilegion.Deps{Clock: w.box(1).clock, ListenPacket: w.net.Host("old", externalIP).ListenPacket}, nil)
+	m, err := uwsgilegion.Open(cfg, uwsgilegion.Deps{Clock: c.machine(1).clock, ListenPacket: c.net.Host("old", externalIP).ListenPacket}, nil)
 	if err != nil {
-		w.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 
 	ctx, cancel := context.WithCancel(context.Background())
@@ -77,7 +77,7 @@ func (w *simCluster) startExternal(valor int) *externalMember {
 	})
 
 	e := &externalMember{m, func() { cancel(); wg.Wait() }}
-	w.t.Cleanup(e.stop)
+	c.t.Cleanup(e.stop)
 	return e
 }
 
@@ -91,20 +91,20 @@ func (e *externalMember) valors() string {
 	return strings.Join(all, " ")
 }
 
-func (b *simMachine) legionStatus() api.Legion { return b.running().Status().Legions[0] }
+func (m *simMachine) legionStatus() api.Legion { return m.running().Status().Legions[0] }
 
 // wantShownLord waits until the status of every live machine names the given lord.
-func (w *simCluster) wantShownLord(name string) {
-	w.t.Helper()
-	w.eventually(20*time.Second, "every status shows "+name+" as lord", func() bool {
-		return !slices.ContainsFunc(w.live(), func(b *simMachine) bool { return b.legionStatus().Lord != name })
+func (c *simCluster) wantShownLord(name string) {
+	c.t.Helper()
+	c.eventually(20*time.Second, "every status shows "+name+" as lord", func() bool {
+		return !slices.ContainsFunc(c.live(), func(b *simMachine) bool { return b.legionStatus().Lord != name })
 	})
 }
 
-func (w *simCluster) wantEvent(b *simMachine, kind, text string) {
-	w.t.Helper()
-	w.eventually(10*time.Second, "the history has "+kind+" "+text, func() bool {
-		return slices.ContainsFunc(b.running().events.List(w.t.Context(), api.EventsRequest{}).Events, func(e api.Event) bool {
+func (c *simCluster) wantEvent(b *simMachine, kind, text string) {
+	c.t.Helper()
+	c.eventually(10*time.Second, "the history has "+kind+" "+text, func() bool {
+		return slices.ContainsFunc(b.running().events.List(c.t.Context(), api.EventsRequest{}).Events, func(e api.Event) bool {
 			return e.Kind == kind && strings.Contains(e.Message, text)
 		})
 	})

@@ -52,10 +52,10 @@ func sampleRequest() *http.Request {
 // discardWriter is a ResponseWriter that does not allocate.
 type discardWriter struct{ header http.Header }
 
-func (n *discardWriter) Header() http.Header               { return n.header }
-func (n *discardWriter) WriteHeader(int)                   {}
-func (n *discardWriter) Write(p []byte) (int, error)       { return len(p), nil }
-func (n *discardWriter) WriteString(s string) (int, error) { return len(s), nil }
+func (w *discardWriter) Header() http.Header               { return w.header }
+func (w *discardWriter) WriteHeader(int)                   {}
+func (w *discardWriter) Write(p []byte) (int, error)       { return len(p), nil }
+func (w *discardWriter) WriteString(s string) (int, error) { return len(s), nil }
 
 // A rule that does not match does not allocate.
 func TestNonMatchingRulesDoNotAllocate(t *testing.T) {

@@ -107,9 +107,9 @@ type blockedWriter struct {
 	reads chan struct{}
 }
 
-func (s blockedWriter) Write(p []byte) (int, error) {
-	<-s.reads
-	return s.ResponseRecorder.Write(p)
+func (w blockedWriter) Write(p []byte) (int, error) {
+	<-w.reads
+	return w.ResponseRecorder.Write(p)
 }
 
 // Responses buffered for slow clients stay within the shared budget.

@@ -15,11 +15,11 @@ import (
 type panicDetector struct{ t *testing.T }
 
 func (panicDetector) Enabled(context.Context, slog.Level) bool { return true }
-func (a panicDetector) WithAttrs([]slog.Attr) slog.Handler     { return a }
-func (a panicDetector) WithGroup(string) slog.Handler          { return a }
-func (a panicDetector) Handle(_ context.Context, r slog.Record) error {
+func (d panicDetector) WithAttrs([]slog.Attr) slog.Handler     { return d }
+func (d panicDetector) WithGroup(string) slog.Handler          { return d }
+func (d panicDetector) Handle(_ context.Context, r slog.Record) error {
 	if strings.HasPrefix(r.Message, "panic") {
-		r.Attrs(func(attr slog.Attr) bool { a.t.Errorf("%s: %s", r.Message, attr); return true })
+		r.Attrs(func(attr slog.Attr) bool { d.t.Errorf("%s: %s", r.Message, attr); return true })
 	}
 	return nil
 }

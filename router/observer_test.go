@@ -11,9 +11,9 @@ import (
 // recordingObserver is an Observer that records how each request finished.
 type recordingObserver struct{ ends []string }
 
-func (w *recordingObserver) RequestStarted(r *Request) { r.ObserverSlot++ }
+func (o *recordingObserver) RequestStarted(r *Request) { r.ObserverSlot++ }
 
-func (w *recordingObserver) RequestFinished(r *Request) {
+func (o *recordingObserver) RequestFinished(r *Request) {
 	source := map[ResponseSource]string{SourceHandler: "handler", SourceRules: "rules", SourceFile: "file"}[r.Source]
 	if !r.CountsInStats() {
 		source = "not counted"
@@ -21,7 +21,7 @@ func (w *recordingObserver) RequestFinished(r *Request) {
 	if r.StartTime().After(time.Now()) {
 		source = "in the future"
 	}
-	w.ends = append(w.ends, source+" "+http.StatusText(r.Status()))
+	o.ends = append(o.ends, source+" "+http.StatusText(r.Status()))
 }
 
 // The Observer sees the end of every request, including one whose response is aborted.

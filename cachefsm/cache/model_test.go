@@ -188,13 +188,13 @@ func (m *referenceModel) observableState() (seen []op.Result) {
 	return seen
 }
 
-func (it modelItem) get(at time.Duration) op.Result {
-	r := op.Result{Bytes: []byte(it.value)}
-	if it.isNum {
-		r = op.Result{IsNum: true, Num: it.num, Bytes: []byte(strconv.FormatInt(it.num, 10))}
+func (i modelItem) get(at time.Duration) op.Result {
+	r := op.Result{Bytes: []byte(i.value)}
+	if i.isNum {
+		r = op.Result{IsNum: true, Num: i.num, Bytes: []byte(strconv.FormatInt(i.num, 10))}
 	}
-	if it.expiry != 0 {
-		r.TTL = it.expiry - at
+	if i.expiry != 0 {
+		r.TTL = i.expiry - at
 	}
 	return r
 }

@@ -76,47 +76,47 @@ type referenceTable struct {
 	fence uint64
 }
 
-func (n *referenceTable) apply(index int, s logEntry) op.Code {
-	maps.DeleteFunc(n.locks, func(_ string, l Lock) bool { return l.Expires.UnixNano() <= int64(s.at) })
+func (rt *referenceTable) apply(index int, s logEntry) op.Code {
+	maps.DeleteFunc(rt.locks, func(_ string, l Lock) bool { return l.Expires.UnixNano() <= int64(s.at) })
 	r := op.NewReader(s.op)
 	switch r.Byte() {
 	case kindFence:
-		n.fence = uint64(index)
+		rt.fence = uint64(index)
 	case kindCreate:
 		fence := r.Uvarint()
 		l := readLock(&r, func(int) string { return string(r.Bytes()) })
-		if _, ok := n.locks[l.Token]; ok {
+		if _, ok := rt.locks[l.Token]; ok {
 			return op.Invalid
 		}
-		if fence != n.fence {
+		if fence != rt.fence {
 			return op.Refused
 		}
-		for _, o := range n.locks {
+		for _, o := range rt.locks {
 			if (o.Covers(l.Path) || l.Covers(o.Path)) && !(o.Shared && l.Shared) {
 				return op.Exists
 			}
 		}
 		l.Expires = time.Unix(0, int64(s.at)).Add(l.TTL)
-		n.locks[l.Token] = l
+		rt.locks[l.Token] = l
 	case kindRefresh, kindUnlock:
-		l, ok := n.locks[string(r.Bytes())]
+		l, ok := rt.locks[string(r.Bytes())]
 		if path := string(r.Bytes()); !ok || !l.Covers(path) {
 			return op.NotFound
 		}
 		if l.Principal != string(r.Bytes()) {
 			return op.Refused
 		}
-		if delete(n.locks, l.Token); s.op[0] == kindRefresh {
+		if delete(rt.locks, l.Token); s.op[0] == kindRefresh {
 			l.TTL = min(time.Duration(r.Uvarint()), maxTTL)
 			l.Expires = time.Unix(0, int64(s.at)).Add(l.TTL)
-			n.locks[l.Token] = l
+			rt.locks[l.Token] = l
 		}
 	case kindDrop:
 		fence, path, self := r.Uvarint(), string(r.Bytes()), r.Byte() != 0
-		if fence != n.fence {
+		if fence != rt.fence {
 			return op.Refused
 		}
-		maps.DeleteFunc(n.locks, func(_ string, l Lock) bool { return strings.HasPrefix(l.Path, path+"/") || self && l.Path == path })
+		maps.DeleteFunc(rt.locks, func(_ string, l Lock) bool { return strings.HasPrefix(l.Path, path+"/") || self && l.Path == path })
 	}
 	return op.OK
 }

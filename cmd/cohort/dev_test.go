@@ -86,14 +86,14 @@ func startDev(t *testing.T, path string, args ...string) *devProcess {
 }
 
 // waitForLine waits for a line that matches expr. It returns all lines so far and the submatches.
-func (s *devProcess) waitForLine(expr string) (lines, groups []string) {
-	s.t.Helper()
+func (p *devProcess) waitForLine(expr string) (lines, groups []string) {
+	p.t.Helper()
 	re := regexp.MustCompile(expr)
 	deadline := time.After(processTimeout)
 	for seen := 0; ; {
-		s.mu.Lock()
-		lines, more := s.lines, s.more
-		s.mu.Unlock()
+		p.mu.Lock()
+		lines, more := p.lines, p.more
+		p.mu.Unlock()
 
 		for ; seen < len(lines); seen++ {
 			if groups := re.FindStringSubmatch(lines[seen]); groups != nil {
@@ -103,40 +103,40 @@ func (s *devProcess) waitForLine(expr string) (lines, groups []string) {
 
 		select {
 		case <-more:
-		case <-s.done:
-			s.t.Fatalf("cohort dev exited without printing %q", expr)
+		case <-p.done:
+			p.t.Fatalf("cohort dev exited without printing %q", expr)
 		case <-deadline:
-			s.t.Fatalf("cohort dev did not print %q within %s", expr, processTimeout)
+			p.t.Fatalf("cohort dev did not print %q within %s", expr, processTimeout)
 		}
 	}
 }
 
 // waitForFirstNode waits until a node has opened its admin socket, which it does before the cluster forms.
-func (s *devProcess) waitForFirstNode() {
-	s.t.Helper()
-	eventually(s.t, "a node has started", func() bool {
-		found, _ := filepath.Glob(filepath.Join(s.tmp, "*", "n?", api.SocketName))
+func (p *devProcess) waitForFirstNode() {
+	p.t.Helper()
+	eventually(p.t, "a node has started", func() bool {
+		found, _ := filepath.Glob(filepath.Join(p.tmp, "*", "n?", api.SocketName))
 		return len(found) > 0
 	})
 }
 
 // expectCleanExit waits for exit code 0 and checks that no files or processes remain.
-func (s *devProcess) expectCleanExit() {
-	s.t.Helper()
+func (p *devProcess) expectCleanExit() {
+	p.t.Helper()
 	select {
-	case <-s.done:
+	case <-p.done:
 	case <-time.After(processTimeout):
-		s.t.Fatalf("cohort dev did not exit within %s", processTimeout)
+		p.t.Fatalf("cohort dev did not exit within %s", processTimeout)
 	}
 
-	if code := s.cmd.ProcessState.ExitCode(); code != 0 {
-		s.t.Errorf("exit code = %d, want 0", code)
+	if code := p.cmd.ProcessState.ExitCode(); code != 0 {
+		p.t.Errorf("exit code = %d, want 0", code)
 	}
-	if pids := processesWithEnv(s.mark); len(pids) > 0 {
-		s.t.Errorf("%d processes are left: %v", len(pids), commandLines(pids))
+	if pids := processesWithEnv(p.mark); len(pids) > 0 {
+		p.t.Errorf("%d processes are left: %v", len(pids), commandLines(pids))
 	}
-	if left, err := os.ReadDir(s.tmp); err != nil || len(left) > 0 {
-		s.t.Errorf("files are left: %v, %v", left, err)
+	if left, err := os.ReadDir(p.tmp); err != nil || len(left) > 0 {
+		p.t.Errorf("files are left: %v, %v", left, err)
 	}
 }
 

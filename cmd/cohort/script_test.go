@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 // the real home directory.
 type withTemporaryState struct{ *testing.M }
 
-func (m withTemporaryState) Run() int {
+func (s withTemporaryState) Run() int {
 	dir, err := os.MkdirTemp("", "cohort-state-")
 	if err == nil {
 		defer os.RemoveAll(dir)
@@ -43,7 +43,7 @@ func (m withTemporaryState) Run() int {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
-	return m.M.Run()
+	return s.M.Run()
 }
 
 // processTimeout limits every wait for a real process.

@@ -110,10 +110,10 @@ func importTime(n int) setup {
 type interruption func(c *cohortCluster) error
 
 // measure interrupts the node once it is idle, and returns the seconds until it has manyAssignments again.
-func (interrupt interruption) measure(c *cohortCluster) (float64, error) {
+func (i interruption) measure(c *cohortCluster) (float64, error) {
 	c.env.sleep(snapshotDelay)
 	started := time.Now()
-	err := errors.Join(interrupt(c), c.awaitAssignments(manyAssignments))
+	err := errors.Join(i(c), c.awaitAssignments(manyAssignments))
 	return time.Since(started).Seconds(), err
 }
 

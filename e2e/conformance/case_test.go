@@ -67,7 +67,7 @@ func readCase(path string) (*testCase, error) {
 }
 
 // parseSection adds a section to the case, given the words of its header line and its body.
-func (s *testCase) parseSection(words []string, body string) (err error) {
+func (c *testCase) parseSection(words []string, body string) (err error) {
 	options := map[string]string{}
 	for _, word := range words[1:] {
 		if key, value, ok := strings.Cut(word, "="); ok {
@@ -77,9 +77,9 @@ func (s *testCase) parseSection(words []string, body string) (err error) {
 
 	switch words[0] {
 	case "ini":
-		s.ini = body + "\n"
+		c.ini = body + "\n"
 	case "link":
-		s.files = append(s.files, caseFile{path: words[1], link: options["to"]})
+		c.files = append(c.files, caseFile{path: words[1], link: options["to"]})
 	case "file":
 		f := caseFile{path: words[1], mode: 0o644}
 		if mode, ok := options["mode"]; ok {
@@ -90,7 +90,7 @@ func (s *testCase) parseSection(words []string, body string) (err error) {
 			f.mode = os.FileMode(n)
 		}
 		f.data, err = fileData(body, options)
-		s.files = append(s.files, f)
+		c.files = append(c.files, f)
 	case "request":
 		r := &caseRequest{repeat: 1}
 		if n, ok := options["repeat"]; ok {
@@ -104,11 +104,11 @@ func (s *testCase) parseSection(words []string, body string) (err error) {
 			}
 		}
 		r.parts, err = parseRequestParts(body)
-		s.requests = append(s.requests, r)
+		c.requests = append(c.requests, r)
 	case "expect":
-		s.requests[len(s.requests)-1].checks, err = parseExpectations(body)
+		c.requests[len(c.requests)-1].checks, err = parseExpectations(body)
 	case "after":
-		s.after, err = parseExpectations(body)
+		c.after, err = parseExpectations(body)
 	default:
 		err = fmt.Errorf("unknown section")
 	}

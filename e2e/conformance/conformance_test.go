@@ -124,25 +124,25 @@ func fileExists(path string) bool {
 
 // run runs the case against a server command and returns the mismatches. In args, {ini} and {dir} expand to the case's
 // configuration file and directory.
-func (s *testCase) run(t *testing.T, bin string, args ...string) (mismatches []string) {
+func (c *testCase) run(t *testing.T, bin string, args ...string) (mismatches []string) {
 	dir := t.TempDir()
 	port := strconv.Itoa(testenv.FreePort(t))
 	expand := strings.NewReplacer("{dir}", dir, "{port}", port, "{port2}", strconv.Itoa(testenv.FreePort(t)), "{backend}", startBackend(t, httpBackend), "{ubackend}", startBackend(t, uwsgiBackend))
-	ini := s.writeFiles(t, dir, expand)
+	ini := c.writeFiles(t, dir, expand)
 	for i := range args {
-		args[i] = strings.NewReplacer("{ini}", ini+s.keys["ini-suffix"], "{dir}", dir).Replace(args[i])
+		args[i] = strings.NewReplacer("{ini}", ini+c.keys["ini-suffix"], "{dir}", dir).Replace(args[i])
 	}
 
 	v := &caseRunner{dir: dir, expand: expand, anyVersion: bin == cohort, serverProcess: startServer(t, dir, bin, args...)}
-	if s.keys["start"] == "fail" {
+	if c.keys["start"] == "fail" {
 		if !waitUntil(waitTimeout, v.serverProcess.exited) || v.serverProcess.cmd.ProcessState.ExitCode() == 0 {
 			v.fail("the server did not reject the configuration")
 		}
 	} else {
-		v.sendRequests(s, "127.0.0.1:"+port)
+		v.sendRequests(c, "127.0.0.1:"+port)
 	}
 
-	v.compare(s.after, &response{}, 0)
+	v.compare(c.after, &response{}, 0)
 	if len(v.mismatches) > 0 {
 		t.Logf("server log:\n%.4000s", v.serverProcess.logFrom(0))
 	}
@@ -150,14 +150,14 @@ func (s *testCase) run(t *testing.T, bin string, args ...string) (mismatches []s
 }
 
 // writeFiles writes the case's files to dir and returns the path of the configuration.
-func (s *testCase) writeFiles(t *testing.T, dir string, expand *strings.Replacer) string {
-	name := s.keys["ini-name"]
+func (c *testCase) writeFiles(t *testing.T, dir string, expand *strings.Replacer) string {
+	name := c.keys["ini-name"]
 	if name == "" {
 		name = "case.ini"
 	}
 	written := time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
 
-	for _, f := range append(s.files, caseFile{path: name, data: []byte(s.ini), mode: 0o644}) {
+	for _, f := range append(c.files, caseFile{path: name, data: []byte(c.ini), mode: 0o644}) {
 		path := filepath.Join(dir, f.path)
 		must(t, os.MkdirAll(filepath.Dir(path), 0o755))
 		if f.link != "" {
@@ -188,107 +188,107 @@ type caseRunner struct {
 	mismatches []string
 }
 
-func (v *caseRunner) fail(format string, args ...any) {
-	v.mismatches = append(v.mismatches, fmt.Sprintf(format, args...))
+func (cr *caseRunner) fail(format string, args ...any) {
+	cr.mismatches = append(cr.mismatches, fmt.Sprintf(format, args...))
 }
 
 // sendRequests sends the case's requests and checks each response.
-func (v *caseRunner) sendRequests(s *testCase, addr string) {
+func (cr *caseRunner) sendRequests(s *testCase, addr string) {
 	listens := func() bool {
 		conn, err := net.Dial("tcp", addr)
 		if err == nil {
 			conn.Close()
 		}
-		return err == nil || v.exited()
+		return err == nil || cr.exited()
 	}
 
-	if !waitUntil(waitTimeout, listens) || v.exited() {
-		v.fail("the server is not listening")
+	if !waitUntil(waitTimeout, listens) || cr.exited() {
+		cr.fail("the server is not listening")
 		return
 	}
 
 	for i, q := range s.requests {
 		time.Sleep(q.wait) // expiry in another process needs real time
-		logOffset := len(v.logFrom(0))
+		logOffset := len(cr.logFrom(0))
 		var r *response
 		for range q.repeat {
-			r = roundTrip(addr, q, v.expand)
+			r = roundTrip(addr, q, cr.expand)
 		}
 
-		had := len(v.mismatches)
-		v.compare(q.checks, r, logOffset)
-		for j := range v.mismatches[had:] {
-			v.mismatches[had+j] = fmt.Sprintf("request %d: %s", i+1, v.mismatches[had+j])
+		had := len(cr.mismatches)
+		cr.compare(q.checks, r, logOffset)
+		for j := range cr.mismatches[had:] {
+			cr.mismatches[had+j] = fmt.Sprintf("request %d: %s", i+1, cr.mismatches[had+j])
 		}
 	}
 }
 
 // compare checks a response, the log from logOffset onward, and the files against the expectations.
-func (v *caseRunner) compare(checks []expectation, r *response, logOffset int) {
+func (cr *caseRunner) compare(checks []expectation, r *response, logOffset int) {
 	has := func(kind string) bool {
 		return slices.ContainsFunc(checks, func(c expectation) bool { return c.kind == kind })
 	}
 	body, err := r.decodedBody(has("raw"), has("gunzip"))
 	if err != nil || r.err != nil {
-		v.fail("read response: %v %v", r.err, err)
+		cr.fail("read response: %v %v", r.err, err)
 	}
 
 	for _, c := range checks {
-		value := v.expand.Replace(c.value)
+		value := cr.expand.Replace(c.value)
 		switch c.kind {
 		case "status":
-			if got := r.status; got != value && !(v.anyVersion && withoutVersion(got) == withoutVersion(value)) {
-				v.fail("status %q, want %q", got, value)
+			if got := r.status; got != value && !(cr.anyVersion && withoutVersion(got) == withoutVersion(value)) {
+				cr.fail("status %q, want %q", got, value)
 			}
 		case "header", "header~":
 			if got := r.header.Values(c.key); !slices.ContainsFunc(got, func(line string) bool { return matches(c.kind, line, value) }) {
-				v.fail("header %s is %q, want %q", c.key, got, value)
+				cr.fail("header %s is %q, want %q", c.key, got, value)
 			}
 		case "noheader":
 			if got := r.header.Values(c.key); len(got) > 0 {
-				v.fail("header %s is %q, want none", c.key, got)
+				cr.fail("header %s is %q, want none", c.key, got)
 			}
 		case "body", "body~":
 			if !matches(c.kind, string(body), value) {
-				v.fail("body is %.600q, want %.600q", body, value)
+				cr.fail("body is %.600q, want %.600q", body, value)
 			}
 		case "bodylen":
 			if strconv.Itoa(len(body)) != value {
-				v.fail("body length is %d, want %s", len(body), value)
+				cr.fail("body length is %d, want %s", len(body), value)
 			}
 		case "bodysha256":
 			if sum := sha256.Sum256(body); hex.EncodeToString(sum[:]) != value {
-				v.fail("SHA-256 mismatch for the body of %d bytes", len(body))
+				cr.fail("SHA-256 mismatch for the body of %d bytes", len(body))
 			}
 		case "log", "log~", "nolog":
-			v.compareLog(c.kind, value, logOffset)
+			cr.compareLog(c.kind, value, logOffset)
 		case "file", "file~", "nofile":
-			v.compareFile(c.kind, filepath.Join(v.dir, c.key), value)
+			cr.compareFile(c.kind, filepath.Join(cr.dir, c.key), value)
 		}
 	}
 }
 
-func (v *caseRunner) compareLog(kind, value string, logOffset int) {
+func (cr *caseRunner) compareLog(kind, value string, logOffset int) {
 	seen := func() bool {
 		if kind == "log~" {
-			return regexp.MustCompile("(?m)" + value).MatchString(v.logFrom(logOffset))
+			return regexp.MustCompile("(?m)" + value).MatchString(cr.logFrom(logOffset))
 		}
-		return strings.Contains(v.logFrom(logOffset), value)
+		return strings.Contains(cr.logFrom(logOffset), value)
 	}
 
 	if kind == "nolog" {
 		if waitUntil(100*time.Millisecond, seen) {
-			v.fail("the log unexpectedly contains %q", value)
+			cr.fail("the log unexpectedly contains %q", value)
 		}
 	} else if !waitUntil(waitTimeout, seen) {
-		v.fail("the log does not contain %q", value)
+		cr.fail("the log does not contain %q", value)
 	}
 }
 
-func (v *caseRunner) compareFile(kind, path, value string) {
+func (cr *caseRunner) compareFile(kind, path, value string) {
 	if kind == "nofile" {
 		if fileExists(path) {
-			v.fail("file %s unexpectedly exists", path)
+			cr.fail("file %s unexpectedly exists", path)
 		}
 		return
 	}
@@ -299,7 +299,7 @@ func (v *caseRunner) compareFile(kind, path, value string) {
 		return matches(kind, string(got), value)
 	}
 	if !waitUntil(waitTimeout, same) {
-		v.fail("file %s is %.600q, want %.600q", path, got, value)
+		cr.fail("file %s is %.600q, want %.600q", path, got, value)
 	}
 }
 

@@ -307,8 +307,8 @@ type closableBackend struct {
 	closed *int
 }
 
-func (e closableBackend) Probe(context.Context) error { return e.err }
-func (e closableBackend) Close() error                { *e.closed++; return e.err }
+func (b closableBackend) Probe(context.Context) error { return b.err }
+func (b closableBackend) Close() error                { *b.closed++; return b.err }
 
 func TestProbeAndClose(t *testing.T) {
 	stack, closed, down := New(Config{}), 0, errors.New("it is down")

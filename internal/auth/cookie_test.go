@@ -19,7 +19,7 @@ type cookieBackend struct {
 	negotiateBackend
 }
 
-func (s cookieBackend) Authenticate(context.Context, Credentials) Result {
+func (b cookieBackend) Authenticate(context.Context, Credentials) Result {
 	return Result{Outcome: Accept, User: "alice", Groups: []string{"staff", "ops"}, Until: time.Now().Add(10 * time.Hour)}
 }
 

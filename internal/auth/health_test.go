@@ -16,7 +16,7 @@ type backendWithServers struct {
 	servers []*ServerHealth
 }
 
-func (a backendWithServers) Servers() []*ServerHealth { return a.servers }
+func (s backendWithServers) Servers() []*ServerHealth { return s.servers }
 
 // A server failure and its recovery are each logged once, and Stats reports the current state.
 func TestServerHealthChangesAreLoggedOnce(t *testing.T) {

@@ -132,10 +132,10 @@ type fakeInterfaces struct {
 	own []netip.Addr
 }
 
-func (h *fakeInterfaces) Addresses() ([]netip.Addr, error) { return h.own, nil }
+func (i *fakeInterfaces) Addresses() ([]netip.Addr, error) { return i.own, nil }
 
-func (h *fakeInterfaces) SourceAddr(to netip.Addr) (netip.Addr, error) {
-	for _, own := range h.own {
+func (i *fakeInterfaces) SourceAddr(to netip.Addr) (netip.Addr, error) {
+	for _, own := range i.own {
 		if near, _ := own.Prefix(24); near.Contains(to) {
 			return own, nil
 		}

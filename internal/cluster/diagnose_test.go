@@ -22,25 +22,25 @@ func faultAt(kind FaultKind, number int) PeerFault {
 }
 
 // wantFaults waits until each node reports exactly the given faults.
-func (w *testCluster) wantFaults(want map[*testNode][]PeerFault) {
-	w.t.Helper()
+func (tc *testCluster) wantFaults(want map[*testNode][]PeerFault) {
+	tc.t.Helper()
 	deadline := time.Now().Add(faultDeadline)
 	for n, faults := range want {
 		for !slices.Equal(n.PeerFaults(), faults) {
 			if time.Now().After(deadline) {
-				w.t.Fatalf("%s.PeerFaults() = %v, want %v", n.name, n.PeerFaults(), faults)
+				tc.t.Fatalf("%s.PeerFaults() = %v, want %v", n.name, n.PeerFaults(), faults)
 			}
 			time.Sleep(50 * time.Millisecond)
 		}
 	}
 }
 
-func (w *testCluster) wantNoFaults(during time.Duration, nodes ...*testNode) {
-	w.t.Helper()
+func (tc *testCluster) wantNoFaults(during time.Duration, nodes ...*testNode) {
+	tc.t.Helper()
 	for until := time.Now().Add(during); time.Now().Before(until); time.Sleep(100 * time.Millisecond) {
 		for _, n := range nodes {
 			if faults := n.PeerFaults(); faults != nil {
-				w.t.Fatalf("%s.PeerFaults() = %v, want none", n.name, faults)
+				tc.t.Fatalf("%s.PeerFaults() = %v, want none", n.name, faults)
 			}
 		}
 	}

@@ -64,13 +64,13 @@ func FuzzHello(f *testing.F) {
 }
 
 // twoNodes starts n1 and n2 and waits until they see each other.
-func (w *testCluster) twoNodes(prepare func(a, b *testNode)) (a, b *testNode) {
-	w.t.Helper()
-	a, b = w.node(1), w.node(2)
+func (tc *testCluster) twoNodes(prepare func(a, b *testNode)) (a, b *testNode) {
+	tc.t.Helper()
+	a, b = tc.node(1), tc.node(2)
 	prepare(a, b)
 	a.run()
 	b.run()
-	w.wantAlive(3*time.Second, "n1 n2", a, b)
+	tc.wantAlive(3*time.Second, "n1 n2", a, b)
 	return a, b
 }
 

@@ -330,9 +330,9 @@ func (l *logRecorder) count(what string) (n int) {
 }
 
 // recordLogs makes all nodes created from now on log to the returned recorder.
-func (w *testCluster) recordLogs() *logRecorder {
+func (tc *testCluster) recordLogs() *logRecorder {
 	l := &logRecorder{}
-	w.log = slog.New(slog.NewTextHandler(l, nil))
+	tc.log = slog.New(slog.NewTextHandler(l, nil))
 	return l
 }
 

@@ -12,9 +12,9 @@ import (
 const kindSlow = 9
 
 // startWithSlowHandler starts two linked nodes. The second answers kindSlow after two seconds.
-func (w *testCluster) startWithSlowHandler() (a, b *testNode) {
-	a = w.node(1).run()
-	b = w.node(2)
+func (tc *testCluster) startWithSlowHandler() (a, b *testNode) {
+	a = tc.node(1).run()
+	b = tc.node(2)
 	b.Handle(kindSlow, func(context.Context, string, []byte) ([]byte, error) {
 		time.Sleep(2 * time.Second)
 		return nil, nil
@@ -22,25 +22,25 @@ func (w *testCluster) startWithSlowHandler() (a, b *testNode) {
 	b.run()
 
 	time.Sleep(3 * time.Second)
-	w.wantCall(a, b)
+	tc.wantCall(a, b)
 	return a, b
 }
 
-func (w *testCluster) wantStaysLinked(d time.Duration, a, b *testNode) {
-	w.t.Helper()
+func (tc *testCluster) wantStaysLinked(d time.Duration, a, b *testNode) {
+	tc.t.Helper()
 	for until := time.Now().Add(d); time.Now().Before(until); time.Sleep(10 * time.Millisecond) {
 		if !a.Linked(b.id.ID, b.dialer.incarnation) {
-			w.t.Fatal("the nodes are not linked")
+			tc.t.Fatal("the nodes are not linked")
 		}
 	}
 }
 
-func (w *testCluster) dialStream(a, b *testNode) net.Conn {
-	w.t.Helper()
+func (tc *testCluster) dialStream(a, b *testNode) net.Conn {
+	tc.t.Helper()
 	b.Streams('S')
 	conn, err := a.Streams('S').Dial(b.id.ID, time.Second)
 	if err != nil {
-		w.t.Fatal(err)
+		tc.t.Fatal(err)
 	}
 	return conn
 }

@@ -90,19 +90,19 @@ func identityAt(number int, counter uint32) *Identity {
 }
 
 // node creates node number n, with an echo handler and a gossip handler.
-func (w *testCluster) node(n int, options ...nodeOption) *testNode {
-	w.t.Helper()
+func (tc *testCluster) node(n int, options ...nodeOption) *testNode {
+	tc.t.Helper()
 	s := nodeSetup{ip: ipOf(n), id: identity(n), keys: testKeys()}
 	for _, o := range options {
 		o(&s)
 	}
 
 	name := cmp.Or(s.name, nameOf(n))
-	node := &testNode{w: w, name: name, host: w.net.Host(nameOf(n), s.ip), exited: make(chan struct{}), announcements: &testGossip{}}
-	cfg := Config{Name: "test", Node: name, Bind: ":7400", Join: w.seed, Secret: "checked elsewhere"}
-	c, err := Open(cfg, s.id, s.keys, s.meta, node.host, w.log.With("node", name))
+	node := &testNode{w: tc, name: name, host: tc.net.Host(nameOf(n), s.ip), exited: make(chan struct{}), announcements: &testGossip{}}
+	cfg := Config{Name: "test", Node: name, Bind: ":7400", Join: tc.seed, Secret: "checked elsewhere"}
+	c, err := Open(cfg, s.id, s.keys, s.meta, node.host, tc.log.With("node", name))
 	if err != nil {
-		w.t.Fatal(err)
+		tc.t.Fatal(err)
 	}
 
 	node.Cluster = c
@@ -137,11 +137,11 @@ func (n *testNode) kill() {
 }
 
 // start runs nodes 1 to count.
-func (w *testCluster) start(count int) []*testNode {
-	w.t.Helper()
+func (tc *testCluster) start(count int) []*testNode {
+	tc.t.Helper()
 	var nodes []*testNode
 	for i := range count {
-		nodes = append(nodes, w.node(i+1).run())
+		nodes = append(nodes, tc.node(i+1).run())
 	}
 	return nodes
 }
@@ -153,51 +153,51 @@ type testGossip struct {
 	seq    map[string]int
 }
 
-func (s *testGossip) Merge(msg []byte) (string, bool) {
+func (g *testGossip) Merge(msg []byte) (string, bool) {
 	var key, text string
 	var seq int
 	if n, _ := fmt.Sscanf(string(msg), "%s %d %s", &key, &seq, &text); n != 3 {
 		return "", false
 	}
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.seq == nil {
-		s.seq, s.newest = map[string]int{}, map[string]string{}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.seq == nil {
+		g.seq, g.newest = map[string]int{}, map[string]string{}
 	}
 
-	if seq <= s.seq[key] {
+	if seq <= g.seq[key] {
 		return key, false
 	}
-	s.seq[key], s.newest[key] = seq, string(msg)
+	g.seq[key], g.newest[key] = seq, string(msg)
 	return key, true
 }
 
-func (s *testGossip) State() [][]byte {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (g *testGossip) State() [][]byte {
+	g.mu.Lock()
+	defer g.mu.Unlock()
 	var out [][]byte
-	for _, m := range s.newest {
+	for _, m := range g.newest {
 		out = append(out, []byte(m))
 	}
 	return out
 }
 
-func (s *testGossip) get(key string) string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.newest[key]
+func (g *testGossip) get(key string) string {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.newest[key]
 }
 
 // eventually waits in virtual time for a condition.
-func (w *testCluster) eventually(within time.Duration, what string, holds func() bool) {
-	w.t.Helper()
+func (tc *testCluster) eventually(within time.Duration, what string, holds func() bool) {
+	tc.t.Helper()
 	for until := time.Now().Add(within); ; time.Sleep(20 * time.Millisecond) {
 		if holds() {
 			return
 		}
 		if time.Now().After(until) {
-			w.t.Fatalf("timed out after %s waiting until %s", within, what)
+			tc.t.Fatalf("timed out after %s waiting until %s", within, what)
 		}
 	}
 }
@@ -214,20 +214,20 @@ func aliveNames(n *testNode) string {
 	return strings.Join(names, " ")
 }
 
-func (w *testCluster) wantAlive(within time.Duration, want string, nodes ...*testNode) {
-	w.t.Helper()
+func (tc *testCluster) wantAlive(within time.Duration, want string, nodes ...*testNode) {
+	tc.t.Helper()
 	for _, n := range nodes {
-		w.eventually(within, n.name+" sees "+want+"; it sees "+aliveNames(n), func() bool { return aliveNames(n) == want })
+		tc.eventually(within, n.name+" sees "+want+"; it sees "+aliveNames(n), func() bool { return aliveNames(n) == want })
 	}
 }
 
-func (w *testCluster) wantCall(from, to *testNode) {
-	w.t.Helper()
+func (tc *testCluster) wantCall(from, to *testNode) {
+	tc.t.Helper()
 	synctest.Wait() // a node shows a change of membership just before it replaces the connection
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
 	got, err := from.Call(ctx, to.id.ID, 1, []byte("hi"))
 	if want := from.id.ID + " hi"; err != nil || string(got) != want {
-		w.t.Fatalf("%s.Call(%s) = %q, %v; want %q", from.name, to.name, got, err, want)
+		tc.t.Fatalf("%s.Call(%s) = %q, %v; want %q", from.name, to.name, got, err, want)
 	}
 }

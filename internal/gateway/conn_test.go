@@ -267,8 +267,8 @@ func TestHandlerCanShortenWriteDeadline(t *testing.T) {
 // readerFromConn is a connection that implements io.ReaderFrom, as TCP connections do.
 type readerFromConn struct{ net.Conn }
 
-func (d readerFromConn) ReadFrom(src io.Reader) (int64, error) {
-	return io.Copy(struct{ io.Writer }{d.Conn}, src)
+func (c readerFromConn) ReadFrom(src io.Reader) (int64, error) {
+	return io.Copy(struct{ io.Writer }{c.Conn}, src)
 }
 
 // A client that reads slowly but steadily receives the whole file.

@@ -43,11 +43,11 @@ func startRun(t *testing.T, sockets map[string]*os.File, handler http.HandlerFun
 	return p
 }
 
-func (p *gatewayRun) shutdown() {
-	p.t.Helper()
-	p.stop()
-	if err := <-p.done; err != nil {
-		p.t.Errorf("Run = %v", err)
+func (r *gatewayRun) shutdown() {
+	r.t.Helper()
+	r.stop()
+	if err := <-r.done; err != nil {
+		r.t.Errorf("Run = %v", err)
 	}
 }
 

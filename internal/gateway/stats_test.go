@@ -55,11 +55,11 @@ type listenerWatcher struct {
 	done    chan string
 }
 
-func (s *listenerWatcher) RequestStarted(*router.Request) {}
+func (w *listenerWatcher) RequestStarted(*router.Request) {}
 
-func (s *listenerWatcher) RequestFinished(r *router.Request) {
-	at := s.gateway.ListenerIndex(r.Context())
-	s.done <- []string{"-1", "0", "1"}[at+1] + " " + map[router.ResponseSource]string{router.SourceHandler: "handler", router.SourceRules: "rules", router.SourceFile: "file"}[r.Source]
+func (w *listenerWatcher) RequestFinished(r *router.Request) {
+	at := w.gateway.ListenerIndex(r.Context())
+	w.done <- []string{"-1", "0", "1"}[at+1] + " " + map[router.ResponseSource]string{router.SourceHandler: "handler", router.SourceRules: "rules", router.SourceFile: "file"}[r.Source]
 }
 
 // Request body bytes are counted per listener, for both fixed-length and chunked bodies.

@@ -131,9 +131,9 @@ func TestQuotaLimitsUnfinishedUploads(t *testing.T) {
 // blockingReader signals that it was reached, waits to be resumed and then returns EOF.
 type blockingReader struct{ reached, resume chan struct{} }
 
-func (g *blockingReader) Read([]byte) (int, error) {
-	close(g.reached)
-	<-g.resume
+func (r *blockingReader) Read([]byte) (int, error) {
+	close(r.reached)
+	<-r.resume
 	return 0, io.EOF
 }
 

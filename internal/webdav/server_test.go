@@ -141,8 +141,8 @@ type cancelOnCopyContext struct {
 	dir string
 }
 
-func (s cancelOnCopyContext) Err() error {
-	copies, _ := filepath.Glob(filepath.Join(s.dir, tempPrefix+"*"))
+func (c cancelOnCopyContext) Err() error {
+	copies, _ := filepath.Glob(filepath.Join(c.dir, tempPrefix+"*"))
 	for _, name := range copies {
 		if info, err := os.Stat(name); err == nil && info.Size() > 0 {
 			return context.Canceled

@@ -34,21 +34,21 @@ type syncClient struct {
 }
 
 // follow runs one sync-collection report against s and fetches the changed objects.
-func (r *syncClient) follow(s *testShare, limit int) (more bool) {
-	changes, token, more := s.sync("/dav/b", r.token, limit)
-	r.token = token
+func (c *syncClient) follow(s *testShare, limit int) (more bool) {
+	changes, token, more := s.sync("/dav/b", c.token, limit)
+	c.token = token
 	for _, name := range changes {
 		if gone, ok := strings.CutPrefix(name, "-"); ok {
-			delete(r.entries, gone)
+			delete(c.entries, gone)
 			continue
 		}
 
 		data, err := os.ReadFile(filepath.Join(s.dir, "b", name))
 		if errors.Is(err, fs.ErrNotExist) {
-			delete(r.entries, name)
+			delete(c.entries, name)
 			continue
 		}
-		r.entries[name] = string(data)
+		c.entries[name] = string(data)
 	}
 	return more
 }

@@ -26,27 +26,27 @@ func newHolderScript(t *testing.T) *holderScript {
 	}}
 }
 
-func (p *holderScript) record(out []Action) []Action {
-	p.all = append(p.all, out...)
+func (s *holderScript) record(out []Action) []Action {
+	s.all = append(s.all, out...)
 	return out
 }
 
-func (p *holderScript) step(d time.Duration) []Action {
-	return p.record(p.h.Step(readingAt(d), p.s, Intent{}))
+func (s *holderScript) step(d time.Duration) []Action {
+	return s.record(s.h.Step(readingAt(d), s.s, Intent{}))
 }
 
-func (p *holderScript) reply(d time.Duration, seq uint64, code op.Code) []Action {
-	return p.record(p.h.OnRenewalReply(readingAt(d), 7, seq, code))
+func (s *holderScript) reply(d time.Duration, seq uint64, code op.Code) []Action {
+	return s.record(s.h.OnRenewalReply(readingAt(d), 7, seq, code))
 }
 
 // becomeLord makes the holder lord at time 0, with its workload running.
-func (p *holderScript) becomeLord() {
-	p.step(0)
-	p.reply(time.Millisecond, 1, op.OK)
-	p.s.Phase, p.s.RenewSeq = lord.Held, 1
-	p.record(p.h.OnWorkloadStarted(readingAt(2*time.Millisecond), 7, true))
-	if p.h.phase != Lord || p.h.workload != workloadUp {
-		p.t.Fatalf("phase %d, workload %d after the first reply", p.h.phase, p.h.workload)
+func (s *holderScript) becomeLord() {
+	s.step(0)
+	s.reply(time.Millisecond, 1, op.OK)
+	s.s.Phase, s.s.RenewSeq = lord.Held, 1
+	s.record(s.h.OnWorkloadStarted(readingAt(2*time.Millisecond), 7, true))
+	if s.h.phase != Lord || s.h.workload != workloadUp {
+		s.t.Fatalf("phase %d, workload %d after the first reply", s.h.phase, s.h.workload)
 	}
 }
 
@@ -59,15 +59,15 @@ func hasAction(list []Action, do ActionKind) bool {
 	return false
 }
 
-func (p *holderScript) want(list []Action, does ...ActionKind) {
-	p.t.Helper()
+func (s *holderScript) want(list []Action, does ...ActionKind) {
+	s.t.Helper()
 	for _, do := range does {
 		if !hasAction(list, do) {
-			p.t.Errorf("%+v, want it to contain %d", list, do)
+			s.t.Errorf("%+v, want it to contain %d", list, do)
 		}
 	}
 	if len(does) == 0 && len(list) > 0 {
-		p.t.Errorf("%+v, want nothing", list)
+		s.t.Errorf("%+v, want nothing", list)
 	}
 }
 
@@ -393,10 +393,10 @@ func TestHolderAlignsRenewalsWithoutDelayingThem(t *testing.T) {
 	}
 }
 
-// afterUpgrade returns a new holder that resumes from the handoff of p's holder, and its first actions.
-func (p *holderScript) afterUpgrade(d time.Duration) (*holderScript, []Action) {
-	next := &holderScript{t: p.t, h: NewHolder("blue", "c", testIncarnation, true), s: p.s}
-	return next, next.record(next.h.Resume(readingAt(d), p.h.Handoff()))
+// afterUpgrade returns a new holder that resumes from the handoff of the script's holder, and its first actions.
+func (s *holderScript) afterUpgrade(d time.Duration) (*holderScript, []Action) {
+	next := &holderScript{t: s.t, h: NewHolder("blue", "c", testIncarnation, true), s: s.s}
+	return next, next.record(next.h.Resume(readingAt(d), s.h.Handoff()))
 }
 
 func TestHolderResumesLeaseAfterUpgrade(t *testing.T) { // R10, R29

@@ -80,85 +80,85 @@ func runHoldScript(t *testing.T, setup func(*holdScript, *Options), test func(*h
 	})
 }
 
-func (p *holdScript) with(do func()) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+func (s *holdScript) with(do func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	do()
 }
 
-func (p *holdScript) note(call string) { p.with(func() { p.last[call] = time.Since(p.begin) }) }
+func (s *holdScript) note(call string) { s.with(func() { s.last[call] = time.Since(s.begin) }) }
 
 // at advances the time to d, and then changes the script.
-func (p *holdScript) at(d time.Duration, change func()) {
-	time.Sleep(time.Until(p.begin.Add(d)))
+func (s *holdScript) at(d time.Duration, change func()) {
+	time.Sleep(time.Until(s.begin.Add(d)))
 	synctest.Wait()
-	p.with(change)
+	s.with(change)
 }
 
 // exit makes the last process of the workload exit.
-func (p *holdScript) exit() { p.end(); close(p.down) }
+func (s *holdScript) exit() { s.end(); close(s.down) }
 
 // wantCall checks that the last call of a kind was at the given time, give or take a few round trips.
-func (p *holdScript) wantCall(call string, want time.Duration) {
-	p.t.Helper()
-	if got, ok := p.last[call]; !ok || (got-want).Abs() > 10*scriptLatency {
-		p.t.Errorf("calls %v, want the last %s at %v", p.last, call, want)
+func (s *holdScript) wantCall(call string, want time.Duration) {
+	s.t.Helper()
+	if got, ok := s.last[call]; !ok || (got-want).Abs() > 10*scriptLatency {
+		s.t.Errorf("calls %v, want the last %s at %v", s.last, call, want)
 	}
 }
 
-func (p *holdScript) wantNo(calls ...string) {
-	p.t.Helper()
+func (s *holdScript) wantNo(calls ...string) {
+	s.t.Helper()
 	for _, call := range calls {
-		if at, ok := p.last[call]; ok {
-			p.t.Errorf("unexpected %s at %v", call, at)
+		if at, ok := s.last[call]; ok {
+			s.t.Errorf("unexpected %s at %v", call, at)
 		}
 	}
 }
 
-func (p *holdScript) wantOutcome(want Outcome, at time.Duration) {
-	p.t.Helper()
+func (s *holdScript) wantOutcome(want Outcome, at time.Duration) {
+	s.t.Helper()
 	select {
-	case <-p.done:
+	case <-s.done:
 	case <-time.After(time.Hour):
-		p.t.Fatalf("Hold does not return; calls %v", p.last)
+		s.t.Fatalf("Hold does not return; calls %v", s.last)
 	}
-	if p.result.Outcome != want || p.err != nil {
-		p.t.Errorf("Hold = %+v, %v, want %v", p.result, p.err, want)
+	if s.result.Outcome != want || s.err != nil {
+		s.t.Errorf("Hold = %+v, %v, want %v", s.result, s.err, want)
 	}
-	p.wantCall("return", at)
+	s.wantCall("return", at)
 }
 
 // serve runs do unless the node fails.
-func (p *holdScript) serve(ctx context.Context, call string, do func()) (err error) {
+func (s *holdScript) serve(ctx context.Context, call string, do func()) (err error) {
 	time.Sleep(scriptLatency)
-	if p.with(func() { err = p.failure }); errors.Is(err, errNodeHangs) {
-		p.with(func() { p.hung++ })
+	if s.with(func() { err = s.failure }); errors.Is(err, errNodeHangs) {
+		s.with(func() { s.hung++ })
 		<-ctx.Done()
 		return errNodeDown
 	}
 	if err == nil {
-		p.note(call)
-		p.with(do)
+		s.note(call)
+		s.with(do)
 	}
 	return err
 }
 
-func (p *holdScript) Clock(ctx context.Context) (a api.ClockResponse, err error) {
-	err = p.serve(ctx, "clock", func() { a.Boot = p.clock.Now().Boot + p.offset })
+func (s *holdScript) Clock(ctx context.Context) (a api.ClockResponse, err error) {
+	err = s.serve(ctx, "clock", func() { a.Boot = s.clock.Now().Boot + s.offset })
 	return a, err
 }
 
-func (p *holdScript) AcquireLock(ctx context.Context, r api.AcquireLockRequest) (a api.AcquireLockResponse, err error) {
-	err = p.serve(ctx, "acquire", func() {
+func (s *holdScript) AcquireLock(ctx context.Context, r api.AcquireLockRequest) (a api.AcquireLockResponse, err error) {
+	err = s.serve(ctx, "acquire", func() {
 		n := lord.Defaults()
 		n.StopGrace = r.StopGrace
-		a = api.AcquireLockResponse{Status: p.offer, Epoch: r.After + 7, Timing: encodeTiming(n), Holder: "b"}
-		p.acquires = append(p.acquires, r)
+		a = api.AcquireLockResponse{Status: s.offer, Epoch: r.After + 7, Timing: encodeTiming(n), Holder: "b"}
+		s.acquires = append(s.acquires, r)
 	})
 
 	if a.Status == api.LockWaiting {
-		p.with(func() { p.polls++ })
-		defer p.with(func() { p.polls-- })
+		s.with(func() { s.polls++ })
+		defer s.with(func() { s.polls-- })
 		select {
 		case <-time.After(time.Second - 2*scriptLatency):
 		case <-ctx.Done():
@@ -168,29 +168,29 @@ func (p *holdScript) AcquireLock(ctx context.Context, r api.AcquireLockRequest) 
 	return a, err
 }
 
-func (p *holdScript) RenewLock(ctx context.Context, _ api.RenewLockRequest) (a api.RenewLockResponse, err error) {
-	err = p.serve(ctx, "renew", func() { a.Status = p.renewal })
+func (s *holdScript) RenewLock(ctx context.Context, _ api.RenewLockRequest) (a api.RenewLockResponse, err error) {
+	err = s.serve(ctx, "renew", func() { a.Status = s.renewal })
 	return a, err
 }
 
-func (p *holdScript) ReleaseLock(ctx context.Context, r api.ReleaseLockRequest) (api.ReleaseLockResponse, error) {
-	return api.ReleaseLockResponse{}, p.serve(ctx, "release", func() { p.releases = append(p.releases, r) })
+func (s *holdScript) ReleaseLock(ctx context.Context, r api.ReleaseLockRequest) (api.ReleaseLockResponse, error) {
+	return api.ReleaseLockResponse{}, s.serve(ctx, "release", func() { s.releases = append(s.releases, r) })
 }
 
-func (p *holdScript) Start(spec lease.WorkloadSpec) (lease.Workload, error) {
-	p.note("start")
-	p.with(func() { p.spec = spec })
-	return p, p.startErr
+func (s *holdScript) Start(spec lease.WorkloadSpec) (lease.Workload, error) {
+	s.note("start")
+	s.with(func() { s.spec = spec })
+	return s, s.startErr
 }
 
-func (p *holdScript) Extend(clock.Reading)     { p.note("extend") }
-func (p *holdScript) Stop(grace time.Duration) { p.note("stop " + grace.String()); p.end() }
-func (p *holdScript) Abort()                   { p.note("abort"); p.end() }
-func (p *holdScript) Kill()                    { p.note("kill") }
-func (p *holdScript) Ended() <-chan struct{}   { return p.ended }
-func (p *holdScript) Down() <-chan struct{}    { return p.down }
-func (p *holdScript) Outcome() lease.WorkloadOutcome {
-	return lease.WorkloadOutcome{Undone: !p.notClean}
+func (s *holdScript) Extend(clock.Reading)     { s.note("extend") }
+func (s *holdScript) Stop(grace time.Duration) { s.note("stop " + grace.String()); s.end() }
+func (s *holdScript) Abort()                   { s.note("abort"); s.end() }
+func (s *holdScript) Kill()                    { s.note("kill") }
+func (s *holdScript) Ended() <-chan struct{}   { return s.ended }
+func (s *holdScript) Down() <-chan struct{}    { return s.down }
+func (s *holdScript) Outcome() lease.WorkloadOutcome {
+	return lease.WorkloadOutcome{Undone: !s.notClean}
 }
 
 func TestHoldReleasesOnlyWhenWorkloadIsDown(t *testing.T) {

@@ -42,15 +42,15 @@ type fakeAcceptor struct {
 }
 
 // apRepToken returns the server's AP-REP token.
-func (s fakeAcceptor) apRepToken(t testing.TB) []byte {
+func (a fakeAcceptor) apRepToken(t testing.TB) []byte {
 	t.Helper()
-	part := messages.EncAPRepPart{CTime: s.authenticator.CTime.Add(s.timeOffset).Truncate(time.Second), Cusec: s.authenticator.Cusec, Subkey: key(2)}
+	part := messages.EncAPRepPart{CTime: a.authenticator.CTime.Add(a.timeOffset).Truncate(time.Second), Cusec: a.authenticator.Cusec, Subkey: key(2)}
 	text, err := asn1.Marshal(part)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	sealed, err := crypto.GetEncryptedData(asn1tools.AddASNAppTag(text, asnAppTag.EncAPRepPart), s.serviceKey, keyusage.AP_REP_ENCPART, 0)
+	sealed, err := crypto.GetEncryptedData(asn1tools.AddASNAppTag(text, asnAppTag.EncAPRepPart), a.serviceKey, keyusage.AP_REP_ENCPART, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +68,7 @@ func (s fakeAcceptor) apRepToken(t testing.TB) []byte {
 }
 
 // securityLayerToken returns the server's offer of security layers, rotated by rrc bytes as Windows servers do.
-func (s fakeAcceptor) securityLayerToken(t testing.TB, layers []byte, rrc int) []byte {
+func (a fakeAcceptor) securityLayerToken(t testing.TB, layers []byte, rrc int) []byte {
 	t.Helper()
 	header := []byte{5, 4, flagSentByAcceptor | flagAcceptorSubkey, 0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7}
 	k := key(2)

@@ -16,8 +16,8 @@ type writeOnlyConn struct {
 	bytes.Buffer
 }
 
-func (h *writeOnlyConn) Write(p []byte) (int, error) { return h.Buffer.Write(p) }
-func (h *writeOnlyConn) Read([]byte) (int, error)    { panic("unexpected read from writeOnlyConn") }
+func (c *writeOnlyConn) Write(p []byte) (int, error) { return c.Buffer.Write(p) }
+func (c *writeOnlyConn) Read([]byte) (int, error)    { panic("unexpected read from writeOnlyConn") }
 
 func bindWithResponse(response []byte) error {
 	b := &bindConn{conn: &writeOnlyConn{}, in: bufio.NewReader(bytes.NewReader(response))}

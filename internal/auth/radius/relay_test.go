@@ -121,10 +121,10 @@ func (r *relay) serve() {
 	}
 }
 
-func (w *relaySession) serve() {
+func (s *relaySession) serve() {
 	buf := make([]byte, 65536)
 	for {
-		n, err := w.up.Read(buf)
+		n, err := s.up.Read(buf)
 		if err != nil {
 			if isUnreachable(err) {
 				continue
@@ -133,18 +133,18 @@ func (w *relaySession) serve() {
 		}
 
 		packet := slices.Clone(buf[:n])
-		w.mu.Lock()
-		if w.response != nil {
-			w.response(w, packet)
+		s.mu.Lock()
+		if s.response != nil {
+			s.response(s, packet)
 		} else {
-			w.sendToClient(packet)
+			s.sendToClient(packet)
 		}
-		w.mu.Unlock()
+		s.mu.Unlock()
 	}
 }
 
 // sendToClient sends a packet to the client.
-func (w *relaySession) sendToClient(packet []byte) { w.front.WriteToUDP(packet, w.client) }
+func (s *relaySession) sendToClient(packet []byte) { s.front.WriteToUDP(packet, s.client) }
 
 // sendFromOtherPort sends a packet to the client from the wrong source port.
-func (w *relaySession) sendFromOtherPort(packet []byte) { w.other.WriteToUDP(packet, w.client) }
+func (s *relaySession) sendFromOtherPort(packet []byte) { s.other.WriteToUDP(packet, s.client) }

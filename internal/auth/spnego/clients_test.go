@@ -152,11 +152,11 @@ type pacCountingCrypto struct {
 	pacs *atomic.Int32
 }
 
-func (w pacCountingCrypto) checksum(k encryptionKey, usage uint32, text []byte) ([]byte, error) {
+func (c pacCountingCrypto) checksum(k encryptionKey, usage uint32, text []byte) ([]byte, error) {
 	if usage == usagePAC {
-		w.pacs.Add(1)
+		c.pacs.Add(1)
 	}
-	return w.gokrb5Crypto.checksum(k, usage, text)
+	return c.gokrb5Crypto.checksum(k, usage, text)
 }
 
 // The MIT KDC also issues a signed PAC, but without groups.

@@ -120,49 +120,49 @@ func gssChecksum(flags uint32) krb.Checksum {
 }
 
 // apReq returns the encoded AP-REQ.
-func (f *testToken) apReq() []byte {
-	f.t.Helper()
-	plain, err := asn1.Marshal(f.ticket)
+func (tt *testToken) apReq() []byte {
+	tt.t.Helper()
+	plain, err := asn1.Marshal(tt.ticket)
 	if err != nil {
-		f.t.Fatal(err)
+		tt.t.Fatal(err)
 	}
 
-	box, err := crypto.GetEncryptedData(asn1tools.AddASNAppTag(plain, asnAppTag.EncTicketPart), f.key, usageTicket, f.version)
+	box, err := crypto.GetEncryptedData(asn1tools.AddASNAppTag(plain, asnAppTag.EncTicketPart), tt.key, usageTicket, tt.version)
 	if err != nil {
-		f.t.Fatal(err)
+		tt.t.Fatal(err)
 	}
 
-	name, _ := krb.ParseSPNString(f.service)
-	m, err := messages.NewAPReq(messages.Ticket{TktVNO: 5, Realm: f.realm, SName: name, EncPart: box}, f.authenticatorKey, f.authenticator)
+	name, _ := krb.ParseSPNString(tt.service)
+	m, err := messages.NewAPReq(messages.Ticket{TktVNO: 5, Realm: tt.realm, SName: name, EncPart: box}, tt.authenticatorKey, tt.authenticator)
 	if err != nil {
-		f.t.Fatal(err)
+		tt.t.Fatal(err)
 	}
 
-	m.APOptions = f.options
-	if f.change != nil {
-		f.change(&m)
+	m.APOptions = tt.options
+	if tt.change != nil {
+		tt.change(&m)
 	}
 	text, err := m.Marshal()
 	if err != nil {
-		f.t.Fatal(err)
+		tt.t.Fatal(err)
 	}
 	return text
 }
 
 // krb5 returns the raw Kerberos token, without SPNEGO.
-func (f *testToken) krb5() []byte {
-	f.t.Helper()
-	token, err := wrapGSSToken(f.inner, append([]byte(f.kind), f.apReq()...))
+func (tt *testToken) krb5() []byte {
+	tt.t.Helper()
+	token, err := wrapGSSToken(tt.inner, append([]byte(tt.kind), tt.apReq()...))
 	if err != nil {
-		f.t.Fatal(err)
+		tt.t.Fatal(err)
 	}
 	return token
 }
 
 // spnego returns the token in a NegTokenInit, as most clients send it.
-func (f *testToken) spnego() []byte {
-	f.t.Helper()
-	return initToken(f.t, []oid{oidKerberos, oidNTLM}, f.krb5(), nil)
+func (tt *testToken) spnego() []byte {
+	tt.t.Helper()
+	return initToken(tt.t, []oid{oidKerberos, oidNTLM}, tt.krb5(), nil)
 }
 
 // mechList encodes a SPNEGO MechTypeList.
@@ -250,24 +250,24 @@ func parseResponseHeader(t testing.TB, header string) (a negTokenResp) {
 }
 
 // openAPRep decrypts the AP-REP in a Kerberos token with gokrb5.
-func (f *testToken) openAPRep(token []byte) (part messages.EncAPRepPart) {
-	f.t.Helper()
+func (tt *testToken) openAPRep(token []byte) (part messages.EncAPRepPart) {
+	tt.t.Helper()
 	mech, inner, err := unwrapGSSToken(token)
-	if err != nil || mech != f.inner || len(inner) < 2 || string(inner[:2]) != "\x02\x00" {
-		f.t.Fatalf("the response is %q %x, %v", mech, inner, err)
+	if err != nil || mech != tt.inner || len(inner) < 2 || string(inner[:2]) != "\x02\x00" {
+		tt.t.Fatalf("the response is %q %x, %v", mech, inner, err)
 	}
 
 	var m messages.APRep
 	if err := m.Unmarshal(inner[2:]); err != nil {
-		f.t.Fatal(err)
+		tt.t.Fatal(err)
 	}
 
-	plain, err := crypto.DecryptEncPart(m.EncPart, f.ticket.Key, usageAPRep)
+	plain, err := crypto.DecryptEncPart(m.EncPart, tt.ticket.Key, usageAPRep)
 	if err != nil {
-		f.t.Fatal(err)
+		tt.t.Fatal(err)
 	}
 	if err := part.Unmarshal(plain); err != nil {
-		f.t.Fatal(err)
+		tt.t.Fatal(err)
 	}
 	return part
 }

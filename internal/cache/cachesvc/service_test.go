@@ -19,10 +19,10 @@ import (
 // racingStore increments the counter "k" after every read, to simulate a concurrent client.
 type racingStore struct{ Store }
 
-func (b racingStore) Read(ctx context.Context, o []byte, linearizable bool) (op.Result, error) {
-	r, err := b.Store.Read(ctx, o, linearizable)
+func (s racingStore) Read(ctx context.Context, o []byte, linearizable bool) (op.Result, error) {
+	r, err := s.Store.Read(ctx, o, linearizable)
 	if err == nil {
-		_, err = b.Do(ctx, cache.Math("c", "k", cache.Inc, 1, 0))
+		_, err = s.Do(ctx, cache.Math("c", "k", cache.Inc, 1, 0))
 	}
 	return r, err
 }

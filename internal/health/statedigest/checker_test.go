@@ -85,19 +85,19 @@ func newFakeCluster(specs ...string) fakeCluster {
 	return all
 }
 
-func (all fakeCluster) replica(id string) *fakeReplica {
-	return all[id].Replicas["cache"].(*fakeReplica)
+func (f fakeCluster) replica(id string) *fakeReplica {
+	return f[id].Replicas["cache"].(*fakeReplica)
 }
 
 // check runs one exchange on each node. It returns the nodes that stopped and those that any node reports.
-func (all fakeCluster) check(ctx context.Context) (stopped, reported string) {
-	for _, c := range all {
+func (f fakeCluster) check(ctx context.Context) (stopped, reported string) {
+	for _, c := range f {
 		c.check(ctx)
 	}
 	var stop, report []string
 
-	for id, c := range all {
-		if all.replica(id).stopped {
+	for id, c := range f {
+		if f.replica(id).stopped {
 			stop = append(stop, id)
 		}
 		for _, d := range c.Differences() {

@@ -48,44 +48,44 @@ func (v Voters) IsClient(string) bool                  { return false }
 
 type network struct{ from *Node }
 
-func (nw network) Changed() <-chan struct{}                      { return nil }
-func (nw network) Handle(_ cluster.FrameKind, h cluster.Handler) { nw.from.serve = h }
+func (n network) Changed() <-chan struct{}                      { return nil }
+func (n network) Handle(_ cluster.FrameKind, h cluster.Handler) { n.from.serve = h }
 
-func (nw network) Members() (all []cluster.Member) {
-	for _, n := range nw.from.all {
-		all = append(all, cluster.Member{ID: n.ID(), Name: n.Name, Meta: n.Meta, Incarnation: 1, Alive: !n.Down || n == nw.from})
+func (n network) Members() (all []cluster.Member) {
+	for _, node := range n.from.all {
+		all = append(all, cluster.Member{ID: node.ID(), Name: node.Name, Meta: node.Meta, Incarnation: 1, Alive: !node.Down || node == n.from})
 	}
 	return all
 }
 
-func (nw network) Call(ctx context.Context, to string, _ cluster.FrameKind, payload []byte) (reply []byte, err error) {
+func (n network) Call(ctx context.Context, to string, _ cluster.FrameKind, payload []byte) (reply []byte, err error) {
 	err = cluster.ErrConnectionLost
 	deliver := func() {
-		for _, n := range nw.from.all {
+		for _, node := range n.from.all {
 			switch {
-			case n.ID() != to || n.Down:
-			case n.Hung:
+			case node.ID() != to || node.Down:
+			case node.Hung:
 				<-ctx.Done()
 				err = ctx.Err()
 			default:
-				if reply, err = n.serve(ctx, nw.from.ID(), payload); n.Record {
-					n.Request = string(payload)
-					n.Response = string(reply)
+				if reply, err = node.serve(ctx, n.from.ID(), payload); node.Record {
+					node.Request = string(payload)
+					node.Response = string(reply)
 				}
 			}
 		}
 	}
 
-	if nw.from.Intercept == nil {
+	if n.from.Intercept == nil {
 		deliver()
 	} else {
-		nw.from.Intercept(to, deliver)
+		n.from.Intercept(to, deliver)
 	}
 	return reply, err
 }
 
-func (nw network) Send(to string, kind cluster.FrameKind, payload []byte) {
+func (n network) Send(to string, kind cluster.FrameKind, payload []byte) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel() // a hung node must not block the sender
-	_, _ = nw.Call(ctx, to, kind, payload)
+	_, _ = n.Call(ctx, to, kind, payload)
 }

@@ -39,40 +39,40 @@ func newFixture(t *testing.T) *fixture {
 	return &fixture{t: t, dir: t.TempDir(), group: &fakeGroup{leases: lord.New()}}
 }
 
-func (b *fixture) run(ctx context.Context, o RunRequest) RunResult {
+func (f *fixture) run(ctx context.Context, o RunRequest) RunResult {
 	start := time.Now()
 	scheduled := "manual"
 	for _, v := range o.Env {
 		if text, ok := strings.CutPrefix(v, "COHORT_SCHEDULED="); ok {
 			at, err := time.Parse(time.RFC3339, text)
 			if err != nil {
-				b.t.Error(err)
+				f.t.Error(err)
 			}
 			scheduled = at.Format("15:04:05")
 		}
 	}
 
-	b.mu.Lock()
-	if b.refuseStart {
-		b.mu.Unlock()
+	f.mu.Lock()
+	if f.refuseStart {
+		f.mu.Unlock()
 		return RunResult{Code: -1, Err: ErrNotStarted}
 	}
 
-	b.runs = append(b.runs, fmt.Sprintf("%s %s %s", o.Name, scheduled, start.UTC().Format("15:04:05")))
-	b.mu.Unlock()
+	f.runs = append(f.runs, fmt.Sprintf("%s %s %s", o.Name, scheduled, start.UTC().Format("15:04:05")))
+	f.mu.Unlock()
 	select {
-	case <-time.After(b.runDuration):
+	case <-time.After(f.runDuration):
 	case <-ctx.Done():
 		return RunResult{Code: -1, Err: ctx.Err(), Duration: time.Since(start)}
 	}
-	return RunResult{Duration: b.runDuration, Tail: []string{"done"}}
+	return RunResult{Duration: f.runDuration, Tail: []string{"done"}}
 }
 
-func (b *fixture) job(line string, change ...func(*Job)) Job {
-	b.t.Helper()
+func (f *fixture) job(line string, change ...func(*Job)) Job {
+	f.t.Helper()
 	s, command, err := ParseLine(line)
 	if err != nil {
-		b.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	j := Job{Name: command, Command: command, Schedule: s, Zone: time.UTC}
 	for _, c := range change {
@@ -81,19 +81,19 @@ func (b *fixture) job(line string, change ...func(*Job)) Job {
 	return j
 }
 
-func (b *fixture) deps() Deps {
+func (f *fixture) deps() Deps {
 	return Deps{
-		Node: "n1", Incarnation: 1, Run: b.run, Dir: b.dir, Group: b.group, Leases: b.group.leases, Lordship: b.group.lordship, Log: slog.New(slog.DiscardHandler),
-		Publish: func(e host.Event) { b.locked(func() { b.events = append(b.events, e) }) },
+		Node: "n1", Incarnation: 1, Run: f.run, Dir: f.dir, Group: f.group, Leases: f.group.leases, Lordship: f.group.lordship, Log: slog.New(slog.DiscardHandler),
+		Publish: func(e host.Event) { f.locked(func() { f.events = append(f.events, e) }) },
 		Inherited: func(Job) (n int) {
-			b.locked(func() { n = b.inherited })
+			f.locked(func() { n = f.inherited })
 			return n
 		},
 		EndedByReload: func(uint64) bool { return false },
 		InheritedResult: func(uint64, []string) (o RunResult, ok bool) {
-			b.locked(func() {
-				if ok = len(b.results) > 0; ok {
-					o, b.results = b.results[0], b.results[1:]
+			f.locked(func() {
+				if ok = len(f.results) > 0; ok {
+					o, f.results = f.results[0], f.results[1:]
 				}
 			})
 			return o, ok
@@ -101,15 +101,15 @@ func (b *fixture) deps() Deps {
 	}
 }
 
-func (b *fixture) locked(f func()) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	f()
+func (f *fixture) locked(do func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	do()
 }
 
 // wantRecords compares the history of the first job, oldest first, with lines of "outcome first[-last]".
-func (b *fixture) wantRecords(r *Runner, want ...string) {
-	b.t.Helper()
+func (f *fixture) wantRecords(r *Runner, want ...string) {
+	f.t.Helper()
 	var got []string
 	for _, run := range r.Status()[0].State.Runs {
 		line := fmt.Sprint(run.Outcome, " ", run.Scheduled.UTC().Format(time.TimeOnly))
@@ -119,7 +119,7 @@ func (b *fixture) wantRecords(r *Runner, want ...string) {
 		got = append(got, line)
 	}
 	if d := cmp.Diff(want, got); d != "" {
-		b.t.Errorf("records (-want +got):\n%s", d)
+		f.t.Errorf("records (-want +got):\n%s", d)
 	}
 }
 
@@ -129,13 +129,13 @@ func runFirst(r *Runner) error {
 }
 
 // start runs jobs until the returned function is called.
-func (b *fixture) start(jobs ...Job) (*Runner, func()) {
-	ctx, cancel := context.WithCancel(b.t.Context())
-	r := New(jobs, b.deps())
+func (f *fixture) start(jobs ...Job) (*Runner, func()) {
+	ctx, cancel := context.WithCancel(f.t.Context())
+	r := New(jobs, f.deps())
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		if err := r.Run(ctx, func() {}); err != nil {
-			b.t.Error(err)
+			f.t.Error(err)
 		}
 	})
 	return r, func() {
@@ -144,16 +144,16 @@ func (b *fixture) start(jobs ...Job) (*Runner, func()) {
 	}
 }
 
-func (b *fixture) want(runs ...string) {
-	b.t.Helper()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	slices.Sort(b.runs)
+func (f *fixture) want(runs ...string) {
+	f.t.Helper()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	slices.Sort(f.runs)
 	slices.Sort(runs)
-	if d := cmp.Diff(runs, b.runs); d != "" {
-		b.t.Errorf("runs (-want +got):\n%s", d)
+	if d := cmp.Diff(runs, f.runs); d != "" {
+		f.t.Errorf("runs (-want +got):\n%s", d)
 	}
-	b.runs = nil
+	f.runs = nil
 }
 
 func sleepUntil(clock string) {
@@ -356,9 +356,9 @@ func TestStopSchedulingDuringStartRecordsNoRun(t *testing.T) {
 	b.want()
 }
 
-func (b *fixture) claimOfThisMinute() lord.Run {
+func (f *fixture) claimOfThisMinute() lord.Run {
 	now := time.Now()
-	return lord.Run{Scheduled: now.Truncate(time.Minute), Until: now.Truncate(time.Minute), Started: now, Epoch: b.group.epoch, Outcome: lord.RunRunning}
+	return lord.Run{Scheduled: now.Truncate(time.Minute), Until: now.Truncate(time.Minute), Started: now, Epoch: f.group.epoch, Outcome: lord.RunRunning}
 }
 
 // The claim of a run that has already started is not withdrawn, or the next lord would repeat the run.

@@ -30,16 +30,16 @@ type syncBuffer struct {
 	b  bytes.Buffer
 }
 
-func (p *syncBuffer) Write(line []byte) (int, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.b.Write(line)
+func (b *syncBuffer) Write(line []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.b.Write(line)
 }
 
-func (p *syncBuffer) String() string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.b.String()
+func (b *syncBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.b.String()
 }
 
 // fixture is a Manager and a fake error tracker at 10.0.0.9, inside a synctest bubble.
@@ -111,8 +111,8 @@ func runWithFixture(t *testing.T, cfg Config, f func(w *fixture)) {
 }
 
 // logLines returns the log lines that contain a substring.
-func (w *fixture) logLines(with string) (found []string) {
-	for line := range strings.Lines(w.logs.String()) {
+func (f *fixture) logLines(with string) (found []string) {
+	for line := range strings.Lines(f.logs.String()) {
 		if strings.Contains(line, with) {
 			found = append(found, line)
 		}
@@ -120,7 +120,7 @@ func (w *fixture) logLines(with string) (found []string) {
 	return found
 }
 
-func (w *fixture) stats() Stats { return w.Status()[0].Stats }
+func (f *fixture) stats() Stats { return f.Status()[0].Stats }
 
 // badGateway returns the event that a proxy publishes when its upstream is down.
 func badGateway() report.Event {

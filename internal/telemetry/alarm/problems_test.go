@@ -59,17 +59,17 @@ func runTrio(t *testing.T, f func(*trio)) {
 }
 
 // publish passes e to the given nodes, and then waits.
-func (c *trio) publish(e host.Event, wait time.Duration, nodes ...int) {
+func (t *trio) publish(e host.Event, wait time.Duration, nodes ...int) {
 	for _, i := range nodes {
-		c.nodes[i].HandleEvent(e)
+		t.nodes[i].HandleEvent(e)
 	}
 	time.Sleep(wait)
 }
 
-func (c *trio) want(want string) {
-	c.t.Helper()
-	if got := strings.TrimSpace(c.sent.String()); got != want {
-		c.t.Errorf("sent %q, want %q", got, want)
+func (t *trio) want(want string) {
+	t.t.Helper()
+	if got := strings.TrimSpace(t.sent.String()); got != want {
+		t.t.Errorf("sent %q, want %q", got, want)
 	}
 }
 

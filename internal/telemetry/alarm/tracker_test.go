@@ -45,20 +45,20 @@ type notice struct {
 
 const trackerKey = "0123456789abcdef0123456789abcdef"
 
-func (s *fakeTracker) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (f *fakeTracker) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
 		return // the client has disconnected
 	}
 
-	s.mu.Lock()
-	s.requestTimes = append(s.requestTimes, time.Since(s.start))
+	f.mu.Lock()
+	f.requestTimes = append(f.requestTimes, time.Since(f.start))
 	a := scriptedResponse{status: http.StatusCreated}
-	if len(s.responses) > 0 {
-		a, s.responses = s.responses[0], s.responses[1:]
+	if len(f.responses) > 0 {
+		a, f.responses = f.responses[0], f.responses[1:]
 	}
 
-	s.mu.Unlock()
+	f.mu.Unlock()
 	if a.after < 0 {
 		<-r.Context().Done()
 		return
@@ -92,17 +92,17 @@ func (s *fakeTracker) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	n.text = string(body)
-	s.mu.Lock()
-	s.notices = append(s.notices, n)
-	s.mu.Unlock()
+	f.mu.Lock()
+	f.notices = append(f.notices, n)
+	f.mu.Unlock()
 	w.WriteHeader(http.StatusCreated)
 	fmt.Fprint(w, `{"id":"1","url":"http://tracker/1"}`)
 }
 
-func (s *fakeTracker) seen() (notices []notice, requestTimes []time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.notices, s.requestTimes
+func (f *fakeTracker) seen() (notices []notice, requestTimes []time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.notices, f.requestTimes
 }
 
 func readAnything(r *http.Request, _ []byte) (notice, int, error) {

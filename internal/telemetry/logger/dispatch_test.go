@@ -330,7 +330,7 @@ type slowDestination struct{ found chan lineWriter }
 
 func (slowDestination) name() string { return "slow" }
 
-func (p slowDestination) open() (lineWriter, int64, error) { return <-p.found, 0, nil }
+func (d slowDestination) open() (lineWriter, int64, error) { return <-d.found, 0, nil }
 
 // Reopening returns an error instead of blocking on a stalled disk.
 func TestReopenTimesOutOnStalledDisk(t *testing.T) {

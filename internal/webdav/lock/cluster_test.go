@@ -28,33 +28,33 @@ type fakeGroup struct {
 	beforeApply func() // if set, runs once before the next command is applied
 }
 
-func (l *fakeGroup) Do(_ context.Context, o []byte) (op.Result, error) {
-	l.mu.Lock()
-	before := l.beforeApply
-	l.beforeApply = nil
-	l.mu.Unlock()
+func (g *fakeGroup) Do(_ context.Context, o []byte) (op.Result, error) {
+	g.mu.Lock()
+	before := g.beforeApply
+	g.beforeApply = nil
+	g.mu.Unlock()
 	if before != nil {
 		before()
 	}
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.index++
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.index++
 	at := time.Duration(time.Now().UnixNano())
-	l.table.Advance(at)
-	close(l.applied)
-	l.applied = make(chan struct{})
-	return l.table.Apply(l.index, at, o), nil
+	g.table.Advance(at)
+	close(g.applied)
+	g.applied = make(chan struct{})
+	return g.table.Apply(g.index, at, o), nil
 }
 
-func (l *fakeGroup) Read(ctx context.Context, o []byte, _ bool) (op.Result, error) {
-	return l.table.Read(o), ctx.Err()
+func (g *fakeGroup) Read(ctx context.Context, o []byte, _ bool) (op.Result, error) {
+	return g.table.Read(o), ctx.Err()
 }
 
-func (l *fakeGroup) Applied() <-chan struct{} {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.applied
+func (g *fakeGroup) Applied() <-chan struct{} {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.applied
 }
 
 func (*fakeGroup) Leader() string                     { return "n1" }

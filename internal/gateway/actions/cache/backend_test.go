@@ -27,7 +27,7 @@ func newFakeBackend(specs []Spec) *fakeBackend {
 
 var errNoLeader = errors.New("no leader")
 
-func (m *fakeBackend) available(ctx context.Context, key string) error {
+func (b *fakeBackend) available(ctx context.Context, key string) error {
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
@@ -42,21 +42,21 @@ func (m *fakeBackend) available(ctx context.Context, key string) error {
 	return nil
 }
 
-func (m *fakeBackend) lookup(cache, key string) (storedItem, bool) {
-	h, ok := m.items[cache+"\x00"+key]
+func (b *fakeBackend) lookup(cache, key string) (storedItem, bool) {
+	h, ok := b.items[cache+"\x00"+key]
 	if ok && !h.until.IsZero() && !time.Now().Before(h.until) {
 		return storedItem{}, false
 	}
 	return h, ok
 }
 
-func (m *fakeBackend) Get(ctx context.Context, cache, key string, _ bool) (Item, error) {
-	if err := m.available(ctx, key); err != nil {
+func (b *fakeBackend) Get(ctx context.Context, cache, key string, _ bool) (Item, error) {
+	if err := b.available(ctx, key); err != nil {
 		return Item{}, err
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	h, ok := m.lookup(cache, key)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	h, ok := b.lookup(cache, key)
 	h.Found = ok
 	if ok && !h.until.IsZero() {
 		h.Expires = time.Until(h.until)
@@ -64,30 +64,30 @@ func (m *fakeBackend) Get(ctx context.Context, cache, key string, _ bool) (Item,
 	return h.Item, nil
 }
 
-func (m *fakeBackend) Set(ctx context.Context, cache, key string, value []byte, expires time.Duration) error {
-	if err := m.available(ctx, key); err != nil {
+func (b *fakeBackend) Set(ctx context.Context, cache, key string, value []byte, expires time.Duration) error {
+	if err := b.available(ctx, key); err != nil {
 		return err
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
+	b.mu.Lock()
+	defer b.mu.Unlock()
 
-	if _, ok := m.lookup(cache, key); ok {
+	if _, ok := b.lookup(cache, key); ok {
 		return ErrExists
 	}
 	if len(value) == 0 {
 		return ErrValue
 	}
-	m.items[cache+"\x00"+key] = storedItem{Item{Bytes: value}, expiryTime(expires)}
+	b.items[cache+"\x00"+key] = storedItem{Item{Bytes: value}, expiryTime(expires)}
 	return nil
 }
 
-func (m *fakeBackend) Update(ctx context.Context, cache, key string, value []byte, expires time.Duration) error {
-	if err := m.available(ctx, key); err != nil {
+func (b *fakeBackend) Update(ctx context.Context, cache, key string, value []byte, expires time.Duration) error {
+	if err := b.available(ctx, key); err != nil {
 		return err
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.items[cache+"\x00"+key] = storedItem{Item{Bytes: value}, expiryTime(expires)}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.items[cache+"\x00"+key] = storedItem{Item{Bytes: value}, expiryTime(expires)}
 	return nil
 }
 
@@ -98,16 +98,16 @@ func expiryTime(expires time.Duration) time.Time {
 	return time.Now().Add(expires)
 }
 
-func (m *fakeBackend) Math(ctx context.Context, cache, key string, op Operation, amount int64, expires time.Duration) (int64, error) {
-	if err := m.available(ctx, key); err != nil {
+func (b *fakeBackend) Math(ctx context.Context, cache, key string, op Operation, amount int64, expires time.Duration) (int64, error) {
+	if err := b.available(ctx, key); err != nil {
 		return 0, err
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
+	b.mu.Lock()
+	defer b.mu.Unlock()
 
-	h, ok := m.lookup(cache, key)
+	h, ok := b.lookup(cache, key)
 	switch {
-	case !ok && m.maxItems > 0 && len(m.items) >= m.maxItems:
+	case !ok && b.maxItems > 0 && len(b.items) >= b.maxItems:
 		return 0, ErrFull
 	case !ok:
 		h = storedItem{Item{IsNumber: true}, expiryTime(expires)}
@@ -128,6 +128,6 @@ func (m *fakeBackend) Math(ctx context.Context, cache, key string, op Operation,
 		h.Number = 0
 	}
 
-	m.items[cache+"\x00"+key] = h
+	b.items[cache+"\x00"+key] = h
 	return h.Number, nil
 }

@@ -19,23 +19,23 @@ type stubBackend struct {
 	number int64
 }
 
-func (q *stubBackend) Get(context.Context, string, string, bool) (Item, error) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
+func (b *stubBackend) Get(context.Context, string, string, bool) (Item, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	return Item{Found: true, IsNumber: true, Number: 5}, nil
 }
 
-func (q *stubBackend) Set(context.Context, string, string, []byte, time.Duration) error { return nil }
+func (b *stubBackend) Set(context.Context, string, string, []byte, time.Duration) error { return nil }
 
-func (q *stubBackend) Update(context.Context, string, string, []byte, time.Duration) error {
+func (b *stubBackend) Update(context.Context, string, string, []byte, time.Duration) error {
 	return nil
 }
 
-func (q *stubBackend) Math(context.Context, string, string, Operation, int64, time.Duration) (int64, error) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.number++
-	return q.number % 10, nil
+func (b *stubBackend) Math(context.Context, string, string, Operation, int64, time.Duration) (int64, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.number++
+	return b.number % 10, nil
 }
 
 func benchRouter(b *testing.B, node bool, text string) *router.Router {

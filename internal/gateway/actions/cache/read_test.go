@@ -14,9 +14,9 @@ type readRecorder struct {
 	fresh []bool
 }
 
-func (a *readRecorder) Get(ctx context.Context, cache, key string, fresh bool) (Item, error) {
-	a.fresh = append(a.fresh, fresh)
-	return a.fakeBackend.Get(ctx, cache, key, fresh)
+func (r *readRecorder) Get(ctx context.Context, cache, key string, fresh bool) (Item, error) {
+	r.fresh = append(r.fresh, fresh)
+	return r.fakeBackend.Get(ctx, cache, key, fresh)
 }
 
 // Reads are linearizable unless the rule sets read=local.

@@ -129,7 +129,7 @@ type scriptResponse struct {
 	phrase string
 }
 
-func (a *scriptResponse) SetPhrase(phrase string) { a.phrase = phrase }
+func (r *scriptResponse) SetPhrase(phrase string) { r.phrase = phrase }
 
 func sendRequest(t *testing.T, rt *router.Router, options, text string) *scriptResponse {
 	t.Helper()
@@ -171,32 +171,32 @@ func sendRequest(t *testing.T, rt *router.Router, options, text string) *scriptR
 	return a
 }
 
-func (a *scriptResponse) check(t *testing.T, want string) {
+func (r *scriptResponse) check(t *testing.T, want string) {
 	t.Helper()
 	header, body, _ := strings.Cut(strings.TrimSuffix(want, "\n"), "\n\n")
 	lines := strings.Split(header, "\n")
-	phrase := a.phrase
+	phrase := r.phrase
 	if phrase == "" {
-		phrase = http.StatusText(a.Code)
+		phrase = http.StatusText(r.Code)
 	}
 
-	if got := fmt.Sprintf("%d %s", a.Code, phrase); got != lines[0] {
+	if got := fmt.Sprintf("%d %s", r.Code, phrase); got != lines[0] {
 		t.Errorf("status %q, want %q", got, lines[0])
 	}
 	for _, line := range lines[1:] {
 		name, value, _ := strings.Cut(line, ":")
 		if absent, ok := strings.CutPrefix(name, "!"); ok {
-			if got := a.Header().Values(absent); len(got) > 0 {
+			if got := r.Header().Values(absent); len(got) > 0 {
 				t.Errorf("header %s: %q, want none", absent, got)
 			}
 			continue
 		}
-		if got := strings.Join(a.Header().Values(name), " | "); got != strings.TrimSpace(value) {
+		if got := strings.Join(r.Header().Values(name), " | "); got != strings.TrimSpace(value) {
 			t.Errorf("header %s: %q, want %q", name, got, strings.TrimSpace(value))
 		}
 	}
 
-	if got := strings.ReplaceAll(a.Body.String(), "\r\n", "\n"); got != body {
+	if got := strings.ReplaceAll(r.Body.String(), "\r\n", "\n"); got != body {
 		t.Errorf("body %q, want %q", got, body)
 	}
 	if t.Failed() {

@@ -96,14 +96,14 @@ func TestStoreAfterClientDisconnects(t *testing.T) {
 // fakeGzipFilter sets Content-Encoding: gzip when the body starts, without changing the body.
 type fakeGzipFilter struct{ *router.FilterOutput }
 
-func (c fakeGzipFilter) begin() *router.FilterOutput {
-	c.Header().Set("Content-Encoding", "gzip")
-	return c.FilterOutput
+func (f fakeGzipFilter) begin() *router.FilterOutput {
+	f.Header().Set("Content-Encoding", "gzip")
+	return f.FilterOutput
 }
 
-func (c fakeGzipFilter) Write(p []byte) (int, error) { return c.begin().Write(p) }
-func (c fakeGzipFilter) Flush() error                { return c.begin().Flush() }
-func (c fakeGzipFilter) Close() error                { return nil }
+func (f fakeGzipFilter) Write(p []byte) (int, error) { return f.begin().Write(p) }
+func (f fakeGzipFilter) Flush() error                { return f.begin().Flush() }
+func (f fakeGzipFilter) Close() error                { return nil }
 
 // Cached items are served regardless of Accept-Encoding, so an encoded body is stored only if the rule declares that
 // encoding.
@@ -210,11 +210,11 @@ func TestCheckCacheServesItemsAfterRules(t *testing.T) {
 // defaultCacheBackend maps the empty cache name to the first cache, as the node does.
 type defaultCacheBackend struct{ *fakeBackend }
 
-func (n defaultCacheBackend) Set(ctx context.Context, cache, key string, value []byte, expires time.Duration) error {
+func (b defaultCacheBackend) Set(ctx context.Context, cache, key string, value []byte, expires time.Duration) error {
 	if cache == "" {
 		cache = "one"
 	}
-	return n.fakeBackend.Set(ctx, cache, key, value, expires)
+	return b.fakeBackend.Set(ctx, cache, key, value, expires)
 }
 
 func TestValidateRejectsInvalidPresets(t *testing.T) {

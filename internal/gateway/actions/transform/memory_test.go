@@ -100,6 +100,6 @@ func BenchmarkFilters(b *testing.B) {
 
 type discardWriter struct{ header http.Header }
 
-func (n *discardWriter) Header() http.Header         { return n.header }
-func (n *discardWriter) Write(p []byte) (int, error) { return len(p), nil }
-func (n *discardWriter) WriteHeader(int)             {}
+func (w *discardWriter) Header() http.Header         { return w.header }
+func (w *discardWriter) Write(p []byte) (int, error) { return len(p), nil }
+func (w *discardWriter) WriteHeader(int)             {}
