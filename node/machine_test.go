@@ -226,11 +226,15 @@ func (c *pausableClock) Now() clock.Reading {
 }
 
 // callersWithMutex lists the functions that read the clock while they hold a mutex. A pause must not block them: virtual
-// time stops while another goroutine waits for the mutex, so the pause would never end.
+// time stops while another goroutine waits for the mutex, so the pause would never end. runWatchdog names a missing entry.
 var callersWithMutex = []string{
 	"cachefsm.(*LocalStore).advance",
 	"cron.(*Runner).poll",
 	"node.(*Node).applyDrain",
+	"uwsgilegion.(*Member).Run",
+	"uwsgilegion.(*Member).View",
+	"uwsgilegion.(*Member).read",
+	"uwsgilegion.(*Member).update",
 }
 
 func callerHoldsMutex() bool {

@@ -8,7 +8,6 @@ import (
 	"maps"
 	"math/rand/v2"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -83,12 +82,6 @@ func TestAllFeaturesUnderRandomFaults(t *testing.T) {
 		workers.Go(func() {
 			for seed, ok := nextSeed(); ok; seed, ok = nextSeed() {
 				t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-					// Virtual time stops while a goroutine waits for a mutex, so only a real timer detects a deadlock.
-					watchdog := time.AfterFunc(10*time.Minute, func() {
-						debug.SetTraceback("all")
-						panic(t.Name() + " hangs")
-					})
-					defer watchdog.Stop()
 					synctest.Test(t, func(t *testing.T) { runAllFeatures(t, seed, total) })
 				})
 			}

@@ -46,6 +46,7 @@ type simCluster struct {
 	log       *slog.Logger
 	startTime time.Time
 	workloads *workloadLog
+	bubble    *watchedBubble
 	runs      sync.WaitGroup
 	disks     []string
 
@@ -81,6 +82,11 @@ func newSimCluster(t *testing.T) *simCluster {
 	w.legion = legion.Default()
 	w.legion.Name, w.legion.Secret, w.legion.PreemptDelay = "blue", "a secret of the legion", 0
 	w.workloads = &workloadLog{w: w, alive: map[string]map[*fakeGuardian]bool{}}
+
+	w.bubble = newWatchedBubble(t)
+	watchedBubbles.Store(w.bubble, nil)
+	t.Cleanup(func() { watchedBubbles.Delete(w.bubble) }) // runs last, because a shutdown can be stuck too
+
 	ctx, stop := context.WithCancel(context.Background())
 	var watching sync.WaitGroup
 	watching.Go(func() { w.watchLords(ctx) })
@@ -100,13 +106,15 @@ func newSimCluster(t *testing.T) *simCluster {
 // now returns the virtual time since the test started, for messages.
 func (c *simCluster) now() time.Duration { return time.Since(c.startTime) }
 
-// watchLords polls all nodes and fails the test if more than one is lord.
+// watchLords polls all nodes and fails the test if more than one is lord. It also shows the watchdog that virtual
+// time advances.
 func (c *simCluster) watchLords(ctx context.Context) {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
+			c.bubble.ticks.Add(1)
 		case <-ctx.Done():
 			return
 		}

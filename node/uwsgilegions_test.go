@@ -199,6 +199,24 @@ func TestExternalLordIsShownAndReplaced(t *testing.T) {
 	})
 }
 
+// A member of uWSGI's election reads the clock while it holds its mutex, so it is in callersWithMutex. It therefore
+// keeps announcing during a simulated pause, unlike a real one, and no other node takes over.
+func TestPausedLordWithLegionAddressLosesItsEpoch(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withLegionAddress)
+		lord := all[2]
+		epoch := lord.epoch()
+
+		lord.pause()
+		time.Sleep(15 * time.Second) // longer than the lease
+		lord.resume()
+		w.wantLord(30*time.Second, lord)
+		if lord.epoch() <= epoch {
+			w.t.Errorf("epoch = %d after the pause, want more than %d", lord.epoch(), epoch)
+		}
+	})
+}
+
 // The uWSGI node votes for the cohort node at once, but keeps claiming to be lord, as it does during a slow unlord hook.
 func TestNoDaemonStartsWhileUWSGIClaimsToBeLord(t *testing.T) {
 	runSim(t, func(w *simCluster) {
