@@ -13,7 +13,7 @@ jobs:
   debian:
     name: make ${{ matrix.target }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 240
     # The tests use the packages of Debian 12, create namespaces, cgroups and loop devices, and use /dev/kvm.
     container:
       image: golang:1.26-bookworm
