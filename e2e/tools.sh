@@ -28,6 +28,12 @@ for tier in "$@"; do
 		[ -e /usr/lib/uwsgi/plugins/python3_plugin.so ] || need="$need uwsgi-plugin-python3"
 		[ -e /usr/lib/uwsgi/plugins/gevent_python3_plugin.so ] || need="$need uwsgi-plugin-gevent-python3 python3-gevent"
 		[ -e /usr/lib/uwsgi/plugins/greenlet_python3_plugin.so ] || need="$need uwsgi-plugin-greenlet-python3"
+		[ -e /usr/lib/uwsgi/plugins/psgi_plugin.so ] || need="$need uwsgi-plugin-psgi"
+		[ -e /usr/lib/uwsgi/plugins/rack_plugin.so ] || need="$need uwsgi-plugin-rack-ruby3.1"
+		[ -e /usr/lib/uwsgi/plugins/fiber_plugin.so ] || need="$need uwsgi-plugin-fiber"
+		[ -e /usr/lib/uwsgi/plugins/rbthreads_plugin.so ] || need="$need uwsgi-plugin-rbthreads"
+		want plackup libplack-perl
+		want rackup ruby-rack
 		/usr/bin/python3 -c 'import paste.deploy' 2>/dev/null || need="$need python3-pastedeploy"
 		want curl curl
 		want nginx nginx-light

@@ -11,7 +11,7 @@ import (
 // installPythonLoader writes the files that the server of a Python application imports, if there is one.
 func (n *Node) installPythonLoader() error {
 	for _, app := range n.cfg.Apps {
-		if app.Python != nil {
+		if app.Python != nil && app.Python.Language == wsgi.Python {
 			return wsgi.Install(app.Python.Dir)
 		}
 	}
@@ -57,10 +57,17 @@ func (n *Node) daemonReady(d daemons.Status) bool {
 	return d.State == daemons.Running && (socket == "" || n.handlers.Ready(socket))
 }
 
-// daemonServing is like daemonReady, but also requires that a Python server has loaded its applications.
+// daemonServing is like daemonReady, but also requires that a server of package wsgi has loaded its applications.
 func (n *Node) daemonServing(d daemons.Status) (bool, error) {
 	for _, app := range n.cfg.Apps {
-		if app.Python != nil && app.Name == d.Name && d.State == daemons.Running {
+		if app.Python == nil || app.Name != d.Name {
+			continue
+		}
+
+		if err := app.Python.LoadFailure(d.State == daemons.Backoff); err != nil {
+			return false, err
+		}
+		if d.State == daemons.Running {
 			if loaded, err := app.Python.Loaded(d.Since); !loaded {
 				return false, err
 			}

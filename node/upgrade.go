@@ -89,7 +89,7 @@ var errUpgrading = &api.Error{Kind: api.Conflict, Message: "an upgrade is alread
 // Reload returns daemons.ErrUpgrading if ctx is done or another upgrade commits first. The new binary must then repeat
 // the reload.
 //
-// This is the reaction to SIGHUP, so it also restarts the Python applications, as uWSGI does.
+// This is the reaction to SIGHUP, so it also restarts the Python, Perl or Ruby application, as uWSGI does.
 func (n *Node) Reload(ctx context.Context) error { return n.reload(ctx, n.cfg.RestartedByHangup()) }
 
 // reload implements Reload. The new binary restarts the named daemons, even if their configuration is unchanged.

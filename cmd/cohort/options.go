@@ -43,7 +43,7 @@ cohort run cohort.ini --node n2
 // uwsgiOptionsIntro is the introduction of docs/reference/uwsgi-options.md.
 const uwsgiOptionsIntro = `# uWSGI options that cohort does not implement
 
-` + "`cohort options psgi`" + ` explains how cohort treats one uWSGI option, and ` + "`cohort convert uwsgi.ini`" + ` reports on a whole file.
+` + "`cohort options jwsgi`" + ` explains how cohort treats one uWSGI option, and ` + "`cohort convert uwsgi.ini`" + ` reports on a whole file.
 This page lists these options by reason. [Options](options.md) lists those that cohort implements.
 `
 

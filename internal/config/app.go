@@ -19,7 +19,7 @@ type App struct {
 	Name    string
 	Touch   string            // touching this file triggers a rolling restart; empty for none
 	Sockets map[string]string // socket path of each process, by daemon name
-	Python  *wsgi.App         // set if module, wsgi-file or mount defines the application
+	Python  *wsgi.App         // set if module, wsgi-file, mount, psgi or rack defines the application
 }
 
 // appSpec is a parsed app option. finishApp turns it into one daemon and socket per instance, and a gateway mount.

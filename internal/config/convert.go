@@ -71,7 +71,7 @@ func (c *converter) write(path string) {
 	if at := cmp.Or(c.seen["http-socket"], c.seen["http"]); c.config.Gateway.WSGIForwardedHTTPS && at.file == c.file.file &&
 		c.file.section == "" {
 		c.addRemark(at.line, "X-Forwarded-Proto",
-			"review", "no longer sets wsgi.url_scheme; behind a proxy that terminates TLS, set trusted-proxies")
+			"review", "no longer sets the URL scheme; behind a proxy that terminates TLS, set trusted-proxies")
 	}
 	slices.SortStableFunc(c.Remarks, func(a, b Remark) int { return a.Line - b.Line })
 	c.Text = c.out.String()
@@ -240,6 +240,8 @@ func (c *converter) writeOption(e entry, line string) {
 	if o := c.options[e.key]; disp == dispositionNoOp && o.set != nil && !strings.Contains(e.value, "%(") {
 		if err := o.set(e); err != nil { // for example, a plugin that is not built in
 			reason = err
+		} else if o.name == "plugin" && languagePluginPattern.MatchString(e.value) { // it may select the version of Ruby
+			disp = dispositionSupported
 		}
 	}
 

@@ -10,7 +10,7 @@ import (
 // lost the application.
 var applicationOptions = strings.Fields(`
 asgi early-psgi eval gccgo-load glusterfs-mount go-load gridfs-mount ini-paste ini-paste-logged jwsgi lua mono-app pecan php-app
-php-docroot psgi pump pypy-ini-paste pypy-paste pypy-wsgi pypy-wsgi-file python-raw rack rados-mount rails rails3 ring-app servlet symcall
+php-docroot pump pypy-ini-paste pypy-paste pypy-wsgi pypy-wsgi-file python-raw rados-mount rails rails3 ring-app servlet symcall
 v8-jsgi web3 wsgi-lite worker-mount`)
 
 // remarkDropped adds the remark for a line that was commented out.

@@ -4,6 +4,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/gateway/wsgi"
 )
 
 // backgroundCommand matches a shell command whose last part runs in the background.
@@ -68,7 +70,7 @@ func (ld *loader) difference(e entry, has uwsgiFeatures) string {
 		}
 	case "chdir2":
 		if ld.parsers.python.defined() && (len(ld.config.Rules) > 0 || ld.seen["cgi"] != position{}) {
-			return "applies only to the Python application, unlike in uWSGI; relative paths in routing rules and cgi do not depend on it"
+			return "applies only to the application, unlike in uWSGI; relative paths in routing rules and cgi do not depend on it"
 		}
 	case "mount":
 		if !has.manageScriptName && slices.ContainsFunc(ld.parsers.python.mounts, func(m pythonMount) bool {
@@ -88,6 +90,10 @@ func (ld *loader) difference(e entry, has uwsgiFeatures) string {
 			return "a process left in the background is killed, unlike in uWSGI; use attach-daemon"
 		}
 	case "cache2":
+		if language := ld.parsers.python.app.Language; language != wsgi.Python {
+			return "the cache functions of a " + language.String() + " application cannot use this cache, unlike in uWSGI"
+		}
+
 		pairs, _ := parsePairs(e.value) // setCache reports the error
 		asInUWSGI := slices.ContainsFunc(pairs, func(kv keyValue) bool {
 			return kv.key == "store" || (kv.key == "scope" && kv.value == "node")

@@ -46,7 +46,11 @@ func (ld *loader) classify(key string) (disposition, error) {
 
 	switch k.class {
 	case classPassed:
-		return dispositionIgnored, fmt.Errorf("option %q has no effect without a Python application; with one, it is passed to uwsgi", key)
+		needed := "Python, Perl or Ruby"
+		if language, specific := optionLanguage(key); specific {
+			needed = language.String()
+		}
+		return dispositionIgnored, fmt.Errorf("option %q has no effect without a %s application; with one, it is passed to uwsgi", key, needed)
 	case classIgnored:
 		return dispositionIgnored, fmt.Errorf("option %q has no effect: %s", key, k.reason)
 	case classNoOp:

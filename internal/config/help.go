@@ -106,7 +106,7 @@ func UnimplementedMarkdown(w io.Writer) {
 		heading, prefix string
 	}{
 		{classNoOp, "Accepted but not needed", ""},
-		{classPassed, "Passed to uwsgi if it runs the Python application", "otherwise, "},
+		{classPassed, "Passed to uwsgi if it runs the application", "otherwise, "},
 		{classIgnored, "Ignored with a notice", ""},
 		{classUnsupported, "Rejected with an error", "each "},
 	} {

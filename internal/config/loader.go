@@ -87,7 +87,8 @@ func (ld *loader) run() {
 				Where:       e.position.String(),
 				Consequence: lookupUWSGIOption(e.key).reason,
 			})
-			if slices.Contains(strings.Fields(asyncNames), e.key) && !parseBool(e.value) { // off, but uwsgi would still select the mode
+			isMode := slices.Contains(strings.Fields(asyncNames+" fiber rbthreads"), e.key)
+			if isMode && !parseBool(e.value) { // off, but uwsgi would still select the mode
 				app.Options = slices.DeleteFunc(app.Options, func(o wsgi.Option) bool { return o.Name == e.key })
 			}
 		default:
@@ -95,6 +96,7 @@ func (ld *loader) run() {
 		}
 	}
 
+	ld.parsers.python.selectRackPlugin(entries)
 	ld.parsers.python.hasUWSGISection = ld.readUWSGISection
 	ld.noticeDifferences(entries)
 	ld.defaultRequestLog(entries)

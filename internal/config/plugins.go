@@ -14,7 +14,8 @@ import (
 const pluginNames = `
 airbrake alarm_curl alarm_speech alarm_xmpp cache carbon cgi cheaper_backlog2 cheaper_busyness clock_monotonic clock_realtime
 corerouter cron curl_cron echo exception_log fastrouter fiber forkptyrouter geoip gevent graylog2 greenlet http ldap
-legion_cache_fetch logcrypto logfile logpipe logsocket logzmq msgpack nagios notfound pam ping pty rawrouter redislog
+legion_cache_fetch logcrypto logfile logpipe logsocket logzmq msgpack nagios notfound pam ping psgi pty rack rawrouter
+rbthreads redislog
 router_access router_basicauth router_cache router_expires router_fcgi router_hash router_http router_ldapauth router_memcached
 router_metrics router_radius router_redirect router_redis router_rewrite router_spnego router_static router_uwsgi router_xmldir rpc rrdtool
 rsyslog signal spooler ssi sslrouter stats_pusher_file stats_pusher_socket stats_pusher_statsd syslog systemd_logger
@@ -25,7 +26,7 @@ greenlet_python3 tornado_python3`
 // interpreterPlugins lists the uWSGI plugins that embed an interpreter or application code. Their names may have a
 // version suffix.
 const interpreterPlugins = `
-asyncio coroae cplusplus erlang gccgo go jvm jwsgi lua mono php psgi pyerl pypy rack rbthreads ring ruby servlet
+asyncio coroae cplusplus erlang gccgo go jvm jwsgi lua mono php pyerl pypy ring ruby servlet
 stackless symcall tornado v8`
 
 // setPlugins checks that every named plugin is built in. uWSGI 2.0 only logs a missing plugin; cohort refuses to start,
@@ -39,7 +40,8 @@ func setPlugins(e entry) error {
 		if _, after, found := strings.Cut(name, ":"); found {
 			name = after // uWSGI's MODIFIER:PLUGIN form
 		}
-		if name == "" || slices.Contains(names, name) || strings.TrimRight(name, "0123456789.") == "python" {
+		unversioned := strings.TrimRight(name, "0123456789.")
+		if name == "" || slices.Contains(names, name) || unversioned == "python" || unversioned == "rack_ruby" {
 			continue
 		}
 		errs = append(errs, unknownPluginError(name, names, interpreters))
@@ -51,7 +53,7 @@ func unknownPluginError(name string, names, interpreters []string) error {
 	suggestion, found := suggestName(name, names)
 	switch {
 	case slices.Contains(interpreters, strings.TrimRight(name, "0123456789.")):
-		return fmt.Errorf("%q %s", name, lookupUWSGIOption("psgi").reason)
+		return fmt.Errorf("%q %s", name, lookupUWSGIOption("lua").reason)
 	case found:
 		return fmt.Errorf("unknown plugin %q; did you mean %s?", name, suggestion)
 	case !syntax.IsName(name):

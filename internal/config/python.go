@@ -18,7 +18,7 @@ import (
 )
 
 // pythonParser parses the options that define Python applications. All of them run in one server, which is one managed
-// application.
+// application. That server can instead run one Perl or Ruby application; see languages.go.
 type pythonParser struct {
 	*parserState
 	app    wsgi.App
@@ -56,6 +56,16 @@ func (p *pythonParser) options() []option {
 			set:     p.setFile,
 		},
 		{name: "paste", help: "config:FILE: like module, but load the application with PasteDeploy", set: p.setPaste},
+		{
+			name: "psgi",
+			help: "FILE: run this Perl PSGI application under the installed uwsgi, and proxy requests to it",
+			set:  p.setLanguageFile(wsgi.Perl),
+		},
+		{
+			name: "rack",
+			help: "FILE: run this Ruby Rack application under the installed uwsgi, and proxy requests to it",
+			set:  p.setLanguageFile(wsgi.Ruby),
+		},
 	}, p.serverOptions()...)
 
 	for i := range rows {
@@ -64,7 +74,7 @@ func (p *pythonParser) options() []option {
 	return rows
 }
 
-// serverOptions returns the definitions of the options that have no effect without a Python application.
+// serverOptions returns the definitions of the options that have no effect without a Python, Perl or Ruby application.
 func (p *pythonParser) serverOptions() []option {
 	a := &p.app
 	return []option{
@@ -103,41 +113,41 @@ func (p *pythonParser) serverOptions() []option {
 		},
 		{
 			name: "chdir2",
-			help: "DIRECTORY: working directory of the Python application after it has been loaded, relative to chdir",
+			help: "DIRECTORY: working directory of the application after it has been loaded, relative to chdir",
 			set:  setString(&a.DirAfterLoad),
 		},
 		{name: "pyargv", help: "ARGS: the arguments in sys.argv of the Python application", set: setString(&a.Argv)},
-		{name: "locale", help: "NAME: locale of the Python application (LC_ALL)", set: setString(&a.Locale)},
+		{name: "locale", help: "NAME: locale of the Python, Perl or Ruby application (LC_ALL)", set: setString(&a.Locale)},
 		{
 			name:        "processes",
 			aliases:     []string{"workers"},
-			help:        "N: worker processes of the Python application",
+			help:        "N: worker processes of the Python, Perl or Ruby application",
 			defaultText: "1",
 			set:         setInt(&a.Processes, 0, maxWorkers),
 		},
 		{
 			name:        "threads",
-			help:        "N: threads in each worker process of the Python application",
+			help:        "N: threads in each worker process of the application",
 			defaultText: "1",
 			set:         setInt(&a.Threads, 0, maxWorkers),
 		},
 		{
 			name:    "lazy-apps",
 			aliases: []string{"lazy"},
-			help:    "import the Python application in each worker process, not once before the fork",
+			help:    "load the application in each worker process, not once before the fork",
 			kind:    kindBool,
 			set:     setBool(&a.Lazy),
 		},
 		{
 			name: "need-app",
-			help: "shut down the node if the Python application fails to load or its server exits. " +
-				"Otherwise an application that fails to load responds with 500",
+			help: "shut down the node if the application fails to load or its server exits. " +
+				"Otherwise a Python application that fails to load responds with 500",
 			kind: kindBool,
 			set:  setBool(&a.Required),
 		},
 		{
 			name:        "max-requests",
-			help:        "N: replace a Python worker process after this many requests",
+			help:        "N: replace a worker process of the application after this many requests",
 			defaultText: "no limit",
 			set:         setInt(&a.MaxRequests, 0, 1<<31-1),
 		},
@@ -148,7 +158,7 @@ func (p *pythonParser) serverOptions() []option {
 		},
 		{
 			name:        "worker-reload-mercy",
-			help:        "TIME: how long the Python application may take to finish its requests when it is restarted or stopped",
+			help:        "TIME: how long the application may take to finish its requests when it is restarted or stopped",
 			defaultText: "60s",
 			set:         setPositiveDuration(&a.Mercy),
 		},
@@ -206,8 +216,16 @@ func (p *pythonParser) setApp(a appSpec) (err error) {
 	return cmp.Or(p.add(a.entry, a.prefix, m), err)
 }
 
-// add records an application under a path prefix. As in uWSGI, the first application for a prefix is the one that runs.
+// add records a Python application under a path prefix.
 func (p *pythonParser) add(e entry, prefix string, m wsgi.Mount) error {
+	return p.addInLanguage(wsgi.Python, e, prefix, m)
+}
+
+// addInLanguage records an application under a path prefix. As in uWSGI, the first application for a prefix is the one that runs.
+func (p *pythonParser) addInLanguage(language wsgi.Language, e entry, prefix string, m wsgi.Mount) error {
+	if err := p.setLanguage(language); err != nil {
+		return err
+	}
 	if !strings.HasPrefix(prefix, "/") {
 		return fmt.Errorf("prefix %q must start with a slash", prefix)
 	}
@@ -248,7 +266,7 @@ func (p *pythonParser) finish(d *daemonParser) {
 	c := p.config
 	a := &p.app
 	first := p.mounts[0].entry
-	name := cmp.Or(p.name, uniqueName(pythonAppName, d.hasDaemon))
+	name := cmp.Or(p.name, uniqueName(cmp.Or(a.Language.Option(), pythonAppName), d.hasDaemon))
 	socket, err := d.addInstance(appSpec{entry: first, name: name, command: "exec WSGI-SERVER"}, name)
 	if err != nil {
 		p.fail(first.position, fmt.Errorf("%s: %w", first.key, err))
@@ -275,9 +293,12 @@ func (p *pythonParser) finish(d *daemonParser) {
 	c.setPythonTarget("uwsgi:" + socket)
 	c.Apps = append(c.Apps, App{Name: name, Touch: p.touch, Sockets: map[string]string{name: socket}, Python: a})
 	p.noticeIneffectiveOptions()
+	if a.Language != wsgi.Python {
+		p.finishLanguage()
+	}
 }
 
-const reasonNoPython = "it configures a Python application, and no module, wsgi-file or mount defines one"
+const reasonNoPython = "it configures an application, and no module, wsgi-file, mount, psgi or rack defines one"
 
 // finishTimeouts extends the default timeouts that would otherwise interrupt a request that the application may still
 // finish. It runs after the stop grace of the other daemons is set.
@@ -297,7 +318,7 @@ func (p *pythonParser) finishTimeouts() {
 // noticeIneffectiveOptions adds a notice for each option or action that affects an application inside uWSGI, but not
 // one that runs in a separate server.
 func (p *pythonParser) noticeIneffectiveOptions() {
-	if p.config.Gateway.IgnoreScriptName {
+	if p.config.Gateway.IgnoreScriptName && p.app.Language == wsgi.Python {
 		p.notice(p.seen["ignore-script-name"], "ignore-script-name only affects which mount is selected; "+
 			"a Python application still receives the prefix of its mount in SCRIPT_NAME")
 	}
@@ -309,8 +330,11 @@ func (p *pythonParser) noticeIneffectiveOptions() {
 		for word := range strings.FieldsSeq(s.value) {
 			if action, _, ok := strings.Cut(word, ":"); ok && slices.Contains([]string{"setapp", "setfile", "sethome"}, action) {
 				p.notice(position{s.File, s.Line},
-					"%s: does not select or load a Python application; define it with mount, and select it by path or with setscriptname:",
+					"%s: does not select or load an application; define it with mount, and select it by path or with setscriptname:",
 					action)
+			} else if ok && action == "harakiri" && p.app.Language != wsgi.Python {
+				p.notice(position{s.File, s.Line},
+					"harakiri: only limits how long the gateway waits; uwsgi ends a %s worker according to the harakiri option", p.app.Language)
 			}
 		}
 	}
@@ -318,6 +342,9 @@ func (p *pythonParser) noticeIneffectiveOptions() {
 
 // passes reports whether an option that cohort does not implement is passed to the server.
 func (p *pythonParser) passes(name string) bool {
+	if language, specific := optionLanguage(name); specific {
+		return p.app.Language == language
+	}
 	return p.defined() && lookupUWSGIOption(name).class == classPassed
 }
 
@@ -350,14 +377,14 @@ func (c *Config) movePostForkHooks(a *wsgi.App, s wsgi.Server) (notices []string
 			a.Options = append(a.Options, wsgi.Option{Name: h.Option, Value: h.Handler + ":" + h.Args, Where: h.Where})
 		} else if h.Option == "hook-post-fork" {
 			notices = append(notices,
-				h.Where+": hook-post-fork runs once in the node, not in each Python worker; use lazy-apps to initialize each worker")
+				h.Where+": hook-post-fork runs once in the node, not in each worker; use lazy-apps to initialize each worker")
 		}
 		return moves
 	})
 	return notices
 }
 
-// ResolvePython finds the server for the Python application, if there is one, and completes its daemon and mounts.
+// ResolvePython finds the server for the Python, Perl or Ruby application, if there is one, and completes its daemon and mounts.
 // environ is the node's environment. It is separate from Load because the result depends on what is installed, and
 // because it must run in the directory of the chdir option. Each notice has the form "file:line: text".
 func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
@@ -392,7 +419,7 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 		words[i] = daemons.ShellQuote(w)
 	}
 
-	d.Command = appCommand(a.Socket, "exec "+strings.Join(words, " "), a.ResultFile())
+	d.Command = appCommand(a.Socket, "exec "+strings.Join(words, " "), a.StaleFiles()...)
 	d.StopSignal = server.StopSignal()
 	d.ProcAttr.Env = slices.Concat(a.Env(), server.HiddenEnv(environ), []string{"COHORT_DATA=" + data})
 	c.setPythonTarget(server.Protocol() + ":" + a.Socket)
@@ -414,7 +441,7 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 
 	for _, file := range needed {
 		if _, err := os.Stat(file); file != "" && err != nil { // not an error: a hook may create it
-			notices = append(notices, fmt.Sprintf("%s: the Python application will not start: %s %v", d.Where, file, readError(err)))
+			notices = append(notices, fmt.Sprintf("%s: the %s application will not start: %s %v", d.Where, a.Language, file, readError(err)))
 		}
 	}
 	return notices, nil

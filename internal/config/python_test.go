@@ -84,7 +84,7 @@ attach-daemon = sleep 1`)
 
 func TestPythonOptionsReportProblems(t *testing.T) {
 	for lines, want := range map[string]string{
-		"processes = 4":                                `a.ini:2: option "processes" has no effect: it configures a Python application`,
+		"processes = 4":                                `a.ini:2: option "processes" has no effect: it configures an application`,
 		"module = a\nroute = ^/x setapp:b":             "a.ini:3: setapp: does not select or load",
 		"module = a\nroute-run = setfile:b.py":         "a.ini:3: setfile: does not select or load",
 		"module = a\nignore-script-name = true":        "a.ini:3: ignore-script-name only affects",

@@ -18,7 +18,7 @@ func (c *Config) RestartedByTouch() (names []string) {
 	return names
 }
 
-// RestartedByHangup returns the names of the daemons that SIGHUP restarts: the servers of Python applications.
+// RestartedByHangup returns the names of the daemons that SIGHUP restarts: the servers of Python, Perl and Ruby applications.
 func (c *Config) RestartedByHangup() (names []string) {
 	for _, app := range c.Apps {
 		if app.Python != nil {

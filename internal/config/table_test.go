@@ -38,7 +38,7 @@ func TestUWSGIOptionsAreClassified(t *testing.T) {
 	for name, want := range map[string]uwsgiClass{
 		"touch-signal": classPassed, "spooler": classPassed, "pam": classUnsupported, "tuntap-router": classUnsupported, "snmp": classIgnored,
 		"thunder-lock": classPassed, "py-autoreload": classIgnored, "cheaper": classPassed, "gevent": classPassed, "multicast-loop": classIgnored,
-		"psgi": classUnsupported, "rack": classUnsupported, "php-docroot": classUnsupported, "emperor": classUnsupported, "zerg": classUnsupported, "namespace": classUnsupported, "symcall": classUnsupported,
+		"lua": classUnsupported, "fiber": classPassed, "perl-local-lib": classPassed, "php-docroot": classUnsupported, "emperor": classUnsupported, "zerg": classUnsupported, "namespace": classUnsupported, "symcall": classUnsupported,
 		"offload-threads": classNoOp, "cluster-join": classUnknown, "": classUnknown,
 	} {
 		if got := lookupUWSGIOption(name); got.class != want {
@@ -93,7 +93,7 @@ func TestSearch(t *testing.T) {
 	for words, want := range map[string]string{
 		"legion-quorum":  "legion-quorum supported",
 		"set-ph":         "set-placeholder supported",
-		"psgi":           "psgi unsupported",
+		"jwsgi":          "jwsgi unsupported",
 		"cheaper":        "cheaper ignored",
 		"quorum VOTES":   "legion-quorum supported",
 		"old secret":     "cluster-old-secret supported,cluster-old-secret-file supported,legion-old-secret supported",

@@ -87,11 +87,13 @@ var uwsgiGroups = []uwsgiGroup{
 		uwsgiOption{classPassed, "the application is imported before gevent patches blocking functions; use lazy-apps"},
 	},
 	{"file wrapper", "wsgi-disable-file-wrapper", uwsgiOption{classPassed, "the application still receives wsgi.file_wrapper"}},
+	{"Perl", perlNames, uwsgiOption{classPassed, "there is no Perl application to configure; see psgi"}},
+	{"Ruby", rubyNames, uwsgiOption{classPassed, "there is no Ruby application to configure; see rack"}},
 	{"worker tuning", workerTuningNames, uwsgiOption{classPassed, ""}},
 	{
 		"workers",
 		workersNames,
-		uwsgiOption{classIgnored, "the node has no worker processes, and it is not passed to the server of a Python application"},
+		uwsgiOption{classIgnored, "the node has no worker processes, and it is not passed to the server of an application"},
 	},
 	{
 		"UDP legion protocol",
@@ -431,7 +433,7 @@ wsgi-env-behavior wsgi-env-behaviour wsgi-strict`
 const workersNames = `
 brutal-reload-on-fd cgi-async-max-attempts cgi-do-not-kill-on-error cgi-optimize cgi-optimized cheaper-algo-list cheaper-algos-list cheaper-list
 check-interval clock coroae die-on-idle disable-sendfile drop-after-apps drop-after-init eventlet fastrouter-cheap fastrouter-events
-fastrouter-processes fastrouter-workers fd-safe fiber flock flock-wait flock-wait2 flock2 force-gateway forkbomb-delay ftok honour-stdin http-cheap
+fastrouter-processes fastrouter-workers fd-safe flock flock-wait flock-wait2 flock2 force-gateway forkbomb-delay ftok honour-stdin http-cheap
 http-events http-processes http-workers loop-list loops-list map-socket master-as-root max-apps max-concurrency mem-collector-freq mode
 no-defer-accept no-fd-passing no-initgroups no-server notify-socket pcre-jit persistent-ipcsem propagate-touch rawrouter-cheap rawrouter-events
 rawrouter-processes rawrouter-workers rbtimer reload-on-fd safe-fd sslrouter-cheap sslrouter-events sslrouter-processes sslrouter-workers use-abort
@@ -443,15 +445,13 @@ legion-scroll-list-max-size legion-scroll-max-size multicast multicast-loop`
 
 // interpreterNames configure embedded interpreters and their applications.
 const interpreterNames = `
-asgi clojure-load early-perl early-perl-exec early-psgi eval gccgo-load gemset go-load go-load-arg ini-paste ini-paste-logged jvm-class jvm-classpath
+asgi clojure-load early-perl early-perl-exec early-psgi eval gccgo-load go-load go-load-arg ini-paste ini-paste-logged jvm-class jvm-classpath
 jvm-main-class jvm-opt jwsgi lua lua-cache lua-gc-freq lua-gc-full lua-load lua-shell lua-shell-oneshot luashell mono-app mono-config mono-exec
-mono-exec-as-root mono-gc-freq mono-index mono-key mono-version pecan perl-arg perl-args perl-auto-reload perl-auto-reload-ignore perl-exec
-perl-exec-post-fork perl-local-lib perl-no-die-catch perl-no-plack perl-version plshell plshell-oneshot psgi psgi-enable-psgix-io pump py
-py-sharedarea pypy-eval pypy-eval-post-fork pypy-exec pypy-exec-post-fork pypy-home pypy-ini-paste pypy-lib pypy-paste pypy-pp pypy-python-path
-pypy-pythonpath pypy-setup pypy-wsgi pypy-wsgi-file pyrun pyshell pyshell-oneshot python python-raw python-version python-worker-override python2 rack
-rack-gemset rails rails3 rb-gc-freq rb-lib rb-require rb-shared-require rb-threads rbrequire rbshell rbshell-oneshot rbthreads ring ring-adapter
-ring-app ring-load ruby ruby-gc-freq ruby-require ruby-shared-require ruby-threads rvm rvm-path servlet shared-rb-require shared-ruby-require test
-v8-jsgi v8-load v8-preemptive v8-protect-stack web3 wsgi-lite`
+mono-exec-as-root mono-gc-freq mono-index mono-key mono-version pecan perl-version plshell plshell-oneshot pump py py-sharedarea pypy-eval
+pypy-eval-post-fork pypy-exec pypy-exec-post-fork pypy-home pypy-ini-paste pypy-lib pypy-paste pypy-pp pypy-python-path pypy-pythonpath pypy-setup
+pypy-wsgi pypy-wsgi-file pyrun pyshell pyshell-oneshot python python-raw python-version python-worker-override python2 rack-gemset rails rails3
+rb-shared-require rb-threads rbshell rbshell-oneshot ring ring-adapter ring-app ring-load ruby ruby-shared-require ruby-threads servlet test v8-jsgi
+v8-load v8-preemptive v8-protect-stack web3 wsgi-lite`
 
 // pythonTuningNames tune uWSGI's embedded Python interpreter.
 const pythonTuningNames = `

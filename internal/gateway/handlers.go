@@ -262,7 +262,7 @@ func (h *Handlers) serveDefault(r *router.Request, d *DefaultUpstreams) {
 	case modifierCGI:
 		h.cgi.Serve(r)
 	default:
-		h.serveOtherModifier(r)
+		h.serveOtherModifier(r, d)
 	}
 }
 
@@ -345,12 +345,19 @@ func (h *Handlers) serveUnmounted(r *router.Request, d *DefaultUpstreams) {
 	}
 }
 
-// serveOtherModifier dispatches to a handler registered with Handle, or responds with 501.
-func (h *Handlers) serveOtherModifier(r *router.Request) {
+// serveOtherModifier dispatches to a handler registered with RegisterModifier, or responds with 501. The modifier1
+// of a managed Perl or Ruby application is handled like 0.
+func (h *Handlers) serveOtherModifier(r *router.Request, d *DefaultUpstreams) {
 	if handler := h.byModifier[r.Modifier1]; handler != nil {
 		handler(r)
 		return
 	}
+
+	if slices.ContainsFunc(h.cfg.Mounts, func(m Mount) bool { return m.Managed != nil && m.Managed.Modifier1 == r.Modifier1 }) {
+		h.serveApplication(r, d)
+		return
+	}
+
 	err := fmt.Errorf("no handler for modifier1 %d", r.Modifier1)
 	if r.Modifier1 == ModifierWebDAV {
 		err = fmt.Errorf("modifier1 %d selects WebDAV, but no webdav-mount is configured", ModifierWebDAV)

@@ -227,7 +227,7 @@ type Group struct {
 	names                map[string]*hostName // by address; nil for one that is not expanded
 	modifier1, modifier2 uint8
 	next                 atomic.Uint32
-	wsgi                 bool // the upstreams run the loader of package wsgi
+	wsgi                 bool // the upstreams are a server of package wsgi
 
 	// option is the name of the option that gave the upstreams, or empty. responded is set once one of them has responded,
 	// which confirms the protocol.

@@ -172,7 +172,7 @@ func (g *Group) forward(r *router.Request, to endpoint) error {
 	}
 
 	if g.wsgi {
-		return g.proxy.forwardWSGI(r, to, g.protocol)
+		return g.proxy.forwardWSGI(r, to, g.protocol, g.modifier1)
 	}
 	switch g.protocol {
 	case protocolHTTP:

@@ -23,9 +23,13 @@ type ManagedApp struct {
 	ExtraAddrs []string // addresses of the second and later workers
 	ReadyPath  string   // URL path for the readiness check; if empty, a worker is ready once it accepts connections
 
-	// WSGIMount is set if the workers run the loader of package wsgi. It is the prefix, with a trailing slash, of the
-	// Python application to call. Several mounts can share the same workers.
+	// WSGIMount is set if the workers are a server of package wsgi. It is the prefix, with a trailing slash, of the
+	// application to call. Several mounts can share the same workers.
 	WSGIMount string
+
+	// Modifier1 is not 0 if that server has no loader. It selects uWSGI's plugin for Perl or Ruby.
+	Modifier1 uint8
+	Harakiri  time.Duration // the limit that a server without a loader enforces itself
 }
 
 // workerPool balances requests across the worker processes of one managed application. A request goes to a ready
@@ -81,6 +85,17 @@ func (p *Proxy) Manage(group *Group, app ManagedApp) func(*router.Request) {
 	if app.WSGIMount == "" {
 		return pool.serve
 	}
+
+	if app.Modifier1 != 0 {
+		return func(r *router.Request) {
+			// Only uwsgi knows when a request leaves its queue, so the gateway keeps only a limit that a rule has set.
+			if limit := r.TakeTimeout(); limit != app.Harakiri {
+				r.LimitTimeout(limit, "harakiri")
+			}
+			pool.serve(r)
+		}
+	}
+
 	return func(r *router.Request) {
 		r.AddVar(wsgiMountVar, app.WSGIMount)
 		r.AddVar(wsgiTimeoutVar, strconv.FormatInt(r.TakeTimeout().Milliseconds(), 10)) // 0 also replaces a client's value
@@ -90,6 +105,10 @@ func (p *Proxy) Manage(group *Group, app ManagedApp) func(*router.Request) {
 
 func (p *Proxy) addPool(group *Group, app ManagedApp) *workerPool {
 	group.wsgi = app.WSGIMount != ""
+	if group.wsgi {
+		group.modifier1 = app.Modifier1
+	}
+
 	pool := &workerPool{Group: group, readyPath: app.ReadyPath, changed: make(chan struct{})}
 	group.addrs = append(group.addrs, app.ExtraAddrs...)
 	for _, addr := range group.addrs {

@@ -29,7 +29,8 @@ const (
 
 // forwardWSGI forwards a request to the loader of a Python application. Both protocols carry the same variables. Over
 // HTTP they are all in one header, and no header of the client is sent as such, so a client cannot forge a variable.
-func (p *Proxy) forwardWSGI(r *router.Request, to endpoint, wire protocol) error {
+// If modifier1 is not 0, the request goes to that plugin of uWSGI instead of the loader.
+func (p *Proxy) forwardWSGI(r *router.Request, to endpoint, wire protocol, modifier1 uint8) error {
 	if err := p.receiveUpload(r); err != nil {
 		return err
 	}
@@ -40,7 +41,13 @@ func (p *Proxy) forwardWSGI(r *router.Request, to endpoint, wire protocol) error
 		return err
 	}
 
-	header, err := uwsgi.AppendPacket(nil, 0, 0, wsgiVars(r, p.urlScheme(r)))
+	hasLoader := modifier1 == 0
+	schemeVar := wsgiSchemeVar
+	if !hasLoader {
+		schemeVar = "UWSGI_SCHEME" // overrides X-Forwarded-Proto, because it is sent last
+	}
+
+	header, err := uwsgi.AppendPacket(nil, modifier1, 0, wsgiVars(r, schemeVar, p.urlScheme(r)))
 	if err != nil {
 		payload.Close()
 		return &router.StatusError{Status: http.StatusRequestHeaderFieldsTooLarge, Err: err}
@@ -66,6 +73,10 @@ func (p *Proxy) forwardWSGI(r *router.Request, to endpoint, wire protocol) error
 		return err
 	}
 	defer rt.close()
+
+	if !hasLoader {
+		return p.sendAndRelay(r, rt, header, payload)
+	}
 
 	rt.checkHeader = uncaughtException
 	rt.onInterim = func() { // the loader sends 102 when a worker has the whole request and calls the application
@@ -105,16 +116,16 @@ func uncaughtException(header http.Header) error {
 	return e
 }
 
-// wsgiVars returns the variables of a request for the loader. It omits those that start with UWSGI_, because a uWSGI
+// wsgiVars returns the variables of a request for the server. It omits those that start with UWSGI_, because a uWSGI
 // server would load the code that UWSGI_FILE and similar variables name.
-func wsgiVars(r *router.Request, scheme string) iter.Seq2[string, string] {
+func wsgiVars(r *router.Request, schemeVar, scheme string) iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		for name, value := range r.Vars() {
 			if !strings.HasPrefix(name, "UWSGI_") && name != wsgiSchemeVar && !yield(name, value) {
 				return
 			}
 		}
-		yield(wsgiSchemeVar, scheme)
+		yield(schemeVar, scheme)
 	}
 }
 

@@ -36,6 +36,10 @@ type Server struct {
 // FindServer looks for uwsgi and then for gunicorn, each in the virtualenv and then in the directories of path, which has
 // the format of $PATH. It skips a server that cannot load the application's Python. The error says how to install a server.
 func (a *App) FindServer(path string) (Server, error) {
+	if a.Language != Python {
+		return a.findUWSGI(path)
+	}
+
 	kinds := []Kind{UWSGI, Gunicorn}
 	if a.Server != "" {
 		kinds = []Kind{a.Server}
@@ -117,8 +121,11 @@ func (a *App) Notices(s Server) (notices []string) {
 	}
 
 	for _, o := range a.Options {
-		missing := (s.Kind == Gunicorn && o.Name != "gevent") || (help != "" && !strings.Contains(help, "--"+o.Name+" "))
-		if missing && o.Consequence != "" {
+		missing := (s.Kind == Gunicorn && o.Name != "gevent") || (help != "" && !listsOption(help, o.Name))
+		if missing && a.Language != Python {
+			notices = append(notices, fmt.Sprintf("%s: %s has no effect: %s does not have it for a %s application",
+				o.Where, o.Name, s.Path, a.Language))
+		} else if missing && o.Consequence != "" {
 			notices = append(notices, fmt.Sprintf("%s: %s has no effect under %s: %s", o.Where, o.Name, s.Path, o.Consequence))
 		}
 		if s.Kind == UWSGI && o.Name == "cheaper" && a.number(o.Name) >= max(a.Processes, 1) {
@@ -255,10 +262,19 @@ func (a *App) pluginArgs(s Server) []string {
 	if s.InVirtualenv {
 		return nil
 	}
+
 	args := []string{"--plugin", "python3"}
+	if a.Language != Python {
+		args = nil
+		for _, p := range a.requiredPlugins() {
+			args = append(args, "--plugin", p.name)
+		}
+	}
+
 	for _, o := range a.Options {
-		if plugin := cmp.Or(optionPlugins[o.Name], optionPlugins[o.Value]); plugin != "" {
-			args = append(args, "--plugin", plugin)
+		name := cmp.Or(optionPlugins[o.Name], optionPlugins[o.Value])
+		if name != "" && (a.Language == Python || !strings.HasSuffix(name, "_python3")) {
+			args = append(args, "--plugin", name)
 		}
 	}
 	return args
@@ -266,35 +282,46 @@ func (a *App) pluginArgs(s Server) []string {
 
 func (a *App) uwsgiArgs(s Server) []string {
 	args := append(a.pluginArgs(s),
-		"--master", "--die-on-term", "--need-app", "--single-interpreter", "--enable-threads", "--disable-logging",
+		"--master", "--die-on-term", "--need-app", "--disable-logging",
 		"--ignore-script-name", "--buffer-size", "65535", "--max-vars", "4096",
 		"--post-buffering", "65536", // closing a socket with an unread body would reset it and truncate the response
-		"--socket", a.Socket, "--pythonpath", a.Dir, "--module", entryPoint, "--shared-import", preloadModule,
+		"--socket", a.Socket,
 		"--processes", strconv.Itoa(max(a.Processes, 1)), "--worker-reload-mercy", strconv.Itoa(ceilSeconds(a.Mercy)),
 		"--listen", strconv.Itoa(listenQueue()),
 		"--socket-timeout", strconv.Itoa(ceilSeconds(a.SocketTimeout)+1), // the gateway must time out first, and respond with 408
 	)
 
 	args = append(args, uwsgiStopHooks()...)
+	if a.Language == Python {
+		args = append(args, a.pythonArgs()...)
+	} else {
+		args = append(args, a.languageArgs()...)
+	}
+
 	for _, o := range a.Options { // as in a file, --set accepts a value for a flag and ignores an unknown option
 		args = append(args, "--set", o.Name+"="+o.Value)
 	}
 
-	for _, dir := range a.PythonPath { // for the modules that uwsgi imports without the loader
-		args = append(args, "--pythonpath", dir)
-	}
-
 	if a.Threads > 1 {
 		args = append(args, "--threads", strconv.Itoa(a.Threads))
-	}
-	if a.Virtualenv != "" {
-		args = append(args, "--virtualenv", a.Virtualenv)
 	}
 	if a.Lazy {
 		args = append(args, "--lazy-apps")
 	}
 	if a.MaxRequests > 0 {
 		args = append(args, "--max-requests", strconv.Itoa(a.MaxRequests))
+	}
+	return args
+}
+
+// pythonArgs returns the options with which uwsgi runs the loader.
+func (a *App) pythonArgs() []string {
+	args := []string{"--single-interpreter", "--enable-threads", "--pythonpath", a.Dir, "--module", entryPoint, "--shared-import", preloadModule}
+	for _, dir := range a.PythonPath { // for the modules that uwsgi imports without the loader
+		args = append(args, "--pythonpath", dir)
+	}
+	if a.Virtualenv != "" {
+		args = append(args, "--virtualenv", a.Virtualenv)
 	}
 	return args
 }
@@ -326,7 +353,17 @@ type loaderSettings struct {
 }
 
 // Env returns the variables to add to the server's environment.
-func (a *App) Env() []string {
+func (a *App) Env() (env []string) {
+	if a.Language == Python {
+		env = a.pythonEnv()
+	}
+	if a.Locale != "" {
+		env = append(env, "LC_ALL="+a.Locale)
+	}
+	return env
+}
+
+func (a *App) pythonEnv() []string {
 	settings, _ := json.Marshal(loaderSettings{ // strings and numbers always encode
 		Version: 1, Mounts: a.Mounts, Callable: cmp.Or(a.Callable, "application"),
 		Virtualenv: a.Virtualenv, PythonPath: a.PythonPath, Imports: a.Imports, Argv: strings.Fields(a.Argv),
@@ -336,10 +373,6 @@ func (a *App) Env() []string {
 	env := []string{"COHORT_WSGI=" + string(settings), "PYTHONUNBUFFERED=1"}
 	if n := a.number("optimize"); n > 0 {
 		env = append(env, "PYTHONOPTIMIZE="+strconv.Itoa(n))
-	}
-
-	if a.Locale != "" {
-		env = append(env, "LC_ALL="+a.Locale)
 	}
 	return env
 }

@@ -4,6 +4,8 @@
 // of the application. The loader imports the applications, selects one for each request, and builds the WSGI
 // environment from the gateway's request variables, so that an application sees the same request under both servers.
 // Package proxy defines how those variables are sent.
+//
+// A Perl (PSGI) or Ruby (Rack) application runs under uWSGI with the same command line and stop signal, but without a loader.
 package wsgi
 
 import (
@@ -20,9 +22,10 @@ import (
 // uWSGI's worker-reload-mercy.
 const DefaultMercy = 60 * time.Second
 
-// App describes the Python applications of a node and the server that runs them. Relative paths refer to the node's
-// working directory.
+// App describes the Python applications of a node, or its one Perl or Ruby application, and the server that runs them.
+// Relative paths refer to the node's working directory.
 type App struct {
+	Language   Language
 	Server     Kind
 	Mounts     []Mount
 	Callable   string // of each Mount that names none; empty means "application"
@@ -44,6 +47,9 @@ type App struct {
 	Mercy            time.Duration // time to finish requests after the stop signal
 	SocketTimeout    time.Duration // max time for which the gateway lets a client pause; uWSGI only
 
+	Harakiri   time.Duration // max time of a request; Perl and Ruby only
+	RackPlugin string        // a distribution's name for the rack plugin; empty means "rack"
+
 	Options []Option // in the order of the configuration
 
 	Socket string // absolute path of the server's Unix socket
@@ -54,8 +60,13 @@ type App struct {
 type Option struct{ Name, Value, Where, Consequence string }
 
 // ResultFile returns the file to which the loader writes its errors, if any, when it has imported the applications. With
-// Lazy, the latest worker replaces it. The command that starts the server must remove it first.
-func (a *App) ResultFile() string { return filepath.Join(a.Dir, "load-result") }
+// Lazy, the latest worker replaces it. For Perl and Ruby, uwsgi creates it empty, and only on success.
+func (a *App) ResultFile() string {
+	if a.Language != Python {
+		return a.Socket + ".loaded"
+	}
+	return filepath.Join(a.Dir, "load-result")
+}
 
 // Loaded reports whether the server that was started at the given time has imported all applications. The error names
 // those that failed, and may be shown to any client.

@@ -1,0 +1,88 @@
+package config
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/cohortd/cohort/internal/gateway/wsgi"
+)
+
+// perlNames are the options of uWSGI's psgi plugin that are passed to it.
+const perlNames = `
+perl-arg perl-args perl-auto-reload perl-auto-reload-ignore perl-exec perl-exec-post-fork perl-local-lib perl-no-die-catch perl-no-plack
+psgi-enable-psgix-io`
+
+// rubyNames are the options of uWSGI's rack, fiber and rbthreads plugins that are passed to them.
+const rubyNames = `
+fiber gemset rb-gc-freq rb-lib rb-require rbrequire rbthreads require ruby-gc-freq ruby-lib ruby-require rubyrequire rvm rvm-path
+shared-rb-require shared-rbrequire shared-require shared-ruby-require shared-rubyrequire`
+
+// pythonOnlyNames are the options of cohort that have no effect on a Perl or Ruby application.
+const pythonOnlyNames = "callable wsgi-server virtualenv pythonpath import pyargv"
+
+// rackPluginPattern matches a distribution's name for the rack plugin, such as rack_ruby31.
+var rackPluginPattern = regexp.MustCompile(`\brack_ruby[0-9]+\b`)
+
+// languagePluginPattern matches the name of a plugin for Perl or Ruby.
+var languagePluginPattern = regexp.MustCompile(`\b(psgi|rack|rack_ruby[0-9]+|fiber|rbthreads)\b`)
+
+// optionLanguage returns the language that a passed option requires, if that is Perl or Ruby.
+func optionLanguage(name string) (wsgi.Language, bool) {
+	switch {
+	case slices.Contains(strings.Fields(perlNames), name):
+		return wsgi.Perl, true
+	case slices.Contains(strings.Fields(rubyNames), name):
+		return wsgi.Ruby, true
+	}
+	return wsgi.Python, false
+}
+
+// setLanguageFile returns the setter of the option that defines a Perl or Ruby application.
+func (p *pythonParser) setLanguageFile(language wsgi.Language) func(entry) error {
+	return func(e entry) error { return p.addInLanguage(language, e, "/", wsgi.Mount{File: e.value}) }
+}
+
+// setLanguage records the language of the server, or returns an error if an earlier application has another one.
+func (p *pythonParser) setLanguage(language wsgi.Language) error {
+	if p.defined() && p.app.Language != language {
+		return fmt.Errorf("%s already defines a %s application, and one server runs one language; "+
+			"run the %s application in its own server: app = name=NAME,prefix=/PREFIX,proto=uwsgi,cmd=COMMAND",
+			p.mounts[0].entry.position, p.app.Language, language)
+	}
+	p.app.Language = language
+	return nil
+}
+
+// selectRackPlugin records the last versioned name of the rack plugin in the plugin options, so that the application runs
+// under the Ruby that the file names.
+func (p *pythonParser) selectRackPlugin(entries []entry) {
+	for _, e := range entries {
+		name := rackPluginPattern.FindString(e.value)
+		if name != "" && !e.placeholder && p.optionsByName[e.key].name == "plugin" {
+			p.app.RackPlugin = name
+		}
+	}
+}
+
+// finishLanguage completes the settings of a Perl or Ruby application, and adds a notice for each option that only
+// Python has.
+func (p *pythonParser) finishLanguage() {
+	c := p.config
+	a := &p.app
+	a.Harakiri = c.Router.Harakiri
+	for _, m := range c.Gateway.Mounts {
+		if isPythonMount(m) {
+			m.Managed.Modifier1 = a.Language.Modifier1()
+			m.Managed.Harakiri = a.Harakiri
+		}
+	}
+
+	for name := range strings.FieldsSeq(pythonOnlyNames) {
+		if at, given := p.seen[name]; given {
+			p.notice(at, "option %q has no effect: it configures Python, and the application is written in %s", name, a.Language)
+		}
+	}
+	a.Virtualenv = "" // must not be reported as missing
+}
