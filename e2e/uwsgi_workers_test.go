@@ -76,6 +76,9 @@ func (n *wsgiNode) expectCleanStop() {
 	if log := n.log.String(); !strings.Contains(log, `state=stopped exit="exit status 0"`) || strings.Contains(log, "NO MERCY") {
 		n.t.Errorf("the server did not stop by itself:\n%s", log)
 	}
+	if log := n.log.String(); strings.Contains(log, "Segmentation fault") {
+		n.t.Errorf("a worker has crashed:\n%s", log)
+	}
 }
 
 func TestCheaperMatchesUWSGI(t *testing.T) {

@@ -22,6 +22,9 @@ shared-rb-require shared-rbrequire shared-require shared-ruby-require shared-rub
 // pythonOnlyNames are the options of cohort that have no effect on a Perl or Ruby application.
 const pythonOnlyNames = "callable wsgi-server virtualenv pythonpath import pyargv"
 
+// recyclingNames are the options with which uwsgi stops a worker while the server keeps running.
+const recyclingNames = "max-requests max-worker-lifetime reload-on-rss reload-on-as cheaper"
+
 // rackPluginPattern matches a distribution's name for the rack plugin, such as rack_ruby31.
 var rackPluginPattern = regexp.MustCompile(`\brack_ruby[0-9]+\b`)
 
@@ -48,7 +51,7 @@ func (p *pythonParser) setLanguageFile(language wsgi.Language) func(entry) error
 func (p *pythonParser) setLanguage(language wsgi.Language) error {
 	if p.defined() && p.app.Language != language {
 		return fmt.Errorf("%s already defines a %s application, and one server runs one language; "+
-			"run the %s application in its own server: app = name=NAME,prefix=/PREFIX,proto=uwsgi,cmd=COMMAND",
+			"run the %s application in its own server: app = name=NAME,mount=/PREFIX,proto=uwsgi,cmd=COMMAND",
 			p.mounts[0].entry.position, p.app.Language, language)
 	}
 	p.app.Language = language
@@ -85,4 +88,14 @@ func (p *pythonParser) finishLanguage() {
 		}
 	}
 	a.Virtualenv = "" // must not be reported as missing
+
+	if !a.SharesRubyWorkers() {
+		return
+	}
+	for _, s := range c.Options {
+		if slices.Contains(strings.Fields(recyclingNames), s.Name) {
+			p.notice(position{s.File, s.Line},
+				"%s aborts requests: uwsgi stops a Ruby worker without waiting for its other threads or fibers", s.Name)
+		}
+	}
 }

@@ -55,12 +55,16 @@ func TestPerlAndRubyOptionsReachUWSGI(t *testing.T) {
 }
 
 func TestPerlAndRubyMistakesAreReported(t *testing.T) {
-	const ownServer = " application in its own server: app = "
+	const ownServer = " application in its own server: app = name=NAME,mount="
 	for _, tt := range []struct{ lines, help, want string }{
 		{"psgi = a", "", "apt install uwsgi-core uwsgi-plugin-psgi"},
 		{"psgi = a", "--rack", "apt install uwsgi-plugin-psgi"},
 		{"rack = a", "--psgi", "apt install uwsgi-plugin-rack-ruby3.1"},
-		{"rack = a\nfiber = true", "--rack", "apt install uwsgi-plugin-fiber"},
+		{"rack = a\nplugins = rack_ruby27", "--psgi", "install the package that has rack_ruby27"},
+		{"rack = a\nfiber = true", "--rack --fiber", "fiber requires async"},
+		{"rack = a\nthreads = 2\nmax-requests = 9", "--rack --rbthreads", "a.ini:4: max-requests aborts requests"},
+		{"rack = a\nasync = 2\nfiber = true\nreload-on-rss = 9", "--rack --fiber", "a.ini:5: reload-on-rss aborts requests"},
+		{"rack = a\nasync = 2\nfiber = true", "--rack", "apt install uwsgi-plugin-fiber"},
 		{"rack = a\nthreads = 2", "--rack", "apt install uwsgi-plugin-rbthreads"},
 		{"psgi = a\nrack = b", "", "run the Ruby" + ownServer},
 		{"module = a\npsgi = b", "", "run the Perl" + ownServer},

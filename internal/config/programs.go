@@ -22,7 +22,7 @@ var shellWords = strings.Fields(". case cd command eval exec exit export for if 
 func (c *Config) MissingPrograms(environ []string) (notices []string) {
 	check := func(where, what, command string, attr daemons.ProcAttr) {
 		m := leadingProgram.FindStringSubmatch(unwrapCommand(command))
-		if m == nil || slices.Contains(shellWords, m[1]) {
+		if m == nil || slices.Contains(shellWords, m[1]) || m[1] == unresolvedServer {
 			return
 		}
 

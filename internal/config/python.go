@@ -38,6 +38,9 @@ type pythonMount struct {
 const (
 	pythonAppName = "wsgi"
 	maxWorkers    = 10_000
+
+	// unresolvedServer is the program in the server's command until Config.ResolvePython has found the server.
+	unresolvedServer = "WSGI-SERVER"
 )
 
 // options returns the option definitions for Python applications.
@@ -267,7 +270,7 @@ func (p *pythonParser) finish(d *daemonParser) {
 	a := &p.app
 	first := p.mounts[0].entry
 	name := cmp.Or(p.name, uniqueName(cmp.Or(a.Language.Option(), pythonAppName), d.hasDaemon))
-	socket, err := d.addInstance(appSpec{entry: first, name: name, command: "exec WSGI-SERVER"}, name)
+	socket, err := d.addInstance(appSpec{entry: first, name: name, command: "exec " + unresolvedServer}, name)
 	if err != nil {
 		p.fail(first.position, fmt.Errorf("%s: %w", first.key, err))
 		c.Gateway.Mounts = slices.DeleteFunc(c.Gateway.Mounts, isPythonMount)

@@ -70,7 +70,7 @@ func (h *Handlers) mountTarget(m Mount) (func(*router.Request), error) {
 
 	if !proxy.IsProtocol(kind) {
 		return nil, fmt.Errorf("invalid target %q: it must start with http:, https:, h2c:, uwsgi:, fcgi:, scgi:, cgi: or static:, "+
-			"or name a Python application as FILE.py or MODULE:CALLABLE",
+			"or name a Python application as FILE.py or MODULE:CALLABLE; for Perl or Ruby, use psgi or rack instead of mount",
 			redact.URL(m.Target))
 	}
 

@@ -2,6 +2,7 @@ package wsgi
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -35,6 +36,9 @@ type plugin struct {
 	debianPackage string
 }
 
+// debianRackPlugin is the versioned name of the rack plugin in Debian 12.
+const debianRackPlugin = "rack_ruby31"
+
 // requiredPlugins returns the plugins of a Perl or Ruby application, in the order in which uwsgi must load them.
 func (a *App) requiredPlugins() []plugin {
 	if a.Language == Perl {
@@ -60,8 +64,17 @@ func (a *App) usesRubyThreads() bool {
 	return a.Language == Ruby && (a.Threads > 1 || a.hasOption("rbthreads"))
 }
 
+// SharesRubyWorkers reports whether a worker of a Ruby application serves several requests at once, in threads or fibers.
+func (a *App) SharesRubyWorkers() bool {
+	return a.usesRubyThreads() || (a.Language == Ruby && a.hasOption("fiber"))
+}
+
 // findUWSGI returns the first uwsgi in the directories of path that has the plugins of a Perl or Ruby application.
 func (a *App) findUWSGI(path string) (Server, error) {
+	if a.Language == Ruby && a.hasOption("fiber") && a.number("async") < 2 {
+		return Server{}, errors.New("fiber requires async = N, where N is the number of fibers in a process and at least 2")
+	}
+
 	required := a.requiredPlugins()
 	problem := "cannot find uwsgi on PATH"
 	install := append([]plugin{{debianPackage: "uwsgi-core"}}, required...)
@@ -78,6 +91,11 @@ func (a *App) findUWSGI(path string) (Server, error) {
 			return s, nil
 		}
 		problem = fmt.Sprintf("%s cannot load the plugin %s", file, install[0].name)
+	}
+
+	if a.RackPlugin != "" && a.RackPlugin != debianRackPlugin && slices.Contains(install, required[0]) {
+		return Server{}, fmt.Errorf("%s; install the package that has %s, or name the installed Ruby in plugins, such as %s of %s",
+			problem, a.RackPlugin, debianRackPlugin, required[0].debianPackage)
 	}
 
 	var packages []string
@@ -109,7 +127,8 @@ func (a *App) languageArgs() []string {
 		args = append(args, "--chdir2", a.DirAfterLoad)
 	}
 	if a.usesRubyThreads() {
-		args = append(args, "--rbthreads")
+		// At its exit, a worker would cancel POSIX threads that Ruby has not created, and crash.
+		args = append(args, "--rbthreads", "--no-threads-wait")
 	}
 	return args
 }
