@@ -7,6 +7,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -14,6 +15,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -134,6 +136,81 @@ legion-forward = web ${forward} `+upstreamPort+"\n", func(name string) string { 
 	if got := strings.Count(log, "connection limit reached"); got != 7 || strings.Contains(log, "too many open files") {
 		t.Errorf("%d warnings about the limit, want one for each of 7 servers and no failed system call", got)
 	}
+}
+
+// TestRequestsInFlightUseTheDescriptorShareAndNoMore holds 250 requests on a node that has 512 descriptors, of which the
+// gateway's share is 329.
+func TestRequestsInFlightUseTheDescriptorShareAndNoMore(t *testing.T) {
+	t.Parallel()
+	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/download" {
+			io.Copy(w, zeroBytes(500_000))
+		}
+		http.NewResponseController(w).Flush()
+		<-r.Context().Done()
+	}))
+	t.Cleanup(upstream.Close)
+
+	scripts := t.TempDir()
+	if err := os.WriteFile(scripts+"/wait", []byte("#!/bin/sh\nprintf '\\nstarted'\nexec sleep 779\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, tt := range []struct {
+		name, path string
+		minServed  int
+	}{
+		{name: "event streams with 2 descriptors", path: "/events", minServed: 160},
+		{name: "buffered responses with 3 descriptors", path: "/download", minServed: 105},
+		{name: "CGI scripts with 4 descriptors", path: "/cgi/wait", minServed: 80},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			config := fmt.Sprintf("[cohort]\ndisable-logging = true\nhttp-to = %s\ncgi = /cgi=%s\nroute = ^/cgi/ setmodifier1:9\n",
+				upstream.Listener.Addr(), scripts)
+			c := newTestCluster(t, 1, config, nil)
+			n := c.nodes[0]
+			n.wrapper = []string{"sh", "-c", `ulimit -n 512 && exec "$@"`, "sh"}
+			c.startAll()
+			c.awaitReady()
+
+			statuses := map[int]int{}
+			for range 250 {
+				statuses[holdRequest(t, n.http, tt.path)]++
+			}
+			served := statuses[http.StatusOK]
+			refused := statuses[http.StatusServiceUnavailable] + statuses[0]
+			if served < tt.minServed || refused == 0 || served+refused != 250 {
+				t.Errorf("responses by status: %v; want 200 at least %d times, and then refusals", statuses, tt.minServed)
+			}
+
+			time.Sleep(time.Second) // the gateway buffers a response only after the client has paused
+			if open, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.cmd.Process.Pid)); err != nil || len(open) > 512-128 {
+				t.Errorf("%d descriptors are open (%v), want at least 128 to be free", len(open), err)
+			}
+		})
+	}
+}
+
+// holdRequest requests path on a new connection, and returns the status, or 0 if the connection was closed instead.
+// The body stays unread until the test ends.
+func holdRequest(t *testing.T, addr, path string) int {
+	t.Helper()
+	conn, err := narrowDialer(0).Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+
+	conn.SetDeadline(time.Now().Add(waitTimeout))
+	fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: a\r\n\r\n", path)
+	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return 0
+	}
+	if err != nil {
+		t.Fatalf("GET %s: %v", path, err)
+	}
+	return resp.StatusCode
 }
 
 // TestMonitoringPortsShowNoArguments runs commands that fail and print their secret arguments.

@@ -286,8 +286,10 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	gatewayCfg.ACME = n.acme
 	gatewayCfg.Memory = n.overload.Limit()
 	gatewayCfg.Overload = n.overload
-	gatewayCfg.MaxDescriptors = n.descriptors.gateway
 	gatewayCfg.MaxIdleUpstreamConns = n.descriptors.idleUpstreams
+	if n.descriptors.gateway > 0 { // a node without listeners has no share, but a host application can pass it requests
+		gatewayCfg.Descriptors = connlimit.NewBudget(n.descriptors.gateway, n.log.With("component", "gateway"))
+	}
 
 	n.handlers, err = gateway.NewHandlers(n.withHandlers(n.withShares(gatewayCfg)), n.log.With("component", "gateway"))
 	if err != nil {

@@ -34,10 +34,10 @@ type Config struct {
 	ProxyProtocol     bool          // require a PROXY protocol header on HTTP and HTTPS listeners
 
 	Memory               int64 // the memory limit of the node in bytes, from which budgets are derived; default 1 GiB
-	MaxDescriptors       int   // file descriptors for client connections and their requests; 0 means no limit
 	MaxIdleUpstreamConns int   // pooled connections to all upstreams together; 0 means no limit
 
-	Overload *connlimit.OverloadManager // bounds the memory and CPU time of all clients of the node; may be nil
+	Descriptors *connlimit.Budget          // file descriptors for client connections and their requests; nil means no limit
+	Overload    *connlimit.OverloadManager // bounds the memory and CPU time of all clients of the node; may be nil
 
 	ACMENames   []string // the names for which ACME provides certificates
 	ACME        ACME     // required by Gateway.Run if there are ACMENames

@@ -7,9 +7,9 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/spool"
 )
 
-// requestDescriptors is the number of file descriptors that a request may need besides its connection: one for the
-// upstream or the file, and one for a buffered response. Each HTTP/2 stream counts.
-const requestDescriptors = 2
+// requestDescriptors is the number of file descriptors that every request reserves besides its connection, for its upstream
+// or file. Each HTTP/2 stream counts. A buffered response and a CGI script reserve more when they need them.
+const requestDescriptors = 1
 
 // descriptorsFor returns the number of file descriptors to reserve for r. A body that may be spooled needs one of its own.
 func descriptorsFor(r *http.Request) int {

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"testing"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 // dialAndSend opens a connection that is closed when the test ends, and writes text to it.
@@ -32,7 +34,7 @@ func statusOn(c net.Conn) int {
 func TestRequestsInFlightAreCountedAndNeverEvicted(t *testing.T) {
 	const request = "GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 	cfg := loopbackConfig()
-	cfg.MaxDescriptors = 2*(1+requestDescriptors) + 1
+	cfg.Descriptors = connlimit.NewBudget(5, discardLog) // two requests with their connections, and one more connection
 	entered, finish := make(chan struct{}, 3), make(chan struct{})
 
 	_, addr := start(t, cfg, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {

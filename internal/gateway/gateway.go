@@ -64,7 +64,7 @@ type Gateway struct {
 
 // New returns a Gateway that passes requests to handler. It does not bind any address until Run is called.
 func New(cfg Config, handler http.Handler, log *slog.Logger) *Gateway {
-	budget := connlimit.NewBudget(cmp.Or(cfg.MaxDescriptors, math.MaxInt), log)
+	budget := cmp.Or(cfg.Descriptors, connlimit.NewBudget(math.MaxInt, log))
 	memory := connlimit.NewMemoryBudget(memoryCapacity(cfg.Memory), memoryAllowance, log)
 	cfg.Overload.Manage(memory, connlimit.RoleGateway, connCost)
 	return &Gateway{

@@ -82,13 +82,14 @@ func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
 		h.spool.FitMemory(h.cfg.Memory)
 	}
 	h.spool.Warn = h.warn
+	h.spool.Descriptors = h.cfg.Descriptors
 	h.proxy = proxy.New(proxy.Config{
 		ConnectTimeout: h.cfg.ConnectTimeout, Timeout: h.cfg.UpstreamTimeout, Harakiri: h.cfg.Harakiri, ForwardedVars: forwardedVars,
 		MaxIdleConns: h.cfg.MaxIdleUpstreamConns, AlwaysReuse: h.cfg.AlwaysReuse, WSGIForwardedHTTPS: h.cfg.WSGIForwardedHTTPS,
 		IsSelf: h.isOwnAddr,
 	}, h.spool, h.warn)
 
-	h.cgi = cgi.New(h.cfg.CGI, h.spool, h.log)
+	h.cgi = cgi.New(h.cfg.CGI, h.spool, h.cfg.Descriptors, h.log)
 	h.subscribers = h.cfg.Subscriptions.pool()
 	h.subscribers.IsDown = h.proxy.IsDown
 	h.mounts, err = h.compileMounts(append(slices.Clone(h.cfg.Mounts), h.cfg.implicitMounts()...))

@@ -43,7 +43,7 @@ func (g *Gateway) descriptorBound() bound {
 	return bound{
 		resource:  "descriptors",
 		overloads: &g.budget.Overloads,
-		cause:     fmt.Sprintf("its share of %d file descriptors was used up", g.cfg.MaxDescriptors),
+		cause:     fmt.Sprintf("its share of %d file descriptors was used up", g.budget.Capacity()),
 		remedy:    "raise LimitNOFILE or `ulimit -n`, and restart the node",
 	}
 }

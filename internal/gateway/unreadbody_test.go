@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 func TestUnreadBodyNeitherDelaysResponseNorPreventsEviction(t *testing.T) {
@@ -24,7 +26,7 @@ func TestUnreadBodyNeitherDelaysResponseNorPreventsEviction(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := loopbackConfig()
-			cfg.MaxDescriptors = 1 + descriptorsFor(&http.Request{ContentLength: -1})
+			cfg.Descriptors = connlimit.NewBudget(1+descriptorsFor(&http.Request{ContentLength: -1}), discardLog)
 			cfg.SocketTimeout = time.Minute
 			_, addr := start(t, cfg, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				switch r.URL.Path {

@@ -16,6 +16,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/gateway/spool"
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -63,17 +64,19 @@ func (c Config) Validate() error {
 // Handler runs the CGI scripts of a Config. It is safe for concurrent use.
 type Handler struct {
 	Config
-	dirs  []scriptDir
-	safe  []string
-	spool *spool.Spool
-	log   *slog.Logger
+	dirs        []scriptDir
+	safe        []string
+	spool       *spool.Spool
+	descriptors *connlimit.Budget
+	log         *slog.Logger
 }
 
 type scriptDir struct{ mount, path string }
 
-// New returns a Handler that buffers request bodies in bodies and logs the stderr of scripts to log.
-func New(c Config, bodies *spool.Spool, log *slog.Logger) *Handler {
-	h := &Handler{Config: c, spool: bodies, log: log}
+// New returns a Handler that buffers request bodies in bodies and logs the stderr of scripts to log. A running script takes
+// its pipes from descriptors, which may be nil.
+func New(c Config, bodies *spool.Spool, descriptors *connlimit.Budget, log *slog.Logger) *Handler {
+	h := &Handler{Config: c, spool: bodies, descriptors: descriptors, log: log}
 	for _, d := range c.Dirs {
 		h.dirs = append(h.dirs, scriptDir{strings.TrimSuffix(d.Mount, "/"), pathutil.Abs(d.Path)})
 	}

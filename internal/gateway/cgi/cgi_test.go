@@ -19,7 +19,7 @@ func newSite(t *testing.T, cfg Config, lines ...string) *router.Router {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	cfg.Timeout = cmp.Or(cfg.Timeout, time.Minute)
-	return gatewaytest.NewRouter(t, router.Registry{Handler: New(cfg, spool.New(0), log).Serve}, router.Config{}, log, lines...)
+	return gatewaytest.NewRouter(t, router.Registry{Handler: New(cfg, spool.New(0), nil, log).Serve}, router.Config{}, log, lines...)
 }
 
 // Covers cgi-from-docroot, symlinks into safe directories, and unset variables.

@@ -21,6 +21,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/relay"
 	"github.com/cohortd/cohort/internal/gateway/spool"
 	"github.com/cohortd/cohort/internal/sys/capability"
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -45,6 +46,13 @@ func (h *Handler) execute(r *router.Request, script *resolvedScript) {
 	}
 	defer body.Close()
 
+	descriptors := scriptDescriptors(body)
+	if !h.descriptors.Acquire(descriptors) {
+		r.Abort(&router.StatusError{Status: http.StatusServiceUnavailable, Err: fmt.Errorf("cgi: start %s: %w", script.file, connlimit.ErrNoDescriptors)})
+		return
+	}
+	defer h.descriptors.Release(descriptors)
+
 	p, err := h.start(r, script, body)
 	if err != nil {
 		r.Abort(&router.StatusError{Status: http.StatusBadGateway, Err: fmt.Errorf("cgi: start %s: %w", script.file, err)})
@@ -62,6 +70,16 @@ func (h *Handler) execute(r *router.Request, script *resolvedScript) {
 	if relayed != nil {
 		r.Abort(relay.UpstreamError(r.Context(), script.file, cmp.Or(spool.UploadError(r), relayed)))
 	}
+}
+
+// scriptDescriptors returns the number of file descriptors that a running script needs besides the pipe of its stdout,
+// which the gateway has reserved with the request.
+func scriptDescriptors(body *spool.Payload) int {
+	const stderrAndPidfd = 2
+	if body.Length > 0 {
+		return stderrAndPidfd + 1
+	}
+	return stderrAndPidfd
 }
 
 // scriptProcess is a running CGI script.

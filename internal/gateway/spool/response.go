@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -215,17 +216,30 @@ func (f *fileRing) write(p []byte) (int, error) {
 	}
 
 	if f.file == nil {
-		file, err := createFile("response")
-		if err != nil {
+		if err := f.open(); err != nil {
 			return 0, err
 		}
-		f.file = file
 	}
 
 	tail := (f.head + f.length) % f.size
 	n, err := f.file.WriteAt(p[:min(int64(len(p)), f.size-f.length, f.size-tail)], tail)
 	f.length += int64(n)
 	return n, err
+}
+
+// open creates the file. Most responses need none, so its descriptor is not reserved with the request.
+func (f *fileRing) open() error {
+	if !f.spool.Descriptors.Acquire(1) {
+		return connlimit.ErrNoDescriptors
+	}
+
+	file, err := createFile("response")
+	if err != nil {
+		f.spool.Descriptors.Release(1)
+		return err
+	}
+	f.file = file
+	return nil
 }
 
 // read moves the oldest bytes to p. The ring must not be empty.
@@ -243,6 +257,7 @@ func (f *fileRing) read(p []byte) (int, error) {
 func (f *fileRing) close() {
 	if f.file != nil {
 		f.file.Close()
+		f.spool.Descriptors.Release(1)
 	}
 	if f.size > 0 {
 		f.spool.mu.Lock()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"math/rand/v2"
 	"net/http/httptest"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -145,6 +147,39 @@ func TestResponseBufferWorksWithoutTemporaryFile(t *testing.T) {
 
 		if !bytes.Equal(got, body) || err != nil || warnings != 1 || s.responseBytes != 0 {
 			t.Errorf("%d bytes, %v, %d warnings, %d bytes reserved", len(got), err, warnings, s.responseBytes)
+		}
+	})
+}
+
+func TestResponseBufferTakesDescriptorOnlyWhileItHasFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, body := New(0), randomBody(200_000)
+		s.Descriptors = connlimit.NewBudget(1, slog.New(slog.DiscardHandler))
+
+		// The first response has no bytes to store, the second takes the descriptor, and the third finds none.
+		silent, _ := bufferPipe(t.Context(), s)
+		defer silent.Close()
+
+		var buffers []*ResponseBuffer
+		for i, wantReadAhead := range []bool{true, false} {
+			b, u := bufferPipe(t.Context(), s)
+			u.send(body, nil)
+			time.Sleep(time.Second)
+			if u.closed.Load() != wantReadAhead {
+				t.Errorf("response %d: read %d bytes ahead; want the whole body: %t", i, u.read.Load(), wantReadAhead)
+			}
+			buffers = append(buffers, b)
+		}
+
+		for i, b := range buffers {
+			if got, err := io.ReadAll(b); !bytes.Equal(got, body) || err != nil {
+				t.Errorf("response %d: got %d bytes and %v, want the body", i, len(got), err)
+			}
+			b.Close()
+		}
+
+		if !s.Descriptors.Acquire(1) || s.Descriptors.Acquire(1) {
+			t.Error("the budget does not have exactly its one descriptor after the responses")
 		}
 	})
 }

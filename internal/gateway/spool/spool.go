@@ -46,6 +46,7 @@ type Spool struct {
 	// Responses have their own budget, so that slow downloads cannot make uploads fail.
 	ResponseLimit    int64                              // max size of the temporary file of one response, in bytes
 	ResponseCapacity int64                              // max total size of those files, in bytes
+	Descriptors      *connlimit.Budget                  // each of those files takes one; nil means no limit
 	Warn             func(message string, attrs ...any) // logs a failure of a file that no request depends on
 	responseBuffers  sync.Pool
 

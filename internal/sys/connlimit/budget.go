@@ -7,6 +7,7 @@
 package connlimit
 
 import (
+	"errors"
 	"io"
 	"log/slog"
 	"sync"
@@ -17,6 +18,9 @@ import (
 
 // warnInterval is the minimum time between two warnings of a Budget, because clients can trigger them at any rate.
 const warnInterval = time.Minute
+
+// ErrNoDescriptors is the error for work that was not started because [Budget.Acquire] failed.
+var ErrNoDescriptors = errors.New("the server's share of the file descriptors is used up")
 
 // Budget limits the descriptors that the clients of one server use. It is safe for concurrent use.
 type Budget struct {
@@ -40,6 +44,9 @@ func NewBudget(capacity int, log *slog.Logger) *Budget {
 	return b
 }
 
+// Capacity returns the number of descriptors in the Budget.
+func (b *Budget) Capacity() int { return b.capacity }
+
 // Slot is the place of one connection in a Budget. The methods of a nil Slot do nothing, and report success.
 type Slot struct {
 	budget     *Budget
@@ -61,8 +68,12 @@ func (b *Budget) Admit(conn io.Closer, cost int) *Slot {
 }
 
 // Acquire reserves n descriptors, and closes idle connections if necessary. It reports whether it succeeded; if so, the
-// caller must return them with Release.
+// caller must return them with Release. It always succeeds if b is nil.
 func (b *Budget) Acquire(n int) bool {
+	if b == nil {
+		return true
+	}
+
 	b.mu.Lock()
 	if b.used+n <= b.capacity {
 		b.used += n
@@ -100,8 +111,11 @@ func (b *Budget) Acquire(n int) bool {
 	return ok
 }
 
-// Release returns n descriptors that Acquire has reserved.
+// Release returns n descriptors that Acquire has reserved. b may be nil.
 func (b *Budget) Release(n int) {
+	if b == nil {
+		return
+	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.used -= n
