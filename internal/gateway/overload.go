@@ -12,6 +12,7 @@ import (
 type bound struct {
 	resource  string // in the metric's label and the kind of the notice
 	overloads *connlimit.Overloads
+	effect    string // what the gateway does at the bound, in the past tense
 	cause     string
 	remedy    string
 }
@@ -21,12 +22,12 @@ func (b bound) register(h *host.Host) {
 	h.AddMetrics(func(m host.Metrics) {
 		count, _ := b.overloads.Load()
 		m.Counter("cohort_http_overload_total",
-			"Connections and requests that the gateway closed or refused, by the resource that was used up.", count, "resource", b.resource)
+			"Closed connections, refused requests and responses that could not be buffered, by the resource that was used up.",
+			count, "resource", b.resource)
 	})
 
 	h.AddRecentNotice("gateway-"+b.resource+"-full", b.overloads.Last, func(age time.Duration) string {
-		return fmt.Sprintf("the gateway closed a connection or refused a request %s ago because %s; unless that was an attack, %s",
-			age, b.cause, b.remedy)
+		return fmt.Sprintf("the gateway %s %s ago because %s; unless that was an attack, %s", b.effect, age, b.cause, b.remedy)
 	})
 }
 
@@ -34,6 +35,7 @@ func (g *Gateway) memoryBound() bound {
 	return bound{
 		resource:  "memory",
 		overloads: &g.memory.Overloads,
+		effect:    "closed a connection or refused a request",
 		cause:     fmt.Sprintf("its memory budget of %d MiB was used up", memoryCapacity(g.cfg.Memory)>>20),
 		remedy:    "add a node, or give this one more memory and restart it: the budget is an eighth of the memory",
 	}
@@ -43,6 +45,7 @@ func (g *Gateway) descriptorBound() bound {
 	return bound{
 		resource:  "descriptors",
 		overloads: &g.budget.Overloads,
+		effect:    "closed a connection, refused a request or could not buffer a response",
 		cause:     fmt.Sprintf("its share of %d file descriptors was used up", g.budget.Capacity()),
 		remedy:    "raise LimitNOFILE or `ulimit -n`, and restart the node",
 	}
@@ -52,6 +55,7 @@ func (g *Gateway) resetBound() bound {
 	return bound{
 		resource:  "resets",
 		overloads: &g.resets,
+		effect:    "closed a connection",
 		cause:     fmt.Sprintf("an HTTP/2 client reset more than %d streams that had no response yet", maxUnansweredResets),
 		remedy:    "check why the client cancels its requests; an upstream may be slow",
 	}
@@ -61,6 +65,7 @@ func (h *Handlers) spoolBound() bound {
 	return bound{
 		resource:  "spool",
 		overloads: &h.spool.Overloads,
+		effect:    "refused a request",
 		cause:     fmt.Sprintf("its spool of %d MiB could not store a chunked request body", h.spool.Capacity>>20),
 		remedy:    "set TMPDIR to a writable directory on a disk with free space, and set limit-post above that size to enlarge the spool",
 	}
