@@ -130,7 +130,12 @@ func allowanceMutants() []mutant {
 		{"allowances under faults: the result of a report refills", resultRefills, underFaults},
 		{"allowances under faults: a holder ignores a fence", fenceIgnored, underFaults},
 		{"allowances under faults: a quota forgets a lost holder", quotaForgets, underFaults},
-		{"allowances under faults: a lost one counts as at most N/64", one(holders, "(override), maxAllowance(r.N))", "(override), r.N/64)"), underFaults},
+		{
+			// The random schedule detects this in only about one seed of twelve, so 16 seeds can miss it.
+			"allowances: a lost one counts as at most N/64",
+			one(holders, "(override), maxAllowance(r.N))", "(override), r.N/64)"),
+			unit("TestLostAllowanceOfBurstRateStaysReserved"),
+		},
 		{
 			"allowances: an override scales one beyond what stays reserved",
 			one(holders, "min(factor*h.size, largest)", "factor * h.size"),
