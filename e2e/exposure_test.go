@@ -143,8 +143,11 @@ legion-forward = web ${forward} `+upstreamPort+"\n", func(name string) string { 
 func TestRequestsInFlightUseTheDescriptorShareAndNoMore(t *testing.T) {
 	t.Parallel()
 	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/download" {
+		switch r.URL.Path {
+		case "/download":
 			io.Copy(w, zeroBytes(500_000))
+		case "/saved":
+			io.WriteString(w, "start")
 		}
 		http.NewResponseController(w).Flush()
 		<-r.Context().Done()
@@ -162,11 +165,13 @@ func TestRequestsInFlightUseTheDescriptorShareAndNoMore(t *testing.T) {
 	}{
 		{name: "event streams with 2 descriptors", path: "/events", minServed: 160},
 		{name: "buffered responses with 3 descriptors", path: "/download", minServed: 105},
+		{name: "saved responses with 3 descriptors", path: "/saved", minServed: 105},
 		{name: "CGI scripts with 4 descriptors", path: "/cgi/wait", minServed: 80},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			config := fmt.Sprintf("[cohort]\ndisable-logging = true\nhttp-to = %s\ncgi = /cgi=%s\nroute = ^/cgi/ setmodifier1:9\n",
 				upstream.Listener.Addr(), scripts)
+			config += "route = ^/saved tofile:filename=" + t.TempDir() + "/saved\n"
 			c := newTestCluster(t, 1, config, nil)
 			n := c.nodes[0]
 			n.wrapper = []string{"sh", "-c", `ulimit -n 512 && exec "$@"`, "sh"}

@@ -404,7 +404,7 @@ func (n *Node) registry(p *policy) router.Registry {
 		With(n.logins).
 		With(n.jwt.Registry()).
 		With(remote.Registry()).
-		With(transform.Registry(n.cfg.Gateway.MaxTransformBytes)).
+		With(transform.Registry(n.cfg.Gateway.MaxTransformBytes, n.handlers.Descriptors())).
 		With(n.handlers.Registry()).
 		With(n.legionConditions()).
 		With(n.lordVariable()).

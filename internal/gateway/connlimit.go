@@ -8,15 +8,20 @@ import (
 )
 
 // requestDescriptors is the number of file descriptors that every request reserves besides its connection, for its upstream
-// or file. Each HTTP/2 stream counts. A buffered response and a CGI script reserve more when they need them.
+// or file. Each HTTP/2 stream counts. A buffered response, a CGI script and tofile reserve more when they need them.
 const requestDescriptors = 1
 
-// descriptorsFor returns the number of file descriptors to reserve for r. A body that may be spooled needs one of its own.
+// descriptorsFor returns the number of file descriptors to reserve for r. A body that may be spooled needs one of its own,
+// and so does the destination of a WebDAV COPY, or of a MOVE between file systems.
 func descriptorsFor(r *http.Request) int {
+	n := requestDescriptors
 	if r.ContentLength < 0 || r.ContentLength > spool.MaxInMemory {
-		return requestDescriptors + 1
+		n++
 	}
-	return requestDescriptors
+	if r.Method == "COPY" || r.Method == "MOVE" {
+		n++
+	}
+	return n
 }
 
 // uncountedLines is the number of header lines that max-vars does not count: the request line, Host, Transfer-Encoding and Trailer.

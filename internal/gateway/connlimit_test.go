@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 	"time"
 
@@ -72,5 +73,16 @@ func TestRequestsInFlightAreCountedAndNeverEvicted(t *testing.T) {
 	io.WriteString(busy[0], request)
 	if got := statusOn(busy[0]); got != http.StatusOK {
 		t.Errorf("request after the others finished: status %d, want 200", got)
+	}
+}
+
+func TestCopyAndMoveNeedDescriptorForTheirDestination(t *testing.T) {
+	g := New(Config{Descriptors: connlimit.NewBudget(1, discardLog)}, http.NotFoundHandler(), discardLog)
+	for method, want := range map[string]int{"GET": 404, "COPY": 503, "MOVE": 503} {
+		resp := httptest.NewRecorder()
+		g.serve(resp, httptest.NewRequest(method, "/", nil))
+		if resp.Code != want {
+			t.Errorf("%s with one free descriptor: status %d, want %d", method, resp.Code, want)
+		}
 	}
 }

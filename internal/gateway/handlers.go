@@ -18,6 +18,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/spool"
 	"github.com/cohortd/cohort/internal/gateway/static"
 	"github.com/cohortd/cohort/internal/gateway/subscription"
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -199,6 +200,9 @@ func (h *Handlers) Abandon(addr string) { h.proxy.Abandon(addr) }
 func (h *Handlers) ReplaceWorker(ctx context.Context, addr string, restart func()) error {
 	return h.proxy.ReplaceWorker(ctx, addr, h.cfg.StopGrace, restart)
 }
+
+// Descriptors returns Config.Descriptors, for the actions of other packages that keep a file open during a response.
+func (h *Handlers) Descriptors() *connlimit.Budget { return h.cfg.Descriptors }
 
 // Registry returns the routing actions for files, scripts and upstreams, together with the default handler.
 func (h *Handlers) Registry() router.Registry {

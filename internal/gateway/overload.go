@@ -22,7 +22,7 @@ func (b bound) register(h *host.Host) {
 	h.AddMetrics(func(m host.Metrics) {
 		count, _ := b.overloads.Load()
 		m.Counter("cohort_http_overload_total",
-			"Closed connections, refused requests and responses that could not be buffered, by the resource that was used up.",
+			"Closed connections, refused requests and responses that could not be buffered or saved, by the resource that was used up.",
 			count, "resource", b.resource)
 	})
 
@@ -45,7 +45,7 @@ func (g *Gateway) descriptorBound() bound {
 	return bound{
 		resource:  "descriptors",
 		overloads: &g.budget.Overloads,
-		effect:    "closed a connection, refused a request or could not buffer a response",
+		effect:    "closed a connection, refused a request or could not buffer or save a response",
 		cause:     fmt.Sprintf("its share of %d file descriptors was used up", g.budget.Capacity()),
 		remedy:    "raise LimitNOFILE or `ulimit -n`, and restart the node",
 	}

@@ -7,13 +7,14 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router"
 )
 
 // toFile builds tofile:filename=PATH, which saves the body of a 200 response to a file if its Content-Encoding equals
 // the rule's content_encoding (none by default). The file is replaced atomically. The response is not buffered, and a
-// write error does not affect it.
-func toFile(args string, s *router.RuleScope) (router.Action, error) {
+// write error does not affect it. The file takes one of descriptors while it is open; without one, it is not saved.
+func toFile(args string, s *router.RuleScope, descriptors *connlimit.Budget) (router.Action, error) {
 	keys, err := s.ParseArgs(args, "filename", "name", "mode", "content_encoding")
 	if err != nil {
 		return nil, err
@@ -39,7 +40,12 @@ func toFile(args string, s *router.RuleScope) (router.Action, error) {
 		}
 		coding := r.TrackEncoding()
 		r.AddFilter(func(out *router.FilterOutput) router.Filter {
-			return &fileFilter{out: out, name: name, encodingMatches: func() bool { return coding() == keys["content_encoding"] }}
+			return &fileFilter{
+				out:             out,
+				name:            name,
+				descriptors:     descriptors,
+				encodingMatches: func() bool { return coding() == keys["content_encoding"] },
+			}
 		})
 		return router.Next
 	}, nil
@@ -49,6 +55,7 @@ func toFile(args string, s *router.RuleScope) (router.Action, error) {
 type fileFilter struct {
 	out             *router.FilterOutput
 	name            string
+	descriptors     *connlimit.Budget
 	encodingMatches func() bool // reports whether the body has the required Content-Encoding
 	file            *os.File
 	failed          bool
@@ -64,12 +71,27 @@ func (f *fileFilter) Write(p []byte) (int, error) {
 func (f *fileFilter) writeFile(p []byte) {
 	var err error
 	if f.file == nil {
-		f.file, err = os.CreateTemp(filepath.Dir(f.name), "."+filepath.Base(f.name)+".*")
+		err = f.open()
 	}
 	if err == nil {
 		_, err = f.file.Write(p)
 	}
 	f.abandonOnError(err)
+}
+
+// open creates the temporary file. The request has reserved a descriptor only for the source of the response.
+func (f *fileFilter) open() error {
+	if !f.descriptors.Acquire(1) {
+		return connlimit.ErrNoDescriptors
+	}
+
+	file, err := os.CreateTemp(filepath.Dir(f.name), "."+filepath.Base(f.name)+".*")
+	if err != nil {
+		f.descriptors.Release(1)
+		return err
+	}
+	f.file = file
+	return nil
 }
 
 // abandonOnError logs a non-nil err and stops writing the file. The client's response is not affected.
@@ -99,6 +121,7 @@ func (f *fileFilter) Close() error {
 	}
 	if err == nil {
 		f.file = nil
+		f.descriptors.Release(1)
 	}
 	f.abandonOnError(err)
 	return nil
@@ -110,5 +133,6 @@ func (f *fileFilter) Discard() {
 		f.file.Close()
 		os.Remove(f.file.Name()) // on error, only a hidden file is left behind
 		f.file = nil
+		f.descriptors.Release(1)
 	}
 }

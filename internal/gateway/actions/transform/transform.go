@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"sync"
 
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -22,13 +23,14 @@ const maxTotalBuffered = 256 << 20
 // Registry returns the transformation actions. limit is the maximum number of bytes that fixcl, forcecl and template
 // buffer per response; 0 means DefaultLimit. For a larger body, fixcl and forcecl stream it without setting
 // Content-Length, and template fails with 500. The same happens when the shared buffer budget is exhausted, except that
-// template fails with 503.
-func Registry(limit int) router.Registry {
+// template fails with 503. The files of tofile count against descriptors, which may be nil.
+func Registry(limit int, descriptors *connlimit.Budget) router.Registry {
 	if limit <= 0 {
 		limit = DefaultLimit
 	}
 
 	budget := router.NewBufferBudget(limit, maxTotalBuffered)
+	save := func(args string, s *router.RuleScope) (router.Action, error) { return toFile(args, s, descriptors) }
 	return router.Registry{Actions: map[string]router.ActionBuilder{
 		"toupper":  filterAction(toUpper),
 		"chunked":  filterAction(chunk),
@@ -37,8 +39,8 @@ func Registry(limit int) router.Registry {
 		"fixcl":    fixLength(budget, false),
 		"forcecl":  fixLength(budget, true),
 		"template": template(budget, limit),
-		"tofile":   toFile,
-		"to-file":  toFile,
+		"tofile":   save,
+		"to-file":  save,
 
 		"gzip":     compress("gzip"),
 		"brotli":   compress("br"),

@@ -17,6 +17,7 @@ import (
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zstd"
 
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -37,7 +38,7 @@ func newTestRouter(t testing.TB, limit int, handler func(*router.Request), lines
 		rules = append(rules, rule)
 	}
 
-	registry := router.Builtins().With(Registry(limit))
+	registry := router.Builtins().With(Registry(limit, nil))
 	registry.Handler = handler
 	compiled, err := router.Compile(rules, registry, discardLogger)
 	if err != nil {
@@ -289,6 +290,73 @@ func TestToFile(t *testing.T) {
 }
 
 // Readers of the file cannot know its encoding, so an encoded body is saved only if the rule declares that encoding.
+func TestToFileTakesDescriptorOnlyWhileItHasFile(t *testing.T) {
+	for name, tt := range map[string]struct {
+		target    string // in a directory that has the subdirectory sub
+		capacity  int
+		abort     bool
+		wantHeld  bool // during the response
+		wantSaved bool
+	}{
+		"saved":         {target: "f", capacity: 1, wantHeld: true, wantSaved: true},
+		"aborted":       {target: "f", capacity: 1, abort: true, wantHeld: true},
+		"failed rename": {target: "sub", capacity: 1, wantHeld: true},
+		"failed open":   {target: "none/f", capacity: 1},
+		"no descriptor": {target: "f", capacity: 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			if err := os.Mkdir(filepath.Join(dir, "sub"), 0o755); err != nil {
+				t.Fatal(err)
+			}
+			file := filepath.Join(dir, tt.target)
+
+			descriptors := connlimit.NewBudget(tt.capacity, discardLogger)
+			hasRoom := func(n int) bool {
+				ok := descriptors.Acquire(n)
+				if ok {
+					descriptors.Release(n)
+				}
+				return ok
+			}
+
+			registry := router.Builtins().With(Registry(0, descriptors))
+			registry.Handler = func(r *router.Request) {
+				chunksHandler(200, "body")(r)
+				if held := !hasRoom(tt.capacity); held != tt.wantHeld {
+					t.Errorf("a descriptor is held during the response: %v, want %v", held, tt.wantHeld)
+				}
+				if tt.abort {
+					r.Abort(errors.New("lost"))
+				}
+			}
+			rule := router.Rule{Chain: "route", Kind: router.KindRun, Action: "tofile:filename=" + file}
+			h, err := router.Compile([]router.Rule{rule}, registry, discardLogger)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			func() {
+				defer func() {
+					if p := recover(); p != nil && !tt.abort {
+						t.Errorf("panic %v", p)
+					}
+				}()
+				if got := sendRequest(h, "GET", "/"); !tt.abort && got.Body.String() != "body" {
+					t.Errorf("the client received %q", got.Body)
+				}
+			}()
+
+			if got, _ := os.ReadFile(file); (string(got) == "body") != tt.wantSaved {
+				t.Errorf("the file has %q; want it saved: %v", got, tt.wantSaved)
+			}
+			if !hasRoom(tt.capacity) || hasRoom(tt.capacity+1) {
+				t.Errorf("the budget does not have exactly %d free descriptors after the response", tt.capacity)
+			}
+		})
+	}
+}
+
 func TestToFileRequiresMatchingEncoding(t *testing.T) {
 	for name, tt := range map[string]struct {
 		rules  []string
@@ -350,7 +418,7 @@ func TestCompileRejectsInvalidArguments(t *testing.T) {
 		"compress:lzw":  `unknown content coding "lzw"`,
 		"tofile:mode=1": "missing filename=",
 	} {
-		_, err := router.Compile([]router.Rule{{Chain: "route", Kind: router.KindRun, Action: action, Where: "a.ini:1"}}, router.Builtins().With(Registry(0)), discardLogger)
+		_, err := router.Compile([]router.Rule{{Chain: "route", Kind: router.KindRun, Action: action, Where: "a.ini:1"}}, router.Builtins().With(Registry(0, nil)), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Compile(%s) = %v, want it to say %q", action, err, want)
 		}
