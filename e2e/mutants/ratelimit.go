@@ -131,7 +131,7 @@ func allowanceMutants() []mutant {
 		{"allowances under faults: a holder ignores a fence", fenceIgnored, underFaults},
 		{"allowances under faults: a quota forgets a lost holder", quotaForgets, underFaults},
 		{
-			// The random schedule detects this in only about one seed of twelve, so 16 seeds can miss it.
+			// The random schedule detects this in only 5 of 64 seeds, so 16 seeds can miss it.
 			"allowances: a lost one counts as at most N/64",
 			one(holders, "(override), maxAllowance(r.N))", "(override), r.N/64)"),
 			unit("TestLostAllowanceOfBurstRateStaysReserved"),

@@ -13,7 +13,7 @@ import (
 
 // toFile builds tofile:filename=PATH, which saves the body of a 200 response to a file if its Content-Encoding equals
 // the rule's content_encoding (none by default). The file is replaced atomically. The response is not buffered, and a
-// write error does not affect it. The file takes one of descriptors while it is open; without one, it is not saved.
+// write error does not affect it. The open file counts against descriptors. If that budget is full, the body is not saved.
 func toFile(args string, s *router.RuleScope, descriptors *connlimit.Budget) (router.Action, error) {
 	keys, err := s.ParseArgs(args, "filename", "name", "mode", "content_encoding")
 	if err != nil {
