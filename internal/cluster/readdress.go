@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"net"
 	"net/netip"
 	"slices"
 	"sync/atomic"
@@ -18,19 +19,39 @@ const (
 	addressLossGrace = 10 * time.Second
 )
 
-// addressWatch is the state of nextAddress. Only the goroutine of Run uses the fields other than reached.
+// addressWatch is the state of nextAddress. Only the goroutine of Run uses the fields that are not atomic.
 type addressWatch struct {
-	// reached is set when a peer's membership traffic arrives at the advertised address. The member list cannot replace it:
-	// a node that advertises a wrong address still joins its peers, and probes them over connections that it opens.
+	// reached is set when membership traffic from another machine arrives at the advertised address. The member list cannot
+	// replace it: a node that advertises a wrong address still joins its peers, and probes them over connections that it opens.
 	reached atomic.Bool
+	// own holds the machine's addresses at the last check. It is nil before the first, and if the address is configured.
+	own atomic.Pointer[[]netip.Addr]
 
 	unreached int          // consecutive checks that found reached unset
 	lostAt    time.Time    // when the machine lost the advertised address
 	lastOwn   []netip.Addr // the machine's addresses when it last had the advertised one
 }
 
-// nextAddress reports whether the node must advertise another IP address, and which. A node that no peer reaches chooses
-// as it would at startup, because its network interface or DNS may have become ready since.
+// recordTraffic records membership traffic at the advertised address, unless it comes from this machine. Nodes on one
+// machine reach each other at any of its addresses, even at that of a container bridge.
+func (w *addressWatch) recordTraffic(from net.Addr) {
+	own := w.own.Load()
+	if own == nil || w.reached.Load() {
+		return
+	}
+
+	source, err := netip.ParseAddrPort(from.String())
+	if err != nil {
+		return
+	}
+	ip := source.Addr().Unmap()
+	if !ip.IsLoopback() && !slices.Contains(*own, ip) {
+		w.reached.Store(true)
+	}
+}
+
+// nextAddress reports whether the node must advertise another IP address, and which. A node that no other machine reaches
+// chooses as it would at startup, because its network interface or DNS may have become ready since.
 //
 // The address stays if the machine is merely disconnected: it has no address, or it sees no peers and has only addresses
 // that it had before, such as a container bridge. A configured address never changes, because it may be that of a NAT
@@ -50,6 +71,7 @@ func (c *Cluster) nextAddress(ctx context.Context) (next netip.Addr, change bool
 	if err != nil {
 		return next, false
 	}
+	w.own.Store(&own)
 
 	self := c.advertised().Addr()
 	held := slices.Contains(own, self)

@@ -51,6 +51,7 @@ type Host struct {
 
 	// Guarded by net.mu.
 	down    bool
+	bridge  netip.Addr // see SetBridge
 	tcp     map[uint16]*tcpListener
 	packets map[uint16]*packetConn
 }
@@ -264,6 +265,23 @@ func (h *Host) Addresses() ([]netip.Addr, error) {
 // SourceAddr returns the host's IP address, whatever the destination.
 func (h *Host) SourceAddr(netip.Addr) (netip.Addr, error) { return h.ip, nil }
 
+// SetBridge gives the host an address that only the host itself reaches, like that of a container bridge. Addresses does
+// not list it.
+func (h *Host) SetBridge(ip string) {
+	h.net.mu.Lock()
+	defer h.net.mu.Unlock()
+	h.bridge = netip.MustParseAddr(ip)
+}
+
+// route returns the running host that receives this host's traffic to ip, or nil, and the source address of that traffic.
+// The caller holds h.net.mu.
+func (h *Host) route(ip netip.Addr) (peer *Host, source netip.Addr) {
+	if ip == h.bridge {
+		return h, ip
+	}
+	return h.net.hostAt(ip), h.ip
+}
+
 // Dial connects to a TCP port on any host, including this one. During a partition it blocks until ctx is done.
 func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	c, err := h.dial(ctx, addr)
@@ -299,7 +317,7 @@ func (h *Host) dial(ctx context.Context, addr string) (net.Conn, error) {
 func (h *Host) waitForRoute(ctx context.Context, ip netip.Addr) error {
 	for {
 		h.net.mu.Lock()
-		peer := h.net.hostAt(ip)
+		peer, _ := h.route(ip)
 		changed := h.net.changed
 		down := h.down
 		name := h.net.nameOf(ip)
@@ -344,14 +362,14 @@ func (h *Host) connect(to netip.AddrPort) (net.Conn, error) {
 		return nil, errDown
 	}
 
-	peer := n.hostAt(to.Addr())
+	peer, source := h.route(to.Addr())
 	if peer == nil || peer.tcp[to.Port()] == nil {
 		n.mu.Unlock()
 		return nil, errRefused // the kernel of a killed host still refuses connections
 	}
 
 	l := peer.tcp[to.Port()]
-	near, far := newPair(n, h, peer, netip.AddrPortFrom(h.ip, n.nextPort()), to)
+	near, far := newPair(n, h, peer, netip.AddrPortFrom(source, n.nextPort()), to)
 	n.conns[near] = struct{}{}
 	n.conns[far] = struct{}{}
 	n.mu.Unlock()

@@ -67,7 +67,7 @@ func (p *packetConn) WriteTo(b []byte, to net.Addr) (int, error) {
 	n := p.host.net
 	wait := n.latency()
 	n.mu.Lock()
-	peer := n.hostAt(addr.Addr())
+	peer, source := p.host.route(addr.Addr())
 	lost := peer == nil || n.cut[direction{p.host.name, peer.name}] || n.firewall[firewallRule{direction{p.host.name, peer.name}, "udp"}] ||
 		(n.loss > 0 && n.rng.Float64() < n.loss)
 	var dest *packetConn
@@ -80,7 +80,7 @@ func (p *packetConn) WriteTo(b []byte, to net.Addr) (int, error) {
 		return len(b), nil
 	}
 
-	g := packet{data: append([]byte(nil), b...), from: netip.AddrPortFrom(p.host.ip, p.addr.Port())}
+	g := packet{data: append([]byte(nil), b...), from: netip.AddrPortFrom(source, p.addr.Port())}
 	if wait > 0 {
 		time.AfterFunc(wait, func() { dest.push(g) })
 	} else {
