@@ -2,7 +2,7 @@ package main
 
 import (
 	"context"
-	_ "embed"
+	"embed"
 	"errors"
 	"fmt"
 	"io"
@@ -33,20 +33,40 @@ const (
 
 	initClusterPort = 7400
 	initAPIPort     = 7401
+	initGatewayPort = 7402 // as in packaging/gateway-defaults.ini
 
-	initConfigFile = "cohort.ini"
-	initSecretFile = "secret"
-	initTokenFile  = "admin-token"
+	initConfigFile  = "cohort.ini"
+	initSecretFile  = "secret"
+	initTokenFile   = "admin-token"
+	initGatewayFile = "gateway.ini"
+	initLimitsFile  = "limits.ini"
 )
 
-//go:embed init.ini
-var initTemplate string
+//go:embed init.ini init-gateway.ini init-limits.ini
+var initTemplates embed.FS
+
+// initValues are the values for initTemplates.
+type initValues struct {
+	Port      int
+	Join      string
+	Count     int
+	API       string
+	AppSocket string
+	Data      string // "" for the default
+
+	Gateway     bool // whether each machine also runs a gateway node
+	GatewayPort int
+	GatewayData string
+	HTTPPort    int
+}
 
 // initReport is the result of "cohort init". It contains neither the secret nor the token.
 type initReport struct {
 	Config   string     `json:"config"`
 	Secret   string     `json:"secret_file"`
 	Token    string     `json:"token_file"`
+	Gateway  string     `json:"gateway_config,omitempty"`
+	Limits   string     `json:"limits_file,omitempty"`
 	Nodes    []string   `json:"nodes"` // HOST:PORT
 	Warnings []string   `json:"warnings"`
 	Next     []initStep `json:"next"`
@@ -61,16 +81,24 @@ type initStep struct {
 func initCommand(c *cli) *cobra.Command {
 	var nodes []string
 	var dir string
+	var gateway bool
 	cmd := &cobra.Command{
 		Use: "init --nodes A,B,C", Short: "Write the configuration and secrets of a new cluster", Args: exactArgs(0),
 		Long: `Writes a configuration that is valid on every machine (cohort.ini), the cluster
 secret (secret) and a token for the dashboard (admin-token), and prints the next
-commands. Run it once, and copy the three files to the other machines.
+commands. Run it once, and copy the files to the other machines.
 
-If root runs it and the user cohort exists, that user can read the files, and
-the group cohort-gateway can read the secret. No other user can. If one of the
-files exists or cannot be written, it writes none.`,
+Use --gateway if a listener will face the internet. Each machine then runs a
+second node, which serves HTTP and does not vote, so that a flood stops no
+daemon. The command also writes that node's configuration (gateway.ini) and the
+rate limits of both nodes (limits.ini).
+
+If root runs it and the user cohort exists, that user can read all files but
+gateway.ini, and the group cohort-gateway can read secret, gateway.ini and
+limits.ini. Other users can read at most limits.ini. If one of the files exists
+or cannot be written, it writes none.`,
 		Example: `  sudo cohort init --nodes 10.0.0.1,10.0.0.2,10.0.0.3
+  sudo cohort init --nodes 10.0.0.1,10.0.0.2,10.0.0.3 --gateway
   sudo cohort init --nodes web1:7500,web2:7500,web3:7500
   cohort init --nodes fd00::1,fd00::2,fd00::3 --dir conf`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -79,11 +107,15 @@ files exists or cannot be written, it writes none.`,
 				return usageError{err}
 			}
 
+			if gateway && port == initGatewayPort {
+				return usageError{fmt.Errorf("--nodes: port %d is the cluster port of the gateway; choose another one", port)}
+			}
+
 			if err := checkInitDir(dir); err != nil {
 				return usageError{err}
 			}
 
-			r, err := initCluster(cmd.Context(), dir, hosts, port)
+			r, err := initCluster(cmd.Context(), dir, hosts, port, gateway)
 			if err != nil {
 				return err
 			}
@@ -101,6 +133,7 @@ files exists or cannot be written, it writes none.`,
 	cmd.Flags().StringArrayVar(&nodes, "nodes", nil, "`addresses` or host names of all machines, separated by commas or whitespace; "+
 		"each may have a port (default 7400), as in HOST:PORT or [IPV6]:PORT")
 	cmd.Flags().StringVar(&dir, "dir", serviceConfigDir, "`directory` for the files")
+	cmd.Flags().BoolVar(&gateway, "gateway", false, "also configure a gateway node beside each voter, for public listeners")
 	_ = cmd.MarkFlagDirname("dir") // fails only for an unknown flag
 	return cmd
 }
@@ -195,8 +228,8 @@ func parseInitNode(node string) (host string, port int, err error) {
 	return host, port, nil
 }
 
-// initCluster writes the files of a new cluster to dir.
-func initCluster(ctx context.Context, dir string, hosts []string, port int) (initReport, error) {
+// initCluster writes the files of a new cluster to dir. If gateway is true, they include those of a gateway node.
+func initCluster(ctx context.Context, dir string, hosts []string, port int, gateway bool) (initReport, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return initReport{}, err
@@ -206,49 +239,45 @@ func initCluster(ctx context.Context, dir string, hosts []string, port int) (ini
 		Config: filepath.Join(dir, initConfigFile), Secret: filepath.Join(dir, initSecretFile), Token: filepath.Join(dir, initTokenFile),
 		Warnings: []string{},
 	}
+	if gateway {
+		r.Gateway = filepath.Join(dir, initGatewayFile)
+		r.Limits = filepath.Join(dir, initLimitsFile)
+	}
 
 	for _, host := range hosts {
 		r.Nodes = append(r.Nodes, net.JoinHostPort(host, strconv.Itoa(port)))
 	}
 
-	values := map[string]any{
-		"Port":  port,
-		"Join":  strings.Join(r.Nodes, ","),
-		"Count": len(hosts),
-		"API":   fmt.Sprintf("127.0.0.1:%d", initAPIPort),
+	values := initValues{
+		Port:        port,
+		Join:        strings.Join(r.Nodes, ","),
+		Count:       len(hosts),
+		API:         fmt.Sprintf("127.0.0.1:%d", initAPIPort),
+		AppSocket:   "%drun/app.sock",
+		Gateway:     gateway,
+		GatewayPort: initGatewayPort,
+		GatewayData: "./cohort-gateway-data", // outside ./cohort-data, so that commands find only the voter
+		HTTPPort:    8080,
 	}
-
-	values["AppSocket"] = "%drun/app.sock"
 	if dir == serviceConfigDir {
-		values["Data"] = serviceDataDir
-		values["AppSocket"] = serviceAppSocket
+		values.Data = serviceDataDir
+		values.AppSocket = serviceAppSocket
+		values.GatewayData = gatewayDataDir
+		values.HTTPPort = 80 // the unit has the capability to bind it
 	}
 
-	var ini strings.Builder
-	if err := template.Must(template.New("").Parse(initTemplate)).Execute(&ini, values); err != nil {
-		return r, err
-	}
-
-	// The configuration stays with root, so that a daemon cannot change what the node runs.
 	uid, gid := serviceOwner()
-	configMode := fs.FileMode(0o600)
-	if gid >= 0 {
-		configMode = 0o640
+	gatewayGID := -1
+	if id, exists := lookupGroup(gatewayGroup); exists && uid >= 0 {
+		gatewayGID = id
 	}
 
-	// The gateway's unit needs the secret, and neither of the other files.
-	secret := newFile{path: r.Secret, text: cluster.NewSecret() + "\n", mode: 0o600, uid: uid, gid: gid}
-	if gateway, exists := lookupGroup(gatewayGroup); exists && uid >= 0 {
-		secret.gid = gateway
-		secret.mode = 0o640
-	}
-
-	err = createFiles(dir, gid, []newFile{
-		{path: r.Config, text: ini.String(), mode: configMode, uid: -1, gid: gid},
-		secret,
-		{path: r.Token, text: "admin:" + cluster.NewSecret() + "\n", mode: 0o600, uid: uid, gid: gid},
-	})
+	files := r.files(values, uid, gid, gatewayGID)
+	err = createFiles(dir, gid, files)
 	switch {
+	case errors.Is(err, fs.ErrExist) && gateway:
+		return r, fmt.Errorf("%w; nothing was written. To add gateways to an existing cluster, see docs/guides/gateway-nodes.md. "+
+			"To start a new cluster, remove the old files or use --dir", err)
 	case errors.Is(err, fs.ErrExist):
 		return r, fmt.Errorf("%w; nothing was written. To start a new cluster, remove the old files or use --dir", err)
 	case errors.Is(err, fs.ErrPermission):
@@ -265,8 +294,45 @@ func initCluster(ctx context.Context, dir string, hosts []string, port int) (ini
 			"so install the package first and run cohort init as root if you want to use it")
 	}
 	others := slices.DeleteFunc(slices.Clone(hosts), func(host string) bool { return isThisMachine(ctx, host) })
-	r.Next = initSteps(dir, others, uid >= 0)
+	r.Next = initSteps(dir, files, values, others, uid >= 0)
 	return r, nil
+}
+
+// files returns the files that r names, with a new secret and token. uid and gid are those of the voter's unit, and
+// gatewayGID is the group of the gateway's unit. Each is -1 if files cannot be given to it.
+func (r initReport) files(values initValues, uid, gid, gatewayGID int) []newFile {
+	// Configuration files stay with root, so that a daemon cannot change what a node runs.
+	voter := newFile{path: r.Config, text: values.render("init.ini"), mode: 0o600, uid: -1, gid: gid}
+	gateway := newFile{path: r.Gateway, text: values.render("init-gateway.ini"), mode: 0o600, uid: -1, gid: gatewayGID}
+	limits := newFile{path: r.Limits, text: values.render("init-limits.ini"), mode: 0o600, uid: -1, gid: -1}
+	secret := newFile{path: r.Secret, text: cluster.NewSecret() + "\n", mode: 0o600, uid: uid, gid: gid}
+	token := newFile{path: r.Token, text: "admin:" + cluster.NewSecret() + "\n", mode: 0o600, uid: uid, gid: gid}
+
+	if gid >= 0 {
+		voter.mode = 0o640
+		limits.mode = 0o644 // both units read it, and they have no common group
+	}
+
+	// The gateway's unit needs the secret, but neither the token nor the voter's configuration.
+	if gatewayGID >= 0 {
+		gateway.mode = 0o640
+		secret.gid = gatewayGID
+		secret.mode = 0o640
+	}
+
+	if values.Gateway {
+		return []newFile{voter, gateway, limits, secret, token}
+	}
+	return []newFile{voter, secret, token}
+}
+
+// render executes the named file of initTemplates. It panics if that template is invalid.
+func (v initValues) render(name string) string {
+	var text strings.Builder
+	if err := template.Must(template.ParseFS(initTemplates, name)).Execute(&text, v); err != nil {
+		panic(err)
+	}
+	return text.String()
 }
 
 // serviceOwner returns the IDs of the package's user. It returns -1 for both if that user does not exist, or if this
@@ -365,15 +431,28 @@ func isThisMachine(ctx context.Context, host string) bool {
 	})
 }
 
-// initSteps returns the commands that start the cluster. others are the machines that need a copy of dir's files, and
+// initSteps returns the commands that start the cluster. others are the machines that need a copy of the files, and
 // packaged is whether the files belong to the package's user.
-func initSteps(dir string, others []string, packaged bool) []initStep {
+func initSteps(dir string, files []newFile, values initValues, others []string, packaged bool) []initStep {
 	sudo := ""
 	if packaged || dir == serviceConfigDir {
 		sudo = "sudo "
 	}
 
+	var names []string
+	for _, file := range files {
+		names = append(names, filepath.Base(file.path))
+	}
+
 	var steps []initStep
+	gatewayConfig := quoteWord(filepath.Join(dir, initGatewayFile))
+	if values.Gateway {
+		steps = append(steps, initStep{
+			"Set your application's address in gateway.ini and your rates in limits.ini, and check them",
+			[]string{sudo + "cohort check " + gatewayConfig},
+		})
+	}
+
 	if len(others) > 0 {
 		step := initStep{Text: "Copy the files to the other machines once (for changes, see docs/guides/changing-configuration.md)"}
 		for _, host := range others {
@@ -383,19 +462,30 @@ func initSteps(dir string, others []string, packaged bool) []initStep {
 			if !packaged || dir != serviceConfigDir {
 				unpack = sudo + "mkdir -p " + remote + ` \&\& ` + unpack
 			}
-			step.Commands = append(step.Commands, fmt.Sprintf("%star -cC %s %s %s %s | ssh %s %s",
-				sudo, quoteWord(dir), initConfigFile, initSecretFile, initTokenFile, host, unpack))
+			step.Commands = append(step.Commands, fmt.Sprintf("%star -cC %s %s | ssh %s %s",
+				sudo, quoteWord(dir), strings.Join(names, " "), host, unpack))
 		}
 		steps = append(steps, step)
 	}
 
 	start := sudo + "cohort run " + quoteWord(filepath.Join(dir, initConfigFile))
+	startGateway := sudo + "cohort run " + gatewayConfig
 	if packaged && dir == serviceConfigDir {
 		start = "sudo systemctl enable --now cohort"
+		startGateway = "sudo systemctl enable --now cohort-gateway"
+	}
+
+	if values.Gateway {
+		open := fmt.Sprintf("Open ports %d and %d (TCP and UDP) only between the machines", values.Port, values.GatewayPort)
+		steps = append(steps,
+			initStep{open + ", and start the voter on each", []string{start}},
+			initStep{fmt.Sprintf("Start the gateway, which serves port %d, on every machine", values.HTTPPort), []string{startGateway}},
+		)
+	} else {
+		steps = append(steps, initStep{"Start the node on every machine", []string{start}})
 	}
 
 	return append(steps,
-		initStep{"Start the node on every machine", []string{start}},
 		initStep{"Check the cluster, which forms when all nodes have started", []string{sudo + "cohort status"}},
 		initStep{
 			fmt.Sprintf("Print the token for the dashboard at http://127.0.0.1:%d/", initAPIPort),
@@ -416,6 +506,10 @@ func quoteWord(s string) string {
 
 func (r initReport) print(w io.Writer) {
 	fmt.Fprintf(w, "wrote %s\tthe configuration for %s\n", r.Config, pluralize(len(r.Nodes), "node"))
+	if r.Gateway != "" {
+		fmt.Fprintf(w, "wrote %s\tthe configuration for the gateway beside each node\n", r.Gateway)
+		fmt.Fprintf(w, "wrote %s\tthe rate limits, which both include\n", r.Limits)
+	}
 	fmt.Fprintf(w, "wrote %s\tthe cluster secret\n", r.Secret)
 	fmt.Fprintf(w, "wrote %s\tthe dashboard's token\n", r.Token)
 	for i, step := range r.Next {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -75,7 +76,7 @@ func TestCheckInitDirRefusesPathsThatTheParserChanges(t *testing.T) {
 // The configuration loads without notices, also from another directory and with its examples enabled.
 func TestInitWritesValidConfiguration(t *testing.T) {
 	first, moved := filepath.Join(t.TempDir(), "a"), filepath.Join(t.TempDir(), "b")
-	r, err := initCluster(t.Context(), first, []string{"192.0.2.1", "192.0.2.2", "2001:db8::3"}, 7500)
+	r, err := initCluster(t.Context(), first, []string{"192.0.2.1", "192.0.2.2", "2001:db8::3"}, 7500, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -103,6 +104,51 @@ func TestInitWritesValidConfiguration(t *testing.T) {
 		join := []string{"192.0.2.1:7500", "192.0.2.2:7500", "[2001:db8::3]:7500"}
 		if c.Cluster.Bind != ":7500" || c.Cluster.Expect != 3 || !slices.Equal(c.Cluster.Join, join) || len(c.API.Tokens) != 1 || len(c.Legions) != legions {
 			t.Errorf("%s: cluster %+v, %d tokens, %d legions", file, c.Cluster, len(c.API.Tokens), len(c.Legions))
+		}
+	}
+}
+
+func TestInitGatewayConfiguresTwoNodesForOneMachine(t *testing.T) {
+	r, err := initCluster(t.Context(), filepath.Join(t.TempDir(), "conf"), []string{"192.0.2.1", "192.0.2.2", "192.0.2.3"}, 7500, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	voter, err := config.Load(r.Config, nil, os.LookupEnv)
+	if err != nil {
+		t.Fatal(err)
+	}
+	gateway, err := config.Load(r.Gateway, nil, os.LookupEnv)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if !gateway.Cluster.Client || !slices.Equal(gateway.Cluster.Join, voter.Cluster.Join) {
+		t.Errorf("the gateway has %+v, want a client of %v", gateway.Cluster, voter.Cluster.Join)
+	}
+	if gateway.Node == voter.Node || gateway.Data == voter.Data || gateway.Cluster.Bind == voter.Cluster.Bind {
+		t.Errorf("the voter shares the name %s, the directory %s or the address %s", gateway.Node, gateway.Data, gateway.Cluster.Bind)
+	}
+	if len(voter.Gateway.Listen) != 0 || len(gateway.Gateway.Listen) != 1 {
+		t.Errorf("the voter listens on %v and the gateway on %v, want only the gateway", voter.Gateway.Listen, gateway.Gateway.Listen)
+	}
+}
+
+func TestInitGatewayGivesEachUnitOnlyItsFiles(t *testing.T) {
+	r := initReport{Config: "voter", Gateway: "gateway", Limits: "limits", Secret: "secret", Token: "token"}
+	for _, tt := range []struct {
+		uid, gid, gatewayGID int
+		want                 string
+	}{
+		{1, 2, 3, "voter -1:2 640, gateway -1:3 640, limits -1:-1 644, secret 1:3 640, token 1:2 600"},
+		{-1, -1, -1, "voter -1:-1 600, gateway -1:-1 600, limits -1:-1 600, secret -1:-1 600, token -1:-1 600"},
+	} {
+		var files []string
+		for _, f := range r.files(initValues{Gateway: true}, tt.uid, tt.gid, tt.gatewayGID) {
+			files = append(files, fmt.Sprintf("%s %d:%d %o", f.path, f.uid, f.gid, f.mode))
+		}
+		if got := strings.Join(files, ", "); got != tt.want {
+			t.Errorf("the files are %s, want %s", got, tt.want)
 		}
 	}
 }

@@ -26,7 +26,7 @@ var (
 
 	// gatewayService is packaging/cohort-gateway.service.
 	gatewayService = service{
-		configFile: serviceConfigDir + "/gateway.ini",
+		configFile: serviceConfigDir + "/" + initGatewayFile,
 		extraArgs:  []string{"/usr/lib/cohort/gateway-defaults.ini", "--cluster-role", "client"},
 		dataDir:    gatewayDataDir,
 	}
