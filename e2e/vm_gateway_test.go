@@ -34,6 +34,9 @@ while True:
 `
 )
 
+// gatewayLegion has a lease that outlasts the start of a second node, which can starve an emulated one.
+var gatewayLegion = strings.Replace(vmLegion, "lease=15s", "lease=60s", 1)
+
 // gatewayScenario is a vmScenario whose machine also runs cohort-gateway.service.
 type gatewayScenario struct {
 	*vmScenario
@@ -54,8 +57,7 @@ func (m *virtualMachine) testGateway(t *testing.T) {
 	ini := strings.ReplaceAll(guideFile(t, "/etc/cohort/gateway.ini"), "10.0.0.", "10.77.0.")
 	s := &gatewayScenario{gateway: m.client(gatewayData)}
 	s.vmScenario = m.start(t, vmSetup{
-		// The leases outlast the start of a second node, which can starve an emulated one.
-		ini:   strings.Replace(vmLegion, "lease=15s", "lease=60s", 1) + lockLease,
+		ini:   gatewayLegion + lockLease,
 		vmINI: "legion-attach-daemon = jobs /usr/local/bin/upstream\ninclude = %dlimits.ini\n",
 		files: map[string]string{
 			"/usr/local/bin/upstream": gatewayUpstream,
@@ -63,9 +65,7 @@ func (m *virtualMachine) testGateway(t *testing.T) {
 			"/etc/cohort/gateway.ini": ini + lockLease + "app-socket = /run/cohort-gateway/app.sock\n",
 		},
 	})
-	t.Cleanup(func() {
-		m.run(t, "systemctl disable --now cohort-gateway; systemctl revert cohort-gateway; find "+gatewayData+" -mindepth 1 -delete")
-	})
+	t.Cleanup(s.removeGateway)
 	s.recordLord()
 
 	m.run(t, "systemctl enable --now cohort-gateway")
@@ -114,6 +114,124 @@ func (m *virtualMachine) testGateway(t *testing.T) {
 	}
 
 	s.checkDefaultNode()
+}
+
+// startWithGatewayFiles is like start, but uses the files of cohort init --gateway. It does not start the gateway.
+func (m *virtualMachine) startWithGatewayFiles(t *testing.T, setup vmSetup) *gatewayScenario {
+	t.Helper()
+	t.Cleanup(func() { m.initCluster(t, "") })
+	m.initCluster(t, "--gateway")
+
+	s := &gatewayScenario{vmScenario: m.start(t, setup), gateway: m.client(gatewayData)}
+	t.Cleanup(s.removeGateway)
+	return s
+}
+
+// removeGateway stops the gateway's unit, and deletes its drop-ins and its data.
+func (s *gatewayScenario) removeGateway() {
+	s.run(s.t, "systemctl disable --now cohort-gateway; systemctl revert cohort-gateway; find "+gatewayData+" -mindepth 1 -delete")
+}
+
+// A voter and its gateway start while only docker0 has an address. The caller has started Docker.
+func (m *virtualMachine) testLateNetworkWithGateway(t *testing.T) {
+	const joinBound = 10 * time.Second
+	s := m.startWithGatewayFiles(t, vmSetup{})
+	bothAt := func(ip string) func(api.Status) bool {
+		return func(status api.Status) bool {
+			alive := map[string]string{}
+			for _, member := range status.Members {
+				if member.Alive {
+					alive[member.Name] = member.Address
+				}
+			}
+			return alive["vm"] == ip+":7400" && alive["vm-gateway"] == ip+":7402"
+		}
+	}
+
+	// /etc/hosts maps the machine's name to loopback, so the two nodes always meet before eth0 has an address.
+	m.run(t, "sed -i 's/10.77.0.1:7400/vm:7400/' /etc/cohort/gateway.ini")
+	m.run(t, "systemctl stop cohort; ifdown eth0; systemctl start --no-block cohort cohort-gateway")
+	s.awaitStatus(s.node, "both nodes advertise the address of docker0", bothAt("172.17.0.1"))
+	s.awaitStatus(s.gateway, "the gateway has started", bothAt("172.17.0.1"))
+
+	m.run(t, "ifup eth0")
+	began := time.Now()
+	s.awaitStatus(s.peer(), "both nodes join with the address of eth0", bothAt("10.77.0.1"))
+	took := time.Since(began).Round(100 * time.Millisecond)
+	t.Logf("joined after %v", took)
+	if took > joinBound {
+		t.Errorf("the nodes joined after %v, want at most %v", took, joinBound)
+	}
+
+	s.awaitHealthy()
+	s.awaitScript("curl -fs http://10.77.0.1/ping")
+}
+
+// A flood gets the gateway killed, and the daemon of the voter beside it keeps running.
+func (m *virtualMachine) testFlood(t *testing.T) {
+	s := m.startWithGatewayFiles(t, vmSetup{
+		ini:   gatewayLegion,
+		vmINI: "legion-attach-daemon = jobs /usr/local/bin/upstream\n",
+		files: map[string]string{"/usr/local/bin/upstream": gatewayUpstream, "/etc/cohort/limits.ini": "[cohort]\n" + gatewayLimit},
+	})
+	s.recordLord()
+	m.run(t, "systemctl enable --now cohort-gateway")
+	s.wantWorkingGateway("its start")
+	s.checkFileAccess()
+
+	// The gateway has derived its bounds from the unit's limit at its start. Under a lower limit, its defense is always too late.
+	pid := m.run(t, "echo "+gatewayPID)
+	m.run(t, "echo 64M >/sys/fs/cgroup/system.slice/cohort-gateway.service/memory.max") // lasts until the unit restarts
+	if now := m.run(t, "echo "+gatewayPID); now != pid {
+		t.Fatalf("the gateway has exited before the flood: its PID was %s and is %s", pid, now)
+	}
+
+	flood := &requestFlood{from: s.bridge}
+	defer flood.close()
+	s.await("the flood gets the gateway killed", func() bool {
+		if err := flood.grow(); err != nil {
+			t.Logf("flood: %v", err) // expected once the gateway is dead
+		}
+		return m.run(t, "echo "+gatewayPID) != pid
+	})
+	t.Logf("the gateway was killed after %d connections", len(flood.conns))
+	flood.close()
+
+	s.await("the kernel reports that the gateway exceeded its memory limit", func() bool {
+		return strings.Contains(s.journal("-o cat _TRANSPORT=kernel"), "Memory cgroup out of memory: Killed process "+pid+" ")
+	})
+	s.wantWorkingGateway("a fatal flood")
+	s.awaitHealthy()
+}
+
+// requestFlood holds connections to the gateway, each with a large unfinished request.
+type requestFlood struct {
+	from  *lanHost
+	conns []net.Conn
+}
+
+// grow adds 200 connections.
+func (f *requestFlood) grow() error {
+	unfinished := []byte("GET / HTTP/1.1\r\nHost: a\r\nCookie: " + strings.Repeat("x", 60_000))
+	return f.from.inside(func() error {
+		for range 200 {
+			conn, err := net.DialTimeout("tcp", "10.77.0.1:80", 10*time.Second)
+			if err != nil {
+				return err
+			}
+			f.conns = append(f.conns, conn)
+			conn.SetWriteDeadline(time.Now().Add(time.Second))
+			conn.Write(unfinished) // the gateway may close the connection
+		}
+		return nil
+	})
+}
+
+func (f *requestFlood) close() {
+	for _, conn := range f.conns {
+		conn.Close()
+	}
+	f.conns = nil
 }
 
 // recordLord waits until the machine's voter runs the daemon, and records the epoch and the processes.
@@ -221,30 +339,13 @@ func (s *gatewayScenario) checkMemoryBound() {
 	const memoryMax = 160 << 20
 	s.run(s.t, "systemctl set-property --runtime cohort-gateway MemoryMax="+strconv.Itoa(memoryMax)+"; systemctl restart cohort-gateway")
 
-	var conns []net.Conn
-	defer func() {
-		for _, conn := range conns {
-			conn.Close()
-		}
-	}()
+	flood := &requestFlood{from: s.bridge}
+	defer flood.close()
 
-	unfinished := []byte("GET / HTTP/1.1\r\nHost: a\r\nCookie: " + strings.Repeat("x", 60_000))
 	limit := regexp.MustCompile(`memory is scarce.* limit_bytes=(\d+)`)
 	var match []string
 	s.await("the gateway finds its memory scarce", func() bool {
-		err := s.bridge.inside(func() error {
-			for range 200 {
-				conn, err := net.DialTimeout("tcp", "10.77.0.1:80", 10*time.Second)
-				if err != nil {
-					return err
-				}
-				conns = append(conns, conn)
-				conn.SetWriteDeadline(time.Now().Add(time.Second))
-				conn.Write(unfinished) // the gateway may close the connection
-			}
-			return nil
-		})
-		if err != nil {
+		if err := flood.grow(); err != nil {
 			s.t.Fatalf("flood: %v", err)
 		}
 		s.awaitScript(`awk '$1 == "sock" { exit $2 > 4000000 }' /sys/fs/cgroup/system.slice/cohort-gateway.service/memory.stat`)

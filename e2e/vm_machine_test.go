@@ -72,10 +72,17 @@ func bootVirtualMachine(t *testing.T) *virtualMachine {
 		t.Fatal(err)
 	}
 	m.write(t, "/root/cohort.deb", string(content))
-	m.run(t, "dpkg -i /root/cohort.deb; useradd --system app; cohort init --nodes "+vmAddresses+"; systemctl enable cohort")
+	m.run(t, "dpkg -i /root/cohort.deb; useradd --system app; systemctl enable cohort")
+	m.initCluster(t, "")
+	return m
+}
+
+// initCluster replaces the files in /etc/cohort with those that cohort init writes with the given flags.
+func (m *virtualMachine) initCluster(t *testing.T, flags string) {
+	t.Helper()
+	m.run(t, "rm -f /etc/cohort/*; cohort init --nodes "+vmAddresses+" "+flags)
 	m.secret = m.run(t, "cat /etc/cohort/secret")
 	m.initial = m.run(t, "cat /etc/cohort/cohort.ini") + "\n"
-	return m
 }
 
 func (m *virtualMachine) createNetwork(t *testing.T) {

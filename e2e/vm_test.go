@@ -29,6 +29,7 @@ func TestVirtualMachine(t *testing.T) {
 	t.Run("clock skew", m.testClockSkew)
 	t.Run("quotas", m.testQuotas)
 	t.Run("gateway", m.testGateway)
+	t.Run("flood", m.testFlood)
 	t.Run("reboot", m.testReboot)
 	t.Run("power cut", m.testPowerCut)
 }
@@ -123,6 +124,8 @@ func (m *virtualMachine) testLateNetwork(t *testing.T) {
 		m.serveDNS(t)
 		wantJoin(s)
 	})
+
+	t.Run("both units", m.testLateNetworkWithGateway)
 }
 
 // startGreedyDaemon starts a cluster in which the machine's daemon is a Python program, and waits until that program
