@@ -40,6 +40,7 @@ var (
 //     (see followSender).
 //   - A vote request is retried when its connection turns out to be broken, as a pooled connection is after the voter
 //     restarted.
+//   - Clients that are far behind catch up in turns (see appendToClient).
 //
 // It also records the committed entries that other nodes have, and holds RPCs back while the raftGate is not open. It
 // holds a follower's response until the leader has synced the same entries (see Options.OverlapWrites).
@@ -54,6 +55,8 @@ type raftTransport struct {
 
 	followers probe.Followers
 	pools     *connPools
+	turns     *catchUpQueue // nil without Options.PaceClients
+	sizes     entrySizes
 
 	requests chan raft.RPC
 	closing  sync.Once
@@ -291,6 +294,16 @@ func (t *raftTransport) sanitizeAppend(a *raft.AppendEntriesRequest) {
 func (t *raftTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
+	if t.isPaced(target) && !isHeartbeat(args) {
+		return t.appendToClient(id, target, args, resp)
+	}
+	return t.sendAppend(id, target, args, resp, func() { releasePayloads(args.Entries) })
+}
+
+// sendAppend sends one AppendEntries request. If the follower is unreachable, it calls abandon, waits for the follower and fails.
+func (t *raftTransport) sendAppend(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, abandon func(),
+) error {
 	if !t.gate.wait(t.closed) {
 		return errOutOfService
 	}
@@ -312,7 +325,7 @@ func (t *raftTransport) AppendEntries(
 		return err
 	}
 
-	if t.waitUntilReachable(id, args.Term) {
+	if t.waitUntilReachable(id, args.Term, abandon) {
 		return errFollowerWasUnreachable
 	}
 
@@ -370,8 +383,9 @@ func (t *raftTransport) recordHeartbeat(id raft.ServerID, term uint64, succeeded
 }
 
 // waitUntilReachable blocks until the follower is reachable or this node is no longer its leader, and reports whether
-// it had to wait. raft keeps sending heartbeats while the replication call is blocked.
-func (t *raftTransport) waitUntilReachable(id raft.ServerID, term uint64) (waited bool) {
+// it had to wait. raft keeps sending heartbeats while the replication call is blocked. beforeWait may be called
+// several times.
+func (t *raftTransport) waitUntilReachable(id raft.ServerID, term uint64, beforeWait func()) (waited bool) {
 	for {
 		t.mu.Lock()
 		a, ok := t.unreachable[id]
@@ -379,6 +393,8 @@ func (t *raftTransport) waitUntilReachable(id raft.ServerID, term uint64) (waite
 		if !ok || a.term != term || !t.isLeaderOf(id, term) {
 			return waited
 		}
+
+		beforeWait()
 		select {
 		case <-a.nextResult:
 		case <-t.gate.shut: // no more heartbeats are sent
@@ -404,7 +420,7 @@ func (t *raftTransport) InstallSnapshot(
 	if !t.gate.wait(t.closed) {
 		return errOutOfService
 	}
-	if t.waitUntilReachable(id, args.Term) {
+	if t.waitUntilReachable(id, args.Term, func() {}) {
 		return errFollowerWasUnreachable
 	}
 
@@ -434,8 +450,13 @@ func (t *raftTransport) InstallSnapshot(
 		t.mu.Lock()
 		delete(t.catchingUp, id)
 		t.mu.Unlock()
+		return err
 	}
-	return err
+
+	if t.isPaced(target) {
+		t.awaitTurn(id, args.Term, args.LastLogIndex)
+	}
+	return nil
 }
 
 // recordReplicated updates the progress of a follower that was sent a snapshot, and stops tracking it once it has

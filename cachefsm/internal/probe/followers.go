@@ -41,6 +41,7 @@ type followerState struct {
 	match      uint64
 	contact    time.Time // last reply
 	progress   time.Time // last accepted append or snapshot data
+	paused     time.Time // since when the leader has held the replication back; zero if it does not
 	probed     time.Time // start of the last path probe
 	unanswered time.Time // start of the first path probe since the last answered one; zero if there is none
 	probing    bool      // a path probe is in flight
@@ -103,6 +104,26 @@ func (fl *Followers) RecordSnapshotData(id raft.ServerID, term uint64) {
 	})
 }
 
+// Pause records that the leader holds the replication to a follower back until resume is called. That time is no fault of
+// the follower, so it does not count as a stall.
+func (fl *Followers) Pause(id raft.ServerID, term uint64) (resume func()) {
+	fl.update(id, term, func(s *followerState) { s.paused = time.Now() })
+	return func() {
+		fl.update(id, term, func(s *followerState) {
+			s.progress = time.Now().Add(-s.withoutProgress())
+			s.paused = time.Time{}
+		})
+	}
+}
+
+// withoutProgress returns the time since the follower's last progress, without a pause.
+func (s *followerState) withoutProgress() time.Duration {
+	if s.paused.IsZero() {
+		return time.Since(s.progress)
+	}
+	return s.paused.Sub(s.progress)
+}
+
 // retain forgets the followers that are not among members, so that one that is added again starts afresh.
 func (fl *Followers) retain(members []raft.Server) {
 	fl.mu.Lock()
@@ -119,7 +140,7 @@ func (fl *Followers) Signals(id raft.ServerID, term, lastIndex uint64) FollowerS
 		f.Match = s.match
 		f.Lag = lastIndex - min(s.match, lastIndex)
 		f.LastContact = time.Since(s.contact)
-		f.Stalled = time.Since(s.progress)
+		f.Stalled = s.withoutProgress()
 		if !s.unanswered.IsZero() {
 			f.Stalled = max(f.Stalled, time.Since(s.unanswered))
 		}

@@ -1,0 +1,263 @@
+package cachefsm
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// raft loads a separate copy of up to maxAppendEntries entries for each follower that is behind the log cache, before it
+// calls the transport. The number of clients has no bound, so those that are far behind take turns: the transport does not
+// return from one call until there is memory for the batch of the next. See docs/decisions/0135-clients-catch-up-in-turns.md.
+const (
+	maxAppendEntries = 64
+	// cachedEntries is the size of the log cache, whose entries all followers share. Entries may be hundreds of kilobytes
+	// each, so it is only enough for followers that keep up.
+	cachedEntries = 32
+
+	// smallBatchBytes is the largest batch that needs no turn. A larger one is sent in parts of this size.
+	smallBatchBytes = 1 << 20
+
+	// A turn takes one slot for each catchUpSlotBytes of its batch, or all slots if there are too few.
+	catchUpSlots     = 4
+	catchUpSlotBytes = 8 << 20
+)
+
+// replicationID identifies the goroutine in which raft replicates to one follower.
+type replicationID struct {
+	follower raft.ServerID
+	term     uint64
+}
+
+// catchUpTurn is the permission to load and send one batch.
+type catchUpTurn struct {
+	end    func()      // frees the slots; further calls have no effect
+	expiry *time.Timer // ends the turn unless it is claimed
+}
+
+// catchUpQueue grants turns in the order of arrival. Its methods are safe for concurrent use.
+type catchUpQueue struct {
+	turnTime time.Duration // how long a turn waits for its batch, and then for how long it starts further parts
+	head     chan struct{} // held by the waiter that is collecting its slots
+	slots    chan struct{}
+
+	mu        sync.Mutex
+	unclaimed map[replicationID]*catchUpTurn
+}
+
+func newCatchUpQueue(turnTime time.Duration) *catchUpQueue {
+	return &catchUpQueue{
+		turnTime:  turnTime,
+		head:      make(chan struct{}, 1),
+		slots:     make(chan struct{}, catchUpSlots),
+		unclaimed: map[replicationID]*catchUpTurn{},
+	}
+}
+
+// await blocks until id has a turn for a batch of the given size, or until closed is closed. The turn expires unless it is
+// claimed, because raft may back off for seconds, or never call again.
+func (q *catchUpQueue) await(id replicationID, batchBytes int, closed <-chan struct{}) {
+	q.head <- struct{}{}
+	defer func() { <-q.head }()
+
+	slots := min((batchBytes+catchUpSlotBytes-1)/catchUpSlotBytes, catchUpSlots)
+	for range slots {
+		select {
+		case q.slots <- struct{}{}:
+		case <-closed:
+			return
+		}
+	}
+
+	turn := &catchUpTurn{}
+	turn.end = sync.OnceFunc(func() {
+		for range slots {
+			<-q.slots
+		}
+	})
+
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.unclaimed[id] = turn
+	turn.expiry = time.AfterFunc(q.turnTime, func() {
+		turn.end()
+
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		if q.unclaimed[id] == turn {
+			delete(q.unclaimed, id)
+		}
+	})
+}
+
+// claim starts the turn of id. The caller may start only one request after deadline, and must call end. If id has no
+// turn, the deadline is the zero time.
+func (q *catchUpQueue) claim(id replicationID) (deadline time.Time, end func()) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	turn := q.unclaimed[id]
+	if turn == nil || !turn.expiry.Stop() {
+		return time.Time{}, func() {}
+	}
+
+	delete(q.unclaimed, id)
+	return time.Now().Add(q.turnTime), turn.end
+}
+
+// entrySizes caches the sizes of log entries, so that each is read once for all clients. The size of an entry that a later
+// leader has replaced may be outdated, which only misjudges its batch.
+type entrySizes struct {
+	mu    sync.Mutex
+	sizes map[uint64]int // by index
+}
+
+// maxEntrySizes bounds the cache. It exceeds the usual length of the log.
+const maxEntrySizes = 4096
+
+// sum returns the payload bytes of count entries from first on, or 0 if one of them cannot be read.
+func (e *entrySizes) sum(first, count uint64, read func(uint64, *raft.Log) error) (total int) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.sizes == nil || len(e.sizes) > maxEntrySizes {
+		e.sizes = map[uint64]int{}
+	}
+
+	for index := first; index < first+count; index++ {
+		if _, known := e.sizes[index]; !known {
+			var l raft.Log
+			if err := read(index, &l); err != nil {
+				return 0 // raft sends a snapshot instead, or reports the error
+			}
+			e.sizes[index] = len(l.Data)
+		}
+		total += e.sizes[index]
+	}
+	return total
+}
+
+// isPaced reports whether the member at target may have to wait for turns.
+func (t *raftTransport) isPaced(target raft.ServerAddress) bool {
+	_, client := parseAddress(target)
+	return client && t.turns != nil
+}
+
+// clientLag returns how many entries follow the index matched, if id is a client that is behind the log cache. Otherwise it
+// returns 0, also for a member that still votes after it became a client.
+func (t *raftTransport) clientLag(id raft.ServerID, matched uint64) uint64 {
+	r := t.raft.Load()
+	if r == nil {
+		return 0
+	}
+	last := r.LastIndex()
+	if last <= matched+cachedEntries {
+		return 0
+	}
+
+	mayVote := slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s raft.Server) bool {
+		_, client := parseAddress(s.Address)
+		return s.ID == id && (s.Suffrage == raft.Voter || !client)
+	})
+	if mayVote {
+		return 0
+	}
+	return last - matched
+}
+
+// awaitTurn blocks until raft may load the batch that follows the index matched. It returns at once unless id is a client
+// that is far behind.
+func (t *raftTransport) awaitTurn(id raft.ServerID, term, matched uint64) {
+	count := min(t.clientLag(id, matched), maxAppendEntries)
+	if count == 0 {
+		return
+	}
+
+	// The log can grow during the wait, so the estimate is for a full batch.
+	batchBytes := t.sizes.sum(matched+1, count, t.disk.ReadLog) / int(count) * maxAppendEntries
+	if batchBytes <= smallBatchBytes {
+		return
+	}
+
+	resume := t.followers.Pause(id, term)
+	defer resume()
+	t.turns.await(replicationID{id, term}, batchBytes, t.closed)
+}
+
+// appendToClient sends a batch to a client, and then waits until raft may load the next one.
+func (t *raftTransport) appendToClient(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
+	deadline, endTurn := t.turns.claim(replicationID{id, args.Term})
+	release := func() {
+		releasePayloads(args.Entries)
+		endTurn()
+	}
+
+	var err error
+	if t.clientLag(id, args.PrevLogEntry) == 0 {
+		err = t.sendAppend(id, target, args, resp, release)
+	} else {
+		err = sendInParts(args, resp, deadline, func(part *raft.AppendEntriesRequest) error {
+			return t.sendAppend(id, target, part, resp, release)
+		})
+	}
+	release()
+
+	// The cases mirror how raft chooses the start of the next batch. After a response with a newer term, there is none.
+	switch {
+	case err != nil:
+		t.awaitTurn(id, args.Term, args.PrevLogEntry)
+	case resp.Success:
+		t.awaitTurn(id, args.Term, args.PrevLogEntry+uint64(len(args.Entries)))
+	case resp.Term <= args.Term:
+		t.awaitTurn(id, args.Term, min(max(args.PrevLogEntry, 1)-1, resp.LastLog))
+	}
+	return err
+}
+
+// sendInParts sends a batch as consecutive requests of up to smallBatchBytes, so that a slow client makes progress within the
+// RPC timeout. send must store each response in resp. A part that starts after deadline is the last. On
+// success args.Entries has only the entries that were sent, and raft continues after them.
+func sendInParts(
+	args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, deadline time.Time, send func(*raft.AppendEntriesRequest) error,
+) error {
+	part := *args
+	for sent := 0; ; {
+		part.Entries = firstPart(args.Entries[sent:])
+		sent += len(part.Entries)
+		if !time.Now().Before(deadline) {
+			releasePayloads(args.Entries[sent:])
+			args.Entries = args.Entries[:sent]
+		}
+
+		err := send(&part)
+		if err != nil || !resp.Success || sent == len(args.Entries) {
+			return err
+		}
+
+		releasePayloads(part.Entries)
+		part.PrevLogEntry = args.Entries[sent-1].Index
+		part.PrevLogTerm = args.Entries[sent-1].Term
+	}
+}
+
+// firstPart returns the leading entries that fit into smallBatchBytes, and at least one if there are any.
+func firstPart(entries []*raft.Log) []*raft.Log {
+	size := 0
+	for i, l := range entries {
+		size += len(l.Data)
+		if i > 0 && size > smallBatchBytes {
+			return entries[:i]
+		}
+	}
+	return entries
+}
+
+// releasePayloads makes the payloads of a request's entries collectable. raft creates these entries for one request, and
+// reads only their indexes after it.
+func releasePayloads(entries []*raft.Log) {
+	for _, l := range entries {
+		l.Data = nil
+	}
+}

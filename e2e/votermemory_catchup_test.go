@@ -1,0 +1,143 @@
+//go:build integration
+
+package e2e
+
+import (
+	"bytes"
+	"fmt"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// limitBandwidth gives each voter a network namespace from which it can send 200 Mbit/s. The gateways share another one.
+func (v *smallVoters) limitBandwidth() {
+	v.t.Helper()
+	tc := testenv.RequireProgram(v.t, "tc")
+	bridge := newLANHost(v.t)
+	bridge.ip("link set lo up\nlink add name br0 address 02:00:00:00:00:01 type bridge\nlink set br0 up\naddr add 10.79.0.100/24 dev br0")
+	for i, p := range v.gateways {
+		p.port = bridge
+		p.gossip = fmt.Sprintf("10.79.0.100:%d", 7402+i)
+	}
+
+	for i, p := range v.nodes {
+		h := newLANHost(v.t)
+		h.addr = netip.AddrFrom4([4]byte{10, 79, 0, byte(i + 1)})
+		bridge.ip("link add name port%d type veth peer name eth0 netns /proc/%d/fd/%d\nlink set port%[1]d master br0 up", i, os.Getpid(), h.ns)
+		h.ip("link set lo up\nlink set eth0 up\naddr add %s/24 dev eth0", h.addr)
+
+		shape := exec.Command(tc, "qdisc", "add", "dev", "eth0", "root", "tbf", "rate", "200mbit", "burst", "256k", "latency", "50ms")
+		if err := h.inside(shape.Run); err != nil {
+			testenv.SkipOrFail(v.t, "add a token bucket filter: "+err.Error())
+		}
+		p.port = h
+		p.gossip = h.addr.String() + ":7400"
+	}
+}
+
+// anonymousMiB returns the resident memory of a process without the page cache, or 0 if it has exited.
+func anonymousMiB(p *nodeProcess) int {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid))
+	var kiB int
+	_, _ = fmt.Sscan(procStatusField(status, "RssAnon"), &kiB)
+	return kiB >> 10
+}
+
+// sampleMemory samples the voters until stop is called, which returns the largest result of anonymousMiB.
+func (v *smallVoters) sampleMemory() (stop func() int) {
+	result := make(chan int)
+	go func() {
+		for peak := 0; ; {
+			for _, p := range v.nodes {
+				peak = max(peak, anonymousMiB(p))
+			}
+			select {
+			case result <- peak:
+				return
+			case <-time.After(10 * time.Millisecond):
+			}
+		}
+	}()
+	return sync.OnceValue(func() int { return <-result })
+}
+
+func TestGatewaysThatStartAtOnceSpareTheVoters(t *testing.T) {
+	const cacheConfig = "cache2 = name=pages,items=4000,blocksize=1000000\n"
+	for _, tc := range []struct {
+		name          string
+		gateways      int
+		writes, keys  int
+		size          int
+		snapshot      bool
+		wantAtMostMiB int
+	}{
+		{name: "14 gateways", gateways: 14, writes: 150, keys: 10, size: 240_000, wantAtMostMiB: 150},
+		{name: "28 gateways", gateways: 28, writes: 150, keys: 10, size: 240_000, wantAtMostMiB: 200},
+		{name: "largest entries", gateways: 6, writes: 70, keys: 10, size: 1_000_000, wantAtMostMiB: 200},
+		{name: "snapshot", gateways: 14, writes: 2400, keys: 2400, size: 15_000, snapshot: true, wantAtMostMiB: 150},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			v := newSmallVoters(t, cacheConfig)
+
+			// So many real gateways would share neither the disk nor the processors of the voters.
+			gatewayData := memoryDir(t)
+			for range tc.gateways {
+				g := v.newGateway(cacheConfig)
+				g.data = gatewayData + "/" + g.name
+				g.wrapper = []string{"nice", "-n", "19"}
+			}
+
+			v.limitBandwidth()
+			v.startVoters()
+
+			leader := v.leader("cache")
+			write := func(key string, value []byte) {
+				if _, err := leader.cache(api.CacheRequest{Verb: "update", Cache: "pages", Key: key, Value: value}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			page := bytes.Repeat([]byte("x"), tc.size)
+			for i := range tc.writes - 1 {
+				write(fmt.Sprint(i%tc.keys), page)
+			}
+			write("last", page)
+			if tc.snapshot {
+				waitUntil(t, "the leader has a snapshot", func() bool {
+					found, _ := filepath.Glob(leader.data + "/cache/snapshots/*[0-9]")
+					return len(found) > 0
+				})
+			}
+
+			before := anonymousMiB(leader)
+			stopSampling := v.sampleMemory()
+			defer stopSampling()
+			start := time.Now()
+			for _, g := range v.gateways {
+				g.start()
+			}
+
+			for _, g := range v.gateways {
+				waitUntil(t, g.name+" has the last page", func() bool {
+					time.Sleep(50 * time.Millisecond)
+					got, err := g.cache(api.CacheRequest{Verb: "get", Cache: "pages", Key: "last", Local: true})
+					return err == nil && bytes.Equal(got.Value, page)
+				})
+			}
+
+			peak := stopSampling()
+			t.Logf("the leader grew from %d to %d MiB; the gateways caught up in %.1f s", before, peak, time.Since(start).Seconds())
+			if peak > tc.wantAtMostMiB {
+				t.Errorf("a voter used %d MiB, want at most %d", peak, tc.wantAtMostMiB)
+			}
+			v.expectUndisturbed()
+		})
+	}
+}
