@@ -26,7 +26,8 @@ var ErrNoQuorum = errors.New("cluster unavailable")
 // error wraps [ErrNoQuorum].
 //
 // The keysize, blocksize and items settings of the cache2 option limit the length of keys and values and the number of
-// items. A full cache rejects new keys; it never evicts items.
+// items, and maxbytes limits their total size, by default to 64 MiB. A full cache rejects a write that would grow it, or
+// evicts other items if it has purge_lru.
 type Cache struct {
 	node *Node
 	name string

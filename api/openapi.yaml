@@ -2023,12 +2023,14 @@ components:
     Cache:
       type: object
       description: The size of a cache, according to the queried node's copy.
-      required: [name, scope, items, max_items]
+      required: [name, scope, items, max_items, bytes, max_bytes]
       properties:
         name: {type: string}
         scope: {type: string, description: '"cluster" (replicated) or "node" (local)'}
         items: {type: integer, format: int64}
         max_items: {type: integer, format: int64}
+        bytes: {type: integer, format: int64, description: size of the unexpired keys and values}
+        max_bytes: {type: integer, format: int64}
     AuthStats:
       type: object
       description: Counts the outcomes of authentication rules since the node started. Rules with the same action and challenge

@@ -220,6 +220,8 @@ type Cache struct {
 	Scope    string `json:"scope"` // "cluster" (replicated) or "node" (local)
 	Items    int    `json:"items"`
 	MaxItems int    `json:"max_items"`
+	Bytes    int64  `json:"bytes"` // size of the unexpired keys and values
+	MaxBytes int64  `json:"max_bytes"`
 }
 
 // AuthStats counts the outcomes of authentication rules since the node started. Rules with the same action and

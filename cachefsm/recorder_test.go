@@ -250,11 +250,16 @@ func recordEvents(r *recorder) {
 	}
 }
 
-// recordCaches uses more keys than two caches have room for. One of them evicts.
+// recordCaches uses more keys than two caches have room for. One of them evicts. Halfway, both get a bound in bytes.
 func recordCaches(r *recorder) {
 	r.do(cache.Define(cache.Spec{Name: "fixed", Items: 6, BlockSize: 32}))
 	r.do(cache.Define(cache.Spec{Name: "lru", Items: 6, Policy: cache.Policy{PurgeLRU: true, MathInitial: 5}}))
-	for range 600 {
+	for i := range 1000 {
+		if i == 500 {
+			r.do(cache.Define(cache.Spec{Name: "fixed", Items: 6, MaxBytes: 30, BlockSize: 32}))
+			r.do(cache.Define(cache.Spec{Name: "lru", Items: 6, MaxBytes: 30, Policy: cache.Policy{PurgeLRU: true}}))
+		}
+
 		r.pause(time.Second)
 		name := choose(r, "fixed", "lru")
 		key := fmt.Sprint("key", r.rng.IntN(10))

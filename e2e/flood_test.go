@@ -307,7 +307,7 @@ func responseLine(conn net.Conn, request string) string {
 }
 
 func TestNodeWithHalfOfItsMemoryInCachesServesVisitors(t *testing.T) {
-	g := startLoadTestNode(t, loadTestSetup{memory: floodedNodeMemory, options: "cache2 = name=large,items=10000"})
+	g := startLoadTestNode(t, loadTestSetup{memory: floodedNodeMemory, options: "cache2 = name=large,items=10000,maxbytes=300M"})
 
 	value := bytes.Repeat([]byte("v"), 60_000)
 	g.rampUp("cache writes", floodedNodeMemory/2/len(value), func(i int) error {

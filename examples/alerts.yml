@@ -63,10 +63,10 @@ groups:
         annotations:
           summary: "{{ $labels.daemon }} is not running on any node"
       - alert: CohortCacheNearlyFull
-        expr: cohort_cache_items / cohort_cache_max_items > 0.9
+        expr: cohort_cache_items / cohort_cache_max_items > 0.9 or cohort_cache_bytes / cohort_cache_max_bytes > 0.9
         for: 5m
         annotations:
-          summary: "cache {{ $labels.cache }} is nearly full and will reject new items; increase items= in its cache2 option"
+          summary: "cache {{ $labels.cache }} is nearly full and will reject new items; increase items= or maxbytes= in its cache2 option"
       - alert: CohortServerFails
         expr: sum by (instance, upstream) (rate(cohort_upstream_requests_total{result="failed"}[5m])) > 0.1
         for: 5m

@@ -108,10 +108,41 @@ func (c *cacheStore) setSpec(s Spec) {
 	}
 }
 
-// makeSpace reports whether the cache can take another item. With PurgeLRU it evicts items until it can.
-func (c *cacheStore) makeSpace() bool {
-	for c.spec.PurgeLRU && c.live >= c.spec.Items {
+// makeSpace returns op.OK if the cache can take another item of the given size. With PurgeLRU it evicts items until it can.
+func (c *cacheStore) makeSpace(size int64) op.Code {
+	limit := c.spec.ByteLimit()
+	if size > limit {
+		return op.TooBig
+	}
+
+	for c.live >= c.spec.Items || c.size+size > limit {
+		if !c.spec.PurgeLRU {
+			return op.Full
+		}
 		c.drop(c.recency.oldest())
 	}
-	return c.live < c.spec.Items
+	return op.OK
+}
+
+// makeSpaceToResize returns op.OK if an unexpired item can change to the given size. With PurgeLRU it evicts other items
+// until it can. An item that does not grow always fits, even if the cache exceeds a bound that was lowered.
+func (c *cacheStore) makeSpaceToResize(id uint32, size int64) op.Code {
+	growth := size - c.slab.at(id).size()
+	if growth <= 0 {
+		return op.OK
+	}
+
+	limit := c.spec.ByteLimit()
+	if size > limit {
+		return op.TooBig
+	}
+
+	c.recency.use(id) // the item fits alone, so the eviction stops before it reaches the most recently used one
+	for c.size+growth > limit {
+		if !c.spec.PurgeLRU {
+			return op.Full
+		}
+		c.drop(c.recency.oldest())
+	}
+	return op.OK
 }

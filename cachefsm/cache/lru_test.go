@@ -115,7 +115,9 @@ func TestRestoredReplicaEvictsSameItems(t *testing.T) {
 			case 0:
 				steps[i].op = Use(names.Draw(t, "cache"), rapid.SliceOfN(keys, 0, 3).Draw(t, "keys")...)
 			case 1:
-				steps[i].op = Define(policySpec("one", Policy{rapid.Int64Range(-1, 1).Draw(t, "initial"), rapid.Bool().Draw(t, "lru")}))
+				spec := policySpec("one", Policy{rapid.Int64Range(-1, 1).Draw(t, "initial"), rapid.Bool().Draw(t, "lru")})
+				spec.MaxBytes = bounds.Draw(t, "bound")
+				steps[i].op = Define(spec)
 			}
 		}
 
@@ -160,9 +162,10 @@ func TestPolicyFormatsAreStable(t *testing.T) {
 	}
 
 	for want, got := range map[string][]byte{
-		"07016303080400":   Define(smallSpec("c")),
-		"0701630308040c03": Define(spec),
-		"0b01630201610162": Use("c", "a", "b"),
+		"07016303080400":     Define(smallSpec("c")),
+		"0701630308040c03":   Define(spec),
+		"0701630908041c0028": Define(boundedSpec(20, true)),
+		"0b01630201610162":   Use("c", "a", "b"),
 		"01000101630308040c03020200016204020001610201ed": snapshot.Bytes(),
 	} {
 		if hex.EncodeToString(got) != want {

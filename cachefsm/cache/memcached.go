@@ -26,6 +26,8 @@ const (
 
 // Put returns an op that stores a byte value and its flags if the condition holds. expires is the TTL; 0 means no
 // expiry. With a negative TTL the item expires at once, so the op only removes the previous one.
+//
+// As in memcached, an unconditional Put that finds no space removes the previous item, whose value is now stale.
 func Put(cache, key string, value []byte, flags uint32, expires time.Duration, when Condition) []byte {
 	b := opHeader(kindPut, cache, len(key)+len(value)+24)
 	b = op.AppendBytes(b, key)
@@ -153,10 +155,12 @@ func (c *cacheStore) put(at time.Duration, key, value []byte, flags uint32, expi
 	case expires < 0 && id != 0:
 		c.drop(id)
 	case expires < 0:
-	case id == 0:
-		return c.add(key, packKeyValue(key, value), packKeyLenAndFlags(len(key), flags), true, expiryTick(at, expires))
 	default:
-		c.replace(id, packKeyValue(key, value), packKeyLenAndFlags(len(key), flags), true, expiryTick(at, expires))
+		code := c.write(id, key, packKeyValue(key, value), packKeyLenAndFlags(len(key), flags), true, expiryTick(at, expires))
+		if code != op.OK && id != 0 && when == Always {
+			c.drop(id)
+		}
+		return code
 	}
 	return op.OK
 }
@@ -209,6 +213,10 @@ func (c *cacheStore) count(key []byte, direction MathOp, delta uint64) op.Result
 	if len(digits) > c.spec.BlockSize {
 		return op.Result{Code: op.TooBig}
 	}
-	c.replace(id, packKeyValue(key, digits), packKeyLenAndFlags(len(key), it.flags()), true, it.tick())
+
+	// A counter gains digits even if there is no space, because a rate limiter that cannot count may admit every request.
+	text := packKeyValue(key, digits)
+	_ = c.makeSpaceToResize(id, itemSize(text, true))
+	c.replace(id, text, packKeyLenAndFlags(len(key), it.flags()), true, it.tick())
 	return op.Result{Num: int64(n)}
 }

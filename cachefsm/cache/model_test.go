@@ -42,7 +42,7 @@ func (c *modelCache) size() (n int64) {
 func newModel() *referenceModel {
 	m := &referenceModel{at: start, caches: map[string]*modelCache{}}
 	m.caches["one"] = &modelCache{Spec{Name: "one", Items: 3, BlockSize: 8, KeySize: 4}, map[string]modelItem{}}
-	m.caches["two"] = &modelCache{Spec{Name: "two", Items: 4, BlockSize: 8, KeySize: 4}, map[string]modelItem{}}
+	m.caches["two"] = &modelCache{Spec{Name: "two", Items: 4, MaxBytes: 20, BlockSize: 8, KeySize: 4}, map[string]modelItem{}}
 	return m
 }
 
@@ -145,9 +145,19 @@ func (m *referenceModel) apply(at time.Duration, o []byte) op.Result {
 }
 
 func (c *modelCache) put(key string, it modelItem) op.Result {
-	if _, ok := c.items[key]; !ok && len(c.items) >= c.spec.Items {
+	alone := modelCache{items: map[string]modelItem{key: it}}
+	after := modelCache{items: maps.Clone(c.items)}
+	after.items[key] = it
+
+	_, exists := c.items[key]
+	switch {
+	case after.size() <= c.size():
+	case alone.size() > c.spec.ByteLimit():
+		return op.Result{Code: op.TooBig}
+	case after.size() > c.spec.ByteLimit(), !exists && len(c.items) >= c.spec.Items:
 		return op.Result{Code: op.Full}
 	}
+
 	c.items[key] = it
 	return op.Result{IsNum: it.isNum, Num: it.num}
 }

@@ -129,6 +129,12 @@ type Info struct {
 	Bytes int64 // total size of keys and values; a number counts as 8 bytes
 }
 
+// AtByteLimit reports whether the cache lacks the bytes for another item of the largest size that it allows.
+func (i Info) AtByteLimit() bool {
+	largest := i.Spec.KeySize + max(i.Spec.BlockSize, numberSize)
+	return i.Bytes+int64(largest) > i.Spec.ByteLimit()
+}
+
 // ParseList decodes the result bytes of a List op and reports whether they are valid.
 func ParseList(b []byte) ([]Info, bool) {
 	r := op.NewReader(b)

@@ -25,6 +25,7 @@ var (
 	keys   = rapid.SampledFrom([]string{"", "a", "b", "c", "d", "e", "toolong"})
 	values = rapid.SampledFrom([]string{"", "v", "12345678", "123456789"})
 	ttls   = rapid.SampledFrom([]time.Duration{0, 1, 150 * time.Millisecond, time.Second, 3 * time.Second, time.Minute, time.Hour})
+	bounds = rapid.SampledFrom([]int64{0, 4, 11, 18})
 	names  = rapid.SampledFrom([]string{"one", "two", "none"})
 )
 
@@ -46,7 +47,7 @@ func drawOp(t *rapid.T) []byte {
 		return Num(name, key, rapid.Int64().Draw(t, "n"), ttl)
 	case 6:
 		if rapid.IntRange(0, 3).Draw(t, "define") == 0 {
-			return Define(Spec{Name: "one", Items: rapid.IntRange(1, 5).Draw(t, "items"), BlockSize: 8, KeySize: 4})
+			return Define(Spec{Name: "one", Items: rapid.IntRange(1, 5).Draw(t, "items"), MaxBytes: bounds.Draw(t, "bound"), BlockSize: 8, KeySize: 4})
 		}
 		return Exists(name, key)
 	default:
@@ -75,7 +76,7 @@ func run(table *StateMachine, steps []logStep) []op.Result {
 }
 
 func propertyTable() *StateMachine {
-	return newTable(Spec{Name: "one", Items: 3, BlockSize: 8, KeySize: 4}, Spec{Name: "two", Items: 4, BlockSize: 8, KeySize: 4})
+	return newTable(Spec{Name: "one", Items: 3, BlockSize: 8, KeySize: 4}, Spec{Name: "two", Items: 4, MaxBytes: 20, BlockSize: 8, KeySize: 4})
 }
 
 // observableState returns the results of all reads that the tests can make.

@@ -33,11 +33,17 @@ func (it *cacheItem) flags() uint32 {
 func packKeyLenAndFlags(keyLen int, flags uint32) int64 { return int64(flags)<<32 | int64(keyLen) }
 
 // size returns the bytes of the key and the value.
-func (it *cacheItem) size() int64 {
-	if it.isBytes() {
-		return int64(len(it.text))
+func (it *cacheItem) size() int64 { return itemSize(it.text, it.isBytes()) }
+
+// numberSize is the size of a numeric value.
+const numberSize = 8
+
+// itemSize returns the size that an item with the given text and type would have.
+func itemSize(text string, bytes bool) int64 {
+	if bytes {
+		return int64(len(text))
 	}
-	return int64(len(it.text)) + 8
+	return int64(len(text)) + numberSize
 }
 
 func packExpiryAndType(tick int64, bytes bool) uint64 {

@@ -196,14 +196,11 @@ func restoreCache(machine *StateMachine, s *op.Stream) {
 	store := newCacheStore(spec.Clamped(), min(n, 1<<20)) // limit the preallocation, because the count is untrusted
 	machine.insert(store)
 
-	// A cache may hold more items than its spec allows, if the limit was lowered.
-	items := store.spec.Items
-	store.spec.Items = n
+	// A cache may hold more than its spec allows, for example if a bound was lowered. All items are restored.
 	var text []byte
 	for ; n > 0 && s.Err() == nil; n-- {
 		text = restoreItem(store, s, text[:0])
 	}
-	store.spec.Items = items
 	store.writes = writes
 }
 

@@ -1,8 +1,10 @@
 package cache
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"math"
 
 	"github.com/cohortd/cohort/cachefsm/op"
 )
@@ -17,16 +19,21 @@ const (
 
 	DefaultBlockSize = 64 << 10
 	DefaultKeySize   = 2 << 10
+	DefaultMaxBytes  = 64 << 20
+
+	// Unbounded is the MaxBytes of a cache that only its other settings limit.
+	Unbounded = math.MaxInt64
 )
 
 // Spec holds the settings of one cache, as given by uWSGI's cache2 option.
 type Spec struct {
 	Name      string
-	Items     int  // maximum number of items; uWSGI stores one fewer
-	BlockSize int  // maximum value size in bytes; default 65536
-	KeySize   int  // maximum key size in bytes; default 2048
-	NodeLocal bool // scope=node: local to this node, not replicated
-	FailOpen  bool // unavailable=open: fail open, so routing continues instead of returning 503 when the cluster is unavailable
+	Items     int   // maximum number of items; uWSGI stores one fewer
+	MaxBytes  int64 // maximum size of all unexpired keys and values; 0 if it is not configured, see ByteLimit
+	BlockSize int   // maximum value size in bytes; default 65536
+	KeySize   int   // maximum key size in bytes; default 2048
+	NodeLocal bool  // scope=node: local to this node, not replicated
+	FailOpen  bool  // unavailable=open: fail open, so routing continues instead of returning 503 when the cluster is unavailable
 	Policy
 }
 
@@ -35,6 +42,10 @@ type Policy struct {
 	MathInitial int64 // math_initial: the value from which Math starts for a missing item
 	PurgeLRU    bool  // purge_lru: a full cache evicts its least recently used item
 }
+
+// ByteLimit returns the bound in bytes that is in effect. MaxBytes itself stays 0 for the default, so that every replica
+// can distinguish the default from a bound that the operator chose.
+func (s Spec) ByteLimit() int64 { return cmp.Or(s.MaxBytes, DefaultMaxBytes) }
 
 // Check validates s and returns all errors, joined.
 func (s Spec) Check() error {
@@ -46,6 +57,9 @@ func (s Spec) Check() error {
 
 	if s.Items < 1 || s.Items > MaxItems {
 		bad("items=%d: must be between 1 and %d", s.Items, MaxItems)
+	}
+	if s.MaxBytes < 0 {
+		bad("maxbytes=%d: must not be negative", s.MaxBytes)
 	}
 	if s.BlockSize < 0 || s.BlockSize > MaxBlockSize {
 		bad("blocksize=%d: the maximum value size is %d bytes", s.BlockSize, MaxBlockSize)
@@ -60,6 +74,7 @@ func (s Spec) Check() error {
 // cannot rely on the proposing node to have validated the spec.
 func (s Spec) Clamped() Spec {
 	s.Items = min(max(s.Items, 1), MaxItems)
+	s.MaxBytes = max(s.MaxBytes, 0)
 	if s.BlockSize <= 0 {
 		s.BlockSize = DefaultBlockSize
 	}
@@ -76,6 +91,7 @@ const (
 	specOpen
 	specPolicy // the flags are followed by MathInitial
 	specPurgeLRU
+	specMaxBytes // the spec ends with MaxBytes
 )
 
 func appendSpec(b []byte, s Spec) []byte {
@@ -91,14 +107,24 @@ func appendSpec(b []byte, s Spec) []byte {
 	if s.FailOpen {
 		flags |= specOpen
 	}
-	if s.Policy == (Policy{}) {
-		return append(b, flags)
+	if s.Policy != (Policy{}) {
+		flags |= specPolicy
 	}
 	if s.PurgeLRU {
 		flags |= specPurgeLRU
 	}
-	b = append(b, flags|specPolicy)
-	return op.AppendVarint(b, s.MathInitial)
+	if s.MaxBytes != 0 {
+		flags |= specMaxBytes
+	}
+
+	b = append(b, flags)
+	if flags&specPolicy != 0 {
+		b = op.AppendVarint(b, s.MathInitial)
+	}
+	if flags&specMaxBytes != 0 {
+		b = op.AppendVarint(b, s.MaxBytes)
+	}
+	return b
 }
 
 func readSpec(r *op.Reader) Spec {
@@ -110,11 +136,14 @@ func readSpec(r *op.Reader) Spec {
 	return s
 }
 
-// setFlags decodes the flags of an encoded Spec. varint reads the number that may follow them.
+// setFlags decodes the flags of an encoded Spec. varint reads the numbers that may follow them.
 func (s *Spec) setFlags(flags byte, varint func() int64) {
 	s.NodeLocal = flags&specNode != 0
 	s.FailOpen = flags&specOpen != 0
 	if flags&specPolicy != 0 {
 		s.Policy = Policy{MathInitial: varint(), PurgeLRU: flags&specPurgeLRU != 0}
+	}
+	if flags&specMaxBytes != 0 {
+		s.MaxBytes = varint()
 	}
 }

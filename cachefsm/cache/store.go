@@ -56,12 +56,27 @@ func (c *cacheStore) mutableValue(id uint32) *cacheItem {
 	return it
 }
 
-// add inserts an item whose key is not present. The caller has checked the key length.
-func (c *cacheStore) add(key []byte, text string, num int64, bytes bool, expiry int64) op.Code {
-	if !c.makeSpace() {
-		return op.Full
+// write stores an item if the bounds of the cache allow it. id is the result of find for the key, whose length the caller
+// has checked. A rejected write changes nothing.
+func (c *cacheStore) write(id uint32, key []byte, text string, num int64, bytes bool, expiry int64) op.Code {
+	size := itemSize(text, bytes)
+	if id == 0 {
+		code := c.makeSpace(size)
+		if code == op.OK {
+			c.add(key, text, num, bytes, expiry)
+		}
+		return code
 	}
 
+	code := c.makeSpaceToResize(id, size)
+	if code == op.OK {
+		c.replace(id, text, num, bytes, expiry)
+	}
+	return code
+}
+
+// add inserts an item whose key is not present, regardless of the bounds of the cache.
+func (c *cacheStore) add(key []byte, text string, num int64, bytes bool, expiry int64) {
 	h := c.index.hash(key)
 	if id := c.index.find(&c.slab, h, key); id != 0 {
 		c.drop(id) // expired but not yet reaped
@@ -78,10 +93,9 @@ func (c *cacheStore) add(key []byte, text string, num int64, bytes bool, expiry 
 
 	c.live++
 	c.size += it.size()
-	return op.OK
 }
 
-// replace changes an item's value and expiry.
+// replace changes an item's value and expiry, regardless of the bounds of the cache.
 func (c *cacheStore) replace(id uint32, text string, num int64, bytes bool, expiry int64) {
 	c.recency.use(id)
 	if old := c.slab.at(id).tick(); old != expiry {
@@ -177,11 +191,7 @@ func (c *cacheStore) set(at time.Duration, key, value []byte, expires time.Durat
 	}
 
 	expiry := expiryTick(at, expires)
-	if id == 0 {
-		return op.Result{Code: c.add(key, packKeyValue(key, value), int64(len(key)), true, expiry)}
-	}
-	c.replace(id, packKeyValue(key, value), int64(len(key)), true, expiry)
-	return op.Result{}
+	return op.Result{Code: c.write(id, key, packKeyValue(key, value), int64(len(key)), true, expiry)}
 }
 
 func (c *cacheStore) setNum(at time.Duration, key []byte, n int64, expires time.Duration) op.Result {
@@ -189,9 +199,7 @@ func (c *cacheStore) setNum(at time.Duration, key []byte, n int64, expires time.
 		return op.Result{Code: op.TooLong}
 	}
 	expiry := expiryTick(at, expires)
-	if id := c.find(key); id != 0 {
-		c.replace(id, string(key), n, false, expiry)
-	} else if code := c.add(key, string(key), n, false, expiry); code != op.OK {
+	if code := c.write(c.find(key), key, string(key), n, false, expiry); code != op.OK {
 		return op.Result{Code: code}
 	}
 	return op.Result{IsNum: true, Num: n}
@@ -205,7 +213,7 @@ func (c *cacheStore) math(at time.Duration, key []byte, kind MathOp, amount int6
 	id := c.find(key)
 	if id == 0 {
 		n := compute(kind, c.spec.MathInitial, amount)
-		if code := c.add(key, string(key), n, false, expiryTick(at, expires)); code != op.OK {
+		if code := c.write(id, key, string(key), n, false, expiryTick(at, expires)); code != op.OK {
 			return op.Result{Code: code}
 		}
 		return op.Result{IsNum: true, Num: n}

@@ -33,7 +33,7 @@ const (
 	Exists    Code = 2  // the key already exists
 	NoCache   Code = 3  // no cache with that name is defined
 	TooLong   Code = 4  // the key is empty or longer than keysize
-	TooBig    Code = 5  // the value is longer than blocksize, or empty where that is not allowed
+	TooBig    Code = 5  // the value is too long for blocksize or maxbytes, or empty where that is not allowed
 	Full      Code = 6  // the cache has reached its item limit
 	NotNumber Code = 7  // arithmetic on an item that is not a number
 	Refused   Code = 8  // a precondition failed; nothing changed

@@ -86,7 +86,7 @@ integers. Negative numbers need no escaping: cohort cache inc balance -5`,
 			RunE: func(cmd *cobra.Command, _ []string) error { return c.runCacheOp(cmd, opts, "clear", nil) },
 		},
 		&cobra.Command{
-			Use: "list", Short: "List the caches and their item counts", Args: exactArgs(0),
+			Use: "list", Short: "List the caches and their sizes", Args: exactArgs(0),
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				_, err := c.showStatus(cmd, func(s api.Status) any { return s.Caches }, func(w io.Writer, s api.Status) {
 					if len(s.Caches) == 0 {

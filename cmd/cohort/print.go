@@ -315,9 +315,9 @@ func printCaches(w io.Writer, s api.Status) {
 	if len(s.Caches) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "CACHE\tSCOPE\tITEMS\tMAX ITEMS")
+	fmt.Fprintln(w, "CACHE\tSCOPE\tITEMS\tMAX ITEMS\tBYTES\tMAX BYTES")
 	for _, k := range s.Caches {
-		fmt.Fprintf(w, "%s\t%s\t%d\t%d\n", k.Name, k.Scope, k.Items, k.MaxItems)
+		fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\n", k.Name, k.Scope, k.Items, k.MaxItems, k.Bytes, k.MaxBytes)
 	}
 }
 

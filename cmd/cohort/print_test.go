@@ -91,7 +91,7 @@ func TestPrintStatus(t *testing.T) {
 			{Name: "cron", Lord: "n2", Epoch: 13, Votes: 1, Quorum: 1},
 		},
 		Daemons: []api.Daemon{{Name: "memcached", Legion: "web", Epoch: 12, Command: "memcached -l 10.0.0.1", State: "running", PID: 99}, {Name: "own", State: "backoff", Restarts: 3, LastExit: "exit status 127", Command: "own"}},
-		Caches:  []api.Cache{{Name: "limiter", Scope: "cluster", Items: 5, MaxItems: 100}},
+		Caches:  []api.Cache{{Name: "limiter", Scope: "cluster", Items: 5, MaxItems: 100, Bytes: 80, MaxBytes: 4096}},
 		Auth: []api.AuthStats{{Action: "radius", Challenge: `Basic realm="Staff"`, Rules: []string{"a.ini:7", "a.ini:9"}, Accepted: 7, Rejected: 3, Throttled: 1, Servers: []api.AuthServer{
 			{Address: "10.0.0.1:1812", Error: "no answer in 1s\nat all", Since: time.Now().Add(time.Second/2 - time.Hour)}, {Address: "10.0.0.2:1812"},
 		}}},
@@ -134,8 +134,8 @@ DAEMON     STATE    FOR  PID  LEGION  RESTARTS  LAST EXIT
 memcached  running  -    99   web     0         -
 own        backoff  -    -    -       3         exit status 127
 
-CACHE    SCOPE    ITEMS  MAX ITEMS
-limiter  cluster  5      100
+CACHE    SCOPE    ITEMS  MAX ITEMS  BYTES  MAX BYTES
+limiter  cluster  5      100        80     4096
 
 AUTH    CHALLENGE            ACCEPTED  REJECTED  FORBIDDEN  UNAVAILABLE  THROTTLED  CACHE HITS  RULES
 radius  Basic realm="Staff"  7         3         0          0            1          0           a.ini:7 a.ini:9

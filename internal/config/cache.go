@@ -14,6 +14,9 @@ import (
 	routercache "github.com/cohortd/cohort/internal/gateway/actions/cache"
 )
 
+// maxCacheBytes is the largest value of maxbytes.
+const maxCacheBytes = 1 << 40
+
 // cacheParser parses the options for caches.
 type cacheParser struct {
 	*parserState
@@ -25,8 +28,8 @@ func (p *cacheParser) options() []option {
 	return []option{
 		{
 			name: "cache2",
-			help: "name=NAME,items=N[,blocksize=64K][,keysize=2048][,scope=cluster|node][,unavailable=closed|open][,math_initial=N]" +
-				"[,purge_lru=1]: define a cache; the first one is the default",
+			help: "name=NAME,items=N[,maxbytes=64M][,blocksize=64K][,keysize=2048][,scope=cluster|node][,unavailable=closed|open]" +
+				"[,math_initial=N][,purge_lru=1]: define a cache; the first one is the default",
 			group:    groupCaches,
 			kind:     kindList,
 			priority: true,
@@ -87,6 +90,7 @@ var cacheKeys = []struct{ name, ignored string }{
 	{name: "items"},
 	{name: "max_items"},
 	{name: "maxitems"},
+	{name: "maxbytes"},
 	{name: "blocksize"},
 	{name: "keysize"},
 	{name: "key_size"},
@@ -169,6 +173,10 @@ func (p *cacheParser) setCacheKey(spec *cache.Spec, e entry, kv keyValue) (err e
 		err = setName(&spec.Name)(entry{value: kv.value})
 	case "items", "max_items", "maxitems":
 		spec.Items, err = parseIntInRange(kv.value, 1, cache.MaxItems)
+	case "maxbytes":
+		var size int
+		size, err = parseSize(kv.value, maxCacheBytes)
+		spec.MaxBytes = int64(size)
 	case "blocksize":
 		spec.BlockSize, err = parseSize(kv.value, cache.MaxBlockSize)
 	case "keysize", "key_size":
@@ -244,7 +252,7 @@ func (p *cacheParser) otherCacheKey(e entry, key string) error {
 	if suggestion, found := suggestName(key, names); found {
 		return fmt.Errorf("unknown key %s; did you mean %s?", quoteName(key), suggestion)
 	}
-	return fmt.Errorf("unknown key %s; valid keys are name, items, blocksize, keysize, scope, unavailable, math_initial and purge_lru",
+	return fmt.Errorf("unknown key %s; valid keys are name, items, maxbytes, blocksize, keysize, scope, unavailable, math_initial and purge_lru",
 		quoteName(key))
 }
 

@@ -59,7 +59,7 @@ func (svc *Service) importCache(ctx context.Context, s ImportSource, node string
 
 	items, err := gateway.FetchCache(ctx, s.Addr, s.RemoteName, s.Spec.KeySize)
 	if err == nil {
-		err = checkCapacity(items, s.Spec)
+		err = checkCapacity(items, len(marker)+len(node), s.Spec)
 	}
 	if err == nil {
 		err = storeItems(ctx, store, name, items)
@@ -78,14 +78,21 @@ func (svc *Service) importCache(ctx context.Context, s ImportSource, node string
 }
 
 // checkCapacity verifies that all items fit into the cache, before any is written.
-func checkCapacity(items []uwsgi.Item, s cache.Spec) error {
+func checkCapacity(items []uwsgi.Item, markerBytes int, s cache.Spec) error {
 	if len(items) >= s.Items { // the marker is an item too
 		return fmt.Errorf("%d items plus the import marker do not fit; increase items= of cache %s", len(items), s.Name)
 	}
+
+	total := int64(markerBytes)
 	for _, i := range items {
 		if len(i.Value) > s.BlockSize {
 			return fmt.Errorf("value of %q has %d bytes; increase blocksize= of cache %s", i.Key, len(i.Value), s.Name)
 		}
+		total += int64(len(i.Key) + len(i.Value))
+	}
+
+	if total > s.ByteLimit() {
+		return fmt.Errorf("the items and the import marker have %d bytes; increase maxbytes= of cache %s", total, s.Name)
 	}
 	return nil
 }

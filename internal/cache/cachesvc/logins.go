@@ -14,7 +14,13 @@ import (
 
 // failuresCache is the internal cache that counts failed logins across the cluster. It is separate from the configured
 // caches, so neither can fill the other.
-var failuresCache = cache.Spec{Name: authCachePrefix + "failures", Items: 100_000, KeySize: len(auth.CounterKey{}), BlockSize: 32}
+var failuresCache = cache.Spec{
+	Name:      authCachePrefix + "failures",
+	Items:     100_000,
+	MaxBytes:  cache.Unbounded,
+	KeySize:   len(auth.CounterKey{}),
+	BlockSize: 32,
+}
 
 // authCachePrefix is the name prefix of the internal caches for authentication.
 const authCachePrefix = "auth/"

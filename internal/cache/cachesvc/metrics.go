@@ -12,7 +12,13 @@ import (
 )
 
 // metricsCache is the internal cache that holds the values of shared metrics.
-var metricsCache = cache.Spec{Name: "rules/metrics", Items: 10_000, KeySize: router.MaxMetricNameLen, BlockSize: 8}
+var metricsCache = cache.Spec{
+	Name:      "rules/metrics",
+	Items:     10_000,
+	MaxBytes:  cache.Unbounded,
+	KeySize:   router.MaxMetricNameLen,
+	BlockSize: 8,
+}
 
 // maxPendingUpdates limits the uncommitted updates per metric. Consecutive additions are merged and count as one.
 const maxPendingUpdates = 1024

@@ -11,7 +11,13 @@ import (
 )
 
 // replaysCache is the internal cache of the Kerberos tokens that any node has accepted.
-var replaysCache = cache.Spec{Name: authCachePrefix + "replays", Items: 500_000, KeySize: replayKeySize, BlockSize: 1}
+var replaysCache = cache.Spec{
+	Name:      authCachePrefix + "replays",
+	Items:     500_000,
+	MaxBytes:  cache.Unbounded,
+	KeySize:   replayKeySize,
+	BlockSize: 1,
+}
 
 const (
 	replayKeySize       = 16              // bytes of the token digest that are stored

@@ -2,9 +2,12 @@ package cachesvc
 
 import (
 	"cmp"
+	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/internal/host"
 )
 
@@ -13,13 +16,39 @@ func (svc *Service) Register(h *host.Host) {
 	h.AddRoutes([]host.Route{{
 		Pattern: "POST /v1/cache", Scope: host.ScopeUse, Gated: true, MaxBody: host.BulkBody, Handle: host.WithBody(svc.handleOperation),
 	}})
-	h.AddStatus(func(s *api.Status) {
-		s.Caches = []api.Cache{}
-		for i, scope := range svc.Infos() {
-			s.Caches = append(s.Caches, api.Cache{Name: i.Spec.Name, Scope: scope, Items: i.Items, MaxItems: i.Spec.Items})
+	h.AddStatus(svc.fillStatus)
+}
+
+// fillStatus adds the size of each cache, and a notice for each one that has reached a bound that the operator did not
+// choose. Both come from the replica, so a voter also reports a cache that only clients configure and write.
+func (svc *Service) fillStatus(s *api.Status) {
+	scopes := svc.Infos()
+	infos := slices.SortedFunc(maps.Keys(scopes), func(a, b cache.Info) int { return cmp.Compare(a.Spec.Name, b.Spec.Name) })
+
+	s.Caches = []api.Cache{}
+	for _, i := range infos {
+		s.Caches = append(s.Caches, api.Cache{
+			Name:     i.Spec.Name,
+			Scope:    scopes[i],
+			Items:    i.Items,
+			MaxItems: i.Spec.Items,
+			Bytes:    i.Bytes,
+			MaxBytes: i.Spec.ByteLimit(),
+		})
+		if i.Spec.MaxBytes == 0 && i.AtByteLimit() {
+			s.Notices = append(s.Notices, defaultMaxBytesNotice(i.Spec))
 		}
-		slices.SortFunc(s.Caches, func(a, b api.Cache) int { return cmp.Compare(a.Name, b.Name) })
-	})
+	}
+}
+
+func defaultMaxBytesNotice(s cache.Spec) api.Notice {
+	effect := "rejects writes that do not fit"
+	if s.PurgeLRU {
+		effect = "evicts items to make space"
+	}
+	return api.Notice{Kind: "cache-default-maxbytes", Message: fmt.Sprintf(
+		"cache %s has reached the default bound of %d MiB and %s; set maxbytes= in its cache2 option to change or confirm the bound",
+		s.Name, cache.DefaultMaxBytes>>20, effect)}
 }
 
 func (svc *Service) handleOperation(r *host.Request, req api.CacheRequest) (any, error) {

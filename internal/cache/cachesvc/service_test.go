@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"log/slog"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -108,4 +109,46 @@ func TestImportedNumberDoesNotGainMathInitial(t *testing.T) {
 	if r, err := group.Read(t.Context(), cache.Get("c", "k"), true); err != nil || r.Num != 107 {
 		t.Errorf("counter = %+v, %v, want 107", r, err)
 	}
+}
+
+func TestImportMustFitMaxBytes(t *testing.T) {
+	items := []uwsgi.Item{{Key: "a", Value: []byte("123")}, {Key: "b", Value: []byte("456")}}
+	spec := cache.Spec{Name: "c", Items: 10, MaxBytes: 10, BlockSize: 8}
+	if err := checkCapacity(items, 2, spec); err != nil {
+		t.Errorf("exact fit: %v", err)
+	}
+	if err := checkCapacity(items, 3, spec); err == nil || !strings.Contains(err.Error(), "maxbytes=") {
+		t.Errorf("one byte too many: got %v, want an error that names maxbytes=", err)
+	}
+}
+
+func TestNoticeIsOnlyForDefaultMaxBytes(t *testing.T) {
+	spec := cache.Spec{Name: "c", Items: 100, BlockSize: 1 << 20, NodeLocal: true}
+	svc := New([]cache.Spec{spec}, clock.System{}, slog.New(slog.DiscardHandler))
+	svc.SetGroup(cachefsm.NewLocalStore(cache.New(), nil))
+	apply := func(o []byte, code op.Code, notices int) {
+		t.Helper()
+		r, _ := svc.local.Do(t.Context(), o)
+		var status api.Status
+		svc.fillStatus(&status)
+		if r.Code != code || len(status.Notices) != notices {
+			t.Fatalf("got %v and notices %v with %+v, want %v and %d notices", r.Code, status.Notices, status.Caches, code, notices)
+		}
+	}
+
+	apply(cache.Define(spec), op.OK, 0)
+	value := make([]byte, spec.BlockSize)
+	for i := range 62 {
+		apply(cache.Set("c", strconv.Itoa(i), value, 0), op.OK, 0)
+	}
+	apply(cache.Set("c", "last", value, 0), op.OK, 1)
+	apply(cache.Set("c", "excess", value, 0), op.Full, 1)
+
+	spec.MaxBytes = cache.DefaultMaxBytes
+	apply(cache.Define(spec), op.OK, 0)
+	apply(cache.Set("c", "excess", value, 0), op.Full, 0)
+
+	spec.MaxBytes = cache.Unbounded
+	apply(cache.Define(spec), op.OK, 0)
+	apply(cache.Set("c", "excess", value, 0), op.OK, 0)
 }

@@ -10,7 +10,13 @@ import (
 )
 
 // touchedCache is the internal cache that counts the touches of each cluster-touch file, over all nodes.
-var touchedCache = cache.Spec{Name: "node/touched", Items: 10_000, KeySize: cache.MaxKeySize, BlockSize: 8}
+var touchedCache = cache.Spec{
+	Name:      "node/touched",
+	Items:     10_000,
+	MaxBytes:  cache.Unbounded,
+	KeySize:   cache.MaxKeySize,
+	BlockSize: 8,
+}
 
 // TouchCounts stores the cluster-wide touch count of each cluster-touch file. It implements touch.Counter and is safe
 // for concurrent use.

@@ -112,7 +112,7 @@ func (s *session) reportUnsupported(what string) {
 func (s *session) reportFull() {
 	now := time.Now()
 	s.lastFull.Store(&now)
-	s.warn("memcached item not stored: cache is full; increase items=", "cache", s.cfg.Cache)
+	s.warn("memcached item not stored: cache is full; increase items= or maxbytes=", "cache", s.cfg.Cache)
 }
 
 // FillStatus adds a notice if a client has recently used the binary protocol, or an unsupported command or flag, and another
@@ -127,8 +127,8 @@ func (s *Server) FillStatus(status *api.Status) {
 
 	if last := s.lastFull.Load(); last != nil && time.Since(*last) < noticeLifetime {
 		status.Notices = append(status.Notices, api.Notice{Kind: "memcached-full", Message: fmt.Sprintf(
-			"memcached-socket %s refused a new item %s ago because cache %s was full; "+
-				"rate limiters may admit every request of a new key; increase items= in its cache2 option",
+			"memcached-socket %s refused an item %s ago because cache %s was full; "+
+				"rate limiters may admit every request of a new key; increase items= or maxbytes= in its cache2 option",
 			s.cfg.Addr, time.Since(*last).Round(time.Second), s.cfg.Cache)})
 	}
 }

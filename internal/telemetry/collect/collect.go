@@ -107,6 +107,7 @@ func Caches(caches *cachesvc.Service) (all []stats.Cache) {
 			Items:     i.Items,
 			Bytes:     i.Bytes,
 			MaxItems:  s.Items,
+			MaxBytes:  s.ByteLimit(),
 			KeySize:   s.KeySize,
 			BlockSize: s.BlockSize,
 		}

@@ -126,6 +126,7 @@ func (e metricEmitter) caches(all []Cache) {
 		e.Gauge("cohort_cache_items", "Items in the cache.", float64(c.Items), labels...)
 		e.Gauge("cohort_cache_bytes", "Size of the keys and values in the cache. A number counts as 8 bytes.", float64(c.Bytes), labels...)
 		e.Gauge("cohort_cache_max_items", "Capacity of the cache, in items.", float64(c.MaxItems), labels...)
+		e.Gauge("cohort_cache_max_bytes", "Capacity of the cache, in bytes of keys and values.", float64(c.MaxBytes), labels...)
 		e.Counter("cohort_cache_hits_total", "Cache hits on this node.", c.Hits, labels...)
 		e.Counter("cohort_cache_misses_total", "Cache misses on this node.", c.Misses, labels...)
 		e.Counter("cohort_cache_full_total", "Writes by this node that were rejected because the cache was full.", c.Full, labels...)

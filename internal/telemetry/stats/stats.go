@@ -95,7 +95,7 @@ type Cache struct {
 	Name                                string
 	Shared                              bool // replicated across the cluster
 	Items, MaxItems, KeySize, BlockSize int
-	Bytes                               int64 // total size of keys and values
+	Bytes, MaxBytes                     int64 // total size of keys and values, and its bound
 	Hits, Misses, Full, Writes          uint64
 	LastWrite                           time.Time // time of this node's latest write
 }
