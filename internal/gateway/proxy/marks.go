@@ -14,7 +14,7 @@ const (
 // failureMark records that an endpoint has failed. It expires after downDuration, unless the endpoint is unreachable.
 //
 // An endpoint is unreachable from a connect timeout until it accepts a connection. Each request that tried it would wait
-// for that timeout, so [Proxy.ProbeOutages] connects instead.
+// for that timeout, so [Proxy.ProbeOutages] connects instead. An [isolatedTimeoutError] causes no mark.
 type failureMark struct {
 	failedAt    time.Time
 	unreachable bool

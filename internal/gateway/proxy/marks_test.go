@@ -333,3 +333,47 @@ func TestFullTableDropsOnlyUnwantedUnreachableMarks(t *testing.T) {
 		}
 	})
 }
+
+func TestConnectTimeoutSetsNoMarkIfLaterConnectionSucceeded(t *testing.T) {
+	for _, to := range []string{"web", "10.0.0.1"} {
+		synctest.Test(t, func(t *testing.T) {
+			s := startLossySite(t, testConnectTimeout, "10.0.0.1", to, "10.0.1.1")
+			s.drop("10.0.0.1", true)
+			time.Sleep(outageProbeInterval / 10) // so that no probe directly follows the timeout
+
+			var lost sync.WaitGroup
+			lost.Go(func() {
+				s.wantGet("10.0.1.1", 1)
+				if !s.proxy.Upstreams()[0].Up {
+					t.Errorf("%s is down after one lost connection", to)
+				}
+			})
+			synctest.Wait()
+
+			s.drop("10.0.0.1", false)
+			if got, _ := s.load(2 * testConnectTimeout); got["10.0.0.1"] == 0 || len(got) != 1 {
+				t.Errorf("%s: the other requests went to %v, want only the upstream", to, got)
+			}
+
+			lost.Wait()
+			if got := s.proxy.dials.endpoints; len(got) != 0 {
+				t.Errorf("%s: finished dials are still tracked: %v", to, got)
+			}
+		})
+	}
+}
+
+func TestConnectTimeoutSetsMarkIfOnlyEarlierConnectionSucceeded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startLossySite(t, testConnectTimeout, "", "10.0.0.1", "10.0.1.1")
+		s.update("10.0.0.1", func(h *fakeHost) { h.latency = time.Second })
+		var earlier sync.WaitGroup
+		defer earlier.Wait()
+		earlier.Go(func() { s.wantGet("10.0.0.1", 0) })
+		synctest.Wait()
+
+		s.drop("10.0.0.1", true)
+		s.wantGet("10.0.1.1", 1)
+		s.wantGet("10.0.1.1", 0)
+	})
+}

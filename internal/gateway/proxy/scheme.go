@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/relay"
+	"github.com/cohortd/cohort/internal/gateway/spool"
 	"github.com/cohortd/cohort/internal/sys/redact"
 )
 
@@ -74,12 +75,18 @@ func (p *Proxy) dialConnWithin(ctx context.Context, to endpoint, http2 bool, tcp
 	}
 
 	scheme, bare := splitScheme(to.addr)
+	serial := p.dials.begin(to)
 	conn, err := p.dialEndpoint(tcpCtx, to)
 	if err == nil && http2 {
 		limitUnacknowledged(conn, p.timeout)
 	}
 	if err == nil && scheme == schemeHTTPS {
 		conn, err = p.handshake(ctx, conn, bare, http2)
+	}
+
+	laterSucceeded := p.dials.end(to, serial, err)
+	if laterSucceeded && err != nil && spool.IsTimeout(err) {
+		err = isolatedTimeoutError{err}
 	}
 	if err != nil {
 		return nil, relay.AnnotateTimeout(err, "http-connect-timeout", p.connectTimeout)
