@@ -89,11 +89,11 @@ groups:
         expr: max by (job, limit) (cohort_limit_keys / cohort_limit_max_keys) > 0.9
         for: 5m
         annotations:
-          summary: "the table of limit {{ $labels.limit }} is nearly full; increase max-keys= in its limit option"
+          summary: "the table of limit {{ $labels.limit }} is nearly full; increase max-keys= if every node has the memory"
       - alert: CohortLimitEvictsKeys
         expr: max by (job, limit) (increase(cohort_limit_evictions_total[10m])) > 0
         annotations:
-          summary: "limit {{ $labels.limit }} evicts keys, which resets their counts; increase max-keys= in its limit option"
+          summary: "limit {{ $labels.limit }} evicts keys, which resets their counts; increase max-keys= if every node has the memory"
       - alert: CohortLimitDiffers
         # The definitions differ briefly during a rollout.
         expr: max by (job, limit) (cohort_limit_differing_nodes) > 0

@@ -71,6 +71,7 @@ func (n *Node) registerFeatures() {
 	n.crons.scheduler.Register(h)
 	n.gateway.Register(h)
 	overload.Register(h, n.overload)
+	h.AddProblems(n.stateMonitor.Problems)
 	n.clusterHealth.RegisterMetrics(h)
 	for _, l := range n.legions {
 		l.RegisterMetrics(h)

@@ -41,6 +41,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/health/configdiff"
+	"github.com/cohortd/cohort/internal/health/overload"
 	"github.com/cohortd/cohort/internal/health/readiness"
 	"github.com/cohortd/cohort/internal/health/statedigest"
 	"github.com/cohortd/cohort/internal/host"
@@ -113,6 +114,7 @@ type Node struct {
 	generatedSecret string // the cluster secret, if none is configured
 	descriptors     descriptorShares
 	overload        *connlimit.OverloadManager
+	stateMonitor    *overload.StateMonitor
 
 	// Cluster membership and replicated state.
 	id            *cluster.Identity
@@ -241,6 +243,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	}
 
 	n.overload = newOverloadManager(n)
+	n.stateMonitor = overload.NewStateMonitor(n.overload.Limit(), n.stateUsage)
 	n.clusterHealth = newClusterHealth(n)
 	n.balancer = leadership.New(n.host, n.clusterHealth, n.log)
 	n.adminServer = &adminServer{dir: cfg.Data}
@@ -588,6 +591,7 @@ func (n *Node) components() (components []lifecycle.Component) {
 	add(n.jobs.watcher != nil, "touch", n.jobs.watcher.Run)
 	add(n.touches.watcher != nil, "touch actions", n.touches.watcher.Run)
 	add(len(n.cfg.Touch.Shared) > 0, "cluster-touch", n.touches.runClusterTouches)
+	add(true, "state size", n.stateMonitor.Run)
 	add(true, "caches", n.caches.Run)
 	add(true, "limit slots", n.limitClient.Run)
 	add(true, "limiter", n.limiter.Run)

@@ -1,13 +1,22 @@
 package cache
 
-import "unsafe"
+import (
+	"strings"
+	"unsafe"
 
-// MemoryUsage estimates the bytes of heap that the caches hold. It may run concurrently with reads.
-func (m *StateMachine) MemoryUsage() (bytes int64) {
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+// MemoryUsage estimates the bytes of heap that each cache holds. It may run concurrently with reads.
+func (m *StateMachine) MemoryUsage() (usage op.MemoryUsage) {
 	for _, store := range m.order {
-		bytes += store.memoryUsage()
+		kind := op.PartCache
+		if strings.Contains(store.spec.Name, "/") {
+			kind = op.PartInternalCache
+		}
+		usage = append(usage, op.MemoryPart{Kind: kind, Name: store.spec.Name, Bytes: store.memoryUsage()})
 	}
-	return bytes
+	return usage
 }
 
 func (c *cacheStore) memoryUsage() int64 {

@@ -33,7 +33,7 @@ func TestMemoryUsageIsCloseToHeapGrowth(t *testing.T) {
 			}
 
 			measured := liveHeap() - before
-			estimate := table.MemoryUsage()
+			estimate := table.MemoryUsage().Total()
 			if ratio := float64(estimate) / float64(measured); ratio < 0.8 || ratio > 1.2 {
 				t.Errorf("MemoryUsage = %d, but the heap grew by %d bytes", estimate, measured)
 			}

@@ -32,7 +32,7 @@ func TestMemoryUsageIsCloseToHeapGrowth(t *testing.T) {
 			}
 
 			measured := heapBytes() - before
-			estimate := r.MemoryUsage()
+			estimate := r.MemoryUsage().Total()
 			t.Logf("%.0f bytes per key", measured/keys)
 			if ratio := float64(estimate) / measured; ratio < 0.8 || ratio > 1.2 {
 				t.Errorf("MemoryUsage = %d, but the heap grew by %.0f bytes", estimate, measured)

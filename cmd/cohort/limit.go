@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/health/overload"
 	"github.com/cohortd/cohort/internal/host"
 )
 
@@ -334,10 +335,20 @@ func printLimits(w io.Writer, s api.Status, verbose bool) {
 			fmt.Fprintf(w, "limit %s: defined differently on %s\n", l.Name, host.ListNames(l.Differs))
 		}
 		if l.Evictions > 0 {
-			fmt.Fprintf(w, "limit %s: %s evicted from a full table; raise max-keys (now %d)\n",
-				l.Name, pluralize(int(l.Evictions), "key"), l.MaxKeys)
+			fmt.Fprintf(w, "limit %s: %s evicted from a full table; %s\n",
+				l.Name, pluralize(int(l.Evictions), "key"), evictionAdvice(l, s.Health))
 		}
 	}
+}
+
+// evictionAdvice says whether a full table may grow. Every node stores it, so the problem of any node counts.
+func evictionAdvice(l api.Limit, health api.Health) string {
+	for _, p := range health.Problems {
+		if host.ProblemKind(p.Kind) == overload.StateTooLarge {
+			return fmt.Sprintf("max-keys is %d, and %s lacks the memory for more", l.MaxKeys, p.Node)
+		}
+	}
+	return fmt.Sprintf("a higher max-keys (now %d) needs more memory on every node", l.MaxKeys)
 }
 
 func formatRates(rates []string, concurrency int64) string {

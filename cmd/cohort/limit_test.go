@@ -20,7 +20,7 @@ func TestStatusReportsLimitProblems(t *testing.T) {
 	const want = `
 limit api: applying unavailable=local: this node has no quorum
 limit api: defined differently on n2, n3
-limit api: 7 keys evicted from a full table; raise max-keys (now 1000)
+limit api: 7 keys evicted from a full table; a higher max-keys (now 1000) needs more memory on every node
 limit paid: 3 requests waiting on this node
 limit paid: plan beta is not defined, but is assigned to 1 key; see ` + "`cohort limit keys paid`" + `
 limit paid: plan gold is not defined, but is assigned to 2 keys; see ` + "`cohort limit keys paid`" + `
@@ -28,6 +28,20 @@ limit paid: plan gold is not defined, but is assigned to 2 keys; see ` + "`cohor
 
 	if got := out.String(); !strings.HasSuffix(got, want) || strings.Contains(got, "limit healthy") {
 		t.Errorf("status is\n%s\nwant it to end with%s", got, want)
+	}
+}
+
+func TestStatusAdvisesNoLargerTableIfAnyNodeLacksMemory(t *testing.T) {
+	var out strings.Builder
+	printStatus(&out, api.Status{
+		Node:   "gateway",
+		Health: api.Health{Problems: []api.Problem{{Kind: "state-too-large", Node: "n2"}}},
+		Limits: []api.Limit{{Name: "api", Evictions: 7, MaxKeys: 1000}},
+	}, false)
+
+	const want = "limit api: 7 keys evicted from a full table; max-keys is 1000, and n2 lacks the memory for more\n"
+	if got := out.String(); !strings.Contains(got, want) {
+		t.Errorf("status is\n%s\nwant it to contain\n%s", got, want)
 	}
 }
 

@@ -254,7 +254,7 @@ func (l *Limiter) newMonitor() func() {
 			// The eviction count is cumulative, so it is only news while the table is still nearly full.
 			if !lim.loggedEviction && s.Evictions > 0 && s.Keys >= lim.MaxKeys/2 {
 				lim.loggedEviction = true
-				l.log.Warn("limit table is full; evicted keys lose their counts; consider raising max-keys",
+				l.log.Warn("limit table is full; evicted keys lose their counts; raise max-keys if every node has the memory",
 					"limit", lim.Name, "max_keys", lim.MaxKeys, "evictions", s.Evictions)
 			}
 		}

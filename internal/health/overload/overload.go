@@ -2,6 +2,8 @@
 //
 // Closing connections and refusing requests are notices, because any client can cause them. Only a refusal that brought no
 // relief is a problem.
+//
+// The manager cannot free the memory of caches and limits. A [StateMonitor] reports when they become too large for the node.
 package overload
 
 import (
