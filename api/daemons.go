@@ -13,8 +13,9 @@ const DefaultLogLines = 100
 
 // DaemonList is the response of GET /v1/daemons and of a restart.
 type DaemonList struct {
-	Daemons     []Daemon          `json:"daemons"`     // sorted by name and node
-	Unreachable []UnreachableNode `json:"unreachable"` // nodes whose daemons are missing from the list
+	Daemons     []Daemon          `json:"daemons"`           // sorted by name and node
+	Unreachable []UnreachableNode `json:"unreachable"`       // nodes whose daemons are missing from the list
+	Skipped     []UnreachableNode `json:"skipped,omitempty"` // clients that are down or stopping, and cannot be lord
 }
 
 // UnreachableNode is a member of the cluster that did not respond.
@@ -36,6 +37,7 @@ type DaemonLogs struct {
 	Lines       []LogLine         `json:"lines"` // oldest first
 	Cursor      string            `json:"cursor"`
 	Unreachable []UnreachableNode `json:"unreachable"`
+	Skipped     []UnreachableNode `json:"skipped,omitempty"`   // as in DaemonList
 	Truncated   []string          `json:"truncated,omitempty"` // nodes that had to leave out some of the requested lines
 }
 

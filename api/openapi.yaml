@@ -1729,6 +1729,10 @@ components:
         unreachable:
           type: array
           items: {$ref: '#/components/schemas/UnreachableNode'}
+        skipped:
+          type: array
+          description: clients that are down or stopping, and cannot be lord
+          items: {$ref: '#/components/schemas/UnreachableNode'}
     UnreachableNode:
       type: object
       description: A member of the cluster that did not respond.
@@ -1904,6 +1908,10 @@ components:
         cursor: {type: string, description: opaque position for the next request}
         unreachable:
           type: array
+          items: {$ref: '#/components/schemas/UnreachableNode'}
+        skipped:
+          type: array
+          description: clients that are down or stopping, and cannot be lord
           items: {$ref: '#/components/schemas/UnreachableNode'}
         truncated:
           type: array

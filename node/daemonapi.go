@@ -24,6 +24,8 @@ type daemonHost struct{ n *Node }
 
 func (d daemonHost) Daemons() []api.Daemon { return d.n.daemonStatus(d.n.allDaemons()) }
 
+func (d daemonHost) CanBeLord(id string) bool { return d.n.clusterHealth.CanBeLord(id) }
+
 func (d daemonHost) Restart(name string) error {
 	d.n.log.Info("daemon restart requested", "daemon", name)
 	for _, g := range d.n.guardians.all() {

@@ -27,7 +27,7 @@ func (c *cli) daemonsCommand() *cobra.Command {
 	cmd := commandGroup(&cobra.Command{
 		Use: "daemons", Short: "List the daemons of all nodes, or restart one",
 		Long: `Lists the daemons of all nodes. If a node is unreachable, it lists the others,
-names that node and exits with code 3.`,
+names that node and exits with code 3. A client that is down is only skipped.`,
 	})
 
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -54,6 +54,7 @@ names that node and exits with code 3.`,
 				printDaemonOutput(w, s)
 			}
 		})
+		printSkipped(cmd, list.Skipped)
 		return errors.Join(err, unreachableError(list.Unreachable))
 	}
 
@@ -78,6 +79,13 @@ func printDaemonOutput(w io.Writer, s api.Status) {
 			}
 			fmt.Fprintf(w, "%s %s: %s\n", d.Node, d.Name, strings.ReplaceAll(line, "\t", " ")) // tabwriter would treat a tab as a column separator
 		}
+	}
+}
+
+// printSkipped names the skipped clients on standard error. A rollout prints the same message.
+func printSkipped(cmd *cobra.Command, clients []api.UnreachableNode) {
+	for _, u := range clients {
+		cmd.PrintErrf("cohort: %s skipped: the client is down or stopping\n", u.Node)
 	}
 }
 
@@ -122,6 +130,7 @@ run on a node that is unreachable, and 4 if it runs on no reachable node.`,
 				}
 			})
 
+			printSkipped(cmd, list.Skipped)
 			missed := unreachableError(list.Unreachable)
 			if missed != nil && !slices.ContainsFunc(list.Daemons, func(d api.Daemon) bool { return d.Legion == "" }) {
 				printError(cmd.ErrOrStderr(), missed) // only a warning: a legion's daemon has no other copy
@@ -142,7 +151,7 @@ func (c *cli) logsCommand() *cobra.Command {
 		Use: "logs NAME", Short: "Show the output of a daemon, wherever it runs", Args: exactArgs(1),
 		Long: `Shows the recent output of a daemon from all nodes, with the time and node of
 each line. Exits with code 1 if the daemon is unknown, and with code 3 if a node
-is unreachable.
+is unreachable. A client that is down is only skipped.
 
 With -f, it prints new lines until interrupted, also when the daemon moves to
 another node. Unreachable nodes are reported on standard error. With -f and
@@ -166,6 +175,7 @@ another node. Unreachable nodes are reported on standard error. With -f and
 			default:
 				err = printLogs(cmd, logs)
 			}
+			printSkipped(cmd, logs.Skipped)
 			return errors.Join(err, unreachableError(logs.Unreachable))
 		},
 	}
@@ -189,10 +199,10 @@ func printLogs(cmd *cobra.Command, logs api.DaemonLogs) error {
 }
 
 // followLogs prints logs and then polls for new lines until the command is interrupted. It reports a node once when it
-// has been unreachable for unreachableDelay, and once when it returns.
+// has been unreachable for unreachableDelay, and once when it returns. It reports a skipped client once, after the same delay.
 func (c *cli) followLogs(cmd *cobra.Command, node *api.Client, req api.DaemonLogsRequest, logs api.DaemonLogs) error {
-	var before []api.UnreachableNode
-	var down outages
+	var before, skippedBefore []api.UnreachableNode
+	var down, clientsDown outages
 	for {
 		logs.Unreachable = down.lasting(logs.Unreachable, time.Now())
 		gone := nodesNotIn(logs.Unreachable, before)
@@ -205,10 +215,14 @@ func (c *cli) followLogs(cmd *cobra.Command, node *api.Client, req api.DaemonLog
 			cmd.PrintErrf("cohort: %s is no longer unreachable\n", u.Node)
 		}
 
+		logs.Skipped = clientsDown.lasting(logs.Skipped, time.Now())
+		skipped := nodesNotIn(logs.Skipped, skippedBefore)
+		printSkipped(cmd, skipped)
+
 		var err error
 		if !c.json {
 			err = printLogs(cmd, logs)
-		} else if len(logs.Lines)+len(gone)+len(back) > 0 {
+		} else if len(logs.Lines)+len(gone)+len(back)+len(skipped) > 0 {
 			err = json.NewEncoder(cmd.OutOrStdout()).Encode(logs)
 		}
 		if err != nil {
@@ -216,6 +230,7 @@ func (c *cli) followLogs(cmd *cobra.Command, node *api.Client, req api.DaemonLog
 		}
 
 		before = logs.Unreachable
+		skippedBefore = logs.Skipped
 		req.Cursor = logs.Cursor
 		if logs, err = nextLogs(cmd, node, req); err != nil {
 			if errors.Is(cmd.Context().Err(), context.Canceled) {

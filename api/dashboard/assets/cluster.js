@@ -181,7 +181,7 @@ export class Cluster {
       daemons.set(d.name, { name: d.name, legion: d.legion, instances, seen: now() });
     }
     this.daemons = daemons;
-    this.unreachable = list.unreachable.map((u) => u.node);
+    this.unreachable = [...list.unreachable, ...(list.skipped ?? [])].map((u) => u.node);
   }
 
   // loadEach loads one item after the other. It skips an item that a reload has just removed.
@@ -197,7 +197,8 @@ export class Cluster {
   async #loadOutput(name) {
     const logs = await this.client.get(path`v1/daemons/${name}/logs?n=${outputLines}`);
     // Keep the last lines of a node that has just failed.
-    const kept = (this.output.get(name) ?? []).filter((line) => logs.unreachable.some((u) => u.node === line.node));
+    const failed = [...logs.unreachable, ...(logs.skipped ?? [])];
+    const kept = (this.output.get(name) ?? []).filter((line) => failed.some((u) => u.node === line.node));
     const lines = [...kept, ...logs.lines].sort((a, b) => Date.parse(a.time) - Date.parse(b.time));
     this.output.set(name, lines.slice(-outputLines));
   }

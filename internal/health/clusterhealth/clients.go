@@ -26,6 +26,14 @@ func (o observed) canBeLord() bool {
 	return o.report != nil && slices.ContainsFunc(o.report.Legions, func(l Legion) bool { return l.CanBeLord })
 }
 
+// CanBeLord reports whether the latest report of another node has a legion in which it is more than an arbiter.
+func (m *Monitor) CanBeLord(id string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	p := m.peers[id]
+	return p != nil && observed{report: p.report}.canBeLord()
+}
+
 // isReplaceable reports whether the node is a client that runs no singleton. A legion that lacks its vote has a problem of its own.
 func (o observed) isReplaceable() bool { return o.IsClient() && !o.canBeLord() }
 

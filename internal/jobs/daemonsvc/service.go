@@ -30,6 +30,8 @@ type Node interface {
 	Daemons() []api.Daemon
 	// Restart begins to restart a daemon of this node, without waiting for it.
 	Restart(name string) error
+	// CanBeLord reports whether the other node with the given ID is known to be a candidate in a legion.
+	CanBeLord(id string) bool
 }
 
 // Service gives access to the daemons of all nodes, without a quorum. It is safe for concurrent use.
@@ -57,8 +59,8 @@ func (s *Service) members(name string) ([]host.Member, error) {
 // List returns the daemons of every node that responds, and names the other nodes.
 func (s *Service) List(ctx context.Context) api.DaemonList {
 	members, _ := s.members("") // this node is always a member
-	replies, unreachable := splitReplies(listMethod.CallAll(ctx, s.host, members, ""))
-	list := api.DaemonList{Daemons: []api.Daemon{}, Unreachable: unreachable}
+	replies, unreachable, skipped := splitReplies(listMethod.CallAll(ctx, s.host, members, ""), s.isOptional)
+	list := api.DaemonList{Daemons: []api.Daemon{}, Unreachable: unreachable, Skipped: skipped}
 	for _, r := range replies {
 		list.Daemons = append(list.Daemons, r.Value.Daemons...)
 	}
@@ -82,12 +84,16 @@ func (s *Service) Logs(ctx context.Context, req api.DaemonLogsRequest) (api.Daem
 		req.Lines = math.MaxInt32
 	}
 
-	replies, unreachable := splitReplies(logsMethod.CallAll(ctx, s.host, members, logsRequest{req.Name, position, req.Lines}))
-	if len(unreachable) == 0 && !isConfigured(replies) {
-		return api.DaemonLogs{}, notConfigured(req.Name, req.Node)
+	maySkip := func(m host.Member) bool { return req.Node == "" && s.isOptional(m) }
+	replies, unreachable, skipped := splitReplies(logsMethod.CallAll(ctx, s.host, members, logsRequest{req.Name, position, req.Lines}), maySkip)
+
+	// A cursor shows that the daemon has existed, perhaps only on the nodes that are skipped now.
+	mayExist := len(unreachable) > 0 || (len(skipped) > 0 && req.Cursor != "")
+	if !mayExist && !isConfigured(replies) {
+		return api.DaemonLogs{}, notConfigured(req.Name, req.Node, skipped)
 	}
 
-	logs := api.DaemonLogs{Lines: []api.LogLine{}, Unreachable: unreachable}
+	logs := api.DaemonLogs{Lines: []api.LogLine{}, Unreachable: unreachable, Skipped: skipped}
 	for _, r := range replies {
 		position[r.From.ID] = r.Value.Tail.end()
 		if r.Value.Truncated {
@@ -112,9 +118,11 @@ func (s *Service) Restart(ctx context.Context, name, node string) (api.DaemonLis
 		return api.DaemonList{}, err
 	}
 
-	replies, unreachable := splitReplies(listMethod.CallAll(ctx, s.host, members, name))
-	list := api.DaemonList{Unreachable: unreachable}
-	var done, missing []string
+	// A node that is only slow would keep its old process, so a missing reply is not enough.
+	maySkip := func(m host.Member) bool { return node == "" && s.isOptional(m) && (!m.Alive || m.Leaving) }
+	replies, unreachable, skipped := splitReplies(listMethod.CallAll(ctx, s.host, members, name), maySkip)
+	list := api.DaemonList{Unreachable: unreachable, Skipped: skipped}
+	var done []string
 	for _, r := range replies {
 		if len(r.Value.Daemons) == 0 {
 			continue
@@ -133,20 +141,16 @@ func (s *Service) Restart(ctx context.Context, name, node string) (api.DaemonLis
 		done = append(done, r.From.Name)
 	}
 
-	for _, u := range unreachable {
-		missing = append(missing, u.Node)
-	}
-
 	switch {
 	case len(done) > 0:
 		return list, nil
-	case len(missing) > 0:
+	case len(unreachable) > 0:
 		return list, &api.Error{
 			Kind:    api.NoQuorum,
-			Message: fmt.Sprintf("daemon %s is not running on any reachable node; unreachable: %s", name, strings.Join(missing, ", ")),
+			Message: fmt.Sprintf("daemon %s is not running on any reachable node; unreachable: %s", name, joinNames(unreachable)),
 		}
 	case !isConfigured(replies):
-		return list, notConfigured(name, node)
+		return list, notConfigured(name, node, skipped)
 	case node != "":
 		return list, &api.Error{
 			Kind:    api.Conflict,
@@ -202,10 +206,22 @@ func isConfigured(replies []host.Reply[reply]) bool {
 	return slices.ContainsFunc(replies, func(r host.Reply[reply]) bool { return r.Value.Configured })
 }
 
-func notConfigured(name, node string) error {
+func joinNames(nodes []api.UnreachableNode) string {
+	var names []string
+	for _, u := range nodes {
+		names = append(names, u.Node)
+	}
+	return strings.Join(names, ", ")
+}
+
+func notConfigured(name, node string, skipped []api.UnreachableNode) error {
+	where := cmp.Or(node, "any node")
+	if len(skipped) > 0 {
+		where = "any reachable node (skipped clients that are down: " + joinNames(skipped) + ")"
+	}
 	return &api.Error{
 		Kind:    api.NotFound,
-		Message: fmt.Sprintf("daemon %q is not configured on %s; run `cohort daemons` to list the daemons", name, cmp.Or(node, "any node")),
+		Message: fmt.Sprintf("daemon %q is not configured on %s; run `cohort daemons` to list the daemons", name, where),
 	}
 }
 

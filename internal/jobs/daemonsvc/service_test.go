@@ -54,6 +54,8 @@ func (n nodeOf) Daemons() []api.Daemon {
 	return []api.Daemon{d}
 }
 
+func (nodeOf) CanBeLord(string) bool { return false }
+
 func (n nodeOf) Restart(string) error {
 	n.f.restartedAt = time.Now()
 	return nil
