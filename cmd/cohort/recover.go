@@ -19,6 +19,10 @@ import (
 	"github.com/cohortd/cohort/node/backup"
 )
 
+// gatewayStep follows a recovery or a restore. It is easy to miss, because the gateway nodes of the old cluster stay ready.
+const gatewayStep = "Stop each gateway node of the old cluster, empty its data directory and start it again.\n" +
+	"Until then, it admits requests in addition to the new cluster's limits."
+
 func (c *cli) backupCommand() *cobra.Command {
 	var stale bool
 	cmd := &cobra.Command{
@@ -197,6 +201,7 @@ that option before a restore. A cron run since the backup can be repeated.`,
 				fmt.Fprintf(w, "%s now contains cluster %s, restored from the backup of node %s taken at %s\n",
 					c.data, r.Cluster, r.Backup.Node, r.Backup.At.Format("2006-01-02 15:04:05 MST"))
 				fmt.Fprintln(w, "start this node now, then the others with empty data directories")
+				fmt.Fprintln(w, gatewayStep)
 			})
 		},
 		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault),
@@ -312,6 +317,7 @@ func printRecoverResult(w io.Writer, r recoverResult) {
 	group("cache", r.Cache.Term, r.Cache.Index, r.Cache.Voters)
 	if r.Recovered {
 		fmt.Fprintln(w, "\nrecovered: start this node now, then the others with empty data directories.")
+		fmt.Fprintln(w, gatewayStep)
 		fmt.Fprintln(w, "If legion-quorum is set, lower it until the other nodes are back.")
 		return
 	}

@@ -331,6 +331,11 @@ func (a *assessment) checkQuorums() (tolerance int) {
 		remedy = "the other voters may be working, so resolve cpu-starved first"
 	}
 
+	isForeign := func(p api.Problem) bool { return host.ProblemKind(p.Kind) == ForeignCluster && p.Node == a.self.Name }
+	if slices.ContainsFunc(a.problems, isForeign) { // a second recovery would create a third cluster
+		remedy = "the voters may have been replaced, so resolve foreign-cluster first"
+	}
+
 	cause := fmt.Sprintf("%s has no quorum (%s), so it cannot %s", a.self.Name, detail, strings.Join(lost, ", and cannot "))
 	a.add(a.self, host.Problem{Kind: NoQuorum, Cause: cause, Remedy: remedy})
 	return 0

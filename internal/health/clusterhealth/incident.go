@@ -27,7 +27,7 @@ const (
 
 var stages = map[host.ProblemKind]int{
 	ClusterSecretMismatch: stageFault, UDPBlocked: stageFault, TCPBlocked: stageFault, DiskStalled: stageFault, RebuildRequired: stageFault,
-	ProtocolMismatch: stageFault, CPUStarved: stageFault,
+	ProtocolMismatch: stageFault, CPUStarved: stageFault, ForeignCluster: stageFault,
 	NodeDown: stageDown, NodeNotReporting: stageSymptom, VoterNotReplicating: stageSymptom, ClientNotReplicating: stageSymptom,
 	NoQuorum: stageQuorum, NoCluster: stageQuorum, NoLord: stageLord,
 }

@@ -1,0 +1,117 @@
+package node
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/node/backup"
+)
+
+// recoverFrom runs `cohort recover --yes` on a machine that has been killed, and starts it.
+func (c *simCluster) recoverFrom(b *simMachine) {
+	c.t.Helper()
+	<-b.done
+	if _, err := backup.Recover(b.cfg.Data, today); err != nil {
+		c.t.Fatal(err)
+	}
+	b.start()
+}
+
+// startEmpty starts a machine that has been killed, with an empty data directory.
+func (m *simMachine) startEmpty() {
+	<-m.done
+	withDisk(m)
+	m.start()
+}
+
+func (m *simMachine) reportsForeignCluster() bool {
+	return slices.ContainsFunc(m.clusterHealth().Problems, func(p api.Problem) bool { return p.Kind == "foreign-cluster" && p.Node == m.name })
+}
+
+func TestClientThatRunsThroughRecoveryReportsProblemAndStaysReady(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log, voters := startAlarmedVoters(w)
+		gateways := w.startGateways(2, withDisk)
+		inParallel(voters, (*simMachine).kill)
+		time.Sleep(time.Minute) // a client logs no problem before that
+		if gateways[0].reportsForeignCluster() {
+			t.Error("a lost quorum is reported as a foreign cluster")
+		}
+
+		w.recoverFrom(voters[0])
+		for _, b := range gateways {
+			w.eventually(20*time.Second, b.name+" reports the problem", b.reportsForeignCluster)
+		}
+		w.wantStaysReady(5*time.Second, gateways...)
+		if !strings.Contains(log.take(), "kind=foreign-cluster affected_node=n4") {
+			t.Error("the problem was not logged")
+		}
+
+		got := gateways[0].clusterHealth().Incidents[0]
+		if got.Title != "foreign-cluster on n4 and n5" || !strings.Contains(got.Remedy, "empty its data directory") || got.LastResort != "" {
+			t.Errorf("incident = %+v, want one cause, its remedy, and no advice to recover again", got)
+		}
+
+		voters[1].startEmpty()
+		voters[2].startEmpty()
+		gateways[0].kill()
+		gateways[0].startEmpty()
+		w.wantReadyz(10*time.Second, gateways[0], http.StatusOK, "")
+		w.wantStaysReady(10*time.Second, gateways...)
+		if gateways[0].reportsForeignCluster() || !gateways[1].reportsForeignCluster() {
+			t.Error("want the problem only on the client that has kept its data")
+		}
+	})
+}
+
+func TestClientWithLeaderIgnoresForeignJoinAddress(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		voters := w.startReady(3, withDisk)
+		b := w.startGateways(1)[0]
+		voters[0].kill()
+		voters[0].cfg.Legions = nil // or each cluster would have a lord
+		w.recoverFrom(voters[0])
+
+		w.eventually(30*time.Second, "the client is rejected", func() bool {
+			failures := b.running().Status().JoinFailures
+			return len(failures) == 1 && strings.Contains(failures[0].Error, "belongs to cluster")
+		})
+		w.mustInc(b, "n")
+		if b.reportsForeignCluster() {
+			t.Error("a client that has a leader reports the problem")
+		}
+	})
+}
+
+func TestRecoveredClientStopsVotingWhenVotersJoin(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		voters := w.startReady(3, withDisk)
+		b := w.startGateways(1, withDisk)[0]
+		w.mustInc(b, "n")
+		time.Sleep(time.Second)
+		inParallel(w.all(), (*simMachine).kill)
+		w.recoverFrom(b)
+
+		voters[0].startEmpty() // all three together could form a cluster of their own
+		time.Sleep(5 * time.Second)
+		voters[1].startEmpty()
+		voters[2].startEmpty()
+
+		w.eventually(20*time.Second, "only the new nodes vote", func() bool {
+			self, _ := b.clusterHealth().Node(b.id)
+			return self.Role == "client" && w.voters(w.all()...) == 3 && b.nonvoters() == 1
+		})
+		w.wantLord(20*time.Second, voters[2])
+		w.wantReadyz(5*time.Second, b, http.StatusOK, "")
+		if got := w.count(voters[1], "n"); got != 1 {
+			t.Errorf("the counter holds %d, want 1", got)
+		}
+
+		b.stop()
+		w.wantNonvoters(time.Second, voters[0], 0)
+	})
+}
