@@ -15,6 +15,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/legion/lock"
 )
 
@@ -223,6 +224,29 @@ func TestClientsLeaveWhenTheyStopAndRejoinWhenTheyStart(t *testing.T) {
 	})
 }
 
+func TestStoppingClientsReturnAllowancesWhileLeaderPauses(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=api,rate=100/month")
+		voters := w.startReady(3)
+		gateways := slices.Concat(w.startGateways(2, withDisk), w.startGateways(1))
+		w.makeBusy(gateways...)
+
+		leader := w.leader("cache")
+		w.net.Isolate(leader.name)
+		time.AfterFunc(900*time.Millisecond, w.net.Heal)
+		for _, b := range gateways {
+			b.wantStatuses("/api/"+b.name, "200")
+		}
+		time.Sleep(100 * time.Millisecond) // a report is now in flight, and the final one must wait for it
+		stopTogether(gateways...)
+
+		time.Sleep(10 * time.Second)
+		if got := burst(voters, "/api/k", 110, 10, time.Millisecond); got != 100 {
+			t.Errorf("admitted %d requests, want 100", got)
+		}
+	})
+}
+
 func TestClientReturnsWithEarlierDataDirectory(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		voters := w.startReady(3)
@@ -261,14 +285,19 @@ func TestClientHandsOverItsLegionAndLockBeforeItLeaves(t *testing.T) {
 
 func TestClientStopsInTimeWithoutQuorum(t *testing.T) {
 	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=api,rate=640/m")
 		voters := w.startReady(3, withDisk)
-		gateways := w.startGateways(2)
+		gateways := w.startGateways(2, withDisk)
+		w.makeBusy(gateways[0])
 		voters[1].kill()
 		voters[2].kill()
 		time.Sleep(5 * time.Second)
 
 		if took := stopTogether(gateways...); took > 5*time.Second {
 			t.Errorf("the clients took %v to stop", took)
+		}
+		if _, err := os.Stat(filepath.Join(gateways[0].cfg.Data, limiter.ReportsFile)); err != nil {
+			t.Errorf("the final report was not saved: %v", err)
 		}
 
 		voters[1].start()
@@ -348,6 +377,42 @@ func TestDeadClientIsRemovedWithoutFreeingItsLockOrAllowance(t *testing.T) {
 		b.wantStatuses("/api/new", "200")
 		if !holder.running() {
 			t.Error("the client has lost its lock")
+		}
+	})
+}
+
+func TestDaemonRequestsSkipKilledClient(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		s := w.startReady(3)[0].running().daemonService
+		gateway := w.startGateways(1)[0]
+		standby := w.add(5, asClient, valor(1))
+		standby.start()
+		time.Sleep(5 * time.Second)
+
+		gateway.kill()
+		_, err := s.Restart(w.t.Context(), "web", "")
+		wantAPIError(t, err, api.NoQuorum, "unreachable: n4")       // it could still be running
+		for _, wait := range []time.Duration{0, 15 * time.Second} { // before and after gossip detects it
+			time.Sleep(wait)
+			if list := s.List(w.t.Context()); len(list.Unreachable) != 0 || len(list.Skipped) != 1 {
+				t.Errorf("List after %v = %+v, want n4 skipped", wait, list)
+			}
+		}
+
+		_, err = s.Logs(w.t.Context(), api.DaemonLogsRequest{Name: "web"})
+		wantAPIError(t, err, api.NotFound, "clients that are down: n4")
+		_, err = s.Restart(w.t.Context(), "web", "")
+		wantAPIError(t, err, api.NotFound, "clients that are down: n4")
+		if logs, err := s.Logs(w.t.Context(), api.DaemonLogsRequest{Name: "web", Cursor: "1"}); err != nil || len(logs.Skipped) != 1 {
+			t.Errorf("following a daemon that only n4 may have: %+v, %v", logs, err)
+		}
+		if logs, err := s.Logs(w.t.Context(), api.DaemonLogsRequest{Name: "web", Node: "n4"}); err != nil || len(logs.Unreachable) != 1 {
+			t.Errorf("Logs of n4 = %+v, %v, want it unreachable", logs, err)
+		}
+
+		standby.kill()
+		if list := s.List(w.t.Context()); len(list.Unreachable) != 1 || list.Unreachable[0].Node != standby.name {
+			t.Errorf("List = %+v, want the client that can be lord unreachable", list)
 		}
 	})
 }

@@ -57,6 +57,9 @@ type Allowances struct {
 	suspended atomic.Bool
 	holding   atomic.Int32 // number of limits whose allowance has not been returned
 
+	// unfinished holds the reports that Run could not commit: one sequence from the file, and one for each limit.
+	unfinished [][][]byte
+
 	// mu guards allowance.current and its fields. It is held while the replica is read, so that a report contains every
 	// admission that was decided at an earlier position than the one that it acknowledges.
 	mu sync.Mutex
