@@ -188,12 +188,76 @@ func TestQuotaFollowsCorrectionOfAllClocks(t *testing.T) {
 	})
 }
 
-func TestQuotaFollowsWallClockWithTwoVoters(t *testing.T) {
+func TestQuotaFollowsStepOnceBothOfTwoVotersShowIt(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.expect, w.legion.Quorum = 2, 2
-		b := w.startWithQuotas(2)[0]
-		b.stepWall(oneDay)
-		b.wantStatuses("/day/k", "200 200 429")
+		all := w.startWithQuotas(2)
+		all[0].stepWall(oneDay)
+		time.Sleep(3 * time.Second)
+		all[0].wantTrueDate(all[1])
+
+		all[1].stepWall(oneDay)
+		time.Sleep(3 * time.Second)
+		all[0].wantStatuses("/day/k", "200")
+		all[1].wantStatuses("/day/k", "200 429")
+	})
+}
+
+func TestQuotaFollowsClockOfOnlyVoter(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.expect, w.legion.Quorum = 1, 1
+		voter := w.startWithQuotas(1)[0]
+		gateway := w.addClient(withTrueDate)
+		gateway.stepWall(40 * oneDay)
+		gateway.wantTrueDate(voter)
+
+		voter.stepWall(oneDay)
+		voter.wantStatuses("/day/k", "200")
+		time.Sleep(3 * time.Second)
+		gateway.wantStatuses("/day/k", "200 429")
+	})
+}
+
+func TestQuotaIgnoresWrongClockOfGatewayWhileVoterIsReplaced(t *testing.T) {
+	for name, remove := range map[string]func(*simMachine){
+		"leaves": func(b *simMachine) { b.w.wantNoError(b.tryLeave()) },
+		"is rebuilt": func(b *simMachine) {
+			b.kill()
+			b.rebuild()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				voters := w.startWithQuotas(3)
+				gateway := w.addClient(withTrueDate)
+				gateway.stepWall(40 * oneDay)
+				gateway.wantTrueDate(voters[0])
+
+				remove(voters[1])
+				if got := burst([]*simMachine{gateway}, "/day/k", 1000, 1, 20*time.Millisecond); got != 0 {
+					w.t.Errorf("admitted %d requests beyond the quota", got)
+				}
+				gateway.wantTrueDate(voters[0])
+			})
+		})
+	}
+}
+
+func TestClockSkewNamesBothOfTwoVotersThatDriftApart(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.expect, w.legion.Quorum = 2, 2
+		all := w.startReady(2)
+		for range 20 {
+			all[0].stepWall(time.Second)
+			time.Sleep(time.Second)
+		}
+
+		problems := all[0].clusterHealth().Problems
+		for _, b := range all {
+			if !slices.ContainsFunc(problems, func(p api.Problem) bool { return isClockSkew(p) && p.Node == b.name }) {
+				w.t.Errorf("the problems are %+v, want the clock of %s", problems, b.name)
+			}
+		}
 	})
 }
 

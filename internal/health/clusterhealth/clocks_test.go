@@ -62,7 +62,10 @@ func TestJudgeClocks(t *testing.T) {
 		"two of five, one down":   {clockInput{h, 5, offsets{h, h, 0, 0}, nil}, at(0), clockVerdict{h, 0, true}},
 		"isolated":                {clockInput{h, 3, offsets{h}, nil}, at(0), at(0)},
 		"isolated at the start":   {clockInput{h, 3, offsets{h}, nil}, none, clockVerdict{0, h, false}},
-		"two voters":              {clockInput{h, 2, offsets{h, 0}, nil}, at(0), clockVerdict{h / 2, h, false}},
+		"one of two is set":       {clockInput{h, 2, offsets{h, 0}, offsets{0}}, at(0), clockVerdict{h, 0, true}},
+		"both of two are set":     {clockInput{h, 2, offsets{h, h}, offsets{0}}, at(0), at(h)},
+		"two have drifted apart":  {clockInput{h, 2, offsets{h, 0}, offsets{0}}, at(h), clockVerdict{h / 2, h, true}},
+		"the only voter is set":   {clockInput{h, 1, offsets{h}, nil}, at(0), at(h)},
 	} {
 		if got := judgeClocks(c.in, c.previous); got != c.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
