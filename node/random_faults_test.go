@@ -219,6 +219,40 @@ func (f *fault) changeClockRates() {
 	}
 }
 
+// wrongClock names the fault of setWrongClock. It is not in faultKinds, because it lasts through all other faults.
+const wrongClock = "wrong wall clock"
+
+// setWrongClock gives one machine a wrong date in half of the schedules with a quota, until correct is called. Only quotas
+// use the simulated wall clock.
+func (s *faultSchedule) setWrongClock(rng *rand.Rand) (correct func()) {
+	if !s.hasQuota || rng.IntN(2) == 0 {
+		return func() {}
+	}
+
+	// The clock of a voter is never behind, because voters that start together and disagree use the earlier clock.
+	b := oneOf(rng, s.machines()...)
+	step := oneOf(rng, oneDay, 40*oneDay)
+	if b.cfg.Cluster.Client {
+		step = oneOf(rng, step, -step)
+	}
+	s.logf("%s: %s, by %v", wrongClock, b.name, step)
+	s.total.add("fault: " + wrongClock)
+
+	// The clock is right around midnight. A node with a wrong clock only estimates that instant, and the checkers are exact.
+	ctx, cancel := context.WithCancel(s.t.Context())
+	s.clients.Go(func() {
+		defer b.wall.Store(0)
+		for clock.Sleep(ctx, 500*time.Millisecond) {
+			if (s.now() - s.midnight).Abs() < 3*time.Second {
+				b.wall.Store(0)
+			} else {
+				b.wall.Store(int64(step))
+			}
+		}
+	})
+	return cancel
+}
+
 func (f *fault) transferLeadership() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

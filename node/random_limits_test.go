@@ -76,6 +76,10 @@ func (s *faultSchedule) addLimit(text string, plans ...string) limiter.Definitio
 	for _, plan := range plans {
 		s.wantNoError(d.AddPlan(plan))
 	}
+	if len(d.Rates) > 0 && d.Rates[0].Kind.IsQuota() {
+		s.hasQuota = true
+	}
+
 	s.configure(func(c *config.Config) { c.Limits = append(c.Limits, d) })
 	s.addLimitRule(d.Name)
 	return d

@@ -30,6 +30,7 @@ type faultSchedule struct {
 	midnight     time.Duration // since the start of the test
 	faultyClocks bool          // clocks may run up to 1 % fast or slow
 	hasCron      bool
+	hasQuota     bool
 	faults       []faultKind // the kinds that the seed has selected
 
 	members   atomic.Pointer[[]*simMachine] // without the machines that were replaced

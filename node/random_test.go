@@ -124,7 +124,10 @@ func runAllFeatures(t *testing.T, seed uint64, total *occurrences) {
 	for _, w := range workloads {
 		w.start()
 	}
+
+	correctClock := s.setWrongClock(rand.New(rand.NewPCG(seed, 11)))
 	s.injectFaults(s.faults)
+	correctClock()
 
 	time.Sleep(max(midnight-s.now(), 0) + 2*time.Second)
 	s.awaitHealth(recoveryTime, s.machines(), func(h api.Health) bool {
@@ -239,6 +242,7 @@ func (o *occurrences) report(t *testing.T) {
 	for _, k := range faultKinds {
 		names = append(names, "fault: "+k.name)
 	}
+	names = append(names, "fault: "+wrongClock)
 
 	for _, name := range checkers {
 		names = append(names, "checker: "+name)
