@@ -1,6 +1,7 @@
 package node
 
 import (
+	"encoding/json"
 	"log/slog"
 	"slices"
 	"strings"
@@ -212,6 +213,42 @@ func TestEventsOfClientsAreMarked(t *testing.T) {
 		slices.Sort(got)
 		if want := []string{"drain n4", "member-added n4 client"}; !slices.Equal(got, want) {
 			t.Errorf("the events of clients are %q, want %q", got, want)
+		}
+	})
+}
+
+// reportOf returns the latest health report that m has received from another machine, as JSON.
+func (m *simMachine) reportOf(from *simMachine) string {
+	m.w.t.Helper()
+	report, ok := m.running().clusterHealth.Reachable()[from.id]
+	if !ok {
+		m.w.t.Fatalf("%s has no report of %s", m.name, from.name)
+	}
+
+	encoded, err := json.Marshal(report)
+	m.w.wantNoError(err)
+	return string(encoded)
+}
+
+func TestReportOfGatewayNamesNoOtherGateway(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		voter := w.startReady(3)[0]
+		gateways := slices.Concat(w.startGateways(1), w.startGateways(2, asArbiter))
+		time.Sleep(5 * time.Second)
+
+		for _, b := range gateways {
+			report := voter.reportOf(b)
+			for _, other := range gateways {
+				if other != b && strings.Contains(report, other.id) {
+					w.t.Errorf("the report of %s names %s: %s", b.name, other.name, report)
+				}
+			}
+		}
+
+		for _, b := range w.all() {
+			if got := b.clusterHealth().Legions[0].Members; len(got) != 5 {
+				w.t.Errorf("%s lists the members %v, want the voters and both arbiters", b.name, got)
+			}
 		}
 	})
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/host/apiserver"
+	"github.com/cohortd/cohort/node/backup"
 )
 
 func (m *simMachine) readyz() (int, string) {
@@ -95,6 +96,73 @@ func TestNodeWithBlockedTCPIsNotReadyUntilQuorumIsLost(t *testing.T) {
 		others[0].kill()
 		w.wantStaysReady(6*time.Second, others[1])
 		w.wantStaysReady(15*time.Second, victim, others[1])
+	})
+}
+
+func TestGatewaysThatReachOnlyGatewaysAreNotReadyUntilQuorumIsLost(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		voters := w.startReady(3)
+		gateways := w.startGateways(3)
+		connected, victims := gateways[0], gateways[1:]
+		cutOff := func() {
+			for _, b := range victims {
+				for _, voter := range voters {
+					w.net.Cut(b.name, voter.name)
+				}
+			}
+
+			w.wantStaysReady(15*time.Second, connected)
+			for range 50 {
+				for _, b := range victims {
+					w.wantReadyz(0, b, http.StatusServiceUnavailable, "cannot reach the leader")
+				}
+			}
+		}
+
+		cutOff()
+		w.net.Heal()
+		w.wantStaysReady(15*time.Second, connected)
+		w.wantStaysReady(time.Second, gateways...)
+
+		cutOff()
+		voters[0].crash()
+		voters[1].crash()
+		w.wantStaysReady(8*time.Second, connected, voters[2])
+		w.wantStaysReady(15*time.Second, w.live()...)
+	})
+}
+
+// Raft gives up a leader after one to three timeouts, so some gateways still name it long after others have stopped.
+func TestGatewaysStayReadyWhileOthersStillNameLostLeader(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		voters := w.startReady(3)
+		w.startGateways(1)
+		w.startGateways(1, func(b *simMachine) { b.cfg.Raft.CacheTimeout = 20 * time.Second })
+		for _, b := range voters {
+			b.crash()
+		}
+		w.wantStaysReady(25*time.Second, w.live()...)
+	})
+}
+
+func TestGatewayStaysReadyWhenAnotherJoinsRecoveredCluster(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		voters := w.startReady(3, withDisk)
+		gateways := w.startGateways(2, withDisk)
+		for _, b := range voters {
+			b.kill()
+			<-b.done
+		}
+
+		_, err := backup.Recover(voters[0].cfg.Data, today)
+		w.wantNoError(err)
+		voters[0].start()
+		w.wantStaysReady(5*time.Second, gateways...)
+
+		gateways[1].kill()
+		gateways[1].rebuild()
+		w.wantStaysReady(25*time.Second, gateways[0])
+		w.wantReadyz(0, gateways[1], http.StatusOK, "")
 	})
 }
 

@@ -226,7 +226,7 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 	testenv.GoldenJSON(t, "report", Report{
 		Version: "v1.0.0", Sent: Timestamp{Wall: 12, Boot: 13, Calendar: 14}, StarvedDelay: 11, Reaches: []string{"id2"}, Departing: true,
 		Groups: []Group{{
-			Name: "control", Term: 1, Leader: "id1", Voters: []string{"id1"}, Leaderless: true, SyncLatency: 2, SyncStalled: 3,
+			Name: "control", Term: 1, Leader: "id1", Voters: []string{"id1"}, Leaderless: true, LastContact: 15, SyncLatency: 2, SyncStalled: 3,
 			Followers: []Follower{{ID: "id2", Lag: 4, LastContact: 5, Stalled: 6}},
 		}},
 		Legions: []Legion{{

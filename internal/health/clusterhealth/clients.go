@@ -40,6 +40,21 @@ func (o observed) isReplaceable() bool { return o.IsClient() && !o.canBeLord() }
 // isDownClient reports whether the node is a replaceable client that is down.
 func (o observed) isDownClient() bool { return !o.Alive && o.isReplaceable() }
 
+// omitOtherClients removes the other clients from the legions in which this client is an arbiter. Every node receives the
+// report of every client, so its traffic would grow with the square of their number. The candidates report all members.
+func omitOtherClients(legions []Legion, live []host.Member) {
+	omitted := map[string]bool{}
+	for _, o := range live {
+		omitted[o.ID] = o.IsClient() && !o.Self
+	}
+
+	for i, l := range legions {
+		if !l.CanBeLord {
+			legions[i].Members = slices.DeleteFunc(l.Members, func(m LegionMember) bool { return omitted[m.ID] })
+		}
+	}
+}
+
 // splitClientFaults separates the faults of replaceable clients that are within clientGrace from the other problems.
 func splitClientFaults(problems []api.Problem, nodes []observed, now time.Time) (lasting, recent []api.Problem) {
 	lasting = []api.Problem{}

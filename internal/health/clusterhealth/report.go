@@ -24,7 +24,7 @@ type Report struct {
 
 	// The Monitor sets these when it sends the report.
 	Sent      Timestamp `json:"sent"`
-	Reaches   []string  `json:"reaches,omitempty"`   // the nodes of Monitor.Reachable
+	Reaches   []string  `json:"reaches,omitempty"`   // the nodes of Monitor.Reachable; empty on a client, which never leads
 	Departing bool      `json:"departing,omitempty"` // the node is drained or stopping
 }
 
@@ -49,6 +49,7 @@ type Group struct {
 	Leaderless bool       `json:"leaderless,omitempty"`
 	Followers  []Follower `json:"followers,omitempty"` // only on the leader
 
+	LastContact time.Duration `json:"last_contact_ns,omitempty"` // time since the last contact with a leader; 0 on the leader
 	SyncLatency time.Duration `json:"sync_latency_ns,omitempty"`
 	SyncStalled time.Duration `json:"sync_stalled_ns,omitempty"` // age of the write in progress, if it is overdue
 }
@@ -75,7 +76,7 @@ type Legion struct {
 	Unhealthy    string         `json:"unhealthy,omitempty"`   // why the lord's service is unhealthy
 	Notice       string         `json:"notice,omitempty"`      // names a command in this member's configuration that the lease does not cover
 	CanBeLord    bool           `json:"can_be_lord,omitempty"` // the reporting node has a valor above 0
-	Members      []LegionMember `json:"members"`               // those that take part in elections now
+	Members      []LegionMember `json:"members"`               // those that take part in elections now; see omitOtherClients
 
 	Maintenance lord.Maintenance `json:"maintenance,omitzero"`
 }

@@ -21,6 +21,7 @@ import (
 func GroupReport(name string, g *cachefsm.Group, running func(voters []string) int) Group {
 	s := g.Signals()
 	out := Group{Name: name, Term: s.Term, Leader: s.Leader, Voters: s.Voters, SyncLatency: s.Disk.SyncLatency}
+	out.LastContact = s.LastContact
 	out.MajorityRunning = running(s.Voters) > len(s.Voters)/2
 	if s.Disk.Stalled {
 		out.SyncStalled = s.Disk.SyncAge

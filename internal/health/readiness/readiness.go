@@ -5,7 +5,7 @@
 // can tell them apart. While it replicates to a majority, it sends a notice every second to each follower that makes no
 // progress. The notice is a small UDP packet, so it arrives although TCP is blocked or large packets are lost.
 //
-// If no packet of the leader arrives, the node relies on the other voters instead; see [Monitor.CutOffFor].
+// If no packet of the leader arrives, the node relies on the other nodes instead; see [Monitor.CutOffFor].
 package readiness
 
 import (
@@ -29,7 +29,7 @@ const (
 	// cutOffAfter is how long a node is without a leader before it may count as cut off. By then the leadership has moved
 	// to a voter that reaches the node, if there is one.
 	cutOffAfter = 10 * time.Second
-	// leaderReportedFor is how long other voters must have reported a leader. At the end of a slow election, they may
+	// leaderReportedFor is how long other nodes must have reported a leader. At the end of a slow election, they may
 	// learn of the new leader before this node does.
 	leaderReportedFor = 3 * time.Second
 )
@@ -58,14 +58,14 @@ type replica struct {
 	last     notice
 	received time.Time // when last arrived; zero if no notice has
 
-	leaderReported time.Time // since when only other voters have had a leader; zero unless that is the case
+	leaderReported time.Time // since when only other nodes have had a leader; zero unless that is the case
 }
 
 // Monitor sends and receives notices, and reports the node's own faults. Its methods are safe for concurrent use.
 type Monitor struct {
-	// LeaderReported reports whether one of the voters that this node reaches has a leader in the named group. It must be
-	// set before Run is called.
-	LeaderReported func(group string, voters []string) bool
+	// LeaderReported reports whether a node that this one reaches has had contact with a leader of the named group within
+	// the given time. It must be set before Run is called.
+	LeaderReported func(group string, within time.Duration) bool
 
 	self string
 	send func(to string, payload []byte) error
@@ -108,7 +108,7 @@ func (m *Monitor) Fault() string {
 	}
 	for _, r := range m.replicas {
 		if m.CutOffFor(r.name) > 0 {
-			return fmt.Sprintf("the node cannot reach the leader of raft group %s, although another voter can", r.name)
+			return fmt.Sprintf("the node cannot reach the leader of raft group %s, although another node can", r.name)
 		}
 	}
 
@@ -122,7 +122,7 @@ func (m *Monitor) Fault() string {
 	return ""
 }
 
-// CutOffFor returns how long this node has had no leader in the named group, if that is at least 10 s and a voter that it
+// CutOffFor returns how long this node has had no leader in the named group, if that is at least 10 s and a node that it
 // reaches reports a working leader. Otherwise it returns 0: the cluster may only be slow, or have no quorum.
 func (m *Monitor) CutOffFor(group string) time.Duration {
 	r := m.replicas[slices.IndexFunc(m.replicas, func(r *replica) bool { return r.name == group })]
@@ -139,9 +139,11 @@ func (m *Monitor) CutOffFor(group string) time.Duration {
 	return without
 }
 
-// trackLeader records whether only other voters have a leader.
-func (m *Monitor) trackLeader(r *replica, voters []string) {
-	elsewhere := r.WithoutLeader() > 0 && m.LeaderReported(r.name, voters)
+// trackLeader records whether only other nodes have a leader. Raft gives up a lost leader at a different time on each
+// node, so only a contact after this node has given it up counts.
+func (m *Monitor) trackLeader(r *replica) {
+	without := r.WithoutLeader()
+	elsewhere := without > 0 && m.LeaderReported(r.name, without)
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -183,8 +185,8 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 		}
 
 		for _, r := range m.replicas {
+			m.trackLeader(r)
 			s := r.Signals()
-			m.trackLeader(r, s.Voters)
 			for _, id := range faultyFollowers(s) {
 				payload, err := json.Marshal(notice{Version: noticeVersion, To: id, Group: r.name, Term: s.Term, Seq: seq})
 				if err == nil {
