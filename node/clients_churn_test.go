@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"runtime"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -42,6 +43,59 @@ func TestDeadClientIsRemovedAfterFiveMinutesButSpareIsNot(t *testing.T) {
 
 		client.start()
 		w.wantReadyz(10*time.Second, client, http.StatusOK, "")
+	})
+}
+
+func TestFiftyGatewaysShareExactLimitAcrossFailover(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		const count, limit, maxReportSize = 50, 200, 1000
+		w.rules = withLimits(fmt.Sprintf("name=api,rate=%d/h", limit))
+		voters := w.startReady(3)
+		lord, successor := voters[2], voters[1]
+		epoch := lord.epoch()
+
+		arbiters := w.startGateways(5, asArbiter)
+		gateways := slices.Concat(arbiters, w.startGateways(count-len(arbiters)))
+		w.wantNonvoters(time.Second, lord, count)
+		w.wantStableLord(2*time.Second, lord)
+		if lord.epoch() != epoch {
+			w.t.Error("the lord has changed while the gateways joined")
+		}
+
+		size := len(lord.reportOf(gateways[0]))
+		w.t.Logf("the health report of a gateway has %d bytes", size)
+		if size > maxReportSize {
+			w.t.Errorf("want a report of at most %d bytes", maxReportSize)
+		}
+
+		if got := burst(gateways, "/api/before", 2*limit, count, 10*time.Millisecond); got != limit {
+			w.t.Errorf("admitted %d requests before the failover, want %d", got, limit)
+		}
+
+		// One crash ends both the lordship and the leadership of the group that counts.
+		if leader := w.leader("cache"); leader != lord {
+			w.wantNoError(leader.running().cache.TransferTo(w.t.Context(), lord.id, "test"))
+		}
+		admitted := burst(gateways, "/api/across", limit/2, count, 10*time.Millisecond)
+		lord.crash()
+		admitted += burst(gateways, "/api/across", limit/5, count, 10*time.Millisecond)
+		w.wantStaysReady(5*time.Second, gateways...)
+
+		w.wantLord(15*time.Second, successor)
+		for _, b := range arbiters {
+			w.eventually(5*time.Second, b.name+" follows "+successor.name, func() bool {
+				got, _ := lordLocator{b.running(), "blue"}.Lord()
+				return got.Host == successor.ip
+			})
+		}
+		for _, b := range gateways {
+			b.wantStatuses("/api/before", "429")
+		}
+
+		admitted += burst(gateways, "/api/across", limit, count, 10*time.Millisecond)
+		if admitted != limit {
+			w.t.Errorf("admitted %d requests across the failover, want %d", admitted, limit)
+		}
 	})
 }
 
