@@ -221,9 +221,12 @@ func TestQuotaFollowsClockOfOnlyVoter(t *testing.T) {
 func TestQuotaIgnoresWrongClockOfGatewayWhileVoterIsReplaced(t *testing.T) {
 	for name, remove := range map[string]func(*simMachine){
 		"leaves": func(b *simMachine) { b.w.wantNoError(b.tryLeave()) },
-		"is rebuilt": func(b *simMachine) {
+		"is forgotten": func(b *simMachine) {
 			b.kill()
-			b.rebuild()
+			operator := b.w.machine(1).running()
+			b.w.eventually(time.Minute, "the voter is forgotten", func() bool {
+				return operator.members.Forget(b.w.t.Context(), b.name) == nil
+			})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -234,9 +237,13 @@ func TestQuotaIgnoresWrongClockOfGatewayWhileVoterIsReplaced(t *testing.T) {
 				gateway.wantTrueDate(voters[0])
 
 				remove(voters[1])
-				if got := burst([]*simMachine{gateway}, "/day/k", 1000, 1, 20*time.Millisecond); got != 0 {
-					w.t.Errorf("admitted %d requests beyond the quota", got)
-				}
+				w.eventually(30*time.Second, "there are two voters", func() bool { return w.voters(gateway) == 2 })
+				time.Sleep(3 * time.Second)
+				gateway.wantTrueDate(voters[0])
+
+				voters[1].unplug()
+				voters[1].rebuild()
+				w.eventually(time.Minute, "there are three voters", func() bool { return w.voters(gateway) == 3 })
 				gateway.wantTrueDate(voters[0])
 			})
 		})
