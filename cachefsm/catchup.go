@@ -31,15 +31,26 @@ type replicationID struct {
 	term     uint64
 }
 
-// catchUpTurn is the permission to load and send one batch.
+// catchUpTurn is the permission to load and send one batch at a time.
 type catchUpTurn struct {
-	end    func()      // frees the slots; further calls have no effect
-	expiry *time.Timer // ends the turn unless it is claimed
+	slots    int
+	deadline time.Time   // set by the first claim; only one request may start after it
+	end      func()      // frees the slots; further calls have no effect
+	expiry   *time.Timer // ends the turn unless it is claimed
+}
+
+// covers reports whether the turn has the time and the slots for another batch.
+func (t *catchUpTurn) covers(batchBytes int) bool {
+	return time.Now().Before(t.deadline) && slotsFor(batchBytes) <= t.slots
+}
+
+func slotsFor(batchBytes int) int {
+	return min((batchBytes+catchUpSlotBytes-1)/catchUpSlotBytes, catchUpSlots)
 }
 
 // catchUpQueue grants turns in the order of arrival. Its methods are safe for concurrent use.
 type catchUpQueue struct {
-	turnTime time.Duration // how long a turn waits for its batch, and then for how long it starts further parts
+	turnTime time.Duration // how long a turn waits for a batch, and for how long it starts further parts and batches
 	head     chan struct{} // held by the waiter that is collecting its slots
 	slots    chan struct{}
 
@@ -56,13 +67,12 @@ func newCatchUpQueue(turnTime time.Duration) *catchUpQueue {
 	}
 }
 
-// await blocks until id has a turn for a batch of the given size, or until closed is closed. The turn expires unless it is
-// claimed, because raft may back off for seconds, or never call again.
+// await blocks until id has a turn for a batch of the given size, or until closed is closed.
 func (q *catchUpQueue) await(id replicationID, batchBytes int, closed <-chan struct{}) {
 	q.head <- struct{}{}
 	defer func() { <-q.head }()
 
-	slots := min((batchBytes+catchUpSlotBytes-1)/catchUpSlotBytes, catchUpSlots)
+	slots := slotsFor(batchBytes)
 	for range slots {
 		select {
 		case q.slots <- struct{}{}:
@@ -71,13 +81,18 @@ func (q *catchUpQueue) await(id replicationID, batchBytes int, closed <-chan str
 		}
 	}
 
-	turn := &catchUpTurn{}
+	turn := &catchUpTurn{slots: slots}
 	turn.end = sync.OnceFunc(func() {
 		for range slots {
 			<-q.slots
 		}
 	})
+	q.offer(id, turn)
+}
 
+// offer reserves turn for the next batch of id. The turn expires unless it is claimed, because raft may back off for
+// seconds, or never call again.
+func (q *catchUpQueue) offer(id replicationID, turn *catchUpTurn) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.unclaimed[id] = turn
@@ -92,18 +107,21 @@ func (q *catchUpQueue) await(id replicationID, batchBytes int, closed <-chan str
 	})
 }
 
-// claim starts the turn of id. The caller may start only one request after deadline, and must call end. If id has no
-// turn, the deadline is the zero time.
-func (q *catchUpQueue) claim(id replicationID) (deadline time.Time, end func()) {
+// claim starts or continues the turn of id. The caller must end the turn or offer it again. If id has none, the result has
+// no slots and no time.
+func (q *catchUpQueue) claim(id replicationID) *catchUpTurn {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	turn := q.unclaimed[id]
 	if turn == nil || !turn.expiry.Stop() {
-		return time.Time{}, func() {}
+		return &catchUpTurn{end: func() {}}
 	}
 
 	delete(q.unclaimed, id)
-	return time.Now().Add(q.turnTime), turn.end
+	if turn.deadline.IsZero() {
+		turn.deadline = time.Now().Add(q.turnTime)
+	}
+	return turn
 }
 
 // entrySizes caches the sizes of log entries, so that each is read once for all clients. The size of an entry that a later
@@ -165,17 +183,23 @@ func (t *raftTransport) clientLag(id raft.ServerID, matched uint64) uint64 {
 	return last - matched
 }
 
-// awaitTurn blocks until raft may load the batch that follows the index matched. It returns at once unless id is a client
-// that is far behind.
-func (t *raftTransport) awaitTurn(id raft.ServerID, term, matched uint64) {
+// nextBatch estimates the size of the batch that follows the index matched, and reports whether it needs a turn.
+func (t *raftTransport) nextBatch(id raft.ServerID, matched uint64) (batchBytes int, needsTurn bool) {
 	count := min(t.clientLag(id, matched), maxAppendEntries)
 	if count == 0 {
-		return
+		return 0, false
 	}
 
 	// The log can grow during the wait, so the estimate is for a full batch.
-	batchBytes := t.sizes.sum(matched+1, count, t.disk.ReadLog) / int(count) * maxAppendEntries
-	if batchBytes <= smallBatchBytes {
+	batchBytes = t.sizes.sum(matched+1, count, t.disk.ReadLog) / int(count) * maxAppendEntries
+	return batchBytes, batchBytes > smallBatchBytes
+}
+
+// awaitTurn blocks until raft may load the batch that follows the index matched. It returns at once unless id is a client
+// that is far behind.
+func (t *raftTransport) awaitTurn(id raft.ServerID, term, matched uint64) {
+	batchBytes, needsTurn := t.nextBatch(id, matched)
+	if !needsTurn {
 		return
 	}
 
@@ -188,19 +212,31 @@ func (t *raftTransport) awaitTurn(id raft.ServerID, term, matched uint64) {
 func (t *raftTransport) appendToClient(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
-	deadline, endTurn := t.turns.claim(replicationID{id, args.Term})
+	turn := t.turns.claim(replicationID{id, args.Term})
 	release := func() {
 		releasePayloads(args.Entries)
-		endTurn()
+		turn.end()
 	}
 
 	var err error
 	if t.clientLag(id, args.PrevLogEntry) == 0 {
 		err = t.sendAppend(id, target, args, resp, release)
 	} else {
-		err = sendInParts(args, resp, deadline, func(part *raft.AppendEntriesRequest) error {
+		err = sendInParts(args, resp, turn.deadline, func(part *raft.AppendEntriesRequest) error {
 			return t.sendAppend(id, target, part, resp, release)
 		})
+	}
+
+	// A client keeps its turn until the deadline. If it had to wait for slow clients after each batch, it could receive
+	// fewer entries than the leader appends, and never catch up.
+	lastSent := args.PrevLogEntry + uint64(len(args.Entries))
+	if err == nil && resp.Success {
+		batchBytes, needsTurn := t.nextBatch(id, lastSent)
+		if needsTurn && turn.covers(batchBytes) {
+			releasePayloads(args.Entries)
+			t.turns.offer(replicationID{id, args.Term}, turn)
+			return nil
+		}
 	}
 	release()
 
@@ -209,7 +245,7 @@ func (t *raftTransport) appendToClient(
 	case err != nil:
 		t.awaitTurn(id, args.Term, args.PrevLogEntry)
 	case resp.Success:
-		t.awaitTurn(id, args.Term, args.PrevLogEntry+uint64(len(args.Entries)))
+		t.awaitTurn(id, args.Term, lastSent)
 	case resp.Term <= args.Term:
 		t.awaitTurn(id, args.Term, min(max(args.PrevLogEntry, 1)-1, resp.LastLog))
 	}

@@ -3,6 +3,7 @@ package cachefsm
 import (
 	"bytes"
 	"fmt"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -42,8 +43,7 @@ func (c pacedCluster) addNonvoter(id string, address func(id, name string) raft.
 func (c pacedCluster) occupySlots() (release func()) {
 	q := c.lead.g.trans.(*raftTransport).turns
 	q.await(replicationID{}, catchUpSlots*catchUpSlotBytes, nil)
-	_, release = q.claim(replicationID{})
-	return release
+	return q.claim(replicationID{}).end
 }
 
 // expectCatchUp checks that the nodes get the leader's current log, intact, within the given time.
@@ -170,5 +170,31 @@ func TestWaitingClientsCatchUpUnderNextLeader(t *testing.T) {
 		c.kill(c.lead.id) // must not wait for the turns
 		c.lead = next
 		c.expectCatchUp(2*time.Second, "first", "second")
+	})
+}
+
+// With one batch for each turn, a client among slow ones would receive fewer entries than the leader appends.
+func TestFastClientCatchesUpAmongSlowOnesDuringWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startPacedCluster(t)
+		c.writePages(200, 20_000)
+
+		// This goroutine stands for slow clients, which use their turns to the end.
+		var slowClients sync.WaitGroup
+		defer slowClients.Wait()
+		slowClients.Go(func() {
+			for range 6 {
+				release := c.occupySlots()
+				time.Sleep(time.Second)
+				release()
+			}
+		})
+
+		c.addNonvoter("fast", clientAddress)
+		for start := time.Now(); time.Since(start) < 4*time.Second; {
+			c.writePages(10, 20_000)
+			time.Sleep(100 * time.Millisecond)
+		}
+		c.expectCatchUp(200*time.Millisecond, "fast")
 	})
 }
