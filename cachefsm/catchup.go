@@ -67,8 +67,8 @@ func newCatchUpQueue(turnTime time.Duration) *catchUpQueue {
 	}
 }
 
-// await blocks until id has a turn for a batch of the given size, or until closed is closed.
-func (q *catchUpQueue) await(id replicationID, batchBytes int, closed <-chan struct{}) {
+// await blocks until there is a turn for a batch of the given size. It returns nil if closed is closed first.
+func (q *catchUpQueue) await(batchBytes int, closed <-chan struct{}) *catchUpTurn {
 	q.head <- struct{}{}
 	defer func() { <-q.head }()
 
@@ -77,7 +77,7 @@ func (q *catchUpQueue) await(id replicationID, batchBytes int, closed <-chan str
 		select {
 		case q.slots <- struct{}{}:
 		case <-closed:
-			return
+			return nil
 		}
 	}
 
@@ -87,22 +87,32 @@ func (q *catchUpQueue) await(id replicationID, batchBytes int, closed <-chan str
 			<-q.slots
 		}
 	})
-	q.offer(id, turn)
+	return turn
 }
 
 // offer reserves turn for the next batch of id. The turn expires unless it is claimed, because raft may back off for
-// seconds, or never call again.
-func (q *catchUpQueue) offer(id replicationID, turn *catchUpTurn) {
+// seconds, or never call again. It does not expire while isLoading reports that raft is reading the batch, which can take
+// seconds if the log is not in the page cache.
+func (q *catchUpQueue) offer(id replicationID, turn *catchUpTurn, isLoading func() bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	if previous := q.unclaimed[id]; previous != nil { // the client was removed and added again
+		previous.end()
+	}
+
 	q.unclaimed[id] = turn
 	turn.expiry = time.AfterFunc(q.turnTime, func() {
-		turn.end()
+		loading := isLoading()
 
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		if q.unclaimed[id] == turn {
+		switch {
+		case q.unclaimed[id] != turn: // claimed or replaced meanwhile
+		case loading:
+			turn.expiry.Reset(q.turnTime)
+		default:
 			delete(q.unclaimed, id)
+			turn.end()
 		}
 	})
 }
@@ -113,10 +123,11 @@ func (q *catchUpQueue) claim(id replicationID) *catchUpTurn {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	turn := q.unclaimed[id]
-	if turn == nil || !turn.expiry.Stop() {
+	if turn == nil {
 		return &catchUpTurn{end: func() {}}
 	}
 
+	turn.expiry.Stop()
 	delete(q.unclaimed, id)
 	if turn.deadline.IsZero() {
 		turn.deadline = time.Now().Add(q.turnTime)
@@ -196,8 +207,8 @@ func (t *raftTransport) nextBatch(id raft.ServerID, matched uint64) (batchBytes 
 }
 
 // awaitTurn blocks until raft may load the batch that follows the index matched. It returns at once unless id is a client
-// that is far behind.
-func (t *raftTransport) awaitTurn(id raft.ServerID, term, matched uint64) {
+// that is far behind. backsOff says whether raft sleeps before it loads the batch.
+func (t *raftTransport) awaitTurn(id raft.ServerID, term, matched uint64, backsOff bool) {
 	batchBytes, needsTurn := t.nextBatch(id, matched)
 	if !needsTurn {
 		return
@@ -205,7 +216,14 @@ func (t *raftTransport) awaitTurn(id raft.ServerID, term, matched uint64) {
 
 	resume := t.followers.Pause(id, term)
 	defer resume()
-	t.turns.await(replicationID{id, term}, batchBytes, t.closed)
+	if turn := t.turns.await(batchBytes, t.closed); turn != nil {
+		t.turns.offer(replicationID{id, term}, turn, func() bool { return !backsOff && t.willLoad(id, term, matched) })
+	}
+}
+
+// willLoad reports whether raft still replicates to id, as a client that lacks the entries after the index matched.
+func (t *raftTransport) willLoad(id raft.ServerID, term, matched uint64) bool {
+	return t.isLeaderOf(id, term) && t.clientLag(id, matched) > 0
 }
 
 // appendToClient sends a batch to a client, and then waits until raft may load the next one.
@@ -231,10 +249,11 @@ func (t *raftTransport) appendToClient(
 	// fewer entries than the leader appends, and never catch up.
 	lastSent := args.PrevLogEntry + uint64(len(args.Entries))
 	if err == nil && resp.Success {
+		releasePayloads(args.Entries)
 		batchBytes, needsTurn := t.nextBatch(id, lastSent)
 		if needsTurn && turn.covers(batchBytes) {
-			releasePayloads(args.Entries)
-			t.turns.offer(replicationID{id, args.Term}, turn)
+			term := args.Term // raft reuses args
+			t.turns.offer(replicationID{id, term}, turn, func() bool { return t.willLoad(id, term, lastSent) })
 			return nil
 		}
 	}
@@ -243,11 +262,11 @@ func (t *raftTransport) appendToClient(
 	// The cases mirror how raft chooses the start of the next batch. After a response with a newer term, there is none.
 	switch {
 	case err != nil:
-		t.awaitTurn(id, args.Term, args.PrevLogEntry)
+		t.awaitTurn(id, args.Term, args.PrevLogEntry, true)
 	case resp.Success:
-		t.awaitTurn(id, args.Term, lastSent)
+		t.awaitTurn(id, args.Term, lastSent, false)
 	case resp.Term <= args.Term:
-		t.awaitTurn(id, args.Term, min(max(args.PrevLogEntry, 1)-1, resp.LastLog))
+		t.awaitTurn(id, args.Term, min(max(args.PrevLogEntry, 1)-1, resp.LastLog), !resp.NoRetryBackoff)
 	}
 	return err
 }

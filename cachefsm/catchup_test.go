@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -42,8 +43,7 @@ func (c pacedCluster) addNonvoter(id string, address func(id, name string) raft.
 // occupySlots takes all slots until release is called.
 func (c pacedCluster) occupySlots() (release func()) {
 	q := c.lead.g.trans.(*raftTransport).turns
-	q.await(replicationID{}, catchUpSlots*catchUpSlotBytes, nil)
-	return q.claim(replicationID{}).end
+	return q.await(catchUpSlots*catchUpSlotBytes, nil).end
 }
 
 // expectCatchUp checks that the nodes get the leader's current log, intact, within the given time.
@@ -196,5 +196,40 @@ func TestFastClientCatchesUpAmongSlowOnesDuringWrites(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 		}
 		c.expectCatchUp(200*time.Millisecond, "fast")
+	})
+}
+
+// coldLog is a log that is not in the page cache.
+type coldLog struct {
+	raft.LogStore
+	reads atomic.Int64
+}
+
+func (c *coldLog) GetLog(index uint64, l *raft.Log) error {
+	err := c.LogStore.GetLog(index, l)
+	if len(l.Data) > 4096 {
+		c.reads.Add(1)
+		time.Sleep(40 * time.Millisecond)
+	}
+	return err
+}
+
+// Without its turn, a client gets only the first part of a batch, and raft loads the rest again.
+func TestTurnLastsWhileLeaderLoadsBatchFromSlowDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const pages = 160
+		c := startPacedCluster(t)
+		c.writePages(pages, 64_000)
+		time.Sleep(time.Second)
+		synctest.Wait()
+		log := &coldLog{LogStore: c.lead.g.disk.LogStore}
+		c.lead.g.disk.LogStore = log
+
+		c.addNonvoter("late", clientAddress)
+		time.Sleep(30 * time.Second)
+		if reads := log.reads.Load(); reads > 2*pages {
+			t.Errorf("the leader read %d pages %d times, want at most once for the size and once for the batch", pages, reads)
+		}
+		c.expectCatchUp(time.Second, "late")
 	})
 }

@@ -420,6 +420,9 @@ func (t *raftTransport) InstallSnapshot(
 	if !t.gate.wait(t.closed) {
 		return errOutOfService
 	}
+	if t.isPaced(target) {
+		t.turns.claim(replicationID{id, args.Term}).end() // the log no longer has the batch of this turn
+	}
 	if t.waitUntilReachable(id, args.Term, func() {}) {
 		return errFollowerWasUnreachable
 	}
@@ -454,7 +457,7 @@ func (t *raftTransport) InstallSnapshot(
 	}
 
 	if t.isPaced(target) {
-		t.awaitTurn(id, args.Term, args.LastLogIndex)
+		t.awaitTurn(id, args.Term, args.LastLogIndex, false)
 	}
 	return nil
 }
