@@ -51,6 +51,7 @@ func slotsFor(batchBytes int) int {
 // catchUpQueue grants turns in the order of arrival. Its methods are safe for concurrent use.
 type catchUpQueue struct {
 	turnTime time.Duration // how long a turn waits for a batch, and for how long it starts further parts and batches
+	joining  chan struct{} // held by the one joining client that competes for head
 	head     chan struct{} // held by the waiter that is collecting its slots
 	slots    chan struct{}
 
@@ -61,6 +62,7 @@ type catchUpQueue struct {
 func newCatchUpQueue(turnTime time.Duration) *catchUpQueue {
 	return &catchUpQueue{
 		turnTime:  turnTime,
+		joining:   make(chan struct{}, 1),
 		head:      make(chan struct{}, 1),
 		slots:     make(chan struct{}, catchUpSlots),
 		unclaimed: map[replicationID]*catchUpTurn{},
@@ -68,7 +70,14 @@ func newCatchUpQueue(turnTime time.Duration) *catchUpQueue {
 }
 
 // await blocks until there is a turn for a batch of the given size. It returns nil if closed is closed first.
-func (q *catchUpQueue) await(batchBytes int, closed <-chan struct{}) *catchUpTurn {
+//
+// A client that is not joining may be serving stale reads, so it waits for at most one that is.
+func (q *catchUpQueue) await(batchBytes int, joining bool, closed <-chan struct{}) *catchUpTurn {
+	if joining {
+		q.joining <- struct{}{}
+		defer func() { <-q.joining }()
+	}
+
 	q.head <- struct{}{}
 	defer func() { <-q.head }()
 
@@ -135,33 +144,64 @@ func (q *catchUpQueue) claim(id replicationID) *catchUpTurn {
 	return turn
 }
 
-// entrySizes caches the sizes of log entries, so that each is read once for all clients. The size of an entry that a later
-// leader has replaced may be outdated, which only misjudges its batch.
+// entrySizes caches the sizes of log entries, because a large log is not in the page cache and is slow to read. The size of
+// an entry that a later leader has replaced may be outdated, which only misjudges its batch. The zero value is empty.
 type entrySizes struct {
+	reading sync.Mutex // held while entries are read, so that each is read once for all clients
+
 	mu    sync.Mutex
-	sizes map[uint64]int // by index
+	sizes [4096]entrySize // by index, modulo a length that exceeds the usual length of the log
 }
 
-// maxEntrySizes bounds the cache. It exceeds the usual length of the log.
-const maxEntrySizes = 4096
+type entrySize struct {
+	index uint64
+	bytes int
+}
+
+// record stores the sizes of entries.
+func (e *entrySizes) record(entries ...*raft.Log) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for _, l := range entries {
+		e.sizes[l.Index%uint64(len(e.sizes))] = entrySize{l.Index, len(l.Data)}
+	}
+}
+
+func (e *entrySizes) lookup(index uint64) (bytes int, known bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	s := e.sizes[index%uint64(len(e.sizes))]
+	return s.bytes, s.index == index
+}
+
+// size returns the payload bytes of an entry, and reads it only if they are unknown.
+func (e *entrySizes) size(index uint64, read func(uint64, *raft.Log) error) (int, error) {
+	if bytes, known := e.lookup(index); known {
+		return bytes, nil
+	}
+
+	e.reading.Lock()
+	defer e.reading.Unlock()
+	if bytes, known := e.lookup(index); known {
+		return bytes, nil
+	}
+
+	var l raft.Log
+	if err := read(index, &l); err != nil {
+		return 0, err
+	}
+	e.record(&l)
+	return len(l.Data), nil
+}
 
 // sum returns the payload bytes of count entries from first on, or 0 if one of them cannot be read.
 func (e *entrySizes) sum(first, count uint64, read func(uint64, *raft.Log) error) (total int) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.sizes == nil || len(e.sizes) > maxEntrySizes {
-		e.sizes = map[uint64]int{}
-	}
-
 	for index := first; index < first+count; index++ {
-		if _, known := e.sizes[index]; !known {
-			var l raft.Log
-			if err := read(index, &l); err != nil {
-				return 0 // raft sends a snapshot instead, or reports the error
-			}
-			e.sizes[index] = len(l.Data)
+		bytes, err := e.size(index, read)
+		if err != nil {
+			return 0 // raft sends a snapshot instead, or reports the error
 		}
-		total += e.sizes[index]
+		total += bytes
 	}
 	return total
 }
@@ -216,7 +256,8 @@ func (t *raftTransport) awaitTurn(id raft.ServerID, term, matched uint64, backsO
 
 	resume := t.followers.Pause(id, term)
 	defer resume()
-	if turn := t.turns.await(batchBytes, t.closed); turn != nil {
+	joining := !t.followers.WasCurrent(id, term)
+	if turn := t.turns.await(batchBytes, joining, t.closed); turn != nil {
 		t.turns.offer(replicationID{id, term}, turn, func() bool { return !backsOff && t.willLoad(id, term, matched) })
 	}
 }

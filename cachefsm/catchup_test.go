@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/cachefsm/internal/store"
 )
 
 // pacedCluster is a cluster with Options.PaceClients.
@@ -43,7 +44,7 @@ func (c pacedCluster) addNonvoter(id string, address func(id, name string) raft.
 // occupySlots takes all slots until release is called.
 func (c pacedCluster) occupySlots() (release func()) {
 	q := c.lead.g.trans.(*raftTransport).turns
-	return q.await(catchUpSlots*catchUpSlotBytes, nil).end
+	return q.await(catchUpSlots*catchUpSlotBytes, true, nil).end
 }
 
 // expectCatchUp checks that the nodes get the leader's current log, intact, within the given time.
@@ -199,15 +200,39 @@ func TestFastClientCatchesUpAmongSlowOnesDuringWrites(t *testing.T) {
 	})
 }
 
-// coldLog is a log that is not in the page cache.
+func TestServingClientOvertakesJoiningOnes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startPacedCluster(t)
+		c.addNonvoter("serving", clientAddress)
+		c.expectCatchUp(time.Second, "serving")
+
+		var joining sync.WaitGroup
+		defer joining.Wait()
+		for range 20 {
+			joining.Go(func() {
+				release := c.occupySlots()
+				time.Sleep(time.Second)
+				release()
+			})
+		}
+
+		c.w.isolate("serving")
+		c.writePages(100, 20_000)
+		c.w.heal()
+		c.expectCatchUp(3*time.Second, "serving")
+	})
+}
+
+// coldLog is a log that is not in the page cache once evicted is set.
 type coldLog struct {
 	raft.LogStore
-	reads atomic.Int64
+	evicted atomic.Bool
+	reads   atomic.Int64
 }
 
 func (c *coldLog) GetLog(index uint64, l *raft.Log) error {
 	err := c.LogStore.GetLog(index, l)
-	if len(l.Data) > 4096 {
+	if c.evicted.Load() && len(l.Data) > 4096 {
 		c.reads.Add(1)
 		time.Sleep(40 * time.Millisecond)
 	}
@@ -218,17 +243,21 @@ func (c *coldLog) GetLog(index uint64, l *raft.Log) error {
 func TestTurnLastsWhileLeaderLoadsBatchFromSlowDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const pages = 160
-		c := startPacedCluster(t)
+		var c pacedCluster
+		c.testCluster = startCluster(t, 3, func(o *Options) {
+			o.PaceClients = true
+			o.faults = func(b *store.Backends) { b.LogStore = &coldLog{LogStore: b.LogStore} }
+		})
+		c.lead = c.waitLeader()
 		c.writePages(pages, 64_000)
 		time.Sleep(time.Second)
-		synctest.Wait()
-		log := &coldLog{LogStore: c.lead.g.disk.LogStore}
-		c.lead.g.disk.LogStore = log
+		log := c.lead.g.disk.LogStore.(*coldLog)
+		log.evicted.Store(true)
 
 		c.addNonvoter("late", clientAddress)
 		time.Sleep(30 * time.Second)
-		if reads := log.reads.Load(); reads > 2*pages {
-			t.Errorf("the leader read %d pages %d times, want at most once for the size and once for the batch", pages, reads)
+		if reads := log.reads.Load(); reads > pages*5/4 { // the rest of a batch that a turn cuts short is read again
+			t.Errorf("the leader read %d pages %d times, want each about once", pages, reads)
 		}
 		c.expectCatchUp(time.Second, "late")
 	})

@@ -86,6 +86,41 @@ func TestRestoreInBackgroundDelaysOpsButNotOpen(t *testing.T) {
 	}
 }
 
+// This test uses real time for the same reason. raft keeps in memory what it counts as applied until the state machine takes it.
+func TestFollowerQueuesNoEntriesWhileItRestoresInBackground(t *testing.T) {
+	dir := t.TempDir()
+	gate := make(chan error)
+	c := startCluster(t, 1, func(o *Options) {
+		o.Timeout = 100 * time.Millisecond
+		if o.ID == "n2" {
+			o.Dir = dir
+			o.RestoreInBackground = true
+			o.StateMachine = gatedRestore{cache.New(), gate}
+		}
+	})
+
+	leader := c.nodes["n1"].g.raft
+	follower := c.start("n2").g.raft
+	mustSucceed(t, leader.AddNonvoter("n2", serverAddress("n2", "n2"), 0, 0).Error())
+	c.do("n1", inc("k"))
+	c.waitSameIndex()
+	eventually(t, "the follower has a snapshot", func() bool { return follower.Snapshot().Error() == nil })
+	c.kill("n2")
+
+	before := leader.LastIndex()
+	follower = c.start("n2").g.raft
+	for range 5 {
+		c.do("n1", inc("k"))
+		eventually(t, "the follower has stored the entry", func() bool { return follower.LastIndex() == leader.LastIndex() })
+	}
+	if queued := follower.AppliedIndex(); queued > before {
+		t.Errorf("raft has queued the entries up to %d, want none after %d", queued, before)
+	}
+
+	close(gate)
+	c.waitSameIndex()
+}
+
 func TestReloadReplaysAppliedEntriesOnceAndWithoutLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := Options{Name: "cache", ID: "n1", Dir: t.TempDir(), Timeout: time.Second, RestoreInBackground: true}

@@ -51,7 +51,8 @@ type raftTransport struct {
 	acks *ackTable
 	raft atomic.Pointer[raft.Raft] // nil until raft has started
 
-	maxStall time.Duration // how long a write may hang before the leader stops its heartbeats
+	isLoading func() bool   // reports whether the state is being restored in the background
+	maxStall  time.Duration // how long a write may hang before the leader stops its heartbeats
 
 	followers probe.Followers
 	pools     *connPools
@@ -106,10 +107,13 @@ func (o *Options) maxStall() time.Duration {
 	return store.StallThreshold
 }
 
-func newRaftTransport(t *raft.NetworkTransport, st *store.Store, gate *raftGate, acks *ackTable, maxStall time.Duration) *raftTransport {
+func newRaftTransport(
+	t *raft.NetworkTransport, st *store.Store, gate *raftGate, acks *ackTable, maxStall time.Duration, isLoading func() bool,
+) *raftTransport {
 	own := &raftTransport{
 		NetworkTransport: t, disk: st, unreachable: map[raft.ServerID]heartbeatFailure{}, catchingUp: map[raft.ServerID]catchUpProgress{},
-		gate: gate, acks: acks, maxStall: maxStall, requests: make(chan raft.RPC), closed: make(chan struct{}),
+		gate: gate, acks: acks, maxStall: maxStall, isLoading: isLoading,
+		requests: make(chan raft.RPC), closed: make(chan struct{}),
 	}
 	go own.dispatchLoop()
 	return own
@@ -161,7 +165,12 @@ func (t *raftTransport) dispatchRPC(r raft.RPC) {
 		committed := committedPrefix(a)
 		t.acks.observe(committed.leadership)
 		t.acks.record(committed.Leader, committed)
+		t.sizes.record(a.Entries...)
 		t.sanitizeAppend(a)
+		if t.isLoading() {
+			// Nothing can be applied yet, so raft would queue all entries since the snapshot in memory.
+			a.LeaderCommitIndex = 0
+		}
 		if store.HasConfiguration(a.Entries) && !t.followSender(a.RPCHeader, a.Term) {
 			r.Respond(nil, errCandidate)
 			return
@@ -294,6 +303,7 @@ func (t *raftTransport) sanitizeAppend(a *raft.AppendEntriesRequest) {
 func (t *raftTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
+	t.sizes.record(args.Entries...)
 	if t.isPaced(target) && !isHeartbeat(args) {
 		return t.appendToClient(id, target, args, resp)
 	}

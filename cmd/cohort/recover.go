@@ -21,7 +21,8 @@ import (
 
 // gatewayStep follows a recovery or a restore. It is easy to miss, because the gateway nodes of the old cluster stay ready.
 const gatewayStep = "Stop each gateway node of the old cluster, empty its data directory and start it again.\n" +
-	"Until then, it admits requests in addition to the new cluster's limits."
+	"Until then, it admits requests in addition to the new cluster's limits.\n" +
+	"If this node is a gateway, keep its data, and let one voter join it before you start the others."
 
 func (c *cli) backupCommand() *cobra.Command {
 	var stale bool

@@ -44,6 +44,7 @@ type followerState struct {
 	paused     time.Time // since when the leader has held the replication back; zero if it does not
 	probed     time.Time // start of the last path probe
 	unanswered time.Time // start of the first path probe since the last answered one; zero if there is none
+	wasCurrent bool      // it has had all committed entries at some time
 	probing    bool      // a path probe is in flight
 	lost       bool      // the last append failed, and no heartbeat has failed since
 }
@@ -90,6 +91,7 @@ func (fl *Followers) RecordAppend(id raft.ServerID, args *raft.AppendEntriesRequ
 		if resp.Success {
 			s.progress = s.contact
 			s.match = args.PrevLogEntry + uint64(len(args.Entries))
+			s.wasCurrent = s.wasCurrent || s.match >= args.LeaderCommitIndex
 		}
 	})
 }
@@ -102,6 +104,12 @@ func (fl *Followers) RecordSnapshotData(id raft.ServerID, term uint64) {
 		s.unanswered = time.Time{}
 		s.lost = false
 	})
+}
+
+// WasCurrent reports whether a follower has had all committed entries at some time in term.
+func (fl *Followers) WasCurrent(id raft.ServerID, term uint64) (current bool) {
+	fl.update(id, term, func(s *followerState) { current = s.wasCurrent })
+	return current
 }
 
 // Pause records that the leader holds the replication to a follower back until resume is called. That time is no fault of

@@ -333,7 +333,7 @@ func (a *assessment) checkQuorums() (tolerance int) {
 
 	isForeign := func(p api.Problem) bool { return host.ProblemKind(p.Kind) == ForeignCluster && p.Node == a.self.Name }
 	if slices.ContainsFunc(a.problems, isForeign) { // a second recovery would create a third cluster
-		remedy = "the voters may have been replaced, so resolve foreign-cluster first"
+		remedy = "the voters may have been replaced, so do not recover this node"
 	}
 
 	cause := fmt.Sprintf("%s has no quorum (%s), so it cannot %s", a.self.Name, detail, strings.Join(lost, ", and cannot "))
