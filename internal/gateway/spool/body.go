@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -21,7 +22,8 @@ type Body struct {
 	io.ReadCloser
 	Control    *http.ResponseController
 	Timeout    time.Duration
-	Received   *atomic.Uint64 // counts the body bytes read on this listener
+	Received   *atomic.Uint64     // counts the body bytes read on this listener
+	Account    *connlimit.Account // records the waits for the client; may be nil
 	HTTP2      bool
 	ahead      *readAheadState // nil if nothing was read ahead
 	prefetched *prefetchedBody // nil unless Prefetch has read from the body
@@ -119,8 +121,12 @@ func (b *Body) readFromClient(p []byte) (int, error) {
 
 	b.setReadDeadline(deadline)
 	b.mu.Unlock()
+
+	b.Account.BeginUploadRead()
 	n, err := b.ReadCloser.Read(p)
+	b.Account.EndUploadRead(n)
 	b.Received.Add(uint64(n))
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.reading = false

@@ -52,6 +52,11 @@ func (s *Spool) Measure(r *router.Request) error {
 // ahead would block them.
 func isStreamingRPC(r *router.Request) bool {
 	kind, _ := r.Var("CONTENT_TYPE")
+	return IsStreamingRPCType(kind)
+}
+
+// IsStreamingRPCType reports whether kind is the content type of a gRPC call or a Connect stream.
+func IsStreamingRPCType(kind string) bool {
 	kind = strings.ToLower(kind)
 	return strings.HasPrefix(kind, "application/grpc") || strings.HasPrefix(kind, "application/connect+")
 }

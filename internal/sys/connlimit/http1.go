@@ -47,6 +47,15 @@ func MeterHTTP1(srv *http.Server, l net.Listener, overload *OverloadManager, log
 
 	next := srv.ConnState
 	srv.ConnState = func(c net.Conn, state http.ConnState) {
+		switch account := c.(*HTTP1Conn).anonymous; state {
+		case http.StateNew:
+			account.SetNew()
+		case http.StateActive:
+			account.SetBusy()
+		case http.StateIdle:
+			account.SetIdle()
+		}
+
 		if state == http.StateIdle || state == http.StateClosed {
 			c.(*HTTP1Conn).endRequest(state == http.StateClosed)
 		}

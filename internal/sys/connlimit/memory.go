@@ -71,6 +71,8 @@ type Account struct {
 	closed    chan struct{} // closed by Close
 	held      atomic.Int64
 	protected atomic.Bool // the OverloadManager must not close the connection
+	openedAt  time.Time
+	activity  activity
 
 	turnEnds       atomic.Int64 // in the time of turnScheduler
 	turnOperations atomic.Int64 // reads and writes in the current turn
@@ -85,7 +87,7 @@ type Account struct {
 // Open returns an empty Account for conn, whose remote address is peer. The caller must subtract everything that it adds,
 // and must close the Account. conn.Close must not wait for the peer.
 func (b *MemoryBudget) Open(conn io.Closer, peer net.Addr) *Account {
-	a := &Account{budget: b, conn: conn, closed: make(chan struct{}), peer: peerPrefix(peer)}
+	a := &Account{budget: b, conn: conn, closed: make(chan struct{}), openedAt: time.Now(), peer: peerPrefix(peer)}
 
 	b.mu.Lock()
 	b.opened++
@@ -145,8 +147,13 @@ func (a *Account) Add(n int64) {
 		return
 	}
 
+	held := a.held.Add(n)
+	if held == n {
+		a.beginHeaders()
+	}
+
 	b := a.budget
-	if held := a.held.Add(n); max(held, held-n) <= b.allowance {
+	if max(held, held-n) <= b.allowance {
 		return
 	}
 
