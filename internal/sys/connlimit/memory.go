@@ -95,7 +95,7 @@ func (b *MemoryBudget) Open(conn io.Closer, peer net.Addr) *Account {
 	b.open[a] = struct{}{}
 	b.mu.Unlock()
 
-	b.manager.yieldAccept(a.serial)
+	b.manager.yieldAccept(b, a.serial)
 	return a
 }
 

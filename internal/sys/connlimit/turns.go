@@ -27,7 +27,8 @@ const (
 	usualBatch = 8
 	maxBatch   = 64
 
-	acceptBatch = 32 // connections that a server accepts before it yields
+	acceptBatch = 32               // connections that a server accepts before it yields
+	pacedFor    = 10 * time.Second // how long the gateway accepts only one such batch per turn after a connection was closed for memory
 )
 
 // turnScheduler detects a congested run queue. Its times are durations since start.
@@ -154,10 +155,20 @@ func (b *MemoryBudget) grantTurn() bool {
 }
 
 // yieldAccept keeps an accept loop from filling a congested run queue with new connections. serial counts them.
-func (m *OverloadManager) yieldAccept(serial uint64) {
-	if m != nil && serial%acceptBatch == 0 && m.congested(m.turns.now()) {
-		runtime.Gosched()
+func (m *OverloadManager) yieldAccept(b *MemoryBudget, serial uint64) {
+	if m == nil || serial%acceptBatch != 0 || !m.congested(m.turns.now()) {
+		return
 	}
+
+	if b.role != RoleGateway || time.Since(m.Closed.Last()) > pacedFor {
+		runtime.Gosched()
+		return
+	}
+
+	// Each new connection now displaces another. If they were accepted faster than they get turns, all would be closed before
+	// their handshakes are complete. The loop therefore takes turns like a peer, and the surplus waits in the listen queue.
+	loop := Account{budget: b}
+	loop.AwaitTurn()
 }
 
 // AwaitTurn must be called before work that the client has caused. It blocks only while the node is overloaded. It
