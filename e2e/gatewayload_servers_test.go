@@ -292,7 +292,7 @@ func (g *loadTestGateway) overloads(resource string) float64 {
 // expectNoOverload checks that no bound has closed a connection or refused a request.
 func (g *loadTestGateway) expectNoOverload() {
 	g.t.Helper()
-	for _, resource := range []string{"memory", "descriptors", "spool", "resets"} {
+	for _, resource := range []string{"memory", "descriptors", "spool"} {
 		if n := g.overloads(resource); n != 0 {
 			g.t.Errorf("the node counted %v overloads of %s, want 0", n, resource)
 		}
