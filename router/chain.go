@@ -39,8 +39,18 @@ func (c *ruleChain) run(r *Request) Verdict {
 	return verdict
 }
 
+// rulesPerYield is the number of rules after which an overloaded server may serve other clients. With large headers, many
+// cheap rules add up.
+const rulesPerYield = 16
+
 func (c *ruleChain) walk(r *Request) Verdict {
+	steps := 0
 	for i := 0; i < len(c.rules); {
+		steps++
+		if steps%rulesPerYield == 0 && r.turns != nil {
+			r.turns.Yield() // the rules also run after a disconnect
+		}
+
 		rule := &c.rules[i]
 		r.match = regexpMatch{}
 		r.where = rule.where

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/cohortd/cohort/router/internal/pcre"
 )
 
 // A Request is the state of one HTTP request while the router handles it: the request's CGI-style variables and the
@@ -31,6 +33,7 @@ type Request struct {
 	ObserverSlot int            // reserved for the Observer; keeps its value when the Request is reused
 
 	router    *Router
+	turns     pcre.Yielder // nil unless the server makes its clients take turns
 	started   time.Time
 	vars      []variable // variables added by rules; the last one with a given name wins
 	path      string     // cached PATH_INFO, valid if pathKnown
@@ -83,6 +86,7 @@ func (r *Request) runDeferred() {
 func (r *Request) begin(rt *Router, w http.ResponseWriter, req *http.Request) {
 	r.router = rt
 	r.HTTP = req
+	r.turns, _ = w.(pcre.Yielder)
 	r.started = time.Now()
 	r.Modifier1 = rt.modifier1
 	r.Modifier2 = rt.modifier2

@@ -4,6 +4,8 @@ package gateway
 
 import (
 	"context"
+	"net/http"
+	"net/http/httptest"
 	"os/exec"
 	"strings"
 	"testing"
@@ -30,5 +32,30 @@ func TestGRPCPassesThrough(t *testing.T) {
 				t.Errorf("%v\n%s", err, out)
 			}
 		})
+	}
+}
+
+func TestGRPCStreamSurvivesCallsThatReachTheirDeadline(t *testing.T) {
+	const python, script = "/usr/bin/python3", "testdata/grpc_echo.py"
+	if exec.Command(python, "-c", "import grpc").Run() != nil {
+		testenv.SkipOrFail(t, "python3-grpcio is not installed")
+	}
+	_, files := trustedCert(t)
+
+	slow := httptest.NewUnstartedServer(http.HandlerFunc(awaitCancel))
+	slow.Config.Protocols = new(http.Protocols)
+	slow.Config.Protocols.SetUnencryptedHTTP2(true)
+	slow.Start()
+	t.Cleanup(slow.Close)
+
+	echo := testenv.FreeAddr(t)
+	runServer(t, echo, python, script, "h2c", echo, files.Cert, files.Key)
+	_, urls := startBoth(t, Config{}, "route = ^/demo.Echo/ proxy:h2c://"+echo, "route-run = proxy:h2c://"+slow.Listener.Addr().String())
+
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	client := exec.CommandContext(ctx, python, script, "deadlines", strings.TrimPrefix(urls[1], "https://"), files.Cert, files.Key)
+	if out, err := client.CombinedOutput(); err != nil {
+		t.Errorf("%v\n%s", err, out)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 // lazyReadDeadline avoids most updates of a connection's read deadline. net/http sets the deadline six times per
@@ -13,8 +15,8 @@ import (
 // retries.
 type lazyReadDeadline struct {
 	mu        sync.Mutex
-	requested time.Time // most recently requested deadline; zero means none
-	applied   time.Time // deadline set on the connection; zero means none
+	requested connlimit.Deadline // most recently requested deadline; zero means none
+	applied   time.Time          // deadline set on the connection; zero means none
 }
 
 // placeholderDeadline is set when an expired deadline is to be cleared. It is short enough that the next requested
@@ -23,14 +25,13 @@ const placeholderDeadline = 4 * time.Second
 
 // SetReadDeadline records the read deadline, and applies it lazily on plaintext connections. See lazyReadDeadline.
 func (c *clientConn) SetReadDeadline(t time.Time) error {
-	if c.tlsConn != nil {
-		return c.Conn.SetReadDeadline(t)
-	}
-
 	p := &c.readDeadline
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.requested = t
+	p.requested = connlimit.Deadline{At: t}
+	if c.tlsConn != nil {
+		return c.Conn.SetReadDeadline(t)
+	}
 
 	switch {
 	case (t.IsZero() || !t.Before(p.applied)) && time.Until(p.applied) > 0, p.applied.IsZero() && t.IsZero():
@@ -40,6 +41,28 @@ func (c *clientConn) SetReadDeadline(t time.Time) error {
 	}
 	p.applied = t
 	return c.Conn.SetReadDeadline(t)
+}
+
+// awaitReadTurn takes the turn for a read, and extends the deadlines of the handshake and of further reads by the wait. It
+// returns false if the connection is closed meanwhile.
+func (c *clientConn) awaitReadTurn() bool {
+	waited, ok := c.memory.AwaitTimedTurn()
+	if waited == 0 {
+		return ok
+	}
+
+	if c.tlsState == nil && c.handshakeDeadline.Extend(waited) {
+		c.Conn.SetWriteDeadline(c.handshakeDeadline.At)
+	}
+
+	p := &c.readDeadline
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.requested.Extend(waited) {
+		p.applied = p.requested.At
+		c.Conn.SetReadDeadline(p.applied)
+	}
+	return ok
 }
 
 // SetDeadline sets the read and write deadlines.
@@ -63,9 +86,9 @@ func (c *clientConn) rearmIfEarly() bool {
 	p := &c.readDeadline
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.requested.IsZero() && !p.requested.After(time.Now()) {
+	if !p.requested.At.IsZero() && !p.requested.At.After(time.Now()) {
 		return false
 	}
-	p.applied = p.requested
-	return c.Conn.SetReadDeadline(p.requested) == nil
+	p.applied = p.requested.At
+	return c.Conn.SetReadDeadline(p.requested.At) == nil
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/fastcgi"
 	"github.com/cohortd/cohort/internal/gateway/scgi"
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
-	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 // Protocol is a protocol in which a reverse proxy forwards requests to the gateway.
@@ -29,8 +28,8 @@ const (
 // packet followed by the body, and Write accepts an HTTP response.
 type transcodingConn struct {
 	net.Conn
-	protocol Protocol
-	memory   *connlimit.Account
+	protocol  Protocol
+	awaitTurn func() bool // nil until the connection is admitted
 
 	raw  []byte // received bytes that are not a complete record yet
 	next []byte // translated bytes that Read has not returned yet
@@ -78,7 +77,7 @@ func (c *transcodingConn) fill(n int) error {
 		if err != nil {
 			return err
 		}
-		if !c.memory.AwaitTurn() {
+		if c.awaitTurn != nil && !c.awaitTurn() {
 			return net.ErrClosed
 		}
 	}

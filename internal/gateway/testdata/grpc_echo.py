@@ -1,4 +1,4 @@
-"""A gRPC server and a client that checks it: grpc_echo.py h2c|https|client ADDRESS CERT KEY"""
+"""A gRPC server and a client that checks it: grpc_echo.py h2c|https|client|deadlines ADDRESS CERT KEY"""
 
 import concurrent.futures
 import pathlib
@@ -94,4 +94,20 @@ def check():
     channel.close()
 
 
-check() if role == "client" else serve()
+def miss_deadlines():
+    """Lets up to 500 calls per second reach their deadline, beside a stream on the same connection."""
+    channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(cert), [("grpc.enable_http_proxy", 0)])
+    outgoing = queue.Queue()
+    replies = channel.stream_stream("/demo.Echo/Chat")(iter(outgoing.get, None))
+    hang = channel.unary_unary("/slow.Upstream/Say")
+    for _ in range(50):
+        outgoing.put(b"open")
+        expect(next(replies), b"OPEN")
+        for call in [hang.future(b"", timeout=0.1) for _ in range(50)]:
+            expect(call.code(), grpc.StatusCode.DEADLINE_EXCEEDED)
+    outgoing.put(None)
+    expect(list(replies), [])
+    channel.close()
+
+
+{"client": check, "deadlines": miss_deadlines}.get(role, serve)()

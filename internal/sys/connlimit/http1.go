@@ -114,6 +114,8 @@ type HTTP1Conn struct {
 	held    int64    // bytes in current
 
 	encrypted int // bytes that TLS has received during this request and has not returned
+
+	readDeadline Deadline
 }
 
 // Read implements net.Conn.
@@ -129,7 +131,7 @@ func (c *HTTP1Conn) Read(p []byte) (int, error) {
 		c.Abort()
 	}
 
-	if n > 0 && !c.anonymous.AwaitTurn() {
+	if n > 0 && !c.awaitReadTurn() {
 		return 0, net.ErrClosed
 	}
 
@@ -144,6 +146,34 @@ func (c *HTTP1Conn) Read(p []byte) (int, error) {
 		return 0, net.ErrClosed
 	}
 	return n, err
+}
+
+// awaitReadTurn takes the turn for a read, and extends the read deadline by the wait.
+func (c *HTTP1Conn) awaitReadTurn() bool {
+	waited, ok := c.anonymous.AwaitTimedTurn()
+	if waited == 0 {
+		return ok
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.readDeadline.Extend(waited) {
+		c.Conn.SetReadDeadline(c.readDeadline.At)
+	}
+	return ok
+}
+
+// SetReadDeadline implements net.Conn.
+func (c *HTTP1Conn) SetReadDeadline(t time.Time) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.readDeadline = Deadline{At: t}
+	return c.Conn.SetReadDeadline(t)
+}
+
+// SetDeadline implements net.Conn.
+func (c *HTTP1Conn) SetDeadline(t time.Time) error {
+	return errors.Join(c.SetWriteDeadline(t), c.SetReadDeadline(t))
 }
 
 // Write implements net.Conn. It takes a turn, because one read can contain many requests.

@@ -38,7 +38,7 @@ func (c *encryptedConn) Read(p []byte) (int, error) {
 		return n, err
 	}
 
-	if !m.anonymous.AwaitTurn() { // a handshake does its work before HTTP1Conn.Read returns
+	if !m.awaitReadTurn() { // a handshake does its work before HTTP1Conn.Read returns
 		return 0, net.ErrClosed
 	}
 

@@ -54,7 +54,7 @@ func signal(c chan<- struct{}) {
 	}
 }
 
-// Turns returns the number of reads and writes that have waited for their turn.
+// Turns returns the number of turns that clients have waited for.
 func (m *OverloadManager) Turns() uint64 { return m.turns.granted.Load() }
 
 // congested reports whether connections must take turns at the time now. The callers also trigger the measurements, so an
@@ -174,24 +174,54 @@ func (m *OverloadManager) yieldAccept(b *MemoryBudget, serial uint64) {
 // AwaitTurn must be called before work that the client has caused. It blocks only while the node is overloaded. It
 // returns false if the Account is closed meanwhile; the caller must then drop the work.
 func (a *Account) AwaitTurn() bool {
-	if a == nil || a.budget.manager == nil {
+	_, ok := a.AwaitTimedTurn()
+	return ok
+}
+
+// AwaitTimedTurn is like AwaitTurn, and also returns how long it has waited, for [Deadline.Extend].
+func (a *Account) AwaitTimedTurn() (waited time.Duration, ok bool) {
+	if a == nil {
+		return 0, true
+	}
+	return a.awaitTurn(a.closed)
+}
+
+// Yield is like AwaitTurn for work that may have to continue after the Account is closed. It waits even then, because a client
+// could otherwise release all of its requests at once by disconnecting.
+func (a *Account) Yield() bool {
+	if a == nil {
 		return true
+	}
+
+	waited, _ := a.awaitTurn(nil)
+	select {
+	case <-a.closed:
+		return waited == 0
+	default:
+		return true
+	}
+}
+
+// awaitTurn waits for a turn if that is necessary. ok is false if interrupt is closed first.
+func (a *Account) awaitTurn(interrupt <-chan struct{}) (waited time.Duration, ok bool) {
+	if a.budget.manager == nil {
+		return 0, true
 	}
 
 	b := a.budget
 	s := &b.manager.turns
 	now := s.now()
 	if !b.manager.congested(now) {
-		return true
+		return 0, true
 	}
 	if now < a.turnEnds.Load() && a.turnOperations.Add(1) < turnOperations {
-		return true
+		return 0, true
 	}
 
 	b.mu.Lock()
 	if !s.running.Load() { // RunTurns may already have emptied the queue for the last time
 		b.mu.Unlock()
-		return true
+		return 0, true
 	}
 	w := b.waiting.push(a.peer)
 	b.mu.Unlock()
@@ -201,14 +231,14 @@ func (a *Account) AwaitTurn() bool {
 	case <-w.granted:
 		a.turnOperations.Store(0)
 		a.turnEnds.Store(s.now() + int64(turnLength))
-		return true
-	case <-a.closed:
+		return time.Duration(s.now() - now), true
+	case <-interrupt:
 	}
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.waiting.remove(w)
-	return false
+	return 0, false
 }
 
 // turnQueue holds the connections of one server that wait for a turn. It serves the peers in rotation, so a peer gains

@@ -35,6 +35,7 @@ type Regexp struct {
 	source      string
 	literal     *literalPattern // nil unless the pattern is a literal string
 	linear      *regexp.Regexp  // nil if package regexp cannot express the pattern
+	size        int             // instructions of linear
 	backtracker *regexp2.Regexp // nil if backtracking is never needed
 	newline     bool            // text with a final newline needs the backtracking engine
 }
@@ -57,6 +58,7 @@ func Compile(source string) (*Regexp, error) {
 	r := &Regexp{source: source, newline: full.newline}
 	if !full.backtracks {
 		r.linear, _ = regexp.Compile(simple.out.String()) // fails for repeat counts above 1000
+		r.size = programSize(simple.out.String())
 	}
 
 	if r.linear == nil || r.newline {
@@ -74,10 +76,11 @@ func Compile(source string) (*Regexp, error) {
 type Scratch struct {
 	Bytes *[]byte
 	Runes *[]rune
+	Turns Yielder // may be nil
 }
 
 // NewScratch returns empty scratch buffers.
-func NewScratch() Scratch { return Scratch{new([]byte), new([]rune)} }
+func NewScratch() Scratch { return Scratch{Bytes: new([]byte), Runes: new([]rune)} }
 
 // String returns the source text of the pattern.
 func (r *Regexp) String() string { return r.source }
@@ -86,7 +89,7 @@ func (r *Regexp) backtracks(text string) bool {
 	return r.linear == nil || (r.newline && strings.HasSuffix(text, "\n"))
 }
 
-// Match reports whether text contains a match. The only possible error is ErrTimeout.
+// Match reports whether text contains a match. The possible errors are ErrTimeout and ErrAbandoned.
 func (r *Regexp) Match(text string, scratch Scratch) (bool, error) {
 	if r.literal != nil {
 		return r.literal.index(text) >= 0, nil
@@ -95,6 +98,11 @@ func (r *Regexp) Match(text string, scratch Scratch) (bool, error) {
 		runes := scratch.transcodeRunes(text)
 		return retryOnTimeout(func() (bool, error) { return r.backtracker.MatchRunes(runes) })
 	}
+	if input := r.costlyInput(text, scratch.Turns); input != nil {
+		found := r.linear.MatchReader(input)
+		return found && input.err == nil, input.err
+	}
+
 	if isASCII(text) {
 		return r.linear.MatchString(text), nil
 	}
@@ -112,7 +120,7 @@ func retryOnTimeout[T any](search func() (T, error)) (found T, err error) {
 }
 
 // FindSubmatchIndex returns the byte index pairs of the first match and its groups, like package regexp, or nil if
-// there is no match. The only possible error is ErrTimeout.
+// there is no match. The possible errors are ErrTimeout and ErrAbandoned.
 func (r *Regexp) FindSubmatchIndex(text string, scratch Scratch) ([]int, error) {
 	if r.literal != nil {
 		if at := r.literal.index(text); at >= 0 {
@@ -135,6 +143,14 @@ func (r *Regexp) FindSubmatchIndex(text string, scratch Scratch) ([]int, error) 
 				continue
 			}
 			at = append(at, g.Index, g.Index+g.Length)
+		}
+		return at, nil
+	}
+
+	if input := r.costlyInput(text, scratch.Turns); input != nil {
+		at := r.linear.FindReaderSubmatchIndex(input)
+		if input.err != nil {
+			return nil, input.err
 		}
 		return at, nil
 	}
