@@ -1,0 +1,63 @@
+//go:build integration
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"sync"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// occupy charges memory to the cgroup until the test ends. The kernel can neither reclaim it nor free it by killing a process.
+func (c memoryCgroup) occupy(t *testing.T, bytes int64) {
+	t.Helper()
+	fd, err := unix.MemfdCreate("occupied", unix.MFD_CLOEXEC)
+	if err != nil {
+		t.Fatal(err)
+	}
+	file := os.NewFile(uintptr(fd), "occupied")
+	t.Cleanup(func() { file.Close() })
+
+	args := append(c.wrapper(), "head", "-c", fmt.Sprint(bytes), "/dev/zero")
+	fill := exec.Command(args[0], args[1:]...)
+	fill.Stdout = file
+	if err := fill.Run(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestFloodThatKillsLordCausesNoSecondCopy(t *testing.T) {
+	c := startFloodCluster(t, "", "")
+	lord := c.nodes[0]
+	defer c.watchEpochOverlap()()
+
+	// The lord shares its memory with programs that it does not account for. The OOM killer must choose the node, because the
+	// dangerous case is that the daemon outlives it.
+	c.cgroups[0].occupy(t, floodedNodeMemory*3/4)
+	writeFile(t, fmt.Sprintf("/proc/%d/oom_score_adj", lord.cmd.Process.Pid), "1000")
+	c.cgroups[0].expectNoOOMKill(t)
+
+	var flooding sync.WaitGroup
+	defer flooding.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	unfinished := flood{clients: 5000, send: sendAndHold("GET / HTTP/1.1\r\nHost: a\r\nCookie: " + strings.Repeat("c", 30_000))}
+	flooding.Go(func() { unfinished.run(ctx, c.listeners[0]["http-socket"], 2000) })
+
+	waitUntil(t, "the flood has ended the lord", func() bool { return !lord.running() })
+	cancel()
+	if events, _ := os.ReadFile(c.cgroups[0].events); strings.Contains(string(events), "\noom_kill 0\n") {
+		t.Fatalf("the lord was not killed for lack of memory: %v", lord.cmd.ProcessState)
+	}
+
+	waitUntil(t, "only a successor runs the daemon", func() bool {
+		daemons := c.daemons()
+		return len(daemons) == 1 && daemons[0].node != lord.name
+	})
+}
