@@ -23,8 +23,9 @@ const maxTotalBuffered = 256 << 20
 // Registry returns the transformation actions. limit is the maximum number of bytes that fixcl, forcecl and template
 // buffer per response; 0 means DefaultLimit. For a larger body, fixcl and forcecl stream it without setting
 // Content-Length, and template fails with 500. The same happens when the shared buffer budget is exhausted, except that
-// template fails with 503. The files of tofile count against descriptors, which may be nil.
-func Registry(limit int, descriptors *connlimit.Budget) router.Registry {
+// template fails with 503. The files of tofile count against descriptors, and overload reports the memory for compression.
+// Both may be nil.
+func Registry(limit int, descriptors *connlimit.Budget, overload *connlimit.OverloadManager) router.Registry {
 	if limit <= 0 {
 		limit = DefaultLimit
 	}
@@ -42,10 +43,10 @@ func Registry(limit int, descriptors *connlimit.Budget) router.Registry {
 		"tofile":   save,
 		"to-file":  save,
 
-		"gzip":     compress("gzip"),
-		"brotli":   compress("br"),
-		"zstd":     compress("zstd"),
-		"compress": compress("zstd", "br", "gzip"),
+		"gzip":     compress(overload, "gzip"),
+		"brotli":   compress(overload, "br"),
+		"zstd":     compress(overload, "zstd"),
+		"compress": compress(overload, "zstd", "br", "gzip"),
 	}}
 }
 

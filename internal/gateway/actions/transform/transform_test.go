@@ -38,7 +38,7 @@ func newTestRouter(t testing.TB, limit int, handler func(*router.Request), lines
 		rules = append(rules, rule)
 	}
 
-	registry := router.Builtins().With(Registry(limit, nil))
+	registry := router.Builtins().With(Registry(limit, nil, nil))
 	registry.Handler = handler
 	compiled, err := router.Compile(rules, registry, discardLogger)
 	if err != nil {
@@ -320,7 +320,7 @@ func TestToFileTakesDescriptorOnlyWhileItHasFile(t *testing.T) {
 				return ok
 			}
 
-			registry := router.Builtins().With(Registry(0, descriptors))
+			registry := router.Builtins().With(Registry(0, descriptors, nil))
 			registry.Handler = func(r *router.Request) {
 				chunksHandler(200, "body")(r)
 				if held := !hasRoom(tt.capacity); held != tt.wantHeld {
@@ -418,7 +418,7 @@ func TestCompileRejectsInvalidArguments(t *testing.T) {
 		"compress:lzw":  `unknown content coding "lzw"`,
 		"tofile:mode=1": "missing filename=",
 	} {
-		_, err := router.Compile([]router.Rule{{Chain: "route", Kind: router.KindRun, Action: action, Where: "a.ini:1"}}, router.Builtins().With(Registry(0, nil)), discardLogger)
+		_, err := router.Compile([]router.Rule{{Chain: "route", Kind: router.KindRun, Action: action, Where: "a.ini:1"}}, router.Builtins().With(Registry(0, nil, nil)), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Compile(%s) = %v, want it to say %q", action, err, want)
 		}
@@ -469,8 +469,8 @@ func TestContentLengthOfHeadResponse(t *testing.T) {
 }
 
 func TestResponsesBeyondEncoderLimitAreNotCompressed(t *testing.T) {
-	defer func(was int64) { encoders().max = was }(encoders().max)
-	encoders().max = 1
+	defer func(was int64) { encoders.used = was }(encoders.used)
+	encoders.used = maxEncoders(0) - 1
 	inner := newTestRouter(t, 0, chunksHandler(200, "inner"), "route-run = gzip:")
 	var during *httptest.ResponseRecorder
 	outer := newTestRouter(t, 0, func(r *router.Request) {
