@@ -208,6 +208,10 @@ var otherRows = []row{
 		cohort: plain.on(cohortTenRules), others: []side{{"no rules", plain.on(cohortGateway(1, "route-run = return:200"))}},
 	},
 	{
+		id: "http/upload", title: "HTTP/2 upload at a round trip of 100 ms; the goal needs 8 GiB of memory", unit: "MB/s", goal: times(1, "Caddy"),
+		cohort: distantUpload(cohortTLSProxy), others: []side{{"Caddy", distantUpload(apiWork{clientTLS: true}.caddy)}}, noWarmUp: true,
+	},
+	{
 		id: "login/cached", title: "Cached logins", unit: "/s", goal: times(10_000, "bcrypt of cost 10"),
 		cohort: basicLogins(""), others: []side{{"bcrypt of cost 10", basicLogins(";cache=0")}}, fromSource: true,
 	},

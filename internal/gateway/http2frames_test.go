@@ -161,7 +161,7 @@ func TestHTTP2AnnouncesConfiguredLimits(t *testing.T) {
 	for id, want := range map[byte]uint32{
 		settingTableSize:     hpackTableSize,
 		settingMaxStreams:    maxConcurrentStreams,
-		settingInitialWindow: http2StreamWindow,
+		settingInitialWindow: minHTTP2StreamWindow,
 		settingMaxFrameSize:  http2MaxFrameSize,
 		settingMaxHeaderList: 8000 + 10*32, // the server adds the overhead of ten fields
 	} {
@@ -169,9 +169,21 @@ func TestHTTP2AnnouncesConfiguredLimits(t *testing.T) {
 			t.Errorf("SETTINGS = %x, want %d for setting %d", settings, want, id)
 		}
 	}
+}
 
-	if _, increment, _ := h.next(frameWindowUpdate); string(increment) != uint32Field(http2ConnWindow-65535) {
-		t.Errorf("first WINDOW_UPDATE = %x, want a window of %d", increment, http2ConnWindow)
+func TestHTTP2WindowsFollowMemory(t *testing.T) {
+	for memoryMiB, window := range map[int64]uint32{256: 256 << 10, 2048: 256 << 10, 3072: 384 << 10, 8192: 1 << 20, 65536: 1 << 20} {
+		a, _, addr := startTLS(t, Config{Memory: memoryMiB << 20}, http.NotFound)
+		h := dialRawH2(t, a, addr, "", "h2")
+
+		if _, settings, _ := h.next(frameSettings); !strings.Contains(string(settings), setting(settingInitialWindow, window)) {
+			t.Errorf("%d MiB: SETTINGS = %x, want a window of %d", memoryMiB, settings, window)
+		}
+
+		connWindow := maxConcurrentStreams * window
+		if _, increment, _ := h.next(frameWindowUpdate); string(increment) != uint32Field(connWindow-65535) {
+			t.Errorf("%d MiB: first WINDOW_UPDATE = %x, want a window of %d", memoryMiB, increment, connWindow)
+		}
 	}
 }
 

@@ -129,10 +129,10 @@ func TestHTTP2MeterCountsQueueOfClosedConnectionWhileHandlersRun(t *testing.T) {
 		m.received(frame(frameReset, 0, 2*i+1, "\x00\x00\x00\x08"))
 	}
 	m.received(frame(frameHeaders, endHeaders, 1001, postHeaders))
-	m.received(frame(frameData, 0, 1001, strings.Repeat("x", http2StreamWindow)))
+	m.received(frame(frameData, 0, 1001, strings.Repeat("x", minHTTP2StreamWindow)))
 
 	m.close()
-	if m.reported < http2StreamWindow {
+	if m.reported < minHTTP2StreamWindow {
 		t.Errorf("%d bytes are counted, want at least the queued body", m.reported)
 	}
 

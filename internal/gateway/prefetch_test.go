@@ -43,7 +43,7 @@ func TestUnreadHTTP2BodiesDoNotStopAnotherStream(t *testing.T) {
 
 	client := &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true}, Timeout: time.Minute}
 	t.Cleanup(client.CloseIdleConnections)
-	body := strings.Repeat("x", 2*http2StreamWindow)
+	body := strings.Repeat("x", 2*minHTTP2StreamWindow)
 
 	for range streams - 1 {
 		r, _ := http.NewRequestWithContext(t.Context(), "POST", "https://"+addr+"/unread", strings.NewReader(body))
