@@ -81,9 +81,8 @@ func dialLoadTestConn(t *testing.T, dialer *net.Dialer, addr, protocol string, t
 	return c, c.get("/", "0")
 }
 
-// send sends a request with the headers of a browser, and returns the response body if the status is 200. A body makes
-// it a POST. A length of -1 is unknown.
-func (c loadTestConn) send(path string, body io.Reader, length int64) (io.ReadCloser, error) {
+// newBrowserRequest returns a request with the headers of a browser. A body makes it a POST. A length of -1 is unknown.
+func newBrowserRequest(path string, body io.Reader, length int64) (*http.Request, error) {
 	req, err := http.NewRequest(http.MethodGet, "https://example.com"+path, body)
 	if err != nil {
 		return nil, err
@@ -101,6 +100,15 @@ func (c loadTestConn) send(path string, body io.Reader, length int64) (io.ReadCl
 	if strings.HasPrefix(path, "/grpc/") {
 		req.Header.Set("Content-Type", "application/grpc")
 		req.Header.Set("Te", "trailers")
+	}
+	return req, nil
+}
+
+// send sends the request of newBrowserRequest, and returns the response body if the status is 200.
+func (c loadTestConn) send(path string, body io.Reader, length int64) (io.ReadCloser, error) {
+	req, err := newBrowserRequest(path, body, length)
+	if err != nil {
+		return nil, err
 	}
 
 	resp, err := c.RoundTrip(req)

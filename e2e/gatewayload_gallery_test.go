@@ -107,15 +107,22 @@ func (l *sharedLink) saturate(visitors int, requested func() bool, load func()) 
 	loading.Wait()
 }
 
+// connectThrough opens n HTTP/2 connections across link.
+func (g *loadTestGateway) connectThrough(link *sharedLink, n int) []loadTestConn {
+	g.t.Helper()
+	conns := make([]loadTestConn, n)
+	g.rampUp("connections", n, func(i int) (err error) {
+		conns[i], err = dialLoadTestConn(g.t, &net.Dialer{}, link.addr, overHTTP2, waitTimeout)
+		return err
+	})
+	return conns
+}
+
 // galleryLoad returns a load in which each visitor requests all images at once, on one HTTP/2 connection.
 func galleryLoad(visitors int, path string) func(*loadTestGateway) {
 	return func(g *loadTestGateway) {
 		link := startSharedLink(g)
-		conns := make([]loadTestConn, visitors)
-		g.rampUp("connections", visitors, func(i int) (err error) {
-			conns[i], err = dialLoadTestConn(g.t, &net.Dialer{}, link.addr, overHTTP2, waitTimeout)
-			return err
-		})
+		conns := g.connectThrough(link, visitors)
 
 		total := visitors * galleryImages
 		want := string(g.app.image)

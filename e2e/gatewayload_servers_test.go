@@ -27,8 +27,12 @@ import (
 )
 
 const (
-	imageSize    = 60_000
-	downloadSize = 10_000_000
+	imageSize      = 60_000
+	downloadSize   = 10_000_000
+	cachedPageSize = 200_000
+	scriptSize     = 300_000
+
+	loadTestMemory = 2 << 30 // the default memory of a gateway
 )
 
 // loadTestApp is an asynchronous upstream that accepts HTTP/1 and HTTP/2.
@@ -36,6 +40,7 @@ type loadTestApp struct {
 	addr          string
 	image         []byte
 	imageRequests atomic.Int64
+	textRequests  atomic.Int64  // for pages and scripts
 	release       chan struct{} // closing it ends the event streams, and lets the gRPC stream be read
 }
 
@@ -78,6 +83,14 @@ func (a *loadTestApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Length", fmt.Sprint(imageSize))
 		w.Write(a.image)
 
+	case "/article":
+		a.textRequests.Add(1)
+		io.WriteString(w, sampleText()[:cachedPageSize])
+
+	case "/script.js":
+		a.textRequests.Add(1)
+		io.WriteString(w, sampleText())
+
 	case "/download":
 		w.Header().Set("Content-Length", fmt.Sprint(downloadSize))
 		io.Copy(w, zeroBytes(downloadSize))
@@ -116,6 +129,7 @@ type loadTestGateway struct {
 	t      *testing.T
 	addr   string
 	pid    int
+	memory int64
 	cgroup memoryCgroup
 	app    *loadTestApp
 	dir    string // on disk; holds the static image and the WSGI application
@@ -138,7 +152,8 @@ func newLoadTestGateway(t *testing.T, setup loadTestSetup) *loadTestGateway {
 	}
 
 	g := &loadTestGateway{t: t, addr: testenv.FreeAddr(t), app: startLoadTestApp(t), dir: diskDir(t)}
-	g.cgroup = newMemoryCgroup(t, cmp.Or(setup.memory, 2<<30))
+	g.memory = cmp.Or(setup.memory, loadTestMemory)
+	g.cgroup = newMemoryCgroup(t, g.memory)
 
 	writeFile(t, g.dir+"/static.png", string(g.app.image))
 	if err := os.CopyFS(g.dir, os.DirFS("testdata/gatewayload")); err != nil {
@@ -149,6 +164,11 @@ func newLoadTestGateway(t *testing.T, setup loadTestSetup) *loadTestGateway {
 	tlsServer.Close()
 	g.cert, g.key = writeKeyPair(t, tlsServer.TLS.Certificates[0])
 	return g
+}
+
+// scaled converts a number of clients for loadTestMemory in proportion to the memory of g. It rounds up.
+func (g *loadTestGateway) scaled(clients int64) int {
+	return int((clients*g.memory + loadTestMemory - 1) / loadTestMemory)
 }
 
 // diskDir returns a temporary directory that is not on tmpfs.

@@ -61,6 +61,9 @@ func TestOrdinaryLoadsFailNoRequest(t *testing.T) {
 			}
 		})
 	}
+
+	t.Run("256 MiB", func(t *testing.T) { runSmallNodeLoads(t, 256<<20) })
+	t.Run("512 MiB", func(t *testing.T) { runSmallNodeLoads(t, 512<<20) })
 }
 
 // loadMultiplexedUploads sends more uploads on one connection than there are workers. They cannot finish before another
@@ -143,14 +146,20 @@ func loadPausedUpload(g *loadTestGateway) {
 }
 
 func loadAlbumUploads(g *loadTestGateway) {
-	const clients, size = 10, 600_000
+	const size = 600_000
+	clients := g.scaled(10)
 	conns := g.connect(clients, overHTTP2, clientDialer)
 
 	g.atOnce("uploads", clients*80, func(i int) error { return conns[i%clients].post("/upload", zeroBytes(size), size) })
 }
 
 func loadWebSockets(g *loadTestGateway) {
-	sockets := make([]*websocket.Conn, 4000)
+	g.keepWebSockets(g.scaled(4000), g.expectAnotherClientServed)
+}
+
+// keepWebSockets opens n WebSockets, calls during, and checks that every one has survived.
+func (g *loadTestGateway) keepWebSockets(n int, during func()) {
+	sockets := make([]*websocket.Conn, n)
 	g.rampUp("handshakes", len(sockets), func(i int) error {
 		config, err := websocket.NewConfig("wss://"+g.addr+"/socket", "https://example.com")
 		if err != nil {
@@ -167,7 +176,8 @@ func loadWebSockets(g *loadTestGateway) {
 		return sockets[i].SetDeadline(time.Now().Add(waitTimeout))
 	})
 
-	g.expectAnotherClientServed()
+	during()
+
 	g.atOnce("WebSockets", len(sockets), func(i int) error {
 		const message = "hello"
 		if _, err := io.WriteString(sockets[i], message); err != nil {
@@ -192,20 +202,20 @@ func (g *loadTestGateway) holdEventStreams(conns []loadTestConn, perConn int, du
 }
 
 func loadDirectEventStreams(g *loadTestGateway) {
-	g.holdEventStreams(g.connect(4000, overHTTP2, clientDialer), 1, g.expectAnotherClientServed)
+	g.holdEventStreams(g.connect(g.scaled(4000), overHTTP2, clientDialer), 1, g.expectAnotherClientServed)
 }
 
 // loadMultiplexedEventStreams acts as an HTTP/2 proxy in front of the gateway: it has one address, and fills each connection.
 func loadMultiplexedEventStreams(g *loadTestGateway) {
 	proxy := func(int) *net.Dialer { return clientDialer(0) }
-	g.holdEventStreams(g.connect(40, overHTTP2, proxy), 100, g.expectAnotherClientServed)
+	g.holdEventStreams(g.connect(g.scaled(40), overHTTP2, proxy), 100, g.expectAnotherClientServed)
 }
 
 func loadIdleConnectionsAndBurst(g *loadTestGateway) {
-	idle := g.connect(2000, overHTTP2, clientDialer)
-	idle = append(idle, g.connect(2000, overHTTP1, clientDialer)...)
+	idle := g.connect(g.scaled(2000), overHTTP2, clientDialer)
+	idle = append(idle, g.connect(g.scaled(2000), overHTTP1, clientDialer)...)
 
-	g.atOnce("new connections", 1000, func(i int) error {
+	g.atOnce("new connections", g.scaled(1000), func(i int) error {
 		_, err := dialLoadTestConn(g.t, clientDialer(len(idle)+i), g.addr, overHTTP2, waitTimeout)
 		return err
 	})
@@ -213,10 +223,10 @@ func loadIdleConnectionsAndBurst(g *loadTestGateway) {
 	g.rampUp("requests on idle connections", len(idle), func(i int) error { return idle[i].get("/", "0") })
 }
 
-// loadBusyClientsBehindProxy sends requests without pause on 5,000 connections from one address.
+// loadBusyClientsBehindProxy sends requests without pause on many connections from one address.
 func loadBusyClientsBehindProxy(g *loadTestGateway) {
 	proxy := func(int) *net.Dialer { return clientDialer(0) }
-	conns := g.connect(5000, overHTTP1, proxy)
+	conns := g.connect(g.scaled(5000), overHTTP1, proxy)
 
 	end := time.Now().Add(10 * time.Second)
 	g.atOnce("clients", len(conns), func(i int) error {
@@ -229,10 +239,10 @@ func loadBusyClientsBehindProxy(g *loadTestGateway) {
 	})
 }
 
-// loadSlowDownloads requests more than the spool can hold. The downloads stay slow for long enough that the gateway can
-// fill the spool and consider a client stalled.
+// loadSlowDownloads requests more than the spool can hold, except on a small node. The downloads stay slow for long enough
+// that the gateway can fill the spool and consider a client stalled.
 func loadSlowDownloads(g *loadTestGateway) {
-	conns := g.connect(200, overHTTP1, narrowDialer)
+	conns := g.connect(g.scaled(200), overHTTP1, narrowDialer)
 
 	fast := make(chan struct{})
 	var downloads sync.WaitGroup
