@@ -36,7 +36,7 @@ func Register(h *host.Host, m *connlimit.OverloadManager) {
 		return []host.Problem{{
 			Kind:   memoryExhausted,
 			Cause:  fmt.Sprintf("the process uses about half of its memory or more, and refusing requests for %s freed too little", connlimit.MaxRefusal),
-			Remedy: "give the program more memory and restart it, or look for a leak in its heap profile",
+			Remedy: "give the process more memory and restart it, or look for a leak in its heap profile",
 		}}
 	})
 }
