@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -20,6 +21,9 @@ type Outcome struct {
 	client context.Context    // canceled when the client disconnects
 	cancel context.CancelFunc // cancels the request while it ignores a disconnect; otherwise nil
 
+	release func()       // undoes detacher.Detach; nil if that was not called
+	pending atomic.Int64 // the upstream's timeout, once the server has ended the request; see Pending
+
 	awaitedStatus int  // status that was set while the request ignored a disconnect, or 0
 	disconnected  bool // the current status was set after a disconnect had canceled the request
 
@@ -33,6 +37,12 @@ type Outcome struct {
 type upload interface {
 	Err() error
 	CheckStalled() bool
+}
+
+// detacher is implemented by the ResponseWriters of the gateway. Until release is called, the gateway may call end to free the
+// memory of a request whose client has disconnected.
+type detacher interface {
+	Detach(canceled <-chan struct{}, end func()) (release func())
 }
 
 // Outcome returns the request's Outcome. The first call must precede the response.
@@ -65,6 +75,16 @@ func (o *Outcome) Status() int {
 	return status
 }
 
+// Pending returns for how long the application must be assumed to continue its work on the finished request. It is 0 unless
+// the server ended the request, for lack of memory, while it ignored a disconnect.
+func (o *Outcome) Pending() time.Duration {
+	pending := time.Duration(o.pending.Load())
+	if deadline := o.request.timeout.at; pending > 0 && !deadline.IsZero() {
+		return min(pending, max(time.Until(deadline), 0))
+	}
+	return pending
+}
+
 func (r *Request) canceled() bool { return errors.Is(r.Context().Err(), context.Canceled) }
 
 // statusSet records that the request has a new status. From then on, a disconnect cancels the request again, unless
@@ -89,6 +109,9 @@ func (o *Outcome) statusSet(status int) {
 
 	if !o.awaitsTrailer {
 		context.AfterFunc(o.client, o.cancel) // net/http cancels the context when the request ends
+		if o.release != nil {
+			o.release()
+		}
 	}
 	o.cancel = nil
 }
@@ -164,8 +187,8 @@ func (r *Request) BeginWait() (end func()) {
 }
 
 // BeginUpstream must be called before the request is passed to another process. If AwaitResponse was called, it gives the
-// request a context that a disconnect does not cancel until a status is set. Timeouts and shutdown still cancel it.
-// timeout is that of the upstream; see [Request.AwaitField].
+// request a context that a disconnect does not cancel until a status is set. Timeouts and shutdown still cancel it,
+// and so can a lack of memory; see [Outcome.Pending]. timeout is that of the upstream; see [Request.AwaitField].
 func (r *Request) BeginUpstream(timeout time.Duration) {
 	o := r.outcome
 	if o == nil || !o.await || o.cancel != nil || r.discardOutput {
@@ -179,6 +202,14 @@ func (r *Request) BeginUpstream(timeout time.Duration) {
 		abandoned, o.abandon = context.WithCancel(o.client)
 		stop := context.AfterFunc(abandoned, func() { time.AfterFunc(timeout, cancel) })
 		r.Defer(func() { stop(); cancel() })
+	}
+
+	if w, ok := r.w.(detacher); ok {
+		o.release = w.Detach(o.client.Done(), func() {
+			o.pending.Store(int64(timeout))
+			cancel()
+		})
+		r.Defer(o.release)
 	}
 
 	if server, ok := ctx.Value(serverContextKey{}).(context.Context); ok {

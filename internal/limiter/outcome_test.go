@@ -63,6 +63,31 @@ func TestSlotIsHeldAfterDisconnectUntilUpstreamResponds(t *testing.T) {
 	})
 }
 
+// endingWriter is the ResponseWriter of a gateway that ends a detached request after one second.
+type endingWriter struct{ http.ResponseWriter }
+
+func (endingWriter) Detach(_ <-chan struct{}, end func()) (release func()) {
+	timer := time.AfterFunc(time.Second, end)
+	return func() { timer.Stop() }
+}
+
+func TestEndedRequestHoldsSlotUntilTimeoutAndIsNotRefunded(t *testing.T) {
+	for harakiri, held := range map[time.Duration]time.Duration{0: time.Minute, 21 * time.Second: 20 * time.Second} {
+		runFixture(t, "name=a,concurrency=1,rate=2/month,refund-on=5xx", func(t *testing.T, f *fixture) {
+			f.route(func(r *router.Request) {
+				r.SetTimeout(harakiri)
+				slowUpstream(r)
+			})
+			f.router.ServeHTTP(endingWriter{httptest.NewRecorder()}, request("/", alice))
+
+			time.Sleep(held - time.Second)
+			f.want("429", "/", alice)
+			time.Sleep(2 * time.Second)
+			f.want("200 429", "/", alice)
+		})
+	}
+}
+
 func TestOnlySuccessfulGRPCCallIsRefunded(t *testing.T) {
 	frame := func(flags byte, payload string) string {
 		return string(binary.BigEndian.AppendUint32([]byte{flags}, uint32(len(payload)))) + payload

@@ -116,13 +116,19 @@ func (v *activity) countLag(now time.Time) {
 // usage returns the estimated memory and the activity of the connection. a.budget.mu must be held.
 func (a *Account) usage(now time.Time) connUsage {
 	held := a.held.Load()
-	c := connUsage{account: a, peer: a.peer, bytes: a.budget.connCost + held}
+	c := connUsage{account: a, peer: a.peer, bytes: a.estimate()}
+	age, abandoned := a.oldestAbandoned(now)
 
 	v := &a.activity
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
 	switch {
+	case abandoned:
+		// A young request will probably get its response soon, whereas ending it holds its slots for a whole timeout.
+		c.waited = age
+		c.inactive = age >= inactiveAfter
+		c.starting = !c.inactive
 	case v.phase != phaseBusy:
 		// An idle connection holds memory while its next request arrives, or until the end of an HTTP/2 response is sent.
 		c.waited = now.Sub(v.since)

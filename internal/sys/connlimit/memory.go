@@ -42,8 +42,8 @@ type MemoryBudget struct {
 	connCost int64
 
 	mu         sync.Mutex
-	open       map[*Account]struct{}
-	opened     uint64 // number of calls of Open
+	open       map[*Account]struct{} // includes closed connections with detached requests
+	opened     uint64                // number of calls of Open
 	waiting    turnQueue
 	used       int64                 // by the candidates
 	closing    int64                 // by evicted connections whose requests have not ended yet
@@ -82,6 +82,8 @@ type Account struct {
 	counted int64        // the part of budget.used or budget.closing that belongs to this connection
 	since   time.Time    // when the connection exceeded the allowance or last made progress
 	evicted bool
+
+	detached map[*detachedRequest]struct{}
 }
 
 // Open returns an empty Account for conn, whose remote address is peer. The caller must subtract everything that it adds,
@@ -107,14 +109,16 @@ func (a *Account) Close() error {
 	}
 
 	a.budget.mu.Lock()
-	_, open := a.budget.open[a]
-	delete(a.budget.open, a)
+	open := !isClosed(a.closed)
+	if open {
+		close(a.closed)
+		a.removeIfDone()
+	}
 	a.budget.mu.Unlock()
 	if !open {
 		return nil
 	}
 
-	close(a.closed)
 	return a.conn.Close()
 }
 
@@ -177,6 +181,9 @@ func (a *Account) Add(n int64) {
 	var victims []io.Closer
 	for b.used > b.capacity {
 		victims = append(victims, b.evict())
+	}
+	if len(victims) > 0 && b.closing > b.capacity {
+		b.endEvicted() // otherwise HasRoom would fail until their upstreams time out
 	}
 
 	evicted := b.evicted
