@@ -93,12 +93,14 @@ func TestAbandonedRequestsAreEndedAndKeepTheirSlots(t *testing.T) {
 				})
 			})
 
-			for start := time.Now(); getLimited(g, 0) != nil; time.Sleep(100 * time.Millisecond) {
+			start := time.Now()
+			for ; getLimited(g, 0) != nil; time.Sleep(100 * time.Millisecond) {
 				if time.Since(start) > 30*time.Second {
 					t.Fatal("no request under another key was served for 30 s")
 				}
 			}
 
+			t.Logf("another key was served after %s", time.Since(start))
 			for i := range addresses {
 				if err := getLimited(g, firstAttacker+i); err == nil || !strings.Contains(err.Error(), "429") {
 					t.Fatalf("address %d: got %v, want status 429", i, err)
