@@ -73,10 +73,16 @@ func TestAbandonedRequestsAreEndedAndKeepTheirSlots(t *testing.T) {
 	for name, protocol := range map[string]string{"HTTP1": overHTTP1, "HTTP2": overHTTP2} {
 		t.Run(name, func(t *testing.T) {
 			var arrived [addresses]chan struct{}
+			var admitted [addresses]atomic.Int64
 			upstream := http.NewServeMux()
 			for i := range arrived {
 				arrived[i] = make(chan struct{}, slots)
 				upstream.HandleFunc(fmt.Sprint("/hang/", i), func(_ http.ResponseWriter, r *http.Request) {
+					if n := admitted[i].Add(1); n > slots {
+						t.Errorf("address %d: %d admissions, with %d slots", i, n, slots)
+						return
+					}
+
 					arrived[i] <- struct{}{}
 					<-r.Context().Done()
 				})
@@ -87,11 +93,10 @@ func TestAbandonedRequestsAreEndedAndKeepTheirSlots(t *testing.T) {
 			g := startLoadTestNode(t, loadTestSetup{memory: 256 << 20, options: fmt.Sprintf(abandonedRequestsConfig, server.Listener.Addr())})
 			defer server.CloseClientConnections() // the shutdown would wait for the remaining requests
 
-			g.measure(func(*loadTestGateway) {
-				g.rampUp("addresses", addresses, func(i int) error {
-					return abandonUntilLimited(g, protocol, i, slots, arrived[i])
-				})
-			})
+			fillSlots := func(g *loadTestGateway) {
+				g.rampUp("addresses", addresses, func(i int) error { return abandonUntilLimited(g, protocol, i, arrived[i]) })
+			}
+			g.measure(fillSlots)
 
 			start := time.Now()
 			for ; getLimited(g, 0) != nil; time.Sleep(100 * time.Millisecond) {
@@ -101,11 +106,8 @@ func TestAbandonedRequestsAreEndedAndKeepTheirSlots(t *testing.T) {
 			}
 
 			t.Logf("another key was served after %s", time.Since(start))
-			for i := range addresses {
-				if err := getLimited(g, firstAttacker+i); err == nil || !strings.Contains(err.Error(), "429") {
-					t.Fatalf("address %d: got %v, want status 429", i, err)
-				}
-			}
+
+			fillSlots(g) // a slot that was freed would now admit one request too many
 
 			totals := scrapeTotals(t, g.metrics)
 			t.Logf("the node refused %v requests and connections", totals["cohort_overload_refused_total"])
@@ -127,16 +129,15 @@ func getLimited(g *loadTestGateway, client int) error {
 }
 
 // abandonUntilLimited sends requests with large headers until one gets 429. It disconnects from each when it arrives at the
-// upstream. It fails if more than slots arrive, or none for 30 s.
-func abandonUntilLimited(g *loadTestGateway, protocol string, address, slots int, arrived <-chan struct{}) error {
+// upstream. It fails if none arrives for 30 s.
+func abandonUntilLimited(g *loadTestGateway, protocol string, address int, arrived <-chan struct{}) error {
 	req, err := http.NewRequest(http.MethodGet, fmt.Sprint("https://example.com/hang/", address), nil)
 	if err != nil {
 		return err
 	}
 	req.Header.Set("Cookie", strings.Repeat("c", 60_000))
 
-	admitted := 0
-	for last := time.Now(); admitted <= slots && time.Since(last) < 30*time.Second && !g.t.Failed(); {
+	for last := time.Now(); time.Since(last) < 30*time.Second && !g.t.Failed(); {
 		conn, err := dialLoadTestConn(g.t, clientDialer(firstAttacker+address), g.addr, protocol, waitTimeout)
 		if err != nil {
 			time.Sleep(time.Second)
@@ -155,7 +156,6 @@ func abandonUntilLimited(g *loadTestGateway, protocol string, address, slots int
 		done := false
 		select {
 		case <-arrived:
-			admitted++
 			last = time.Now()
 		case done = <-limited:
 		}
@@ -167,5 +167,5 @@ func abandonUntilLimited(g *loadTestGateway, protocol string, address, slots int
 	}
 
 	g.t.Fail() // stops the other addresses
-	return fmt.Errorf("no status 429 after %d admissions, with %d slots", admitted, slots)
+	return fmt.Errorf("address %d got no status 429", address)
 }

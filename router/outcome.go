@@ -77,13 +77,7 @@ func (o *Outcome) Status() int {
 
 // Pending returns for how long the application must be assumed to continue its work on the finished request. It is 0 unless
 // the server ended the request, for lack of memory, while it ignored a disconnect.
-func (o *Outcome) Pending() time.Duration {
-	pending := time.Duration(o.pending.Load())
-	if deadline := o.request.timeout.at; pending > 0 && !deadline.IsZero() {
-		return min(pending, max(time.Until(deadline), 0))
-	}
-	return pending
-}
+func (o *Outcome) Pending() time.Duration { return time.Duration(o.pending.Load()) }
 
 func (r *Request) canceled() bool { return errors.Is(r.Context().Err(), context.Canceled) }
 

@@ -72,21 +72,16 @@ func (endingWriter) Detach(_ <-chan struct{}, end func()) (release func()) {
 }
 
 func TestEndedRequestHoldsSlotUntilTimeoutAndIsNotRefunded(t *testing.T) {
-	for harakiri, held := range map[time.Duration]time.Duration{0: time.Minute, 21 * time.Second: 20 * time.Second} {
-		runFixture(t, "name=a,concurrency=1,rate=2/month,refund-on=5xx", func(t *testing.T, f *fixture) {
-			go f.cluster.Counts.Run(t.Context(), func() {}) // renews the slots
-			f.route(func(r *router.Request) {
-				r.SetTimeout(harakiri)
-				slowUpstream(r)
-			})
-			f.router.ServeHTTP(endingWriter{httptest.NewRecorder()}, request("/", alice))
+	runFixture(t, "name=a,concurrency=1,rate=2/month,refund-on=5xx", func(t *testing.T, f *fixture) {
+		go f.cluster.Counts.Run(t.Context(), func() {}) // renews the slots
+		f.route(slowUpstream)
+		f.router.ServeHTTP(endingWriter{httptest.NewRecorder()}, request("/", alice))
 
-			time.Sleep(held - time.Second)
-			f.want("429", "/", alice)
-			time.Sleep(2 * time.Second)
-			f.want("200 429", "/", alice)
-		})
-	}
+		time.Sleep(time.Minute - time.Second)
+		f.want("429", "/", alice)
+		time.Sleep(2 * time.Second)
+		f.want("200 429", "/", alice)
+	})
 }
 
 func TestOnlySuccessfulGRPCCallIsRefunded(t *testing.T) {
