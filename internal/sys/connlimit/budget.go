@@ -1,9 +1,3 @@
-// Package connlimit keeps clients from exhausting the file descriptors, the memory and the CPU time of a node.
-//
-// [Divide] splits the descriptor limit into a reserve and one share per server. A [Budget] enforces one share: when it
-// is used up, the connection that has been idle for the longest time is closed to make room. A [MemoryBudget] limits
-// the memory that connections are estimated to hold. The [OverloadManager] is the last bound: it measures the memory of the
-// process and the wait in its run queue, and acts on the connections of all servers.
 package connlimit
 
 import (
