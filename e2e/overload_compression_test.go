@@ -3,17 +3,12 @@
 package e2e
 
 import (
-	"crypto/tls"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"sync/atomic"
 	"testing"
-	"time"
-
-	"golang.org/x/net/websocket"
 )
 
 // fetchAssetsScript fetches n assets at once, and counts those that are complete and those that were compressed.
@@ -82,37 +77,7 @@ route = ^/(asset|page) proxy:` + upstream.Listener.Addr().String()
 	requested := func() bool { return requests.Load() >= assets }
 
 	g.measure(func(g *loadTestGateway) {
-		g.besideEchoSockets(300, func() { link.saturate(1, requested, loadAssets) })
+		g.keepWebSockets(300, func() { link.saturate(1, requested, loadAssets) })
 	})
 	g.expectNoOverload()
-}
-
-// besideEchoSockets opens n WebSockets, calls during, and checks that all of them have survived.
-func (g *loadTestGateway) besideEchoSockets(n int, during func()) {
-	sockets := make([]*websocket.Conn, n)
-	g.rampUp("handshakes", n, func(i int) error {
-		config, err := websocket.NewConfig("wss://"+g.addr+"/socket", "https://example.com")
-		if err != nil {
-			return err
-		}
-		config.Dialer = clientDialer(i)
-		config.TlsConfig = &tls.Config{InsecureSkipVerify: true}
-
-		sockets[i], err = config.DialContext(g.t.Context())
-		if err != nil {
-			return err
-		}
-		g.t.Cleanup(func() { sockets[i].Close() })
-		return sockets[i].SetDeadline(time.Now().Add(waitTimeout))
-	})
-
-	during()
-
-	g.atOnce("WebSockets", n, func(i int) error {
-		const message = "hello"
-		if _, err := io.WriteString(sockets[i], message); err != nil {
-			return err
-		}
-		return compareBody(io.NopCloser(io.LimitReader(sockets[i], int64(len(message)))), message)
-	})
 }
