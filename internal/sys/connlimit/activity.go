@@ -128,7 +128,6 @@ func (a *Account) usage(now time.Time) connUsage {
 		// A young request will probably get its response soon, whereas ending it holds its slots for a whole timeout.
 		c.waited = age
 		c.inactive = age >= inactiveAfter
-		c.starting = !c.inactive
 	case v.phase != phaseBusy:
 		// An idle connection holds memory while its next request arrives, or until the end of an HTTP/2 response is sent.
 		c.waited = now.Sub(v.since)

@@ -1,6 +1,7 @@
 package connlimit
 
 import (
+	"io"
 	"net/http"
 	"testing"
 	"testing/synctest"
@@ -65,6 +66,24 @@ func TestAbandonedRequestsOfEvictedConnectionsLeaveRoom(t *testing.T) {
 		visitor.Add(20)
 		if !visitor.HasRoom() {
 			t.Error("the visitor has no room")
+		}
+	})
+}
+
+// The connections of a flood that reconnects at once are younger than most requests. Ending those requests first would hold
+// their slots for a whole timeout, although the upstream is healthy.
+func TestYoungAbandonedRequestOutlastsUnfinishedHeaders(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewMemoryBudget(1<<20, 1<<10, nil)
+		visitor := b.Open(io.NopCloser(nil), nil)
+		visitor.Detach(nil, func() {})
+		visitor.Close()
+		time.Sleep(time.Second)
+
+		flood := b.Open(io.NopCloser(nil), nil)
+		flood.SetNew()
+		if closingOrder(b.usage().conns)[0].account != flood {
+			t.Error("the abandoned request is ended first")
 		}
 	})
 }
