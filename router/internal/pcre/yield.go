@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"regexp/syntax"
+	"strings"
 )
 
 // The work of a linear match is at most the product of the bytes of the text and the instructions of the pattern.
@@ -37,8 +38,17 @@ func programSize(pattern string) int {
 
 // costlyInput returns a reader of text if the match must yield, and otherwise nil.
 func (r *Regexp) costlyInput(text string, turns Yielder) *yieldingReader {
-	if turns == nil || int64(len(text))*int64(r.size) < costlyWork {
+	isCostly := func(length int) bool { return int64(length)*int64(r.size) >= costlyWork }
+	if turns == nil || !isCostly(len(text)) {
 		return nil
+	}
+
+	// In a string, package regexp skips to the literal prefix at almost no cost, such as to one name in a large cookie.
+	if prefix, _ := r.linear.LiteralPrefix(); isASCII(prefix) {
+		start := strings.Index(text, prefix)
+		if start < 0 || !isCostly(len(text)-start) {
+			return nil
+		}
 	}
 	return &yieldingReader{rest: text, turns: turns, workPerByte: r.size}
 }

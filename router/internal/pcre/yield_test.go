@@ -39,3 +39,17 @@ func TestCostlyMatchHasSameResultUnlessAbandoned(t *testing.T) {
 		}
 	}
 }
+
+func TestTextBeforeLiteralPrefixIsNotCostly(t *testing.T) {
+	r, err := Compile(`sessionid=([a-f0-9]{64})`)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	padding := strings.Repeat("x", 8000)
+	for text, want := range map[string]bool{padding: false, padding + "sessionid=": false, "sessionid=" + padding: true} {
+		if got := r.costlyInput(text, fixedYielder(true)) != nil; got != want {
+			t.Errorf("with the prefix at %d, costly = %t, want %t", strings.Index(text, "s"), got, want)
+		}
+	}
+}
