@@ -127,7 +127,7 @@ func (a *Account) usage(now time.Time) connUsage {
 	case abandoned:
 		// A young request will probably get its response soon, whereas ending it holds its slots for a whole timeout.
 		c.waited = age
-		c.inactive = age >= inactiveAfter
+		c.abandoned = age >= inactiveAfter
 	case v.phase != phaseBusy:
 		// An idle connection holds memory while its next request arrives, or until the end of an HTTP/2 response is sent.
 		c.waited = now.Sub(v.since)

@@ -72,18 +72,21 @@ func TestAbandonedRequestsOfEvictedConnectionsLeaveRoom(t *testing.T) {
 
 // The connections of a flood that reconnects at once are younger than most requests. Ending those requests first would hold
 // their slots for a whole timeout, although the upstream is healthy.
-func TestYoungAbandonedRequestOutlastsUnfinishedHeaders(t *testing.T) {
+func TestAbandonedRequestOutlastsUnfinishedHeaders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := NewMemoryBudget(1<<20, 1<<10, nil)
 		visitor := b.Open(io.NopCloser(nil), nil)
 		visitor.Detach(nil, func() {})
 		visitor.Close()
-		time.Sleep(time.Second)
 
-		flood := b.Open(io.NopCloser(nil), nil)
-		flood.SetNew()
-		if closingOrder(b.usage().conns)[0].account != flood {
-			t.Error("the abandoned request is ended first")
+		for age := 1; age <= 5; age++ {
+			time.Sleep(time.Second)
+			flood := b.Open(io.NopCloser(nil), nil)
+			flood.SetNew()
+			if closingOrder(b.usage().conns)[0].account != flood {
+				t.Errorf("an abandoned request of %d s is ended first", age)
+			}
+			flood.Close()
 		}
 	})
 }
