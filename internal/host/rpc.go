@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -151,14 +152,15 @@ func (m Method[Req, Resp]) CallAll(ctx context.Context, h *Host, members []Membe
 	return replies
 }
 
-// Broadcast sends req to the handler of m on every other live node. It does not block, and a request may be lost.
-func (m Method[Req, Resp]) Broadcast(h *Host, req Req) error {
+// Broadcast sends req to the handler of m on every other live node, and on those with the IDs in also even if they are marked
+// as dead. It does not block, and a request may be lost.
+func (m Method[Req, Resp]) Broadcast(h *Host, req Req, also ...string) error {
 	payload, err := json.Marshal(request[Req]{envelopeVersion, m.Name, req})
 	if err != nil {
 		return fmt.Errorf("encode %s request: %w", m.Name, err)
 	}
 	for _, to := range h.Gossiped() {
-		if to.Alive && to.ID != h.ID() {
+		if (to.Alive || slices.Contains(also, to.ID)) && to.ID != h.ID() {
 			h.peers.network.Send(to.ID, cluster.KindRPC, payload)
 		}
 	}
