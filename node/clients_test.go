@@ -157,6 +157,44 @@ func TestClientThatIsNoMemberHasNoShareAndIsNotReady(t *testing.T) {
 	})
 }
 
+// raft does not send a member its own removal if an earlier append to it is still in flight, as it is with a slow disk.
+func TestClientThatMissedItsRemovalHasNoShareUntilItRejoins(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=api,rate=100/h")
+		voters := w.startReady(3, withDisk)
+		client := w.startGateways(1, withDisk)[0]
+		startWithoutVoters := func() {
+			for _, b := range voters {
+				b.kill()
+			}
+			client.start()
+			time.Sleep(8 * time.Second)
+		}
+
+		client.disk.setLatency(time.Second)
+		voters[0].wantStatuses("/api/other", "200")
+		client.stop()
+		client.unplug()
+		client.disk.setLatency(0)
+		w.wantNonvoters(time.Second, voters[0], 0)
+
+		startWithoutVoters()
+		client.wantStatuses("/api/k", "503")
+		w.wantReadyz(0, client, http.StatusServiceUnavailable, "has not joined")
+
+		for _, b := range voters {
+			b.start()
+		}
+		w.wantReadyz(20*time.Second, client, http.StatusOK, "")
+
+		client.kill()
+		startWithoutVoters()
+		if got := burst([]*simMachine{client}, "/api/k", 100, 10, time.Millisecond); got != 25 {
+			t.Errorf("the client admitted %d requests after it had joined again, want a quarter of 100", got)
+		}
+	})
+}
+
 func TestNewClientIsNotReadyUntilItsDecisionsAreExact(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.rules = withLimits("name=api,rate=2/day")

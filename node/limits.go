@@ -43,6 +43,8 @@ func (q limiterQuorum) Shares() int {
 	members := slices.Concat(voters, nonvoters)
 	isMember := slices.Contains(members, q.n.id.ID)
 	switch {
+	case q.n.isClient() && q.n.members.MustRejoin():
+		return 0
 	case isMember && len(members) > 1:
 		return len(members)
 	case q.n.isClient():

@@ -486,7 +486,7 @@ func (n *Node) openIdentity() (*cluster.Identity, error) {
 	if err := backup.CheckComplete(n.cfg.Data); err != nil {
 		return nil, err
 	}
-	if err := n.members.CheckMarker(); err != nil {
+	if err := n.members.LoadMarkers(); err != nil {
 		return nil, err
 	}
 	if n.deps.ID != nil {

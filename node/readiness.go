@@ -18,6 +18,6 @@ func (n *Node) openReadiness() {
 	// A client that has joined stays ready across a reload.
 	wasJoining, resumed := host.State(n.host, "client-joining", n.readiness.Joining)
 	if n.isClient() && (wasJoining || !resumed) {
-		n.readiness.RequireJoin(n.limiter)
+		n.readiness.RequireJoin(n.limiter, n.members.RecordJoin)
 	}
 }

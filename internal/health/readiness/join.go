@@ -21,9 +21,11 @@ type Limits interface {
 	UsesLocalShare() bool
 }
 
-// RequireJoin makes Fault report a fault until RunJoin has seen the node join. It must be called before RunJoin.
-func (m *Monitor) RequireJoin(limits Limits) {
+// RequireJoin makes Fault report a fault until RunJoin has seen the node join, and has called onJoin. It must be called
+// before RunJoin.
+func (m *Monitor) RequireJoin(limits Limits, onJoin func()) {
 	m.limits = limits
+	m.onJoin = onJoin
 	m.joining.Store(true)
 }
 
@@ -38,6 +40,7 @@ func (m *Monitor) RunJoin(ctx context.Context, ready func()) error {
 	ready()
 	for m.Joining() && clock.Sleep(ctx, joinPoll) {
 		if m.limits.UsesLocalShare() || m.hasCaughtUp(ctx) {
+			m.onJoin()
 			m.joining.Store(false)
 		}
 	}

@@ -72,6 +72,7 @@ type Monitor struct {
 	log  *slog.Logger
 
 	limits  Limits // nil unless RequireJoin was called
+	onJoin  func()
 	joining atomic.Bool
 
 	mu       sync.Mutex // guards the state of the replicas

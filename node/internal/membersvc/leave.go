@@ -31,10 +31,13 @@ type Legion struct {
 	Successors      int  // those of Others that can become lord
 }
 
-// CheckMarker returns an error that wraps ErrLeft if the data directory belongs to a node that has left.
-func (s *Service) CheckMarker() error {
+// LoadMarkers reads how the node's last run ended. It returns an error that wraps ErrLeft if the node has left permanently.
+func (s *Service) LoadMarkers() error {
 	if s.Dir == "" {
 		return nil
+	}
+	if _, err := os.Stat(filepath.Join(s.Dir, rejoinMarker)); err == nil {
+		s.mustRejoin.Store(true)
 	}
 	if _, err := os.Stat(filepath.Join(s.Dir, marker)); err != nil {
 		return nil // opening the directory reports other errors better

@@ -2,7 +2,7 @@
 //
 // A running node leaves: it hands over its roles, has the leaders remove it from the raft groups, records that in its
 // data directory, and stops. A dead node is forgotten: any other node has the leaders remove it. A client also leaves
-// whenever it stops, but records nothing, and so joins again at its next start.
+// whenever it stops, but joins again at its next start.
 package membersvc
 
 import (
@@ -49,8 +49,9 @@ type Service struct {
 	Dir  string // data directory; "" writes no marker
 	Log  *slog.Logger
 
-	host *host.Host
-	left atomic.Bool
+	host       *host.Host
+	left       atomic.Bool
+	mustRejoin atomic.Bool
 }
 
 // Forget removes every dead node with the given name or ID from the raft groups. It succeeds for a dead node that has
