@@ -11,8 +11,8 @@ import (
 // installPythonLoader writes the files that the server of a Python application imports, if there is one.
 func (n *Node) installPythonLoader() error {
 	for _, app := range n.cfg.Apps {
-		if app.Python != nil && app.Python.Language == wsgi.Python {
-			return wsgi.Install(app.Python.Dir)
+		if app.Server != nil && app.Server.Language == wsgi.Python {
+			return wsgi.Install(app.Server.Dir)
 		}
 	}
 	return nil
@@ -60,15 +60,15 @@ func (n *Node) daemonReady(d daemons.Status) bool {
 // daemonServing is like daemonReady, but also requires that a server of package wsgi has loaded its applications.
 func (n *Node) daemonServing(d daemons.Status) (bool, error) {
 	for _, app := range n.cfg.Apps {
-		if app.Python == nil || app.Name != d.Name {
+		if app.Server == nil || app.Name != d.Name {
 			continue
 		}
 
-		if err := app.Python.LoadFailure(d.State == daemons.Backoff); err != nil {
+		if err := app.Server.LoadFailure(d.State == daemons.Backoff); err != nil {
 			return false, err
 		}
 		if d.State == daemons.Running {
-			if loaded, err := app.Python.Loaded(d.Since); !loaded {
+			if loaded, err := app.Server.Loaded(d.Since); !loaded {
 				return false, err
 			}
 		}

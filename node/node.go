@@ -276,7 +276,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 		return nil, err
 	}
 
-	pythonNotices, err := cfg.ResolvePython(os.Environ())
+	appServerNotices, err := cfg.ResolveAppServer(os.Environ())
 	if err != nil {
 		return nil, err
 	}
@@ -319,7 +319,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.notices = append(p.notices, pythonNotices...)
+	p.notices = append(p.notices, appServerNotices...)
 	n.policies.activate(p)
 	n.gateway.AdoptSockets(deps.Process.Sockets())
 	return n, nil

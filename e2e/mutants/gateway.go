@@ -26,7 +26,7 @@ func gatewayMutants() []mutant {
 		},
 		{
 			"an untrusted X-Forwarded-Proto sets the scheme in a [cohort] section",
-			one("internal/config/python.go", `WSGIForwardedHTTPS = p.hasUWSGISection && `, "WSGIForwardedHTTPS = "),
+			one("internal/config/appserver.go", `WSGIForwardedHTTPS = p.hasUWSGISection && `, "WSGIForwardedHTTPS = "),
 			suite{pkg: "./e2e", run: "TestForwardedProtoSetsOnlyTheWSGIScheme", flags: "-tags=integration"},
 		},
 		{

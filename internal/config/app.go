@@ -19,7 +19,7 @@ type App struct {
 	Name    string
 	Touch   string            // touching this file triggers a rolling restart; empty for none
 	Sockets map[string]string // socket path of each process, by daemon name
-	Python  *wsgi.App         // set if module, wsgi-file, mount, psgi or rack defines the application
+	Server  *wsgi.App         // set if module, wsgi-file, mount, psgi or rack defines the application
 }
 
 // appSpec is a parsed app option. finishApp turns it into one daemon and socket per instance, and a gateway mount.
@@ -72,7 +72,7 @@ func (p *daemonParser) setApp(e entry) error {
 		return err
 	}
 	if a.module != "" || a.file != "" {
-		return p.python.setApp(a)
+		return p.appServer.setApp(a)
 	}
 	if a.proto == "http" && slices.ContainsFunc(strings.Fields(a.command), func(w string) bool { return filepath.Base(w) == "gunicorn" }) {
 		p.notice(e.position, "app %s: over HTTP, gunicorn gives the application no REMOTE_ADDR or REMOTE_USER; "+

@@ -27,9 +27,9 @@ func (c *converter) remarkDropped(e entry, reason string) {
 // is another option, or if the replacement could change the meaning of the file. The line then stays, and still works.
 func (c *converter) appLine(e entry, line string) (string, bool) {
 	o := c.options[e.key]
-	python := c.parsers.python
+	parser := c.parsers.appServer
 	key, value, _ := strings.Cut(line, "=")
-	_, server := c.config.pythonApp()
+	_, server := c.config.appServer()
 	switch {
 	case !slices.Contains(moduleKeys, e.key) || strings.TrimSpace(key) != e.key:
 		return "", false
@@ -37,11 +37,11 @@ func (c *converter) appLine(e entry, line string) (string, bool) {
 		return "", false
 	case c.used[e.key] || c.referenced.used[e.key]: // a placeholder refers to it
 		return "", false
-	case server == nil || server.Name != pythonAppName || python.name != "":
+	case server == nil || server.Name != pythonAppName || parser.name != "":
 		return "", false
 	}
 
-	inEffect := slices.ContainsFunc(python.mounts, func(m pythonMount) bool {
+	inEffect := slices.ContainsFunc(parser.mounts, func(m appServerMount) bool {
 		return m.entry.position == position{c.file.file, e.line} && !strings.ContainsAny(m.entry.value+value, `,\`)
 	})
 	return "app = " + pythonAppValue(o.name, strings.TrimLeft(value, " \t")), inEffect

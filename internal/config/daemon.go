@@ -17,8 +17,8 @@ import (
 // daemonParser parses the options for daemons, apps and mules.
 type daemonParser struct {
 	*parserState
-	legions *legionParser
-	python  *pythonParser
+	legions   *legionParser
+	appServer *appServerParser
 
 	stopGrace time.Duration // daemons-stop-grace; 0 keeps each daemon's default
 	apps      []appSpec

@@ -69,11 +69,11 @@ func (ld *loader) difference(e entry, has uwsgiFeatures) string {
 			return "also applies to http and https, unlike in uWSGI"
 		}
 	case "chdir2":
-		if ld.parsers.python.defined() && (len(ld.config.Rules) > 0 || ld.seen["cgi"] != position{}) {
+		if ld.parsers.appServer.defined() && (len(ld.config.Rules) > 0 || ld.seen["cgi"] != position{}) {
 			return "applies only to the application, unlike in uWSGI; relative paths in routing rules and cgi do not depend on it"
 		}
 	case "mount":
-		if !has.manageScriptName && slices.ContainsFunc(ld.parsers.python.mounts, func(m pythonMount) bool {
+		if !has.manageScriptName && slices.ContainsFunc(ld.parsers.appServer.mounts, func(m appServerMount) bool {
 			return m.entry.position == e.position && m.entry.key == e.key && m.entry.value == e.value && m.Prefix != ""
 		}) {
 			return "the application is selected by the path, and its prefix moves from PATH_INFO to SCRIPT_NAME; " +
@@ -82,7 +82,7 @@ func (ld *loader) difference(e entry, has uwsgiFeatures) string {
 	case "cgi":
 		return "scripts inherit only PATH and the locale and time zone variables, unlike in uWSGI; pass others with env = NAME=$(NAME)"
 	case "hook-post-fork":
-		if !ld.parsers.python.defined() {
+		if !ld.parsers.appServer.defined() {
 			return "runs once in the node, whereas uWSGI runs it in every worker"
 		}
 	case "exec-asap", "exec-as-root", "exec-as-user", "exec-pre-app", "exec-post-app":
@@ -90,7 +90,7 @@ func (ld *loader) difference(e entry, has uwsgiFeatures) string {
 			return "a process left in the background is killed, unlike in uWSGI; use attach-daemon"
 		}
 	case "cache2":
-		if language := ld.parsers.python.app.Language; language != wsgi.Python {
+		if language := ld.parsers.appServer.app.Language; language != wsgi.Python {
 			return "the cache functions of a " + language.String() + " application cannot use this cache, unlike in uWSGI"
 		}
 
@@ -98,7 +98,7 @@ func (ld *loader) difference(e entry, has uwsgiFeatures) string {
 		asInUWSGI := slices.ContainsFunc(pairs, func(kv keyValue) bool {
 			return kv.key == "store" || (kv.key == "scope" && kv.value == "node")
 		})
-		if ld.parsers.python.defined() && !asInUWSGI {
+		if ld.parsers.appServer.defined() && !asInUWSGI {
 			return "items survive a restart, so the application reads old values after a deployment, unlike in uWSGI; " +
 				"clear the cache when you deploy, or add scope=node"
 		}

@@ -35,7 +35,7 @@ func (ld *loader) classify(key string) (disposition, error) {
 		return dispositionSupported, nil
 	}
 
-	if _, derived := ld.macros[key]; derived || ld.parsers.python.passes(key) {
+	if _, derived := ld.macros[key]; derived || ld.parsers.appServer.passes(key) {
 		return dispositionSupported, nil
 	}
 

@@ -20,10 +20,10 @@ import (
 // gatewayParser parses the options for listeners, proxying, static files and CGI.
 type gatewayParser struct {
 	*parserState
-	python   *pythonParser
-	protocol gateway.Protocol // protocol of the socket option; empty for HTTP
-	abstract bool             // abstract-socket
-	shared   []sharedSocket
+	appServer *appServerParser
+	protocol  gateway.Protocol // protocol of the socket option; empty for HTTP
+	abstract  bool             // abstract-socket
+	shared    []sharedSocket
 
 	routerProxyProtocol bool // http-enable-proxy-protocol
 }
@@ -768,7 +768,7 @@ func (p *gatewayParser) setMount(e entry) error {
 	}
 	kind, _, _ := strings.Cut(target, ":")
 	if m, isPython := wsgi.ParseTarget(target); isPython && !gateway.IsMountKind(kind) {
-		return p.python.add(e, prefix, m)
+		return p.appServer.add(e, prefix, m)
 	}
 	p.config.Gateway.Mounts = append(p.config.Gateway.Mounts, gateway.Mount{Prefix: prefix, Target: target, Where: e.position.String()})
 	return nil

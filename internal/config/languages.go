@@ -43,12 +43,12 @@ func optionLanguage(name string) (wsgi.Language, bool) {
 }
 
 // setLanguageFile returns the setter of the option that defines a Perl or Ruby application.
-func (p *pythonParser) setLanguageFile(language wsgi.Language) func(entry) error {
+func (p *appServerParser) setLanguageFile(language wsgi.Language) func(entry) error {
 	return func(e entry) error { return p.addInLanguage(language, e, "/", wsgi.Mount{File: e.value}) }
 }
 
 // setLanguage records the language of the server, or returns an error if an earlier application has another one.
-func (p *pythonParser) setLanguage(language wsgi.Language) error {
+func (p *appServerParser) setLanguage(language wsgi.Language) error {
 	if p.defined() && p.app.Language != language {
 		return fmt.Errorf("%s already defines a %s application, and one server runs one language; "+
 			"run the %s application in its own server: app = name=NAME,mount=/PREFIX,proto=uwsgi,cmd=COMMAND",
@@ -60,7 +60,7 @@ func (p *pythonParser) setLanguage(language wsgi.Language) error {
 
 // selectRackPlugin records the last versioned name of the rack plugin in the plugin options, so that the application runs
 // under the Ruby that the file names.
-func (p *pythonParser) selectRackPlugin(entries []entry) {
+func (p *appServerParser) selectRackPlugin(entries []entry) {
 	for _, e := range entries {
 		name := rackPluginPattern.FindString(e.value)
 		if name != "" && !e.placeholder && p.optionsByName[e.key].name == "plugin" {
@@ -71,12 +71,12 @@ func (p *pythonParser) selectRackPlugin(entries []entry) {
 
 // finishLanguage completes the settings of a Perl or Ruby application, and adds a notice for each option that only
 // Python has.
-func (p *pythonParser) finishLanguage() {
+func (p *appServerParser) finishLanguage() {
 	c := p.config
 	a := &p.app
 	a.Harakiri = c.Router.Harakiri
 	for _, m := range c.Gateway.Mounts {
-		if isPythonMount(m) {
+		if isAppServerMount(m) {
 			m.Managed.Modifier1 = a.Language.Modifier1()
 			m.Managed.Harakiri = a.Harakiri
 		}

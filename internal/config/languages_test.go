@@ -11,7 +11,7 @@ import (
 // the server, the notices and the error as one text.
 func resolveWithUWSGI(t *testing.T, lines, help string) string {
 	t.Helper()
-	c, err := loadPython(t, lines)
+	c, err := loadAppServer(t, lines)
 	if err != nil {
 		return err.Error()
 	}
@@ -23,11 +23,11 @@ func resolveWithUWSGI(t *testing.T, lines, help string) string {
 		}
 	}
 
-	notices, err := c.ResolvePython([]string{"PATH=" + dir})
+	notices, err := c.ResolveAppServer([]string{"PATH=" + dir})
 	if err != nil {
 		return err.Error()
 	}
-	_, d := c.pythonApp()
+	_, d := c.appServer()
 	return strings.Join(append(append(notices, c.Notices...), d.Name+": "+d.Command), "\n")
 }
 

@@ -79,8 +79,8 @@ func (ld *loader) run() {
 		case e.placeholder:
 		case isOption:
 			ld.warnPlaceholderClash(e)
-		case ld.parsers.python.passes(e.key):
-			app := &ld.parsers.python.app
+		case ld.parsers.appServer.passes(e.key):
+			app := &ld.parsers.appServer.app
 			app.Options = append(app.Options, wsgi.Option{
 				Name:        e.key,
 				Value:       e.value,
@@ -96,8 +96,8 @@ func (ld *loader) run() {
 		}
 	}
 
-	ld.parsers.python.selectRackPlugin(entries)
-	ld.parsers.python.hasUWSGISection = ld.readUWSGISection
+	ld.parsers.appServer.selectRackPlugin(entries)
+	ld.parsers.appServer.hasUWSGISection = ld.readUWSGISection
 	ld.noticeDifferences(entries)
 	ld.defaultRequestLog(entries)
 	ld.finish()

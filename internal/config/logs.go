@@ -32,7 +32,7 @@ type Logs struct {
 // VerbatimLogs reports which lines the node log receives as they are, instead of inside a log record: the request
 // lines, and the output of the named daemon. The name is empty if there is no Python, Perl or Ruby application.
 func (c *Config) VerbatimLogs() (requests bool, daemon string) {
-	if _, d := c.pythonApp(); d != nil {
+	if _, d := c.appServer(); d != nil {
 		return !c.Router.LogRecords, d.Name
 	}
 	return c.Router.LogWhere != "", ""

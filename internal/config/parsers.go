@@ -12,49 +12,49 @@ type parserState struct {
 
 // featureParsers holds one option parser per feature. Each parser defines its options and writes their values to the Config.
 type featureParsers struct {
-	process *processParser
-	api     *apiParser
-	cluster *clusterParser
-	caches  *cacheParser
-	legions *legionParser
-	daemons *daemonParser
-	python  *pythonParser
-	cron    *cronParser
-	touch   *touchParser
-	hooks   *hookParser
-	logs    *logParser
-	gateway *gatewayParser
-	webdav  *webdavParser
-	rules   *ruleParser
-	limits  *limitParser
-	acme    *acmeParser
-	stats   *statsParser
-	alarms  *alarmParser
+	process   *processParser
+	api       *apiParser
+	cluster   *clusterParser
+	caches    *cacheParser
+	legions   *legionParser
+	daemons   *daemonParser
+	appServer *appServerParser
+	cron      *cronParser
+	touch     *touchParser
+	hooks     *hookParser
+	logs      *logParser
+	gateway   *gatewayParser
+	webdav    *webdavParser
+	rules     *ruleParser
+	limits    *limitParser
+	acme      *acmeParser
+	stats     *statsParser
+	alarms    *alarmParser
 }
 
 func newFeatureParsers(s *parserState) *featureParsers {
 	alarms := &alarmParser{parserState: s, hasAlarmOn: map[string]bool{}}
 	legions := &legionParser{parserState: s, alarms: alarms, definedAt: map[string]position{}, overridden: map[string]bool{}}
-	python := &pythonParser{parserState: s}
+	appServer := &appServerParser{parserState: s}
 	return &featureParsers{
-		process: &processParser{parserState: s},
-		api:     &apiParser{parserState: s},
-		cluster: &clusterParser{parserState: s},
-		caches:  &cacheParser{parserState: s},
-		legions: legions,
-		daemons: &daemonParser{parserState: s, legions: legions, python: python},
-		python:  python,
-		cron:    &cronParser{parserState: s, legions: legions},
-		touch:   &touchParser{parserState: s, legions: legions},
-		hooks:   &hookParser{parserState: s, alarms: alarms},
-		logs:    &logParser{parserState: s},
-		gateway: &gatewayParser{parserState: s, protocol: gateway.ProtocolUWSGI, python: python},
-		webdav:  &webdavParser{parserState: s},
-		rules:   &ruleParser{parserState: s},
-		limits:  &limitParser{parserState: s, definedAt: map[string]position{}},
-		acme:    &acmeParser{parserState: s},
-		stats:   &statsParser{parserState: s},
-		alarms:  alarms,
+		process:   &processParser{parserState: s},
+		api:       &apiParser{parserState: s},
+		cluster:   &clusterParser{parserState: s},
+		caches:    &cacheParser{parserState: s},
+		legions:   legions,
+		daemons:   &daemonParser{parserState: s, legions: legions, appServer: appServer},
+		appServer: appServer,
+		cron:      &cronParser{parserState: s, legions: legions},
+		touch:     &touchParser{parserState: s, legions: legions},
+		hooks:     &hookParser{parserState: s, alarms: alarms},
+		logs:      &logParser{parserState: s},
+		gateway:   &gatewayParser{parserState: s, protocol: gateway.ProtocolUWSGI, appServer: appServer},
+		webdav:    &webdavParser{parserState: s},
+		rules:     &ruleParser{parserState: s},
+		limits:    &limitParser{parserState: s, definedAt: map[string]position{}},
+		acme:      &acmeParser{parserState: s},
+		stats:     &statsParser{parserState: s},
+		alarms:    alarms,
 	}
 }
 
@@ -66,13 +66,13 @@ func (p *featureParsers) finish() {
 	p.gateway.noticeUnusedSharedSockets()
 	p.daemons.finishApps()
 	p.daemons.finishMules()
-	p.python.finish(p.daemons)
+	p.appServer.finish(p.daemons)
 	p.daemons.finishDaemons()
 	p.api.finish()
 	p.cron.finish()
 	p.limits.finish()
 	p.legions.finish(p.daemons.stopGrace)
-	p.python.finishTimeouts()
+	p.appServer.finishTimeouts()
 	p.cluster.checkConsistency()
 	p.acme.finish()
 }

@@ -21,7 +21,7 @@ func (c *Config) RestartedByTouch() (names []string) {
 // RestartedByHangup returns the names of the daemons that SIGHUP restarts: the servers of Python, Perl and Ruby applications.
 func (c *Config) RestartedByHangup() (names []string) {
 	for _, app := range c.Apps {
-		if app.Python != nil {
+		if app.Server != nil {
 			names = append(names, slices.Sorted(maps.Keys(app.Sockets))...)
 		}
 	}

@@ -24,7 +24,7 @@ type Setting struct {
 func (ld *loader) recordSettings(entries []entry) {
 	for _, e := range entries {
 		o, isOption := ld.options[e.key]
-		if ld.parsers.python.passes(e.key) {
+		if ld.parsers.appServer.passes(e.key) {
 			o = option{name: e.key}
 			isOption = true
 		}

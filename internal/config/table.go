@@ -70,7 +70,7 @@ func buildOptionTable(ld *loader) []option {
 	p := ld.parsers
 	rows := slices.Concat(
 		p.process.options(), p.api.options(), p.cluster.options(), p.caches.options(), p.legions.options(), p.daemons.options(),
-		p.python.options(), p.cron.options(), p.touch.options(), p.hooks.options(), p.logs.options(), p.gateway.options(), p.acme.options(),
+		p.appServer.options(), p.cron.options(), p.touch.options(), p.hooks.options(), p.logs.options(), p.gateway.options(), p.acme.options(),
 		p.webdav.options(), p.rules.options(), p.limits.options(), p.stats.options(), p.alarms.options(), ld.directives(),
 	)
 	slices.SortStableFunc(rows, func(a, b option) int { return groupRank(a.group) - groupRank(b.group) })

@@ -15,8 +15,8 @@ import (
 
 func noEnvironment(string) (string, bool) { return "", false }
 
-// loadPython loads the lines of a [uwsgi] section in a new working directory.
-func loadPython(t *testing.T, lines string) (*Config, error) {
+// loadAppServer loads the lines of a [uwsgi] section in a new working directory.
+func loadAppServer(t *testing.T, lines string) (*Config, error) {
 	t.Helper()
 	t.Chdir(t.TempDir())
 	if err := os.WriteFile("a.ini", []byte("[uwsgi]\n"+lines+"\ndata = /d\n"), 0o600); err != nil {
@@ -26,7 +26,7 @@ func loadPython(t *testing.T, lines string) (*Config, error) {
 }
 
 func TestPythonOptionsDefineOneApp(t *testing.T) {
-	c, err := loadPython(t, `plugins = python3
+	c, err := loadAppServer(t, `plugins = python3
 wsgi = shop.wsgi
 mount = /a/=a.py
 mount = /b=pkg.wsgi:create()
@@ -55,7 +55,7 @@ attach-daemon = sleep 1`)
 		MaxRequests: 50, MaxRequestsDelta: 5, SocketTimeout: time.Minute, Mercy: time.Minute, Socket: "/d/app-wsgi", Dir: "/d/python",
 	}
 
-	got, server := c.pythonApp()
+	got, server := c.appServer()
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("app = %+v, want %+v", got, want)
 	}
@@ -73,9 +73,9 @@ attach-daemon = sleep 1`)
 		t.Fatal(err)
 	}
 
-	notices, err := c.ResolvePython([]string{"UWSGI_PROCESSES=9"})
+	notices, err := c.ResolveAppServer([]string{"UWSGI_PROCESSES=9"})
 	if text := strings.Join(notices, "\n"); err != nil || !strings.Contains(text, "max-requests-delta has no effect") || !strings.Contains(text, "a.py cannot be read") {
-		t.Errorf("ResolvePython = %q, %v", notices, err)
+		t.Errorf("ResolveAppServer = %q, %v", notices, err)
 	}
 	if !strings.Contains(server.Command, "exec /usr/bin/env -u UWSGI_PROCESSES ") || server.StopSignal != syscall.SIGPWR || !slices.Contains(server.ProcAttr.Env, "LC_ALL=C.UTF-8") {
 		t.Errorf("daemon = %+v", server)
@@ -98,7 +98,7 @@ func TestPythonOptionsReportProblems(t *testing.T) {
 		"app = name=a,module=a,instances=2":            "use the processes option",
 		"app = name=a,module=a\napp = name=b,module=b": "all Python applications run in one server",
 	} {
-		c, err := loadPython(t, lines)
+		c, err := loadAppServer(t, lines)
 		got := strings.Join(c.Notices, "\n")
 		if err != nil {
 			got = err.Error()
@@ -119,7 +119,7 @@ func TestConvertWritesAppLineOnlyIfEquivalent(t *testing.T) {
 		"module = a\nif-env = DEBUG\nmodule = b\nendif =":  "module = a",
 		"module = a\napp = name=wsgi,cmd=true,mount=/true": "module = a",
 	} {
-		if _, err := loadPython(t, lines); err != nil {
+		if _, err := loadAppServer(t, lines); err != nil {
 			t.Fatal(err)
 		}
 		c, err := Convert("a.ini", noEnvironment)
@@ -143,7 +143,7 @@ uid = 1`
 		"uwsgi":    {"--set gevent=100 --set reload-on-rss=200 --set thunder-lock=true --set hook-post-fork=exec:true", `^$`},
 		"gunicorn": {"--worker-class gevent --worker-connections 100", `^a.ini:4: reload-on-rss has no effect under \S+gunicorn: the memory .*\na.ini:6: hook-post-fork runs once.*$`},
 	} {
-		c, err := loadPython(t, lines)
+		c, err := loadAppServer(t, lines)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -151,12 +151,12 @@ uid = 1`
 			t.Fatal(err)
 		}
 
-		notices, err := c.ResolvePython([]string{"PATH=."})
+		notices, err := c.ResolveAppServer([]string{"PATH=."})
 		if text := strings.Join(notices, "\n"); err != nil || !regexp.MustCompile(want.notices).MatchString(text) {
-			t.Errorf("%s: ResolvePython = %q, %v, want %s", server, text, err, want.notices)
+			t.Errorf("%s: ResolveAppServer = %q, %v, want %s", server, text, err, want.notices)
 		}
 
-		_, d := c.pythonApp()
+		_, d := c.appServer()
 		if command := strings.ReplaceAll(d.Command, "'", ""); !strings.Contains(command, want.command) || regexp.MustCompile(`tracebacker|daemonize|uid`).MatchString(command) {
 			t.Errorf("command = %s, want only %s", command, want.command)
 		}
@@ -169,7 +169,7 @@ uid = 1`
 func TestAsyncModeOfZeroIsOff(t *testing.T) {
 	for _, server := range []string{"uwsgi", "gunicorn"} {
 		for _, mode := range strings.Fields("async asyncio gevent greenlet stackless tornado ugreen") {
-			c, err := loadPython(t, "module = a\nwsgi-server = "+server+"\n"+mode+" = 10\n"+mode+" = 0\nmin-worker-lifetime = 0")
+			c, err := loadAppServer(t, "module = a\nwsgi-server = "+server+"\n"+mode+" = 10\n"+mode+" = 0\nmin-worker-lifetime = 0")
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -177,8 +177,8 @@ func TestAsyncModeOfZeroIsOff(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			notices, err := c.ResolvePython([]string{"PATH=."})
-			_, d := c.pythonApp()
+			notices, err := c.ResolveAppServer([]string{"PATH=."})
+			_, d := c.appServer()
 			if text := d.Command + strings.Join(notices, "\n"); err != nil || strings.Contains(text, mode) || !strings.Contains(text, "min-worker-lifetime") {
 				t.Errorf("%s = 0 under %s: %v, %s; want only the other options", mode, server, err, text)
 			}
@@ -191,7 +191,7 @@ func TestMisspellingIsNoticeOnlyIfHarmless(t *testing.T) {
 		"vaccum = true": true, "procesess = 2": true, "enable-thread = true": true,
 		"vaccum = true\nstrict = true": false, "chmod-sockt = 600": false, "route-urii = ^/ break:403": false, "pivot-rot = /x": false,
 	} {
-		if c, err := loadPython(t, lines); (err == nil) != starts || starts && !strings.Contains(strings.Join(c.Notices, ""), "did you mean") {
+		if c, err := loadAppServer(t, lines); (err == nil) != starts || starts && !strings.Contains(strings.Join(c.Notices, ""), "did you mean") {
 			t.Errorf("%q: error %v, notices %q", lines, err, c.Notices)
 		}
 	}
@@ -237,7 +237,7 @@ func TestNoticesDescribeEffectOnPythonApplication(t *testing.T) {
 		{lines: cache, notice: "old values"},
 		{lines: "module = m\nharakiri-graceful-timeout = 5", notice: "ends its Python worker", want: true},
 	} {
-		c, err := loadPython(t, tt.lines)
+		c, err := loadAppServer(t, tt.lines)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -17,20 +17,20 @@ import (
 	"github.com/cohortd/cohort/internal/jobs/hooks"
 )
 
-// pythonParser parses the options that define Python applications. All of them run in one server, which is one managed
-// application. That server can instead run one Perl or Ruby application; see languages.go.
-type pythonParser struct {
+// appServerParser parses the options of the application server, which is uwsgi or gunicorn and runs as one managed
+// application. It serves all Python applications, or one Perl or Ruby application; see languages.go.
+type appServerParser struct {
 	*parserState
 	app    wsgi.App
 	name   string // set by an app option; defaults to pythonAppName
 	touch  string
-	mounts []pythonMount
+	mounts []appServerMount
 
 	hasUWSGISection bool // a [uwsgi] section was loaded; it need not define the application
 }
 
-// pythonMount is a Python application and the entry that defines it.
-type pythonMount struct {
+// appServerMount is an application of the server and the entry that defines it.
+type appServerMount struct {
 	wsgi.Mount
 	entry entry
 }
@@ -39,12 +39,12 @@ const (
 	pythonAppName = "wsgi"
 	maxWorkers    = 10_000
 
-	// unresolvedServer is the program in the server's command until Config.ResolvePython has found the server.
+	// unresolvedServer is the program in the server's command until Config.ResolveAppServer has found the server.
 	unresolvedServer = "WSGI-SERVER"
 )
 
-// options returns the option definitions for Python applications.
-func (p *pythonParser) options() []option {
+// options returns the option definitions for the server and its applications.
+func (p *appServerParser) options() []option {
 	rows := append([]option{
 		{
 			name:    "module",
@@ -78,7 +78,7 @@ func (p *pythonParser) options() []option {
 }
 
 // serverOptions returns the definitions of the options that have no effect without a Python, Perl or Ruby application.
-func (p *pythonParser) serverOptions() []option {
+func (p *appServerParser) serverOptions() []option {
 	a := &p.app
 	return []option{
 		{
@@ -168,28 +168,28 @@ func (p *pythonParser) serverOptions() []option {
 	}
 }
 
-func (p *pythonParser) defined() bool { return len(p.mounts) > 0 }
+func (p *appServerParser) defined() bool { return len(p.mounts) > 0 }
 
-func (p *pythonParser) setModule(e entry) error {
+func (p *appServerParser) setModule(e entry) error {
 	m, err := wsgi.ParseModule(e.value)
 	return cmp.Or(p.add(e, "/", m), err)
 }
 
-func (p *pythonParser) setFile(e entry) error { return p.add(e, "/", wsgi.Mount{File: e.value}) }
+func (p *appServerParser) setFile(e entry) error { return p.add(e, "/", wsgi.Mount{File: e.value}) }
 
-func (p *pythonParser) setPaste(e entry) error {
+func (p *appServerParser) setPaste(e entry) error {
 	return p.add(e, "/", wsgi.Mount{Module: "paste.deploy", Callable: fmt.Sprintf("loadapp(%q, relative_to='.')", e.value)})
 }
 
 // moduleKeys lists the names of the module and wsgi-file options.
 var moduleKeys = []string{"module", "wsgi", "wsgi-file", "file"}
 
-func (p *pythonParser) setCallable(e entry) error {
+func (p *appServerParser) setCallable(e entry) error {
 	p.app.Callable = e.value
 	return wsgi.CheckCallable(e.value)
 }
 
-func (p *pythonParser) setServer(e entry) error {
+func (p *appServerParser) setServer(e entry) error {
 	switch kind := wsgi.Kind(e.value); kind {
 	case "auto":
 	case wsgi.Gunicorn, wsgi.UWSGI:
@@ -201,7 +201,7 @@ func (p *pythonParser) setServer(e entry) error {
 }
 
 // setApp handles an app option that names a module or a file instead of a command.
-func (p *pythonParser) setApp(a appSpec) (err error) {
+func (p *appServerParser) setApp(a appSpec) (err error) {
 	m := wsgi.Mount{File: a.file}
 	switch {
 	case a.command != "" || (a.module != "" && a.file != ""):
@@ -220,12 +220,12 @@ func (p *pythonParser) setApp(a appSpec) (err error) {
 }
 
 // add records a Python application under a path prefix.
-func (p *pythonParser) add(e entry, prefix string, m wsgi.Mount) error {
+func (p *appServerParser) add(e entry, prefix string, m wsgi.Mount) error {
 	return p.addInLanguage(wsgi.Python, e, prefix, m)
 }
 
 // addInLanguage records an application under a path prefix. As in uWSGI, the first application for a prefix is the one that runs.
-func (p *pythonParser) addInLanguage(language wsgi.Language, e entry, prefix string, m wsgi.Mount) error {
+func (p *appServerParser) addInLanguage(language wsgi.Language, e entry, prefix string, m wsgi.Mount) error {
 	if err := p.setLanguage(language); err != nil {
 		return err
 	}
@@ -234,7 +234,7 @@ func (p *pythonParser) addInLanguage(language wsgi.Language, e entry, prefix str
 	}
 
 	m.Prefix = strings.TrimRight(prefix, "/")
-	if i := slices.IndexFunc(p.mounts, func(o pythonMount) bool { return o.Prefix == m.Prefix }); i >= 0 {
+	if i := slices.IndexFunc(p.mounts, func(o appServerMount) bool { return o.Prefix == m.Prefix }); i >= 0 {
 		if old := &p.mounts[i]; slices.Contains(moduleKeys, e.key) && slices.Contains(moduleKeys, old.entry.key) {
 			old.Module = cmp.Or(old.Module, m.Module)
 			old.Callable = cmp.Or(old.Callable, m.Callable)
@@ -245,7 +245,7 @@ func (p *pythonParser) addInLanguage(language wsgi.Language, e entry, prefix str
 		return nil
 	}
 
-	p.mounts = append(p.mounts, pythonMount{m, e})
+	p.mounts = append(p.mounts, appServerMount{m, e})
 	// The mount is added now, because default-app can select it by its position. finish sets its target.
 	p.config.Gateway.Mounts = append(p.config.Gateway.Mounts, gateway.Mount{
 		Prefix: m.Prefix + "/", Where: e.position.String(), Managed: &proxy.ManagedApp{WSGIMount: m.Prefix + "/"},
@@ -253,14 +253,14 @@ func (p *pythonParser) addInLanguage(language wsgi.Language, e entry, prefix str
 	return nil
 }
 
-func isPythonMount(m gateway.Mount) bool { return m.Managed != nil && m.Managed.WSGIMount != "" }
+func isAppServerMount(m gateway.Mount) bool { return m.Managed != nil && m.Managed.WSGIMount != "" }
 
-// finish adds the daemon of the server. Its command is set later, by Config.ResolvePython.
-func (p *pythonParser) finish(d *daemonParser) {
+// finish adds the daemon of the server. Its command is set later, by Config.ResolveAppServer.
+func (p *appServerParser) finish(d *daemonParser) {
 	if !p.defined() {
 		for _, o := range p.serverOptions() {
 			if at, given := p.seen[o.name]; given {
-				p.notice(at, "option %q has no effect: %s", o.name, reasonNoPython)
+				p.notice(at, "option %q has no effect: %s", o.name, reasonNoApplication)
 			}
 		}
 		return
@@ -273,7 +273,7 @@ func (p *pythonParser) finish(d *daemonParser) {
 	socket, err := d.addInstance(appSpec{entry: first, name: name, command: "exec " + unresolvedServer}, name)
 	if err != nil {
 		p.fail(first.position, fmt.Errorf("%s: %w", first.key, err))
-		c.Gateway.Mounts = slices.DeleteFunc(c.Gateway.Mounts, isPythonMount)
+		c.Gateway.Mounts = slices.DeleteFunc(c.Gateway.Mounts, isAppServerMount)
 		return
 	}
 
@@ -293,20 +293,20 @@ func (p *pythonParser) finish(d *daemonParser) {
 	}
 
 	c.Gateway.WSGIForwardedHTTPS = p.hasUWSGISection && !c.Router.TrustedProxies.Enabled()
-	c.setPythonTarget("uwsgi:" + socket)
-	c.Apps = append(c.Apps, App{Name: name, Touch: p.touch, Sockets: map[string]string{name: socket}, Python: a})
+	c.setAppServerTarget("uwsgi:" + socket)
+	c.Apps = append(c.Apps, App{Name: name, Touch: p.touch, Sockets: map[string]string{name: socket}, Server: a})
 	p.noticeIneffectiveOptions()
 	if a.Language != wsgi.Python {
 		p.finishLanguage()
 	}
 }
 
-const reasonNoPython = "it configures an application, and no module, wsgi-file, mount, psgi or rack defines one"
+const reasonNoApplication = "it configures an application, and no module, wsgi-file, mount, psgi or rack defines one"
 
 // finishTimeouts extends the default timeouts that would otherwise interrupt a request that the application may still
 // finish. It runs after the stop grace of the other daemons is set.
-func (p *pythonParser) finishTimeouts() {
-	_, d := p.config.pythonApp()
+func (p *appServerParser) finishTimeouts() {
+	_, d := p.config.appServer()
 	if d == nil {
 		return
 	}
@@ -320,7 +320,7 @@ func (p *pythonParser) finishTimeouts() {
 
 // noticeIneffectiveOptions adds a notice for each option or action that affects an application inside uWSGI, but not
 // one that runs in a separate server.
-func (p *pythonParser) noticeIneffectiveOptions() {
+func (p *appServerParser) noticeIneffectiveOptions() {
 	if p.config.Gateway.IgnoreScriptName && p.app.Language == wsgi.Python {
 		p.notice(p.seen["ignore-script-name"], "ignore-script-name only affects which mount is selected; "+
 			"a Python application still receives the prefix of its mount in SCRIPT_NAME")
@@ -344,26 +344,26 @@ func (p *pythonParser) noticeIneffectiveOptions() {
 }
 
 // passes reports whether an option that cohort does not implement is passed to the server.
-func (p *pythonParser) passes(name string) bool {
+func (p *appServerParser) passes(name string) bool {
 	if language, specific := optionLanguage(name); specific {
 		return p.app.Language == language
 	}
 	return p.defined() && lookupUWSGIOption(name).class == classPassed
 }
 
-// pythonApp returns the Python application and its daemon, or nil if there is none.
-func (c *Config) pythonApp() (*wsgi.App, *daemons.Daemon) {
+// appServer returns the settings of the application server and its daemon, or nil if there is none.
+func (c *Config) appServer() (*wsgi.App, *daemons.Daemon) {
 	for _, app := range c.Apps {
-		if i := slices.IndexFunc(c.Daemons, func(d daemons.Daemon) bool { return d.Name == app.Name }); app.Python != nil && i >= 0 {
-			return app.Python, &c.Daemons[i]
+		if i := slices.IndexFunc(c.Daemons, func(d daemons.Daemon) bool { return d.Name == app.Name }); app.Server != nil && i >= 0 {
+			return app.Server, &c.Daemons[i]
 		}
 	}
 	return nil, nil
 }
 
-func (c *Config) setPythonTarget(target string) {
+func (c *Config) setAppServerTarget(target string) {
 	for i, m := range c.Gateway.Mounts {
-		if isPythonMount(m) {
+		if isAppServerMount(m) {
 			c.Gateway.Mounts[i].Target = target
 		}
 	}
@@ -387,11 +387,11 @@ func (c *Config) movePostForkHooks(a *wsgi.App, s wsgi.Server) (notices []string
 	return notices
 }
 
-// ResolvePython finds the server for the Python, Perl or Ruby application, if there is one, and completes its daemon and mounts.
+// ResolveAppServer finds the server for the Python, Perl or Ruby application, if there is one, and completes its daemon and mounts.
 // environ is the node's environment. It is separate from Load because the result depends on what is installed, and
 // because it must run in the directory of the chdir option. Each notice has the form "file:line: text".
-func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
-	a, d := c.pythonApp()
+func (c *Config) ResolveAppServer(environ []string) (notices []string, err error) {
+	a, d := c.appServer()
 	if a == nil {
 		return nil, nil
 	}
@@ -425,7 +425,7 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 	d.Command = appCommand(a.Socket, "exec "+strings.Join(words, " "), a.StaleFiles()...)
 	d.StopSignal = server.StopSignal()
 	d.ProcAttr.Env = slices.Concat(a.Env(), server.HiddenEnv(environ), []string{"COHORT_DATA=" + data})
-	c.setPythonTarget(server.Protocol() + ":" + a.Socket)
+	c.setAppServerTarget(server.Protocol() + ":" + a.Socket)
 
 	if server.Kind == wsgi.UWSGI && a.MaxRequestsDelta > 0 {
 		notices = append(notices,
