@@ -69,7 +69,7 @@ func TestScalingOfClientsRaisesNoAlarm(t *testing.T) {
 		killed.kill()
 		w.wantHealthyFor(20*time.Second, observers...)
 		for _, b := range observers {
-			if got := b.noticeOf("clients-down"); !strings.HasPrefix(got, "clients n5 and n6 are down") {
+			if got := b.noticeOf("clients-down"); !strings.HasPrefix(got, "clients n5, n6 are down") {
 				t.Errorf("the notice of %s is %q, want the killed clients", b.name, got)
 			}
 		}

@@ -87,11 +87,12 @@ func clientNotices(nodes []observed, lasting, recent []api.Problem) (notices []a
 	}
 
 	if len(down) > 0 {
+		slices.SortFunc(down, natural.Compare)
 		format := "client %s is down; it is removed automatically within 5 minutes, and rejoins if it returns"
 		if len(down) > 1 {
 			format = "clients %s are down; they are removed automatically within 5 minutes, and rejoin if they return"
 		}
-		notices = append(notices, api.Notice{Kind: "clients-down", Message: fmt.Sprintf(format, listNames(down))})
+		notices = append(notices, api.Notice{Kind: "clients-down", Message: fmt.Sprintf(format, host.ListNames(down))})
 	}
 
 	var faults []string
@@ -103,7 +104,8 @@ func clientNotices(nodes []observed, lasting, recent []api.Problem) (notices []a
 			}
 		}
 		if len(names) > 0 {
-			faults = append(faults, fmt.Sprintf("%s on %s", kind, listNames(names)))
+			slices.SortFunc(names, natural.Compare)
+			faults = append(faults, fmt.Sprintf("%s on %s", kind, host.ListNames(names)))
 		}
 	}
 
@@ -112,14 +114,4 @@ func clientNotices(nodes []observed, lasting, recent []api.Problem) (notices []a
 		notices = append(notices, api.Notice{Kind: "client-faults", Message: message})
 	}
 	return notices
-}
-
-// listNames formats one or more names as in "n2, n9 and n10".
-func listNames(names []string) string {
-	names = slices.SortedFunc(slices.Values(names), natural.Compare)
-	last := len(names) - 1
-	if last == 0 {
-		return names[0]
-	}
-	return strings.Join(names[:last], ", ") + " and " + names[last]
 }

@@ -128,9 +128,10 @@ func (m *Monitor) foreignClusterSource(c *cluster.Cluster) func() []host.Problem
 		}
 
 		// The texts name no client, so that an incident merges the problems of all clients.
+		slices.Sort(addrs)
 		return []host.Problem{{
 			Kind:  ForeignCluster,
-			Cause: "the client has no leader and is rejected by another cluster at " + listNames(addrs) + ", so its limits are not exact",
+			Cause: "the client has no leader and is rejected by another cluster at " + host.ListNames(addrs) + ", so its limits are not exact",
 			Remedy: "after a recovery or a restore, stop the client, empty its data directory and start it again; " +
 				"otherwise correct cluster-join",
 		}}
