@@ -30,6 +30,7 @@ func (g *Gateway) withACME(choose func(*tls.ClientHelloInfo) (*tls.Config, error
 				GetCertificate:         g.cfg.ACME.TLSChallenge,
 				NextProtos:             []string{acmeProtocol},
 				MinVersion:             tls.VersionTLS12,
+				CipherSuites:           aeadSuites(),
 				SessionTicketsDisabled: true,
 			}, nil
 		}

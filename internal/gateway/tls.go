@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -19,7 +20,7 @@ import (
 // HTTP/2.
 type TLS struct {
 	Cert, Key string // PEM files; Cert may include the intermediate certificates. Both are empty if ACME provides all
-	Ciphers   string // TLS 1.2 cipher list in OpenSSL syntax; empty selects the secure defaults
+	Ciphers   string // TLS 1.2 cipher list in OpenSSL syntax; empty selects all AEAD suites
 	ClientCA  string // CA file for optional client certificates, or "!FILE" to require one; empty requests none
 }
 
@@ -34,27 +35,37 @@ var ciphers = map[string]uint16{
 }
 
 var (
-	cipherGroups    = strings.Fields("ALL DEFAULT HIGH SECURE ECDHE EECDH kEECDH kECDHE AESGCM ECDHE+AESGCM EECDH+AESGCM @STRENGTH")
+	cipherGroups    = strings.Fields("ALL DEFAULT HIGH SECURE ECDHE EECDH kEECDH kECDHE AESGCM ECDHE+AESGCM EECDH+AESGCM")
 	disabledCiphers = strings.Fields("aNULL eNULL NULL EXP EXPORT LOW MEDIUM DES 3DES RC2 RC4 MD5 SHA SHA1 IDEA SEED CAMELLIA ARIA PSK " +
 		"SRP DSS aDSS ADH AECDH DH EDH DHE kDH kDHE kEDH RSA kRSA SSLv2 SSLv3")
 )
 
-// parseCiphers parses an OpenSSL cipher list. Group names such as HIGH select the defaults, and exclusions are accepted
-// only for ciphers that are never enabled anyway.
+// aeadSuites returns all suites of ciphers. The defaults of crypto/tls would add suites with CBC and SHA-1.
+func aeadSuites() []uint16 { return slices.Sorted(maps.Values(ciphers)) }
+
+// parseCiphers parses an OpenSSL cipher list, and returns the union of its words. A group name such as HIGH selects
+// aeadSuites, and so does a list that selects nothing. Exclusions are accepted only for ciphers that are never enabled.
 func parseCiphers(list string) ([]uint16, error) {
 	var ids []uint16
 	for _, word := range strings.FieldsFunc(list, func(c rune) bool { return c == ':' || c == ' ' }) {
-		out, less := strings.CutPrefix(word, "!")
+		excluded, isExclusion := strings.CutPrefix(word, "!")
 		switch id, known := ciphers[word]; {
 		case known:
 			ids = append(ids, id)
-		case slices.Contains(cipherGroups, word), less && slices.Contains(disabledCiphers, out):
+		case slices.Contains(cipherGroups, word):
+			ids = append(ids, aeadSuites()...)
+		case isExclusion && slices.Contains(disabledCiphers, excluded):
+		case word == "@STRENGTH": // crypto/tls chooses the order
 		default:
 			return nil, fmt.Errorf("ciphers: %q is unsupported or insecure: use HIGH, or any of %s",
 				word, strings.Join(sortedNames(ciphers), " "))
 		}
 	}
-	return ids, nil // nil selects the defaults of crypto/tls
+
+	if len(ids) == 0 {
+		return aeadSuites(), nil
+	}
+	return ids, nil
 }
 
 func sortedNames[V any](m map[string]V) []string {
