@@ -19,6 +19,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 func startLockNodes(t *testing.T, n int, options ...string) *testCluster {
@@ -264,6 +265,33 @@ func TestLockKeepsLockDuringStopGrace(t *testing.T) {
 		t.Errorf("the command was killed after %v", time.Since(start))
 	}
 	next.expect(0, "")
+}
+
+// The release cannot succeed without the node, so the client exits at about the time when the next holder starts.
+func TestLockReportsLossWhenCommandStops(t *testing.T) {
+	for _, options := range []string{"x", "x --nonblock"} {
+		t.Run(options, func(t *testing.T) {
+			const message = "lock x was lost, so the command was stopped"
+			c := startLockNodes(t, 3)
+			l := c.nodes[2].lockScript(options, "trap 'echo stopping; exit' TERM; "+idleScript).awaitOutput("ready")
+			next := c.nodes[0].lockScript("x", "echo started")
+			c.awaitWaiters("x", 1)
+
+			c.nodes[2].kill()
+			l.awaitOutput("stopping")
+			stopped := time.Now()
+			waitUntil(t, "the loss is reported", func() bool { return strings.Contains(l.stderr.String(), message) })
+			if delay := time.Since(stopped); delay > lease.ReleaseWait/2 || next.stdout.String() != "" {
+				t.Errorf("the loss was reported %v after the stop, when the next holder had printed %q", delay, &next.stdout)
+			}
+
+			next.awaitOutput("started")
+			l.expect(76, message)
+			if strings.Count(l.stderr.String(), message) != 1 {
+				t.Errorf("the loss was reported again: %s", &l.stderr)
+			}
+		})
+	}
 }
 
 func TestLockKillsDescendantsBeforeNextHolder(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -159,9 +160,16 @@ func runLocked(ctx context.Context, client lock.Client, o lock.Options, maxHold 
 	defer cancel()
 	run := &lockedProgram{program: program, log: errorLog, maxHold: maxHold, stop: cancel}
 	stopForwarding := run.forwardSignals(cancel)
+
+	// The stop is reported before the release, which may time out only after the next holder has started.
+	reported := false
 	o.Exit = func(held lock.Result) lock.Exit {
 		run.mu.Lock()
 		defer run.mu.Unlock()
+		if !reported {
+			reported = true
+			run.report(stderr, o.Name, held)
+		}
 		return lock.Exit{Code: uint8(run.exit(o.Name, held).code), Signaled: run.stopSignal != 0, Killed: run.killed()}
 	}
 
@@ -171,13 +179,13 @@ func runLocked(ctx context.Context, client lock.Client, o lock.Options, maxHold 
 		return err
 	}
 
-	if run.killed() {
-		fmt.Fprintf(stderr, "cohort: lock %s: the command was %s\n", o.Name, killedAdvice)
+	_, terminalErr := unix.IoctlGetTermios(2, unix.TCGETS)
+	quiet := held.Refused && terminalErr != nil // cron would mail the message from every machine but one
+	if !reported && !quiet {
+		run.report(stderr, o.Name, held)
 	}
+
 	exit := run.exit(o.Name, held)
-	if _, err := unix.IoctlGetTermios(2, unix.TCGETS); held.Refused && err != nil {
-		exit.message = "" // cron would mail it from every machine but one
-	}
 	if run.stopSignal != 0 && exit.code == exitSignalBase+int(run.stopSignal) && run.stopSignal != syscall.SIGQUIT {
 		// Die from the signal, so that a shell ends its loop and systemd records a clean stop. PID 1 cannot, and exits.
 		flush()
@@ -187,7 +195,7 @@ func runLocked(ctx context.Context, client lock.Client, o lock.Options, maxHold 
 	if exit.code == 0 {
 		return nil
 	}
-	return exit
+	return exitError{code: exit.code}
 }
 
 func cannotRun(name, cause string, notFound bool) exitError {
@@ -292,6 +300,14 @@ func (p *lockedProgram) forwardSignals(stop func()) (finish func()) {
 		close(signals)
 		wg.Wait()
 	}
+}
+
+// report explains why the program was stopped or did not run. It writes nothing after an ordinary exit.
+func (p *lockedProgram) report(stderr io.Writer, name string, held lock.Result) {
+	if p.killed() {
+		fmt.Fprintf(stderr, "cohort: lock %s: the command was %s\n", name, killedAdvice)
+	}
+	printError(escapingWriter{logger.Errors(stderr)}, p.exit(name, held))
 }
 
 // exit returns the exit code and message for a finished lock.Hold. The program's own code counts only if it ended on its

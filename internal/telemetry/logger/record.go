@@ -36,6 +36,15 @@ func (r recordWriter) Write(record []byte) (int, error) {
 	return writeLine(r.w, record, readRecordInfo(record))
 }
 
+// Errors returns a writer for plain lines. If w is a Log or a Dispatcher, syslog and the journal get them with severity Error.
+func Errors(w io.Writer) io.Writer { return errorWriter{w} }
+
+type errorWriter struct{ w io.Writer }
+
+func (e errorWriter) Write(line []byte) (int, error) {
+	return writeLine(e.w, line, recordInfo{severity: Error})
+}
+
 var severities = map[string]Severity{"ERROR": Error, "WARN": Warning, "INFO": Info, "DEBUG": Debug}
 
 // readRecordInfo reads the time and the level, which the handlers write before the message and all other attributes.
