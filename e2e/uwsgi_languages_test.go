@@ -4,6 +4,9 @@ package e2e
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -166,6 +169,48 @@ func TestPerlAndRubyReloadUnderLoadMatchesUWSGI(t *testing.T) {
 			return fmt.Sprint(failed.Load(), " failed")
 		})
 	})
+}
+
+func TestVersionedRackPluginIsUsedOrReportedAsMissing(t *testing.T) {
+	t.Parallel()
+	testenv.RequireProgram(t, "rackup")
+	n := newWSGINode(t)
+	n.write("app.ini", "[uwsgi]\nplugin = rack_215\nrack = config.ru\nenv = PATH=%d:$(PATH)\n")
+	n.write("config.ru", "run ->(env) { [200, {}, [File.read('/proc/self/maps')[/rack\\w*_plugin/]]] }")
+
+	// This script stands for a uwsgi whose own directory of plugins is that of the test.
+	script := fmt.Sprintf("#!/bin/sh\nexec %s --plugins-dir %s \"$@\"\n", testenv.RequireProgram(t, "uwsgi"), n.dir)
+	if err := os.WriteFile(filepath.Join(n.dir, "uwsgi"), []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if out, _ := n.command("check", "app.ini"); !strings.Contains(out, "cannot load the plugin rack_215") {
+		t.Errorf("without the plugin, cohort check printed:\n%s", out)
+	}
+
+	// uwsgi derives the name of the plugin's symbol from the name of the file, or from the target of a link.
+	if err := os.Symlink("/usr/lib/uwsgi/plugins/rack_ruby31_plugin.so", filepath.Join(n.dir, "rack_215_plugin.so")); err != nil {
+		t.Fatal(err)
+	}
+	n.run("app.ini")
+	waitFor(t, n.log, "the application responds", func() bool { return n.request("/", nil) == "200 rack_ruby31_plugin" })
+}
+
+func TestRackApplicationReceivesLordVariableThatCheckSuggests(t *testing.T) {
+	t.Parallel()
+	testenv.RequireProgram(t, "rackup")
+	const ini = "[uwsgi]\nlegion = jobs 100\nrack = config.ru\n"
+	n := newWSGINode(t)
+	n.write("app.ini", ini)
+	n.write("config.ru", "run ->(env) { [200, {}, [env['IS_LORD'].to_s]] }")
+	out, _ := n.command("check", "app.ini")
+	rule := regexp.MustCompile(`route-if = .*`).FindString(out)
+	if rule == "" {
+		t.Fatalf("cohort check suggests no rule:\n%s", out)
+	}
+
+	n.write("app.ini", ini+rule+"\n")
+	n.run("app.ini")
+	waitFor(t, n.log, "the application receives the variable", func() bool { return n.request("/", nil) == "200 1" })
 }
 
 func TestRackFibersMatchUWSGI(t *testing.T) {

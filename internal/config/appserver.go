@@ -396,6 +396,13 @@ func (c *Config) ResolveAppServer(environ []string) (notices []string, err error
 		return nil, nil
 	}
 
+	if a.Language != wsgi.Python {
+		file := a.Mounts[0].File
+		if info, err := os.Stat(file); err == nil && info.IsDir() {
+			return nil, fmt.Errorf("%s: %s is a directory; name the file of the %s application", d.Where, file, a.Language)
+		}
+	}
+
 	environ = slices.Concat(environ, c.Process.Env)
 	server, err := a.FindServer(searchPath(environ))
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/internal/config/syntax"
+	"github.com/cohortd/cohort/internal/gateway/wsgi"
 	"github.com/cohortd/cohort/internal/suggest"
 )
 
@@ -37,6 +38,12 @@ func (ld *loader) classify(key string) (disposition, error) {
 
 	if _, derived := ld.macros[key]; derived || ld.parsers.appServer.passes(key) {
 		return dispositionSupported, nil
+	}
+
+	isPluginDir := key == "plugins-dir" || key == "plugin-dir"
+	if language := ld.parsers.appServer.app.Language; isPluginDir && language != wsgi.Python {
+		return dispositionIgnored, fmt.Errorf("option %q has no effect: uwsgi loads the system's plugin, and with it the system's %s; %s",
+			key, language, wsgi.OwnPluginAdvice)
 	}
 
 	k := lookupUWSGIOption(key)

@@ -25,11 +25,12 @@ const pythonOnlyNames = "callable wsgi-server virtualenv pythonpath import pyarg
 // recyclingNames are the options with which uwsgi stops a worker while the server keeps running.
 const recyclingNames = "max-requests max-worker-lifetime reload-on-rss reload-on-as cheaper"
 
-// rackPluginPattern matches a distribution's name for the rack plugin, such as rack_ruby31.
-var rackPluginPattern = regexp.MustCompile(`\brack_ruby[0-9]+\b`)
+// versionedPluginPattern matches the name of a psgi or rack plugin that was built for one interpreter, such as rack_ruby31
+// or rack_215. Its group is the unversioned name.
+var versionedPluginPattern = regexp.MustCompile(`^(psgi|rack)[_0-9]\w*(?:\.[0-9]+)*$`)
 
 // languagePluginPattern matches the name of a plugin for Perl or Ruby.
-var languagePluginPattern = regexp.MustCompile(`\b(psgi|rack|rack_ruby[0-9]+|fiber|rbthreads)\b`)
+var languagePluginPattern = regexp.MustCompile(`\b(psgi\w*|rack\w*|fiber|rbthreads)\b`)
 
 // optionLanguage returns the language that a passed option requires, if that is Perl or Ruby.
 func optionLanguage(name string) (wsgi.Language, bool) {
@@ -58,15 +59,28 @@ func (p *appServerParser) setLanguage(language wsgi.Language) error {
 	return nil
 }
 
-// selectRackPlugin records the last versioned name of the rack plugin in the plugin options, so that the application runs
-// under the Ruby that the file names.
-func (p *appServerParser) selectRackPlugin(entries []entry) {
+// selectPlugin records the last versioned name of the language's plugin in the plugin options, so that the application runs
+// under the interpreter that the file names.
+func (p *appServerParser) selectPlugin(entries []entry) {
 	for _, e := range entries {
-		name := rackPluginPattern.FindString(e.value)
-		if name != "" && !e.placeholder && p.optionsByName[e.key].name == "plugin" {
-			p.app.RackPlugin = name
+		if e.placeholder || p.optionsByName[e.key].name != "plugin" {
+			continue
+		}
+		for _, name := range splitPlugins(e.value) {
+			if match := versionedPluginPattern.FindStringSubmatch(name); match != nil && match[1] == p.app.Language.Option() {
+				p.app.Plugin = name
+			}
 		}
 	}
+}
+
+// noticeLegions adds a notice if a Perl or Ruby application runs beside a legion, of which its uwsgi is no member.
+func (p *appServerParser) noticeLegions() {
+	if len(p.config.Legions) == 0 {
+		return
+	}
+	p.notice(p.mounts[0].entry.position, "i_am_the_lord is always false in a %s application; move such work to legion-cron or "+
+		"legion-attach-daemon, or pass a request variable with route-if = lord:%s addvar:IS_LORD=1", p.app.Language, p.config.Legions[0].Name)
 }
 
 // finishLanguage completes the settings of a Perl or Ruby application, and adds a notice for each option that only
@@ -88,6 +102,7 @@ func (p *appServerParser) finishLanguage() {
 		}
 	}
 	a.Virtualenv = "" // must not be reported as missing
+	p.noticeLegions()
 
 	if !a.SharesRubyWorkers() {
 		return

@@ -38,9 +38,11 @@ func TestPerlAndRubyOptionsReachUWSGI(t *testing.T) {
 			"the Perl application will not start: a.psgi",
 		},
 		"plugins = rack_ruby31,fiber\nrack = a.ru\nasync = 9\nfiber = true": {
-			"rack: ", "--plugin rack_ruby31 --plugin fiber ", "--rack a.ru ", "async=9", "fiber=true",
+			"rack: ", "--need-plugin rack_ruby31 --plugin fiber ", "--rack a.ru ", "async=9", "fiber=true",
 		},
-		"rack = a.ru\nthreads = 2\nfiber = false": {"--plugin rack --plugin rbthreads ", " --rbthreads "},
+		"plugin = rack_215\nrack = a.ru":               {"--need-plugin rack_215 "},
+		"plugins = 0:psgi_520,rack_215\npsgi = a.psgi": {"--need-plugin psgi_520 "},
+		"rack = a.ru\nthreads = 2\nfiber = false":      {"--plugin rack --plugin rbthreads ", " --rbthreads "},
 	} {
 		got := resolveWithUWSGI(t, lines, "--psgi --perl-local-lib --rack --async --fiber --rbthreads")
 		for _, want := range wanted {
@@ -61,6 +63,14 @@ func TestPerlAndRubyMistakesAreReported(t *testing.T) {
 		{"psgi = a", "--rack", "apt install uwsgi-plugin-psgi"},
 		{"rack = a", "--psgi", "apt install uwsgi-plugin-rack-ruby3.1"},
 		{"rack = a\nplugins = rack_ruby27", "--psgi", "install the package that has rack_ruby27"},
+		{"rack = a\nplugin = rack_215", "--psgi", "cannot load the plugin rack_215"},
+		{"rack = a\nplugin = rack_plugin.so", "--rack", "without a path or file extension"},
+		{"rack = a\nplugins-dir = /opt", "--rack", `a.ini:3: option "plugins-dir" has no effect`},
+		{"plugin-dir = /opt\npsgi = a", "--psgi", "the system's Perl; to use a plugin that you built, start uwsgi with app = name=NAME,proto=uwsgi,cmd="},
+		{"psgi = a\nlegion = jobs 1", "--psgi", "a.ini:2: i_am_the_lord is always false in a Perl application"},
+		{"legion = jobs 1\nrack = a", "--rack", "route-if = lord:jobs addvar:"},
+		{"rack = /", "--rack", "a.ini:2: / is a directory"},
+		{"psgi = /", "--psgi", "a.ini:2: / is a directory"},
 		{"rack = a\nfiber = true", "--rack --fiber", "fiber requires async"},
 		{"rack = a\nthreads = 2\nmax-requests = 9", "--rack --rbthreads", "a.ini:4: max-requests aborts requests"},
 		{"rack = a\nasync = 2\nfiber = true\nreload-on-rss = 9", "--rack --fiber", "a.ini:5: reload-on-rss aborts requests"},

@@ -96,7 +96,7 @@ func (ld *loader) run() {
 		}
 	}
 
-	ld.parsers.appServer.selectRackPlugin(entries)
+	ld.parsers.appServer.selectPlugin(entries)
 	ld.parsers.appServer.hasUWSGISection = ld.readUWSGISection
 	ld.noticeDifferences(entries)
 	ld.defaultRequestLog(entries)

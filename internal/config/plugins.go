@@ -35,18 +35,26 @@ func setPlugins(e entry) error {
 	names := strings.Fields(pluginNames)
 	interpreters := strings.Fields(interpreterPlugins)
 	var errs []error
-	for name := range strings.SplitSeq(e.value, ",") {
-		name = strings.TrimSpace(name)
-		if _, after, found := strings.Cut(name, ":"); found {
-			name = after // uWSGI's MODIFIER:PLUGIN form
-		}
+	for _, name := range splitPlugins(e.value) {
 		unversioned := strings.TrimRight(name, "0123456789.")
-		if name == "" || slices.Contains(names, name) || unversioned == "python" || unversioned == "rack_ruby" {
+		if name == "" || slices.Contains(names, name) || unversioned == "python" || versionedPluginPattern.MatchString(name) {
 			continue
 		}
 		errs = append(errs, unknownPluginError(name, names, interpreters))
 	}
 	return errors.Join(errs...)
+}
+
+// splitPlugins returns the names in the value of a plugin option.
+func splitPlugins(value string) (names []string) {
+	for name := range strings.SplitSeq(value, ",") {
+		name = strings.TrimSpace(name)
+		if _, after, found := strings.Cut(name, ":"); found {
+			name = after // uWSGI's MODIFIER:PLUGIN form
+		}
+		names = append(names, name)
+	}
+	return names
 }
 
 func unknownPluginError(name string, names, interpreters []string) error {
@@ -56,7 +64,7 @@ func unknownPluginError(name string, names, interpreters []string) error {
 		return fmt.Errorf("%q %s", name, lookupUWSGIOption("lua").reason)
 	case found:
 		return fmt.Errorf("unknown plugin %q; did you mean %s?", name, suggestion)
-	case !syntax.IsName(name):
+	case !syntax.IsName(name), strings.HasSuffix(name, ".so"):
 		return errors.New("expected comma-separated plugin names, without a path or file extension")
 	}
 	return fmt.Errorf("unknown plugin %q; all cohort features are built in, so remove it", name)

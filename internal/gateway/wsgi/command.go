@@ -267,7 +267,11 @@ func (a *App) pluginArgs(s Server) []string {
 	if a.Language != Python {
 		args = nil
 		for _, p := range a.requiredPlugins() {
-			args = append(args, "--plugin", p.name)
+			option := "--plugin"
+			if p.name == a.Plugin { // a built-in plugin must not replace it, because it may have another interpreter
+				option = "--need-plugin"
+			}
+			args = append(args, option, p.name)
 		}
 	}
 

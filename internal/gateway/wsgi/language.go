@@ -36,16 +36,19 @@ type plugin struct {
 	debianPackage string
 }
 
+// OwnPluginAdvice says how to run an application with a plugin that the installed uwsgi does not find by itself.
+const OwnPluginAdvice = "to use a plugin that you built, start uwsgi with app = name=NAME,proto=uwsgi,cmd=COMMAND"
+
 // debianRackPlugin is the versioned name of the rack plugin in Debian 12.
 const debianRackPlugin = "rack_ruby31"
 
 // requiredPlugins returns the plugins of a Perl or Ruby application, in the order in which uwsgi must load them.
 func (a *App) requiredPlugins() []plugin {
 	if a.Language == Perl {
-		return []plugin{{"psgi", "psgi", "uwsgi-plugin-psgi"}}
+		return []plugin{{cmp.Or(a.Plugin, "psgi"), "psgi", "uwsgi-plugin-psgi"}}
 	}
 
-	plugins := []plugin{{cmp.Or(a.RackPlugin, "rack"), "rack", "uwsgi-plugin-rack-ruby3.1"}}
+	plugins := []plugin{{cmp.Or(a.Plugin, "rack"), "rack", "uwsgi-plugin-rack-ruby3.1"}}
 	if a.hasOption("fiber") {
 		plugins = append(plugins, plugin{"fiber", "fiber", "uwsgi-plugin-fiber"})
 	}
@@ -93,9 +96,9 @@ func (a *App) findUWSGI(path string) (Server, error) {
 		problem = fmt.Sprintf("%s cannot load the plugin %s", file, install[0].name)
 	}
 
-	if a.RackPlugin != "" && a.RackPlugin != debianRackPlugin && slices.Contains(install, required[0]) {
-		return Server{}, fmt.Errorf("%s; install the package that has %s, or name the installed Ruby in plugins, such as %s of %s",
-			problem, a.RackPlugin, debianRackPlugin, required[0].debianPackage)
+	if a.Plugin != "" && a.Plugin != debianRackPlugin && slices.Contains(install, required[0]) {
+		return Server{}, fmt.Errorf("%s; install the package that has %s, or write plugins = %s to use the system's %s instead; %s",
+			problem, a.Plugin, a.Language.Option(), a.Language, OwnPluginAdvice)
 	}
 
 	var packages []string

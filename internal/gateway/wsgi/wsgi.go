@@ -47,8 +47,8 @@ type App struct {
 	Mercy            time.Duration // time to finish requests after the stop signal
 	SocketTimeout    time.Duration // max time for which the gateway lets a client pause; uWSGI only
 
-	Harakiri   time.Duration // max time of a request; Perl and Ruby only
-	RackPlugin string        // a distribution's name for the rack plugin; empty means "rack"
+	Harakiri time.Duration // max time of a request; Perl and Ruby only
+	Plugin   string        // versioned name of the psgi or rack plugin; empty means the unversioned one
 
 	Options []Option // in the order of the configuration
 
