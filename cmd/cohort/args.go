@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,6 +19,9 @@ func commandGroup(cmd *cobra.Command) *cobra.Command {
 		}
 		cmd.SuggestionsMinimumDistance = 2
 		text := fmt.Sprintf("unknown command \"%s %s\"", cmd.CommandPath(), args[0])
+		if !cmd.HasParent() && (args[0] == "start" || isConfigFileName(args[0])) {
+			return usageError{fmt.Errorf("%s; %s", text, runAdvice)}
+		}
 		if like := cmd.SuggestionsFor(args[0]); len(like) > 0 {
 			return usageError{fmt.Errorf("%s: did you mean %s?", text, strings.Join(like, " or "))}
 		}
@@ -26,6 +30,23 @@ func commandGroup(cmd *cobra.Command) *cobra.Command {
 
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	return cmd
+}
+
+// runAdvice is for a command line that was probably meant to start a node.
+const runAdvice = "to start a node, use cohort run FILE.ini [--option value ...]"
+
+// isConfigFileName reports whether arg has the form FILE or FILE:SECTION, with the extension of a configuration file.
+func isConfigFileName(arg string) bool {
+	file, _, _ := strings.Cut(arg, ":")
+	return slices.Contains([]string{".ini", ".yaml", ".yml", ".json", ".xml"}, filepath.Ext(file))
+}
+
+// flagError adds advice to an error in the flags of cmd. Without a subcommand, the flag is probably an option of a node.
+func flagError(cmd *cobra.Command, err error) error {
+	if !cmd.HasParent() {
+		return usageError{fmt.Errorf("%w; %s, or see cohort --help", err, runAdvice)}
+	}
+	return usageError{fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())}
 }
 
 // exactArgs requires n positional arguments. Its error shows the usage line.

@@ -130,9 +130,7 @@ under /usr/share/doc/cohort.`,
 	).Replace(root.UsageTemplate()))
 
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
-	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return usageError{fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())}
-	})
+	root.SetFlagErrorFunc(flagError)
 	c := &cli{service: defaultService(voterService, gatewayService)}
 	root.PersistentFlags().StringVar(&c.data, "data",
 		"", "data `directory` of the node (default: $COHORT_DATA, the only one under ./cohort-data, or that of the service)")

@@ -86,7 +86,7 @@ func (p *clusterParser) options() []option {
 			help:        "voter|client: a client stores the Raft logs like a voter, but does not vote",
 			group:       groupCluster,
 			defaultText: "voter",
-			set:         setChoice(&c.Cluster.Client, "voter", "client"),
+			set:         p.setRole,
 		},
 		{
 			name: "cluster-reap",
@@ -200,4 +200,11 @@ func (p *clusterParser) checkConsistency() {
 		p.notice(p.seen["cluster-expect"], "cluster-expect = 2: if either node fails, there is no lord and no write can commit; "+
 			"add a third node, which may have valor 0")
 	}
+}
+
+func (p *clusterParser) setRole(e entry) error {
+	if e.value == "gateway" {
+		return fmt.Errorf("%q must be voter or client; did you mean client, which is the role of a gateway node?", e.value)
+	}
+	return setChoice(&p.config.Cluster.Client, "voter", "client")(e)
 }
