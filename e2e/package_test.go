@@ -251,12 +251,22 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 		}
 
 		expectFiles(t, files, "-rw-r--r-- root/root /usr/share/zsh/vendor-completions/_cohort", "-rw-r--r-- root/root /usr/share/doc/cohort/copyright",
-			"-rw-r--r-- root/root /usr/share/doc/cohort/"+notices)
+			"-rw-r--r-- root/root /usr/share/doc/cohort/"+notices, "-rw-r--r-- root/root /usr/share/lintian/overrides/cohort")
 		control := t.TempDir()
 		packagingOutput(t, dist, "dpkg-deb", "--control", deb, control)
 		for name, source := range map[string]string{"preinst": "preinstall", "postinst": "postinstall", "prerm": "preremove", "postrm": "postremove"} {
 			packagingOutput(t, "../packaging", "cmp", source+".sh", filepath.Join(control, name))
 		}
+	})
+
+	t.Run("lintian", func(t *testing.T) {
+		report := packagingOutput(t, dist, "lintian", "--fail-on", "none", "--no-override", deb)
+		got := regexp.MustCompile(`(?m)^E: .*`).FindAllString(report, -1)
+		if want := []string{"E: cohort: statically-linked-binary [usr/bin/cohort]"}; !slices.Equal(got, want) {
+			t.Errorf("without overrides, lintian reports %q, want %q", got, want)
+		}
+		packagingOutput(t, dist, "lintian", "--fail-on", "error", deb)
+		packagingOutput(t, root, "grep", "^Copyright: .* The cohort Authors$", "usr/share/doc/cohort/copyright")
 	})
 
 	t.Run("rpm", func(t *testing.T) {

@@ -56,6 +56,7 @@ for tier in "$@"; do
 		[ -e /usr/lib/"$(uname -m)"-linux-gnu/gssntlmssp/gssntlmssp.so ] || need="$need gss-ntlmssp"
 		want systemd-analyze systemd
 		want rpm rpm
+		want lintian lintian
 		want man man-db
 		want shellcheck shellcheck
 		want strace strace
