@@ -14,9 +14,10 @@ COPY . .
 RUN CGO_ENABLED=0 go build -trimpath -ldflags "-s -w -X main.version=${VERSION}" -o /cohort ./cmd/cohort
 RUN bash packaging/notices.sh "$(go env GOARCH)" >THIRD-PARTY-NOTICES
 
-# Your scheduler's image, with the static cohort binary added.
+# Your scheduler's image, with the static cohort binary and its licenses added.
 FROM ${SCHEDULER_IMAGE} AS scheduler
 COPY --from=build /cohort /usr/local/bin/cohort
+COPY --from=build /src/LICENSE /src/THIRD-PARTY-NOTICES /usr/share/doc/cohort/
 
 # A node: cohort with a shell and the example daemon, memcached.
 FROM debian:bookworm-slim

@@ -109,6 +109,8 @@ func TestComposeQuickStart(t *testing.T) {
 		}
 	}
 
+	c.must("exec", "-T", "scheduler1", "cat", "/usr/share/doc/cohort/LICENSE", "/usr/share/doc/cohort/THIRD-PARTY-NOTICES")
+
 	if got, want := c.shell(steps[1]), strings.Repeat("200 ", 10)+"429 429 "; got != want {
 		t.Errorf("the flood got %q, want %q", got, want)
 	}

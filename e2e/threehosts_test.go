@@ -111,6 +111,10 @@ func TestThreeHosts(t *testing.T) {
 		h.sh(t, "sed -i 's/^https/; https/' config/cohort.ini; docker exec shop-cohort cohort reload")
 	})
 
+	t.Run("the scheduler's image has the licenses", func(t *testing.T) {
+		c.settle(t).sh(t, "docker exec shop-scheduler cat /usr/share/doc/cohort/LICENSE /usr/share/doc/cohort/THIRD-PARTY-NOTICES")
+	})
+
 	t.Run("cohort lock is PID 1 without privileges", func(t *testing.T) {
 		h := c.settle(t)
 		got := h.sh(t, "docker exec shop-scheduler cat /proc/1/cmdline /proc/1/status")
