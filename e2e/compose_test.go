@@ -111,9 +111,11 @@ func TestComposeQuickStart(t *testing.T) {
 
 	c.must("exec", "-T", "scheduler1", "cat", "/usr/share/doc/cohort/LICENSE", "/usr/share/doc/cohort/THIRD-PARTY-NOTICES")
 
-	if got, want := c.shell(steps[1]), strings.Repeat("200 ", 10)+"429 429 "; got != want {
-		t.Errorf("the flood got %q, want %q", got, want)
+	flood := c.shell(steps[1])
+	if want := strings.Repeat("200 ", 10) + "429 429 "; flood != want {
+		t.Errorf("the flood got %q, want %q", flood, want)
 	}
+	c.checkReadmeOutput(0, flood)
 
 	c.checkSchedulerMoves(steps[2])
 
@@ -151,6 +153,22 @@ func TestComposeQuickStart(t *testing.T) {
 	}
 }
 
+// checkReadmeOutput checks that out has each line of the README's text block with the given index. Node names, durations and
+// the widths of columns may differ.
+func (c *composeProject) checkReadmeOutput(index int, out string) {
+	varying := regexp.MustCompile(`\b(n\d|[\d.]+m?s)\b`)
+	normalize := func(text string) string {
+		return strings.Join(strings.Fields(varying.ReplaceAllString(text, "*")), " ")
+	}
+
+	blocks := regexp.MustCompile("(?s)```text\n(.*?)```").FindAllStringSubmatch(readPage(c.t, "README.md"), -1)
+	for line := range strings.Lines(blocks[index][1]) {
+		if line != "...\n" && !strings.Contains(normalize(out), normalize(line)) {
+			c.t.Errorf("the README shows %q, but the output is:\n%s", line, out)
+		}
+	}
+}
+
 // checkSchedulerMoves runs the README's failover, and compares its output with the processes in the containers.
 func (c *composeProject) checkSchedulerMoves(script string) {
 	before := c.schedulers("echo the scheduler")
@@ -160,6 +178,8 @@ func (c *composeProject) checkSchedulerMoves(script string) {
 	if len(before) != 1 || len(after) != 1 || before[0] == after[0] {
 		c.t.Fatalf("the scheduler ran beside %v and then beside %v, want two different nodes", before, after)
 	}
+
+	c.checkReadmeOutput(1, out)
 
 	survivor := nodesExcept(before[0])[0]
 	for _, want := range []string{
