@@ -294,6 +294,21 @@ func TestLockReportsLossWhenCommandStops(t *testing.T) {
 	}
 }
 
+func TestLockSurvivesExitOfStderrReader(t *testing.T) {
+	c := startLockNodes(t, 1)
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.Close()
+	defer w.Close()
+
+	l := c.nodes[0].appCommand(binary, "lock", "x", "--max-hold", "1s", "--", "sleep", "60")
+	l.Stderr = w
+	l.start().expect(124, "")
+	c.nodes[0].lockScript("x --timeout 2s", "true").expect(0, "") // the lease would last longer
+}
+
 func TestLockKillsDescendantsBeforeNextHolder(t *testing.T) {
 	for name, test := range map[string]struct {
 		end     func(c *testCluster, pid int)

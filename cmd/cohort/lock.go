@@ -143,6 +143,8 @@ func runLocked(ctx context.Context, client lock.Client, o lock.Options, maxHold 
 		return err
 	}
 
+	catchSIGPIPE() // a message must not prevent the release
+
 	stderr := logger.Stderr(logger.Warning, nil) // a stalled reader of stderr must not delay a renewal or a kill
 	flush := sync.OnceValue(stderr.Close)
 	defer flush()

@@ -41,11 +41,12 @@ type signalQueueKey struct{}
 func watchControlSignals(ctx context.Context) context.Context {
 	queue := make(signalQueue, 8)
 	signal.Notify(queue, controlSignals()...)
-	// Catch SIGPIPE so that the process survives when the reader of its stderr exits. Child processes would inherit
-	// signal.Ignore.
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	catchSIGPIPE()
 	return context.WithValue(ctx, signalQueueKey{}, queue)
 }
+
+// catchSIGPIPE lets the process survive when the reader of its stderr exits. Child processes would inherit signal.Ignore.
+func catchSIGPIPE() { signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) }
 
 // stopBeforeExec returns the unhandled signals, deduplicated as in the kernel's pending set, for handoff to the new
 // binary. Later control signals are ignored until the new binary watches them.
