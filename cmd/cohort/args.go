@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -8,6 +9,9 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/cohortd/cohort/internal/config"
 )
 
 // commandGroup configures cmd as a container for subcommands. Without arguments it prints help. An unknown subcommand
@@ -19,7 +23,8 @@ func commandGroup(cmd *cobra.Command) *cobra.Command {
 		}
 		cmd.SuggestionsMinimumDistance = 2
 		text := fmt.Sprintf("unknown command \"%s %s\"", cmd.CommandPath(), args[0])
-		if !cmd.HasParent() && (args[0] == "start" || isConfigFileName(args[0])) {
+		meansRun := args[0] == "start" || args[0] == "serve" || isConfigFileName(args[0])
+		if meansRun && !cmd.HasParent() {
 			return usageError{fmt.Errorf("%s; %s", text, runAdvice)}
 		}
 		if like := cmd.SuggestionsFor(args[0]); len(like) > 0 {
@@ -41,12 +46,17 @@ func isConfigFileName(arg string) bool {
 	return slices.Contains([]string{".ini", ".yaml", ".yml", ".json", ".xml"}, filepath.Ext(file))
 }
 
-// flagError adds advice to an error in the flags of cmd. Without a subcommand, the flag is probably an option of a node.
+// flagError adds advice to an error in the flags of cmd.
 func flagError(cmd *cobra.Command, err error) error {
-	if !cmd.HasParent() {
-		return usageError{fmt.Errorf("%w; %s, or see cohort --help", err, runAdvice)}
+	unknown, isUnknown := errors.AsType[*pflag.NotExistError](err)
+	if isUnknown && !cmd.HasParent() && isNodeOption(unknown.GetSpecifiedName()) {
+		return usageError{fmt.Errorf("%w; %s", err, runAdvice)}
 	}
 	return usageError{fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())}
+}
+
+func isNodeOption(name string) bool {
+	return slices.ContainsFunc(config.Options(), func(o config.Option) bool { return o.Name == name || slices.Contains(o.Aliases, name) })
 }
 
 // exactArgs requires n positional arguments. Its error shows the usage line.
