@@ -27,7 +27,7 @@ const recyclingNames = "max-requests max-worker-lifetime reload-on-rss reload-on
 
 // versionedPluginPattern matches the name of a psgi or rack plugin that was built for one interpreter, such as rack_ruby31
 // or rack_215. Its group is the unversioned name.
-var versionedPluginPattern = regexp.MustCompile(`^(psgi|rack)[_0-9]\w*(?:\.[0-9]+)*$`)
+var versionedPluginPattern = regexp.MustCompile(`^(psgi|rack)[-_0-9][-\w]*(?:\.[0-9]+)*$`)
 
 // languagePluginPattern matches the name of a plugin for Perl or Ruby.
 var languagePluginPattern = regexp.MustCompile(`\b(psgi\w*|rack\w*|fiber|rbthreads)\b`)

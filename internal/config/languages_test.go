@@ -41,7 +41,7 @@ func TestPerlAndRubyOptionsReachUWSGI(t *testing.T) {
 			"rack: ", "--need-plugin rack_ruby31 --plugin fiber ", "--rack a.ru ", "async=9", "fiber=true",
 		},
 		"plugin = rack_215\nrack = a.ru":               {"--need-plugin rack_215 "},
-		"plugins = 0:psgi_520,rack_215\npsgi = a.psgi": {"--need-plugin psgi_520 "},
+		"plugins = 0:psgi_520,rack-215\npsgi = a.psgi": {"--need-plugin psgi_520 "},
 		"rack = a.ru\nthreads = 2\nfiber = false":      {"--plugin rack --plugin rbthreads ", " --rbthreads "},
 	} {
 		got := resolveWithUWSGI(t, lines, "--psgi --perl-local-lib --rack --async --fiber --rbthreads")
