@@ -54,7 +54,7 @@ func TestDashboardWithThirtyNodesInBrowser(t *testing.T) {
 		p.kill()
 	}
 
-	b.await("[data-health=healthy] [data-notice=clients-down]", "n5, n12 and n29")
+	b.await("[data-health=healthy] [data-notice=clients-down]", "n5, n12, n29")
 	b.await(`[data-clients="24"]`, "24 clients")
 	if lanes := b.page.MustElements(".lane-name"); len(lanes) != 3 {
 		t.Errorf("the legion has %d lanes, want one for each voter", len(lanes))
