@@ -1,11 +1,13 @@
 package node
 
 import (
+	"net/http"
 	"testing"
 	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/router"
 )
 
 func withPolicyCaches(b *simMachine) {
@@ -42,6 +44,26 @@ func TestReadProtectsItemFromEviction(t *testing.T) {
 			if a, b := writer.cacheOp("exists", tt.cache, "a"), writer.cacheOp("exists", tt.cache, "b"); !a.Found || b.Found {
 				w.t.Errorf("cache %s, read on %s: a exists: %v, b exists: %v; want only a", tt.cache, tt.reader.name, a.Found, b.Found)
 			}
+		}
+	})
+}
+
+// The leader confirms the definition of a cache before the replica of the node that sent it has applied it.
+func TestLocalReadOfNewCacheSucceedsAsSoonAsNodeIsReady(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.startReady(3)
+		for i := 4; i < 10; i++ { // the order of events varies
+			b := w.add(i, asGateway)
+			b.cfg.Caches = []cache.Spec{{Name: b.name, Items: 10}}
+			b.cfg.Rules = []router.Rule{
+				{Chain: "route", Kind: router.KindRun, Action: "cache:key=k,read=local"},
+				{Chain: "route", Kind: router.KindRun, Action: "return:200"},
+			}
+			b.disk.setLatency(200 * time.Millisecond)
+
+			b.start()
+			w.wantReadyz(10*time.Second, b, http.StatusOK, "")
+			b.wantStatuses("/", "200")
 		}
 	})
 }
