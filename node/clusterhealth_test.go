@@ -122,6 +122,35 @@ func TestClusterHealthLogsDownNodeOnceAcrossReload(t *testing.T) {
 	})
 }
 
+// Each change of the leader restarts the time after which a voter counts as not replicating.
+func TestDrainWaitsForVoterWhoseReportIsOverdue(t *testing.T) {
+	for name, recovers := range map[string]bool{"fault lasts": false, "fault ends": true} {
+		t.Run(name, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				n1, n2, faulty := w.startLedByFirst()
+				w.awaitHealthy(1)
+				for _, b := range []*simMachine{n1, n2} {
+					w.net.DropTCP(b.name, faulty.name)
+					w.net.DropTCP(faulty.name, b.name)
+				}
+				time.Sleep(3 * time.Second)
+				w.makeLeader("control", n2)
+				w.makeLeader("cache", n2)
+				if recovers {
+					time.AfterFunc(200*time.Millisecond, w.net.Heal)
+				}
+
+				_, err := n1.running().checkAndDrain(w.t.Context(), true, api.DrainOptions{})
+				if !recovers {
+					wantAPIError(t, err, api.Conflict, "would lose the quorum")
+				} else if err != nil {
+					t.Errorf("drain: %v", err)
+				}
+			})
+		})
+	}
+}
+
 func TestClusterHealthShowsLegionOnNodeThatIsNotMember(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.legion.Quorum = 2

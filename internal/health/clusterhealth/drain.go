@@ -9,11 +9,21 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // CheckDrain applies the function [CheckDrain] to the current health. Before it refuses, it waits for the next report of
 // every node if a problem is new, because that problem may come from reports that predate the latest election.
+//
+// A voter first waits for up to 8 s while the report of another voter is overdue, until it arrives or that voter counts as
+// faulty. A new leader needs several seconds to detect a fault that the previous one knew.
 func (m *Monitor) CheckDrain(ctx context.Context, id string) error {
+	for start := time.Now(); awaitsVoterReport(m.Current(), id) && time.Since(start) < silentAfter; {
+		if !clock.Sleep(ctx, reportInterval/10) {
+			return api.Errorf(api.Conflict, "not drained: another voter has stopped reporting its health; try again, or use --force")
+		}
+	}
+
 	for start := time.Now(); ; time.Sleep(reportInterval / 10) {
 		h := m.Current()
 		err := CheckDrain(h, id)
@@ -22,6 +32,17 @@ func (m *Monitor) CheckDrain(ctx context.Context, id string) error {
 			return err
 		}
 	}
+}
+
+// awaitsVoterReport reports whether id is a voter, and another voter counts as working although its report is overdue.
+func awaitsVoterReport(h api.Health, id string) bool {
+	if self, _ := h.Node(id); self.Role != "voter" {
+		return false
+	}
+	return slices.ContainsFunc(h.Nodes, func(n api.NodeHealth) bool {
+		overdue := n.LastContact != nil && *n.LastContact > currentFor
+		return overdue && n.Role == "voter" && n.State == api.NodeOK
+	})
 }
 
 // CheckDrain returns an error if the cluster is degraded and would lose a quorum if the node id stopped. A healthy
