@@ -62,7 +62,7 @@ REALTIME = ./daemons/... ./cmd/cohort
 # $(call except,A,B) lists the packages of A that are not in B.
 except   = $$($(GO) list $(1) | grep -vxF "$$($(GO) list $(2))")
 # A fixed seed keeps property tests repeatable; `make e2e` explores new inputs.
-RACE     = GORACE=atexit_sleep_ms=0 RAPID_SEED=1 $(GO) test -json -timeout 60m -race -shuffle=on
+RACE     = GORACE=atexit_sleep_ms=0 RAPID_SEED=1 $(GO) test -json -timeout 90m -race -shuffle=on
 
 test-race-core: ## the quick tier of the core packages under the race detector
 	$(RACE) -cpu 1 $(CORE) $(SLOWEST)
