@@ -2,8 +2,10 @@ package gateway
 
 import (
 	"errors"
+	"math"
 	"net"
 	"slices"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -12,45 +14,62 @@ import (
 // acceptQueueTimeout limits the wait for the accept loops at shutdown.
 const acceptQueueTimeout = time.Second
 
-// emptyAcceptQueues stops new TCP connections, and waits until the queued ones are accepted. Closing a listener resets those,
-// and their clients cannot know that the request was not processed. A client whose SYN is dropped meanwhile sends it again,
-// and is refused. The listeners are in Config order, and must be closed afterwards.
+// emptyAcceptQueues refuses new TCP connections, and waits until the queued ones are accepted. Closing a listener resets those,
+// and their clients cannot know that the request was not processed. The listeners are in Config order, and must be closed
+// at once afterwards, because a listener that cannot refuse connections continues to queue them.
 func (g *Gateway) emptyAcceptQueues(listeners []net.Listener) {
-	var stopped []*net.TCPListener
+	var closing []syscall.Conn
 	for i, l := range listeners {
-		tcp, ok := l.(*net.TCPListener)
+		socket, ok := l.(syscall.Conn)
 		outlivesNode := g.cfg.Listen[i].isActivated()
-		if ok && !outlivesNode && dropSYN(tcp) == nil {
-			stopped = append(stopped, tcp)
+		if !ok || outlivesNode {
+			continue
+		}
+		closing = append(closing, socket)
+
+		if tcp, ok := l.(*net.TCPListener); ok {
+			if err := refuseConnections(tcp); err != nil {
+				g.log.Info("cannot refuse new connections; one that arrives while the listener closes is reset", "addr", l.Addr(), "err", err)
+			}
 		}
 	}
 
-	for start := time.Now(); len(stopped) > 0 && time.Since(start) < acceptQueueTimeout; {
+	for start := time.Now(); len(closing) > 0 && time.Since(start) < acceptQueueTimeout; {
 		time.Sleep(drainPollInterval) // also lets a handshake on the local network end
-		stopped = slices.DeleteFunc(stopped, func(l *net.TCPListener) bool { return acceptQueueOf(l).Waiting == 0 })
+		if !slices.ContainsFunc(closing, hasQueuedConnection) {
+			return
+		}
 	}
 }
 
-// dropSYN attaches a socket filter that drops segments with the SYN flag; see SO_ATTACH_FILTER in socket(7).
-func dropSYN(l *net.TCPListener) error {
-	const flagsOffset, flagSYN = 13, 0x02 // in the TCP header (RFC 9293, section 3.1)
-	const keep, drop = ^uint32(0), 0
-	program := []unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: flagsOffset},
-		{Code: unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K, K: flagSYN, Jt: 1},
-		{Code: unix.BPF_RET | unix.BPF_K, K: keep},
-		{Code: unix.BPF_RET | unix.BPF_K, K: drop},
-	}
+// refuseConnections binds a listener to an interface that does not exist, so that no further SYN reaches it. Queued connections
+// and handshakes in progress are unaffected. Unlike a socket filter, this needs no capability, since Linux 5.7. See
+// SO_BINDTODEVICE in socket(7), and docs/decisions/0136-refuse-connections-before-closing.md.
+func refuseConnections(l *net.TCPListener) error {
+	const missingInterface = math.MaxInt32
 
 	raw, err := l.SyscallConn()
 	if err != nil {
 		return err
 	}
 
-	var attachErr error
+	var bindErr error
 	err = raw.Control(func(fd uintptr) {
-		filter := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
-		attachErr = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &filter)
+		bindErr = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_BINDTOIFINDEX, missingInterface)
 	})
-	return errors.Join(err, attachErr)
+	return errors.Join(err, bindErr)
+}
+
+// hasQueuedConnection reports whether a TCP or Unix listener has a connection that has not been accepted.
+func hasQueuedConnection(l syscall.Conn) (queued bool) {
+	raw, err := l.SyscallConn()
+	if err != nil {
+		return false
+	}
+
+	_ = raw.Control(func(fd uintptr) { // a closed listener has no queue
+		ready, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+		queued = ready > 0 || err == unix.EINTR
+	})
+	return queued
 }

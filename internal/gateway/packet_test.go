@@ -20,6 +20,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
 	"github.com/cohortd/cohort/internal/gateway/static"
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
+	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -155,7 +156,8 @@ func rawRequestEOF(t *testing.T, addr, text string) string {
 func TestUnixSocketGetsConfiguredModeAndOwner(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	cfg := Config{Listen: []ListenerConfig{{Addr: path, Protocol: ProtocolUWSGI}}, SocketMode: 0o620, SocketOwner: &Owner{-1, os.Getgid()}}
-	if os.Getuid() == 0 {
+	canChown := testenv.CanChown(t)
+	if canChown {
 		cfg.SocketOwner = &Owner{65534, 7}
 	}
 
@@ -164,7 +166,7 @@ func TestUnixSocketGetsConfiguredModeAndOwner(t *testing.T) {
 	if err != nil || info.Mode().Perm() != 0o620 {
 		t.Fatalf("the socket is %v, %v, want mode 620", info, err)
 	}
-	if owner := info.Sys().(*syscall.Stat_t); int(owner.Gid) != cfg.SocketOwner.GID || os.Getuid() == 0 && owner.Uid != 65534 {
+	if owner := info.Sys().(*syscall.Stat_t); int(owner.Gid) != cfg.SocketOwner.GID || (canChown && owner.Uid != 65534) {
 		t.Errorf("the socket belongs to %d:%d, want %+v", owner.Uid, owner.Gid, cfg.SocketOwner)
 	}
 
