@@ -111,11 +111,20 @@ test-all: ## every part; continues after a failure and lists the failed parts
 tools: ## the Debian packages for the integration tests (as root)
 	sh e2e/tools.sh integration site
 
+# The tests that the tag "long" adds or changes. The other tiers run the rest.
+LONG_TESTS = TestAtomicLimitIsExact TestCohortRowsShowNoOverlap TestCounterIsLinearizableUnderLeaderFaults \
+	TestFailingLordHookYieldsToNextNode TestFailoverTimeAfterKill TestForgedAndReplayedPacketsHaveNoEffect \
+	TestFullDiskStopsOnlyThatNode TestKeepalivedUnderTheSameFaults TestLimiterExampleMatchesUWSGI \
+	TestLoginBurstDoesNotDelayOtherRequests TestLoginsDoNotLeakMemory TestLordFaultsNeverOverlapEpochs \
+	TestLordKilledDuringHook TestLordSurvivesCPUAndDiskLoad TestOrdinaryLoadsFailNoRequest/slow_uploads \
+	TestSlowLordHookKeepsLease TestStreamingFiltersUseConstantMemory TestUWSGISplitBrainScenarios
+
 e2e: tools ## the long fault tests
 	sh e2e/tools.sh bench
-	$(GO) test -count=1 -p 1 -json -timeout 120m -tags "integration simulation long" ./e2e/... ./internal/gateway/actions/transform ./internal/auth/spnego $(SLOWEST)
+	$(GO) test -count=1 -p 1 -json -timeout 120m -tags "integration simulation long" -run "$$(echo $(LONG_TESTS) | tr ' ' '|')" \
+		./e2e ./e2e/peers ./internal/gateway/actions/transform ./internal/auth/spnego $(SLOWEST)
 	$(GO) test -count=1 -timeout 30m -tags simulation -run 'Simulation$$|LordStability' ./legion -v -sim.seeds=20000 -sim.hours=6
-	$(GO) test -count=1 -timeout 15m -tags simulation -run 'UnderRandomFaults|Quiet' ./node -v -seeds=50 -quiet=2h
+	$(GO) test -count=1 -timeout 15m -tags simulation -run TestQuietClusterLogsNothing ./node -v -quiet=2h
 	$(GO) test -count=1 -timeout 5m -run UnderChaos ./cachefsm -v -chaos.seeds=200
 	RAPID_CHECKS=1000 $(GO) test -count=1 -timeout 15m $$(grep -rl pgregory.net/rapid --include=*_test.go . | xargs dirname | sort -u)
 

@@ -32,7 +32,7 @@ route-run = return:200
 // values must respect real-time order.
 func TestCounterIsLinearizableUnderLeaderFaults(t *testing.T) {
 	total, callers, faults := 20_000, 256, []func(*counterWorkload){(*counterWorkload).killLeader}
-	if long {
+	if isLong(t) {
 		total, faults = 100_000, []func(*counterWorkload){(*counterWorkload).killLeader, (*counterWorkload).pauseLeader, (*counterWorkload).killLeader}
 	}
 	c := newTestCluster(t, 3, counterConfig, nil)

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testenv/cgroup"
 )
 
 // stalledStreams returns the start of an HTTP/2 connection with a zero window and n requests. Each request repeats an
@@ -72,7 +73,7 @@ func TestUnfinishedRequestsUseBoundedMemory(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			addr := testenv.FreeAddr(t)
-			cgroup := newMemoryCgroup(t, smallNodeMemory)
+			memory := cgroup.New(t, smallNodeMemory)
 			c := newTestCluster(t, 1, "[cohort]\ndisable-logging = true\nmax-vars = 10000\nhttps = "+addr+","+cert+","+key+`
 route = ^/refused return:403
 route = ^/ file:filename=%dlarge
@@ -81,7 +82,7 @@ route = ^/ file:filename=%dlarge
 			const size = 100_000
 			writeFile(t, c.dir+"/large", strings.Repeat("x", size))
 			c.nodes[0].http = "" // the option would replace the listener of the file
-			c.nodes[0].wrapper = cgroup.wrapper()
+			c.nodes[0].wrapper = memory.Wrapper()
 			c.startAll()
 
 			waitUntil(t, "the listener responds", func() bool { return strings.Contains(exchangeLine(addr, "GET / HTTP/1.0\r\n\r\n"), "400 Bad Request") })

@@ -48,7 +48,7 @@ var manyChildrenMu sync.Mutex
 
 func newFaultCluster(t *testing.T, s clusterSetup) *faultCluster {
 	t.Helper()
-	if long && s.manyChildren {
+	if s.manyChildren && isLong(t) {
 		manyChildrenMu.Lock()
 		t.Cleanup(manyChildrenMu.Unlock)
 	}
@@ -97,7 +97,7 @@ func newFaultCluster(t *testing.T, s clusterSetup) *faultCluster {
 // writeConfig writes the configuration file and computes the expected heartbeats.
 func (f *faultCluster) writeConfig(s clusterSetup) {
 	children := 20
-	if long && s.manyChildren {
+	if s.manyChildren && isLong(f.t) {
 		children = 200
 	}
 	if s.run == nil && s.want == nil {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/cohortd/cohort/e2e/heartbeat"
 	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testenv/cgroup"
 )
 
 // faultScenario describes a fault that is injected into the lord, n1, and the expected outcome.
@@ -94,7 +95,7 @@ func runFaultScenarios(t *testing.T, all []faultScenario) {
 
 	for _, x := range all {
 		t.Run(x.name, func(t *testing.T) {
-			if !x.short && !long {
+			if !x.short && !isLong(t) {
 				t.Skip("long test; run make e2e")
 			}
 			t.Parallel()
@@ -146,7 +147,7 @@ func (s faultScenario) run(t *testing.T) string {
 	switch {
 	case heal == nil:
 		duration = 0
-	case long:
+	case isLong(t):
 	case start > 0:
 		duration = start - at + 2*time.Second
 	default:
@@ -308,20 +309,11 @@ func (f *faultCluster) putLordInCgroup(kind string) {
 		if err := os.Mkdir(group, 0o755); err != nil {
 			testenv.SkipOrFail(f.t, fmt.Sprintf("cannot create a cgroup: %v", err))
 		}
-		f.t.Cleanup(func() { removeCgroup(group) })
+		f.t.Cleanup(func() { cgroup.Remove(group) })
 		f.nodes[0].cgroup = group
 		return
 	}
-	testenv.SkipOrFail(f.t, "no "+kind+" hierarchy is mounted here")
-}
-
-// removeCgroup removes a cgroup and its descendants.
-func removeCgroup(dir string) {
-	below, _ := filepath.Glob(dir + "/*/cgroup.procs")
-	for _, path := range below {
-		removeCgroup(filepath.Dir(path))
-	}
-	_ = os.Remove(dir) // fails if processes remain, which the test has already reported
+	f.t.Skip("no " + kind + " hierarchy is mounted here") // also in CI, because a host may have only one version of cgroups
 }
 
 func freezeCgroup(file, on, off string) func(f *faultCluster) func() {

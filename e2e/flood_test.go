@@ -23,6 +23,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testenv/cgroup"
 )
 
 const floodedNodeMemory = 512 << 20
@@ -40,7 +41,7 @@ http-to = %s
 // floodCluster has three nodes, each in its own memory cgroup and on one core. The first is the lord, and has its core to itself.
 type floodCluster struct {
 	*testCluster
-	cgroups   []memoryCgroup
+	cgroups   []cgroup.Group
 	listeners []map[string]string // the addresses of each node, by option
 	daemon    clusterProcess
 }
@@ -51,7 +52,7 @@ func startFloodCluster(t *testing.T, program, service string) *floodCluster {
 	t.Helper()
 	taskset := testenv.RequireProgram(t, "taskset")
 	g := newLoadTestGateway(t, loadTestSetup{memory: floodedNodeMemory}) // its certificate has an RSA key
-	c := &floodCluster{cgroups: []memoryCgroup{g.cgroup, newMemoryCgroup(t, floodedNodeMemory), newMemoryCgroup(t, floodedNodeMemory)}}
+	c := &floodCluster{cgroups: []cgroup.Group{g.cgroup, cgroup.New(t, floodedNodeMemory), cgroup.New(t, floodedNodeMemory)}}
 
 	_, appPort, _ := net.SplitHostPort(g.app.addr)
 	c.testCluster = newTestCluster(t, 3, "", nil)
@@ -82,7 +83,7 @@ func startFloodCluster(t *testing.T, program, service string) *floodCluster {
 		p.http = ""
 		p.binary = program
 		core := cores[min(i, len(cores)-1)]
-		p.wrapper = append(c.cgroups[i].wrapper(), taskset, "-c", fmt.Sprint(core), "env", "-u", "GOGC", "TMPDIR="+g.dir)
+		p.wrapper = append(c.cgroups[i].Wrapper(), taskset, "-c", fmt.Sprint(core), "env", "-u", "GOGC", "TMPDIR="+g.dir)
 	}
 
 	c.startAll()
@@ -148,7 +149,7 @@ func (c *floodCluster) withstand(f flood, sources int, targets []int, during fun
 	floods.Wait()
 
 	for i, p := range c.nodes {
-		c.cgroups[i].expectNoOOMKill(c.t)
+		c.cgroups[i].ExpectNoOOMKill(c.t)
 		if !p.running() {
 			c.t.Fatalf("%s has exited", p.name)
 		}

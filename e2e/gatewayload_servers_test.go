@@ -23,6 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testenv/cgroup"
 	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
@@ -130,7 +131,7 @@ type loadTestGateway struct {
 	addr   string
 	pid    int
 	memory int64
-	cgroup memoryCgroup
+	cgroup cgroup.Group
 	app    *loadTestApp
 	dir    string // on disk; holds the static image and the WSGI application
 
@@ -153,7 +154,7 @@ func newLoadTestGateway(t *testing.T, setup loadTestSetup) *loadTestGateway {
 
 	g := &loadTestGateway{t: t, addr: testenv.FreeAddr(t), app: startLoadTestApp(t), dir: diskDir(t)}
 	g.memory = cmp.Or(setup.memory, loadTestMemory)
-	g.cgroup = newMemoryCgroup(t, g.memory)
+	g.cgroup = cgroup.New(t, g.memory)
 
 	writeFile(t, g.dir+"/static.png", string(g.app.image))
 	if err := os.CopyFS(g.dir, os.DirFS("testdata/gatewayload")); err != nil {
@@ -207,7 +208,7 @@ func startLoadTestNode(t *testing.T, setup loadTestSetup) *loadTestGateway {
 	g.node = c.nodes[0]
 	g.node.data = g.dir + "/data" // on tmpfs, the Raft log would count toward the memory limit
 	g.node.http = ""              // the option would replace the listener of the file
-	g.node.wrapper = append(g.cgroup.wrapper(), "env", "-u", "GOGC", "TMPDIR="+cmp.Or(setup.tmpdir, g.dir))
+	g.node.wrapper = append(g.cgroup.Wrapper(), "env", "-u", "GOGC", "TMPDIR="+cmp.Or(setup.tmpdir, g.dir))
 	c.startAll()
 	c.awaitReady()
 	g.pid = g.node.cmd.Process.Pid
@@ -260,7 +261,7 @@ func startLoadTestNginx(t *testing.T, setup loadTestSetup) *loadTestGateway {
 	g := newLoadTestGateway(t, setup)
 
 	run := func(ready func() bool, args ...string) (pid int) {
-		args = append(g.cgroup.wrapper(), args...)
+		args = append(g.cgroup.Wrapper(), args...)
 		cmd := exec.Command(args[0], args[1:]...)
 		cmd.Dir = g.dir
 		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -291,7 +292,7 @@ func (g *loadTestGateway) measure(load func(*loadTestGateway)) (peakMiB int) {
 	start := time.Now()
 	load(g)
 
-	g.cgroup.expectNoOOMKill(g.t)
+	g.cgroup.ExpectNoOOMKill(g.t)
 	peakMiB = peakResidentMiB(g.t, g.pid)
 	g.t.Logf("the load took %.1f s; the peak resident memory is %d MiB", time.Since(start).Seconds(), peakMiB)
 	return peakMiB
@@ -324,4 +325,16 @@ func (g *loadTestGateway) expectNoOverload() {
 			g.t.Errorf("%s is %v (present: %t), want 0", name, n, ok)
 		}
 	}
+}
+
+// peakResidentMiB returns the peak resident memory of a running process.
+func peakResidentMiB(t *testing.T, pid int) int {
+	t.Helper()
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+
+	var kiB int
+	if _, err := fmt.Sscan(procStatusField(status, "VmHWM"), &kiB); err != nil {
+		t.Fatalf("read the peak memory of process %d, which may have exited: %v", pid, err)
+	}
+	return kiB >> 10
 }

@@ -128,7 +128,7 @@ func loadSlowUploads(g *loadTestGateway) {
 	time.Sleep(2 * time.Second) // the bodies exceed what the gateway keeps in memory
 
 	g.expectAnotherClientServed()
-	if !long {
+	if !isLong(g.t) {
 		close(fast)
 	}
 	uploads.Wait()

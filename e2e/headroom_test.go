@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testenv/cgroup"
 )
 
 // These are the OOM scores of the binary from buildWithShiftedScores.
@@ -72,12 +73,12 @@ wait
 
 func TestProgramsRunOutOfMemoryAndTasksBeforeNode(t *testing.T) {
 	t.Parallel()
-	memory := newMemoryCgroup(t, 250<<20)
+	memory := cgroup.New(t, 250<<20)
 	c := newTestCluster(t, 1, headroomConfig, nil)
 	runAsServiceUser(c, unitCapabilities)
 	p := c.nodes[0]
 	buildWithShiftedScores(t, p.binary)
-	p.wrapper = slices.Concat(memory.wrapper(), []string{
+	p.wrapper = slices.Concat(memory.Wrapper(), []string{
 		testenv.RequireProgram(t, "choom"), "-n", shiftedGuardianScore, "--", testenv.RequireProgram(t, "prlimit"), "--nproc=2000",
 	}, p.wrapper)
 
@@ -156,12 +157,7 @@ func TestProgramsRunOutOfMemoryAndTasksBeforeNode(t *testing.T) {
 	}
 
 	writeFile(t, filepath.Join(c.dir, "grow.now"), "")
-	waitUntil(t, "the OOM killer has taken five processes", func() bool {
-		var kills int
-		_, count, _ := strings.Cut(read(memory.events), "\noom_kill ")
-		_, _ = fmt.Sscan(count, &kills)
-		return kills >= 5
-	})
+	waitUntil(t, "the OOM killer has taken five processes", func() bool { return memory.OOMKills(t) >= 5 })
 	run("daemons", "restart", "grow")
 
 	for _, pid := range append(guardians, p.cmd.Process.Pid) {

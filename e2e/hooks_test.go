@@ -42,7 +42,7 @@ func TestLordKilledDuringHook(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if name != "lord" && !long {
+			if name != "lord" && !isLong(t) {
 				t.Skip("long test; run make e2e")
 			}
 			t.Parallel()
@@ -145,7 +145,7 @@ func (f *faultCluster) unlordRuns() map[uint64]int {
 func TestSlowLordHookKeepsLease(t *testing.T) {
 	t.Parallel()
 	takes := 8 * time.Second // longer than a lease
-	if long {
+	if isLong(t) {
 		takes = 25 * time.Second
 	}
 
@@ -179,7 +179,7 @@ func TestSlowLordHookKeepsLease(t *testing.T) {
 // TestFailingLordHookYieldsToNextNode checks that a lord whose hook fails steps down in favor of the next node, and
 // becomes eligible again once the hook succeeds.
 func TestFailingLordHookYieldsToNextNode(t *testing.T) {
-	if !long {
+	if !isLong(t) {
 		t.Skip("long test; run make e2e")
 	}
 	t.Parallel()

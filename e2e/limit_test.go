@@ -59,7 +59,7 @@ func getStatus(addr string) int {
 func TestLimiterExampleMatchesUWSGI(t *testing.T) {
 	const window = 10 * time.Second // the example uses 30 s, which the long test keeps
 	expires := "expires=10"
-	if long {
+	if isLong(t) {
 		expires = "expires=30"
 	}
 
@@ -79,7 +79,7 @@ func TestLimiterExampleMatchesUWSGI(t *testing.T) {
 		}
 	}
 
-	if took := time.Since(start); took > window && !long {
+	if took := time.Since(start); took > window && !isLong(t) {
 		t.Fatalf("20 requests took %s, longer than the window; this machine is too slow for the test", took)
 	}
 	i := 0
@@ -87,7 +87,7 @@ func TestLimiterExampleMatchesUWSGI(t *testing.T) {
 		i++
 		return isAllowed(getStatus(c.nodes[i%3].http))
 	})
-	if waited := time.Since(start); !long && waited < window-time.Second {
+	if waited := time.Since(start); !isLong(t) && waited < window-time.Second {
 		t.Errorf("a request was allowed %s after the first, inside the window of %s", waited, window)
 	}
 }
@@ -146,7 +146,7 @@ func TestAtomicLimitIsExact(t *testing.T) {
 	c.awaitReady()
 
 	runs := 4
-	if long {
+	if isLong(t) {
 		runs = 20
 	}
 

@@ -18,7 +18,7 @@ import (
 // runs for ten minutes with the long tag and for 20 seconds otherwise.
 func TestLordSurvivesCPUAndDiskLoad(t *testing.T) {
 	during := 20 * time.Second
-	if long {
+	if isLong(t) {
 		during = 10 * time.Minute
 	}
 	c := newTestCluster(t, 3, "[cohort]\nlegion = noise 10 bf-cbc:abc\nlegion-attach-daemon = noise sleep 3600\n", nil)

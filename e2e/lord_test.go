@@ -126,7 +126,7 @@ func TestFailoverTimeAfterKill(t *testing.T) {
 	stop := c.watchEpochOverlap()
 	defer stop()
 	rounds := 2
-	if long {
+	if isLong(t) {
 		rounds = 10
 	}
 

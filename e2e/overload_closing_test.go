@@ -54,7 +54,7 @@ func (g *loadTestGateway) holdQuietWebSockets(sources int, during func()) {
 		return compareBody(io.NopCloser(io.LimitReader(sockets[i], 1)), "x")
 	})
 
-	g.cgroup.expectNoOOMKill(g.t)
+	g.cgroup.ExpectNoOOMKill(g.t)
 	totals := scrapeTotals(g.t, g.metrics)
 	closed, refused := totals["cohort_overload_closed_total"], totals["cohort_overload_refused_total"]
 	g.t.Logf("the node closed %v connections; the peak resident memory is %d MiB", closed, peakResidentMiB(g.t, g.pid))

@@ -12,10 +12,12 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/testenv/cgroup"
 )
 
-// occupy charges memory to the cgroup until the test ends. The kernel can neither reclaim it nor free it by killing a process.
-func (c memoryCgroup) occupy(t *testing.T, bytes int64) {
+// occupyMemory charges memory to the cgroup until the test ends. The kernel can neither reclaim it nor free it by killing a process.
+func occupyMemory(t *testing.T, c cgroup.Group, bytes int64) {
 	t.Helper()
 	fd, err := unix.MemfdCreate("occupied", unix.MFD_CLOEXEC)
 	if err != nil {
@@ -24,7 +26,7 @@ func (c memoryCgroup) occupy(t *testing.T, bytes int64) {
 	file := os.NewFile(uintptr(fd), "occupied")
 	t.Cleanup(func() { file.Close() })
 
-	args := append(c.wrapper(), "head", "-c", fmt.Sprint(bytes), "/dev/zero")
+	args := append(c.Wrapper(), "head", "-c", fmt.Sprint(bytes), "/dev/zero")
 	fill := exec.Command(args[0], args[1:]...)
 	fill.Stdout = file
 	if err := fill.Run(); err != nil {
@@ -39,9 +41,9 @@ func TestFloodThatKillsLordCausesNoSecondCopy(t *testing.T) {
 
 	// The lord shares its memory with programs that it does not account for. The OOM killer must choose the node, because the
 	// dangerous case is that the daemon outlives it.
-	c.cgroups[0].occupy(t, floodedNodeMemory*3/4)
+	occupyMemory(t, c.cgroups[0], floodedNodeMemory*3/4)
 	writeFile(t, fmt.Sprintf("/proc/%d/oom_score_adj", lord.cmd.Process.Pid), "1000")
-	c.cgroups[0].expectNoOOMKill(t)
+	c.cgroups[0].ExpectNoOOMKill(t)
 
 	var flooding sync.WaitGroup
 	defer flooding.Wait()
@@ -52,7 +54,7 @@ func TestFloodThatKillsLordCausesNoSecondCopy(t *testing.T) {
 
 	waitUntil(t, "the flood has ended the lord", func() bool { return !lord.running() })
 	cancel()
-	if events, _ := os.ReadFile(c.cgroups[0].events); strings.Contains(string(events), "\noom_kill 0\n") {
+	if c.cgroups[0].OOMKills(t) == 0 {
 		t.Fatalf("the lord was not killed for lack of memory: %v", lord.cmd.ProcessState)
 	}
 

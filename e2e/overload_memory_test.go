@@ -59,7 +59,7 @@ func TestEmbeddedNodeServesAfterHostLoadsHalfOfMemory(t *testing.T) {
 			t.Fatalf("status %d after %s", got, time.Since(start))
 		}
 	}
-	c.cgroups[0].expectNoOOMKill(t)
+	c.cgroups[0].ExpectNoOOMKill(t)
 }
 
 const abandonedRequestsConfig = `http-timeout = 300

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -17,8 +16,6 @@ import (
 	"golang.org/x/crypto/bcrypt"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
-
-	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // costlyRequests returns a function that sends 100 requests for /costly every second. Each has 60 kB of User-Agent from
@@ -117,32 +114,9 @@ func TestCostlyRulesSpareLordAndVisitor(t *testing.T) {
 	}
 }
 
-// throttleCPU limits the running gateway to a percentage of one core, until the test ends.
-func (g *loadTestGateway) throttleCPU(percent int) {
-	t := g.t
-	t.Helper()
-	quota := fmt.Sprint(percent * 1000) // microseconds of the default period
-	unified := g.cgroup.dir + "/cpu.max"
-	if _, err := os.Stat(unified); err == nil {
-		writeFile(t, unified, quota)
-		return
-	}
-
-	dir, err := os.MkdirTemp("/sys/fs/cgroup/cpu", "cohort-e2e-")
-	if err != nil {
-		testenv.SkipOrFail(t, fmt.Sprintf("cannot create a cgroup with a CPU limit: %v", err))
-	}
-	t.Cleanup(func() {
-		_ = os.WriteFile(filepath.Dir(dir)+"/cgroup.procs", fmt.Append(nil, g.pid), 0) // fails if the process has exited
-		removeCgroup(dir)
-	})
-	writeFile(t, dir+"/cpu.cfs_quota_us", quota)
-	writeFile(t, dir+"/cgroup.procs", fmt.Sprint(g.pid))
-}
-
 func TestBurstOfTLSClientsOnSlowNodeFailsNone(t *testing.T) {
 	g := startLoadTestNode(t, loadTestSetup{memory: 1 << 30})
-	g.throttleCPU(20)
+	g.cgroup.ThrottleCPU(t, g.pid, 20)
 
 	protocols := []string{overHTTP1, overHTTP2}
 	g.atOnce("clients", 3000, func(i int) error {

@@ -23,7 +23,7 @@ func TestForgedAndReplayedPacketsHaveNoEffect(t *testing.T) {
 	f := newFaultCluster(t, clusterSetup{virtualNetwork: true, run: []string{"plain", "no-term"}})
 	n1, n2, n3 := f.nodes[0], f.nodes[1], f.nodes[2]
 	during := 4 * time.Second
-	if long {
+	if isLong(t) {
 		during = 30 * time.Second
 	}
 

@@ -90,7 +90,7 @@ func (t *incrementTally) check(f *faultCluster) {
 func TestFullDiskStopsOnlyThatNode(t *testing.T) {
 	for name, full := range map[string]int{"lord node": 0, "other node": 2} {
 		t.Run(name, func(t *testing.T) {
-			if full != 0 && !long {
+			if full != 0 && !isLong(t) {
 				t.Skip("long test; run make e2e")
 			}
 			t.Parallel()

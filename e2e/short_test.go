@@ -2,4 +2,4 @@
 
 package e2e
 
-const long = false
+const longTier = false

@@ -5,6 +5,8 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -25,6 +27,7 @@ func TestVirtualMachine(t *testing.T) {
 	t.Run("late network", m.testLateNetwork)
 	t.Run("memory limit", m.testMemoryLimit)
 	t.Run("task limit", m.testTaskLimit)
+	t.Run("cgroup helper", m.testCgroupHelper)
 	t.Run("needrestart", m.testNeedrestart)
 	t.Run("clock skew", m.testClockSkew)
 	t.Run("quotas", m.testQuotas)
@@ -235,6 +238,33 @@ while True:
 	if crash := regexp.MustCompile(`.*newosproc.*`).FindString(s.journal("-o cat")); crash != "" {
 		t.Errorf("a process could not create a thread: %s", crash)
 	}
+}
+
+// The runners of the Nightly workflow have only cgroup v2, like this machine. Its integration tests run in a container.
+func (m *virtualMachine) testCgroupHelper(t *testing.T) {
+	program := filepath.Join(t.TempDir(), "cgroup.test")
+	hostOutput(t, "env", "CGO_ENABLED=0", "go", "test", "-c", "-tags", "integration", "-o", program, "../internal/testenv/cgroup")
+	content, err := os.ReadFile(program)
+	if err != nil {
+		t.Fatal(err)
+	}
+	m.write(t, "/usr/local/bin/cgroup.test", string(content))
+
+	workflow, err := os.ReadFile("../.github/workflows/nightly.yml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	options := regexp.MustCompile(`(?m)^ +options: (.*)`).FindSubmatch(workflow)
+	if options == nil {
+		t.Fatal("the Nightly workflow has no options for its container")
+	}
+
+	m.run(t, "chmod +x /usr/local/bin/cgroup.test; test $(stat -f -c %T /sys/fs/cgroup) = cgroup2fs; systemctl start docker")
+	t.Cleanup(func() { m.run(t, "systemctl stop docker.socket docker containerd; ip link delete docker0") })
+
+	// The image has only the links into /usr.
+	m.run(t, "tar -c -C / bin lib lib64 | docker import - links")
+	t.Log(m.run(t, "docker run --rm --network none --volume /usr:/usr:ro --env CI=true "+string(options[1])+" links cgroup.test -test.v"))
 }
 
 func (m *virtualMachine) testNeedrestart(t *testing.T) {

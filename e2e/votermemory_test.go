@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testenv/cgroup"
 )
 
 const smallVoterMemory = 256 << 20
@@ -22,7 +23,7 @@ legion-attach-daemon = jobs exec sleep 3600
 // number of gateways. Each voter has a memory cgroup of smallVoterMemory. The field nodes lists only the voters.
 type smallVoters struct {
 	*testCluster
-	cgroups  []memoryCgroup
+	cgroups  []cgroup.Group
 	gateways []*nodeProcess
 	daemon   clusterProcess
 }
@@ -32,14 +33,14 @@ func newSmallVoters(t *testing.T, ini string) *smallVoters {
 	t.Helper()
 	v := &smallVoters{}
 	for range 3 {
-		v.cgroups = append(v.cgroups, newMemoryCgroup(t, smallVoterMemory))
+		v.cgroups = append(v.cgroups, cgroup.New(t, smallVoterMemory))
 	}
 
 	v.testCluster = newTestCluster(t, 3, smallVoterConfig+ini, nil)
 	for i, p := range v.nodes {
 		p.http = ""
 		p.data = filepath.Join(v.dir, p.name) // files in /dev/shm would count as memory that cannot be reclaimed
-		p.wrapper = append(v.cgroups[i].wrapper(), "env", "-u", "GOGC")
+		p.wrapper = append(v.cgroups[i].Wrapper(), "env", "-u", "GOGC")
 	}
 	return v
 }
@@ -77,7 +78,7 @@ func (v *smallVoters) newGateway(ini string) *nodeProcess {
 func (v *smallVoters) expectUndisturbed() {
 	v.t.Helper()
 	for i, p := range v.nodes {
-		v.cgroups[i].expectNoOOMKill(v.t)
+		v.cgroups[i].ExpectNoOOMKill(v.t)
 		if !p.running() {
 			v.t.Fatalf("%s has exited", p.name)
 		}

@@ -15,9 +15,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     # The tests use the packages of Debian 12, create namespaces, cgroups and loop devices, and use /dev/kvm.
+    # With cgroup v2, the container's own cgroup cannot give its children a memory limit.
     container:
       image: golang:1.26-bookworm
-      options: --privileged --init
+      options: --privileged --init --cgroupns=host
     strategy:
       fail-fast: false
       matrix:

@@ -11,6 +11,20 @@ permissions:
   contents: read
 
 jobs:
+  unprivileged:
+    name: make test without privileges
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          check-latest: true
+      - run: umask 077 && make test
+
   make:
     name: make ${{ matrix.targets }}
     runs-on: ubuntu-24.04

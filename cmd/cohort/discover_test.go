@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // serveAs serves a status with the node name dir on the admin socket in dir. The socket's peer credentials are those of uid.
@@ -44,7 +45,7 @@ func serveAs(t *testing.T, uid int, dir string) (stop func() error) {
 	runtime.UnlockOSThread()
 
 	if errno != 0 {
-		t.Skip("needs root")
+		t.Skip("cannot change the user (requires CAP_SETUID):", errno)
 	}
 	must(err)
 
@@ -112,8 +113,8 @@ func TestDiscoveryUsesOnlyTrustedNodes(t *testing.T) {
 }
 
 func TestDiscoveryIgnoresLinksOfUntrustedUsers(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
+	if !testenv.CanChown(t) {
+		t.Skip("cannot give a link to another user (requires CAP_CHOWN)")
 	}
 
 	// A link is a path and its target. The first link of each case is given to another user.

@@ -31,9 +31,10 @@ func ModuleRoot() (string, error) {
 }
 
 // Build compiles the main package pkg to the file out. The integration tier builds with the release flags. The quick
-// tier uses the default flags, so that it reuses the packages that go test has already compiled.
+// tier uses the default flags, so that it reuses the packages that go test has already compiled. The binary has
+// the version "devel" in every checkout, because it is not stamped with the state of the repository.
 func Build(out, pkg string) error {
-	cmd := exec.Command("go", "build", "-ldflags", "-s -w", "-o", out)
+	cmd := exec.Command("go", "build", "-buildvcs=false", "-ldflags", "-s -w", "-o", out)
 	if releaseBuild {
 		cmd.Args = append(cmd.Args, "-trimpath")
 		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")

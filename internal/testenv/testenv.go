@@ -33,3 +33,11 @@ func SkipOrFail(t testing.TB, reason string) {
 	}
 	t.Skip(reason)
 }
+
+// CanChown reports whether this process may give a file to another user. Being root is not enough, because a container
+// may have dropped CAP_CHOWN, or may map only one user.
+func CanChown(t testing.TB) bool {
+	t.Helper()
+	const otherID = 4711
+	return os.Chown(t.TempDir(), otherID, otherID) == nil
+}

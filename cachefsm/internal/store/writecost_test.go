@@ -24,15 +24,26 @@ func threadWriteBytes(t *testing.T) (n int) {
 	return n
 }
 
+// requireKnownAccounting skips the test unless the file system of dir charges a thread only for the pages that it changes.
+// FUSE counts a page twice, btrfs adds its own trees, tmpfs counts nothing, and an overlay hides what is below it.
+func requireKnownAccounting(t *testing.T, dir string) {
+	t.Helper()
+	var fs unix.Statfs_t
+	if err := unix.Statfs(dir, &fs); err != nil {
+		t.Fatal(err)
+	}
+	if kind := uint32(fs.Type); kind != unix.EXT4_SUPER_MAGIC {
+		t.Skipf("needs ext4; the temporary directory is on a file system of type %#x", kind)
+	}
+}
+
 // Appending a lease renewal writes a leaf, its branch, the list of buckets and a meta page, and sometimes a second leaf.
 func TestSmallAppendWritesFourPages(t *testing.T) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	const history, appends = 800, 16 // history is the longest log of a control group
 	dir, last := t.TempDir(), uint64(0)
-	if fs := new(unix.Statfs_t); unix.Statfs(dir, fs) == nil && uint32(fs.Type) == unix.BTRFS_SUPER_MAGIC {
-		t.Skip("btrfs writes its own trees at every sync")
-	}
+	requireKnownAccounting(t, dir)
 
 	for _, state := range []string{"new file", "cold page cache"} {
 		d, err := openQuietly(dir)

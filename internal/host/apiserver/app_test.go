@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 func TestListenAppReplacesOnlyStaleSocket(t *testing.T) {
@@ -65,7 +66,7 @@ func TestSetGroup(t *testing.T) {
 		t.Errorf("SetGroup = %v, want advice to create the group", err)
 	}
 	gid := os.Getgid()
-	if os.Getuid() == 0 {
+	if testenv.CanChown(t) {
 		gid = 1 // daemon or bin
 	}
 
