@@ -199,8 +199,12 @@ func ProgramName(command string) string { return programName(unwrapCommand(comma
 // unwrapCommand removes what cohort has put in front of a configured command.
 func unwrapCommand(command string) string {
 	if daemons.WritesOwnPidfile(daemons.Daemon{Command: command}) {
-		_, command, _ = strings.Cut(command, "; exec /bin/sh -c ")
-		command = strings.TrimPrefix(command, "'")
+		_, quoted, _ := strings.Cut(command, "; exec /bin/sh -c ")
+		inner := strings.TrimSuffix(strings.TrimPrefix(quoted, "'"), "'")
+		inner = strings.ReplaceAll(inner, `'\''`, "'")
+		if daemons.ShellQuote(inner) == quoted { // otherwise the operator wrote the second shell
+			command = inner
+		}
 	}
 	if strings.HasPrefix(command, "export COHORT_SOCKET=") { // a mule or an application
 		_, command, _ = strings.Cut(command, "; ")

@@ -43,3 +43,85 @@ func TestMissingProgramsReportsOnlyCertainFailures(t *testing.T) {
 		}
 	}
 }
+
+// checkCommand returns the notices of MissingPrograms for two kinds of daemon, a mule, an app and a cron job that
+// all have the given command. DIR in the command stands for dir, which is also the PATH.
+func checkCommand(t *testing.T, dir, command string) []string {
+	t.Helper()
+	command = strings.ReplaceAll(command, "DIR", dir)
+	escaped := strings.NewReplacer(`\`, `\\`, ",", `\,`).Replace(command)
+	c, err := Load("", []string{
+		"--data", "/run/n1",
+		"--attach-daemon", command,
+		"--smart-attach-daemon2", "/run/job.pid " + command,
+		"--mule", "name=mule,cmd=" + escaped,
+		"--app", "name=shop,cmd=" + escaped,
+		"--cron2", "hour=4 " + command,
+	}, os.LookupEnv)
+	if err != nil {
+		t.Fatalf("%s: %v", command, err)
+	}
+	return c.MissingPrograms([]string{"PATH=" + dir})
+}
+
+func TestMissingProgramsReportsMalformedCommands(t *testing.T) {
+	dir := t.TempDir()
+	for _, name := range []string{"job", "my job"} {
+		if err := os.WriteFile(filepath.Join(dir, name), nil, 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	for command, want := range map[string]string{
+		`"DIR/job --key hunter2"`:  "quoted as a whole",
+		`'job hunter2'`:            "quoted as a whole",
+		`"job \"hunter2\" $HOME"`:  "quoted as a whole",
+		`"jbo --home $HOME"`:       "quoted as a whole",
+		`"jbo"`:                    "jbo is not on PATH",
+		`job "hunter2`:             "unbalanced quote",
+		`job it's`:                 "unbalanced quote",
+		"job `date":                "unbalanced quote",
+		`["DIR/job", "hunter2"]`:   "is an array",
+		`[ "job", "hunter2" ]`:     "is an array",
+		`["job"]`:                  "is an array",
+		`['job', 'hunter2']`:       "is an array",
+		`[ -e x ] && job`:          "",
+		`[ "$HOME" ]`:              "",
+		`"DIR/my job"`:             "",
+		`"/opt/my app/run" arg`:    "",
+		`"/opt/my app/run" "arg"`:  "",
+		`"/opt/my app/$VERSION"`:   "",
+		`"$HOME/my job"`:           "",
+		`'$HOME/x'`:                "",
+		`job it\'s "it's" '"'`:     "",
+		`job "$(job "it's")"`:      "",
+		`job # it's a comment`:     "",
+		"job <<END\nit's\nEND\n":   "",
+		`job '["DIR/job", "arg"]'`: "",
+	} {
+		notices := checkCommand(t, dir, command)
+		count := 0
+		if want != "" {
+			count = 5
+		}
+
+		if len(notices) != count {
+			t.Errorf("%s: notices = %q, want %d", command, notices, count)
+		}
+
+		for _, notice := range notices {
+			if !strings.Contains(notice, want) || strings.Contains(notice, "hunter2") {
+				t.Errorf("%s: notice = %q, want %q and no argument", command, notice, want)
+			}
+		}
+	}
+}
+
+func TestMissingProgramsDoesNotRunCommands(t *testing.T) {
+	dir := t.TempDir()
+	checkCommand(t, dir, "set +n\n: >'DIR/ran' \"$(: >'DIR/ran')\"\necho '")
+
+	if _, err := os.Stat(filepath.Join(dir, "ran")); err == nil {
+		t.Error("the command ran")
+	}
+}
