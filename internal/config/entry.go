@@ -12,6 +12,7 @@ type entry struct {
 	comment     string // the comment above the entry; YAML only
 
 	origins []origin // the variables and files that supplied parts of value
+	marked  string   // value with a mark for each magic variable, or empty if it had none; see replacementsIn
 }
 
 func (e entry) fromCommandLine() bool { return e.file == commandLine }

@@ -3,10 +3,12 @@ package config
 import (
 	"cmp"
 	"encoding/binary"
+	"encoding/hex"
 	"fmt"
 	"os"
 	"os/user"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"runtime/debug"
 	"strconv"
@@ -22,7 +24,7 @@ import (
 type magicExpander struct {
 	file, mainFile *sourceFile
 	start          time.Time
-	keepVariables  bool // replace the % of known variables with magicMarker instead of expanding them; used by Convert
+	keepVariables  bool // replace the % of known variables with magicMarker instead of expanding them
 }
 
 // magicMarker replaces the percent sign of a magic variable that must stay unexpanded. It is a private-use character,
@@ -60,6 +62,7 @@ func (m magicExpander) expandText(text string) (out string, warnings []lineWarni
 // expansion. As in uWSGI, any other %x pair is removed; that is rarely intended, so each one produces a warning.
 func (m magicExpander) expandLine(line string) (out string, warnings []string) {
 	var b strings.Builder
+	quotes := 0
 	for {
 		before, after, found := strings.Cut(line, "%")
 		b.WriteString(before)
@@ -67,6 +70,7 @@ func (m magicExpander) expandLine(line string) (out string, warnings []string) {
 			return b.String(), warnings
 		}
 
+		quotes += strings.Count(jsonEscapeRemover.Replace(before), `"`)
 		if m.isTrailingPercent(after) {
 			b.WriteString("%")
 			warnings = append(warnings, "% at the end of a line is kept literally; use %% for a percent sign")
@@ -79,12 +83,63 @@ func (m magicExpander) expandLine(line string) (out string, warnings []string) {
 			warnings = append(warnings, fmt.Sprintf("unknown magic variable %q is removed; use %%%% for a percent sign", "%"+after[:1]))
 		}
 
-		if m.keepVariables && known && after[0] != '%' && after[0] != '(' {
+		isJSONNumber := m.file.format == syntax.JSON && quotes%2 == 0 // a marker is valid only in a string
+		if m.keepVariables && known && !isJSONNumber && after[0] != '%' && after[0] != '(' {
 			value = magicMarker + after[:1]
 		}
 		b.WriteString(strings.ReplaceAll(value, "\n", " ")) // a path may contain a newline, which must not split the line
 		line = after[1:]
 	}
+}
+
+// jsonEscapeRemover leaves only those quotes that start or end a JSON string.
+var jsonEscapeRemover = strings.NewReplacer(`\\`, "", `\"`, "")
+
+// replacement is a magic variable, without its percent sign, and the value that replaced it.
+type replacement struct {
+	letter, value string
+}
+
+// A mark in entry.marked consists of magicMarker, the variable's letter, its value in hexadecimal, and markEnd. It
+// contains no separator or quote, so a marked value can be split in the same way as a value.
+const markEnd = "\ue001"
+
+var (
+	keptVariable = regexp.MustCompile(magicMarker + `[\w\[]`)
+	variableMark = regexp.MustCompile(magicMarker + `(.)([0-9a-f]*)` + markEnd)
+)
+
+// markReplacements records in entries, which were parsed from the expansion of text, where magic variables were
+// replaced. It parses text again with the variables kept, because a line can hold several entries or a part of one.
+func (m magicExpander) markReplacements(entries []entry, text string) {
+	m.keepVariables = true
+	kept, _ := m.expandText(text)
+	if !strings.Contains(kept, magicMarker) {
+		return
+	}
+
+	for i, e := range m.file.format.Parse(kept).Entries {
+		if i >= len(entries) || e.Line != entries[i].line { // a variable changes the structure of the file
+			return
+		}
+		if e.Value == entries[i].value {
+			continue
+		}
+
+		entries[i].marked = keptVariable.ReplaceAllStringFunc(e.Value, func(variable string) string {
+			value, _ := m.value(variable[len(magicMarker)])
+			return variable + hex.EncodeToString([]byte(value)) + markEnd
+		})
+	}
+}
+
+// replacementsIn returns the replacements that are marked in a part of entry.marked.
+func replacementsIn(marked string) (replacements []replacement) {
+	for _, m := range variableMark.FindAllStringSubmatch(marked, -1) {
+		value, _ := hex.DecodeString(m[2]) // markReplacements has encoded it
+		replacements = append(replacements, replacement{letter: m[1], value: string(value)})
+	}
+	return replacements
 }
 
 // isTrailingPercent reports whether a percent sign followed by after ends the line or, in a non-INI file, a quoted

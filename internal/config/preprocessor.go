@@ -178,6 +178,7 @@ func (pp *preprocessor) parseAssignment(e entry) (entry, error) {
 	name, value, found := strings.Cut(e.value, "=")
 	derived.key = strings.TrimSpace(name)
 	derived.value = strings.TrimSpace(value)
+	_, derived.marked, _ = strings.Cut(e.marked, "=")
 	derived.placeholder = e.key != "set"
 	if !found || derived.key == "" {
 		return e, fmt.Errorf("%s: expected NAME=VALUE", e.key)

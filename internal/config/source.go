@@ -192,12 +192,12 @@ func (pp *preprocessor) registerSource(s *sourceFile, at position) {
 // processSource expands magic variables in text, parses it, and processes the entries of the selected sections.
 func (pp *preprocessor) processSource(s *sourceFile, text string) {
 	m := pp.magicFor(s)
-	text, warnings := m.expandText(text)
+	expanded, warnings := m.expandText(text)
 	for _, v := range warnings {
 		pp.notice(position{s.file, v.line}, "%s", v.text)
 	}
 
-	doc := s.format.Parse(text)
+	doc := s.format.Parse(expanded)
 	counted := false
 	for _, w := range doc.Errors {
 		if w.Section == "" || s.selects(w.Section) {
@@ -210,7 +210,9 @@ func (pp *preprocessor) processSource(s *sourceFile, text string) {
 		counted = counted || s.selects(section)
 	}
 
-	for _, e := range entriesOf(doc) {
+	entries := entriesOf(doc)
+	m.markReplacements(entries, text)
+	for _, e := range entries {
 		e.file = s.file
 		switch {
 		case s.selects(e.section):

@@ -1,0 +1,81 @@
+package config
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// usualInCommands are the letters of the magic variables that commands commonly use on purpose, as in %dbin/run.
+const usualInCommands = "dDhnvbk"
+
+// formatWord matches a shell word that starts with a plus sign, like the format of date. The word may be nested in
+// another one, as in sh -c 'date +%d' 'x'. A quote before a space is therefore taken to close the outer word.
+var formatWord = regexp.MustCompile(`\s(?:'\+[^']*'|"\+[^"]*"|\+)(?:'[^'\s][^']*'|"[^"\s][^"]*"|\\.|[^\s'";|&()<>` + "`])*")
+
+// noticeMagicInCommands adds a notice for each magic variable that the command was probably meant to receive, as in
+// date +%s.
+func (ld *loader) noticeMagicInCommands(entries []entry) {
+	for _, e := range entries {
+		o, isOption := ld.options[e.key]
+		if !isOption || e.placeholder || e.marked == "" {
+			continue
+		}
+
+		for _, command := range o.commands(e.marked) {
+			formats := replacementsIn(strings.Join(formatWord.FindAllString(command, -1), ""))
+			for _, r := range replacementsIn(command) {
+				if !strings.Contains(usualInCommands, r.letter) || slices.Contains(formats, r) {
+					ld.notice(e.position, "%s: %%%s in the command is replaced with %q; write %%%%%[2]s to pass it to the command",
+						e.key, r.letter, r.value)
+				}
+			}
+		}
+	}
+}
+
+// commands returns the commands in a value of the option. It finds them from the argument syntax in the help text, and
+// does not validate the value.
+func (o option) commands(value string) []string {
+	for part := range strings.FieldsSeq(o.argument()) {
+		word, rest := cutWord(value)
+		key, _, hasKey := strings.Cut(word, "=")
+		switch {
+		case part == "COMMAND", part == "MINUTE": // a schedule varies in length, so it counts as part of the command
+			return []string{value}
+		case part == "EXTENSION=COMMAND":
+			_, command, _ := strings.Cut(value, "=")
+			return []string{command}
+		case part == "cmd:COMMAND", part == "HANDLER:ARGS", part == "ACTION:ARGS", part == "CHECK":
+			return actionCommands(value)
+		case strings.Contains(part, "cmd=COMMAND"):
+			return keyedCommands(value)
+		case strings.Contains(part, "=") && (!hasKey || strings.Contains(key, ":")): // optional settings that are absent
+		default:
+			value = rest
+		}
+	}
+	return nil
+}
+
+// actionCommands returns the command of a hook, an alarm or a health check, if it runs one.
+func actionCommands(action string) []string {
+	switch kind, command, _ := strings.Cut(action, ":"); kind {
+	case "cmd", "exec", "safeexec":
+		return []string{command}
+	}
+	return nil
+}
+
+// keyedCommands returns the commands in a list of KEY=VALUE pairs.
+func keyedCommands(value string) (commands []string) {
+	for _, item := range splitCommas(value) {
+		switch key, text, _ := strings.Cut(item, "="); strings.TrimSpace(key) {
+		case "cmd", "command", "exec":
+			commands = append(commands, text)
+		case "health":
+			commands = append(commands, actionCommands(strings.TrimSpace(text))...)
+		}
+	}
+	return commands
+}

@@ -1,0 +1,103 @@
+package config
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// loadMagicNotices loads text as the file name and returns the notices about magic variables in commands. It ignores
+// errors, so that an option needs no other options.
+func loadMagicNotices(t *testing.T, name, text string) []string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), name)
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	c, _ := Load(file, nil, os.LookupEnv)
+	return slices.DeleteFunc(c.Notices, func(n string) bool { return !strings.Contains(n, " in the command is replaced ") })
+}
+
+func TestMagicVariableInCommandGetsNotice(t *testing.T) {
+	variable := regexp.MustCompile(`: (%.) in the command`)
+	for line, want := range map[string]string{
+		"legion-cron = jobs 0 4 * * * dump > db-`date +%s`.sql":          "%s",
+		"cron = @daily dump %s %s %p":                                    "%s %p",
+		"cron2 = name=%c,hour=4 dump %s":                                 "%s",
+		"cron2 = dump%s":                                                 "%s",
+		"attach-daemon = java -Xloggc:gc_%t.log":                         "%t",
+		"attach-daemon = %dbin/run %D %h %n %v %b %k":                    "",
+		"attach-daemon = run +%%s %(node)":                               "",
+		"exec-asap = date +%d%D%h%n%v%b%k":                               "%d %D %h %n %v %b %k",
+		"exec-asap = date '+%Y-%m-%d' >%hlog":                            "%d",
+		`exec-asap = date +"%d %h" %n`:                                   "%d %h",
+		`exec-asap = date "+day %d" %n`:                                  "%d",
+		`exec-asap = date +\%d`:                                          "%d",
+		`exec-asap = touch "$(date +%d)-%h"`:                             "%d",
+		"exec-asap = sh -c 'date +%h' '%dx'":                             "%h",
+		"exec-asap = chmod +x %drun a+%n":                                "",
+		"smart-attach-daemon = %p.pid run":                               "",
+		"legion-touch-exec = jobs %p run %s":                             "%s",
+		"attach-daemon2 = cmd=run,pidfile=%p.pid":                        "",
+		"attach-daemon2 = exec=run a\\,%s,touch=%p,health=cmd:test %e":   "%s %e",
+		"legion-attach-daemon2 = jobs cmd=run %s,health=http://host/%c":  "%s",
+		"legion-check = jobs fall=%u cmd:test %s":                        "%s",
+		"legion-check = jobs cmd:A=%s test":                              "%s",
+		"legion-lord = jobs exec:run %s":                                 "%s",
+		"legion-lord = jobs log:%s":                                      "",
+		"hook-touch = %p safeexec:run %s":                                "%s",
+		"hook-asap = print:%s":                                           "",
+		"alarm = ops https://host/%c":                                    "",
+		"logto = %s.log":                                                 "",
+		"set = exec-asap=%s":                                             "%s",
+		"for = a b\nexec-asap = run %(_) %s\nendfor =":                   "%s",
+		"if-env = COHORT_NOT_SET\nexec-asap = run %s\nendif =":           "",
+		"declare-option = job=logto=%p;exec-asap=run %s $1\njob = %e %c": "%s %e",
+		"set-placeholder = file=%p\nexec-asap = run %(file)":             "",
+	} {
+		var got []string
+		for _, notice := range loadMagicNotices(t, "node.ini", "[cohort]\nlegion = jobs 1\n"+line+"\n") {
+			got = append(got, variable.FindStringSubmatch(notice)[1])
+		}
+
+		if strings.Join(got, " ") != want {
+			t.Errorf("%s: notices for %q, want %q", line, got, want)
+		}
+	}
+}
+
+func TestMagicNoticeHasLineAndReplacementInEveryFormat(t *testing.T) {
+	for name, text := range map[string]string{
+		"node.ini":  "[cohort]\nlogto = %p.log\nexec-asap = date +%s\n",
+		"node.yaml": "cohort:\n  logto: %p.log\n  exec-asap: |\n    true\n    date +%s\n",
+		"node.json": "{\"cohort\": {\n\"listen\": %k,\n\"logto\": \"\\\"%p\", \"exec-asap\": [\"true\", \"date +%s\"]}}",
+		"node.xml":  "<cohort>\n<logto>%p.log</logto>\n<exec-asap>\ndate +%s\n</exec-asap></cohort>",
+	} {
+		want := name + `:3: exec-asap: %s in the command is replaced with "` + name + `"; write %%s to pass it to the command`
+		if got := loadMagicNotices(t, name, text); len(got) != 1 || !strings.HasSuffix(got[0], want) {
+			t.Errorf("notices = %q, want %q", got, want)
+		}
+	}
+}
+
+// The notice depends on the argument syntax in the help text, so a new option with an unusual syntax must not be missed.
+func TestEveryCommandOptionGetsMagicNotice(t *testing.T) {
+	example := strings.NewReplacer("COMMAND", "run %s", "HANDLER:ARGS", "exec:run %s", "ACTION:ARGS", "cmd:run %s", "CHECK", "cmd:run %s")
+	optional := regexp.MustCompile(`\[,.*\]$`)
+	for _, o := range newLoader(nil).optionTable {
+		if example.Replace(o.help) == o.help {
+			continue
+		}
+
+		value := example.Replace(optional.ReplaceAllString(o.argument(), ""))
+		for _, name := range append(o.aliases, o.name) {
+			if got := loadMagicNotices(t, "node.ini", "[cohort]\n"+name+" = "+value+"\n"); len(got) != 1 {
+				t.Errorf("%s = %s: notices = %q, want one", name, value, got)
+			}
+		}
+	}
+}
