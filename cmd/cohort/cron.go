@@ -144,6 +144,9 @@ func (c *cli) completeJobName(cmd *cobra.Command, args []string, _ string) ([]co
 	return names, cobra.ShellCompDirectiveNoFileComp
 }
 
+// cronTimeFormat shows the UTC offset, because the node reports times in the job's time zone.
+const cronTimeFormat = time.DateTime + " -0700"
+
 func printCrons(w io.Writer, s api.Status) {
 	if len(s.Crons) == 0 {
 		return
@@ -153,14 +156,14 @@ func printCrons(w io.Writer, s api.Status) {
 	for _, j := range s.Crons {
 		last, result := "-", "-"
 		if j.LastRun != nil {
-			last = cmp.Or(j.LastRun.MissedUntil, j.LastRun.Started).Format(time.DateTime)
+			last = cmp.Or(j.LastRun.MissedUntil, j.LastRun.Started).Format(cronTimeFormat)
 			result = formatRunResult(*j.LastRun)
 		}
 		next := "-"
 		if j.Disabled {
 			next = "disabled"
 		} else if !j.NextRun.IsZero() {
-			next = j.NextRun.Format(time.DateTime + " -0700")
+			next = j.NextRun.Format(cronTimeFormat)
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.Name, j.Schedule, next, orDash(j.Legion), last, result, firstLine(j.Command))
 	}
@@ -186,15 +189,15 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 
 	fmt.Fprintln(w, "STARTED\tSCHEDULED\tDURATION\tNODE\tRESULT")
 	for _, r := range runs {
-		started := r.Started.Format(time.DateTime)
+		started := r.Started.Format(cronTimeFormat)
 		scheduled := "manual"
 		took := "-"
 		if !r.Scheduled.IsZero() {
-			scheduled = r.Scheduled.Format(time.DateTime)
+			scheduled = r.Scheduled.Format(cronTimeFormat)
 		}
 
 		if r.MissedUntil.After(r.Scheduled) {
-			scheduled += " to " + r.MissedUntil.Format(time.DateTime)
+			scheduled += " to " + r.MissedUntil.Format(cronTimeFormat)
 		}
 
 		if !r.MissedUntil.IsZero() {
@@ -212,7 +215,7 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 
 	for _, r := range runs {
 		if len(r.Output) > 0 {
-			fmt.Fprintf(w, "\n%s, %s:\n", r.Node, r.Started.Format(time.DateTime))
+			fmt.Fprintf(w, "\n%s, %s:\n", r.Node, r.Started.Format(cronTimeFormat))
 			printRunOutput(w, r)
 		}
 	}

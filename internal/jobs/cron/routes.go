@@ -67,7 +67,8 @@ func (s Status) toAPI() api.CronJob {
 
 func (j Job) runToAPI(r lord.Run) api.CronRun {
 	out := api.CronRun{
-		Node: r.Node, Scheduled: r.Scheduled.In(j.Zone), Started: r.Started, Outcome: string(r.Outcome), Finished: r.Outcome != lord.RunRunning,
+		Node: r.Node, Scheduled: r.Scheduled.In(j.Zone), Started: r.Started.In(j.Zone),
+		Outcome: string(r.Outcome), Finished: r.Outcome != lord.RunRunning,
 		Duration: r.Duration, Success: r.Outcome == lord.RunSucceeded, ExitCode: r.Code, Error: r.Error,
 	}
 	if r.Outcome.IsMissed() {
