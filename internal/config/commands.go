@@ -34,6 +34,25 @@ func (ld *loader) noticeMagicInCommands(entries []entry) {
 	}
 }
 
+// configuredCommand is a command in the value of an option.
+type configuredCommand struct {
+	where, option, text string
+}
+
+// recordCommands keeps the commands of all options for MissingPrograms.
+func (ld *loader) recordCommands(entries []entry) {
+	for _, e := range entries {
+		o, isOption := ld.options[e.key]
+		if !isOption || e.placeholder {
+			continue
+		}
+
+		for _, text := range o.commands(e.value) {
+			ld.config.commands = append(ld.config.commands, configuredCommand{e.position.String(), e.key, strings.TrimSpace(text)})
+		}
+	}
+}
+
 // commands returns the commands in a value of the option. It finds them from the argument syntax in the help text, and
 // does not validate the value.
 func (o option) commands(value string) []string {

@@ -93,7 +93,8 @@ type Config struct {
 	SecretFiles  []string          // absolute paths of the files and directories from which Load read secrets
 	ValueFiles   []string          // absolute paths of the other files that Load read, such as those of @(FILE)
 
-	inputs Digest // of the files whose contents the options have loaded
+	inputs   Digest              // of the files whose contents the options have loaded
+	commands []configuredCommand // of all options
 }
 
 // Load reads the file at path and then args. An argument is an option ("--name value" or "--name=value"), which

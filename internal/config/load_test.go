@@ -185,6 +185,9 @@ func TestSecretFile(t *testing.T) {
 			if err := os.WriteFile(file, []byte(tt.content), tt.mode); err != nil {
 				t.Fatal(err)
 			}
+			if err := os.Chmod(file, tt.mode); err != nil { // regardless of the umask
+				t.Fatal(err)
+			}
 
 			c, err := Load("", []string{"--cluster", "10.0.0.1:7400", "--cluster-expect", "1", "--cluster-secret-file", file}, os.LookupEnv)
 			if tt.wantErr == "" && err != nil || tt.wantErr != "" && (err == nil || !strings.Contains(err.Error(), tt.wantErr)) {

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -27,22 +28,31 @@ var (
 	arrayCommand = regexp.MustCompile(`^\[(?:["']|\s+(?:"[^"]*"|'[^']*')\s*,)`)
 )
 
-// MissingPrograms returns a notice for each daemon and cron job whose program is not an executable file, or whose
-// command is malformed. That is not an error, because a hook may install or mount the program. environ is the node's
+// MissingPrograms returns a notice for each malformed command, and for each daemon and cron job whose program is not an
+// executable file. That is not an error, because a hook may install or mount the program. environ is the node's
 // environment. Call it in the node's directory.
 func (c *Config) MissingPrograms(environ []string) (notices []string) {
-	check := func(where, what, command string, attr daemons.ProcAttr) {
+	finder := func(attr daemons.ProcAttr) func(program string) bool {
 		path := filepath.SplitList(searchPath(slices.Concat(environ, c.Process.Env, attr.Env)))
-		isInstalled := func(program string) bool {
+		return func(program string) bool {
 			if strings.Contains(program, "/") {
 				return isProgram(attr.Dir, program)
 			}
 			return slices.ContainsFunc(path, func(dir string) bool { return isProgram(attr.Dir, filepath.Join(dir, program)) })
 		}
+	}
 
-		if problem := startProblem(unwrapCommand(command), isInstalled); problem != "" {
+	report := func(where, what, problem string) {
+		if problem != "" {
 			notices = append(notices, fmt.Sprintf("%s: %s will not start: %s", where, what, problem))
 		}
+	}
+
+	checked := map[string]bool{}
+	check := func(where, what, command string, attr daemons.ProcAttr) {
+		checked[where] = true
+		command = unwrapCommand(command)
+		report(where, what, cmp.Or(syntaxProblem(command, finder(attr)), programProblem(command, finder(attr))))
 	}
 
 	for _, d := range c.Daemons {
@@ -52,12 +62,18 @@ func (c *Config) MissingPrograms(environ []string) (notices []string) {
 	for _, j := range c.Crons {
 		check(j.Where, "cron job "+j.Name, j.Command, daemons.ProcAttr{})
 	}
+
+	for _, other := range c.commands {
+		if !checked[other.where] {
+			report(other.where, other.option, syntaxProblem(other.text, finder(daemons.ProcAttr{})))
+		}
+	}
 	return notices
 }
 
-// startProblem returns why command cannot start, or "" if no reason is known. The result contains no argument of the
-// command, because that may be a secret.
-func startProblem(command string, isInstalled func(program string) bool) string {
+// syntaxProblem returns why command is malformed, or "". The result contains no argument of the command, because that may be a
+// secret.
+func syntaxProblem(command string, isInstalled func(program string) bool) string {
 	if arrayCommand.MatchString(command) {
 		return "its command is an array; write the program and its arguments separated by spaces"
 	}
@@ -66,14 +82,17 @@ func startProblem(command string, isInstalled func(program string) bool) string 
 		return "its command has an unbalanced quote or another syntax error for /bin/sh"
 	}
 
-	if m := quotedCommand.FindStringSubmatch(command); m != nil {
-		command = m[1][1 : len(m[1])-1]
-		if hasArguments(command, isInstalled) {
-			return "its command is quoted as a whole, so the shell takes it as the name of one program; remove the outer quotes"
-		}
-		if strings.ContainsAny(command, " \t") {
-			return ""
-		}
+	if text, isQuoted := unquoteCommand(command); isQuoted && hasArguments(text, isInstalled) {
+		return "its command is quoted as a whole, so the shell takes it as the name of one program, which does not exist; " +
+			"unless that is its name, remove the outer quotes"
+	}
+	return ""
+}
+
+// programProblem returns why the program of command is not found, or "".
+func programProblem(command string, isInstalled func(program string) bool) string {
+	if text, isQuoted := unquoteCommand(command); isQuoted && !strings.ContainsAny(text, " \t") {
+		command = text
 	}
 
 	m := leadingProgram.FindStringSubmatch(command)
@@ -86,6 +105,15 @@ func startProblem(command string, isInstalled func(program string) bool) string 
 	return m[1] + " is not on PATH"
 }
 
+// unquoteCommand returns the text of a command that is one quoted string.
+func unquoteCommand(command string) (text string, isQuoted bool) {
+	m := quotedCommand.FindStringSubmatch(command)
+	if m == nil {
+		return "", false
+	}
+	return m[1][1 : len(m[1])-1], true
+}
+
 // hasArguments reports whether the text of a quoted string is a program with arguments, rather than a path with spaces.
 func hasArguments(text string, isInstalled func(program string) bool) bool {
 	program, arguments := cutWord(text)
@@ -93,7 +121,8 @@ func hasArguments(text string, isInstalled func(program string) bool) bool {
 	case arguments == "", isInstalled(text), strings.ContainsAny(program, "(`"): // a substitution may contain the space
 		return false
 	case strings.ContainsAny(text, "$`"): // only the shell knows the path
-		return isInstalled(program) || strings.HasPrefix(arguments, "-")
+		startsPath := strings.Contains(program, "/") || strings.HasPrefix(program, "$")
+		return !startsPath || isInstalled(program) || strings.HasPrefix(arguments, "-")
 	}
 	return true
 }

@@ -77,6 +77,8 @@ func TestMissingProgramsReportsMalformedCommands(t *testing.T) {
 		`'job hunter2'`:            "quoted as a whole",
 		`"job \"hunter2\" $HOME"`:  "quoted as a whole",
 		`"jbo --home $HOME"`:       "quoted as a whole",
+		`"cd $HOME && ./run"`:      "quoted as a whole",
+		`"KEY=$KEY job"`:           "quoted as a whole",
 		`"jbo"`:                    "jbo is not on PATH",
 		`job "hunter2`:             "unbalanced quote",
 		`job it's`:                 "unbalanced quote",
@@ -113,6 +115,26 @@ func TestMissingProgramsReportsMalformedCommands(t *testing.T) {
 			if !strings.Contains(notice, want) || strings.Contains(notice, "hunter2") {
 				t.Errorf("%s: notice = %q, want %q and no argument", command, notice, want)
 			}
+		}
+	}
+}
+
+func TestMissingProgramsReportsMalformedCommandsOfOtherOptions(t *testing.T) {
+	for command, want := range map[string]int{`"echo a b"`: 5, `echo 'a`: 5, `["echo", "a"]`: 5, `not-installed "it's"`: 0} {
+		file := filepath.Join(t.TempDir(), "cohort.ini")
+		text := "[cohort]\nlegion = j 100\nlegion-lord = j cmd:CMD\nlegion-check = j cmd:CMD\nexec-pre-app = CMD\n" +
+			"touch-exec = /tmp/x CMD\nalarm = ops cmd:CMD\n"
+		if err := os.WriteFile(file, []byte(strings.ReplaceAll(text, "CMD", command)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		c, err := Load(file, nil, os.LookupEnv)
+		if err != nil {
+			t.Fatalf("%s: %v", command, err)
+		}
+		notices := c.MissingPrograms(nil)
+		if len(notices) != want || (want > 0 && !strings.HasPrefix(notices[0], file+":3: legion-lord will not start")) {
+			t.Errorf("%s: notices = %q, want %d", command, notices, want)
 		}
 	}
 }
