@@ -144,68 +144,6 @@ func (q *catchUpQueue) claim(id replicationID) *catchUpTurn {
 	return turn
 }
 
-// entrySizes caches the sizes of log entries, because a large log is not in the page cache and is slow to read. The size of
-// an entry that a later leader has replaced may be outdated, which only misjudges its batch. The zero value is empty.
-type entrySizes struct {
-	reading sync.Mutex // held while entries are read, so that each is read once for all clients
-
-	mu    sync.Mutex
-	sizes [4096]entrySize // by index, modulo a length that exceeds the usual length of the log
-}
-
-type entrySize struct {
-	index uint64
-	bytes int
-}
-
-// record stores the sizes of entries.
-func (e *entrySizes) record(entries ...*raft.Log) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	for _, l := range entries {
-		e.sizes[l.Index%uint64(len(e.sizes))] = entrySize{l.Index, len(l.Data)}
-	}
-}
-
-func (e *entrySizes) lookup(index uint64) (bytes int, known bool) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	s := e.sizes[index%uint64(len(e.sizes))]
-	return s.bytes, s.index == index
-}
-
-// size returns the payload bytes of an entry, and reads it only if they are unknown.
-func (e *entrySizes) size(index uint64, read func(uint64, *raft.Log) error) (int, error) {
-	if bytes, known := e.lookup(index); known {
-		return bytes, nil
-	}
-
-	e.reading.Lock()
-	defer e.reading.Unlock()
-	if bytes, known := e.lookup(index); known {
-		return bytes, nil
-	}
-
-	var l raft.Log
-	if err := read(index, &l); err != nil {
-		return 0, err
-	}
-	e.record(&l)
-	return len(l.Data), nil
-}
-
-// sum returns the payload bytes of count entries from first on, or 0 if one of them cannot be read.
-func (e *entrySizes) sum(first, count uint64, read func(uint64, *raft.Log) error) (total int) {
-	for index := first; index < first+count; index++ {
-		bytes, err := e.size(index, read)
-		if err != nil {
-			return 0 // raft sends a snapshot instead, or reports the error
-		}
-		total += bytes
-	}
-	return total
-}
-
 // isPaced reports whether the member at target may have to wait for turns.
 func (t *raftTransport) isPaced(target raft.ServerAddress) bool {
 	_, client := parseAddress(target)
@@ -242,7 +180,8 @@ func (t *raftTransport) nextBatch(id raft.ServerID, matched uint64) (batchBytes 
 	}
 
 	// The log can grow during the wait, so the estimate is for a full batch.
-	batchBytes = t.sizes.sum(matched+1, count, t.disk.ReadLog) / int(count) * maxAppendEntries
+	stored, _ := t.disk.Size(matched, matched+count) // 0 if raft sends a snapshot instead
+	batchBytes = int(stored) / int(count) * maxAppendEntries
 	return batchBytes, batchBytes > smallBatchBytes
 }
 
@@ -277,14 +216,10 @@ func (t *raftTransport) appendToClient(
 		turn.end()
 	}
 
-	var err error
-	if t.clientLag(id, args.PrevLogEntry) == 0 {
-		err = t.sendAppend(id, target, args, resp, release)
-	} else {
-		err = sendInParts(args, resp, turn.deadline, func(part *raft.AppendEntriesRequest) error {
-			return t.sendAppend(id, target, part, resp, release)
-		})
-	}
+	// A client without a turn gets one part. raft then builds another request from the rest.
+	err := sendInParts(args, resp, turn.deadline, func(part *raft.AppendEntriesRequest) error {
+		return t.sendAppend(id, target, part, resp, release)
+	})
 
 	// A client keeps its turn until the deadline. If it had to wait for slow clients after each batch, it could receive
 	// fewer entries than the leader appends, and never catch up.
@@ -312,7 +247,7 @@ func (t *raftTransport) appendToClient(
 	return err
 }
 
-// sendInParts sends a batch as consecutive requests of up to smallBatchBytes, so that a slow client makes progress within the
+// sendInParts sends a batch as consecutive requests of up to smallBatchBytes, so that a slow follower makes progress within the
 // RPC timeout. send must store each response in resp. A part that starts after deadline is the last. On
 // success args.Entries has only the entries that were sent, and raft continues after them.
 func sendInParts(

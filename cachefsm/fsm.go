@@ -99,6 +99,10 @@ func (f *fsm) Apply(l *raft.Log) any {
 	return &applyResult{} // the entry is from before the reload, so no caller waits for its results
 }
 
+// StoreConfiguration implements raft.ConfigurationStore. It stores nothing, but makes raft count a change of the membership
+// as applied. raft would otherwise refuse every snapshot until the next write.
+func (f *fsm) StoreConfiguration(uint64, raft.Configuration) {}
+
 // unusableLocked returns why the state is not that of the log that raft has passed to Apply, or nil. It requires f.mu.
 func (f *fsm) unusableLocked() error { return cmp.Or(f.halt.err(), f.restoreErr) }
 

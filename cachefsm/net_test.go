@@ -22,6 +22,7 @@ type testNetwork struct {
 	framesBypassFaults bool          // frames bypass all faults, which then affect only raft streams
 	slow               string        // ID of a node with extra latency
 	slowLatency        time.Duration
+	bandwidth          map[string]int // by node: bytes per second that each of its raft streams receives
 	maxWrite           map[string]int // by node: larger writes to its raft streams are lost, as in an MTU black hole
 	largeHandshakes    bool           // maxWrite also prevents new connections, as with TLS
 	// dropReply reports whether to drop the reply to a frame after it was handled.
@@ -81,6 +82,11 @@ func (n *testNetwork) setLatency(d time.Duration) { n.change(func() { n.latency 
 // setSlowNode adds round-trip latency to one node. An empty id removes it.
 func (n *testNetwork) setSlowNode(id string, late time.Duration) {
 	n.change(func() { n.slow, n.slowLatency = id, late })
+}
+
+// setBandwidth limits the bytes per second that each raft stream of one node receives.
+func (n *testNetwork) setBandwidth(id string, rate int) {
+	n.change(func() { n.bandwidth = map[string]int{id: rate} })
 }
 
 func (n *testNetwork) heal() { n.change(func() { clear(n.cut) }) }
@@ -264,7 +270,18 @@ func (c *partitionableConn) Write(b []byte) (int, error) {
 
 	c.w.mu.Lock()
 	limit := max(c.w.maxWrite[c.from], c.w.maxWrite[c.to])
+	rate := c.w.bandwidth[c.to]
 	c.w.mu.Unlock()
+
+	if rate > 0 {
+		select {
+		case <-time.After(time.Duration(len(b)) * time.Second / time.Duration(rate)):
+		case <-expired:
+			return 0, os.ErrDeadlineExceeded
+		case <-c.closed:
+			return 0, net.ErrClosed
+		}
+	}
 
 	if limit > 0 && len(b) > limit {
 		select {

@@ -16,6 +16,7 @@ const headerReserve = 1 + 1 + 2 + maxClientIDLen + 2*10
 type batch struct {
 	body      []byte // headerReserve bytes, then the length-prefixed ops
 	ops       int
+	large     int           // bytes of the ops above smallOpBytes
 	done      chan struct{} // closed once results or err is set
 	abandoned chan struct{} // closed when all callers have stopped waiting
 
@@ -26,6 +27,22 @@ type batch struct {
 	sent      bool   // the ops may be applied from now on, whatever the reply is
 	left      int    // number of callers that stopped waiting
 	withdrawn []bool // ops withdrawn before the batch was sent; nil if none
+}
+
+// smallOpBytes is the size up to which an op is small, like that of a limit or a counter. A cached page is large.
+const smallOpBytes = 1 << 10
+
+// fits reports whether the batch has space for o. Small and large ops have maxBytes each, so that neither kind can starve the
+// other. The first large op may exceed that. Together they must fit into a chunk.
+func (b *batch) fits(o []byte, maxBytes int) bool {
+	size := len(b.body) - headerReserve
+	switch {
+	case size+len(o) > op.MaxOp:
+		return false
+	case len(o) <= smallOpBytes:
+		return size-b.large+len(o) <= maxBytes
+	}
+	return b.large == 0 || b.large+len(o) <= maxBytes
 }
 
 // finish wakes the callers. results has one element for each op that was sent.
@@ -117,7 +134,7 @@ func (q *batchQueue) tryJoin(o []byte) (*batch, int, <-chan struct{}, error) {
 		b = &batch{done: make(chan struct{}), abandoned: make(chan struct{})}
 		b.body = make([]byte, headerReserve, headerReserve+max(q.sizeHint, len(o)+4))
 		q.cur = b
-	} else if b.ops >= q.maxOps || len(b.body)-headerReserve+len(o) > q.maxBytes {
+	} else if b.ops >= q.maxOps || !b.fits(o, q.maxBytes) {
 		if q.taken == nil {
 			q.taken = make(chan struct{})
 			q.signal()
@@ -127,6 +144,10 @@ func (q *batchQueue) tryJoin(o []byte) (*batch, int, <-chan struct{}, error) {
 
 	b.body = op.AppendBytes(b.body, o)
 	b.ops++
+	if len(o) > smallOpBytes {
+		b.large += len(o)
+	}
+
 	q.noteQueued(1)
 	return b, b.ops - 1, nil, nil
 }

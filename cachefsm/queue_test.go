@@ -245,3 +245,29 @@ func TestDeadlineWithoutLeaderWithdrawsOnlyExpiredOps(t *testing.T) {
 }
 
 func getOf(i int) []byte { return cache.Get("c", fmt.Sprint("k", i)) }
+
+func TestLargeAndSmallOpsLeaveSpaceForEachOther(t *testing.T) {
+	page := make([]byte, 1_000_000)
+	counter := make([]byte, 50)
+	for name, ops := range map[string][][]byte{"page first": {page, counter}, "counter first": {counter, page}} {
+		q := newBatchQueue(1<<20, 256<<10)
+		joins := func(o []byte) bool {
+			b, _, _, _ := q.tryJoin(o)
+			return b != nil
+		}
+
+		if !joins(ops[0]) || !joins(ops[1]) {
+			t.Errorf("%s: a page and a counter do not share a batch", name)
+		}
+		if joins(make([]byte, 2*smallOpBytes)) {
+			t.Errorf("%s: a second large op has joined", name)
+		}
+
+		for joins(counter) {
+		}
+		body, count := q.markSent(q.take())
+		if _, ok := op.ParseChunk(prependHeader(body, "client", 1, count)[1:]); !ok || count < 1000 {
+			t.Errorf("%s: the full batch has %d ops, and is a valid chunk: %t", name, count, ok)
+		}
+	}
+}

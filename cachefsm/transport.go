@@ -41,6 +41,7 @@ var (
 //   - A vote request is retried when its connection turns out to be broken, as a pooled connection is after the voter
 //     restarted.
 //   - Clients that are far behind catch up in turns (see appendToClient).
+//   - A large batch is sent in parts (see sendInParts), and a follower skips the entries that it has trimmed (see skipTrimmed).
 //
 // It also records the committed entries that other nodes have, and holds RPCs back while the raftGate is not open. It
 // holds a follower's response until the leader has synced the same entries (see Options.OverlapWrites).
@@ -51,13 +52,14 @@ type raftTransport struct {
 	acks *ackTable
 	raft atomic.Pointer[raft.Raft] // nil until raft has started
 
-	isLoading func() bool   // reports whether the state is being restored in the background
-	maxStall  time.Duration // how long a write may hang before the leader stops its heartbeats
+	bound      logBound
+	isLoading  func() bool   // reports whether the state is being restored in the background
+	maxStall   time.Duration // how long a write may hang before the leader stops its heartbeats
+	rpcTimeout time.Duration
 
 	followers probe.Followers
 	pools     *connPools
 	turns     *catchUpQueue // nil without Options.PaceClients
-	sizes     entrySizes
 
 	requests chan raft.RPC
 	closing  sync.Once
@@ -92,7 +94,7 @@ func (p catchUpProgress) advance(index, last uint64) catchUpProgress {
 	return p
 }
 
-// catchUpRetention is how long log compaction waits for a follower that makes no progress. It bounds the disk usage.
+// catchUpRetention is how long log compaction waits for a follower that makes no progress.
 const catchUpRetention = 5 * time.Minute
 
 // maxStall returns how long a write may hang before the leader stops its heartbeats, whatever the state of the other disks.
@@ -107,12 +109,15 @@ func (o *Options) maxStall() time.Duration {
 	return store.StallThreshold
 }
 
+// rpcTimeout returns the time limit of one of raft's RPCs, except for the transfer of a snapshot.
+func (o *Options) rpcTimeout() time.Duration { return 4 * o.Timeout }
+
 func newRaftTransport(
-	t *raft.NetworkTransport, st *store.Store, gate *raftGate, acks *ackTable, maxStall time.Duration, isLoading func() bool,
+	t *raft.NetworkTransport, st *store.Store, gate *raftGate, acks *ackTable, bound logBound, o *Options, isLoading func() bool,
 ) *raftTransport {
 	own := &raftTransport{
 		NetworkTransport: t, disk: st, unreachable: map[raft.ServerID]heartbeatFailure{}, catchingUp: map[raft.ServerID]catchUpProgress{},
-		gate: gate, acks: acks, maxStall: maxStall, isLoading: isLoading,
+		gate: gate, acks: acks, bound: bound, maxStall: o.maxStall(), rpcTimeout: o.rpcTimeout(), isLoading: isLoading,
 		requests: make(chan raft.RPC), closed: make(chan struct{}),
 	}
 	go own.dispatchLoop()
@@ -165,7 +170,7 @@ func (t *raftTransport) dispatchRPC(r raft.RPC) {
 		committed := committedPrefix(a)
 		t.acks.observe(committed.leadership)
 		t.acks.record(committed.Leader, committed)
-		t.sizes.record(a.Entries...)
+		t.skipTrimmed(a)
 		t.sanitizeAppend(a)
 		if t.isLoading() {
 			// Nothing can be applied yet, so raft would queue all entries since the snapshot in memory.
@@ -299,15 +304,49 @@ func (t *raftTransport) sanitizeAppend(a *raft.AppendEntriesRequest) {
 	}
 }
 
+// skipTrimmed removes from a request the entries that this node has applied and trimmed. The leader repeats entries if it got no
+// response to them. raft would reject the request, because it cannot compare its previous entry, and the leader would go back
+// further and further.
+func (t *raftTransport) skipTrimmed(a *raft.AppendEntriesRequest) {
+	r := t.raft.Load()
+	if r == nil || !t.bound.isEnabled() {
+		return
+	}
+
+	// The log has this entry, unless it is the snapshot's own, which sanitizeAppend handles. Earlier ones are committed.
+	known := min(t.bound.snapshotIndex(), r.AppliedIndex())
+	if a.PrevLogEntry >= known || t.disk.HasEntry(max(a.PrevLogEntry, 1)) {
+		return
+	}
+
+	if known > a.PrevLogEntry+uint64(len(a.Entries)) { // the request contains nothing new
+		*a = raft.AppendEntriesRequest{RPCHeader: a.RPCHeader, Term: a.Term}
+		return
+	}
+
+	skipped := known - a.PrevLogEntry
+	a.PrevLogEntry = known
+	a.PrevLogTerm = a.Entries[skipped-1].Term
+	a.Entries = a.Entries[skipped:]
+}
+
 // AppendEntries implements raft.Transport.
 func (t *raftTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
-	t.sizes.record(args.Entries...)
 	if t.isPaced(target) && !isHeartbeat(args) {
 		return t.appendToClient(id, target, args, resp)
 	}
-	return t.sendAppend(id, target, args, resp, func() { releasePayloads(args.Entries) })
+
+	send := func(part *raft.AppendEntriesRequest) error {
+		return t.sendAppend(id, target, part, resp, func() { releasePayloads(args.Entries) })
+	}
+	if !t.bound.isEnabled() || len(args.Entries) == 0 {
+		return send(args)
+	}
+
+	// raft learns of the progress only when this call returns, and repeats the whole batch after an error.
+	return sendInParts(args, resp, time.Now().Add(t.rpcTimeout), send)
 }
 
 // sendAppend sends one AppendEntries request. If the follower is unreachable, it calls abandon, waits for the follower and fails.
@@ -483,7 +522,7 @@ func (t *raftTransport) recordReplicated(id raft.ServerID, index uint64) {
 	}
 	last := t.raft.Load().LastIndex()
 	t.catchingUp[id] = p.advance(index, last)
-	if index+maxCatchUpLag >= last {
+	if index+maxCatchUpLag >= last && t.bound.spares(index) {
 		delete(t.catchingUp, id)
 	}
 }
@@ -500,7 +539,7 @@ func (t *raftTransport) firstNeededIndex() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, s := range r.GetConfiguration().Configuration().Servers {
-		if p, ok := t.catchingUp[s.ID]; ok && time.Since(p.at) < catchUpRetention {
+		if p, ok := t.catchingUp[s.ID]; ok && time.Since(p.at) < catchUpRetention && t.bound.mayRetain(p.index) {
 			first = min(first, p.index)
 		}
 	}

@@ -180,13 +180,18 @@ func (p *nodeProcess) freezeDisk() (thaw func()) {
 func mountLoopDisk(t *testing.T) string {
 	t.Helper()
 	testenv.RequireProgram(t, "fsfreeze")
+	return mountExt4(t, memoryDir(t), "64M")
+}
+
+// mountExt4 mounts a new file system of the given size, whose image is in dir, until the test ends.
+func mountExt4(t *testing.T, dir, size string) string {
+	t.Helper()
 	mkfs := testenv.RequireProgram(t, "mkfs.ext4")
-	dir := memoryDir(t)
 	image, mount := filepath.Join(dir, "image"), filepath.Join(dir, "disk")
 	if err := os.Mkdir(mount, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.Command(mkfs, "-q", image, "64M").CombinedOutput(); err != nil {
+	if out, err := exec.Command(mkfs, "-q", image, size).CombinedOutput(); err != nil {
 		t.Fatalf("mkfs.ext4: %v: %s", err, out)
 	}
 

@@ -17,29 +17,44 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// limitBandwidth gives each voter a network namespace from which it can send 200 Mbit/s. The gateways share another one.
-func (v *smallVoters) limitBandwidth() {
-	v.t.Helper()
-	tc := testenv.RequireProgram(v.t, "tc")
+// newBridge returns a network namespace with a bridge, to which attach connects further ones.
+func (v *smallVoters) newBridge() *lanHost {
 	bridge := newLANHost(v.t)
 	bridge.ip("link set lo up\nlink add name br0 address 02:00:00:00:00:01 type bridge\nlink set br0 up\naddr add 10.79.0.100/24 dev br0")
 	for i, p := range v.gateways {
 		p.port = bridge
 		p.gossip = fmt.Sprintf("10.79.0.100:%d", 7402+i)
 	}
+	return bridge
+}
 
+// attach gives a node its own network namespace, which the interface portN of the bridge leads to.
+func attach(bridge *lanHost, p *nodeProcess, n int) *lanHost {
+	h := newLANHost(p.cluster.t)
+	h.addr = netip.AddrFrom4([4]byte{10, 79, 0, byte(n + 1)})
+	bridge.ip("link add name port%d type veth peer name eth0 netns /proc/%d/fd/%d\nlink set port%[1]d master br0 up", n, os.Getpid(), h.ns)
+	h.ip("link set lo up\nlink set eth0 up\naddr add %s/24 dev eth0", h.addr)
+
+	p.port = h
+	p.gossip = h.addr.String() + ":7400"
+	return h
+}
+
+// limitRate limits what an interface of h sends, to a rate in the notation of tc.
+func limitRate(t *testing.T, h *lanHost, device, rate string) {
+	t.Helper()
+	shape := exec.Command(testenv.RequireProgram(t, "tc"), "qdisc", "add", "dev", device, "root", "tbf", "rate", rate, "burst", "256k", "latency", "50ms")
+	if err := h.inside(shape.Run); err != nil {
+		testenv.SkipOrFail(t, "add a token bucket filter: "+err.Error())
+	}
+}
+
+// limitBandwidth gives each voter a network namespace from which it can send 200 Mbit/s. The gateways share another one.
+func (v *smallVoters) limitBandwidth() {
+	v.t.Helper()
+	bridge := v.newBridge()
 	for i, p := range v.nodes {
-		h := newLANHost(v.t)
-		h.addr = netip.AddrFrom4([4]byte{10, 79, 0, byte(i + 1)})
-		bridge.ip("link add name port%d type veth peer name eth0 netns /proc/%d/fd/%d\nlink set port%[1]d master br0 up", i, os.Getpid(), h.ns)
-		h.ip("link set lo up\nlink set eth0 up\naddr add %s/24 dev eth0", h.addr)
-
-		shape := exec.Command(tc, "qdisc", "add", "dev", "eth0", "root", "tbf", "rate", "200mbit", "burst", "256k", "latency", "50ms")
-		if err := h.inside(shape.Run); err != nil {
-			testenv.SkipOrFail(v.t, "add a token bucket filter: "+err.Error())
-		}
-		p.port = h
-		p.gossip = h.addr.String() + ":7400"
+		limitRate(v.t, attach(bridge, p, i), "eth0", "200mbit")
 	}
 }
 

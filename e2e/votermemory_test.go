@@ -31,9 +31,15 @@ type smallVoters struct {
 // newSmallVoters prepares the voters without starting them. ini is appended to their configuration.
 func newSmallVoters(t *testing.T, ini string) *smallVoters {
 	t.Helper()
+	return newVotersWithMemory(t, ini, smallVoterMemory)
+}
+
+// newVotersWithMemory is like newSmallVoters, with another memory limit in bytes.
+func newVotersWithMemory(t *testing.T, ini string, memory int64) *smallVoters {
+	t.Helper()
 	v := &smallVoters{}
 	for range 3 {
-		v.cgroups = append(v.cgroups, cgroup.New(t, smallVoterMemory))
+		v.cgroups = append(v.cgroups, cgroup.New(t, memory))
 	}
 
 	v.testCluster = newTestCluster(t, 3, smallVoterConfig+ini, nil)

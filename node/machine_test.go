@@ -138,6 +138,7 @@ func (m *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 	deps.ProcessMemory = m.memory
 	deps.BeforeDiskWrite = m.disk.wait
 	deps.SnapshotEvery = m.w.snapshotEvery
+	deps.LogBudget = m.w.logBudget
 	if m.w.job != nil {
 		deps.RunJob = func(ctx context.Context, o cron.RunRequest) cron.RunResult { return m.w.job(m, ctx, o) }
 	}

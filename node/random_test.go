@@ -107,12 +107,13 @@ func runAllFeatures(t *testing.T, seed uint64, total *occurrences) {
 	s.total = total
 	s.log = slog.New(slog.NewMultiHandler(s.log.Handler(), eventCounter{total}))
 	s.snapshotEvery = 20 + s.rng.IntN(21)
+	s.logBudget = 256 << rand.New(rand.NewPCG(seed, 12)).IntN(6) // a few entries, up to a few dozen
 	s.options = []machineOption{func(b *simMachine) { b.cfg.Legions = nil }}
 	voters := oneOf(s.rng, 3, 3, 5)
 	s.faults = subset(s.rng, faultKinds)
 	s.faultyClocks = slices.ContainsFunc(s.faults, func(k faultKind) bool { return k.name == "clock rate" })
 	total.add(fmt.Sprintf("schedule: %d voters", voters))
-	s.logf("%d voters, a snapshot every %d entries, midnight at %v", voters, s.snapshotEvery, midnight)
+	s.logf("%d voters, a snapshot every %d entries or %d bytes, midnight at %v", voters, s.snapshotEvery, s.logBudget, midnight)
 	workloads := s.addWorkloads()
 
 	s.startCluster(voters)
@@ -268,6 +269,7 @@ func (o *occurrences) report(t *testing.T) {
 var loggedEvents = map[string]string{
 	"raft: Installed remote snapshot": "event: snapshot installed",
 	"raft: snapshot complete up to":   "event: snapshot taken",
+	"trimmed raft log":                "event: log trimmed",
 	"raft: election won":              "event: raft leader elected",
 	"raft: clearing log suffix":       "event: conflicting entries deleted",
 }

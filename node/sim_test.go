@@ -53,6 +53,7 @@ type simCluster struct {
 	ignoreSIGTERM atomic.Bool  // simulated daemons exit only when they are killed
 	kills         atomic.Int64 // nodes that were killed or have crashed
 	snapshotEvery int          // see Deps
+	logBudget     int64        // see Deps
 
 	mu       sync.Mutex
 	machines []*simMachine // machine i is at index i-1; modified only by the test goroutine

@@ -28,6 +28,9 @@ import (
 // It does not count while programs are stopping.
 const idleTimeout = 15 * time.Second
 
+// compactionTimeout is how long an upgrade waits for a snapshot of the cache group.
+const compactionTimeout = 10 * time.Second
+
 // leaderTimeout is how long a node waits for raft leaders after an upgrade before it reports that it is ready anyway.
 const leaderTimeout = 10 * time.Second
 
@@ -164,7 +167,7 @@ func unchangedError(cause error) error {
 }
 
 // prepare performs the steps after the probe that can fail while the node is still running: it waits for the requests
-// in flight and until the node is idle, and duplicates the file descriptors.
+// in flight, shortens the log, waits until the node is idle, and duplicates the file descriptors.
 func (u *upgrader) prepare(ctx context.Context) error {
 	canceled := func() error {
 		if u.n.stopping.Load() {
@@ -176,10 +179,25 @@ func (u *upgrader) prepare(ctx context.Context) error {
 		return fmt.Errorf("wait for in-flight requests: %w", err)
 	}
 
+	u.compactLog(ctx)
 	if err := u.waitUntilIdle(ctx); err != nil {
 		return err
 	}
 	return u.keep()
+}
+
+// compactLog shortens a large log of the cache group, while the leases are still renewed. The new binary reads that log before
+// its first renewal. A failure only makes it slower, so the upgrade continues.
+func (u *upgrader) compactLog(ctx context.Context) {
+	if !u.n.up.Load() {
+		return // the group may not run yet
+	}
+
+	limited, cancel := context.WithTimeout(ctx, compactionTimeout)
+	defer cancel()
+	if err := u.n.cache.Compact(limited); err != nil && ctx.Err() == nil {
+		u.n.log.Warn("failed to compact the raft log before the upgrade; the node may pause for longer", "group", "cache", "err", err)
+	}
 }
 
 // probe opens the binary that r selects and has it validate the configuration. It changes nothing.

@@ -1,11 +1,12 @@
 package main
 
 const (
-	fsmFile     = "cachefsm/fsm.go"
-	batcherFile = "cachefsm/batcher.go"
-	readFile    = "cachefsm/read.go"
-	storeFile   = "cachefsm/internal/store/store.go"
-	packetFile  = "internal/cluster/packet.go"
+	fsmFile      = "cachefsm/fsm.go"
+	batcherFile  = "cachefsm/batcher.go"
+	logBoundFile = "cachefsm/logbound.go"
+	readFile     = "cachefsm/read.go"
+	storeFile    = "cachefsm/internal/store/store.go"
+	packetFile   = "internal/cluster/packet.go"
 )
 
 func cacheTest(run string) suite   { return suite{pkg: "./cachefsm", run: run} }
@@ -64,6 +65,26 @@ func raftMutants() []mutant {
 			"the log is compacted during a snapshot transfer",
 			one(storeFile, "if to = min(to, st.FirstNeededIndex()-1); to < from {", "if to < from {"),
 			cacheTest("TestCompactionWaitsForSlowSnapshotTransfer"),
+		},
+		{
+			"the snapshot's own entry is trimmed",
+			one(logBoundFile, "g.disk.FirstWithin(g.bound.snapshotIndex(),", "g.disk.FirstWithin(g.bound.snapshotIndex()+1,"),
+			cacheTest("TestTrimKeepsEntryOfSnapshot"),
+		},
+		{
+			"entries that are not applied are trimmed",
+			one(logBoundFile, "keep = min(keep, g.raft.AppliedIndex())", ""),
+			cacheTest("TestTrimKeepsEntriesThatAreNotAppliedYet"),
+		},
+		{
+			"the log is trimmed during a restore in the background",
+			one(logBoundFile, "func (g *Group) trimLog(needed uint64) { if g.loading.Load() {", "func (g *Group) trimLog(needed uint64) { if false {"),
+			cacheTest("TestTrimWaitsForRestoreInBackground"),
+		},
+		{
+			"a follower retains the log without a bound",
+			one("cachefsm/transport.go", " && t.bound.mayRetain(p.index)", ""),
+			cacheTest("TestTooSlowFollowerNeitherGrowsLogNorDelaysOthers"),
 		},
 		{
 			"a stalled snapshot sender blocks the follower",

@@ -39,7 +39,9 @@ var native = binary.NativeEndian
 // checkBolt verifies the structure of a raft-boltdb file, and the term and vote in it. It only reads. bbolt maps a file
 // into memory and trusts its contents, so damage causes SIGBUS, an endless recursion, or a panic on a goroutine that the
 // caller cannot recover.
-func checkBolt(path string) error {
+//
+// It records the log entries that it passes in sizes.
+func checkBolt(path string, sizes *entrySizes) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
@@ -51,7 +53,7 @@ func checkBolt(path string) error {
 		return err
 	}
 
-	b := boltFile{file: f, used: map[uint64]bool{}, requested: map[uint64]bool{}}
+	b := boltFile{file: f, sizes: sizes, used: map[uint64]bool{}, requested: map[uint64]bool{}}
 	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM) // only a hint; see readAround
 	if err := b.check(uint64(info.Size())); err != nil {
 		return &damage.Error{Path: path, Cause: err}
@@ -60,7 +62,8 @@ func checkBolt(path string) error {
 }
 
 type boltFile struct {
-	file *os.File
+	file  *os.File
+	sizes *entrySizes
 	boltMeta
 	used      map[uint64]bool // pages that have been read or are free
 	requested map[uint64]bool // offsets of the chunks that readAround has requested
@@ -118,6 +121,7 @@ func (b *boltFile) check(size uint64) (err error) {
 				if len(key) != 8 {
 					return errors.New("invalid entry index")
 				}
+				b.sizes.record(binary.BigEndian.Uint64(key), len(value))
 			case bytes.Equal(key, keyVote):
 				hasVote = true
 			case len(value) < 8 || !bytes.Equal(value[8:], checksum(key, value[:8])): // a number; this also detects a damaged key

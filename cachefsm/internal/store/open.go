@@ -47,6 +47,9 @@ func Open(o Options) (*Store, error) {
 	if err == nil && o.Dir != "" {
 		err = store.repairAfterCrash()
 	}
+	if err == nil && o.Dir == "" {
+		err = store.readSizes()
+	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("repair raft state in %s after a crash: %w", o.Dir, err), store.Close())
 	}
@@ -105,7 +108,7 @@ func checkReadOnly(dir string) error {
 	}
 
 	path := filepath.Join(dir, "log.db")
-	if err := checkBolt(path); err != nil {
+	if err := checkBolt(path, new(entrySizes)); err != nil {
 		return err
 	}
 
@@ -152,7 +155,7 @@ func (st *Store) repairAfterCrash() error {
 		if err != nil {
 			return err
 		}
-		return st.LogStore.DeleteRange(first, last)
+		return st.deleteEntries(first, last)
 	}
 
 	// If a bootstrap crashed between storing term 1 and the first entry, reset the term so that it can be retried. No
@@ -179,7 +182,7 @@ var (
 
 // openBolt verifies and opens the bolt file at path, or creates it.
 func (st *Store) openBolt(path string) (*checkedStore, error) {
-	err := checkBolt(path)
+	err := checkBolt(path, &st.sizes)
 	if errors.Is(err, os.ErrNotExist) {
 		err = createAtomically(path, func(temporary string) error {
 			b, err := bbolt.Open(temporary, 0o600, nil)

@@ -65,7 +65,10 @@ func (s *guardedSnapshotSink) Write(b []byte) (int, error) {
 	if s.store.disk.shuttingDown.Load() {
 		return 0, ErrShuttingDown
 	}
-	return s.SnapshotSink.Write(b)
+
+	n, err := s.SnapshotSink.Write(b)
+	s.meta.Size += int64(n)
+	return n, err
 }
 
 // Cancel discards the partial snapshot and frees its disk space at once. raft's own Cancel syncs the file first, and
@@ -85,11 +88,14 @@ func (s *guardedSnapshotSink) Cancel() error {
 func (s *guardedSnapshotSink) ReadFrom(r io.Reader) (int64, error) {
 	idleTimer := time.AfterFunc(s.store.idleTimeout, s.store.closeInbound)
 	defer idleTimer.Stop()
-	return io.Copy(s.SnapshotSink, ReaderFunc(func(b []byte) (int, error) {
+
+	n, err := io.Copy(s.SnapshotSink, ReaderFunc(func(b []byte) (int, error) {
 		idleTimer.Reset(s.store.idleTimeout)
 		defer idleTimer.Stop() // time spent writing to the local disk does not count
 		return r.Read(b)
 	}))
+	s.meta.Size += n
+	return n, err
 }
 
 // ReaderFunc is an io.Reader that calls a function.

@@ -51,6 +51,7 @@ type Store struct {
 
 	pending        atomic.Pointer[pendingWrite]
 	o              Options
+	sizes          entrySizes
 	latestSnapshot atomic.Pointer[raft.SnapshotMeta]
 	voteTerm       uint64 // term of the vote that Set is about to store
 	files          []io.Closer
@@ -74,7 +75,7 @@ func (st *Store) RaftStarted() { st.raftStarted.Store(true) }
 // RaftStopping must be called before raft is shut down. It aborts a snapshot that is being written.
 func (st *Store) RaftStopping() { st.shuttingDown.Store(true) }
 
-// LatestSnapshot returns the index and term of the latest snapshot, or nil. Only one that Open found has an ID.
+// LatestSnapshot returns the index, term and size of the latest snapshot, or nil. Only one that Open found has an ID.
 func (st *Store) LatestSnapshot() *raft.SnapshotMeta { return st.latestSnapshot.Load() }
 
 // Close waits for the pending write, and closes the files.
@@ -139,6 +140,10 @@ const appendAction = "append to raft log"
 // StoreLogs appends entries and returns once they are synced to disk, unless they can be a pendingWrite. If it fails on the
 // leader, the leader steps down.
 func (st *Store) StoreLogs(ls []*raft.Log) error {
+	for _, l := range ls {
+		st.sizes.record(l.Index, len(l.Data))
+	}
+
 	if st.mayReturnEarly(ls) {
 		return st.startAppend(ls)
 	}
@@ -176,7 +181,7 @@ func (st *Store) DeleteRange(from, to uint64) error {
 	if to = min(to, st.FirstNeededIndex()-1); to < from {
 		return nil // raft includes these entries in its next compaction
 	}
-	return st.Fail("truncate raft log", st.LogStore.DeleteRange(from, to))
+	return st.deleteEntries(from, to)
 }
 
 // IsMonotonic tells raft, after it has installed a snapshot, whether to discard the whole log (true) or to compact it
