@@ -180,6 +180,7 @@ func (s *byteStream) writeSome(b []byte) (int, error) {
 // send queues a segment for delivery. If broken is not nil, later writes return it.
 func (s *byteStream) send(g segment, broken error) {
 	wait := s.net.latency()
+	transmission := s.net.transmissionTime(s.to, len(g.data))
 	s.mu.Lock()
 	if s.writeErr != nil {
 		s.mu.Unlock()
@@ -190,6 +191,7 @@ func (s *byteStream) send(g segment, broken error) {
 	if k := len(s.inFlight); k > 0 && s.inFlight[k-1].due.After(g.due) {
 		g.due = s.inFlight[k-1].due
 	}
+	g.due = g.due.Add(transmission)
 
 	s.inFlight = append(s.inFlight, g)
 	s.unread += len(g.data)

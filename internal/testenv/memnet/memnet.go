@@ -37,6 +37,7 @@ type Net struct {
 	changed chan struct{}         // closed when partitions heal or a host is added
 	port    uint16                // last ephemeral port assigned
 
+	rates    map[string]int // see Throttle
 	firewall map[firewallRule]bool
 	dns      func(ctx context.Context, name string) ([]netip.Addr, error)
 }
@@ -66,6 +67,7 @@ var (
 // blocked in a read.
 func New(t testing.TB) *Net {
 	n := &Net{
+		rates:    map[string]int{},
 		firewall: map[firewallRule]bool{},
 		hosts:    map[string]*Host{},
 		cut:      map[direction]bool{},
@@ -116,6 +118,24 @@ func (n *Net) Delay(delay, jitter time.Duration) {
 	defer n.mu.Unlock()
 	n.delay = delay
 	n.jitter = jitter
+}
+
+// Throttle limits the rate at which each connection delivers later data to a host. A rate of 0 removes the limit.
+// Connections do not compete for the rate, and datagrams are not affected.
+func (n *Net) Throttle(to string, bytesPerSecond int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.rates[to] = bytesPerSecond
+}
+
+// transmissionTime returns how long a connection needs to transmit size bytes to a host, without the latency.
+func (n *Net) transmissionTime(to string, size int) time.Duration {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.rates[to] == 0 {
+		return 0
+	}
+	return time.Duration(size) * time.Second / time.Duration(n.rates[to])
 }
 
 // Cut partitions two hosts from each other, in both directions.
