@@ -27,6 +27,7 @@ func newClusterHealth(n *Node) *clusterhealth.Monitor {
 		Host: n.host, Clock: n.deps.Clock, Wall: n.deps.Wall, Report: r.report, Waiting: func() string { return n.bootstrap.WaitReason() },
 		Draining: n.draining.Load, Stopping: n.stopping.Load, Publish: n.host.Publish, Log: n.log, File: file,
 		HasLeader: func() bool { return n.cache.Leader() != "" },
+		Joining:   func() bool { return n.readiness.Joining() },
 		Linked:    func(id string, incarnation uint64) bool { return n.cluster.Linked(id, incarnation) },
 	}, previous)
 }

@@ -24,6 +24,11 @@ type FollowerSignals struct {
 	// Stalled is how long the follower has accepted neither entries nor snapshot data, or has not answered a path
 	// probe. It is close to 0 in an idle group too, because the leader keeps sending the commit index.
 	Stalled time.Duration
+	// Behind is the time since the follower last kept up, which means that it stored committed entries within
+	// StallThreshold. It is close to 0 under any load that the follower can sustain, although Lag is not. It grows during a
+	// snapshot and during a pause.
+	Behind     time.Duration
+	WasCurrent bool // see Followers.WasCurrent
 }
 
 // Followers records the outcome of a leader's RPCs, because raft does not expose its replication state. The zero
@@ -47,6 +52,10 @@ type followerState struct {
 	wasCurrent bool      // it has had all committed entries at some time
 	probing    bool      // a path probe is in flight
 	lost       bool      // the last append failed, and no heartbeat has failed since
+
+	keptUp   time.Time // see FollowerSignals.Behind
+	target   uint64    // a commit index that the follower must reach within StallThreshold
+	targetAt time.Time // when target was set
 }
 
 // update calls f with the state of a follower in term, unless a later term has begun.
@@ -59,7 +68,7 @@ func (fl *Followers) update(id raft.ServerID, term uint64, f func(*followerState
 			fl.all = map[raft.ServerID]*followerState{}
 		}
 		now := time.Now()
-		s = &followerState{term: term, contact: now, progress: now, probed: now}
+		s = &followerState{term: term, contact: now, progress: now, probed: now, keptUp: now}
 		fl.all[id] = s
 	}
 
@@ -92,8 +101,27 @@ func (fl *Followers) RecordAppend(id raft.ServerID, args *raft.AppendEntriesRequ
 			s.progress = s.contact
 			s.match = args.PrevLogEntry + uint64(len(args.Entries))
 			s.wasCurrent = s.wasCurrent || s.match >= args.LeaderCommitIndex
+			s.trackPace(args, s.contact)
 		}
 	})
+}
+
+// trackPace updates keptUp after the follower has accepted args.
+//
+// A comparison with the commit index of args would not be enough. A busy follower may always be one batch short of it, and
+// in the last part of a slow batch it is as old as the batch.
+func (s *followerState) trackPace(args *raft.AppendEntriesRequest, now time.Time) {
+	reached := s.match >= s.target
+	overdue := now.Sub(s.targetAt) > StallThreshold
+	lacksNothing := len(args.Entries) == 0 && s.match >= args.LeaderCommitIndex
+	if lacksNothing || (reached && !overdue) {
+		s.keptUp = now
+	}
+
+	if (reached || overdue) && args.LeaderCommitIndex > s.target {
+		s.target = args.LeaderCommitIndex
+		s.targetAt = now
+	}
 }
 
 // RecordSnapshotData records that the connection to a follower accepted more of a snapshot. The follower answers no
@@ -148,6 +176,8 @@ func (fl *Followers) Signals(id raft.ServerID, term, lastIndex uint64) FollowerS
 		f.Match = s.match
 		f.Lag = lastIndex - min(s.match, lastIndex)
 		f.LastContact = time.Since(s.contact)
+		f.Behind = time.Since(s.keptUp)
+		f.WasCurrent = s.wasCurrent
 		f.Stalled = s.withoutProgress()
 		if !s.unanswered.IsZero() {
 			f.Stalled = max(f.Stalled, time.Since(s.unanswered))

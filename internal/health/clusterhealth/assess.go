@@ -32,7 +32,8 @@ type observed struct {
 	age    time.Duration // of report
 	silent time.Duration // how long a report has been expected without arriving
 
-	aliveFor time.Duration // how long this node has seen it alive
+	aliveFor  time.Duration // how long this node has seen it alive
+	wasBehind bool          // it had ReplicaBehind in the previous assessment
 }
 
 // reportWithin returns the node's report if the node is alive and the report is no older than maxAge. Otherwise it
@@ -92,6 +93,7 @@ func assess(nodes []observed, waiting string) api.Health {
 	}
 
 	for _, o := range a.nodes {
+		a.checkBehind(o)
 		a.checkDaemons(o)
 		h.Nodes = append(h.Nodes, a.describe(o))
 	}

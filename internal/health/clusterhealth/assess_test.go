@@ -225,9 +225,10 @@ func TestAssessFindsNoProblemInStoppedLegion(t *testing.T) {
 func TestReportFormatMatchesGolden(t *testing.T) {
 	testenv.GoldenJSON(t, "report", Report{
 		Version: "v1.0.0", Sent: Timestamp{Wall: 12, Boot: 13, Calendar: 14}, StarvedDelay: 11, Reaches: []string{"id2"}, Departing: true,
+		ServingFor: 17,
 		Groups: []Group{{
 			Name: "control", Term: 1, Leader: "id1", Voters: []string{"id1"}, Leaderless: true, LastContact: 15, SyncLatency: 2, SyncStalled: 3,
-			Followers: []Follower{{ID: "id2", Lag: 4, LastContact: 5, Stalled: 6}},
+			Followers: []Follower{{ID: "id2", Lag: 4, LastContact: 5, Stalled: 6, Behind: 16, NeverCurrent: true}},
 		}},
 		Legions: []Legion{{
 			CanBeLord: true, Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Blocked: true, Suspended: true, Ended: true,

@@ -35,6 +35,7 @@ func runMonitor(t *testing.T, withPeer bool, setUp func(*Monitor)) (m *Monitor, 
 		Wall:   time.Now,
 		Report: func() Report { return *healthyNodes(1)[0].report }, Waiting: func() string { return "" },
 		Draining: func() bool { return false }, Stopping: func() bool { return false }, Publish: func(host.Event) {},
+		Joining:   func() bool { return false },
 		HasLeader: func() bool { return true },
 		Linked:    func(string, uint64) bool { return true },
 	}, nil)

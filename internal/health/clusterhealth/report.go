@@ -21,6 +21,8 @@ type Report struct {
 
 	// StarvedDelay is the node's scheduling delay if it is starved of CPU time, and otherwise 0. The Monitor sets it.
 	StarvedDelay time.Duration `json:"starved_delay_ns,omitempty"`
+	// ServingFor is the time since the node started, reloaded or joined as a client, and 0 while it joins. The Monitor sets it.
+	ServingFor time.Duration `json:"serving_for_ns,omitempty"`
 
 	// The Monitor sets these when it sends the report.
 	Sent      Timestamp `json:"sent"`
@@ -60,6 +62,9 @@ type Follower struct {
 	Lag         uint64        `json:"lag,omitempty"` // in log entries
 	LastContact time.Duration `json:"last_contact_ns"`
 	Stalled     time.Duration `json:"stalled_ns,omitempty"` // how long replication has made no progress
+
+	Behind       time.Duration `json:"behind_ns,omitempty"`     // time since it last kept up with the leader's commits
+	NeverCurrent bool          `json:"never_current,omitempty"` // it has not had all committed entries in this term
 }
 
 // Legion is a member's view of a legion.

@@ -27,7 +27,9 @@ func GroupReport(name string, g *cachefsm.Group, running func(voters []string) i
 		out.SyncStalled = s.Disk.SyncAge
 	}
 	for _, f := range s.Followers {
-		out.Followers = append(out.Followers, Follower{ID: f.ID, Lag: f.Lag, LastContact: f.LastContact, Stalled: f.Stalled})
+		out.Followers = append(out.Followers, Follower{
+			ID: f.ID, Lag: f.Lag, LastContact: f.LastContact, Stalled: f.Stalled, Behind: f.Behind, NeverCurrent: !f.WasCurrent,
+		})
 	}
 	return out
 }
