@@ -437,7 +437,8 @@ const warnAfter = 10 * time.Second
 
 // logDeferred logs that a due run could not start. The run is retried until its start window has passed.
 func (r *Runner) logDeferred(j *jobState, at time.Time, err error) {
-	if time.Since(at) < warnAfter || j.warnedFor.Equal(at) || errors.Is(err, errRecorded) {
+	isRoutine := errors.Is(err, errRecorded) || errors.Is(err, context.Canceled) // the node stops, or is no longer lord
+	if time.Since(at) < warnAfter || j.warnedFor.Equal(at) || isRoutine {
 		r.deps.Log.Debug("cron job not started", "job", j.Name, "scheduled", at, "reason", err)
 		return
 	}
