@@ -29,7 +29,7 @@ var stateMiB = flag.Int("state", 400, "MiB of cached pages in TestLordWithLargeS
 // pageFloodConfig is the configuration of a gateway that stores every page. The first verb is for further keys of its cache.
 const pageFloodConfig = `cache2 = name=pages,items=100000,blocksize=1000000,purge_lru=1%s
 cache2 = name=downloads,items=100000
-limit = name=web,key=${QUERY_STRING},rate=1000000/m
+limit = name=web,rate=1000000/m,allowance=off
 route = ^/limited limit:web
 route = ^/limited return:200
 route = ^/releases/(\w+\.zip)$ cacheinc:key=$1,name=downloads,expires=24h,unavailable=open
@@ -281,15 +281,24 @@ func TestLordWithLargeStateKeepsLeaseThroughUpgrade(t *testing.T) {
 	disk := f.diskMiB()
 	evictDirectory(t, lord.data)
 	start := time.Now()
+	snapshots := cacheSnapshots(lord)
 	gap := f.upgradeLord()
+	if slices.Equal(cacheSnapshots(lord), snapshots) {
+		t.Error("the lord took no snapshot before the upgrade")
+	}
 	t.Logf("the upgrade took %.1f s, and renewals paused for %s; log of %d MiB, %d MiB of disk, %d MiB of memory",
 		time.Since(start).Seconds(), gap, f.logMiB(), disk, stopSampling())
 }
 
+// cacheSnapshots returns the files of the complete snapshots of a node's cache group.
+func cacheSnapshots(p *nodeProcess) []string {
+	files, _ := filepath.Glob(p.data + "/cache/snapshots/*[0-9]/state.bin")
+	return files
+}
+
 // snapshotBytes returns the size of the largest complete snapshot of a node's cache group.
 func snapshotBytes(p *nodeProcess) (largest int64) {
-	files, _ := filepath.Glob(p.data + "/cache/snapshots/*[0-9]/state.bin")
-	for _, file := range files {
+	for _, file := range cacheSnapshots(p) {
 		if info, err := os.Stat(file); err == nil {
 			largest = max(largest, info.Size())
 		}
@@ -325,10 +334,10 @@ func TestVisitorsThatStorePagesDoNotStarveLimit(t *testing.T) {
 	var mu sync.Mutex
 	statuses := map[int]int{}
 	var clients sync.WaitGroup
-	for client := range 4 {
+	for range 4 {
 		clients.Go(func() {
-			for i := range 50 {
-				status := f.get(fmt.Sprintf("/limited?%d-%d", client, i)) // a new key has no allowance
+			for range 50 {
+				status := f.get("/limited")
 				mu.Lock()
 				statuses[status]++
 				mu.Unlock()

@@ -310,6 +310,7 @@ func (m *simMachine) kill() {
 func (m *simMachine) upgrade(gap time.Duration) {
 	m.w.t.Helper()
 	n := m.running()
+	n.upgrader.compactLog(m.w.t.Context())
 	m.w.eventually(idleTimeout, m.name+" can be upgraded", func() bool { return n.upgrader.busyReason() == "" })
 	if err := n.upgrader.keep(); err != nil {
 		m.w.t.Fatal(err)
