@@ -23,28 +23,28 @@ var (
 	errCandidate              = errors.New("cachefsm: a candidate accepts no new configuration")
 )
 
-// raftTransport wraps raft.NetworkTransport and intercepts RPCs to correct raft behavior that could stall the group
-// after one more failure:
+// raftTransport wraps raft.NetworkTransport and intercepts RPCs to correct raft behavior that could stall the group after one
+// more failure, or violate its safety. Each interception is marked with its item of
+// docs/decisions/0016-intercept-raft-rpcs-in-the-transport.md, which has the reasons and the tests:
 //
-//   - An unreachable follower is sent only heartbeats until one succeeds. raft alone retries replication with a backoff
-//     of up to 10 s, so a follower that returned after minutes would not be replicated to for that long.
-//   - A leader whose disk is stalled stops sending heartbeats. raft would keep sending them, because they need no disk
-//     write: no entry commits, and no follower starts an election. So does a leader whose appends do not reach a
-//     majority (see probe.Prober.WatchPaths).
-//   - A voter whose disk is stalled refuses pre-votes. It could not store the vote that follows, so the candidate would
-//     start an election that it cannot win.
-//   - A follower trusts the leader's commit index only as far as the request verifies its log (see sanitizeAppend), and
-//     ignores delayed snapshots (see isStaleSnapshot).
-//   - A voter may vote for a candidate that was added while the voter was down (see knownVoterID).
-//   - A candidate does not refuse its vote on behalf of a leader (see staleLeader), and accepts no new configuration
-//     (see followSender).
-//   - A vote request is retried when its connection turns out to be broken, as a pooled connection is after the voter
-//     restarted.
-//   - Clients that are far behind catch up in turns (see appendToClient).
-//   - A large batch is sent in parts (see sendInParts), and a follower skips the entries that it has trimmed (see skipTrimmed).
+//  1. An unreachable follower is sent only heartbeats until one succeeds (waitUntilReachable).
+//  2. A node whose disk is stalled sends no heartbeats (sendAppend), and refuses pre-votes (dispatchRPC). A leader also stops
+//     its heartbeats if its appends do not reach a majority (see probe.Prober.WatchPaths).
+//  3. A stalled or deposed leader aborts its snapshot transfers (InstallSnapshot).
+//  4. The log keeps the entries that follow a snapshot in transit (firstNeededIndex).
+//  5. Vote requests are retried (RequestVote, RequestPreVote).
+//  6. Only a follower uses the fast path for heartbeats (SetHeartbeatHandler).
+//  7. A follower trusts the commit index only as far as the request verifies its log (sanitizeAppend).
+//  8. A follower accepts entries that directly follow its snapshot (sanitizeAppend).
+//  9. A voter may vote for a candidate that was added while the voter was down (knownVoterID).
+//  10. Delayed snapshots are discarded (isStaleSnapshot).
+//  11. A candidate accepts no new configuration (followSender), and does not refuse its vote on behalf of a leader (staleLeader).
+//  12. A follower's response waits until the leader has synced the same entries (sendAppend).
+//  13. Clients that are far behind catch up in turns (appendToClient).
+//  14. A large batch is sent in parts (sendInParts).
+//  15. A follower skips the entries that it has trimmed (skipTrimmed).
 //
-// It also records the committed entries that other nodes have, and holds RPCs back while the raftGate is not open. It
-// holds a follower's response until the leader has synced the same entries (see Options.OverlapWrites).
+// It also records the committed entries that other nodes have, and holds RPCs back while the raftGate is not open.
 type raftTransport struct {
 	*raft.NetworkTransport
 	disk *store.Store
@@ -147,7 +147,7 @@ func (t *raftTransport) dispatchLoop() {
 
 // SetHeartbeatHandler implements raft.Transport. raft handles heartbeats concurrently with its main loop and adopts the
 // sender's term there, so a candidate could become leader in another leader's term (hashicorp/raft issue 695). This
-// fast path is therefore used only by a node that is already a follower in that term.
+// fast path is therefore used only by a node that is already a follower in that term (item 6).
 func (t *raftTransport) SetHeartbeatHandler(fastPath func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(func(r raft.RPC) {
 		if a, ok := r.Command.(*raft.AppendEntriesRequest); ok && t.gate.isOpen() && t.inState(raft.Follower, a.Term) {
@@ -170,41 +170,41 @@ func (t *raftTransport) dispatchRPC(r raft.RPC) {
 		committed := committedPrefix(a)
 		t.acks.observe(committed.leadership)
 		t.acks.record(committed.Leader, committed)
-		t.skipTrimmed(a)
-		t.sanitizeAppend(a)
+		t.skipTrimmed(a)    // item 15
+		t.sanitizeAppend(a) // items 7 and 8
 		if t.isLoading() {
-			// Nothing can be applied yet, so raft would queue all entries since the snapshot in memory.
+			// Item 7: nothing can be applied yet, so raft would queue all entries since the snapshot in memory.
 			a.LeaderCommitIndex = 0
 		}
-		if store.HasConfiguration(a.Entries) && !t.followSender(a.RPCHeader, a.Term) {
+		if store.HasConfiguration(a.Entries) && !t.followSender(a.RPCHeader, a.Term) { // item 11
 			r.Respond(nil, errCandidate)
 			return
 		}
 	case *raft.RequestVoteRequest:
-		a.ID = t.knownVoterID(a.ID)
+		a.ID = t.knownVoterID(a.ID) // item 9
 		if t.staleLeader() != "" {
-			a.LeadershipTransfer = true // skips only the test for a known leader
+			a.LeadershipTransfer = true // item 11; skips only the test for a known leader
 		}
 	case *raft.RequestPreVoteRequest:
-		if t.disk.IsStalled() {
+		if t.disk.IsStalled() { // item 2
 			r.Respond(nil, ErrDiskStalled)
 			return
 		}
 
-		a.ID = t.knownVoterID(a.ID)
+		a.ID = t.knownVoterID(a.ID) // item 9
 		if leader := t.staleLeader(); leader != "" {
-			a.Addr = []byte(leader) // likewise; a pre-vote is not stored
+			a.Addr = []byte(leader) // item 11; a pre-vote is not stored
 		}
 	case *raft.InstallSnapshotRequest:
-		if t.isStaleSnapshot(a) {
+		if t.isStaleSnapshot(a) { // item 10
 			go discardSnapshot(r, nil)
 			return
 		}
-		if !t.followSender(a.RPCHeader, a.Term) {
+		if !t.followSender(a.RPCHeader, a.Term) { // item 11
 			go discardSnapshot(r, errCandidate)
 			return
 		}
-		r.Reader = t.failIfCandidate(r.Reader)
+		r.Reader = t.failIfCandidate(r.Reader) // item 11
 	}
 
 	select {
@@ -335,7 +335,7 @@ func (t *raftTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
 	if t.isPaced(target) && !isHeartbeat(args) {
-		return t.appendToClient(id, target, args, resp)
+		return t.appendToClient(id, target, args, resp) // items 13 and 14
 	}
 
 	send := func(part *raft.AppendEntriesRequest) error {
@@ -345,7 +345,7 @@ func (t *raftTransport) AppendEntries(
 		return send(args)
 	}
 
-	// raft learns of the progress only when this call returns, and repeats the whole batch after an error.
+	// Item 14. raft learns of the progress only when this call returns, and repeats the whole batch after an error.
 	return sendInParts(args, resp, time.Now().Add(t.rpcTimeout), send)
 }
 
@@ -356,11 +356,11 @@ func (t *raftTransport) sendAppend(
 	if !t.gate.wait(t.closed) {
 		return errOutOfService
 	}
-	if t.disk.UntilStalled(t.maxStall) < 0 {
+	if t.disk.UntilStalled(t.maxStall) < 0 { // item 2
 		return ErrDiskStalled
 	}
 
-	if args.Term == t.followers.ResignedTerm.Load() {
+	if args.Term == t.followers.ResignedTerm.Load() { // item 2
 		if isHeartbeat(args) {
 			t.recordHeartbeat(id, args.Term, false) // wakes a call that waits for the follower
 		}
@@ -374,7 +374,7 @@ func (t *raftTransport) sendAppend(
 		return err
 	}
 
-	if t.waitUntilReachable(id, args.Term, abandon) {
+	if t.waitUntilReachable(id, args.Term, abandon) { // item 1
 		return errFollowerWasUnreachable
 	}
 
@@ -387,12 +387,12 @@ func (t *raftTransport) sendAppend(
 	}
 
 	t.acks.record(string(id), committed)
-	t.recordReplicated(id, args.PrevLogEntry+uint64(len(args.Entries)))
+	t.recordReplicated(id, args.PrevLogEntry+uint64(len(args.Entries))) // item 4
 	if len(args.Entries) == 0 {
 		return nil // raft commits nothing because of this response
 	}
 
-	// raft has already counted the leader, whose own write may be pending.
+	// Item 12: raft has already counted the leader, whose own write may be pending.
 	return t.disk.AwaitDurable(args.Entries[len(args.Entries)-1], t.closed)
 }
 
@@ -470,18 +470,18 @@ func (t *raftTransport) InstallSnapshot(
 		return errOutOfService
 	}
 	if t.isPaced(target) {
-		t.turns.claim(replicationID{id, args.Term}).end() // the log no longer has the batch of this turn
+		t.turns.claim(replicationID{id, args.Term}).end() // item 13: the log no longer has the batch of this turn
 	}
-	if t.waitUntilReachable(id, args.Term, func() {}) {
+	if t.waitUntilReachable(id, args.Term, func() {}) { // item 1
 		return errFollowerWasUnreachable
 	}
 
 	t.mu.Lock()
-	t.catchingUp[id] = catchUpProgress{args.LastLogIndex, math.MaxUint64, time.Now()}
+	t.catchingUp[id] = catchUpProgress{args.LastLogIndex, math.MaxUint64, time.Now()} // item 4
 	t.mu.Unlock()
 	sent := 0
 	err := t.outgoing(id, target).InstallSnapshot(id, target, args, resp, store.ReaderFunc(func(b []byte) (int, error) {
-		// Abort early: the follower cannot accept another leader or vote until the transfer ends.
+		// Item 3: the follower cannot accept another leader or vote until the transfer ends.
 		if t.disk.IsStalled() || !t.inState(raft.Leader, args.Term) {
 			return 0, ErrDiskStalled
 		}
@@ -506,7 +506,7 @@ func (t *raftTransport) InstallSnapshot(
 	}
 
 	if t.isPaced(target) {
-		t.awaitTurn(id, args.Term, args.LastLogIndex, false)
+		t.awaitTurn(id, args.Term, args.LastLogIndex, false) // item 13
 	}
 	return nil
 }
@@ -528,7 +528,7 @@ func (t *raftTransport) recordReplicated(id raft.ServerID, index uint64) {
 }
 
 // firstNeededIndex returns the first log index that compaction must keep for followers that are catching up from a
-// snapshot. Otherwise they would need another snapshot, and with a large state they might never catch up.
+// snapshot. Otherwise they would need another snapshot, and with a large state they might never catch up (item 4).
 func (t *raftTransport) firstNeededIndex() uint64 {
 	first := uint64(math.MaxUint64)
 	r := t.raft.Load()
@@ -546,7 +546,7 @@ func (t *raftTransport) firstNeededIndex() uint64 {
 	return first
 }
 
-// RequestVote implements raft.Transport.
+// RequestVote implements raft.Transport. It retries the request (item 5).
 func (t *raftTransport) RequestVote(
 	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
 ) error {
@@ -569,7 +569,7 @@ func (t *raftTransport) inState(s raft.RaftState, term uint64) bool {
 	return r != nil && r.State() == s && r.CurrentTerm() == term && !t.IsShutdown()
 }
 
-// RequestPreVote implements raft.WithPreVote.
+// RequestPreVote implements raft.WithPreVote. It retries the request (item 5).
 func (t *raftTransport) RequestPreVote(
 	id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
 ) error {
