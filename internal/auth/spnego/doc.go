@@ -12,6 +12,15 @@
 // expects a mechListMIC as protection against a downgrade, so its mechanism list is cached per connection for one
 // minute.
 //
-// This package parses all untrusted input itself, as strict DER. gokrb5 is used only for cryptography, behind the
-// cryptoProvider interface. No identity is trusted until all checks have passed; see acceptor.accept.
+// This package parses tokens itself, as strict DER, and has its own acceptor. It uses gokrb5 only for cryptography, behind
+// the cryptoProvider interface, and to decode the groups in a PAC. gokrb5 v8.4.4 is unmaintained, and its parser and acceptor
+// do not suit a server that untrusted clients reach:
+//
+//   - They panic before any authentication, on an empty list of mechanisms and on a short ciphertext.
+//   - They cannot produce an AP-REP, so a client that requests mutual authentication rejects the server.
+//   - They consider only the first mechanism of the list, so a Windows client that prefers another one fails.
+//   - Their replay cache belongs to one process, and its check and insertion are not atomic. A cluster needs a shared one.
+//   - They accept a ticket for any principal in the keytab, not only for the configured service.
+//
+// No identity is trusted until all checks have passed; see acceptor.accept.
 package spnego
