@@ -253,8 +253,8 @@ func TestLordKeepsLeaseThroughUpgradesDuringPageFlood(t *testing.T) {
 		f.awaitURLs(200 * i)
 		gaps = append(gaps, f.upgradeLord())
 	}
-	t.Logf("%.0f pages per second: renewals paused for %s; log of %d MiB, %d MiB of memory",
-		float64(f.urls.Load())/time.Since(start).Seconds(), gaps, f.logMiB(), stopSampling())
+	t.Logf("%.0f pages per second: renewals paused for %s; log of %d MiB, %d MiB of disk, %d MiB of memory",
+		float64(f.urls.Load())/time.Since(start).Seconds(), gaps, f.logMiB(), f.diskMiB(), stopSampling())
 }
 
 // The voters have the memory and the disk of the rule in sizing.md.
