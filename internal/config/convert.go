@@ -222,11 +222,12 @@ func (c *converter) writeOption(e entry, line string) {
 	disp := dispositionSupported
 	reason := error(nil)
 	for e.key == "set" {
-		derived, err := c.parseAssignment(e)
-		if err != nil || strings.Contains(derived.key, "%(_)") { // in a loop, the name is not known here
+		name, value, ok := SplitAssignment(e.value)
+		if !ok || strings.Contains(name, "%(_)") { // in a loop, the name is not known here
 			break
 		}
-		e = derived
+		e.key = name
+		e.value = value
 	}
 
 	if c.wasRead(e.section) {
@@ -292,7 +293,7 @@ var includeDirectives = []string{"include", "ini", "yaml", "json", "xml", "inher
 func (c *converter) scanReferences(s *sourceFile) {
 	text, _ := c.magicFor(s).expandText(c.texts[s.path])
 	for _, e := range entriesOf(s.format.Parse(text)) {
-		c.referenced.markReferences(e)
+		markReferences(c.referenced.used, e)
 		if slices.Contains(moduleKeys, e.key) {
 			c.moduleOptions++
 		}

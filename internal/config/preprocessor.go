@@ -76,7 +76,7 @@ func (pp *preprocessor) processEntry(s *sourceFile, e entry) {
 	case b.nested == 0:
 		lines := b.expand(e)
 		if len(lines) == 0 {
-			pp.markReferences(e)
+			markReferences(pp.used, e)
 		}
 		for _, derived := range lines {
 			pp.dispatch(s, derived)
@@ -84,19 +84,19 @@ func (pp *preprocessor) processEntry(s *sourceFile, e entry) {
 	}
 }
 
-// markReferences marks the placeholders and macros that a line in an inactive block references as used. Otherwise their
+// markReferences adds to used the placeholders and macros that a line in an inactive block references. Otherwise their
 // definitions would be reported as unknown options only in some environments.
-func (pp *preprocessor) markReferences(e entry) {
+func markReferences(used map[string]bool, e entry) {
 	for i, rest := range strings.Split(e.value, "%(") {
 		if name, _, closed := strings.Cut(rest, ")"); closed && i > 0 {
 			for name := range strings.FieldsSeq(name) {
-				pp.used[name] = true
+				used[name] = true
 			}
 		}
 	}
 	if strings.HasPrefix(e.key, "declare-option") {
 		name, _, _ := strings.Cut(e.value, "=")
-		pp.used[strings.TrimSpace(name)] = true
+		used[strings.TrimSpace(name)] = true
 	}
 }
 
@@ -175,18 +175,25 @@ func (pp *preprocessor) setDirective(s *sourceFile, e entry) {
 
 func (pp *preprocessor) parseAssignment(e entry) (entry, error) {
 	derived := e
-	name, value, found := strings.Cut(e.value, "=")
-	derived.key = strings.TrimSpace(name)
-	derived.value = strings.TrimSpace(value)
+	name, value, ok := SplitAssignment(e.value)
+	derived.key = name
+	derived.value = value
 	_, derived.marked, _ = strings.Cut(e.marked, "=")
 	derived.placeholder = e.key != "set"
-	if !found || derived.key == "" {
+	if !ok {
 		return e, fmt.Errorf("%s: expected NAME=VALUE", e.key)
 	}
 	if derived.placeholder && (pp.options[derived.key].name != "" || lookupUWSGIOption(derived.key).class != classUnknown) {
 		return e, fmt.Errorf("%s cannot use the name of the option %q; choose another placeholder name", e.key, derived.key)
 	}
 	return derived, nil
+}
+
+// SplitAssignment splits NAME=VALUE, the value of a set or set-placeholder directive. ok is false if it has another form.
+func SplitAssignment(assignment string) (name, value string, ok bool) {
+	name, value, ok = strings.Cut(assignment, "=")
+	name = strings.TrimSpace(name)
+	return name, strings.TrimSpace(value), ok && name != ""
 }
 
 // includeDirective returns the handler of a directive that includes a file of format f.
