@@ -332,11 +332,11 @@ func (p *appServerParser) noticeIneffectiveOptions() {
 		}
 		for word := range strings.FieldsSeq(s.value) {
 			if action, _, ok := strings.Cut(word, ":"); ok && slices.Contains([]string{"setapp", "setfile", "sethome"}, action) {
-				p.notice(position{s.File, s.Line},
+				p.notice(position{File: s.File, Line: s.Line},
 					"%s: does not select or load an application; define it with mount, and select it by path or with setscriptname:",
 					action)
 			} else if ok && action == "harakiri" && p.app.Language != wsgi.Python {
-				p.notice(position{s.File, s.Line},
+				p.notice(position{File: s.File, Line: s.Line},
 					"harakiri: only limits how long the gateway waits; uwsgi ends a %s worker according to the harakiri option", p.app.Language)
 			}
 		}

@@ -4,10 +4,18 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/cohortd/cohort/internal/config/lang"
 )
 
 func TestEveryBooleanFlagTakesAnOptionalValue(t *testing.T) {
 	ld := newLoader(nil)
+	evaluate := func(args ...string) *lang.Result { return lang.Evaluate(lang.Input{Args: args}, ld.vocabulary()) }
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("more.ini", []byte("[uwsgi]\nmaster =\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
 	checked := 0
 	for name, o := range ld.options {
 		if o.kind != kindBool {
@@ -16,13 +24,13 @@ func TestEveryBooleanFlagTakesAnOptionalValue(t *testing.T) {
 		checked++
 
 		for _, value := range []string{"true", "false", "yes", "No", "on", "off", "1", "0"} {
-			if got := ld.parseArgs([]string{"--" + name, value}); len(got) != 1 || got[0].value != value {
+			if got := evaluate("--"+name, value).Entries; len(got) != 1 || got[0].Value != value {
 				t.Errorf("--%s %s is parsed as %+v", name, value, got)
 			}
 		}
 
 		for _, next := range []string{"--master", "more.ini"} {
-			if got := ld.parseArgs([]string{"--" + name, next}); len(got) != 2 || got[0].value != "" {
+			if got := evaluate("--"+name, next).Entries; len(got) != 2 || got[0].Value != "" {
 				t.Errorf("--%s %s is parsed as %+v", name, next, got)
 			}
 		}

@@ -3,8 +3,6 @@ package config
 import (
 	"fmt"
 	"testing"
-
-	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 func TestLegionCipherIsOptionalAndChecked(t *testing.T) {
@@ -21,7 +19,7 @@ func TestLegionCipherIsOptionalAndChecked(t *testing.T) {
 		"aes256-cbc:abc":   `node.ini:2: legion: unknown cipher "aes256-cbc"; did you mean "aes-256-cbc"?`,
 	} {
 		ld := newLoader(func(string) (string, bool) { return "", false })
-		ld.loadText("node.ini", "", syntax.Auto, "[cohort]\nlegion = web 100 "+value+"\n")
+		ld.loadText(t, "[cohort]\nlegion = web 100 "+value+"\n")
 		ld.run()
 		c, err := ld.result()
 

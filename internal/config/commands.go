@@ -4,6 +4,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/config/lang"
 )
 
 // usualInCommands are the letters of the magic variables that commands commonly use on purpose, as in %dbin/run.
@@ -23,11 +25,11 @@ func (ld *loader) noticeMagicInCommands(entries []entry) {
 		}
 
 		for _, command := range o.commands(e.marked) {
-			formats := replacementsIn(strings.Join(formatWord.FindAllString(command, -1), ""))
-			for _, r := range replacementsIn(command) {
-				if !strings.Contains(usualInCommands, r.letter) || slices.Contains(formats, r) {
+			formats := lang.Replacements(strings.Join(formatWord.FindAllString(command, -1), ""))
+			for _, r := range lang.Replacements(command) {
+				if !strings.Contains(usualInCommands, r.Letter) || slices.Contains(formats, r) {
 					ld.notice(e.position, "%s: %%%s in the command is replaced with %q; write %%%%%[2]s to pass it to the command",
-						e.key, r.letter, r.value)
+						e.key, r.Letter, r.Value)
 				}
 			}
 		}

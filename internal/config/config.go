@@ -3,15 +3,15 @@
 //
 // Loading is a pipeline:
 //
-//  1. Package syntax parses an INI, YAML, JSON or XML file into key-value entries.
-//  2. The preprocessor executes directives (include, set, if, for, macros) and
-//     expands $(ENV), @(FILE) and %(name) references.
-//  3. The loader passes each remaining entry to the parser of its feature, such as
+//  1. Package lang evaluates uWSGI's configuration language: it reads the files, which package syntax parses, executes
+//     directives (include, set, if, for, macros) and expands $(ENV), @(FILE) and %(name) references.
+//  2. The loader passes each resulting entry to the parser of its feature, such as
 //     legionParser or gatewayParser, which writes it to the Config.
-//  4. Each component validates its part of the Config.
+//  3. Each component validates its part of the Config.
 //
-// To add an option, add a definition to the options method of its feature's parser. To add a directive, add one to
-// preprocessor.directives. Loading starts no goroutines and keeps no state between calls.
+// To add an option, add a definition to the options method of its feature's parser. Package lang knows no feature, and
+// learns what it needs about an option from the vocabulary type. Loading starts no goroutines and keeps no state between
+// calls.
 //
 // The grammar follows uWSGI's core/ini.c and core/config.c, but cohort reports errors that uWSGI ignores.
 package config
@@ -26,7 +26,7 @@ import (
 	"github.com/cohortd/cohort/internal/cache/cachesvc"
 	"github.com/cohortd/cohort/internal/cache/memcached"
 	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/config/syntax"
+	"github.com/cohortd/cohort/internal/config/lang"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/acme"
 	routercache "github.com/cohortd/cohort/internal/gateway/actions/cache"
@@ -114,22 +114,16 @@ func Load(path string, args []string, env func(string) (string, bool)) (*Config,
 // true.
 func Reload(path string, args []string, env func(string) (string, bool), texts map[string][]byte) (*Config, error) {
 	ld := newLoader(env)
-	ld.reloading = texts != nil
-	for file, text := range texts {
-		ld.texts[file] = string(text)
+	ld.setInput(lang.Evaluate(lang.Input{
+		Path:         path,
+		Args:         args,
+		Environ:      startEnvironment,
+		LookupEnv:    env,
+		FileContents: texts,
+		Reloading:    texts != nil,
+	}, ld.vocabulary()))
+	if path == "" || ld.input.Main != nil {
+		ld.run()
 	}
-
-	words := ld.parseArgs(args)
-	ld.processEnvironment(startEnvironment)
-	if path != "" {
-		ld.mainSource = nil // not a file that UWSGI_INI names
-		ld.include(nil, entry{}, path, syntax.Auto)
-		if ld.mainSource == nil {
-			return ld.result()
-		}
-	}
-
-	ld.processArgs(words)
-	ld.run()
 	return ld.result()
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cohortd/cohort/internal/config/lang"
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
@@ -36,18 +37,15 @@ type Remark struct {
 // Convert returns an error only if the file cannot be read; other problems are listed in the Conversion.
 func Convert(path string, env func(string) (string, bool)) (*Conversion, error) {
 	ld := newLoader(env)
-	ld.include(nil, entry{}, path, syntax.Auto)
-	if ld.mainSource == nil {
+	ld.setInput(lang.EvaluateFile(path, env, ld.vocabulary()))
+	if ld.input.Main == nil {
 		_, err := ld.result()
 		return nil, err
 	}
 
-	file := ld.mainSource
 	ld.run()
-	c := &converter{loader: ld, file: file, text: ld.texts[file.path], referenced: newLoader(env), unreferenced: map[string]bool{}}
-	for _, s := range ld.sources {
-		c.scanReferences(s)
-	}
+	c := &converter{loader: ld, file: ld.input.Main, mentions: ld.input.Mentions(), unreferenced: map[string]bool{}}
+	c.countModuleOptions()
 
 	for again := true; again; { // dropping a line can leave further placeholders unused
 		c.write(path)
@@ -61,16 +59,16 @@ func (c *converter) write(path string) {
 	c.out.Reset()
 	c.lostApplication = false
 	c.writeHeader(path)
-	if c.file.format == syntax.INI {
+	if c.file.Format == syntax.INI {
 		c.convertINI()
 	} else {
 		c.convertDocument()
 	}
 
 	c.remarkOnPathVariables()
-	if at := cmp.Or(c.seen["http-socket"], c.seen["http"]); c.config.Gateway.WSGIForwardedHTTPS && at.file == c.file.file &&
-		c.file.section == "" {
-		c.addRemark(at.line, "X-Forwarded-Proto",
+	if at := cmp.Or(c.seen["http-socket"], c.seen["http"]); c.config.Gateway.WSGIForwardedHTTPS && at.File == c.file.Name &&
+		c.file.Section == "" {
+		c.addRemark(at.Line, "X-Forwarded-Proto",
 			"review", "no longer sets the URL scheme; behind a proxy that terminates TLS, set trusted-proxies")
 	}
 	slices.SortStableFunc(c.Remarks, func(a, b Remark) int { return a.Line - b.Line })
@@ -80,10 +78,9 @@ func (c *converter) write(path string) {
 type converter struct {
 	Conversion
 	*loader
-	file         *sourceFile
-	text         string
+	file         *lang.File
 	out          strings.Builder
-	referenced   *loader         // its used map holds the names that any line references, even in an inactive block
+	mentions     lang.Mentions
 	unreferenced map[string]bool // names that nothing in the output references
 
 	moduleOptions   int  // module and wsgi-file lines in the input, even in inactive blocks
@@ -102,7 +99,7 @@ func (c *converter) addRemark(line int, option, what, reason string) {
 
 // sectionName returns the output name of a section: [uwsgi] becomes [cohort] unless a section was selected explicitly.
 func (c *converter) sectionName(name string) string {
-	if c.file.section == "" && name == "uwsgi" {
+	if c.file.Section == "" && name == "uwsgi" {
 		return "cohort"
 	}
 	return name
@@ -110,14 +107,13 @@ func (c *converter) sectionName(name string) string {
 
 // convertINI converts an INI file line by line and preserves every line that needs no change.
 func (c *converter) convertINI() {
-	text, _ := c.magicFor(c.file).expandText(c.text)
-	doc := syntax.INI.Parse(text)
+	doc := c.file.Parse()
 	entries := map[int]entry{}
 	for _, e := range entriesOf(doc) {
-		entries[e.line] = e
+		entries[e.Line] = e
 	}
 
-	for i, line := range strings.Split(strings.TrimSuffix(c.text, "\n"), "\n") {
+	for i, line := range strings.Split(strings.TrimSuffix(c.file.Text, "\n"), "\n") {
 		if !strings.Contains(line, "%") { // a % may consume a trailing space, so keep such lines intact
 			line = strings.TrimRight(line, " \t\r")
 		}
@@ -138,35 +134,34 @@ func (c *converter) convertINI() {
 
 // convertDocument converts a YAML, JSON or XML file section by section.
 func (c *converter) convertDocument() {
-	text, _ := c.magicFor(c.file).expandText(c.text)
-	doc := c.file.format.Parse(text)
+	doc := c.file.Parse()
 	for _, bad := range doc.Errors {
 		c.addRemark(bad.Line, cmp.Or(bad.Section, "the file"), "lost", bad.Err.Error())
-		if bad.Section == "" || c.file.selects(bad.Section) {
-			c.Errors = append(c.Errors, (&Error{File: c.file.file, Line: bad.Line, Err: bad.Err}).Error())
+		if bad.Section == "" || c.file.Selects(bad.Section) {
+			c.Errors = append(c.Errors, (&Error{File: c.file.Name, Line: bad.Line, Err: bad.Err}).Error())
 		}
 	}
 
 	section := ""
 	begun := map[string]bool{}
 	begin := func(name string) {
-		if name != section && parsesTo("["+name+"]\nx = y", entry{section: name, key: "x", value: "y"}) {
+		if name != section && lang.IsINISection(name) {
 			section = name
 			begun[name] = true
 			fmt.Fprintf(&c.out, "[%s]\n", strings.ReplaceAll(c.sectionName(name), "%", "%%"))
 		}
 	}
 
-	lines := c.iniLines(entriesOf(doc))
+	lines := c.file.INILines()
 	for i, e := range entriesOf(doc) {
 		begin(e.section)
 		for line := range strings.Lines(e.comment) {
 			fmt.Fprintf(&c.out, "; %s\n", strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(line), "#")))
 		}
 		if lines[i] == "" {
-			c.addRemark(e.line, e.key, "lost",
+			c.addRemark(e.Line, e.key, "lost",
 				"cannot be written as an INI line: it contains a newline, leading or trailing spaces, or a special character")
-			fmt.Fprintf(&c.out, ";- %s\n", strings.ReplaceAll(escapedINILine(e), "\n", " "))
+			fmt.Fprintf(&c.out, ";- %s\n", strings.ReplaceAll(lang.INILine(e.key, e.value), "\n", " "))
 			continue
 		}
 		c.writeOption(e, lines[i])
@@ -179,50 +174,12 @@ func (c *converter) convertDocument() {
 	}
 }
 
-// iniLines returns an equivalent INI line for each entry of a non-INI file, or "" if there is none. Magic variables
-// such as %d stay unexpanded where that gives the same value.
-func (c *converter) iniLines(entries []entry) []string {
-	m := c.magicFor(c.file)
-	m.keepVariables = true
-	text, _ := m.expandText(c.text)
-	withVariables := entriesOf(c.file.format.Parse(text))
-	if len(withVariables) != len(entries) {
-		withVariables = entries
-	}
-
-	result := *c.file
-	result.format = syntax.INI
-	m = c.magicFor(&result)
-	lines := make([]string, len(entries))
-	for i, e := range entries {
-		for _, line := range []string{escapedINILine(e), escapedINILine(withVariables[i])} {
-			if read, _ := m.expandLine(line); parsesTo("["+e.section+"]\n"+read, e) {
-				lines[i] = line
-			}
-		}
-	}
-	return lines
-}
-
-// escapedINILine formats e as an INI line. It doubles every percent sign except those of placeholders and magic
-// variables.
-func escapedINILine(e entry) string {
-	line := strings.TrimRight(e.key+" = "+e.value, " ")
-	return strings.NewReplacer("%(", "%(", "%", "%%", magicMarker, "%").Replace(line)
-}
-
-// parsesTo reports whether the INI text parses to exactly the entry want.
-func parsesTo(ini string, want entry) bool {
-	got := entriesOf(syntax.INI.Parse(ini))
-	return len(got) == 1 && got[0].section == want.section && got[0].key == want.key && got[0].value == want.value
-}
-
 // writeOption copies a line to the output, rewrites it as a placeholder, or comments it out.
 func (c *converter) writeOption(e entry, line string) {
 	disp := dispositionSupported
 	reason := error(nil)
 	for e.key == "set" {
-		name, value, ok := SplitAssignment(e.value)
+		name, value, ok := lang.SplitAssignment(e.value)
 		if !ok || strings.Contains(name, "%(_)") { // in a loop, the name is not known here
 			break
 		}
@@ -230,7 +187,7 @@ func (c *converter) writeOption(e entry, line string) {
 		e.value = value
 	}
 
-	if c.wasRead(e.section) {
+	if c.mentions.Sections[e.section] {
 		disp, reason = c.classify(e.key)
 	}
 	if app, ok := c.appLine(e, line); ok {
@@ -248,7 +205,7 @@ func (c *converter) writeOption(e entry, line string) {
 
 	isFree := syntax.IsName(e.key) && c.options[e.key].name == "" && lookupUWSGIOption(e.key).class == classUnknown
 	switch {
-	case disp == dispositionSupported, !c.unreferenced[e.key] && (c.referenced.used[e.key] || (c.used[e.key] && !isFree)):
+	case disp == dispositionSupported, !c.unreferenced[e.key] && (c.mentions.Names[e.key] || (c.input.Referenced[e.key] && !isFree)):
 		fmt.Fprintln(&c.out, line)
 	case isFree && !errors.As(reason, new(misspellingError)):
 		c.writePlaceholder(e, line, reason != nil)
@@ -261,8 +218,8 @@ func (c *converter) writeOption(e entry, line string) {
 		fmt.Fprintf(&c.out, "; %s\n;- %s\n", text, strings.TrimSpace(line))
 	}
 
-	if slices.Contains(includeDirectives, c.options[e.key].name) && !strings.HasPrefix(e.value, ":") {
-		c.addRemark(e.line, e.key, "kept", "the referenced file is still read and must be converted separately")
+	if lang.IsInclude(e.key) && !strings.HasPrefix(e.value, ":") {
+		c.addRemark(e.Line, e.key, "kept", "the referenced file is still read and must be converted separately")
 	}
 }
 
@@ -271,7 +228,7 @@ func (c *converter) writeOption(e entry, line string) {
 func (c *converter) writePlaceholder(e entry, line string, unused bool) {
 	if unused {
 		reason := fmt.Sprintf("unknown option %q; kept as a placeholder in case another file uses %%(%s)", e.key, e.key)
-		c.addRemark(e.line, e.key, "kept", reason)
+		c.addRemark(e.Line, e.key, "kept", reason)
 		fmt.Fprintf(&c.out, "; %s\n", reason)
 	}
 
@@ -281,35 +238,25 @@ func (c *converter) writePlaceholder(e entry, line string, unused bool) {
 	}
 
 	if strings.Contains(name, "%") { // the % may have consumed the first =
-		name, value, _ = strings.Cut(escapedINILine(e), "=")
+		name, value, _ = strings.Cut(lang.INILine(e.key, e.value), "=")
 	}
 	fmt.Fprintf(&c.out, "set-ph = %s=%s\n", strings.TrimLeft(name, " \t"), value)
 }
 
-// includeDirectives lists the directives that read another file.
-var includeDirectives = []string{"include", "ini", "yaml", "json", "xml", "inherit"}
-
-// scanReferences records the placeholders and sections that a file references, including from lines in inactive blocks.
-func (c *converter) scanReferences(s *sourceFile) {
-	text, _ := c.magicFor(s).expandText(c.texts[s.path])
-	for _, e := range entriesOf(s.format.Parse(text)) {
-		markReferences(c.referenced.used, e)
-		if slices.Contains(moduleKeys, e.key) {
-			c.moduleOptions++
-		}
-		if slices.Contains(includeDirectives, c.options[e.key].name) && e.value != "" {
-			named := resolveSource(s, e, e.value, syntax.Auto)
-			c.sectionsRead[named.path+":"+named.section] = true
+// countModuleOptions sets moduleOptions.
+func (c *converter) countModuleOptions() {
+	for _, f := range c.input.Files {
+		for _, e := range f.Parse().Entries {
+			if slices.Contains(moduleKeys, e.Key) {
+				c.moduleOptions++
+			}
 		}
 	}
 }
 
-// wasRead reports whether a section of the input is selected or is included by another section.
-func (c *converter) wasRead(section string) bool { return c.sectionsRead[c.file.path+":"+section] }
-
 // remarkOnPathVariables adds a remark for each line with a magic variable that depends on the path of the input file.
 func (c *converter) remarkOnPathVariables() {
-	for i, line := range strings.Split(c.text, "\n") {
+	for i, line := range strings.Split(c.file.Text, "\n") {
 		for _, letter := range "opsendc0123456789OPSENDC" {
 			if strings.Contains(strings.ReplaceAll(line, "%%", ""), "%"+string(letter)) {
 				c.addRemark(i+1, "%"+string(letter), "review",
@@ -324,15 +271,7 @@ func (c *converter) remarkOnPathVariables() {
 // unreferenced names, in which case the output must be generated again.
 func (c *converter) verify(env func(string) (string, bool)) (again bool) {
 	ld := newLoader(env)
-	ld.texts[c.file.path] = c.Text
-	ld.converted = c.file.path
-	ld.start = c.start
-	name := c.file.file
-	if c.file.section != "" {
-		name += ":" + c.file.section
-	}
-
-	ld.include(nil, entry{}, name, syntax.INI)
+	ld.setInput(c.input.EvaluateReplacement(c.Text))
 	ld.run()
 	for _, e := range ld.entries {
 		if disp, _ := ld.classify(e.key); (disp == dispositionUnknown || disp == dispositionUnsupported) && !e.placeholder &&
@@ -344,7 +283,7 @@ func (c *converter) verify(env func(string) (string, bool)) (again bool) {
 
 	_, err := ld.result()
 	for _, e := range flattenErrors(err) {
-		if bad, ok := errors.AsType[*Error](e); ok && bad.File == c.file.file {
+		if bad, ok := errors.AsType[*Error](e); ok && bad.File == c.file.Name {
 			e = fmt.Errorf("line %d of the output: %w", bad.Line, bad.Err)
 		}
 		c.Errors = append(c.Errors, e.Error())

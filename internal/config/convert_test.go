@@ -21,7 +21,7 @@ func TestConvertScripts(t *testing.T) {
 
 		var remarks strings.Builder
 		for _, r := range c.Remarks {
-			remarks.WriteString(position{archive.Files[0].Name, r.Line}.String() + ": " + r.Option + ": " + r.Action + ": " + r.Reason + "\n")
+			remarks.WriteString(position{File: archive.Files[0].Name, Line: r.Line}.String() + ": " + r.Option + ": " + r.Action + ": " + r.Reason + "\n")
 		}
 		got := []txtar.File{{Name: "converted", Data: []byte(c.Text)}, {Name: "remarks", Data: []byte(remarks.String())}, {Name: "errors", Data: []byte(joinLines(c.Errors))}}
 		if !c.Equivalent && len(c.Errors) == 0 && part["differs"] == "" {

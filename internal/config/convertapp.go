@@ -20,7 +20,7 @@ func (c *converter) remarkDropped(e entry, reason string) {
 		action = "lost"
 		c.lostApplication = true
 	}
-	c.addRemark(e.line, e.key, action, reason)
+	c.addRemark(e.Line, e.key, action, reason)
 }
 
 // appLine returns the app option that replaces e, a module or wsgi-file option written as line. It returns false if e
@@ -35,14 +35,14 @@ func (c *converter) appLine(e entry, line string) (string, bool) {
 		return "", false
 	case c.moduleOptions != 1: // these options override or complement each other, but app options do not
 		return "", false
-	case c.used[e.key] || c.referenced.used[e.key]: // a placeholder refers to it
+	case c.input.Referenced[e.key] || c.mentions.Names[e.key]: // a placeholder refers to it
 		return "", false
 	case server == nil || server.Name != pythonAppName || parser.name != "":
 		return "", false
 	}
 
 	inEffect := slices.ContainsFunc(parser.mounts, func(m appServerMount) bool {
-		return m.entry.position == position{c.file.file, e.line} && !strings.ContainsAny(m.entry.value+value, `,\`)
+		return m.entry.position == position{File: c.file.Name, Line: e.Line} && !strings.ContainsAny(m.entry.value+value, `,\`)
 	})
 	return "app = " + pythonAppValue(o.name, strings.TrimLeft(value, " \t")), inEffect
 }

@@ -29,14 +29,14 @@ func (d disposition) String() string {
 // classify returns the disposition of a configuration key. Unless the key is supported or a placeholder, the error
 // explains why.
 func (ld *loader) classify(key string) (disposition, error) {
-	if o, isOption := ld.options[key]; isOption && o.noOp && !ld.used[key] {
+	if o, isOption := ld.options[key]; isOption && o.noOp && !ld.input.Referenced[key] {
 		_, what, _ := o.splitHelp()
 		return dispositionNoOp, fmt.Errorf("option %q is not needed: %s", key, strings.TrimPrefix(what, "accepted; "))
 	} else if isOption {
 		return dispositionSupported, nil
 	}
 
-	if _, derived := ld.macros[key]; derived || ld.parsers.appServer.passes(key) {
+	if ld.input.IsMacro(key) || ld.parsers.appServer.passes(key) {
 		return dispositionSupported, nil
 	}
 
@@ -47,7 +47,7 @@ func (ld *loader) classify(key string) (disposition, error) {
 	}
 
 	k := lookupUWSGIOption(key)
-	if ld.used[key] && k.class != classIgnored && k.class != classNoOp {
+	if ld.input.Referenced[key] && k.class != classIgnored && k.class != classNoOp {
 		return dispositionPlaceholder, nil
 	}
 

@@ -22,7 +22,7 @@ func seeds(f testing.TB) []string {
 		f.Fatal(err)
 	}
 
-	more, err := filepath.Glob("testdata/language/*.txtar")
+	more, err := filepath.Glob("lang/testdata/*.txtar")
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -48,18 +48,6 @@ func seeds(f testing.TB) []string {
 		texts = append(texts, string(text))
 	}
 	return texts
-}
-
-// FuzzMagicVariables checks that magic variable expansion accepts any text.
-func FuzzMagicVariables(f *testing.F) {
-	for _, text := range seeds(f) {
-		f.Add(text)
-	}
-	f.Add("[x\n=\n%\n[]\r\n a = %(b) %%( $(")
-	f.Fuzz(func(_ *testing.T, text string) {
-		m := newLoader(nil).magicFor(&sourceFile{file: "node.ini", path: "/a/node.ini", format: syntax.INI})
-		m.expandText(text)
-	})
 }
 
 // FuzzConvert checks that a converted file loads to the same options, unless the conversion reports a lost line.
@@ -118,9 +106,9 @@ func FuzzConvert(f *testing.F) {
 	})
 }
 
-// formatSeeds returns the contents of all files with the given name in the preprocessor test scripts.
+// formatSeeds returns the contents of all files with the given name in the test scripts of package lang.
 func formatSeeds(f *testing.F, name string) (texts []string) {
-	scripts, err := filepath.Glob("testdata/language/*.txtar")
+	scripts, err := filepath.Glob("lang/testdata/*.txtar")
 	if err != nil || len(scripts) == 0 {
 		f.Fatalf("no scripts: %v", err)
 	}
@@ -149,9 +137,7 @@ func FuzzLoad(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, text, args string) {
 		ld := newLoader(func(name string) (string, bool) { return "%(" + name + ")", len(name) == 1 })
-		words := ld.parseArgs(strings.Fields(args))
-		ld.loadText("node.ini", "", syntax.Auto, text)
-		ld.processArgs(words)
+		ld.loadText(t, text, strings.Fields(args)...)
 		ld.run()
 		c := checkPositions(t, ld, strings.Count(text, "\n")+1)
 
@@ -190,7 +176,7 @@ func checkPositions(t *testing.T, ld *loader, lines int) *Config {
 			t.Fatalf("%v has no position", err)
 		case e.File == commandLine && e.Line >= 0:
 		case e.File == "node.ini" && e.Line >= 0 && e.Line <= lines:
-		case isFileName(e.File) && e.Line == 0: // a missing file named on the command line
+		case NamesFile([]string{e.File}) && e.Line == 0: // a missing file named on the command line
 		default:
 			t.Fatalf("%v has position %q:%d in a file of %d lines", err, e.File, e.Line, lines)
 		}

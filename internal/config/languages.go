@@ -109,7 +109,7 @@ func (p *appServerParser) finishLanguage() {
 	}
 	for _, s := range c.Options {
 		if slices.Contains(strings.Fields(recyclingNames), s.Name) {
-			p.notice(position{s.File, s.Line},
+			p.notice(position{File: s.File, Line: s.Line},
 				"%s aborts requests: uwsgi stops a Ruby worker without waiting for its other threads or fibers", s.Name)
 		}
 	}

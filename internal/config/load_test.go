@@ -12,8 +12,6 @@ import (
 	"testing"
 
 	"github.com/rogpeppe/go-internal/txtar"
-
-	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 var update = flag.Bool("update", false, "update the expected output in the test scripts")
@@ -165,6 +163,18 @@ func TestLoadMissingFile(t *testing.T) {
 	}
 }
 
+// Each unknown key could start a search for a similar name, so a file that has only such keys must still fail quickly.
+func TestLoadReportsManyUnknownNames(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "node.ini")
+	if err := os.WriteFile(file, []byte("[cohort]\n"+strings.Repeat("unrecognized-x = 1\n", 19_999)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	if _, err := Load(file, nil, os.LookupEnv); err == nil || !strings.Contains(err.Error(), "unknown option") {
+		t.Errorf("Load = %.500v, want an error about an unknown option", err)
+	}
+}
+
 func TestSecretFile(t *testing.T) {
 	const good = "0123456789abcdef0123456789abcdef"
 	for name, tt := range map[string]struct {
@@ -240,7 +250,7 @@ func TestDiagnosticsNeverContainSecrets(t *testing.T) {
 		"cron = -1 -1 -1 -1 -1 app --pass " + secret,
 	} {
 		ld := newLoader(func(string) (string, bool) { return "", false })
-		ld.loadText("node.ini", "", syntax.Auto, "[cohort]\ncluster-join = 10.0.0.1:7400\n"+line+"\n")
+		ld.loadText(t, "[cohort]\ncluster-join = 10.0.0.1:7400\n"+line+"\n")
 		ld.run()
 		c, err := ld.result()
 		if reported := fmt.Sprint(err, c.Notices, c.Summary(true)); strings.Contains(reported, secret) {

@@ -45,7 +45,7 @@ func (ld *loader) defaultRequestLog(entries []entry) {
 	hasCohortSection := slices.ContainsFunc(entries, func(e entry) bool { return e.section == "cohort" })
 	switch {
 	case c.Router.LogFormat != "":
-	case hasCohortSection && !ld.readUWSGISection:
+	case hasCohortSection && !ld.input.HasUWSGISection:
 		c.Router.LogRecords = true
 		c.Router.LogJSON = c.LogJSON
 	default:

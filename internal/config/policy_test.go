@@ -42,7 +42,7 @@ func TestEveryOptionIsSwappedOrInBaseDigest(t *testing.T) {
 
 	for _, o := range ld.optionTable {
 		switch {
-		case o.directive != nil, o.noOp: // they only produce other options, or have no effect
+		case o.group == groupLanguage, o.noOp: // they only produce other options, or have no effect
 		case !o.policy:
 			if got := digestOf(o.name, "1").Difference(digestOf(o.name, "2")); got != "option "+o.name {
 				t.Errorf("%s is not swapped, and the digests differ in %q", o.name, got)

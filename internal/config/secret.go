@@ -8,24 +8,10 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/config/errtext"
+	"github.com/cohortd/cohort/internal/config/lang"
 )
-
-// origin is an environment variable or a file from which the preprocessor copied text into a value.
-type origin struct {
-	variable, file string // exactly one is set
-	text           string
-}
-
-// withOrigins returns the union of two lists, without modifying either.
-func withOrigins(list []origin, more ...origin) []origin {
-	list = slices.Clip(list)
-	for _, o := range more {
-		if !slices.Contains(list, o) {
-			list = append(list, o)
-		}
-	}
-	return list
-}
 
 // isRedacted reports whether text occurs in a part of value that is missing from masked.
 func isRedacted(text, value, masked string) bool {
@@ -34,11 +20,11 @@ func isRedacted(text, value, masked string) bool {
 
 // supplied reports whether o may have supplied a part of value that is missing from masked. Text with a reference was
 // expanded further, so its position is unknown.
-func (o origin) supplied(value, masked string) bool {
-	if len(o.text) < 4 && strings.Contains(masked, o.text) {
+func supplied(o lang.Origin, value, masked string) bool {
+	if len(o.Text) < 4 && strings.Contains(masked, o.Text) {
 		return false // such as a valor, whose digits can occur in the secret by chance
 	}
-	return masked != value && (isRedacted(o.text, value, masked) || expandable.MatchString(o.text))
+	return masked != value && (isRedacted(o.Text, value, masked) || expandable.MatchString(o.Text))
 }
 
 var (
@@ -80,12 +66,12 @@ func (ld *loader) recordSecretOrigins(entries []entry) []entry {
 		apparent := o.maskedValue(e.value)
 		for _, from := range e.origins {
 			switch {
-			case from.file != "":
-				if from.supplied(e.value, apparent) || o.namesSecret(filepath.Base(from.file)) {
-					c.addSecretFile(from.file)
+			case from.File != "":
+				if supplied(from, e.value, apparent) || o.namesSecret(filepath.Base(from.File)) {
+					c.addSecretFile(from.File)
 				}
-			case from.supplied(e.value, certain), o.namesSecret(from.variable), certain != e.value && e.file == "$"+from.variable:
-				c.Process.SecretEnv = append(c.Process.SecretEnv, from.variable)
+			case supplied(from, e.value, certain), o.namesSecret(from.Variable), certain != e.value && e.File == "$"+from.Variable:
+				c.Process.SecretEnv = append(c.Process.SecretEnv, from.Variable)
 			}
 		}
 	}
@@ -134,7 +120,7 @@ func (ld *loader) noticeStaticDirsInData() {
 			dir = filepath.Join(c.Process.Dir, dir)
 		}
 		if abs, err := filepath.Abs(dir); err == nil && within(data, abs) {
-			ld.notice(cmp.Or(ld.seen["data"], ld.mainFile),
+			ld.notice(cmp.Or(ld.seen["data"], ld.mainFile()),
 				"the static directory %s is inside the data directory, whose files are never served; use separate directories", dir)
 		}
 	}
@@ -156,11 +142,11 @@ func (o option) checkSecrets(e entry) error {
 
 	for _, from := range e.origins {
 		switch {
-		case from.text != "":
-		case from.file != "" && (masked != e.value || o.namesSecret(filepath.Base(from.file))):
-			return fmt.Errorf("%s is empty, and cannot be used as a secret", truncate(from.file))
-		case o.namesSecret(from.variable), masked != e.value && secretName.MatchString(from.variable):
-			return fmt.Errorf("$(%s) is empty, and cannot be used as a secret", from.variable)
+		case from.Text != "":
+		case from.File != "" && (masked != e.value || o.namesSecret(filepath.Base(from.File))):
+			return fmt.Errorf("%s is empty, and cannot be used as a secret", errtext.Truncate(from.File))
+		case o.namesSecret(from.Variable), masked != e.value && secretName.MatchString(from.Variable):
+			return fmt.Errorf("$(%s) is empty, and cannot be used as a secret", from.Variable)
 		}
 	}
 	return nil

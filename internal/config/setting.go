@@ -32,7 +32,7 @@ func (ld *loader) recordSettings(entries []entry) {
 			continue
 		}
 		ld.config.Options = append(ld.config.Options, Setting{
-			Name: o.name, Value: o.maskedValue(e.value), File: e.file, Line: e.line, From: ld.includeChain(e.file),
+			Name: o.name, Value: o.maskedValue(e.value), File: e.File, Line: e.Line, From: ld.input.IncludeChain(e.File),
 			value: e.value, section: e.section, policy: o.policy,
 		})
 	}
@@ -44,7 +44,7 @@ func (c *Config) WriteOptions(w io.Writer, secrets bool) {
 	fmt.Fprintln(w, "[cohort]")
 	last := ""
 	for _, s := range c.Options {
-		at := position{s.File, s.Line}.String()
+		at := position{File: s.File, Line: s.Line}.String()
 		if len(s.From) > 0 {
 			at += ", included by " + strings.Join(s.From, ", by ")
 		}

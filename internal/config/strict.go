@@ -3,7 +3,6 @@ package config
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/cohortd/cohort/internal/config/syntax"
@@ -33,7 +32,7 @@ var commonPlaceholders = []string{"app", "cluster", "data", "node"}
 // warnPlaceholderClash adds a notice if a [uwsgi] section uses a cohort option name, such as node, as a placeholder.
 // uWSGI has no such option, so the author may not have meant to set it.
 func (ld *loader) warnPlaceholderClash(e entry) {
-	if e.section == "uwsgi" && ld.used[e.key] && slices.Contains(commonPlaceholders, e.key) {
+	if e.section == "uwsgi" && ld.input.Referenced[e.key] && slices.Contains(commonPlaceholders, e.key) {
 		ld.notice(e.position,
 			"%s is a cohort option and is also used as %%(%s); rename it if it is only a placeholder, or move it to [cohort]", e.key, e.key)
 	}
@@ -51,7 +50,7 @@ func (ld *loader) reportUnknownKey(e entry, reason error) {
 		reason = fmt.Errorf("unknown option %q; `cohort options` lists all options", e.key)
 	}
 
-	lenient := (e.section != "cohort" && misspelt.suggestion == "" && !e.fromCommandLine()) || e.fromEnvironment()
+	lenient := (e.section != "cohort" && misspelt.suggestion == "" && !e.fromCommandLine()) || e.FromEnvironment()
 	lenient = lenient || (e.section == "uwsgi" && ld.isHarmlessToOmit(misspelt.suggestion))
 	if ld.parsers.process.strict != nil {
 		lenient = !*ld.parsers.process.strict
@@ -89,6 +88,6 @@ func (ld *loader) allOptionNames() []string {
 	for _, o := range ld.optionTable {
 		names = append(append(names, o.name), o.aliases...)
 	}
-	names = append(names, slices.Sorted(maps.Keys(ld.macros))...)
+	names = append(names, ld.input.Macros...)
 	return append(names, uwsgiOptionNames()...)
 }

@@ -25,7 +25,7 @@ func (k optionKind) String() string {
 	}[k]
 }
 
-// option is the definition of a configuration option or a preprocessor directive.
+// option is the definition of a configuration option or a directive of the language.
 type option struct {
 	name        string
 	aliases     []string // alternative names
@@ -36,9 +36,7 @@ type option struct {
 	slot        string                    // options that share a slot override each other; defaults to name
 	priority    bool                      // applied first, because other options refer to what it defines
 	policy      bool                      // a reload swaps it in the running process; see Config.WithPolicy
-	set         func(entry) error         // applies the option after preprocessing
-	directive   func(*sourceFile, entry)  // for directives, instead of set: runs while the file is read
-	opensBlock  bool                      // an if or for directive
+	set         func(entry) error         // applies the option after expansion
 	optional    bool                      // the value may be empty
 	acceptsText bool                      // a boolean option that also accepts a value other than yes and no
 	noOp        bool                      // accepted for compatibility with uWSGI
@@ -71,7 +69,7 @@ func buildOptionTable(ld *loader) []option {
 	rows := slices.Concat(
 		p.process.options(), p.api.options(), p.cluster.options(), p.caches.options(), p.legions.options(), p.daemons.options(),
 		p.appServer.options(), p.cron.options(), p.touch.options(), p.hooks.options(), p.logs.options(), p.gateway.options(), p.acme.options(),
-		p.webdav.options(), p.rules.options(), p.limits.options(), p.stats.options(), p.alarms.options(), ld.directives(),
+		p.webdav.options(), p.rules.options(), p.limits.options(), p.stats.options(), p.alarms.options(), directiveOptions(),
 	)
 	slices.SortStableFunc(rows, func(a, b option) int { return groupRank(a.group) - groupRank(b.group) })
 	return rows

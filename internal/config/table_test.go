@@ -24,8 +24,8 @@ func TestOptionTableIsWellFormed(t *testing.T) {
 			names[name] = true
 		}
 
-		if !slices.Contains(Groups(), o.group) || (o.set == nil) == (o.directive == nil) {
-			t.Errorf("option %s has group %q, set %v, directive %v", o.name, o.group, o.set != nil, o.directive != nil)
+		if !slices.Contains(Groups(), o.group) || o.set == nil {
+			t.Errorf("option %s has group %q, set %v", o.name, o.group, o.set != nil)
 		}
 		if argument, what, found := o.splitHelp(); o.kind != kindBool && o.kind != kindBare && !found || what == "" || strings.Contains(what, "\n") {
 			t.Errorf("option %s has the help %q %q", o.name, argument, what)

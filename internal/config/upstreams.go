@@ -18,7 +18,7 @@ func hasProtocol(upstream string) bool {
 // addUpstreamProtocols gives each upstream without a protocol its default one. The value then means the same in any section,
 // such as that of WriteOptions.
 func (ld *loader) addUpstreamProtocols(entries []entry) []entry {
-	writtenForCohort := !ld.readUWSGISection && slices.ContainsFunc(entries, func(e entry) bool { return e.section == "cohort" })
+	writtenForCohort := !ld.input.HasUWSGISection && slices.ContainsFunc(entries, func(e entry) bool { return e.section == "cohort" })
 	for i := range entries {
 		e := &entries[i]
 		if e.placeholder || e.value == "" || !slices.Contains(upstreamOptions, ld.options[e.key].name) {
@@ -35,7 +35,7 @@ func (ld *loader) addUpstreamProtocols(entries []entry) []entry {
 		case e.section == "cohort":
 			isHTTP = true
 		case e.section == "": // a flag or an environment variable
-			isHTTP = !ld.readUWSGISection
+			isHTTP = !ld.input.HasUWSGISection
 		default:
 			isHTTP = writtenForCohort
 		}
@@ -51,8 +51,8 @@ func (ld *loader) addUpstreamProtocols(entries []entry) []entry {
 
 // upstreamLine returns the line of e with "uwsgi:" before its address, if the conversion would otherwise change its protocol.
 func (c *converter) upstreamLine(e entry, line string) string {
-	explicit := hasProtocol(e.value) || c.explicitProtocols[position{c.file.file, e.line}]
-	becomesCohort := c.readUWSGISection && c.file.section == "" && e.section != "cohort"
+	explicit := hasProtocol(e.value) || c.explicitProtocols[position{File: c.file.Name, Line: e.Line}]
+	becomesCohort := c.input.HasUWSGISection && c.file.Section == "" && e.section != "cohort"
 	if !slices.Contains(upstreamOptions, e.key) || e.value == "" || explicit || !becomesCohort {
 		return line
 	}

@@ -14,7 +14,7 @@ import (
 func (ld *loader) validate() {
 	failedAt := map[position]bool{}
 	for _, e := range ld.errs {
-		failedAt[position{e.File, e.Line}] = true
+		failedAt[e.position()] = true
 	}
 
 	c := ld.config
@@ -67,7 +67,7 @@ func (ld *loader) locateError(err error, fallback position) (position, error) {
 		if rest, found := strings.CutPrefix(text, e.position.String()+": "); found {
 			at := e.position
 			if e.fromCommandLine() {
-				at.line = 0 // the prefix does not identify the argument
+				at.Line = 0 // the prefix does not identify the argument
 			}
 			return at, errors.New(rest)
 		}
@@ -83,7 +83,7 @@ func (ld *loader) locateError(err error, fallback position) (position, error) {
 	}
 
 	if at == (position{}) {
-		at = ld.mainFile
+		at = ld.mainFile()
 	}
 	return at, err
 }

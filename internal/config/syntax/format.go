@@ -1,6 +1,6 @@
 // Package syntax parses the configuration file formats (INI, YAML, JSON and XML) into a common list of key-value
-// entries with line numbers. It does not interpret the entries: includes, placeholders and options are handled by
-// package config. All functions are safe for concurrent use.
+// entries with line numbers. It does not interpret the entries: includes and placeholders are handled by package
+// lang, and options by package config. All functions are safe for concurrent use.
 package syntax
 
 import (

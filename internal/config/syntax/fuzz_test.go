@@ -100,7 +100,7 @@ func checkDocument(t *testing.T, doc Document, text string) []Entry {
 
 // formatSeeds returns the contents of all files with the given name in the test scripts of package config.
 func formatSeeds(f *testing.F, name string) (texts []string) {
-	scripts, err := filepath.Glob("../testdata/language/*.txtar")
+	scripts, err := filepath.Glob("../lang/testdata/*.txtar")
 	if err != nil || len(scripts) == 0 {
 		f.Fatalf("no scripts: %v", err)
 	}

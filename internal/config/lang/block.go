@@ -1,33 +1,36 @@
-package config
+package lang
 
 import (
 	"fmt"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/config/errtext"
 )
 
 // controlBlock is an open if or for block. As in uWSGI, it applies to each line separately: a loop over two lines emits
 // all repetitions of the first line, then all repetitions of the second.
 type controlBlock struct {
-	opener entry
+	opener Entry
 	active bool     // if: the condition is true
 	loop   []string // for: the value of %(_) in each iteration; nil for an if
 	item   *string  // if: the value of %(_), or nil
 	nested int      // depth of nested blocks, which are errors
 
-	origins []origin // if: where item came from
+	origins []Origin // if: where item came from
 }
 
 // expand returns the entries that one line inside the block produces.
-func (b *controlBlock) expand(e entry) []entry {
+func (b *controlBlock) expand(e Entry) []Entry {
 	switch {
 	case b.loop != nil:
-		derived := make([]entry, 0, len(b.loop))
+		derived := make([]Entry, 0, len(b.loop))
 		for _, item := range b.loop {
-			origins := b.opener.origins
-			if b.opener.key == "for-readline" {
-				origins = []origin{{file: b.opener.value, text: item}}
+			origins := b.opener.Origins
+			if b.opener.Key == "for-readline" {
+				origins = []Origin{{File: b.opener.Value, Text: item}}
 			}
 			derived = append(derived, withItem(e, item, origins))
 		}
@@ -37,14 +40,14 @@ func (b *controlBlock) expand(e entry) []entry {
 	case b.item != nil:
 		e = withItem(e, *b.item, b.origins)
 	}
-	return []entry{e}
+	return []Entry{e}
 }
 
-func withItem(e entry, item string, origins []origin) entry {
-	if strings.Contains(e.value, "%(_)") {
-		e.origins = withOrigins(e.origins, origins...)
+func withItem(e Entry, item string, origins []Origin) Entry {
+	if strings.Contains(e.Value, "%(_)") {
+		e.Origins = withOrigins(e.Origins, origins...)
 	}
-	e.value = strings.ReplaceAll(e.value, "%(_)", item)
+	e.Value = strings.ReplaceAll(e.Value, "%(_)", item)
 	return e
 }
 
@@ -54,23 +57,23 @@ func isBlockEnd(key string) bool {
 
 // opensBlock reports whether key is an if or for directive.
 func (pp *preprocessor) opensBlock(key string) bool {
-	o, isOption := pp.options[key]
-	return isOption && o.opensBlock
+	name := pp.directives[key].Name
+	return name == "for" || strings.HasPrefix(name, "for-") || strings.HasPrefix(name, "if-")
 }
 
 // strayEnd reports an end directive outside a block. uWSGI ignores it, so it is only a notice.
-func (pp *preprocessor) strayEnd(_ *sourceFile, e entry) {
-	pp.notice(e.position, "%s has no matching if or for", e.key)
+func (pp *preprocessor) strayEnd(_ *File, e Entry) {
+	pp.notice(e.Position, "%s has no matching if or for", e.Key)
 }
 
-func (pp *preprocessor) strayElse(_ *sourceFile, e entry) {
-	pp.fail(e.position, fmt.Errorf("%s has no matching if", e.key))
+func (pp *preprocessor) strayElse(_ *File, e Entry) {
+	pp.fail(e.Position, fmt.Errorf("%s has no matching if", e.Key))
 }
 
 // enterElse handles an else directive by inverting the condition of the open if block.
-func (pp *preprocessor) enterElse(b *controlBlock, e entry) {
+func (pp *preprocessor) enterElse(b *controlBlock, e Entry) {
 	if b.loop != nil {
-		pp.fail(e.position, fmt.Errorf("else is not allowed inside %s (opened at %s), only inside an if", b.opener.key, b.opener.position))
+		pp.fail(e.Position, fmt.Errorf("else is not allowed inside %s (opened at %s), only inside an if", b.opener.Key, b.opener.Position))
 		return
 	}
 	b.active = !b.active
@@ -78,14 +81,14 @@ func (pp *preprocessor) enterElse(b *controlBlock, e entry) {
 }
 
 // loopDirective returns the handler of a for directive that iterates over the result of items.
-func (pp *preprocessor) loopDirective(items func(value string) ([]string, error)) func(*sourceFile, entry) {
-	return func(s *sourceFile, e entry) {
-		list, err := items(e.value)
+func (pp *preprocessor) loopDirective(items func(value string) ([]string, error)) func(*File, Entry) {
+	return func(s *File, e Entry) {
+		list, err := items(e.Value)
 		if err != nil {
-			pp.fail(e.position, fmt.Errorf("%s: %w", e.key, err))
+			pp.fail(e.Position, fmt.Errorf("%s: %w", e.Key, err))
 		}
-		if len(list) == 0 && err == nil && e.key == "for-glob" {
-			pp.notice(e.position, "for-glob: no file matches %s; the loop body is skipped", truncate(e.value))
+		if len(list) == 0 && err == nil && e.Key == "for-glob" {
+			pp.notice(e.Position, "for-glob: no file matches %s; the loop body is skipped", errtext.Truncate(e.Value))
 		}
 		s.block = &controlBlock{opener: e, loop: slices.Concat([]string{}, list)}
 	}
@@ -99,7 +102,7 @@ func splitWords(value string) ([]string, error) {
 func globItems(pattern string) ([]string, error) {
 	files, err := filepath.Glob(strings.ReplaceAll(pattern, "[!", "[^"))
 	if err != nil {
-		return nil, fmt.Errorf("invalid pattern %s: missing ]", truncate(pattern))
+		return nil, fmt.Errorf("invalid pattern %s: missing ]", errtext.Truncate(pattern))
 	}
 	for i, f := range files {
 		if isDir(f) {
@@ -110,9 +113,9 @@ func globItems(pattern string) ([]string, error) {
 }
 
 func countItems(value string) ([]string, error) {
-	n, err := parseIntInRange(value, 0, maxEntries)
-	if err != nil {
-		return nil, err
+	n, err := strconv.Atoi(value)
+	if err != nil || n < 0 || n > maxEntries {
+		return nil, fmt.Errorf("%q is not a number from 0 to %d", value, maxEntries)
 	}
 	list := make([]string, n)
 	for i := range list {
@@ -124,20 +127,15 @@ func countItems(value string) ([]string, error) {
 // fileLines returns the lines of a file without their line endings.
 func (pp *preprocessor) fileLines(file string) ([]string, error) {
 	if strings.Contains(file, "://") {
-		return nil, fmt.Errorf("%s %w", truncate(file), errURL)
+		return nil, fmt.Errorf("%s %w", errtext.Truncate(file), errURL)
 	}
 	text, err := pp.readValueFile(file, maxFileSize)
 	if err != nil {
-		return nil, fmt.Errorf("%s %w", truncate(file), err)
+		return nil, fmt.Errorf("%s %w", errtext.Truncate(file), err)
 	}
 	var list []string
 	for line := range strings.Lines(text) {
 		list = append(list, strings.TrimRight(line, "\r\n"))
 	}
 	return list, nil
-}
-
-// isBlockStart reports whether the directive name starts an if or for block.
-func isBlockStart(name string) bool {
-	return name == "for" || strings.HasPrefix(name, "for-") || strings.HasPrefix(name, "if-")
 }

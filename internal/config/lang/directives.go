@@ -1,14 +1,60 @@
-package config
+package lang
 
-import "github.com/cohortd/cohort/internal/config/syntax"
+import (
+	"slices"
+	"strings"
+	"sync"
 
-// directives returns the definitions of the preprocessor directives. Unlike options, they take effect while the file is
-// being read.
-func (pp *preprocessor) directives() []option {
-	row := func(name, help string, now func(*sourceFile, entry), aliases ...string) option {
-		return option{name: name, help: help, group: groupLanguage, kind: kindList, directive: now, aliases: aliases}
+	"github.com/cohortd/cohort/internal/config/syntax"
+)
+
+// Directive describes a key that belongs to the language. Evaluation executes it, so it never appears in Result.Entries.
+type Directive struct {
+	Name    string
+	Aliases []string
+	Help    string // "ARGUMENT: description", or only the description if it takes no value
+}
+
+// TakesValue reports whether the directive has an argument.
+func (d Directive) TakesValue() bool { return strings.Contains(d.Help, ": ") }
+
+// Directives returns all directives in help order.
+func Directives() []Directive {
+	var all []Directive
+	for _, d := range new(preprocessor).directiveTable() {
+		all = append(all, d.Directive)
 	}
-	rows := []option{
+	return all
+}
+
+// IsInclude reports whether key is a directive that reads another configuration file.
+func IsInclude(key string) bool { return includeKeys()[key] }
+
+// includeKeys returns the names and aliases of the directives that read another configuration file.
+var includeKeys = sync.OnceValue(func() map[string]bool {
+	keys := map[string]bool{}
+	for _, d := range Directives() {
+		if slices.Contains([]string{"include", "ini", "yaml", "json", "xml", "inherit"}, d.Name) {
+			keys[d.Name] = true
+			for _, alias := range d.Aliases {
+				keys[alias] = true
+			}
+		}
+	}
+	return keys
+})
+
+// directive is a Directive with its handler, which runs while the file is being read.
+type directive struct {
+	Directive
+	run func(*File, Entry)
+}
+
+func (pp *preprocessor) directiveTable() []directive {
+	row := func(name, help string, run func(*File, Entry), aliases ...string) directive {
+		return directive{Directive{Name: name, Aliases: aliases, Help: help}, run}
+	}
+	rows := []directive{
 		row("set", "NAME=VALUE: same as the line NAME = VALUE", pp.setDirective),
 		row("set-placeholder", "NAME=VALUE: define %(NAME) without setting an option", pp.setDirective, "set-ph"),
 		row("include", "FILE[:SECTION]: include a file here; its extension selects INI, or the experimental YAML, JSON or XML",
@@ -17,13 +63,7 @@ func (pp *preprocessor) directives() []option {
 		row("yaml", "FILE[:SECTION]: include a YAML file (experimental)", pp.includeDirective(syntax.YAML), "yml"),
 		row("json", "FILE[:SECTION]: include a JSON file (experimental)", pp.includeDirective(syntax.JSON), "js"),
 		row("xml", "FILE[:ID]: include an XML file (experimental)", pp.includeDirective(syntax.XML), "xmlconfig"),
-		{
-			name:  "inherit",
-			help:  "FILE[:SECTION]: include a file after all other files; its name may contain %(), $() and @()",
-			group: groupLanguage,
-			kind:  kindList,
-			set:   ignore,
-		},
+		row("inherit", "FILE[:SECTION]: include a file after all other files; its name may contain %(), $() and @()", pp.inheritDirective),
 		row("declare-option", "NAME=OPTION=VALUE[;OPTION=VALUE...]: define a macro option that expands to other options, "+
 			"with $1 for the first word of its value; they are applied before all other options", pp.declareMacro),
 		row("declare-option2",
@@ -48,15 +88,7 @@ func (pp *preprocessor) directives() []option {
 				append(notNames, "ifnot"+c.name)...))
 	}
 
-	rows = append(rows,
+	return append(rows,
 		row("else", "apply the following lines if the condition of the open if is false", pp.strayElse),
 		row("endif", "end an if block; end closes either kind of block", pp.strayEnd, "end-if", "end"))
-	for i, o := range rows {
-		_, _, takes := o.splitHelp()
-		if !takes {
-			rows[i].kind = kindBare
-		}
-		rows[i].opensBlock = isBlockStart(o.name)
-	}
-	return rows
 }

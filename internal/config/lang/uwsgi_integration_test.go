@@ -1,6 +1,6 @@
 //go:build integration
 
-package config
+package lang
 
 import "testing"
 

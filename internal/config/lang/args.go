@@ -1,4 +1,4 @@
-package config
+package lang
 
 import (
 	"cmp"
@@ -7,12 +7,13 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cohortd/cohort/internal/config/errtext"
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // commandLineArg is an option or a configuration file name given on the command line.
 type commandLineArg struct {
-	entry
+	Entry
 	file string
 }
 
@@ -22,13 +23,13 @@ func (pp *preprocessor) parseArgs(args []string) (list []commandLineArg) {
 	previous := "" // the option that directly precedes args[i], if any
 	for i := 0; i < len(args); i++ {
 		word := args[i]
-		at := position{commandLine, i + 1}
+		at := Position{CommandLine, i + 1}
 		after := previous
 		previous = ""
 		name, dashes := strings.CutPrefix(word, "--")
 		switch {
 		case !dashes && isFileName(word):
-			list = append(list, commandLineArg{entry: entry{position: at}, file: word})
+			list = append(list, commandLineArg{Entry: Entry{Position: at}, file: word})
 			continue
 		case !dashes || name == "":
 			pp.fail(at, pp.strayArgumentError(word, after))
@@ -39,31 +40,32 @@ func (pp *preprocessor) parseArgs(args []string) (list []commandLineArg) {
 		if !given && i+1 < len(args) && pp.takesValue(key, args[i+1]) {
 			i++
 			value = args[i]
-			if lookupUWSGIOption(key).class != classUnknown && isFileName(value) {
-				pp.notice(at, "%s is read as the value of --%s; if it is a configuration file, put it before the options", truncate(value), key)
+			if pp.option(key).Kind == Foreign && isFileName(value) {
+				pp.notice(at, "%s is read as the value of --%s; if it is a configuration file, put it before the options",
+					errtext.Truncate(value), key)
 			}
 		}
 
 		previous = key
-		list = append(list, commandLineArg{entry: entry{position: at, key: key, value: value}})
+		list = append(list, commandLineArg{Entry: Entry{Position: at, Key: key, Value: value}})
 	}
 
 	for _, a := range list {
-		e := a.entry
-		if pp.opensBlock(e.key) {
+		e := a.Entry
+		if pp.opensBlock(e.Key) {
 			break
 		}
 
-		if pp.options[e.key].group == groupLanguage {
+		if _, isDirective := pp.directives[e.Key]; isDirective {
 			derived, err := pp.parseAssignment(e)
-			if !strings.HasPrefix(e.key, "set") || err != nil {
+			if !strings.HasPrefix(e.Key, "set") || err != nil {
 				continue
 			}
 			e = derived
 		}
 
-		if _, given := pp.commandLineValues[e.key]; !given {
-			pp.commandLineValues[e.key] = e.value
+		if _, given := pp.commandLineValues[e.Key]; !given {
+			pp.commandLineValues[e.Key] = e.Value
 		}
 	}
 	return list
@@ -77,13 +79,13 @@ func isFileName(word string) bool {
 
 // processArgs preprocesses the parsed command-line arguments in order.
 func (pp *preprocessor) processArgs(list []commandLineArg) {
-	s := &sourceFile{file: commandLine}
+	s := &File{Name: CommandLine}
 	for _, a := range list {
 		if a.file != "" {
-			pp.include(s, entry{}, a.file, syntax.Auto)
+			pp.include(s, Entry{}, a.file, syntax.Auto)
 			continue
 		}
-		pp.processEntry(s, a.entry)
+		pp.processEntry(s, a.Entry)
 	}
 	pp.checkBlockClosed(s)
 }
@@ -92,61 +94,61 @@ func (pp *preprocessor) processArgs(list []commandLineArg) {
 // assumed to take a value. The value of a boolean option is optional, so a file name or a misspelled word is not
 // consumed: it would silently mean yes.
 func (pp *preprocessor) takesValue(key, next string) bool {
-	o, isOption := pp.options[key]
+	kind := pp.option(key).Kind
 	switch {
 	case strings.HasPrefix(next, "--"):
 		return false
-	case isOption && o.kind == kindBool:
-		_, err := parseStrictBool(next)
-		return err == nil || (o.acceptsText && !isFileName(next))
+	case kind == Bool:
+		return pp.vocabulary.IsBool(next)
+	case kind == BoolOrText:
+		return pp.vocabulary.IsBool(next) || !isFileName(next)
 	}
-	return !isOption || o.kind != kindBare
+	return kind != Bare
 }
 
 // strayArgumentError returns the error for an argument that is not an option, a value or a file name. after is the
 // option that precedes it, or "".
 func (pp *preprocessor) strayArgumentError(word, after string) error {
 	advice := "use --name value or --name=value"
-	if o, isOption := pp.options[after]; isOption && !strings.HasPrefix(word, "-") {
-		switch {
-		case o.kind == kindBool && !o.acceptsText:
+	if o := pp.option(after); o.isDefined() && !strings.HasPrefix(word, "-") {
+		switch o.Kind {
+		case Bool:
 			advice = fmt.Sprintf("the value of --%s is yes or no", after)
-		case o.kind == kindBare:
+		case Bare:
 			advice = fmt.Sprintf("--%s takes no value", after)
 		default:
 			advice = fmt.Sprintf("if it is part of the value of --%s, put the whole value in quotes", after)
 		}
 	}
-	return fmt.Errorf("%s is not an option; %s", quoteName(word), advice)
+	return fmt.Errorf("%s is not an option; %s", errtext.QuoteName(word), advice)
 }
 
-// NamesFile reports whether the arguments of a subcommand name a configuration file, either directly or with an option
+// NamesFile reports whether command-line arguments name a configuration file, either directly or with an option
 // such as --ini FILE.
 func NamesFile(args []string) bool {
-	ld := newLoader(nil)
 	for _, word := range args {
 		name, dashes := strings.CutPrefix(word, "--")
 		name, _, _ = strings.Cut(name, "=")
-		if (dashes && slices.Contains(includeDirectives, ld.options[name].name)) || (!dashes && isFileName(word)) {
+		if (dashes && IsInclude(name)) || (!dashes && isFileName(word)) {
 			return true
 		}
 	}
 	return false
 }
 
-// SplitArgs splits the arguments of a subcommand into the path and the args of [Load]. The path is the first argument,
-// unless that is an option. It is then empty, except for a file that Load would not recognize among the options:
+// SplitArgs splits command-line arguments into the Path and the Args of an [Input]. The path is the first argument,
+// unless that is an option. It is then empty, except for a file that Evaluate would not recognize among the options:
 //
 //   - a file without a known extension that follows a boolean option, and
-//   - the only file, if it follows an option that cohort does not define, such as uWSGI's --enable-threads.
-func SplitArgs(args []string) (path string, rest []string) {
+//   - the only file, if it follows an Unknown or Foreign option.
+func SplitArgs(args []string, v Vocabulary) (path string, rest []string) {
 	if len(args) > 0 && !strings.HasPrefix(args[0], "--") {
 		return args[0], args[1:]
 	}
 
-	ld := newLoader(nil)
-	first, hasFile := ld.firstFile(args)
-	for i := 1; i < len(args) && (!hasFile || i+1 < first.line); i++ {
+	pp := newPreprocessor(v, nil)
+	first, hasFile := pp.firstFile(args)
+	for i := 1; i < len(args) && (!hasFile || i+1 < first.Line); i++ {
 		key, isFlag := strings.CutPrefix(args[i-1], "--")
 		word := args[i]
 		if !isFlag || strings.HasPrefix(word, "-") {
@@ -155,8 +157,8 @@ func SplitArgs(args []string) (path string, rest []string) {
 
 		key, value, hasValue := strings.Cut(key, "=")
 		flag := i - 1
-		if _, err := parseStrictBool(word); err == nil && !hasValue {
-			if i+1 == len(args) || strings.HasPrefix(args[i+1], "-") || (hasFile && i+2 == first.line) {
+		if v.IsBool(word) && !hasValue {
+			if i+1 == len(args) || strings.HasPrefix(args[i+1], "-") || (hasFile && i+2 == first.Line) {
 				continue
 			}
 			i++
@@ -165,14 +167,14 @@ func SplitArgs(args []string) (path string, rest []string) {
 			word = args[i]
 		}
 
-		o, isOption := ld.options[key]
+		o := pp.option(key)
 		file, _ := splitSection(word)
 		var isMain bool
 		switch {
-		case !isOption:
+		case !o.isDefined():
 			isMain = !hasFile && isFileName(word)
-		case o.kind != kindBool:
-		case o.acceptsText && !hasValue:
+		case o.Kind != Bool && o.Kind != BoolOrText:
+		case o.Kind == BoolOrText && !hasValue:
 			isMain = !hasFile && exists(file)
 		default:
 			isMain = !hasFile || exists(file)
@@ -186,20 +188,20 @@ func SplitArgs(args []string) (path string, rest []string) {
 	return "", args
 }
 
-// NameOf returns the name of a configuration for messages: the first file in the arguments of a subcommand, or
-// "command line" if there is none.
-func NameOf(args []string) string {
-	if path, _ := SplitArgs(args); path != "" {
+// NameOf returns the name of a configuration for messages: the first file in the command-line arguments, or
+// CommandLine if there is none.
+func NameOf(args []string, v Vocabulary) string {
+	if path, _ := SplitArgs(args, v); path != "" {
 		return path
 	}
-	first, _ := newLoader(nil).firstFile(args)
-	return cmp.Or(first.file, first.value, commandLine)
+	first, _ := newPreprocessor(v, nil).firstFile(args)
+	return cmp.Or(first.file, first.Value, CommandLine)
 }
 
 // firstFile returns the first argument that names a configuration file, directly or with an option such as --ini FILE.
 func (pp *preprocessor) firstFile(args []string) (commandLineArg, bool) {
 	for _, a := range pp.parseArgs(args) {
-		if a.file != "" || slices.Contains(includeDirectives, pp.options[a.key].name) {
+		if a.file != "" || IsInclude(a.Key) {
 			return a, true
 		}
 	}

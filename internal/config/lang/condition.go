@@ -1,4 +1,4 @@
-package config
+package lang
 
 import (
 	"errors"
@@ -38,8 +38,8 @@ var conditions = []condition{
 	{
 		name: "plugin",
 		help: "NAME: the features of the uWSGI plugin NAME are built in",
-		test: func(_ *preprocessor, value string) (bool, *string, error) {
-			return slices.Contains(strings.Fields(pluginNames), value), &value, nil
+		test: func(pp *preprocessor, value string) (bool, *string, error) {
+			return pp.vocabulary.HasPlugin(value), &value, nil
 		},
 	},
 	{name: "hostname", help: "NAME: the host name is NAME", test: func(_ *preprocessor, value string) (bool, *string, error) {
@@ -108,27 +108,27 @@ func (pp *preprocessor) lookupRaw(name string) (string, bool) {
 }
 
 // conditionDirective returns the handler of an if directive that tests c, or its negation if not is set.
-func (pp *preprocessor) conditionDirective(c condition, not bool) func(*sourceFile, entry) {
-	return func(s *sourceFile, e entry) {
-		matched, item, err := c.test(pp, e.value)
+func (pp *preprocessor) conditionDirective(c condition, not bool) func(*File, Entry) {
+	return func(s *File, e Entry) {
+		matched, item, err := c.test(pp, e.Value)
 		if err != nil {
-			pp.fail(e.position, fmt.Errorf("%s: %w", e.key, err))
+			pp.fail(e.Position, fmt.Errorf("%s: %w", e.Key, err))
 		}
 		s.block = &controlBlock{opener: e, active: err == nil && matched != not, item: item}
-		if name, _, _ := strings.Cut(e.value, "="); item != nil {
+		if name, _, _ := strings.Cut(e.Value, "="); item != nil {
 			s.block.origins = pp.itemOrigins(c, name, *item)
 		}
 	}
 }
 
 // itemOrigins returns the origins of item, the value that the condition c has found for name.
-func (pp *preprocessor) itemOrigins(c condition, name, item string) []origin {
+func (pp *preprocessor) itemOrigins(c condition, name, item string) []Origin {
 	switch c.name {
 	case "env":
-		return []origin{{variable: name, text: item}}
+		return []Origin{{Variable: name, Text: item}}
 	case "opt":
-		if i := slices.IndexFunc(pp.entries, func(e entry) bool { return e.key == name }); i >= 0 {
-			return pp.entries[i].origins
+		if i := slices.IndexFunc(pp.entries, func(e Entry) bool { return e.Key == name }); i >= 0 {
+			return pp.entries[i].Origins
 		}
 	}
 	return nil

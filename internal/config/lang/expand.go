@@ -1,21 +1,22 @@
-package config
+package lang
 
 import (
 	"fmt"
 	"iter"
 	"strings"
 
+	"github.com/cohortd/cohort/internal/config/errtext"
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // expandReferences expands $(NAME), then @(FILE), then %(name) in all values. Each pass also expands references
 // inserted by earlier passes.
-func (pp *preprocessor) expandReferences(entries []entry) []entry {
+func (pp *preprocessor) expandReferences(entries []Entry) []Entry {
 	for _, pass := range pp.expanders(entries) {
 		for i, e := range entries {
-			pass.origins = e.origins
-			entries[i].value = pass.expand(e, e.value)
-			entries[i].origins = pass.origins
+			pass.origins = e.Origins
+			entries[i].Value = pass.expand(e, e.Value)
+			entries[i].Origins = pass.origins
 		}
 	}
 	return entries
@@ -23,7 +24,7 @@ func (pp *preprocessor) expandReferences(entries []entry) []entry {
 
 // expanders yields the three expansion passes. They are created lazily, because the placeholder pass must see the
 // values that the first two produce.
-func (pp *preprocessor) expanders(entries []entry) iter.Seq2[int, *referenceExpander] {
+func (pp *preprocessor) expanders(entries []Entry) iter.Seq2[int, *referenceExpander] {
 	return func(yield func(int, *referenceExpander) bool) {
 		_ = yield(0, pp.envExpander()) && yield(1, pp.fileExpander()) && yield(2, pp.placeholderExpander(entries))
 	}
@@ -33,16 +34,16 @@ func (pp *preprocessor) expanders(entries []entry) iter.Seq2[int, *referenceExpa
 // left unchanged.
 func (pp *preprocessor) envExpander() *referenceExpander {
 	expander := pp.newExpander("$(")
-	expander.lookup = func(e entry, name string) (string, bool) {
+	expander.lookup = func(e Entry, name string) (string, bool) {
 		if key, ok := keyOfVariable(name); ok {
 			pp.used[key] = true // not an unknown option
 		}
 		value, found := pp.env(name)
 		if !found && pp.warnIfUndefined(e, name) {
-			pp.noticeOnce("$("+name, e.position, "environment variable %s is not set; $(%s) is left unexpanded", name, name)
+			pp.noticeOnce("$("+name, e.Position, "environment variable %s is not set; $(%s) is left unexpanded", name, name)
 		}
 		if found {
-			expander.addOrigins(origin{variable: name, text: value})
+			expander.addOrigins(Origin{Variable: name, Text: value})
 		}
 		return value, found
 	}
@@ -52,18 +53,18 @@ func (pp *preprocessor) envExpander() *referenceExpander {
 // fileExpander returns the pass that replaces @(FILE) with the contents of the file, without the final newline.
 func (pp *preprocessor) fileExpander() *referenceExpander {
 	expander := pp.newExpander("@(")
-	expander.lookup = func(e entry, file string) (string, bool) {
+	expander.lookup = func(e Entry, file string) (string, bool) {
 		if strings.Contains(file, "://") {
-			pp.failOnce("@("+file, e.position, fmt.Errorf("%s: %s %w", syntax.Label(e.key), truncate(file), errURL))
+			pp.failOnce("@("+file, e.Position, fmt.Errorf("%s: %s %w", syntax.Label(e.Key), errtext.Truncate(file), errURL))
 			return "", false
 		}
 		text, err := pp.readValueFile(file, maxValueSize)
 		if err != nil {
-			pp.failOnce("@("+file, e.position, fmt.Errorf("%s: %s %w", syntax.Label(e.key), truncate(file), err))
+			pp.failOnce("@("+file, e.Position, fmt.Errorf("%s: %s %w", syntax.Label(e.Key), errtext.Truncate(file), err))
 			return "", false
 		}
 		text = strings.TrimSuffix(strings.TrimSuffix(text, "\n"), "\r")
-		expander.addOrigins(origin{file: file, text: text})
+		expander.addOrigins(Origin{File: file, Text: text})
 		return text, true
 	}
 	return expander
@@ -71,12 +72,12 @@ func (pp *preprocessor) fileExpander() *referenceExpander {
 
 // placeholderExpander returns the pass that replaces %(name) with the first value of the key name, wherever it appears.
 // Command-line values take precedence over files. References to undefined names are left unchanged.
-func (pp *preprocessor) placeholderExpander(entries []entry) *referenceExpander {
-	first := make(map[string]entry, len(entries))
+func (pp *preprocessor) placeholderExpander(entries []Entry) *referenceExpander {
+	first := make(map[string]Entry, len(entries))
 	for _, fromCommandLine := range []bool{true, false} {
 		for _, e := range entries {
-			if _, found := first[e.key]; !found && e.fromCommandLine() == fromCommandLine {
-				first[e.key] = e
+			if _, found := first[e.Key]; !found && e.FromCommandLine() == fromCommandLine {
+				first[e.Key] = e
 			}
 		}
 	}
@@ -85,17 +86,17 @@ func (pp *preprocessor) placeholderExpander(entries []entry) *referenceExpander 
 	lookup := func(name string) (string, bool) {
 		pp.used[name] = true
 		definition, found := first[name]
-		names.addOrigins(definition.origins...)
-		return definition.value, found
+		names.addOrigins(definition.Origins...)
+		return definition.Value, found
 	}
 
-	names.lookup = func(e entry, name string) (string, bool) {
+	names.lookup = func(e Entry, name string) (string, bool) {
 		if strings.Contains(name, " ") {
 			return evalArithmetic(name, func(operand string) (string, bool) {
 				if _, found := lookup(operand); !found {
 					if pp.warnIfUndefined(e, operand) {
-						pp.noticeOnce("%("+operand, e.position, "placeholder %s is not defined and is treated as empty in %%(%s)",
-							operand, truncate(name))
+						pp.noticeOnce("%("+operand, e.Position, "placeholder %s is not defined and is treated as empty in %%(%s)",
+							operand, errtext.Truncate(name))
 					}
 					return "", false
 				}
@@ -105,27 +106,27 @@ func (pp *preprocessor) placeholderExpander(entries []entry) *referenceExpander 
 
 		value, found := lookup(name)
 		if !found && pp.warnIfUndefined(e, name) {
-			pp.noticeOnce("%("+name, e.position, "placeholder %s is not defined; %%(%s) is left unexpanded", name, name)
+			pp.noticeOnce("%("+name, e.Position, "placeholder %s is not defined; %%(%s) is left unexpanded", name, name)
 		}
 		return value, found
 	}
 	return names
 }
 
-// warnIfUndefined reports whether an undefined reference to name in e deserves a notice. It does not in template
-// options such as log-format, whose %(name) variables are expanded later.
-func (pp *preprocessor) warnIfUndefined(e entry, name string) bool {
-	o, isOption := pp.options[e.key]
-	return syntax.IsName(name) && isOption && !o.template && !e.placeholder
+// warnIfUndefined reports whether an undefined reference to name in e deserves a notice. It does only in an option
+// that is not a template.
+func (pp *preprocessor) warnIfUndefined(e Entry, name string) bool {
+	o := pp.option(e.Key)
+	return syntax.IsName(name) && o.isDefined() && !o.Template && !e.Placeholder
 }
 
 // referenceExpander expands one kind of reference: $(NAME), @(FILE) or %(name). It caches values and detects cycles.
 type referenceExpander struct {
 	*preprocessor
 	prefix        string // "$(", "@(" or "%("
-	lookup        func(e entry, name string) (string, bool)
+	lookup        func(e Entry, name string) (string, bool)
 	cache         map[string]expansion
-	origins       []origin        // of the value that is being expanded
+	origins       []Origin        // of the value that is being expanded
 	inProgress    map[string]bool // names being expanded, for cycle detection
 	insertedBytes int             // total size of all substitutions
 }
@@ -133,7 +134,7 @@ type referenceExpander struct {
 // expansion is the fully expanded value of a reference.
 type expansion struct {
 	value   string
-	origins []origin
+	origins []Origin
 }
 
 // newExpander returns an expander whose lookup the caller must set.
@@ -141,10 +142,10 @@ func (pp *preprocessor) newExpander(open string) *referenceExpander {
 	return &referenceExpander{preprocessor: pp, prefix: open, cache: map[string]expansion{}, inProgress: map[string]bool{}}
 }
 
-func (r *referenceExpander) addOrigins(more ...origin) { r.origins = withOrigins(r.origins, more...) }
+func (r *referenceExpander) addOrigins(more ...Origin) { r.origins = withOrigins(r.origins, more...) }
 
 // expand replaces every reference in value, innermost first. Errors are reported at the position of e.
-func (r *referenceExpander) expand(e entry, value string) string {
+func (r *referenceExpander) expand(e Entry, value string) string {
 	// References that start before settled are left unchanged. Text before from is already expanded, but its end may
 	// still be the start of another reference.
 	var settled, from, replaced int
@@ -170,8 +171,8 @@ func (r *referenceExpander) expand(e entry, value string) string {
 
 		r.insertedBytes += len(replacement)
 		if r.insertedBytes > maxTotalBytes {
-			r.failOnce("too much", e.position, fmt.Errorf("%s: expansions of %s...) exceed %d MiB in total",
-				syntax.Label(e.key), r.prefix, maxTotalBytes>>20))
+			r.failOnce("too much", e.Position, fmt.Errorf("%s: expansions of %s...) exceed %d MiB in total",
+				syntax.Label(e.Key), r.prefix, maxTotalBytes>>20))
 			return value
 		}
 
@@ -180,7 +181,7 @@ func (r *referenceExpander) expand(e entry, value string) string {
 		replaced++
 	}
 
-	r.failOnce("too long "+e.position.String(), e.position, fmt.Errorf("%s: value is too long after expansion", syntax.Label(e.key)))
+	r.failOnce("too long "+e.Position.String(), e.Position, fmt.Errorf("%s: value is too long after expansion", syntax.Label(e.Key)))
 	return value[:min(len(value), maxValueSize)]
 }
 
@@ -209,19 +210,20 @@ func closingParen(value string, start, end int) int {
 }
 
 // resolve returns the fully expanded value of name, and whether name is defined.
-func (r *referenceExpander) resolve(e entry, name string) (string, bool) {
+func (r *referenceExpander) resolve(e Entry, name string) (string, bool) {
 	if known, found := r.cache[name]; found {
 		r.addOrigins(known.origins...)
 		return known.value, true
 	}
 	if r.inProgress[name] {
-		r.failOnce("endless "+name, e.position, fmt.Errorf("%s: %s%s) refers to itself", syntax.Label(e.key), r.prefix, truncate(name)))
+		r.failOnce("endless "+name, e.Position, fmt.Errorf("%s: %s%s) refers to itself",
+			syntax.Label(e.Key), r.prefix, errtext.Truncate(name)))
 		return "", false
 	}
 
 	if len(r.inProgress) > maxReferenceDepth {
-		r.failOnce("deep "+r.prefix, e.position, fmt.Errorf("%s: %s%s) is nested more than %d references deep",
-			syntax.Label(e.key), r.prefix, truncate(name), maxReferenceDepth))
+		r.failOnce("deep "+r.prefix, e.Position, fmt.Errorf("%s: %s%s) is nested more than %d references deep",
+			syntax.Label(e.Key), r.prefix, errtext.Truncate(name), maxReferenceDepth))
 		return "", false
 	}
 
@@ -239,11 +241,4 @@ func (r *referenceExpander) resolve(e entry, name string) (string, bool) {
 	value = r.expand(e, value)
 	r.cache[name] = expansion{value, r.origins}
 	return value, true
-}
-
-func quoteName(s string) string {
-	if syntax.IsName(strings.TrimLeft(s, "-")) {
-		return `"` + s + `"`
-	}
-	return "(not shown)"
 }

@@ -1,4 +1,4 @@
-package config
+package lang
 
 import (
 	"errors"
@@ -9,16 +9,19 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// preprocessor implements uWSGI's configuration language: includes, conditions, loops, macros, magic variables and
-// placeholders. It turns files and command-line arguments into a flat list of entries and does not parse option values.
+// preprocessor holds the state of one evaluation. It turns files and command-line arguments into a flat list of entries.
 type preprocessor struct {
-	*diagnostics
-	options   map[string]option // by name and by alias
-	env       func(string) (string, bool)
-	start     time.Time // the value of %t and %T
-	reloading bool      // a running node is reloading its configuration
+	vocabulary Vocabulary
+	directives map[string]directive // by name and by alias
+	env        func(string) (string, bool)
+	start      time.Time // the value of %t and %T
+	reloading  bool      // see Input.Reloading
 
-	entries           []entry
+	errs     []Error
+	notices  []Notice
+	reported map[string]bool // topics already reported by failOnce or noticeOnce
+
+	entries           []Entry
 	rawValues         map[string]string // the first value of each name, before expansion
 	commandLineValues map[string]string // like rawValues, for the command line, which is processed after the file
 	used              map[string]bool   // names referenced by a %(name) or an if-opt
@@ -28,50 +31,60 @@ type preprocessor struct {
 	size              int      // total bytes of those entries
 	aborted           bool     // a limit was exceeded; ignore further input
 
-	mainSource   *sourceFile            // the main file
-	sources      map[string]*sourceFile // by file name as given
-	texts        map[string]string      // file contents by absolute path
-	valueFiles   []string               // see Config.ValueFiles
-	converted    string                 // path of a file that is parsed as INI regardless of its extension; see Convert
-	sectionsRead map[string]bool        // "path:section" of each section that was read
+	mainSource   *File
+	sources      []*File           // see Result.Files
+	fileOrder    map[string]int    // index in sources, by file name as given
+	texts        map[string]string // file contents by absolute path
+	valueFiles   []string          // see Result.ValueFiles
+	converted    string            // path of a file that is parsed as INI regardless of its extension
+	sectionsRead map[fileSection]bool
 
 	readUWSGISection bool // one of them is a [uwsgi] section
 	files            int  // number of files opened
 }
 
-func newPreprocessor(d *diagnostics, options map[string]option, env func(string) (string, bool)) *preprocessor {
-	return &preprocessor{
-		diagnostics:       d,
-		options:           options,
+func newPreprocessor(v Vocabulary, env func(string) (string, bool)) *preprocessor {
+	pp := &preprocessor{
+		vocabulary:        v,
+		directives:        map[string]directive{},
 		env:               env,
 		start:             time.Now(),
+		reported:          map[string]bool{},
 		rawValues:         map[string]string{},
 		commandLineValues: map[string]string{},
 		used:              map[string]bool{},
 		macros:            map[string]macro{},
-		sources:           map[string]*sourceFile{},
+		fileOrder:         map[string]int{},
 		texts:             map[string]string{},
-		sectionsRead:      map[string]bool{},
+		sectionsRead:      map[fileSection]bool{},
 	}
+
+	for _, d := range pp.directiveTable() {
+		pp.directives[d.Name] = d
+		for _, alias := range d.Aliases {
+			pp.directives[alias] = d
+		}
+	}
+	return pp
 }
 
 // processEntry passes one entry from a selected section through the open if or for block, if any, and dispatches the
 // resulting entries.
-func (pp *preprocessor) processEntry(s *sourceFile, e entry) {
+func (pp *preprocessor) processEntry(s *File, e Entry) {
 	b := s.block
 	switch {
 	case pp.aborted:
 	case b == nil:
 		pp.dispatch(s, e)
-	case b.nested > 0 && isBlockEnd(e.key):
+	case b.nested > 0 && isBlockEnd(e.Key):
 		b.nested--
-	case isBlockEnd(e.key):
+	case isBlockEnd(e.Key):
 		s.block = nil
-	case pp.opensBlock(e.key):
+	case pp.opensBlock(e.Key):
 		b.nested++
-		pp.fail(e.position, fmt.Errorf("%s inside %s (opened at %s): blocks cannot be nested; close the outer block first",
-			e.key, b.opener.key, b.opener.position))
-	case e.key == "else" && b.nested == 0:
+		pp.fail(e.Position, fmt.Errorf("%s inside %s (opened at %s): blocks cannot be nested; close the outer block first",
+			e.Key, b.opener.Key, b.opener.Position))
+	case e.Key == "else" && b.nested == 0:
 		pp.enterElse(b, e)
 	case b.nested == 0:
 		lines := b.expand(e)
@@ -86,59 +99,59 @@ func (pp *preprocessor) processEntry(s *sourceFile, e entry) {
 
 // markReferences adds to used the placeholders and macros that a line in an inactive block references. Otherwise their
 // definitions would be reported as unknown options only in some environments.
-func markReferences(used map[string]bool, e entry) {
-	for i, rest := range strings.Split(e.value, "%(") {
+func markReferences(used map[string]bool, e Entry) {
+	for i, rest := range strings.Split(e.Value, "%(") {
 		if name, _, closed := strings.Cut(rest, ")"); closed && i > 0 {
 			for name := range strings.FieldsSeq(name) {
 				used[name] = true
 			}
 		}
 	}
-	if strings.HasPrefix(e.key, "declare-option") {
-		name, _, _ := strings.Cut(e.value, "=")
+	if strings.HasPrefix(e.Key, "declare-option") {
+		name, _, _ := strings.Cut(e.Value, "=")
 		used[strings.TrimSpace(name)] = true
 	}
 }
 
 // dispatch expands e if it is a macro, executes it if it is a directive, and otherwise appends it to the entries. It
 // enforces the input size limits.
-func (pp *preprocessor) dispatch(s *sourceFile, e entry) {
+func (pp *preprocessor) dispatch(s *File, e Entry) {
 	if pp.aborted {
 		return
 	}
 
 	pp.added++
 	if pp.added > maxEntries {
-		pp.abort(e.position, fmt.Errorf("configuration has more than %d options", maxEntries))
+		pp.abort(e.Position, fmt.Errorf("configuration has more than %d options", maxEntries))
 		return
 	}
 
-	pp.size += len(e.key) + len(e.value)
+	pp.size += len(e.Key) + len(e.Value)
 	if pp.size > maxTotalBytes {
-		pp.abort(e.position, fmt.Errorf("configuration is larger than %d MiB in total", maxTotalBytes>>20))
+		pp.abort(e.Position, fmt.Errorf("configuration is larger than %d MiB in total", maxTotalBytes>>20))
 		return
 	}
 
-	if m, found := pp.macros[e.key]; found {
+	if m, found := pp.macros[e.Key]; found {
 		pp.expandMacro(s, m, e)
 		return
 	}
-	if o, isOption := pp.options[e.key]; isOption && o.directive != nil {
-		o.directive(s, e)
+	if d, isDirective := pp.directives[e.Key]; isDirective {
+		d.run(s, e)
 		return
 	}
 	pp.appendEntry(e)
 }
 
-func (pp *preprocessor) appendEntry(e entry) {
-	if _, given := pp.rawValues[e.key]; !given {
-		pp.rawValues[e.key] = e.value
+func (pp *preprocessor) appendEntry(e Entry) {
+	if _, given := pp.rawValues[e.Key]; !given {
+		pp.rawValues[e.Key] = e.Value
 	}
 	pp.entries = append(pp.entries, e)
 }
 
 // abort records a fatal error and ignores all further input.
-func (pp *preprocessor) abort(at position, err error) {
+func (pp *preprocessor) abort(at Position, err error) {
 	if !pp.aborted {
 		pp.aborted = true
 		pp.fail(at, err)
@@ -146,7 +159,7 @@ func (pp *preprocessor) abort(at position, err error) {
 }
 
 // checkBlockClosed reports an if or for block that is still open at the end of a file.
-func (pp *preprocessor) checkBlockClosed(s *sourceFile) {
+func (pp *preprocessor) checkBlockClosed(s *File) {
 	if s.block == nil {
 		return
 	}
@@ -154,37 +167,37 @@ func (pp *preprocessor) checkBlockClosed(s *sourceFile) {
 	if s.block.loop != nil {
 		end = "endfor"
 	}
-	pp.fail(s.block.opener.position, fmt.Errorf("%s is not closed; add %s after its last line", s.block.opener.key, end))
+	pp.fail(s.block.opener.Position, fmt.Errorf("%s is not closed; add %s after its last line", s.block.opener.Key, end))
 	s.block = nil
 }
 
 // setDirective handles set and set-placeholder. "set = NAME=VALUE" is equivalent to "NAME = VALUE". set-placeholder
 // rejects the name of an option.
-func (pp *preprocessor) setDirective(s *sourceFile, e entry) {
+func (pp *preprocessor) setDirective(s *File, e Entry) {
 	derived, err := pp.parseAssignment(e)
 	if err != nil {
-		pp.fail(e.position, err)
+		pp.fail(e.Position, err)
 		return
 	}
-	if derived.placeholder {
+	if derived.Placeholder {
 		pp.appendEntry(derived)
 		return
 	}
 	pp.dispatch(s, derived)
 }
 
-func (pp *preprocessor) parseAssignment(e entry) (entry, error) {
+func (pp *preprocessor) parseAssignment(e Entry) (Entry, error) {
 	derived := e
-	name, value, ok := SplitAssignment(e.value)
-	derived.key = name
-	derived.value = value
-	_, derived.marked, _ = strings.Cut(e.marked, "=")
-	derived.placeholder = e.key != "set"
+	name, value, ok := SplitAssignment(e.Value)
+	derived.Key = name
+	derived.Value = value
+	_, derived.Marked, _ = strings.Cut(e.Marked, "=")
+	derived.Placeholder = e.Key != "set"
 	if !ok {
-		return e, fmt.Errorf("%s: expected NAME=VALUE", e.key)
+		return e, fmt.Errorf("%s: expected NAME=VALUE", e.Key)
 	}
-	if derived.placeholder && (pp.options[derived.key].name != "" || lookupUWSGIOption(derived.key).class != classUnknown) {
-		return e, fmt.Errorf("%s cannot use the name of the option %q; choose another placeholder name", e.key, derived.key)
+	if derived.Placeholder && pp.option(derived.Key).Kind != Unknown {
+		return e, fmt.Errorf("%s cannot use the name of the option %q; choose another placeholder name", e.Key, derived.Key)
 	}
 	return derived, nil
 }
@@ -197,55 +210,56 @@ func SplitAssignment(assignment string) (name, value string, ok bool) {
 }
 
 // includeDirective returns the handler of a directive that includes a file of format f.
-func (pp *preprocessor) includeDirective(f syntax.Format) func(*sourceFile, entry) {
-	return func(s *sourceFile, e entry) {
-		if e.value == "" {
-			pp.fail(e.position, fmt.Errorf("%s: missing value: expected FILE[:SECTION]", e.key))
+func (pp *preprocessor) includeDirective(f syntax.Format) func(*File, Entry) {
+	return func(s *File, e Entry) {
+		if e.Value == "" {
+			pp.fail(e.Position, fmt.Errorf("%s: missing value: expected FILE[:SECTION]", e.Key))
 			return
 		}
-		pp.include(s, e, e.value, f)
+		pp.include(s, e, e.Value, f)
 	}
 }
+
+// inheritDirective keeps e among the entries, where includeInherited finds it.
+func (pp *preprocessor) inheritDirective(_ *File, e Entry) { pp.appendEntry(e) }
 
 // includeInherited includes the files named by inherit directives. It runs after all other files are read, so that
 // placeholders in the file names can be expanded. The inherited entries follow those of other files and precede those
 // of the command line.
-func (pp *preprocessor) includeInherited(entries []entry) []entry {
+func (pp *preprocessor) includeInherited(entries []Entry) []Entry {
 	for i := 0; i < len(entries); i++ {
 		e := entries[i]
-		if e.key != "inherit" || e.placeholder {
+		if e.Key != "inherit" || e.Placeholder {
 			continue
 		}
 
 		entries = append(entries[:i:i], entries[i+1:]...)
 		i--
 		for _, pass := range pp.expanders(entries) {
-			e.value = pass.expand(e, e.value)
+			e.Value = pass.expand(e, e.Value)
 		}
 
-		if e.value == "" {
-			pp.fail(e.position, errors.New("inherit: missing value: expected FILE[:SECTION]"))
+		if e.Value == "" {
+			pp.fail(e.Position, errors.New("inherit: missing value: expected FILE[:SECTION]"))
 			continue
 		}
 
 		pp.entries = nil
-		parent := pp.sources[e.file]
-		if parent == nil {
-			parent = &sourceFile{file: commandLine}
+		parent := &File{Name: CommandLine}
+		if index, found := pp.fileOrder[e.File]; found {
+			parent = pp.sources[index]
 		}
-		pp.include(parent, e, e.value, syntax.Auto)
+		pp.include(parent, e, e.Value, syntax.Auto)
 		entries = insertBeforeCommandLine(entries, pp.entries)
 	}
-
-	pp.entries = entries
 	return entries
 }
 
 // insertBeforeCommandLine inserts the entries of a file before the first command-line entry.
-func insertBeforeCommandLine(entries, file []entry) []entry {
+func insertBeforeCommandLine(entries, file []Entry) []Entry {
 	at := len(entries)
 	for i, e := range entries {
-		if e.fromCommandLine() {
+		if e.FromCommandLine() {
 			at = i
 			break
 		}

@@ -1,4 +1,4 @@
-package config
+package lang
 
 import (
 	"fmt"
@@ -8,7 +8,7 @@ import (
 )
 
 // Input that would exhaust memory or time fails quickly, with an error that names the limit.
-func TestLoadEnforcesInputLimits(t *testing.T) {
+func TestEvaluateEnforcesInputLimits(t *testing.T) {
 	many := func(n int, line func(i int) string) string {
 		var text strings.Builder
 		text.WriteString("[uwsgi]\n")
@@ -44,7 +44,6 @@ func TestLoadEnforcesInputLimits(t *testing.T) {
 		"oversized file reference":   {map[string]string{"node.ini": "[uwsgi]\na = @(val)\n", "val": strings.Repeat("x", maxValueSize+1)}, "val is larger than 64 KiB"},
 		"infinite file reference":    {map[string]string{"node.ini": "[uwsgi]\na = @(/dev/zero)\n"}, "/dev/zero is larger than 64 KiB"},
 		"infinite include":           {map[string]string{"node.ini": "[uwsgi]\ninclude = /dev/zero\n"}, "/dev/zero is larger than 4096 KiB"},
-		"many unknown names":         {map[string]string{"node.ini": "[cohort]\n" + strings.Repeat("unrecognized-x = 1\n", maxEntries-1)}, "unknown option"},
 		"deeply nested YAML":         {map[string]string{"node.yaml": "uwsgi: " + strings.Repeat("[", 100000)}, "invalid YAML"},
 		"deeply nested JSON":         {map[string]string{"node.json": `{"uwsgi": {"a": ` + strings.Repeat("[", 100000)}, "invalid JSON"},
 		"exponential YAML aliases":   {map[string]string{"node.yaml": "a: &a [x,x]\nb: &b [*a,*a]\nc: &c [*b,*b]\nuwsgi: {x: *c}\n"}, "x must be a scalar or a list of scalars"},
@@ -61,9 +60,8 @@ func TestLoadEnforcesInputLimits(t *testing.T) {
 				}
 			}
 
-			_, err := Load(main, nil, os.LookupEnv)
-			if err == nil || !strings.Contains(err.Error(), tt.wantErr) {
-				text := fmt.Sprint(err)
+			text := errorLines(Evaluate(Input{Path: main, LookupEnv: os.LookupEnv}, vocabulary))
+			if !strings.Contains(text, tt.wantErr) {
 				t.Errorf("error %s, want one with %q", text[:min(len(text), 500)], tt.wantErr)
 			}
 		})

@@ -1,4 +1,4 @@
-package config
+package lang
 
 import (
 	"context"
@@ -22,7 +22,7 @@ import (
 // against uwsgi, except in scripts with an "alone" file, on which uwsgi hangs or crashes. Where cohort differs on purpose,
 // "ours" holds its result and the script's comment gives the reason. $DIR is the directory of the files.
 func TestPreprocessorMatchesUWSGI(t *testing.T) {
-	eachScript(t, "testdata/language/*.txtar", runLanguageScript)
+	eachScript(t, "testdata/*.txtar", runLanguageScript)
 }
 
 func runLanguageScript(t *testing.T, s script) {
@@ -48,19 +48,11 @@ func runLanguageScript(t *testing.T, s script) {
 		return "", false
 	}
 
-	ld := newLoader(lookup)
-	words := ld.parseArgs(args)
-	ld.include(nil, entry{}, name, syntax.Auto)
-	ld.processArgs(words)
-	entries := ld.entries
-	for _, step := range []func([]entry) []entry{ld.includeInherited, ld.hoistEarlyEntries, ld.expandReferences} {
-		entries = step(entries)
-	}
-
+	r := Evaluate(Input{Path: name, Args: args, LookupEnv: lookup}, vocabulary)
 	var got strings.Builder
-	for _, e := range entries {
-		if !e.fromCommandLine() {
-			got.WriteString(strings.ReplaceAll(strings.TrimRight(e.key+" = "+e.value, " ")+"\n", dir, "$DIR"))
+	for _, e := range r.Entries {
+		if !e.FromCommandLine() {
+			got.WriteString(strings.ReplaceAll(strings.TrimRight(e.Key+" = "+e.Value, " ")+"\n", dir, "$DIR"))
 		}
 	}
 
@@ -91,12 +83,8 @@ func runLanguageScript(t *testing.T, s script) {
 		t.Errorf("%s gives\n%swant\n%s", name, got.String(), want)
 	}
 
-	var bad strings.Builder
-	for _, e := range ld.errs {
-		bad.WriteString(e.Error() + "\n")
-	}
-	if bad.String() != part["errors"] {
-		t.Errorf("%s has errors\n%swant\n%s", name, &bad, part["errors"])
+	if errs := errorLines(r); errs != part["errors"] {
+		t.Errorf("%s has errors\n%swant\n%s", name, errs, part["errors"])
 	}
 }
 
@@ -145,12 +133,12 @@ func uwsgiShowConfig(t *testing.T, name string, args, env []string) (options str
 
 	_, shown, _ := strings.Cut(string(out), "\n[uwsgi]\n")
 	shown, _, _ = strings.Cut(shown, ";end of configuration")
-	words := newLoader(nil).options
+	directives := newPreprocessor(vocabulary, nil).directives
 	var kept strings.Builder
 
 	for line := range strings.Lines(shown) {
 		key, _, _ := strings.Cut(line, " = ")
-		if o := words[key]; o.group != groupLanguage && key != "show-config" && key != "no-server" {
+		if _, isDirective := directives[key]; !isDirective && key != "show-config" && key != "no-server" {
 			kept.WriteString(strings.TrimRight(line, " \n") + "\n")
 		}
 	}

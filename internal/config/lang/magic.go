@@ -1,4 +1,4 @@
-package config
+package lang
 
 import (
 	"cmp"
@@ -22,7 +22,7 @@ import (
 // magicExpander expands uWSGI's magic variables, such as %d and %h. They describe the current file, the main file or
 // the host.
 type magicExpander struct {
-	file, mainFile *sourceFile
+	file, mainFile *File
 	start          time.Time
 	keepVariables  bool // replace the % of known variables with magicMarker instead of expanding them
 }
@@ -31,7 +31,7 @@ type magicExpander struct {
 // which all file formats pass through unchanged.
 const magicMarker = "\ue000"
 
-func (pp *preprocessor) magicFor(file *sourceFile) magicExpander {
+func (pp *preprocessor) magicFor(file *File) magicExpander {
 	return magicExpander{file: file, mainFile: cmp.Or(pp.mainSource, file), start: pp.start}
 }
 
@@ -83,7 +83,7 @@ func (m magicExpander) expandLine(line string) (out string, warnings []string) {
 			warnings = append(warnings, fmt.Sprintf("unknown magic variable %q is removed; use %%%% for a percent sign", "%"+after[:1]))
 		}
 
-		isJSONNumber := m.file.format == syntax.JSON && quotes%2 == 0 // a marker is valid only in a string
+		isJSONNumber := m.file.Format == syntax.JSON && quotes%2 == 0 // a marker is valid only in a string
 		if m.keepVariables && known && !isJSONNumber && after[0] != '%' && after[0] != '(' {
 			value = magicMarker + after[:1]
 		}
@@ -95,12 +95,12 @@ func (m magicExpander) expandLine(line string) (out string, warnings []string) {
 // jsonEscapeRemover leaves only those quotes that start or end a JSON string.
 var jsonEscapeRemover = strings.NewReplacer(`\\`, "", `\"`, "")
 
-// replacement is a magic variable, without its percent sign, and the value that replaced it.
-type replacement struct {
-	letter, value string
+// Replacement is a magic variable, without its percent sign, and the value that replaced it.
+type Replacement struct {
+	Letter, Value string
 }
 
-// A mark in entry.marked consists of magicMarker, the variable's letter, its value in hexadecimal, and markEnd. It
+// A mark in Entry.Marked consists of magicMarker, the variable's letter, its value in hexadecimal, and markEnd. It
 // contains no separator or quote, so a marked value can be split in the same way as a value.
 const markEnd = "\ue001"
 
@@ -111,33 +111,33 @@ var (
 
 // markReplacements records in entries, which were parsed from the expansion of text, where magic variables were
 // replaced. It parses text again with the variables kept, because a line can hold several entries or a part of one.
-func (m magicExpander) markReplacements(entries []entry, text string) {
+func (m magicExpander) markReplacements(entries []Entry, text string) {
 	m.keepVariables = true
 	kept, _ := m.expandText(text)
 	if !strings.Contains(kept, magicMarker) {
 		return
 	}
 
-	for i, e := range m.file.format.Parse(kept).Entries {
-		if i >= len(entries) || e.Line != entries[i].line { // a variable changes the structure of the file
+	for i, e := range m.file.Format.Parse(kept).Entries {
+		if i >= len(entries) || e.Line != entries[i].Line { // a variable changes the structure of the file
 			return
 		}
-		if e.Value == entries[i].value {
+		if e.Value == entries[i].Value {
 			continue
 		}
 
-		entries[i].marked = keptVariable.ReplaceAllStringFunc(e.Value, func(variable string) string {
+		entries[i].Marked = keptVariable.ReplaceAllStringFunc(e.Value, func(variable string) string {
 			value, _ := m.value(variable[len(magicMarker)])
 			return variable + hex.EncodeToString([]byte(value)) + markEnd
 		})
 	}
 }
 
-// replacementsIn returns the replacements that are marked in a part of entry.marked.
-func replacementsIn(marked string) (replacements []replacement) {
+// Replacements returns the replacements that are marked in a part of Entry.Marked.
+func Replacements(marked string) (replacements []Replacement) {
 	for _, m := range variableMark.FindAllStringSubmatch(marked, -1) {
 		value, _ := hex.DecodeString(m[2]) // markReplacements has encoded it
-		replacements = append(replacements, replacement{letter: m[1], value: string(value)})
+		replacements = append(replacements, Replacement{Letter: m[1], Value: string(value)})
 	}
 	return replacements
 }
@@ -145,7 +145,7 @@ func replacementsIn(marked string) (replacements []replacement) {
 // isTrailingPercent reports whether a percent sign followed by after ends the line or, in a non-INI file, a quoted
 // string. uWSGI would consume the newline or the quote.
 func (m magicExpander) isTrailingPercent(after string) bool {
-	return after == "" || after == "\r" || (m.file.format != syntax.INI && (after[0] == '"' || after[0] == '\''))
+	return after == "" || after == "\r" || (m.file.Format != syntax.INI && (after[0] == '"' || after[0] == '\''))
 }
 
 // value returns the value of the magic variable %letter. Upper-case file variables refer to the main file.
@@ -164,7 +164,7 @@ func (m magicExpander) value(letter byte) (value string, known bool) {
 	}
 
 	if letter >= '0' && letter <= '9' {
-		parts := strings.Split(strings.Trim(m.file.path, "/"), "/")
+		parts := strings.Split(strings.Trim(m.file.Path, "/"), "/")
 		if n := int(letter - '0'); n < len(parts) {
 			return parts[n], true
 		}
@@ -174,29 +174,29 @@ func (m magicExpander) value(letter byte) (value string, known bool) {
 }
 
 // fileVariable returns the value of a magic variable that describes the file s.
-func fileVariable(s *sourceFile, letter byte) (value string, known bool) {
-	base := filepath.Base(s.path)
+func fileVariable(s *File, letter byte) (value string, known bool) {
+	base := filepath.Base(s.Path)
 	switch letter {
 	case 'o':
-		value = s.file
+		value = s.Name
 	case 'p':
-		value = s.path
+		value = s.Path
 	case 's':
 		value = base
 	case 'd':
-		value = strings.TrimSuffix(filepath.Dir(s.path), "/") + "/"
+		value = strings.TrimSuffix(filepath.Dir(s.Path), "/") + "/"
 	case 'e':
 		value = strings.TrimPrefix(filepath.Ext(base), ".")
 	case 'n':
 		value = strings.TrimSuffix(base, filepath.Ext(base))
 	case 'c':
-		value = filepath.Base(filepath.Dir(s.path))
+		value = filepath.Base(filepath.Dir(s.Path))
 	case 'x':
-		value = s.section
+		value = s.Section
 	case 'i':
-		value = inode(s.path)
+		value = inode(s.Path)
 	case 'j':
-		value = pathHash(s.path)
+		value = pathHash(s.Path)
 	}
 	return value, true
 }

@@ -1,4 +1,4 @@
-package config
+package lang
 
 import (
 	"os"
@@ -6,39 +6,27 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// loadText preprocesses text as if it were the contents of file.
-func (ld *loader) loadText(file, section string, f syntax.Format, text string) {
+// preprocess evaluates text as if it were the contents of file, and returns the resulting entries as "key=value".
+func preprocess(t testing.TB, file, section, text string, env map[string]string) (entries []string, r *Result) {
+	t.Helper()
 	path, err := filepath.Abs(file)
 	if err != nil {
-		path = file
+		t.Fatal(err)
 	}
-	s := &sourceFile{file: file, path: path, section: section, format: f.Resolve(file)}
-	ld.registerSource(s, position{})
-	ld.processSource(s, text)
-}
 
-// preprocess runs all preprocessing steps on text and returns the resulting entries as "key=value".
-func preprocess(t testing.TB, file, section, text string, env map[string]string) (entries []string, ld *loader) {
-	t.Helper()
-	ld = newLoader(func(name string) (string, bool) {
+	lookup := func(name string) (string, bool) {
 		value, found := env[name]
 		return value, found
-	})
-
-	ld.loadText(file, section, syntax.Auto, text)
-	list := ld.entries
-	for _, step := range ld.steps() {
-		list = step(list)
 	}
 
-	for _, e := range list {
-		entries = append(entries, e.key+"="+e.value)
+	in := Input{Path: file + ":" + section, LookupEnv: lookup, FileContents: map[string][]byte{path: []byte(text)}}
+	r = Evaluate(in, vocabulary)
+	for _, e := range r.Entries {
+		entries = append(entries, e.Key+"="+e.Value)
 	}
-	return entries, ld
+	return entries, r
 }
 
 // The expected results were observed with uWSGI 2.0.21, except where the case name notes a difference.
@@ -107,13 +95,13 @@ func TestINIGrammarAndExpansion(t *testing.T) {
 		"a long value is kept":     {text: "k = " + strings.Repeat("x", 3000), want: []string{"k=" + strings.Repeat("x", 3000)}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got, ld := preprocess(t, "/a/conf/my.conf.ini", tt.section, "[uwsgi]\n"+tt.text, env)
+			got, r := preprocess(t, "/a/conf/my.conf.ini", tt.section, "[uwsgi]\n"+tt.text, env)
 			if (tt.wantErr == "" || tt.want != nil) && !slices.Equal(got, tt.want) {
 				t.Errorf("entries = %q, want %q", got, tt.want)
 			}
-			_, err := ld.result()
-			if tt.wantErr == "" && err != nil || tt.wantErr != "" && (err == nil || !strings.Contains(err.Error(), tt.wantErr)) {
-				t.Errorf("error = %v, want one with %q", err, tt.wantErr)
+			errs := errorLines(r)
+			if (tt.wantErr == "" && errs != "") || !strings.Contains(errs, tt.wantErr) {
+				t.Errorf("errors = %q, want one with %q", errs, tt.wantErr)
 			}
 		})
 	}

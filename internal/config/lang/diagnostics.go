@@ -1,0 +1,39 @@
+package lang
+
+import "fmt"
+
+// Error is a configuration error. The text of Err may contain a URL with a password.
+type Error struct {
+	Position Position
+	Err      error
+}
+
+// Notice is a warning about a line that is valid, but probably does not do what its author meant.
+type Notice struct {
+	Position Position
+	Text     string
+}
+
+func (pp *preprocessor) fail(at Position, err error) {
+	pp.errs = append(pp.errs, Error{at, err})
+}
+
+// failOnce records an error unless the same topic was already reported.
+func (pp *preprocessor) failOnce(topic string, at Position, err error) {
+	if !pp.reported[topic] {
+		pp.reported[topic] = true
+		pp.fail(at, err)
+	}
+}
+
+func (pp *preprocessor) notice(at Position, format string, args ...any) {
+	pp.notices = append(pp.notices, Notice{at, fmt.Sprintf(format, args...)})
+}
+
+// noticeOnce records a notice unless the same topic was already reported.
+func (pp *preprocessor) noticeOnce(topic string, at Position, format string, args ...any) {
+	if !pp.reported[topic] {
+		pp.reported[topic] = true
+		pp.notice(at, format, args...)
+	}
+}
