@@ -70,7 +70,6 @@ for tier in "$@"; do
 		want rclone rclone
 		want vdirsyncer vdirsyncer
 		want khard khard
-		want khal khal
 		want mount.davfs davfs2
 		want gio libglib2.0-bin
 		want dbus-run-session dbus-daemon

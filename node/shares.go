@@ -52,8 +52,8 @@ func (n *Node) serveShare(r *router.Request) {
 	n.shares.Serve(r, r.HTTP, script+path, user)
 }
 
-// maintainShares removes temporary files of interrupted uploads and recomputes quota usage, in the background. Start-up
-// does not wait for it.
+// maintainShares removes temporary files of interrupted uploads and deletions, in the background. Start-up does
+// not wait for it.
 func (n *Node) maintainShares(ctx context.Context, ready func()) error {
 	ready()
 	lifecycle.RunOrAbandon(ctx, func() {

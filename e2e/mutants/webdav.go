@@ -12,7 +12,7 @@ func webdavMutants() []mutant {
 		},
 		{
 			"shares: preconditions are not rechecked after the body is received",
-			one("internal/webdav/put.go", "release, old, err := d.acquireForPut(d.uidTargets(kind, d.name)...)", "release, old, err := func() {}, old, error(nil)"),
+			one("internal/webdav/put.go", "release, old, err := d.acquireForPut(d.uidTargets(inBook, d.name)...)", "release, old, err := func() {}, old, error(nil)"),
 			sharesTest("TestConcurrentConditionalWritesHaveOneWinner"),
 		},
 		{
@@ -82,12 +82,12 @@ func webdavMutants() []mutant {
 		},
 		{
 			"CardDAV: duplicate UIDs are accepted",
-			one("internal/webdav/put.go", "	if err := d.checkUniqueUID(kind, d.name, uid, \"\"); err != nil {\n		return err\n	}\n", "	_ = uid\n"),
+			one("internal/webdav/put.go", "	if err := d.checkUniqueUID(d.name, uid, \"\"); err != nil {\n		return err\n	}\n", "	_ = uid\n"),
 			sharesTest("TestAddressBookEnforcesPreconditions"),
 		},
 		{
 			"CardDAV: concurrent writes of one UID are not serialized",
-			one("internal/webdav/objects.go", "	if t == nil {\n		return nil\n	}\n	return []lock.Target", "	if t != nil {\n		return nil\n	}\n	return []lock.Target"),
+			one("internal/webdav/objects.go", "	if !inBook {\n		return nil\n	}\n	return []lock.Target", "	if inBook {\n		return nil\n	}\n	return []lock.Target"),
 			sharesTest("TestConcurrentPutsOfOneUIDHaveOneWinner"),
 		},
 		{

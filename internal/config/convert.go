@@ -221,6 +221,9 @@ func (c *converter) writeOption(e entry, line string) {
 	if lang.IsInclude(e.key) && !strings.HasPrefix(e.value, ":") {
 		c.addRemark(e.Line, e.key, "kept", "the referenced file is still read and must be converted separately")
 	}
+	if advertisesCalDAV(e) {
+		c.addRemark(e.line, e.key, "kept", "this value has no effect: "+reasonNoCalDAV)
+	}
 }
 
 // writePlaceholder rewrites "NAME = VALUE" or "set = NAME=VALUE" as set-ph, so that it is never treated as an option.

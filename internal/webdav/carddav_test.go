@@ -19,13 +19,12 @@ func vcard(uid string, lines ...string) string {
 	return "BEGIN:VCARD\r\nVERSION:3.0\r\nUID:" + uid + "\r\nFN:" + uid + "\r\n" + strings.Join(append(lines, ""), "\r\n") + "END:VCARD\r\n"
 }
 
-// propfind returns a PROPFIND body for properties with the prefixes D (DAV:), C (CardDAV), L (CalDAV) and S
-// (CalendarServer).
+// propfind returns a PROPFIND body for properties with the prefixes D (DAV:), C (CardDAV) and S (CalendarServer).
 func propfind(names ...string) string {
 	return `<D:propfind ` + xmlnsAttrs + `><D:prop><` + strings.Join(names, "/><") + `/></D:prop></D:propfind>`
 }
 
-const xmlnsAttrs = `xmlns:D="DAV:" xmlns:C="urn:ietf:params:xml:ns:carddav" xmlns:L="urn:ietf:params:xml:ns:caldav" xmlns:S="http://calendarserver.org/ns/"`
+const xmlnsAttrs = `xmlns:D="DAV:" xmlns:C="urn:ietf:params:xml:ns:carddav" xmlns:S="http://calendarserver.org/ns/"`
 
 // sync sends a sync-collection report. changes lists the changed names; deleted ones have a "-" prefix.
 func (s *testShare) sync(path, token string, nresults int) (changes []string, next string, more bool) {
@@ -413,5 +412,37 @@ func TestHomesArePrivateInAnySpelling(t *testing.T) {
 		if !c.containsHomes("ACCE\u1e9e") || !c.containsHomes("acce\u00adss") || c.containsHomes("other") {
 			t.Error("containsHomes gives a wrong result for the parent of the homes")
 		}
+	}
+}
+
+// A directory with a stored type that the server does not know is a plain collection, even where address books are implied.
+func TestUnknownCollectionTypeIsPlainDirectory(t *testing.T) {
+	s := newShare(t, Config{Types: []ResourceType{{Collections, cardSpace, "addressbook"}}})
+	s.want(201, "MKCOL /dav/c")
+
+	request := &davRequest{s: s.Server, r: &http.Request{}}
+	if err := request.resolve("/dav/c"); err != nil {
+		t.Fatal(err)
+	}
+	if err := request.props.update("c", request.resource(), properties{{name: nameType, value: "calendar"}}); err != nil {
+		t.Fatal(err)
+	}
+
+	s.want(201, "PUT /dav/c/a.txt\n\nnot a vCard")
+	body := s.want(207, "PROPFIND /dav/c\nDepth: 0").Body.String()
+	if !strings.Contains(body, "<D:resourcetype><D:collection/></D:resourcetype>") || strings.Contains(body, "calendar") {
+		t.Errorf("want a plain collection: %s", body)
+	}
+}
+
+// Calendar clients get the responses with which a server declines CalDAV.
+func TestCalendarCannotBeCreated(t *testing.T) {
+	s := newShare(t, Config{})
+	s.want(405, "MKCALENDAR /dav/c")
+	s.want(404, "PROPFIND /.well-known/caldav\nDepth: 0")
+
+	calendarBody := strings.NewReplacer("addressbook", "calendar", "carddav", "caldav").Replace(addressbookBody)
+	if body := s.want(403, "MKCOL /dav/c\n\n"+calendarBody).Body.String(); !strings.Contains(body, "valid-resourcetype") {
+		t.Errorf("MKCOL of a calendar: %s", body)
 	}
 }

@@ -127,7 +127,7 @@ func etagListContains(lines []string, tag string, strong bool) bool {
 	return false
 }
 
-// writeWaitTimeout limits how long a request waits for a write lease or for a quota usage file.
+// writeWaitTimeout limits how long a request waits for a write lease.
 const writeWaitTimeout = 20 * time.Second
 
 // acquire takes a write lease on the targets until release is called. The caller must then check the request's

@@ -23,7 +23,7 @@ type statusError struct {
 	condition string   // optional precondition code (RFC 4918, section 16)
 	space     string   // namespace of condition; defaults to DAV:
 	hrefs     []string // resources to which the condition refers
-	reason    string   // why an address book or calendar rejected an entry, for the body and the log
+	reason    string   // why an address book rejected an entry, for the body and the log
 	err       error    // cause, for the log
 }
 
@@ -129,7 +129,7 @@ func (d *davRequest) logRejection(e *statusError) {
 	if d.s.rejections.allow(time.Now()) {
 		level = slog.LevelWarn
 	}
-	d.s.deps.Log.Log(d.r.Context(), level, "calendar or address book entry rejected",
+	d.s.deps.Log.Log(d.r.Context(), level, "address book entry rejected",
 		"method", d.r.Method, "path", d.r.URL.Path, "user", d.user, "status", e.status, "condition", e.condition, "reason", e.reason)
 }
 

@@ -17,7 +17,7 @@ const (
 	tempPrefix     = reservedPrefix + "put-" // a file or directory that is being written or deleted
 	oldPrefix      = reservedPrefix + "old-" // holds a resource while it is being replaced
 	sidecarDir     = reservedPrefix + "dav"  // sidecar files with dead properties
-	uidDir         = reservedPrefix + "uid"  // UID index of an address book or calendar
+	uidDir         = reservedPrefix + "uid"  // UID index of an address book
 )
 
 // root is the name of a share's top-level directory.

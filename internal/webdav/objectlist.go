@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// maxObjects is the maximum number of objects that can be listed in one address book or calendar.
+// maxObjects is the maximum number of objects that can be listed in one address book.
 const maxObjects = 100_000
 
-// objectVersion identifies one version of an address book or calendar object by its file name and ETag.
+// objectVersion identifies one version of an address book object by its file name and ETag.
 type objectVersion struct {
 	base string
 	tag  string
@@ -22,7 +22,7 @@ type objectVersion struct {
 
 func byBase(a, b objectVersion) int { return strings.Compare(a.base, b.base) }
 
-// listObjects returns the objects of an address book or calendar, sorted by name.
+// listObjects returns the objects of an address book, sorted by name.
 func (d *davRequest) listObjects(dir string) (all []objectVersion, err error) {
 	err = d.t.forEachEntry(dir, func(base string, info fs.FileInfo) error {
 		if d.denied(base) || !info.Mode().IsRegular() {

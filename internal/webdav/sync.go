@@ -11,7 +11,7 @@ import (
 
 // serveSync handles the sync-collection report, which returns the changes since a sync token (RFC 6578). If the result
 // is truncated, the new token identifies the intermediate state that the client has reached.
-func (d *davRequest) serveSync(kind *collectionType, body *davxml.Element) error {
+func (d *davRequest) serveSync(body *davxml.Element) error {
 	token, limit, err := parseSyncRequest(body)
 	if err != nil {
 		return err
@@ -48,7 +48,7 @@ func (d *davRequest) serveSync(kind *collectionType, body *davxml.Element) error
 		return err
 	}
 
-	writer, err := d.newReportWriter(kind, body)
+	writer, err := d.newReportWriter(body)
 	if err != nil {
 		return err
 	}

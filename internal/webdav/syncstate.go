@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// A sync token identifies a sync state: the names and ETags of all objects in an address book or calendar. Each state
+// A sync token identifies a sync state: the names and ETags of all objects in an address book. Each state
 // is an immutable file in the collection, named after the hash of its content. The changes that a client has missed are
 // the difference between that state and the current directory. This detects every write, whether it comes from this
 // node, another node or another program. Nodes that serve the same directory accept each other's tokens, without a

@@ -5,12 +5,14 @@ import (
 	"io/fs"
 	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
 // maxCachedUIDs limits the size of the uidCache across all collections.
 const maxCachedUIDs = 200_000
 
-// uidCache caches the UIDs of address book and calendar objects for as long as their ETags are unchanged.
+// uidCache caches the UIDs of address book objects for as long as their ETags are unchanged.
 type uidCache struct {
 	mu          sync.Mutex
 	collections map[string]map[string]taggedUID // by the collection's lock key, then by file name
@@ -39,7 +41,7 @@ func (c *uidCache) put(key string, uids map[string]taggedUID) {
 
 // scanUIDs returns the current UID of every object in a collection, including those written by other nodes or programs.
 // It reads only the files that have changed.
-func (d *davRequest) scanUIDs(t *collectionType, dir string) (map[string]taggedUID, error) {
+func (d *davRequest) scanUIDs(dir string) (map[string]taggedUID, error) {
 	entries, err := d.listObjects(dir)
 	if err != nil {
 		return nil, err
@@ -62,7 +64,7 @@ func (d *davRequest) scanUIDs(t *collectionType, dir string) (map[string]taggedU
 			return nil, err
 		}
 
-		_, uid, _ := t.parse(data) // an invalid object has no UID
+		_, uid, _ := vobject.ParseCard(data) // an invalid object has no UID
 		tag := entityTag(info)
 		if at := info.ModTime(); at.After(start.Add(-mtimeGranularity)) && time.Until(at) < mtimeGranularity {
 			tag = unstableTag // too recent to cache: read it again next time

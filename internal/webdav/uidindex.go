@@ -12,9 +12,11 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
-// uidIndex is the .cohort-uid directory of an address book or calendar. It holds one symlink per UID, named after the
+// uidIndex is the .cohort-uid directory of an address book. It holds one symlink per UID, named after the
 // UID's hash and pointing to the object's file name, so that a writer can check uniqueness without reading every
 // object. The index survives restarts and is shared by all nodes.
 //
@@ -108,10 +110,10 @@ func (i *uidIndex) markComplete(request *davRequest, dir string, modified int64)
 
 // rebuildIndex scans all objects and rewrites the index. Files that are unchanged since this process last scanned them
 // are not read again. If two objects have the same UID, the index stays incomplete, because it can name only one.
-func (d *davRequest) rebuildIndex(index *uidIndex, t *collectionType, dir string) (map[string]taggedUID, error) {
+func (d *davRequest) rebuildIndex(index *uidIndex, dir string) (map[string]taggedUID, error) {
 	modified, markErr := d.stampDir(dir)
 	index.scannedAt = time.Now().Unix()
-	uids, err := d.scanUIDs(t, dir)
+	uids, err := d.scanUIDs(dir)
 	if err != nil || markErr != nil {
 		return uids, err
 	}
@@ -152,23 +154,19 @@ func (d *davRequest) rebuildIndex(index *uidIndex, t *collectionType, dir string
 }
 
 // uidOf returns the UID of an object, or "" if the object is missing or invalid.
-func (d *davRequest) uidOf(t *collectionType, name string) string {
+func (d *davRequest) uidOf(name string) string {
 	data, _, err := d.readObject(name)
 	if err != nil {
 		return ""
 	}
-	_, uid, _ := t.parse(data) // an invalid object has no UID
+	_, uid, _ := vobject.ParseCard(data) // an invalid object has no UID
 	return uid
 }
 
 // checkUniqueUID verifies that no other object in the collection has the UID, and that an object being replaced has the
 // same UID. The caller must hold a lease on uidTargets and call indexUID after the write. moved is the source of a
 // MOVE, which does not count as a conflict, or "".
-func (d *davRequest) checkUniqueUID(t *collectionType, name, uid, moved string) error {
-	if t == nil {
-		return nil
-	}
-
+func (d *davRequest) checkUniqueUID(name, uid, moved string) error {
 	dir := dirOf(name)
 	base := path.Base(name)
 	index, err := d.openIndex(dir)
@@ -182,22 +180,22 @@ func (d *davRequest) checkUniqueUID(t *collectionType, name, uid, moved string) 
 		if with == base {
 			reason = "the UID differs from that of the entry that it would replace"
 		}
-		return entryError(http.StatusConflict, t, "no-uid-conflict", reason, d.m.href(join(dir, with), false))
+		return entryError(http.StatusConflict, "no-uid-conflict", reason, d.m.href(join(dir, with), false))
 	}
 
 	if index.complete {
-		if prev := d.uidOf(t, name); prev != "" && prev != uid {
+		if prev := d.uidOf(name); prev != "" && prev != uid {
 			return conflict(base)
 		}
 		other := index.read(uidLink(uid))
-		if other != "" && other != base && join(dir, other) != moved && d.uidOf(t, join(dir, other)) == uid {
+		if other != "" && other != base && join(dir, other) != moved && d.uidOf(join(dir, other)) == uid {
 			return conflict(other)
 		}
 		d.indexed = true
 		return nil
 	}
 
-	uids, err := d.rebuildIndex(index, t, dir)
+	uids, err := d.rebuildIndex(index, dir)
 	if err != nil {
 		return err
 	}
@@ -217,8 +215,8 @@ func (d *davRequest) checkUniqueUID(t *collectionType, name, uid, moved string) 
 
 // uidBeforeDelete returns the UID of the object about to be deleted, if the collection has a complete index that must
 // be updated.
-func (d *davRequest) uidBeforeDelete(t *collectionType) (uid string) {
-	if t == nil {
+func (d *davRequest) uidBeforeDelete(inBook bool) (uid string) {
+	if !inBook {
 		return ""
 	}
 
@@ -230,7 +228,7 @@ func (d *davRequest) uidBeforeDelete(t *collectionType) (uid string) {
 
 	d.indexed = index.complete
 	if d.indexed {
-		uid = d.uidOf(t, d.name)
+		uid = d.uidOf(d.name)
 	}
 	return uid
 }

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// ErrVersion is returned for a well-formed vCard or iCalendar object with an unsupported VERSION.
-var ErrVersion = errors.New("unsupported VERSION (want 3.0 or 4.0 for vCard, 2.0 for iCalendar)")
+// ErrVersion is returned for a well-formed vCard with an unsupported VERSION.
+var ErrVersion = errors.New("unsupported VERSION (want 3.0 or 4.0)")
 
 // ParseCard parses a single vCard and checks that it has a UID. It returns ErrVersion unless VERSION is 3.0 or 4.0.
 func ParseCard(data []byte) (card *Component, uid string, err error) {

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// TextMatch is a text-match condition of a CardDAV or CalDAV filter.
+// TextMatch is a text-match condition of a CardDAV filter.
 type TextMatch struct {
 	Value     string // must already be normalized with Collate
 	Collation string // one of Collations
