@@ -17,7 +17,6 @@ for tier in "$@"; do
 		want redis-server redis-server
 		want celery celery
 		/usr/bin/python3 -c 'import redis' 2>/dev/null || need="$need python3-redis"
-		want tcpdmatch tcpd
 		want openssl openssl
 		want uwsgi uwsgi-core
 		want gunicorn gunicorn

@@ -132,7 +132,7 @@ func TestUpstreamsReceiveNoForgedForwardingHeaders(t *testing.T) {
 	}
 }
 
-// webServerWriter is the ResponseWriter of a request that arrived on a uwsgi, FastCGI or SCGI listener.
+// webServerWriter is the ResponseWriter of a request that arrived on a uwsgi listener.
 type webServerWriter struct {
 	*httptest.ResponseRecorder
 	remoteAddr string

@@ -6,7 +6,7 @@ import (
 )
 
 // resolveClient applies trusted-proxies: it sanitizes the forwarding headers and sets REMOTE_ADDR to the client. On a
-// uwsgi, FastCGI or SCGI listener, the peer is the REMOTE_ADDR that the web server sent.
+// uwsgi listener, the peer is the REMOTE_ADDR that the web server sent.
 //
 // HTTP.RemoteAddr remains the peer of the connection, because authentication uses it to identify the connection and to
 // decide whether that is local.

@@ -98,7 +98,7 @@ func (id *Identifier) requireEndToEnd(variable, field string) {
 			return fmt.Errorf("%s must not be a trailer", field)
 		}
 
-		options, _ := r.lookup("HTTP_CONNECTION", connection) // a variable on uwsgi, FastCGI and SCGI listeners
+		options, _ := r.lookup("HTTP_CONNECTION", connection) // a variable on uwsgi listeners
 		for option := range strings.SplitSeq(options, ",") {
 			if sameHeader(strings.TrimSpace(option), field) {
 				return fmt.Errorf("the header Connection must not name %s", field)

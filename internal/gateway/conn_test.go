@@ -365,7 +365,7 @@ func benchmark(b *testing.B, site http.Handler) {
 	g := New(Config{}, site, discardLog)
 	ends := &pipeListener{conns: make(chan net.Conn, 1), closed: make(chan struct{})}
 	server := g.newServer(b.Context(), false)
-	go server.Serve(clientListener{ends, &ListenerConfig{}, nil, time.Minute, 0, new(atomic.Bool), new(atomic.Uint64), 0, 0})
+	go server.Serve(clientListener{ends, &ListenerConfig{}, nil, time.Minute, 0, new(atomic.Bool), new(atomic.Uint64)})
 	defer server.Close()
 
 	mine, theirs := net.Pipe()

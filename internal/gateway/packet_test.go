@@ -194,19 +194,13 @@ const nginxParams = `
 
 // startUWSGIGateway starts a gateway that serves the uwsgi protocol on TCP and on a Unix socket.
 func startUWSGIGateway(t *testing.T) (tcp, socket string) {
-	return startProtocolGateway(t, ProtocolUWSGI)
-}
-
-func startProtocolGateway(t *testing.T, wire Protocol) (tcp, socket string) {
 	t.Helper()
 	dir := t.TempDir()
 	os.Chmod(filepath.Dir(dir), 0o755)
 	socket = filepath.Join(dir, "cohort.sock")
 	cfg := uwsgiConfig()
 	cfg.SocketMode = 0o666
-	cfg.Listen[0].Protocol = wire
-	cfg.Modifier1 = 7 // for SCGI and FastCGI, which have no modifiers
-	cfg.Listen = append(cfg.Listen, ListenerConfig{Addr: socket, Protocol: wire})
+	cfg.Listen = append(cfg.Listen, ListenerConfig{Addr: socket, Protocol: ProtocolUWSGI})
 	_, tcp = start(t, cfg, varsEchoSite(t, cfg))
 	return tcp, socket
 }
@@ -322,5 +316,30 @@ func TestModifier30RemovesScriptNameFromPathInfo(t *testing.T) {
 		if got := rawRequestEOF(t, addr, uwsgiPacket(30, 0, "", "REQUEST_URI="+tt.path, "SCRIPT_NAME="+tt.script, "PATH_INFO="+tt.path)); !strings.Contains(got, tt.want) {
 			t.Errorf("SCRIPT_NAME %q, PATH_INFO %q: %q, want %q", tt.script, tt.path, got, tt.want)
 		}
+	}
+}
+
+// http-var applies only to requests that arrive over HTTP, while remap-modifier applies to every protocol.
+func TestHTTPVarAndRemapModifierByProtocol(t *testing.T) {
+	cfg := loopbackConfig()
+	cfg.Listen = append(cfg.Listen, ListenerConfig{Addr: testenv.FreeAddr(t), Protocol: ProtocolUWSGI})
+	cfg.Modifier1, cfg.RemapModifiers = 3, map[uint8]uint8{3: 7, 0: 7}
+	site, h := newSiteWith(t, cfg, router.Config{DefaultVars: [][2]string{{"SITE", "shop"}}}, new(logBuffer).logger())
+	h.RegisterModifier(7, func(r *router.Request) {
+		site, _ := r.Var("SITE")
+		r.WriteString("site " + site + ".") // the test checks what the client receives
+	})
+
+	g, addr := start(t, cfg, site)
+	if got := rawRequest(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "site shop.") {
+		t.Errorf("by HTTP: %q", got)
+	}
+
+	packet, err := uwsgi.AppendPacket(nil, 0, 0, func(yield func(string, string) bool) { yield("REQUEST_URI", "/") })
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := rawRequest(t, "tcp", g.Addrs()[1].String(), string(packet)); !strings.HasSuffix(got, "site .") {
+		t.Errorf("by a packet: %q", got)
 	}
 }

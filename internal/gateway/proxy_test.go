@@ -14,6 +14,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,7 +24,6 @@ import (
 
 	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
 	"github.com/cohortd/cohort/internal/gateway/proxy"
-	"github.com/cohortd/cohort/internal/gateway/scgi"
 	"github.com/cohortd/cohort/internal/gateway/spool"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/router"
@@ -648,9 +648,8 @@ func TestProxyToSCGIUpstream(t *testing.T) {
 			for {
 				k, err := c.Read(buf[n:])
 				n += k
-				vars := map[string]string{}
-				body, bad := scgi.ParseRequest(buf[:n], func(name, value string) { vars[name] = value })
-				if bad == nil && fmt.Sprint(len(body)) == vars["CONTENT_LENGTH"] {
+				vars, body, complete := parseSCGIRequest(string(buf[:n]))
+				if complete && fmt.Sprint(len(body)) == vars["CONTENT_LENGTH"] {
 					fmt.Fprintf(c, "Status: 201 Made\r\nX-Vars: %s %s %s\r\n\r\n%s", vars["SCGI"], vars["PATH_INFO"], vars["HTTP_PROXY"], body)
 					break
 				}
@@ -668,6 +667,21 @@ func TestProxyToSCGIUpstream(t *testing.T) {
 	if !strings.HasPrefix(got, "HTTP/1.1 201 Made\r\n") || !strings.Contains(got, "X-Vars: 1 /a b \r\n") && !strings.Contains(got, "X-Vars: 1 /a b\r\n") || !strings.Contains(got, "\r\nabc\r\n") {
 		t.Errorf("response %q", got)
 	}
+}
+
+// parseSCGIRequest returns the variables of a request and the bytes after them, if text has all the variables.
+func parseSCGIRequest(text string) (vars map[string]string, body string, complete bool) {
+	digits, rest, _ := strings.Cut(text, ":")
+	size, err := strconv.Atoi(digits)
+	if err != nil || len(rest) <= size || rest[size] != ',' {
+		return nil, "", false
+	}
+
+	vars = map[string]string{}
+	for fields := strings.Split(rest[:size], "\x00"); len(fields) >= 2; fields = fields[2:] {
+		vars[fields[0]] = fields[1]
+	}
+	return vars, rest[size+1:], true
 }
 
 // Tests the FastCGI client against net/http/fcgi.

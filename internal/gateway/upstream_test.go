@@ -216,7 +216,7 @@ func TestEarlyRefusalReachesClient(t *testing.T) {
 		{"proxy:" + refusingUpstream(t, nil, head+"\r\ntoo big"), "too big"},
 		{"proxy:https://" + refusingUpstream(t, &tls.Config{Certificates: []tls.Certificate{cert}}, head+tail+"too big"), "too big"},
 		{"scgi:" + refusingUpstream(t, nil, "Status: 413\r\n\r\ntoo big"), "too big"},
-		{"fcgi:" + refusingUpstream(t, nil, string(fastcgi.AppendStdout(nil, 1, []byte("Status: 413\r\n\r\n")))), ""},
+		{"fcgi:" + refusingUpstream(t, nil, string(fastcgi.AppendRecord(nil, fastcgi.Stdout, []byte("Status: 413\r\n\r\n")))), ""},
 		{"proxy:" + schemeUpstream(t, "h2c", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(413); io.WriteString(w, "too big") }), "too big"},
 	} {
 		client, gateways := startBoth(t, Config{}, "route-run = "+c.action)

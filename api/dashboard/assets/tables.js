@@ -130,11 +130,9 @@ export function renderCertificates(element, cluster) {
 }
 
 export function renderUpstreams(element, cluster) {
-  const { upstreams = [], subscriptions = [] } = cluster.status;
-  patch(element, table(["Upstream", "State", "Responses", "Failures"], [
-    ...upstreams.map((u) => ({ name: u.address, cells: [upstreamState(u), number(u.responses), number(u.failed)] })),
-    ...subscriptions.map((s) => ({ name: s.address, detail: `for ${s.host}`, cells: [badge("idle", "Subscribed"), muted("not counted"), muted("not counted")] })),
-  ]));
+  const { upstreams = [] } = cluster.status;
+  patch(element, table(["Upstream", "State", "Responses", "Failures"],
+    upstreams.map((u) => ({ name: u.address, cells: [upstreamState(u), number(u.responses), number(u.failed)] }))));
 }
 
 // The node does not probe an upstream, so only requests show its state.

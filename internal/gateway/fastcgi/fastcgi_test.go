@@ -19,9 +19,8 @@ func TestAppendRequestSplitsLongRecords(t *testing.T) {
 	}
 
 	block := append(append([]byte{}, b[24:24+MaxContent]...), b[24+MaxContent+8:len(b)-8]...)
-	seen := map[string]string{}
-	if err := ParsePairs(block, func(name, value string) { seen[name] = value }); err != nil || seen["A"] != "b" || seen["LONG"] != long {
-		t.Errorf("ParsePairs = %d pairs, %v", len(seen), err)
+	if want := "\x01\x01Ab" + "\x04\x80\x01\x86\xa0LONG" + long; string(block) != want {
+		t.Errorf("params %.30q of %d bytes, want %.30q of %d", block, len(block), want, len(want))
 	}
 
 	var out bytes.Buffer
@@ -84,18 +83,6 @@ func FuzzResponseReader(f *testing.F) {
 		got, err := io.ReadAll(a)
 		if len(got) > len(b) || err == nil && !a.Ended() {
 			t.Errorf("%d bytes of %d, %v", len(got), len(b), err)
-		}
-	})
-}
-
-func FuzzPairs(f *testing.F) {
-	f.Add([]byte("\x01\x01Ab"))
-	f.Add([]byte("\xff\xff\xff\xff\xff\xff\xff\xffAb"))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		total := 0
-		err := ParsePairs(b, func(name, value string) { total += len(name) + len(value) })
-		if err != nil && !errors.Is(err, ErrMalformed) || total > len(b) {
-			t.Errorf("ParsePairs(%q) gives %d bytes, %v", b, total, err)
 		}
 	})
 }

@@ -28,8 +28,8 @@ func IsSocketPath(addr string) bool {
 	return strings.ContainsAny(addr, "/@") || strings.HasSuffix(addr, ".sock") || strings.HasSuffix(addr, ".socket")
 }
 
-// CheckAddr checks that addr is a valid HOST:PORT or Unix socket path.
-func CheckAddr(addr string) error {
+// checkAddr checks that addr is a valid HOST:PORT or Unix socket path.
+func checkAddr(addr string) error {
 	kind, address := SplitAddr(addr)
 	if address == "" {
 		return errors.New("missing upstream address")

@@ -5,15 +5,15 @@ import (
 	"slices"
 )
 
-// maxConnectTimeouts is how many connect timeouts a request spends on one set of upstreams before it prefers the fallback.
+// maxConnectTimeouts is how many connect timeouts a request spends on one group of upstreams before it prefers the fallback.
 const maxConnectTimeouts = 2
 
 // attemptQueue holds the candidates that one request has yet to try. The addresses of a host name can change meanwhile,
 // for example during an upload.
 type attemptQueue struct {
 	proxy     *Proxy
-	primary   Balancer         // the set of the candidates that are not the fallback
-	timeouts  map[Balancer]int // connect timeouts of this request, by set
+	primary   *Group         // the group of the candidates that are not the fallback
+	timeouts  map[*Group]int // connect timeouts of this request, by group
 	rest      []Candidate
 	tried     []endpoint
 	delivered []*hostName // names of which one address may have received the request
@@ -40,7 +40,7 @@ func (q *attemptQueue) take(ctx context.Context) Candidate {
 
 // reorder puts the remaining candidates in the order of their expected delay, and has the unreachable ones probed.
 //
-// Unreachable candidates go last, even behind the fallback. Once a set has used up maxConnectTimeouts, its unreachable
+// Unreachable candidates go last, even behind the fallback. Once a group has used up maxConnectTimeouts, its unreachable
 // candidates are dropped, and its other candidates go behind the fallback.
 func (q *attemptQueue) reorder() {
 	unreachable := q.proxy.unreachableAmong(q.rest)
@@ -50,7 +50,7 @@ func (q *attemptQueue) reorder() {
 
 	var preferred, deferred, last []Candidate
 	for _, c := range q.rest {
-		exhausted := q.timeouts[c.balancer] >= maxConnectTimeouts
+		exhausted := q.timeouts[c.group] >= maxConnectTimeouts
 		switch {
 		case unreachable[c.to] && exhausted:
 			q.tried = append(q.tried, c.to) // keeps refill from adding it again
@@ -63,9 +63,9 @@ func (q *attemptQueue) reorder() {
 		}
 	}
 
-	wantsFallback := len(preferred) == 0 || preferred[0].balancer != q.primary
+	wantsFallback := len(preferred) == 0 || preferred[0].group != q.primary
 	for _, c := range q.rest {
-		if unreachable[c.to] && (c.balancer == q.primary || wantsFallback) {
+		if unreachable[c.to] && (c.group == q.primary || wantsFallback) {
 			q.proxy.markWanted(c.to)
 		}
 	}
@@ -78,9 +78,9 @@ func (q *attemptQueue) reorder() {
 func (q *attemptQueue) failed(ctx context.Context, c Candidate, failure noResponseError) {
 	if failure.connectTimeout {
 		if q.timeouts == nil {
-			q.timeouts = map[Balancer]int{}
+			q.timeouts = map[*Group]int{}
 		}
-		q.timeouts[c.balancer]++
+		q.timeouts[c.group]++
 	}
 
 	name := c.to.name

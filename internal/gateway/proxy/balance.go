@@ -2,15 +2,9 @@ package proxy
 
 import "slices"
 
-// A Balancer distributes requests across a set of upstreams. Its dynamic type must be comparable.
-type Balancer interface {
-	// Next returns the address of the upstream whose turn it is, and passes the turn on. It skips upstreams that have
-	// recently failed, unless all have.
-	Next() string
-}
-
-// Next implements [Balancer] with round robin.
-func (g *Group) Next() string {
+// takeTurn returns the address of the upstream whose turn it is, and passes the turn on. It skips upstreams that have
+// recently failed, unless all have.
+func (g *Group) takeTurn() string {
 	usable, _ := g.endpoints()
 	if len(usable) == 0 {
 		return ""
@@ -41,7 +35,7 @@ func (g *Group) endpoints() (usable, unresolved []endpoint) {
 func (g *Group) nextIndex(all []endpoint) int {
 	n := uint32(len(all))
 	for skipped := uint32(0); ; skipped++ {
-		if i := g.next.Add(1) % n; skipped == n || !g.proxy.IsDown(all[i].String()) {
+		if i := g.next.Add(1) % n; skipped == n || !g.proxy.isDown(all[i].String()) {
 			return int(i)
 		}
 	}
@@ -50,12 +44,12 @@ func (g *Group) nextIndex(all []endpoint) int {
 // rebalance moves the upstream that should take the retry after a failure to the front of rest. A retry takes a turn
 // like a new request. Otherwise one upstream would get every request that finds its predecessor down.
 func (p *Proxy) rebalance(failed Candidate, rest []Candidate) {
-	b := failed.balancer
-	if rest[0].balancer != b || p.IsDown(rest[0].to.String()) {
-		return // the set has no healthy upstream left
+	g := failed.group
+	if rest[0].group != g || p.isDown(rest[0].to.String()) {
+		return // the group has no healthy upstream left
 	}
-	addr := b.Next()
-	if i := slices.IndexFunc(rest, func(c Candidate) bool { return c.balancer == b && c.to.String() == addr }); i > 0 {
+	addr := g.takeTurn()
+	if i := slices.IndexFunc(rest, func(c Candidate) bool { return c.group == g && c.to.String() == addr }); i > 0 {
 		chosen := rest[i]
 		copy(rest[1:], rest[:i])
 		rest[0] = chosen

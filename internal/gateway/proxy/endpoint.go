@@ -29,7 +29,7 @@ type endpoint struct {
 // direct returns the endpoint for an address that is dialed as it is written.
 func direct(addr string) endpoint { return endpoint{addr: addr} }
 
-// String identifies the endpoint in failure marks, in a Balancer and in logs.
+// String identifies the endpoint in failure marks, in the round robin and in logs.
 func (e endpoint) String() string {
 	if e.ip != nil {
 		return e.ip.label

@@ -8,7 +8,7 @@ import (
 const (
 	downDuration = 2 * time.Second  // how long a failure moves an endpoint to the end of the order
 	wantedFor    = 10 * time.Second // how long an unreachable endpoint is probed after a request wanted it
-	maxMarks     = 1024             // addresses may come from requests and subscriptions
+	maxMarks     = 1024             // addresses may come from requests
 )
 
 // failureMark records that an endpoint has failed. It expires after downDuration, unless the endpoint is unreachable.
@@ -26,8 +26,8 @@ func (m failureMark) isDown() bool { return m.unreachable || time.Since(m.failed
 
 func (m failureMark) needsProbe() bool { return m.unreachable && time.Since(m.wantedAt) <= wantedFor }
 
-// IsDown reports whether the upstream at addr has failed within the last two seconds, or is unreachable.
-func (p *Proxy) IsDown(addr string) bool {
+// isDown reports whether the upstream at addr has failed within the last two seconds, or is unreachable.
+func (p *Proxy) isDown(addr string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	m, ok := p.down[addr]

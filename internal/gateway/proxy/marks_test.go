@@ -306,7 +306,7 @@ func TestUnreachableMarkLastsAsLongAsItsAddressIsConfigured(t *testing.T) {
 		s.setRecords("10.0.0.1")
 		time.Sleep(lookupInterval + outageProbeInterval)
 		for _, addr := range []string{"web:80 (10.0.0.2:80)", "10.0.0.3:80"} {
-			if s.proxy.IsDown(addr) {
+			if s.proxy.isDown(addr) {
 				t.Errorf("%s still has its mark", addr)
 			}
 		}
@@ -328,7 +328,7 @@ func TestFullTableDropsOnlyUnwantedUnreachableMarks(t *testing.T) {
 		time.Sleep(wantedFor + time.Second)
 		p.markWanted(direct("10.0.0.1:1"))
 		p.markDown("10.0.0.2:80")
-		if len(p.down) != 2 || !p.IsDown("10.0.0.1:1") {
+		if len(p.down) != 2 || !p.isDown("10.0.0.1:1") {
 			t.Errorf("%d marks, want the wanted one and the new one", len(p.down))
 		}
 	})

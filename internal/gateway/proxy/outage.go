@@ -42,8 +42,8 @@ func (p *Proxy) abort(r *router.Request, err error, addrs ...string) {
 	r.Abort(err)
 }
 
-// recordOutage begins an outage if err is a failure to connect. It ignores addresses that come from requests or
-// subscriptions, so that a client cannot degrade the health. It modifies addrs.
+// recordOutage begins an outage if err is a failure to connect. It ignores addresses that come from requests,
+// so that a client cannot degrade the health. It modifies addrs.
 func (p *Proxy) recordOutage(err error, addrs []string) {
 	failure, ok := errors.AsType[noResponseError](err)
 	if !ok || failure.delivered {

@@ -15,7 +15,7 @@ func TestMarkDownEvictsExpiredEntries(t *testing.T) {
 			p.markDown(fmt.Sprint("10.0.0.1:", i))
 		}
 		time.Sleep(downDuration + time.Second)
-		if p.markDown("10.0.0.2:80"); !p.IsDown("10.0.0.2:80") {
+		if p.markDown("10.0.0.2:80"); !p.isDown("10.0.0.2:80") {
 			t.Error("a new failure was not recorded")
 		}
 	})

@@ -40,7 +40,7 @@ func splitScheme(addr string) (scheme, bare string) {
 	return scheme, bare + ":80"
 }
 
-// checkHTTPAddr is like CheckAddr for an HTTP upstream, whose address may have a scheme.
+// checkHTTPAddr is like checkAddr for an HTTP upstream, whose address may have a scheme.
 func checkHTTPAddr(addr string) error {
 	scheme, bare := splitScheme(addr)
 	network, _ := SplitAddr(bare)
@@ -54,7 +54,7 @@ func checkHTTPAddr(addr string) error {
 		return fmt.Errorf("invalid upstream address %q: expected https://HOST[:PORT], because the certificate is verified against HOST",
 			redact.URL(addr))
 	}
-	return CheckAddr(bare)
+	return checkAddr(bare)
 }
 
 // dialConn connects to an upstream within http-connect-timeout. For an https address, that includes the TLS handshake,

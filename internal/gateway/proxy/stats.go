@@ -139,7 +139,7 @@ func (p *Proxy) Upstreams() []UpstreamStatus {
 // isUp reports whether the upstream at addr, or any address of its name, has not failed recently. name may be nil.
 func (p *Proxy) isUp(addr string, name *hostName) bool {
 	if name == nil || len(name.endpoints()) == 0 {
-		return !p.IsDown(addr)
+		return !p.isDown(addr)
 	}
-	return slices.ContainsFunc(name.endpoints(), func(e endpoint) bool { return !p.IsDown(e.String()) })
+	return slices.ContainsFunc(name.endpoints(), func(e endpoint) bool { return !p.isDown(e.String()) })
 }

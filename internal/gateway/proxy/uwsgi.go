@@ -59,7 +59,7 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 		}, nil
 	}
 
-	addrText, err := p.compileAddr(addr, CheckAddr, s)
+	addrText, err := p.compileAddr(addr, checkAddr, s)
 	if err != nil {
 		return nil, err
 	}

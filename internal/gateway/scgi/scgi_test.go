@@ -1,9 +1,6 @@
 package scgi
 
-import (
-	"errors"
-	"testing"
-)
+import "testing"
 
 func vars(yield func(string, string) bool) {
 	_ = yield("REQUEST_METHOD", "POST") && yield("CONTENT_LENGTH", "99") && yield("REQUEST_URI", "/deep\x00thought")
@@ -16,21 +13,4 @@ func TestRequestMatchesSpecificationExample(t *testing.T) {
 	if got != want {
 		t.Errorf("request %q, want %q", got, want)
 	}
-	seen := map[string]string{}
-	body, err := ParseRequest([]byte(want+"What is the answer to life?"), func(name, value string) { seen[name] = value })
-	if err != nil || string(body) != "What is the answer to life?" || seen["REQUEST_URI"] != "/deepthought" || len(seen) != 4 {
-		t.Errorf("ParseRequest = %q %v %v", body, seen, err)
-	}
-}
-
-func FuzzRequest(f *testing.F) {
-	f.Add([]byte("24:CONTENT_LENGTH\x000\x00SCGI\x001\x00,body"))
-	f.Add([]byte("3:a\x00b,"))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		names := 0
-		body, err := ParseRequest(b, func(name, value string) { names += 1 + len(name) + len(value) })
-		if err != nil && !errors.Is(err, ErrMalformed) || len(body)+names > len(b) {
-			t.Errorf("ParseRequest(%q) = %q, %v", b, body, err)
-		}
-	})
 }
