@@ -50,8 +50,8 @@ func TestConnCoalescesResponseIntoOneWrite(t *testing.T) {
 		"longer than announced": {[]string{header + body[:4000], body[4000:], "more"}, "", 2},
 	} {
 		to := &writeRecorder{}
-		c := &clientConn{Conn: to, timeout: time.Minute, phrase: tt.phrase}
-		c.sawRequestLine.Store(true)
+		c := &clientConn{Conn: to, timeout: time.Minute, rewriter: outputRewriter{phrase: tt.phrase}}
+		c.rewriter.sawRequestLine.Store(true)
 		(&responseWriter{conn: c}).ExpectFullBody(len(body))
 
 		for _, piece := range tt.pieces {

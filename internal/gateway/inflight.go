@@ -44,7 +44,7 @@ func (t *requestTracker) update(c *clientConn, change func(connRequests) connReq
 func (t *requestTracker) setState(c *clientConn, state http.ConnState) {
 	t.update(c, func(r connRequests) connRequests {
 		switch {
-		case c.http2.Load() != nil:
+		case c.meter.http2.Load() != nil:
 			r.openStreams = state == http.StateActive
 			return r
 		case state == http.StateActive:

@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"io"
 	"net/http"
 
 	"github.com/cohortd/cohort/internal/sys/connlimit"
@@ -49,51 +48,3 @@ func handlerCost(r *http.Request) int64 {
 	}
 	return connlimit.HeaderCost(size, fields)
 }
-
-// meterRead counts bytes that were read from the client against the memory budget. It returns how many of them may be
-// passed to net/http.
-func (c *clientConn) meterRead(p []byte) int {
-	size := len(p)
-	if c.tlsConn != nil && c.prefaceLeft != "" { // net/http accepts the preface only at the start of a connection
-		n := min(len(p), len(c.prefaceLeft))
-		if string(p[:n]) != c.prefaceLeft[:n] {
-			c.prefaceLeft = ""
-		} else {
-			c.prefaceLeft = c.prefaceLeft[n:]
-			if c.prefaceLeft == "" {
-				c.http2.Store(newHTTP2Meter(c.memory, c.maxHeaderBytes))
-				p = p[n:]
-			}
-		}
-	}
-
-	if m := c.http2.Load(); m != nil {
-		m.received(p)
-		return size
-	}
-	if c.hijacked.Load() {
-		return size
-	}
-
-	n, cost := c.http1.Scan(p)
-	c.withheld = append(c.withheld, p[n:]...)
-	c.holdHeaders(cost)
-	return n
-}
-
-// refuseHeader responds to a header that exceeds the limits of the scanner.
-func (c *clientConn) refuseHeader() {
-	c.phrase = ""
-	c.sawRequestLine.Store(true)
-	io.WriteString(c, connlimit.HeaderTooLarge)
-	_ = c.CloseWrite() // makes Close linger
-}
-
-// holdHeaders counts memory until the current HTTP/1 request ends.
-func (c *clientConn) holdHeaders(cost int64) {
-	c.headerMemory.Add(cost)
-	c.memory.Add(cost)
-}
-
-// releaseHeaders returns the memory of an HTTP/1 request that has ended.
-func (c *clientConn) releaseHeaders() { c.memory.Add(-c.headerMemory.Swap(0)) }

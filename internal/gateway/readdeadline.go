@@ -29,7 +29,7 @@ func (c *clientConn) SetReadDeadline(t time.Time) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.requested = connlimit.Deadline{At: t}
-	if c.tlsConn != nil {
+	if c.tls.enabled() {
 		return c.Conn.SetReadDeadline(t)
 	}
 
@@ -51,9 +51,7 @@ func (c *clientConn) awaitReadTurn() bool {
 		return ok
 	}
 
-	if c.tlsState == nil && c.handshakeDeadline.Extend(waited) {
-		c.Conn.SetWriteDeadline(c.handshakeDeadline.At)
-	}
+	c.tls.extendHandshake(waited)
 
 	p := &c.readDeadline
 	p.mu.Lock()
@@ -74,7 +72,7 @@ func (c *clientConn) SetDeadline(t time.Time) error {
 func (c *clientConn) read(p []byte) (int, error) {
 	for {
 		n, err := c.Conn.Read(p)
-		if err == nil || n > 0 || c.tlsConn != nil || !errors.Is(err, os.ErrDeadlineExceeded) || !c.rearmIfEarly() {
+		if err == nil || n > 0 || c.tls.enabled() || !errors.Is(err, os.ErrDeadlineExceeded) || !c.rearmIfEarly() {
 			return n, err
 		}
 	}
