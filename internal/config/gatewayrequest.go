@@ -1,0 +1,192 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/cohortd/cohort/router/forwarded"
+)
+
+// requestOptions returns the option definitions for the client address, timeouts, size limits, modifiers and variables of requests.
+func (p *gatewayParser) requestOptions() []option {
+	g := &p.config.Gateway
+	return []option{
+		{
+			name: "trusted-proxies",
+			help: "CIDR[,CIDR...]: take REMOTE_ADDR from X-Forwarded-For if the peer is one of these reverse proxies, " +
+				"and replace the forwarding headers of all other peers. unix trusts peers on Unix sockets, and none trusts no peer",
+			kind:   kindList,
+			policy: true,
+			set:    p.setTrustedProxies,
+		},
+		{
+			name: "enable-proxy-protocol",
+			help: "require a PROXY protocol header (version 1 or 2) on HTTP and HTTPS connections, " +
+				"as sent by HAProxy or a load balancer, and trust the client address in it. Connections without the header are rejected",
+			kind: kindBool,
+			set:  setBool(&g.ProxyProtocol),
+		},
+		{
+			name:     "http-enable-proxy-protocol",
+			help:     "like enable-proxy-protocol, but only for http, https, https2 and http-to-https, the listeners of uWSGI's HTTP router",
+			kind:     kindBool,
+			priority: true,
+			set:      setBool(&p.routerProxyProtocol),
+		},
+		{
+			name:        "http-headers-timeout",
+			help:        "TIME: timeout from the first byte of a request to the end of its headers",
+			defaultText: "10s",
+			set:         setPositiveDuration(&g.HeaderTimeout),
+		},
+		{
+			name:        "socket-timeout",
+			help:        "TIME: how long a client may stall while sending or receiving a body",
+			defaultText: "60s",
+			set:         setPositiveDuration(&g.SocketTimeout),
+		},
+		{
+			name:        "harakiri",
+			help:        "TIME: timeout for a whole request, after which the response is 504; the harakiri: action overrides it per request",
+			defaultText: "none",
+			set:         setDuration(&p.config.Router.Harakiri),
+		},
+		{
+			name:        "buffer-size",
+			help:        "SIZE: maximum size of the request headers; larger requests get 431, or 414 if the request line alone is too long",
+			defaultText: "64K",
+			set:         p.setMaxHeaderSize,
+		},
+		{
+			name:        "http-buffer-size",
+			aliases:     []string{"fastrouter-buffer-size"},
+			help:        "SIZE: same as buffer-size; if both are set, the larger applies",
+			defaultText: "64K",
+			set:         p.setMaxHeaderSize,
+		},
+		{
+			name:        "max-vars",
+			help:        "N: maximum number of request headers; requests with more get 431",
+			defaultText: "500 lines in HTTP/1",
+			set:         setInt(&g.MaxVars, 1, maxVars),
+		},
+		{
+			name:        "limit-post",
+			help:        "SIZE: maximum size of a request body; larger requests get 413",
+			defaultText: "no limit",
+			set:         setSizeLimit(&g.LimitPost, maxBodySize),
+		},
+		{
+			name:        "transformation-buffer",
+			help:        "SIZE: maximum size of a response body that a transformation buffers in full",
+			defaultText: "16M",
+			set:         setSize(&g.MaxTransformBytes, maxHeaderSize<<10),
+		},
+
+		{
+			name:        "http-socket-modifier1",
+			aliases:     []string{"http-modifier1", "https-socket-modifier1"},
+			help:        "N: default request handler if no rule selects one: 0 for mounts and http-to, 9 for CGI, 35 for WebDAV shares",
+			defaultText: "0",
+			set:         setModifier(&g.Modifier1),
+		},
+		{
+			name:        "http-socket-modifier2",
+			aliases:     []string{"http-modifier2", "https-socket-modifier2"},
+			help:        "N: default modifier2, passed along with modifier1",
+			defaultText: "0",
+			set:         setModifier(&g.Modifier2),
+		},
+		{
+			name:        "allowed-modifiers",
+			help:        "N,N,...: modifier1 values to serve; others get 501. Peers of the socket option choose the modifier themselves",
+			defaultText: "all",
+			set:         p.setAllowedModifiers,
+		},
+		{name: "remap-modifier", help: "N:M,...: treat requests with modifier1 N as if they had M", set: p.setRemap},
+		{
+			name: "http-var",
+			help: "NAME=TEXT: set a variable on every HTTP request, for rules, scripts and upstreams",
+			kind: kindList,
+			set:  p.setHTTPVar,
+		},
+		{
+			name: "http-server-name-as-http-host",
+			help: "set SERVER_NAME to the request's Host header instead of the node's host name",
+			kind: kindBool,
+			set:  setBool(&p.config.Router.ServerNameFromHost),
+		},
+		{
+			name: "reload-mercy",
+			help: "TIME: how long in-flight requests may continue during a shutdown, reload or upgrade. If set, " +
+				"it is also the default of daemons-stop-grace for daemons",
+			defaultText: "10s",
+			set:         setPositiveDuration(&g.StopGrace),
+		},
+	}
+}
+
+func (p *gatewayParser) setTrustedProxies(e entry) error {
+	proxies, err := forwarded.ParseProxies(e.value)
+	if proxies.TrustsAll() {
+		p.notice(e.position, "trusted-proxies: a /0 network trusts every peer, "+
+			"so any client can choose its address with X-Forwarded-For; list only your proxies")
+	}
+	p.config.Router.TrustedProxies = p.config.Router.TrustedProxies.With(proxies)
+	return err
+}
+
+// setMaxHeaderSize sets the request header limit to the larger of buffer-size and http-buffer-size. uWSGI has separate
+// limits for its workers and its HTTP router.
+func (p *gatewayParser) setMaxHeaderSize(e entry) error {
+	n, err := parseSize(e.value, maxHeaderSize)
+	p.config.Gateway.MaxHeaderBytes = max(p.config.Gateway.MaxHeaderBytes, n)
+	return err
+}
+
+func (p *gatewayParser) setAllowedModifiers(e entry) error {
+	p.config.Gateway.AllowedModifiers = nil
+	for item := range strings.SplitSeq(e.value, ",") {
+		var n uint8
+		if err := setModifier(&n)(entry{value: strings.TrimSpace(item)}); err != nil {
+			return err
+		}
+		p.config.Gateway.AllowedModifiers = append(p.config.Gateway.AllowedModifiers, n)
+	}
+	return nil
+}
+
+func (p *gatewayParser) setRemap(e entry) error {
+	p.config.Gateway.RemapModifiers = map[uint8]uint8{}
+	for pair := range strings.SplitSeq(e.value, ",") {
+		from, to, _ := strings.Cut(strings.TrimSpace(pair), ":")
+		n, err := parseByte(from)
+		m, err2 := parseByte(to)
+		if err := errors.Join(err, err2); err != nil {
+			return fmt.Errorf("%q is not N:M with numbers from 0 to 255", pair)
+		}
+		p.config.Gateway.RemapModifiers[n] = m
+	}
+	return nil
+}
+
+func (p *gatewayParser) setHTTPVar(e entry) error {
+	name, value, ok := strings.Cut(e.value, "=")
+	if !ok || name == "" {
+		return errors.New("expected NAME=TEXT")
+	}
+	p.config.Router.DefaultVars = append(p.config.Router.DefaultVars, [2]string{name, value})
+	return nil
+}
+
+// setModifier returns a setter for a uWSGI modifier, a number from 0 to 255 that selects a request handler.
+func setModifier(p *uint8) func(entry) error {
+	return func(e entry) error {
+		n, err := parseByte(e.value)
+		if err == nil {
+			*p = n
+		}
+		return err
+	}
+}
