@@ -222,7 +222,7 @@ func (c *converter) writeOption(e entry, line string) {
 		c.addRemark(e.Line, e.key, "kept", "the referenced file is still read and must be converted separately")
 	}
 	if advertisesCalDAV(e) {
-		c.addRemark(e.line, e.key, "kept", "this value has no effect: "+reasonNoCalDAV)
+		c.addRemark(e.Line, e.key, "kept", "this value has no effect: "+reasonNoCalDAV)
 	}
 }
 
