@@ -11,7 +11,7 @@ import (
 func (p *gatewayParser) cgiOptions() []option {
 	g := &p.config.Gateway
 	return []option{
-		{name: "cgi", help: "[/MOUNT=]DIRECTORY|SCRIPT: CGI scripts for requests with modifier1 9", kind: kindList, set: p.setCGI},
+		{name: "cgi", help: "[/MOUNT=]DIRECTORY|SCRIPT: experimental CGI scripts for requests with modifier1 9", kind: kindList, set: p.setCGI},
 		{
 			name:    "cgi-helper",
 			aliases: []string{"cgi-map-helper"},
