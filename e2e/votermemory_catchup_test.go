@@ -94,9 +94,10 @@ func TestGatewaysThatStartAtOnceSpareTheVoters(t *testing.T) {
 		snapshot      bool
 		wantAtMostMiB int
 	}{
-		{name: "14 gateways", gateways: 14, writes: 150, keys: 10, size: 240_000, wantAtMostMiB: 150},
-		{name: "28 gateways", gateways: 28, writes: 150, keys: 10, size: 240_000, wantAtMostMiB: 200},
-		{name: "largest entries", gateways: 6, writes: 70, keys: 10, size: 1_000_000, wantAtMostMiB: 200},
+		// The writes stay just below the budget of the log. Beyond it, the gateways would get a snapshot.
+		{name: "14 gateways", gateways: 14, writes: 135, keys: 10, size: 240_000, wantAtMostMiB: 150},
+		{name: "28 gateways", gateways: 28, writes: 135, keys: 10, size: 240_000, wantAtMostMiB: 200},
+		{name: "largest entries", gateways: 6, writes: 33, keys: 10, size: 1_000_000, wantAtMostMiB: 200},
 		{name: "snapshot", gateways: 14, writes: 2400, keys: 2400, size: 15_000, snapshot: true, wantAtMostMiB: 150},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
