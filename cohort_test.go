@@ -149,7 +149,7 @@ func TestInvalidConfigAndCallsBeforeRunFail(t *testing.T) {
 
 // testKeys derives the cluster keys once, outside any synctest bubble, because the derivation is deliberately slow.
 var testKeys = sync.OnceValue(func() *cluster.Keys {
-	k, err := cluster.DeriveKeys("a secret of the tests, long enough", "", "cohort")
+	k, err := cluster.DeriveKeys(nil, "a secret of the tests, long enough", "", "cohort")
 	if err != nil {
 		panic(err)
 	}

@@ -321,7 +321,7 @@ func TestMinorityHasNoLeader(t *testing.T) {
 
 		r.w.heal()
 		r.do(f.id, inc("k"))
-		if res := r.read(f.id, cache.Exists("c", "never"), true); res.Code != op.NotFound {
+		if res := r.read(f.id, cache.Get("c", "never"), true); res.Code != op.NotFound {
 			t.Errorf("a rejected op was applied: %+v", res)
 		}
 	})

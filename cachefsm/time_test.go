@@ -65,7 +65,7 @@ func TestExpiryIsIdenticalOnAllNodes(t *testing.T) {
 			var list strings.Builder
 			fmt.Fprint(&list, m.g.fsm.at)
 			for i := range 50 {
-				fmt.Fprint(&list, " ", i, m.tab.Read(cache.Exists("c", fmt.Sprint(i))).Code == op.OK)
+				fmt.Fprint(&list, " ", i, m.tab.Read(cache.Get("c", fmt.Sprint(i))).Code == op.OK)
 			}
 			m.g.fsm.mu.RUnlock()
 			same[list.String()]++

@@ -19,7 +19,7 @@ import (
 // clusterKeys derives the cluster keys once, because key derivation is deliberately slow. Call it first outside any
 // synctest bubble.
 var clusterKeys = sync.OnceValues(func() (*cluster.Keys, error) {
-	return cluster.DeriveKeys("a secret of the tests, long enough", "", "cohort")
+	return cluster.DeriveKeys(nil, "a secret of the tests, long enough", "", "cohort")
 })
 
 // startLimiterExample runs examples/limiter.ini on n nodes connected by an in-memory network, and returns the HTTP

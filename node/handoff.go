@@ -152,7 +152,7 @@ func (s identityState) resume(h *upgrade.Handoff) (err error) {
 		known = h.Keys
 	}
 	c := n.cfg.Cluster
-	n.keys, err = cluster.ResumeKeys(known, c.Secret, c.OldSecret, c.Name)
+	n.keys, err = cluster.DeriveKeys(known, c.Secret, c.OldSecret, c.Name)
 	return err
 }
 

@@ -21,7 +21,7 @@ const nextTestSecret = "another secret of the tests, long enough"
 var rotationKeys = sync.OnceValue(func() (rounds []*cluster.Keys) {
 	known := testKeys().Roots()
 	for _, secrets := range [][2]string{{testSecret, nextTestSecret}, {nextTestSecret, testSecret}, {nextTestSecret, ""}} {
-		k, err := cluster.ResumeKeys(known, secrets[0], secrets[1], "test")
+		k, err := cluster.DeriveKeys(known, secrets[0], secrets[1], "test")
 		if err != nil {
 			panic(err)
 		}

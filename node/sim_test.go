@@ -31,7 +31,7 @@ const testSecret = "a secret of the tests, long enough"
 
 // testKeys derives the cluster keys once, outside any synctest bubble, because the derivation is deliberately slow.
 var testKeys = sync.OnceValue(func() *cluster.Keys {
-	k, err := cluster.DeriveKeys(testSecret, "", "test")
+	k, err := cluster.DeriveKeys(nil, testSecret, "", "test")
 	if err != nil {
 		panic(err)
 	}

@@ -106,10 +106,3 @@ func (hi *hashIndex) remove(h uint64, id uint32) {
 	sh.slots[gap] = 0
 	sh.used--
 }
-
-func (hi *hashIndex) len() (n int) {
-	for i := range hi.shards {
-		n += hi.shards[i].used
-	}
-	return n
-}

@@ -71,7 +71,7 @@ func TestFullCacheEvictsLeastRecentlyUsed(t *testing.T) {
 		got := ""
 
 		for _, key := range []string{"a", "b", "c", "d"} {
-			if table.Read(Exists("c", key)).Code == op.OK {
+			if table.Read(Get("c", key)).Code == op.OK {
 				got += key
 			}
 		}

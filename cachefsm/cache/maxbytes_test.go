@@ -67,7 +67,7 @@ func TestWritesAtByteLimit(t *testing.T) {
 				got := outcome{code: table.Apply(6, table.at, tt.op).Code}
 				got.bytes = table.caches["c"].size
 				for _, key := range []string{"a", "b", "n", "x"} {
-					if table.Read(Exists("c", key)).Code == op.OK {
+					if table.Read(Get("c", key)).Code == op.OK {
 						got.keys += key
 					}
 				}

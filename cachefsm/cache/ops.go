@@ -22,7 +22,6 @@ const (
 	kindUse    = 11
 	kindAtomic = 12
 	kindGet    = 16 // this and all higher codes are read-only
-	kindExists = 17
 	kindList   = 18
 	kindGets   = 19
 )
@@ -110,12 +109,6 @@ func Define(s Spec) []byte { return appendSpec([]byte{kindDefine}, s) }
 // the flags of a byte value, see Flags.
 func Get(cache, key string) []byte {
 	b := opHeader(kindGet, cache, len(key)+4)
-	return op.AppendBytes(b, key)
-}
-
-// Exists returns a read-only op that checks whether a key is present.
-func Exists(cache, key string) []byte {
-	b := opHeader(kindExists, cache, len(key)+4)
 	return op.AppendBytes(b, key)
 }
 

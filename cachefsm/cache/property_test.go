@@ -49,7 +49,7 @@ func drawOp(t *rapid.T) []byte {
 		if rapid.IntRange(0, 3).Draw(t, "define") == 0 {
 			return Define(Spec{Name: "one", Items: rapid.IntRange(1, 5).Draw(t, "items"), MaxBytes: bounds.Draw(t, "bound"), BlockSize: 8, KeySize: 4})
 		}
-		return Exists(name, key)
+		return Get(name, key)
 	default:
 		amounts := rapid.SampledFrom([]int64{0, 1, 2, -1, 7, math.MaxInt64, math.MinInt64})
 		return Math(name, key, MathOp(rapid.IntRange(0, 4).Draw(t, "arith")), amounts.Draw(t, "amount"), ttl)
@@ -84,7 +84,7 @@ func observableState(table *StateMachine) []op.Result {
 	seen := []op.Result{table.Read(List())}
 	for _, name := range []string{"one", "two", "none"} {
 		for _, key := range []string{"a", "b", "c", "d", "e", ""} {
-			seen = append(seen, table.Read(Get(name, key)), table.Read(Exists(name, key)))
+			seen = append(seen, table.Read(Get(name, key)))
 		}
 	}
 	return seen

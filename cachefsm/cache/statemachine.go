@@ -157,20 +157,14 @@ func (m *StateMachine) Read(o []byte) op.Result {
 
 	store := m.caches[string(r.Bytes())]
 	key := r.Bytes()
-	if kind != kindGet && kind != kindGets && kind != kindExists {
+	if kind != kindGet && kind != kindGets {
 		return op.Result{Code: op.Invalid}
 	}
 
 	if code := checkOp(store, r.Done()); code != op.OK {
 		return op.Result{Code: code}
 	}
-	if kind != kindExists {
-		return store.get(m.at, key, kind == kindGets)
-	}
-	if store.find(key) == 0 {
-		return op.Result{Code: op.NotFound}
-	}
-	return op.Result{}
+	return store.get(m.at, key, kind == kindGets)
 }
 
 func (m *StateMachine) list(wellFormed bool) op.Result {

@@ -114,8 +114,6 @@ func TestGet(t *testing.T) {
 		"nothing":          {Get("c", "x"), op.Result{Code: op.NotFound}},
 		"a key too long":   {Get("c", strings.Repeat("x", 99)), op.Result{Code: op.NotFound}},
 		"an unknown cache": {Get("x", "k"), op.Result{Code: op.NoCache}},
-		"exists":           {Exists("c", "k"), op.Result{}},
-		"does not exist":   {Exists("b", "k"), op.Result{Code: op.NotFound}},
 		"a write op":       {Del("c", "k"), op.Result{Code: op.Invalid}},
 		"nonsense":         {[]byte{kindGet, 200}, op.Result{Code: op.Invalid}},
 	} {
@@ -159,7 +157,7 @@ func TestExpiry(t *testing.T) {
 			}
 			if tt.ends == 0 {
 				table.Advance(start + 50*365*24*time.Hour)
-				if r := table.Read(Exists("c", "k")); r.Code != op.OK || table.Timed() {
+				if r := table.Read(Get("c", "k")); r.Code != op.OK || table.Timed() {
 					t.Errorf("after 50 years: %v, timed %v; want the item present with no pending expiry", r.Code, table.Timed())
 				}
 				return
@@ -171,7 +169,7 @@ func TestExpiry(t *testing.T) {
 			}
 
 			table.Advance(start + tt.ends)
-			if r := table.Read(Exists("c", "k")); r.Code != op.NotFound {
+			if r := table.Read(Get("c", "k")); r.Code != op.NotFound {
 				t.Errorf("at expiry: %v", r.Code)
 			}
 			table.Advance(start + tt.ends)
@@ -231,7 +229,7 @@ func TestTimeNeverGoesBack(t *testing.T) {
 	table.Apply(1, start, Set("c", "k", []byte("v"), time.Second))
 	table.Advance(start + time.Minute)
 	table.Advance(start)
-	if r := table.Read(Exists("c", "k")); r.Code != op.NotFound {
+	if r := table.Read(Get("c", "k")); r.Code != op.NotFound {
 		t.Errorf("an expired item reappeared when the clock went back: %v", r.Code)
 	}
 	table.Advance(math.MaxInt64)
@@ -303,4 +301,11 @@ func restore(t *StateMachine, r io.Reader) error {
 		adopt()
 	}
 	return err
+}
+
+func (hi *hashIndex) len() (n int) {
+	for i := range hi.shards {
+		n += hi.shards[i].used
+	}
+	return n
 }

@@ -94,7 +94,7 @@ func cohortStore(e *env) (store, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.keys, err = cluster.DeriveKeys(benchSecret, "", "cohort"); err != nil {
+	if c.keys, err = cluster.DeriveKeys(nil, benchSecret, "", "cohort"); err != nil {
 		return nil, err
 	}
 	return c, e.await(func(ctx context.Context) error { return c.write(ctx, 0) })

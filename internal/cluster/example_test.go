@@ -15,7 +15,7 @@ func Example() {
 		return
 	}
 
-	keys, err := cluster.DeriveKeys(cfg.Secret, cfg.OldSecret, cfg.Name)
+	keys, err := cluster.DeriveKeys(nil, cfg.Secret, cfg.OldSecret, cfg.Name)
 	if err != nil {
 		fmt.Println(err)
 		return

@@ -34,16 +34,24 @@ type keySet struct {
 	ca     *certAuthority
 }
 
-// DeriveKeys derives a cluster's keys with Argon2id. To slow down guessing it takes about 100 ms and 64 MiB, so call it
-// only once. An empty secret gives publicly known keys, which only a node without a cluster port may use.
+// DeriveKeys derives a cluster's keys with Argon2id. To slow down guessing it takes about 100 ms and 64 MiB, so it is
+// skipped for a secret whose root key is in known. An empty secret gives publicly known keys, which only a node
+// without a cluster port may use.
 //
 // Rotating a secret takes three rolling restarts. First set secret to the old value and oldSecret to the new one, so
 // that all nodes accept both. Then swap them, so that all nodes use the new one. Finally remove the old value.
-func DeriveKeys(secret, oldSecret, clusterName string) (*Keys, error) {
+func DeriveKeys(known []RootKey, secret, oldSecret, clusterName string) (*Keys, error) {
 	if clusterName == "" {
 		clusterName = "cohort"
 	}
-	return deriveKeys(secret, oldSecret, clusterName, deriveRoot)
+	return deriveKeys(secret, oldSecret, clusterName, func(secret, clusterName string) []byte {
+		for _, r := range known {
+			if len(r.Root) == rootSize && hmac.Equal(r.Proof, proof(r.Root, secret, clusterName)) {
+				return r.Root
+			}
+		}
+		return deriveRoot(secret, clusterName)
+	})
 }
 
 // deriveKeys builds Keys, using root to obtain the root key of each secret.
@@ -88,21 +96,6 @@ func (k *Keys) Roots() (all []RootKey) {
 		all = append(all, RootKey{s.root, s.proof})
 	}
 	return all
-}
-
-// ResumeKeys is like DeriveKeys, but skips the slow derivation for a secret whose root key is in known.
-func ResumeKeys(known []RootKey, secret, oldSecret, clusterName string) (*Keys, error) {
-	if clusterName == "" {
-		clusterName = "cohort"
-	}
-	return deriveKeys(secret, oldSecret, clusterName, func(secret, clusterName string) []byte {
-		for _, r := range known {
-			if len(r.Root) == rootSize && hmac.Equal(r.Proof, proof(r.Root, secret, clusterName)) {
-				return r.Root
-			}
-		}
-		return deriveRoot(secret, clusterName)
-	})
 }
 
 const rootSize = 32

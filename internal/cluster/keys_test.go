@@ -22,12 +22,12 @@ func TestNewSecret(t *testing.T) {
 }
 
 func TestDerive(t *testing.T) {
-	same, err := DeriveKeys("a secret of the tests, long enough", "", "test")
+	same, err := DeriveKeys(nil, "a secret of the tests, long enough", "", "test")
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	elsewhere, err := DeriveKeys("a secret of the tests, long enough", "", "another name")
+	elsewhere, err := DeriveKeys(nil, "a secret of the tests, long enough", "", "another name")
 	if err != nil {
 		t.Fatal(err)
 	}

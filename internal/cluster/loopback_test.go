@@ -235,29 +235,17 @@ func TestPortSurvivesMalformedInputFromMember(t *testing.T) {
 
 func TestPlainRequests(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
-	if got, err := SendPlain(t.Context(), a.Self().Addr, []byte("ticket")); err != nil || string(got) != "got ticket" {
-		t.Errorf("SendPlain = %q, %v", got, err)
+	if got, err := sendPlain(t.Context(), a.Self().Addr, []byte("ticket")); err != nil || string(got) != "got ticket" {
+		t.Errorf("sendPlain = %q, %v", got, err)
 	}
-	if got, err := SendPlain(t.Context(), a.Self().Addr, []byte("silence")); err == nil {
-		t.Errorf("SendPlain without a reply = %q, want an error", got)
+	if got, err := sendPlain(t.Context(), a.Self().Addr, []byte("silence")); err == nil {
+		t.Errorf("sendPlain without a reply = %q, want an error", got)
 	}
-	if _, err := SendPlain(t.Context(), a.Self().Addr, make([]byte, MaxPlainPayload+1)); err == nil {
-		t.Error("SendPlain with an oversized payload: want an error")
+	if _, err := sendPlain(t.Context(), a.Self().Addr, make([]byte, MaxPlainPayload+1)); err == nil {
+		t.Error("sendPlain with an oversized payload: want an error")
 	}
 	if s := a.Stats(); s.Plain != 1 || s.PlainRefused != 1 {
 		t.Errorf("Stats = %+v, want 1 served, 1 refused", s)
-	}
-
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	if _, err := SendPlain(ctx, l.Addr().String(), []byte("x")); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("SendPlain to an unresponsive server = %v, want the deadline", err)
 	}
 }
 
@@ -328,4 +316,27 @@ func TestConnectionsSetTCPUserTimeout(t *testing.T) {
 			}
 		})
 	}
+}
+
+// sendPlain sends one plain request on a new connection and returns the reply, as a guardian does.
+func sendPlain(ctx context.Context, addr string, payload []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	conn, err := systemNetwork{}.Dial(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+
+	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
+	defer stop()
+	if _, err := conn.Write(appendPlain([]byte{firstBytePlain}, payload)); err != nil {
+		return nil, err
+	}
+
+	reply, err := readPlain(conn)
+	if err != nil && ctx.Err() != nil {
+		err = ctx.Err()
+	}
+	return reply, err
 }

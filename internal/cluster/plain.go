@@ -1,12 +1,9 @@
 package cluster
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
-	"time"
 )
 
 // A plain request is for a process that is not a member and does not use TLS. It consists of the byte 'T', a two-byte
@@ -37,42 +34,6 @@ func (c *Cluster) servePlain(conn io.ReadWriter) {
 	}
 	c.counters.plain.Add(1)
 	_, _ = conn.Write(appendPlain(nil, reply)) // on failure the client retries
-}
-
-// SendPlain sends one plain request on a new connection and returns the reply. It times out after 5 seconds, or earlier
-// if ctx is done.
-func SendPlain(ctx context.Context, addr string, payload []byte) ([]byte, error) {
-	reply, err := sendPlain(ctx, systemNetwork{}, addr, payload)
-	if err != nil {
-		return nil, fmt.Errorf("send to %s: %w", addr, err)
-	}
-	return reply, nil
-}
-
-func sendPlain(ctx context.Context, network Network, addr string, payload []byte) ([]byte, error) {
-	if len(payload) > MaxPlainPayload {
-		return nil, errPlainTooLong
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
-	defer cancel()
-	conn, err := network.Dial(ctx, addr)
-	if err != nil {
-		return nil, err
-	}
-	defer conn.Close()
-
-	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
-	defer stop()
-	if _, err := conn.Write(appendPlain([]byte{firstBytePlain}, payload)); err != nil {
-		return nil, err
-	}
-
-	reply, err := readPlain(conn)
-	if err != nil && ctx.Err() != nil {
-		err = ctx.Err()
-	}
-	return reply, err
 }
 
 func appendPlain(dst, payload []byte) []byte {

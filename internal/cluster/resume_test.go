@@ -272,7 +272,7 @@ func TestResumeIdentity(t *testing.T) {
 	}
 }
 
-func TestResumeKeys(t *testing.T) {
+func TestDeriveKeysReusesOnlyMatchingRoots(t *testing.T) {
 	known := mustKeys("a secret that was derived before, long enough", "an older secret, which is long enough too").Roots()
 	roots := map[[2]string][]byte{}
 	deriveOnce := func(secret, name string) []byte {
@@ -285,12 +285,12 @@ func TestResumeKeys(t *testing.T) {
 
 	at := func(secret, old, name string) {
 		t.Helper()
-		k, err := ResumeKeys(known, secret, old, name)
+		k, err := DeriveKeys(known, secret, old, name)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if fresh, err := deriveKeys(secret, old, name, deriveOnce); err != nil || string(k.Derive("x")) != string(fresh.Derive("x")) || string(k.DeriveOld("x")) != string(fresh.DeriveOld("x")) {
-			t.Errorf("the keys of %q, %q in %q differ from those of DeriveKeys (%v)", secret, old, name, err)
+			t.Errorf("the keys of %q, %q in %q differ from freshly derived ones (%v)", secret, old, name, err)
 		}
 	}
 

@@ -21,7 +21,7 @@ var testKeys = sync.OnceValue(func() *Keys { return mustKeys("a secret of the te
 var otherKeys = sync.OnceValue(func() *Keys { return mustKeys("another secret, which is long enough too", "") })
 
 func mustKeys(secret, old string) *Keys {
-	k, err := DeriveKeys(secret, old, "test")
+	k, err := DeriveKeys(nil, secret, old, "test")
 	if err != nil {
 		panic(err)
 	}

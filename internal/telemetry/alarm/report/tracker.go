@@ -85,12 +85,6 @@ func parseURL(address string) (*url.URL, error) {
 	return u, nil
 }
 
-// Host returns the tracker's host, for display.
-func (t *Tracker) Host() string {
-	u, _ := url.Parse(t.url) // t.url was formatted from a valid URL
-	return u.Host
-}
-
 // Request returns the HTTP request that reports e to the tracker.
 func (t *Tracker) Request(ctx context.Context, e Event) (*http.Request, error) {
 	body, kind, err := t.encode(t, e)
