@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -151,6 +153,83 @@ func TestTooSlowFollowerNeitherGrowsLogNorDelaysOthers(t *testing.T) {
 			})
 		})
 	}
+}
+
+// openSnapshots is a snapshot store that records which snapshots are open.
+type openSnapshots struct {
+	raft.SnapshotStore
+	open sync.Map // the index of the snapshot, by reader
+}
+
+func (s *openSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	meta, data, err := s.SnapshotStore.Open(id)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	r := &snapshotReader{ReadCloser: data, store: s}
+	s.open.Store(r, meta.Index)
+	return meta, r, nil
+}
+
+// distinct returns how many different snapshots are open.
+func (s *openSnapshots) distinct() int {
+	indexes := map[any]bool{}
+	for _, index := range s.open.Range {
+		indexes[index] = true
+	}
+	return len(indexes)
+}
+
+type snapshotReader struct {
+	io.ReadCloser
+	store *openSnapshots
+}
+
+func (r *snapshotReader) Close() error {
+	r.store.open.Delete(r)
+	return r.ReadCloser.Close()
+}
+
+// A deleted snapshot occupies the disk for as long as it is open.
+func TestSlowAndLostClientsKeepFewSnapshotsOpen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &boundedCluster{installed: new(atomic.Int64)}
+		c.testCluster = startCluster(t, 1, func(o *Options) {
+			o.LogBudget = 3 * testLogBudget // lasts longer than the transport takes to send its buffer
+			o.StateMachine = restoreCounter{o.StateMachine.(*cache.StateMachine), c.installed}
+			o.faults = func(b *store.Backends) { b.Snapshots = &openSnapshots{SnapshotStore: b.Snapshots} }
+		})
+		c.lead = c.waitLeader()
+		snapshots := c.lead.g.disk.Snapshots.(*openSnapshots)
+
+		const clients = 8
+		peak := 0
+		for i := range clients + 2 {
+			end := c.written + 110
+			c.writeSteadily(100, func() bool {
+				peak = max(peak, snapshots.distinct())
+				return c.written < end
+			})
+			if id := fmt.Sprint("slow", i); i < clients {
+				c.w.setBandwidth(id, steadyRate/8)
+				c.addNonvoter(id, clientAddress)
+			}
+		}
+
+		// The two latest, the oldest, and those whose next read is about to fail.
+		if peak > 5 || c.installed.Load() == 0 {
+			t.Errorf("%d snapshots were open at once, and %d were installed; want at most 5, and at least one", peak, c.installed.Load())
+		}
+
+		for i := range clients {
+			c.w.isolate(fmt.Sprint("slow", i))
+		}
+		time.Sleep(time.Minute)
+		if n := snapshots.distinct(); n > 0 {
+			t.Errorf("%d snapshots are open for unreachable clients", n)
+		}
+	})
 }
 
 // A batch of 64 such pages takes longer than the RPC timeout.

@@ -32,7 +32,7 @@ type testNetwork struct {
 }
 
 func newTestNetwork() *testNetwork {
-	return &testNetwork{hosts: map[string]*testHost{}, cut: map[[2]string]bool{}, changed: make(chan struct{})}
+	return &testNetwork{hosts: map[string]*testHost{}, cut: map[[2]string]bool{}, bandwidth: map[string]int{}, changed: make(chan struct{})}
 }
 
 // testHost is one node's network endpoint. It implements StreamLayer and RPCClient.
@@ -86,7 +86,7 @@ func (n *testNetwork) setSlowNode(id string, late time.Duration) {
 
 // setBandwidth limits the bytes per second that each raft stream of one node receives.
 func (n *testNetwork) setBandwidth(id string, rate int) {
-	n.change(func() { n.bandwidth = map[string]int{id: rate} })
+	n.change(func() { n.bandwidth[id] = rate })
 }
 
 func (n *testNetwork) heal() { n.change(func() { clear(n.cut) }) }

@@ -19,6 +19,7 @@ var (
 	// errFollowerWasUnreachable makes raft rebuild its request, because the log advanced while the RPC waited for the
 	// follower.
 	errFollowerWasUnreachable = errors.New("cachefsm: follower was unreachable; the request is outdated")
+	errSnapshotOutdated       = errors.New("cachefsm: the follower is too slow, and an older snapshot is still in transit")
 	errResigned               = errors.New("cachefsm: the leader is stepping down")
 	errCandidate              = errors.New("cachefsm: a candidate accepts no new configuration")
 )
@@ -81,6 +82,13 @@ type catchUpProgress struct {
 	index uint64 // last index that the follower has, or will have after the snapshot
 	lag   uint64 // smallest lag since the snapshot, in entries
 	at    time.Time
+
+	inTransit bool // the snapshot is still being sent
+}
+
+// snapshotProgress returns the progress of a follower that has just accepted data of the snapshot at index.
+func snapshotProgress(index uint64) catchUpProgress {
+	return catchUpProgress{index: index, lag: math.MaxUint64, at: time.Now(), inTransit: true}
 }
 
 // advance records that the follower has the log up to index while the leader's ends at last. Only a smaller lag counts
@@ -472,18 +480,28 @@ func (t *raftTransport) InstallSnapshot(
 	if t.isPaced(target) {
 		t.turns.claim(replicationID{id, args.Term}).end() // item 13: the log no longer has the batch of this turn
 	}
-	if t.waitUntilReachable(id, args.Term, func() {}) { // item 1
+
+	// The wait can take hours, and an open file occupies the disk after raft has deleted it.
+	closeFile := sync.OnceFunc(func() {
+		if file, ok := data.(io.Closer); ok {
+			_ = file.Close() // raft closes it again, and ignores that error too
+		}
+	})
+	if t.waitUntilReachable(id, args.Term, closeFile) { // item 1
 		return errFollowerWasUnreachable
 	}
 
 	t.mu.Lock()
-	t.catchingUp[id] = catchUpProgress{args.LastLogIndex, math.MaxUint64, time.Now()} // item 4
+	t.catchingUp[id] = snapshotProgress(args.LastLogIndex) // item 4
 	t.mu.Unlock()
 	sent := 0
 	err := t.outgoing(id, target).InstallSnapshot(id, target, args, resp, store.ReaderFunc(func(b []byte) (int, error) {
 		// Item 3: the follower cannot accept another leader or vote until the transfer ends.
 		if t.disk.IsStalled() || !t.inState(raft.Leader, args.Term) {
 			return 0, ErrDiskStalled
+		}
+		if t.isSurplusTransfer(args.LastLogIndex) { // item 4
+			return 0, errSnapshotOutdated
 		}
 
 		n, err := data.Read(b)
@@ -493,7 +511,7 @@ func (t *raftTransport) InstallSnapshot(
 
 		t.mu.Lock()
 		if _, ok := t.catchingUp[id]; ok {
-			t.catchingUp[id] = catchUpProgress{args.LastLogIndex, math.MaxUint64, time.Now()}
+			t.catchingUp[id] = snapshotProgress(args.LastLogIndex)
 		}
 		t.mu.Unlock()
 		return n, err
@@ -505,10 +523,35 @@ func (t *raftTransport) InstallSnapshot(
 		return err
 	}
 
+	t.mu.Lock()
+	if p, ok := t.catchingUp[id]; ok {
+		p.inTransit = false
+		t.catchingUp[id] = p
+	}
+	t.mu.Unlock()
+
 	if t.isPaced(target) {
 		t.awaitTurn(id, args.Term, args.LastLogIndex, false) // item 13
 	}
 	return nil
+}
+
+// isSurplusTransfer reports whether the transfer of the snapshot at index must be aborted to bound the disk usage. Each snapshot
+// in transit keeps its file, although raft has deleted it. Of those that the log has outrun, only the oldest continues, so that
+// one of several slow followers still makes progress.
+func (t *raftTransport) isSurplusTransfer(index uint64) bool {
+	if t.bound.mayRetain(index) {
+		return false
+	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, p := range t.catchingUp {
+		if p.inTransit && p.index < index {
+			return true
+		}
+	}
+	return false
 }
 
 // recordReplicated updates the progress of a follower that was sent a snapshot, and stops tracking it once it has

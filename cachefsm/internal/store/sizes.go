@@ -106,7 +106,9 @@ func (st *Store) Trim(keep uint64) (deleted uint64, err error) {
 	if err := st.awaitWritable(); err != nil {
 		return 0, err
 	}
-	return keep - first, st.deleteEntries(first, keep-1)
+
+	// raft's own compaction may not have committed the deletion of earlier entries yet. A crash must not leave a gap.
+	return keep - first, st.deleteEntries(1, keep-1)
 }
 
 // deleteEntries deletes the start or the end of the log.
