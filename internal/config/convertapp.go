@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// applicationOptions lists the unsupported uWSGI options that define an application, or the way in which requests reach it.
-// A conversion that drops one has lost the application.
+// applicationOptions lists the unsupported uWSGI options that define an application, or the way in which requests reach it,
+// or a quota. A conversion that drops one has lost a part of the application.
 var applicationOptions = strings.Fields(`
 asgi early-psgi eval gccgo-load glusterfs-mount go-load gridfs-mount ini-paste ini-paste-logged jwsgi lua mono-app pecan php-app
 php-docroot pump pypy-ini-paste pypy-paste pypy-wsgi pypy-wsgi-file python-raw rados-mount rails rails3 ring-app servlet symcall
-v8-jsgi web3 wsgi-lite worker-mount ` + scriptListenerNames + " " + subscriptionNames)
+v8-jsgi web3 wsgi-lite worker-mount fastcgi-nph-socket scgi-nph-socket webdav-quota webdav-home-quota ` + scriptListenerNames + " " + subscriptionNames)
 
 // remarkDropped adds the remark for a line that was commented out.
 func (c *converter) remarkDropped(e entry, reason string) {

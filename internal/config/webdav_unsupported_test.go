@@ -59,6 +59,9 @@ func TestQuotasAndCalDAVAreReportedWithAlternative(t *testing.T) {
 			if got := fmt.Sprint(converted.Remarks, converted.Errors); !strings.Contains(got, tt.want) {
 				t.Errorf("Convert reports %s, want %q", got, tt.want)
 			}
+			if rejected := !converted.Equivalent || len(converted.Errors) > 0; rejected != tt.isError {
+				t.Errorf("Convert rejects the file: %t, want %t", rejected, tt.isError)
+			}
 		})
 	}
 }
