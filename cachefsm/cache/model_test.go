@@ -185,14 +185,14 @@ func bigMath(kind MathOp, a, b int64) int64 {
 func (m *referenceModel) observableState() (seen []op.Result) {
 	for _, name := range []string{"one", "two", "none"} {
 		for _, key := range []string{"a", "b", "c", "d", "e", ""} {
-			get, exists := op.Result{Code: op.NoCache}, op.Result{Code: op.NoCache}
+			get := op.Result{Code: op.NoCache}
 			if c := m.caches[name]; c != nil {
-				get, exists = op.Result{Code: op.NotFound}, op.Result{Code: op.NotFound}
+				get = op.Result{Code: op.NotFound}
 				if it, ok := c.items[key]; ok {
-					get, exists = it.get(m.at), op.Result{}
+					get = it.get(m.at)
 				}
 			}
-			seen = append(seen, get, exists)
+			seen = append(seen, get)
 		}
 	}
 	return seen

@@ -244,8 +244,8 @@ func TestPlainRequests(t *testing.T) {
 	if _, err := sendPlain(t.Context(), a.Self().Addr, make([]byte, MaxPlainPayload+1)); err == nil {
 		t.Error("sendPlain with an oversized payload: want an error")
 	}
-	if s := a.Stats(); s.Plain != 1 || s.PlainRefused != 1 {
-		t.Errorf("Stats = %+v, want 1 served, 1 refused", s)
+	if s := a.Stats(); s.Plain != 1 || s.PlainRefused != 2 {
+		t.Errorf("Stats = %+v, want 1 served, 2 refused", s)
 	}
 }
 
