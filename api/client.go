@@ -259,8 +259,13 @@ func (c *Client) SetCronJobDisabled(ctx context.Context, job string, disabled bo
 //
 // Unstable: see the package documentation.
 func (c *Client) Upgrade(ctx context.Context, r UpgradeRequest) (UpgradeAccepted, error) {
+	path := "/v1/upgrade"
+	if r.LameDuck != 0 {
+		path += "?" + url.Values{"lame_duck": {r.LameDuck.String()}}.Encode()
+	}
+
 	var u UpgradeAccepted
-	err := c.postAndWait(ctx, "/v1/upgrade", r, &u)
+	err := c.postAndWait(ctx, path, r, &u)
 	return u, err
 }
 

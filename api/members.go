@@ -55,7 +55,8 @@ func (c *Client) CheckUpstream(ctx context.Context, id, address string) (Upstrea
 // Unstable: see the package documentation.
 type ReloadOptions struct {
 	CheckOnly bool
-	Force     bool // as in [UpgradeRequest]
+	Force     bool          // as in [UpgradeRequest]
+	LameDuck  time.Duration // as in [UpgradeRequest]
 }
 
 // ReloadMember starts a configuration reload on any node of the cluster, given by name or ID, like [Client.Upgrade]. If
@@ -82,6 +83,9 @@ func (c *Client) replaceMember(ctx context.Context, node, action string, o Reloa
 	}
 	if o.Force {
 		query.Set("force", "1")
+	}
+	if o.LameDuck != 0 {
+		query.Set("lame_duck", o.LameDuck.String())
 	}
 	if len(query) > 0 {
 		path += "?" + query.Encode()

@@ -106,7 +106,7 @@ func compareSchema(t *testing.T, where string, typ reflect.Type, ref *openapi3.S
 		want = "object"
 		unmatched := maps.Clone(schema.Properties)
 		for _, field := range reflect.VisibleFields(typ) {
-			if field.Anonymous {
+			if field.Anonymous || field.Tag.Get("json") == "-" {
 				continue
 			}
 			name, _, optional := strings.Cut(field.Tag.Get("json"), ",")

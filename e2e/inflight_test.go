@@ -111,7 +111,7 @@ func TestUpgradeReportsThatNewRequestsWaited(t *testing.T) {
 	result := p.startWaitingUpgrade(t)
 	openResponse(t, url, 200)
 
-	if out := <-result; !regexp.MustCompile(`new requests waited .*cohort drain`).MatchString(out) {
+	if out := <-result; !regexp.MustCompile(`new requests waited .*--lame-duck`).MatchString(out) {
 		t.Errorf("want the pause and the advice:\n%s", out)
 	}
 }

@@ -82,7 +82,15 @@ func (n *Node) registerFeatures() {
 	drain := func(r *host.Request, on bool, o api.DrainOptions) (api.DrainResponse, error) {
 		return n.checkAndDrain(r.Context(), on, o)
 	}
-	upgrade := func(r *host.Request, req api.UpgradeRequest) (any, error) { return n.upgrade(r.Context(), req, nil) }
+	upgrade := func(r *host.Request, req api.UpgradeRequest) (any, error) {
+		var err error
+		req.LameDuck, err = membersvc.ParseLameDuck(r)
+		if err != nil {
+			return nil, err
+		}
+		return n.upgrade(r.Context(), req, nil)
+	}
+
 	stopTime := func(*host.Request) time.Duration { return n.LongestStop() }
 	h.AddRoutes([]host.Route{
 		{Pattern: "/metrics", Scope: host.ScopeRead, Timeout: 30 * time.Second, Handle: monitoring},

@@ -51,6 +51,7 @@ type upgrader struct {
 
 	// Outgoing upgrade.
 	inProgress  sync.Mutex                     // held from the start of an upgrade until it fails, and during a swap
+	lameDuck    atomic.Bool                    // the node is not ready, so that load balancers remove it before the exec
 	next        atomic.Pointer[upgrade.Binary] // set once the upgrade can no longer be cancelled
 	stopStarted clock.Reading                  // when the shutdown of the components began
 	reload      bool                           // the upgrade only reloads the configuration
@@ -119,40 +120,38 @@ func (n *Node) upgrade(ctx context.Context, r api.UpgradeRequest, restart []stri
 	if !u.inProgress.TryLock() {
 		return api.UpgradeAccepted{}, errUpgrading
 	}
-	next, to, err := u.probe(ctx, r)
-	if err != nil {
-		u.inProgress.Unlock()
-		return api.UpgradeAccepted{}, unchangedError(err)
-	}
 	defer func() {
 		if !u.pending() {
-			next.Close()
+			u.lameDuck.Store(false)
 			u.inProgress.Unlock()
 		}
 	}()
 
-	accepted := api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name(), Changes: next.Changes()}
-	accepted.Method = api.MethodExec
-	accepted.Reason = u.execReason(r, restart, next)
-	if accepted.Reason == "" {
-		accepted.Reason, err = u.trySwap(ctx, next.Config())
+	next, accepted, err := u.validateOrSwap(ctx, r, restart)
+	if next != nil && r.LameDuck > 0 && len(n.cfg.Gateway.Listen) > 0 {
+		next.Close()
+		if err := u.serveAsLameDuck(ctx, r.LameDuck); err != nil {
+			return api.UpgradeAccepted{}, unchangedError(err)
+		}
+
+		next, accepted, err = u.validateOrSwap(ctx, r, restart) // the files may have changed meanwhile
+		accepted.LameDuck = r.LameDuck
 	}
 	if err != nil {
 		return api.UpgradeAccepted{}, unchangedError(err)
 	}
-	if accepted.Reason == "" {
-		accepted.Method = api.MethodSwap
-		accepted.Reason = swapReason
+	if next == nil {
 		return accepted, nil
 	}
 
 	if err := u.prepare(ctx); err != nil {
+		next.Close()
 		return api.UpgradeAccepted{}, unchangedError(err)
 	}
 	if r.Reload {
 		n.log.Info("reloading configuration", "method", accepted.Method, "reason", accepted.Reason)
 	} else {
-		n.log.Info("upgrading to new binary", "version", to, "binary", next.Name())
+		n.log.Info("upgrading to new binary", "version", accepted.To, "binary", next.Name())
 	}
 	n.upgrader.stopStarted = n.deps.Clock.Now()
 	n.upgrader.reload = r.Reload
@@ -162,6 +161,54 @@ func (n *Node) upgrade(ctx context.Context, r api.UpgradeRequest, restart []stri
 	return accepted, nil
 }
 
+// validateOrSwap validates the binary and the configuration, and swaps the policy if that does what r requests. Otherwise it
+// returns the binary to execute, which the caller must close or hand over. next is nil after a swap or an error.
+func (u *upgrader) validateOrSwap(
+	ctx context.Context, r api.UpgradeRequest, restart []string,
+) (next *upgrade.Binary, accepted api.UpgradeAccepted, err error) {
+	next, to, err := u.probe(ctx, r)
+	if err != nil {
+		return nil, accepted, err
+	}
+
+	accepted = api.UpgradeAccepted{Node: u.n.cfg.Node, From: u.n.deps.Version, To: to, Binary: next.Name(), Changes: next.Changes()}
+	accepted.Method = api.MethodExec
+	accepted.Reason = u.execReason(r, restart, next)
+	if accepted.Reason == "" {
+		accepted.Reason, err = u.trySwap(ctx, next.Config())
+	}
+	if err == nil && accepted.Reason != "" {
+		return next, accepted, nil
+	}
+
+	next.Close()
+	accepted.Method = api.MethodSwap
+	accepted.Reason = swapReason
+	return nil, accepted, err
+}
+
+// serveAsLameDuck ends the node's readiness, and returns after d. Unlike a drain, it moves nothing. The readiness returns
+// with the next binary, or when the upgrade fails.
+func (u *upgrader) serveAsLameDuck(ctx context.Context, d time.Duration) error {
+	u.lameDuck.Store(true)
+	u.n.log.Info("not ready until the reload or upgrade is complete; still serving", "lame_duck", d)
+
+	for start := time.Now(); time.Since(start) < d; time.Sleep(attemptInterval) {
+		if err := u.canceled(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// canceled returns why an upgrade that is still waiting must be abandoned, or nil.
+func (u *upgrader) canceled(ctx context.Context) error {
+	if u.n.stopping.Load() {
+		return errors.New("the node is stopping")
+	}
+	return ctx.Err()
+}
+
 func unchangedError(cause error) error {
 	return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("nothing was changed: %v", cause)}
 }
@@ -169,12 +216,7 @@ func unchangedError(cause error) error {
 // prepare performs the steps after the probe that can fail while the node is still running: it waits for the requests
 // in flight, shortens the log, waits until the node is idle, and duplicates the file descriptors.
 func (u *upgrader) prepare(ctx context.Context) error {
-	canceled := func() error {
-		if u.n.stopping.Load() {
-			return errors.New("the node is stopping")
-		}
-		return ctx.Err()
-	}
+	canceled := func() error { return u.canceled(ctx) }
 	if err := u.n.gateway.AwaitCurrentRequests(canceled); err != nil {
 		return fmt.Errorf("wait for in-flight requests: %w", err)
 	}

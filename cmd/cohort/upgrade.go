@@ -26,8 +26,11 @@ and validates the configuration. If either check fails, nothing is changed.
 The node keeps serving while the requests in flight finish, for up to
 reload-mercy. New connections then wait while later requests finish, for up to
 reload-mercy again. The remaining requests are aborted and counted, and
-WebSockets are closed. If long requests arrive constantly, run "cohort drain"
-first.
+WebSockets are closed.
+
+Behind a load balancer, --lame-duck avoids that wait. The node fails /readyz and
+health: from then until the new process serves, and first serves normally for
+the given time. Choose the time that the load balancer needs to remove it.
 
 Without --binary, uses the file now at the path that the node was started from.
 Returns when the node responds again. Exits with code 1 if an epoch ended or a
@@ -50,8 +53,8 @@ func (c *cli) reloadCommand() *cobra.Command {
 		Long: `Reloads a node's configuration, like SIGHUP. A change of only rules, limits or
 upstreams interrupts nothing (method swap). Any other reload is "cohort upgrade"
 with the running binary (method exec): new connections wait, and requests that
-outlast reload-mercy are aborted. If long requests arrive constantly, run
-"cohort drain" before such a reload. If the configuration has errors, nothing is
+outlast reload-mercy are aborted. Behind a load balancer, --lame-duck avoids
+that wait, as in "cohort upgrade". If the configuration has errors, nothing is
 changed.
 
 Returns when the node responds again. Exits with code 1 if an epoch ended or a
@@ -75,14 +78,17 @@ func (c *cli) runUpgrade(cmd *cobra.Command, r *api.UpgradeRequest) {
 	all := cmd.Flags().Bool("all", false, cmd.Name()+" every node of the cluster, one at a time")
 	settle := cmd.Flags().Duration("settle", 10*time.Second, "`time` to stay healthy; 0 does not wait")
 	cmd.Flags().BoolVar(&r.Force, "force", false, "do not check moves between legions, new upstreams, or removed settings in use")
+	cmd.Flags().DurationVar(&r.LameDuck, "lame-duck", 0, "`time` to serve while not ready, before an exec")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
+		case r.LameDuck < 0 || r.LameDuck > api.MaxLameDuck:
+			return usageError{fmt.Errorf("--lame-duck must be from 0 to %dh", api.MaxLameDuck/time.Hour)}
 		case *settle < 0 || (!*all && cmd.Flags().Changed("settle")):
 			return usageError{errors.New("--settle requires --all, and must not be negative")}
 		case *all && cmd.Flags().Changed("binary"):
 			return usageError{errors.New("--binary cannot be used with --all; install the new binary on each node")}
 		case *all:
-			return c.rollOut(cmd, rollout.Options{Upgrade: !r.Reload, Settle: *settle, Force: r.Force})
+			return c.rollOut(cmd, rollout.Options{Upgrade: !r.Reload, Settle: *settle, Force: r.Force, LameDuck: r.LameDuck})
 		}
 		return c.upgrade(cmd, *r)
 	}
@@ -160,7 +166,11 @@ func printUpgradeResult(w io.Writer, outcome rollout.Outcome, reload bool) {
 }
 
 func describePause(outcome rollout.Outcome) string {
-	return fmt.Sprintf("new requests waited for up to %s; to avoid that, run `cohort drain` first", outcome.Gap.Round(time.Millisecond))
+	gap := outcome.Gap.Round(time.Millisecond)
+	if outcome.LameDuck > 0 {
+		return fmt.Sprintf("requests that arrived although the node had not been ready for %s waited for up to %s", outcome.LameDuck, gap)
+	}
+	return fmt.Sprintf("new requests waited for up to %s; behind a load balancer, --lame-duck avoids that", gap)
 }
 
 func describeVersions(outcome rollout.Outcome) string {

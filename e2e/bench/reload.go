@@ -1,6 +1,8 @@
 package main
 
 import (
+	"bytes"
+	"context"
 	"fmt"
 	"io"
 	"net"
@@ -9,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"sync"
 	"time"
 )
 
@@ -34,9 +37,27 @@ func caddyReloadable(e *env, upstream string) (string, []string, error) {
 	return addr, []string{"caddy", "reload", "--adapter", "caddyfile", "--config", e.path("config0.ini")}, err
 }
 
-// slowestDuringReloads measures the milliseconds of the slowest new request during ten changes of a rate, while an event
-// stream, a WebSocket and an upload are open.
-func slowestDuringReloads(start reloadable) setup {
+// A configEdit returns a configuration after the change with the number i.
+type configEdit func(e *env, config []byte, i int) []byte
+
+func changeRate(_ *env, config []byte, i int) []byte {
+	return changedRate.ReplaceAll(config, fmt.Appendf(nil, "rate=%d", hotLimit+1+i))
+}
+
+// addCohortSite adds a static directory and a mount.
+func addCohortSite(e *env, config []byte, i int) []byte {
+	return fmt.Appendf(config, "\nstatic-map = /static%d=%s\nmount = /app%[1]d=http:127.0.0.1:9\n", i, e.path("site"))
+}
+
+// addCaddySite adds the same to the last block of a Caddyfile.
+func addCaddySite(e *env, config []byte, i int) []byte {
+	open := bytes.TrimRight(config, "}")
+	return fmt.Appendf(open, "handle_path /static%d/* {\nroot * %s\nfile_server\n}\nreverse_proxy /app%[1]d/* 127.0.0.1:9\n}", i, e.path("site"))
+}
+
+// slowestDuringReloads measures the milliseconds of the slowest new request during ten edits of the configuration, while an
+// event stream, a WebSocket and an upload are open.
+func slowestDuringReloads(start reloadable, edit configEdit) setup {
 	return func(e *env) (measureFunc, error) {
 		upstream := httptest.NewServer(http.HandlerFunc(serveLongRequests))
 		e.onClose(func() { upstream.Config.Close() }) // upstream.Close would wait for the long requests
@@ -47,32 +68,41 @@ func slowestDuringReloads(start reloadable) setup {
 				return 0, err
 			}
 
-			exchanges, err := openLoop(e, []string{addr}, 200, func() string { return "key" }, func() error { return changeRates(e, reload) })
-			if err != nil {
-				return 0, err
-			}
-
-			var slowest time.Duration
-			for _, x := range exchanges {
-				if x.status != http.StatusOK {
-					return 0, fmt.Errorf("status %d during a reload", x.status)
-				}
-				slowest = max(slowest, x.answered.Sub(x.sent))
-			}
-			return slowest.Seconds() * 1000, nil
+			return slowestRequest(e, addr, func() error { return reloadTenTimes(e, reload, edit) })
 		}, err
 	}
 }
 
-func changeRates(e *env, reload []string) error {
+// slowestRequest returns the milliseconds of the slowest of 200 requests per second, while during runs. All must succeed.
+func slowestRequest(e *env, addr string, during func() error) (float64, error) {
+	exchanges, err := openLoop(e, []string{addr}, 200, func() string { return "key" }, during)
+	if err != nil {
+		return 0, err
+	}
+
+	var slowest time.Duration
+	for _, x := range exchanges {
+		if x.status != http.StatusOK {
+			return 0, fmt.Errorf("status %d during the change", x.status)
+		}
+		slowest = max(slowest, x.answered.Sub(x.sent))
+	}
+	return slowest.Seconds() * 1000, nil
+}
+
+func reloadTenTimes(e *env, reload []string, edit configEdit) error {
 	file := e.path("config0.ini")
 	config, err := os.ReadFile(file)
 	if err != nil {
 		return err
 	}
+	if err := os.MkdirAll(e.path("site"), 0o700); err != nil {
+		return err
+	}
 
 	for i := range 10 {
-		if err := os.WriteFile(file, changedRate.ReplaceAll(config, fmt.Appendf(nil, "rate=%d", hotLimit+1+i)), 0o600); err != nil {
+		config = edit(e, config, i)
+		if err := os.WriteFile(file, config, 0o600); err != nil {
 			return err
 		}
 		if out, err := exec.CommandContext(e.ctx, reload[0], reload[1:]...).CombinedOutput(); err != nil {
@@ -81,6 +111,73 @@ func changeRates(e *env, reload []string) error {
 		e.sleep(200 * time.Millisecond)
 	}
 	return nil
+}
+
+// balancerConfig takes the address of HAProxy, and those of three nodes.
+const balancerConfig = `listen cohort
+    bind %s
+    mode http
+    balance roundrobin
+    timeout connect 1s
+    timeout client 60s
+    timeout server 60s
+    option httpchk GET /ping
+    default-server check inter 1s
+    server n1 %s
+    server n2 %s
+    server n3 %s
+`
+
+// slowestDuringUpgrade measures the milliseconds of the slowest short request while three nodes behind HAProxy are upgraded with the
+// given flags. Five event streams begin every second.
+func slowestDuringUpgrade(flags ...string) setup {
+	return func(e *env) (measureFunc, error) {
+		upstream := httptest.NewServer(http.HandlerFunc(serveLongRequests))
+		e.onClose(func() { upstream.Config.Close() }) // upstream.Close would wait for the streams
+		c, err := startCohort(e, 3, "route = ^/ping$ health:", "http-to = "+upstream.URL)
+		if err != nil {
+			return nil, err
+		}
+
+		addr := freeAddr()
+		_, err = e.serve(addr, fmt.Sprintf(balancerConfig, addr, c.http[0], c.http[1], c.http[2]), "haproxy", "-db", "-f")
+
+		upgrade := func() error {
+			args := append([]string{"upgrade", "--all", "--settle", "0", "--data", e.path(c.names[0])}, flags...)
+			if out, err := exec.CommandContext(e.ctx, e.binary, args...).CombinedOutput(); err != nil {
+				return fmt.Errorf("upgrade: %w: %s", err, out)
+			}
+			return nil
+		}
+
+		return func(time.Duration) (float64, error) {
+			defer startStreams(e, addr)()
+			e.sleep(3 * time.Second) // HAProxy has checked every node
+			return slowestRequest(e, addr, upgrade)
+		}, err
+	}
+}
+
+// startStreams opens five event streams per second, until stop is called. An upgrade may abort them.
+func startStreams(e *env, addr string) (stop func()) {
+	ctx, cancel := context.WithCancel(e.ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(200 * time.Millisecond) {
+			wg.Go(func() {
+				request, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/events", nil) // the URL is valid
+				if resp, err := http.DefaultClient.Do(request); err == nil {
+					_, _ = io.Copy(io.Discard, resp.Body)
+					resp.Body.Close()
+				}
+			})
+		}
+	})
+
+	return func() {
+		cancel()
+		wg.Wait()
+	}
 }
 
 // openLongRequests starts an event stream, a WebSocket and an upload, which last until e is closed.

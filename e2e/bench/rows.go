@@ -117,8 +117,20 @@ var mainRows = []row{
 	},
 	{
 		id: "main/reload", title: "Ten reloads, slowest new request", unit: "ms", lowerIsBetter: true, goal: absolute(250),
-		cohort:  slowestDuringReloads(cohortReloadable),
-		others:  []side{{"Caddy", slowestDuringReloads(caddyReloadable)}},
+		cohort:  slowestDuringReloads(cohortReloadable, changeRate),
+		others:  []side{{"Caddy", slowestDuringReloads(caddyReloadable, changeRate)}},
+		restart: true, noWarmUp: true,
+	},
+	{
+		id: "main/reload/site", title: "Ten new sites, slowest new request", unit: "ms", lowerIsBetter: true, goal: absolute(250),
+		cohort:  slowestDuringReloads(cohortReloadable, addCohortSite),
+		others:  []side{{"Caddy", slowestDuringReloads(caddyReloadable, addCaddySite)}},
+		restart: true, noWarmUp: true,
+	},
+	{
+		id: "main/reload/upgrade", title: "Upgrade behind HAProxy, slowest new request", unit: "ms", lowerIsBetter: true, goal: absolute(1000),
+		cohort:  slowestDuringUpgrade("--lame-duck", "5s"),
+		others:  []side{{"no --lame-duck", slowestDuringUpgrade()}},
 		restart: true, noWarmUp: true,
 	},
 	incrementsRow("main/increments", "Replicated increments", 64, ratioTo("etcd")),

@@ -102,6 +102,31 @@ func TestReloadAllStopsAtFirstFailure(t *testing.T) {
 	}
 }
 
+func TestRolloutWaitsForLameDuckTimeOnlyAfterNodesThatUsedIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const lameDuck = time.Minute
+		f := &fakeMembers{t: t, start: time.Now(), reloaded: map[string]time.Time{}}
+		r := rollout{client: f, gate: settleGate{settle: 10 * time.Second}, lameDuck: lameDuck, report: func(NodeResult, int) {}}
+		r.start = func(ctx context.Context, node string, checkOnly bool) (api.UpgradeAccepted, error) {
+			accepted, err := f.ReloadMember(ctx, node, checkOnly)
+			if node == "n1" {
+				accepted.LameDuck = lameDuck
+			}
+			return accepted, err
+		}
+
+		if _, err := r.run(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if waited := f.reloaded["n1"].Sub(f.reloaded["n2"]); waited >= lameDuck {
+			t.Errorf("the rollout waited for %v after a node without a listener", waited)
+		}
+		if waited := f.reloaded["n3"].Sub(f.reloaded["n1"]); waited < lameDuck || waited > lameDuck+5*time.Second {
+			t.Errorf("the rollout waited for %v after the lame duck, want about %v", waited, lameDuck)
+		}
+	})
+}
+
 func TestRolloutIsAnnouncedUntilItEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		calls := 0

@@ -32,6 +32,8 @@ type Outcome struct {
 
 	AbortedRequests int  `json:"aborted_requests"` // requests that outlasted reload-mercy
 	RequestsWaited  bool `json:"requests_waited"`  // the node has HTTP listeners, and paused for more than longPause
+
+	LameDuck time.Duration `json:"lame_duck_ns,omitempty"` // how long the node served while it was not ready, before the exec
 }
 
 // WaitUpgraded polls until the new binary responds and is ready. The timeout restarts with each response of the old
@@ -98,15 +100,16 @@ func upgradeCount(s api.Status) int {
 // DiffUpgrade compares the status before and after an upgrade to determine which legions and daemons survived it.
 func DiffUpgrade(u api.UpgradeAccepted, before, after api.Status) Outcome {
 	out := Outcome{
-		Node:    after.Node,
-		From:    u.From,
-		To:      after.Version,
-		Method:  u.Method,
-		Reason:  u.Reason,
-		PID:     after.PID,
-		Legions: []string{},
-		Changed: []string{},
-		Lost:    []string{},
+		Node:     after.Node,
+		From:     u.From,
+		To:       after.Version,
+		Method:   u.Method,
+		Reason:   u.Reason,
+		PID:      after.PID,
+		LameDuck: u.LameDuck,
+		Legions:  []string{},
+		Changed:  []string{},
+		Lost:     []string{},
 	}
 
 	lost := func(text string, args ...any) { out.Lost = append(out.Lost, fmt.Sprintf(text, args...)) }

@@ -6,6 +6,7 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 const (
@@ -72,6 +74,8 @@ type Options struct {
 	Upgrade bool          // switch each node to its installed binary instead of reloading it
 	Settle  time.Duration // how long a change must stay healthy on a node; 0 does not wait
 	Force   bool          // skip the checks of new upstreams, of moves between legions, and of removed settings that are in use
+	// LameDuck is as in api.UpgradeRequest. After a node that used it is ready again, the rollout waits for as long.
+	LameDuck time.Duration
 	// Report is called once for each node, as soon as its result is final. nameWidth is the length of the longest node name.
 	Report func(n NodeResult, nameWidth int)
 }
@@ -81,14 +85,15 @@ type Options struct {
 // api.Conflict if another rollout is in progress.
 func Run(ctx context.Context, client *api.Client, opts Options) ([]NodeResult, []api.Notice, error) {
 	r := rollout{
-		client:  client,
-		report:  opts.Report,
-		gate:    settleGate{settle: opts.Settle, skipUpstreams: opts.Force},
-		upgrade: opts.Upgrade,
-		force:   opts.Force,
+		client:   client,
+		report:   opts.Report,
+		gate:     settleGate{settle: opts.Settle, skipUpstreams: opts.Force},
+		upgrade:  opts.Upgrade,
+		force:    opts.Force,
+		lameDuck: opts.LameDuck,
 	}
 	r.start = func(ctx context.Context, node string, checkOnly bool) (api.UpgradeAccepted, error) {
-		o := api.ReloadOptions{CheckOnly: checkOnly, Force: opts.Force}
+		o := api.ReloadOptions{CheckOnly: checkOnly, Force: opts.Force, LameDuck: opts.LameDuck}
 		if opts.Upgrade {
 			return client.UpgradeMember(ctx, node, o)
 		}
@@ -128,8 +133,9 @@ type rollout struct {
 	report func(n NodeResult, nameWidth int) // called once for each node, as soon as its result is final
 	gate   settleGate
 	// upgrade is set if the change is a new binary. It affects only the wording.
-	upgrade bool
-	force   bool // see Options.Force
+	upgrade  bool
+	force    bool          // see Options.Force
+	lameDuck time.Duration // see Options.LameDuck
 
 	steppedDown []string // the legions whose lord was chosen by a step-down before this rollout
 
@@ -200,7 +206,12 @@ func (r *rollout) takeTurn(ctx context.Context, nodes []NodeResult, i int) error
 	n := &nodes[i]
 	err := r.apply(ctx, n)
 	if err == nil {
+		// The load balancer needs as long to add the node again as to remove it. The gate's time counts toward that.
+		backInService := time.Now().Add(n.Reload.LameDuck)
 		err = r.gate.wait(ctx, r.client)
+		if !clock.Sleep(ctx, time.Until(backInService)) {
+			err = cmp.Or(err, ctx.Err())
+		}
 	}
 
 	// Each further round follows the loss of another client.
@@ -303,10 +314,13 @@ func (r *rollout) apply(ctx context.Context, n *NodeResult) error {
 
 	if isNoResponse(err) {
 		// The node closes its connections to reload, so its reply may be lost. It may still be draining requests.
-		if _, again := waitForStatus(ctx, r.client, n.ID, reconnectTimeout+before.LongestStop, func(s api.Status) bool {
+		if _, again := waitForStatus(ctx, r.client, n.ID, reconnectTimeout+r.lameDuck+before.LongestStop, func(s api.Status) bool {
 			return upgradeCount(s) > upgradeCount(before)
 		}); again == nil {
 			accepted = api.UpgradeAccepted{From: before.Version, To: n.version}
+			if len(before.HTTPAddresses) > 0 {
+				accepted.LameDuck = r.lameDuck
+			}
 			err = nil
 		}
 	}

@@ -23,6 +23,8 @@ type ReloadRequest struct {
 	Upgrade   bool `json:"upgrade"`         // use the file now at the path of the node's binary, instead of the running binary
 	CheckOnly bool `json:"check_only"`      // only validate the binary and the configuration
 	Force     bool `json:"force,omitempty"` // see api.UpgradeRequest
+
+	LameDuck time.Duration `json:"lame_duck_ns,omitempty"` // see api.UpgradeRequest
 }
 
 type drainRequest struct {

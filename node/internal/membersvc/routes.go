@@ -28,15 +28,13 @@ func (s *Service) Register(h *host.Host) {
 
 	reload := func(upgrade bool) func(*host.Request) (any, error) {
 		return func(r *host.Request) (any, error) {
-			checkOnly, err := r.Flag("check")
-			if err != nil {
+			checkOnly, checkErr := r.Flag("check")
+			force, forceErr := r.Flag("force")
+			lameDuck, lameDuckErr := ParseLameDuck(r)
+			if err := cmp.Or(checkErr, forceErr, lameDuckErr); err != nil {
 				return nil, err
 			}
-			force, err := r.Flag("force")
-			if err != nil {
-				return nil, err
-			}
-			return s.Reload(r.Context(), r.Name(), ReloadRequest{Upgrade: upgrade, CheckOnly: checkOnly, Force: force})
+			return s.Reload(r.Context(), r.Name(), ReloadRequest{Upgrade: upgrade, CheckOnly: checkOnly, Force: force, LameDuck: lameDuck})
 		}
 	}
 
@@ -101,16 +99,28 @@ func DrainTime(stopTime func(*host.Request) time.Duration) func(*host.Request) t
 	}
 }
 
-// UpgradeTime returns the host.Route.StopTime of a reload or an upgrade. The node waits for the requests in flight, and
-// then for programs that are stopping. stopTime, which includes reload-mercy, bounds each of these waits.
+// UpgradeTime returns the host.Route.StopTime of a reload or an upgrade. After its parameter lame_duck, the node waits for
+// the requests in flight, and then for programs that are stopping. stopTime, which includes reload-mercy, bounds each of these waits.
 func UpgradeTime(stopTime func(*host.Request) time.Duration) func(*host.Request) time.Duration {
-	return func(r *host.Request) time.Duration { return 2 * stopTime(r) }
+	return func(r *host.Request) time.Duration {
+		lameDuck, _ := ParseLameDuck(r) // the handler reports the error
+		return lameDuck + 2*stopTime(r)
+	}
+}
+
+// ParseLameDuck returns the parameter lame_duck of a reload or an upgrade, or 0 if it is absent.
+func ParseLameDuck(r *host.Request) (time.Duration, error) {
+	return parseDuration(r, "lame_duck", api.MaxLameDuck)
 }
 
 func parseDrainWait(r *host.Request) (time.Duration, error) {
-	wait, err := time.ParseDuration(cmp.Or(r.Query("wait"), "0"))
-	if err != nil || wait < 0 || wait > api.MaxDrainWait {
-		return 0, api.Errorf(api.BadRequest, "wait must be a duration from 0 to %dh, such as 10m", api.MaxDrainWait/time.Hour)
+	return parseDuration(r, "wait", api.MaxDrainWait)
+}
+
+func parseDuration(r *host.Request, name string, limit time.Duration) (time.Duration, error) {
+	d, err := time.ParseDuration(cmp.Or(r.Query(name), "0"))
+	if err != nil || d < 0 || d > limit {
+		return 0, api.Errorf(api.BadRequest, "%s must be a duration from 0 to %dh, such as 10m", name, limit/time.Hour)
 	}
-	return wait, nil
+	return d, nil
 }

@@ -1,0 +1,162 @@
+//go:build integration
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+const lameDuckNode = plainGateway + `route = ^/ping$ health:
+legion = jobs 10
+legion-attach-daemon = jobs exec sleep 3600
+`
+
+// startLameDuck starts a command with a lame-duck time, and returns once the node is not ready.
+func (p *nodeProcess) startLameDuck(t *testing.T, command, lameDuck string) (*exec.Cmd, *logBuffer) {
+	t.Helper()
+	out := new(logBuffer)
+	cmd := exec.CommandContext(t.Context(), binary, command, "--lame-duck", lameDuck, "--data", p.data)
+	cmd.Stdout = out
+	cmd.Stderr = out
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	waitUntil(t, "the node is not ready", func() bool { return p.readyz() == http.StatusServiceUnavailable })
+	return cmd, out
+}
+
+func TestLameDuckServesAndMovesNothing(t *testing.T) {
+	t.Parallel()
+	p := startSwapNode(t, lameDuckNode+startStreamingApp(t).option)
+	p.cluster.waitLord()
+	waitUntil(t, "the daemon runs", func() bool { return len(p.cluster.daemons()) == 1 && p.cluster.daemons()[0].command == "sleep 3600" })
+	daemon := p.cluster.daemons()[0]
+
+	start := time.Now()
+	cmd, out := p.startLameDuck(t, "upgrade", "2s")
+	openResponse(t, "http://"+p.http+"/ping", http.StatusServiceUnavailable)
+	openResponse(t, "http://"+p.http, http.StatusOK)
+	if status, err := p.status(); err != nil || status.Draining || len(status.Health.Problems) > 0 {
+		t.Errorf("the status has the drain %t and the problems %+v; error %v", status.Draining, status.Health.Problems, err)
+	}
+
+	if err := cmd.Wait(); err != nil || time.Since(start) < 2*time.Second {
+		t.Errorf("the upgrade returned %v after %v:\n%s", err, time.Since(start), out)
+	}
+	openResponse(t, "http://"+p.http+"/ping", http.StatusOK)
+	if got := p.cluster.daemons(); len(got) != 1 || got[0] != daemon {
+		t.Errorf("the daemons are %v, want %v", got, daemon)
+	}
+}
+
+func TestLameDuckEndsWithFailedOrInterruptedCommand(t *testing.T) {
+	t.Parallel()
+	ini := lameDuckNode + startStreamingApp(t).option
+	p := startSwapNode(t, ini)
+	isReady := func() bool { return p.readyz() == http.StatusOK }
+
+	cmd, _ := p.startLameDuck(t, "upgrade", "1h")
+	cmd.Process.Signal(syscall.SIGKILL)
+	cmd.Wait()
+	waitUntil(t, "the node is ready after the interruption", isReady)
+
+	writeFile(t, p.cluster.file, ini+"reload-mercy = 3\n")
+	cmd, out := p.startLameDuck(t, "reload", "2s")
+	writeFile(t, p.cluster.file, ini+"reload-mercy = soon\n")
+	if err := cmd.Wait(); err == nil || !strings.Contains(out.String(), "nothing was changed") || !isReady() {
+		t.Errorf("after the file broke, the reload returned %v, and the readiness is %t:\n%s", err, isReady(), out)
+	}
+
+	writeFile(t, p.cluster.file, ini+"route = ^/new return:204\n")
+	if out, code := p.cluster.cohort("reload", "--lame-duck", "1h", "--data", p.data); code != 0 || !strings.Contains(out, "swap") {
+		t.Errorf("a reload without an exec exited with %d:\n%s", code, out)
+	}
+
+	if status, _ := p.status(); status.Upgrade.Count != 1 {
+		t.Errorf("the node has made %d changes, want only the swap", status.Upgrade.Count)
+	}
+}
+
+func TestUpgradeBehindHAProxyFailsNoShortRequest(t *testing.T) {
+	haproxy := testenv.RequireProgram(t, "haproxy")
+	c := &recipeCluster{testCluster: newTestCluster(t, 3, "[cohort]\n", nil), front: testenv.FreeAddr(t)}
+	for _, p := range c.nodes {
+		p.http = ""
+	}
+	c.startHealthy()
+
+	v := &smallVoters{testCluster: c.testCluster}
+	app := startStreamingApp(t)
+	addresses := []string{"bind :80", "bind " + c.front}
+	for i := range 3 {
+		g := v.newGateway(app.option + "reload-mercy = 4\n")
+		g.start()
+		waitUntil(t, g.name+" is ready", func() bool { return g.readyz() == http.StatusOK })
+		addresses = append(addresses, fmt.Sprintf("10.0.0.%d:8080", i+1), g.http)
+	}
+
+	file := filepath.Join(c.dir, "haproxy.cfg")
+	writeFile(t, file, strings.NewReplacer(addresses...).Replace(pageBlock(t, "guides/monitoring.md", "Load balancer checks", "haproxy")))
+	c.runProxy(exec.Command(haproxy, "-db", "-f", file))
+
+	ctx, cancel := context.WithCancel(t.Context())
+	var clients sync.WaitGroup
+	var mu sync.Mutex
+	var slowest time.Duration
+	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	every := func(interval time.Duration, send func()) {
+		clients.Go(func() {
+			for ; ctx.Err() == nil; time.Sleep(interval) {
+				clients.Go(send)
+			}
+		})
+	}
+
+	every(200*time.Millisecond, func() {
+		request, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.front+"/events", nil)
+		if resp, err := client.Do(request); err == nil { // an upgrade may abort a stream
+			io.Copy(io.Discard, resp.Body)
+			resp.Body.Close()
+		}
+	})
+	every(20*time.Millisecond, func() {
+		start := time.Now()
+		resp, err := client.Post("http://"+c.front, "text/plain", strings.NewReader("x"))
+		if err != nil {
+			t.Errorf("a short request failed: %v", err)
+			return
+		}
+		resp.Body.Close()
+		if resp.StatusCode != http.StatusOK {
+			t.Errorf("a short request got status %d", resp.StatusCode)
+		}
+
+		mu.Lock()
+		defer mu.Unlock()
+		slowest = max(slowest, time.Since(start))
+	})
+
+	out, code := c.cohort("upgrade", "--all", "--settle", "0", "--lame-duck", "5s", "--data", c.nodes[0].data)
+	cancel()
+	clients.Wait()
+
+	t.Logf("the slowest short request took %v\n%s", slowest, out)
+	if code != 0 || strings.Count(out, "upgraded: ") != 6 {
+		t.Errorf("the upgrade exited with %d", code)
+	}
+	if slowest >= 4*time.Second {
+		t.Error("a short request has waited for the streams")
+	}
+}
