@@ -27,7 +27,7 @@ type policy struct {
 	cfg       *config.Config // Node.cfg keeps the policy options of the start-up
 	router    *router.Router
 	limits    *limiter.Policy
-	upstreams *gateway.DefaultUpstreams
+	handlers  *gateway.Policy
 	backends  *auth.Backends
 	protected *pathutil.Protected
 	notices   []string
@@ -108,7 +108,7 @@ func (s *policyService) compile(cfg *config.Config) (_ *policy, err error) {
 	n := s.n
 	previous := s.current.Load()
 	p := &policy{cfg: cfg, protected: protectedFiles(cfg), routes: slices.Clone(previous.routes), idle: make(chan struct{})}
-	p.upstreams, err = n.handlers.Stage(cfg.Gateway.HTTPTo, cfg.Gateway.HTTPFallback)
+	p.handlers, err = n.handlers.Stage(cfg.Gateway)
 	if err != nil {
 		return nil, err
 	}
@@ -129,10 +129,10 @@ func (s *policyService) compile(cfg *config.Config) (_ *policy, err error) {
 // activate publishes p, which must be the latest result of compile.
 func (s *policyService) activate(p *policy) {
 	n := s.n
-	n.protected.Add(p.protected.Paths()...)
-	n.limiter.Activate(p.limits) // early, because it can wait for a commit
+	n.protected.Add(p.protected.Paths()...) // first, because a new static directory may contain a new key
+	n.limiter.Activate(p.limits)            // early, because it can wait for a commit
 	n.stats.observeRequests(p, s.current.Load())
-	n.handlers.Activate(p.upstreams)
+	n.handlers.Activate(p.handlers)
 	n.auth.Activate(p.backends)
 	n.jwt.Activate()
 

@@ -18,7 +18,6 @@ func (n *Node) compileRules(p *policy, previous *router.Router) (*router.Router,
 		return nil, err
 	}
 
-	registry.Handler = n.handlers.DefaultHandler(p.upstreams)
 	specs := n.caches.RuleSpecs()
 	if check := n.cfg.CacheActions.Check; check != nil {
 		handler := registry.Handler

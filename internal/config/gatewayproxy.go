@@ -63,8 +63,9 @@ func (p *gatewayParser) proxyOptions() []option {
 			help: "/PREFIX=KIND:ADDRESS: route the paths under PREFIX to an http, https, h2c, uwsgi, fcgi or scgi upstream, " +
 				"to static:DIRECTORY or to cgi:DIRECTORY. go:NAME is a handler registered by the Go program that embeds the node. " +
 				"FILE.py or MODULE:CALLABLE is a Python application",
-			kind: kindList,
-			set:  p.setMount,
+			kind:     kindList,
+			policyIf: mountsAddress,
+			set:      p.setMount,
 		},
 
 		{
@@ -97,6 +98,12 @@ func (p *gatewayParser) setHTTPTo(e entry) error {
 func (p *gatewayParser) setFallback(e entry) error {
 	p.config.Gateway.HTTPFallback = append(p.config.Gateway.HTTPFallback, proxy.UpstreamConfig{Target: e.value, Where: e.position.String()})
 	return nil
+}
+
+// mountsAddress reports whether a value of the mount option names an upstream address.
+func mountsAddress(value string) bool {
+	_, target, _ := strings.Cut(value, "=")
+	return gateway.Mount{Target: target}.ToAddress()
 }
 
 func (p *gatewayParser) setMount(e entry) error {

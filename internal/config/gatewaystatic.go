@@ -12,7 +12,7 @@ import (
 func (p *gatewayParser) staticOptions() []option {
 	g := &p.config.Gateway
 	config := &g.Static
-	return []option{
+	rows := []option{
 		{
 			name: "static-map",
 			help: "/PREFIX=DIRECTORY: serve the paths under PREFIX from this directory",
@@ -104,6 +104,11 @@ func (p *gatewayParser) staticOptions() []option {
 			set:     appendString(&config.Precompressed.Exts),
 		},
 	}
+
+	for i := range rows {
+		rows[i].policy = rows[i].name != "static-cache"
+	}
+	return rows
 }
 
 // expiresOptions returns the definitions of the static-expires options.
@@ -116,12 +121,13 @@ func (p *gatewayParser) expiresOptions() []option {
 		{"static-expires-type", "TYPE=SECONDS: like static-expires, but match the content type"},
 	} {
 		rows = append(rows,
-			option{name: o.name, help: o.help, kind: kindList, set: p.setExpires(o.name, false)},
+			option{name: o.name, help: o.help, kind: kindList, policy: true, set: p.setExpires(o.name, false)},
 			option{
-				name: o.name + "-mtime",
-				help: o.help[:strings.Index(o.help, ":")] + ": like " + o.name + ", but count from the file's modification time",
-				kind: kindList,
-				set:  p.setExpires(o.name, true),
+				name:   o.name + "-mtime",
+				help:   o.help[:strings.Index(o.help, ":")] + ": like " + o.name + ", but count from the file's modification time",
+				kind:   kindList,
+				policy: true,
+				set:    p.setExpires(o.name, true),
 			})
 	}
 	return rows

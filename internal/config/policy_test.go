@@ -31,6 +31,8 @@ func TestEveryOptionIsSwappedOrInBaseDigest(t *testing.T) {
 	running := loadForReload(t, common)
 	samples := map[string]string{
 		"limit": "name=b,rate=1/s", "limit-plan": "a name=pro,rate=2/s", "trusted-proxies": "10.0.0.0/8",
+		"static-map": "/a=dir", "static-map2": "/a=dir", "fileserve-mode": "nginx",
+		"static-expires-type": "text/css=60", "static-expires-type-mtime": "text/css=60",
 	}
 
 	ld := newLoader(os.LookupEnv)
@@ -47,8 +49,14 @@ func TestEveryOptionIsSwappedOrInBaseDigest(t *testing.T) {
 			if got := digestOf(o.name, "1").Difference(digestOf(o.name, "2")); got != "option "+o.name {
 				t.Errorf("%s is not swapped, and the digests differ in %q", o.name, got)
 			}
+		case lookupUWSGIOption(o.name).class == classPassed:
+			t.Errorf("%s is swapped, but an application server would keep its old value", o.name)
 		default:
-			loaded := loadForReload(t, common+o.name+" = "+cmp.Or(samples[o.name], "200 log:x"))
+			fallback := "200 log:x"
+			if strings.HasPrefix(o.name, "static-") {
+				fallback = "x 60"
+			}
+			loaded := loadForReload(t, common+o.name+" = "+cmp.Or(samples[o.name], fallback))
 			if got := running.BaseDigest().Difference(loaded.BaseDigest()); got != "" {
 				t.Errorf("%s changes %s", o.name, got)
 			}
@@ -65,12 +73,71 @@ func TestEveryOptionIsSwappedOrInBaseDigest(t *testing.T) {
 	}
 }
 
+func TestSwapKeepsOrderAmongMountsOfAllKinds(t *testing.T) {
+	t.Chdir(t.TempDir())
+	const (
+		files  = "mount = /a=static:dir\n"
+		python = "mount = /b=app.py\n"
+		app    = "app = name=web,cmd=server\nstatic-cache = 1M\n"
+	)
+	running := loadForReload(t, files+"mount = /old=http:127.0.0.1:1\n"+python+app)
+	for _, lines := range []string{
+		files + python + app,
+		"mount = /a=http:127.0.0.1:2\n" + files + python + "mount = /b=uwsgi:127.0.0.1:3\n" + app + "mount = /=h2c:127.0.0.1:4\n",
+	} {
+		loaded := loadForReload(t, lines)
+		if got := running.BaseDigest().Difference(loaded.BaseDigest()); got != "" {
+			t.Fatalf("%s changed", got)
+		}
+		swapped, err := running.WithPolicy(loaded.Policy())
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		if got, want := mountTargets(swapped), mountTargets(loaded); got != want {
+			t.Errorf("mounts = %s, want %s", got, want)
+		}
+		if !reflect.DeepEqual(swapped.Compared(), loaded.Compared()) {
+			t.Error("the node differs from one that has started with the same file")
+		}
+		if got := swapped.Gateway.Static.CacheBytes; got != 1<<20 {
+			t.Errorf("static-cache = %d, want 1M", got)
+		}
+	}
+}
+
+func mountTargets(c *Config) (text string) {
+	for _, m := range c.Gateway.Mounts {
+		text += m.Prefix + "=" + m.Target + " "
+	}
+	return text
+}
+
+func TestOnlyEverydayEditsKeepBaseDigest(t *testing.T) {
+	t.Chdir(t.TempDir())
+	const common = "route-run = log:x\n"
+	for _, tt := range []struct{ before, after, want string }{
+		{"", "mount = /a=fcgi:127.0.0.1:1", ""},
+		{"", "mount = /a=static:dir", "option mount"},
+		{"", "mount = /a=cgi:dir", "option mount"},
+		{"", "mount = /a=go:shop", "option mount"},
+		{"", "mount = /a=app.py", "option mount"},
+		{"", "app = name=web,cmd=server", "option app"},
+		{"", "static-cache = 1M", "option static-cache"},
+		{"", "http-socket = 127.0.0.1:1", "option http-socket"},
+	} {
+		before := loadForReload(t, common+tt.before).BaseDigest()
+		if got := before.Difference(loadForReload(t, common+tt.after).BaseDigest()); got != tt.want {
+			t.Errorf("from %q to %q: the digests differ in %q, want %q", tt.before, tt.after, got, tt.want)
+		}
+	}
+}
+
 func TestBaseDigestCoversFileContentsButNotPositions(t *testing.T) {
 	for lines, prefix := range map[string]string{
 		"api = 127.0.0.1:9\napi-token-file = dir/F":           "admin:",
 		"cluster-secret-file = dir/F":                         "",
 		"envdir = dir":                                        "",
-		"mime-file = dir/F":                                   "text/plain ",
 		"cache2 = name=c,items=9\nload-file-in-cache = dir/F": "",
 	} {
 		t.Chdir(t.TempDir())

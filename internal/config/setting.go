@@ -33,7 +33,7 @@ func (ld *loader) recordSettings(entries []entry) {
 		}
 		ld.config.Options = append(ld.config.Options, Setting{
 			Name: o.name, Value: o.maskedValue(e.value), File: e.File, Line: e.Line, From: ld.input.IncludeChain(e.File),
-			value: e.value, section: e.section, policy: o.policy,
+			value: e.value, section: e.section, policy: o.inPolicy(e.value),
 		})
 	}
 }

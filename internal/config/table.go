@@ -36,12 +36,18 @@ type option struct {
 	slot        string                    // options that share a slot override each other; defaults to name
 	priority    bool                      // applied first, because other options refer to what it defines
 	policy      bool                      // a reload swaps it in the running process; see Config.WithPolicy
+	policyIf    func(value string) bool   // like policy, for some values only
 	set         func(entry) error         // applies the option after expansion
 	optional    bool                      // the value may be empty
 	acceptsText bool                      // a boolean option that also accepts a value other than yes and no
 	noOp        bool                      // accepted for compatibility with uWSGI
 	template    bool                      // undefined %(name) references are expected and are expanded later
 	mask        func(value string) string // redacts secrets in the value; nil uses maskPasswords
+}
+
+// inPolicy reports whether a reload swaps this value of the option.
+func (o option) inPolicy(value string) bool {
+	return o.policy || (o.policyIf != nil && o.policyIf(value))
 }
 
 // Option groups. Groups defines their order in the help.

@@ -22,7 +22,7 @@ func startWithAction(t *testing.T, cfg Config, action func(*router.Request), rul
 	h, err := NewHandlers(cfg, discardLog)
 	must(t, err)
 	t.Cleanup(h.Close)
-	registry := h.Registry()
+	registry := h.current.Load().Registry()
 	registry.Actions["first"] = func(string, *router.RuleScope) (router.Action, error) {
 		return func(r *router.Request) router.Verdict { action(r); return router.Next }, nil
 	}

@@ -40,7 +40,7 @@ func startAccounted(t *testing.T, cfg Config, await bool, rules ...string) *acco
 	t.Cleanup(h.Close)
 
 	s := &accountedSite{Handlers: h, outcomes: make(chan int, 16)}
-	registry := h.Registry()
+	registry := h.current.Load().Registry()
 	registry.Actions["account"] = func(string, *router.RuleScope) (router.Action, error) {
 		return func(r *router.Request) router.Verdict {
 			outcome := r.Outcome()

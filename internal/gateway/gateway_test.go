@@ -413,5 +413,5 @@ func newSiteWith(t testing.TB, cfg Config, rules router.Config, log *slog.Logger
 		t.Fatal(err)
 	}
 	t.Cleanup(h.Close)
-	return gatewaytest.NewRouter(t, h.Registry(), rules, log, lines...), h
+	return gatewaytest.NewRouter(t, h.current.Load().Registry(), rules, log, lines...), h
 }

@@ -20,7 +20,7 @@ func TestContentTypesFallBackToSystemTable(t *testing.T) {
 		"a.vtt":  "text/vtt",
 		"a.epub": system["epub"],
 	} {
-		if got := h.types.ForFile(file); got != want {
+		if got := h.current.Load().types.ForFile(file); got != want {
 			t.Errorf("content type of %s = %q, want %q", file, got, want)
 		}
 	}

@@ -19,6 +19,12 @@ type Mount struct {
 	Managed *proxy.ManagedApp // set if this node runs the application's processes
 }
 
+// ToAddress reports whether m leads to an upstream whose processes this node does not run.
+func (m Mount) ToAddress() bool {
+	kind, _, _ := strings.Cut(m.Target, ":")
+	return m.Managed == nil && proxy.IsProtocol(kind)
+}
+
 type compiledMount struct {
 	prefix  string
 	handler func(*router.Request)
@@ -31,10 +37,10 @@ func (m *compiledMount) serve(r *router.Request, script, rest string) {
 }
 
 // compileMounts builds the handler of each mount, and sorts the mounts so that the longest prefix matches first.
-func (h *Handlers) compileMounts(all []Mount) ([]compiledMount, error) {
+func (p *Policy) compileMounts(all []Mount) ([]compiledMount, error) {
 	var mounts []compiledMount
 	for _, m := range all {
-		handler, err := h.mountTarget(m)
+		handler, err := p.mountTarget(m)
 		if err != nil {
 			return nil, fmt.Errorf("%s: mount: %w", m.Where, err)
 		}
@@ -53,7 +59,8 @@ func IsMountKind(kind string) bool {
 	return kind == "static" || kind == "cgi" || kind == kindGo || proxy.IsProtocol(kind)
 }
 
-func (h *Handlers) mountTarget(m Mount) (func(*router.Request), error) {
+func (p *Policy) mountTarget(m Mount) (func(*router.Request), error) {
+	h := p.handlers
 	if !strings.HasPrefix(m.Prefix, "/") {
 		return nil, fmt.Errorf("prefix %q must start with a slash: expected /PREFIX=KIND:ADDRESS", m.Prefix)
 	}
@@ -61,7 +68,7 @@ func (h *Handlers) mountTarget(m Mount) (func(*router.Request), error) {
 	kind, arg, _ := strings.Cut(m.Target, ":")
 	switch kind {
 	case "static":
-		return h.static.DirHandler(arg), nil
+		return p.static.DirHandler(arg), nil
 	case "cgi":
 		return h.cgi.DirHandler(arg), nil
 	case kindGo:
@@ -86,18 +93,19 @@ func (h *Handlers) mountTarget(m Mount) (func(*router.Request), error) {
 }
 
 // defaultApp returns the handler of the mount that default-app names, either by prefix or by its zero-based position in
-// the configuration.
-func (h *Handlers) defaultApp() (func(*router.Request), error) {
+// configured.
+func (p *Policy) defaultApp(configured []Mount) (func(*router.Request), error) {
+	h := p.handlers
 	name := h.cfg.DefaultApp
 	if name == "" || h.cfg.NoDefaultApp {
 		return nil, nil
 	}
 
-	if n, err := strconv.Atoi(name); err == nil && n >= 0 && n < len(h.cfg.Mounts) {
-		name = h.cfg.Mounts[n].Prefix
+	if n, err := strconv.Atoi(name); err == nil && n >= 0 && n < len(configured) {
+		name = configured[n].Prefix
 	}
 
-	for _, m := range h.mounts {
+	for _, m := range p.mounts {
 		if m.prefix == strings.TrimSuffix(name, "/") {
 			return m.handler, nil
 		}

@@ -291,7 +291,7 @@ func TestModifier30RemovesScriptNameFromPathInfo(t *testing.T) {
 	cfg := uwsgiConfig()
 	site, h := newSite(t, cfg, "route = ^/(x/)?private break:403 Forbidden")
 	for _, prefix := range []string{"/private", "/x/in", "/m/in", "/m", ""} {
-		h.mounts = append(h.mounts, compiledMount{prefix, func(r *router.Request) {
+		h.current.Load().mounts = append(h.current.Load().mounts, compiledMount{prefix, func(r *router.Request) {
 			vars := maps.Collect(r.Vars())
 			fmt.Fprintf(r, "mount=%s script=%s path=%s modifier=%d", prefix, vars["SCRIPT_NAME"], vars["PATH_INFO"], r.Modifier1)
 		}})

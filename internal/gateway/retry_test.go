@@ -170,8 +170,8 @@ func TestHTTPToSkipsOwnAddress(t *testing.T) {
 		{"/run/app.sock", "127.0.0.1:3031", false},
 	} {
 		cfg := Config{Listen: []ListenerConfig{{Addr: tt.listen, Protocol: ProtocolUWSGI}}, HTTPTo: []proxy.UpstreamConfig{{Target: tt.to}}}
-		if _, h := newSite(t, cfg); (h.defaults.Load().httpTo == nil) != tt.ours {
-			t.Errorf("on %s http-to = %s skipped as own address = %v, want %v", tt.listen, tt.to, h.defaults.Load().httpTo == nil, tt.ours)
+		if _, h := newSite(t, cfg); (h.current.Load().httpTo == nil) != tt.ours {
+			t.Errorf("on %s http-to = %s skipped as own address = %v, want %v", tt.listen, tt.to, h.current.Load().httpTo == nil, tt.ours)
 		}
 	}
 }

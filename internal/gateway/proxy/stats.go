@@ -51,14 +51,8 @@ type upstreamSet map[string]*upstreamCounters
 
 func (p *Proxy) counters() upstreamSet { return *p.published.Load() }
 
-// KeepUpstreams makes the upstreams that are known so far a part of every later set.
-func (p *Proxy) KeepUpstreams() { p.permanent = maps.Clone(p.staged) }
-
 // StageUpstreams begins a new set of configured upstreams, to which new groups and actions add theirs.
-func (p *Proxy) StageUpstreams() {
-	p.staged = upstreamSet{}
-	maps.Copy(p.staged, p.permanent)
-}
+func (p *Proxy) StageUpstreams() { p.staged = upstreamSet{} }
 
 // PublishUpstreams replaces the configured upstreams with the staged ones. It ends the outages that include a removed one,
 // and forgets that a removed one was unreachable.

@@ -75,13 +75,17 @@ func statSocket(addr string) socketID {
 }
 
 // Manage returns a handler that balances requests across the workers of a managed application. The group holds the
-// address of the first worker. Call Manage before serving; requests wait until [Proxy.RunReadinessChecks] finds a ready
-// worker.
+// address of the first worker. The first call for an application must precede serving, and later calls share its workers.
+// Requests wait until [Proxy.RunReadinessChecks] finds a ready worker.
 func (p *Proxy) Manage(group *Group, app ManagedApp) func(*router.Request) {
 	pool, _ := p.findWorker(group.addrs[0])
 	if pool == nil {
 		pool = p.addPool(group, app)
 	}
+	for _, addr := range pool.addrs {
+		p.register(addr)
+	}
+
 	if app.WSGIMount == "" {
 		return pool.serve
 	}
@@ -112,7 +116,6 @@ func (p *Proxy) addPool(group *Group, app ManagedApp) *workerPool {
 	pool := &workerPool{Group: group, readyPath: app.ReadyPath, changed: make(chan struct{})}
 	group.addrs = append(group.addrs, app.ExtraAddrs...)
 	for _, addr := range group.addrs {
-		p.register(addr)
 		pool.workers = append(pool.workers, &worker{addr: addr, recheck: make(chan struct{}, 1)})
 	}
 	p.pools = append(p.pools, pool)

@@ -67,7 +67,6 @@ func (l fileLocation) path() string {
 
 // fileCache is a size-limited cache of small files and of some failed lookups.
 type fileCache struct {
-	limit     int64
 	untrusted untrustedDirs
 	protected *pathutil.Protected
 	now       func() time.Time
@@ -75,6 +74,7 @@ type fileCache struct {
 	mu    sync.RWMutex
 	files map[fileLocation]*cacheEntry
 	bytes int64
+	limit int64
 }
 
 // cacheEntry is a cached file and the time at which it was last compared with the disk.
@@ -86,6 +86,14 @@ type cacheEntry struct {
 
 func newFileCache(limit int64) *fileCache {
 	return &fileCache{limit: limit, now: time.Now, files: map[fileLocation]*cacheEntry{}}
+}
+
+func (c *fileCache) disable() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.files = nil
+	c.bytes = 0
+	c.limit = 0
 }
 
 // lookup returns the file at location, from the cache if possible. The caller must close the result. If cacheMiss is true, a

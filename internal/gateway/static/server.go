@@ -43,6 +43,9 @@ func New(cfg Config, types router.MIMETypes, warn func(message string, attrs ...
 	}, nil
 }
 
+// DisableCache frees the cached files. Later requests read from the disk.
+func (srv *Server) DisableCache() { srv.cache.disable() }
+
 // Actions returns the routing actions of this package by name.
 func (srv *Server) Actions() map[string]router.ActionBuilder {
 	return map[string]router.ActionBuilder{

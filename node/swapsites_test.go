@@ -1,0 +1,204 @@
+package node
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/router"
+)
+
+// swapNode is a node that serves requests without running. Its files are in the working directory.
+type swapNode struct {
+	*Node
+	t *testing.T
+}
+
+// enterSiteDir changes to a new directory with the given files.
+func enterSiteDir(t *testing.T, files map[string]string) {
+	t.Chdir(t.TempDir())
+	for name, text := range files {
+		writeSiteFile(t, name, text)
+	}
+}
+
+func writeSiteFile(t *testing.T, name, text string) {
+	t.Helper()
+	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func loadSite(t *testing.T, lines string) *config.Config {
+	t.Helper()
+	writeSiteFile(t, "node.ini", "[cohort]\ndata = data\ndisable-logging = true\n"+lines)
+	cfg, err := config.Load("node.ini", nil, os.LookupEnv)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return cfg
+}
+
+func newSwapNode(t *testing.T, lines string, deps Deps) swapNode {
+	t.Helper()
+	n, err := New(loadSite(t, lines), deps)
+	if err != nil {
+		t.Fatal(err)
+	}
+	close(n.policies.stopped) // a swap must not wait for the preload of the caches
+	return swapNode{n, t}
+}
+
+// swapTo loads a configuration, which must not need an exec, and swaps its policy.
+func (n swapNode) swapTo(lines string) error {
+	n.t.Helper()
+	loaded := loadSite(n.t, lines)
+	if difference := n.cfg.BaseDigest().Difference(loaded.BaseDigest()); difference != "" {
+		n.t.Fatalf("%s changed", difference)
+	}
+	cfg, err := n.cfg.WithPolicy(loaded.Policy())
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	return n.policies.swap(n.t.Context(), cfg)
+}
+
+func (n swapNode) mustSwapTo(lines string) {
+	n.t.Helper()
+	if err := n.swapTo(lines); err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+func (n swapNode) wantBody(path, want string) http.Header {
+	n.t.Helper()
+	w := httpGet(n.Handler(), path)
+	if got := w.Body.String(); got != want {
+		n.t.Errorf("GET %s = %d %q, want %q", path, w.Code, got, want)
+	}
+	return w.Header()
+}
+
+// startTextUpstream returns the URL of a server that responds with text.
+func startTextUpstream(t *testing.T, text string) string {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, text) }))
+	t.Cleanup(server.Close)
+	return server.URL
+}
+
+func TestSwapRemovesAndRemapsCachedFileForNextRequest(t *testing.T) {
+	enterSiteDir(t, map[string]string{"a/f.xyzzy": "a", "b/f.xyzzy": "b", "404.html": "gone", "types": "text/first xyzzy"})
+	n := newSwapNode(t, "static-map = /s=a\n", Deps{})
+	n.wantBody("/s/f.xyzzy", "a")
+
+	for _, contentType := range []string{"text/first", "text/second"} {
+		writeSiteFile(t, "types", contentType+" xyzzy")
+		n.mustSwapTo("static-map = /s=b\nmimefile = types\n")
+		if got := n.wantBody("/s/f.xyzzy", "b").Get("Content-Type"); got != contentType {
+			t.Errorf("Content-Type = %q, want %s", got, contentType)
+		}
+	}
+
+	n.mustSwapTo("error-page-404 = 404.html\n")
+	n.wantBody("/s/f.xyzzy", "gone")
+}
+
+func TestSwapReplacesMountsAndTheirUpstreams(t *testing.T) {
+	enterSiteDir(t, map[string]string{"dir/f": "file"})
+	const base = "mount = /files=static:dir\ndefault-app = 0\n"
+	first := startTextUpstream(t, "first")
+	second := startTextUpstream(t, "second")
+	n := newSwapNode(t, "mount = /old="+first+"\n"+base, Deps{})
+	n.wantBody("/files/f", "file")
+	n.wantBody("/f", "first")
+
+	n.mustSwapTo("mount = /files=" + second + "\n" + base)
+	n.wantBody("/files/f", "second")
+	n.wantBody("/old", "second")
+	if got := n.upstreamAddrs(); len(got) != 1 || "http://"+got[0] != second {
+		t.Errorf("upstreams = %v, want only %s", got, second)
+	}
+
+	n.mustSwapTo(base + "mount = /files=" + second + "\n")
+	n.wantBody("/files/f", "file")
+	n.wantBody("/f", "file")
+}
+
+func TestSwapKeepsUpstreamsOfManagedApplication(t *testing.T) {
+	enterSiteDir(t, nil)
+	const app = "app = name=web,instances=2,cmd=server\n"
+	n := newSwapNode(t, app, Deps{})
+	n.mustSwapTo(app + "mount = /a=http:127.0.0.1:1\n")
+	if got := n.upstreamAddrs(); len(got) != 3 {
+		t.Errorf("upstreams = %v, want two workers and the mount", got)
+	}
+}
+
+func TestRequestTakesRulesMountsAndStaticMapsFromOnePolicy(t *testing.T) {
+	enterSiteDir(t, map[string]string{"old/f": "old", "new/f": "new"})
+	site := func(name string) string {
+		return "static-map = /s=" + name + "\nmount = /m=" + startTextUpstream(t, name) + "\nroute-run = addheader:X-Rules: " + name + "\n"
+	}
+
+	for _, path := range []string{"/s/f", "/m"} {
+		var n swapNode
+		var deps Deps
+		deps.Embedding.Actions = map[string]router.ActionBuilder{
+			"swap": func(string, *router.RuleScope) (router.Action, error) {
+				return func(*router.Request) router.Verdict {
+					n.mustSwapTo(site("new"))
+					return router.Next
+				}, nil
+			},
+		}
+
+		n = newSwapNode(t, "route-run = swap:\n"+site("old"), deps)
+		for _, want := range []string{"old", "new"} {
+			if got := n.wantBody(path, want).Get("X-Rules"); got != want {
+				t.Errorf("%s: the rules are %q, want %s", path, got, want)
+			}
+		}
+	}
+}
+
+func TestFailedSwapKeepsMountsAndStaticMaps(t *testing.T) {
+	enterSiteDir(t, map[string]string{"old/f": "old", "new/f": "new"})
+	old := startTextUpstream(t, "old")
+	n := newSwapNode(t, "static-map = /s=old\nmount = /m="+old+"\n", Deps{})
+
+	changed := "static-map = /s=new\nmount = /m=" + startTextUpstream(t, "new") + "\n"
+	for _, invalid := range []string{"route-run = nosuch:", "mimefile = missing", "mount = /x=http:"} {
+		if n.swapTo(changed+invalid) == nil {
+			t.Fatalf("%s was accepted", invalid)
+		}
+		n.wantBody("/s/f", "old")
+		n.wantBody("/m", "old")
+		if got := n.upstreamAddrs(); len(got) != 1 || "http://"+got[0] != old {
+			t.Errorf("after %s: upstreams = %v, want only %s", invalid, got, old)
+		}
+	}
+}
+
+func TestSwappedStaticMapKeepsSandboxOfShare(t *testing.T) {
+	enterSiteDir(t, map[string]string{"share/f.html": "upload", "site/f.html": "page"})
+	const share = "webdav-mount = /dav=share\n"
+	n := newSwapNode(t, share, Deps{})
+	n.mustSwapTo(share + "static-map = /s=.\nerror-page-404 = share/f.html\n")
+
+	for _, tt := range []struct{ path, body, policy string }{
+		{"/s/share/f.html", "upload", "sandbox"},
+		{"/missing", "upload", "sandbox"},
+		{"/s/site/f.html", "page", ""},
+	} {
+		if got := n.wantBody(tt.path, tt.body).Get("Content-Security-Policy"); got != tt.policy {
+			t.Errorf("%s: Content-Security-Policy = %q, want %q", tt.path, got, tt.policy)
+		}
+	}
+}
