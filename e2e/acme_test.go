@@ -5,11 +5,8 @@ package e2e
 import (
 	"bytes"
 	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/pem"
 	"fmt"
 	"io"
 	"io/fs"
@@ -103,18 +100,7 @@ func newACMECluster(t *testing.T, names string, lifetime time.Duration) *acmeClu
 
 // writeSelfSigned writes NAME.crt and NAME.key, which are valid for NAME and 127.0.0.1.
 func (c *acmeCluster) writeSelfSigned(name string) *x509.CertPool {
-	key, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	template := &x509.Certificate{DNSNames: []string{name}, IPAddresses: []net.IP{{127, 0, 0, 1}}, NotAfter: time.Now().AddDate(1, 0, 0)}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	keyDER, _ := x509.MarshalPKCS8PrivateKey(key)
-	text, pool := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), x509.NewCertPool()
-	writeFile(c.t, filepath.Join(c.dir, name+".crt"), string(text))
-	writeFile(c.t, filepath.Join(c.dir, name+".key"), string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})))
-	pool.AppendCertsFromPEM(text)
-	return pool
+	return testenv.WriteSelfSigned(c.t, filepath.Join(c.dir, name))
 }
 
 func (c *acmeCluster) routeTo(route func(secure bool) string) { c.route.Store(&route) }

@@ -145,6 +145,10 @@ func (s *policyService) activate(p *policy) {
 
 // swap replaces the policy of a running node. After an error, nothing has changed. Calls must not overlap.
 func (s *policyService) swap(ctx context.Context, cfg *config.Config) error {
+	certificates, err := s.n.gateway.StageCertificates(cfg.Gateway) // at start-up, the gateway loads them itself
+	if err != nil {
+		return err
+	}
 	p, err := s.compile(cfg)
 	if err != nil {
 		return err
@@ -158,6 +162,10 @@ func (s *policyService) swap(ctx context.Context, cfg *config.Config) error {
 	old := retiredPolicy{s.current.Load(), make(chan struct{})}
 	s.activate(p)
 	old.release()
+
+	// The ACME names change first, so that no session with a removed certificate gets a ticket under the new keys.
+	s.n.acme.SetNames(cfg.ACME.Names)
+	s.n.gateway.ActivateCertificates(certificates)
 
 	select {
 	case s.retired <- old:

@@ -1,7 +1,9 @@
 package node
 
 import (
+	"context"
 	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -9,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -201,4 +204,53 @@ func TestSwappedStaticMapKeepsSandboxOfShare(t *testing.T) {
 			t.Errorf("%s: Content-Security-Policy = %q, want %q", tt.path, got, tt.policy)
 		}
 	}
+}
+
+// noticeHandler is a log handler that calls onNotice for each notice of a policy.
+type noticeHandler struct {
+	slog.Handler
+	onNotice func()
+}
+
+func (h noticeHandler) Enabled(context.Context, slog.Level) bool { return true }
+
+func (h noticeHandler) WithAttrs([]slog.Attr) slog.Handler { return h }
+
+func (h noticeHandler) Handle(_ context.Context, r slog.Record) error {
+	if r.Message == "notice" {
+		h.onNotice()
+	}
+	return nil
+}
+
+// The notice of the missing error page is logged immediately after the new policy has become the current one.
+func TestSwapProtectsNewKeyBeforeItServesNewDirectory(t *testing.T) {
+	enterSiteDir(t, map[string]string{"site/f": "page"})
+	testenv.WriteSelfSigned(t, "site/a")
+
+	var n swapNode
+	checked := false
+	check := func() {
+		checked = true
+		n.wantBody("/s/f", "page")
+		n.wantBody("/s/a.key", "Not Found")
+	}
+
+	n = newSwapNode(t, "", Deps{Log: slog.New(noticeHandler{slog.DiscardHandler, check})})
+	n.mustSwapTo("static-map = /s=site\nsni = a.test site/a.crt,site/a.key\nerror-page-500 = missing\n")
+	if !checked {
+		t.Error("the swap did not log the notice")
+	}
+}
+
+func TestSwapProtectsNewKeyThatIsCachedAsStaticFile(t *testing.T) {
+	enterSiteDir(t, map[string]string{"site/f": "page"})
+	testenv.WriteSelfSigned(t, "site/a")
+	n := newSwapNode(t, "static-map = /s=site\n", Deps{})
+	if status := httpGet(n.Handler(), "/s/a.key").Code; status != http.StatusOK {
+		t.Fatalf("status = %d, want 200 for a file that is not configured as a key", status)
+	}
+
+	n.mustSwapTo("static-map = /s=site\nsni = a.test site/a.crt,site/a.key\n")
+	n.wantBody("/s/a.key", "Not Found")
 }

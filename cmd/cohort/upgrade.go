@@ -50,8 +50,10 @@ version for the time of --settle before the next one is upgraded.`,
 func (c *cli) reloadCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "reload", Short: "Reload a node's configuration", Args: exactArgs(0),
-		Long: `Reloads a node's configuration, like SIGHUP. A change of only rules, limits or
-upstreams interrupts nothing (method swap). Any other reload is "cohort upgrade"
+		Long: `Reloads a node's configuration, like SIGHUP. A change of only rules, limits,
+upstreams, mounts to an address, static files, error pages, or the sites of sni
+and acme (except the first acme name, and on nodes with a client CA)
+interrupts nothing (method swap). Any other reload is "cohort upgrade"
 with the running binary (method exec): new connections wait, and requests that
 outlast reload-mercy are aborted. Behind a load balancer, --lame-duck avoids
 that wait, as in "cohort upgrade". If the configuration has errors, nothing is

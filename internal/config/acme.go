@@ -33,7 +33,8 @@ func (p *acmeParser) options() []option {
 			name: "acme",
 			help: "NAME[,NAME...]: obtain and renew a certificate for each name, once for the whole cluster. " +
 				"This accepts the authority's terms of service (docs/guides/https.md)",
-			kind: kindList,
+			kind:   kindList,
+			policy: true,
 			set: func(e entry) error {
 				p.names = append(p.names, e)
 				return nil
@@ -75,17 +76,7 @@ func (p *acmeParser) finish() {
 		return
 	}
 
-	var invalid []string
-	for _, e := range p.names {
-		for name := range strings.SplitSeq(e.value, ",") {
-			if err := c.AddName(strings.TrimSpace(name)); err != nil {
-				p.fail(e.position, fmt.Errorf("acme: %w", err))
-				invalid = append(invalid, name)
-			}
-		}
-	}
-
-	p.config.Gateway.ACMENames = slices.Concat(c.Names, invalid) // or a listener without files would be a second error
+	p.finishNames()
 	c.HTTP = slices.ContainsFunc(listeners, func(l gateway.ListenerConfig) bool { return l.TLS == nil })
 	if !slices.ContainsFunc(listeners, func(l gateway.ListenerConfig) bool { return l.TLS != nil }) {
 		p.fail(p.names[0].position, errors.New("acme: no listener would serve the certificates; add https = :443"))
@@ -95,4 +86,19 @@ func (p *acmeParser) finish() {
 		p.notice(p.names[0].position,
 			"acme: without cluster-secret, anyone who can read the data directory or a backup can decrypt the private keys")
 	}
+}
+
+// finishNames checks and adds the names. The authority must have been set.
+func (p *acmeParser) finishNames() {
+	c := &p.config.ACME
+	var invalid []string
+	for _, e := range p.names {
+		for name := range strings.SplitSeq(e.value, ",") {
+			if err := c.AddName(strings.TrimSpace(name)); err != nil {
+				p.fail(e.position, fmt.Errorf("acme: %w", err))
+				invalid = append(invalid, name)
+			}
+		}
+	}
+	p.config.Gateway.ACMENames = slices.Concat(c.Names, invalid) // or a listener without files would be a second error
 }

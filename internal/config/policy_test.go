@@ -6,6 +6,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 func writeReloadFile(t *testing.T, name, text string) {
@@ -27,11 +29,13 @@ func loadForReload(t *testing.T, lines string) *Config {
 
 func TestEveryOptionIsSwappedOrInBaseDigest(t *testing.T) {
 	t.Chdir(t.TempDir())
-	const common = "limit = name=a,rate=1/s\n"
+	testenv.WriteSelfSigned(t, "a")
+	const common = "limit = name=a,rate=1/s\nhttps = :443\nacme = a.example.org\n"
 	running := loadForReload(t, common)
 	samples := map[string]string{
 		"limit": "name=b,rate=1/s", "limit-plan": "a name=pro,rate=2/s", "trusted-proxies": "10.0.0.0/8",
 		"static-map": "/a=dir", "static-map2": "/a=dir", "fileserve-mode": "nginx",
+		"sni": "a.test a.crt,a.key", "sni-regexp": "^a a.crt,a.key", "acme": "b.example.org",
 		"static-expires-type": "text/css=60", "static-expires-type-mtime": "text/css=60",
 	}
 
@@ -115,6 +119,7 @@ func mountTargets(c *Config) (text string) {
 
 func TestOnlyEverydayEditsKeepBaseDigest(t *testing.T) {
 	t.Chdir(t.TempDir())
+	testenv.WriteSelfSigned(t, "a")
 	const common = "route-run = log:x\n"
 	for _, tt := range []struct{ before, after, want string }{
 		{"", "mount = /a=fcgi:127.0.0.1:1", ""},
@@ -123,12 +128,45 @@ func TestOnlyEverydayEditsKeepBaseDigest(t *testing.T) {
 		{"", "mount = /a=go:shop", "option mount"},
 		{"", "mount = /a=app.py", "option mount"},
 		{"", "app = name=web,cmd=server", "option app"},
+		{"https = :443,a.crt,a.key", "https = :443,a.crt,a.key\nacme = a.example.org", "the use of acme"},
+		{"https = :443\nacme = a.example.org", "https = :443\nacme = b.example.org", ""},
 		{"", "static-cache = 1M", "option static-cache"},
 		{"", "http-socket = 127.0.0.1:1", "option http-socket"},
 	} {
 		before := loadForReload(t, common+tt.before).BaseDigest()
 		if got := before.Difference(loadForReload(t, common+tt.after).BaseDigest()); got != tt.want {
 			t.Errorf("from %q to %q: the digests differ in %q, want %q", tt.before, tt.after, got, tt.want)
+		}
+	}
+}
+
+func TestServerNamesAreInBaseDigestWithAnyClientCA(t *testing.T) {
+	t.Chdir(t.TempDir())
+	testenv.WriteSelfSigned(t, "a")
+	if err := os.Mkdir("sites", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	writeReloadFile(t, "sites/a.test.ca", "")
+
+	const common = "https = :443\nacme = a.example.org\n"
+	difference := func(before, after string) string {
+		return loadForReload(t, common+before).BaseDigest().Difference(loadForReload(t, common+after).BaseDigest())
+	}
+	for _, ca := range []string{
+		"https = :444,,,,a.crt\n", "https = :444,,,,!a.crt\n", "sni = ca.test a.crt,a.key,,a.crt\n", "sni-dir = sites\n",
+	} {
+		for _, change := range []string{"sni = a.test a.crt,a.key", "sni-regexp = ^a a.crt,a.key", "acme = b.example.org"} {
+			name, _ := cutWord(change)
+			if got, want := difference(ca, ca+change), name+" on a node with a client CA"; got != want {
+				t.Errorf("%q with %q: the digests differ in %q, want %q", change, ca, got, want)
+			}
+		}
+
+		if difference("", ca) == "" || difference(ca, "") == "" {
+			t.Errorf("%q can be swapped", ca)
+		}
+		if got := difference(ca, ca+"static-map = /a=dir"); got != "" {
+			t.Errorf("with %q, a static map changes %s", ca, got)
 		}
 	}
 }

@@ -16,15 +16,15 @@ type ACME interface {
 	ServeChallenge(http.ResponseWriter, *http.Request) bool
 }
 
-// withACME extends a tls.Config.GetConfigForClient callback. An automatic certificate replaces the one from a file, but
+// withACME extends a tlsChooser. An automatic certificate replaces the one from a file, but
 // the ciphers and the client CA that choose selects still apply. If a client sends no name and there is no file, it gets
 // the certificate of the first name.
-func (g *Gateway) withACME(choose func(*tls.ClientHelloInfo) (*tls.Config, error)) func(*tls.ClientHelloInfo) (*tls.Config, error) {
+func (g *Gateway) withACME(choose tlsChooser) tlsChooser {
 	if len(g.cfg.ACMENames) == 0 {
 		return choose
 	}
 
-	return func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	return func(certificates *Certificates, hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if slices.Equal(hello.SupportedProtos, []string{acmeProtocol}) {
 			return &tls.Config{
 				GetCertificate:         g.cfg.ACME.TLSChallenge,
@@ -35,18 +35,17 @@ func (g *Gateway) withACME(choose func(*tls.ClientHelloInfo) (*tls.Config, error
 			}, nil
 		}
 
-		config, err := choose(hello)
+		config, err := choose(certificates, hello)
 		if err != nil {
 			return nil, err
 		}
 
 		name := normalizeHost(hello.ServerName)
 		if name == "" && len(config.Certificates) == 0 {
-			name = g.cfg.ACMENames[0]
+			name = certificates.acmeNames[0]
 		}
 
 		if c := g.cfg.ACME.Certificate(name); c != nil {
-			config = config.Clone()
 			config.Certificates = []tls.Certificate{*c}
 		}
 		return config, nil

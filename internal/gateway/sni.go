@@ -64,36 +64,31 @@ func (m sniMatchers) find(name string) int {
 	return slices.IndexFunc(m, func(matches func(string) bool) bool { return name != "" && matches(name) })
 }
 
-// configForClient returns the tls.Config.GetConfigForClient callback for a listener. The callback tries the SNI
-// entries, then sni-dir, then the listener's own certificate.
-func (g *Gateway) configForClient(listenerTLS TLS) (func(*tls.ClientHelloInfo) (*tls.Config, error), error) {
-	certificate, err := newCertReloader(listenerTLS, g.log)
-	err = ignoreValidityError(err)
-	named := make([]*certReloader, len(g.cfg.SNI))
-	for i, s := range g.cfg.SNI {
-		s.TLS.ClientCA = cmp.Or(s.TLS.ClientCA, listenerTLS.ClientCA)
-		var loadErr error
-		named[i], loadErr = newCertReloader(s.TLS, g.log)
-		if ignoreValidityError(loadErr) != nil {
-			err = errors.Join(err, fmt.Errorf("%s: %w", s.Where, loadErr))
-		}
-	}
+// on returns the settings of s on a listener.
+func (s SNI) on(listenerTLS TLS) TLS {
+	s.TLS.ClientCA = cmp.Or(s.TLS.ClientCA, listenerTLS.ClientCA)
+	return s.TLS
+}
 
+// configForClient returns the tlsChooser of a listener. It tries the SNI entries, then sni-dir, then the listener's own
+// certificate.
+func (g *Gateway) configForClient(listenerTLS TLS) (tlsChooser, error) {
+	certificate, err := newCertReloader(listenerTLS, g.log)
 	files := &sniDirCache{SNIDir: g.cfg.SNIDir, clientCA: listenerTLS.ClientCA, log: g.log, names: map[string]*certReloader{}}
-	return func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	return func(c *Certificates, hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		name := normalizeHost(hello.ServerName)
-		if i := g.sni.find(name); i >= 0 {
-			return named[i].current(hello)
+		if i := c.matchers.find(name); i >= 0 {
+			return c.reloaders[c.sni[i].on(listenerTLS)].current().Clone(), nil
 		}
 		if config := files.current(name); config != nil {
-			return config, nil
+			return config.Clone(), nil
 		}
 		if t, ok := g.cfg.SNIDir.lookup(name, listenerTLS.ClientCA); ok && t.ClientCA != listenerTLS.ClientCA {
 			// The listener's configuration would verify the clients of this site against another CA.
 			return nil, fmt.Errorf("sni-dir has a client CA but no usable certificate for %s", name)
 		}
-		return certificate.current(hello)
-	}, err
+		return certificate.current().Clone(), nil
+	}, ignoreValidityError(err)
 }
 
 // isMisdirected reports whether the TLS handshake was for a server name whose client CA does not fit the Host of a
@@ -106,7 +101,7 @@ func (g *Gateway) isMisdirected(r *http.Request, listenerTLS *TLS) bool {
 
 	presented := len(r.TLS.PeerCertificates) > 0
 	requiresCert := func(s SNI) bool { return strings.HasPrefix(s.TLS.ClientCA, "!") }
-	if !presented && !requiresCert(SNI{TLS: *listenerTLS}) && !slices.ContainsFunc(g.cfg.SNI, requiresCert) {
+	if !presented && !requiresCert(SNI{TLS: *listenerTLS}) && !slices.ContainsFunc(g.certificates.Load().sni, requiresCert) {
 		return false
 	}
 
@@ -129,8 +124,9 @@ func (g *Gateway) isMisdirected(r *http.Request, listenerTLS *TLS) bool {
 
 // clientCAFor returns the ClientCA setting that applies to a server name, including any "!" prefix.
 func (g *Gateway) clientCAFor(name string, listenerTLS *TLS) string {
-	if i := g.sni.find(name); i >= 0 {
-		return cmp.Or(g.cfg.SNI[i].TLS.ClientCA, listenerTLS.ClientCA)
+	c := g.certificates.Load()
+	if i := c.matchers.find(name); i >= 0 {
+		return c.sni[i].on(*listenerTLS).ClientCA
 	}
 	if t, ok := g.cfg.SNIDir.lookup(name, listenerTLS.ClientCA); ok {
 		return t.ClientCA

@@ -100,7 +100,7 @@ func (s *sniDirCache) current(name string) *tls.Config {
 	}
 	s.mu.Unlock()
 
-	config, _ := c.current(nil) // cannot fail
+	config := c.current()
 	if config == nil || t.checkValidity(config.Certificates[0].Leaf, time.Now()) != nil {
 		return nil
 	}

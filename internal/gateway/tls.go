@@ -153,12 +153,8 @@ func (t TLS) HTTP1Config(log *slog.Logger) (*tls.Config, error) {
 		return nil, err
 	}
 
-	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		c, err := reloader.current(hello)
-		if err != nil {
-			return nil, err
-		}
-		c = c.Clone()
+	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		c := reloader.current().Clone()
 		c.NextProtos = []string{"http/1.1", "http/1.0"}
 		return c, nil
 	}}, nil
@@ -226,19 +222,18 @@ func (c *certReloader) statFiles() (stamps []fileVersion) {
 	return stamps
 }
 
-// current returns the TLS configuration to serve, for tls.Config.GetConfigForClient. It checks the files for changes at
-// most once per second.
-func (c *certReloader) current(*tls.ClientHelloInfo) (*tls.Config, error) {
+// current returns the TLS configuration to serve. It checks the files for changes at most once per second.
+func (c *certReloader) current() *tls.Config {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
 	if now.Sub(c.checked) < certRecheckInterval {
-		return c.config, nil
+		return c.config
 	}
 
 	c.checked = now
 	if slices.Equal(c.statFiles(), c.versions) {
-		return c.config, nil
+		return c.config
 	}
 
 	if err := c.reload(); err == nil && c.Cert == "" {
@@ -249,5 +244,5 @@ func (c *certReloader) current(*tls.ClientHelloInfo) (*tls.Config, error) {
 		c.failure = err.Error()
 		c.log.Warn("failed to reload TLS certificate; keeping the previous one", "err", err)
 	}
-	return c.config, nil
+	return c.config
 }

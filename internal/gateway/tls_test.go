@@ -263,7 +263,7 @@ func TestChangedCertificateIsReloaded(t *testing.T) {
 	c, err := newCertReloader(TLS{Cert: a.file("next.crt"), Key: a.file("next.key")}, discardLog)
 	must(t, err)
 	c.Key, c.checked, c.versions = a.file("server.key"), time.Time{}, nil
-	if kept, _ := c.current(nil); kept != c.config || kept == nil || c.failure == "" {
+	if kept := c.current(); kept != c.config || kept == nil || c.failure == "" {
 		t.Errorf("current = %p with a mismatched key, want the previous configuration", kept)
 	}
 	if got := served(); got != "first" {
@@ -295,8 +295,7 @@ func TestCertificateWithSameSizeAndModificationTimeIsReloaded(t *testing.T) {
 
 	install("second")
 	c.checked = time.Time{}
-	config, err := c.current(nil)
-	must(t, err)
+	config := c.current()
 	if got := config.Certificates[0].Leaf.Subject.CommonName; got != "second" {
 		t.Errorf("%q is served, want second", got)
 	}
@@ -328,8 +327,7 @@ func TestFailedCertificateLoadIsRetried(t *testing.T) {
 
 	reload := func(c *certReloader) *tls.Config {
 		c.checked = time.Time{}
-		config, _ := c.current(nil)
-		return config
+		return c.current()
 	}
 
 	for range 3 {

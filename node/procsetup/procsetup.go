@@ -61,7 +61,7 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 		steps = chdirSteps
 	}
 
-	if len(chdirSteps.Asap)+len(chdirSteps.AsRoot)+len(chdirSteps.AsUser) > 0 {
+	if hookChangesDir(cfg) {
 		makePathsAbsolute(cfg)
 	}
 
@@ -179,6 +179,18 @@ func followSymlink(cfg *config.Config, dir string) {
 	}
 }
 
+func hookChangesDir(cfg *config.Config) bool {
+	steps := cfg.Hooks.ChdirSteps()
+	return len(steps.Asap)+len(steps.AsRoot)+len(steps.AsUser) > 0
+}
+
+// ResolvePolicyPaths makes the paths of a swapped policy absolute where Apply would have done so.
+func (s State) ResolvePolicyPaths(cfg *config.Config) {
+	if cfg.Process.Dir != "" || hookChangesDir(cfg) {
+		resolveFiles(sniFiles(cfg), s.Abs)
+	}
+}
+
 // makePathsAbsolute resolves the data directory and the TLS file paths against the current directory, so that they stay
 // valid after a chdir.
 func makePathsAbsolute(cfg *config.Config) {
@@ -194,13 +206,22 @@ func makePathsAbsolute(cfg *config.Config) {
 		add(t)
 	}
 
-	for i := range cfg.Gateway.SNI {
-		add(&cfg.Gateway.SNI[i].TLS)
-	}
+	resolveFiles(append(files, sniFiles(cfg)...), absolute)
+}
 
+func sniFiles(cfg *config.Config) (files []*string) {
+	for i := range cfg.Gateway.SNI {
+		t := &cfg.Gateway.SNI[i].TLS
+		files = append(files, &t.Cert, &t.Key, &t.ClientCA)
+	}
+	return files
+}
+
+// resolveFiles passes each path that is not empty through abs. It keeps the "!" of a client CA.
+func resolveFiles(files []*string, abs func(string) string) {
 	for _, file := range files {
 		if name, required := strings.CutPrefix(*file, "!"); name != "" {
-			*file = absolute(name)
+			*file = abs(name)
 			if required {
 				*file = "!" + *file
 			}

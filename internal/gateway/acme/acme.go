@@ -39,22 +39,35 @@ import (
 const (
 	// pollInterval is the time between two looks at the local replica.
 	pollInterval = 2 * time.Second
-	// firstOrderGrace is how long after the start a certificate may be missing without a problem, unless an order fails.
+	// firstOrderGrace is how long the certificate of a new name may be missing without a problem, unless an order fails.
 	firstOrderGrace = 2 * time.Minute
 )
 
 // Manager keeps the certificates of one node up to date. It is safe for concurrent use after Connect.
 type Manager struct {
-	cfg      Config
+	cfg      Config // of the start-up; names replaces its Names
 	log      *slog.Logger
 	storage  storage
 	dir      string // has the node's copies; empty if there is no data directory
 	started  time.Time
-	reloaded atomic.Pointer[time.Time]               // see RetryNow
-	served   map[string]*atomic.Pointer[certificate] // by name
+	reloaded atomic.Pointer[time.Time] // see RetryNow
+	names    atomic.Pointer[nameSet]
 
 	solver *certmagic.Config // answers challenges
 	issuer *certmagic.ACMEIssuer
+}
+
+// nameSet is an immutable set of the configured names.
+type nameSet struct {
+	list   []*managedName // in the order of the configuration
+	byName map[string]*managedName
+}
+
+// managedName is the state of one name. It survives a SetNames that keeps the name.
+type managedName struct {
+	name   string
+	added  time.Time
+	served atomic.Pointer[certificate]
 }
 
 // certificate is a key with its chain.
@@ -79,12 +92,30 @@ func (c *certificate) renewAt() time.Time { return c.Leaf.NotAfter.Add(-c.lifeti
 
 // New returns a Manager, which has no certificates before Connect.
 func New(cfg Config, log *slog.Logger) *Manager {
-	m := &Manager{cfg: cfg, log: log, started: time.Now(), served: map[string]*atomic.Pointer[certificate]{}}
-	for _, name := range cfg.Names {
-		m.served[name] = new(atomic.Pointer[certificate])
-	}
+	m := &Manager{cfg: cfg, log: log, started: time.Now()}
+	m.names.Store(new(nameSet))
+	m.SetNames(cfg.Names)
 	return m
 }
+
+// SetNames replaces the names, which must be normalized. A removed name is no longer served or renewed, but an order in
+// progress finishes. A Manager that was created without names must not get any. Calls must not overlap.
+func (m *Manager) SetNames(names []string) {
+	next := &nameSet{byName: map[string]*managedName{}}
+	for _, name := range names {
+		n := m.find(name)
+		if n == nil {
+			n = &managedName{name: name, added: time.Now()}
+			m.loadCopy(n)
+		}
+		next.list = append(next.list, n)
+		next.byName[name] = n
+	}
+	m.names.Store(next)
+}
+
+// find returns the state of a configured name, or nil.
+func (m *Manager) find(name string) *managedName { return m.names.Load().byName[name] }
 
 // Connect supplies the raft group and the encryption keys, the current one first, and loads the node's copies from the
 // data directory, which may be empty.
@@ -102,14 +133,21 @@ func (m *Manager) Connect(group Group, keys [][]byte, data string) {
 	}
 
 	m.dir = filepath.Join(data, "certificates")
-	for name, served := range m.served {
-		sealed, _ := os.ReadFile(filepath.Join(m.dir, name)) // without a copy, the node waits for the cluster's
-		pem, exact := m.storage.keys.open(name, sealed)
-		if c := parseCertificate(pem); c != nil {
-			served.Store(c)
-			if !exact {
-				m.saveCopy(name, c)
-			}
+	for _, n := range m.names.Load().list {
+		m.loadCopy(n)
+	}
+}
+
+func (m *Manager) loadCopy(n *managedName) {
+	if m.dir == "" {
+		return
+	}
+	sealed, _ := os.ReadFile(filepath.Join(m.dir, n.name)) // without a copy, the node waits for the cluster's
+	pem, exact := m.storage.keys.open(n.name, sealed)
+	if c := parseCertificate(pem); c != nil {
+		n.served.Store(c)
+		if !exact {
+			m.saveCopy(n.name, c)
 		}
 	}
 }
@@ -137,24 +175,27 @@ func (m *Manager) Run(ctx context.Context, ready func()) error {
 		for m.storage.reseal(ctx) != nil && clock.Sleep(ctx, pollInterval) { // this also waits for a quorum
 		}
 		for ok := ctx.Err() == nil; ok; ok = clock.Sleep(ctx, pollInterval) {
-			for _, name := range m.cfg.Names {
-				m.maintain(ctx, name)
+			for _, n := range m.names.Load().list {
+				if m.find(n.name) != nil { // it may have been removed during the previous order
+					m.maintain(ctx, n.name)
+				}
 			}
 		}
 	})
 
 	for ok := true; ok; ok = clock.Sleep(ctx, pollInterval) {
-		for _, name := range m.cfg.Names {
-			m.refresh(ctx, name)
+		for _, n := range m.names.Load().list {
+			m.refresh(ctx, n)
 		}
 	}
 	return nil
 }
 
 // refresh serves the published certificate of a name.
-func (m *Manager) refresh(ctx context.Context, name string) {
+func (m *Manager) refresh(ctx context.Context, n *managedName) {
+	name := n.name
 	key := m.key("certificate", name)
-	current := m.served[name].Load()
+	current := n.served.Load()
 	isNew := func(pem []byte) bool { return pem != nil && (current == nil || !bytes.Equal(pem, current.pem)) }
 	pem := m.storage.peek(key)
 	if isNew(pem) && current != nil {
@@ -168,7 +209,7 @@ func (m *Manager) refresh(ctx context.Context, name string) {
 	// A restored backup may have a certificate that is about to be replaced.
 	if c := parseCertificate(pem); c != nil &&
 		(current == nil || time.Now().Before(c.renewAt()) || c.Leaf.NotAfter.After(current.Leaf.NotAfter)) {
-		m.served[name].Store(c)
+		n.served.Store(c)
 		m.saveCopy(name, c)
 		m.log.Info("certificate loaded", "name", name, "not_after", c.Leaf.NotAfter)
 	}
@@ -181,8 +222,8 @@ func (m *Manager) key(kind, name string) string {
 
 // Certificate returns the certificate for a normalized server name, or nil.
 func (m *Manager) Certificate(name string) *tls.Certificate {
-	if served := m.served[name]; served != nil && served.Load() != nil {
-		return &served.Load().Certificate
+	if n := m.find(name); n != nil && n.served.Load() != nil {
+		return &n.served.Load().Certificate
 	}
 	return nil
 }
@@ -195,8 +236,8 @@ func (m *Manager) mayBeOrdering(name string) bool {
 	if token, _ := m.storage.read(context.Background(), certstore.Get(lockPrefix+m.key("order", name)), false); token != nil {
 		return true
 	}
-	served := m.served[name]
-	return served != nil && m.needsOrder(served.Load(), parseFailure(m.storage.peek(m.key("failure", name))), time.Now())
+	n := m.find(name)
+	return n != nil && m.needsOrder(n.served.Load(), parseFailure(m.storage.peek(m.key("failure", name))), time.Now())
 }
 
 // TLSChallenge returns the certificate that answers a TLS-ALPN-01 challenge (RFC 8737) of any node.
@@ -242,10 +283,11 @@ func (m *Manager) Register(h *host.Host) {
 
 func (m *Manager) list() (all []api.Certificate) {
 	now := time.Now()
-	for _, name := range m.cfg.Names {
+	for _, n := range m.names.Load().list {
+		name := n.name
 		f := parseFailure(m.storage.peek(m.key("failure", name)))
 		s := api.Certificate{Name: name, State: api.CertificateMissing, Error: f.Error, RetryAt: f.RetryAt}
-		if c := m.served[name].Load(); c != nil {
+		if c := n.served.Load(); c != nil {
 			s.State = api.CertificateValid
 			s.Issuer = c.Leaf.Issuer.CommonName
 			s.NotAfter = c.Leaf.NotAfter
@@ -270,8 +312,11 @@ func (m *Manager) Problems() (problems []host.Problem) {
 				"and that the authority can reach port 443 or 80; `cohort reload` retries at once",
 		}
 
+		n := m.find(c.Name)
 		switch {
-		case c.State == api.CertificateValid, c.State == api.CertificateMissing && c.Error == "" && time.Since(m.started) < firstOrderGrace:
+		case n == nil: // it has just been removed
+			continue
+		case c.State == api.CertificateValid, c.State == api.CertificateMissing && c.Error == "" && time.Since(n.added) < firstOrderGrace:
 			continue
 		case c.State != api.CertificateMissing:
 			p.Kind = clusterhealth.CertificateOverdue

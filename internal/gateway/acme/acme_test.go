@@ -183,8 +183,8 @@ func TestProblemsReportMissingAndOverdueCertificates(t *testing.T) {
 	} {
 		m := New(Config{Names: []string{name}, CA: DefaultCA}, slog.New(slog.DiscardHandler))
 		m.Connect(newLocalGroup(), keyring{oldKey}, "")
-		m.started = now.Add(-tt.uptime)
-		m.served[name].Store(tt.c)
+		m.find(name).added = now.Add(-tt.uptime)
+		m.find(name).served.Store(tt.c)
 		record, _ := json.Marshal(failure{Error: tt.err})
 		if err := m.storage.Store(t.Context(), m.key("failure", name), record); err != nil {
 			t.Fatal(err)
@@ -194,6 +194,27 @@ func TestProblemsReportMissingAndOverdueCertificates(t *testing.T) {
 		if got.Kind != tt.want || !strings.Contains(got.Cause, tt.err) {
 			t.Errorf("%s: problem %q, %q; want %q with %q", tt.what, got.Kind, got.Cause, tt.want, tt.err)
 		}
+	}
+}
+
+func TestSetNamesKeepsUnchangedNameAndGivesNewNameItsGrace(t *testing.T) {
+	m := New(Config{Names: []string{"kept.org", "removed.org"}, CA: DefaultCA}, slog.New(slog.DiscardHandler))
+	m.Connect(newLocalGroup(), keyring{oldKey}, "")
+	m.started = time.Now().Add(-time.Hour)
+	for _, n := range m.names.Load().list {
+		n.added = m.started
+		n.served.Store(validFor(time.Now(), time.Hour))
+	}
+
+	m.SetNames([]string{"added.org", "kept.org"})
+	if m.Certificate("kept.org") == nil || m.Certificate("removed.org") != nil {
+		t.Errorf("certificates = %+v, want only that of kept.org", m.list())
+	}
+	if !m.mayBeOrdering("added.org") || m.mayBeOrdering("removed.org") {
+		t.Error("challenges must be answered for the added name only")
+	}
+	if problems := m.Problems(); len(problems) > 0 {
+		t.Errorf("problems = %+v, want none", problems)
 	}
 }
 
@@ -231,7 +252,7 @@ func TestChallengeIsLookedUpOnlyDuringOrder(t *testing.T) {
 			m := New(Config{Names: []string{name}, CA: DefaultCA}, slog.New(slog.DiscardHandler))
 			m.Connect(group, keyring{oldKey}, "")
 			if tt.valid {
-				m.served[name].Store(validFor(start, time.Hour))
+				m.find(name).served.Store(validFor(start, time.Hour))
 			}
 
 			if tt.backoff {
