@@ -50,14 +50,16 @@ version for the time of --settle before the next one is upgraded.`,
 func (c *cli) reloadCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "reload", Short: "Reload a node's configuration", Args: exactArgs(0),
-		Long: `Reloads a node's configuration, like SIGHUP. A change of only rules, limits,
-upstreams, mounts to an address, static files, error pages, or the sites of sni
-and acme (except the first acme name, and on nodes with a client CA)
-interrupts nothing (method swap). Any other reload is "cohort upgrade"
-with the running binary (method exec): new connections wait, and requests that
-outlast reload-mercy are aborted. Behind a load balancer, --lame-duck avoids
-that wait, as in "cohort upgrade". If the configuration has errors, nothing is
-changed.
+		Long: `Reloads a node's configuration, like SIGHUP. If the configuration has errors,
+nothing is changed.
+
+A change of only rules, limits, upstreams, mounts to an address, static files,
+error pages, sni or acme interrupts nothing (method swap). The exceptions are
+the first acme name, and sni and acme on a node with a client CA.
+
+Any other reload is "cohort upgrade" with the running binary (method exec): new
+connections wait, and requests that outlast reload-mercy are aborted. Behind a
+load balancer, --lame-duck avoids that wait.
 
 Returns when the node responds again. Exits with code 1 if an epoch ended or a
 daemon stopped although its configuration did not change.
