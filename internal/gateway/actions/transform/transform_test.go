@@ -143,7 +143,9 @@ func TestCompression(t *testing.T) {
 		"server order breaks ties":          {"compress:", "gzip, br, zstd", "zstd", "Accept-Encoding"},
 		"client q-values win":               {"compress:", "gzip;q=0.9, br;q=0.8, zstd;q=0.5", "gzip", "Accept-Encoding"},
 		"explicit coding list":              {"compress:br,gzip", "gzip, br, zstd", "br", "Accept-Encoding"},
-		"compress defaults to gzip":         {"compress:", "-", "gzip", "Accept-Encoding"},
+		"compress without Accept-Encoding":  {"compress:", "-", "", "Accept-Encoding"},
+		"one coding, no Accept-Encoding":    {"compress:gzip", "-", "", "Accept-Encoding"},
+		"no zstd without Accept-Encoding":   {"zstd:", "-", "", "Accept-Encoding"},
 		"empty Accept-Encoding":             {"compress:", "", "", "Accept-Encoding"},
 	} {
 		t.Run(name, func(t *testing.T) {
