@@ -312,7 +312,13 @@ func (p *appServerParser) finishTimeouts() {
 	}
 	g := &p.config.Gateway
 	d.StopGrace = p.app.Mercy + time.Second // lets the server kill its own workers first
+
+	// The application's default is too long for the wait during which the gateway accepts no connections.
+	if _, given := p.seen["worker-reload-mercy"]; !given && g.StopGrace == 0 {
+		g.HandoffGrace = gateway.DefaultStopGrace
+	}
 	g.StopGrace = cmp.Or(g.StopGrace, p.app.Mercy)
+
 	if g.UpstreamTimeout == 0 && p.config.Router.Harakiri > time.Minute {
 		g.UpstreamTimeout = p.config.Router.Harakiri
 	}

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"os"
 	"reflect"
 	"regexp"
@@ -23,6 +24,26 @@ func loadAppServer(t *testing.T, lines string) (*Config, error) {
 		t.Fatal(err)
 	}
 	return Load("a.ini", nil, noEnvironment)
+}
+
+func TestHandoffGraceOfApplicationIsShortUnlessMercyIsSet(t *testing.T) {
+	for option, want := range map[string]struct{ stop, handoff time.Duration }{
+		"":                         {time.Minute, 10 * time.Second},
+		"reload-mercy = 60":        {time.Minute, time.Minute},
+		"worker-reload-mercy = 60": {time.Minute, time.Minute},
+		"worker-reload-mercy = 3":  {3 * time.Second, 3 * time.Second},
+	} {
+		c, err := loadAppServer(t, "wsgi-file = a.py\n"+option)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		stop := c.Gateway.StopGrace
+		handoff := cmp.Or(c.Gateway.HandoffGrace, stop)
+		if stop != want.stop || handoff != want.handoff {
+			t.Errorf("%q: the stop grace is %v and the handoff grace is %v, want %v and %v", option, stop, handoff, want.stop, want.handoff)
+		}
+	}
 }
 
 func TestPythonOptionsDefineOneApp(t *testing.T) {

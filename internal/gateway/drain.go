@@ -47,15 +47,17 @@ func (g *Gateway) AbortedRequests() int { return g.aborted }
 // drops a request that has been read but not yet started.
 func (g *Gateway) shutdown(plain, secure *http.Server, abort context.CancelFunc) {
 	g.shuttingDown.Store(true)
-	if g.keepSockets.Load() { // only useful if a new binary will serve the client's next request
-		g.retireKeepAlives()
+	grace := g.cfg.StopGrace
+	if g.keepSockets.Load() {
+		grace = g.cfg.HandoffGrace
+		g.retireKeepAlives() // only useful if a new binary will serve the client's next request
 	}
 	plain.SetKeepAlivesEnabled(false) // closes idle connections
 	secure.SetKeepAlivesEnabled(false)
 
-	g.aborted = g.drain()
+	g.aborted = g.drain(grace)
 	if g.aborted > 0 {
-		g.log.Warn("shutdown grace period expired; aborting in-flight requests", "requests", g.aborted, "grace", g.cfg.StopGrace)
+		g.log.Warn("shutdown grace period expired; aborting in-flight requests", "requests", g.aborted, "grace", grace)
 		abort()
 	}
 
@@ -102,19 +104,19 @@ func (g *Gateway) retireKeepAlives() {
 func (g *Gateway) busy() bool { return g.inFlight.busy(g.keepSockets.Load()) }
 
 // drain waits until the gateway is no longer busy, or the grace period expires. It returns the number of remaining requests.
-func (g *Gateway) drain() int {
+func (g *Gateway) drain(grace time.Duration) int {
 	start := time.Now()
 	tick := time.NewTicker(drainPollInterval)
 	defer tick.Stop()
 	for (g.newConns.Load() > 0 && time.Since(start) < firstRequestTimeout) || g.busy() {
-		if time.Since(start) > g.cfg.StopGrace {
+		if time.Since(start) > grace {
 			break
 		}
 		<-tick.C
 	}
 
 	marked, all := g.inFlight.count()
-	if marked == 0 && time.Since(start) <= g.cfg.StopGrace {
+	if marked == 0 && time.Since(start) <= grace {
 		return 0 // a stream that has only just arrived can finish within goAwayTimeout
 	}
 	return all
