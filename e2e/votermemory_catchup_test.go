@@ -40,10 +40,10 @@ func attach(bridge *lanHost, p *nodeProcess, n int) *lanHost {
 	return h
 }
 
-// limitRate limits what an interface of h sends, to a rate in the notation of tc.
-func limitRate(t *testing.T, h *lanHost, device, rate string) {
+// limitRate limits what an interface of h sends, to a rate and a burst in the notation of tc.
+func limitRate(t *testing.T, h *lanHost, device, rate, burst string) {
 	t.Helper()
-	shape := exec.Command(testenv.RequireProgram(t, "tc"), "qdisc", "add", "dev", device, "root", "tbf", "rate", rate, "burst", "256k", "latency", "50ms")
+	shape := exec.Command(testenv.RequireProgram(t, "tc"), "qdisc", "add", "dev", device, "root", "tbf", "rate", rate, "burst", burst, "latency", "50ms")
 	if err := h.inside(shape.Run); err != nil {
 		testenv.SkipOrFail(t, "add a token bucket filter: "+err.Error())
 	}
@@ -54,7 +54,7 @@ func (v *smallVoters) limitBandwidth() {
 	v.t.Helper()
 	bridge := v.newBridge()
 	for i, p := range v.nodes {
-		limitRate(v.t, attach(bridge, p, i), "eth0", "200mbit")
+		limitRate(v.t, attach(bridge, p, i), "eth0", "200mbit", "256k")
 	}
 }
 

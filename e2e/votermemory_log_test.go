@@ -191,7 +191,7 @@ func TestSlowGatewayDoesNotFillDisksOfVoters(t *testing.T) {
 	f := newPageFlood(t, 512, 600, "")
 	slow := f.newGateway(fmt.Sprintf(pageFloodConfig, "", f.upstream))
 	attach(f.bridge, slow, 3)
-	limitRate(t, f.bridge, "port3", "16mbit")
+	limitRate(t, f.bridge, "port3", "16mbit", "256k")
 	f.start()
 	slow.start()
 

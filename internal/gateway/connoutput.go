@@ -53,7 +53,7 @@ func (o *outputRewriter) releaseBuffer() {
 func (c *clientConn) Write(p []byte) (int, error) {
 	if m := c.meter.http2.Load(); m != nil {
 		n, err := c.send(p)
-		m.sent(p[:n])
+		m.sent(p[:n], c.tls.written.Load())
 		return n, err
 	}
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"sync/atomic"
 	"time"
 
 	"github.com/cohortd/cohort/internal/sys/connlimit"
@@ -15,6 +16,7 @@ type tlsSession struct {
 	conn              *tls.Conn            // nil for plaintext
 	state             *tls.ConnectionState // nil until the handshake has succeeded
 	handshakeDeadline connlimit.Deadline   // for the writes of the handshake
+	written           atomic.Int64         // bytes that the socket has accepted, including the overhead of TLS
 }
 
 // handshakeWriteTimeout is the least timeout for writes that happen before the first request, such as the TLS handshake.
@@ -50,7 +52,7 @@ func (s *tlsSession) extendHandshake(waited time.Duration) {
 }
 
 // handshakeConn is the connection below TLS. It takes a turn for each read of the handshake, whose work is done before
-// clientConn.Read returns.
+// clientConn.Read returns. It also counts the bytes that are written.
 type handshakeConn struct {
 	net.Conn
 	client *clientConn
@@ -62,5 +64,12 @@ func (c handshakeConn) Read(p []byte) (int, error) {
 	if n > 0 && c.client.tls.needsHandshake() && !c.client.awaitReadTurn() {
 		return 0, net.ErrClosed
 	}
+	return n, err
+}
+
+// Write implements net.Conn.
+func (c handshakeConn) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	c.client.tls.written.Add(int64(n))
 	return n, err
 }

@@ -56,6 +56,7 @@ func (g *Gateway) shutdown(plain, secure *http.Server, abort context.CancelFunc)
 	secure.SetKeepAlivesEnabled(false)
 
 	g.aborted = g.drain(grace)
+	g.drained.Store(true)
 	if g.aborted > 0 {
 		g.log.Warn("shutdown grace period expired; aborting in-flight requests", "requests", g.aborted, "grace", grace)
 		abort()
@@ -141,6 +142,8 @@ func (g *Gateway) trackConnState(nc net.Conn, state http.ConnState) {
 		g.inFlight.setState(c, state)
 	case http.StateIdle:
 		g.idleConns.Add(1)
+	case http.StateClosed:
+		g.inFlight.setState(c, state)
 	}
 
 	switch was {

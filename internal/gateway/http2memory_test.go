@@ -45,12 +45,13 @@ func TestHTTP2MeterFollowsStream(t *testing.T) {
 		}
 
 		feed(m.received, frame(frameData, 0, 1, "12345"))
-		feed(m.sent, frame(frameWindowUpdate, 0, 0, "\x00\x03\x00\x01"), frame(frameWindowUpdate, 0, 0, "\x00\x00\x00\x02"), frame(frameHeaders, endHeaders, 1, "\x88"))
+		send := func(p []byte) { m.sent(p, 0) }
+		feed(send, frame(frameWindowUpdate, 0, 0, "\x00\x03\x00\x01"), frame(frameWindowUpdate, 0, 0, "\x00\x00\x00\x02"), frame(frameHeaders, endHeaders, 1, "\x88"))
 		if got := m.reported - headers; got != 3 {
 			t.Errorf("reads of %d bytes: the unread body costs %d, want 3", size, got)
 		}
 
-		feed(m.sent, frame(frameWindowUpdate, 0, 0, "\x00\x00\x00\x03"), frame(frameData, endStream, 1, ""))
+		feed(send, frame(frameWindowUpdate, 0, 0, "\x00\x00\x00\x03"), frame(frameData, endStream, 1, ""))
 		if m.reported != 0 {
 			t.Errorf("reads of %d bytes: %d bytes remain after the response", size, m.reported)
 		}
@@ -112,7 +113,7 @@ func FuzzHTTP2Meter(f *testing.F) {
 	f.Fuzz(func(t *testing.T, received, sent []byte) {
 		m := newHTTP2Meter(nil, 1024)
 		m.received(received)
-		if m.sent(sent); m.reported < 0 {
+		if m.sent(sent, 0); m.reported < 0 {
 			t.Errorf("the connection holds %d bytes", m.reported)
 		}
 		if m.close(); m.reported != 0 {
@@ -141,5 +142,21 @@ func TestHTTP2MeterCountsQueueOfClosedConnectionWhileHandlersRun(t *testing.T) {
 	}
 	if m.reported != 0 {
 		t.Errorf("%d bytes remain after the last handler", m.reported)
+	}
+}
+
+func TestHTTP2MeterLocatesResponsesAndIgnoresStreamsAfterGoAway(t *testing.T) {
+	m := newHTTP2Meter(nil, 64<<10)
+	for _, stream := range []uint32{1, 3, 5} {
+		m.received(frame(frameHeaders, endStream|endHeaders, stream, getHeaders))
+	}
+
+	m.sent(frame(frameData, endStream, 1, "body"), 100)
+	for _, b := range frame(frameGoAway, 0, 0, "\x00\x00\x00\x03\x00\x00\x00\x00") {
+		m.sent([]byte{b}, 200)
+	}
+
+	if unwritten, end := m.responses(); unwritten != 1 || end != 100 {
+		t.Errorf("responses = %d, %d; want 1, 100", unwritten, end)
 	}
 }

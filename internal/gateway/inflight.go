@@ -7,13 +7,14 @@ import (
 
 // requestTracker counts the requests in flight, and separates those that began before the last call of mark.
 //
-// An HTTP/2 request is in flight while its handler runs, which can outlast its stream and its connection. In the other
-// protocols, a request is in flight while its connection is active, so a tunnel does not count.
+// An HTTP/2 request is in flight while its handler runs, which can outlast its stream and its connection, and then
+// until the client has received the response; see [clientConn.isDelivering]. In the other protocols, a request is in
+// flight while its connection is active, so a tunnel does not count.
 // The zero value is ready, and is safe for concurrent use.
 type requestTracker struct {
 	mu         sync.Mutex
 	generation uint64                       // number of calls of mark
-	conns      map[*clientConn]connRequests // without zero values
+	conns      map[*clientConn]connRequests // only those with work in progress
 }
 
 // connRequests is the work in progress on one connection.
@@ -21,7 +22,13 @@ type connRequests struct {
 	marked      int
 	unmarked    int
 	openStreams bool // an HTTP/2 stream is also open before its handler starts, and until its response is sent
+	delivering  bool // the client may not have received an HTTP/2 response whose handler has returned; see checkDeliveries
+	allMarked   bool // no request has begun since the last call of mark
 }
+
+func (r connRequests) handlers() int { return r.marked + r.unmarked }
+
+func (r connRequests) idle() bool { return r.handlers() == 0 && !r.openStreams && !r.delivering }
 
 // update changes the entry of c. It calls change with t.mu held.
 func (t *requestTracker) update(c *clientConn, change func(connRequests) connRequests) {
@@ -29,7 +36,7 @@ func (t *requestTracker) update(c *clientConn, change func(connRequests) connReq
 	defer t.mu.Unlock()
 
 	r := change(t.conns[c])
-	if r == (connRequests{}) {
+	if r.idle() {
 		delete(t.conns, c)
 		return
 	}
@@ -40,12 +47,14 @@ func (t *requestTracker) update(c *clientConn, change func(connRequests) connReq
 	t.conns[c] = r
 }
 
-// setState records that c has entered or left http.StateActive.
+// setState records that c has entered or left http.StateActive, or has been closed.
 func (t *requestTracker) setState(c *clientConn, state http.ConnState) {
 	t.update(c, func(r connRequests) connRequests {
 		switch {
 		case c.meter.http2.Load() != nil:
 			r.openStreams = state == http.StateActive
+			r.delivering = state != http.StateClosed
+			r.allMarked = r.allMarked && !r.openStreams
 			return r
 		case state == http.StateActive:
 			return connRequests{unmarked: 1}
@@ -59,6 +68,7 @@ func (t *requestTracker) beginStream(c *clientConn) (generation uint64) {
 	t.update(c, func(r connRequests) connRequests {
 		generation = t.generation
 		r.unmarked++
+		r.allMarked = false
 		return r
 	})
 	return generation
@@ -71,6 +81,7 @@ func (t *requestTracker) endStream(c *clientConn, generation uint64) {
 		} else {
 			r.marked--
 		}
+		r.delivering = r.delivering || r.openStreams
 		return r
 	})
 }
@@ -84,7 +95,20 @@ func (t *requestTracker) mark() {
 	for c, r := range t.conns {
 		r.marked += r.unmarked
 		r.unmarked = 0
+		r.allMarked = true
 		t.conns[c] = r
+	}
+}
+
+// checkDeliveries removes the responses that their clients have received, for which there is no event. t.mu must be held.
+func (t *requestTracker) checkDeliveries() {
+	for c, r := range t.conns {
+		r.delivering = r.delivering && c.isDelivering(r.handlers())
+		if r.idle() {
+			delete(t.conns, c)
+		} else {
+			t.conns[c] = r
+		}
 	}
 }
 
@@ -93,9 +117,19 @@ func (t *requestTracker) count() (marked, all int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
+	t.checkDeliveries()
 	for _, r := range t.conns {
-		marked += r.marked
-		all += max(r.marked+r.unmarked, 1) // an open stream without a handler is a request too
+		requests := r.handlers()
+		if r.delivering || requests == 0 {
+			requests++ // the streams without a handler count as one request
+		}
+
+		all += requests
+		if r.allMarked {
+			marked += requests
+		} else {
+			marked += r.marked
+		}
 	}
 	return marked, all
 }
@@ -105,8 +139,9 @@ func (t *requestTracker) busy(ignoreMarked bool) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
+	t.checkDeliveries()
 	for _, r := range t.conns {
-		onlyMarked := r.marked > 0 && r.unmarked == 0
+		onlyMarked := r.allMarked || (r.marked > 0 && r.unmarked == 0 && !r.delivering)
 		if !ignoreMarked || !onlyMarked {
 			return true
 		}
