@@ -107,6 +107,14 @@ func (a *loadTestApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "/socket":
 		websocket.Handler(func(conn *websocket.Conn) { io.CopyBuffer(conn, conn, make([]byte, 64)) }).ServeHTTP(w, r)
 
+	case "/slow":
+		size, _ := io.Copy(io.Discard, r.Body) // the client checks the size
+		time.Sleep(300 * time.Millisecond)
+		fmt.Fprint(w, size)
+
+	case "/unresponsive":
+		awaitRelease()
+
 	case "/grpc/Stream":
 		awaitRelease()
 		fallthrough

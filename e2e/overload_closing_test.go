@@ -7,7 +7,9 @@ import (
 	"crypto/tls"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
+	"net/http"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -126,6 +128,78 @@ func TestReconnectingWebSocketsDoNotDisplaceEstablishedOnes(t *testing.T) {
 			})
 		})
 	}
+}
+
+// postSlowly sends requests that take 300 ms, one after another for 12 s. It opens a connection for every request unless
+// reuse is set.
+func (g *loadTestGateway) postSlowly(client int, protocol string, reuse bool) (requests, failures int64) {
+	transport := &http.Transport{DialContext: clientDialer(client).DialContext, TLSClientConfig: floodTLSConfig(protocol)}
+	transport.ForceAttemptHTTP2 = protocol == overHTTP2
+	transport.DisableKeepAlives = !reuse
+	defer transport.CloseIdleConnections()
+
+	visitor := http.Client{Transport: transport, Timeout: waitTimeout}
+	for start := time.Now(); time.Since(start) < floodDuration; requests++ {
+		resp, err := visitor.Post("https://"+g.addr+"/slow", "text/plain", strings.NewReader("order"))
+		if err == nil {
+			err = compareBody(resp.Body, "5")
+		}
+		if err != nil {
+			failures++
+		}
+	}
+	return requests, failures
+}
+
+func TestShortRequestsAreServedBesideReconnectingWebSockets(t *testing.T) {
+	const visitors = 60
+	surplus := flood{protocol: overHTTP1, clients: 1800, send: func(conn net.Conn) {
+		if socket, err := upgradeToEchoSocket(conn); err == nil {
+			socket.Read(make([]byte, 1))
+		}
+		time.Sleep(rand.N(2 * time.Second))
+	}}
+
+	for name, sources := range closingSources {
+		t.Run(name, func(t *testing.T) {
+			g := startLoadTestNode(t, loadTestSetup{memory: closingNodeMemory})
+
+			var sent, lost atomic.Int64
+			visit := func(i int) error {
+				time.Sleep(time.Duration(i) * 5 * time.Millisecond)
+				client := i
+				if sources == 1 {
+					client = firstAttacker // the proxy
+				}
+
+				protocol := []string{overHTTP1, overHTTP1, overHTTP2}[i%3]
+				requests, failures := g.postSlowly(client, protocol, i%3 > 0)
+				sent.Add(requests)
+				lost.Add(failures)
+				return nil
+			}
+			g.holdQuietWebSockets(sources, func() {
+				g.floodUntilClosed(surplus, sources, 500, func() { g.atOnce("visitors", visitors, visit) })
+			})
+
+			t.Logf("%d of %d requests were lost", lost.Load(), sent.Load())
+			if lost.Load() > sent.Load()/50 {
+				t.Error("more than 2 % of the requests were lost")
+			}
+		})
+	}
+}
+
+// Each request of the flood ends before it stops counting as short.
+func TestFloodOfShortRequestsDoesNotDisplaceWebSockets(t *testing.T) {
+	const sources = 2000
+	f := flood{protocol: overHTTP1, clients: 2500, send: func(conn net.Conn) {
+		conn.SetDeadline(time.Now().Add(1900 * time.Millisecond))
+		sendAndHold("GET /unresponsive HTTP/1.1\r\nHost: a\r\nA: " + strings.Repeat("a", 8000) + "\r\n\r\n")(conn)
+	}}
+
+	g := startLoadTestNode(t, loadTestSetup{memory: closingNodeMemory})
+	g.holdQuietWebSockets(sources, func() { g.floodUntilClosed(f, sources, 3000, func() {}) })
 }
 
 // trickleAfter returns a function that sends text, and then one byte per second until the connection is closed.

@@ -135,7 +135,8 @@ func (c *clientConn) writeWithPhrase(p []byte) (int, error) {
 // for every request.
 type responseWriter struct {
 	http.ResponseWriter
-	conn *clientConn
+	conn   *clientConn
+	finite finiteRequest
 }
 
 // WriteHeader sends the response headers. It adds "Connection: close" if the connection is known not to be reused.
@@ -149,6 +150,7 @@ func (w *responseWriter) WriteHeader(status int) {
 	if status == http.StatusRequestHeaderFieldsTooLarge {
 		w.conn.rewriter.sawRequestLine.Store(true) // this 431 comes from a handler and must not become 414
 	}
+	w.finite.noteResponse(status, w.Header())
 	w.ResponseWriter.WriteHeader(status)
 }
 

@@ -11,6 +11,10 @@ const (
 	// uploadTimePerByte is the wait that one byte of an upload makes up for. If any byte counted as progress, a client could
 	// stay active by trickling its body.
 	uploadTimePerByte = time.Millisecond
+	// shortRequestTime is the age up to which a request is expected to end by itself soon.
+	shortRequestTime = 2 * time.Second
+	// followUpTime is the time after a request in which its response may be unsent, or the next request may be in transit.
+	followUpTime = time.Second
 )
 
 // phase is the position of a connection in the cycle of its requests.
@@ -31,6 +35,10 @@ type activity struct {
 	streams int           // running HTTP/2 requests
 	reads   int           // reads of uploads that have not returned
 	lag     time.Duration // time spent in those reads, less what their bytes made up for
+
+	finite      int       // running requests that are not known to be streams
+	finiteSince time.Time // the start of the latest of them
+	completed   time.Time // when the handler of a request last returned
 }
 
 // updateActivity calls change with the lock held, unless a is nil.
@@ -82,6 +90,25 @@ func (a *Account) beginHeaders() {
 // all of them wait for their uploads.
 func (a *Account) AddStreams(n int) {
 	a.updateActivity(func(v *activity) { v.streams += n })
+}
+
+// BeginFiniteRequest records the start of a request that is expected to end by itself, unlike a stream or a tunnel.
+// EndFiniteRequest must follow.
+func (a *Account) BeginFiniteRequest() {
+	a.updateActivity(func(v *activity) {
+		v.finite++
+		v.finiteSince = time.Now()
+	})
+}
+
+// EndFiniteRequest records that such a request has ended, or that its response may be a stream.
+func (a *Account) EndFiniteRequest() {
+	a.updateActivity(func(v *activity) { v.finite-- })
+}
+
+// CompleteRequest records that the handler of a request has returned.
+func (a *Account) CompleteRequest() {
+	a.updateActivity(func(v *activity) { v.completed = time.Now() })
 }
 
 // BeginUploadRead records that the server waits for a part of a request body. EndUploadRead must follow.
@@ -138,5 +165,9 @@ func (a *Account) usage(now time.Time) connUsage {
 		c.inactive = c.waited >= inactiveAfter
 		c.starting = !c.inactive && now.Sub(a.openedAt) < inactiveAfter
 	}
+
+	running := v.finite > 0 && now.Sub(v.finiteSince) < shortRequestTime
+	justCompleted := now.Sub(v.completed) < followUpTime
+	c.short = !abandoned && (running || justCompleted)
 	return c
 }

@@ -51,3 +51,34 @@ func TestFirstRoundClosesOnlyLikelyCause(t *testing.T) {
 		}
 	}
 }
+
+func TestShortRequestsAreSparedWithinQuota(t *testing.T) {
+	const conns = 1000
+	for name, tt := range map[string]struct {
+		short, shortPeers int // the newest connections have short requests; the others are streams
+		wantShort         int // of the 125 victims
+	}{
+		"few":            {short: 100, shortPeers: 100, wantShort: 0},
+		"over the quota": {short: 200, shortPeers: 200, wantShort: 75},
+		"flood":          {short: 700, shortPeers: 700, wantShort: 125},
+		"one heavy peer": {short: 100, shortPeers: 1, wantShort: 88},
+	} {
+		var usage []connUsage
+		isShort := map[*Account]bool{}
+		for i := range conns {
+			c := connUsage{account: new(Account), peer: peerPrefix(peerAddr(i)), bytes: 40 << 10, short: i < tt.short}
+			if c.short {
+				c.peer = peerPrefix(peerAddr(i % tt.shortPeers))
+			}
+			usage = append(usage, c)
+			isShort[c.account] = c.short
+		}
+
+		d := decision{stage: StageClosing, excess: 0.125, available: testLimit}
+		victims := chooseVictims([]serverUsage{{role: RoleGateway, conns: usage}}, d)
+		short := slices.DeleteFunc(victims, func(a *Account) bool { return !isShort[a] })
+		if len(short) != tt.wantShort {
+			t.Errorf("%s: %d short requests are closed, want %d", name, len(short), tt.wantShort)
+		}
+	}
+}
