@@ -25,8 +25,8 @@ and validates the configuration. If either check fails, nothing is changed.
 
 The node keeps serving while the requests in flight finish, for up to
 reload-mercy. New connections then wait while later requests finish, for up to
-reload-mercy again. The remaining requests are aborted and counted, and
-WebSockets are closed.
+10 s, or for reload-mercy if that is set. The remaining requests are aborted and
+counted, and WebSockets are closed.
 
 Behind a load balancer, --lame-duck avoids that wait. The node fails /readyz and
 health: from then until the new process serves, and first serves normally for
