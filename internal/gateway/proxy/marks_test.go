@@ -286,7 +286,9 @@ func TestSlowUpstreamReturnsAfterConnectTimeout(t *testing.T) {
 		s.wantGet("10.0.1.1", 1)
 
 		s.update("10.0.0.1", func(h *fakeHost) { *h = fakeHost{latency: 4 * time.Second} })
-		s.load(10 * time.Second)
+
+		// A probe may have started just before the update. It must time out before the next one can succeed.
+		s.load(probeTCPTimeout + outageProbeInterval + 5*time.Second)
 		s.wantGet("10.0.0.1", 0)
 	})
 }
