@@ -158,6 +158,21 @@ func TestUndeliveredHTTP2ResponseIsReportedAsAborted(t *testing.T) {
 	})
 }
 
+func TestHTTP2ClientThatVanishesDuringResponseDelaysShutdownOnlyBriefly(t *testing.T) {
+	forStopAndUpgrade(t, func(t *testing.T, how string) {
+		n := startSlowLinkNode(t, "16kbit", 30_000, "60")
+		n.startDownloads(1)
+		waitUntil(t, "the request is logged", func() bool { return strings.Contains(n.log.String(), "path=/file") })
+		n.clients.ip("addr flush dev br0")
+
+		start := time.Now()
+		out := n.interrupt(how)
+		if elapsed := time.Since(start); elapsed > 20*time.Second {
+			t.Errorf("the %s took %v:\n%s", how, elapsed, out)
+		}
+	})
+}
+
 // The clients have vanished, so they acknowledge nothing that the shutdown sends.
 func TestIdleHTTP2ConnectionsDoNotDelayShutdown(t *testing.T) {
 	forStopAndUpgrade(t, func(t *testing.T, how string) {

@@ -7,8 +7,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// deliveryPollInterval is the time between two checks of a connection that is closed before its responses are delivered.
-const deliveryPollInterval = 20 * time.Millisecond
+const (
+	// deliveryPollInterval is the time between two checks of a connection that is closed before its responses are delivered.
+	deliveryPollInterval = 20 * time.Millisecond
+	// maxDeliveryStall is how long a delivery may make no progress and still delay a shutdown. It allows for three lost
+	// retransmissions. Without it, each phone that has lost its signal would cost the whole grace period.
+	maxDeliveryStall = 3 * time.Second
+)
 
 // isDelivering reports whether c is an HTTP/2 connection with a response whose handler has returned, but which the client
 // has not received completely. handlers is the number of its handlers that are still running.
@@ -23,7 +28,8 @@ func (c *clientConn) isDelivering(handlers int) bool {
 	}
 
 	unwritten, end := m.responses()
-	return unwritten > handlers || awaitsAck(c.socket, end)
+	waiting, stalled := awaitsAck(c.socket, end)
+	return unwritten > handlers || (waiting && stalled < maxDeliveryStall)
 }
 
 // awaitDelivery delays Close during a shutdown, until the client has received the responses that were written, or the
@@ -36,7 +42,10 @@ func (c *clientConn) awaitDelivery() {
 
 	_, end := m.responses()
 	waited := false
-	for awaitsAck(c.socket, end) {
+	for {
+		if waiting, _ := awaitsAck(c.socket, end); !waiting {
+			break
+		}
 		if c.drained.Load() {
 			return
 		}
@@ -50,16 +59,17 @@ func (c *clientConn) awaitDelivery() {
 }
 
 // awaitsAck reports whether socket is a live TCP connection whose peer has yet to acknowledge some of the first n bytes.
-// Later bytes, such as a GOAWAY frame for a client that has vanished, do not count.
-func awaitsAck(socket net.Conn, n int64) (waiting bool) {
+// Later bytes, such as a GOAWAY frame for a client that has vanished, do not count. stalled is how long the peer has sent no
+// acknowledgment, or has kept its window closed.
+func awaitsAck(socket net.Conn, n int64) (waiting bool, stalled time.Duration) {
 	tcp, ok := socket.(*net.TCPConn)
 	if !ok {
-		return false // a Unix socket writes directly to the queue of its peer
+		return false, 0 // a Unix socket writes directly to the queue of its peer
 	}
 
 	raw, err := tcp.SyscallConn()
 	if err != nil {
-		return false
+		return false, 0
 	}
 
 	_ = raw.Control(func(fd uintptr) { // a closed socket waits for nothing
@@ -70,6 +80,12 @@ func awaitsAck(socket net.Conn, n int64) (waiting bool) {
 
 		queued := info.Unacked > 0 || info.Notsent_bytes > 0
 		waiting = queued && int64(info.Bytes_acked) < n
+
+		milliseconds := info.Last_ack_recv
+		if info.Unacked == 0 { // the peer also acknowledges the probes of a closed window
+			milliseconds = info.Last_data_sent
+		}
+		stalled = time.Duration(milliseconds) * time.Millisecond
 	})
-	return waiting
+	return waiting, stalled
 }
