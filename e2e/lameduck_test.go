@@ -68,6 +68,9 @@ func TestLameDuckEndsWithFailedOrInterruptedCommand(t *testing.T) {
 	isReady := func() bool { return p.readyz() == http.StatusOK }
 
 	cmd, _ := p.startLameDuck(t, "upgrade", "1h")
+	if out, code := p.cluster.cohort("upgrade", "--all", "--data", p.data); code == 0 || !strings.Contains(out, "the check failed") {
+		t.Errorf("a rollout beside the lame duck exited with %d:\n%s", code, out)
+	}
 	cmd.Process.Signal(syscall.SIGKILL)
 	cmd.Wait()
 	waitUntil(t, "the node is ready after the interruption", isReady)
