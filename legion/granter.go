@@ -52,7 +52,7 @@ type granter struct {
 	observedAt         clock.Reading // time of the latest observation
 	candidate          string        // the best member, if its votes reach the quorum
 	candidateSince     clock.Reading
-	belowQuorum        bool // no eligible member has enough votes
+	belowQuorum        bool // no eligible member has enough votes, and this node has a control leader
 	belowQuorumSince   clock.Reading
 	best               string
 	votes              int
@@ -90,6 +90,7 @@ func newGranter(r grantPolicy) *granter {
 
 // maxObservationGap is the longest time between two observations after which the granter still assumes that members
 // stayed eligible. After a longer pause of the process the preempt delay restarts for all members, including this node.
+// So does the wait for missing votes.
 const maxObservationGap = time.Second
 
 // observe updates the granter with the replicated lease state and the current members. The Vote field of member self is
@@ -101,6 +102,7 @@ func (g *granter) observe(now clock.Reading, s lord.State, members []Member, sel
 		g.startedAt = now
 	case now.MaxSince(g.observedAt) > maxObservationGap:
 		clear(g.eligibleSince)
+		g.belowQuorum = false
 	}
 
 	g.observedAt = now
@@ -193,8 +195,10 @@ func (g *granter) trackQuorum(now clock.Reading) {
 		g.candidateSince = now
 	}
 
+	// A node without a control leader may be cut off from members that still vote for the lord. That time must not
+	// count if it returns and becomes the proposer.
 	switch {
-	case enough:
+	case enough, g.leaderless:
 		g.belowQuorum = false
 	case !g.belowQuorum:
 		g.belowQuorum = true

@@ -181,6 +181,47 @@ func TestGranterDecisions(t *testing.T) {
 	}
 }
 
+// A granter receives no votes while it is cut off or paused, so that time says nothing about the lord's support.
+func TestWaitForVotesRestartsAfterAbsence(t *testing.T) {
+	for _, absence := range []string{"cut off", "paused"} {
+		t.Run(absence, func(t *testing.T) {
+			policy := testPolicy()
+			policy.quorum = 3
+			g := newGranter(policy)
+			s := heldBy("c", lord.Held)
+			members := []Member{liveMember("a", 10), liveMember("c", 30)}
+
+			poll := func(when time.Duration) bool {
+				s.RenewIndex++ // the holder keeps renewing
+				g.observe(readingAt(when), s, members, "a")
+				_, ok := g.decide(readingAt(when), s)
+				return ok
+			}
+
+			const returned = time.Minute
+			poll(0)
+			if absence == "cut off" {
+				g.leaderless = true
+				for now := reconcileInterval; now < returned; now += reconcileInterval {
+					poll(now)
+				}
+				g.leaderless = false
+			}
+
+			due := returned + s.Timing.Lease + reconcileInterval
+			for now := returned; now < due; now += reconcileInterval {
+				if poll(now) {
+					t.Fatalf("proposed a handover %s after the return, want a wait of %s first", now-returned, s.Timing.Lease)
+				}
+			}
+
+			if !poll(due) {
+				t.Errorf("no handover proposed %s after the return", due-returned)
+			}
+		})
+	}
+}
+
 // A granter that was paused must not count the pause toward the preempt delay. The member with higher valor, which may
 // be the granter's own node, has to wait for the full delay again.
 func TestPreemptDelayRestartsAfterPause(t *testing.T) {

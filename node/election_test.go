@@ -43,6 +43,30 @@ func TestReturningControlLeaderWaitsForPreemptDelay(t *testing.T) {
 	})
 }
 
+// The returning node votes for itself, and the other members vote for the lord until they receive its announcements.
+func TestReturningControlLeaderKeepsLordWhileVotesAreSplit(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, defaultElection)
+		w.net.Isolate(all[2].name)
+		time.Sleep(12 * time.Second)
+		w.wantLord(time.Second, all[1])
+		epoch := all[1].epoch()
+
+		// Only n3 receives announcements at first.
+		w.dropAnnouncements(true)
+		all[2].mu.Lock()
+		all[2].dropAnnouncements = false
+		all[2].mu.Unlock()
+		w.net.Heal()
+		w.eventually(8*time.Second, "n3 has caught up", func() bool { return all[2].epoch() == epoch })
+		w.makeLeader("control", all[2])
+		w.wantStableLord(1500*time.Millisecond, all[1])
+
+		w.dropAnnouncements(false)
+		w.wantStableLord(5*time.Second, all[1])
+	})
+}
+
 func TestStepDownWorksFromAnyNodeAndHoldsUntilClear(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3)
