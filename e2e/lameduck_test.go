@@ -41,7 +41,10 @@ func TestLameDuckServesAndMovesNothing(t *testing.T) {
 	t.Parallel()
 	p := startSwapNode(t, lameDuckNode+startStreamingApp(t).option)
 	p.cluster.waitLord()
-	waitUntil(t, "the daemon runs", func() bool { return len(p.cluster.daemons()) == 1 && p.cluster.daemons()[0].command == "sleep 3600" })
+	waitUntil(t, "the daemon runs", func() bool {
+		daemons := p.cluster.daemons() // a scan can miss the shell during its exec
+		return len(daemons) == 1 && daemons[0].command == "sleep 3600"
+	})
 	daemon := p.cluster.daemons()[0]
 
 	start := time.Now()
