@@ -215,6 +215,11 @@ func (es entries) debit(r Rate, cost int64, at time.Duration, cal calendar) (ent
 		return es.addToWindow(s, at, cost), s
 	}
 
+	// An ended grant would otherwise raise the new period for an op that still carries the old one.
+	if es.granted(r.Kind, cal) == 0 {
+		es = es.withoutKind(r.Kind.grant())
+	}
+
 	end := cal.end(r.Kind)
 	// Cluster time is never faster than real time, so the entry cannot expire before the period ends.
 	current := entry{newSeries(r.Kind, end), at + cal.until(end) + quotaGrace(r.Kind) + retention(r.Kind), cost}

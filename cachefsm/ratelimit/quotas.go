@@ -11,7 +11,7 @@ import (
 // This file has the state of calendar quotas beyond the current count: the previous count, and grants.
 //
 // The entry of a period is retained for one more period. It becomes an entry of the previous kind only when the key is
-// debited again, so the end of a period needs no op.
+// debited again or gets a grant, so the end of a period needs no op.
 
 // IsQuota reports whether k is Day or Month.
 func (k Kind) IsQuota() bool { return k == Day || k == Month }
@@ -109,9 +109,12 @@ func (s *state) grant(d *decoder, serial uint64) op.Code {
 
 	acct := s.accountFor(nil, s.openTable(string(c.limit)), &c)
 	if acct.granted(quota, c.cal) == 0 {
+		// An empty debit starts the period, so that an op that still carries the old one cannot spend the grant there.
+		acct.entries, _ = acct.entries.debit(Rate{Kind: quota}, 0, s.at, c.cal)
+
 		end := c.cal.end(quota)
 		empty := entry{series: newSeries(quota.grant(), end), expires: s.at + c.cal.until(end) + quotaGrace(quota)}
-		acct.entries = append(acct.withoutKind(quota.grant()), empty)
+		acct.entries = append(acct.entries, empty)
 	}
 	acct.entries[acct.findKind(quota.grant())].add(n)
 	s.save(&acct, &c, serial, 0)

@@ -1,6 +1,7 @@
 package ratelimit
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"testing"
 	"time"
@@ -182,6 +183,48 @@ func TestGrantsAddUpAndEndWithTheirPeriod(t *testing.T) {
 	g.must(g.Grant(t.Context(), g.check(1, 1, quota), Month, 1))
 	g.want(g.check(1, 1, quota), true, 19)
 	g.wantUsage(1, Month, 27, 2)
+}
+
+// An op from the old period can be applied after one from the new period, because it was delayed or its node's clock is behind.
+func TestGrantRaisesOnlyItsOwnPeriodForLateDebits(t *testing.T) {
+	for name, kind := range map[string]Kind{"day": Day, "month": Month} {
+		for _, usedBefore := range []int64{0, 4} {
+			quota := Rate{Kind: kind, N: 10}
+			start := func(t *testing.T) *testGroup {
+				g := newTestGroup(t)
+				if usedBefore > 0 {
+					g.want(g.check(1, usedBefore, quota), true, 10-usedBefore)
+				}
+				return g
+			}
+			late := func(g *testGroup, cost int64) Check {
+				c := g.check(1, cost, quota)
+				c.Now = c.Now.Add(-time.Second)
+				return c
+			}
+
+			t.Run(fmt.Sprintf("grant of the old %s, %d used", name, usedBefore), func(t *testing.T) {
+				g := start(t)
+				g.must(g.Grant(t.Context(), g.check(1, 1, quota), kind, 5))
+				g.passToEndOf(kind)
+
+				g.want(g.check(1, 9, quota), true, 1)
+				g.want(late(g, 2), false, 1)
+				g.want(late(g, 1), true, 0)
+				g.wantUsage(1, kind, usedBefore, 10)
+			})
+
+			t.Run(fmt.Sprintf("grant of the new %s, %d used", name, usedBefore), func(t *testing.T) {
+				g := start(t)
+				g.passToEndOf(kind)
+				g.must(g.Grant(t.Context(), g.check(1, 1, quota), kind, 5))
+
+				g.want(late(g, 11), true, 4)
+				g.want(g.check(1, 4, quota), true, 0)
+				g.wantUsage(1, kind, usedBefore, 15)
+			})
+		}
+	}
 }
 
 func TestUsageListsEachKeyOnceWhileTheTableGrowsAndShrinks(t *testing.T) {
