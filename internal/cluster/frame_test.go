@@ -250,6 +250,36 @@ func TestSendQueuesFramesWhileDialing(t *testing.T) {
 	})
 }
 
+func TestFramesQueuedForDeadPeerAreNotSentWhenItReturns(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
+		var got atomic.Int32
+		a, b := w.twoNodes(func(a, b *testNode) {
+			b.Handle(2, func(context.Context, string, []byte) ([]byte, error) { got.Add(1); return nil, nil })
+		})
+
+		w.net.Cut("n1", "n2")
+		w.wantAlive(time.Minute, "n1", a)
+		time.Sleep(dialTimeout + maxDialBackoff)
+
+		// The peer is reported dead during the dial that the frame waits for.
+		a.Send(b.id.ID, 2, []byte("old"))
+		for _, m := range a.Members() {
+			if m.ID == b.id.ID {
+				a.link(m.ID).update(m)
+			}
+		}
+		time.Sleep(10 * time.Second)
+
+		w.net.Heal()
+		w.eventually(time.Minute, "n2 returns", func() bool { return countAlive(a.Cluster) == 2 })
+		a.Send(b.id.ID, 2, []byte("new"))
+		time.Sleep(time.Second)
+		if n, dropped := got.Load(), a.Stats().SendsDropped; n != 1 || dropped != 1 {
+			t.Errorf("%d sends arrived, %d dropped; want 1 and 1", n, dropped)
+		}
+	})
+}
+
 // Many concurrent calls of different sizes share writes, and each gets its own reply.
 func TestConcurrentCallsShareWrites(t *testing.T) {
 	inBubble(t, func(w *testCluster) {

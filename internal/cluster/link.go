@@ -190,8 +190,7 @@ func (l *peerLink) finishDial(a *dialAttempt, client *frameClient, err error) bo
 		l.err = fmt.Errorf("cluster: cannot connect to node %s: %w", l.id, err)
 		l.backoff = min(max(2*l.backoff, minDialBackoff), maxDialBackoff)
 		l.retryAt = time.Now().Add(l.backoff)
-		l.c.counters.sendsDropped.Add(uint64(len(l.queued)))
-		l.queued = nil
+		l.discardQueued()
 		return false
 	}
 
@@ -261,9 +260,18 @@ func (l *peerLink) update(m Member) {
 		}
 	}
 
-	if m.Alive {
-		_, _, _ = l.connOrDial()
+	if !m.Alive {
+		// The peer may return hours later, and would then take the time in an old health report for the current one.
+		l.discardQueued()
+		return
 	}
+	_, _, _ = l.connOrDial()
+}
+
+// discardQueued drops and counts the frames that wait for a connection. The caller holds l.mu.
+func (l *peerLink) discardQueued() {
+	l.c.counters.sendsDropped.Add(uint64(len(l.queued)))
+	l.queued = nil
 }
 
 // drop closes the connections and cancels any dial in progress. The caller holds l.mu.
