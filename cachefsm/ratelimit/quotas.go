@@ -112,8 +112,9 @@ func (s *state) grant(d *decoder, serial uint64) op.Code {
 		// An empty debit starts the period, so that an op that still carries the old one cannot spend the grant there.
 		acct.entries, _ = acct.entries.debit(Rate{Kind: quota}, 0, s.at, c.cal)
 
-		end := c.cal.end(quota)
-		empty := entry{series: newSeries(quota.grant(), end), expires: s.at + c.cal.until(end) + quotaGrace(quota)}
+		// The grant ends with the count that it raises, even if this op carries an earlier period.
+		count := acct.entries[acct.findKind(quota)]
+		empty := entry{series: newSeries(quota.grant(), count.series.param()), expires: count.expires - retention(quota)}
 		acct.entries = append(acct.entries, empty)
 	}
 	acct.entries[acct.findKind(quota.grant())].add(n)

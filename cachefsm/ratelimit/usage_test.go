@@ -223,6 +223,19 @@ func TestGrantRaisesOnlyItsOwnPeriodForLateDebits(t *testing.T) {
 				g.want(g.check(1, 4, quota), true, 0)
 				g.wantUsage(1, kind, usedBefore, 15)
 			})
+
+			t.Run(fmt.Sprintf("late grant in the new %s, %d used", name, usedBefore), func(t *testing.T) {
+				g := start(t)
+				g.passToEndOf(kind)
+				g.want(g.check(1, 10, quota), true, 0)
+				g.must(g.Grant(t.Context(), late(g, 1), kind, 5))
+
+				g.want(late(g, 2), true, 3)
+				g.want(g.check(1, 3, quota), true, 0)
+
+				g.passToEndOf(kind)
+				g.want(g.check(1, 1, quota), true, 9)
+			})
 		}
 	}
 }
