@@ -52,8 +52,8 @@ type granter struct {
 	observedAt         clock.Reading // time of the latest observation
 	candidate          string        // the best member, if its votes reach the quorum
 	candidateSince     clock.Reading
-	belowQuorum        bool // no eligible member has enough votes, and this node has a control leader
-	belowQuorumSince   clock.Reading
+	belowQuorum        bool          // no eligible member has enough votes, and this node has a control leader
+	belowQuorumFor     time.Duration // how long belowQuorum has held in total since there were enough votes
 	best               string
 	votes              int
 	members            []Member
@@ -90,7 +90,7 @@ func newGranter(r grantPolicy) *granter {
 
 // maxObservationGap is the longest time between two observations after which the granter still assumes that members
 // stayed eligible. After a longer pause of the process the preempt delay restarts for all members, including this node.
-// So does the wait for missing votes.
+// The pause does not count toward the wait for missing votes.
 const maxObservationGap = time.Second
 
 // observe updates the granter with the replicated lease state and the current members. The Vote field of member self is
@@ -102,7 +102,8 @@ func (g *granter) observe(now clock.Reading, s lord.State, members []Member, sel
 		g.startedAt = now
 	case now.MaxSince(g.observedAt) > maxObservationGap:
 		clear(g.eligibleSince)
-		g.belowQuorum = false
+	case g.belowQuorum && !g.leaderless:
+		g.belowQuorumFor += now.MinSince(g.observedAt)
 	}
 
 	g.observedAt = now
@@ -196,13 +197,11 @@ func (g *granter) trackQuorum(now clock.Reading) {
 	}
 
 	// A node without a control leader may be cut off from members that still vote for the lord. That time must not
-	// count if it returns and becomes the proposer.
-	switch {
-	case enough, g.leaderless:
-		g.belowQuorum = false
-	case !g.belowQuorum:
-		g.belowQuorum = true
-		g.belowQuorumSince = now
+	// count if it returns and becomes the proposer. The earlier time is kept, or repeated elections would prolong the
+	// wait forever.
+	g.belowQuorum = !enough && !g.leaderless
+	if enough {
+		g.belowQuorumFor = 0
 	}
 }
 
@@ -298,7 +297,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 		return proposal{}, false // the holder sends no announcements but still renews; only expiry replaces it
 	}
 	switch {
-	case g.belowQuorum && now.MinSince(g.belowQuorumSince) > s.Timing.Lease:
+	case g.belowQuorumFor > s.Timing.Lease:
 		return handover("", history.TooFewVotes)
 	case holder.Draining && holder.FinishesJobs:
 		return handoverAfterJobs(history.Drained)

@@ -182,7 +182,7 @@ func TestGranterDecisions(t *testing.T) {
 }
 
 // A granter receives no votes while it is cut off or paused, so that time says nothing about the lord's support.
-func TestWaitForVotesRestartsAfterAbsence(t *testing.T) {
+func TestWaitForVotesExcludesAbsence(t *testing.T) {
 	for _, absence := range []string{"cut off", "paused"} {
 		t.Run(absence, func(t *testing.T) {
 			policy := testPolicy()

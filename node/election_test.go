@@ -67,6 +67,29 @@ func TestReturningControlLeaderKeepsLordWhileVotesAreSplit(t *testing.T) {
 	})
 }
 
+func TestLordWithTooFewVotesGivesUpDespiteRepeatedRaftElections(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, func(b *simMachine) { b.cfg.Legions[0].Quorum = 3 })
+		w.wantLord(10*time.Second, all[2])
+		w.makeLeader("control", all[1])
+		w.net.Isolate(all[0].name)
+
+		// Each cut causes an election, but is too short to end the lease.
+		for range 3 {
+			time.Sleep(2 * time.Second)
+			w.net.Cut(all[1].name, all[2].name)
+			time.Sleep(time.Second)
+			w.net.Heal()
+			w.net.Isolate(all[0].name)
+			time.Sleep(1500 * time.Millisecond)
+		}
+
+		if len(w.lords()) > 0 {
+			w.t.Error("the lord still holds the lease with 2 of 3 required votes")
+		}
+	})
+}
+
 func TestStepDownWorksFromAnyNodeAndHoldsUntilClear(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3)
