@@ -322,6 +322,14 @@ func (s *state) reset(d *decoder, serial uint64) op.Code {
 	}
 	t.resetIn = t.resetIn.with(dropped)
 
+	// An empty count keeps the key in the period of its grant.
+	for _, e := range dropped {
+		if kept.granted(e.series.kind(), cal) > 0 {
+			e.value = 0
+			kept = append(kept, e)
+		}
+	}
+
 	// The new record has a new generation, so that the refund of a forgotten request cannot reach it.
 	t.remove(pos)
 	if len(kept) > 0 {

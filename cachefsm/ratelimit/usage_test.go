@@ -240,6 +240,46 @@ func TestGrantRaisesOnlyItsOwnPeriodForLateDebits(t *testing.T) {
 	}
 }
 
+func TestGrantIsSpentOnceAfterReset(t *testing.T) {
+	quota := Rate{Kind: Day, N: 10}
+	// spend debits until the key is refused, from a node whose clock is off by skew, and returns the admitted number.
+	spend := func(g *testGroup, skew time.Duration) (admitted int) {
+		c := g.check(1, 1, quota)
+		c.Now = c.Now.Add(skew)
+		for g.debit(c).Allowed {
+			admitted++
+		}
+		return admitted
+	}
+
+	for name, prepare := range map[string]func(*testGroup){
+		"period has just started": func(g *testGroup) { g.passToEndOf(Day) },
+		"time zone has changed":   func(g *testGroup) { g.wall = g.wall.In(time.FixedZone("east", 3600)) },
+		"clock was ahead":         func(g *testGroup) { spend(g, 72*time.Hour) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newTestGroup(t)
+			spend(g, 0)
+			prepare(g)
+			g.must(g.Grant(t.Context(), g.check(1, 1, quota), Day, 5))
+			_, err := g.Reset(t.Context(), "api", testKey(1), g.wall)
+			g.must(err)
+
+			if n := spend(g, -time.Second) + spend(g, 0); n != 15 {
+				t.Errorf("admitted %d after the reset, want 15", n)
+			}
+
+			g.passToEndOf(Day)
+			n := spend(g, 0)
+			g.pass(quotaGrace(Day) + time.Hour) // a count from another calendar has ended by now
+			n += spend(g, 0)
+			if n != 10 {
+				t.Errorf("admitted %d on the next day, want 10", n)
+			}
+		})
+	}
+}
+
 func TestUsageListsEachKeyOnceWhileTheTableGrowsAndShrinks(t *testing.T) {
 	g, rng := newTestGroup(t), rand.New(rand.NewPCG(1, 1))
 	g.maxKeys = 1_000_000
