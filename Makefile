@@ -88,6 +88,7 @@ test-simulation: ## simulations of many virtual minutes, and the randomized test
 	$(GO) test -count=1 -tags simulation -run 'TestFlappingLink' ./node -flap=10m
 	$(GO) test -count=1 -tags simulation -run 'TestSingleFault' ./node -fault.seeds=3
 	$(GO) test -count=1 -run 'NeverRefused' ./node -refusal.seeds=30
+	$(GO) test -count=1 -run 'OneOfTwoClusters' ./node -clusters.seeds=120
 	$(GO) test -count=1 -run 'UnderChaos' ./cachefsm -chaos.seeds=100
 	$(GO) test -count=1 -run RandomDamage ./cachefsm/internal/store -damage.seeds=2000
 

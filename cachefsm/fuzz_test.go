@@ -74,9 +74,10 @@ func FuzzHandle(f *testing.F) {
 // Replies may come from other versions. Any reply that decodes must survive a round trip.
 func FuzzTermReply(f *testing.F) {
 	write := func(a termReply) []byte {
-		return op.AppendUvarint(op.AppendUvarint(op.AppendUvarint([]byte{op.Version}, a.term), a.applied), a.last)
+		b := op.AppendUvarint(op.AppendUvarint(op.AppendUvarint([]byte{op.Version}, a.term), a.applied), a.last)
+		return op.AppendBytes(b, a.owner)
 	}
-	f.Add(write(termReply{3, 1 << 40, 7}))
+	f.Add(write(termReply{3, 1 << 40, 7, "cluster"}))
 	f.Add([]byte{op.Version, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0})
 
 	f.Fuzz(func(t *testing.T, b []byte) {

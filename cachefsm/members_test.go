@@ -526,3 +526,56 @@ func TestLeaderWithStaleGossipDoesNotPromoteLeavingNode(t *testing.T) {
 		r.wantMembers([]string{"n1", "n2", "n3"}, nil)
 	})
 }
+
+// startThreeHosts starts a group of the voters n1 to n3, which have the names host1 to host3.
+func startThreeHosts(t *testing.T, configure func(*Options)) (*testCluster, *fakePeerSource) {
+	peers := newFakePeerSource()
+	for i := 1; i <= 3; i++ {
+		peers.set(Peer{ID: fmt.Sprint("n", i), Name: fmt.Sprint("host", i), Alive: true})
+	}
+	return startCluster(t, 3, func(o *Options) {
+		o.Peers = peers
+		configure(o)
+	}), peers
+}
+
+func TestLogOfOtherClusterNeverCountsAsCaughtUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, peers := startThreeHosts(t, func(o *Options) {
+			if o.ID > "n3" {
+				o.LogOwner = func() string { return "other" }
+			}
+		})
+		r.kill("n3")
+		peers.set(Peer{ID: "n3", Name: "host3"})
+
+		r.start("n4")
+		peers.set(Peer{ID: "n4", Name: "host4", Alive: true})
+		r.start("n5")
+		peers.set(Peer{ID: "n5", Name: "host3", Alive: true})
+		time.Sleep(15 * time.Second)
+		r.wantMembers([]string{"n1", "n2", "n3"}, []string{"n4", "n5"})
+	})
+}
+
+func TestSuspendedAdditionsAllowOnlyRemovals(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var suspended atomic.Bool
+		r, peers := startThreeHosts(t, func(o *Options) { o.AdditionsSuspended = suspended.Load })
+		voters := []string{"n1", "n2", "n3"}
+		peers.set(Peer{ID: "n4", Name: "host4", Alive: true})
+		peers.set(Peer{ID: "n5", Name: "host5", Alive: true})
+		r.wantMembers(voters, []string{"n4", "n5"})
+
+		suspended.Store(true)
+		time.Sleep(5 * time.Second)
+		r.start("n4")
+		peers.set(Peer{ID: "n5", Name: "host5", Leaving: true})
+		peers.set(Peer{ID: "n6", Name: "host6", Alive: true})
+		time.Sleep(15 * time.Second)
+		r.wantMembers(voters, []string{"n4"})
+
+		suspended.Store(false)
+		r.wantMembers(append(voters, "n4"), []string{"n6"})
+	})
+}

@@ -83,9 +83,12 @@ func (g *Group) isStandaloneLeader() bool {
 	return false
 }
 
-// termReply is the reply to a term query: the node's current term, last applied index and last log index. On the wire a
-// version byte precedes them. The query is the version byte alone.
-type termReply struct{ term, applied, last uint64 }
+// termReply is the reply to a term query: the node's current term, last applied index, last log index and
+// Options.LogOwner. On the wire a version byte precedes them. The query is the version byte alone.
+type termReply struct {
+	term, applied, last uint64
+	owner               string
+}
 
 func (g *Group) queryTerm(ctx context.Context, id string) (termReply, error) {
 	b, err := g.o.RPC.Call(ctx, id, g.o.Kinds.Term, []byte{op.Version})
@@ -98,7 +101,7 @@ func (g *Group) queryTerm(ctx context.Context, id string) (termReply, error) {
 func parseTermReply(b []byte) (termReply, error) {
 	r := op.NewReader(b)
 	v := r.Byte()
-	reply := termReply{r.Uvarint(), r.Uvarint(), r.Uvarint()}
+	reply := termReply{r.Uvarint(), r.Uvarint(), r.Uvarint(), string(r.Bytes())}
 	if v != op.Version || !r.Done() {
 		return termReply{}, errors.New("malformed term reply")
 	}
@@ -132,5 +135,6 @@ func (g *Group) HandleTerm(ctx context.Context, from string, payload []byte) ([]
 	}
 	b := op.AppendUvarint([]byte{op.Version}, g.raft.CurrentTerm())
 	b = op.AppendUvarint(b, g.raft.AppliedIndex())
-	return op.AppendUvarint(b, g.raft.LastIndex()), nil
+	b = op.AppendUvarint(b, g.raft.LastIndex())
+	return op.AppendBytes(b, g.o.LogOwner()), nil // read last, because the owner is fixed only once there are entries
 }

@@ -53,8 +53,12 @@ func (g *Group) mayBeReplaced(ctx context.Context, p Peer) bool {
 
 	ctx, cancel := context.WithTimeout(ctx, 4*g.o.Timeout)
 	defer cancel()
-	if r, err := g.queryTerm(ctx, p.ID); err != nil || r.last == 0 {
+	r, err := g.queryTerm(ctx, p.ID)
+	if err != nil || r.last == 0 {
 		return err != nil
+	}
+	if r.owner != g.o.LogOwner() { // it has just joined another cluster, whose log would make it appear replaced
+		return true
 	}
 
 	// The refusal is permanent, so it must rest on a committed configuration of the current leader.

@@ -24,7 +24,7 @@ func TestSettingsOfArbiterClientDoNotApplyToLegion(t *testing.T) {
 
 		w.add(1, asArbiterClient)
 		for i := 2; i <= 4; i++ {
-			w.add(i, func(b *simMachine) { b.cfg.Legions = nil })
+			w.add(i, withoutLegions, joins("10.0.0.2", "10.0.0.3", "10.0.0.4"))
 		}
 		first, better := w.add(5, candidate), w.add(6, candidate)
 		for _, b := range w.all()[:5] {

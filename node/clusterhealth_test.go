@@ -253,3 +253,12 @@ func TestLeaseThatItsHolderHasLostIsNotReportedAsLord(t *testing.T) {
 		w.wantLord(10*time.Second, all[2])
 	})
 }
+
+// problemOfKind returns the first health problem of a kind that m reports, or the zero Problem.
+func (m *simMachine) problemOfKind(kind string) api.Problem {
+	all := m.running().clusterHealth.Current().Problems
+	if i := slices.IndexFunc(all, func(p api.Problem) bool { return p.Kind == kind }); i >= 0 {
+		return all[i]
+	}
+	return api.Problem{}
+}

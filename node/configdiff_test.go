@@ -50,7 +50,8 @@ func TestFewerVotersThanExpectedIsNotice(t *testing.T) {
 			b.start()
 			w.awaitHealthy(1)
 		}
-		w.awaitNotices(api.Notice{Kind: "too-few-voters", Message: "cluster-expect is 4, but the number of voters is 3; add the missing nodes, or lower it on all nodes"})
+		w.awaitNotices(api.Notice{Kind: "too-few-voters", Message: "cluster-expect is 4, but the number of voters is 3; add the missing nodes, or lower it on all nodes; " +
+			"if they are running, they may be separate clusters that run the same singletons: check that the cluster port is open between them"})
 		w.add(4).start()
 		w.awaitNotices()
 	})

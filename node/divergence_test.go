@@ -9,19 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/legion/lock"
 )
-
-// problemOfKind returns the first health problem of a kind that m reports, or the zero Problem.
-func (m *simMachine) problemOfKind(kind string) api.Problem {
-	all := m.running().clusterHealth.Current().Problems
-	if i := slices.IndexFunc(all, func(p api.Problem) bool { return p.Kind == kind }); i >= 0 {
-		return all[i]
-	}
-	return api.Problem{}
-}
 
 // diverge gives n1 and n2 different entries with equal indexes and terms, in both groups, which raft cannot tell apart.
 // n3 takes part in both histories, because its disk is rolled back in between. It has exited when diverge returns.
@@ -65,13 +55,6 @@ func (c *simCluster) diverge(n1, n2, n3 *simMachine) {
 	c.eventually(time.Minute, "the new log is longer", func() bool { return n2.running().control.LastApplied() > control+5 })
 	n1.start()
 	n3.wantRebuildExit(5 * time.Second)
-}
-
-// forgetEpochs exempts the workloads that have exited from the check that epochs increase.
-func (c *simCluster) forgetEpochs() {
-	c.workloads.mu.Lock()
-	defer c.workloads.mu.Unlock()
-	c.workloads.spans = nil
 }
 
 func TestNoLeaseIsGrantedUntilMajorityAgreesAfterRollback(t *testing.T) {

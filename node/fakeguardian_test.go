@@ -362,3 +362,10 @@ func sendTicket(ctx context.Context, from *memnet.Host, addr string, ticket []by
 	_, err = io.ReadFull(conn, resp[:])
 	return resp[2], err
 }
+
+// forgetEpochs exempts the workloads that have exited from the check that epochs increase.
+func (c *simCluster) forgetEpochs() {
+	c.workloads.mu.Lock()
+	defer c.workloads.mu.Unlock()
+	c.workloads.spans = nil
+}

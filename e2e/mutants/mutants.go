@@ -18,6 +18,8 @@ func mutants() []mutant {
 		guardianMutants(),
 		raftMutants(),
 		clusterMutants(),
+		yieldingMutants(),
+		clusterIDMutants(),
 		requestMutants(),
 		authMutants(),
 		gatewayMutants(),

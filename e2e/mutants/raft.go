@@ -313,7 +313,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"a node that has seen a cluster bootstraps another",
-			one("node/internal/bootstrap/bootstrap.go", "(b.Cluster == nil || b.seen.Load() == nil)", "true"),
+			one("node/internal/bootstrap/bootstrap.go", "(b.Cluster == nil || !b.seen.Load())", "true"),
 			nodeTest("TestPartlyJoinedNodePreventsBootstrap"),
 		},
 		{

@@ -23,7 +23,9 @@ type trackedConn struct {
 	mu         sync.Mutex
 	streamTo   string // the peer's ID if this node dialed the connection as a stream
 	lastRead   time.Time
-	unanswered int // bytes written since lastRead
+	unanswered int    // bytes written since lastRead
+	cluster    string // the cluster ID in the hello of an incoming connection
+	onClose    func() // may be nil
 }
 
 // add tracks c and makes its next read return first. If the set is closed, it closes c and returns nil.
@@ -65,6 +67,37 @@ func (s *connSet) closeSilentStreams(peer string, since time.Time) {
 			c.Conn.Close()
 		}
 	}
+}
+
+// closeForeign closes the incoming connections of all clusters except ours.
+func (s *connSet) closeForeign(ours string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.conns {
+		if c.isForeign(ours) {
+			delete(s.conns, c)
+			c.Conn.Close()
+		}
+	}
+}
+
+func (c *trackedConn) setCluster(id string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.cluster = id
+}
+
+func (c *trackedConn) isForeign(ours string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return differentClusters(ours, c.cluster)
+}
+
+// setOnClose makes the next call of Close call f.
+func (c *trackedConn) setOnClose(f func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.onClose = f
 }
 
 func (c *trackedConn) Read(b []byte) (int, error) {
@@ -114,6 +147,14 @@ func (c *trackedConn) Close() error {
 	c.set.mu.Lock()
 	delete(c.set.conns, c)
 	c.set.mu.Unlock()
+
+	c.mu.Lock()
+	onClose := c.onClose
+	c.onClose = nil
+	c.mu.Unlock()
+	if onClose != nil {
+		onClose()
+	}
 	return c.Conn.Close()
 }
 

@@ -38,6 +38,26 @@ func (c *Cluster) Streams(kind byte) *StreamLayer {
 	return s
 }
 
+// StreamFilter decides whether to accept a stream from the node with the ID peer. clusterID is empty if that node has
+// none. If closed is not nil, it is called once when the user of the stream closes it. It is called concurrently.
+type StreamFilter func(peer, clusterID string) (closed func(), ok bool)
+
+// SetStreamFilter sets the filter for the incoming connections of every StreamLayer. It must be called before Run.
+func (c *Cluster) SetStreamFilter(f StreamFilter) { c.streamFilter = f }
+
+// filterStream reports whether a connection passes the StreamFilter, or is not subject to it.
+func (c *Cluster) filterStream(p *peerConn, h helloMessage) bool {
+	if c.streamFilter == nil || h.kind == kindMemberlist || h.kind == kindFrames {
+		return true
+	}
+
+	closed, ok := c.streamFilter(p.id, h.cluster)
+	if closed != nil {
+		p.NetConn().(*trackedConn).setOnClose(closed)
+	}
+	return ok
+}
+
 // enqueue queues an incoming connection for Accept.
 func (s *StreamLayer) enqueue(p *peerConn) {
 	select {

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 	"unicode"
@@ -46,7 +47,12 @@ type Bootstrapper struct {
 	// Names returns the sorted names of the nodes with the given IDs.
 	Names func(ids []string) []string
 
-	seen atomic.Pointer[string] // ID of the last cluster that the node saw before it joined one; see seenFile
+	seen    atomic.Bool  // the node has seen a cluster; see seenFile
+	streams atomic.Int64 // open raft streams of the chosen cluster
+
+	mu        sync.Mutex
+	chosen    string // the cluster whose raft streams the node accepts until it has a cluster ID, or ""
+	choiceErr error  // the choice could not be saved
 }
 
 // Run bootstraps a new cluster once enough new nodes see each other, or waits until an existing cluster adds this node.
@@ -110,11 +116,12 @@ func (w *waitLogger) update(b *Bootstrapper) {
 // step makes one attempt to bootstrap or join. It reports true once the node is in a cluster and has published that in
 // its gossip metadata.
 func (b *Bootstrapper) step(ctx context.Context) (joined bool, err error) {
-	if err := b.syncClusterID(ctx); err != nil {
+	before := b.Identity.ClusterID
+	if err := b.updateClusterID(b.committedClusterID(ctx)); err != nil {
 		return false, err
 	}
-	if err := b.noteExistingCluster(); err != nil {
-		return false, err
+	if b.Identity.ClusterID != before {
+		b.Log.Info("joined cluster", "cluster", b.Identity.ClusterID)
 	}
 
 	fresh := b.IsNew()
@@ -126,45 +133,46 @@ func (b *Bootstrapper) step(ctx context.Context) (joined bool, err error) {
 		return joined, nil
 	}
 
+	maySplit := b.Config.MaySplit() || b.awaitsJoin() // before the members are read, which a join can extend
 	self, all := b.candidates(fresh)
-	if m := b.Cluster.Self().Meta; m.NoState != fresh || m.ClusterID != b.Identity.ClusterID || m.MemberDigest != self.MemberDigest {
+	if m := b.Cluster.Self().Meta; m.NoState != fresh || m.MemberDigest != self.MemberDigest {
 		b.Cluster.SetMeta(func(m *cluster.Meta) {
 			m.NoState = fresh
-			m.ClusterID = b.Identity.ClusterID
 			m.MemberDigest = self.MemberDigest
 		})
 	}
 
-	if voters, ok := cachefsm.ShouldBootstrap(self, all, b.Config.Expect); ok && !b.Config.MaySplit() {
+	if voters, ok := cachefsm.ShouldBootstrap(self, all, b.Config.Expect); ok && !maySplit {
 		b.Log.Info("bootstrapping cluster", "voters", b.Names(voters))
 		return false, b.createCluster(voters)
 	}
 	return joined, nil
 }
 
+// awaitsJoin reports whether the node could bootstrap alone, but has not reached all of its join addresses. They may have
+// a cluster, or be about to bootstrap one.
+func (b *Bootstrapper) awaitsJoin() bool {
+	return b.Config.Expect == 1 && !b.Cluster.JoinedAll()
+}
+
 // IsNew reports whether the node may take part in a bootstrap: it has no cluster ID and no raft state in either group,
 // and it has not seen an existing cluster. It is safe for concurrent use.
 func (b *Bootstrapper) IsNew() bool {
-	return b.Identity.Cluster() == "" && b.Control.IsEmpty() && b.Cache.IsEmpty() && (b.Cluster == nil || b.seen.Load() == nil)
+	return b.Identity.Cluster() == "" && b.Control.IsEmpty() && b.Cache.IsEmpty() && (b.Cluster == nil || !b.seen.Load())
 }
 
-// syncClusterID stores the committed cluster ID in the data directory. If there is none yet and this node is the
+// committedClusterID returns the ID that the control group has committed, or "". If there is none yet and this node is the
 // leader, it proposes one.
-func (b *Bootstrapper) syncClusterID(ctx context.Context) error {
+func (b *Bootstrapper) committedClusterID(ctx context.Context) string {
 	committed := b.Control.ClusterID()
-	if _, leads := b.Control.Leading(); committed == "" && leads {
-		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-		defer cancel()
-		var err error
-		if committed, err = b.Control.ProposeClusterID(ctx, NewClusterID()); err != nil {
-			return nil // retried in the next step, or by the next leader
-		}
+	if _, leads := b.Control.Leading(); committed != "" || !leads {
+		return committed
 	}
 
-	if committed == "" || committed == b.Identity.ClusterID {
-		return nil
-	}
-	return b.join(committed)
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	committed, _ = b.Control.ProposeClusterID(ctx, NewClusterID()) // a failure is retried in the next step, or by the next leader
+	return committed
 }
 
 // WaitReason explains to the operator why the node has no cluster yet. It returns "" if the node is in a cluster or is
@@ -179,16 +187,22 @@ func (b *Bootstrapper) WaitReason() string {
 		return "this node has data of an existing cluster or has seen one, so it does not bootstrap another; " + lostClusterRemedy
 	}
 	self := cluster.Member{Name: b.Config.Node, Meta: cluster.Meta{Client: b.Config.Client, Expect: b.Config.Expect}}
-	return waitReason(b.Config, append(slices.Collect(maps.Values(others)), self))
+	return waitReason(b.Config, append(slices.Collect(maps.Values(others)), self), b.awaitsJoin())
 }
 
 const lostClusterRemedy = "start that cluster's nodes; if half or more of its voters have lost their data, use `cohort recover` on a node " +
 	"that still has its data, or `cohort restore`; to discard the cluster, stop all nodes and empty their data directories"
 
 // waitReason puts the decision of cachefsm.ShouldBootstrap into words. alive includes this node.
-func waitReason(cfg cluster.Config, alive []cluster.Member) string {
+func waitReason(cfg cluster.Config, alive []cluster.Member, awaitsJoin bool) string {
 	slices.SortFunc(alive, func(a, b cluster.Member) int { return strings.Compare(a.Name, b.Name) })
 	if i := slices.IndexFunc(alive, func(m cluster.Member) bool { return m.Meta.ClusterID != "" }); i >= 0 {
+		for _, m := range alive {
+			if m.Meta.ClusterID != "" && m.Meta.ClusterID != alive[i].Meta.ClusterID {
+				return fmt.Sprintf("%s and %s belong to different clusters, and neither has added this node; run `cohort status` on them",
+					alive[i].Name, m.Name)
+			}
+		}
 		return fmt.Sprintf("%s belongs to a cluster that has not added this node yet; "+
 			"if half or more of its voters have lost their data, it never will: use `cohort recover` on a node that still has its data",
 			alive[i].Name)
@@ -210,10 +224,14 @@ func waitReason(cfg cluster.Config, alive []cluster.Member) string {
 
 	switch {
 	case cfg.MaySplit():
-		return fmt.Sprintf("cluster-expect is %d but cluster-join has %d addresses; set cluster-expect to the number of nodes",
+		return fmt.Sprintf("cluster-expect is %d but cluster-join has %d addresses; set cluster-expect to the number of nodes, "+
+			"or list each node once",
 			cfg.Expect, len(cfg.Join))
 	case cfg.Client || cfg.Expect == 0:
 		return "this node does not bootstrap; waiting to join an existing cluster"
+	case awaitsJoin && len(cfg.Join) > 0:
+		return fmt.Sprintf("waiting to join %s (cluster-join), which may have a cluster already; start it or open its cluster port; "+
+			"to bootstrap alone, remove cluster-join", cfg.Join[0])
 	case len(present) < cfg.Expect:
 		return fmt.Sprintf("waiting for %d nodes (cluster-expect); found: %s", cfg.Expect, strings.Join(present, " "))
 	}
@@ -272,7 +290,9 @@ func (b *Bootstrapper) Notices() []api.Notice {
 		return nil
 	}
 	return []api.Notice{{Kind: "too-few-voters", Message: fmt.Sprintf(
-		"cluster-expect is %d, but the number of voters is %d; add the missing nodes, or lower it on all nodes", b.Config.Expect, len(voters))}}
+		"cluster-expect is %d, but the number of voters is %d; add the missing nodes, or lower it on all nodes; "+
+			"if they are running, they may be separate clusters that run the same singletons: check that the cluster port is open between them",
+		b.Config.Expect, len(voters))}}
 }
 
 // candidates converts the live members to the input of cachefsm.ShouldBootstrap. fresh is the result of IsNew.
@@ -330,7 +350,7 @@ func (b *Bootstrapper) resumeInterrupted() error {
 	if err != nil {
 		return err
 	}
-	if b.Identity.ClusterID == "" && !b.Control.HasState() && (b.seen.Load() != nil || b.othersHaveCluster()) {
+	if b.Identity.ClusterID == "" && !b.Control.HasState() && (b.seen.Load() || b.othersHaveCluster()) {
 		return os.Remove(path)
 	}
 

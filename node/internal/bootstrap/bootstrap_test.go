@@ -17,7 +17,7 @@ func TestWaitReasonExplainsMissingCluster(t *testing.T) {
 		alive []cluster.Member
 		want  string
 	}{
-		"expect below join list": {cluster.Config{Expect: 1, Join: []string{"n1:7400", "n2:7400"}}, []cluster.Member{of("n1", cluster.Meta{Expect: 1})}, "cluster-expect is 1 but cluster-join has 2 addresses; set cluster-expect to the number of nodes"},
+		"expect below join list": {cluster.Config{Expect: 1, Join: []string{"n1:7400", "n2:7400"}}, []cluster.Member{of("n1", cluster.Meta{Expect: 1})}, "cluster-expect is 1 but cluster-join has 2 addresses; set cluster-expect to the number of nodes, or list each node once"},
 		"too few":                {cluster.Config{Expect: 3}, []cluster.Member{n2, n1}, "waiting for 3 nodes (cluster-expect); found: n1 n2"},
 		"clients do not count": {
 			cluster.Config{Expect: 3},
@@ -34,7 +34,7 @@ func TestWaitReasonExplainsMissingCluster(t *testing.T) {
 		"expect unset":   {cluster.Config{}, []cluster.Member{of("n1", cluster.Meta{})}, "this node does not bootstrap; waiting to join an existing cluster"},
 		"a client":       {cluster.Config{Client: true}, []cluster.Member{of("web", cluster.Meta{Client: true})}, "this node does not bootstrap; waiting to join an existing cluster"},
 	} {
-		if got := waitReason(tt.cfg, tt.alive); got != tt.want {
+		if got := waitReason(tt.cfg, tt.alive, false); got != tt.want {
 			t.Errorf("%s: waitReason = %q, want %q", name, got, tt.want)
 		}
 	}

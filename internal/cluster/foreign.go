@@ -1,0 +1,157 @@
+package cluster
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// foreignQuorumGrace is how long another cluster must answer without a quorum before its record ends. It outlasts the
+// election that follows a partition.
+const foreignQuorumGrace = 30 * time.Second
+
+// VoterStatus is a node's view of the voters of its cluster.
+type VoterStatus struct {
+	Voters    int  // configured voters, including those that are down
+	IsVoter   bool // this node is one of them
+	HasLeader bool
+}
+
+func (s VoterStatus) isSoleVoter() bool { return s.IsVoter && s.Voters == 1 }
+
+// workingVoters returns the number of voters, or 0 without a quorum. A sole voter has one even before it has elected itself.
+func (s VoterStatus) workingVoters() int {
+	if s.HasLeader || s.isSoleVoter() {
+		return s.Voters
+	}
+	return 0
+}
+
+// SetVoterStatus sets the source of VoterStatus, which must not block. It must be called before Run.
+func (c *Cluster) SetVoterStatus(status func() VoterStatus) { c.voterStatus = status }
+
+// VoterStatus returns the result of the function given to SetVoterStatus, or the zero value if there is none.
+func (c *Cluster) VoterStatus() VoterStatus {
+	if c.voterStatus == nil {
+		return VoterStatus{}
+	}
+	return c.voterStatus()
+}
+
+// ForeignRecord states that a join address belongs to another cluster with the same secret, which had a quorum.
+//
+// A record ends when the address is joined, refuses the connection, has another secret, has answered without a quorum for
+// 30 seconds, or is no longer a join address. Silence and failed lookups keep it, because the other cluster may still be running.
+type ForeignRecord struct {
+	Addr   string        `json:"address"`
+	Entry  string        `json:"join_entry"` // the entry of Config.Join that resolved to Addr
+	Voters int           `json:"voters"`     // of the other cluster, when it last had a quorum
+	Age    time.Duration `json:"age_ns"`     // time since the last answer
+}
+
+// ForeignRecords returns the current records, sorted by address.
+func (c *Cluster) ForeignRecords() []ForeignRecord { return c.foreign.list() }
+
+// ResumeForeignRecords restores the result of ForeignRecords after an in-place upgrade. It must be called before Run.
+func (c *Cluster) ResumeForeignRecords(records []ForeignRecord) {
+	for _, r := range records {
+		c.foreign.byAddr[r.Addr] = &foreignPeer{entry: r.Entry, voters: r.Voters, answered: time.Now().Add(-r.Age)}
+	}
+}
+
+// Yields reports whether a ForeignRecord shows a cluster with at least as many voters as this one. The node must then
+// start no singleton, and must not let its cluster outgrow the other one.
+func (c *Cluster) Yields() bool {
+	theirs := c.foreign.maxVoters()
+	return theirs > 0 && theirs >= c.VoterStatus().Voters
+}
+
+// AwaitsFirstRound reports whether Yields lacks the answers of the first join round after a cold start. That lasts for at
+// most 3 seconds of Run.
+func (c *Cluster) AwaitsFirstRound() bool { return !c.firstRoundOver.Load() }
+
+// foreignTable holds the state behind the ForeignRecords.
+type foreignTable struct {
+	mu      sync.Mutex
+	entries map[string]string // the entry of Config.Join for each resolved join address
+	byAddr  map[string]*foreignPeer
+}
+
+type foreignPeer struct {
+	entry         string
+	voters        int
+	answered      time.Time
+	noQuorumSince time.Time // start of an uninterrupted series of answers without a quorum, or zero
+}
+
+// setJoinAddrs ends the records of former join addresses. entries maps each join address to its entry of Config.Join, and
+// unresolved lists the entries whose lookup has failed.
+func (t *foreignTable) setJoinAddrs(entries map[string]string, unresolved []string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.entries = maps.Clone(entries)
+	for addr, p := range t.byAddr {
+		switch {
+		case entries[addr] != "":
+			p.entry = entries[addr]
+		case slices.Contains(unresolved, p.entry):
+			t.entries[addr] = p.entry
+		default:
+			delete(t.byAddr, addr)
+		}
+	}
+}
+
+// record applies the result of an attempt to join addr. It ignores any address that is not a join address.
+func (t *foreignTable) record(addr string, err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	entry := t.entries[addr]
+	if entry == "" {
+		return
+	}
+
+	p := t.byAddr[addr]
+	answer, isForeign := errors.AsType[*ForeignClusterError](err)
+	switch {
+	case isForeign && answer.Voters > 0:
+		t.byAddr[addr] = &foreignPeer{entry: entry, voters: answer.Voters, answered: time.Now()}
+	case p == nil:
+	case isForeign:
+		p.answered = time.Now()
+		if p.noQuorumSince.IsZero() {
+			p.noQuorumSince = p.answered
+		}
+		if time.Since(p.noQuorumSince) >= foreignQuorumGrace {
+			delete(t.byAddr, addr)
+		}
+	case err == nil, errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, ErrSecretMismatch):
+		delete(t.byAddr, addr)
+	default:
+		p.noQuorumSince = time.Time{}
+	}
+}
+
+func (t *foreignTable) list() (records []ForeignRecord) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for addr, p := range t.byAddr {
+		records = append(records, ForeignRecord{Addr: addr, Entry: p.entry, Voters: p.voters, Age: time.Since(p.answered)})
+	}
+	slices.SortFunc(records, func(a, b ForeignRecord) int { return strings.Compare(a.Addr, b.Addr) })
+	return records
+}
+
+// maxVoters returns the number of voters of the largest recorded cluster, or 0 if there is no record.
+func (t *foreignTable) maxVoters() (voters int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, p := range t.byAddr {
+		voters = max(voters, p.voters)
+	}
+	return voters
+}

@@ -1,0 +1,46 @@
+package node
+
+import (
+	"slices"
+
+	"github.com/cohortd/cohort/internal/cluster"
+)
+
+// voterStatus describes the control group to the cluster port, which compares it with other clusters.
+func (n *Node) voterStatus() cluster.VoterStatus {
+	voters, _ := n.control.Members()
+	return cluster.VoterStatus{Voters: len(voters), IsVoter: slices.Contains(voters, n.id.ID), HasLeader: n.control.Leader() != ""}
+}
+
+// yieldReason returns why this node must assume that another cluster runs its singletons, or "".
+func (n *Node) yieldReason() string {
+	if n.cluster == nil {
+		return ""
+	}
+
+	// Read this first: the round may record an answer and end between the two calls.
+	waiting := n.cluster.AwaitsFirstRound()
+	switch {
+	case n.cluster.Yields():
+		return "no lease is granted beside another cluster; see the problem foreign-cluster"
+	case waiting:
+		return "this node has just started, and waits for its join addresses to answer"
+	}
+	return ""
+}
+
+// suspensionReason returns why this node must propose no new lease or lock, or "" if it may.
+func (n *Node) suspensionReason() string {
+	if n.control.UnresolvedRollback() != nil {
+		return "no lease is granted after a disk rollback; see the problem rollback-unresolved"
+	}
+	return n.yieldReason()
+}
+
+func (n *Node) grantsSuspended() bool { return n.suspensionReason() != "" }
+
+// additionsSuspended reports whether this node must not add or promote a member. A founder waits for the cluster ID,
+// without which the new member could not tell its streams from those of another cluster.
+func (n *Node) additionsSuspended() bool {
+	return n.cluster.Self().Meta.ClusterID == "" || n.yieldReason() != ""
+}

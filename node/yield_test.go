@@ -1,0 +1,392 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/legion/lock"
+	"github.com/cohortd/cohort/node/backup"
+)
+
+// joins sets cluster-join to the given hosts, or to nothing.
+func joins(hosts ...string) machineOption {
+	return func(b *simMachine) {
+		b.cfg.Cluster.Join = []string{}
+		for _, host := range hosts {
+			b.cfg.Cluster.Join = append(b.cfg.Cluster.Join, host+":7400")
+		}
+	}
+}
+
+var joinsFirstThree = joins("10.0.0.1", "10.0.0.2", "10.0.0.3")
+
+// resolveTo makes every name resolve to the given addresses.
+func (c *simCluster) resolveTo(ips ...string) {
+	c.net.SetDNS(func(context.Context, string) (addrs []netip.Addr, _ error) {
+		for _, ip := range ips {
+			addrs = append(addrs, netip.MustParseAddr(ip))
+		}
+		return addrs, nil
+	})
+}
+
+// restoreBackup gives a stopped machine the data directory that `cohort restore` creates.
+func (m *simMachine) restoreBackup(archive []byte) {
+	m.w.t.Helper()
+	withDisk(m)
+	if _, err := backup.Restore(bytes.NewReader(archive), m.cfg.Data, today); err != nil {
+		m.w.t.Fatal(err)
+	}
+}
+
+// addSpare returns a stopped machine with a backup of the first three, and with their configuration.
+func (c *simCluster) addSpare() *simMachine {
+	c.t.Helper()
+	spare := c.add(len(c.all())+1, defaultQuorum, joinsFirstThree)
+	spare.restoreBackup(c.backupOf(c.machine(1)))
+	return spare
+}
+
+// runEachAlone returns three stopped machines that have each been a cluster, and are now configured as one.
+func (c *simCluster) runEachAlone() []*simMachine {
+	c.t.Helper()
+	for i := range 3 {
+		b := c.add(i+1, withDisk, defaultQuorum)
+		b.standalone = true
+		b.start()
+		c.wantLord(20*time.Second, b)
+		b.stop()
+		b.standalone = false
+		c.forgetEpochs()
+	}
+	return c.all()
+}
+
+// wantForeignCluster waits until m reports foreign-cluster, with all of the texts in its cause.
+func (m *simMachine) wantForeignCluster(texts ...string) {
+	m.w.t.Helper()
+	m.w.awaitHealth(15*time.Second, []*simMachine{m}, func(h api.Health) bool {
+		for _, text := range texts {
+			if !strings.Contains(m.problemOfKind("foreign-cluster").Cause, text) {
+				return false
+			}
+		}
+		return h.State != api.Healthy && m.reportsForeignCluster()
+	})
+}
+
+// wantSingleRuns checks that the jobs have run, and only once for each scheduled time.
+func (r *jobRecorder) wantSingleRuns() {
+	r.t.Helper()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(r.runs) == 0 {
+		r.t.Error("no job has run")
+	}
+	for job, runs := range r.runs {
+		if len(runs) > 1 {
+			r.t.Errorf("%s ran on %v, want one run", job, runs)
+		}
+	}
+}
+
+// leaseWait outlasts the time in which a restored or restarted node would grant its first lease and lock.
+const leaseWait = 12 * time.Second
+
+func TestRestoredSpareStartsNothingBesideProduction(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		jobs := w.withJobs("-1 -1 -1 -1 -1 report")
+		production := w.startReady(3, withDisk, defaultQuorum)
+		epoch := production[2].epoch()
+		users := &lockUsers{w: w, name: "job"}
+		users.hold(production[0], "production", lock.Options{})
+
+		spare := w.addSpare()
+		w.net.Cut(spare.name, "n1") // delays each join round
+		spare.start()
+		spare.wantForeignCluster("10.0.0.2:7400, 10.0.0.3:7400 (answering now)", "this node yields", "limits are counted separately")
+		users.start(spare, "spare", 0, lock.Options{})
+		w.wantNoLord(leaseWait, spare)
+
+		w.net.Isolate(spare.name)
+		w.wantNoLord(15*time.Second, spare)
+		spare.wantForeignCluster("10.0.0.2:7400 (last answered ")
+		spare.upgrade(0)
+		w.wantNoLord(leaseWait, spare)
+		w.net.Heal()
+		w.wantHealthyFor(62*time.Second-w.now(), production...) // until the job is due
+
+		jobs.wantSingleRuns()
+		users.wantOrder(0, "production")
+		if !production[2].isLord() || production[2].epoch() != epoch {
+			w.t.Errorf("production lost epoch %d\n%s", epoch, w.state())
+		}
+
+		// The remedy of the troubleshooting page.
+		spare.stop()
+		spare.startEmpty()
+		w.wantLord(20*time.Second, spare)
+		w.wantCluster(spare, w.all()...)
+	})
+}
+
+func TestYieldingNodeWorksAfterRestartIfOtherMachinesAreOff(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		production := w.startReady(3, withDisk, defaultQuorum)
+		spare := w.addSpare()
+		spare.start()
+		spare.wantForeignCluster()
+		inParallel(production, (*simMachine).crash)
+		w.wantNoLord(40*time.Second, spare)
+
+		spare.stop()
+		spare.start()
+		w.wantLord(leaseWait, spare)
+		w.awaitHealthy(0)
+	})
+}
+
+func TestMachinesThatRanAloneRunOneCopy(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		jobs := w.withJobs("-1 -1 -1 -1 -1 report")
+		all := w.runEachAlone()
+		users := &lockUsers{w: w, name: "job"}
+		all[0].start()
+		w.wantLord(leaseWait, all[0])
+		users.hold(all[0], "first", lock.Options{})
+
+		// The answers take longer than an election, and one address is silent.
+		w.net.Delay(400*time.Millisecond, 0)
+		w.net.Cut("n2", "n3")
+		for _, b := range all[1:] {
+			b.start()
+		}
+		for _, b := range all[1:] {
+			b.wantForeignCluster("this node yields")
+			users.start(b, b.name, 0, lock.Options{})
+		}
+		all[0].wantForeignCluster("this node yields")
+		w.wantStableLord(leaseWait, all[0])
+
+		w.net.Delay(time.Millisecond, 0)
+		w.net.Isolate("n1")
+		w.wantStableLord(15*time.Second, all[0])
+		w.net.Heal()
+		w.wantStableLord(62*time.Second-w.now(), all[0]) // until the job is due
+		jobs.wantSingleRuns()
+		users.wantOrder(0, "first")
+	})
+}
+
+func TestEqualClustersYieldUntilOneIsKept(t *testing.T) {
+	t.Parallel()
+	for name, prepare := range map[string]func(w *simCluster) []*simMachine{
+		"each ran alone": (*simCluster).runEachAlone,
+		"restored on all": func(w *simCluster) []*simMachine {
+			all := w.startReady(3, withDisk, defaultQuorum)
+			archive := w.backupOf(all[0])
+			w.stopAll()
+			for _, b := range all {
+				b.restoreBackup(archive)
+			}
+			return all
+		},
+		"two recovered": func(w *simCluster) []*simMachine {
+			survivors := w.startReady(3, withDisk, defaultQuorum)[:2]
+			w.stopAll()
+			for _, b := range survivors {
+				_, err := backup.Recover(b.cfg.Data, today)
+				w.wantNoError(err)
+			}
+			return survivors
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				clusters := prepare(w)
+				for _, b := range clusters {
+					b.start()
+				}
+				w.wantNoLord(leaseWait, clusters...)
+				for _, b := range clusters {
+					b.wantForeignCluster("this node yields")
+				}
+
+				// The remedy of the troubleshooting page.
+				w.mustInc(clusters[0], "kept")
+				inParallel(clusters[1:], (*simMachine).stop)
+				w.wantLord(5*time.Second, clusters[0])
+				w.machine(2).startEmpty()
+				w.machine(3).startEmpty()
+				w.wantLord(20*time.Second, w.machine(3))
+				w.awaitHealthy(1)
+				if got := w.count(w.machine(3), "kept"); got != 1 {
+					w.t.Errorf("the counter holds %d, want 1", got)
+				}
+			})
+		})
+	}
+}
+
+// The first join round after an upgrade dials only the node's peers, so it shows nothing about the other cluster.
+func TestYieldingNodeWithPeerKeepsYieldingAfterUpgrade(t *testing.T) {
+	t.Parallel()
+	for name, prepare := range map[string]func(w *simCluster) *simMachine{
+		"spare": func(w *simCluster) *simMachine {
+			w.startReady(3, withDisk, defaultQuorum)
+			return w.addSpare()
+		},
+		"equal": func(w *simCluster) *simMachine {
+			all := w.runEachAlone()
+			all[0].start()
+			w.wantLord(leaseWait, all[0])
+			return all[2]
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				b := prepare(w)
+				b.start()
+				peer := w.add(len(w.all())+1, defaultQuorum, valor(1), joins(b.ip))
+				peer.start()
+				b.wantForeignCluster("this node yields")
+				w.wantNoLord(3*time.Second, b, peer)
+
+				for _, other := range w.others(b, peer) {
+					w.net.Cut(b.name, other.name)
+				}
+				b.upgrade(0)
+				w.wantNoLord(leaseWait, b, peer)
+				b.wantForeignCluster("this node yields")
+				if n := b.running(); !n.aliveMembers()[peer.id].Alive || n.control.MemberName(peer.id)+n.cache.MemberName(peer.id) != "" {
+					w.t.Errorf("want a live peer that was not added\n%s", w.state())
+				}
+			})
+		})
+	}
+}
+
+func TestRemovalOfStaleJoinAddressResumesGrants(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.runEachAlone()
+		all[1].cfg.Legions = nil
+		all[1].start()
+		all[0].start()
+		all[0].wantForeignCluster("this node yields")
+		w.wantNoLord(3*time.Second, all[0])
+
+		joins(all[0].ip)(all[0])
+		all[0].upgrade(0)
+		w.wantLord(5*time.Second, all[0])
+	})
+}
+
+func TestLargerClusterFailsOverBesideSmallerOne(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		production := w.startReady(3, withDisk, defaultQuorum, joins("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"))
+		w.addSpare().start()
+		for _, b := range production {
+			b.wantForeignCluster("10.0.0.4:7400", "does not yield")
+		}
+		production[2].kill()
+		w.wantLord(10*time.Second, production[1])
+	})
+}
+
+func TestNoticeNamesSeparateClustersBehindFirewall(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.runEachAlone()
+		for _, b := range all {
+			w.net.Isolate(b.name)
+			b.cfg.Legions = nil // or each would have a lord
+			b.start()
+		}
+
+		time.Sleep(5 * time.Second)
+		for _, b := range all {
+			if got := b.noticeOf("too-few-voters"); !strings.Contains(got, "separate clusters") || !strings.Contains(got, "cluster port") {
+				w.t.Errorf("%s: notice = %q, want the cause", b.name, got)
+			}
+		}
+	})
+}
+
+func TestRestoreBesideOldVoterWithoutQuorumElectsLord(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk, defaultQuorum)
+		archive := w.backupOf(all[0])
+		inParallel(all[:2], (*simMachine).stop)
+		time.Sleep(2 * time.Second)
+
+		all[0].restoreBackup(archive)
+		all[0].start()
+		w.wantLord(leaseWait, all[0])
+		all[2].wantForeignCluster()
+
+		// The old voter must not keep an empty node from the new cluster.
+		all[1].startEmpty()
+		w.wantLord(20*time.Second, all[1])
+		w.wantCluster(all[1], all[:2]...)
+	})
+}
+
+func TestRecoveryBesideOldGatewayBehindJoinNameElectsLord(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.resolveTo("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4")
+		voters := w.startReady(3, withDisk, defaultQuorum, joins("cohort"))
+		w.startGateways(1, withDisk)
+		inParallel(voters, (*simMachine).kill)
+		time.Sleep(2 * time.Second)
+
+		w.recoverFrom(voters[0])
+		w.wantLord(leaseWait, voters[0])
+		w.wantHealthyFor(time.Second, voters[0])
+	})
+}
+
+func TestRecoveredNodeRestartsBesideReturnedVoter(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk, defaultQuorum)
+		inParallel(all, (*simMachine).kill)
+		w.recoverFrom(all[0])
+		w.wantLord(leaseWait, all[0])
+		all[1].start()
+		all[1].wantForeignCluster()
+
+		all[0].stop()
+		all[0].start()
+		w.wantLord(leaseWait, all[0])
+	})
+}
+
+func TestGrowingReplacingAndShrinkingKeepOneCluster(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.expect = 1
+		first := w.startReady(1, withDisk, func(b *simMachine) { b.cfg.Legions[0].Quorum = 1 })[0]
+		w.expect = 3
+		for i := 2; i <= 3; i++ {
+			w.add(i, withDisk, defaultQuorum, joinsFirstThree).start()
+			w.wantLord(20*time.Second, w.machine(i))
+		}
+		first.cfg.Cluster.Expect = 3
+		defaultQuorum(first)
+		first.upgrade(0)
+		w.awaitHealthy(1)
+
+		w.machine(3).stop()
+		w.machine(3).startEmpty()
+		w.wantLord(20*time.Second, w.machine(3))
+		w.awaitHealthy(1)
+
+		for i := 3; i > 1; i-- {
+			w.wantNoError(w.machine(i).tryLeave())
+			w.wantLord(10*time.Second, w.machine(i-1))
+			w.awaitHealthy(0)
+		}
+	})
+}
