@@ -271,6 +271,27 @@ func TestYieldingNodeWithPeerKeepsYieldingAfterUpgrade(t *testing.T) {
 	}
 }
 
+// A peer that answers at once makes the node ready before the other cluster has answered.
+func TestGrantsAndAdditionsWaitForFirstJoinRound(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.runEachAlone()
+		all[0].start()
+		w.wantLord(leaseWait, all[0])
+		peer, b := all[1], all[2]
+		w.net.Cut(peer.name, "n1")
+		peer.startEmpty()
+
+		w.net.Cut(b.name, "n1")
+		b.start()
+		w.wantNoLord(2900*time.Millisecond, b, peer)
+		if n := b.running(); !n.up.Load() || n.control.MemberName(peer.id) != "" {
+			w.t.Errorf("want a started node that has added no member\n%s", w.state())
+		}
+		w.net.Heal()
+		w.wantNoLord(3*time.Second, b, peer)
+	})
+}
+
 func TestRemovalOfStaleJoinAddressResumesGrants(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.runEachAlone()

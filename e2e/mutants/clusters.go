@@ -22,7 +22,7 @@ func yieldingMutants() []mutant {
 		{
 			"yielding: grants do not wait for the first join round",
 			one("node/yield.go", "case waiting:", "case waiting && false:"),
-			nodeTest("TestMachinesThatRanAloneRunOneCopy"),
+			nodeTest("TestGrantsAndAdditionsWaitForFirstJoinRound"),
 		},
 		{
 			"yielding: silence ends a record",
