@@ -217,3 +217,26 @@ func TestAddressChangeIsDetected(t *testing.T) {
 		}
 	})
 }
+
+func TestConfigMaySplitWhenExpectIsAtMostHalfOfJoin(t *testing.T) {
+	for _, tt := range []struct {
+		expect, addresses int
+		client, want      bool
+	}{
+		{expect: 0, addresses: 3},
+		{expect: 1, addresses: 0},
+		{expect: 1, addresses: 1},
+		{expect: 1, addresses: 2, want: true},
+		{expect: 2, addresses: 3},
+		{expect: 2, addresses: 4, want: true},
+		{expect: 3, addresses: 5},
+		{expect: 3, addresses: 6, want: true},
+		{expect: 3, addresses: 7, want: true},
+		{expect: 3, addresses: 6, client: true},
+	} {
+		c := Config{Expect: tt.expect, Join: make([]string, tt.addresses), Client: tt.client}
+		if got := c.MaySplit(); got != tt.want {
+			t.Errorf("%+v: MaySplit() = %t", tt, got)
+		}
+	}
+}

@@ -30,8 +30,9 @@ func (p *clusterParser) options() []option {
 			set:         setAddress(&c.Cluster.Advertise, false),
 		},
 		{
-			name:  "cluster-join",
-			help:  "HOST:PORT,...: addresses of other nodes to contact; every node can use the same list",
+			name: "cluster-join",
+			help: "HOST:PORT,...: addresses of other nodes to contact; every node can use the same list. " +
+				"List each node once. Requires cluster",
 			group: groupCluster,
 			kind:  kindAddressList,
 			set:   p.setJoin,
@@ -39,7 +40,9 @@ func (p *clusterParser) options() []option {
 		{
 			name: "cluster-expect",
 			help: "N: total number of nodes, without clients. A new cluster bootstraps when this many have found each other, " +
-				"and a legion needs a majority of them by default",
+				"and a legion needs a majority of them by default. " +
+				"A node does not bootstrap if cluster-join has at least twice this many addresses. " +
+				"With 1, it does not bootstrap while it fails to join another node in cluster-join",
 			group: groupCluster,
 			set:   setInt(&c.Cluster.Expect, 1, 1000),
 		},
@@ -170,7 +173,11 @@ func (p *clusterParser) readSecretFile(e entry, secret *string) error {
 
 var errSecretFile = errors.New("must contain exactly one line, the secret")
 
-// checkConsistency adds notices for combinations of cluster options that are ineffective or risky.
+var errJoinWithoutCluster = errors.New("cluster-join: requires cluster = IP:PORT, or each machine would form its own cluster; " +
+	"add cluster = :7400 (:7402 for a gateway node), or remove cluster-join")
+
+// checkConsistency reports combinations of cluster options that are invalid, ineffective or risky. It runs after all
+// files and arguments have been applied.
 func (p *clusterParser) checkConsistency() {
 	c := p.config.Cluster
 	if _, bad := p.seen["cluster"]; bad && c.Bind == "" {
@@ -178,7 +185,12 @@ func (p *clusterParser) checkConsistency() {
 	}
 
 	if c.Bind == "" {
-		for _, name := range []string{"cluster-advertise", "cluster-join", "cluster-expect", "cluster-role"} {
+		if len(c.Join) > 0 {
+			p.fail(p.seen["cluster-join"], errJoinWithoutCluster)
+			return
+		}
+
+		for _, name := range []string{"cluster-advertise", "cluster-expect", "cluster-role"} {
 			if at, given := p.seen[name]; given {
 				p.notice(at, "%s has no effect without cluster = IP:PORT; this is a single-node cluster", name)
 			}
@@ -193,7 +205,7 @@ func (p *clusterParser) checkConsistency() {
 	if c.MaySplit() {
 		p.notice(p.seen["cluster-expect"], "cluster-expect = %d but cluster-join has %d addresses; "+
 			"this node will not bootstrap a cluster, because the other nodes could bootstrap a second one with its own lord. "+
-			"Set cluster-expect to the total number of nodes on every node", c.Expect, len(c.Join))
+			"Set cluster-expect to the total number of nodes on every node, or list each node once", c.Expect, len(c.Join))
 	}
 
 	if c.Expect == 2 {
