@@ -170,6 +170,10 @@ directory must be empty or not exist. Start this node first, and then the other
 nodes with empty data directories, so that they join it. Use - as FILE for
 standard input.
 
+Stop all voters of the old cluster before you start this node. Otherwise both
+clusters can run the same daemons and hold the same floating addresses. To
+rehearse a restore, use a separate configuration (see docs/guides/backup.md).
+
 Nodes of the old and the new cluster reject each other. New epochs are higher
 than all earlier ones, and no lord is elected until all earlier leases have
 expired. No lock is granted until lock-max-lease has passed, so do not lower
@@ -201,7 +205,8 @@ that option before a restore. A cron run since the backup can be repeated.`,
 			return c.show(cmd, r, func(w io.Writer) {
 				fmt.Fprintf(w, "%s now contains cluster %s, restored from the backup of node %s taken at %s\n",
 					c.data, r.Cluster, r.Backup.Node, r.Backup.At.Format("2006-01-02 15:04:05 MST"))
-				fmt.Fprintln(w, "start this node now, then the others with empty data directories")
+				fmt.Fprintln(w, "Stop all voters of the old cluster first, or both clusters can run the same daemons.")
+				fmt.Fprintln(w, "Start this node next, and then the others with empty data directories.")
 				fmt.Fprintln(w, gatewayStep)
 			})
 		},
