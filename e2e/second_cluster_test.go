@@ -13,9 +13,9 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 )
 
-// TestRestoredSpareStartsNothingBesideProduction restores a backup on a spare machine, and starts it with the
+// TestRestoredSpareTakesNoDaemonAddressOrLock restores a backup on a spare machine, and starts it with the
 // configuration of the cluster that is still running.
-func TestRestoredSpareStartsNothingBesideProduction(t *testing.T) {
+func TestRestoredSpareTakesNoDaemonAddressOrLock(t *testing.T) {
 	const ini = `[cohort]
 legion = l 10
 legion-attach-daemon = l sleep 1000
