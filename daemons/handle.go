@@ -62,6 +62,11 @@ type Guardian struct {
 	abandoned     bool                 // no further unlord hook may be started
 	killNow       bool
 	stopDeadline  time.Time // when a graceful stop is escalated to Kill
+
+	// usersMu is held while the state file is written, which must not delay the holders of mu.
+	usersMu    sync.Mutex
+	users      []uint32 // see proc.Tree; a change requires usersMu and mu
+	usersFinal bool     // the guardian has exited, so it starts no more jobs
 }
 
 // Extend moves the lease deadline after a confirmed renewal. since is the time at which that renewal was sent. A

@@ -125,6 +125,7 @@ type handoffState struct {
 	assignment protocol.Assignment
 	pid        int
 	startTime  uint64
+	users      []uint32
 	since      clock.Reading
 	status     []Status
 	lines      [][]string // most recent output of each daemon
@@ -137,6 +138,7 @@ func (h *handoffState) transcode(c *protocol.Codec) {
 	h.assignment.Transcode(c)
 	c.Int(&h.pid)
 	c.Uint64(&h.startTime)
+	c.Uint32s(&h.users)
 	c.ClockReading(&h.since)
 	if c.Decoding {
 		h.status = make([]Status, len(h.assignment.Spec.Daemons))
@@ -173,7 +175,7 @@ func (g *Guardian) encodeHandoffState() ([]byte, error) {
 	defer g.mu.Unlock()
 	state := handoffState{
 		assignment: protocol.Assignment{Spec: g.spec, Token: g.token, Cgroup: string(g.cgroup), StateFile: g.stateFile},
-		pid:        g.tree.PID, startTime: g.tree.StartTime, since: g.deadline.Since,
+		pid:        g.tree.PID, startTime: g.tree.StartTime, users: g.users, since: g.deadline.Since,
 		status: g.status, dropped: g.dropped.Load(), unparsed: g.handoff.unparsed, unsent: g.handoff.unsent,
 	}
 
@@ -251,7 +253,8 @@ func (h *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logge
 	g.cgroup = proc.Cgroup(h.assignment.Cgroup)
 	g.stateFile = h.assignment.StateFile
 	g.deadline.Since = h.since
-	g.tree = proc.Tree{PID: h.pid, StartTime: h.startTime, Cgroup: g.cgroup, Token: g.token, Users: g.reachableUsers(h.pid)}
+	g.tree = proc.Tree{PID: h.pid, StartTime: h.startTime, Cgroup: g.cgroup, Token: g.token}
+	g.users = h.users
 	g.status = h.status
 	g.handoff.unparsed = h.unparsed
 	if len(h.status) > 0 {

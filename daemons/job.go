@@ -110,6 +110,13 @@ func (r *JobRunner) runAsLord(ctx context.Context, j Job) JobResult {
 
 // runUnder submits j to the guardian g and waits for the result.
 func (r *JobRunner) runUnder(ctx context.Context, g *Guardian, j Job) JobResult {
+	if err := g.addJobUser(j); err != nil {
+		if j.Legion == "" {
+			g.Stop(0) // it was started for this job
+		}
+		return notStarted(err)
+	}
+
 	id := rand.Uint64() // random, to avoid the IDs of jobs that the previous binary started
 	result := g.submitJob(id, j)
 	select {
@@ -139,7 +146,7 @@ func notStarted(err error) JobResult { return JobResult{Code: -1, Err: err} }
 
 // validateJob rejects a job that cannot be sent to a guardian or executed.
 func validateJob(j *Job) error {
-	text := j.Name + j.Command + strings.Join(j.Env, "")
+	text := j.Name + j.Command + j.ProcAttr.Dir + strings.Join(slices.Concat(j.ProcAttr.Env, j.Env), "")
 	if strings.TrimSpace(j.Command) == "" || strings.Contains(text, "\x00") || len(text) > protocol.MaxFrameSize/2 {
 		return errInvalidCommand
 	}

@@ -348,6 +348,7 @@ func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
 func (g *Guardian) cleanUp() {
 	g.mu.Lock()
 	reportedDown := g.reportedDown
+	g.tree.Users = g.users
 	g.tree.Adopted = proc.AdoptedPath(g.stateFile)
 	g.tree.Sessions = append(g.tree.Sessions, g.tree.PID)
 	for _, s := range g.status {
@@ -374,6 +375,7 @@ func (g *Guardian) cleanUp() {
 		g.markFailed()
 	}
 
+	g.finalizeUsers()
 	os.Remove(g.tree.Adopted) // usually absent
 	if err := g.cgroup.Remove(); err != nil {
 		g.log.Warn("failed to remove cgroup", "err", err)

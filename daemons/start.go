@@ -230,46 +230,10 @@ func (g *Guardian) fork(binary string) (*net.UnixConn, error) {
 	}
 
 	p, err := proc.Stat(g.process.Pid) // not reaped yet, so the PID cannot have been reused
-	g.tree = proc.Tree{PID: g.process.Pid, StartTime: p.StartTime, Cgroup: g.cgroup, Token: g.token, Users: g.reachableUsers(g.process.Pid)}
+	g.tree = proc.Tree{PID: g.process.Pid, StartTime: p.StartTime, Cgroup: g.cgroup, Token: g.token}
+	g.users = g.reachableUsers()
 	g.tree.OnlyChild = program.Path != ""
 	return conn.(*net.UnixConn), errors.Join(err, g.openPidfd())
-}
-
-// reachableUsers returns the users that the programs of the guardian process pid can become, or nil for all users.
-func (g *Guardian) reachableUsers(pid int) []uint32 {
-	var configured []uint32
-	for _, d := range g.spec.Daemons {
-		if c := d.ProcAttr.Credential; c != nil {
-			configured = append(configured, c.Uid)
-		}
-	}
-	return proc.ReachableUsers(pid, configured)
-}
-
-// checkCanKill verifies that the guardian can kill daemons that run as another user. If it cannot, that is an error for
-// a legion's daemon and a warning otherwise. The capabilities are read from the guardian process, because exec may
-// change them. A guardian without CAP_SETUID passes, because it cannot start such a daemon at all.
-func (g *Guardian) checkCanKill() error {
-	if g.cgroup.CanKill() || !proc.HasCapability(g.process.Pid, unix.CAP_SETUID) || proc.HasCapability(g.process.Pid, unix.CAP_KILL) {
-		return nil
-	}
-	if mode, _ := g.spec.Isolation(); mode != IsolateOff && proc.HasCapability(g.process.Pid, unix.CAP_SYS_ADMIN) {
-		return nil // the daemon is killed with its PID namespace
-	}
-
-	for _, d := range g.spec.Daemons {
-		credential := d.ProcAttr.Credential
-		if credential == nil || int(credential.Uid) == os.Geteuid() {
-			continue
-		}
-		err := fmt.Errorf("daemon %s runs as user %d, whose processes cohort cannot kill: add CAP_KILL or provide a writable cgroup v2",
-			d.Name, credential.Uid)
-		if g.spec.Legion != "" { // it would overlap with the next lord's copy
-			return err
-		}
-		g.log.Warn("a daemon may outlive the node", "err", err)
-	}
-	return nil
 }
 
 // guardianEnv returns the environment of the guardian process, tuned for low memory use. The environment of its
@@ -301,7 +265,7 @@ func (g *Guardian) writeStateFile() error {
 	g.stateFile = path
 	c := &g.spec
 	file := stateFile{
-		Token: g.token, Users: g.tree.Users, PID: g.tree.PID, StartTime: g.tree.StartTime, KernelBootID: kernelBootID(),
+		Token: g.token, Users: g.users, PID: g.tree.PID, StartTime: g.tree.StartTime, KernelBootID: kernelBootID(),
 		Legion: c.Legion, Epoch: c.Epoch, Node: c.Node, Incarnation: c.Incarnation, Cgroup: g.cgroup,
 		VIPs: c.VIPs, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
 		ShutdownTimeout: c.Timing.Grace + time.Duration(len(c.UnlordHooks))*c.HookTimeout,

@@ -15,7 +15,7 @@ type (
 	Timing = protocol.Timing
 	// Daemon describes an external program that a guardian keeps running.
 	Daemon = protocol.Daemon
-	// ProcAttr holds the working directory, extra environment and credentials of a daemon.
+	// ProcAttr holds the working directory, extra environment and credentials of a daemon or job.
 	ProcAttr = protocol.ProcAttr
 	// Isolation selects whether daemons run in their own PID namespace.
 	Isolation = protocol.Isolation

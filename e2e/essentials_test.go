@@ -55,6 +55,7 @@ func TestEssentials(t *testing.T) {
 
 	everywhere(install[1])
 	printed := regexp.MustCompile(`(?m)^ +(sudo .*)`).FindAllStringSubmatch(m.expect("a", initialize, ""), -1)
+	m.expect("a", "sudo tee /etc/cohort/cohort.ini <<'END'\n"+ini[0]+"END", "")
 	for _, command := range printed {
 		switch {
 		case strings.Contains(command[1], "systemctl"):
@@ -66,7 +67,8 @@ func TestEssentials(t *testing.T) {
 		}
 	}
 
-	m.expect("a", "sudo tee /etc/cohort/cohort.ini <<'END'\n"+ini[0]+"END", "")
+	m.expect("b", "curl -s c:8080", "c")
+	m.expect("a", "echo 'route = ^/ping$ health:' | sudo tee -a /etc/cohort/cohort.ini", "")
 	m.expect("a", "sudo cohort check /etc/cohort/cohort.ini", "...no errors, 0 notices")
 	t.Log(m.expect("a", applyChange, ""))
 	m.expect("c", "sudo stat -c '%U:%G %a' /etc/cohort/cohort.ini", "root:cohort 640")

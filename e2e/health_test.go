@@ -16,6 +16,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/e2e/heartbeat"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // TestSickServiceMovesAndStays makes the daemon of the node with the highest valor crash or hang, with default settings.
@@ -191,4 +192,34 @@ alarm-on = ops daemon-crashloop
 		events, _ = c.cohort("events", "--data", n2.data)
 		return regexp.MustCompile(`daemon-crashloop +service on n1`).MatchString(events)
 	})
+}
+
+// The daemon has no check, and fails on every node while its database is away.
+func TestLoadBalancerFindsLordSoonAfterDatabaseReturns(t *testing.T) {
+	t.Parallel()
+	apis := []string{testenv.FreeAddr(t), testenv.FreeAddr(t), testenv.FreeAddr(t)}
+	c := newTestCluster(t, 3, "[cohort]\nlegion = l 100\nlegion-attach-daemon = l test -e database && exec sleep 1000\n",
+		func(i int) []string { return []string{"--api", apis[i], "--api-token", "read:" + strings.Repeat("t0ken", 8)} })
+	c.startAll()
+	for _, p := range c.nodes {
+		waitUntil(t, "the daemon has failed on "+p.name, func() bool { return strings.Contains(p.log.String(), "event=daemon-crashloop") })
+	}
+
+	writeFile(t, filepath.Join(c.dir, "database"), "")
+	var lord *nodeProcess
+	waitUntil(t, "the daemon has run for 6 s", func() bool {
+		lord = c.waitLord()
+		d := daemonOf(lord)
+		return d.State == "running" && time.Since(d.Since) > 6*time.Second
+	})
+	for i, p := range c.nodes {
+		want := http.StatusServiceUnavailable
+		if p == lord {
+			want = http.StatusOK
+		}
+		openResponse(t, "http://"+apis[i]+"/v1/legions/l/lord", want)
+	}
+	if d := daemonOf(lord); d.Health != "unhealthy" {
+		t.Errorf("the status shows %+v, want a daemon that is still unhealthy", d)
+	}
 }

@@ -51,6 +51,7 @@ func TestLameDuckServesAndMovesNothing(t *testing.T) {
 	cmd, out := p.startLameDuck(t, "upgrade", "2s")
 	openResponse(t, "http://"+p.http+"/ping", http.StatusServiceUnavailable)
 	openResponse(t, "http://"+p.http, http.StatusOK)
+	p.cluster.expectCommand(0, "this node is a lame duck", "status", "--data", p.data)
 	if status, err := p.status(); err != nil || status.Draining || len(status.Health.Problems) > 0 {
 		t.Errorf("the status has the drain %t and the problems %+v; error %v", status.Draining, status.Health.Problems, err)
 	}

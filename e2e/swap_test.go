@@ -515,3 +515,38 @@ func TestSwapsLeakNothing(t *testing.T) {
 		t.Error("200 swaps leave more behind than two")
 	}
 }
+
+// Each WebSocket keeps the policy under which it was opened.
+func TestSwapsWithLastingWebSocketsKeepNoDirectoryOpen(t *testing.T) {
+	t.Parallel()
+	const maps, reloads = 40, 20
+	dir := t.TempDir()
+	writeFile(t, filepath.Join(dir, "file"), "text")
+	ini := "[cohort]\n" + startStreamingApp(t).option
+	for i := range maps {
+		ini += fmt.Sprintf("static-map = /%d=%s\n", i, dir)
+	}
+
+	p := startSwapNode(t, ini)
+	var sockets []io.ReadWriter
+	for reload := range reloads {
+		for i := range maps {
+			openResponse(t, fmt.Sprintf("http://%s/%d/file", p.http, i), http.StatusOK).Body.Close()
+		}
+		socket := openResponse(t, "http://"+p.http+"/socket", http.StatusSwitchingProtocols, "Connection", "Upgrade", "Upgrade", "websocket")
+		sockets = append(sockets, socket.Body.(io.ReadWriter))
+		p.reloadWith(ini+fmt.Sprintf("route = ^/gone%d$ return:410\n", reload), "swap")
+	}
+
+	waitUntil(t, "the directories of the old policies are closed", func() bool {
+		_, _ = p.status() // allocates, so that the garbage collector runs
+		open, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*/file", p.cmd.Process.Pid))
+		return len(open) == 0
+	})
+	for _, socket := range sockets {
+		io.WriteString(socket, "x")
+		if _, err := socket.Read(make([]byte, 1)); err != nil {
+			t.Errorf("a WebSocket has ended: %v", err)
+		}
+	}
+}

@@ -21,6 +21,10 @@ type Health struct {
 	CheckFailing bool         // a legion-check of this machine is failing
 	Daemons      DaemonHealth // ignored unless this node is lord
 	Reason       string       // what is wrong, in one line for the log and status; announcements carry the first 120 bytes
+
+	// Recovering means that the daemons that are not healthy have no check, and are running again after a crash loop. It
+	// affects only IsHealthyLord, and is not announced.
+	Recovering bool
 }
 
 // health returns this node's current health report. epoch is 0 if the node is not lord.
@@ -35,10 +39,14 @@ func (l *Legion) health(epoch uint64) Health {
 	return h
 }
 
-// IsHealthyLord reports whether this node is lord at this moment and all its daemons are healthy.
+// IsHealthyLord reports whether this node is lord at this moment and all its daemons are healthy or recovering.
 func (l *Legion) IsHealthyLord() bool {
 	_, epoch, ok := l.Lordship()
-	return ok && l.health(epoch).Daemons == DaemonsHealthy
+	if !ok {
+		return false
+	}
+	h := l.health(epoch)
+	return h.Daemons == DaemonsHealthy || h.Recovering
 }
 
 // WouldFailOver reports whether this node, as lord, would hand over to a better member if its daemons failed now.

@@ -65,7 +65,7 @@ func (cs *cronService) inheritedResult(epoch uint64, env []string) (cron.RunResu
 }
 
 func (cs *cronService) runJob(ctx context.Context, o cron.RunRequest) cron.RunResult {
-	job := daemons.Job{Name: o.Name, Command: o.Command, Legion: o.Legion, Env: o.Env, Timeout: o.Timeout}
+	job := daemons.Job{Name: o.Name, Command: o.Command, Legion: o.Legion, ProcAttr: o.ProcAttr, Env: o.Env, Timeout: o.Timeout}
 	return cronResult(cs.n.jobs.runner.Run(ctx, job))
 }
 

@@ -347,6 +347,8 @@ func TestCheckReportsIneffectiveLimits(t *testing.T) {
 		a + ",key=HTTP_X_API_KEY" + use:                                       "notice: constant text",
 		a + ",key=${HTTP_X-API-KEY}" + use:                                    "notice: write HTTP_X_API_KEY",
 		a + ",key=${HTTP_X_FORWARDED_FOR}" + use:                              "notice: can forge",
+		a + ",key=${HTTP_CF_CONNECTING_IP}" + use:                             "notice: can forge",
+		a + ",key=${HTTP_TRUE_CLIENT_IP}" + use:                               "notice: can forge",
 		a + ",key=${lower[HTTP_X_REAL_IP]}" + use:                             "notice: can forge",
 		a + ",key=${HTTP_FORWARDED}" + use:                                    "notice: can forge",
 		a + ",exempt=::/0" + use:                                              "notice: exempts every client",

@@ -132,6 +132,7 @@ func TestForwardAuthDerivesKeyFromForwardedRequest(t *testing.T) {
 
 		plan(200, "a", "PUT", "/x")
 		plan(429, "a", "PUT", "/x?y")
+		plan(400, "a", "PUt", "/x")
 		plan(429, "a\xa0 ", "PUT", "/x")
 		plan(400, "a", "A B", "/x")
 		plan(200, "b", "PUT", "/x")

@@ -201,6 +201,17 @@ func (u *upgrader) serveAsLameDuck(ctx context.Context, d time.Duration) error {
 	return nil
 }
 
+// notices explains why the node is not ready while it is a lame duck.
+func (u *upgrader) notices() []api.Notice {
+	if !u.lameDuck.Load() {
+		return nil
+	}
+	return []api.Notice{{
+		Kind:    "lame-duck",
+		Message: "this node is a lame duck: it serves requests, but is not ready until its reload or upgrade is complete",
+	}}
+}
+
 // canceled returns why an upgrade that is still waiting must be abandoned, or nil.
 func (u *upgrader) canceled(ctx context.Context) error {
 	if u.n.stopping.Load() {

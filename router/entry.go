@@ -12,13 +12,13 @@ import (
 )
 
 // normalizeRequest rewrites the header values of req to the form in which an application would read them, so that
-// rules, limits and upstreams all see the same text. It reports whether req has a valid Host and can be
+// rules, limits and upstreams all see the same text. It reports whether req has a valid method and Host, and can be
 // written as an HTTP/1 request.
 //
 // net/http does most of this for HTTP/1, but not for HTTP/2, for a request that forward-auth reconstructs, or for one
 // that a Go program passes to the router.
 func normalizeRequest(req *http.Request) (valid bool) {
-	valid = isToken(req.Method) && hostheader.Valid(req.Host) &&
+	valid = isMethod(req.Method) && hostheader.Valid(req.Host) &&
 		!strings.ContainsFunc(req.RequestURI, func(c rune) bool { return c <= ' ' || c == 0x7f })
 	for name, lines := range req.Header {
 		valid = valid && isToken(name)
@@ -35,6 +35,10 @@ func normalizeRequest(req *http.Request) (valid bool) {
 	}
 	return valid
 }
+
+// isMethod reports whether method is a token without lowercase letters. Rules compare it exactly, but Flask and Django
+// convert it to uppercase, so "put" would bypass a rule for PUT.
+func isMethod(method string) bool { return isToken(method) && method == strings.ToUpper(method) }
 
 // isPadding reports whether servers or applications strip c from the ends of a header value. Python decodes headers as Latin-1, in
 // which 0x85 and 0xa0 are white space.

@@ -446,6 +446,10 @@ func initSteps(dir string, files []newFile, values initValues, others []string, 
 
 	var steps []initStep
 	gatewayConfig := quoteWord(filepath.Join(dir, initGatewayFile))
+	steps = append(steps, initStep{
+		"Add your daemons and other options to cohort.ini before you copy it, and check it",
+		[]string{sudo + "cohort check " + quoteWord(filepath.Join(dir, initConfigFile))},
+	})
 	if values.Gateway {
 		steps = append(steps, initStep{
 			"Set your application's address in gateway.ini and your rates in limits.ini, and check them",

@@ -275,3 +275,15 @@ func TestConsoleHoldsLogsUntilReleased(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusExplainsWhyLordOfEqualValorStays(t *testing.T) {
+	for valor, want := range map[int64]bool{100: true, 200: false} {
+		var out strings.Builder
+		printLegions(&out, api.Status{Legions: []api.Legion{{Name: "web", Lord: "n1", Members: []api.LegionMember{
+			{Node: "n1", Lord: true, Valor: 100, Vote: "n2"}, {Node: "n2", Valor: valor, Vote: "n2"},
+		}}}})
+		if got := strings.Contains(out.String(), "stays because n2 has no higher valor"); got != want {
+			t.Errorf("with the valor %d:\n%s", valor, &out)
+		}
+	}
+}

@@ -148,3 +148,25 @@ func guardianMutants() []mutant {
 		},
 	}
 }
+
+// jobUserMutants break the rules that let a node kill the jobs of other users.
+func jobUserMutants() []mutant {
+	test := func(name string) suite { return suite{pkg: "./e2e", run: name, flags: "-tags=integration"} }
+	return []mutant{
+		{
+			"job user: the state file omits it",
+			one("daemons/users.go", "file.Users = users", ""),
+			test("TestCronJobOfOtherUserIsAlwaysStopped/node_and_guardian_killed"),
+		},
+		{
+			"job user: the node forgets it",
+			one("daemons/users.go", "g.users = users", ""),
+			test("TestCronJobOfOtherUserIsAlwaysStopped/guardian_killed_after_an_upgrade"),
+		},
+		{
+			"job user: the job starts without CAP_KILL",
+			one("daemons/users.go", "if !g.canSignal(c) {", "if false {"),
+			test("TestCronJobOfOtherUserNeedsCapKill"),
+		},
+	}
+}

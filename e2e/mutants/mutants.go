@@ -16,6 +16,7 @@ func mutants() []mutant {
 		apiClientMutants(),
 		sealMutants(),
 		guardianMutants(),
+		jobUserMutants(),
 		raftMutants(),
 		clusterMutants(),
 		yieldingMutants(),

@@ -56,7 +56,7 @@ func (p *cronParser) options() []option {
 		{
 			name: "cron2",
 			help: "KEY=VALUE,... COMMAND: like cron, with optional keys: minute, hour, day, month, week, every, tz, legion, unique, " +
-				"harakiri, name, jitter, missed=skip|run-once",
+				"harakiri, name, jitter, missed=skip|run-once, and uid, gid, chdir and env as in attach-daemon2",
 			group: groupDaemons,
 			kind:  kindList,
 			set:   p.setCron2,
@@ -96,7 +96,10 @@ func (p *cronParser) setCron(ofLegion, unique bool) func(entry) error {
 }
 
 // cronKeys lists the keys of cron2. The five schedule fields come first, in crontab order.
-var cronKeys = []string{"minute", "hour", "day", "month", "week", "every", "tz", "legion", "unique", "harakiri", "name", "jitter", "missed"}
+var cronKeys = []string{
+	"minute", "hour", "day", "month", "week", "every", "tz", "legion", "unique", "harakiri", "name", "jitter", "missed",
+	"uid", "gid", "chdir", "env",
+}
 
 // setCron2 parses KEY=VALUE,... COMMAND. As in uWSGI, the whole value is the command if its first word contains no =.
 func (p *cronParser) setCron2(e entry) error {
@@ -117,6 +120,7 @@ func (p *cronParser) setCron2(e entry) error {
 	job := cron.Job{Command: command}
 	fields := [5]string{"*", "*", "*", "*", "*"}
 	every := ""
+	var proc procKeys
 	var errs []error
 	for _, kv := range pairs {
 		switch i := slices.Index(cronKeys, kv.key); {
@@ -124,12 +128,17 @@ func (p *cronParser) setCron2(e entry) error {
 			fields[i] = kv.value
 		case kv.key == "every":
 			every = kv.value
+		case proc.field(kv.key) != nil:
+			*proc.field(kv.key) = kv.value
 		default:
 			if err := p.setCronKey(&job, kv); err != nil {
 				errs = append(errs, err)
 			}
 		}
 	}
+
+	job.ProcAttr, err = p.parseProcAttr(proc)
+	errs = append(errs, err)
 
 	job.Schedule, err = cron.Parse(fields)
 	if every != "" && err == nil {

@@ -3,7 +3,6 @@ package config
 import (
 	"errors"
 	"fmt"
-	"os/user"
 	"strconv"
 	"strings"
 	"syscall"
@@ -104,7 +103,9 @@ func (p *daemonParser) setKeyedDaemon(e entry) error { return p.addKeyedDaemon(e
 
 // daemonKeys holds the unparsed key values of an attach-daemon2 option.
 type daemonKeys struct {
-	command, name, legion, pidfile, freq, uid, gid, dir, env, signal, touch string
+	command, name, legion, pidfile, freq, signal, touch string
+
+	proc procKeys
 
 	control, foreground bool
 
@@ -138,10 +139,6 @@ func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 		"legion":      &k.legion,
 		"pidfile":     &k.pidfile,
 		"freq":        &k.freq,
-		"uid":         &k.uid,
-		"gid":         &k.gid,
-		"chdir":       &k.dir,
-		"env":         &k.env,
 		"stopsignal":  &k.signal,
 		"stop_signal": &k.signal,
 		"touch":       &k.touch,
@@ -152,6 +149,8 @@ func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 		switch {
 		case texts[kv.key] != nil:
 			*texts[kv.key] = kv.value
+		case k.proc.field(kv.key) != nil:
+			*k.proc.field(kv.key) = kv.value
 		case flags[kv.key] != nil:
 			*flags[kv.key] = parseBool(kv.value)
 		case kv.key == "health" && k.health != nil:
@@ -217,17 +216,11 @@ func (p *daemonParser) applyKeys(d *daemons.Daemon, k daemonKeys) (err error) {
 		}
 	}
 
-	d.ProcAttr.Credential, err = lookupCredential(k.uid, k.gid)
+	d.ProcAttr, err = p.parseProcAttr(k.proc)
 	if err != nil {
 		return err
 	}
 
-	d.ProcAttr.Env, err = parseEnvList(k.env)
-	if err != nil {
-		return err
-	}
-
-	d.ProcAttr.Dir = k.dir
 	d.Required = k.control
 	if k.touch != "" {
 		d.Group = d.Name
@@ -263,66 +256,4 @@ func ParseSignal(text string) (syscall.Signal, error) {
 		return s, nil
 	}
 	return 0, fmt.Errorf("unknown signal %q; use a name such as INT, or a number", text)
-}
-
-func parseEnvList(text string) ([]string, error) {
-	if text == "" {
-		return nil, nil
-	}
-	all := strings.Split(text, ";")
-	for _, v := range all {
-		if strings.Index(v, "=") < 1 {
-			return nil, fmt.Errorf("env: %q is not NAME=VALUE", v)
-		}
-	}
-	return all, nil
-}
-
-// lookupCredential resolves a user and an optional group, by name or numeric ID. Without a group, it uses the user's
-// primary and supplementary groups. It returns nil if both are empty.
-func lookupCredential(name, group string) (*syscall.Credential, error) {
-	if name == "" && group == "" {
-		return nil, nil
-	}
-	if name == "" {
-		return nil, errors.New("gid requires uid=USER")
-	}
-
-	u, err := user.Lookup(name)
-	if err != nil {
-		u, err = user.LookupId(name)
-	}
-
-	switch {
-	case err == nil:
-	case group == "" || !isNumericID(name):
-		return nil, fmt.Errorf("unknown user %q", name)
-	default:
-		u = &user.User{Uid: name} // a numeric UID without a passwd entry
-	}
-
-	var all []string
-	if group == "" {
-		group = u.Gid
-		if all, err = u.GroupIds(); err != nil {
-			return nil, fmt.Errorf("look up groups of user %s: %w", name, err)
-		}
-	} else if g, err := user.LookupGroup(group); err == nil {
-		group = g.Gid
-	}
-
-	ids := make([]uint32, 0, len(all)+2)
-	for _, text := range append([]string{u.Uid, group}, all...) {
-		id, err := strconv.ParseUint(text, 10, 32)
-		if err != nil {
-			return nil, fmt.Errorf("unknown group %q", text)
-		}
-		ids = append(ids, uint32(id))
-	}
-	return &syscall.Credential{Uid: ids[0], Gid: ids[1], Groups: ids[2:]}, nil
-}
-
-func isNumericID(text string) bool {
-	_, err := strconv.ParseUint(text, 10, 32)
-	return err == nil
 }

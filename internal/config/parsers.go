@@ -1,6 +1,10 @@
 package config
 
-import "github.com/cohortd/cohort/internal/gateway"
+import (
+	"syscall"
+
+	"github.com/cohortd/cohort/internal/gateway"
+)
 
 // parserState is the state that all option parsers share.
 type parserState struct {
@@ -8,6 +12,8 @@ type parserState struct {
 	config        *Config             // the result under construction
 	optionsByName map[string]option   // by name and by alias
 	seen          map[string]position // where each option or slot was last set
+
+	userEnv map[*syscall.Credential][]string // for each daemon and cron job that has a user; see finishUserEnv
 }
 
 // featureParsers holds one option parser per feature. Each parser defines its options and writes their values to the Config.
@@ -70,6 +76,7 @@ func (p *featureParsers) finish() {
 	p.daemons.finishDaemons()
 	p.api.finish()
 	p.cron.finish()
+	p.cron.finishUserEnv()
 	p.limits.finish()
 	p.legions.finish(p.daemons.stopGrace)
 	p.appServer.finishTimeouts()

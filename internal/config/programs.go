@@ -2,7 +2,9 @@ package config
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -36,9 +38,9 @@ func (c *Config) MissingPrograms(environ []string) (notices []string) {
 		path := filepath.SplitList(searchPath(slices.Concat(environ, c.Process.Env, attr.Env)))
 		return func(program string) bool {
 			if strings.Contains(program, "/") {
-				return isProgram(attr.Dir, program)
+				return isProgram(attr, program)
 			}
-			return slices.ContainsFunc(path, func(dir string) bool { return isProgram(attr.Dir, filepath.Join(dir, program)) })
+			return slices.ContainsFunc(path, func(dir string) bool { return isProgram(attr, filepath.Join(dir, program)) })
 		}
 	}
 
@@ -60,7 +62,7 @@ func (c *Config) MissingPrograms(environ []string) (notices []string) {
 	}
 
 	for _, j := range c.Crons {
-		check(j.Where, "cron job "+j.Name, j.Command, daemons.ProcAttr{})
+		check(j.Where, "cron job "+j.Name, j.Command, j.ProcAttr)
 	}
 
 	for _, other := range c.commands {
@@ -151,10 +153,13 @@ func searchPath(environ []string) (path string) {
 }
 
 // isProgram reports whether file, which may be relative to dir, is an executable file.
-func isProgram(dir, file string) bool {
+func isProgram(attr daemons.ProcAttr, file string) bool {
 	if !filepath.IsAbs(file) {
-		file = filepath.Join(dir, file)
+		file = filepath.Join(attr.Dir, file)
 	}
 	info, err := os.Stat(file)
+	if errors.Is(err, fs.ErrPermission) {
+		return attr.Credential != nil // the directory may be private to the program's user
+	}
 	return err == nil && !info.IsDir() && info.Mode()&0o111 != 0
 }

@@ -188,6 +188,13 @@ func (d *daemonRecord) retrying(now time.Time) bool {
 	return d.Running && d.Check.State != Unhealthy && now.Sub(d.Started) >= handoverWait
 }
 
+// recovering reports whether the only fault of a daemon without a check is an earlier crash loop, and its current run has
+// lasted for handoverWait.
+func (d *daemonRecord) recovering(now time.Time) bool {
+	kind, _ := d.fault()
+	return kind == DaemonCrashLoop && d.Check.Target == "" && !d.notServing && d.retrying(now)
+}
+
 func (d *daemonRecord) state() State {
 	switch {
 	case d.Problem != "":

@@ -375,6 +375,7 @@ type LegionReport struct {
 	CheckFailing bool   // a check of the machine is failing
 	Daemons      State  // of the legion's worst daemon; Healthy if it has none, or if this node is not lord
 	Retrying     bool   // Daemons is Unhealthy only because of earlier runs; the current ones have not failed
+	Recovering   bool   // see legion.Health
 	Reason       string // set if CheckFailing, if Daemons is Unhealthy, or if it is Starting because a daemon stays down
 }
 
@@ -416,12 +417,18 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 			}
 		}
 	}
+
+	isDown := func(w *watchedDaemon) bool {
+		state := w.report(epoch).State
+		return w.legion == name && (state == Starting || (state == Unhealthy && !w.record.recovering(time.Now())))
+	}
+	out.Recovering = out.Retrying && !slices.ContainsFunc(m.daemons, isDown)
 	return out
 }
 
 // Health returns r as a legion announces it.
 func (r LegionReport) Health() legion.Health {
-	out := legion.Health{CheckFailing: r.CheckFailing, Reason: r.Reason}
+	out := legion.Health{CheckFailing: r.CheckFailing, Recovering: r.Recovering, Reason: r.Reason}
 	switch {
 	case r.Daemons == Starting, r.Retrying:
 		out.Daemons = legion.DaemonsStarting

@@ -492,3 +492,27 @@ func TestOnlyMachineChecksAreAlignedToWallClock(t *testing.T) {
 		}
 	}
 }
+
+func TestDaemonWithoutCheckIsRecoveringAfterFiveSeconds(t *testing.T) {
+	for _, checks := range [][]Check{nil, {defaultCheck("d", "")}} {
+		runFixture(t, func(f *fixture) {
+			wantRecovering := func(want bool) {
+				f.t.Helper()
+				if got := f.monitor.Legion("l", 1).Health(); got.Recovering != want {
+					f.t.Errorf("with %d checks: %+v, want Recovering = %t", len(checks), got, want)
+				}
+			}
+			f.with(func() { f.result = errRefused })
+			for range crashLoopRuns {
+				f.exitAfter(time.Second, "exit status 1")
+			}
+
+			f.want(4900*time.Millisecond, Unhealthy, 3, 0)
+			wantRecovering(false)
+			f.want(100*time.Millisecond, Unhealthy, 3, 0)
+			wantRecovering(checks == nil)
+			f.exitAfter(0, "exit status 1")
+			wantRecovering(false)
+		}, checks...)
+	}
+}

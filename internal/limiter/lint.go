@@ -14,7 +14,8 @@ var (
 	malformedPattern = regexp.MustCompile(`\$[A-Za-z_{][\w-]*`)
 	bareNamePattern  = regexp.MustCompile(`(?i:\bhttp_\w+|\bremote_\w+|\bx-[\w-]+|\b(cookie|qs)\[[^]]*\])|\b[A-Z]+_[A-Z_]+\b`)
 	hyphenPattern    = regexp.MustCompile(`[{\[](HTTP_\w*-[\w-]*)`)
-	forgeablePattern = regexp.MustCompile(`[{\[](HTTP_(X[_-]FORWARDED[_-]FOR|X[_-]REAL[_-]IP|FORWARDED))[}\]]`)
+	forgeablePattern = regexp.MustCompile(`[{\[](HTTP_(X[_-]FORWARDED[_-]FOR|X[_-]REAL[_-]IP|FORWARDED|` +
+		`CF[_-]CONNECTING[_-]IP|TRUE[_-]CLIENT[_-]IP))[}\]]`)
 	// clientPattern matches the variables whose value a client chooses.
 	clientPattern = regexp.MustCompile(`[{\[]((HTTP|CONTENT|REQUEST|QUERY|PATH)_[\w-]+|SERVER_NAME|SCRIPT_NAME|(qs|cookie)\[[^]]*\])`)
 )

@@ -141,3 +141,31 @@ func TestRolloutIsAnnouncedUntilItEnds(t *testing.T) {
 		}
 	})
 }
+
+func TestFailedGateIsReportedBeforeLameDuckTimeEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const lameDuck = 20 * time.Second
+		f := &fakeMembers{t: t, start: time.Now(), faults: map[string]string{"n2": "crashes after an upgrade"}, reloaded: map[string]time.Time{}}
+		r := rollout{client: f, gate: settleGate{settle: 10 * time.Second}, lameDuck: lameDuck, report: func(NodeResult, int) {}}
+		r.start = func(ctx context.Context, node string, checkOnly bool) (api.UpgradeAccepted, error) {
+			accepted, err := f.ReloadMember(ctx, node, checkOnly)
+			accepted.LameDuck = lameDuck
+			return accepted, err
+		}
+
+		_, err := r.run(t.Context())
+		if took := time.Since(f.start); err == nil || took > 7*time.Second {
+			t.Errorf("run = %v after %v, want the crash that occurs after 5 s", err, took)
+		}
+	})
+}
+
+func TestRolloutNamesWayForwardWhileVoterIsDown(t *testing.T) {
+	r := rollout{start: func(context.Context, string, bool) (api.UpgradeAccepted, error) {
+		return api.UpgradeAccepted{}, &api.Error{Kind: api.NoQuorum, Message: "node n2 is down or disconnected"}
+	}}
+	err := r.check(t.Context(), []NodeResult{{Node: "n2"}})
+	if err == nil || !strings.Contains(err.Error(), "`cohort reload` on each") || !strings.Contains(err.Error(), "cohort forget") {
+		t.Errorf("check = %v, want the alternatives", err)
+	}
+}

@@ -6,7 +6,6 @@
 package rollout
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -205,13 +204,17 @@ func (r *rollout) run(ctx context.Context) ([]NodeResult, error) {
 func (r *rollout) takeTurn(ctx context.Context, nodes []NodeResult, i int) error {
 	n := &nodes[i]
 	err := r.apply(ctx, n)
-	if err == nil {
-		// The load balancer needs as long to add the node again as to remove it. The gate's time counts toward that.
-		backInService := time.Now().Add(n.Reload.LameDuck)
-		err = r.gate.wait(ctx, r.client)
-		if !clock.Sleep(ctx, time.Until(backInService)) {
-			err = cmp.Or(err, ctx.Err())
+	applied := time.Now()
+	settle := func() error {
+		if err := r.gate.wait(ctx, r.client); err != nil || n.Reload == nil {
+			return err
 		}
+		// The load balancer needs as long to add the node again as to remove it. The gate's time counts toward that.
+		clock.Sleep(ctx, n.Reload.LameDuck-time.Since(applied))
+		return ctx.Err()
+	}
+	if err == nil {
+		err = settle()
 	}
 
 	// Each further round follows the loss of another client.
@@ -229,7 +232,7 @@ func (r *rollout) takeTurn(ctx context.Context, nodes []NodeResult, i int) error
 				return nil
 			}
 		case isCausedByLostClient(err, nodes, n.ID):
-			err = r.gate.wait(ctx, r.client)
+			err = settle()
 		default:
 			return err
 		}
@@ -237,9 +240,20 @@ func (r *rollout) takeTurn(ctx context.Context, nodes []NodeResult, i int) error
 	return nil
 }
 
+// downVoterAdvice returns the ways to apply a change while a voter does not respond.
+func (r *rollout) downVoterAdvice() string {
+	command := "cohort reload"
+	if r.upgrade {
+		command = "cohort upgrade"
+	}
+	return "start the voter that is down, or remove it with `cohort forget NODE` if it is lost for good; " +
+		"if the change cannot wait, run `" + command + "` on each running node, one at a time"
+}
+
 // check has every node validate the change, and records what it would change there.
 func (r *rollout) check(ctx context.Context, nodes []NodeResult) error {
 	var rejected []string
+	advice := ""
 	for i := range nodes {
 		n := &nodes[i]
 		if n.Down {
@@ -264,6 +278,9 @@ func (r *rollout) check(ctx context.Context, nodes []NodeResult) error {
 			n.Error = err.Error()
 			rejected = append(rejected, n.Node)
 		}
+		if isNoResponse(err) && !n.client {
+			advice = "\n" + r.downVoterAdvice()
+		}
 
 		n.changes = accepted.Changes
 		n.version = accepted.To
@@ -271,7 +288,7 @@ func (r *rollout) check(ctx context.Context, nodes []NodeResult) error {
 	}
 
 	if len(rejected) > 0 {
-		return fmt.Errorf("no node was %s, because the check failed on %s", r.done(), host.ListNames(rejected))
+		return fmt.Errorf("no node was %s, because the check failed on %s%s", r.done(), host.ListNames(rejected), advice)
 	}
 
 	nodes = withoutDown(nodes)

@@ -59,14 +59,17 @@ func lookPath(name, path string) string {
 	return ""
 }
 
-// mergeEnv returns env with overrides added, replacing variables of the same name.
+// mergeEnv returns env with the NAME=value entries of overrides. A NAME without a value removes the variable.
 func mergeEnv(env, overrides []string) []string {
-	out := make([]string, 0, len(env)+len(overrides)+1)
-	for _, v := range env {
-		name, _, _ := strings.Cut(v, "=")
-		if !slices.ContainsFunc(overrides, func(m string) bool { return strings.HasPrefix(m, name+"=") }) {
-			out = append(out, v)
+	out := slices.Clone(env)
+	for _, override := range overrides {
+		name, _, _ := strings.Cut(override, "=")
+		out = slices.DeleteFunc(out, func(v string) bool { return strings.HasPrefix(v, name+"=") })
+	}
+	for _, override := range overrides {
+		if strings.Contains(override, "=") {
+			out = append(out, override)
 		}
 	}
-	return append(out, overrides...)
+	return out
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"syscall"
 	"time"
 
@@ -150,6 +151,7 @@ func (m *Message) Transcode(c *Codec) {
 		c.Uint64(&m.JobID)
 		c.Text(&m.Job.Name)
 		c.Text(&m.Job.Command)
+		m.Job.ProcAttr.transcode(c)
 		c.Texts(&m.Job.Env)
 		c.duration(&m.Job.Timeout)
 		c.duration(&m.Job.Linger)
@@ -429,4 +431,19 @@ func (f *FrameParser) Next() (m Message, ok bool, err error) {
 		f.Buf = nil // release the memory of a large assignment
 	}
 	return m, err == nil, err
+}
+
+// Uint32s encodes or decodes a list of numbers. An empty list is decoded as nil.
+func (c *Codec) Uint32s(list *[]uint32) {
+	n := c.length(len(*list))
+	if c.Decoding {
+		*list = slices.Grow([]uint32(nil), n)[:n]
+	}
+	for i := range *list {
+		v := uint64((*list)[i])
+		c.Uint64(&v)
+		if c.Decoding {
+			(*list)[i] = uint32(v)
+		}
+	}
 }

@@ -9,12 +9,13 @@ import (
 // Job describes a command that runs once. No process that it starts outlives the job, the node or, for a legion's job,
 // the lease.
 type Job struct {
-	Name    string        // labels its output in the log
-	Command string        // interpreted like Daemon.Command
-	Legion  string        // if set, the job runs only while this node is that legion's lord
-	Env     []string      // additional NAME=value entries
-	Timeout time.Duration // the job is stopped after this long; 0 means no timeout
-	Linger  time.Duration // how long its other processes may run after exit code 0; set by the JobRunner
+	Name     string // labels its output in the log
+	Command  string // interpreted like Daemon.Command
+	Legion   string // if set, the job runs only while this node is that legion's lord
+	ProcAttr ProcAttr
+	Env      []string      // NAME=value entries that describe this run; they override those of ProcAttr
+	Timeout  time.Duration // the job is stopped after this long; 0 means no timeout
+	Linger   time.Duration // how long its other processes may run after exit code 0; set by the JobRunner
 }
 
 // JobResult reports how a Job exited.

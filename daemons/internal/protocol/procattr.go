@@ -12,7 +12,7 @@ import (
 // ProcAttr holds the attributes with which a program is started. With the zero value, the program inherits the node's.
 type ProcAttr struct {
 	Dir        string              // working directory
-	Env        []string            // additional NAME=value entries
+	Env        []string            // additional NAME=value entries; a NAME alone removes the variable
 	Credential *syscall.Credential // user and groups, which requires CAP_SETUID and CAP_SETGID; nil means those of the node
 }
 
@@ -67,7 +67,7 @@ func (a *ProcAttr) parseCredential(text string) error {
 func (a *ProcAttr) Args() []string { return []string{a.Dir, a.formatCredential()} }
 
 // ApplyProcAttr changes this process's directory and credentials as encoded by ProcAttr.Args. As in uWSGI, the
-// directory is changed first, so it need not be accessible to the new user.
+// directory is changed first, so it need not be accessible to the new user. If that fails, the new user tries again.
 func ApplyProcAttr(args []string) error {
 	var attr ProcAttr
 	if len(args) != 2 || attr.parseCredential(args[1]) != nil {
@@ -75,14 +75,13 @@ func ApplyProcAttr(args []string) error {
 	}
 
 	attr.Dir = args[0]
+	var dirErr error
 	if attr.Dir != "" {
-		if err := os.Chdir(attr.Dir); err != nil {
-			return err
-		}
+		dirErr = os.Chdir(attr.Dir)
 	}
 
 	if attr.Credential == nil {
-		return nil
+		return dirErr
 	}
 
 	groups := make([]int, len(attr.Credential.Groups))
@@ -94,6 +93,10 @@ func ApplyProcAttr(args []string) error {
 		if err != nil {
 			return fmt.Errorf("become user %d: %w", attr.Credential.Uid, err)
 		}
+	}
+
+	if dirErr != nil {
+		return os.Chdir(attr.Dir)
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -20,53 +21,70 @@ const recheckInterval = time.Second
 // rootDir is a directory that confines file lookups. It may not exist yet, and it may be replaced at run time, for
 // example when a deployment switches a symlink to a new release.
 type rootDir struct {
-	path string
+	path     string
+	handle   atomic.Pointer[dirHandle] // nil if none is kept
+	released atomic.Bool               // keep no handle; see release
 
-	mu      sync.Mutex
-	root    *os.Root
-	info    os.FileInfo
-	isFile  bool   // path is a single file, not a directory
-	real    string // path with symlinks resolved
+	mu      sync.Mutex // held while the file system is accessed
 	checked time.Time
 }
 
-// open returns a handle for the directory, checking at most once per recheckInterval whether it was replaced. The
-// garbage collector closes a replaced handle once no request uses it.
-func (d *rootDir) open(now time.Time) (root *os.Root, real string, err error) {
+// dirHandle is an open rootDir. It is immutable, and the garbage collector closes it once no request uses it.
+type dirHandle struct {
+	root *os.Root    // of the parent directory if the path is a single file
+	info os.FileInfo // of the path
+	real string      // the path with symlinks resolved
+}
+
+// open returns a handle for the directory, checking at most once per recheckInterval whether it was replaced.
+func (d *rootDir) open(now time.Time) (*dirHandle, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.root != nil && now.Sub(d.checked) < recheckInterval {
-		return d.root, d.real, nil
+	h := d.handle.Load()
+	if h != nil && now.Sub(d.checked) < recheckInterval {
+		return h, nil
 	}
 
+	h, err := d.refresh(h)
+	d.checked = now
+	d.handle.Store(h)
+	if d.released.Load() { // after the store, because release does not take the lock
+		d.handle.Store(nil)
+	}
+	return h, err
+}
+
+// refresh returns old if it still refers to the path, and otherwise a new handle. old may be nil.
+func (d *rootDir) refresh(old *dirHandle) (*dirHandle, error) {
 	info, err := os.Stat(d.path)
 	if err != nil {
-		d.root = nil
-		return nil, "", err
+		return nil, err
+	}
+	if old != nil && os.SameFile(info, old.info) && info.IsDir() == old.info.IsDir() {
+		return old, nil
 	}
 
-	if d.root == nil || !os.SameFile(info, d.info) {
-		dir := d.path
-		d.isFile = !info.IsDir()
-		if d.isFile {
-			dir = filepath.Dir(d.path)
-		}
-
-		d.root, err = os.OpenRoot(dir)
-		if err != nil {
-			return nil, "", err
-		}
-
-		d.real, err = filepath.EvalSymlinks(d.path)
-		if err != nil {
-			d.root = nil
-			return nil, "", err
-		}
+	dir := d.path
+	if !info.IsDir() {
+		dir = filepath.Dir(d.path)
+	}
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return nil, err
 	}
 
-	d.info = info
-	d.checked = now
-	return d.root, d.real, nil
+	real, err := filepath.EvalSymlinks(d.path)
+	if err != nil {
+		root.Close()
+		return nil, err
+	}
+	return &dirHandle{root: root, info: info, real: real}, nil
+}
+
+// release drops the handle, and makes each later request open its own. It does not wait for a file system that hangs.
+func (d *rootDir) release() {
+	d.released.Store(true)
+	d.handle.Store(nil)
 }
 
 // errOutsideRoot is returned for a name that resolves to a path outside the root directory.
@@ -75,20 +93,20 @@ var errOutsideRoot = errors.New("security: path escapes the static directory")
 // openFile opens a file under the directory for reading. It follows symlinks as long as they stay inside the directory
 // or one of the safe directories. It uses O_NONBLOCK so that opening a FIFO cannot hang; the caller rejects such files.
 func (d *rootDir) openFile(name string, safe []*rootDir, now time.Time) (*os.File, error) {
-	root, real, err := d.open(now)
+	h, err := d.open(now)
 	if err != nil {
 		return nil, err
 	}
 
-	if d.isFile {
+	if !h.info.IsDir() {
 		if name != "" {
 			return nil, syscall.ENOTDIR
 		}
-		return os.OpenFile(real, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+		return os.OpenFile(h.real, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	}
 
 	name = relativeName(name)
-	f, err := root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	f, err := h.root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR) {
 		return f, err
 	}
@@ -100,17 +118,17 @@ func (d *rootDir) openFile(name string, safe []*rootDir, now time.Time) (*os.Fil
 		return nil, linkErr
 	}
 
-	if rest, ok := pathutil.Within(real, target); ok {
-		return root.OpenFile(rest, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if rest, ok := pathutil.Within(h.real, target); ok {
+		return h.root.OpenFile(rest, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	}
 
 	for _, s := range safe {
-		root, real, err := s.open(now)
+		h, err := s.open(now)
 		if err != nil {
 			continue
 		}
-		if rest, ok := pathutil.Within(real, target); ok {
-			return root.OpenFile(rest, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+		if rest, ok := pathutil.Within(h.real, target); ok {
+			return h.root.OpenFile(rest, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 		}
 	}
 	return nil, fmt.Errorf("%w %s: %q", errOutsideRoot, d.path, name)

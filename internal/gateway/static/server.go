@@ -3,6 +3,7 @@ package static
 import (
 	"cmp"
 	"net/http"
+	"slices"
 	"sync"
 
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
@@ -18,7 +19,8 @@ type Server struct {
 	warn        func(message string, attrs ...any)
 
 	mu       sync.Mutex
-	docroots map[string]*rootDir
+	docroots map[string]*rootDir // nil after DisableCache
+	mounts   []*rootDir          // those of DirHandler
 }
 
 // New returns a Server that looks up content types in types and logs attempts to leave a directory through warn. It
@@ -43,8 +45,20 @@ func New(cfg Config, types router.MIMETypes, warn func(message string, attrs ...
 	}, nil
 }
 
-// DisableCache frees the cached files. Later requests read from the disk.
-func (srv *Server) DisableCache() { srv.cache.disable() }
+// DisableCache frees the cached files and directory handles. Later requests read from the disk.
+func (srv *Server) DisableCache() {
+	srv.cache.disable()
+
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	srv.docroots = nil
+	for _, d := range slices.Concat(srv.cfg.checks, srv.cfg.safe, srv.mounts) {
+		d.release()
+	}
+	for _, m := range srv.cfg.maps {
+		m.root.release()
+	}
+}
 
 // Actions returns the routing actions of this package by name.
 func (srv *Server) Actions() map[string]router.ActionBuilder {
@@ -66,6 +80,10 @@ func (srv *Server) Actions() map[string]router.ActionBuilder {
 // no such file, or if the method is not GET or HEAD.
 func (srv *Server) DirHandler(path string) func(*router.Request) {
 	dir := &rootDir{path: pathutil.Abs(path)}
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	srv.mounts = append(srv.mounts, dir)
+
 	return func(r *router.Request) {
 		rest, _ := r.Var("PATH_INFO")
 		if method := r.HTTP.Method; (method != http.MethodGet && method != http.MethodHead) || !srv.tryFile(r, fileLocation{dir, rest}) {
@@ -105,6 +123,8 @@ func (srv *Server) docroot(dir string) *rootDir {
 		clear(srv.docroots)
 	}
 	d := &rootDir{path: dir}
-	srv.docroots[dir] = d
+	if srv.docroots != nil {
+		srv.docroots[dir] = d
+	}
 	return d
 }

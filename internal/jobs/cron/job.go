@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 	_ "time/tzdata" // for hosts without a time zone database
+
+	"github.com/cohortd/cohort/daemons"
 )
 
 // Job is the configuration of a command that runs on a schedule.
@@ -15,6 +17,7 @@ type Job struct {
 	Name     string // shown in logs and status
 	Named    bool   // Name was configured, not derived from the command
 	Command  string
+	ProcAttr daemons.ProcAttr
 	Legion   string // if set, the job runs once per cluster, on this legion's lord; otherwise on every node
 	Schedule Schedule
 	Zone     *time.Location

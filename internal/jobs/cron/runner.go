@@ -23,12 +23,14 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/host"
 )
 
 // RunRequest describes a command that the Runner needs executed.
 type RunRequest struct {
 	Name, Command, Legion string
+	ProcAttr              daemons.ProcAttr
 	Env                   []string // added to the environment that the node gives to all its commands
 	Timeout               time.Duration
 }
@@ -490,7 +492,7 @@ func (r *Runner) claim(ctx context.Context, j *jobState, run lord.Run, last time
 
 // execute runs the command of a claimed run and records the outcome.
 func (r *Runner) execute(ctx context.Context, j *jobState, run lord.Run, last time.Time) {
-	o := r.deps.Run(ctx, RunRequest{Name: j.Name, Command: j.Command, Legion: j.Legion, Env: j.env(run), Timeout: j.Timeout})
+	o := r.deps.Run(ctx, RunRequest{Name: j.Name, Command: j.Command, Legion: j.Legion, ProcAttr: j.ProcAttr, Env: j.env(run), Timeout: j.Timeout})
 	switch {
 	case errors.Is(o.Err, ErrHandedOver): // the next binary records the outcome
 	case errors.Is(o.Err, ErrNotStarted) && !run.Scheduled.IsZero():

@@ -89,10 +89,19 @@ func ParseLine(line string) (s Schedule, command string, err error) {
 		return s, "", err
 	case rest == "":
 		return s, "", errNoCommand
-	case strings.Trim(first, "*/,-0123456789") == "":
+	case isScheduleField(first):
 		return s, "", fmt.Errorf("expected a command, found %q: a schedule has five fields and no seconds field", first)
 	}
 	return s, rest, nil
+}
+
+// isScheduleField reports whether word looks like the last field of a schedule with seconds, as in Quartz and Spring.
+func isScheduleField(word string) bool {
+	if strings.Trim(word, "*?/,-0123456789") == "" {
+		return true
+	}
+	_, err := Parse([5]string{"*", "*", "*", "*", word})
+	return err == nil && strings.ContainsAny(word, ",-") // a single weekday, such as mon, can be a program
 }
 
 func cutWord(s string) (word, rest string) {

@@ -61,6 +61,8 @@ func TestFieldSyntax(t *testing.T) {
 func TestParseLineErrors(t *testing.T) {
 	for line, want := range map[string]string{
 		"":                          "five fields",
+		"0 0 1 * * ? date":          "no seconds field",
+		"0 0 1 * * MON-FRI date":    "no seconds field",
 		"* * * *":                   "five fields",
 		"* * * * *":                 "the command is missing",
 		"-1 -1 -1 -1 -1":            "the command is missing",
