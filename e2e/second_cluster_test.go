@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -103,4 +104,31 @@ legion-vip = l 10.78.0.100/24 eth0
 	}
 	c.expectCommand(0, "", "lock", "job", "--data", productionLord.data, "--timeout", "30s", "--", "true")
 	spare.stop()
+}
+
+func TestYieldingLordRefusesReloadThatEndsItsEpoch(t *testing.T) {
+	t.Parallel()
+	const ini = "[cohort]\nlegion = l 100\nlegion-attach-daemon = l sleep 1000\n"
+	c := newTestCluster(t, 2, ini, nil)
+	both := c.nodes
+	for _, p := range both { // each runs alone once
+		c.nodes = []*nodeProcess{p}
+		p.start()
+		c.waitLord()
+		p.stop()
+	}
+
+	c.nodes = both
+	both[0].start()
+	first := c.waitLord()
+	both[1].start()
+	waitUntil(t, "the lord yields", func() bool { return strings.Contains(first.log.String(), "kind=foreign-cluster") })
+	epoch := c.epoch(first)
+
+	writeFile(t, c.file, strings.Replace(ini, "1000", "2000", 1))
+	c.expectCommand(1, "would have no lord", "reload", "--data", first.data)
+	first.reloadWith(ini+"attach-daemon = sleep 3000\n", "exec")
+	if c.lord() != first || c.epoch(first) != epoch {
+		t.Errorf("%s is no longer lord in epoch %d", first.name, epoch)
+	}
 }

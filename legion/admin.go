@@ -27,7 +27,8 @@ type Admin struct {
 	Clock          clock.Clock
 	// Blocked returns why the control group cannot grant a lease, or "" if it can.
 	Blocked     func() string
-	GateWarning string // when a legion with a Gate can have two lords
+	Yields      func() bool // another cluster is running, so no lease is granted until an operator acts
+	GateWarning string      // when a legion with a Gate can have two lords
 }
 
 // Register adds the commands on legions and their status to h.
@@ -122,6 +123,8 @@ func (a Admin) StepDown(ctx context.Context, name, to string) error {
 	case externalIsLord:
 		return api.Errorf(api.Conflict, "the lord of %s is %s, which is not a node of this cluster; step down there, or stop it",
 			name, external.Name)
+	case a.Yields():
+		return api.Errorf(api.Conflict, "legion %s cannot move: %s", name, a.Blocked())
 	case to == "" && view.NeedsExternalSuccessor() && l.IsLord():
 		err = l.StepDownTemporarily(ctx)
 	case to != "" && id == "":

@@ -76,10 +76,13 @@ func (n *Node) applyDrain(on bool, wait time.Duration) error {
 }
 
 // checkAndDrain is like Drain. Unless o.Force is set, it refuses if the cluster is degraded and stopping this node would
-// lose a quorum.
+// lose a quorum, or if a legion would get no new lord.
 func (n *Node) checkAndDrain(ctx context.Context, on bool, o api.DrainOptions) (api.DrainResponse, error) {
 	result := api.DrainResponse{Draining: on}
 	if on && !o.Force {
+		if err := n.checkSuccession(n.legionNames()); err != nil {
+			return result, api.Errorf(api.Conflict, "not drained: %v, or use --force", err)
+		}
 		if err := n.clusterHealth.CheckDrain(ctx, n.id.ID); err != nil {
 			return result, err
 		}

@@ -290,6 +290,9 @@ func (u *upgrader) probe(ctx context.Context, r api.UpgradeRequest) (next *upgra
 	if err == nil && n.cluster != nil {
 		err = u.checkMoves(ctx, next.Config(), r.Force)
 	}
+	if err == nil && !r.Force {
+		err = n.checkSuccession(next.Changes().Legions)
+	}
 	if err != nil {
 		next.Close()
 		return nil, "", err

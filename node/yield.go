@@ -1,6 +1,7 @@
 package node
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/cohortd/cohort/internal/cluster"
@@ -11,6 +12,8 @@ func (n *Node) voterStatus() cluster.VoterStatus {
 	voters, _ := n.control.Members()
 	return cluster.VoterStatus{Voters: len(voters), IsVoter: slices.Contains(voters, n.id.ID), HasLeader: n.control.Leader() != ""}
 }
+
+func (n *Node) yields() bool { return n.cluster != nil && n.cluster.Yields() }
 
 // yieldReason returns why this node must assume that another cluster runs its singletons, or "".
 func (n *Node) yieldReason() string {
@@ -43,4 +46,25 @@ func (n *Node) grantsSuspended() bool { return n.suspensionReason() != "" }
 // without which the new member could not tell its streams from those of another cluster.
 func (n *Node) additionsSuspended() bool {
 	return n.cluster.Self().Meta.ClusterID == "" || n.yieldReason() != ""
+}
+
+// checkSuccession returns an error if this node yields and is lord of one of the named legions, because no lord would follow.
+func (n *Node) checkSuccession(legions []string) error {
+	if !n.yields() {
+		return nil
+	}
+	for _, l := range n.legions {
+		if l.IsLord() && slices.Contains(legions, l.Name()) {
+			return fmt.Errorf("legion %s would have no lord, because no lease is granted beside another cluster; "+
+				"resolve the problem foreign-cluster first", l.Name())
+		}
+	}
+	return nil
+}
+
+func (n *Node) legionNames() (names []string) {
+	for _, l := range n.legions {
+		names = append(names, l.Name())
+	}
+	return names
 }

@@ -109,7 +109,7 @@ func TestRestoredSpareStartsNothingBesideProduction(t *testing.T) {
 		spare := w.addSpare()
 		w.net.Cut(spare.name, "n1") // delays each join round
 		spare.start()
-		spare.wantForeignCluster("10.0.0.2:7400, 10.0.0.3:7400 (answering now)", "this node yields", "limits are counted separately")
+		spare.wantForeignCluster("10.0.0.2:7400, 10.0.0.3:7400 (answering now)", "yields, so", "limits are counted separately")
 		users.start(spare, "spare", 0, lock.Options{})
 		w.wantNoLord(leaseWait, spare)
 
@@ -167,10 +167,10 @@ func TestMachinesThatRanAloneRunOneCopy(t *testing.T) {
 			b.start()
 		}
 		for _, b := range all[1:] {
-			b.wantForeignCluster("this node yields")
+			b.wantForeignCluster("yields, so")
 			users.start(b, b.name, 0, lock.Options{})
 		}
-		all[0].wantForeignCluster("this node yields")
+		all[0].wantForeignCluster("yields, so")
 		w.wantStableLord(leaseWait, all[0])
 
 		w.net.Delay(time.Millisecond, 0)
@@ -214,7 +214,7 @@ func TestEqualClustersYieldUntilOneIsKept(t *testing.T) {
 				}
 				w.wantNoLord(leaseWait, clusters...)
 				for _, b := range clusters {
-					b.wantForeignCluster("this node yields")
+					b.wantForeignCluster("yields, so")
 				}
 
 				// The remedy of the troubleshooting page.
@@ -254,7 +254,7 @@ func TestYieldingNodeWithPeerKeepsYieldingAfterUpgrade(t *testing.T) {
 				b.start()
 				peer := w.add(len(w.all())+1, defaultQuorum, valor(1), joins(b.ip))
 				peer.start()
-				b.wantForeignCluster("this node yields")
+				b.wantForeignCluster("yields, so")
 				w.wantNoLord(3*time.Second, b, peer)
 
 				for _, other := range w.others(b, peer) {
@@ -262,7 +262,7 @@ func TestYieldingNodeWithPeerKeepsYieldingAfterUpgrade(t *testing.T) {
 				}
 				b.upgrade(0)
 				w.wantNoLord(leaseWait, b, peer)
-				b.wantForeignCluster("this node yields")
+				b.wantForeignCluster("yields, so")
 				if n := b.running(); !n.aliveMembers()[peer.id].Alive || n.control.MemberName(peer.id)+n.cache.MemberName(peer.id) != "" {
 					w.t.Errorf("want a live peer that was not added\n%s", w.state())
 				}
@@ -292,13 +292,56 @@ func TestGrantsAndAdditionsWaitForFirstJoinRound(t *testing.T) {
 	})
 }
 
+// Neither cluster has a quorum during the other's first join round.
+func TestEqualClustersThatStartTogetherRunAtMostOneCopy(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		for range 2 {
+			w.wantLord(leaseWait, w.addCluster(3, "blue")[2])
+			w.stopAll()
+			w.forgetEpochs()
+		}
+
+		for _, b := range w.all() {
+			joins(addressesOf(w.all())...)(b)
+			b.start()
+		}
+		for _, b := range w.all() { // watchLords checks that there are never two
+			b.wantForeignCluster("yields, so")
+		}
+		time.Sleep(3 * time.Second)
+	})
+}
+
+func TestYieldingLordRefusesHandoverWithoutSuccessor(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.expect = 2
+		lord := w.startReady(2, joinsFirstThree)[1]
+		w.net.Cut("n1", "n3")
+		w.net.Cut("n2", "n3")
+		w.addCluster(2, "green")
+		time.Sleep(4 * time.Second)
+		w.net.Heal()
+		lord.wantForeignCluster("yields, so")
+
+		_, drainErr := lord.running().checkAndDrain(w.t.Context(), true, api.DrainOptions{})
+		for command, err := range map[string]error{
+			"drain": drainErr, "leave": lord.tryLeave(), "step-down": lord.running().legionAdmin().StepDown(w.t.Context(), "blue", ""),
+		} {
+			if err == nil || !strings.Contains(err.Error(), "no lease is granted beside another cluster") {
+				w.t.Errorf("%s = %v, want a refusal", command, err)
+			}
+		}
+		w.wantStableLord(time.Second, lord)
+	})
+}
+
 func TestRemovalOfStaleJoinAddressResumesGrants(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.runEachAlone()
 		all[1].cfg.Legions = nil
 		all[1].start()
 		all[0].start()
-		all[0].wantForeignCluster("this node yields")
+		all[0].wantForeignCluster("yields, so")
 		w.wantNoLord(3*time.Second, all[0])
 
 		joins(all[0].ip)(all[0])

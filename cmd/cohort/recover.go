@@ -205,6 +205,7 @@ that option before a restore. A cron run since the backup can be repeated.`,
 			return c.show(cmd, r, func(w io.Writer) {
 				fmt.Fprintf(w, "%s now contains cluster %s, restored from the backup of node %s taken at %s\n",
 					c.data, r.Cluster, r.Backup.Node, r.Backup.At.Format("2006-01-02 15:04:05 MST"))
+				fmt.Fprintln(w, "For a rehearsal, follow docs/guides/backup.md instead of these steps.")
 				fmt.Fprintln(w, "Stop all voters of the old cluster first, or both clusters can run the same daemons.")
 				fmt.Fprintln(w, "Start this node next, and then the others with empty data directories.")
 				fmt.Fprintln(w, gatewayStep)

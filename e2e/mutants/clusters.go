@@ -25,6 +25,11 @@ func yieldingMutants() []mutant {
 			nodeTest("TestGrantsAndAdditionsWaitForFirstJoinRound"),
 		},
 		{
+			"yielding: clusters that start together miss each other",
+			one(foreign, "c.foreign.rejectingAddrs() {", "[]string{} {"),
+			nodeTest("TestEqualClustersThatStartTogetherRunAtMostOneCopy"),
+		},
+		{
 			"yielding: silence ends a record",
 			one(foreign, "p.noQuorumSince = time.Time{}", "delete(t.byAddr, addr)"),
 			nodeTest("TestRestoredSpareStartsNothingBesideProduction"),

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"slices"
@@ -8,6 +9,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // foreignQuorumGrace is how long another cluster must answer without a quorum before its record ends. It outlasts the
@@ -70,15 +73,45 @@ func (c *Cluster) Yields() bool {
 	return theirs > 0 && theirs >= c.VoterStatus().Voters
 }
 
-// AwaitsFirstRound reports whether Yields lacks the answers of the first join round after a cold start. That lasts for at
-// most 3 seconds of Run.
-func (c *Cluster) AwaitsFirstRound() bool { return !c.firstRoundOver.Load() }
+// AwaitsFirstRound reports whether Yields lacks answers after a start. It waits for the first join round for at most 3
+// seconds of Run, and for recheckJoinAddrs.
+func (c *Cluster) AwaitsFirstRound() bool { return !c.firstRoundOver.Load() || !c.rechecked.Load() }
+
+// quorumPollInterval is how often recheckJoinAddrs looks for the first quorum.
+const quorumPollInterval = 50 * time.Millisecond
+
+// recheckJoinAddrs dials join addresses again when this node first has a quorum. Two clusters that start together have none
+// in each other's first round, but the one that gets it later then finds the other. Silent addresses are left out, so this
+// normally takes one handshake.
+func (c *Cluster) recheckJoinAddrs() {
+	for c.VoterStatus().workingVoters() == 0 {
+		if !clock.Sleep(c.ctx, quorumPollInterval) {
+			return
+		}
+	}
+
+	ctx, cancel := context.WithTimeout(c.ctx, firstJoinTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, addr := range c.foreign.rejectingAddrs() {
+		wg.Go(func() {
+			conn, err := c.dialer.dial(ctx, addr, kindFrames, "")
+			if err == nil {
+				conn.Close()
+			}
+			c.foreign.record(addr, err)
+		})
+	}
+	wg.Wait()
+	c.rechecked.Store(true)
+}
 
 // foreignTable holds the state behind the ForeignRecords.
 type foreignTable struct {
-	mu      sync.Mutex
-	entries map[string]string // the entry of Config.Join for each resolved join address
-	byAddr  map[string]*foreignPeer
+	mu        sync.Mutex
+	entries   map[string]string // the entry of Config.Join for each resolved join address
+	byAddr    map[string]*foreignPeer
+	rejecting map[string]bool // whether the last dial of a join address was refused, or met another cluster
 }
 
 type foreignPeer struct {
@@ -94,6 +127,7 @@ func (t *foreignTable) setJoinAddrs(entries map[string]string, unresolved []stri
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.entries = maps.Clone(entries)
+	maps.DeleteFunc(t.rejecting, func(addr string, _ bool) bool { return entries[addr] == "" })
 	for addr, p := range t.byAddr {
 		switch {
 		case entries[addr] != "":
@@ -117,6 +151,7 @@ func (t *foreignTable) record(addr string, err error) {
 
 	p := t.byAddr[addr]
 	answer, isForeign := errors.AsType[*ForeignClusterError](err)
+	t.rejecting[addr] = isForeign || errors.Is(err, syscall.ECONNREFUSED)
 	switch {
 	case isForeign && answer.Voters > 0:
 		t.byAddr[addr] = &foreignPeer{entry: entry, voters: answer.Voters, answered: time.Now()}
@@ -134,6 +169,12 @@ func (t *foreignTable) record(addr string, err error) {
 	default:
 		p.noQuorumSince = time.Time{}
 	}
+}
+
+func (t *foreignTable) rejectingAddrs() []string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.DeleteFunc(slices.Collect(maps.Keys(t.rejecting)), func(addr string) bool { return !t.rejecting[addr] })
 }
 
 func (t *foreignTable) list() (records []ForeignRecord) {

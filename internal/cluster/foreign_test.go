@@ -105,7 +105,9 @@ func TestFirstRoundOutlastsReadinessUpToItsTimeout(t *testing.T) {
 	inBubble(t, func(w *testCluster) {
 		w.start(2)
 		w.net.Cut("n3", "n1")
-		n := w.node(3).run()
+		n := w.node(3)
+		n.SetVoterStatus(func() VoterStatus { return VoterStatus{Voters: 3, HasLeader: true} })
+		n.run()
 		time.Sleep(firstJoinTimeout - time.Millisecond)
 		if !n.admitted.Load() || !n.AwaitsFirstRound() {
 			w.t.Error("want a ready node that waits for the silent address")

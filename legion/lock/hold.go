@@ -158,7 +158,7 @@ func (s *session) loop(ctx context.Context, stop <-chan struct{}) {
 				s.giveUp(s.unavailable.Error())
 			}
 			if s.Nonblock { // a held lock is refused at once, and the node's own error may arrive too late
-				s.giveUp(fmt.Sprintf("timed out after %v; the cluster may have no quorum, see `cohort status`", s.Timeout))
+				s.giveUp(fmt.Sprintf("timed out after %v; the cluster may have no quorum or may have suspended grants, see `cohort status`", s.Timeout))
 			}
 			s.giveUp(fmt.Sprintf("timed out after %v", s.Timeout))
 		case <-time.After(c.NextWakeup(now)):

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/host"
 )
@@ -23,7 +24,7 @@ func (m *Monitor) foreignClusterSource(c *cluster.Cluster) func() []host.Problem
 	return func() []host.Problem {
 		status := c.VoterStatus()
 		if status.IsVoter || !c.Self().Meta.Client {
-			return foreignProblemsOfVoter(c.ForeignRecords(), status.Voters, c.Yields())
+			return foreignProblemsOfVoter(c.Self().Name, c.ForeignRecords(), status, c.Yields())
 		}
 		if m.isLeaderless() {
 			return foreignProblemsOfClient(c.JoinFailures())
@@ -32,9 +33,9 @@ func (m *Monitor) foreignClusterSource(c *cluster.Cluster) func() []host.Problem
 	}
 }
 
-// foreignProblemsOfVoter describes the records of a node whose own cluster has the given number of voters. The remedy leaves the
+// foreignProblemsOfVoter describes the records of the node with the name self. The remedy leaves the
 // choice of a cluster to the operator, because the smaller one can have the data that matters.
-func foreignProblemsOfVoter(records []cluster.ForeignRecord, voters int, yields bool) []host.Problem {
+func foreignProblemsOfVoter(self string, records []cluster.ForeignRecord, status cluster.VoterStatus, yields bool) []host.Problem {
 	if len(records) == 0 {
 		return nil
 	}
@@ -53,16 +54,20 @@ func foreignProblemsOfVoter(records []cluster.ForeignRecord, voters int, yields 
 		places = slices.Insert(places, 0, host.ListNames(answering)+" (answering now)")
 	}
 
-	effect := "this node does not yield, so singletons can run twice"
-	if yields {
-		effect = "this node yields, so it grants no new lease or lock and adds no member"
+	effect := self + " does not yield, so singletons can run twice"
+	switch {
+	case yields:
+		effect = self + " yields, so it grants no new lease or lock and adds no member"
+	case !status.HasLeader:
+		effect = self + " does not yield, but has no quorum, so the other cluster may have replaced its own"
 	}
 	return []host.Problem{{
 		Kind: ForeignCluster,
 		Cause: fmt.Sprintf("another cluster with the same secret is at %s; voters: %d there, %d here; %s; limits are counted separately",
-			host.ListNames(places), theirs, voters, effect),
-		Remedy: "choose the cluster to keep, stop all other nodes, and empty their data directories before they start again; " +
-			"if their machines are off, restart each node that reports this; if both clusters are intended, correct cluster-join",
+			host.ListNames(places), theirs, status.Voters, effect),
+		Remedy: "choose the cluster to keep, stop the nodes of the other one, and move their data directories away; " +
+			"if you know that their machines are off, restart each node that reports this; " +
+			"if both clusters are intended, correct cluster-join",
 	}}
 }
 
@@ -86,4 +91,17 @@ func foreignProblemsOfClient(failures []cluster.JoinFailure) []host.Problem {
 		Remedy: "after a recovery or a restore, stop the client, empty its data directory and start it again; " +
 			"otherwise correct cluster-join",
 	}}
+}
+
+// deferToForeignCluster replaces the remedies of the problems that yielding causes.
+func (a *assessment) deferToForeignCluster() {
+	if !slices.ContainsFunc(a.problems, func(p api.Problem) bool { return host.ProblemKind(p.Kind) == ForeignCluster }) {
+		return
+	}
+	for i, p := range a.problems {
+		switch host.ProblemKind(p.Kind) {
+		case NoLord, NodeJoining, NoCluster:
+			a.problems[i].Remedy = "resolve foreign-cluster first"
+		}
+	}
 }
