@@ -418,7 +418,7 @@ func clusterMutants() []mutant {
 		},
 		{
 			"a recently failed peer is retried only at the normal interval",
-			one("internal/cluster/join.go", "if c.hasNoLivePeer() || c.view.hasRecentFailure() {", "if false {"),
+			one("internal/cluster/join.go", "c.hasNoLivePeer() || c.view.hasRecentFailure() || ", ""),
 			clusterTest("TestNodesRejoinQuicklyAfterShortOutage"),
 		},
 		{
