@@ -199,7 +199,9 @@ func TestLoadBalancerFindsLordSoonAfterDatabaseReturns(t *testing.T) {
 	t.Parallel()
 	apis := []string{testenv.FreeAddr(t), testenv.FreeAddr(t), testenv.FreeAddr(t)}
 	c := newTestCluster(t, 3, "[cohort]\nlegion = l 100\nlegion-attach-daemon = l test -e database && exec sleep 1000\n",
-		func(i int) []string { return []string{"--api", apis[i], "--api-token", "read:" + strings.Repeat("t0ken", 8)} })
+		func(i int) []string {
+			return []string{"--api", apis[i], "--api-token", "read:" + strings.Repeat("t0ken", 8)}
+		})
 	c.startAll()
 	for _, p := range c.nodes {
 		waitUntil(t, "the daemon has failed on "+p.name, func() bool { return strings.Contains(p.log.String(), "event=daemon-crashloop") })

@@ -538,11 +538,9 @@ func TestSwapsWithLastingWebSocketsKeepNoDirectoryOpen(t *testing.T) {
 		p.reloadWith(ini+fmt.Sprintf("route = ^/gone%d$ return:410\n", reload), "swap")
 	}
 
-	waitUntil(t, "the directories of the old policies are closed", func() bool {
-		_, _ = p.status() // allocates, so that the garbage collector runs
-		open, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*/file", p.cmd.Process.Pid))
-		return len(open) == 0
-	})
+	if open, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*/file", p.cmd.Process.Pid)); len(open) > 0 {
+		t.Errorf("the old policies keep %d directories open", len(open))
+	}
 	for _, socket := range sockets {
 		io.WriteString(socket, "x")
 		if _, err := socket.Read(make([]byte, 1)); err != nil {

@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -101,6 +102,10 @@ var cronKeys = []string{
 	"uid", "gid", "chdir", "env",
 }
 
+// strayCronKey matches a command whose first word has a key. The shell would take it for an assignment, and a job with a
+// stray uid would run as the node.
+var strayCronKey = regexp.MustCompile(`^(?:\S*,)?(` + strings.Join(cronKeys, "|") + `)=`)
+
 // setCron2 parses KEY=VALUE,... COMMAND. As in uWSGI, the whole value is the command if its first word contains no =.
 func (p *cronParser) setCron2(e entry) error {
 	keys, command := cutWord(e.value)
@@ -110,6 +115,10 @@ func (p *cronParser) setCron2(e entry) error {
 
 	if command == "" {
 		return errors.New("missing command: use KEY=VALUE,... COMMAND")
+	}
+
+	if m := strayCronKey.FindStringSubmatch(command); m != nil {
+		return fmt.Errorf("%s= would be part of the command, which starts at the first space; remove the spaces from the keys", m[1])
 	}
 
 	pairs, err := parsePairs(keys)
@@ -129,7 +138,7 @@ func (p *cronParser) setCron2(e entry) error {
 		case kv.key == "every":
 			every = kv.value
 		case proc.field(kv.key) != nil:
-			*proc.field(kv.key) = kv.value
+			errs = append(errs, proc.set(kv))
 		default:
 			if err := p.setCronKey(&job, kv); err != nil {
 				errs = append(errs, err)

@@ -150,7 +150,9 @@ func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 		case texts[kv.key] != nil:
 			*texts[kv.key] = kv.value
 		case k.proc.field(kv.key) != nil:
-			*k.proc.field(kv.key) = kv.value
+			if err := k.proc.set(kv); err != nil {
+				return err
+			}
 		case flags[kv.key] != nil:
 			*flags[kv.key] = parseBool(kv.value)
 		case kv.key == "health" && k.health != nil:

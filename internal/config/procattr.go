@@ -20,6 +20,18 @@ func (k *procKeys) field(key string) *string {
 	return map[string]*string{"uid": &k.uid, "gid": &k.gid, "chdir": &k.dir, "env": &k.env}[key]
 }
 
+// set stores the value of a key for which field is not nil.
+func (k *procKeys) set(kv keyValue) error {
+	switch {
+	case kv.key == "uid" && kv.value == "":
+		return errors.New("uid is empty; name a user, or remove the key to run as the node")
+	case kv.key == "env" && k.env != "":
+		return errors.New("env is given twice; separate the variables with semicolons")
+	}
+	*k.field(kv.key) = kv.value
+	return nil
+}
+
 // parseProcAttr validates k. finishUserEnv completes the environment of the result.
 func (p *parserState) parseProcAttr(k procKeys) (attr daemons.ProcAttr, err error) {
 	attr.Dir = k.dir

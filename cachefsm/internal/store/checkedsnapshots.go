@@ -38,6 +38,11 @@ type checkedSnapshots struct {
 
 // OpenSnapshots opens or creates only the snapshot store in dir. fail is called if a snapshot is damaged when it is read.
 func OpenSnapshots(dir string, log hclog.Logger, fail func(action string, err error) error) (raft.SnapshotStore, error) {
+	// raft would let all users read it, and a program of another user can be started in a directory that it cannot reach.
+	if err := os.MkdirAll(filepath.Join(dir, "snapshots"), 0o700); err != nil {
+		return nil, fmt.Errorf("open snapshots in %s: %w", dir, err)
+	}
+
 	files, err := raft.NewFileSnapshotStoreWithLogger(dir, 2, log)
 	if err != nil {
 		return nil, fmt.Errorf("open snapshots in %s: %w", dir, err)

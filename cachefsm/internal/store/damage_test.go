@@ -343,3 +343,16 @@ func TestChecksumFormat(t *testing.T) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
+
+func TestSnapshotDirectoryIsPrivate(t *testing.T) {
+	dir := t.TempDir()
+	d, err := openQuietly(dir)
+	mustSucceed(t, err)
+	defer d.Close()
+
+	info, err := os.Stat(filepath.Join(dir, "snapshots"))
+	mustSucceed(t, err)
+	if info.Mode().Perm() != 0o700 {
+		t.Errorf("mode = %v, want 0700", info.Mode())
+	}
+}

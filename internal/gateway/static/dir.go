@@ -29,7 +29,7 @@ type rootDir struct {
 	checked time.Time
 }
 
-// dirHandle is an open rootDir. It is immutable, and the garbage collector closes it once no request uses it.
+// dirHandle is an open rootDir. It is immutable. The garbage collector closes one that a rootDir no longer keeps.
 type dirHandle struct {
 	root *os.Root    // of the parent directory if the path is a single file
 	info os.FileInfo // of the path
@@ -81,10 +81,12 @@ func (d *rootDir) refresh(old *dirHandle) (*dirHandle, error) {
 	return &dirHandle{root: root, info: info, real: real}, nil
 }
 
-// release drops the handle, and makes each later request open its own. It does not wait for a file system that hangs.
+// release closes the handle, and makes each later request open its own. It does not wait for a file system that hangs.
 func (d *rootDir) release() {
 	d.released.Store(true)
-	d.handle.Store(nil)
+	if h := d.handle.Swap(nil); h != nil {
+		h.root.Close()
+	}
 }
 
 // errOutsideRoot is returned for a name that resolves to a path outside the root directory.
@@ -93,6 +95,15 @@ var errOutsideRoot = errors.New("security: path escapes the static directory")
 // openFile opens a file under the directory for reading. It follows symlinks as long as they stay inside the directory
 // or one of the safe directories. It uses O_NONBLOCK so that opening a FIFO cannot hang; the caller rejects such files.
 func (d *rootDir) openFile(name string, safe []*rootDir, now time.Time) (*os.File, error) {
+	for {
+		f, err := d.tryOpenFile(name, safe, now)
+		if !errors.Is(err, fs.ErrClosed) { // release closes at most one handle of each directory
+			return f, err
+		}
+	}
+}
+
+func (d *rootDir) tryOpenFile(name string, safe []*rootDir, now time.Time) (*os.File, error) {
 	h, err := d.open(now)
 	if err != nil {
 		return nil, err

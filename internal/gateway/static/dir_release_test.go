@@ -3,6 +3,7 @@ package static
 import (
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
 )
@@ -21,5 +22,24 @@ func TestReleasedDirectoryServesWithoutKeepingHandle(t *testing.T) {
 	f.Close()
 	if d.handle.Load() != nil {
 		t.Error("a request in flight has left the directory open")
+	}
+}
+
+func TestReleaseFailsNoConcurrentOpen(t *testing.T) {
+	dir := t.TempDir()
+	for range 500 {
+		d := &rootDir{path: dir}
+		var wg sync.WaitGroup
+		for i := range 20 {
+			f, err := d.openFile("", nil, time.Now())
+			if err != nil {
+				t.Fatal(err)
+			}
+			f.Close()
+			if i == 0 {
+				wg.Go(d.release)
+			}
+		}
+		wg.Wait()
 	}
 }

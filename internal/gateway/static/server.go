@@ -2,6 +2,7 @@ package static
 
 import (
 	"cmp"
+	"maps"
 	"net/http"
 	"slices"
 	"sync"
@@ -51,8 +52,9 @@ func (srv *Server) DisableCache() {
 
 	srv.mu.Lock()
 	defer srv.mu.Unlock()
+	docroots := slices.Collect(maps.Values(srv.docroots))
 	srv.docroots = nil
-	for _, d := range slices.Concat(srv.cfg.checks, srv.cfg.safe, srv.mounts) {
+	for _, d := range slices.Concat(srv.cfg.checks, srv.cfg.safe, srv.mounts, docroots) {
 		d.release()
 	}
 	for _, m := range srv.cfg.maps {
