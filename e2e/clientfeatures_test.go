@@ -89,7 +89,7 @@ func TestClientsUseLocksAndCachesThatVotersDoNotDefine(t *testing.T) {
 			_, err := p.cache(api.CacheRequest{Verb: "get", Key: "all"})
 			return err == nil
 		})
-		if got := statusOfGet(p.http); got != http.StatusOK {
+		if got := getStatus(p.http); got != http.StatusOK {
 			t.Fatalf("GET on %s = %d, want 200", p.name, got)
 		}
 	}
@@ -141,20 +141,9 @@ func TestClientsForwardToLordAmongVoters(t *testing.T) {
 		lord := voters.waitLord()
 		for _, p := range c.nodes {
 			for _, addr := range []string{p.http, forwards[p]} {
-				waitUntil(t, fmt.Sprintf("%s of %s reaches %s", addr, p.name, lord.name), func() bool { return statusOfGet(addr) == statuses[lord] })
+				waitUntil(t, fmt.Sprintf("%s of %s reaches %s", addr, p.name, lord.name), func() bool { return getStatus(addr) == statuses[lord] })
 			}
 		}
 		lord.kill()
 	}
-}
-
-// statusOfGet returns the status of a request on a new connection, or 0 if it fails.
-func statusOfGet(addr string) int {
-	client := http.Client{Timeout: 20 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
-	resp, err := client.Get("http://" + addr + "/")
-	if err != nil {
-		return 0
-	}
-	resp.Body.Close()
-	return resp.StatusCode
 }

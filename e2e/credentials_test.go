@@ -30,13 +30,7 @@ func TestSpellingsThatApplicationsEquateShareOneBudget(t *testing.T) {
 	cmd.Env = append(os.Environ(), "PYTHONDONTWRITEBYTECODE=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 
-	testservers.Run(t, cmd, func() bool {
-		conn, err := net.Dial("tcp", app)
-		if err == nil {
-			conn.Close()
-		}
-		return err == nil
-	})
+	testservers.Run(t, cmd, func() bool { return acceptsConnections(app) })
 	defer syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // the worker would outlive its master
 
 	cases := []struct {

@@ -4,11 +4,14 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 var (
@@ -150,7 +153,11 @@ func TestGuidesStayShort(t *testing.T) {
 // readPage returns the contents of a file, given its path from the root of the repository.
 func readPage(t *testing.T, name string) string {
 	t.Helper()
-	text, err := fs.ReadFile(repository, name)
+	root, err := testenv.ModuleRoot()
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err := os.ReadFile(filepath.Join(root, name))
 	if err != nil {
 		t.Fatal(err)
 	}

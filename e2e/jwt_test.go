@@ -163,7 +163,7 @@ func TestNestedClaimIsTheKeyAndAMissingOneIsLogged(t *testing.T) {
 	encode := base64.RawURLEncoding.EncodeToString
 	keys := t.TempDir() + "/keys"
 	writeFile(t, keys, `{"keys":[{"kty":"OKP","crv":"Ed25519","x":"`+encode(public)+`"}]}`)
-	c := startRolloutCluster(t, plainGateway+"limit = name=org,key=${jwt[org.id]},rate=1/h\n"+
+	c := startRolloutCluster(t, "[cohort]\nhttp-socket = 127.0.0.1:8080\nlimit = name=org,key=${jwt[org.id]},rate=1/h\n"+
 		"route-run = jwt:iss=i,aud=a,jwks="+keys+"\nroute-run = limit:org\nroute-run = return:200\n", nil)
 
 	expect := func(node int, org string, status int) {

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
 const lameDuckNode = plainGateway + `route = ^/ping$ health:
@@ -98,17 +99,17 @@ func TestLameDuckEndsWithFailedOrInterruptedCommand(t *testing.T) {
 
 func TestUpgradeBehindHAProxyFailsNoShortRequest(t *testing.T) {
 	haproxy := testenv.RequireProgram(t, "haproxy")
-	c := &recipeCluster{testCluster: newTestCluster(t, 3, "[cohort]\n", nil), front: testenv.FreeAddr(t)}
+	c := newTestCluster(t, 3, "[cohort]\n", nil)
+	front := testenv.FreeAddr(t)
 	for _, p := range c.nodes {
 		p.http = ""
 	}
 	c.startHealthy()
 
-	v := &smallVoters{testCluster: c.testCluster}
 	app := startStreamingApp(t)
-	addresses := []string{"bind :80", "bind " + c.front}
+	addresses := []string{"bind :80", "bind " + front}
 	for i := range 3 {
-		g := v.newGateway(app.option + "reload-mercy = 4\n")
+		g := c.newGatewayNode(fmt.Sprint("g", i+1), app.option+"reload-mercy = 4\n")
 		g.start()
 		waitUntil(t, g.name+" is ready", func() bool { return g.readyz() == http.StatusOK })
 		addresses = append(addresses, fmt.Sprintf("10.0.0.%d:8080", i+1), g.http)
@@ -116,7 +117,7 @@ func TestUpgradeBehindHAProxyFailsNoShortRequest(t *testing.T) {
 
 	file := filepath.Join(c.dir, "haproxy.cfg")
 	writeFile(t, file, strings.NewReplacer(addresses...).Replace(pageBlock(t, "guides/monitoring.md", "Load balancer checks", "haproxy")))
-	c.runProxy(exec.Command(haproxy, "-db", "-f", file))
+	testservers.Run(t, exec.Command(haproxy, "-db", "-f", file), func() bool { return acceptsConnections(front) })
 
 	ctx, cancel := context.WithCancel(t.Context())
 	var clients sync.WaitGroup
@@ -132,7 +133,7 @@ func TestUpgradeBehindHAProxyFailsNoShortRequest(t *testing.T) {
 	}
 
 	every(200*time.Millisecond, func() {
-		request, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.front+"/events", nil)
+		request, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+front+"/events", nil)
 		if resp, err := client.Do(request); err == nil { // an upgrade may abort a stream
 			io.Copy(io.Discard, resp.Body)
 			resp.Body.Close()
@@ -140,7 +141,7 @@ func TestUpgradeBehindHAProxyFailsNoShortRequest(t *testing.T) {
 	})
 	every(20*time.Millisecond, func() {
 		start := time.Now()
-		resp, err := client.Post("http://"+c.front, "text/plain", strings.NewReader("x"))
+		resp, err := client.Post("http://"+front, "text/plain", strings.NewReader("x"))
 		if err != nil {
 			t.Errorf("a short request failed: %v", err)
 			return

@@ -5,7 +5,6 @@ package e2e
 import (
 	"fmt"
 	"net/http"
-	"os"
 	"os/exec"
 	"strings"
 	"sync"
@@ -22,19 +21,15 @@ import (
 // lines, because each test node has its own address.
 func exampleConfig(t *testing.T, name string, replace ...string) string {
 	t.Helper()
-	b, err := os.ReadFile("../examples/" + name)
-	if err != nil {
-		t.Fatal(err)
-	}
-
+	b := readPage(t, "examples/"+name)
 	for i := 0; i < len(replace); i += 2 {
-		if !strings.Contains(string(b), replace[i]) {
+		if !strings.Contains(b, replace[i]) {
 			t.Fatalf("examples/%s does not contain %q, to be replaced by %q", name, replace[i], replace[i+1])
 		}
 	}
 
 	var lines []string
-	for _, line := range strings.Split(strings.NewReplacer(replace...).Replace(string(b)), "\n") {
+	for _, line := range strings.Split(strings.NewReplacer(replace...).Replace(b), "\n") {
 		if !strings.HasPrefix(strings.TrimSpace(line), "http-socket") {
 			lines = append(lines, line)
 		}
@@ -44,7 +39,7 @@ func exampleConfig(t *testing.T, name string, replace ...string) string {
 
 // getStatus sends one GET request on a new connection and returns the status code, or 0 if the request failed.
 func getStatus(addr string) int {
-	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	client := http.Client{Timeout: 20 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 	resp, err := client.Get("http://" + addr + "/")
 	if err != nil {
 		return 0

@@ -145,8 +145,10 @@ func signalPID(t *testing.T, pid int, sig syscall.Signal) {
 	}
 }
 
+// idleScript prints "ready", and then runs until it is stopped.
+const idleScript = "echo ready; while :; do sleep 0.05; done"
+
 const (
-	idleScript = "echo ready; while :; do sleep 0.05; done"
 	// daemonizeScript leaves a process that ignores SIGTERM and has neither a parent, a session nor a tag in common with
 	// the command. The process holds a file lock, so noDaemonScript fails while it is alive.
 	daemonizeScript = `(trap '' TERM; exec 9>alive; flock 9; setsid prlimit --rttime=unlimited env -i sleep 1000 >/dev/null 2>&1 &); `

@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"net"
 	"net/http"
 	"os/exec"
 	"strings"
@@ -24,13 +23,7 @@ app.run(*sys.argv[1].split(":"))
 func TestLowercaseMethodBypassesNoRuleBeforeFlask(t *testing.T) {
 	t.Parallel()
 	flask := testenv.FreeAddr(t)
-	testservers.Run(t, exec.Command(testenv.RequireProgram(t, "/usr/bin/python3"), "-c", flaskWriter, flask), func() bool {
-		conn, err := net.Dial("tcp", flask)
-		if err == nil {
-			conn.Close()
-		}
-		return err == nil
-	})
+	testservers.Run(t, exec.Command(testenv.RequireProgram(t, "/usr/bin/python3"), "-c", flaskWriter, flask), func() bool { return acceptsConnections(flask) })
 	p := startSwapNode(t, `[cohort]
 limit = name=posts,rate=5/h
 route-if = equal:${REQUEST_METHOD};PUT basicauth:Writers,joe:secret

@@ -122,13 +122,7 @@ func startMiddlewareApp(t *testing.T, command func(args ...string) *exec.Cmd, mo
 		}
 	})
 
-	testservers.Run(t, cmd, func() bool {
-		conn, err := net.Dial("tcp", addr)
-		if err == nil {
-			conn.Close()
-		}
-		return err == nil
-	})
+	testservers.Run(t, cmd, func() bool { return acceptsConnections(addr) })
 	return middlewareApp(addr)
 }
 

@@ -111,12 +111,8 @@ func recipeBlock(t *testing.T, section, language string) string {
 // pageBlock returns the first code block of a language in a section of a page in docs.
 func pageBlock(t *testing.T, name, section, language string) string {
 	t.Helper()
-	page, err := os.ReadFile("../docs/" + name)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	_, text, _ := strings.Cut(string(page), "\n## "+section+"\n")
+	page := readPage(t, "docs/"+name)
+	_, text, _ := strings.Cut(page, "\n## "+section+"\n")
 	text, _, _ = strings.Cut(text, "\n##")
 	_, text, _ = strings.Cut(text, "```"+language+"\n")
 	text, _, found := strings.Cut(text, "```")
@@ -171,13 +167,7 @@ func (c *recipeCluster) startCaddy(section string) {
 
 func (c *recipeCluster) runProxy(cmd *exec.Cmd) {
 	c.t.Helper()
-	testservers.Run(c.t, cmd, func() bool {
-		conn, err := net.Dial("tcp", c.front)
-		if err == nil {
-			conn.Close()
-		}
-		return err == nil
-	})
+	testservers.Run(c.t, cmd, func() bool { return acceptsConnections(c.front) })
 }
 
 // nodeURL returns the URL of a path on the nodes, round-robin.

@@ -244,7 +244,7 @@ func startThreeHosts(t *testing.T) *threeHosts {
 		ip address add 10.0.0.102/24 dev lan`)
 	images, tag := saveThreeHostsImages(t)
 	secret := c.network.sh(t, binary+" secret")
-	driver := runOnThisMachine(t, "docker", "info", "--format", "{{.Driver}}")
+	driver := hostOutput(t, "docker", "info", "--format", "{{.Driver}}")
 
 	var starting sync.WaitGroup
 	for i := range 3 {
@@ -296,13 +296,13 @@ func startThreeHosts(t *testing.T) *threeHosts {
 func saveThreeHostsImages(t *testing.T) (file, repository string) {
 	dir := t.TempDir()
 	file, repository = filepath.Join(t.TempDir(), "images.tar"), fmt.Sprint("cohortthreehosts", os.Getpid())
-	runOnThisMachine(t, "make", "-C", "..", "image", "IMAGE="+repository+":cohort")
-	t.Cleanup(func() { runOnThisMachine(t, "docker", "rmi", repository+":cohort") })
+	hostOutput(t, "make", "-C", "..", "image", "IMAGE="+repository+":cohort")
+	t.Cleanup(func() { hostOutput(t, "docker", "rmi", repository+":cohort") })
 
-	runOnThisMachine(t, "env", "CGO_ENABLED=0", "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", dir, "./heartbeat/beatd")
+	hostOutput(t, "env", "CGO_ENABLED=0", "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", dir, "./heartbeat/beatd")
 	writeFile(t, filepath.Join(dir, "scheduler"), stubbornScheduler)
 	writeFile(t, filepath.Join(dir, "web.ini"), "[cohort]\ndata = /data\nhttp-socket = :8000\nroute-run = return:200\n")
-	runOnThisMachine(t, "chmod", "-R", "755", dir)
+	hostOutput(t, "chmod", "-R", "755", dir)
 
 	for _, image := range [][2]string{
 		{"my-web", "FROM " + repository + `:cohort
@@ -310,21 +310,12 @@ func saveThreeHostsImages(t *testing.T) (file, repository string) {
 		{"my-scheduler", "FROM debian:bookworm-slim\nCOPY beatd scheduler /usr/local/bin/\nUSER nobody"},
 	} {
 		writeFile(t, filepath.Join(dir, "Dockerfile"), image[1])
-		runOnThisMachine(t, "docker", "build", "-q", "-t", repository+":"+image[0], dir)
-		t.Cleanup(func() { runOnThisMachine(t, "docker", "rmi", "--no-prune", repository+":"+image[0]) }) // the layers speed up the next run
+		hostOutput(t, "docker", "build", "-q", "-t", repository+":"+image[0], dir)
+		t.Cleanup(func() { hostOutput(t, "docker", "rmi", "--no-prune", repository+":"+image[0]) }) // the layers speed up the next run
 	}
 
-	runOnThisMachine(t, "docker", "save", "-o", file, repository)
+	hostOutput(t, "docker", "save", "-o", file, repository)
 	return file, repository
-}
-
-func runOnThisMachine(t *testing.T, command ...string) string {
-	t.Helper()
-	out, err := exec.Command(command[0], command[1:]...).CombinedOutput()
-	if err != nil {
-		t.Fatalf("%q: %v\n%s", command, err, out)
-	}
-	return strings.TrimSpace(string(out))
 }
 
 // settle waits until the cluster is healthy, the scheduler runs and the other two hosts wait. It returns the holder.

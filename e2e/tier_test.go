@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"os"
 	"strings"
 	"testing"
 )
@@ -12,13 +11,9 @@ import (
 // also checks that the Makefile names the caller.
 func isLong(t *testing.T) bool {
 	t.Helper()
-	makefile, err := os.ReadFile("../Makefile")
-	if err != nil {
-		t.Fatal(err)
-	}
-
+	makefile := readPage(t, "Makefile")
 	name, _, _ := strings.Cut(t.Name(), "/")
-	if !strings.Contains(string(makefile), name) {
+	if !strings.Contains(makefile, name) {
 		t.Errorf("add %s to LONG_TESTS in the Makefile", name)
 	}
 	return longTier

@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -70,13 +69,7 @@ func (n *wsgiNode) runAs(setup, file string) {
 	}
 	n.t.Cleanup(func() { n.killProcesses(); n.cmd.Wait() })
 
-	waitFor(n.t, n.log, "uWSGI listens", func() bool {
-		conn, err := net.Dial("tcp", n.addr)
-		if err == nil {
-			conn.Close()
-		}
-		return err == nil
-	})
+	waitFor(n.t, n.log, "uWSGI listens", func() bool { return acceptsConnections(n.addr) })
 }
 
 func TestModuleOptionMatchesUWSGI(t *testing.T) {

@@ -66,16 +66,23 @@ func (v *smallVoters) startVoters() {
 	})
 }
 
-// newGateway prepares a gateway without starting it. ini is appended to its configuration. The path /ping reports its readiness.
+// newGatewayNode prepares a gateway node without starting it or adding it to the cluster's nodes. ini is appended to its
+// configuration. The path /ping reports its readiness.
+func (c *testCluster) newGatewayNode(name, ini string) *nodeProcess {
+	c.t.Helper()
+	p := &nodeProcess{name: name, cluster: c}
+	p.data = filepath.Join(c.dir, p.name)
+	p.gossip = testenv.FreeAddr(c.t)
+	p.http = testenv.FreeAddr(c.t)
+	p.config = filepath.Join(c.dir, p.name+".ini")
+	writeFile(c.t, p.config, "[cohort]\ncluster-role = client\ndisable-logging = true\nroute = ^/ping$ health:\n"+ini)
+	return p
+}
+
+// newGateway prepares the next gateway without starting it. ini is appended to its configuration.
 func (v *smallVoters) newGateway(ini string) *nodeProcess {
 	v.t.Helper()
-	p := &nodeProcess{name: fmt.Sprintf("g%d", len(v.gateways)+1), cluster: v.testCluster}
-	p.data = filepath.Join(v.dir, p.name)
-	p.gossip = testenv.FreeAddr(v.t)
-	p.http = testenv.FreeAddr(v.t)
-	p.config = filepath.Join(v.dir, p.name+".ini")
-	writeFile(v.t, p.config, "[cohort]\ncluster-role = client\ndisable-logging = true\nroute = ^/ping$ health:\n"+ini)
-
+	p := v.newGatewayNode(fmt.Sprintf("g%d", len(v.gateways)+1), ini)
 	v.gateways = append(v.gateways, p)
 	return p
 }
