@@ -100,8 +100,8 @@ soak: ## all features under random faults, with fresh seeds for SOAK; prints wha
 test-arm64: ## the arm64 binary under QEMU 10: a cluster, a limit, a lock and a failover
 	dir=$$(mktemp -d) && trap 'rm -r "$$dir"' EXIT && \
 	GOARCH=arm64 $(BUILD) -o "$$dir/cohort" ./cmd/cohort && \
-	COHORT_TEST_BINARY="$$dir/cohort" $(GO) test -count=1 -v -tags integration -exec 'bash arm64.sh' \
-		-run 'TestSmokeLimitAndLordFailover|TestLockServesWaitersInOrderOfArrival' ./e2e
+	COHORT_TEST_BINARY="$$dir/cohort" $(GO) test -count=1 -p 1 -v -tags integration -exec "bash '$(CURDIR)/e2e/arm64.sh'" \
+		-run 'TestSmokeLimitAndLordFailover|TestLockServesWaitersInOrderOfArrival' ./e2e ./e2e/failover
 
 PARTS = lint test test-race test-integration test-simulation mutants compose-test
 
@@ -123,7 +123,8 @@ LONG_TESTS = TestAtomicLimitIsExact TestCohortRowsShowNoOverlap TestCounterIsLin
 e2e: tools ## the long fault tests
 	sh e2e/tools.sh bench
 	$(GO) test -count=1 -p 1 -json -timeout 120m -tags "integration simulation long" -run "$$(echo $(LONG_TESTS) | tr ' ' '|')" \
-		./e2e ./e2e/peers ./internal/gateway/actions/transform ./internal/auth/spnego $(SLOWEST)
+		./e2e/failover ./e2e/gateway ./e2e/limits ./e2e/overload ./e2e/peers \
+		./internal/gateway/actions/transform ./internal/auth/spnego $(SLOWEST)
 	$(GO) test -count=1 -timeout 30m -tags simulation -run 'Simulation$$|LordStability' ./legion -v -sim.seeds=20000 -sim.hours=6
 	$(GO) test -count=1 -timeout 15m -tags simulation -run TestQuietClusterLogsNothing ./node -v -quiet=2h
 	$(GO) test -count=1 -timeout 5m -run UnderChaos ./cachefsm -v -chaos.seeds=200
@@ -133,11 +134,11 @@ COMPOSE_TEST ?= (TestCompose|TestComposeQuickStart|TestComposeReplaceWeb|TestCom
 compose-test: ## the quick start of the README; docker-compose.yml with the lord killed, partitioned, paused and restarted, and the web container replaced; examples/three-hosts; examples/gateways; the package under systemd; the tutorial; and Essentials
 	sh e2e/tools.sh compose
 	bash e2e/base-images.sh
-	$(GO) test -count=1 -timeout 60m -tags compose -run '^$(COMPOSE_TEST)$$' -v ./e2e
+	$(GO) test -count=1 -timeout 60m -tags compose -run '^$(COMPOSE_TEST)$$' -v ./e2e/deploy
 
 test-vm: ## the package in a virtual machine with Debian's kernel; VM_CASE=reboot selects a case
 	sh e2e/tools.sh vm
-	$(GO) test -count=1 -timeout 40m -tags vm -run '^TestVirtualMachine$$/$(VM_CASE)' -v ./e2e
+	$(GO) test -count=1 -timeout 40m -tags vm -run '^TestVirtualMachine$$/$(VM_CASE)' -v ./e2e/deploy
 
 mutants: tools ## removes one safety rule at a time and checks that a test fails; PKG=./legion selects a package
 	RAPID_NOFAILFILE=true $(GO) run ./e2e/mutants -pkg '$(PKG)'

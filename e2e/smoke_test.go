@@ -6,13 +6,15 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/cohortd/cohort/e2e/internal/harness"
 )
 
 // TestSmokeLimitAndLordFailover exercises both main jobs on three real node processes. It asserts no deadline, so it
 // also passes on a busy machine.
 func TestSmokeLimitAndLordFailover(t *testing.T) {
 	const limit = 10
-	c := newTestCluster(t, 3, fmt.Sprintf(`[cohort]
+	c := harness.NewCluster(t, 3, fmt.Sprintf(`[cohort]
 legion = web 100 bf-cbc:smoke-test-secret
 legion-attach-daemon = web exec sleep 3600
 limit = name=api,rate=%d/h
@@ -20,13 +22,13 @@ route-run = limit:api
 route-run = return:200
 `, limit), nil)
 
-	c.startAll()
-	c.awaitReady()
-	defer c.watchEpochOverlap()()
+	c.StartAll()
+	c.AwaitReady()
+	defer c.WatchEpochOverlap()()
 
 	client := http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableKeepAlives: true}}
-	status := func(p *nodeProcess) int {
-		resp, err := client.Get("http://" + p.http + "/")
+	status := func(p *harness.Node) int {
+		resp, err := client.Get("http://" + p.HTTP + "/")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -39,21 +41,21 @@ route-run = return:200
 		if i >= limit {
 			want = http.StatusTooManyRequests
 		}
-		if got := status(c.nodes[i%3]); got != want {
+		if got := status(c.Nodes[i%3]); got != want {
 			t.Errorf("request %d: status %d, want %d", i+1, got, want)
 		}
 	}
 
-	var lord *nodeProcess
+	var lord *harness.Node
 	runsOnLord := func() bool {
-		lord = c.lord()
-		running := c.daemons()
-		return lord != nil && len(running) > 0 && !slices.ContainsFunc(running, func(m clusterProcess) bool { return m.node != lord.name })
+		lord = c.Lord()
+		running := c.Daemons()
+		return lord != nil && len(running) > 0 && !slices.ContainsFunc(running, func(m harness.Process) bool { return m.Node != lord.Name })
 	}
 
-	waitUntil(t, "the daemon runs on the lord only", runsOnLord)
-	lord.kill()
-	waitUntil(t, "the daemon runs on the next lord only", runsOnLord)
+	harness.WaitUntil(t, "the daemon runs on the lord only", runsOnLord)
+	lord.Kill()
+	harness.WaitUntil(t, "the daemon runs on the next lord only", runsOnLord)
 
 	if got := status(lord); got != http.StatusTooManyRequests {
 		t.Errorf("after the failover: status %d, want 429", got)

@@ -9,7 +9,7 @@ func randomSchedule(workload string) suite {
 func powerCutMutants() []mutant {
 	const dir = "cachefsm/internal/store/"
 	powerCut := func(moment string) suite {
-		return suite{pkg: "./e2e", run: "TestPowerCutLosesNothing/" + moment, flags: "-tags=integration"}
+		return e2eTest("failover", "TestPowerCutLosesNothing/"+moment)
 	}
 	return []mutant{
 		{

@@ -25,12 +25,12 @@ func guardianMutants() []mutant {
 		{
 			"R22: cohort lock misses an untagged orphan of its killed guardian",
 			one("daemons/start.go", `g.tree.OnlyChild = program.Path != ""`, "g.tree.OnlyChild = false"),
-			suite{pkg: "./e2e", run: "TestLockKillsDescendantsBeforeNextHolder", flags: "-tags=integration"},
+			e2eTest("failover", "TestLockKillsDescendantsBeforeNextHolder"),
 		},
 		{
 			"cohort lock reports success for a command that the loss of the lock cut short",
 			one("daemons/internal/guardian/program.go", "r.Shutdown = g.reason", ""),
-			suite{pkg: "./e2e", run: "TestLockKillsDescendantsBeforeNextHolder", flags: "-tags=integration"},
+			e2eTest("failover", "TestLockKillsDescendantsBeforeNextHolder"),
 		},
 		{
 			"stop-post kills a running guardian",
@@ -151,22 +151,21 @@ func guardianMutants() []mutant {
 
 // jobUserMutants break the rules that let a node kill the jobs of other users.
 func jobUserMutants() []mutant {
-	test := func(name string) suite { return suite{pkg: "./e2e", run: name, flags: "-tags=integration"} }
 	return []mutant{
 		{
 			"job user: the state file omits it",
 			one("daemons/users.go", "file.Users = users", ""),
-			test("TestCronJobOfOtherUserIsAlwaysStopped/node_and_guardian_killed"),
+			e2eTest("failover", "TestCronJobOfOtherUserIsAlwaysStopped/node_and_guardian_killed"),
 		},
 		{
 			"job user: the node forgets it",
 			one("daemons/users.go", "g.users = users", ""),
-			test("TestCronJobOfOtherUserIsAlwaysStopped/guardian_killed_after_an_upgrade"),
+			e2eTest("failover", "TestCronJobOfOtherUserIsAlwaysStopped/guardian_killed_after_an_upgrade"),
 		},
 		{
 			"job user: the job starts without CAP_KILL",
 			one("daemons/users.go", "if !g.canSignal(c) {", "if false {"),
-			test("TestCronJobOfOtherUserNeedsCapKill"),
+			e2eTest("failover", "TestCronJobOfOtherUserNeedsCapKill"),
 		},
 	}
 }

@@ -4,7 +4,6 @@ package main
 func lockClientMutants() []mutant {
 	const contender, hold = "legion/lock/contender.go", "legion/lock/hold.go"
 	test := func(run string) suite { return suite{pkg: "./legion/lock", run: run} }
-	processTest := func(run string) suite { return suite{pkg: "./e2e", run: run, flags: "-tags=integration"} }
 	return []mutant{
 		{
 			"lock: the client releases when its command begins to stop",
@@ -44,17 +43,17 @@ func lockClientMutants() []mutant {
 		{
 			"lock: --stop-signal is ignored",
 			one("cmd/cohort/lock.go", "program.StopSignal = stopSignal", "_ = stopSignal"),
-			processTest("TestLockSendsStopSignal"),
+			e2eTest("failover", "TestLockSendsStopSignal"),
 		},
 		{
 			"lock: SIGKILL in a planned stop is not reported",
 			one("daemons/internal/guardian/phases.go", "g.program.noteKill(g)", ""),
-			processTest("TestDrainReportsSIGKILLAndMissingStandby"),
+			e2eTest("failover", "TestDrainReportsSIGKILLAndMissingStandby"),
 		},
 		{
 			"lock: --max-hold signals only the main process",
 			one("cmd/cohort/lock.go", "p.guardian.SignalAllOnStop()", ""),
-			processTest("TestMaxHoldSignalsAllProcessesOnce"),
+			e2eTest("failover", "TestMaxHoldSignalsAllProcessesOnce"),
 		},
 		{
 			"lock: exit code 0 is a success for a required lock",

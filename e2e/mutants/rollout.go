@@ -9,32 +9,31 @@ func rolloutMutants() []mutant {
 	)
 
 	test := suite{pkg: "./internal/rollout", run: "TestRolloutStopsBadChangeAtOneNode"}
-	processes := func(run string) suite { return suite{pkg: "./e2e", run: run, flags: "-tags=integration"} }
 	return []mutant{
 		{
 			"rollout: a singleton can move out of a running legion",
 			one("node/upgrade.go", "next.Config(), r.Force)", "next.Config(), true)"),
-			processes("TestReloadRefusesMoveFromRunningLegion"),
+			e2eTest("operations", "TestReloadRefusesMoveFromRunningLegion"),
 		},
 		{
 			"rollout: a singleton can move out of a stopping legion",
 			one("node/upgrade.go", " && s.Phase == lord.Vacant", ""),
-			processes("TestReloadRefusesMoveUntilLegionIsVacant"),
+			e2eTest("operations", "TestReloadRefusesMoveUntilLegionIsVacant"),
 		},
 		{
 			"rollout: inherited settings are no change",
 			one("daemons/handoff.go", "o.Spec.Inherited = c.Inherited", ""),
-			processes("TestRolloutOfBadEnvironmentStopsAtLord"),
+			e2eTest("operations", "TestRolloutOfBadEnvironmentStopsAtLord"),
 		},
 		{
 			"rollout: a daemon without a legion keeps its inherited settings",
 			one("node/handoff.go", "n.supervisor.SetInherited(n.cfg.InheritedByDaemon)", ""),
-			processes("TestRolloutAppliesInheritedSettings"),
+			e2eTest("operations", "TestRolloutAppliesInheritedSettings"),
 		},
 		{
 			"rollout: lock-max-lease can fall below a lease in use",
 			one("legion/lock/timing.go", "!next.contains(d)", "false"),
-			processes("TestRolloutKeepsLeasesOfLockClients"),
+			e2eTest("operations", "TestRolloutKeepsLeasesOfLockClients"),
 		},
 		{"rollout: the lord of a changed legion is not first", one(order, "rank += notLord", "_ = notLord"), test},
 		{"rollout: a failed rollout can be repeated", one(rollout, "failedBefore(s, n.changes, nodes)", `"", ""`), test},

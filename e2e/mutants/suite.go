@@ -19,6 +19,11 @@ type suite struct {
 	flags string // additional go test flags
 }
 
+// e2eTest returns tests of the integration tier in the directory e2e/dir.
+func e2eTest(dir, run string) suite {
+	return suite{pkg: "./e2e/" + dir, run: run, flags: "-tags=integration"}
+}
+
 func (s suite) String() string { return strings.TrimSpace(s.pkg + " " + s.run + " " + s.flags) }
 
 func (s suite) tests() []string { return strings.Split(s.run, "|") }

@@ -111,7 +111,7 @@ func testMessages(output []string) (out []string) {
 	own, any := false, false
 	for _, line := range output {
 		if !strings.HasPrefix(line, inner) {
-			own = strings.HasPrefix(line, "    ") && strings.Contains(line, "_test.go:")
+			own = strings.HasPrefix(line, "    ") && strings.Contains(line, ".go:")
 		}
 		mine := own && !strings.Contains(line, " level=")
 		any = any || mine

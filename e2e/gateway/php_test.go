@@ -1,0 +1,95 @@
+//go:build integration
+
+package gateway
+
+import (
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/cohortd/cohort/e2e/internal/harness"
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// Runs the PHP recipe of docs/reference/gateway.md against a real php-fpm.
+func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
+	php := testenv.RequireProgram(t, "php-fpm", "php-fpm8.2", "php-fpm8.3", "php-fpm8.4")
+	c := harness.NewCluster(t, 1, "", nil)
+	root, socket := filepath.Join(c.Dir, "www"), filepath.Join(c.Dir, "fpm.sock")
+	const script = `<?php echo 'ran ', substr(__FILE__, strlen($_SERVER['DOCUMENT_ROOT'])), ' ', $_SERVER['PATH_INFO'] ?? '';`
+
+	for _, name := range []string{
+		"index.php", "remote.php", "wp-admin/index.php", "wp-content/uploads/evil.php", "old.PHP", "config.php.bak", "config.php~", "a.phtml",
+		".env", ".git/config", "sub/.htpasswd", ".well-known/.secret", ".well-known/security.txt", "a.css", "avatar.jpg",
+	} {
+		if err := os.MkdirAll(filepath.Dir(filepath.Join(root, name)), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		harness.WriteFile(t, filepath.Join(root, name), script)
+	}
+
+	conf := filepath.Join(c.Dir, "fpm.conf")
+	harness.WriteFile(t, conf, "[global]\nerror_log = "+c.Dir+"/fpm.log\n[www]\nlisten = "+socket+"\npm = static\npm.max_children = 1\n")
+	fpm := exec.Command(php, "--nodaemonize", "--allow-to-run-as-root", "-n", "-y", conf)
+	if err := fpm.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		_ = fpm.Process.Signal(syscall.SIGTERM) // fails only if it has already exited
+		_ = fpm.Wait()
+	})
+
+	page, err := os.ReadFile("../../docs/reference/gateway.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	_, recipe, _ := strings.Cut(string(page), "\n### PHP\n\n```ini\n")
+	recipe, _, _ = strings.Cut(recipe, "```")
+	harness.WriteFile(t, c.File, strings.NewReplacer("/srv/wordpress", root, "/run/php/fpm.sock", socket, "http-socket     = :8080\n", "").Replace(recipe))
+	if out, code := c.Cohort("check", c.File, "--http-socket", c.Nodes[0].HTTP); code != 0 || strings.Contains(out, "bypass") {
+		t.Fatalf("cohort check: exit code %d: %s", code, out)
+	}
+
+	c.StartAll()
+	c.AwaitReady()
+	harness.WaitUntil(t, "php-fpm listens", func() bool { _, err := os.Stat(socket); return err == nil })
+
+	const hidden, refused = "Not Found", "Forbidden"
+	for path, want := range map[string]string{
+		"/":                         "ran /index.php ",
+		"/2026/hello/":              "ran /index.php ",
+		"/index.php/x":              "ran /index.php /x",
+		"/remote.php":               "ran /remote.php ",
+		"/remote.php/dav/files":     "ran /remote.php /dav/files",
+		"/remote.php/dav/a.php/b":   "ran /remote.php /dav/a.php/b",
+		"/wp-admin":                 "ran /wp-admin/index.php ",
+		"/missing.php/x":            "ran /index.php ",
+		"/avatar.jpg/x.php":         "ran /index.php ",
+		"/avatar.jpg/x.php/y":       "ran /index.php ",
+		"/index.php/":               "ran /index.php /",
+		"/a.css":                    script,
+		"/.well-known/security.txt": script,
+
+		"/.env": hidden, "/%2eenv": hidden, "//.env": hidden, "/.git/config": hidden, "/sub/.htpasswd": hidden, "/.well-known/.secret": hidden,
+		"/old.PHP": hidden, "/config.php.bak": hidden, "/config.php~": hidden, "/a.phtml": hidden,
+		"/wp-content/uploads/evil.php": refused, "/wp-content/uploads/evil.php/x": refused, "/wp-content//uploads/evil.php": refused,
+		"/index.php/.": "Bad Request",
+	} {
+		resp, err := http.Get("http://" + c.Nodes[0].HTTP + path)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		body, err := io.ReadAll(resp.Body)
+		resp.Body.Close()
+		if err != nil || string(body) != want {
+			t.Errorf("%s: got %d %q, %v; want %q", path, resp.StatusCode, body, err, want)
+		}
+	}
+}

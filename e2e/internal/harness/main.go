@@ -1,0 +1,67 @@
+package harness
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+const module = "github.com/cohortd/cohort"
+
+// Binary and Beatd are the paths of the cohort binary and the heartbeat daemon. Main builds both, unless
+// COHORT_TEST_BINARY is the absolute path of a file named cohort.
+var Binary, Beatd string
+
+// Main builds Binary and Beatd, runs the tests, and exits.
+func Main(m *testing.M) {
+	os.Exit(func() int {
+		dir, err := os.MkdirTemp("", "cohort-e2e-")
+		if err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			return 1
+		}
+		defer os.RemoveAll(dir)
+
+		_ = os.Setenv("XDG_STATE_HOME", dir) // a generated cluster secret must not reach the real home directory
+		Binary, Beatd = filepath.Join(dir, "cohort"), filepath.Join(dir, "beatd")
+		builds := map[string]string{Beatd: module + "/e2e/heartbeat/beatd"}
+		if existing := os.Getenv("COHORT_TEST_BINARY"); existing != "" {
+			Binary = existing
+		} else {
+			builds[Binary] = module + "/cmd/cohort"
+		}
+
+		for out, pkg := range builds {
+			if err := testenv.Build(out, pkg); err != nil {
+				fmt.Fprintln(os.Stderr, err)
+				return 1
+			}
+		}
+
+		flag.Parse()
+		if f := flag.Lookup("test.parallel"); f.Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {
+			_ = f.Value.Set("4") // the tests mostly wait for leases to expire, so the core count is irrelevant
+		}
+		return m.Run()
+	}())
+}
+
+// GoBuild builds a static binary of pkg in a temporary directory, and returns its path.
+func GoBuild(t *testing.T, pkg string, flags ...string) string {
+	t.Helper()
+	out := filepath.Join(t.TempDir(), filepath.Base(pkg))
+	cmd := exec.Command("go", slices.Concat([]string{"build", "-trimpath", "-o", out}, flags, []string{pkg})...)
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if output, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("build %s: %v\n%s", pkg, err, output)
+	}
+	return out
+}

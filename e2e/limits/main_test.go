@@ -1,0 +1,11 @@
+//go:build integration
+
+package limits
+
+import (
+	"testing"
+
+	"github.com/cohortd/cohort/e2e/internal/harness"
+)
+
+func TestMain(m *testing.M) { harness.Main(m) }

@@ -1,0 +1,202 @@
+//go:build integration
+
+package limits
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/e2e/internal/harness"
+	"github.com/cohortd/cohort/e2e/internal/httpcheck"
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// python runs the python block of a section followed by more code, and returns the output.
+func (c *recipeCluster) python(section, more string) string {
+	c.T.Helper()
+	testenv.RequireProgram(c.T, "/usr/bin/python3")
+	cmd := c.Nodes[0].Python("-c", c.block(section, "python")+c.localizer.Replace(more))
+	cmd.Env = append(cmd.Env, "COHORT_TOKEN="+c.token)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		c.T.Fatalf("python: %v\n%s", err, out)
+	}
+	return string(out)
+}
+
+// awaitUsed waits until every node shows that a key has used the given amount of the first rate of a limit.
+func (c *recipeCluster) awaitUsed(limit, key string, want int64) {
+	c.T.Helper()
+	for _, p := range c.Nodes {
+		harness.WaitUntil(c.T, fmt.Sprintf("%s shows that %s has used %d", p.Name, key, want), func() bool {
+			s, err := api.NewClient(p.Data).ShowLimitKey(c.T.Context(), limit, api.LimitKey{Key: key})
+			return err == nil && s.Rates[0].Used == want
+		})
+	}
+}
+
+func TestRecipePaidPlans(t *testing.T) {
+	const section, upgraded = "Paid plans", "sk_07d1e95ab3"
+	c := startRecipe(t, section)
+	customers := c.block(section, "csv")
+	harness.WriteFile(t, filepath.Join(c.Dir, "customers.csv"), customers)
+	imported, _, _ := strings.Cut(customers, ",")
+	from := func(source, key string) func(int) *http.Response {
+		return func(i int) *http.Response { return postFrom(t, source, c.nodeURL(i, "/"), "X-API-Key", key) }
+	}
+
+	httpcheck.ExpectStatuses(t, "the free plan from many addresses", httpcheck.StatusCounts{200: 20, 429: 40}, func(i int) *http.Response {
+		return from(fmt.Sprintf("127.0.1.%d", i+1), upgraded)(i)
+	})
+	c.awaitUsed("api", upgraded, 20)
+
+	const listing = `(?s)Acme Ltd +\S+ +pro [^\n]* 200/h +20 +180\n.*Globex, Inc\. +\S+ +pro .*Initech +\S+ +pro `
+	if out := c.shell(section, "API_KEY="+upgraded); !regexp.MustCompile(listing).MatchString(out) {
+		t.Errorf("the commands printed:\n%swant a match for %s", out, listing)
+	}
+
+	for _, p := range c.Nodes { // a node refuses from its replica
+		harness.WaitUntil(t, p.Name+" has the assignment", func() bool {
+			s, err := api.NewClient(p.Data).ShowLimitKey(t.Context(), "api", api.LimitKey{Key: upgraded})
+			return err == nil && s.Plan == "pro"
+		})
+	}
+
+	httpcheck.ExpectStatuses(t, "the upgraded key", httpcheck.StatusCounts{200: 180, 429: 40}, from("127.0.0.2", upgraded))
+	httpcheck.ExpectStatuses(t, "an imported key", httpcheck.StatusCounts{200: 200, 429: 40}, from("127.0.0.3", imported))
+	httpcheck.ExpectStatuses(t, "invented keys", httpcheck.StatusCounts{200: 300, 429: 40}, func(i int) *http.Response {
+		return from("127.0.0.4", fmt.Sprint("invented-", i))(i)
+	})
+
+	var stored []byte
+	err := filepath.WalkDir(c.Nodes[0].Data, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.Type().IsRegular() {
+			content, _ := os.ReadFile(path) // a temporary file may be gone
+			stored = append(stored, content...)
+		}
+		return nil
+	})
+	if err != nil || !bytes.Contains(stored, []byte("Initech")) || bytes.Contains(stored, []byte(imported)) || bytes.Contains(stored, []byte(upgraded)) {
+		t.Errorf("the data directory must contain the labels and none of the keys; error: %v", err)
+	}
+}
+
+// TestCeleryWorkersShareQuotas checks the order and the limit in detail.
+func TestRecipeSharingAQuota(t *testing.T) {
+	const section = "Sharing a third party's quota"
+	c := startRecipe(t, section)
+	c.Nodes[0].Kill() // the first URL
+	c.AwaitReady()
+	harness.WaitUntil(t, "the cache group has a leader", func() bool { return c.Leader("cache") != nil })
+
+	out := c.python(section, `
+import concurrent.futures, time
+started = time.monotonic()
+with concurrent.futures.ThreadPoolExecutor(25) as pool:
+    list(pool.map(call_vendor, ["http://127.0.0.1:8000/"] * 25))
+print(time.monotonic() - started)
+`)
+
+	if seconds, err := strconv.ParseFloat(strings.TrimSpace(out), 64); err != nil || seconds < 2 || c.served.Load() != 25 {
+		t.Errorf("the service received %d calls in %q seconds; want all 25, which need at least 2 s", c.served.Load(), out)
+	}
+}
+
+func TestRecipeTokenBudgets(t *testing.T) {
+	const section, field = "Token budgets", "X-Tokens-Used"
+	c := startRecipe(t, section)
+	c.routes.HandleFunc("/complete", func(w http.ResponseWriter, r *http.Request) { // the prompt is its own cost
+		prompt, _ := io.ReadAll(r.Body)
+		tokens, err := strconv.Atoi(string(prompt))
+		if err != nil {
+			w.WriteHeader(http.StatusInternalServerError)
+			return
+		}
+		w.Header().Set(field, string(prompt))
+		json.NewEncoder(w).Encode(map[string]any{"text": "done", "tokens": tokens})
+	})
+
+	resume := make(chan struct{}, 1)
+	c.routes.HandleFunc("/stream", func(w http.ResponseWriter, r *http.Request) {
+		prompt, _ := io.ReadAll(r.Body)
+		w.Header().Set("Trailer", field)
+		io.WriteString(w, "first\n")
+		http.NewResponseController(w).Flush()
+
+		select {
+		case <-resume:
+		case <-r.Context().Done():
+			t.Error("the gateway closed the stream before the trailer")
+			return
+		}
+		w.Write(make([]byte, 16<<20)) // more than the socket buffers hold, so the gateway sees a disconnect
+		w.Header().Set(field, string(prompt))
+	})
+
+	client := http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableKeepAlives: true}}
+	sent := 0
+	post := func(key, path, prompt string, want int) io.ReadCloser {
+		t.Helper()
+		sent++
+		req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, c.nodeURL(sent, path), strings.NewReader(prompt)) // the URL is valid
+		req.Header.Set("X-API-Key", key)
+		resp, err := client.Do(req)
+		if err != nil || resp.StatusCode != want {
+			t.Fatalf("POST %s for %s = %+v, %v; want status %d", path, key, resp, err, want)
+		}
+		return resp.Body
+	}
+
+	post("ann", "/complete", "700", http.StatusOK).Close()
+	c.awaitUsed("llm", "ann", 700)
+
+	stream := post("ann", "/stream", "300", http.StatusOK)
+	c.awaitUsed("llm", "ann", 700+4000)
+	resume <- struct{}{}
+	if _, err := io.Copy(io.Discard, stream); err != nil {
+		t.Fatal(err)
+	}
+	stream.Close()
+	c.awaitUsed("llm", "ann", 700+300)
+
+	stream = post("ann", "/stream", "12000", http.StatusOK)
+	if line, err := bufio.NewReader(stream).ReadString('\n'); line != "first\n" {
+		t.Fatalf("the stream starts with %q, %v", line, err)
+	}
+	stream.Close() // a disconnect must not reduce the cost
+	resume <- struct{}{}
+	c.awaitUsed("llm", "ann", 700+300+12000)
+	post("ann", "/complete", "1", http.StatusTooManyRequests).Close()
+
+	out := c.python(section, `
+for key, prompt in [("bob", "500"), ("bob", "fail"), ("bob", "9000"), ("bob", "1"), ("ann", "1")]:
+    try:
+        print(complete(key, prompt))
+    except (cohort.Refused, OSError) as error:
+        print(type(error).__name__)
+`)
+
+	if want := "done\nHTTPError\ndone\nRefused\nRefused\n"; out != want {
+		t.Errorf("the calls from Python printed %q, want %q", out, want)
+	}
+	c.awaitUsed("llm", "bob", 500+4000+9000)
+	c.awaitUsed("calls", "bob", 3)
+
+	c.routes.HandleFunc("/down", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
+	post("cy", "/down", "1", http.StatusBadGateway).Close()
+	c.awaitUsed("calls", "cy", 1)
+	c.awaitUsed("llm", "cy", 0)
+}

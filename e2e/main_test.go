@@ -1,0 +1,9 @@
+package e2e
+
+import (
+	"testing"
+
+	"github.com/cohortd/cohort/e2e/internal/harness"
+)
+
+func TestMain(m *testing.M) { harness.Main(m) }

@@ -1,0 +1,209 @@
+//go:build integration
+
+package operations
+
+import (
+	"fmt"
+	"io/fs"
+	"maps"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/e2e/internal/harness"
+)
+
+const levelError = "format level 2, but this binary reads only up to level 1; upgrade cohort"
+
+// wantLevelExit starts the node with the current binary, which must exit with levelError and the given context.
+func wantLevelExit(p *harness.Node, context string) {
+	p.Cluster.T.Helper()
+	p.Binary = ""
+	p.Log = nil
+	p.Start()
+	awaitLevelExit(p, context)
+}
+
+func awaitLevelExit(p *harness.Node, context string) {
+	t := p.Cluster.T
+	t.Helper()
+	harness.WaitUntil(t, p.Name+" exits", func() bool { return !p.Running() })
+
+	lines := strings.Split(strings.TrimSpace(p.Log.Tail(4000)), "\n")
+	last := lines[len(lines)-1]
+	if code := p.Cmd.ProcessState.ExitCode(); code != 1 || !strings.Contains(last, levelError) || !strings.Contains(last, context) {
+		t.Fatalf("%s exited with %d and %q, want 1, %q and %q", p.Name, code, last, context, levelError)
+	}
+
+	for _, process := range p.Cluster.Processes() {
+		if process.Node == p.Name {
+			t.Errorf("%s has left %v", p.Name, process)
+		}
+	}
+}
+
+// fileContents returns the regular files below dir, by path.
+func fileContents(t *testing.T, dir string) map[string]string {
+	t.Helper()
+	files := map[string]string{}
+	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.Type().IsRegular() {
+			return err
+		}
+		data, err := os.ReadFile(path)
+		files[path] = string(data)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return files
+}
+
+func TestRolledBackNodeExitsAndRejoinsAfterUpgrade(t *testing.T) {
+	const limit = 30
+	next := buildNext(t, "../../cachefsm/op/level.go", "const FormatLevel = 1\n", "const FormatLevel = 2\n")
+	distant := buildBinary(t, "./testdata/imposter", "main.mode=protocol", "main.real="+next)
+	c := harness.NewCluster(t, 3, fmt.Sprintf(`[cohort]
+legion = web 100 bf-cbc:format-level-secret
+legion-attach-daemon = web exec sleep 3600
+limit = name=api,rate=%d/h,unavailable=closed
+route-run = limit:api
+route-run = return:200
+`, limit), nil)
+	defer c.WatchEpochOverlap()()
+	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+
+	admitted := 0
+	client := http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableKeepAlives: true}}
+	request := func(count int, nodes ...*harness.Node) {
+		for i := range count {
+			resp, err := client.Get("http://" + nodes[i%len(nodes)].HTTP)
+			if err != nil {
+				t.Fatal(err)
+			}
+			resp.Body.Close()
+			if resp.StatusCode == http.StatusOK {
+				admitted++
+			}
+		}
+	}
+
+	startNext := func(nodes ...*harness.Node) {
+		for _, p := range nodes {
+			p.Binary = next
+			p.Start()
+		}
+	}
+
+	awaitHealthy := func() {
+		c.AwaitReady()
+		harness.WaitUntil(t, "the cluster is healthy", func() bool {
+			s, err := n3.Status()
+			return err == nil && s.Health.State == api.Healthy && s.Health.FailureTolerance == 1
+		})
+	}
+
+	stopAll := func() {
+		for _, p := range c.Nodes {
+			p.Stop()
+		}
+	}
+
+	wantRefusal := func(want string, args ...string) {
+		t.Helper()
+		if out, code := c.Cohort(args...); code != 1 || !strings.Contains(out, want) {
+			t.Errorf("cohort %v exited with %d and %q, want 1 and %q", args, code, out, want)
+		}
+	}
+
+	// n3 has only stored level 1, and receives level 2 from the leader.
+	c.StartAll()
+	awaitHealthy()
+	request(6, c.Nodes...)
+	stopAll()
+
+	n3.Args = []string{"--exit-timeout", "2m", "--exec-as-user-atexit", "until test -e may-exit; do sleep 0.1; done"}
+	n3.Start()
+	harness.WaitUntil(t, "n3 listens", func() bool {
+		conn, err := net.Dial("tcp", n3.HTTP)
+		return err == nil && conn.Close() == nil
+	})
+	n3.Signal(syscall.SIGSTOP) // as a leader, it would write level 1
+	startNext(n1, n2)
+	harness.WaitUntil(t, "the daemon runs", func() bool { return len(c.Daemons()) > 0 })
+	n3.Signal(syscall.SIGCONT)
+
+	harness.WaitUntil(t, "n3 halts", func() bool { return strings.Contains(n3.Log.Tail(1<<20), levelError) })
+	for _, command := range []string{"status", "legion", "locks", "cache list", "limit list", "upgrade"} {
+		out, code := c.Cohort(append(strings.Fields(command), "--data", n3.Data)...)
+		if code != 4 || !strings.Contains(out, levelError) {
+			t.Errorf("cohort %s on the halted node exited with %d and %q, want 4 and the cause", command, code, out)
+		}
+	}
+
+	harness.WriteFile(t, filepath.Join(c.Dir, "may-exit"), "")
+	awaitLevelExit(n3, "apply log entry")
+	startNext(n3)
+	awaitHealthy()
+	request(6, c.Nodes...)
+
+	wantRefusal("reads only up to format level 1", "upgrade", "--data", n3.Data, "--binary", harness.Binary)
+	wantRefusal("uses cluster protocol 3", "upgrade", "--data", n3.Data, "--binary", distant)
+
+	// n3 is rolled back, and finds level 2 in its log.
+	n3.Stop()
+	wantLevelExit(n3, "log.db")
+	request(6, n1, n2)
+
+	before := fileContents(t, n3.Data)
+	wantRefusal(levelError, "recover", "--data", n3.Data, "--yes")
+	wantRefusal(levelError, "recover", "--data", n3.Data, "--yes", "--force")
+	if !maps.Equal(before, fileContents(t, n3.Data)) {
+		t.Error("a refused recovery has changed the data directory")
+	}
+
+	startNext(n3)
+	awaitHealthy()
+	request(2*limit, c.Nodes...)
+	if admitted != limit {
+		t.Errorf("%d requests were admitted, want %d", admitted, limit)
+	}
+
+	// A restored cluster has a snapshot of level 2, which it sends to each new node.
+	backup := filepath.Join(c.Dir, "backup")
+	if out, code := c.Cohort("backup", "--data", n1.Data, backup); code != 0 {
+		t.Fatal(out)
+	}
+
+	stopAll()
+	for _, p := range c.Nodes {
+		p.Data += "-restored"
+	}
+
+	wantRefusal(levelError, "restore", "--data", n1.Data, backup)
+	if _, err := os.Stat(n1.Data); err == nil {
+		t.Error("a refused restore has created the data directory")
+	}
+	if out, err := exec.Command(next, "restore", "--data", n1.Data, backup).CombinedOutput(); err != nil {
+		t.Fatalf("restore: %v: %s", err, out)
+	}
+
+	startNext(n1, n2)
+	wantLevelExit(n3, "read snapshot")
+	wantLevelExit(n3, "state.bin")
+	startNext(n3)
+	awaitHealthy()
+
+	request(3, c.Nodes...)
+	if admitted != limit {
+		t.Errorf("%d requests were admitted after the restore, want %d", admitted, limit)
+	}
+}

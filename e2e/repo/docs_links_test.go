@@ -1,0 +1,150 @@
+package repo
+
+import (
+	"io/fs"
+	"os"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/e2e/internal/docpage"
+)
+
+var (
+	repository = os.DirFS("../..")
+
+	fencedCode   = regexp.MustCompile("(?ms)^ *```.*?^ *```$")
+	inlineCode   = regexp.MustCompile("`[^`\n]*`")
+	linkTarget   = regexp.MustCompile(`\]\(([^)\s]+)\)`)
+	headingLine  = regexp.MustCompile(`(?m)^#+ (.*)`)
+	notInAnchors = regexp.MustCompile(`[^\pL\pN _-]`)
+	// listedPage matches the link that starts a list item. Further links on the line are shortcuts to sections.
+	listedPage = regexp.MustCompile(`(?m)^- \[[^]]+\]\(([^)#]+)\)`)
+)
+
+// TestMarkdownLinksResolve checks that each relative link in a Markdown file names an existing file and heading.
+func TestMarkdownLinksResolve(t *testing.T) {
+	prose := map[string]string{}
+	err := fs.WalkDir(repository, ".", func(name string, _ fs.DirEntry, err error) error {
+		if err == nil && path.Ext(name) == ".md" {
+			prose[name] = fencedCode.ReplaceAllString(docpage.Read(t, name), "")
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	anchors := map[string][]string{}
+	for name, text := range prose {
+		anchors[name] = headingAnchors(text)
+	}
+	links := 0
+
+	for name, text := range prose {
+		for _, m := range linkTarget.FindAllStringSubmatch(inlineCode.ReplaceAllString(text, ""), -1) {
+			if strings.Contains(m[1], "://") {
+				continue
+			}
+			links++
+			file, anchor, hasAnchor := strings.Cut(m[1], "#")
+			target := name
+			if file != "" {
+				target = path.Join(path.Dir(name), file)
+			}
+
+			if _, err := fs.Stat(repository, target); err != nil {
+				t.Errorf("%s links to %s: %v", name, m[1], err)
+			} else if hasAnchor && !slices.Contains(anchors[target], anchor) {
+				t.Errorf("%s links to %s, but %s has no such heading", name, m[1], target)
+			}
+		}
+	}
+
+	if links < 300 {
+		t.Errorf("found only %d relative links, want at least 300", links)
+	}
+}
+
+// headingAnchors returns the anchors that GitHub generates for the headings of a page.
+func headingAnchors(page string) (anchors []string) {
+	seen := map[string]int{}
+	for _, m := range headingLine.FindAllStringSubmatch(page, -1) {
+		anchor := strings.ReplaceAll(notInAnchors.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-")
+		repeats := seen[anchor]
+		seen[anchor]++
+		if repeats > 0 {
+			anchor += "-" + strconv.Itoa(repeats)
+		}
+		anchors = append(anchors, anchor)
+	}
+	return anchors
+}
+
+func TestIndexListsEveryPageOnce(t *testing.T) {
+	for dir, index := range map[string]string{
+		"docs":           "docs/README.md",
+		"docs/guides":    "docs/README.md",
+		"docs/reference": "docs/README.md",
+		"docs/internals": "docs/README.md",
+		"docs/decisions": "docs/decisions/README.md",
+	} {
+		listed := map[string]int{index: 1}
+		for _, m := range listedPage.FindAllStringSubmatch(docpage.Read(t, index), -1) {
+			listed[path.Join(path.Dir(index), m[1])]++
+		}
+		pages, err := fs.Glob(repository, dir+"/*.md")
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		for _, page := range pages {
+			if listed[page] != 1 {
+				t.Errorf("%s lists %s %d times, want once", index, page, listed[page])
+			}
+		}
+	}
+}
+
+// The tutorial and the task guides are for operators. Test names and the rule numbers of docs/internals/lease.md belong on the
+// internals pages.
+func TestGuidesNameNoTestsOrLeaseRules(t *testing.T) {
+	guides, _, _ := strings.Cut(docpage.Read(t, "docs/README.md"), "\n## Reference\n")
+	pages := listedPage.FindAllStringSubmatch(guides, -1)
+	if len(pages) == 0 {
+		t.Fatal("docs/README.md lists no guides")
+	}
+	internal := regexp.MustCompile(`\b(Test[A-Z]\w+|R\d{1,2})\b`)
+	for _, m := range pages {
+		page := path.Join("docs", m[1])
+		if found := internal.FindAllString(docpage.Read(t, page), -1); len(found) > 0 {
+			t.Errorf("%s is a guide, but names %v", page, found)
+		}
+	}
+}
+
+// The manual must stay short enough to read. Move edge cases to a reference page instead of raising a limit.
+func TestGuidesStayShort(t *testing.T) {
+	const maxWords, firstScreen, maxEssentialsLines = 30_000, 25, 200
+	_, guides, _ := strings.Cut(docpage.Read(t, "docs/README.md"), "\n## Task guides\n")
+	guides, _, _ = strings.Cut(guides, "\n## Reference\n")
+	words := 0
+
+	for _, m := range listedPage.FindAllStringSubmatch(guides, -1) {
+		page := docpage.Read(t, path.Join("docs", m[1]))
+		words += len(strings.Fields(page))
+		if intro, _, _ := strings.Cut(page, "```"); strings.Count(intro, "\n") >= firstScreen {
+			t.Errorf("%s has no example in its first %d lines", m[1], firstScreen)
+		}
+	}
+
+	if words == 0 || words > maxWords {
+		t.Errorf("the task guides have %d words, want at most %d", words, maxWords)
+	}
+	if lines := strings.Count(docpage.Read(t, "docs/essentials.md"), "\n"); lines > maxEssentialsLines {
+		t.Errorf("essentials.md has %d lines, want at most %d", lines, maxEssentialsLines)
+	}
+}
