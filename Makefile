@@ -6,10 +6,12 @@ BUILD    = CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$
 TOOL     = $(GO) tool -modfile=tools.mod
 # Turns `go test -json` into a report of failures, measurements and the ten slowest tests.
 SLOWEST  = | $(GO) run ./e2e/slowest
+# Runs the tests that its first argument names, and fails if one does not exist.
+SELECTED = GO='$(GO)' bash '$(CURDIR)/e2e/selected.sh'
 SHELL    = bash
 .SHELLFLAGS = -o pipefail -c
 
-.PHONY: build dist image run lint lint-workflows cross-api vulncheck test test-race-core test-race test-integration test-simulation test-arm64 test-all e2e compose-test test-vm mutants bench fuzz tools site soak clean
+.PHONY: build dist image run lint lint-workflows cross-api vulncheck test test-race-core test-race test-integration test-integration-others test-simulation test-arm64 test-all e2e compose-test test-vm mutants bench fuzz tools site soak clean
 
 ifneq ($(shell uname -s),Linux)
 ifneq ($(filter build run test,$(or $(MAKECMDGOALS),build)),)
@@ -78,30 +80,36 @@ test-race: tools ## every package under the race detector
 # The integration tests of these packages spend their time in other programs, so test-race runs only their quick tier.
 SERVERS = ./e2e/... ./internal/auth/ldap ./internal/auth/radius ./internal/auth/spnego ./internal/webdav/...
 
-test-integration: tools ## real servers, clients, processes and deadlines
-	RAPID_SEED=1 bash e2e/tagged.sh integration -count=1 -json -timeout 120m $(SLOWEST)
+test-integration: tools ## real servers, clients, processes and deadlines; PKG=./e2e/failover selects a suite
+	PKG='$(PKG)' RAPID_SEED=1 bash e2e/tagged.sh integration -count=1 -json -timeout 120m $(SLOWEST)
+
+# The directories in e2e that the Nightly workflow runs as separate jobs.
+SUITES = failover limits operations gateway overload uwsgi deploy repo
+
+test-integration-others: ## the integration tests of every package that is not in SUITES
+	$(MAKE) test-integration PKG="$$($(GO) list -tags integration ./... | grep -v $(SUITES:%=-e '/e2e/%$$') | xargs)"
 
 test-simulation: ## simulations of many virtual minutes, and the randomized tests with more seeds than the quick tier
 	bash e2e/tagged.sh simulation -count=1 -timeout 30m
-	$(GO) test -count=1 -run 'TestSimulation$$' ./legion -sim.seeds=2000
-	$(GO) test -count=1 -timeout 30m -run 'UnderRandomFaults' ./node -seeds=50
-	$(GO) test -count=1 -tags simulation -run 'TestFlappingLink' ./node -flap=10m
-	$(GO) test -count=1 -tags simulation -run 'TestSingleFault' ./node -fault.seeds=3
-	$(GO) test -count=1 -run 'NeverRefused' ./node -refusal.seeds=30
-	$(GO) test -count=1 -run 'OneOfTwoClusters' ./node -clusters.seeds=120
-	$(GO) test -count=1 -run 'UnderChaos' ./cachefsm -chaos.seeds=100
-	$(GO) test -count=1 -run RandomDamage ./cachefsm/internal/store -damage.seeds=2000
+	$(SELECTED) TestSimulation -count=1 ./legion -sim.seeds=2000
+	$(SELECTED) 'Test.*UnderRandomFaults' -count=1 -timeout 30m ./node -seeds=50
+	$(SELECTED) TestFlappingLinkCausesAtMostThreeLordChanges -count=1 -tags simulation ./node -flap=10m
+	$(SELECTED) TestSingleFaultSparesHealthyNodes -count=1 -tags simulation ./node -fault.seeds=3
+	$(SELECTED) TestClientsWithinTheirLimitsAreNeverRefused -count=1 ./node -refusal.seeds=30
+	$(SELECTED) TestEmptyNodeFollowsAtMostOneOfTwoClusters -count=1 ./node -clusters.seeds=120
+	$(SELECTED) TestHistoriesAreLinearizableUnderChaos -count=1 ./cachefsm -chaos.seeds=100
+	$(SELECTED) TestOpenDetectsRandomDamage -count=1 ./cachefsm/internal/store -damage.seeds=2000
 
 SOAK ?= 20m
 soak: ## all features under random faults, with fresh seeds for SOAK; prints what occurred
-	cd node && GOGC=400 $(GO) test -timeout 0 -run TestAllFeaturesUnderRandomFaults -soak=$(SOAK)
+	cd node && GOGC=400 $(SELECTED) TestAllFeaturesUnderRandomFaults -timeout 0 -soak=$(SOAK)
 
 # QEMU 7.2 of Debian 12 lacks PR_SET_CHILD_SUBREAPER, so no guardian starts. QEMU=FILE selects another emulator.
 test-arm64: ## the arm64 binary under QEMU 10: a cluster, a limit, a lock and a failover
 	dir=$$(mktemp -d) && trap 'rm -r "$$dir"' EXIT && \
 	GOARCH=arm64 $(BUILD) -o "$$dir/cohort" ./cmd/cohort && \
-	COHORT_TEST_BINARY="$$dir/cohort" $(GO) test -count=1 -p 1 -v -tags integration -exec "bash '$(CURDIR)/e2e/arm64.sh'" \
-		-run 'TestSmokeLimitAndLordFailover|TestLockServesWaitersInOrderOfArrival' ./e2e ./e2e/failover
+	COHORT_TEST_BINARY="$$dir/cohort" $(SELECTED) 'TestSmokeLimitAndLordFailover TestLockServesWaitersInOrderOfArrival' \
+		-count=1 -p 1 -v -tags integration -exec "bash '$(CURDIR)/e2e/arm64.sh'" ./e2e ./e2e/failover
 
 PARTS = lint test test-race test-integration test-simulation mutants compose-test
 
@@ -122,23 +130,23 @@ LONG_TESTS = TestAtomicLimitIsExact TestCohortRowsShowNoOverlap TestCounterIsLin
 
 e2e: tools ## the long fault tests
 	sh e2e/tools.sh bench
-	$(GO) test -count=1 -p 1 -json -timeout 120m -tags "integration simulation long" -run "$$(echo $(LONG_TESTS) | tr ' ' '|')" \
+	$(SELECTED) '$(LONG_TESTS)' -count=1 -p 1 -json -timeout 120m -tags "integration simulation long" \
 		./e2e/failover ./e2e/gateway ./e2e/limits ./e2e/overload ./e2e/peers \
 		./internal/gateway/actions/transform ./internal/auth/spnego $(SLOWEST)
-	$(GO) test -count=1 -timeout 30m -tags simulation -run 'Simulation$$|LordStability' ./legion -v -sim.seeds=20000 -sim.hours=6
-	$(GO) test -count=1 -timeout 15m -tags simulation -run TestQuietClusterLogsNothing ./node -v -quiet=2h
-	$(GO) test -count=1 -timeout 5m -run UnderChaos ./cachefsm -v -chaos.seeds=200
+	$(SELECTED) 'TestSimulation TestLordStability' -count=1 -timeout 30m -tags simulation ./legion -v -sim.seeds=20000 -sim.hours=6
+	$(SELECTED) TestQuietClusterLogsNothing -count=1 -timeout 15m -tags simulation ./node -v -quiet=2h
+	$(SELECTED) TestHistoriesAreLinearizableUnderChaos -count=1 -timeout 5m ./cachefsm -v -chaos.seeds=200
 	RAPID_CHECKS=1000 $(GO) test -count=1 -timeout 15m $$(grep -rl pgregory.net/rapid --include=*_test.go . | xargs dirname | sort -u)
 
-COMPOSE_TEST ?= (TestCompose|TestComposeQuickStart|TestComposeReplaceWeb|TestComposeScalesGateways|TestSystemd|TestThreeHosts|TestTutorial|TestEssentials)
+COMPOSE_TEST ?= TestCompose TestComposeQuickStart TestComposeReplaceWeb TestComposeScalesGateways TestSystemd TestThreeHosts TestTutorial TestEssentials
 compose-test: ## the quick start of the README; docker-compose.yml with the lord killed, partitioned, paused and restarted, and the web container replaced; examples/three-hosts; examples/gateways; the package under systemd; the tutorial; and Essentials
 	sh e2e/tools.sh compose
 	bash e2e/base-images.sh
-	$(GO) test -count=1 -timeout 60m -tags compose -run '^$(COMPOSE_TEST)$$' -v ./e2e/deploy
+	$(SELECTED) '$(COMPOSE_TEST)' -count=1 -timeout 60m -tags compose -v ./e2e/deploy
 
 test-vm: ## the package in a virtual machine with Debian's kernel; VM_CASE=reboot selects a case
 	sh e2e/tools.sh vm
-	$(GO) test -count=1 -timeout 40m -tags vm -run '^TestVirtualMachine$$/$(VM_CASE)' -v ./e2e/deploy
+	$(SELECTED) 'TestVirtualMachine/$(VM_CASE)' -count=1 -timeout 40m -tags vm -v ./e2e/deploy
 
 mutants: tools ## removes one safety rule at a time and checks that a test fails; PKG=./legion selects a package
 	RAPID_NOFAILFILE=true $(GO) run ./e2e/mutants -pkg '$(PKG)'

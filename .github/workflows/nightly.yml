@@ -22,7 +22,23 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-race, test-integration, test-simulation, test-vm, mutants, soak, e2e, fuzz]
+        target:
+          - test-race
+          - test-integration PKG=./e2e/failover
+          - test-integration PKG=./e2e/limits
+          - test-integration PKG=./e2e/operations
+          - test-integration PKG=./e2e/gateway
+          - test-integration PKG=./e2e/overload
+          - test-integration PKG=./e2e/uwsgi
+          - test-integration PKG=./e2e/deploy
+          - test-integration PKG=./e2e/repo
+          - test-integration-others
+          - test-simulation
+          - test-vm
+          - mutants
+          - soak
+          - e2e
+          - fuzz
     steps:
       - uses: actions/checkout@v5
         with:

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/e2e/internal/reaper"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
@@ -26,14 +27,7 @@ const maxExceptions = 6
 var cohort string
 
 func TestMain(m *testing.M) {
-	os.Exit(func() int {
-		dir, err := os.MkdirTemp("", "cohort-conformance-")
-		if err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			return 1
-		}
-		defer os.RemoveAll(dir)
-
+	reaper.Main(func(dir string) int {
 		_ = os.Setenv("XDG_STATE_HOME", dir) // a generated cluster secret must not reach the real home directory
 		cohort = filepath.Join(dir, "cohort")
 		if err := testenv.Build(cohort, "../../cmd/cohort"); err != nil {
@@ -46,7 +40,7 @@ func TestMain(m *testing.M) {
 			_ = f.Value.Set("8") // the servers are mostly idle
 		}
 		return m.Run()
-	}())
+	})
 }
 
 func TestCohortMatchesUWSGI(t *testing.T) {

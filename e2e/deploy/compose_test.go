@@ -22,6 +22,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/e2e/internal/docpage"
 	"github.com/cohortd/cohort/e2e/internal/harness"
+	"github.com/cohortd/cohort/e2e/internal/reaper"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
@@ -382,6 +383,7 @@ func newComposeProject(t *testing.T) *composeProject {
 		c.dashboard[n] = strconv.Itoa(testenv.FreePort(t))
 	}
 
+	reaper.OnAbort(t, "docker rm -fv $(docker ps -aq --filter label=com.docker.compose.project="+c.project+")")
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(c.compose("logs", "--tail", "60"))

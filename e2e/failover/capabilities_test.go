@@ -17,6 +17,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/e2e/internal/harness"
+	"github.com/cohortd/cohort/e2e/internal/reaper"
 	"github.com/cohortd/cohort/e2e/internal/vnet"
 	"github.com/cohortd/cohort/internal/testenv"
 )
@@ -168,7 +169,7 @@ func TestServiceUserKeepsCapabilitiesAndProgramsGetNone(t *testing.T) {
 
 	orphan := find("sleep 90004")[0]
 	p.Signal(syscall.SIGSTOP)
-	for _, guardian := range childrenOf(p.Cmd.Process.Pid) {
+	for _, guardian := range reaper.Children(p.Cmd.Process.Pid) {
 		_ = syscall.Kill(guardian, syscall.SIGKILL) // the guardian of a job may have exited
 	}
 

@@ -19,6 +19,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/e2e/heartbeat"
 	"github.com/cohortd/cohort/e2e/internal/harness"
+	"github.com/cohortd/cohort/e2e/internal/reaper"
 	"github.com/cohortd/cohort/e2e/internal/safety"
 	"github.com/cohortd/cohort/e2e/internal/vnet"
 )
@@ -185,7 +186,7 @@ func (f *faultCluster) guardianPID(p *harness.Node) int {
 	f.T.Helper()
 	guardian := 0
 	harness.WaitUntil(f.T, p.Name+" has a guardian", func() bool {
-		for _, pid := range childrenOf(p.Cmd.Process.Pid) {
+		for _, pid := range reaper.Children(p.Cmd.Process.Pid) {
 			line, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
 			if bytes.HasPrefix(line, []byte("cohort-guardian\x00l\x00")) {
 				guardian = pid
@@ -196,29 +197,11 @@ func (f *faultCluster) guardianPID(p *harness.Node) int {
 	return guardian
 }
 
-func childrenOf(parent int) []int {
-	stats, _ := filepath.Glob("/proc/[0-9]*/stat")
-	var out []int
-	for _, path := range stats {
-		b, err := os.ReadFile(path)
-		if err != nil {
-			continue
-		}
-
-		fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
-		if ppid, _ := strconv.Atoi(string(fields[1])); ppid == parent {
-			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(path)))
-			out = append(out, pid)
-		}
-	}
-	return out
-}
-
 // processTree returns the PIDs of root and all its descendants.
 func processTree(root int) []int {
 	out := []int{root}
 	for i := 0; i < len(out); i++ {
-		out = append(out, childrenOf(out[i])...)
+		out = append(out, reaper.Children(out[i])...)
 	}
 	return out
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/cohortd/cohort/e2e/heartbeat"
 	"github.com/cohortd/cohort/e2e/internal/harness"
+	"github.com/cohortd/cohort/e2e/internal/reaper"
 	"github.com/cohortd/cohort/e2e/internal/safety"
 	"github.com/cohortd/cohort/e2e/internal/vnet"
 	"github.com/cohortd/cohort/internal/testenv"
@@ -326,6 +327,7 @@ func freezeCgroup(file, on, off string) func(f *faultCluster) func() {
 				f.T.Fatal(err)
 			}
 		}
+		reaper.OnAbort(f.T, fmt.Sprintf("echo %s >%q", off, filepath.Join(f.Nodes[0].Cgroup, file)))
 		set(on)
 		return func() { set(off) }
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/e2e/heartbeat"
 	"github.com/cohortd/cohort/e2e/internal/harness"
+	"github.com/cohortd/cohort/e2e/internal/reaper"
 	"github.com/cohortd/cohort/e2e/internal/safety"
 )
 
@@ -226,7 +227,7 @@ func TestRestartedNodeVotesDuringSweep(t *testing.T) {
 	c.AwaitReady()
 	lord := c.Nodes[0]
 	harness.WaitUntil(t, "the node with the highest valor is lord", func() bool { return c.Lord() == lord && len(c.Daemons()) == 1 })
-	guardians := childrenOf(lord.Cmd.Process.Pid)
+	guardians := reaper.Children(lord.Cmd.Process.Pid)
 	c.Nodes[2].Kill()
 	lord.Kill()
 	for _, pid := range guardians {

@@ -4,6 +4,7 @@ package failover
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/e2e/internal/harness"
+	"github.com/cohortd/cohort/e2e/internal/reaper"
 	"github.com/cohortd/cohort/e2e/internal/vnet"
 	"github.com/cohortd/cohort/internal/testenv"
 )
@@ -130,6 +132,7 @@ func wantOnlyUnready(c *harness.Cluster, victim *harness.Node) {
 func freezeDisk(p *harness.Node) (thaw func()) {
 	p.Cluster.T.Helper()
 	disk := filepath.Dir(p.Data)
+	reaper.OnAbort(p.Cluster.T, fmt.Sprintf("fsfreeze --unfreeze %q", disk))
 	if out, err := exec.Command("fsfreeze", "--freeze", disk).CombinedOutput(); err != nil {
 		p.Cluster.T.Fatalf("fsfreeze: %v: %s", err, out)
 	}

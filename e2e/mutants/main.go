@@ -4,7 +4,8 @@
 //	go run ./e2e/mutants [-pkg DIR] [-run REGEXP] [-workload NAME] [-list] [-v]
 //
 // The same tests must pass without the mutation. It is an error if a mutant survives, does not build, or no longer
-// matches the source, because a test that cannot fail and a mutant that changes nothing prove nothing.
+// matches the source, because a test that cannot fail and a mutant that changes nothing prove nothing. A timeout
+// kills only a mutant that is declared to hang, or a slow machine would kill them all.
 package main
 
 import (
@@ -171,12 +172,8 @@ func (t *testRunner) runMutant(m mutant) (problem string) {
 		r = t.test(m.killedBy, overlay)
 	}
 
-	switch {
-	case r.buildErr != nil:
-		problem = fmt.Sprintf("build failed: %v", r.buildErr)
-	case r.failed == nil:
-		problem = "survived " + m.killedBy.String()
-	default:
+	problem = r.mutantProblem(m.killedBy)
+	if problem == "" {
 		t.logf("ok    %s: killed by %s in %s", m.rule, r.failed[0], r.took.Round(100*time.Millisecond))
 		return ""
 	}

@@ -128,3 +128,27 @@ func TestMutantsAreSelectedByPackage(t *testing.T) {
 		}
 	}
 }
+
+func TestTimeoutKillsOnlyMutantThatIsDeclaredToHang(t *testing.T) {
+	const timeout = "panic: test timed out after 4m0s\n"
+	for _, tt := range []struct {
+		output string
+		suite  suite
+		killed bool
+	}{
+		{timeout, suite{}, false},
+		{timeout, hanging(suite{}), true},
+		{"--- FAIL: TestA (0.00s)\n" + timeout, suite{}, true},
+	} {
+		if problem := (testResult{failed: parseFailures(tt.output)}).mutantProblem(tt.suite); (problem == "") != tt.killed {
+			t.Errorf("%q with %+v: problem = %q, want killed = %t", tt.output, tt.suite, problem, tt.killed)
+		}
+	}
+}
+
+func TestBaselineRejectsNameThatMatchesNoTest(t *testing.T) {
+	r := testResult{output: "--- PASS: TestA (0.00s)\nPASS\n"}
+	if r.baselineProblem([]string{"TestA"}) != "" || r.baselineProblem([]string{"TestA", "TestA/moved"}) == "" {
+		t.Error("want a problem only for the subtest that did not run")
+	}
+}

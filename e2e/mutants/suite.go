@@ -17,6 +17,13 @@ type suite struct {
 	pkg   string
 	run   string // test names, separated by |
 	flags string // additional go test flags
+	hangs bool   // see hanging
+}
+
+// hanging declares that the mutant makes the tests of s hang. Only then does a timeout count as a kill.
+func hanging(s suite) suite {
+	s.hangs = true
+	return s
 }
 
 // e2eTest returns tests of the integration tier in the directory e2e/dir.
@@ -36,11 +43,34 @@ type testResult struct {
 	failed   []string // failed tests, or the message of a panic, deadlock or timeout
 }
 
-// Timeouts for go test. A mutant may hang, so its timeout is short; the baseline runs many tests and may be slow.
-const mutantTimeout, baselineTimeout = "2m", "10m"
+// timedOut is the entry of testResult.failed for the timeout of go test.
+const timedOut = "panic: test timed out"
+
+// mutantProblem returns "" if the run of s has killed its mutant, and otherwise describes the problem.
+func (r testResult) mutantProblem(s suite) string {
+	switch {
+	case r.buildErr != nil:
+		return fmt.Sprintf("build failed: %v", r.buildErr)
+	case r.failed == nil:
+		return "survived " + s.String()
+	case r.failed[0] == timedOut && !s.hangs:
+		return "no test failed before the timeout of " + s.String()
+	}
+	return ""
+}
+
+// Timeouts for go test.
+const (
+	hangTimeout     = "2m"
+	mutantTimeout   = "4m"  // longer than a test waits for a condition
+	baselineTimeout = "10m" // the baseline runs many tests
+)
 
 func (t *testRunner) test(s suite, overlay string) testResult {
 	timeout := mutantTimeout
+	if s.hangs {
+		timeout = hangTimeout
+	}
 	if overlay == "" {
 		timeout = baselineTimeout
 	}

@@ -6,7 +6,11 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/cohortd/cohort/e2e/internal/reaper"
 )
+
+func TestMain(m *testing.M) { reaper.Main(func(string) int { return m.Run() }) }
 
 // TestCohortRowsShowNoOverlap checks that the command still works, using only cohort's rows, which need no other
 // product.

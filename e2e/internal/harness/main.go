@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/cohortd/cohort/e2e/internal/reaper"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
@@ -20,15 +21,13 @@ const module = "github.com/cohortd/cohort"
 // COHORT_TEST_BINARY is the absolute path of a file named cohort.
 var Binary, Beatd string
 
-// Main builds Binary and Beatd, runs the tests, and exits.
+// Main builds Binary and Beatd, runs the tests, and exits. No process outlives it; see package reaper.
 func Main(m *testing.M) {
-	os.Exit(func() int {
-		dir, err := os.MkdirTemp("", "cohort-e2e-")
-		if err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			return 1
+	reaper.Main(func(dir string) int {
+		flag.Parse()
+		if flag.Lookup("test.list").Value.String() != "" {
+			return m.Run()
 		}
-		defer os.RemoveAll(dir)
 
 		_ = os.Setenv("XDG_STATE_HOME", dir) // a generated cluster secret must not reach the real home directory
 		Binary, Beatd = filepath.Join(dir, "cohort"), filepath.Join(dir, "beatd")
@@ -46,12 +45,11 @@ func Main(m *testing.M) {
 			}
 		}
 
-		flag.Parse()
 		if f := flag.Lookup("test.parallel"); f.Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {
 			_ = f.Value.Set("4") // the tests mostly wait for leases to expire, so the core count is irrelevant
 		}
 		return m.Run()
-	}())
+	})
 }
 
 // GoBuild builds a static binary of pkg in a temporary directory, and returns its path.
