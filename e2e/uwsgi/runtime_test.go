@@ -176,12 +176,21 @@ func TestForkAndExitHooksMatchUWSGI(t *testing.T) {
 			t.Parallel()
 			observe := func(n *wsgiNode) string {
 				workers := map[string]bool{}
+				sent := 0
 				harness.WaitFor(n.T, n.log, "every worker responds", func() bool {
 					for _, response := range n.postAll([]string{"/", "/", "/", "/"}) {
 						workers[response] = true
+						sent++
 					}
 					return len(workers) >= strings.Count(tt.want, "exit")
 				})
+
+				// With threads, a graceful stop skips atexit too if a thread has responded but has not finished its request.
+				if strings.HasSuffix(n.T.Name(), realUWSGI) {
+					harness.WaitFor(n.T, n.log, "uWSGI has logged every request", func() bool {
+						return strings.Count(n.log.String(), " => generated ") >= sent
+					})
+				}
 
 				n.cmd.Process.Signal(syscall.SIGTERM)
 				n.cmd.Wait()
