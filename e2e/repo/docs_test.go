@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/cohortd/cohort/e2e/internal/docpage"
 )
 
 // TestDocsNameExistingTests checks that every test name cited in a Markdown file exists.
@@ -72,5 +74,11 @@ func TestParityTableCoversReleaseNotes(t *testing.T) {
 
 	if want := 30; rows != want { // one change, nine bug fixes and twenty features
 		t.Errorf("the table has %d rows, want %d, one per release note", rows, want)
+	}
+}
+
+func TestReadmeShowsExampleTest(t *testing.T) {
+	if !strings.Contains(docpage.Read(t, "e2e/README.md"), docpage.Read(t, "e2e/failover/example_test.go")) {
+		t.Error("e2e/README.md must show e2e/failover/example_test.go unchanged")
 	}
 }
