@@ -11,7 +11,7 @@ SELECTED = GO='$(GO)' bash '$(CURDIR)/e2e/selected.sh'
 SHELL    = bash
 .SHELLFLAGS = -o pipefail -c
 
-.PHONY: build dist image run lint lint-workflows cross-api vulncheck test test-race-core test-race test-integration test-integration-others test-simulation test-arm64 test-all e2e compose-test test-vm mutants bench fuzz tools site soak clean
+.PHONY: build dist image run lint lint-workflows cross-api vulncheck test test-race-core test-race-engines test-race test-integration test-integration-others test-simulation test-arm64 test-all e2e compose-test test-vm mutants bench fuzz tools site soak clean
 
 ifneq ($(shell uname -s),Linux)
 ifneq ($(filter build run test,$(or $(MAKECMDGOALS),build)),)
@@ -58,7 +58,7 @@ test: ## the quick tier: needs only Go
 
 # Packages that use virtual time run on one processor under the race detector: Go 1.26 occasionally crashes when two
 # processors run the timers of one synctest bubble (golang/go#78156). Packages with real deadlines run one at a time.
-CORE     = ./node ./legion ./cachefsm/... ./internal/cluster ./daemons/...
+ENGINES  = ./legion ./cachefsm/... ./internal/cluster ./daemons/...
 VIRTUAL  = ./node $$(grep -rl testing/synctest --include=*_test.go . | xargs dirname | sort -u)
 REALTIME = ./daemons/... ./cmd/cohort
 # $(call except,A,B) lists the packages of A that are not in B.
@@ -66,8 +66,23 @@ except   = $$($(GO) list $(1) | grep -vxF "$$($(GO) list $(2))")
 # A fixed seed keeps property tests repeatable; `make e2e` explores new inputs.
 RACE     = GORACE=atexit_sleep_ms=0 RAPID_SEED=1 $(GO) test -json -timeout 90m -race -shuffle=on
 
-test-race-core: ## the quick tier of the core packages under the race detector
-	$(RACE) -cpu 1 $(CORE) $(SLOWEST)
+# The slowest tests of ./node, which test-race-core leaves to test-race.
+RACE_SLOW = TestAllFeaturesUnderRandomFaults TestBurstOfExactlyTheLimitIsAdmittedWhileAllNodesAreBusy \
+	TestClientThatStaysBrokenRaisesAlarm TestClientsWithinTheirLimitsAreNeverRefused TestDAVLocksSurviveLeaderFailures \
+	TestEvenClientsAreNotBlockedByFaults TestLeadershipLeavesSlowDiskAtMostOncePerMinute TestLordStaysWhenCheckFailsOnAllNodes \
+	TestLordSurvivesPartialPartitions TestMovedCronJobDoesNotRepeatItsLastRun TestNodeJoinsWhenItsAddressAppearsLate \
+	TestOneWayIsolationCausesFailover TestPeerFaultIsNamedOnBothSidesAndClears TestScalingOfClientsRaisesNoAlarm \
+	TestQuotaIgnoresWrongClockOfGatewayWhileVoterIsReplaced TestRequiredLockWithoutRunningHolderDegradesHealth
+
+# Each part uses one processor, so `make -j` runs them side by side.
+test-race-core: test-race-engines test-race-node-A-F test-race-node-G-Q test-race-node-R-Z ## the quick tier of the core packages under the race detector
+
+test-race-engines:
+	$(RACE) -cpu 1 $(ENGINES) $(SLOWEST)
+
+# The shard of ./node whose test names start with the letters in the target's name.
+test-race-node-%:
+	$(RACE) -cpu 1 -skip "^Test[^$*]|^($$(echo $(RACE_SLOW) | tr ' ' '|'))$$" ./node $(SLOWEST)
 
 test-race: tools ## every package under the race detector
 	status=0; \

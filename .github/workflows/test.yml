@@ -35,7 +35,7 @@ jobs:
         targets:
           - test
           - lint lint-workflows
-          - test-race-core
+          - -j2 --output-sync test-race-core
           - compose-test COMPOSE_TEST=TestComposeLimitAndFailover
           - dist cross-api
     steps:
