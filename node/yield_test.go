@@ -35,6 +35,22 @@ func (c *simCluster) resolveTo(ips ...string) {
 	})
 }
 
+// awaitClusterIDs waits until every running node has stored its cluster ID. The first lord can be elected just before that.
+func (c *simCluster) awaitClusterIDs() {
+	c.t.Helper()
+	for _, b := range c.live() {
+		c.eventually(5*time.Second, b.name+" has a cluster ID", func() bool { return b.running().id.Cluster() != "" })
+	}
+}
+
+// startProduction forms a cluster of three machines with disks.
+func (c *simCluster) startProduction(options ...machineOption) []*simMachine {
+	c.t.Helper()
+	all := c.startReady(3, append(options, withDisk, defaultQuorum)...)
+	c.awaitClusterIDs()
+	return all
+}
+
 // restoreBackup gives a stopped machine the data directory that `cohort restore` creates.
 func (m *simMachine) restoreBackup(archive []byte) {
 	m.w.t.Helper()
@@ -101,7 +117,7 @@ const leaseWait = 12 * time.Second
 func TestRestoredSpareStartsNothingBesideProduction(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		jobs := w.withJobs("-1 -1 -1 -1 -1 report")
-		production := w.startReady(3, withDisk, defaultQuorum)
+		production := w.startProduction()
 		epoch := production[2].epoch()
 		users := &lockUsers{w: w, name: "job"}
 		users.hold(production[0], "production", lock.Options{})
@@ -137,7 +153,7 @@ func TestRestoredSpareStartsNothingBesideProduction(t *testing.T) {
 
 func TestYieldingNodeWorksAfterRestartIfOtherMachinesAreOff(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		production := w.startReady(3, withDisk, defaultQuorum)
+		production := w.startProduction()
 		spare := w.addSpare()
 		spare.start()
 		spare.wantForeignCluster()
@@ -188,7 +204,7 @@ func TestEqualClustersYieldUntilOneIsKept(t *testing.T) {
 	for name, prepare := range map[string]func(w *simCluster) []*simMachine{
 		"each ran alone": (*simCluster).runEachAlone,
 		"restored on all": func(w *simCluster) []*simMachine {
-			all := w.startReady(3, withDisk, defaultQuorum)
+			all := w.startProduction()
 			archive := w.backupOf(all[0])
 			w.stopAll()
 			for _, b := range all {
@@ -197,7 +213,7 @@ func TestEqualClustersYieldUntilOneIsKept(t *testing.T) {
 			return all
 		},
 		"two recovered": func(w *simCluster) []*simMachine {
-			survivors := w.startReady(3, withDisk, defaultQuorum)[:2]
+			survivors := w.startProduction()[:2]
 			w.stopAll()
 			for _, b := range survivors {
 				_, err := backup.Recover(b.cfg.Data, today)
@@ -238,7 +254,7 @@ func TestYieldingNodeWithPeerKeepsYieldingAfterUpgrade(t *testing.T) {
 	t.Parallel()
 	for name, prepare := range map[string]func(w *simCluster) *simMachine{
 		"spare": func(w *simCluster) *simMachine {
-			w.startReady(3, withDisk, defaultQuorum)
+			w.startProduction()
 			return w.addSpare()
 		},
 		"equal": func(w *simCluster) *simMachine {
@@ -297,6 +313,7 @@ func TestEqualClustersThatStartTogetherRunAtMostOneCopy(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		for range 2 {
 			w.wantLord(leaseWait, w.addCluster(3, "blue")[2])
+			w.awaitClusterIDs()
 			w.stopAll()
 			w.forgetEpochs()
 		}
@@ -352,7 +369,7 @@ func TestRemovalOfStaleJoinAddressResumesGrants(t *testing.T) {
 
 func TestLargerClusterFailsOverBesideSmallerOne(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		production := w.startReady(3, withDisk, defaultQuorum, joins("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"))
+		production := w.startProduction(joins("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"))
 		w.addSpare().start()
 		for _, b := range production {
 			b.wantForeignCluster("10.0.0.4:7400", "does not yield")
@@ -382,7 +399,7 @@ func TestNoticeNamesSeparateClustersBehindFirewall(t *testing.T) {
 
 func TestRestoreBesideOldVoterWithoutQuorumElectsLord(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		all := w.startReady(3, withDisk, defaultQuorum)
+		all := w.startProduction()
 		archive := w.backupOf(all[0])
 		inParallel(all[:2], (*simMachine).stop)
 		time.Sleep(2 * time.Second)
@@ -402,7 +419,7 @@ func TestRestoreBesideOldVoterWithoutQuorumElectsLord(t *testing.T) {
 func TestRecoveryBesideOldGatewayBehindJoinNameElectsLord(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.resolveTo("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4")
-		voters := w.startReady(3, withDisk, defaultQuorum, joins("cohort"))
+		voters := w.startProduction(joins("cohort"))
 		w.startGateways(1, withDisk)
 		inParallel(voters, (*simMachine).kill)
 		time.Sleep(2 * time.Second)
@@ -415,7 +432,7 @@ func TestRecoveryBesideOldGatewayBehindJoinNameElectsLord(t *testing.T) {
 
 func TestRecoveredNodeRestartsBesideReturnedVoter(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		all := w.startReady(3, withDisk, defaultQuorum)
+		all := w.startProduction()
 		inParallel(all, (*simMachine).kill)
 		w.recoverFrom(all[0])
 		w.wantLord(leaseWait, all[0])
