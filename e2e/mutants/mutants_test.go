@@ -152,3 +152,15 @@ func TestBaselineRejectsNameThatMatchesNoTest(t *testing.T) {
 		t.Error("want a problem only for the subtest that did not run")
 	}
 }
+
+func TestCompileErrorInBuiltBinaryKillsNoMutant(t *testing.T) {
+	for output, want := range map[string]bool{
+		"FAIL\texample.com/a [build failed]\n": true,
+		"    main.go:62: build ./cmd: exit status 1\n        # example.com/a\n        ../a/a.go:7:2: declared and not used: x\n--- FAIL: TestA\n": true,
+		"    a_test.go:9: two lords\n--- FAIL: TestA\n": false,
+	} {
+		if got := buildFailure.MatchString(output); got != want {
+			t.Errorf("build failure = %v, want %v for:\n%s", got, want, output)
+		}
+	}
+}

@@ -97,13 +97,17 @@ func (t *testRunner) test(s suite, overlay string) testResult {
 	case err == nil:
 	case !errors.As(err, &exit):
 		r.buildErr = err
-	case strings.Contains(r.output, "[build failed]") || strings.Contains(r.output, "[setup failed]") || !strings.Contains(r.output, "FAIL"):
+	case buildFailure.MatchString(r.output) || !strings.Contains(r.output, "FAIL"):
 		r.buildErr = err
 	default:
 		r.failed = parseFailures(r.output)
 	}
 	return r
 }
+
+// buildFailure matches the output of a failed build: of the tests, or of a binary that a test builds. The latter fails
+// the test, but does not kill a mutant. The go command prints "# package" above the compiler's errors.
+var buildFailure = regexp.MustCompile(`(?m)\[(build|setup) failed\]|^\s*# \S+\n\s*\S+:\d+:\d+: `)
 
 // isolatedCommand returns a command that runs in its own PID namespace, if permitted, so that a mutant cannot leave
 // guardians or daemons on the machine. The shell runs as PID 1 and reaps orphans.
