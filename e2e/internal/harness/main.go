@@ -21,7 +21,7 @@ const module = "github.com/cohortd/cohort"
 // COHORT_TEST_BINARY is the absolute path of a file named cohort.
 var Binary, Beatd string
 
-// Main builds Binary and Beatd, runs the tests, and exits. No process outlives it; see package reaper.
+// Main builds Binary and Beatd, runs the tests, and exits. No process outlives a panic or a timeout; see package reaper.
 func Main(m *testing.M) {
 	reaper.Main(func(dir string) int {
 		flag.Parse()

@@ -3,6 +3,9 @@
 // The binary runs its tests in a child process. The parent is a subreaper in another session, so it takes the place of init:
 // it adopts and reaps orphans, but sends them no signal until the tests have exited. Nodes and guardians get no namespace,
 // cgroup, parent-death signal or variable from it, so a test for orphans can still fail.
+//
+// SIGKILL of the parent ends the tests, but not what they have started. Ctrl-Z suspends only the parent.
+// The temporary files and mounts of an aborted test remain.
 package reaper
 
 import (
@@ -12,6 +15,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"syscall"
 	"testing"
@@ -92,10 +96,11 @@ func runTests(dir string) (code int, err error) {
 	exits := make(chan os.Signal, 1)
 	signal.Notify(exits, unix.SIGCHLD)
 
+	runtime.LockOSThread() // the parent-death signal follows this thread
 	tests, err := os.StartProcess("/proc/self/exe", os.Args, &os.ProcAttr{
 		Env:   append(os.Environ(), dirVariable+"="+dir),
 		Files: []*os.File{os.Stdin, os.Stdout, os.Stderr},
-		Sys:   &syscall.SysProcAttr{Setsid: true},
+		Sys:   &syscall.SysProcAttr{Setsid: true, Pdeathsig: unix.SIGKILL},
 	})
 	if err != nil {
 		return 0, err

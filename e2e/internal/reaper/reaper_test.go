@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-var abort = flag.String("abort", "", "leave an orphan, and end by panic, timeout or interrupt")
+var abort = flag.String("abort", "", "end by panic, timeout, interrupt or kill")
 
 func TestMain(m *testing.M) { Main(func(string) int { return m.Run() }) }
 
@@ -42,6 +42,21 @@ func TestNoProcessOutlivesAbortedTestBinary(t *testing.T) {
 		if _, err := os.Stat(filepath.Join(cmd.Dir, "aborted")); err != nil {
 			t.Errorf("%s: the script has not run: %v", how, err)
 		}
+	}
+}
+
+func TestTestsEndWhenReaperIsKilled(t *testing.T) {
+	if *abort != "" {
+		fmt.Print("started")
+		_ = unix.Kill(os.Getppid(), unix.SIGKILL)
+		time.Sleep(10 * time.Second)
+		t.Fatal("still running")
+	}
+
+	cmd := exec.Command("/proc/self/exe", "-test.run="+t.Name(), "-abort=kill")
+	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir())
+	if out, _ := cmd.CombinedOutput(); string(out) != "started" {
+		t.Errorf("the tests have outlived the reaper:\n%s", out)
 	}
 }
 
