@@ -140,14 +140,15 @@ LONG_TESTS = TestAtomicLimitIsExact TestCohortRowsShowNoOverlap TestCounterIsLin
 	TestFailingLordHookYieldsToNextNode TestFailoverTimeAfterKill TestForgedAndReplayedPacketsHaveNoEffect \
 	TestFullDiskStopsOnlyThatNode TestKeepalivedUnderTheSameFaults TestLimiterExampleMatchesUWSGI \
 	TestLoginBurstDoesNotDelayOtherRequests TestLoginsDoNotLeakMemory TestLordFaultsNeverOverlapEpochs \
-	TestLordKilledDuringHook TestLordSurvivesCPUAndDiskLoad TestOrdinaryLoadsFailNoRequest/slow_uploads \
+	TestLordKilledDuringHook TestLordSurvivesCPUAndDiskLoad \
 	TestSlowLordHookKeepsLease TestStreamingFiltersUseConstantMemory TestUWSGISplitBrainScenarios
 
 e2e: tools ## the long fault tests
 	sh e2e/tools.sh bench
 	$(SELECTED) '$(LONG_TESTS)' -count=1 -p 1 -json -timeout 120m -tags "integration simulation long" \
-		./e2e/failover ./e2e/gateway ./e2e/limits ./e2e/overload ./e2e/peers \
+		./e2e/failover ./e2e/gateway ./e2e/limits ./e2e/peers \
 		./internal/gateway/actions/transform ./internal/auth/spnego $(SLOWEST)
+	$(SELECTED) TestOrdinaryLoadsFailNoRequest/slow_uploads -count=1 -json -timeout 120m -tags "integration long" ./e2e/overload $(SLOWEST)
 	$(SELECTED) 'TestSimulation TestLordStability' -count=1 -timeout 30m -tags simulation ./legion -v -sim.seeds=20000 -sim.hours=6
 	$(SELECTED) TestQuietClusterLogsNothing -count=1 -timeout 15m -tags simulation ./node -v -quiet=2h
 	$(SELECTED) TestHistoriesAreLinearizableUnderChaos -count=1 -timeout 5m ./cachefsm -v -chaos.seeds=200

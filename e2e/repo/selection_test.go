@@ -13,9 +13,13 @@ import (
 
 func TestSelectionThatMatchesNoTestFails(t *testing.T) {
 	for names, wantFailure := range map[string]bool{
-		"TestScripts/cron-errors":           false,
-		"TestScripts/cron-errors TestMoved": true,
-		"TestScripts/moved":                 true,
+		"TestScripts/cron-errors":                   false,
+		"TestScripts/cron-errors TestMoved":         true,
+		"TestScripts/(cron-errors|a b)":             false,
+		"TestScripts TestMoved":                     true,
+		"TestScripts TestScripts/moved":             true,
+		"TestScripts/cron-errors TestScripts/moved": true,
+		"TestScripts/moved":                         true,
 	} {
 		cmd := exec.Command("bash", "e2e/selected.sh", names, "./internal/config")
 		cmd.Dir = "../.."

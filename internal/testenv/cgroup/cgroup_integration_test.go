@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// TestVirtualMachine in e2e also runs these tests, on a machine that has only version 2.
+// TestVirtualMachine in e2e/deploy also runs these tests, on a machine that has only version 2.
 
 func command(g Group, script string) *exec.Cmd {
 	args := append(g.Wrapper(), "sh", "-c", script)
