@@ -383,10 +383,10 @@ func newComposeProject(t *testing.T) *composeProject {
 		c.dashboard[n] = strconv.Itoa(testenv.FreePort(t))
 	}
 
-	reaper.OnAbort(t, "own=label=com.docker.compose.project="+c.project+`
-		docker rm -fv $(docker ps -aq --filter $own)
-		docker network rm $(docker network ls -q --filter $own)
-		docker volume rm $(docker volume ls -q --filter $own)`)
+	reaper.OnAbort(t, "filter=label=com.docker.compose.project="+c.project+`
+		docker rm -fv $(docker ps -aq --filter $filter)
+		docker network rm $(docker network ls -q --filter $filter)
+		docker volume rm $(docker volume ls -q --filter $filter)`)
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(c.compose("logs", "--tail", "60"))
