@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -102,6 +103,31 @@ func (n *wsgiNode) replacementWorkers() (pids []string) {
 	return pids
 }
 
+// statsSocket is the socket of uWSGI's stats server, relative to the node's directory.
+const statsSocket = "stats.sock"
+
+// workersIdle reports whether the stats server of a real uWSGI shows every worker as idle.
+func (n *wsgiNode) workersIdle() bool {
+	conn, err := net.Dial("unix", filepath.Join(n.Dir, statsSocket))
+	if err != nil {
+		return false // the master opens the socket after it has started the workers
+	}
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(harness.WaitTimeout))
+
+	var stats struct{ Workers []struct{ Status string } }
+	if err := json.NewDecoder(conn).Decode(&stats); err != nil {
+		return false // the master copies the variables of a running request without a lock
+	}
+
+	for _, worker := range stats.Workers {
+		if worker.Status != "idle" {
+			return false
+		}
+	}
+	return len(stats.Workers) > 0
+}
+
 func TestHarakiriActionReplacesWorkersAsInUWSGI(t *testing.T) {
 	t.Parallel()
 	compareWithUWSGI(t, allSetups, runtimeFiles("processes = 2\nroute = ^/slow harakiri:2\n"), "200", func(n *wsgiNode) string {
@@ -176,20 +202,17 @@ func TestForkAndExitHooksMatchUWSGI(t *testing.T) {
 			t.Parallel()
 			observe := func(n *wsgiNode) string {
 				workers := map[string]bool{}
-				sent := 0
 				harness.WaitFor(n.T, n.log, "every worker responds", func() bool {
 					for _, response := range n.postAll([]string{"/", "/", "/", "/"}) {
 						workers[response] = true
-						sent++
 					}
 					return len(workers) >= strings.Count(tt.want, "exit")
 				})
 
 				// With threads, a graceful stop skips atexit too if a thread has responded but has not finished its request.
+				// The log does not show that state, because a thread logs its request before it marks itself idle.
 				if strings.HasSuffix(n.T.Name(), realUWSGI) {
-					harness.WaitFor(n.T, n.log, "uWSGI has logged every request", func() bool {
-						return strings.Count(n.log.String(), " => generated ") >= sent
-					})
+					harness.WaitFor(n.T, n.log, "every worker is idle", n.workersIdle)
 				}
 
 				n.cmd.Process.Signal(syscall.SIGTERM)
@@ -197,7 +220,7 @@ func TestForkAndExitHooksMatchUWSGI(t *testing.T) {
 				return n.hookEvents(n.replacementWorkers()...)
 			}
 
-			compareWithUWSGI(t, []string{realUWSGI}, runtimeFiles(tt.options+stopGracefully), tt.want, observe)
+			compareWithUWSGI(t, []string{realUWSGI}, runtimeFiles(tt.options+stopGracefully+"stats = "+statsSocket+"\n"), tt.want, observe)
 			compareWithUWSGI(t, []string{cohortUWSGI, cohortGunicorn}, runtimeFiles(tt.options), tt.want, observe)
 		})
 	}
