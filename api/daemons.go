@@ -11,11 +11,15 @@ import (
 // DefaultLogLines is the number of lines that a request for a daemon's output returns unless it specifies one.
 const DefaultLogLines = 100
 
+// DefaultSettle is how long a restart or a rollout requires a new process to stay healthy, unless the request says otherwise.
+const DefaultSettle = 10 * time.Second
+
 // DaemonList is the response of GET /v1/daemons and of a restart.
 type DaemonList struct {
-	Daemons     []Daemon          `json:"daemons"`           // sorted by name and node
+	Daemons     []Daemon          `json:"daemons"`           // sorted by name and node; after a restart, in its order
 	Unreachable []UnreachableNode `json:"unreachable"`       // nodes whose daemons are missing from the list
 	Skipped     []UnreachableNode `json:"skipped,omitempty"` // clients that are down or stopping, and cannot be lord
+	Notices     []Notice          `json:"notices,omitempty"` // after a restart: "daemon-killed" for each process that did not stop in time
 }
 
 // UnreachableNode is a member of the cluster that did not respond.
@@ -64,10 +68,26 @@ func (c *Client) DaemonLogs(ctx context.Context, r DaemonLogsRequest) (DaemonLog
 	return logs, err
 }
 
-// RestartDaemon restarts a daemon wherever it runs, or only on node if that is not empty. It waits for the restart, and
-// returns the new processes.
-func (c *Client) RestartDaemon(ctx context.Context, name, node string) (DaemonList, error) {
+// RestartDaemonRequest is the argument of [Client.RestartDaemon].
+type RestartDaemonRequest struct {
+	Name string // of a daemon, or of an application or mule with all its instances
+	Node string // empty for all nodes
+
+	// Settle is how long each new process must stay healthy before the next one is restarted. If it is nil, DefaultSettle
+	// applies. If it points to 0, the restart does not wait for health, and continues after a failure.
+	Settle *time.Duration
+}
+
+// RestartDaemon restarts the processes of a daemon one at a time, and returns the new ones. It stops at the first that
+// does not become healthy, with an error of the kind [Failed]. The kind is [Conflict] if another restart of the daemon or
+// a rollout is in progress. Once ctx is canceled, no further process is restarted.
+func (c *Client) RestartDaemon(ctx context.Context, r RestartDaemonRequest) (DaemonList, error) {
+	q := url.Values{"node": {r.Node}}
+	if r.Settle != nil {
+		q.Set("settle", r.Settle.String())
+	}
+
 	var list DaemonList
-	err := c.postAndWait(ctx, "/v1/daemons/"+url.PathEscape(name)+"/restart?node="+url.QueryEscape(node), nil, &list)
+	err := c.postAndWait(ctx, "/v1/daemons/"+url.PathEscape(r.Name)+"/restart?"+q.Encode(), nil, &list)
 	return list, err
 }

@@ -53,7 +53,7 @@ func (s *Supervisor) SetRestartWrapper(wrapper func(ctx context.Context, d Daemo
 	s.restartWrapper = wrapper
 }
 
-// RollingRestart restarts the daemons of a group one at a time. Concurrent rolling restarts are serialized.
+// RollingRestart restarts the daemons of a group one at a time. Concurrent rolling restarts of a group are serialized.
 func (s *Supervisor) RollingRestart(ctx context.Context, group string) error {
 	var indexes []int
 	for i, d := range s.daemons {
@@ -65,10 +65,15 @@ func (s *Supervisor) RollingRestart(ctx context.Context, group string) error {
 	return err
 }
 
-// restartInOrder restarts daemons one at a time. On error it returns those that it has not stopped.
+// restartInOrder restarts daemons of one group, one at a time. On error it returns those that it has not stopped.
 func (s *Supervisor) restartInOrder(ctx context.Context, indexes []int) (left []int, err error) {
-	s.restartMu.Lock()
-	defer s.restartMu.Unlock()
+	// A single daemon does not wait, because its restart may be the repair of the process that an earlier one awaits.
+	if len(indexes) > 1 {
+		mu := s.groupLocks[s.daemons[indexes[0]].Group]
+		mu.Lock()
+		defer mu.Unlock()
+	}
+
 	left = indexes
 	for n, i := range indexes {
 		if ctx.Err() != nil {
@@ -133,8 +138,8 @@ func (s *Supervisor) PendingRestarts() (names []string) {
 	return names
 }
 
-// restartOutdated restarts the daemons that await a restart, until ctx is canceled. Those without a group are restarted
-// concurrently.
+// restartOutdated restarts the daemons that await a restart, until ctx is canceled. Only the daemons of one group
+// wait for each other.
 func (s *Supervisor) restartOutdated(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -153,16 +158,21 @@ func (s *Supervisor) restartOutdated(ctx context.Context) {
 			continue
 		}
 
-		left, err := s.restartInOrder(ctx, batch)
-		if ctx.Err() != nil {
-			s.mu.Lock()
-			for _, i := range left {
-				s.outdated[i] = true
-			}
-			s.mu.Unlock()
-		} else if err != nil {
-			s.log.Error("failed to restart application", "app", s.daemons[batch[0]].Group, "err", err)
+		wg.Go(func() { s.restartBatch(ctx, batch) })
+	}
+}
+
+// restartBatch restarts outdated daemons of one group. If ctx is canceled, the remaining ones stay outdated.
+func (s *Supervisor) restartBatch(ctx context.Context, batch []int) {
+	left, err := s.restartInOrder(ctx, batch)
+	if ctx.Err() != nil {
+		s.mu.Lock()
+		for _, i := range left {
+			s.outdated[i] = true
 		}
+		s.mu.Unlock()
+	} else if err != nil {
+		s.log.Error("failed to restart application", "app", s.daemons[batch[0]].Group, "err", err)
 	}
 }
 

@@ -38,8 +38,8 @@ type Supervisor struct {
 
 	stopping atomic.Int32 // see Stopping
 
-	restartMu sync.Mutex    // held during a rolling restart
-	requested chan struct{} // signals a new entry in outdated
+	groupLocks map[string]*sync.Mutex // by Daemon.Group; held during its rolling restart
+	requested  chan struct{}          // signals a new entry in outdated
 
 	mu        sync.Mutex
 	guardians []*Guardian // indexed like daemons; nil before the first start
@@ -54,9 +54,11 @@ func NewSupervisor(daemons []Daemon, node string, incarnation uint64, stateDir, 
 	s := &Supervisor{node: node, incarnation: incarnation, stateDir: stateDir, binary: binary, log: log}
 	s.restartWrapper = func(_ context.Context, _ Daemon, stop func()) error { stop(); return nil }
 	s.inherited = func(Daemon) string { return "" }
+	s.groupLocks = map[string]*sync.Mutex{}
 	for _, d := range daemons {
 		if d.Legion == "" {
 			s.daemons = append(s.daemons, d)
+			s.groupLocks[d.Group] = new(sync.Mutex)
 		}
 	}
 

@@ -64,8 +64,8 @@ func (n *Node) daemonServing(d daemons.Status) (bool, error) {
 			continue
 		}
 
-		if err := app.Server.LoadFailure(d.State == daemons.Backoff); err != nil {
-			return false, err
+		if d.State == daemons.Backoff {
+			return false, app.Server.LoadFailure(true)
 		}
 		if d.State == daemons.Running {
 			if loaded, err := app.Server.Loaded(d.Since); !loaded {

@@ -1,7 +1,9 @@
 package node
 
 import (
+	"context"
 	"errors"
+	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/daemons"
@@ -14,6 +16,9 @@ func newDaemonService(n *Node) *daemonsvc.Service {
 	s := &daemonsvc.Service{Node: daemonHost{n}}
 	for _, d := range n.cfg.Daemons {
 		s.Configured = append(s.Configured, d.Name)
+		if d.Required {
+			s.Required = append(s.Required, d.Name)
+		}
 	}
 	s.RegisterState(n.host)
 	return s
@@ -26,8 +31,22 @@ func (d daemonHost) Daemons() []api.Daemon { return d.n.daemonStatus(d.n.allDaem
 
 func (d daemonHost) CanBeLord(id string) bool { return d.n.clusterHealth.CanBeLord(id) }
 
+func (d daemonHost) MemberStatus(ctx context.Context, id string) (api.Status, error) {
+	return d.n.members.Status(ctx, id)
+}
+
 func (d daemonHost) Restart(name string) error {
 	d.n.log.Info("daemon restart requested", "daemon", name)
+	requested := time.Now()
+	if err := d.beginRestart(name); err != nil {
+		return err
+	}
+
+	d.n.health.monitor.ForgetRuns(name, requested)
+	return nil
+}
+
+func (d daemonHost) beginRestart(name string) error {
 	for _, g := range d.n.guardians.all() {
 		if err := g.Restart(name); !errors.Is(err, daemons.ErrUnknownDaemon) {
 			return err

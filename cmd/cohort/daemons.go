@@ -8,15 +8,20 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // followInterval is how often `cohort logs -f` requests new lines.
 const followInterval = 250 * time.Millisecond
+
+// progressInterval is how often `cohort daemons restart` requests the state of the processes.
+const progressInterval = 500 * time.Millisecond
 
 // unreachableDelay is how long a node must be unreachable before `cohort logs -f` reports it. A node that is being
 // reloaded briefly reaches none of its peers.
@@ -102,15 +107,20 @@ func unreachableError(nodes []api.UnreachableNode) error {
 }
 
 func (c *cli) restartDaemonCommand() *cobra.Command {
-	var only string
+	req := api.RestartDaemonRequest{Settle: new(time.Duration)}
 	cmd := &cobra.Command{
 		Use: "restart NAME", Short: "Restart a daemon, wherever it runs", Args: exactArgs(1),
-		Long: `Stops a daemon, starts it again and waits for the new process. A legion keeps
-its lord. A daemon that runs on several nodes is restarted on one at a time,
-until one fails.
+		Long: `Restarts a daemon, or all instances of an application or mule, one process at a
+time. Failing processes go first. Each new process must stay healthy for the
+time of --settle, or the command stops and says how to go back. A legion keeps
+its lord. Progress is printed on standard error.
 
-Exits with code 1 if the daemon is unknown or fails to start, 3 if it may also
-run on a node that is unreachable, and 4 if it runs on no reachable node.`,
+The command is refused beside a rollout or another restart of the daemon. In an
+emergency, --settle 0 restarts every process in turn, whatever its health.
+
+Exits with code 1 if the daemon is unknown or the restart fails or is refused,
+3 if the daemon may also run on a node that is unreachable, and 4 if it runs on
+no reachable node.`,
 		ValidArgsFunction: c.completeDaemonName,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
@@ -118,7 +128,13 @@ run on a node that is unreachable, and 4 if it runs on no reachable node.`,
 				return err
 			}
 
-			list, err := node.RestartDaemon(cmd.Context(), args[0], only)
+			req.Name = args[0]
+			stop := printRestartProgress(cmd, node, req)
+			list, err := node.RestartDaemon(cmd.Context(), req)
+			stop()
+			if err != nil && cmd.Context().Err() != nil {
+				return errors.New("interrupted; no further process is restarted, so the nodes may run different releases")
+			}
 			if err != nil {
 				return err
 			}
@@ -130,6 +146,10 @@ run on a node that is unreachable, and 4 if it runs on no reachable node.`,
 				}
 			})
 
+			for _, n := range list.Notices {
+				cmd.PrintErrf("cohort: warning: %s\n", n.Message)
+			}
+
 			printSkipped(cmd, list.Skipped)
 			missed := unreachableError(list.Unreachable)
 			if missed != nil && !slices.ContainsFunc(list.Daemons, func(d api.Daemon) bool { return d.Legion == "" }) {
@@ -140,8 +160,53 @@ run on a node that is unreachable, and 4 if it runs on no reachable node.`,
 		},
 	}
 
-	cmd.Flags().StringVar(&only, "node", "", "restart the daemon only on the node with this `name`")
+	cmd.Flags().StringVar(&req.Node, "node", "", "restart the daemon only on the node with this `name`")
+	cmd.Flags().DurationVar(req.Settle, "settle", api.DefaultSettle, "`time` to stay healthy; 0 does not wait")
 	return cmd
+}
+
+// printRestartProgress prints each change of the processes that req selects on standard error, until stop is called.
+func printRestartProgress(cmd *cobra.Command, node *api.Client, req api.RestartDaemonRequest) (stop func()) {
+	ctx, cancel := context.WithCancel(cmd.Context())
+	states := map[string]string{} // by process
+	poll := func() {
+		list, _ := node.Daemons(ctx) // the restart reports errors
+		for _, d := range list.Daemons {
+			selected := (d.Name == req.Name || d.Group == req.Name) && (req.Node == "" || d.Node == req.Node)
+			process := d.Name + " on " + d.Node
+			state := describeProgress(d, *req.Settle)
+			if previous, known := states[process]; selected && known && previous != state {
+				cmd.PrintErrf("%s: %s\n", process, state)
+			}
+			states[process] = state
+		}
+	}
+
+	poll()
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for clock.Sleep(ctx, progressInterval) {
+			poll()
+		}
+	})
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
+func describeProgress(d api.Daemon, settle time.Duration) string {
+	switch {
+	case d.State == "backoff":
+		return "exited (" + d.LastExit + ")"
+	case d.State != "running":
+		return d.State
+	case d.Health == "healthy" && settle > 0:
+		return fmt.Sprintf("healthy, pid %d; waiting for %v", d.PID, settle)
+	case d.Health == "starting":
+		return "waiting for a healthy process"
+	}
+	return fmt.Sprintf("%s, pid %d", d.Health, d.PID)
 }
 
 func (c *cli) logsCommand() *cobra.Command {

@@ -80,7 +80,7 @@ back, and exits with code 1.`,
 // runUpgrade makes cmd send r to the local node, or to one node after another if --all is given.
 func (c *cli) runUpgrade(cmd *cobra.Command, r *api.UpgradeRequest) {
 	all := cmd.Flags().Bool("all", false, cmd.Name()+" every node of the cluster, one at a time")
-	settle := cmd.Flags().Duration("settle", 10*time.Second, "`time` to stay healthy; 0 does not wait")
+	settle := cmd.Flags().Duration("settle", api.DefaultSettle, "`time` to stay healthy; 0 does not wait")
 	cmd.Flags().BoolVar(&r.Force, "force", false, "do not check moves between legions, new upstreams, or removed settings in use")
 	cmd.Flags().DurationVar(&r.LameDuck, "lame-duck", 0, "`time` to serve while not ready, before an exec")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {

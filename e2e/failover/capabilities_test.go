@@ -148,7 +148,7 @@ func TestServiceUserKeepsCapabilitiesAndProgramsGetNone(t *testing.T) {
 
 	run("upgrade")
 	checkNode("after an upgrade")
-	run("daemons", "restart", "single-other")
+	run("daemons", "restart", "single-other", "--settle", "1s")
 	checkPrograms("after an upgrade", "legion-daemon-uid")
 
 	// The reloaded node probes for namespaces, and starts a guardian for the new daemon.

@@ -35,6 +35,16 @@ func rolloutMutants() []mutant {
 			one("legion/lock/timing.go", "!next.contains(d)", "false"),
 			e2eTest("operations", "TestRolloutKeepsLeasesOfLockClients"),
 		},
+		{
+			"restart: a repeated command breaks a second node",
+			one("internal/jobs/daemonsvc/restart.go", "rollout.SortFailingFirst(plan.processes)", ""),
+			suite{pkg: "./internal/jobs/daemonsvc", run: "TestRestartStopsBrokenReleaseAtOneNode"},
+		},
+		{
+			"restart: need-app can cost the quorum",
+			one("internal/jobs/daemonsvc/restart.go", "plan.down = downNodes(all)", ""),
+			suite{pkg: "./internal/jobs/daemonsvc", run: "TestRestartStopsBrokenReleaseAtOneNode"},
+		},
 		{"rollout: the lord of a changed legion is not first", one(order, "rank += notLord", "_ = notLord"), test},
 		{"rollout: a failed rollout can be repeated", one(rollout, "failedBefore(s, n.changes, nodes)", `"", ""`), test},
 		{"rollout: it can be repeated after a retreat", one(rollout, "retreatedBefore(s, n.changes, nodes)", `"", ""`), test},

@@ -179,7 +179,10 @@ func TestDashboardInBrowser(t *testing.T) {
 	if pid := awaitLord(n3).PID; pid != old.PID {
 		t.Errorf("the pid changed from %d to %d without a confirmation", old.PID, pid)
 	}
-	act("[data-daemon=scheduler] [data-action=restart]")
+	b.Click("[data-daemon=scheduler] [data-action=restart]")
+	b.Click("#confirm-ok")
+	b.Await("#confirm[open] #confirm-text", "Waiting until each new process has been healthy")
+	b.Await("#toast", "scheduler was restarted")
 	if awaitLord(n3).PID == old.PID {
 		t.Errorf("the daemon still has the pid %d", old.PID)
 	}

@@ -23,6 +23,13 @@ import (
 // runs the command locally, with the directories of that node.
 func deployConfig(c *harness.Cluster, ini string, code int, patterns ...string) {
 	c.T.Helper()
+	harness.WriteFile(c.T, filepath.Join(c.Dir, "new.ini"), ini)
+	runRecipe(c, "deploy new.ini", code, patterns...)
+}
+
+// runRecipe is like deployConfig for any script, which may call deploy.
+func runRecipe(c *harness.Cluster, script string, code int, patterns ...string) {
+	c.T.Helper()
 	recipe := regexp.MustCompile(`(?ms)^deploy\(\) \{.*?^\}$`).FindString(docpage.Read(c.T, "docs/guides/changing-configuration.md"))
 	const ssh = `ssh() (
 		host=$1; shift
@@ -33,11 +40,10 @@ func deployConfig(c *harness.Cluster, ini string, code int, patterns ...string) 
 	cohort() { "$BINARY" "$@"; }
 	`
 
-	harness.WriteFile(c.T, filepath.Join(c.Dir, "new.ini"), ini)
-	cmd := exec.Command("sh", "-c", ssh+recipe+"\ndeploy new.ini")
+	cmd := exec.Command("sh", "-c", ssh+recipe+"\n"+script)
 	cmd.Dir, cmd.Env = c.Dir, append(os.Environ(), "BINARY="+harness.Binary, "DATA="+filepath.Dir(c.Nodes[0].Data))
 	out, _ := cmd.CombinedOutput()
-	c.T.Logf("deploy:\n%s", out)
+	c.T.Logf("output:\n%s", out)
 
 	if got := cmd.ProcessState.ExitCode(); got != code {
 		c.T.Fatalf("exit code = %d, want %d", got, code)

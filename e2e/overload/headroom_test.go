@@ -159,7 +159,7 @@ func TestProgramsRunOutOfMemoryAndTasksBeforeNode(t *testing.T) {
 
 	harness.WriteFile(t, filepath.Join(c.Dir, "grow.now"), "")
 	harness.WaitUntil(t, "the OOM killer has taken five processes", func() bool { return memory.OOMKills(t) >= 5 })
-	run("daemons", "restart", "grow")
+	run("daemons", "restart", "grow", "--settle", "0")
 
 	for _, pid := range append(guardians, p.Cmd.Process.Pid) {
 		if read(fmt.Sprintf("/proc/%d/cmdline", pid)) == "" {

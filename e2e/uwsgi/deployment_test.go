@@ -177,7 +177,7 @@ func TestRestartFollowsChdirSymlinkLikeUWSGI(t *testing.T) {
 			n.expect(n.request("/", nil), "200 one")
 			if setup == realUWSGI {
 				n.cmd.Process.Signal(syscall.SIGHUP)
-			} else if out, err := n.command("daemons", "restart", "wsgi"); err != nil {
+			} else if out, err := n.command("daemons", "restart", "wsgi", "--settle", "1s"); err != nil {
 				t.Fatal(err, out)
 			}
 			harness.WaitFor(t, n.log, "the new release is served", func() bool { return n.request("/", nil) == "200 two" })
@@ -269,7 +269,7 @@ func TestRestartRunsTheServerOfTheNewRelease(t *testing.T) {
 
 	os.Remove(current)
 	os.Symlink("two", current)
-	if out, err := n.command("daemons", "restart", "wsgi"); err != nil {
+	if out, err := n.command("daemons", "restart", "wsgi", "--settle", "1s"); err != nil {
 		t.Fatal(err, out)
 	}
 	harness.WaitFor(t, n.log, "the new server runs", func() bool { return n.request("/", nil) == "200 two" })

@@ -218,7 +218,7 @@ func TestPythonServerFinishesRequestsWhenRestarted(t *testing.T) {
 			harness.WaitFor(t, n.log, "the request starts", func() bool { return harness.Exists(filepath.Join(n.Dir, name)) })
 		}
 
-		if out, code := n.Cohort("daemons", "restart", "wsgi", "--data", "cohort-data/n1"); code != 0 {
+		if out, code := n.Cohort("daemons", "restart", "wsgi", "--settle", "1s", "--data", "cohort-data/n1"); code != 0 {
 			t.Fatal(out)
 		}
 		for range requests {
@@ -249,7 +249,7 @@ func TestPythonServerStopsWhileThreadsCompeteForGIL(t *testing.T) {
 			harness.WaitFor(t, n.log, "the request starts", func() bool { return harness.Exists(filepath.Join(n.Dir, name)) })
 		}
 
-		if out, code := n.Cohort("daemons", "restart", "wsgi", "--data", "cohort-data/n1"); code != 0 {
+		if out, code := n.Cohort("daemons", "restart", "wsgi", "--settle", "1s", "--data", "cohort-data/n1"); code != 0 {
 			t.Fatal(out)
 		}
 		for range threads {

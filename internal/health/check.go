@@ -35,6 +35,11 @@ type Check struct {
 	Start    time.Duration // failures are ignored for this long, or until the first success
 }
 
+// StartTimeout returns the longest time until the check finds a new process healthy or unhealthy, if its result does not flap.
+func (c Check) StartTimeout() time.Duration {
+	return c.Start + time.Duration(c.Rise+c.Fall)*max(c.Interval, c.Timeout)
+}
+
 // The prefixes of Check.Target.
 const (
 	tcpPrefix     = "tcp:"

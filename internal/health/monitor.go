@@ -58,6 +58,7 @@ type watchedDaemon struct {
 	record       daemonRecord
 	probes       schedule
 	restartedRun time.Time // daemonRecord.Started of the last run whose restart was requested
+	forgetAfter  time.Time // see Monitor.ForgetRuns; zero unless the next run is awaited
 
 	status    daemons.Status // at the last observation
 	exitedAt  time.Time      // when the last unplanned exit was observed
@@ -194,6 +195,12 @@ func (m *Monitor) observe(w *watchedDaemon, s daemons.Status) {
 	if s.Epoch != w.record.Epoch {
 		w.record = daemonRecord{Epoch: s.Epoch}
 		w.published = ""
+		w.forgetAfter = time.Time{}
+	}
+	if w.isRequestedRun(s) {
+		w.record = daemonRecord{Epoch: s.Epoch, exitsSeen: w.record.exitsSeen}
+		w.published = ""
+		w.forgetAfter = time.Time{}
 	}
 
 	w.status = s
@@ -212,6 +219,28 @@ func (m *Monitor) observe(w *watchedDaemon, s daemons.Status) {
 	for _, e := range events {
 		m.deps.Publish(e)
 	}
+}
+
+// ForgetRuns records that an operator requested a restart of the named daemon at the given time. The next run may be of
+// another release, so the failures of earlier runs do not count against it. Until it begins, the daemon is Starting.
+func (m *Monitor) ForgetRuns(name string, requested time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, w := range m.daemons {
+		if w.name == name {
+			w.forgetAfter = requested
+		}
+	}
+}
+
+// isRequestedRun reports whether s shows that the run which ForgetRuns awaits has begun, or has failed to.
+func (w *watchedDaemon) isRequestedRun(s daemons.Status) bool {
+	if w.forgetAfter.IsZero() {
+		return false
+	}
+
+	hasRun := s.State == daemons.Running || s.State == daemons.Backoff || s.State == daemons.Failed
+	return (hasRun && !s.Since.Before(w.forgetAfter)) || s.UnplannedExits > w.record.exitsSeen
 }
 
 func (m *Monitor) probeDaemon(ctx context.Context, probes *sync.WaitGroup, w *watchedDaemon) {
@@ -344,7 +373,7 @@ func (m *Monitor) Daemon(name string, epoch uint64) DaemonReport {
 }
 
 func (w *watchedDaemon) report(epoch uint64) DaemonReport {
-	if w.record.Epoch != epoch {
+	if w.record.Epoch != epoch || !w.forgetAfter.IsZero() {
 		return DaemonReport{State: Starting}
 	}
 	r := DaemonReport{State: w.record.state(), FailedRuns: w.record.FailedRuns}

@@ -516,3 +516,20 @@ func TestDaemonWithoutCheckIsRecoveringAfterFiveSeconds(t *testing.T) {
 		}, checks...)
 	}
 }
+
+func TestRequestedRestartForgetsFailedRuns(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		for range crashLoopRuns {
+			f.exitAfter(time.Second, "exit status 1")
+		}
+		f.want(time.Second, Unhealthy, crashLoopRuns, 0)
+
+		f.monitor.ForgetRuns("d", time.Now())
+		f.want(time.Second, Starting, 0, 0)
+		f.with(func() { f.status.Since = time.Now() })
+		f.want(time.Second, Healthy, 0, 0)
+
+		f.exitAfter(time.Second, "exit status 1")
+		f.want(time.Second, Healthy, 1, 0)
+	})
+}

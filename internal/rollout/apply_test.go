@@ -130,9 +130,9 @@ func TestRolloutWaitsForLameDuckTimeOnlyAfterNodesThatUsedIt(t *testing.T) {
 func TestRolloutIsAnnouncedUntilItEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		calls := 0
-		stop := announceRollout(t.Context(), func(context.Context) (api.Rollout, error) {
+		stop := keepAnnouncing(t.Context(), func() bool {
 			calls++
-			return api.Rollout{}, &api.Error{Kind: api.Unreachable}
+			return false
 		})
 		time.Sleep(5*api.RolloutInterval + time.Second)
 		stop()

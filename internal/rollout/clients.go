@@ -17,28 +17,33 @@ import (
 
 var errStopRequested = errors.New("the node has been requested to stop")
 
-// stopObserver remembers the nodes that have reported a requested stop, because they report it only briefly. For a client
-// that has stopped and left, MemberStatus returns errStopRequested.
-type stopObserver struct {
-	memberClient
-	stopped sync.Map // the keys are node IDs
+// clientTracker detects the clients that are lost during a rollout or restart.
+type clientTracker struct {
+	source statusClient
+	gate   *settleGate
+	local  string // the ID of the node through which source reaches the others
+
+	stopped    sync.Map // the keys are node IDs
+	lostInTurn string   // the name of the client that went down in its own turn, without a requested stop
 }
 
-func (o *stopObserver) MemberStatus(ctx context.Context, id string) (api.Status, error) {
-	s, err := o.memberClient.MemberStatus(ctx, id)
+// MemberStatus remembers the nodes that have reported a requested stop, because they report it only briefly. For a client
+// that has stopped and left, it returns errStopRequested.
+func (t *clientTracker) MemberStatus(ctx context.Context, id string) (api.Status, error) {
+	s, err := t.source.MemberStatus(ctx, id)
 	if err == nil && s.StopRequested {
-		o.stopped.Store(id, true)
+		t.stopped.Store(id, true)
 	}
 
 	if e, ok := errors.AsType[*api.Error](err); ok && e.Kind == api.Conflict { // the client has left
-		o.stopped.Store(id, true)
+		t.stopped.Store(id, true)
 		return s, errStopRequested
 	}
 	return s, err
 }
 
-func (o *stopObserver) hasStopped(id string) bool {
-	_, stopped := o.stopped.Load(id)
+func (t *clientTracker) hasStopped(id string) bool {
+	_, stopped := t.stopped.Load(id)
 	return stopped
 }
 
@@ -50,11 +55,11 @@ func withoutDown(nodes []NodeResult) []NodeResult {
 	return slices.DeleteFunc(slices.Clone(nodes), func(n NodeResult) bool { return n.Down })
 }
 
-// dropLostClients sets Down for the clients that are stopping, do not respond, or have restarted since they got the change.
+// dropLost sets Down for the clients that are stopping, do not respond, or have restarted since they got the change.
 // It fails if the change may be the cause. current is the ID of the node whose turn it is.
-func (r *rollout) dropLostClients(ctx context.Context, nodes []NodeResult, current string) error {
+func (t *clientTracker) dropLost(ctx context.Context, nodes []NodeResult, current string) error {
 	for {
-		causes := r.pollClients(ctx, nodes, current)
+		causes := t.pollClients(ctx, nodes, current)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -62,7 +67,7 @@ func (r *rollout) dropLostClients(ctx context.Context, nodes []NodeResult, curre
 		var wait time.Duration
 		for i, cause := range causes {
 			n := &nodes[i]
-			if cause == nil || !n.hasChange() || r.observer.hasStopped(n.ID) {
+			if cause == nil || !n.hasChange() || t.hasStopped(n.ID) {
 				continue
 			}
 
@@ -71,10 +76,10 @@ func (r *rollout) dropLostClients(ctx context.Context, nodes []NodeResult, curre
 			case survivor == nil:
 				return fmt.Errorf("client %s went down after it got the change: %w\n"+
 					"no other client runs the change, so it may be the cause; if it is not, run the command again", n.Node, cause)
-			case n.ID == current && r.lostInTurn != "":
-				return fmt.Errorf("client %s went down after it got the change, as %s did: %w", n.Node, r.lostInTurn, cause)
+			case n.ID == current && t.lostInTurn != "":
+				return fmt.Errorf("client %s went down after it got the change, as %s did: %w", n.Node, t.lostInTurn, cause)
 			case n.ID == current:
-				r.lostInTurn = n.Node
+				t.lostInTurn = n.Node
 			}
 			wait = max(wait, survivor.changedAt.Sub(n.changedAt))
 		}
@@ -82,7 +87,7 @@ func (r *rollout) dropLostClients(ctx context.Context, nodes []NodeResult, curre
 		for i, cause := range causes {
 			if cause != nil {
 				nodes[i].Down = true
-				r.gate.forget(nodes[i].ID)
+				t.gate.forget(nodes[i].ID)
 			}
 		}
 		if wait <= 0 {
@@ -102,7 +107,7 @@ func (r *rollout) dropLostClients(ctx context.Context, nodes []NodeResult, curre
 func firstSurvivor(nodes []NodeResult, causes []error) (first *NodeResult) {
 	for i := range nodes {
 		n := &nodes[i]
-		runsChange := n.client && !n.Down && n.Reload != nil && causes[i] == nil
+		runsChange := n.client && !n.Down && n.applied && causes[i] == nil
 		if runsChange && (first == nil || n.changedAt.Before(first.changedAt)) {
 			first = n
 		}
@@ -111,20 +116,20 @@ func firstSurvivor(nodes []NodeResult, causes []error) (first *NodeResult) {
 }
 
 // pollClients returns, for each of nodes, why it is a client that has been lost since the last call, or nil.
-func (r *rollout) pollClients(ctx context.Context, nodes []NodeResult, current string) []error {
+func (t *clientTracker) pollClients(ctx context.Context, nodes []NodeResult, current string) []error {
 	causes := make([]error, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
-		if n.client && !n.Down && n.ID != r.local {
-			wg.Go(func() { causes[i] = r.pollClient(ctx, n, n.ID == current) })
+		if n.client && !n.Down && n.ID != t.local {
+			wg.Go(func() { causes[i] = t.pollClient(ctx, n, n.ID == current) })
 		}
 	}
 	wg.Wait()
 	return causes
 }
 
-func (r *rollout) pollClient(ctx context.Context, n NodeResult, isCurrent bool) error {
-	s, err := waitForResponse(ctx, r.client, n.ID)
+func (t *clientTracker) pollClient(ctx context.Context, n NodeResult, isCurrent bool) error {
+	s, err := waitForResponse(ctx, t, n.ID)
 	switch {
 	case s.StopRequested:
 		return errStopRequested

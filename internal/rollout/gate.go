@@ -8,18 +8,24 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
-// startTimeout, plus the settle time, is how long a changed daemon may take to become healthy.
+// startTimeout, plus the settle time, is how long a changed daemon may take to become healthy, unless its health check
+// allows more.
 const startTimeout = 2 * time.Minute
 
-// settleGate holds a rollout until what it changes has been healthy for the settle time, on all nodes that have the change.
+// settleAdvice follows the error about a daemon whose runs are shorter than the settle time.
+const settleAdvice = "if a daemon is meant to exit that often, use a --settle that is shorter than its runs, or --settle 0"
+
+// settleGate holds a rollout or restart until what it changes has been healthy for the settle time, on all nodes that have the change.
 // It ignores everything else, so that an unrelated fault does not block the rollout.
 type settleGate struct {
 	settle  time.Duration // 0 disables the gate
 	watched api.Changes   // of all nodes together, so that a node that got the change in an earlier rollout counts too
 	nodes   []changedNode
 
+	admin         adminClient // checks the watched upstreams; it may be nil if there are none
 	skipUpstreams bool
 
 	runs  []string // the watched epochs and processes at the last poll; any difference restarts the settle time
@@ -31,6 +37,9 @@ type changedNode struct {
 	id      string
 	before  api.Status
 	changes api.Changes
+
+	// restarted is set if the change is a restart of this daemon, and not a reload. The gate keeps it up to date.
+	restarted *api.Daemon
 }
 
 // fault is a reason why a node is not healthy.
@@ -40,9 +49,14 @@ type fault struct {
 	daemon string // set if it is the state of a daemon
 	absent string // the ID of the node whose stop or death would explain the fault; empty if none would
 	final  bool   // waiting is pointless
+	cause  error  // for errors.Is; it may be nil
+
+	startTimeout time.Duration // how long the daemon's configuration lets it stop and start; 0 if it has no health check
 }
 
 func (f *fault) Error() string { return f.text }
+
+func (f *fault) Unwrap() error { return f.cause }
 
 func (g *settleGate) watch(c api.Changes) {
 	g.watched.Legions = append(g.watched.Legions, c.Legions...)
@@ -61,7 +75,7 @@ func (g *settleGate) forget(id string) {
 }
 
 // wait returns nil when the gate opens. It returns at once if the last node has started nothing new.
-func (g *settleGate) wait(ctx context.Context, client memberClient) error {
+func (g *settleGate) wait(ctx context.Context, client statusClient) error {
 	if len(g.nodes) == 0 {
 		return nil
 	}
@@ -70,13 +84,18 @@ func (g *settleGate) wait(ctx context.Context, client memberClient) error {
 	unconnected := g.watched.Upstreams // those that have not accepted a connection from newest yet
 
 	var last *fault // a failover removes the daemon that caused it from the status
-	for start := time.Now(); g.settle > 0; time.Sleep(2 * reloadPollInterval) {
+	timeout := startTimeout + g.settle
+	for start := time.Now(); g.settle > 0; clock.Sleep(ctx, 2*reloadPollInterval) {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+
 		var runs []string
 		var faults []*fault
 		for _, n := range g.nodes {
 			s, err := waitForResponse(ctx, client, n.id)
 			if err != nil {
-				return &fault{text: fmt.Sprintf("node %s stopped responding: %v", n.before.Node, err), absent: n.id}
+				return n.notResponding(err)
 			}
 			r, f := n.inspect(s, g.watched)
 			runs = append(runs, r...)
@@ -101,10 +120,14 @@ func (g *settleGate) wait(ctx context.Context, client memberClient) error {
 		settled := time.Since(g.since) >= g.settle
 		var connectErr error
 		if len(faults) == 0 { // a changed daemon may be the upstream
-			unconnected, connectErr = checkUpstreams(ctx, client, newest.before, unconnected)
+			unconnected, connectErr = checkUpstreams(ctx, g.admin, newest.before, unconnected)
 		}
 
-		switch timeout := startTimeout + g.settle; {
+		for _, f := range faults {
+			timeout = max(timeout, f.startTimeout+g.settle)
+		}
+
+		switch {
 		case settled && len(unconnected) == 0:
 			return nil
 		case settled && connectErr != nil && time.Since(start) >= g.settle:
@@ -114,7 +137,7 @@ func (g *settleGate) wait(ctx context.Context, client memberClient) error {
 		case len(faults) > 0 && time.Since(start) > timeout:
 			return &fault{text: fmt.Sprintf("after %v, %v", timeout, faults[0]), legion: faults[0].legion}
 		case g.since.Sub(start) > 2*timeout: // the polls have missed every fault
-			return &fault{text: fmt.Sprintf("the changed daemons did not keep running for %v", g.settle)}
+			return &fault{text: fmt.Sprintf("the changed daemons did not keep running for %v\n%s", g.settle, settleAdvice)}
 		}
 	}
 	return nil
@@ -122,11 +145,11 @@ func (g *settleGate) wait(ctx context.Context, client memberClient) error {
 
 // inspect returns the new binary and the watched epochs and processes in the node's status s, and what is wrong with them.
 func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, faults []*fault) {
-	if s.Incarnation != n.before.Incarnation || s.Upgrade == nil {
-		return nil, []*fault{{text: "node " + s.Node + " has restarted; see its log", absent: n.id, final: true}}
+	if f := n.inspectNode(s); f != nil {
+		return nil, []*fault{f}
 	}
-	if s.StopRequested {
-		return nil, []*fault{{text: "node " + s.Node + " is stopping", absent: n.id, final: true}}
+	if n.restarted != nil {
+		return n.inspectRestarted(s)
 	}
 	if s.Version != n.before.Version {
 		runs = append(runs, fmt.Sprint(s.Node, s.Version))
@@ -141,21 +164,17 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 			continue
 		}
 
-		runs = append(runs, fmt.Sprint(s.Node, d.Name, d.PID, d.Restarts))
+		runs = append(runs, runID(s, d))
 		old := find(n.before.Daemons, func(o api.Daemon) bool { return o.Name == d.Name })
 		outdated := slices.Contains(s.Upgrade.ChangedDaemons, d.Name) || slices.Contains(s.Upgrade.Changed, d.Legion)
 		if outdated && d.PID != 0 && d.PID == old.PID {
-			faults = append(faults, &fault{text: fmt.Sprintf("daemon %s on %s has not been replaced", d.Name, s.Node), legion: d.Legion})
+			text := fmt.Sprintf("daemon %s on %s has not been replaced", d.Name, s.Node)
+			faults = append(faults, &fault{text: text, legion: d.Legion, startTimeout: allowedStart(s, d)})
 		} else if !isServing(d) {
 			repairing := isUnhealthy(old) && (slices.Contains(n.changes.Daemons, d.Name) || slices.Contains(n.changes.Legions, d.Legion))
 			// The cause of a crash loop may have been fixed outside the configuration, so the next run decides.
 			retrying := isUnhealthy(old) && d.LastExit != "" && endedRuns(d) == endedRuns(old)
-			faults = append(faults, &fault{
-				text:   describeDaemon(s.Node, d),
-				legion: d.Legion,
-				daemon: d.Name,
-				final:  isUnhealthy(d) && !repairing && !retrying,
-			})
+			faults = append(faults, daemonFault(s, d, isUnhealthy(d) && !repairing && !retrying))
 		}
 	}
 
@@ -182,6 +201,66 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 	return runs, faults
 }
 
+// notResponding returns the fault of a node whose status request has failed with err.
+func (n changedNode) notResponding(err error) *fault {
+	return &fault{text: fmt.Sprintf("node %s stopped responding: %v", n.before.Node, err), absent: n.id}
+}
+
+// inspectNode returns a fault if the node with the status s has not stayed up since the change, and otherwise nil.
+func (n changedNode) inspectNode(s api.Status) *fault {
+	lostReload := n.restarted == nil && s.Upgrade == nil
+	switch {
+	case s.Incarnation != n.before.Incarnation || lostReload:
+		return &fault{text: "node " + s.Node + " has restarted; see its log", absent: n.id, final: true}
+	case s.StopRequested:
+		return &fault{text: "node " + s.Node + " is stopping", absent: n.id, final: true}
+	}
+	return nil
+}
+
+// inspectRestarted is the part of inspect for a restarted daemon. The node has forgotten its earlier runs, so only the new
+// release can make it unhealthy.
+func (n changedNode) inspectRestarted(s api.Status) (runs []string, faults []*fault) {
+	d := n.restarted
+	if f := refreshDaemon(d, s); f != nil {
+		return nil, []*fault{f}
+	}
+	if !isServing(*d) {
+		faults = append(faults, daemonFault(s, *d, isUnhealthy(*d)))
+	}
+	return []string{runID(s, *d)}, faults
+}
+
+// refreshDaemon updates d from the status of its node. It returns a fault if the daemon is not there.
+func refreshDaemon(d *api.Daemon, s api.Status) *fault {
+	current := find(s.Daemons, func(o api.Daemon) bool { return o.Name == d.Name && o.Epoch == d.Epoch })
+	switch {
+	case current.Name != "":
+		*d = current
+		return nil
+	case d.Legion != "":
+		text := fmt.Sprintf("%s is no longer lord of legion %s; see `cohort events`", s.Node, d.Legion)
+		return &fault{text: text, legion: d.Legion, final: true, cause: ErrLordMoved}
+	}
+	return &fault{text: fmt.Sprintf("daemon %s is not running on %s", d.Name, s.Node)} // the node may be resuming from a reload
+}
+
+// runID identifies the current process of a daemon on the node of s.
+func runID(s api.Status, d api.Daemon) string { return fmt.Sprint(s.Node, d.Name, d.PID, d.Restarts) }
+
+// daemonFault returns the fault of a daemon that is not serving on the node of s.
+func daemonFault(s api.Status, d api.Daemon, final bool) *fault {
+	return &fault{text: describeDaemon(s.Node, d), legion: d.Legion, daemon: d.Name, final: final, startTimeout: allowedStart(s, d)}
+}
+
+// allowedStart returns fault.startTimeout for a daemon on the node of s.
+func allowedStart(s api.Status, d api.Daemon) time.Duration {
+	if d.StartTimeout == 0 {
+		return 0
+	}
+	return s.LongestStop + d.StartTimeout
+}
+
 // endedRuns returns how many times the daemon has exited.
 func endedRuns(d api.Daemon) int {
 	if d.State == "backoff" {
@@ -194,6 +273,9 @@ func describeDaemon(node string, d api.Daemon) string {
 	text := fmt.Sprintf("daemon %s on %s is not healthy: %s", d.Name, node, cmp.Or(d.HealthError, d.LastExit, "it is still starting"))
 	if len(d.Output) > 0 && d.LastExit != "" {
 		text += "\nlast output: " + d.Output[len(d.Output)-1]
+	}
+	if d.LastExit == "exit status 0" && d.FailedRuns == 0 && !isUnhealthy(d) {
+		text += "\n" + settleAdvice
 	}
 	return text
 }

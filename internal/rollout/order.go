@@ -57,7 +57,7 @@ func hasFailed(m api.LegionMember) bool { return m.HeldDown || m.WasHeldDown || 
 
 // initialOrder returns the members in the order that applies among nodes of the same rank. The local node is first: if a
 // change cuts a node off, it is then the one that the operator can still reach. The clients follow each other, so that the
-// first one does not stay the only client with the change for long; see dropLostClients.
+// first one does not stay the only client with the change for long; see clientTracker.dropLost.
 func initialOrder(members []api.Member) []NodeResult {
 	var local, voters, clients []NodeResult
 	for _, m := range members {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // retreat moves the legion that has failed, if any, to one of the nodes with the old configuration. It returns the result
@@ -57,17 +58,27 @@ func (r *rollout) retreat(ctx context.Context, failure error, old []NodeResult) 
 	return fmt.Sprintf("%s\n%s, then `cohort legion clear %s`", result, goBack, f.legion)
 }
 
-// settlesOn reports whether the node id is lord of legion, with healthy daemons, for the settle time. The daemons get
-// startTimeout to start.
+// settlesOn reports whether the node id is lord of legion, with healthy daemons, for the settle time. The daemons get as
+// long to start as at the gate.
 func (r *rollout) settlesOn(ctx context.Context, id, legion string) bool {
-	since := time.Now()
-	_, err := waitForStatus(ctx, r.client, id, startTimeout+r.gate.settle, func(s api.Status) bool {
-		l := find(s.Legions, func(l api.Legion) bool { return l.Name == legion })
-		failing := slices.ContainsFunc(s.Daemons, func(d api.Daemon) bool { return d.Legion == legion && !isServing(d) })
-		if !l.IsLord || failing {
+	start := time.Now()
+	since := start
+	timeout := startTimeout
+	for time.Since(start) <= timeout+r.gate.settle && clock.Sleep(ctx, reloadPollInterval) {
+		s, _ := r.client.MemberStatus(ctx, id) // a node that does not respond counts as not being lord
+		if l := find(s.Legions, func(l api.Legion) bool { return l.Name == legion }); !l.IsLord {
 			since = time.Now()
 		}
-		return time.Since(since) >= r.gate.settle
-	})
-	return err == nil
+		for _, d := range s.Daemons {
+			if d.Legion == legion && !isServing(d) {
+				since = time.Now()
+				timeout = max(timeout, allowedStart(s, d))
+			}
+		}
+
+		if time.Since(since) >= r.gate.settle {
+			return true
+		}
+	}
+	return false
 }

@@ -2,7 +2,10 @@
 //
 // Run executes in the command's process and uses only the admin API, so it outlives the reload of every node. It has all
 // nodes check the change, orders them, waits at a gate after each, and moves a failed legion back to an unchanged node.
-// It skips the clients that are down. Exclusion runs in each node, and admits one rollout at a time.
+// It skips the clients that are down.
+//
+// Restart takes a new release of a daemon through the same gate. It executes in a node, so that the API offers it too.
+// Exclusion runs in each node, and admits one rollout, or one restart of each daemon, at a time.
 package rollout
 
 import (
@@ -58,12 +61,24 @@ type NodeResult struct {
 	changedAt   time.Time
 	incarnation uint32
 	pid         int
+
+	applied bool // the node has been seen to run the change
 }
 
 // memberClient reaches all nodes of a cluster through one of them. It is implemented by *api.Client.
 type memberClient interface {
-	Status(ctx context.Context) (api.Status, error)
+	statusClient
+	adminClient
+}
+
+// statusClient returns the status of any node.
+type statusClient interface {
 	MemberStatus(ctx context.Context, node string) (api.Status, error)
+}
+
+// adminClient has the requests that a rollout needs, but a restart does not.
+type adminClient interface {
+	Status(ctx context.Context) (api.Status, error)
 	CheckUpstream(ctx context.Context, id, address string) (api.UpstreamCheck, error)
 	StepDown(ctx context.Context, legion, to string) error
 }
@@ -100,18 +115,19 @@ func Run(ctx context.Context, client *api.Client, opts Options) ([]NodeResult, [
 	}
 
 	id := rand.Text()
-	announce := func(ctx context.Context) (api.Rollout, error) {
-		return client.AnnounceRollout(ctx, api.RolloutRequest{ID: id})
+	announce := func() (busy bool) {
+		result, _ := client.AnnounceRollout(ctx, api.RolloutRequest{ID: id}) // the rollout reports an unreachable node
+		return result.Busy
 	}
 	defer client.AnnounceRollout(context.WithoutCancel(ctx), api.RolloutRequest{ID: id, Done: true}) // it also expires
 
-	if first, _ := announce(ctx); first.Busy { // the rollout reports an unreachable node
+	if announce() {
 		return nil, nil, api.Errorf(api.Conflict,
-			"another reload --all or upgrade --all is in progress, or was killed less than %v ago; run only one, on one node",
+			"a daemons restart or another reload --all or upgrade --all is in progress, or was killed less than %v ago; run only one, on one node",
 			announcementTTL)
 	}
 
-	stop := announceRollout(ctx, announce)
+	stop := keepAnnouncing(ctx, announce)
 	nodes, err := r.run(ctx)
 	stop()
 
@@ -138,9 +154,7 @@ type rollout struct {
 
 	steppedDown []string // the legions whose lord was chosen by a step-down before this rollout
 
-	local      string        // the ID of the node through which client reaches the others
-	observer   *stopObserver // wraps client
-	lostInTurn string        // the name of the client that went down in its own turn, without a requested stop
+	clients *clientTracker
 }
 
 // done returns the state of a node that has applied the change.
@@ -158,9 +172,12 @@ func (r *rollout) run(ctx context.Context) ([]NodeResult, error) {
 		return nil, err
 	}
 
-	r.local = local.ID
-	r.observer = &stopObserver{memberClient: r.client}
-	r.client = r.observer
+	r.gate.admin = r.client
+	r.clients = &clientTracker{source: r.client, gate: &r.gate, local: local.ID}
+	r.client = struct {
+		statusClient
+		adminClient
+	}{r.clients, r.client}
 
 	nodes := initialOrder(local.Members)
 	width := 0
@@ -222,7 +239,7 @@ func (r *rollout) takeTurn(ctx context.Context, nodes []NodeResult, i int) error
 		if f, ok := errors.AsType[*fault](err); ok && f.absent == "" {
 			return err
 		}
-		if lossErr := r.dropLostClients(ctx, nodes, n.ID); lossErr != nil {
+		if lossErr := r.clients.dropLost(ctx, nodes, n.ID); lossErr != nil {
 			return lossErr
 		}
 
@@ -261,7 +278,7 @@ func (r *rollout) check(ctx context.Context, nodes []NodeResult) error {
 		}
 
 		accepted, err := r.start(ctx, n.ID, true)
-		if err != nil && n.client && r.dropLostClients(ctx, nodes, "") == nil {
+		if err != nil && n.client && r.clients.dropLost(ctx, nodes, "") == nil {
 			if n.Down {
 				continue
 			}
@@ -351,8 +368,9 @@ func (r *rollout) apply(ctx context.Context, n *NodeResult) error {
 	}
 
 	n.Reload = new(DiffUpgrade(accepted, before, after))
+	n.applied = true
 	n.version = after.Version
-	r.gate.nodes = append(r.gate.nodes, changedNode{n.ID, before, n.changes})
+	r.gate.nodes = append(r.gate.nodes, changedNode{id: n.ID, before: before, changes: n.changes})
 	switch {
 	case len(n.Reload.Lost) > 0:
 		return errors.New("some workloads were interrupted")
@@ -395,12 +413,12 @@ func waitForRenewals(ctx context.Context, client memberClient, nodes []NodeResul
 }
 
 // waitForResponse returns the status of a node that may still be reconnecting.
-func waitForResponse(ctx context.Context, client memberClient, id string) (api.Status, error) {
+func waitForResponse(ctx context.Context, client statusClient, id string) (api.Status, error) {
 	return waitForStatus(ctx, client, id, reconnectTimeout, func(api.Status) bool { return true })
 }
 
 // waitForStatus polls a node until its status satisfies ok.
-func waitForStatus(ctx context.Context, client memberClient, id string, timeout time.Duration, ok func(api.Status) bool) (api.Status, error) {
+func waitForStatus(ctx context.Context, client statusClient, id string, timeout time.Duration, ok func(api.Status) bool) (api.Status, error) {
 	for start := time.Now(); ; {
 		s, err := client.MemberStatus(ctx, id)
 		switch {

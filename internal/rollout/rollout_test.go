@@ -63,6 +63,9 @@ func modelDaemon(name, behavior string, started time.Time) api.Daemon {
 		if behavior == "crashes" && age > 5*time.Second {
 			d.State = "backoff"
 		}
+	case behavior == "very slow" && age < 140*time.Second:
+		d.Health = "starting"
+		d.StartTimeout = 3 * time.Minute
 	case behavior == "exits":
 		d.Restarts = int(age / (5 * time.Second))
 	}
@@ -196,6 +199,7 @@ func TestRolloutStopsBadChangeAtOneNode(t *testing.T) {
 		"good legion":        {nil, modelConfig{job: "v2"}, "n3 n1 n2", "", "n3", 10 * s, 12 * s},
 		"good application":   {nil, modelConfig{wsgi: "v2"}, "n1 n2 n3", "", "n3", 30 * s, 32 * s},
 		"slow start":         {nil, modelConfig{job: "slow"}, "n3 n1 n2", "", "n3", 70 * s, 72 * s},
+		"long health-start":  {nil, modelConfig{job: "very slow"}, "n3 n1 n2", "", "n3", 150 * s, 152 * s},
 		"lord moves":         {func(m *modelCluster) { m.elect("n2") }, modelConfig{job: "v2"}, "n2 n3 n1", "", "n3", 20 * s, 22 * s},
 		"stopped legion":     {func(m *modelCluster) { m.stopped = true }, badJob, "n1 n2 n3", "", "n3", 0, 2 * s},
 		"bad legion":         {nil, badJob, "n3!", "runs on n2, which has the old configuration\nto go back", "n2", 7 * s, 9 * s},
@@ -203,7 +207,7 @@ func TestRolloutStopsBadChangeAtOneNode(t *testing.T) {
 		"bad legion undone":  {after(badJob), modelConfig{}, "n3 n1 n2", "", "n2", 10 * s, 22 * s},
 		"bad legion fixed":   {after(badJob), modelConfig{job: "v2"}, "n3 n2 n1", "", "n2", 10 * s, 22 * s},
 		"never healthy":      {nil, modelConfig{job: "hangs"}, "n3!", "runs on n1", "n1", 130 * s, 142 * s},
-		"keeps exiting":      {nil, modelConfig{wsgi: "exits"}, "n1!", "did not keep running", "n3", 130 * s, 270 * s},
+		"keeps exiting":      {nil, modelConfig{wsgi: "exits"}, "n1!", "did not keep running for 10s\n" + settleAdvice, "n3", 130 * s, 270 * s},
 		"bad application":    {nil, badApp, "n1!", "daemon wsgi on n1 is not healthy: boom", "n3", 7 * s, 9 * s},
 		"application again":  {after(badApp), badApp, "n1!", "boom", "n3", 0, s},
 		"application repair": {brokenApp, modelConfig{}, "n2 n1 n3", "", "n3", 10 * s, 32 * s},

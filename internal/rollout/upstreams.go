@@ -38,7 +38,7 @@ func RegisterUpstreamCheck(h *host.Host, connect func(ctx context.Context, addr 
 }
 
 // checkUpstreams makes the node with the status s connect to addrs. It returns those that failed, and an error that names them.
-func checkUpstreams(ctx context.Context, client memberClient, s api.Status, addrs []string) (failed []string, _ error) {
+func checkUpstreams(ctx context.Context, client adminClient, s api.Status, addrs []string) (failed []string, _ error) {
 	errs := make([]error, len(addrs))
 	var wg sync.WaitGroup
 	for i, addr := range addrs {

@@ -13,6 +13,8 @@ let toastTimer;
 //   name, label, subject   its identifier, the text of the button, and what it applies to
 //   title, text, done      the question, the consequences, and the message after a success
 //   warning                a consequence that needs attention, if there is one
+//   waiting                replaces text while the request is in progress, if that takes long
+//   remarks                returns the warnings in a successful response, if it can have any
 //   url, body              the request
 //   permitted              whether the token suffices, if the action needs less than admin
 //   unavailable            why it cannot be used now, if so
@@ -31,7 +33,6 @@ export function actionButton(cluster, action) {
 function confirm(cluster, action) {
   shown = action;
   patch($("#confirm-title"), action.title);
-  patch($("#confirm-text"), action.text);
   patch($("#confirm-warning"), action.warning);
   $("#confirm-warning").hidden = !action.warning;
   $("#confirm-error").hidden = true;
@@ -42,6 +43,7 @@ function confirm(cluster, action) {
 
 // offer makes the dialog ready to run the action.
 function offer(cluster, action) {
+  patch($("#confirm-text"), action.text);
   setButtons(action.label, "Cancel", () => run(cluster, action));
 }
 
@@ -54,13 +56,15 @@ function setButtons(ok, cancel, onclick) {
 
 // run sends the request. The user may close the dialog in the meantime; the result then appears in a toast.
 async function run(cluster, action) {
-  setButtons("Working…", "Close", null);
+  patch($("#confirm-text"), action.waiting ?? action.text);
+  setButtons(action.waiting ? "Waiting…" : "Working…", "Close", null);
   $("#confirm-error").hidden = true;
   try {
-    await cluster.client.post(action.url, action.body);
+    const response = await cluster.client.post(action.url, action.body);
     if (cluster.client.closed) return;
     if (shown === action) $("#confirm").close();
-    toast(action.done);
+    const remarks = action.remarks?.(response) ?? [];
+    toast([action.done, ...remarks].join(" "), remarks.length > 0 ? 3 * toastTime : toastTime);
   } catch (error) {
     if (cluster.client.closed) return;
     if (shown !== action || !$("#confirm").open) {

@@ -57,7 +57,7 @@ function card(cluster, daemon, lines, paused) {
       h("h3", null, daemon.name),
       h("p.muted.small", null, daemon.legion ? `on the lord of ${daemon.legion}` : "on each node that configures it"),
       h("div.actions", null,
-        actionButton(cluster, restart(daemon)),
+        actionButton(cluster, restart(cluster, daemon)),
         Boolean(daemon.legion) && maintenanceButton(cluster, daemon.legion, stopped ? "start" : "stop", stopped ? "Start legion" : "Stop legion"))),
     h("div.panes", null,
       h("div.pane", null,
@@ -104,16 +104,22 @@ function output(name, lines) {
       : h("span.muted", null, lines ? "No output yet." : "Loading…"));
 }
 
-function restart(daemon) {
+function restart(cluster, daemon) {
+  const others = [...cluster.daemons.values()].filter((d) => d !== daemon && d.instances[0]?.group === daemon.name);
   const nodes = daemon.instances.map((d) => d.node);
   return {
     name: "restart",
     label: "Restart",
     subject: daemon.name,
-    title: `Restart ${daemon.name}?`,
+    title: `Restart ${list([daemon, ...others].map((d) => d.name))}?`,
     text: `The process on ${list(nodes)} is stopped and started again${nodes.length > 1 ? ", one node at a time" : ""}. ` +
       `Work in progress may be interrupted.${daemon.legion ? ` The lord of ${daemon.legion} stays the same.` : ""}`,
     done: `${daemon.name} was restarted.`,
+    waiting: "Waiting until each new process has been healthy for 10 s. Keep this page open, or no further process is restarted.",
+    remarks: ({ notices = [], unreachable }) => [
+      ...notices.map((n) => `Warning: ${n.message}.`),
+      ...unreachable.map((u) => `${u.node} is unreachable.`),
+    ],
     url: path`v1/daemons/${daemon.name}/restart`,
     unavailable: nodes.length === 0 && "The daemon is not running.",
   };

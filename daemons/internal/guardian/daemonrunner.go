@@ -102,6 +102,7 @@ func (r *daemonRunner) step(g *guardianProcess, now clock.Reading) {
 // beginRestart stops a running daemon, or ends the restart delay of one that has exited.
 func (r *daemonRunner) beginRestart(g *guardianProcess, now clock.Reading) {
 	r.restartRequested = false
+	r.failures = 0 // the next run may be of another release
 	switch r.state {
 	case protocol.Starting, protocol.Running:
 		r.stop(g, now)

@@ -71,9 +71,13 @@ func (a *App) ResultFile() string {
 // Loaded reports whether the server that was started at the given time has imported all applications. The error names
 // those that failed, and may be shown to any client.
 func (a *App) Loaded(started time.Time) (bool, error) {
-	if time.Since(started) < time.Second { // the file may still be that of the previous server
+	if time.Since(started) < time.Second { // the files may still be those of the previous server
 		return false, nil
 	}
+	if err := a.LoadFailure(false); err != nil {
+		return false, err
+	}
+
 	text, err := os.ReadFile(a.ResultFile())
 	if len(text) > 0 {
 		return false, errors.New(strings.Join(strings.Fields(string(text)), " "))

@@ -1,30 +1,36 @@
 package daemonsvc
 
 import (
+	"cmp"
+	"io"
 	"strconv"
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/host"
 )
+
+// maxRestartTime limits a request for a restart. It can be generous, because each step has a limit of its own.
+const maxRestartTime = 24 * time.Hour
 
 // Register adds what the service offers to h.
 func (s *Service) Register(h *host.Host) {
 	s.registerPeerMethods(h)
-	stopTime := func(*host.Request) time.Duration { // the nodes restart their copies one at a time
-		return h.Status().LongestStop * time.Duration(len(h.Members()))
-	}
+	h.Subscribe(func(e host.Event) {
+		if e.Kind == health.DaemonKilled {
+			s.killed.Store(e.Daemon, true)
+		}
+	})
+
 	h.AddRoutes([]host.Route{
 		{Pattern: "GET /v1/daemons", Scope: host.ScopeRead, Handle: s.handleList},
 		{Pattern: "GET /v1/daemons/{name}/logs", Scope: host.ScopeAdmin, Handle: s.handleLogs},
 		{
 			Pattern:  "POST /v1/daemons/{name}/restart",
 			Scope:    host.ScopeAdmin,
-			Timeout:  api.HandoverTimeout,
-			StopTime: stopTime,
-			Handle: func(r *host.Request) (any, error) {
-				return s.Restart(r.Context(), r.Name(), r.Query("node"))
-			},
+			StopTime: func(*host.Request) time.Duration { return maxRestartTime },
+			Handle:   s.handleRestart,
 		},
 	})
 	h.AddStatus(func(status *api.Status) { status.Daemons = append([]api.Daemon{}, s.Node.Daemons()...) })
@@ -46,4 +52,15 @@ func (s *Service) handleLogs(r *host.Request) (any, error) {
 		}
 	}
 	return s.Logs(r.Context(), req)
+}
+
+func (s *Service) handleRestart(r *host.Request) (any, error) {
+	text := cmp.Or(r.Query("settle"), api.DefaultSettle.String())
+	settle, err := time.ParseDuration(text)
+	if err != nil || settle < 0 || settle >= maxRestartTime {
+		return nil, api.Errorf(api.BadRequest, "invalid settle time %q: must be 0, or a duration of less than a day, such as 10s", text)
+	}
+
+	_, _ = io.Copy(io.Discard, r.Body) // net/http detects a disconnect only after the body
+	return s.Restart(r.Context(), r.Name(), r.Query("node"), settle)
 }

@@ -8,21 +8,18 @@ package daemonsvc
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"math"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
 )
-
-// restartPollInterval is how often a restart checks for the new process.
-const restartPollInterval = 100 * time.Millisecond
 
 // Node is what a Service needs from its node.
 type Node interface {
@@ -32,15 +29,19 @@ type Node interface {
 	Restart(name string) error
 	// CanBeLord reports whether the other node with the given ID is known to be a candidate in a legion.
 	CanBeLord(id string) bool
+	// MemberStatus returns the status of the node with the given ID.
+	MemberStatus(ctx context.Context, id string) (api.Status, error)
 }
 
 // Service gives access to the daemons of all nodes, without a quorum. It is safe for concurrent use.
 type Service struct {
 	Node       Node
 	Configured []string // names of the daemons in this node's configuration, whether or not they run here now
+	Required   []string // those of Configured whose exit stops the node, as with need-app
 	Output     Output
 
-	host *host.Host
+	host   *host.Host
+	killed sync.Map // the keys are the names of the daemons that had to be killed since their last requested restart
 }
 
 // members returns the live nodes and the members of the control group, sorted by name. A name that is not empty selects
@@ -108,98 +109,6 @@ func (s *Service) Logs(ctx context.Context, req api.DaemonLogsRequest) (api.Daem
 	logs.Lines = logs.Lines[max(len(logs.Lines)-req.Lines, 0):]
 	logs.Cursor = position.String()
 	return logs, nil
-}
-
-// Restart restarts a daemon on each selected node that runs it. It stops at the first failure, so that a daemon that no
-// longer starts is lost on one node only.
-func (s *Service) Restart(ctx context.Context, name, node string) (api.DaemonList, error) {
-	members, err := s.members(node)
-	if err != nil {
-		return api.DaemonList{}, err
-	}
-
-	// A node that is only slow would keep its old process, so a missing reply is not enough.
-	maySkip := func(m host.Member) bool { return node == "" && s.isOptional(m) && (!m.Alive || m.Leaving) }
-	replies, unreachable, skipped := splitReplies(listMethod.CallAll(ctx, s.host, members, name), maySkip)
-	list := api.DaemonList{Unreachable: unreachable, Skipped: skipped}
-	var done []string
-	for _, r := range replies {
-		if len(r.Value.Daemons) == 0 {
-			continue
-		}
-
-		d, err := s.restartOn(ctx, r.From, name)
-		if err != nil {
-			text := fmt.Sprintf("restart %s on %s: %v", name, r.From.Name, err)
-			if len(done) > 0 {
-				text += "; it was restarted only on " + strings.Join(done, ", ")
-			}
-			return api.DaemonList{}, &api.Error{Kind: api.Failed, Message: text}
-		}
-
-		list.Daemons = append(list.Daemons, d)
-		done = append(done, r.From.Name)
-	}
-
-	switch {
-	case len(done) > 0:
-		return list, nil
-	case len(unreachable) > 0:
-		return list, &api.Error{
-			Kind:    api.NoQuorum,
-			Message: fmt.Sprintf("daemon %s is not running on any reachable node; unreachable: %s", name, joinNames(unreachable)),
-		}
-	case !isConfigured(replies):
-		return list, notConfigured(name, node, skipped)
-	case node != "":
-		return list, &api.Error{
-			Kind:    api.Conflict,
-			Message: fmt.Sprintf("daemon %s is not running on %s; a legion's daemons run on its lord", name, node),
-		}
-	}
-
-	return list, &api.Error{
-		Kind:    api.NoQuorum,
-		Message: fmt.Sprintf("daemon %s is not running on any node; run `cohort legion` to see whether its legion has a lord", name),
-	}
-}
-
-// restartOn restarts a daemon on one node, and waits until a new process runs or has failed.
-func (s *Service) restartOn(ctx context.Context, m host.Member, name string) (api.Daemon, error) {
-	r, err := restartMethod.Call(ctx, s.host, m.ID, name)
-	if _, refused := errors.AsType[*api.Error](err); refused {
-		return api.Daemon{}, err
-	} else if err != nil {
-		return api.Daemon{}, fmt.Errorf("%w; the restart may still happen", err)
-	}
-
-	before := r.Daemons
-	for len(before) > 0 {
-		select {
-		case <-ctx.Done():
-			return api.Daemon{}, errors.New("timed out waiting for the new process; the restart continues")
-		case <-time.After(restartPollInterval):
-		}
-
-		if r, err = listMethod.Call(ctx, s.host, m.ID, name); err != nil {
-			return api.Daemon{}, fmt.Errorf("wait for the new process: %w", err)
-		}
-		if len(r.Daemons) == 0 {
-			break
-		}
-
-		switch d := r.Daemons[0]; {
-		case d.State == "running" && d.PID != before[0].PID:
-			return d, nil
-		case (d.State == "backoff" || d.State == "failed") && !d.Since.Equal(before[0].Since):
-			outcome := "failed"
-			if d.LastExit == "exit status 0" {
-				outcome = "exited"
-			}
-			return d, fmt.Errorf("the new process %s (%s); see `cohort logs %s`", outcome, cmp.Or(d.LastExit, "its guardian died"), name)
-		}
-	}
-	return api.Daemon{}, errors.New("the node is no longer lord; run `cohort daemons` to find the daemon")
 }
 
 func isConfigured(replies []host.Reply[reply]) bool {

@@ -2,7 +2,6 @@ package daemonsvc
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"strings"
@@ -11,55 +10,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/host/hosttest"
 )
-
-// fakeNode runs at most one daemon, "web". A restart takes a second.
-type fakeNode struct {
-	Service
-	peer        *hosttest.Node
-	pid         int    // 0 if the daemon does not run here
-	exit        string // how a restarted daemon exits; empty if it keeps running
-	restartedAt time.Time
-}
-
-// newCluster returns the nodes n1, n2 and so on, whose daemons have the given PIDs.
-func newCluster(pids ...int) []*fakeNode {
-	all := make([]*fakeNode, len(pids))
-	var ids []string
-	for i := range pids {
-		ids = append(ids, fmt.Sprint("n", i+1))
-	}
-	for i, peer := range hosttest.New(ids...) {
-		all[i] = &fakeNode{peer: peer, pid: pids[i]}
-		all[i].Node, all[i].Configured = nodeOf{all[i]}, []string{"web"}
-		all[i].Register(peer.Host)
-	}
-	return all
-}
-
-type nodeOf struct{ f *fakeNode }
-
-func (n nodeOf) Daemons() []api.Daemon {
-	d := api.Daemon{Name: "web", State: "running", PID: n.f.pid, Since: n.f.restartedAt, Command: "serve hunter2", Output: []string{"hunter2"}}
-	switch {
-	case d.PID == 0:
-		return nil
-	case d.Since.IsZero() || time.Since(d.Since) < time.Second:
-	case n.f.exit != "":
-		d.State, d.PID, d.LastExit = "backoff", 0, n.f.exit
-	default:
-		d.PID++
-	}
-	return []api.Daemon{d}
-}
-
-func (nodeOf) CanBeLord(string) bool { return false }
-
-func (n nodeOf) Restart(string) error {
-	n.f.restartedAt = time.Now()
-	return nil
-}
 
 func describe(list api.DaemonList) string {
 	var out []string
@@ -72,58 +23,13 @@ func describe(list api.DaemonList) string {
 func TestListNamesUnreachableNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		all := newCluster(10, 20, 30, 40)
-		all[1].peer.Down, all[3].peer.Hung = true, true
-		want := "[n1=10 n3=30] [{n2 the node is down or disconnected} {n4 the node did not respond in time}]"
+		all[0].peer.Down = true
+		all[1].peer.Hung = true
+		want := "[n3=30 n4=40] [{n1 the node is down or disconnected} {n2 the node did not respond in time}]"
 		if got := describe(all[2].List(t.Context())); got != want {
 			t.Errorf("List = %s, want %s", got, want)
 		}
 	})
-}
-
-func TestRestartProceedsOneNodeAtATimeAndStopsAtFailure(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		all := newCluster(10, 0, 30)
-		list, err := all[1].Restart(t.Context(), "web", "")
-		if got := describe(list); err != nil || got != "[n1=11 n3=31] []" || all[2].restartedAt.Sub(all[0].restartedAt) < time.Second {
-			t.Errorf("Restart = %s, %v, at %v and %v", got, err, all[0].restartedAt, all[2].restartedAt)
-		}
-
-		all = newCluster(10, 20, 30)
-		all[1].exit = "exit status 1"
-		_, err = all[0].Restart(t.Context(), "web", "")
-		want := "restart web on n2: the new process failed (exit status 1); see `cohort logs web`; it was restarted only on n1"
-		if fmt.Sprint(err) != want || !all[2].restartedAt.IsZero() {
-			t.Errorf("Restart = %v, want %s; n3 restarted at %v", err, want, all[2].restartedAt)
-		}
-
-		all = newCluster(10)
-		all[0].exit = "exit status 0"
-		if _, err = all[0].Restart(t.Context(), "web", ""); !strings.Contains(fmt.Sprint(err), "the new process exited (exit status 0)") {
-			t.Errorf("Restart = %v, want a process that exited", err)
-		}
-	})
-}
-
-func TestRestartExplainsWhyNothingWasRestarted(t *testing.T) {
-	for _, c := range []struct {
-		name, node string
-		down       bool
-		kind       api.ErrorKind
-		text       string
-	}{
-		{"typo", "", false, api.NotFound, "not configured on any node"},
-		{"web", "n9", false, api.NotFound, "not a member"},
-		{"web", "n1", false, api.Conflict, "not running on n1"},
-		{"web", "", false, api.NoQuorum, "has a lord"},
-		{"typo", "", true, api.NoQuorum, "unreachable: n2"},
-	} {
-		all := newCluster(0, 0)
-		all[1].peer.Down = c.down
-		_, err := all[0].Restart(t.Context(), c.name, c.node)
-		if e := new(api.Error); !errors.As(err, &e) || e.Kind != c.kind || !strings.Contains(e.Message, c.text) {
-			t.Errorf("%+v: got %#v", c, err)
-		}
-	}
 }
 
 func TestLogsReturnEachLineOnceAcrossFailoverReloadAndRestart(t *testing.T) {
@@ -200,9 +106,10 @@ func TestWireFormat(t *testing.T) {
 		`["daemons.list","daemons.restart","daemons.logs"]`: []string{listMethod.Name, restartMethod.Name, logsMethod.Name},
 		`{"name":"web","after":{"a":5},"lines":7}`:          logsRequest{"web", cursor{"a": 5}, 7},
 		`"1,a:5,b:0"`: cursor{"b": 0, "a": 5}.String(),
-		`{"configured":true,"daemons":[{"name":"web","command":"","state":"","since":"0001-01-01T00:00:00Z","restarts":0}],` +
+		`{"configured":true,"required":true,"killed":["web"],` +
+			`"daemons":[{"name":"web","command":"","state":"","since":"0001-01-01T00:00:00Z","restarts":0}],` +
 			`"tail":{"lines":[{"time":6,"stream":"stderr","text":"x"}],"dropped":5},"truncated":true}`: reply{
-			true, []api.Daemon{{Name: "web"}}, Tail{[]Line{{6, "stderr", "x"}}, 5}, true,
+			true, true, []string{"web"}, []api.Daemon{{Name: "web"}}, Tail{[]Line{{6, "stderr", "x"}}, 5}, true,
 		},
 	} {
 		if got, err := json.Marshal(v); err != nil || string(got) != want {
