@@ -49,12 +49,12 @@ type JobRunner struct {
 	handoffs []*Handoff
 }
 
-// NewJobRunner returns a JobRunner. It takes the node name, incarnation, state directory, environment and stop grace
+// NewJobRunner returns a JobRunner. It takes the node name, incarnation, directories, environment and stop grace
 // from c. lordGuardian must return the guardian of a legion's current epoch, or nil if this node is not that legion's
 // lord.
 func NewJobRunner(c Spec, binary string, lordGuardian func(legion string) *Guardian, log *slog.Logger) *JobRunner {
 	own := Spec{
-		Node: c.Node, Incarnation: c.Incarnation, StateDir: c.StateDir, Env: c.Env, Forever: true,
+		Node: c.Node, Incarnation: c.Incarnation, StateDir: c.StateDir, WorkDir: c.WorkDir, Env: c.Env, Forever: true,
 		Timing: Timing{Grace: nodeDeathGrace, StopGrace: c.Timing.StopGrace},
 	}
 	return &JobRunner{spec: own, binary: binary, lordGuardian: lordGuardian, log: log}

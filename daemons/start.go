@@ -38,6 +38,7 @@ type startOptions struct {
 // guardian; empty means the current one. Each line of program output is logged as "daemon output" with the attributes
 // daemon, stream and line.
 func Start(c Spec, binary string, log *slog.Logger) (*Guardian, error) {
+	c.EpochDir = epochDir(&c)
 	return start(c, startOptions{binary: binary}, log)
 }
 
@@ -267,7 +268,7 @@ func (g *Guardian) writeStateFile() error {
 	file := stateFile{
 		Token: g.token, Users: g.users, PID: g.tree.PID, StartTime: g.tree.StartTime, KernelBootID: kernelBootID(),
 		Legion: c.Legion, Epoch: c.Epoch, Node: c.Node, Incarnation: c.Incarnation, Cgroup: g.cgroup,
-		VIPs: c.VIPs, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
+		VIPs: c.VIPs, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout, WorkDir: c.WorkDir, EpochDir: c.EpochDir,
 		ShutdownTimeout: c.Timing.Grace + time.Duration(len(c.UnlordHooks))*c.HookTimeout,
 	}
 

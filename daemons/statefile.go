@@ -31,6 +31,8 @@ type stateFile struct {
 	Users           []uint32      `json:"users,omitempty"` // see proc.Tree; the next run may have other privileges
 	VIPs            []vip.Address `json:"vips,omitempty"`
 	UnlordHooks     []string      `json:"unlord_hooks,omitempty"`
+	WorkDir         string        `json:"work_dir,omitempty"`
+	EpochDir        string        `json:"epoch_dir,omitempty"`
 	HookTimeout     time.Duration `json:"hook_timeout,omitempty"`
 	ShutdownTimeout time.Duration `json:"shutdown_timeout"` // longest time the guardian needs after the node dies
 }

@@ -190,7 +190,7 @@ func (e *sweepEntry) runUnlordHooks(opt startOptions, log *slog.Logger) protocol
 	if len(file.UnlordHooks) > 0 {
 		c := Spec{
 			Legion: file.Legion, Epoch: file.Epoch, Node: file.Node, Incarnation: file.Incarnation,
-			UnlordHooks: file.UnlordHooks, HookTimeout: file.HookTimeout, Forever: true,
+			UnlordHooks: file.UnlordHooks, HookTimeout: file.HookTimeout, WorkDir: file.WorkDir, EpochDir: file.EpochDir, Forever: true,
 		}
 		opt.stateFile = e.path
 		opt.unlord = make(protocol.HookResults, len(file.UnlordHooks))

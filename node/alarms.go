@@ -32,6 +32,7 @@ func newAlarmService(cfg *config.Config, deps Deps, upgrading func() bool) *alar
 		Log:       deps.Log.With("node", cfg.Node, "component", "alarms"),
 		Node:      cfg.Node,
 		Version:   deps.Version,
+		WorkDir:   deps.Process.WorkDir(),
 		Secrets:   secrets,
 		Upgrading: upgrading,
 	})

@@ -53,6 +53,7 @@ func (g *guardianSet) spec(spec lease.WorkloadSpec) daemons.Spec {
 			StopGrace: spec.Timing.StopGrace, Cleanup: spec.Timing.Cleanup, Wait: spec.Timing.ExpiryWait(),
 		},
 		Ticket: spec.Ticket, Voters: n.voterAddresses(), StateDir: n.guardianDir(), Inherited: n.cfg.InheritedByLegion(spec.Legion),
+		WorkDir: n.deps.Process.WorkDir(),
 	}
 
 	for _, d := range n.cfg.Daemons {

@@ -22,6 +22,7 @@ func (s *healthService) open() {
 		Node:        n.cfg.Node,
 		Incarnation: n.id.Incarnation(),
 		StateDir:    n.guardianDir(),
+		WorkDir:     n.deps.Process.WorkDir(),
 		Timing:      daemons.Timing{StopGrace: health.CommandStopGrace},
 	}, n.deps.Binary, nil, slog.New(slog.DiscardHandler))
 

@@ -26,6 +26,7 @@ func (js *jobService) resume(*upgrade.Handoff) error {
 	n := js.n
 	common := daemons.Spec{
 		Node: n.cfg.Node, Incarnation: n.id.Incarnation(), StateDir: n.guardianDir(), Timing: daemons.Timing{StopGrace: n.cfg.StopGrace},
+		WorkDir: n.deps.Process.WorkDir(),
 	}
 	js.runner = daemons.NewJobRunner(common, n.deps.Binary, js.awaitLordGuardian, n.log).WithLinger()
 	for _, g := range n.upgrader.adoptedJobs {

@@ -131,7 +131,9 @@ type commandError struct {
 func (p Prober) probeCommand(ctx context.Context, command string, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout+guardianAllowance)
 	defer cancel()
-	switch r := p.RunJob(ctx, daemons.Job{Name: "health check", Command: command, Timeout: timeout}); {
+	// A broken check in a new release would restart the daemon on all nodes as soon as the link is switched.
+	job := daemons.Job{Name: "health check", Command: command, Timeout: timeout, KeepDir: true}
+	switch r := p.RunJob(ctx, job); {
 	case r.TimedOut: // even if the command handles SIGTERM and exits with code 0
 		return commandError{timeoutError(timeout), r.Tail}
 	case r.Err != nil:

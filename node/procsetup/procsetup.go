@@ -29,6 +29,7 @@ import (
 // bound.
 type State struct {
 	dir     string              // original working directory
+	workDir string              // see WorkDir
 	umask   int                 // original umask; -1 if it was not changed
 	env     map[string]*string  // original values of changed variables; nil if unset
 	sockets map[string]*os.File // bound before dropping privileges, or by socket activation
@@ -75,6 +76,7 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 		return s, err
 	}
 
+	s.workDir = followedPath(cfg)
 	if err := Chdir(cfg); err != nil {
 		return s, err
 	}
@@ -157,18 +159,32 @@ func Chdir(cfg *config.Config) error {
 		return nil
 	}
 	makePathsAbsolute(cfg)
-	followSymlink(cfg, absolute(cfg.Process.Dir))
+	if followedPath(cfg) != "" {
+		followSymlink(cfg, absolute(cfg.Process.Dir))
+	}
 	if err := os.Chdir(cfg.Process.Dir); err != nil {
 		return fmt.Errorf("chdir: %w", err)
 	}
 	return nil
 }
 
+// followedPath returns the value for State.WorkDir. Call it before Chdir.
+func followedPath(cfg *config.Config) string {
+	dir := cfg.Process.Dir
+	later := cfg.Hooks.ChdirSteps()
+	switch {
+	case dir == "" || len(later.AsRoot)+len(later.AsUser) > 0:
+		return ""
+	case filepath.IsAbs(dir):
+		return dir
+	}
+	return absolute(".") + "/" + dir // not cleaned: ".." after a link is the parent of its target
+}
+
 // followSymlink makes each daemon enter dir whenever it starts, if that path contains a symbolic link. Otherwise a daemon
 // would inherit the directory that the link pointed to when its guardian started.
 func followSymlink(cfg *config.Config, dir string) {
-	later := cfg.Hooks.ChdirSteps()
-	if target, err := filepath.EvalSymlinks(dir); err != nil || target == dir || len(later.AsRoot)+len(later.AsUser) > 0 {
+	if target, err := filepath.EvalSymlinks(dir); err != nil || target == dir {
 		return
 	}
 	for i, d := range cfg.Daemons {
@@ -415,6 +431,10 @@ func absolute(path string) string {
 
 // Dir returns the working directory that the process had before Apply.
 func (s State) Dir() string { return s.dir }
+
+// WorkDir returns the absolute path of the chdir option, with its symbolic links unresolved. Programs enter it to follow a
+// switched link. It is empty if the option is not set, or if a later hook changes the directory.
+func (s State) WorkDir() string { return s.workDir }
 
 // Sockets returns the listening sockets, by address, that were bound before privileges were dropped or that the service
 // manager passed in.

@@ -141,6 +141,7 @@ func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 	g.phase = phaseLordHooks
 	g.onlyUnlordLeft = len(a.Unlord) > 0
 	g.armKillTimer()
+	g.enterEpochDir()
 	g.startVIPs()
 	if g.onlyUnlordLeft {
 		g.started = true

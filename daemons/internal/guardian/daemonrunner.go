@@ -143,7 +143,7 @@ func (r *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 		return
 	}
 
-	process, err := g.spawn(r.spec.Command, r.spec.ProcAttr, r.tag(), r.spec.Name, false)
+	process, err := g.spawn(r.spec.Command, protocol.BaseDir{}, r.spec.ProcAttr, r.tag(), r.spec.Name, false)
 	if err != nil {
 		r.backOff(g, now, err.Error())
 		return

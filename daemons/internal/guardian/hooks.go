@@ -50,7 +50,7 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 			continue
 		}
 
-		process, err := g.spawn(h.commands[h.next], protocol.ProcAttr{}, hookTag, h.name(), unlord)
+		process, err := g.spawn(h.commands[h.next], g.baseDir(unlord), protocol.ProcAttr{}, hookTag, h.name(), unlord)
 		h.next++
 		if err != nil {
 			h.record(g, "could not start: "+err.Error())

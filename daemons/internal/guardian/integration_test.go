@@ -74,7 +74,7 @@ func startExecHelper(t *testing.T, command string) (pid int, barrier int) {
 	}
 	defer null.Close()
 
-	pid, err = syscall.ForkExec("/proc/self/exe", append([]string{ExecHelperName, command}, new(protocol.ProcAttr).Args()...), &syscall.ProcAttr{
+	pid, err = syscall.ForkExec("/proc/self/exe", append([]string{ExecHelperName, command}, new(protocol.ProcAttr).Args(protocol.BaseDir{})...), &syscall.ProcAttr{
 		Env:   os.Environ(),
 		Files: []uintptr{null.Fd(), null.Fd(), null.Fd(), uintptr(pair[1])},
 		Sys:   &syscall.SysProcAttr{Setsid: true},

@@ -1,6 +1,7 @@
 package guardian
 
 import (
+	"errors"
 	"os"
 	"strconv"
 	"strings"
@@ -27,9 +28,28 @@ type childProcess struct {
 // execFinished reports whether the exec helper has executed the program or given up.
 func (p *childProcess) execFinished() bool { return p.barrier < 0 }
 
+// enterEpochDir makes the directory in which the epoch began the one that programs inherit. It may have been deleted if
+// this guardian only runs the unlord hooks of another. After any other error, the guardian keeps the node's directory.
+func (g *guardianProcess) enterEpochDir() {
+	spec := &g.assignment.Spec
+	if spec.EpochDir == "" {
+		return
+	}
+	if err := os.Chdir(spec.EpochDir); errors.Is(err, os.ErrNotExist) {
+		os.Chdir(spec.WorkDir) // best effort
+	}
+}
+
+// baseDir returns the directory of a hook or job. With keep, that is the guardian's own for as long as it exists.
+func (g *guardianProcess) baseDir(keep bool) protocol.BaseDir {
+	return protocol.BaseDir{Path: g.assignment.Spec.WorkDir, IfDeleted: keep}
+}
+
 // spawn starts a command through the exec helper; see exechelper.go for the protocol. Unlike other commands, an unlord
 // hook may be started during shutdown, until the cleanup time ends.
-func (g *guardianProcess) spawn(command string, attr protocol.ProcAttr, tag, source string, unlordHook bool) (*childProcess, error) {
+func (g *guardianProcess) spawn(
+	command string, base protocol.BaseDir, attr protocol.ProcAttr, tag, source string, unlordHook bool,
+) (*childProcess, error) {
 	if err := g.namespace.setForChildren(!strings.HasPrefix(tag, hookTag) && g.namespace.initPID != 0); err != nil {
 		return nil, err
 	}
@@ -46,7 +66,7 @@ func (g *guardianProcess) spawn(command string, attr protocol.ProcAttr, tag, sou
 	}
 	defer unix.Close(stderr)
 
-	return g.forkHelper(append([]string{command}, attr.Args()...), &syscall.ProcAttr{
+	return g.forkHelper(append([]string{command}, attr.Args(base)...), &syscall.ProcAttr{
 		Env:   append(mergeEnv(g.env, attr.Env), proc.EnvTag+"="+g.assignment.Token+tag),
 		Files: []uintptr{uintptr(g.devNull), uintptr(stdout), uintptr(stderr)},
 		Sys:   &syscall.SysProcAttr{Setsid: true}, // no Pdeathsig: Go's parent check would compare PIDs of different namespaces

@@ -20,7 +20,7 @@ func sampleMessages() []Message {
 	return []Message{
 		{Kind: KindAssign, Assignment: Assignment{
 			Spec: Spec{
-				Legion: "blue", Epoch: 1<<63 + 5, Node: "n1", Incarnation: 9, Inherited: "digest",
+				Legion: "blue", Epoch: 1<<63 + 5, Node: "n1", Incarnation: 9, Inherited: "digest", WorkDir: "/srv/current", EpochDir: "/srv/1",
 				Daemons: []Daemon{
 					{Name: "a", Command: "sleep 5", StopSignal: syscall.SIGINT, StopGrace: time.Second, Isolate: IsolateOn},
 					{Name: "b", Command: "x", Pidfile: "/run/x", Freq: 3},
@@ -38,6 +38,7 @@ func sampleMessages() []Message {
 		{Kind: KindExtend, Epoch: 7, Since: r},
 		{Kind: KindStop, Grace: -time.Second},
 		{Kind: KindAbort},
+		{Kind: KindJob, Job: Job{KeepDir: true}},
 		{Kind: KindKilled, DaemonIndex: 2, Grace: time.Second},
 		{Kind: KindLordHookFailed, Count: 2, Text: "exit status 1"},
 		{Kind: KindVoters, Voters: []string{"a:1", "b:2"}},

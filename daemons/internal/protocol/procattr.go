@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -63,16 +64,24 @@ func (a *ProcAttr) parseCredential(text string) error {
 	return nil
 }
 
-// Args encodes the directory and credential as arguments for the exec helper; see ApplyProcAttr.
-func (a *ProcAttr) Args() []string { return []string{a.Dir, a.formatCredential()} }
+// Args encodes the directories and the credential as arguments for the exec helper; see ApplyProcAttr.
+func (a *ProcAttr) Args(base BaseDir) []string {
+	if filepath.IsAbs(a.Dir) {
+		base = BaseDir{}
+	}
+	return []string{a.Dir, a.formatCredential(), base.Path, strconv.FormatBool(base.IfDeleted)}
+}
 
 // ApplyProcAttr changes this process's directory and credentials as encoded by ProcAttr.Args. As in uWSGI, the
 // directory is changed first, so it need not be accessible to the new user. If that fails, the new user tries again.
 func ApplyProcAttr(args []string) error {
 	var attr ProcAttr
-	if len(args) != 2 || attr.parseCredential(args[1]) != nil {
+	if len(args) != 4 || attr.parseCredential(args[1]) != nil {
 		return errBadCredential
 	}
+
+	base := BaseDir{Path: args[2], IfDeleted: args[3] == "true"}
+	baseErr := base.enter()
 
 	attr.Dir = args[0]
 	var dirErr error
@@ -95,7 +104,11 @@ func ApplyProcAttr(args []string) error {
 		}
 	}
 
-	if dirErr != nil {
+	baseChanged := false
+	if baseErr != nil {
+		baseChanged = base.enter() == nil
+	}
+	if dirErr != nil || (baseChanged && attr.Dir != "") {
 		return os.Chdir(attr.Dir)
 	}
 	return nil

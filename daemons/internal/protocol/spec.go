@@ -35,6 +35,13 @@ type Spec struct {
 	StateDir    string        // directory for the state file; if empty, none is written
 	Env         []string      // environment of the programs; nil means the node's
 	Inherited   string        // digest of the configured settings that the programs inherit from the node
+
+	// WorkDir is an absolute path, often a link to the current release, that lord hooks and jobs enter each time they start.
+	// If it is empty, they inherit the node's directory.
+	WorkDir string
+	// EpochDir is the directory in which the epoch began, without links. Start sets it. The guardian runs there, so the
+	// unlord hooks come from the release whose lord hooks they revert. They enter WorkDir once EpochDir is deleted.
+	EpochDir string
 }
 
 // GuardianResult reports whether the hooks succeeded, after a guardian has shut down.

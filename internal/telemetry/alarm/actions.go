@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cohortd/cohort/internal/sys/capability"
 	"github.com/cohortd/cohort/internal/telemetry/alarm/report"
 )
@@ -22,6 +24,7 @@ type sendFunc func(ctx context.Context, e report.Event) error
 // senderDeps holds the dependencies of a sendFunc.
 type senderDeps struct {
 	name string // name of the alarm
+	dir  string // Deps.WorkDir
 	log  *slog.Logger
 	dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
@@ -112,7 +115,7 @@ func parseCommandAction(command string) (Spec, error) {
 
 	return Spec{newSender: func(deps senderDeps) sendFunc {
 		return func(ctx context.Context, e report.Event) error {
-			output, err := runShell(ctx, command, e.Line()+"\n", "COHORT_ALARM="+deps.name, "COHORT_EVENT="+e.Kind, "COHORT_NODE="+e.Node)
+			output, err := runShell(ctx, deps.dir, command, e.Line()+"\n", "COHORT_ALARM="+deps.name, "COHORT_EVENT="+e.Kind, "COHORT_NODE="+e.Node)
 			if output != "" {
 				deps.log.Info("alarm command output", "output", output)
 			}
@@ -125,12 +128,15 @@ func parseCommandAction(command string) (Spec, error) {
 }
 
 // runShell runs a command in its own process group and returns the start of its output. On timeout it kills the whole
-// group.
-func runShell(ctx context.Context, command, input string, env ...string) (output string, err error) {
+// group. The command runs in dir if it can enter it, and otherwise in the node's directory.
+func runShell(ctx context.Context, dir, command, input string, env ...string) (output string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	var out prefixBuffer
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", command)
+	if dir != "" && unix.Access(dir+"/", unix.X_OK) == nil { // the slash requires a directory
+		cmd.Dir = dir
+	}
 	cmd.Env = append(os.Environ(), env...)
 	cmd.Stdin = strings.NewReader(input)
 	cmd.Stdout = &out

@@ -37,6 +37,7 @@ type Deps struct {
 	Secrets []string                                                                   // redacted from every message
 	Dial    func(ctx context.Context, network, addr string) (conn net.Conn, err error) // nil uses net.Dialer
 
+	WorkDir   string      // the directory that commands enter if they can; empty means the node's
 	Upgrading func() bool // whether the node is stopping for a reload or an upgrade
 }
 
@@ -62,7 +63,7 @@ func New(cfg Config, deps Deps) *Manager {
 		secrets = append(secrets, spec.secrets...)
 		manager.alarms = append(manager.alarms, &alarm{
 			spec:    spec,
-			send:    spec.newSender(senderDeps{spec.Name, deps.Log.With("alarm", spec.Name), deps.Dial}),
+			send:    spec.newSender(senderDeps{spec.Name, deps.WorkDir, deps.Log.With("alarm", spec.Name), deps.Dial}),
 			prepare: manager.prepare,
 			log:     deps.Log,
 			dedup:   newDeduplicator(cfg.Freq),

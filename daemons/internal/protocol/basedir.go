@@ -1,0 +1,29 @@
+package protocol
+
+import (
+	"os"
+	"syscall"
+)
+
+// BaseDir is the directory that a hook or job enters before its ProcAttr applies. A program that cannot enter it keeps
+// the directory of its guardian.
+type BaseDir struct {
+	Path      string // empty means the directory of the guardian
+	IfDeleted bool   // enter Path only if the directory of the guardian has been deleted
+}
+
+// enter changes the directory of this process if b applies.
+func (b BaseDir) enter() error {
+	if b.Path == "" || (b.IfDeleted && !isWorkingDirDeleted()) {
+		return nil
+	}
+	return os.Chdir(b.Path)
+}
+
+func isWorkingDirDeleted() bool {
+	if _, err := syscall.Getwd(); err == syscall.ENOENT {
+		return true
+	}
+	var info syscall.Stat_t
+	return syscall.Stat(".", &info) == syscall.ESTALE // another NFS client has deleted it
+}
