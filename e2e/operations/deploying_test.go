@@ -206,11 +206,11 @@ func TestDeployingSingletonBehindLinkNeedsOneClear(t *testing.T) {
 func TestDeployingProgramUnderLockFollowsLink(t *testing.T) {
 	t.Parallel()
 	g := newDeployGuide(t, "A program under `cohort lock`")
-	p, _ := harness.StartAppSocketNode(t, "[cohort]\n")
+	p, socket := harness.StartAppSocketNode(t, "[cohort]\n")
 	g.c = p.Cluster
 
 	// Each loop stands for the unit on one machine, with Restart=always.
-	execStart := g.extract(g.section, "ExecStart=(.*)")
+	execStart := "COHORT_APP_SOCKET=" + socket + " " + g.extract(g.section, "ExecStart=(.*)")
 	for _, host := range []string{"n1", "n2", "n3"} {
 		p.AppCommand("sh", "-c", "while sleep 0.1; do "+execStart+" 2>>worker.log & echo $! >"+host+".pid; wait; done").Launch()
 		g.waitForWorker("v1")
