@@ -122,8 +122,8 @@ func (n *Node) OnExit(f func(context.Context)) {
 }
 
 // Run starts the node and blocks until ctx is done or the node fails. It then shuts down gracefully: it finishes
-// in-flight requests, stops its daemons, and hands over lordships and Raft leadership. It returns nil after a shutdown
-// that ctx caused.
+// in-flight requests and waits for the callbacks. It then stops its jobs, daemons and legions together, and finally hands
+// over Raft leadership. It returns nil after a shutdown that ctx caused.
 //
 // Run may be called only once.
 func (n *Node) Run(ctx context.Context) error {

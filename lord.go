@@ -47,8 +47,9 @@ func (l *Legion) Epoch() uint64 {
 // The context of f is cancelled when the node may no longer act as lord, which is before any other node may. That
 // happens as soon as a handover begins or, if the lease cannot be renewed, 1.5 seconds before it expires (the soft
 // setting of legion-timing). f should then return promptly. This node does not call f again until it has returned, and
-// a shutdown waits up to five seconds for it. If the lordship moves while this node keeps running, the next lord does
-// not wait for f.
+// a shutdown waits up to five seconds for it. A planned handover, such as a drain, step-down or preemption, waits for f
+// for five seconds or the stop-grace of legion-timing, whichever is shorter. After a lost lease, the next lord does not
+// wait for f.
 //
 // A paused process or virtual machine cannot cancel a context. Work that must never overlap even then needs
 // [Legion.Epoch] as a fencing token, or must run as a daemon of the legion, which its guardian kills in time whatever

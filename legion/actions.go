@@ -48,6 +48,7 @@ func (l *Legion) executeActions(actions []lease.Action) {
 			l.becomeLord(a.Epoch)
 		case lease.DoLoseLordship:
 			l.run.lostEpoch = a.Epoch
+			l.run.lostAt = l.deps.Clock.Now()
 			l.run.lostCause = l.ownCause(a.Detail)
 			l.loseLordship(a.Epoch, a.Detail)
 		case lease.DoAlarm:
@@ -188,11 +189,10 @@ func (l *Legion) watchWorkload(epoch uint64, w lease.Workload) {
 		l.post(func(now clock.Reading) {
 			l.pollUnlord()
 			r.workload = nil
-			r.hookFailure = l.cfg.describeFailure(w.Outcome())
-			l.executeActions(r.holder.OnWorkloadDown(now, epoch, w.Outcome()))
-			if w.Outcome().Expired {
-				l.recordGuardianExpiry(epoch)
-			}
+			outcome := w.Outcome()
+			r.hookFailure = l.cfg.describeFailure(outcome)
+			r.outcome = &outcome
+			l.reportWorkloadDown(now)
 		})
 	case <-r.abandoned:
 	}

@@ -163,12 +163,14 @@ type loopState struct {
 	gate              GateState // zero without a Gate
 	externalLord      string    // ID of the external lord that was last logged
 	lostEpoch         uint64    // the latest epoch in which this node stopped being lord
+	lostAt            clock.Reading
 	lostCause         history.Cause
 	obstacles         obstacleLog
 	hookFailure       string // why the last workload failed to start, or ""
 	updatingStanding  bool
 	standingUpdatedAt clock.Reading
 	workload          lease.Workload
+	outcome           *lease.WorkloadOutcome // of a workload that is down, until it is reported to the holder
 	shuttingDown      bool
 	handingOff        bool           // exiting for an upgrade, keeping the lease and the workload
 	renewalGapStart   *clock.Reading // the previous binary's last renewal, until a new one is confirmed
@@ -192,7 +194,8 @@ type lordContext struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	epoch  uint64
-	since  time.Time // wall-clock time, for display only
+	since  time.Time    // wall-clock time, for display only
+	work   atomic.Int32 // calls of BeginWork that have not ended
 }
 
 // New creates this node's member of a legion. It returns an error if a field of cfg or the node ID is invalid. It does

@@ -178,6 +178,9 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	r.granter.observe(now, s, members, l.deps.ID)
 	due := l.announceIfDue(now, s, members)
 	l.executeActions(r.holder.Step(now, s, intent))
+	if left := l.reportWorkloadDown(now); left > 0 {
+		due = min(due, left)
+	}
 	l.reportCandidacy(s, members)
 	l.propose(now, s)
 	l.updateStanding(now, s, members)

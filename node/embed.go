@@ -94,8 +94,8 @@ func (r callbackRunner) lordComponent(callback LordFunc) func(context.Context, f
 		l := r.n.legion(callback.Legion)
 		for ctx.Err() == nil {
 			changed := l.Changed()
-			if lordCtx, _, ok := l.Lordship(); ok {
-				r.runWhileLord(ctx, lordCtx, callback)
+			if lordCtx, endWork, ok := l.BeginWork(); ok {
+				r.runWhileLord(ctx, lordCtx, callback, endWork)
 				continue
 			}
 			select {
@@ -109,7 +109,8 @@ func (r callbackRunner) lordComponent(callback LordFunc) func(context.Context, f
 
 // runWhileLord calls callback with a context that is cancelled when lordCtx or ctx is done. It returns after that
 // cancellation, once the callback has returned. On shutdown it abandons a callback that exceeds lifecycle.CallbackTimeout.
-func (r callbackRunner) runWhileLord(ctx, lordCtx context.Context, callback LordFunc) {
+// It calls endWork when the callback has returned or exceeded that timeout, which lets a handover continue.
+func (r callbackRunner) runWhileLord(ctx, lordCtx context.Context, callback LordFunc, endWork func()) {
 	callCtx, cancel := context.WithCancel(lordCtx)
 	defer cancel()
 	defer context.AfterFunc(ctx, cancel)()
@@ -122,8 +123,10 @@ func (r callbackRunner) runWhileLord(ctx, lordCtx context.Context, callback Lord
 	<-callCtx.Done()
 	select {
 	case <-done:
+		endWork()
 		return
 	case <-time.After(lifecycle.CallbackTimeout):
+		endWork()
 		r.n.log.Error("OnLord callback is still running after the lordship ended", "legion", callback.Legion)
 	}
 

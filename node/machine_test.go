@@ -41,7 +41,8 @@ type simMachine struct {
 	keys     *cluster.Keys // nil for testKeys
 	disk     simDisk
 
-	memory ProcessMemory // if it has a Heap, the node enforces the bound on memory
+	embedding Embedding
+	memory    ProcessMemory // if it has a Heap, the node enforces the bound on memory
 
 	standalone bool // it has no cluster port
 	killed     bool // the last run ended with kill or crash
@@ -134,6 +135,7 @@ func (m *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 	}
 
 	deps.Wall = func() time.Time { return time.Now().Add(time.Duration(m.wall.Load())) }
+	deps.Embedding = m.embedding
 	deps.Version = m.version
 	deps.ProcessMemory = m.memory
 	deps.BeforeDiskWrite = m.disk.wait

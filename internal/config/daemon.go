@@ -309,8 +309,8 @@ func (p *daemonParser) noteSmartDaemon(d daemons.Daemon) {
 	}
 }
 
-// LongestStop returns how long a shutdown may wait for requests, daemons, commands and hooks. They stop one kind after
-// another, and so do the legions.
+// LongestStop returns an upper bound of the time that a node waits for requests, daemons, commands and hooks to stop. A
+// shutdown overlaps most of these waits. The bound is their sum, because it also covers reloads, which do not.
 func (c *Config) LongestStop() time.Duration {
 	var longestDaemon time.Duration
 	for _, d := range c.Daemons {

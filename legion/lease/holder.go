@@ -133,6 +133,11 @@ func (h *Holder) Timing() lord.LeaseTiming { return h.timing }
 // Renewing reports whether the holder still renews the lease of Epoch.
 func (h *Holder) Renewing() bool { return h.renewing }
 
+// InPlannedStop reports whether the holder is giving up a lease voluntarily, and still renews it (R15).
+func (h *Holder) InPlannedStop() bool {
+	return h.phase == Stopping && h.reason == lord.Planned && h.renewing
+}
+
 // HasWorkload reports whether a workload is starting or has processes that are not yet reaped.
 func (h *Holder) HasWorkload() bool { return h.workload != noWorkload }
 

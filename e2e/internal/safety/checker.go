@@ -57,8 +57,9 @@ type statusSample struct {
 }
 
 type lordClaim struct {
-	node  string
-	epoch uint64
+	legion string
+	node   string
+	epoch  uint64
 }
 
 // NewChecker creates a heartbeat board and monitors it until the test finishes. It also polls the status of the
@@ -208,7 +209,7 @@ func (sc *Checker) recordStatus(node string, s api.Status, requested, at time.Du
 		if !l.IsLord {
 			continue
 		}
-		key := lordClaim{node, l.Epoch}
+		key := lordClaim{l.Name, node, l.Epoch}
 		c, ok := sc.claims[key]
 		if !ok {
 			c = heartbeat.Span{Epoch: l.Epoch, Kind: "lord " + node, First: at, Last: at}
@@ -301,18 +302,22 @@ func (sc *Checker) Report(except ...uint64) Report {
 	if back := heartbeat.EpochRegressions(spans); len(back) > 0 {
 		v.Violations = append(v.Violations, "epoch decreased: "+back[0])
 	}
-	claims := []heartbeat.Span{}
-	for _, c := range sc.claims {
-		claims = append(claims, c)
+
+	claims := map[string][]heartbeat.Span{} // by legion
+	for c, span := range sc.claims {
+		claims[c.legion] = append(claims[c.legion], span)
+	}
+	for _, ofLegion := range claims {
+		addViolation(&v.Violations, "two lords at once", heartbeat.Overlaps(ofLegion))
 	}
 
-	addViolation(&v.Violations, "two lords at once", heartbeat.Overlaps(claims))
-	holders := map[uint64]string{}
+	holders := map[lordClaim]string{}
 	for c := range sc.claims {
-		if other, ok := holders[c.epoch]; ok {
+		lease := lordClaim{legion: c.legion, epoch: c.epoch}
+		if other, ok := holders[lease]; ok {
 			v.Violations = append(v.Violations, fmt.Sprintf("epoch %d was claimed by both %s and %s", c.epoch, other, c.node))
 		}
-		holders[c.epoch] = c.node
+		holders[lease] = c.node
 	}
 
 	if sc.Board.Count() >= 1<<15 {

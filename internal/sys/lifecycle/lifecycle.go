@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
+	"sync"
 	"time"
 )
 
@@ -14,15 +16,28 @@ import (
 type Component struct {
 	Name string
 	Run  func(ctx context.Context, ready func()) error
+
+	// StopGroup lets the component stop concurrently with its neighbors in the list that have another group. The components
+	// of one group stop in reverse order. A component without a group stops alone, after all that started later.
+	StopGroup string
 }
+
+// StopMode selects how Run stops the components.
+type StopMode int
+
+// The stop modes.
+const (
+	Sequential StopMode = iota // one at a time, ignoring Component.StopGroup
+	Concurrent                 // as Component.StopGroup describes
+)
 
 // errUnexpectedExit reports that a component returned nil although its context was not cancelled.
 var errUnexpectedExit = errors.New("exited unexpectedly")
 
 // Run starts the components in order, each after the previous one is ready, and calls up once all are ready.
-// When ctx is done or a component fails, it calls stopping and stops them in reverse order. It returns after all have
-// stopped, with the first failure, if any.
-func Run(ctx context.Context, log *slog.Logger, components []Component, up, stopping func()) error {
+// When ctx is done or a component fails, it calls stopping and stops them in reverse order, in the mode that stopping
+// returns. It returns after all have stopped, with the first failure, if any.
+func Run(ctx context.Context, log *slog.Logger, components []Component, up func(), stopping func() StopMode) error {
 	exits := make(chan componentExit, len(components))
 	var running []runningComponent
 	var failed error
@@ -50,12 +65,8 @@ func Run(ctx context.Context, log *slog.Logger, components []Component, up, stop
 		}
 	}
 
-	stopping()
-	for i := len(running) - 1; i >= 0; i-- {
-		running[i].stop()
-		<-running[i].done
-		log.Debug("component stopped", "name", running[i].name)
-	}
+	mode := stopping()
+	stopAll(log, running, mode)
 
 	for len(exits) > 0 { // an error during shutdown is returned only if nothing failed earlier
 		if e := <-exits; e.err != nil && failed == nil {
@@ -65,11 +76,43 @@ func Run(ctx context.Context, log *slog.Logger, components []Component, up, stop
 	return failed
 }
 
+// stopAll stops the components, which are in start order, and waits for them.
+func stopAll(log *slog.Logger, running []runningComponent, mode StopMode) {
+	stop := func(c runningComponent) {
+		c.stop()
+		<-c.done
+		log.Debug("component stopped", "name", c.name)
+	}
+
+	var groups sync.WaitGroup
+	defer groups.Wait()
+	lastDone := map[string]<-chan struct{}{} // by group
+	for _, c := range slices.Backward(running) {
+		if mode == Sequential || c.group == "" {
+			groups.Wait()
+			stop(c)
+			continue
+		}
+
+		previous := lastDone[c.group]
+		stopped := make(chan struct{}) // c.done would be closed too early if c has failed
+		lastDone[c.group] = stopped
+		groups.Go(func() {
+			defer close(stopped)
+			if previous != nil {
+				<-previous
+			}
+			stop(c)
+		})
+	}
+}
+
 // runningComponent is the handle of a started component.
 type runningComponent struct {
-	name string
-	stop context.CancelFunc
-	done chan struct{}
+	name  string
+	group string
+	stop  context.CancelFunc
+	done  chan struct{}
 }
 
 // componentExit reports that a component failed or returned before it was stopped.
@@ -87,10 +130,10 @@ func (e componentExit) failure() error {
 }
 
 // startComponent runs p in a new goroutine and returns a channel that is closed when p is ready. The context of p is
-// not cancelled with ctx, because components must stop one at a time, in reverse order.
+// not cancelled with ctx, because components must stop in reverse order.
 func startComponent(ctx context.Context, p Component, exits chan<- componentExit) (runningComponent, <-chan struct{}) {
 	componentCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
-	s := runningComponent{p.Name, stop, make(chan struct{})}
+	s := runningComponent{p.Name, p.StopGroup, stop, make(chan struct{})}
 	readied := make(chan struct{})
 	go func() {
 		defer close(s.done)

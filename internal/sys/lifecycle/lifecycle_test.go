@@ -14,7 +14,7 @@ func TestComponentsStartInOrderAndStopInReverse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var seen []string
 		slow := func(name string) Component {
-			return Component{name, func(ctx context.Context, ready func()) error {
+			return Component{Name: name, Run: func(ctx context.Context, ready func()) error {
 				time.Sleep(time.Second)
 				seen = append(seen, "+"+name)
 				ready()
@@ -27,13 +27,39 @@ func TestComponentsStartInOrderAndStopInReverse(t *testing.T) {
 
 		ctx, cancel := context.WithCancel(t.Context())
 		up := func() { seen = append(seen, "up"); cancel() }
-		if err := Run(ctx, slog.New(slog.DiscardHandler), []Component{slow("a"), slow("b")}, up, func() {}); err != nil {
+		if err := Run(ctx, slog.New(slog.DiscardHandler), []Component{slow("a"), slow("b")}, up, func() StopMode { return Concurrent }); err != nil {
 			t.Fatalf("Run = %v, want no error", err)
 		}
 		if want := []string{"+a", "+b", "up", "-b", "-a"}; !slices.Equal(seen, want) {
 			t.Errorf("seen %q, want %q", seen, want)
 		}
 	})
+}
+
+func TestStopGroupsOverlapOnlyInConcurrentMode(t *testing.T) {
+	groups := []string{"", "a", "a", "b", "c", ""}
+	for mode, want := range map[StopMode][]int{Sequential: {5, 4, 3, 2, 1, 0}, Concurrent: {3, 2, 1, 1, 1, 0}} {
+		synctest.Test(t, func(t *testing.T) {
+			start := time.Now()
+			got := make([]int, len(groups))
+			var components []Component
+			for i, group := range groups {
+				components = append(components, Component{StopGroup: group, Run: func(ctx context.Context, ready func()) error {
+					ready()
+					<-ctx.Done()
+					got[i] = int(time.Since(start).Seconds())
+					time.Sleep(time.Second)
+					return nil
+				}})
+			}
+
+			ctx, cancel := context.WithCancel(t.Context())
+			err := Run(ctx, slog.New(slog.DiscardHandler), components, cancel, func() StopMode { return mode })
+			if err != nil || !slices.Equal(got, want) {
+				t.Errorf("mode %d: stops began at seconds %v with error %v, want %v", mode, got, err, want)
+			}
+		})
+	}
 }
 
 func TestComponentFailureStopsAllComponents(t *testing.T) {
@@ -57,16 +83,19 @@ func TestComponentFailureStopsAllComponents(t *testing.T) {
 				defer cancel()
 				firstGone := false
 				announced := false
-				stopping := func() { announced = !firstGone }
+				stopping := func() StopMode {
+					announced = !firstGone
+					return Concurrent
+				}
 
-				first := Component{"first", func(ctx context.Context, ready func()) error {
+				first := Component{Name: "first", Run: func(ctx context.Context, ready func()) error {
 					ready()
 					<-ctx.Done()
 					firstGone = true
 					return nil
 				}}
 
-				err := Run(ctx, slog.New(slog.DiscardHandler), []Component{first, {"second", tt.run}}, func() {}, stopping)
+				err := Run(ctx, slog.New(slog.DiscardHandler), []Component{first, {Name: "second", Run: tt.run}}, func() {}, stopping)
 				if !errors.Is(err, tt.want) {
 					t.Errorf("Run = %v, want %v", err, tt.want)
 				}
