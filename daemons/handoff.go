@@ -42,6 +42,10 @@ type handoffIO struct {
 	once      sync.Once
 	unparsed  []byte // incomplete frame read so far; owned by readLoop, then by Detach
 	unsent    []byte // rest of a partly written frame and the frames after it; owned by writeLoop, then by Detach
+
+	// A legion's guardian is detached some time after its jobs were handed over. Guardian.mu guards these fields.
+	jobs    []uint64 // IDs of those jobs
+	results []byte   // frames with their results, which the next binary reads first
 }
 
 // longAgo is a deadline in the past, used to interrupt blocked I/O.
@@ -176,7 +180,7 @@ func (g *Guardian) encodeHandoffState() ([]byte, error) {
 	state := handoffState{
 		assignment: protocol.Assignment{Spec: g.spec, Token: g.token, Cgroup: string(g.cgroup), StateFile: g.stateFile},
 		pid:        g.tree.PID, startTime: g.tree.StartTime, users: g.users, since: g.deadline.Since,
-		status: g.status, dropped: g.dropped.Load(), unparsed: g.handoff.unparsed, unsent: g.handoff.unsent,
+		status: g.status, dropped: g.dropped.Load(), unparsed: slices.Concat(g.handoff.results, g.handoff.unparsed), unsent: g.handoff.unsent,
 	}
 
 	for _, s := range g.status {

@@ -47,6 +47,7 @@ type JobRunner struct {
 
 	mu       sync.Mutex
 	handoffs []*Handoff
+	running  map[uint64]*Guardian // by the ID of each job that Run waits for
 }
 
 // NewJobRunner returns a JobRunner. It takes the node name, incarnation, directories, environment and stop grace
@@ -57,7 +58,7 @@ func NewJobRunner(c Spec, binary string, lordGuardian func(legion string) *Guard
 		Node: c.Node, Incarnation: c.Incarnation, StateDir: c.StateDir, WorkDir: c.WorkDir, Env: c.Env, Forever: true,
 		Timing: Timing{Grace: nodeDeathGrace, StopGrace: c.Timing.StopGrace},
 	}
-	return &JobRunner{spec: own, binary: binary, lordGuardian: lordGuardian, log: log}
+	return &JobRunner{spec: own, binary: binary, lordGuardian: lordGuardian, log: log, running: map[uint64]*Guardian{}}
 }
 
 // WithLinger lets the remaining processes of each job finish after its main process has exited: for up to the runner's stop
@@ -118,6 +119,9 @@ func (r *JobRunner) runUnder(ctx context.Context, g *Guardian, j Job) JobResult 
 	}
 
 	id := rand.Uint64() // random, to avoid the IDs of jobs that the previous binary started
+	untrack := r.track(id, g)
+	defer untrack()
+
 	result := g.submitJob(id, j)
 	select {
 	case o := <-result:
@@ -126,7 +130,8 @@ func (r *JobRunner) runUnder(ctx context.Context, g *Guardian, j Job) JobResult 
 	}
 
 	if r.detachOnExit.Load() && (j.Legion != "" || r.detach(g)) {
-		return JobResult{Code: -1, Err: ErrStillRunning}
+		g.handOverJob(id)
+		return <-result // ErrStillRunning, unless the job has just exited
 	}
 
 	if j.Legion == "" {
@@ -140,6 +145,32 @@ func (r *JobRunner) runUnder(ctx context.Context, g *Guardian, j Job) JobResult 
 		o.Err = context.Cause(ctx)
 	}
 	return o
+}
+
+// track adds a job to those that Jobs returns, until untrack is called.
+func (r *JobRunner) track(id uint64, g *Guardian) (untrack func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.running[id] = g
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		delete(r.running, id)
+	}
+}
+
+// Jobs returns the jobs that calls of Run are waiting for, in no particular order.
+func (r *JobRunner) Jobs() (jobs []UnfinishedJob) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for id, g := range r.running {
+		g.mu.Lock()
+		if i := g.unfinishedIndex(id); i >= 0 {
+			jobs = append(jobs, g.unfinished[i])
+		}
+		g.mu.Unlock()
+	}
+	return jobs
 }
 
 func notStarted(err error) JobResult { return JobResult{Code: -1, Err: err} }
@@ -205,6 +236,21 @@ type UnfinishedJob struct {
 	Name    string   `json:"name"`
 	Command string   `json:"command"`
 	Env     []string `json:"env"`
+
+	Background bool `json:"background"` // the command has exited, and its background work is running
+}
+
+// unfinishedIndex returns the index of a job in g.unfinished, or -1. The caller holds g.mu.
+func (g *Guardian) unfinishedIndex(id uint64) int {
+	return slices.IndexFunc(g.unfinished, func(j UnfinishedJob) bool { return j.ID == id })
+}
+
+func (g *Guardian) setJobBackground(id uint64, background bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if i := g.unfinishedIndex(id); i >= 0 {
+		g.unfinished[i].Background = background
+	}
 }
 
 // InheritedJobs returns the jobs that a previous binary started under this guardian and that are still running.
@@ -283,6 +329,17 @@ func (g *Guardian) submitJob(id uint64, j Job) <-chan JobResult {
 	return result
 }
 
+// handOverJob completes a pending job with ErrStillRunning, and leaves its result to the next binary.
+func (g *Guardian) handOverJob(id uint64) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if result := g.jobs[id]; result != nil {
+		result <- JobResult{Code: -1, Err: ErrStillRunning}
+		delete(g.jobs, id)
+		g.handoff.jobs = append(g.handoff.jobs, id)
+	}
+}
+
 // deliverJobResult passes a job's result to the waiting caller, or logs it if the previous binary started the job.
 func (g *Guardian) deliverJobResult(m protocol.Message) {
 	r := m.JobResult
@@ -297,9 +354,15 @@ func (g *Guardian) deliverJobResult(m protocol.Message) {
 	}
 
 	g.mu.Lock()
+	if slices.Contains(g.handoff.jobs, m.JobID) {
+		g.handoff.results, _ = protocol.AppendFrame(g.handoff.results, &m) // it arrived in a frame, so it fits
+		g.mu.Unlock()
+		return
+	}
+
 	result := g.jobs[m.JobID]
 	delete(g.jobs, m.JobID)
-	if i := slices.IndexFunc(g.unfinished, func(j UnfinishedJob) bool { return j.ID == m.JobID }); i >= 0 {
+	if i := g.unfinishedIndex(m.JobID); i >= 0 {
 		if result == nil {
 			g.inherited = append(g.inherited, inheritedResult{job: g.unfinished[i], result: r})
 		}

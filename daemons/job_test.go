@@ -90,6 +90,34 @@ func TestJobLeavesNothingBehind(t *testing.T) {
 	})
 }
 
+func TestJobContinuesWithBackgroundWork(t *testing.T) {
+	for name, tt := range map[string]struct {
+		job  Job
+		want string
+	}{
+		"timeout replaces the default": {Job{Command: "(sleep 1; (sleep 0.2; echo done) &) &", Timeout: time.Hour, BackgroundTimeout: 1}, "exit status 0 [done]"},
+		"default timeout":              {Job{Command: "sleep 1000 &", BackgroundTimeout: time.Second}, "exit status 0 (timed out) []"},
+		"agent":                        {Job{Command: "(sleep 0.2; exec setsid sleep 1000) &", BackgroundTimeout: time.Minute}, "exit status 0 []"},
+		"failed command":               {Job{Command: "sleep 1000 & exit 3", BackgroundTimeout: time.Minute}, "exit status 3 []"},
+		"other process group": {
+			Job{Command: `bash -c 'set -m; (trap "echo term" TERM; sleep 1000 & wait) &' 2>/dev/null`, BackgroundTimeout: 2 * time.Second},
+			"exit status 0 (timed out) [term]",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newFixture(t)
+			o := f.runner(nil).Run(t.Context(), tt.job)
+			if got := fmt.Sprint(o, o.Tail); got != tt.want {
+				t.Errorf("Run = %s, want %s", got, tt.want)
+			}
+			if left := f.liveProcesses(); len(left) > 0 {
+				t.Errorf("%d processes are still alive", len(left))
+			}
+		})
+	}
+}
+
 func TestJobStopsWhenContextIsCanceled(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -285,6 +313,46 @@ func TestJobSurvivesUpgrade(t *testing.T) {
 	if err := next.Serve(ctx, func() {}); err != nil {
 		t.Error(err)
 	}
+}
+
+func TestJobResultSurvivesExitBeforeDetach(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	c := f.spec()
+	c.Legion = "blue" // the Spec has no lease
+	g, err := Start(c, "", testLog(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	r := f.runner(g)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		r.Run(ctx, Job{Name: "once", Legion: "blue", Command: "until test -e " + f.path("go") + "; do sleep 0.01; done; exit 4"})
+	})
+	f.awaitRunning("until", 1)
+	r.PrepareHandoff()
+	cancel()
+	wg.Wait()
+
+	f.runner(g).Run(t.Context(), Job{Name: "later", Legion: "blue", Command: "touch " + f.path("go") + "; sleep 0.5"})
+	h, err := g.Detach()
+	if err != nil {
+		t.Fatal(err)
+	}
+	g, err = Adopt(*h, "", testLog(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	await(t, "the result", longTimeout, func() bool {
+		o, ok := g.TakeInheritedResult(nil)
+		return ok && o.Code == 4
+	})
+	g.Stop(0)
+	awaitClosed(t, "guardian to exit", g.Down(), longTimeout)
 }
 
 // Shutting down the new binary stops the jobs that it adopted.

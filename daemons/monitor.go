@@ -99,10 +99,9 @@ func (g *Guardian) readLoop(conn *net.UnixConn) {
 	in := protocol.FrameParser{Buf: g.handoff.unparsed}
 	defer func() { g.handoff.unparsed = in.Buf }()
 	buf := make([]byte, 16<<10)
+	var err error
 	for {
-		n, err := conn.Read(buf)
-		in.Buf = append(in.Buf, buf[:n]...)
-		for {
+		for { // before the first read, because a handoff may contain complete frames
 			m, ok, parseErr := in.Next()
 			if parseErr != nil {
 				g.log.Error("guardian sent a malformed message; killing it", "err", parseErr)
@@ -117,6 +116,10 @@ func (g *Guardian) readLoop(conn *net.UnixConn) {
 		if err != nil {
 			return
 		}
+
+		var n int
+		n, err = conn.Read(buf)
+		in.Buf = append(in.Buf, buf[:n]...)
 	}
 }
 
@@ -148,6 +151,8 @@ func (g *Guardian) handleMessage(m protocol.Message) {
 		g.mu.Lock()
 		g.failedHook = m
 		g.mu.Unlock()
+	case protocol.KindJobBackground:
+		g.setJobBackground(m.JobID, m.Background)
 	case protocol.KindJobExited:
 		g.deliverJobResult(m)
 	case protocol.KindProgramExited:

@@ -24,7 +24,7 @@ func (cs *cronService) resume(*upgrade.Handoff) error {
 	d := cron.Deps{
 		Node: n.cfg.Node, Incarnation: n.id.Incarnation(), Run: n.deps.RunJob, Group: n.control, Leases: n.leases, Publish: n.host.Publish,
 		Lordship: cs.lordship, Inherited: cs.inheritedRuns, InheritedResult: cs.inheritedResult, Log: n.log.With("component", "cron"),
-		EndedByReload: n.upgrader.endsEpoch,
+		EndedByReload: n.upgrader.endsEpoch, InBackground: cs.backgroundRuns,
 	}
 	if d.Run == nil {
 		d.Run = cs.runJob
@@ -39,17 +39,30 @@ func (cs *cronService) resume(*upgrade.Handoff) error {
 
 func (cs *cronService) keep() { cs.scheduler.StopScheduling() }
 
-// inheritedRuns counts the runs of j that a previous binary started and that are still running. A reload may have changed
-// the job's command or its derived name, so either one identifies it.
-func (cs *cronService) inheritedRuns(j cron.Job) (count int) {
-	for _, g := range slices.Concat(cs.n.upgrader.adoptedJobs, cs.n.guardians.all()) {
-		for _, run := range g.InheritedJobs() {
-			if run.Name == j.Name || run.Command == j.Command || (j.Name == "" && g.Legion() == j.Legion) {
-				count++
-			}
+func (cs *cronService) inheritedRuns(j cron.Job) int { return len(cs.inheritedJobs(j)) }
+
+// backgroundRuns counts the runs of j, including inherited ones, of which only background work remains.
+func (cs *cronService) backgroundRuns(j cron.Job) (count int) {
+	own := slices.DeleteFunc(cs.n.jobs.runner.Jobs(), func(run daemons.UnfinishedJob) bool { return run.Name != j.Name })
+	for _, run := range slices.Concat(own, cs.inheritedJobs(j)) {
+		if run.Background {
+			count++
 		}
 	}
 	return count
+}
+
+// inheritedJobs returns the runs of j that a previous binary started and that are still running. A reload may have changed
+// the job's command or its derived name, so either one identifies it.
+func (cs *cronService) inheritedJobs(j cron.Job) (runs []daemons.UnfinishedJob) {
+	for _, g := range slices.Concat(cs.n.upgrader.adoptedJobs, cs.n.guardians.all()) {
+		for _, run := range g.InheritedJobs() {
+			if run.Name == j.Name || run.Command == j.Command || (j.Name == "" && g.Legion() == j.Legion) {
+				runs = append(runs, run)
+			}
+		}
+	}
+	return runs
 }
 
 func (cs *cronService) inheritedResult(epoch uint64, env []string) (cron.RunResult, bool) {
@@ -66,6 +79,7 @@ func (cs *cronService) inheritedResult(epoch uint64, env []string) (cron.RunResu
 
 func (cs *cronService) runJob(ctx context.Context, o cron.RunRequest) cron.RunResult {
 	job := daemons.Job{Name: o.Name, Command: o.Command, Legion: o.Legion, ProcAttr: o.ProcAttr, Env: o.Env, Timeout: o.Timeout}
+	job.BackgroundTimeout = cron.BackgroundTimeout
 	return cronResult(cs.n.jobs.runner.Run(ctx, job))
 }
 

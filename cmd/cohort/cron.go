@@ -2,6 +2,8 @@ package main
 
 import (
 	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -83,8 +85,58 @@ latest finished run. For a legion's job, includes runs on all nodes.`,
 	return cmd
 }
 
-// cronPollInterval is how often "cohort cron run" checks whether the job has finished.
-const cronPollInterval = 200 * time.Millisecond
+const (
+	// cronPollInterval is how often "cohort cron run" checks whether the job has finished.
+	cronPollInterval = 200 * time.Millisecond
+	// cronReplayWait is how long a run may be absent from the history. After an exec, a node first replays its log.
+	cronReplayWait = 30 * time.Second
+	// cronMaxUnreachable limits consecutive polls without a response. They fail at once if the node has exited, and
+	// only after their timeout if it is reloading.
+	cronMaxUnreachable = 10
+)
+
+// awaitCronRun polls the history of job until run has finished, also across a reload or upgrade of the node.
+func awaitCronRun(ctx context.Context, history func(context.Context, string) ([]api.CronRun, error), job string, run api.CronRun) (api.CronRun, error) {
+	var absent time.Duration
+	unreachable := 0
+	for !run.Finished {
+		select {
+		case <-time.After(cronPollInterval):
+		case <-ctx.Done():
+			return run, fmt.Errorf("%s is still running; see cohort cron history %s for the result", job, job)
+		}
+
+		runs, err := history(ctx, job)
+		var failure *api.Error
+		if errors.As(err, &failure) {
+			switch {
+			case failure.Kind == api.NotReady:
+				continue
+			case failure.Kind == api.Unreachable && unreachable < cronMaxUnreachable:
+				unreachable++
+				continue
+			case failure.Kind == api.NotFound:
+				return run, fmt.Errorf("job %s was removed while it ran; see the log of %s for the result", job, run.Node)
+			}
+		}
+		if err != nil {
+			return run, err
+		}
+		unreachable = 0
+
+		i := slices.IndexFunc(runs, func(r api.CronRun) bool { return r.Node == run.Node && r.Started.Equal(run.Started) })
+		switch {
+		case i >= 0:
+			run = runs[i]
+			absent = 0
+		case absent >= cronReplayWait:
+			return run, fmt.Errorf("this run of %s is no longer in the job's history", job)
+		default:
+			absent += cronPollInterval
+		}
+	}
+	return run, nil
+}
 
 func (c *cli) cronRun(cmd *cobra.Command, args []string) error {
 	node, err := c.dial()
@@ -97,29 +149,9 @@ func (c *cli) cronRun(cmd *cobra.Command, args []string) error {
 		return err
 	}
 
-	for start := run.Started; !run.Finished; {
-		select {
-		case <-time.After(cronPollInterval):
-		case <-cmd.Context().Done():
-			return fmt.Errorf("%s is still running; see cohort cron history %s for the result", args[0], args[0])
-		}
-
-		runs, err := node.CronHistory(cmd.Context(), args[0])
-		if err != nil {
-			return err
-		}
-
-		found := false
-		for _, r := range runs {
-			if r.Node == run.Node && r.Started.Equal(start) {
-				run = r
-				found = true
-			}
-		}
-
-		if !found {
-			return fmt.Errorf("this run of %s is no longer in the job's history", args[0])
-		}
+	run, err = awaitCronRun(cmd.Context(), node.CronHistory, args[0], run)
+	if err != nil {
+		return err
 	}
 
 	if err := c.show(cmd, run, func(w io.Writer) { printRunOutput(w, run) }); err != nil || run.Success {

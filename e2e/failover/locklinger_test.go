@@ -55,7 +55,7 @@ func TestJobsWaitForRemainingProcesses(t *testing.T) {
 	options := "daemons-stop-grace = 4\n" +
 		"exec-asap = " + finishLater("asap") + "exec-pre-app = " + finishLater("start") +
 		"legion-touch-exec = web trigger " + finishLater("touch") +
-		"legion-cron = web 0 0 1 1 -1 sleep 1000 & " + finishLater("cron")
+		"legion-cron = web 0 0 1 1 -1 setsid sleep 1000 & " + finishLater("cron")
 
 	c, lord, _ := startLockNodesWith(t, options)
 	harness.WriteFile(t, filepath.Join(c.Dir, "trigger"), time.Now().String())

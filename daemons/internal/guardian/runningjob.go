@@ -32,7 +32,8 @@ type runningJob struct {
 	killAt       time.Duration // when to send the next SIGKILL during a stop, on CLOCK_BOOTTIME
 	lingerUntil  time.Duration // on CLOCK_BOOTTIME; 0 unless the remaining processes may finish
 	status       unix.WaitStatus
-	exited       bool // the job's main process has exited
+	background   *backgroundWork // nil unless the job continues after its main process
+	exited       bool            // the job's main process has exited
 	stopping     bool
 	timedOut     bool
 	scannedEmpty bool // the last scan found no process of the job
@@ -56,7 +57,14 @@ func (g *guardianProcess) stepJobs(now clock.Reading) {
 }
 
 func (j *runningJob) step(g *guardianProcess, now clock.Reading) {
+	if j.background != nil && !j.background.remains(g) {
+		j.setBackground(g, nil)
+		j.beginLinger(g)
+	}
+
 	switch {
+	case j.background != nil:
+		j.stepBackground(g, now)
 	case j.exited:
 		j.finish(g, now)
 	case j.child == nil:
@@ -109,25 +117,28 @@ func (g *guardianProcess) mayStartJobs(now clock.Reading) bool {
 	return g.phase == phaseRunning && g.deadline.MayStart(now)
 }
 
-// stop sends SIGTERM to the job's process group. step kills what is left after the stop grace.
+// stop sends SIGTERM to the job's process group, or to its background work. step kills what is left after the stop grace.
 func (j *runningJob) stop(g *guardianProcess, now clock.Reading) {
 	if j.stopping {
 		return
 	}
 	j.stopping = true
 	j.killAt = now.Boot + g.assignment.Spec.Timing.StopGrace
-	if j.isRunning() {
+	if j.background != nil {
+		j.background.terminate(g)
+	} else if j.isRunning() {
 		g.closeBarrier(j.child)
 		signalGroup(j.child.pid, unix.SIGTERM)
 		signalGroup(j.child.pid, unix.SIGCONT)
 	}
 }
 
-func (j *runningJob) isRunning() bool { return j.child != nil && !j.exited }
+// isRunning reports whether the job's main process or its background work is running.
+func (j *runningJob) isRunning() bool { return (j.child != nil && !j.exited) || j.background != nil }
 
 // onChildExit records the wait status if pid is the job's main process.
 func (j *runningJob) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus) {
-	if !j.isRunning() || j.child.pid != pid {
+	if j.child == nil || j.exited || j.child.pid != pid {
 		return
 	}
 	g.readBarriers() // read any error that the exec helper reported before it exited
@@ -138,9 +149,19 @@ func (j *runningJob) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus
 	}
 	j.exited = true
 	j.status = ws
+
+	if work := j.findBackgroundWork(g); work != nil {
+		j.setBackground(g, work)
+		return
+	}
+	j.beginLinger(g)
+}
+
+// beginLinger records the job's duration, and decides how long its remaining processes may run.
+func (j *runningJob) beginLinger(g *guardianProcess) {
 	j.duration = g.clock.Now().Boot - j.startedAt
 
-	wait := lingerTime(ws, j.job.Linger)
+	wait := lingerTime(j.status, j.job.Linger)
 	if j.job.Timeout > 0 {
 		wait = min(wait, j.job.Timeout-j.duration)
 	}
@@ -200,7 +221,7 @@ func (j *runningJob) reportResult(g *guardianProcess, result protocol.JobResult,
 // nextWakeup returns the time until step has work to do.
 func (j *runningJob) nextWakeup(g *guardianProcess, now clock.Reading) time.Duration {
 	switch {
-	case j.lingerUntil != 0 && !j.scannedEmpty:
+	case j.background != nil, j.lingerUntil != 0 && !j.scannedEmpty:
 		return lingerPollInterval
 	case j.exited:
 		return killRetryInterval

@@ -52,6 +52,7 @@ const (
 	KindKilled                          // guardian to node: a daemon did not exit after its stop signal, and received SIGKILL
 	KindLordHookFailed                  // guardian to node: lord hook number Count has failed, as Text describes
 	KindSignalAllOnStop                 // node to guardian: a following stop signals all processes of the foreground program
+	KindJobBackground                   // guardian to node: whether only the background work of a job is running
 )
 
 // errMalformedFrame means that the bytes received are not a valid message.
@@ -77,6 +78,7 @@ type Message struct {
 	JobID       uint64          // all job messages
 	Job         Job             // KindJob
 	JobResult   JobResult       // KindJobExited
+	Background  bool            // KindJobBackground
 	Unlord      HookResults     // KindUnlord
 
 	Signal        syscall.Signal // KindSignal
@@ -156,6 +158,10 @@ func (m *Message) Transcode(c *Codec) {
 		c.Texts(&m.Job.Env)
 		c.duration(&m.Job.Timeout)
 		c.duration(&m.Job.Linger)
+		c.duration(&m.Job.BackgroundTimeout)
+	case KindJobBackground:
+		c.Uint64(&m.JobID)
+		c.bool(&m.Background)
 	case KindJobStop:
 		c.Uint64(&m.JobID)
 	case KindUnlord:

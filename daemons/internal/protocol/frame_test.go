@@ -51,6 +51,8 @@ func sampleMessages() []Message {
 		{Kind: KindDown, Result: GuardianResult{HookFailed: true}},
 		{Kind: KindJob, JobID: 1 << 63, Job: Job{Name: "a", Command: "b c", Env: []string{"D=e"}, Timeout: time.Minute, Linger: 1}},
 		{Kind: KindJobStop, JobID: 3},
+		{Kind: KindJob, JobID: 3, Job: Job{Env: []string{"D=e"}, BackgroundTimeout: time.Hour}},
+		{Kind: KindJobBackground, JobID: 3, Background: true},
 		{Kind: KindJobExited, JobID: 3, Source: "a", Text: JobInterrupted, JobResult: JobResult{Code: -1, Signal: syscall.SIGTERM, TimedOut: true, Duration: time.Second, Tail: []string{"x", ""}}},
 		{Kind: KindRestart, DaemonIndex: 2},
 		{Kind: KindSignal, Signal: syscall.SIGINT, Stops: true},

@@ -17,6 +17,10 @@ type Job struct {
 	Env      []string      // NAME=value entries that describe this run; they override those of ProcAttr
 	Timeout  time.Duration // the job is stopped after this long; 0 means no timeout
 	Linger   time.Duration // how long its other processes may run after exit code 0; set by the JobRunner
+
+	// BackgroundTimeout, if positive, makes the job continue after exit code 0 while a process remains in its session.
+	// A job without a Timeout is stopped this long after that exit. Linger begins when the session is empty.
+	BackgroundTimeout time.Duration
 }
 
 // JobResult reports how a Job exited.

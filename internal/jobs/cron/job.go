@@ -28,6 +28,9 @@ type Job struct {
 	Where    string        // file:line of the definition, for error messages
 }
 
+// BackgroundTimeout is how long the background work of a job without a Timeout may run after its command has exited.
+const BackgroundTimeout = time.Hour
+
 // Check returns an error if the job's jitter is not shorter than the interval between its runs.
 func (j Job) Check() error {
 	if j.Jitter == 0 {

@@ -73,6 +73,8 @@ type Deps struct {
 	InheritedResult func(epoch uint64, env []string) (RunResult, bool)
 	// EndedByReload reports whether the reload that started this binary ends epoch, and so stops its jobs.
 	EndedByReload func(epoch uint64) bool
+	// InBackground returns the number of runs of a job, including inherited ones, of which only background work remains.
+	InBackground func(Job) int
 }
 
 // Runner schedules and runs the cron jobs of one node. Create it with New. It is safe for concurrent use.
@@ -100,6 +102,7 @@ type jobState struct {
 	busy       bool       // a claim or another record is being written
 	warnedFor  time.Time  // scheduled time for which a delay warning was logged
 	overlapped time.Time  // latest scheduled time that had to wait for the previous run
+	blocked    time.Time  // earliest scheduled time without a record that had to wait for background work alone
 	abandoned  time.Time  // since when a run without an outcome has had no owner
 	active     []lord.Run // runs that this binary has claimed and not yet finished
 	RunCounts
@@ -254,6 +257,7 @@ const (
 	reasonNotStarted = "no node could start it in time"
 	reasonDisabled   = "the job was disabled"
 	reasonStopped    = "the legion was stopped"
+	reasonBackground = "background work of the previous run was still in progress"
 )
 
 // startIfDue starts a job if it is due, or records the times after last that it has missed. The caller holds r.mu.
@@ -272,8 +276,14 @@ func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch u
 	}
 
 	running := r.running(j)
+	if !j.blocked.After(last) || j.blocked.After(at) { // that time has a record, or the clock was set back
+		j.blocked = time.Time{}
+	}
 	if running > 0 && j.Unique {
 		j.overlapped = at
+		if j.blocked.IsZero() && r.deps.InBackground(j.Job) >= running {
+			j.blocked = at
+		}
 	}
 
 	run := lord.Run{
@@ -295,6 +305,11 @@ func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch u
 		run.Error = reasonStopped
 	case running >= maxRuns:
 		run.Error = "too many concurrent runs; set harakiri or unique on the job"
+	case !j.blocked.IsZero() && late && !j.CatchUp: // a failure, because a forgotten process could suspend the schedule unnoticed
+		run.Error = reasonBackground
+	case !j.blocked.IsZero() && j.blocked.Before(at): // the same, but the latest time may still start
+		run.Until = j.Schedule.Latest(last, at.Add(-1), j.Zone)
+		run.Error = reasonBackground
 	case late && !j.CatchUp, j.Legion != "" && j.next.Before(at):
 		if !late || j.CatchUp { // the latest time is left for the next step
 			run.Until = j.Schedule.Latest(last, at.Add(-1), j.Zone)

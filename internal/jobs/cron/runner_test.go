@@ -30,6 +30,7 @@ type fixture struct {
 	mu          sync.Mutex
 	refuseStart bool // commands fail with ErrNotStarted
 	inherited   int
+	background  int
 	results     []RunResult // of inherited runs
 	events      []host.Event
 	runs        []string // "job scheduled started", with times as HH:MM:SS
@@ -87,6 +88,10 @@ func (f *fixture) deps() Deps {
 		Publish: func(e host.Event) { f.locked(func() { f.events = append(f.events, e) }) },
 		Inherited: func(Job) (n int) {
 			f.locked(func() { n = f.inherited })
+			return n
+		},
+		InBackground: func(Job) (n int) {
+			f.locked(func() { n = f.background })
 			return n
 		},
 		EndedByReload: func(uint64) bool { return false },

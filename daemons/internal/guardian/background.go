@@ -1,0 +1,103 @@
+package guardian
+
+import (
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
+	"github.com/cohortd/cohort/internal/sys/clock"
+)
+
+// backgroundWork is the set of processes that remain in a job's POSIX session after its main process has exited, such
+// as those that a shell starts with &. It excludes agents such as ssh-agent, which call setsid and never finish.
+type backgroundWork struct {
+	session   int
+	timeoutAt time.Duration // on CLOCK_BOOTTIME
+	member    proc.Process  // from the last scan; no scan is needed while it remains
+}
+
+// findBackgroundWork returns the work with which the job continues after its main process has exited, or nil.
+func (j *runningJob) findBackgroundWork(g *guardianProcess) *backgroundWork {
+	if j.job.BackgroundTimeout <= 0 || j.stopping || j.status.ExitStatus() != 0 {
+		return nil
+	}
+
+	work := &backgroundWork{session: j.child.pid, timeoutAt: g.clock.Now().Boot + j.job.BackgroundTimeout}
+	if j.job.Timeout > 0 {
+		work.timeoutAt = j.startedAt + j.job.Timeout
+	}
+	if !work.remains(g) {
+		return nil
+	}
+	return work
+}
+
+// setBackground records the job's background work, or its end if work is nil, and notifies the node.
+func (j *runningJob) setBackground(g *guardianProcess, work *backgroundWork) {
+	j.background = work
+	g.out.push(&protocol.Message{Kind: protocol.KindJobBackground, JobID: j.id, Background: work != nil})
+}
+
+// stepBackground enforces the timeout and the stop grace of the job's background work.
+func (j *runningJob) stepBackground(g *guardianProcess, now clock.Reading) {
+	switch {
+	case j.stopping && now.Boot >= j.killAt:
+		g.killTagged(j.tag())
+		j.killAt = now.Boot + killRetryInterval
+	case !j.stopping && now.Boot >= j.background.timeoutAt:
+		g.sendLog(j.job.Name, "background work timed out; set harakiri on the job to allow more time", true)
+		j.timedOut = true
+		j.stop(g, now)
+	}
+}
+
+// remains reports whether the session has a live process.
+func (w *backgroundWork) remains(g *guardianProcess) bool {
+	if p, err := proc.Stat(w.member.PID); err == nil && p.StartTime == w.member.StartTime && w.contains(p) {
+		return true
+	}
+
+	members := w.scan(g)
+	if len(members) == 0 {
+		return false
+	}
+	w.member = members[0]
+	return true
+}
+
+func (w *backgroundWork) contains(p proc.Process) bool {
+	return p.Session == w.session && !p.IsZombie()
+}
+
+// scan returns the live processes of the session. It repeats an empty scan, which may have missed a process that was
+// being reparented.
+func (w *backgroundWork) scan(g *guardianProcess) []proc.Process {
+	for range 2 {
+		members := slices.DeleteFunc(proc.Descendants(g.self), func(p proc.Process) bool { return !w.contains(p) })
+		if len(members) > 0 {
+			return members
+		}
+	}
+	return nil
+}
+
+// terminate sends one SIGTERM to each process of the session. The signal to the job's process group also reaches a
+// process that was forked after the scan.
+func (w *backgroundWork) terminate(g *guardianProcess) {
+	members := w.scan(g)
+	if len(members) == 0 {
+		return // the kernel may reuse the ID of an empty session
+	}
+
+	unix.Kill(-w.session, unix.SIGTERM) // the group may be empty
+	unix.Kill(-w.session, unix.SIGCONT) // the group may be empty
+	for _, p := range members {
+		if group, err := unix.Getpgid(p.PID); err == nil && group != w.session {
+			p.Signal(unix.SIGTERM) // the process may have exited
+			p.Signal(unix.SIGCONT) // the process may have exited
+		}
+	}
+}
