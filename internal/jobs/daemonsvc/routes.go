@@ -29,6 +29,7 @@ func (s *Service) Register(h *host.Host) {
 		{
 			Pattern:  "POST /v1/daemons/{name}/restart",
 			Scope:    host.ScopeAdmin,
+			Timeout:  api.HandoverTimeout,
 			StopTime: func(*host.Request) time.Duration { return maxRestartTime },
 			Handle:   s.handleRestart,
 		},
