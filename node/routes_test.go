@@ -190,7 +190,7 @@ func TestRoutesHaveTheirTimeoutsAndGates(t *testing.T) {
 	want := map[time.Duration]string{
 		api.LimitTimeout:    "assign block grant import reset set settle show top unassign unblock unset usage",
 		api.TestTimeout:     "metrics test test",
-		api.HandoverTimeout: "drain drain leave pause reload restart resume start step-down stop upgrade upgrade",
+		api.HandoverTimeout: "drain drain leave pause reload resume start step-down stop upgrade upgrade",
 		api.BackupTimeout:   "backup",
 
 		api.MaxLimitWait + 2*api.LimitTimeout: "check forward-auth reserve",
@@ -212,8 +212,8 @@ func TestRoutesHaveTheirTimeoutsAndGates(t *testing.T) {
 		}
 	}
 
-	if got := sorted(gated); got != "cache check reserve settle" {
-		t.Errorf("gated routes: %s, want cache check reserve settle", got)
+	if got := sorted(gated); got != "cache check reserve restart settle" {
+		t.Errorf("gated routes: %s, want cache check reserve restart settle", got)
 	}
 }
 

@@ -36,7 +36,7 @@ func TestRestartOfBrokenReleaseStopsAtFirstNode(t *testing.T) {
 
 			harness.WriteFile(t, filepath.Join(c.Dir, tt.file), tt.broken)
 			runRecipe(c, restart+" --node n2", 1, "restart "+name+" on n2: ")
-			runRecipe(c, restart, 1, "restart "+name+" on n2: ", "not restarted: n1, .*n3$", "to go back")
+			runRecipe(c, restart, 1, "restart "+name+" on n2: ", `not restarted: n1, (n2 \(mail-2\), )?n3$`, "to go back")
 			waitForHealthyDaemons(c, tt.processes-1)
 
 			harness.WriteFile(t, filepath.Join(c.Dir, tt.file), tt.good)
@@ -96,6 +96,18 @@ func TestRestartExcludesOthersUntilInterrupted(t *testing.T) {
 	c.Nodes[1].Kill()
 	c.Nodes[2].Kill()
 	runRecipe(c, "ssh n1 cohort daemons restart b --settle 1s", 3, "^restarted b on n1")
+}
+
+func TestRestartCanBeRepeatedAfterUpgradeInterruptsIt(t *testing.T) {
+	t.Parallel()
+	c := harness.StartWithOwnFiles(t, "[cohort]\nattach-daemon2 = name=a,cmd=sleep 1000\n", nil)
+	waitForHealthyDaemons(c, 3)
+
+	first := c.Nodes[1].StartAdmin("daemons restart a --settle 1h")
+	harness.WaitUntil(t, "the restart waits", func() bool { return strings.Contains(first.ErrOut.String(), "a on n1: healthy") })
+	runRecipe(c, "ssh n2 cohort upgrade", 0)
+	first.Expect(1, "repeat the command")
+	runRecipe(c, "ssh n3 cohort daemons restart a --node n3 --settle 100ms", 0)
 }
 
 func TestRestartDoesNotWaitForBrokenApplication(t *testing.T) {

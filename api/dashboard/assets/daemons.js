@@ -115,7 +115,7 @@ function restart(cluster, daemon) {
     text: `The process on ${list(nodes)} is stopped and started again${nodes.length > 1 ? ", one node at a time" : ""}. ` +
       `Work in progress may be interrupted.${daemon.legion ? ` The lord of ${daemon.legion} stays the same.` : ""}`,
     done: `${daemon.name} was restarted.`,
-    waiting: "Waiting until each new process has been healthy for 10 s. Keep this page open, or no further process is restarted.",
+    waiting: "Waiting until each new process has been healthy for 10 seconds. Keep this page open, or no further process is restarted.",
     remarks: ({ notices = [], unreachable }) => [
       ...notices.map((n) => `Warning: ${n.message}.`),
       ...unreachable.map((u) => `${u.node} is unreachable.`),

@@ -222,7 +222,7 @@ func (p restartPlan) notRestarted() (names []string) {
 	for _, process := range p.processes {
 		name := process.NodeName
 		if slices.ContainsFunc(p.processes, func(o *rollout.Process) bool { return o.NodeID == process.NodeID && o.Requested }) {
-			name = process.Daemon.Name + " on " + name
+			name += " (" + process.Daemon.Name + ")"
 		}
 		if !process.Requested && !slices.Contains(names, name) {
 			names = append(names, name)

@@ -31,6 +31,7 @@ func (s *Service) Register(h *host.Host) {
 			Scope:    host.ScopeAdmin,
 			Timeout:  api.HandoverTimeout,
 			StopTime: func(*host.Request) time.Duration { return maxRestartTime },
+			Gated:    true, // the restart must withdraw its announcement while the node still reaches its peers
 			Handle:   s.handleRestart,
 		},
 	})
