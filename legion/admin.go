@@ -54,7 +54,9 @@ func (a Admin) Register(h *host.Host) {
 	h.AddStatus(func(s *api.Status) {
 		s.Legions = []api.Legion{}
 		for _, l := range a.Legions {
-			s.Legions = append(s.Legions, a.Status(l))
+			if !s.StopRequested || !l.HasLeft() {
+				s.Legions = append(s.Legions, a.Status(l))
+			}
 		}
 	})
 }

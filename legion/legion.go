@@ -145,6 +145,7 @@ type Legion struct {
 	lease            atomic.Pointer[lease.Snapshot]
 	view             atomic.Pointer[View]
 	lordCtx          atomic.Pointer[lordContext]
+	left             atomic.Bool // see HasLeft
 	handoffRequested atomic.Bool // Run keeps the lease and the workload when it returns
 	handoff          atomic.Pointer[Handoff]
 	stats            counters

@@ -317,7 +317,12 @@ func (l *Legion) announceLeaving(now clock.Reading) {
 	a.flags &^= flagLord
 	a.leaseLeft = 0
 	l.announce(now, a)
+	l.left.Store(true)
 }
+
+// HasLeft reports whether this node has left the legion in a shutdown. Its View is no longer updated then, although the node
+// may keep running until its other programs have stopped.
+func (l *Legion) HasLeft() bool { return l.left.Load() }
 
 // propose submits the granter's next lease command if this node is the proposer, normally the raft leader. At most one
 // proposal is in flight.

@@ -38,6 +38,10 @@ func (r healthReporter) report() clusterhealth.Report {
 		clusterhealth.GroupReport("control", n.control, n.runningVoters), clusterhealth.GroupReport("cache", n.cache, n.runningVoters),
 	}}
 	for _, l := range n.legions {
+		if n.stopRequested.Load() && l.HasLeft() {
+			continue
+		}
+
 		v := l.View()
 		lord, epoch, reason := n.legionAdmin().Lord(l, v)
 		report := clusterhealth.LegionReport(l.Name(), v, lord, epoch)

@@ -71,6 +71,23 @@ func TestShutdownStopsJobsAndLegionsTogether(t *testing.T) {
 	})
 }
 
+func TestStatusOmitsLegionThatStoppingNodeHasLeft(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withSlowJob)
+		time.Sleep(time.Minute) // the job starts
+		stopping := all[2].running()
+		all[2].cancel()
+		time.Sleep(slowGrace / 2)
+
+		if s := stopping.Status(); len(s.Legions)+len(s.Health.Legions) > 0 {
+			t.Errorf("the stopping node still reports %+v and %+v", s.Legions, s.Health.Legions)
+		}
+		if l := all[0].running().Status().Health.Legions[0]; l.Lord != all[1].name || len(l.Members) != 2 {
+			t.Errorf("another node reports %+v, want the lord %s and 2 members", l, all[1].name)
+		}
+	})
+}
+
 func TestShutdownLeavesUWSGIElectionWhenItsLegionHasStopped(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		const grace = 8 * time.Second // longer than the tolerance of uWSGI's election

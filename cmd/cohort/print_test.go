@@ -276,6 +276,14 @@ func TestConsoleHoldsLogsUntilReleased(t *testing.T) {
 	}
 }
 
+func TestStatusSaysThatNodeIsStopping(t *testing.T) {
+	var out strings.Builder
+	printNode(&out, api.Status{Node: "n1", StopRequested: true})
+	if !strings.Contains(out.String(), "node n1\tstopping") {
+		t.Errorf("the node is not shown as stopping:\n%s", &out)
+	}
+}
+
 func TestStatusExplainsWhyLordOfEqualValorStays(t *testing.T) {
 	for valor, want := range map[int64]bool{100: true, 200: false} {
 		var out strings.Builder

@@ -128,7 +128,8 @@ func (h *legionHost) awaitAgreement() (lord *harness.Node) {
 		lord = h.Lord()
 		return lord != nil && !slices.ContainsFunc(h.Nodes, func(p *harness.Node) bool {
 			s, err := p.Status()
-			return p.Running() && (err != nil || s.Legions[0].Lord != lord.Name || s.Legions[0].Votes != len(s.Legions[0].Members) || !allVoteFor(s, lord))
+			return p.Running() && (err != nil || len(s.Legions) == 0 || s.Legions[0].Lord != lord.Name ||
+				s.Legions[0].Votes != len(s.Legions[0].Members) || !allVoteFor(s, lord))
 		})
 	})
 	return lord

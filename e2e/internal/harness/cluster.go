@@ -113,7 +113,7 @@ func (c *Cluster) Lord() *Node {
 		if err == nil && len(s.Legions) > 0 && s.Legions[0].IsLord {
 			if lord != nil {
 				// The two status calls were not simultaneous, so the first lord may have handed over in between.
-				if again, err := lord.Status(); err == nil && again.Legions[0].IsLord {
+				if again, err := lord.Status(); err == nil && len(again.Legions) > 0 && again.Legions[0].IsLord {
 					c.T.Errorf("two lords: %s and %s", lord.Name, p.Name)
 				}
 			}
