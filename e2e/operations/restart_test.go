@@ -121,6 +121,7 @@ func TestRestartDoesNotWaitForBrokenApplication(t *testing.T) {
 	waitForHealthyDaemons(c, 1)
 
 	runRecipe(c, "ssh n1 cohort daemons restart hung --settle 0", 0)
+	p.AwaitAdminOutput("daemons --json", `"health_error": ".*app-hung`) // the gate's error quotes it
 	runRecipe(c, "ssh n1 cohort daemons restart good --settle 1s", 0)
 	harness.WriteFile(t, filepath.Join(c.Dir, "fixed"), "")
 	runRecipe(c, "ssh n1 cohort daemons restart hung --settle 1s", 0)

@@ -332,6 +332,17 @@ func (p *Proxy) Ready(addr string) bool {
 	return w.ready && !w.draining && (pool.readyPath == "" || statSocket(w.addr) == w.socket)
 }
 
+// ReadinessError returns why the worker that listens at addr has not passed its readiness check, or nil.
+func (p *Proxy) ReadinessError(addr string) error {
+	pool, w := p.findWorker(addr)
+	if w == nil {
+		return nil
+	}
+	pool.mu.Lock()
+	defer pool.mu.Unlock()
+	return w.err
+}
+
 // Abandon makes requests fail instead of waiting when the application of the worker at addr has no ready worker. Call it
 // when the node shuts down because that worker exited, so that waiting requests do not delay the shutdown.
 func (p *Proxy) Abandon(addr string) {

@@ -64,6 +64,12 @@ func (s *Service) planRestart(ctx context.Context, name, node string) (restartPl
 	isOptional := func(m host.Member) bool { return node == "" && s.isOptional(m) }
 	maySkip := func(m host.Member) bool { return isOptional(m) && (!m.Alive || m.Leaving) }
 	all := listMethod.CallAll(ctx, s.host, members, name)
+	for i, r := range all {
+		if r.Value.Stopping { // it starts no process, so it is treated like a node that has stopped
+			r.From.Leaving = r.From.Leaving || r.From.IsClient()
+			all[i] = host.Reply[reply]{From: r.From, Err: errors.New("the node is stopping")}
+		}
+	}
 	replies, unreachable, skipped := splitReplies(all, maySkip)
 
 	plan := restartPlan{name: name, node: node, unreachable: unreachable, skipped: skipped, configured: isConfigured(replies)}

@@ -249,3 +249,17 @@ func TestRestartExplainsWhyNothingWasRestarted(t *testing.T) {
 		})
 	}
 }
+
+func TestRestartPassesNodesThatAreStopping(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		all := newCluster(10, 20, 30, 40)
+		for _, f := range all[2:] {
+			f.peer.AddStatus(func(s *api.Status) { s.StopRequested = true })
+		}
+
+		list, err := all[0].Restart(t.Context(), "web", "", api.DefaultSettle)
+		if got := describe(list); err != nil || got != "[n1=11 n2=21] [{n3 the node is stopping}]" || len(list.Skipped) != 1 {
+			t.Errorf("Restart = %s, skipped %v, %v; want n3 unreachable and n4 skipped", got, list.Skipped, err)
+		}
+	})
+}

@@ -29,7 +29,6 @@ func (s *Service) Register(h *host.Host) {
 		{
 			Pattern:  "POST /v1/daemons/{name}/restart",
 			Scope:    host.ScopeAdmin,
-			Timeout:  api.HandoverTimeout,
 			StopTime: func(*host.Request) time.Duration { return maxRestartTime },
 			Gated:    true, // the restart must withdraw its announcement while the node still reaches its peers
 			Handle:   s.handleRestart,

@@ -108,8 +108,8 @@ func TestWireFormat(t *testing.T) {
 		`"1,a:5,b:0"`: cursor{"b": 0, "a": 5}.String(),
 		`{"configured":true,"required":true,"killed":["web"],` +
 			`"daemons":[{"name":"web","command":"","state":"","since":"0001-01-01T00:00:00Z","restarts":0}],` +
-			`"tail":{"lines":[{"time":6,"stream":"stderr","text":"x"}],"dropped":5},"truncated":true}`: reply{
-			true, true, []string{"web"}, []api.Daemon{{Name: "web"}}, Tail{[]Line{{6, "stderr", "x"}}, 5}, true,
+			`"tail":{"lines":[{"time":6,"stream":"stderr","text":"x"}],"dropped":5},"stopping":true,"truncated":true}`: reply{
+			true, true, []string{"web"}, []api.Daemon{{Name: "web"}}, Tail{[]Line{{6, "stderr", "x"}}, 5}, true, true,
 		},
 	} {
 		if got, err := json.Marshal(v); err != nil || string(got) != want {
