@@ -33,16 +33,25 @@ const tcpUserTimeout = 10 * time.Second
 
 var tcpKeepAlive = net.KeepAliveConfig{Enable: true, Idle: tcpUserTimeout / 4, Interval: tcpUserTimeout / 4, Count: 3}
 
-// setUserTimeout sets TCP_USER_TIMEOUT on a socket. Accepted connections inherit it from their listener.
-func setUserTimeout(_, _ string, c syscall.RawConn) (err error) {
+// maxPacketPayload is the most data in one TCP segment or UDP packet. With the headers of IPv6 and TCP, that makes 1,280 bytes,
+// the smallest MTU that IPv6 permits (RFC 8200, section 5). Some clouds and tunnels drop larger packets without the ICMP error
+// that path MTU discovery needs. The shorter header of UDP leaves room for the checksum that memberlist adds.
+const maxPacketPayload = 1280 - 40 - 20
+
+// setTCPOptions sets TCP_USER_TIMEOUT and TCP_MAXSEG on a socket. Accepted connections inherit them from their listener. The
+// segment size limits both directions, so it also covers a guardian that sends a release ticket.
+func setTCPOptions(_, _ string, c syscall.RawConn) (err error) {
 	failed := c.Control(func(fd uintptr) {
-		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(tcpUserTimeout/time.Millisecond))
+		err = errors.Join(
+			unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(tcpUserTimeout/time.Millisecond)),
+			unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, maxPacketPayload),
+		)
 	})
 	return errors.Join(err, failed)
 }
 
 func (systemNetwork) Listen(addr string) (net.Listener, error) {
-	return (&net.ListenConfig{Control: setUserTimeout, KeepAliveConfig: tcpKeepAlive}).Listen(context.Background(), "tcp", addr)
+	return (&net.ListenConfig{Control: setTCPOptions, KeepAliveConfig: tcpKeepAlive}).Listen(context.Background(), "tcp", addr)
 }
 
 func (systemNetwork) ListenPacket(addr string) (net.PacketConn, error) {
@@ -50,7 +59,7 @@ func (systemNetwork) ListenPacket(addr string) (net.PacketConn, error) {
 }
 
 func (systemNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	return (&net.Dialer{Control: setUserTimeout, KeepAliveConfig: tcpKeepAlive}).DialContext(ctx, "tcp", addr)
+	return (&net.Dialer{Control: setTCPOptions, KeepAliveConfig: tcpKeepAlive}).DialContext(ctx, "tcp", addr)
 }
 
 func (systemNetwork) SourceAddr(to netip.Addr) (netip.Addr, error) {

@@ -33,6 +33,7 @@ type Network struct {
 	faults    map[[2]int]LinkFault // by sender and receiver index
 	recorded  [][]byte             // packets delivered while recording
 	recording bool
+	oversized int // see Oversized
 }
 
 // LinkFault describes the packet loss and delay in one direction of a link.
@@ -192,19 +193,49 @@ func (v *Network) forward(from int) {
 			return // the device was closed
 		}
 
-		if n < 20 || buf[0]>>4 != 4 {
-			continue
-		}
-		if to := int(buf[19]) - 1; [3]byte(buf[16:19]) == [3]byte{10, 77, 0} && to >= 0 && to < len(v.Ports) {
+		if to := destination(buf[:n]); to >= 0 && to < len(v.Ports) {
 			v.send(from, to, append([]byte(nil), buf[:n]...))
 		}
 	}
 }
 
+// destination returns the index of the port to which a packet is addressed, or -1.
+func destination(packet []byte) int {
+	switch {
+	case len(packet) >= 20 && packet[0]>>4 == 4 && [3]byte(packet[16:19]) == [3]byte{10, 77, 0}:
+		return int(packet[19]) - 1
+	case len(packet) >= 40 && packet[0]>>4 == 6 && [2]byte(packet[24:26]) == [2]byte{0xfd, 0x77}:
+		return int(packet[39]) - 1
+	}
+	return -1
+}
+
+// UseIPv6 replaces the Addr of the ports with addresses from fd77::1 upward. Inject, Replay and LinkFault.NoTCP support only IPv4.
+func (v *Network) UseIPv6() {
+	v.t.Helper()
+	for i, p := range v.Ports {
+		p.Addr = netip.AddrFrom16([16]byte{0xfd, 0x77, 15: byte(i + 1)})
+		host := Host{Port: *p, T: v.t}
+		host.IP("address add %s/64 dev wire nodad", p.Addr)
+	}
+}
+
+// Oversized returns the number of packets that have exceeded a LinkFault.MTU.
+func (v *Network) Oversized() int {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.oversized
+}
+
 func (v *Network) send(from, to int, packet []byte) {
 	v.mu.Lock()
 	f := v.faults[[2]int{from, to}]
-	lost := rand.Float64() < f.Loss || f.NoTCP && packet[9] == unix.IPPROTO_TCP || f.MTU > 0 && len(packet) > f.MTU
+	oversized := f.MTU > 0 && len(packet) > f.MTU
+	if oversized {
+		v.oversized++
+	}
+
+	lost := oversized || rand.Float64() < f.Loss || (f.NoTCP && packet[9] == unix.IPPROTO_TCP)
 	if v.recording && !lost && len(v.recorded) < 5000 {
 		v.recorded = append(v.recorded, packet)
 	}
