@@ -29,7 +29,11 @@ var closingSources = map[string]int{"own addresses": 5000, "one proxy": 1}
 
 // upgradeToEchoSocket opens a WebSocket to the loadTestApp on conn.
 func upgradeToEchoSocket(conn net.Conn) (*websocket.Conn, error) {
-	config, err := websocket.NewConfig("wss://example.com/socket", "https://example.com")
+	return upgradeToSocket(conn, "/socket")
+}
+
+func upgradeToSocket(conn net.Conn, path string) (*websocket.Conn, error) {
+	config, err := websocket.NewConfig("wss://example.com"+path, "https://example.com")
 	if err != nil {
 		return nil, err
 	}
@@ -128,6 +132,28 @@ func TestReconnectingWebSocketsDoNotDisplaceEstablishedOnes(t *testing.T) {
 			g := startLoadTestNode(t, loadTestSetup{memory: closingNodeMemory})
 			g.holdQuietWebSockets(sources, func() {
 				g.floodUntilClosed(surplus, sources, 3000, func() { t.Logf("%d further WebSockets are open", open.Load()) })
+			})
+		})
+	}
+}
+
+func TestCrowdDoesNotDisplaceEstablishedWebSockets(t *testing.T) {
+	for name, path := range map[string]string{"prompt upstream": "/socket", "upstream that does not read": "/push"} {
+		t.Run(name, func(t *testing.T) {
+			g := startLoadTestNode(t, loadTestSetup{memory: closingNodeMemory})
+			start := time.Now()
+			g.holdQuietWebSockets(5000, func() {
+				var crowd sync.WaitGroup
+				for i := range 2200 {
+					time.Sleep(time.Until(start.Add(time.Second + time.Duration(3*i)*time.Millisecond)))
+					crowd.Go(func() {
+						if conn, err := g.dialUntilCleanup(firstAttacker + 300 + i); err == nil {
+							upgradeToSocket(conn, path) // the node may close any of these
+						}
+					})
+				}
+				crowd.Wait()
+				time.Sleep(time.Until(start.Add(11 * time.Second)))
 			})
 		})
 	}

@@ -45,6 +45,7 @@ type loadTestApp struct {
 	imageRequests atomic.Int64
 	textRequests  atomic.Int64  // for pages and scripts
 	release       chan struct{} // closing it ends the event streams, and lets the gRPC stream be read
+	testEnded     <-chan struct{}
 }
 
 func startLoadTestApp(t *testing.T) *loadTestApp {
@@ -53,7 +54,7 @@ func startLoadTestApp(t *testing.T) *loadTestApp {
 	if err := png.Encode(&pixel, image.NewGray(image.Rect(0, 0, 1, 1))); err != nil {
 		t.Fatal(err)
 	}
-	a := &loadTestApp{image: make([]byte, imageSize), release: make(chan struct{})}
+	a := &loadTestApp{image: make([]byte, imageSize), release: make(chan struct{}), testEnded: t.Context().Done()}
 	copy(a.image, pixel.Bytes()) // decoders ignore the padding
 
 	server := httptest.NewUnstartedServer(a)
@@ -108,6 +109,9 @@ func (a *loadTestApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	case "/socket":
 		websocket.Handler(func(conn *websocket.Conn) { io.CopyBuffer(conn, conn, make([]byte, 64)) }).ServeHTTP(w, r)
+
+	case "/push": // like a server that only sends, it does not respond to a close frame
+		websocket.Handler(func(*websocket.Conn) { <-a.testEnded }).ServeHTTP(w, r)
 
 	case "/slow":
 		size, _ := io.Copy(io.Discard, r.Body) // the client checks the size

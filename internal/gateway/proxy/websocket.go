@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
+	"errors"
 	"io"
 	"net"
 	"sync"
@@ -41,7 +42,11 @@ func relayWebSocket(ctx context.Context, client, upstream net.Conn, fromClient, 
 	copied := make(chan struct{}, 2)
 	for w, src := range map[*frameWriter]io.Reader{toClient: fromUpstream, toUpstream: fromClient} {
 		wg.Go(func() {
-			io.Copy(w, src)
+			// If the gateway has closed the client's socket to free memory, net/http cancels ctx too. Waiting for the close frame
+			// of the upstream would keep that memory, and the overload manager would close further connections.
+			if _, err := io.Copy(w, src); errors.Is(err, net.ErrClosed) {
+				disconnect()
+			}
 			copied <- struct{}{}
 		})
 	}

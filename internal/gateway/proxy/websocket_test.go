@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"slices"
 	"testing"
+	"testing/iotest"
 	"testing/synctest"
 	"time"
 )
@@ -91,6 +92,27 @@ func TestRelayWebSocketClosesBothSides(t *testing.T) {
 			relayWebSocket(ctx, clientSide, upstreamSide, clientSide, bytes.NewReader(nil))
 			if took := time.Since(start); took != want {
 				t.Errorf("stalled client %v: took %v, want %v", stalled, took, want)
+			}
+		})
+	}
+}
+
+// net/http cancels the request after any read error. Only a client that disconnects by itself may have sent last messages,
+// which a reset of the upstream's connection could discard.
+func TestRelayWebSocketEndsAtOnceWhenGatewayClosesClient(t *testing.T) {
+	for readErr, want := range map[error]time.Duration{net.ErrClosed: 0, io.EOF: webSocketCloseTimeout} {
+		synctest.Test(t, func(t *testing.T) {
+			clientSide, client := net.Pipe()
+			client.Close()
+			upstreamSide, upstream := net.Pipe()
+			go io.Copy(io.Discard, upstream) // it never responds to the close frame
+			ctx, cancel := context.WithCancel(t.Context())
+			cancel()
+
+			start := time.Now()
+			relayWebSocket(ctx, clientSide, upstreamSide, iotest.ErrReader(readErr), upstreamSide)
+			if took := time.Since(start); took != want {
+				t.Errorf("after the read error %q, the relay took %v, want %v", readErr, took, want)
 			}
 		})
 	}
