@@ -155,6 +155,7 @@ e2e: tools ## the long fault tests
 	RAPID_CHECKS=1000 $(GO) test -count=1 -timeout 15m $$(grep -rl pgregory.net/rapid --include=*_test.go . | xargs dirname | sort -u)
 
 COMPOSE_TEST ?= TestCompose TestComposeMisspelledSchedulerDegradesHealth TestComposeQuickStart TestComposeReplaceWeb \
+	TestComposeFailedReplacementKeepsWeb \
 	TestComposeScalesGateways TestEssentials TestSystemd TestThreeHosts TestTutorial
 compose-test: ## the quick start of the README; docker-compose.yml with the lord killed, partitioned, paused and restarted, and the web container replaced; examples/three-hosts; examples/gateways; the package under systemd; the tutorial; and Essentials
 	sh e2e/tools.sh compose

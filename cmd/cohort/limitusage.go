@@ -28,7 +28,7 @@ are those at the time of the export. If the counts can be too low, standard
 error says why.
 
 Keys are stored as hashes. To see the keys themselves, give them with --keys.`,
-		Example:           `  cohort limit usage api --previous --csv > last-month.csv`,
+		Example:           `  cohort limit usage api --previous --csv`,
 		ValidArgsFunction: c.completeFromStatus(limitNames),
 	}
 

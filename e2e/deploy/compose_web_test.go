@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,13 +24,7 @@ var webMethods = []string{http.MethodGet, http.MethodPost}
 
 // TestComposeReplaceWeb replaces the web container with the commands of the guide, and then scales the service.
 func TestComposeReplaceWeb(t *testing.T) {
-	_, section, _ := strings.Cut(docpage.Read(t, "docs/guides/containers.md"), "\n## Replace the web container\n")
-	_, recipe, _ := strings.Cut(section, "```sh\n")
-	recipe, _, found := strings.Cut(recipe, "```")
-	if !found {
-		t.Fatal("the guide has no commands that replace the web container")
-	}
-
+	recipe := replaceWebRecipe(t)
 	file := composeFileWithHighRate(t)
 	c := newComposeProject(t)
 	c.file = file
@@ -64,6 +59,56 @@ func TestComposeReplaceWeb(t *testing.T) {
 		}
 		c.checkWebSplit(t, current...)
 	})
+}
+
+func replaceWebRecipe(t *testing.T) string {
+	return docpage.Block(t, "guides/containers.md", "Replace the web container", "sh")
+}
+
+// TestComposeFailedReplacementKeepsWeb runs the commands of the guide with faulty containers, and then with a working one.
+func TestComposeFailedReplacementKeepsWeb(t *testing.T) {
+	const working = "command: sleep 3600"
+	dir := t.TempDir() // must outlive the project
+	c := newComposeProject(t)
+	c.dir = dir
+	c.file = filepath.Join(c.dir, "docker-compose.yml")
+	define := func(settings string) {
+		harness.WriteFile(t, c.file, "services: {web: {image: 'debian:bookworm-slim', stop_signal: SIGKILL, "+settings+"}}\n")
+	}
+	replace := func(settings string) (out string, ok bool) {
+		define(settings)
+		out = c.shell("cd " + c.dir + "\n" + replaceWebRecipe(t) + "echo code $?")
+		return out, strings.HasSuffix(out, "code 0\n")
+	}
+
+	define(working)
+	c.must("up", "-d")
+	old := c.id("web")
+	for _, faulty := range []string{
+		"command: /missing",
+		"command: 'false'",
+		working + ", healthcheck: {test: 'false', interval: 4s}", // still starting after the recipe's sleep
+		"command: sleep 3, restart: unless-stopped",              // running most of the time
+	} {
+		out, ok := replace(faulty)
+		if running := c.id("web"); ok || running != old {
+			t.Fatalf("with %q, the web containers are %q; want a failure and only %s:\n%s", faulty, running, old, out)
+		}
+	}
+
+	for _, count := range []int{1, 2} {
+		if count > 1 {
+			c.must("up", "-d", "--scale", fmt.Sprint("web=", count))
+		}
+		old = c.id("web")
+		out, ok := replace(working)
+
+		running := strings.Fields(c.id("web"))
+		kept := slices.ContainsFunc(running, func(id string) bool { return strings.Contains(old, id) })
+		if !ok || kept || len(running) != count {
+			t.Fatalf("the web containers are %q, want %d other than %q:\n%s", running, count, old, out)
+		}
+	}
 }
 
 // composeFileWithHighRate returns a copy of docker-compose.yml whose nodes differ only in the rate of their limit.

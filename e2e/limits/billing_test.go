@@ -17,6 +17,9 @@ import (
 	"github.com/cohortd/cohort/e2e/internal/httpcheck"
 )
 
+// secretPassword completes a line of an htpasswd file with the password "secret".
+const secretPassword = ":{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n"
+
 func TestRecipeBillingThroughAMonthEnd(t *testing.T) {
 	january := time.Date(time.Now().Year()+1, 1, 1, 0, 0, 0, 0, time.UTC)
 	february := january.AddDate(0, 1, 0)
@@ -27,8 +30,7 @@ func TestRecipeBillingThroughAMonthEnd(t *testing.T) {
 	}
 
 	c := startRecipe(t, "Billing", func(c *harness.Cluster) {
-		const password = ":{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n" // "secret"
-		harness.WriteFile(t, filepath.Join(c.Dir, "accounts"), "acme"+password+"globex"+password)
+		harness.WriteFile(t, filepath.Join(c.Dir, "accounts"), "acme"+secretPassword+"globex"+secretPassword)
 		c.SeparateWallClocks()
 		setClocks(c, february.Add(-time.Hour))
 	})
@@ -98,6 +100,29 @@ func TestRecipeBillingThroughAMonthEnd(t *testing.T) {
 	limit("125 used in the previous month", "show", "api", "acme")
 	limit("", "reset", "api", "acme")
 	limit("keys were reset", "usage", "api")
+}
+
+func TestRecipeBillingRefundsAnOutage(t *testing.T) {
+	c := startRecipe(t, "Billing", func(c *harness.Cluster) {
+		harness.WriteFile(t, filepath.Join(c.Dir, "accounts"), "acme"+secretPassword)
+	})
+	c.routes.HandleFunc("/crash", func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	c.routes.HandleFunc("/unavailable", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) })
+	post := func(path string) func(int) *http.Response {
+		return func(i int) *http.Response {
+			return postFrom(t, "127.0.0.1", "http://acme:secret@"+c.Nodes[i%len(c.Nodes)].HTTP+path)
+		}
+	}
+
+	httpcheck.ExpectStatuses(t, "no response", httpcheck.StatusCounts{502: 50}, post("/crash"))
+	httpcheck.ExpectStatuses(t, "maintenance", httpcheck.StatusCounts{503: 50}, post("/unavailable"))
+	for _, p := range c.Nodes {
+		harness.WaitUntil(t, p.Name+" has the refunds", func() bool {
+			s, err := api.NewClient(p.Data).ShowLimitKey(t.Context(), "api", api.LimitKey{Key: "acme"})
+			return err == nil && s.Rates[0].Used == 0
+		})
+	}
+	httpcheck.ExpectStatuses(t, "after the outage", httpcheck.StatusCounts{200: 100, 429: 10}, post("/"))
 }
 
 // wantExport checks the output of "cohort limit usage --csv".

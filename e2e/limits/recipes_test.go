@@ -70,7 +70,7 @@ func startRecipe(t *testing.T, section string, beforeStart ...func(*harness.Clus
 
 	pairs := []string{
 		"10.0.0.10", "127.0.0.1", "127.0.0.1:8000", app.Listener.Addr().String(), "/etc/cohort", c.Dir,
-		"listen 80", "listen " + c.front, "example.org", "http://" + c.front,
+		"listen 80", "listen " + c.front, "example.org", "http://" + c.front, "sudo ", "",
 		"http-socket = :8080\n", "", "api = :9000\n", "", // each node gets its own on the command line
 	}
 
