@@ -101,3 +101,36 @@ func TestEveryCommandOptionGetsMagicNotice(t *testing.T) {
 		}
 	}
 }
+
+func TestPercentEncodingGetsNoticeWithoutValue(t *testing.T) {
+	const notice = ":2: %0 to %9 are replaced with elements of this file's path, also in percent-encoded text; use %% for a percent sign"
+	for _, tt := range []struct {
+		name, text string
+		want       int
+	}{
+		{"node.ini", "[cohort]\nenv = DATABASE_URL=postgres://app:p%40ss@db/app", 1},
+		{"node.ini", "[cohort]\nroute = ^/old redirect:/new%20page%21", 1},
+		{"node.ini", "[uwsgi]\nenv = A=%0a", 1},
+		{"node.ini", "[cohort]\nenv = A=%%%9F", 1},
+		{"node.yaml", "cohort:\n  env: A=%2f", 1},
+		{"node.json", "{\"cohort\":\n{\"env\": \"A=%2f\"}}", 1},
+		{"node.xml", "<cohort>\n<env>A=%2f</env></cohort>", 1},
+		{"node.ini", "[cohort]\nenv = A=p%%40ss", 0},
+		{"node.ini", "[cohort]\nenv = A=%dapp/%0/%1g/%2", 0},
+		{"node.ini", "[cohort]\n; env = A=%40", 0},
+	} {
+		file := filepath.Join(t.TempDir(), tt.name)
+		if err := os.WriteFile(file, []byte(tt.text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		c, err := Load(file, nil, os.LookupEnv)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		got := slices.DeleteFunc(c.Notices, func(n string) bool { return !strings.Contains(n, "%") })
+		if want := slices.Repeat([]string{file + notice}, tt.want); !slices.Equal(got, want) {
+			t.Errorf("%q: notices = %q, want %q", tt.text, got, want)
+		}
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -58,8 +59,16 @@ func (m magicExpander) expandText(text string) (out string, warnings []lineWarni
 	return strings.Join(lines, "\n"), warnings
 }
 
+// percentEncoded matches the text after a percent sign that is both one of %0 to %9 and a percent-encoded byte.
+var percentEncoded = regexp.MustCompile(`^[0-9][[:xdigit:]]`)
+
+// percentEncodedWarning quotes nothing from the line, because the byte is often part of a password.
+const percentEncodedWarning = "%0 to %9 are replaced with elements of this file's path, also in percent-encoded text; " +
+	"use %% for a percent sign"
+
 // expandLine expands the magic variables in one line. %% becomes a percent sign, and "%(" is left for placeholder
 // expansion. As in uWSGI, any other %x pair is removed; that is rarely intended, so each one produces a warning.
+// A line with a variable that looks like percent-encoding, such as %40, gets one too.
 func (m magicExpander) expandLine(line string) (out string, warnings []string) {
 	var b strings.Builder
 	quotes := 0
@@ -81,6 +90,9 @@ func (m magicExpander) expandLine(line string) (out string, warnings []string) {
 		value, known := m.value(after[0])
 		if !known {
 			warnings = append(warnings, fmt.Sprintf("unknown magic variable %q is removed; use %%%% for a percent sign", "%"+after[:1]))
+		}
+		if percentEncoded.MatchString(after) && !slices.Contains(warnings, percentEncodedWarning) {
+			warnings = append(warnings, percentEncodedWarning)
 		}
 
 		isJSONNumber := m.file.Format == syntax.JSON && quotes%2 == 0 // a marker is valid only in a string
