@@ -68,7 +68,7 @@ func TestClientThatRunsThroughRecoveryReportsProblemAndStaysReady(t *testing.T) 
 	})
 }
 
-func TestClientWithLeaderIgnoresForeignJoinAddress(t *testing.T) {
+func TestClientWithLeaderReportsRecoveredVoterAtJoinAddress(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		voters := w.startReady(3, withDisk)
 		b := w.startGateways(1)[0]
@@ -81,9 +81,7 @@ func TestClientWithLeaderIgnoresForeignJoinAddress(t *testing.T) {
 			return len(failures) == 1 && strings.Contains(failures[0].Error, "belongs to cluster")
 		})
 		w.mustInc(b, "n")
-		if b.reportsForeignCluster() {
-			t.Error("a client that has a leader reports the problem")
-		}
+		w.eventually(5*time.Second, "the client reports the problem", b.reportsForeignCluster)
 	})
 }
 

@@ -56,3 +56,26 @@ func TestFewerVotersThanExpectedIsNotice(t *testing.T) {
 		w.awaitNotices()
 	})
 }
+
+func TestExpectOfAtMostHalfOfVotersIsNotice(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.expect = 1
+		for i := 1; i <= 3; i++ {
+			w.add(i, withDisk, joins("10.0.0.1")).start()
+			w.eventually(20*time.Second, "the new node votes", func() bool { return w.voters(w.all()...) == i })
+			for _, b := range w.all() {
+				if got := b.noticeOf("expect-too-low"); (got != "") != (i > 1) {
+					w.t.Errorf("%s with %d voters: notice = %q", b.name, i, got)
+				}
+			}
+		}
+
+		// Neither a node without the option nor a client ever bootstraps.
+		for i, expect := range []int{3, 2, 0} {
+			w.machine(i + 1).cfg.Cluster.Expect = expect
+			w.machine(i + 1).upgrade(0)
+		}
+		w.startGateways(1, func(b *simMachine) { b.cfg.Cluster.Expect = 1 })
+		w.awaitNotices()
+	})
+}

@@ -4,13 +4,23 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
 )
 
 // voterStatus describes the control group to the cluster port, which compares it with other clusters.
 func (n *Node) voterStatus() cluster.VoterStatus {
 	voters, _ := n.control.Members()
 	return cluster.VoterStatus{Voters: len(voters), IsVoter: slices.Contains(voters, n.id.ID), HasLeader: n.control.Leader() != ""}
+}
+
+// foreignCallerNotices names the nodes of other clusters that connect to this one, such as a restored spare.
+func (n *Node) foreignCallerNotices() []api.Notice {
+	if n.cluster == nil {
+		return nil
+	}
+	return clusterhealth.ForeignCallerNotices(n.cluster.ForeignCallers())
 }
 
 func (n *Node) yields() bool { return n.cluster != nil && n.cluster.Yields() }

@@ -3,6 +3,7 @@ package node
 import (
 	"bytes"
 	"context"
+	"log/slog"
 	"net/netip"
 	"strings"
 	"testing"
@@ -148,6 +149,88 @@ func TestRestoredSpareStartsNothingBesideProduction(t *testing.T) {
 		spare.startEmpty()
 		w.wantLord(20*time.Second, spare)
 		w.wantCluster(spare, w.all()...)
+	})
+}
+
+func TestNoticeNamesSparesThatCallProduction(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log := new(logBuffer)
+		w.log = slog.New(slog.NewTextHandler(log, nil))
+		production := w.startProduction()
+		w.awaitHealthy(1)
+		spares := []*simMachine{w.addSpare(), w.addSpare()}
+		for _, b := range spares {
+			b.start()
+		}
+		w.wantHealthyFor(5*time.Second, production...)
+
+		var texts []string
+		for line := range strings.Lines(log.take()) {
+			if strings.Contains(line, "rejected a node from a different cluster") {
+				texts = append(texts, line)
+			}
+		}
+		if len(texts) == 0 {
+			w.t.Error("no rejection was logged")
+		}
+		for _, b := range production {
+			notice := b.noticeOf("foreign-node")
+			if !strings.Contains(notice, "10.0.0.4, 10.0.0.5") {
+				w.t.Errorf("%s: notice = %q, want both callers", b.name, notice)
+			}
+			texts = append(texts, notice)
+		}
+		for _, text := range texts {
+			if strings.Contains(text, "empty") || strings.Contains(text, "stop") {
+				w.t.Errorf("%q advises stopping or emptying a node", text)
+			}
+		}
+
+		inParallel(spares, (*simMachine).stop)
+		time.Sleep(30 * time.Second)
+		w.awaitNotices()
+	})
+}
+
+func TestGatewayThatListsTwoClustersReportsForeignCluster(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.expect = 1
+		voters := w.start(2, withDisk, joins(), func(b *simMachine) { b.cfg.Legions = nil })
+		w.awaitClusterIDs()
+		gateway := w.startGateways(1, withDisk, joins("10.0.0.1", "10.0.0.2"))[0]
+		w.awaitClusterIDs()
+		joined, other := voters[0], voters[1]
+		if gateway.running().id.Cluster() != joined.running().id.Cluster() {
+			joined, other = other, joined
+		}
+
+		w.eventually(30*time.Second, "the voter shows the gateway's problem", func() bool {
+			return joined.problemOfKind("foreign-cluster").Node == gateway.name
+		})
+		gateway.wantForeignCluster("also lists another cluster at " + other.ip)
+		w.wantStaysReady(2*time.Second, gateway)
+
+		joins(joined.ip)(gateway)
+		gateway.upgrade(0)
+		w.awaitHealth(15*time.Second, []*simMachine{gateway, joined}, func(h api.Health) bool { return h.State == api.Healthy })
+	})
+}
+
+func TestForeignClusterOfGatewayKeepsRemedyOfNoLord(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.expect = 1
+		voters := w.start(2, withDisk, joins(), func(b *simMachine) { b.cfg.Legions[0].Quorum = 2 })
+		gateway := w.startGateways(1, withDisk, joins("10.0.0.1"))[0]
+		w.awaitClusterIDs()
+		joins("10.0.0.1", "10.0.0.2")(gateway)
+		gateway.upgrade(0)
+
+		w.eventually(30*time.Second, "the voter shows both problems", func() bool {
+			return voters[0].problemOfKind("foreign-cluster").Cause != "" && voters[0].problemOfKind("no-lord").Cause != ""
+		})
+		if got := voters[0].problemOfKind("no-lord").Remedy; strings.Contains(got, "foreign-cluster") {
+			w.t.Errorf("remedy = %q, but the voter does not yield", got)
+		}
 	})
 }
 
@@ -458,6 +541,7 @@ func TestGrowingReplacingAndShrinkingKeepOneCluster(t *testing.T) {
 		defaultQuorum(first)
 		first.upgrade(0)
 		w.awaitHealthy(1)
+		w.awaitNotices()
 
 		w.machine(3).stop()
 		w.machine(3).startEmpty()

@@ -101,9 +101,12 @@ func TestStaleNodeIsRejectedAfterRecovery(t *testing.T) {
 	c.WaitLord()
 	n1.Start()
 
-	for _, p := range []*harness.Node{n1, n3} {
+	for p, want := range map[*harness.Node]string{
+		n1: "after a recovery, every node except the recovered one",
+		n3: "rejected a node from a different cluster",
+	} {
 		harness.WaitUntil(t, p.Name+" logs why the peer is rejected", func() bool {
-			return strings.Contains(p.Log.String(), "after a recovery, every node except the recovered one")
+			return strings.Contains(p.Log.String(), want)
 		})
 	}
 

@@ -55,7 +55,7 @@ func (d memberlistDelegate) NotifyAlive(n *memberlist.Node) error {
 	}
 
 	if ours := d.c.clusterID(); differentClusters(ours, m.ClusterID) {
-		err := &ForeignClusterError{Addr: n.Address(), Ours: ours, Theirs: m.ClusterID}
+		err := foreignNodeError(ours, m.ClusterID)
 		d.c.foreignClusterLog.record(&net.TCPAddr{IP: n.Addr, Port: int(n.Port)}, err)
 		d.c.view.markDead(n.Name) // it may have been accepted earlier, before it had a cluster ID
 		return err

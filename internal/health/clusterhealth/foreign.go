@@ -11,8 +11,9 @@ import (
 	"github.com/cohortd/cohort/internal/host"
 )
 
-// ForeignCluster means that a join address belongs to another cluster with the same secret. A voter reports it while it has
-// a cluster.ForeignRecord. A client reports it while it has no leader, as when it has kept its data through a recovery.
+// ForeignCluster means that a join address belongs to another cluster with the same secret. A node reports it while it has
+// a cluster.ForeignRecord. A client without a leader reports any current rejection instead, as when it has kept its data
+// through a recovery.
 var ForeignCluster = host.DefineProblem("foreign-cluster", host.Degrades)
 
 // foreignSilentAfter is the age at which another cluster's last answer is no longer current. It exceeds a join round that
@@ -27,9 +28,9 @@ func (m *Monitor) foreignClusterSource(c *cluster.Cluster) func() []host.Problem
 			return foreignProblemsOfVoter(c.Self().Name, c.ForeignRecords(), status, c.Yields())
 		}
 		if m.isLeaderless() {
-			return foreignProblemsOfClient(c.JoinFailures())
+			return foreignProblemsOfLeaderlessClient(c.JoinFailures())
 		}
-		return nil
+		return foreignProblemsOfClient(c.ForeignRecords())
 	}
 }
 
@@ -71,8 +72,27 @@ func foreignProblemsOfVoter(self string, records []cluster.ForeignRecord, status
 	}}
 }
 
-// foreignProblemsOfClient describes the join failures of a client that has no leader.
-func foreignProblemsOfClient(failures []cluster.JoinFailure) []host.Problem {
+// foreignProblemsOfClient describes the records of a client that has a leader.
+func foreignProblemsOfClient(records []cluster.ForeignRecord) []host.Problem {
+	if len(records) == 0 {
+		return nil
+	}
+
+	var addrs []string
+	for _, r := range records {
+		addrs = append(addrs, r.Addr)
+	}
+	return []host.Problem{{
+		Kind:  ForeignCluster,
+		Cause: "the client also lists another cluster at " + host.ListNames(addrs) + ", which counts its limits separately",
+		Remedy: "list only one cluster in the client's cluster-join, and reload it; " +
+			"if it has joined the wrong cluster, also stop it, empty its data directory and start it again; " +
+			"if the other cluster's machines are off, restart the client",
+	}}
+}
+
+// foreignProblemsOfLeaderlessClient describes the join failures of a client that has no leader.
+func foreignProblemsOfLeaderlessClient(failures []cluster.JoinFailure) []host.Problem {
 	var addrs []string
 	for _, failure := range failures {
 		if errors.As(failure.Err, new(*cluster.ForeignClusterError)) {
@@ -93,11 +113,30 @@ func foreignProblemsOfClient(failures []cluster.JoinFailure) []host.Problem {
 	}}
 }
 
+// ForeignCallerNotices describes the result of cluster.ForeignCallers. It does not advise stopping or emptying a node,
+// because a caller may belong to the cluster that matters.
+func ForeignCallerNotices(callers []string) []api.Notice {
+	if len(callers) == 0 {
+		return nil
+	}
+	return []api.Notice{{
+		Kind: "foreign-node",
+		Message: "another cluster with the same secret connects from " + host.ListNames(callers) +
+			"; it counts its limits separately, and can run the same singletons; run `cohort status` there",
+	}}
+}
+
 // deferToForeignCluster replaces the remedies of the problems that yielding causes.
 func (a *assessment) deferToForeignCluster() {
-	if !slices.ContainsFunc(a.problems, func(p api.Problem) bool { return host.ProblemKind(p.Kind) == ForeignCluster }) {
+	mayYield := func(p api.Problem) bool {
+		// A client that can never be lord holds back no lease and no new member.
+		isNeeded := slices.ContainsFunc(a.nodes, func(o observed) bool { return o.Name == p.Node && !o.isReplaceable() })
+		return host.ProblemKind(p.Kind) == ForeignCluster && (isNeeded || p.Node == a.self.Name)
+	}
+	if !slices.ContainsFunc(a.problems, mayYield) {
 		return
 	}
+
 	for i, p := range a.problems {
 		switch host.ProblemKind(p.Kind) {
 		case NoLord, NodeJoining, NoCluster:

@@ -283,9 +283,18 @@ func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
 	}
 }
 
-// Notices returns a notice if the cluster has fewer voters than cluster-expect nodes would give it.
+// Notices returns a notice if the cluster has fewer voters than cluster-expect nodes would give it, or so many that
+// cluster-expect nodes are not a majority of them.
 func (b *Bootstrapper) Notices() []api.Notice {
 	voters, _ := b.Control.Members()
+	canBootstrap := b.Cluster != nil && b.Config.Expect > 0 && !b.Config.Client
+	if canBootstrap && 2*b.Config.Expect <= len(voters) {
+		return []api.Notice{{Kind: "expect-too-low", Message: fmt.Sprintf(
+			"cluster-expect is %d, but the number of voters is %d; raise it to the number of nodes on all of them, "+
+				"or nodes that lose their data can bootstrap a second cluster that runs the same singletons",
+			b.Config.Expect, len(voters))}}
+	}
+
 	if b.Cluster == nil || len(voters) == 0 || len(voters) >= cachefsm.VotersFor(b.Config.Expect) {
 		return nil
 	}
