@@ -383,7 +383,7 @@ func TestShutdownAbandonsHungCallbacks(t *testing.T) {
 	}
 }
 
-// docs/guides/go-library.md quotes the example programs and examples/shop/shop.ini verbatim.
+// docs/guides/go-library.md quotes the example programs, examples/shop/shop.ini and guide_test.go verbatim.
 func TestGoLibraryPageMatchesExamples(t *testing.T) {
 	page, err := os.ReadFile("docs/guides/go-library.md")
 	if err != nil {
@@ -392,6 +392,7 @@ func TestGoLibraryPageMatchesExamples(t *testing.T) {
 
 	for file, from := range map[string]string{
 		"examples/hello/main.go": "func main() {", "examples/shop/main.go": "func main() {", "examples/shop/shop.ini": "[cohort]",
+		"guide_test.go": "func Test",
 	} {
 		text, err := os.ReadFile(file)
 		if err != nil {

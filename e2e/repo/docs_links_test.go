@@ -120,7 +120,8 @@ func TestGuidesNameNoTestsOrLeaseRules(t *testing.T) {
 	internal := regexp.MustCompile(`\b(Test[A-Z]\w+|R\d{1,2})\b`)
 	for _, m := range pages {
 		page := path.Join("docs", m[1])
-		if found := internal.FindAllString(docpage.Read(t, page), -1); len(found) > 0 {
+		text := strings.ReplaceAll(docpage.Read(t, page), "\nfunc Test", "\n") // an example may declare a test of its own
+		if found := internal.FindAllString(text, -1); len(found) > 0 {
 			t.Errorf("%s is a guide, but names %v", page, found)
 		}
 	}
