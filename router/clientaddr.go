@@ -3,6 +3,8 @@ package router
 import (
 	"slices"
 	"strings"
+
+	"github.com/cohortd/cohort/router/forwarded"
 )
 
 // resolveClient applies trusted-proxies: it sanitizes the forwarding headers and sets REMOTE_ADDR to the client. On a
@@ -12,10 +14,33 @@ import (
 // decide whether that is local.
 func (r *Request) resolveClient() {
 	r.peer, _ = r.Var("REMOTE_ADDR")
+	if r.router.implicitNone {
+		r.warnOfUnlistedProxy()
+	}
+
 	r.client = r.router.proxies.Sanitize(r.HTTP, r.peer, r.IsHTTPS())
 	if r.client != "" {
 		r.AddVar("REMOTE_ADDR", r.client)
 		r.AddVar("REMOTE_PORT", "0") // the peer's port is not the client's
+	}
+}
+
+// warnOfUnlistedProxy logs the headers that suggest that the peer is the operator's proxy. It must run before they are
+// sanitized. Any client can send them, so each is logged only once by a Router and its successors.
+func (r *Request) warnOfUnlistedProxy() {
+	const advice = "if this peer is your proxy, add it to trusted-proxies"
+	rt := r.router
+	h := r.HTTP.Header
+
+	losesClient := len(h["X-Forwarded-For"]) > 0 && forwarded.IsInternal(r.peer)
+	if losesClient && rt.warnedForwardedFor.CompareAndSwap(false, true) {
+		rt.log.Warn("ignoring X-Forwarded-For; "+advice, "peer", r.peer)
+	}
+
+	proto := h["X-Forwarded-Proto"]
+	losesHTTPS := len(proto) > 0 && strings.EqualFold(proto[0], "https") && !r.IsHTTPS()
+	if losesHTTPS && rt.warnedForwardedProto.CompareAndSwap(false, true) {
+		rt.log.Warn("ignoring X-Forwarded-Proto: https; "+advice, "peer", r.peer)
 	}
 }
 
@@ -32,7 +57,7 @@ func (r *Request) FromTrustedProxy() bool { return r.peer != "" && r.router.prox
 func (r *Request) ForwardedClient() string { return r.client }
 
 // ForwardedFor returns X-Forwarded-For for an HTTP upstream: the client, followed by each trusted proxy. ok is false if
-// trusted-proxies is not set, or if a rule has changed REMOTE_ADDR or the header.
+// the forwarding headers were not sanitized, or if a rule has changed REMOTE_ADDR or the header.
 func (r *Request) ForwardedFor() (chain string, ok bool) {
 	changed := slices.ContainsFunc(r.vars, func(v variable) bool {
 		return v.name == "HTTP_X_FORWARDED_FOR" || (v.name == "REMOTE_ADDR" && v.value != r.peer && v.value != r.client)

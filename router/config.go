@@ -36,7 +36,11 @@ type Config struct {
 	DefaultVars  [][2]string // name-value pairs set on every request, except those that have ForwardedVars
 	SuppliedVars []string    // variables that requests may have in addition to the standard ones; reading them causes no notice
 
-	TrustedProxies forwarded.Proxies // peers whose forwarding headers set REMOTE_ADDR; the zero value leaves headers unchanged
+	TrustedProxies forwarded.Proxies // peers whose forwarding headers set REMOTE_ADDR
+
+	// TrustNoneByDefault makes the zero TrustedProxies act like "none", with warnings about peers that seem to be proxies.
+	// Otherwise the zero TrustedProxies leaves forwarding headers unchanged.
+	TrustNoneByDefault bool
 
 	Predecessor *Router // a router with the same Metrics, whose counters and metric values the new one shares; may be nil
 }
@@ -168,6 +172,7 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 
 	rt.vars = cfg.DefaultVars
 	rt.proxies = cfg.TrustedProxies
+	rt.implicitNone = cfg.TrustNoneByDefault && !cfg.TrustedProxies.Enabled()
 	rt.notices = append(rt.notices, rt.varUsage.notices(cfg)...)
 	rt.exportCert = cfg.ExportCert
 	rt.harakiri = cfg.Harakiri

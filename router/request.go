@@ -49,7 +49,7 @@ type Request struct {
 	deferred  []func()
 	cookies   string // internal cookies removed from the Cookie header
 	dir       string // set by chdir:
-	peer      string // REMOTE_ADDR before trusted-proxies was applied; empty without that option
+	peer      string // REMOTE_ADDR before trusted-proxies was applied; empty if forwarding headers are left unchanged
 	client    string // client address that a trusted proxy supplied, if any
 	timeout   requestTimeout
 	lastError RequestError // most recent error
@@ -104,7 +104,7 @@ func (r *Request) begin(rt *Router, w http.ResponseWriter, req *http.Request) {
 		}
 	}
 
-	if rt.proxies.Enabled() {
+	if rt.proxies.Enabled() || rt.implicitNone {
 		r.resolveClient()
 	}
 

@@ -68,8 +68,10 @@ type Router struct {
 	setFileHeaders       func(http.Header, string)    // may be nil
 	backtraceDepth       int                          // max stack frames recorded for a panic
 
-	closers  []func()  // see RuleScope.OnClose
-	requests sync.Pool // pool of *Request
+	closers      []func()  // see RuleScope.OnClose
+	requests     sync.Pool // pool of *Request
+	implicitNone bool      // trusted-proxies is not set, and defaults to none
+
 	*counters
 }
 
@@ -81,6 +83,10 @@ type counters struct {
 	truncated   atomic.Uint64
 	suppressed  atomic.Uint64 // failures not logged because of rate limiting
 	lastFailure atomic.Int64  // Unix time of the last logged failure, in seconds
+
+	// Each is set once warnOfUnlistedProxy has reported that header.
+	warnedForwardedFor   atomic.Bool
+	warnedForwardedProto atomic.Bool
 }
 
 // Notices returns the warnings produced while compiling, such as arguments that have no effect. Each starts with its

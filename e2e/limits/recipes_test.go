@@ -133,12 +133,18 @@ func (c *recipeCluster) shell(section string, env ...string) string {
 // startNginx runs nginx as a single process with the nginx block of a section.
 func (c *recipeCluster) startNginx(section string) {
 	c.T.Helper()
+	c.runNginx(c.block(section, "nginx"))
+}
+
+// runNginx runs nginx as a single process with the given content of its http block.
+func (c *recipeCluster) runNginx(servers string) {
+	c.T.Helper()
 	dir := c.T.TempDir()
 	conf := "daemon off; master_process off; pid nginx.pid; error_log stderr;\nevents {}\nhttp {\naccess_log off;\n"
 	for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} { // the defaults need root
 		conf += kind + "_temp_path " + kind + ";\n"
 	}
-	harness.WriteFile(c.T, filepath.Join(dir, "nginx.conf"), conf+c.block(section, "nginx")+"}\n")
+	harness.WriteFile(c.T, filepath.Join(dir, "nginx.conf"), conf+servers+"}\n")
 	c.runProxy(exec.Command(testenv.RequireProgram(c.T, "nginx"), "-p", dir, "-c", "nginx.conf"))
 }
 

@@ -107,14 +107,20 @@ func TestForwardedProtoSetsOnlyTheWSGIScheme(t *testing.T) {
 		})
 	}
 
-	t.Run("uwsgi socket", func(t *testing.T) {
-		t.Parallel()
-		n := newWSGINode(t)
-		n.write("m.py", "def application(environ, start):\n    start('200 OK' if environ['wsgi.url_scheme'] == 'https' else '403 No', [])\n    return []\n")
-		n.write("app.ini", "[cohort]\nmodule = m\nsocket = app.sock\n")
-		n.runAs(cohortUWSGI, "app.ini")
-		n.expect(n.statusOverUWSGI("https")+" "+n.statusOverUWSGI("http"), "200 403")
-	})
+	for name, tt := range map[string]struct{ ini, want string }{
+		"uwsgi section":  {"[uwsgi]", "200 403"},
+		"cohort section": {"[cohort]", "403 403"},
+		"trusted proxy":  {"[cohort]\ntrusted-proxies = 192.0.2.1", "200 403"},
+	} {
+		t.Run("uwsgi socket, "+name, func(t *testing.T) {
+			t.Parallel()
+			n := newWSGINode(t)
+			n.write("m.py", "def application(environ, start):\n    start('200 OK' if environ['wsgi.url_scheme'] == 'https' else '403 No', [])\n    return []\n")
+			n.write("app.ini", tt.ini+"\nmodule = m\nsocket = app.sock\n")
+			n.runAs(cohortUWSGI, "app.ini")
+			n.expect(n.statusOverUWSGI("https")+" "+n.statusOverUWSGI("http"), tt.want)
+		})
+	}
 }
 
 func TestLogLinesMatchUWSGI(t *testing.T) {

@@ -25,8 +25,6 @@ type appServerParser struct {
 	name   string // set by an app option; defaults to pythonAppName
 	touch  string
 	mounts []appServerMount
-
-	hasUWSGISection bool // a [uwsgi] section was loaded; it need not define the application
 }
 
 // appServerMount is an application of the server and the entry that defines it.
@@ -292,7 +290,7 @@ func (p *appServerParser) finish(d *daemonParser) {
 		}
 	}
 
-	c.Gateway.WSGIForwardedHTTPS = p.hasUWSGISection && !c.Router.TrustedProxies.Enabled()
+	c.Gateway.WSGIForwardedHTTPS = c.passesForwardingHeaders()
 	c.setAppServerTarget("uwsgi:" + socket)
 	c.Apps = append(c.Apps, App{Name: name, Touch: p.touch, Sockets: map[string]string{name: socket}, Server: a})
 	p.noticeIneffectiveOptions()

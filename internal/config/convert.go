@@ -66,11 +66,7 @@ func (c *converter) write(path string) {
 	}
 
 	c.remarkOnPathVariables()
-	if at := cmp.Or(c.seen["http-socket"], c.seen["http"]); c.config.Gateway.WSGIForwardedHTTPS && at.File == c.file.Name &&
-		c.file.Section == "" {
-		c.addRemark(at.Line, "X-Forwarded-Proto",
-			"review", "no longer sets the URL scheme; behind a proxy that terminates TLS, set trusted-proxies")
-	}
+	c.remarkOnForwardingHeaders()
 	slices.SortStableFunc(c.Remarks, func(a, b Remark) int { return a.Line - b.Line })
 	c.Text = c.out.String()
 }
@@ -85,6 +81,23 @@ type converter struct {
 
 	moduleOptions   int  // module and wsgi-file lines in the input, even in inactive blocks
 	lostApplication bool // the output omits an option that defines an application
+}
+
+// remarkOnForwardingHeaders reports that trusted-proxies defaults to none once [uwsgi] has become [cohort].
+func (c *converter) remarkOnForwardingHeaders() {
+	g := &c.config.Gateway
+	servesRequests := len(g.Listen) > 0 || len(g.Mounts) > 0 || len(g.HTTPTo) > 0 || len(c.config.Rules) > 0
+	if !servesRequests || !c.config.passesForwardingHeaders() || c.file.Section != "" {
+		return
+	}
+
+	line := 1 // the listener may be in another file or on the command line
+	if at := c.seen["listen"]; at.File == c.file.Name {
+		line = at.Line
+	}
+	c.addRemark(line, "trusted-proxies", "review",
+		"X-Forwarded-*, X-Real-IP and Forwarded are no longer passed on and no longer set the URL scheme; "+
+			"behind an HTTP proxy, set trusted-proxies")
 }
 
 func (c *converter) writeHeader(path string) {

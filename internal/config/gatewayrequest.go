@@ -16,9 +16,10 @@ func (p *gatewayParser) requestOptions() []option {
 			name: "trusted-proxies",
 			help: "CIDR[,CIDR...]: take REMOTE_ADDR from X-Forwarded-For if the peer is one of these reverse proxies, " +
 				"and replace the forwarding headers of all other peers. unix trusts peers on Unix sockets, and none trusts no peer",
-			kind:   kindList,
-			policy: true,
-			set:    p.setTrustedProxies,
+			kind:        kindList,
+			policy:      true,
+			defaultText: "none, unless a [uwsgi] section is loaded",
+			set:         p.setTrustedProxies,
 		},
 		{
 			name: "enable-proxy-protocol",
@@ -135,6 +136,11 @@ func (p *gatewayParser) setTrustedProxies(e entry) error {
 	}
 	p.config.Router.TrustedProxies = p.config.Router.TrustedProxies.With(proxies)
 	return err
+}
+
+// passesForwardingHeaders reports whether upstreams receive the forwarding headers of every peer unchanged, as in uWSGI.
+func (c *Config) passesForwardingHeaders() bool {
+	return !c.Router.TrustNoneByDefault && !c.Router.TrustedProxies.Enabled()
 }
 
 // setMaxHeaderSize sets the request header limit to the larger of buffer-size and http-buffer-size. uWSGI has separate

@@ -83,10 +83,20 @@ func (p Proxies) Equal(other Proxies) bool {
 
 // Trusts reports whether peer is a trusted proxy. peer is an http.Request.RemoteAddr, with or without a port.
 func (p Proxies) Trusts(peer string) bool {
-	if peer == "" || peer == "unix:" || peer[0] == '@' || peer[0] == '/' {
+	if isUnix(peer) {
 		return p.unix
 	}
 	return p.contains(parseAddr(peer))
+}
+
+// IsInternal reports whether peer has a loopback or private address, or is on a Unix socket.
+func IsInternal(peer string) bool {
+	addr := parseAddr(peer)
+	return isUnix(peer) || addr.IsLoopback() || addr.IsPrivate()
+}
+
+func isUnix(peer string) bool {
+	return peer == "" || peer == "unix:" || peer[0] == '@' || peer[0] == '/'
 }
 
 func (p Proxies) contains(addr netip.Addr) bool {
