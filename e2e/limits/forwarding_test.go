@@ -37,6 +37,7 @@ var (
 	forwardingHeaders = []string{
 		"X-Forwarded-Host", "X_Forwarded_Host", "Forwarded", "X-Real-IP", "X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Port",
 		"X-Forwarded-Prefix", "X-Forwarded-Protocol", "X-Forwarded-Scheme", "X-Forwarded-Server", "X-Forwarded-Ssl",
+		"X_Real_IP", "X-Real_IP", "X_Real-IP",
 	}
 )
 
@@ -176,6 +177,23 @@ func TestForwardAuthRecipesRemoveForgedHeaders(t *testing.T) {
 				t.Errorf("the application received %s, want the client's address and no forged header", got)
 			}
 		})
+	}
+}
+
+// Frameworks such as Django read X-Forwarded-Proto itself, so it is not enough to set wsgi.url_scheme.
+func TestUWSGIParamRecipeKeepsForwardedHTTPS(t *testing.T) {
+	const ini = "[cohort]\nroute-if = equal:${HTTP_X_FORWARDED_PROTO};https return:200\nroute-run = return:403\n"
+	param := excerpt(t, "docs/reference/python.md", "`(uwsgi_param .*?;)`")
+	socket := testenv.FreeAddr(t)
+	c := &recipeCluster{front: testenv.FreeAddr(t)}
+	c.Cluster = harness.NewCluster(t, 1, ini, func(int) []string { return []string{"--socket", socket} })
+	c.StartAll()
+	c.AwaitReady()
+	harness.WaitUntil(t, "the node is ready", func() bool { return c.Nodes[0].Readyz() == http.StatusOK })
+	c.runNginx(fmt.Sprintf("server { listen %s; location / { include /etc/nginx/uwsgi_params; %s uwsgi_pass %s; } }", c.front, param, socket))
+
+	if got := getForging(t, c.front, publicHost, []string{"X-Forwarded-Proto"}); !strings.HasPrefix(got, "200") {
+		t.Errorf("the response is %q, want 200 for X-Forwarded-Proto: https", got)
 	}
 }
 
