@@ -36,8 +36,8 @@ func TestConvertReportsDefaultOfTrustedProxies(t *testing.T) {
 
 func TestChangedDefaultOfTrustedProxiesPreventsSwap(t *testing.T) {
 	t.Chdir(t.TempDir())
-	running := loadForReload(t, "[uwsgi]\nlog-format = x")
-	loaded := loadForReload(t, "log-format = x")
+	running := loadForReload(t, "[uwsgi]\nnode = a")
+	loaded := loadForReload(t, "node = a")
 	if got := running.BaseDigest().Difference(loaded.BaseDigest()); got != "the default of trusted-proxies" {
 		t.Errorf("the digests differ in %q", got)
 	}
