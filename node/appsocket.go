@@ -3,37 +3,45 @@ package node
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/host/apiserver"
 	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // appServer serves the app socket. Across an upgrade, its socket travels like that of [apiServer].
 type appServer struct {
-	n         *Node
+	path     string
+	routes   func() []host.Route // complete only once the node is open
+	maxConns int
+	log      *slog.Logger
+
 	inherited *os.File          // socket of the previous binary; nil if there is none
 	listener  *net.UnixListener // nil until run has been called
 }
 
+func newAppServer(path string, routes func() []host.Route, maxConns int, log *slog.Logger) *appServer {
+	return &appServer{path: path, routes: routes, maxConns: maxConns, log: log.With("component", "app-socket")}
+}
+
 func (s *appServer) run(ctx context.Context, ready func()) (err error) {
-	path := s.n.cfg.API.AppSocket
-	log := s.n.log.With("component", "app-socket")
-	s.listener, err = apiserver.ResumeApp(path, s.inherited)
+	s.listener, err = apiserver.ResumeApp(s.path, s.inherited)
 	if err != nil {
 		return err
 	}
-	if err := apiserver.SetGroup(path, apiserver.AppGroup); err != nil {
-		log.Warn("app socket keeps its default group", "path", path, "err", err)
+	if err := apiserver.SetGroup(s.path, apiserver.AppGroup); err != nil {
+		s.log.Warn("app socket keeps its default group", "path", s.path, "err", err)
 	}
 	ready()
-	return apiserver.ServeApp(ctx, s.listener, s.n.adminServer.routes, s.n.descriptors.app, log)
+	return apiserver.ServeApp(ctx, s.listener, s.routes(), s.maxConns, s.log)
 }
 
 func (s *appServer) resume(h *upgrade.Handoff) error {
 	if h != nil {
-		s.inherited = h.TakeSocket(s.n.cfg.API.AppSocket)
+		s.inherited = h.TakeSocket(s.path)
 	}
 	return nil
 }
@@ -46,5 +54,5 @@ func (s *appServer) dupFiles(h *upgrade.Handoff) error {
 	if err != nil {
 		return fmt.Errorf("duplicate app socket: %w", err)
 	}
-	return h.AddSocket(s.n.cfg.API.AppSocket, f)
+	return h.AddSocket(s.path, f)
 }

@@ -18,14 +18,25 @@ import (
 // connections and their buffers in Handoff.Streams.
 type memcachedListener struct {
 	*memcached.Server
-	n         *Node
-	cfg       gateway.ListenerConfig
+	cfg  gateway.ListenerConfig
+	deps listenerDeps
+
 	inherited *os.File     // socket of the previous binary; nil if there is none
 	listener  net.Listener // nil until run has been called
 }
 
+func newMemcachedListener(cfg memcached.Config, store memcached.Store, deps listenerDeps) *memcachedListener {
+	cfg.MaxConns = deps.descriptors
+	cfg.Overload = deps.overload
+	return &memcachedListener{
+		Server: memcached.New(cfg, store, deps.log),
+		cfg:    gateway.ListenerConfig{Addr: cfg.Addr, Where: cfg.Where},
+		deps:   deps,
+	}
+}
+
 func (m *memcachedListener) run(ctx context.Context, ready func()) (err error) {
-	m.listener, err = m.n.cfg.Gateway.OpenListener(ctx, m.cfg, m.inherited)
+	m.listener, err = m.deps.listen(ctx, m.cfg, m.inherited)
 	if err != nil {
 		return err
 	}
@@ -42,7 +53,7 @@ func (m *memcachedListener) resume(h *upgrade.Handoff) error {
 	if f := h.TakeStream("memcached " + m.cfg.Addr); f != nil {
 		defer f.Close()
 		if err := json.NewDecoder(f).Decode(&m.Conns); err != nil {
-			m.n.log.Warn("failed to resume memcached connections", "addr", m.cfg.Addr, "err", err)
+			m.deps.log.Warn("failed to resume memcached connections", "addr", m.cfg.Addr, "err", err)
 			m.Conns = nil
 		}
 	}
@@ -74,7 +85,7 @@ func (m *memcachedListener) export(h *upgrade.Handoff) error {
 		err = errors.Join(err, h.PutFile(fmt.Sprintf("memcached %d %s", i, m.cfg.Addr), c.File), c.File.Close())
 	}
 	if err != nil { // losing them is better than losing the node
-		m.n.log.Warn("failed to hand over memcached connections", "addr", m.cfg.Addr, "err", err)
+		m.deps.log.Warn("failed to hand over memcached connections", "addr", m.cfg.Addr, "err", err)
 	}
 	return nil
 }
