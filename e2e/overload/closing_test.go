@@ -20,6 +20,7 @@ import (
 
 	"github.com/cohortd/cohort/e2e/internal/harness"
 	"github.com/cohortd/cohort/e2e/internal/httpcheck"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 const closingNodeMemory = 256 << 20
@@ -72,9 +73,13 @@ func (g *loadTestGateway) holdQuietWebSockets(sources int, during func()) {
 	}
 }
 
-// dialUntilCleanup opens a TLS connection for HTTP/1 that stays open until the test ends.
-func (g *loadTestGateway) dialUntilCleanup(client int) (net.Conn, error) {
-	conn, err := tls.DialWithDialer(clientDialer(client), "tcp", g.addr, floodTLSConfig(overHTTP1))
+// dialUntilCleanup opens a connection for HTTP/1 that stays open until the test ends. It uses TLS unless plainAddr is set.
+func (g *loadTestGateway) dialUntilCleanup(client int) (conn net.Conn, err error) {
+	if g.plainAddr != "" {
+		conn, err = clientDialer(client).Dial("tcp", g.plainAddr)
+	} else {
+		conn, err = tls.DialWithDialer(clientDialer(client), "tcp", g.addr, floodTLSConfig(overHTTP1))
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -137,24 +142,33 @@ func TestReconnectingWebSocketsDoNotDisplaceEstablishedOnes(t *testing.T) {
 	}
 }
 
-func TestCrowdDoesNotDisplaceEstablishedWebSockets(t *testing.T) {
+// The 2,500 clients exceed the capacity by 600. The node closes somewhat more, so that the next round is not due at once.
+func TestBurstOfWebSocketsDoesNotDisplaceEstablishedOnes(t *testing.T) {
+	const maxClosed = 1300
 	for name, path := range map[string]string{"prompt upstream": "/socket", "upstream that does not read": "/push"} {
 		t.Run(name, func(t *testing.T) {
-			g := startLoadTestNode(t, loadTestSetup{memory: closingNodeMemory})
+			plainAddr := testenv.FreeAddr(t)
+			g := startLoadTestNode(t, loadTestSetup{memory: closingNodeMemory, options: "http = " + plainAddr})
+			g.plainAddr = plainAddr
+
 			start := time.Now()
 			g.holdQuietWebSockets(5000, func() {
-				var crowd sync.WaitGroup
+				var clients sync.WaitGroup
 				for i := range 2200 {
 					time.Sleep(time.Until(start.Add(time.Second + time.Duration(3*i)*time.Millisecond)))
-					crowd.Go(func() {
+					clients.Go(func() {
 						if conn, err := g.dialUntilCleanup(firstAttacker + 300 + i); err == nil {
 							upgradeToSocket(conn, path) // the node may close any of these
 						}
 					})
 				}
-				crowd.Wait()
+				clients.Wait()
 				time.Sleep(time.Until(start.Add(11 * time.Second)))
 			})
+
+			if closed := httpcheck.ScrapeTotals(t, g.metrics)["cohort_overload_closed_total"]; closed > maxClosed {
+				t.Errorf("the node closed %v connections, want at most %d", closed, maxClosed)
+			}
 		})
 	}
 }

@@ -150,6 +150,7 @@ type loadTestGateway struct {
 	dir    string // on disk; holds the static image and the WSGI application
 
 	cert, key string
+	plainAddr string // of an additional listener without TLS, if the test has configured one
 
 	node    *harness.Node // nil for nginx
 	metrics string
