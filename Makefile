@@ -35,11 +35,17 @@ image: ## the minimal container image IMAGE for ARCH
 run: ## three nodes on this machine, with commands to try
 	$(GO) run ./cmd/cohort dev
 
+LINT_TAGS = integration,compose,simulation,vm
+# The few packages with a file that the tag "long" excludes. Only they are checked a second time, without that tag.
+NOT_LONG  = $$(grep -rl '^//go:build.*!long' --include='*.go' . | xargs dirname | sort -u)
+
 lint:
 	@bad=$$($(TOOL) gofumpt -l .) && test -z "$$bad" || { echo "$$bad"; echo "gofumpt -w the files above"; exit 1; }
 	$(GO) run ./e2e/statements
-	$(GO) vet -tags integration,compose,simulation,vm ./...
-	$(TOOL) staticcheck -tags integration,compose,simulation,vm ./...
+	$(GO) vet -tags $(LINT_TAGS),long ./...
+	$(GO) vet -tags $(LINT_TAGS) $(NOT_LONG)
+	$(TOOL) staticcheck -tags $(LINT_TAGS),long ./...
+	$(TOOL) staticcheck -tags $(LINT_TAGS) $(NOT_LONG)
 
 lint-workflows: ## the GitHub Actions workflows; separate from lint because it downloads and builds actionlint
 	CGO_ENABLED=0 $(GO) run -trimpath github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 .github/workflows/*.yml
