@@ -68,9 +68,6 @@ func (p Proxies) With(more Proxies) Proxies {
 // Enabled reports whether a list was configured, even if it was "none".
 func (p Proxies) Enabled() bool { return p.enabled }
 
-// Empty reports whether no peer is trusted.
-func (p Proxies) Empty() bool { return len(p.networks) == 0 && !p.unix }
-
 // TrustsAll reports whether p contains 0.0.0.0/0 or ::/0.
 func (p Proxies) TrustsAll() bool {
 	return slices.ContainsFunc(p.networks, func(network netip.Prefix) bool { return network.Bits() == 0 })
