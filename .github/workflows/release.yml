@@ -1,4 +1,4 @@
-# Pushes the image of a version tag, and creates a draft release. CONTRIBUTING.md describes the steps before and after.
+# Pushes the image of a version tag, and creates a draft release. docs/internals/releasing.md describes the steps before and after.
 name: Release
 
 on:

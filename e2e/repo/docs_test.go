@@ -82,3 +82,9 @@ func TestReadmeShowsExampleTest(t *testing.T) {
 		t.Error("e2e/README.md must show e2e/failover/example_test.go unchanged")
 	}
 }
+
+func TestContributingShowsExampleTest(t *testing.T) {
+	if !strings.Contains(docpage.Read(t, "CONTRIBUTING.md"), docpage.Read(t, "node/example_test.go")) {
+		t.Error("CONTRIBUTING.md must show node/example_test.go unchanged")
+	}
+}
