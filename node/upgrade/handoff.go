@@ -1,5 +1,6 @@
 // Package upgrade implements the mechanics of an in-place upgrade, in which a node replaces its own binary with execve(2)
-// and keeps its pid, sockets, leases and daemons. A configuration reload is an upgrade to the same binary.
+// and keeps its pid, sockets, leases and daemons. A reload that cannot be applied by swapping the request policy is an
+// upgrade to the same binary.
 //
 // The running node first probes the new binary ([Binary]). It then stops its components, collects their state in a
 // [Handoff] and calls [Handoff.Exec]. The new binary reads the handoff with [Inherit]. Package node orchestrates these steps.

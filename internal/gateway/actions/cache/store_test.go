@@ -225,7 +225,7 @@ func TestValidateRejectsInvalidPresets(t *testing.T) {
 	err := cfg.Validate([]Spec{{Name: "c"}})
 	for _, want := range []string{`app.ini:3: add-cache-item: unknown cache "nosuch" (defined: c)`, "app.ini:4: add-cache-item: expected", "app.ini:5: ", "app.ini:6: check-cache: unknown cache"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("CheckWith = %v, want ...%s", err, want)
+			t.Errorf("Validate = %v, want ...%s", err, want)
 		}
 	}
 }
