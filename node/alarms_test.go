@@ -7,7 +7,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,68 +20,6 @@ import (
 	"github.com/cohortd/cohort/internal/telemetry/alarm"
 	"github.com/cohortd/cohort/router"
 )
-
-// alarmLog captures the log output of the nodes.
-type alarmLog struct {
-	mu sync.Mutex
-	b  strings.Builder
-}
-
-func (l *alarmLog) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(p)
-}
-
-// alarms returns the lines that the log alarms of node have written, as "alarm kind text".
-func (l *alarmLog) alarms(node string) (lines []string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for line := range strings.Lines(l.b.String()) {
-		if _, text, ok := strings.Cut(line, "msg=alarm node="+node+" component=alarms alarm="); ok {
-			lines = append(lines, strings.TrimSpace(text))
-		}
-	}
-	return lines
-}
-
-// withAlarm adds an alarm that writes to the log.
-func withAlarm(t *testing.T, c *config.Config, name, kinds string) {
-	t.Helper()
-	s, err := alarm.Parse(name + " log")
-	if err == nil {
-		s.Events, err = alarm.ParseKinds(kinds)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.Alarm.Alarms = append(c.Alarm.Alarms, s)
-}
-
-// wantAlarms checks that each text occurs in exactly one alarm of node.
-func (l *alarmLog) wantAlarms(t *testing.T, node string, want ...string) {
-	t.Helper()
-	got := strings.Join(l.alarms(node), "\n")
-	for _, w := range want {
-		if n := strings.Count(got, w); n != 1 {
-			t.Errorf("%d alarms of %s contain %q, want 1:\n%s", n, node, w, got)
-		}
-	}
-}
-
-// wantOnce checks that each text occurs in exactly one alarm of all the given nodes.
-func (l *alarmLog) wantOnce(t *testing.T, nodes []*simMachine, want ...string) {
-	t.Helper()
-	var got string
-	for _, b := range nodes {
-		got += strings.Join(l.alarms(b.name), "\n") + "\n"
-	}
-	for _, w := range want {
-		if n := strings.Count(got, w); n != 1 {
-			t.Errorf("%d alarms contain %q, want 1:\n%s", n, w, got)
-		}
-	}
-}
 
 // Two of three nodes die, one after the other. The survivor raises one alarm for each event.
 func TestAlarmsReportEachNodeFailureOnce(t *testing.T) {

@@ -2,47 +2,9 @@ package node
 
 import (
 	"fmt"
-	"net/http"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 )
-
-// fromMemory returns how many requests the node has admitted from memory under its first limit.
-func (m *simMachine) fromMemory() uint64 { return m.running().limiter.List()[0].AllowedFromMemory }
-
-// makeBusy sends requests until each machine holds an allowance of its first limit. It keeps that for at least 5 s.
-func (c *simCluster) makeBusy(all ...*simMachine) {
-	c.t.Helper()
-	for _, b := range all {
-		before := b.fromMemory()
-		c.eventually(5*time.Second, b.name+" admits from memory", func() bool {
-			b.get(fmt.Sprintf("/%s/busy-%v", b.cfg.Limits[0].Name, c.now()))
-			return b.fromMemory() > before
-		})
-	}
-}
-
-// burst sends n requests to the machines in turn, size at a time with a pause in between. It does not wait for a response
-// before it sends the next request, and returns the number of admissions.
-func burst(all []*simMachine, path string, n, size int, pause time.Duration) int {
-	var admitted atomic.Int64
-	var wg sync.WaitGroup
-	for i := range n {
-		wg.Go(func() {
-			if all[i%len(all)].get(path) == http.StatusOK {
-				admitted.Add(1)
-			}
-		})
-		if (i+1)%size == 0 {
-			time.Sleep(pause)
-		}
-	}
-
-	wg.Wait()
-	return int(admitted.Load())
-}
 
 func TestBurstOfExactlyTheLimitIsAdmittedWhileAllNodesAreBusy(t *testing.T) {
 	for rate, n := range map[string]int{"1000/m": 1000, "100/day": 100} {

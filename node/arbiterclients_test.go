@@ -5,13 +5,6 @@ import (
 	"time"
 )
 
-// asArbiterClient makes a machine a client that follows the lord, with none of the legion's settings.
-func asArbiterClient(b *simMachine) {
-	b.cfg.Cluster.Client = true
-	b.cfg.Cluster.Expect = 0
-	b.cfg.Legions[0].Valor = 0
-}
-
 // The control leader is not a member of the legion, so a member proposes. The arbiter has the lowest ID.
 func TestSettingsOfArbiterClientDoNotApplyToLegion(t *testing.T) {
 	runSim(t, func(w *simCluster) {

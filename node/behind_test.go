@@ -1,40 +1,14 @@
 package node
 
 import (
-	"context"
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/cachefsm/cache"
 )
-
-// pageRate is the number of bytes per second that storePages writes.
-const pageRate = 40_000
-
-// storePages writes 40 values per second through b, until stop is called.
-func (c *simCluster) storePages(b *simMachine) (stop func()) {
-	ctx, cancel := context.WithCancel(context.Background())
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		n := b.running()
-		for ctx.Err() == nil {
-			wg.Go(func() { _, _ = n.cache.Do(ctx, cache.Update("c", "page", make([]byte, pageRate/40), 0)) })
-			time.Sleep(time.Second / 40)
-		}
-	})
-
-	stop = func() {
-		cancel()
-		wg.Wait()
-	}
-	c.t.Cleanup(stop)
-	return stop
-}
 
 // moveCacheLeader transfers the leadership of the cache group to another voter.
 func (c *simCluster) moveCacheLeader() {

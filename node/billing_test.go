@@ -1,7 +1,6 @@
 package node
 
 import (
-	"context"
 	"errors"
 	"strings"
 	"testing"
@@ -10,29 +9,6 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/limiter"
 )
-
-var customerKey = api.LimitKey{Key: "k"}
-
-func (c *simCluster) wantNoError(err error) {
-	c.t.Helper()
-	if err != nil {
-		c.t.Fatal(err)
-	}
-}
-
-func (m *simMachine) usage(limit string, req api.LimitUsageRequest) api.LimitUsagePage {
-	m.w.t.Helper()
-	page, err := m.running().limiter.Usage(context.Background(), limit, req)
-	m.w.wantNoError(err)
-	return page
-}
-
-func (m *simMachine) wantBlock(limit, kind string) {
-	m.w.t.Helper()
-	if s := m.showKey(limit, "k"); s.Block != kind {
-		m.w.t.Errorf("limit %s on %s: %+v, want the block %q", limit, m.name, s, kind)
-	}
-}
 
 func TestGrantRaisesTheQuotaAndUsageShowsTheRealUse(t *testing.T) {
 	runSim(t, func(w *simCluster) {

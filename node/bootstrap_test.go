@@ -2,38 +2,9 @@ package node
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 )
-
-// wantCluster checks that the machines are the voters of one cluster, report the given lord, and share a counter.
-func (c *simCluster) wantCluster(lord *simMachine, all ...*simMachine) {
-	c.t.Helper()
-	c.eventually(10*time.Second, "all nodes are in one cluster and report the same lord", func() bool {
-		for _, b := range all {
-			n := b.running()
-			id := n.control.ClusterID()
-			if id == "" || id != all[0].running().control.ClusterID() || n.cluster.Self().Meta.ClusterID != id || b.blue().View().Lord != lord.id {
-				return false
-			}
-		}
-		return c.voters(all...) == len(all)
-	})
-
-	before := c.count(all[0], "together")
-	for range 5 {
-		for _, b := range all {
-			c.mustInc(b, "together")
-		}
-	}
-
-	for _, b := range all {
-		if got, want := c.count(b, "together"), before+int64(5*len(all)); got != want {
-			c.t.Errorf("%s counts %d, want %d", b.name, got, want)
-		}
-	}
-}
 
 func TestBootstrapFormsOneClusterAndElectsHighestValor(t *testing.T) {
 	for name, n := range map[string]int{"three": 3, "five": 5} {
@@ -110,14 +81,6 @@ func TestBootstrapWorksInAnyOrder(t *testing.T) {
 				w.wantCluster(w.machine(3), w.all()...)
 			})
 		})
-	}
-}
-
-// wantWaiting checks that m has no cluster, and that its explanation contains text.
-func (m *simMachine) wantWaiting(text string) {
-	m.w.t.Helper()
-	if got := m.problemOfKind("no-cluster"); !strings.Contains(got.Cause+got.Remedy, text) {
-		m.w.t.Errorf("%s: no-cluster = %+v, want %q\n%s", m.name, got, text, m.w.state())
 	}
 }
 

@@ -1,55 +1,13 @@
 package node
 
 import (
-	"encoding/json"
-	"log/slog"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/config"
 )
-
-// startAlarmedVoters starts three voters and waits until they publish problems. Every machine has an alarm for errors,
-// and only the voters are in its cluster-join.
-func startAlarmedVoters(w *simCluster) (*logBuffer, []*simMachine) {
-	log := new(logBuffer)
-	w.log = slog.New(slog.NewTextHandler(log, nil))
-	w.rules = func(c *config.Config) {
-		withAlarm(w.t, c, "ops", "errors")
-		c.Raft.ReapAfter = 40 * time.Second
-		c.Cluster.Join = []string{"10.0.0.1:7400", "10.0.0.2:7400", "10.0.0.3:7400"}
-	}
-
-	voters := w.startReady(3, withDisk)
-	time.Sleep(10 * time.Second)
-	log.take()
-	return log, voters
-}
-
-// wantHealthyFor checks that the given machines report a healthy cluster for the given time.
-func (c *simCluster) wantHealthyFor(during time.Duration, on ...*simMachine) {
-	c.t.Helper()
-	for until := time.Now().Add(during); time.Now().Before(until); time.Sleep(500 * time.Millisecond) {
-		for _, b := range on {
-			if h := b.clusterHealth(); h.State != api.Healthy {
-				c.t.Fatalf("at %v: %s reports %+v", c.now(), b.name, h.Problems)
-			}
-		}
-	}
-}
-
-// noticeOf returns the message of the notice of the given kind, or "".
-func (m *simMachine) noticeOf(kind string) string {
-	for _, n := range m.running().Status().Notices {
-		if n.Kind == kind {
-			return n.Message
-		}
-	}
-	return ""
-}
 
 func TestScalingOfClientsRaisesNoAlarm(t *testing.T) {
 	runSim(t, func(w *simCluster) {
@@ -215,19 +173,6 @@ func TestEventsOfClientsAreMarked(t *testing.T) {
 			t.Errorf("the events of clients are %q, want %q", got, want)
 		}
 	})
-}
-
-// reportOf returns the latest health report that m has received from another machine, as JSON.
-func (m *simMachine) reportOf(from *simMachine) string {
-	m.w.t.Helper()
-	report, ok := m.running().clusterHealth.Reachable()[from.id]
-	if !ok {
-		m.w.t.Fatalf("%s has no report of %s", m.name, from.name)
-	}
-
-	encoded, err := json.Marshal(report)
-	m.w.wantNoError(err)
-	return string(encoded)
 }
 
 func TestReportOfGatewayNamesNoOtherGateway(t *testing.T) {

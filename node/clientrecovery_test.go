@@ -2,35 +2,10 @@ package node
 
 import (
 	"net/http"
-	"slices"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/node/backup"
 )
-
-// recoverFrom runs `cohort recover --yes` on a machine that has been killed, and starts it.
-func (c *simCluster) recoverFrom(b *simMachine) {
-	c.t.Helper()
-	<-b.done
-	if _, err := backup.Recover(b.cfg.Data, today); err != nil {
-		c.t.Fatal(err)
-	}
-	b.start()
-}
-
-// startEmpty starts a machine that has been killed, with an empty data directory.
-func (m *simMachine) startEmpty() {
-	<-m.done
-	withDisk(m)
-	m.start()
-}
-
-func (m *simMachine) reportsForeignCluster() bool {
-	return slices.ContainsFunc(m.clusterHealth().Problems, func(p api.Problem) bool { return p.Kind == "foreign-cluster" && p.Node == m.name })
-}
 
 func TestClientThatRunsThroughRecoveryReportsProblemAndStaysReady(t *testing.T) {
 	runSim(t, func(w *simCluster) {

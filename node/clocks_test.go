@@ -13,15 +13,6 @@ import (
 // stepWall changes the wall clock of the machine by d.
 func (m *simMachine) stepWall(d time.Duration) { m.wall.Add(int64(d)) }
 
-// addClient creates and starts a machine that never votes, and waits until it has joined.
-func (c *simCluster) addClient(options ...machineOption) *simMachine {
-	c.t.Helper()
-	b := c.add(len(c.all())+1, append([]machineOption{asGateway}, options...)...)
-	b.start()
-	c.eventually(20*time.Second, b.name+" has joined", func() bool { return b.running().cache.Leader() != "" })
-	return b
-}
-
 func isClockSkew(p api.Problem) bool { return p.Kind == string(clusterhealth.ClockSkew) }
 
 func TestClockSkewNamesTheNodeAndTheDifference(t *testing.T) {
@@ -82,12 +73,6 @@ func TestClockSkewIsNotReportedForPausedSlowOrSlightlyWrongNode(t *testing.T) {
 		wantNoSkew(10 * time.Second)
 	})
 }
-
-const (
-	oneDay = 24 * time.Hour
-	// trueDate is how far correct clocks are from virtual time, so that a test fails if a quota reads time.Now.
-	trueDate = 100*oneDay + 12*time.Hour
-)
 
 func withTrueDate(b *simMachine) { b.stepWall(trueDate) }
 

@@ -13,17 +13,6 @@ import (
 	"github.com/cohortd/cohort/internal/host"
 )
 
-// detectionTime is the time within which every node must report a fault.
-const detectionTime = 15 * time.Second
-
-func (m *simMachine) clusterHealth() api.Health { return m.running().clusterHealth.Current() }
-
-// awaitHealthy waits until all live nodes report a healthy cluster with the given failure tolerance.
-func (c *simCluster) awaitHealthy(tolerance int) {
-	c.t.Helper()
-	c.awaitHealth(30*time.Second, c.live(), func(h api.Health) bool { return h.State == api.Healthy && h.FailureTolerance == tolerance })
-}
-
 // awaitDegradedBy waits until the given nodes report a degraded cluster without failure tolerance, because of a problem
 // of the node faulty.
 func (c *simCluster) awaitDegradedBy(kind host.ProblemKind, faulty *simMachine, on ...*simMachine) {
@@ -32,19 +21,6 @@ func (c *simCluster) awaitDegradedBy(kind host.ProblemKind, faulty *simMachine, 
 		return h.State == api.Degraded && h.FailureTolerance == 0 &&
 			slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return p.Kind == string(kind) && p.Node == faulty.name })
 	})
-}
-
-func (c *simCluster) awaitHealth(within time.Duration, on []*simMachine, wanted func(api.Health) bool) {
-	c.t.Helper()
-	for until := time.Now().Add(within); ; time.Sleep(100 * time.Millisecond) {
-		i := slices.IndexFunc(on, func(b *simMachine) bool { return !wanted(b.running().Status().Health) })
-		if i < 0 {
-			return
-		}
-		if h := on[i].clusterHealth(); time.Now().After(until) {
-			c.t.Fatalf("at %v: after %v, %s reports %s with tolerance %d and problems %+v", c.now(), within, on[i].name, h.State, h.FailureTolerance, h.Problems)
-		}
-	}
 }
 
 func TestClusterHealthOfSmallClusterIsHealthyWithoutTolerance(t *testing.T) {
@@ -252,13 +228,4 @@ func TestLeaseThatItsHolderHasLostIsNotReportedAsLord(t *testing.T) {
 		}
 		w.wantLord(10*time.Second, all[2])
 	})
-}
-
-// problemOfKind returns the first health problem of a kind that m reports, or the zero Problem.
-func (m *simMachine) problemOfKind(kind string) api.Problem {
-	all := m.running().clusterHealth.Current().Problems
-	if i := slices.IndexFunc(all, func(p api.Problem) bool { return p.Kind == kind }); i >= 0 {
-		return all[i]
-	}
-	return api.Problem{}
 }

@@ -21,27 +21,6 @@ import (
 
 var twoClusterSeeds = flag.Int("clusters.seeds", 4, "number of runs of TestEmptyNodeFollowsAtMostOneOfTwoClusters")
 
-// addCluster starts size machines that list only each other and have a legion with the given name.
-func (c *simCluster) addCluster(size int, legionName string) (members []*simMachine) {
-	c.expect = size
-	c.legion.Name = legionName
-	for range size {
-		members = append(members, c.add(len(c.all())+1, withDisk))
-	}
-	for _, b := range members {
-		joins(addressesOf(members)...)(b)
-		b.start()
-	}
-	return members
-}
-
-func addressesOf(machines []*simMachine) (ips []string) {
-	for _, b := range machines {
-		ips = append(ips, b.ip)
-	}
-	return ips
-}
-
 // leadership returns the terms of both groups and the epoch of m's first legion.
 func (m *simMachine) leadership() string {
 	n := m.running()
@@ -255,8 +234,6 @@ func TestFounderAddsNoMemberBeforeClusterID(t *testing.T) {
 		}
 	})
 }
-
-func withoutLegions(b *simMachine) { b.cfg.Legions = nil }
 
 func TestNodeDisconnectsFromOtherClusterWhenItGetsID(t *testing.T) {
 	runSim(t, func(w *simCluster) {

@@ -9,13 +9,6 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-func (c *simCluster) awaitNotices(want ...api.Notice) {
-	c.t.Helper()
-	for _, b := range c.live() {
-		c.eventually(10*time.Second, b.name+" has the expected notices", func() bool { return slices.Equal(b.running().Status().Notices, want) })
-	}
-}
-
 func TestDifferingOptionIsNoticeWithoutValue(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, func(b *simMachine) {

@@ -5,32 +5,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/cachefsm/davlock"
-	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/internal/health/clusterhealth"
 )
-
-// damageState changes the state of one raft group on m, bypassing the log.
-func (m *simMachine) damageState(group string) {
-	synctest.Wait()
-	if n := m.running(); group == "cache" {
-		n.davLockState.Apply(1, 0, davlock.Create(n.davLockState.Fence(), davlock.Lock{Token: "phantom", Path: "p", TTL: time.Hour}))
-	} else {
-		n.leases.Apply(1, 0, lord.Grant("phantom", "x", 1, 0, lord.Defaults()))
-	}
-}
-
-// reportsDifference reports whether the health of m names the node at fault and the group.
-func (m *simMachine) reportsDifference(faulty *simMachine, group string) bool {
-	return slices.ContainsFunc(m.running().clusterHealth.Current().Problems, func(p api.Problem) bool {
-		return p.Kind == string(clusterhealth.StateDiffers) && p.Node == faulty.name && p.Subject == group
-	})
-}
 
 func TestNodeThatDiffersFromTheMajorityStops(t *testing.T) {
 	for _, group := range []string{"control", "cache"} {

@@ -1,29 +1,13 @@
 package node
 
 import (
-	"errors"
-	"flag"
 	"fmt"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/legion"
 )
-
-var flapFor = flag.Duration("flap", 84*time.Second, "virtual time for which the link of TestFlappingLinkCausesAtMostThreeLordChanges flaps")
-
-func defaultElection(b *simMachine) {
-	b.cfg.Legions[0].PreemptDelay, b.cfg.Legions[0].Quorum = legion.Default().PreemptDelay, 2
-}
-
-func (c *simCluster) wantAPIError(what string, err error, kind api.ErrorKind) {
-	c.t.Helper()
-	if apiErr := (*api.Error)(nil); !errors.As(err, &apiErr) || apiErr.Kind != kind {
-		c.t.Errorf("%s = %v, want an error of kind %v", what, err, kind)
-	}
-}
 
 func TestReturningControlLeaderWaitsForPreemptDelay(t *testing.T) {
 	runSim(t, func(w *simCluster) {

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"fmt"
 	"log/slog"
 	"reflect"
 	"slices"
@@ -11,28 +10,6 @@ import (
 
 	"github.com/cohortd/cohort/api"
 )
-
-func (m *simMachine) events() api.EventList {
-	return m.running().events.List(m.w.t.Context(), api.EventsRequest{})
-}
-
-// eventsOf returns the events of the given kinds.
-func (m *simMachine) eventsOf(kinds ...string) []api.Event {
-	return slices.DeleteFunc(m.events().Events, func(e api.Event) bool { return !slices.Contains(kinds, e.Kind) })
-}
-
-// wantEvents checks the events of the given kinds, after those in flight have had time to commit.
-func (m *simMachine) wantEvents(kinds string, want ...string) {
-	m.w.t.Helper()
-	time.Sleep(time.Second)
-	var got []string
-	for _, e := range m.eventsOf(strings.Fields(kinds)...) {
-		got = append(got, strings.Join(strings.Fields(fmt.Sprint(e.Kind, " ", e.OldLord, " ", e.Node, " ", e.Cause)), " "))
-	}
-	if !slices.Equal(got, want) {
-		m.w.t.Fatalf("%s has the events\n%s\nwant\n%s", m.name, strings.Join(got, "\n"), strings.Join(want, "\n"))
-	}
-}
 
 func TestEventsGiveCauseOfEachLordChange(t *testing.T) {
 	runSim(t, func(w *simCluster) {

@@ -2,10 +2,8 @@ package node
 
 import (
 	"context"
-	"net"
 	"net/netip"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,48 +11,6 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/testenv/memnet"
 )
-
-const bridgeIP = "172.17.0.1"
-
-// interfaces is the network of a machine whose addresses change. Its cluster port listens on all of them.
-type interfaces struct {
-	*memnet.Host
-	mu  sync.Mutex
-	own []netip.Addr
-}
-
-func (i *interfaces) set(ips ...string) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.own = nil
-	for _, ip := range ips {
-		i.own = append(i.own, netip.MustParseAddr(ip))
-	}
-}
-
-func (i *interfaces) attach(h *memnet.Host) cluster.Network {
-	i.Host = h
-	return i
-}
-
-func (i *interfaces) Addresses() ([]netip.Addr, error) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	return slices.Clone(i.own), nil
-}
-
-func (i *interfaces) Listen(addr string) (net.Listener, error) {
-	l, err := i.Host.Listen(addr)
-	return wildcardListener{l}, err
-}
-
-func (i *interfaces) ListenPacket(string) (net.PacketConn, error) {
-	return i.Host.ListenPacket(":7400")
-}
-
-type wildcardListener struct{ net.Listener }
-
-func (wildcardListener) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4zero, Port: 7400} }
 
 func TestNodeJoinsWhenItsAddressAppearsLate(t *testing.T) {
 	ips := []string{"10.0.0.1:7400", "10.0.0.2:7400", "10.0.0.3:7400"}

@@ -10,15 +10,6 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// startLedByFirst starts three nodes of which n1 leads both groups and n3 is lord.
-func (c *simCluster) startLedByFirst() (n1, n2, n3 *simMachine) {
-	all := c.startReady(3, defaultQuorum)
-	c.makeLeader("control", all[0])
-	c.makeLeader("cache", all[0])
-	time.Sleep(2 * time.Second)
-	return all[0], all[1], all[2]
-}
-
 func (m *simMachine) wantLeaderMove(detail string) {
 	m.w.t.Helper()
 	m.w.eventually(3*time.Second, "the history has the move of the "+detail, func() bool {

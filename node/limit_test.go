@@ -1,10 +1,8 @@
 package node
 
 import (
-	"context"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -27,24 +25,6 @@ func oneStepLimit(limit, seconds int) func(*config.Config) {
 			c.Rules = append(c.Rules, r)
 		}
 	}
-}
-
-// get sends one request through the node's rules and returns the status, or 0 if the node died in the meantime.
-func (m *simMachine) get(path string) (status int) {
-	n := m.running()
-	if n == nil {
-		return 0
-	}
-
-	// The client's timeout is longer than the deadline of the rules.
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-	defer cancel()
-	resp := httptest.NewRecorder()
-	n.Handler().ServeHTTP(resp, httptest.NewRequestWithContext(ctx, "GET", path, nil))
-	if m.running() != n {
-		return 0
-	}
-	return resp.Code
 }
 
 func TestRateLimitIsExactAcrossThreeNodes(t *testing.T) {

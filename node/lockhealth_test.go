@@ -10,8 +10,6 @@ import (
 	"github.com/cohortd/cohort/legion/lock"
 )
 
-func requireJobLock(b *simMachine) { b.cfg.API.RequiredLocks = []string{"job"} }
-
 func exitWith(code uint8) lock.Options {
 	return lock.Options{Exit: func(lock.Result) lock.Exit { return lock.Exit{Code: code} }}
 }
@@ -46,15 +44,6 @@ func TestRequiredLockWithoutRunningHolderDegradesHealth(t *testing.T) {
 		b.wantProblemKinds(0)
 		b.wantProblemKinds(12*time.Second, "lock-not-held")
 	})
-}
-
-// wantNotHeldRemedy checks that m reports lock-not-held with a remedy that contains text.
-func (m *simMachine) wantNotHeldRemedy(text string) {
-	m.w.t.Helper()
-	problems := m.running().clusterHealth.Current().Problems
-	if !slices.ContainsFunc(problems, func(p api.Problem) bool { return p.Kind == "lock-not-held" && strings.Contains(p.Remedy, text) }) {
-		m.w.t.Errorf("problems = %+v, want lock-not-held with the remedy %q", problems, text)
-	}
 }
 
 func TestLockNotHeldRemedyNamesWhatBlocksNextHolder(t *testing.T) {

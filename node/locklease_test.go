@@ -10,13 +10,6 @@ import (
 	"github.com/cohortd/cohort/node/backup"
 )
 
-const (
-	longLease     = 2 * time.Minute
-	longLeaseWait = longLease * 101 / 99 // with the margin for clock rates
-)
-
-func withLongLeases(b *simMachine) { b.cfg.API.MaxLockLease = longLease }
-
 func TestLongLeaseIsNotShortenedByForgetOrRestart(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		users, leader, a, b := startLocks(w, withDisk, withLongLeases)

@@ -18,20 +18,6 @@ import (
 	"github.com/cohortd/cohort/node/backup"
 )
 
-const (
-	lockFailover = 7600 * time.Millisecond // maximum time from a fault to the next holder
-	briefly      = 10 * time.Millisecond   // run time of a short command
-)
-
-// startLocks starts three nodes without a legion. It returns the control leader first.
-func startLocks(w *simCluster, options ...machineOption) (users *lockUsers, leader, a, b *simMachine) {
-	all := w.start(3, append(options, func(b *simMachine) { b.cfg.Legions = nil })...)
-	w.eventually(20*time.Second, "all are voters", func() bool { return w.voters(all...) == 3 && w.leader("control") != nil })
-	leader = w.leader("control")
-	followers := w.others(leader)
-	return &lockUsers{w: w, name: "job"}, leader, followers[0], followers[1]
-}
-
 func (m *simMachine) wantLocks(within time.Duration, want ...api.Lock) {
 	m.w.t.Helper()
 	m.w.eventually(within, fmt.Sprintf("%s lists the locks %+v", m.name, want), func() bool {

@@ -1,30 +1,9 @@
 package node
 
 import (
-	"context"
 	"testing"
 	"time"
 )
-
-// makeLeader transfers the leadership of a raft group to the given machine.
-func (c *simCluster) makeLeader(group string, to *simMachine) {
-	c.t.Helper()
-	c.eventually(20*time.Second, to.name+" leads the "+group+" group", func() bool {
-		led := c.leader(group)
-		if led == nil || led == to {
-			return led == to
-		}
-		g := led.running().control
-		if group == "cache" {
-			g = led.running().cache
-		}
-
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		defer cancel()
-		_ = g.TransferTo(ctx, to.id, "test") // retried by eventually
-		return false
-	})
-}
 
 func TestNoLordWithoutAnnouncements(t *testing.T) {
 	runSim(t, func(w *simCluster) {

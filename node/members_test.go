@@ -1,7 +1,6 @@
 package node
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -13,27 +12,6 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 )
 
-// defaultQuorum gives the legion the quorum that the configuration derives from cluster-expect = 3.
-func defaultQuorum(b *simMachine) {
-	b.cfg.Legions[0].Quorum, b.cfg.Legions[0].QuorumIsDefault = 2, true
-}
-
-// tryLeave runs `cohort leave` on the machine. If that succeeds, it waits for the node to exit.
-func (m *simMachine) tryLeave() error {
-	m.w.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
-	if _, err := m.running().members.Leave(ctx); err != nil {
-		return err
-	}
-	<-m.done
-	m.markDead()
-	if !errors.Is(m.err, ErrLeft) {
-		m.w.t.Errorf("%s: Run = %v, want ErrLeft", m.name, m.err)
-	}
-	return nil
-}
-
 // memberRows returns the rows of `cohort members`.
 func (m *simMachine) memberRows() string {
 	var rows []string
@@ -41,13 +19,6 @@ func (m *simMachine) memberRows() string {
 		rows = append(rows, fmt.Sprintf("%s %t %s", member.Name, member.Alive, member.Role))
 	}
 	return strings.Join(rows, ", ")
-}
-
-func wantAPIError(t *testing.T, err error, kind api.ErrorKind, phrases ...string) {
-	t.Helper()
-	if kindOf(err) != kind || slices.ContainsFunc(phrases, func(p string) bool { return !strings.Contains(err.Error(), p) }) {
-		t.Errorf("error = %v, want kind %s and the phrases %q", err, kind, phrases)
-	}
 }
 
 // The node that leaves is the lord and leads both groups. cluster-expect stays 3 throughout.

@@ -13,17 +13,6 @@ func softDeadline() time.Duration {
 	return n.Lease - n.Soft
 }
 
-const electionBound = 3 * defaultControlTimeout
-
-// failoverBound is the maximum time until another node is lord after the lord has become unreachable.
-func failoverBound() time.Duration { return lord.Defaults().ExpiryWait() + electionBound + time.Second }
-
-// leaderPlacements put the control group's leader on the lord or on another node before a fault is injected.
-var leaderPlacements = map[string]func(w *simCluster, current *simMachine){
-	"leader elsewhere":   func(w *simCluster, current *simMachine) { w.makeLeader("control", w.others(current)[0]) },
-	"leader on the lord": func(w *simCluster, current *simMachine) { w.makeLeader("control", current) },
-}
-
 func TestPartitionedLordStopsBeforeSuccessorStarts(t *testing.T) {
 	for name, place := range leaderPlacements {
 		t.Run(name, func(t *testing.T) {

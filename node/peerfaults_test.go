@@ -15,21 +15,6 @@ import (
 	"github.com/cohortd/cohort/internal/host"
 )
 
-const nextTestSecret = "another secret of the tests, long enough"
-
-// rotationKeys returns the keys for the three rounds of a rotation from testSecret to nextTestSecret.
-var rotationKeys = sync.OnceValue(func() (rounds []*cluster.Keys) {
-	known := testKeys().Roots()
-	for _, secrets := range [][2]string{{testSecret, nextTestSecret}, {nextTestSecret, testSecret}, {nextTestSecret, ""}} {
-		k, err := cluster.DeriveKeys(known, secrets[0], secrets[1], "test")
-		if err != nil {
-			panic(err)
-		}
-		rounds, known = append(rounds, k), append(known, k.Roots()...)
-	}
-	return rounds
-})
-
 // warningLog collects the warnings of all nodes.
 type warningLog struct {
 	mu    sync.Mutex
@@ -56,16 +41,6 @@ func (l *warningLog) names(b *simMachine, kind host.ProblemKind) bool {
 	return slices.ContainsFunc(l.lines, func(line string) bool {
 		return strings.Contains(line, `" node=`+b.name+" ") && strings.Contains(line, "="+string(kind))
 	})
-}
-
-// problemNodes returns the nodes that the problems of one kind name in the status of b.
-func problemNodes(b *simMachine, kind host.ProblemKind) (nodes []string) {
-	for _, p := range b.running().clusterHealth.Current().Problems {
-		if p.Kind == string(kind) {
-			nodes = append(nodes, p.Node)
-		}
-	}
-	return nodes
 }
 
 func TestPeerFaultIsNamedOnBothSidesAndClears(t *testing.T) {

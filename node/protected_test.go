@@ -5,52 +5,9 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/cohortd/cohort/internal/config"
 )
-
-// newSiteNode builds a node in a working directory that holds its data and secrets, a public file, and links to them.
-func newSiteNode(t *testing.T, lines string) (*Node, error) {
-	t.Helper()
-	t.Chdir(t.TempDir())
-	t.Setenv("XDG_STATE_HOME", t.TempDir())
-	const secret = "PRIVATE-0123456789abcdef0123456789abcdef"
-
-	for name, text := range map[string]string{
-		"node.ini": "[uwsgi]\nnode = n1\ninclude = conf/more.ini\napi-token-file = tokens\napi-token = use:@(word)\nsni-dir = certs\nenvdir = env\n" +
-			"route = ^/staff basicauth:R,auth/users\nroute = ^/later basicauth:R,later\n" +
-			"route = ^/radius radius:realm=R,server=127.0.0.1:1812,secret_file=radius\n" +
-			"route = ^/ldap ldapauth:R,url=ldaps://h;basedn=dc=a;binddn=cn=a;bindpw_file=ldap\n" + lines + "\n",
-		"conf/more.ini": "[uwsgi]\n[other]\ncluster-secret = " + secret, "tokens": "admin:a" + secret, "word": secret, "radius": secret, "ldap": secret,
-		"auth/users": "# " + secret, "certs/a.key": secret, "env/PASSWORD": secret, "www/public": "public",
-		"cohort-data/n1/raft/log": strings.Repeat(secret, 2000), "cohort-data/n2/id": secret,
-	} {
-		if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	for _, err := range []error{
-		os.Symlink("../cohort-data/n1", "www/data"), os.Symlink("../tokens", "www/link"), os.Symlink("../tokens", "www/public.gz"),
-		os.Symlink("..", "www/up"), os.Link("word", "hard"),
-	} {
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	cfg, err := config.Load("node.ini", nil, func(string) (string, bool) { return "", false })
-	if err != nil {
-		t.Fatal(err)
-	}
-	return New(cfg, Deps{})
-}
 
 func fetchFile(t *testing.T, site *httptest.Server, path string) (status int, body string) {
 	t.Helper()

@@ -1,15 +1,12 @@
 package node
 
 import (
-	"flag"
 	"log/slog"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 )
-
-var quietFor = flag.Duration("quiet", 2*time.Minute, "virtual time of TestQuietClusterLogsNothing")
 
 // When the whole cluster is stopped, no node warns about its peers, whether they stop at the same time or became
 // unreachable just before.

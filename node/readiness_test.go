@@ -14,33 +14,6 @@ import (
 	"github.com/cohortd/cohort/node/backup"
 )
 
-func (m *simMachine) readyz() (int, string) {
-	got := httpGet(m.running().stats.httpHandler(), "/readyz")
-	return got.Code, got.Body.String()
-}
-
-// wantReadyz waits until /readyz of b contains text.
-func (c *simCluster) wantReadyz(within time.Duration, b *simMachine, code int, text string) {
-	c.t.Helper()
-	c.eventually(within, "/readyz of "+b.name+" returns "+text, func() bool {
-		time.Sleep(100 * time.Millisecond)
-		got, body := b.readyz()
-		return got == code && strings.Contains(body, text)
-	})
-}
-
-// wantStaysReady checks that the machines are ready throughout a period.
-func (c *simCluster) wantStaysReady(during time.Duration, all ...*simMachine) {
-	c.t.Helper()
-	for end := time.Now().Add(during); time.Now().Before(end); time.Sleep(250 * time.Millisecond) {
-		for _, b := range all {
-			if code, body := b.readyz(); code != http.StatusOK {
-				c.t.Fatalf("at %v: /readyz of %s = %d %s", c.now(), b.name, code, body)
-			}
-		}
-	}
-}
-
 // The cache group is idle, so only the disk probe can reveal the fault.
 func TestLeaderWithHungDiskIsReplacedAndNotReady(t *testing.T) {
 	runSim(t, func(w *simCluster) {

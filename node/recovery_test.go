@@ -3,7 +3,6 @@ package node
 import (
 	"bytes"
 	"errors"
-	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -14,9 +13,6 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/node/backup"
 )
-
-// today is an arbitrary recent time. The synctest clock starts before the first era.
-var today = time.Date(2026, 11, 23, 3, 0, 0, 0, time.UTC)
 
 // A surviving node is recovered while an unreachable lord still holds a lease, in an epoch that the survivor has never
 // seen (R28). The survivor becomes lord only after that lease has expired, with a higher epoch. Machines with empty
@@ -87,31 +83,6 @@ func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 			w.t.Errorf("the counter holds %d, want 7", got)
 		}
 	})
-}
-
-// currentLord returns the machine that considers itself lord, or nil.
-func (c *simCluster) currentLord() *simMachine {
-	for _, b := range c.all() {
-		if b.isLord() {
-			return b
-		}
-	}
-	return nil
-}
-
-// backupOf returns a backup taken through b.
-func (c *simCluster) backupOf(b *simMachine) []byte {
-	c.t.Helper()
-	size, r, err := backup.Create(c.t.Context(), b.running().backupSource(), false)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	defer r.Close()
-	all, err := io.ReadAll(r)
-	if err != nil || int64(len(all)) != size {
-		c.t.Fatalf("%d bytes of %d, %v", len(all), size, err)
-	}
-	return all
 }
 
 // A power failure during recovery leaves two inconsistent raft groups, so the node must refuse to start.

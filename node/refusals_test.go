@@ -5,9 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
-	"net/http"
-	"net/http/httptest"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -16,108 +13,9 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/cachefsm/ratelimit"
-	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/limiter"
-	"github.com/cohortd/cohort/router"
 )
 
 var refusalSeeds = flag.Int("refusal.seeds", 2, "number of runs of TestClientsWithinTheirLimitsAreNeverRefused")
-
-// startDelayed starts three nodes whose messages take 1 to 3 ms. A definition may be followed by "+" and a plan. The path
-// /NAMES/KEY applies one limit, or the first eight. The short Content-Length of its response serves as a real cost.
-func startDelayed(w *simCluster, definitions ...string) []*simMachine {
-	w.rules = func(c *config.Config) {
-		c.Limits, c.Rules = nil, nil
-		var names []string
-		for _, text := range definitions {
-			text, plan, hasPlan := strings.Cut(text, "+")
-			if !strings.Contains(text, "key=") {
-				text += ",key=$1"
-			}
-			d, err := limiter.ParseDefinition(text)
-			if err == nil && hasPlan {
-				err = d.AddPlan(plan)
-			}
-			if err != nil {
-				panic(err)
-			}
-			c.Limits = append(c.Limits, d)
-			names = append(names, d.Name)
-		}
-
-		for _, list := range slices.Compact(append(names, strings.Join(names[:min(len(names), ratelimit.MaxChecks)], ","))) {
-			c.Rules = append(c.Rules, router.Rule{Chain: "route", Kind: router.KindMatch, Test: "^/" + list + "/(.*)", Action: "limit:" + list})
-		}
-		c.Rules = append(c.Rules, rulesFromActions("return:200")...)
-	}
-
-	all := w.startReady(3)
-	w.net.Delay(time.Millisecond, 2*time.Millisecond)
-	w.t.Cleanup(func() { time.Sleep(time.Second) }) // for the requests that are still being finished
-	return all
-}
-
-// headerWatcher passes the response on as soon as it starts.
-type headerWatcher struct {
-	*httptest.ResponseRecorder
-	started chan http.Response
-}
-
-func (h headerWatcher) WriteHeader(status int) {
-	h.started <- http.Response{StatusCode: status, Header: h.Header().Clone()}
-}
-
-// respond returns the response to a request as a client receives it: before the node frees its slots and settles its cost.
-func (m *simMachine) respond(ctx context.Context, path string) http.Response {
-	h := headerWatcher{httptest.NewRecorder(), make(chan http.Response, 1)}
-	go m.running().Handler().ServeHTTP(h, httptest.NewRequestWithContext(ctx, "GET", path, nil))
-	return <-h.started
-}
-
-func (m *simMachine) wantResponse(path string, status int) http.Header {
-	m.w.t.Helper()
-	got := m.respond(context.Background(), path)
-	if got.StatusCode != status {
-		m.w.t.Errorf("at %v: %s on %s: status %d, want %d; %v", m.w.now(), path, m.name, got.StatusCode, status, got.Header)
-	}
-	return got.Header
-}
-
-func (m *simMachine) reserveCosts(limits, key string, costs map[string]int64, allowed bool) api.LimitDecision {
-	m.w.t.Helper()
-	check := api.LimitCheckRequest{LimitKey: api.LimitKey{Key: key}, Costs: costs}
-	d, err := m.running().limiter.Reserve(context.Background(), limits, api.LimitReserveRequest{LimitCheckRequest: check})
-	if err != nil || d.Allowed != allowed {
-		m.w.t.Errorf("at %v: reserve %s on %s: %+v, %v; want allowed %t", m.w.now(), limits, m.name, d, err, allowed)
-	}
-	return d
-}
-
-func (m *simMachine) settleCosts(d api.LimitDecision, costs map[string]int64) {
-	m.w.t.Helper()
-	if _, err := m.running().limiter.Settle(context.Background(), d.ID, api.SettleRequest{Costs: costs}); err != nil {
-		m.w.t.Errorf("settle on %s: %v", m.name, err)
-	}
-}
-
-// showKey returns the state of a key once the replica has caught up.
-func (m *simMachine) showKey(limit, key string) api.LimitKeyState {
-	m.w.t.Helper()
-	time.Sleep(200 * time.Millisecond)
-	s, err := m.running().limiter.Show(context.Background(), limit, api.LimitKey{Key: key})
-	if err != nil {
-		m.w.t.Fatal(err)
-	}
-	return s
-}
-
-func (m *simMachine) wantKeyUse(limit, key string, used int64) {
-	m.w.t.Helper()
-	if s := m.showKey(limit, key); s.Rates[0].Used != used || s.InFlight != 0 {
-		m.w.t.Errorf("%s in %s: %+v, want %d used and none in flight", key, limit, s, used)
-	}
-}
 
 func TestRequestAfterAReleaseOnAnotherNodeIsAdmitted(t *testing.T) {
 	runSim(t, func(w *simCluster) {

@@ -2,24 +2,13 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/cohortd/cohort/api"
 )
-
-// inParallel calls do for all machines concurrently and waits for it.
-func inParallel(all []*simMachine, do func(b *simMachine)) {
-	var wg sync.WaitGroup
-	for _, b := range all {
-		wg.Go(func() { do(b) })
-	}
-	wg.Wait()
-}
 
 func TestStateSurvivesFullRestartOnNewAddresses(t *testing.T) {
 	for name, off := range map[string]func(*simMachine){"stopped": (*simMachine).stop, "killed": (*simMachine).kill} {
@@ -160,48 +149,8 @@ func TestMinorityRejectsWritesAfterRestart(t *testing.T) {
 // failure.
 func TestRejoinedVoterCatchesUpImmediately(t *testing.T) { testRejoinedVoter(t, 10*time.Second) }
 
-func testRejoinedVoter(t *testing.T, away time.Duration) {
-	runSim(t, func(w *simCluster) {
-		all := w.startReady(3, withDisk)
-		w.mustInc(all[1], "n")
-		w.makeLeader("control", all[1])
-		w.makeLeader("cache", all[1])
-		all[0].kill()
-		<-all[0].done
-		time.Sleep(away)
-		all[0].start()
-		time.Sleep(time.Second)
-		w.net.Isolate(all[2].name)
-		cut := time.Now()
-		w.mustInc(all[1], "n")
-
-		if took := time.Since(cut); took > defaultControlTimeout {
-			w.t.Errorf("an increment took %v, want at most %v", took, defaultControlTimeout)
-		}
-		w.eventually(failoverBound()-time.Since(cut), "another node is lord", all[1].isLord)
-	})
-}
-
 // When the node with the highest valor returns, the interim lord hands over exactly once.
 func TestReturningLordCausesOneHandover(t *testing.T) { testReturningLord(t, 3*time.Second) }
-
-func testReturningLord(t *testing.T, away time.Duration) {
-	runSim(t, func(w *simCluster) {
-		all := w.startReady(3, withDisk)
-		all[2].kill()
-		<-all[2].done
-		w.wantLord(failoverBound()+time.Second, all[1])
-
-		time.Sleep(away)
-		changes := all[0].blue().Stats().LordChanges
-		all[2].start()
-		w.wantLord(10*time.Second, all[2])
-		time.Sleep(5 * time.Second)
-		if got := all[0].blue().Stats().LordChanges - changes; got > 2 { // to no lord, then to the returning node
-			w.t.Errorf("the lord changed %d times, want 2: none, and %s", got, all[2].name)
-		}
-	})
-}
 
 // A machine is permanently lost and replaced by one with a different name.
 func TestForgetRemovesDeadVoter(t *testing.T) {
@@ -237,13 +186,4 @@ func TestForgetRemovesDeadVoter(t *testing.T) {
 			return err == nil
 		})
 	})
-}
-
-func kindOf(err error) api.ErrorKind {
-	var e *api.Error
-	errors.As(err, &e)
-	if e == nil {
-		return ""
-	}
-	return e.Kind
 }

@@ -1,15 +1,12 @@
 package node
 
 import (
-	"bytes"
 	"errors"
-	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -20,68 +17,11 @@ import (
 	"github.com/cohortd/cohort/node/backup"
 )
 
-// withDiskCluster runs f on a ready cluster of three machines with disks.
-func withDiskCluster(t *testing.T, f func(w *simCluster, all []*simMachine, errs *errorLog)) {
-	runSim(t, func(w *simCluster) {
-		errs := w.recordErrors()
-		f(w, w.startReady(3, withDisk), errs)
-	})
-}
-
-// errorLog collects the errors that the nodes log.
-type errorLog struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (c *simCluster) recordErrors() *errorLog {
-	l := &errorLog{}
-	if !*logs {
-		c.log = slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelError}))
-	}
-	return l
-}
-
-func (l *errorLog) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(b)
-}
-
-func (l *errorLog) want(t *testing.T, phrases ...string) {
-	t.Helper()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, phrase := range phrases {
-		if !*logs && !strings.Contains(l.text.String(), phrase) {
-			t.Errorf("no error %q in the log:\n%s", phrase, &l.text)
-		}
-	}
-}
-
-// acknowledgeWrite commits a write through b, and waits until b has acknowledged it as committed.
-func (c *simCluster) acknowledgeWrite(b *simMachine) {
-	c.t.Helper()
-	c.eventually(30*time.Second, b.name+" can write", func() bool {
-		_, err := b.inc("acknowledged")
-		return err == nil
-	})
-	time.Sleep(time.Second)
-}
-
 // reportsRebuildOf reports whether m has the health problem that the named node must be rebuilt.
 func (m *simMachine) reportsRebuildOf(name string) bool {
 	return slices.ContainsFunc(m.running().clusterHealth.Current().Problems, func(p api.Problem) bool {
 		return p.Kind == "rebuild-required" && p.Node == name
 	})
-}
-
-func (m *simMachine) wantRefusal(cause string) {
-	m.w.t.Helper()
-	var rebuild *cachefsm.RebuildError
-	if err := m.tryStart(); !errors.As(err, &rebuild) || !strings.Contains(rebuild.Cause, cause) {
-		m.w.t.Fatalf("start of %s = %v, want a RebuildError about %q", m.name, err, cause)
-	}
 }
 
 func TestNodeWithoutRaftStoreRefusesToStart(t *testing.T) {

@@ -1,8 +1,6 @@
 package node
 
 import (
-	"cmp"
-	"encoding/json"
 	"fmt"
 	"maps"
 	"net/http"
@@ -30,17 +28,6 @@ func routesOfNode(t *testing.T) (routes []host.Route, access apiserver.Access) {
 		}
 	})
 	return routes, access
-}
-
-// callAPI sends "METHOD PATH" as a client of the admin socket. It decodes the response into result, or returns it as an error.
-func (m *simMachine) callAPI(line string, result any) error {
-	got := httptest.NewRecorder()
-	apiserver.Handler(m.running().host.Routes()).ServeHTTP(got, apiRequest(line, ""))
-	if got.Code != http.StatusOK {
-		failure := new(api.Error)
-		return cmp.Or(json.Unmarshal(got.Body.Bytes(), failure), error(failure))
-	}
-	return json.Unmarshal(got.Body.Bytes(), result)
 }
 
 // methodAndPath splits the pattern of rt. A route for all methods counts as GET.

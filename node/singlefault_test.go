@@ -4,7 +4,6 @@ package node
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -15,8 +14,6 @@ import (
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/legion/lock"
 )
-
-var singleFaultSeeds = flag.Int("fault.seeds", 1, "runs of each case of TestSingleFaultSparesHealthyNodes")
 
 // roleLayout assigns the roles to machines by number. The last machine is lord, and every machine holds a lock.
 type roleLayout struct {

@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -11,87 +10,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/health"
-	"github.com/cohortd/cohort/legion/uwsgigate"
 	"github.com/cohortd/cohort/legion/uwsgilegion"
 )
-
-const externalIP = "10.0.0.9"
-
-// legionNodes is the value of legion-node on every member: four machines and the external member.
-var legionNodes = []string{"10.0.0.1:4242", "10.0.0.2:4242", "10.0.0.3:4242", "10.0.0.4:4242", externalIP + ":4242"}
-
-// withLegionAddress makes a machine a member of uWSGI's election.
-func withLegionAddress(b *simMachine) {
-	b.cfg.UWSGILegions = []uwsgigate.Config{{
-		Legion: "blue", Addr: ":4242", Nodes: legionNodes, Cipher: "aes-128-cbc", Secret: "word", Freq: time.Second, Tolerance: 4 * time.Second,
-	}}
-}
-
-func standalone(b *simMachine) { b.standalone, b.cfg.Cluster.Expect = true, 0 }
-
-// failingCheck gives a machine a legion-check that fails without using the network, because it has no port.
-func failingCheck(b *simMachine) {
-	b.cfg.HealthChecks = []health.Check{{Legion: "blue", Target: "tcp:none", Interval: time.Second, Timeout: time.Second, Fall: 1, Rise: 1}}
-}
-
-// externalMember is a member of uWSGI's election that, like uWSGI, is lord as soon as it is elected.
-type externalMember struct {
-	*uwsgilegion.Member
-	stop func()
-}
-
-func (c *simCluster) testCipher() *uwsgilegion.Cipher {
-	cipher, err := uwsgilegion.NewCipher("aes-128-cbc", "word", "")
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	return cipher
-}
-
-func (c *simCluster) startExternal(valor int) *externalMember {
-	cfg := uwsgilegion.Config{Legion: "blue", Name: "old", Cipher: c.testCipher(), Valor: valor, Scroll: "old scroll", Freq: time.Second, Tolerance: 4 * time.Second}
-	for _, node := range legionNodes {
-		cfg.Addr, _ = uwsgilegion.ParseAddr(node) // the last one is its own
-		cfg.Nodes = append(cfg.Nodes, cfg.Addr)
-	}
-
-	m, err := uwsgilegion.Open(cfg, uwsgilegion.Deps{Clock: c.machine(1).clock, ListenPacket: c.net.Host("old", externalIP).ListenPacket}, nil)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-
-	ctx, cancel := context.WithCancel(context.Background())
-	var wg sync.WaitGroup
-	wg.Go(func() { _ = m.Run(ctx) }) // a failure shows as a missing member
-
-	wg.Go(func() {
-		for {
-			select {
-			case <-m.Changed():
-				m.SetLord(m.View().Elected)
-			case <-ctx.Done():
-				return
-			}
-		}
-	})
-
-	e := &externalMember{m, func() { cancel(); wg.Wait() }}
-	c.t.Cleanup(e.stop)
-	return e
-}
-
-// valors returns the valors that the other members announce, as "name=valor".
-func (e *externalMember) valors() string {
-	var all []string
-	for _, p := range e.View().Peers {
-		all = append(all, fmt.Sprintf("%s=%d", p.Name, p.Valor))
-	}
-	slices.Sort(all)
-	return strings.Join(all, " ")
-}
-
-func (m *simMachine) legionStatus() api.Legion { return m.running().Status().Legions[0] }
 
 // wantShownLord waits until the status of every live machine names the given lord.
 func (c *simCluster) wantShownLord(name string) {

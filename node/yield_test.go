@@ -2,9 +2,7 @@ package node
 
 import (
 	"bytes"
-	"context"
 	"log/slog"
-	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -14,27 +12,7 @@ import (
 	"github.com/cohortd/cohort/node/backup"
 )
 
-// joins sets cluster-join to the given hosts, or to nothing.
-func joins(hosts ...string) machineOption {
-	return func(b *simMachine) {
-		b.cfg.Cluster.Join = []string{}
-		for _, host := range hosts {
-			b.cfg.Cluster.Join = append(b.cfg.Cluster.Join, host+":7400")
-		}
-	}
-}
-
 var joinsFirstThree = joins("10.0.0.1", "10.0.0.2", "10.0.0.3")
-
-// resolveTo makes every name resolve to the given addresses.
-func (c *simCluster) resolveTo(ips ...string) {
-	c.net.SetDNS(func(context.Context, string) (addrs []netip.Addr, _ error) {
-		for _, ip := range ips {
-			addrs = append(addrs, netip.MustParseAddr(ip))
-		}
-		return addrs, nil
-	})
-}
 
 // awaitClusterIDs waits until every running node has stored its cluster ID. The first lord can be elected just before that.
 func (c *simCluster) awaitClusterIDs() {
@@ -111,9 +89,6 @@ func (r *jobRecorder) wantSingleRuns() {
 		}
 	}
 }
-
-// leaseWait outlasts the time in which a restored or restarted node would grant its first lease and lock.
-const leaseWait = 12 * time.Second
 
 func TestRestoredSpareStartsNothingBesideProduction(t *testing.T) {
 	runSim(t, func(w *simCluster) {

@@ -1,3 +1,5 @@
+// Simulation harness: a replicated counter, and the check of its history.
+
 package node
 
 import (

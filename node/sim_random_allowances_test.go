@@ -1,3 +1,5 @@
+// Simulation harness: the allowance workloads of the random fault schedules.
+
 package node
 
 import (

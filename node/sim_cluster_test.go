@@ -1,3 +1,5 @@
+// Simulation harness: the cluster, which runs real nodes in virtual time on an in-memory network.
+
 package node
 
 import (
@@ -344,4 +346,59 @@ func (c *simCluster) state() string {
 		}
 	}
 	return s.String()
+}
+
+func (c *simCluster) wantNoError(err error) {
+	c.t.Helper()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// startLedByFirst starts three nodes of which n1 leads both groups and n3 is lord.
+func (c *simCluster) startLedByFirst() (n1, n2, n3 *simMachine) {
+	all := c.startReady(3, defaultQuorum)
+	c.makeLeader("control", all[0])
+	c.makeLeader("cache", all[0])
+	time.Sleep(2 * time.Second)
+	return all[0], all[1], all[2]
+}
+
+// makeLeader transfers the leadership of a raft group to the given machine.
+func (c *simCluster) makeLeader(group string, to *simMachine) {
+	c.t.Helper()
+	c.eventually(20*time.Second, to.name+" leads the "+group+" group", func() bool {
+		led := c.leader(group)
+		if led == nil || led == to {
+			return led == to
+		}
+		g := led.running().control
+		if group == "cache" {
+			g = led.running().cache
+		}
+
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		_ = g.TransferTo(ctx, to.id, "test") // retried by eventually
+		return false
+	})
+}
+
+// currentLord returns the machine that considers itself lord, or nil.
+func (c *simCluster) currentLord() *simMachine {
+	for _, b := range c.all() {
+		if b.isLord() {
+			return b
+		}
+	}
+	return nil
+}
+
+// inParallel calls do for all machines concurrently and waits for it.
+func inParallel(all []*simMachine, do func(b *simMachine)) {
+	var wg sync.WaitGroup
+	for _, b := range all {
+		wg.Go(func() { do(b) })
+	}
+	wg.Wait()
 }

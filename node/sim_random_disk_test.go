@@ -1,3 +1,5 @@
+// Simulation harness: the disk faults of the random fault schedules.
+
 package node
 
 import (

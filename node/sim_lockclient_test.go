@@ -1,3 +1,5 @@
+// Simulation harness: lock clients, and the settings of locks.
+
 package node
 
 import (
@@ -213,3 +215,35 @@ func (u *lockUser) Kill()                          { u.exit() }
 func (u *lockUser) Ended() <-chan struct{}         { return u.down }
 func (u *lockUser) Down() <-chan struct{}          { return u.down }
 func (u *lockUser) Outcome() lease.WorkloadOutcome { return lease.WorkloadOutcome{Undone: true} }
+
+func requireJobLock(b *simMachine) { b.cfg.API.RequiredLocks = []string{"job"} }
+
+// wantNotHeldRemedy checks that m reports lock-not-held with a remedy that contains text.
+func (m *simMachine) wantNotHeldRemedy(text string) {
+	m.w.t.Helper()
+	problems := m.running().clusterHealth.Current().Problems
+	if !slices.ContainsFunc(problems, func(p api.Problem) bool { return p.Kind == "lock-not-held" && strings.Contains(p.Remedy, text) }) {
+		m.w.t.Errorf("problems = %+v, want lock-not-held with the remedy %q", problems, text)
+	}
+}
+
+const (
+	longLease     = 2 * time.Minute
+	longLeaseWait = longLease * 101 / 99 // with the margin for clock rates
+)
+
+func withLongLeases(b *simMachine) { b.cfg.API.MaxLockLease = longLease }
+
+const (
+	lockFailover = 7600 * time.Millisecond // maximum time from a fault to the next holder
+	briefly      = 10 * time.Millisecond   // run time of a short command
+)
+
+// startLocks starts three nodes without a legion. It returns the control leader first.
+func startLocks(w *simCluster, options ...machineOption) (users *lockUsers, leader, a, b *simMachine) {
+	all := w.start(3, append(options, func(b *simMachine) { b.cfg.Legions = nil })...)
+	w.eventually(20*time.Second, "all are voters", func() bool { return w.voters(all...) == 3 && w.leader("control") != nil })
+	leader = w.leader("control")
+	followers := w.others(leader)
+	return &lockUsers{w: w, name: "job"}, leader, followers[0], followers[1]
+}

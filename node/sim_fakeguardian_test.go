@@ -1,3 +1,5 @@
+// Simulation harness: fake guardians, and the log that detects overlapping epochs.
+
 package node
 
 import (

@@ -1,3 +1,5 @@
+// Simulation harness: the legion, cron and lock workloads of the random fault schedules.
+
 package node
 
 import (

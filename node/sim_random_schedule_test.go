@@ -1,3 +1,5 @@
+// Simulation harness: the execution of the random fault schedules.
+
 package node
 
 import (

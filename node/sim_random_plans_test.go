@@ -1,3 +1,5 @@
+// Simulation harness: the reservation workload of the random fault schedules.
+
 package node
 
 import (
