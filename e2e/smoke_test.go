@@ -23,7 +23,7 @@ route-run = return:200
 `, limit), nil)
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	defer c.WatchEpochOverlap()()
 
 	client := http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableKeepAlives: true}}

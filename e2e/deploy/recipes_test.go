@@ -163,7 +163,7 @@ func TestRecipeTokenFileIsReadableByTheService(t *testing.T) {
 	wantPrivateFile(t, filepath.Join(c.Dir, "tokens"))
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	httpcheck.OpenResponse(t, "http://"+addr+"/v1/status", http.StatusOK, "Authorization", "Bearer "+token)
 }
 
@@ -179,7 +179,7 @@ func TestExampleBehindNginxServesNoNodeFiles(t *testing.T) {
 	p := c.Nodes[0]
 	p.Data = filepath.Join(c.Dir, "data") // in the working directory, as by default
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	for _, port := range ports {
 		harness.WaitUntil(t, "the application listens", func() bool { return harness.AcceptsConnections("127.0.0.1:" + port) })
 	}

@@ -103,7 +103,7 @@ func TestCeleryBeatRecipeRunsOneScheduler(t *testing.T) {
 	}
 	c.StartAll()
 
-	c.AwaitReady()
+	c.WaitReady()
 	first := c.WaitLord()
 	awaitTasksFrom(first)
 	first.Kill()
@@ -111,7 +111,7 @@ func TestCeleryBeatRecipeRunsOneScheduler(t *testing.T) {
 	awaitTasksFrom(second)
 
 	first.Start()
-	c.AwaitReady()
+	c.WaitReady()
 	awaitTasksFrom(second)
 
 	tasks := queued()
@@ -193,7 +193,7 @@ func TestWitnessRecipeSurvivesLossOfAnyMachine(t *testing.T) {
 	}
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	awaitListener(first)
 	awaitListener(second)
 	connect(first, first)
@@ -213,7 +213,7 @@ func TestWitnessRecipeSurvivesLossOfAnyMachine(t *testing.T) {
 	connect(second, second)
 
 	first.Start()
-	c.AwaitReady()
+	c.WaitReady()
 	awaitListener(first)
 	witness.Kill()
 	connect(first, first) // it takes the legion back, which needs a quorum of the two machines

@@ -47,7 +47,7 @@ func TestCronRunLastsWhileBackgroundWorkRemains(t *testing.T) {
 	p := c.Nodes[0]
 	jobs := []string{"local", "lord"}
 	for _, job := range jobs {
-		p.AwaitAdminOutput("cron history "+job, "missed: background work")
+		p.WaitAdminOutput("cron history "+job, "missed: background work")
 		c.ExpectCommand(0, "", "cron", "disable", job, "--data", p.Data) // clears the problem
 	}
 
@@ -62,7 +62,7 @@ func TestCronRunLastsWhileBackgroundWorkRemains(t *testing.T) {
 
 	harness.WriteFile(t, filepath.Join(c.Dir, "home/finish"), "")
 	for _, job := range jobs {
-		p.AwaitAdminOutput("cron history "+job, `(?s)missed: background work.* ok\n`)
+		p.WaitAdminOutput("cron history "+job, `(?s)missed: background work.* ok\n`)
 		if got := c.FileText("home/" + job); got != "started\ndone\n" {
 			t.Errorf("the work of %s recorded %q", job, got)
 		}
@@ -79,8 +79,8 @@ func TestCronBackgroundWorkIsStoppedWithSIGTERMFirst(t *testing.T) {
 		stop       func(*harness.Node)
 	}{
 		"harakiri": {",harakiri=4", "local lord", func(p *harness.Node) {
-			p.AwaitAdminOutput("cron history local", "timed out")
-			p.AwaitAdminOutput("cron history lord", "timed out")
+			p.WaitAdminOutput("cron history local", "timed out")
+			p.WaitAdminOutput("cron history lord", "timed out")
 		}},
 		"end of lease": {"", "lord", (*harness.Node).PauseAndWait},
 		"node killed":  {"", "local lord", (*harness.Node).Kill},
@@ -135,7 +135,7 @@ func TestCronBackgroundWorkNeverOverlapsEpochs(t *testing.T) {
 			if heal != nil {
 				heal()
 			}
-			f.AwaitReady()
+			f.WaitReady()
 			f.stopAndVerify(false, 0)
 		})
 	}

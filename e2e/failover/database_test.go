@@ -53,7 +53,7 @@ func TestRecipeApplicationWaitsForDatabase(t *testing.T) {
 	}
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	awaitStarts := func(n int) {
 		harness.WaitUntil(t, fmt.Sprint(n, " starts of the application"), func() bool {
@@ -92,7 +92,7 @@ func TestRecipeAddressReachesLockHolder(t *testing.T) {
 	}
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	startOn := func(h *vnet.Host, p *harness.Command) *harness.Command {
 		if err := h.Inside(func() error { p.Launch(); return nil }); err != nil {
@@ -110,9 +110,9 @@ func TestRecipeAddressReachesLockHolder(t *testing.T) {
 			harness.WaitUntil(t, "the client's result", func() bool { return connected() || client.ErrOut.String() != "" })
 			return connected()
 		})
-		p.AwaitAdminOutput("status", `(?i)\bhealthy`)
+		p.WaitAdminOutput("status", `(?i)\bhealthy`)
 
-		p.StartAdmin("drain --force").AwaitOutput("stopped the holder of lock db")
+		p.StartAdmin("drain --force").WaitOutput("stopped the holder of lock db")
 		holder.Expect(76, "received fast shutdown request")
 	}
 }

@@ -91,7 +91,7 @@ func newFaultCluster(t *testing.T, s clusterSetup) *faultCluster {
 	}
 
 	f.StartAll()
-	f.AwaitReady()
+	f.WaitReady()
 	if !s.anyLord {
 		f.awaitLord(f.Nodes[0])
 	}

@@ -53,7 +53,7 @@ func TestSickServiceMovesAndStays(t *testing.T) {
 				p.HTTP = ""
 			}
 			f.StartAll()
-			f.AwaitReady()
+			f.WaitReady()
 			first := f.awaitLord(n1)
 			harness.WaitUntil(t, "the daemon is healthy on n1", func() bool { return daemonOf(n1).Health == "healthy" })
 
@@ -168,7 +168,7 @@ alarm-on = ops daemon-crashloop
 		p.HTTP = ""
 	}
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	harness.WaitUntil(t, "the daemon is healthy on n1", func() bool { return daemonOf(n1).Health == "healthy" })
 
 	harness.WriteFile(t, filepath.Join(c.Dir, "n1.broken"), "")

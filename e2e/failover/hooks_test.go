@@ -35,7 +35,7 @@ func TestLordKilledDuringHook(t *testing.T) {
 		"unlord": {clusterSetup{
 			ini: "legion-unlord = l cmd:timeout -s KILL 2 BEATD no-term; echo $COHORT_EPOCH >> undone\n", run: []string{"plain"},
 		}, func(f *faultCluster, epoch uint64) {
-			f.AwaitHealthy() // a drain is refused until then
+			f.WaitHealthy() // a drain is refused until then
 			drain := exec.Command(harness.Binary, "drain", "--data", f.Nodes[0].Data)
 			if err := drain.Start(); err != nil {
 				f.T.Fatal(err)
@@ -205,7 +205,7 @@ func TestFailingLordHookYieldsToNextNode(t *testing.T) {
 
 	n3.Kill()
 	n3.Start()
-	f.AwaitReady()
+	f.WaitReady()
 	harness.WaitUntil(t, "three members again", func() bool {
 		s, err := n3.Status()
 		return err == nil && len(s.Legions[0].Members) == 3 && s.Legions[0].Lord == "n1"
@@ -224,7 +224,7 @@ func TestRestartedNodeVotesDuringSweep(t *testing.T) {
 	harness.WriteFile(t, c.File, "[cohort]\ncache2 = name=c,items=10\nlegion-attach-daemon = l sleep 3600\nlegion-hook-timeout = 5m\nlegion-unlord = l cmd:until [ -e "+done+" ]; do sleep 0.1; done\n")
 	c.StartAll()
 
-	c.AwaitReady()
+	c.WaitReady()
 	lord := c.Nodes[0]
 	harness.WaitUntil(t, "the node with the highest valor is lord", func() bool { return c.Lord() == lord && len(c.Daemons()) == 1 })
 	guardians := reaper.Children(lord.Cmd.Process.Pid)

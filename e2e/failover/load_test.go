@@ -29,7 +29,7 @@ func TestLordSurvivesCPUAndDiskLoad(t *testing.T) {
 	}
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	lord := c.WaitLord()
 	before := readLordState(c, lord)
 	time.Sleep(3 * time.Second) // let the new cluster stabilize

@@ -24,7 +24,7 @@ func startLockNodesWith(t *testing.T, options string) (c *harness.Cluster, lord,
 		p.Args = []string{"--app-socket", filepath.Join(c.Dir, p.Name+".sock"), "--legion", fmt.Sprint("web ", 100-i)}
 	}
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	awaitLordship(c.Nodes[0])
 	return c, c.Nodes[0], c.Nodes[1]
 }
@@ -40,7 +40,7 @@ const untilFinishScript = "echo ready; until [ -e finish ]; do sleep 0.05; done"
 
 func TestDrainNamesStoppedHolderAndKeepsItsHold(t *testing.T) {
 	c, lord, other := startLockNodesWith(t, "")
-	job := lord.LockScript("backup", untilFinishScript).AwaitOutput("ready")
+	job := lord.LockScript("backup", untilFinishScript).WaitOutput("ready")
 	drain := lord.StartAdmin("drain --wait 1h")
 	awaitLordship(other)
 	lord.LockScript("new --nonblock", "true").Expect(75, "")
@@ -48,14 +48,14 @@ func TestDrainNamesStoppedHolderAndKeepsItsHold(t *testing.T) {
 	job.Expect(0, "")
 	drain.Expect(0, "waiting for the holder of lock backup")
 
-	job = other.LockScript("report --min-hold 1h", harness.IdleScript).AwaitOutput("ready")
+	job = other.LockScript("report --min-hold 1h", harness.IdleScript).WaitOutput("ready")
 	other.StartAdmin("drain").
-		AwaitOutput(fmt.Sprintf("stopped the holder of lock report (pid %d on %s)", job.Process.Pid, other.Name)).
-		AwaitOutput("lock report stays in its --min-hold until")
+		WaitOutput(fmt.Sprintf("stopped the holder of lock report (pid %d on %s)", job.Process.Pid, other.Name)).
+		WaitOutput("lock report stays in its --min-hold until")
 	job.Expect(76, "drained")
 	c.Nodes[2].LockScript("report --nonblock", "true").Expect(75, "")
 
-	lord.StartAdmin("locks stop report").AwaitOutput("ended the --min-hold")
+	lord.StartAdmin("locks stop report").WaitOutput("ended the --min-hold")
 	c.Nodes[2].LockScript("report --nonblock", "true").Expect(0, "")
 }
 
@@ -63,7 +63,7 @@ const interruptedByUpgrade = "an upgrade or reload of the node interrupted the w
 
 func TestDrainThatWaitsForLockHolderNamesUpgrade(t *testing.T) {
 	c, lord, other := startLockNodesWith(t, "")
-	job := lord.LockScript("backup", untilFinishScript).AwaitOutput("ready")
+	job := lord.LockScript("backup", untilFinishScript).WaitOutput("ready")
 	interrupted := lord.StartAdmin("drain --wait 1h")
 	awaitLordship(other)
 
@@ -79,15 +79,15 @@ func TestDrainThatWaitsForLockHolderNamesUpgrade(t *testing.T) {
 
 func TestShutdownHandsOverLegionsBeforeLockHolderExits(t *testing.T) {
 	c, lord, other := startLockNodesWith(t, "")
-	job := lord.LockScript("slow --stop-grace 1h", "trap 'echo TERM' TERM; "+untilFinishScript).AwaitOutput("ready")
+	job := lord.LockScript("slow --stop-grace 1h", "trap 'echo TERM' TERM; "+untilFinishScript).WaitOutput("ready")
 	lord.Signal(syscall.SIGTERM)
-	job.AwaitOutput("TERM") // a command that finishes before its stop keeps its own exit code
+	job.WaitOutput("TERM") // a command that finishes before its stop keeps its own exit code
 	awaitLordship(other)
 
 	for _, p := range []*harness.Node{other, lord} {
-		p.AwaitAdminOutput("status", `(?s)DEGRADED.*node-stopping.*lock\s+slow`)
+		p.WaitAdminOutput("status", `(?s)DEGRADED.*node-stopping.*lock\s+slow`)
 	}
-	lord.AwaitAdminOutput("status", "node "+lord.Name+" +stopping, up")
+	lord.WaitAdminOutput("status", "node "+lord.Name+" +stopping, up")
 	harness.WaitUntil(t, "the log names the holder", func() bool {
 		return regexp.MustCompile(`shutdown waits for a lock holder.* lock=slow`).MatchString(lord.Log.String())
 	})
@@ -101,20 +101,20 @@ func TestShutdownHandsOverLegionsBeforeLockHolderExits(t *testing.T) {
 func TestLocksShowsAndStopsHolderAndFailuresRaiseAlarm(t *testing.T) {
 	alarms := filepath.Join(t.TempDir(), "alarms")
 	c, a, b := startLockNodesWith(t, "lock-required = job\nalarm = ops cmd:cat >>"+alarms+"\nalarm-on = ops lock-failing\n")
-	job := a.LockScript("job --min-hold 24h", harness.IdleScript).AwaitOutput("ready")
-	b.AwaitAdminOutput("locks", fmt.Sprintf(`job +%s +\d+ +0 +running +\d+s +%d +%d +-`, a.Name, os.Getuid(), job.Process.Pid))
+	job := a.LockScript("job --min-hold 24h", harness.IdleScript).WaitOutput("ready")
+	b.WaitAdminOutput("locks", fmt.Sprintf(`job +%s +\d+ +0 +running +\d+s +%d +%d +-`, a.Name, os.Getuid(), job.Process.Pid))
 	b.StartAdmin("locks stop job").Expect(0, "")
 	job.Expect(76, "cohort locks stop")
-	b.AwaitAdminOutput("locks", `free .* stopped on `+a.Name)
+	b.WaitAdminOutput("locks", `free .* stopped on `+a.Name)
 
-	job = a.LockScript("job", harness.IdleScript).AwaitOutput("ready")
+	job = a.LockScript("job", harness.IdleScript).WaitOutput("ready")
 	signalPID(t, job.Process.Pid, syscall.SIGTERM)
-	b.AwaitAdminOutput("locks", `free .* terminated on `+a.Name)
+	b.WaitAdminOutput("locks", `free .* terminated on `+a.Name)
 
 	for _, p := range c.Nodes {
 		p.LockScript("job", "exit 3").Expect(3, "")
 	}
-	b.AwaitAdminOutput("status", `(?s)DEGRADED.*lock-failing.*exit\s+code\s+3`)
+	b.WaitAdminOutput("status", `(?s)DEGRADED.*lock-failing.*exit\s+code\s+3`)
 	harness.WaitUntil(t, "the alarm", func() bool {
 		text, _ := os.ReadFile(alarms)
 		return strings.Contains(string(text), "lock-failing (job)")

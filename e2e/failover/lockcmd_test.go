@@ -31,7 +31,7 @@ func startLockNodes(t *testing.T, n int, options ...string) *harness.Cluster {
 		p.Args = append(p.Args, options...)
 	}
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	return c
 }
 
@@ -76,7 +76,7 @@ func TestLockExitCodes(t *testing.T) {
 		}
 	}
 
-	n.LockScript("busy", harness.IdleScript).AwaitOutput("ready")
+	n.LockScript("busy", harness.IdleScript).WaitOutput("ready")
 	for _, test := range []struct {
 		line    string
 		code    int
@@ -140,24 +140,24 @@ func TestLockPassesDescriptorsArgumentsAndEnvironment(t *testing.T) {
 func TestLockForwardsSignals(t *testing.T) {
 	c := startLockNodes(t, 1)
 	n := c.Nodes[0]
-	l := n.LockScript("x", `for s in HUP QUIT USR1 USR2 WINCH TERM; do trap "echo $s" $s; done; trap 'echo INT; sleep 0.3; exit 3' INT; `+harness.IdleScript).AwaitOutput("ready")
+	l := n.LockScript("x", `for s in HUP QUIT USR1 USR2 WINCH TERM; do trap "echo $s" $s; done; trap 'echo INT; sleep 0.3; exit 3' INT; `+harness.IdleScript).WaitOutput("ready")
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP} {
 		waiter := n.LockScript("x", "echo ran")
-		c.AwaitWaiters("x", 1)
+		c.WaitWaiters("x", 1)
 		signalPID(t, waiter.Process.Pid, sig)
 		waiter.Expect(-int(sig), "")
-		c.AwaitWaiters("x", 0)
+		c.WaitWaiters("x", 0)
 	}
 
 	for _, name := range []string{"HUP", "QUIT", "USR1", "USR2", "WINCH", "INT"} {
 		signalPID(t, l.Process.Pid, unix.SignalNum("SIG"+name))
-		l.AwaitOutput(name)
+		l.WaitOutput(name)
 	}
 	if l.Expect(3, ""); l.Out.String() != "ready\nHUP\nQUIT\nUSR1\nUSR2\nWINCH\nINT\n" {
 		t.Errorf("the command received %q", &l.Out)
 	}
 
-	l = n.LockScript("x", harness.IdleScript).AwaitOutput("ready")
+	l = n.LockScript("x", harness.IdleScript).WaitOutput("ready")
 	signalPID(t, l.Process.Pid, syscall.SIGTERM)
 	l.Expect(-int(syscall.SIGTERM), "")
 
@@ -168,9 +168,9 @@ func TestLockForwardsSignals(t *testing.T) {
 // it does under systemd's default KillMode.
 func TestLockKeepsLockDuringStopGrace(t *testing.T) {
 	c := startLockNodes(t, 1)
-	l := c.Nodes[0].LockScript("x --stop-grace 7s", "trap '' TERM; "+daemonizeScript+harness.IdleScript).AwaitOutput("ready")
+	l := c.Nodes[0].LockScript("x --stop-grace 7s", "trap '' TERM; "+daemonizeScript+harness.IdleScript).WaitOutput("ready")
 	next := c.Nodes[0].LockScript("x", noDaemonScript)
-	c.AwaitWaiters("x", 1)
+	c.WaitWaiters("x", 1)
 	start := time.Now()
 	signalPID(t, childNamed(l.Process.Pid, "cohort-guardian"), syscall.SIGTERM)
 	time.Sleep(100 * time.Millisecond)
@@ -187,19 +187,19 @@ func TestLockReportsLossWhenCommandStops(t *testing.T) {
 		t.Run(options, func(t *testing.T) {
 			const message = "lock x was lost, so the command was stopped"
 			c := startLockNodes(t, 3)
-			l := c.Nodes[2].LockScript(options, "trap 'echo stopping; exit' TERM; "+harness.IdleScript).AwaitOutput("ready")
+			l := c.Nodes[2].LockScript(options, "trap 'echo stopping; exit' TERM; "+harness.IdleScript).WaitOutput("ready")
 			next := c.Nodes[0].LockScript("x", "echo started")
-			c.AwaitWaiters("x", 1)
+			c.WaitWaiters("x", 1)
 
 			c.Nodes[2].Kill()
-			l.AwaitOutput("stopping")
+			l.WaitOutput("stopping")
 			stopped := time.Now()
 			harness.WaitUntil(t, "the loss is reported", func() bool { return strings.Contains(l.ErrOut.String(), message) })
 			if delay := time.Since(stopped); delay > lease.ReleaseWait/2 || next.Out.String() != "" {
 				t.Errorf("the loss was reported %v after the stop, when the next holder had printed %q", delay, &next.Out)
 			}
 
-			next.AwaitOutput("started")
+			next.WaitOutput("started")
 			l.Expect(76, message)
 			if strings.Count(l.ErrOut.String(), message) != 1 {
 				t.Errorf("the loss was reported again: %s", &l.ErrOut)
@@ -249,13 +249,13 @@ func TestLockKillsDescendantsBeforeNextHolder(t *testing.T) {
 			c := startLockNodes(t, 3)
 			// Without privileges there is no cgroup that would find the processes.
 			l := unprivilegedCommand(c.Nodes[2], nil, "lock", "x", "--stop-grace", "1s", "--", "sh", "-c",
-				daemonizeScript+"trap 'exit 0' TERM; echo ready; until [ -e exit ]; do sleep 0.05; done").Launch().AwaitOutput("ready")
+				daemonizeScript+"trap 'exit 0' TERM; echo ready; until [ -e exit ]; do sleep 0.05; done").Launch().WaitOutput("ready")
 			if c.Nodes[0].AppCommand("sh", "-c", noDaemonScript).Launch().Code() == 0 {
 				t.Fatal("the background process is not running")
 			}
 
 			next := c.Nodes[0].LockScript("x", noDaemonScript)
-			c.AwaitWaiters("x", 1)
+			c.WaitWaiters("x", 1)
 			start := time.Now()
 			test.end(c, l.Process.Pid)
 			if next.Code() != 0 {
@@ -297,9 +297,9 @@ func TestLockAsPID1(t *testing.T) {
 	}
 
 	l, pid := container(`trap 'echo USR1' USR1; ` + harness.IdleScript)
-	l.AwaitOutput("ready")
+	l.WaitOutput("ready")
 	signalPID(t, pid, syscall.SIGUSR1)
-	l.AwaitOutput("USR1")
+	l.WaitOutput("USR1")
 
 	enter := n.AppCommand("nsenter", "--target", strconv.Itoa(pid), "--pid", "sh", "-c", "sleep 1 >/dev/null 2>&1 &").Launch() // like docker exec
 	enter.Expect(0, "")
@@ -308,14 +308,14 @@ func TestLockAsPID1(t *testing.T) {
 	harness.WaitUntil(t, "the orphan is reaped", func() bool { return syscall.Kill(orphan, 0) != nil })
 
 	waiter, waiterPID := container("echo ran")
-	c.AwaitWaiters("x", 1)
+	c.WaitWaiters("x", 1)
 	signalPID(t, waiterPID, syscall.SIGTERM)
 	waiter.Expect(143, "")
 	signalPID(t, pid, syscall.SIGTERM)
 	l.Expect(143, "")
 
 	l, pid = container(daemonizeScript + harness.IdleScript)
-	l.AwaitOutput("ready")
+	l.WaitOutput("ready")
 	signalPID(t, childNamed(pid, "cohort-guardian"), syscall.SIGKILL)
 	l.Expect(76, "the guardian was killed")
 	n.LockScript("x --nonblock", noDaemonScript).Expect(0, "")
@@ -332,7 +332,7 @@ func TestLockRefusesOtherBootClock(t *testing.T) {
 		return c.Nodes[0].AppCommand("unshare", "--time", "--fork", "--boottime="+offset, harness.Binary, "lock", "x", "--", "echo", "ran").Launch()
 	}
 
-	run("0").AwaitOutput("ran").Expect(0, "")
+	run("0").WaitOutput("ran").Expect(0, "")
 	for _, offset := range []string{"1", "-1"} {
 		l := run(offset)
 		if l.Expect(1, "different boot clocks"); l.Out.String() != "" {
@@ -359,19 +359,19 @@ while [ $n = 0 ]; do :; done; sleep 0.5; echo "interrupts: $n"; exit 4`)
 
 		l.Launch()
 		io.WriteString(keyboard, "one\ntwo\n")
-		l.AwaitOutput("got one two")
+		l.WaitOutput("got one two")
 		io.WriteString(keyboard, "\x03")
-		l.AwaitOutput("interrupts: 1").Expect(4, "")
+		l.WaitOutput("interrupts: 1").Expect(4, "")
 	}
 }
 
 func TestLockServesWaitersInOrderOfArrival(t *testing.T) {
 	c := startLockNodes(t, 3)
-	first := c.Nodes[0].LockScript("x", harness.IdleScript).AwaitOutput("ready")
+	first := c.Nodes[0].LockScript("x", harness.IdleScript).WaitOutput("ready")
 	var waiters []*harness.Command
 	for i, node := range []int{2, 2, 0, 1, 0, 2, 1, 1} {
 		waiters = append(waiters, c.Nodes[node].LockScript("x", fmt.Sprintf("printf %d >>order", i)))
-		c.AwaitWaiters("x", i+1)
+		c.WaitWaiters("x", i+1)
 	}
 
 	signalPID(t, first.Process.Pid, syscall.SIGTERM)
@@ -386,11 +386,11 @@ func TestLockServesWaitersInOrderOfArrival(t *testing.T) {
 func TestLockSurvivesReloadAndUpgrade(t *testing.T) {
 	c := startLockNodes(t, 3)
 	n := c.Nodes[1]
-	holder := n.LockScript("x", "echo ready; until [ -e exit ]; do sleep 0.05; done; printf 0 >>order").AwaitOutput("ready")
+	holder := n.LockScript("x", "echo ready; until [ -e exit ]; do sleep 0.05; done; printf 0 >>order").WaitOutput("ready")
 	all := []*harness.Command{holder}
 	for i, p := range []*harness.Node{n, c.Nodes[2]} {
 		all = append(all, p.LockScript("x", fmt.Sprintf("printf %d >>order", i+1)))
-		c.AwaitWaiters("x", i+1)
+		c.WaitWaiters("x", i+1)
 	}
 
 	harness.WriteFile(t, c.File, "[uwsgi]\nlimit = name=added,rate=10/s\n")
@@ -421,7 +421,7 @@ func TestLockWaitsForStoppedNode(t *testing.T) {
 	l := n.LockScript("x", "echo ran")
 	harness.WaitUntil(t, "a warning", func() bool { return l.ErrOut.String() != "" })
 	n.Start()
-	l.AwaitOutput("ran").Expect(0, "still waiting")
+	l.WaitOutput("ran").Expect(0, "still waiting")
 }
 
 func TestLockWithMinHoldRunsShortJobOnce(t *testing.T) {

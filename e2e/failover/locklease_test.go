@@ -14,8 +14,8 @@ import (
 func TestLockWithLongLeaseSurvivesQuorumLoss(t *testing.T) {
 	c := startLockNodes(t, 3, "--lock-max-lease", "10m")
 	n := c.Nodes[0]
-	long := n.LockScript("long --lease 10m", "echo ready; until test -e finish; do sleep 0.05; done").AwaitOutput("ready")
-	short := n.LockScript("short", harness.IdleScript).AwaitOutput("ready")
+	long := n.LockScript("long --lease 10m", "echo ready; until test -e finish; do sleep 0.05; done").WaitOutput("ready")
+	short := n.LockScript("short", harness.IdleScript).WaitOutput("ready")
 
 	for _, p := range c.Nodes[1:] {
 		p.Signal(syscall.SIGSTOP)

@@ -18,7 +18,7 @@ func TestLockWaitsForRemainingProcesses(t *testing.T) {
 
 	// The compressor outlives the shell by more than a lease, and the next holder must find the whole archive.
 	first := a.AppCommand(harness.Binary, "lock", "r", "--stop-grace", "1m", "--", "bash", "-c",
-		"echo ready; seq 1000 | tee >(sleep 6; gzip >c.gz) >c.txt").Launch().AwaitOutput("ready")
+		"echo ready; seq 1000 | tee >(sleep 6; gzip >c.gz) >c.txt").Launch().WaitOutput("ready")
 	next := b.LockScript("r", "gunzip <c.gz | cmp - c.txt")
 
 	a.LockScript("x --stop-grace 1s", "setsid sleep 1000 &").Expect(77, "sleep (pid")
@@ -28,27 +28,27 @@ func TestLockWaitsForRemainingProcesses(t *testing.T) {
 	next.Expect(0, "")
 
 	const outlivesShell = "(while kill -0 $$ 2>/dev/null; do sleep 0.05; done; echo ready; exec sleep 1000) &"
-	l := a.LockScript("x --stop-grace 1h", outlivesShell).AwaitOutput("ready")
+	l := a.LockScript("x --stop-grace 1h", outlivesShell).WaitOutput("ready")
 	signalPID(t, l.Process.Pid, syscall.SIGTERM)
 	l.Expect(-int(syscall.SIGTERM), "")
 
-	l = a.LockScript("x --stop-grace 1h", outlivesShell).AwaitOutput("ready")
+	l = a.LockScript("x --stop-grace 1h", outlivesShell).WaitOutput("ready")
 	a.StartAdmin("drain --force").Expect(0, "lock x")
 	l.Expect(76, "drained")
 
-	l = b.LockScript("x --stop-grace 1h", outlivesShell).AwaitOutput("ready")
+	l = b.LockScript("x --stop-grace 1h", outlivesShell).WaitOutput("ready")
 	b.Kill()
 	l.Expect(76, "not renewed in time")
 }
 
 func TestLockStopsCommandAfterMaxHold(t *testing.T) {
 	a := startLockNodes(t, 3).Nodes[0]
-	hung := a.LockScript("job --max-hold 4s", "trap 'exit 0' TERM; "+harness.IdleScript).AwaitOutput("ready")
+	hung := a.LockScript("job --max-hold 4s", "trap 'exit 0' TERM; "+harness.IdleScript).WaitOutput("ready")
 	a.LockScript("job --max-hold 3s", "true").Expect(0, "") // the wait for the lock does not count
 	hung.Expect(124, "--max-hold")
 
 	a.LockScript("job --max-hold 1s --stop-grace 100ms", "trap '' TERM; "+harness.IdleScript).Expect(124, "--max-hold")
-	a.AwaitAdminOutput("locks", `exit code 124 \(SIGKILL\)`)
+	a.WaitAdminOutput("locks", `exit code 124 \(SIGKILL\)`)
 }
 
 func TestJobsWaitForRemainingProcesses(t *testing.T) {

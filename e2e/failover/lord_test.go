@@ -41,7 +41,7 @@ func startLegionExample(t *testing.T) *harness.Cluster {
 	})
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	return c
 }
 
@@ -78,7 +78,7 @@ func TestLegionExampleMovesDaemonsWithLord(t *testing.T) {
 	}
 
 	n1.Start()
-	c.AwaitReady()
+	c.WaitReady()
 	harness.WaitUntil(t, "the node with the highest valor is lord again", func() bool { return c.Lord() == n1 })
 	awaitMemcachedsOn(c, n1)
 
@@ -129,7 +129,7 @@ func TestFailoverTimeAfterKill(t *testing.T) {
 		var times []time.Duration
 		for range rounds {
 			lord := c.Nodes[0]
-			c.AwaitReady()
+			c.WaitReady()
 			harness.WaitUntil(t, "the node with the highest valor is lord", func() bool { return c.Lord() == lord })
 			awaitMemcachedsOn(c, lord)
 
@@ -169,7 +169,7 @@ func placeLeader(c *harness.Cluster, lord *harness.Node, on bool) {
 		if on && leader != lord {
 			leader.Kill()
 			leader.Start()
-			c.AwaitReady()
+			c.WaitReady()
 			leader = c.Leader("control")
 		}
 		return leader != nil && (leader == lord) == on && c.Lord() == lord
@@ -210,7 +210,7 @@ func TestWrongLegionSecretExcludesNode(t *testing.T) {
 	})
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	harness.WaitUntil(t, "the best node with the right secret is lord", func() bool { return c.Lord() == c.Nodes[1] })
 	harness.WaitUntil(t, "the lord counts 2 votes of 2 members", func() bool {
 		s, err := c.Nodes[1].Status()
@@ -238,7 +238,7 @@ func TestClusterRestartKeepsState(t *testing.T) {
 		return []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i)}
 	})
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	lord := c.WaitLord()
 	epoch := c.Epoch(lord)
@@ -265,7 +265,7 @@ func TestClusterRestartKeepsState(t *testing.T) {
 	}
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	for _, p := range c.Nodes {
 		if s, err := p.Status(); err != nil || s.ID != ids[p.Name] || s.Incarnation != 2 {
 			t.Errorf("%s has ID %s and incarnation %d (%v), want %s and incarnation 2", p.Name, s.ID, s.Incarnation, err, ids[p.Name])
@@ -284,7 +284,7 @@ func TestClusterRestartKeepsState(t *testing.T) {
 	}
 
 	lost.Start()
-	c.AwaitReady()
+	c.WaitReady()
 	harness.WaitUntil(t, "the new identity replaces the old one as a voter", func() bool {
 		s, err := c.Nodes[0].Status()
 		if err != nil {
@@ -317,7 +317,7 @@ func TestMinorityHasNoLordAndRejectsWrites(t *testing.T) {
 		return []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i)}
 	})
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	c.WaitLord()
 	left := c.Nodes[0]

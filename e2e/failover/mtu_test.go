@@ -59,7 +59,7 @@ func TestClusterWorksWithSmallPathMTU(t *testing.T) {
 			n1.Start()
 			harness.WaitUntil(t, "n1 has the snapshot", func() bool { return hasSnapshot(n1) })
 			f.awaitLord(n1)
-			f.AwaitHealthy()
+			f.WaitHealthy()
 			if n := f.network.Oversized(); n > 0 {
 				t.Errorf("%d packets exceeded the MTU", n)
 			}

@@ -30,7 +30,7 @@ func startWithAppUser(t *testing.T, capabilities, ini string) *harness.Cluster {
 		p.Wrapper = append([]string{testenv.RequireProgram(t, "unshare"), "--mount", "sh", "-ec", prepare, "sh"}, p.Wrapper...)
 	}
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	c.WaitLord()
 	return c
 }

@@ -96,7 +96,7 @@ func (r releaseNode) dropPrivileges() {
 
 func (r releaseNode) start() {
 	r.StartAll()
-	r.AwaitReady()
+	r.WaitReady()
 	r.awaitRuns("daemon", 1)
 }
 

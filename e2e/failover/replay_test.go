@@ -58,11 +58,11 @@ func TestForgedAndReplayedPacketsHaveNoEffect(t *testing.T) {
 	// Restart the nodes, so that the recorded packets belong to previous incarnations.
 	n2.Stop() // also records its leave message
 	n2.Start()
-	f.AwaitReady() // n1 would lose its lease with two of three nodes down
+	f.WaitReady() // n1 would lose its lease with two of three nodes down
 
 	n3.Kill()
 	n3.Start()
-	f.AwaitReady()
+	f.WaitReady()
 	harness.WaitUntil(t, "two members have new incarnations", func() bool {
 		now := f.members()
 		return now[1].boot > members[1].boot && now[2].boot > members[2].boot
@@ -80,7 +80,7 @@ func TestForgedAndReplayedPacketsHaveNoEffect(t *testing.T) {
 	n1.Start()
 	at = heartbeat.Now()
 	epoch = f.awaitLord(n1)
-	f.AwaitReady()
+	f.WaitReady()
 
 	recorded = append(recorded, f.network.Record(false)...)
 	members = f.members()

@@ -128,7 +128,7 @@ func TestFullDiskStopsOnlyThatNode(t *testing.T) {
 			}
 
 			p.Start()
-			f.AwaitReady()
+			f.WaitReady()
 			f.awaitLord(f.Nodes[0])
 			stop().check(f)
 			f.stopAndVerify(false, 0)

@@ -32,9 +32,7 @@ legion-vip = l 10.78.0.100/24 eth0
 		p.HTTP = ""
 	}
 
-	c.StartAll()
-	c.AwaitReady()
-	c.WaitUntilHealthy()
+	c.StartHealthy()
 	harness.WaitUntil(t, "production runs the daemon and holds the address", func() bool {
 		return len(c.Daemons()) == 1 && len(l.holders(address)) == 1
 	})

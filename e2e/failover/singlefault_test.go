@@ -33,7 +33,7 @@ route-run = break:200
 `,
 	})
 
-	f.AwaitHealthy()
+	f.WaitHealthy()
 	epoch := f.awaitLord(f.Nodes[0])
 	leader := f.Leader("cache")
 	follower := f.Except(leader)[0] // the lord is at one end of the link
@@ -74,7 +74,7 @@ func newClusterOnLoopDisks(t *testing.T) *faultCluster {
 			p.Args = append(p.Args, "--app-socket", filepath.Join(f.Dir, p.Name+".sock"))
 		}
 	}})
-	f.AwaitHealthy()
+	f.WaitHealthy()
 	placeLeader(f.Cluster, f.Nodes[0], false)
 	return f
 }
@@ -83,7 +83,7 @@ func newClusterOnLoopDisks(t *testing.T) *faultCluster {
 func holdLocks(nodes []*harness.Node) (holders []*harness.Command) {
 	for i := range 8 {
 		holder := nodes[i%len(nodes)].LockScript(fmt.Sprint("job", i), "echo held; until test -e finish; do sleep 0.5; done")
-		holders = append(holders, holder.AwaitOutput("held"))
+		holders = append(holders, holder.WaitOutput("held"))
 		time.Sleep(100 * time.Millisecond)
 	}
 	return holders
@@ -113,7 +113,7 @@ func TestSingletonsSurviveFrozenDiskOfControlLeader(t *testing.T) {
 	defer thaw()
 	time.Sleep(6 * time.Second)
 	thaw()
-	f.AwaitHealthy()
+	f.WaitHealthy()
 	f.awaitLord(f.Nodes[0])
 	f.checkEpochUnchanged(epoch, frozen)
 
@@ -135,7 +135,7 @@ func TestSingletonsSurviveShortFreezeOfAllDisks(t *testing.T) {
 	for range 4 {
 		f.freezeAllDisks(2600 * time.Millisecond)
 		time.Sleep(3 * time.Second)
-		f.AwaitHealthy()
+		f.WaitHealthy()
 	}
 
 	f.awaitLord(f.Nodes[0])

@@ -104,7 +104,7 @@ var commandFormsSetup = clusterSetup{
 
 // drain drains the first node and returns a function that cancels the drain.
 func drain(f *faultCluster) func() {
-	f.AwaitHealthy() // a lord may be elected before the cache group has a leader, and a drain is refused until then
+	f.WaitHealthy() // a lord may be elected before the cache group has a leader, and a drain is refused until then
 	if out, code := f.Cohort("drain", "--data", f.Nodes[0].Data); code != 0 {
 		f.T.Errorf("drain exited with %d: %s", code, out)
 	}
@@ -188,7 +188,7 @@ func TestForeignPidfileProcessIsNotKilled(t *testing.T) {
 
 	pid := f.newestPID(epoch, "background")
 	first.Start() // it finds the pidfile of another node's live daemon
-	f.AwaitReady()
+	f.WaitReady()
 	time.Sleep(3 * time.Second)
 	harness.WaitUntil(t, "the daemon writes heartbeats", func() bool { return f.allDaemonsRun(epoch) })
 	if now := f.newestPID(epoch, "background"); now != pid {
@@ -210,7 +210,7 @@ func TestForeignPidfileProcessIsNotKilled(t *testing.T) {
 	harness.WriteFile(t, filepath.Join(f.Dir, "legion.pid"), strconv.Itoa(unrelated.Process.Pid)+"\n")
 	f.StartAll()
 
-	f.AwaitReady()
+	f.WaitReady()
 	f.awaitLord(f.WaitLord())
 	f.stopAndVerify(false, 0)
 	select {

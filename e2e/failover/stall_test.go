@@ -48,7 +48,7 @@ func TestStatusReportsFrozenDisk(t *testing.T) {
 	wantStallReported(c, victim, frozen)
 	wantOnlyUnready(c, victim)
 	thaw()
-	c.AwaitHealthy()
+	c.WaitHealthy()
 }
 
 func TestStatusReportsNetworkFaults(t *testing.T) {
@@ -85,7 +85,7 @@ func TestStatusReportsNetworkFaults(t *testing.T) {
 			})
 			wantOnlyUnready(c, c.Nodes[i])
 			network.SetFault(vnet.LinkFault{}, allIndexes, allIndexes)
-			c.AwaitHealthy()
+			c.WaitHealthy()
 		})
 	}
 }

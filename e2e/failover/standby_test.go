@@ -67,11 +67,11 @@ func TestFloatingIPReturnsToRecoveredHAProxy(t *testing.T) {
 
 	stop := []func(){start(0), start(1)}
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	l.awaitOnlyHolder(0)
 	harness.WaitUntil(t, "the check fails on the witness", func() bool { return ownMember(c.Nodes[2]).CheckFailing })
 	time.Sleep(5 * time.Second) // for a problem to be reported
-	c.WaitUntilHealthy()
+	c.WaitHealthy()
 
 	var failedAt [2]time.Time
 	for round := range 6 {
@@ -100,17 +100,17 @@ func TestFloatingIPLeavesInterfaceWithoutCarrier(t *testing.T) {
 
 	c := newPairWithWitness(t, l, "legion-vip = l 10.78.0.100/32 eth1\n")
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	l.awaitOnlyHolder(0)
 
 	l.servers[0].IP("link set cable down")
 	l.awaitOnlyHolder(1)
-	c.Nodes[2].AwaitAdminOutput("status", `eth1\s+has\s+no\s+carrier`)
+	c.Nodes[2].WaitAdminOutput("status", `eth1\s+has\s+no\s+carrier`)
 
 	l.servers[0].IP("link set cable up")
 	l.servers[1].IP("link set eth1 down")
 	l.awaitOnlyHolder(0)
-	c.Nodes[2].AwaitAdminOutput("status", `eth1\s+is\s+down`)
+	c.Nodes[2].WaitAdminOutput("status", `eth1\s+is\s+down`)
 	if ownMember(c.Nodes[2]).CheckFailing {
 		t.Error("the interface of the witness is checked")
 	}
@@ -126,7 +126,7 @@ func TestLordStaysWhenAllInterfacesLoseTheirCarrier(t *testing.T) {
 
 	c := newPairWithWitness(t, l, "legion-vip = l 10.78.0.100/32 eth1\n")
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	l.awaitOnlyHolder(0)
 	before, _ := c.Nodes[0].Status()
 

@@ -28,7 +28,7 @@ attach-daemon2 = name=other,uid=%[1]d,gid=%[1]d,cmd=(setsid env -i sleep 90103 &
 
 	harness.RunAsServiceUser(c, harness.UnitCapabilities)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	find := func(prefixes ...string) []harness.Process {
 		return slices.DeleteFunc(c.Processes(), func(p harness.Process) bool {
 			return !slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(p.Command, prefix) })

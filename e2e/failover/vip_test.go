@@ -280,7 +280,7 @@ func TestFloatingIPAndForwardFollowTheLord(t *testing.T) {
 
 	// settle waits until the cluster is complete and the lord holds the addresses, and starts a new observation.
 	settle := func(after string) int {
-		f.AwaitReady()
+		f.WaitReady()
 		time.Sleep(4 * time.Second) // a returning node announces itself, and the announcements of the addresses end
 		holder, _ := l.awaitHolder(-1)
 		if lord := f.WaitLord(); lord != f.Nodes[holder] {

@@ -66,7 +66,7 @@ func TestACMEOrdersOncePerNameAndSurvivesRestore(t *testing.T) {
 	harness.WriteFile(t, c.File, c.INI+"sni = files.example.org files.example.org.crt,files.example.org.key\n")
 	c.StartAll()
 	leaves := []*x509.Certificate{c.AwaitCertificate(names[0], nil), c.AwaitCertificate(names[1], nil)}
-	c.AwaitReady()
+	c.WaitReady()
 	c.ExpectOrders(2)
 
 	n1, backup := c.Nodes[0], filepath.Join(c.Dir, "backup.tar")
@@ -191,7 +191,7 @@ func TestACMEAnotherNodeFinishesAfterOrderingNodeDies(t *testing.T) {
 	})
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	ordering, survivor := c.AwaitOrder()
 	harness.WaitUntil(t, "the authority validates the challenge", validating.Load)
 
@@ -208,7 +208,7 @@ func TestACMECertificateSurvivesRotationAndRestartWithoutQuorum(t *testing.T) {
 	c := acmetest.NewCluster(t, acmetest.Name, time.Hour)
 	c.StartAll()
 	leaf := c.AwaitCertificate(acmetest.Name, nil)
-	c.AwaitReady()
+	c.WaitReady()
 
 	old, next := strings.Repeat("0123456789abcdef", 4), strings.Repeat("fedcba9876543210", 4)
 	for round, secrets := range [][2]string{{old, next}, {next, old}, {next, ""}} {
@@ -230,7 +230,7 @@ func TestACMECertificateSurvivesRotationAndRestartWithoutQuorum(t *testing.T) {
 				t.Fatalf("%s does not serve the certificate after round %d", p.Name, round+1)
 			}
 		}
-		c.AwaitReady()
+		c.WaitReady()
 	}
 
 	killAll(c)

@@ -33,7 +33,7 @@ webdav-mount = %s
 `, dir), nil)
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	n := c.Nodes[0]
 	if err := os.MkdirAll(filepath.Join(work, "here", "people"), 0o755); err != nil {
 		t.Fatal(err)

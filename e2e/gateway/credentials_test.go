@@ -56,7 +56,7 @@ func TestSpellingsThatApplicationsEquateShareOneBudget(t *testing.T) {
 	cluster := harness.NewCluster(t, 1, "[cohort]\n"+ini, nil)
 	cluster.StartAll()
 
-	cluster.AwaitReady()
+	cluster.WaitReady()
 	for i, c := range cases {
 		for j, spelling := range c.spellings {
 			query, line := "", c.field+": "+spelling+"\r\n"

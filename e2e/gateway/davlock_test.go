@@ -25,7 +25,7 @@ import (
 func startSharedDAVCluster(t *testing.T) *harness.Cluster {
 	c := harness.NewCluster(t, 3, fmt.Sprintf("[cohort]\nwebdav-mount = /dav=%s\nwebdav-sync = none\nhttp-socket-modifier1 = 35\n", t.TempDir()), nil)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	return c
 }
 
@@ -158,7 +158,7 @@ func TestDAVLocksSurviveLeaderKills(t *testing.T) {
 		leader.Kill()
 		progress("clients acquire locks after the leader is killed")
 		leader.Start()
-		c.AwaitReady()
+		c.WaitReady()
 	}
 
 	over.Store(true)

@@ -86,7 +86,7 @@ func TestTokensFromPyJWTAreVerifiedAndLimited(t *testing.T) {
 	apiAddr := testenv.FreeAddr(t)
 	c := harness.NewCluster(t, 1, fmt.Sprintf(jwtConfig, issuer.URL, apiAddr), nil)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	p := c.Nodes[0]
 	gateway, forward := "http://"+p.HTTP+"/", "http://"+apiAddr+"/v1/forward-auth/"

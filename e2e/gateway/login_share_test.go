@@ -45,7 +45,7 @@ func TestAuthExamplesProtectShare(t *testing.T) {
 			ini := fmt.Sprintf("[uwsgi]\nplugins = webdav\nhttp-socket-modifier1 = 35\nwebdav-mount = %s\nroute-run = %s\n", dir, action)
 			c := harness.NewCluster(t, 1, ini, nil)
 			c.StartAll()
-			c.AwaitReady()
+			c.WaitReady()
 
 			_, port, err := net.SplitHostPort(c.Nodes[0].HTTP)
 			if err != nil {

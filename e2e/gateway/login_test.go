@@ -85,7 +85,7 @@ func (l *loginClient) p99(n int, path, user, password string) time.Duration {
 func startLoginNode(t *testing.T, rules string) *loginClient {
 	c := harness.NewCluster(t, 1, "[cohort]\ndisable-logging = true\n"+rules+"route-run = return:200\n", nil)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	v := newLoginClient(t, c.Nodes[0].HTTP)
 	v.node = c.Nodes[0]
 	return v

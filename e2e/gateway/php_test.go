@@ -57,7 +57,7 @@ func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 	}
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	harness.WaitUntil(t, "php-fpm listens", func() bool { _, err := os.Stat(socket); return err == nil })
 
 	const hidden, refused = "Not Found", "Forbidden"

@@ -40,7 +40,7 @@ static-map = /frames.html=%[3]s/frames.html
 `, homes, files, site), nil)
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	n := c.Nodes[0]
 	put := func(user, path, body string) {
 		t.Helper()

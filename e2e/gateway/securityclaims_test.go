@@ -65,7 +65,7 @@ func TestSecurityClaimsHoldOnARealNode(t *testing.T) {
 	n.HTTP = "" // the option would replace the listeners of the file
 	n.Wrapper = []string{"env", "READER=" + strings.Repeat("hunter3", 5), "OTHER=visible", "XDG_STATE_HOME=" + dir}
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}}
 	get := func(listener, host, path string) int {

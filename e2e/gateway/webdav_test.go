@@ -31,7 +31,7 @@ route = ^/dav setmodifier1:35
 `, dir), nil)
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	n := c.Nodes[0]
 	harness.WriteFile(t, filepath.Join(dir, "a"), "A")
 
@@ -64,7 +64,7 @@ route = ^/dav setmodifier1:35
 	n.Kill()
 	n.Start()
 
-	c.AwaitReady()
+	c.WaitReady()
 	if status, output := sendDAV(n, "PUT", "/dav/big", "ann", "x"); status != http.StatusLocked {
 		t.Errorf("PUT without the token of a lock from before kill -9: %d %s", status, output)
 	}

@@ -87,7 +87,7 @@ func TestRecipeBillingThroughAMonthEnd(t *testing.T) {
 	}
 	httpcheck.ExpectStatuses(t, "the new month", httpcheck.StatusCounts{200: 30}, as("acme"))
 	leader.Start()
-	c.AwaitReady()
+	c.WaitReady()
 
 	if warnings := c.shell("Billing", "COHORT_DATA="+leader.Data); warnings != "" {
 		t.Errorf("the export printed %s", warnings)

@@ -156,7 +156,7 @@ func TestCeleryWorkersShareQuotas(t *testing.T) {
 	server := httptest.NewServer(service)
 	t.Cleanup(server.Close)
 
-	c.AwaitReady()
+	c.WaitReady()
 	for i, p := range c.Nodes {
 		ownFirst := strings.Join(slices.Concat(urls[i:], urls[:i]), " ")
 		startCelery(p, workersPerNode, "BROKER=redis://"+broker, "SERVICE="+server.URL, "TOKEN="+token, "URLS="+ownFirst)

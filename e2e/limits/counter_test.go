@@ -39,7 +39,7 @@ func TestCounterIsLinearizableUnderLeaderFaults(t *testing.T) {
 	c := harness.NewCluster(t, 3, counterConfig, nil)
 	c.StartAll()
 
-	c.AwaitReady()
+	c.WaitReady()
 	f := &counterWorkload{Cluster: c, acked: make([][]ackedIncrement, 3), unacked: make([]int, 3)}
 	start := time.Now()
 	var running sync.WaitGroup
@@ -154,7 +154,7 @@ func (w *counterWorkload) killLeader() {
 	w.killed++
 	time.Sleep(time.Second)
 	p.Start()
-	w.AwaitReady()
+	w.WaitReady()
 }
 
 // pauseLeader stops the cache leader long enough for another to be elected, and then resumes it.
@@ -163,7 +163,7 @@ func (w *counterWorkload) pauseLeader() {
 	p.Signal(syscall.SIGSTOP)
 	time.Sleep(4 * time.Second)
 	p.Signal(syscall.SIGCONT)
-	w.AwaitReady()
+	w.WaitReady()
 }
 
 func (w *counterWorkload) check(total int, final int64) {

@@ -133,7 +133,7 @@ func TestLoginByHostResistsForgedHeaders(t *testing.T) {
 			c := &recipeCluster{front: testenv.FreeAddr(t)}
 			c.Cluster = harness.NewCluster(t, 1, ini+upstreams[0], func(int) []string { return []string{"--socket", socket} })
 			c.StartAll()
-			c.AwaitReady()
+			c.WaitReady()
 			p := c.Nodes[0]
 			harness.WaitUntil(t, "the node is ready", func() bool { return p.Readyz() == http.StatusOK })
 
@@ -188,7 +188,7 @@ func TestUWSGIParamRecipeKeepsForwardedHTTPS(t *testing.T) {
 	c := &recipeCluster{front: testenv.FreeAddr(t)}
 	c.Cluster = harness.NewCluster(t, 1, ini, func(int) []string { return []string{"--socket", socket} })
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	harness.WaitUntil(t, "the node is ready", func() bool { return c.Nodes[0].Readyz() == http.StatusOK })
 	c.runNginx(fmt.Sprintf("server { listen %s; location / { include /etc/nginx/uwsgi_params; %s uwsgi_pass %s; } }", c.front, param, socket))
 

@@ -34,7 +34,7 @@ func TestLimiterExampleMatchesUWSGI(t *testing.T) {
 	patient := strings.NewReplacer("as_num=1,", "as_num=1,deadline=30s,", expires, expires+",deadline=30s").Replace(ini)
 	c := harness.NewCluster(t, 3, patient, nil)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	peer := startUWSGI(t, ini)
 
 	start := time.Now()
@@ -110,7 +110,7 @@ func TestAtomicLimitIsExact(t *testing.T) {
 	const limit, clients = 500, 64
 	c := harness.NewCluster(t, 3, fmt.Sprintf(atomicLimitConfig, limit), nil)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	runs := 4
 	if harness.IsLong(t) {
@@ -170,7 +170,7 @@ func TestAtomicLimitIsExact(t *testing.T) {
 		}
 		if killing {
 			leader.Start()
-			c.AwaitReady()
+			c.WaitReady()
 		}
 	}
 }

@@ -40,7 +40,7 @@ func TestFlaskLimiterAdmitsExactlyTheLimitOnThreeNodes(t *testing.T) {
 	})
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	var apps []string
 	for _, socket := range sockets {
 		app := testenv.FreeAddr(t)
@@ -78,7 +78,7 @@ func TestGomemcacheCountsWithCompareAndSwapOnThreeNodes(t *testing.T) {
 	})
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	var clients []*memcache.Client
 	for _, socket := range sockets {
 		harness.WaitUntil(t, "memcached socket", func() bool { return harness.AcceptsConnections(socket) })
@@ -128,7 +128,7 @@ func TestFlaskLimiterCountsEveryRequestAcrossReloads(t *testing.T) {
 	})
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	cmd := exec.Command(python, "testdata/flask_limiter_app.py", app, sockets[0], strconv.Itoa(limit))
 	testservers.Run(t, cmd, func() bool { return harness.AcceptsConnections(sockets[0]) && harness.AcceptsConnections(app) })
 
@@ -185,7 +185,7 @@ func TestMemcachedConnectionsSurviveFailedUpgradeAndCloseWithTheirListener(t *te
 	ini := "[uwsgi]\ncache2 = name=limits,items=100\nroute = ^/ http:" + upstream.Listener.Addr().String() + "\nmemcached-socket = " + tcp + "\n"
 	c := harness.NewCluster(t, 1, ini+"memcached-socket = "+unix+"\n", nil)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	p := c.Nodes[0]
 	harness.WaitUntil(t, "gateway", func() bool { return harness.AcceptsConnections(p.HTTP) })

@@ -99,7 +99,7 @@ func TestRecipeSharingAQuota(t *testing.T) {
 	const section = "Sharing a third party's quota"
 	c := startRecipe(t, section)
 	c.Nodes[0].Kill() // the first URL
-	c.AwaitReady()
+	c.WaitReady()
 	harness.WaitUntil(t, "the cache group has a leader", func() bool { return c.Leader("cache") != nil })
 
 	out := c.python(section, `

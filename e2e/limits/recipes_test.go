@@ -100,7 +100,7 @@ func startRecipe(t *testing.T, section string, beforeStart ...func(*harness.Clus
 		prepare(c.Cluster)
 	}
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	return c
 }
 
@@ -372,6 +372,6 @@ func TestRecipeShadowRollout(t *testing.T) {
 			t.Fatalf("reload of %s exited with %d: %s", p.Name, code, out)
 		}
 	}
-	c.AwaitReady()
+	c.WaitReady()
 	httpcheck.ExpectStatuses(t, "after the reload", httpcheck.StatusCounts{429: 30}, send)
 }

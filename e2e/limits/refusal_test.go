@@ -130,7 +130,7 @@ route-run = return:404
 
 	c.Nodes[0].Args = []string{"--https-socket", addr + "," + cert + "," + key}
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	out, err := exec.Command(python, "-W", "ignore", "-c", grpcRefusalClient, addr, cert).CombinedOutput()
 	if want := "RESOURCE_EXHAUSTED limit api exceeded 8 google.rpc.RetryInfo 2 2\n"; !strings.HasSuffix(string(out), want) {
 		t.Fatalf("the client printed %q, %v; want %q", out, err, want)

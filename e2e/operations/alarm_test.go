@@ -54,7 +54,7 @@ func TestAirbrakeExampleReportsErrorOnce(t *testing.T) {
 
 	c := harness.NewCluster(t, 1, docpage.Example(t, "airbrake.ini", "http://127.0.0.1:3000", tracker.URL, "127.0.0.1:8000", testenv.FreeAddr(t)), nil)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	const times = 5
 
 	for range times {

@@ -85,7 +85,7 @@ func TestClientsUseLocksAndCachesThatVotersDoNotDefine(t *testing.T) {
 	}
 	voters.StartAll()
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	for _, p := range c.Nodes {
 		harness.WaitUntil(t, p.Name+" reads the cache", func() bool {

@@ -20,7 +20,7 @@ func TestDifferingConfigurationIsReportedAndRepaired(t *testing.T) {
 	harness.WriteFile(t, odd.Config, base+daemon)
 	c.StartAll()
 
-	c.AwaitReady()
+	c.WaitReady()
 	c.WaitLord()
 	data := c.Nodes[0].Data
 

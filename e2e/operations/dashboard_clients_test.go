@@ -38,7 +38,7 @@ func TestDashboardWithThirtyNodesInBrowser(t *testing.T) {
 	n1.Args = append(n1.Args, "--api", addr)
 	c.Nodes = all[:3] // for cluster-join and cluster-expect
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	for _, p := range all[3:] {
 		p.Start()
 		harness.WaitUntil(t, p.Name+" is healthy", func() bool { // one at a time, because all share the CPUs of one machine

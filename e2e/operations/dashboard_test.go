@@ -69,7 +69,7 @@ func TestDashboardInBrowser(t *testing.T) {
 
 	harness.WriteFile(t, filepath.Join(c.Dir, "output"), schedulerOutput)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	ctx, client := t.Context(), api.NewClient(n1.Data)
 	stopTraffic := sendLimitChecks(ctx, client, api.NewClient(n2.Data))
 	defer stopTraffic()
@@ -369,7 +369,7 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 	t.Log("no node gets a certificate, until the authority can reach them")
 	n1.Start()
 	n2.Start()
-	c.AwaitReady()
+	c.WaitReady()
 	b.Await("[data-problem=certificate-missing]", "on n1, n2 and n3")
 	b.Await(row("certificates", acmetest.Name), "Missing")
 	if out := cohort(5, "status"); strings.Count(out, "PROBLEM  certificate-missing") != 1 || b.Count("[data-problem=certificate-missing]") != 1 {
@@ -552,7 +552,7 @@ func TestDashboardRequiredLockInBrowser(t *testing.T) {
 	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
 	n3.Args = append(n3.Args, "--api", addr)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	contend := func(p *harness.Node) {
 		t.Helper()

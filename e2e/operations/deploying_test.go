@@ -164,7 +164,7 @@ func TestDeployingSingletonByPathKeepsOldRelease(t *testing.T) {
 	g.run(g.command("Deploy"), 1, "which has the old configuration")
 	g.waitForWorker("v1")
 	g.run(g.command("Go back"), 0)
-	g.c.WaitUntilHealthy()
+	g.c.WaitHealthy()
 
 	g.writeRelease("v2", "")
 	g.run(g.command("Deploy"), 0)
@@ -215,7 +215,7 @@ func TestDeployingProgramUnderLockFollowsLink(t *testing.T) {
 		p.AppCommand("sh", "-c", "while sleep 0.1; do "+execStart+" 2>>worker.log & echo $! >"+host+".pid; wait; done").Launch()
 		g.waitForWorker("v1")
 	}
-	g.c.AwaitWaiters("worker", 2)
+	g.c.WaitWaiters("worker", 2)
 	defer httpcheck.StartLoad("127.0.0.1:"+g.port, "/", 1, true).Stop()
 
 	deploy := "systemctl() { kill $(cat $host.pid) || true; }\n" + g.command("Deploy")
@@ -224,7 +224,7 @@ func TestDeployingProgramUnderLockFollowsLink(t *testing.T) {
 	g.run(strings.Replace(deploy, "switch v2", "switch v1", 1), 0)
 	g.waitForWorker("v1")
 
-	g.c.AwaitWaiters("worker", 2)
+	g.c.WaitWaiters("worker", 2)
 	g.writeRelease("v2", "")
 	g.run(deploy, 0)
 	g.waitForWorker("v2")

@@ -16,7 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/e2e/internal/harness"
 )
 
@@ -103,14 +102,6 @@ route-run = return:200
 		}
 	}
 
-	awaitHealthy := func() {
-		c.AwaitReady()
-		harness.WaitUntil(t, "the cluster is healthy", func() bool {
-			s, err := n3.Status()
-			return err == nil && s.Health.State == api.Healthy && s.Health.FailureTolerance == 1
-		})
-	}
-
 	stopAll := func() {
 		for _, p := range c.Nodes {
 			p.Stop()
@@ -125,8 +116,7 @@ route-run = return:200
 	}
 
 	// n3 has only stored level 1, and receives level 2 from the leader.
-	c.StartAll()
-	awaitHealthy()
+	c.StartHealthy()
 	request(6, c.Nodes...)
 	stopAll()
 
@@ -152,7 +142,8 @@ route-run = return:200
 	harness.WriteFile(t, filepath.Join(c.Dir, "may-exit"), "")
 	awaitLevelExit(n3, "apply log entry")
 	startNext(n3)
-	awaitHealthy()
+	c.WaitReady()
+	c.WaitHealthy()
 	request(6, c.Nodes...)
 
 	wantRefusal("reads only up to format level 1", "upgrade", "--data", n3.Data, "--binary", harness.Binary)
@@ -171,7 +162,8 @@ route-run = return:200
 	}
 
 	startNext(n3)
-	awaitHealthy()
+	c.WaitReady()
+	c.WaitHealthy()
 	request(2*limit, c.Nodes...)
 	if admitted != limit {
 		t.Errorf("%d requests were admitted, want %d", admitted, limit)
@@ -200,7 +192,8 @@ route-run = return:200
 	wantLevelExit(n3, "read snapshot")
 	wantLevelExit(n3, "state.bin")
 	startNext(n3)
-	awaitHealthy()
+	c.WaitReady()
+	c.WaitHealthy()
 
 	request(3, c.Nodes...)
 	if admitted != limit {

@@ -24,7 +24,7 @@ func TestOnlyAdminSocketServesProfiles(t *testing.T) {
 	c := harness.NewCluster(t, 1, fmt.Sprintf("[cohort]\napi = %s\napi-token = admin:%s\nhttp-metrics = %s\napp-socket = %s\n",
 		apiAddr, token, metricsAddr, appSocket), nil)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	adminSocket := filepath.Join(c.Nodes[0].Data, api.SocketName)
 
 	get := func(network, addr, name string) *http.Response {

@@ -28,7 +28,7 @@ func startRecoveryCluster(t *testing.T) *harness.Cluster {
 	})
 	c.StartAll()
 
-	c.AwaitReady()
+	c.WaitReady()
 	harness.WaitUntil(t, "n1 is lord", func() bool { return c.Lord() == c.Nodes[0] })
 	for i := range 30 {
 		if _, err := c.Nodes[i%3].Cache(api.CacheRequest{Verb: "inc", Key: "visits"}); err != nil {
@@ -56,7 +56,7 @@ func checkRebuildFrom(c *harness.Cluster, first *harness.Node, epoch uint64, oth
 		p.Start()
 	}
 
-	c.AwaitReady()
+	c.WaitReady()
 	harness.WaitUntil(c.T, "three voters", func() bool {
 		s, err := first.Status()
 		return err == nil && len(s.RaftGroups) == 2 && len(s.RaftGroups[0].Voters) == 3 && len(s.RaftGroups[1].Voters) == 3
@@ -173,7 +173,7 @@ func TestRecoverAsRootKeepsFileOwner(t *testing.T) {
 	n := c.Nodes[0]
 	n.Data = filepath.Join(dir, "data")
 	n.Start()
-	c.AwaitReady()
+	c.WaitReady()
 
 	n.Stop()
 	owners := func(change bool) (others []string) {

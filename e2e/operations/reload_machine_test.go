@@ -22,7 +22,7 @@ func TestReloadAppliesGroupsAndTimeZoneOfCronJob(t *testing.T) {
 	p := c.Nodes[0]
 	p.Wrapper = append([]string{testenv.RequireProgram(t, "unshare"), "--mount", "sh", "-ec", prepare, "sh"}, p.Wrapper...)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	wantGroups := func(want string) {
 		t.Helper()
@@ -40,6 +40,6 @@ func TestReloadAppliesGroupsAndTimeZoneOfCronJob(t *testing.T) {
 
 	harness.Output(t, c.Dir, "cp", "/usr/share/zoneinfo/Asia/Tokyo", "localtime")
 	p.ReloadWith(ini, "exec")
-	p.AwaitAdminOutput("cron --json", `"next_run": ?"[-\d]+T(03:00:00\+09:00|18:00:00Z)"`)
+	p.WaitAdminOutput("cron --json", `"next_run": ?"[-\d]+T(03:00:00\+09:00|18:00:00Z)"`)
 	p.ReloadWith(ini, "swap")
 }

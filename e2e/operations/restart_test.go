@@ -88,7 +88,7 @@ func TestRestartExcludesOthersUntilInterrupted(t *testing.T) {
 		harness.WriteFile(t, p.Config, strings.Replace(ini, "1000", "2000", 1))
 	}
 	rollout := c.Nodes[0].StartAdmin("reload --all --settle 1h")
-	c.Nodes[0].AwaitAdminOutput("daemons", "sleep 2000")
+	c.Nodes[0].WaitAdminOutput("daemons", "sleep 2000")
 	runRecipe(c, "ssh n2 cohort daemons restart b", 1, "is in progress")
 	rollout.Process.Signal(os.Interrupt)
 	rollout.Code()
@@ -121,7 +121,7 @@ func TestRestartDoesNotWaitForBrokenApplication(t *testing.T) {
 	waitForHealthyDaemons(c, 1)
 
 	runRecipe(c, "ssh n1 cohort daemons restart hung --settle 0", 0)
-	p.AwaitAdminOutput("daemons --json", `"health_error": ".*app-hung`) // the gate's error quotes it
+	p.WaitAdminOutput("daemons --json", `"health_error": ".*app-hung`) // the gate's error quotes it
 	runRecipe(c, "ssh n1 cohort daemons restart good --settle 1s", 0)
 	harness.WriteFile(t, filepath.Join(c.Dir, "fixed"), "")
 	runRecipe(c, "ssh n1 cohort daemons restart hung --settle 1s", 0)

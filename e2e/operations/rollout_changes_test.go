@@ -52,7 +52,7 @@ func TestReloadRefusesMoveFromRunningLegion(t *testing.T) {
 	reloadAllWith(c, ini("b"), 0, "", "--settle", "1s")
 	awaitFile(c, "started", "b")
 	n1.StartAdmin("legion start a").Expect(0, "")
-	c.WaitUntilHealthy()
+	c.WaitHealthy()
 	if _, err := os.Stat(filepath.Join(c.Dir, "overlap")); err == nil {
 		t.Fatal("two copies ran")
 	}
@@ -150,15 +150,15 @@ func TestRolloutReportsCronJobsThatItStops(t *testing.T) {
 
 			if drained {
 				lord.StartAdmin("drain --wait 1h")
-				lord.AwaitAdminOutput("status --json", `"draining": true`)
+				lord.WaitAdminOutput("status --json", `"draining": true`)
 			}
 
 			reloadAllWith(c, ini+"env = A=a\n", 0, `new configuration\n +changed: job backup of legion web was stopped\n`+
 				` +changed: job hung of legion web was stopped\nn\d`)
 			for _, name := range []string{"backup", "hung"} {
-				c.Nodes[0].AwaitAdminOutput("cron history "+name, "interrupted.*a reload stopped it")
+				c.Nodes[0].WaitAdminOutput("cron history "+name, "interrupted.*a reload stopped it")
 			}
-			lord.AwaitAdminOutput("cron history local", "running")
+			lord.WaitAdminOutput("cron history local", "running")
 		})
 	}
 }
@@ -192,11 +192,11 @@ func TestRolloutKeepsLeasesOfLockClients(t *testing.T) {
 		return c.Nodes[node].LockScript(options+" --data "+c.Nodes[node].Data, harness.IdleScript)
 	}
 
-	holder := lock(0, "long --lease 1m").AwaitOutput("ready")
+	holder := lock(0, "long --lease 1m").WaitOutput("ready")
 	waiter := lock(1, "long --lease 1m")
 	lock(2, "long")
-	c.AwaitWaiters("long", 2)
-	lock(2, "short").AwaitOutput("ready")
+	c.WaitWaiters("long", 2)
+	lock(2, "short").WaitOutput("ready")
 
 	for _, lower := range []string{plainGateway, ini + "59s\n"} {
 		reloadAllWith(c, lower, 1, `^n1  failed: [^\n]*lock long.*^n2  failed: [^\n]*lock long.*--force.*^n3  skipped`)

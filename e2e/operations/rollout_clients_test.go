@@ -43,8 +43,8 @@ func TestRolloutWithGatewayNodes(t *testing.T) {
 		}
 	}
 	c.Nodes = all[:7]
-	c.AwaitReady()
-	c.WaitUntilHealthy()
+	c.WaitReady()
+	c.WaitHealthy()
 
 	run := func(on, code int, pattern string, args ...string) string {
 		t.Helper()

@@ -38,10 +38,10 @@ func TestRolloutKeepsAppSocketOfLockClients(t *testing.T) {
 	c := harness.StartWithOwnFiles(t, plainGateway, nil)
 	withSocket := plainGateway + "app-socket = " + c.Dir + "/NODE.sock\n"
 	reloadAllWith(c, withSocket, 0, "")
-	holder := c.Nodes[0].LockScript("service", harness.IdleScript).AwaitOutput("ready")
+	holder := c.Nodes[0].LockScript("service", harness.IdleScript).WaitOutput("ready")
 	c.Nodes[1].LockScript("service", harness.IdleScript)
-	c.AwaitWaiters("service", 1)
-	c.Nodes[2].LockScript("direct --data "+c.Nodes[2].Data, harness.IdleScript).AwaitOutput("ready")
+	c.WaitWaiters("service", 1)
+	c.Nodes[2].LockScript("direct --data "+c.Nodes[2].Data, harness.IdleScript).WaitOutput("ready")
 
 	for _, ini := range []string{plainGateway, strings.Replace(withSocket, ".sock", ".moved", 1)} {
 		reloadAllWith(c, ini, 1, `^n1  failed: [^\n]*lock service.*^n2  failed: [^\n]*lock service.*--force.*^n3  skipped`)
@@ -65,13 +65,13 @@ func TestRolloutKeepsPlansAndLimitsWithKeys(t *testing.T) {
 	renamed := strings.Replace(ini, "pro", "gold", 1)
 	reloadAllWith(c, renamed, 1, "plan pro of limit api, which has 2 keys.*no node was reloaded")
 	reloadAllWith(c, renamed, 0, "^n3  reloaded", "--force")
-	n1.AwaitAdminOutput("status", `(?s)DEGRADED, 1 problem; 1 more node may fail.*plan-undefined`)
+	n1.WaitAdminOutput("status", `(?s)DEGRADED, 1 problem; 1 more node may fail.*plan-undefined`)
 	reloadAllWith(c, renamed, 0, "^n3  reloaded") // this change removes nothing, and the problem blocks nothing
 
 	reloadAllWith(c, plainGateway, 1, "limit api, which has 2 keys")
 	reloadAllWith(c, plainGateway, 0, "^n3  reloaded", "--force")
-	c.WaitUntilHealthy()
-	n1.AwaitAdminOutput("status", `limit api is not defined`)
+	c.WaitHealthy()
+	n1.WaitAdminOutput("status", `limit api is not defined`)
 
 	reloadAllWith(c, renamed, 0, "")
 	recipe := regexp.MustCompile(`(?s)for id in .*?done`).FindString(docpage.Read(t, "docs/guides/troubleshooting.md"))
@@ -103,12 +103,12 @@ func TestUpstreamDownIsReportedAndClearsWithoutTraffic(t *testing.T) {
 	if s, err := n1.Status(); err != nil || s.Health.State != api.Healthy {
 		t.Errorf("right after the failure: %+v, %v", s.Health, err)
 	}
-	c.Nodes[1].AwaitAdminOutput("status", `(?s)DEGRADED, 1 problem; 1 more node may fail.*upstream-down\s+\(`+dead)
+	c.Nodes[1].WaitAdminOutput("status", `(?s)DEGRADED, 1 problem; 1 more node may fail.*upstream-down\s+\(`+dead)
 
 	listener, err := net.Listen("unix", dead)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	c.WaitUntilHealthy()
+	c.WaitHealthy()
 }

@@ -78,7 +78,7 @@ func TestRolloutOfMisspelledDaemonStopsAtLord(t *testing.T) {
 		t.Fatal(out)
 	}
 	harness.WaitUntil(t, "n3 is lord again", func() bool { return c.Lord() == n3 })
-	c.WaitUntilHealthy()
+	c.WaitHealthy()
 	deployConfig(c, strings.Replace(good, "1000", "2000", 1), 0, "^n3  reloaded .*^n1  reloaded .*^n2  reloaded ")
 }
 
@@ -152,7 +152,7 @@ func TestRolloutOfBrokenPythonApplicationStopsAtOneNode(t *testing.T) {
 			})
 			deployConfig(c, good, 0, "^n1  reloaded .*^n2  reloaded .*^n3  reloaded ")
 			expect(c.Nodes[0], 200, 200)
-			c.WaitUntilHealthy()
+			c.WaitHealthy()
 		})
 	}
 }
@@ -171,9 +171,7 @@ func TestUpgradeAllSwitchesEachNodeToItsInstalledBinary(t *testing.T) {
 		install(harness.Binary, p)
 	}
 
-	c.StartAll()
-	c.AwaitReady()
-	c.WaitUntilHealthy()
+	c.StartHealthy()
 	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
 	var before api.Status
 	harness.WaitUntil(t, "the lord runs the daemon", func() bool {

@@ -24,7 +24,7 @@ func TestNodeWithoutCapabilitiesResetsNoRequestWhenItStops(t *testing.T) {
 
 	for range stops {
 		c.StartAll()
-		c.AwaitReady()
+		c.WaitReady()
 
 		var served atomic.Int64
 		var posting sync.WaitGroup

@@ -135,7 +135,7 @@ func TestSwapAddsSiteWhileStreamsContinue(t *testing.T) {
 	harness.WriteFile(t, c.File, base+app.option)
 	c.StartAll()
 	first := c.AwaitCertificate(acmetest.Name, nil)
-	c.AwaitReady()
+	c.WaitReady()
 
 	var streams, downloads []*http.Response
 	var sockets []io.ReadWriter

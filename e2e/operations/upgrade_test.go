@@ -62,7 +62,7 @@ func startUpgradeClusterWith(t *testing.T, n int, ini string) *harness.Cluster {
 		return []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i)}
 	})
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	harness.WaitUntil(t, "the node with the highest valor is lord", func() bool { return c.Lord() == c.Nodes[0] })
 	awaitAllDaemons(c, c.Nodes[0])
 	return c
@@ -425,7 +425,7 @@ func TestUpgradeWithCorruptHandoffRestarts(t *testing.T) {
 		if code != 1 || len(u.Lost) == 0 || u.PID != before.PID || !strings.Contains(out, "could not resume") {
 			t.Errorf("%s: upgrade exited with %d: %s; want 1 and a new incarnation", mode, code, out)
 		}
-		c.AwaitReady()
+		c.WaitReady()
 		if now := awaitAllDaemonsOnAnyLord(c); now.Legions[0].Epoch <= before.Legions[0].Epoch {
 			t.Errorf("%s: epoch %d after %d", mode, now.Legions[0].Epoch, before.Legions[0].Epoch)
 		}
@@ -479,7 +479,7 @@ func TestUpgradeToCrashingBinaryFailsOver(t *testing.T) {
 	if code := <-done; code != 1 {
 		t.Errorf("upgrade exited with %d, want 1", code)
 	}
-	c.AwaitReady()
+	c.WaitReady()
 	harness.WaitUntil(t, "the node with the highest valor is lord again", func() bool { return c.Lord() == lord })
 	spans()
 }
@@ -536,7 +536,7 @@ func TestUpgradeAppliesConfigChanges(t *testing.T) {
 	p := c.Nodes[0]
 	p.HTTP = "" // the command-line option would override the file
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	c.WaitLord()
 	spans := c.WatchEpochOverlap()
@@ -638,7 +638,7 @@ func TestSIGTERMDuringUpgradeStopsNode(t *testing.T) {
 		})
 
 		p.Start()
-		c.AwaitReady()
+		c.WaitReady()
 		harness.WaitUntil(t, "the node is lord again", func() bool { return c.Lord() == p })
 		<-done // the result is ignored: the command may report the restarted node as a failed upgrade
 	}

@@ -24,7 +24,7 @@ func TestCostlyRequestGetsResponse(t *testing.T) {
 		"route-run = file:filename=%dpage\n", nil)
 	harness.WriteFile(t, c.Dir+"/page", "page")
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	get := func(query, fields string) string {
 		return "GET /livez?" + query + " HTTP/1.1\r\nHost: n\r\nAuthorization: Bearer " + token + "\r\n" + fields + "\r\n"
@@ -73,7 +73,7 @@ func TestHeaderLimitsDoNotApplyToTunnelData(t *testing.T) {
 
 	c := harness.NewCluster(t, 1, "[cohort]\nhttp-to = http:"+app.Listener.Addr().String()+"\n", nil)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	conn, err := net.Dial("tcp", c.Nodes[0].HTTP)
 	if err != nil {

@@ -73,7 +73,7 @@ legion-forward = web ${forward} `+upstreamPort+"\n", func(name string) string { 
 	n.HTTP = "" // the option would replace the listeners of the file
 	n.Wrapper = []string{"sh", "-c", `ulimit -n 512 && exec "$@"`, "sh"}
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	c.WaitLord()
 	addr["cluster"] = n.Gossip
@@ -172,7 +172,7 @@ func TestRequestsInFlightUseTheDescriptorShareAndNoMore(t *testing.T) {
 			n := c.Nodes[0]
 			n.Wrapper = []string{"sh", "-c", `ulimit -n 512 && exec "$@"`, "sh"}
 			c.StartAll()
-			c.AwaitReady()
+			c.WaitReady()
 
 			statuses := map[int]int{}
 			for range 250 {
@@ -236,7 +236,7 @@ alarm = page cmd:true hunter12
 `, nil)
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	page := func(addr string) string {
 		resp, err := http.Get("http://" + addr + "/metrics")
 		if err != nil {

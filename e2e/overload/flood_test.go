@@ -89,7 +89,7 @@ func startFloodCluster(t *testing.T, program, service string) *floodCluster {
 	}
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	for _, addrs := range c.listeners {
 		harness.WaitUntil(t, "the node is ready", func() bool { return httpStatus("http://"+addrs["http-metrics"]+"/readyz") == http.StatusOK })
 	}

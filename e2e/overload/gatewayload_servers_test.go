@@ -225,7 +225,7 @@ func startLoadTestNode(t *testing.T, setup loadTestSetup) *loadTestGateway {
 	g.node.HTTP = ""              // the option would replace the listener of the file
 	g.node.Wrapper = append(g.cgroup.Wrapper(), "env", "-u", "GOGC", "TMPDIR="+cmp.Or(setup.tmpdir, g.dir))
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	g.pid = g.node.Cmd.Process.Pid
 
 	harness.WaitUntil(t, "the application responds", func() bool {

@@ -63,7 +63,7 @@ func TestFloodedAPIUsesBoundedMemory(t *testing.T) {
 
 			c := harness.NewCluster(t, 1, "[cohort]\napi = "+listen+"\napi-token = admin:"+token+"\napp-socket = "+addrs["unix"]+"\n", nil)
 			c.StartAll()
-			c.AwaitReady()
+			c.WaitReady()
 
 			dial := func(network string) net.Conn {
 				conn, err := net.Dial(network, addrs[network])

@@ -47,7 +47,7 @@ func startSlowLinkNode(t *testing.T, rate string, fileSize int, mercy string) *s
 	limitRate(t, attach(n.clients, n.Node, 0), "eth0", rate, "8k")
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	harness.WaitUntil(t, "the node is ready", func() bool { return strings.Contains(n.Log.String(), "node ready") })
 	return n
 }

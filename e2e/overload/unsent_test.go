@@ -53,7 +53,7 @@ func TestUnreadResponseOnActivatedSocketHoldsLittleKernelMemory(t *testing.T) {
 	c.StartAll()
 
 	queued := requestWithoutReading(t, addr, "", "/download")
-	c.AwaitReady()
+	c.WaitReady()
 	expectSmallSendQueues(t, map[string]net.Conn{"queued": queued, "later": requestWithoutReading(t, addr, "", "/download")})
 }
 

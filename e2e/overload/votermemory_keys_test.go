@@ -97,6 +97,6 @@ func TestSmallVotersReportInventedKeys(t *testing.T) {
 		}
 	}
 
-	gateway.AwaitAdminOutput("status", `(?s)DEGRADED.*state-too-large.*evicted from a full table; max-keys is 1000000, and n\d lacks`)
+	gateway.WaitAdminOutput("status", `(?s)DEGRADED.*state-too-large.*evicted from a full table; max-keys is 1000000, and n\d lacks`)
 	v.expectUndisturbed()
 }

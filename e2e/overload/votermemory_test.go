@@ -55,7 +55,7 @@ func newVotersWithMemory(t *testing.T, ini string, memory int64) *smallVoters {
 func (v *smallVoters) startVoters() {
 	v.T.Helper()
 	v.StartAll()
-	v.AwaitReady()
+	v.WaitReady()
 	harness.WaitUntil(v.T, "the daemon runs", func() bool {
 		daemons := v.Daemons()
 		if len(daemons) != 1 || daemons[0].Command != "sleep 3600" {

@@ -295,7 +295,7 @@ disable-logging = true
 
 	harness.WriteFile(t, filepath.Join(c.Dir, "mule.py"), muleScript)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	n := c.Nodes[0]
 	want := []string{"die"}
 
@@ -442,7 +442,7 @@ attach-control-daemon = until test -e end; do sleep 0.05; done
 	}
 
 	harness.WaitFor(t, n.Log, "the daemon runs with its environment, group and directory", func() bool { return output() == "ann it 1\n" })
-	c.AwaitReady()
+	c.WaitReady()
 	s, err := n.Status()
 	if err != nil || len(s.Daemons) != 3 {
 		t.Fatalf("%v, daemons %+v, want 3", err, s.Daemons)

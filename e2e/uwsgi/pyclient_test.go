@@ -52,7 +52,7 @@ func TestPythonModuleMatchesUWSGI(t *testing.T) {
 	defer func() { control.Process.Signal(syscall.SIGINT); control.Wait() }()
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	results := func(output string) (lines []string) {
 		for line := range strings.Lines(output) {
 			if strings.HasPrefix(line, "call ") {
@@ -90,7 +90,7 @@ func TestPythonModuleCountsExactlyAcrossReloads(t *testing.T) {
 		"limit = name=big,key=${HTTP_KEY},rate=1000000/h\napi = "+addr+"\napi-token = use:"+token+"\n", nil)
 	c.StartAll()
 
-	c.AwaitReady()
+	c.WaitReady()
 	n := c.Nodes[0]
 	clients := []*exec.Cmd{n.Python("load.py"), n.Python("load.py", "http://"+addr, token)}
 	outputs := make([]bytes.Buffer, len(clients))
@@ -157,7 +157,7 @@ func TestPythonModuleReportsLordLimitAndLostQuorum(t *testing.T) {
 	t.Parallel()
 	c := harness.NewPythonCluster(t, 2, "[cohort]\ncache2 = name=c,items=10\nlegion = l 100\nlimit = name=few,key=${HTTP_KEY},rate=5/h\n", nil)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 
 	lord, other := c.WaitLord(), c.Nodes[0]
 	if other == lord {
@@ -206,7 +206,7 @@ limit = name=slow,key=${HTTP_KEY},rate=1/4s
 api-token = use:`+token+"\napi = "+addr+"\n", nil)
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	runPython(c.Nodes[0], "reserve.py", token, "http://"+testenv.FreeAddr(t), "http://"+addr)
 }
 
@@ -234,7 +234,7 @@ except cohort.Unavailable as error:
 `, socket)
 
 	n.Signal(syscall.SIGCONT)
-	n.Cluster.AwaitReady()
+	n.Cluster.WaitReady()
 	runPython(n, "-c", `
 import cohort
 decision = cohort.limit("api", "k")
@@ -371,7 +371,7 @@ func TestUWSGICounterApplicationRunsUnchanged(t *testing.T) {
 	forEachWSGIServer(t, func(t *testing.T, option string) {
 		c := harness.NewPythonCluster(t, 1, "[uwsgi]\ncache2 = name=counts,items=10,blocksize=8\nwsgi-file = counter.py\n[cohort]\n"+option, nil)
 		c.StartAll()
-		c.AwaitReady()
+		c.WaitReady()
 		for _, want := range []string{"True 1\n", "True 2\n"} {
 			if got := pythonPage(c.Nodes[0]); got != want {
 				t.Errorf("response = %q, want %q", got, want)
@@ -386,7 +386,7 @@ func TestUWSGICacheIncCountsExactlyOnThreeNodes(t *testing.T) {
 		const clientsPerNode, requests = 4, 25
 		c := harness.NewPythonCluster(t, 3, "[uwsgi]\ncache2 = name=counts,items=10\nwsgi-file = probing.py\nprocesses = 2\nthreads = 2\n[cohort]\n"+option, nil)
 		c.StartAll()
-		c.AwaitReady()
+		c.WaitReady()
 
 		var clients sync.WaitGroup
 		for i := range len(c.Nodes) * clientsPerNode {

@@ -68,9 +68,9 @@ func (c *Cluster) StartAll() {
 	}
 }
 
-// AwaitReady waits until every running node knows all members, sees a leader in both raft groups and accepts HTTP
+// WaitReady waits until every running node knows all members, sees a leader in both raft groups and accepts HTTP
 // connections.
-func (c *Cluster) AwaitReady() {
+func (c *Cluster) WaitReady() {
 	c.T.Helper()
 	WaitUntil(c.T, "all nodes ready", func() bool {
 		for _, p := range c.Nodes {
@@ -198,19 +198,8 @@ func StartWithOwnFiles(t *testing.T, ini string, files map[string]string) *Clust
 		WriteFile(t, p.Config, ini)
 	}
 
-	c.StartAll()
-	c.AwaitReady()
-	c.WaitUntilHealthy()
+	c.StartHealthy()
 	return c
-}
-
-// WaitUntilHealthy waits until the first node reports a healthy cluster, of any size.
-func (c *Cluster) WaitUntilHealthy() {
-	c.T.Helper()
-	WaitUntil(c.T, "the cluster is healthy", func() bool {
-		s, err := c.Nodes[0].Status()
-		return err == nil && s.Health.State == api.Healthy
-	})
 }
 
 // Except returns all nodes but one.
@@ -218,24 +207,39 @@ func (c *Cluster) Except(not *Node) []*Node {
 	return slices.DeleteFunc(slices.Clone(c.Nodes), func(p *Node) bool { return p == not })
 }
 
-// StartHealthy starts the three nodes, and waits as AwaitHealthy does.
+// StartHealthy starts every node, and waits as WaitReady and WaitHealthy do.
 func (c *Cluster) StartHealthy() {
 	c.T.Helper()
 	c.StartAll()
-	c.AwaitReady()
-	c.AwaitHealthy()
+	c.WaitReady()
+	c.WaitHealthy()
 }
 
-// AwaitHealthy waits until all three nodes are ready and report that one of them may fail.
-func (c *Cluster) AwaitHealthy() {
+// WaitHealthy waits until every node in c.Nodes passes /readyz and reports a healthy cluster in which any minority of
+// the voters may fail. Each legion must tolerate as many failures, so it needs enough candidates.
+func (c *Cluster) WaitHealthy() {
 	c.T.Helper()
 	for _, p := range c.Nodes {
 		WaitUntil(c.T, p.Name+" reports a healthy cluster", func() bool {
 			time.Sleep(100 * time.Millisecond)
 			s, err := p.Status()
-			return err == nil && s.Health.State == api.Healthy && s.Health.FailureTolerance == 1 && p.Readyz() == http.StatusOK
+			return err == nil && s.Health.State == api.Healthy && c.hasFullTolerance(s.Health) && p.Readyz() == http.StatusOK
 		})
 	}
+}
+
+// hasFullTolerance reports whether h covers all nodes, and tolerates the failure of any minority of the voters.
+func (c *Cluster) hasFullTolerance(h api.Health) bool {
+	const maxVoters = 7 // as in cachefsm
+	voters := 0
+	for _, n := range h.Nodes {
+		if n.Role != "client" { // a joining node counts as the voter that it will be
+			voters++
+		}
+	}
+
+	minority := (min(voters, maxVoters) - 1) / 2
+	return len(h.Nodes) >= len(c.Nodes) && h.FailureTolerance == minority
 }
 
 // StartNode starts a cluster of one node, with additional environment variables.
@@ -243,7 +247,7 @@ func StartNode(t *testing.T, ini string, env ...string) *Node {
 	c := NewCluster(t, 1, ini, nil)
 	c.Nodes[0].Wrapper = append([]string{"env"}, env...)
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	WaitUntil(t, "the node is ready", func() bool { return strings.Contains(c.Nodes[0].Log.String(), "node ready") })
 	return c.Nodes[0]
 }

@@ -65,8 +65,8 @@ func (l *Command) Expect(code int, message string) {
 	}
 }
 
-// AwaitOutput waits until the standard output contains text, and returns l.
-func (l *Command) AwaitOutput(text string) *Command {
+// WaitOutput waits until the standard output contains text, and returns l.
+func (l *Command) WaitOutput(text string) *Command {
 	l.t.Helper()
 	has := func() bool { return strings.Contains(l.Out.String(), text) }
 	WaitUntil(l.t, "output "+text, func() bool { return has() || l.Exited() })
@@ -96,8 +96,8 @@ func (p *Node) StartAdmin(args string) *Command {
 	return p.AppCommand(append([]string{Binary, "--data", p.Data}, strings.Fields(args)...)...).Launch()
 }
 
-// AwaitAdminOutput repeats a command until its output matches pattern.
-func (p *Node) AwaitAdminOutput(args, pattern string) {
+// WaitAdminOutput repeats a command until its output matches pattern.
+func (p *Node) WaitAdminOutput(args, pattern string) {
 	t := p.Cluster.T
 	t.Helper()
 	var output string
@@ -137,8 +137,8 @@ func (c *Cluster) Cohort(args ...string) (string, int) {
 	return string(out), cmd.ProcessState.ExitCode()
 }
 
-// AwaitWaiters waits until the named lock has n waiters.
-func (c *Cluster) AwaitWaiters(name string, n int) {
+// WaitWaiters waits until the named lock has n waiters.
+func (c *Cluster) WaitWaiters(name string, n int) {
 	c.T.Helper()
 	WaitUntil(c.T, fmt.Sprint(n, " waiters for ", name), func() bool {
 		list, _ := api.NewClient(c.Nodes[0].Data).Locks(c.T.Context())

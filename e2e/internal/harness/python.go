@@ -47,7 +47,7 @@ func StartAppSocketNode(t *testing.T, ini string) (*Node, string) {
 	n.Args = []string{"--app-socket", socket}
 
 	c.StartAll()
-	c.AwaitReady()
+	c.WaitReady()
 	return n, socket
 }
 
