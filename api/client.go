@@ -203,12 +203,15 @@ const MaxDrainWait = 7 * 24 * time.Hour
 
 // StepDown hands a legion over to the node to, given by name or ID, or to the next best member if to is "". It waits
 // for the handover. The new lord stays until it fails, or until the next StepDown or ClearLegion.
-func (c *Client) StepDown(ctx context.Context, legion, to string) error {
+func (c *Client) StepDown(ctx context.Context, legion, to string) (StepDownResponse, error) {
 	path := "/v1/legions/" + url.PathEscape(legion) + "/step-down"
 	if to != "" {
 		path += "?to=" + url.QueryEscape(to)
 	}
-	return c.postAndWait(ctx, path, nil, nil)
+
+	var r StepDownResponse
+	err := c.postAndWait(ctx, path, nil, &r)
+	return r, err
 }
 
 // MaintainLegion stops, starts, pauses or resumes a legion in the whole cluster. [StopLegion] waits until the lord has
@@ -220,13 +223,17 @@ func (c *Client) MaintainLegion(ctx context.Context, legion string, action Legio
 }
 
 // ClearLegion deletes a legion's hold-downs and the result of its last step-down, so that valor decides again.
-func (c *Client) ClearLegion(ctx context.Context, legion string) error {
-	return c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/legions/"+url.PathEscape(legion)+"/clear", nil, nil)
+func (c *Client) ClearLegion(ctx context.Context, legion string) (ClearLegionResponse, error) {
+	var r ClearLegionResponse
+	err := c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/legions/"+url.PathEscape(legion)+"/clear", nil, &r)
+	return r, err
 }
 
 // Forget removes a permanently lost node, given by name or ID, from the Raft groups. It fails if that node is alive.
-func (c *Client) Forget(ctx context.Context, node string) error {
-	return c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/members/"+url.PathEscape(node)+"/forget", nil, nil)
+func (c *Client) Forget(ctx context.Context, node string) (ForgetResponse, error) {
+	var r ForgetResponse
+	err := c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/members/"+url.PathEscape(node)+"/forget", nil, &r)
+	return r, err
 }
 
 // CronHistory returns the recent runs of a cron job, newest first. For a legion's job, it includes runs on all nodes.

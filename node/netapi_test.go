@@ -100,7 +100,12 @@ func TestLimitCountsCoverAllNodesAndDoNotWaitForLostOne(t *testing.T) {
 			for _, n := range counts.Nodes {
 				got += fmt.Sprint(n.Node, n.Limits[0], " ")
 			}
-			if got += fmt.Sprint(counts.Unreachable); got != want || time.Since(start) > within {
+			var unreachable []string
+			for _, u := range counts.Unreachable {
+				unreachable = append(unreachable, u.Node)
+			}
+			got += fmt.Sprint(unreachable)
+			if got != want || time.Since(start) > within {
 				t.Errorf("counts = %s after %v, want %s within %v", got, time.Since(start), want, within)
 			}
 		}

@@ -139,10 +139,11 @@ problem unlord-failed, which lets a blocked legion elect its next lord.`,
 
 			var cleared []api.ClearLegionResponse
 			for _, name := range names {
-				if err := node.ClearLegion(cmd.Context(), name); err != nil {
+				response, err := node.ClearLegion(cmd.Context(), name)
+				if err != nil {
 					return err
 				}
-				cleared = append(cleared, api.ClearLegionResponse{Legion: name})
+				cleared = append(cleared, response)
 			}
 
 			return c.show(cmd, cleared, func(w io.Writer) {
@@ -316,10 +317,11 @@ returns joins again.`,
 			if err != nil {
 				return err
 			}
-			if err := node.Forget(cmd.Context(), args[0]); err != nil {
+			response, err := node.Forget(cmd.Context(), args[0])
+			if err != nil {
 				return err
 			}
-			return c.show(cmd, api.ForgetResponse{Node: args[0]}, func(w io.Writer) {
+			return c.show(cmd, response, func(w io.Writer) {
 				fmt.Fprintf(w, "%s was removed from the Raft groups\n", args[0])
 			})
 		},
@@ -351,11 +353,12 @@ fails or is drained, or until the next step-down or "cohort legion clear".`,
 			}
 
 			before := currentLord()
-			if err := node.StepDown(cmd.Context(), args[0], to); err != nil {
+			response, err := node.StepDown(cmd.Context(), args[0], to)
+			if err != nil {
 				return err
 			}
 
-			return c.show(cmd, api.StepDownResponse{Legion: args[0]}, func(w io.Writer) {
+			return c.show(cmd, response, func(w io.Writer) {
 				fmt.Fprintln(w, describeStepDown(args[0], to, before, currentLord()))
 			})
 		},

@@ -47,7 +47,7 @@ integers. Negative numbers need no escaping: cohort cache inc balance -5`,
 	})
 
 	cmd.PersistentFlags().StringVar(&opts.Cache, "name", "", "name of the `cache` (default: the first one configured)")
-	cmd.PersistentFlags().DurationVar(&opts.Expires, "expires", 0, "TTL of a newly created item, such as 30s (default: no expiry)")
+	cmd.PersistentFlags().DurationVar(&opts.Expires, "expires", 0, "TTL of a new or overwritten item, such as 30s (default: no expiry)")
 	for _, v := range cacheKeyCommands {
 		minArgs := 1
 		maxArgs := 1

@@ -367,8 +367,13 @@ func printLimitTop(w io.Writer, top api.LimitTop) {
 	for _, k := range top.Keys {
 		fmt.Fprintf(w, "%s\t%s\t%d\t%d\n", k.Limit, k.Key, k.Allowed, k.Refused)
 	}
-	if len(top.Unreachable) > 0 {
-		fmt.Fprintf(w, "not included, because unreachable: %s\n", strings.Join(top.Unreachable, ", "))
+
+	var unreachable []string
+	for _, u := range top.Unreachable {
+		unreachable = append(unreachable, u.Node)
+	}
+	if len(unreachable) > 0 {
+		fmt.Fprintf(w, "not included, because unreachable: %s\n", strings.Join(unreachable, ", "))
 	}
 }
 

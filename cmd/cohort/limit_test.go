@@ -100,3 +100,11 @@ RATE       USED  REMAINING  MORE IN
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }
+
+func TestLimitTopNamesUnreachableNodes(t *testing.T) {
+	var out strings.Builder
+	printLimitTop(&out, api.LimitTop{Unreachable: []api.UnreachableNode{{Node: "n2", Error: "down"}, {Node: "n3", Error: "timeout"}}})
+	if want := "not included, because unreachable: n2, n3\n"; !strings.HasSuffix(out.String(), want) {
+		t.Errorf("output = %q, want the suffix %q", out.String(), want)
+	}
+}

@@ -303,6 +303,13 @@ func TestDashboardInBrowser(t *testing.T) {
 	}
 	wantNoErrors("after logging in from the URL")
 
+	t.Log("the page loads while a node is down")
+	n3.Kill()
+	b.Page.MustNavigate("about:blank").MustNavigate("http://" + addr + "/#token=admin-secret")
+	b.Await("#limits", "No response from n3, whose requests are not included.")
+	n3.Start()
+	b.Await("#limits", "No response from n3, whose earlier requests are not included.")
+
 	t.Log("a token with its scope gets a hint")
 	b.Page.MustNavigate("about:blank").MustNavigate("http://" + addr + "/#token=admin:admin-secret")
 	b.Await("#login-error", "Leave out the prefix “admin:”")

@@ -8,7 +8,6 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/internal/sys/natural"
 )
 
 // The history covers 15 minutes, in 10 KB per limit. Two readings per step halve the error of the interpolation.
@@ -81,11 +80,9 @@ func (l *Limiter) localHistory(context.Context, string, host.None) (all []api.Li
 
 // History returns the recent requests of each limit, summed over the nodes that reply, and names the other nodes.
 func (l *Limiter) History(ctx context.Context) api.LimitHistory {
-	out := api.LimitHistory{Step: historyStep, Limits: []api.LimitSeries{}, Unreachable: []string{}}
-	for _, r := range historyMethod.CallAll(ctx, l.host, l.host.Members(), host.None{}) {
-		if r.Err != nil {
-			out.Unreachable = append(out.Unreachable, r.From.Name)
-		}
+	replies := historyMethod.CallAll(ctx, l.host, l.host.Members(), host.None{})
+	out := api.LimitHistory{Step: historyStep, Limits: []api.LimitSeries{}, Unreachable: unreachableNodes(replies)}
+	for _, r := range replies {
 		for _, s := range r.Value {
 			if i := slices.IndexFunc(out.Limits, func(sum api.LimitSeries) bool { return sum.Name == s.Name }); i < 0 {
 				out.Limits = append(out.Limits, s)
@@ -95,8 +92,6 @@ func (l *Limiter) History(ctx context.Context) api.LimitHistory {
 			}
 		}
 	}
-
-	slices.SortFunc(out.Unreachable, natural.Compare)
 	return out
 }
 

@@ -38,7 +38,8 @@ func TestHistorySumsNodesWithoutSpikeAndIsBounded(t *testing.T) {
 		}
 
 		peer.Hung = true
-		if h := f.History(t.Context()); !slices.Equal(h.Unreachable, []string{"n2"}) || h.Limits[0].Allowed[0] != 0 || h.Limits[0].Allowed[60] != 1000 {
+		h = f.History(t.Context())
+		if len(h.Unreachable) != 1 || h.Unreachable[0].Node != "n2" || h.Limits[0].Allowed[0] != 0 || h.Limits[0].Allowed[60] != 1000 {
 			t.Errorf("History = %+v, want only the requests of n1, newest first", h)
 		}
 	})

@@ -690,7 +690,7 @@ func TestCountsTellUnreachableNodeFromNodeWithoutLimits(t *testing.T) {
 			t.Errorf("Counts = %+v, want an empty list for n2", c)
 		}
 		peer.Hung = true
-		if c := f.Counts(t.Context()); len(c.Nodes) != 1 || !slices.Equal(c.Unreachable, []string{"n2"}) {
+		if c := f.Counts(t.Context()); len(c.Nodes) != 1 || len(c.Unreachable) != 1 || c.Unreachable[0].Node != "n2" {
 			t.Errorf("Counts = %+v, want n2 to be unreachable", c)
 		}
 	})

@@ -57,15 +57,13 @@ func (l *Limiter) registerPeerMethods(h *host.Host, totals func() []api.Limit) {
 
 // Counts returns the requests of each limit on each node since it started, and names the nodes that did not reply.
 func (l *Limiter) Counts(ctx context.Context) api.LimitCounts {
-	out := api.LimitCounts{Unreachable: []string{}}
-	for _, r := range countsMethod.CallAll(ctx, l.host, l.host.Members(), host.None{}) {
-		if r.Err != nil {
-			out.Unreachable = append(out.Unreachable, r.From.Name)
-		} else {
+	replies := countsMethod.CallAll(ctx, l.host, l.host.Members(), host.None{})
+	out := api.LimitCounts{Unreachable: unreachableNodes(replies)}
+	for _, r := range replies {
+		if r.Err == nil {
 			out.Nodes = append(out.Nodes, api.NodeLimitCounts{Node: r.From.Name, ID: r.From.ID, Limits: r.Value})
 		}
 	}
-	slices.SortFunc(out.Unreachable, natural.Compare)
 	slices.SortStableFunc(out.Nodes, func(a, b api.NodeLimitCounts) int { return natural.Compare(a.Node, b.Node) })
 	return out
 }
@@ -79,17 +77,26 @@ func (l *Limiter) Top(ctx context.Context, name string, n int) (api.LimitTop, er
 		}
 	}
 
-	var top api.LimitTop
-	for _, r := range topMethod.CallAll(ctx, l.host, l.host.Members(), name) {
-		if r.Err != nil {
-			top.Unreachable = append(top.Unreachable, r.From.Name)
-		}
+	replies := topMethod.CallAll(ctx, l.host, l.host.Members(), name)
+	top := api.LimitTop{Unreachable: unreachableNodes(replies)}
+	for _, r := range replies {
 		top.Keys = append(top.Keys, r.Value...)
 	}
 
-	slices.SortFunc(top.Unreachable, natural.Compare)
 	top.Keys = mergeTop(top.Keys, n)
 	return top, nil
+}
+
+// unreachableNodes returns the nodes whose call failed, sorted by name. The result is never nil.
+func unreachableNodes[T any](replies []host.Reply[T]) []api.UnreachableNode {
+	nodes := []api.UnreachableNode{}
+	for _, r := range replies {
+		if r.Err != nil {
+			nodes = append(nodes, api.UnreachableNode{Node: r.From.Name, Error: r.Err.Error()})
+		}
+	}
+	slices.SortFunc(nodes, func(a, b api.UnreachableNode) int { return natural.Compare(a.Node, b.Node) })
+	return nodes
 }
 
 func (l *Limiter) localTop(name string) (keys []api.LimitTopKey) {

@@ -52,7 +52,9 @@ func (f *fakeMembers) CheckUpstream(context.Context, string, string) (api.Upstre
 	return api.UpstreamCheck{}, nil
 }
 
-func (f *fakeMembers) StepDown(context.Context, string, string) error { return nil }
+func (f *fakeMembers) StepDown(_ context.Context, legion, _ string) (api.StepDownResponse, error) {
+	return api.StepDownResponse{Legion: legion}, nil
+}
 
 func (f *fakeMembers) ReloadMember(_ context.Context, node string, checkOnly bool) (api.UpgradeAccepted, error) {
 	switch fault := f.faults[node]; {

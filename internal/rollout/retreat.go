@@ -39,7 +39,7 @@ func (r *rollout) retreat(ctx context.Context, failure error, old []NodeResult) 
 		err = nil
 	} else if to != "" {
 		l.Lord = to
-		err = r.client.StepDown(ctx, f.legion, to)
+		_, err = r.client.StepDown(ctx, f.legion, to)
 	}
 
 	// A step-down may be the retreat of an earlier rollout, whose change is then still on one of the skipped nodes.

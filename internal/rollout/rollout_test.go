@@ -100,10 +100,10 @@ func (m *modelCluster) MemberStatus(_ context.Context, name string) (api.Status,
 	return s, nil
 }
 
-func (m *modelCluster) StepDown(_ context.Context, _, to string) error {
+func (m *modelCluster) StepDown(_ context.Context, legion, to string) (api.StepDownResponse, error) {
 	m.elect(to)
 	m.preferred = to
-	return nil
+	return api.StepDownResponse{Legion: legion}, nil
 }
 
 // CheckUpstream fails for the upstream "dead", and for "late" until 5 s after a slow wsgi has become healthy.

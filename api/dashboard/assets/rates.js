@@ -24,7 +24,7 @@ export class Rates {
     this.samples = new Map(response.limits.map(({ name, allowed = [], refused }) => [name, allowed.map((count, i) => (
       { start: time - (i + 1) * step, end: time - i * step, admitted: (1000 * count) / step, refused: (1000 * refused[i]) / step }
     )).reverse()]));
-    this.incomplete = response.unreachable;
+    this.incomplete = response.unreachable.map((u) => u.node);
     this.#restored = time;
   }
 
@@ -51,7 +51,7 @@ export class Rates {
     for (const [name, sample] of current) samples.get(name).push(sample);
     if (time - this.#restored > maxAge) this.incomplete = [];
     this.samples = samples;
-    this.unreachable = response.unreachable;
+    this.unreachable = response.unreachable.map((u) => u.node);
     this.time = time;
     this.#previous = counts;
   }

@@ -162,13 +162,13 @@ func TestClientRoundTripsRequests(t *testing.T) {
 	}
 
 	const name = "a/b c?d%"
-	if err := c.StepDown(ctx, name, "n&2"); kindOf(err) != api.Conflict || requested != name+"n&2" {
+	if _, err := c.StepDown(ctx, name, "n&2"); kindOf(err) != api.Conflict || requested != name+"n&2" {
 		t.Errorf("StepDown with a successor = %v, and the node received %q", err, requested)
 	}
-	if err := c.ClearLegion(ctx, name); kindOf(err) != api.Conflict || requested != "clear "+name {
+	if _, err := c.ClearLegion(ctx, name); kindOf(err) != api.Conflict || requested != "clear "+name {
 		t.Errorf("ClearLegion(%q) = %v, and the node received %q", name, err, requested)
 	}
-	if err := c.StepDown(ctx, name, ""); kindOf(err) != api.Conflict || err.Error() != "not lord" || requested != name {
+	if _, err := c.StepDown(ctx, name, ""); kindOf(err) != api.Conflict || err.Error() != "not lord" || requested != name {
 		t.Errorf("StepDown(%q) = %v, and the node received %q", name, err, requested)
 	}
 

@@ -54,9 +54,8 @@ func (r *Runner) fillStatus(status *api.Status) {
 }
 
 func (s Status) toAPI() api.CronJob {
-	fields := s.Schedule.UWSGIFields()
 	job := api.CronJob{
-		Name: s.Name, Schedule: s.Schedule.String(), TimeZone: s.Zone.String(), Fields: fields[:], Command: s.Command, Legion: s.Legion,
+		Name: s.Name, Schedule: s.Schedule.String(), TimeZone: s.Zone.String(), Command: s.Command, Legion: s.Legion,
 		Unique: s.Unique, NextRun: s.Next, Running: s.Running, Disabled: s.State.Disabled, Failed: s.State.Failure.Outcome != "",
 	}
 	if runs := s.State.Runs; len(runs) > 0 {

@@ -65,8 +65,9 @@ func Daemon(d daemons.Status, now time.Time) stats.Daemon {
 // CronJobs combines the public description of each job with the state at the same position of jobs.
 func CronJobs(public []api.CronJob, jobs []cron.Status) (all []stats.CronJob) {
 	for i, c := range public {
+		fields := jobs[i].Schedule.UWSGIFields()
 		entry := stats.CronJob{
-			Fields: c.Fields, Command: c.Command, Legion: c.Legion, Unique: c.Unique, Running: c.Running > 0,
+			Fields: fields[:], Command: c.Command, Legion: c.Legion, Unique: c.Unique, Running: c.Running > 0,
 			Name: c.Name, Succeeded: jobs[i].Succeeded, Failed: jobs[i].Failed, Missed: jobs[i].Missed, Failing: c.Failed, Disabled: c.Disabled,
 		}
 		for _, run := range jobs[i].State.Runs {
