@@ -65,7 +65,8 @@ func replaceWebRecipe(t *testing.T) string {
 	return docpage.Block(t, "guides/containers.md", "Replace the web container", "sh")
 }
 
-// TestComposeFailedReplacementKeepsWeb runs the commands of the guide with faulty containers, and then with a working one.
+// TestComposeFailedReplacementKeepsWeb runs the commands of the guide with faulty containers, with an interruption,
+// and then with a working container.
 func TestComposeFailedReplacementKeepsWeb(t *testing.T) {
 	const working = "command: sleep 3600"
 	dir := t.TempDir() // must outlive the project
@@ -94,8 +95,25 @@ func TestComposeFailedReplacementKeepsWeb(t *testing.T) {
 		if running := c.id("web"); ok || running != old {
 			t.Fatalf("with %q, the web containers are %q; want a failure and only %s:\n%s", faulty, running, old, out)
 		}
+		if _, err := os.Stat(filepath.Join(c.dir, ".web-count")); err == nil {
+			t.Fatalf("with %q, .web-count remains and would undo later scaling:\n%s", faulty, out)
+		}
 	}
 
+	// Kill the recipe at its first sleep, when both containers run.
+	define(working)
+	out := c.shell("cd " + c.dir + "\nsleep() { kill -KILL $BASHPID; }\n" + replaceWebRecipe(t))
+	both := c.id("web")
+	if len(strings.Fields(both)) != 2 || !strings.Contains(both, old) {
+		t.Fatalf("after the interruption, the web containers are %q, want %s and a new one:\n%s", both, old, out)
+	}
+
+	out, ok := replace("command: 'false', restart: always")
+	if running := c.id("web"); ok || running != both {
+		t.Fatalf("the web containers are %q; want a failure and only %q:\n%s", running, both, out)
+	}
+
+	// The first replacement also removes the extra container of the interrupted run.
 	for _, count := range []int{1, 2} {
 		if count > 1 {
 			c.must("up", "-d", "--scale", fmt.Sprint("web=", count))
