@@ -64,7 +64,7 @@ test: ## the quick tier: needs only Go
 
 # Packages that use virtual time run on one processor under the race detector: Go 1.26 occasionally crashes when two
 # processors run the timers of one synctest bubble (golang/go#78156). Packages with real deadlines run one at a time.
-ENGINES  = ./legion ./cachefsm/... ./internal/cluster ./daemons/...
+ENGINES  = ./legion ./cachefsm/... ./internal/cluster ./daemons/... ./node/internal/serving
 VIRTUAL  = ./node $$(grep -rl testing/synctest --include=*_test.go . | xargs dirname | sort -u)
 REALTIME = ./daemons/... ./cmd/cohort
 # $(call except,A,B) lists the packages of A that are not in B.
