@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -265,5 +266,29 @@ func (p *Proxy) isDraining(addr string) bool {
 func TestPoolKeysDifferPerSocket(t *testing.T) {
 	if a, b := poolKey("/run/app-a.b"), poolKey("/run/app-a-b"); a == b {
 		t.Errorf("two sockets have the same pool key %s", a)
+	}
+}
+
+// An idle node must not report a restarted worker as starting until its next request.
+func TestRestartedWorkerBecomesReadyWithoutRequests(t *testing.T) {
+	dir := t.TempDir()
+	p, _ := startPool(t, dir, "/ready")
+
+	for _, run := range []string{"first", "second"} {
+		// Both sockets exist at once, so their inodes differ.
+		w := startFakeWorker(t, dir+"/next", run)
+		if err := os.Rename(dir+"/next", dir+"/a"); err != nil {
+			t.Fatal(err)
+		}
+		if p.Ready(dir + "/a") {
+			t.Fatalf("the %s process is ready before its check has passed", run)
+		}
+
+		w.ready.Store(true)
+		for until := time.Now().Add(20 * time.Second); !p.Ready(dir + "/a"); time.Sleep(time.Millisecond) {
+			if time.Now().After(until) {
+				t.Fatalf("the %s process does not become ready", run)
+			}
+		}
 	}
 }
