@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/e2e/internal/docpage"
 	"github.com/cohortd/cohort/e2e/internal/harness"
 )
 
@@ -91,11 +92,7 @@ func TestDocumentedProcedureResolvesRollback(t *testing.T) {
 		t.Error("the status blames the hardware")
 	}
 
-	page, err := os.ReadFile("../../docs/guides/recovery.md")
-	must(err)
-	_, script, _ := strings.Cut(string(page), "To keep n2:\n\n```sh\n")
-	script, _, _ = strings.Cut(script, "```")
-
+	script := docpage.Block(t, "guides/recovery.md", "Replicas that differ after a rollback", "sh")
 	for line := range strings.Lines(script) {
 		command, nodes, _ := strings.Cut(line, "# on ")
 		for name := range strings.FieldsSeq(nodes) {
