@@ -197,15 +197,6 @@ func (f *faultCluster) guardianPID(p *harness.Node) int {
 	return guardian
 }
 
-// processTree returns the PIDs of root and all its descendants.
-func processTree(root int) []int {
-	out := []int{root}
-	for i := 0; i < len(out); i++ {
-		out = append(out, reaper.Children(out[i])...)
-	}
-	return out
-}
-
 // inPIDNamespace reports whether the daemons of an epoch run in their own PID namespace.
 func (f *faultCluster) inPIDNamespace(epoch uint64) bool {
 	for _, s := range f.checker.Board.Spans() {

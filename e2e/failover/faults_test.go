@@ -237,7 +237,10 @@ func restartNode(f *faultCluster) func() {
 
 func stopNode(f *faultCluster) func()     { return f.freeze(f.Nodes[0].Cmd.Process.Pid) }
 func stopGuardian(f *faultCluster) func() { return f.freeze(f.guardianPID(f.Nodes[0])) }
-func stopAll(f *faultCluster) func()      { return f.freeze(processTree(f.Nodes[0].Cmd.Process.Pid)...) }
+
+func stopAll(f *faultCluster) func() {
+	return f.freeze(reaper.ProcessTree(f.Nodes[0].Cmd.Process.Pid)...)
+}
 
 func (f *faultCluster) freeze(pids ...int) func() {
 	f.sendSignal(syscall.SIGSTOP, pids...)

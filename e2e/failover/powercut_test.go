@@ -22,6 +22,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/e2e/internal/harness"
+	"github.com/cohortd/cohort/e2e/internal/reaper"
 )
 
 // From linux/ext4.h.
@@ -88,7 +89,7 @@ func (c *powerCluster) cutPower(nodes []*harness.Node) {
 	}
 
 	for _, p := range nodes {
-		pids := processTree(p.Cmd.Process.Pid)
+		pids := reaper.ProcessTree(p.Cmd.Process.Pid)
 		for _, sig := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGKILL} { // no guardian sees its node die
 			for _, pid := range pids {
 				_ = syscall.Kill(pid, sig) // it may have exited

@@ -145,7 +145,24 @@ func killDescendants() error {
 }
 
 // Children returns the PIDs of the children of a process, including zombies.
-func Children(parent int) (pids []int) {
+func Children(parent int) []int {
+	return childrenByParent()[parent]
+}
+
+// ProcessTree returns the PIDs of root and all its descendants, with each parent before its children. It reads /proc
+// only once, because a scan is slow on a busy machine.
+func ProcessTree(root int) []int {
+	children := childrenByParent()
+	tree := []int{root}
+	for i := 0; i < len(tree); i++ {
+		tree = append(tree, children[tree[i]]...)
+	}
+	return tree
+}
+
+// childrenByParent returns the PIDs of all processes, grouped by the PID of their parent.
+func childrenByParent() map[int][]int {
+	children := map[int][]int{}
 	stats, _ := filepath.Glob("/proc/[0-9]*/stat") // the pattern is valid
 	for _, path := range stats {
 		b, err := os.ReadFile(path)
@@ -154,10 +171,11 @@ func Children(parent int) (pids []int) {
 		}
 
 		fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
-		if len(fields) > 1 && string(fields[1]) == strconv.Itoa(parent) {
+		if len(fields) > 1 {
+			parent, _ := strconv.Atoi(string(fields[1]))
 			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(path)))
-			pids = append(pids, pid)
+			children[parent] = append(children[parent], pid)
 		}
 	}
-	return pids
+	return children
 }
