@@ -37,7 +37,7 @@ func (f *fixture) runOutside(command string) proc.Process {
 
 	var p proc.Process
 	await(f.t, "the pidfile", longTimeout, func() bool {
-		pid, _ := proc.ReadPidfile(f.path("pid"))
+		pid, _ := proc.ReadPidfile(f.path("pid"), nil)
 		p, _ = proc.Stat(pid)
 		return p.PID != 0
 	})

@@ -350,7 +350,7 @@ func TestPidfileDaemonDisablesIsolation(t *testing.T) {
 		}
 	}
 
-	if pid, err := proc.ReadPidfile(f.path("pid")); err != nil || pid != g.Status()[1].PID {
+	if pid, err := proc.ReadPidfile(f.path("pid"), nil); err != nil || pid != g.Status()[1].PID {
 		t.Errorf("pidfile contains %d, %v; Status has %d", pid, err, g.Status()[1].PID)
 	}
 	if _, found := findInit(t, g.PID()); found {

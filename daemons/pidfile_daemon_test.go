@@ -40,7 +40,7 @@ func TestPidfileDaemonMemcachedIsRestarted(t *testing.T) {
 		}
 
 		first := running()
-		if b, _ := proc.ReadPidfile(f.path("pid")); b != first {
+		if b, _ := proc.ReadPidfile(f.path("pid"), nil); b != first {
 			t.Errorf("running as %d, but pidfile contains %d", first, b)
 		}
 

@@ -60,7 +60,7 @@ func (w StrayWatcher) watch(ctx context.Context, d Daemon) {
 	defer tick.Stop()
 	for {
 		if role := w.Role(d.Legion); role != LordIsLocal {
-			p, identity := proc.Identify(d.Pidfile, d.Command, d.ProcAttr.Dir, guardian.ProcessName)
+			p, identity := proc.Identify(d.Pidfile, d.Command, d.ProcAttr.Dir, d.ProcAttr.Credential, guardian.ProcessName)
 			log := w.Log.With("daemon", d.Name, "legion", d.Legion, "pid", p.PID, "pidfile", d.Pidfile)
 			switch found := (finding{p.PID, role}); {
 			case identity == proc.Confirmed && role == LordIsRemote:

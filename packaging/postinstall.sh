@@ -7,6 +7,7 @@ configure | [1-9]*) ;; # dpkg passes an action, and rpm the number of installed 
 *) exit 0 ;;
 esac
 install -d -m 2755 -o cohort -g cohort-apps /run/cohort || true # as cohort.tmpfiles does at boot
+install -d -m 755 -o cohort -g cohort /run/cohort-daemons || true
 if [ -d /run/systemd/system ]; then
 	systemd-tmpfiles --create cohort.conf || true
 	systemctl daemon-reload || true

@@ -109,6 +109,8 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 		ConfigProbe: upgrade.NewConfigProbe(cfg),
 	}
 
+	r.Notices = append(r.Notices, procsetup.DaemonUserNotices(cfg)...)
+
 	isProbe := os.Getenv(upgrade.ProbeEnv) != ""
 	if err := procsetup.Chdir(cfg); isProbe && err != nil { // outside an upgrade probe, loading has already reported a missing directory
 		loadErr = errors.Join(loadErr, err)

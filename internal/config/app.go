@@ -112,7 +112,8 @@ func (p *daemonParser) finishApps() {
 
 func (p *daemonParser) finishApp(a appSpec) error {
 	all := App{Name: a.name, Touch: a.touch, Sockets: map[string]string{}}
-	m := gateway.Mount{Prefix: a.prefix, Where: a.position.String(), Managed: &proxy.ManagedApp{ReadyPath: a.ready}}
+	managed := &proxy.ManagedApp{ReadyPath: a.ready, User: p.config.DaemonUser.Credential}
+	m := gateway.Mount{Prefix: a.prefix, Where: a.position.String(), Managed: managed}
 	for i := range a.instances {
 		name := instanceName(a.name, i)
 		socket, err := p.addInstance(a, name)
@@ -140,13 +141,11 @@ func instanceName(name string, i int) string {
 	return fmt.Sprintf("%s-%d", name, i+1)
 }
 
-// socketPath returns the absolute path of a socket in the data directory. It fails if the path is too long or cannot be
+// socketPath returns the path of a socket in dir. It fails if the path is too long or cannot be
 // used unquoted in a shell command.
-func (p *daemonParser) socketPath(name string) (string, error) {
-	path, err := filepath.Abs(filepath.Join(p.config.Data, name))
+func socketPath(dir, name string) (string, error) {
+	path := filepath.Join(dir, name)
 	switch {
-	case err != nil:
-		return "", err
 	case len(path) > maxSocketPath:
 		return "", fmt.Errorf("socket path is %d bytes long, the limit is %d: %s; set data to a shorter directory",
 			len(path), maxSocketPath, path)
@@ -162,7 +161,7 @@ func (p *daemonParser) addInstance(a appSpec, name string) (string, error) {
 		return "", fmt.Errorf("daemon %q is already defined; choose another name", name)
 	}
 
-	socket, err := p.socketPath("app-" + name)
+	socket, err := socketPath(p.config.AppDir(), "app-"+name)
 	if err != nil {
 		return "", err
 	}

@@ -281,7 +281,8 @@ func (p *appServerParser) finish(d *daemonParser) {
 	}
 
 	a.Socket = socket
-	a.Dir = filepath.Join(filepath.Dir(socket), "python")
+	a.Dir = filepath.Join(c.RunDir(), "python")
+	a.User = c.DaemonUser.Credential
 	a.Mercy = cmp.Or(a.Mercy, c.Gateway.StopGrace, wsgi.DefaultMercy)
 	a.SocketTimeout = cmp.Or(c.Gateway.SocketTimeout, gateway.DefaultSocketTimeout)
 	for _, s := range c.Options {
@@ -369,6 +370,7 @@ func (c *Config) setAppServerTarget(target string) {
 	for i, m := range c.Gateway.Mounts {
 		if isAppServerMount(m) {
 			c.Gateway.Mounts[i].Target = target
+			m.Managed.User = c.DaemonUser.Credential
 		}
 	}
 }
@@ -407,6 +409,7 @@ func (c *Config) ResolveAppServer(environ []string) (notices []string, err error
 		}
 	}
 
+	a.SecretEnv = c.Process.SecretEnv
 	environ = slices.Concat(environ, c.Process.Env)
 	server, err := a.FindServer(searchPath(environ))
 	if err != nil {
@@ -435,7 +438,11 @@ func (c *Config) ResolveAppServer(environ []string) (notices []string, err error
 
 	d.Command = appCommand(a.Socket, "exec "+strings.Join(words, " "), a.StaleFiles()...)
 	d.StopSignal = server.StopSignal()
-	d.ProcAttr.Env = slices.Concat(a.Env(), server.HiddenEnv(environ), []string{"COHORT_DATA=" + data})
+	userEnv := d.ProcAttr.Env // from finishUserEnv
+	if a.User == nil {
+		userEnv = []string{"COHORT_DATA=" + data}
+	}
+	d.ProcAttr.Env = slices.Concat(a.Env(), server.HiddenEnv(environ), userEnv)
 	c.setAppServerTarget(server.Protocol() + ":" + a.Socket)
 
 	if server.Kind == wsgi.UWSGI && a.MaxRequestsDelta > 0 {

@@ -52,6 +52,7 @@ type Config struct {
 	LogDebug     bool   // enable debug logging
 	LogJSON      bool   // log one JSON object per line
 	Process      Process
+	DaemonUser   DaemonUser
 	Logs         Logs
 	Cluster      cluster.Config
 	Raft         cachefsm.Config

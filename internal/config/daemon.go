@@ -92,6 +92,14 @@ func (p *daemonParser) options() []option {
 			set:   appendString(&p.muleTouch),
 		},
 		{
+			name: daemonsUID,
+			help: "USER: run applications, mules and CGI scripts as this user, and daemons and cron jobs unless they have uid=. " +
+				"Hooks, legion-check, and touch and alarm commands keep the node's user. Requires CAP_SETUID, CAP_SETGID and CAP_KILL",
+			group:       groupDaemons,
+			defaultText: "the node's user",
+			set:         p.setDaemonUser,
+		},
+		{
 			name: "daemons-stop-grace",
 			help: "TIME: time between SIGTERM and SIGKILL for daemons and one-shot commands. If it is not set, " +
 				"a legion's daemons get the stop-grace of legion-timing, and otherwise reload-mercy, if these are set. " +

@@ -61,7 +61,13 @@ func (p *daemonParser) finishMules() {
 }
 
 func (p *daemonParser) finishMule(m muleSpec) error {
-	socket, err := p.socketPath("mule-" + m.name)
+	file := "mule-" + m.name
+	user := p.config.DaemonUser.Credential
+	if user != nil { // a reload keeps a socket whose path is unchanged, and with it the owner
+		file = fmt.Sprintf("%d-%s", user.Uid, file)
+	}
+
+	socket, err := socketPath(p.config.RunDir(), file)
 	if err != nil {
 		return err
 	}
@@ -81,6 +87,6 @@ func (p *daemonParser) finishMule(m muleSpec) error {
 		d.Touch = p.muleTouch
 	}
 
-	p.config.Mules = append(p.config.Mules, mule.Config{Name: m.name, Queue: m.queue, Socket: socket, Where: m.position.String()})
+	p.config.Mules = append(p.config.Mules, mule.Config{Name: m.name, Queue: m.queue, Socket: socket, User: user, Where: m.position.String()})
 	return nil
 }

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os/user"
@@ -65,16 +66,22 @@ func lookupAccount(name string) (*user.User, error) {
 	return user.LookupId(name)
 }
 
-// finishUserEnv gives each daemon and cron job the variables of its user, except those that the configuration sets or
-// removes. The global options can follow the program's line.
+// finishUserEnv applies daemons-uid, and gives each daemon and cron job the variables of its user, except those that the
+// configuration sets or removes. The global options can follow the program's line.
 func (p *parserState) finishUserEnv() {
 	finish := func(attr *daemons.ProcAttr) {
+		attr.Credential = cmp.Or(attr.Credential, p.config.DaemonUser.Credential)
+		env := p.userEnv[attr.Credential]
+		if p.config.isDaemonUser(attr.Credential) { // remove COHORT_DATA, which the Python modules would prefer
+			env = slices.Concat(env, []string{"COHORT_DATA"}, p.config.appSocketEnv())
+		}
+
 		configured := map[string]bool{}
 		for _, v := range slices.Concat(p.config.Process.Env, attr.Env) {
 			name, _, _ := strings.Cut(v, "=")
 			configured[name] = true
 		}
-		for _, v := range p.userEnv[attr.Credential] {
+		for _, v := range env {
 			if name, _, _ := strings.Cut(v, "="); !configured[name] {
 				attr.Env = append(attr.Env, v)
 			}

@@ -33,6 +33,8 @@ type Check struct {
 	Fall     int           // consecutive failures that make it unhealthy
 	Rise     int           // consecutive successes that make it healthy
 	Start    time.Duration // failures are ignored for this long, or until the first success
+
+	procAttr *daemons.ProcAttr // of a command that checks a daemon; set by the Monitor
 }
 
 // StartTimeout returns the longest time until the check finds a new process healthy or unhealthy, if its result does not flap.
@@ -103,7 +105,7 @@ func (p Prober) Probe(ctx context.Context, c Check) error {
 		return vip.CheckLink(iface)
 	}
 	if command, ok := strings.CutPrefix(c.Target, commandPrefix); ok {
-		return p.probeCommand(ctx, command, c.Timeout)
+		return p.probeCommand(ctx, command, c)
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
@@ -128,14 +130,18 @@ type commandError struct {
 	output []string
 }
 
-func (p Prober) probeCommand(ctx context.Context, command string, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout+guardianAllowance)
+func (p Prober) probeCommand(ctx context.Context, command string, c Check) error {
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout+guardianAllowance)
 	defer cancel()
 	// A broken check in a new release would restart the daemon on all nodes as soon as the link is switched.
-	job := daemons.Job{Name: "health check", Command: command, Timeout: timeout, KeepDir: true}
+	job := daemons.Job{Name: "health check", Command: command, Timeout: c.Timeout, KeepDir: true}
+	if c.procAttr != nil {
+		job.ProcAttr = *c.procAttr
+	}
+
 	switch r := p.RunJob(ctx, job); {
 	case r.TimedOut: // even if the command handles SIGTERM and exits with code 0
-		return commandError{timeoutError(timeout), r.Tail}
+		return commandError{timeoutError(c.Timeout), r.Tail}
 	case r.Err != nil:
 		return commandError{errors.New("the command did not complete"), []string{r.Err.Error()}}
 	case r.Code != 0:

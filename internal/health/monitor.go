@@ -102,7 +102,8 @@ func NewMonitor(all []daemons.Daemon, checks []Check, previous *Snapshot, deps D
 	for _, d := range all {
 		w := &watchedDaemon{name: d.Name, legion: d.Legion, record: previous.Daemons[d.Name]}
 		if i := slices.IndexFunc(checks, func(c Check) bool { return c.Daemon == d.Name }); i >= 0 {
-			w.check = &checks[i]
+			w.check = new(checks[i])
+			w.check.procAttr = &daemons.ProcAttr{Credential: d.ProcAttr.Credential, Env: d.ProcAttr.Env}
 		}
 		w.published, _ = w.record.fault()
 		m.daemons = append(m.daemons, w)

@@ -99,6 +99,9 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 		err = s.dropPrivileges(cfg, resumed)
 	}
 	if err == nil {
+		err = prepareDaemonUser(cfg)
+	}
+	if err == nil {
 		err = runner.Run(ctx, steps.AsUser)
 	}
 	if err == nil && p.Owner != nil {
@@ -282,7 +285,8 @@ func (s *State) dropPrivileges(cfg *config.Config, resumed bool) error {
 	case os.Getuid() == o.UID && os.Getgid() == o.GID:
 		return nil
 	case os.Getuid() != 0:
-		return fmt.Errorf("uid, gid: only root can switch to user %d and group %d; start the node as root or as that user", o.UID, o.GID)
+		return fmt.Errorf("uid, gid: only root can switch to user %d and group %d; start the node as root or as that user. %s",
+			o.UID, o.GID, daemonUserAdvice)
 	}
 
 	if cfg.Gateway.SocketOwner == nil {
@@ -409,17 +413,18 @@ func (s State) Abs(path string) string {
 
 // CheckReload checks that a running node could switch to cfg without a restart. The calling process must have the
 // privileges of that node. The user and group cannot change, and the isolation that the daemons require must be
-// available, as must the capabilities and interfaces of the floating IPs.
+// available, as must the capabilities and interfaces of the floating IPs. It creates the directories of daemons-uid.
 func CheckReload(cfg *config.Config) error {
 	var errs []error
 	if cfg.Process.Owner != nil {
 		o, _, err := resolveOwner(*cfg.Process.Owner)
 		if err == nil && (o.UID != os.Getuid() || o.GID != os.Getgid()) {
-			err = fmt.Errorf("uid, gid: the node runs as user %d and group %d; changing them requires a restart", os.Getuid(), os.Getgid())
+			err = fmt.Errorf("uid, gid: the node runs as user %d and group %d; changing them requires a restart. %s",
+				os.Getuid(), os.Getgid(), daemonUserAdvice)
 		}
 		errs = append(errs, err)
 	}
-	return errors.Join(append(errs, daemons.CheckIsolation(cfg.Daemons), cfg.CheckVIPHost())...)
+	return errors.Join(append(errs, daemons.CheckIsolation(cfg.Daemons), cfg.CheckVIPHost(), prepareDaemonUser(cfg))...)
 }
 
 func absolute(path string) string {

@@ -18,7 +18,7 @@ const familyRefreshInterval = time.Second
 // handleRunningCopy checks whether the pidfile names a copy of the daemon that the guardian did not start, and reports
 // whether it does. It adopts a confirmed copy. If the process only may be a copy, the start fails and is retried.
 func (r *daemonRunner) handleRunningCopy(g *guardianProcess, now clock.Reading) bool {
-	p, identity := proc.Identify(r.spec.Pidfile, r.spec.Command, r.spec.ProcAttr.Dir, ProcessName)
+	p, identity := proc.Identify(r.spec.Pidfile, r.spec.Command, r.spec.ProcAttr.Dir, r.spec.ProcAttr.Credential, ProcessName)
 	if identity == proc.Absent || identity == proc.Unrelated || proc.IsDescendant(p, g.self) {
 		return false
 	}

@@ -182,7 +182,7 @@ func (r *daemonRunner) stepStarting(g *guardianProcess, now clock.Reading) {
 // adoptFromPidfile makes the process named in the pidfile the daemon's main process, and reports whether it did. It
 // accepts only descendants of the guardian or of an adopted copy, which rules out unrelated processes.
 func (r *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
-	pid, err := proc.ReadPidfile(r.spec.Pidfile)
+	pid, err := proc.ReadPidfile(r.spec.Pidfile, r.spec.ProcAttr.Credential)
 	if err != nil || (r.child != nil && r.child.pid == pid && !r.child.execFinished()) {
 		return false
 	}
@@ -214,7 +214,7 @@ func (r *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
 // removeStalePidfile removes the pidfile of a previous start and reports whether the daemon may be started. If the file
 // names a process that is not a descendant of the guardian, that process is never signaled.
 func (r *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
-	pid, err := proc.ReadPidfile(r.spec.Pidfile)
+	pid, err := proc.ReadPidfile(r.spec.Pidfile, r.spec.ProcAttr.Credential)
 	if errors.Is(err, os.ErrNotExist) {
 		return true
 	}
@@ -231,7 +231,7 @@ func (r *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
 		g.sendLog(r.spec.Name, "stale pidfile names process "+strconv.Itoa(pid)+", which this guardian did not start; not signaling it", true)
 	}
 
-	if err := proc.RemovePidfile(r.spec.Pidfile, pid); err != nil {
+	if err := proc.RemovePidfile(r.spec.Pidfile, pid, r.spec.ProcAttr.Credential); err != nil {
 		g.sendLog(r.spec.Name, err.Error(), true)
 		return false
 	}

@@ -55,14 +55,9 @@ func (e evidence) identity() Identity {
 const timestampTolerance = time.Second
 
 // Identify reports whether pidfile names a running copy of the daemon that command starts in the directory dir.
-// guardianName is argv[0] of a guardian process.
-func Identify(pidfile, command, dir, guardianName string) (Process, Identity) {
-	pid, err := ReadPidfile(pidfile)
-	if err != nil {
-		return Process{}, Absent
-	}
-
-	file, err := os.Lstat(pidfile) // after the read, so a file that is being replaced is never judged too old
+// user is the daemon's, or nil. guardianName is argv[0] of a guardian process.
+func Identify(pidfile, command, dir string, user *syscall.Credential, guardianName string) (Process, Identity) {
+	pid, file, err := readPidfileAs(pidfile, user)
 	if err != nil {
 		return Process{}, Absent
 	}

@@ -7,75 +7,89 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/capability"
 )
 
 // ErrNotPidfile means that a path is not a regular file that contains a valid PID.
 var ErrNotPidfile = errors.New("daemons: not a pidfile")
 
 // ReadPidfile returns the PID in a pidfile, which is always greater than 1. The file is untrusted: ReadPidfile follows
-// no symlink, reads only regular files (a FIFO would block), and reads at most 64 bytes.
-func ReadPidfile(path string) (pid int, err error) {
-	f, err := openPidfile(path)
+// no symlink, reads only regular files (a FIFO would block), and reads at most 64 bytes. If this process may not read the
+// file, it does so as user, the user of the daemon, which may be nil.
+func ReadPidfile(path string, user *syscall.Credential) (pid int, err error) {
+	pid, _, err = readPidfileAs(path, user)
+	return pid, err
+}
+
+// readPidfileAs is like ReadPidfile. It also describes the file if that is a regular one.
+func readPidfileAs(path string, user *syscall.Credential) (pid int, file os.FileInfo, err error) {
+	read := func() (err error) {
+		pid, file, err = readPidfile(path)
+		return err
+	}
+
+	err = read()
+	if errors.Is(err, os.ErrPermission) {
+		err = capability.AsUser(user, read)
+	}
+	return pid, file, err
+}
+
+func readPidfile(path string) (pid int, file os.FileInfo, err error) {
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
-		return 0, err
+		return 0, nil, err
 	}
 	defer f.Close()
 
+	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
+		return 0, nil, ErrNotPidfile
+	}
+
 	b, err := io.ReadAll(io.LimitReader(f, 64))
 	if err != nil {
-		return 0, err
+		return 0, nil, err
+	}
+
+	file, err = f.Stat() // after the read, so a file that is being rewritten is never judged too old
+	if err != nil {
+		return 0, nil, err
 	}
 
 	words := strings.Fields(string(b))
 	if len(words) == 0 {
-		return 0, ErrNotPidfile
+		return 0, file, ErrNotPidfile
 	}
 
 	pid, err = strconv.Atoi(words[0])
 	if err != nil || pid <= 1 {
-		return 0, ErrNotPidfile
+		return 0, file, ErrNotPidfile
 	}
-	return pid, nil
-}
-
-func openPidfile(path string) (*os.File, error) {
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
-	if err != nil {
-		return nil, err
-	}
-	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
-		f.Close()
-		return nil, ErrNotPidfile
-	}
-	return f, nil
+	return pid, file, nil
 }
 
 // RemovePidfile removes a stale pidfile, so that the program does not confuse it with a running copy of itself. It fails
-// if the path is not a regular file, was replaced meanwhile, or names a process other than pid.
-func RemovePidfile(path string, pid int) error {
-	f, err := openPidfile(path)
-	if errors.Is(err, os.ErrNotExist) {
+// if the path is not a regular file, or names a process other than pid.
+//
+// It removes the file as user, who may be nil, because that user controls the directory and any links that lead to it.
+func RemovePidfile(path string, pid int, user *syscall.Credential) error {
+	current, file, err := readPidfileAs(path, user)
+	switch {
+	case errors.Is(err, os.ErrNotExist):
 		return nil
-	}
-	if err != nil {
+	case file == nil:
 		return fmt.Errorf("remove pidfile: %w", err)
-	}
-	defer f.Close()
-
-	opened, err := f.Stat()
-	if err != nil {
-		return fmt.Errorf("remove pidfile: %w", err)
-	}
-
-	current, err := os.Lstat(path)
-	if err != nil {
-		return fmt.Errorf("remove pidfile: %w", err)
-	}
-
-	if now, err := ReadPidfile(path); !os.SameFile(opened, current) || (err == nil && now != pid) {
+	case err == nil && current != pid:
 		return fmt.Errorf("remove pidfile: %w", ErrNotPidfile)
 	}
-	return os.Remove(path)
+
+	err = capability.AsUser(user, func() error { return os.Remove(path) })
+	if errors.Is(err, unix.EPERM) { // the directory is sticky, and the file is from a time when the daemon had the node's user
+		return os.Remove(path)
+	}
+	return err
 }

@@ -69,27 +69,27 @@ func TestPidfileReadAndRemoveRejectUnsafeFiles(t *testing.T) {
 	path := filepath.Join(dir, "pid")
 	for text, want := range map[string]int{"123\n": 123, " 77 x": 77, "1\n": 0, "-4": 0, "": 0, "abc": 0, "99999999999999999999": 0} {
 		os.WriteFile(path, []byte(text), 0o600)
-		pid, err := ReadPidfile(path)
+		pid, err := ReadPidfile(path, nil)
 		if pid != want || (err == nil) != (want != 0) {
 			t.Errorf("ReadPidfile(%q) = %d, %v; want %d", text, pid, err, want)
 		}
 	}
 
 	os.WriteFile(path, []byte("5"), 0o600)
-	if err := RemovePidfile(path, 6); err == nil {
+	if err := RemovePidfile(path, 6, nil); err == nil {
 		t.Error("a pidfile that has changed since it was read was removed")
 	}
-	if err := RemovePidfile(path, 5); err != nil {
+	if err := RemovePidfile(path, 5, nil); err != nil {
 		t.Error(err)
 	}
-	if err := RemovePidfile(path, 5); err != nil {
+	if err := RemovePidfile(path, 5, nil); err != nil {
 		t.Errorf("removing a pidfile that is gone: %v", err)
 	}
 
 	target := filepath.Join(dir, "target")
 	os.WriteFile(target, []byte("7"), 0o600)
 	os.Symlink(target, path)
-	if pid, err := ReadPidfile(path); err == nil {
+	if pid, err := ReadPidfile(path, nil); err == nil {
 		t.Errorf("ReadPidfile followed a symlink and returned %d", pid)
 	}
 
@@ -97,10 +97,10 @@ func TestPidfileReadAndRemoveRejectUnsafeFiles(t *testing.T) {
 	if err := unix.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := ReadPidfile(path); !errors.Is(err, ErrNotPidfile) { // must not block
+	if _, err := ReadPidfile(path, nil); !errors.Is(err, ErrNotPidfile) { // must not block
 		t.Errorf("ReadPidfile of a FIFO: %v, want %v", err, ErrNotPidfile)
 	}
-	if err := RemovePidfile(path, 7); err == nil {
+	if err := RemovePidfile(path, 7, nil); err == nil {
 		t.Error("a fifo was removed")
 	}
 }
@@ -141,7 +141,7 @@ func FuzzPidfile(f *testing.F) {
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		pid, err := ReadPidfile(path)
+		pid, err := ReadPidfile(path, nil)
 		if err == nil && (pid <= 1 || !bytes.Contains(b, []byte(strconv.Itoa(pid)))) {
 			t.Errorf("ReadPidfile of %q = %d", b, pid)
 		}

@@ -5,16 +5,19 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"syscall"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/internal/host"
 )
 
-// Register adds the cache operations of the admin API and the sizes of the caches to h.
-func (svc *Service) Register(h *host.Host) {
+// Register adds the cache operations of the admin API and the sizes of the caches to h. appUser is the user of daemons-uid, or
+// nil. On the app socket, it may use every operation on the configured caches.
+func (svc *Service) Register(h *host.Host, appUser *syscall.Credential) {
+	handle := func(r *host.Request, req api.CacheRequest) (any, error) { return svc.handleOperation(r, req, appUser) }
 	h.AddRoutes([]host.Route{{
-		Pattern: "POST /v1/cache", Scope: host.ScopeUse, Gated: true, MaxBody: host.BulkBody, Handle: host.WithBody(svc.handleOperation),
+		Pattern: "POST /v1/cache", Scope: host.ScopeUse, Gated: true, MaxBody: host.BulkBody, Handle: host.WithBody(handle),
 	}})
 	h.AddStatus(svc.fillStatus)
 }
@@ -51,7 +54,15 @@ func defaultMaxBytesNotice(s cache.Spec) api.Notice {
 		s.Name, cache.DefaultMaxBytes>>20, effect)}
 }
 
-func (svc *Service) handleOperation(r *host.Request, req api.CacheRequest) (any, error) {
+func (svc *Service) handleOperation(r *host.Request, req api.CacheRequest, appUser *syscall.Credential) (any, error) {
+	hasAppPeer := r.Scope == host.ScopeApp && r.Peer != syscall.Ucred{}
+	if hasAppPeer && appUser != nil && r.Peer.Uid == appUser.Uid {
+		if _, name, configured := svc.find(req.Cache); !configured { // Do would clear the cache of another node
+			return nil, notConfiguredError(name)
+		}
+		return svc.Do(r.Context(), req)
+	}
+
 	if !slices.Contains([]string{"inc", "dec", "mul", "div"}, req.Verb) {
 		if err := r.Scope.Authorize(host.ScopeAdmin, "a cache operation other than inc, dec, mul and div"); err != nil {
 			return nil, err

@@ -76,7 +76,7 @@ func (p *Proxy) dialConnWithin(ctx context.Context, to endpoint, http2 bool, tcp
 
 	scheme, bare := splitScheme(to.addr)
 	serial := p.dials.begin(to)
-	conn, err := p.dialEndpoint(tcpCtx, to)
+	conn, err := p.dialAsOwner(tcpCtx, to)
 	if err == nil && http2 {
 		limitUnacknowledged(conn, p.timeout)
 	}

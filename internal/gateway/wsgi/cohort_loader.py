@@ -133,11 +133,12 @@ def _failed_app(error, mounts):
 def _load(settings):
     """Returns the applications by mount prefix, and writes the result to the file that App.Loaded reads."""
     apps = _load_mounts(settings)
-    temporary = "%s.%d" % (_RESULT_FILE, os.getpid())
+    result_file = settings.get("result_file", _RESULT_FILE)
+    temporary = "%s.%d" % (result_file, os.getpid())
     with contextlib.suppress(OSError):  # a full disk must not stop the application
         with open(temporary, "w", encoding="utf-8", errors="replace") as file:
             file.write("; ".join(_failures)[:500])
-        os.replace(temporary, _RESULT_FILE)
+        os.replace(temporary, result_file)
     return apps
 
 

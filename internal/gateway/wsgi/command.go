@@ -101,7 +101,16 @@ func (a *App) query(s Server, option string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, s.Path, append(a.pluginArgs(s), option)...)
-	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "UWSGI_") })
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool {
+		name, _, _ := strings.Cut(v, "=")
+		return strings.HasPrefix(name, "UWSGI_") || strings.HasPrefix(name, "COHORT_") || slices.Contains(a.SecretEnv, name)
+	})
+	cmd.WaitDelay = time.Second // a child may keep the output open
+
+	// Any user may run `cohort check`. A new session keeps the application's user from the caller's terminal.
+	if a.User != nil && capability.CanSwitchUser() {
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: a.User, Setsid: true}
+	}
 
 	var out strings.Builder
 	cmd.Stdout = &out
@@ -354,6 +363,7 @@ type loaderSettings struct {
 
 	Caches       []string `json:"caches,omitempty"`
 	DirAfterLoad string   `json:"dir_after_load,omitempty"`
+	ResultFile   string   `json:"result_file,omitempty"` // empty means load-result in the loader's directory
 }
 
 // Env returns the variables to add to the server's environment.
@@ -368,13 +378,17 @@ func (a *App) Env() (env []string) {
 }
 
 func (a *App) pythonEnv() []string {
-	settings, _ := json.Marshal(loaderSettings{ // strings and numbers always encode
+	settings := loaderSettings{
 		Version: 1, Mounts: a.Mounts, Callable: cmp.Or(a.Callable, "application"),
 		Virtualenv: a.Virtualenv, PythonPath: a.PythonPath, Imports: a.Imports, Argv: strings.Fields(a.Argv),
 		NeedApp: a.Required, Caches: a.Caches, DirAfterLoad: a.DirAfterLoad,
-	})
+	}
+	if a.User != nil {
+		settings.ResultFile = a.ResultFile()
+	}
 
-	env := []string{"COHORT_WSGI=" + string(settings), "PYTHONUNBUFFERED=1"}
+	encoded, _ := json.Marshal(settings) // strings and numbers always encode
+	env := []string{"COHORT_WSGI=" + string(encoded), "PYTHONUNBUFFERED=1"}
 	if n := a.number("optimize"); n > 0 {
 		env = append(env, "PYTHONOPTIMIZE="+strconv.Itoa(n))
 	}

@@ -39,13 +39,17 @@ func files() map[string][]byte {
 }
 
 // Install writes the loader and its supporting files to dir. Each file is replaced atomically, because a running server
-// may import it at any time.
+// may import it at any time. The files hold no secret, and every user who can reach dir may read them.
 func Install(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("install the Python loader: %w", err)
 	}
+	if err := os.Chmod(dir, 0o755); err != nil { // regardless of the umask
+		return fmt.Errorf("install the Python loader: %w", err)
+	}
+
 	for name, text := range files() {
-		if err := atomicfile.Write(filepath.Join(dir, name), text); err != nil {
+		if err := atomicfile.WritePublic(filepath.Join(dir, name), text); err != nil {
 			return fmt.Errorf("install the Python loader: %w", err)
 		}
 	}

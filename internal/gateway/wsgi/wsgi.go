@@ -11,11 +11,15 @@ package wsgi
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/capability"
 )
 
 // DefaultMercy is how long a server may take to finish its requests when it is stopped. It matches the default of
@@ -54,6 +58,9 @@ type App struct {
 
 	Socket string // absolute path of the server's Unix socket
 	Dir    string // absolute path of the directory that Install writes
+
+	User      *syscall.Credential // of the server; nil means the node's
+	SecretEnv []string            // names of the variables that a probe of the server must not inherit
 }
 
 // Option is a uWSGI option that is passed to uwsgi unchanged. Consequence describes the behavior of a server without it.
@@ -62,7 +69,7 @@ type Option struct{ Name, Value, Where, Consequence string }
 // ResultFile returns the file to which the loader writes its errors, if any, when it has imported the applications. With
 // Lazy, the latest worker replaces it. For Perl and Ruby, uwsgi creates it empty, and only on success.
 func (a *App) ResultFile() string {
-	if a.Language != Python {
+	if a.Language != Python || a.User != nil { // another user cannot write Dir
 		return a.Socket + ".loaded"
 	}
 	return filepath.Join(a.Dir, "load-result")
@@ -78,11 +85,30 @@ func (a *App) Loaded(started time.Time) (bool, error) {
 		return false, err
 	}
 
-	text, err := os.ReadFile(a.ResultFile())
+	var text []byte
+	err := capability.AsUser(a.User, func() (err error) {
+		text, err = readResult(a.ResultFile())
+		return err
+	})
 	if len(text) > 0 {
 		return false, errors.New(strings.Join(strings.Fields(string(text)), " "))
 	}
 	return err == nil, nil
+}
+
+// readResult returns the start of a result file. The application may have replaced it with a link, a FIFO or a huge file.
+func readResult(path string) ([]byte, error) {
+	const maxBytes = 2000 // the loader writes at most 500 characters
+	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+
+	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
+		return nil, fmt.Errorf("%s is not a regular file", path)
+	}
+	return io.ReadAll(io.LimitReader(f, maxBytes))
 }
 
 // Mount is one application and its path prefix. If both Module and File are set, File is loaded only if Module

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/peercred"
 )
 
 // AppGroup is the group whose members may use the app socket.
@@ -81,10 +82,7 @@ func bindApp(path string) (*net.UnixListener, error) {
 		}
 	}
 
-	// bind(2) takes the file's mode from the socket, so other users cannot connect before the Chmod, whatever the umask.
-	config := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) (err error) {
-		return errors.Join(raw.Control(func(fd uintptr) { err = syscall.Fchmod(int(fd), 0o600) }), err)
-	}}
+	config := net.ListenConfig{Control: peercred.OwnerOnly}
 	l, err := config.Listen(context.Background(), "unix", path)
 	if err != nil {
 		return nil, err

@@ -110,7 +110,10 @@ func (g *Gate) Guard(routes []host.Route) (guarded []host.Route) {
 				ctx, cancel := context.WithCancel(r.Context())
 				defer cancel()
 				defer context.AfterFunc(g.expired, cancel)()
-				return next(&host.Request{Request: r.WithContext(ctx), Scope: r.Scope})
+
+				gated := *r
+				gated.Request = r.WithContext(ctx)
+				return next(&gated)
 			}
 		}
 		guarded = append(guarded, rt)

@@ -10,10 +10,13 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/capability"
 	"github.com/cohortd/cohort/internal/sys/lifecycle"
+	"github.com/cohortd/cohort/internal/sys/peercred"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -26,6 +29,8 @@ type Config struct {
 	Queue  int    // queue capacity, in messages of up to 64 KiB each
 	Socket string // Unix socket from which the processes read messages
 	Where  string // "file:line" of the option, for error messages
+
+	User *syscall.Credential // of the processes; nil means the node's
 }
 
 // Service owns the message queues of the mules and the Unix sockets from which mule processes read them. The processes
@@ -75,7 +80,7 @@ func (s *Service) Len() int { return len(s.queues) }
 // Listen takes ownership of that file.
 func (s *Service) Listen(inherited func(name string) *os.File) error {
 	for _, m := range s.processes {
-		l, err := listen(m.Socket, inherited(m.Name))
+		l, err := listen(m, inherited(m.Name))
 		if err != nil {
 			return fmt.Errorf("%s: mule: %w", m.Where, err)
 		}
@@ -102,19 +107,31 @@ func (s *Service) Register(h *host.Host) {
 	}
 }
 
-func listen(path string, inherited *os.File) (*net.UnixListener, error) {
+// listen returns the inherited socket if it has the configured path. Otherwise it creates one that admits only the mule's user.
+func listen(m Config, inherited *os.File) (*net.UnixListener, error) {
 	if inherited != nil {
 		defer inherited.Close()
 		if l, err := net.FileListener(inherited); err == nil {
-			if l, ok := l.(*net.UnixListener); ok {
+			if l, ok := l.(*net.UnixListener); ok && l.Addr().String() == m.Socket {
 				return l, nil
 			}
+			l.Close()
 		}
 	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) { // left by a node that was killed
+	if err := os.Remove(m.Socket); err != nil && !errors.Is(err, os.ErrNotExist) { // left by a node that was killed
 		return nil, err
 	}
-	return net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
+
+	var l net.Listener
+	err := capability.CreateFor(m.User, func() (err error) {
+		config := net.ListenConfig{Control: peercred.OwnerOnly}
+		l, err = config.Listen(context.Background(), "unix", m.Socket)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return l.(*net.UnixListener), nil
 }
 
 // Run delivers messages until ctx is done. On an upgrade, pending messages go to the new binary. On shutdown, the mules

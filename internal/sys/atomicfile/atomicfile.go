@@ -10,12 +10,21 @@ import (
 // Write atomically replaces the file at path with b, using mode 0600. After a power loss the file has either its old or
 // its new contents; once Write has returned nil, it has the new contents. Concurrent writes to the same path are not
 // allowed.
-func Write(path string, b []byte) error {
+func Write(path string, b []byte) error { return write(path, b, false) }
+
+// WritePublic is like Write, but uses mode 0644 regardless of the umask.
+func WritePublic(path string, b []byte) error { return write(path, b, true) }
+
+func write(path string, b []byte, public bool) error {
 	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
+
 	_, err = f.Write(b)
+	if err == nil && public {
+		err = f.Chmod(0o644)
+	}
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
