@@ -50,6 +50,7 @@ func compileRules(rules []Rule, registry Registry, log *slog.Logger) (*Router, e
 		modifier2:      registry.Modifier2,
 		onError:        registry.OnError,
 		setFileHeaders: registry.SetFileHeaders,
+		isProtected:    registry.IsProtected,
 	}
 	if rt.handler == nil {
 		rt.handler = NotFound

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os"
 	"strconv"
+	"syscall"
 )
 
 // ErrorPage is a custom HTML page for error responses that cohort itself generates. It does not replace responses from
@@ -31,7 +32,7 @@ func (r *Request) writeErrorPage(status int) {
 		if p.Status != min(status, http.StatusInternalServerError) {
 			continue
 		}
-		if file, err := os.Open(r.ResolvePath(p.File)); err == nil {
+		if file, err := os.OpenFile(r.ResolvePath(p.File), os.O_RDONLY|syscall.O_NONBLOCK, 0); err == nil { // a FIFO would block
 			defer file.Close()
 			if r.writePageFile(file) {
 				return
@@ -46,6 +47,11 @@ func (r *Request) writePageFile(file *os.File) bool {
 	if err != nil || !info.Mode().IsRegular() {
 		return false
 	}
+	if isProtected := r.router.isProtected; isProtected != nil && isProtected(file, info) {
+		r.LogError(fmt.Errorf("security: error page %s is in the data directory or holds a secret", file.Name()))
+		return false
+	}
+
 	header := r.Header()
 	header["Content-Type"] = textHTML
 	header["Content-Length"] = []string{strconv.FormatInt(info.Size(), 10)}

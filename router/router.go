@@ -28,6 +28,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -63,10 +64,11 @@ type Router struct {
 	log                  *slog.Logger
 	notices              []string
 	secretFiles          []string
-	observer             Observer                     // may be nil
-	onError              func(*Request, RequestError) // may be nil
-	setFileHeaders       func(http.Header, string)    // may be nil
-	backtraceDepth       int                          // max stack frames recorded for a panic
+	observer             Observer                         // may be nil
+	onError              func(*Request, RequestError)     // may be nil
+	isProtected          func(*os.File, os.FileInfo) bool // may be nil
+	setFileHeaders       func(http.Header, string)        // may be nil
+	backtraceDepth       int                              // max stack frames recorded for a panic
 
 	closers      []func()  // see RuleScope.OnClose
 	requests     sync.Pool // pool of *Request

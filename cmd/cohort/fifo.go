@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // fifoCommands maps the supported commands of uWSGI's master FIFO (core/fifo.c) to the equivalent signals.
@@ -75,7 +77,7 @@ func claimFIFOPath(path string) error {
 	case info.Mode().IsRegular() && info.Size() > 0 && info.Size() < 100:
 		text, err := os.ReadFile(path)
 		if err == nil && strings.Trim(string(text), "rRcCwWsSlLpqQ \r\n") == "" {
-			return os.Remove(path)
+			return safepath.Remove(path)
 		}
 	}
 	return nil
@@ -85,13 +87,13 @@ func claimFIFOPath(path string) error {
 // error and is left unchanged.
 func (f *masterFIFO) open(slot int) error {
 	path := f.paths[slot]
-	err := unix.Mkfifo(path, 0o600)
+	err := safepath.WithEntry(path, func(pinned string) error { return unix.Mkfifo(pinned, 0o600) })
 	if err != nil && !errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("master-fifo: create %s: %w", path, err)
 	}
 
 	// Open for writing as well, so that reads do not return EOF when the last writer closes.
-	file, err := os.OpenFile(path, os.O_RDWR|unix.O_NONBLOCK, 0)
+	file, err := safepath.OpenFile(path, os.O_RDWR|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return fmt.Errorf("master-fifo: %w", err)
 	}
@@ -180,7 +182,7 @@ func (f *masterFIFO) dispatch(ctx context.Context, letter byte, to signalQueue) 
 func (f *masterFIFO) remove() {
 	for _, path := range f.paths {
 		if info, err := os.Lstat(path); err == nil && info.Mode().Type() == fs.ModeNamedPipe {
-			os.Remove(path) // without permission, the FIFO stays and the next start reuses it
+			safepath.Remove(path) // without permission, the FIFO stays and the next start reuses it
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/sys/safepath"
 	"github.com/cohortd/cohort/internal/telemetry/logger"
 )
 
@@ -27,6 +28,8 @@ type nodeLogs struct {
 
 // openLogs opens the log that the node uses until it has dropped privileges.
 func openLogs(cfg *config.Config, resumed bool) (*nodeLogs, error) {
+	safepath.Protect(cfg.PrivatePaths()...) // the log is the first file that the node writes
+
 	standard := logger.Stderr(logger.Info, cfg.Logs.Files.Dropped)
 	l := &nodeLogs{cfg: cfg, resumed: resumed, Logger: newLogger(standard, cfg), stderr: standard}
 	standard.Warn = l.Warn
@@ -150,6 +153,9 @@ func (l *nodeLogs) reopenAll(open func(*logger.Log) error) error {
 		l.Error("failed to reopen some log files", "err", err)
 	} else {
 		l.Info("log files reopened", "files", len(l.files))
+	}
+	if len(l.openErrors) > 0 {
+		return errors.New(err.Error()) // without its causes, so that a reload always retries a log that has never been open
 	}
 	return err
 }

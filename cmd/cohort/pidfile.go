@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // pidFiles lists the pidfiles that this process has written.
@@ -29,7 +31,7 @@ func (p *pidFiles) write(path string, resumed bool, log *nodeLogs) error {
 		return fmt.Errorf("pidfile: %s belongs to a running node, process %d: stop it first, or use another file", path, pid)
 	}
 	if err == nil && !containsOwnPID(path) { // otherwise the previous binary wrote it, possibly with more privileges
-		err = replaceFile(path, pidText())
+		err = safepath.WithEntry(path, func(pinned string) error { return replaceFile(pinned, pidText()) })
 	}
 
 	switch {
@@ -115,7 +117,7 @@ func startedBeforeFile(pid int, path string) bool {
 func (p pidFiles) remove() {
 	for _, path := range p {
 		if containsOwnPID(path) {
-			os.Remove(path) // may fail after dropping privileges, which leaves a stale PID
+			safepath.Remove(path) // may fail after dropping privileges, which leaves a stale PID
 		}
 	}
 }

@@ -24,6 +24,7 @@ func mutants() []mutant {
 		requestMutants(),
 		authMutants(),
 		gatewayMutants(),
+		linkMutants(),
 		webdavMutants(),
 		davLockMutants(),
 		rateLimitMutants(),

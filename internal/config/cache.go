@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/cache"
 	routercache "github.com/cohortd/cohort/internal/gateway/actions/cache"
+	"github.com/cohortd/cohort/internal/gateway/pathutil"
 )
 
 // maxCacheBytes is the largest value of maxbytes.
@@ -285,7 +285,7 @@ func (p *cacheParser) finish() {
 
 		abs, _ := filepath.Abs(path) // on error, the read fails too
 		p.config.ValueFiles = append(p.config.ValueFiles, abs)
-		data, err := os.ReadFile(path)
+		data, origin, err := pathutil.ReadRegular(path)
 		if err == nil && len(data) == 0 {
 			err = errors.New("the file is empty")
 		}
@@ -298,6 +298,7 @@ func (p *cacheParser) finish() {
 			data = routercache.Gzip(data)
 		}
 		preset.Value = string(data)
+		preset.Origin = origin
 		p.config.CacheActions.Presets = append(p.config.CacheActions.Presets, preset)
 	}
 }

@@ -3,10 +3,10 @@ package gateway
 import (
 	"context"
 	"fmt"
-	"net"
 
 	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // maxSnapshotBytes limits the memory used for a cache dump from a uWSGI server.
@@ -16,7 +16,7 @@ const maxSnapshotBytes = 1 << 30
 // keySize must be the keysize of the remote cache. FetchCache never returns a partial result.
 func FetchCache(ctx context.Context, addr, cache string, keySize int) ([]uwsgi.Item, error) {
 	kind, address := proxy.SplitAddr(addr)
-	conn, err := new(net.Dialer).DialContext(ctx, kind, address)
+	conn, err := safepath.Dial(ctx, kind, address)
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,8 @@ import (
 	"net"
 	"os"
 	"syscall"
+
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // KeepSockets makes Run leave the listening sockets bound when it returns, for an in-place upgrade. New clients then
@@ -126,7 +128,7 @@ func (g *Gateway) closeUnusedSockets() {
 	for addr, f := range g.sockets {
 		f.Close()
 		if (ListenerConfig{Addr: addr}).isPath() {
-			os.Remove(addr) // remove the stale socket file
+			safepath.Remove(addr) // remove the stale socket file
 		}
 	}
 	g.sockets = nil

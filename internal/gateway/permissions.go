@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // Owner is a user ID and a group ID. A value of -1 leaves that ID unchanged.
@@ -66,7 +68,7 @@ func (c Config) applyPermissions(path string) error {
 	}
 
 	if c.SocketMode != 0 && info.Mode().Perm() != c.SocketMode {
-		if err := os.Chmod(path, c.SocketMode); err != nil {
+		if err := safepath.Chmod(path, c.SocketMode); err != nil {
 			return fmt.Errorf("chmod-socket: %w", err)
 		}
 	}
@@ -77,7 +79,7 @@ func (c Config) applyPermissions(path string) error {
 		return nil
 	}
 
-	err = os.Chown(path, c.SocketOwner.UID, c.SocketOwner.GID)
+	err = safepath.WithFile(path, func(pinned string) error { return os.Chown(pinned, h.UID, h.GID) })
 	if errors.Is(err, os.ErrPermission) {
 		return fmt.Errorf("chown-socket: %w: only root can change the owner; other users can set one of their own groups with :GROUP", err)
 	}

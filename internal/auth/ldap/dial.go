@@ -8,6 +8,8 @@ import (
 	"time"
 
 	goldap "github.com/go-ldap/ldap/v3"
+
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // serverTimeout is the longest time that one server may take for one login, including connecting.
@@ -82,8 +84,7 @@ func abortOnCancel(ctx context.Context, abort func(), do func() error) error {
 
 // dial connects to the server and returns the connection and its underlying socket. They differ only for ldaps://.
 func (e *endpoint) dial(ctx context.Context) (conn, raw net.Conn, err error) {
-	var d net.Dialer
-	raw, err = d.DialContext(ctx, e.network, e.address)
+	raw, err = safepath.Dial(ctx, e.network, e.address)
 	if err != nil || e.tls == nil || e.starttls {
 		return raw, raw, err
 	}

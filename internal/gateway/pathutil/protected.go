@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 
@@ -70,25 +69,32 @@ func (p *Protected) ContainsPath(path string) bool {
 // Contains reports whether the open file f, which info describes, is protected. It takes the file's location from the
 // kernel, so a symlink that changes after f was opened does not affect the result.
 func (p *Protected) Contains(f *os.File, info fs.FileInfo) bool {
-	if p == nil {
-		return false
-	}
+	return p != nil && p.containsOrigin(originOf(f, info))
+}
 
+// Check returns an error if the file that o identifies is protected. o may be nil.
+func (p *Protected) Check(o *Origin) error {
+	if p != nil && o != nil && p.containsOrigin(o) {
+		return fmt.Errorf("%s is in the data directory or holds a secret, and must not reach a client", o.name)
+	}
+	return nil
+}
+
+func (p *Protected) containsOrigin(o *Origin) bool {
 	protected := statAll(p.Paths()...)
-	if protected.contain(info) {
+	if protected.contain(o.info) {
 		return true
 	}
 
-	real, err := os.Readlink("/proc/self/fd/" + strconv.Itoa(int(f.Fd())))
-	if err != nil {
+	if o.real == "" || processFile.MatchString(o.real) {
 		return true
 	}
 
-	real, unlinked := strings.CutSuffix(real, " (deleted)")
+	real, unlinked := strings.CutSuffix(o.real, " (deleted)")
 	if unlinked && slices.ContainsFunc(p.Paths(), func(path string) bool { return resolve(path) == real }) {
-		return true // a secret file that was replaced after f was opened
+		return true // a secret file that was replaced after it was opened
 	}
-	return p.isKey(real) || p.isKey(f.Name()) || protected.containAncestor(filepath.Dir(real))
+	return p.isKey(real) || p.isKey(o.name) || protected.containAncestor(filepath.Dir(real))
 }
 
 func (p *Protected) isKey(path string) bool {
@@ -108,6 +114,18 @@ func (p *Protected) Overlap(dir string) (path string, found bool) {
 		}
 	}
 	return p.keyDir, p.keyDir != "" && leadsThrough(p.keyDir, dir)
+}
+
+// OverlapsExisting is like Overlap, but ignores the protected paths that do not exist.
+func (p *Protected) OverlapsExisting(dir string) bool {
+	existing := Protected{keyDir: p.keyDir}
+	for _, path := range p.Paths() {
+		if _, err := os.Stat(path); err == nil {
+			existing.Add(path)
+		}
+	}
+	_, found := existing.Overlap(dir)
+	return found
 }
 
 // leadsThrough reports whether path, or a symlink on the way to it, is dir or is below it.

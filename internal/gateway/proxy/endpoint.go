@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 const (
@@ -88,7 +90,7 @@ func (e endpoint) dial(ctx context.Context) (net.Conn, error) {
 	case e.ip == nil:
 		_, bare := splitScheme(e.addr)
 		network, address := SplitAddr(bare)
-		return new(net.Dialer).DialContext(ctx, network, address)
+		return safepath.Dial(ctx, network, address)
 	case len(e.ip.fallbacks) == 0:
 		return new(net.Dialer).DialContext(ctx, "tcp", e.ip.primary)
 	}

@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"syscall"
 
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/router"
@@ -27,16 +28,23 @@ func (srv *Server) xmlDirAction(args string, s *router.RuleScope) (router.Action
 			return notFound(r, err)
 		}
 
-		if srv.cfg.Protected.ContainsPath(name) {
+		dir, err := os.OpenFile(name, os.O_RDONLY|syscall.O_DIRECTORY, 0)
+		if err != nil {
+			return notFound(r, err)
+		}
+		defer dir.Close()
+
+		pinned := pathutil.Pinned(dir) // name can be replaced after the check
+		if srv.cfg.Protected.ContainsPath(pinned) {
 			return notFound(r, fmt.Errorf("%s: %w", name, pathutil.ErrProtected))
 		}
 
-		entries, err := os.ReadDir(name)
+		entries, err := os.ReadDir(pinned)
 		if err != nil {
 			return notFound(r, err)
 		}
 
-		entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return srv.cfg.Protected.ContainsPath(name + "/" + e.Name()) })
+		entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return srv.cfg.Protected.ContainsPath(pinned + "/" + e.Name()) })
 		path, _ := r.Var("PATH_INFO")
 		body := xmlListing(path, entries)
 		r.StartResponse(http.StatusOK, "")

@@ -17,6 +17,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/peercred"
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // AppGroup is the group whose members may use the app socket.
@@ -34,11 +35,11 @@ const appShutdownTimeout = 50 * time.Millisecond
 // also leaves the socket file, so that a duplicate of the descriptor stays reachable during an upgrade.
 func ListenApp(path string) (l *net.UnixListener, err error) {
 	dir := filepath.Dir(path)
-	if err = os.Mkdir(dir, 0o755); err == nil {
-		err = os.Chmod(dir, 0o755) // regardless of the umask
+	if err = safepath.Mkdir(dir, 0o755); err == nil {
+		err = safepath.Chmod(dir, 0o755) // regardless of the umask
 	}
 	if err == nil || errors.Is(err, fs.ErrExist) {
-		err = withShortSocketPath(dir, filepath.Base(path), func(short string) (err error) {
+		err = safepath.WithEntry(path, func(short string) (err error) {
 			l, err = bindApp(short)
 			return err
 		})
@@ -75,7 +76,7 @@ func ResumeApp(path string, inherited *os.File) (*net.UnixListener, error) {
 
 func bindApp(path string) (*net.UnixListener, error) {
 	if info, err := os.Lstat(path); err == nil && info.Mode().Type() == fs.ModeSocket {
-		if c, err := net.Dial("unix", path); err == nil {
+		if c, err := safepath.Dial(context.Background(), "unix", path); err == nil {
 			c.Close()
 		} else if errors.Is(err, syscall.ECONNREFUSED) {
 			os.Remove(path) // if this fails, so does bind
@@ -89,7 +90,7 @@ func bindApp(path string) (*net.UnixListener, error) {
 	}
 
 	l.(*net.UnixListener).SetUnlinkOnClose(false)
-	if err := os.Chmod(path, 0o660); err != nil {
+	if err := safepath.Chmod(path, 0o660); err != nil {
 		l.Close()
 		return nil, err
 	}
@@ -104,7 +105,7 @@ func SetGroup(path, name string) error {
 			"and restart the node", name)
 	}
 	gid, _ := strconv.Atoi(g.Gid) // always numeric on Linux
-	if err := os.Lchown(path, -1, gid); err != nil {
+	if err := safepath.WithEntry(path, func(pinned string) error { return os.Lchown(pinned, -1, gid) }); err != nil {
 		return fmt.Errorf("%w; add the node's user to the group %s, and restart the node", err, name)
 	}
 	return nil

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 const (
@@ -155,18 +157,34 @@ func isMountPoint(name string) bool {
 	return dir.Dev != parent.Dev || dir.Ino == parent.Ino // the root directory is its own parent
 }
 
-// acceptsConnections reports whether a server is listening on a TCP address or Unix socket path.
-func acceptsConnections(addr string) bool {
+// waitForSocket waits until a server accepts connections. It fails at once if the path has an untrusted link.
+func waitForSocket(ctx context.Context, runner Runner, s Step) error {
+	var err error
+	waited := runner.poll(ctx, func() bool {
+		err = tryConnect(ctx, s.Args)
+		return err == nil || errors.Is(err, safepath.ErrUntrustedLink)
+	})
+	if waited != nil {
+		return waited
+	}
+	return err
+}
+
+// tryConnect returns nil if a server is listening on a TCP address or Unix socket path.
+func tryConnect(ctx context.Context, addr string) error {
 	network := "tcp"
 	if _, _, err := net.SplitHostPort(addr); err != nil || strings.Contains(addr, "/") {
 		network = "unix"
 	}
-	conn, err := net.DialTimeout(network, addr, time.Second)
+
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	conn, err := safepath.Dial(ctx, network, addr)
 	if err != nil {
-		return false
+		return err
 	}
 	conn.Close()
-	return true
+	return nil
 }
 
 func isInterfaceUp(name string) bool {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/sys/redact"
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // Step is one configured hook action.
@@ -90,8 +91,8 @@ var handlers = map[string]actionHandler{
 	"creat":        {requireArgs, fileAction(createFile), nil},
 	"writefifo":    {requireTwoArgs, writeFIFO, nil},
 	"spinningfifo": {requireTwoArgs, writeFIFOWhenOpen, nil},
-	"unlink":       {requireArgs, fileAction(os.Remove), nil},
-	"mkdir":        {requireArgs, fileAction(func(name string) error { return os.Mkdir(name, 0o777) }), nil},
+	"unlink":       {requireArgs, fileAction(safepath.Remove), nil},
+	"mkdir":        {requireArgs, fileAction(func(name string) error { return safepath.Mkdir(name, 0o777) }), nil},
 	"chmod":        {checkChmodArgs, changeMode, nil},
 	"putenv":       {checkPutenvArgs, setVariable, nil},
 	"cd":           {requireArgs, fileAction(os.Chdir), requireEarlyPhase},
@@ -105,7 +106,7 @@ var handlers = map[string]actionHandler{
 	"wait_for_file":       {requireArgs, waitAction(isFile), nil},
 	"wait_for_dir":        {requireArgs, waitAction(isDir), nil},
 	"wait_for_mountpoint": {requireArgs, waitAction(isMountPoint), nil},
-	"wait_for_socket":     {requireArgs, waitAction(acceptsConnections), nil},
+	"wait_for_socket":     {requireArgs, waitForSocket, nil},
 	"wait_for_interface":  {requireArgs, waitAction(isInterfaceUp), nil},
 }
 
@@ -262,7 +263,7 @@ func writeFIFO(_ context.Context, _ Runner, s Step) error {
 }
 
 func writeText(name, text string, flag int) error {
-	f, err := os.OpenFile(name, flag, 0o666)
+	f, err := safepath.OpenFile(name, flag, 0o666)
 	if err != nil {
 		return err
 	}
@@ -284,7 +285,7 @@ func changeMode(_ context.Context, _ Runner, s Step) error {
 	if err != nil {
 		return err
 	}
-	return withFileTimeout(func() error { return os.Chmod(name, mode) })
+	return withFileTimeout(func() error { return safepath.Chmod(name, mode) })
 }
 
 func parseChmodArgs(args string) (name string, mode os.FileMode, err error) {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // Config holds the settings shared by all log files.
@@ -56,9 +58,9 @@ func (f *logFile) name() string { return f.path }
 // open opens the file at the log's path for appending, creating it if necessary, and returns its size.
 func (f *logFile) open() (lineWriter, int64, error) {
 	const flags = os.O_WRONLY | os.O_APPEND | os.O_CREATE | unix.O_NONBLOCK // opening a FIFO without a reader would block
-	out, err := os.OpenFile(f.path, flags|os.O_EXCL, 0o640)
+	out, err := safepath.OpenFile(f.path, flags|os.O_EXCL, 0o640)
 	if errors.Is(err, fs.ErrExist) {
-		out, err = os.OpenFile(f.path, flags, 0o640)
+		out, err = safepath.OpenFile(f.path, flags, 0o640)
 	} else if err == nil && f.cfg.Owner != nil { // chown only new files: an existing path could be a link to any file
 		err = out.Chown(f.cfg.Owner.UID, f.cfg.Owner.GID)
 	}
@@ -117,7 +119,7 @@ func (f *logFile) renameToBackup() error {
 		}
 	}
 
-	err := os.Rename(f.path, backup)
+	err := safepath.Rename(f.path, backup)
 	f.renamed = err == nil
 	return err
 }

@@ -3,11 +3,14 @@ package logger
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net"
 	"os"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // SocketTarget is a log destination that receives one datagram per line: a remote log server or the local syslog.
@@ -62,7 +65,9 @@ func (l *Log) refreshAddr() {
 func (t SocketTarget) name() string { return t.Addr }
 
 func (t SocketTarget) open() (lineWriter, int64, error) {
-	conn, err := net.DialTimeout(t.Network, t.Addr, 5*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	conn, err := safepath.Dial(ctx, t.Network, t.Addr)
 	if err != nil {
 		return nil, 0, err
 	}

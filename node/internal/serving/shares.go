@@ -30,6 +30,7 @@ func (s *Stack) openShares(protected *pathutil.Protected) (err error) {
 		Log:         s.deps.Log.With("component", "webdav"),
 	}
 
+	d.ExposesProtected = protected.OverlapsExisting
 	d.IsProtected = func(path string) bool {
 		_, overlaps := protected.Overlap(path)
 		return overlaps || protected.ContainsPath(path)

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"strconv"
 
+	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -150,6 +151,8 @@ type Preset struct {
 	Key   string
 	Value string
 	Where string // file:line, for messages
+
+	Origin *pathutil.Origin // the file that supplied Value; nil for add-cache-item
 }
 
 // wrapError adds the position and the option of p to err.
@@ -191,6 +194,16 @@ func (c Config) Validate(specs []Spec) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// CheckOrigins returns an error if a preset was read from a protected file.
+func (c Config) CheckOrigins(protected *pathutil.Protected) error {
+	for _, p := range c.Presets {
+		if err := protected.Check(p.Origin); err != nil {
+			return p.wrapError(err)
+		}
+	}
+	return nil
 }
 
 // Load adds the presets to their caches. It continues after an error and returns all errors, joined.
