@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 )
 
@@ -25,10 +27,6 @@ type DaemonUser struct {
 }
 
 func (p *daemonParser) setDaemonUser(e entry) error {
-	if e.value == "" {
-		return errors.New("the value is empty; name a user")
-	}
-
 	credential, err := lookupCredential(e.value, "")
 	if err != nil {
 		return err
@@ -76,6 +74,9 @@ func (c *Config) appSocketEnv() []string {
 	return []string{"COHORT_APP_SOCKET=" + c.API.AppSocket}
 }
 
+// cgiAction matches the value of a rule that runs a CGI script.
+var cgiAction = regexp.MustCompile(`^(\S+\s+)?cgi(helper)?:`)
+
 // noticeNodeUser adds a notice if code that serves requests can read the cluster secret, unless the operator has chosen that.
 func (p *daemonParser) noticeNodeUser() {
 	c := p.config
@@ -102,6 +103,11 @@ func (p *daemonParser) noticeNodeUser() {
 	}
 	if c.Gateway.CGI.Docroot {
 		notice(p.seen["cgi-from-docroot"], "a CGI script")
+	}
+	for _, s := range c.Options {
+		if strings.Contains(s.Name, "route") && cgiAction.MatchString(s.value) {
+			notice(position{File: s.File, Line: s.Line}, "a CGI script")
+		}
 	}
 }
 

@@ -1,9 +1,6 @@
 package protocol
 
-import (
-	"os"
-	"syscall"
-)
+import "syscall"
 
 // BaseDir is the directory that a hook or job enters before its ProcAttr applies. A program that cannot enter it keeps
 // the directory of its guardian.
@@ -13,11 +10,11 @@ type BaseDir struct {
 }
 
 // enter changes the directory of this process if b applies.
-func (b BaseDir) enter() error {
+func (b BaseDir) enter(chdir func(path string) error) error {
 	if b.Path == "" || (b.IfDeleted && !isWorkingDirDeleted()) {
 		return nil
 	}
-	return os.Chdir(b.Path)
+	return chdir(b.Path)
 }
 
 func isWorkingDirDeleted() bool {

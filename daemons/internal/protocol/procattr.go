@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // ProcAttr holds the attributes with which a program is started. With the zero value, the program inherits the node's.
@@ -81,12 +83,12 @@ func ApplyProcAttr(args []string) error {
 	}
 
 	base := BaseDir{Path: args[2], IfDeleted: args[3] == "true"}
-	baseErr := base.enter()
+	baseErr := base.enter(attr.chdirAsNode)
 
 	attr.Dir = args[0]
 	var dirErr error
 	if attr.Dir != "" {
-		dirErr = os.Chdir(attr.Dir)
+		dirErr = attr.chdirAsNode(attr.Dir)
 	}
 
 	if attr.Credential == nil {
@@ -106,10 +108,25 @@ func ApplyProcAttr(args []string) error {
 
 	baseChanged := false
 	if baseErr != nil {
-		baseChanged = base.enter() == nil
+		baseChanged = base.enter(os.Chdir) == nil
 	}
 	if dirErr != nil || (baseChanged && attr.Dir != "") {
 		return os.Chdir(attr.Dir)
 	}
 	return nil
+}
+
+// chdirAsNode changes the directory before the credential applies. A link of the program's user must not lead it into a
+// directory that only the node can reach.
+func (a *ProcAttr) chdirAsNode(path string) error {
+	if a.Credential == nil {
+		return os.Chdir(path)
+	}
+
+	dir, err := safepath.OpenDir(path)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return dir.Chdir()
 }
