@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"flag"
+	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -89,7 +90,9 @@ func TestReadmeQuickStartLoads(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(file, append(ini, fencedBlocks(t, string(page), "ini")[0]...), 0o600); err != nil {
+
+	ini = append(ini, fencedBlocks(t, string(page), "ini")[0]...)
+	if err := os.WriteFile(file, withOwnUser(t, ini), 0o600); err != nil {
 		t.Fatal(err)
 	}
 
@@ -100,6 +103,16 @@ func TestReadmeQuickStartLoads(t *testing.T) {
 	if len(c.Notices) > 0 || c.Cluster.Expect != 3 || len(c.Legions) != 1 || len(c.Gateway.Listen) != 1 {
 		t.Errorf("Load = %+v, want three nodes, one legion, one listener and no notices", c)
 	}
+}
+
+// withOwnUser replaces the value of daemons-uid, a user that the reader creates, with the user of the test.
+func withOwnUser(t *testing.T, ini []byte) []byte {
+	t.Helper()
+	line := []byte("\ndaemons-uid = app\n")
+	if !bytes.Contains(ini, line) {
+		t.Fatalf("the configuration lacks %q", line)
+	}
+	return bytes.ReplaceAll(ini, line, fmt.Appendf(nil, "\ndaemons-uid = %d\n", os.Geteuid()))
 }
 
 // Each option and command in the tables of docs/essentials.md exists.

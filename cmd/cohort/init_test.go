@@ -88,7 +88,9 @@ func TestInitWritesValidConfiguration(t *testing.T) {
 	if err := os.Rename(first, moved); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(moved, "examples.ini"), regexp.MustCompile(`(?m)^;(\w)`).ReplaceAll(ini, []byte("$1")), 0o600); err != nil {
+
+	uncommented := regexp.MustCompile(`(?m)^;(\w)`).ReplaceAll(ini, []byte("$1"))
+	if err := os.WriteFile(filepath.Join(moved, "examples.ini"), withOwnUser(t, uncommented), 0o600); err != nil {
 		t.Fatal(err)
 	}
 

@@ -57,6 +57,7 @@ func TestEssentials(t *testing.T) {
 	}
 
 	everywhere(install[1])
+	everywhere(pageMatch(t, page, "`(sudo useradd .*?)`"))
 	printed := regexp.MustCompile(`(?m)^ +(sudo .*)`).FindAllStringSubmatch(m.expect("a", initialize, ""), -1)
 	m.expect("a", "sudo tee /etc/cohort/cohort.ini <<'END'\n"+ini[0]+"END", "")
 	for _, command := range printed {
@@ -98,7 +99,7 @@ func TestEssentials(t *testing.T) {
 		return on[0]
 	}
 
-	only("consumer")
+	m.expect(only("consumer"), "ps -o user= -C consumer | sort -u", "app")
 	holder := only("scheduler")
 	t.Log(m.eventually("c", inspect, fmt.Sprintf("health  healthy...\nscheduler  %s  ...  2  running  ...\n...web  10.77.0.4  ...", holder)))
 

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/e2e/internal/docpage"
 	"github.com/cohortd/cohort/e2e/internal/harness"
 )
 
@@ -73,6 +74,7 @@ func TestTutorial(t *testing.T) {
 
 	// The same files must work on a machine that the configuration does not name.
 	m.expect("workstation", "pkill -x ssh\n"+steps[0].script, "") // the tunnel uses the dashboard's port
+	m.expect("workstation", pageMatch(t, docpage.Read(t, "docs/tutorial.md"), "(sudo useradd .*)"), "")
 	m.expect("node1", "sudo tar -cC /srv . | ssh workstation sudo tar -xC /srv", "")
 	m.expect("node1", "sudo tar -cC /etc/cohort cohort.ini secret admin-token | ssh workstation sudo tar -xkC /etc/cohort", "")
 	m.expect("workstation", "sudo systemctl start cohort", "")
@@ -114,6 +116,16 @@ func readTutorial(t *testing.T) (steps []tutorialStep) {
 		}
 	}
 	return steps
+}
+
+// pageMatch returns the first group of the first match of pattern in a page.
+func pageMatch(t *testing.T, page, pattern string) string {
+	t.Helper()
+	match := regexp.MustCompile(pattern).FindStringSubmatch(page)
+	if match == nil {
+		t.Fatalf("the page has nothing that matches %q", pattern)
+	}
+	return match[1]
 }
 
 // guideMachines are the machines of a reader who follows a guide.

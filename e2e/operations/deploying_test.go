@@ -37,6 +37,7 @@ func newDeployGuide(t *testing.T, heading string) *deployGuide {
 	g := &deployGuide{t: t, srv: t.TempDir(), port: unusedPort(t)}
 	g.page = strings.NewReplacer(
 		"/srv", g.srv,
+		"daemons-uid = app", fmt.Sprint("daemons-uid = ", os.Geteuid()), // e2e/deploy creates the user
 		"127.0.0.1:8001", "127.0.0.$(VALOR):"+unusedPort(t),
 		"127.0.0.1:8002", "127.0.0.$(VALOR):"+unusedPort(t),
 		"/usr/bin/cohort", harness.Binary,
@@ -88,7 +89,7 @@ func (g *deployGuide) command(row string) string {
 
 func (g *deployGuide) run(command string, code int, patterns ...string) {
 	g.t.Helper()
-	runRecipe(g.c, g.extract(g.page, "(?s)```sh\n(.*?)```")+command, code, patterns...)
+	runRecipe(g.c, g.extract(g.page, "(?s)```sh\n(switch.*?)```")+command, code, patterns...)
 }
 
 // servedRelease returns the body of the response from addr.

@@ -289,6 +289,12 @@ func TestMigrationGuide(t *testing.T) {
 		}
 	}
 
+	// The machines share the users and /run of the host.
+	userLines := strings.NewReplacer("= app\n", fmt.Sprintln("=", os.Geteuid()), "/run/cohort/", "%drun/").Replace(g.next(&g.ini, "daemons-uid"))
+	for _, m := range order {
+		m.write("cohort.ini", m.read("cohort.ini")+userLines)
+	}
+
 	stop, run, status := g.next(&g.sh, "uwsgi --stop"), g.next(&g.sh, "cohort run"), g.next(&g.sh, "cohort status")
 	for _, m := range order {
 		expectSameScheduler("replacing the nodes before " + m.name)
