@@ -162,8 +162,8 @@ e2e: tools ## the long fault tests
 
 COMPOSE_TEST ?= TestCompose TestComposeMisspelledSchedulerDegradesHealth TestComposeQuickStart TestComposeReplaceWeb \
 	TestComposeFailedReplacementKeepsWeb \
-	TestComposeScalesGateways TestEssentials TestSystemd TestThreeHosts TestTutorial
-compose-test: ## the quick start of the README; docker-compose.yml with the lord killed, partitioned, paused and restarted, and the web container replaced; examples/three-hosts; examples/gateways; the package under systemd; the tutorial; and Essentials
+	TestComposeScalesGateways TestDeployingBehindGateways TestEssentials TestSystemd TestThreeHosts TestTutorial
+compose-test: ## the quick start of the README; docker-compose.yml with the lord killed, partitioned, paused and restarted, and the web container replaced; examples/three-hosts; examples/gateways; the package under systemd; the tutorial; Essentials; and the guide on deploying
 	sh e2e/tools.sh compose
 	bash e2e/base-images.sh
 	$(SELECTED) '$(COMPOSE_TEST)' -count=1 -timeout 60m -tags compose -v ./e2e/deploy

@@ -28,7 +28,7 @@ if [ ! -d "$root" ]; then
 		su alice -c 'ssh-keygen -q -t ed25519 -N "" -f ~/.ssh/id_ed25519 && cp ~/.ssh/id_ed25519.pub ~/.ssh/authorized_keys'
 		printf 'StrictHostKeyChecking accept-new\nLogLevel ERROR\n' >/etc/ssh/ssh_config.d/test.conf
 
-		apt-get install -qq --no-install-recommends --download-only -o Dir::Cache::archives=/var/mirror gunicorn </dev/null
+		apt-get install -qq --no-install-recommends --download-only -o Dir::Cache::archives=/var/mirror gunicorn uwsgi-plugin-python3 </dev/null
 		cd /var/mirror && apt-ftparchive packages . >Packages
 		echo 'deb [trusted=yes] file:/var/mirror ./' >/etc/apt/sources.list
 		rm -r /var/cache/apt/archives/*.deb /var/lib/apt/lists/*
