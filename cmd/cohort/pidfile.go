@@ -88,10 +88,20 @@ func isOtherNodeProcess(pid int) bool {
 		return false
 	}
 	proc := "/proc/" + strconv.Itoa(pid)
+	words, _ := os.ReadFile(proc + "/cmdline") // empty if the process has exited
+	if !strings.Contains(string(words), "\x00run\x00") {
+		return false
+	}
+
 	other, err := os.Stat(proc + "/exe")
+	if errors.Is(err, os.ErrPermission) { // a node that has acted as another user is not dumpable
+		var dir unix.Stat_t
+		hasOwnUser := unix.Stat(proc, &dir) == nil && int(dir.Uid) == os.Geteuid()
+		return hasOwnUser && strings.HasPrefix(string(words), os.Args[0]+"\x00")
+	}
+
 	own, errOwn := os.Stat("/proc/self/exe")
-	words, errWords := os.ReadFile(proc + "/cmdline")
-	return errors.Join(err, errOwn, errWords) == nil && os.SameFile(other, own) && strings.Contains(string(words), "\x00run\x00")
+	return errors.Join(err, errOwn) == nil && os.SameFile(other, own)
 }
 
 // startedBeforeFile reports whether a process started before the file was written. If not, the file refers to an

@@ -136,7 +136,7 @@ attach-daemon = ./report daemon; sleep 1000
 legion-attach-daemon = web ./report singleton; sleep 1000
 attach-daemon2 = cmd=./report other; sleep 1000,uid=64002,gid=64002
 cron2 = every=1s ./report job
-cron2 = every=1s,uid=64001,gid=64001 ./cohort backup saved && ./report backup
+cron2 = every=1s,uid=64001,gid=64001 ./cohort backup saved-$$ && ./report backup
 app = name=web,mount=/app,ready=/,instances=2,cmd=gunicorn --bind unix:%(sock) plain
 cgi = /cgi=scripts
 route = ^/cgi/ setmodifier1:9
@@ -148,7 +148,8 @@ alarm = page cmd:./report alarm
 hook-accepting = alarm:page test
 `+asNobody)
 	n.install("report", "#!/bin/sh\nid -u >>user-$1\n")
-	n.install("scripts/id", "#!/bin/sh\nprintf 'Content-Type: text/plain\\n\\n'; id -u; test -w \"$COHORT_APP_SOCKET\" || echo denied\n")
+	n.install("scripts/id", "#!/bin/sh\nprintf 'Content-Type: text/plain\\n\\n'; id -u; test -w \"$COHORT_APP_SOCKET\" || echo denied\n"+
+		"grep -E '^Cap(Inh|Prm|Amb).*[1-9]' /proc/self/status; printenv NODE_DATA\n")
 	n.install("plain.py", harness.ReportingApp("os.getuid()"))
 	n.install("mule", userMule)
 	n.Cluster.StartHealthy()
@@ -318,6 +319,41 @@ func TestLinkOfDaemonUserDoesNotLeadIntoPrivateDirectory(t *testing.T) {
 		}
 		return strings.Contains(s.Daemons[0].LastExit, "permission denied")
 	})
+}
+
+func TestUserThatStopsCGIScriptsDoesNotStopNode(t *testing.T) {
+	n := newUnitNode(t, harness.UnitCapabilities, asNobody+"cgi-timeout = 1\nroute = ^/cgi cgi:%dscript\n"+
+		"attach-daemon = while :; do kill -STOP -1 2>/dev/null; done\n")
+	n.install("script", "#!/bin/sh\necho\n")
+	n.Wrapper = slices.Insert(n.Wrapper, 1, "--pid", "--fork", "--kill-child", "--mount-proc") // confines the signals
+	n.Cluster.StartHealthy()
+
+	load := httpcheck.StartLoad(n.HTTP, "/cgi", 16, false)
+	time.Sleep(2 * time.Second)
+	if _, err := n.Status(); err != nil {
+		t.Errorf("the node does not respond: %v", err)
+		n.Kill()
+	}
+	load.Stop()
+}
+
+func TestNodeWithDaemonsUIDKeepsItsPidfile(t *testing.T) {
+	t.Parallel()
+	n := newUnitNode(t, harness.UnitCapabilities, asNobody+"pidfile = node.pid\nmule = name=m,cmd=sleep 1000\n")
+	n.Cluster.StartHealthy()
+
+	second := *n.Node
+	second.Data += "-second"
+	second.Gossip = testenv.FreeAddr(t)
+	second.HTTP = ""
+	second.Log = nil
+	second.Args = []string{"--app-socket", "second.sock"}
+	second.Start()
+	harness.WaitUntil(t, "the second node exits or is ready", func() bool { return !second.Running() || strings.Contains(second.Log.String(), "node ready") })
+
+	if got, want := n.Cluster.FileText("node.pid"), fmt.Sprintln(n.Cmd.Process.Pid); got != want {
+		t.Errorf("the pidfile has %q, want %q", got, want)
+	}
 }
 
 func TestNodeThatCannotSwitchUsersRefusesDaemonsUID(t *testing.T) {

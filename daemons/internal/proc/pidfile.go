@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -12,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/internal/sys/capability"
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // ErrNotPidfile means that a path is not a regular file that contains a valid PID.
@@ -88,8 +90,19 @@ func RemovePidfile(path string, pid int, user *syscall.Credential) error {
 	}
 
 	err = capability.AsUser(user, func() error { return os.Remove(path) })
-	if errors.Is(err, unix.EPERM) { // the directory is sticky, and the file is from a time when the daemon had the node's user
-		return os.Remove(path)
+	if user == nil || !errors.Is(err, os.ErrPermission) {
+		return err
 	}
-	return err
+
+	// The file may be from a time when the daemon had the node's user.
+	dir, dirErr := safepath.OpenDir(filepath.Dir(path))
+	if dirErr != nil {
+		return err
+	}
+	defer dir.Close()
+
+	if unix.Unlinkat(int(dir.Fd()), filepath.Base(path), 0) != nil {
+		return err
+	}
+	return nil
 }
