@@ -1,11 +1,14 @@
 package router
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
 	"strconv"
 	"syscall"
+
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // ErrorPage is a custom HTML page for error responses that cohort itself generates. It does not replace responses from
@@ -32,7 +35,12 @@ func (r *Request) writeErrorPage(status int) {
 		if p.Status != min(status, http.StatusInternalServerError) {
 			continue
 		}
-		if file, err := os.OpenFile(r.ResolvePath(p.File), os.O_RDONLY|syscall.O_NONBLOCK, 0); err == nil { // a FIFO would block
+
+		file, err := safepath.OpenFile(r.ResolvePath(p.File), os.O_RDONLY|syscall.O_NONBLOCK, 0) // a FIFO would block
+		if errors.Is(err, safepath.ErrUntrustedLink) {
+			r.LogError(fmt.Errorf("error page: %w", err))
+		}
+		if err == nil {
 			defer file.Close()
 			if r.writePageFile(file) {
 				return

@@ -133,6 +133,7 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 	}
 
 	r.Notices = append(append(r.Notices, notices...), cfg.MissingPrograms(os.Environ())...)
+	r.Notices = append(r.Notices, procsetup.RefusedUpstreamNotices(cfg, file, upstreams)...)
 	r.Workloads = upgrade.DigestWorkloads(cfg, upstreams) // after node.Check, which completes the command of a Python server
 	if loadErr == nil && err == nil {
 		r.OK = true

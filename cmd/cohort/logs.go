@@ -23,7 +23,7 @@ type nodeLogs struct {
 	stderr     *logger.Log
 	files      []*logger.Log
 	requests   io.Writer // nil if requests go to the main log
-	openErrors []error   // errors of logs that could not be opened after an upgrade
+	openErrors []error   // errors of logs that could not be opened; see handleOpenError
 }
 
 // openLogs opens the log that the node uses until it has dropped privileges.
@@ -114,15 +114,22 @@ func (l *nodeLogs) redirect(option, path string) error {
 }
 
 // handleOpenError returns the error of a log that could not be opened. After an upgrade it only logs the error, so that
-// a running node does not exit; the inherited stderr still points to the previous log.
+// a running node does not exit; the inherited stderr still points to the previous log. It does the same at a start if
+// another user may have replaced the file, so that an application cannot keep the node down.
 func (l *nodeLogs) handleOpenError(option string, err error) error {
 	err = fmt.Errorf("%s: %w", option, err)
-	if !l.resumed {
+	if !l.resumed && !causedByOtherUser(err) {
 		return err
 	}
 	l.openErrors = append(l.openErrors, err)
 	l.Error("failed to open log; keeping the previous destination", "err", err)
 	return nil
+}
+
+// causedByOtherUser reports whether err is a failure to open another user's file, or a path with an untrusted link.
+func causedByOtherUser(err error) bool {
+	failed, ok := errors.AsType[*os.PathError](err)
+	return errors.Is(err, safepath.ErrUntrustedLink) || (ok && safepath.IsForeign(failed.Path))
 }
 
 // flush writes out all buffered log records, unless their destination is stalled.

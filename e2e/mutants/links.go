@@ -64,8 +64,13 @@ func linkMutants() []mutant {
 		},
 		{
 			"symlinks: files of processes are served",
-			one("internal/gateway/pathutil/protected.go", " || processFile.MatchString(o.real)", ""),
-			e2eTest("operations", "TestErrorPageLinkServesNoSecret"),
+			one("internal/gateway/pathutil/protected.go", " || o.inProc", ""),
+			suite{pkg: "./internal/gateway/pathutil", run: "TestProtectedContainsProcessFiles"},
+		},
+		{
+			"symlinks: files of other mount namespaces are served",
+			one("internal/gateway/pathutil/origin.go", "!isMountedHere(fd, real)", "false"),
+			suite{pkg: "./internal/gateway/pathutil", run: "TestProtectedContainsFilesOfOtherMountNamespace", flags: "-tags=integration"},
 		},
 		{
 			"symlinks: preloaded files are not protected",

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -160,19 +161,30 @@ http-to = app/web.sock
 func TestErrorPageLinkServesNoSecret(t *testing.T) {
 	s := newLinkSite(t, "error-page-404 = app/404.html\n")
 	s.must(os.WriteFile(s.path("page"), []byte("custom"), 0o644), os.Chmod(s.path("page"), 0o644))
-	s.must(syscall.Mkfifo(s.path("fifo"), 0o644), os.Chmod(s.path("fifo"), 0o644))
+	s.must(os.Chown(s.path("page"), harness.DaemonUID, -1))
+	s.must(syscall.Mkfifo(s.path("app/fifo"), 0o644), os.Chmod(s.path("app/fifo"), 0o644))
 	s.start()
 
 	_, standard := s.get("/")
 	for _, tt := range []struct{ target, want string }{
-		{"page", "custom"}, {"secret", standard}, {"node.ini", standard}, {"/proc/self/cmdline", standard}, {"fifo", standard},
+		{"page", "custom"},
+		{"secret", standard},
+		{"node.ini", standard},
+		{"/proc/self/cmdline", standard},
+		{"app/fifo", standard},
+		{"/etc/passwd", standard},
 	} {
 		s.link("app/404.html", tt.target)
 		if status, body := s.get("/"); status != http.StatusNotFound || body != tt.want {
 			t.Fatalf("link to %s: %d %q, want 404 %q", tt.target, status, body, tt.want)
 		}
 	}
-	s.waitLog("holds a secret")
+	s.waitLog(refusedLink)
+
+	s.must(os.Remove(s.path("app/404.html")), os.Link(s.path("secret"), s.path("app/404.html")))
+	if _, body := s.get("/"); body != standard {
+		t.Fatalf("hard link to the secret: %q, want %q", body, standard)
+	}
 }
 
 func TestShareReplacedByLinkServesNoSecret(t *testing.T) {
@@ -250,9 +262,10 @@ func TestStartRefusesLink(t *testing.T) {
 		"unlink":      {"hook-asap = unlink:app/link/secret", ".", refusedLink},
 		"mkdir":       {"hook-asap = mkdir:app/link/new", "DATA", refusedLink},
 		"wait":        {"hook-asap = wait_for_socket:app/link", "root.sock", refusedLink},
-		"cached file": {cache + "load-file-in-cache = app/link", "secret", "must not reach a client"},
-		"cached FIFO": {cache + "load-file-in-cache = app/link", "fifo", "not a regular file"},
-		"types":       {"mimefile = app/link", "node.ini", "must not reach a client"},
+		"cached file": {cache + "load-file-in-cache = app/link/secret", ".", "must not reach a client"},
+		"unlisted":    {cache + "load-file-in-cache = app/link", "/etc/passwd", refusedLink},
+		"cached FIFO": {cache + "load-file-in-cache = app/link/fifo", ".", "not a regular file"},
+		"types":       {"mimefile = app/link", "node.ini", refusedLink},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newLinkSite(t, tt.ini+"\n")
@@ -275,4 +288,44 @@ func TestStartRefusesLink(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestStartSurvivesReplacedLog(t *testing.T) {
+	for _, option := range []string{"logto = ", "logger = file:", "req-logger = file:"} {
+		for _, target := range []string{"secret", "app/log", "missing/log", "FIFO"} {
+			t.Run(strings.Fields(option)[0]+" "+target, func(t *testing.T) {
+				s := newLinkSite(t, option+"app/log\nlog-format = %(uri)\n")
+				if log := s.path("app/log"); target == "FIFO" {
+					s.must(syscall.Mkfifo(log, 0o666), os.Chmod(log, 0o666), os.Chown(log, harness.DaemonUID, -1))
+				} else {
+					s.link("app/log", target)
+				}
+
+				s.start()
+				s.waitLog("failed to open log")
+				s.get("/logged")
+				s.waitLog("/logged")
+			})
+		}
+	}
+}
+
+func TestCheckReportsRefusedUpstream(t *testing.T) {
+	const remedy = "chown -h root"
+	s := newLinkSite(t, "http-to = current/web.sock\n")
+	s.serve("app/web.sock", harness.NodeUID)
+	s.link("current", "app")
+	s.start()
+	s.wantStatus("/", http.StatusBadGateway)
+
+	for owner, want := range map[int]bool{harness.DaemonUID: true, harness.NodeUID: false, 0: false} {
+		s.must(os.Lchown(s.path("current"), owner, -1))
+		check := exec.Command(harness.Binary, "check", "node.ini", "--data", s.node.Data, "--http-socket", s.node.HTTP)
+		check.Dir = s.Dir
+		out, err := check.CombinedOutput()
+		if err != nil || strings.Contains(string(out), remedy) != want {
+			t.Fatalf("link of uid %d: want a notice: %v; got %v\n%s", owner, want, err, out)
+		}
+	}
+	s.waitLog(remedy)
 }

@@ -5,33 +5,41 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"regexp"
 	"strconv"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
 // Origin identifies a file that was open, so that a [Protected] that is completed later can be asked about it.
 type Origin struct {
 	name string // as it was opened
-	real string // as the kernel reported it; empty if that failed
+	real string // as the kernel reported it; empty if that failed, or if it is not a path of this mount namespace
 	info fs.FileInfo
+
+	inProc bool // the file can hold the environment or the memory of a node
 }
 
 func originOf(f *os.File, info fs.FileInfo) *Origin {
 	real, _ := os.Readlink(Pinned(f))
-	return &Origin{name: f.Name(), real: real, info: info}
+	fd := int(f.Fd())
+	if !isMountedHere(fd, real) {
+		real = ""
+	}
+	return &Origin{name: f.Name(), real: real, info: info, inProc: isInProc(fd, info)}
 }
 
-// processFile matches the location of a file that can hold the environment or the memory of a node.
-var processFile = regexp.MustCompile(`^/(proc/\d+/|memfd:)`)
+// deletedSuffix follows the location that the kernel reports for a file that has been removed.
+const deletedSuffix = " (deleted)"
 
 // Pinned returns a path that leads to f while it is open, even if its name is replaced.
 func Pinned(f *os.File) string { return "/proc/self/fd/" + strconv.Itoa(int(f.Fd())) }
 
 // OpenRegular opens a regular file for reading. It refuses any other file, and does not wait for the writer of a FIFO.
+// It follows the links of other users as [safepath.OpenFile] does.
 func OpenRegular(path string) (*os.File, *Origin, error) {
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0)
+	f, err := safepath.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -86,11 +86,11 @@ func (p *Protected) containsOrigin(o *Origin) bool {
 		return true
 	}
 
-	if o.real == "" || processFile.MatchString(o.real) {
+	if o.real == "" || o.inProc {
 		return true
 	}
 
-	real, unlinked := strings.CutSuffix(o.real, " (deleted)")
+	real, unlinked := strings.CutSuffix(o.real, deletedSuffix)
 	if unlinked && slices.ContainsFunc(p.Paths(), func(path string) bool { return resolve(path) == real }) {
 		return true // a secret file that was replaced after it was opened
 	}

@@ -30,3 +30,9 @@ func TestProtectedContainsFileReplacedAfterOpen(t *testing.T) {
 		}
 	}
 }
+
+func TestProtectedContainsProcessFiles(t *testing.T) {
+	if !new(Protected).ContainsPath("/proc/self/environ") {
+		t.Error("the environment is not protected")
+	}
+}

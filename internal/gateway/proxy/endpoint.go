@@ -80,6 +80,13 @@ func (p *Proxy) poolPrefix(e endpoint) string {
 	return ""
 }
 
+// SocketPath returns the path in an upstream address, if it is that of a Unix socket in the file system.
+func SocketPath(addr string) (path string, ok bool) {
+	_, bare := splitScheme(addr)
+	network, path := SplitAddr(bare)
+	return path, network == "unix" && !strings.HasPrefix(path, "@")
+}
+
 // dial opens a TCP or Unix connection to e.
 func (e endpoint) dial(ctx context.Context) (net.Conn, error) {
 	if err := e.check(); err != nil {

@@ -37,11 +37,7 @@ func resolve(path string, followLast bool) (*resolution, error) {
 	}
 
 	path = expandProtectedDir(path)
-	start := "."
-	if filepath.IsAbs(path) {
-		start = "/"
-	}
-	dir, err := openElement(unix.AT_FDCWD, start, 0)
+	dir, err := openStart(path)
 	if err != nil {
 		return nil, err
 	}
@@ -52,6 +48,14 @@ func resolve(path string, followLast bool) (*resolution, error) {
 		return nil, err
 	}
 	return r, nil
+}
+
+// openStart opens the directory at which the walk of path starts.
+func openStart(path string) (*element, error) {
+	if filepath.IsAbs(path) {
+		return openElement(unix.AT_FDCWD, "/", 0)
+	}
+	return openElement(unix.AT_FDCWD, ".", 0)
 }
 
 func (r *resolution) walk(names []string, followLast bool) error {

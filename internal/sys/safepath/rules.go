@@ -58,7 +58,8 @@ func (r *resolution) checkSocket() error {
 	}
 	for _, l := range r.links {
 		if isForeign(l.owner) && !isForeign(r.file.stat.Uid) {
-			return l.refuse("a socket of root or of the node's user")
+			return l.refuse("a socket of root or of the node's user; configure a path without this link, " +
+				"give the link to root with chown -h root, or run the server as another user")
 		}
 	}
 

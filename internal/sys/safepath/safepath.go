@@ -1,4 +1,4 @@
-// Package safepath dials sockets and changes files at paths in which another user may have put a symbolic link.
+// Package safepath dials sockets and opens files at paths in which another user may have put a symbolic link.
 //
 // A link is foreign if it belongs neither to root nor to the effective user. A foreign link may lead to what its owner
 // controls: a file of that user, or anything below a directory of that user. It may also lead to a file with the requested
@@ -72,7 +72,7 @@ func openSocket(path string) (int, error) {
 	return fd, nil
 }
 
-// OpenFile is like [os.OpenFile], for a file that the caller changes.
+// OpenFile is like [os.OpenFile], for a file that the caller changes or sends to clients.
 func OpenFile(path string, flag int, perm fs.FileMode) (*os.File, error) {
 	fd, err := openFile(path, flag, uint32(perm.Perm()))
 	if err != nil {

@@ -30,7 +30,7 @@ func (s *Stack) openShares(protected *pathutil.Protected) (err error) {
 		Log:         s.deps.Log.With("component", "webdav"),
 	}
 
-	d.ExposesProtected = protected.OverlapsExisting
+	d.ExposesProtected = func(dir string) bool { return protected.OverlapsExisting(dir) || protected.ContainsPath(dir) }
 	d.IsProtected = func(path string) bool {
 		_, overlaps := protected.Overlap(path)
 		return overlaps || protected.ContainsPath(path)
