@@ -115,6 +115,7 @@ type RolloutRequest struct {
 type Rollout struct {
 	Notices []Notice `json:"notices,omitempty"` // the options that differ between the nodes now
 	Busy    bool     `json:"busy,omitempty"`    // another rollout is in progress
+	Remedy  string   `json:"remedy,omitempty"`  // if Busy, how to end that rollout
 }
 
 // AnnounceRollout keeps all nodes from raising the problem config-differs, and from accepting the announcement of another

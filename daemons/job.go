@@ -237,7 +237,7 @@ type UnfinishedJob struct {
 	Command string   `json:"command"`
 	Env     []string `json:"env"`
 
-	Background bool `json:"background"` // the command has exited, and its background work is running
+	Background []string `json:"background"` // names the processes that remain after the command has exited
 }
 
 // unfinishedIndex returns the index of a job in g.unfinished, or -1. The caller holds g.mu.
@@ -245,7 +245,7 @@ func (g *Guardian) unfinishedIndex(id uint64) int {
 	return slices.IndexFunc(g.unfinished, func(j UnfinishedJob) bool { return j.ID == id })
 }
 
-func (g *Guardian) setJobBackground(id uint64, background bool) {
+func (g *Guardian) setJobBackground(id uint64, background []string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if i := g.unfinishedIndex(id); i >= 0 {

@@ -374,7 +374,7 @@ func TestDaemonRequestsSkipKilledClient(t *testing.T) {
 		time.Sleep(5 * time.Second)
 
 		gateway.kill()
-		_, err := s.Restart(w.t.Context(), "web", "", api.DefaultSettle)
+		_, err := s.Restart(w.t.Context(), "web", "", api.DefaultSettle, 0)
 		wantAPIError(t, err, api.NoQuorum, "unreachable: n4")       // it could still be running
 		for _, wait := range []time.Duration{0, 15 * time.Second} { // before and after gossip detects it
 			time.Sleep(wait)
@@ -385,7 +385,7 @@ func TestDaemonRequestsSkipKilledClient(t *testing.T) {
 
 		_, err = s.Logs(w.t.Context(), api.DaemonLogsRequest{Name: "web"})
 		wantAPIError(t, err, api.NotFound, "clients that are down: n4")
-		_, err = s.Restart(w.t.Context(), "web", "", api.DefaultSettle)
+		_, err = s.Restart(w.t.Context(), "web", "", api.DefaultSettle, 0)
 		wantAPIError(t, err, api.NotFound, "clients that are down: n4")
 		if logs, err := s.Logs(w.t.Context(), api.DaemonLogsRequest{Name: "web", Cursor: "1"}); err != nil || len(logs.Skipped) != 1 {
 			t.Errorf("following a daemon that only n4 may have: %+v, %v", logs, err)

@@ -74,7 +74,7 @@ func (n *Node) preparationStage() (list componentList) {
 }
 
 // programStage has the legions, daemons and jobs, and their checks. In a shutdown they stop concurrently, so that their
-// grace periods do not add up.
+// grace periods do not add up. Only the local daemons stop afterwards, because the other programs may need them to finish.
 func (n *Node) programStage() (list componentList) {
 	for _, l := range n.legions {
 		name := "legion " + l.Name()
@@ -84,7 +84,7 @@ func (n *Node) programStage() (list componentList) {
 		list.add(true, name, l.Run)
 	}
 
-	list.add(true, "lock holders", n.lockService.RunShutdownTrigger)
+	list.add(true, "lock holders", n.lockService.StopHoldersOnShutdown)
 	list.add(n.cluster != nil && len(n.legions) > 0, "legion secret check", n.legionSecrets.Run)
 	list.add(n.cluster != nil, "configuration check", n.configs.Run)
 	list.add(n.processes.Changes().Removed > 0, "removed legions", n.processes.StopRemovedLegions)
@@ -93,7 +93,9 @@ func (n *Node) programStage() (list componentList) {
 	list.add(true, "upstream names", n.serving.Handlers.ResolveNames)
 	list.add(true, "upstream probes", n.serving.Handlers.ProbeOutages)
 	list.add(len(n.cfg.Apps) > 0, "applications", n.serving.Handlers.RunReadinessChecks)
-	list.add(n.processes.Supervisor() != nil, "daemons", n.processes.Supervisor().Run)
+	if s := n.processes.Supervisor(); s != nil { // listed after the legions, so that it delays no renewal in an upgrade
+		list = append(list, lifecycle.Component{Name: "daemons", Run: s.Run, StopLate: true})
+	}
 	list.add(n.processes.HasLegionSmartDaemon(), "stray daemons", n.processes.WatchStrays)
 	list.add(n.health.HasWork(), "health", n.health.Run)
 	list.add(true, "commands", n.processes.Jobs().Serve)

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/jobs/cron"
 )
 
 func (c *cli) cronCommand() *cobra.Command {
@@ -93,11 +94,16 @@ const (
 	// cronMaxUnreachable limits consecutive polls without a response. They fail at once if the node has exited, and
 	// only after their timeout if it is reloading.
 	cronMaxUnreachable = 10
+	// cronBackgroundWait is how long background work may last before the command names its processes.
+	cronBackgroundWait = 2 * time.Second
 )
 
-// awaitCronRun polls the history of job until run has finished, also across a reload or upgrade of the node.
-func awaitCronRun(ctx context.Context, history func(context.Context, string) ([]api.CronRun, error), job string, run api.CronRun) (api.CronRun, error) {
-	var absent time.Duration
+// awaitCronRun polls the history of job until run has finished, also across a reload or upgrade of the node. It
+// writes one notice to w if the run waits for background work.
+func awaitCronRun(
+	ctx context.Context, w io.Writer, history func(context.Context, string) ([]api.CronRun, error), job string, run api.CronRun,
+) (api.CronRun, error) {
+	var absent, inBackground time.Duration
 	unreachable := 0
 	for !run.Finished {
 		select {
@@ -134,6 +140,13 @@ func awaitCronRun(ctx context.Context, history func(context.Context, string) ([]
 		default:
 			absent += cronPollInterval
 		}
+
+		if len(run.Background) > 0 && inBackground < cronBackgroundWait {
+			inBackground += cronPollInterval
+			if inBackground >= cronBackgroundWait {
+				fmt.Fprintf(w, "%s is %s\n%s\n", job, formatRunResult(run), cron.BackgroundRemedy(run.Node))
+			}
+		}
 	}
 	return run, nil
 }
@@ -149,7 +162,7 @@ func (c *cli) cronRun(cmd *cobra.Command, args []string) error {
 		return err
 	}
 
-	run, err = awaitCronRun(cmd.Context(), node.CronHistory, args[0], run)
+	run, err = awaitCronRun(cmd.Context(), cmd.ErrOrStderr(), node.CronHistory, args[0], run)
 	if err != nil {
 		return err
 	}
@@ -203,6 +216,8 @@ func printCrons(w io.Writer, s api.Status) {
 
 func formatRunResult(r api.CronRun) string {
 	switch {
+	case len(r.Background) > 0:
+		return "waiting for background work: " + strings.Join(r.Background, ", ")
 	case !r.Finished:
 		return "running"
 	case r.Success:

@@ -32,7 +32,7 @@ func TestAwaitCronRunToleratesOnlyTemporaryFaults(t *testing.T) {
 					return []api.CronRun{{Started: start, Finished: true}}, nil
 				}
 
-				run, err := awaitCronRun(t.Context(), history, "job", api.CronRun{Started: start})
+				run, err := awaitCronRun(t.Context(), t.Output(), history, "job", api.CronRun{Started: start})
 				if run.Finished != tt.wantResult || (err == nil) != tt.wantResult {
 					t.Errorf("awaitCronRun = %+v, %v; want a result: %v", run, err, tt.wantResult)
 				}

@@ -28,7 +28,8 @@ type shutdownWatcher struct {
 type shutdownWatcherKey struct{}
 
 // watchShutdownSignals returns a context that the first of the signals cancels. A second signal kills the process
-// immediately, as shell users expect.
+// immediately, as shell users expect. SIGHUP does not: after the loss of a terminal, the shell, sudo and the kernel may
+// each send one, and the command must still clean up.
 func watchShutdownSignals(ctx context.Context, signals []os.Signal) (context.Context, *shutdownWatcher) {
 	ctx, cancel := context.WithCancel(ctx)
 	watcher := &shutdownWatcher{watched: signals, signals: make(chan os.Signal, 1), done: make(chan struct{})}
@@ -37,9 +38,14 @@ func watchShutdownSignals(ctx context.Context, signals []os.Signal) (context.Con
 		defer close(watcher.done)
 		defer cancel()
 		_, watcher.signaled = <-watcher.signals
-		if watcher.signaled {
-			signal.Stop(watcher.signals)
+		if !watcher.signaled {
+			return
 		}
+
+		if slices.Contains(signals, os.Signal(syscall.SIGHUP)) {
+			signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
+		}
+		signal.Stop(watcher.signals)
 	}()
 	return context.WithValue(ctx, shutdownWatcherKey{}, watcher), watcher
 }

@@ -5,6 +5,7 @@ package failover
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -79,7 +80,7 @@ func TestCronBackgroundWorkIsStoppedWithSIGTERMFirst(t *testing.T) {
 		stop       func(*harness.Node)
 	}{
 		"harakiri": {",harakiri=4", "local lord", func(p *harness.Node) {
-			p.WaitAdminOutput("cron history local", "timed out")
+			p.WaitAdminOutput("cron history local", `timed out waiting for background work: sh \(pid`)
 			p.WaitAdminOutput("cron history lord", "timed out")
 		}},
 		"end of lease": {"", "lord", (*harness.Node).PauseAndWait},
@@ -167,4 +168,44 @@ func TestCronRunWaitsAcrossExecReload(t *testing.T) {
 	runs["lord"].Expect(0, "")
 	runs["failing"].Expect(1, "exit code 7")
 	runs["removed"].Expect(1, "was removed")
+}
+
+func TestCronNamesLeftoverProcessAndItsAdviceWorks(t *testing.T) {
+	t.Parallel()
+	const ini = `[cohort]
+legion = l $(VALOR)
+legion-preempt-delay = l 0
+daemons-stop-grace = 1s
+alarm = file cmd:cat >>alarms
+alarm-on = file cron-failed
+cron2 = name=job,legion=l,unique=1,every=2s sh job.sh
+cron2 = name=manual,legion=l,day=29,month=2,hour=0,minute=0 sh job.sh
+`
+	const script = "(sleep 1800.125; kill $$) &\nsleep 0.5\nkill $!\n"
+	c := harness.StartWithOwnFiles(t, ini, map[string]string{"job.sh": ""})
+	other := c.Nodes[0]
+	lord := c.Nodes[2]
+	harness.WaitUntil(t, "n3 is lord, and the job succeeds", func() bool { return strings.Contains(lord.Log.String(), "cron job finished") })
+	harness.WriteFile(t, filepath.Join(c.Dir, "job.sh"), script)
+
+	advice := regexp.MustCompile(`(?s)sleep \(pid (\d+)\).*kill those that still run on n3.*setsid`)
+	namedPID := func(source string, text func() string) string {
+		harness.WaitUntil(t, source+" names the process", func() bool { return advice.MatchString(text()) })
+		if strings.Contains(text(), "1800.125") {
+			t.Errorf("%s exposes an argument: %s", source, text())
+		}
+		return advice.FindStringSubmatch(text())[1]
+	}
+
+	manual := other.StartAdmin("cron run manual")
+	harness.Output(t, c.Dir, "sh", "-c", "kill "+namedPID("cron run", manual.ErrOut.String))
+	manual.Expect(0, "waiting for background work")
+
+	namedPID("the log", lord.Log.String)
+	namedPID("the refusal", other.StartAdmin("cron run job").ErrOut.String)
+	pid := namedPID("the alarm", func() string { return c.FileText("alarms") })
+
+	harness.WriteFile(t, filepath.Join(c.Dir, "job.sh"), strings.Replace(script, "(sleep", "(setsid sleep", 1))
+	harness.Output(t, c.Dir, "sh", "-c", "kill "+pid)
+	other.WaitAdminOutput("cron history job", `(?s) ok\n.* ok\n.*missed: background work`)
 }

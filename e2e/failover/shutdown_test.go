@@ -4,7 +4,6 @@ package failover
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -53,10 +52,7 @@ func TestShutdownMovesFloatingIPBeforeSlowDaemonsExit(t *testing.T) {
 
 			at := heartbeat.Now()
 			f.sendSignal(syscall.SIGTERM, old.Cmd.Process.Pid)
-			harness.WaitUntil(t, "n2 holds the address, and the local daemon has received SIGTERM", func() bool {
-				_, err := os.Stat(signaled)
-				return err == nil && holdsAddress(l.servers[1], floatingIPs[0])
-			})
+			harness.WaitUntil(t, "n2 holds the address", func() bool { return holdsAddress(l.servers[1], floatingIPs[0]) })
 			moved := heartbeat.Now()
 			if limit := (safety.TimeBound{Wait: 2 * time.Second, Work: time.Second}).During(at, moved); moved-at > limit {
 				t.Fatalf("the address moved after %v, want at most %v", moved-at, limit)
@@ -64,6 +60,10 @@ func TestShutdownMovesFloatingIPBeforeSlowDaemonsExit(t *testing.T) {
 
 			time.Sleep(6 * time.Second) // longer than the lease, which the stopping node must renew
 			f.checkEpochUnchanged(epoch, at)
+			if harness.Exists(signaled) {
+				t.Error("the local daemon received SIGTERM before the legion's daemon had exited")
+			}
+
 			at = heartbeat.Now()
 			inject(l, old)
 			_, start := f.awaitNextEpoch(epoch)
@@ -85,6 +85,43 @@ func TestShutdownMovesFloatingIPBeforeSlowDaemonsExit(t *testing.T) {
 			}
 			harness.WaitUntil(t, "no process is left", func() bool { return len(f.Processes()) == 0 })
 			f.stopAndVerify(false, 0)
+		})
+	}
+}
+
+func TestShutdownStopsLocalDaemonsAfterProgramsThatNeedThem(t *testing.T) {
+	t.Parallel()
+	const (
+		pooler = "touch pooler; trap 'rm pooler; exit' TERM; while :; do sleep 0.1; done"
+		finish = "sleep 1; test -e pooler && touch finished"
+		worker = "trap '" + finish + "; exit' TERM; touch started; while :; do sleep 0.1; done"
+		base   = "[cohort]\napp-socket = n1.sock\ndaemons-stop-grace = 100s\nattach-daemon = " + pooler + "\n"
+		legion = "legion = l 100\n"
+	)
+
+	for name, ini := range map[string]string{
+		"job":         "cron2 = every=1s,unique=1 " + worker,
+		"singleton":   legion + "legion-attach-daemon = l " + worker,
+		"unlord hook": legion + "legion-lord = l cmd:touch started\nlegion-unlord = l cmd:" + finish,
+		"lock holder": "",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p := harness.StartNode(t, base+ini+"\n")
+			exists := func(name string) bool { return harness.Exists(filepath.Join(p.Cluster.Dir, name)) }
+			if name == "lock holder" {
+				p.LockScript("work --stop-grace 100s", worker)
+			}
+			harness.WaitUntil(t, "both programs run", func() bool { return exists("pooler") && exists("started") })
+
+			if s, err := p.Status(); err != nil || s.LongestStop < 200*time.Second {
+				t.Errorf("longest stop = %v, %v; want the grace periods of both phases", s.LongestStop, err)
+			}
+
+			p.Stop()
+			if !exists("finished") || exists("pooler") {
+				t.Errorf("finished with the daemon: %t; daemon stopped: %t; want both", exists("finished"), !exists("pooler"))
+			}
 		})
 	}
 }

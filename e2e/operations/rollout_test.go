@@ -32,6 +32,7 @@ func runRecipe(c *harness.Cluster, script string, code int, patterns ...string) 
 	c.T.Helper()
 	recipe := regexp.MustCompile(`(?ms)^deploy\(\) \{.*?^\}$`).FindString(docpage.Read(c.T, "docs/guides/changing-configuration.md"))
 	const ssh = `ssh() (
+		if [ $1 = -t ]; then shift; fi
 		host=$1; shift
 		export VALOR=1 COHORT_DATA=$DATA/$host
 		eval "$(echo "$*" | sed "s,/etc/cohort,$host,g")"

@@ -318,7 +318,8 @@ func (p *daemonParser) noteSmartDaemon(d daemons.Daemon) {
 }
 
 // LongestStop returns an upper bound of the time that a node waits for requests, daemons, commands and hooks to stop. A
-// shutdown overlaps most of these waits. The bound is their sum, because it also covers reloads, which do not.
+// shutdown stops jobs and legions together, and then the local daemons. The bound is the sum of all waits, because it also
+// covers reloads, which overlap none.
 func (c *Config) LongestStop() time.Duration {
 	var longestDaemon time.Duration
 	for _, d := range c.Daemons {

@@ -120,7 +120,7 @@ func (h *Host) Status() (s api.Status) {
 type Request struct {
 	*http.Request
 	Scope Scope         // of the client
-	Peer  syscall.Ucred // of the client; set only on the app socket, and for routes of ScopeApp on the admin socket
+	Peer  syscall.Ucred // of the client; set only on the app socket, and for ScopeApp, ScopeAdmin and ScopeLocal on the admin socket
 
 	// Caller identifies the client in log records, as keys and values. It is set only for routes of ScopeLimits.
 	Caller []any

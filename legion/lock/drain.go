@@ -29,9 +29,9 @@ func (s *Service) PrepareDrain(wait time.Duration) {
 	clear(s.exits)
 }
 
-// RunShutdownTrigger begins the stop of the local holders when ctx is done, unless the node is upgrading. It does not wait
-// for them, so that the node can hand over its legions before it stops [Service.Run], which does.
-func (s *Service) RunShutdownTrigger(ctx context.Context, ready func()) error {
+// StopHoldersOnShutdown stops the local holders when ctx is done, unless the node is upgrading. It then waits for
+// [Service.Run], which must have been started, and which returns once no holder remains.
+func (s *Service) StopHoldersOnShutdown(ctx context.Context, ready func()) error {
 	ready()
 	<-ctx.Done()
 	if s.Upgrading() {
@@ -45,6 +45,8 @@ func (s *Service) RunShutdownTrigger(ctx context.Context, ready func()) error {
 			s.Log.Info("shutdown waits for a lock holder", "lock", l.Legion, "pid", l.Run.PID, "stop_grace", l.Timing.StopGrace)
 		}
 	}
+
+	<-s.stopped
 	return nil
 }
 

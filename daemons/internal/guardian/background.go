@@ -17,7 +17,13 @@ type backgroundWork struct {
 	session   int
 	timeoutAt time.Duration // on CLOCK_BOOTTIME
 	member    proc.Process  // from the last scan; no scan is needed while it remains
+
+	names    []string      // as last sent to the node
+	reportAt time.Duration // when to read the names again, on CLOCK_BOOTTIME
 }
+
+// backgroundReportInterval is how often the names of background work are read. They change with each fork, exec and exit.
+const backgroundReportInterval = time.Second
 
 // findBackgroundWork returns the work with which the job continues after its main process has exited, or nil.
 func (j *runningJob) findBackgroundWork(g *guardianProcess) *backgroundWork {
@@ -35,20 +41,38 @@ func (j *runningJob) findBackgroundWork(g *guardianProcess) *backgroundWork {
 	return work
 }
 
-// setBackground records the job's background work, or its end if work is nil, and notifies the node.
-func (j *runningJob) setBackground(g *guardianProcess, work *backgroundWork) {
-	j.background = work
-	g.out.push(&protocol.Message{Kind: protocol.KindJobBackground, JobID: j.id, Background: work != nil})
+// endBackground records the end of the job's background work, and notifies the node.
+func (j *runningJob) endBackground(g *guardianProcess) {
+	j.background = nil
+	g.out.push(&protocol.Message{Kind: protocol.KindJobBackground, JobID: j.id})
 }
 
-// stepBackground enforces the timeout and the stop grace of the job's background work.
+// reportBackground sends the names of the job's remaining processes to the node, if they have changed.
+func (j *runningJob) reportBackground(g *guardianProcess, now clock.Reading) {
+	w := j.background
+	isBacklogged := w.names != nil && len(g.out.buf) > 0 // updates must not accumulate while the node is paused
+	if now.Boot < w.reportAt || isBacklogged {
+		return
+	}
+	w.reportAt = now.Boot + backgroundReportInterval
+
+	names := nameProcesses(w.scan(g))
+	if len(names) > 0 && !slices.Equal(names, w.names) {
+		w.names = names
+		g.out.push(&protocol.Message{Kind: protocol.KindJobBackground, JobID: j.id, Background: names})
+	}
+}
+
+// stepBackground reports the job's background work, and enforces its timeout and its stop grace.
 func (j *runningJob) stepBackground(g *guardianProcess, now clock.Reading) {
+	j.reportBackground(g, now)
+
 	switch {
 	case j.stopping && now.Boot >= j.killAt:
 		g.killTagged(j.tag())
 		j.killAt = now.Boot + killRetryInterval
 	case !j.stopping && now.Boot >= j.background.timeoutAt:
-		g.sendLog(j.job.Name, "background work timed out; set harakiri on the job to allow more time", true)
+		j.overdue = nameProcesses(j.background.scan(g))
 		j.timedOut = true
 		j.stop(g, now)
 	}

@@ -33,6 +33,7 @@ type runningJob struct {
 	lingerUntil  time.Duration // on CLOCK_BOOTTIME; 0 unless the remaining processes may finish
 	status       unix.WaitStatus
 	background   *backgroundWork // nil unless the job continues after its main process
+	overdue      []string        // see JobResult.Overdue
 	exited       bool            // the job's main process has exited
 	stopping     bool
 	timedOut     bool
@@ -58,7 +59,7 @@ func (g *guardianProcess) stepJobs(now clock.Reading) {
 
 func (j *runningJob) step(g *guardianProcess, now clock.Reading) {
 	if j.background != nil && !j.background.remains(g) {
-		j.setBackground(g, nil)
+		j.endBackground(g)
 		j.beginLinger(g)
 	}
 
@@ -151,7 +152,7 @@ func (j *runningJob) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus
 	j.status = ws
 
 	if work := j.findBackgroundWork(g); work != nil {
-		j.setBackground(g, work)
+		j.background = work
 		return
 	}
 	j.beginLinger(g)
@@ -195,7 +196,7 @@ func (j *runningJob) finish(g *guardianProcess, now clock.Reading) {
 		return
 	}
 
-	result := protocol.JobResult{Code: -1, TimedOut: j.timedOut}
+	result := protocol.JobResult{Code: -1, TimedOut: j.timedOut, Overdue: j.overdue}
 	errText := j.child.execError
 	switch {
 	case errText != "":

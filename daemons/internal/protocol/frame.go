@@ -52,7 +52,7 @@ const (
 	KindKilled                          // guardian to node: a daemon did not exit after its stop signal, and received SIGKILL
 	KindLordHookFailed                  // guardian to node: lord hook number Count has failed, as Text describes
 	KindSignalAllOnStop                 // node to guardian: a following stop signals all processes of the foreground program
-	KindJobBackground                   // guardian to node: whether only the background work of a job is running
+	KindJobBackground                   // guardian to node: the names of a job's background work; none once it has ended
 )
 
 // errMalformedFrame means that the bytes received are not a valid message.
@@ -78,7 +78,7 @@ type Message struct {
 	JobID       uint64          // all job messages
 	Job         Job             // KindJob
 	JobResult   JobResult       // KindJobExited
-	Background  bool            // KindJobBackground
+	Background  []string        // KindJobBackground
 	Unlord      HookResults     // KindUnlord
 
 	Signal        syscall.Signal // KindSignal
@@ -161,7 +161,7 @@ func (m *Message) Transcode(c *Codec) {
 		c.duration(&m.Job.BackgroundTimeout)
 	case KindJobBackground:
 		c.Uint64(&m.JobID)
-		c.bool(&m.Background)
+		c.Texts(&m.Background)
 	case KindJobStop:
 		c.Uint64(&m.JobID)
 	case KindUnlord:
@@ -181,6 +181,7 @@ func (m *Message) Transcode(c *Codec) {
 		c.Int(&m.JobResult.Code)
 		c.signal(&m.JobResult.Signal)
 		c.bool(&m.JobResult.TimedOut)
+		c.Texts(&m.JobResult.Overdue)
 		c.duration(&m.JobResult.Duration)
 		c.Texts(&m.JobResult.Tail)
 	default:

@@ -28,6 +28,7 @@ type JobResult struct {
 	Code     int            // exit code; -1 if the job was killed by a signal or did not run
 	Signal   syscall.Signal // the signal that killed it, if any
 	TimedOut bool           // the job exceeded its timeout
+	Overdue  []string       // names the background work that was running at the timeout
 	Duration time.Duration
 	Tail     []string // last lines of output
 	Err      error    // why the job did not run or was interrupted

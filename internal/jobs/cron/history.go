@@ -50,6 +50,8 @@ func withResult(run lord.Run, o RunResult, canceled bool) lord.Run {
 		run.Error = "the node shut down or stopped being lord"
 	case o.Err != nil:
 		run.Error = o.Err.Error()
+	case len(o.Overdue) > 0:
+		run.Error = reasonOverdue + listProcesses(o.Overdue)
 	case o.TimedOut:
 		run.Error = "timed out"
 	case o.Signal != 0:
@@ -199,7 +201,12 @@ func (r *Runner) report(j *jobState, run lord.Run) {
 	case run.Outcome == lord.RunSkipped:
 		log.Info("cron job skipped", "reason", run.Error)
 	default:
-		log.Warn("cron job failed", "reason", run.Error)
+		attrs := []any{"reason", run.Error}
+		if remedy := remedyFor(run); remedy != "" {
+			attrs = append(attrs, "remedy", remedy)
+		}
+		log.Warn("cron job failed", attrs...)
+
 		r.deps.Publish(host.Event{
 			Kind:   string(history.CronFailed),
 			Record: true,
@@ -211,8 +218,12 @@ func (r *Runner) report(j *jobState, run lord.Run) {
 	}
 }
 
-// describe returns the outcome of a run without its error text, which may contain a command line.
+// describe returns the outcome of a run without its error text, which may contain a command line. An error about
+// background work contains none, and is included.
 func describe(run lord.Run) string {
+	if remedyFor(run) != "" {
+		return string(run.Outcome) + ": " + run.Error
+	}
 	if run.Outcome == lord.RunFailed && run.Code > 0 {
 		return fmt.Sprintf("exit code %d", run.Code)
 	}

@@ -44,6 +44,14 @@ func (r *Runner) Register(h *host.Host) {
 		}
 		return r.runNow(ctx, j)
 	})
+
+	backgroundMethod.Register(h, func(_ context.Context, _, name string) ([]BackgroundRun, error) {
+		j, err := r.find(name)
+		if err != nil {
+			return nil, err
+		}
+		return r.deps.Background(j.Job), nil
+	})
 }
 
 func (r *Runner) fillStatus(status *api.Status) {
@@ -91,6 +99,10 @@ func (r *Runner) Problems() (problems []host.Problem) {
 			if j.Legion == "" { // the other nodes have their own history
 				remedy = "on " + run.Node + ", " + remedy
 			}
+			if advice := remedyFor(run); advice != "" {
+				remedy = advice + "; " + remedy
+			}
+
 			problems = append(problems, host.Problem{
 				Kind: clusterhealth.CronFailed, Node: run.Node, Subject: j.Name,
 				Cause: fmt.Sprintf("cron job %s has not succeeded since its run of %s (%s)",
@@ -112,12 +124,17 @@ func (r *Runner) find(name string) (*jobState, error) {
 }
 
 // history returns the most recent runs of a job, newest first.
-func (r *Runner) history(_ context.Context, _ *host.Host, j *jobState) (any, error) {
+func (r *Runner) history(ctx context.Context, h *host.Host, j *jobState) (any, error) {
 	r.mu.Lock()
-	defer r.mu.Unlock()
+	records := r.state(j).Runs
+	r.mu.Unlock()
+	background := r.fetchBackground(ctx, h, j.Job, records)
+
 	runs := []api.CronRun{}
-	for _, run := range slices.Backward(r.state(j).Runs) {
-		runs = append(runs, j.runToAPI(run))
+	for _, record := range slices.Backward(records) {
+		run := j.runToAPI(record)
+		run.Background = j.backgroundOf(record, records, background)
+		runs = append(runs, run)
 	}
 	return runs, nil
 }

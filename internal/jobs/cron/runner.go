@@ -39,7 +39,8 @@ type RunRequest struct {
 type RunResult struct {
 	Code     int // exit code
 	Signal   syscall.Signal
-	TimedOut bool // the command exceeded its timeout
+	TimedOut bool     // the command exceeded its timeout
+	Overdue  []string // names the background work that was running at the timeout
 	Duration time.Duration
 	Tail     []string // last lines of output
 	Err      error    // the command could not be run
@@ -73,8 +74,8 @@ type Deps struct {
 	InheritedResult func(epoch uint64, env []string) (RunResult, bool)
 	// EndedByReload reports whether the reload that started this binary ends epoch, and so stops its jobs.
 	EndedByReload func(epoch uint64) bool
-	// InBackground returns the number of runs of a job, including inherited ones, of which only background work remains.
-	InBackground func(Job) int
+	// Background returns the runs of a job, including inherited ones, of which only background work remains.
+	Background func(Job) []BackgroundRun
 }
 
 // Runner schedules and runs the cron jobs of one node. Create it with New. It is safe for concurrent use.
@@ -103,6 +104,7 @@ type jobState struct {
 	warnedFor  time.Time  // scheduled time for which a delay warning was logged
 	overlapped time.Time  // latest scheduled time that had to wait for the previous run
 	blocked    time.Time  // earliest scheduled time without a record that had to wait for background work alone
+	blockers   []string   // names the background work that last delayed a run; see noteBlockers
 	abandoned  time.Time  // since when a run without an outcome has had no owner
 	active     []lord.Run // runs that this binary has claimed and not yet finished
 	RunCounts
@@ -257,7 +259,6 @@ const (
 	reasonNotStarted = "no node could start it in time"
 	reasonDisabled   = "the job was disabled"
 	reasonStopped    = "the legion was stopped"
-	reasonBackground = "background work of the previous run was still in progress"
 )
 
 // startIfDue starts a job if it is due, or records the times after last that it has missed. The caller holds r.mu.
@@ -276,12 +277,14 @@ func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch u
 	}
 
 	running := r.running(j)
+	background := r.deps.Background(j.Job)
+	j.noteBlockers(processesOf(background))
 	if !j.blocked.After(last) || j.blocked.After(at) { // that time has a record, or the clock was set back
 		j.blocked = time.Time{}
 	}
 	if running > 0 && j.Unique {
 		j.overlapped = at
-		if j.blocked.IsZero() && r.deps.InBackground(j.Job) >= running {
+		if j.blocked.IsZero() && len(background) >= running {
 			j.blocked = at
 		}
 	}
@@ -303,13 +306,15 @@ func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch u
 	case r.deps.Leases.State(j.Legion).Maintenance.Stopped:
 		run.Outcome = lord.RunSkipped
 		run.Error = reasonStopped
+	case running >= maxRuns && len(background) > running/2:
+		run.Error = reasonBackground + listProcesses(j.blockers)
 	case running >= maxRuns:
 		run.Error = "too many concurrent runs; set harakiri or unique on the job"
 	case !j.blocked.IsZero() && late && !j.CatchUp: // a failure, because a forgotten process could suspend the schedule unnoticed
-		run.Error = reasonBackground
+		run.Error = reasonBackground + listProcesses(j.blockers)
 	case !j.blocked.IsZero() && j.blocked.Before(at): // the same, but the latest time may still start
 		run.Until = j.Schedule.Latest(last, at.Add(-1), j.Zone)
-		run.Error = reasonBackground
+		run.Error = reasonBackground + listProcesses(j.blockers)
 	case late && !j.CatchUp, j.Legion != "" && j.next.Before(at):
 		if !late || j.CatchUp { // the latest time is left for the next step
 			run.Until = j.Schedule.Latest(last, at.Add(-1), j.Zone)
@@ -536,7 +541,7 @@ func (r *Runner) runNow(ctx context.Context, j *jobState) (lord.Run, error) {
 	case j.Legion != "" && run.Epoch == 0:
 		err = errTooLate
 	case running > 0 && j.Unique, running >= maxRuns:
-		err = errors.New("it is still running")
+		err = r.stillRunningError(j)
 	default:
 		j.active = append(j.active, run)
 		r.work.Go(func() {

@@ -90,9 +90,9 @@ func (f *fixture) deps() Deps {
 			f.locked(func() { n = f.inherited })
 			return n
 		},
-		InBackground: func(Job) (n int) {
-			f.locked(func() { n = f.background })
-			return n
+		Background: func(Job) (runs []BackgroundRun) {
+			f.locked(func() { runs = slices.Repeat([]BackgroundRun{{Processes: []string{"sleep (pid 12)"}}}, f.background) })
+			return runs
 		},
 		EndedByReload: func(uint64) bool { return false },
 		InheritedResult: func(uint64, []string) (o RunResult, ok bool) {

@@ -1,6 +1,7 @@
 package cron
 
 import (
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -83,4 +84,20 @@ func TestTimeSkippedForBackgroundWorkIsFailure(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestRunLimitReachedByBackgroundWorkNamesProcesses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newFixture(t)
+		b.runDuration = time.Hour
+		b.background = maxRuns
+		r, stop := b.start(b.job("* * * * * work"))
+		defer stop()
+
+		time.Sleep((maxRuns + 2) * time.Minute)
+		got := r.Problems()
+		if len(got) != 1 || !strings.Contains(got[0].Cause, "sleep (pid 12), and more") || !strings.Contains(got[0].Remedy, "setsid") {
+			t.Errorf("problems = %v, want one that names the processes", got)
+		}
+	})
 }

@@ -35,8 +35,8 @@ type restartPlan struct {
 }
 
 // Restart restarts a daemon, or all processes of an application or mule, on each node that runs it, or only on node if that
-// is not empty. See rollout.Restart for settle. It returns the new processes.
-func (s *Service) Restart(ctx context.Context, name, node string, settle time.Duration) (api.DaemonList, error) {
+// is not empty. See rollout.Restart for settle, and rollout.AnnounceRestart for pid. It returns the new processes.
+func (s *Service) Restart(ctx context.Context, name, node string, settle time.Duration, pid int) (api.DaemonList, error) {
 	for start := time.Now(); ; {
 		plan, err := s.planRestart(ctx, name, node)
 		if err != nil {
@@ -45,7 +45,7 @@ func (s *Service) Restart(ctx context.Context, name, node string, settle time.Du
 
 		betweenLords := plan.configured && len(plan.processes) == 0
 		wasFailing := len(plan.processes) > 0 && plan.processes[0].Daemon.Health != string(health.Healthy)
-		list, err := s.runRestart(ctx, plan, settle)
+		list, err := s.runRestart(ctx, plan, settle, pid)
 
 		failingOver := betweenLords || (wasFailing && errors.Is(err, rollout.ErrLordMoved))
 		if !failingOver || node != "" || time.Since(start) > failoverWait || !clock.Sleep(ctx, failoverPollInterval) {
@@ -115,7 +115,7 @@ func downNodes(all []host.Reply[reply]) (names []string) {
 	return names
 }
 
-func (s *Service) runRestart(ctx context.Context, plan restartPlan, settle time.Duration) (api.DaemonList, error) {
+func (s *Service) runRestart(ctx context.Context, plan restartPlan, settle time.Duration, pid int) (api.DaemonList, error) {
 	if len(plan.processes) == 0 {
 		return api.DaemonList{}, plan.notRunning()
 	}
@@ -126,7 +126,7 @@ func (s *Service) runRestart(ctx context.Context, plan restartPlan, settle time.
 			plan.name, strings.Join(plan.down, ", "))
 	}
 
-	withdraw, err := rollout.AnnounceRestart(ctx, s.host, cmp.Or(plan.processes[0].Daemon.Group, plan.name))
+	withdraw, err := rollout.AnnounceRestart(ctx, s.host, cmp.Or(plan.processes[0].Daemon.Group, plan.name), pid)
 	defer withdraw()
 	if err != nil && settle > 0 {
 		return api.DaemonList{}, err

@@ -175,7 +175,7 @@ func TestRestartStopsBrokenReleaseAtOneNode(t *testing.T) {
 			}
 
 			start := time.Now()
-			_, err := all[0].Restart(t.Context(), "web", tt.node, settle)
+			_, err := all[0].Restart(t.Context(), "web", tt.node, settle, 0)
 			if got := restartCounts(all); got != tt.counts || (err == nil) != (tt.says == "") || !strings.Contains(fmt.Sprint(err), tt.says) {
 				t.Errorf("%s: restarts %s, error %v; want %s, %q", name, got, err, tt.counts, tt.says)
 			}
@@ -195,11 +195,11 @@ func TestOneOfSimultaneousRestartsRuns(t *testing.T) {
 				time.Sleep(time.Millisecond)
 				deliver()
 			}
-			wg.Go(func() { _, _ = f.Restart(t.Context(), "web", "", time.Minute) })
+			wg.Go(func() { _, _ = f.Restart(t.Context(), "web", "", time.Minute, 0) })
 		}
 
 		time.Sleep(2 * time.Minute) // longer than one announcement lasts
-		_, err := all[1].Restart(t.Context(), "web", "n2", time.Second)
+		_, err := all[1].Restart(t.Context(), "web", "n2", time.Second, 0)
 		wg.Wait()
 		if got := restartCounts(all); got != "111" || !strings.Contains(fmt.Sprint(err), "in progress") {
 			t.Errorf("restarts %s, late command: %v; want 111 and a refusal", got, err)
@@ -220,7 +220,7 @@ func TestRestartFollowsFailingDaemonToNextLord(t *testing.T) {
 			})
 		}
 
-		if list, err := all[0].Restart(t.Context(), "web", "", api.DefaultSettle); err != nil || describe(list) != "[n2=21] []" {
+		if list, err := all[0].Restart(t.Context(), "web", "", api.DefaultSettle, 0); err != nil || describe(list) != "[n2=21] []" {
 			t.Errorf("Restart = %s, %v; want a new process on n2", describe(list), err)
 		}
 	})
@@ -242,7 +242,7 @@ func TestRestartExplainsWhyNothingWasRestarted(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			all := newCluster(0, 0)
 			all[1].peer.Down = c.down
-			_, err := all[0].Restart(t.Context(), c.name, c.node, api.DefaultSettle)
+			_, err := all[0].Restart(t.Context(), c.name, c.node, api.DefaultSettle, 0)
 			if e := new(api.Error); !errors.As(err, &e) || e.Kind != c.kind || !strings.Contains(e.Message, c.text) {
 				t.Errorf("%+v: got %#v", c, err)
 			}
@@ -257,7 +257,7 @@ func TestRestartPassesNodesThatAreStopping(t *testing.T) {
 			f.peer.AddStatus(func(s *api.Status) { s.StopRequested = true })
 		}
 
-		list, err := all[0].Restart(t.Context(), "web", "", api.DefaultSettle)
+		list, err := all[0].Restart(t.Context(), "web", "", api.DefaultSettle, 0)
 		if got := describe(list); err != nil || got != "[n1=11 n2=21] [{n3 the node is stopping}]" || len(list.Skipped) != 1 {
 			t.Errorf("Restart = %s, skipped %v, %v; want n3 unreachable and n4 skipped", got, list.Skipped, err)
 		}

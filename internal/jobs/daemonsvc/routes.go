@@ -63,5 +63,5 @@ func (s *Service) handleRestart(r *host.Request) (any, error) {
 	}
 
 	_, _ = io.Copy(io.Discard, r.Body) // net/http detects a disconnect only after the body
-	return s.Restart(r.Context(), r.Name(), r.Query("node"), settle)
+	return s.Restart(r.Context(), r.Name(), r.Query("node"), settle, int(r.Peer.Pid))
 }

@@ -20,6 +20,8 @@ type Component struct {
 	// StopGroup lets the component stop concurrently with its neighbors in the list that have another group. The components
 	// of one group stop in reverse order. A component without a group stops alone, after all that started later.
 	StopGroup string
+	// StopLate makes a component with a group wait until its neighbors with groups have stopped, even those that started earlier.
+	StopLate bool
 }
 
 // StopMode selects how Run stops the components.
@@ -27,8 +29,8 @@ type StopMode int
 
 // The stop modes.
 const (
-	Sequential StopMode = iota // one at a time, ignoring Component.StopGroup
-	Concurrent                 // as Component.StopGroup describes
+	Sequential StopMode = iota // one at a time, ignoring Component.StopGroup and StopLate
+	Concurrent                 // as Component.StopGroup and StopLate describe
 )
 
 // errUnexpectedExit reports that a component returned nil although its context was not cancelled.
@@ -85,12 +87,25 @@ func stopAll(log *slog.Logger, running []runningComponent, mode StopMode) {
 	}
 
 	var groups sync.WaitGroup
-	defer groups.Wait()
+	var late []runningComponent
+	finishGroups := func() {
+		groups.Wait()
+		for _, c := range late {
+			stop(c)
+		}
+		late = nil
+	}
+	defer finishGroups()
+
 	lastDone := map[string]<-chan struct{}{} // by group
 	for _, c := range slices.Backward(running) {
 		if mode == Sequential || c.group == "" {
-			groups.Wait()
+			finishGroups()
 			stop(c)
+			continue
+		}
+		if c.late {
+			late = append(late, c)
 			continue
 		}
 
@@ -111,6 +126,7 @@ func stopAll(log *slog.Logger, running []runningComponent, mode StopMode) {
 type runningComponent struct {
 	name  string
 	group string
+	late  bool
 	stop  context.CancelFunc
 	done  chan struct{}
 }
@@ -133,7 +149,7 @@ func (e componentExit) failure() error {
 // not cancelled with ctx, because components must stop in reverse order.
 func startComponent(ctx context.Context, p Component, exits chan<- componentExit) (runningComponent, <-chan struct{}) {
 	componentCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
-	s := runningComponent{p.Name, p.StopGroup, stop, make(chan struct{})}
+	s := runningComponent{p.Name, p.StopGroup, p.StopLate, stop, make(chan struct{})}
 	readied := make(chan struct{})
 	go func() {
 		defer close(s.done)

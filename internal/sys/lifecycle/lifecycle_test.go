@@ -37,14 +37,14 @@ func TestComponentsStartInOrderAndStopInReverse(t *testing.T) {
 }
 
 func TestStopGroupsOverlapOnlyInConcurrentMode(t *testing.T) {
-	groups := []string{"", "a", "a", "b", "c", ""}
-	for mode, want := range map[StopMode][]int{Sequential: {5, 4, 3, 2, 1, 0}, Concurrent: {3, 2, 1, 1, 1, 0}} {
+	groups := []string{"", "a", "a", "b", "late", "c", ""}
+	for mode, want := range map[StopMode][]int{Sequential: {6, 5, 4, 3, 2, 1, 0}, Concurrent: {4, 2, 1, 1, 3, 1, 0}} {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()
 			got := make([]int, len(groups))
 			var components []Component
 			for i, group := range groups {
-				components = append(components, Component{StopGroup: group, Run: func(ctx context.Context, ready func()) error {
+				components = append(components, Component{StopGroup: group, StopLate: group == "late", Run: func(ctx context.Context, ready func()) error {
 					ready()
 					<-ctx.Done()
 					got[i] = int(time.Since(start).Seconds())

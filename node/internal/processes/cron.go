@@ -14,7 +14,7 @@ import (
 func (m *Manager) ConnectCron(d *cron.Deps) {
 	d.Run = m.runJob
 	d.Lordship = m.lordship
-	d.InBackground = m.backgroundRuns
+	d.Background = m.backgroundRuns
 	d.Inherited = m.inheritedRuns
 	d.InheritedResult = m.inheritedResult
 	d.EndedByReload = m.endsEpoch
@@ -22,15 +22,15 @@ func (m *Manager) ConnectCron(d *cron.Deps) {
 
 func (m *Manager) inheritedRuns(j cron.Job) int { return len(m.inheritedJobs(j)) }
 
-// backgroundRuns counts the runs of j, including inherited ones, of which only background work remains.
-func (m *Manager) backgroundRuns(j cron.Job) (count int) {
+// backgroundRuns returns the runs of j, including inherited ones, of which only background work remains.
+func (m *Manager) backgroundRuns(j cron.Job) (runs []cron.BackgroundRun) {
 	own := slices.DeleteFunc(m.jobs.Jobs(), func(run daemons.UnfinishedJob) bool { return run.Name != j.Name })
 	for _, run := range slices.Concat(own, m.inheritedJobs(j)) {
-		if run.Background {
-			count++
+		if len(run.Background) > 0 {
+			runs = append(runs, cron.BackgroundRun{Env: run.Env, Processes: run.Background})
 		}
 	}
-	return count
+	return runs
 }
 
 // inheritedJobs returns the runs of j that a previous binary started and that are still running. A reload may have changed
