@@ -162,6 +162,8 @@ func refusalReason(l *Legion, id string) string {
 			return "it is an arbiter"
 		case m.Draining:
 			return "it is drained"
+		case m.Unfit():
+			return m.Health.Reason
 		case m.Health.CheckFailing:
 			return "its legion-check is failing"
 		case m.HeldDown:
@@ -185,6 +187,9 @@ func (a Admin) Clear(ctx context.Context, name string) error {
 	return host.QuorumError(operator.Clear(ctx))
 }
 
+// verdictNames has the values of api.LegionMember.RequiredCheck.
+var verdictNames = map[Verdict]string{Undecided: api.CheckUndecided, Failed: api.CheckFailed}
+
 // Status returns the state of l for an operator.
 func (a Admin) Status(l *Legion) api.Legion {
 	v := l.View()
@@ -199,6 +204,10 @@ func (a Admin) Status(l *Legion) api.Legion {
 	if out.Lord != "" {
 		out.Lord = a.Host.Name(out.Lord)
 	}
+	if out.Lord != "" && v.preemptionPostponed {
+		out.Postponed = fmt.Sprintf("a running cron job postpones the preemption by %s, for at most %.0f minutes; see `cohort cron`",
+			a.Host.Name(v.Best), maxJobWait.Minutes())
+	}
 
 	for _, m := range v.Members {
 		vote := ""
@@ -207,18 +216,19 @@ func (a Admin) Status(l *Legion) api.Legion {
 		}
 
 		out.Members = append(out.Members, api.LegionMember{
-			Node:         a.Host.Name(m.ID),
-			Lord:         out.Lord != "" && m.ID == v.Lord,
-			Valor:        m.Valor,
-			Arbiter:      m.Arbiter(),
-			Draining:     m.Draining,
-			Vote:         vote,
-			Scroll:       m.Scroll,
-			CheckFailing: m.Health.CheckFailing,
-			HeldDown:     m.HeldDown,
-			WasHeldDown:  m.WasHeldDown,
-			Preferred:    m.Preferred,
-			SuspendedFor: roundUp(v.suspendedFor[m.ID]),
+			Node:          a.Host.Name(m.ID),
+			Lord:          out.Lord != "" && m.ID == v.Lord,
+			Valor:         m.Valor,
+			Arbiter:       m.Arbiter(),
+			Draining:      m.Draining,
+			Vote:          vote,
+			Scroll:        m.Scroll,
+			CheckFailing:  m.Health.CheckFailing,
+			RequiredCheck: verdictNames[m.Health.Required],
+			HeldDown:      m.HeldDown,
+			WasHeldDown:   m.WasHeldDown,
+			Preferred:     m.Preferred,
+			SuspendedFor:  roundUp(v.suspendedFor[m.ID]),
 		})
 	}
 
@@ -275,6 +285,7 @@ func (a Admin) Lord(l *Legion, v *View) (id string, epoch uint64, reason string)
 		return v.Lord, v.Epoch, ""
 	}
 
+	awaited, awaitsCheck := v.AwaitedMember()
 	switch reason = a.Blocked(); {
 	case reason != "":
 	case l.Maintenance().Stopped:
@@ -284,6 +295,8 @@ func (a Admin) Lord(l *Legion, v *View) (id string, epoch uint64, reason string)
 		if v.lastFailure != "" {
 			reason = fmt.Sprintf("on %s, %s; %s", a.Host.Name(v.lastHolder), v.lastFailure, reason)
 		}
+	case awaitsCheck:
+		reason = fmt.Sprintf("no member is eligible: on %s, %s", a.Host.Name(awaited.ID), awaited.Health.Reason)
 	case v.Best == "":
 		reason = "no member is eligible: all are arbiters, drained, suspended or unreachable"
 	case !v.Quorate():

@@ -75,7 +75,8 @@ func (a announcement) encode() []byte {
 	b = append(b, a.scrollDigest[:]...)
 	reason := a.health.Reason[:min(len(a.health.Reason), maxHealthReason)]
 	b = append(b, byte(a.flags>>8)|boolByte(a.gateClosed))
-	b = append(b, boolByte(a.health.CheckFailing), byte(a.health.Daemons), byte(len(reason)))
+	checks := byte(a.health.Required)<<1 | boolByte(a.health.CheckFailing)
+	b = append(b, checks, byte(a.health.Daemons), byte(len(reason)))
 	if a.scrollLen <= maxInlineScroll {
 		b = append(b, a.scroll...)
 	}
@@ -107,7 +108,8 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	a.scrollDigest = [16]byte(b[49:65])
 	a.flags |= announcementFlags(b[65]&^1) << 8
 	a.gateClosed = b[65]&1 != 0
-	a.health.CheckFailing = b[66] != 0
+	a.health.CheckFailing = b[66]&1 != 0
+	a.health.Required = min(Verdict(b[66]>>1), Failed)
 	a.health.Daemons = min(DaemonHealth(b[67]), DaemonsFailed)
 	rest := b[announceSize:]
 	reasonLen := int(b[68])

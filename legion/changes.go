@@ -116,6 +116,8 @@ func (l *Legion) ownCause(detail string) history.Cause {
 		return history.Shutdown
 	case detail == lease.DetailQuit:
 		return history.Drained
+	case detail == detailRequiredCheck:
+		return history.CheckFailed
 	case detail == detailGateClosed:
 		return l.gateCause()
 	case detail == lease.DetailGuardianExit:

@@ -15,7 +15,7 @@ type exclusions struct {
 
 // eligible reports whether the lease may be granted to m.
 func (e exclusions) eligible(m Member) bool {
-	if !m.live() || m.Valor <= 0 || m.Draining || m.Suspended || e.suspended[m.ID] || e.missed[m.ID] {
+	if !m.live() || m.Valor <= 0 || m.Draining || m.Suspended || m.Unfit() || e.suspended[m.ID] || e.missed[m.ID] {
 		return false
 	}
 	return !e.isDead(m)

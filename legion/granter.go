@@ -341,6 +341,18 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	return proposal{}, false
 }
 
+// postponesPreemption reports whether only a running cron job keeps the candidate from preempting the holder. Any node may
+// call it.
+func (g *granter) postponesPreemption(now clock.Reading, s lord.State) bool {
+	if s.Phase != lord.Held {
+		return false
+	}
+
+	trial := *g // decideHandover updates the waits
+	p, due := trial.decideHandover(now, s)
+	return !due && p.reason == string(history.Preemption)
+}
+
 // healthySuccessor returns the best eligible member other than self that does not rank last, or "" if there is none.
 func (g *granter) healthySuccessor(self string) string {
 	others := slices.DeleteFunc(slices.Clone(g.members), func(m Member) bool { return m.ID == self || m.ranksLast() })

@@ -19,6 +19,7 @@ const (
 // Health is a node's report on its own ability to be lord of one legion. The zero value is healthy.
 type Health struct {
 	CheckFailing bool         // a legion-check of this machine is failing
+	Required     Verdict      // of the checks with required=yes
 	Daemons      DaemonHealth // ignored unless this node is lord
 	Reason       string       // what is wrong, in one line for the log and status; announcements carry the first 120 bytes
 

@@ -161,9 +161,10 @@ type loopState struct {
 	granter           *granter
 	standing          standingKeeper
 	changes           changeReporter
-	gate              GateState // zero without a Gate
-	externalLord      string    // ID of the external lord that was last logged
-	lostEpoch         uint64    // the latest epoch in which this node stopped being lord
+	gate              GateState    // zero without a Gate
+	requiredWait      handoverWait // of a failed required check, for checkSettleTime
+	externalLord      string       // ID of the external lord that was last logged
+	lostEpoch         uint64       // the latest epoch in which this node stopped being lord
 	lostAt            clock.Reading
 	lostCause         history.Cause
 	obstacles         obstacleLog

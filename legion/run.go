@@ -165,6 +165,7 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	now = l.deps.Clock.Now()
 	l.watchRenewals(now)
 	l.applyGate(now)
+	l.enforceRequiredChecks(now, s.Maintenance.Paused)
 	for _, event := range events {
 		event(now)
 	}
@@ -222,7 +223,7 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 
 	draining := l.draining || l.run.shuttingDown
 	intent := lease.Intent{
-		Decline: draining || l.run.handingOff,
+		Decline: draining || l.run.handingOff || health.Required != Passed,
 		Quit:    l.run.shuttingDown || (l.draining && now.MaxSince(l.drainingSince) >= drainTimeout),
 	}
 

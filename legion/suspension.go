@@ -33,7 +33,7 @@ func (g *granter) suspendedFor(now clock.Reading) (left map[string]time.Duration
 // returns 0 if a member is eligible now, or if none is waiting for that.
 func (v *View) NextAttempt() (wait time.Duration) {
 	for _, m := range v.Members {
-		if left := v.suspendedFor[m.ID]; v.Best == "" && left > 0 && m.live() && !m.Arbiter() && !m.Draining {
+		if left := v.suspendedFor[m.ID]; v.Best == "" && left > 0 && m.live() && !m.Arbiter() && !m.Draining && !m.Unfit() {
 			wait = min(cmp.Or(wait, left), left)
 		}
 	}

@@ -34,6 +34,7 @@ type View struct {
 	lastHolder             string                   // ID of the node of the latest grant
 	successor              string                   // best candidate other than this node
 	wouldFailOver          bool
+	preemptionPostponed    bool // Best would replace Lord, but a cron job is running
 	needsExternalSuccessor bool
 	lease                  *lease.Snapshot
 	handoffBlocker         string
@@ -90,6 +91,7 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 	hasSuccessor := g.healthySuccessor(l.deps.ID) != ""
 	v.needsExternalSuccessor = !hasSuccessor && v.Gate.HasCandidate()
 	v.wouldFailOver = !l.cfg.NoFailover && s.Holder == l.deps.ID && (hasSuccessor || v.Gate.hasFitCandidate())
+	v.preemptionPostponed = g.postponesPreemption(now, s)
 	old := l.view.Swap(v)
 	l.reportLord(s, v)
 	l.reportExternalLord(v)
@@ -113,7 +115,11 @@ func (l *Legion) runNodeHooks(v *View) {
 			present[m.ID] = m.Name
 		}
 	}
-	if !r.joined && ((l.deps.Gate == nil && v.Quorate()) || v.Gate.Quorate) {
+
+	// There are no votes while required checks exclude every candidate, and a join hook may be what makes them pass.
+	_, awaitsCheck := v.AwaitedMember()
+	quorate := v.Quorate() || (awaitsCheck && r.granter.hasQuorum())
+	if !r.joined && ((l.deps.Gate == nil && quorate) || v.Gate.Quorate) {
 		r.joined = true
 		l.queueHooks("join", l.cfg.Join)
 	}

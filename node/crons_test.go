@@ -109,7 +109,16 @@ func TestPreemptionWaitsForRunningCronJob(t *testing.T) {
 		all[0].postJob("run")
 		all[0].blue().SetValor(100)
 		w.wantStableLord(9*time.Second, all[2])
+		for _, b := range all {
+			if got := b.legionStatus().Postponed; !strings.Contains(got, "cron job postpones the preemption by n1") {
+				w.t.Errorf("%s gives the reason %q, want the cron job", b.name, got)
+			}
+		}
+
 		w.wantLord(3*time.Second, all[0])
+		if got := all[0].legionStatus().Postponed; got != "" {
+			w.t.Errorf("after the preemption, the reason is still %q", got)
+		}
 		all[0].wantOutcomes("succeeded n3")
 	})
 }

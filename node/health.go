@@ -16,8 +16,13 @@ func (n *Node) openHealth() {
 		watched = nil
 	}
 
+	probe := n.deps.Probe
+	if probe == nil {
+		probe = health.Prober{RunJob: n.processes.Checks().Run}.Probe
+	}
+
 	n.health = health.NewMonitor(watched, slices.Concat(n.cfg.HealthChecks, n.cfg.LinkChecks()), previous, health.Deps{
-		Probe: health.Prober{RunJob: n.processes.Checks().Run}.Probe, Daemons: n.processes.Daemons, Restart: n.processes.RestartInEpoch,
+		Probe: probe, Daemons: n.processes.Daemons, Restart: n.processes.RestartInEpoch,
 		Serving:       n.daemonServing,
 		WouldFailOver: func(name string) bool { return n.legion(name).View().WouldFailOver() },
 		Paused:        func(name string) bool { return n.legion(name).Maintenance().Paused },

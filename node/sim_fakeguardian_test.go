@@ -110,6 +110,8 @@ type fakeStarter struct {
 	guardians []*fakeGuardian
 	dead      bool // the node process is dead
 
+	probes probeCounts // guarded by mu
+
 	before      func()        // called before the first workload starts; may be nil
 	adoptedDown chan struct{} // if not nil, adopted workloads are down only once it is closed
 }
@@ -161,6 +163,7 @@ func (s *fakeStarter) Start(c lease.WorkloadSpec) (lease.Workload, error) {
 	}
 	d := &fakeGuardian{g: s, c: c, since: c.Since, ended: make(chan struct{}), down: make(chan struct{}), gone: make(chan struct{})}
 	s.guardians = append(s.guardians, d)
+	s.wantVolume(c.Legion)
 	s.b.w.workloads.begin(d)
 	s.b.w.runs.Go(d.run)
 	return d, nil

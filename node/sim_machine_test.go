@@ -44,6 +44,7 @@ type simMachine struct {
 	pausable *pausableClock
 	keys     *cluster.Keys // nil for testKeys
 	disk     simDisk
+	volume   *simVolume // nil: health checks are real
 
 	embedding Embedding
 	memory    ProcessMemory // if it has a Heap, the node enforces the bound on memory
@@ -149,6 +150,9 @@ func (m *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 	deps.BeforeDiskWrite = m.disk.wait
 	deps.SnapshotEvery = m.w.snapshotEvery
 	deps.LogBudget = m.w.logBudget
+	if m.volume != nil {
+		deps.Probe = m.starter.probeVolume
+	}
 	if m.w.job != nil {
 		deps.RunJob = func(ctx context.Context, o cron.RunRequest) cron.RunResult { return m.w.job(m, ctx, o) }
 	}

@@ -62,11 +62,13 @@ func addLegions(s *faultSchedule) workload {
 	for _, name := range legionNames {
 		s.addLegion(name)
 	}
+	s.options = append(s.options, requireVolume("green"))
 	s.ignoreSIGTERM.Store(s.rng.IntN(2) == 0)
 	return legionWorkload{s}
 }
 
 func (w legionWorkload) start() {
+	w.flapVolumes("green")
 	for _, name := range legionNames {
 		w.watchHealth("a legion", detectionTime, func() time.Duration { return w.workloads.idleSince(name) })
 	}
@@ -88,6 +90,7 @@ func (w legionWorkload) start() {
 }
 
 func (w legionWorkload) check() {
+	w.restoreVolumes()
 	for _, name := range legionNames {
 		w.eventually(recoveryTime, "the legion "+name+" has a lord that runs its daemons", func() bool {
 			isLord := func(b *simMachine) bool { return b.running().legion(name).IsLord() }

@@ -61,6 +61,16 @@ func electionMutants() []mutant {
 			legionTest("TestClearLetsHeldDownNodePreempt"),
 		},
 		{
+			"a member becomes lord although its required check has failed",
+			one("legion/required.go", "case h.Phase() == lease.Accepting && verdict != Passed:", "case false:"),
+			legionTest("TestOfferIsDeclinedWhenRequiredCheckFailsBeforeConfirmation"),
+		},
+		{
+			"a lord without a successor ignores its required check",
+			one("legion/required.go", "case verdict == Failed,", "case false,"),
+			nodeTest("TestPauseDefersStepDownForRequiredCheck"),
+		},
+		{
 			"a lord whose legion-check fails stays",
 			one(grantFile, "case holder.Health.CheckFailing:", "case false:"),
 			legionTest("TestFailingCheckHandsOverOnlyToHealthyMember"),

@@ -34,8 +34,28 @@ func (p *legionParser) setLegionCheck(e entry) error {
 	}
 
 	c.Legion = l.Name
+	if c.Required {
+		c.Label = checkLabel(c, p.config.HealthChecks)
+	}
 	p.config.HealthChecks = append(p.config.HealthChecks, c)
 	return nil
+}
+
+// checkLabel returns the position of c among the checks of its legion, and its program or protocol. The rest of the target
+// may contain a password.
+func checkLabel(c health.Check, earlier []health.Check) string {
+	position := 1
+	for _, other := range earlier {
+		if other.Legion == c.Legion {
+			position++
+		}
+	}
+
+	name, rest, _ := strings.Cut(c.Target, ":")
+	if name == "cmd" {
+		name = programName(strings.TrimSpace(rest), "sh")
+	}
+	return fmt.Sprintf("%d (%s)", position, name)
 }
 
 // healthKeyPrefix starts the attach-daemon2 keys that hold the settings of the daemon's check.
@@ -85,7 +105,15 @@ func parseCheck(target string, settings []keyValue, prefix string) (health.Check
 			c.Fall, err = parseIntInRange(kv.value, 1, 1000)
 		case "rise":
 			c.Rise, err = parseIntInRange(kv.value, 1, 1000)
+		case "required":
+			c.Required, err = parseStrictBool(kv.value)
+			if prefix != "" {
+				err = errors.New("only a legion-check can be required")
+			}
 		default:
+			if prefix == "" {
+				return c, fmt.Errorf("unknown key %q; valid keys are interval, timeout, fall, rise, start and required", kv.key)
+			}
 			return c, fmt.Errorf("unknown key %q; valid keys are %[2]sinterval, %[2]stimeout, %[2]sfall, %[2]srise and %[2]sstart",
 				kv.key, prefix)
 		}

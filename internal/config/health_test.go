@@ -18,7 +18,7 @@ func TestHealthChecksAreParsedWithDefaults(t *testing.T) {
 		"--legion-attach-daemon2=web health=http://127.0.0.1/?a=b,cmd=sleep 1,name=api",
 		"--attach-daemon2=cmd=sleep 2,health=tcp:[::1]:80,health-interval=1,health-timeout=500ms,health-fall=5,health-rise=1,health-start=0",
 		"--legion-check=web cmd:A=b,c test -w /srv",
-		"--legion-check=web fall=1,start=5s cmd:true")
+		"--legion-check=web fall=1,start=5s,required=yes cmd:true")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,7 +28,7 @@ func TestHealthChecksAreParsedWithDefaults(t *testing.T) {
 		{Daemon: "api", Target: "http://127.0.0.1/?a=b", Interval: 2 * s, Timeout: 2 * s, Fall: 3, Rise: 2, Start: 30 * s},
 		{Daemon: "sleep", Target: "tcp:[::1]:80", Interval: s, Timeout: s / 2, Fall: 5, Rise: 1},
 		{Legion: "web", Target: "cmd:A=b,c test -w /srv", Interval: 2 * s, Timeout: 2 * s, Fall: 3, Rise: 2, Start: 30 * s},
-		{Legion: "web", Target: "cmd:true", Interval: 2 * s, Timeout: 2 * s, Fall: 1, Rise: 2, Start: 5 * s},
+		{Legion: "web", Target: "cmd:true", Interval: 2 * s, Timeout: 2 * s, Fall: 1, Rise: 2, Start: 5 * s, Required: true, Label: "2 (true)"},
 	}
 
 	if !slices.Equal(c.HealthChecks, want) {
@@ -38,17 +38,19 @@ func TestHealthChecksAreParsedWithDefaults(t *testing.T) {
 
 func TestInvalidHealthChecksAreRejected(t *testing.T) {
 	for arg, want := range map[string]string{
-		"--attach-daemon2=cmd=a,health=":                     "a check must be",
-		"--attach-daemon2=cmd=a,health=tcp:80":               "tcp:HOST:PORT",
-		"--attach-daemon2=cmd=a,health=http://h:99999":       "invalid HTTP check",
-		"--attach-daemon2=cmd=a,health-fall=1":               "health-fall requires health=CHECK",
-		"--attach-daemon2=cmd=a,health=cmd:a,health-retry=1": "valid keys are health-interval",
-		"--attach-daemon2=cmd=a,health=cmd:a,health-rise=0":  "health-rise:",
-		"--legion-check=web interval=1ms cmd:true":           "at least 100ms",
-		"--legion-check=web timeout=0 cmd:true":              "greater than 0",
-		"--legion-check=web fall=1":                          "a check must be",
-		"--legion-check=web cmd:":                            "missing command",
-		"--legion-check=db cmd:true":                         "unknown legion",
+		"--attach-daemon2=cmd=a,health=":                        "a check must be",
+		"--attach-daemon2=cmd=a,health=tcp:80":                  "tcp:HOST:PORT",
+		"--attach-daemon2=cmd=a,health=http://h:99999":          "invalid HTTP check",
+		"--attach-daemon2=cmd=a,health-fall=1":                  "health-fall requires health=CHECK",
+		"--attach-daemon2=cmd=a,health=cmd:a,health-retry=1":    "valid keys are health-interval",
+		"--attach-daemon2=cmd=a,health=cmd:a,health-rise=0":     "health-rise:",
+		"--legion-check=web interval=1ms cmd:true":              "at least 100ms",
+		"--legion-check=web timeout=0 cmd:true":                 "greater than 0",
+		"--legion-check=web required=ye cmd:true":               "use yes or no",
+		"--attach-daemon2=cmd=a,health=cmd:a,health-required=1": "only a legion-check",
+		"--legion-check=web fall=1":                             "a check must be",
+		"--legion-check=web cmd:":                               "missing command",
+		"--legion-check=db cmd:true":                            "unknown legion",
 	} {
 		if _, err := loadChecks(arg); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", arg, err, want)

@@ -72,8 +72,9 @@ func (p *legionParser) options() []option {
 		},
 		{
 			name: "legion-check",
-			help: "NAME [interval=2s,timeout=2s,fall=3,rise=2,start=30s] CHECK: test this machine with tcp:HOST:PORT, " +
+			help: "NAME [interval=2s,timeout=2s,fall=3,rise=2,start=30s,required=no] CHECK: test this machine with tcp:HOST:PORT, " +
 				"http://HOST:PORT/PATH or cmd:COMMAND. A member whose check fails ranks last in elections, and a lord hands over. " +
+				"With required=yes, a member is lord only while the check passes, even if that leaves no lord. " +
 				"The check runs on every member, so it must not test the legion's own daemon; use health= of legion-attach-daemon2 for that",
 			group: groupLegions,
 			kind:  kindList,

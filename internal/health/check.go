@@ -34,6 +34,9 @@ type Check struct {
 	Rise     int           // consecutive successes that make it healthy
 	Start    time.Duration // failures are ignored for this long, or until the first success
 
+	Required bool   // a member may be lord of Legion only while the check is healthy
+	Label    string // identifies a required check in messages, which must not quote Target
+
 	procAttr *daemons.ProcAttr // of a command that checks a daemon; set by the Monitor
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -71,6 +72,25 @@ type machineCheck struct {
 	probes  schedule
 }
 
+// verdict returns whether the check allows this node to be lord.
+func (mc *machineCheck) verdict() legion.Verdict {
+	switch {
+	case !mc.check.Required, mc.tracker.State == Healthy:
+		return legion.Passed
+	case mc.tracker.State == Starting:
+		return legion.Undecided
+	}
+	return legion.Failed
+}
+
+// describeRequired returns why a required check is not healthy.
+func (mc *machineCheck) describeRequired() string {
+	if mc.tracker.Error == "" {
+		return fmt.Sprintf("required legion-check %s has passed %d of %d times", mc.check.Label, mc.tracker.Successes, mc.check.Rise)
+	}
+	return fmt.Sprintf("required legion-check %s failed: %s", mc.check.Label, mc.tracker.Error)
+}
+
 // Snapshot is the state that a Monitor passes to its successor in a reload or upgrade.
 type Snapshot struct {
 	Version int                     `json:"version"`
@@ -109,14 +129,16 @@ func NewMonitor(all []daemons.Daemon, checks []Check, previous *Snapshot, deps D
 		m.daemons = append(m.daemons, w)
 	}
 
+	unclaimed := maps.Clone(previous.Machine) // two checks can have the same target, with different settings
 	for _, c := range checks {
 		if c.Daemon != "" {
 			continue
 		}
 		mc := &machineCheck{check: c, tracker: newTracker(c, time.Now())}
-		known := previous.Machine[c.Legion]
+		known := unclaimed[c.Legion]
 		if i := slices.IndexFunc(known, func(t tracker) bool { return t.Target == c.Target }); i >= 0 {
 			mc.tracker = known[i]
+			unclaimed[c.Legion] = slices.Concat(known[:i], known[i+1:])
 		}
 		m.machine = append(m.machine, mc)
 	}
@@ -402,11 +424,12 @@ func (m *Monitor) LoadError() string {
 
 // LegionReport is this node's health as a member of one legion.
 type LegionReport struct {
-	CheckFailing bool   // a check of the machine is failing
-	Daemons      State  // of the legion's worst daemon; Healthy if it has none, or if this node is not lord
-	Retrying     bool   // Daemons is Unhealthy only because of earlier runs; the current ones have not failed
-	Recovering   bool   // see legion.Health
-	Reason       string // set if CheckFailing, if Daemons is Unhealthy, or if it is Starting because a daemon stays down
+	CheckFailing bool           // a check of the machine is failing
+	Required     legion.Verdict // of the required checks
+	Daemons      State          // of the legion's worst daemon; Healthy if it has none, or if this node is not lord
+	Retrying     bool           // Daemons is Unhealthy only because of earlier runs; the current ones have not failed
+	Recovering   bool           // see legion.Health
+	Reason       string         // describes a failing or awaited check, or a daemon that is Unhealthy or stays down
 }
 
 // Legion returns this node's health in the named legion. epoch is the epoch in which the node is lord, or 0.
@@ -422,6 +445,17 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 		if mc.check.Legion == name && (t.State == Unhealthy || (epoch == 0 && !t.Passed && t.Error != "")) {
 			out.CheckFailing = true
 			out.Reason = "legion-check failed: " + cmp.Or(t.Error, "it is recovering")
+		}
+	}
+
+	for _, mc := range m.machine {
+		if mc.check.Legion != name || mc.verdict() <= out.Required {
+			continue
+		}
+
+		out.Required = mc.verdict()
+		if epoch == 0 || out.Required == legion.Failed { // an undecided check does not make a lord unhealthy
+			out.Reason = mc.describeRequired()
 		}
 	}
 
@@ -458,7 +492,7 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 
 // Health returns r as a legion announces it.
 func (r LegionReport) Health() legion.Health {
-	out := legion.Health{CheckFailing: r.CheckFailing, Recovering: r.Recovering, Reason: r.Reason}
+	out := legion.Health{CheckFailing: r.CheckFailing, Required: r.Required, Recovering: r.Recovering, Reason: r.Reason}
 	switch {
 	case r.Daemons == Starting, r.Retrying:
 		out.Daemons = legion.DaemonsStarting

@@ -132,10 +132,7 @@ func TestRolloutWaitsForLameDuckTimeOnlyAfterNodesThatUsedIt(t *testing.T) {
 func TestRolloutIsAnnouncedUntilItEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		calls := 0
-		stop := keepAnnouncing(t.Context(), func() bool {
-			calls++
-			return false
-		})
+		stop := keepAnnouncing(t.Context(), func() { calls++ })
 		time.Sleep(5*api.RolloutInterval + time.Second)
 		stop()
 		if time.Sleep(time.Minute); calls != 5 {

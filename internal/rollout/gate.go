@@ -44,12 +44,13 @@ type changedNode struct {
 
 // fault is a reason why a node is not healthy.
 type fault struct {
-	text   string
-	legion string // empty if it concerns none
-	daemon string // set if it is the state of a daemon
-	absent string // the ID of the node whose stop or death would explain the fault; empty if none would
-	final  bool   // waiting is pointless
-	cause  error  // for errors.Is; it may be nil
+	text      string
+	legion    string // empty if it concerns none
+	daemon    string // set if it is the state of a daemon
+	absent    string // the ID of the node whose stop or death would explain the fault; empty if none would
+	final     bool   // waiting is pointless
+	undecided bool   // a required check has no verdict yet
+	cause     error  // for errors.Is; it may be nil
 
 	startTimeout time.Duration // how long the daemon's configuration lets it stop and start; 0 if it has no health check
 }
@@ -125,6 +126,9 @@ func (g *settleGate) wait(ctx context.Context, client statusClient) error {
 
 		for _, f := range faults {
 			timeout = max(timeout, f.startTimeout+g.settle)
+			if f.undecided { // the settings of the check bound this wait
+				timeout = max(timeout, time.Since(start)+startTimeout)
+			}
 		}
 
 		switch {
@@ -189,10 +193,22 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 		add := func(final bool, format string, args ...any) {
 			faults = append(faults, &fault{text: fmt.Sprintf(format, args...), legion: l.Name, final: final})
 		}
-		switch m, was := legionMember(l, s.Node), legionMember(old, s.Node); {
+
+		m := legionMember(l, s.Node)
+		was := legionMember(old, s.Node)
+		unfit := m.RequiredCheck == api.CheckFailed && !m.Arbiter
+		switch {
+		case unfit && was.RequiredCheck != api.CheckFailed:
+			add(true, "a required legion-check of legion %s fails on %s", l.Name, s.Node)
+		case unfit && hasFailed(was) && slices.Contains(n.changes.Legions, l.Name): // each wrong fix would exclude one more member
+			add(true, "a required legion-check of legion %s still fails on its former lord %s\n"+
+				"if that is expected, run `cohort legion clear %[1]s`, and run the command again", l.Name, s.Node)
 		case m.HeldDown && !was.HeldDown, m.SuspendedFor > 0 && was.SuspendedFor == 0:
 			add(true, "%s has failed as lord of legion %s; see `cohort events` and `cohort logs`", s.Node, l.Name)
-		case m.CheckFailing && !was.CheckFailing:
+		case m.RequiredCheck == api.CheckUndecided && !m.Arbiter:
+			text := fmt.Sprintf("a required legion-check of legion %s is undecided on %s", l.Name, s.Node)
+			faults = append(faults, &fault{text: text, legion: l.Name, undecided: true})
+		case m.CheckFailing && !was.CheckFailing && !m.Arbiter:
 			add(true, "a legion-check of legion %s fails on %s", l.Name, s.Node)
 		case l.Lord == "" && old.Lord != "", l.Lord == s.Node && !l.IsLord:
 			add(false, "legion %s has no lord: %s", l.Name, l.Reason)

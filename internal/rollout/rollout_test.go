@@ -250,6 +250,51 @@ func TestRolloutStopsBadChangeAtOneNode(t *testing.T) {
 	}
 }
 
+// slowCheck is a node whose required check is undecided until a given time.
+type slowCheck struct {
+	until time.Time
+	then  api.LegionMember
+}
+
+func (c slowCheck) MemberStatus(context.Context, string) (api.Status, error) {
+	m := c.then
+	if time.Now().Before(c.until) {
+		m.RequiredCheck = api.CheckUndecided
+	}
+	l := api.Legion{Name: "web", Lord: "other", Members: []api.LegionMember{m}}
+	return api.Status{Upgrade: &api.UpgradeStatus{}, Legions: []api.Legion{l}}, nil
+}
+
+func TestSettleGateWaitsForVerdictOfRequiredCheck(t *testing.T) {
+	failed := api.LegionMember{CheckFailing: true, RequiredCheck: api.CheckFailed}
+	formerLord := failed
+	formerLord.WasHeldDown = true
+
+	for name, tt := range map[string]struct {
+		before, after api.LegionMember
+		opens         bool
+	}{
+		"good check":       {opens: true},
+		"broken check":     {after: failed},
+		"newly required":   {before: api.LegionMember{CheckFailing: true}, after: failed},
+		"fix":              {before: formerLord, opens: true},
+		"wrong fix":        {before: formerLord, after: formerLord},
+		"database replica": {before: failed, after: failed, opens: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			changes := api.Changes{Legions: []string{"web"}}
+			before, _ := slowCheck{then: tt.before}.MemberStatus(t.Context(), "")
+			g := settleGate{settle: time.Second, watched: changes, nodes: []changedNode{{before: before, changes: changes}}}
+
+			node := slowCheck{until: time.Now().Add(3 * startTimeout), then: tt.after}
+			err := g.wait(t.Context(), node)
+			if early := time.Until(node.until); early > 0 || (err == nil) != tt.opens {
+				t.Errorf("%s: wait = %v, %v before the verdict", name, err, early)
+			}
+		})
+	}
+}
+
 func TestRolloutWithoutSettleTimeDoesNotWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		if order, messages := newModelCluster().rollOut(modelConfig{job: "hangs", upstream: "dead"}, 0); order != "n3 n1 n2" || messages != "" {

@@ -52,7 +52,8 @@ export class Cluster {
     return this.status.health.legions.map((legion) => {
       const own = this.status.legions.find((l) => l.name === legion.name);
       if (!own || own.epoch < legion.epoch) return legion;
-      return { ...legion, lord: own.lord, epoch: own.epoch, reason: own.reason, unhealthy: own.unhealthy, warning: own.warning };
+      const { lord, epoch, reason, unhealthy, postponed, warning } = own;
+      return { ...legion, lord, epoch, reason, unhealthy, postponed, warning };
     });
   }
 

@@ -232,7 +232,7 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 		}},
 		Legions: []Legion{{
 			CanBeLord: true, Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Blocked: true, Suspended: true, Ended: true,
-			Unhealthy: "unhealthy", Notice: "notice",
+			Unhealthy: "unhealthy", Notice: "notice", AwaitsCheck: true,
 			Members:     []LegionMember{{ID: "id2", Ineligible: true, HeldDown: true, WasHeldDown: true, CheckError: "error"}},
 			Maintenance: lord.Maintenance{Stopped: true, Paused: true, Seq: 10},
 		}},

@@ -110,6 +110,11 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 			Remedy: fmt.Sprintf("find the failure in the log of that node and fix it, "+
 				"then run `cohort legion clear %s` to elect a lord at once", name),
 		})
+	case v.Lord == "" && v.AwaitsCheck:
+		a.add(v.from, host.Problem{
+			Kind: NoLord, Node: a.self.Name, Subject: name, Cause: fmt.Sprintf("legion %s has no lord: %s", name, v.Reason),
+			Remedy: "fix what the required legion-check tests, or start a member on which it passes; a lord is then elected automatically",
+		})
 	case v.Lord == "":
 		// If enough members are up but none is eligible, the cause is a drain and not a node that is down.
 		up := slices.DeleteFunc(slices.Clone(v.Members), func(m LegionMember) bool { return !a.node(m.ID).Alive })

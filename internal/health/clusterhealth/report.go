@@ -74,14 +74,15 @@ type Legion struct {
 	ExternalLord string         `json:"external_lord,omitempty"` // name of the lord, if it is not a node of the cluster
 	Epoch        uint64         `json:"epoch"`
 	Quorum       int            `json:"quorum"`
-	Reason       string         `json:"reason,omitempty"`      // why there is no lord
-	Blocked      bool           `json:"blocked,omitempty"`     // the last lord keeps the lease because an unlord hook fails
-	Suspended    bool           `json:"suspended,omitempty"`   // every candidate is suspended after a failed lord hook
-	Ended        bool           `json:"ended,omitempty"`       // the reporting node still holds the lease, but has stopped being lord
-	Unhealthy    string         `json:"unhealthy,omitempty"`   // why the lord's service is unhealthy
-	Notice       string         `json:"notice,omitempty"`      // names a command in this member's configuration that the lease does not cover
-	CanBeLord    bool           `json:"can_be_lord,omitempty"` // the reporting node has a valor above 0
-	Members      []LegionMember `json:"members"`               // those that take part in elections now; see omitOtherClients
+	Reason       string         `json:"reason,omitempty"`       // why there is no lord
+	Blocked      bool           `json:"blocked,omitempty"`      // the last lord keeps the lease because an unlord hook fails
+	Suspended    bool           `json:"suspended,omitempty"`    // every candidate is suspended after a failed lord hook
+	AwaitsCheck  bool           `json:"awaits_check,omitempty"` // a required legion-check excludes every candidate
+	Ended        bool           `json:"ended,omitempty"`        // the reporting node still holds the lease, but has stopped being lord
+	Unhealthy    string         `json:"unhealthy,omitempty"`    // why the lord's service is unhealthy
+	Notice       string         `json:"notice,omitempty"`       // names a command in this member's configuration that the lease does not cover
+	CanBeLord    bool           `json:"can_be_lord,omitempty"`  // the reporting node has a valor above 0
+	Members      []LegionMember `json:"members"`                // those that take part in elections now; see omitOtherClients
 
 	Maintenance lord.Maintenance `json:"maintenance,omitzero"`
 }

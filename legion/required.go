@@ -1,0 +1,64 @@
+package legion
+
+import (
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
+)
+
+// Verdict is the combined state of a member's required checks. It is that of the worst check.
+type Verdict uint8
+
+// Verdicts, from best to worst. The values are sent in announcements and must not change.
+const (
+	// Passed means that every required check is healthy, or that there is none.
+	Passed Verdict = 0
+	// Undecided means that a check is neither healthy nor unhealthy yet. The member cannot become lord, but a lord continues.
+	Undecided Verdict = 1
+	// Failed means that a check is unhealthy. The member cannot become lord, and a lord steps down.
+	Failed Verdict = 2
+)
+
+// detailRequiredCheck is the detail of a lease.DoLoseLordship action that a required check caused.
+const detailRequiredCheck = "a required legion-check failed"
+
+// Unfit reports whether a required check makes the member ineligible. A lord remains a candidate until it steps down. It
+// would otherwise lose the votes that it needs while a check is undecided or the legion is paused.
+func (m Member) Unfit() bool { return m.Health.Required != Passed && !m.Lord }
+
+// enforceRequiredChecks gives up an offer or a lease that this node's required checks do not allow. The granter cannot
+// ensure that, because announcements may be stale or lost. It runs before the queued events, because the reply to a
+// renewal may start the workload.
+func (l *Legion) enforceRequiredChecks(now clock.Reading, paused bool) {
+	r := &l.run
+	h := r.holder
+	verdict := l.health(0).Required
+	actions := h.CheckDeadlines(now, nil)
+
+	switch {
+	case h.Phase() == lease.Accepting && verdict != Passed:
+		actions = h.StopGracefully(lord.Declined, "offer declined", actions)
+	case h.Phase() != lease.Lord, paused:
+		r.requiredWait = handoverWait{}
+	case verdict == Failed, r.requiredWait.epoch == h.Epoch(): // a recovery during the wait does not cancel it
+		r.requiredWait = r.requiredWait.continued(h.Epoch(), now)
+		if now.MaxSince(r.requiredWait.since) >= checkSettleTime {
+			actions = h.StopGracefully(lord.Planned, detailRequiredCheck, actions)
+		}
+	}
+	l.executeActions(actions)
+}
+
+// AwaitedMember returns a member that could be elected if its required checks passed. ok is false if there is none, or if
+// another member is eligible.
+func (v *View) AwaitedMember() (_ Member, ok bool) {
+	if v.Best != "" {
+		return Member{}, false
+	}
+	for _, m := range v.Members {
+		if m.Unfit() && m.live() && !m.Arbiter() && !m.Draining {
+			return m, true
+		}
+	}
+	return Member{}, false
+}
