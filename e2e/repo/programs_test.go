@@ -17,7 +17,8 @@ import (
 var directStarts = map[string]string{
 	"internal/sys/headroom/start.go:Start":                     "implements capability.Start",
 	"internal/sys/headroom/start.go:launch":                    "implements capability.Start",
-	"internal/sys/headroom/start.go:init":                      "implements capability.Start",
+	"internal/sys/headroom/start.go:insertLauncher":            "implements capability.Start",
+	"internal/sys/headroom/start.go:execProgram":               "implements capability.Start",
 	"daemons/start.go:fork":                                    "starts a guardian",
 	"daemons/internal/guardian/namespace.go:ProbePIDNamespace": "tests the privileges of a guardian",
 	"daemons/internal/guardian/namespace.go:forkInit":          "runs in a guardian",

@@ -109,18 +109,18 @@ func become(user *syscall.Credential) error {
 // The launcher also applies cmd.SysProcAttr.Credential. Go would do so in the child of vfork. The new user could stop that
 // child, which blocks a thread of this process, and all others at the next garbage collection.
 func Start(cmd *exec.Cmd) error {
-	needsLauncher := isProtected() || credentialOf(cmd) != nil
+	needsLauncher := isProtected() || credentialOf(cmd.SysProcAttr) != nil
 	if !needsLauncher || cmd.Err != nil {
 		return cmd.Start()
 	}
 	return launch(cmd)
 }
 
-func credentialOf(cmd *exec.Cmd) *syscall.Credential {
-	if cmd.SysProcAttr == nil {
+func credentialOf(attr *syscall.SysProcAttr) *syscall.Credential {
+	if attr == nil {
 		return nil
 	}
-	return cmd.SysProcAttr.Credential
+	return attr.Credential
 }
 
 // launch starts cmd through the launcher, and waits until the program is executed or reportTimeout has passed.
@@ -158,7 +158,7 @@ func insertLauncher(cmd *exec.Cmd, report *os.File) {
 	}
 	cmd.Env = env
 
-	user := credentialOf(cmd)
+	user := credentialOf(cmd.SysProcAttr)
 	if user != nil {
 		cmd.SysProcAttr.Credential = nil
 		cmd.SysProcAttr.AmbientCaps = []uintptr{unix.CAP_SETUID, unix.CAP_SETGID}
