@@ -72,6 +72,7 @@ type Status struct {
 	PID           int       // 0 if no process is running
 	Isolated      bool      // runs in a PID namespace, where it sees a different PID
 	NotIsolated   string    // why a legion's daemon, or its work, can outlive the node and its guardian; empty if it cannot
+	Dir           string    // absolute path of the directory in which a running daemon began; empty if unknown
 	Since         time.Time // when the daemon entered State
 	Restarts      int
 	Exits         ExitCounts

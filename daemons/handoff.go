@@ -151,7 +151,7 @@ func (h *handoffState) transcode(c *protocol.Codec) {
 
 	for i := range h.status {
 		s := &h.status[i]
-		r := protocol.DaemonReport{State: s.State, PID: s.PID, Restarts: s.Restarts, LastExit: s.LastExit, Isolated: s.Isolated}
+		r := protocol.DaemonReport{State: s.State, PID: s.PID, Restarts: s.Restarts, LastExit: s.LastExit, Isolated: s.Isolated, Dir: s.Dir}
 		m := protocol.Message{Kind: protocol.KindState, DaemonIndex: i, Report: r}
 		m.Transcode(c)
 		s.State = m.Report.State
@@ -159,6 +159,7 @@ func (h *handoffState) transcode(c *protocol.Codec) {
 		s.Restarts = m.Report.Restarts
 		s.LastExit = m.Report.LastExit
 		s.Isolated = m.Report.Isolated
+		s.Dir = m.Report.Dir
 		at := s.Since.UnixNano()
 		c.Int64(&at)
 		s.Since = time.Unix(0, at)

@@ -237,6 +237,7 @@ func (g *Guardian) setStatus(m protocol.Message) {
 	s.State = r.State
 	s.PID = r.PID
 	s.Isolated = r.Isolated
+	s.Dir = r.Dir
 	s.Restarts = r.Restarts
 	s.LastExit = r.LastExit
 	s.Exits.record(before, *s)

@@ -23,6 +23,7 @@ func (n *Node) openHealth() {
 
 	n.health = health.NewMonitor(watched, slices.Concat(n.cfg.HealthChecks, n.cfg.LinkChecks()), previous, health.Deps{
 		Probe: probe, Daemons: n.processes.Daemons, Restart: n.processes.RestartInEpoch,
+		WorkDir:       n.deps.Process.WorkDir(),
 		Serving:       n.daemonServing,
 		WouldFailOver: func(name string) bool { return n.legion(name).View().WouldFailOver() },
 		Paused:        func(name string) bool { return n.legion(name).Maintenance().Paused },

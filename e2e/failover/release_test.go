@@ -44,8 +44,11 @@ type releaseNode struct {
 }
 
 // newReleaseNode prepares a node without starting it. The link points to the old release.
-func newReleaseNode(t *testing.T, ini string) releaseNode {
-	c := harness.NewCluster(t, 1, ini, nil)
+func newReleaseNode(t *testing.T, ini string) releaseNode { return newReleaseCluster(t, 1, ini) }
+
+// newReleaseCluster is like newReleaseNode for n nodes that share the releases.
+func newReleaseCluster(t *testing.T, n int, ini string) releaseNode {
+	c := harness.NewCluster(t, n, ini, nil)
 	r := releaseNode{c, c.Nodes[0]}
 	for _, name := range []string{"old", "new", "broken"} {
 		r.shell("mkdir -p srv/" + name + "/sub")

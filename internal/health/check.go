@@ -37,7 +37,7 @@ type Check struct {
 	Required bool   // a member may be lord of Legion only while the check is healthy
 	Label    string // identifies a required check in messages, which must not quote Target
 
-	procAttr *daemons.ProcAttr // of a command that checks a daemon; set by the Monitor
+	dir *checkDir // where and as which user a command runs; set by the Monitor
 }
 
 // StartTimeout returns the longest time until the check finds a new process healthy or unhealthy, if its result does not flap.
@@ -133,18 +133,36 @@ type commandError struct {
 	output []string
 }
 
+// probeCommand runs command in the directory of c. It repeats a probe that fails while that directory is renamed or deleted.
 func (p Prober) probeCommand(ctx context.Context, command string, c Check) error {
-	ctx, cancel := context.WithTimeout(ctx, c.Timeout+guardianAllowance)
-	defer cancel()
-	// A broken check in a new release would restart the daemon on all nodes as soon as the link is switched.
-	job := daemons.Job{Name: "health check", Command: command, Timeout: c.Timeout, KeepDir: true}
-	if c.procAttr != nil {
-		job.ProcAttr = *c.procAttr
+	lookUp := func() (daemons.ProcAttr, error) {
+		ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+		defer cancel()
+		return c.dir.procAttr(ctx)
 	}
 
+	attr, err := lookUp()
+	if err != nil {
+		return timeoutError(c.Timeout)
+	}
+	failure := p.runCommand(ctx, command, attr, c.Timeout)
+	if failure == nil {
+		return nil
+	}
+
+	if moved, err := lookUp(); err == nil && moved.Dir != attr.Dir {
+		return p.runCommand(ctx, command, moved, c.Timeout)
+	}
+	return failure
+}
+
+func (p Prober) runCommand(ctx context.Context, command string, attr daemons.ProcAttr, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout+guardianAllowance)
+	defer cancel()
+	job := daemons.Job{Name: "health check", Command: command, Timeout: timeout, ProcAttr: attr}
 	switch r := p.RunJob(ctx, job); {
 	case r.TimedOut: // even if the command handles SIGTERM and exits with code 0
-		return commandError{timeoutError(c.Timeout), r.Tail}
+		return commandError{timeoutError(timeout), r.Tail}
 	case r.Err != nil:
 		return commandError{errors.New("the command did not complete"), []string{r.Err.Error()}}
 	case r.Code != 0:

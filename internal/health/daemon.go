@@ -32,6 +32,7 @@ type daemonRecord struct {
 	// The current or latest run.
 	Started    time.Time `json:"started"` // identifies the run
 	Running    bool      `json:"running"`
+	Dir        string    `json:"dir"`   // where its check runs; see checkDir
 	Check      tracker   `json:"check"` // zero if the daemon has no check
 	WasHealthy bool      `json:"was_healthy"`
 	Counted    bool      `json:"counted"` // it is already included in FailedRuns

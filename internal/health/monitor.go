@@ -34,13 +34,16 @@ type Deps struct {
 	Serving       func(daemons.Status) (bool, error) // false while an application starts, with an error if it failed to load
 	Publish       func(host.Event)
 	Log           *slog.Logger
+
+	WorkDir string // the absolute path of chdir, which may lead to another release by now; see daemons.Spec.WorkDir
 }
 
 // Monitor tracks the health of the machine and of its daemons. It alone decides that a daemon has exited, is in a crash
 // loop or is unhealthy, and publishes these facts. It restarts daemons that fail their check. Its methods are safe for
 // concurrent use.
 type Monitor struct {
-	deps Deps
+	deps    Deps
+	nodeDir *checkDir // of the checks of the machine
 
 	mu      sync.Mutex
 	daemons []*watchedDaemon
@@ -56,6 +59,8 @@ type schedule struct {
 type watchedDaemon struct {
 	name, legion string
 	check        *Check // nil if the daemon has none
+	attr         daemons.ProcAttr
+	dir          *checkDir // of the current run, also without a check, which a reload may add; nil if there is no run
 	record       daemonRecord
 	probes       schedule
 	restartedRun time.Time // daemonRecord.Started of the last run whose restart was requested
@@ -118,12 +123,11 @@ func NewMonitor(all []daemons.Daemon, checks []Check, previous *Snapshot, deps D
 		previous = &Snapshot{}
 	}
 
-	m := &Monitor{deps: deps}
+	m := &Monitor{deps: deps, nodeDir: newNodeDir(deps.WorkDir)}
 	for _, d := range all {
-		w := &watchedDaemon{name: d.Name, legion: d.Legion, record: previous.Daemons[d.Name]}
+		w := &watchedDaemon{name: d.Name, legion: d.Legion, attr: d.ProcAttr, record: previous.Daemons[d.Name]}
 		if i := slices.IndexFunc(checks, func(c Check) bool { return c.Daemon == d.Name }); i >= 0 {
-			w.check = new(checks[i])
-			w.check.procAttr = &daemons.ProcAttr{Credential: d.ProcAttr.Credential, Env: d.ProcAttr.Env}
+			w.check = &checks[i]
 		}
 		w.published, _ = w.record.fault()
 		m.daemons = append(m.daemons, w)
@@ -134,6 +138,7 @@ func NewMonitor(all []daemons.Daemon, checks []Check, previous *Snapshot, deps D
 		if c.Daemon != "" {
 			continue
 		}
+		c.dir = m.nodeDir
 		mc := &machineCheck{check: c, tracker: newTracker(c, time.Now())}
 		known := unclaimed[c.Legion]
 		if i := slices.IndexFunc(known, func(t tracker) bool { return t.Target == c.Target }); i >= 0 {
@@ -166,6 +171,7 @@ func (m *Monitor) Snapshot() *Snapshot {
 
 // Run monitors until ctx is canceled. It returns when all probes, and the processes that they started, have ended.
 func (m *Monitor) Run(ctx context.Context, ready func()) error {
+	defer m.closeDirs()
 	var probes sync.WaitGroup
 	defer probes.Wait()
 	tick := time.NewTicker(pollInterval)
@@ -195,6 +201,24 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 		case <-ctx.Done():
 		case <-tick.C:
 		}
+	}
+}
+
+func (m *Monitor) closeDirs() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.nodeDir.close()
+	for _, w := range m.daemons {
+		w.closeDir()
+	}
+}
+
+// closeDir closes the directory of the run, and records its current path for a Snapshot.
+func (w *watchedDaemon) closeDir() {
+	if w.dir != nil {
+		w.record.Dir = w.dir.location()
+		w.dir.close()
+		w.dir = nil
 	}
 }
 
@@ -236,6 +260,12 @@ func (m *Monitor) observe(w *watchedDaemon, s daemons.Status) {
 	events = append(events, w.faultEvents()...)
 	if !w.record.Running || !w.record.Started.Equal(started) {
 		w.probes.reset()
+		w.closeDir()
+		w.record.Dir = s.Dir
+	}
+	if w.record.Running && w.dir == nil {
+		w.dir = newDaemonDir(w.record.Dir, w.attr, w.legion, m.deps.WorkDir)
+		w.dir.startRefresh()
 	}
 	m.mu.Unlock()
 
@@ -270,7 +300,9 @@ func (m *Monitor) probeDaemon(ctx context.Context, probes *sync.WaitGroup, w *wa
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if w.record.Running && w.check != nil {
-		m.probeIfDue(ctx, probes, &w.probes, *w.check, func(now time.Time, err error) bool {
+		c := *w.check
+		c.dir = w.dir
+		m.probeIfDue(ctx, probes, &w.probes, c, func(now time.Time, err error) bool {
 			return w.record.recordProbe(*w.check, now, err)
 		})
 	}

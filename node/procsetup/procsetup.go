@@ -77,7 +77,7 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	}
 
 	s.workDir = followedPath(cfg)
-	if err := Chdir(cfg); err != nil {
+	if err := enterDir(cfg); err != nil {
 		return s, err
 	}
 
@@ -99,6 +99,7 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 		err = s.dropPrivileges(cfg, resumed)
 	}
 	if err == nil {
+		followPath(cfg, s.workDir)
 		err = prepareDaemonUser(cfg)
 	}
 	if err == nil {
@@ -156,22 +157,25 @@ func newHookRunner(cfg *config.Config, log *slog.Logger) hooks.Runner {
 	return hooks.Runner{RunJob: jobs.Run, Log: log, WaitTimeout: cfg.Hooks.WaitTimeout}
 }
 
-// Chdir changes to the directory of the chdir option, if it is set. It first makes the affected paths in cfg absolute.
+// Chdir applies only the chdir option to the process and to cfg, as Apply would.
 func Chdir(cfg *config.Config) error {
+	followPath(cfg, followedPath(cfg))
+	return enterDir(cfg)
+}
+
+// enterDir changes to the directory of the chdir option, if it is set. It first makes the affected paths in cfg absolute.
+func enterDir(cfg *config.Config) error {
 	if cfg.Process.Dir == "" {
 		return nil
 	}
 	makePathsAbsolute(cfg)
-	if followedPath(cfg) != "" {
-		followSymlink(cfg, absolute(cfg.Process.Dir))
-	}
 	if err := os.Chdir(cfg.Process.Dir); err != nil {
 		return fmt.Errorf("chdir: %w", err)
 	}
 	return nil
 }
 
-// followedPath returns the value for State.WorkDir. Call it before Chdir.
+// followedPath returns the value for State.WorkDir. Call it before enterDir.
 func followedPath(cfg *config.Config) string {
 	dir := cfg.Process.Dir
 	later := cfg.Hooks.ChdirSteps()
@@ -184,12 +188,14 @@ func followedPath(cfg *config.Config) string {
 	return absolute(".") + "/" + dir // not cleaned: ".." after a link is the parent of its target
 }
 
-// followSymlink makes each daemon enter dir whenever it starts, if that path contains a symbolic link. Otherwise a daemon
-// would inherit the directory that the link pointed to when its guardian started.
-func followSymlink(cfg *config.Config, dir string) {
-	if target, err := filepath.EvalSymlinks(dir); err != nil || target == dir {
+// followPath makes each daemon enter dir, a result of followedPath, whenever it starts. Otherwise a daemon would inherit the
+// release of its guardian, after a link was switched or the directory was replaced. Call it as the node's user: if that
+// cannot reach dir, as below a private parent, the daemons keep inheriting it.
+func followPath(cfg *config.Config, dir string) {
+	if _, err := os.Stat(dir); err != nil {
 		return
 	}
+
 	for i, d := range cfg.Daemons {
 		// The guardian looks for a relative pidfile in its own directory.
 		if !filepath.IsAbs(d.ProcAttr.Dir) && (d.Pidfile == "" || filepath.IsAbs(d.Pidfile)) {

@@ -43,6 +43,7 @@ func (r *daemonRunner) handleRunningCopy(g *guardianProcess, now clock.Reading) 
 	r.pidfd = fd
 	r.sessions = nil
 	r.isolated = false
+	r.dir = ""
 	r.startedAt = now.Boot
 	r.nextPoll = now.Boot + familyRefreshInterval
 	r.setState(protocol.Running)

@@ -34,6 +34,7 @@ type daemonRunner struct {
 	sessions []int         // of the last child and of processes adopted since; finds workers that outlive their master
 	external proc.Family   // processes of a copy that was already running; they are not the guardian's descendants
 	isolated bool          // the last child was started in a PID namespace
+	dir      string        // in which the last child started; empty for an adopted copy
 
 	startedAt time.Duration // time of the last start; this and the following are CLOCK_BOOTTIME readings
 	until     time.Duration // earliest next start, or the deadline for the pidfile to appear
@@ -71,6 +72,7 @@ func (r *daemonRunner) report() protocol.DaemonReport {
 		Restarts: max(r.starts-1, 0),
 		LastExit: r.lastExit,
 		Isolated: r.isolated && r.pid != 0,
+		Dir:      r.dir,
 	}
 }
 
@@ -163,6 +165,10 @@ func (r *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 // stepStarting moves the daemon to Running once exec has succeeded or, if it uses a pidfile, once that file names one
 // of the guardian's descendants.
 func (r *daemonRunner) stepStarting(g *guardianProcess, now clock.Reading) {
+	if r.child != nil {
+		r.dir = r.child.dir
+	}
+
 	switch {
 	case !r.usesPidfile():
 		if r.child != nil && r.child.execFinished() && r.child.execError == "" {
@@ -245,6 +251,7 @@ func (r *daemonRunner) onChildExit(g *guardianProcess, pid int, ws unix.WaitStat
 	if launched {
 		g.readBarriers() // read any error that the exec helper reported before it exited
 		failed = r.child.execError
+		r.dir = r.child.dir
 		g.closeBarrier(r.child)
 		r.child = nil
 	}

@@ -35,7 +35,7 @@ const (
 	exitExecFailed = 127
 	execTooLate    = "late" // reported by the helper when its permit has expired
 	execProgram    = ""     // in place of the command line: the path and the arguments of a foreground program follow
-	endOfWarning   = "\x00" // ends a report of the helper that does not prevent the exec
+	endOfNote      = "\x00" // ends a report that does not prevent the exec: a warning, or the program's directory
 )
 
 // execPermit is the message with which the guardian allows the exec helper to execute its program.
@@ -94,7 +94,7 @@ func execHelperMain(args []string) int {
 	if os.Getppid() == 0 { // the guardian is outside this PID namespace
 		if err := mountProc(); err != nil {
 			reportExecError("cannot mount /proc for the PID namespace; the daemon sees the host's /proc, where its PIDs differ: " +
-				err.Error() + endOfWarning)
+				err.Error() + endOfNote)
 		}
 	}
 
@@ -108,6 +108,10 @@ func execHelperMain(args []string) int {
 	}
 
 	dieWithParent() // changing credentials cleared the setting
+	if dir, err := syscall.Getwd(); err == nil {
+		reportExecError(dir + endOfNote)
+	}
+
 	path, words := commandArgv(args[1], func(name string) string { return lookPath(name, os.Getenv("PATH")) })
 	headroom.ReserveTasks()
 	return execWithPermit(p, path, words)

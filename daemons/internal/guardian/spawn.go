@@ -3,6 +3,7 @@ package guardian
 import (
 	"errors"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -22,6 +23,7 @@ type childProcess struct {
 	pid       int
 	source    string // name of the daemon, hook or job
 	barrier   int    // socket to the exec helper; -1 once exec has succeeded or failed
+	dir       string // in which the program starts; empty if unknown
 	execError string // why the helper did not execute the program
 }
 
@@ -149,34 +151,38 @@ func (g *guardianProcess) closeBarrier(process *childProcess) {
 	}
 }
 
-// readBarriers reads the results of pending execs. EOF without an error means that exec succeeded.
+// readBarriers reads the results of pending execs.
 func (g *guardianProcess) readBarriers() {
-	kept := g.pendingExecs[:0]
 	for _, process := range g.pendingExecs {
-		if process.barrier < 0 {
-			continue
-		}
+		g.readBarrier(process)
+	}
+	g.pendingExecs = slices.DeleteFunc(g.pendingExecs, (*childProcess).execFinished)
+}
 
+// readBarrier reads all that an exec helper has reported so far. EOF without an error means that exec succeeded.
+func (g *guardianProcess) readBarrier(process *childProcess) {
+	for !process.execFinished() {
 		var b [256]byte
 		n, err := unix.Read(process.barrier, b[:])
-		switch {
-		case err == unix.EAGAIN || err == unix.EINTR:
-			kept = append(kept, process)
-			continue
-		case n > 0:
-			process.execError += string(b[:n])
-			if warning, rest, ok := strings.Cut(process.execError, endOfWarning); ok {
-				g.sendLog(process.source, warning, true)
-				process.execError = rest
-			}
-			kept = append(kept, process) // EOF follows
-			continue
+		if err == unix.EAGAIN || err == unix.EINTR {
+			return
 		}
-		g.closeBarrier(process)
-	}
+		if n <= 0 {
+			g.closeBarrier(process)
+			return
+		}
 
-	clear(g.pendingExecs[len(kept):])
-	g.pendingExecs = kept
+		reports := strings.Split(process.execError+string(b[:n]), endOfNote)
+		last := len(reports) - 1
+		process.execError = reports[last]
+		for _, note := range reports[:last] {
+			if strings.HasPrefix(note, "/") {
+				process.dir = note
+			} else {
+				g.sendLog(process.source, note, true)
+			}
+		}
+	}
 }
 
 // signalGroup signals the process group led by the child pid. The child must not have been reaped, so that its PID

@@ -102,6 +102,7 @@ type DaemonReport struct {
 	Restarts int
 	LastExit string
 	Isolated bool
+	Dir      string // in which the latest run began; empty if unknown
 }
 
 // Transcode encodes or decodes the fields of m, depending on the direction of c. Kind must already be set.
@@ -132,6 +133,7 @@ func (m *Message) Transcode(c *Codec) {
 		c.Int(&m.Report.Restarts)
 		c.Text(&m.Report.LastExit)
 		c.bool(&m.Report.Isolated)
+		c.Text(&m.Report.Dir)
 	case KindLine:
 		c.Text(&m.Source)
 		c.Text(&m.Stream)
@@ -153,7 +155,6 @@ func (m *Message) Transcode(c *Codec) {
 		c.Uint64(&m.JobID)
 		c.Text(&m.Job.Name)
 		c.Text(&m.Job.Command)
-		c.bool(&m.Job.KeepDir)
 		m.Job.ProcAttr.transcode(c)
 		c.Texts(&m.Job.Env)
 		c.duration(&m.Job.Timeout)

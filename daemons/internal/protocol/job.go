@@ -13,7 +13,6 @@ type Job struct {
 	Command  string // interpreted like Daemon.Command
 	Legion   string // if set, the job runs only while this node is that legion's lord
 	ProcAttr ProcAttr
-	KeepDir  bool          // enter Spec.WorkDir only if the inherited directory has been deleted
 	Env      []string      // NAME=value entries that describe this run; they override those of ProcAttr
 	Timeout  time.Duration // the job is stopped after this long; 0 means no timeout
 	Linger   time.Duration // how long its other processes may run after exit code 0; set by the JobRunner

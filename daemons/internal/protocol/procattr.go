@@ -9,6 +9,9 @@ import (
 	"strings"
 	"syscall"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/capability"
 	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
@@ -129,4 +132,19 @@ func (a *ProcAttr) chdirAsNode(path string) error {
 	}
 	defer dir.Close()
 	return dir.Chdir()
+}
+
+// OpenDir opens a directory with O_PATH if a program with these attributes could start in it; see ApplyProcAttr.
+func (a *ProcAttr) OpenDir(path string) (dir *os.File, err error) {
+	if a.Credential != nil {
+		if dir, err := safepath.OpenDir(path); err == nil {
+			return dir, nil
+		}
+	}
+
+	err = capability.AsUser(a.Credential, func() error {
+		dir, err = os.OpenFile(path, unix.O_PATH|unix.O_DIRECTORY, 0)
+		return err
+	})
+	return dir, err
 }

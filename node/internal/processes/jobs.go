@@ -27,7 +27,10 @@ func (m *Manager) openJobRunners() {
 
 	// A hook is stopped only after its timeout has expired.
 	m.legionHooks = daemons.NewJobRunner(spec(time.Second), m.deps.Binary, m.lordGuardian, m.deps.Log)
-	m.checks = daemons.NewJobRunner(spec(health.CommandStopGrace), m.deps.Binary, nil, slog.New(slog.DiscardHandler))
+
+	checkSpec := spec(health.CommandStopGrace)
+	checkSpec.WorkDir = "" // the health monitor chooses the release of each check
+	m.checks = daemons.NewJobRunner(checkSpec, m.deps.Binary, nil, slog.New(slog.DiscardHandler))
 }
 
 // Jobs returns the runner of cron jobs, touch commands and lifecycle hooks.
