@@ -21,7 +21,7 @@ func (n *Node) openHealth() {
 		probe = health.Prober{RunJob: n.processes.Checks().Run}.Probe
 	}
 
-	n.health = health.NewMonitor(watched, slices.Concat(n.cfg.HealthChecks, n.cfg.LinkChecks()), previous, health.Deps{
+	n.health = health.NewMonitor(watched, slices.Concat(n.cfg.ResolvedChecks(), n.cfg.LinkChecks()), previous, health.Deps{
 		Probe: probe, Daemons: n.processes.Daemons, Restart: n.processes.RestartInEpoch,
 		WorkDir:       n.deps.Process.WorkDir(),
 		Serving:       n.daemonServing,

@@ -131,3 +131,39 @@ legion-attach-daemon2 = l chdir=srv/new,cmd=./run daemon sleep 1000,health=cmd:.
 	r.node.PauseAndWait()
 	r.wantRuns("unlord", "old")
 }
+
+func TestRolloutStopsReleaseWithBrokenRequiredCheck(t *testing.T) {
+	t.Parallel()
+	r := newReleaseCluster(t, 3, inRelease+"legion = l 100\nlegion-attach-daemon = l sleep 1000\n"+
+		"legion-check = l required=yes,interval=1s,timeout=20s,start=0 cmd:./run check\n")
+	r.StartHealthy()
+	rollOut := func() *harness.Command { return r.node.StartAdmin("reload --all --settle 500ms") }
+
+	r.link("broken")
+	rollOut().Expect(1, "after 0 of 3")
+	r.WaitLord()
+	r.admin("legion clear l")
+	rollOut().Expect(1, "no node was reloaded, because a required legion-check")
+
+	r.link("new")
+	rollOut().Expect(0, "")
+	r.WaitHealthy()
+}
+
+func TestChecksEnterVolumeThatIsMountedOnChdir(t *testing.T) {
+	t.Parallel()
+	r := newReleaseNode(t, `[cohort]
+chdir = srv/broken
+hook-accepting = exec:mount --bind ../new %dsrv/broken
+legion = l 100
+legion-check = l required=yes,interval=200ms cmd:./run check
+legion-attach-daemon2 = l cmd=./run daemon sleep 1000,health=cmd:./run health,`+probeTiming+"\n")
+	harness.RunAsServiceUser(r.Cluster, harness.UnitCapabilities) // skips the test without root
+	r.node.Wrapper = []string{"unshare", "--mount"}
+	r.start()
+
+	r.wantRuns("daemon", "new")
+	if got := r.awaitRuns("health", 1)[0]; got != "new" {
+		t.Errorf("the daemon's check ran from %s, want new", got)
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/health"
 )
 
 // InheritedByDaemon returns daemons.Spec.Inherited for a daemon without a legion: a digest of the configured environment,
@@ -56,6 +57,20 @@ func (c *Config) InheritedByLegion(name string) string {
 		return ""
 	}
 	return c.InheritedByDaemon(daemons.Daemon{})
+}
+
+// ResolvedChecks returns HealthChecks with the field Inherited set. Call it in the node's directory.
+func (c *Config) ResolvedChecks() []health.Check {
+	var release Digest
+	release.addDir("the working directory", ".")
+
+	checks := slices.Clone(c.HealthChecks)
+	for i, check := range checks {
+		if _, isCommand := check.Command(); isCommand && check.Required {
+			checks[i].Inherited = release[0].Sum + c.InheritedByDaemon(daemons.Daemon{})
+		}
+	}
+	return checks
 }
 
 // directoryChanges returns the directories that a node enters at startup, in order.

@@ -59,6 +59,11 @@ func (c *Config) MissingPrograms(environ []string) (notices []string) {
 
 	for _, d := range c.Daemons {
 		check(d.Where, "daemon "+d.Name, d.Command, d.ProcAttr)
+		for _, hc := range c.HealthChecks {
+			if command, ok := hc.Command(); ok && hc.Daemon == d.Name {
+				check(d.Where, "the health check of daemon "+d.Name, command, d.ProcAttr)
+			}
+		}
 	}
 
 	for _, j := range c.Crons {

@@ -22,6 +22,7 @@ func TestMissingProgramsReportsOnlyCertainFailures(t *testing.T) {
 		"attach-daemon = PATH=/opt jbo":                "",
 		"attach-daemon = $HOME/jbo":                    "",
 		"attach-daemon2 = cmd=./job,chdir=DIR":         "",
+		"attach-daemon2 = cmd=job,health=cmd:./job":    "the health check of daemon job will not start",
 		"attach-daemon = DIR/text":                     "text does not exist or is not executable",
 		"legion-attach-daemon = web DIR/jbo --token=x": "node.ini:3: daemon jbo will not start: DIR/jbo does not exist",
 		"attach-daemon = exec jbo >log":                "jbo is not on PATH",

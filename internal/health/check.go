@@ -37,6 +37,9 @@ type Check struct {
 	Required bool   // a member may be lord of Legion only while the check is healthy
 	Label    string // identifies a required check in messages, which must not quote Target
 
+	// Inherited is a digest of the release and the environment that the command of a required check has from the node.
+	Inherited string
+
 	dir *checkDir // where and as which user a command runs; set by the Monitor
 }
 
@@ -44,6 +47,9 @@ type Check struct {
 func (c Check) StartTimeout() time.Duration {
 	return c.Start + time.Duration(c.Rise+c.Fall)*max(c.Interval, c.Timeout)
 }
+
+// Command returns the command line of a check that runs one.
+func (c Check) Command() (command string, ok bool) { return strings.CutPrefix(c.Target, commandPrefix) }
 
 // The prefixes of Check.Target.
 const (
@@ -107,7 +113,7 @@ func (p Prober) Probe(ctx context.Context, c Check) error {
 	if iface, ok := strings.CutPrefix(c.Target, linkPrefix); ok {
 		return vip.CheckLink(iface)
 	}
-	if command, ok := strings.CutPrefix(c.Target, commandPrefix); ok {
+	if command, ok := c.Command(); ok {
 		return p.probeCommand(ctx, command, c)
 	}
 

@@ -27,6 +27,7 @@ type checkDir struct {
 	mu      sync.Mutex
 	path    string        // absolute and without links; empty if the directory is deleted or unknown
 	file    *os.File      // of the directory, to follow a rename; nil until refresh has opened it
+	entry   string        // the path by which a command enters it, as of the last refresh
 	pending chan struct{} // closed when the refresh in progress ends; nil if there is none
 	closed  bool
 }
@@ -57,8 +58,10 @@ func (d *checkDir) procAttr(ctx context.Context) (daemons.ProcAttr, error) {
 		return daemons.ProcAttr{}, ctx.Err()
 	}
 
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	attr := d.configured
-	attr.Dir = relativeToNode(d.location())
+	attr.Dir = d.entry
 	if attr.Dir == "." { // a command inherits it, even if its user may not enter it
 		attr.Dir = ""
 	}
@@ -77,8 +80,11 @@ func (d *checkDir) startRefresh() <-chan struct{} {
 	d.pending = make(chan struct{})
 	go func() {
 		d.refresh()
+		entry := relativeToNode(d.location())
+
 		d.mu.Lock()
 		defer d.mu.Unlock()
+		d.entry = entry
 		close(d.pending)
 		d.pending = nil
 	}()
@@ -167,13 +173,20 @@ func pathOf(dir *os.File) string {
 	return path
 }
 
-// relativeToNode makes path relative if it is in the node's directory, whose parents may be private.
+// relativeToNode makes path relative if it is in the node's directory, whose parents may be private. It does not if a volume
+// has been mounted over that directory since.
 func relativeToNode(path string) string {
 	nodeDir, _ := syscall.Getwd() // empty if it has been deleted
-	if relative, err := filepath.Rel(nodeDir, path); path != "" && err == nil && filepath.IsLocal(relative) {
-		return relative
+	relative, err := filepath.Rel(nodeDir, path)
+	if path == "" || err != nil || !filepath.IsLocal(relative) {
+		return path
 	}
-	return path
+
+	inherited, _ := os.Stat(".")
+	if visible, err := os.Stat(nodeDir); inherited != nil && err == nil && !os.SameFile(inherited, visible) {
+		return path
+	}
+	return relative
 }
 
 // isOnMountOfNode reports whether dir is on a mount that the node keeps busy in any case.

@@ -141,7 +141,7 @@ func NewMonitor(all []daemons.Daemon, checks []Check, previous *Snapshot, deps D
 		c.dir = m.nodeDir
 		mc := &machineCheck{check: c, tracker: newTracker(c, time.Now())}
 		known := unclaimed[c.Legion]
-		if i := slices.IndexFunc(known, func(t tracker) bool { return t.Target == c.Target }); i >= 0 {
+		if i := slices.IndexFunc(known, func(t tracker) bool { return t.appliesTo(c) }); i >= 0 {
 			mc.tracker = known[i]
 			unclaimed[c.Legion] = slices.Concat(known[:i], known[i+1:])
 		}

@@ -440,7 +440,7 @@ func TestOnlyPlainExitReasonsAreRecorded(t *testing.T) {
 
 func TestSnapshotFormatMatchesGolden(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	check := tracker{Target: "tcp:127.0.0.1:1", State: Unhealthy, Since: at, Passed: true, Successes: 1, Failures: 2, Error: "refused"}
+	check := tracker{Target: "tcp:127.0.0.1:1", Inherited: "digest", Timeout: time.Second, State: Unhealthy, Since: at, Passed: true, Successes: 1, Failures: 2, Error: "refused"}
 	testenv.GoldenJSON(t, "snapshot", Snapshot{
 		Version: snapshotVersion, Machine: map[string][]tracker{"l": {check}},
 		Daemons: map[string]daemonRecord{"d": {Epoch: 3, LoadError: "application shop failed to load", FailedRuns: 4, Problem: "problem", Kind: DaemonCrashLoop, Started: at, Running: true, Dir: "/srv/1", Check: check, WasHealthy: true, Counted: true}},

@@ -14,17 +14,25 @@ const (
 
 // tracker is the rise, fall and start state machine of one check.
 type tracker struct {
-	Target    string    `json:"target"` // of the check that produced this state
-	State     State     `json:"state"`
-	Since     time.Time `json:"since"`     // when State was entered
-	Passed    bool      `json:"passed"`    // a probe has succeeded, which ends the start period
-	Successes int       `json:"successes"` // consecutive
-	Failures  int       `json:"failures"`
-	Error     string    `json:"error"` // of the last probe; empty if it succeeded
+	Target    string        `json:"target"`     // of the check that produced this state
+	Inherited string        `json:"inherited"`  // likewise
+	Timeout   time.Duration `json:"timeout_ns"` // likewise
+	State     State         `json:"state"`
+	Since     time.Time     `json:"since"`     // when State was entered
+	Passed    bool          `json:"passed"`    // a probe has succeeded, which ends the start period
+	Successes int           `json:"successes"` // consecutive
+	Failures  int           `json:"failures"`
+	Error     string        `json:"error"` // of the last probe; empty if it succeeded
 }
 
 func newTracker(c Check, now time.Time) tracker {
-	return tracker{Target: c.Target, State: Starting, Since: now}
+	return tracker{Target: c.Target, Inherited: c.Inherited, Timeout: c.Timeout, State: Starting, Since: now}
+}
+
+// appliesTo reports whether the state from before a reload holds for the check c of the machine. A required check counts as new
+// after any change that can break it, so that a rollout waits for its verdict.
+func (t tracker) appliesTo(c Check) bool {
+	return t.Target == c.Target && (!c.Required || (t.Inherited == c.Inherited && t.Timeout == c.Timeout))
 }
 
 // record applies the result of one probe, and reports whether State changed.

@@ -196,7 +196,7 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 
 		m := legionMember(l, s.Node)
 		was := legionMember(old, s.Node)
-		unfit := m.RequiredCheck == api.CheckFailed && !m.Arbiter
+		unfit := failsRequiredCheck(m)
 		switch {
 		case unfit && was.RequiredCheck != api.CheckFailed:
 			add(true, "a required legion-check of legion %s fails on %s", l.Name, s.Node)

@@ -8,14 +8,14 @@ import (
 )
 
 // failedBefore detects the repetition of a failed rollout, which would break one more node each time. It returns a changed
-// legion that runs well on the node of s, and a member that already has its change and has failed as lord.
-func failedBefore(s api.Status, changes api.Changes, nodes []NodeResult) (legion, node string) {
+// legion that runs well on the node of s, and a member that already has its change and has failed.
+func failedBefore(s api.Status, changes api.Changes, nodes []NodeResult, failed func(api.LegionMember) bool) (legion, node string) {
 	for _, l := range s.Legions {
 		if !l.IsLord || l.Unhealthy != "" || !slices.Contains(changes.Legions, l.Name) {
 			continue
 		}
 		for _, n := range nodes {
-			if hasFailed(legionMember(l, n.Node)) && !slices.Contains(n.changes.Legions, l.Name) {
+			if failed(legionMember(l, n.Node)) && !slices.Contains(n.changes.Legions, l.Name) {
 				return l.Name, n.Node
 			}
 		}
@@ -54,6 +54,10 @@ func retreatedBefore(s api.Status, changes api.Changes, nodes []NodeResult) (leg
 }
 
 func hasFailed(m api.LegionMember) bool { return m.HeldDown || m.WasHeldDown || m.SuspendedFor > 0 }
+
+func failsRequiredCheck(m api.LegionMember) bool {
+	return m.RequiredCheck == api.CheckFailed && !m.Arbiter
+}
 
 // initialOrder returns the members in the order that applies among nodes of the same rank. The local node is first: if a
 // change cuts a node off, it is then the one that the operator can still reach. The clients follow each other, so that the

@@ -11,9 +11,10 @@ import (
 
 // DigestWorkloads returns the workloads of cfg, whose options and rules name the given upstream addresses.
 func DigestWorkloads(cfg *config.Config, upstreams []string) rollout.Workloads {
+	allChecks := cfg.ResolvedChecks()
 	digest := func(spec daemons.Spec) string {
 		var checks []health.Check
-		for _, c := range cfg.HealthChecks {
+		for _, c := range allChecks {
 			ofLegion := c.Legion != "" && c.Legion == spec.Legion
 			ofDaemon := slices.ContainsFunc(spec.Daemons, func(d daemons.Daemon) bool { return d.Name == c.Daemon })
 			if ofLegion || ofDaemon {
