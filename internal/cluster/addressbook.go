@@ -37,18 +37,21 @@ const (
 var errLookupPending = errors.New("DNS has not responded")
 
 // addressBook holds the last DNS answer for each host name in the Config, so that a node can restart while DNS is down.
+// It also holds the last address of the node itself.
 type addressBook struct {
-	changed chan struct{} // capacity 1; signals that hosts must be saved
+	changed chan struct{} // capacity 1; signals that the book must be saved
 
 	mu      sync.Mutex
 	hosts   map[string]savedHost
 	lookups map[string]*hostLookup // the latest lookup of each name
+	reached netip.Addr             // the last detected address at which another machine reached this node; never a guess
 }
 
 // savedAddresses is the contents of addressesFile, after its checksum line.
 type savedAddresses struct {
 	Version int                  `json:"version"`
 	Hosts   map[string]savedHost `json:"hosts"`
+	Reached netip.Addr           `json:"reached,omitzero"`
 }
 
 type savedHost struct {
@@ -60,8 +63,8 @@ type savedHost struct {
 type hostLookup struct {
 	done     chan struct{}
 	finished bool
-	addrs    []netip.Addr
-	err      error // that of the previous lookup until this one has finished
+	addrs    []netip.Addr // those of the previous lookup until this one has finished
+	err      error        // that of the previous lookup until this one has finished
 }
 
 // saved returns the entry for the host of a host:port address.
@@ -69,6 +72,21 @@ func (b *addressBook) saved(hostPort string) savedHost {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.hosts[hostOf(hostPort)]
+}
+
+func (b *addressBook) lastReached() netip.Addr {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.reached
+}
+
+func (b *addressBook) setReached(ip netip.Addr) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.reached != ip {
+		b.reached = ip
+		b.signalChange()
+	}
 }
 
 func hostOf(hostPort string) string {
@@ -132,6 +150,18 @@ func (c *Cluster) lookup(ctx context.Context, host string) ([]netip.Addr, error)
 	return saved.Addrs, cmp.Or(l.err, fmt.Errorf("lookup %s: %w", host, errLookupPending))
 }
 
+// lookupLatest is like lookup, but a slow lookup is no error if the previous one has succeeded.
+func (c *Cluster) lookupLatest(ctx context.Context, host string) ([]netip.Addr, error) {
+	addrs, err := c.lookup(ctx, host)
+
+	c.book.mu.Lock()
+	defer c.book.mu.Unlock()
+	if l := c.book.lookups[host]; l.err == nil && len(l.addrs) > 0 {
+		return l.addrs, nil
+	}
+	return addrs, err
+}
+
 // startLookup returns the running lookup of host or a new one, and the previous answer. The lookup outlives its caller,
 // so that a slow DNS server still updates the address book.
 func (c *Cluster) startLookup(host string) (*hostLookup, savedHost) {
@@ -145,6 +175,7 @@ func (c *Cluster) startLookup(host string) (*hostLookup, savedHost) {
 
 	l := &hostLookup{done: make(chan struct{})}
 	if previous != nil {
+		l.addrs = previous.addrs
 		l.err = previous.err
 	}
 	b.lookups[host] = l
@@ -167,7 +198,7 @@ func (c *Cluster) loadAddresses() {
 	}
 
 	path := filepath.Join(c.id.dir, addressesFile)
-	hosts, err := readAddresses(path)
+	saved, err := readAddresses(path)
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
 			c.log.Warn("saved addresses are not usable; ignoring them", "path", path, "err", err)
@@ -175,9 +206,10 @@ func (c *Cluster) loadAddresses() {
 		return
 	}
 
+	c.book.reached = saved.Reached
 	own, _ := c.dialer.net.Addresses() // on error, every local address counts as lost
 	for _, hostPort := range append([]string{c.cfg.Bind, c.cfg.Advertise}, c.cfg.Join...) {
-		entry, found := hosts[hostOf(hostPort)]
+		entry, found := saved.Hosts[hostOf(hostPort)]
 		lost := entry.Local && slices.ContainsFunc(entry.Addrs, func(ip netip.Addr) bool { return !slices.Contains(own, ip) })
 		if found && !lost {
 			c.book.hosts[hostOf(hostPort)] = entry
@@ -185,7 +217,7 @@ func (c *Cluster) loadAddresses() {
 	}
 }
 
-func readAddresses(path string) (map[string]savedHost, error) {
+func readAddresses(path string) (*savedAddresses, error) {
 	file, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
@@ -202,12 +234,12 @@ func readAddresses(path string) (map[string]savedHost, error) {
 	if saved.Version != addressesVersion {
 		return nil, fmt.Errorf("unknown version %d", saved.Version)
 	}
-	return saved.Hosts, nil
+	return &saved, nil
 }
 
 func (b *addressBook) write(path string) error {
 	b.mu.Lock()
-	body, err := json.Marshal(savedAddresses{Version: addressesVersion, Hosts: b.hosts})
+	body, err := json.Marshal(savedAddresses{Version: addressesVersion, Hosts: b.hosts, Reached: b.reached})
 	b.mu.Unlock()
 	if err != nil {
 		return err

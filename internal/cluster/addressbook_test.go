@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -37,7 +38,7 @@ func TestOwnAddressWhileDNSHangs(t *testing.T) {
 	for name, tt := range map[string]struct {
 		cfg      Config
 		file, ip string
-		want     string // the address, or a part of the error
+		want     string // the address, or a part of the error or of AddressWait
 		after    time.Duration
 	}{
 		"detected":               {detect, saved, "10.0.0.2", "10.0.0.2:7400", lookupGrace},
@@ -47,7 +48,7 @@ func TestOwnAddressWhileDNSHangs(t *testing.T) {
 		"advertised":             {advertise, saved, "10.0.0.2", "10.0.0.2:7400", lookupGrace},
 		"advertised and changed": {advertise, saved, "10.0.0.9", "lookup self", lookupTimeout},
 		"behind NAT":             {Config{Bind: ":7400", Advertise: "nat:7400"}, saved, "10.0.0.2", "192.0.2.1:7400", lookupTimeout},
-		"damaged file":           {detect, strings.Replace(saved, "10.0.0.1", "10.0.0.3", 1), "10.0.0.2", "lookup peer", lookupTimeout},
+		"damaged file":           {detect, strings.Replace(saved, "10.0.0.1", "10.0.0.3", 1), "10.0.0.2", "waiting for cluster-join", lookupTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(w *testCluster) {
@@ -60,7 +61,7 @@ func TestOwnAddressWhileDNSHangs(t *testing.T) {
 				got := fmt.Sprint(err)
 				if err == nil {
 					defer c.Close()
-					got = c.Self().Addr
+					got = cmp.Or(c.AddressWait(), c.Self().Addr)
 				}
 
 				if !strings.Contains(got, tt.want) || time.Since(start) != tt.after {
@@ -105,9 +106,11 @@ func TestSlowDNSReplacesSavedAddressesOnce(t *testing.T) {
 		id := identityWithAddresses(w.t, addressesText(`"all":{"addresses":["10.0.0.66"]},"removed":{"addresses":["10.0.0.5"]}`))
 		n := w.node(2, withIdentity(id)).run()
 		w.wantAlive(15*time.Second, "n1 n2", n)
+		time.Sleep(3 * addressCheckInterval)
 
 		path := filepath.Join(id.dir, addressesFile)
-		want := addressesText(`"all":{"addresses":["10.0.0.1","10.0.0.2"]}`)
+		body := `{"version":1,"hosts":{"all":{"addresses":["10.0.0.1","10.0.0.2"]}},"reached":"10.0.0.2"}`
+		want := checksumLine([]byte(body)) + body
 		if got, err := os.ReadFile(path); string(got) != want {
 			w.t.Errorf("the file has %q, %v; want %q", got, err, want)
 		}

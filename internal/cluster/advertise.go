@@ -136,12 +136,7 @@ func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostR
 	if len(used) == 1 {
 		return used[0], nil
 	}
-	if lookupErr != nil {
-		return netip.Addr{}, fmt.Errorf("resolve cluster-join to choose among this machine's addresses (%s): %w; "+
-			"start the other nodes, check the name and DNS, or list IP addresses", joinWithCommas(candidates), lookupErr)
-	}
-	return netip.Addr{}, fmt.Errorf("this machine has several addresses: %s; "+
-		"add cluster-advertise = IP:PORT to choose the one that peers use", joinWithCommas(candidates))
+	return netip.Addr{}, &ambiguousAddressError{candidates: candidates, unresolved: lookupErr != nil}
 }
 
 func joinWithCommas[T fmt.Stringer](all []T) string {

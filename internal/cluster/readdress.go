@@ -50,6 +50,22 @@ func (w *addressWatch) recordTraffic(from net.Addr) {
 	}
 }
 
+// checkAddress changes the advertised address if it is a wrong guess, or if no peer reaches it.
+func (c *Cluster) checkAddress(ctx context.Context) error {
+	if c.AddressWait() != "" {
+		return c.resolveGuess(ctx)
+	}
+
+	ip, change := c.nextAddress(ctx)
+	if !change || ctx.Err() != nil {
+		return nil
+	}
+
+	old := c.advertised()
+	c.log.Warn("no peer reaches the advertised address; changing it", "from", old, "to", netip.AddrPortFrom(ip, old.Port()))
+	return c.changeAddress(ip)
+}
+
 // nextAddress reports whether the node must advertise another IP address, and which. A node that no other machine reaches
 // chooses as it would at startup, because its network interface or DNS may have become ready since.
 //
@@ -65,6 +81,7 @@ func (c *Cluster) nextAddress(ctx context.Context) (next netip.Addr, change bool
 	w.unreached++
 	if w.reached.Swap(false) {
 		w.unreached = 0
+		c.book.setReached(c.advertised().Addr())
 	}
 
 	own, err := c.dialer.net.Addresses()
@@ -105,17 +122,13 @@ func (c *Cluster) nextAddress(ctx context.Context) (next netip.Addr, change bool
 // changeAddress advertises ip from now on. memberlist cannot change its address, so a new instance replaces it. The port,
 // the incarnation and the rest of the node are not affected.
 func (c *Cluster) changeAddress(ip netip.Addr) error {
-	old := c.advertised()
-	next := netip.AddrPortFrom(ip, old.Port())
-	c.log.Warn("no peer reaches the advertised address; changing it", "from", old, "to", next)
-
 	c.events.detach()
 	list := c.list.Load()
 	_ = list.Leave(addressCheckInterval / 2) // on failure, peers accept the new address once they have declared the old one dead
 	_ = list.Shutdown()                      // cannot fail, because memberlistTransport.Shutdown does not
 
 	c.mu.Lock()
-	c.self = next
+	c.self = netip.AddrPortFrom(ip, c.self.Port())
 	c.mu.Unlock()
 	c.addrWatch.unreached = 0
 	c.view.markAllDead() // the new instance knows no member, and a join round skips the live ones

@@ -142,6 +142,9 @@ func (b *Bootstrapper) step(ctx context.Context) (joined bool, err error) {
 		})
 	}
 
+	if b.Cluster.AddressWait() != "" { // the node may still exit, or move to another network
+		return joined, nil
+	}
 	if voters, ok := cachefsm.ShouldBootstrap(self, all, b.Config.Expect); ok && !maySplit {
 		b.Log.Info("bootstrapping cluster", "voters", b.Names(voters))
 		return false, b.createCluster(voters)
@@ -181,6 +184,10 @@ func (b *Bootstrapper) WaitReason() string {
 	if voters, nonvoters := b.Control.Members(); b.Cluster == nil || b.Control.ClusterID() != "" || len(voters)+len(nonvoters) > 0 {
 		return ""
 	}
+	if reason := b.Cluster.AddressWait(); reason != "" {
+		return reason
+	}
+
 	others := b.Alive()
 	delete(others, b.Identity.ID)
 	if !b.IsNew() && !b.othersHaveCluster() {
