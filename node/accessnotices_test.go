@@ -12,14 +12,14 @@ import (
 func TestCheckReportsAccessRulesThatAdmitTooMuch(t *testing.T) {
 	const ldap = "route-run = ldapauth:R,url=ldap://127.0.0.1;basedn=dc=x;"
 	for rules, want := range map[string]string{
-		"route = \\.txt$ rewrite:/index\nroute = ^/api/(.*) rewrite:/$1\nroute = ^/private/ basicauth:Private,joe:welcome": "node.ini:2 rewrites the path first",
-		"route = ^/private/ basicauth:Private,joe:welcome\nroute = \\.txt$ rewrite:/index":                                 "",
-		"route-run = basicauth-next:R,joe:welcome":                                                                         "wrong password",
-		"route-run = basicauth-next:R,joe:welcome\nroute-run = basicauth:R,ann:welcome":                                    "",
-		ldap + "groupdn=ou=g,dc=x":             "every user is admitted",
-		ldap + "groupattr=memberOf":            "every user is admitted",
-		ldap + "groupdn=ou=g,dc=x;group=staff": "",
-		ldap + "attr=uid":                      "",
+		"route = \\.txt$ rewrite:/index\nroute = ^/api/(.*) rewrite:/$1\nroute = ^/private/ basicauth:Private,joe:welcome\ncheck-static = /usr/share": "node.ini:2 rewrites the path first",
+		"route = ^/private/ basicauth:Private,joe:welcome\nroute = \\.txt$ rewrite:/index":                                                            "",
+		"route-run = basicauth-next:R,joe:welcome":                                      "wrong password",
+		"route-run = basicauth-next:R,joe:welcome\nroute-run = basicauth:R,ann:welcome": "",
+		ldap + "groupdn=ou=g,dc=x":                                                      "every user is admitted",
+		ldap + "groupattr=memberOf":                                                     "every user is admitted",
+		ldap + "groupdn=ou=g,dc=x;group=staff":                                          "",
+		ldap + "attr=uid":                                                               "",
 	} {
 		dir := t.TempDir()
 		file := filepath.Join(dir, "node.ini")
@@ -34,6 +34,86 @@ func TestCheckReportsAccessRulesThatAdmitTooMuch(t *testing.T) {
 		got, _, err := Check(cfg)
 		if err != nil || want == "" && len(got) > 0 || want != "" && (len(got) != 1 || !strings.Contains(got[0], want)) {
 			t.Errorf("%s: Check = %q, %v; want %q", rules, got, err, want)
+		}
+	}
+}
+
+func TestCheckReportsRewritesAndProxyMistakes(t *testing.T) {
+	expand := strings.NewReplacer(" & ", "\n", "STRIP", "route = ^/foo/(.*) rewrite:/$1", "ADMIN", "route = (?i)^/admin basicauth:R,joe:welcome",
+		"LOGIN", "basicauth:R,joe:welcome", "LIMIT", "limit:web\nlimit = name=web,rate=10/s", "STATIC", "check-static = "+t.TempDir())
+	const bypass = `"/foo/admin" can reach "/admin"`
+	const hidden = "rewrites the path first"
+
+	for _, c := range [][2]string{
+		{"ADMIN & STRIP", bypass},
+		{"route = ^/(staff|admin)$ return:403 & route = ^/foo/(a.*) setpathinfo:/$1", bypass},
+		{"route-if = startswith:${PATH_INFO};/admin LOGIN & STRIP", bypass},
+		{"route-if = startswith:${HTTP_HOST}${PATH_INFO};a/admin LOGIN & STRIP", "can reach"},
+		{"route-if-not = startswith:${PATH_INFO};/foo/ LOGIN & STRIP", "can reach"},
+		{"route = ^/admin LIMIT & STRIP", "only after this one"},
+		{"route = ^/foo/(.*) rewrite-last:/$1 & ADMIN", "use rewrite: here"},
+		{"route = ^/foo/(.*) rewrite-last:/$1 & route-host = ^a return:403", "use rewrite: here"},
+		{"route = ^/foo/(.*) rewrite-last:/$1 & route-run = LOGIN", "skip the basicauth: rule"},
+		{"route = ^/foo/(.*) seturi:/$1 & ADMIN", bypass},
+		{"STRIP & route-uri = ^/admin LOGIN", "instead of the URI"},
+		{"ADMIN & route = ^/old$ rewrite:/admin/a?b", `"/old" can reach "/admin/a"`},
+		{"ADMIN & route = ^/go$ rewrite:/${qs[to]}", `"/go" can reach "/admin"`},
+		{`ADMIN & route = ^/(\w+)/(.*\.php)$ rewrite:/$2`, `can reach "/admin/x.php"`},
+		{"route = ^/app/admin LOGIN & route-run = rewrite:/app${PATH_INFO}", `"/admin" can reach "/app/admin"`},
+		{"route = ^/foo/ goto:a & ADMIN & route-label = a & STRIP", bypass},
+		{"route = ^/admin goto:a & STRIP & route-run = last: & route-label = a & route-run = LOGIN", bypass},
+
+		{"STRIP & ADMIN", ""},
+		{"STRIP & ADMIN & STATIC", ""},
+		{"ADMIN & STRIP & ADMIN", ""},
+		{"STRIP & route = ^/admin LIMIT", ""},
+		{"STRIP & route = ^/health$ last: & route-run = LOGIN", ""},
+		{"STRIP & route-qs = public last: & ADMIN", ""},
+		{"route-run = LIMIT & route-run = LOGIN & STRIP", ""},
+		{"route = ^/foo/ LIMIT & STRIP", ""},
+		{"route = ^/(foo/)?admin LOGIN & STRIP", ""},
+		{`route = /\.git|\.env$ return:403 & STRIP`, ""},
+		{`route-remote-addr = ^10\. return:403 & STRIP`, ""},
+		{`ADMIN & route = ^/u/(\d+)$ rewrite:/$1 & route = ^/a/(.*) rewrite:/b/$1`, ""},
+		{"ADMIN & route = ^/(.*)/$ rewrite:/$1", ""},
+		{"ADMIN & route = ^/foo/ goto:a & route-run = last: & route-label = a & STRIP & route-run = proxy:127.0.0.1:82", ""},
+		{"route-run = rewrite:/app${PATH_INFO} & route = ^/app/admin LOGIN", ""},
+
+		{`route = \.txt$ rewrite:/index & ADMIN`, ""},
+		{`route = \.txt$ rewrite:/index & ADMIN & STATIC`, hidden},
+		{"route-run = setpathinfo:/index.php & ADMIN & mount = /=fcgi:127.0.0.1:82", hidden},
+		{"STRIP & route = ^/foo/admin LOGIN", hidden},
+		{`route = \.txt$ rewrite:/index & route = ^/index last: & route-run = LOGIN & STATIC`, hidden},
+		{"STRIP & route = ^/foo LOGIN", hidden},
+		{"trusted-proxies = none & [uwsgi] & STRIP & ADMIN", hidden},
+
+		{"route = ^/foo/(.*) proxy:127.0.0.1:82,,/$1", "write /$1?${QUERY_STRING}"},
+		{"route = ^/foo/(.*) proxy:127.0.0.1:82,,/$1?${QUERY_STRING}", ""},
+		{"route-uri = ^/foo/(.*) proxy:127.0.0.1:82,,/$1", ""},
+		{"route = ^/a proxy:example.org:443", "write proxy:https://example.org"},
+		{"route = ^/a proxy:https://example.org:443 & route = ^/b proxy:http://example.org:443", ""},
+		{"route = ^/a proxy:example.org:80/b", "proxy:HOST:PORT,,/PATH?${QUERY_STRING}"},
+		{"route = ^/a(.*) proxy:http://example.org/$1", "proxy:HOST:PORT,,/PATH"},
+		{`route = ^/(\w+) proxy:unix:/run/$1.sock`, ""},
+	} {
+		rules, want := c[0], c[1]
+		dir := t.TempDir()
+		file := filepath.Join(dir, "node.ini")
+		text := "[cohort]\nhttp-socket = 127.0.0.1:8080\nhttp-to = 127.0.0.1:81\ndata = " + dir + "\n" + expand.Replace(rules) + "\n"
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		cfg, err := config.Load(file, nil, func(string) (string, bool) { return "", false })
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, _, err := Check(cfg)
+		if err != nil {
+			got = append(got, err.Error())
+		}
+		if len(got) != min(len(want), 1) || !strings.Contains(strings.Join(got, ""), want) {
+			t.Errorf("%s: Check = %q, want %q", rules, got, want)
 		}
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+
+	"github.com/cohortd/cohort/router/internal/pcre"
 )
 
 // accessKind is the part that a rule's action plays in access control.
@@ -64,6 +66,12 @@ type ruleRole struct {
 	targets       []int
 	testsHost     bool
 	restrictsHost bool
+
+	continues bool
+	testsPath bool
+	testsURI  bool
+	pattern   *pcre.Regexp // see Rule.pathPattern
+	newPath   Template     // what the action assigns to PATH_INFO or REQUEST_URI
 }
 
 // orderNotices returns a notice for each unconditional limit or authentication rule that a dispatching rule precedes.
@@ -95,8 +103,7 @@ func orderNotices(rules []ruleRole) (notices []string) {
 
 // accessNotices returns a notice for each access rule of the route chain that requests may bypass because of the order
 // of the rules. Jumps are not followed.
-func accessNotices(rules []ruleRole) (notices []string) {
-	rewrite := slices.IndexFunc(rules, func(role ruleRole) bool { return role.rewritesPath })
+func accessNotices(rules []ruleRole, servesOriginal bool) (notices []string) {
 	setURI := slices.IndexFunc(rules, func(role ruleRole) bool { return role.rewritesURI })
 	for i, role := range rules {
 		if role.access == accessNone || role.access == accessLimit { // a limit may be meant for the rewritten path
@@ -107,11 +114,11 @@ func accessNotices(rules []ruleRole) (notices []string) {
 		prefix := fmt.Sprintf("%s: %s: %s: ", role.Where, role.option(), name)
 		repeats := func(earlier ruleRole) bool { return earlier.Action == role.Action && earlier.covers(role.Rule) }
 		follows := func(j int) bool { return j >= 0 && j < i && !slices.ContainsFunc(rules[:j], repeats) }
+		rewrite, reason := hidingRewrite(rules[:i], &role, servesOriginal)
 		switch {
 		case follows(rewrite):
 			notices = append(notices, prefix+"requests may bypass this access rule, because the rule at "+rules[rewrite].Where+
-				" rewrites the path first, while static files and HTTP upstreams use the original path; put this rule, or a copy of it, "+
-				"before that rule")
+				" rewrites the path first, "+reason+"; put this rule, or a copy of it, before that rule")
 		case follows(setURI) && (role.Subject == "uri" || strings.Contains(role.Test, "REQUEST_URI")):
 			notices = append(notices, prefix+"requests may bypass this access rule, because the rule at "+rules[setURI].Where+
 				" rewrites the URI first, while static files and applications that read PATH_INFO use the original path; put this rule, "+

@@ -35,8 +35,9 @@ func (c *ruleChains) byName(table string) *ruleChain {
 	return nil
 }
 
-// compileRules compiles rules into a Router. Rules of the four chains may be interleaved.
-func compileRules(rules []Rule, registry Registry, log *slog.Logger) (*Router, error) {
+// compileRules compiles rules into a Router. Rules of the four chains may be interleaved. servesOriginal is
+// [Config.ServesOriginalPath].
+func compileRules(rules []Rule, registry Registry, servesOriginal bool, log *slog.Logger) (*Router, error) {
 	host, err := os.Hostname()
 	if err != nil {
 		host = "localhost" // only used for SERVER_NAME
@@ -59,7 +60,7 @@ func compileRules(rules []Rule, registry Registry, log *slog.Logger) (*Router, e
 
 	var errs []error
 	for _, table := range []string{"route", "error-route", "response-route", "final-route"} {
-		errs = append(errs, rt.compileChain(table, rules, &registry)...)
+		errs = append(errs, rt.compileChain(table, rules, &registry, servesOriginal)...)
 	}
 	for _, rule := range rules {
 		if rt.byName(rule.Chain) == nil {
@@ -74,7 +75,7 @@ func compileRules(rules []Rule, registry Registry, log *slog.Logger) (*Router, e
 	return rt, nil
 }
 
-func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (errs []error) {
+func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, servesOriginal bool) (errs []error) {
 	c := rt.byName(name)
 	c.labels = map[string]int{}
 	var chainRules []Rule
@@ -92,15 +93,20 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 	var roles []ruleRole
 	for i, rule := range chainRules {
 		s := &RuleScope{registry: registry, chain: c, chainName: name, index: i, count: len(chainRules), earlierVars: rt.varUsage.set}
+		s.rule = rule
 		c.reach.enter(i)
 		run, err := s.compile(rule)
 		c.reach.leave(rule, s.terminal, s.targets)
+		if !s.rewritesPath && !s.rewritesURI {
+			s.newPath = Template{}
+		}
 
 		roles = append(roles, ruleRole{
 			Rule: rule, access: s.access, rewritesPath: s.rewritesPath, rewritesURI: s.rewritesURI,
 			dispatches: s.dispatches, limits: s.limits, endsFlow: s.UnreachableAfter() != "",
 			terminal: s.terminal, targets: s.targets, testsHost: s.testsHost, restrictsHost: s.restrictsHost,
-			streamsBody: s.streamsBody,
+			streamsBody: s.streamsBody, continues: s.continues,
+			testsPath: s.testsPath, testsURI: s.testsURI, pattern: rule.pathPattern(), newPath: s.newPath,
 		})
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), redact.Error(err)))
@@ -125,7 +131,8 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 	}
 
 	if name == "route" {
-		rt.notices = append(rt.notices, accessNotices(roles)...)
+		rt.notices = append(rt.notices, accessNotices(roles, servesOriginal)...)
+		rt.notices = append(rt.notices, rewriteNotices(roles)...)
 		rt.notices = append(rt.notices, orderNotices(roles)...)
 		rt.notices = append(rt.notices, hostNotices(roles)...)
 		rt.notices = append(rt.notices, bufferingNotices(roles)...)
@@ -142,10 +149,13 @@ type RuleScope struct {
 	registry        *Registry
 	chain           *ruleChain
 	chainName       string
-	terminal        bool // the action never continues with the next rule
-	dispatches      bool // the action passes the request to an application, upstream or share
-	limits          bool // the action applies a rate limit
-	streamsBody     bool // the action is donotbuffer:
+	rule            Rule
+	newPath         Template // the path or the request target that the action builds
+	continues       bool     // the action can return Continue
+	terminal        bool     // the action never continues with the next rule
+	dispatches      bool     // the action passes the request to an application, upstream or share
+	limits          bool     // the action applies a rate limit
+	streamsBody     bool     // the action is donotbuffer:
 	access          accessKind
 	rewritesPath    bool // the action changes PATH_INFO
 	rewritesURI     bool // the action changes REQUEST_URI

@@ -42,6 +42,9 @@ type Config struct {
 	// Otherwise the zero TrustedProxies leaves forwarding headers unchanged.
 	TrustNoneByDefault bool
 
+	// ServesOriginalPath says that a handler, such as that of static files, ignores rewrites. It only selects notices.
+	ServesOriginalPath bool
+
 	Predecessor *Router // a router with the same Metrics, whose counters and metric values the new one shares; may be nil
 }
 
@@ -144,7 +147,7 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 		registry = registry.With(MetricRegistry(metrics))
 	}
 
-	rt, err := compileRules(rules, registry, log)
+	rt, err := compileRules(rules, registry, cfg.ServesOriginalPath, log)
 	err = errors.Join(err, cfg.Check())
 	line, lineErr := parseLogFormat(cfg.LogFormat)
 	if lineErr != nil {

@@ -68,6 +68,7 @@ func (s *RuleScope) ParseTargetTemplate(text string) func(r *Request) (string, e
 // parseURLPathTemplate implements ParseTargetTemplate, and the same check for a decoded path, which has no query.
 func (s *RuleScope) parseURLPathTemplate(text string, form pathForm) func(r *Request) (string, error) {
 	t := s.parseMaskedTemplate(text)
+	s.newPath = t
 	if constant, ok := t.Constant(); ok {
 		return func(*Request) (string, error) { return constant, nil }
 	}

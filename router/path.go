@@ -96,6 +96,11 @@ func (rt *Router) invalidTarget(req *http.Request) bool {
 		return true
 	}
 	raw, _ := splitTarget(target)
+	return rt.invalidPath(raw)
+}
+
+// invalidPath is the part of invalidTarget that checks the percent-encoded path.
+func (rt *Router) invalidPath(raw string) bool {
 	if rt.canonicalPaths || rt.hasDenyRule {
 		return isAmbiguousPath(raw) || (rt.keepSlashes && isAmbiguousPath(string(appendDecoded(nil, raw, true)))) // rule tests also treat %252f as a slash
 	}

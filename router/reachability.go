@@ -54,6 +54,7 @@ func (s *RuleScope) UnreachableAfter() string { return s.chain.reach.endedAt }
 
 // DeclareContinue records that the action can return [Continue]. See [Router.HandlerUnreachableAfter].
 func (s *RuleScope) DeclareContinue() {
+	s.continues = true
 	if s.UnreachableAfter() == "" {
 		s.chain.reach.exits = true
 	}

@@ -55,6 +55,8 @@ type Request struct {
 	lastError RequestError // most recent error
 	outcome   *Outcome     // nil unless an action has requested it
 
+	changes targetChanges // see UpstreamTarget
+
 	canonicalHostForm bool // see inEitherHostForm
 	hostFormsDiffer   bool // the running test has read a host that is not canonical
 

@@ -24,6 +24,9 @@ type Rule struct {
 
 	// CheckOrder requests a notice if the action is [Dispatching] and precedes an unconditional limit or authentication rule.
 	CheckOrder bool
+
+	// UWSGI marks a rule of a [uwsgi] section. As in uWSGI, its changes to PATH_INFO and QUERY_STRING do not reach HTTP upstreams.
+	UWSGI bool
 }
 
 // option returns the name of the configuration option that defines the rule, such as "route-if".

@@ -44,12 +44,13 @@ func setVar(name string) ActionBuilder {
 
 		s.rewritesPath = name == "PATH_INFO"
 		s.rewritesURI = name == "REQUEST_URI"
+		uwsgi := s.rule.UWSGI
 		return func(r *Request) Verdict {
 			value, err := expand(r)
 			if err != nil {
 				return r.Fail(err)
 			}
-			r.AddVar(name, value)
+			r.setRuleVar(name, value, uwsgi)
 			return Next
 		}, nil
 	}
@@ -98,6 +99,7 @@ func fixPathInfo(_ string, s *RuleScope) (Action, error) {
 func rewrite(then Verdict) ActionBuilder {
 	return func(args string, s *RuleScope) (Action, error) {
 		s.rewritesPath = true
+		uwsgi := s.rule.UWSGI
 		expand := s.ParseTargetTemplate(args)
 		return func(r *Request) Verdict {
 			target, err := expand(r)
@@ -114,12 +116,12 @@ func rewrite(then Verdict) ActionBuilder {
 				})
 			}
 
-			r.AddVar("PATH_INFO", path)
+			r.setRuleVar("PATH_INFO", path, uwsgi)
 			if ok {
 				if old, _ := r.Var("QUERY_STRING"); old != "" {
 					query += "&" + old
 				}
-				r.AddVar("QUERY_STRING", query)
+				r.setRuleVar("QUERY_STRING", query, uwsgi)
 			}
 			return then
 		}, nil

@@ -99,6 +99,11 @@ func (p urlPart) allows(c byte) bool {
 // reach /admin. Literals and other text, such as REQUEST_URI, are already encoded and are copied unchanged.
 func (t Template) expandURL(r *Request, part urlPart) string {
 	text, mask := t.expandMasked(r)
+	return r.router.encodeMasked(text, mask, part)
+}
+
+// encodeMasked percent-encodes the bytes of text that mask marks. text starts in the given part of a URL.
+func (rt *Router) encodeMasked(text string, mask decodedMask, part urlPart) string {
 	if len(mask) == 0 {
 		return text
 	}
@@ -107,7 +112,7 @@ func (t Template) expandURL(r *Request, part urlPart) string {
 	out := make([]byte, 0, len(text))
 	for i, isDecoded := range mask {
 		c := text[i]
-		keptSlash := r.router.keepSlashes && (strings.HasPrefix(text[i:], "%2f") || strings.HasPrefix(text[i:], "%2F"))
+		keptSlash := rt.keepSlashes && (strings.HasPrefix(text[i:], "%2f") || strings.HasPrefix(text[i:], "%2F"))
 		if isDecoded && !keptSlash && !part.allows(c) {
 			out = append(out, '%', hexDigits[c>>4], hexDigits[c&0xf])
 			continue

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -67,6 +68,7 @@ func (c *converter) write(path string) {
 
 	c.remarkOnPathVariables()
 	c.remarkOnForwardingHeaders()
+	c.remarkOnRewrites()
 	slices.SortStableFunc(c.Remarks, func(a, b Remark) int { return a.Line - b.Line })
 	c.Text = c.out.String()
 }
@@ -98,6 +100,28 @@ func (c *converter) remarkOnForwardingHeaders() {
 	c.addRemark(line, "trusted-proxies", "review",
 		"X-Forwarded-*, X-Real-IP and Forwarded are no longer passed on and no longer set the URL scheme; "+
 			"behind an HTTP proxy, set trusted-proxies")
+}
+
+// rewriteAction matches a rule whose action changes the path or the query.
+var rewriteAction = regexp.MustCompile(`(^|\s)(rewrite:|rewrite-last:|setpathinfo:|addvar:(PATH_INFO|QUERY_STRING)=)`)
+
+// remarkOnRewrites reports the rules whose result reaches HTTP upstreams once [uwsgi] has become [cohort]. It does so even
+// without such an upstream, because another file may define one.
+func (c *converter) remarkOnRewrites() {
+	if c.file.Section != "" {
+		return
+	}
+
+	// The file also has the rules of inactive blocks, and the loader has those that placeholders produce.
+	expanded := slices.DeleteFunc(slices.Clone(c.entries), func(e entry) bool { return e.File != c.file.Name })
+	reported := map[int]bool{}
+	for _, e := range slices.Concat(entriesOf(c.file.Parse()), expanded) {
+		if e.section == "uwsgi" && strings.HasPrefix(e.key, "route") && rewriteAction.MatchString(e.value) && !reported[e.Line] {
+			reported[e.Line] = true
+			c.addRemark(e.Line, e.key, "review",
+				"an HTTP upstream now receives the path and the query that this rule sets; in a [uwsgi] section it receives the original ones")
+		}
+	}
 }
 
 func (c *converter) writeHeader(path string) {

@@ -62,7 +62,7 @@ func (p *gatewayParser) proxyOptions() []option {
 			name: "mount",
 			help: "/PREFIX=KIND:ADDRESS: route the paths under PREFIX to an http, https, h2c, uwsgi, fcgi or scgi upstream, " +
 				"to static:DIRECTORY or to cgi:DIRECTORY. go:NAME is a handler registered by the Go program that embeds the node. " +
-				"FILE.py or MODULE:CALLABLE is a Python application",
+				"FILE.py or MODULE:CALLABLE is a Python application. An HTTP upstream receives the path with PREFIX",
 			kind:     kindList,
 			policyIf: mountsAddress,
 			set:      p.setMount,
@@ -82,7 +82,8 @@ func (p *gatewayParser) proxyOptions() []option {
 		},
 		{
 			name: "manage-script-name",
-			help: "accepted; a mount always moves its prefix from PATH_INFO to SCRIPT_NAME",
+			help: "accepted; a mount moves its prefix from PATH_INFO to SCRIPT_NAME without it. " +
+				"An HTTP upstream always receives the path with the prefix",
 			kind: kindBool,
 			noOp: true,
 			set:  ignore,

@@ -314,6 +314,7 @@ func (p *ruleParser) addRule(e entry, rule router.Rule) error {
 	rule.Action = strings.TrimLeft(rule.Action, " \t")
 	rule.Where = e.position.String()
 	rule.CheckOrder = e.section == "cohort"
+	rule.UWSGI = e.section == "uwsgi"
 	p.config.Rules = append(p.config.Rules, rule)
 	return nil
 }

@@ -81,7 +81,10 @@ func TestConvertCorpus(t *testing.T) {
 
 		after, err := Load("node.ini", nil, os.LookupEnv)
 		before.Router.TrustNoneByDefault = after.Router.TrustNoneByDefault // the conversion reports this difference
-		if before.Router.LogWhere == "" && after.Router.LogRecords {       // [cohort] has its own default for the request log
+		for i := range before.Rules {
+			before.Rules[i].UWSGI = false // likewise
+		}
+		if before.Router.LogWhere == "" && after.Router.LogRecords { // [cohort] has its own default for the request log
 			before.Router.LogFormat = ""
 			before.Router.LogRecords = true
 			before.Router.LogJSON = before.LogJSON

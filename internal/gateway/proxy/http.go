@@ -38,10 +38,19 @@ const (
 func (p *Proxy) httpAction(mode httpMode) router.ActionBuilder {
 	return func(args string, s *router.RuleScope) (router.Action, error) {
 		parts := append(strings.SplitN(args, ",", 3), "", "")
+		if literal, _, dynamic := strings.Cut(parts[0], "$"); dynamic && hasURLPath(literal) { // compileAddr checks only constants
+			return nil, pathInAddrError(parts[0])
+		}
+
 		addr, err := p.compileAddr(parts[0], checkHTTPAddr, s)
 		if err != nil {
 			return nil, err
 		}
+
+		if name, port, _ := net.SplitHostPort(parts[0]); name != "" && port == "443" {
+			s.Noticef("%s: sends plain HTTP to port 443; for TLS, write %[1]s:https://%s", s.Name, strings.TrimSuffix(parts[0], ":443"))
+		}
+		s.NoticeDroppedQuery(parts[2])
 
 		host := s.ParseTemplate(parts[1])
 		expandTarget := s.ParseTargetTemplate(parts[2])
@@ -71,7 +80,14 @@ func rejectConnectAction(string, *router.RuleScope) (router.Action, error) {
 
 // forwardHTTP forwards a request to an HTTP upstream. host and target, if not empty, replace those of the request. It
 // returns nil once the response has been relayed, even if the client disconnected early.
-func (p *Proxy) forwardHTTP(r *router.Request, to endpoint, mode httpMode, host, target string) error {
+func (p *Proxy) forwardHTTP(r *router.Request, to endpoint, mode httpMode, host, target string) (err error) {
+	if target == "" {
+		target, err = r.UpstreamTarget()
+		if err != nil {
+			return err
+		}
+	}
+
 	if err := p.receiveUpload(r); err != nil {
 		return err
 	}
@@ -120,10 +136,6 @@ type upstreamRequest struct {
 func newUpstreamRequest(r *router.Request, mode httpMode, host, target string) *upstreamRequest {
 	request := &upstreamRequest{host: host, target: target, version: "HTTP/1.0", header: http.Header{}}
 	request.method, _ = r.Var("REQUEST_METHOD")
-	if request.target == "" {
-		request.target, _ = r.Var("REQUEST_URI")
-	}
-
 	if strings.HasPrefix(request.target, "//") { // some servers would parse //a/b as path /b on host a
 		request.target = "/" + strings.TrimLeft(request.target, "/")
 	}

@@ -45,16 +45,34 @@ func checkHTTPAddr(addr string) error {
 	scheme, bare := splitScheme(addr)
 	network, _ := SplitAddr(bare)
 	switch {
+	case scheme == "" && hasURLPath(addr):
+		return pathInAddrError(addr)
 	case scheme == "":
 	case !IsSocketPath(bare) && !strings.HasPrefix(bare, "unix:") && strings.ContainsAny(bare, "@?"):
 		return fmt.Errorf("invalid upstream address %q: expected %s://HOST[:PORT] without a user or query", redact.URL(addr), scheme)
 	case strings.Contains(bare, "/") && !strings.HasPrefix(bare, "/") && !strings.HasPrefix(bare, "unix:"):
-		return fmt.Errorf("invalid upstream address %q: expected %s://HOST[:PORT] without a path", redact.URL(addr), scheme)
+		return pathInAddrError(addr)
 	case scheme == schemeHTTPS && (network == "unix" || strings.HasPrefix(bare, ":")):
 		return fmt.Errorf("invalid upstream address %q: expected https://HOST[:PORT], because the certificate is verified against HOST",
 			redact.URL(addr))
 	}
 	return checkAddr(bare)
+}
+
+// hasURLPath reports whether an address has the form HOST:PORT/PATH or SCHEME://HOST/PATH.
+func hasURLPath(addr string) bool {
+	_, rest, hasScheme := strings.Cut(addr, "://")
+	if !hasScheme {
+		rest = addr
+	}
+	host, _, hasSlash := strings.Cut(rest, "/")
+	isTCP := (hasScheme && host != "") || strings.Contains(host, ":")
+	return hasSlash && isTCP && !strings.HasPrefix(host, "unix:")
+}
+
+func pathInAddrError(addr string) error {
+	return fmt.Errorf("invalid upstream address %q: expected [SCHEME://]HOST:PORT without a path; "+
+		"set the path with an earlier rewrite: rule, or write proxy:HOST:PORT,,/PATH?${QUERY_STRING}", redact.URL(addr))
 }
 
 // dialConn connects to an upstream within http-connect-timeout. For an https address, that includes the TLS handshake,

@@ -1,0 +1,231 @@
+package router
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/cohortd/cohort/router/internal/pcre"
+)
+
+// This file evaluates rules for sample paths at compile time. It runs no condition and no action, because those may read files
+// or caches.
+
+// A sample is what the rules see of a request: PATH_INFO and REQUEST_URI.
+type sample struct{ path, uri string }
+
+// conditionPatterns maps the conditions that compare text to equivalent regular expressions.
+var conditionPatterns = map[string]string{
+	"equal": "^TEXT$", "isequal": "^TEXT$", "eq": "^TEXT$", "==": "^TEXT$",
+	"startswith": "^TEXT", "endswith": "TEXT$", "contains": "TEXT", "contain": "TEXT",
+}
+
+// pathPattern returns the rule's test as a regular expression, or nil unless it compares the path or the URI with a constant.
+func (r Rule) pathPattern() *pcre.Regexp {
+	name, args, _ := strings.Cut(r.Test, ":")
+	subject, operand, _ := strings.Cut(args, ";")
+	onPath := slices.Contains([]string{"${PATH_INFO}", "${lower[PATH_INFO]}", "${REQUEST_URI}"}, subject)
+
+	var source string
+	switch {
+	case r.Kind == KindMatch && (r.Subject == "" || r.Subject == "uri"):
+		source = r.Test
+	case !onPath || strings.Contains(operand, "${"):
+		return nil
+	case name == "regexp" || name == "re":
+		source = operand
+	case conditionPatterns[name] != "":
+		source = strings.Replace(conditionPatterns[name], "TEXT", regexp.QuoteMeta(operand), 1)
+	default:
+		return nil
+	}
+
+	pattern, _ := pcre.Compile(source) // the compilation of the rule reports the error
+	return pattern
+}
+
+// literalStart matches the start of an anchored pattern, up to the first byte that is not a required literal.
+var literalStart = regexp.MustCompile(`^(?:\(\?i\))?\^([\w/-]*)(?:[^?*{]|$)`)
+
+// simpleGroup matches a group that contains no other.
+var simpleGroup = regexp.MustCompile(`\([^()]*\)`)
+
+// pathPrefix returns, in lowercase, a text with which every path starts that the rule matches.
+func (r *ruleRole) pathPrefix() string {
+	if r.pattern == nil || r.Kind == KindIfNot {
+		return ""
+	}
+
+	source := r.pattern.String()
+	match := literalStart.FindStringSubmatch(source)
+	if match == nil || strings.Contains(simpleGroup.ReplaceAllString(source, ""), "|") {
+		return ""
+	}
+	return strings.ToLower(match[1])
+}
+
+// matches reports whether the rule's action may run for a request, and whether it must.
+func (r *ruleRole) matches(s sample) (may, must bool) {
+	if r.pattern == nil {
+		return true, r.Kind == KindRun
+	}
+
+	text := s.path
+	if r.testsURI {
+		text = s.uri
+	}
+	is, _ := r.pattern.Match(text, pcre.NewScratch()) // a timeout only affects a notice
+	is = is != (r.Kind == KindIfNot)
+	return is, is
+}
+
+// examples returns paths that the rule is likely to match. See [pcre.Regexp.Examples] for groups.
+func (r *ruleRole) examples(groups map[int]string) (paths []string) {
+	if r.pattern == nil || r.Kind == KindIfNot {
+		return []string{"/x"}
+	}
+	for _, text := range r.pattern.Examples(groups) {
+		paths = append(paths, MergeSlashes("/"+text))
+	}
+	return paths
+}
+
+// isWholePath reports whether the segment is a variable that has the path of the request.
+func (s *templateSegment) isWholePath() bool {
+	return s.source == "PATH_INFO" || s.source == "REQUEST_URI"
+}
+
+// rewritten returns the path to which the rule rewrites from. other is the value of variables such as headers.
+func (r *ruleRole) rewritten(from, other string) string {
+	match := regexpMatch{subject: from}
+	if r.pattern != nil {
+		match.at, _ = r.pattern.FindSubmatchIndex(from, pcre.NewScratch()) // a timeout only affects a notice
+	}
+
+	path := "/"
+	for _, segment := range r.newPath.segments {
+		switch {
+		case segment.group > 0 && r.pattern != nil:
+			path += match.group(segment.group - 1)
+		case segment.isWholePath():
+			path += from
+		case segment.literal == "":
+			path += other
+		default:
+			path += segment.literal
+		}
+	}
+	path, _, _ = strings.Cut(path, "?")
+	return MergeSlashes(path)
+}
+
+// A detour is a path that a client requests, and the path to which a rule rewrites it.
+type detour struct{ from, to string }
+
+// detours returns examples of what the rule does, including those that lead to the goals or to similar paths.
+func (r *ruleRole) detours(goals []string) (all []detour) {
+	seen := map[detour]bool{}
+	add := func(paths []string, other string) {
+		for _, from := range paths {
+			d := detour{from, r.rewritten(from, other)}
+			if may, _ := r.matches(sample{from, from}); may && !seen[d] {
+				seen[d] = true
+				all = append(all, d)
+			}
+		}
+	}
+
+	// The inverse of the template has one group for each segment. It yields the values that produce a given path.
+	source := "^"
+	for _, segment := range r.newPath.segments {
+		literal, _, hasQuery := strings.Cut(segment.literal, "?")
+		if segment.literal == "" {
+			source += "(.*)"
+			continue
+		}
+		source += "(" + regexp.QuoteMeta(strings.ToValidUTF8(literal, "")) + ")"
+		if hasQuery {
+			break
+		}
+	}
+	inverse := regexp.MustCompile(source + "$")
+
+	add(r.examples(nil), "x")
+	typical := "/x"
+	if len(all) > 0 {
+		typical = all[0].to
+	}
+
+	for _, goal := range goals {
+		for _, path := range []string{goal, goal + typical, typical + goal} {
+			if values := inverse.FindStringSubmatch(MergeSlashes(path)); values != nil {
+				add(r.inputsFor(values[1:]))
+			}
+		}
+	}
+	return all
+}
+
+// inputsFor returns the arguments of rewritten that are likely to give the segments of the template these values.
+func (r *ruleRole) inputsFor(values []string) (paths []string, other string) {
+	groups := map[int]string{}
+	for i, value := range values {
+		switch segment := r.newPath.segments[i]; {
+		case segment.isWholePath() || (segment.group == 1 && r.pattern != nil):
+			paths = append(paths, MergeSlashes("/"+value))
+		case segment.group > 0 && r.pattern != nil:
+			groups[segment.group-1] = value
+		case segment.literal == "":
+			other = value
+		}
+	}
+	return append(paths, r.examples(groups)...), other
+}
+
+// A trace is what may happen to a request in the route chain.
+type trace struct {
+	runs         []bool   // by rule
+	destinations []string // upstream addresses or files; "" is the handler
+}
+
+// follow traces a request from the rule with the index start, without applying rewrites. Where a test depends on more than the
+// path, it follows both results. The trace ends at a matching rule for which stops, if not nil, returns true.
+func follow(rules []ruleRole, start int, s sample, stops func(r *ruleRole, must bool) bool) trace {
+	t := trace{runs: make([]bool, len(rules))}
+	reached := make([]bool, len(rules)+1)
+	reached[start] = true
+	for i := start; i < len(rules); i++ {
+		if !reached[i] {
+			continue
+		}
+
+		r := &rules[i]
+		may, must := r.matches(s)
+		if may && stops != nil && stops(r, must) {
+			continue
+		}
+		if !must || !r.terminal {
+			reached[i+1] = true
+		}
+		if !may {
+			continue
+		}
+
+		t.runs[i] = true
+		for _, target := range r.targets {
+			reached[target] = true
+		}
+		switch name, args, _ := strings.Cut(r.Action, ":"); {
+		case r.continues:
+			reached[len(rules)] = true
+		case r.dispatches || name == "static":
+			address, _, _ := strings.Cut(args, ",")
+			t.destinations = append(t.destinations, address)
+		}
+	}
+
+	if reached[len(rules)] {
+		t.destinations = append(t.destinations, "")
+	}
+	return t
+}
