@@ -1,6 +1,7 @@
 package node
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -43,6 +44,12 @@ func TestCheckReportsRewritesAndProxyMistakes(t *testing.T) {
 		"LOGIN", "basicauth:R,joe:welcome", "LIMIT", "limit:web\nlimit = name=web,rate=10/s", "STATIC", "check-static = "+t.TempDir())
 	const bypass = `"/foo/admin" can reach "/admin"`
 	const hidden = "rewrites the path first"
+	numbered := func(format string, count int) (rules string) {
+		for i := range count {
+			rules += fmt.Sprintf(format, i) + "\n"
+		}
+		return rules
+	}
 
 	for _, c := range [][2]string{
 		{"ADMIN & STRIP", bypass},
@@ -85,6 +92,18 @@ func TestCheckReportsRewritesAndProxyMistakes(t *testing.T) {
 		{"STRIP & route = ^/foo/admin LOGIN", hidden},
 		{`route = \.txt$ rewrite:/index & route = ^/index last: & route-run = LOGIN & STATIC`, hidden},
 		{"STRIP & route = ^/foo LOGIN", hidden},
+		{"STRIP & route = ^/(foo|bar)/admin LOGIN", hidden},
+		{"STRIP & route = (?i)^/foo/ LIMIT", "match the new path, or move"},
+		{"route = ^/(en|de)/(.*) rewrite:/$2 & route = ^/en/admin LOGIN", hidden},
+		{"route = ^/(.*) rewrite:/app/$1 & ADMIN", hidden},
+		{"route = ^/(.*) rewrite:/index.php?q=$1 & route = ^/login LIMIT", hidden},
+		{`route = ^/\w+/(.*) rewrite:/$1 & ADMIN`, ""},
+		{"route = ^/api/(.*) rewrite:/api/v1/$1 & route = ^/api/v1/admin LIMIT", ""},
+
+		{numbered("route = ^/s%d/(.*) rewrite:/$1", 100) + numbered("route = ^/bad%d return:403", 300), ""},
+		{numbered("route = /bad%d return:403", 100) + numbered("route = ^/s%d/(.*) rewrite:/$1", 20), ""},
+		{numbered("route = ^/bad%d return:403", 300) + numbered("route = ^/s%d/(.*) rewrite:/t/$1", 300), "too many rules"},
+		{"ADMIN & " + numbered("route = ^/s%d/(.*) rewrite:/$1", 3), "can reach"},
 		{"trusted-proxies = none & [uwsgi] & STRIP & ADMIN", hidden},
 
 		{"route = ^/foo/(.*) proxy:127.0.0.1:82,,/$1", "write /$1?${QUERY_STRING}"},

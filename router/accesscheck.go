@@ -3,6 +3,7 @@ package router
 import (
 	"fmt"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -70,8 +71,10 @@ type ruleRole struct {
 	continues bool
 	testsPath bool
 	testsURI  bool
-	pattern   *pcre.Regexp // see Rule.pathPattern
-	newPath   Template     // what the action assigns to PATH_INFO or REQUEST_URI
+	pattern   *pcre.Regexp   // see Rule.pathPattern
+	newPath   Template       // what the action assigns to PATH_INFO or REQUEST_URI
+	inverse   *regexp.Regexp // of newPath; nil until it is needed
+	scratch   pcre.Scratch   // for pattern
 }
 
 // orderNotices returns a notice for each unconditional limit or authentication rule that a dispatching rule precedes.
@@ -106,7 +109,7 @@ func orderNotices(rules []ruleRole) (notices []string) {
 func accessNotices(rules []ruleRole, servesOriginal bool) (notices []string) {
 	setURI := slices.IndexFunc(rules, func(role ruleRole) bool { return role.rewritesURI })
 	for i, role := range rules {
-		if role.access == accessNone || role.access == accessLimit { // a limit may be meant for the rewritten path
+		if role.access == accessNone {
 			continue
 		}
 
@@ -115,7 +118,13 @@ func accessNotices(rules []ruleRole, servesOriginal bool) (notices []string) {
 		repeats := func(earlier ruleRole) bool { return earlier.Action == role.Action && earlier.covers(role.Rule) }
 		follows := func(j int) bool { return j >= 0 && j < i && !slices.ContainsFunc(rules[:j], repeats) }
 		rewrite, reason := hidingRewrite(rules[:i], &role, servesOriginal)
+		disabling, example := disablingRewrite(rules[:i], &role)
+		isLimit := role.access == accessLimit
 		switch {
+		case follows(disabling) && (isLimit || !follows(rewrite)):
+			notices = append(notices, prefix+fmt.Sprintf("this rule does not match a request for %q, because the rule at %s rewrites the "+
+				"path first, to %q; match the new path, or move this rule before that one", example.from, rules[disabling].Where, example.to))
+		case isLimit: // it may be meant only for the rewritten path
 		case follows(rewrite):
 			notices = append(notices, prefix+"requests may bypass this access rule, because the rule at "+rules[rewrite].Where+
 				" rewrites the path first, "+reason+"; put this rule, or a copy of it, before that rule")

@@ -91,6 +91,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, se
 	}
 
 	var roles []ruleRole
+	scratch := pcre.NewScratch()
 	for i, rule := range chainRules {
 		s := &RuleScope{registry: registry, chain: c, chainName: name, index: i, count: len(chainRules), earlierVars: rt.varUsage.set}
 		s.rule = rule
@@ -106,7 +107,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, se
 			dispatches: s.dispatches, limits: s.limits, endsFlow: s.UnreachableAfter() != "",
 			terminal: s.terminal, targets: s.targets, testsHost: s.testsHost, restrictsHost: s.restrictsHost,
 			streamsBody: s.streamsBody, continues: s.continues,
-			testsPath: s.testsPath, testsURI: s.testsURI, pattern: rule.pathPattern(), newPath: s.newPath,
+			testsPath: s.testsPath, testsURI: s.testsURI, pattern: rule.pathPattern(), newPath: s.newPath, scratch: scratch,
 		})
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), redact.Error(err)))

@@ -74,9 +74,15 @@ func (r *ruleRole) matches(s sample) (may, must bool) {
 	if r.testsURI {
 		text = s.uri
 	}
-	is, _ := r.pattern.Match(text, pcre.NewScratch()) // a timeout only affects a notice
+	is, _ := r.pattern.Match(text, r.scratch) // a timeout only affects a notice
 	is = is != (r.Kind == KindIfNot)
 	return is, is
+}
+
+// mustMatch reports whether the rule's action runs for every request for path.
+func (r *ruleRole) mustMatch(path string) bool {
+	_, must := r.matches(sample{path, path})
+	return must
 }
 
 // examples returns paths that the rule is likely to match. See [pcre.Regexp.Examples] for groups.
@@ -99,7 +105,7 @@ func (s *templateSegment) isWholePath() bool {
 func (r *ruleRole) rewritten(from, other string) string {
 	match := regexpMatch{subject: from}
 	if r.pattern != nil {
-		match.at, _ = r.pattern.FindSubmatchIndex(from, pcre.NewScratch()) // a timeout only affects a notice
+		match.at, _ = r.pattern.FindSubmatchIndex(from, r.scratch) // a timeout only affects a notice
 	}
 
 	path := "/"
@@ -135,9 +141,30 @@ func (r *ruleRole) detours(goals []string) (all []detour) {
 		}
 	}
 
-	// The inverse of the template has one group for each segment. It yields the values that produce a given path.
+	if r.inverse == nil {
+		r.inverse = r.newPath.inverse()
+	}
+
+	add(r.examples(nil), "x")
+	typical := "/x"
+	if len(all) > 0 {
+		typical = all[0].to
+	}
+
+	for _, goal := range goals {
+		for _, path := range []string{goal, goal + typical, typical + goal} {
+			if values := r.inverse.FindStringSubmatch(MergeSlashes(path)); values != nil {
+				add(r.inputsFor(values[1:]))
+			}
+		}
+	}
+	return all
+}
+
+// inverse returns a pattern with one group for each segment of t. It yields the values that produce a given path.
+func (t Template) inverse() *regexp.Regexp {
 	source := "^"
-	for _, segment := range r.newPath.segments {
+	for _, segment := range t.segments {
 		literal, _, hasQuery := strings.Cut(segment.literal, "?")
 		if segment.literal == "" {
 			source += "(.*)"
@@ -148,22 +175,7 @@ func (r *ruleRole) detours(goals []string) (all []detour) {
 			break
 		}
 	}
-	inverse := regexp.MustCompile(source + "$")
-
-	add(r.examples(nil), "x")
-	typical := "/x"
-	if len(all) > 0 {
-		typical = all[0].to
-	}
-
-	for _, goal := range goals {
-		for _, path := range []string{goal, goal + typical, typical + goal} {
-			if values := inverse.FindStringSubmatch(MergeSlashes(path)); values != nil {
-				add(r.inputsFor(values[1:]))
-			}
-		}
-	}
-	return all
+	return regexp.MustCompile(source + "$")
 }
 
 // inputsFor returns the arguments of rewritten that are likely to give the segments of the template these values.

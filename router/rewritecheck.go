@@ -4,87 +4,130 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 )
 
 // isGuard reports whether the rule is a login, deny or limit rule.
 func (r *ruleRole) isGuard() bool { return r.access != accessNone || r.limits }
 
-// rewriteNotices returns a notice for each rewrite that leads into the path of a guard that does not see the result. It searches
+// The work of rewriteNotices is counted in tests of a rule. The maximum takes a fraction of a second.
+const (
+	maxSearchWork = 1_000_000
+	workPerGoal   = 40
+)
+
+// rewriteNotices returns a notice for each guard into whose path a rewrite leads, unless the guard sees the result. It searches
 // for a request that shows the bypass, and can miss one if the patterns are unusual.
 func rewriteNotices(rules []ruleRole) (notices []string) {
-	var goals []string
-	for _, r := range rules {
-		if r.isGuard() || len(r.targets) > 0 { // a jump may select the paths of an unconditional guard
-			goals = append(goals, r.examples(nil)...)
+	search := bypassSearch{rules: rules}
+	var jumpGoals []string // a jump may select the paths of an unconditional guard
+	for j := range rules {
+		guard := &rules[j]
+		if len(guard.targets) > 0 {
+			jumpGoals = append(jumpGoals, guard.examples(nil)...)
+			search.followsJump = true
 		}
-	}
-
-	slices.Sort(goals)
-	goals = slices.Compact(goals)
-
-	for i := range rules {
-		if len(goals) > 0 && len(rules[i].newPath.segments) > 0 {
-			notices = append(notices, bypassNotices(rules, i, goals)...)
-		}
-	}
-	return notices
-}
-
-// bypassNotices returns one notice for each guard that the rewrite rules[i] bypasses.
-func bypassNotices(rules []ruleRole, i int, goals []string) (notices []string) {
-	rewrite := &rules[i]
-	reported := make([]bool, len(rules))
-	for _, d := range rewrite.detours(goals) {
-		if rewrite.removesPrefixOf(d.to) {
+		if !guard.isGuard() {
 			continue
 		}
 
-		direct := sample{d.to, d.to}
-		later := follow(rules, i+1, direct, nil)
-		original := sync.OnceValue(func() trace { return follow(rules, 0, sample{d.from, d.from}, nil) })
-		requested := sync.OnceValue(func() trace { return follow(rules, 0, direct, nil) })
-		for j := range rules {
-			guard := &rules[j]
-			if !guard.isGuard() || reported[j] {
+		goals := guard.examples(nil)
+		if !guard.selectsPaths() {
+			goals = append(goals, jumpGoals...)
+		}
+
+		for i := range rules {
+			rewrite := &rules[i]
+			alwaysSeen := i < j && !search.followsJump && guard.seesResultOf(rewrite)
+			if len(rewrite.newPath.segments) == 0 || alwaysSeen {
 				continue
 			}
 
-			var atRisk bool
-			switch {
-			case later.runs[j] && !rewrite.terminal && !rewrite.rewritesURI && !guard.testsURI: // it sees the result
-			case (guard.testsPath || guard.testsURI) && !guard.matchesAll():
-				atRisk, _ = guard.matches(direct)
-			case later.runs[j] && rewrite.terminal:
-				hasOrderNotice := rewrite.CheckOrder && guard.matchesAll() && guard.access != accessDeny
-				hasAccessNotice := rewrite.UWSGI && !guard.limits
-				atRisk = !hasOrderNotice && !hasAccessNotice
-			default: // earlier rules may select the paths of the guard
-				atRisk = !original().runs[j] && requested().runs[j]
+			if d, found := search.find(i, j, goals); found {
+				name, _, _ := strings.Cut(guard.Action, ":")
+				notices = append(notices, fmt.Sprintf("%s: %s: a request for %q can reach %q without passing the %s: rule at %s; %s",
+					rewrite.Where, rewrite.option(), d.from, d.to, name, guard.Where, rewriteAdvice(rewrite, guard)))
+				break
 			}
-			if !atRisk || !bypasses(rules, i, j, d) {
-				continue
+			if search.work > maxSearchWork {
+				return append(notices, fmt.Sprintf("%s: %s: there are too many rules to check whether a rewrite bypasses this one or a later one; "+
+					"put login, deny and limit rules after all rewrites", guard.Where, guard.option()))
 			}
-
-			reported[j] = true
-			name, _, _ := strings.Cut(guard.Action, ":")
-			notices = append(notices, fmt.Sprintf("%s: %s: a request for %q can reach %q without passing the %s: rule at %s; %s",
-				rewrite.Where, rewrite.option(), d.from, d.to, name, guard.Where, rewriteAdvice(rewrite, guard)))
 		}
 	}
 	return notices
 }
 
+// selectsPaths reports whether the rule's test depends on the path.
+func (r *ruleRole) selectsPaths() bool { return (r.testsPath || r.testsURI) && !r.matchesAll() }
+
+// seesResultOf reports whether the rule tests the new path of a request that reaches it from rewrite.
+func (r *ruleRole) seesResultOf(rewrite *ruleRole) bool {
+	return !rewrite.terminal && !rewrite.rewritesURI && !r.testsURI
+}
+
+// bypassSearch looks for requests that bypass a guard. It counts its work, because every start and reload waits for it.
+type bypassSearch struct {
+	rules       []ruleRole
+	work        int
+	followsJump bool // a jump precedes the current guard, and may skip it
+}
+
+// find returns a detour by which the rewrite rules[i] bypasses the guard rules[j].
+func (s *bypassSearch) find(i, j int, goals []string) (_ detour, found bool) {
+	s.work += workPerGoal * len(goals)
+	for _, d := range s.rules[i].detours(goals) {
+		if s.work <= maxSearchWork && s.isAtRisk(i, j, d) && s.bypasses(i, j, d) && !s.rules[i].removesPrefixOf(d.to) {
+			return d, true
+		}
+	}
+	return detour{}, false
+}
+
+// isAtRisk reports whether the guard rules[j] applies to the end of a detour of rules[i], but does not see it.
+func (s *bypassSearch) isAtRisk(i, j int, d detour) bool {
+	rewrite := &s.rules[i]
+	guard := &s.rules[j]
+	before := sample{d.from, d.from}
+	direct := sample{d.to, d.to}
+	if applies, _ := guard.matches(direct); !applies {
+		return false
+	}
+
+	if _, seesOldPath := guard.matches(before); seesOldPath && j < i && !s.followsJump {
+		return false
+	}
+
+	runsLater := i < j && s.follow(i+1, direct, nil).runs[j]
+	switch {
+	case runsLater && guard.seesResultOf(rewrite):
+		return false
+	case guard.selectsPaths():
+		return true
+	case runsLater && rewrite.terminal:
+		hasOrderNotice := rewrite.CheckOrder && guard.matchesAll() && guard.access != accessDeny
+		hasAccessNotice := rewrite.UWSGI && !guard.limits
+		return !hasOrderNotice && !hasAccessNotice
+	}
+
+	// Earlier rules may select the paths of the guard.
+	return !s.follow(0, before, nil).runs[j] && s.follow(0, direct, nil).runs[j]
+}
+
+func (s *bypassSearch) follow(start int, request sample, stops func(r *ruleRole, must bool) bool) trace {
+	s.work += len(s.rules) - start
+	return follow(s.rules, start, request, stops)
+}
+
 // bypasses reports whether a request can take a detour of rules[i] to a destination that rules[j] guards, and avoid that guard.
-func bypasses(rules []ruleRole, i, j int, d detour) bool {
-	rewrite := &rules[i]
-	guard := &rules[j]
+func (s *bypassSearch) bypasses(i, j int, d detour) bool {
+	rewrite := &s.rules[i]
+	guard := &s.rules[j]
 	before := sample{d.from, d.from}
 	direct := sample{d.to, d.to}
 
 	protects := func(r *ruleRole, must bool) bool { return r.Action == guard.Action && (must || r.covers(guard.Rule)) }
 	protectsOldPath := func(r *ruleRole, must bool) bool { return protects(r, must) && (must || !r.testsPath) }
-	if !follow(rules, 0, before, protectsOldPath).runs[i] {
+	if !s.follow(0, before, protectsOldPath).runs[i] {
 		return false
 	}
 
@@ -96,12 +139,12 @@ func bypasses(rules []ruleRole, i, j int, d detour) bool {
 		stops := func(r *ruleRole, must bool) bool {
 			return protectsOldPath(r, must) || (must && len(r.newPath.segments) > 0) // that rewrite is checked instead
 		}
-		unguarded = follow(rules, i+1, sample{path: d.from, uri: d.to}, stops).destinations
+		unguarded = s.follow(i+1, sample{path: d.from, uri: d.to}, stops).destinations
 	default:
-		unguarded = follow(rules, i+1, sample{path: d.to, uri: d.from}, protects).destinations
+		unguarded = s.follow(i+1, sample{path: d.to, uri: d.from}, protects).destinations
 	}
 
-	guarded := follow(rules, j+1, direct, nil).destinations
+	guarded := s.follow(j+1, direct, nil).destinations
 	return slices.ContainsFunc(unguarded, func(to string) bool { return slices.Contains(guarded, to) })
 }
 
@@ -157,9 +200,47 @@ func hidingRewrite(earlier []ruleRole, guard *ruleRole, servesOriginal bool) (in
 		case !overlap:
 		case servesOriginal && (testsPath || slices.ContainsFunc(earlier[i+1:], branchesOnPath)):
 			return i, "while static files, check-cache and scripts that read REQUEST_URI use the original path"
-		case testsPath && r.removesPrefixOf(guarded+"/"):
-			return i, "so that it no longer matches"
 		}
 	}
 	return -1, ""
+}
+
+// disablingRewrite returns the index of the first of the earlier rules that changes the paths of guard so that it no longer
+// matches them, and an example. The index is -1 if there is none.
+func disablingRewrite(earlier []ruleRole, guard *ruleRole) (index int, _ detour) {
+	if guard.pattern == nil || guard.Kind == KindIfNot || !guard.selectsPaths() {
+		return -1, detour{}
+	}
+
+	var guarded []string
+	for _, path := range guard.examples(nil) {
+		guarded = append(guarded, path, MergeSlashes(path+"/x"))
+	}
+	guarded = slices.DeleteFunc(guarded, func(path string) bool { return !guard.mustMatch(path) })
+
+	for i := range earlier {
+		r := &earlier[i]
+		if !r.rewritesPath || len(r.newPath.segments) == 0 || (guard.testsURI && !r.terminal) {
+			continue
+		}
+
+		for _, from := range guarded {
+			if may, _ := r.matches(sample{from, from}); !may {
+				continue
+			}
+			if to := r.rewritten(from, "x"); !guard.mustMatch(to) && !r.produces(from) {
+				return i, detour{from, to}
+			}
+		}
+	}
+	return -1, detour{}
+}
+
+// produces reports whether path is a plausible result of the rewrite. /foo/admin is none of a rule that removes /foo, although
+// it results from /foo/foo/admin.
+func (r *ruleRole) produces(path string) bool {
+	matchesAnyName, _ := r.matches(sample{"/x/x", "/x/x"})
+	return slices.ContainsFunc(r.detours([]string{path}), func(d detour) bool {
+		return d.to == path && (matchesAnyName || len(d.from) <= len(d.to))
+	})
 }
