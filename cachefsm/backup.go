@@ -30,9 +30,10 @@ func (g *Group) Backup(ctx context.Context, w io.Writer, linearizable bool) (ind
 // here too.
 func (g *Group) catchUpLocally(ctx context.Context) error {
 	for {
-		seq := g.seq.Add(1)
+		seq, oldest := g.seq.begin(1)
 		body := op.AppendBytes(make([]byte, headerReserve, headerReserve+4), "")
-		_, err := g.sendSingleOp(ctx, "", prependHeader(body, g.client, seq, 1))
+		_, err := g.sendSingleOp(ctx, "", prependHeader(body, g.client, seq, oldest, 1))
+		g.seq.end(seq)
 		if err == nil {
 			return g.waitApplied(ctx, seq)
 		}
@@ -63,7 +64,8 @@ func (g *Group) waitApplied(ctx context.Context, seq uint64) error {
 	}
 }
 
-// hasApplied reports whether the client's op seq was applied, even if its result has left the deduplication window.
+// hasApplied reports whether the client's op seq, which must have been committed, was applied here. A chunk that raises the
+// watermark above it follows it in the log.
 func (f *fsm) hasApplied(client string, seq uint64) bool {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -71,6 +73,6 @@ func (f *fsm) hasApplied(client string, seq uint64) bool {
 	if s == nil {
 		return false
 	}
-	p := s.slot(seq)
-	return (p != nil && p.seq == seq) || s.highestSeq >= seq+dedupWindow
+	_, found := s.find(seq)
+	return found || seq < s.oldest
 }

@@ -25,8 +25,8 @@ type batcher struct {
 	q    *batchQueue
 	kind uint8 // frame kind for forwarding
 
-	client  string // client ID that scopes the sequence numbers; reads need neither
-	nextSeq func(n int) uint64
+	client string // client ID that scopes the sequence numbers; empty for reads, whose numbers are ignored
+	seq    *sequencer
 	// execute processes a batch on the leader: the local chunk own, which may be nil, and the chunks forwarded by other
 	// nodes.
 	execute func(ctx context.Context, v *leaderView, own []byte, frames []*forwardedChunk) ([]op.Result, error)
@@ -40,6 +40,7 @@ type batcher struct {
 
 	inFlight   *batch // the batch in flight, or nil
 	chunk      []byte // encoding of inFlight, once packed: a flag byte, then the chunk
+	first      uint64 // first sequence number of inFlight, once packed
 	count      int    // number of ops in chunk
 	results    []op.Result
 	packedAt   time.Duration // boot clock at packing; like the state machine's clock, it advances while this machine is suspended
@@ -223,15 +224,17 @@ func (bt *batcher) pack() {
 	var body []byte
 	body, bt.count = bt.q.markSent(bt.inFlight)
 	bt.packedAt = bt.g.o.Clock.Now().Boot
-	bt.chunk = prependHeader(body, bt.client, bt.nextSeq(bt.count), bt.count)
+	first, oldest := bt.seq.begin(bt.count)
+	bt.first = first
+	bt.chunk = prependHeader(body, bt.client, first, oldest, bt.count)
 	bt.batches.Add(1)
 	bt.ops.Add(uint64(bt.count))
 }
 
 // prependHeader writes the flag byte and chunk header into the space reserved before the ops in body, and returns the
 // payload.
-func prependHeader(body []byte, client string, first uint64, count int) []byte {
-	head := op.AppendChunkHeader(make([]byte, 1, headerReserve), client, first, count)
+func prependHeader(body []byte, client string, first, oldest uint64, count int) []byte {
+	head := op.AppendChunkHeader(make([]byte, 1, headerReserve), client, first, oldest, count)
 	b := body[headerReserve-len(head):]
 	copy(b, head)
 	return b
@@ -239,6 +242,8 @@ func prependHeader(body []byte, client string, first uint64, count int) []byte {
 
 // complete delivers results or err to the callers of the batch in flight and resets the batcher.
 func (bt *batcher) complete(results []op.Result, err error) {
+	bt.seq.end(bt.first)
+	bt.first = 0
 	bt.inFlight.finish(results, err)
 	bt.inFlight = nil
 	bt.chunk = nil
@@ -354,7 +359,7 @@ func (bt *batcher) acceptResults(results []op.Result) {
 	}
 
 	bt.count -= len(results)
-	bt.chunk = prependHeader(body, bt.client, c.First+uint64(len(results)), bt.count)
+	bt.chunk = prependHeader(body, bt.client, c.First+uint64(len(results)), c.Oldest, bt.count)
 	bt.backoff = 0
 }
 

@@ -269,7 +269,9 @@ func BenchmarkWrites(b *testing.B) {
 	}
 
 	single := func(i int) error {
-		chunk := chunkOf(leader.client, leader.seq.Add(1), ops[i%len(ops)])
+		seq, oldest := leader.seq.begin(1)
+		defer leader.seq.end(seq)
+		chunk := awaitingChunkOf(leader.client, seq, oldest, ops[i%len(ops)])
 		return leader.raft.Apply(entryOf(time.Duration(i), chunk), 0).Error()
 	}
 
@@ -309,7 +311,9 @@ func BenchmarkPackedOverSingle(b *testing.B) {
 	var packed, single float64
 	for range b.N {
 		single += run(10_000, func() error {
-			return leader.raft.Apply(entryOf(1, chunkOf(leader.client, leader.seq.Add(1), o)), 0).Error()
+			seq, oldest := leader.seq.begin(1)
+			defer leader.seq.end(seq)
+			return leader.raft.Apply(entryOf(1, awaitingChunkOf(leader.client, seq, oldest, o)), 0).Error()
 		})
 		packed += run(100_000, func() error {
 			_, err := leader.Do(b.Context(), o)
@@ -390,7 +394,7 @@ func BenchmarkFSMApply(b *testing.B) {
 	b.ReportAllocs()
 	seq := uint64(1)
 	for i := 0; i < b.N; i += len(ops) {
-		m.apply(uint64(i), time.Minute, chunkOf("client", seq, ops...))
+		m.apply(uint64(i), time.Minute, awaitingChunkOf("client", seq, seq, ops...))
 		seq += uint64(len(ops))
 	}
 }

@@ -189,8 +189,9 @@ func TestDigestCoversEveryPartOfTheState(t *testing.T) {
 		"lock":       apply(davlock.Create(0, davlock.Lock{Token: "t", Path: "p", TTL: time.Hour})),
 		"acme value": apply(certstore.Put("k", []byte("v"))),
 		"rate limit": apply(op.AppendBytes([]byte{ratelimit.FirstKind, 1}, make([]byte, len(ratelimit.Salt{})))),
-		"session":    func(m *fsm) { m.sessions.all["client"].cacheResult(1, op.Result{}, 0) },
-		"result":     func(m *fsm) { m.sessions.all["client"].cacheResult(2, op.Result{Code: op.Invalid}, 0) },
+		"session":    func(m *fsm) { m.sessions.all["client"].cacheResult(1, op.Result{}) },
+		"watermark":  func(m *fsm) { m.sessions.all["client"].oldest++ },
+		"result":     func(m *fsm) { m.sessions.all["client"].results[0].result.Code = op.Invalid },
 		"cluster ID": func(m *fsm) { m.cluster = "other" },
 		"clock":      func(m *fsm) { m.at++ },
 	} {

@@ -147,6 +147,7 @@ func (f *fsm) applyChunk(out *applyResult, index uint64, b []byte) {
 	}
 
 	s := f.sessions.open(c.Client, f.at)
+	s.beginChunk(c)
 	for i := range c.Count {
 		o, ok := c.Next()
 		if !ok { // truncated chunk; cohort never sends one
@@ -162,11 +163,11 @@ func (f *fsm) applyOnce(s *clientSession, index, seq uint64, o []byte) op.Result
 	if seq == 0 {
 		return op.Result{Code: op.Invalid}
 	}
-	if s.highestSeq >= dedupWindow && seq <= s.highestSeq-dedupWindow {
+	if seq < s.oldest {
 		return op.Result{Code: op.Stale}
 	}
-	if p := s.slot(seq); p != nil && p.seq == seq {
-		return p.result
+	if i, found := s.find(seq); found {
+		return s.results[i].result
 	}
 
 	r := op.Result{Num: int64(index)}
@@ -175,7 +176,7 @@ func (f *fsm) applyOnce(s *clientSession, index, seq uint64, o []byte) op.Result
 	} else {
 		r = f.state.Apply(index, f.at, o)
 	}
-	s.cacheResult(seq, r, f.sessions.epoch)
+	s.cacheResult(seq, r)
 	return r
 }
 

@@ -17,8 +17,13 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
+// chunkOf returns a chunk of a client that still awaits all its results.
 func chunkOf(client string, first uint64, ops ...[]byte) []byte {
-	b := op.AppendChunkHeader(nil, client, first, len(ops))
+	return awaitingChunkOf(client, first, 0, ops...)
+}
+
+func awaitingChunkOf(client string, first, oldest uint64, ops ...[]byte) []byte {
+	b := op.AppendChunkHeader(nil, client, first, oldest, len(ops))
 	for _, o := range ops {
 		b = op.AppendBytes(b, o)
 	}
@@ -158,7 +163,8 @@ func TestFSMSnapshotPlusTailEqualsReplay(t *testing.T) {
 			client := rapid.SampledFrom([]string{"a", "b", "", "c"}).Draw(t, "client")
 			first := rapid.SampledFrom([]uint64{0, 1, 2, 3, 7, 250, 260, dedupWindow, dedupWindow + 2, 3 * dedupWindow}).Draw(t, "first")
 			o := cache.Math("c", "k", cache.Inc, 1, time.Hour)
-			entries = append(entries, entryOf(at, chunkOf(client, first, o, o)))
+			oldest := rapid.Uint64Range(0, first).Draw(t, "oldest")
+			entries = append(entries, entryOf(at, awaitingChunkOf(client, first, oldest, o, o)))
 		}
 
 		cut := rapid.IntRange(0, len(entries)).Draw(t, "cut")

@@ -266,7 +266,7 @@ func TestLargeAndSmallOpsLeaveSpaceForEachOther(t *testing.T) {
 		for joins(counter) {
 		}
 		body, count := q.markSent(q.take())
-		if _, ok := op.ParseChunk(prependHeader(body, "client", 1, count)[1:]); !ok || count < 1000 {
+		if _, ok := op.ParseChunk(prependHeader(body, "client", 1, 1, count)[1:]); !ok || count < 1000 {
 			t.Errorf("%s: the full batch has %d ops, and is a valid chunk: %t", name, count, ok)
 		}
 	}

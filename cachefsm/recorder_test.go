@@ -110,6 +110,9 @@ func recordSessions(r *recorder) {
 	for _, seq := range []uint64{0, 2, 2, 3, dedupWindow + 2, 2, 3} {
 		r.appendEntry(chunkOf("n2", seq, nil))
 	}
+	for _, c := range []struct{ first, oldest uint64 }{{1, 1}, {3, 1}, {1, 1}, {4, 2}, {1, 1}, {2, 1}, {6, 6}, {5, 5}} {
+		r.appendEntry(awaitingChunkOf("n3", c.first, c.oldest, nil))
+	}
 
 	r.pass(sessionIdleTimeout - 1)
 	r.pass(1)

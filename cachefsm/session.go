@@ -10,12 +10,11 @@ import (
 )
 
 const (
-	dedupWindow         = 8192      // number of results cached per client
+	dedupWindow         = 8192      // maximum number of results cached per client
 	sessionIdleTimeout  = time.Hour // a session expires after this much idle time on the state machine's clock
 	maxSessions         = 1024
 	maxClientIDLen      = 128     // maximum length of a client ID, in bytes
 	maxCachedResultSize = 4 << 10 // maximum size of a cached result, in bytes
-	resultsPerPage      = 256
 )
 
 // cachedResult is the sequence number and result of an applied op.
@@ -24,62 +23,68 @@ type cachedResult struct {
 	result op.Result
 }
 
-type resultPage struct {
-	epoch uint64 // sessionTable.epoch when the page was created; older pages are shared with a snapshot
-	slots [resultsPerPage]cachedResult
-}
-
-// clientSession caches one client's recent results, so that a retried op returns its original result instead of being
-// applied again.
+// clientSession caches the results that one client may still ask for, so that a retried op returns its original result
+// instead of being applied again. Each chunk states the oldest op that its client awaits, so a session usually holds only
+// the results of one batch. See section 6.3 of Ongaro, "Consensus: Bridging Theory and Practice".
 type clientSession struct {
-	client     string
-	highestSeq uint64 // highest sequence number seen
-	lastUsed   time.Duration
-	pages      [dedupWindow / resultsPerPage]*resultPage
+	client   string
+	oldest   uint64 // the watermark: an op with a lower sequence number has no result here, and is never applied
+	lastUsed time.Duration
+	results  []cachedResult // ascending by seq
 }
 
-func (s *clientSession) slot(seq uint64) *cachedResult {
-	page := s.pages[seq%dedupWindow/resultsPerPage]
-	if page == nil {
-		return nil
+// find returns the position that the result of op seq has, or would have, in s.results.
+func (s *clientSession) find(seq uint64) (i int, found bool) {
+	if n := len(s.results); n == 0 || s.results[n-1].seq < seq {
+		return n, false
 	}
-	return &page.slots[seq%resultsPerPage]
+	return slices.BinarySearchFunc(s.results, seq, func(r cachedResult, seq uint64) int { return cmp.Compare(r.seq, seq) })
 }
 
-func (s *clientSession) cacheResult(seq uint64, r op.Result, epoch uint64) {
-	i := seq % dedupWindow / resultsPerPage
-	page := s.pages[i]
-	if page == nil {
-		page = &resultPage{epoch: epoch}
-	} else if page.epoch != epoch {
-		c := *page
-		c.epoch = epoch
-		page = &c
-	}
+// beginChunk raises the watermark for c, drops the results below it, and makes room for those of c. dedupWindow bounds the
+// results of a client that awaits one op for a long time.
+func (s *clientSession) beginChunk(c op.Chunk) {
+	end := c.First + uint64(c.Count)
+	s.oldest = max(s.oldest, c.Oldest, end-min(end, dedupWindow))
 
-	s.pages[i] = page
+	dropped, _ := s.find(s.oldest)
+	s.results = slices.Delete(s.results, 0, dropped)
+
+	// This chunk may be the client's last, so the array of a larger one must not remain.
+	added := min(c.Count, dedupWindow)
+	if cap(s.results) > 2*(len(s.results)+added) {
+		s.results = append([]cachedResult(nil), s.results...)
+	}
+	s.results = slices.Grow(s.results, added)
+}
+
+// cacheResult adds the result of an op that has none yet.
+func (s *clientSession) cacheResult(seq uint64, r op.Result) {
 	if len(r.Bytes) > maxCachedResultSize {
 		r = op.Result{Code: op.Stale} // too large to cache: a retry is not applied again, but gets no result
 	}
-	page.slots[seq%resultsPerPage] = cachedResult{seq, r}
-	s.highestSeq = max(s.highestSeq, seq)
+	i, _ := s.find(seq)
+	s.results = slices.Insert(s.results, i, cachedResult{seq, r})
 }
 
 // sessionTable holds the sessions of all clients. Its behavior depends only on the applied entries: an idle session
 // counts as expired whether or not it has been swept.
 type sessionTable struct {
 	all       map[string]*clientSession
-	epoch     uint64
 	lastSweep time.Duration
 }
 
 // open returns the client's session, creating it if necessary, and marks it as used at the given time.
 func (t *sessionTable) open(client []byte, at time.Duration) *clientSession {
+	if at-t.lastSweep > sessionIdleTimeout {
+		t.sweep(at)
+	}
+
 	s := t.all[string(client)]
+	if s == nil && len(t.all) >= maxSessions {
+		t.makeRoom(at)
+	}
 	if s == nil || s.idle(at) {
-		if (s == nil && len(t.all) >= maxSessions) || at-t.lastSweep > sessionIdleTimeout {
-			t.sweep(at)
-		}
 		s = &clientSession{client: string(client)}
 		t.all[s.client] = s
 	}
@@ -96,6 +101,11 @@ func (t *sessionTable) sweep(at time.Duration) {
 			delete(t.all, client)
 		}
 	}
+}
+
+// makeRoom removes the idle sessions or, if there is none, the least recently used one.
+func (t *sessionTable) makeRoom(at time.Duration) {
+	t.sweep(at)
 	if len(t.all) >= maxSessions {
 		delete(t.all, slices.MinFunc(t.sorted(), func(a, b *clientSession) int {
 			return cmp.Or(cmp.Compare(a.lastUsed, b.lastUsed), strings.Compare(a.client, b.client))
@@ -114,10 +124,11 @@ func (t *sessionTable) sorted() []*clientSession {
 
 // freeze returns a sorted copy of all sessions, which later ops do not change.
 func (t *sessionTable) freeze() []clientSession {
-	t.epoch++
 	list := make([]clientSession, 0, len(t.all))
 	for _, s := range t.sorted() {
-		list = append(list, *s)
+		frozen := *s
+		frozen.results = slices.Clone(s.results)
+		list = append(list, frozen)
 	}
 	return list
 }
@@ -136,59 +147,33 @@ func (t *sessionTable) snapshot() func(b []byte) []byte {
 
 func appendSession(b []byte, s *clientSession) []byte {
 	b = op.AppendBytes(b, s.client)
-	b = op.AppendUvarint(b, s.highestSeq)
+	b = op.AppendUvarint(b, s.oldest)
 	b = op.AppendUvarint(b, uint64(s.lastUsed))
-	kept := s.resultsInWindow()
-	b = op.AppendUvarint(b, uint64(len(kept)))
+	b = op.AppendUvarint(b, uint64(len(s.results)))
 	var result []byte
-	for i := range kept {
-		result = op.AppendResult(result[:0], kept[i].result)
-		b = op.AppendUvarint(b, kept[i].seq)
+	for _, r := range s.results {
+		result = op.AppendResult(result[:0], r.result)
+		b = op.AppendUvarint(b, r.seq)
 		b = op.AppendBytes(b, result)
 	}
 	return b
 }
 
-// resultsInWindow returns the cached results that a retry can still receive, in slot order.
-func (s *clientSession) resultsInWindow() []cachedResult {
-	var kept []cachedResult
-	for _, page := range s.pages {
-		for i := range page.filled() {
-			if page.slots[i].seq+dedupWindow > s.highestSeq { // skip results that a jump in sequence numbers pushed out of the window
-				kept = append(kept, page.slots[i])
-			}
-		}
-	}
-	return kept
-}
-
-// filled yields the indexes of the used slots. p may be nil.
-func (p *resultPage) filled() func(yield func(int) bool) {
-	return func(yield func(int) bool) {
-		if p == nil {
-			return
-		}
-		for i := range p.slots {
-			if p.slots[i].seq != 0 && !yield(i) {
-				return
-			}
-		}
-	}
-}
-
 func readSessions(s *op.Stream) sessionTable {
 	t := sessionTable{all: map[string]*clientSession{}}
 	for n := s.Count(maxSessions); n > 0 && s.Err() == nil; n-- {
-		one := &clientSession{client: s.String(maxClientIDLen), highestSeq: s.Uvarint(), lastUsed: readTime(s)}
+		one := &clientSession{client: s.String(maxClientIDLen), oldest: s.Uvarint(), lastUsed: readTime(s)}
+		var previous uint64
 		for k := s.Count(dedupWindow); k > 0 && s.Err() == nil; k-- {
 			seq := s.Uvarint()
 			r := op.NewReader(s.Bytes(maxCachedResultSize + 64))
 			result := r.Result()
-			if !r.Done() || seq == 0 || seq > one.highestSeq || seq+dedupWindow <= one.highestSeq {
+			if !r.Done() || seq <= previous || seq < one.oldest || seq-one.oldest >= dedupWindow {
 				s.Fail(op.ErrCorrupt)
 				break
 			}
-			one.cacheResult(seq, result, 0)
+			one.cacheResult(seq, result)
+			previous = seq
 		}
 		t.all[one.client] = one
 	}

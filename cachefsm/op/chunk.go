@@ -10,16 +10,18 @@ import (
 type Chunk struct {
 	Client []byte // the client's node and incarnation; aliases the input
 	First  uint64
+	Oldest uint64 // the lowest sequence number whose result the client still awaits; at most First
 	Count  int
 	ops    Reader
 }
 
 // AppendChunkHeader appends the header of a chunk of count operations. The caller then appends each operation with
 // AppendBytes.
-func AppendChunkHeader(b []byte, client string, first uint64, count int) []byte {
+func AppendChunkHeader(b []byte, client string, first, oldest uint64, count int) []byte {
 	b = append(b, Version)
 	b = AppendBytes(b, client)
 	b = AppendUvarint(b, first)
+	b = AppendUvarint(b, first-oldest)
 	return AppendUvarint(b, uint64(count))
 }
 
@@ -33,11 +35,17 @@ func ParseChunk(b []byte) (c Chunk, ok bool) {
 
 	c.Client = c.ops.Bytes()
 	c.First = c.ops.Uvarint()
+	behind := c.ops.Uvarint()
 	count := c.ops.Uvarint()
 	// Each operation takes at least one byte. Checking count against the length bounds what callers allocate.
 	if !c.ops.OK() || count > uint64(c.ops.Len()) || len(b) > MaxChunk || c.First > math.MaxUint64-count {
 		return Chunk{}, false
 	}
+	if behind > c.First {
+		return Chunk{}, false
+	}
+
+	c.Oldest = c.First - behind
 	c.Count = int(count)
 	return c, true
 }

@@ -13,7 +13,7 @@ import (
 )
 
 func chunkOf(client string, first uint64, ops ...[]byte) []byte {
-	b := AppendChunkHeader(nil, client, first, len(ops))
+	b := AppendChunkHeader(nil, client, first, first, len(ops))
 	for _, o := range ops {
 		b = AppendBytes(b, o)
 	}
@@ -53,8 +53,9 @@ func TestParseChunkRejectsMalformedInput(t *testing.T) {
 		"empty":                     nil,
 		"other version":             {9, 0, 1, 0},
 		"truncated client ID":       {Version, 200, 'a'},
-		"more ops than bytes":       AppendChunkHeader(nil, "a", 1, 1000),
-		"sequence numbers overflow": AppendBytes(AppendChunkHeader(nil, "a", math.MaxUint64, 1), "o"),
+		"more ops than bytes":       AppendChunkHeader(nil, "a", 1, 1, 1000),
+		"watermark above the chunk": AppendBytes(AppendChunkHeader(nil, "a", 1, 2, 1), "o"),
+		"sequence numbers overflow": AppendBytes(AppendChunkHeader(nil, "a", math.MaxUint64, 1, 1), "o"),
 		"too long":                  make([]byte, MaxChunk+1),
 	} {
 		if c, ok := ParseChunk(b); ok {
@@ -196,7 +197,7 @@ func BenchmarkEncode(b *testing.B) {
 	b.ReportAllocs()
 	buf, scratch := make([]byte, 0, 64<<10), make([]byte, 0, 64)
 	for i := 0; i < b.N; i += 64 {
-		buf = AppendChunkHeader(buf[:0], "0123456789abcdef", 1, 64)
+		buf = AppendChunkHeader(buf[:0], "0123456789abcdef", 1, 1, 64)
 		for j := range 64 {
 			scratch = benchOp(scratch[:0], j)
 			buf = AppendBytes(buf, scratch)
@@ -231,7 +232,7 @@ func BenchmarkDecode(b *testing.B) {
 }
 
 func ExampleParseEntry() {
-	chunk := AppendBytes(AppendChunkHeader(nil, "n1", 41, 1), "increment")
+	chunk := AppendBytes(AppendChunkHeader(nil, "n1", 41, 41, 1), "increment")
 	entry := AppendBytes(AppendEntryHeader(nil, time.Minute), chunk)
 
 	e, _ := ParseEntry(entry)

@@ -122,7 +122,7 @@ func (c *cohortCluster) connect(node int) (writeFunc, error) {
 	client, seq := fmt.Sprintf("bench-%d", c.clients), uint64(0)
 	return func(ctx context.Context, key string) error {
 		seq++
-		chunk := op.AppendBytes(op.AppendChunkHeader([]byte{relay}, client, seq, 1), cache.Math("bench", key, cache.Inc, 1, 0))
+		chunk := op.AppendBytes(op.AppendChunkHeader([]byte{relay}, client, seq, seq, 1), cache.Math("bench", key, cache.Inc, 1, 0))
 		for {
 			b, err := peer.Call(ctx, cluster.CacheKinds.Apply, chunk)
 			if err != nil {

@@ -128,17 +128,17 @@ func raftMutants() []mutant {
 		},
 		{
 			"a retry is applied twice",
-			one(fsmFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
+			one(fsmFile, "if i, found := s.find(seq); found {", "if i, found := s.find(seq); found && false {"),
 			cacheTest("TestRetryAfterLostReplyIsAppliedOnce"),
 		},
 		{
 			"a retry is applied twice (chaos test)",
-			one(fsmFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
+			one(fsmFile, "if i, found := s.find(seq); found {", "if i, found := s.find(seq); found && false {"),
 			suite{pkg: "./cachefsm", run: "TestHistoriesAreLinearizableUnderChaos", flags: "-chaos.seeds=20"},
 		},
 		{
 			"a retry is applied twice (cluster test)",
-			one(fsmFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
+			one(fsmFile, "if i, found := s.find(seq); found {", "if i, found := s.find(seq); found && false {"),
 			nodeTest("TestRetriedIncrementIsAppliedOnce"),
 		},
 		{
@@ -153,8 +153,23 @@ func raftMutants() []mutant {
 		},
 		{
 			"a retry older than the deduplication window is applied",
-			one(fsmFile, "if s.highestSeq >= dedupWindow && seq <= s.highestSeq-dedupWindow {", "if false {"),
+			one(fsmFile, "if seq < s.oldest {", "if false {"),
 			cacheTest("TestSessionsDeduplicateRetries"),
+		},
+		{
+			"a late duplicate lowers the watermark, and is applied twice",
+			one("cachefsm/session.go", "max(s.oldest, c.Oldest, ", "max(c.Oldest, "),
+			cacheTest("TestLateDuplicateIsRefusedAfterItsResultIsDropped"),
+		},
+		{
+			"the watermark passes an operation that its client still awaits",
+			one("cachefsm/sequencer.go", "return first, s.awaited[0]", "return first, first"),
+			cacheTest("TestOvertakenOpKeepsItsResult"),
+		},
+		{
+			"the watermark stays at an operation that bypassed the batcher",
+			one("cachefsm/group.go", "defer g.seq.end(seq)", ""),
+			cacheTest("TestResultsAreDroppedOnceClientHasThem"),
 		},
 		{
 			"a retry is sent after a long suspend and applied twice",
