@@ -31,6 +31,8 @@ type faultCluster struct {
 	checker *safety.Checker
 	network *vnet.Network  // nil means the host network
 	want    map[string]int // processes expected to write heartbeats on the lord, by kind
+
+	faultStart time.Duration // on the boot clock; see markFaultStart
 }
 
 // clusterSetup holds the options of a faultCluster.

@@ -131,11 +131,13 @@ func (s faultScenario) run(t *testing.T) string {
 
 	at := heartbeat.Now()
 	heal := s.inject(f)
+	at = max(at, f.faultStart)
 	old, _ = f.checker.NewestEpochAt(at) // the epoch may have changed if the machine stalled
 	start := time.Duration(0)
 	if s.maxFailover.Work > 0 {
 		_, start = f.awaitNextEpoch(old)
-		if took, limit := start-at, s.maxFailover.During(at, start); took > limit {
+		limit := min(s.maxFailover.During(at, start), s.maxFailover.Max())
+		if took := start - at; took > limit {
 			t.Errorf("failover took %v on a machine %.1f times slower than idle, want at most %v", took, safety.Slowdown(at, start), limit)
 		}
 
@@ -211,18 +213,29 @@ func canCreatePIDNamespace() bool {
 	return true
 }
 
+// markFaultStart records that the fault begins now, unless a part of it already has. A fault calls it after its
+// preparation, which is not failover time: the search for a PID reads all of /proc, and is slow on a busy machine.
+func (f *faultCluster) markFaultStart() {
+	if f.faultStart == 0 {
+		f.faultStart = heartbeat.Now()
+	}
+}
+
 func killNode(f *faultCluster) func() {
 	f.Nodes[0].Kill()
 	return f.Nodes[0].Start
 }
 
 func killGuardian(f *faultCluster) func() {
-	f.sendSignal(syscall.SIGKILL, f.guardianPID(f.Nodes[0]))
+	guardian := f.guardianPID(f.Nodes[0])
+	f.markFaultStart()
+	f.sendSignal(syscall.SIGKILL, guardian)
 	return nil
 }
 
 func killNodeAndGuardian(f *faultCluster) func() {
 	guardian := f.guardianPID(f.Nodes[0])
+	f.markFaultStart()
 	f.sendSignal(syscall.SIGKILL, f.Nodes[0].Cmd.Process.Pid, guardian)
 	<-f.Nodes[0].Done
 	return f.Nodes[0].Start
@@ -243,6 +256,7 @@ func stopAll(f *faultCluster) func() {
 }
 
 func (f *faultCluster) freeze(pids ...int) func() {
+	f.markFaultStart()
 	f.sendSignal(syscall.SIGSTOP, pids...)
 	return func() { f.sendSignal(syscall.SIGCONT, pids...) }
 }

@@ -105,6 +105,7 @@ var commandFormsSetup = clusterSetup{
 // drain drains the first node and returns a function that cancels the drain.
 func drain(f *faultCluster) func() {
 	f.WaitHealthy() // a lord may be elected before the cache group has a leader, and a drain is refused until then
+	f.markFaultStart()
 	if out, code := f.Cohort("drain", "--data", f.Nodes[0].Data); code != 0 {
 		f.T.Errorf("drain exited with %d: %s", code, out)
 	}

@@ -120,6 +120,14 @@ func (b TimeBound) During(from, to time.Duration) time.Duration {
 	return limit + max(stall-200*time.Millisecond, 0)
 }
 
+// maxSlowdown is the largest slowdown that Max allows for. Each failover limit is then about twice the longest time that
+// was measured on two heavily loaded cores, or more; see docs/internals/fault-tests.md.
+const maxSlowdown = 4
+
+// Max returns a limit that holds under any load. The result of During has no maximum, so a bug that itself overloads
+// the machine would raise its own limit.
+func (b TimeBound) Max() time.Duration { return b.Scaled(maxSlowdown) }
+
 // Failover limits with the default timing. The wait part covers the stop grace period of daemons that ignore SIGTERM,
 // or lease expiry on the slowest clock. The work part covers an election (1.5 s at the 99th percentile) and starting
 // the daemons.
