@@ -329,7 +329,7 @@ func printLimits(w io.Writer, s api.Status, verbose bool) {
 		}
 
 		if l.AllowanceRefused {
-			fmt.Fprintf(w, "limit %s: no room for this node's allowance; each admission waits for a commit\n", l.Name)
+			fmt.Fprintf(w, "limit %s: no room for this node's allowance, which is normal with many gateways; each admission waits for a commit\n", l.Name)
 		}
 		if len(l.Differs) > 0 {
 			fmt.Fprintf(w, "limit %s: defined differently on %s\n", l.Name, host.ListNames(l.Differs))

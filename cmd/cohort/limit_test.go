@@ -61,7 +61,7 @@ api    1000/m  address  enforce  0     150      50       90%
 idle   1000/m  address  enforce  0     0        0        -
 ALLOWED and REFUSED count this node only; ` + "`cohort limit top`" + ` sums all nodes
 limit api: 30 per key is held back for busy nodes that stopped reporting, for up to one period
-limit api: no room for this node's allowance; each admission waits for a commit
+limit api: no room for this node's allowance, which is normal with many gateways; each admission waits for a commit
 `
 
 	if got != want {
