@@ -288,7 +288,7 @@ func (c *chaosCluster) wantEqual() {
 		}
 
 		m.mu.Lock() // a snapshot modifies the session table
-		all += fmt.Sprintf("%v %x", m.at, m.sessions.snapshot()(nil))
+		all += fmt.Sprintf("%v %x", m.at, written(m.sessions.snapshot()))
 		m.mu.Unlock()
 		if first == "" {
 			first = all

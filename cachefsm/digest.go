@@ -201,19 +201,8 @@ func stateDigest(s StateMachine) func(context.Context, io.Writer) error {
 // digest captures the sessions and returns a function that writes them. It omits idle sessions, because the time at
 // which they are swept differs on a replica that restarted.
 func (t *sessionTable) digest(at time.Duration) func(io.Writer) error {
-	all := t.freeze()
-	return func(w io.Writer) error {
-		active := slices.DeleteFunc(all, func(s clientSession) bool { return s.idle(at) })
-		b := op.AppendUvarint(nil, uint64(len(active)))
-		for i := range active {
-			if _, err := w.Write(b); err != nil {
-				return err
-			}
-			b = appendSession(b[:0], &active[i])
-		}
-		_, err := w.Write(b)
-		return err
-	}
+	active := slices.DeleteFunc(t.sorted(), func(s *clientSession) bool { return s.idle(at) })
+	return captureSessions(active)
 }
 
 // contextWriter fails once a context is done, so that a shutdown does not wait for the hash of a large state.

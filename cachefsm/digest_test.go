@@ -191,7 +191,7 @@ func TestDigestCoversEveryPartOfTheState(t *testing.T) {
 		"rate limit": apply(op.AppendBytes([]byte{ratelimit.FirstKind, 1}, make([]byte, len(ratelimit.Salt{})))),
 		"session":    func(m *fsm) { m.sessions.all["client"].cacheResult(1, op.Result{}) },
 		"watermark":  func(m *fsm) { m.sessions.all["client"].oldest++ },
-		"result":     func(m *fsm) { m.sessions.all["client"].results[0].result.Code = op.Invalid },
+		"result":     func(m *fsm) { m.sessions.all["client"].records[2] = byte(op.Invalid) },
 		"cluster ID": func(m *fsm) { m.cluster = "other" },
 		"clock":      func(m *fsm) { m.at++ },
 	} {

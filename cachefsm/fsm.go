@@ -156,6 +156,7 @@ func (f *fsm) applyChunk(out *applyResult, index uint64, b []byte) {
 		}
 		out.results = append(out.results, f.applyOnce(s, index, c.First+uint64(i), o))
 	}
+	s.trim() // this chunk may be the client's last
 }
 
 // applyOnce applies an op, or returns the cached result if the op is a retry.
@@ -167,7 +168,7 @@ func (f *fsm) applyOnce(s *clientSession, index, seq uint64, o []byte) op.Result
 		return op.Result{Code: op.Stale}
 	}
 	if i, found := s.find(seq); found {
-		return s.results[i].result
+		return s.result(i)
 	}
 
 	r := op.Result{Num: int64(index)}
@@ -253,7 +254,7 @@ func (f *fsm) notify() {
 // format level, the cluster ID, the clock, the sessions and the state machine; see [sections] for the state machines of a node.
 type fsmSnapshot struct {
 	header   []byte
-	sessions func([]byte) []byte
+	sessions func(io.Writer) error
 	state    func(io.Writer) error
 }
 
@@ -276,7 +277,7 @@ func (f *fsm) capture() *fsmSnapshot {
 	f.mu.Lock() // StateMachine.Read must not run concurrently with StateMachine.Snapshot
 	defer f.mu.Unlock()
 	if err := f.unusableLocked(); err != nil {
-		return &fsmSnapshot{sessions: func(b []byte) []byte { return b }, state: func(io.Writer) error { return err }}
+		return &fsmSnapshot{sessions: func(io.Writer) error { return nil }, state: func(io.Writer) error { return err }}
 	}
 	head := op.AppendBytes([]byte{op.FormatLevel}, f.cluster)
 	return &fsmSnapshot{op.AppendUvarint(head, uint64(f.at)), f.sessions.snapshot(), f.state.Snapshot()}
@@ -284,7 +285,10 @@ func (f *fsm) capture() *fsmSnapshot {
 
 // write encodes the snapshot to w. It may run concurrently with Apply.
 func (f *fsmSnapshot) write(w io.Writer) error {
-	if _, err := w.Write(f.sessions(f.header)); err != nil {
+	if _, err := w.Write(f.header); err != nil {
+		return err
+	}
+	if err := f.sessions(w); err != nil {
 		return err
 	}
 	return f.state(w)

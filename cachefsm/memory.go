@@ -1,8 +1,12 @@
 package cachefsm
 
-import "github.com/cohortd/cohort/cachefsm/op"
+import (
+	"unsafe"
 
-// memoryReporter is implemented by a StateMachine that can become large.
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+// memoryReporter is implemented by every StateMachine of a node.
 type memoryReporter interface {
 	// MemoryUsage estimates the bytes of heap that the state holds. It may be called concurrently with reads.
 	MemoryUsage() op.MemoryUsage
@@ -27,7 +31,15 @@ func (ss sections) MemoryUsage() (usage op.MemoryUsage) {
 func (g *Group) MemoryUsage() op.MemoryUsage {
 	g.fsm.mu.RLock()
 	defer g.fsm.mu.RUnlock()
-	return memoryUsage(g.fsm.state)
+	return append(memoryUsage(g.fsm.state), op.MemoryPart{Kind: op.PartSessions, Bytes: g.fsm.sessions.memoryUsage()})
+}
+
+func (t *sessionTable) memoryUsage() int64 {
+	bytes := op.MapBytes(t.all)
+	for _, s := range t.all {
+		bytes += int64(unsafe.Sizeof(*s)) + int64(len(s.client)+s.allocatedBytes())
+	}
+	return bytes
 }
 
 // MemoryUsage estimates the bytes of heap that the store holds. It first removes what has expired, as a read does.

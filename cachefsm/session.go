@@ -2,6 +2,7 @@ package cachefsm
 
 import (
 	"cmp"
+	"io"
 	"slices"
 	"strings"
 	"time"
@@ -17,12 +18,6 @@ const (
 	maxCachedResultSize = 4 << 10 // maximum size of a cached result, in bytes
 )
 
-// cachedResult is the sequence number and result of an applied op.
-type cachedResult struct {
-	seq    uint64
-	result op.Result
-}
-
 // clientSession caches the results that one client may still ask for, so that a retried op returns its original result
 // instead of being applied again. Each chunk states the oldest op that its client awaits, so a session usually holds only
 // the results of one batch. See section 6.3 of Ongaro, "Consensus: Bridging Theory and Practice".
@@ -30,41 +25,15 @@ type clientSession struct {
 	client   string
 	oldest   uint64 // the watermark: an op with a lower sequence number has no result here, and is never applied
 	lastUsed time.Duration
-	results  []cachedResult // ascending by seq
+	resultList
 }
 
-// find returns the position that the result of op seq has, or would have, in s.results.
-func (s *clientSession) find(seq uint64) (i int, found bool) {
-	if n := len(s.results); n == 0 || s.results[n-1].seq < seq {
-		return n, false
-	}
-	return slices.BinarySearchFunc(s.results, seq, func(r cachedResult, seq uint64) int { return cmp.Compare(r.seq, seq) })
-}
-
-// beginChunk raises the watermark for c, drops the results below it, and makes room for those of c. dedupWindow bounds the
+// beginChunk raises the watermark for c and drops the results below it. dedupWindow bounds the
 // results of a client that awaits one op for a long time.
 func (s *clientSession) beginChunk(c op.Chunk) {
 	end := c.First + uint64(c.Count)
 	s.oldest = max(s.oldest, c.Oldest, end-min(end, dedupWindow))
-
-	dropped, _ := s.find(s.oldest)
-	s.results = slices.Delete(s.results, 0, dropped)
-
-	// This chunk may be the client's last, so the array of a larger one must not remain.
-	added := min(c.Count, dedupWindow)
-	if cap(s.results) > 2*(len(s.results)+added) {
-		s.results = append([]cachedResult(nil), s.results...)
-	}
-	s.results = slices.Grow(s.results, added)
-}
-
-// cacheResult adds the result of an op that has none yet.
-func (s *clientSession) cacheResult(seq uint64, r op.Result) {
-	if len(r.Bytes) > maxCachedResultSize {
-		r = op.Result{Code: op.Stale} // too large to cache: a retry is not applied again, but gets no result
-	}
-	i, _ := s.find(seq)
-	s.results = slices.Insert(s.results, i, cachedResult{seq, r})
+	s.dropBelow(s.oldest)
 }
 
 // sessionTable holds the sessions of all clients. Its behavior depends only on the applied entries: an idle session
@@ -122,41 +91,46 @@ func (t *sessionTable) sorted() []*clientSession {
 	return list
 }
 
-// freeze returns a sorted copy of all sessions, which later ops do not change.
-func (t *sessionTable) freeze() []clientSession {
-	list := make([]clientSession, 0, len(t.all))
-	for _, s := range t.sorted() {
-		frozen := *s
-		frozen.results = slices.Clone(s.results)
-		list = append(list, frozen)
-	}
-	return list
+// frozenSession is a session as of one log entry. Later ops do not change it.
+type frozenSession struct {
+	header  []byte
+	records []byte // see resultList
 }
 
-// snapshot captures all sessions and returns a function that appends their encoding to b.
-func (t *sessionTable) snapshot() func(b []byte) []byte {
-	list := t.freeze()
-	return func(b []byte) []byte {
-		b = op.AppendUvarint(b, uint64(len(list)))
-		for i := range list {
-			b = appendSession(b, &list[i])
-		}
-		return b
-	}
-}
+// freeze captures the session without copying its results.
+func (s *clientSession) freeze() frozenSession {
+	s.shared = true
 
-func appendSession(b []byte, s *clientSession) []byte {
-	b = op.AppendBytes(b, s.client)
+	b := op.AppendBytes(nil, s.client)
 	b = op.AppendUvarint(b, s.oldest)
 	b = op.AppendUvarint(b, uint64(s.lastUsed))
-	b = op.AppendUvarint(b, uint64(len(s.results)))
-	var result []byte
-	for _, r := range s.results {
-		result = op.AppendResult(result[:0], r.result)
-		b = op.AppendUvarint(b, r.seq)
-		b = op.AppendBytes(b, result)
+	b = op.AppendUvarint(b, uint64(len(s.offsets)))
+	return frozenSession{header: b, records: s.records}
+}
+
+// snapshot captures all sessions and returns a function that writes them.
+func (t *sessionTable) snapshot() func(io.Writer) error { return captureSessions(t.sorted()) }
+
+func captureSessions(sessions []*clientSession) func(io.Writer) error {
+	frozen := make([]frozenSession, len(sessions))
+	for i, s := range sessions {
+		frozen[i] = s.freeze()
 	}
-	return b
+
+	return func(w io.Writer) error {
+		if _, err := w.Write(op.AppendUvarint(nil, uint64(len(frozen)))); err != nil {
+			return err
+		}
+		for _, s := range frozen {
+			if _, err := w.Write(s.header); err != nil {
+				return err
+			}
+			if _, err := w.Write(s.records); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
 }
 
 func readSessions(s *op.Stream) sessionTable {
@@ -175,6 +149,7 @@ func readSessions(s *op.Stream) sessionTable {
 			one.cacheResult(seq, result)
 			previous = seq
 		}
+		one.trim()
 		t.all[one.client] = one
 	}
 	return t

@@ -12,7 +12,7 @@ import (
 )
 
 // sessionBytes returns the size of the sessions in a snapshot of n.
-func (n *testNode) sessionBytes() int { return len(n.g.fsm.capture().sessions(nil)) }
+func (n *testNode) sessionBytes() int { return len(written(n.g.fsm.capture().sessions)) }
 
 func TestResultsAreDroppedOnceClientHasThem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

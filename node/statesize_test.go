@@ -8,6 +8,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/health/overload"
 )
 
@@ -66,5 +67,20 @@ func TestNodeReportsLargeLocalCache(t *testing.T) {
 		b := w.startReady(1, withSmallMemory, withPageCache(true))[0]
 		w.eventually(10*time.Second, "the node is up", b.running().up.Load)
 		wantStateProblemUntilExpiry(w, b, b)
+	})
+}
+
+func TestStateIncludesSessionsAndControlGroup(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.startReady(3)
+		w.wantLord(failoverBound(), w.machine(3))
+
+		sizes := map[op.PartKind]int64{}
+		for _, part := range w.machine(3).running().stateUsage() {
+			sizes[part.Kind] += part.Bytes
+		}
+		if sizes[op.PartSessions] == 0 || sizes[op.PartLeases] == 0 {
+			w.t.Errorf("the state lacks the sessions or the leases: %v", sizes)
+		}
 	})
 }

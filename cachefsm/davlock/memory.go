@@ -14,5 +14,6 @@ func (m *StateMachine) MemoryUsage() op.MemoryUsage {
 	bytes := int64(m.set.totalBytes)
 	bytes += int64(m.set.Len()) * lockBytes
 	bytes += int64(len(m.set.subtreeCount)) * pathBytes
+	bytes += op.MapBytes(m.set.principalCount)
 	return op.MemoryUsage{{Kind: op.PartLocks, Bytes: bytes}}
 }

@@ -1,9 +1,12 @@
 package ratelimit
 
 import (
+	"fmt"
 	"runtime"
 	"testing"
 	"time"
+
+	"github.com/cohortd/cohort/internal/testenv/heaptest"
 )
 
 func TestMemoryUsageIsCloseToHeapGrowth(t *testing.T) {
@@ -39,4 +42,46 @@ func TestMemoryUsageIsCloseToHeapGrowth(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestMemoryUsageCoversReservations(t *testing.T) {
+	for _, limits := range []int{1, 4} {
+		r := NewReplica()
+		r.Apply(1, 0, encodeInit(Salt{1}))
+		debitAll := func(ttl time.Duration) {
+			for key := range 5000 {
+				checks := make([]Check, limits)
+				for i := range checks {
+					checks[i] = Check{
+						Limit: fmt.Sprint("api", i), Key: testKey(key), Rates: []Rate{window(100, time.Minute)},
+						Cost: 1, MaxKeys: MaxKeys, Now: time.Unix(1e9, 0).UTC(),
+					}
+				}
+				r.Apply(2, 0, encodeDebit(checks, debitTerms{ttl: ttl, id: ReservationID(testKey(key))}))
+			}
+		}
+
+		debitAll(0) // creates the keys
+		heaptest.CheckEstimate(t, fmt.Sprint(limits, " limits"), func() int64 { return r.MemoryUsage().Total() }, func() { debitAll(time.Minute) })
+	}
+}
+
+func TestMemoryUsageCoversSettingsAndHolders(t *testing.T) {
+	local := NewLocal()
+	c := NewClient(local, local.replica, nil)
+	estimate := func() int64 { return c.replica.MemoryUsage().Total() }
+	heaptest.CheckEstimate(t, "settings", estimate, func() {
+		for key := range 10_000 {
+			if err := c.assign(key, "pro", "a customer"); err != nil {
+				t.Fatal(err)
+			}
+		}
+	})
+
+	heaptest.CheckEstimate(t, "holders", estimate, func() {
+		limit := c.replica.state.tables[0]
+		for range 10 * maxHolders { // enough to exceed the noise of the heap
+			limit.holders = append(limit.holders, holder{rates: make([]Rate, 2)})
+		}
+	})
 }

@@ -25,13 +25,15 @@ const (
 	minPartDivisor = 20
 )
 
-// partRemedies says how an operator shrinks each kind of part. Internal caches have no setting.
+// partRemedies says how an operator shrinks each kind of part. The other kinds have no setting.
 var partRemedies = map[op.PartKind]string{
 	op.PartCache:        "lower maxbytes= or items= in cache2 and run `cohort cache clear --name NAME`",
 	op.PartLimit:        "lower max-keys= in limit",
 	op.PartSettings:     "remove unused plan assignments and overrides",
 	op.PartReservations: "make fewer reservations",
 	op.PartLocks:        "release WebDAV locks",
+	op.PartSessions:     "replace busy nodes less often (the results of a stopped process expire within two hours)",
+	op.PartCronRuns:     "make cron jobs print less output",
 }
 
 // StateMonitor reports StateTooLarge. It uses the stored data and not the configuration, because a voter also stores the

@@ -1,6 +1,7 @@
 package overload
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/cohortd/cohort/cachefsm/op"
@@ -38,5 +39,12 @@ func TestStateProblemNamesLargestPartsAndTheirSettings(t *testing.T) {
 	const remedy = "lower max-keys= in limit, or release WebDAV locks, or give the node more memory and restart it"
 	if got == nil || got.Cause != cause || got.Remedy != remedy {
 		t.Errorf("problem = %+v, want cause %q and remedy %q", got, cause, remedy)
+	}
+}
+
+func TestStateProblemHasRemedyForSessions(t *testing.T) {
+	got := assessState(op.MemoryUsage{{Kind: op.PartSessions, Bytes: 130 << 20}}, 256<<20, false)
+	if got == nil || !strings.Contains(got.Cause, "results for retries (130 MiB)") || !strings.Contains(got.Remedy, "replace busy nodes") {
+		t.Errorf("problem = %+v, want one that names the results and their remedy", got)
 	}
 }
