@@ -17,3 +17,8 @@ func TestHistoryFormatMatchesGolden(t *testing.T) {
 	}
 	testenv.GoldenJSON(t, "history", historyFile{at, lord.Job{Runs: []lord.Run{run}, Failure: run, Disabled: true, Switched: at}})
 }
+
+func TestPeerRPCsMatchGolden(t *testing.T) {
+	testenv.GoldenRPC(t, backgroundMethod.Name, backgroundMethod.Call)
+	testenv.GoldenRPC(t, runMethod.Name, runMethod.Call)
+}

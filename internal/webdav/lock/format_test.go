@@ -1,9 +1,11 @@
 package lock
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
@@ -15,4 +17,23 @@ func TestJournalFormatMatchesGolden(t *testing.T) {
 		},
 		Removed: "urn:uuid:2",
 	})
+}
+
+func TestLeaseMessagesMatchGolden(t *testing.T) {
+	claim := Claim{Principal: "alice", Tokens: []string{"token"}, Targets: testenv.Sample[[]Target](), Lost: func() {}}
+	encode := func(c Claim) []byte { return encodeAcquire(300, c) }
+	decode := func(b []byte) (Claim, error) {
+		r := op.NewReader(b[1:])
+		_, c := readClaim(&r)
+		return c, nil
+	}
+	testenv.GoldenBinary(t, "lease-acquire", encode, decode, claim)
+	testenv.GoldenBinary(t, "lease-reply", leaseReply.encode, decodeReply, testenv.Sample[leaseReply]())
+
+	testenv.GoldenText(t, "lease-messages",
+		fmt.Sprintf("renew %x", encodeRenew([]uint64{300, 301})),
+		fmt.Sprintf("release %x", encodeRelease(300)),
+		fmt.Sprintf("query %x", encodeQuery(302)),
+		fmt.Sprintf("leases %x", encodeLeases([]*writeLease{{id: 300, targets: claim.Targets}})),
+	)
 }

@@ -1,0 +1,61 @@
+package cluster
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+func TestAddressFileMatchesGolden(t *testing.T) {
+	testenv.GoldenJSON(t, "addresses", testenv.JSONSample[savedAddresses]())
+}
+
+func TestHelloFieldsMatchGolden(t *testing.T) {
+	sample := testenv.Sample[helloMessage]()
+	sample.kind = kindFrames
+	encode := func(h helloMessage) []byte { return h.append(nil) }
+	decode := func(b []byte) (helloMessage, error) { return readHello(bytes.NewReader(b)) }
+	testenv.GoldenBinary(t, "hello", encode, decode, sample)
+}
+
+func TestFrameMatchesGolden(t *testing.T) {
+	encode := func(f frame) []byte { return f.append(nil) }
+	decode := func(b []byte) (frame, error) { return readFrame(bufio.NewReader(bytes.NewReader(b))) }
+	testenv.GoldenBinary(t, "frame", encode, decode, testenv.Sample[frame]())
+}
+
+func TestMetadataMatchesGolden(t *testing.T) {
+	encode := func(m Meta) []byte {
+		b, _ := appendMeta(nil, "node-a", m) // after an error, decode fails
+		return b
+	}
+	decode := func(b []byte) (Meta, error) {
+		_, m, err := parseMeta(b)
+		return m, err
+	}
+	testenv.GoldenBinary(t, "meta", encode, decode, testenv.Sample[Meta]())
+}
+
+// The sealed packet also covers the derivation of its key from the secret.
+func TestEnvelopesMatchGolden(t *testing.T) {
+	sealer := newPacketSealer(testKeys(), 1)
+	sealer.salt = [saltSize]byte{1, 2, 3}
+	sealer.own = packetCipher(testKeys().current, sealer.salt)
+
+	payload := []byte("payload")
+	testenv.GoldenText(t, "envelopes",
+		fmt.Sprintf("sealed packet %x", sealer.seal(nil, payload)),
+		fmt.Sprintf("plain message %x", appendPlain(nil, payload)),
+		fmt.Sprintf("gossip state %x", appendState(nil, [][]byte{payload, {1}})),
+		"member name "+memberlistName("id", 3<<32|4),
+	)
+}
+
+func TestIdentityFileMatchesGolden(t *testing.T) {
+	id := Identity{ID: "id", StartCount: 3, ClusterID: "cluster", FirstLocalStart: 2, StoresCreated: true, location: "boot 1"}
+	testenv.GoldenText(t, "identity", strings.TrimSpace(id.text()))
+}

@@ -1,0 +1,44 @@
+package legion
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+func TestPeerRPCsMatchGolden(t *testing.T) {
+	testenv.GoldenRPC(t, hasGateMethod.Name, hasGateMethod.Call)
+	testenv.GoldenRPC(t, scrollMethod.Name, scrollMethod.Call)
+	testenv.GoldenRPC(t, keysMethod.Name, keysMethod.Call)
+}
+
+func TestAnnouncementMatchesGolden(t *testing.T) {
+	sample := testenv.Sample[announcement]()
+	sample.flags = flagDraining | flagFinishesJobs
+	sample.leaseLeft = 3 * time.Second
+	sample.scrollLen = uint32(len(sample.scroll))
+	sample.scrollDigest = hashScroll(string(sample.scroll))
+	sample.health.Required = Failed
+	sample.health.Daemons = DaemonsFailed
+
+	decode := func(b []byte) (announcement, error) {
+		a, ok := decodeAnnouncement(b)
+		if !ok {
+			return a, errors.New("malformed announcement")
+		}
+		return a, nil
+	}
+	testenv.GoldenBinary(t, "announcement", announcement.encode, decode, sample)
+}
+
+func TestReleaseTicketMatchesGolden(t *testing.T) {
+	key := []byte("0123456789abcdef0123456789abcdef")
+	encode := func(ticket ReleaseTicket) []byte {
+		b, _ := ticket.Seal(key) // after an error, decode fails
+		return b
+	}
+	decode := func(b []byte) (ReleaseTicket, error) { return OpenTicket(b, key) }
+	testenv.GoldenBinary(t, "ticket", encode, decode, testenv.Sample[ReleaseTicket]())
+}
