@@ -11,7 +11,7 @@ SELECTED = GO='$(GO)' bash '$(CURDIR)/e2e/selected.sh'
 SHELL    = bash
 .SHELLFLAGS = -o pipefail -c
 
-.PHONY: build dist image run lint lint-workflows cross-api vulncheck test test-race-core test-race-engines test-race test-integration test-integration-others test-simulation test-arm64 test-all e2e compose-test test-vm mutants bench fuzz tools site soak clean
+.PHONY: build dist image run lint lint-workflows cross-api vulncheck test test-race-core test-race-engines test-race test-integration test-integration-others test-simulation test-arm64 test-upgrade test-all e2e compose-test test-vm mutants bench fuzz tools site soak clean
 
 ifneq ($(shell uname -s),Linux)
 ifneq ($(filter build run test,$(or $(MAKECMDGOALS),build)),)
@@ -131,6 +131,15 @@ test-arm64: ## the arm64 binary under QEMU 10: a cluster, a limit, a lock and a 
 	GOARCH=arm64 $(BUILD) -o "$$dir/cohort" ./cmd/cohort && \
 	COHORT_TEST_BINARY="$$dir/cohort" $(SELECTED) 'TestSmokeLimitAndLordFailover TestLockServesWaitersInOrderOfArrival' \
 		-count=1 -p 1 -v -tags integration -exec "bash '$(CURDIR)/e2e/arm64.sh'" ./e2e ./e2e/failover
+
+# With CI set, a missing gunicorn fails the test instead of skipping it.
+test-upgrade: ## upgrades a live cluster from the Git revision FROM to the working tree and back; needs gunicorn
+	@test -n '$(FROM)' || { echo "usage: make test-upgrade FROM=REVISION"; exit 1; }
+	dir=$$(mktemp -d) && trap 'rm -r "$$dir"' EXIT && \
+	git archive '$(FROM)' | tar -x -C "$$dir" && \
+	$(MAKE) -C "$$dir" build VERSION='$(FROM)' && \
+	CI=1 COHORT_TEST_PREVIOUS="$$dir/cohort" $(SELECTED) TestUpgradeFromRevisionAndBackRestartsNothing \
+		-count=1 -v -tags integration ./e2e/operations
 
 PARTS = lint test test-race test-integration test-simulation mutants compose-test
 
