@@ -1,7 +1,11 @@
 package cachefsm
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/cohortd/cohort/cachefsm/internal/probe"
@@ -37,12 +41,46 @@ func TestChunkAndQueriesMatchGolden(t *testing.T) {
 }
 
 func TestTermReplyMatchesGolden(t *testing.T) {
-	// HandleTerm needs a running group. Other tests check that parseTermReply accepts its replies.
-	encode := func(r termReply) []byte {
-		b := op.AppendUvarint([]byte{op.Version}, r.term)
-		b = op.AppendUvarint(b, r.applied)
-		b = op.AppendUvarint(b, r.last)
-		return op.AppendBytes(b, r.owner)
+	testenv.GoldenBinary(t, "term-reply", termReply.encode, parseTermReply, testenv.Sample[termReply]())
+}
+
+// payloadRecorder is an RPCClient that keeps the last request.
+type payloadRecorder struct{ payload []byte }
+
+func (r *payloadRecorder) Call(_ context.Context, _ string, _ uint8, payload []byte) ([]byte, error) {
+	r.payload = payload
+	return nil, nil
+}
+
+func TestForgetMessagesMatchGolden(t *testing.T) {
+	rpc := new(payloadRecorder)
+	g := &Group{o: Options{RPC: rpc}}
+	g.view.Store(&leaderView{leader: "leader"})
+	if err := g.Forget(t.Context(), "node-a"); err != nil {
+		t.Fatal(err)
 	}
-	testenv.GoldenBinary(t, "term-reply", encode, parseTermReply, testenv.Sample[termReply]())
+
+	testenv.GoldenText(t, "forget",
+		fmt.Sprintf("request %q", rpc.payload),
+		fmt.Sprintf("leave done %02x", leaveDone),
+		fmt.Sprintf("leave without quorum %02x", leaveNoQuorum),
+	)
+}
+
+func TestRebuildMarkerMatchesGolden(t *testing.T) {
+	dir := t.TempDir()
+	if err := WriteRebuildMarker(dir, "the cause"); err != nil {
+		t.Fatal(err)
+	}
+
+	data, err := os.ReadFile(filepath.Join(dir, RebuildMarker))
+	if err != nil {
+		t.Fatal(err)
+	}
+	testenv.GoldenText(t, "rebuild-marker", fmt.Sprintf("%s %q", RebuildMarker, data))
+
+	var rebuild *RebuildError
+	if err := CheckRebuildMarker(dir); !errors.As(err, &rebuild) || rebuild.Cause != "the cause" {
+		t.Errorf("CheckRebuildMarker = %v, want the stored cause", err)
+	}
 }

@@ -133,8 +133,15 @@ func (g *Group) HandleTerm(ctx context.Context, from string, payload []byte) ([]
 	if isExitQuery {
 		return g.prober.ExitReply(), nil
 	}
-	b := op.AppendUvarint([]byte{op.Version}, g.raft.CurrentTerm())
-	b = op.AppendUvarint(b, g.raft.AppliedIndex())
-	b = op.AppendUvarint(b, g.raft.LastIndex())
-	return op.AppendBytes(b, g.o.LogOwner()), nil // read last, because the owner is fixed only once there are entries
+
+	reply := termReply{term: g.raft.CurrentTerm(), applied: g.raft.AppliedIndex(), last: g.raft.LastIndex()}
+	reply.owner = g.o.LogOwner() // read last, because the owner is fixed only once there are entries
+	return reply.encode(), nil
+}
+
+func (r termReply) encode() []byte {
+	b := op.AppendUvarint([]byte{op.Version}, r.term)
+	b = op.AppendUvarint(b, r.applied)
+	b = op.AppendUvarint(b, r.last)
+	return op.AppendBytes(b, r.owner)
 }

@@ -2,6 +2,7 @@ package legion
 
 import (
 	"errors"
+	"fmt"
 	"testing"
 	"time"
 
@@ -41,4 +42,30 @@ func TestReleaseTicketMatchesGolden(t *testing.T) {
 	}
 	decode := func(b []byte) (ReleaseTicket, error) { return OpenTicket(b, key) }
 	testenv.GoldenBinary(t, "ticket", encode, decode, testenv.Sample[ReleaseTicket]())
+}
+
+func TestScrollRequestMatchesGolden(t *testing.T) {
+	keys := newLegionKeys("a secret of the legion", "web")
+	l := &Legion{cfg: Config{Scroll: "a long scroll"}, memberSet: newMemberSet(nodeUUID{}, keys)}
+
+	request := encodeScrollRequest(keys.id, hashScroll(l.cfg.Scroll))
+	reply, ok := l.HandleScroll(request)
+	if !ok {
+		t.Errorf("HandleScroll refused %x", request)
+	}
+	testenv.GoldenText(t, "scroll", fmt.Sprintf("request %x", request), fmt.Sprintf("reply %q", reply))
+}
+
+func TestElectionHashesMatchGolden(t *testing.T) {
+	members := []Member{
+		{ID: "node-b", Valor: 300, Alive: true, Fresh: true},
+		{ID: "node-a", Valor: 100, Alive: true, Fresh: true},
+		{ID: "stale", Valor: 1, Alive: true},
+		{ID: "dead", Valor: 2, Fresh: true},
+	}
+
+	testenv.GoldenText(t, "election-hashes",
+		fmt.Sprintf("view %x", viewHash(members)),
+		fmt.Sprintf("tie break %x", tieBreak("web", "node-a")),
+	)
 }

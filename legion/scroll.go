@@ -70,7 +70,7 @@ func (l *Legion) fetchScrolls(now clock.Reading) {
 		r.wg.Go(func() {
 			ctx, cancel := context.WithTimeout(r.workCtx, scrollFetchTimeout)
 			defer cancel()
-			b, err := l.deps.Fetch(ctx, node, append(l.legionID[:], want[:]...))
+			b, err := l.deps.Fetch(ctx, node, encodeScrollRequest(l.legionID, want))
 			l.post(func(clock.Reading) {
 				r.fetching = false
 				if err != nil || len(b) > maxScroll || hashScroll(string(b)) != want {
@@ -84,4 +84,8 @@ func (l *Legion) fetchScrolls(now clock.Reading) {
 		})
 		return
 	}
+}
+
+func encodeScrollRequest(legionID [8]byte, digest [16]byte) []byte {
+	return append(legionID[:], digest[:]...)
 }

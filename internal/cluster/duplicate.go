@@ -78,7 +78,7 @@ func (c *Cluster) checkDataDirCurrent(ctx context.Context) error {
 	replies := make(chan lastIncarnationReply, len(others))
 	for _, m := range others {
 		c.wg.Go(func() {
-			b, err := c.Call(ctx, m.ID, kindLastIncarnation, binary.BigEndian.AppendUint64([]byte(c.id.ID), c.id.Incarnation()))
+			b, err := c.Call(ctx, m.ID, kindLastIncarnation, encodeLastIncarnationRequest(c.id))
 			if err != nil || len(b) != 8 {
 				b = nil
 			}
@@ -98,6 +98,10 @@ func (c *Cluster) checkDataDirCurrent(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+func encodeLastIncarnationRequest(id *Identity) []byte {
+	return binary.BigEndian.AppendUint64([]byte(id.ID), id.Incarnation())
 }
 
 type lastIncarnationReply struct {

@@ -59,3 +59,28 @@ func TestIdentityFileMatchesGolden(t *testing.T) {
 	id := Identity{ID: "id", StartCount: 3, ClusterID: "cluster", FirstLocalStart: 2, StoresCreated: true, location: "boot 1"}
 	testenv.GoldenText(t, "identity", strings.TrimSpace(id.text()))
 }
+
+func TestIncarnationMessagesMatchGolden(t *testing.T) {
+	id := &Identity{ID: "node-a", StartCount: 3, Random: 4}
+	c := &Cluster{id: id, view: &memberView{seen: map[string]*memberIncarnation{
+		"previous": {Member: Member{ID: id.ID, Incarnation: 2<<32 | 5, Alive: true}},
+		"current":  {Member: Member{ID: id.ID, Incarnation: id.Incarnation(), Alive: true}},
+	}}}
+
+	current, err := c.handleIncarnation(t.Context(), id.ID, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	request := encodeLastIncarnationRequest(id)
+	last, err := c.handleLastIncarnation(t.Context(), id.ID, request)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	testenv.GoldenText(t, "incarnation",
+		fmt.Sprintf("incarnation reply %x", current),
+		fmt.Sprintf("last incarnation request %x", request),
+		fmt.Sprintf("last incarnation reply %x", last),
+	)
+}

@@ -65,8 +65,7 @@ func sendTicket(ctx context.Context, addr string, ticket []byte) (reply string, 
 
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	frame := append([]byte{ticketFrameType}, binary.BigEndian.AppendUint16(nil, uint16(len(ticket)))...)
-	if _, err := conn.Write(append(frame, ticket...)); err != nil {
+	if _, err := conn.Write(encodeTicketFrame(ticket)); err != nil {
 		return "", fmt.Errorf("send ticket: %w", errors.Join(err, ctx.Err()))
 	}
 
@@ -80,4 +79,9 @@ func sendTicket(ctx context.Context, addr string, ticket []byte) (reply string, 
 		return "", fmt.Errorf("read ticket reply: %w", errors.Join(err, ctx.Err()))
 	}
 	return string(text), nil
+}
+
+func encodeTicketFrame(ticket []byte) []byte {
+	frame := binary.BigEndian.AppendUint16([]byte{ticketFrameType}, uint16(len(ticket)))
+	return append(frame, ticket...)
 }

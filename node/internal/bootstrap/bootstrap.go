@@ -340,7 +340,7 @@ func (b *Bootstrapper) candidates(fresh bool) (self cachefsm.BootstrapCandidate,
 func (b *Bootstrapper) createCluster(voters []string) error {
 	slices.Sort(voters)
 	if !b.Memory {
-		data, err := json.Marshal(voters)
+		data, err := encodeVoters(voters)
 		if err != nil {
 			return err
 		}
@@ -376,6 +376,9 @@ func (b *Bootstrapper) resumeInterrupted() error {
 	}
 	return b.bootstrapGroups(voters)
 }
+
+// encodeVoters returns the contents of votersFile.
+func encodeVoters(voters []string) ([]byte, error) { return json.Marshal(voters) }
 
 // parseVoters parses and validates the contents of votersFile. A damaged list would bootstrap a different cluster than
 // intended.

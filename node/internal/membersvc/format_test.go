@@ -11,3 +11,8 @@ func TestPeerRPCsMatchGolden(t *testing.T) {
 	testenv.GoldenRPC(t, reloadMethod.Name, reloadMethod.Call)
 	testenv.GoldenRPC(t, drainMethod.Name, drainMethod.Call)
 }
+
+// The markers are empty and only their existence is checked, so their names are the whole format.
+func TestMarkerNamesMatchGolden(t *testing.T) {
+	testenv.GoldenText(t, "markers", "after leave: "+marker, "after a client stops: "+rejoinMarker, "after drain: "+drainMarker)
+}
