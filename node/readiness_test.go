@@ -148,6 +148,7 @@ func TestNodeStaysReadyWhenOtherDisksHang(t *testing.T) {
 				if !leads {
 					b = w.others(b)[0]
 				}
+				w.wantReadyz(5*time.Second, b, http.StatusOK, "") // a node votes before all its components have started
 
 				for _, other := range w.others(b) {
 					other.stallDisk()
