@@ -159,6 +159,13 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 		runs = append(runs, fmt.Sprint(s.Node, s.Version))
 	}
 
+	// The status omits a changed daemon between the exit of its old guardian and the start of the new one.
+	for _, name := range n.changes.Daemons {
+		if !slices.ContainsFunc(s.Daemons, func(d api.Daemon) bool { return d.Name == name }) {
+			faults = append(faults, &fault{text: fmt.Sprintf("daemon %s on %s has not been started", name, s.Node)})
+		}
+	}
+
 	legions := slices.DeleteFunc(slices.Clone(s.Legions), func(l api.Legion) bool {
 		return l.Stopped || !slices.Contains(watched.Legions, l.Name)
 	})

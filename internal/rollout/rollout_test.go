@@ -295,6 +295,19 @@ func TestSettleGateWaitsForVerdictOfRequiredCheck(t *testing.T) {
 	}
 }
 
+func TestSettleGateWaitsForDaemonThatHasNoGuardianYet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var node slowCheck // its status lists no daemon
+		changes := api.Changes{Daemons: []string{"worker"}}
+		before, _ := node.MemberStatus(t.Context(), "")
+		g := settleGate{settle: time.Second, watched: changes, nodes: []changedNode{{before: before, changes: changes}}}
+
+		if err := g.wait(t.Context(), node); err == nil || !strings.Contains(err.Error(), "has not been started") {
+			t.Errorf("wait = %v, want a timeout", err)
+		}
+	})
+}
+
 func TestRolloutWithoutSettleTimeDoesNotWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		if order, messages := newModelCluster().rollOut(modelConfig{job: "hangs", upstream: "dead"}, 0); order != "n3 n1 n2" || messages != "" {
