@@ -218,10 +218,21 @@ func TestFailedRestoreChangesNothing(t *testing.T) {
 
 func FuzzMachineApply(f *testing.F) {
 	f.Add(entryOf(time.Minute, chunkOf("a", 1, inc("k")), chunkOf("", 1, []byte("id"))))
+	f.Add([]byte("00")) // an entry of a higher format level
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		one, two := newCacheFSM(), newCacheFSM()
-		a := one.Apply(&raft.Log{Index: 5, Data: b}).(*applyResult)
-		c := two.Apply(&raft.Log{Index: 5, Data: slices.Clone(b)}).(*applyResult)
+		a, _ := one.Apply(&raft.Log{Index: 5, Data: b}).(*applyResult)
+		c, _ := two.Apply(&raft.Log{Index: 5, Data: slices.Clone(b)}).(*applyResult)
+
+		// A replica halts at an entry of a higher format level, and then has no results.
+		if op.CheckEntryLevel(b) != nil {
+			if a != nil || one.halt.err() == nil {
+				t.Errorf("entry %x has a higher format level, but does not halt the replica", b)
+			}
+			return
+		}
+
 		if !cmp.Equal(a.results, c.results) || !cmp.Equal(a.ends, c.ends) {
 			t.Errorf("entry %x gives nondeterministic results", b)
 		}
