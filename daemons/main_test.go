@@ -18,6 +18,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -39,6 +40,10 @@ func TestMain(m *testing.M) {
 		os.Exit(0)
 	case len(os.Args) == 3 && os.Args[1] == "headless":
 		beatWithoutMainThread(os.Args[2])
+	case len(os.Args) == 3 && os.Args[1] == "splice":
+		waitInSplice(os.Args[2])
+	case len(os.Args) == 4 && os.Args[1] == "exec-with-file":
+		execWithOpenFile(os.Args[2], os.Args[3])
 	case len(os.Args) > 2 && os.Args[1] == "bare":
 		execUntagged(os.Args[2:])
 	case len(os.Args) == 2 && os.Args[1] == "node":
@@ -326,6 +331,7 @@ type nodeConfig struct {
 	NoCgroup bool
 	Renew    time.Duration // renewal interval; 0 means never
 	Job      *Job          // run after the guardian has started
+	Stderr   string        // a file that replaces standard error
 }
 
 // nodeMain is a minimal node with one guardian. It reads commands from stdin and prints events to stdout.
@@ -340,6 +346,13 @@ func nodeMain() {
 		panic(err)
 	}
 
+	if o.Stderr != "" {
+		fd, err := unix.Open(o.Stderr, unix.O_WRONLY|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
+		if err := errors.Join(err, unix.Dup3(fd, 2, 0), unix.Close(fd)); err != nil {
+			panic(err)
+		}
+	}
+
 	o.Spec.Since = clock.System{}.Now()
 	g, err := start(o.Spec, startOptions{noCgroup: o.NoCgroup}, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	if err != nil {
@@ -348,13 +361,16 @@ func nodeMain() {
 
 	fmt.Println("guardian", g.PID())
 	var wg sync.WaitGroup
+	var partitioned atomic.Bool
 	wg.Go(func() {
 		for o.Renew > 0 {
 			select {
 			case <-g.Down():
 				return
 			case <-time.After(o.Renew):
-				g.Extend(clock.System{}.Now())
+				if !partitioned.Load() {
+					g.Extend(clock.System{}.Now())
+				}
 			}
 		}
 	})
@@ -381,6 +397,8 @@ func nodeMain() {
 				g.Stop(0)
 			case "abort":
 				g.Abort()
+			case "partition":
+				partitioned.Store(true)
 			}
 		}
 	}()

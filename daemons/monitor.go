@@ -25,14 +25,16 @@ func (g *Guardian) run(conn *net.UnixConn, first []byte) {
 		}
 	})
 
+	disconnected := make(chan struct{})
 	wg.Go(g.logLines)
 	wg.Go(func() {
+		defer close(disconnected)
 		defer close(g.lines)
 		g.readLoop(conn)
 	})
 
 	wg.Go(func() { g.writeLoop(conn, first, exited) })
-	g.enforceDeadline(exited)
+	g.enforceDeadline(exited, disconnected)
 	wg.Wait()
 	conn.Close()
 	g.handoff.pidfd.Close()
@@ -288,7 +290,7 @@ const catchUpDelay = 20 * time.Millisecond
 
 // enforceDeadline kills the guardian and its processes at the kill time, after an overdue Stop, or on Kill. It backs up
 // the guardian's own deadline handling. It returns when the guardian has exited or the handle is detached.
-func (g *Guardian) enforceDeadline(exited <-chan struct{}) {
+func (g *Guardian) enforceDeadline(exited, disconnected <-chan struct{}) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	killed := false
@@ -317,8 +319,35 @@ func (g *Guardian) enforceDeadline(exited <-chan struct{}) {
 			return
 		case <-g.handoff.detaching:
 			return
+		case <-disconnected:
+			disconnected = nil
+			g.unblockExit(exited)
 		case <-timer.C:
 		case <-g.rearm:
+		}
+	}
+}
+
+// unblockExit kills the orphans of a guardian that was killed, but does not finish its exit. An orphan that holds the lock of
+// its output pipe keeps the guardian from closing that pipe.
+func (g *Guardian) unblockExit(exited <-chan struct{}) {
+	const exitTime = 100 * time.Millisecond // normally the guardian is gone by then, and cleanUp kills the orphans
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	go func() { // ends with this call
+		select {
+		case <-exited:
+		case <-g.handoff.detaching:
+		case <-ctx.Done():
+		}
+		cancel()
+	}()
+
+	select {
+	case <-ctx.Done():
+	case <-time.After(exitTime):
+		if reportedDown := g.completeTree(); !reportedDown {
+			g.tree.KillUntilEmpty(ctx, g.log) // cleanUp continues after a cancellation
 		}
 	}
 }
@@ -349,11 +378,11 @@ func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
 	return next, kill || (!g.stopDeadline.IsZero() && time.Until(g.stopDeadline) <= 0)
 }
 
-// cleanUp runs after the guardian process has exited. It removes the floating IPs and kills the processes that a
-// crashed guardian left, runs outstanding unlord hooks, and removes the cgroup and the state file.
-func (g *Guardian) cleanUp() {
+// completeTree adds to g.tree what identifies the orphans of a dead guardian. It returns whether the guardian reported that
+// it left none.
+func (g *Guardian) completeTree() (reportedDown bool) {
 	g.mu.Lock()
-	reportedDown := g.reportedDown
+	defer g.mu.Unlock()
 	g.tree.Users = g.users
 	g.tree.Adopted = proc.AdoptedPath(g.stateFile)
 	g.tree.Sessions = append(g.tree.Sessions, g.tree.PID)
@@ -362,8 +391,13 @@ func (g *Guardian) cleanUp() {
 			g.tree.Sessions = append(g.tree.Sessions, s.PID)
 		}
 	}
-	g.mu.Unlock()
+	return g.reportedDown
+}
 
+// cleanUp runs after the guardian process has exited. It removes the floating IPs and kills the processes that a
+// crashed guardian left, runs outstanding unlord hooks, and removes the cgroup and the state file.
+func (g *Guardian) cleanUp() {
+	reportedDown := g.completeTree()
 	if !reportedDown {
 		g.markShuttingDown(deadline.GuardianLost)
 	}

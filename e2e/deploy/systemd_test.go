@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/e2e/internal/harness"
 	"github.com/cohortd/cohort/e2e/internal/safety"
@@ -19,6 +21,7 @@ import (
 func TestSystemd(t *testing.T) {
 	c := bootSystemdCluster(t)
 	t.Run("unit", c.testPackagedUnit)
+	t.Run("splice", c.testDaemonInSplice)
 	t.Run("hooks", c.testHooks)
 	t.Run("lock", c.testLock)
 }
@@ -158,6 +161,39 @@ attach-daemon = sleep 1000
 		m, _ := s.failover(addBounds(safety.ReleaseFailoverBound, 8*time.Second), kinds, s.script(crashNode))
 		wantUnlordOnce(t, m)
 		harness.WaitUntil(t, "the guardian exits", func() bool { return m.processes(t, "cohort") == "" })
+	})
+}
+
+// BusyBox cat holds the lock of its output pipe while it waits for a quiet socket.
+func (c *systemdCluster) testDaemonInSplice(t *testing.T) {
+	const legion = `legion = jobs 100
+legion-attach-daemon = jobs /usr/local/bin/stubborn
+legion-attach-daemon = jobs /usr/local/bin/quiet
+`
+	const quietProgram = `#!/usr/bin/python3
+import os, signal, socket
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+ours, peer = socket.socketpair()
+peer.set_inheritable(True)
+os.dup2(ours.fileno(), 0)
+os.execvp("busybox", ["busybox", "cat"])
+`
+	files := map[string]string{"/usr/local/bin/stubborn": stubbornProgram, "/usr/local/bin/quiet": quietProgram}
+	awaitSplice := fmt.Sprintf("until grep -qs '^%d ' /proc/$(pgrep -x busybox)/syscall; do sleep 0.05; done; sleep 1", unix.SYS_SENDFILE)
+
+	t.Run("node crashes", func(t *testing.T) {
+		s := c.start(t, legion, files)
+		_, m := s.awaitCopy(0, stubbornKinds...)
+		m.run(t, awaitSplice)
+		s.failover(safety.ReleaseFailoverBound, stubbornKinds, s.script(crashNode))
+		s.wantEmpty(m)
+	})
+
+	t.Run("node is paused", func(t *testing.T) {
+		s := c.start(t, legion, files)
+		_, m := s.awaitCopy(0, stubbornKinds...)
+		m.run(t, awaitSplice)
+		s.failover(safety.LeaseFailoverBound, stubbornKinds, s.script(pauseNode))
 	})
 }
 

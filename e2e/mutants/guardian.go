@@ -83,7 +83,7 @@ func guardianMutants() []mutant {
 		},
 		{
 			"R19: the guardian ignores the lease deadline",
-			one(phasesFile, "	if g.deadline.SoftExpired(now) {\n		g.noTicket", "	if false {\n		g.noTicket"),
+			one(phasesFile, "	if g.deadline.SoftExpired(now) || g.enforcer.fired.Load() {\n		g.noTicket", "	if false {\n		g.noTicket"),
 			daemonsTest("TestSoftDeadlineIsFinal"),
 		},
 		{
@@ -145,6 +145,21 @@ func guardianMutants() []mutant {
 			"R35: no kernel timer kills a paused guardian",
 			one("daemons/internal/guardian/killtimer.go", "return t.set(max(d, time.Millisecond))", "return t.set(0)"),
 			daemonsTest("TestKillTimerFiresWhenNodeAndGuardianArePaused"),
+		},
+		{
+			"R19: the event loop waits for the lock of a daemon's output pipe",
+			one("daemons/internal/guardian/output.go", "		g.takeChunk(pipe)\n	}\n	g.pipes", "		g.takeChunk(pipe)\n		offMainThread(func() { unix.IoctlGetInt(pipe.fd, unix.TIOCINQ) })\n	}\n	g.pipes"),
+			daemonsTest("TestLockedOutputPipeLosesNoLine"),
+		},
+		{
+			"R19: a blocked event loop delays the kill",
+			one(controlFile, "	g.enforcer.arm(left, g.cgroup)\n", ""),
+			daemonsTest("TestBlockedPidfileDoesNotDelayKill/node_paused/FIFO"),
+		},
+		{
+			"R35: the guardian's exit closes a program's files before the parent-death signal",
+			one("daemons/internal/guardian/program.go", "		g.releaseStandardFiles()\n", ""),
+			daemonsTest("TestStandardErrorOnHungVolumeDoesNotDelayParentDeathSignal"),
 		},
 	}
 }

@@ -18,7 +18,11 @@ const familyRefreshInterval = time.Second
 // handleRunningCopy checks whether the pidfile names a copy of the daemon that the guardian did not start, and reports
 // whether it does. It adopts a confirmed copy. If the process only may be a copy, the start fails and is retried.
 func (r *daemonRunner) handleRunningCopy(g *guardianProcess, now clock.Reading) bool {
-	p, identity := proc.Identify(r.spec.Pidfile, r.spec.Command, r.spec.ProcAttr.Dir, r.spec.ProcAttr.Credential, ProcessName)
+	var p proc.Process
+	var identity proc.Identity
+	offMainThread(func() {
+		p, identity = proc.Identify(r.spec.Pidfile, r.spec.Command, r.spec.ProcAttr.Dir, r.spec.ProcAttr.Credential, ProcessName)
+	})
 	if identity == proc.Absent || identity == proc.Unrelated || proc.IsDescendant(p, g.self) {
 		return false
 	}
@@ -55,6 +59,7 @@ func (r *daemonRunner) handleRunningCopy(g *guardianProcess, now clock.Reading) 
 // can kill it if the guardian dies.
 func (r *daemonRunner) track(g *guardianProcess, p proc.Process) {
 	r.external.Add(p)
+	g.enforcer.adopt(p)
 	g.adopted = true
 	if err := proc.RecordAdopted(proc.AdoptedPath(g.assignment.StateFile), p); err != nil {
 		g.sendLog(r.spec.Name, "failed to record adopted process; it would survive a crash of the guardian: "+err.Error(), true)

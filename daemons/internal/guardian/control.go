@@ -105,16 +105,16 @@ func (g *guardianProcess) untilKill(now clock.Reading) time.Duration {
 	return g.deadline.UntilKill(now)
 }
 
-// armKillTimer sets the kernel timer to kill this guardian Timing.Kill/2 after the guardian should have killed its
-// programs.
+// armKillTimer sets the enforcer to the kill time, and the kernel timer to kill this guardian Timing.Kill/2 later.
 func (g *guardianProcess) armKillTimer() {
 	if g.deadline.Forever {
 		return
 	}
-	left := g.untilKill(g.clock.Now()) + g.deadline.Timing.Kill/2
-	if err := g.killTimer.arm(left); err != nil {
+	left := g.untilKill(g.clock.Now())
+	if err := g.killTimer.arm(left + g.deadline.Timing.Kill/2); err != nil {
 		g.sendLog("", "failed to arm the kernel kill timer: "+err.Error(), true)
 	}
+	g.enforcer.arm(left, g.cgroup)
 }
 
 // acceptAssignment stores what the node wants this guardian to run and enters the lord hook phase.
@@ -157,12 +157,14 @@ func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 // the node was alive, because the node may hold a newer renewal.
 func (g *guardianProcess) finishShutdown() {
 	g.killTimer.stop()
+	g.enforcer.stop()
 	g.cgroup.Remove() // the node or Sweep tries again
 	if g.result.Undone && g.assignment.StateFile != "" {
 		os.Remove(g.assignment.StateFile) // Sweep handles a leftover file
 	}
 
 	if !g.eof {
+		g.drainOutput(g.pipes)
 		g.reportChanges()
 		g.out.push(&protocol.Message{Kind: protocol.KindDown, Result: g.result})
 		return

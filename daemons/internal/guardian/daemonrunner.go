@@ -185,10 +185,16 @@ func (r *daemonRunner) stepStarting(g *guardianProcess, now clock.Reading) {
 	}
 }
 
+// readPidfile returns the PID in the daemon's pidfile.
+func (r *daemonRunner) readPidfile() (pid int, err error) {
+	offMainThread(func() { pid, err = proc.ReadPidfile(r.spec.Pidfile, r.spec.ProcAttr.Credential) })
+	return pid, err
+}
+
 // adoptFromPidfile makes the process named in the pidfile the daemon's main process, and reports whether it did. It
 // accepts only descendants of the guardian or of an adopted copy, which rules out unrelated processes.
 func (r *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
-	pid, err := proc.ReadPidfile(r.spec.Pidfile, r.spec.ProcAttr.Credential)
+	pid, err := r.readPidfile()
 	if err != nil || (r.child != nil && r.child.pid == pid && !r.child.execFinished()) {
 		return false
 	}
@@ -220,7 +226,7 @@ func (r *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
 // removeStalePidfile removes the pidfile of a previous start and reports whether the daemon may be started. If the file
 // names a process that is not a descendant of the guardian, that process is never signaled.
 func (r *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
-	pid, err := proc.ReadPidfile(r.spec.Pidfile, r.spec.ProcAttr.Credential)
+	pid, err := r.readPidfile()
 	if errors.Is(err, os.ErrNotExist) {
 		return true
 	}
@@ -237,7 +243,8 @@ func (r *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
 		g.sendLog(r.spec.Name, "stale pidfile names process "+strconv.Itoa(pid)+", which this guardian did not start; not signaling it", true)
 	}
 
-	if err := proc.RemovePidfile(r.spec.Pidfile, pid, r.spec.ProcAttr.Credential); err != nil {
+	offMainThread(func() { err = proc.RemovePidfile(r.spec.Pidfile, pid, r.spec.ProcAttr.Credential) })
+	if err != nil {
 		g.sendLog(r.spec.Name, err.Error(), true)
 		return false
 	}

@@ -4,7 +4,8 @@
 // The package's init function takes over any process whose argv[0] names one of three roles: the guardian, the exec
 // helper that becomes a program, or the init process of the daemons' PID namespace.
 //
-// The guardian is a single-threaded poll loop; only floating IPs are set on another goroutine.
+// The guardian is a poll loop on the main thread. Other goroutines set floating IPs, make the calls that a program can block
+// (see fdtable.go), and kill the programs at the deadline even if the loop is blocked (see enforcer).
 // It communicates with the node over a Unix socket, using package protocol, and treats EOF on that socket as the death
 // of the node.
 package guardian
@@ -14,6 +15,7 @@ import (
 	"os"
 	"os/signal"
 	"runtime"
+	"runtime/debug"
 	"strconv"
 	"sync/atomic"
 	"syscall"
@@ -59,11 +61,21 @@ func run() int {
 		return 1
 	}
 
+	defer reportPanic()
 	g.harden()
 	for g.phase != phaseExit {
 		g.runOnce()
 	}
 	return 0
+}
+
+// reportPanic repeats a panic of the event loop on another thread, because the main thread may have released standard error.
+func reportPanic() {
+	if value := recover(); value != nil {
+		stack := debug.Stack()
+		offMainThread(func() { panic(fmt.Sprintf("%v\n%s", value, stack)) })
+		select {} // the process must not exit before the panic is printed
+	}
 }
 
 // closeInheritedFDs closes descriptors that the node inherited from its parent, which would otherwise stay open until
@@ -104,9 +116,10 @@ const (
 type guardianProcess struct {
 	clock      clock.Clock
 	self       int
-	control    int // socket to the node
-	timerFD    int // a timerfd on CLOCK_BOOTTIME
-	wakeFD     int // an eventfd, written when a signal arrives
+	control    int    // socket to the node
+	timerFD    int    // a timerfd on CLOCK_BOOTTIME
+	wakeFD     int    // an eventfd, written by wake
+	passFD     [2]int // a socket pair that carries descriptors from the main thread to the others
 	devNull    int
 	gotSIGTERM atomic.Bool // set on SIGTERM or SIGINT
 	in         protocol.FrameParser
@@ -118,6 +131,7 @@ type guardianProcess struct {
 	namespace  pidNamespace
 	deadline   deadline.Deadline
 	killTimer  killTimer
+	enforcer   enforcer
 	vips       floatingIPs
 
 	phase           lifecyclePhase
@@ -139,7 +153,7 @@ type guardianProcess struct {
 	lastFork     time.Duration // on CLOCK_BOOTTIME
 	pipes        []*outputPipe
 	fds          []unix.PollFd
-	buf          [16 << 10]byte // shared read buffer
+	buf          [16 << 10]byte // for the control socket
 
 	oomScoreAdj int // this and nice are the values from before harden
 	nice        int
@@ -176,18 +190,22 @@ func newGuardianProcess(control int) (*guardianProcess, error) {
 	// Install handlers instead of ignoring these signals, because child programs would inherit SIG_IGN.
 	signal.Notify(signals, unix.SIGCHLD, unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGUSR1, unix.SIGUSR2, unix.SIGQUIT)
 	go g.forwardSignals(signals) // runs until the process exits
-	return g, nil
+	return g, g.splitFDTable()
 }
 
 // forwardSignals wakes the poll loop through the eventfd whenever a signal arrives.
 func (g *guardianProcess) forwardSignals(signals <-chan os.Signal) {
-	one := []byte{1, 0, 0, 0, 0, 0, 0, 0}
 	for s := range signals {
 		if s == unix.SIGTERM || s == unix.SIGINT {
 			g.gotSIGTERM.Store(true)
 		}
-		unix.Write(g.wakeFD, one) // if the counter is full, the loop wakes anyway
+		g.wake()
 	}
+}
+
+// wake makes the event loop run another iteration. It is safe for concurrent use.
+func (g *guardianProcess) wake() {
+	unix.Write(g.wakeFD, []byte{1, 0, 0, 0, 0, 0, 0, 0}) // if the counter is full, the loop wakes anyway
 }
 
 // harden protects the guardian from the OOM killer, CPU starvation, swapping and ptrace, as far as its privileges
@@ -247,10 +265,6 @@ func (g *guardianProcess) waitForEvent() {
 		if runner.pidfd >= 0 {
 			fds = append(fds, unix.PollFd{Fd: int32(runner.pidfd), Events: unix.POLLIN})
 		}
-	}
-
-	for _, pipe := range g.pipes {
-		fds = append(fds, unix.PollFd{Fd: int32(pipe.fd), Events: unix.POLLIN})
 	}
 
 	g.fds = fds

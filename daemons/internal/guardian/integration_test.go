@@ -25,6 +25,7 @@ func TestExtendIgnoresRenewalOfOtherEpoch(t *testing.T) {
 	before.Boot, before.Mono, before.Raw = before.Boot-time.Minute, before.Mono-time.Minute, before.Raw-time.Minute
 	g := &guardianProcess{clock: clock.System{}, phase: phaseRunning, deadline: deadline.Deadline{Timing: protocol.Timing{Lease: time.Hour, Kill: time.Second}, Since: before}}
 	defer g.killTimer.stop()
+	defer g.enforcer.stop()
 
 	g.assignment.Spec.Epoch = 7
 	g.extend(&protocol.Message{Kind: protocol.KindExtend, Epoch: 8, Since: now})

@@ -3,25 +3,46 @@ package guardian
 import (
 	"bytes"
 	"os"
+	"slices"
+	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
 
 const (
 	maxLineBytes   = 32 << 10  // longer output lines are split
-	maxReadPerPipe = 32 << 10  // bytes per loop iteration, so that one program cannot delay the others or the deadline
+	chunkBytes     = 32 << 10  // per pipe and loop iteration, so that one program cannot delay the others
+	maxPipeBytes   = 1 << 20   // the capacity to which a program can raise its pipe without privileges
 	maxQueuedBytes = 128 << 10 // above this backlog for the node, output lines are counted and dropped
 )
 
 // outputPipe is the guardian's read end of a program's stdout or stderr.
+//
+// The event loop never uses the pipe itself. A program that waits in splice or sendfile holds the pipe's lock, and even a
+// non-blocking read, or a close, then sleeps and cannot be killed. A goroutine for each pipe reads it and passes chunks to the loop.
 type outputPipe struct {
-	fd             int
 	source, stream string
 	partial        []byte    // incomplete last line
 	tail           *[]string // for a job, the most recent lines of both streams
+	ended          bool      // the loop has handled all output
+
+	chunks chan *outputChunk // closed at EOF
+	wake   func()            // wakes the loop
+	mu     sync.Mutex        // held from a read until its chunk is queued; the loop never takes it
+	fd     int               // not valid on the main thread; -1 after EOF
 }
+
+// outputChunk is the result of one read of an outputPipe.
+type outputChunk struct {
+	buf [chunkBytes]byte
+	n   int
+}
+
+var chunkPool = sync.Pool{New: func() any { return new(outputChunk) }}
 
 // newOutputPipe creates and registers an output pipe, and returns the write end for the program.
 func (g *guardianProcess) newOutputPipe(source, stream string) (int, error) {
@@ -29,42 +50,125 @@ func (g *guardianProcess) newOutputPipe(source, stream string) (int, error) {
 	if err := unix.Pipe2(p[:], unix.O_CLOEXEC); err != nil {
 		return -1, os.NewSyscallError("pipe", err)
 	}
+
 	unix.SetNonblock(p[0], true) // cannot fail on a pipe
-	g.pipes = append(g.pipes, &outputPipe{fd: p[0], source: source, stream: stream})
+	fd, err := g.moveOffMainThread(p[0])
+	if err != nil {
+		unix.Close(p[1])
+		return -1, err
+	}
+
+	pipe := &outputPipe{source: source, stream: stream, chunks: make(chan *outputChunk, 1), wake: g.wake, fd: fd}
+	go pipe.relay(fd) // runs until EOF
+	g.pipes = append(g.pipes, pipe)
 	return p[1], nil
 }
 
-// readOutput reads pending program output and queues it for the node. It reads even if the node is dead or slow, so
-// that no program blocks on a full pipe.
-func (g *guardianProcess) readOutput() {
-	kept := g.pipes[:0]
-	for _, pipe := range g.pipes {
-		open := true
-		for read := 0; open && read < maxReadPerPipe; {
-			n, err := unix.Read(pipe.fd, g.buf[:])
-			if err == unix.EAGAIN || err == unix.EINTR {
-				break
-			}
-			if n <= 0 {
-				open = false
-				break
-			}
-			read += n
-			pipe.splitLines(g.buf[:n], pipe.withTail(g.sendLine))
-		}
+// relay passes the output in the pipe fd to the loop until every writer has closed the pipe.
+func (p *outputPipe) relay(fd int) {
+	file := os.NewFile(uintptr(fd), p.stream)
+	defer file.Close()
 
-		if open {
-			kept = append(kept, pipe)
-			continue
+	raw, _ := file.SyscallConn() // cannot fail on an open file
+	readAvailable := func(uintptr) (eof bool) {
+		for more := true; more; {
+			more, eof = p.readChunk()
 		}
-
-		pipe.flushPartial(pipe.withTail(g.sendLine))
-		unix.Close(pipe.fd)
-		pipe.fd = -1
+		return eof
 	}
 
-	clear(g.pipes[len(kept):])
-	g.pipes = kept
+	for raw.Read(readAvailable) != nil { // the runtime's poller has no room for the pipe
+		unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, -1)
+	}
+}
+
+// readChunk passes one chunk to the loop if the pipe has data. more reports that it may have more.
+func (p *outputPipe) readChunk() (more, eof bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.fd < 0 || !proc.IsReadable(p.fd) { // unlike read, poll does not take the pipe's lock
+		return false, p.fd < 0
+	}
+
+	chunk := chunkPool.Get().(*outputChunk)
+	n, err := unix.Read(p.fd, chunk.buf[:])
+	if err == unix.EAGAIN || err == unix.EINTR {
+		return true, false
+	}
+
+	defer p.wake()
+	if n <= 0 {
+		p.fd = -1
+		close(p.chunks)
+		return false, true
+	}
+
+	chunk.n = n
+	p.chunks <- chunk
+	return true, false
+}
+
+// readOutput queues pending program output for the node. It takes the output even if the node is dead or slow, so that no
+// program blocks on a full pipe.
+func (g *guardianProcess) readOutput() {
+	for _, pipe := range g.pipes {
+		g.takeChunk(pipe)
+	}
+	g.pipes = slices.DeleteFunc(g.pipes, func(pipe *outputPipe) bool { return pipe.ended })
+}
+
+// drainOutput handles all output that has been written to pipes so far, without waiting for EOF. The programs that used
+// the pipes must have exited. It can then reach its timeout only if another process holds the lock of one.
+func (g *guardianProcess) drainOutput(pipes []*outputPipe) {
+	timeout := time.After(outputDrainTimeout)
+	for _, pipe := range pipes {
+		drained := make(chan struct{})
+		go func() {
+			defer close(drained)
+			for range maxPipeBytes/chunkBytes + 1 {
+				if more, _ := pipe.readChunk(); !more {
+					return
+				}
+			}
+		}()
+
+		for waiting := true; waiting && !pipe.ended; {
+			select {
+			case chunk := <-pipe.chunks:
+				g.handleChunk(pipe, chunk)
+				g.flush()
+			case <-drained:
+				waiting = false
+			case <-timeout:
+				return
+			}
+		}
+
+		g.takeChunk(pipe) // the last chunk
+		g.takeChunk(pipe) // EOF
+	}
+}
+
+// takeChunk handles the next chunk of pipe, if one is waiting.
+func (g *guardianProcess) takeChunk(pipe *outputPipe) {
+	select {
+	case chunk := <-pipe.chunks:
+		g.handleChunk(pipe, chunk)
+	default:
+	}
+}
+
+// handleChunk queues the lines of a chunk for the node. A nil chunk stands for EOF.
+func (g *guardianProcess) handleChunk(pipe *outputPipe, chunk *outputChunk) {
+	if chunk == nil {
+		pipe.flushPartial(pipe.withTail(g.sendLine))
+		pipe.ended = true
+		return
+	}
+
+	pipe.splitLines(chunk.buf[:chunk.n], pipe.withTail(g.sendLine))
+	chunkPool.Put(chunk)
+	g.wake() // the next chunk or EOF may have been signaled together with this one
 }
 
 // withTail wraps emit so that a job's most recent lines are also kept for its result.

@@ -57,7 +57,7 @@ func (g *guardianProcess) step(now clock.Reading) {
 
 // checkShutdown begins a shutdown if the soft deadline has passed, the node has died, or SIGTERM was received.
 func (g *guardianProcess) checkShutdown(now clock.Reading) {
-	if g.deadline.SoftExpired(now) {
+	if g.deadline.SoftExpired(now) || g.enforcer.fired.Load() {
 		g.noTicket = g.noTicket || !g.eof
 		if g.reason != deadline.Expired {
 			g.beginShutdown(deadline.Expired, 0)
@@ -254,13 +254,9 @@ func (g *guardianProcess) killAll() {
 		// a process in uninterruptible sleep. The timer still fires if the guardian is paused from now on.
 		g.killTimer.arm(g.deadline.Timing.Kill / 2) // armKillTimer has already logged a failure
 	}
-	g.signalExternal(unix.SIGKILL)
 	g.cgroup.Kill() // the tree walk below is the fallback
-	for _, p := range proc.Descendants(g.self) {
-		if !p.IsZombie() {
-			p.Signal(unix.SIGKILL) // the process may have exited
-		}
-	}
+	proc.KillDescendants(g.self)
+	g.signalExternal(unix.SIGKILL)
 }
 
 // nextWakeup returns the time until the next scheduled action, not counting lease deadlines.

@@ -23,6 +23,7 @@ type foregroundProgram struct {
 	ignoreHUP bool // SIGHUP was ignored when the guardian started, as under nohup
 
 	child    *childProcess // nil until the program is started
+	executed bool          // the exec helper has become the program, so it is not started again
 	exited   bool
 	status   unix.WaitStatus
 	stopSent bool // the program has received a signal that stands in for its stop signal
@@ -44,6 +45,11 @@ func (p *foregroundProgram) lingers(g *guardianProcess) bool {
 // step starts the program, or reports how it ended. It runs after checkShutdown, so an exit that the guardian sees only
 // after the soft deadline does not count as a run that completed under the lease.
 func (p *foregroundProgram) step(g *guardianProcess, now clock.Reading) {
+	if !p.executed && p.isRunning() && p.child.execFinished() && p.child.execError == "" {
+		p.executed = true
+		g.releaseStandardFiles()
+	}
+
 	switch {
 	case !p.pending:
 	case p.lingers(g) && now.Boot < p.lingerUntil: // the lease is still renewed and enforced
@@ -75,8 +81,13 @@ func (p *foregroundProgram) start(g *guardianProcess) (err error) {
 
 	env := mergeEnv(spec.Env, []string{fmt.Sprintf("%s=%d", protocol.EnvEpoch, spec.Epoch), proc.EnvTag + "=" + g.assignment.Token + programTag})
 	args := append([]string{execProgram, spec.Program.Path}, spec.Program.Args...)
-	p.child, err = g.forkHelper(args, &syscall.ProcAttr{Env: env, Files: []uintptr{0, 1, 2}, Sys: sys}, spec.Program.Path, false)
-	return err
+	p.child, err = g.forkHelper(args, &syscall.ProcAttr{Env: env, Files: []uintptr{0, 1, 2}, Sys: sys}, spec.Program.Path)
+	if err != nil {
+		return err
+	}
+
+	g.permitExec(p.child, false)
+	return nil
 }
 
 // finish reports the result and stops the processes that the program left behind. If the program ended on its own, they

@@ -190,8 +190,8 @@ func (j *runningJob) finish(g *guardianProcess, now clock.Reading) {
 		return
 	}
 
-	g.readOutput()
-	open := slices.ContainsFunc(j.pipes, func(pipe *outputPipe) bool { return pipe.fd >= 0 })
+	g.drainOutput(j.pipes)
+	open := slices.ContainsFunc(j.pipes, func(pipe *outputPipe) bool { return !pipe.ended })
 	if open && g.phase < phaseStopping && now.Boot < j.startedAt+j.duration+outputDrainTimeout {
 		return
 	}

@@ -60,23 +60,30 @@ func (g *guardianProcess) spawn(
 	if err != nil {
 		return nil, err
 	}
-	defer unix.Close(stdout)
 
 	stderr, err := g.newOutputPipe(source, "stderr")
 	if err != nil {
+		unix.Close(stdout)
 		return nil, err
 	}
-	defer unix.Close(stderr)
 
-	return g.forkHelper(append([]string{command}, attr.Args(base)...), &syscall.ProcAttr{
+	process, err := g.forkHelper(append([]string{command}, attr.Args(base)...), &syscall.ProcAttr{
 		Env:   append(mergeEnv(g.env, attr.Env), proc.EnvTag+"="+g.assignment.Token+tag),
 		Files: []uintptr{uintptr(g.devNull), uintptr(stdout), uintptr(stderr)},
 		Sys:   &syscall.SysProcAttr{Setsid: true}, // no Pdeathsig: Go's parent check would compare PIDs of different namespaces
-	}, source, unlordHook)
+	}, source)
+	unix.Close(stdout) // before the program runs, because it can lock its pipes
+	unix.Close(stderr)
+	if err != nil {
+		return nil, err
+	}
+
+	g.permitExec(process, unlordHook)
+	return process, nil
 }
 
-// forkHelper starts the exec helper with args, and permits it to execute its program if the lease allows that.
-func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, source string, unlordHook bool) (*childProcess, error) {
+// forkHelper starts the exec helper with args. It then waits for permitExec.
+func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, source string) (*childProcess, error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, os.NewSyscallError("socketpair", err)
@@ -97,7 +104,11 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 		g.sendLog(source, "failed to add process to cgroup; tracking by process tree: "+err.Error(), true)
 		g.cgroup = ""
 	}
+	return process, nil
+}
 
+// permitExec permits an exec helper to execute its program if the lease allows that.
+func (g *guardianProcess) permitExec(process *childProcess, unlordHook bool) {
 	g.readControl() // honor a stop request or EOF that arrived during the fork
 	now := g.clock.Now()
 	p := execPermit{since: g.deadline.Since, maxAge: -1, oomScoreAdj: int64(g.programScore()), nice: int64(g.nice)}
@@ -112,13 +123,12 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 	if (!unlordHook && (g.eof || g.phase >= phaseStopping)) || p.expired(now) {
 		g.closeBarrier(process) // the helper reads EOF and exits
 		process.execError = execTooLate
-		return process, nil
+		return
 	}
 
 	unix.Write(process.barrier, p.encode()) // a dead helper is noticed when it is reaped
 	g.pendingExecs = append(g.pendingExecs, process)
 	g.lastFork = now.Boot
-	return process, nil
 }
 
 // programScore returns the OOM score for the guardian's programs. A foreground program keeps the score of its caller, which

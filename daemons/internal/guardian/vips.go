@@ -4,8 +4,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/daemons/vip"
 )
@@ -27,9 +25,7 @@ func (g *guardianProcess) startVIPs() {
 	}
 	g.vips.deadline.Store(new(g.deadline))
 	remaining := func() time.Duration { return g.vips.deadline.Load().Remaining(g.clock.Now()) }
-	g.vips.keeper = vip.Start(addrs, remaining, func() {
-		unix.Write(g.wakeFD, []byte{1, 0, 0, 0, 0, 0, 0, 0}) // if the counter is full, the loop wakes anyway
-	})
+	g.vips.keeper = vip.Start(addrs, remaining, g.wake)
 }
 
 // renewVIPs passes an extended deadline to the keeper.

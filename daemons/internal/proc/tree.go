@@ -40,7 +40,7 @@ func withSpareFDs(f func()) {
 			withSpareFDs(f)
 			return
 		}
-		if unshareFDTable() == nil { // the thread is never unlocked, so it exits with this goroutine
+		if UnshareFDTable() == nil { // the thread is never unlocked, so it exits with this goroutine
 			freeFDs(10)
 		}
 		f()
@@ -48,9 +48,9 @@ func withSpareFDs(f func()) {
 	<-done
 }
 
-// unshareFDTable gives this thread a private copy of the descriptor table. Containers without CAP_SYS_ADMIN often
+// UnshareFDTable gives this thread a private copy of the descriptor table. Containers without CAP_SYS_ADMIN often
 // forbid unshare, but close_range on an empty range with CLOSE_RANGE_UNSHARE has the same effect.
-func unshareFDTable() error {
+func UnshareFDTable() error {
 	err := unix.Unshare(unix.CLONE_FILES)
 	if err != nil {
 		err = unix.CloseRange(math.MaxUint32, math.MaxUint32, unix.CLOSE_RANGE_UNSHARE)
@@ -84,9 +84,11 @@ func (t *Tree) killAllOnThisThread() {
 
 	unix.PidfdSendSignal(fd, unix.SIGSTOP, nil, 0) // the process may have exited
 	t.Cgroup.Kill()                                // the tree walk below is the fallback
+	KillDescendants(t.PID)                         // first, because a process can block the calls below
 	for range 50 {
-		alive := slices.DeleteFunc(Descendants(t.PID), Process.IsZombie)
-		t.kill(alive)
+		all := Descendants(t.PID)
+		t.kill(all) // records the zombies too, which this process inherits
+		alive := slices.DeleteFunc(all, Process.IsZombie)
 		// Do not wait for the namespace's init, the only descendant in the guardian's session. It cannot exit until the
 		// daemons are reaped, which a paused guardian does not do.
 		if !slices.ContainsFunc(alive, func(p Process) bool { return p.Session != t.PID }) {
@@ -155,10 +157,9 @@ func (t *Tree) find() ([]Process, error) {
 func (t *Tree) killOnce() (found []Process, err error) {
 	withSpareFDs(func() {
 		t.reapOrphans() // a namespace's init exits only after its members are reaped
-		if found, err = t.find(); len(found) > 0 {
-			t.Cgroup.Kill() // each process is also killed individually
-			t.kill(found)
-		}
+		t.Cgroup.Kill() // first, because a process can block the scan
+		found, err = t.find()
+		t.kill(found)
 	})
 	return found, err
 }
