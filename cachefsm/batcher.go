@@ -391,7 +391,7 @@ func (bt *batcher) handle(ctx context.Context, payload []byte) ([]byte, error) {
 	}
 
 	c, ok := op.ParseChunk(payload[1:])
-	if !ok || len(c.Client) > maxClientIDLen {
+	if !ok {
 		return []byte{statusMalformed}, nil
 	}
 

@@ -44,7 +44,7 @@ func TestStartAndReloadReportDamagedFile(t *testing.T) {
 		mustSucceed(t, err)
 		data := append([]byte{op.FormatLevel}, "intact"...)
 		_, err = sink.Write(data)
-		entries := []*raft.Log{{Index: 2, Term: 1, Data: data}, {Index: 3, Term: 1}}
+		entries := []*raft.Log{{Index: 2, Term: 1, Data: entryOf(1, chunkOf("a", 1, data))}, {Index: 3, Term: 1, Data: entryOf(2)}}
 		mustSucceed(t, err, sink.Close(), d.StoreLogs(entries), d.Close())
 
 		paths, _ := filepath.Glob(filepath.Join(o.Dir, pattern))

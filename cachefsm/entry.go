@@ -78,6 +78,11 @@ func (g *Group) commit(v *leaderView, entry []byte) (*applyResult, error) {
 		return nil, raft.ErrLeadershipLost
 	}
 
+	// Every replica would halt at an entry that it cannot parse, also after a restart.
+	if _, err := op.ParseEntry(entry); err != nil {
+		return nil, errors.New("the leader has encoded a malformed entry")
+	}
+
 	future := g.raft.Apply(entry, g.o.Timeout)
 	if err := future.Error(); err != nil {
 		return nil, err

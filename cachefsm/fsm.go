@@ -106,35 +106,31 @@ func (f *fsm) StoreConfiguration(uint64, raft.Configuration) {}
 // unusableLocked returns why the state is not that of the log that raft has passed to Apply, or nil. It requires f.mu.
 func (f *fsm) unusableLocked() error { return cmp.Or(f.halt.err(), f.restoreErr) }
 
-// applyLocked applies one entry. If the entry has a higher format level, it halts the replica and returns the cause. It
-// requires f.mu.
+// applyLocked applies one entry. If the entry has a higher format level or malformed framing, it applies none of it, halts
+// the replica and returns the cause. It requires f.mu.
 func (f *fsm) applyLocked(l *raft.Log) (*applyResult, error) {
-	if err := op.CheckEntryLevel(l.Data); err != nil {
+	e, err := op.ParseEntry(l.Data)
+	if err != nil {
 		return nil, f.halt.set(fmt.Errorf("apply log entry %d: %w", l.Index, err))
 	}
 
+	before := f.at
+	f.level = e.Level
+	f.at = max(f.at, e.Timestamp)
+	f.state.Advance(f.at)
+
 	out := &applyResult{}
-	if e, ok := op.ParseEntry(l.Data); ok {
-		before := f.at
-		f.level = e.Level
-		f.at = max(f.at, e.Timestamp)
-		f.state.Advance(f.at)
-		for b, ok := e.Next(); ok; b, ok = e.Next() {
-			f.applyChunk(out, l.Index, b)
-			out.ends = append(out.ends, len(out.results))
-		}
-		f.timed.Store(f.state.Timed())
-		f.noteApplied(l.Index, before)
+	for _, c := range e.Chunks {
+		f.applyChunk(out, l.Index, c)
+		out.ends = append(out.ends, len(out.results))
 	}
+
+	f.timed.Store(f.state.Timed())
+	f.noteApplied(l.Index, before)
 	return out, nil
 }
 
-func (f *fsm) applyChunk(out *applyResult, index uint64, b []byte) {
-	c, ok := op.ParseChunk(b)
-	if !ok || len(c.Client) > maxClientIDLen {
-		return
-	}
-
+func (f *fsm) applyChunk(out *applyResult, index uint64, c op.Chunk) {
 	if out.results == nil {
 		out.results = make([]op.Result, 0, c.Count)
 	}
@@ -149,11 +145,7 @@ func (f *fsm) applyChunk(out *applyResult, index uint64, b []byte) {
 	s := f.sessions.open(c.Client, f.at)
 	s.beginChunk(c)
 	for i := range c.Count {
-		o, ok := c.Next()
-		if !ok { // truncated chunk; cohort never sends one
-			out.results = append(out.results, op.Result{Code: op.Invalid})
-			continue
-		}
+		o, _ := c.Next() // ParseChunk has counted the ops
 		out.results = append(out.results, f.applyOnce(s, index, c.First+uint64(i), o))
 	}
 	s.trim() // this chunk may be the client's last
@@ -183,8 +175,8 @@ func (f *fsm) applyOnce(s *clientSession, index, seq uint64, o []byte) op.Result
 
 // applyClusterID applies a cluster ID proposal. The first proposal wins, and every proposal returns the winning ID.
 func (f *fsm) applyClusterID(c *op.Chunk) op.Result {
-	id, ok := c.Next()
-	if !ok || len(id) == 0 || len(id) > maxClientIDLen {
+	id, _ := c.Next() // ParseChunk has counted the ops
+	if len(id) == 0 || len(id) > op.MaxClientID {
 		return op.Result{Code: op.Invalid}
 	}
 	if f.cluster == "" {
@@ -210,7 +202,7 @@ func (f *fsm) readChunk(b []byte, limit int) []op.Result {
 	size := 0
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	for o, ok := c.Next(); ok && len(out) < c.Count; o, ok = c.Next() {
+	for o, ok := c.Next(); ok; o, ok = c.Next() {
 		r := f.state.Read(o)
 		out = append(out, r)
 		if size += len(r.Bytes); limit > 0 && size > limit {
@@ -336,7 +328,7 @@ func (f *fsm) decode(r io.Reader) (adopt func(), err error) {
 		s.Fail(op.ErrCorrupt)
 	}
 
-	id := s.String(maxClientIDLen)
+	id := s.String(op.MaxClientID)
 	at := readTime(s)
 	sessions := readSessions(s)
 	if s.Err() != nil {

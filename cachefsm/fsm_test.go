@@ -2,6 +2,7 @@ package cachefsm
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -115,22 +116,44 @@ func TestLargeResultsAreNotCached(t *testing.T) {
 	}
 }
 
-func TestFSMIgnoresMalformedEntries(t *testing.T) {
-	m := newCacheFSM()
-	for name, b := range map[string][]byte{
-		"empty":              nil,
-		"level 0":            {0, 1, 2},
-		"truncated":          entryOf(5, chunkOf("a", 1, inc("k")))[:12],
-		"malformed chunk":    entryOf(5, []byte("nonsense")),
-		"client ID too long": entryOf(5, chunkOf(string(make([]byte, maxClientIDLen+1)), 1, inc("k"))),
-	} {
-		if out := m.Apply(&raft.Log{Data: b}).(*applyResult); len(out.results) != 0 {
-			t.Errorf("%s: results %+v", name, out.results)
-		}
+// malformedChunks returns chunks with invalid framing, by description.
+func malformedChunks() map[string][]byte {
+	valid := chunkOf("b", 1, inc("k"))
+	return map[string][]byte{
+		"nonsense":           []byte("nonsense"),
+		"other version":      append([]byte{op.Version + 1}, valid[1:]...),
+		"truncated op":       valid[:len(valid)-1],
+		"trailing bytes":     append(slices.Clone(valid), 0),
+		"client ID too long": chunkOf(string(make([]byte, op.MaxClientID+1)), 1, inc("k")),
+	}
+}
+
+func TestFSMHaltsBeforeApplyingMalformedEntry(t *testing.T) {
+	valid := chunkOf("a", 1, inc("k"))
+	twoChunks := entryOf(5, valid, valid)
+	entries := map[string][]byte{
+		"empty":           nil,
+		"level 0":         {0, 1},
+		"no timestamp":    {op.FormatLevel},
+		"truncated entry": twoChunks[:len(twoChunks)-1],
+	}
+	for name, chunk := range malformedChunks() {
+		entries[name] = entryOf(5, valid, chunk)
 	}
 
-	if r := m.apply(9, 9, chunkOf("good", 1, inc("k"))).results[0]; r.Num != 1 {
-		t.Errorf("after bad entries an increment = %+v, want 1", r)
+	for name, entry := range entries {
+		m := newCacheFSM()
+		before := hashOf(t, m.captureDigest())
+
+		m.Apply(&raft.Log{Index: 2, Data: entry})
+		m.Apply(&raft.Log{Index: 3, Data: entryOf(9, chunkOf("later", 1, inc("k")))})
+
+		if hashOf(t, m.captureDigest()) != before {
+			t.Errorf("%s: the state has changed", name)
+		}
+		if _, err := m.Snapshot(); !errors.Is(err, op.ErrMalformedEntry) {
+			t.Errorf("%s: Snapshot returned %v, want the cause of the halt", name, err)
+		}
 	}
 }
 
@@ -225,10 +248,10 @@ func FuzzMachineApply(f *testing.F) {
 		a, _ := one.Apply(&raft.Log{Index: 5, Data: b}).(*applyResult)
 		c, _ := two.Apply(&raft.Log{Index: 5, Data: slices.Clone(b)}).(*applyResult)
 
-		// A replica halts at an entry of a higher format level, and then has no results.
-		if op.CheckEntryLevel(b) != nil {
+		// A replica halts at an entry that it cannot parse, and then has no results.
+		if _, err := op.ParseEntry(b); err != nil {
 			if a != nil || one.halt.err() == nil {
-				t.Errorf("entry %x has a higher format level, but does not halt the replica", b)
+				t.Errorf("entry %x cannot be parsed, but does not halt the replica", b)
 			}
 			return
 		}

@@ -36,10 +36,10 @@ func TestEntryStampedInAnEarlierTermIsNotAppended(t *testing.T) {
 		r.transfer(r.follower().id)
 		r.transfer(leader.id)
 
-		if _, err := leader.g.commit(earlier, nil); err == nil {
+		if _, err := leader.g.commit(earlier, entryOf(0)); err == nil {
 			t.Error("the entry was committed")
 		}
-		if _, err := leader.g.commit(leader.g.view.Load(), nil); err != nil {
+		if _, err := leader.g.commit(leader.g.view.Load(), entryOf(0)); err != nil {
 			t.Errorf("with the current view: %v", err)
 		}
 	})

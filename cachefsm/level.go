@@ -7,9 +7,9 @@ import (
 	"github.com/cohortd/cohort/cachefsm/internal/store"
 )
 
-// haltState records that a replica has met a log entry or a snapshot above op.FormatLevel. Skipping it would leave the
-// replica with another state than its peers, so the replica stops for good. Its files stay valid for a later version.
-// The methods are safe for concurrent use.
+// haltState records that a replica has met a log entry or a snapshot above op.FormatLevel, or an entry that it cannot
+// parse. Skipping it would leave the replica with another state than its peers, so the replica stops for good. Its files stay
+// valid for another version. The methods are safe for concurrent use.
 type haltState struct {
 	once  sync.Once
 	done  chan struct{}
@@ -32,7 +32,7 @@ func (h *haltState) err() error {
 	return h.cause
 }
 
-// Halted returns an error that wraps an *op.LevelError once this replica has met a higher format level, and nil before.
+// Halted returns an error that wraps an *op.LevelError or op.ErrMalformedEntry once this replica has halted, and nil before.
 // From then on, the group applies, reads and proposes nothing, and Run returns that error. A caller that decides from the
 // state machine directly must check Halted first. It never blocks.
 func (g *Group) Halted() error { return g.fsm.halt.err() }
@@ -45,6 +45,7 @@ func (g *Group) refuseIfHalted() error {
 	return nil
 }
 
-// CheckLevel returns an error that wraps an *op.LevelError if the log or the latest snapshot in a group's directory has a
-// higher format level. It writes nothing. It ignores files that are missing, damaged or in use, which OpenOffline reports.
-func CheckLevel(dir string) error { return store.CheckLevel(dir) }
+// CheckFormat returns an error that wraps an *op.LevelError or op.ErrMalformedEntry if a replica would halt at the log or the
+// latest snapshot in a group's directory. It writes nothing. It ignores files that are missing, damaged or in use, which
+// OpenOffline reports.
+func CheckFormat(dir string) error { return store.CheckFormat(dir) }

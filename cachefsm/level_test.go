@@ -47,7 +47,26 @@ func TestFSMAppliesNothingAfterHigherLevel(t *testing.T) {
 	}
 }
 
+func wantMalformedEntry(t *testing.T, call string, err error) {
+	t.Helper()
+	if !errors.Is(err, op.ErrMalformedEntry) {
+		t.Errorf("%s returned %v, want an error for a malformed entry", call, err)
+	}
+}
+
+// errorCheck fails the test unless the error of a call is the expected one.
+type errorCheck func(t *testing.T, call string, err error)
+
 func TestGroupHaltsAtEntryOfHigherLevel(t *testing.T) {
+	testGroupHalts(t, atNextLevel(entryOf(1)), wantLevelError)
+}
+
+func TestGroupHaltsAtMalformedEntry(t *testing.T) {
+	testGroupHalts(t, entryOf(1, []byte("nonsense")), wantMalformedEntry)
+}
+
+// testGroupHalts commits data without the leader's check, and expects every later use of the group to fail.
+func testGroupHalts(t *testing.T, data []byte, wantError errorCheck) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		c := startCluster(t, 1, func(o *Options) {
@@ -60,42 +79,42 @@ func TestGroupHaltsAtEntryOfHigherLevel(t *testing.T) {
 		defer n.cancel()
 		ctx := c.ctx(time.Minute)
 
-		entry := n.g.raft.Apply(atNextLevel(entryOf(1)), 0)
+		entry := n.g.raft.Apply(data, 0)
 		select {
 		case err := <-n.done:
-			wantLevelError(t, "Run", err)
+			wantError(t, "Run", err)
 		case <-ctx.Done():
 			t.Fatal("the group is still running")
 		}
 
 		_, err := n.g.Do(ctx, inc("k"))
-		wantLevelError(t, "Do", err)
+		wantError(t, "Do", err)
 		_, err = n.g.DoVia(ctx, "", inc("k"))
-		wantLevelError(t, "DoVia", err)
+		wantError(t, "DoVia", err)
 
 		for _, linearizable := range []bool{false, true} {
 			_, err = n.g.Read(ctx, cache.Get("c", "k"), linearizable)
-			wantLevelError(t, "Read", err)
+			wantError(t, "Read", err)
 			_, err = n.g.Backup(ctx, io.Discard, linearizable)
-			wantLevelError(t, "Backup", err)
+			wantError(t, "Backup", err)
 		}
 
 		o := Options{Name: "cache", ID: n.id, DataDir: dir, Dir: n.g.o.Dir, StateMachine: cache.New()}
-		wantStoredLevelRefused(t, o, entry.Index())
+		wantStoredDataRefused(t, o, entry.Index(), wantError)
 		if err := CheckRebuildMarker(dir); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-// wantStoredLevelRefused checks every way to open a group whose files have the next level at the given index.
-func wantStoredLevelRefused(t *testing.T, o Options, index uint64) {
+// wantStoredDataRefused checks every way to open a group whose files cannot be decoded at the given index.
+func wantStoredDataRefused(t *testing.T, o Options, index uint64, wantError errorCheck) {
 	t.Helper()
-	wantLevelError(t, "CheckLevel", CheckLevel(o.Dir))
+	wantError(t, "CheckFormat", CheckFormat(o.Dir))
 	_, err := OpenOffline(o)
-	wantLevelError(t, "OpenOffline", err)
+	wantError(t, "OpenOffline", err)
 	_, err = Open(o)
-	wantLevelError(t, "Open", err)
+	wantError(t, "Open", err)
 
 	o.RestoreInBackground = true
 	o.LastApplied = index
@@ -104,7 +123,7 @@ func wantStoredLevelRefused(t *testing.T, o Options, index uint64) {
 		t.Fatal(err)
 	}
 
-	wantLevelError(t, "Run after a reload", g.Run(t.Context(), func() {}))
+	wantError(t, "Run after a reload", g.Run(t.Context(), func() {}))
 	if err := g.disk.Err(); err != nil {
 		t.Errorf("the disk is reported as failed: %v", err)
 	}
@@ -135,7 +154,7 @@ func storeSnapshot(t *testing.T, data []byte) (o Options, path string) {
 
 func TestStoredSnapshotOfHigherLevelIsRefused(t *testing.T) {
 	o, _ := storeSnapshot(t, atNextLevel(snapshotOf(t, newCacheFSM())))
-	wantStoredLevelRefused(t, o, 1)
+	wantStoredDataRefused(t, o, 1, wantLevelError)
 }
 
 func TestHigherLevelWithBadChecksumIsDamage(t *testing.T) {
@@ -158,7 +177,7 @@ func TestOpsCannotClaimHigherLevel(t *testing.T) {
 			unknown := []byte{byte(first), 0xff, 0xff}
 			chunk := chunkOf("a", uint64(first+1), unknown)
 
-			out := m.apply(1, 1, chunk, atNextLevel(chunk))
+			out := m.apply(1, 1, chunk)
 			if len(out.results) != 1 || out.results[0].Code != op.Invalid {
 				t.Errorf("%s: the op %x returned %+v, want invalid", group, unknown, out.results)
 			}
@@ -168,4 +187,29 @@ func TestOpsCannotClaimHigherLevel(t *testing.T) {
 			t.Errorf("%s: %v", group, err)
 		}
 	}
+}
+
+func TestLeaderAppendsNoMalformedChunk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		ctx := c.ctx(time.Minute)
+		leader := c.leader()
+		peer := c.follower().g
+
+		for name, chunk := range malformedChunks() {
+			reply, err := peer.o.RPC.Call(ctx, leader.id, peer.o.Kinds.Apply, append([]byte{0}, chunk...))
+			if err != nil || !bytes.Equal(reply, []byte{statusMalformed}) {
+				t.Errorf("%s: the leader replied %x, %v; want a refusal", name, reply, err)
+			}
+			if _, err := leader.g.commit(leader.g.view.Load(), entryOf(1, chunk)); err == nil {
+				t.Errorf("%s: the leader has committed its own chunk", name)
+			}
+		}
+
+		for _, n := range c.nodes {
+			if r, err := n.g.Do(ctx, []byte{0xff, 0xff}); err != nil || r.Code != op.Invalid {
+				t.Errorf("%s: a malformed op returned %v, %v; want Invalid", n.id, r.Code, err)
+			}
+		}
+	})
 }

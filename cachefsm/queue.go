@@ -9,7 +9,7 @@ import (
 
 // headerReserve is the space reserved before the ops of a batch for the chunk header, which is written once their count
 // is known.
-const headerReserve = 1 + 1 + 2 + maxClientIDLen + 3*10
+const headerReserve = 1 + 1 + 2 + op.MaxClientID + 3*10
 
 // batch holds the ops that local callers submitted while the previous batch was in flight. All callers wait on done, so
 // one close wakes them without any per-caller locking.

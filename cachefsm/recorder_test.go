@@ -103,10 +103,10 @@ func (r *recorder) pause(limit time.Duration) { time.Sleep(time.Duration(r.rng.I
 
 func choose[T any](r *recorder, choices ...T) T { return choices[r.rng.IntN(len(choices))] }
 
-// recordSessions covers the cluster ID, malformed input, retries, and the expiry and eviction of sessions.
+// recordSessions covers the cluster ID, a malformed op, retries, and the expiry and eviction of sessions.
 func recordSessions(r *recorder) {
 	r.appendEntry(chunkOf("", 1, []byte("first"), []byte("second")))
-	r.appendEntry(chunkOf("n2", 1, []byte{0xff}), []byte("malformed"))
+	r.appendEntry(chunkOf("n2", 1, []byte{0xff}))
 	for _, seq := range []uint64{0, 2, 2, 3, dedupWindow + 2, 2, 3} {
 		r.appendEntry(chunkOf("n2", seq, nil))
 	}

@@ -180,8 +180,11 @@ func TestRecordedLogsHaveEveryKindOfOp(t *testing.T) {
 		for i, recorded := range readRecording(t, group, op.FormatLevel) {
 			out := m.Apply(&raft.Log{Index: uint64(i + 1), Data: recorded.Data}).(*applyResult)
 			entry, _ := op.ParseEntry(recorded.Data)
-			data, _ := entry.Next()
-			chunk, _ := op.ParseChunk(data)
+			if len(entry.Chunks) == 0 {
+				continue
+			}
+
+			chunk := entry.Chunks[0]
 			o, _ := chunk.Next()
 
 			if len(o) > 0 && len(chunk.Client) > 0 && out.results[0].Code == op.OK {

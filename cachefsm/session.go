@@ -14,7 +14,6 @@ const (
 	dedupWindow         = 8192      // maximum number of results cached per client
 	sessionIdleTimeout  = time.Hour // a session expires after this much idle time on the state machine's clock
 	maxSessions         = 1024
-	maxClientIDLen      = 128     // maximum length of a client ID, in bytes
 	maxCachedResultSize = 4 << 10 // maximum size of a cached result, in bytes
 )
 
@@ -136,7 +135,7 @@ func captureSessions(sessions []*clientSession) func(io.Writer) error {
 func readSessions(s *op.Stream) sessionTable {
 	t := sessionTable{all: map[string]*clientSession{}}
 	for n := s.Count(maxSessions); n > 0 && s.Err() == nil; n-- {
-		one := &clientSession{client: s.String(maxClientIDLen), oldest: s.Uvarint(), lastUsed: readTime(s)}
+		one := &clientSession{client: s.String(op.MaxClientID), oldest: s.Uvarint(), lastUsed: readTime(s)}
 		var previous uint64
 		for k := s.Count(dedupWindow); k > 0 && s.Err() == nil; k-- {
 			seq := s.Uvarint()

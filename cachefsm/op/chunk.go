@@ -1,6 +1,7 @@
 package op
 
 import (
+	"errors"
 	"math"
 	"time"
 )
@@ -25,8 +26,8 @@ func AppendChunkHeader(b []byte, client string, first, oldest uint64, count int)
 	return AppendUvarint(b, uint64(count))
 }
 
-// ParseChunk decodes the header of a chunk and leaves its operations undecoded. ok is false if the header is malformed
-// or the chunk is too long.
+// ParseChunk decodes the framing of a chunk and leaves its operations undecoded. ok is false if the header is malformed,
+// if the rest is not exactly Count operations, or if the chunk or its client ID is too long.
 func ParseChunk(b []byte) (c Chunk, ok bool) {
 	c.ops = NewReader(b)
 	if c.ops.Byte() != Version {
@@ -41,7 +42,15 @@ func ParseChunk(b []byte) (c Chunk, ok bool) {
 	if !c.ops.OK() || count > uint64(c.ops.Len()) || len(b) > MaxChunk || c.First > math.MaxUint64-count {
 		return Chunk{}, false
 	}
-	if behind > c.First {
+	if behind > c.First || len(c.Client) > MaxClientID {
+		return Chunk{}, false
+	}
+
+	rest := c.ops
+	for range count {
+		rest.Bytes()
+	}
+	if !rest.Done() {
 		return Chunk{}, false
 	}
 
@@ -50,20 +59,19 @@ func ParseChunk(b []byte) (c Chunk, ok bool) {
 	return c, true
 }
 
-// Next returns the next operation, which aliases the chunk's bytes. It returns false at the end or on malformed input.
+// Next returns the next operation, which aliases the chunk's bytes. It returns false after Count operations.
 func (c *Chunk) Next() ([]byte, bool) {
 	if c.ops.Len() == 0 {
 		return nil, false
 	}
-	o := c.ops.Bytes()
-	return o, c.ops.OK()
+	return c.ops.Bytes(), true
 }
 
 // Entry is one raft log entry: a batch of chunks with the leader's timestamp.
 type Entry struct {
 	Level     uint8 // format level
 	Timestamp time.Duration
-	chunks    Reader
+	Chunks    []Chunk // alias the entry's bytes
 }
 
 // AppendEntryHeader appends the header of a log entry. The caller then appends each chunk with AppendBytes.
@@ -72,23 +80,32 @@ func AppendEntryHeader(b []byte, stamp time.Duration) []byte {
 	return AppendUvarint(b, uint64(stamp))
 }
 
-// ParseEntry decodes the header of a log entry. ok is false if it is malformed, or if CheckEntryLevel rejects it.
-func ParseEntry(b []byte) (e Entry, ok bool) {
-	e.chunks = NewReader(b)
-	e.Level = e.chunks.Byte()
-	stamp := e.chunks.Uvarint()
-	if e.Level == 0 || e.Level > FormatLevel || !e.chunks.OK() || stamp > math.MaxInt64 {
-		return Entry{}, false
-	}
-	e.Timestamp = time.Duration(stamp)
-	return e, true
-}
+// ErrMalformedEntry reports a log entry whose framing cannot be decoded. A leader appends only entries that it can parse, so
+// this binary differs from the leader's, or the entry was damaged before its checksum was computed.
+var ErrMalformedEntry = errors.New("this binary cannot decode the entry; install the version that the other nodes run, " +
+	"or if this node has it, move its data directory away and start it again")
 
-// Next returns the next chunk, which aliases the entry's bytes. It returns false at the end or on malformed input.
-func (e *Entry) Next() ([]byte, bool) {
-	if e.chunks.Len() == 0 {
-		return nil, false
+// ParseEntry decodes the framing of a log entry and of all its chunks. It returns a *LevelError if the entry has a higher
+// format level, and otherwise ErrMalformedEntry if any part of the framing is invalid.
+func ParseEntry(b []byte) (Entry, error) {
+	r := NewReader(b)
+	level := r.Byte()
+	if err := CheckLevel(level); err != nil {
+		return Entry{}, err
 	}
-	c := e.chunks.Bytes()
-	return c, e.chunks.OK()
+
+	stamp := r.Uvarint()
+	if level == 0 || !r.OK() || stamp > math.MaxInt64 {
+		return Entry{}, ErrMalformedEntry
+	}
+
+	e := Entry{Level: level, Timestamp: time.Duration(stamp)}
+	for r.Len() > 0 {
+		c, ok := ParseChunk(r.Bytes()) // a truncated chunk is read as nil
+		if !ok {
+			return Entry{}, ErrMalformedEntry
+		}
+		e.Chunks = append(e.Chunks, c)
+	}
+	return e, nil
 }

@@ -21,11 +21,3 @@ func CheckLevel(level uint8) error {
 	}
 	return nil
 }
-
-// CheckEntryLevel is CheckLevel for the first byte of a log entry. It accepts an empty entry.
-func CheckEntryLevel(entry []byte) error {
-	if len(entry) == 0 {
-		return nil
-	}
-	return CheckLevel(entry[0])
-}

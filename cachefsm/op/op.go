@@ -21,6 +21,8 @@ const (
 	MaxOp = 1<<20 + 8<<10
 	// MaxChunk is the maximum size of a chunk in bytes. It is large enough for one op of size MaxOp.
 	MaxChunk = MaxOp + 4<<10
+	// MaxClientID is the maximum length in bytes of a client ID, and of a cluster ID.
+	MaxClientID = 128
 )
 
 // Code is the status of an applied op. All replicas and all versions must produce the same code, so values are never

@@ -25,17 +25,13 @@ func TestEntryRoundTrip(t *testing.T) {
 	two := chunkOf("", 1, []byte("id"))
 	b := AppendBytes(AppendBytes(AppendEntryHeader(nil, 5*time.Second), one), two)
 
-	e, ok := ParseEntry(b)
-	if !ok || e.Timestamp != 5*time.Second {
-		t.Fatalf("ParseEntry = %v, %v; want a stamp of 5s", e.Timestamp, ok)
+	e, err := ParseEntry(b)
+	if err != nil || e.Timestamp != 5*time.Second {
+		t.Fatalf("ParseEntry = %v, %v; want a stamp of 5s", e.Timestamp, err)
 	}
 
 	var got []string
-	for raw, ok := e.Next(); ok; raw, ok = e.Next() {
-		c, ok := ParseChunk(raw)
-		if !ok {
-			t.Fatalf("ParseChunk(%q) failed", raw)
-		}
+	for _, c := range e.Chunks {
 		for i := range c.Count {
 			o, ok := c.Next()
 			got = append(got, fmt.Sprintf("%s/%d=%s %v", c.Client, c.First+uint64(i), o, ok))
@@ -56,6 +52,10 @@ func TestParseChunkRejectsMalformedInput(t *testing.T) {
 		"more ops than bytes":       AppendChunkHeader(nil, "a", 1, 1, 1000),
 		"watermark above the chunk": AppendBytes(AppendChunkHeader(nil, "a", 1, 2, 1), "o"),
 		"sequence numbers overflow": AppendBytes(AppendChunkHeader(nil, "a", math.MaxUint64, 1, 1), "o"),
+		"truncated op":              append(AppendChunkHeader(nil, "a", 1, 1, 1), 5, 'o'),
+		"fewer ops than stated":     AppendBytes(AppendChunkHeader(nil, "a", 1, 1, 2), "op"),
+		"more ops than stated":      AppendBytes(chunkOf("a", 1, []byte("o")), "o"),
+		"client ID too long":        chunkOf(string(make([]byte, MaxClientID+1)), 1, []byte("o")),
 		"too long":                  make([]byte, MaxChunk+1),
 	} {
 		if c, ok := ParseChunk(b); ok {
@@ -132,16 +132,21 @@ func TestStreamDecodesAndRejectsBadLengths(t *testing.T) {
 func FuzzEntry(f *testing.F) {
 	f.Add(AppendBytes(AppendEntryHeader(nil, time.Second), chunkOf("c", 1, []byte("op"))))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		e, ok := ParseEntry(b)
-		if !ok {
+		e, err := ParseEntry(b)
+		if err != nil {
 			return
 		}
 
 		again := AppendEntryHeader(nil, e.Timestamp)
-		for c, ok := e.Next(); ok; c, ok = e.Next() {
-			again = AppendBytes(again, c)
+		for _, c := range e.Chunks {
+			chunk := AppendChunkHeader(nil, string(c.Client), c.First, c.Oldest, c.Count)
+			for o, ok := c.Next(); ok; o, ok = c.Next() {
+				chunk = AppendBytes(chunk, o)
+			}
+			again = AppendBytes(again, chunk)
 		}
-		if e2, ok := ParseEntry(again); !ok || e2.Timestamp != e.Timestamp {
+
+		if e2, err := ParseEntry(again); err != nil || e2.Timestamp != e.Timestamp || len(e2.Chunks) != len(e.Chunks) {
 			t.Errorf("entry %x re-encodes as %x, which parses differently", b, again)
 		}
 	})
@@ -162,6 +167,10 @@ func FuzzChunk(f *testing.F) {
 		for o, ok := c.Next(); ok; o, ok = c.Next() {
 			ops = append(ops, o)
 		}
+		if len(ops) != c.Count {
+			t.Fatalf("chunk %x has %d ops, but states %d", b, len(ops), c.Count)
+		}
+
 		again, ok := ParseChunk(chunkOf(string(c.Client), c.First, ops...))
 		if !ok && len(ops) > 0 && c.First < math.MaxUint64-uint64(len(ops)) && len(b) < MaxChunk/2 {
 			t.Errorf("chunk %x does not survive re-encoding: %+v", b, again)
@@ -216,8 +225,7 @@ func BenchmarkDecode(b *testing.B) {
 	var sum int64
 	for i := 0; i < b.N; i += 64 {
 		entry, _ := ParseEntry(e)
-		raw, _ := entry.Next()
-		c, _ := ParseChunk(raw)
+		c := entry.Chunks[0]
 		for o, ok := c.Next(); ok; o, ok = c.Next() {
 			r := NewReader(o)
 			r.Byte()
@@ -236,8 +244,7 @@ func ExampleParseEntry() {
 	entry := AppendBytes(AppendEntryHeader(nil, time.Minute), chunk)
 
 	e, _ := ParseEntry(entry)
-	raw, _ := e.Next()
-	c, _ := ParseChunk(raw)
+	c := e.Chunks[0]
 	o, _ := c.Next()
 	fmt.Printf("%v: %s sent %d: %s\n", e.Timestamp, c.Client, c.First, o)
 	// Output: 1m0s: n1 sent 41: increment

@@ -22,9 +22,19 @@ func raftMutants() []mutant {
 			cacheTest("TestRecordedLogsGiveTheSameResultsAndStates"),
 		},
 		{
-			"an entry of a higher format level is skipped",
-			one(fsmFile, "op.CheckEntryLevel(l.Data)", "op.CheckEntryLevel(nil)"),
+			"an entry of a higher format level is applied",
+			one("cachefsm/op/chunk.go", "CheckLevel(level)", "CheckLevel(FormatLevel)"),
 			cacheTest("TestFSMAppliesNothingAfterHigherLevel"),
+		},
+		{
+			"a replica skips a chunk that it cannot decode",
+			one("cachefsm/op/chunk.go", "if !ok { return Entry{}, ErrMalformedEntry }", "if !ok { continue }"),
+			cacheTest("TestFSMHaltsBeforeApplyingMalformedEntry"),
+		},
+		{
+			"the leader appends an entry that it cannot decode",
+			one("cachefsm/entry.go", "op.ParseEntry(entry); err != nil", "op.ParseEntry(entry); err != nil && false"),
+			cacheTest("TestLeaderAppendsNoMalformedChunk"),
 		},
 		{
 			"the checksum of a log entry is not verified",

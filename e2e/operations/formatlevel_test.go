@@ -27,18 +27,19 @@ func wantLevelExit(p *harness.Node, context string) {
 	p.Binary = ""
 	p.Log = nil
 	p.Start()
-	awaitLevelExit(p, context)
+	awaitHalt(p, levelError, context)
 }
 
-func awaitLevelExit(p *harness.Node, context string) {
+// awaitHalt waits until the node has exited with the given cause and context, and has left no process.
+func awaitHalt(p *harness.Node, cause, context string) {
 	t := p.Cluster.T
 	t.Helper()
 	harness.WaitUntil(t, p.Name+" exits", func() bool { return !p.Running() })
 
 	lines := strings.Split(strings.TrimSpace(p.Log.Tail(4000)), "\n")
 	last := lines[len(lines)-1]
-	if code := p.Cmd.ProcessState.ExitCode(); code != 1 || !strings.Contains(last, levelError) || !strings.Contains(last, context) {
-		t.Fatalf("%s exited with %d and %q, want 1, %q and %q", p.Name, code, last, context, levelError)
+	if code := p.Cmd.ProcessState.ExitCode(); code != 1 || !strings.Contains(last, cause) || !strings.Contains(last, context) {
+		t.Fatalf("%s exited with %d and %q, want 1, %q and %q", p.Name, code, last, context, cause)
 	}
 
 	for _, process := range p.Cluster.Processes() {
@@ -140,7 +141,7 @@ route-run = return:200
 	}
 
 	harness.WriteFile(t, filepath.Join(c.Dir, "may-exit"), "")
-	awaitLevelExit(n3, "apply log entry")
+	awaitHalt(n3, levelError, "apply log entry")
 	startNext(n3)
 	c.WaitReady()
 	c.WaitHealthy()
@@ -198,5 +199,37 @@ route-run = return:200
 	request(3, c.Nodes...)
 	if admitted != limit {
 		t.Errorf("%d requests were admitted after the restore, want %d", admitted, limit)
+	}
+}
+
+func TestVoterThatCannotDecodeEntryExitsAndRejoins(t *testing.T) {
+	const remedy = "cannot decode the entry; install the version that the other nodes run"
+	faulty := buildNext(t, "../../cachefsm/op/chunk.go", "len(b) > MaxChunk", "len(b) > 4000")
+	c := harness.NewCluster(t, 3, `[cohort]
+legion = web 100
+legion-attach-daemon = web exec sleep 3600
+cache2 = name=pages,items=10,blocksize=8192
+`, nil)
+	defer c.WatchEpochOverlap()()
+	n1, n3 := c.Nodes[0], c.Nodes[2]
+	page := strings.Repeat("x", 5000)
+
+	c.StartHealthy()
+	n3.Stop()
+	if out, code := c.Cohort("cache", "set", "--data", n1.Data, "--name", "pages", "home", page); code != 0 {
+		t.Fatal(out)
+	}
+
+	n3.Binary = faulty
+	n3.Start()
+	awaitHalt(n3, remedy, "apply log entry")
+	n3.Start()
+	awaitHalt(n3, remedy, "log.db")
+
+	n3.Binary = ""
+	n3.Start()
+	c.WaitHealthy()
+	if out, _ := c.Cohort("cache", "get", "--data", n3.Data, "--local", "--name", "pages", "home"); !strings.Contains(out, page) {
+		t.Errorf("n3 has %.100q, want the page", out)
 	}
 }

@@ -50,7 +50,7 @@ type lockedDataDir struct {
 func lockDataDir(dir string) (*lockedDataDir, error) {
 	// Opening a group writes to its files, so both are checked first.
 	for _, group := range []string{"control", "cache"} {
-		if err := cachefsm.CheckLevel(filepath.Join(dir, group)); err != nil {
+		if err := cachefsm.CheckFormat(filepath.Join(dir, group)); err != nil {
 			return nil, err
 		}
 	}

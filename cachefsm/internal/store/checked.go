@@ -177,7 +177,7 @@ func (s *checkedStore) checkEntries(snapshot uint64, lazy bool) error {
 		if l.Type != raft.LogCommand {
 			continue
 		}
-		if err := op.CheckEntryLevel(l.Data); err != nil {
+		if _, err := op.ParseEntry(l.Data); err != nil {
 			return fmt.Errorf("read entry %d of %s: %w", i, s.path, err)
 		}
 	}

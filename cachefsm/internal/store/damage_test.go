@@ -47,6 +47,12 @@ const (
 	storedSnapshot = 20
 )
 
+// entryWith returns a well-formed log entry with one op.
+func entryWith(o []byte) []byte {
+	chunk := op.AppendBytes(op.AppendChunkHeader(nil, "a", 1, 1, 1), o)
+	return op.AppendBytes(op.AppendEntryHeader(nil, 0), chunk)
+}
+
 // newStoredGroup returns the files of a group with a term, a vote, a snapshot and a compacted log. The last entries are
 // written one at a time.
 func newStoredGroup(t *testing.T) storedGroup {
@@ -58,11 +64,11 @@ func newStoredGroup(t *testing.T) storedGroup {
 
 	var batch []*raft.Log
 	for i := uint64(1); i <= storedEntries; i++ {
-		data := fmt.Appendf([]byte{op.FormatLevel}, "entry %d;%s", i, strings.Repeat("x", int(i*i*i%700)))
+		data := fmt.Appendf(nil, "entry %d;%s", i, strings.Repeat("x", int(i*i*i%700)))
 		if i%25 == 0 {
 			data = append(data, bytes.Repeat([]byte("overflow"), 1200)...)
 		}
-		if batch = append(batch, &raft.Log{Index: i, Term: 2, Data: data}); i%10 == 0 || i > storedEntries-3 {
+		if batch = append(batch, &raft.Log{Index: i, Term: 2, Data: entryWith(data)}); i%10 == 0 || i > storedEntries-3 {
 			mustSucceed(t, d.StoreLogs(batch))
 			batch = nil
 		}
@@ -270,7 +276,7 @@ func TestOpenAcceptsIntactLog(t *testing.T) {
 		mustSucceed(t, err)
 		var batch []*raft.Log
 		for range 1 + r.IntN(600) {
-			batch = append(batch, &raft.Log{Index: next, Term: 1, Data: make([]byte, r.IntN(1<<r.IntN(15)))})
+			batch = append(batch, &raft.Log{Index: next, Term: 1, Data: entryWith(make([]byte, r.IntN(1<<r.IntN(15))))})
 			next++
 		}
 

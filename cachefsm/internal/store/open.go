@@ -20,7 +20,8 @@ import (
 )
 
 // Open opens or creates the stores. It returns a *damage.Error, and removes nothing, if a file is damaged. Unless
-// o.Lazy is set, it likewise returns an *op.LevelError if the log or the latest snapshot has a higher format level.
+// o.Lazy is set, it likewise returns an *op.LevelError if the log or the latest snapshot has a higher format level, and
+// op.ErrMalformedEntry for an entry that this binary cannot parse.
 func Open(o Options) (*Store, error) {
 	if o.BeforeWrite == nil {
 		o.BeforeWrite = func() error { return nil }
@@ -91,10 +92,12 @@ func (st *Store) openFiles(dir string) error {
 	return atomicfile.SyncDir(dir)
 }
 
-// CheckLevel returns the error of Open if that wraps an *op.LevelError, and otherwise nil. Unlike Open, it writes nothing.
-func CheckLevel(dir string) error {
+// CheckFormat returns the error of Open if that wraps an *op.LevelError or op.ErrMalformedEntry, and otherwise nil. Unlike
+// Open, it writes nothing.
+func CheckFormat(dir string) error {
 	err := checkReadOnly(dir)
-	if _, ok := errors.AsType[*op.LevelError](err); ok {
+	_, higherLevel := errors.AsType[*op.LevelError](err)
+	if higherLevel || errors.Is(err, op.ErrMalformedEntry) {
 		return err
 	}
 	return nil

@@ -72,7 +72,7 @@ func TestOpenFindsSizesOfEntries(t *testing.T) {
 		t.Fatal(err)
 	}
 	for index := uint64(1); index <= 3; index++ {
-		if err := st.StoreLog(&raft.Log{Index: index, Term: 1, Data: make([]byte, 10_000)}); err != nil {
+		if err := st.StoreLog(&raft.Log{Index: index, Term: 1, Data: entryWith(make([]byte, 10_000))}); err != nil {
 			t.Fatal(err)
 		}
 	}

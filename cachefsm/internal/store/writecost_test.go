@@ -55,7 +55,7 @@ func TestSmallAppendWritesFourPages(t *testing.T) {
 			entries := make([]*raft.Log, n)
 			for i := range entries {
 				last++
-				entries[i] = &raft.Log{Index: last, Term: 1, Data: make([]byte, 120)}
+				entries[i] = &raft.Log{Index: last, Term: 1, Data: entryWith(make([]byte, 110))}
 			}
 			if err := d.StoreLogs(entries); err != nil {
 				t.Fatal(err)
