@@ -38,6 +38,17 @@ func TestLegionHasLordOnlyWhileRequiredCheckPasses(t *testing.T) {
 	})
 }
 
+func TestLordWithStuckRequiredCheckHandsOver(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.start(3, requireVolume("blue"))
+		w.wantLord(30*time.Second, all[2])
+
+		all[2].volume.hung.Store(true)
+		defer all[2].volume.hung.Store(false)
+		w.wantLord(15*time.Second, all[1])
+	})
+}
+
 func TestPauseDefersStepDownForRequiredCheck(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		b := w.start(1, standalone, requireVolume("blue"))[0]

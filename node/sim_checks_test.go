@@ -16,6 +16,7 @@ import (
 type simVolume struct {
 	check   health.Check
 	missing atomic.Bool
+	hung    atomic.Bool // probes wait, and cannot be canceled
 }
 
 // probeCounts summarizes the probes of the volume in one incarnation of a node.
@@ -39,6 +40,10 @@ func requireVolume(legion string) machineOption {
 func (s *fakeStarter) probeVolume(ctx context.Context, c health.Check) error {
 	if c.Target != s.b.volume.check.Target {
 		return errors.New("exit status 127")
+	}
+
+	for s.b.volume.hung.Load() {
+		time.Sleep(100 * time.Millisecond)
 	}
 
 	n := s.b.responsive()

@@ -71,6 +71,11 @@ func electionMutants() []mutant {
 			nodeTest("TestPauseDefersStepDownForRequiredCheck"),
 		},
 		{
+			"a check keeps passing while its probe is stuck",
+			one("internal/health/monitor.go", "case now.After(s.running.deadline):", "case false:"),
+			suite{pkg: "./internal/health", run: "TestOverdueProbeFailsCheckOfMachine"},
+		},
+		{
 			"a lord whose legion-check fails stays",
 			one(grantFile, "case holder.Health.CheckFailing:", "case false:"),
 			legionTest("TestFailingCheckHandsOverOnlyToHealthyMember"),

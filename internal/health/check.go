@@ -98,7 +98,8 @@ func isPort(s string) bool {
 // CommandStopGrace is the time from SIGTERM to SIGKILL for a command that has exceeded its timeout.
 const CommandStopGrace = 100 * time.Millisecond
 
-// guardianAllowance is how much longer than its timeout a command's guardian may take before it is killed too.
+// guardianAllowance is how much longer than its timeout a command's guardian may take before it is killed too. A probe of
+// any kind is overdue after that time.
 const guardianAllowance = 5 * time.Second
 
 // Prober executes checks.

@@ -22,7 +22,12 @@ const (
 	pollInterval = 100 * time.Millisecond
 	// handoverWait is how long the restart of an unhealthy daemon is postponed while a handover is expected.
 	handoverWait = 5 * time.Second
+	// probeStopWait is how long Run waits for the probes that it has canceled, unless they are already overdue.
+	probeStopWait = time.Second
 )
+
+// errOverdue is the result of a probe that does not end, and of each probe that cannot start because of it.
+var errOverdue = errors.New("a probe has timed out and cannot be ended; check for a hung file system")
 
 // Deps connects a Monitor to the node. The functions are called by Run, never with a lock of the Monitor held.
 type Deps struct {
@@ -52,8 +57,16 @@ type Monitor struct {
 
 // schedule is the timing of one check's probes.
 type schedule struct {
-	next   time.Time
-	cancel context.CancelFunc // of the probe in progress; nil if there is none
+	next    time.Time
+	running *runningProbe // nil if no probe is in progress
+}
+
+// runningProbe is a probe in progress. Canceling it may have no effect: even SIGKILL does not end a command that waits for a
+// disk or a FUSE server.
+type runningProbe struct {
+	cancel   context.CancelFunc
+	deadline time.Time     // after which it is overdue
+	ended    chan struct{} // closed when Deps.Probe has returned
 }
 
 type watchedDaemon struct {
@@ -169,11 +182,11 @@ func (m *Monitor) Snapshot() *Snapshot {
 	return s
 }
 
-// Run monitors until ctx is canceled. It returns when all probes, and the processes that they started, have ended.
+// Run monitors until ctx is canceled. It returns when all probes, and the processes that they started, have ended, but
+// abandons those that are stuck.
 func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	defer m.closeDirs()
-	var probes sync.WaitGroup
-	defer probes.Wait()
+	defer m.awaitProbes()
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	ready()
@@ -184,7 +197,7 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 			status := newestStatus(all, w.name)
 			m.observe(w, status)
 			if ctx.Err() == nil {
-				m.probeDaemon(ctx, &probes, w)
+				m.probeDaemon(ctx, w)
 				m.restartIfUnhealthy(w, status)
 			}
 		}
@@ -194,12 +207,38 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 		}
 
 		for _, mc := range m.machine {
-			m.probeMachine(ctx, &probes, mc)
+			m.probeMachine(ctx, mc)
 		}
 
 		select {
 		case <-ctx.Done():
 		case <-tick.C:
+		}
+	}
+}
+
+// awaitProbes waits for the canceled probes that are not overdue, for up to probeStopWait.
+func (m *Monitor) awaitProbes() {
+	var probes []*runningProbe
+	m.mu.Lock()
+	for _, w := range m.daemons {
+		probes = append(probes, w.probes.running)
+	}
+	for _, mc := range m.machine {
+		probes = append(probes, mc.probes.running)
+	}
+	m.mu.Unlock()
+
+	timeout := time.After(probeStopWait)
+	for _, p := range probes {
+		if p == nil || time.Now().After(p.deadline) {
+			continue
+		}
+
+		select {
+		case <-p.ended:
+		case <-timeout:
+			return
 		}
 	}
 }
@@ -296,57 +335,79 @@ func (w *watchedDaemon) isRequestedRun(s daemons.Status) bool {
 	return (hasRun && !s.Since.Before(w.forgetAfter)) || s.UnplannedExits > w.record.exitsSeen
 }
 
-func (m *Monitor) probeDaemon(ctx context.Context, probes *sync.WaitGroup, w *watchedDaemon) {
+func (m *Monitor) probeDaemon(ctx context.Context, w *watchedDaemon) {
 	m.mu.Lock()
-	defer m.mu.Unlock()
-	if w.record.Running && w.check != nil {
-		c := *w.check
-		c.dir = w.dir
-		m.probeIfDue(ctx, probes, &w.probes, c, func(now time.Time, err error) bool {
-			return w.record.recordProbe(*w.check, now, err)
-		})
+	running := w.record.Running
+	dir := w.dir
+	m.mu.Unlock()
+	if !running || w.check == nil {
+		return
 	}
+
+	c := *w.check
+	c.dir = dir
+	m.probeIfDue(ctx, &w.probes, c, func(now time.Time, err error) bool {
+		return w.record.recordProbe(*w.check, now, err)
+	})
 }
 
 // reset discards the probe in progress and makes the next one due as soon as that has ended.
 func (s *schedule) reset() {
 	s.next = time.Time{}
-	if s.cancel != nil {
-		s.cancel()
+	if s.running != nil {
+		s.running.cancel()
 	}
 }
 
-func (m *Monitor) probeMachine(ctx context.Context, probes *sync.WaitGroup, mc *machineCheck) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.probeIfDue(ctx, probes, &mc.probes, mc.check, func(now time.Time, err error) bool {
+func (m *Monitor) probeMachine(ctx context.Context, mc *machineCheck) {
+	m.probeIfDue(ctx, &mc.probes, mc.check, func(now time.Time, err error) bool {
 		return mc.tracker.record(mc.check, now, err)
 	})
 }
 
-// probeIfDue starts a probe of c unless one is in progress or the next is not due yet. Unless the probe is canceled,
-// its result is passed to record, which reports whether the check changed state. m.mu must be held, and is held during
-// record.
-func (m *Monitor) probeIfDue(ctx context.Context, probes *sync.WaitGroup, s *schedule, c Check, record func(time.Time, error) bool) {
+// probeIfDue starts a probe of c if the next one is due and none is in progress. While a probe is overdue, it records a failure
+// instead, so a stuck check becomes unhealthy without a second process or thread.
+//
+// record receives each result, and reports whether the check changed state. It is called with m.mu held.
+func (m *Monitor) probeIfDue(ctx context.Context, s *schedule, c Check, record func(time.Time, error) bool) {
 	now := time.Now()
-	if s.cancel != nil || now.Add(pollInterval/2).Before(s.next) { // round to the nearest poll
-		return
+	changed := false
+	m.mu.Lock()
+	switch {
+	case now.Add(pollInterval / 2).Before(s.next): // round to the nearest poll
+	case s.running == nil:
+		s.next = now.Add(c.untilNextProbe(now))
+		m.startProbe(ctx, s, c, record)
+	case now.After(s.running.deadline):
+		s.next = now.Add(c.untilNextProbe(now))
+		s.running.cancel() // discards its result, which says nothing about the present
+		changed = record(now, errOverdue)
 	}
+	m.mu.Unlock()
 
+	if changed {
+		m.logChange(c, errOverdue)
+	}
+}
+
+// startProbe starts a probe of c, and passes its result to record unless it is canceled. m.mu must be held.
+func (m *Monitor) startProbe(ctx context.Context, s *schedule, c Check, record func(time.Time, error) bool) {
 	ctx, cancel := context.WithCancel(ctx)
-	s.next = now.Add(c.untilNextProbe(now))
-	s.cancel = cancel
-	probes.Go(func() {
+	p := &runningProbe{cancel: cancel, deadline: time.Now().Add(c.Timeout + guardianAllowance), ended: make(chan struct{})}
+	s.running = p
+
+	go func() {
+		defer close(p.ended)
 		defer cancel()
 		err := m.deps.Probe(ctx, c)
 		m.mu.Lock()
-		s.cancel = nil
+		s.running = nil
 		changed := ctx.Err() == nil && record(time.Now(), err)
 		m.mu.Unlock()
 		if changed {
 			m.logChange(c, err)
 		}
-	})
+	}()
 }
 
 // untilNextProbe returns the time from a probe that starts now to the next one.

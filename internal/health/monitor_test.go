@@ -58,6 +58,8 @@ type fixture struct {
 	status   daemons.Status
 	result   error
 	hang     bool
+	stuck    chan struct{} // if not nil, a probe ignores its context and passes once this is closed
+	probes   int           // started so far
 	loading  bool
 	loadErr  error
 	failOver bool
@@ -97,6 +99,16 @@ func (f *fixture) start(previous *Snapshot) {
 			return nil
 		},
 		Probe: func(ctx context.Context, c Check) (err error) {
+			var stuck chan struct{}
+			f.with(func() {
+				f.probes++
+				stuck = f.stuck
+			})
+			if stuck != nil {
+				<-stuck
+				return nil
+			}
+
 			var hang bool
 			if f.with(func() { err, hang = f.result, f.hang }); hang {
 				ctx, cancel := context.WithTimeout(ctx, c.Timeout)
