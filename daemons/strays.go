@@ -35,7 +35,7 @@ type StrayWatcher struct {
 	Log     *slog.Logger
 }
 
-// Run watches the pidfiles until ctx is canceled. It always returns nil.
+// Run watches the pidfiles until ctx is canceled. It always returns nil. It abandons a read that a file system blocks.
 func (w StrayWatcher) Run(ctx context.Context, ready func()) error {
 	var wg sync.WaitGroup
 	for _, d := range w.Daemons {
@@ -60,7 +60,11 @@ func (w StrayWatcher) watch(ctx context.Context, d Daemon) {
 	defer tick.Stop()
 	for {
 		if role := w.Role(d.Legion); role != LordIsLocal {
-			p, identity := proc.Identify(d.Pidfile, d.Command, d.ProcAttr.Dir, d.ProcAttr.Credential, guardian.ProcessName)
+			p, identity := identifyStray(ctx, d)
+			if w.Role(d.Legion) != role { // the read may have taken long, and this node may be lord now
+				continue
+			}
+
 			log := w.Log.With("daemon", d.Name, "legion", d.Legion, "pid", p.PID, "pidfile", d.Pidfile)
 			switch found := (finding{p.PID, role}); {
 			case identity == proc.Confirmed && role == LordIsRemote:
@@ -83,6 +87,24 @@ func (w StrayWatcher) watch(ctx context.Context, d Daemon) {
 		case <-ctx.Done():
 			return
 		}
+	}
+}
+
+// identifyStray identifies the process in the pidfile of d. It returns Absent as soon as ctx is canceled.
+func identifyStray(ctx context.Context, d Daemon) (proc.Process, proc.Identity) {
+	var p proc.Process
+	identified := make(chan proc.Identity, 1)
+	go func() {
+		var identity proc.Identity
+		p, identity = proc.Identify(d.Pidfile, d.Command, d.ProcAttr.Dir, d.ProcAttr.Credential, guardian.ProcessName)
+		identified <- identity
+	}()
+
+	select {
+	case identity := <-identified:
+		return p, identity
+	case <-ctx.Done():
+		return proc.Process{}, proc.Absent
 	}
 }
 
