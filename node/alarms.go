@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/sys/peercred"
 	"github.com/cohortd/cohort/internal/telemetry/alarm"
 	"github.com/cohortd/cohort/internal/telemetry/monitor"
 	"github.com/cohortd/cohort/node/upgrade"
@@ -84,6 +85,7 @@ func (a *alarmService) openFD(f alarm.FDSource, h *upgrade.Handoff) error {
 	}
 
 	f.SetCloseOnExec()
+	peercred.RefuseDescriptorsOn(f.FD)
 	a.files = append(a.files, f)
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/host/apiserver"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
 	"github.com/cohortd/cohort/node/upgrade"
 )
 
@@ -18,20 +19,28 @@ type appServer struct {
 	routes   func() []host.Route // complete only once the node is open
 	maxConns int
 	log      *slog.Logger
+	skipped  func(error) // reports that there was no space for the socket
 
 	inherited *os.File          // socket of the previous binary; nil if there is none
 	listener  *net.UnixListener // nil until run has been called
 }
 
-func newAppServer(path string, routes func() []host.Route, maxConns int, log *slog.Logger) *appServer {
-	return &appServer{path: path, routes: routes, maxConns: maxConns, log: log.With("component", "app-socket")}
+func newAppServer(path string, routes func() []host.Route, maxConns int, skipped func(error), log *slog.Logger) *appServer {
+	return &appServer{path: path, routes: routes, maxConns: maxConns, skipped: skipped, log: log.With("component", "app-socket")}
 }
 
 func (s *appServer) run(ctx context.Context, ready func()) (err error) {
 	s.listener, err = apiserver.ResumeApp(s.path, s.inherited)
+	if atomicfile.IsFull(err) {
+		s.skipped(err)
+		ready()
+		<-ctx.Done()
+		return nil
+	}
 	if err != nil {
 		return err
 	}
+
 	if err := apiserver.SetGroup(s.path, apiserver.AppGroup); err != nil {
 		s.log.Warn("app socket keeps its default group", "path", s.path, "err", err)
 	}

@@ -8,13 +8,16 @@ import (
 )
 
 // muleState passes the sockets of the mule processes to the new binary.
-type muleState struct{ mules *mule.Service }
+type muleState struct {
+	mules   *mule.Service
+	skipped func(error) // reports a socket that could not be created
+}
 
 func (s muleState) resume(h *upgrade.Handoff) error {
 	if h == nil {
 		h = &upgrade.Handoff{}
 	}
-	if err := s.mules.Listen(h.TakeMule); err != nil {
+	if err := s.mules.Listen(h.TakeMule, s.skipped); err != nil {
 		return err
 	}
 

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
 	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
@@ -56,7 +57,7 @@ func openFIFO(paths []string, resumed bool, log *nodeLogs) (*masterFIFO, error) 
 	}
 
 	err := f.open(0)
-	if err != nil && resumed {
+	if err != nil && (resumed || atomicfile.IsFull(err)) {
 		log.Error("failed to open master FIFO; FIFO commands are disabled", "err", err)
 		return f, nil
 	}

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
 	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
@@ -37,7 +38,7 @@ func (p *pidFiles) write(path string, resumed bool, log *nodeLogs) error {
 	switch {
 	case err == nil:
 		*p = append(*p, path)
-	case resumed: // an upgraded node must not exit because of this
+	case resumed, atomicfile.IsFull(err): // neither an upgrade nor another user, who can fill /run, may end the node
 		log.Error("failed to write pidfile", "err", err)
 	default:
 		return fmt.Errorf("pidfile: %w", err)

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/sys/peercred"
 )
 
 // notifyInterval is how often the status is sent to the service manager, unless its watchdog requires a shorter
@@ -56,7 +57,8 @@ func (s serviceNotifier) notify(lines ...string) {
 	if s.socket == "" {
 		return
 	}
-	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: s.socket, Net: "unixgram"})
+	dialer := net.Dialer{Control: peercred.RefuseDescriptors}
+	conn, err := dialer.Dial("unixgram", s.socket)
 	if err != nil {
 		return
 	}

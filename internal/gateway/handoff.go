@@ -9,6 +9,7 @@ import (
 	"os"
 	"syscall"
 
+	"github.com/cohortd/cohort/internal/sys/peercred"
 	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
@@ -107,7 +108,7 @@ func (g *Gateway) inheritOrOpen(ctx context.Context, l ListenerConfig) (net.List
 	}
 
 	delete(g.sockets, l.Addr)
-	listener, err := net.FileListener(f)
+	listener, err := peercred.FileListener(f)
 	f.Close() // FileListener duplicated the descriptor
 	if err != nil {
 		return l.open(ctx, g.cfg)

@@ -22,6 +22,7 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/jobs/hooks"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
 	"github.com/cohortd/cohort/internal/sys/capability"
 )
 
@@ -101,6 +102,10 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	if err == nil {
 		followPath(cfg, s.workDir)
 		err = prepareDaemonUser(cfg)
+		if atomicfile.IsFull(err) { // that user can fill the file system
+			log.Error("failed to create the directories for applications; free space, then run `cohort reload`", "err", err)
+			err = nil
+		}
 	}
 	if err == nil {
 		err = runner.Run(ctx, steps.AsUser)

@@ -1,6 +1,7 @@
 package wsgi
 
 import (
+	"bytes"
 	_ "embed"
 	"fmt"
 	"os"
@@ -40,17 +41,42 @@ func files() map[string][]byte {
 
 // Install writes the loader and its supporting files to dir. Each file is replaced atomically, because a running server
 // may import it at any time. The files hold no secret, and every user who can reach dir may read them.
+//
+// The application's user may have filled the file system. Install therefore needs no space for a file that is up to date, and
+// replaces none until it has written all, so that the files of two versions are not mixed.
 func Install(dir string) error {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := install(dir); err != nil {
 		return fmt.Errorf("install the Python loader: %w", err)
+	}
+	return nil
+}
+
+func install(dir string) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
 	}
 	if err := os.Chmod(dir, 0o755); err != nil { // regardless of the umask
-		return fmt.Errorf("install the Python loader: %w", err)
+		return err
 	}
 
+	const stagedSuffix = ".next"
+	var staged []string
 	for name, text := range files() {
-		if err := atomicfile.WritePublic(filepath.Join(dir, name), text); err != nil {
-			return fmt.Errorf("install the Python loader: %w", err)
+		path := filepath.Join(dir, name)
+		if current, err := os.ReadFile(path); err == nil && bytes.Equal(current, text) {
+			continue
+		}
+
+		defer os.Remove(path + stagedSuffix) // exists only after a failure
+		if err := atomicfile.WritePublic(path+stagedSuffix, text); err != nil {
+			return err
+		}
+		staged = append(staged, path)
+	}
+
+	for _, path := range staged {
+		if err := os.Rename(path+stagedSuffix, path); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -64,7 +64,7 @@ func ResumeApp(path string, inherited *os.File) (*net.UnixListener, error) {
 	if inherited != nil {
 		defer inherited.Close()
 		if _, err := os.Lstat(path); err == nil {
-			l, err := net.FileListener(inherited)
+			l, err := peercred.FileListener(inherited)
 			if err != nil {
 				return nil, fmt.Errorf("app-socket: resume %s: %w", path, err)
 			}

@@ -1,6 +1,7 @@
 package apiserver
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -23,10 +24,14 @@ func Listen(dir string) (net.Listener, error) {
 		if err := os.Remove(filepath.Join(dir, api.SocketName)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
-		ul, err := net.ListenUnix("unix", &net.UnixAddr{Name: shortPath, Net: "unix"})
+
+		config := net.ListenConfig{Control: peercred.OwnerOnly}
+		bound, err := config.Listen(context.Background(), "unix", shortPath)
 		if err != nil {
 			return err
 		}
+
+		ul := bound.(*net.UnixListener)
 		ul.SetUnlinkOnClose(false) // shortPath is invalid by the time the listener closes
 		l = &peerCredListener{UnixListener: ul, path: filepath.Join(dir, api.SocketName)}
 		return os.Chmod(shortPath, 0o600)
@@ -54,7 +59,7 @@ func ExportListener(l net.Listener) (*os.File, error) {
 // duplicates the descriptor and always closes socket.
 func ResumeListener(dir string, socket *os.File) (net.Listener, error) {
 	defer socket.Close()
-	l, err := net.FileListener(socket)
+	l, err := peercred.FileListener(socket)
 	if err != nil {
 		return nil, fmt.Errorf("resume admin socket in %s: %w", dir, err)
 	}

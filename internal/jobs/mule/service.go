@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
 	"github.com/cohortd/cohort/internal/sys/capability"
 	"github.com/cohortd/cohort/internal/sys/lifecycle"
 	"github.com/cohortd/cohort/internal/sys/peercred"
@@ -77,14 +78,19 @@ func NewService(processes []Config, funcs []Func, upgrading func() bool, log *sl
 func (s *Service) Len() int { return len(s.queues) }
 
 // Listen binds the sockets of the mule processes. inherited returns a mule's socket from the previous binary, or nil.
-// Listen takes ownership of that file.
-func (s *Service) Listen(inherited func(name string) *os.File) error {
+// Listen takes ownership of that file. If there was no space for a socket or its directory, Listen passes the error to skipped,
+// and continues.
+func (s *Service) Listen(inherited func(name string) *os.File, skipped func(error)) error {
 	for _, m := range s.processes {
 		l, err := listen(m, inherited(m.Name))
-		if err != nil {
+		switch {
+		case err == nil:
+			s.sockets[m.Name] = l
+		case atomicfile.IsFull(err), errors.Is(err, os.ErrNotExist):
+			skipped(fmt.Errorf("%s: mule: %w", m.Where, err))
+		default:
 			return fmt.Errorf("%s: mule: %w", m.Where, err)
 		}
-		s.sockets[m.Name] = l
 	}
 	return nil
 }
@@ -111,7 +117,7 @@ func (s *Service) Register(h *host.Host) {
 func listen(m Config, inherited *os.File) (*net.UnixListener, error) {
 	if inherited != nil {
 		defer inherited.Close()
-		if l, err := net.FileListener(inherited); err == nil {
+		if l, err := peercred.FileListener(inherited); err == nil {
 			if l, ok := l.(*net.UnixListener); ok && l.Addr().String() == m.Socket {
 				return l, nil
 			}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"syscall"
 )
 
 // Write atomically replaces the file at path with b, using mode 0600. After a power loss the file has either its old or
@@ -26,6 +27,7 @@ func write(path string, b []byte, public bool) error {
 		err = f.Chmod(0o644)
 	}
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+		os.Remove(path + ".new") // frees its space; the next write replaces it in any case
 		return err
 	}
 	if err := os.Rename(path+".new", path); err != nil {
@@ -43,3 +45,6 @@ func SyncDir(path string) error {
 	}
 	return errors.Join(d.Sync(), d.Close())
 }
+
+// IsFull reports whether err means that a file system has no blocks or inodes left. Any user who may write to it can cause that.
+func IsFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }

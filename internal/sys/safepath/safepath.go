@@ -19,14 +19,16 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/peercred"
 )
 
 // ErrUntrustedLink is wrapped by the error for a path that is refused.
 var ErrUntrustedLink = errors.New("security: untrusted symbolic link")
 
-// Dial is like [net.Dialer.DialContext], but checks the links in the path of a Unix socket.
+// Dial is like [net.Dialer.DialContext], but checks the links in the path of a Unix socket. Its peer cannot pass descriptors.
 func Dial(ctx context.Context, network, address string) (net.Conn, error) {
-	var dialer net.Dialer
+	dialer := net.Dialer{Control: peercred.RefuseDescriptors}
 	isPath := strings.HasPrefix(network, "unix") && address != "" && address[0] != '@' && address[0] != 0
 	if !isPath {
 		return dialer.DialContext(ctx, network, address)
