@@ -25,6 +25,7 @@ var directStarts = map[string]string{
 	"daemons/internal/guardian/spawn.go:forkHelper":            "runs in a guardian",
 	"daemons/internal/guardian/exechelper.go:execWithPermit":   "runs in a guardian's exec helper",
 	"node/upgrade/binary.go:run":                               "checks the binary of an upgrade",
+	"node/upgrade/binary.go:runProbe":                          "checks the binary of an upgrade",
 	"node/upgrade/handoff.go:exec":                             "replaces the node in an upgrade",
 	"cmd/cohort/devnode.go:runNodeOnce":                        "starts the nodes of cohort dev",
 }
