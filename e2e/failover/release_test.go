@@ -258,6 +258,29 @@ func TestProgramsKeepInheritedRelease(t *testing.T) {
 	}
 }
 
+func TestCronJobFailsIfItCannotEnterRelease(t *testing.T) {
+	t.Parallel()
+	for name, script := range map[string]string{
+		"private release": "chown 0 srv/new; chmod 700 srv/new",
+		"private parent":  "chown 0 srv; chmod 700 srv",
+		"dangling link":   "rm -r srv/new",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newReleaseNode(t, releaseConfig+fmt.Sprintf("cron2 = name=app,every=8000h,uid=%d,gid=%[1]d ./run app\n", harness.DaemonUID))
+			harness.RunAsServiceUser(r.Cluster, harness.UnitCapabilities)
+			r.start()
+			r.link("new")
+			r.shell(script)
+
+			for _, job := range []string{"app", "local", "single", "sub"} {
+				r.ExpectCommand(1, "chdir "+r.Dir+"/srv/current", "cron", "run", job, "--data", r.node.Data)
+				r.wantRuns(job)
+			}
+		})
+	}
+}
+
 func TestJobOfOtherUserEntersItsDirectoryInCurrentRelease(t *testing.T) {
 	t.Parallel()
 	r := newReleaseNode(t, releaseConfig+fmt.Sprintf("cron2 = name=app,every=8000h,uid=%d,gid=%[1]d,chdir=sub ../run app\n", harness.DaemonUID))

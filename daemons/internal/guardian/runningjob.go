@@ -98,8 +98,10 @@ func (j *runningJob) start(g *guardianProcess, now clock.Reading) {
 
 	attr := j.job.ProcAttr
 	attr.Env = mergeEnv(attr.Env, j.job.Env)
+	base := g.baseDir(false)
+	base.Required = j.job.RequireWorkDir
 	before := len(g.pipes)
-	process, err := g.spawn(j.job.Command, g.baseDir(false), attr, j.tag(), j.job.Name, false)
+	process, err := g.spawn(j.job.Command, base, attr, j.tag(), j.job.Name, false)
 	if err != nil {
 		j.reportResult(g, protocol.JobResult{Code: -1}, "failed to start: "+err.Error())
 		return

@@ -160,6 +160,7 @@ func (m *Message) Transcode(c *Codec) {
 		c.duration(&m.Job.Timeout)
 		c.duration(&m.Job.Linger)
 		c.duration(&m.Job.BackgroundTimeout)
+		c.bool(&m.Job.RequireWorkDir)
 	case KindJobBackground:
 		c.Uint64(&m.JobID)
 		c.Texts(&m.Background)

@@ -20,6 +20,9 @@ type Job struct {
 	// BackgroundTimeout, if positive, makes the job continue after exit code 0 while a process remains in its session.
 	// A job without a Timeout is stopped this long after that exit. Linger begins when the session is empty.
 	BackgroundTimeout time.Duration
+
+	// RequireWorkDir makes the job fail if it cannot enter Spec.WorkDir. Otherwise it then keeps the guardian's directory.
+	RequireWorkDir bool
 }
 
 // JobResult reports how a Job exited.

@@ -1,6 +1,7 @@
 package protocol
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -74,19 +75,20 @@ func (a *ProcAttr) Args(base BaseDir) []string {
 	if filepath.IsAbs(a.Dir) {
 		base = BaseDir{}
 	}
-	return []string{a.Dir, a.formatCredential(), base.Path, strconv.FormatBool(base.IfDeleted)}
+	return []string{a.Dir, a.formatCredential(), base.Path, strconv.FormatBool(base.IfDeleted), strconv.FormatBool(base.Required)}
 }
 
 // ApplyProcAttr changes this process's directory and credentials as encoded by ProcAttr.Args. As in uWSGI, the
 // directory is changed first, so it need not be accessible to the new user. If that fails, the new user tries again.
 func ApplyProcAttr(args []string) error {
 	var attr ProcAttr
-	if len(args) != 4 || attr.parseCredential(args[1]) != nil {
+	if len(args) != 5 || attr.parseCredential(args[1]) != nil {
 		return errBadCredential
 	}
 
-	base := BaseDir{Path: args[2], IfDeleted: args[3] == "true"}
+	base := BaseDir{Path: args[2], IfDeleted: args[3] == "true", Required: args[4] == "true"}
 	baseErr := base.enter(attr.chdirAsNode)
+	missingBase := base.check(baseErr)
 
 	attr.Dir = args[0]
 	var dirErr error
@@ -95,7 +97,7 @@ func ApplyProcAttr(args []string) error {
 	}
 
 	if attr.Credential == nil {
-		return dirErr
+		return cmp.Or(missingBase, dirErr)
 	}
 
 	groups := make([]int, len(attr.Credential.Groups))
@@ -111,7 +113,11 @@ func ApplyProcAttr(args []string) error {
 
 	baseChanged := false
 	if baseErr != nil {
-		baseChanged = base.enter(os.Chdir) == nil
+		baseErr = base.enter(os.Chdir)
+		baseChanged = baseErr == nil
+	}
+	if baseErr != nil && missingBase != nil {
+		return baseErr
 	}
 	if dirErr != nil || (baseChanged && attr.Dir != "") {
 		return os.Chdir(attr.Dir)

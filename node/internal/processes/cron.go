@@ -61,6 +61,7 @@ func (m *Manager) inheritedResult(epoch uint64, env []string) (cron.RunResult, b
 func (m *Manager) runJob(ctx context.Context, o cron.RunRequest) cron.RunResult {
 	job := daemons.Job{Name: o.Name, Command: o.Command, Legion: o.Legion, ProcAttr: o.ProcAttr, Env: o.Env, Timeout: o.Timeout}
 	job.BackgroundTimeout = cron.BackgroundTimeout
+	job.RequireWorkDir = true
 	return cronResult(m.jobs.Run(ctx, job))
 }
 
