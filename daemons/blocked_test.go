@@ -303,19 +303,28 @@ func TestProcessStuckInExecDoesNotDelayKill(t *testing.T) {
 	}
 }
 
-// A foreground program shares the standard files of its guardian, whose exit closes them.
+// The guardian inherits the standard error of its parent, and its exit closes that file.
 func TestStandardErrorOnHungVolumeDoesNotDelayParentDeathSignal(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t)
-	v := volume.Mount(t, volume.Unkillable)
-	defer v.Resume()
-	beats := newHeartbeatFile(t)
-	c := f.leasedSpec()
-	c.Program = Program{Path: os.Args[0], Args: strings.Fields(beats.command())}
-	n := f.startNodeWith(nodeConfig{Spec: c, NoCgroup: true, Renew: 50 * time.Millisecond, Stderr: v.Dir + "/log"})
-	await(t, "heartbeats", longTimeout, func() bool { return beats.last(t) > 0 })
+	for _, kind := range []string{"daemon", "foreground program"} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			f := newFixture(t)
+			v := volume.Mount(t, volume.Unkillable)
+			defer v.Resume()
+			beats := newHeartbeatFile(t)
+			c := f.leasedSpec(beats.command())
+			if kind != "daemon" {
+				c.Daemons = nil
+				c.Program = Program{Path: os.Args[0], Args: strings.Fields(beats.command())}
+			}
 
-	v.Hang()
-	pauseNodeAndGuardian(n)
-	beats.awaitEndWithinLease(t, bootTime())
+			n := f.startNodeWith(nodeConfig{Spec: c, NoCgroup: true, Renew: 50 * time.Millisecond, Stderr: v.Dir + "/log"})
+			await(t, "heartbeats", longTimeout, func() bool { return beats.last(t) > 0 })
+
+			v.Hang()
+			pauseNodeAndGuardian(n)
+			beats.awaitEndWithinLease(t, bootTime())
+		})
+	}
 }

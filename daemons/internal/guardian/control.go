@@ -138,6 +138,10 @@ func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 
 	g.hooks = hookSequence{commands: spec.LordHooks, label: "lord hook", timeout: spec.HookTimeout}
 	g.program.pending = spec.Program.Path != ""
+	if !g.program.pending {
+		g.releaseStandardFiles()
+	}
+
 	g.phase = phaseLordHooks
 	g.onlyUnlordLeft = len(a.Unlord) > 0
 	g.armKillTimer()

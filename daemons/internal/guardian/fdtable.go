@@ -26,7 +26,8 @@ func (g *guardianProcess) splitFDTable() (err error) {
 	}
 
 	time.AfterFunc(time.Hour, func() {}).Stop() // the first timer opens the runtime's poller, which both tables need
-	if proc.UnshareFDTable() == nil {
+	g.ownFDTable = proc.UnshareFDTable() == nil
+	if g.ownFDTable {
 		offMainThread(func() { unix.Close(g.control) }) // the node gets EOF even if another thread cannot exit
 	}
 	return nil
@@ -73,8 +74,12 @@ func receiveFD(socket int) (int, error) {
 	return fds[0], nil
 }
 
-// releaseStandardFiles replaces the main thread's standard input, output and error, which a foreground program has inherited.
+// releaseStandardFiles replaces the main thread's standard input, output and error. A foreground program shares them, and any
+// of them can be on a volume that hangs.
 func (g *guardianProcess) releaseStandardFiles() {
+	if !g.ownFDTable {
+		return
+	}
 	for fd := range 3 {
 		unix.Dup3(g.devNull, fd, 0) // cannot fail with these values
 	}

@@ -120,6 +120,7 @@ type guardianProcess struct {
 	timerFD    int    // a timerfd on CLOCK_BOOTTIME
 	wakeFD     int    // an eventfd, written by wake
 	passFD     [2]int // a socket pair that carries descriptors from the main thread to the others
+	ownFDTable bool   // the main thread has its own descriptor table
 	devNull    int
 	gotSIGTERM atomic.Bool // set on SIGTERM or SIGINT
 	in         protocol.FrameParser
