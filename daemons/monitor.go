@@ -45,6 +45,7 @@ func (g *Guardian) run(conn *net.UnixConn, first []byte) {
 		g.failPendingJobs(errGuardianGone)
 		close(g.down)
 	default:
+		setStuck(g.stateFile, nil) // the guardian repeats its report to the next handle
 		g.failPendingJobs(ErrStillRunning)
 		close(g.handoff.detached)
 	}
@@ -155,6 +156,8 @@ func (g *Guardian) handleMessage(m protocol.Message) {
 		g.mu.Unlock()
 	case protocol.KindJobBackground:
 		g.setJobBackground(m.JobID, m.Background)
+	case protocol.KindStuck:
+		setStuck(g.stateFile, m.Stuck)
 	case protocol.KindJobExited:
 		g.deliverJobResult(m)
 	case protocol.KindProgramExited:
@@ -294,6 +297,7 @@ func (g *Guardian) enforceDeadline(exited, disconnected <-chan struct{}) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	killed := false
+	var stuck <-chan time.Time // fires if the guardian itself survives SIGKILL
 	for {
 		next, kill := g.nextKillCheck()
 		if kill && !killed && g.spec.Timing.Cleanup > 0 {
@@ -306,6 +310,7 @@ func (g *Guardian) enforceDeadline(exited, disconnected <-chan struct{}) {
 			g.killed.Store(true)
 			g.log.Warn("killing guardian and all its processes", "pid", g.process.Pid)
 			g.tree.KillAll()
+			stuck = time.After(StuckAfter)
 			continue
 		}
 
@@ -322,6 +327,8 @@ func (g *Guardian) enforceDeadline(exited, disconnected <-chan struct{}) {
 		case <-disconnected:
 			disconnected = nil
 			g.unblockExit(exited)
+		case <-stuck:
+			setStuck(g.stateFile, proc.Names([]proc.Process{{PID: g.tree.PID}}))
 		case <-timer.C:
 		case <-g.rearm:
 		}
@@ -383,6 +390,7 @@ func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
 func (g *Guardian) completeTree() (reportedDown bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	g.tree.OnStuck = func(stuck []proc.Process) { setStuck(g.stateFile, proc.Names(stuck)) }
 	g.tree.Users = g.users
 	g.tree.Adopted = proc.AdoptedPath(g.stateFile)
 	g.tree.Sessions = append(g.tree.Sessions, g.tree.PID)
@@ -414,6 +422,7 @@ func (g *Guardian) cleanUp() {
 		g.tree.KillUntilEmpty(context.Background(), g.log) // cannot fail without a context deadline
 		g.markFailed()
 	}
+	setStuck(g.stateFile, nil)
 
 	g.finalizeUsers()
 	os.Remove(g.tree.Adopted) // usually absent

@@ -56,6 +56,9 @@ func start(c Spec, opt startOptions, log *slog.Logger) (*Guardian, error) {
 	if err == nil {
 		err = g.writeStateFile()
 	}
+	if err == nil {
+		err = g.checkLaunchTime()
+	}
 
 	var first []byte
 	if err == nil {
@@ -76,6 +79,16 @@ func start(c Spec, opt startOptions, log *slog.Logger) (*Guardian, error) {
 	g.handoff.conn = conn
 	go g.run(conn, first) // closes down once everything has exited
 	return g, nil
+}
+
+// checkLaunchTime returns an error if the lease has expired during the launch, as it does when a file system hangs. Another
+// node may be lord by then. The handle would kill the guardian and run the unlord hooks, although no lord hook has run.
+func (g *Guardian) checkLaunchTime() error {
+	beginsEpoch := g.spec.Legion != "" && g.spec.Program.Path == "" && len(g.opt.unlord) == 0
+	if beginsEpoch && !g.spec.Forever && g.deadline.Remaining(g.clock.Now()) <= 0 {
+		return errors.New("the lease expired during the launch")
+	}
+	return nil
 }
 
 // normalizeSpec fills in the defaults of c and validates what the guardian relies on.

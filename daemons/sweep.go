@@ -6,11 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
@@ -43,43 +47,133 @@ func Sweep(ctx context.Context, stateDir string, incarnation uint64, binary stri
 }
 
 func sweep(ctx context.Context, stateDir string, incarnation uint64, opt startOptions, log *slog.Logger) ([]SweptEpoch, error) {
+	s, err := startSweep(ctx, stateDir, incarnation, opt, log)
+	if err != nil {
+		return nil, err
+	}
+	s.Wait()
+	return s.Results()
+}
+
+// Sweeper is a Sweep in progress. Its methods are safe for concurrent use.
+type Sweeper struct {
+	groups  []*sweepGroup
+	readErr error // of the state files that belong to no group
+}
+
+// sweepGroup has the state files with the same legion and unlord hooks.
+type sweepGroup struct {
+	entries []*sweepEntry
+	legion  string
+	done    chan struct{}
+}
+
+func (g *sweepGroup) isDone() bool {
+	select {
+	case <-g.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// StartSweep begins a Sweep in the background. The caller must call Wait.
+func StartSweep(ctx context.Context, stateDir string, incarnation uint64, binary string, log *slog.Logger) (*Sweeper, error) {
+	return startSweep(ctx, stateDir, incarnation, startOptions{binary: binary}, log)
+}
+
+func startSweep(ctx context.Context, stateDir string, incarnation uint64, opt startOptions, log *slog.Logger) (*Sweeper, error) {
+	stateDir, err := filepath.Abs(stateDir) // as for a guardian's own state file
+	if err != nil {
+		return nil, fmt.Errorf("sweep: %w", err)
+	}
 	paths, err := listStateFiles(stateDir)
 	if err != nil {
 		return nil, fmt.Errorf("sweep: %w", err)
 	}
 
+	s := &Sweeper{}
 	all := make([]sweepEntry, len(paths))
 	for i, path := range paths {
-		all[i].path = path
+		all[i] = sweepEntry{path: path, killed: make(chan struct{}), stuck: make(chan struct{})}
 		all[i].err = all[i].read(incarnation, log)
+		s.readErr = errors.Join(s.readErr, all[i].err)
 	}
 
-	var wg sync.WaitGroup
 	semaphore := make(chan struct{}, maxConcurrentUnlordHooks)
-	for _, group := range groupByUnlordHooks(all) { // concurrently, so that one legion does not delay another
-		wg.Go(func() {
-			left := killGroup(ctx, group, log)
+	groups := groupByUnlordHooks(all)
+	for _, key := range slices.Sorted(maps.Keys(groups)) {
+		entries := groups[key]
+		group := &sweepGroup{entries: entries, legion: entries[0].Legion, done: make(chan struct{})}
+		s.groups = append(s.groups, group)
+		go func() { // concurrently, so that one legion does not delay another
+			defer close(group.done)
+			left := killGroup(ctx, slices.Clone(entries), log)
 			semaphore <- struct{}{}
 			cleanUpGroup(ctx, left, opt, log)
 			<-semaphore
-		})
+		}()
 	}
+	return s, nil
+}
 
-	wg.Wait()
-	var (
-		out  []SweptEpoch
-		errs []error
-	)
+// Wait returns when the sweep has finished.
+func (s *Sweeper) Wait() {
+	for _, group := range s.groups {
+		<-group.done
+	}
+}
 
-	for _, entry := range all {
-		switch {
-		case entry.err != nil:
-			errs = append(errs, fmt.Errorf("sweep: %w", entry.err))
-		case entry.state != nil:
-			out = append(out, entry.SweptEpoch)
+// WaitUnlessStuck is like Wait, but does not wait for processes that survive SIGKILL, or for the unlord hooks that must
+// follow their exit. Such a process runs no more code.
+func (s *Sweeper) WaitUnlessStuck() {
+	for _, group := range s.groups {
+		stuck := false
+		for _, entry := range group.entries {
+			select {
+			case <-entry.killed:
+			case <-entry.stuck:
+				stuck = true
+			}
+		}
+		if !stuck {
+			<-group.done
 		}
 	}
-	return out, errors.Join(errs...)
+}
+
+// Finished reports whether Wait would return at once.
+func (s *Sweeper) Finished() bool {
+	return !slices.ContainsFunc(s.groups, func(g *sweepGroup) bool { return !g.isDone() })
+}
+
+// Pending reports whether a process of the legion may remain, or its unlord hooks have yet to finish.
+func (s *Sweeper) Pending(legion string) bool {
+	failed := func(e *sweepEntry) bool { return e.err != nil }
+	return slices.ContainsFunc(s.groups, func(g *sweepGroup) bool {
+		return g.legion == legion && (!g.isDone() || slices.ContainsFunc(g.entries, failed))
+	})
+}
+
+// Results returns the epochs that have been swept so far, and the errors.
+func (s *Sweeper) Results() (swept []SweptEpoch, err error) {
+	err = s.readErr
+	for _, group := range s.groups {
+		if !group.isDone() {
+			continue
+		}
+		for _, entry := range group.entries {
+			if entry.err == nil {
+				swept = append(swept, entry.SweptEpoch)
+			}
+			err = errors.Join(err, entry.err)
+		}
+	}
+
+	if err != nil {
+		return swept, fmt.Errorf("sweep: %w", err)
+	}
+	return swept, nil
 }
 
 // sweepEntry is one state file found by Sweep, with the result of cleaning up after it.
@@ -88,6 +182,9 @@ type sweepEntry struct {
 	path  string
 	state *stateFile // nil if the file is unusable or belongs to the current incarnation
 	err   error
+
+	killed chan struct{} // closed when killProcesses has returned
+	stuck  chan struct{} // closed when only processes are left that have survived SIGKILL
 }
 
 func (e *sweepEntry) read(incarnation uint64, log *slog.Logger) error {
@@ -122,9 +219,20 @@ func killGroup(ctx context.Context, group []*sweepEntry, log *slog.Logger) []*sw
 }
 
 func (e *sweepEntry) killProcesses(ctx context.Context, log *slog.Logger) error {
+	defer close(e.killed)
+	defer setStuck(e.path, nil)
 	file := e.state
 	if file.KernelBootID == kernelBootID() {
 		r := proc.Tree{PID: file.PID, StartTime: file.StartTime, Cgroup: file.Cgroup, Token: file.Token, Users: file.Users, Adopted: proc.AdoptedPath(e.path)}
+		markStuck := sync.OnceFunc(func() { close(e.stuck) })
+		r.OnStuck = func(stuck []proc.Process) {
+			setStuck(e.path, proc.Names(stuck))
+			mayBeRunning := func(p proc.Process) bool { return p.Signal(unix.SIGKILL) != nil }
+			if !slices.ContainsFunc(stuck, mayBeRunning) {
+				markStuck()
+			}
+		}
+
 		if err := r.AwaitGuardian(ctx, e.path, file.ShutdownTimeout+sweepMargin, log); err != nil {
 			return err
 		}

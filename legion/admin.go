@@ -225,6 +225,7 @@ func (a Admin) Status(l *Legion) api.Legion {
 			Scroll:        m.Scroll,
 			CheckFailing:  m.Health.CheckFailing,
 			RequiredCheck: verdictNames[m.Health.Required],
+			Stuck:         m.Stuck,
 			HeldDown:      m.HeldDown,
 			WasHeldDown:   m.WasHeldDown,
 			Preferred:     m.Preferred,

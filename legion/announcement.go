@@ -24,6 +24,7 @@ const (
 	flagCheckOnly                                  // see Member.CheckOnly
 	flagFallback                                   // see Member.Fallback
 	flagFinishesJobs                               // see Member.FinishesJobs
+	flagStuck                                      // see Member.Stuck
 )
 
 // announcement is the gossip message in which a node reports its valor, state and vote to the other members of a

@@ -79,8 +79,12 @@ type Deps struct {
 	// immediately (R31); otherwise the lease must expire.
 	Swept                 func() bool
 	FirstLocalIncarnation uint32 // start counter of the first incarnation that ran on this machine
-	// SweptFailure returns the latest unlord failure of an earlier incarnation. Run calls it once, unless it is nil.
+	// SweptFailure returns the latest unlord failure of an earlier incarnation. Run calls it at startup, and again when
+	// Sweeping has ended. It may be nil.
 	SweptFailure func() lord.UnlordResult
+	// Sweeping reports whether the sweep is still waiting for a killed process of this legion, or is running the unlord
+	// hooks after that. The node is ineligible meanwhile. It must not block, and may be nil.
+	Sweeping func() bool
 	// AlignRenewals makes the legions of this node renew their leases at the same instants, so that the renewals share
 	// a log entry. It never makes the time between two renewals longer.
 	AlignRenewals bool
@@ -143,6 +147,7 @@ type Legion struct {
 
 	wakeCh           chan struct{}
 	lease            atomic.Pointer[lease.Snapshot]
+	launch           atomic.Pointer[launch] // nil unless a guardian is being launched
 	view             atomic.Pointer[View]
 	lordCtx          atomic.Pointer[lordContext]
 	left             atomic.Bool // see HasLeft
@@ -169,6 +174,8 @@ type loopState struct {
 	lostCause         history.Cause
 	obstacles         obstacleLog
 	hookFailure       string // why the last workload failed to start, or ""
+	stuck             string // see stuckReason
+	sweeping          bool   // see Deps.Sweeping
 	updatingStanding  bool
 	standingUpdatedAt clock.Reading
 	workload          lease.Workload

@@ -34,6 +34,7 @@ type Member struct {
 	CheckOnly    bool // its hold-downs on record were all for a legion-check
 	Fallback     bool // it is held down, but its check passes again and it may replace a lord whose check fails
 	FinishesJobs bool // its drain must not interrupt a cron job
+	Stuck        bool // a guardian does not start, or a process does not end; Health.Reason says which
 }
 
 // Arbiter reports whether the member has valor 0, which means that it votes but never becomes lord.
@@ -187,7 +188,7 @@ func (a announcement) toMember(id string, incarnation uint64) Member {
 		SteppedDown: a.flags&flagSteppedDown != 0,
 		HeldDown:    a.flags&flagHeldDown != 0, WasHeldDown: a.flags&flagWasHeldDown != 0, Preferred: a.flags&flagPreferred != 0,
 		CheckOnly: a.flags&flagCheckOnly != 0, Fallback: a.flags&flagFallback != 0, FinishesJobs: a.flags&flagFinishesJobs != 0,
-		Lord: a.flags&flagLord != 0, Health: a.health, GateClosed: a.gateClosed,
+		Lord: a.flags&flagLord != 0, Health: a.health, GateClosed: a.gateClosed, Stuck: a.flags&flagStuck != 0,
 		Vote: a.vote.String(), Epoch: a.epoch, ViewHash: be64(a.viewHash), Scroll: string(a.scroll),
 	}
 }

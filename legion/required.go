@@ -22,9 +22,10 @@ const (
 // detailRequiredCheck is the detail of a lease.DoLoseLordship action that a required check caused.
 const detailRequiredCheck = "a required legion-check failed"
 
-// Unfit reports whether a required check makes the member ineligible. A lord remains a candidate until it steps down. It
-// would otherwise lose the votes that it needs while a check is undecided or the legion is paused.
-func (m Member) Unfit() bool { return m.Health.Required != Passed && !m.Lord }
+// Unfit reports whether the member is ineligible because of a required check, or because it is stuck. A lord remains a
+// candidate until it steps down. It would otherwise lose the votes that it needs while a check is undecided or the legion is
+// paused.
+func (m Member) Unfit() bool { return (m.Health.Required != Passed || m.Stuck) && !m.Lord }
 
 // enforceRequiredChecks gives up an offer or a lease that this node's required checks do not allow. The granter cannot
 // ensure that, because announcements may be stale or lost. It runs before the queued events, because the reply to a
@@ -49,7 +50,7 @@ func (l *Legion) enforceRequiredChecks(now clock.Reading, paused bool) {
 	l.executeActions(actions)
 }
 
-// AwaitedMember returns a member that could be elected if its required checks passed. ok is false if there is none, or if
+// AwaitedMember returns a member that could be elected if it were not unfit. ok is false if there is none, or if
 // another member is eligible.
 func (v *View) AwaitedMember() (_ Member, ok bool) {
 	if v.Best != "" {

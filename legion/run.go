@@ -25,7 +25,7 @@ var errWorkloadStuck = errors.New("legion: a process did not exit after SIGKILL;
 // workload, releases the lease, announces that the node is leaving and waits for its goroutines. It returns an error if
 // the workload does not exit. After PrepareHandoff it leaves the workload and the lease to the new binary instead.
 //
-// The caller must first sweep the processes left by earlier incarnations (R30).
+// The caller must first sweep the processes left by earlier incarnations (R30), or set Deps.Sweeping.
 func (l *Legion) Run(ctx context.Context, ready func()) error {
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
@@ -49,9 +49,8 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	})
 
 	r.standing = standingKeeper{failover: !l.cfg.NoFailover, first: firstHoldDown, limit: maxHoldDown, unlordTime: l.cfg.reservedUnlordTime()}
-	if l.deps.SweptFailure != nil {
-		r.standing.unlord = l.deps.SweptFailure()
-	}
+	r.sweeping = l.deps.Sweeping != nil && l.deps.Sweeping()
+	l.readSweptFailure()
 
 	r.present = map[string]string{}
 	r.wg.Go(func() { l.hooks.serve(context.WithoutCancel(ctx)) })
@@ -169,6 +168,7 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	for _, event := range events {
 		event(now)
 	}
+	l.giveUpIfStuck(now, s)
 
 	members, intent := l.membersAndIntent(now, s)
 	intent.Block = l.cfg.blocks() && !r.shuttingDown
@@ -223,7 +223,7 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 
 	draining := l.draining || l.run.shuttingDown
 	intent := lease.Intent{
-		Decline: draining || l.run.handingOff || health.Required != Passed,
+		Decline: draining || l.run.handingOff || health.Required != Passed || l.run.stuck != "",
 		Quit:    l.run.shuttingDown || (l.draining && now.MaxSince(l.drainingSince) >= drainTimeout),
 	}
 
@@ -240,6 +240,11 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 	}
 
 	self.Health = health
+	if l.run.stuck != "" {
+		self.Stuck = true
+		self.Health.Reason = l.run.stuck
+	}
+
 	self.GateClosed = l.gateClosed()
 	l.run.standing.observe(now, s, &self)
 	members := append(l.memberSet.members(now, l.cfg.AnnounceInterval, peers), self)
@@ -260,7 +265,7 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 	for f, on := range map[announcementFlags]bool{
 		flagDraining: self.Draining, flagSuspended: self.Suspended, flagSteppedDown: self.SteppedDown, flagLord: self.Lord,
 		flagHeldDown: self.HeldDown, flagWasHeldDown: self.WasHeldDown, flagPreferred: self.Preferred,
-		flagCheckOnly: self.CheckOnly, flagFallback: self.Fallback, flagFinishesJobs: self.FinishesJobs,
+		flagCheckOnly: self.CheckOnly, flagFallback: self.Fallback, flagFinishesJobs: self.FinishesJobs, flagStuck: self.Stuck,
 	} {
 		if on {
 			a.flags |= f

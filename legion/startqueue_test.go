@@ -26,7 +26,7 @@ func (s *slowStarter) AwaitStarted(ctx context.Context) { <-ctx.Done() }
 func TestStartQueueDelaysStartsButNotStops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		starter := &slowStarter{}
-		l := &Legion{deps: Deps{Starter: starter, StartQueue: NewStartQueue(1)}}
+		l := &Legion{deps: Deps{Clock: clock.System{}, Starter: starter, StartQueue: NewStartQueue(1)}}
 		defer l.run.wg.Wait()
 		begin := time.Now()
 

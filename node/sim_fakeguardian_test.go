@@ -112,6 +112,7 @@ type fakeStarter struct {
 
 	probes probeCounts // guarded by mu
 
+	launch      func()        // called at the beginning of each start, which it may delay; guarded by mu
 	before      func()        // called before the first workload starts; may be nil
 	adoptedDown chan struct{} // if not nil, adopted workloads are down only once it is closed
 }
@@ -151,6 +152,16 @@ type fakeGuardian struct {
 var errDead = errors.New("the process is dead")
 
 func (s *fakeStarter) Start(c lease.WorkloadSpec) (lease.Workload, error) {
+	s.mu.Lock()
+	launch := s.launch
+	s.mu.Unlock()
+	if launch != nil {
+		launch()
+		if s.b.clock.Now().MaxSince(c.Since) >= c.Timing.Lease { // as in daemons.Start
+			return nil, errors.New("the lease expired during the launch")
+		}
+	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.before != nil {

@@ -290,7 +290,7 @@ func drainWarnings(s api.Status) (warnings []string) {
 		for _, m := range l.Members {
 			if m.Node == s.Node && !m.External {
 				eligible = !m.Arbiter
-			} else if !m.Arbiter && !m.Draining && m.RequiredCheck == "" && (m.External || isUp(m.Node)) {
+			} else if !m.Arbiter && !m.Draining && !m.Stuck && m.RequiredCheck == "" && (m.External || isUp(m.Node)) {
 				replaceable = true
 			}
 		}

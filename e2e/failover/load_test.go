@@ -3,9 +3,12 @@
 package failover
 
 import (
+	"fmt"
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -93,4 +96,26 @@ func runBackgroundLoad(t *testing.T, command string) {
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 		_ = cmd.Wait()
 	})
+}
+
+func TestNinetyLegionsStartOnSaturatedMachine(t *testing.T) {
+	const legions = 90
+	ini := "[cohort]\n"
+	for i := range legions {
+		ini += fmt.Sprintf("legion = l%d 10\nlegion-attach-daemon2 = l%[1]d name=d%[1]d,cmd=echo %[1]d >> starts; exec sleep 3600\n", i)
+	}
+	c := harness.NewCluster(t, 1, ini, nil)
+	for range 2 * runtime.NumCPU() {
+		runBackgroundLoad(t, "while :; do :; done")
+	}
+
+	c.StartAll()
+	harness.WaitUntil(t, "every daemon has started", func() bool {
+		started := strings.Fields(c.FileText("starts"))
+		slices.Sort(started)
+		return len(slices.Compact(started)) == legions
+	})
+	if strings.Contains(c.Nodes[0].Log.String(), "this node is stuck") {
+		t.Error("a slow start counted as stuck")
+	}
 }

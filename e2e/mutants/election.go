@@ -11,6 +11,26 @@ func electionMutants() []mutant {
 			legionTest("TestTieBreakDependsOnLegionAndNode"),
 		},
 		{
+			"a stuck lord keeps renewing its lease",
+			one("legion/stuck.go", "l.executeActions(h.GiveUp(reason))", ""),
+			nodeTest("TestLordWithHungLaunchIsReplacedAndIneligible"),
+		},
+		{
+			"a stuck member is eligible",
+			one("legion/required.go", " || m.Stuck", ""),
+			legionTest("TestOwnStopOfStuckDaemonFailsOver"),
+		},
+		{
+			"a launch is given up while its guardian could still run programs",
+			one("legion/startqueue.go", "max(minLaunchTimeout, spec.Timing.Lease)", "minLaunchTimeout"),
+			nodeTest("TestLaunchMayTakeAsLongAsTheLease"),
+		},
+		{
+			"a launch that was given up runs the unlord hooks",
+			one("daemons/start.go", "err = g.checkLaunchTime()", ""),
+			daemonsTest("TestLaunchThatOutlastsItsLeaseRunsNothing"),
+		},
+		{
 			"R42: a stopped legion is granted",
 			one(leaseFSMFile, "if s.Maintenance.Stopped {", "if false {"),
 			lordTest("TestMaintenanceCommands"),

@@ -304,6 +304,10 @@ func (h *Holder) abort(reason lord.Reason, detail string, out []Action) []Action
 	return out
 }
 
+// GiveUp stops renewing a lease whose workload does not start or stop. The lease is released only if the workload goes
+// down. Otherwise it expires.
+func (h *Holder) GiveUp(detail string) []Action { return h.abort(lord.Lost, detail, nil) }
+
 // abortLostEpoch aborts an epoch that the replicated state has ended or revoked. The Release that follows may be
 // refused, which is harmless.
 func (h *Holder) abortLostEpoch(detail string, out []Action) []Action {

@@ -56,7 +56,7 @@ func (j *runningJob) reportBackground(g *guardianProcess, now clock.Reading) {
 	}
 	w.reportAt = now.Boot + backgroundReportInterval
 
-	names := nameProcesses(w.scan(g))
+	names := proc.Names(w.scan(g))
 	if len(names) > 0 && !slices.Equal(names, w.names) {
 		w.names = names
 		g.out.push(&protocol.Message{Kind: protocol.KindJobBackground, JobID: j.id, Background: names})
@@ -72,7 +72,7 @@ func (j *runningJob) stepBackground(g *guardianProcess, now clock.Reading) {
 		g.killTagged(j.tag())
 		j.killAt = now.Boot + killRetryInterval
 	case !j.stopping && now.Boot >= j.background.timeoutAt:
-		j.overdue = nameProcesses(j.background.scan(g))
+		j.overdue = proc.Names(j.background.scan(g))
 		j.timedOut = true
 		j.stop(g, now)
 	}

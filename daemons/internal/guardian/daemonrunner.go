@@ -433,6 +433,9 @@ func (g *guardianProcess) signalTagged(tag string, sig unix.Signal) int {
 		if runner.tag() == tag {
 			sessions = runner.sessions
 			count = runner.external.Signal(sig)
+			if sig == unix.SIGKILL {
+				g.noteKilled(runner.external.Members()...)
+			}
 		}
 	}
 
@@ -451,6 +454,9 @@ func (g *guardianProcess) signalTagged(tag string, sig unix.Signal) int {
 		if !p.IsZombie() {
 			count++
 			p.Signal(sig) // the process may have exited
+			if sig == unix.SIGKILL {
+				g.noteKilled(p)
+			}
 		}
 	}
 	return count

@@ -134,6 +134,7 @@ type guardianProcess struct {
 	killTimer  killTimer
 	enforcer   enforcer
 	vips       floatingIPs
+	survivors  survivors
 
 	phase           lifecyclePhase
 	reason          deadline.Reason

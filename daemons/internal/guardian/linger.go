@@ -1,11 +1,8 @@
 package guardian
 
 import (
-	"fmt"
-	"os"
 	"strings"
 	"time"
-	"unicode"
 
 	"golang.org/x/sys/unix"
 
@@ -32,27 +29,5 @@ func lingerTime(status unix.WaitStatus, limit time.Duration) time.Duration {
 
 // describeDescendants names the guardian's live descendants, as in "nginx (pid 12), gzip (pid 15)".
 func (g *guardianProcess) describeDescendants() string {
-	return strings.Join(nameProcesses(proc.Descendants(g.self)), ", ")
-}
-
-// nameProcesses returns a name such as "nginx (pid 12)" for the first live processes. It omits their arguments, which may
-// contain secrets.
-func nameProcesses(all []proc.Process) (names []string) {
-	const maxNamed = 10
-	printable := func(r rune) rune { // a process chooses its own name
-		if unicode.IsPrint(r) {
-			return r
-		}
-		return -1
-	}
-
-	for _, p := range all {
-		if len(names) == maxNamed {
-			return append(names, "and more")
-		}
-		if name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", p.PID)); err == nil && !p.IsZombie() {
-			names = append(names, fmt.Sprintf("%s (pid %d)", strings.Map(printable, string(name)), p.PID))
-		}
-	}
-	return names
+	return strings.Join(proc.Names(proc.Descendants(g.self)), ", ")
 }

@@ -29,6 +29,7 @@ func (g *guardianProcess) step(now clock.Reading) {
 	}
 
 	g.stepVIPs()
+	g.survivors.step(g, now)
 	g.stepJobs(now)
 	g.program.step(g, now)
 	switch g.phase {
@@ -257,6 +258,9 @@ func (g *guardianProcess) killAll() {
 	g.cgroup.Kill() // the tree walk below is the fallback
 	proc.KillDescendants(g.self)
 	g.signalExternal(unix.SIGKILL)
+	if g.deadline.Forever { // with a lease, the node soon kills this guardian and waits for the processes itself
+		g.noteKilled(proc.Descendants(g.self)...)
+	}
 }
 
 // nextWakeup returns the time until the next scheduled action, not counting lease deadlines.
@@ -292,7 +296,7 @@ func (g *guardianProcess) nextWakeup(now clock.Reading) time.Duration {
 	for _, job := range g.jobs {
 		next = min(next, job.nextWakeup(g, now))
 	}
-	return next
+	return min(next, g.survivors.nextWakeup(now))
 }
 
 // reportChanges sends the node the state of each daemon that has changed.

@@ -35,6 +35,9 @@ func (f *Family) Contains(p Process) bool {
 	return slices.ContainsFunc(f.members, func(m Process) bool { return m.PID == p.PID && m.StartTime == p.StartTime })
 }
 
+// Members returns the members that were alive at the last Refresh.
+func (f *Family) Members() []Process { return f.members }
+
 // IsEmpty reports whether no member was alive at the last Refresh.
 func (f *Family) IsEmpty() bool { return len(f.members) == 0 }
 

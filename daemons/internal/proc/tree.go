@@ -13,6 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// StuckAfter is how long a process must survive SIGKILL to count as stuck.
+const StuckAfter = 5 * time.Second
+
 // Tree identifies a guardian and the processes that it started, so that the node can find and kill them without the
 // guardian's help. It is not safe for concurrent use.
 type Tree struct {
@@ -25,6 +28,9 @@ type Tree struct {
 	Adopted   string         // path of the guardian's list of adopted processes; see AdoptedPath
 	OnlyChild bool           // this process starts no child after the guardian, so every younger child is one of its orphans
 	killed    map[int]uint64 // start times, by PID, of the processes that were sent SIGKILL
+
+	// OnStuck receives the processes that KillUntilEmpty is waiting for, every StuckAfter. It may be nil.
+	OnStuck func([]Process)
 }
 
 // withSpareFDs runs f on a thread with a private descriptor table in which some slots are free. Client connections may
@@ -110,7 +116,7 @@ func (t *Tree) kill(ps []Process) {
 }
 
 // find returns the live processes of the tree: members of its cgroup, processes with its tag, descendants of this
-// process in one of its sessions, adopted processes, and all descendants of those.
+// process in one of its sessions, adopted and killed processes, and all descendants of those.
 func (t *Tree) find() ([]Process, error) {
 	self := os.Getpid()
 	inTree := map[int]bool{}
@@ -134,7 +140,7 @@ func (t *Tree) find() ([]Process, error) {
 	}
 
 	for _, p := range all {
-		if p.HasTag(t.Token, "", t.Users) {
+		if start, killed := t.killed[p.PID]; (killed && start == p.StartTime) || p.HasTag(t.Token, "", t.Users) {
 			inTree[p.PID] = true
 		}
 	}
@@ -169,7 +175,7 @@ func (t *Tree) killOnce() (found []Process, err error) {
 // one scan can miss a process that is forked while it runs.
 func (t *Tree) KillUntilEmpty(ctx context.Context, log *slog.Logger) error {
 	pause := 2 * time.Millisecond
-	nextLog := time.Now().Add(5 * time.Second)
+	nextLog := time.Now().Add(StuckAfter)
 	for empty := 0; empty < 2; {
 		found, err := t.killOnce()
 		if err == nil && len(found) == 0 {
@@ -179,11 +185,12 @@ func (t *Tree) KillUntilEmpty(ctx context.Context, log *slog.Logger) error {
 
 		empty = 0
 		if time.Now().After(nextLog) {
-			nextLog = time.Now().Add(5 * time.Second)
+			nextLog = time.Now().Add(StuckAfter)
 			if err != nil {
 				log.Error("failed to scan for leftover processes", "err", err)
 			} else {
 				log.Error("process is still alive after SIGKILL", "pid", found[0].PID, "state", string(rune(found[0].State)))
+				t.reportStuck(found)
 			}
 		}
 
@@ -197,6 +204,17 @@ func (t *Tree) KillUntilEmpty(ctx context.Context, log *slog.Logger) error {
 
 	t.reapOrphans()
 	return nil
+}
+
+// reportStuck calls OnStuck. It omits the namespace's init while that waits for other processes.
+func (t *Tree) reportStuck(found []Process) {
+	isInit := func(p Process) bool { return p.Session == t.PID && p.PID != t.PID }
+	if others := slices.DeleteFunc(slices.Clone(found), isInit); len(others) > 0 {
+		found = others
+	}
+	if t.OnStuck != nil {
+		t.OnStuck(found)
+	}
 }
 
 // reapOrphans reaps the tree's zombies that were reparented to this process. It waits only for known orphans and for
@@ -218,8 +236,8 @@ func (t *Tree) reapOrphans() {
 }
 
 // AwaitGuardian waits for the guardian of a dead node to finish its shutdown. If the guardian is paused or exceeds
-// timeout, it is killed with all its descendants. A guardian that has removed its state file counts as finished, and
-// may continue to send its release ticket.
+// timeout, it is killed with all its descendants, and KillUntilEmpty must wait for it. A guardian that has removed its state
+// file counts as finished, and may continue to send its release ticket.
 func (t *Tree) AwaitGuardian(ctx context.Context, stateFilePath string, timeout time.Duration, log *slog.Logger) error {
 	guardian := Process{PID: t.PID, StartTime: t.StartTime}
 	fd, err := guardian.OpenPidfd()
@@ -238,6 +256,8 @@ func (t *Tree) AwaitGuardian(ctx context.Context, stateFilePath string, timeout 
 		if (err == nil && (p.State == 'T' || p.State == 't')) || time.Now().After(end) {
 			log.Warn("killing guardian left by the previous run", "pid", t.PID)
 			t.KillAll()
+			t.kill([]Process{guardian})
+			return nil
 		}
 
 		fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}

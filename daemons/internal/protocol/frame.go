@@ -53,6 +53,7 @@ const (
 	KindLordHookFailed                  // guardian to node: lord hook number Count has failed, as Text describes
 	KindSignalAllOnStop                 // node to guardian: a following stop signals all processes of the foreground program
 	KindJobBackground                   // guardian to node: the names of a job's background work; none once it has ended
+	KindStuck                           // guardian to node: the names of the processes that survive SIGKILL; none once they have exited
 )
 
 // errMalformedFrame means that the bytes received are not a valid message.
@@ -79,6 +80,7 @@ type Message struct {
 	Job         Job             // KindJob
 	JobResult   JobResult       // KindJobExited
 	Background  []string        // KindJobBackground
+	Stuck       []string        // KindStuck
 	Unlord      HookResults     // KindUnlord
 
 	Signal        syscall.Signal // KindSignal
@@ -164,6 +166,8 @@ func (m *Message) Transcode(c *Codec) {
 	case KindJobBackground:
 		c.Uint64(&m.JobID)
 		c.Texts(&m.Background)
+	case KindStuck:
+		c.Texts(&m.Stuck)
 	case KindJobStop:
 		c.Uint64(&m.JobID)
 	case KindUnlord:

@@ -51,6 +51,7 @@ func sampleMessages() []Message {
 		{Kind: KindJob, JobID: 1 << 63, Job: Job{Name: "a", Command: "b c", Env: []string{"D=e"}, Timeout: time.Minute, Linger: 1}},
 		{Kind: KindJobStop, JobID: 3},
 		{Kind: KindJob, JobID: 3, Job: Job{Env: []string{"D=e"}, BackgroundTimeout: time.Hour, RequireWorkDir: true}},
+		{Kind: KindStuck, Stuck: []string{"stat (pid 12)"}},
 		{Kind: KindJobBackground, JobID: 3, Background: []string{"sleep (pid 12)"}},
 		{Kind: KindJobExited, JobID: 3, JobResult: JobResult{TimedOut: true, Overdue: []string{"sleep (pid 12)"}}},
 		{Kind: KindJobExited, JobID: 3, Source: "a", Text: JobInterrupted, JobResult: JobResult{Code: -1, Signal: syscall.SIGTERM, TimedOut: true, Duration: time.Second, Tail: []string{"x", ""}}},

@@ -113,7 +113,8 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 	case v.Lord == "" && v.AwaitsCheck:
 		a.add(v.from, host.Problem{
 			Kind: NoLord, Node: a.self.Name, Subject: name, Cause: fmt.Sprintf("legion %s has no lord: %s", name, v.Reason),
-			Remedy: "fix what the required legion-check tests, or start a member on which it passes; a lord is then elected automatically",
+			Remedy: "fix what the required legion-check tests or what the stuck member waits for, or start another member; " +
+				"a lord is then elected automatically",
 		})
 	case v.Lord == "":
 		// If enough members are up but none is eligible, the cause is a drain and not a node that is down.

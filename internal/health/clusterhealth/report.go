@@ -77,7 +77,7 @@ type Legion struct {
 	Reason       string         `json:"reason,omitempty"`       // why there is no lord
 	Blocked      bool           `json:"blocked,omitempty"`      // the last lord keeps the lease because an unlord hook fails
 	Suspended    bool           `json:"suspended,omitempty"`    // every candidate is suspended after a failed lord hook
-	AwaitsCheck  bool           `json:"awaits_check,omitempty"` // a required legion-check excludes every candidate
+	AwaitsCheck  bool           `json:"awaits_check,omitempty"` // every candidate is stuck, or excluded by a required legion-check
 	Ended        bool           `json:"ended,omitempty"`        // the reporting node still holds the lease, but has stopped being lord
 	Unhealthy    string         `json:"unhealthy,omitempty"`    // why the lord's service is unhealthy
 	Notice       string         `json:"notice,omitempty"`       // names a command in this member's configuration that the lease does not cover

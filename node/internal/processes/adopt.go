@@ -185,10 +185,12 @@ func (m *Manager) StopRemovedLegions(ctx context.Context, ready func()) error {
 	return nil
 }
 
-// StoppingReason describes the daemons that an earlier reload is still stopping, or returns "" if there are
+// StoppingReason describes the daemons that an earlier reload or the sweep is still stopping, or returns "" if there are
 // none.
 func (m *Manager) StoppingReason() string {
-	switch {
+	switch sweeper := m.sweeper.Load(); {
+	case sweeper != nil && !sweeper.Finished(): // the next binary would not continue the sweep
+		return "processes of the previous run are still stopping"
 	case m.stoppingEpochs.Load() > 0:
 		return "daemons of a removed legion are still stopping"
 	case m.supervisor != nil && m.supervisor.Stopping():

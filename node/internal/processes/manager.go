@@ -8,11 +8,10 @@ package processes
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"log/slog"
 	"path/filepath"
 	"slices"
-	"sync"
+	"sync/atomic"
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/daemons"
@@ -45,11 +44,11 @@ type Manager struct {
 
 	starter     Starter // guardians, unless Deps replaces it
 	guardians   *guardianSet
-	supervisor  *daemons.Supervisor          // for the daemons that belong to no legion; nil if there are none
-	jobs        *daemons.JobRunner           // jobs that keep running across an upgrade
-	legionHooks *daemons.JobRunner           // hooks of legion members, which an upgrade waits for
-	checks      *daemons.JobRunner           // health checks, which an upgrade stops, and whose output is logged only on failure
-	unclean     map[string]lord.UnlordResult // legions whose lord hooks the sweep could not undo
+	supervisor  *daemons.Supervisor             // for the daemons that belong to no legion; nil if there are none
+	jobs        *daemons.JobRunner              // jobs that keep running across an upgrade
+	legionHooks *daemons.JobRunner              // hooks of legion members, which an upgrade waits for
+	checks      *daemons.JobRunner              // health checks, which an upgrade stops, and whose output is logged only on failure
+	sweeper     atomic.Pointer[daemons.Sweeper] // nil unless this is a cold start
 
 	inheritance
 }
@@ -81,38 +80,9 @@ func (m *Manager) ConnectLegion(name string, d *legion.Deps) {
 	d.Workload = m.adoptedFor(name)
 	d.WorkloadChanged = slices.Contains(m.changedLegions, name)
 
-	// On a cold start, the sweep finishes before any legion runs.
-	d.Swept = func() bool { return !m.resumed && m.unclean[name].Epoch == 0 }
-	d.SweptFailure = func() lord.UnlordResult { return m.unclean[name] }
-}
-
-// Sweep kills the processes left by the previous run and runs their pending unlord hooks. It becomes ready only
-// afterwards, so no legion, daemon or job of this run starts earlier.
-func (m *Manager) Sweep(ctx context.Context, ready func()) error {
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	wg.Go(func() { daemons.ReapChildren(ctx, m.orphanPIDs) })
-	swept, err := daemons.Sweep(ctx, m.stateDir(), m.incarnation, m.deps.Binary, m.deps.Log)
-	if err != nil {
-		return fmt.Errorf("clean up after previous run: %w", err)
-	}
-
-	m.unclean = map[string]lord.UnlordResult{}
-	for _, s := range swept {
-		log := m.deps.Log.With("legion", s.Legion, "epoch", s.Epoch)
-		if !s.Undone {
-			if s.Epoch > m.unclean[s.Legion].Epoch {
-				m.unclean[s.Legion] = lord.UnlordResult{Epoch: s.Epoch, Failure: cmp.Or(s.Failure, "the unlord hooks could not be run")}
-			}
-			log.Error("unlord hook of previous run failed; effects of the lord hooks may remain", "reason", s.Failure)
-			continue
-		}
-		log.Info("cleaned up processes of previous run")
-	}
-
-	ready()
-	<-ctx.Done()
-	return nil
+	d.Sweeping = func() bool { return m.sweeping(name) }
+	d.Swept = func() bool { return !m.resumed && !m.sweeping(name) && m.sweptFailure(name).Epoch == 0 }
+	d.SweptFailure = func() lord.UnlordResult { return m.sweptFailure(name) }
 }
 
 func (m *Manager) stateDir() string { return filepath.Join(m.cfg.Data, "guardians") }
