@@ -17,6 +17,7 @@ func changeDir(args string, s *RuleScope) (Action, error) {
 	}
 
 	expand := s.parseFileTemplate(args)
+	gate := s.FileGate(args)
 	return func(r *Request) Verdict {
 		dir, err := expand(r)
 		if err != nil {
@@ -24,7 +25,11 @@ func changeDir(args string, s *RuleScope) (Action, error) {
 		}
 
 		dir = r.ResolvePath(dir)
+		if err := r.EnterFileGate(gate, dir); err != nil {
+			return r.Fail(fmt.Errorf("chdir: %w", err))
+		}
 		info, err := os.Stat(dir)
+		gate.Leave()
 		switch {
 		case err != nil:
 			return r.Fail(fmt.Errorf("chdir: %w", err))

@@ -176,9 +176,15 @@ func (f ipFamily) network(text string) (netip.Prefix, error) {
 func fileCondition(predicate func(path string) bool) ConditionBuilder {
 	return func(args string, s *RuleScope) (Condition, error) {
 		path := s.ParseTemplate(args)
+		gate := s.FileGate(args)
 		return func(r *Request) (bool, error) {
 			name, _ := path.expandBorrowed(r)
-			return predicate(r.ResolvePath(name)), nil
+			name = r.ResolvePath(name)
+			if err := r.EnterFileGate(gate, name); err != nil {
+				return false, err
+			}
+			defer gate.Leave()
+			return predicate(name), nil
 		}, nil
 	}
 }

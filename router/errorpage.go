@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"syscall"
 
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 	"github.com/cohortd/cohort/internal/sys/safepath"
 )
 
@@ -32,32 +33,51 @@ func (p ErrorPage) noticeIfMissing(rt *Router) {
 // phrase.
 func (r *Request) writeErrorPage(status int) {
 	for _, p := range r.router.errorPages {
-		if p.Status != min(status, http.StatusInternalServerError) {
-			continue
-		}
-
-		file, err := safepath.OpenFile(r.ResolvePath(p.File), os.O_RDONLY|syscall.O_NONBLOCK, 0) // a FIFO would block
-		if errors.Is(err, safepath.ErrUntrustedLink) {
-			r.LogError(fmt.Errorf("error page: %w", err))
-		}
-		if err == nil {
-			defer file.Close()
-			if r.writePageFile(file) {
-				return
-			}
+		if p.Status == min(status, http.StatusInternalServerError) && r.writePageFile(p) {
+			return
 		}
 	}
 	r.writePlainText(ReasonPhrase(status))
 }
 
-func (r *Request) writePageFile(file *os.File) bool {
+// writePageFile writes the page as the body, and reports whether it could.
+func (r *Request) writePageFile(p ErrorPage) bool {
+	gate := fsgate.For(p.File)
+	path := r.ResolvePath(p.File)
+	if err := r.EnterFileGate(gate, path); err != nil {
+		r.LogError(fmt.Errorf("error page: %w", err))
+		return false
+	}
+	file := r.openPageFile(path)
+	gate.Leave()
+	if file == nil {
+		return false
+	}
+
+	defer gate.CleanUp(func() { file.Close() })
+	r.ReadFrom(gate.Reader(r.Context(), file)) // a write error means that the client disconnected
+	return true
+}
+
+// openPageFile opens an error page and sets its headers. It returns nil if the page must be skipped.
+func (r *Request) openPageFile(path string) *os.File {
+	file, err := safepath.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // a FIFO would block
+	if errors.Is(err, safepath.ErrUntrustedLink) {
+		r.LogError(fmt.Errorf("error page: %w", err))
+	}
+	if err != nil {
+		return nil
+	}
+
 	info, err := file.Stat()
 	if err != nil || !info.Mode().IsRegular() {
-		return false
+		file.Close()
+		return nil
 	}
 	if isProtected := r.router.isProtected; isProtected != nil && isProtected(file, info) {
 		r.LogError(fmt.Errorf("security: error page %s is in the data directory or holds a secret", file.Name()))
-		return false
+		file.Close()
+		return nil
 	}
 
 	header := r.Header()
@@ -66,6 +86,5 @@ func (r *Request) writePageFile(file *os.File) bool {
 	if set := r.router.setFileHeaders; set != nil {
 		set(header, file.Name())
 	}
-	r.ReadFrom(file) // a write error means that the client disconnected
-	return true
+	return file
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/sys/copybuf"
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 )
 
 // responseState is the response being built. The headers are not sent until the first body byte has passed through all
@@ -70,9 +71,9 @@ func (e *StatusError) Unwrap() error { return e.Err }
 // Fail logs err, replaces the response with an error response and returns Break, so an action can end with "return
 // r.Fail(err)". The client does not see the text of err.
 //
-// The status is 413 for an [http.MaxBytesError], that of a [StatusError], 504 for [context.DeadlineExceeded], and
-// otherwise 500. Any 5xx status becomes 504 if the request has timed out. If the headers were already sent, Fail only
-// logs the error; see Abort.
+// The status is 413 for an [http.MaxBytesError], 503 if a file system is not responding, that of a [StatusError], 504
+// for [context.DeadlineExceeded], and otherwise 500. Any 5xx status becomes 504 if the request has timed out. If the
+// headers were already sent, Fail only logs the error; see Abort.
 func (r *Request) Fail(err error) Verdict {
 	timedOut := r.timeoutError() != nil
 	r.router.recordFailure(r, err)
@@ -107,6 +108,9 @@ func statusOf(err error) (status int, retryAfter time.Duration) {
 	var long *http.MaxBytesError
 	if errors.As(err, &long) {
 		return http.StatusRequestEntityTooLarge, 0
+	}
+	if errors.Is(err, fsgate.ErrRefused) {
+		return http.StatusServiceUnavailable, fileRetryAfter
 	}
 	var e *StatusError
 	if errors.As(err, &e) {

@@ -207,6 +207,11 @@ func (rt *Router) recoverPanic(r *Request, complete *bool) {
 		return
 	}
 
+	if refusal, ok := p.(varRefusal); ok {
+		*complete = r.failAfterRefusal(refusal.err)
+		return
+	}
+
 	r.lastError = RequestError{Err: panicError(p), Panic: true, Stack: backtrace(rt.backtraceDepth), Where: r.where}
 	rt.log.Error("panic while serving request", "panic", p, r.ruleAttr(), "stack", stackText(r.lastError.Stack))
 	r.discardFilters()

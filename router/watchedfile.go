@@ -1,11 +1,14 @@
 package router
 
 import (
+	"context"
 	"os"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 )
 
 // WatchedFile caches the parsed contents of a file, such as an access list, and reloads them on the first use after the
@@ -13,6 +16,7 @@ import (
 type WatchedFile[T any] struct {
 	path  string
 	parse func(text []byte) (T, error)
+	gate  *fsgate.Gate
 
 	mu    sync.Mutex
 	stamp fileStamp
@@ -32,12 +36,22 @@ type fileStamp struct {
 // WatchFile returns a WatchedFile for path. The file is not read until the first call to Value. parse runs on the
 // goroutine that calls Value; calls are serialized.
 func WatchFile[T any](path string, parse func(text []byte) (T, error)) *WatchedFile[T] {
-	return &WatchedFile[T]{path: path, parse: parse}
+	return &WatchedFile[T]{path: path, parse: parse, gate: fsgate.For(path)}
 }
 
 // Value returns the parsed contents of the file, reloading it if it has changed. The error comes from the file system
 // or from parse.
-func (w *WatchedFile[T]) Value() (T, error) {
+func (w *WatchedFile[T]) Value() (T, error) { return w.ValueContext(context.Background()) }
+
+// ValueContext is like Value, for a request. If too many calls are waiting for the file system, it waits until ctx is done
+// or the file system has stopped responding. [Request.Fail] responds to that error with 503.
+func (w *WatchedFile[T]) ValueContext(ctx context.Context) (T, error) {
+	if err := w.gate.Enter(ctx); err != nil {
+		var none T
+		return none, err
+	}
+	defer w.gate.Leave()
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now, err := stampOf(w.path)

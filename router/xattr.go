@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 )
 
 // maxXattrSize is the kernel's size limit for the value of an extended attribute, in bytes.
@@ -17,7 +19,8 @@ func xattrVar(arg string, s *RuleScope) VarFunc {
 	if !ok {
 		return func(*Request) string { return "" }
 	}
-	return func(r *Request) string { return xattr(r.ResolvePath(file(r)), name) }
+	gate := fsgate.For("${xattr[" + arg + "]}")
+	return func(r *Request) string { return r.xattr(gate, file(r), name) }
 }
 
 // xattrVar2 builds ${xattr2[VAR:NAMEVAR]}, which takes the attribute name from the variable NAMEVAR.
@@ -27,7 +30,8 @@ func xattrVar2(arg string, s *RuleScope) VarFunc {
 		return func(*Request) string { return "" }
 	}
 	name := s.requestVar(nameVar)
-	return func(r *Request) string { return xattr(r.ResolvePath(file(r)), name(r)) }
+	gate := fsgate.For("${xattr2[" + arg + "]}")
+	return func(r *Request) string { return r.xattr(gate, file(r), name(r)) }
 }
 
 func xattrPair(arg string, s *RuleScope) (file VarFunc, name string, ok bool) {
@@ -37,6 +41,16 @@ func xattrPair(arg string, s *RuleScope) (file VarFunc, name string, ok bool) {
 		return nil, "", false
 	}
 	return s.requestVar(path), name, true
+}
+
+// xattr returns an attribute of the file at path. If gate refuses the request, xattr fails it and does not return.
+func (r *Request) xattr(gate *fsgate.Gate, path, name string) string {
+	path = r.ResolvePath(path)
+	if err := r.EnterFileGate(gate, path); err != nil {
+		panic(varRefusal{err})
+	}
+	defer gate.Leave()
+	return xattr(path, name)
 }
 
 func xattr(path, name string) string {

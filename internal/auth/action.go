@@ -240,7 +240,12 @@ func (aa *authAction) checkCredentials(ctx context.Context, c Credentials) Resul
 	if aa.cache == nil {
 		return aa.callBackendWithLimits(ctx, c)
 	}
-	return aa.cache.lookup(ctx, c, aa.backendVersion(), aa.callBackendWithLimits)
+
+	version, err := aa.backendVersion(ctx)
+	if err != nil {
+		return fileRefused(err)
+	}
+	return aa.cache.lookup(ctx, c, version, aa.callBackendWithLimits)
 }
 
 // checkThrottle returns a throttled Result and true if the client or user has had too many failed logins.
@@ -257,11 +262,11 @@ func (aa *authAction) checkThrottle(c Credentials) (Result, bool) {
 }
 
 // backendVersion returns a value that changes whenever the backend's cached results become invalid.
-func (aa *authAction) backendVersion() uint64 {
-	if v, ok := aa.Authenticator.(interface{ backendVersion() uint64 }); ok {
-		return v.backendVersion()
+func (aa *authAction) backendVersion(ctx context.Context) (uint64, error) {
+	if h, ok := aa.Authenticator.(*htpasswdBackend); ok {
+		return h.backendVersion(ctx)
 	}
-	return 0
+	return 0, nil
 }
 
 // callBackendWithLimits calls the backend under the action's timeout and concurrency limit. It checks the throttle
@@ -274,7 +279,12 @@ func (aa *authAction) callBackendWithLimits(ctx context.Context, c Credentials) 
 		defer cancel()
 	}
 
-	if sem := aa.semaphoreFor(c); sem != nil {
+	sem, err := aa.semaphoreFor(ctx, c)
+	if err != nil {
+		return fileRefused(err)
+	}
+
+	if sem != nil {
 		aa.counters.inFlight.Add(1)
 		defer aa.counters.inFlight.Add(-1)
 		if err := sem.acquire(ctx); err != nil {
@@ -295,13 +305,13 @@ func (aa *authAction) callBackendWithLimits(ctx context.Context, c Credentials) 
 	return aa.callBackend(ctx, c)
 }
 
-// semaphoreFor returns the semaphore that limits the check of these credentials, or nil. A backend can override the one
+// semaphoreFor returns the semaphore that limits the check of these credentials, or nil. A password file overrides the one
 // derived from its BackendOptions.
-func (aa *authAction) semaphoreFor(c Credentials) *semaphore {
-	if a, ok := aa.Authenticator.(interface{ semaphoreFor(Credentials) *semaphore }); ok {
-		return a.semaphoreFor(c)
+func (aa *authAction) semaphoreFor(ctx context.Context, c Credentials) (*semaphore, error) {
+	if h, ok := aa.Authenticator.(*htpasswdBackend); ok {
+		return h.semaphoreFor(ctx, c)
 	}
-	return aa.sem
+	return aa.sem, nil
 }
 
 // callBackend calls Authenticate and recovers from panics, since backends parse untrusted input. A panic becomes
@@ -323,10 +333,10 @@ func (aa *authAction) callBackend(ctx context.Context, c Credentials) (res Resul
 }
 
 // logLogin writes the audit log entry for a login attempt. Cached, throttled and Continue results can occur on every
-// request, so they are logged at debug level.
+// request, and so can a refused password file. They are logged at debug level.
 func (aa *authAction) logLogin(r *router.Request, c Credentials, res Result, took time.Duration) {
 	level := slog.LevelInfo
-	if res.source != fromBackend || res.Outcome == throttled || res.Outcome == Continue {
+	if res.source != fromBackend || res.Outcome == throttled || res.Outcome == Continue || res.fileRefused {
 		level = slog.LevelDebug
 	}
 

@@ -56,6 +56,8 @@ type Result struct {
 	throttle   throttleDecision // set if Outcome is throttled
 	unchecked  bool             // with Reject: the credentials were never examined
 	overloaded bool             // with Unavailable: the login queue was full or too slow; the backend may be healthy
+
+	fileRefused bool // with Unavailable: the file system of the password file is not responding
 }
 
 // resultSource indicates whether a Result came from the backend or from the cache.

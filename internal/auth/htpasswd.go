@@ -11,6 +11,7 @@ import (
 	"runtime"
 	"strings"
 
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -31,9 +32,11 @@ func newHashSemaphore() *semaphore {
 
 // Authenticate implements Authenticator. It computes a hash even for an unknown user, so that response time does not
 // reveal which users exist.
-func (h *htpasswdBackend) Authenticate(_ context.Context, c Credentials) Result {
-	table, err := h.file.Value()
+func (h *htpasswdBackend) Authenticate(ctx context.Context, c Credentials) Result {
+	table, err := h.file.ValueContext(ctx)
 	switch {
+	case errors.Is(err, fsgate.ErrRefused):
+		return fileRefused(err)
 	case errors.Is(err, fs.ErrNotExist):
 		return Result{Reason: err.Error(), unchecked: true}
 	case err != nil:
@@ -54,25 +57,40 @@ func (h *htpasswdBackend) Authenticate(_ context.Context, c Credentials) Result 
 	return Result{Outcome: Accept, User: c.User}
 }
 
-// semaphoreFor returns the hashing semaphore if the user's hash is a slow one, and nil otherwise.
-func (h *htpasswdBackend) semaphoreFor(c Credentials) *semaphore {
-	table, err := h.file.Value()
+// semaphoreFor returns the hashing semaphore if the user's hash is a slow one, and nil otherwise. Its error is that
+// of onlyRefusal.
+func (h *htpasswdBackend) semaphoreFor(ctx context.Context, c Credentials) (*semaphore, error) {
+	table, err := h.file.ValueContext(ctx)
 	if err != nil {
-		return nil
+		return nil, onlyRefusal(err)
 	}
 	if v, _ := verifierForUser(table, c.User); v.slow {
-		return h.hashSem
+		return h.hashSem, nil
+	}
+	return nil, nil
+}
+
+// backendVersion returns a hash of the file's contents. It is part of the cache key, so a change invalidates cached results.
+// Its error is that of onlyRefusal.
+func (h *htpasswdBackend) backendVersion(ctx context.Context) (uint64, error) {
+	table, err := h.file.ValueContext(ctx)
+	if err != nil {
+		return 0, onlyRefusal(err)
+	}
+	return table.version, nil
+}
+
+// onlyRefusal returns err if it means that the file was not examined, and otherwise nil. Authenticate reports the other errors.
+func onlyRefusal(err error) error {
+	if errors.Is(err, fsgate.ErrRefused) {
+		return err
 	}
 	return nil
 }
 
-// backendVersion returns a hash of the file's contents. It is part of the cache key, so a change invalidates cached results.
-func (h *htpasswdBackend) backendVersion() uint64 {
-	table, err := h.file.Value()
-	if err != nil {
-		return 0
-	}
-	return table.version
+// fileRefused returns the Result for a password file whose file system is not responding.
+func fileRefused(err error) Result {
+	return Result{Outcome: Unavailable, Reason: err.Error(), fileRefused: true}
 }
 
 // userTable holds the parsed contents of an htpasswd file.

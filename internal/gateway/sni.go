@@ -74,16 +74,25 @@ func (s SNI) on(listenerTLS TLS) TLS {
 // certificate.
 func (g *Gateway) configForClient(listenerTLS TLS) (tlsChooser, error) {
 	certificate, err := newCertReloader(listenerTLS, g.log)
-	files := &sniDirCache{SNIDir: g.cfg.SNIDir, clientCA: listenerTLS.ClientCA, log: g.log, names: map[string]*certReloader{}}
+	files := &sniDirCache{log: g.log, names: map[string]*certReloader{}}
 	return func(c *Certificates, hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		name := normalizeHost(hello.ServerName)
 		if i := c.matchers.find(name); i >= 0 {
 			return c.reloaders[c.sni[i].on(listenerTLS)].current().Clone(), nil
 		}
-		if config := files.current(name); config != nil {
+
+		t, found, err := g.sniDir.lookup(name, listenerTLS.ClientCA)
+		if err != nil {
+			return nil, err
+		}
+		if !found {
+			return certificate.current().Clone(), nil
+		}
+
+		if config := files.current(name, t); config != nil {
 			return config.Clone(), nil
 		}
-		if t, ok := g.cfg.SNIDir.lookup(name, listenerTLS.ClientCA); ok && t.ClientCA != listenerTLS.ClientCA {
+		if t.ClientCA != listenerTLS.ClientCA {
 			// The listener's configuration would verify the clients of this site against another CA.
 			return nil, fmt.Errorf("sni-dir has a client CA but no usable certificate for %s", name)
 		}
@@ -93,7 +102,7 @@ func (g *Gateway) configForClient(listenerTLS TLS) (tlsChooser, error) {
 
 // isMisdirected reports whether the TLS handshake was for a server name whose client CA does not fit the Host of a
 // request, which must be valid. Either the Host requires a certificate that the handshake did not, or the client
-// presented one that was verified against another CA.
+// presented one that was verified against another CA. It also reports true if either CA is unknown.
 func (g *Gateway) isMisdirected(r *http.Request, listenerTLS *TLS) bool {
 	if r.TLS == nil || listenerTLS == nil {
 		return false
@@ -111,9 +120,11 @@ func (g *Gateway) isMisdirected(r *http.Request, listenerTLS *TLS) bool {
 		return false
 	}
 
-	wanted := g.clientCAFor(requested, listenerTLS)
-	used := g.clientCAFor(negotiated, listenerTLS)
+	wanted, wantedErr := g.clientCAFor(requested, listenerTLS)
+	used, usedErr := g.clientCAFor(negotiated, listenerTLS)
 	switch {
+	case wantedErr != nil || usedErr != nil:
+		return true
 	case strings.HasPrefix(wanted, "!"):
 		return wanted != used
 	case requested == "" && wanted == "": // a health probe, on a listener without a client CA
@@ -123,13 +134,15 @@ func (g *Gateway) isMisdirected(r *http.Request, listenerTLS *TLS) bool {
 }
 
 // clientCAFor returns the ClientCA setting that applies to a server name, including any "!" prefix.
-func (g *Gateway) clientCAFor(name string, listenerTLS *TLS) string {
+func (g *Gateway) clientCAFor(name string, listenerTLS *TLS) (string, error) {
 	c := g.certificates.Load()
 	if i := c.matchers.find(name); i >= 0 {
-		return c.sni[i].on(*listenerTLS).ClientCA
+		return c.sni[i].on(*listenerTLS).ClientCA, nil
 	}
-	if t, ok := g.cfg.SNIDir.lookup(name, listenerTLS.ClientCA); ok {
-		return t.ClientCA
+
+	t, found, err := g.sniDir.lookup(name, listenerTLS.ClientCA)
+	if found {
+		return t.ClientCA, nil
 	}
-	return listenerTLS.ClientCA
+	return listenerTLS.ClientCA, err
 }

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -9,7 +10,11 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 )
 
 // SNIDir is a directory of certificates by server name: NAME.crt, NAME.key and, optionally, the client CAs in NAME.ca.
@@ -49,60 +54,184 @@ func (d SNIDir) file(name, ext string) string {
 	return filepath.Join(d.Path, name+ext)
 }
 
-// lookup returns the TLS settings for a server name, if its certificate and key exist. Without a NAME.ca file, the
-// client CAs of the listener apply. The listener always determines whether a client certificate is required.
-func (d SNIDir) lookup(name, clientCA string) (t TLS, ok bool) {
-	t = TLS{Cert: d.file(name, ".crt"), Key: d.file(name, ".key"), Ciphers: d.Ciphers, ClientCA: clientCA}
-	if t.Cert == "" || !fileExists(t.Cert) || !fileExists(t.Key) {
-		return TLS{}, false
-	}
-	if own := d.file(name, ".ca"); fileExists(own) {
-		t.ClientCA = own
-		if strings.HasPrefix(clientCA, "!") {
-			t.ClientCA = "!" + own
-		}
-	}
-	return t, true
+// siteFiles says which files an SNIDir has for a server name.
+type siteFiles struct {
+	pair bool // the certificate and its key
+	ca   bool // the client CAs; false without the pair
 }
 
-func fileExists(file string) bool {
+// examine looks for the files of a valid server name. An error means that the file system gave no answer.
+func (d SNIDir) examine(name string) (siteFiles, error) {
+	for _, ext := range []string{".crt", ".key"} {
+		if exists, err := fileExists(d.file(name, ext)); !exists {
+			return siteFiles{}, err
+		}
+	}
+	ca, err := fileExists(d.file(name, ".ca"))
+	return siteFiles{pair: true, ca: ca}, err
+}
+
+// fileExists reports whether file leads to an accessible file. It returns errors such as EIO, which leave that open.
+func fileExists(file string) (bool, error) {
 	_, err := os.Stat(file)
-	return err == nil
+	for _, missing := range []error{os.ErrNotExist, os.ErrPermission, syscall.ENOTDIR, syscall.ELOOP, syscall.ENAMETOOLONG} {
+		if errors.Is(err, missing) {
+			return false, nil
+		}
+	}
+	return err == nil, err
+}
+
+const (
+	// newNamePatience replaces certPatience for a name that has no previous answer.
+	newNamePatience = 2 * time.Second
+
+	// maxAbsentNames limits the remembered names without files, because clients can send any number of them.
+	maxAbsentNames = 4096
+)
+
+// sniDirIndex looks up server names in an SNIDir. While the file system is not responding, it repeats the last answer
+// for each name. It is safe for concurrent use.
+type sniDirIndex struct {
+	SNIDir
+	log      *slog.Logger
+	warnings clock.Throttle
+
+	mu          sync.Mutex
+	present     map[string]siteFiles
+	absent      map[string]bool
+	silentSince time.Time // when the first lookup after the last finished one began; zero if there is none
+}
+
+func newSNIDirIndex(d SNIDir, log *slog.Logger) *sniDirIndex {
+	return &sniDirIndex{SNIDir: d, log: log, present: map[string]siteFiles{}, absent: map[string]bool{}}
+}
+
+// lookup returns the TLS settings for a server name, if its certificate and key exist. Without a NAME.ca file, the
+// client CAs of the listener apply. The listener always determines whether a client certificate is required.
+//
+// If the file system has never answered for the name, it may have its own CA, in whose place that of the listener must not
+// admit clients. lookup then returns an error, unless the listener has no CA.
+func (x *sniDirIndex) lookup(name, clientCA string) (t TLS, ok bool, err error) {
+	t = TLS{Cert: x.file(name, ".crt"), Key: x.file(name, ".key"), Ciphers: x.Ciphers, ClientCA: clientCA}
+	if t.Cert == "" {
+		return TLS{}, false, nil
+	}
+
+	files, known := x.files(name)
+	switch {
+	case !known && clientCA != "":
+		return TLS{}, false, fmt.Errorf("sni-dir %s is not responding, so the client CA of %s is unknown", x.Path, name)
+	case !files.pair:
+		return TLS{}, false, nil
+	case files.ca && strings.HasPrefix(clientCA, "!"):
+		t.ClientCA = "!" + x.file(name, ".ca")
+	case files.ca:
+		t.ClientCA = x.file(name, ".ca")
+	}
+	return t, true, nil
+}
+
+// files returns the current files of a name or, if the file system does not answer in time, the last known ones. All
+// callers measure that time from the same moment, so only the first ones wait for a file system that hangs.
+func (x *sniDirIndex) files(name string) (files siteFiles, known bool) {
+	x.mu.Lock()
+	if x.silentSince.IsZero() {
+		x.silentSince = time.Now()
+	}
+	files, known = x.present[name]
+	known = known || x.absent[name]
+	deadline := x.silentSince.Add(newNamePatience)
+	if known {
+		deadline = x.silentSince.Add(certPatience)
+	}
+	x.mu.Unlock()
+
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
+	defer cancel()
+	answer := make(chan siteFiles, 1)
+	if gate := fsgate.For(filepath.Clean(x.Path)); gate.Enter(ctx) == nil {
+		go func() { // nothing waits for it to end, because it may hang
+			defer gate.Leave()
+			x.refresh(name, answer)
+		}()
+	}
+
+	select {
+	case current, ok := <-answer:
+		if ok {
+			return current, true
+		}
+	case <-ctx.Done():
+	}
+
+	if x.warnings.Allow(time.Minute) {
+		x.log.Warn("sni-dir is not responding; using the files that it last had", "dir", x.Path)
+	}
+	return files, known
+}
+
+// refresh examines the files of a name, records them and sends them to answer. After an error it only closes answer.
+func (x *sniDirIndex) refresh(name string, answer chan<- siteFiles) {
+	defer close(answer)
+	files, err := x.examine(name)
+
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.silentSince = time.Time{}
+	if err != nil {
+		return
+	}
+
+	delete(x.present, name)
+	delete(x.absent, name)
+	if len(x.absent) >= maxAbsentNames {
+		clear(x.absent)
+	}
+	if files.pair {
+		x.present[name] = files
+	} else {
+		x.absent[name] = true
+	}
+	answer <- files
 }
 
 // sniDirCache holds the certificates that one listener has loaded from an SNIDir. Only names with files get an entry,
 // so clients cannot make it grow without bound.
 type sniDirCache struct {
-	SNIDir
-	clientCA string
-	log      *slog.Logger
+	log *slog.Logger
 
 	mu    sync.Mutex
 	names map[string]*certReloader
 }
 
-// current returns the TLS configuration for a server name, or nil if the directory has no valid certificate and key for
-// it.
-func (s *sniDirCache) current(name string) *tls.Config {
-	t, ok := s.lookup(name, s.clientCA)
-	if !ok {
-		return nil
-	}
-
-	s.mu.Lock()
-	c := s.names[name]
-	if c == nil || c.TLS != t {
-		var err error
-		if c, err = newCertReloader(t, s.log); err != nil {
-			s.log.Warn("failed to load certificate from sni-dir", "name", name, "err", err) // loading is retried on later handshakes
-		}
-		s.names[name] = c
-	}
-	s.mu.Unlock()
-
-	config := c.current()
+// current returns the TLS configuration for a server name with the files t, or nil if they are not a valid certificate
+// and key.
+func (s *sniDirCache) current(name string, t TLS) *tls.Config {
+	config := s.reloader(name, t).current()
 	if config == nil || t.checkValidity(config.Certificates[0].Leaf, time.Now()) != nil {
 		return nil
 	}
 	return config
+}
+
+// reloader returns the certReloader for a server name. A new one loads its files in the background.
+func (s *sniDirCache) reloader(name string, t TLS) *certReloader {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c := s.names[name]; c != nil && c.TLS == t {
+		return c
+	}
+
+	c := &certReloader{TLS: t, log: s.log}
+	s.names[name] = c
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.startCheck(func() {
+		if err := c.reload(); err != nil {
+			c.failure = err.Error()
+			s.log.Warn("failed to load certificate from sni-dir", "name", name, "err", err) // loading is retried on later handshakes
+		}
+	})
+	return c
 }

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -8,12 +9,16 @@ import (
 	"log/slog"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 )
 
 // TLS holds the certificate settings of a listener or server name. The gateway requires TLS 1.2 or later and offers
@@ -161,17 +166,24 @@ func (t TLS) HTTP1Config(log *slog.Logger) (*tls.Config, error) {
 }
 
 // certReloader serves a certificate and reloads it when its files change. While the new files are invalid or do not
-// match, it keeps serving the previous certificate.
+// match, or their file system is not responding, it keeps serving the previous certificate.
 type certReloader struct {
 	TLS
-	log *slog.Logger
+	log      *slog.Logger
+	warnings clock.Throttle
 
-	mu       sync.Mutex
-	checked  time.Time
+	mu      sync.Mutex    // never held during a file system call
+	checked time.Time     // when the last check began
+	running chan struct{} // closed when the check in progress ends; nil if there is none
+	config  *tls.Config
+
+	// Only the check in progress uses these.
 	versions []fileVersion // versions of the files behind config
-	config   *tls.Config
-	failure  string // last reload error, or "" if the reload succeeded
+	failure  string        // last reload error, or "" if the reload succeeded
 }
+
+// certPatience is how long handshakes wait for a file system if they can use its previous answer instead.
+const certPatience = 500 * time.Millisecond
 
 // certRecheckInterval is the minimum time between two checks of the certificate files.
 const certRecheckInterval = time.Second
@@ -198,10 +210,13 @@ func newCertReloader(t TLS, log *slog.Logger) (*certReloader, error) {
 // every check, because fixing a directory's permissions or the clock does not change the fileVersion.
 func (c *certReloader) reload() error {
 	stamps := c.statFiles() // stat before reading, so that a concurrent change is noticed on the next check
-	config, err := c.load(c.checked)
+	config, err := c.load(time.Now())
 	if err == nil {
 		c.failure = ""
 	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	if err == nil || (c.config == nil && errors.Is(err, errCertValidity)) {
 		c.versions = stamps
 		c.config = config
@@ -222,18 +237,62 @@ func (c *certReloader) statFiles() (stamps []fileVersion) {
 	return stamps
 }
 
-// current returns the TLS configuration to serve. It checks the files for changes at most once per second.
+// current returns the TLS configuration to serve. It checks the files for changes at most once per second, and
+// waits only briefly for the result.
 func (c *certReloader) current() *tls.Config {
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	now := time.Now()
-	if now.Sub(c.checked) < certRecheckInterval {
-		return c.config
+	if c.running == nil && time.Since(c.checked) >= certRecheckInterval {
+		c.startCheck(c.reloadIfChanged)
 	}
 
-	c.checked = now
+	config := c.config
+	running := c.running
+	deadline := c.checked.Add(certPatience)
+	if config == nil {
+		deadline = c.checked.Add(fsgate.StallTime)
+	}
+	c.mu.Unlock()
+	if running == nil {
+		return config
+	}
+
+	select {
+	case <-running:
+	case <-time.After(time.Until(deadline)):
+		if c.warnings.Allow(time.Minute) {
+			c.log.Warn("TLS files are not responding; keeping the previous ones", "file", c.Cert, "client_ca", c.ClientCA)
+		}
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.config
+}
+
+// startCheck calls check in the background. Nothing waits for it to end, because it may hang. c.mu must be held.
+func (c *certReloader) startCheck(check func()) {
+	running := make(chan struct{})
+	c.running = running
+	c.checked = time.Now()
+
+	go func() {
+		gate := fsgate.For(filepath.Dir(c.Cert)) // an sni-dir can have thousands of certificates
+		if gate.Enter(context.Background()) == nil {
+			check()
+			gate.Leave()
+		}
+
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.running = nil
+		close(running)
+	}()
+}
+
+// reloadIfChanged reloads the files if they have changed, and logs the result.
+func (c *certReloader) reloadIfChanged() {
 	if slices.Equal(c.statFiles(), c.versions) {
-		return c.config
+		return
 	}
 
 	if err := c.reload(); err == nil && c.Cert == "" {
@@ -244,5 +303,4 @@ func (c *certReloader) current() *tls.Config {
 		c.failure = err.Error()
 		c.log.Warn("failed to reload TLS certificate; keeping the previous one", "err", err)
 	}
-	return c.config
 }

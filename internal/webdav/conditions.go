@@ -85,7 +85,7 @@ func (d *davRequest) resourceState(list ifList, own fs.FileInfo) (tokens []strin
 	}
 
 	if !d.synced {
-		if err := d.s.deps.Locks.Sync(d.r.Context()); err != nil {
+		if err := d.locks().Sync(d.r.Context()); err != nil {
 			return nil, "", err
 		}
 		d.synced = true
@@ -135,7 +135,7 @@ const writeWaitTimeout = 20 * time.Second
 func (d *davRequest) acquire(targets ...lock.Target) (release func(), err error) {
 	ctx, cancel := context.WithTimeout(d.r.Context(), writeWaitTimeout)
 	defer cancel()
-	release, blocked, err := d.s.deps.Locks.Acquire(ctx, lock.Claim{
+	release, blocked, err := d.locks().Acquire(ctx, lock.Claim{
 		Principal: d.user, Tokens: d.ifHeader.tokens(), Targets: targets, Lost: func() { d.leaseLost.Store(true) },
 	})
 	d.synced = err == nil && len(blocked) == 0

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 )
 
 // shareFS gives access to the directory of a share. Every operation goes through an os.Root and cannot escape it. With
@@ -26,6 +28,7 @@ type shareFS struct {
 	xattr           bool // the file system supports extended attributes
 	info            fs.FileInfo
 	isProtected     func(path string) bool // see Deps.IsProtected
+	gate            *fsgate.Gate           // of the share; may be nil
 
 	probed bool // caseInsensitive and xattr have been verified
 }
@@ -76,6 +79,10 @@ var errSymlinkDenied = &fs.PathError{Op: "open", Path: "symlink", Err: syscall.E
 // resolve applies the symlink policy and returns the path of name relative to the os.Root. last selects whether a
 // symlink in the final segment is followed.
 func (s *shareFS) resolve(name string, last bool) (string, error) {
+	if s.gate != nil {
+		s.gate.Progress() // each operation starts here, so the request's previous one has finished
+	}
+
 	switch s.links {
 	case linksDeny:
 		return name, s.rejectSymlinks(name)

@@ -27,6 +27,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/router"
 )
@@ -125,7 +126,10 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 
 	header := scope.ParseIdentifier("${HTTP_AUTHORIZATION}")
 	return func(r *router.Request) router.Verdict {
-		keys, _ := set.current()
+		keys, err := set.current(r.Context())
+		if errors.Is(err, fsgate.ErrRefused) {
+			return r.Fail(fmt.Errorf("jwt: %w", err))
+		}
 		if keys == nil {
 			return r.Fail(&router.StatusError{
 				Status:     http.StatusServiceUnavailable,
@@ -304,7 +308,7 @@ func (s *Service) Register(h *host.Host) {
 
 	h.AddStatus(func(status *api.Status) {
 		for _, set := range s.sets() {
-			if keys, err := set.current(); err != nil {
+			if keys, err := set.current(context.Background()); err != nil {
 				text := fmt.Sprintf("cannot load the key set %s (keys in use: %d): %v", redact.URL(set.location), len(keys), err)
 				status.Notices = append(status.Notices, api.Notice{Kind: "jwks-failing", Message: text})
 			}
@@ -319,7 +323,7 @@ func (s *Service) InUse() bool { return len(s.staged) > 0 }
 func (s *Service) Run(ctx context.Context, ready func()) error {
 	for first := true; ; first = false {
 		for _, set := range s.sets() {
-			keys, err := set.current()
+			keys, err := set.current(ctx)
 			wanted := set.stale.Swap(false) || err != nil || time.Now().After(set.due)
 			if set.file == nil && (keys == nil || (wanted && !first)) {
 				set.refresh(ctx)
@@ -347,13 +351,20 @@ func (k *keySet) refresh(ctx context.Context) {
 }
 
 // current returns the keys in use, and the error of the last attempt to load them.
-func (k *keySet) current() ([]jose.JSONWebKey, error) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.file != nil {
-		k.store(k.file.Value())
+func (k *keySet) current(ctx context.Context) ([]jose.JSONWebKey, error) {
+	if k.file == nil {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		return k.keys, k.err
 	}
-	return k.keys, k.err
+
+	keys, err := k.file.ValueContext(ctx) // without k.mu, because it can wait for the file system
+	if !errors.Is(err, fsgate.ErrRefused) {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		k.store(keys, err)
+	}
+	return keys, err
 }
 
 // store records the result of loading the keys. A URL keeps its keys unless the response was a key set. k.mu must be held.

@@ -16,7 +16,7 @@ import (
 // searches are anonymous.
 type serviceAccount struct {
 	name      string // bind DN; a user name for DIGEST-MD5, a principal for GSSAPI
-	password  func() (string, error)
+	password  func(context.Context) (string, error)
 	kerberos  *krb5.Client
 	mechanism string // SASL mechanism: external, digest-md5 or gssapi; "" for a simple bind
 }
@@ -41,7 +41,7 @@ func (a *serviceAccount) bind(ctx context.Context, conn *searchConn, host string
 		return nil
 	}
 
-	password, err := a.password()
+	password, err := a.password(ctx)
 	if err != nil {
 		return err
 	}
@@ -100,14 +100,14 @@ func parseServiceAccount(keys map[string]string, endpoints []endpoint, s *router
 
 // passwordSource returns a function that yields the service account's current password, or nil if none is configured.
 // bindpw_file is reloaded when it changes.
-func passwordSource(keys map[string]string) (func() (string, error), error) {
+func passwordSource(keys map[string]string) (func(context.Context) (string, error), error) {
 	text := keys["bindpw"]
 	path := keys["bindpw_file"]
 	switch {
 	case text != "" && path != "":
 		return nil, errors.New("bindpw= and bindpw_file= are mutually exclusive")
 	case text != "":
-		return func() (string, error) { return text, nil }, nil
+		return func(context.Context) (string, error) { return text, nil }, nil
 	case path == "":
 		return nil, nil
 	}
@@ -127,5 +127,5 @@ func passwordSource(keys map[string]string) (func() (string, error), error) {
 	})
 
 	_, err := file.Value()
-	return file.Value, err
+	return file.ValueContext, err
 }

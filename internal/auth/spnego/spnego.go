@@ -79,7 +79,7 @@ func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Res
 		token.mechList = b.mechLists.take(c.Conn, time.Now())
 	}
 
-	keys, err := b.keytab.Value()
+	keys, err := b.keytab.ValueContext(ctx)
 	if err != nil {
 		return auth.Result{Outcome: auth.Unavailable, Reason: "keytab: " + err.Error()}
 	}

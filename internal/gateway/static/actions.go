@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -21,12 +22,16 @@ func (srv *Server) staticAction(missing func(*router.Request, error) router.Verd
 		}
 
 		fileName := s.ParsePathTemplate(args)
+		gate := s.FileGate(args)
 		return func(r *router.Request) router.Verdict {
 			name, err := fileName(r)
 			if err != nil {
 				return missing(r, err)
 			}
-			file := srv.findFile(r, fileLocation{name: pathutil.Abs(name)})
+			file, err := srv.findFile(r, gate, fileLocation{name: pathutil.Abs(name)})
+			if err != nil {
+				return r.Fail(err)
+			}
 			if file == nil {
 				return missing(r, fmt.Errorf("%w: %s", fs.ErrNotExist, name))
 			}
@@ -47,6 +52,7 @@ func nextRule(*router.Request, error) router.Verdict { return router.Next }
 type fileSender struct {
 	server      *Server
 	name        func(*router.Request) (string, error)
+	gate        *fsgate.Gate
 	status      router.Template
 	contentType string
 	byName      bool // mime=1: derive the content type from the file name, if possible
@@ -72,7 +78,7 @@ func (srv *Server) fileAction(direct bool, missing func(*router.Request, error) 
 		f := &fileSender{
 			server: srv, name: s.ParsePathTemplate(keys["filename"]), status: s.ParseTemplate(keys["status"]), contentType: "text/html",
 			byName: keys["mime"] != "", noLength: keys["nocl"]+keys["no_cl"]+keys["no_content_length"] != "",
-			noHeaders: keys["no_headers"] != "", unfiltered: direct, missing: missing,
+			noHeaders: keys["no_headers"] != "", unfiltered: direct, missing: missing, gate: s.FileGate(keys["filename"]),
 		}
 
 		if keys["content_type"] != "" {
@@ -94,7 +100,10 @@ func (f *fileSender) run(r *router.Request) router.Verdict {
 		return f.missing(r, err)
 	}
 
-	file := f.server.cache.lookup(fileLocation{name: pathutil.Abs(name)}, nil, false)
+	file := f.server.cache.lookup(r, f.gate, fileLocation{name: pathutil.Abs(name)}, nil, false)
+	if file.refused() {
+		return r.Fail(file.err)
+	}
 	if file.err != nil {
 		return f.missing(r, file.err)
 	}
@@ -159,6 +168,7 @@ func (srv *Server) expiresAction(args string, s *router.RuleScope) (router.Actio
 	}
 
 	name := s.ParsePathTemplate(text)
+	gate := s.FileGate(text)
 	unix := s.ParseTemplate(keys["unix"])
 	value := s.ParseTemplate(keys["value"])
 	return func(r *router.Request) router.Verdict {
@@ -168,8 +178,11 @@ func (srv *Server) expiresAction(args string, s *router.RuleScope) (router.Actio
 			if err != nil {
 				return router.Next
 			}
-			file := srv.cache.lookup(fileLocation{name: pathutil.Abs(path)}, nil, false)
+			file := srv.cache.lookup(r, gate, fileLocation{name: pathutil.Abs(path)}, nil, false)
 			file.close()
+			if file.refused() {
+				return r.Fail(file.err)
+			}
 			if file.err != nil {
 				return router.Next // the handler reports the missing file
 			}

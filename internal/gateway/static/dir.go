@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 )
 
 // recheckInterval is the max time before a change on disk is noticed.
@@ -22,11 +23,18 @@ const recheckInterval = time.Second
 // example when a deployment switches a symlink to a new release.
 type rootDir struct {
 	path     string
+	gate     *fsgate.Gate              // callers of open hold a place in it, or in that of the directory that links here
 	handle   atomic.Pointer[dirHandle] // nil if none is kept
 	released atomic.Bool               // keep no handle; see release
 
 	mu      sync.Mutex // held while the file system is accessed
 	checked time.Time
+}
+
+// newRootDir returns the rootDir for a directory that the configuration names.
+func newRootDir(path string) *rootDir {
+	path = pathutil.Abs(path)
+	return &rootDir{path: path, gate: fsgate.For(path)}
 }
 
 // dirHandle is an open rootDir. It is immutable. The garbage collector closes one that a rootDir no longer keeps.

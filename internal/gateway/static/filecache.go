@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
+	"github.com/cohortd/cohort/internal/sys/fsgate"
+	"github.com/cohortd/cohort/router"
 )
 
 // Files of up to MaxCachedFileSize bytes are cached in memory, together with their header values.
@@ -31,6 +33,7 @@ type fileEntry struct {
 	info       os.FileInfo
 	data       []byte // contents; nil for a large file, which is read from open
 	open       *os.File
+	gate       *fsgate.Gate // for calls on open, and on the file's variants
 	location   fileLocation
 	linkTarget string // symlink target, resolved only if the name has no extension
 	untrusted  bool   // the file is in one of Config.Untrusted
@@ -42,9 +45,12 @@ type fileEntry struct {
 	modifiedHeader []string
 }
 
+// refused reports whether the lookup was not made, because the file system is not responding.
+func (e *fileEntry) refused() bool { return e.err != nil && errors.Is(e.err, fsgate.ErrRefused) }
+
 func (e *fileEntry) close() {
 	if e.open != nil {
-		e.open.Close()
+		e.gate.CleanUp(func() { e.open.Close() })
 	}
 }
 
@@ -97,17 +103,23 @@ func (c *fileCache) disable() {
 }
 
 // lookup returns the file at location, from the cache if possible. The caller must close the result. If cacheMiss is true, a
-// failed lookup is cached too; it must be false for names that clients choose freely.
-func (c *fileCache) lookup(location fileLocation, safe []*rootDir, cacheMiss bool) *fileEntry {
-	now := c.now()
+// failed lookup is cached too; it must be false for names that clients choose freely. If gate refuses r, the error
+// wraps fsgate.ErrRefused, and the file must not be treated as missing.
+func (c *fileCache) lookup(r *router.Request, gate *fsgate.Gate, location fileLocation, safe []*rootDir, cacheMiss bool) *fileEntry {
 	c.mu.RLock()
 	entry := c.files[location]
 	c.mu.RUnlock()
-	if entry != nil && now.UnixNano()-entry.checked.Load() < int64(recheckInterval) {
+	if entry != nil && c.now().UnixNano()-entry.checked.Load() < int64(recheckInterval) {
 		return entry.fileEntry
 	}
 
-	e := readFile(location, safe, c.protected, now)
+	if err := r.EnterFileGate(gate, location.path()); err != nil {
+		return &fileEntry{err: err}
+	}
+	defer gate.Leave()
+
+	now := c.now()
+	e := readFile(gate, location, safe, c.protected, now)
 	e.untrusted = e.err == nil && c.untrusted.contain(location.path())
 	if entry != nil && entry.err == nil && e.err == nil && e.data != nil && entry.untrusted == e.untrusted && sameFile(entry.info, e.info) &&
 		bytes.Equal(entry.data, e.data) {
@@ -157,8 +169,8 @@ var (
 	errNotRegular = errors.New("not a regular file")
 )
 
-// readFile opens the file at location and, if it is small, reads it into memory.
-func readFile(location fileLocation, safe []*rootDir, protected *pathutil.Protected, now time.Time) *fileEntry {
+// readFile opens the file at location and, if it is small, reads it into memory. The caller holds a place in gate.
+func readFile(gate *fsgate.Gate, location fileLocation, safe []*rootDir, protected *pathutil.Protected, now time.Time) *fileEntry {
 	var f *os.File
 	var err error
 	if location.root != nil {
@@ -169,8 +181,9 @@ func readFile(location fileLocation, safe []*rootDir, protected *pathutil.Protec
 	if err != nil {
 		return &fileEntry{err: err}
 	}
+	gate.Progress()
 
-	entry := &fileEntry{open: f, location: location}
+	entry := &fileEntry{open: f, gate: gate, location: location}
 	entry.info, entry.err = f.Stat()
 	switch {
 	case entry.err != nil:

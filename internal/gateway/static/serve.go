@@ -1,11 +1,13 @@
 package static
 
 import (
+	"errors"
 	"io"
 	"net/http"
 	"strings"
 	"time"
 
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -172,13 +174,17 @@ func (f *fileResponse) copy(part byteRange) {
 		r.Write(f.file.data[part.from : part.from+part.length]) // a write error only means that the client disconnected
 		return
 	}
-	if _, err := f.file.open.Seek(part.from, io.SeekStart); err != nil {
+
+	file := f.file.gate.Reader(r.Context(), f.file.open)
+	if _, err := file.Seek(part.from, io.SeekStart); err != nil {
 		r.Abort(err)
 		return
 	}
 
-	n, err := r.ReadFrom(&io.LimitedReader{R: f.file.open, N: part.length})
-	if err == nil && n < part.length && !r.OutputDiscarded() {
+	n, err := r.ReadFrom(&io.LimitedReader{R: file, N: part.length})
+	if errors.Is(err, fsgate.ErrRefused) {
+		r.Abort(err)
+	} else if err == nil && n < part.length && !r.OutputDiscarded() {
 		r.Abort(io.ErrUnexpectedEOF) // the file was truncated while it was being sent
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -81,7 +82,7 @@ func (srv *Server) Actions() map[string]router.ActionBuilder {
 // DirHandler returns a handler that serves the file that PATH_INFO names under path. It responds with 404 if there is
 // no such file, or if the method is not GET or HEAD.
 func (srv *Server) DirHandler(path string) func(*router.Request) {
-	dir := &rootDir{path: pathutil.Abs(path)}
+	dir := newRootDir(path)
 	srv.mu.Lock()
 	defer srv.mu.Unlock()
 	srv.mounts = append(srv.mounts, dir)
@@ -124,7 +125,7 @@ func (srv *Server) docroot(dir string) *rootDir {
 	if len(srv.docroots) >= maxDocroots {
 		clear(srv.docroots)
 	}
-	d := &rootDir{path: dir}
+	d := &rootDir{path: dir, gate: fsgate.For("${DOCUMENT_ROOT}")} // one gate for all, because requests name them
 	if srv.docroots != nil {
 		srv.docroots[dir] = d
 	}

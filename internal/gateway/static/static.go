@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -94,19 +95,19 @@ type compiledMap struct {
 func (c Config) compile() (*compiledConfig, error) {
 	config := &compiledConfig{Config: c}
 	for _, dir := range c.CheckDirs {
-		config.checks = append(config.checks, &rootDir{path: pathutil.Abs(dir)})
+		config.checks = append(config.checks, newRootDir(dir))
 	}
 
 	for _, whole := range []bool{false, true} { // static-map2 has lower precedence than static-map
 		for _, m := range c.Maps {
 			if m.KeepPrefix == whole {
-				config.maps = append(config.maps, compiledMap{strings.TrimSuffix(m.Prefix, "/"), &rootDir{path: pathutil.Abs(m.Dir)}, whole})
+				config.maps = append(config.maps, compiledMap{strings.TrimSuffix(m.Prefix, "/"), newRootDir(m.Dir), whole})
 			}
 		}
 	}
 
 	for _, dir := range c.Safe {
-		config.safe = append(config.safe, &rootDir{path: pathutil.Abs(dir)})
+		config.safe = append(config.safe, newRootDir(dir))
 	}
 
 	var errs []error
@@ -175,7 +176,11 @@ func redirectToCleanPath(r *router.Request, urlPath string) {
 
 // tryFile serves the file at location, or the index file if location is a directory. It reports whether it responded.
 func (srv *Server) tryFile(r *router.Request, location fileLocation) bool {
-	file := srv.findFile(r, location)
+	file, err := srv.findFile(r, location.root.gate, location)
+	if err != nil {
+		r.Fail(err)
+		return true
+	}
 	if file == nil {
 		return false
 	}
@@ -189,15 +194,22 @@ func (srv *Server) tryFile(r *router.Request, location fileLocation) bool {
 }
 
 // findFile returns the file at location or the index file of the directory at location, or nil if there is none.
-func (srv *Server) findFile(r *router.Request, location fileLocation) *fileEntry {
-	file := srv.cache.lookup(location, srv.cfg.safe, false)
+// It returns an error only if gate refuses the request.
+func (srv *Server) findFile(r *router.Request, gate *fsgate.Gate, location fileLocation) (*fileEntry, error) {
+	file := srv.cache.lookup(r, gate, location, srv.cfg.safe, false)
 	switch {
 	case file.err == nil:
-		return file
+		return file, nil
+	case file.refused():
+		return nil, file.err
 	case errors.Is(file.err, errDirectory):
 		for _, index := range srv.cfg.Index {
-			if file := srv.cache.lookup(fileLocation{location.root, path.Join(location.name, index)}, srv.cfg.safe, true); file.err == nil {
-				return file
+			file := srv.cache.lookup(r, gate, fileLocation{location.root, path.Join(location.name, index)}, srv.cfg.safe, true)
+			if file.err == nil {
+				return file, nil
+			}
+			if file.refused() {
+				return nil, file.err
 			}
 		}
 	case errors.Is(file.err, pathutil.ErrProtected):
@@ -205,7 +217,7 @@ func (srv *Server) findFile(r *router.Request, location fileLocation) *fileEntry
 	case errors.Is(file.err, errOutsideRoot):
 		srv.warn("security: blocked a request for a file outside the static directory", "err", file.err)
 	}
-	return nil
+	return nil, nil
 }
 
 // mayHaveVariants reports whether precompressed variants are enabled for the file at location.
@@ -239,7 +251,7 @@ func (srv *Server) pickVariant(response *fileResponse) {
 		}
 
 		location := fileLocation{response.requested.root, response.requested.name + v.suffix}
-		file := srv.cache.lookup(location, srv.cfg.safe, true)
+		file := srv.cache.lookup(response.request, response.file.gate, location, srv.cfg.safe, true)
 		if file.err != nil {
 			continue
 		}

@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
+	"github.com/cohortd/cohort/internal/sys/fsgate"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -22,31 +23,23 @@ func (srv *Server) xmlDirAction(args string, s *router.RuleScope) (router.Action
 	}
 
 	fileName := s.ParsePathTemplate(args)
+	gate := s.FileGate(args)
 	return func(r *router.Request) router.Verdict {
 		name, err := fileName(r)
 		if err != nil {
 			return notFound(r, err)
 		}
 
-		dir, err := os.OpenFile(name, os.O_RDONLY|syscall.O_DIRECTORY, 0)
-		if err != nil {
-			return notFound(r, err)
-		}
-		defer dir.Close()
-
-		pinned := pathutil.Pinned(dir) // name can be replaced after the check
-		if srv.cfg.Protected.ContainsPath(pinned) {
-			return notFound(r, fmt.Errorf("%s: %w", name, pathutil.ErrProtected))
-		}
-
-		entries, err := os.ReadDir(pinned)
-		if err != nil {
-			return notFound(r, err)
-		}
-
-		entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return srv.cfg.Protected.ContainsPath(pinned + "/" + e.Name()) })
 		path, _ := r.Var("PATH_INFO")
-		body := xmlListing(path, entries)
+		if err := r.EnterFileGate(gate, name); err != nil {
+			return r.Fail(err)
+		}
+		body, err := srv.listDir(gate, name, path)
+		gate.Leave()
+		if err != nil {
+			return notFound(r, err)
+		}
+
 		r.StartResponse(http.StatusOK, "")
 		header := r.Header()
 		header["Content-Type"] = []string{"application/xml"}
@@ -56,11 +49,37 @@ func (srv *Server) xmlDirAction(args string, s *router.RuleScope) (router.Action
 	}, nil
 }
 
-func xmlListing(path string, entries []os.DirEntry) []byte {
+// listDir returns the listing of the directory name for the URL path. The caller holds a place in gate.
+func (srv *Server) listDir(gate *fsgate.Gate, name, path string) ([]byte, error) {
+	dir, err := os.OpenFile(name, os.O_RDONLY|syscall.O_DIRECTORY, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer dir.Close()
+
+	pinned := pathutil.Pinned(dir) // name can be replaced after the check
+	if srv.cfg.Protected.ContainsPath(pinned) {
+		return nil, fmt.Errorf("%s: %w", name, pathutil.ErrProtected)
+	}
+
+	entries, err := os.ReadDir(pinned)
+	if err != nil {
+		return nil, err
+	}
+
+	entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool {
+		gate.Progress()
+		return srv.cfg.Protected.ContainsPath(pinned + "/" + e.Name())
+	})
+	return xmlListing(gate, path, entries), nil
+}
+
+func xmlListing(gate *fsgate.Gate, path string, entries []os.DirEntry) []byte {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "<?xml version=\"1.0\"?>\n<index path=\"%s\">\n", escapeXML(path))
 	for _, e := range entries {
 		info, err := e.Info()
+		gate.Progress()
 		if err != nil {
 			continue // removed since ReadDir
 		}

@@ -99,13 +99,19 @@ func ConfineThread() error {
 }
 
 // Start is like cmd.Start, but the program inherits no capabilities, and no protection from the OOM killer.
-func Start(cmd *exec.Cmd) error {
+func Start(cmd *exec.Cmd) error { return startConfined(cmd, headroom.Start) }
+
+// Launch is like Start, for a program or directory on a file system that may stop responding. It always uses the launcher
+// of [headroom.Start]. A child of vfork that waits in chdir or execve would block all threads at the next garbage collection.
+func Launch(cmd *exec.Cmd) error { return startConfined(cmd, headroom.Launch) }
+
+func startConfined(cmd *exec.Cmd, start func(*exec.Cmd) error) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := ConfineThread(); err != nil {
 		return err
 	}
-	return headroom.Start(cmd)
+	return start(cmd)
 }
 
 // WithGranted calls f on a thread whose ambient set is [Granted], so that a binary that f executes keeps those

@@ -116,6 +116,14 @@ func Start(cmd *exec.Cmd) error {
 	return launch(cmd)
 }
 
+// Launch is like Start, but always uses the launcher.
+func Launch(cmd *exec.Cmd) error {
+	if cmd.Err != nil {
+		return cmd.Err
+	}
+	return launch(cmd)
+}
+
 func credentialOf(attr *syscall.SysProcAttr) *syscall.Credential {
 	if attr == nil {
 		return nil
