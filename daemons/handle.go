@@ -2,6 +2,7 @@ package daemons
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"os"
 	"slices"
@@ -36,6 +37,7 @@ type Guardian struct {
 	ended              chan struct{}
 	down               chan struct{}
 	killed             atomic.Bool   // the handle has killed the guardian
+	filtered           atomic.Bool   // the guardian has died of SIGSYS
 	dropped            atomic.Uint64 // output lines dropped, here or in the guardian
 	restartsAtAdoption int           // restart count of the first daemon when the guardian was adopted
 	tree               proc.Tree     // used only by the run goroutine
@@ -177,6 +179,14 @@ func (g *Guardian) Reason() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.reason.String()
+}
+
+// FilterError returns an error if a system call filter has killed the guardian. It is valid once Down is closed.
+func (g *Guardian) FilterError() error {
+	if !g.filtered.Load() {
+		return nil
+	}
+	return errors.New("the guardian was killed: " + FilterAdvice)
 }
 
 // PID returns the process ID of the guardian.

@@ -100,7 +100,9 @@ func (g *Guardian) awaitExit() bool {
 	if err != nil && g.isDetaching() {
 		return false
 	}
-	g.process.Wait() // the exit status is not needed
+	if state, err := g.process.Wait(); err == nil {
+		g.filtered.Store(state.Sys().(syscall.WaitStatus).Signal() == syscall.SIGSYS)
+	}
 	return true
 }
 

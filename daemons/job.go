@@ -321,12 +321,20 @@ func (g *Guardian) submitJob(id uint64, j Job) <-chan JobResult {
 		return result
 	}
 	if !accepting {
-		result <- notStarted(errGuardianGone)
+		result <- notStarted(g.goneError())
 		return result
 	}
 
 	g.send(protocol.Message{Kind: protocol.KindJob, JobID: id, Job: j})
 	return result
+}
+
+// goneError returns the error for the jobs of a guardian that has exited.
+func (g *Guardian) goneError() error {
+	if err := g.FilterError(); err != nil {
+		return fmt.Errorf("%w: %w", errGuardianGone, err)
+	}
+	return errGuardianGone
 }
 
 // handOverJob completes a pending job with ErrStillRunning, and leaves its result to the next binary.

@@ -42,7 +42,7 @@ func (g *Guardian) run(conn *net.UnixConn, first []byte) {
 	select {
 	case <-exited:
 		g.cleanUp()
-		g.failPendingJobs(errGuardianGone)
+		g.failPendingJobs(g.goneError())
 		close(g.down)
 	default:
 		setStuck(g.stateFile, nil) // the guardian repeats its report to the next handle
@@ -417,7 +417,11 @@ func (g *Guardian) cleanUp() {
 
 	if !reportedDown {
 		if !g.killed.Load() {
-			g.log.Error("guardian exited unexpectedly; killing its processes", "pid", g.process.Pid)
+			attrs := []any{"pid", g.process.Pid}
+			if err := g.FilterError(); err != nil {
+				attrs = append(attrs, "err", err)
+			}
+			g.log.Error("guardian exited unexpectedly; killing its processes", attrs...)
 		}
 		g.tree.KillUntilEmpty(context.Background(), g.log) // cannot fail without a context deadline
 		g.markFailed()
@@ -454,6 +458,9 @@ func (g *Guardian) markFailed() {
 			s.State = Failed
 			s.PID = 0
 			s.Since = time.Now()
+			if err := g.FilterError(); err != nil {
+				s.LastExit = err.Error()
+			}
 		}
 	}
 	g.notifyChanged()

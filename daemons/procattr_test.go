@@ -13,7 +13,6 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/internal/testenv"
 )
@@ -72,44 +71,6 @@ func TestHandoffStateKeepsProcAttr(t *testing.T) {
 			t.Errorf("-want +got\n%s", diff)
 		}
 	}
-}
-
-// Without CAP_KILL, a daemon of another user cannot be signaled. It is either killed through its cgroup or not started.
-func TestDaemonOfOtherUserNeedsCapKillOrCgroup(t *testing.T) {
-	if os.Getuid() != 0 {
-		testenv.SkipOrFail(t, "changing user requires root")
-	}
-
-	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
-		f := newFixture(t)
-		c := withIsolation(f.spec("exec sleep 1000"), IsolateOff) // a PID namespace could kill it
-		c.Legion, c.Epoch = "web", 1                              // a singleton must not overlap with the next lord's
-		c.Daemons[0].ProcAttr.Credential = &syscall.Credential{Uid: 65534, Gid: 65534}
-		var g *Guardian
-		var err error
-		withoutCapability(t, unix.CAP_KILL, func() { g, err = start(c, opt, testLog(t)) })
-
-		if opt.noCgroup {
-			if err == nil {
-				g.Kill()
-				<-g.Down()
-			}
-			if err == nil || !strings.Contains(err.Error(), "add CAP_KILL") {
-				t.Errorf("start = %v, want an error that says what to add", err)
-			}
-			return
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		f.awaitRunning("sleep 1000", 1)
-
-		g.Stop(0)
-		awaitClosed(t, "down", g.Down(), longTimeout)
-		if n := len(f.liveProcesses()); n != 0 {
-			t.Errorf("%d processes are still alive", n)
-		}
-	})
 }
 
 func TestSupervisorReportsExitOfRequiredDaemon(t *testing.T) {

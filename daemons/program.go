@@ -7,8 +7,6 @@ import (
 	"log/slog"
 	"os"
 	"os/exec"
-	"strconv"
-	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -22,6 +20,9 @@ type Program = protocol.Program
 
 // ProgramResult reports how a Program ended.
 type ProgramResult = protocol.ProgramResult
+
+// FilterAdvice explains an exit by SIGSYS, and names the remedy.
+const FilterAdvice = protocol.FilterAdvice
 
 // FindProgram looks up args[0] as a shell does. The error matches fs.ErrNotExist if there is no such file.
 func FindProgram(args []string) (Program, error) {
@@ -37,16 +38,6 @@ func FindProgram(args []string) (Program, error) {
 		err = pathErr.Err
 	}
 	return Program{}, err
-}
-
-// CheckProc returns an error unless /proc describes this process's PID namespace. Otherwise a guardian could not find
-// the processes that it must kill.
-func CheckProc() error {
-	status, _ := os.ReadFile("/proc/self/status") // if unreadable, the check fails
-	if !strings.Contains(string(status), "\nNSpid:\t"+strconv.Itoa(os.Getpid())+"\n") {
-		return errors.New("/proc is not mounted for this PID namespace, so child processes cannot be tracked")
-	}
-	return nil
 }
 
 // StartProgram starts a guardian that runs p under the lease in c, and shuts down when p has exited. This process must

@@ -51,9 +51,6 @@ func start(c Spec, opt startOptions, log *slog.Logger) (*Guardian, error) {
 	g := newGuardian(c, opt, log)
 	conn, err := g.fork(binary)
 	if err == nil {
-		err = g.checkCanKill()
-	}
-	if err == nil {
 		err = g.writeStateFile()
 	}
 	if err == nil {

@@ -336,6 +336,8 @@ func (p *lockedProgram) exit(name string, held lock.Result) exitError {
 		}
 	case completed && p.stopSignal == syscall.SIGTERM && r.Status.Signal() == p.program.StopSignal:
 		return exitError{code: exitSignalBase + int(syscall.SIGTERM)} // the caller expects the signal that it sent
+	case completed && r.Status.Signal() == syscall.SIGSYS:
+		return exitError{exitSignalBase + int(syscall.SIGSYS), "lock " + name + ": the command was killed: " + daemons.FilterAdvice}
 	case completed && r.Status.Signaled():
 		return exitError{code: exitSignalBase + int(r.Status.Signal())}
 	case completed:
@@ -344,6 +346,8 @@ func (p *lockedProgram) exit(name string, held lock.Result) exitError {
 		return exitError{code: exitSignalBase + int(p.stopSignal)}
 	case held.Outcome == lock.NotAcquired:
 		return exitError{exitNotAcquired, "lock " + name + " was not acquired: " + held.Reason}
+	case p.guardian != nil && p.guardian.FilterError() != nil:
+		held.Reason = p.guardian.FilterError().Error()
 	case held.Outcome == lock.Drained:
 		held.Reason = cmp.Or(held.Reason, "the node is drained or shutting down")
 	case !reported:

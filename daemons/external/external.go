@@ -2,7 +2,7 @@
 //
 // Such a command is only a client. The work runs as a child of the supervisor, where a guardian cannot stop it, so a
 // lease does not cover it. Recognition is a heuristic for warnings: it reads only the command line, and does not see
-// into scripts or variables.
+// into scripts or variables. It also recognizes commands that change their user through su or a similar program.
 package external
 
 import (
@@ -29,6 +29,9 @@ var (
 	// verbGroups are subcommands that are followed by another subcommand.
 	verbGroups = []string{"container", "compose", "pod", "kube", "service", "stack"}
 
+	// logins run a command as another user, in a new login session.
+	logins = []string{"su", "sudo", "runuser", "doas"}
+
 	// shells run the argument of -c as a shell command.
 	shells = []string{"sh", "ash", "bash", "dash", "zsh", "su", "runuser", "flock"}
 	// wrappers are programs and shell keywords that run the rest of their arguments. operandWrappers take one operand first.
@@ -38,27 +41,38 @@ var (
 
 // Find returns the name of the supervisor's client, such as "docker", through which a shell command starts work. It
 // returns "" if there is none, or if the command only queries, stops or reloads something.
-func Find(command string) string {
+func Find(command string) string { return find(command, startsWork) }
+
+// FindArgs is like [Find] for a program and its arguments.
+func FindArgs(argv []string) string { return findArgs(argv, startsWork) }
+
+// FindLogin returns the name of the program, such as "su", through which a shell command changes its user, or "". Such a
+// program resets the environment and the resource limits, by which a guardian recognizes the processes of a command.
+func FindLogin(command string) string {
+	return find(command, func(program string, _ []string) bool { return slices.Contains(logins, program) })
+}
+
+// find returns the name of the first program in a shell command that matches.
+func find(command string, matches func(program string, args []string) bool) string {
 	for _, argv := range splitCommands(command) {
-		if name := FindArgs(argv); name != "" {
+		if name := findArgs(argv, matches); name != "" {
 			return name
 		}
 	}
 	return ""
 }
 
-// FindArgs is like [Find] for a program and its arguments.
-func FindArgs(argv []string) string {
+func findArgs(argv []string, matches func(program string, args []string) bool) string {
 	isValue := false // the word may be the value of a wrapper's option, rather than the program
 	for i, word := range argv {
 		name := path.Base(word)
 		args := argv[i+1:]
-		if startsWork(name, args) {
+		if matches(name, args) {
 			return name
 		}
 
 		if c := slices.IndexFunc(args, isCommandOption); slices.Contains(shells, name) && c >= 0 && c+1 < len(args) {
-			return Find(args[c+1])
+			return find(args[c+1], matches)
 		}
 
 		takesValue := mayTakeValue(word) || slices.Contains(operandWrappers, name)

@@ -24,6 +24,8 @@ func TestSystemd(t *testing.T) {
 	t.Run("splice", c.testDaemonInSplice)
 	t.Run("hooks", c.testHooks)
 	t.Run("lock", c.testLock)
+	t.Run("users", c.testUsers)
+	t.Run("restrictions", c.testRestrictions)
 }
 
 const (

@@ -116,16 +116,3 @@ func TestCronJobOfOtherUserIsAlwaysStopped(t *testing.T) {
 		})
 	}
 }
-
-func TestCronJobOfOtherUserNeedsCapKill(t *testing.T) {
-	t.Parallel()
-	c := startWithAppUser(t, strings.TrimSuffix(harness.UnitCapabilities, ",+kill"),
-		"[cohort]\nlegion = l 100\ncron2 = name=lord,legion=l,every=8000h,uid=app touch ran\ncron2 = name=local,every=8000h,uid=app touch ran\n")
-	(&faultCluster{Cluster: c}).guardianPID(c.Nodes[0])
-	for _, job := range []string{"lord", "local"} {
-		c.ExpectCommand(1, "add CAP_KILL", "cron", "run", job, "--data", c.Nodes[0].Data)
-	}
-	if harness.Exists(filepath.Join(c.Dir, "ran")) {
-		t.Error("a job has run")
-	}
-}

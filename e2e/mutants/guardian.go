@@ -178,9 +178,9 @@ func jobUserMutants() []mutant {
 			e2eTest("failover", "TestCronJobOfOtherUserIsAlwaysStopped/guardian_killed_after_an_upgrade"),
 		},
 		{
-			"job user: the job starts without CAP_KILL",
-			one("daemons/users.go", "if !g.canSignal(c) {", "if false {"),
-			e2eTest("failover", "TestCronJobOfOtherUserNeedsCapKill"),
+			"program user: the node starts without CAP_KILL",
+			one("internal/sys/capability/user.go", " && Has(unix.CAP_KILL)", ""),
+			e2eTest("failover", "TestProgramOfOtherUserNeedsCapKill"),
 		},
 	}
 }

@@ -24,6 +24,7 @@ var directStarts = map[string]string{
 	"internal/sys/capability/capability.go:startConfined":      "implements capability.Start",
 	"daemons/start.go:fork":                                    "starts a guardian",
 	"daemons/internal/guardian/namespace.go:ProbePIDNamespace": "tests the privileges of a guardian",
+	"daemons/internal/guardian/visibility.go:ProbeVisibility":  "tests what /proc shows of a guardian",
 	"daemons/internal/guardian/namespace.go:forkInit":          "runs in a guardian",
 	"daemons/internal/guardian/spawn.go:forkHelper":            "runs in a guardian",
 	"daemons/internal/guardian/exechelper.go:execWithPermit":   "runs in a guardian's exec helper",

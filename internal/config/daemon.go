@@ -346,6 +346,7 @@ func (p *daemonParser) finishDaemons() {
 		d.StopGrace = cmp.Or(p.stopGrace, d.StopGrace)
 		p.noteSmartDaemon(*d)
 		p.noteExternalSupervisor(p.definedAt[d.Where], d.Legion, "daemon "+d.Name, d.Command)
+		p.noteLogin(p.definedAt[d.Where], "daemon "+d.Name, d.Command)
 		outside := d.Pidfile != "" || d.Isolate == daemons.IsolateOff
 
 		switch {

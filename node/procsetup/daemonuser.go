@@ -13,6 +13,9 @@ import (
 // daemonUserAdvice ends the errors about uid and gid, which under uWSGI select the user of the application.
 const daemonUserAdvice = "To change only the user of applications and daemons, replace uid and gid with daemons-uid"
 
+var errCannotSwitchUser = errors.New("the node cannot switch users without CAP_SETUID, CAP_SETGID and CAP_KILL; " +
+	"run the programs on a node that has them, such as a voter under the packaged unit, or name the node's own user")
+
 // prepareDaemonUser checks that this process, which has the privileges of the node, can apply daemons-uid. It creates the
 // directories for the sockets of applications and mules.
 func prepareDaemonUser(cfg *config.Config) error {
@@ -21,8 +24,7 @@ func prepareDaemonUser(cfg *config.Config) error {
 	switch {
 	case user.Credential == nil:
 	case !capability.CanSwitchUser():
-		err = errors.New("the node cannot switch users without CAP_SETUID, CAP_SETGID and CAP_KILL; run the programs on a node " +
-			"that has them, such as a voter under the packaged unit, or name the node's own user")
+		err = errCannotSwitchUser
 	case isInGroup(user.Credential, uint32(os.Getegid())):
 		err = fmt.Errorf("user %s is in the node's group %d, which has access to the node's files; remove it from that group", user.Name, os.Getegid())
 	case len(cfg.Apps)+len(cfg.Mules) > 0:

@@ -72,6 +72,12 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 		return s, err
 	}
 
+	if p.Owner == nil && !resumed { // after an upgrade, CheckReload has passed
+		if err := checkPrograms(cfg); err != nil {
+			return s, err
+		}
+	}
+
 	runner := newHookRunner(cfg, log)
 	if err := runner.Run(ctx, steps.Asap); err != nil {
 		return s, err
@@ -98,6 +104,9 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	}
 	if err == nil && p.Owner != nil {
 		err = s.dropPrivileges(cfg, resumed)
+	}
+	if err == nil && p.Owner != nil && !resumed {
+		err = checkPrograms(cfg)
 	}
 	if err == nil {
 		followPath(cfg, s.workDir)
@@ -424,7 +433,8 @@ func (s State) Abs(path string) string {
 
 // CheckReload checks that a running node could switch to cfg without a restart. The calling process must have the
 // privileges of that node. The user and group cannot change, and the isolation that the daemons require must be
-// available, as must the capabilities and interfaces of the floating IPs. It creates the directories of daemons-uid.
+// available, as must the capabilities and interfaces of the floating IPs. The node must be able to find and stop the
+// programs. CheckReload creates the directories of daemons-uid.
 func CheckReload(cfg *config.Config) error {
 	var errs []error
 	if cfg.Process.Owner != nil {
@@ -435,7 +445,7 @@ func CheckReload(cfg *config.Config) error {
 		}
 		errs = append(errs, err)
 	}
-	return errors.Join(append(errs, daemons.CheckIsolation(cfg.Daemons), cfg.CheckVIPHost(), prepareDaemonUser(cfg))...)
+	return errors.Join(append(errs, daemons.CheckIsolation(cfg.Daemons), cfg.CheckVIPHost(), checkPrograms(cfg), prepareDaemonUser(cfg))...)
 }
 
 func absolute(path string) string {

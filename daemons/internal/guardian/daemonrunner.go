@@ -107,6 +107,7 @@ func (r *daemonRunner) beginRestart(g *guardianProcess, now clock.Reading) {
 	r.failures = 0 // the next run may be of another release
 	switch r.state {
 	case protocol.Starting, protocol.Running:
+		g.rememberProcesses(r.tag())
 		r.stop(g, now)
 	case protocol.Backoff:
 		r.until = now.Boot
@@ -136,6 +137,9 @@ func (r *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 	if r.starts > 0 && g.killTagged(r.tag()) > 0 {
 		r.until = now.Boot + killRetryInterval
 		return
+	}
+	if r.starts > 0 {
+		g.logUntagged(r.spec.Name)
 	}
 	if r.usesPidfile() && r.handleRunningCopy(g, now) {
 		return
@@ -419,45 +423,4 @@ func (r *daemonRunner) nextWakeup(g *guardianProcess, now clock.Reading) time.Du
 		}
 	}
 	return time.Hour
-}
-
-// killTagged sends SIGKILL to the live processes of one daemon, hook or job, and returns their number.
-func (g *guardianProcess) killTagged(tag string) int { return g.signalTagged(tag, unix.SIGKILL) }
-
-// signalTagged sends sig to the live processes of one daemon, hook or job, and returns their number. It selects
-// processes by inherited tag, by session, and by descent from a process selected either way. Signal 0 only counts them.
-func (g *guardianProcess) signalTagged(tag string, sig unix.Signal) int {
-	var sessions []int
-	count := 0
-	for _, runner := range g.daemons {
-		if runner.tag() == tag {
-			sessions = runner.sessions
-			count = runner.external.Signal(sig)
-			if sig == unix.SIGKILL {
-				g.noteKilled(runner.external.Members()...)
-			}
-		}
-	}
-
-	for _, job := range g.jobs {
-		if job.child != nil && job.tag() == tag {
-			sessions = []int{job.child.pid}
-		}
-	}
-
-	matched := map[int]bool{}
-	for _, p := range proc.Descendants(g.self) { // parents come first
-		if !matched[p.PPID] && !slices.Contains(sessions, p.Session) && !p.HasTag(g.assignment.Token, tag, nil) {
-			continue
-		}
-		matched[p.PID] = true
-		if !p.IsZombie() {
-			count++
-			p.Signal(sig) // the process may have exited
-			if sig == unix.SIGKILL {
-				g.noteKilled(p)
-			}
-		}
-	}
-	return count
 }

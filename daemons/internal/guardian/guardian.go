@@ -151,6 +151,7 @@ type guardianProcess struct {
 	hooks        hookSequence
 	jobs         []*runningJob
 	program      foregroundProgram
+	owners       owners
 	pendingExecs []*childProcess
 	lastFork     time.Duration // on CLOCK_BOOTTIME
 	pipes        []*outputPipe
@@ -306,6 +307,9 @@ func (g *guardianProcess) reap() {
 		}
 
 		g.childless = err == unix.ECHILD
+		if g.childless {
+			g.owners = owners{}
+		}
 		if err != nil || pid == 0 {
 			return
 		}

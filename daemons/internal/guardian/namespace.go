@@ -199,9 +199,12 @@ func (n *pidNamespace) onlyInitLeft(self int) bool {
 
 // initMain is the main function of PID 1 in the daemons' namespace. It returns only if the guardian died before the
 // parent-death signal was set. With an argument, it only tests whether a PID namespace can be created, and returns the
-// errno.
+// errno; or it serves [ProbeVisibility].
 func initMain(args []string) int {
 	runtime.LockOSThread()
+	if len(args) > 1 && args[1] == hideArgument {
+		return hiddenMain()
+	}
 	if len(args) > 1 {
 		var errno syscall.Errno
 		errors.As(unix.Unshare(unix.CLONE_NEWPID), &errno)
@@ -257,10 +260,13 @@ func ProbePIDNamespace(binary string) error {
 		return err
 	}
 	state, err := p.Wait()
-	if err == nil && !state.Success() {
-		err = os.NewSyscallError("unshare", syscall.Errno(state.ExitCode()))
+	switch {
+	case err != nil || state.Success():
+		return err
+	case !state.Exited():
+		return errors.New(protocol.DescribeSignal(state.Sys().(syscall.WaitStatus).Signal()))
 	}
-	return err
+	return os.NewSyscallError("unshare", syscall.Errno(state.ExitCode()))
 }
 
 func setProcessName(text string) {

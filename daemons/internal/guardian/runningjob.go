@@ -127,6 +127,9 @@ func (j *runningJob) stop(g *guardianProcess, now clock.Reading) {
 	}
 	j.stopping = true
 	j.killAt = now.Boot + g.assignment.Spec.Timing.StopGrace
+	if j.isRunning() {
+		g.rememberProcesses(j.tag())
+	}
 	if j.background != nil {
 		j.background.terminate(g)
 	} else if j.isRunning() {
@@ -197,6 +200,8 @@ func (j *runningJob) finish(g *guardianProcess, now clock.Reading) {
 	if open && g.phase < phaseStopping && now.Boot < j.startedAt+j.duration+outputDrainTimeout {
 		return
 	}
+
+	g.logUntagged(j.job.Name)
 
 	result := protocol.JobResult{Code: -1, TimedOut: j.timedOut, Overdue: j.overdue}
 	errText := j.child.execError

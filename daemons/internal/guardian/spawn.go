@@ -67,6 +67,7 @@ func (g *guardianProcess) spawn(
 		return nil, err
 	}
 
+	g.owners.add(tag)
 	process, err := g.forkHelper(append([]string{command}, attr.Args(base)...), &syscall.ProcAttr{
 		Env:   append(mergeEnv(g.env, attr.Env), proc.EnvTag+"="+g.assignment.Token+tag),
 		Files: []uintptr{uintptr(g.devNull), uintptr(stdout), uintptr(stderr)},
@@ -204,7 +205,7 @@ func signalGroup(pid int, sig unix.Signal) {
 // formatWaitStatus describes how a process exited, in the format of os.ProcessState.
 func formatWaitStatus(ws unix.WaitStatus) string {
 	if ws.Signaled() {
-		return protocol.ExitSignalPrefix + ws.Signal().String()
+		return protocol.DescribeSignal(ws.Signal())
 	}
 	return "exit status " + strconv.Itoa(ws.ExitStatus())
 }

@@ -123,12 +123,6 @@ func (c Cgroup) Kill() error {
 	return os.WriteFile(filepath.Join(string(c), "cgroup.kill"), []byte("1"), 0)
 }
 
-// CanKill reports whether both Add and Kill are permitted. Add needs write access to the parent's cgroup.procs.
-func (c Cgroup) CanKill() bool {
-	return c != "" && unix.Access(filepath.Join(string(c), "cgroup.kill"), unix.W_OK) == nil &&
-		unix.Access(filepath.Join(filepath.Dir(string(c)), "cgroup.procs"), unix.W_OK) == nil
-}
-
 // Processes lists the members of the cgroup and of its descendants.
 func (c Cgroup) Processes() []Process {
 	if c == "" {

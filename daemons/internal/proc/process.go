@@ -192,12 +192,6 @@ func PIDNamespaceDepth(pid int) int {
 	return len(strings.Fields(statusField(pid, "NSpid")))
 }
 
-// HasCapability reports whether the process has capability in its effective set.
-func HasCapability(pid, capability int) bool {
-	set, _ := strconv.ParseUint(statusField(pid, "CapEff"), 16, 64) // an exited process has none
-	return set>>capability&1 == 1
-}
-
 // statusField returns one field of /proc/PID/status, or "" if the process has exited.
 func statusField(pid int, name string) string {
 	b, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")

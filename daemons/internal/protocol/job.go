@@ -43,7 +43,7 @@ func (r JobResult) String() string {
 	case r.Err != nil:
 		return r.Err.Error()
 	case r.Signal != 0:
-		how = "signal: " + r.Signal.String()
+		how = DescribeSignal(r.Signal)
 	}
 	if r.TimedOut {
 		how += " (timed out)"

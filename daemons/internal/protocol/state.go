@@ -1,5 +1,7 @@
 package protocol
 
+import "syscall"
+
 // State is the lifecycle state of a daemon.
 type State uint8
 
@@ -32,6 +34,19 @@ const (
 	ExitSignalPrefix = "signal: "
 	ExitSuccess      = "exit status 0"
 )
+
+// FilterAdvice explains an exit by SIGSYS. The guardian and the exec helper make optional system calls, such as mount and
+// setpriority, and continue after an error.
+const FilterAdvice = "SIGSYS comes from a system call filter, which also applies to the calls with which cohort starts a program; " +
+	"add SystemCallErrorNumber=EPERM to the systemd unit"
+
+// DescribeSignal describes the exit of a process that sig has killed.
+func DescribeSignal(sig syscall.Signal) string {
+	if sig == syscall.SIGSYS {
+		return ExitSignalPrefix + sig.String() + " (" + FilterAdvice + ")"
+	}
+	return ExitSignalPrefix + sig.String()
+}
 
 // TailLines is the number of recent output lines in a daemon's status and in a job's result.
 const TailLines = 20

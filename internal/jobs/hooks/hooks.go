@@ -60,6 +60,15 @@ func (p Plan) ChdirSteps() Plan {
 	return Plan{Asap: moves(p.Asap), AsRoot: moves(p.AsRoot), AsUser: moves(p.AsUser)}
 }
 
+// RunsCommands reports whether any step starts a program.
+func (p Plan) RunsCommands() bool {
+	steps := slices.Concat(p.Asap, p.AsRoot, p.AsUser, p.PreApp, p.PostApp, p.Serving, p.Exit)
+	for _, t := range p.Touch {
+		steps = append(steps, t.Step)
+	}
+	return slices.ContainsFunc(steps, func(s Step) bool { return s.Handler == "exec" || s.Handler == "safeexec" })
+}
+
 // Runner executes hook steps.
 type Runner struct {
 	RunJob      func(context.Context, daemons.Job) daemons.JobResult

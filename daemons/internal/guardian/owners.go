@@ -1,0 +1,205 @@
+package guardian
+
+import (
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/daemons/internal/proc"
+)
+
+// owners is what the guardian knows about the programs of its descendants, apart from their tags, which su and similar
+// programs remove. It is reset whenever the guardian has no children.
+//
+// The guardian signals a process without a tag only if its program is certain, because an orphan can be the database
+// that another program has started. The shutdown kills all descendants, and does not depend on this.
+type owners struct {
+	first      string                    // tag of the first program that was started
+	several    bool                      // a program with another tag was started too
+	remembered map[string][]proc.Process // by tag: the processes that the last scan of a program found
+	logged     []proc.Process            // the orphans that logUntagged has reported
+}
+
+// add records the start of a program.
+func (o *owners) add(tag string) {
+	if o.first == "" {
+		o.first = tag
+	}
+	o.several = o.several || tag != o.first
+}
+
+// remember records the processes of a program for its next scan.
+func (o *owners) remember(tag string, processes []proc.Process) {
+	if len(processes) == 0 {
+		delete(o.remembered, tag)
+		return
+	}
+	if o.remembered == nil {
+		o.remembered = map[string][]proc.Process{}
+	}
+	o.remembered[tag] = processes
+}
+
+// containsProcess reports whether list has an entry for the process p, which may have changed its state since.
+func containsProcess(list []proc.Process, p proc.Process) bool {
+	return slices.ContainsFunc(list, func(other proc.Process) bool { return other.PID == p.PID && other.StartTime == p.StartTime })
+}
+
+// killTagged sends SIGKILL to the live processes of one daemon, hook or job, and returns their number.
+func (g *guardianProcess) killTagged(tag string) int { return g.signalTagged(tag, unix.SIGKILL) }
+
+// signalTagged sends sig to the live processes of one daemon, hook or job, and returns their number. Signal 0 only counts
+// them.
+func (g *guardianProcess) signalTagged(tag string, sig unix.Signal) (count int) {
+	for _, runner := range g.daemons {
+		if runner.tag() == tag {
+			count = runner.external.Signal(sig)
+			if sig == unix.SIGKILL {
+				g.noteKilled(runner.external.Members()...)
+			}
+		}
+	}
+
+	hasTag := func(p proc.Process) bool { return p.HasTag(g.assignment.Token, tag, nil) }
+	for _, p := range g.scanProgram(tag, hasTag) {
+		count++
+		p.Signal(sig) // the process may have exited
+		if sig == unix.SIGKILL {
+			g.noteKilled(p)
+		}
+	}
+	return count
+}
+
+// rememberProcesses records the processes of a daemon or job before its stop signal makes orphans of them.
+func (g *guardianProcess) rememberProcesses(tag string) {
+	if g.phase == phaseRunning {
+		g.scanProgram(tag, func(proc.Process) bool { return false }) // a tag can still be read later
+	}
+}
+
+// scanProgram returns the live descendants that belong to one daemon, hook or job, and remembers them. It selects a process:
+//   - by the sessions of the program, or by hasTag;
+//   - if the previous scan selected it, or no other program can have started it;
+//   - if its parent is selected, or another process of its session. Each program starts in a new session, and a process
+//     can enter a session only by creating or inheriting it.
+func (g *guardianProcess) scanProgram(tag string, hasTag func(proc.Process) bool) (selected []proc.Process) {
+	sessions := map[int]bool{}
+	for _, id := range g.sessionsOf(tag) {
+		sessions[id] = true
+	}
+
+	pids := map[int]bool{}
+	isRelated := func(p proc.Process) bool { return pids[p.PPID] || sessions[p.Session] }
+	rest := g.programProcesses() // parents come first
+	rest = append(rest, missedProcesses(g.owners.remembered[tag], rest)...)
+	selectIf := func(belongs func(proc.Process) bool) (found bool) {
+		before := len(selected)
+		rest = slices.DeleteFunc(rest, func(p proc.Process) bool {
+			if !belongs(p) {
+				return false
+			}
+			selected = append(selected, p)
+			pids[p.PID] = true
+			sessions[p.Session] = true
+			return true
+		})
+		return len(selected) > before
+	}
+
+	found := selectIf(func(p proc.Process) bool { return isRelated(p) || g.isKnownOwner(tag, p) || hasTag(p) })
+	for found {
+		found = selectIf(isRelated)
+	}
+
+	selected = slices.DeleteFunc(selected, proc.Process.IsZombie)
+	g.owners.remember(tag, selected)
+	return selected
+}
+
+// missedProcesses returns the current state of the known processes that still exist, but are not in scanned. A scan misses
+// a process whose parent exits meanwhile, which is likely during a stop.
+func missedProcesses(known, scanned []proc.Process) (missed []proc.Process) {
+	seen := map[int]bool{}
+	for _, p := range scanned {
+		seen[p.PID] = true
+	}
+
+	for _, p := range known {
+		if seen[p.PID] {
+			continue
+		}
+		if now, err := proc.Stat(p.PID); err == nil && now.StartTime == p.StartTime {
+			missed = append(missed, now)
+		}
+	}
+	return missed
+}
+
+// programProcesses returns the guardian's descendants, except the init process of the namespace.
+func (g *guardianProcess) programProcesses() []proc.Process {
+	return slices.DeleteFunc(proc.Descendants(g.self), func(p proc.Process) bool { return p.PID == g.namespace.initPID })
+}
+
+// sessionsOf returns the sessions in which the main processes of a daemon or job were started.
+func (g *guardianProcess) sessionsOf(tag string) []int {
+	for _, runner := range g.daemons {
+		if runner.tag() == tag {
+			return runner.sessions
+		}
+	}
+	for _, job := range g.jobs {
+		if job.child != nil && job.tag() == tag {
+			return []int{job.child.pid}
+		}
+	}
+	return nil
+}
+
+// isKnownOwner reports whether p certainly belongs to the program with this tag, even if it has no tag itself. Like
+// HasTag, it omits a process that may not be signaled, for which the caller would wait forever.
+func (g *guardianProcess) isKnownOwner(tag string, p proc.Process) bool {
+	isOnlyProgram := g.owners.first == tag && !g.owners.several
+
+	// Hooks and jobs run outside the namespace, whose orphans are the children of its init process.
+	isOnlyDaemon := len(g.daemons) == 1 && g.daemons[0].tag() == tag
+	isOnlyInNamespace := isOnlyDaemon && p.PPID == g.namespace.initPID
+
+	isKnown := isOnlyProgram || isOnlyInNamespace || containsProcess(g.owners.remembered[tag], p)
+	return isKnown && p.Signal(0) != unix.EPERM
+}
+
+// logUntagged logs, once each, the orphans that belong to no known program. source is the daemon or job that has just
+// ended, and may have left them.
+func (g *guardianProcess) logUntagged(source string) {
+	if g.phase != phaseRunning || g.childless {
+		return
+	}
+
+	var tags []string
+	for _, runner := range g.daemons {
+		tags = append(tags, runner.tag())
+	}
+	for _, job := range g.jobs {
+		tags = append(tags, job.tag())
+	}
+
+	var untagged, added []proc.Process
+	for _, p := range g.programProcesses() {
+		isOrphan := (p.PPID == g.self || p.PPID == g.namespace.initPID) && !p.IsZombie()
+		isOwner := func(tag string) bool { return slices.Contains(g.sessionsOf(tag), p.Session) || g.isKnownOwner(tag, p) }
+		switch {
+		case containsProcess(g.owners.logged, p):
+			untagged = append(untagged, p)
+		case isOrphan && !slices.ContainsFunc(tags, isOwner) && !p.HasTag(g.assignment.Token, "", nil):
+			added = append(added, p)
+		}
+	}
+
+	g.owners.logged = append(untagged, added...)
+	if names := proc.Names(added); len(names) > 0 {
+		g.sendLog(source, "not stopping processes whose program is unknown: "+strings.Join(names, ", ")+
+			"; if this program has left them, start it with uid= instead of su or sudo, and without LimitRTTIME", true)
+	}
+}
