@@ -333,7 +333,7 @@ func TestTrimKeepsEntriesThatAreNotAppliedYet(t *testing.T) {
 		applied := g.raft.AppliedIndex()
 		c.w.isolate(c.lead.id)
 		for range 5 {
-			g.raft.Apply(make([]byte, 1000), 0)
+			g.raft.Apply(entryOf(0, chunkOf("a", 1, make([]byte, 1000))), 0)
 		}
 		synctest.Wait()
 

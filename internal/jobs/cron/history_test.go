@@ -32,7 +32,7 @@ func TestHistoryIsSavedAfterDiskRecovers(t *testing.T) {
 				_, stop := b.start(job)
 				defer stop()
 				time.Sleep(5 * time.Second)
-				if err := os.Remove(obstacle); err != nil {
+				if err := os.RemoveAll(obstacle); err != nil { // a failed write removes its temporary file
 					t.Error(err)
 				}
 

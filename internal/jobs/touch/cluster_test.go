@@ -200,7 +200,7 @@ func TestClusterRunnerRetriesSaveAfterFullDisk(t *testing.T) {
 				}
 
 				c.set(func() { c.committed++ })
-				if err := os.Remove(c.statePath + ".new"); err != nil {
+				if err := os.RemoveAll(c.statePath + ".new"); err != nil { // a failed write removes its temporary file
 					t.Error(err)
 				}
 
