@@ -326,7 +326,9 @@ func (g *Guardian) enforceDeadline(exited, disconnected <-chan struct{}) {
 			return
 		case <-disconnected:
 			disconnected = nil
-			g.unblockExit(exited)
+			if !g.isDetaching() { // Detach also ends readLoop, and the programs must then keep running
+				g.unblockExit(exited)
+			}
 		case <-stuck:
 			setStuck(g.stateFile, proc.Names([]proc.Process{{PID: g.tree.PID}}))
 		case <-timer.C:
@@ -335,8 +337,9 @@ func (g *Guardian) enforceDeadline(exited, disconnected <-chan struct{}) {
 	}
 }
 
-// unblockExit kills the orphans of a guardian that was killed, but does not finish its exit. An orphan that holds the lock of
-// its output pipe keeps the guardian from closing that pipe.
+// unblockExit handles a guardian that was killed, but does not finish its exit. It reports the loss, because a thread of the
+// guardian may wait for a hung volume. It also kills the orphans, because one that holds the lock of its output pipe keeps the
+// guardian from closing that pipe.
 func (g *Guardian) unblockExit(exited <-chan struct{}) {
 	const exitTime = 100 * time.Millisecond // normally the guardian is gone by then, and cleanUp kills the orphans
 	ctx, cancel := context.WithCancel(context.Background())
@@ -354,6 +357,7 @@ func (g *Guardian) unblockExit(exited <-chan struct{}) {
 	case <-ctx.Done():
 	case <-time.After(exitTime):
 		if reportedDown := g.completeTree(); !reportedDown {
+			g.markShuttingDown(deadline.GuardianLost)
 			g.tree.KillUntilEmpty(ctx, g.log) // cleanUp continues after a cancellation
 		}
 	}

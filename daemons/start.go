@@ -39,6 +39,7 @@ type startOptions struct {
 // daemon, stream and line.
 func Start(c Spec, binary string, log *slog.Logger) (*Guardian, error) {
 	c.EpochDir = epochDir(&c)
+	_ = unix.Access(c.EpochDir, unix.X_OK) // if the directory hangs, wait here, where a legion times the launch
 	return start(c, startOptions{binary: binary}, log)
 }
 

@@ -73,6 +73,14 @@ func TestLordWithHungDirectoryIsReplaced(t *testing.T) {
 	testHungLaunch(t, volume.Killable, func(dir string) []string { return []string{"--chdir", dir} })
 }
 
+// With a relative pidfile, the guardian enters the node's directory instead of the target of chdir.
+func TestLordWithHungDirectoryAndRelativePidfileIsReplaced(t *testing.T) {
+	t.Parallel()
+	testHungLaunch(t, volume.Killable, func(dir string) []string {
+		return []string{"--chdir", dir, "--legion-smart-attach-daemon", "db pid sleep 3600 & echo $! >pid"}
+	})
+}
+
 // The guardian hangs in execve, when it closes its copy of the log's descriptor. Every reader of its files in /proc waits
 // meanwhile, so this test cannot run in parallel with others.
 func TestLordWithHungAccessLogIsReplaced(t *testing.T) {
@@ -108,6 +116,27 @@ legion-attach-daemon = db RECORD daemon; exec sleep 3600
 
 	onN2 := c.starts("daemon n2")
 	n1.StartAdmin("drain").Expect(0, "")
+	c.awaitStarts("daemon n2", onN2+1)
+}
+
+// The launch succeeds, and the guardian then waits for the pidfile. Its timer kills it, but it cannot exit.
+func TestLordWhoseGuardianCannotExitIsReplaced(t *testing.T) {
+	t.Parallel()
+	c := newStuckCluster(t, 3, volume.Unkillable, "legion-attach-daemon = db RECORD daemon; exec sleep 3600\n")
+	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+	n2.Args = append(n2.Args, "--legion-smart-attach-daemon", fmt.Sprintf("db %s/pid sleep 3600 & echo $! >%[1]s/pid", c.volume.Dir))
+	c.StartHealthy()
+	c.awaitStarts("daemon n3", 1)
+	onN1 := c.starts("daemon n1")
+
+	c.volume.Hang()
+	n3.StartAdmin("drain")
+	c.awaitStarts("daemon n1", onN1+1)
+	awaitProblem(n1, "process-stuck", "on n2, .*cohort-guardian")
+
+	onN2 := c.starts("daemon n2")
+	c.volume.Resume()
+	n1.StartAdmin("drain")
 	c.awaitStarts("daemon n2", onN2+1)
 }
 

@@ -37,9 +37,11 @@ func (g *guardianProcess) enterEpochDir() {
 	if spec.EpochDir == "" {
 		return
 	}
-	if err := os.Chdir(spec.EpochDir); errors.Is(err, os.ErrNotExist) {
-		os.Chdir(spec.WorkDir) // best effort
-	}
+	offMainThread(func() { // all threads share the directory
+		if err := os.Chdir(spec.EpochDir); errors.Is(err, os.ErrNotExist) {
+			os.Chdir(spec.WorkDir) // best effort
+		}
+	})
 }
 
 // baseDir returns the directory of a hook or job. With keep, that is the guardian's own for as long as it exists.
