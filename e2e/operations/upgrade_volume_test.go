@@ -5,6 +5,7 @@ package operations
 import (
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -101,6 +102,28 @@ func TestUpgradeIsRefusedIfCheckOfBinaryHangs(t *testing.T) {
 			n.ReloadWith(volumeIni, "swap")
 		})
 	}
+}
+
+// The kernel answers stat from its cache, but execve waits.
+func TestUpgradeIsRefusedIfCachedBinaryHangs(t *testing.T) {
+	t.Parallel()
+	v := volume.Mount(t, volume.Killable)
+	v.SetCacheTime(time.Hour)
+	binary := filepath.Join(v.Dir, "cohort")
+	if err := os.WriteFile(filepath.Join(v.Backing, "cohort"), []byte("#!/bin/sh\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := os.Stat(binary); err != nil {
+		t.Fatal(err)
+	}
+
+	n := harness.StartNode(t, volumeIni)
+	load := httpcheck.StartLoad(n.HTTP, "/ping", 2, false)
+	defer wantNoFailure(t, load)
+	defer v.Resume()
+
+	v.Hang()
+	wantRefusal(t, n, "upgrade --binary "+binary, "check for a hung file system")
 }
 
 func TestStopDoesNotWaitForHungPidfile(t *testing.T) {

@@ -5,8 +5,9 @@ usage: server.py MOUNTPOINT BACKING KIND
 KIND "killable" leaves requests in the kernel, where SIGKILL ends the wait, as on a hard NFS mount. KIND "unkillable" reads
 them and withholds the replies, as sshfs and rclone do; close() then waits too, because they implement FLUSH.
 
-Each line of standard input is a command, which is confirmed with a line of output: "hang", "resume" or "delay SECONDS". The
-server exits at the end of the input, which ends every wait. The message formats are those of <linux/fuse.h>, version 7.26.
+Each line of standard input is a command, which is confirmed with a line of output: "hang", "resume", "delay SECONDS" or
+"cache SECONDS". The server exits at the end of the input, which ends every wait. The message formats are those of
+<linux/fuse.h>, version 7.26.
 """
 import collections
 import ctypes
@@ -23,13 +24,13 @@ OPENDIR, READDIR, RELEASEDIR, FSYNCDIR, ACCESS, CREATE, INTERRUPT, BATCH_FORGET 
 PARALLEL_DIROPS = 1 << 18
 DIRECT_IO = 1
 SET_MODE, SET_SIZE = 1, 8
-CACHE_SECONDS = 1  # libfuse's default
 HEADER_SIZE = 40
 MAX_WRITE = 65536
 
 mount_point, backing, kind = sys.argv[1:]
 paths = [None, backing]  # by node ID
 node_ids = {backing: 1}
+cache_seconds = 1  # libfuse's default
 
 
 def attributes(path):
@@ -45,7 +46,7 @@ def entry(path):
     if path not in node_ids:
         node_ids[path] = len(paths)
         paths.append(path)
-    return struct.pack("4Q2I", node_ids[path], 0, CACHE_SECONDS, CACHE_SECONDS, 0, 0) + packed
+    return struct.pack("4Q2I", node_ids[path], 0, cache_seconds, cache_seconds, 0, 0) + packed
 
 
 def open_file(path, flags):
@@ -94,7 +95,7 @@ def serve(opcode, path, body):
         if valid & SET_MODE:
             os.chmod(path, struct.unpack_from("I", body, 68)[0])
     if opcode in (GETATTR, SETATTR):
-        return struct.pack("QII", CACHE_SECONDS, 0, 0) + attributes(path)
+        return struct.pack("QII", cache_seconds, 0, 0) + attributes(path)
     if opcode == READLINK:
         return os.fsencode(os.readlink(path))
     if opcode == MKDIR:
@@ -156,6 +157,7 @@ def reply(device, request):
 
 
 def main():
+    global cache_seconds
     device = os.open("/dev/fuse", os.O_RDWR | os.O_NONBLOCK)
     options = b"fd=%d,rootmode=40000,user_id=0,group_id=0,allow_other" % device
     libc = ctypes.CDLL(None, use_errno=True)
@@ -187,6 +189,8 @@ def main():
                 return
             if words[0] == "delay":
                 delay = float(words[1])
+            elif words[0] == "cache":
+                cache_seconds = int(words[1])
             else:
                 hung = words[0] == "hang"
             print("ok", flush=True)

@@ -122,6 +122,12 @@ func (v *Volume) SetDelay(d time.Duration) {
 	v.send(fmt.Sprint("delay ", d.Seconds()))
 }
 
+// SetCacheTime lets the kernel keep the names and attributes in later replies for d, as NFS does. They then outlast Hang.
+func (v *Volume) SetCacheTime(d time.Duration) {
+	v.t.Helper()
+	v.send(fmt.Sprint("cache ", int(d.Seconds())))
+}
+
 func (v *Volume) send(command string) {
 	v.t.Helper()
 	if _, err := fmt.Fprintln(v.commands, command); err != nil {
