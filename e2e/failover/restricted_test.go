@@ -162,3 +162,23 @@ func TestProgramOfOtherUserNeedsCapKill(t *testing.T) {
 		})
 	}
 }
+
+// A witness or a gateway node can share the configuration of the other members, but never runs their programs.
+func TestArbiterNeedsNoCapabilitiesForProgramsOfItsLegion(t *testing.T) {
+	t.Parallel()
+	const ini = `legion = db 0
+legion-attach-daemon2 = db uid=%d,gid=%[1]d,cmd=sleep 1000
+cron2 = legion=db,every=8000h,uid=%[1]d,gid=%[1]d true`
+	n := newRestrictedNode(t, "+net_bind_service", fmt.Sprintf(ini, harness.DaemonUID))
+	c := n.Cluster
+	n.Start()
+	harness.WaitUntil(t, "the node exits or is ready", func() bool { return !n.Running() || n.Readyz() == 200 })
+	if !n.Running() {
+		t.Fatal("the node has exited")
+	}
+
+	harness.WriteFile(t, c.File, strings.Replace(c.FileText("node.ini"), "legion = db 0", "legion = db 1", 1))
+	if out, code := c.Cohort("reload", "--data", n.Data); code == 0 || !strings.Contains(out, "cannot switch users") {
+		t.Errorf("the reload that raises the valor exited with %d:\n%s", code, out)
+	}
+}

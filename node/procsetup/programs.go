@@ -30,12 +30,21 @@ func checkPrograms(cfg *config.Config) error {
 	}
 
 	for _, d := range cfg.Daemons {
-		checkUser(d.Where, "daemon "+d.Name, d.ProcAttr.Credential)
+		if !isArbiter(cfg, d.Legion) {
+			checkUser(d.Where, "daemon "+d.Name, d.ProcAttr.Credential)
+		}
 	}
 	for _, j := range cfg.Crons {
-		checkUser(j.Where, "cron job "+j.Name, j.ProcAttr.Credential)
+		if !isArbiter(cfg, j.Legion) {
+			checkUser(j.Where, "cron job "+j.Name, j.ProcAttr.Credential)
+		}
 	}
 	return errors.Join(errs...)
+}
+
+// isArbiter reports whether this node only votes in the named legion, and so never runs its daemons and cron jobs.
+func isArbiter(cfg *config.Config, name string) bool {
+	return slices.ContainsFunc(cfg.Legions, func(l legion.Config) bool { return l.Name == name && l.Valor == 0 })
 }
 
 // needsGuardians reports whether cfg has anything that a guardian must stop. Applications and mules are among the daemons.
