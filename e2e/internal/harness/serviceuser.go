@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/cohortd/cohort/internal/testenv"
 )
@@ -33,7 +34,12 @@ func RunAsServiceUser(c *Cluster, capabilities string) {
 
 	program, err := os.ReadFile(Binary) // its directory is private
 	must(err)
-	must(os.WriteFile(filepath.Join(c.Dir, "cohort"), program, 0o755))
+
+	syscall.ForkLock.RLock() // a child of a parallel test would inherit the descriptor, and execve would fail with ETXTBSY
+	err = os.WriteFile(filepath.Join(c.Dir, "cohort"), program, 0o755)
+	syscall.ForkLock.RUnlock()
+	must(err)
+
 	for _, dir := range []string{filepath.Dir(c.Dir), c.Dir, filepath.Dir(c.Nodes[0].Data)} {
 		must(os.Chmod(dir, 0o777))
 	}
