@@ -193,16 +193,20 @@ func TestStrayIsLoggedAndThenStoppedWhenAnotherNodeIsLord(t *testing.T) {
 	f := newFixture(t)
 	d := f.smartDaemon()
 	stray := f.runOutside(d.Command)
-	polls := 0
 
+	// Each poll reads the role before and after the pidfile. During the second poll, this node becomes lord.
+	roles := []LegionRole{LordIsUnknown, LordIsUnknown, LordIsRemote, LordIsLocal, LordIsRemote}
 	stop := watchStrays(t, d, func(string) LegionRole {
-		if polls++; polls == 2 && !alivePid(stray.PID) {
-			t.Error("the copy was stopped although the legion had no lord")
+		if len(roles) == 0 {
+			return LordIsRemote
 		}
-		if polls == 1 {
-			return LordIsUnknown
+		if !alivePid(stray.PID) {
+			t.Error("the copy was stopped although no other node was lord")
 		}
-		return LordIsRemote
+
+		role := roles[0]
+		roles = roles[1:]
+		return role
 	})
 
 	f.awaitNone(longTimeout)
@@ -219,9 +223,9 @@ func TestStrayWatcherIgnoresDaemonOfAnotherGuardian(t *testing.T) {
 	c.Daemons = []Daemon{f.smartDaemon()}
 	g := f.startGuardian(c, startOptions{}, testLog(t))
 	awaitPID(t, g, func(int) bool { return true })
-	var polls atomic.Int32
-	stop := watchStrays(t, c.Daemons[0], func(string) LegionRole { polls.Add(1); return LordIsRemote })
-	await(t, "a complete poll", longTimeout, func() bool { return polls.Load() > 1 })
+	var reads atomic.Int32 // of the role, two in each poll
+	stop := watchStrays(t, c.Daemons[0], func(string) LegionRole { reads.Add(1); return LordIsRemote })
+	await(t, "a complete poll", longTimeout, func() bool { return reads.Load() > 2 })
 	if log, s := stop(), g.Status()[0]; log != "" || s.Restarts != 0 || s.State != Running {
 		t.Errorf("Status = %+v and log = %q, want the daemon undisturbed", s, log)
 	}
