@@ -25,7 +25,9 @@ legion-attach-daemon = web touch %[1]s/started; exec sleep 1000
 `, v.Dir), nil)
 	c.StartHealthy()
 	n := c.WaitLord()
-	harness.WaitUntil(t, "the daemon has written to the volume", func() bool { return harness.Exists(v.Backing + "/started") })
+	harness.WaitUntil(t, "the daemon has finished its write to the volume", func() bool {
+		return harness.Exists(v.Backing+"/started") && countProcesses(c, "sleep") == 1 // a stuck touch would delay the stop
+	})
 
 	v.Hang()
 	n.WaitAdminOutput("legion", `no lord: .*required legion-check 1 \(mountpoint\) failed: .*hung file system`)
