@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -63,8 +65,9 @@ func TestGuessedAddressesAreReplacedWhenNamesResolve(t *testing.T) {
 func TestGuessedAddressOfMemberIsReported(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		publish := w.lateDNS(0)
-		b := w.startReady(3)[0]
+		b := w.startReady(3, withDisk)[0] // without a disk, it would be a member again only if a leader reached it
 		b.stop()
+		w.wantNoError(os.RemoveAll(filepath.Join(b.cfg.Data, "addresses"))) // it would advertise its last address
 		withBridgeAndNames(b)
 		b.start()
 		time.Sleep(20 * time.Second)
