@@ -197,6 +197,9 @@ func (s *RuleScope) AddError(err error) { s.errs = append(s.errs, err) }
 // MIMETypes returns the registry's content types by file extension.
 func (s *RuleScope) MIMETypes() MIMETypes { return s.registry.MIMETypes }
 
+// InUWSGISection reports whether the rule is in a [uwsgi] section. See [Rule.UWSGI].
+func (s *RuleScope) InUWSGISection() bool { return s.rule.UWSGI }
+
 func (s *RuleScope) compile(rule Rule) (Action, error) {
 	if rule.Kind == KindLabel {
 		if rule.Action != "" {

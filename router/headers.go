@@ -82,6 +82,7 @@ func sendText(end string) ActionBuilder {
 	return func(args string, s *RuleScope) (Action, error) {
 		text := s.ParseTemplate(args + end)
 		return func(r *Request) Verdict {
+			r.ForbidSniffing()
 			r.WriteString(text.Expand(r)) // a write error means that the client disconnected
 			return Next
 		}, nil

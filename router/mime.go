@@ -11,13 +11,16 @@ import (
 type MIMETypes map[string]string
 
 // ForFile returns the content type for a file name, or "" if it is unknown. The extension is the text after the last
-// dot, and is case-sensitive (compare uWSGI's core/mime.c).
+// dot. Unlike in uWSGI, its case matters only if the table distinguishes the spellings.
 func (t MIMETypes) ForFile(name string) string {
 	dot := strings.LastIndexByte(name, '.')
 	if dot < 0 {
 		return ""
 	}
-	return t[name[dot+1:]]
+	if contentType, ok := t[name[dot+1:]]; ok {
+		return contentType
+	}
+	return t[strings.ToLower(name[dot+1:])]
 }
 
 // ReadMIMETypes reads a file in the format of /etc/mime.types, in which each line has a content type followed by its
@@ -36,6 +39,9 @@ func ReadMIMETypes(path string) (MIMETypes, error) {
 		if words := strings.Fields(line); len(words) > 1 {
 			for _, extension := range words[1:] {
 				types[extension] = words[0]
+				if lower := strings.ToLower(extension); types[lower] == "" {
+					types[lower] = words[0]
+				}
 			}
 		}
 	}

@@ -29,6 +29,7 @@ type responseState struct {
 	length          int64      // Content-Length forced by forcecl:, or negative if none
 	retryAfter      string     // see SetRetryAfter
 	headersDisabled bool       // set by disableheaders:
+	noSniffing      bool       // see ForbidSniffing
 
 	filters   []Filter
 	filterErr error // first error returned by a filter
@@ -429,6 +430,9 @@ func (r *Request) sendHeaders() {
 	if r.length >= 0 {
 		header.Set("Content-Length", strconv.FormatInt(r.length, 10))
 	}
+	if r.noSniffing && r.hasBody() && !r.headersDisabled && header.Get("Content-Type") == "" {
+		header["X-Content-Type-Options"] = noSniff
+	}
 	if _, ok := header["Content-Type"]; !ok {
 		header["Content-Type"] = nil // prevent content sniffing by net/http
 	}
@@ -437,6 +441,10 @@ func (r *Request) sendHeaders() {
 	}
 	r.w.WriteHeader(r.status)
 }
+
+// ForbidSniffing adds X-Content-Type-Options: nosniff if the response is sent without a content type. A browser would
+// otherwise run a body that looks like HTML, such as an upload.
+func (r *Request) ForbidSniffing() { r.noSniffing = true }
 
 // AddHeader queues a response header, as addheader: does. Queued headers are appended after all others, and are not
 // removed by StartResponse or delheader:.
@@ -468,6 +476,7 @@ func (r *Request) applyRetryAfter() {
 var (
 	textPlain       = []string{"text/plain"}
 	connectionClose = []string{"close"}
+	noSniff         = []string{"nosniff"}
 )
 
 // writePlainText writes text as the entire text/plain body of a response whose status is already set.

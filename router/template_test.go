@@ -165,7 +165,7 @@ func TestSplitHostPort(t *testing.T) {
 
 func TestBuiltinMIMETypes(t *testing.T) {
 	types := Builtins().MIMETypes
-	for name, want := range map[string]string{"a.html": "text/html", "a.b.PNG": "", "noext": "", "dir.d/x.css": "text/css", "a.html/": ""} {
+	for name, want := range map[string]string{"a.html": "text/html", "a.b.PNG": "image/png", "noext": "", "dir.d/x.css": "text/css", "a.html/": ""} {
 		if got := types.ForFile(name); got != want {
 			t.Errorf("Of(%q) = %q, want %q", name, got, want)
 		}

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"net/http"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
@@ -83,6 +84,9 @@ func (srv *Server) fileAction(direct bool, missing func(*router.Request, error) 
 
 		if keys["content_type"] != "" {
 			f.contentType = keys["content_type"]
+		} else if strings.Contains(keys["filename"], "$") && !s.InUWSGISection() { // the client may select an upload
+			f.byName = true
+			f.contentType = ""
 		}
 
 		if constant, ok := f.status.Constant(); ok && constant != "" {
@@ -116,6 +120,7 @@ func (f *fileSender) run(r *router.Request) router.Verdict {
 	}
 
 	file.setSandbox(r.Header())
+	r.ForbidSniffing()
 	response := fileResponse{file: file, request: r}
 	if f.unfiltered {
 		r.BypassFilters()
@@ -147,7 +152,9 @@ func (f *fileSender) setHeaders(r *router.Request, file *fileEntry) error {
 	}
 
 	header := r.Header()
-	header["Content-Type"] = f.server.contentTypeHeader(contentType)
+	if contentType != "" {
+		header["Content-Type"] = f.server.contentTypeHeader(contentType)
+	}
 	if !f.noLength {
 		header["Content-Length"] = file.lengthHeader
 	}

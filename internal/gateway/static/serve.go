@@ -80,6 +80,7 @@ func (f *fileResponse) setHeaders(srv *Server, status int) {
 
 	header["Last-Modified"] = f.file.modifiedHeader
 	f.file.setSandbox(header)
+	f.request.ForbidSniffing()
 	srv.setExpires(f, header)
 }
 
