@@ -16,15 +16,16 @@ func changeDir(args string, s *RuleScope) (Action, error) {
 		return nil, errors.New("missing directory")
 	}
 
-	expand := s.parseFileTemplate(args)
+	template := s.parseFileTemplate(args, true)
 	gate := s.FileGate(args)
 	return func(r *Request) Verdict {
-		dir, err := expand(r)
+		name, err := template.expand(r)
 		if err != nil {
 			return r.Fail(err)
 		}
 
-		dir = r.ResolvePath(dir)
+		name = r.resolveFileName(name)
+		dir := name.Path
 		if err := r.EnterFileGate(gate, dir); err != nil {
 			return r.Fail(fmt.Errorf("chdir: %w", err))
 		}
@@ -38,6 +39,7 @@ func changeDir(args string, s *RuleScope) (Action, error) {
 		}
 
 		r.dir = dir
+		r.fixedDir = name.Dir
 		return Next
 	}, nil
 }

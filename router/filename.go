@@ -1,40 +1,161 @@
 package router
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
+	"path/filepath"
+	"slices"
 	"strings"
 )
 
-// ParsePathTemplate parses a template for a file name and returns a function that expands it for a request. The
-// function prevents path traversal: it returns a 404 [StatusError] if the result contains NUL, or a ".." segment other
-// than those written in the template. An empty result is also an error. Relative names are resolved with
-// [Request.ResolvePath].
-func (s *RuleScope) ParsePathTemplate(text string) func(r *Request) (string, error) {
-	expand := s.parseFileTemplate(text)
-	return func(r *Request) (string, error) {
-		name, err := expand(r)
+// A FileName is the name of a file that a rule has expanded for a request.
+type FileName struct {
+	// Path is the whole name. It is not cleaned, so a final slash remains.
+	Path string
+
+	// Dir is the directory that the rule has fixed: the start of Path, before the text that varies. The action must not follow
+	// a symbolic link out of it. Dir is empty if nothing varies, or if a rule or an upstream has supplied an absolute Path.
+	Dir string
+}
+
+// Rest returns the part of Path that follows Dir. It is empty or starts with a slash, unless Dir is the root directory.
+func (n FileName) Rest() string { return n.Path[len(n.Dir):] }
+
+// ParsePathTemplate parses a template for a file name and returns a function that expands it for a request. A relative name
+// is resolved against the directory of chdir:. The function returns a 404 [StatusError] if the result is empty or contains NUL,
+// or if the request leads it out of the intended directory: with a ".." segment, by making it absolute, or with an empty
+// variable in the place of a directory name.
+func (s *RuleScope) ParsePathTemplate(text string) func(r *Request) (FileName, error) {
+	t := s.parseFileTemplate(text, false)
+	endsInGroup := len(t.segments) > 0 && t.segments[len(t.segments)-1].group > 0
+	return func(r *Request) (FileName, error) {
+		name, err := t.expand(r)
 		switch {
 		case err != nil:
-			return "", err
-		case name == "":
-			return "", fmt.Errorf("file name is empty")
+			return FileName{}, err
+		case name.Path == "" && r.dir != "" && endsInGroup: // a request for the index of the directory of chdir:
+			name = FileName{Path: "./", Dir: "."}
+		case name.Path == "":
+			return FileName{}, &StatusError{Status: http.StatusNotFound, Err: errors.New("file name is empty")}
 		}
-		return r.ResolvePath(name), nil
+		return r.resolveFileName(name), nil
 	}
 }
 
-// parseFileTemplate is like ParsePathTemplate, but its function returns empty and relative names unchanged.
-func (s *RuleScope) parseFileTemplate(text string) func(r *Request) (string, error) {
-	t := s.ParseTemplate(text)
-	allowed := countDotDot(text)
-	return func(r *Request) (string, error) {
-		name := t.Expand(r)
-		if strings.IndexByte(name, 0) >= 0 || countDotDot(name) > allowed {
-			return "", &StatusError{Status: http.StatusNotFound, Err: fmt.Errorf("security: rejected path traversal in file name %q", name)}
-		}
-		return name, nil
+// resolveFileName resolves a relative name against the directory of chdir:. If that directory varies, its fixed part confines
+// the result.
+func (r *Request) resolveFileName(name FileName) FileName {
+	if r.dir == "" || filepath.IsAbs(name.Path) {
+		return name
 	}
+
+	name.Path = r.dir + "/" + name.Path
+	switch {
+	case r.fixedDir != "":
+		name.Dir = r.fixedDir
+	case name.Dir != "":
+		name.Dir = r.dir + "/" + name.Dir
+	}
+	return name
+}
+
+// fileTemplate is a template for the name of a file or directory.
+type fileTemplate struct {
+	segments []templateSegment
+	dotDots  int  // number of ".." segments that the rule itself contains
+	isDir    bool // the last element is a directory name too
+}
+
+func (s *RuleScope) parseFileTemplate(text string, isDir bool) fileTemplate {
+	t := fileTemplate{segments: s.ParseTemplate(text).segments, dotDots: countDotDot(text), isDir: isDir}
+	s.noticeSiblingAccess(t)
+	return t
+}
+
+// expand implements ParsePathTemplate, but does not resolve a relative name, and accepts an empty one.
+func (t fileTemplate) expand(r *Request) (FileName, error) {
+	var buffer [8]string
+	parts := buffer[:0]
+	for i := range t.segments {
+		parts = append(parts, t.segments[i].expand(r))
+	}
+
+	path := strings.Join(parts, "")
+	name, ok := t.split(r, path, parts)
+	if !ok || strings.IndexByte(path, 0) >= 0 || countDotDot(path) > t.dotDots || t.omitsDirectory(path, parts) {
+		return FileName{}, &StatusError{Status: http.StatusNotFound, Err: fmt.Errorf("security: rejected path traversal in file name %q", path)}
+	}
+	return name, nil
+}
+
+// split finds the fixed directory of path, which consists of parts, one for each segment. It reports false if the text that
+// varies is not below that directory.
+func (t fileTemplate) split(r *Request, path string, parts []string) (name FileName, ok bool) {
+	next := 0   // index of the first segment that varies
+	length := 0 // of the text before it
+
+	// A rule's variable can supply the directory, as in ${DOCUMENT_ROOT}${PATH_INFO}, or a whole absolute name.
+	if (len(parts) > 1 || filepath.IsAbs(path)) && parts[0] != "" && t.segments[0].isSetByRule(r) {
+		next = 1
+		length = len(parts[0])
+	}
+	for next < len(parts) && t.segments[next].literal != "" {
+		length += len(parts[next])
+		next++
+	}
+	if next == len(parts) || path == "" {
+		return FileName{Path: path}, true
+	}
+
+	fixed, rest := path[:length], path[length:]
+	slash := strings.LastIndexByte(fixed, '/')
+	switch {
+	case fixed == "" && filepath.IsAbs(rest):
+		return FileName{}, false
+	case strings.HasSuffix(fixed, "/"):
+	case rest == "" || rest[0] == '/':
+		return FileName{Path: path, Dir: fixed}, true
+	case fixed != "" && t.segments[next].isURLPath(): // DIR${PATH_INFO}, after a rule has removed the first slash
+		return FileName{}, false
+	case slash < 0:
+		return FileName{Path: "./" + path, Dir: "."}, true
+	}
+	return FileName{Path: path, Dir: path[:max(slash, 1)]}, true
+}
+
+// omitsDirectory reports whether a variable or capture group that stands for a whole directory name is empty or ".". The path
+// would then lead to the parent of all such directories, as /home/${REMOTE_USER}/$1 does without a user.
+func (t fileTemplate) omitsDirectory(path string, parts []string) bool {
+	offset := 0
+	for i, part := range parts {
+		before, after := path[:offset], path[offset+len(part):]
+		offset += len(part)
+
+		segment := &t.segments[i]
+		if (part != "" && part != ".") || segment.literal != "" || segment.isURLPath() {
+			continue
+		}
+
+		startsName := strings.HasSuffix(before, "/") || (before == "" && path != "")
+		isLast := after == "" && (t.isDir || segment.group == 0) // a final $1 is empty in a request for the index
+		if startsName && (isLast || strings.HasPrefix(after, "/")) {
+			return true
+		}
+	}
+	return false
+}
+
+// isURLPath reports whether the segment is a variable that holds the path of the request, or a part of it.
+func (s *templateSegment) isURLPath() bool {
+	return s.isWholePath() || s.source == "SCRIPT_NAME" || s.source == "DOCUMENT_URI"
+}
+
+// isSetByRule reports whether the segment is a variable that a rule, an upstream or a reverse proxy has set. Variables that
+// describe the request do not count, because they hold the client's text even after a rewrite.
+func (s *templateSegment) isSetByRule(r *Request) bool {
+	describesRequest := s.isURLPath() || s.source == "REMOTE_USER" || slices.Contains(requestVars, s.source)
+	return s.get != nil && !describesRequest && r.HasAddedVar(s.source)
 }
 
 // AddSecretFiles records that the rule reads secrets, such as passwords or keys, from these files. The node never serves

@@ -244,7 +244,9 @@ func TestPathTemplateRejectsTraversal(t *testing.T) {
 		registry.Actions["name"] = func(args string, s *RuleScope) (Action, error) {
 			fileName := s.ParsePathTemplate(args)
 			return func(r *Request) Verdict {
-				got, err = fileName(r)
+				var file FileName
+				file, err = fileName(r)
+				got = file.Path
 				return Next
 			}, nil
 		}

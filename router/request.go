@@ -49,6 +49,7 @@ type Request struct {
 	deferred  []func()
 	cookies   string // internal cookies removed from the Cookie header
 	dir       string // set by chdir:
+	fixedDir  string // the FileName.Dir of dir
 	peer      string // REMOTE_ADDR before trusted-proxies was applied; empty if forwarding headers are left unchanged
 	client    string // client address that a trusted proxy supplied, if any
 	timeout   requestTimeout

@@ -31,8 +31,15 @@ func setVar(name string) ActionBuilder {
 			expand = func(r *Request) (string, error) { return query.expandURL(r, urlQuery), nil }
 		case "PATH_INFO", "SCRIPT_NAME":
 			expand = s.parseURLPathTemplate(args, decoded)
-		case "DOCUMENT_ROOT", "SCRIPT_FILENAME":
-			expand = s.parseFileTemplate(args)
+		case "DOCUMENT_ROOT", "SCRIPT_FILENAME", "UWSGI_HOME":
+			template := s.parseFileTemplate(args, name != "SCRIPT_FILENAME")
+			expand = func(r *Request) (string, error) {
+				file, err := template.expand(r)
+				if file.Dir == "." && !strings.HasPrefix(args, "./") {
+					return strings.TrimPrefix(file.Path, "./"), err // the variable keeps the rule's spelling
+				}
+				return file.Path, err
+			}
 		default:
 			text := s.parseMaskedTemplate(args)
 			return func(r *Request) Verdict {

@@ -40,12 +40,20 @@ func xattrPair(arg string, s *RuleScope) (file VarFunc, name string, ok bool) {
 		s.AddError(errors.New("xattr[" + arg + "]: expected VARIABLE:ATTRIBUTE, such as xattr[PATH_TRANSLATED:user.owner]"))
 		return nil, "", false
 	}
-	return s.requestVar(path), name, true
+	if s.inCondition {
+		value := s.requestVar(path)
+		return func(r *Request) string { return r.ResolvePath(value(r)) }, name, true
+	}
+
+	fileName := s.ParsePathTemplate("${" + path + "}")
+	return func(r *Request) string {
+		expanded, _ := fileName(r) // a rejected name is empty, and so has no attributes
+		return expanded.Path
+	}, name, true
 }
 
 // xattr returns an attribute of the file at path. If gate refuses the request, xattr fails it and does not return.
 func (r *Request) xattr(gate *fsgate.Gate, path, name string) string {
-	path = r.ResolvePath(path)
 	if err := r.EnterFileGate(gate, path); err != nil {
 		panic(varRefusal{err})
 	}

@@ -43,6 +43,11 @@ func TestXattr(t *testing.T) {
 		}
 	}
 
+	r.HTTP.Header.Set("X-File", file)
+	if got := s.ParseTemplate("${xattr[HTTP_X_FILE:user.name]}").Expand(r); got != "" {
+		t.Errorf("a client has read the attribute %q through an absolute name", got)
+	}
+
 	r.dir = filepath.Dir(file)
 	r.AddVar("F", "f")
 	if got := s.ParseTemplate("${xattr[F:user.name]}").Expand(r); got != "value\x00!" {

@@ -1,6 +1,7 @@
 package pathutil
 
 import (
+	"errors"
 	"io/fs"
 	"os"
 	"strconv"
@@ -8,6 +9,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/sys/capability"
 )
 
 // isMountedHere reports whether the mount of the open file fd is on the way to real, its location according to the kernel.
@@ -38,6 +41,18 @@ func isMountedHere(fd int, real string) bool {
 	return false
 }
 
+// MountID identifies the mount to which path leads. It returns 0 if that is unknown.
+func MountID(path string) uint64 {
+	fd, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return 0
+	}
+	defer unix.Close(fd)
+
+	id, _ := mountID(fd) // 0 on error
+	return id
+}
+
 // mountID identifies the mount through which fd was opened. It returns 0 in a sandbox whose kernel has no mount IDs.
 func mountID(fd int) (uint64, error) {
 	var stat unix.Statx_t
@@ -47,6 +62,18 @@ func mountID(fd int) (uint64, error) {
 	}
 
 	text, err := os.ReadFile("/proc/self/fdinfo/" + strconv.Itoa(fd))
+	return mountIDFromFdinfo(text, err, capability.Has(unix.CAP_SYS_PTRACE))
+}
+
+// mountIDFromFdinfo returns the mount ID from the result of reading a file in /proc/self/fdinfo.
+//
+// Before Linux 5.14, a process that is neither root nor dumpable may not read that file. Unless it may trace other users'
+// processes, it cannot follow their /proc/PID/root either. All its mounts then get the ID 0, which skips the check.
+func mountIDFromFdinfo(text []byte, err error, mayTrace bool) (uint64, error) {
+	if errors.Is(err, fs.ErrPermission) && !mayTrace {
+		return 0, nil
+	}
+
 	for line := range strings.Lines(string(text)) {
 		if id, found := strings.CutPrefix(line, "mnt_id:"); found {
 			return strconv.ParseUint(strings.TrimSpace(id), 10, 64)

@@ -17,6 +17,15 @@ func Abs(dir string) string {
 	return filepath.Clean(dir)
 }
 
+// AbsFile is like [Abs], but keeps a final slash, with which a name opens no file.
+func AbsFile(name string) string {
+	abs := Abs(name)
+	if abs != "/" && (strings.HasSuffix(name, "/") || strings.HasSuffix(name, "/.")) {
+		return abs + "/"
+	}
+	return abs
+}
+
 // CutPrefix returns the rest of urlPath after prefix, and reports whether the prefix matches whole path segments.
 // Repeated slashes in urlPath match a single slash in prefix, as they do in routing rules.
 func CutPrefix(urlPath, prefix string) (rest string, ok bool) {

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/sys/fsgate"
 	"github.com/cohortd/cohort/router"
 )
@@ -29,12 +28,12 @@ func (srv *Server) staticAction(missing func(*router.Request, error) router.Verd
 			if err != nil {
 				return missing(r, err)
 			}
-			file, err := srv.findFile(r, gate, fileLocation{name: pathutil.Abs(name)})
+			file, err := srv.findFile(r, gate, srv.locate(name))
 			if err != nil {
 				return r.Fail(err)
 			}
 			if file == nil {
-				return missing(r, fmt.Errorf("%w: %s", fs.ErrNotExist, name))
+				return missing(r, fmt.Errorf("%w: %s", fs.ErrNotExist, name.Path))
 			}
 			srv.serveFile(r, file)
 			return router.Break
@@ -52,7 +51,7 @@ func nextRule(*router.Request, error) router.Verdict { return router.Next }
 // fileSender holds the parsed arguments of a file:, sendfile: or fastfile: action.
 type fileSender struct {
 	server      *Server
-	name        func(*router.Request) (string, error)
+	name        func(*router.Request) (router.FileName, error)
 	gate        *fsgate.Gate
 	status      router.Template
 	contentType string
@@ -104,7 +103,7 @@ func (f *fileSender) run(r *router.Request) router.Verdict {
 		return f.missing(r, err)
 	}
 
-	file := f.server.cache.lookup(r, f.gate, fileLocation{name: pathutil.Abs(name)}, nil, false)
+	file := f.server.cache.lookup(r, f.gate, f.server.locate(name), f.server.cfg.safe, false)
 	if file.refused() {
 		return r.Fail(file.err)
 	}
@@ -185,7 +184,7 @@ func (srv *Server) expiresAction(args string, s *router.RuleScope) (router.Actio
 			if err != nil {
 				return router.Next
 			}
-			file := srv.cache.lookup(r, gate, fileLocation{name: pathutil.Abs(path)}, nil, false)
+			file := srv.cache.lookup(r, gate, srv.locate(path), srv.cfg.safe, false)
 			file.close()
 			if file.refused() {
 				return r.Fail(file.err)

@@ -39,9 +39,10 @@ func newRootDir(path string) *rootDir {
 
 // dirHandle is an open rootDir. It is immutable. The garbage collector closes one that a rootDir no longer keeps.
 type dirHandle struct {
-	root *os.Root    // of the parent directory if the path is a single file
-	info os.FileInfo // of the path
-	real string      // the path with symlinks resolved
+	root  *os.Root    // of the parent directory if the path is a single file
+	info  os.FileInfo // of the path
+	real  string      // the path with symlinks resolved
+	mount uint64      // ID of the mount of the path
 }
 
 // open returns a handle for the directory, checking at most once per recheckInterval whether it was replaced.
@@ -68,7 +69,10 @@ func (d *rootDir) refresh(old *dirHandle) (*dirHandle, error) {
 	if err != nil {
 		return nil, err
 	}
-	if old != nil && os.SameFile(info, old.info) && info.IsDir() == old.info.IsDir() {
+
+	// The same directory can be mounted again. Files that are opened through the old mount would be refused as protected.
+	mount := pathutil.MountID(d.path)
+	if old != nil && mount == old.mount && os.SameFile(info, old.info) && info.IsDir() == old.info.IsDir() {
 		return old, nil
 	}
 
@@ -86,7 +90,7 @@ func (d *rootDir) refresh(old *dirHandle) (*dirHandle, error) {
 		root.Close()
 		return nil, err
 	}
-	return &dirHandle{root: root, info: info, real: real}, nil
+	return &dirHandle{root: root, info: info, real: real, mount: mount}, nil
 }
 
 // release closes the handle, and makes each later request open its own. It does not wait for a file system that hangs.
@@ -95,6 +99,12 @@ func (d *rootDir) release() {
 	if h := d.handle.Swap(nil); h != nil {
 		h.root.Close()
 	}
+}
+
+// forget is like release, but leaves the handle to the garbage collector, and so makes no file system call.
+func (d *rootDir) forget() {
+	d.released.Store(true)
+	d.handle.Store(nil)
 }
 
 // errOutsideRoot is returned for a name that resolves to a path outside the root directory.

@@ -3,6 +3,8 @@ package static
 import (
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -41,5 +43,26 @@ func TestReleaseFailsNoConcurrentOpen(t *testing.T) {
 			}
 		}
 		wg.Wait()
+	}
+}
+
+func TestEvictedDocrootsKeepNoHandle(t *testing.T) {
+	_, srv := newSite(t, Config{})
+	parent := t.TempDir()
+	var roots []*rootDir // as cached files keep them
+	for i := range maxDocroots + 10 {
+		d := srv.docroot(filepath.Join(parent, strconv.Itoa(i)))
+		if err := os.Mkdir(d.path, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := d.open(time.Now()); err != nil {
+			t.Fatal(err)
+		}
+		roots = append(roots, d)
+	}
+
+	open := slices.DeleteFunc(roots, func(d *rootDir) bool { return d.handle.Load() == nil })
+	if len(open) > maxDocroots {
+		t.Errorf("%d directories are open, want at most %d", len(open), maxDocroots)
 	}
 }

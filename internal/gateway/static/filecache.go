@@ -71,6 +71,14 @@ func (l fileLocation) path() string {
 	return l.root.path + "/" + relativeName(l.name)
 }
 
+// open opens the file or directory at the location for reading. See [rootDir.openFile].
+func (l fileLocation) open(safe []*rootDir, now time.Time) (*os.File, error) {
+	if l.root == nil {
+		return os.OpenFile(l.name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	}
+	return l.root.openFile(l.name, safe, now)
+}
+
 // fileCache is a size-limited cache of small files and of some failed lookups.
 type fileCache struct {
 	untrusted untrustedDirs
@@ -171,13 +179,7 @@ var (
 
 // readFile opens the file at location and, if it is small, reads it into memory. The caller holds a place in gate.
 func readFile(gate *fsgate.Gate, location fileLocation, safe []*rootDir, protected *pathutil.Protected, now time.Time) *fileEntry {
-	var f *os.File
-	var err error
-	if location.root != nil {
-		f, err = location.root.openFile(location.name, safe, now)
-	} else {
-		f, err = os.OpenFile(location.name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
-	}
+	f, err := location.open(safe, now)
 	if err != nil {
 		return &fileEntry{err: err}
 	}

@@ -111,10 +111,18 @@ func (srv *Server) contentTypeHeader(contentType string) []string {
 	return []string{contentType}
 }
 
-// maxDocroots limits the number of cached DOCUMENT_ROOT directories, because requests can name any number of them.
+// locate returns the location of a file that an action names. Its fixed directory confines it like that of static-map.
+func (srv *Server) locate(name router.FileName) fileLocation {
+	if name.Dir == "" {
+		return fileLocation{name: pathutil.AbsFile(name.Path)}
+	}
+	return fileLocation{srv.docroot(name.Dir), name.Rest()}
+}
+
+// maxDocroots limits the number of open directories of DOCUMENT_ROOT and of actions, because requests can name any number of them.
 const maxDocroots = 256
 
-// docroot returns the cached rootDir for a DOCUMENT_ROOT value.
+// docroot returns the cached rootDir for a DOCUMENT_ROOT value, or for the fixed directory of an action.
 func (srv *Server) docroot(dir string) *rootDir {
 	dir = pathutil.Abs(dir)
 	srv.mu.Lock()
@@ -123,7 +131,11 @@ func (srv *Server) docroot(dir string) *rootDir {
 		return d
 	}
 	if len(srv.docroots) >= maxDocroots {
-		clear(srv.docroots)
+		for path, old := range srv.docroots { // evict one at random
+			delete(srv.docroots, path)
+			old.forget() // cached files still refer to it
+			break
+		}
 	}
 	d := &rootDir{path: dir, gate: fsgate.For("${DOCUMENT_ROOT}")} // one gate for all, because requests name them
 	if srv.docroots != nil {

@@ -472,7 +472,7 @@ func TestRootDirRejectsEscapingNames(t *testing.T) {
 func FuzzStaticPath(f *testing.F) {
 	dir := gatewaytest.WriteTree(f, map[string]string{"www/a": "a", "www/sub/b": "b", "www/out": "-> ../secret", "www/up": "-> ..", "secret": "SECRET", "plain/a": "a"})
 	site, _ := newSite(f, Config{Index: []string{"a"}, Maps: []Map{{Prefix: "/", Dir: filepath.Join(dir, "www")}}},
-		"route = ^/file(/.*) file:filename="+dir+"/plain$1") // file: follows symlinks by design, so it gets a directory without any
+		"route = ^/file(/.*) file:filename="+dir+"/plain$1")
 	for _, seed := range []string{"/a", "/../secret", "/%2e%2e/secret", "/up/secret", "/sub/..%2f..%2fsecret", "/file/../secret", "/file/up/secret"} {
 		f.Add(seed)
 	}

@@ -8,7 +8,6 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"syscall"
 
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/sys/fsgate"
@@ -31,10 +30,10 @@ func (srv *Server) xmlDirAction(args string, s *router.RuleScope) (router.Action
 		}
 
 		path, _ := r.Var("PATH_INFO")
-		if err := r.EnterFileGate(gate, name); err != nil {
+		if err := r.EnterFileGate(gate, name.Path); err != nil {
 			return r.Fail(err)
 		}
-		body, err := srv.listDir(gate, name, path)
+		body, err := srv.listDir(gate, srv.locate(name), path)
 		gate.Leave()
 		if err != nil {
 			return notFound(r, err)
@@ -49,17 +48,17 @@ func (srv *Server) xmlDirAction(args string, s *router.RuleScope) (router.Action
 	}, nil
 }
 
-// listDir returns the listing of the directory name for the URL path. The caller holds a place in gate.
-func (srv *Server) listDir(gate *fsgate.Gate, name, path string) ([]byte, error) {
-	dir, err := os.OpenFile(name, os.O_RDONLY|syscall.O_DIRECTORY, 0)
+// listDir returns the listing of the directory at location for the URL path. The caller holds a place in gate.
+func (srv *Server) listDir(gate *fsgate.Gate, location fileLocation, path string) ([]byte, error) {
+	dir, err := location.open(srv.cfg.safe, srv.cache.now())
 	if err != nil {
 		return nil, err
 	}
 	defer dir.Close()
 
-	pinned := pathutil.Pinned(dir) // name can be replaced after the check
+	pinned := pathutil.Pinned(dir) // the name can be replaced after the check
 	if srv.cfg.Protected.ContainsPath(pinned) {
-		return nil, fmt.Errorf("%s: %w", name, pathutil.ErrProtected)
+		return nil, fmt.Errorf("%s: %w", location.path(), pathutil.ErrProtected)
 	}
 
 	entries, err := os.ReadDir(pinned)
