@@ -308,19 +308,25 @@ func (f *bufferFilter) Discard() {
 
 // RuntimeTemplate supports templates whose source is not known at compile time, such as a response body. Call the
 // returned function while the rule runs, to save the rule's capture groups. It returns expand, which can be called
-// later in the same request to parse and expand a template with those groups.
-func (s *RuleScope) RuntimeTemplate() func(*Request) (expand func(text string) string) {
+// later in the same request to parse a template and expand it with those groups. It writes the result to w in pieces and
+// stops at the first error, so that w can limit its size.
+func (s *RuleScope) RuntimeTemplate() func(*Request) (expand func(w io.Writer, text string) error) {
 	s.groups = true
 	registry := s.registry
-	return func(r *Request) func(string) string {
+	return func(r *Request) func(io.Writer, string) error {
 		saved := regexpMatch{subject: strings.Clone(r.match.subject), at: slices.Clone(r.match.at)}
-		return func(text string) string {
-			own := RuleScope{registry: registry}
+		return func(w io.Writer, text string) error {
 			outer := r.match
 			r.match = saved
-			expanded := own.ParseTemplate(text).Expand(r)
-			r.match = outer
-			return expanded
+			defer func() { r.match = outer }()
+
+			own := RuleScope{registry: registry}
+			for _, segment := range own.ParseTemplate(text).segments {
+				if _, err := w.Write([]byte(segment.expand(r))); err != nil {
+					return err
+				}
+			}
+			return nil
 		}
 	}
 }

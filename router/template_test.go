@@ -20,6 +20,7 @@ func newTestRequest(target string) *Request {
 func TestTemplateExpand(t *testing.T) {
 	r := newTestRequest("/p/q?a=1&b=x=y&c=&c=2")
 	r.AddVar("V", "value")
+	r.AddVar("TAG", `<a b="'&>`)
 	r.match = regexpMatch{subject: "0abc", at: []int{0, 4, 1, 2, -1, -1, 2, 4}}
 	s := &RuleScope{registry: new(Builtins())}
 
@@ -42,6 +43,7 @@ func TestTemplateExpand(t *testing.T) {
 		"${qs[a]}${qs[b]}":       "1x=y",
 		"${qs[c]}${qs[d]}":       "2",
 		"${upper[V]}${hex[V]}":   "VALUE76616C7565",
+		"${html[TAG]}":           "&lt;a b=&#34;&#39;&amp;&gt;",
 		"${uwsgi[wid]}":          "1",
 		"${time[nope]}":          "",
 		"${SERVER_NAME}":         "host",

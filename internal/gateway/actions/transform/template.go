@@ -14,19 +14,22 @@ func template(budget *router.BufferBudget, limit int) router.ActionBuilder {
 		prepare := s.RuntimeTemplate()
 		return func(r *router.Request) router.Verdict {
 			expand := prepare(r)
-			r.BufferBody(budget, func(out *router.FilterOutput, body []byte) error {
-				text := expand(string(body))
-				switch {
-				case !out.HeadersMutable() || out.Header()["Content-Length"] == nil:
-				case isEmptyHeadResponse(out, body):
-					delete(out.Header(), "Content-Length") // the length is that of the unexpanded body
-				default:
-					out.Header()["Content-Length"] = []string{strconv.Itoa(len(text))}
-				}
-				_, err := out.Write([]byte(text))
-				return err
-			}, tooLong)
+			r.BufferBody(budget, func(out *router.FilterOutput, body []byte) error { return expand(out, string(body)) }, tooLong)
+			r.BufferBody(budget, sendExpanded, tooLong) // the result has the same limits as the input
 			return router.Next
 		}, nil
 	}
+}
+
+// sendExpanded sends the expanded body, and corrects Content-Length if the response has one.
+func sendExpanded(out *router.FilterOutput, body []byte) error {
+	switch {
+	case !out.HeadersMutable() || out.Header()["Content-Length"] == nil:
+	case isEmptyHeadResponse(out, body):
+		delete(out.Header(), "Content-Length") // the length is that of the unexpanded body
+	default:
+		out.Header()["Content-Length"] = []string{strconv.Itoa(len(body))}
+	}
+	_, err := out.Write(body)
+	return err
 }
