@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"net/url"
 	"strings"
 	"time"
 
@@ -144,7 +145,8 @@ func matchesETag(list, tag string, strong bool) bool {
 func (f *fileResponse) delegateToProxy(mode string) {
 	header := f.request.Header()
 	if mode == modeNginx {
-		header.Set("X-Accel-Redirect", f.file.location.path())
+		target := url.URL{Path: f.file.location.path()} // nginx reads the header as a URL
+		header.Set("X-Accel-Redirect", target.EscapedPath())
 	} else {
 		header.Set("X-Sendfile", f.file.location.path())
 	}

@@ -386,6 +386,20 @@ func TestFileServeModeDelegatesToProxy(t *testing.T) {
 	}
 }
 
+// nginx reads X-Accel-Redirect as a URL, whereas X-Sendfile is a file name.
+func TestFileServeModeEncodesNameForNginx(t *testing.T) {
+	dir := gatewaytest.WriteTree(t, map[string]string{"a.php?b %41.txt": "a"})
+	for _, tt := range []struct{ mode, header, want string }{
+		{"nginx", "X-Accel-Redirect", "/a.php%3Fb%20%2541.txt"},
+		{"x-sendfile", "X-Sendfile", "/a.php?b %41.txt"},
+	} {
+		site, _ := newSite(t, Config{Mode: tt.mode, Maps: []Map{{Prefix: "/s", Dir: dir}}})
+		if got := gatewaytest.Do(site, "GET", "/s/a.php%3Fb%20%2541.txt").Header().Get(tt.header); got != dir+tt.want {
+			t.Errorf("%s: %q, want %q", tt.header, got, dir+tt.want)
+		}
+	}
+}
+
 func TestFileActions(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"a.txt": "text", "big": strings.Repeat("0123456789", 30000), "noext": "n"})
 	site, _ := newSite(t, Config{},
