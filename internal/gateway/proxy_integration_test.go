@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/fastcgi"
 	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
 	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/testenv"
@@ -98,6 +99,24 @@ func TestProxyToRealPHPFPM(t *testing.T) {
 		if got := rawRequest(t, "tcp", addr, "GET /none.php HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 404 ") {
 			t.Errorf("response %q", got)
 		}
+	}
+
+	// php-fpm closes the connection if a parameter spans two records. The query is in two parameters.
+	must(t, os.WriteFile(filepath.Join(dir, "length.php"), []byte("<?php echo strlen($_GET['q']);"), 0o644))
+	pool := loopbackConfig()
+	pool.HTTPTo = []proxy.UpstreamConfig{{Target: "fcgi:" + socket}}
+	site, handlers := newSite(t, pool, "route-run = setdocroot:"+dir)
+	longest := fastcgi.MaxContent - len("REQUEST_URI/length.php?q=") - 5 // the two lengths take 5 bytes
+	for _, length := range []int{40_000, longest} {
+		if got := gatewaytest.Do(site, "GET", "/length.php?q="+strings.Repeat("x", length)); got.Body.String() != fmt.Sprint(length) {
+			t.Errorf("a query of %d bytes: %d %.100q", length, got.Code, got.Body)
+		}
+	}
+	if got := gatewaytest.Do(site, "GET", "/length.php?q="+strings.Repeat("x", longest+1)); got.Code != 431 {
+		t.Errorf("a parameter that fits into no record: status %d, want 431", got.Code)
+	}
+	if u := handlers.Upstreams()[0]; !u.Up || u.Failed != 0 || u.Responses != 2 {
+		t.Errorf("upstream %+v, want two responses and no failure", u)
 	}
 
 	// A typical WordPress setup.

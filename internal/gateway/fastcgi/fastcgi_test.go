@@ -9,18 +9,21 @@ import (
 	"testing"
 )
 
-func TestAppendRequestSplitsLongRecords(t *testing.T) {
-	long := strings.Repeat("v", 100_000)
-	b := AppendRequest(nil, true, func(yield func(string, string) bool) {
+func TestAppendRequestSplitsRecordsBetweenParameters(t *testing.T) {
+	long := strings.Repeat("v", MaxContent-len("\x04\x80\x00\xff\xf6LONG"))
+	got, err := AppendRequest(nil, true, func(yield func(string, string) bool) {
 		_ = yield("A", "b") && yield("LONG", long)
 	})
-	if !bytes.HasPrefix(b, []byte("\x01\x01\x00\x01\x00\x08\x00\x00\x00\x01\x01\x00\x00\x00\x00\x00\x01\x04\x00\x01\xff\xff\x00\x00\x01\x01Ab")) || !bytes.HasSuffix(b, []byte("\x01\x04\x00\x01\x00\x00\x00\x00")) {
-		t.Errorf("request %.60q...%q", b, b[len(b)-20:])
+	want := "\x01\x01\x00\x01\x00\x08\x00\x00\x00\x01\x01\x00\x00\x00\x00\x00" +
+		"\x01\x04\x00\x01\x00\x04\x00\x00\x01\x01Ab" +
+		"\x01\x04\x00\x01\xff\xff\x00\x00\x04\x80\x00\xff\xf6LONG" + long +
+		"\x01\x04\x00\x01\x00\x00\x00\x00"
+	if err != nil || string(got) != want {
+		t.Errorf("request %.60q of %d bytes, %v; want %.60q of %d", got, len(got), err, want, len(want))
 	}
 
-	block := append(append([]byte{}, b[24:24+MaxContent]...), b[24+MaxContent+8:len(b)-8]...)
-	if want := "\x01\x01Ab" + "\x04\x80\x01\x86\xa0LONG" + long; string(block) != want {
-		t.Errorf("params %.30q of %d bytes, want %.30q of %d", block, len(block), want, len(want))
+	if _, err := AppendRequest(nil, true, func(yield func(string, string) bool) { yield("LONG", long+"v") }); err == nil {
+		t.Error("a parameter that is longer than a record was accepted")
 	}
 
 	var out bytes.Buffer

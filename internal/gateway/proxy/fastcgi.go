@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"net/http"
 	"slices"
 	"strings"
 
@@ -20,17 +21,23 @@ func fastCGIBody(w io.Writer) io.WriteCloser { return fastcgi.BodyWriter{W: w} }
 // forwardFastCGI forwards a request over FastCGI on a new connection. Connections are not kept alive, because an idle
 // one would occupy an upstream worker, and php-fpm may have only a few.
 func (p *Proxy) forwardFastCGI(r *router.Request, to endpoint) error {
-	return p.forwardScript(r, to, func(rt *roundTrip, payload *spool.Payload) (*bufio.Reader, error) {
-		err := rt.send(fastcgi.AppendRequest(nil, false, p.FastCGIParams(r)), payload, fastCGIBody)
+	encode := func(int64) ([]byte, error) { return fastcgi.AppendRequest(nil, false, p.FastCGIParams(r)) }
+	return p.forwardScript(r, to, encode, func(rt *roundTrip, header []byte, payload *spool.Payload) (*bufio.Reader, error) {
+		err := rt.send(header, payload, fastCGIBody)
 		return bufio.NewReader(&fastcgi.ResponseReader{R: rt.in, Errors: func(line []byte) {
 			r.LogError(fmt.Errorf("upstream %s stderr: %.1000s", to, line))
 		}}), err
 	})
 }
 
-// forwardScript forwards a request to an upstream that responds in CGI format. The send function writes the request and
-// returns the reader for the response, even if writing failed.
-func (p *Proxy) forwardScript(r *router.Request, to endpoint, send func(*roundTrip, *spool.Payload) (*bufio.Reader, error)) error {
+// forwardScript forwards a request to an upstream that responds in CGI format. The encode function returns what precedes
+// the body, or an error if that is too large. The send function writes the request and returns the reader for the
+// response, even if writing failed.
+func (p *Proxy) forwardScript(
+	r *router.Request, to endpoint,
+	encode func(bodyLength int64) ([]byte, error),
+	send func(rt *roundTrip, header []byte, payload *spool.Payload) (*bufio.Reader, error),
+) error {
 	if err := p.receiveUpload(r); err != nil {
 		return err
 	}
@@ -41,6 +48,12 @@ func (p *Proxy) forwardScript(r *router.Request, to endpoint, send func(*roundTr
 		return err
 	}
 
+	header, err := encode(payload.Length)
+	if err != nil {
+		payload.Close()
+		return &router.StatusError{Status: http.StatusRequestHeaderFieldsTooLarge, Err: err}
+	}
+
 	rt, err := p.dialUpstream(r, to)
 	if err != nil {
 		payload.Close()
@@ -48,7 +61,7 @@ func (p *Proxy) forwardScript(r *router.Request, to endpoint, send func(*roundTr
 	}
 	defer rt.close()
 
-	in, sendErr := send(rt, payload)
+	in, sendErr := send(rt, header, payload)
 	status, phrase, lines, err := relay.ReadCGIHeader(in)
 	if err != nil {
 		if sendErr != nil {

@@ -10,7 +10,8 @@ import (
 
 // forwardSCGI forwards a request over SCGI.
 func (p *Proxy) forwardSCGI(r *router.Request, to endpoint) error {
-	return p.forwardScript(r, to, func(rt *roundTrip, payload *spool.Payload) (*bufio.Reader, error) {
-		return rt.in, rt.send(scgi.AppendRequest(nil, payload.Length, r.Vars()), payload, unframedBody)
+	encode := func(bodyLength int64) ([]byte, error) { return scgi.AppendRequest(nil, bodyLength, r.Vars()), nil }
+	return p.forwardScript(r, to, encode, func(rt *roundTrip, header []byte, payload *spool.Payload) (*bufio.Reader, error) {
+		return rt.in, rt.send(header, payload, unframedBody)
 	})
 }
