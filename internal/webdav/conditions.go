@@ -46,6 +46,9 @@ func (d *davRequest) statIfExists(name string) (fs.FileInfo, error) {
 // checkPreconditions evaluates the If header and the HTTP conditional headers, and returns a 412 error if they fail.
 // info is nil if the resource does not exist.
 func (d *davRequest) checkPreconditions(info fs.FileInfo) error {
+	if d.trailingSlash && info != nil && !info.IsDir() { // the file was created while the request waited for its lease
+		return d.errFileWithSlash()
+	}
 	if err := d.checkIfHeader(info); err != nil {
 		return err
 	}
@@ -70,11 +73,11 @@ func (d *davRequest) resourceState(list ifList, own fs.FileInfo) (tokens []strin
 	name := d.name
 	info := own
 	if list.tagged {
-		m, other, _, err := d.resolveURL(list.resource)
+		m, other, slash, err := d.resolveURL(list.resource)
 		if err != nil {
 			return nil, "", err
 		}
-		if m != d.m || d.hidden(other) {
+		if m != d.m || d.hidden(other) || (slash && d.isFile(other)) {
 			return nil, "", nil
 		}
 		if name = other; name != d.name {

@@ -175,3 +175,44 @@ func TestNestedSharesUseSameClusterLockKeys(t *testing.T) {
 	both.want(204, "UNLOCK /d\nLock-Token: "+token)
 	both.want(204, "PUT /d/f\n\ny")
 }
+
+// newNestedShares returns the share /dav, which contains the share /dav/in.
+func newNestedShares(t *testing.T) *testShare {
+	dir := t.TempDir()
+	mounts := []Mount{{Prefix: "/dav", Dir: dir}, {Prefix: "/dav/in", Dir: filepath.Join(dir, "in")}}
+	s, err := New(Config{Mounts: mounts, Sync: syncNone, Infinity: 100}, Deps{})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	outer := &testShare{s, dir, t}
+	outer.writeFile("in/secret", "s")
+	outer.writeFile("a", "a")
+	return outer
+}
+
+func TestPropfindDoesNotEnterAnotherShare(t *testing.T) {
+	body := newNestedShares(t).want(207, "PROPFIND /dav/\nDepth: infinity").Body.String()
+	if !strings.Contains(body, "/dav/in/") || strings.Contains(body, "secret") {
+		t.Errorf("want the inner share without its members: %s", body)
+	}
+}
+
+func TestIfHeaderHasNoStateForOtherSpellings(t *testing.T) {
+	s := newNestedShares(t)
+	for path, spelling := range map[string]string{"/dav/in/secret": "/dav//in/secret", "/dav/a": "/dav/a/"} {
+		tag := s.want(200, "GET "+path).Header().Get("ETag")
+		s.want(412, "GET /dav/a\nIf: <"+spelling+"> (["+tag+"])")
+	}
+}
+
+func TestInnerShareIsHiddenInAnotherCase(t *testing.T) {
+	s := newNestedShares(t)
+	outer, _ := s.mountOf("/dav")
+	for _, ignoresCase := range []bool{false, true} {
+		d := &davRequest{s: s.Server, m: outer, t: &shareFS{probed: true, caseInsensitive: ignoresCase}}
+		if got := d.hidden("IN/secret"); got != ignoresCase {
+			t.Errorf("hidden = %t on a file system with caseInsensitive = %t", got, ignoresCase)
+		}
+	}
+}

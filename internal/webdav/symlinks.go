@@ -57,9 +57,10 @@ func (o *copyMoveOp) isSource(existing fs.FileInfo) (bool, error) {
 }
 
 // checkRelativeLinks rejects copying or moving relative symlinks to a place where they would have a different target.
-// When all symlinks are followed, this check is the only thing that confines a client to the share.
+// The new target could be another user's home, an inner share or a denied name. When all symlinks are followed, this
+// check is also the only thing that confines a client to the share.
 func (o *copyMoveOp) checkRelativeLinks() error {
-	if o.t.links != linksFollow || (!o.deep && o.source.IsDir()) {
+	if o.t.links == linksDeny || (!o.deep && o.source.IsDir()) {
 		return nil
 	}
 
