@@ -102,6 +102,9 @@ func (f LogFilter) matches(r *Request) bool {
 		(f.SlowerThan > 0 && time.Since(r.started) >= f.SlowerThan)
 }
 
+// quoteEscaper keeps a field from ending the quotes that a log format puts around it. Apache and JSON use the same notation.
+var quoteEscaper = strings.NewReplacer(`"`, `\"`, `\`, `\\`)
+
 func (l accessLogFormat) format(r *Request) string {
 	took := time.Since(r.started)
 	var out strings.Builder
@@ -109,6 +112,9 @@ func (l accessLogFormat) format(r *Request) string {
 		text := part.text
 		if part.field != nil {
 			text = part.field(r, took)
+			if !r.router.logEscapes {
+				text = quoteEscaper.Replace(text)
+			}
 		}
 		out.WriteString(SanitizeLine(text))
 	}

@@ -20,6 +20,7 @@ type Config struct {
 	LogWhere       string // file:line of LogFormat
 	LogRecords     bool   // log requests as records with attributes; otherwise they are logged at debug level only
 	LogJSON        bool   // write those records to AccessLog as JSON
+	LogEscapes     bool   // the destination escapes quotes in the lines of LogFormat, so the router does not
 	LogFilter      LogFilter
 	AccessLog      io.Writer // receives each access log line in a single Write; if nil, lines go to the logger
 	Metrics        []MetricSpec
@@ -163,6 +164,7 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 	rt.serverNameFromHost = cfg.ServerNameFromHost
 	rt.headerOptions = cfg.groupHeaderOptions()
 	rt.logFormat = line
+	rt.logEscapes = cfg.LogEscapes
 	rt.logFilter = cfg.LogFilter
 	rt.accessLog = cfg.AccessLog
 	rt.records = cfg.recordHandler(rt.log)

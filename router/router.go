@@ -42,6 +42,7 @@ type Router struct {
 	ruleChains
 	headerOptions
 	logFormat            accessLogFormat // log-format; may be nil
+	logEscapes           bool            // see Config.LogEscapes
 	records              slog.Handler    // receives requests if logFormat is nil; may be nil
 	logFilter            LogFilter
 	accessLog            io.Writer // destination of access log lines; if nil, they go to log

@@ -38,6 +38,16 @@ func (c *Config) VerbatimLogs() (requests bool, daemon string) {
 	return c.Router.LogWhere != "", ""
 }
 
+// requestLogEscapes reports whether quotes in a request line are escaped on its way to the log, by a record around it or
+// by an encoder.
+func (c *Config) requestLogEscapes() bool {
+	if !c.Logs.Requests.IsEmpty() {
+		return c.Logs.Requests.EscapesQuotes()
+	}
+	verbatim, _ := c.VerbatimLogs()
+	return c.LogJSON || !verbatim || c.Logs.Main.EscapesQuotes()
+}
+
 // defaultRequestLog selects the format of the request log unless log-format is set. A configuration with any [uwsgi] section
 // keeps uWSGI's line, because existing tools may parse it.
 func (ld *loader) defaultRequestLog(entries []entry) {

@@ -88,6 +88,7 @@ func TestConvertCorpus(t *testing.T) {
 			before.Router.LogFormat = ""
 			before.Router.LogRecords = true
 			before.Router.LogJSON = before.LogJSON
+			before.Router.LogEscapes = before.requestLogEscapes()
 		}
 		if err != nil || !slices.Equal(withoutPositions(before), withoutPositions(after)) {
 			t.Errorf("the output loads as\n%s\nwant\n%s\n%v", strings.Join(withoutPositions(after), "\n"), strings.Join(withoutPositions(before), "\n"), err)

@@ -222,6 +222,18 @@ func (d *Dispatcher) open(spec Logger, cfg Config, fallback io.Writer) (io.Write
 	return log, nil
 }
 
+// EscapesQuotes reports whether every logger receives its lines through an encoder that escapes quotes.
+func (p Plan) EscapesQuotes() bool {
+	escapes := func(name string) bool {
+		return slices.ContainsFunc(p.newSink(name, nil).encoders, func(e Encoder) bool { return e.quotes })
+	}
+	hasDefault := slices.ContainsFunc(p.Loggers, func(l Logger) bool { return l.Name == "" })
+	if !hasDefault && !escapes("") {
+		return false
+	}
+	return !slices.ContainsFunc(p.Loggers, func(l Logger) bool { return !escapes(l.Name) })
+}
+
 func (p Plan) newSink(name string, w io.Writer) sink {
 	s := sink{name: name, w: w}
 	for _, e := range p.Encoders {

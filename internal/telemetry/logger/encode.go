@@ -18,6 +18,7 @@ import (
 type Encoder struct {
 	For    string // logger name; empty for all loggers
 	binary bool   // the output is not text, so no newline is added
+	quotes bool   // quotes in the line are escaped
 	encode func(line []byte, now time.Time) []byte
 }
 
@@ -37,6 +38,7 @@ func ParseEncoder(text string) (Encoder, error) {
 	case "format":
 		e.encode, err = parseTemplate(args, func(text []byte) []byte { return text })
 	case "json":
+		e.quotes = true
 		e.encode, err = parseTemplate(args, escapeJSON)
 	case "gzip":
 		e.binary = true
