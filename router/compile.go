@@ -35,9 +35,8 @@ func (c *ruleChains) byName(table string) *ruleChain {
 	return nil
 }
 
-// compileRules compiles rules into a Router. Rules of the four chains may be interleaved. servesOriginal is
-// [Config.ServesOriginalPath].
-func compileRules(rules []Rule, registry Registry, servesOriginal bool, log *slog.Logger) (*Router, error) {
+// compileRules compiles rules into a Router. Rules of the four chains may be interleaved.
+func compileRules(rules []Rule, registry Registry, cfg *Config, log *slog.Logger) (*Router, error) {
 	host, err := os.Hostname()
 	if err != nil {
 		host = "localhost" // only used for SERVER_NAME
@@ -60,7 +59,7 @@ func compileRules(rules []Rule, registry Registry, servesOriginal bool, log *slo
 
 	var errs []error
 	for _, table := range []string{"route", "error-route", "response-route", "final-route"} {
-		errs = append(errs, rt.compileChain(table, rules, &registry, servesOriginal)...)
+		errs = append(errs, rt.compileChain(table, rules, &registry, cfg)...)
 	}
 	for _, rule := range rules {
 		if rt.byName(rule.Chain) == nil {
@@ -75,7 +74,7 @@ func compileRules(rules []Rule, registry Registry, servesOriginal bool, log *slo
 	return rt, nil
 }
 
-func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, servesOriginal bool) (errs []error) {
+func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cfg *Config) (errs []error) {
 	c := rt.byName(name)
 	c.labels = map[string]int{}
 	var chainRules []Rule
@@ -132,11 +131,14 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, se
 	}
 
 	if name == "route" {
-		rt.notices = append(rt.notices, accessNotices(roles, servesOriginal)...)
+		rt.notices = append(rt.notices, accessNotices(roles, cfg.ServesOriginalPath)...)
 		rt.notices = append(rt.notices, rewriteNotices(roles)...)
 		rt.notices = append(rt.notices, orderNotices(roles)...)
 		rt.notices = append(rt.notices, hostNotices(roles)...)
 		rt.notices = append(rt.notices, bufferingNotices(roles)...)
+		if cfg.ServesScripts {
+			rt.notices = append(rt.notices, exemptionNotices(roles)...)
+		}
 	}
 	return errs
 }
@@ -239,12 +241,17 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 		return act, nil
 	}
 
+	index := s.index
+	recordsMiss := s.decidesAccessByPath()
 	return func(r *Request) Verdict {
 		is, err := test(r)
 		if err != nil {
 			return r.Fail(err)
 		}
 		if is != want {
+			if recordsMiss && !r.testsAgain {
+				r.missed = append(r.missed, missedRule{index, len(r.vars)})
+			}
 			return Next
 		}
 		return act(r)

@@ -46,6 +46,9 @@ type Config struct {
 	// ServesOriginalPath says that a handler, such as that of static files, ignores rewrites. It only selects notices.
 	ServesOriginalPath bool
 
+	// ServesScripts says that a handler runs scripts whose path may be followed by a PATH_INFO. It only selects notices.
+	ServesScripts bool
+
 	Predecessor *Router // a router with the same Metrics, whose counters and metric values the new one shares; may be nil
 }
 
@@ -148,7 +151,7 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 		registry = registry.With(MetricRegistry(metrics))
 	}
 
-	rt, err := compileRules(rules, registry, cfg.ServesOriginalPath, log)
+	rt, err := compileRules(rules, registry, &cfg, log)
 	err = errors.Join(err, cfg.Check())
 	line, lineErr := parseLogFormat(cfg.LogFormat)
 	if lineErr != nil {

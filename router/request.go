@@ -58,6 +58,9 @@ type Request struct {
 
 	changes targetChanges // see UpstreamTarget
 
+	missed     []missedRule // see Admits
+	testsAgain bool         // Admits is running
+
 	canonicalHostForm bool // see inEitherHostForm
 	hostFormsDiffer   bool // the running test has read a host that is not canonical
 
@@ -143,6 +146,7 @@ func (r *Request) reset() {
 		ObserverSlot:  r.ObserverSlot,
 		vars:          vars[:0],
 		logVars:       logVars[:0],
+		missed:        r.missed[:0],
 		scratch:       scratch[:0],
 		runes:         runes[:0],
 		responseState: response,

@@ -24,13 +24,18 @@ func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 	const script = `<?php echo 'ran ', substr(__FILE__, strlen($_SERVER['DOCUMENT_ROOT'])), ' ', $_SERVER['PATH_INFO'] ?? '';`
 
 	for _, name := range []string{
-		"index.php", "remote.php", "wp-admin/index.php", "wp-content/uploads/evil.php", "old.PHP", "config.php.bak", "config.php~", "a.phtml",
+		"wp-content/uploads/evil.php", "wp-content/uploads/kit/index.php",
+		"index.php", "remote.php", "wp-admin/index.php", "old.PHP", "config.php.bak", "config.php~", "a.phtml",
 		".env", ".git/config", "sub/.htpasswd", ".well-known/.secret", ".well-known/security.txt", "a.css", "avatar.jpg",
 	} {
 		if err := os.MkdirAll(filepath.Dir(filepath.Join(root, name)), 0o755); err != nil {
 			t.Fatal(err)
 		}
 		harness.WriteFile(t, filepath.Join(root, name), script)
+	}
+
+	if err := os.Symlink(filepath.Join(root, "remote.php"), filepath.Join(root, "link.php")); err != nil {
+		t.Fatal(err)
 	}
 
 	conf := filepath.Join(c.Dir, "fpm.conf")
@@ -73,6 +78,8 @@ func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 		"/avatar.jpg/x.php":         "ran /index.php ",
 		"/avatar.jpg/x.php/y":       "ran /index.php ",
 		"/index.php/":               "ran /index.php /",
+		"/link.php/":                "ran /remote.php /",
+		"/wp-content/uploads/kit/":  refused,
 		"/a.css":                    script,
 		"/.well-known/security.txt": script,
 

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/internal/gateway/fastcgi"
+	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/gateway/relay"
 	"github.com/cohortd/cohort/internal/gateway/spool"
 	"github.com/cohortd/cohort/router"
@@ -115,14 +116,41 @@ func (p *Proxy) scriptVars(r *router.Request) map[string]string {
 	name, _ := r.Var("SCRIPT_NAME")
 	info, _ := r.Var("PATH_INFO")
 	path := name + info
-	if script, rest, ok := splitPHP(path); ok {
-		name, info = script, rest
-	} else if strings.HasSuffix(path, "/") && !p.isForwardedDocroot(r, root) {
-		name, info = path+"index.php", ""
-	} else {
+	name, info, ok := p.splitScript(r, root, path)
+	if !ok {
 		return map[string]string{"SCRIPT_FILENAME": root + path}
 	}
 	return map[string]string{"SCRIPT_FILENAME": root + name, "SCRIPT_NAME": name, "PATH_INFO": info}
+}
+
+// admitsScript reports whether the rules admit the script that a FastCGI upstream would run. If not, they have responded.
+func (p *Proxy) admitsScript(r *router.Request) bool {
+	name, _ := r.Var("SCRIPT_NAME")
+	info, _ := r.Var("PATH_INFO")
+	requested := name + info
+	if file, given := r.Var("SCRIPT_FILENAME"); given {
+		file, _, _ = splitPHP(file) // php-fpm also removes a PATH_INFO from the file name
+		return r.Admits(requested, pathutil.ScriptPath(requested, file))
+	}
+
+	root, known := r.Var("DOCUMENT_ROOT")
+	if !known {
+		return true
+	}
+
+	script, _, ok := p.splitScript(r, root, requested)
+	return !ok || r.Admits(requested, script)
+}
+
+// splitScript returns the script that a path under root resolves to, and its PATH_INFO.
+func (p *Proxy) splitScript(r *router.Request, root, path string) (script, rest string, ok bool) {
+	if script, rest, ok := splitPHP(path); ok {
+		return script, rest, true
+	}
+	if strings.HasSuffix(path, "/") && !p.isForwardedDocroot(r, root) {
+		return path + "index.php", "", true
+	}
+	return "", "", false
 }
 
 // splitPHP splits a path after the first segment that ends in .php.

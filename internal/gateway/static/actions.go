@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"io/fs"
 	"net/http"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/sys/fsgate"
 	"github.com/cohortd/cohort/router"
 )
@@ -23,21 +25,49 @@ func (srv *Server) staticAction(missing func(*router.Request, error) router.Verd
 
 		fileName := s.ParsePathTemplate(args)
 		gate := s.FileGate(args)
+		admitsIndex := indexAdmission(args, s)
 		return func(r *router.Request) router.Verdict {
 			name, err := fileName(r)
 			if err != nil {
 				return missing(r, err)
 			}
-			file, err := srv.findFile(r, gate, srv.locate(name))
+			file, index, err := srv.findFile(r, gate, srv.locate(name))
 			if err != nil {
 				return r.Fail(err)
 			}
 			if file == nil {
 				return missing(r, fmt.Errorf("%w: %s", fs.ErrNotExist, name.Path))
 			}
+
+			if index != "" && !admitsIndex(r, index) {
+				file.close()
+				return router.Break
+			}
 			srv.serveFile(r, file)
 			return router.Break
 		}, nil
+	}
+}
+
+// endsWithPath matches a template that ends with a capture group or the path of the request.
+var endsWithPath = regexp.MustCompile(`(\$\d|PATH_INFO\]?\})/?$`)
+
+// indexAdmission returns a function that reports whether a static: action may serve an index file. If not, the function
+// has responded. Only a directory that the path names is redirected: a rule for ^/about$ would not match /about/.
+func indexAdmission(template string, s *router.RuleScope) func(r *router.Request, index string) bool {
+	followsPath := endsWithPath.MatchString(template)
+	if !followsPath && !s.BeforeHandler() { // an error page is not the resource of the path
+		return func(*router.Request, string) bool { return true }
+	}
+
+	redirects := followsPath && s.BeforeHandler()
+	return func(r *router.Request, index string) bool {
+		dir, _ := r.Var("PATH_INFO")
+		if redirects && lacksSlash(r, dir) {
+			redirect(r, pathutil.DirectoryURL(r))
+			return false
+		}
+		return r.AdmitsIndex(dir, index)
 	}
 }
 

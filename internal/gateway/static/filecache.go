@@ -191,6 +191,8 @@ func readFile(gate *fsgate.Gate, location fileLocation, safe []*rootDir, protect
 	case entry.err != nil:
 	case entry.info.IsDir():
 		entry.err = errDirectory
+	case strings.HasSuffix(location.name, "/"): // resolving a symlink drops the slash, but the rules have seen it
+		entry.err = syscall.ENOTDIR
 	case !entry.info.Mode().IsRegular():
 		entry.err = fmt.Errorf("%s: %w", location.name, errNotRegular)
 	case protected.Contains(f, entry.info):

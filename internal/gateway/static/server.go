@@ -3,7 +3,6 @@ package static
 import (
 	"cmp"
 	"maps"
-	"net/http"
 	"slices"
 	"sync"
 
@@ -88,8 +87,9 @@ func (srv *Server) DirHandler(path string) func(*router.Request) {
 	srv.mounts = append(srv.mounts, dir)
 
 	return func(r *router.Request) {
+		mount, _ := r.Var("SCRIPT_NAME")
 		rest, _ := r.Var("PATH_INFO")
-		if method := r.HTTP.Method; (method != http.MethodGet && method != http.MethodHead) || !srv.tryFile(r, fileLocation{dir, rest}) {
+		if !isGetOrHead(r) || !srv.tryFile(r, mount, rest, fileLocation{dir, rest}) {
 			router.NotFound(r)
 		}
 	}

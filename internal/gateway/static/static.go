@@ -130,17 +130,17 @@ func (c Config) compile() (*compiledConfig, error) {
 // path that the client requested: as in uWSGI, rewrites do not affect static files.
 func (srv *Server) TryServe(r *router.Request) bool {
 	config := srv.cfg
-	if !config.hasDirs || (r.HTTP.Method != http.MethodGet && r.HTTP.Method != http.MethodHead) {
+	if !config.hasDirs || !isGetOrHead(r) {
 		return false
 	}
 
 	urlPath := r.OriginalPath()
-	if slices.ContainsFunc(config.SkipExt, func(ext string) bool { return strings.HasSuffix(urlPath, ext) }) {
+	if config.skips(urlPath) {
 		return false
 	}
 
 	for _, dir := range config.checks {
-		if srv.tryFile(r, fileLocation{dir, urlPath}) {
+		if srv.tryFile(r, "", urlPath, fileLocation{dir, urlPath}) {
 			return true
 		}
 	}
@@ -154,29 +154,57 @@ func (srv *Server) TryServe(r *router.Request) bool {
 		if m.whole {
 			rest = urlPath
 		}
-		if srv.tryFile(r, fileLocation{m.root, rest}) {
+		if srv.tryFile(r, "", urlPath, fileLocation{m.root, rest}) {
 			return true
 		}
 	}
 
 	if root, ok := r.Var("DOCUMENT_ROOT"); ok && config.Docroot && root != "" {
-		return srv.tryFile(r, fileLocation{srv.docroot(root), urlPath})
+		return srv.tryFile(r, "", urlPath, fileLocation{srv.docroot(root), urlPath})
 	}
 	return false
+}
+
+func isGetOrHead(r *router.Request) bool {
+	return r.HTTP.Method == http.MethodGet || r.HTTP.Method == http.MethodHead
+}
+
+// skips reports whether static-skip-ext excludes a name.
+func (c *compiledConfig) skips(name string) bool {
+	return slices.ContainsFunc(c.SkipExt, func(ext string) bool { return strings.HasSuffix(name, ext) })
+}
+
+// unlessSkipped returns file, or closes it and returns nil if static-skip-ext excludes it.
+func (c *compiledConfig) unlessSkipped(file *fileEntry) *fileEntry {
+	name := file.location.name
+	if name == "" { // the root is a single file
+		name = file.location.path()
+	}
+
+	if c.skips(name) {
+		file.close()
+		return nil
+	}
+	return file
 }
 
 // redirectToCleanPath redirects to the same path without repeated slashes, so that each file has only one URL.
 func redirectToCleanPath(r *router.Request, urlPath string) {
 	to := url.URL{Path: router.MergeSlashes(urlPath)}
 	to.RawQuery, _ = r.Var("QUERY_STRING")
+	redirect(r, to.String())
+}
+
+func redirect(r *router.Request, location string) {
 	r.StartResponse(http.StatusMovedPermanently, "")
-	r.Header().Set("Location", to.String())
+	r.Header().Set("Location", location)
 	r.WriteString("Moved Permanently") // a write error only means that the client disconnected
 }
 
 // tryFile serves the file at location, or the index file if location is a directory. It reports whether it responded.
-func (srv *Server) tryFile(r *router.Request, location fileLocation) bool {
-	file, err := srv.findFile(r, location.root.gate, location)
+// mount and rest together are the URL path that location was derived from.
+func (srv *Server) tryFile(r *router.Request, mount, rest string, location fileLocation) bool {
+	file, index, err := srv.findFile(r, location.root.gate, location)
 	if err != nil {
 		r.Fail(err)
 		return true
@@ -184,32 +212,45 @@ func (srv *Server) tryFile(r *router.Request, location fileLocation) bool {
 	if file == nil {
 		return false
 	}
-	if urlPath := r.OriginalPath(); strings.Contains(urlPath, "//") {
+
+	switch urlPath := r.OriginalPath(); {
+	case index != "" && lacksSlash(r, rest):
+		file.close()
+		redirect(r, pathutil.DirectoryURL(r))
+	case strings.Contains(urlPath, "//"):
 		file.close()
 		redirectToCleanPath(r, urlPath)
-		return true
+	case index != "" && !r.AdmitsIndex(mount+rest, index):
+		file.close()
+	default:
+		srv.serveFile(r, file)
 	}
-	srv.serveFile(r, file)
 	return true
 }
 
-// findFile returns the file at location or the index file of the directory at location, or nil if there is none.
-// It returns an error only if gate refuses the request.
-func (srv *Server) findFile(r *router.Request, gate *fsgate.Gate, location fileLocation) (*fileEntry, error) {
+// lacksSlash reports whether a request for a directory must be redirected to the path with a final slash. dir is the path
+// that selected the directory. It differs from the client's after a rewrite, and a slash in either one suffices.
+func lacksSlash(r *router.Request, dir string) bool {
+	return isGetOrHead(r) && !strings.HasSuffix(dir, "/") && !strings.HasSuffix(r.HTTP.URL.Path, "/")
+}
+
+// findFile returns the file at location or the index file of the directory at location, or nil if there is none or
+// static-skip-ext excludes it. index is the static-index that was used, if any. The error is nil unless gate refuses the request.
+func (srv *Server) findFile(r *router.Request, gate *fsgate.Gate, location fileLocation) (_ *fileEntry, index string, _ error) {
 	file := srv.cache.lookup(r, gate, location, srv.cfg.safe, false)
 	switch {
 	case file.err == nil:
-		return file, nil
+		return srv.cfg.unlessSkipped(file), "", nil
 	case file.refused():
-		return nil, file.err
+		return nil, "", file.err
 	case errors.Is(file.err, errDirectory):
 		for _, index := range srv.cfg.Index {
 			file := srv.cache.lookup(r, gate, fileLocation{location.root, path.Join(location.name, index)}, srv.cfg.safe, true)
 			if file.err == nil {
-				return file, nil
+				return srv.cfg.unlessSkipped(file), index, nil
 			}
 			if file.refused() {
-				return nil, file.err
+				return nil, "", file.err
 			}
 		}
 	case errors.Is(file.err, pathutil.ErrProtected):
@@ -217,7 +258,7 @@ func (srv *Server) findFile(r *router.Request, gate *fsgate.Gate, location fileL
 	case errors.Is(file.err, errOutsideRoot):
 		srv.warn("security: blocked a request for a file outside the static directory", "err", file.err)
 	}
-	return nil, nil
+	return nil, "", nil
 }
 
 // mayHaveVariants reports whether precompressed variants are enabled for the file at location.

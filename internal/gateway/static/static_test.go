@@ -69,7 +69,7 @@ func TestServerResolvesPathsInsideRoots(t *testing.T) {
 		"/s/sub/%2e%2e/a.txt": "Bad Request",
 		"/s/c%20d":            "blank",
 		"/s/a.txt?q=1":        "a",
-		"/s/sub":              "index",
+		"/s/sub":              "Moved Permanently",
 		"/s/sub/":             "index",
 		"/s/sub/deep/b":       "b",
 		"/s/sub/deep":         none,

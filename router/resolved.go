@@ -1,0 +1,173 @@
+package router
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// A handler can resolve a path to a resource that has another path: /a/ to /a/index.html, or /a.php/x to /a.php. The
+// router therefore records the access rules that did not apply to a request, and tests them again with that other path.
+// Their actions have not run, so no action runs twice.
+
+// A missedRule is a rule of the route chain that tested the path and did not apply.
+type missedRule struct {
+	index int // in the chain
+	vars  int // length of Request.vars at the time of the test
+}
+
+// decidesAccessByPath reports whether [Request.Admits] tests the rule again. last: and goto: count, because they can exempt
+// the resource from the rules below them.
+func (s *RuleScope) decidesAccessByPath() bool {
+	name, _, _ := strings.Cut(s.rule.Action, ":")
+	decides := s.access != accessNone || s.limits || name == "last" || name == "continue" || name == "goto"
+	readsPath := s.testsPath || strings.Contains(s.rule.Test, "PATH_INFO") // also as a file name, as in isfile:
+	return s.BeforeHandler() && decides && readsPath
+}
+
+// AdmitsIndex is [Request.Admits] for the index file of the directory with the path dir.
+func (r *Request) AdmitsIndex(dir, index string) bool {
+	return len(r.missed) == 0 || r.Admits(dir, dir+"/"+index)
+}
+
+// Admits reports whether a handler that has resolved the path requested to the path resource may serve it. The login,
+// deny, limit, last: and goto: rules that tested requested and did not apply are tested with resource, in their order.
+// If Admits returns false, one of them has responded. Both paths include SCRIPT_NAME.
+func (r *Request) Admits(requested, resource string) bool {
+	if len(r.missed) == 0 || requested == resource {
+		return true
+	}
+
+	missed := r.missed
+	r.missed = nil // a refusal runs the error rules, whose actions may call Admits
+	match := r.match
+	where := r.where
+	verdict := r.testAgain(missed, MergeSlashes(requested), MergeSlashes(resource))
+	if verdict == Break {
+		r.Source = SourceRules
+		r.router.log.Debug("rule refused the resource that the path resolves to", r.ruleAttr(), "path", requested, "resource", resource)
+	}
+
+	r.match = match
+	r.where = where
+	r.missed = missed[:0]
+	return verdict != Break
+}
+
+// testAgain runs the missed rules that tested requested, with resource in its place.
+func (r *Request) testAgain(missed []missedRule, requested, resource string) Verdict {
+	mount, _ := r.Var("SCRIPT_NAME")
+	mount = MergeSlashes(mount)
+
+	// These variables hide the current ones from the rules. Those that a login adds come later, and take precedence.
+	first := len(r.vars)
+	r.AddVar("PATH_INFO", "")
+	r.AddVar("SCRIPT_NAME", "")
+	r.AddVar("REMOTE_USER", "")
+	end := len(r.vars)
+	r.testsAgain = true
+	defer func() {
+		r.testsAgain = false
+		r.vars = slices.Delete(r.vars, first, end)
+	}()
+
+	next := 0
+	for _, m := range missed {
+		tested := MergeSlashes(r.earlierVar(m.vars, "PATH_INFO", r.pathInfo()))
+		path, ok := resourceAsTested(tested, mount, requested, resource)
+		if !ok || m.index < next {
+			continue
+		}
+
+		r.vars[first].value = path
+		r.vars[first+1].value = r.earlierVar(m.vars, "SCRIPT_NAME", "")
+		r.vars[first+2].value = r.earlierVar(m.vars, "REMOTE_USER", "") // the user of a later login would satisfy this one
+
+		rule := &r.router.request.rules[m.index]
+		r.match = regexpMatch{}
+		r.where = rule.where
+		switch verdict := rule.run(r); verdict {
+		case Next:
+		case Goto:
+			next = r.target
+		default:
+			return verdict
+		}
+	}
+	return Next
+}
+
+// resourceAsTested returns the path of resource for a rule that has tested the path tested. ok is false unless that is
+// requested. It may lack a part of mount, the SCRIPT_NAME, if a rule or a reverse proxy has set that variable.
+func resourceAsTested(tested, mount, requested, resource string) (path string, ok bool) {
+	prefix, ok := strings.CutSuffix(requested, tested)
+	if !ok || !strings.HasPrefix(mount, prefix) {
+		return "", false
+	}
+	path, ok = strings.CutPrefix(resource, prefix)
+	return path, ok && path != ""
+}
+
+// earlierVar returns the value that a variable had when n variables had been added, or base if it was not among them.
+func (r *Request) earlierVar(n int, name, base string) string {
+	for _, v := range slices.Backward(r.vars[:n]) {
+		if v.name == name {
+			return v.value
+		}
+	}
+	return base
+}
+
+// exemptionNotices returns a notice for each last: rule that a client can match by appending a PATH_INFO to the path of
+// a script, and so skip a later login.
+func exemptionNotices(rules []ruleRole) (notices []string) {
+	for i := range rules {
+		last := &rules[i]
+		if !last.continues || last.rewritesPath || last.pattern == nil {
+			continue
+		}
+
+		for j := i + 1; j < len(rules); j++ {
+			login := &rules[j]
+			isLogin := login.access == accessLogin || login.access == accessLoginNext
+			repeats := func(earlier ruleRole) bool { return earlier.Action == login.Action && earlier.covers(login.Rule) }
+			if !isLogin || slices.ContainsFunc(rules[:i], repeats) {
+				continue
+			}
+
+			if path, found := exemptedScript(last, login); found {
+				const format = "%s: %s: a request such as %q runs a script without the login at %s, because this rule matches the text " +
+					"after the script's name; start the pattern with a directory that has no scripts, or move this rule below the login"
+				notices = append(notices, fmt.Sprintf(format, last.Where, last.option(), path, login.Where))
+				break
+			}
+		}
+	}
+	return notices
+}
+
+// exemptedScript returns a path that last matches, and that runs a script whose own path reaches login.
+func exemptedScript(last, login *ruleRole) (path string, found bool) {
+	for _, script := range login.examples(nil) {
+		if strings.HasSuffix(script, "/") {
+			script += "index"
+		}
+		if !strings.Contains(script, ".") {
+			script += ".php"
+		}
+
+		if protected, _ := login.matches(sample{script, script}); !protected || last.mustMatch(script) {
+			continue
+		}
+
+		for _, suffix := range last.examples(nil) {
+			if strings.HasPrefix(suffix, "/.") {
+				suffix = "/x" + suffix[1:]
+			}
+			if last.mustMatch(script + suffix) {
+				return script + suffix, true
+			}
+		}
+	}
+	return "", false
+}
