@@ -61,6 +61,7 @@ type ruleRole struct {
 	dispatches   bool
 	limits       bool
 	streamsBody  bool
+	servesCache  bool
 	endsFlow     bool // no request continues from this rule to the next one
 
 	terminal      bool

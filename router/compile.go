@@ -105,7 +105,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 			Rule: rule, access: s.access, rewritesPath: s.rewritesPath, rewritesURI: s.rewritesURI,
 			dispatches: s.dispatches, limits: s.limits, endsFlow: s.UnreachableAfter() != "",
 			terminal: s.terminal, targets: s.targets, testsHost: s.testsHost, restrictsHost: s.restrictsHost,
-			streamsBody: s.streamsBody, continues: s.continues,
+			streamsBody: s.streamsBody, continues: s.continues, servesCache: s.servesCache,
 			testsPath: s.testsPath, testsURI: s.testsURI, pattern: rule.pathPattern(), newPath: s.newPath, scratch: scratch,
 		})
 		if err != nil {
@@ -134,6 +134,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 		rt.notices = append(rt.notices, accessNotices(roles, cfg.ServesOriginalPath)...)
 		rt.notices = append(rt.notices, rewriteNotices(roles)...)
 		rt.notices = append(rt.notices, orderNotices(roles)...)
+		rt.notices = append(rt.notices, cacheNotices(roles)...)
 		rt.notices = append(rt.notices, hostNotices(roles)...)
 		rt.notices = append(rt.notices, bufferingNotices(roles)...)
 		if cfg.ServesScripts {
@@ -159,6 +160,7 @@ type RuleScope struct {
 	dispatches      bool     // the action passes the request to an application, upstream or share
 	limits          bool     // the action applies a rate limit
 	streamsBody     bool     // the action is donotbuffer:
+	servesCache     bool     // the action responds from a cache
 	access          accessKind
 	rewritesPath    bool // the action changes PATH_INFO
 	rewritesURI     bool // the action changes REQUEST_URI
@@ -195,6 +197,9 @@ func (s *RuleScope) Noticef(format string, args ...any) {
 // AddError records a configuration error for the rule, which makes compilation fail. It is intended for a [VarBuilder],
 // which cannot return an error.
 func (s *RuleScope) AddError(err error) { s.errs = append(s.errs, err) }
+
+// Where returns the position of the rule in the configuration, for log messages.
+func (s *RuleScope) Where() string { return s.rule.Where }
 
 // MIMETypes returns the registry's content types by file extension.
 func (s *RuleScope) MIMETypes() MIMETypes { return s.registry.MIMETypes }

@@ -181,35 +181,48 @@ func (c *captureFilter) Close() error {
 	return c.keep(c.body.Bytes())
 }
 
-// TrackEncoding adds a filter that records the body's Content-Encoding at the current position in the filter chain,
-// before later filters can change the header. The returned function reports the encoding once the body has started.
-func (r *Request) TrackEncoding() func() string {
-	tracker := new(encodingTracker)
+// TrackHeader adds a filter that records the headers that describe the body at the current position in the filter chain,
+// before later filters can change them. The returned function reports them once the body has started.
+//
+// Headers that delheader: removes are left out, except for Content-Encoding, because the body is still encoded. Headers
+// that are queued with AddHeader are left out too, except for Content-Type.
+func (r *Request) TrackHeader() func() http.Header {
+	tracker := new(headerTracker)
 	r.AddFilter(func(out *FilterOutput) Filter {
 		tracker.FilterOutput = out
 		return tracker
 	})
-	return func() string { return tracker.name }
+	return func() http.Header { return tracker.header }
 }
 
-// encodingTracker is the Filter behind Request.TrackEncoding.
-type encodingTracker struct {
+// headerTracker is the Filter behind Request.TrackHeader.
+type headerTracker struct {
 	*FilterOutput
-	name    string
-	started bool
+	header http.Header // nil until the body starts
 }
 
-func (t *encodingTracker) begin() *FilterOutput {
-	if !t.started {
-		t.started = true
-		t.name = t.Header().Get("Content-Encoding")
+func (t *headerTracker) begin() *FilterOutput {
+	if t.header != nil {
+		return t.FilterOutput
+	}
+
+	t.header = t.Header().Clone()
+	for _, name := range t.request.dropped {
+		if name != "Content-Encoding" {
+			delete(t.header, name)
+		}
+	}
+	for _, added := range t.request.added {
+		if added.name == "Content-Type" {
+			t.header.Set(added.name, added.value) // a browser uses the last one
+		}
 	}
 	return t.FilterOutput
 }
 
-func (t *encodingTracker) Write(p []byte) (int, error) { return t.begin().Write(p) }
-func (t *encodingTracker) Flush() error                { return t.begin().Flush() }
-func (t *encodingTracker) Close() error                { return nil }
+func (t *headerTracker) Write(p []byte) (int, error) { return t.begin().Write(p) }
+func (t *headerTracker) Flush() error                { return t.begin().Flush() }
+func (t *headerTracker) Close() error                { return nil }
 
 // A BufferBudget limits the memory used to buffer response bodies; see [Request.BufferBody]. It is shared by concurrent
 // requests, so that slow clients cannot exhaust memory. It is safe for concurrent use.

@@ -78,3 +78,6 @@ func (rt *Router) HandlerUnreachableAfter() string {
 
 // BeforeHandler reports whether the rule is in the route chain, the only one that runs before a request is served.
 func (s *RuleScope) BeforeHandler() bool { return s.chainName == "route" }
+
+// InErrorChain reports whether the rule is in the error-route chain.
+func (s *RuleScope) InErrorChain() bool { return s.chainName == "error-route" }

@@ -20,7 +20,7 @@ import (
 const smallSiteOptions = `cache2 = name=pages,items=2000,blocksize=262144,scope=node
 route = ^/article cachestore:key=${REQUEST_URI},name=pages
 route = ^/(article|script|events) compress:
-route = ^/article cache:key=${REQUEST_URI},name=pages,content_type=text/html`
+route = ^/article cache:key=${REQUEST_URI},name=pages,content_type=text/plain`
 
 // cachedPages is the number of pages that fit into the default maxbytes.
 const cachedPages = (64 << 20) / cachedPageSize

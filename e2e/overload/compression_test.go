@@ -47,7 +47,7 @@ func testCompressedAssets(t *testing.T, cachedPages int) {
 	t.Cleanup(upstream.Close)
 
 	options := `cache2 = name=pages,items=2000,blocksize=400000,maxbytes=120000000,scope=node
-route = ^/page cache:key=${REQUEST_URI},name=pages
+route = ^/page cache:key=${REQUEST_URI},name=pages,content_type=text/javascript
 route = ^/page cachestore:key=${REQUEST_URI},name=pages
 route = ^/asset compress:
 route = ^/(asset|page) proxy:` + upstream.Listener.Addr().String()

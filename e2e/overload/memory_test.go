@@ -19,7 +19,7 @@ import (
 )
 
 const localPageCacheConfig = `cache2 = name=pages,items=2000,blocksize=262144,scope=node,maxbytes=500M
-route = ^/page/ cache:key=${REQUEST_URI},name=pages
+route = ^/page/ cache:key=${REQUEST_URI},name=pages,content_type=text/plain
 route = ^/page/ cachestore:key=${REQUEST_URI},name=pages
 route = ^/page/ proxy:%s`
 

@@ -18,7 +18,7 @@ import (
 )
 
 const pageCacheConfig = `cache2 = name=pages,items=4000%s
-route = ^/page cache:key=${REQUEST_URI},name=pages,read=local
+route = ^/page cache:key=${REQUEST_URI},name=pages,read=local,content_type=text/plain
 route = ^/page cachestore:key=${REQUEST_URI},name=pages
 http-to = %s
 `

@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,22 +48,40 @@ func (b *actionBuilders) serve(then router.Verdict) router.ActionBuilder {
 			return nil, err
 		}
 
-		reply := itemResponse{types: s.MIMETypes(), key: a.key, contentType: "text/html", encoding: s.ParseTemplate(keys["content_encoding"])}
+		reply := &itemResponse{types: s.MIMETypes(), contentType: "text/html", encoding: s.ParseTemplate(keys["content_encoding"])}
 		if keys["content_type"] != "" {
 			reply.contentType = keys["content_type"]
 		}
 
 		reply.mime = keys["mime"] != ""
 		reply.noLength = keys["nocl"]+keys["no_cl"]+keys["no_content_length"] != ""
+		reply.private = !s.InUWSGISection() && isPerUser(keys["key"])
+		b.replies[a.cache] = append(b.replies[a.cache], reply)
+
+		s.DeclareCachedResponse()
+		anyMethod := s.InUWSGISection() || s.InErrorChain() // an error page replaces the response to any method
+		if s.InUWSGISection() && !s.InErrorChain() {
+			s.Noticef("%s: as in uWSGI, this rule also answers POST and other methods; move it to a [cohort] section to pass those on", s.Name)
+		}
+
 		return func(r *router.Request) router.Verdict {
-			item, err := a.get(r)
+			if !anyMethod && !isGetOrHead(r) {
+				return router.Next
+			}
+
+			key := a.key.Expand(r)
+			item, err := a.lookup(r, key)
+			if err != nil || !item.Found {
+				recordMiss(r, missedKey{a.cache, key}, reply.typeOf(key))
+			}
+
 			switch {
 			case err != nil:
 				return a.errorVerdict(r, err)
 			case !item.Found:
 				return router.Next
 			}
-			reply.send(r, item)
+			reply.send(r, key, item)
 			return then
 		}, nil
 	}
@@ -71,25 +90,30 @@ func (b *actionBuilders) serve(then router.Verdict) router.ActionBuilder {
 // itemResponse describes the headers with which a cached item is served.
 type itemResponse struct {
 	types       router.MIMETypes
-	key         router.Template
 	contentType string
 	encoding    router.Template
 	mime        bool // derive the content type from the key's file extension
 	noLength    bool
+	private     bool // the key has a credential, so caches between the gateway and the client must not store the item
 }
 
-func (i *itemResponse) send(r *router.Request, item Item) {
-	body := item.text()
-	contentType := i.contentType
+// typeOf returns the content type of the item with the given key.
+func (i *itemResponse) typeOf(key string) string {
 	if i.mime {
-		if t := i.types.ForFile(i.key.Expand(r)); t != "" {
-			contentType = t
-		}
+		return cmp.Or(i.types.ForFile(key), i.contentType)
+	}
+	return i.contentType
+}
+
+func (i *itemResponse) send(r *router.Request, key string, item Item) {
+	body := item.text()
+	r.StartResponse(http.StatusOK, "")
+	if i.private {
+		r.AddHeader("Cache-Control", "private")
 	}
 
-	r.StartResponse(http.StatusOK, "")
 	header := r.Header()
-	header.Set("Content-Type", contentType)
+	header.Set("Content-Type", i.typeOf(key))
 	if encoding := i.encoding.Expand(r); encoding != "" {
 		header.Set("Content-Encoding", encoding)
 	}

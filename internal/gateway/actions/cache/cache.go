@@ -74,8 +74,9 @@ const defaultTimeout = 2 * time.Second
 const retryAfter = time.Second
 
 // Registry returns the cache actions and the incache: condition. Rules that name no cache use the first of specs.
+// Each router needs its own Registry.
 func Registry(caches Backend, specs []Spec) router.Registry {
-	builders := &actionBuilders{caches: caches, specs: specs}
+	builders := &actionBuilders{caches: caches, specs: specs, replies: map[string][]*itemResponse{}}
 	return router.Registry{
 		Actions: map[string]router.ActionBuilder{
 			"cache":          builders.serve(router.Break),
@@ -99,4 +100,7 @@ func Registry(caches Backend, specs []Spec) router.Registry {
 type actionBuilders struct {
 	caches Backend
 	specs  []Spec
+
+	// replies has the responses of the cache: rules, by cache. It changes only while the rules are compiled.
+	replies map[string][]*itemResponse
 }

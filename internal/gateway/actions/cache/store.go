@@ -41,6 +41,16 @@ func (b *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 			"add scope=node to its cache2 option to start with an empty cache", s.Name, a.cache)
 	}
 
+	storesPages := keys["value"] == "" && !s.InErrorChain()
+	if storesPages {
+		noticeSharing(s, keys)
+	}
+
+	checked := storesPages && !s.InUWSGISection()
+	sharing := &sharingCheck{builders: b, cache: a.cache, where: s.Where()}
+	keyVars := wholeVariables(keys["key"])
+	zippedVars := wholeVariables(keys["gzip"])
+
 	zipped := s.ParseTemplate(keys["gzip"])
 	value := s.ParseTemplate(keys["value"])
 	put := func(r *router.Request, key string, body []byte) error {
@@ -55,7 +65,12 @@ func (b *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 		key := a.key.Expand(r)
 		zippedKey := zipped.Expand(r)
 		fixed := value.Expand(r)
-		coding := r.TrackEncoding()
+		expanded := []expandedKey{newExpandedKey(r, key, keyVars)}
+		if zippedKey != "" {
+			expanded = append(expanded, newExpandedKey(r, zippedKey, zippedVars))
+		}
+
+		header := r.TrackHeader()
 		r.CaptureBody(a.maxValueBytes, func(body []byte) error {
 			if r.Status() != status || len(body) == 0 {
 				return nil
@@ -63,7 +78,10 @@ func (b *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 
 			if fixed != "" {
 				body = []byte(fixed)
-			} else if coding() != keys["content_encoding"] { // cache: would serve it with the wrong Content-Encoding
+			} else if header().Get("Content-Encoding") != keys["content_encoding"] { // cache: would send the wrong encoding
+				return nil
+			}
+			if checked && !sharing.allows(r, header(), expanded) {
 				return nil
 			}
 
@@ -119,8 +137,9 @@ func NewHandler(caches Backend, specs []Spec, types router.MIMETypes, cache stri
 		a.timeout = 0
 	}
 
+	reply := &itemResponse{types: types, contentType: "text/html", mime: true}
 	return func(r *router.Request) {
-		if method, _ := r.Var("REQUEST_METHOD"); r.BodyStarted() || (method != http.MethodGet && method != http.MethodHead) {
+		if r.BodyStarted() || !isGetOrHead(r) {
 			next(r)
 			return
 		}
@@ -130,17 +149,14 @@ func NewHandler(caches Backend, specs []Spec, types router.MIMETypes, cache stri
 		if err != nil {
 			r.LogError(a.wrapError(err))
 		}
+
+		path, _ := r.Var("PATH_INFO")
 		if err != nil || !item.Found {
+			recordMiss(r, missedKey{cache: a.cache}, reply.typeOf(path))
 			next(r)
 			return
 		}
-
-		path, _ := r.Var("PATH_INFO")
-		response := itemResponse{contentType: "text/html"}
-		if t := types.ForFile(path); t != "" {
-			response.contentType = t
-		}
-		response.send(r, item)
+		reply.send(r, path, item)
 	}, nil
 }
 

@@ -23,6 +23,7 @@ func cachingRouter(t *testing.T, caches Backend, maxValueBytes int) *router.Rout
 	registry := router.Builtins().With(Registry(caches, specs))
 	registry.Handler = func(r *router.Request) {
 		n := int(router.ParseLeadingInt(strings.TrimPrefix(r.HTTP.URL.Path, "/")))
+		r.Header().Set("Content-Type", "text/html")
 		r.Header().Set("X-Made", "now")
 		for range n {
 			r.WriteString("x")
@@ -70,6 +71,7 @@ func TestStoreAfterClientDisconnects(t *testing.T) {
 			ctx, disconnect := context.WithCancel(t.Context())
 			registry := router.Builtins().With(Registry(caches, []Spec{spec}))
 			registry.Handler = func(r *router.Request) {
+				r.Header().Set("Content-Type", "text/html")
 				r.WriteString("whole")
 				disconnect()
 			}
@@ -132,6 +134,7 @@ func TestStoreRequiresMatchingEncoding(t *testing.T) {
 			}
 
 			registry.Handler = func(r *router.Request) {
+				r.Header().Set("Content-Type", "text/html")
 				if tt.coding != "" {
 					r.Header().Set("Content-Encoding", tt.coding)
 				}
