@@ -115,3 +115,18 @@ func TestDAVUserCannotMoveLinkIntoAnotherHome(t *testing.T) {
 		{200, "GET /users/ann/a/d/link"},
 	})
 }
+
+func TestDAVCollectionWithoutFinalSlashKeepsItsRules(t *testing.T) {
+	files := map[string]string{"private/s": "s", "inner/i": "i", "public/p": "p", "file": "f"}
+	runDAVSteps(t, files, `webdav-mount = /docs=DIR
+webdav-mount = /docs/inner=DIR/inner
+route = ^/docs/(private|inner|new|file)/ basicauth:Shares,ann:secret`, []davStep{
+		{401, "GET /docs/private"},
+		{401, "PROPFIND /docs/inner\nDepth: 1"},
+		{401, "COPY /docs/private\nDestination: /docs/copy"},
+		{401, "MKCOL /docs/new"},
+		{207, "PROPFIND /docs/inner\nDepth: 1\nAuthorization: Basic YW5uOnNlY3JldA=="},
+		{207, "PROPFIND /docs/public\nDepth: 1"},
+		{200, "GET /docs/file"},
+	})
+}

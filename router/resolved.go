@@ -25,6 +25,9 @@ func (s *RuleScope) decidesAccessByPath() bool {
 	return s.BeforeHandler() && decides && readsPath
 }
 
+// HasMissedRules reports whether [Request.Admits] has any rule to test. Otherwise a handler need not resolve the path for it.
+func (r *Request) HasMissedRules() bool { return len(r.missed) > 0 }
+
 // AdmitsIndex is [Request.Admits] for the index file of the directory with the path dir.
 func (r *Request) AdmitsIndex(dir, index string) bool {
 	return len(r.missed) == 0 || r.Admits(dir, dir+"/"+index)

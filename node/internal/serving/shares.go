@@ -47,8 +47,16 @@ func (s *Stack) openShares(protected *pathutil.Protected) (err error) {
 func (s *Stack) serveShare(r *router.Request) {
 	script, _ := r.Var("SCRIPT_NAME")
 	path, _ := r.Var("PATH_INFO")
+	path = script + path
+
+	// A collection's own path ends in a slash, so a rule for ^/private/ also applies to /private.
+	lacksSlash := r.HasMissedRules() && !strings.HasSuffix(path, "/") && s.Shares.NamesCollection(r.HTTP, path)
+	if lacksSlash && !r.Admits(path, path+"/") {
+		return
+	}
+
 	user, _ := r.Var("REMOTE_USER")
-	s.Shares.Serve(r, r.HTTP, script+path, user)
+	s.Shares.Serve(r, r.HTTP, path, user)
 }
 
 // MaintainShares removes temporary files of interrupted uploads and deletions, in the background. Start-up does
