@@ -18,9 +18,9 @@ import (
 
 // Runs the PHP recipe of docs/reference/gateway.md against a real php-fpm.
 func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
-	php := testenv.RequireProgram(t, "php-fpm", "php-fpm8.2", "php-fpm8.3", "php-fpm8.4")
+	socket := startPHP(t)
 	c := harness.NewCluster(t, 1, "", nil)
-	root, socket := filepath.Join(c.Dir, "www"), filepath.Join(c.Dir, "fpm.sock")
+	root := filepath.Join(c.Dir, "www")
 	const script = `<?php echo 'ran ', substr(__FILE__, strlen($_SERVER['DOCUMENT_ROOT'])), ' ', $_SERVER['PATH_INFO'] ?? '';`
 
 	for _, name := range []string{
@@ -38,32 +38,13 @@ func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	conf := filepath.Join(c.Dir, "fpm.conf")
-	harness.WriteFile(t, conf, "[global]\nerror_log = "+c.Dir+"/fpm.log\n[www]\nlisten = "+socket+"\npm = static\npm.max_children = 1\n")
-	fpm := exec.Command(php, "--nodaemonize", "--allow-to-run-as-root", "-n", "-y", conf)
-	if err := fpm.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = fpm.Process.Signal(syscall.SIGTERM) // fails only if it has already exited
-		_ = fpm.Wait()
-	})
-
-	page, err := os.ReadFile("../../docs/reference/gateway.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	_, recipe, _ := strings.Cut(string(page), "\n### PHP\n\n```ini\n")
-	recipe, _, _ = strings.Cut(recipe, "```")
-	harness.WriteFile(t, c.File, strings.NewReplacer("/srv/wordpress", root, "/run/php/fpm.sock", socket, "http-socket     = :8080\n", "").Replace(recipe))
+	harness.WriteFile(t, c.File, phpRecipe(t, root, socket))
 	if out, code := c.Cohort("check", c.File, "--http-socket", c.Nodes[0].HTTP); code != 0 || strings.Contains(out, "bypass") {
 		t.Fatalf("cohort check: exit code %d: %s", code, out)
 	}
 
 	c.StartAll()
 	c.WaitReady()
-	harness.WaitUntil(t, "php-fpm listens", func() bool { _, err := os.Stat(socket); return err == nil })
 
 	const hidden, refused = "Not Found", "Forbidden"
 	for path, want := range map[string]string{
@@ -99,4 +80,39 @@ func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 			t.Errorf("%s: got %d %q, %v; want %q", path, resp.StatusCode, body, err, want)
 		}
 	}
+}
+
+// startPHP runs php-fpm until the test ends, and returns the path of its socket.
+func startPHP(t *testing.T) string {
+	t.Helper()
+	php := testenv.RequireProgram(t, "php-fpm", "php-fpm8.2", "php-fpm8.3", "php-fpm8.4")
+	dir := harness.MemoryDir(t)
+	socket := filepath.Join(dir, "fpm.sock")
+	conf := filepath.Join(dir, "fpm.conf")
+	harness.WriteFile(t, conf, "[global]\nerror_log = "+dir+"/fpm.log\n[www]\nlisten = "+socket+"\npm = static\npm.max_children = 1\n")
+
+	fpm := exec.Command(php, "--nodaemonize", "--allow-to-run-as-root", "-n", "-y", conf)
+	if err := fpm.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		_ = fpm.Process.Signal(syscall.SIGTERM) // fails only if it has already exited
+		_ = fpm.Wait()
+	})
+
+	harness.WaitUntil(t, "php-fpm listens", func() bool { return harness.Exists(socket) })
+	return socket
+}
+
+// phpRecipe returns the PHP recipe of docs/reference/gateway.md for a document root and a socket, without its listener.
+func phpRecipe(t *testing.T, root, socket string) string {
+	t.Helper()
+	page, err := os.ReadFile("../../docs/reference/gateway.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	_, recipe, _ := strings.Cut(string(page), "\n### PHP\n\n```ini\n")
+	recipe, _, _ = strings.Cut(recipe, "```")
+	return strings.NewReplacer("/srv/wordpress", root, "/run/php/fpm.sock", socket, "http-socket     = :8080\n", "").Replace(recipe)
 }
