@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/sys/fsgate"
@@ -23,6 +24,7 @@ func (srv *Server) xmlDirAction(args string, s *router.RuleScope) (router.Action
 
 	fileName := s.ParsePathTemplate(args)
 	gate := s.FileGate(args)
+	followsPath := endsWithPath.MatchString(args)
 	return func(r *router.Request) router.Verdict {
 		name, err := fileName(r)
 		if err != nil {
@@ -37,6 +39,11 @@ func (srv *Server) xmlDirAction(args string, s *router.RuleScope) (router.Action
 		gate.Leave()
 		if err != nil {
 			return notFound(r, err)
+		}
+
+		// A rule for ^/private/ has not matched /private.
+		if followsPath && !strings.HasSuffix(path, "/") && !r.Admits(path, path+"/") {
+			return router.Break
 		}
 
 		r.StartResponse(http.StatusOK, "")
