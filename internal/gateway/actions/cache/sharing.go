@@ -190,9 +190,13 @@ func (c *sharingCheck) typeRefusal(r *router.Request, contentType string, keys [
 	return refusal{}
 }
 
+// quotedString matches a quoted argument in a header. Its commas separate no elements.
+var quotedString = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
+
 // listElements returns the elements of a comma-separated header, in lower case and without their arguments.
 func listElements(lines []string) (elements []string) {
-	for element := range strings.SplitSeq(strings.Join(lines, ","), ",") {
+	list := quotedString.ReplaceAllString(strings.Join(lines, ","), "")
+	for element := range strings.SplitSeq(list, ",") {
 		name, _, _ := strings.Cut(element, "=")
 		if name = strings.TrimSpace(name); name != "" {
 			elements = append(elements, strings.ToLower(name))
