@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/sys/fsgate"
 )
@@ -39,7 +41,7 @@ func newRootDir(path string) *rootDir {
 
 // dirHandle is an open rootDir. It is immutable. The garbage collector closes one that a rootDir no longer keeps.
 type dirHandle struct {
-	root  *os.Root    // of the parent directory if the path is a single file
+	root  *os.Root    // of the parent directory if the path is a single file; nil without read permission
 	info  os.FileInfo // of the path
 	real  string      // the path with symlinks resolved
 	mount uint64      // ID of the mount of the path
@@ -72,8 +74,13 @@ func (d *rootDir) refresh(old *dirHandle) (*dirHandle, error) {
 
 	// The same directory can be mounted again. Files that are opened through the old mount would be refused as protected.
 	mount := pathutil.MountID(d.path)
-	if old != nil && mount == old.mount && os.SameFile(info, old.info) && info.IsDir() == old.info.IsDir() {
+	if old != nil && old.root != nil && mount == old.mount && os.SameFile(info, old.info) && info.IsDir() == old.info.IsDir() {
 		return old, nil
+	}
+
+	real, err := filepath.EvalSymlinks(d.path)
+	if err != nil {
+		return nil, err
 	}
 
 	dir := d.path
@@ -81,13 +88,7 @@ func (d *rootDir) refresh(old *dirHandle) (*dirHandle, error) {
 		dir = filepath.Dir(d.path)
 	}
 	root, err := os.OpenRoot(dir)
-	if err != nil {
-		return nil, err
-	}
-
-	real, err := filepath.EvalSymlinks(d.path)
-	if err != nil {
-		root.Close()
+	if err != nil && !errors.Is(err, fs.ErrPermission) {
 		return nil, err
 	}
 	return &dirHandle{root: root, info: info, real: real, mount: mount}, nil
@@ -96,15 +97,17 @@ func (d *rootDir) refresh(old *dirHandle) (*dirHandle, error) {
 // release closes the handle, and makes each later request open its own. It does not wait for a file system that hangs.
 func (d *rootDir) release() {
 	d.released.Store(true)
-	if h := d.handle.Swap(nil); h != nil {
+	if h := d.handle.Swap(nil); h != nil && h.root != nil {
 		h.root.Close()
 	}
 }
 
-// forget is like release, but leaves the handle to the garbage collector, and so makes no file system call.
+// forget is like release, but closes the handle in the background, so that the caller makes no file system call.
 func (d *rootDir) forget() {
 	d.released.Store(true)
-	d.handle.Store(nil)
+	if h := d.handle.Swap(nil); h != nil && h.root != nil {
+		go h.root.Close()
+	}
 }
 
 // errOutsideRoot is returned for a name that resolves to a path outside the root directory.
@@ -135,20 +138,22 @@ func (d *rootDir) tryOpenFile(name string, safe []*rootDir, now time.Time) (*os.
 	}
 
 	name = relativeName(name)
-	f, err := h.root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
-	if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR) {
-		return f, err
+	if h.root != nil {
+		f, err := h.root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+		if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
+			return f, err
+		}
 	}
 
-	// os.Root rejected a "..", an absolute symlink or a symlink that leaves the directory. Allow it if the final target
-	// is in a permitted directory.
-	target, linkErr := filepath.EvalSymlinks(filepath.Join(d.path, name))
+	// os.Root rejected a "..", an absolute symlink or a symlink that leaves the directory, or it could not read a directory
+	// on the way. Allow the name if the final target is in a permitted directory.
+	target, linkErr := filepath.EvalSymlinks(filepath.Join(h.real, name))
 	if linkErr != nil {
 		return nil, linkErr
 	}
 
 	if rest, ok := pathutil.Within(h.real, target); ok {
-		return h.root.OpenFile(rest, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+		return h.openResolved(rest)
 	}
 
 	for _, s := range safe {
@@ -157,10 +162,44 @@ func (d *rootDir) tryOpenFile(name string, safe []*rootDir, now time.Time) (*os.
 			continue
 		}
 		if rest, ok := pathutil.Within(h.real, target); ok {
-			return h.root.OpenFile(rest, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+			return h.openResolved(rest)
 		}
 	}
 	return nil, fmt.Errorf("%w %s: %q", errOutsideRoot, d.path, name)
+}
+
+// openResolved opens a file under the directory by a name that has no symlinks.
+func (h *dirHandle) openResolved(name string) (*os.File, error) {
+	if h.root != nil {
+		f, err := h.root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+		if !errors.Is(err, fs.ErrPermission) {
+			return f, err
+		}
+	}
+	return openWithoutLinks(filepath.Join(h.real, name))
+}
+
+// openWithoutLinks opens the file at a clean absolute path for reading, and fails if any element is a symlink. Unlike
+// os.Root, it needs only search permission for the directories, which is all that many home directories grant.
+func openWithoutLinks(path string) (*os.File, error) {
+	const search = unix.O_PATH | unix.O_DIRECTORY
+	fd, err := unix.Open("/", search|unix.O_CLOEXEC, 0)
+	names := strings.Split(relativeName(path), "/")
+	for i := 0; err == nil && i < len(names); i++ {
+		flags := search
+		if i == len(names)-1 {
+			flags = unix.O_RDONLY | unix.O_NONBLOCK
+		}
+
+		parent := fd
+		fd, err = unix.Openat(parent, names[i], flags|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+		unix.Close(parent)
+	}
+
+	if err != nil {
+		return nil, &fs.PathError{Op: "open", Path: path, Err: err}
+	}
+	return os.NewFile(uintptr(fd), path), nil
 }
 
 // relativeName turns the remainder of a URL path into a relative file name.
