@@ -153,13 +153,17 @@ func (p *Proxy) splitScript(r *router.Request, root, path string) (script, rest 
 	return "", "", false
 }
 
-// splitPHP splits a path after the first segment that ends in .php.
+// splitPHP splits a path after the first segment that ends in .php or .phar. These are the files that php-fpm runs by default.
 func splitPHP(path string) (script, rest string, ok bool) {
-	const ext = ".php"
-	if i := strings.Index(path, ext+"/"); i >= 0 {
-		return path[:i+len(ext)], path[i+len(ext):], true
+	end := 0
+	for segment := range strings.SplitSeq(path, "/") {
+		end += len(segment)
+		if strings.HasSuffix(segment, ".php") || strings.HasSuffix(segment, ".phar") {
+			return path[:end], path[end:], true
+		}
+		end++ // the slash
 	}
-	return path, "", strings.HasSuffix(path, ext)
+	return path, "", false
 }
 
 // isForwardedDocroot reports whether root is a DOCUMENT_ROOT sent by a reverse proxy. nginx sends one for every

@@ -217,3 +217,14 @@ func TestExemptionBySuffixAboveLoginGetsNoticeWhereScriptsAreServed(t *testing.T
 		})
 	}
 }
+
+// By default, php-fpm also runs archives, and finds them in a file name that has a PATH_INFO.
+func TestRulesTestPHPArchiveWithoutPathInfo(t *testing.T) {
+	const deny = "route = ^/up/.*\\.phar$ return:403\n"
+	for _, handler := range []string{phpPool, "route-run = addvar:SCRIPT_FILENAME=ROOT${PATH_INFO}\nhttp-to = fcgi:FPM"} {
+		wantOutcomes(t, deny+handler, map[string]string{
+			"/up/a.phar/x": "403", "/up/a.phar/": "403", "/up/a.phar/x.php": "403", "/up/a.phar/x.php/y": "403", "/a.phar": "ran /a.phar",
+		})
+	}
+	wantOutcomes(t, deny+phpPool, map[string]string{"/a.phar/x": "ran /a.phar", "/up/a.php/b.phar/x": "ran /up/a.php"})
+}
