@@ -41,6 +41,7 @@ func testCompressedAssets(t *testing.T, cachedPages int) {
 	var requests atomic.Int64
 	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		requests.Add(1)
+		w.Header().Set("Cache-Control", "public") // the clients send a cookie
 		w.Header().Set("Content-Type", "text/javascript")
 		w.Write(script[:size])
 	}))

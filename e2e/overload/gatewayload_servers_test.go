@@ -89,6 +89,7 @@ func (a *loadTestApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	case "/article":
 		a.textRequests.Add(1)
+		w.Header().Set("Cache-Control", "public") // the clients send a cookie
 		io.WriteString(w, sampleText()[:cachedPageSize])
 
 	case "/script.js":

@@ -29,6 +29,7 @@ func TestNodeWithHalfOfItsMemoryInLocalCacheServesVisitors(t *testing.T) {
 	var misses atomic.Int64
 	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		misses.Add(1)
+		w.Header().Set("Cache-Control", "public") // the clients send a cookie
 		io.WriteString(w, page)
 	}))
 	t.Cleanup(upstream.Close)
