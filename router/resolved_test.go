@@ -25,7 +25,9 @@ func TestAdmitsRunsEachLimitOnceAndRestoresVariables(t *testing.T) {
 
 	registry := Builtins().With(Registry{Actions: map[string]ActionBuilder{"count": count}})
 	registry.Handler = func(r *Request) {
-		if r.AdmitsIndex("/doc/", "index.html") && r.AdmitsIndex("/doc/", "index.html") {
+		first := r.AdmitsIndex("/doc/", "index.html")
+		second := r.AdmitsIndex("/doc/", "index.html")
+		if first && second {
 			record("handler", r)
 		}
 	}
