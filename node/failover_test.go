@@ -40,6 +40,9 @@ func TestFailoverElectsNextHighestValor(t *testing.T) {
 					all := w.startReady(3)
 					time.Sleep(5 * time.Second)
 					place(w, all[2])
+					w.eventually(time.Second, "the followers know the leader", func() bool { // only then do they detect its exit
+						return all[0].running().control.Leader() != "" && all[1].running().control.Leader() != ""
+					})
 					w.measureFailover(tt.within, tt.befall)
 					w.mustInc(all[0], "after")
 				})
