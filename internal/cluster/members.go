@@ -78,6 +78,10 @@ func (v *memberView) markAlive(name, addr string, meta []byte) {
 		firstSeen: firstSeen,
 	}
 	v.refresh()
+
+	if self := v.self(); id == self.ID && incarnation != self.Incarnation {
+		v.signalChange() // the snapshot omits a duplicate of this node, but watchDuplicates must see it
+	}
 }
 
 // markDead records that an incarnation has failed, left, or joined a different cluster.
@@ -131,12 +135,17 @@ func (v *memberView) refresh() {
 	}
 
 	v.members = members
-	close(v.changed)
-	v.changed = make(chan struct{})
+	v.signalChange()
 	select {
 	case v.linksStale <- struct{}{}:
 	default:
 	}
+}
+
+// signalChange wakes the callers of nextChange. The caller holds v.mu.
+func (v *memberView) signalChange() {
+	close(v.changed)
+	v.changed = make(chan struct{})
 }
 
 func (v *memberView) snapshot() []Member {

@@ -186,3 +186,20 @@ func TestStateIsBounded(t *testing.T) {
 		t.Errorf("%d messages went into one exchange, want 1", len(got))
 	}
 }
+
+func TestDuplicateOfThisNodeSignalsChange(t *testing.T) {
+	id := identity(1).ID
+	v := newMemberView(func() Member { return Member{ID: id, Incarnation: 2, Alive: true} })
+	meta, err := appendMeta(nil, "n1", Meta{})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	changed := v.nextChange()
+	v.markAlive(memberlistName(id, 1), "10.0.0.2:7400", meta)
+	select {
+	case <-changed:
+	default:
+		t.Error("the duplicate would go unnoticed until the next change of the membership")
+	}
+}
