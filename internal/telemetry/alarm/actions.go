@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 	"time"
+	"unicode"
 
 	"golang.org/x/sys/unix"
 
@@ -115,7 +116,8 @@ func parseCommandAction(command string) (Spec, error) {
 
 	return Spec{newSender: func(deps senderDeps) sendFunc {
 		return func(ctx context.Context, e report.Event) error {
-			output, err := runShell(ctx, deps.dir, command, e.Line()+"\n", "COHORT_ALARM="+deps.name, "COHORT_EVENT="+e.Kind, "COHORT_NODE="+e.Node)
+			output, err := runShell(ctx, deps.dir, command, singleLine(e.Line())+"\n",
+				"COHORT_ALARM="+deps.name, "COHORT_EVENT="+singleLine(e.Kind), "COHORT_NODE="+singleLine(e.Node))
 			if output != "" {
 				deps.log.Info("alarm command output", "output", output)
 			}
@@ -125,6 +127,17 @@ func parseCommandAction(command string) (Spec, error) {
 			return nil
 		}
 	}}, nil
+}
+
+// singleLine replaces control characters and line separators with spaces, and invalid UTF-8 with U+FFFD. Text from a client
+// then cannot add a line to a file or a mail header, or control a terminal.
+func singleLine(text string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.In(r, unicode.Cc, unicode.Zl, unicode.Zp) {
+			return ' '
+		}
+		return r
+	}, text)
 }
 
 // runShell runs a command in its own process group and returns the start of its output. On timeout it kills the whole

@@ -31,7 +31,7 @@ func httpActionParser(scheme string, write func(t target, alarm string) requestB
 			args = scheme + ":" + args
 		}
 
-		t, err := parseTarget(args, "method", "auth_user", "auth_pass", "ssl") // ssl is accepted but ignored
+		t, err := parseTarget(args, "method", "auth_user", "auth_pass", "ssl")
 		if err != nil {
 			return Spec{}, err
 		}
@@ -57,7 +57,7 @@ func parseCurlAction(args string) (Spec, error) {
 }
 
 func parseAirbrakeAction(args string) (Spec, error) {
-	t, err := parseTarget(args, "apikey", "projectid", "env", "ssl", "subject") // ssl and subject are accepted but ignored
+	t, err := parseTarget(args, "apikey", "projectid", "env", "ssl", "subject") // subject is accepted but ignored
 	if err != nil {
 		return Spec{}, err
 	}
@@ -147,13 +147,14 @@ func (t target) httpSpec(secret string, newBuilder func(alarm string) requestBui
 	return Spec{Destination: t.url.Host, secrets: []string{secret}, newSender: func(deps senderDeps) sendFunc {
 		client := t.client(deps)
 		request := newBuilder(deps.name)
+		redactor := report.NewRedactor(append(t.urlSecrets(), secret)...)
 		return func(ctx context.Context, e report.Event) error {
 			req, err := request(ctx, e)
 			if err != nil {
 				return &deliveryError{err: err, permanent: true}
 			}
 			req.Header.Set("User-Agent", "cohort/"+e.Version)
-			return post(client, req)
+			return post(client, req, redactor)
 		}
 	}}
 }
@@ -177,22 +178,22 @@ func (t target) client(deps senderDeps) *http.Client {
 }
 
 func (t target) tls() *tls.Config {
-	return &tls.Config{InsecureSkipVerify: t.boolOption("ssl_insecure")} // requested by the operator
+	return &tls.Config{InsecureSkipVerify: t.skipVerify} // requested by the operator
 }
 
 // maxResponseBytes limits how much of a response body is read.
 const maxResponseBytes = 4 << 10
 
 // post sends req and returns an error unless the status is 2xx. Statuses below 500 are permanent failures, except 408
-// and 429.
-func post(client *http.Client, req *http.Request) error {
+// and 429. The error quotes the server, which may quote the request, so that text passes through redactor.
+func post(client *http.Client, req *http.Request, redactor report.Redactor) error {
 	resp, err := client.Do(req)
 	if err != nil {
 		var urlErr *url.Error
 		if errors.As(err, &urlErr) { // url.Error includes the URL, which may be secret
 			err = urlErr.Err
 		}
-		return fmt.Errorf("send request to %s: %w", req.URL.Host, redact.Error(err))
+		return fmt.Errorf("send request to %s: %s", req.URL.Host, redactor.Text(redact.Text(err.Error())))
 	}
 	defer resp.Body.Close()
 
@@ -201,8 +202,9 @@ func post(client *http.Client, req *http.Request) error {
 		return nil
 	}
 
+	text := redactor.Text(string(bytes.TrimSpace(body))) // before the truncation, which could split a secret
 	return &deliveryError{
-		err:        fmt.Errorf("%s responded with %s: %.200q", req.URL.Host, resp.Status, bytes.TrimSpace(body)),
+		err:        fmt.Errorf("%s responded with %s: %.200q", req.URL.Host, redactor.Text(resp.Status), text),
 		retryAfter: retryAfter(resp.Header, time.Now()),
 		permanent:  resp.StatusCode < 500 && resp.StatusCode != http.StatusTooManyRequests && resp.StatusCode != http.StatusRequestTimeout,
 	}

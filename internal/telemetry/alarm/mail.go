@@ -236,7 +236,7 @@ func (m mailConfig) tlsConfig() *tls.Config {
 // configured.
 func (m mailConfig) secureAndAuthenticate(c *smtp.Client) error {
 	user, password := m.credentials()
-	wanted := m.boolOption("ssl")
+	wanted := m.requireTLS
 	local := isLocal(m.url.Hostname())
 	switch can, _ := c.Extension("STARTTLS"); {
 	case m.url.Scheme == "smtps": // already encrypted
@@ -281,7 +281,7 @@ func (m mailConfig) formatMessage(e report.Event) []byte {
 
 	line("From", m.from)
 	line("To", strings.Join(m.to, ", "))
-	line("Subject", mime.QEncoding.Encode("utf-8", strings.Map(printable, subject)))
+	line("Subject", mime.QEncoding.Encode("utf-8", singleLine(subject)))
 	line("Date", e.Time.Format(time.RFC1123Z))
 	line("Auto-Submitted", "auto-generated")
 	line("MIME-Version", "1.0")
@@ -307,10 +307,3 @@ func (m mailConfig) formatMessage(e report.Event) []byte {
 
 // isLocal reports whether smtp.PlainAuth treats host as the local machine.
 func isLocal(host string) bool { return host == "localhost" || host == "127.0.0.1" || host == "::1" }
-
-func printable(r rune) rune {
-	if r < ' ' || r == 0x7f {
-		return ' '
-	}
-	return r
-}

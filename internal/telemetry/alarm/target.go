@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,6 +17,8 @@ type target struct {
 	options        map[string]string
 	timeout        time.Duration // for a whole delivery attempt
 	connectTimeout time.Duration // for establishing the connection
+	requireTLS     bool          // the ssl option
+	skipVerify     bool          // the ssl_insecure option
 }
 
 // defaultSendTimeout limits a delivery attempt unless the timeout option is set.
@@ -51,6 +54,19 @@ func parseTarget(args string, keys ...string) (t target, err error) {
 		return t, errors.New("expected a URL with a scheme, such as https://hooks.example.com/alarm") // the parse error could reveal a password
 	}
 
+	t.skipVerify, err = t.boolOption("ssl_insecure")
+	if err != nil {
+		return t, err
+	}
+
+	t.requireTLS, err = t.boolOption("ssl")
+	if err != nil {
+		return t, err
+	}
+	if t.requireTLS && t.url.Scheme == "http" {
+		return t, errors.New("ssl requires an https:// URL")
+	}
+
 	t.timeout, err = parseSeconds(t.options["timeout"], defaultSendTimeout)
 	if err == nil {
 		t.connectTimeout, err = parseSeconds(t.options["conn_timeout"], t.timeout)
@@ -69,8 +85,32 @@ func parseSeconds(text string, otherwise time.Duration) (time.Duration, error) {
 	return time.Duration(n) * time.Second, nil
 }
 
-// boolOption reports whether the option is set to a value other than 0.
-func (t target) boolOption(key string) bool { return t.options[key] != "" && t.options[key] != "0" }
+// boolOption parses an option with the boolean syntax of the configuration. An absent option is false.
+func (t target) boolOption(key string) (bool, error) {
+	value, isSet := t.options[key]
+	if !isSet {
+		return false, nil
+	}
+
+	switch strings.ToLower(value) {
+	case "true", "on", "yes", "1":
+		return true, nil
+	case "false", "off", "no", "0":
+		return false, nil
+	}
+	return false, fmt.Errorf("%s: invalid value %q: use yes or no", key, value)
+}
+
+// urlWord matches the parts of a URL that are long enough to be a credential, and that no common escaping changes.
+var urlWord = regexp.MustCompile(`[\w-]{6,}`)
+
+// urlSecrets returns the texts that may reveal the path or the query of the URL, which is the credential of most webhooks. It
+// includes their words, because a server may quote only a part, or escape the punctuation.
+func (t target) urlSecrets() []string {
+	query, _ := url.QueryUnescape(t.url.RawQuery) // empty if it is invalid
+	whole := []string{strings.Trim(t.url.Path, "/"), strings.Trim(t.url.EscapedPath(), "/"), query, t.url.RawQuery}
+	return append(whole, urlWord.FindAllString(strings.Join(whole, " "), -1)...)
+}
 
 // credentials returns the user and password from the options, or else from the URL.
 func (t target) credentials() (user, password string) {
