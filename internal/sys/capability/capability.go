@@ -4,7 +4,8 @@
 // that set at startup and keeps its permitted and effective sets, so it can still use the capabilities. Only cohort's
 // own re-executions receive them, through [Granted] and [WithGranted]. See capabilities(7).
 //
-// Nothing in this package has an effect on root, whose programs receive all capabilities in any case.
+// The programs of root receive all capabilities in any case. A root node only keeps its inheritable set from the programs of
+// other users, who could use it through a file with inheritable capabilities.
 package capability
 
 import (
@@ -90,7 +91,7 @@ func ConfineProcess() error {
 // control the remaining threads through the memory that they share.
 func ConfineThread() error {
 	s, err := readSets()
-	if err != nil || os.Geteuid() == 0 || s[0].Inheritable|s[1].Inheritable == 0 {
+	if err != nil || s[0].Inheritable|s[1].Inheritable == 0 {
 		return err
 	}
 	s[0].Inheritable = 0
@@ -106,6 +107,10 @@ func Start(cmd *exec.Cmd) error { return startConfined(cmd, headroom.Start) }
 func Launch(cmd *exec.Cmd) error { return startConfined(cmd, headroom.Launch) }
 
 func startConfined(cmd *exec.Cmd, start func(*exec.Cmd) error) error {
+	if os.Geteuid() == 0 { // the launcher confines a program of another user
+		return start(cmd)
+	}
+
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := ConfineThread(); err != nil {

@@ -36,14 +36,15 @@ func init() {
 	report, _ := strconv.Atoi(os.Args[1])
 	syscall.CloseOnExec(report)
 
-	err := execProgram(os.Args[2], os.Args[3], os.Args[4], os.Args[5:])
+	err := execProgram(report, os.Args[2], os.Args[3], os.Args[4], os.Args[5:])
 	errno, _ := errors.AsType[syscall.Errno](err)
 	_, _ = syscall.Write(report, []byte{byte(errno)}) // the node may have exited
 	os.Exit(127)
 }
 
-// execProgram replaces the launcher with the program. It returns only on an error.
-func execProgram(credential, dir, path string, argv []string) error {
+// execProgram replaces the launcher with the program. It returns only on an error. lastFD is the highest descriptor that the
+// node has passed on purpose.
+func execProgram(lastFD int, credential, dir, path string, argv []string) error {
 	SetScore(ProgramScore(Score()))
 
 	var user *syscall.Credential
@@ -51,6 +52,9 @@ func execProgram(credential, dir, path string, argv []string) error {
 		return syscall.EINVAL
 	}
 	if user != nil {
+		if err := closeOnExecAbove(lastFD); err != nil {
+			return err
+		}
 		if err := become(user); err != nil {
 			return err
 		}
@@ -70,6 +74,21 @@ func execProgram(credential, dir, path string, argv []string) error {
 
 	ReserveTasks()
 	return syscall.Exec(path, argv, env)
+}
+
+// closeOnExecAbove keeps the descriptors above lastFD from the program. The node has inherited them from its own parent.
+func closeOnExecAbove(lastFD int) error {
+	entries, err := os.ReadDir("/proc/self/fd")
+	if err != nil {
+		return err
+	}
+
+	for _, e := range entries {
+		if fd, err := strconv.Atoi(e.Name()); err == nil && fd > lastFD {
+			syscall.CloseOnExec(fd)
+		}
+	}
+	return nil
 }
 
 // become changes the user and the groups of this process, and keeps a program that this thread executes from inheriting the
