@@ -410,6 +410,7 @@ func (c *Config) ResolveAppServer(environ []string) (notices []string, err error
 	}
 
 	a.SecretEnv = c.Process.SecretEnv
+	a.ProbeDir = d.ProcAttr.Dir
 	environ = slices.Concat(environ, c.Process.Env)
 	server, err := a.FindServer(searchPath(environ))
 	if err != nil {

@@ -138,6 +138,7 @@ func hasArguments(text string, isInstalled func(program string) bool) bool {
 // standard input, because older versions of dash ignore -n for the argument of -c.
 func hasShellSyntaxError(command string) bool {
 	shell := exec.Command("/bin/sh", "-n")
+	shell.Dir = "/" // the current directory may be another user's
 	shell.Stdin = strings.NewReader(command)
 	if err := capability.Start(shell); err != nil {
 		return false

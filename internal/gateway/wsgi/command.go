@@ -97,10 +97,26 @@ func (a *App) loadsPython(s Server) bool {
 }
 
 // query returns the output of the uwsgi s for an option that prints something and exits.
+//
+// It never runs uwsgi in the current directory, which may be another user's: a uwsgi that is built from source loads its
+// plugins from there.
 func (a *App) query(s Server, option string) string {
+	if filepath.IsAbs(a.ProbeDir) {
+		if out, err := a.queryIn(a.ProbeDir, s, option); err == nil { // the application's user may be unable to enter it
+			return out
+		}
+	}
+
+	out, _ := a.queryIn("/", s, option) // a server that cannot start has no output
+	return out
+}
+
+// queryIn is like query, but runs s in dir. It returns an error if s cannot be started.
+func (a *App) queryIn(dir string, s Server, option string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, s.Path, append(a.pluginArgs(s), option)...)
+	cmd.Dir = dir
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool {
 		name, _, _ := strings.Cut(v, "=")
 		return strings.HasPrefix(name, "UWSGI_") || strings.HasPrefix(name, "COHORT_") || slices.Contains(a.SecretEnv, name)
@@ -115,10 +131,12 @@ func (a *App) query(s Server, option string) string {
 	var out strings.Builder
 	cmd.Stdout = &out
 	cmd.Stderr = &out
-	if capability.Start(cmd) == nil {
-		_ = cmd.Wait() // the exit code is not 0 even on success
+	if err := capability.Start(cmd); err != nil {
+		return "", err
 	}
-	return out.String()
+
+	_ = cmd.Wait() // the exit code is not 0 even on success
+	return out.String(), nil
 }
 
 // Notices returns a notice for each of a.Options that changes the application's behavior, but that s does not have

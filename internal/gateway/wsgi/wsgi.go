@@ -61,6 +61,7 @@ type App struct {
 
 	User      *syscall.Credential // of the server; nil means the node's
 	SecretEnv []string            // names of the variables that a probe of the server must not inherit
+	ProbeDir  string              // absolute path of the configured working directory; empty means that probes run in /
 }
 
 // Option is a uWSGI option that is passed to uwsgi unchanged. Consequence describes the behavior of a server without it.
