@@ -1,5 +1,7 @@
 package router
 
+import "strings"
+
 // ForwardedVars holds the request variables and modifiers that a front-end web server sends with a request, for example
 // over the uwsgi protocol.
 type ForwardedVars struct {
@@ -28,4 +30,35 @@ func (r *Request) applyForwardedVars(forwarded *ForwardedVars) {
 			r.AddVar(v[0], v[1])
 		}
 	}
+	r.adoptForwardedTarget()
+}
+
+// adoptForwardedTarget treats a PATH_INFO or QUERY_STRING that differs from REQUEST_URI as a rewrite. nginx keeps the client's
+// REQUEST_URI after rewrite, try_files and error_page, and an HTTP upstream must not receive a target that no rule has tested.
+func (r *Request) adoptForwardedTarget() {
+	rawPath, sentQuery := splitTarget(r.HTTP.RequestURI)
+	if query, _ := r.Var("QUERY_STRING"); query != sentQuery {
+		r.changes.query = query
+		r.changes.hasQuery = true
+	}
+
+	// A reverse proxy may have decoded every escape, also of a slash, and merged slashes.
+	isSent := func(path string) bool {
+		path = MergeSlashes(path)
+		return path == MergeSlashes(pathInfo(rawPath, false)) || path == MergeSlashes(r.router.pathInfo(rawPath))
+	}
+
+	// PATH_INFO either follows SCRIPT_NAME or, as with nginx's default parameters, includes it.
+	path := r.pathInfo()
+	script, _ := r.Var("SCRIPT_NAME")
+	script = strings.TrimRight(script, "/")
+	if isSent(path) || isSent(script+path) {
+		return
+	}
+
+	if !strings.HasPrefix(path+"/", script+"/") {
+		path = script + path
+	}
+	r.changes.path = path
+	r.changes.hasPath = true
 }

@@ -25,6 +25,14 @@ func (s *RuleScope) DeclareVar(names ...string) { s.setVars = append(s.setVars, 
 // DeclaredEarlier reports whether a rule that can run before this one has declared the variable.
 func (s *RuleScope) DeclaredEarlier(name string) bool { return slices.Contains(s.earlierVars, name) }
 
+// UndeclaredVars returns the variables in the templates parsed so far that no request supplies and no earlier rule has declared.
+func (s *RuleScope) UndeclaredVars() []string {
+	return slices.DeleteFunc(slices.Clone(s.readVars), s.DeclaredEarlier)
+}
+
+// UsesGroups reports whether a template parsed so far has a capture group.
+func (s *RuleScope) UsesGroups() bool { return s.groups }
+
 func (u *varUsage) record(s *RuleScope, rule string) {
 	u.set = append(u.set, s.setVars...)
 	for i, name := range s.readVars {

@@ -263,8 +263,8 @@ func TestHTTP2WithoutALPNIsRejected(t *testing.T) {
 	}
 }
 
-// A Content-Length without a body is forwarded as 0, so that the upstream does not wait for the body.
-func TestHTTP2ContentLengthWithoutBodyBecomesZero(t *testing.T) {
+// A Content-Length without a body does not reach the upstream, which would wait for the body or take it for empty.
+func TestHTTP2ContentLengthWithoutBodyIsRejected(t *testing.T) {
 	cfg := uwsgiConfig()
 	_, backend := start(t, cfg, varsEchoSite(t, cfg))
 	site, _ := newSite(t, Config{}, "route-run = uwsgi:"+backend+",7,0")
@@ -279,8 +279,8 @@ func TestHTTP2ContentLengthWithoutBodyBecomesZero(t *testing.T) {
 		return
 	}
 
-	if _, payload, ok := h.next(frameData); !ok || !strings.Contains(string(payload), "\nCONTENT_LENGTH=0\n") {
-		t.Errorf("upstream received %q", payload)
+	if _, payload, ok := h.next(frameData); !ok || !strings.Contains(string(payload), "Bad Request") {
+		t.Errorf("response = %q, want Bad Request", payload)
 	}
 }
 

@@ -213,6 +213,7 @@ type forwardedCallKey struct{}
 // a request with 401 or 503.
 func (p *Policy) CompileForwarded(registry router.Registry, login ...router.Rule) (notices []string, err error) {
 	callOf := func(r *router.Request) *forwardedCall { return r.Context().Value(forwardedCallKey{}).(*forwardedCall) }
+	p.ruleValues = map[*limit]string{}
 	build := func(name string, s *router.RuleScope) (router.Action, error) {
 		lim, err := p.find(name)
 		if err != nil {
@@ -220,6 +221,12 @@ func (p *Policy) CompileForwarded(registry router.Registry, login ...router.Rule
 		}
 
 		t := p.limiter.compileTemplates(lim, s)
+		if names := s.UndeclaredVars(); len(names) > 0 {
+			p.ruleValues[lim] = "${" + names[0] + "}"
+		} else if s.UsesGroups() {
+			p.ruleValues[lim] = "a capture group"
+		}
+
 		return func(r *router.Request) router.Verdict {
 			if call := callOf(r); slices.Contains(call.limits, lim) {
 				call.charges = t.appendCharge(call.charges, r)
@@ -266,6 +273,11 @@ func (p *Policy) CheckForwarded(ctx context.Context, names string, req *http.Req
 	for _, lim := range limits {
 		if lim.Settle != "" {
 			return Decision{}, fmt.Errorf("%w: limit %s has settle=, but forward-auth does not see the response", ErrInvalid, lim.Name)
+		}
+
+		if value := p.ruleValues[lim]; value != "" {
+			return Decision{}, fmt.Errorf("%w: limit %s uses %s, which only a rule can set, but forward-auth runs no rules",
+				ErrInvalid, lim.Name, value)
 		}
 
 		if !p.forwardedLogin && strings.Contains(lim.Key+lim.CostFrom+lim.PlanFrom, "jwt[") {

@@ -19,6 +19,7 @@ type Policy struct {
 	allowances     *ratelimit.Allowances // admit requests only while the policy is current
 	forwarded      *router.Router        // evaluates key= and cost= for CheckForwarded
 	forwardedLogin bool                  // that router verifies tokens
+	ruleValues     map[*limit]string     // for a limit that uses one, a value that is always empty in that router
 	proxies        forwarded.Proxies     // may name the client of a forward-auth request
 	replaced       atomic.Bool           // a later policy has been activated
 }
