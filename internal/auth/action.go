@@ -44,11 +44,13 @@ func noLaterRules(*router.Request) iter.Seq[any] { return func(func(any) bool) {
 //	outageKey       the same, and the cause was not login overload, which an attacker can provoke
 //	forbiddenKey    the credentials were valid, but the user was not authorized
 //	rejectedKey     a backend rejected the credentials; the value is true if the user exists there
+//	turnKey         the *turn that covers the whole chain, until the throttle has the outcome
 type (
 	unavailableKey struct{}
 	outageKey      struct{}
 	forbiddenKey   struct{}
 	rejectedKey    struct{}
+	turnKey        struct{}
 )
 
 func (aa *authAction) run(r *router.Request) router.Verdict {
@@ -103,7 +105,7 @@ func (aa *authAction) applyResult(r *router.Request, c Credentials, res Result) 
 		r.SetValue(forbiddenKey{}, res.Reason)
 	}
 
-	if !aa.next {
+	if !aa.next || res.abandoned {
 		return aa.deny(r)
 	}
 	if res.Outcome == Unavailable {
@@ -179,13 +181,17 @@ func (aa *authAction) laterActions(r *router.Request) (all []*authAction) {
 // login checks the credentials, updates the throttle and the counters, and logs the attempt.
 func (aa *authAction) login(r *router.Request, c Credentials) Result {
 	start := time.Now()
-	res := aa.checkCredentials(r.Context(), c)
+	res := aa.checkInTurn(r, c)
 	decision := res.throttle
 	switch {
 	case res.Outcome == Accept && !aa.opts.ThrottleOff:
 		aa.stack.throttle.recordSuccess(c)
 	case aa.countsAsFailure(r, res):
 		decision = aa.stack.throttle.recordFailure(c)
+	}
+
+	if r.Value(turnKey{}) != nil && !aa.chainContinues(r, res) {
+		aa.endTurn(r)
 	}
 
 	if decision.started {
@@ -197,6 +203,59 @@ func (aa *authAction) login(r *router.Request, c Credentials) Result {
 	return res
 }
 
+// checkInTurn is checkCredentials for a client that may be guessing. Once the request has its turn, a disconnect does not
+// cancel the check, because a slow response already tells the client that its guess is wrong.
+func (aa *authAction) checkInTurn(r *router.Request, c Credentials) Result {
+	ctx := r.Context()
+	if r.Value(turnKey{}) != nil {
+		c.begun = true
+		return aa.checkCredentials(context.WithoutCancel(ctx), c)
+	}
+
+	throttle := aa.stack.throttle
+	if aa.opts.ThrottleOff || len(throttle.rules) == 0 {
+		return aa.checkCredentials(ctx, c)
+	}
+	if res, held := aa.checkThrottle(c); held {
+		return res
+	}
+
+	// A cached login waits if a guess would. Otherwise a quick response would single out the right guess.
+	if aa.cache != nil {
+		version, err := aa.backendVersion(ctx)
+		if err != nil {
+			res := fileRefused(err)
+			res.abandoned = ctx.Err() != nil // a disconnect must not pass for an outage, which excuses later rejections
+			return res
+		}
+		if res, ok := aa.cache.peek(c, version); ok && !throttle.mustWait(c) {
+			return res
+		}
+	}
+
+	tn, err := throttle.awaitTurn(ctx, c)
+	if err != nil {
+		return Result{Outcome: Unavailable, Reason: "waiting for the client's other logins: " + err.Error(), abandoned: true}
+	}
+	r.SetValue(turnKey{}, tn)
+	r.Defer(func() { aa.endTurn(r) }) // in case another rule ends the request in the middle of a chain
+	return aa.checkCredentials(context.WithoutCancel(ctx), c)
+}
+
+// chainContinues reports whether a later action will check the credentials for which this one got res.
+func (aa *authAction) chainContinues(r *router.Request, res Result) bool {
+	undecided := res.Outcome == Reject || res.Outcome == Unavailable || res.Outcome == Forbidden
+	return undecided && aa.hasLaterActionForScheme(r)
+}
+
+// endTurn ends the request's turn, if it has one.
+func (aa *authAction) endTurn(r *router.Request) {
+	if tn, ok := r.Value(turnKey{}).(*turn); ok {
+		r.SetValue(turnKey{}, nil)
+		aa.stack.throttle.endTurn(tn)
+	}
+}
+
 // countsAsFailure reports whether the throttle should count this request as a failed login. Only the last action in a
 // chain can decide, because the users of a later backend are unknown to the earlier ones.
 //
@@ -204,7 +263,7 @@ func (aa *authAction) login(r *router.Request, c Credentials) Result {
 // password for a user that another backend knows is counted. Unavailability due to login overload does not get this
 // exemption, because an attacker can cause it.
 func (aa *authAction) countsAsFailure(r *router.Request, res Result) bool {
-	if res.Outcome != Reject && res.Outcome != Unavailable {
+	if res.abandoned || (res.Outcome != Reject && res.Outcome != Unavailable) {
 		return false
 	}
 	if res.Outcome == Unavailable && !res.overloaded {
@@ -250,7 +309,7 @@ func (aa *authAction) checkCredentials(ctx context.Context, c Credentials) Resul
 
 // checkThrottle returns a throttled Result and true if the client or user has had too many failed logins.
 func (aa *authAction) checkThrottle(c Credentials) (Result, bool) {
-	if aa.opts.ThrottleOff {
+	if aa.opts.ThrottleOff || c.begun {
 		return Result{}, false
 	}
 	decision := aa.stack.throttle.check(c)
@@ -336,7 +395,7 @@ func (aa *authAction) callBackend(ctx context.Context, c Credentials) (res Resul
 // request, and so can a refused password file. They are logged at debug level.
 func (aa *authAction) logLogin(r *router.Request, c Credentials, res Result, took time.Duration) {
 	level := slog.LevelInfo
-	if res.source != fromBackend || res.Outcome == throttled || res.Outcome == Continue || res.fileRefused {
+	if res.source != fromBackend || res.Outcome == throttled || res.Outcome == Continue || res.fileRefused || res.abandoned {
 		level = slog.LevelDebug
 	}
 

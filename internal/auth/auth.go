@@ -3,8 +3,8 @@
 //
 // A backend implements Authenticator. Stack.Action wraps it in an action that reads the Authorization header, calls the
 // backend, and either writes an error response or passes the request on with REMOTE_USER set. Credentials go through
-// these stages in order: header parsing, the failed-login throttle, the result cache, the concurrency limit, the
-// timeout, and panic recovery. Every stage fails closed.
+// these stages in order: header parsing, the failed-login throttle and its queues, the result cache, the concurrency
+// limit, the timeout, and panic recovery. Every stage fails closed.
 package auth
 
 import (
@@ -39,6 +39,8 @@ type Credentials struct {
 	Remote         string // client address, as in REMOTE_ADDR
 	Conn           string // peer ADDRESS:PORT, which identifies the connection; "" on Unix sockets
 	Secure         bool   // the request arrived over TLS or from the local host
+
+	begun bool // an earlier backend of the chain has checked them, so the throttle must let the chain finish
 }
 
 // Result is a backend's decision on a set of credentials, with the identity of an accepted user.
@@ -56,6 +58,7 @@ type Result struct {
 	throttle   throttleDecision // set if Outcome is throttled
 	unchecked  bool             // with Reject: the credentials were never examined
 	overloaded bool             // with Unavailable: the login queue was full or too slow; the backend may be healthy
+	abandoned  bool             // with Unavailable: the request ended before its turn, so no later rule may check it
 
 	fileRefused bool // with Unavailable: the file system of the password file is not responding
 }

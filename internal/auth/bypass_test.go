@@ -158,15 +158,13 @@ func TestFirstRuleDecides(t *testing.T) {
 // A backend that receives the client address may accept a user from one address only.
 func TestCacheIsKeyedByClientAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for _, byClient := range []bool{true, false} {
-			b, _ := newCachedBackend(t, BackendOptions{Cache: time.Minute, CachePerClient: byClient})
-			g := New(Config{}).newAction("a", b)
-			for _, from := range []string{"10.0.0.1", "10.0.0.2", "10.0.0.1"} {
-				g.checkCredentials(t.Context(), Credentials{User: "u", Password: "right", Remote: from})
-			}
-			if want := map[bool]int{true: 2, false: 1}[byClient]; b.calls() != want {
-				t.Errorf("ByClient %t: %d backend calls, want %d", byClient, b.calls(), want)
-			}
+		b, _ := newCachedBackend(t, BackendOptions{Cache: time.Minute})
+		g := New(Config{}).newAction("a", b)
+		for _, from := range []string{"10.0.0.1", "10.0.0.2", "10.0.0.1"} {
+			g.checkCredentials(t.Context(), Credentials{User: "u", Password: "right", Remote: from})
+		}
+		if b.calls() != 2 {
+			t.Errorf("%d backend calls, want 2", b.calls())
 		}
 	})
 }

@@ -55,10 +55,9 @@ func (cc *credentialCache) lookup(ctx context.Context, c Credentials, version ui
 	key := cc.key(c, version)
 	now := time.Now()
 	cc.mu.Lock()
-	if k, ok := cc.entries.get(key, now); ok && now.Before(k.freshUntil) {
+	if res, ok := cc.fresh(key, now); ok {
 		cc.mu.Unlock()
-		k.source = fromCache
-		return k.Result
+		return res
 	}
 
 	call := cc.calls[key]
@@ -77,17 +76,32 @@ func (cc *credentialCache) lookup(ctx context.Context, c Credentials, version ui
 	}
 }
 
+// peek is like lookup, but returns false on a miss.
+func (cc *credentialCache) peek(c Credentials, version uint64) (Result, bool) {
+	key := cc.key(c, version)
+	now := time.Now()
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	return cc.fresh(key, now)
+}
+
+// fresh returns the result under key, unless it is missing or stale. The caller must hold cc.mu.
+func (cc *credentialCache) fresh(key macSum, now time.Time) (Result, bool) {
+	k, ok := cc.entries.get(key, now)
+	k.source = fromCache
+	return k.Result, ok && now.Before(k.freshUntil)
+}
+
 func (cc *credentialCache) key(c Credentials, version uint64) macSum {
 	var digits [20]byte
 	safe := ""
 	if c.Secure {
 		safe = "s" // a backend may reject credentials that were sent unencrypted
 	}
-	client := ""
-	if cc.opts.CachePerClient {
-		client = c.Remote
-	}
-	return cc.hasher.sum(c.User, c.Password, safe, client, string(strconv.AppendUint(digits[:0], version, 36)))
+
+	// Without the address, any client could test guesses against the cache during an outage, when misses are not counted.
+	// A RADIUS server may also decide by the address.
+	return cc.hasher.sum(c.User, c.Password, safe, c.Remote, string(strconv.AppendUint(digits[:0], version, 36)))
 }
 
 // startCall starts a backend call with its own context, so that canceling one waiting request does not fail the others.

@@ -15,15 +15,14 @@ import (
 // BackendOptions configures the caching, throttling and limits that the Stack applies to a backend. A backend embeds
 // it. The zero value caches nothing and never shares a result between requests, as single-use tokens require.
 type BackendOptions struct {
-	Cache          time.Duration // TTL of a cached Accept; 0 disables the cache
-	NegativeCache  time.Duration // TTL of a cached Reject or Forbidden; applies only if Cache is set
-	Cookie         time.Duration // session cookie lifetime, capped by Result.Until; 0 disables cookies; Vars are not stored
-	StaleIfError   time.Duration // time past Cache for which an Accept is used if the backend is Unavailable; at most 300 s
-	Timeout        time.Duration // limit for one call, including time in the queue; 0 means until the request is canceled
-	ThrottleOff    bool          // neither count failed logins nor throttle them
-	StripHeader    bool          // remove the Authorization header from accepted requests
-	CachePerClient bool          // key the cache by client address too, for backends whose decision depends on it
-	PanicRejects   bool          // treat a panic as Reject, for backends that only parse client input
+	Cache         time.Duration // TTL of a cached Accept; 0 disables the cache
+	NegativeCache time.Duration // TTL of a cached Reject or Forbidden; applies only if Cache is set
+	Cookie        time.Duration // session cookie lifetime, capped by Result.Until; 0 disables cookies; Vars are not stored
+	StaleIfError  time.Duration // time past Cache for which an Accept is used if the backend is Unavailable; at most 300 s
+	Timeout       time.Duration // limit for one call, including time in the queue; 0 means until the request is canceled
+	ThrottleOff   bool          // neither count failed logins nor throttle them
+	StripHeader   bool          // remove the Authorization header from accepted requests
+	PanicRejects  bool          // treat a panic as Reject, for backends that only parse client input
 
 	MaxConcurrent int // limit on concurrent backend calls; 0 means unlimited
 	MaxQueued     int // limit on waiting calls; further calls fail at once with Unavailable

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/cohortd/cohort/internal/suggest"
 	"github.com/cohortd/cohort/router"
@@ -131,6 +133,11 @@ type loginThrottle struct {
 	mu            sync.Mutex
 	failures      ttlMap[macSum, failureRecord]
 	knownNetworks ttlMap[macSum, struct{}] // user and network pairs with a recent successful login
+	turns         map[macSum]*turn         // the latest turn for each guess
+	queues        map[queueKey]*turnQueue
+	slotDivisor   int64 // SharedCounters.Divisor at the latest request for a turn
+
+	fullQueues atomic.Int64 // while it is 0, a cached login need not look up its queues
 
 	throttled [3]atomic.Uint64 // throttled logins per rule; see ThrottleStats
 	bans      atomic.Uint64
@@ -159,6 +166,8 @@ func newThrottle(limits ThrottleConfig) *loginThrottle {
 		hasher:        newKeyedHasher(randomKey()),
 		failures:      newTTLMap[macSum, failureRecord](maxTrackedKeys),
 		knownNetworks: newTTLMap[macSum, struct{}](maxTrackedKeys),
+		turns:         map[macSum]*turn{},
+		queues:        map[queueKey]*turnQueue{},
 	}
 
 	ban := func(int64) time.Duration { return limits.Ban }
@@ -231,8 +240,26 @@ func clientNetwork(remote string) string {
 	return net.String()
 }
 
-// normalizeUser trims and lowercases a user name, because a directory may accept several spellings of one name.
-func normalizeUser(user string) string { return strings.ToLower(strings.TrimSpace(user)) }
+// normalizeUser trims a user name and folds its case, because a directory may accept several spellings of one name. Names
+// that are equal under strings.EqualFold have the same result.
+func normalizeUser(user string) string {
+	user = strings.ToLower(strings.TrimSpace(user))
+	for i := range len(user) {
+		if user[i] >= utf8.RuneSelf {
+			return strings.Map(foldRune, user)
+		}
+	}
+	return user
+}
+
+// foldRune returns the same rune for all runes that are equivalent under simple case folding.
+func foldRune(r rune) rune {
+	least := r
+	for other := unicode.SimpleFold(r); other != r; other = unicode.SimpleFold(other) {
+		least = min(least, other)
+	}
+	return unicode.ToLower(least)
+}
 
 // keyFor returns the key under which the rule counts the subject's failures, or false if the rule does not apply.
 func (r *throttleRule) keyFor(k *keyedHasher, c throttleSubject) (m macSum, ok bool) {

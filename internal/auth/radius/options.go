@@ -61,7 +61,6 @@ func newBackend(args string) (b *Backend, notices []string, err error) {
 	}
 
 	b.MaxConcurrent = maxConns * idsPerConn
-	b.CachePerClient = true // the server may decide based on Calling-Station-Id
 	model := newServer("")
 	secret, short, err := loadSecret(opts)
 	model.secret = secret
