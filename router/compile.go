@@ -186,6 +186,7 @@ type RuleScope struct {
 	canonicalPaths  bool
 	internalCookies bool
 	identifier      *Identifier // set while ParseIdentifier runs
+	testedQuery     Identifier  // has the checks for the query parameters that the test of an access rule reads
 	inCondition     bool        // the condition is being built, rather than the action
 }
 
@@ -234,11 +235,17 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 	if s.access == accessLimit && !s.testsPath && !s.testsURI {
 		s.access = accessNone
 	}
-	if s.access.refuses() && s.testsPath {
+	if s.access == accessLogin || s.access == accessLoginNext {
+		act = s.trackLogin(act, test, want)
+	}
+	if s.access != accessNone && s.testsPath {
 		test = inEitherPathForm(test, want)
 	}
 	if s.restrictsHost {
 		test = inEitherHostForm(test)
+	}
+	if len(s.testedQuery.checks) > 0 {
+		test = s.testedQuery.rejectAmbiguous(test)
 	}
 
 	s.passes = passesTest(test, want)
@@ -255,7 +262,7 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 		}
 		if is != want {
 			if recordsMiss && !r.testsAgain {
-				r.missed = append(r.missed, missedRule{index, len(r.vars)})
+				r.missed = append(r.missed, missedRule{index, len(r.vars), r.login})
 			}
 			return Next
 		}

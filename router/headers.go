@@ -1,7 +1,6 @@
 package router
 
 import (
-	"errors"
 	"fmt"
 	"net/textproto"
 	"strings"
@@ -85,22 +84,6 @@ func sendText(end string) ActionBuilder {
 			r.ForbidSniffing()
 			r.WriteString(text.Expand(r)) // a write error means that the client disconnected
 			return Next
-		}, nil
-	}
-}
-
-func redirect(status int, body string) ActionBuilder {
-	return func(args string, s *RuleScope) (Action, error) {
-		if args == "" {
-			return nil, errors.New("missing URL")
-		}
-		url := s.parseMaskedTemplate(args)
-		return func(r *Request) Verdict {
-			to := url.expandURL(r, urlPath)
-			r.StartResponse(status, "")
-			r.Header().Set("Location", to)
-			r.WriteString(body) // a write error means that the client disconnected
-			return Break
 		}, nil
 	}
 }

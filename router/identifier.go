@@ -39,6 +39,16 @@ func (id Identifier) Check(r *Request) error {
 	return nil
 }
 
+// rejectAmbiguous wraps the test of a rule, so that a request that fails Check gets 400.
+func (id Identifier) rejectAmbiguous(test Condition) Condition {
+	return func(r *Request) (bool, error) {
+		if err := id.Check(r); err != nil {
+			return false, &StatusError{Status: http.StatusBadRequest, Err: err}
+		}
+		return test(r)
+	}
+}
+
 // addVariable adds the checks for a request variable, if it comes from a header, and returns a VarFunc for the value
 // that get reads. Other spellings of the header's name are rejected even on their own: the router ignores them, but an
 // application may not.
@@ -179,33 +189,61 @@ func (id *Identifier) addPair(f pairFormat, name string) VarFunc {
 
 // find returns the decoded value of the named pair in text, and an error if applications may disagree about it.
 func (f pairFormat) find(text, name string) (value string, err error) {
+	want := phpName(name)
 	found := false
 	for part := range strings.SplitSeq(text, f.separator) {
 		for pair := range strings.SplitSeq(part, ";") {
 			k, v, _ := strings.Cut(pair, "=")
+			matches, nested := f.matchName(k, want)
 			switch {
-			case !strings.EqualFold(f.decode(k), name):
+			case !matches:
 				continue
+			case nested:
+				err = fmt.Errorf("the %s %s must not be an array", f.noun, name)
 			case found:
 				err = fmt.Errorf("the %s %s is repeated", f.noun, name)
 			case strings.Contains(part, f.ambiguous):
 				err = fmt.Errorf("the %s %s is ambiguous because of the character %s", f.noun, name, f.ambiguous)
 			}
-			value = f.decode(v)
+			value = strings.TrimFunc(f.unescape(v), isPairPadding)
 			found = true
 		}
 	}
 	return value, err
 }
 
-// decode decodes the valid percent escapes, and removes surrounding quotes and white space. Django strips all Unicode
-// white space from the names and values of cookies.
-func (f pairFormat) decode(text string) string {
+// matchName reports whether an application may read the pair with the encoded name key as the one with the given name,
+// which is a result of phpName. nested is true if it would read an array, as for name[]=value.
+func (f pairFormat) matchName(key, name string) (matches, nested bool) {
+	key, _, _ = strings.Cut(f.unescape(key), "\x00") // PHP ignores the rest
+	key = strings.TrimLeftFunc(key, isPairPadding)
+	if strings.EqualFold(phpName(key), name) || strings.EqualFold(phpName(strings.TrimRightFunc(key, isPairPadding)), name) {
+		return true, false
+	}
+	if len(key) <= len(name) || !strings.EqualFold(phpName(key[:len(name)]), name) {
+		return false, false
+	}
+
+	// PHP also ignores other text after an index, so a[b]c is a[b].
+	rest := key[len(name):]
+	nested = strings.HasSuffix(name, "]") || (rest[0] == '[' && strings.Contains(rest, "]"))
+	return nested, nested
+}
+
+// phpName replaces the characters that PHP turns into underscores in the name of a query parameter or cookie.
+var phpName = strings.NewReplacer(".", "_", " ", "_", "+", "_", "[", "_").Replace
+
+// unescape decodes the valid percent escapes, and plus signs if they stand for spaces.
+func (f pairFormat) unescape(text string) string {
 	if f.plusIsSpace {
 		text = strings.ReplaceAll(text, "+", " ")
 	}
 	if strings.Contains(text, "%") {
 		text = string(appendDecoded(nil, text, false))
 	}
-	return strings.TrimFunc(text, func(c rune) bool { return c == '"' || unicode.IsSpace(c) })
+	return text
 }
+
+// isPairPadding reports whether applications may strip c from the ends of a name or value. Django strips all Unicode white
+// space from those of cookies.
+func isPairPadding(c rune) bool { return c == '"' || unicode.IsSpace(c) }

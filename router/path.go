@@ -61,7 +61,7 @@ func (r *Request) pathForMatching(path string) string {
 // matchesCanonicalPath reports whether the running test sees the canonical form of the path.
 func (r *Request) matchesCanonicalPath() bool { return r.router.canonicalPaths != r.otherPathForm }
 
-// inEitherPathForm wraps the test of a rule that denies or limits requests, so that it yields want if it does so for the path
+// inEitherPathForm wraps the test of a login, deny or limit rule, so that it yields want if it does so for the path
 // with or without its parameters and alternative separators. Neither form is enough: Tomcat serves /admin;x/ as
 // /admin/, whereas PHP runs /uploads/a;.php as a script.
 func inEitherPathForm(test Condition, want bool) Condition {
@@ -70,13 +70,19 @@ func inEitherPathForm(test Condition, want bool) Condition {
 		if err != nil || is == want {
 			return is, err
 		}
-		if path, _ := r.Var("PATH_INFO"); !strings.ContainsAny(path, `;\%`) {
+		if !r.hasOtherPathForm() {
 			return is, nil
 		}
 		r.otherPathForm = true
 		defer func() { r.otherPathForm = false }()
 		return test(r)
 	}
+}
+
+// hasOtherPathForm reports whether the canonical form of the path may differ from the path as it was sent.
+func (r *Request) hasOtherPathForm() bool {
+	path, _ := r.Var("PATH_INFO")
+	return strings.ContainsAny(path, `;\%`)
 }
 
 // MergeSlashes replaces each run of slashes in path with a single slash.

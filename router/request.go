@@ -58,6 +58,8 @@ type Request struct {
 
 	changes targetChanges // see UpstreamTarget
 
+	login loginMatch // of the rule that has authenticated the request
+
 	missed     []missedRule // see Admits
 	testsAgain bool         // Admits is running
 

@@ -12,8 +12,9 @@ import (
 
 // A missedRule is a rule of the route chain that tested the path and did not apply.
 type missedRule struct {
-	index int // in the chain
-	vars  int // length of Request.vars at the time of the test
+	index int        // in the chain
+	vars  int        // length of Request.vars at the time of the test
+	login loginMatch // Request.login at that time
 }
 
 // decidesAccessByPath reports whether [Request.Admits] tests the rule again. last: and goto: count, because they can exempt
@@ -85,6 +86,9 @@ func (r *Request) testAgain(missed []missedRule, requested, resource string) Ver
 		r.vars[first].value = path
 		r.vars[first+1].value = r.earlierVar(m.vars, "SCRIPT_NAME", "")
 		r.vars[first+2].value = r.earlierVar(m.vars, "REMOTE_USER", "") // the user of a later login would satisfy this one
+		if hasNewUser := slices.ContainsFunc(r.vars[end:], func(v variable) bool { return v.name == "REMOTE_USER" }); !hasNewUser {
+			r.login = m.login
+		}
 
 		rule := &r.router.request.rules[m.index]
 		r.match = regexpMatch{}

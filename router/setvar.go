@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -68,16 +69,25 @@ func setVar(name string) ActionBuilder {
 var IdentityHeaders = []string{"Remote-User", "Remote-Groups", "X-Forwarded-User"}
 
 // setUser builds setuser:, which sets REMOTE_USER to the text before the first colon, so "user:password" and
-// "user:address" both work. If the user comes from the client certificate, IdentityHeaders are stripped, as for
-// password authentication. Otherwise they are kept, because a reverse proxy may have set them.
+// "user:address" both work. A verified name is not cut, because its first part may be another user's name.
+//
+// If the user comes from the client certificate, IdentityHeaders are stripped, as for password authentication. Otherwise
+// they are kept, because a reverse proxy may have set them.
 func setUser(args string, s *RuleScope) (Action, error) {
 	s.DeclareVar("REMOTE_USER")
 	if strings.Contains(args, "${HTTPS_DN}") {
 		s.StripHeaders(IdentityHeaders...)
 	}
 	text := s.ParseTemplate(args)
+	verified := slices.ContainsFunc(text.segments, func(segment templateSegment) bool {
+		return segment.source == "HTTPS_DN" || segment.source == "HTTP_REMOTE_USER" || strings.HasPrefix(segment.source, "jwt[")
+	})
+
 	return func(r *Request) Verdict {
-		user, _, _ := strings.Cut(text.Expand(r), ":")
+		user := text.Expand(r)
+		if !verified {
+			user, _, _ = strings.Cut(user, ":")
+		}
 		r.AddVar("REMOTE_USER", user)
 		return Next
 	}, nil

@@ -14,7 +14,7 @@ func TestDecodedTextIsEncodedOnceInURLs(t *testing.T) {
 	}{
 		{rules: "route = ^/a/(.*) seturi:/%20$1" + uri, target: "/a/%2561%3F%23%20%5C%C3%A9", want: "/%20%2561%3F%23%20%5C%C3%A9"},
 		{rules: "route = ^/a/(.*) seturi:/$1?q=$1" + uri, target: "/a/b/c&d=e+f;g", want: "/b/c&d=e+f;g?q=b/c%26d%3De%2Bf%3Bg"},
-		{rules: "route = ^/a/(.*) seturi:/$1" + uri, target: "/a//%2561", want: "//%2561"},
+		{rules: "route = ^/a/(.*) seturi:/$1" + uri, target: "/a//%2561", want: "/%2561"},
 		{rules: "route = ^/a/(.*) seturi:/$1" + uri, target: "/a/b%2Fc", want: "/b/c"},
 		{rules: "route = ^/a/(.*) seturi:/$1" + uri, target: "/a/b%2Fc%2561", want: "/b%2Fc%2561", keepSlashes: true},
 		{rules: "route-run = seturi:${PATH_INFO}?${QUERY_STRING}" + uri, target: "/%2561?a=%26&b", want: "/%2561?a=%26&b"},

@@ -21,11 +21,16 @@ func cookieVar(name string, s *RuleScope) VarFunc {
 	return func(r *Request) string { return lookupPair(cookies(r), ';', name) }
 }
 
-// queryVar builds ${qs[name]}: the value of the first non-empty query parameter with that name, not decoded.
+// queryVar builds ${qs[name]}: the value of the first non-empty query parameter with that name, not decoded. The test of
+// an access rule reads it like an [Identifier], because it must see the value that the application sees.
 func queryVar(name string, s *RuleScope) VarFunc {
 	if s.identifier != nil {
 		return s.identifier.addPair(queryFormat, name)
 	}
+	if s.inCondition && s.access != accessNone && s.BeforeHandler() {
+		return s.testedQuery.addPair(queryFormat, name)
+	}
+
 	query := s.requestVar("QUERY_STRING")
 	return func(r *Request) string { return lookupPair(query(r), '&', name) }
 }

@@ -35,6 +35,7 @@ var hostileForms = []pathForm{
 	replaceEach("/", "/assets/%2e%2e/"),
 	replaceEach("/", "%5c"),
 	replaceEach(".", "%2e"),
+	replaceEach(".", ";v2."),
 	func(path string) []string { return []string{strings.ReplaceAll(path, "/", "///")} },
 	func(path string) []string { return []string{encodeExceptSlashes(path, "%25")} },
 }

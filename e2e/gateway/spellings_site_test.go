@@ -17,6 +17,8 @@ import (
 
 // siteRules protect the files of siteFiles. PREFIX is the path at which a handler serves the site.
 const siteRules = `
+route = \.pdf$ basicauth:Site,alice:wonderland
+route = ^PREFIX/items/[^/]+/index\.html$ basicauth:Site,alice:wonderland
 route = ^PREFIX/private/ basicauth:Site,alice:wonderland
 route = ^PREFIX/staff/ basicauth:Site,alice:wonderland
 route = ^PREFIX/(doc|current)/index\.html$ basicauth:Site,alice:wonderland
@@ -71,6 +73,8 @@ var siteFiles = []siteFile{
 	{path: "/staff/index.php", access: forUsers},
 	{path: "/doc/index.html", access: forUsers},
 	{path: "/current/index.html", access: forUsers, link: "/current", target: "/safe/release"},
+	{path: "/report;v2.pdf", access: forUsers},
+	{path: `/items/1\x/index.html`, access: forUsers},
 	{path: "/admin.php", access: forUsers},
 	{path: "/panel/index.php", access: forUsers},
 	{path: "/tool.php", access: forUsers, link: "/tool.php", target: "/safe/tool.php"},

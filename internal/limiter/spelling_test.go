@@ -26,6 +26,15 @@ func TestSpellingsOfAKeyAreCountedOrRejected(t *testing.T) {
 		{"${cookie[sid]}", "Cookie", "sid=abc", map[string]int{
 			`sid="\141bc"`: 400, `sid="\abc"`: 400, "sid=abc\u2003": 429, "sid=x; \u00a0sid=abc": 400, `other="\141"; sid=abc`: 429,
 		}},
+		{"${qs[api_key]}", "", "api_key=K", map[string]int{
+			"api_key=N&api.key=K": 400, "api_key=N&api+key=K": 400, "api_key=N&api[key=K": 400, "api_key=N&api_key%00x=K": 400,
+			"api_key=N&api_key[]=K": 400, "api.key[0]=K": 400, "api.key=K": 429, "api_key=K&api-key=N&api_keys[]=N": 429,
+		}},
+		{"${qs[id_]}", "", "id_=K", map[string]int{"id_=N&id+=K": 400, "id_=K&id=N": 429}},
+		{"${qs[a[id]]}", "", "a[id]=K", map[string]int{"a[id]=N&a[id]x=K": 400, "a%5Bid%5D=K&a[name]=N": 429}},
+		{"${cookie[s_id]}", "Cookie", "s_id=K", map[string]int{
+			"s.id=K; s_id=N": 400, "s id=K; s_id=N": 400, "s+id=K; s_id=N": 400, "s[id=K; s_id=N": 400, "s.id=K": 429,
+		}},
 		{"${qs[k]}", "", "k=a%25z", map[string]int{"k=%61%z": 429, "k=+a%25z": 429, "k=a%25z;x": 400, "x;k=a%25z": 400, "x=;&k=a%25z": 429}},
 	} {
 		for _, entry := range []string{"rule", "forward-auth"} {

@@ -1,0 +1,118 @@
+package serving
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"testing"
+)
+
+// sendUser ends a list of rules. It responds with REMOTE_USER in brackets.
+const sendUser = "\nroute-run = clearheaders:200 OK\nroute-run = send:[${REMOTE_USER}]\nroute-run = break:"
+
+func TestLoginAppliesToEitherFormOfPath(t *testing.T) {
+	wantOutcomes(t, `route = \.pdf$ basicauth:r,ann:pw
+route-if = regexp:${PATH_INFO};^/items/[^/]+/edit basicauth:r,ann:pw`+sendUser, map[string]string{
+		"/a;v2.pdf": "401", "/a.pdf;v2": "401", "/items/1%5Cx/edit": "401",
+		"ann@/a;v2.pdf": "[ann]", "ann@/items/1%5Cx/edit": "[ann]", "/a;v2.txt": "[]",
+	})
+}
+
+func TestLoginForOneFormOfPathDoesNotSatisfyOtherLogins(t *testing.T) {
+	const (
+		readers = "route = \\.pdf$ basicauth:r,ann:pw\n"
+		admins  = "route = ^/admin basicauth:r,bob:pw"
+	)
+	wantOutcomes(t, readers+admins+sendUser, map[string]string{"ann@/admin;.pdf": "401", "ann@/admin/a.pdf": "[ann]"})
+	wantOutcomes(t, readers+"route-run = setuser:${upper[REMOTE_USER]}\n"+admins+sendUser, map[string]string{"ann@/admin;.pdf": "401"})
+	wantOutcomes(t, "route = ^/a$ basicauth:r,bob:pw\n"+readers+sendUser, map[string]string{"bob@/a;v2.pdf": "401", "bob@/a;v2": "[bob]"})
+
+	// These logins still satisfy the later rule: both forms match, the test is the same, or the action is the same.
+	wantOutcomes(t, admins+"\n"+readers+sendUser, map[string]string{"bob@/admin/a;v2.pdf": "[bob]"})
+	wantOutcomes(t, "route = \\.do$ basicauth:r,ann:pw\nroute-run = basicauth:r,bob:pw"+sendUser, map[string]string{"ann@/a.do;id=1": "[ann]"})
+	wantOutcomes(t, "route = \\.pdf$ basicauth-next:r,bob:pw\n"+readers+sendUser, map[string]string{
+		"bob@/a;v2.pdf": "[bob]", "ann@/a;v2.pdf": "[ann]", "eve@/a;v2.pdf": "401",
+	})
+}
+
+func TestLoginForOneFormOfPathDoesNotAdmitResolvedScript(t *testing.T) {
+	const script = "route = ^/admin\\.sh$ basicauth:r,bob:pw\n" + cgiScripts + "cgi = ROOT"
+	wantOutcomes(t, "route = \\.pdf$ basicauth:r,ann:pw\n"+script, map[string]string{
+		"ann@/admin.sh/x;.pdf": "401", "bob@/admin.sh/x;v2": "ran admin.sh bob",
+	})
+
+	// Only the resolved path matches the first rule, and only as it was sent.
+	wantOutcomes(t, "route = ^/[^/]+/index\\.html$ basicauth:r,ann:pw\nstatic-index = index.html\ncheck-static = ROOT", map[string]string{
+		"/%5Chost/index.html": "401", "ann@/%5Chost/": "host",
+	})
+	wantOutcomes(t, `route = ^/.host/index\.html$ basicauth:r,ann:pw
+route = ^/host/index\.html$ basicauth:r,bob:pw
+static-index = index.html
+check-static = ROOT`, map[string]string{"/%5Chost/": "401", "ann@/%5Chost/": "401", "bob@/%5Chost/": "401"})
+}
+
+func TestAccessRulesDecodeQueryParameters(t *testing.T) {
+	for action, refusal := range map[string]string{"basicauth:r,ann:pw": "401", "return:403": "403", "return:404": "404"} {
+		wantOutcomes(t, "route-if = equal:${qs[do_it]};delete "+action+sendUser, map[string]string{
+			"/?do_it=delete": refusal, "/?do_it=%64elete": refusal, "/?%64o_it=delete": refusal, "/?do.it=delete": refusal,
+			"/?do_it=view&do_it=delete": "400", "/?do_it[]=delete": "400",
+			"/?do_it=view&id=1&id=2&ids[]=3&do_items[]=4": "[]", "/": "[]",
+		})
+	}
+
+	// Other rules see the raw value of the first parameter.
+	wantOutcomes(t, "route-if = startswith:${qs[a]};x setuser:${qs[a]}"+sendUser, map[string]string{"/?a=x%64&a=e": "[x%64]"})
+}
+
+func TestAccessRulesReadRawCookies(t *testing.T) {
+	site := newResolvingSite(t, "route-if-not = equal:${cookie[a]};d return:403"+sendUser)
+	for cookies, want := range map[string]int{"a=d; a=e": http.StatusOK, "a=%64": http.StatusForbidden} {
+		if got := site.getWithHeader("/", "Cookie", cookies).Code; got != want {
+			t.Errorf("%s: status %d, want %d", cookies, got, want)
+		}
+	}
+}
+
+func (n testStack) getWithHeader(target, name, value string) *httptest.ResponseRecorder {
+	r := httptest.NewRequest(http.MethodGet, target, nil)
+	r.Header.Set(name, value)
+	w := httptest.NewRecorder()
+	n.ServeHTTP(w, r)
+	return w
+}
+
+func TestClientTextCannotTurnRedirectPathIntoHost(t *testing.T) {
+	for action, status := range map[string]string{"redirect": "302", "redirect-302": "302", "redirect-301": "301", "redirect-permanent": "301"} {
+		wantOutcomes(t, "route-uri = ^/blog/(.*) "+action+":/$1", map[string]string{
+			"/blog//evil.test": status + " /evil.test", `/blog/\evil.test`: status + " /evil.test", "/blog/a//b": status + " /a//b",
+		})
+	}
+
+	for _, c := range []struct{ rule, target, want string }{
+		{"route = ^/blog/(.*) redirect:/$1", "/blog//evil.test", "/evil.test"},
+		{"route = ^/blog/(.*) redirect:/$1", "/blog/%2Fevil.test", "/evil.test"},
+		{"route = ^/blog(.*) redirect:$1", "/blog//evil.test", "/evil.test"},
+		{"route-run = redirect:${REQUEST_URI}/", "//evil.test", "/evil.test/"},
+		{"route-run = redirect:/${HTTP_X_TO}", "/", "/evil.test"},
+		{"route = ^/blog(.*) redirect:https://a.test$1", "/blog.evil.test", "https://a.test/.evil.test"},
+		{"route = ^/blog(.*) redirect:https://${HTTP_HOST}$1", "/blog@evil.test", "https://example.com/@evil.test"},
+
+		{"route = ^/blog(.*) redirect:https://a.test$1", "/blog/x", "https://a.test/x"},
+		{"route = ^/blog(.*) redirect:https://a.test$1", "/blog", "https://a.test"},
+		{"route = ^/(\\w+)(.*) redirect:https://shard$1.a.test$2", "/7/x", "https://shard7.a.test/x"},
+		{"route = ^/(.*) redirect://cdn.test/$1", "/x", "//cdn.test/x"},
+		{"route-run = redirect:${qs[to]}", "/?to=https://b.test//x", "https://b.test//x"},
+	} {
+		t.Run("", func(t *testing.T) {
+			w := newResolvingSite(t, c.rule).getWithHeader(c.target, "X-To", "/\t/evil.test")
+			if got := w.Header().Get("Location"); got != c.want {
+				t.Errorf("%s: %s is redirected to %q, want %q", c.rule, c.target, got, c.want)
+			}
+		})
+	}
+}
+
+func TestSetUserKeepsColonsOfVerifiedNames(t *testing.T) {
+	for variable, want := range map[string]string{"HTTPS_DN": "[ann:x]", "HTTP_REMOTE_USER": "[ann:x]", "LOGIN": "[ann]"} {
+		wantOutcomes(t, "route-run = addvar:"+variable+"=ann:x\nroute-run = setuser:${"+variable+"}"+sendUser, map[string]string{"/": want})
+	}
+}
