@@ -184,7 +184,8 @@ func TestDaemonsUIDRunsPerlRubyAndProbes(t *testing.T) {
 			t.Parallel()
 			n := newUnitNode(t, harness.UnitCapabilities, asNobody+option+" = "+app.file+"\nlazy-apps = true\n")
 			n.install(app.file, app.source)
-			n.install("bin/uwsgi", "#!/bin/sh\nid -u >>first-run\nexec "+testenv.RequireProgram(t, "uwsgi")+` "$@"`+"\n")
+			recordUser := `id -u >>"${0%/*}/../first-run"` // a probe runs in /
+			n.install("bin/uwsgi", "#!/bin/sh\n"+recordUser+"\nexec "+testenv.RequireProgram(t, "uwsgi")+` "$@"`+"\n")
 			n.Cluster.StartHealthy()
 
 			n.wantPage("/", "65534")
