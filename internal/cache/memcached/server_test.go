@@ -229,6 +229,21 @@ func TestServerClosesBinaryProtocolAndReportsIt(t *testing.T) {
 	})
 }
 
+// A web server can choose bytes in the hello of its clients, such as the session ticket, and redirect them to this port.
+func TestServerClosesConnectionThatBeginsWithTLSHello(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer(newMemoryStore(1))
+		client, server := net.Pipe()
+		defer client.Close()
+		go s.serveConn(t.Context(), openStream(s, server, Conn{}), nil)
+
+		began := time.Now()
+		if got := request(client, "\x16\x03\x01\x02\x00\x01|get a|"); got != "" || time.Since(began) != 0 {
+			t.Errorf("got %q after %v, want the connection to be closed at once", got, time.Since(began))
+		}
+	})
+}
+
 // keptPipe is the server's end of a pipe that outlives a server, as a duplicated descriptor does.
 type keptPipe struct{ net.Conn }
 
