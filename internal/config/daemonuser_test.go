@@ -52,3 +52,18 @@ func TestInvalidDaemonsUIDIsRejected(t *testing.T) {
 		}
 	}
 }
+
+// The C library truncates an ID to 32 bits, and system calls read the largest one as "unchanged".
+func TestIDsOutOfRangeAreRejected(t *testing.T) {
+	for _, option := range []string{
+		"attach-daemon2 = cmd=true,uid=ID", "attach-daemon2 = cmd=true,uid=ID,gid=1", "attach-daemon2 = cmd=true,uid=1,gid=ID",
+		"cron2 = uid=ID,gid=1 true", "daemons-uid = ID", "uid = ID", "gid = ID", "add-gid = ID", "chown-socket = ID", "chown-socket = :ID",
+	} {
+		for _, id := range []string{"4294967295", "4294967296", "-4294967296", "-1", "18446744073709551616"} {
+			text := strings.ReplaceAll(option, "ID", id)
+			if _, err := loadInDir(t, text, nil); err == nil || !strings.Contains(err.Error(), strconv.Quote(id)) {
+				t.Errorf("%s: got %v, want an error about the ID", text, err)
+			}
+		}
+	}
+}

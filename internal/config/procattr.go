@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"os/user"
 	"slices"
 	"strconv"
@@ -60,8 +61,9 @@ func userEnv(name string) []string {
 
 // lookupAccount finds a user by name, or else by ID.
 func lookupAccount(name string) (*user.User, error) {
-	if u, err := user.Lookup(name); err == nil {
-		return u, nil
+	u, err := user.Lookup(name)
+	if err == nil || !isNumericID(name) { // with cgo, LookupId would truncate a larger number
+		return u, err
 	}
 	return user.LookupId(name)
 }
@@ -141,7 +143,7 @@ func lookupCredential(name, group string) (*syscall.Credential, error) {
 	ids := make([]uint32, 0, len(all)+2)
 	for _, text := range append([]string{u.Uid, group}, all...) {
 		id, err := strconv.ParseUint(text, 10, 32)
-		if err != nil {
+		if err != nil || id == math.MaxUint32 {
 			return nil, fmt.Errorf("unknown group %q", text)
 		}
 		ids = append(ids, uint32(id))
@@ -149,7 +151,8 @@ func lookupCredential(name, group string) (*syscall.Credential, error) {
 	return &syscall.Credential{Uid: ids[0], Gid: ids[1], Groups: ids[2:]}, nil
 }
 
+// isNumericID reports whether text is a valid user or group ID. System calls read the largest 32-bit value as "unchanged".
 func isNumericID(text string) bool {
-	_, err := strconv.ParseUint(text, 10, 32)
-	return err == nil
+	id, err := strconv.ParseUint(text, 10, 32)
+	return err == nil && id != math.MaxUint32
 }
