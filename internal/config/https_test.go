@@ -107,3 +107,74 @@ func TestPlainListenerBesideRequiredClientCertificateGetsNotice(t *testing.T) {
 		}
 	}
 }
+
+func TestShadowedClientCAIsReported(t *testing.T) {
+	cert, key := writeKeyPair(t)
+	other, _ := writeKeyPair(t)
+	sites := t.TempDir()
+	own := filepath.Join(sites, "dir.x.test.ca")
+	if err := os.Symlink(cert, own); err != nil {
+		t.Fatal(err)
+	}
+
+	files := strings.NewReplacer("PAIR", cert+","+key, "CA", cert, "OTHER", other, "SITES", sites, "OWN", own)
+	for _, tt := range []struct{ first, second, listenerCA, want string }{
+		{"sni = *.x.test PAIR", "sni = late.x.test PAIR,,!CA", "", "error"},
+		{"sni = a.test PAIR", "sni = A.test PAIR,,!CA", "", "error"},
+		{"sni = a.test PAIR", "sni = a.test. PAIR,,!CA", "", "error"},
+		{"sni = a.test. PAIR,,CA", "sni = a.test PAIR,,!CA", "", "error"},
+		{"sni = *.x.test PAIR,,!OTHER", "sni = *.x.test. PAIR,,!CA", "", "error"},
+		{"sni-regexp = test$ PAIR", "sni = a.test PAIR,,CA", "", "error"},
+		{"sni-regexp = ^a PAIR", "sni-regexp = ^a PAIR,,!CA", "", "error"},
+		{"sni = *.x.test PAIR,,OTHER", "sni = late.x.test PAIR", "!CA", "error"},
+		{"sni = *.x.test PAIR", "sni-dir = SITES", "", "error"},
+		{"sni = dir.x.test PAIR,,OWN", "sni-dir = SITES", "!CA", "error"},
+
+		{"sni-regexp = ^a PAIR", "sni-regexp = test$ PAIR,,!CA", "", "notice"},
+		{"sni-regexp = ^a PAIR", "sni = *.x.test PAIR,,!CA", "", "notice"},
+		{"sni = *.x.test PAIR", "sni-regexp = ^a PAIR,,!CA", "", "notice"},
+		{"sni = a.test PAIR", "sni-regexp = ^a PAIR,,!CA", "", "notice"},
+
+		{"sni = late.x.test PAIR,,!CA", "sni = *.x.test PAIR", "", ""},
+		{"sni = public.x.test PAIR", "sni = *.x.test PAIR,,!CA", "", ""},
+		{"sni = *.x.test PAIR", "sni = *.a.x.test PAIR,,!CA", "", ""},
+		{"sni = *.x.test PAIR", "sni = late.x.test PAIR", "", ""},
+		{"sni = *.x.test PAIR", "sni = late.x.test PAIR,,!CA", "!CA", ""},
+		{"sni = b.test PAIR", "sni-regexp = ^a PAIR,,!CA", "", ""},
+		{"sni = dir.x.test PAIR,,!OWN", "sni-dir = SITES", "", ""},
+		{"sni = *.y.test PAIR", "sni-dir = SITES", "", ""},
+	} {
+		text := tt.first + "\n" + tt.second + "\nhttps = :1,PAIR,," + tt.listenerCA
+		c, err := loadInDir(t, files.Replace(text), nil)
+		var got, message string
+		if err != nil {
+			got = "error"
+			message = err.Error()
+		} else if message = strings.Join(c.Notices, "\n"); strings.Contains(message, "client CA") {
+			got = "notice"
+		}
+
+		namesBoth := strings.Contains(message, "node.ini:2") && strings.Contains(message, "node.ini:3")
+		if got != tt.want || (got != "" && !namesBoth) {
+			t.Errorf("%q: got %q (%s), want %q with both lines", text, got, message, tt.want)
+		}
+	}
+}
+
+func TestRequiredClientCAWithoutFileIsRejected(t *testing.T) {
+	cert, key := writeKeyPair(t)
+	files := strings.NewReplacer("CERT", cert, "KEY", key)
+	for _, text := range []string{
+		"https = :1,CERT,KEY,,!$(CA)",
+		"https = :1,,,,!$(CA)\nacme = a.example.org",
+		"https-socket = :1,CERT,KEY,HIGH,!$(CA)",
+		"https2 = addr=:1,cert=CERT,key=KEY,clientca=!$(CA)",
+		"https = :1,CERT,KEY\nsni = a.test CERT,KEY,,!$(CA)",
+		"https = :1,CERT,KEY\nsni-regexp = ^a CERT,KEY,,!$(CA)",
+	} {
+		_, err := loadInDir(t, files.Replace(text), []string{"CA="})
+		if err == nil || !strings.Contains(err.Error(), "no client CA file follows") {
+			t.Errorf("%q: got %v, want an error about the missing file name", text, err)
+		}
+	}
+}

@@ -35,6 +35,8 @@ func (ld *loader) validate() {
 	}
 
 	ld.reportAll(c.allListeners().Check(), ld.seen["http-socket"], failedAt)
+	shadowed, possiblyShadowed := c.Gateway.CheckShadowing()
+	ld.reportAll(shadowed, ld.seen["http-socket"], failedAt)
 	ld.reportAll(c.checkForwards(), ld.seen["legion-forward"], failedAt)
 	ld.reportAll(c.checkForwardAddresses(), ld.seen["legion-forward"], failedAt)
 	ld.reportAll(c.WebDAV.Check(), ld.seen["webdav-mount"], failedAt)
@@ -42,7 +44,7 @@ func (ld *loader) validate() {
 	ld.noticeStaticDirsInData()
 	ld.noticeTrustedForwards()
 	ld.noticeClientCertBypass()
-	for _, err := range flattenErrors(c.allListeners().CheckCertValidity()) {
+	for _, err := range flattenErrors(errors.Join(possiblyShadowed, c.allListeners().CheckCertValidity())) {
 		at, err := ld.locateError(err, ld.seen["http-socket"])
 		ld.notice(at, "%v", err)
 	}

@@ -43,7 +43,7 @@ func (s SNI) compile() (func(name string) bool, error) {
 		return router.CompileRegexp(s.Name)
 	}
 
-	wanted, wild := strings.CutPrefix(strings.ToLower(s.Name), "*.")
+	wanted, wild := strings.CutPrefix(normalizeHost(s.Name), "*.")
 	if wanted == "" || strings.ContainsAny(wanted, "*:/ ") {
 		return nil, fmt.Errorf("invalid server name %q: expected a host name or *.NAME", s.Name)
 	}

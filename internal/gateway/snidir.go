@@ -54,26 +54,39 @@ func (d SNIDir) file(name, ext string) string {
 	return filepath.Join(d.Path, name+ext)
 }
 
+// clientCA returns the ClientCA setting for a name that has a NAME.ca file. The setting of the listener determines
+// whether a client certificate is required.
+func (d SNIDir) clientCA(name, listenerCA string) string {
+	if strings.HasPrefix(listenerCA, "!") {
+		return "!" + d.file(name, ".ca")
+	}
+	return d.file(name, ".ca")
+}
+
 // siteFiles says which files an SNIDir has for a server name.
 type siteFiles struct {
 	pair bool // the certificate and its key
-	ca   bool // the client CAs; false without the pair
+	ca   bool // the client CAs
 }
 
 // examine looks for the files of a valid server name. An error means that the file system gave no answer.
 func (d SNIDir) examine(name string) (siteFiles, error) {
+	ca, err := fileExists(os.Lstat, d.file(name, ".ca")) // a broken link must not select the listener's CA
+	if err != nil {
+		return siteFiles{}, err
+	}
+
 	for _, ext := range []string{".crt", ".key"} {
-		if exists, err := fileExists(d.file(name, ext)); !exists {
-			return siteFiles{}, err
+		if exists, err := fileExists(os.Stat, d.file(name, ext)); !exists {
+			return siteFiles{ca: ca}, err
 		}
 	}
-	ca, err := fileExists(d.file(name, ".ca"))
-	return siteFiles{pair: true, ca: ca}, err
+	return siteFiles{pair: true, ca: ca}, nil
 }
 
-// fileExists reports whether file leads to an accessible file. It returns errors such as EIO, which leave that open.
-func fileExists(file string) (bool, error) {
-	_, err := os.Stat(file)
+// fileExists reports whether stat finds file. It returns errors such as EIO, which leave that open.
+func fileExists(stat func(string) (os.FileInfo, error), file string) (bool, error) {
+	_, err := stat(file)
 	for _, missing := range []error{os.ErrNotExist, os.ErrPermission, syscall.ENOTDIR, syscall.ELOOP, syscall.ENAMETOOLONG} {
 		if errors.Is(err, missing) {
 			return false, nil
@@ -94,8 +107,9 @@ const (
 // for each name. It is safe for concurrent use.
 type sniDirIndex struct {
 	SNIDir
-	log      *slog.Logger
-	warnings clock.Throttle
+	log                *slog.Logger
+	warnings           clock.Throttle // about the file system
+	incompleteWarnings clock.Throttle // about a client CA without a certificate
 
 	mu          sync.Mutex
 	present     map[string]siteFiles
@@ -111,7 +125,8 @@ func newSNIDirIndex(d SNIDir, log *slog.Logger) *sniDirIndex {
 // client CAs of the listener apply. The listener always determines whether a client certificate is required.
 //
 // If the file system has never answered for the name, it may have its own CA, in whose place that of the listener must not
-// admit clients. lookup then returns an error, unless the listener has no CA.
+// admit clients. lookup then returns an error, unless the listener has no CA. A NAME.ca file without the certificate
+// and key is always an error.
 func (x *sniDirIndex) lookup(name, clientCA string) (t TLS, ok bool, err error) {
 	t = TLS{Cert: x.file(name, ".crt"), Key: x.file(name, ".key"), Ciphers: x.Ciphers, ClientCA: clientCA}
 	if t.Cert == "" {
@@ -122,12 +137,15 @@ func (x *sniDirIndex) lookup(name, clientCA string) (t TLS, ok bool, err error) 
 	switch {
 	case !known && clientCA != "":
 		return TLS{}, false, fmt.Errorf("sni-dir %s is not responding, so the client CA of %s is unknown", x.Path, name)
+	case files.ca && !files.pair:
+		if x.incompleteWarnings.Allow(time.Minute) {
+			x.log.Warn("sni-dir has a client CA but no certificate and key; refusing the name", "name", name, "dir", x.Path)
+		}
+		return TLS{}, false, fmt.Errorf("sni-dir has a client CA but no certificate and key for %s", name)
 	case !files.pair:
 		return TLS{}, false, nil
-	case files.ca && strings.HasPrefix(clientCA, "!"):
-		t.ClientCA = "!" + x.file(name, ".ca")
 	case files.ca:
-		t.ClientCA = x.file(name, ".ca")
+		t.ClientCA = x.clientCA(name, clientCA)
 	}
 	return t, true, nil
 }
@@ -188,7 +206,7 @@ func (x *sniDirIndex) refresh(name string, answer chan<- siteFiles) {
 	if len(x.absent) >= maxAbsentNames {
 		clear(x.absent)
 	}
-	if files.pair {
+	if files.pair || files.ca {
 		x.present[name] = files
 	} else {
 		x.absent[name] = true

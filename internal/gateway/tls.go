@@ -129,6 +129,9 @@ func (t TLS) load(now time.Time) (*tls.Config, error) {
 	}
 
 	file, must := strings.CutPrefix(t.ClientCA, "!")
+	if file == "" && must {
+		return nil, errors.New(`"!" requires a client certificate, but no client CA file follows it`)
+	}
 	if file == "" {
 		return c, t.checkValidity(pair.Leaf, now)
 	}
