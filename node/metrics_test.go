@@ -41,7 +41,8 @@ func fullScrape(w *simCluster) string {
 
 	// Registering is safe only while no goroutine of the node runs.
 	synctest.Wait()
-	host.Counters(n.host, "forward", n.forwards.stats) // a forward needs a real socket
+	host.Counters(n.host, "forward", n.forwards.stats)     // a forward needs a real socket
+	host.Counters(n.host, "api", n.apiServer.tokens.Stats) // and so does the API
 
 	// This manager does not run, because an order needs a real socket.
 	certificates := acme.New(acme.Config{Names: []string{"example.org"}}, n.log)

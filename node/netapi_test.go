@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -30,6 +31,26 @@ func TestLimitCheckEndpointCountsAcrossNodes(t *testing.T) {
 			if got.Code != http.StatusOK || !strings.HasPrefix(got.Body.String(), want) {
 				t.Errorf("check %d = %d %s, want 200 %s", i+1, got.Code, got.Body, want)
 			}
+		}
+	})
+}
+
+func TestWrongAPITokensAreCounted(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		m := startNetAPI(w)[0]
+		for range 150 {
+			m.serveAPI(apiRequest("GET /v1/status", "", "Authorization", "Bearer guess"))
+			m.serveAPI(apiRequest("GET /v1/forward-auth/api", "", "Cohort-Token", "guess"))
+		}
+
+		// These requests have no wrong token for the API.
+		m.serveAPI(apiRequest("GET /v1/status", ""))
+		m.serveAPI(apiRequest("GET /v1/status", "", "Authorization", "Bearer admin-secret"))
+		m.serveAPI(apiRequest("GET /v1/forward-auth/api", "", "Cohort-Token", "admin-secret", "Authorization", "Bearer of-the-client"))
+
+		counters := m.running().host.CounterValues()
+		if !slices.Contains(counters, api.Counter{Name: "api.wrong_tokens", Value: 300}) {
+			t.Errorf("counters = %v, want api.wrong_tokens = 300", counters)
 		}
 	})
 }

@@ -43,6 +43,8 @@ type Access struct {
 	// Dashboard serves GET and HEAD requests for / and /assets/, which need no token. It must serve only static files.
 	// It may be nil.
 	Dashboard http.Handler
+	// Monitor records the requests with a wrong token. It may be nil.
+	Monitor *TokenMonitor
 }
 
 // proxyTokenHeader carries the token of a forward-auth subrequest, as its whole value.
@@ -74,13 +76,20 @@ func (a Access) tokenScope(secret string) host.Scope {
 // authenticate returns the scope of a network client for one route. The client's address grants nothing, because a
 // proxy may also pass on the requests of its own clients.
 func (a Access) authenticate(r *http.Request, rt host.Route) host.Scope {
-	switch {
-	case rt.Public:
+	if rt.Public {
 		return rt.Scope
-	case rt.ForProxies:
-		return a.tokenScope(strings.Join(r.Header[proxyTokenHeader], ", ")) // no token contains a space
 	}
-	return a.tokenScope(bearerToken(r.Header))
+
+	secret := bearerToken(r.Header)
+	if rt.ForProxies {
+		secret = strings.Join(r.Header[proxyTokenHeader], ", ") // no token contains a space
+	}
+
+	scope := a.tokenScope(secret)
+	if scope == 0 && secret != "" && a.Monitor != nil {
+		a.Monitor.recordWrong(r)
+	}
+	return scope
 }
 
 // callerOf returns the log attributes that identify an authorized client: its user ID on a Unix socket and otherwise its
