@@ -146,7 +146,7 @@ func TestServerNamesAreInBaseDigestWithAnyClientCA(t *testing.T) {
 	if err := os.Mkdir("sites", 0o700); err != nil {
 		t.Fatal(err)
 	}
-	writeReloadFile(t, "sites/a.test.ca", "")
+	writeReloadFile(t, "sites/dir.test.ca", "")
 
 	const common = "https = :443\nacme = a.example.org\n"
 	difference := func(before, after string) string {
