@@ -31,7 +31,7 @@ type authAction struct {
 	laterRules func(*router.Request) iter.Seq[any]
 
 	stack    *Stack
-	cache    *credentialCache // nil if caching is disabled
+	cache    *credentialCache // nil if calls are neither cached nor merged
 	sem      *semaphore       // nil if concurrency is unlimited
 	counters *actionCounters
 }
@@ -45,13 +45,21 @@ func noLaterRules(*router.Request) iter.Seq[any] { return func(func(any) bool) {
 //	forbiddenKey    the credentials were valid, but the user was not authorized
 //	rejectedKey     a backend rejected the credentials; the value is true if the user exists there
 //	turnKey         the *turn that covers the whole chain, until the throttle has the outcome
+//	restKey         the restOfChain that has yet to check the credentials
 type (
 	unavailableKey struct{}
 	outageKey      struct{}
 	forbiddenKey   struct{}
 	rejectedKey    struct{}
 	turnKey        struct{}
+	restKey        struct{}
 )
+
+// restOfChain holds credentials that no action has accepted yet, and the actions that may still accept them.
+type restOfChain struct {
+	credentials Credentials
+	actions     []*authAction // not empty
+}
 
 func (aa *authAction) run(r *router.Request) router.Verdict {
 	if user, _ := r.Var("REMOTE_USER"); user != "" {
@@ -101,8 +109,6 @@ func (aa *authAction) applyResult(r *router.Request, c Credentials, res Result) 
 		return respondThrottled(r, res.throttle)
 	case res.Outcome == Unavailable:
 		r.SetValue(unavailableKey{}, res.Reason)
-	case res.Outcome == Forbidden:
-		r.SetValue(forbiddenKey{}, res.Reason)
 	}
 
 	if !aa.next || res.abandoned {
@@ -182,15 +188,32 @@ func (aa *authAction) laterActions(r *router.Request) (all []*authAction) {
 func (aa *authAction) login(r *router.Request, c Credentials) Result {
 	start := time.Now()
 	res := aa.checkInTurn(r, c)
+	var later []*authAction
+	if res.undecided() {
+		later = slices.DeleteFunc(aa.laterActions(r), func(action *authAction) bool { return action.Scheme() != aa.Scheme() })
+	}
+
+	aa.recordLogin(r, c, res, later, time.Since(start))
+	return res
+}
+
+// recordLogin passes res to the throttle, the counters and the log. later holds the actions that check the same
+// credentials if res is undecided.
+func (aa *authAction) recordLogin(r *router.Request, c Credentials, res Result, later []*authAction, took time.Duration) {
+	chainContinues := res.undecided() && len(later) > 0
 	decision := res.throttle
 	switch {
 	case res.Outcome == Accept && !aa.opts.ThrottleOff:
 		aa.stack.throttle.recordSuccess(c)
-	case aa.countsAsFailure(r, res):
+	case res.Outcome == Forbidden:
+		r.SetValue(forbiddenKey{}, res.Reason)
+	case aa.countsAsFailure(r, res, chainContinues):
 		decision = aa.stack.throttle.recordFailure(c)
 	}
 
-	if r.Value(turnKey{}) != nil && !aa.chainContinues(r, res) {
+	if chainContinues {
+		r.SetValue(restKey{}, restOfChain{c, later})
+	} else {
 		aa.endTurn(r)
 	}
 
@@ -199,8 +222,7 @@ func (aa *authAction) login(r *router.Request, c Credentials) Result {
 	}
 
 	aa.counters.count(res)
-	aa.logLogin(r, c, res, time.Since(start))
-	return res
+	aa.logLogin(r, c, res, took)
 }
 
 // checkInTurn is checkCredentials for a client that may be guessing. Once the request has its turn, a disconnect does not
@@ -238,14 +260,29 @@ func (aa *authAction) checkInTurn(r *router.Request, c Credentials) Result {
 		return Result{Outcome: Unavailable, Reason: "waiting for the client's other logins: " + err.Error(), abandoned: true}
 	}
 	r.SetValue(turnKey{}, tn)
-	r.Defer(func() { aa.endTurn(r) }) // in case another rule ends the request in the middle of a chain
+	r.Defer(func() { aa.finishChain(r) })
 	return aa.checkCredentials(context.WithoutCancel(ctx), c)
 }
 
-// chainContinues reports whether a later action will check the credentials for which this one got res.
-func (aa *authAction) chainContinues(r *router.Request, res Result) bool {
-	undecided := res.Outcome == Reject || res.Outcome == Unavailable || res.Outcome == Forbidden
-	return undecided && aa.hasLaterActionForScheme(r)
+// finishChain runs when the request ends. If another rule kept rejected credentials from the rest of their chain, the
+// client has learned of the rejection, but only the remaining backends can distinguish a guess from one of their users.
+// finishChain queries them for the throttle; the response does not change.
+func (aa *authAction) finishChain(r *router.Request) {
+	defer aa.endTurn(r)
+	rest, ok := r.Value(restKey{}).(restOfChain)
+	if !ok || r.Value(rejectedKey{}) == nil {
+		return
+	}
+
+	for i, action := range rest.actions {
+		if r.Value(turnKey{}) == nil {
+			return // the throttle has the outcome
+		}
+
+		start := time.Now()
+		res := action.checkInTurn(r, rest.credentials)
+		action.recordLogin(r, rest.credentials, res, rest.actions[i+1:], time.Since(start))
+	}
 }
 
 // endTurn ends the request's turn, if it has one.
@@ -262,7 +299,7 @@ func (aa *authAction) endTurn(r *router.Request) {
 // If a backend in the chain was unavailable or returned Forbidden, the credentials may be valid, so only a wrong
 // password for a user that another backend knows is counted. Unavailability due to login overload does not get this
 // exemption, because an attacker can cause it.
-func (aa *authAction) countsAsFailure(r *router.Request, res Result) bool {
+func (aa *authAction) countsAsFailure(r *router.Request, res Result, chainContinues bool) bool {
 	if res.abandoned || (res.Outcome != Reject && res.Outcome != Unavailable) {
 		return false
 	}
@@ -276,7 +313,7 @@ func (aa *authAction) countsAsFailure(r *router.Request, res Result) bool {
 		rejected = true
 	}
 
-	if aa.hasLaterActionForScheme(r) {
+	if chainContinues {
 		if rejected {
 			r.SetValue(rejectedKey{}, known)
 		}
@@ -284,11 +321,6 @@ func (aa *authAction) countsAsFailure(r *router.Request, res Result) bool {
 	}
 	inconclusive := r.Value(outageKey{}) != nil || r.Value(forbiddenKey{}) != nil
 	return known || (rejected && !inconclusive)
-}
-
-// hasLaterActionForScheme reports whether a later action in the chain will check the same credentials.
-func (aa *authAction) hasLaterActionForScheme(r *router.Request) bool {
-	return slices.ContainsFunc(aa.laterActions(r), func(action *authAction) bool { return action.Scheme() == aa.Scheme() })
 }
 
 // checkCredentials consults the throttle, then the credential cache, then the backend.
@@ -331,14 +363,14 @@ func (aa *authAction) backendVersion(ctx context.Context) (uint64, error) {
 // callBackendWithLimits calls the backend under the action's timeout and concurrency limit. It checks the throttle
 // again after waiting for a slot, so that a burst of queued guesses is stopped by the failures recorded in the
 // meantime.
+//
+// The wait and the call each get the whole timeout. Otherwise a long wait would leave enough time to accept a right
+// guess, but not to receive and count a delayed rejection.
 func (aa *authAction) callBackendWithLimits(ctx context.Context, c Credentials) Result {
-	if aa.opts.Timeout > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, aa.opts.Timeout)
-		defer cancel()
-	}
+	queueCtx, cancelQueue := aa.withTimeout(ctx)
+	defer cancelQueue()
 
-	sem, err := aa.semaphoreFor(ctx, c)
+	sem, err := aa.semaphoreFor(queueCtx, c)
 	if err != nil {
 		return fileRefused(err)
 	}
@@ -346,7 +378,7 @@ func (aa *authAction) callBackendWithLimits(ctx context.Context, c Credentials) 
 	if sem != nil {
 		aa.counters.inFlight.Add(1)
 		defer aa.counters.inFlight.Add(-1)
-		if err := sem.acquire(ctx); err != nil {
+		if err := sem.acquire(queueCtx); err != nil {
 			if errors.Is(err, errBusy) {
 				aa.counters.busy.Add(1)
 			}
@@ -358,10 +390,21 @@ func (aa *authAction) callBackendWithLimits(ctx context.Context, c Credentials) 
 		}
 	}
 
+	ctx, cancel := aa.withTimeout(ctx)
+	defer cancel()
+
 	aa.counters.backendCalls.Add(1)
 	start := time.Now()
 	defer func() { aa.counters.took.Add(int64(time.Since(start))) }()
 	return aa.callBackend(ctx, c)
+}
+
+// withTimeout applies the action's timeout, if it has one, to ctx.
+func (aa *authAction) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	if aa.opts.Timeout == 0 {
+		return ctx, func() {}
+	}
+	return context.WithTimeout(ctx, aa.opts.Timeout)
 }
 
 // semaphoreFor returns the semaphore that limits the check of these credentials, or nil. A password file overrides the one

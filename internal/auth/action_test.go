@@ -330,7 +330,12 @@ func BenchmarkLogin(b *testing.B) {
 	}
 
 	path := passwordFile(b, "u:"+string(hash))
-	h := &htpasswdBackend{file: router.WatchFile(path, func(text []byte) (*userTable, error) { return parseHtpasswd(path, text, defaultMaxBcryptCost) }), hashSem: newHashSemaphore()}
+	backend, err := buildHtpasswd("R", path, &router.RuleScope{}, newHashSemaphore())
+	if err != nil {
+		b.Fatal(err)
+	}
+
+	h := backend.(*htpasswdBackend)
 	c := Credentials{User: "u", Password: "secret", Remote: "10.0.0.1"}
 	for name, opts := range map[string]BackendOptions{"bcrypt 10": {}, "cached": {Cache: htpasswdCacheTTL}} {
 		b.Run(name, func(b *testing.B) {

@@ -63,6 +63,11 @@ type Result struct {
 	fileRefused bool // with Unavailable: the file system of the password file is not responding
 }
 
+// undecided reports whether a later action of a chain may still accept the credentials.
+func (r Result) undecided() bool {
+	return r.Outcome == Reject || r.Outcome == Unavailable || r.Outcome == Forbidden
+}
+
 // resultSource indicates whether a Result came from the backend or from the cache.
 type resultSource uint8
 

@@ -51,6 +51,10 @@ func buildBasic(args string, s *router.RuleScope, hashSem *semaphore) (Authentic
 // change to the file invalidates the cache.
 const htpasswdCacheTTL = 300 * time.Second
 
+// htpasswdTimeout is the default timeout of a password file. One CPU works through a full queue of bcrypt hashes of cost
+// 10 in this time.
+const htpasswdTimeout = 30 * time.Second
+
 // buildHtpasswd creates an htpasswd backend. It loads the file at once so that errors are reported when the rules are
 // compiled. A file that does not exist yet causes only a notice.
 func buildHtpasswd(realm, arg string, s *router.RuleScope, hashSem *semaphore) (Authenticator, error) {
@@ -68,7 +72,14 @@ func buildHtpasswd(realm, arg string, s *router.RuleScope, hashSem *semaphore) (
 	if keys["cache"] == "" {
 		common.Cache = htpasswdCacheTTL
 	}
+	if common.Cache == 0 {
+		common.NegativeCache = 0
+	}
+	if keys["timeout"] == "" {
+		common.Timeout = htpasswdTimeout
+	}
 
+	common.mergeCalls = true                      // one version of the file always gives the same result
 	common.MaxConcurrent, common.MaxQueued = 0, 0 // only slow hashes are queued; see semaphoreFor
 	maxCost, err := parseMaxCost(keys)
 	if err != nil {
@@ -83,6 +94,8 @@ func buildHtpasswd(realm, arg string, s *router.RuleScope, hashSem *semaphore) (
 		path:           path,
 		file:           router.WatchFile(path, read),
 		hashSem:        hashSem,
+		hasher:         newKeyedHasher(randomKey()),
+		matches:        newTTLMap[macSum, struct{}](maxCacheEntries),
 	}
 
 	table, err := h.file.Value()

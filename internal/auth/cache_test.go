@@ -252,8 +252,8 @@ func TestSemaphoreLimitsConcurrencyAndQueue(t *testing.T) {
 		}
 
 		wg.Wait()
-		// Two calls run, then two more; the fifth times out while running, and five find the queue full.
-		want := map[string]int{"accepted after 1s": 2, "accepted after 2s": 2, "unavailable after 2.5s": 1, "unavailable after 0s": 5}
+		// Two calls run, then two more; the fifth gets the whole timeout after its wait, and five find the queue full.
+		want := map[string]int{"accepted after 1s": 2, "accepted after 2s": 2, "accepted after 3s": 1, "unavailable after 0s": 5}
 		if fmt.Sprint(outcomes) != fmt.Sprint(want) || b.maxActive != 2 {
 			t.Errorf("ten logins at once: %v, %d at a time, want %v, 2", outcomes, b.maxActive, want)
 		}

@@ -9,7 +9,10 @@ import (
 	"io/fs"
 	"os"
 	"runtime"
+	"strconv"
 	"strings"
+	"sync"
+	"time"
 
 	"github.com/cohortd/cohort/internal/sys/fsgate"
 	"github.com/cohortd/cohort/router"
@@ -22,12 +25,19 @@ type htpasswdBackend struct {
 	path    string
 	file    *router.WatchedFile[*userTable]
 	hashSem *semaphore
+	hasher  *keyedHasher // derives the keys of matches
+
+	mu      sync.Mutex
+	matches ttlMap[macSum, struct{}] // credentials that recently matched a slow hash, from any address
 }
 
-// newHashSemaphore returns a semaphore that runs one slow hash per CPU and queues four more per CPU.
+// queuedHashesPerCPU is large enough for an office whose users all log in at once.
+const queuedHashesPerCPU = 256
+
+// newHashSemaphore returns a semaphore that runs one slow hash per CPU.
 func newHashSemaphore() *semaphore {
 	busy := runtime.GOMAXPROCS(0)
-	return newSemaphore(busy, 4*busy)
+	return newSemaphore(busy, queuedHashesPerCPU*busy)
 }
 
 // Authenticate implements Authenticator. It computes a hash even for an unknown user, so that response time does not
@@ -45,7 +55,13 @@ func (h *htpasswdBackend) Authenticate(ctx context.Context, c Credentials) Resul
 
 	_, known := table.byName[c.User]
 	v, canLogIn := verifierForUser(table, c.User)
-	matches := v.check != nil && v.check(c.Password)
+	var matches bool
+	if canLogIn && v.slow && h.Cache > 0 {
+		matches = h.checkSlowHash(v, table.version, c)
+	} else {
+		matches = v.check != nil && v.check(c.Password)
+	}
+
 	switch {
 	case !known:
 		return Result{Reason: "unknown user"}
@@ -55,6 +71,27 @@ func (h *htpasswdBackend) Authenticate(ctx context.Context, c Credentials) Resul
 		return Result{Reason: "wrong password", UserExists: true}
 	}
 	return Result{Outcome: Accept, User: c.User}
+}
+
+// checkSlowHash is v.check, but reuses a recent match, so that a user with many addresses costs one hash. Unlike the
+// credential cache, it needs no address in its key: the caller has a slot, so a miss is always checked and counted.
+func (h *htpasswdBackend) checkSlowHash(v passwordVerifier, version uint64, c Credentials) bool {
+	key := h.hasher.sum(c.User, c.Password, strconv.FormatUint(version, 36))
+	h.mu.Lock()
+	_, ok := h.matches.get(key, time.Now())
+	h.mu.Unlock()
+	if ok {
+		return true
+	}
+
+	if !v.check(c.Password) {
+		return false
+	}
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.matches.put(key, struct{}{}, time.Now().Add(h.Cache))
+	return true
 }
 
 // semaphoreFor returns the hashing semaphore if the user's hash is a slow one, and nil otherwise. Its error is that

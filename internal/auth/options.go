@@ -19,13 +19,15 @@ type BackendOptions struct {
 	NegativeCache time.Duration // TTL of a cached Reject or Forbidden; applies only if Cache is set
 	Cookie        time.Duration // session cookie lifetime, capped by Result.Until; 0 disables cookies; Vars are not stored
 	StaleIfError  time.Duration // time past Cache for which an Accept is used if the backend is Unavailable; at most 300 s
-	Timeout       time.Duration // limit for one call, including time in the queue; 0 means until the request is canceled
+	Timeout       time.Duration // limit for one call, and separately for its wait in the queue; 0 means until the request is canceled
 	ThrottleOff   bool          // neither count failed logins nor throttle them
 	StripHeader   bool          // remove the Authorization header from accepted requests
 	PanicRejects  bool          // treat a panic as Reject, for backends that only parse client input
 
 	MaxConcurrent int // limit on concurrent backend calls; 0 means unlimited
 	MaxQueued     int // limit on waiting calls; further calls fail at once with Unavailable
+
+	mergeCalls bool // simultaneous requests with the same credentials share a call even if Cache is 0
 }
 
 // Defaults that ParseBackendOptions uses for options that the rule omits.

@@ -136,7 +136,7 @@ func (s *Stack) newAction(action string, a Authenticator) *authAction {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if aa.opts.Cache > 0 {
+	if aa.opts.Cache > 0 || aa.opts.mergeCalls {
 		aa.cache = newCredentialCache(s.cacheHasher, aa.opts, &s.staged.calls)
 	}
 	if aa.opts.MaxConcurrent > 0 {

@@ -216,6 +216,35 @@ func TestDisconnectIsNotFailure(t *testing.T) {
 	})
 }
 
+// interruptions are rules that keep a rejected request from the rest of its chain.
+var interruptions = []string{"return:403", "setuser:guest", "last:"}
+
+func TestInterruptedChainCountsGuesses(t *testing.T) {
+	for _, rule := range interruptions {
+		synctest.Test(t, func(t *testing.T) {
+			s, b := newDelayedRouter(t, DefaultThrottle, "", "delayed-next:", rule, "basicauth-next:R,a:1", "basicauth:R,b:2")
+			countStatuses(100, func(i int) int { return loginFrom(s, "10.0.0.1:1", "u", fmt.Sprint(i)).Code })
+			if n := b.calls.Load(); n < 5 || n > 10 {
+				t.Errorf("%s: %d guesses were checked, want 5 to 10", rule, n)
+			}
+		})
+	}
+}
+
+func TestInterruptedChainDoesNotLockOutLaterUsers(t *testing.T) {
+	for _, rule := range interruptions {
+		synctest.Test(t, func(t *testing.T) {
+			// The first backend has another password for u0.
+			s, _ := newDelayedRouter(t, DefaultThrottle, "cache=0", "basicauth-next:R,u0:1", rule, "basicauth-next:R,b:2", "delayed:")
+			for i := range 200 {
+				if loginFrom(s, "10.0.0.1:1", fmt.Sprint("u", i%25), "right").Code == 429 {
+					t.Fatalf("%s: login %d was throttled", rule, i)
+				}
+			}
+		})
+	}
+}
+
 func TestWaitingGuessesDoNotKeepUserOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, _ := newDelayedRouter(t, DefaultThrottle, "", "delayed:")

@@ -161,6 +161,7 @@ func (b *ldapBackend) parsePoolOptions(keys map[string]string, s *router.RuleSco
 		return err
 	}
 
+	b.MaxConcurrent = size // logins must wait in the action's queue, where their timeout has not started
 	b.pool = &connPool{slots: make(chan struct{}, size)}
 	for _, e := range endpoints {
 		failAfter := min(serverTimeout, b.Timeout) / time.Duration(2*len(endpoints))

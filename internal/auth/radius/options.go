@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -60,7 +61,6 @@ func newBackend(args string) (b *Backend, notices []string, err error) {
 		return nil, nil, err
 	}
 
-	b.MaxConcurrent = maxConns * idsPerConn
 	model := newServer("")
 	secret, short, err := loadSecret(opts)
 	model.secret = secret
@@ -75,7 +75,16 @@ func newBackend(args string) (b *Backend, notices []string, err error) {
 			len(secret), minSecretBytes))
 	}
 	b.servers, err = parseServers(opts, model)
+	b.MaxConcurrent = maxConcurrent(b.Timeout, len(b.servers))
 	return b, notices, err
+}
+
+// maxConcurrent returns how many logins may be in progress. Pacing (see radiusServer.admit) delays none of them by more
+// than half of a server's share of the timeout, which leaves time for a delayed rejection.
+func maxConcurrent(timeout time.Duration, servers int) int {
+	share := timeout / time.Duration(max(servers, 1))
+	bursts := max(share/2/burstWindow, 1)
+	return int(min(bursts*maxBurst, maxConns*idsPerConn))
 }
 
 // loadSecret returns the shared secret from secret= or secret_file=. Errors never contain the secret.

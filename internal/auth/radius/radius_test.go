@@ -793,6 +793,46 @@ func TestLoginBurstDoesNotOverflowServer(t *testing.T) {
 	})
 }
 
+// FreeRADIUS delays a rejection by one second. If pacing left less time than that, a wrong guess would go uncounted.
+func TestPacingLeavesTimeForDelayedRejections(t *testing.T) {
+	rejectLate := func(peer net.Conn) {
+		for {
+			request, err := readStreamPacket(peer, make([]byte, maxPacketLen))
+			if err != nil {
+				return
+			}
+			time.AfterFunc(time.Second, func() { peer.Write(respond(request, codec.CodeAccessReject, true, tlsSecret)) })
+		}
+	}
+
+	for _, servers := range []string{"a:1", "a:1|b:1", "a:1|b:1|c:1"} {
+		synctest.Test(t, func(t *testing.T) {
+			b, _, err := newBackend(ruleArgs(servers))
+			if err != nil {
+				t.Fatal(err)
+			}
+			for i := range b.servers {
+				b.servers[i] = newStreamServer(t, rejectLate)
+			}
+
+			var undecided atomic.Int64
+			var all sync.WaitGroup
+			for range b.MaxConcurrent {
+				all.Go(func() {
+					if login(b, "u", "wrong").Outcome != auth.Reject {
+						undecided.Add(1)
+					}
+				})
+			}
+
+			all.Wait()
+			if n := undecided.Load(); n > 0 {
+				t.Errorf("%s: %d of %d guesses were not rejected", servers, n, b.MaxConcurrent)
+			}
+		})
+	}
+}
+
 // An idle socket is closed, and the next login opens a new one.
 func TestIdleSocketIsClosed(t *testing.T) {
 	f := startFreeRADIUS(t, false)
