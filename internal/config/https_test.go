@@ -133,8 +133,11 @@ func TestShadowedClientCAIsReported(t *testing.T) {
 		{"sni-regexp = ^a PAIR", "sni-regexp = test$ PAIR,,!CA", "", "notice"},
 		{"sni-regexp = ^a PAIR", "sni = *.x.test PAIR,,!CA", "", "notice"},
 		{"sni = *.x.test PAIR", "sni-regexp = ^a PAIR,,!CA", "", "notice"},
-		{"sni = a.test PAIR", "sni-regexp = ^a PAIR,,!CA", "", "notice"},
 
+		{"sni = a.test PAIR", "sni-regexp = ^a PAIR,,!CA", "", ""},
+		{"sni = *.x.test PAIR,,!OTHER", "sni-regexp = .* PAIR", "!CA", ""},
+		{"sni = *.x.test PAIR,,!OWN", "sni = late.x.test PAIR,,!CA", "", ""},
+		{"sni = *.x.test PAIR", "sni-dir = SITES", "!CA", ""},
 		{"sni = late.x.test PAIR,,!CA", "sni = *.x.test PAIR", "", ""},
 		{"sni = public.x.test PAIR", "sni = *.x.test PAIR,,!CA", "", ""},
 		{"sni = *.x.test PAIR", "sni = *.a.x.test PAIR,,!CA", "", ""},

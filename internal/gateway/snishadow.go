@@ -30,8 +30,12 @@ func (c Config) CheckShadowing() (certain, possible error) {
 			continue
 		}
 
+		if s.TLS.ClientCA == "" {
+			continue // a pattern that only inherits its CA is a default, which earlier entries are meant to override
+		}
+
 		for j, earlier := range c.SNI[:i] {
-			if mayOverlap(earlier, s, matchers[i]) && (first < 0 || j < first) && c.losesClientCA(earlier, s.on) {
+			if mayOverlap(earlier, s) && (first < 0 || j < first) && c.losesClientCA(earlier, s.on) {
 				doubts = append(doubts, fmt.Errorf("%s: the client CA of %s does not apply to names that also match %s (%s); "+
 					"if it should, move this line above that one", s.Where, s.Name, earlier.Name, earlier.Where))
 				break
@@ -61,13 +65,10 @@ func (c Config) findShadowing(i int, matchers sniMatchers) int {
 	})
 }
 
-// mayOverlap reports whether earlier may take names from the pattern later. A name above its wildcard does not count,
-// because that is the usual way to make an exception.
-func mayOverlap(earlier, later SNI, laterMatches func(string) bool) bool {
-	if later.Regexp {
-		return !earlier.isExact() || laterMatches(normalizeHost(earlier.Name))
-	}
-	return earlier.Regexp && !later.isExact()
+// mayOverlap reports whether both entries are patterns whose overlap cannot be decided. An exact name above a pattern
+// does not count, because that is the usual way to make an exception.
+func mayOverlap(earlier, later SNI) bool {
+	return !earlier.isExact() && !later.isExact() && (earlier.Regexp || later.Regexp)
 }
 
 // checkSNIDirShadowing reports the NAME.ca files that do not apply, because SNI entries precede sni-dir.
@@ -109,5 +110,15 @@ func enforces(used, wanted string) bool {
 
 	usedFile, usedRequires := strings.CutPrefix(used, "!")
 	wantedFile, wantedRequires := strings.CutPrefix(wanted, "!")
-	return filepath.Clean(usedFile) == filepath.Clean(wantedFile) && (usedRequires || !wantedRequires)
+	return isSameFile(usedFile, wantedFile) && (usedRequires || !wantedRequires)
+}
+
+// isSameFile reports whether two paths are equal or lead to the same file.
+func isSameFile(a, b string) bool {
+	infoA, errA := os.Stat(a)
+	infoB, errB := os.Stat(b)
+	if errA != nil || errB != nil {
+		return filepath.Clean(a) == filepath.Clean(b)
+	}
+	return os.SameFile(infoA, infoB)
 }
