@@ -17,6 +17,8 @@ type ruleChain struct {
 	labels    map[string]int
 	published []publishedValue // in rule order
 	reach     reachability
+
+	lastAccessRule int // index of the last login, deny or limit rule; 0 if there is none
 }
 
 // compiledRule is a rule whose test and action are combined into one function.

@@ -186,7 +186,7 @@ type RuleScope struct {
 	canonicalPaths  bool
 	internalCookies bool
 	identifier      *Identifier // set while ParseIdentifier runs
-	testedQuery     Identifier  // has the checks for the query parameters that the test of an access rule reads
+	testedParams    []string    // the query parameters that the test reads
 	inCondition     bool        // the condition is being built, rather than the action
 }
 
@@ -224,6 +224,7 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 	}
 
 	want := rule.Kind != KindIfNot
+	test = s.guardQuery(test, want)
 	s.restrictsHost = s.access != accessNone && s.testsHost && want // a negated test already applies to unknown spellings
 	if s.access == accessNotFound {
 		s.access = accessNone
@@ -244,8 +245,8 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 	if s.restrictsHost {
 		test = inEitherHostForm(test)
 	}
-	if len(s.testedQuery.checks) > 0 {
-		test = s.testedQuery.rejectAmbiguous(test)
+	if s.access != accessNone || s.limits {
+		s.chain.lastAccessRule = s.index
 	}
 
 	s.passes = passesTest(test, want)

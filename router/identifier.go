@@ -39,16 +39,6 @@ func (id Identifier) Check(r *Request) error {
 	return nil
 }
 
-// rejectAmbiguous wraps the test of a rule, so that a request that fails Check gets 400.
-func (id Identifier) rejectAmbiguous(test Condition) Condition {
-	return func(r *Request) (bool, error) {
-		if err := id.Check(r); err != nil {
-			return false, &StatusError{Status: http.StatusBadRequest, Err: err}
-		}
-		return test(r)
-	}
-}
-
 // addVariable adds the checks for a request variable, if it comes from a header, and returns a VarFunc for the value
 // that get reads. Other spellings of the header's name are rejected even on their own: the router ignores them, but an
 // application may not.
@@ -167,7 +157,7 @@ var (
 // addPair adds the checks for a query parameter or cookie, and returns a VarFunc for its decoded value.
 func (id *Identifier) addPair(f pairFormat, name string) VarFunc {
 	base := baseVar(f.variable)
-	find := func(r *Request) (string, error) {
+	find := func(r *Request) (foundPair, error) {
 		text, _ := r.lookup(f.variable, base)
 		return f.find(text, name)
 	}
@@ -182,13 +172,19 @@ func (id *Identifier) addPair(f pairFormat, name string) VarFunc {
 	})
 
 	return func(r *Request) string {
-		value, _ := find(r)
-		return value
+		pair, _ := find(r)
+		return pair.trimmed()
 	}
 }
 
-// find returns the decoded value of the named pair in text, and an error if applications may disagree about it.
-func (f pairFormat) find(text, name string) (value string, err error) {
+// foundPair is a decoded query parameter or cookie, with its name as the client spelled it.
+type foundPair struct{ name, value string }
+
+// trimmed returns the value without surrounding quotes and white space.
+func (p foundPair) trimmed() string { return strings.TrimFunc(p.value, isPairPadding) }
+
+// find returns the named pair in text, and an error if applications may disagree about which pair that is.
+func (f pairFormat) find(text, name string) (result foundPair, err error) {
 	want := phpName(name)
 	found := false
 	for part := range strings.SplitSeq(text, f.separator) {
@@ -205,11 +201,11 @@ func (f pairFormat) find(text, name string) (value string, err error) {
 			case strings.Contains(part, f.ambiguous):
 				err = fmt.Errorf("the %s %s is ambiguous because of the character %s", f.noun, name, f.ambiguous)
 			}
-			value = strings.TrimFunc(f.unescape(v), isPairPadding)
+			result = foundPair{name: f.unescape(k), value: f.unescape(v)}
 			found = true
 		}
 	}
-	return value, err
+	return result, err
 }
 
 // matchName reports whether an application may read the pair with the encoded name key as the one with the given name,

@@ -2,7 +2,9 @@ package router
 
 import (
 	"errors"
+	"net/http"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -14,11 +16,13 @@ func redirect(status int, body string) ActionBuilder {
 		}
 
 		url := s.parseMaskedTemplate(args)
-		startsWithHost := strings.HasPrefix(args, "//")
 		groupsArePath := s.rule.readsTarget()
 		return func(r *Request) Verdict {
-			to := url.expandLocation(r, groupsArePath)
-			if !startsWithHost {
+			to, err := url.expandLocation(r, groupsArePath)
+			if err != nil {
+				return r.Fail(&StatusError{Status: http.StatusBadRequest, Err: err})
+			}
+			if !url.startsWithHost(r, groupsArePath) {
 				to = mergeLeadingSlashes(to)
 			}
 
@@ -38,38 +42,94 @@ func (r Rule) readsTarget() bool {
 	return strings.Contains(r.Test, "PATH_INFO") || strings.Contains(r.Test, "REQUEST_URI")
 }
 
-// expandLocation is like expandURL, but inserts a slash between a complete host and text from the request's path.
-// Otherwise https://a.test$1 would lead to another site if $1 is .evil.test or @evil.test.
-func (t Template) expandLocation(r *Request, groupsArePath bool) string {
+// isTargetText reports whether the segment is the request's path or target, or a part of it.
+func (s *templateSegment) isTargetText(groupsArePath bool) bool {
+	return s.isURLPath() || (s.group > 0 && groupsArePath)
+}
+
+// isClientText reports whether the segment comes from the target, a cookie or a header other than Host.
+func (s *templateSegment) isClientText(groupsArePath bool) bool {
+	isPair := strings.HasPrefix(s.source, "qs[") || strings.HasPrefix(s.source, "cookie[")
+	isHeader := strings.HasPrefix(s.source, "HTTP_") && !isHostVar(s.source)
+	return s.isTargetText(groupsArePath) || isPair || isHeader
+}
+
+// expandLocation is like expandURL, but client text can be part of the host only where the rule makes room for it. See
+// [beginsPath]. It returns an error if such text would end the host early, or turn the text before it into a user name.
+func (t Template) expandLocation(r *Request, groupsArePath bool) (string, error) {
 	for i := 1; i < len(t.segments); i++ {
-		segment := &t.segments[i]
-		isPath := segment.isURLPath() || (segment.group > 0 && groupsArePath)
-		if !isPath {
+		if !t.segments[i].isClientText(groupsArePath) {
 			continue
 		}
 
 		origin := Template{t.segments[:i]}.expandURL(r, urlPath)
-		parts := originPattern.FindStringSubmatch(origin)
-		if parts == nil {
+		text := Template{t.segments[i : i+1]}.expandURL(r, urlPath)
+		if text == "" || !originPattern.MatchString(origin) {
 			continue
 		}
 
-		// A literal without a dot or a port only begins the host, as in https://shard$1.a.test.
-		if isComplete := t.segments[i-1].get != nil || strings.ContainsAny(parts[1], ".:"); !isComplete {
-			continue
+		next := Template{t.segments[i:]}.firstLiteral()
+		if beginsPath(origin, text, next) {
+			if !endsHost(text) {
+				origin += "/"
+			}
+			return origin + Template{t.segments[i:]}.expandURL(r, urlPath), nil
 		}
 
-		rest := Template{t.segments[i:]}.expandURL(r, urlPath)
-		if rest == "" || strings.ContainsAny(rest[:1], "/?#") {
-			return origin + rest
+		// If the rule does not continue the host, the text may supply a path too, as in https://www.$1.
+		if end := strings.IndexAny(text, "/?#"); end > 0 && endsHost(next) {
+			text = text[:end]
 		}
-		return origin + "/" + rest
+		if strings.ContainsAny(text, `@/\?#`) {
+			return "", errors.New("the request supplies an invalid host for a redirect")
+		}
 	}
-	return t.expandURL(r, urlPath)
+	return t.expandURL(r, urlPath), nil
 }
 
-// originPattern matches a URL that ends with its host or port, and captures both.
-var originPattern = regexp.MustCompile(`^(?:[[:alpha:]]+:)?//([^/?#]*[[:alnum:]\]])$`)
+// originPattern matches a URL that ends inside its authority.
+var originPattern = regexp.MustCompile(`^(?:[[:alpha:]]+:)?//[^/?#]*$`)
+
+// beginsPath reports whether client text between origin and the literal next begins the path. It does unless the host is
+// visibly unfinished (https://www.$1), the rule continues it (https://shard$1.a.test), or the text is a number before
+// the rule's slash (http://10.0.0.1$1/). Other text before that slash could name another site, as .evil.test does.
+func beginsPath(origin, text, next string) bool {
+	if strings.ContainsAny(origin[len(origin)-1:], "/.-:@[") {
+		return false
+	}
+
+	isNumber := strings.Trim(text, "0123456789") == ""
+	if isNumber && strings.HasPrefix(next, "/") {
+		return false
+	}
+	return endsHost(text) || endsHost(next)
+}
+
+// endsHost reports whether a host ends where text follows it.
+func endsHost(text string) bool { return text == "" || strings.ContainsAny(text[:1], "/?#") }
+
+// firstLiteral returns the text of the first literal segment, or "" if there is none.
+func (t Template) firstLiteral() string {
+	for _, segment := range t.segments {
+		if segment.literal != "" {
+			return segment.literal
+		}
+	}
+	return ""
+}
+
+// startsWithHost reports whether the URL starts with two slashes that one literal or variable supplies, and that do not
+// come from the request's path.
+func (t Template) startsWithHost(r *Request, groupsArePath bool) bool {
+	for i := range t.segments {
+		text, mask := Template{t.segments[i : i+1]}.expandMasked(r)
+		if text != "" {
+			isPath := t.segments[i].isTargetText(groupsArePath) || slices.Contains(mask.slice(0, 2), true)
+			return strings.HasPrefix(text, "//") && !isPath
+		}
+	}
+	return false
+}
 
 // mergeLeadingSlashes reduces several slashes at the start of a URL to one, because a host would follow them. Browsers
 // treat a backslash as a slash, and skip tabs and leading control characters.

@@ -66,9 +66,10 @@ type Request struct {
 	canonicalHostForm bool // see inEitherHostForm
 	hostFormsDiffer   bool // the running test has read a host that is not canonical
 
-	otherPathForm bool // see inEitherPathForm
-	uncounted     bool // set by donotcount:
-	malformed     bool // see normalizeRequest; also set if a front-end web server sent a path variable with a dot segment
+	otherPathForm bool         // see inEitherPathForm
+	queryReading  queryReading // see guardQuery
+	uncounted     bool         // set by donotcount:
+	malformed     bool         // see normalizeRequest; also set if a front-end web server sent a path variable with a dot segment
 
 	responseState
 }

@@ -20,10 +20,15 @@ type missedRule struct {
 // decidesAccessByPath reports whether [Request.Admits] tests the rule again. last: and goto: count, because they can exempt
 // the resource from the rules below them.
 func (s *RuleScope) decidesAccessByPath() bool {
-	name, _, _ := strings.Cut(s.rule.Action, ":")
-	decides := s.access != accessNone || s.limits || name == "last" || name == "continue" || name == "goto"
+	decides := s.access != accessNone || s.limits || s.rule.jumps()
 	readsPath := s.testsPath || strings.Contains(s.rule.Test, "PATH_INFO") // also as a file name, as in isfile:
 	return s.BeforeHandler() && decides && readsPath
+}
+
+// jumps reports whether the rule's action skips later rules without responding.
+func (r Rule) jumps() bool {
+	name, _, _ := strings.Cut(r.Action, ":")
+	return name == "last" || name == "continue" || name == "goto"
 }
 
 // HasMissedRules reports whether [Request.Admits] has any rule to test. Otherwise a handler need not resolve the path for it.

@@ -22,17 +22,23 @@ func cookieVar(name string, s *RuleScope) VarFunc {
 }
 
 // queryVar builds ${qs[name]}: the value of the first non-empty query parameter with that name, not decoded. The test of
-// an access rule reads it like an [Identifier], because it must see the value that the application sees.
+// a rule that decides access must see what the application sees: see [RuleScope.guardQuery].
 func queryVar(name string, s *RuleScope) VarFunc {
 	if s.identifier != nil {
 		return s.identifier.addPair(queryFormat, name)
 	}
-	if s.inCondition && s.access != accessNone && s.BeforeHandler() {
-		return s.testedQuery.addPair(queryFormat, name)
+	if s.inCondition {
+		s.testedParams = append(s.testedParams, name)
 	}
 
 	query := s.requestVar("QUERY_STRING")
-	return func(r *Request) string { return lookupPair(query(r), '&', name) }
+	return func(r *Request) string {
+		if r.queryReading == readRaw {
+			return lookupPair(query(r), '&', name)
+		}
+		pair, _ := queryFormat.find(query(r), name) // guardQuery has checked the error
+		return r.queryReading.value(pair, name)
+	}
 }
 
 func lookupPair(text string, separator byte, name string) string {

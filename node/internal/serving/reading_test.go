@@ -63,6 +63,44 @@ func TestAccessRulesDecodeQueryParameters(t *testing.T) {
 	wantOutcomes(t, "route-if = startswith:${qs[a]};x setuser:${qs[a]}"+sendUser, map[string]string{"/?a=x%64&a=e": "[x%64]"})
 }
 
+func TestAccessRulesApplyToAnyReadingOfQueryParameter(t *testing.T) {
+	wantOutcomes(t, "route-if-not = equal:${qs[action]};view basicauth:r,ann:pw"+sendUser, map[string]string{
+		"/?ACTION=view": "401", "/?action%00x=view": "401", "/?action=%22view%22": "401", "/?action=view+": "401",
+		"/?action=view": "[]", "/?%61ction=%76iew": "[]", "ann@/?ACTION=view": "[ann]",
+	})
+	wantOutcomes(t, "route-if = empty:${qs[user_id]} return:403"+sendUser, map[string]string{
+		"/?USER_ID=1": "403", "/?user.id=1": "403", "/?user_id=+": "403", "/?user_id=1": "[]",
+	})
+	wantOutcomes(t, `route-if = regexp:${qs[the_q]};^\s return:403`+sendUser, map[string]string{
+		"/?the_q=+a": "403", "/?the.q=+a": "403", "/?the_q=hello+": "[]", "/?the_q=%22phrase%22": "[]",
+	})
+}
+
+func TestAmbiguousQueryParameterCannotSkipAccessRule(t *testing.T) {
+	const end = "\nroute-label = end\nroute-run = return:204"
+	for _, jump := range []string{"last:", "continue:", "goto:end"} {
+		for _, access := range []string{"basicauth:r,ann:pw", "return:403"} {
+			for _, test := range []string{"route-if = equal:${qs[a]};view ", "route-if-not = equal:${qs[a]};edit "} {
+				wantOutcomes(t, test+jump+"\nroute-run = "+access+end, map[string]string{"/?a=view&a=edit": "400"})
+			}
+		}
+	}
+
+	const rule = "route-if = equal:${qs[a]};edit goto:end\nroute-run = return:204\nroute-label = end"
+	wantOutcomes(t, rule+"\nroute-run = return:403", map[string]string{
+		"/?a=%65dit": "403", "/?A=edit": "400", "/?a=edit+": "400", "/?a=hello+": "204",
+	})
+
+	// Without a later access rule, the test sees the raw value of the first parameter.
+	wantOutcomes(t, rule+sendUser, map[string]string{"/?a=edit&a=view": "[]", "/?a=%65dit": "204"})
+}
+
+func TestLoginExemptionCanAllowPathParameters(t *testing.T) {
+	wantOutcomes(t, "route-if-not = regexp:${PATH_INFO};^/login(;[^/]*)?$ basicauth:r,ann:pw"+sendUser, map[string]string{
+		"/login": "[]", "/login;jsessionid=1": "[]", "/login;x/admin": "401", "/admin;/login": "401",
+	})
+}
+
 func TestAccessRulesReadRawCookies(t *testing.T) {
 	site := newResolvingSite(t, "route-if-not = equal:${cookie[a]};d return:403"+sendUser)
 	for cookies, want := range map[string]int{"a=d; a=e": http.StatusOK, "a=%64": http.StatusForbidden} {
@@ -95,7 +133,21 @@ func TestClientTextCannotTurnRedirectPathIntoHost(t *testing.T) {
 		{"route-run = redirect:/${HTTP_X_TO}", "/", "/evil.test"},
 		{"route = ^/blog(.*) redirect:https://a.test$1", "/blog.evil.test", "https://a.test/.evil.test"},
 		{"route = ^/blog(.*) redirect:https://${HTTP_HOST}$1", "/blog@evil.test", "https://example.com/@evil.test"},
+		{"route = ^/in(.*) redirect:http://intranet$1", "/in@evil.test", "http://intranet/@evil.test"},
+		{"route = ^/in(.*) redirect:http://intranet$1", "/in.evil.test", "http://intranet/.evil.test"},
+		{"route = ^/in(.*) redirect:https://a.test$1/", "/in.evil.test", "https://a.test/.evil.test/"},
+		{"route = ^/in(x?)(.*) redirect:https://a.test$1$2", "/in.evil.test", "https://a.test/.evil.test"},
+		{"route-run = redirect:https://a.test${qs[to]}", "/?to=@evil.test", "https://a.test/@evil.test"},
+		{"route = ^/in/(.*) redirect:${UNSET}/$1", "/in//evil.test", "/evil.test"},
+		{"route-uri = ^/in/(.*) redirect:${UNSET}/$1", "/in//evil.test", "/evil.test"},
 
+		{`route = ^/s/(\d+)/(.*) redirect:https://www.shard$1.a.test/$2`, "/s/2/x", "https://www.shard2.a.test/x"},
+		{`route = ^/ip/(\d+) redirect:http://10.0.0.1$1/`, "/ip/2", "http://10.0.0.12/"},
+		{`route = ^/p/(\d+) redirect:http://a.test:80$1/`, "/p/80", "http://a.test:8080/"},
+		{"route-run = addvar:CDN=//cdn.test\nroute-run = redirect:${CDN}/x.js", "/", "//cdn.test/x.js"},
+		{"route = ^/u/(.*) redirect:https://$1.a.test/", "/u/ann", "https://ann.a.test/"},
+		{"route = ^/go/(.*) redirect:https://www.$1", "/go/b.test/@ann", "https://www.b.test/@ann"},
+		{"route = ^/in(.*) redirect:https://a.test$1.html", "/in/x", "https://a.test/x.html"},
 		{"route = ^/blog(.*) redirect:https://a.test$1", "/blog/x", "https://a.test/x"},
 		{"route = ^/blog(.*) redirect:https://a.test$1", "/blog", "https://a.test"},
 		{"route = ^/(\\w+)(.*) redirect:https://shard$1.a.test$2", "/7/x", "https://shard7.a.test/x"},
@@ -109,6 +161,15 @@ func TestClientTextCannotTurnRedirectPathIntoHost(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestClientTextCannotEndHostOfRedirect(t *testing.T) {
+	wantOutcomes(t, `route = ^/dot(.*) redirect:https://a.test.$1
+route-uri = ^/u/(.*) redirect:https://$1.a.test/
+route-uri = ^/s/(.*) redirect:https://shard$1.a.test/`, map[string]string{
+		"ann@/dot@evil.test": "400", "/u/evil.test/": "400", "/u//evil.test/": "400", "/u/evil.test?": "400", `/u/evil.test\`: "400",
+		"/s/.evil.test/": "400",
+	})
 }
 
 func TestSetUserKeepsColonsOfVerifiedNames(t *testing.T) {
