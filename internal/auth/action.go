@@ -46,6 +46,7 @@ func noLaterRules(*router.Request) iter.Seq[any] { return func(func(any) bool) {
 //	rejectedKey     a backend rejected the credentials; the value is true if the user exists there
 //	turnKey         the *turn that covers the whole chain, until the throttle has the outcome
 //	restKey         the restOfChain that has yet to check the credentials
+//	rejectersKey    the []*authAction whose backends have just rejected the credentials
 type (
 	unavailableKey struct{}
 	outageKey      struct{}
@@ -53,6 +54,7 @@ type (
 	rejectedKey    struct{}
 	turnKey        struct{}
 	restKey        struct{}
+	rejectersKey   struct{}
 )
 
 // restOfChain holds credentials that no action has accepted yet, and the actions that may still accept them.
@@ -193,8 +195,26 @@ func (aa *authAction) login(r *router.Request, c Credentials) Result {
 		later = slices.DeleteFunc(aa.laterActions(r), func(action *authAction) bool { return action.Scheme() != aa.Scheme() })
 	}
 
+	aa.keepOverruledRejections(r, c, res)
 	aa.recordLogin(r, c, res, later, time.Since(start))
 	return res
+}
+
+// keepOverruledRejections prolongs the cached rejections of the earlier actions of a chain if res accepts the credentials.
+// The users of a later backend would otherwise wait for a delayed rejection every few seconds, and fill the queue of their
+// address.
+func (aa *authAction) keepOverruledRejections(r *router.Request, c Credentials, res Result) {
+	rejecters, _ := r.Value(rejectersKey{}).([]*authAction)
+	switch {
+	case res.Outcome == Accept:
+		for _, action := range rejecters {
+			if version, err := action.backendVersion(r.Context()); err == nil {
+				action.cache.prolongRejection(c, version)
+			}
+		}
+	case res.Outcome == Reject && res.source == fromBackend && aa.next && aa.cache != nil:
+		r.SetValue(rejectersKey{}, append(rejecters, aa))
+	}
 }
 
 // recordLogin passes res to the throttle, the counters and the log. later holds the actions that check the same

@@ -153,6 +153,18 @@ func (cc *credentialCache) store(key macSum, res Result) Result {
 	return res
 }
 
+// prolongRejection keeps a cached rejection of the credentials for as long as an acceptance.
+func (cc *credentialCache) prolongRejection(c Credentials, version uint64) {
+	key := cc.key(c, version)
+	now := time.Now()
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	if k, ok := cc.entries.get(key, now); ok && k.Outcome == Reject {
+		k.freshUntil = now.Add(max(cc.opts.Cache, cc.opts.NegativeCache))
+		cc.entries.put(key, k, k.freshUntil)
+	}
+}
+
 func earlier(a, b time.Time) time.Time {
 	if b.Before(a) {
 		return b

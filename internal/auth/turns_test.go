@@ -4,6 +4,9 @@ import (
 	"context"
 	"fmt"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -199,6 +202,43 @@ func TestHonestClientsAreNotThrottled(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestUsersOfLaterBackendDoNotKeepWaitingForRejections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const users = 200
+		var passwords strings.Builder
+		for i := range users {
+			fmt.Fprintf(&passwords, "u%d:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=\n", i)
+		}
+		file := filepath.Join(t.TempDir(), "users")
+		if err := os.WriteFile(file, []byte(passwords.String()), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		s, b := newDelayedRouter(t, DefaultThrottle, "cache=60", "delayed-next:", "basicauth:R,"+file)
+		logIn := func() {
+			var requests sync.WaitGroup
+			for i := range users {
+				requests.Go(func() { checkResponse(t, loginFrom(s, "10.0.0.1:1", fmt.Sprint("u", i), "password"), 200, "") })
+			}
+			requests.Wait()
+		}
+
+		logIn()
+		time.Sleep(10 * time.Second)
+		start := time.Now()
+		logIn()
+		if waited := time.Since(start); waited > 0 {
+			t.Errorf("the users waited for %v", waited)
+		}
+
+		time.Sleep(time.Minute)
+		logIn()
+		if n := b.calls.Load(); n != 2*users {
+			t.Errorf("the first backend got %d calls, want %d", n, 2*users)
+		}
+	})
 }
 
 // The first backend of a chain does not know the user, and the client disconnects before the second has accepted it.
