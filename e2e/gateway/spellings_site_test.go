@@ -224,6 +224,8 @@ func (s *spelledSite) snapshot() map[string]string {
 
 		text := "directory"
 		switch {
+		case entry.IsDir():
+			name += "/" // as in its own path, which a rule for files does not match
 		case entry.Type() == fs.ModeSymlink:
 			text, err = os.Readlink(name)
 		case entry.Type().IsRegular():
