@@ -38,6 +38,7 @@ type Guardian struct {
 	down               chan struct{}
 	killed             atomic.Bool   // the handle has killed the guardian
 	filtered           atomic.Bool   // the guardian has died of SIGSYS
+	exitExpected       atomic.Bool   // see Supervisor.ExpectExit
 	dropped            atomic.Uint64 // output lines dropped, here or in the guardian
 	restartsAtAdoption int           // restart count of the first daemon when the guardian was adopted
 	tree               proc.Tree     // used only by the run goroutine

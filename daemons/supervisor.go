@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
 
@@ -211,6 +212,10 @@ func (s *Supervisor) supervise(ctx context.Context, i int, g *Guardian) {
 				return
 			}
 			s.checkRequired(i, g)
+			if g.exitExpected.Load() {
+				return
+			}
+
 			s.mu.Lock()
 			replaced := s.replaced[i]
 			s.mu.Unlock()
@@ -256,6 +261,22 @@ func (s *Supervisor) watchStatus(ctx context.Context, i int, g *Guardian) {
 		case <-g.Ended():
 			return
 		case <-changed:
+		}
+	}
+}
+
+// ExpectExit makes the next exit of the daemon that owns process pid a planned stop: it is no failure, and the daemon is
+// never started again. It sends no signal, and does nothing if pid belongs to no daemon of the Supervisor.
+func (s *Supervisor) ExpectExit(pid int) {
+	p, err := proc.Stat(pid)
+	if err != nil {
+		return
+	}
+
+	for _, g := range s.Guardians() {
+		if proc.IsDescendant(p, g.PID()) {
+			g.exitExpected.Store(true)
+			g.send(protocol.Message{Kind: protocol.KindStopOnExit})
 		}
 	}
 }

@@ -4,7 +4,10 @@ package failover
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
+	"regexp"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -124,4 +127,76 @@ func TestShutdownStopsLocalDaemonsAfterProgramsThatNeedThem(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A slow holder keeps the node in the step of the shutdown in which the local daemons are still supervised.
+func TestShutdownDoesNotRestartDaemonWhoseLockItRevoked(t *testing.T) {
+	t.Parallel()
+	lock := harness.Binary + " lock one --socket n1.sock -- sh hold.sh"
+	for name, daemon := range map[string]string{
+		"main process": "cmd=echo >>starts; exec " + lock,
+		"wrapped":      "cmd=echo >>starts; " + lock + "; exit 1",
+		"required":     "control=1,cmd=echo >>starts; exec " + lock,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := harness.NewCluster(t, 1, "[cohort]\napp-socket = n1.sock\n"+
+				"attach-daemon2 = name=holder,"+daemon+"\n"+
+				"attach-daemon2 = name=other,cmd=echo >>other; until rm crash 2>/dev/null; do sleep 0.05; done; exit 76\n", nil)
+			write := func(name, text string) { harness.WriteFile(t, filepath.Join(c.Dir, name), text) }
+			count := func(name string) int {
+				b, _ := os.ReadFile(filepath.Join(c.Dir, name))
+				return strings.Count(string(b), "\n")
+			}
+
+			write("hold.sh", "echo >>held; exec sleep 1000\n")
+			c.StartAll()
+			c.WaitReady()
+			p := c.Nodes[0]
+			logged := func(pattern string) bool { return regexp.MustCompile(pattern).MatchString(p.Log.String()) }
+			slow := p.LockScript("slow --stop-grace 1h", "trap '' TERM; "+untilFinishScript).WaitOutput("ready")
+			harness.WaitUntil(t, "the daemon holds its lock", func() bool { return count("held") == 1 })
+
+			before := len(p.Log.String())
+			p.Signal(syscall.SIGTERM)
+			harness.WaitUntil(t, "the daemon has exited", func() bool { return logged(`daemon=holder .*exit=`) })
+
+			// These restarts take longer than the first restart of the holder would.
+			for starts := 2; starts <= 3; starts++ {
+				write("crash", "")
+				harness.WaitUntil(t, "the other daemon is restarted", func() bool { return count("other") == starts })
+			}
+
+			write("finish", "")
+			slow.Expect(76, "shutting down")
+			harness.WaitUntil(t, "the node has exited", func() bool { return !p.Running() })
+
+			if code := p.Cmd.ProcessState.ExitCode(); code != 0 {
+				t.Errorf("the node exited with %d, want 0", code)
+			}
+			if starts := count("starts"); starts != 1 {
+				t.Errorf("the daemon was started %d times, want 1", starts)
+			}
+			if !logged(`WARN.*daemon=other state=backoff`) {
+				t.Error("the crash of the other daemon caused no warning")
+			}
+			for line := range strings.Lines(p.Log.String()[before:]) {
+				isWarning := strings.Contains(line, "WARN") || strings.Contains(line, "ERROR")
+				if isWarning && !strings.Contains(line, "daemon=other") {
+					t.Errorf("unexpected warning: %s", line)
+				}
+			}
+		})
+	}
+}
+
+func TestDrainRestartsDaemonWhoseLockItRevoked(t *testing.T) {
+	t.Parallel()
+	p := harness.StartNode(t, "[cohort]\napp-socket = n1.sock\n"+
+		"attach-daemon2 = name=holder,cmd="+harness.Binary+" lock one --socket n1.sock -- sleep 1000\n")
+	p.WaitAdminOutput("locks", "one .* running")
+	p.StartAdmin("drain").WaitOutput("stopped the holder of lock one")
+	harness.WaitUntil(t, "the daemon is restarted", func() bool {
+		return regexp.MustCompile(`daemon=holder state=running .*restarts=1`).MatchString(p.Log.String())
+	})
 }

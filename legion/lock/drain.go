@@ -56,11 +56,18 @@ func (s *Service) draining() bool { return s.stopping.Load() || s.Draining() }
 // stopsHolder reports whether a drain or shutdown must now stop the holder of l, and records it if so. s.mu must be held.
 func (s *Service) stopsHolder(now clock.Reading, l lord.Lock) bool {
 	waiting := s.drainWait.For > 0 && now.MinSince(s.drainWait.Since) < s.drainWait.For
-	stops := s.stopping.Load() || (s.Draining() && !waiting)
-	if stops && s.hasClient(l) && l.Phase != lord.Offered {
-		s.drained[l.Legion] = l
+	shutdown := s.stopping.Load()
+	stops := shutdown || (s.Draining() && !waiting)
+	if !stops || !s.hasClient(l) || l.Phase == lord.Offered {
+		return stops
 	}
-	return stops
+
+	s.drained[l.Legion] = l
+	if shutdown && s.announced[l.Legion] != l.Epoch {
+		s.announced[l.Legion] = l.Epoch
+		s.BeforeShutdownStop(int(l.Run.PID))
+	}
+	return true
 }
 
 // noteDrainedExit keeps the exit of a holder that the drain has stopped. The next holder may replace the replicated record

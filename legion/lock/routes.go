@@ -35,6 +35,7 @@ func (s *Service) Register(h *host.Host) {
 
 	s.drained = map[string]lord.Lock{}
 	s.exits = map[string]lord.LockExit{}
+	s.announced = map[string]uint64{}
 	s.drainWait, _ = host.State(h, "lock-drain-wait", func() drainWait {
 		s.mu.Lock()
 		defer s.mu.Unlock()

@@ -57,6 +57,9 @@ type Service struct {
 
 	GrantsSuspended func() bool // this node must not offer a lock
 
+	// BeforeShutdownStop receives the process ID of each holder before a shutdown stops it. It must not block or call the Service.
+	BeforeShutdownStop func(pid int)
+
 	host     *host.Host
 	wake     chan struct{}
 	stopping atomic.Bool   // the node is shutting down
@@ -72,6 +75,7 @@ type Service struct {
 	drainWait drainWait
 	drained   map[string]lord.Lock     // the holders that the current drain has stopped
 	exits     map[string]lord.LockExit // how those holders ended
+	announced map[string]uint64        // by lock, the epoch for which BeforeShutdownStop was called
 	activity  map[string]activity      // by required lock
 }
 

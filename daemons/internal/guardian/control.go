@@ -67,6 +67,8 @@ func (g *guardianProcess) handleMessage(m *protocol.Message) {
 		if m.DaemonIndex >= 0 && m.DaemonIndex < len(g.daemons) {
 			g.daemons[m.DaemonIndex].restartRequested = true // left to step, because spawn also reads messages
 		}
+	case protocol.KindStopOnExit:
+		g.stopOnExit = true
 	case protocol.KindSignal:
 		g.readBarriers()
 		g.program.forward(m.Signal, m.Stops)

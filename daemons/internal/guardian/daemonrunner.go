@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/sys/clock"
@@ -298,6 +299,10 @@ func (r *daemonRunner) onDaemonExit(g *guardianProcess, now clock.Reading, exitR
 
 	r.closePidfd()
 	r.pid = 0
+	if g.stopOnExit {
+		g.beginShutdown(deadline.Stop, 0)
+	}
+
 	switch {
 	case g.phase >= phaseStopping:
 		r.lastExit = exitReason

@@ -141,6 +141,7 @@ type guardianProcess struct {
 	started         bool // a hook or daemon may have started, so the unlord hooks must run
 	onlyUnlordLeft  bool // every process except the unlord hooks is reaped, so the cleanup time applies
 	noTicket        bool // withhold the release ticket: the node may hold a newer renewal
+	stopOnExit      bool // the exit of a daemon is expected, and begins a graceful shutdown
 	killAt          time.Duration
 	orphansSignaled bool // processes left by the daemons have been sent SIGTERM
 	childless       bool

@@ -54,6 +54,7 @@ const (
 	KindSignalAllOnStop                 // node to guardian: a following stop signals all processes of the foreground program
 	KindJobBackground                   // guardian to node: the names of a job's background work; none once it has ended
 	KindStuck                           // guardian to node: the names of the processes that survive SIGKILL; none once they have exited
+	KindStopOnExit                      // node to guardian: shut down when a daemon exits, instead of restarting it
 )
 
 // errMalformedFrame means that the bytes received are not a valid message.
@@ -177,7 +178,7 @@ func (m *Message) Transcode(c *Codec) {
 	case KindSignal:
 		c.signal(&m.Signal)
 		c.bool(&m.Stops)
-	case KindSignalAllOnStop:
+	case KindSignalAllOnStop, KindStopOnExit:
 	case KindProgramExited:
 		m.ProgramResult.transcode(c)
 	case KindJobExited:

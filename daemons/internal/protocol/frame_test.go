@@ -59,6 +59,7 @@ func sampleMessages() []Message {
 		{Kind: KindSignal, Signal: syscall.SIGINT, Stops: true},
 		{Kind: KindProgramExited, ProgramResult: ProgramResult{Started: true, Status: 7 << 8, Error: "a", Shutdown: deadline.Expired, Remaining: "b", Killed: true}},
 		{Kind: KindSignalAllOnStop},
+		{Kind: KindStopOnExit},
 	}
 }
 

@@ -29,6 +29,13 @@ func (m *Manager) openSupervisor() {
 // Supervisor returns the supervisor of the daemons that belong to no legion, or nil if there are none.
 func (m *Manager) Supervisor() *daemons.Supervisor { return m.supervisor }
 
+// ExpectExit calls [daemons.Supervisor.ExpectExit], if there are daemons that belong to no legion.
+func (m *Manager) ExpectExit(pid int) {
+	if m.supervisor != nil {
+		m.supervisor.ExpectExit(pid)
+	}
+}
+
 // Daemons returns the status of all daemons: those of the legions that this node is lord of, and those that belong
 // to no legion.
 func (m *Manager) Daemons() (all []daemons.Status) {
