@@ -116,7 +116,7 @@ type LegionHealth struct {
 	Candidates []string `json:"candidates,omitempty"`
 	Quorum     int      `json:"quorum"`
 	// FailureTolerance is the number of further members that can fail before the legion loses its quorum or its last
-	// candidate. It is never more than the Raft groups tolerate.
+	// candidate. It is never more than the Raft groups tolerate. With a role check it is 0, because cohort promotes nothing.
 	FailureTolerance int            `json:"failure_tolerance"`
 	Daemons          []DaemonHealth `json:"daemons"`
 	// Notice is set if the daemons on the lord are not isolated in a PID namespace and the lord is not PID 1, or if a member starts the

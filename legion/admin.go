@@ -190,6 +190,14 @@ func (a Admin) Clear(ctx context.Context, name string) error {
 // verdictNames has the values of api.LegionMember.RequiredCheck.
 var verdictNames = map[Verdict]string{Undecided: api.CheckUndecided, Failed: api.CheckFailed}
 
+// roleName returns the value of api.LegionMember.RoleCheck.
+func roleName(h Health) string {
+	if !h.HasRoleCheck {
+		return ""
+	}
+	return cmp.Or(verdictNames[h.Role], api.CheckPassed)
+}
+
 // Status returns the state of l for an operator.
 func (a Admin) Status(l *Legion) api.Legion {
 	v := l.View()
@@ -225,6 +233,7 @@ func (a Admin) Status(l *Legion) api.Legion {
 			Scroll:        m.Scroll,
 			CheckFailing:  m.Health.CheckFailing,
 			RequiredCheck: verdictNames[m.Health.Required],
+			RoleCheck:     roleName(m.Health),
 			Stuck:         m.Stuck,
 			HeldDown:      m.HeldDown,
 			WasHeldDown:   m.WasHeldDown,
@@ -296,6 +305,8 @@ func (a Admin) Lord(l *Legion, v *View) (id string, epoch uint64, reason string)
 		if v.lastFailure != "" {
 			reason = fmt.Sprintf("on %s, %s; %s", a.Host.Name(v.lastHolder), v.lastFailure, reason)
 		}
+	case awaitsCheck && awaited.Health.Role != Passed:
+		reason = fmt.Sprintf("no available member has the role: on %s, %s", a.Host.Name(awaited.ID), awaited.Health.Reason)
 	case awaitsCheck:
 		reason = fmt.Sprintf("no member is eligible: on %s, %s", a.Host.Name(awaited.ID), awaited.Health.Reason)
 	case v.Best == "":

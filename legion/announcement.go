@@ -77,6 +77,7 @@ func (a announcement) encode() []byte {
 	reason := a.health.Reason[:min(len(a.health.Reason), maxHealthReason)]
 	b = append(b, byte(a.flags>>8)|boolByte(a.gateClosed))
 	checks := byte(a.health.Required)<<1 | boolByte(a.health.CheckFailing)
+	checks |= byte(a.health.Role)<<4 | boolByte(a.health.HasRoleCheck)<<3
 	b = append(b, checks, byte(a.health.Daemons), byte(len(reason)))
 	if a.scrollLen <= maxInlineScroll {
 		b = append(b, a.scroll...)
@@ -110,7 +111,9 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	a.flags |= announcementFlags(b[65]&^1) << 8
 	a.gateClosed = b[65]&1 != 0
 	a.health.CheckFailing = b[66]&1 != 0
-	a.health.Required = min(Verdict(b[66]>>1), Failed)
+	a.health.Required = min(Verdict(b[66]>>1&3), Failed)
+	a.health.HasRoleCheck = b[66]>>3&1 != 0
+	a.health.Role = min(Verdict(b[66]>>4&3), Failed)
 	a.health.Daemons = min(DaemonHealth(b[67]), DaemonsFailed)
 	rest := b[announceSize:]
 	reasonLen := int(b[68])

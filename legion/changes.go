@@ -118,6 +118,8 @@ func (l *Legion) ownCause(detail string) history.Cause {
 		return history.Drained
 	case detail == detailRequiredCheck:
 		return history.CheckFailed
+	case detail == detailRoleCheck:
+		return history.RoleChanged
 	case detail == detailGateClosed:
 		return l.gateCause()
 	case detail == lease.DetailGuardianExit:

@@ -22,6 +22,7 @@ func TestAnnouncementMatchesGolden(t *testing.T) {
 	sample.scrollLen = uint32(len(sample.scroll))
 	sample.scrollDigest = hashScroll(string(sample.scroll))
 	sample.health.Required = Failed
+	sample.health.Role = Undecided
 	sample.health.Daemons = DaemonsFailed
 
 	decode := func(b []byte) (announcement, error) {

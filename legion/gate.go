@@ -127,7 +127,7 @@ func candidacy(self Member, s lord.State, h *lease.Holder, g *granter, gate Gate
 
 	c := Candidacy{Valor: self.Valor, Active: active}
 	external, _ := gate.Lord()
-	yields := !active && external.Valor > lastRankValor && (g.noPreempt || self.WasHeldDown)
+	yields := !active && external.Valor > lastRankValor && (g.noPreempt || self.Health.HasRoleCheck || self.WasHeldDown)
 	// With a healthy successor in the cluster, the lease moves there instead.
 	if yields || (self.ranksLast() && g.healthySuccessor(self.ID) == "") {
 		c.Valor = min(c.Valor, lastRankValor)

@@ -331,6 +331,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	case s.Preferred() == best.ID:
 		return handover(g.candidate, history.StepDown)
 	case g.noPreempt, s.Preferred() != "", best.WasHeldDown:
+	case holder.Health.HasRoleCheck: // a second member with the role may be stale; this node may have no such check
 	case best.Valor > holder.Valor && ok && now.MinSince(since) >= g.preemptDelayOf(best.ID):
 		g.jobWait = jobWait.continued(s.Epoch, now)
 		if now.MinSince(g.jobWait.since) >= maxJobWait {

@@ -20,6 +20,8 @@ const (
 type Health struct {
 	CheckFailing bool         // a legion-check of this machine is failing
 	Required     Verdict      // of the checks with required=yes
+	HasRoleCheck bool         // the member has a check with role=yes, which counts in neither field above
+	Role         Verdict      // of those checks
 	Daemons      DaemonHealth // ignored unless this node is lord
 	Reason       string       // what is wrong, in one line for the log and status; announcements carry the first 120 bytes
 
@@ -27,6 +29,9 @@ type Health struct {
 	// affects only IsHealthyLord, and is not announced.
 	Recovering bool
 }
+
+// verdict returns whether the checks allow the member to be lord.
+func (h Health) verdict() Verdict { return max(h.Required, h.Role) }
 
 // health returns this node's current health report. epoch is 0 if the node is not lord.
 func (l *Legion) health(epoch uint64) Health {
@@ -58,7 +63,8 @@ func (v *View) WouldFailOver() bool { return v.wouldFailOver }
 func (v *View) Unhealthy() string {
 	m, ok := v.Member(v.Lord)
 	explained := m.Health.Daemons == DaemonsStarting && m.Health.Reason != ""
-	if !ok || !m.live() || (!m.Health.CheckFailing && m.Health.Daemons != DaemonsFailed && !explained) {
+	failing := m.Health.CheckFailing || m.Health.Role == Failed || m.Health.Daemons == DaemonsFailed
+	if !ok || !m.live() || (!failing && !explained) {
 		return ""
 	}
 	if m.Health.Reason == "" {

@@ -167,7 +167,8 @@ type loopState struct {
 	standing          standingKeeper
 	changes           changeReporter
 	gate              GateState    // zero without a Gate
-	requiredWait      handoverWait // of a failed required check, for checkSettleTime
+	requiredWait      handoverWait // of a failed required check or role check, for checkSettleTime
+	requiredDetail    string       // which of them it is
 	externalLord      string       // ID of the external lord that was last logged
 	lostEpoch         uint64       // the latest epoch in which this node stopped being lord
 	lostAt            clock.Reading

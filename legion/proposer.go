@@ -1,6 +1,10 @@
 package legion
 
-import "github.com/cohortd/cohort/internal/host"
+import (
+	"slices"
+
+	"github.com/cohortd/cohort/internal/host"
+)
 
 // ShouldPropose reports whether the node with the ID self should propose lease commands, such as grants, for this legion.
 // isLeader is true if that node leads the control group. Otherwise leader describes the current raft leader; its Alive
@@ -32,4 +36,15 @@ func (v *View) ShouldPropose(self string, isLeader bool, leader host.Member) boo
 		}
 	}
 	return false
+}
+
+// proposesExpiry reports whether the node self should end an expired lease although it is not the proposer. A legion without
+// enough votes may have no proposer, and an expiry needs none. leader is the ID of the raft leader, or "" if there is none.
+func proposesExpiry(self, leader string, members []Member) bool {
+	if m, _ := findMember(members, leader); leader == "" || m.live() {
+		return leader == self
+	}
+
+	first := slices.IndexFunc(members, Member.live) // they are sorted by ID, and include self
+	return members[first].ID == self
 }

@@ -223,7 +223,7 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 
 	draining := l.draining || l.run.shuttingDown
 	intent := lease.Intent{
-		Decline: draining || l.run.handingOff || health.Required != Passed || l.run.stuck != "",
+		Decline: draining || l.run.handingOff || health.verdict() != Passed || l.run.stuck != "",
 		Quit:    l.run.shuttingDown || (l.draining && now.MaxSince(l.drainingSince) >= drainTimeout),
 	}
 
@@ -330,17 +330,23 @@ func (l *Legion) announceLeaving(now clock.Reading) {
 // may keep running until its other programs have stopped.
 func (l *Legion) HasLeft() bool { return l.left.Load() }
 
-// propose submits the granter's next lease command if this node is the proposer, normally the raft leader. At most one
-// proposal is in flight.
+// propose submits the next lease command that this node is responsible for. At most one proposal is in flight.
 func (l *Legion) propose(now clock.Reading, s lord.State) {
 	r := &l.run
 	backingOff := r.proposalFailed && now.MaxSince(r.proposalFailedAt) < proposeRetry
-	if r.proposing || !l.deps.Control.Leading() || backingOff {
+	if r.proposing || backingOff {
 		return
 	}
 
 	// s may be stale. Each command names the epoch or vacancy that it was decided for, and is refused in any other.
-	p, ok := r.granter.decide(now, s)
+	var p proposal
+	var ok bool
+	switch {
+	case l.deps.Control.Leading():
+		p, ok = r.granter.decide(now, s)
+	case proposesExpiry(l.deps.ID, l.deps.Control.Leader(), r.granter.members):
+		p, ok = expiry(&r.granter.timer, now, s)
+	}
 	if !ok {
 		return
 	}

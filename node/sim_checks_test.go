@@ -1,4 +1,4 @@
-// Simulation harness: a required legion-check, and its invariants.
+// Simulation harness: a required legion-check or role check, and its invariants.
 
 package node
 
@@ -17,6 +17,8 @@ type simVolume struct {
 	check   health.Check
 	missing atomic.Bool
 	hung    atomic.Bool // probes wait, and cannot be canceled
+
+	isMissing func() bool // missing.Load, unless a test replaces it
 }
 
 // probeCounts summarizes the probes of the volume in one incarnation of a node.
@@ -32,6 +34,16 @@ func requireVolume(legion string) machineOption {
 			Legion: legion, Target: "cmd:mountpoint", Required: true, Label: "1 (mountpoint)",
 			Interval: time.Second, Rise: 2, Fall: 2, Start: 8 * time.Second,
 		}}
+		b.volume.isMissing = b.volume.missing.Load
+		b.cfg.HealthChecks = []health.Check{b.volume.check}
+	}
+}
+
+// requireRole gives a machine a role check in a legion. The machine has the role while its volume is not missing.
+func requireRole(legion string) machineOption {
+	return func(b *simMachine) {
+		requireVolume(legion)(b)
+		b.volume.check.Role = true
 		b.cfg.HealthChecks = []health.Check{b.volume.check}
 	}
 }
@@ -51,7 +63,7 @@ func (s *fakeStarter) probeVolume(ctx context.Context, c health.Check) error {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.b.volume.missing.Load() {
+	if !s.b.volume.isMissing() {
 		s.probes.passed++
 		s.probes.failed = 0
 		return nil
@@ -78,12 +90,30 @@ func (s *fakeStarter) wantVolume(legion string) {
 	}
 }
 
+// flappingRole is like requireRole. Except during flapVolumes, only the first of the current machines has the role.
+func (s *faultSchedule) flappingRole(legion string) machineOption {
+	return func(b *simMachine) {
+		requireRole(legion)(b)
+		b.volume.isMissing = func() bool {
+			if s.flapping.Load() || s.members.Load() == nil {
+				return b.volume.missing.Load()
+			}
+			return b != s.machines()[0]
+		}
+	}
+}
+
 // flapVolumes removes and restores volumes for 30 s. It then clears the hold-downs, so that the cluster can become healthy.
 func (s *faultSchedule) flapVolumes(legion string) {
 	end := s.now() + 30*time.Second
 	s.repeat(2*time.Second, func(rng *rand.Rand, b *simMachine, n *Node) {
 		if s.now() < end {
-			s.checked("required check")
+			s.flapping.Store(true)
+			if b.volume.check.Role {
+				s.checked("role check")
+			} else {
+				s.checked("required check")
+			}
 			b.volume.missing.Store(rng.IntN(3) > 0)
 			return
 		}
@@ -95,8 +125,9 @@ func (s *faultSchedule) flapVolumes(legion string) {
 	})
 }
 
-func (c *simCluster) restoreVolumes() {
-	for _, b := range c.all() {
+func (s *faultSchedule) restoreVolumes() {
+	s.flapping.Store(false)
+	for _, b := range s.all() {
 		b.volume.missing.Store(false)
 	}
 }

@@ -42,6 +42,7 @@ type faultSchedule struct {
 
 	clients  sync.WaitGroup
 	stopping atomic.Bool // the clients send no new requests
+	flapping atomic.Bool // see flapVolumes
 }
 
 func newFaultSchedule(w *simCluster, seed uint64) *faultSchedule {

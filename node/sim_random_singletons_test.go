@@ -62,8 +62,14 @@ func addLegions(s *faultSchedule) workload {
 	for _, name := range legionNames {
 		s.addLegion(name)
 	}
-	s.options = append(s.options, requireVolume("green"))
-	s.ignoreSIGTERM.Store(s.rng.IntN(2) == 0)
+
+	variant := s.rng.IntN(4)
+	s.ignoreSIGTERM.Store(variant%2 == 0)
+	if variant < 2 {
+		s.options = append(s.options, requireVolume("green"))
+	} else {
+		s.options = append(s.options, s.flappingRole("green"))
+	}
 	return legionWorkload{s}
 }
 

@@ -58,7 +58,7 @@ func raftGroups(n *Node) map[string]*cachefsm.Group {
 
 // checkers lists the checks that run only if a schedule produces their precondition or their input.
 var checkers = []string{
-	"digests of control", "digests of cache", "linearizability", "cron outcomes", "required check",
+	"digests of control", "digests of cache", "linearizability", "cron outcomes", "required check", "role check",
 	"status without a legion", "status without a required lock", "lock-not-held during faults",
 	"limit refunds", "limit window", "limit quota", "limit slots", "limit plans", "limit billed", "limit paid",
 }

@@ -100,6 +100,7 @@ const (
 	Preemption      Cause = "preemption"
 	UnhealthyDaemon Cause = "daemon-unhealthy"
 	CheckFailed     Cause = "check-failed"
+	RoleChanged     Cause = "role-changed"
 	TooFewVotes     Cause = "too-few-votes"
 	Arbiter         Cause = "arbiter"
 	Reconfigured    Cause = "reconfigured"

@@ -91,6 +91,16 @@ func electionMutants() []mutant {
 			nodeTest("TestPauseDefersStepDownForRequiredCheck"),
 		},
 		{
+			"a stale primary preempts the lord",
+			one(grantFile, "case holder.Health.HasRoleCheck:", "case false:"),
+			nodeTest("TestStalePrimaryIsReportedAndDoesNotPreempt"),
+		},
+		{
+			"a replica becomes lord",
+			one("legion/health.go", "max(h.Required, h.Role)", "h.Required"),
+			nodeTest("TestClusterWithReplicasIsHealthy"),
+		},
+		{
 			"a check keeps passing while its probe is stuck",
 			one("internal/health/monitor.go", "case now.After(s.running.deadline):", "case false:"),
 			suite{pkg: "./internal/health", run: "TestOverdueProbeFailsCheckOfMachine"},

@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -33,12 +34,22 @@ func (p *legionParser) setLegionCheck(e entry) error {
 		return err
 	}
 
+	if c.Role && !c.Required && slices.ContainsFunc(settings, func(kv keyValue) bool { return kv.key == "required" }) {
+		return errors.New("role=yes implies required=yes")
+	}
+
 	c.Legion = l.Name
+	c.Required = c.Required || c.Role
 	if c.Required {
 		c.Label = checkLabel(c, p.config.HealthChecks)
 	}
 	p.config.HealthChecks = append(p.config.HealthChecks, c)
 	return nil
+}
+
+// hasRoleCheck reports whether the named legion has a legion-check with role=yes.
+func (c *Config) hasRoleCheck(legion string) bool {
+	return slices.ContainsFunc(c.HealthChecks, func(check health.Check) bool { return check.Legion == legion && check.Role })
 }
 
 // checkLabel returns the position of c among the checks of its legion, and its program or protocol. The rest of the target
@@ -110,9 +121,14 @@ func parseCheck(target string, settings []keyValue, prefix string) (health.Check
 			if prefix != "" {
 				err = errors.New("only a legion-check can be required")
 			}
+		case "role":
+			c.Role, err = parseStrictBool(kv.value)
+			if prefix != "" {
+				err = errors.New("only a legion-check can test a role")
+			}
 		default:
 			if prefix == "" {
-				return c, fmt.Errorf("unknown key %q; valid keys are interval, timeout, fall, rise, start and required", kv.key)
+				return c, fmt.Errorf("unknown key %q; valid keys are interval, timeout, fall, rise, start, required and role", kv.key)
 			}
 			return c, fmt.Errorf("unknown key %q; valid keys are %[2]sinterval, %[2]stimeout, %[2]sfall, %[2]srise and %[2]sstart",
 				kv.key, prefix)

@@ -18,7 +18,8 @@ func TestHealthChecksAreParsedWithDefaults(t *testing.T) {
 		"--legion-attach-daemon2=web health=http://127.0.0.1/?a=b,cmd=sleep 1,name=api",
 		"--attach-daemon2=cmd=sleep 2,health=tcp:[::1]:80,health-interval=1,health-timeout=500ms,health-fall=5,health-rise=1,health-start=0",
 		"--legion-check=web cmd:A=b,c test -w /srv",
-		"--legion-check=web fall=1,start=5s,required=yes cmd:true")
+		"--legion-check=web fall=1,start=5s,required=yes cmd:true",
+		"--legion-check=web role=yes cmd:psql")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,6 +30,7 @@ func TestHealthChecksAreParsedWithDefaults(t *testing.T) {
 		{Daemon: "sleep", Target: "tcp:[::1]:80", Interval: s, Timeout: s / 2, Fall: 5, Rise: 1},
 		{Legion: "web", Target: "cmd:A=b,c test -w /srv", Interval: 2 * s, Timeout: 2 * s, Fall: 3, Rise: 2, Start: 30 * s},
 		{Legion: "web", Target: "cmd:true", Interval: 2 * s, Timeout: 2 * s, Fall: 1, Rise: 2, Start: 5 * s, Required: true, Label: "2 (true)"},
+		{Legion: "web", Target: "cmd:psql", Interval: 2 * s, Timeout: 2 * s, Fall: 3, Rise: 2, Start: 30 * s, Required: true, Role: true, Label: "3 (psql)"},
 	}
 
 	if !slices.Equal(c.HealthChecks, want) {
@@ -48,12 +50,30 @@ func TestInvalidHealthChecksAreRejected(t *testing.T) {
 		"--legion-check=web timeout=0 cmd:true":                 "greater than 0",
 		"--legion-check=web required=ye cmd:true":               "use yes or no",
 		"--attach-daemon2=cmd=a,health=cmd:a,health-required=1": "only a legion-check",
+		"--attach-daemon2=cmd=a,health=cmd:a,health-role=1":     "only a legion-check",
+		"--legion-check=web role=primary cmd:true":              "use yes or no",
+		"--legion-check=web role=yes,required=no cmd:true":      "implies required=yes",
 		"--legion-check=web fall=1":                             "a check must be",
 		"--legion-check=web cmd:":                               "missing command",
 		"--legion-check=db cmd:true":                            "unknown legion",
 	} {
 		if _, err := loadChecks(arg); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", arg, err, want)
+		}
+	}
+}
+
+func TestRoleCheckIsComparedAndOverridesPreemption(t *testing.T) {
+	for preempt, wantNotice := range map[string]bool{"web yes": true, "web no": false, "yes": false} {
+		c, err := loadChecks("--legion-preempt="+preempt, "--legion-check=web role=yes cmd:psql")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := strings.Contains(strings.Join(c.Notices, "\n"), "legion-preempt has no effect"); got != wantNotice {
+			t.Errorf("legion-preempt = %s: notices = %q", preempt, c.Notices)
+		}
+		if got := c.Compared().Legions["web"]; !slices.Equal(got, []string{"a role check"}) {
+			t.Errorf("the candidates compare %q, want the role check", got)
 		}
 	}
 }

@@ -72,9 +72,10 @@ func (p *legionParser) options() []option {
 		},
 		{
 			name: "legion-check",
-			help: "NAME [interval=2s,timeout=2s,fall=3,rise=2,start=30s,required=no] CHECK: test this machine with tcp:HOST:PORT, " +
-				"http://HOST:PORT/PATH or cmd:COMMAND. A member whose check fails ranks last in elections, and a lord hands over. " +
+			help: "NAME [interval=2s,timeout=2s,fall=3,rise=2,start=30s,required=no,role=no] CHECK: test this machine with " +
+				"tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND. A member whose check fails ranks last in elections, and a lord hands over. " +
 				"With required=yes, a member is lord only while the check passes, even if that leaves no lord. " +
+				"role=yes also means that exactly one member should pass, and disables preemption. " +
 				"The check runs on every member, so it must not test the legion's own daemon; use health= of legion-attach-daemon2 for that",
 			group: groupLegions,
 			kind:  kindList,
@@ -433,6 +434,7 @@ func (p *legionParser) setLegionDuration(field func(*legion.Config) *time.Durati
 
 func (p *legionParser) setPreempt(e entry) error {
 	name, value := cutOptionalName(e.value)
+	p.seen["legion-preempt "+name] = e.position
 	return p.eachLegion(e, name, func(l *legion.Config) { l.NoPreempt = !parseBool(value) })
 }
 
@@ -542,6 +544,10 @@ func (p *legionParser) finish(stopGrace time.Duration) {
 		*l = l.WithDefaults() // a configured 0 selects the default
 		for _, command := range l.Lord {
 			l.LordNames = append(l.LordNames, programName(command, "sh"))
+		}
+
+		if at, isSet := p.seen["legion-preempt "+l.Name]; isSet && !l.NoPreempt && p.config.hasRoleCheck(l.Name) {
+			p.notice(at, "legion-preempt has no effect on legion %q, because its legion-check with role=yes disables preemption", l.Name)
 		}
 
 		at := p.definedAt[l.Name]

@@ -35,6 +35,7 @@ type Check struct {
 	Start    time.Duration // failures are ignored for this long, or until the first success
 
 	Required bool   // a member may be lord of Legion only while the check is healthy
+	Role     bool   // exactly one member should pass, so a failure is no fault; only with Required
 	Label    string // identifies a required check in messages, which must not quote Target
 
 	// Inherited is a digest of the release and the environment that the command of a required check has from the node.

@@ -103,10 +103,15 @@ func (mc *machineCheck) verdict() legion.Verdict {
 
 // describeRequired returns why a required check is not healthy.
 func (mc *machineCheck) describeRequired() string {
-	if mc.tracker.Error == "" {
-		return fmt.Sprintf("required legion-check %s has passed %d of %d times", mc.check.Label, mc.tracker.Successes, mc.check.Rise)
+	name := "required legion-check " + mc.check.Label
+	if mc.check.Role {
+		name = "role check " + mc.check.Label
 	}
-	return fmt.Sprintf("required legion-check %s failed: %s", mc.check.Label, mc.tracker.Error)
+
+	if mc.tracker.Error == "" {
+		return fmt.Sprintf("%s has passed %d of %d times", name, mc.tracker.Successes, mc.check.Rise)
+	}
+	return fmt.Sprintf("%s failed: %s", name, mc.tracker.Error)
 }
 
 // Snapshot is the state that a Monitor passes to its successor in a reload or upgrade.
@@ -428,14 +433,20 @@ func (m *Monitor) logChange(c Check, err error) {
 	if c.Daemon == "" {
 		log = m.deps.Log.With("legion", c.Legion)
 	}
-	if err == nil {
-		log.Info("health check is passing")
-		return
-	}
 	if failure, ok := errors.AsType[commandError](err); ok && len(failure.output) > 0 {
 		log = log.With("output", strings.Join(failure.output, "\n"))
 	}
-	log.Warn("health check is failing", "err", err)
+
+	switch {
+	case c.Role && err == nil:
+		log.Info("this node has the role")
+	case c.Role:
+		log.Info("this node lacks the role", "err", err)
+	case err == nil:
+		log.Info("health check is passing")
+	default:
+		log.Warn("health check is failing", "err", err)
+	}
 }
 
 // restartIfUnhealthy restarts a running daemon whose check is Unhealthy, once per run. If the legion is about to hand
@@ -517,12 +528,41 @@ func (m *Monitor) LoadError() string {
 
 // LegionReport is this node's health as a member of one legion.
 type LegionReport struct {
-	CheckFailing bool           // a check of the machine is failing
-	Required     legion.Verdict // of the required checks
-	Daemons      State          // of the legion's worst daemon; Healthy if it has none, or if this node is not lord
-	Retrying     bool           // Daemons is Unhealthy only because of earlier runs; the current ones have not failed
-	Recovering   bool           // see legion.Health
-	Reason       string         // describes a failing or awaited check, or a daemon that is Unhealthy or stays down
+	CheckFailing bool           // a check of the machine is failing, other than a role check
+	Required     legion.Verdict // of the required checks, without the role checks
+	Role         RoleReport
+	Daemons      State  // of the legion's worst daemon; Healthy if it has none, or if this node is not lord
+	Retrying     bool   // Daemons is Unhealthy only because of earlier runs; the current ones have not failed
+	Recovering   bool   // see legion.Health
+	Reason       string // describes a failing or awaited check, or a daemon that is Unhealthy or stays down
+}
+
+// RoleReport is the combined state of a legion's role checks on this node. It is the zero value if there is none.
+type RoleReport struct {
+	Configured  bool
+	Verdict     legion.Verdict
+	PassedSince time.Time // valid only if Verdict is legion.Passed
+
+	reason string // why it is not
+}
+
+// role returns the state of the role checks of the named legion. m.mu must be held.
+func (m *Monitor) role(name string) (out RoleReport) {
+	for _, mc := range m.machine {
+		if mc.check.Legion != name || !mc.check.Role {
+			continue
+		}
+
+		out.Configured = true
+		if mc.verdict() > out.Verdict {
+			out.Verdict = mc.verdict()
+			out.reason = mc.describeRequired()
+		}
+		if mc.tracker.Since.After(out.PassedSince) {
+			out.PassedSince = mc.tracker.Since
+		}
+	}
+	return out
 }
 
 // Legion returns this node's health in the named legion. epoch is the epoch in which the node is lord, or 0.
@@ -532,17 +572,21 @@ type LegionReport struct {
 func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	out := LegionReport{Daemons: Healthy}
+	out := LegionReport{Daemons: Healthy, Role: m.role(name)}
+	if epoch == 0 || out.Role.Verdict == legion.Failed { // any fault replaces this reason
+		out.Reason = out.Role.reason
+	}
+
 	for _, mc := range m.machine {
 		t := &mc.tracker
-		if mc.check.Legion == name && (t.State == Unhealthy || (epoch == 0 && !t.Passed && t.Error != "")) {
+		if mc.check.Legion == name && !mc.check.Role && (t.State == Unhealthy || (epoch == 0 && !t.Passed && t.Error != "")) {
 			out.CheckFailing = true
 			out.Reason = "legion-check failed: " + cmp.Or(t.Error, "it is recovering")
 		}
 	}
 
 	for _, mc := range m.machine {
-		if mc.check.Legion != name || mc.verdict() <= out.Required {
+		if mc.check.Legion != name || mc.check.Role || mc.verdict() <= out.Required {
 			continue
 		}
 
@@ -586,6 +630,9 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 // Health returns r as a legion announces it.
 func (r LegionReport) Health() legion.Health {
 	out := legion.Health{CheckFailing: r.CheckFailing, Required: r.Required, Recovering: r.Recovering, Reason: r.Reason}
+	out.HasRoleCheck = r.Role.Configured
+	out.Role = r.Role.Verdict
+
 	switch {
 	case r.Daemons == Starting, r.Retrying:
 		out.Daemons = legion.DaemonsStarting

@@ -209,10 +209,16 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 			add(true, "a required legion-check of legion %s fails on %s", l.Name, s.Node)
 		case unfit && hasFailed(was) && slices.Contains(n.changes.Legions, l.Name): // each wrong fix would exclude one more member
 			add(true, "a required legion-check of legion %s still fails on its former lord %s\n"+
-				"if that is expected, run `cohort legion clear %[1]s`, and run the command again", l.Name, s.Node)
+				"if that is expected, use --settle 0; for a check that only one member should pass, set role=yes", l.Name, s.Node)
+		case old.IsLord && m.RoleCheck == api.CheckFailed && was.RoleCheck != api.CheckFailed:
+			add(true, "the role check of legion %s fails on %s, which was its lord", l.Name, s.Node)
+		case duplicatesRole(l, m):
+			text := fmt.Sprintf("the role check of legion %s passes on %s, and also on its lord %s\n"+
+				"fix the check, or demote or drain the stale member; --settle 0 skips this test", l.Name, s.Node, l.Lord)
+			faults = append(faults, &fault{text: text, final: true}) // without a legion, because a retreat must not move it
 		case m.HeldDown && !was.HeldDown, m.SuspendedFor > 0 && was.SuspendedFor == 0:
 			add(true, "%s has failed as lord of legion %s; see `cohort events` and `cohort logs`", s.Node, l.Name)
-		case m.RequiredCheck == api.CheckUndecided && !m.Arbiter:
+		case (m.RequiredCheck == api.CheckUndecided || m.RoleCheck == api.CheckUndecided) && !m.Arbiter:
 			text := fmt.Sprintf("a required legion-check of legion %s is undecided on %s", l.Name, s.Node)
 			faults = append(faults, &fault{text: text, legion: l.Name, undecided: true})
 		case m.CheckFailing && !was.CheckFailing && !m.Arbiter:

@@ -59,6 +59,12 @@ func failsRequiredCheck(m api.LegionMember) bool {
 	return m.RequiredCheck == api.CheckFailed && !m.Arbiter
 }
 
+// duplicatesRole reports whether m is a candidate that passes the role check although the lord of l does too.
+func duplicatesRole(l api.Legion, m api.LegionMember) bool {
+	isCandidate := m.Node != l.Lord && !m.Arbiter && !m.Draining
+	return isCandidate && m.RoleCheck == api.CheckPassed && legionMember(l, l.Lord).RoleCheck == api.CheckPassed
+}
+
 // initialOrder returns the members in the order that applies among nodes of the same rank. The local node is first: if a
 // change cuts a node off, it is then the one that the operator can still reach. The clients follow each other, so that the
 // first one does not stay the only client with the change for long; see clientTracker.dropLost.
@@ -104,6 +110,13 @@ func (r *rollout) failsGate(ctx context.Context, s api.Status) bool {
 	for _, d := range s.Daemons {
 		isWatched := slices.Contains(watched.Daemons, d.Name) || slices.Contains(watched.Legions, d.Legion)
 		if isWatched && !isServing(d) {
+			return true
+		}
+	}
+
+	// Such a member could take over while the lord restarts.
+	for _, l := range s.Legions {
+		if slices.Contains(watched.Legions, l.Name) && duplicatesRole(l, legionMember(l, s.Node)) {
 			return true
 		}
 	}

@@ -18,6 +18,7 @@ const causes = {
   "preemption": (old) => `${old} yielded to a higher valor (priority)`,
   "daemon-unhealthy": (old) => `A daemon on ${old} was unhealthy`,
   "check-failed": (old) => `A legion-check failed on ${old}`,
+  "role-changed": (old) => `The role check no longer passed on ${old}`,
   "hook-failed": (old) => `A hook or the guardian failed to start on ${old}`,
   "crash": (old) => `The process of ${old} died`,
   "lease-expired": (old) => `${old} did not renew its lease in time`,

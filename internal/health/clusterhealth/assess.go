@@ -85,10 +85,10 @@ func assess(nodes []observed, waiting string) api.Health {
 		h.FailureTolerance = raftTolerance
 		a.checkVoters()
 		for _, name := range a.legionNames() {
-			l := a.checkLegion(name)
+			l, tolerance := a.checkLegion(name)
 			l.FailureTolerance = min(l.FailureTolerance, raftTolerance)
 			h.Legions = append(h.Legions, l)
-			h.FailureTolerance = min(h.FailureTolerance, l.FailureTolerance)
+			h.FailureTolerance = min(h.FailureTolerance, tolerance)
 		}
 	}
 

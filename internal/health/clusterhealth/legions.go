@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cohortd/cohort/api"
@@ -68,9 +69,10 @@ func (a *assessment) authority(v legionView) int {
 	return 0
 }
 
-func (a *assessment) checkLegion(name string) api.LegionHealth {
+// checkLegion returns the state of a legion, and how many more failures the cluster tolerates as far as that legion is concerned.
+func (a *assessment) checkLegion(name string) (out api.LegionHealth, tolerance int) {
 	maintenance := a.maintenance(name)
-	out := api.LegionHealth{
+	out = api.LegionHealth{
 		Name:    name,
 		Stopped: maintenance.Stopped,
 		Paused:  maintenance.Paused,
@@ -90,7 +92,7 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 		}) {
 			a.addNoLord(a.self, name, "all of its members are down", true)
 		}
-		return out
+		return out, 0
 	}
 
 	v := slices.MaxFunc(views, func(x, y legionView) int {
@@ -99,6 +101,7 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 	out.Epoch = v.Epoch
 	out.Quorum = v.Quorum
 
+	hasRoleCheck := slices.ContainsFunc(views, func(other legionView) bool { return other.HasRoleCheck })
 	ended := slices.ContainsFunc(views, func(other legionView) bool { return other.Ended && other.Epoch == v.Epoch })
 	switch lord := a.node(v.Lord); {
 	case v.ExternalLord != "":
@@ -109,6 +112,12 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 			Kind: NoLord, Node: a.self.Name, Subject: name, Cause: fmt.Sprintf("legion %s has no lord: %s", name, v.Reason),
 			Remedy: fmt.Sprintf("find the failure in the log of that node and fix it, "+
 				"then run `cohort legion clear %s` to elect a lord at once", name),
+		})
+	case v.Lord == "" && v.AwaitsCheck && hasRoleCheck:
+		a.add(v.from, host.Problem{
+			Kind: NoLord, Node: a.self.Name, Subject: name, Cause: fmt.Sprintf("legion %s has no lord: %s", name, v.Reason),
+			Remedy: "repair or undrain the member that should have the role, or promote another, which cohort does not do; " +
+				"a lord is then elected automatically",
 		})
 	case v.Lord == "" && v.AwaitsCheck:
 		a.add(v.from, host.Problem{
@@ -178,8 +187,46 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 
 	slices.SortFunc(out.Members, a.compareNames)
 	slices.SortFunc(out.Candidates, a.compareNames)
-	out.FailureTolerance = min(a.spare("legion "+name, working, v.Quorum), max(len(out.Candidates)-1, 0))
-	return out
+	tolerance = a.spare("legion "+name, working, v.Quorum)
+	if hasRoleCheck { // it has one candidate by design, so the cluster's tolerance would always be 0
+		a.checkRoles(name, v.Lord)
+		return out, tolerance
+	}
+
+	out.FailureTolerance = min(tolerance, max(len(out.Candidates)-1, 0))
+	return out, out.FailureTolerance
+}
+
+// roleConflictAfter is how long two members may pass a role check, as they can during a switchover.
+const roleConflictAfter = 30 * time.Second
+
+// checkRoles reports a legion whose role check passes on several members that are or could become lord. Each member times
+// its own check, so a reload or restart of another node does not hide the problem.
+func (a *assessment) checkRoles(name, lordID string) {
+	var names []string
+	var other observed // a member that is not lord
+	for _, v := range a.views(name, silentAfter) {
+		isLord := v.from.ID == lordID
+		isCandidate := v.CanBeLord && !v.from.Draining
+		if v.RolePassedFor < roleConflictAfter || (!isLord && !isCandidate) {
+			continue
+		}
+
+		if isLord {
+			names = append(names, v.from.Name+" (lord)")
+		} else {
+			names = append(names, v.from.Name)
+			other = v.from
+		}
+	}
+
+	if len(names) > 1 {
+		a.add(other, host.Problem{
+			Kind: RoleConflict, Subject: name,
+			Cause:  fmt.Sprintf("the role check of legion %s passes on more than one member: %s", name, strings.Join(names, ", ")),
+			Remedy: "demote the stale member, or run `cohort drain` on it, before the lord stops; it may otherwise become lord",
+		})
+	}
 }
 
 // compareNames orders the names of nodes as a.nodes is ordered, with the voters first.

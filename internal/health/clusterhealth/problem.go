@@ -17,6 +17,7 @@ var (
 	DiskSlow             = host.DefineProblem("disk-slow", host.Degrades)
 	NoLord               = host.DefineProblem("no-lord", host.Interrupts)
 	LegionUnhealthy      = host.DefineProblem("legion-unhealthy", host.Interrupts)
+	RoleConflict         = host.DefineProblem("role-conflict", host.Degrades)
 	StandbyUnhealthy     = host.DefineProblem("standby-unhealthy", host.Degrades)
 )
 

@@ -84,6 +84,9 @@ type Legion struct {
 	CanBeLord    bool           `json:"can_be_lord,omitempty"`  // the reporting node has a valor above 0
 	Members      []LegionMember `json:"members"`                // those that take part in elections now; see omitOtherClients
 
+	HasRoleCheck  bool          `json:"has_role_check,omitempty"`     // the reporting node has a legion-check with role=yes
+	RolePassedFor time.Duration `json:"role_passed_for_ns,omitempty"` // how long that check has passed; 0 if it does not
+
 	Maintenance lord.Maintenance `json:"maintenance,omitzero"`
 }
 
