@@ -226,6 +226,7 @@ func (a Admin) Status(l *Legion) api.Legion {
 		out.Members = append(out.Members, api.LegionMember{
 			Node:          a.Host.Name(m.ID),
 			Lord:          out.Lord != "" && m.ID == v.Lord,
+			LastLord:      out.Lord == "" && m.ID == v.lastHolder,
 			Valor:         m.Valor,
 			Arbiter:       m.Arbiter(),
 			Draining:      m.Draining,

@@ -66,7 +66,8 @@ func (h Health) stepDownDetail() string {
 }
 
 // AwaitedMember returns a member that could be elected if it were not unfit. ok is false if there is none, or if
-// another member is eligible. It prefers a member whose role check passes.
+// another member is eligible. It prefers a member whose role check passes, and then the last lord, whose failure
+// explains more than that of a replica.
 func (v *View) AwaitedMember() (awaited Member, ok bool) {
 	if v.Best != "" {
 		return Member{}, false
@@ -74,7 +75,8 @@ func (v *View) AwaitedMember() (awaited Member, ok bool) {
 
 	for _, m := range v.Members {
 		waits := m.Unfit() && m.live() && !m.Arbiter() && !m.Draining
-		if waits && (!ok || m.Health.Role < awaited.Health.Role) {
+		winsTie := m.Health.Role == awaited.Health.Role && m.ID == v.lastHolder
+		if waits && (!ok || m.Health.Role < awaited.Health.Role || winsTie) {
 			awaited = m
 			ok = true
 		}

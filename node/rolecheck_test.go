@@ -65,7 +65,7 @@ func TestSwitchoverCountsAsNoFailure(t *testing.T) {
 		all[0].demote()
 		w.awaitHealth(10*time.Second, all, func(h api.Health) bool {
 			return len(h.Problems) == 1 && h.Problems[0].Kind == string(clusterhealth.NoLord) &&
-				strings.Contains(h.Problems[0].Cause, "no available member has the role") && strings.Contains(h.Problems[0].Remedy, "promote")
+				strings.Contains(h.Problems[0].Cause, "no available member has the role: on n1") && strings.Contains(h.Problems[0].Remedy, "promote")
 		})
 
 		all[1].promote()

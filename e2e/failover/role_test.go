@@ -66,14 +66,12 @@ func TestRolloutPassesAfterSwitchoverAndStopsBrokenRoleCheck(t *testing.T) {
 	c.rollOut("sleep 1001", primaryTest).Expect(0, "")
 	c.WaitHealthy()
 
-	for _, broken := range []struct{ check, message string }{
-		{"false", "stopped at node n2, after 0 of 3"},
-		{"true", "stopped at node n1, after 1 of 3"},
+	for _, broken := range []struct{ check, stop, succeeded string }{
+		{"false", "stopped at node n2", "0"},
+		{"true", "stopped at node n1", "1"},
 	} {
-		c.rollOut("sleep 1001", broken.check).Expect(1, broken.message)
-		if broken.check == "true" { // a repetition must not reach a further node
-			c.rollOut("sleep 1001", broken.check).Expect(1, "stopped at node n1, after 0 of 3")
-		}
+		c.rollOut("sleep 1001", broken.check).Expect(1, broken.stop+", after "+broken.succeeded)
+		c.rollOut("sleep 1001", broken.check).Expect(1, broken.stop+", after 0") // a repetition reaches no further node
 
 		c.rollOut("sleep 1001", primaryTest).Expect(0, "")
 		c.waitForLord(primary)
@@ -89,8 +87,9 @@ func TestAdviceForRequiredCheckOnFormerLordWorks(t *testing.T) {
 
 	failed := c.rollOut("sleep 1001", primaryTest)
 	failed.Expect(1, "stopped at node n1")
-	if text := failed.Out.String() + failed.ErrOut.String(); !strings.Contains(text, "if that is expected, use --settle 0") {
-		t.Errorf("the output does not advise --settle 0:\n%s", text)
+	text := failed.Out.String() + failed.ErrOut.String()
+	if !strings.Contains(text, "if that is expected, use --settle 0") || strings.Contains(text, "legion clear") {
+		t.Errorf("the output does not advise only --settle 0:\n%s", text)
 	}
 	c.Nodes[0].StartAdmin("reload --all --settle 0").Expect(0, "")
 }

@@ -201,6 +201,11 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 			faults = append(faults, &fault{text: fmt.Sprintf(format, args...), legion: l.Name, final: final})
 		}
 
+		// stop adds a fault that moving the legion would not repair, so it causes no retreat.
+		stop := func(format string, args ...any) {
+			faults = append(faults, &fault{text: fmt.Sprintf(format, args...), final: true})
+		}
+
 		m := legionMember(l, s.Node)
 		was := legionMember(old, s.Node)
 		unfit := failsRequiredCheck(m)
@@ -208,14 +213,14 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 		case unfit && was.RequiredCheck != api.CheckFailed:
 			add(true, "a required legion-check of legion %s fails on %s", l.Name, s.Node)
 		case unfit && hasFailed(was) && slices.Contains(n.changes.Legions, l.Name): // each wrong fix would exclude one more member
-			add(true, "a required legion-check of legion %s still fails on its former lord %s\n"+
+			stop("a required legion-check of legion %s still fails on its former lord %s\n"+
 				"if that is expected, use --settle 0; for a check that only one member should pass, set role=yes", l.Name, s.Node)
-		case old.IsLord && m.RoleCheck == api.CheckFailed && was.RoleCheck != api.CheckFailed:
-			add(true, "the role check of legion %s fails on %s, which was its lord", l.Name, s.Node)
+		case m.RoleCheck == api.CheckFailed && (m.LastLord || (old.IsLord && was.RoleCheck != api.CheckFailed)):
+			stop("the role check of legion %s fails on %s, which was its lord; see its log\n"+
+				"if that is expected, because another member has the role, use --settle 0", l.Name, s.Node)
 		case duplicatesRole(l, m):
-			text := fmt.Sprintf("the role check of legion %s passes on %s, and also on its lord %s\n"+
+			stop("the role check of legion %s passes on %s, and also on its lord %s\n"+
 				"fix the check, or demote or drain the stale member; --settle 0 skips this test", l.Name, s.Node, l.Lord)
-			faults = append(faults, &fault{text: text, final: true}) // without a legion, because a retreat must not move it
 		case m.HeldDown && !was.HeldDown, m.SuspendedFor > 0 && was.SuspendedFor == 0:
 			add(true, "%s has failed as lord of legion %s; see `cohort events` and `cohort logs`", s.Node, l.Name)
 		case (m.RequiredCheck == api.CheckUndecided || m.RoleCheck == api.CheckUndecided) && !m.Arbiter:

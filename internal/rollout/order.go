@@ -114,9 +114,10 @@ func (r *rollout) failsGate(ctx context.Context, s api.Status) bool {
 		}
 	}
 
-	// Such a member could take over while the lord restarts.
 	for _, l := range s.Legions {
-		if slices.Contains(watched.Legions, l.Name) && duplicatesRole(l, legionMember(l, s.Node)) {
+		m := legionMember(l, s.Node)
+		lostRole := m.LastLord && m.RoleCheck == api.CheckFailed
+		if slices.Contains(watched.Legions, l.Name) && (lostRole || duplicatesRole(l, m)) {
 			return true
 		}
 	}

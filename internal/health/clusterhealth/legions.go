@@ -116,8 +116,8 @@ func (a *assessment) checkLegion(name string) (out api.LegionHealth, tolerance i
 	case v.Lord == "" && v.AwaitsCheck && hasRoleCheck:
 		a.add(v.from, host.Problem{
 			Kind: NoLord, Node: a.self.Name, Subject: name, Cause: fmt.Sprintf("legion %s has no lord: %s", name, v.Reason),
-			Remedy: "repair or undrain the member that should have the role, or promote another, which cohort does not do; " +
-				"a lord is then elected automatically",
+			Remedy: "read the output of the checks in the log of the member that should have the role, and repair or undrain it; " +
+				"if it is lost, promote another, which cohort does not do",
 		})
 	case v.Lord == "" && v.AwaitsCheck:
 		a.add(v.from, host.Problem{
