@@ -35,6 +35,7 @@ type proxyPair struct {
 	section       string
 	dir           string   // replaces /etc/cohort and /srv
 	replacements  []string // old, new pairs for both configurations
+	nginxHTTP     string   // further directives of the http block
 	cohort, nginx proxyAddrs
 }
 
@@ -167,7 +168,7 @@ func (p *proxyPair) startNginx(servers []string) {
 	http {
 		access_log off; port_in_redirect off; proxy_http_version 1.1;
 		ssl_certificate /etc/cohort/cert.pem; ssl_certificate_key /etc/cohort/key.pem;
-		map $https $secure_scheme { on https; }` + nginxForwarding
+		map $https $secure_scheme { on https; }` + nginxForwarding + p.nginxHTTP
 	for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} { // the defaults need root
 		conf += kind + "_temp_path " + kind + ";\n"
 	}

@@ -31,6 +31,7 @@ const (
 var proxyRecipes = map[string]func(*proxyPair){
 	"An application per host name":              compareHostNames,
 	"An application below a path":               compareRemovedPrefix,
+	"Replicas of several services":              compareReplicas,
 	"A fixed path sent to another":              compareFixedPath,
 	"A single-page application beside /api":     compareSinglePage,
 	"Redirects to HTTPS and away from www":      compareRedirects,

@@ -247,6 +247,7 @@ func (p *appServerParser) addInLanguage(language wsgi.Language, e entry, prefix 
 	// The mount is added now, because default-app can select it by its position. finish sets its target.
 	p.config.Gateway.Mounts = append(p.config.Gateway.Mounts, gateway.Mount{
 		Prefix: m.Prefix + "/", Where: e.position.String(), Managed: &proxy.ManagedApp{WSGIMount: m.Prefix + "/"},
+		UWSGI: e.section == "uwsgi",
 	})
 	return nil
 }

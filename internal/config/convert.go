@@ -11,6 +11,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/config/lang"
 	"github.com/cohortd/cohort/internal/config/syntax"
+	"github.com/cohortd/cohort/internal/gateway"
 )
 
 // Conversion is the result of converting a uWSGI configuration file to a cohort INI file.
@@ -69,6 +70,7 @@ func (c *converter) write(path string) {
 	c.remarkOnPathVariables()
 	c.remarkOnForwardingHeaders()
 	c.remarkOnRewrites()
+	c.remarkOnMountPools()
 	slices.SortStableFunc(c.Remarks, func(a, b Remark) int { return a.Line - b.Line })
 	c.Text = c.out.String()
 }
@@ -121,6 +123,27 @@ func (c *converter) remarkOnRewrites() {
 			c.addRemark(e.Line, e.key, "review",
 				"an HTTP upstream now receives the path and the query that this rule sets; in a [uwsgi] section it receives the original ones")
 		}
+	}
+}
+
+// remarkOnMountPools reports the mounts that join the pool of an earlier one once [uwsgi] has become [cohort].
+func (c *converter) remarkOnMountPools() {
+	if c.file.Section != "" {
+		return
+	}
+
+	var earlier []gateway.Mount
+	for _, e := range c.entries {
+		if e.placeholder || e.key != "mount" {
+			continue
+		}
+
+		prefix, target, _ := strings.Cut(e.value, "=")
+		m := gateway.Mount{Prefix: prefix, Target: target}
+		if e.section == "uwsgi" && e.File == c.file.Name && slices.ContainsFunc(earlier, m.PoolsWith) {
+			c.addRemark(e.Line, e.key, "review", "this address now shares the requests for its prefix; in a [uwsgi] section only the first is used")
+		}
+		earlier = append(earlier, m)
 	}
 }
 

@@ -116,7 +116,9 @@ func (p *gatewayParser) setMount(e entry) error {
 	if m, isPython := wsgi.ParseTarget(target); isPython && !gateway.IsMountKind(kind) {
 		return p.appServer.add(e, prefix, m)
 	}
-	p.config.Gateway.Mounts = append(p.config.Gateway.Mounts, gateway.Mount{Prefix: prefix, Target: target, Where: e.position.String()})
+	p.config.Gateway.Mounts = append(p.config.Gateway.Mounts, gateway.Mount{
+		Prefix: prefix, Target: target, Where: e.position.String(), UWSGI: e.section == "uwsgi",
+	})
 	return nil
 }
 

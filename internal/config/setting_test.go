@@ -84,6 +84,9 @@ func TestConvertCorpus(t *testing.T) {
 		for i := range before.Rules {
 			before.Rules[i].UWSGI = false // likewise
 		}
+		for i := range before.Gateway.Mounts {
+			before.Gateway.Mounts[i].UWSGI = false // likewise
+		}
 		if before.Router.LogWhere == "" && after.Router.LogRecords { // [cohort] has its own default for the request log
 			before.Router.LogFormat = ""
 			before.Router.LogRecords = true

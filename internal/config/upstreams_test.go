@@ -64,3 +64,21 @@ func TestDefaultProtocolOfUpstreams(t *testing.T) {
 		check("written", load(written.String()))
 	}
 }
+
+func TestConvertReportsMountThatJoinsPool(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "node.ini")
+	text := "[uwsgi]\nmount = /a=http:web:1\nmount = /b=http:web:2\nmount = /a/=http:web:3\n"
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	converted, err := Convert(path, func(string) (string, bool) { return "", false })
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	remarks := slices.DeleteFunc(converted.Remarks, func(r Remark) bool { return r.Option != "mount" })
+	if len(remarks) != 1 || remarks[0].Line != 4 || remarks[0].Action != "review" {
+		t.Errorf("remarks = %+v, want a review of line 4", remarks)
+	}
+}

@@ -43,7 +43,7 @@ func TestMountMovesGoHandler(t *testing.T) {
 		return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, text) })
 	}
 	cfg.Handlers = map[string]http.Handler{"/shop": say("shop"), "/blog/": say("blog"), "/": say("home")}
-	cfg.Mounts = []Mount{{"/store", "go:shop", "app.ini:2", nil}, {"/news", "go:/blog", "app.ini:3", nil}}
+	cfg.Mounts = []Mount{{Prefix: "/store", Target: "go:shop", Where: "app.ini:2"}, {Prefix: "/news", Target: "go:/blog", Where: "app.ini:3"}}
 	site, _ := newSite(t, cfg)
 
 	for path, want := range map[string]string{"/store/x": "shop", "/news": "blog", "/shop": "home", "/blog": "home", "/": "home"} {

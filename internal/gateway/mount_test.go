@@ -16,7 +16,7 @@ func TestMountSelectionOrder(t *testing.T) {
 		dirs[name] = gatewaytest.WriteTree(t, map[string]string{"x": name})
 	}
 	cfg := loopbackConfig()
-	cfg.Mounts = []Mount{{"/shop", "static:" + dirs["shop"], "app.ini:2", nil}, {"/blog/", "static:" + dirs["blog"], "app.ini:3", nil}}
+	cfg.Mounts = []Mount{{Prefix: "/shop", Target: "static:" + dirs["shop"]}, {Prefix: "/blog/", Target: "static:" + dirs["blog"]}}
 
 	for name, tt := range map[string]struct {
 		change func(*Config)
