@@ -149,6 +149,10 @@ func (f *fileResponse) ifRangeMatches() bool {
 	if strings.HasPrefix(condition, `"`) {
 		return condition == f.etag
 	}
+	if f.mayBeCompressed() {
+		return false // a date does not show whether the client has a part of the compressed body
+	}
+
 	t, err := http.ParseTime(condition)
 	return err == nil && f.file.info.ModTime().Truncate(time.Second).Equal(t)
 }
@@ -159,7 +163,7 @@ func (f *fileResponse) setUnsatisfiable() {
 	delete(header, "Content-Encoding")
 	header["Content-Range"] = []string{fmt.Sprintf("bytes */%d", f.file.info.Size())}
 	header["Content-Length"] = []string{"0"}
-	f.request.BypassFilters()
+	f.bypassFilters()
 }
 
 // sendRanges sends a single range directly, and several as multipart/byteranges.
@@ -169,7 +173,8 @@ func (f *fileResponse) sendRanges(parts []byteRange) {
 	if len(parts) == 1 {
 		header["Content-Range"] = []string{parts[0].contentRange(size)}
 		header["Content-Length"] = []string{strconv.FormatInt(parts[0].length, 10)}
-		f.send(parts[0])
+		f.bypassFilters()
+		f.copy(parts[0])
 		return
 	}
 
@@ -187,7 +192,7 @@ func (f *fileResponse) sendRanges(parts []byteRange) {
 
 	header["Content-Type"] = []string{"multipart/byteranges; boundary=" + boundary}
 	header["Content-Length"] = []string{strconv.FormatInt(total, 10)}
-	f.request.BypassFilters()
+	f.bypassFilters()
 	for i, part := range parts {
 		f.request.WriteString(partHeaders[i]) // a write error only means that the client disconnected
 		f.copy(part)

@@ -18,16 +18,18 @@ type fileResponse struct {
 	request     *router.Request
 	requested   fileLocation // the requested file; a precompressed variant may be sent instead
 	varies      bool         // the file may have precompressed variants
+	delegated   bool         // a reverse proxy sends the file; see Config.Mode
 	contentType string       // Content-Type; omitted if empty
 	encoding    string       // Content-Encoding of the selected variant
 	etag        string       // ETag of the file that is sent
 }
 
 // serveFile responds with a file, evaluating preconditions and then ranges as RFC 9110 requires. The body bypasses
-// response transformations.
+// response transformations, except that a [router.FileCompressor] applies to a whole file.
 func (srv *Server) serveFile(r *router.Request, file *fileEntry) {
 	r.Source = router.SourceFile
 	response := fileResponse{file: file, request: r, requested: file.location, contentType: srv.contentType(file), etag: file.etag}
+	response.delegated = srv.cfg.Mode != ""
 	response.varies = srv.cfg.mayHaveVariants(response.requested)
 	if response.varies {
 		srv.pickVariant(&response)
@@ -44,12 +46,12 @@ func (srv *Server) serveFile(r *router.Request, file *fileEntry) {
 	response.setHeaders(srv, status)
 	switch {
 	case status == http.StatusNotModified:
-		r.BypassFilters()
+		response.sendNotModified()
 	case status == http.StatusPreconditionFailed:
 		r.Header().Del("Content-Length")
 	case status == http.StatusRequestedRangeNotSatisfiable:
 		response.setUnsatisfiable()
-	case srv.cfg.Mode != "":
+	case response.delegated:
 		response.delegateToProxy(srv.cfg.Mode)
 	case status == http.StatusPartialContent:
 		response.sendRanges(parts)
@@ -154,19 +156,18 @@ func (f *fileResponse) delegateToProxy(mode string) {
 
 // sendAll sends the whole file.
 func (f *fileResponse) sendAll() {
+	if compressor := f.bypassFilters(); compressor != nil && f.sendCompressed(compressor) {
+		return
+	}
+
 	if f.file.data != nil && f.request.HTTP.Method != http.MethodHead {
 		f.request.WriteFullBody(f.file.data)
 		return
 	}
-	f.send(byteRange{0, f.file.info.Size()})
+	f.copy(byteRange{0, f.file.info.Size()})
 }
 
-// send sends one range of the file, bypassing response transformations.
-func (f *fileResponse) send(part byteRange) {
-	f.request.BypassFilters()
-	f.copy(part)
-}
-
+// copy writes one range of the file to the response.
 func (f *fileResponse) copy(part byteRange) {
 	r := f.request
 	if r.HTTP.Method == http.MethodHead {
