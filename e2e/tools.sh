@@ -43,6 +43,9 @@ for tier in "$@"; do
 		want pg_ctlcluster postgresql
 		want gpg-agent gpg-agent
 		want php-fpm8.2 php-fpm
+		want mariadbd mariadb-server
+		[ -e /etc/php/8.2/mods-available/mysqli.ini ] || need="$need php-mysql"
+		[ -e /usr/share/wordpress/wp-content/themes/twentytwentyone ] || need="$need wordpress wordpress-theme-twentytwentyone"
 		want slapd slapd
 		want ldapwhoami ldap-utils
 		want freeradius freeradius

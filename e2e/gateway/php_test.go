@@ -12,11 +12,19 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cohortd/cohort/e2e/internal/docpage"
 	"github.com/cohortd/cohort/e2e/internal/harness"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// Runs the PHP recipe of docs/reference/gateway.md against a real php-fpm.
+// Paths in the recipes for PHP.
+const (
+	wordPressRoot = "/usr/share/wordpress"
+	wordPressData = "/var/lib/wordpress"
+	phpSocket     = "/run/php/php8.2-fpm.sock"
+)
+
+// Runs the PHP recipe against a real php-fpm.
 func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 	socket := startPHP(t)
 	c := harness.NewCluster(t, 1, "", nil)
@@ -38,6 +46,12 @@ func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	outside := filepath.Join(c.Dir, "outside.js")
+	harness.WriteFile(t, outside, "private")
+	if err := os.Symlink(outside, filepath.Join(root, "link.js")); err != nil {
+		t.Fatal(err)
+	}
+
 	harness.WriteFile(t, c.File, phpRecipe(t, root, socket))
 	if out, code := c.Cohort("check", c.File, "--http-socket", c.Nodes[0].HTTP); code != 0 || strings.Contains(out, "bypass") {
 		t.Fatalf("cohort check: exit code %d: %s", code, out)
@@ -55,10 +69,13 @@ func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 		"/remote.php/dav/files":     "ran /remote.php /dav/files",
 		"/remote.php/dav/a.php/b":   "ran /remote.php /dav/a.php/b",
 		"/wp-admin":                 "ran /wp-admin/index.php ",
+		"/sub/":                     "ran /index.php ",
+		"/sub":                      "ran /index.php ",
 		"/missing.php/x":            "ran /index.php ",
 		"/avatar.jpg/x.php":         "ran /index.php ",
 		"/avatar.jpg/x.php/y":       "ran /index.php ",
 		"/index.php/":               "ran /index.php /",
+		"/link.js":                  "ran /index.php ",
 		"/link.php/":                "ran /remote.php /",
 		"/wp-content/uploads/kit/":  refused,
 		"/a.css":                    script,
@@ -80,10 +97,16 @@ func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 			t.Errorf("%s: got %d %q, %v; want %q", path, resp.StatusCode, body, err, want)
 		}
 	}
+
+	log := c.Nodes[0].Log
+	harness.WaitUntil(t, "the refused link is logged", func() bool { return strings.Contains(log.String(), "outside the static directory") })
+	if !strings.Contains(log.String(), "static-safe") || !strings.Contains(log.String(), outside) {
+		t.Error("the log must name static-safe and the target of the refused link")
+	}
 }
 
-// startPHP runs php-fpm until the test ends, and returns the path of its socket.
-func startPHP(t *testing.T) string {
+// startPHP runs php-fpm with the given lines of php.ini until the test ends, and returns the path of its socket.
+func startPHP(t *testing.T, settings ...string) string {
 	t.Helper()
 	php := testenv.RequireProgram(t, "php-fpm", "php-fpm8.2", "php-fpm8.3", "php-fpm8.4")
 	dir := harness.MemoryDir(t)
@@ -92,6 +115,9 @@ func startPHP(t *testing.T) string {
 	harness.WriteFile(t, conf, "[global]\nerror_log = "+dir+"/fpm.log\n[www]\nlisten = "+socket+"\npm = static\npm.max_children = 1\n")
 
 	fpm := exec.Command(php, "--nodaemonize", "--allow-to-run-as-root", "-n", "-y", conf)
+	for _, setting := range settings {
+		fpm.Args = append(fpm.Args, "-d", setting)
+	}
 	if err := fpm.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -104,15 +130,9 @@ func startPHP(t *testing.T) string {
 	return socket
 }
 
-// phpRecipe returns the PHP recipe of docs/reference/gateway.md for a document root and a socket, without its listener.
+// phpRecipe returns the PHP recipe for a document root and a socket, without its listener.
 func phpRecipe(t *testing.T, root, socket string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/reference/gateway.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	_, recipe, _ := strings.Cut(string(page), "\n### PHP\n\n```ini\n")
-	recipe, _, _ = strings.Cut(recipe, "```")
-	return strings.NewReplacer("/srv/wordpress", root, "/run/php/fpm.sock", socket, "http-socket     = :8080\n", "").Replace(recipe)
+	recipe := docpage.Block(t, proxyRecipesPage, "PHP", "ini")
+	return strings.NewReplacer(wordPressRoot, root, wordPressData, root, phpSocket, socket, "http-socket = :80\n", "").Replace(recipe)
 }

@@ -33,10 +33,12 @@ import (
 type proxyPair struct {
 	t             *testing.T
 	section       string
+	firstLines    string   // lines of other recipes, which precede those of this one
 	dir           string   // replaces /etc/cohort and /srv
 	replacements  []string // old, new pairs for both configurations
 	nginxHTTP     string   // further directives of the http block
 	cohort, nginx proxyAddrs
+	node          *harness.Node // the latest one started
 }
 
 type proxyAddrs struct{ plain, secure string }
@@ -136,6 +138,7 @@ func (p *proxyPair) startCohort() {
 	t := p.t
 	p.cohort = proxyAddrs{testenv.FreeAddr(t), testenv.FreeAddr(t)}
 	ini := docpage.Block(t, proxyRecipesPage, p.section, "ini")
+	ini = strings.Replace(ini, "[cohort]\n", "[cohort]\n"+p.firstLines, 1)
 	ini = strings.NewReplacer(p.replacements...).Replace(ini)
 	ini = strings.NewReplacer("= :80\n", "= "+p.cohort.plain+"\n", "= :443,", "= "+p.cohort.secure+",").Replace(ini)
 	c := harness.NewCluster(t, 1, ini, nil)
@@ -148,6 +151,7 @@ func (p *proxyPair) startCohort() {
 	}
 
 	node := c.Nodes[0]
+	p.node = node
 	node.HTTP = "" // the recipe has the listeners
 	node.Wrapper = []string{"env", "SSL_CERT_FILE=" + p.dir + "/localhost.crt"}
 	node.Start()

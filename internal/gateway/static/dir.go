@@ -165,7 +165,7 @@ func (d *rootDir) tryOpenFile(name string, safe []*rootDir, now time.Time) (*os.
 			return h.openResolved(rest)
 		}
 	}
-	return nil, fmt.Errorf("%w %s: %q", errOutsideRoot, d.path, name)
+	return nil, fmt.Errorf("%w %s: %q leads to %q, which no static-safe directory contains", errOutsideRoot, d.path, name, target)
 }
 
 // openResolved opens a file under the directory by a name that has no symlinks.

@@ -1,0 +1,1 @@
+"""A Django site with an admin page for uploads."""
