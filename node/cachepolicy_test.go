@@ -2,6 +2,7 @@ package node
 
 import (
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -65,5 +66,48 @@ func TestLocalReadOfNewCacheSucceedsAsSoonAsNodeIsReady(t *testing.T) {
 			w.wantReadyz(10*time.Second, b, http.StatusOK, "")
 			b.wantStatuses("/", "200")
 		}
+	})
+}
+
+func TestLocalReadOnRestartedNodeWithoutQuorumSaysThatItHasNotCaughtUp(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk, withPolicyCaches)
+		n1 := all[0]
+		n1.cacheOp("inc", "c", "k")
+		inParallel(all, (*simMachine).kill)
+		n1.start()
+		time.Sleep(10 * time.Second)
+
+		caches := n1.running().caches
+		local := func(verb, name string) (api.CacheResponse, error) {
+			return caches.Do(w.t.Context(), api.CacheRequest{Verb: verb, Cache: name, Key: "k", Local: true})
+		}
+
+		start := w.now()
+		_, getErr := local("get", "c")
+		_, existsErr := local("exists", "c")
+		_, ruleErr := caches.Get(w.t.Context(), "c", "k", false)
+		_, memcachedErr := caches.MemcachedStore("c").Read(w.t.Context(), cache.Get("c", "k"), false)
+		for reader, err := range map[string]error{"get": getErr, "exists": existsErr, "rule": ruleErr, "memcached": memcachedErr} {
+			if err == nil || !strings.Contains(err.Error(), "has not caught up") || !strings.Contains(err.Error(), "no quorum") {
+				w.t.Errorf("%s: got %v, want an error that says that the node has not caught up, and why", reader, err)
+			}
+		}
+		if w.now() != start {
+			w.t.Errorf("the local reads waited %v for a quorum", w.now()-start)
+		}
+
+		if _, err := local("get", "local"); err != nil {
+			w.t.Errorf("node-local cache: %v", err)
+		}
+		if _, err := local("get", "other"); err == nil || !strings.Contains(err.Error(), "is not configured") {
+			w.t.Errorf("unknown cache: got %v, want an error that says that it is not configured", err)
+		}
+
+		all[1].start()
+		w.eventually(20*time.Second, "n1 has caught up", func() bool {
+			r, err := local("get", "c")
+			return err == nil && r.Found
+		})
 	})
 }

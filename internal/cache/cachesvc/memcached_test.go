@@ -17,7 +17,7 @@ func TestMemcachedWritesCountInUsage(t *testing.T) {
 		t.Fatal(err)
 	}
 	service := New([]cache.Spec{spec}, clock, slog.New(slog.DiscardHandler))
-	service.SetGroup(group)
+	service.SetGroup(group, knownLeader)
 	store, add := service.MemcachedStore("c"), cache.Put("c", "k", nil, 0, 0, cache.IfAbsent)
 	if r, err := store.Do(t.Context(), add); err != nil || r.Code != op.OK || service.Usage("c").Changes != 1 {
 		t.Errorf("result %+v, error %v, usage %+v", r, err, service.Usage("c"))

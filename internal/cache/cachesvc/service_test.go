@@ -125,7 +125,7 @@ func TestImportMustFitMaxBytes(t *testing.T) {
 func TestNoticeIsOnlyForDefaultMaxBytes(t *testing.T) {
 	spec := cache.Spec{Name: "c", Items: 100, BlockSize: 1 << 20, NodeLocal: true}
 	svc := New([]cache.Spec{spec}, clock.System{}, slog.New(slog.DiscardHandler))
-	svc.SetGroup(cachefsm.NewLocalStore(cache.New(), nil))
+	svc.SetGroup(cachefsm.NewLocalStore(cache.New(), nil), knownLeader)
 	apply := func(o []byte, code op.Code, notices int) {
 		t.Helper()
 		r, _ := svc.local.Do(t.Context(), o)
@@ -151,4 +151,16 @@ func TestNoticeIsOnlyForDefaultMaxBytes(t *testing.T) {
 	spec.MaxBytes = cache.Unbounded
 	apply(cache.Define(spec), op.OK, 0)
 	apply(cache.Set("c", "excess", value, 0), op.OK, 0)
+}
+
+func knownLeader() string { return "n1" }
+
+func TestLocalReadReportsCacheThatLeaderLacksAsNotCreated(t *testing.T) {
+	svc := New([]cache.Spec{{Name: "c", Items: 1}}, clock.System{}, slog.New(slog.DiscardHandler))
+	svc.SetGroup(cachefsm.NewLocalStore(cache.New(), clock.System{}), knownLeader)
+
+	_, err := svc.Do(t.Context(), api.CacheRequest{Verb: "get", Key: "k", Local: true})
+	if err == nil || !strings.Contains(err.Error(), "has not been created") {
+		t.Errorf("got %v, want an error that says that the cache has not been created", err)
+	}
 }
