@@ -70,6 +70,14 @@ func TestCheckReportsRewritesAndProxyMistakes(t *testing.T) {
 		{"route = ^/foo/ goto:a & ADMIN & route-label = a & STRIP", bypass},
 		{"route = ^/admin goto:a & STRIP & route-run = last: & route-label = a & route-run = LOGIN", bypass},
 
+		{"route-if-not = regexp:${PATH_INFO};^/(foo|public)/ return:404 & STRIP", "can reach"},
+		{"route-if-not = startswith:${PATH_INFO};/foo/ return:404 & route = ^/foo/$ rewrite:/admin", "can reach"},
+		{"route-if-not = startswith:${PATH_INFO};/foo/ return:404 & ADMIN & STRIP", bypass},
+
+		{"route-if-not = startswith:${PATH_INFO};/foo/ return:404 & STRIP & ADMIN", ""},
+		{"route-if-not = startswith:${REQUEST_URI};/foo/ return:403 & STRIP", ""},
+		{"route = ^/foo$ redirect:/foo/ & route-if-not = regexp:${PATH_INFO};^/foo(/|$) return:404 & STRIP", ""},
+		{"route = ^/bar/ proxy:127.0.0.1:82 & route-if-not = regexp:${PATH_INFO};^/(foo|bar)/ return:404 & STRIP", ""},
 		{"STRIP & ADMIN", ""},
 		{"STRIP & ADMIN & STATIC", ""},
 		{"ADMIN & STRIP & ADMIN", ""},

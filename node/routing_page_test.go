@@ -111,7 +111,9 @@ func TestRoutingPageExamplesWork(t *testing.T) {
 			}
 
 			runSim(t, func(w *simCluster) {
-				defer regexp2.StopTimeoutClock() // an example's pattern may have started it
+				// A pattern with lookaround starts this clock. It never stops here if another test of the package has run one in real time.
+				defer regexp2.StopTimeoutClock()
+
 				w.expect = 1
 				w.rules = func(c *config.Config) {
 					c.Rules, c.Router, c.CacheActions, c.Gateway = page.Rules, page.Router, page.CacheActions, page.Gateway

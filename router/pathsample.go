@@ -55,7 +55,11 @@ func (r *ruleRole) pathPrefix() string {
 	if r.pattern == nil || r.Kind == KindIfNot {
 		return ""
 	}
+	return r.patternPrefix()
+}
 
+// patternPrefix is like pathPrefix for the rule's pattern, which must not be nil. It ignores whether the rule negates it.
+func (r *ruleRole) patternPrefix() string {
 	source := r.pattern.String()
 	match := literalStart.FindStringSubmatch(source)
 	if match == nil || strings.Contains(simpleGroup.ReplaceAllString(source, ""), "|") {
@@ -94,6 +98,35 @@ func (r *ruleRole) examples(groups map[int]string) (paths []string) {
 		paths = append(paths, MergeSlashes("/"+text))
 	}
 	return paths
+}
+
+// negativeLookahead matches a pattern such as ^/(?!foo/), which selects the paths that do not start in a certain way.
+var negativeLookahead = regexp.MustCompile(`^((?:\(\?i\))?\^/?)\(\?!(.*)$`)
+
+// exceptions returns examples of the paths that a rule does not match, if its test lists those paths.
+func (r *ruleRole) exceptions() (paths []string) {
+	if r.pattern == nil {
+		return nil
+	}
+
+	listed := r.pattern
+	if r.Kind != KindIfNot {
+		parts := negativeLookahead.FindStringSubmatch(r.pattern.String())
+		if parts == nil {
+			return nil
+		}
+
+		var err error
+		listed, err = pcre.Compile(parts[1] + "(?:" + parts[2])
+		if err != nil {
+			return nil
+		}
+	}
+
+	for _, text := range listed.Examples(nil) {
+		paths = append(paths, MergeSlashes("/"+text), MergeSlashes("/"+text+"/x"))
+	}
+	return slices.DeleteFunc(paths, r.mustMatch)
 }
 
 // isWholePath reports whether the segment is a variable that has the path of the request.
@@ -198,11 +231,17 @@ func (r *ruleRole) inputsFor(values []string) (paths []string, other string) {
 type trace struct {
 	runs         []bool   // by rule
 	destinations []string // upstream addresses or files; "" is the handler
+
+	reachesHandler bool
 }
 
-// follow traces a request from the rule with the index start, without applying rewrites. Where a test depends on more than the
-// path, it follows both results. The trace ends at a matching rule for which stops, if not nil, returns true.
-func follow(rules []ruleRole, start int, s sample, stops func(r *ruleRole, must bool) bool) trace {
+// A matcher reports whether a rule's action may run for the requests that are traced, and whether it must.
+type matcher func(r *ruleRole) (may, must bool)
+
+// follow traces requests from the rule with the index start, without applying rewrites. It calls matches for the rules that they
+// reach, in order, and follows both results of a test that is undecided. The trace ends at a matching rule for which stops, if not
+// nil, returns true.
+func follow(rules []ruleRole, start int, matches matcher, stops func(r *ruleRole, must bool) bool) trace {
 	t := trace{runs: make([]bool, len(rules))}
 	reached := make([]bool, len(rules)+1)
 	reached[start] = true
@@ -212,7 +251,7 @@ func follow(rules []ruleRole, start int, s sample, stops func(r *ruleRole, must 
 		}
 
 		r := &rules[i]
-		may, must := r.matches(s)
+		may, must := matches(r)
 		if may && stops != nil && stops(r, must) {
 			continue
 		}
@@ -236,7 +275,8 @@ func follow(rules []ruleRole, start int, s sample, stops func(r *ruleRole, must 
 		}
 	}
 
-	if reached[len(rules)] {
+	t.reachesHandler = reached[len(rules)]
+	if t.reachesHandler {
 		t.destinations = append(t.destinations, "")
 	}
 	return t

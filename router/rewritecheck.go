@@ -77,10 +77,34 @@ func (s *bypassSearch) find(i, j int, goals []string) (_ detour, found bool) {
 	s.work += workPerGoal * len(goals)
 	for _, d := range s.rules[i].detours(goals) {
 		if s.work <= maxSearchWork && s.isAtRisk(i, j, d) && s.bypasses(i, j, d) && !s.rules[i].removesPrefixOf(d.to) {
-			return d, true
+			return d, !s.admitsOnlyRewrites(i, j, d)
 		}
 	}
 	return detour{}, false
+}
+
+// admitsOnlyRewrites reports whether rules[j] is a deny rule before the rewrite rules[i] that lists the paths that clients may
+// request, and none of them reaches the destination of the detour without a rewrite. Such a rule is not meant for the new path:
+// after the rewrite, it would refuse every request.
+func (s *bypassSearch) admitsOnlyRewrites(i, j int, d detour) bool {
+	guard := &s.rules[j]
+	if guard.access != accessDeny || j > i {
+		return false
+	}
+
+	guarded := s.follow(i+1, sample{d.to, d.to}, nil).destinations
+	if s.rules[i].terminal {
+		guarded = []string{""}
+	}
+
+	isGuarded := func(to string) bool { return slices.Contains(guarded, to) }
+	rewrites := func(r *ruleRole, must bool) bool { return must && len(r.newPath.segments) > 0 }
+	arrivesUnchanged := func(path string) bool {
+		return slices.ContainsFunc(s.follow(0, sample{path, path}, rewrites).destinations, isGuarded)
+	}
+
+	admitted := guard.exceptions()
+	return len(admitted) > 0 && !slices.ContainsFunc(admitted, arrivesUnchanged)
 }
 
 // isAtRisk reports whether the guard rules[j] applies to the end of a detour of rules[i], but does not see it.
@@ -115,7 +139,7 @@ func (s *bypassSearch) isAtRisk(i, j int, d detour) bool {
 
 func (s *bypassSearch) follow(start int, request sample, stops func(r *ruleRole, must bool) bool) trace {
 	s.work += len(s.rules) - start
-	return follow(s.rules, start, request, stops)
+	return follow(s.rules, start, func(r *ruleRole) (may, must bool) { return r.matches(request) }, stops)
 }
 
 // bypasses reports whether a request can take a detour of rules[i] to a destination that rules[j] guards, and avoid that guard.

@@ -70,8 +70,9 @@ func postOfSize(target string, size int) proxyRequest {
 }
 
 func compareHostNames(p *proxyPair) {
+	p.write("shop/static/a.css", "file:a.css")
 	p.start("return 404;",
-		"server_name shop.example.org;"+nginxProxyAll,
+		"server_name shop.example.org; location /static/ { root /srv/shop; }"+nginxProxyAll,
 		"server_name blog.example.org; location / { proxy_pass http://127.0.0.1:8001; }")
 
 	for host, want := range map[string]string{
@@ -85,11 +86,25 @@ func compareHostNames(p *proxyPair) {
 		p.same(proxyRequest{host: host, target: encodedTarget, header: "X-Forwarded-For: 192.0.2.1\r\n"}, want)
 	}
 	p.same(proxyRequest{target: "/", header: "X-Forwarded-Host: shop.example.org\r\n"}, "404")
+
+	for host, want := range map[string]string{
+		"shop.example.org":           "200 file:a.css",
+		"SHOP.example.org.:80":       "200 file:a.css",
+		"blog.example.org":           "200 8001 /static/a.css",
+		"shop.example.org.evil.test": "404",
+	} {
+		p.same(proxyRequest{host: host, target: "/static/a.css"}, want)
+	}
+	p.same(proxyRequest{host: "shop.example.org", target: "/static/missing.css"}, "404")
+	p.same(proxyRequest{host: "shop.example.org", target: "/statics"}, "200 8000 /statics")
 }
 
 func compareRemovedPrefix(p *proxyPair) {
 	p.start(nginxProxyAll + `
-		location /foo/ { proxy_pass http://127.0.0.1:8001/; }
+		location /foo/ {
+			proxy_pass http://127.0.0.1:8001/;
+			proxy_redirect ~^(https?://example\.org)?(/(?!/|foo/).*) $1/foo$2;
+		}
 		location ~* ^/foo/admin {
 			auth_basic Admins; auth_basic_user_file /etc/cohort/admins;
 			rewrite ^/foo(.*) $1 break; proxy_pass http://127.0.0.1:8001;
@@ -125,6 +140,61 @@ func compareRemovedPrefix(p *proxyPair) {
 	p.expect(proxyRequest{secure: true, target: "/foo/;x/admin"}, "401", "200 8001 /;x/admin")
 	p.expect(proxyRequest{secure: true, target: "/foo/%5Cadmin"}, "401", "200 8001 /%5Cadmin")
 	p.expect(proxyRequest{secure: true, target: "/foo;x/admin"}, "401", "200 8000 /foo;x/admin")
+
+	comparePrefixedRedirects(p)
+	checkKeptSlashes(p)
+
+	p.replacements = append([]string{"proxy:127.0.0.1:8000", "return:404"}, p.replacements...)
+	p.startCohort()
+	p.expect(proxyRequest{secure: true, target: "/admin"}, "404", "200 8000 /admin")
+	p.same(proxyRequest{secure: true, target: "/foo/a"}, "200 8001 /a")
+	p.same(proxyRequest{secure: true, target: "/foo/admin"}, "401")
+}
+
+func comparePrefixedRedirects(p *proxyPair) {
+	const site = "https://example.org"
+	for location, want := range map[string]string{
+		"/":                        site + "/foo/",
+		encodedTarget:              site + "/foo" + encodedTarget,
+		site + "/login":            site + "/foo/login",
+		"/foo/login":               site + "/foo/login",
+		"login":                    site + "/login", // unchanged; send resolves it against the root
+		"https://other.test/a":     "https://other.test/a",
+		site + ".other.test/login": site + ".other.test/login",
+	} {
+		p.same(proxyRequest{secure: true, target: "/foo/?to=" + url.QueryEscape(location)}, "302 "+want)
+	}
+	p.same(proxyRequest{secure: true, target: "/foo/?to=//other.test/a"}, "302 https://other.test/a")
+	p.same(proxyRequest{secure: true, target: "/?to=/login"}, "302 "+site+"/login")
+}
+
+// checkKeptSlashes adds the option that the page gives for %2F. The login must still cover every spelling of its path.
+func checkKeptSlashes(p *proxyPair) {
+	option := regexp.MustCompile("To keep `%2F`[^`]*`([^`]*)`").FindStringSubmatch(docpage.Read(p.t, "docs/"+proxyRecipesPage))
+	if option == nil {
+		p.t.Fatal("the page does not say how to keep %2F")
+	}
+	p.replace("[cohort]\n", "[cohort]\n"+option[1]+"\n")
+	p.startCohort()
+
+	for target, want := range map[string]string{
+		"/foo" + encodedTarget:    "200 8001 " + encodedTarget,
+		encodedTarget:             "200 8000 " + encodedTarget,
+		"/foo/%2561dmin":          "200 8001 /%2561dmin",
+		"/foo/admin%2Fx":          "401",
+		"/foo%2Fadmin":            "401",
+		"/foo/%2Fadmin":           "401",
+		"/foo/%2f%2F%61dmin":      "401",
+		"/foo/%252Fadmin":         "401",
+		"/%2Ffoo/admin":           "401",
+		"/foo/x%2F..%2Fadmin":     "400",
+		"/foo/x%252F..%252Fadmin": "400",
+		"/foo/;x%2Fadmin":         "400",
+	} {
+		if got := p.send(p.cohort, proxyRequest{secure: true, target: target}).summary; got != want {
+			p.t.Errorf("%s with %s: got %q, want %q", target, option[1], got, want)
+		}
+	}
 }
 
 func compareFixedPath(p *proxyPair) {
