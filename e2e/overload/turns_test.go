@@ -83,7 +83,7 @@ func TestCostlyRulesSpareLordAndVisitor(t *testing.T) {
 	encode := func(text string) string { return base64.RawURLEncoding.EncodeToString([]byte(text)) }
 	harness.WriteFile(t, dir+"/users", "joe:"+string(hash)+"\n")
 	harness.WriteFile(t, dir+"/jwks", `{"keys":[{"kty":"RSA","kid":"k","e":"AQAB","n":"`+encode(strings.Repeat("\xff", 512))+`"}]}`)
-	harness.WriteFile(t, dir+"/large", strings.Repeat(rand.Text(), 400_000))
+	harness.WriteFile(t, dir+"/large.txt", strings.Repeat(rand.Text(), 400_000))
 	harness.WriteFile(t, dir+"/template", strings.Repeat("${REQUEST_METHOD} ", 20_000)+"${HTTP_USER_AGENT}")
 	token := encode(`{"alg":"RS256","kid":"k"}`) + "." + encode(`{"iss":"i","aud":"a","exp":9999999999}`) + "." + encode(strings.Repeat("s", 512))
 
@@ -101,7 +101,7 @@ func TestCostlyRulesSpareLordAndVisitor(t *testing.T) {
 		{name: "rewrite and hash", rules: strings.Repeat(costly+"rewrite:/costly?${HTTP_USER_AGENT}\n"+costly+"hash:key=${QUERY_STRING},var=A,items=a;b\n", 3)},
 		{name: "password", rules: costly + "basicauth:staff," + dir + "/users", authorization: "Basic " + encode("joe:wrong")},
 		{name: "token", rules: costly + "jwt:jwks=" + dir + "/jwks,iss=i,aud=a", authorization: "Bearer " + token},
-		{name: "compression", rules: costly + "compress:\n" + costly + "static:" + dir + "/large"},
+		{name: "compression", rules: costly + "compress:\n" + costly + "static:" + dir + "/large.txt"},
 		{name: "template", rules: costly + "template:\n" + costly + "static:" + dir + "/template"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
