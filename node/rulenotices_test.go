@@ -90,6 +90,8 @@ func TestCheckReportsStaticMapThatRulesHide(t *testing.T) {
 		{"/static", "route-run = basicauth:R,joe:welcome", ""},
 		{"/", "route = ^/api/ PROXY", ""},
 		{"/favicon.ico", "route = ^/.+/ PROXY", ""},
+		{"/LICENSE", "route = ^/.+/ PROXY", ""},
+		{"/static", "route-uri = ^[^?]*$ redirect:${REQUEST_URI}?v=1", ""},
 		{"/favicon.ico", `route = ^/favicon\.ico$ last: & route-run = PROXY`, ""},
 		{"/static", "route = ^/static/ last: & HOSTS", ""},
 		{"/static", "HOSTS & route-host = ^cdn last:", ""},

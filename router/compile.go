@@ -137,7 +137,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 		rt.notices = append(rt.notices, cacheNotices(roles)...)
 		rt.notices = append(rt.notices, hostNotices(roles)...)
 		rt.notices = append(rt.notices, bufferingNotices(roles)...)
-		rt.notices = append(rt.notices, staticMapNotices(roles, cfg)...)
+		rt.notices = append(rt.notices, prefixNotices(roles, cfg)...)
 		if cfg.ServesScripts {
 			rt.notices = append(rt.notices, exemptionNotices(roles)...)
 		}

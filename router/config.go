@@ -49,10 +49,10 @@ type Config struct {
 	// ServesScripts says that a handler runs scripts whose path may be followed by a PATH_INFO. It only selects notices.
 	ServesScripts bool
 
-	// StaticMaps are the path prefixes below which the handler serves files. They only select notices.
-	StaticMaps []StaticMap
+	// Prefixes are the static maps and the mounts that only a path selects. They only select notices.
+	Prefixes []ServedPrefix
 
-	// ServesSite says that the handler has a site of its own, such as an upstream, besides StaticMaps. It only selects notices.
+	// ServesSite says that the handler has a site of its own, such as an upstream, besides its static maps. It only selects notices.
 	ServesSite bool
 
 	Predecessor *Router // a router with the same Metrics, whose counters and metric values the new one shares; may be nil

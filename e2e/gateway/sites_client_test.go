@@ -268,6 +268,10 @@ func (p *proxyPair) checkLoginAttempts(form loginForm, left int) *siteBrowser {
 
 	p.requireStatus("one attempt too many", form.submit(b, form.path, "wrong"), http.StatusTooManyRequests)
 	p.requireStatus("the form after a refusal", b.get(form.path), http.StatusOK)
+	if b.request(http.MethodPost, "/blog/login-tips/comment", "").status == http.StatusTooManyRequests {
+		p.t.Error("the limit applies to a path that only resembles a login")
+	}
+
 	for _, method := range []string{http.MethodPut, http.MethodOptions, "GETX"} {
 		p.requireStatus(method, b.request(method, form.path, ""), http.StatusTooManyRequests)
 	}

@@ -60,6 +60,7 @@ func compareWordPress(p *proxyPair) {
 	}), http.StatusOK)
 
 	both.same("/wp-admin", "301 /wp-admin/")
+	both.same("/wp-admin?x=1", "301 /wp-admin/?x=1")
 	both.same("/wp-admin/", "302 /wp-login.php?redirect_to=http%3A%2F%2Fexample.org%2Fwp-admin%2F&reauth=1")
 	both.sameAssets(both.same("/wp-login.php", "200"))
 	both.logIn(wordPressLogin)

@@ -120,11 +120,30 @@ func TestUnreachableMountGetsNotice(t *testing.T) {
 		{"app = name=a,cmd=server,mount=/shop\napp = name=b,cmd=server,mount=/shop", "node.ini:5", shadowed},
 		{"mount = /shop=shop:app\nmount = /shop=http:/run/a", "node.ini:5", shadowed},
 		{"mount = /a/../shop=http:/run/a", "node.ini:4", "dot segment"},
-		{"route-run = return:404\nmount = /shop=http:/run/a", "node.ini:5", "no request gets past the rule at"},
+		{"route-run = return:404\nmount = /shop=http:/run/a", "node.ini:5", "no request for /shop gets past the rule at"},
+		{"route = ^/shop proxy:/run/b\nmount = /shop=http:/run/a", "node.ini:5", "no request for /shop gets past the rule at"},
+		{"route-run = setscriptname:/shop\nroute-run = return:404\nmount = /shop=http:/run/a", "node.ini:6", "no request gets past the rule at"},
 	} {
 		notices := newTestStack(t, tt.lines+"\n", Deps{}).Notices()
 		if len(notices) != 1 || !strings.Contains(notices[0], tt.at+": mount: ") || !strings.Contains(notices[0], tt.want) {
 			t.Errorf("%s: notices %q, want one at %s with %q", tt.lines, notices, tt.at, tt.want)
+		}
+	}
+}
+
+func TestScriptNameWithoutMountGetsNotice(t *testing.T) {
+	enterSiteDir(t, nil)
+	for lines, want := range map[string]int{
+		"route-host = ^a setscriptname:/store":                                   1,
+		"route-host = ^a setscriptname:/shop/":                                   1,
+		"route-host = ^a setscriptname:/shop\nroute = ^/shop return:404":         0,
+		"route = ^/(\\w+) setscriptname:/$1":                                     0,
+		"route-host = ^a setscriptname:/store\nhttp-to = uwsgi:/run/b":           0,
+		"route = ^/store setscriptname:/store\nroute = ^/store uwsgi:/run/b,0,0": 0,
+	} {
+		notices := newTestStack(t, lines+"\nmount = /shop=http:/run/a\n", Deps{}).Notices()
+		if len(notices) != want || (want > 0 && !strings.Contains(notices[0], "node.ini:4: setscriptname: no mount")) {
+			t.Errorf("%s: notices %q, want %d", lines, notices, want)
 		}
 	}
 }

@@ -3,25 +3,24 @@ package router
 import (
 	"cmp"
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 )
 
-// A StaticMap is a path prefix below which the handler serves files.
-type StaticMap struct {
+// A ServedPrefix is a path prefix below which the handler serves files or an application.
+type ServedPrefix struct {
 	Prefix string
 	Option string // the name of the option that defines it, for messages
 	Where  string // file:line, for messages
 }
 
-// staticMapNotices returns a notice for each static map whose requests the rules keep from reaching the handler.
-func staticMapNotices(rules []ruleRole, cfg *Config) (notices []string) {
-	mapsRoot := slices.ContainsFunc(cfg.StaticMaps, func(m StaticMap) bool { return m.Prefix == "/" })
+// prefixNotices returns a notice for each prefix whose requests the rules keep from reaching the handler.
+func prefixNotices(rules []ruleRole, cfg *Config) (notices []string) {
+	mapsRoot := slices.ContainsFunc(cfg.Prefixes, func(m ServedPrefix) bool { return m.Prefix == "/" })
 	servesAnyHost := func(r ruleRole) bool { return r.serves() && !r.continues && !r.dispatchesHost() }
 	hasDefaultSite := cfg.ServesSite || mapsRoot || slices.ContainsFunc(rules, servesAnyHost)
 
-	for _, m := range cfg.StaticMaps {
+	for _, m := range cfg.Prefixes {
 		prefix := strings.TrimSuffix(m.Prefix, "/")
 		t := follow(rules, 0, pathsBelow(prefix), nil)
 
@@ -63,13 +62,9 @@ func (r *ruleRole) dispatchesHost() bool {
 // both this name and ordinary ones.
 const unusualName = "Az/09 _-.+,=@é~"
 
-// pathsBelow returns a matcher, for one trace, of all the paths of a static map. prefix has no final slash.
+// pathsBelow returns a matcher, for one trace, of all the paths below a prefix. It has no final slash.
 func pathsBelow(prefix string) matcher {
 	paths := []string{prefix + "/x", prefix + "/x.css", prefix + "/" + unusualName}
-	if path.Ext(prefix) != "" { // the map may be a single file
-		paths = append(paths, prefix)
-	}
-
 	dir := strings.ToLower(prefix) + "/"
 	rewritten := false
 	return func(r *ruleRole) (may, must bool) {
@@ -82,8 +77,12 @@ func pathsBelow(prefix string) matcher {
 			must = may
 		default:
 			hasExceptions := r.Kind == KindIfNot || strings.Contains(r.Test, "(?!") || strings.Contains(r.Test, "(?<!")
+			_, matchesQuery := r.matches(sample{paths[0], paths[0] + "?v=1"})
+			// The prefix itself may be a file, unless the rule names it as a directory.
+			coversPrefix := r.patternPrefix() == dir || prefix == "" || r.mustMatch(prefix)
+			coversPaths := !slices.ContainsFunc(paths, func(p string) bool { return !r.mustMatch(p) })
 			may = true
-			must = !hasExceptions && !slices.ContainsFunc(paths, func(p string) bool { return !r.mustMatch(p) })
+			must = !hasExceptions && matchesQuery && coversPrefix && coversPaths
 		}
 
 		rewritten = rewritten || (may && (r.rewritesPath || r.rewritesURI))
