@@ -188,6 +188,7 @@ func (c *testCluster) waitLeader() (leader *testNode) {
 // waitSameIndex waits until all nodes have the same applied index.
 func (c *testCluster) waitSameIndex() {
 	c.t.Helper()
+	time.Sleep(time.Millisecond) // a command can return before the leader's raft has advanced its applied index
 	eventually(c.t, "all nodes have the same applied index", func() bool {
 		seen := map[uint64]bool{}
 		for _, m := range c.nodes {
