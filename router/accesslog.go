@@ -2,6 +2,7 @@ package router
 
 import (
 	"fmt"
+	"io"
 	"log/slog"
 	"net/http"
 	"os"
@@ -105,14 +106,29 @@ func (f LogFilter) matches(r *Request) bool {
 // quoteEscaper keeps a field from ending the quotes that a log format puts around it. Apache and JSON use the same notation.
 var quoteEscaper = strings.NewReplacer(`"`, `\"`, `\`, `\\`)
 
-func (l accessLogFormat) format(r *Request) string {
+// escapedLineWriter is an access log with several destinations, of which some escape quotes themselves.
+type escapedLineWriter interface{ WriteEscaped(line, raw []byte) }
+
+// writeTo writes the line of a request to w. A write error must not fail the request, so it is ignored.
+func (l accessLogFormat) writeTo(w io.Writer, r *Request) {
+	line := l.format(r) + "\n"
+	if mixed, ok := w.(escapedLineWriter); ok && strings.Contains(line, `\`) {
+		mixed.WriteEscaped([]byte(line), []byte(l.expand(r, false)+"\n"))
+		return
+	}
+	io.WriteString(w, line)
+}
+
+func (l accessLogFormat) format(r *Request) string { return l.expand(r, !r.router.logEscapes) }
+
+func (l accessLogFormat) expand(r *Request, escapeQuotes bool) string {
 	took := time.Since(r.started)
 	var out strings.Builder
 	for _, part := range l {
 		text := part.text
 		if part.field != nil {
 			text = part.field(r, took)
-			if !r.router.logEscapes {
+			if escapeQuotes {
 				text = quoteEscaper.Replace(text)
 			}
 		}

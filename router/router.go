@@ -290,7 +290,7 @@ func (rt *Router) logRequest(r *Request) {
 	case r.skipLog:
 		return
 	case rt.logFormat != nil && rt.logFilter.matches(r) && rt.accessLog != nil:
-		io.WriteString(rt.accessLog, rt.logFormat.format(r)+"\n") // a log write error must not fail the request
+		rt.logFormat.writeTo(rt.accessLog, r)
 		return
 	case rt.logFormat != nil && rt.logFilter.matches(r):
 		rt.log.LogAttrs(ctx, slog.LevelInfo, "request", slog.String("line", rt.logFormat.format(r)))

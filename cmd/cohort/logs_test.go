@@ -66,6 +66,7 @@ func TestRequestLogEscapesQuotesOnce(t *testing.T) {
 		"req-logger":           quoted + "req-logger = file:LOG",
 		"req-logger, log-json": quoted + "req-logger = file:LOG\nlog-json = true",
 		"encoder of another":   quoted + "req-logger = file:LOG\nreq-logger = b file:LOG.b\nlog-req-encoder = json:b ${msg}",
+		"own encoder":          bare + "req-logger = b file:LOG\nlog-req-route = b .\nlog-req-encoder = json:b \"${msg}\"",
 		"log-json":             bare + "logger = file:LOG\nlog-json = true",
 		"log-encoder":          bare + "logger = file:LOG\nlog-encoder = json \"${msg}\"",
 		"log-req-encoder":      bare + "req-logger = file:LOG\nlog-req-encoder = json \"${msg}\"",

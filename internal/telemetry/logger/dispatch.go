@@ -224,9 +224,7 @@ func (d *Dispatcher) open(spec Logger, cfg Config, fallback io.Writer) (io.Write
 
 // EscapesQuotes reports whether every logger receives its lines through an encoder that escapes quotes.
 func (p Plan) EscapesQuotes() bool {
-	escapes := func(name string) bool {
-		return slices.ContainsFunc(p.newSink(name, nil).encoders, func(e Encoder) bool { return e.quotes })
-	}
+	escapes := func(name string) bool { return p.newSink(name, nil).escapesQuotes() }
 	hasDefault := slices.ContainsFunc(p.Loggers, func(l Logger) bool { return l.Name == "" })
 	if !hasDefault && !escapes("") {
 		return false
@@ -247,40 +245,56 @@ func (p Plan) newSink(name string, w io.Writer) sink {
 // Write dispatches one line. It never returns an error.
 func (d *Dispatcher) Write(line []byte) (int, error) { return d.writeWithInfo(line, recordInfo{}) }
 
+// WriteEscaped is like Write for a line in whose fields quotes are escaped. A logger whose encoder escapes quotes receives
+// raw instead, which is the same line without the escapes.
+func (d *Dispatcher) WriteEscaped(line, raw []byte) { d.dispatch(line, raw, recordInfo{}) }
+
 func (d *Dispatcher) writeWithInfo(line []byte, info recordInfo) (int, error) {
+	d.dispatch(line, line, info)
+	return len(line), nil
+}
+
+func (d *Dispatcher) dispatch(line, raw []byte, info recordInfo) {
 	text := strings.TrimSuffix(string(line), "\n")
 	is := func(p Pattern) bool { return p(text) }
 	if slices.ContainsFunc(d.plan.Drop, is) || (len(d.plan.Only) > 0 && !slices.ContainsFunc(d.plan.Only, is)) {
-		return len(line), nil
+		return
 	}
 
 	taken := false
 	for _, s := range d.sinks {
 		if s.name != "" && slices.ContainsFunc(d.plan.Routes, func(r Route) bool { return r.Name == s.name && r.Match(text) }) {
-			s.write(line, info)
+			s.write(line, raw, info)
 			taken = true
 		}
 	}
 
 	if taken {
-		return len(line), nil
+		return
 	}
 
 	for _, s := range d.sinks {
 		if s.name == "" {
-			s.write(line, info)
+			s.write(line, raw, info)
 			taken = true
 		}
 	}
 
 	if !taken {
-		d.fallback.write(line, info)
+		d.fallback.write(line, raw, info)
 	}
-	return len(line), nil
+}
+
+func (s sink) escapesQuotes() bool {
+	return slices.ContainsFunc(s.encoders, func(e Encoder) bool { return e.quotes })
 }
 
 // write encodes and writes one line. Unlike uWSGI, it adds a newline if a text encoder removed it.
-func (s sink) write(line []byte, info recordInfo) {
+func (s sink) write(line, raw []byte, info recordInfo) {
+	if s.escapesQuotes() {
+		line = raw
+	}
+
 	if len(s.encoders) > 0 {
 		now := time.Now()
 		binary := false
