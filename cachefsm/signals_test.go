@@ -197,12 +197,16 @@ func TestIdleLeaderBehindMTUBlackHoleIsReplacedAgainAfterReelection(t *testing.T
 	})
 }
 
-// A successor that is elected before any heartbeat timeout expires does not compete with the former leader.
+// A successor that is elected before any heartbeat timeout expires does not compete with the former leader. The
+// nomination must use an established connection, because the handshake of a new one is lost.
 func TestLeaderBehindMTUBlackHoleNominatesSuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := startCluster(t, 3, func(o *Options) { o.ProbeIdle = true })
 		old := r.waitLeader()
-		r.w.change(func() { r.w.maxWrite = map[string]int{old.id: 1400} })
+		r.w.change(func() {
+			r.w.maxWrite = map[string]int{old.id: 1400}
+			r.w.largeHandshakes = true
+		})
 		resigned := &old.g.trans.(*raftTransport).followers.ResignedTerm
 
 		for start := time.Now(); resigned.Load() == 0; time.Sleep(old.g.o.Timeout / 10) {
@@ -211,10 +215,14 @@ func TestLeaderBehindMTUBlackHoleNominatesSuccessor(t *testing.T) {
 			}
 		}
 
+		// The successor cannot connect to the former leader, which may therefore still consider itself the leader.
 		time.Sleep(old.g.o.Timeout / 4)
-		if next := r.leader(); next == nil || next == old {
-			t.Error("no other node leads right after the step-down")
+		for _, m := range r.nodes {
+			if _, leading := m.g.Leading(); leading && m != old {
+				return
+			}
 		}
+		t.Error("no other node leads right after the step-down")
 	})
 }
 

@@ -134,8 +134,15 @@ func (g *Group) nominate(id, reason string) error {
 
 // timeoutNow sends a TimeoutNow RPC, which makes the voter id start an election. id may be this node.
 func (g *Group) timeoutNow(id string) error {
+	// raft pools its connections by address. With the member's address, the RPC needs no new connection, whose handshake may be
+	// lost for the same reason that the leader steps down.
+	member, ok := g.member(id)
+	if !ok {
+		return errors.New("no such voter")
+	}
+
 	args := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
 		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(g.o.ID), Addr: []byte(g.o.ID),
 	}}
-	return g.trans.TimeoutNow(raft.ServerID(id), raft.ServerAddress(id), args, &raft.TimeoutNowResponse{})
+	return g.trans.TimeoutNow(member.ID, member.Address, args, &raft.TimeoutNowResponse{})
 }
