@@ -51,6 +51,10 @@ func TestStatusReportsFrozenDisk(t *testing.T) {
 	c.WaitHealthy()
 }
 
+// largeReports makes the health reports of all nodes exceed one packet. If only those of the leader were lost, the leadership
+// would move to a node that still reaches the victim, and the fault would clear until that leader has timed the stall.
+const largeReports = "legion = a 1\nlegion = b 1\nlegion = c 1\nlegion = d 1\n"
+
 func TestStatusReportsNetworkFaults(t *testing.T) {
 	t.Parallel()
 	for name, x := range map[string]struct {
@@ -64,7 +68,12 @@ func TestStatusReportsNetworkFaults(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			network := vnet.New(t, 3)
-			c := harness.NewCluster(t, 3, "[cohort]\ncache2 = name=c,items=10\n", nil)
+			ini := "[cohort]\ncache2 = name=c,items=10\n"
+			if x.fault.MTU > 0 {
+				ini += largeReports
+			}
+
+			c := harness.NewCluster(t, 3, ini, nil)
 			for i, p := range c.Nodes {
 				p.Namespace, p.Gossip, p.HTTP = network.Ports[i], network.Ports[i].Addr.String()+":7400", ""
 			}
