@@ -39,7 +39,8 @@ func TestFloodedAPIUsesBoundedMemory(t *testing.T) {
 	tlsServer.Close()
 	cert, key := harness.WriteKeyPair(t, tlsServer.TLS.Certificates[0])
 
-	t.Setenv("GOGC", "100") // the nodes would inherit that of the test run
+	// With the default, garbage makes up most of the peak, which then depends on when the collector happens to run.
+	t.Setenv("GOGC", "20")
 
 	for _, tt := range []struct {
 		name, network, text string
@@ -123,8 +124,8 @@ func TestFloodedAPIUsesBoundedMemory(t *testing.T) {
 
 			added := peakMiB() - before
 			t.Logf("the connections added %d MiB", added)
-			if added >= 64 {
-				t.Error("want less than 64 MiB")
+			if added >= 40 {
+				t.Error("want less than 40 MiB")
 			}
 		})
 	}
