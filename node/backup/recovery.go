@@ -48,6 +48,11 @@ type lockedDataDir struct {
 }
 
 func lockDataDir(dir string) (*lockedDataDir, error) {
+	// The logs of another format cannot be decoded either, and their error would name the wrong remedy.
+	if err := cluster.CheckFormat(dir); err != nil {
+		return nil, err
+	}
+
 	// Opening a group writes to its files, so both are checked first.
 	for _, group := range []string{"control", "cache"} {
 		if err := cachefsm.CheckFormat(filepath.Join(dir, group)); err != nil {
