@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
@@ -138,6 +139,54 @@ func TestReadyDoesNotWaitForUnreachablePeer(t *testing.T) {
 		}
 		cancel()
 		<-n.exited
+	})
+}
+
+// startupPause is a log handler that pauses memberlist.Create after it has begun to serve streams, and before it has added
+// its own node. memberlist logs a warning at that point if its address is public.
+type startupPause struct {
+	paused chan struct{} // closed when the pause begins
+}
+
+func (s startupPause) Enabled(context.Context, slog.Level) bool { return true }
+func (s startupPause) WithAttrs([]slog.Attr) slog.Handler       { return s }
+func (s startupPause) WithGroup(string) slog.Handler            { return s }
+
+func (s startupPause) Handle(_ context.Context, r slog.Record) error {
+	for attr := range r.Attrs {
+		if strings.Contains(attr.Value.String(), "Binding to public address") {
+			close(s.paused)
+			time.Sleep(100 * time.Millisecond)
+		}
+	}
+	return nil
+}
+
+func TestStartingNodeAnswersOnlyAfterItListsItself(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
+		const publicIP = "11.0.0.1" // only in the in-memory network
+		w.seed = nil
+		peer := w.node(2).run()
+
+		pause := startupPause{paused: make(chan struct{})}
+		w.log = slog.New(pause)
+		n := w.node(1, withIP(publicIP)).run()
+		select {
+		case <-pause.paused:
+		case <-time.After(time.Second):
+			w.t.Fatal("memberlist did not log its warning about a public address")
+		}
+
+		// A connection of kindMemberlist would wait for the mutex of memberlist's logger, which stops virtual time.
+		conn, err := peer.dialer.dial(w.t.Context(), publicIP+":7400", kindFrames, "")
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		defer conn.Close()
+
+		if n.list.Load() == nil {
+			w.t.Error("the node answered while its memberlist was starting")
+		}
 	})
 }
 

@@ -110,7 +110,7 @@ func TestFirstRoundOutlastsReadinessUpToItsTimeout(t *testing.T) {
 		n.run()
 		time.Sleep(firstJoinTimeout - time.Millisecond)
 		if !n.admitted.Load() || !n.AwaitsFirstRound() {
-			w.t.Error("want a ready node that waits for the silent address")
+			w.t.Errorf("admitted = %t, AwaitsFirstRound = %t; want a ready node that waits for the silent address", n.admitted.Load(), n.AwaitsFirstRound())
 		}
 		time.Sleep(2 * time.Millisecond)
 		if n.AwaitsFirstRound() {
