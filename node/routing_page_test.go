@@ -88,6 +88,8 @@ var sessionCookie = regexp.MustCompile(`Set-Cookie: login=([0-9a-f-]{36});`)
 
 // Each example in docs/reference/routing.md produces the documented output, on its own node in virtual time.
 func TestRoutingPageExamplesWork(t *testing.T) {
+	startRegexpClock(t)
+
 	for i, e := range parseExamples(t, "../docs/reference/routing.md") {
 		t.Run(fmt.Sprintf("%d %s", i+1, e.heading), func(t *testing.T) {
 			dir := t.TempDir()
@@ -111,9 +113,6 @@ func TestRoutingPageExamplesWork(t *testing.T) {
 			}
 
 			runSim(t, func(w *simCluster) {
-				// A pattern with lookaround starts this clock. It never stops here if another test of the package has run one in real time.
-				defer regexp2.StopTimeoutClock()
-
 				w.expect = 1
 				w.rules = func(c *config.Config) {
 					c.Rules, c.Router, c.CacheActions, c.Gateway = page.Rules, page.Router, page.CacheActions, page.Gateway
@@ -251,4 +250,17 @@ func matchesOutput(got, want string) bool {
 		delete(have, line)
 	}
 	return others || len(have) == 0
+}
+
+// startRegexpClock keeps the timeout clock of regexp2 running in real time until the test ends. Otherwise the first match
+// of a pattern with lookaround would start it in a synctest bubble. The clock is global and keeps the time of its first
+// start, so it would not stop there after another test has used it in real time.
+func startRegexpClock(t *testing.T) {
+	t.Helper()
+	pattern := regexp2.MustCompile("x", regexp2.None)
+	pattern.MatchTimeout = time.Hour // the clock runs until the latest deadline
+	if _, err := pattern.MatchString("x"); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(regexp2.StopTimeoutClock)
 }
