@@ -4,6 +4,8 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -111,6 +113,14 @@ func TestInvalidMountPoolIsRefused(t *testing.T) {
 
 func TestUnreachableMountGetsNotice(t *testing.T) {
 	enterSiteDir(t, map[string]string{"dir/f": "file"})
+
+	// A Python application needs a server on PATH. This test does not run it.
+	bin := t.TempDir()
+	if err := os.WriteFile(filepath.Join(bin, "gunicorn"), nil, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+
 	const shadowed = ": mount: /shop is never used, because "
 	for _, tt := range []struct{ lines, at, want string }{
 		{"mount = /shop=static:dir\nmount = /shop=http:/run/a", "node.ini:5", shadowed},
