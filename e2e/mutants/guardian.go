@@ -77,7 +77,7 @@ func guardianMutants() []mutant {
 			[]edit{
 				{controlFile, "ended := g.phase >= phaseStopping && g.reason != deadline.Stop", "ended := false"},
 				{phasesFile, "	case now.Boot >= g.killAt || g.deadline.MustKill(now):\n", "	case g.deadline.MustKill(now):\n"},
-				{phasesFile, "		runner.killAt = min(runner.killAt, g.killAt)\n", ""},
+				{"daemons/internal/guardian/stop.go", "return min(s.killAt, g.killAt)", "return s.killAt"},
 			},
 			daemonsTest("TestSoftDeadlineIsFinal"),
 		},

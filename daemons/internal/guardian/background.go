@@ -4,8 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/sys/clock"
@@ -27,7 +25,7 @@ const backgroundReportInterval = time.Second
 
 // findBackgroundWork returns the work with which the job continues after its main process has exited, or nil.
 func (j *runningJob) findBackgroundWork(g *guardianProcess) *backgroundWork {
-	if j.job.BackgroundTimeout <= 0 || j.stopping || j.status.ExitStatus() != 0 {
+	if j.job.BackgroundTimeout <= 0 || j.stopping.begun || j.status.ExitStatus() != 0 {
 		return nil
 	}
 
@@ -63,18 +61,13 @@ func (j *runningJob) reportBackground(g *guardianProcess, now clock.Reading) {
 	}
 }
 
-// stepBackground reports the job's background work, and enforces its timeout and its stop grace.
+// stepBackground reports the job's background work, and enforces its timeout.
 func (j *runningJob) stepBackground(g *guardianProcess, now clock.Reading) {
 	j.reportBackground(g, now)
-
-	switch {
-	case j.stopping && now.Boot >= j.killAt:
-		g.killTagged(j.tag())
-		j.killAt = now.Boot + killRetryInterval
-	case !j.stopping && now.Boot >= j.background.timeoutAt:
+	if !j.stopping.begun && now.Boot >= j.background.timeoutAt {
 		j.overdue = proc.Names(j.background.scan(g))
 		j.timedOut = true
-		j.stop(g, now)
+		j.stop(g)
 	}
 }
 
@@ -106,22 +99,4 @@ func (w *backgroundWork) scan(g *guardianProcess) []proc.Process {
 		}
 	}
 	return nil
-}
-
-// terminate sends one SIGTERM to each process of the session. The signal to the job's process group also reaches a
-// process that was forked after the scan.
-func (w *backgroundWork) terminate(g *guardianProcess) {
-	members := w.scan(g)
-	if len(members) == 0 {
-		return // the kernel may reuse the ID of an empty session
-	}
-
-	unix.Kill(-w.session, unix.SIGTERM) // the group may be empty
-	unix.Kill(-w.session, unix.SIGCONT) // the group may be empty
-	for _, p := range members {
-		if group, err := unix.Getpgid(p.PID); err == nil && group != w.session {
-			p.Signal(unix.SIGTERM) // the process may have exited
-			p.Signal(unix.SIGCONT) // the process may have exited
-		}
-	}
 }

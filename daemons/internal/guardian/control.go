@@ -71,13 +71,13 @@ func (g *guardianProcess) handleMessage(m *protocol.Message) {
 		g.stopOnExit = true
 	case protocol.KindSignal:
 		g.readBarriers()
-		g.program.forward(m.Signal, m.Stops)
+		g.program.forward(g, m.Signal, m.Stops)
 	case protocol.KindSignalAllOnStop:
 		g.program.signalAll = true
 	case protocol.KindJobStop:
 		for _, job := range g.jobs {
 			if job.id == m.JobID {
-				job.stop(g, g.clock.Now())
+				job.stop(g)
 			}
 		}
 	}

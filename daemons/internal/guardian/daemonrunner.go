@@ -17,7 +17,8 @@ import (
 	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
-// hookTag is the process tag of hooks and the prefix of the tags of jobs. A daemon's tag is its index in the Spec.
+// hookTag is the process tag of unlord hooks, and the prefix of the tags of lord hooks and jobs. A daemon's tag is its index
+// in the Spec.
 const hookTag = "/hook"
 
 // pidfilePollInterval is how often the guardian reads the pidfile of a program that is daemonizing itself.
@@ -40,14 +41,13 @@ type daemonRunner struct {
 	startedAt time.Duration // time of the last start; this and the following are CLOCK_BOOTTIME readings
 	until     time.Duration // earliest next start, or the deadline for the pidfile to appear
 	nextPoll  time.Duration // when to read the pidfile, or to refresh external, again
-	killAt    time.Duration // when to send SIGKILL during a stop
-	stoppedAt time.Duration // when the stop signal was sent; 0 if it was not, or if the SIGKILL has been reported
 	failures  int
 	starts    int
 	lastExit  string
 	changed   bool
 
 	restartRequested bool
+	stopping         gracefulStop
 }
 
 func newDaemonRunner(index int, d protocol.Daemon) *daemonRunner {
@@ -84,8 +84,8 @@ func (r *daemonRunner) step(g *guardianProcess, now clock.Reading) {
 	}
 
 	switch r.state {
-	case protocol.Stopping, protocol.Stopped:
-		r.stepRestarting(g, now)
+	case protocol.Stopping:
+		r.stepStopping(g, now)
 	case protocol.Waiting, protocol.Backoff:
 		if now.Boot >= r.until && g.untilNextFork(now) <= 0 && g.deadline.MayStart(now) {
 			r.start(g, now)
@@ -109,19 +109,9 @@ func (r *daemonRunner) beginRestart(g *guardianProcess, now clock.Reading) {
 	switch r.state {
 	case protocol.Starting, protocol.Running:
 		g.rememberProcesses(r.tag())
-		r.stop(g, now)
+		r.stop(g)
 	case protocol.Backoff:
 		r.until = now.Boot
-	}
-}
-
-// stepRestarting schedules the next start once all processes of the daemon have exited, or its main process has exited
-// and the grace period has expired. start kills the processes that remain.
-func (r *daemonRunner) stepRestarting(g *guardianProcess, now clock.Reading) {
-	r.stepStopping(g, now)
-	if r.pid == 0 && (now.Boot >= r.killAt || g.signalTagged(r.tag(), 0) == 0) {
-		r.killRemaining(g, now)
-		r.scheduleStart(now, 0, protocol.Waiting)
 	}
 }
 
@@ -274,7 +264,7 @@ func (r *daemonRunner) onChildExit(g *guardianProcess, pid int, ws unix.WaitStat
 
 	now := g.clock.Now()
 	switch {
-	case g.phase >= phaseStopping:
+	case r.stopping.begun:
 		r.onDaemonExit(g, now, cmp.Or(failed, formatWaitStatus(ws)))
 	case failed == execTooLate:
 		r.lastExit = ""
@@ -304,11 +294,9 @@ func (r *daemonRunner) onDaemonExit(g *guardianProcess, now clock.Reading, exitR
 	}
 
 	switch {
-	case g.phase >= phaseStopping:
+	case r.stopping.begun:
 		r.lastExit = exitReason
-		r.setState(protocol.Stopped)
-	case r.state == protocol.Stopping: // a requested restart
-		r.lastExit = exitReason
+		r.changed = true
 	case r.usesPidfile() && r.state == protocol.Running && r.adoptFromPidfile(g):
 		g.sendLog(r.spec.Name, "daemon handed over to new process "+strconv.Itoa(r.pid), false)
 	default:
@@ -341,64 +329,59 @@ func (r *daemonRunner) closePidfd() {
 	}
 }
 
-// stop sends the stop signal to the daemon's process group or, for a process adopted from a pidfile, to that process.
-func (r *daemonRunner) stop(g *guardianProcess, now clock.Reading) {
-	r.killAt = now.Boot + r.spec.StopGrace
-	r.stoppedAt = now.Boot
+// stop begins the stop of the daemon, unless a restart has already begun it.
+func (r *daemonRunner) stop(g *guardianProcess) {
+	if r.stopping.begun {
+		return
+	}
+
 	r.external.Refresh() // the workers cannot be found by descent once their master has exited
 	if r.usesPidfile() && r.state == protocol.Starting {
 		r.adoptFromPidfile(g) // prefer signaling the daemon to signaling its launcher
 	}
-
-	switch {
-	case r.pidfd >= 0:
-		unix.PidfdSendSignal(r.pidfd, r.spec.StopSignal, nil, 0) // the process may have exited
-		unix.PidfdSendSignal(r.pidfd, unix.SIGCONT, nil, 0)      // the process may have exited
-	case r.pid != 0:
+	if r.pidfd < 0 {
 		g.closeBarrier(r.child)
-		signalGroup(r.pid, r.spec.StopSignal)
-		signalGroup(r.pid, unix.SIGCONT)
-	default:
-		r.stoppedAt = 0
-		r.setState(protocol.Stopped)
-		return
 	}
-	r.setState(protocol.Stopping)
+
+	r.stopping.begin(g, r.tag(), r.firstProcess(), r.spec.StopSignal, r.spec.StopGrace)
+	if r.state == protocol.Starting || r.state == protocol.Running {
+		r.setState(protocol.Stopping)
+	}
 }
 
-// stepStopping kills the daemon once its grace period has expired.
+// firstProcess returns the daemon's main process. One that was adopted from a pidfile is signaled without its process group.
+func (r *daemonRunner) firstProcess() firstProcess {
+	first := firstProcess{pid: r.pid, running: r.pid != 0}
+	if r.pidfd >= 0 {
+		first.signalAlone = func(sig unix.Signal) { unix.PidfdSendSignal(r.pidfd, sig, nil, 0) } // the process may have exited
+	}
+	return first
+}
+
+// stepStopping advances the stop of the daemon. Once that has finished, it schedules the next start, unless the guardian is
+// shutting down.
 func (r *daemonRunner) stepStopping(g *guardianProcess, now clock.Reading) {
+	if !r.stopping.isPending() {
+		return
+	}
 	if r.pidfd >= 0 && proc.IsReadable(r.pidfd) {
 		r.onDaemonExit(g, now, "")
 	}
-	if r.pid == 0 || now.Boot < r.killAt {
-		return
+
+	wasKilled := r.stopping.killed
+	r.stopping.step(g, now, r.firstProcess())
+	if r.stopping.killed && !wasKilled && !g.eof {
+		g.out.push(&protocol.Message{Kind: protocol.KindKilled, DaemonIndex: r.index, Grace: now.Boot - r.stopping.begunAt})
 	}
 
-	g.killTagged(r.tag())
-	r.reportKilled(g, now)
-	r.killAt = now.Boot + killRetryInterval
-	if r.pidfd >= 0 {
-		unix.PidfdSendSignal(r.pidfd, unix.SIGKILL, nil, 0) // the process may have exited
-		return
+	switch {
+	case !r.stopping.finished:
+	case g.phase >= phaseStopping:
+		r.setState(protocol.Stopped)
+	default:
+		r.stopping = gracefulStop{}
+		r.scheduleStart(now, 0, protocol.Waiting)
 	}
-	signalGroup(r.pid, unix.SIGKILL)
-}
-
-// killRemaining kills the processes that have outlived the daemon's main process in a stop.
-func (r *daemonRunner) killRemaining(g *guardianProcess, now clock.Reading) {
-	if r.stoppedAt != 0 && g.killTagged(r.tag()) > 0 {
-		r.reportKilled(g, now)
-	}
-	r.stoppedAt = 0
-}
-
-// reportKilled reports the first SIGKILL of a stop to the node.
-func (r *daemonRunner) reportKilled(g *guardianProcess, now clock.Reading) {
-	if r.stoppedAt != 0 && !g.eof {
-		g.out.push(&protocol.Message{Kind: protocol.KindKilled, DaemonIndex: r.index, Grace: now.Boot - r.stoppedAt})
-	}
-	r.stoppedAt = 0
 }
 
 // nextWakeup returns the time until step has work to do.
@@ -413,11 +396,8 @@ func (r *daemonRunner) nextWakeup(g *guardianProcess, now clock.Reading) time.Du
 			return time.Hour // the next renewal wakes the event loop
 		}
 		return max(r.until-now.Boot, g.untilNextFork(now))
-	case protocol.Stopping, protocol.Stopped:
-		if r.pid == 0 {
-			return pidfilePollInterval // the remaining processes may not be children of the guardian
-		}
-		return r.killAt - now.Boot
+	case protocol.Stopping:
+		return r.stopping.nextWakeup(g, now)
 	case protocol.Starting:
 		if r.usesPidfile() {
 			return min(r.nextPoll, r.until) - now.Boot

@@ -136,23 +136,24 @@ type guardianProcess struct {
 	vips       floatingIPs
 	survivors  survivors
 
-	phase           lifecyclePhase
-	reason          deadline.Reason
-	started         bool // a hook or daemon may have started, so the unlord hooks must run
-	onlyUnlordLeft  bool // every process except the unlord hooks is reaped, so the cleanup time applies
-	noTicket        bool // withhold the release ticket: the node may hold a newer renewal
-	stopOnExit      bool // the exit of a daemon is expected, and begins a graceful shutdown
-	killAt          time.Duration
-	orphansSignaled bool // processes left by the daemons have been sent SIGTERM
-	childless       bool
-	adopted         bool // a daemon that was already running has been adopted
-	result          protocol.GuardianResult
+	phase          lifecyclePhase
+	reason         deadline.Reason
+	started        bool // a hook or daemon may have started, so the unlord hooks must run
+	onlyUnlordLeft bool // every process except the unlord hooks is reaped, so the cleanup time applies
+	noTicket       bool // withhold the release ticket: the node may hold a newer renewal
+	stopOnExit     bool // the exit of a daemon is expected, and begins a graceful shutdown
+	killAt         time.Duration
+	childless      bool
+	adopted        bool // a daemon that was already running has been adopted
+	result         protocol.GuardianResult
 
 	daemons      []*daemonRunner
 	hooks        hookSequence
 	jobs         []*runningJob
 	program      foregroundProgram
+	leftovers    gracefulStop // of the processes that remain after all programs have stopped
 	owners       owners
+	lastScan     processScan
 	pendingExecs []*childProcess
 	lastFork     time.Duration // on CLOCK_BOOTTIME
 	pipes        []*outputPipe
@@ -315,6 +316,7 @@ func (g *guardianProcess) reap() {
 			return
 		}
 
+		g.lastScan = processScan{}
 		g.namespace.onChildExit(g, pid)
 		g.hooks.onChildExit(pid, ws)
 		g.program.onChildExit(g, pid, ws)

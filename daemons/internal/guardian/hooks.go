@@ -20,13 +20,15 @@ type hookSequence struct {
 	results  protocol.HookResults // only of unlord hooks, which continue after one has failed
 	retryAt  time.Duration        // when to run the failed unlord hooks again; 0 while hooks are running
 
-	next     int
-	current  *childProcess
-	killAt   time.Duration
-	timedOut bool
-	exited   bool
-	status   unix.WaitStatus
-	failed   bool
+	next       int
+	current    *childProcess
+	currentTag string
+	stopping   gracefulStop // of a lord hook that the shutdown has interrupted
+	killAt     time.Duration
+	timedOut   bool
+	exited     bool
+	status     unix.WaitStatus
+	failed     bool
 }
 
 // step collects a finished hook, enforces the timeout and starts the next hook. done reports that no hook is left to
@@ -39,7 +41,7 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 	if h.current != nil && now.Boot >= h.killAt && !h.timedOut {
 		h.timedOut = true
 		g.sendLog(h.name(), "hook timed out; killing it", true)
-		g.killTagged(hookTag)
+		g.killTagged(h.currentTag)
 		signalGroup(h.current.pid, unix.SIGKILL)
 	}
 
@@ -50,7 +52,12 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 			continue
 		}
 
-		process, err := g.spawn(h.commands[h.next], g.baseDir(unlord), protocol.ProcAttr{}, hookTag, h.name(), unlord)
+		tag := hookTag
+		if !unlord { // a stop distinguishes the running lord hook from what the finished ones have left
+			tag = fmt.Sprintf("%s/lord-%d", hookTag, h.next)
+		}
+
+		process, err := g.spawn(h.commands[h.next], g.baseDir(unlord), protocol.ProcAttr{}, tag, h.name(), unlord)
 		h.next++
 		if err != nil {
 			h.record(g, "could not start: "+err.Error())
@@ -58,6 +65,7 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 		}
 
 		h.current = process
+		h.currentTag = tag
 		h.exited = false
 		h.timedOut = false
 		h.killAt = now.Boot + h.timeout
@@ -130,14 +138,20 @@ func (h *hookSequence) onChildExit(pid int, ws unix.WaitStatus) {
 	}
 }
 
-// stop sends SIGTERM to the current hook and skips the remaining ones.
+// stop begins the stop of the current lord hook, and skips the remaining ones.
 func (h *hookSequence) stop(g *guardianProcess) {
 	h.next = len(h.commands)
 	if h.current != nil && !h.exited {
 		g.closeBarrier(h.current)
-		signalGroup(h.current.pid, unix.SIGTERM)
-		signalGroup(h.current.pid, unix.SIGCONT)
+		h.stopping.begin(g, h.currentTag, h.firstProcess(), unix.SIGTERM, g.killAt-g.clock.Now().Boot)
 	}
+}
+
+func (h *hookSequence) firstProcess() firstProcess {
+	if h.current == nil {
+		return firstProcess{}
+	}
+	return firstProcess{pid: h.current.pid, running: !h.exited}
 }
 
 // name returns the log label of the current hook, or of the next one if none is running.

@@ -188,15 +188,6 @@ func (n *pidNamespace) close() {
 	n.innerFD = 0
 }
 
-// onlyInitLeft reports whether init is the guardian's only remaining descendant.
-func (n *pidNamespace) onlyInitLeft(self int) bool {
-	if n.initPID == 0 {
-		return false
-	}
-	left := proc.Descendants(self)
-	return len(left) == 1 && left[0].PID == n.initPID
-}
-
 // initMain is the main function of PID 1 in the daemons' namespace. It returns only if the guardian died before the
 // parent-death signal was set. With an argument, it only tests whether a PID namespace can be created, and returns the
 // errno; or it serves [ProbeVisibility].

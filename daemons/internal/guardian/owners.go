@@ -3,11 +3,16 @@ package guardian
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
+
+// anyProgram stands for the tags of all programs, and for the lack of a tag.
+const anyProgram = ""
 
 // owners is what the guardian knows about the programs of its descendants, apart from their tags, which su and similar
 // programs remove. It is reset whenever the guardian has no children.
@@ -47,44 +52,66 @@ func containsProcess(list []proc.Process, p proc.Process) bool {
 }
 
 // killTagged sends SIGKILL to the live processes of one daemon, hook or job, and returns their number.
-func (g *guardianProcess) killTagged(tag string) int { return g.signalTagged(tag, unix.SIGKILL) }
+func (g *guardianProcess) killTagged(tag string) int {
+	processes := g.taggedProcesses(tag)
+	g.kill(processes)
+	return len(processes)
+}
 
-// signalTagged sends sig to the live processes of one daemon, hook or job, and returns their number. Signal 0 only counts
-// them.
-func (g *guardianProcess) signalTagged(tag string, sig unix.Signal) (count int) {
+// kill sends SIGKILL to the processes, and watches for those that survive it.
+func (g *guardianProcess) kill(processes []proc.Process) {
+	for _, p := range processes {
+		p.Signal(unix.SIGKILL) // the process may have exited
+	}
+	g.noteKilled(processes...)
+}
+
+// taggedProcesses returns the live processes of one daemon, hook or job.
+func (g *guardianProcess) taggedProcesses(tag string) []proc.Process {
+	hasTag := func(p proc.Process) bool { return p.HasTag(g.assignment.Token, tag, nil) }
+	return append(g.externalProcesses(tag), g.scanProgram(tag, g.programProcesses(), hasTag)...)
+}
+
+// stoppingProcesses is like taggedProcesses, for a program that is stopping. All programs of a guardian may be polling at
+// the same time, so they share one scan, and do not read the tags of each other's processes. The tag anyProgram selects
+// all descendants.
+func (g *guardianProcess) stoppingProcesses(tag string, now clock.Reading) []proc.Process {
+	descendants := slices.Clone(g.recentProcesses(now))
+	if tag == anyProgram {
+		return slices.DeleteFunc(descendants, proc.Process.IsZombie)
+	}
+
+	hasTag := func(p proc.Process) bool {
+		hasSession := func(runner *daemonRunner) bool { return slices.Contains(runner.sessions, p.Session) }
+		return !slices.ContainsFunc(g.daemons, hasSession) && p.HasTag(g.assignment.Token, tag, nil)
+	}
+	return append(g.externalProcesses(tag), g.scanProgram(tag, descendants, hasTag)...)
+}
+
+// externalProcesses returns the live processes of a daemon that was already running when the guardian adopted it.
+func (g *guardianProcess) externalProcesses(tag string) []proc.Process {
 	for _, runner := range g.daemons {
 		if runner.tag() == tag {
-			count = runner.external.Signal(sig)
-			if sig == unix.SIGKILL {
-				g.noteKilled(runner.external.Members()...)
-			}
+			return runner.external.Live()
 		}
 	}
-
-	hasTag := func(p proc.Process) bool { return p.HasTag(g.assignment.Token, tag, nil) }
-	for _, p := range g.scanProgram(tag, hasTag) {
-		count++
-		p.Signal(sig) // the process may have exited
-		if sig == unix.SIGKILL {
-			g.noteKilled(p)
-		}
-	}
-	return count
+	return nil
 }
 
 // rememberProcesses records the processes of a daemon or job before its stop signal makes orphans of them.
 func (g *guardianProcess) rememberProcesses(tag string) {
 	if g.phase == phaseRunning {
-		g.scanProgram(tag, func(proc.Process) bool { return false }) // a tag can still be read later
+		g.scanProgram(tag, g.programProcesses(), func(proc.Process) bool { return false }) // a tag can still be read later
 	}
 }
 
-// scanProgram returns the live descendants that belong to one daemon, hook or job, and remembers them. It selects a process:
+// scanProgram returns the live descendants that belong to one daemon, hook or job, and remembers them. descendants lists
+// parents before their children, and is modified. scanProgram selects a process:
 //   - by the sessions of the program, or by hasTag;
 //   - if the previous scan selected it, or no other program can have started it;
 //   - if its parent is selected, or another process of its session. Each program starts in a new session, and a process
 //     can enter a session only by creating or inheriting it.
-func (g *guardianProcess) scanProgram(tag string, hasTag func(proc.Process) bool) (selected []proc.Process) {
+func (g *guardianProcess) scanProgram(tag string, descendants []proc.Process, hasTag func(proc.Process) bool) (selected []proc.Process) {
 	sessions := map[int]bool{}
 	for _, id := range g.sessionsOf(tag) {
 		sessions[id] = true
@@ -92,8 +119,7 @@ func (g *guardianProcess) scanProgram(tag string, hasTag func(proc.Process) bool
 
 	pids := map[int]bool{}
 	isRelated := func(p proc.Process) bool { return pids[p.PPID] || sessions[p.Session] }
-	rest := g.programProcesses() // parents come first
-	rest = append(rest, missedProcesses(g.owners.remembered[tag], rest)...)
+	rest := append(descendants, missedProcesses(g.owners.remembered[tag], descendants)...)
 	selectIf := func(belongs func(proc.Process) bool) (found bool) {
 		before := len(selected)
 		rest = slices.DeleteFunc(rest, func(p proc.Process) bool {
@@ -142,7 +168,58 @@ func (g *guardianProcess) programProcesses() []proc.Process {
 	return slices.DeleteFunc(proc.Descendants(g.self), func(p proc.Process) bool { return p.PID == g.namespace.initPID })
 }
 
-// sessionsOf returns the sessions in which the main processes of a daemon or job were started.
+// processScan is a result of programProcesses that is kept for a short time.
+type processScan struct {
+	processes []proc.Process
+	expiry    time.Duration // on CLOCK_BOOTTIME; 0 once the guardian has forked or reaped a child
+}
+
+// recentProcesses returns a recent result of programProcesses, which the caller must not modify.
+//
+// A scan misses a process whose parent exits meanwhile, and a stop would then kill that process early. Such a process
+// has become the child of a reaper, so the scan is repeated if a reaper has a child that it has not seen.
+func (g *guardianProcess) recentProcesses(now clock.Reading) []proc.Process {
+	if now.Boot < g.lastScan.expiry {
+		return g.lastScan.processes
+	}
+
+	const maxScans = 5 // a program can create orphans forever
+	var processes []proc.Process
+	for range maxScans {
+		processes = g.programProcesses()
+		if g.hasAllOrphans(processes) {
+			break
+		}
+	}
+
+	g.lastScan = processScan{processes: processes, expiry: now.Boot + killRetryInterval}
+	return processes
+}
+
+// hasAllOrphans reports whether a result of programProcesses contains all current children of the reapers.
+func (g *guardianProcess) hasAllOrphans(processes []proc.Process) bool {
+	seen := map[int]bool{g.namespace.initPID: true}
+	for _, p := range processes {
+		seen[p.PID] = true
+	}
+
+	for _, reaper := range g.reapers() {
+		if slices.ContainsFunc(proc.Children(reaper), func(pid int) bool { return !seen[pid] }) {
+			return false
+		}
+	}
+	return true
+}
+
+// reapers returns the PIDs of the processes that inherit orphans: the guardian, and the init process of its namespace.
+func (g *guardianProcess) reapers() []int {
+	if g.namespace.initPID == 0 {
+		return []int{g.self}
+	}
+	return []int{g.self, g.namespace.initPID}
+}
+
+// sessionsOf returns the sessions in which the main processes of a daemon, hook or job were started.
 func (g *guardianProcess) sessionsOf(tag string) []int {
 	for _, runner := range g.daemons {
 		if runner.tag() == tag {
@@ -153,6 +230,9 @@ func (g *guardianProcess) sessionsOf(tag string) []int {
 		if job.child != nil && job.tag() == tag {
 			return []int{job.child.pid}
 		}
+	}
+	if g.hooks.current != nil && g.hooks.currentTag == tag {
+		return []int{g.hooks.current.pid}
 	}
 	return nil
 }
@@ -187,7 +267,7 @@ func (g *guardianProcess) logUntagged(source string) {
 
 	var untagged, added []proc.Process
 	for _, p := range g.programProcesses() {
-		isOrphan := (p.PPID == g.self || p.PPID == g.namespace.initPID) && !p.IsZombie()
+		isOrphan := slices.Contains(g.reapers(), p.PPID) && !p.IsZombie()
 		isOwner := func(tag string) bool { return slices.Contains(g.sessionsOf(tag), p.Session) || g.isKnownOwner(tag, p) }
 		switch {
 		case containsProcess(g.owners.logged, p):

@@ -21,10 +21,10 @@ func TestScanKeepsRememberedProcessThatItMisses(t *testing.T) {
 	g.owners.remember("/1", []proc.Process{earlier})
 	hasTag := func(proc.Process) bool { return false }
 	for range 2 {
-		if got := g.scanProgram("/0", hasTag); !containsProcess(got, self) {
+		if got := g.scanProgram("/0", g.programProcesses(), hasTag); !containsProcess(got, self) {
 			t.Errorf("the scan returned %v, want the remembered process", got)
 		}
-		if got := g.scanProgram("/1", hasTag); len(got) > 0 {
+		if got := g.scanProgram("/1", g.programProcesses(), hasTag); len(got) > 0 {
 			t.Errorf("the scan returned %v for a reused PID", got)
 		}
 	}

@@ -100,7 +100,10 @@ func (g *guardianProcess) beginShutdown(reason deadline.Reason, requestedGrace t
 		g.hooks.stop(g)
 		g.program.stop(g)
 		for _, job := range g.jobs {
-			job.stop(g, now)
+			job.stop(g)
+		}
+		for _, runner := range g.daemons {
+			runner.stop(g)
 		}
 	}
 
@@ -110,12 +113,6 @@ func (g *guardianProcess) beginShutdown(reason deadline.Reason, requestedGrace t
 
 	g.noTicket = g.noTicket || reason == deadline.ProtocolError
 	g.killAt = min(g.killAt, killAt)
-	for _, runner := range g.daemons {
-		if first {
-			runner.stop(g, now)
-		}
-		runner.killAt = min(runner.killAt, g.killAt)
-	}
 }
 
 func (g *guardianProcess) stepLordHooks(now clock.Reading) {
@@ -142,10 +139,8 @@ func (g *guardianProcess) stepLordHooks(now clock.Reading) {
 
 // stepStopping waits for the last child to be reaped, and escalates to SIGKILL when the grace period expires.
 func (g *guardianProcess) stepStopping(now clock.Reading) {
-	alive := g.program.isRunning() || slices.ContainsFunc(g.jobs, (*runningJob).isRunning)
 	for _, runner := range g.daemons {
 		runner.stepStopping(g, now)
-		alive = alive || runner.pid != 0
 	}
 
 	switch gone := g.childless && g.signalExternal(0) == 0; {
@@ -153,28 +148,43 @@ func (g *guardianProcess) stepStopping(now clock.Reading) {
 	case gone:
 		g.onAllReaped(now)
 	case now.Boot >= g.killAt || g.deadline.MustKill(now):
-		if g.reason == deadline.Stop && !g.deadline.MustKill(now) { // otherwise there is no time to identify the processes
-			for _, runner := range g.daemons {
-				runner.killRemaining(g, now)
-			}
+		if g.reason == deadline.Stop && !g.deadline.MustKill(now) {
 			g.program.noteKill(g)
 		}
 		g.killAll()
-	case alive:
-	case g.namespace.onlyInitLeft(g.self):
-		g.namespace.kill()
-	case !g.orphansSignaled:
-		// Send SIGTERM once to the background processes that daemons and hooks left. They get SIGKILL at killAt.
-		g.orphansSignaled = true
-		g.signalExternal(unix.SIGTERM)
-		g.signalExternal(unix.SIGCONT)
-		for _, p := range proc.Descendants(g.self) {
-			if p.PID == g.namespace.initPID {
-				continue
-			}
-			p.Signal(unix.SIGTERM) // the process may have exited
-			p.Signal(unix.SIGCONT) // the process may have exited
+	default:
+		g.hooks.stopping.step(g, now, g.hooks.firstProcess())
+		g.program.stopping.step(g, now, g.program.firstProcess())
+		if !slices.ContainsFunc(g.programStops(), (*gracefulStop).isPending) {
+			g.stopLeftovers(now)
 		}
+	}
+}
+
+// programStops returns the stops of all programs.
+func (g *guardianProcess) programStops() []*gracefulStop {
+	stops := []*gracefulStop{&g.hooks.stopping, &g.program.stopping}
+	for _, runner := range g.daemons {
+		stops = append(stops, &runner.stopping)
+	}
+	for _, job := range g.jobs {
+		stops = append(stops, &job.stopping)
+	}
+	return stops
+}
+
+// stopLeftovers stops what finished lord hooks have left, and the processes whose program is unknown. They go last, because
+// a daemon or job may need them while it cleans up. They have no first process, so each of them receives SIGTERM. When none
+// is left, stopLeftovers ends the PID namespace.
+func (g *guardianProcess) stopLeftovers(now clock.Reading) {
+	if !g.leftovers.begun {
+		g.leftovers.signalEach(g.stoppingProcesses(anyProgram, now), unix.SIGTERM)
+		g.leftovers.begin(g, anyProgram, firstProcess{}, 0, g.killAt-now.Boot)
+	}
+
+	g.leftovers.step(g, now, firstProcess{})
+	if g.leftovers.finished {
+		g.namespace.kill()
 	}
 }
 
@@ -223,7 +233,6 @@ func (g *guardianProcess) stepUnlordHooks(now clock.Reading) {
 	g.result.Undone = h.results.Succeeded()
 	switch {
 	case g.cleanupEnded(now), done && (g.result.Undone || g.deadline.Forever || !g.deadline.MayUnlord(now)):
-		h.stop(g)
 		g.phase = phaseFinalKill
 		g.stepFinalKill(now)
 	case done && h.retryAt == 0:
@@ -277,18 +286,10 @@ func (g *guardianProcess) nextWakeup(now clock.Reading) time.Duration {
 			next = min(next, runner.nextWakeup(g, now))
 		}
 	case phaseStopping:
-		next = g.killAt - now.Boot
-		alive := false
-		for _, runner := range g.daemons {
-			if runner.pid != 0 {
-				alive = true
-				next = min(next, runner.killAt-now.Boot)
-			}
+		next = max(g.killAt-now.Boot, killRetryInterval)
+		for _, stop := range append(g.programStops(), &g.leftovers) {
+			next = min(next, stop.nextWakeup(g, now))
 		}
-		if (g.namespace.initPID != 0 || g.adopted) && !alive {
-			next = 0 // poll: the guardian gets no SIGCHLD for orphans that init inherited
-		}
-		next = max(next, killRetryInterval)
 	case phaseFinalKill, phaseDown:
 		next = killRetryInterval
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"os/signal"
+	"slices"
 	"syscall"
 	"time"
 
@@ -30,6 +31,7 @@ type foregroundProgram struct {
 
 	signalAll   bool // the stop signal goes to all processes
 	interrupted bool // the shutdown began before the result was reported
+	stopping    gracefulStop
 	result      protocol.ProgramResult
 
 	lingerUntil time.Duration // on CLOCK_BOOTTIME; 0 unless the remaining processes may finish
@@ -80,6 +82,7 @@ func (p *foregroundProgram) start(g *guardianProcess) (err error) {
 	}
 
 	env := mergeEnv(spec.Env, []string{fmt.Sprintf("%s=%d", protocol.EnvEpoch, spec.Epoch), proc.EnvTag + "=" + g.assignment.Token + programTag})
+	g.owners.add(programTag)
 	args := append([]string{execProgram, spec.Program.Path}, spec.Program.Args...)
 	p.child, err = g.forkHelper(args, &syscall.ProcAttr{Env: env, Files: []uintptr{0, 1, 2}, Sys: sys}, spec.Program.Path)
 	if err != nil {
@@ -95,50 +98,69 @@ func (p *foregroundProgram) start(g *guardianProcess) (err error) {
 func (p *foregroundProgram) finish(g *guardianProcess, r protocol.ProgramResult) {
 	p.pending = false
 	r.Shutdown = g.reason
-	if p.lingerUntil != 0 && !g.childless {
+	if p.lingerUntil != 0 && p.status.Exited() && !g.childless {
 		r.Remaining = g.describeDescendants()
 	}
 	r.Killed = p.result.Killed
 	p.result = r
 	g.out.push(&protocol.Message{Kind: protocol.KindProgramExited, ProgramResult: r})
-	if g.phase < phaseStopping {
+
+	switch {
+	case g.phase >= phaseStopping:
+	case p.stopSent: // a wrapper can exit before the stop request that follows the signal has arrived
+		g.beginShutdown(deadline.Stop, 0)
+	default:
 		g.beginShutdown(deadline.Stop, g.assignment.Spec.Timing.Grace)
 	}
 }
 
-// forward sends sig to the program's main process. It drops a signal that arrives before the program is executed.
-func (p *foregroundProgram) forward(sig unix.Signal, stops bool) {
-	if p.isRunning() && p.child.execFinished() {
+// forward sends sig to the program's main process. It drops a signal that arrives before the program is executed. If stops
+// is set, sig stands in for the stop signal, and 0 means that the terminal has sent SIGINT to the whole process group.
+func (p *foregroundProgram) forward(g *guardianProcess, sig unix.Signal, stops bool) {
+	if p.child == nil || !p.child.execFinished() {
+		return
+	}
+	if stops && sig == 0 {
+		p.stopping.recordGroup(g, g.assignment.Spec.Program.Group, unix.SIGINT)
+		if group, _ := unix.Getpgid(p.child.pid); group != g.assignment.Spec.Program.Group {
+			sig = unix.SIGINT // the main process has left that group, as timeout(1) does
+		}
+	}
+
+	if !p.exited {
 		unix.Kill(p.child.pid, sig) // an unreaped child always exists
 		p.stopSent = p.stopSent || stops
 	}
 }
 
-// stop sends the stop signal to the program's main process, as a container runtime does. Unless signalAll is set, the other
-// processes are left to stepStopping, which signals them once the main process has exited.
+// stop begins the stop of the program. Unless signalAll is set, only the main process receives the stop signal, as under a
+// container runtime.
 func (p *foregroundProgram) stop(g *guardianProcess) {
 	p.interrupted = p.pending
-	if !p.isRunning() {
+	if p.child == nil {
 		return
 	}
 
 	sig := cmp.Or(g.assignment.Spec.Program.StopSignal, unix.SIGTERM)
-	var all []proc.Process
-	if p.signalAll {
-		all = proc.Descendants(g.self)          // before any signal, so that it omits the commands of a trap
-		g.orphansSignaled = sig == unix.SIGTERM // a second SIGTERM would interrupt their cleanup
+	var others []proc.Process
+	if p.signalAll && p.isRunning() { // before any signal, so that the list omits the commands of a trap
+		others = slices.DeleteFunc(g.programProcesses(), func(other proc.Process) bool { return other.PID == p.child.pid })
 	}
 
-	if !p.stopSent {
-		_ = unix.Kill(p.child.pid, sig) // an unreaped child always exists
+	firstSignal := sig
+	if p.stopSent {
+		firstSignal = 0
 	}
-	_ = unix.Kill(p.child.pid, unix.SIGCONT)
-	for _, other := range all {
-		if other.PID != p.child.pid {
-			_ = other.Signal(sig) // the process may have exited
-			_ = other.Signal(unix.SIGCONT)
-		}
+	p.stopping.begin(g, programTag, p.firstProcess(), firstSignal, g.killAt-g.clock.Now().Boot)
+	p.stopping.signalEach(others, sig)
+}
+
+func (p *foregroundProgram) firstProcess() firstProcess {
+	if p.child == nil {
+		return firstProcess{}
 	}
+	signalAlone := func(sig unix.Signal) { unix.Kill(p.child.pid, sig) } // an unreaped child always exists
+	return firstProcess{pid: p.child.pid, running: !p.exited, signalAlone: signalAlone}
 }
 
 // noteKill records that the grace of a planned stop has run out. It corrects a result that was already reported.
@@ -167,9 +189,17 @@ func (p *foregroundProgram) onChildExit(g *guardianProcess, pid int, ws unix.Wai
 	}
 	p.exited = true
 	p.status = ws
+	p.stopSent = p.stopSent || g.gotSIGTERM.Load() // a service manager has signaled all processes
 
-	stopping := g.phase >= phaseStopping || p.stopSent || g.gotSIGTERM.Load()
-	if wait := lingerTime(ws, g.assignment.Spec.Timing.StopGrace); wait > 0 && !stopping {
+	limit := g.assignment.Spec.Timing.StopGrace
+	wait := lingerTime(ws, limit)
+	if ws.Signal() == unix.SIGINT || ws.Signal() == unix.SIGTERM {
+		// A terminal or a service manager signals the guardian's parent at the same time, and its stop request follows.
+		wait = min(limit, lingerAfterFailure)
+	}
+
+	stopping := g.phase >= phaseStopping || p.stopSent
+	if wait > 0 && !stopping {
 		p.lingerUntil = g.clock.Now().Boot + wait
 	}
 }

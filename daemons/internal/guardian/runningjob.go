@@ -29,13 +29,12 @@ type runningJob struct {
 	tail         []string
 	startedAt    time.Duration // on CLOCK_BOOTTIME
 	duration     time.Duration
-	killAt       time.Duration // when to send the next SIGKILL during a stop, on CLOCK_BOOTTIME
 	lingerUntil  time.Duration // on CLOCK_BOOTTIME; 0 unless the remaining processes may finish
 	status       unix.WaitStatus
 	background   *backgroundWork // nil unless the job continues after its main process
 	overdue      []string        // see JobResult.Overdue
 	exited       bool            // the job's main process has exited
-	stopping     bool
+	stopping     gracefulStop
 	timedOut     bool
 	scannedEmpty bool // the last scan found no process of the job
 	reported     bool // the result is queued for the node, and no process is left
@@ -63,29 +62,30 @@ func (j *runningJob) step(g *guardianProcess, now clock.Reading) {
 		j.beginLinger(g)
 	}
 
+	if j.child != nil && j.stopping.isPending() {
+		j.stopping.step(g, now, j.firstProcess())
+		j.duration = g.clock.Now().Boot - j.startedAt
+	}
+
 	switch {
 	case j.background != nil:
 		j.stepBackground(g, now)
-	case j.exited:
-		j.finish(g, now)
 	case j.child == nil:
 		j.start(g, now)
-	case j.stopping && now.Boot >= j.killAt:
-		g.killTagged(j.tag())
-		signalGroup(j.child.pid, unix.SIGKILL)
-		j.killAt = now.Boot + killRetryInterval
-	case j.stopping:
+	case j.stopping.isPending():
+	case j.exited:
+		j.finish(g, now)
 	case !j.child.execFinished():
 		j.startedAt = now.Boot // the timeout starts only after exec
 	case j.job.Timeout > 0 && now.Boot >= j.startedAt+j.job.Timeout:
 		j.timedOut = true
-		j.stop(g, now)
+		j.stop(g)
 	}
 }
 
 func (j *runningJob) start(g *guardianProcess, now clock.Reading) {
 	switch {
-	case j.stopping || g.phase >= phaseStopping:
+	case j.stopping.begun || g.phase >= phaseStopping:
 		errText := protocol.JobInterrupted
 		if g.assignment.Spec.Legion != "" {
 			errText = protocol.JobNotStarted
@@ -120,27 +120,22 @@ func (g *guardianProcess) mayStartJobs(now clock.Reading) bool {
 	return g.phase == phaseRunning && g.deadline.MayStart(now)
 }
 
-// stop sends SIGTERM to the job's process group, or to its background work. step kills what is left after the stop grace.
-func (j *runningJob) stop(g *guardianProcess, now clock.Reading) {
-	if j.stopping {
+// stop begins the stop of the job, unless it has begun.
+func (j *runningJob) stop(g *guardianProcess) {
+	if j.stopping.begun {
 		return
 	}
-	j.stopping = true
-	j.killAt = now.Boot + g.assignment.Spec.Timing.StopGrace
-	if j.isRunning() {
-		g.rememberProcesses(j.tag())
-	}
-	if j.background != nil {
-		j.background.terminate(g)
-	} else if j.isRunning() {
-		g.closeBarrier(j.child)
-		signalGroup(j.child.pid, unix.SIGTERM)
-		signalGroup(j.child.pid, unix.SIGCONT)
-	}
+	g.rememberProcesses(j.tag())
+	g.closeBarrier(j.child)
+	j.stopping.begin(g, j.tag(), j.firstProcess(), unix.SIGTERM, g.assignment.Spec.Timing.StopGrace)
 }
 
-// isRunning reports whether the job's main process or its background work is running.
-func (j *runningJob) isRunning() bool { return (j.child != nil && !j.exited) || j.background != nil }
+func (j *runningJob) firstProcess() firstProcess {
+	if j.child == nil {
+		return firstProcess{}
+	}
+	return firstProcess{pid: j.child.pid, running: !j.exited}
+}
 
 // onChildExit records the wait status if pid is the job's main process.
 func (j *runningJob) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus) {
@@ -149,7 +144,7 @@ func (j *runningJob) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus
 	}
 	g.readBarriers() // read any error that the exec helper reported before it exited
 	g.closeBarrier(j.child)
-	if j.child.execError == execTooLate && !j.stopping {
+	if j.child.execError == execTooLate && !j.stopping.begun {
 		j.child = nil // too little lease was left; retry after the next renewal
 		return
 	}
@@ -171,7 +166,7 @@ func (j *runningJob) beginLinger(g *guardianProcess) {
 	if j.job.Timeout > 0 {
 		wait = min(wait, j.job.Timeout-j.duration)
 	}
-	if wait > 0 && !j.stopping {
+	if wait > 0 && !j.stopping.begun {
 		j.lingerUntil = j.startedAt + j.duration + wait
 	}
 }
@@ -180,8 +175,8 @@ func (j *runningJob) beginLinger(g *guardianProcess) {
 // It requires two empty scans, because a process has no readable environment, and thus no tag, for a moment during exec.
 func (j *runningJob) finish(g *guardianProcess, now clock.Reading) {
 	var left int
-	if now.Boot < j.lingerUntil && !j.stopping {
-		left = g.signalTagged(j.tag(), 0)
+	if now.Boot < j.lingerUntil && !j.stopping.begun {
+		left = len(g.taggedProcesses(j.tag()))
 	} else {
 		left = g.killTagged(j.tag())
 		if left > 0 && j.lingerUntil != 0 {
@@ -213,7 +208,7 @@ func (j *runningJob) finish(g *guardianProcess, now clock.Reading) {
 		result.Signal = j.status.Signal()
 	}
 
-	if j.stopping && !j.timedOut {
+	if j.stopping.begun && !j.timedOut {
 		errText = protocol.JobInterrupted
 	}
 	j.reportResult(g, result, errText)
@@ -229,6 +224,8 @@ func (j *runningJob) reportResult(g *guardianProcess, result protocol.JobResult,
 // nextWakeup returns the time until step has work to do.
 func (j *runningJob) nextWakeup(g *guardianProcess, now clock.Reading) time.Duration {
 	switch {
+	case j.child != nil && j.stopping.isPending():
+		return j.stopping.nextWakeup(g, now)
 	case j.background != nil, j.lingerUntil != 0 && !j.scannedEmpty:
 		return lingerPollInterval
 	case j.exited:
@@ -236,8 +233,6 @@ func (j *runningJob) nextWakeup(g *guardianProcess, now clock.Reading) time.Dura
 	case j.child == nil && g.mayStartJobs(now):
 		return 0
 	case j.child == nil: // a renewal or the exit of a hook wakes the event loop
-	case j.stopping:
-		return j.killAt - now.Boot
 	case j.job.Timeout > 0 && j.child.execFinished():
 		return j.startedAt + j.job.Timeout - now.Boot
 	}

@@ -101,6 +101,7 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 	}
 
 	g.childless = false
+	g.lastScan = processScan{}
 	process := &childProcess{pid: pid, source: source, barrier: pair[0]}
 	unix.SetNonblock(process.barrier, true) // cannot fail on a socket
 	if err := g.cgroup.Add(pid); err != nil {
@@ -198,8 +199,8 @@ func (g *guardianProcess) readBarrier(process *childProcess) {
 	}
 }
 
-// signalGroup signals the process group led by the child pid. The child must not have been reaped, so that its PID
-// cannot have been reused.
+// signalGroup signals the process group led by the child pid. The child must not have been reaped, or the group must have
+// another member, so that its ID cannot have been reused.
 func signalGroup(pid int, sig unix.Signal) {
 	unix.Kill(-pid, sig) // the process may have exited
 }

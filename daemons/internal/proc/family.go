@@ -35,9 +35,6 @@ func (f *Family) Contains(p Process) bool {
 	return slices.ContainsFunc(f.members, func(m Process) bool { return m.PID == p.PID && m.StartTime == p.StartTime })
 }
 
-// Members returns the members that were alive at the last Refresh.
-func (f *Family) Members() []Process { return f.members }
-
 // IsEmpty reports whether no member was alive at the last Refresh.
 func (f *Family) IsEmpty() bool { return len(f.members) == 0 }
 
@@ -74,16 +71,20 @@ func (f *Family) addSession() {
 	}
 }
 
-// Signal sends sig to all live members and returns their number. Signal 0 only counts them. A member that may not be
-// signaled is not counted, or the caller would wait forever.
-func (f *Family) Signal(sig unix.Signal) (count int) {
+// Live refreshes the family and returns its members. It omits a member that may not be signaled, for which the caller
+// would wait forever.
+func (f *Family) Live() []Process {
 	f.Refresh()
-	for _, p := range f.members {
-		if p.Signal(sig) != unix.EPERM {
-			count++
-		}
+	return slices.DeleteFunc(slices.Clone(f.members), func(p Process) bool { return p.Signal(0) == unix.EPERM })
+}
+
+// Signal sends sig to the members that Live returns, and returns their number. Signal 0 only counts them.
+func (f *Family) Signal(sig unix.Signal) int {
+	live := f.Live()
+	for _, p := range live {
+		p.Signal(sig) // the process may have exited
 	}
-	return count
+	return len(live)
 }
 
 // adoptedFile is the on-disk list of the running processes that a guardian has adopted. The node reads it to kill them
