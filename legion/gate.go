@@ -128,8 +128,14 @@ func candidacy(self Member, s lord.State, h *lease.Holder, g *granter, gate Gate
 	c := Candidacy{Valor: self.Valor, Active: active}
 	external, _ := gate.Lord()
 	yields := !active && external.Valor > lastRankValor && (g.noPreempt || self.Health.HasRoleCheck || self.WasHeldDown)
+
+	ranksLast := self.ranksLast()
+	if self.Health.HasRoleCheck { // a failure is no reason to yield to an external member, whose role is unknown
+		ranksLast = self.SteppedDown
+	}
+
 	// With a healthy successor in the cluster, the lease moves there instead.
-	if yields || (self.ranksLast() && g.healthySuccessor(self.ID) == "") {
+	if yields || (ranksLast && g.healthySuccessor(self.ID) == "") {
 		c.Valor = min(c.Valor, lastRankValor)
 	}
 	return c

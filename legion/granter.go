@@ -318,9 +318,13 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	// would have stopped needlessly.
 	follows := best.Epoch >= s.Epoch
 	better := !best.ranksLast() || (best.Fallback && holder.Health.CheckFailing)
+
+	// A second member with the role may be stale, so it is no better than a failing lord. The lord steps down by itself if its
+	// role check or a required check fails. Its announcement decides, because this node may have no role check.
+	onlyStepDownMoves := s.Maintenance.Paused || holder.Health.HasRoleCheck
 	switch {
 	case !follows, !better: // the lord stays unless a better member exists
-	case s.Maintenance.Paused && s.Preferred() != best.ID: // only a step-down moves it
+	case onlyStepDownMoves && s.Preferred() != best.ID:
 	case holder.Health.CheckFailing:
 		g.checkWait = checkWait.continued(s.Epoch, now)
 		if now.MinSince(g.checkWait.since) >= checkSettleTime {
@@ -331,7 +335,6 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	case s.Preferred() == best.ID:
 		return handover(g.candidate, history.StepDown)
 	case g.noPreempt, s.Preferred() != "", best.WasHeldDown:
-	case holder.Health.HasRoleCheck: // a second member with the role may be stale; this node may have no such check
 	case best.Valor > holder.Valor && ok && now.MinSince(since) >= g.preemptDelayOf(best.ID):
 		g.jobWait = jobWait.continued(s.Epoch, now)
 		if now.MinSince(g.jobWait.since) >= maxJobWait {

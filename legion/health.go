@@ -12,7 +12,7 @@ const (
 	// stable yet. [View.Unhealthy] reports both.
 	DaemonsStarting DaemonHealth = 1
 	// DaemonsFailed means that a daemon is in a crash loop, or was healthy and then failed its check. The lord is held
-	// down, and hands over as soon as a better member exists.
+	// down, and hands over as soon as a better member exists, unless it has a role check.
 	DaemonsFailed DaemonHealth = 2
 )
 

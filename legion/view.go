@@ -90,7 +90,9 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 	v.successor, _ = elect(g.legion, others, "", g.excluded)
 	hasSuccessor := g.healthySuccessor(l.deps.ID) != ""
 	v.needsExternalSuccessor = !hasSuccessor && v.Gate.HasCandidate()
-	v.wouldFailOver = !l.cfg.NoFailover && s.Holder == l.deps.ID && (hasSuccessor || v.Gate.hasFitCandidate())
+	self, _ := v.Member(l.deps.ID)
+	mayFailOver := !l.cfg.NoFailover && !self.Health.HasRoleCheck
+	v.wouldFailOver = mayFailOver && s.Holder == l.deps.ID && (hasSuccessor || v.Gate.hasFitCandidate())
 	v.preemptionPostponed = g.postponesPreemption(now, s)
 	old := l.view.Swap(v)
 	l.reportLord(s, v)

@@ -124,6 +124,26 @@ func TestStalePrimaryIsReportedAndDoesNotPreempt(t *testing.T) {
 	})
 }
 
+// The member of uWSGI's election cannot have a role check, so nothing shows that it has the role.
+func TestFailingLordWithRoleDoesNotYieldToExternalMember(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		b := w.start(1, standalone, withLegionAddress, primaryOn("n1"), func(b *simMachine) {
+			failing := health.Check{Legion: "blue", Target: "cmd:pg_isready", Interval: time.Second, Fall: 1, Rise: 1}
+			b.cfg.HealthChecks = append(b.cfg.HealthChecks, failing)
+		})[0]
+		w.wantLord(30*time.Second, b)
+
+		external := w.startExternal(2)
+		w.wantStableLord(30*time.Second, b)
+		if p := b.problemOfKind(string(clusterhealth.LegionUnhealthy)); p.Remedy == "" || strings.Contains(p.Remedy, "step-down") {
+			w.t.Errorf("problem = %+v, want one that advises no step-down", p)
+		}
+
+		w.wantNoError(b.running().legionAdmin().StepDown(w.t.Context(), "blue", ""))
+		w.eventually(15*time.Second, "the external member is lord", func() bool { return external.View().Elected })
+	})
+}
+
 func TestPausedLordWithoutRoleIsReported(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		b := w.start(1, standalone, primaryOn("n1"))[0]

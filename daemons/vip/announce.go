@@ -24,6 +24,10 @@ func (linuxKernel) announce(a Address) error {
 		return nil
 	}
 
+	if link.Attrs().RawFlags&unix.IFF_RUNNING == 0 { // without a carrier, the kernel drops the packet and may report success
+		return unix.ENETDOWN
+	}
+
 	to := &unix.SockaddrLinklayer{Ifindex: link.Attrs().Index, Halen: 6}
 	var packet []byte
 	if ip := a.Prefix.Addr(); ip.Is4() {

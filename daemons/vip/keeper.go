@@ -113,20 +113,30 @@ func (k *Keeper) run() {
 	})
 }
 
-// hold keeps the addresses set until Stop is called or the kernel rejects one.
+// hold keeps the addresses set until Stop is called or the kernel rejects one. It waits for an interface that is missing:
+// as for one that is down, the link check moves the legion if another member has a working one.
 func (k *Keeper) hold() error {
 	ticker := time.NewTicker(checkInterval)
 	defer ticker.Stop()
 	seen := make([]bool, len(k.addrs))
 	unannounced := make([]int, len(k.addrs)) // announcements still to send
 	subnets := make([]subnetHistory, len(k.addrs))
+	noInterface := make([]bool, len(k.addrs))
 	missing := len(k.addrs)
 	for renewed := true; ; {
 		for i, a := range k.addrs {
 			present, added, err := k.ensure(a, &subnets[i], renewed)
+			if errors.Is(err, unix.ENODEV) {
+				if !noInterface[i] {
+					k.report(Event{Text: "floating IP waits for its interface: " + a.String(), Warn: true}, nil)
+				}
+				noInterface[i] = true
+				continue
+			}
 			if err != nil {
 				return fmt.Errorf("set floating IP %s: %w", a, err)
 			}
+			noInterface[i] = false
 
 			switch {
 			case present && !seen[i]:
@@ -140,11 +150,9 @@ func (k *Keeper) hold() error {
 				k.report(Event{Text: "floating IP was missing and is restored: " + a.String(), Warn: true}, nil)
 			}
 
-			if present && unannounced[i] > 0 && (added || !renewed) {
+			due := present && unannounced[i] > 0 && (added || !renewed)
+			if due && k.announce(a) {
 				unannounced[i]--
-				if err := k.kernel.announce(a); err != nil {
-					k.report(Event{Text: fmt.Sprintf("announce floating IP %s: %v", a, err), Warn: true}, nil)
-				}
 			}
 		}
 
@@ -157,6 +165,19 @@ func (k *Keeper) hold() error {
 			renewed = false
 		}
 	}
+}
+
+// announce sends one announcement of a, and reports whether the attempt counts. It does not count while the link is down,
+// because a new interface may come up late, and with an Ethernet address that its neighbors do not know.
+func (k *Keeper) announce(a Address) bool {
+	err := k.kernel.announce(a)
+	if errors.Is(err, unix.ENETDOWN) {
+		return false
+	}
+	if err != nil {
+		k.report(Event{Text: fmt.Sprintf("announce floating IP %s: %v", a, err), Warn: true}, nil)
+	}
+	return true
 }
 
 // ensure adds a if it is missing. It refreshes an existing address only after a renewal, because rounding down would

@@ -10,11 +10,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// kernel is the part of the operating system that a Keeper uses. Lifetimes are in seconds.
+// kernel is the part of the operating system that a Keeper uses. Lifetimes are in seconds. add, refresh and subnet return
+// ENODEV if the interface is missing.
 type kernel interface {
 	add(a Address, lifetime int) error // returns EEXIST, and changes nothing, if the address is present
 	refresh(a Address, lifetime int) error
-	announce(a Address) error
+	announce(a Address) error // returns ENETDOWN if the interface is down or has no carrier
 	remove(addrs []Address) error
 	promoteSecondaries(name string) error      // sets promote_secondaries on the named interface
 	subnet(a Address) ([]subnetAddress, error) // lists the addresses of the interface in the IPv4 subnet of a

@@ -93,6 +93,7 @@ type fakeKernel struct {
 
 	mu       sync.Mutex
 	present  bool
+	linkErr  error // ENODEV while the interface is missing, and ENETDOWN while it is down
 	others   []subnetAddress
 	calls    []string
 	deadline time.Time
@@ -110,7 +111,11 @@ func (f *fakeKernel) add(_ Address, lifetime int) error {
 	}
 	f.mu.Lock()
 	present := f.present
+	missing := errors.Is(f.linkErr, unix.ENODEV)
 	f.mu.Unlock()
+	if missing {
+		return unix.ENODEV
+	}
 	if present {
 		return unix.EEXIST
 	}
@@ -123,7 +128,16 @@ func (f *fakeKernel) refresh(_ Address, lifetime int) error {
 	return nil
 }
 
-func (f *fakeKernel) announce(Address) error { f.record("announce", true); return nil }
+func (f *fakeKernel) announce(Address) error {
+	f.mu.Lock()
+	err := f.linkErr
+	f.mu.Unlock()
+	if err == nil {
+		f.record("announce", true)
+	}
+	return err
+}
+
 func (f *fakeKernel) remove([]Address) error { f.record("remove", false); return f.removeErr }
 
 func (f *fakeKernel) promoteSecondaries(string) error { return f.promoteErr }
@@ -138,6 +152,15 @@ func (f *fakeKernel) setLease(d time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.deadline = time.Now().Add(d)
+}
+
+func (f *fakeKernel) setLink(err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.linkErr = err
+	if errors.Is(err, unix.ENODEV) {
+		f.present = false
+	}
 }
 
 func (f *fakeKernel) start(lease time.Duration) *Keeper {
@@ -205,9 +228,38 @@ func TestKeeperRemovesAfterABlockedAdd(t *testing.T) {
 	})
 }
 
+func TestKeeperWaitsForMissingInterfaceAndAnnouncesWhenItIsUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeKernel{linkErr: unix.ENODEV}
+		k := f.start(time.Hour)
+		defer k.Stop()
+
+		// The interface is missing at the start of the epoch, and again later.
+		for _, whileMissing := range []State{{}, {Ready: true}} {
+			f.setLink(unix.ENODEV)
+			time.Sleep(50 * time.Second)
+			synctest.Wait()
+			if _, events := k.Poll(); len(events) != 1 || !events[0].Warn || !strings.Contains(events[0].Text, "eth0") {
+				t.Errorf("events = %+v, want one warning that names the interface", events)
+			}
+			f.expect(t, k, "", whileMissing)
+
+			f.setLease(time.Minute)
+			f.setLink(unix.ENETDOWN)
+			time.Sleep(10 * time.Second)
+			f.expect(t, k, "add 58", State{Ready: true})
+
+			f.setLink(nil)
+			time.Sleep(10 * time.Second)
+			f.expect(t, k, "announce, announce, announce, announce, announce", State{Ready: true})
+			f.setLease(time.Hour)
+		}
+	})
+}
+
 func TestKeeperReportsKernelErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fakeKernel{addErr: unix.ENODEV, removeErr: errors.New("refused")}
+		f := &fakeKernel{addErr: unix.EACCES, removeErr: errors.New("refused")}
 		f.expect(t, f.start(5*time.Second), "add 3, remove", State{Failed: true, Done: true})
 	})
 }

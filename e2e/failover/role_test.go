@@ -3,10 +3,12 @@
 package failover
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -118,86 +120,202 @@ func (s postgresServer) run(script string) {
 	}
 }
 
+const maxConnections = 10
+
 func (s postgresServer) start() {
 	s.t.Helper()
 	s.run(`pg_ctl start -l $PGDATA/log -o "-h '*' -k $PGDATA -c cluster_name=` + s.name +
-		` -c primary_conninfo=host=10.78.0.100 -c wal_retrieve_retry_interval=200ms"`)
+		` -c max_connections=` + fmt.Sprint(maxConnections) + ` -c primary_conninfo=host=10.78.0.100 -c wal_retrieve_retry_interval=200ms"`)
 }
 
-func TestRecipeAddressFollowsPostgresPrimary(t *testing.T) {
-	t.Parallel()
-	const section = "An address for a database's primary"
-	l := newLAN(t)
-	recipe := strings.NewReplacer("legion = db 100\n", "", "10.0.0.", "10.78.0.").Replace(docpage.Block(t, "guides/high-availability.md", section, "ini"))
-	c := harness.NewCluster(t, 3, "[cohort]\n"+recipe, risingValor)
+// postgresCluster is three nodes that follow the guide's recipe for a database's primary.
+type postgresCluster struct {
+	*harness.Cluster
+	lan     *lan
+	servers []postgresServer // of the first nodes
+}
 
-	var servers []postgresServer
+// startPostgresCluster starts the nodes, and a primary on the first. The given number of nodes are database machines, with
+// rising valors. Any other is a witness.
+func startPostgresCluster(t *testing.T, databases int) postgresCluster {
+	const section = "An address for a database's primary"
+	recipe := availabilityRecipe(t, section, 2)
+	_, text, _ := strings.Cut(docpage.Read(t, "docs/guides/high-availability.md"), "\n## "+section+"\n")
+	createUser := regexp.MustCompile("`(createuser[^`]*) cohort`").FindStringSubmatch(text)
+	if createUser == nil {
+		t.Fatal("the recipe creates no database user")
+	}
+
+	c := postgresCluster{lan: newLAN(t)}
+	c.Cluster = harness.NewCluster(t, 3, "[cohort]\n"+recipe[1], nil)
 	for i, p := range c.Nodes {
-		s := postgresServer{t: t, host: l.servers[i], name: p.Name}
+		p.Namespace = c.lan.servers[i]
+		p.Gossip = c.lan.servers[i].Addr.String() + ":7400"
+		p.HTTP = ""
+	}
+
+	for i, p := range c.Nodes[:databases] {
+		s := postgresServer{t: t, host: c.lan.servers[i], name: p.Name}
 		s.data, s.bin = newDatabase(t)
 		t.Cleanup(func() { s.run("pg_ctl stop -m immediate || true") })
-		servers = append(servers, s)
+		c.servers = append(c.servers, s)
 
-		p.Namespace = s.host
-		p.Gossip = s.host.Addr.String() + ":7400"
-		p.HTTP = ""
-		p.Wrapper = []string{"env", "PGHOST=" + s.data}
+		p.Config = filepath.Join(c.Dir, p.Name+".ini")
+		harness.WriteFile(t, p.Config, "[cohort]\n"+strings.NewReplacer("db 100", fmt.Sprint("db ", 100+i), "10.0.0.", "10.78.0.").Replace(recipe[0]))
+		p.Wrapper = []string{"env", "PGHOST=" + s.data, "PATH=" + c.programs(p) + ":" + os.Getenv("PATH")}
 	}
 
-	waitForWrite := func(s postgresServer) {
-		t.Helper()
-		harness.WaitUntil(t, "a client of the address writes to "+s.name, func() bool {
-			client := c.Nodes[0].AppCommand("psql", "host=10.78.0.100 user=postgres connect_timeout=2", "-Atq",
-				"-c", "insert into writes values (current_setting('cluster_name')) returning server")
-			if err := l.client.Inside(func() error { client.Launch(); return nil }); err != nil {
-				t.Fatal(err)
-			}
-			return client.Code() == 0 && strings.TrimSpace(client.Out.String()) == s.name
-		})
-	}
-	waitHealthy := func() { c.Nodes[1].WaitAdminOutput("status", `health +healthy; 1 node may fail`) }
-
-	servers[0].start()
-	servers[0].run(`createuser root; psql -c 'create table writes (server text)'
+	c.servers[0].start()
+	c.servers[0].run(createUser[1] + ` root; psql -c 'create table writes (server text)'
 echo 'host replication all samenet trust' >>$PGDATA/pg_hba.conf; pg_ctl reload`)
 	c.StartAll()
 	c.WaitReady()
-	waitForWrite(servers[0])
-	c.Nodes[0].WaitAdminOutput("status", `n2 is not fit to become lord`) // its server is not running
+	c.waitForWrite(c.servers[0])
+	return c
+}
 
-	for _, s := range servers[1:] {
+// programs returns the first directory in the PATH of a database machine's node.
+func (c postgresCluster) programs(p *harness.Node) string { return filepath.Join(c.Dir, p.Name+".bin") }
+
+func (c postgresCluster) startReplicas() {
+	c.T.Helper()
+	for _, s := range c.servers[1:] {
 		s.run(`rm -r $PGDATA/*; pg_basebackup -h 10.78.0.100 -D $PGDATA -c fast --no-sync
 rm $PGDATA/.s.PGSQL.*; touch $PGDATA/standby.signal`)
 		s.start()
 	}
-	waitHealthy()
+}
+
+// postgresAddress is the connection string of a client of the floating address.
+const postgresAddress = "host=10.78.0.100 user=postgres connect_timeout=2"
+
+// startClient starts a command on the client's machine.
+func (c postgresCluster) startClient(args ...string) *harness.Command {
+	c.T.Helper()
+	client := c.Nodes[0].AppCommand(args...)
+	if err := c.lan.client.Inside(func() error { client.Launch(); return nil }); err != nil {
+		c.T.Fatal(err)
+	}
+	return client
+}
+
+func (c postgresCluster) waitForWrite(s postgresServer) {
+	c.T.Helper()
+	harness.WaitUntil(c.T, "a client of the address writes to "+s.name, func() bool {
+		client := c.startClient("psql", postgresAddress, "-Atq", "-c", "insert into writes values (current_setting('cluster_name')) returning server")
+		return client.Code() == 0 && strings.TrimSpace(client.Out.String()) == s.name
+	})
+}
+
+func (c postgresCluster) waitHealthy() {
+	c.T.Helper()
+	c.Nodes[1].WaitAdminOutput("status", `health +healthy; 1 node may fail`)
+}
+
+// wantLord fails the test unless p is still the lord of epoch.
+func (c postgresCluster) wantLord(p *harness.Node, epoch uint64, since string) {
+	c.T.Helper()
+	if c.Lord() != p || c.Epoch(p) != epoch {
+		c.T.Fatalf("%s has lost the lease since %s", p.Name, since)
+	}
+}
+
+func TestRecipeAddressStaysWhileClientsUseAllConnections(t *testing.T) {
+	t.Parallel()
+	c := startPostgresCluster(t, 2)
+	epoch := c.Epoch(c.Nodes[0])
+
+	// The clients are superusers, so they also use the reserved connections. Each stays connected while its file exists.
+	const session = `until psql "$0" -c "\! touch $1; while [ -e $1 ]; do sleep 0.2; done"; do sleep 0.1; done`
+	var files []string
+	for i := range maxConnections {
+		file := filepath.Join(c.Dir, fmt.Sprint("session", i))
+		files = append(files, file)
+		c.startClient("sh", "-c", session, postgresAddress, file)
+		harness.WaitUntil(t, "a further client connects", func() bool {
+			_, err := os.Stat(file)
+			return err == nil
+		})
+	}
+	c.startClient("psql", postgresAddress, "-c", "").Expect(2, "too many clients")
+
+	time.Sleep(8 * time.Second)
+	c.wantLord(c.Nodes[0], epoch, "the clients used all connections")
+	if ownMember(c.Nodes[0]).CheckFailing {
+		t.Error("the plain check fails")
+	}
+
+	for _, file := range files {
+		if err := os.Remove(file); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.waitForWrite(c.servers[0])
+}
+
+func TestRecipeAddressMovesBetweenTwoDatabasesWithWitness(t *testing.T) {
+	t.Parallel()
+	c := startPostgresCluster(t, 2)
+	c.startReplicas()
+	c.Nodes[1].WaitAdminOutput("legion", `n2 .* lacks the role\n`)
+
+	c.Nodes[0].Kill()
+	c.servers[0].run("pg_ctl stop -m immediate")
+	c.servers[1].run("pg_ctl promote")
+	c.waitForWrite(c.servers[1])
+
+	c.servers[0].run("touch $PGDATA/standby.signal")
+	c.servers[0].start()
+	c.Nodes[0].Start()
+	c.waitHealthy()
+}
+
+func TestRecipeAddressFollowsPostgresPrimary(t *testing.T) {
+	t.Parallel()
+	c := startPostgresCluster(t, 3)
+	servers := c.servers
+	c.Nodes[0].WaitAdminOutput("status", `n2 is not fit to become lord`) // its server is not running
+
+	c.startReplicas()
+	c.waitHealthy()
 	c.Nodes[0].WaitAdminOutput("legion", `n3 .* lacks the role`)
 
 	// A switchover, in which the former primary is down for long enough to fail its other check.
 	servers[0].run(`pg_ctl stop; touch $PGDATA/standby.signal`)
 	servers[2].run("pg_ctl promote")
-	waitForWrite(servers[2])
+	c.waitForWrite(servers[2])
 	c.Nodes[0].WaitAdminOutput("legion", `n1 .* lacks the role, check failing\n`)
 	servers[0].start()
-	waitHealthy()
+	c.waitHealthy()
 
 	// A failover from the member with the highest valor.
 	stale := c.Nodes[2]
 	stale.Kill()
 	servers[2].run("pg_ctl stop -m immediate")
 	servers[1].run("pg_ctl promote")
-	waitForWrite(servers[1])
+	c.waitForWrite(servers[1])
 	epoch := c.Epoch(c.Nodes[1])
 
 	servers[2].start()
 	stale.Start()
 	time.Sleep(30 * time.Second)
 	c.Nodes[0].WaitAdminOutput("status", `(?s)DEGRADED, 1 problem.*role-conflict.*n2\s+\(lord\),\s+n3`)
-	if c.Lord() != c.Nodes[1] || c.Epoch(c.Nodes[1]) != epoch {
-		t.Fatal("the lord has changed since the stale primary returned")
+	c.wantLord(c.Nodes[1], epoch, "the stale primary returned")
+	c.waitForWrite(servers[1])
+
+	// The plain check fails on the real primary, and passes on the stale one.
+	programs := c.programs(c.Nodes[1])
+	if err := errors.Join(os.Mkdir(programs, 0o755), os.Symlink("/bin/false", filepath.Join(programs, "pg_isready"))); err != nil {
+		t.Fatal(err)
 	}
-	waitForWrite(servers[1])
+	harness.WaitUntil(t, "the plain check fails", func() bool { return ownMember(c.Nodes[1]).CheckFailing })
+	time.Sleep(3 * time.Second) // for a handover
+	c.wantLord(c.Nodes[1], epoch, "its plain check failed")
+	c.waitForWrite(servers[1])
+	if err := os.RemoveAll(programs); err != nil {
+		t.Fatal(err)
+	}
 
 	stale.StartAdmin("drain").Expect(0, "")
-	waitHealthy()
+	c.waitHealthy()
 }

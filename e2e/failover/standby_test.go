@@ -3,6 +3,7 @@
 package failover
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -144,6 +145,64 @@ func TestLordStaysWhenAllInterfacesLoseTheirCarrier(t *testing.T) {
 	if after, _ := c.Nodes[0].Status(); after.Legions[0].Epoch != before.Legions[0].Epoch {
 		t.Errorf("the lord has changed: %+v", after.Legions[0])
 	}
+}
+
+func TestFloatingIPReturnsWithDeletedInterface(t *testing.T) {
+	t.Parallel()
+	l := newLAN(t)
+	pair := l.servers[:2]
+
+	// The client reaches the address only through eth1, which has a new Ethernet address each time it is created.
+	create := func(server int) {
+		l.bridge.IP("link add name extra%d type veth peer name eth1 netns /proc/%d/fd/%d\nlink set extra%[1]d master br0 up", server, os.Getpid(), pair[server].NS)
+	}
+	for i, h := range pair {
+		create(i)
+		h.IP("link set eth1 up")
+		if err := h.Inside(func() error {
+			return errors.Join(
+				os.WriteFile("/proc/sys/net/ipv4/conf/all/arp_ignore", []byte("1"), 0),
+				os.WriteFile("/proc/sys/net/ipv4/conf/all/rp_filter", []byte("0"), 0),
+				os.WriteFile("/proc/sys/net/ipv4/conf/default/rp_filter", []byte("0"), 0),
+				os.WriteFile("/proc/sys/net/ipv4/conf/eth1/rp_filter", []byte("0"), 0))
+		}); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	c := newPairWithWitness(t, l, "legion-vip = l 10.78.0.100/32 eth1\nlegion-vip = l fd78::100/64 eth1\n")
+	c.StartAll()
+	c.WaitReady()
+	l.awaitOnlyHolder(0)
+	l.awaitHolder(1)
+	epoch := c.Epoch(c.Nodes[0])
+
+	// A member that gave up the lease would be suspended, for longer after each attempt.
+	for _, h := range pair {
+		h.IP("link del eth1")
+	}
+	c.Nodes[2].WaitAdminOutput("status", `eth1:\s+no\s+such\s+device`)
+	time.Sleep(6 * time.Second) // longer than the lease
+	if c.Lord() != c.Nodes[0] || c.Epoch(c.Nodes[0]) != epoch {
+		t.Fatal("the lord has changed while no member had the interface")
+	}
+
+	create(0)
+	l.awaitOnlyHolder(0)
+	time.Sleep(3 * time.Second) // announcements that are sent before the interface is up are lost
+	pair[0].IP("link set eth1 up")
+	at := time.Now()
+	_, answered := l.awaitHolder(1)
+	l.report("the interface returns", 1, at, answered)
+
+	// The lord yields to a member that has the interface.
+	pair[0].IP("link del eth1")
+	harness.WaitUntil(t, "the check fails on the lord", func() bool { return ownMember(c.Nodes[0]).CheckFailing })
+	create(1)
+	pair[1].IP("link set eth1 up")
+	at = time.Now()
+	_, answered = l.awaitHolder(0)
+	l.report("the interface returns on the standby", 0, at, answered)
 }
 
 func TestDrainLetsCronJobFinishAcrossUpgrade(t *testing.T) {

@@ -57,7 +57,7 @@ func electionMutants() []mutant {
 		},
 		{
 			"the lord of a paused legion is replaced",
-			one(grantFile, "case s.Maintenance.Paused && s.Preferred() != best.ID:", "case false:"),
+			one(grantFile, "onlyStepDownMoves := s.Maintenance.Paused ||", "onlyStepDownMoves :="),
 			nodeTest("TestPausedLegionMovesOnlyForStepDownDrainAndLostLease"),
 		},
 		{
@@ -92,7 +92,7 @@ func electionMutants() []mutant {
 		},
 		{
 			"a stale primary preempts the lord",
-			one(grantFile, "case holder.Health.HasRoleCheck:", "case false:"),
+			one(grantFile, "|| holder.Health.HasRoleCheck", ""),
 			nodeTest("TestStalePrimaryIsReportedAndDoesNotPreempt"),
 		},
 		{

@@ -76,6 +76,7 @@ func (p *legionParser) options() []option {
 				"tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND. A member whose check fails ranks last in elections, and a lord hands over. " +
 				"With required=yes, a member is lord only while the check passes, even if that leaves no lord. " +
 				"role=yes also means that exactly one member should pass, and disables preemption. " +
+				"A lord with the role does not hand over for a failing daemon, or for a check that is not required. " +
 				"The check runs on every member, so it must not test the legion's own daemon; use health= of legion-attach-daemon2 for that",
 			group: groupLegions,
 			kind:  kindList,

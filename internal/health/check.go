@@ -60,8 +60,8 @@ const (
 	linkPrefix    = "link:" // only from NewLinkCheck
 )
 
-// NewLinkCheck returns a check of the machine that fails while a network interface is down or has no carrier. It ignores
-// an interruption of less than two seconds. The interval is short, so that all members notice a failed switch together.
+// NewLinkCheck returns a check of the machine that fails while a network interface is missing, is down or has no carrier. It
+// ignores an interruption of less than two seconds. The interval is short, so that all members notice a failed switch together.
 func NewLinkCheck(legion, iface string) Check {
 	return Check{Legion: legion, Target: linkPrefix + iface, Interval: 250 * time.Millisecond, Fall: 10, Rise: 6}
 }

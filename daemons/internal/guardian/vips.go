@@ -37,7 +37,7 @@ func (g *guardianProcess) renewVIPs() {
 }
 
 // stepVIPs collects the keeper's progress, and stops it when the epoch ends. In a graceful stop the addresses stay until
-// the daemons have exited, so that they can finish their requests. An address that cannot be set counts as a failed
+// the daemons have exited, so that they can finish their requests. An address that the kernel rejects counts as a failed
 // lord hook, so another member takes over.
 func (g *guardianProcess) stepVIPs() {
 	v := &g.vips

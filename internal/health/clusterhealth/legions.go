@@ -149,10 +149,13 @@ func (a *assessment) checkLegion(name string) (out api.LegionHealth, tolerance i
 		}
 
 		if v.Unhealthy != "" {
+			remedy := "read `cohort logs` and fix the cause on " + lord.Name
+			if !hasRoleCheck { // a second member with the role may be stale
+				remedy += fmt.Sprintf("; `cohort step-down %s` moves the legion to another member", name)
+			}
 			a.add(v.from, host.Problem{
 				Kind: LegionUnhealthy, Node: lord.Name, Subject: name, Cause: fmt.Sprintf("legion %s is unhealthy: %s", name, v.Unhealthy),
-				Remedy: fmt.Sprintf("read `cohort logs` and fix the cause on %s; `cohort step-down %s` moves the legion to another member",
-					lord.Name, name),
+				Remedy: remedy,
 			})
 		}
 	}
