@@ -54,31 +54,57 @@ type batcher struct {
 
 // do submits an op of a local caller and waits for its result.
 func (bt *batcher) do(ctx context.Context, o []byte) (op.Result, error) {
+	r, resume, err := bt.doResumable(ctx, o)
+	if resume != nil {
+		return resume(ctx) // returns at once, because ctx is done
+	}
+	return r, err
+}
+
+// doResumable implements Group.DoResumable.
+func (bt *batcher) doResumable(ctx context.Context, o []byte) (op.Result, op.Resume, error) {
 	if len(o) > op.MaxOp {
-		return op.Result{Code: op.TooBig}, nil
+		return op.Result{Code: op.TooBig}, nil, nil
 	}
 
 	if err := bt.g.refuseIfHalted(); err != nil {
-		return op.Result{}, err
+		return op.Result{}, nil, err
 	}
 
 	b, i, err := bt.q.join(ctx, o)
 	if err != nil {
-		return op.Result{}, bt.g.wrapWaitError(err, false)
+		return op.Result{}, nil, bt.g.wrapWaitError(err, false)
 	}
 
 	select {
 	case <-b.done:
 	case <-ctx.Done():
-		sent := bt.q.leave(b, i) && bt.client != "" // an abandoned read has no effect
+		var resume op.Resume
+		sent := !bt.q.withdraw(b, i)
+		if sent {
+			resume = func(ctx context.Context) (op.Result, error) { return bt.awaitSent(ctx, b, i) }
+		}
 		if !b.hasResult(i) {
-			return op.Result{}, bt.g.wrapWaitError(ctx.Err(), sent)
+			return op.Result{}, resume, bt.g.wrapWaitError(ctx.Err(), sent)
 		}
 	}
-	if b.err != nil {
-		return op.Result{}, b.err
+
+	r, err := b.result(i)
+	return r, nil, err
+}
+
+// awaitSent waits for the result of op i of a batch that has been sent.
+func (bt *batcher) awaitSent(ctx context.Context, b *batch, i int) (op.Result, error) {
+	select {
+	case <-b.done:
+	case <-ctx.Done():
+		bt.q.leave(b)
+		if !b.hasResult(i) {
+			isWrite := bt.client != "" // an abandoned read has no effect
+			return op.Result{}, bt.g.wrapWaitError(ctx.Err(), isWrite)
+		}
 	}
-	return b.results[i], nil
+	return b.result(i)
 }
 
 // wrapWaitError returns the error for a caller that stopped waiting because of err. It adds ErrOutcomeUnknown if the op

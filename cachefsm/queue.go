@@ -2,6 +2,7 @@ package cachefsm
 
 import (
 	"context"
+	"fmt"
 	"sync"
 
 	"github.com/cohortd/cohort/cachefsm/op"
@@ -70,6 +71,17 @@ func (b *batch) hasResult(i int) bool {
 	default:
 		return false
 	}
+}
+
+// result returns the result of op i, which must not have been withdrawn. The batch must be done.
+func (b *batch) result(i int) (op.Result, error) {
+	switch {
+	case b.err != nil:
+		return op.Result{}, b.err
+	case b.results[i].Code == op.Stale:
+		return op.Result{}, fmt.Errorf("%w: the result of the retried op is no longer cached", ErrOutcomeUnknown)
+	}
+	return b.results[i], nil
 }
 
 // forwardedChunk is a chunk of ops received from another node. The leader appends it to the log unchanged.
@@ -152,24 +164,37 @@ func (q *batchQueue) tryJoin(o []byte) (*batch, int, <-chan struct{}, error) {
 	return b, b.ops - 1, nil, nil
 }
 
-// leave records that the caller of op i has stopped waiting. It reports whether the op was already sent and so may
-// still be applied.
-func (q *batchQueue) leave(b *batch, i int) (sent bool) {
+// withdraw removes op i, whose caller has stopped waiting, and returns true. If the op has been sent, it does nothing and
+// returns false.
+func (q *batchQueue) withdraw(b *batch, i int) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if !b.sent {
-		if b.withdrawn == nil {
-			b.withdrawn = make([]bool, max(q.maxOps, b.ops))
-		}
-		b.withdrawn[i] = true
+	if b.sent {
+		return false
 	}
 
+	if b.withdrawn == nil {
+		b.withdrawn = make([]bool, max(q.maxOps, b.ops))
+	}
+	b.withdrawn[i] = true
+	q.noteLeft(b)
+	return true
+}
+
+// leave records that the caller of an op that has been sent has stopped waiting. The op may still be applied.
+func (q *batchQueue) leave(b *batch) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.noteLeft(b)
+}
+
+// noteLeft counts a caller that has stopped waiting. It requires q.mu.
+func (q *batchQueue) noteLeft(b *batch) {
 	// An accumulating batch is not abandoned, because another caller may still join it.
 	b.left++
 	if b.left == b.ops && b != q.cur {
 		close(b.abandoned)
 	}
-	return b.sent
 }
 
 // take removes and returns the accumulated batch, or nil.

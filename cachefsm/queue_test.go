@@ -40,7 +40,7 @@ func TestLeaveBeforeSendWithdrawsOp(t *testing.T) {
 		}
 	}
 
-	if q.leave(b, 0) || q.leave(b, 2) {
+	if !q.withdraw(b, 0) || !q.withdraw(b, 2) {
 		t.Error("an op that was never sent counts as sent")
 	}
 	if q.take() != b || q.take() != nil {
@@ -51,7 +51,7 @@ func TestLeaveBeforeSendWithdrawsOp(t *testing.T) {
 	if got := opsIn(body); n != 2 || !slices.Equal(got, []string{"op1", "op3"}) {
 		t.Errorf("sent are %d ops, %q; want op1 and op3", n, got)
 	}
-	if !q.leave(b, 1) {
+	if q.withdraw(b, 1) {
 		t.Error("an op that was sent counts as never sent")
 	}
 
@@ -66,10 +66,10 @@ func TestWithdrawnOpHasNoResult(t *testing.T) {
 	q := newBatchQueue(10, 1000)
 	b, early := mustJoin(t, q, "early")
 	_, late := mustJoin(t, q, "late")
-	q.leave(b, early)
+	q.withdraw(b, early)
 	q.take()
 	q.markSent(b)
-	q.leave(b, late)
+	q.leave(b)
 	b.finish([]op.Result{{Num: 1}}, nil)
 	if b.hasResult(early) || !b.hasResult(late) {
 		t.Errorf("hasResult = %v for the withdrawn op, %v for the one that was sent", b.hasResult(early), b.hasResult(late))
@@ -88,7 +88,7 @@ func TestBatchIsAbandonedWhenAllCallersLeave(t *testing.T) {
 	}
 
 	b, _ := mustJoin(t, q, "a")
-	q.leave(b, 0)
+	q.withdraw(b, 0)
 	if void(b) {
 		t.Error("an accumulating batch is marked abandoned")
 	}
@@ -99,11 +99,12 @@ func TestBatchIsAbandonedWhenAllCallersLeave(t *testing.T) {
 	b, _ = mustJoin(t, q, "b")
 	mustJoin(t, q, "c")
 	q.take()
-	q.leave(b, 0)
+	q.withdraw(b, 0)
 	if void(b) {
 		t.Error("batch is marked abandoned although a caller still waits")
 	}
-	if q.leave(b, 1); !void(b) {
+	q.markSent(b)
+	if q.leave(b); !void(b) {
 		t.Error("batch is not marked abandoned although all callers left")
 	}
 }

@@ -11,7 +11,10 @@
 // the caller is responsible for returning Invalid.
 package op
 
-import "time"
+import (
+	"context"
+	"time"
+)
 
 // Version is the first byte of chunks and result lists. Any change to the framing requires a new version.
 const Version = 1
@@ -62,3 +65,6 @@ type Result struct {
 	Bytes []byte        // the item's value, or another reply defined by the state machine
 	TTL   time.Duration // after a get, the item's remaining lifetime; 0 means no expiry
 }
+
+// Resume continues to wait for the result of an op that has been sent, until ctx is done.
+type Resume func(ctx context.Context) (Result, error)

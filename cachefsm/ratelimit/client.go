@@ -36,9 +36,11 @@ type Group interface {
 	Do(ctx context.Context, o []byte) (op.Result, error)
 }
 
-// ReplicatedGroup is a Group whose local replica can lag behind the leader's. Only its refusals need confirmation.
+// ReplicatedGroup is a Group whose local replica can lag behind the leader's. Only its refusals need confirmation,
+// and only its results can arrive after their callers have left.
 type ReplicatedGroup interface {
 	Group
+	DoResumable(ctx context.Context, o []byte) (op.Result, op.Resume, error)
 	Read(ctx context.Context, o []byte, linearizable bool) (op.Result, error)
 	Leader() string // empty if there is none
 }
@@ -55,6 +57,7 @@ type Client struct {
 	relaxed [4096]atomic.Uint64
 
 	confirming confirmPool
+	returns    returnPool
 	lastCommit atomic.Int64 // nanoseconds that the last debit with a wait took
 
 	mu   sync.Mutex
@@ -69,9 +72,13 @@ func NewClient(g Group, r *Replica, log *slog.Logger) *Client {
 	return &Client{group: g, replica: r, log: log, held: map[*Receipt]struct{}{}}
 }
 
-// Run renews the concurrency slots of unfinished receipts until ctx is done.
+// Run renews the concurrency slots of unfinished receipts until ctx is done. It also owns the goroutines that return what
+// departed callers have left, and gives them up to 400 ms to finish when it stops.
 func (c *Client) Run(ctx context.Context, ready func()) error {
+	closeReturns := c.returns.open()
+	defer closeReturns()
 	ready()
+
 	ticker := time.NewTicker(renewInterval)
 	defer ticker.Stop()
 	for {
@@ -301,6 +308,19 @@ func (c *Client) doSalted(ctx context.Context, o []byte) (op.Result, error) {
 		return op.Result{}, err
 	}
 	return c.do(ctx, o)
+}
+
+// doResumable is like doSalted, but leaves the result code to the caller. If it returns an op.Resume, the caller must call that.
+func (c *Client) doResumable(ctx context.Context, o []byte) (op.Result, op.Resume, error) {
+	if _, err := c.Salt(ctx); err != nil {
+		return op.Result{}, nil, err
+	}
+	if group, replicated := c.group.(ReplicatedGroup); replicated {
+		return group.DoResumable(ctx, o)
+	}
+
+	r, err := c.group.Do(ctx, o)
+	return r, nil, err
 }
 
 // changeKey submits an operator's op for one key.

@@ -60,6 +60,12 @@
 // The time at which a concurrency slot becomes free is unknown, so those requests queue instead. Each holds a ticket, which it
 // renews like a slot, and repeats its debit when the local replica shows that it is next.
 //
+// # Callers that leave
+//
+// If a caller leaves while its debit is in flight, the request fails, and the client waits for the result in the background. It
+// then returns the slots or tickets, and the cost of a reservation or of a request that may wait. That is safe because the
+// debit has admitted nothing. The wait and the number of such returns are bounded; what is not returned expires.
+//
 // # Refusals
 //
 // Counts only grow until they expire, so a replica that lags refuses only what the leader would refuse. The exceptions are

@@ -13,8 +13,8 @@ import (
 	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
-// cancelDelay is how long an op of a waiting request continues after its context has ended, so that the request learns what
-// it has to return.
+// cancelDelay is how long a reservation or a waiting request still waits for an op after its context has ended, so that it can
+// usually report that nothing remains counted. After that, the op continues in the background; see returnPool.
 const cancelDelay = 400 * time.Millisecond
 
 // Terms are the options of Client.Debit. The zero value is valid for checks without a Wait.
@@ -55,7 +55,10 @@ type request struct {
 
 // Debit checks and debits all limits in one op, or debits none of them. It waits for a leader until ctx is done, near a
 // limit for the reports of other nodes, and for up to the Wait of its checks until the request fits. After an error other
-// than ErrInterrupted the debit may still be applied; a concurrency slot that is taken that way expires by itself.
+// than ErrInterrupted the debit may still be applied.
+//
+// If ctx ends while Run is running, a debit whose result arrives within 5 s is returned in the background: its concurrency
+// slots, and also its cost if it is a reservation or may wait. Any other slot that is taken by a failed call expires by itself.
 func (c *Client) Debit(ctx context.Context, checks []Check, terms Terms) (Decision, error) {
 	if err := validateChecks(checks); err != nil {
 		return Decision{}, fmt.Errorf("%w: %w", ErrInvalid, err)
@@ -72,7 +75,9 @@ func (c *Client) Debit(ctx context.Context, checks []Check, terms Terms) (Decisi
 	}
 
 	d, err := r.run(ctx)
-	_ = r.leaveQueue(ctx) // otherwise the tickets expire
+	if r.place != nil {
+		_ = r.release(ctx, unused{receipt: r.place}) // otherwise the tickets expire
+	}
 	if r.endWait != nil {
 		r.endWait()
 		d.Waited = r.waited
@@ -114,11 +119,7 @@ func (r *request) run(ctx context.Context) (Decision, error) {
 		case outcomeLater:
 			r.sleep(ctx, result.delay, nil)
 		case outcomeAllowed:
-			slot := cmp.Or(r.op.ticket, serial)
-			if r.Instant || r.TTL > 0 {
-				slot = 0
-			}
-			result.Receipt = r.replaceReceipt(slot, checks, &result)
+			result.Receipt = r.replaceReceipt(r.op.slot(serial), checks, &result)
 			result.Reservation = r.op.id
 			r.place = nil
 			r.op.ticket = 0
@@ -131,7 +132,7 @@ func (r *request) run(ctx context.Context) (Decision, error) {
 			if admitted {
 				return result.Decision, nil
 			}
-			if err := r.cancel(ctx, result.Receipt); err != nil {
+			if err := r.release(ctx, r.unusedDebit(result.Receipt)); err != nil {
 				return Decision{}, fmt.Errorf("return an unused booking: %w", err)
 			}
 			if err != nil || !result.Allowed {
@@ -185,24 +186,26 @@ func (r *request) debit(ctx context.Context, checks []Check) (result debitResult
 		rand.Read(r.op.id[:])
 	}
 
-	var reply op.Result
+	var sent struct { // one variable, because each that the closure sets is an allocation
+		reply  op.Result
+		resume op.Resume
+	}
 	c := r.Client
 	o := encodeDebit(checks, r.op)
 	err = r.submit(ctx, func(ctx context.Context) (err error) {
-		reply, err = c.doSalted(ctx, o)
+		sent.reply, sent.resume, err = c.doResumable(ctx, o)
 		return err
 	})
+	if sent.resume != nil {
+		r.abandon(ctx, checks, sent.resume)
+	}
 	if err != nil {
 		return result, 0, err
 	}
 
-	if reply.Code == op.Full {
-		return result, 0, fmt.Errorf("limit %s: %w", reply.Bytes, ErrTooManyReservations)
-	}
-
-	result, ok := decodeDebitResult(reply.Bytes, len(checks))
-	if !ok {
-		return result, 0, errors.New("malformed result of a rate limit debit")
+	result, err = parseDebitReply(sent.reply, len(checks))
+	if err != nil {
+		return result, 0, err
 	}
 
 	c.replica.clock.observe(result.at) // on a follower, the result arrives before the log entry is applied
@@ -211,7 +214,31 @@ func (r *request) debit(ctx context.Context, checks []Check) (result debitResult
 			r.OnBlock(checks[i].Limit)
 		}
 	}
-	return result, reply.Num, nil
+	return result, sent.reply.Num, nil
+}
+
+// parseDebitReply decodes the reply to a debit op with n checks.
+func parseDebitReply(reply op.Result, n int) (debitResult, error) {
+	switch reply.Code {
+	case op.Invalid:
+		return debitResult{}, ErrInvalid
+	case op.Full:
+		return debitResult{}, fmt.Errorf("limit %s: %w", reply.Bytes, ErrTooManyReservations)
+	}
+
+	result, ok := decodeDebitResult(reply.Bytes, n)
+	if !ok {
+		return result, errors.New("malformed result of a rate limit debit")
+	}
+	return result, nil
+}
+
+// slot returns the ID of the slots in the receipt of an allowed op with the given serial number, or 0 if the receipt holds none.
+func (t *debitTerms) slot(serial int64) int64 {
+	if t.instant || t.ttl > 0 {
+		return 0
+	}
+	return cmp.Or(t.ticket, serial)
 }
 
 // replaceReceipt returns the receipt for a result, and renews its slots instead of the request's tickets.
@@ -220,32 +247,6 @@ func (r *request) replaceReceipt(slot int64, checks []Check, result *debitResult
 	receipt := newReceipt(slot, checks, result)
 	r.startRenewing(receipt)
 	return receipt
-}
-
-// cancel returns what an allowed debit has counted.
-func (r *request) cancel(ctx context.Context, receipt *Receipt) error {
-	r.stopRenewing(receipt)
-	c := r.Client
-	id := r.op.id
-	reserved := r.TTL > 0
-	free := make([]int64, len(r.checks))
-	return r.submit(ctx, func(ctx context.Context) error {
-		if reserved {
-			_, err := c.Settle(ctx, id, 0, nil)
-			return err
-		}
-		return c.Finish(ctx, receipt, free)
-	})
-}
-
-func (r *request) leaveQueue(ctx context.Context) error {
-	c := r.Client
-	place := r.place
-	if place == nil {
-		return nil
-	}
-	c.stopRenewing(place)
-	return r.submit(ctx, func(ctx context.Context) error { return c.Finish(ctx, place, nil) })
 }
 
 // sleep waits for the time d, and returns true. It returns false earlier if ctx is done, wake receives a value or a key

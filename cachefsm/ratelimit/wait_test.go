@@ -106,6 +106,80 @@ func TestDisconnectedWaiterReturnsItsBooking(t *testing.T) {
 	}
 }
 
+func TestPendingReturnsAreBounded(t *testing.T) {
+	const honest = 4096 + 512 // the requests that may wait on one node
+	for _, tc := range []struct {
+		name        string
+		callers     int
+		pause       time.Duration
+		stillBooked int
+	}{
+		{"all waiting requests leave", honest, 700 * ms, 0},
+		{"more than the bound", maxPendingReturns + 10, 700 * ms, 10},
+		{"longer than the timeout", 3, returnTimeout + 100*ms, 3},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			runCluster(t, []Rate{window(1, time.Minute)}, func(c *testCluster) {
+				c.maxKeys = tc.callers
+				n := c.node("")
+				n.renewSlots()
+				for range 2 { // the first round must leave the pool empty
+					booked := n.leaveDuringPause(tc.callers, tc.pause)
+					want(c, "bookings that were not returned", booked, tc.stillBooked)
+					time.Sleep(3 * time.Minute)
+				}
+			})
+		})
+	}
+}
+
+// leaveDuringPause lets callers book, each for its own key, and leave while no op can commit. It returns the number of
+// bookings that remain after the pause.
+func (n *testNode) leaveDuringPause(callers int, pause time.Duration) (booked int) {
+	ctx, leave := context.WithCancel(n.t.Context())
+	var wg sync.WaitGroup
+	for key := range callers {
+		n.debit(key, 1)
+		checks := n.checks(key, 1)
+		checks[0].Wait = MaxWait
+		wg.Go(func() { n.Debit(ctx, checks, Terms{Clock: n.testCluster}) })
+	}
+
+	n.isolate()
+	left := time.Now()
+	leave()
+	wg.Wait()
+	want(n.testCluster, "wait of the callers", time.Since(left), cancelDelay)
+
+	time.Sleep(pause - cancelDelay)
+	n.heal()
+	time.Sleep(100 * ms)
+	for key := range callers {
+		booked += int(n.peek(key).Used) - 1
+	}
+	return booked
+}
+
+func TestRunEndsPendingReturnsWhenItStops(t *testing.T) {
+	runCluster(t, []Rate{window(1, time.Minute)}, func(c *testCluster) {
+		n := c.node("")
+		running, stop := context.WithCancel(c.t.Context())
+		var wg sync.WaitGroup
+		wg.Go(func() { n.Run(running, func() {}) })
+		n.debit(1, 1)
+		w := n.wait(1, MaxWait, Terms{})
+		n.isolate()
+		w.cancel()
+		<-w.done
+
+		stopped := time.Now()
+		stop()
+		wg.Wait()
+		want(c, "time to stop", time.Since(stopped), cancelDelay)
+		want(c, "pending returns", n.returns.pending, 0)
+	})
+}
+
 // pausingClock pauses the process before its nth reading.
 type pausingClock struct {
 	clock.Clock

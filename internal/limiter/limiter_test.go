@@ -617,7 +617,11 @@ func FuzzMergeTop(f *testing.F) {
 }
 
 func BenchmarkAction(b *testing.B) {
-	for name, rate := range map[string]string{"refused": "1/h", "admitted": "1000000000/h"} {
+	for name, rate := range map[string]string{
+		"refused":  "1/h",
+		"admitted": "1000000000/h",
+		"plan":     "1000000000/h,plan=${REQUEST_METHOD}+name=GET,rate=2000000000/h",
+	} {
 		b.Run(name, func(b *testing.B) {
 			f, req, w := newFixture(b, "name=a,rate="+rate), request("/a/200", alice), discardResponse{}
 			b.ReportAllocs()
