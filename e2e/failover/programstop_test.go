@@ -200,7 +200,7 @@ func (s *stopRun) awaitLegions() {
 	harness.WaitUntil(s.T, "the first node is lord", func() bool {
 		status, err := s.node.Status()
 		for _, legion := range status.Legions {
-			if !legion.IsLord || legion.Lord != s.node.Name {
+			if !legion.IsLord || legion.Phase != "held" {
 				return false
 			}
 		}
