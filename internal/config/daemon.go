@@ -103,7 +103,8 @@ func (p *daemonParser) options() []option {
 			name: "daemons-stop-grace",
 			help: "TIME: time between SIGTERM and SIGKILL for daemons and one-shot commands. If it is not set, " +
 				"a legion's daemons get the stop-grace of legion-timing, and otherwise reload-mercy, if these are set. " +
-				"If both this option and stop-grace are set, the shorter one applies",
+				"If both this option and stop-grace are set, the shorter one applies to the daemons. " +
+				"A legion's cron jobs get its stop-grace, which defaults to this option if that is longer than 10s",
 			group:       groupDaemons,
 			defaultText: "3s",
 			set:         setPositiveDuration(&p.stopGrace),
