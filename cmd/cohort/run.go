@@ -128,12 +128,13 @@ func runNode(cmd *cobra.Command, args []string) error {
 		return err
 	}
 
-	// A shutdown signal must not be lost across exec.
-	next.ExitRequested = cmd.Context().Value(shutdownWatcherKey{}).(*shutdownWatcher).stopBeforeExec() || next.ExitRequested
 	notifier.notifyReloading()
 	procState.Restore()
 	notifier.restoreEnv()
 	log.flush()
+
+	// A shutdown signal must not be lost across exec. From here on it kills the process, so nothing slow may follow.
+	next.ExitRequested = cmd.Context().Value(shutdownWatcherKey{}).(*shutdownWatcher).stopBeforeExec() || next.ExitRequested
 	next.PendingSignals = signals.stopBeforeExec()
 	return next.Exec() // returns only if every exec attempt fails
 }
