@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -26,6 +27,9 @@ type announcement struct {
 	Daemon string `json:"daemon,omitempty"` // what is restarted; empty for a rollout
 	Node   string `json:"node"`             // name of the node that received the command
 	PID    int    `json:"pid,omitempty"`    // of the command; 0 if it is on another machine or in a hidden PID namespace
+
+	// Withdrawn has the IDs of the recent withdrawals that the sender knows. A slow node may have missed them.
+	Withdrawn []string `json:"withdrawn,omitempty"`
 }
 
 // remedy says how an operator ends the announced command.
@@ -46,8 +50,9 @@ var announceMethod = host.Method[announcement, *announcement]{Name: "rollout.ann
 
 // send sends a to all live nodes, and returns an announcement that excludes it, or nil. The node with the lowest ID
 // receives it first, so that one of two simultaneous commands is admitted.
-func (a announcement) send(ctx context.Context, h *host.Host) *announcement {
+func (e *Exclusion) send(ctx context.Context, h *host.Host, a announcement) *announcement {
 	a.Node = h.Name(h.ID())
+	a.Withdrawn = e.recentWithdrawals()
 	sendTo := func(members []host.Member) *announcement {
 		for _, r := range announceMethod.CallAll(ctx, h, members, a) {
 			if r.Value != nil {
@@ -71,9 +76,17 @@ func (a announcement) send(ctx context.Context, h *host.Host) *announcement {
 // concurrent use.
 type Exclusion struct {
 	mu        sync.Mutex
-	active    map[announcement]time.Time // when each was last received
-	announced time.Time                  // see LastAnnounced
+	latest    map[string]received // by ID; a withdrawal stays, because an earlier announcement may arrive after it
+	announced time.Time           // see LastAnnounced
 }
+
+// received is the latest announcement of a rollout or restart, and when it arrived.
+type received struct {
+	announcement
+	at time.Time
+}
+
+func (r received) expired() bool { return time.Since(r.at) >= announcementTTL }
 
 // Register adds the route that announces a rollout to all live nodes. Its response includes the notices of differences.
 func (e *Exclusion) Register(h *host.Host, differences func(context.Context) []api.Notice) {
@@ -88,8 +101,12 @@ func (e *Exclusion) Register(h *host.Host, differences func(context.Context) []a
 		}
 
 		a := announcement{RolloutRequest: api.RolloutRequest{ID: r.URL.Query().Get("id"), Done: done}, PID: int(r.Peer.Pid)}
-		conflict := a.send(r.Context(), h)
-		result := api.Rollout{Notices: differences(r.Context())}
+		conflict := e.send(r.Context(), h, a)
+
+		var result api.Rollout
+		if !done { // an interrupted command must not wait for a slow node twice
+			result.Notices = differences(r.Context())
+		}
 		if conflict != nil {
 			result.Busy = true
 			result.Remedy = conflict.remedy()
@@ -109,48 +126,66 @@ func (e *Exclusion) LastAnnounced() time.Time {
 func (e *Exclusion) InProgress() bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for a, received := range e.active {
-		if a.Daemon == "" && time.Since(received) < announcementTTL {
+	for _, r := range e.latest {
+		if r.Daemon == "" && !r.Done && !r.expired() {
 			return true
 		}
 	}
 	return false
 }
 
+// recentWithdrawals returns the IDs of the withdrawals that have not expired.
+func (e *Exclusion) recentWithdrawals() (ids []string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for id, r := range e.latest {
+		if r.Done && !r.expired() {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
 // record records an announcement. If another one excludes it, record returns that one instead.
 func (e *Exclusion) record(a announcement) *announcement {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	maps.DeleteFunc(e.active, func(other announcement, received time.Time) bool {
-		return other.ID == a.ID || time.Since(received) >= announcementTTL
-	})
-	for other := range e.active {
-		if other.excludes(a) {
-			return &other
-		}
+	if e.latest == nil {
+		e.latest = map[string]received{}
 	}
 
-	if a.Daemon == "" {
-		e.announced = time.Now()
-	}
-	if a.Done || a.ID == "" {
+	maps.DeleteFunc(e.latest, func(id string, r received) bool {
+		missedWithdrawal := !r.Done && slices.Contains(a.Withdrawn, id)
+		return r.expired() || missedWithdrawal
+	})
+	a.Withdrawn = nil
+	if e.latest[a.ID].Done && !a.Done {
 		return nil
 	}
 
-	if e.active == nil {
-		e.active = map[announcement]time.Time{}
+	delete(e.latest, a.ID)
+	var conflict *announcement
+	for _, other := range e.latest {
+		if !other.Done && other.excludes(a) {
+			conflict = &other.announcement
+		}
 	}
-	e.active[a] = time.Now()
-	return nil
+
+	if conflict == nil && a.Daemon == "" {
+		e.announced = time.Now()
+	}
+	if a.ID != "" && (conflict == nil || a.Done) {
+		e.latest[a.ID] = received{a, time.Now()}
+	}
+	return conflict
 }
 
 // AnnounceRestart excludes rollouts, and other restarts of the daemon, until withdraw is called. It needs no quorum. The
 // error has the kind api.Conflict if one of those is in progress. The caller must call withdraw in either case.
 // pid is that of the requesting process, or 0.
-func AnnounceRestart(ctx context.Context, h *host.Host, daemon string, pid int) (withdraw func(), _ error) {
+func (e *Exclusion) AnnounceRestart(ctx context.Context, h *host.Host, daemon string, pid int) (withdraw func(), _ error) {
 	a := announcement{RolloutRequest: api.RolloutRequest{ID: rand.Text()}, Daemon: daemon, PID: pid}
-	// A canceled call could arrive after the withdrawal.
-	announce := func() *announcement { return a.send(context.WithoutCancel(ctx), h) }
+	announce := func() *announcement { return e.send(ctx, h, a) }
 
 	conflict := announce()
 	if conflict != nil && clock.Sleep(ctx, withdrawalDelay) {
@@ -161,7 +196,7 @@ func AnnounceRestart(ctx context.Context, h *host.Host, daemon string, pid int) 
 	withdraw = func() {
 		stop()
 		a.Done = true
-		announce()
+		e.send(context.WithoutCancel(ctx), h, a)
 	}
 	if conflict != nil {
 		return withdraw, api.Errorf(api.Conflict,

@@ -35,7 +35,7 @@ type restartPlan struct {
 }
 
 // Restart restarts a daemon, or all processes of an application or mule, on each node that runs it, or only on node if that
-// is not empty. See rollout.Restart for settle, and rollout.AnnounceRestart for pid. It returns the new processes.
+// is not empty. See rollout.Restart for settle, and rollout.Exclusion.AnnounceRestart for pid. It returns the new processes.
 func (s *Service) Restart(ctx context.Context, name, node string, settle time.Duration, pid int) (api.DaemonList, error) {
 	for start := time.Now(); ; {
 		plan, err := s.planRestart(ctx, name, node)
@@ -126,7 +126,7 @@ func (s *Service) runRestart(ctx context.Context, plan restartPlan, settle time.
 			plan.name, strings.Join(plan.down, ", "))
 	}
 
-	withdraw, err := rollout.AnnounceRestart(ctx, s.host, cmp.Or(plan.processes[0].Daemon.Group, plan.name), pid)
+	withdraw, err := s.Rollouts.AnnounceRestart(ctx, s.host, cmp.Or(plan.processes[0].Daemon.Group, plan.name), pid)
 	defer withdraw()
 	if err != nil && settle > 0 {
 		return api.DaemonList{}, err

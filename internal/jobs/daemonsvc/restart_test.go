@@ -47,7 +47,8 @@ func newCluster(pids ...int) []*fakeNode {
 		all[i].Node = nodeOf{all[i]}
 		all[i].Configured = []string{"web"}
 		all[i].Register(peer.Host)
-		new(rollout.Exclusion).Register(peer.Host, nil)
+		all[i].Rollouts = new(rollout.Exclusion)
+		all[i].Rollouts.Register(peer.Host, nil)
 	}
 	return all
 }

@@ -19,6 +19,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/rollout"
 )
 
 // Node is what a Service needs from its node.
@@ -36,6 +37,7 @@ type Node interface {
 // Service gives access to the daemons of all nodes, without a quorum. It is safe for concurrent use.
 type Service struct {
 	Node       Node
+	Rollouts   *rollout.Exclusion
 	Configured []string // names of the daemons in this node's configuration, whether or not they run here now
 	Required   []string // those of Configured whose exit stops the node, as with need-app
 	Output     Output
