@@ -15,7 +15,7 @@ type KnownLord struct {
 	Epoch uint64 `json:"epoch"`
 }
 
-// changeReporter decides which changes of the local lease state are news. A node that starts, joins or reloads first
+// changeReporter decides which changes of the local lease state are news. A node that starts or joins first
 // replays the log, and passes through lords that are long gone.
 type changeReporter struct {
 	target   *lord.State // the committed lease after this node started; nil until it has been read

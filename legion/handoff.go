@@ -32,7 +32,6 @@ type Handoff struct {
 	ExternalLord  string                 `json:"external_lord,omitempty"` // ID of the external lord that was last logged
 	Unlord        lord.UnlordResult      `json:"unlord,omitzero"`         // may not be committed yet
 	Losses        map[string]Losses      `json:"losses,omitempty"`        // by node ID
-	Maintenance   lord.Maintenance       `json:"maintenance,omitzero"`
 	DrainWait     DrainWait              `json:"drain_wait,omitzero"`
 }
 
@@ -59,7 +58,7 @@ func (l *Legion) PrepareHandoff() { l.handoffRequested.Store(true) }
 func (l *Legion) Handoff() *Handoff { return l.handoff.Load() }
 
 // Holder returns the ID of the lord and its epoch. ok is false if there is no lord, or if it has begun to hand over. After
-// a reload, the local replica replays the log, and the previous binary's lord applies until it has caught up.
+// a reload, the previous binary's lord applies until the first view has been published.
 func (l *Legion) Holder() (id string, epoch uint64, ok bool) {
 	v := l.View()
 	if from := l.deps.Resume; from != nil && from.Lord != nil {
@@ -94,7 +93,6 @@ func (l *Legion) saveHandoff() {
 	r := &l.run
 	h := l.run.holder.Handoff()
 	out := &Handoff{EndedEpoch: h.EndedEpoch, Epoch: h.Epoch, Timing: h.Timing, RenewSeq: h.RenewSeq, LeaseStart: h.LeaseStart}
-	out.Maintenance = l.Maintenance()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	out.AnnounceSeq = l.sealer.seq

@@ -6,8 +6,6 @@ import (
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/cohortd/cohort/cachefsm/lord"
 )
 
 // upgrade simulates an in-place upgrade in which no binary runs for the duration gap.
@@ -239,30 +237,5 @@ func TestReconfiguredLordWinsTheNextElectionOnly(t *testing.T) {
 		if best := c.legion.View().Best; best != nodeB || len(c.starter.started()) != 2 {
 			t.Errorf("best candidate %s and %d workloads, want %s and 2", best, len(c.starter.started()), nodeB)
 		}
-	})
-}
-
-// The new binary starts with an old replica, and the others elect the next lord without waiting for it.
-func TestReconfiguredLordWinsWhileItsReplicaIsBehind(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		w := newTestCluster(t)
-		a, c := w.add(nodeA, 10), w.add(nodeC, 20)
-		w.wantLord(c, 3*time.Second)
-		w.add(nodeB, 20) // wins the tie
-		w.wantStableLord(c, 5*time.Second)
-
-		w.group.transfer(a)
-		c.upgrade(100*time.Millisecond, func(d *Deps) {
-			state, caughtUp := d.State, time.Now().Add(300*time.Millisecond)
-			d.WorkloadChanged, d.State = true, func(name string) lord.State {
-				if time.Now().Before(caughtUp) {
-					return lord.State{Legion: name}
-				}
-				return state(name)
-			}
-		})
-
-		time.Sleep(3 * time.Second)
-		w.wantLord(c, 0)
 	})
 }

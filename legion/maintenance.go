@@ -15,15 +15,8 @@ import (
 // hasGateMethod reports whether the named legion has a Gate on the called node.
 var hasGateMethod = host.Method[string, bool]{Name: "legion.has-gate", Timeout: time.Second}
 
-// Maintenance returns whether an operator has stopped or paused the legion. After a reload, the local replica
-// replays the log, and the previous binary's value applies until it has caught up.
-func (l *Legion) Maintenance() lord.Maintenance {
-	m := l.deps.State(l.cfg.Name).Maintenance
-	if l.deps.Resume != nil {
-		return m.Latest(l.deps.Resume.Maintenance)
-	}
-	return m
-}
+// Maintenance returns whether an operator has stopped or paused the legion.
+func (l *Legion) Maintenance() lord.Maintenance { return l.deps.State(l.cfg.Name).Maintenance }
 
 func (a Admin) registerMaintenance(h *host.Host) {
 	hasGateMethod.Register(h, func(ctx context.Context, _, name string) (bool, error) {

@@ -157,7 +157,6 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	l.events = nil
 	l.mu.Unlock()
 	s := l.deps.State(l.cfg.Name)
-	s.Maintenance = l.Maintenance()
 
 	// Read the clock after the state. The process may be paused between any two lines, and a renewal must not be timed
 	// from before it was applied (R6).

@@ -88,9 +88,8 @@ func (k *standingKeeper) observe(now clock.Reading, s lord.State, self *Member) 
 	recovered := h.CheckOnly && !self.Health.CheckFailing
 	self.Fallback = self.HeldDown && recovered && h.Count <= maxFallbackHoldDowns && !self.SteppedDown
 
-	behind := s.Epoch < k.reconfigured // the replica is replaying the log, and the election does not wait for it
 	restarting := s.Preferred() == "" && s.Epoch > 0 && s.Epoch == k.reconfigured
-	self.Preferred = behind || s.Preferred() == self.ID || restarting
+	self.Preferred = s.Preferred() == self.ID || restarting
 	switch {
 	case s.Preferred() == "" || s.Holder != self.ID:
 		k.fallback = ""

@@ -291,7 +291,6 @@ func (c *simCluster) stopReceiving(b *simMachine) {
 	}
 }
 
-// After an upgrade the lord's replica replays the log, and does not have the job's schedule at first.
 func TestUpgradeOfLordLeavesNoCronTimeWithoutOutcome(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		l := outcomeLog{w.withJobs("@every 1s x"), time.Second, map[int64]string{}}

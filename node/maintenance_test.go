@@ -146,9 +146,9 @@ func TestPausedLegionMovesOnlyForStepDownDrainAndLostLease(t *testing.T) {
 		all[2].upgrade(100 * time.Millisecond)
 
 		if !all[2].blue().Maintenance().Paused {
-			w.t.Error("the pause is not in effect while n3 replays the log")
+			w.t.Error("the pause is not in effect right after the upgrade")
 		}
-		w.eventually(time.Second, "n3 has caught up", func() bool { return all[2].epoch() == all[0].epoch() })
+		w.eventually(time.Second, "n3 has resumed", all[2].isLord)
 		w.wantStableLord(5*time.Second, all[2])
 		if l := all[0].legionStatus(); !l.Paused || l.Unhealthy == "" || l.Members[2].WasHeldDown {
 			w.t.Errorf("status %+v, want it paused and unhealthy, without a hold-down", l)

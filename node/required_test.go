@@ -85,7 +85,7 @@ func TestReloadKeepsVerdictAndLordAwaitsNewCheck(t *testing.T) {
 		lord.cfg.HealthChecks = slices.Clone(lord.cfg.HealthChecks)
 		lord.cfg.HealthChecks[0].Target = "cmd:misspelled"
 		lord.upgrade(0)
-		time.Sleep(2 * time.Second) // the replica replays its log
+		time.Sleep(2 * time.Second) // the new binary starts
 		w.wantStableLord(5*time.Second, lord)
 		w.wantLord(5*time.Second, all[0])
 	})

@@ -61,7 +61,7 @@ func TestOnlyTheNextLeaseHolderAnnouncesItsValor(t *testing.T) {
 
 		epoch := n1.epoch()
 		n1.upgrade(200 * time.Millisecond)
-		time.Sleep(time.Second) // the new binary replays the log
+		time.Sleep(time.Second) // the new binary starts
 		w.wantStableLord(6*time.Second, n1)
 		if n1.epoch() != epoch {
 			w.t.Fatalf("a reload changed the epoch from %d to %d", epoch, n1.epoch())
@@ -195,7 +195,7 @@ func TestUWSGIElectionDecidesWithoutCluster(t *testing.T) {
 		for _, b := range all {
 			epoch := n2.epoch()
 			b.upgrade(200 * time.Millisecond)
-			time.Sleep(2 * time.Second) // the new binary replays the log
+			time.Sleep(2 * time.Second) // the new binary starts
 			w.wantStableLord(6*time.Second, n2)
 			if n2.epoch() != epoch {
 				w.t.Fatalf("a reload of %s changed the epoch from %d to %d", b.name, epoch, n2.epoch())

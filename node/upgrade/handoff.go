@@ -74,7 +74,8 @@ type Handoff struct {
 
 	Installed string `json:"installed,omitempty"` // path from which the node was first started
 
-	CacheApplied uint64 `json:"cache_applied,omitempty"` // index of the last entry that was applied in the cache group
+	ControlApplied uint64 `json:"control_applied,omitempty"` // index of the last entry that was applied in the control group
+	CacheApplied   uint64 `json:"cache_applied,omitempty"`   // index of the last entry that was applied in the cache group
 
 	RestartDaemons []string `json:"restart_daemons,omitempty"` // daemons that the new binary must restart even if they are unchanged
 
