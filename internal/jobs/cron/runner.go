@@ -95,7 +95,7 @@ type jobState struct {
 	saveMu     sync.Mutex  // held while the history is written; acquired before Runner.mu
 	saveFailed atomic.Bool // the last write of the history failed
 	Job
-	last       time.Time // without a legion: latest scheduled time that was started or skipped
+	last       time.Time // without a legion: latest scheduled time that was started or skipped, or since when a CatchUp job exists
 	since      time.Time // replaces last if that is unknown; this node ignores earlier times
 	local      lord.Job  // without a legion: the history
 	next       time.Time // cached result of Schedule.Next(after)
@@ -170,6 +170,10 @@ func (r *Runner) step(j *jobState, now time.Time) {
 	if j.Legion == "" {
 		if state.Switched.After(j.local.Switched) {
 			j.local = state
+			r.work.Go(func() { r.save(j) })
+		}
+		if j.CatchUp && j.last.IsZero() { // after a restart, this shows whether the job's first time was missed
+			j.last = j.lastScheduled(now)
 			r.work.Go(func() { r.save(j) })
 		}
 		if !r.finishAbandoned(j, state, now) {

@@ -231,6 +231,32 @@ func TestMissedRunIsSkippedOrCaughtUp(t *testing.T) {
 	})
 }
 
+func TestFirstRunIsCaughtUpOnlyIfJobExistedThen(t *testing.T) {
+	for name, tt := range map[string]struct {
+		firstStart string
+		options    []func(*Job)
+		want       []string
+	}{
+		"the node was down":         {"02:00:00", []func(*Job){runOnce}, []string{"nightly 03:00:00 04:00:00"}},
+		"the job was added later":   {"03:30:00", []func(*Job){runOnce}, nil},
+		"the job skips missed runs": {"02:00:00", nil, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newFixture(t)
+				job := b.job("0 3 * * * nightly", tt.options...)
+				for _, at := range []string{tt.firstStart, "04:00:00", "05:00:00"} {
+					sleepUntil(at)
+					_, stop := b.start(job)
+					time.Sleep(time.Minute)
+					stop()
+				}
+				b.want(tt.want...)
+			})
+		})
+	}
+}
+
 func TestUniqueJobDoesNotOverlap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)
