@@ -188,3 +188,12 @@ func TestStatusFoldsClientsThatAreArbiters(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusPrintsNameOfEachNotice(t *testing.T) {
+	var out strings.Builder
+	printStatus(&out, api.Status{Notices: []api.Notice{{Kind: "clients-down", Message: "gw is down"}, {Kind: "lame-duck", Message: "not ready"}}}, false)
+	const want = "notice   clients-down\n         gw is down\nnotice   lame-duck\n         not ready\n"
+	if !strings.Contains(out.String(), want) {
+		t.Errorf("the output lacks %q:\n%s", want, &out)
+	}
+}

@@ -25,7 +25,7 @@ func TestDifferingConfigurationIsReportedAndRepaired(t *testing.T) {
 	data := c.Nodes[0].Data
 
 	harness.WriteFile(t, odd.Config, base+"route = ^/private break:403\n")
-	const notice = "notice   options differ between (n1, n2) and (n3): legion-attach-daemon, route\n"
+	const notice = "notice   options-differ\n         options differ between (n1, n2) and (n3): legion-attach-daemon, route\n"
 	if out, code := c.Cohort("reload", "--all", "--data", data); code != 0 || !strings.HasSuffix(out, notice) {
 		t.Fatalf("reload --all exited with %d, want 0 and a notice:\n%s", code, out)
 	}
