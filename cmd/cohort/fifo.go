@@ -56,12 +56,14 @@ func openFIFO(paths []string, resumed bool, log *nodeLogs) (*masterFIFO, error) 
 		f.paths = append(f.paths, path)
 	}
 
-	err := f.open(0)
-	if err != nil && (resumed || atomicfile.IsFull(err)) {
+	switch err := f.open(0); {
+	case err == nil:
+	case resumed || atomicfile.IsFull(err):
 		log.Error("failed to open master FIFO; FIFO commands are disabled", "err", err)
-		return f, nil
+	default:
+		return &masterFIFO{log: log}, err // without the paths, so that remove leaves a refused FIFO in place
 	}
-	return f, err
+	return f, nil
 }
 
 // claimFIFOPath prepares path for use as a FIFO. It removes the regular file that a shell creates when a command is
@@ -112,7 +114,8 @@ func (f *masterFIFO) open(slot int) error {
 	return nil
 }
 
-// checkFIFO returns an error unless file is a FIFO owned by this user or root. Any other owner could control the node.
+// checkFIFO returns an error unless file is a FIFO that this user or root owns, and that not everyone may write.
+// Other users could otherwise control the node.
 func checkFIFO(file *os.File) error {
 	info, err := file.Stat()
 	if err != nil {
@@ -124,6 +127,8 @@ func checkFIFO(file *os.File) error {
 		return errors.New("is not a FIFO")
 	case !ok || (owner.Uid != 0 && int(owner.Uid) != os.Getuid()):
 		return errors.New("belongs to another user, who could control the node")
+	case info.Mode().Perm()&0o002 != 0:
+		return errors.New("is writable by every user, who could control the node; run `chmod o-w` on it, or remove it")
 	}
 	return nil
 }
