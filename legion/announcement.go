@@ -78,6 +78,7 @@ func (a announcement) encode() []byte {
 	b = append(b, byte(a.flags>>8)|boolByte(a.gateClosed))
 	checks := byte(a.health.Required)<<1 | boolByte(a.health.CheckFailing)
 	checks |= byte(a.health.Role)<<4 | boolByte(a.health.HasRoleCheck)<<3
+	checks |= boolByte(a.health.LinkFailing) << 6
 	b = append(b, checks, byte(a.health.Daemons), byte(len(reason)))
 	if a.scrollLen <= maxInlineScroll {
 		b = append(b, a.scroll...)
@@ -114,6 +115,7 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	a.health.Required = min(Verdict(b[66]>>1&3), Failed)
 	a.health.HasRoleCheck = b[66]>>3&1 != 0
 	a.health.Role = min(Verdict(b[66]>>4&3), Failed)
+	a.health.LinkFailing = b[66]>>6&1 != 0
 	a.health.Daemons = min(DaemonHealth(b[67]), DaemonsFailed)
 	rest := b[announceSize:]
 	reasonLen := int(b[68])

@@ -55,6 +55,9 @@ func elect(legion string, members []Member, self string, e exclusions) (best str
 // outranks reports whether a is a better candidate for lord than b. Health decides first, then an operator's choice,
 // valor and tieBreak.
 func outranks(legion string, a, b Member) bool {
+	if a.Health.LinkFailing != b.Health.LinkFailing { // no client can reach such a lord, so any other failure is better
+		return b.Health.LinkFailing
+	}
 	if a.ranksLast() != b.ranksLast() {
 		return b.ranksLast()
 	}

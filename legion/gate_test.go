@@ -11,6 +11,7 @@ func TestAnnouncementCarriesClosedGateAndHealth(t *testing.T) {
 		"\x01\x00\x00\x00":     {gateClosed: true},
 		"\x00\x01\x02\x01\x01": {health: Health{CheckFailing: true, Daemons: DaemonsFailed, Reason: "\x01"}},
 		"\x00\x05\x00\x00":     {health: Health{CheckFailing: true, Required: Failed}},
+		"\x00\x41\x00\x00":     {health: Health{CheckFailing: true, LinkFailing: true}},
 		"\x00\x28\x00\x00":     {health: Health{HasRoleCheck: true, Role: Failed}},
 		"\x01\x01\x00\x02no":   {gateClosed: true, health: Health{CheckFailing: true, Reason: "no"}},
 	} {

@@ -317,7 +317,8 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	// A node that has just started may not have caught up with the log. It would miss the offer, and the current lord
 	// would have stopped needlessly.
 	follows := best.Epoch >= s.Epoch
-	better := !best.ranksLast() || (best.Fallback && holder.Health.CheckFailing)
+	hasBetterLink := holder.Health.LinkFailing && !best.Health.LinkFailing && !best.HeldDown // a hold-down damps a link that flaps
+	better := !best.ranksLast() || (best.Fallback && holder.Health.CheckFailing) || hasBetterLink
 
 	// A second member with the role may be stale, so it is no better than a failing lord. The lord steps down by itself if its
 	// role check or a required check fails. Its announcement decides, because this node may have no role check.

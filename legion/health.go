@@ -19,8 +19,9 @@ const (
 // Health is a node's report on its own ability to be lord of one legion. The zero value is healthy.
 type Health struct {
 	CheckFailing bool         // a legion-check of this machine is failing
+	LinkFailing  bool         // one of those is the check of a floating address's interface
 	Required     Verdict      // of the checks with required=yes
-	HasRoleCheck bool         // the member has a check with role=yes, which counts in neither field above
+	HasRoleCheck bool         // the member has a check with role=yes, which counts in none of the fields above
 	Role         Verdict      // of those checks
 	Daemons      DaemonHealth // ignored unless this node is lord
 	Reason       string       // what is wrong, in one line for the log and status; announcements carry the first 120 bytes

@@ -127,7 +127,7 @@ func TestEveryProgramGetsOneSignalAndItsGrace(t *testing.T) {
 	for name, tt := range stopCases() {
 		t.Run(name+"/exits", func(t *testing.T) {
 			t.Parallel()
-			s := startStopRun(t, tt, name, 25*time.Second)
+			s := startStopRun(t, tt, name, 25*time.Second, false)
 			if took := s.stopAndCheck(tt); took >= s.grace {
 				t.Errorf("the stop took %v, and so waited for the grace period of %v", took, s.grace)
 			}
@@ -135,8 +135,7 @@ func TestEveryProgramGetsOneSignalAndItsGrace(t *testing.T) {
 
 		t.Run(name+"/never exits", func(t *testing.T) {
 			t.Parallel()
-			s := startStopRun(t, tt, name, 4*time.Second)
-			harness.WriteFile(t, filepath.Join(s.Dir, "never-exit"), "")
+			s := startStopRun(t, tt, name, 4*time.Second, true)
 			if took := s.stopAndCheck(tt); took < s.grace {
 				t.Errorf("the stop took %v, less than the grace period of %v", took, s.grace)
 			}
@@ -145,7 +144,7 @@ func TestEveryProgramGetsOneSignalAndItsGrace(t *testing.T) {
 }
 
 // startStopRun starts the cluster and the programs, and waits until each worker is ready for its signal.
-func startStopRun(t *testing.T, tt stopCase, caseName string, grace time.Duration) *stopRun {
+func startStopRun(t *testing.T, tt stopCase, caseName string, grace time.Duration, neverExit bool) *stopRun {
 	s := &stopRun{grace: grace, commands: map[string]string{}}
 	wrappers := tt.wrappers
 	if wrappers == nil {
@@ -182,6 +181,9 @@ func startStopRun(t *testing.T, tt stopCase, caseName string, grace time.Duratio
 	}
 	harness.WriteFile(t, filepath.Join(s.Dir, "script.sh"), "\"$@\"\necho finished\n")
 	harness.WriteFile(t, filepath.Join(s.Dir, "trap.sh"), "trap exit TERM\n\"$@\"\n")
+	if neverExit {
+		harness.WriteFile(t, filepath.Join(s.Dir, "never-exit"), "")
+	}
 
 	s.StartAll()
 	s.WaitReady()
@@ -200,7 +202,7 @@ func (s *stopRun) awaitLegions() {
 	harness.WaitUntil(s.T, "the first node is lord", func() bool {
 		status, err := s.node.Status()
 		for _, legion := range status.Legions {
-			if !legion.IsLord || legion.Phase != "held" {
+			if !legion.IsLord {
 				return false
 			}
 		}
@@ -258,8 +260,16 @@ func isLocked(t *testing.T, path string) bool {
 	return syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) != nil
 }
 
+// runCron repeats its command until the job runs, because a new lord refuses it until its guardian has started.
 func (s *stopRun) runCron(name string) {
-	s.clients = append(s.clients, s.node.StartAdmin("cron run "+name))
+	var client *harness.Command
+	harness.WaitUntil(s.T, "the start of job "+name, func() bool {
+		if client == nil || client.Exited() {
+			client = s.node.StartAdmin("cron run " + name)
+		}
+		return harness.Exists(filepath.Join(s.Dir, name+".log"))
+	})
+	s.clients = append(s.clients, client)
 }
 
 func (s *stopRun) touchTrigger(name string) {

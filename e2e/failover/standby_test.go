@@ -205,6 +205,32 @@ func TestFloatingIPReturnsWithDeletedInterface(t *testing.T) {
 	l.report("the interface returns on the standby", 0, at, answered)
 }
 
+// A check of a shared dependency fails on all members, and must not keep the address on a lord that no client can reach.
+func TestLordWithoutLinkYieldsToMemberWhoseOtherCheckFails(t *testing.T) {
+	for _, fault := range []string{"link del eth1", "link set eth1 down"} {
+		t.Run(fault, func(t *testing.T) {
+			t.Parallel()
+			l := newLAN(t)
+			for _, h := range l.servers[:2] {
+				h.IP("link add name eth1 type veth peer name peer1\nlink set peer1 up\nlink set eth1 up")
+			}
+
+			c := newPairWithWitness(t, l, "legion-vip = l 10.78.0.100/32 eth1\nlegion-check = l interval=100ms cmd:test ! -e broken\n")
+			c.StartAll()
+			c.WaitReady()
+			harness.WaitUntil(t, "the address is on the first server", func() bool { return holdsAddress(l.servers[0], floatingIPs[0]) })
+
+			c.ExpectCommand(0, "", "legion", "pause", "l", "--data", c.Nodes[0].Data) // both fail before either is judged
+			harness.WriteFile(t, filepath.Join(c.Dir, "broken"), "")
+			harness.WaitUntil(t, "both checks fail", func() bool { return ownMember(c.Nodes[0]).CheckFailing && ownMember(c.Nodes[1]).CheckFailing })
+			c.ExpectCommand(0, "", "legion", "resume", "l", "--data", c.Nodes[0].Data)
+
+			l.servers[0].IP("%s", fault)
+			harness.WaitUntil(t, "the address is on the second server", func() bool { return holdsAddress(l.servers[1], floatingIPs[0]) })
+		})
+	}
+}
+
 func TestDrainLetsCronJobFinishAcrossUpgrade(t *testing.T) {
 	c, lord, other := startLockNodesWith(t, "legion-cron = web @every 1s sh job\n")
 	awaitFile := func(name string) {

@@ -529,6 +529,7 @@ func (m *Monitor) LoadError() string {
 // LegionReport is this node's health as a member of one legion.
 type LegionReport struct {
 	CheckFailing bool           // a check of the machine is failing, other than a role check
+	LinkFailing  bool           // one of those is the check of a floating address's interface
 	Required     legion.Verdict // of the required checks, without the role checks
 	Role         RoleReport
 	Daemons      State  // of the legion's worst daemon; Healthy if it has none, or if this node is not lord
@@ -581,6 +582,7 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 		t := &mc.tracker
 		if mc.check.Legion == name && !mc.check.Role && (t.State == Unhealthy || (epoch == 0 && !t.Passed && t.Error != "")) {
 			out.CheckFailing = true
+			out.LinkFailing = out.LinkFailing || strings.HasPrefix(mc.check.Target, linkPrefix)
 			out.Reason = "legion-check failed: " + cmp.Or(t.Error, "it is recovering")
 		}
 	}
@@ -630,6 +632,7 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 // Health returns r as a legion announces it.
 func (r LegionReport) Health() legion.Health {
 	out := legion.Health{CheckFailing: r.CheckFailing, Required: r.Required, Recovering: r.Recovering, Reason: r.Reason}
+	out.LinkFailing = r.LinkFailing
 	out.HasRoleCheck = r.Role.Configured
 	out.Role = r.Role.Verdict
 
