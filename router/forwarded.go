@@ -30,7 +30,40 @@ func (r *Request) applyForwardedVars(forwarded *ForwardedVars) {
 			r.AddVar(v[0], v[1])
 		}
 	}
+
 	r.adoptForwardedTarget()
+	if r.changes.hasPath || r.changes.hasQuery {
+		r.SetValue(internalRedirectKey{}, "\n"+r.changes.path+"\n"+r.changes.query) // rules may replace r.changes
+	}
+}
+
+// internalRedirectKey is the key of the request value that [Request.InternalRedirect] returns.
+type internalRedirectKey struct{}
+
+// InternalRedirect returns text that identifies the target to which a reverse proxy has redirected REQUEST_URI, or "" if
+// there was no redirect. The text starts with a line break, which no request target contains.
+func (r *Request) InternalRedirect() string {
+	text, _ := r.Value(internalRedirectKey{}).(string)
+	return text
+}
+
+// FollowsInternalRedirect reports whether only the new target of an internal redirect, or the status, selects what t names
+// in this rule. Any other template may stand for the client's REQUEST_URI: a variable can hold a copy, and a constant can
+// follow a test of it.
+func (s *RuleScope) FollowsInternalRedirect(t Template) bool {
+	testsPath := s.rule.Kind == KindMatch && s.rule.Subject == ""
+	follows := testsPath || s.rule.Kind == KindStatus
+	for _, segment := range t.segments {
+		switch {
+		case segment.source == "PATH_INFO":
+			follows = true
+		case segment.literal != "", segment.source == "QUERY_STRING", segment.source == "HTTP_HOST":
+		case segment.group > 0 && testsPath:
+		default:
+			return false
+		}
+	}
+	return follows
 }
 
 // adoptForwardedTarget treats a PATH_INFO or QUERY_STRING that differs from REQUEST_URI as a rewrite. nginx keeps the client's

@@ -50,7 +50,13 @@ func newCachingStack(t *testing.T, rules, headerLines string, deps Deps) testSta
 
 	enterSiteDir(t, nil)
 	n := newTestStack(t, pageCache+"http-to = "+upstream.URL+"\n"+rules, deps)
+	n.runCaches()
+	return n
+}
 
+// runCaches runs the caches until the test ends.
+func (n testStack) runCaches() {
+	t := n.t
 	ready := make(chan struct{})
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -61,7 +67,6 @@ func newCachingStack(t *testing.T, rules, headerLines string, deps Deps) testSta
 	})
 	t.Cleanup(running.Wait)
 	<-ready
-	return n
 }
 
 func (n testStack) requestPage(method, headerLines string) *httptest.ResponseRecorder {

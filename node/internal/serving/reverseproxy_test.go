@@ -32,7 +32,14 @@ func listenWith(t *testing.T, lines string) (addr string) {
 	t.Cleanup(upstream.Close)
 
 	addr = testenv.FreeAddr(t)
-	n := newTestStack(t, strings.NewReplacer("ADDR", addr, "UPSTREAM", upstream.Listener.Addr().String()).Replace(lines)+"\n", Deps{})
+	newTestStack(t, strings.NewReplacer("ADDR", addr, "UPSTREAM", upstream.Listener.Addr().String()).Replace(lines)+"\n", Deps{}).listen()
+	return addr
+}
+
+// listen runs the gateway until the test ends or stop is called.
+func (n testStack) listen() (stop func()) {
+	t := n.t
+	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	ready := make(chan struct{})
 	done := make(chan error, 1)
@@ -47,7 +54,7 @@ func listenWith(t *testing.T, lines string) (addr string) {
 		cancel()
 		<-done
 	})
-	return addr
+	return cancel
 }
 
 // exchangeRaw sends request on a new connection. It returns the body of a 200 response, and otherwise the status.

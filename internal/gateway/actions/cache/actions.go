@@ -64,15 +64,16 @@ func (b *actionBuilders) serve(then router.Verdict) router.ActionBuilder {
 			s.Noticef("%s: as in uWSGI, this rule also answers POST and other methods; move it to a [cohort] section to pass those on", s.Name)
 		}
 
+		page := newPageKey(s, a.key)
 		return func(r *router.Request) router.Verdict {
 			if !anyMethod && !isGetOrHead(r) {
 				return router.Next
 			}
 
-			key := a.key.Expand(r)
+			name, key := page.expand(r)
 			item, err := a.lookup(r, key)
 			if err != nil || !item.Found {
-				recordMiss(r, missedKey{a.cache, key}, reply.typeOf(key))
+				recordMiss(r, missedKey{a.cache, name}, reply.typeOf(name))
 			}
 
 			switch {
@@ -81,7 +82,7 @@ func (b *actionBuilders) serve(then router.Verdict) router.ActionBuilder {
 			case !item.Found:
 				return router.Next
 			}
-			reply.send(r, key, item)
+			reply.send(r, name, item)
 			return then
 		}, nil
 	}

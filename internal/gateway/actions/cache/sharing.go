@@ -18,6 +18,26 @@ func mentionsAny(source string, names ...string) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return strings.Contains(source, name) })
 }
 
+// A pageKey is the key of a cached response. After an internal redirect, a reverse proxy sends the client's REQUEST_URI
+// with a request for another page. That request must neither read nor replace the item of the original URI.
+type pageKey struct {
+	template        router.Template
+	followsRedirect bool
+}
+
+func newPageKey(s *router.RuleScope, template router.Template) pageKey {
+	return pageKey{template: template, followsRedirect: s.FollowsInternalRedirect(template)}
+}
+
+// expand returns the key as the rule spells it, and the key of the item. Both are empty for an empty template.
+func (k pageKey) expand(r *router.Request) (name, key string) {
+	name = k.template.Expand(r)
+	if name == "" || k.followsRedirect {
+		return name, name
+	}
+	return name, name + r.InternalRedirect()
+}
+
 // isPerUser reports whether the source of a key reads a credential, or a part of one.
 func isPerUser(source string) bool {
 	return mentionsAny(source, credentialVars...) || strings.Contains(source, "${cookie[")
@@ -39,7 +59,7 @@ func wholeVariables(source string) (names []string) {
 
 // expandedKey is a key of cachestore:, with the values that its variables had when it was expanded.
 type expandedKey struct {
-	text string
+	text string // without the target of an internal redirect
 	vars map[string]string
 }
 

@@ -51,7 +51,8 @@ func (b *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 	keyVars := wholeVariables(keys["key"])
 	zippedVars := wholeVariables(keys["gzip"])
 
-	zipped := s.ParseTemplate(keys["gzip"])
+	page := newPageKey(s, a.key)
+	zipped := newPageKey(s, s.ParseTemplate(keys["gzip"]))
 	value := s.ParseTemplate(keys["value"])
 	put := func(r *router.Request, key string, body []byte) error {
 		// The client may disconnect as soon as it has the response, so ignore cancellation.
@@ -62,12 +63,12 @@ func (b *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 
 	return func(r *router.Request) router.Verdict {
 		// Expand the templates now: the capture groups are gone by the time the body is complete.
-		key := a.key.Expand(r)
-		zippedKey := zipped.Expand(r)
+		name, key := page.expand(r)
+		zippedName, zippedKey := zipped.expand(r)
 		fixed := value.Expand(r)
-		expanded := []expandedKey{newExpandedKey(r, key, keyVars)}
+		expanded := []expandedKey{newExpandedKey(r, name, keyVars)}
 		if zippedKey != "" {
-			expanded = append(expanded, newExpandedKey(r, zippedKey, zippedVars))
+			expanded = append(expanded, newExpandedKey(r, zippedName, zippedVars))
 		}
 
 		header := r.TrackHeader()
@@ -145,7 +146,7 @@ func NewHandler(caches Backend, specs []Spec, types router.MIMETypes, cache stri
 		}
 
 		uri, _ := r.Var("REQUEST_URI")
-		item, err := a.lookup(r, uri)
+		item, err := a.lookup(r, uri+r.InternalRedirect()) // see pageKey
 		if err != nil {
 			r.LogError(a.wrapError(err))
 		}
