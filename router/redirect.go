@@ -69,7 +69,8 @@ func (t Template) expandLocation(r *Request, groupsArePath bool) (string, error)
 		}
 
 		next := Template{t.segments[i:]}.firstLiteral()
-		if beginsPath(origin, text, next) {
+		host := Template{t.segments[:i]}.trimFinalDot(r, origin)
+		if beginsPath(host, text, next) {
 			if !endsHost(text) {
 				origin += "/"
 			}
@@ -85,6 +86,25 @@ func (t Template) expandLocation(r *Request, groupsArePath bool) (string, error)
 		}
 	}
 	return t.expandURL(r, urlPath), nil
+}
+
+// trimFinalDot removes a final dot from origin, the expansion of t, unless the rule has written it. The dot of
+// "Host: a.test." ends a name, whereas that of https://www.$1 makes room for a label.
+func (t Template) trimFinalDot(r *Request, origin string) string {
+	trimmed, found := strings.CutSuffix(origin, ".")
+	if !found {
+		return origin
+	}
+
+	for _, segment := range slices.Backward(t.segments) {
+		if segment.literal != "" {
+			return origin
+		}
+		if segment.expand(r) != "" {
+			break
+		}
+	}
+	return trimmed
 }
 
 // originPattern matches a URL that ends inside its authority.

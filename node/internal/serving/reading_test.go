@@ -163,6 +163,37 @@ func TestClientTextCannotTurnRedirectPathIntoHost(t *testing.T) {
 	}
 }
 
+func TestFinalDotOfHostEndsHostOfRedirect(t *testing.T) {
+	for _, c := range []struct{ rule, host, target, want string }{
+		{"route-run = redirect-permanent:https://${HTTP_HOST}${REQUEST_URI}", "a.test.", "/x?y", "https://a.test./x?y"},
+		{"route-run = redirect:https://${HTTP_HOST}${REQUEST_URI}", "a.test.", "//evil.test", "https://a.test.//evil.test"},
+		{"route-run = redirect:https://${HTTP_HOST}${REQUEST_URI}", "a.test.:81", "/x", "https://a.test.:81/x"},
+		{"route-run = redirect:https://www.${lower[HTTP_HOST]}${SCRIPT_NAME}${PATH_INFO}", "A.test.", "/x", "https://www.a.test./x"},
+		{`route-host = ^www\.(.*) redirect:https://$1${REQUEST_URI}`, "www.a.test.", "/x", "https://a.test./x"},
+		{"route-run = addvar:H=${HTTP_HOST}\nroute-run = redirect:https://${H}${REQUEST_URI}", "a.test.", "/x", "https://a.test./x"},
+
+		// The client's text must not continue the host.
+		{"route = ^/in(.*) redirect:https://${HTTP_HOST}$1", "a.test.", "/inevil.test", "https://a.test./evil.test"},
+		{"route = ^/in(.*) redirect:https://${HTTP_HOST}$1/", "a.test.", "/inevil.test", "https://a.test./evil.test/"},
+		{"route = ^/in(.*) redirect:https://${HTTP_HOST}$1", "a.test.", "/in@evil.test", "https://a.test./@evil.test"},
+		{"route-run = redirect:https://${HTTP_HOST}${qs[to]}", "a.test.", "/?to=evil.test", "https://a.test./evil.test"},
+		{"route-run = redirect:https://${HTTP_HOST}${REQUEST_URI}", "", "/evil.test", ""},
+
+		// A dot of the rule still makes room for a label.
+		{"route = ^/go/(.*) redirect:https://www.${UNSET}$1", "a.test.", "/go/b.test", "https://www.b.test"},
+	} {
+		t.Run("", func(t *testing.T) {
+			r := httptest.NewRequest(http.MethodGet, c.target, nil)
+			r.Host = c.host
+			w := httptest.NewRecorder()
+			newResolvingSite(t, c.rule).ServeHTTP(w, r)
+			if got := w.Header().Get("Location"); got != c.want {
+				t.Errorf("%+v: status %d, Location %q", c, w.Code, got)
+			}
+		})
+	}
+}
+
 func TestClientTextCannotEndHostOfRedirect(t *testing.T) {
 	wantOutcomes(t, `route = ^/dot(.*) redirect:https://a.test.$1
 route-uri = ^/u/(.*) redirect:https://$1.a.test/
