@@ -147,7 +147,8 @@ func (rt *Router) serve(r *Request) (complete bool) {
 	}
 	defer r.runDeferred()
 	complete = rt.runProtected(r, rt.handle)
-	return rt.runProtected(r, rt.runFinalRules) && complete
+	rt.runProtected(r, rt.runFinalRules) // their failure must not abort a complete response
+	return complete
 }
 
 // runProtected calls stage with panic recovery. It returns false if the connection must be aborted.

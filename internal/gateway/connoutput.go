@@ -51,6 +51,13 @@ func (o *outputRewriter) releaseBuffer() {
 // Write sends response bytes to the client. It replaces the reason phrase if one was set, and turns the 431 response of
 // net/http into 414 if the request line itself was too long.
 func (c *clientConn) Write(p []byte) (int, error) {
+	c.guard.beginWrite()
+	n, err := c.rewriteAndSend(p)
+	c.guard.finish(err)
+	return n, err
+}
+
+func (c *clientConn) rewriteAndSend(p []byte) (int, error) {
 	if m := c.meter.http2.Load(); m != nil {
 		n, err := c.send(p)
 		m.sent(p[:n], c.tls.written.Load())
@@ -137,6 +144,8 @@ type responseWriter struct {
 	http.ResponseWriter
 	conn   *clientConn
 	finite finiteRequest
+
+	mayEndAtClose bool // the response can have a body, but no chunks
 }
 
 // WriteHeader sends the response headers. It adds "Connection: close" if the connection is known not to be reused.
@@ -149,6 +158,9 @@ func (w *responseWriter) WriteHeader(status int) {
 	}
 	if status == http.StatusRequestHeaderFieldsTooLarge {
 		w.conn.rewriter.sawRequestLine.Store(true) // this 431 comes from a handler and must not become 414
+	}
+	if w.mayEndAtClose {
+		w.conn.guard.noteResponse(status, w.Header())
 	}
 	w.finite.noteResponse(status, w.Header())
 	w.ResponseWriter.WriteHeader(status)

@@ -49,7 +49,14 @@ func (c *clientConn) sendFile(file *fsgate.Reader, size int64) (sent int64, err 
 
 // closeWithoutWaiting closes conn, which is c.socket or c.Conn. Closing a socket waits for its system calls, and sendfile
 // may be waiting for a file system. That must not block the accept loop or the overload manager.
+//
+// It resets a connection whose response would otherwise appear complete; see [truncationGuard].
 func (c *clientConn) closeWithoutWaiting(conn io.Closer) error {
+	if c.guard.isTruncated() {
+		resetOnClose(c.socket)
+		conn = c.socket // closing TLS would send close_notify, which also ends a body
+	}
+
 	if !c.sendingFile.TryRLock() {
 		go conn.Close()
 		return nil
