@@ -32,10 +32,12 @@ func (srv *Server) staticAction(missing func(*router.Request, error) router.Verd
 				return missing(r, err)
 			}
 			file, index, err := srv.findFile(r, gate, srv.locate(name))
-			if err != nil {
+			switch {
+			case errors.Is(err, fsgate.ErrRefused):
 				return r.Fail(err)
-			}
-			if file == nil {
+			case err != nil:
+				return missing(r, err)
+			case file == nil:
 				return missing(r, fmt.Errorf("%w: %s", fs.ErrNotExist, name.Path))
 			}
 

@@ -48,6 +48,9 @@ type fileEntry struct {
 // refused reports whether the lookup was not made, because the file system is not responding.
 func (e *fileEntry) refused() bool { return e.err != nil && errors.Is(e.err, fsgate.ErrRefused) }
 
+// unreadable reports whether the node lacks the permission for the file, or for a directory above it.
+func (e *fileEntry) unreadable() bool { return errors.Is(e.err, fs.ErrPermission) }
+
 func (e *fileEntry) close() {
 	if e.open != nil {
 		e.gate.CleanUp(func() { e.open.Close() })
@@ -84,6 +87,7 @@ type fileCache struct {
 	untrusted untrustedDirs
 	protected *pathutil.Protected
 	now       func() time.Time
+	warn      func(message string, attrs ...any)
 
 	mu    sync.RWMutex
 	files map[fileLocation]*cacheEntry
@@ -128,6 +132,10 @@ func (c *fileCache) lookup(r *router.Request, gate *fsgate.Gate, location fileLo
 
 	now := c.now()
 	e := readFile(gate, location, safe, c.protected, now)
+	if e.unreadable() {
+		c.warn("the node has no permission to read a static file; treating it as missing", "file", location.path(), "uid", os.Geteuid(), "err", e.err)
+	}
+
 	e.untrusted = e.err == nil && c.untrusted.contain(location.path())
 	if entry != nil && entry.err == nil && e.err == nil && e.data != nil && entry.untrusted == e.untrusted && sameFile(entry.info, e.info) &&
 		bytes.Equal(entry.data, e.data) {

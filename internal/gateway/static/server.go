@@ -24,8 +24,8 @@ type Server struct {
 	mounts   []*rootDir          // those of DirHandler
 }
 
-// New returns a Server that looks up content types in types and logs attempts to leave a directory through warn. It
-// opens no files.
+// New returns a Server that looks up content types in types and logs unreadable files and attempts to leave a directory
+// through warn. It opens no files.
 func New(cfg Config, types router.MIMETypes, warn func(message string, attrs ...any)) (*Server, error) {
 	files, err := cfg.compile()
 	if err != nil {
@@ -40,6 +40,7 @@ func New(cfg Config, types router.MIMETypes, warn func(message string, attrs ...
 	cache := newFileCache(cmp.Or(cfg.CacheBytes, defaultCacheBytes))
 	cache.untrusted = cfg.Untrusted
 	cache.protected = cfg.Protected
+	cache.warn = warn
 	return &Server{
 		types: types, typeHeaders: kinds, cfg: files, cache: cache,
 		warn: warn, docroots: map[string]*rootDir{},

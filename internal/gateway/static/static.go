@@ -205,7 +205,7 @@ func redirect(r *router.Request, location string) {
 // mount and rest together are the URL path that location was derived from.
 func (srv *Server) tryFile(r *router.Request, mount, rest string, location fileLocation) bool {
 	file, index, err := srv.findFile(r, location.root.gate, location)
-	if err != nil {
+	if errors.Is(err, fsgate.ErrRefused) {
 		r.Fail(err)
 		return true
 	}
@@ -235,13 +235,14 @@ func lacksSlash(r *router.Request, dir string) bool {
 }
 
 // findFile returns the file at location or the index file of the directory at location, or nil if there is none or
-// static-skip-ext excludes it. index is the static-index that was used, if any. The error is nil unless gate refuses the request.
-func (srv *Server) findFile(r *router.Request, gate *fsgate.Gate, location fileLocation) (_ *fileEntry, index string, _ error) {
+// static-skip-ext excludes it. index is the static-index that was used, if any. The error is nil unless gate refuses
+// the request, or the node may not read the file.
+func (srv *Server) findFile(r *router.Request, gate *fsgate.Gate, location fileLocation) (_ *fileEntry, index string, err error) {
 	file := srv.cache.lookup(r, gate, location, srv.cfg.safe, false)
 	switch {
 	case file.err == nil:
 		return srv.cfg.unlessSkipped(file), "", nil
-	case file.refused():
+	case file.refused(), file.unreadable():
 		return nil, "", file.err
 	case errors.Is(file.err, errDirectory):
 		for _, index := range srv.cfg.Index {
@@ -252,13 +253,16 @@ func (srv *Server) findFile(r *router.Request, gate *fsgate.Gate, location fileL
 			if file.refused() {
 				return nil, "", file.err
 			}
+			if file.unreadable() {
+				err = file.err
+			}
 		}
 	case errors.Is(file.err, pathutil.ErrProtected):
 		srv.warn("security: blocked a request for the data directory or a secret file", "file", location.path())
 	case errors.Is(file.err, errOutsideRoot):
 		srv.warn("security: blocked a request for a file outside the static directory", "err", file.err)
 	}
-	return nil, "", nil
+	return nil, "", err
 }
 
 // mayHaveVariants reports whether precompressed variants are enabled for the file at location.
