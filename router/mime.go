@@ -60,9 +60,10 @@ func builtinTypes() MIMETypes {
 		"css": "text/css", "csv": "text/csv", "htm": "text/html", "html": "text/html", "md": "text/markdown",
 		"txt": "text/plain", "vcf": "text/vcard", "ics": "text/calendar",
 		"js": "text/javascript", "mjs": "text/javascript", "json": "application/json", "xml": "application/xml",
+		"cjs": "text/javascript", "map": "application/json", "webmanifest": "application/manifest+json", "xhtml": "application/xhtml+xml",
 		"pdf": "application/pdf", "wasm": "application/wasm", "zip": "application/zip", "gz": "application/gzip",
 		"mp3": "audio/mpeg", "ogg": "audio/ogg", "wav": "audio/x-wav", "mp4": "video/mp4", "webm": "video/webm",
 		"m3u8": "application/vnd.apple.mpegurl", "ts": "video/mp2t", "vtt": "text/vtt",
-		"ttf": "font/ttf", "woff": "font/woff", "woff2": "font/woff2",
+		"otf": "font/otf", "ttf": "font/ttf", "woff": "font/woff", "woff2": "font/woff2",
 	}
 }

@@ -25,3 +25,17 @@ func TestContentTypesFallBackToSystemTable(t *testing.T) {
 		}
 	}
 }
+
+func TestWebFilesHaveBuiltinContentTypes(t *testing.T) {
+	for file, want := range map[string]string{
+		"a.cjs":         "text/javascript",
+		"a.xhtml":       "application/xhtml+xml",
+		"a.otf":         "font/otf",
+		"a.js.map":      "application/json",
+		"a.webmanifest": "application/manifest+json",
+	} {
+		if got := router.Builtins().MIMETypes.ForFile(file); got != want {
+			t.Errorf("content type of %s = %q, want %q", file, got, want)
+		}
+	}
+}
