@@ -13,6 +13,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/gateway/relay"
 	"github.com/cohortd/cohort/internal/gateway/spool"
+	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -25,8 +26,9 @@ func (p *Proxy) forwardFastCGI(r *router.Request, to endpoint) error {
 	encode := func(int64) ([]byte, error) { return fastcgi.AppendRequest(nil, false, p.FastCGIParams(r)) }
 	return p.forwardScript(r, to, encode, func(rt *roundTrip, header []byte, payload *spool.Payload) (*bufio.Reader, error) {
 		err := rt.send(header, payload, fastCGIBody)
+		uri := r.HTTP.RequestURI // another goroutine may read the response
 		return bufio.NewReader(&fastcgi.ResponseReader{R: rt.in, Errors: func(line []byte) {
-			r.LogError(fmt.Errorf("upstream %s stderr: %.1000s", to, line))
+			p.warn("FastCGI script wrote to stderr", "upstream", to.String(), "uri", redact.URL(uri), "text", fmt.Sprintf("%.1000s", line))
 		}}), err
 	})
 }
