@@ -41,6 +41,7 @@ func TestCheckReportsAccessRulesThatAdmitTooMuch(t *testing.T) {
 
 func TestCheckReportsRewritesAndProxyMistakes(t *testing.T) {
 	expand := strings.NewReplacer(" & ", "\n", "STRIP", "route = ^/foo/(.*) rewrite:/$1", "ADMIN", "route = (?i)^/admin basicauth:R,joe:welcome",
+		"OTHERS", "route-if-not = startswith:${PATH_INFO};/foo/ proxy:127.0.0.1:82",
 		"LOGIN", "basicauth:R,joe:welcome", "LIMIT", "limit:web\nlimit = name=web,rate=10/s", "STATIC", "check-static = "+t.TempDir())
 	const bypass = `"/foo/admin" can reach "/admin"`
 	const hidden = "rewrites the path first"
@@ -113,6 +114,15 @@ func TestCheckReportsRewritesAndProxyMistakes(t *testing.T) {
 		{numbered("route = ^/bad%d return:403", 300) + numbered("route = ^/s%d/(.*) rewrite:/t/$1", 300), "too many rules"},
 		{"ADMIN & " + numbered("route = ^/s%d/(.*) rewrite:/$1", 3), "can reach"},
 		{"trusted-proxies = none & [uwsgi] & STRIP & ADMIN", hidden},
+
+		{"OTHERS & STRIP & route-run = LOGIN", ""},
+		{"OTHERS & STRIP & route = ^/ LOGIN", ""},
+		{"route-if-not = regexp:${PATH_INFO};^/foo/ proxy:127.0.0.1:82 & STRIP & route = .* LOGIN", ""},
+		{"OTHERS & route-run = LOGIN", "skip the basicauth: rule"},
+		{"OTHERS & route = ^/foo/old$ rewrite:/foo/new & route-run = LOGIN", "skip the basicauth: rule"},
+		{"OTHERS & STRIP & route = ^/api/ proxy:127.0.0.1:83 & route-run = LOGIN", "skip the basicauth: rule"},
+		{"route = ^/foo/ proxy:127.0.0.1:82 & STRIP & route-run = LOGIN", "skip the basicauth: rule"},
+		{"OTHERS & STRIP & route-run = LIMIT", "skip the limit: rule"},
 
 		{"route = ^/foo/(.*) proxy:127.0.0.1:82,,/$1", "write /$1?${QUERY_STRING}"},
 		{"route = ^/foo/(.*) proxy:127.0.0.1:82,,/$1?${QUERY_STRING}", ""},

@@ -92,6 +92,10 @@ func orderNotices(rules []ruleRole) (notices []string) {
 			}
 
 			login := later.access == accessLogin || later.access == accessLoginNext
+			if login && slices.ContainsFunc(rules[i+1:j], role.leavesApplicationTo) {
+				continue // a limit keeps its notice: unlike a missing login, a missing limit is not obvious
+			}
+
 			limit := later.limits && !later.endsFlow // an unreachable limit has its own notice
 			repeats := func(earlier ruleRole) bool { return earlier.Action == later.Action && earlier.covers(role.Rule) }
 			if (login || limit) && later.matchesAll() && !slices.ContainsFunc(rules[:i], repeats) {
@@ -103,6 +107,17 @@ func orderNotices(rules []ruleRole) (notices []string) {
 		}
 	}
 	return notices
+}
+
+// leavesApplicationTo reports whether the rule passes on every path outside a prefix, and rewrite replaces that prefix.
+// The rules after such a pair belong to the application below the prefix.
+func (r *ruleRole) leavesApplicationTo(rewrite ruleRole) bool {
+	if r.Kind != KindIfNot || r.pattern == nil || !rewrite.rewritesPath || rewrite.terminal {
+		return false
+	}
+
+	prefix := r.patternPrefix()
+	return len(prefix) > 1 && rewrite.pathPrefix() == prefix
 }
 
 // accessNotices returns a notice for each access rule of the route chain that requests may bypass because of the order
