@@ -3,6 +3,7 @@
 package limits
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -11,7 +12,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/cohortd/cohort/e2e/internal/docpage"
 	"github.com/cohortd/cohort/e2e/internal/harness"
@@ -19,9 +22,9 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// TestLoadBalancerAvoidsNodeWhoseApplicationIsDown runs the recipe in docs/guides/monitoring.md with HAProxy.
-func TestLoadBalancerAvoidsNodeWhoseApplicationIsDown(t *testing.T) {
-	t.Parallel()
+// startLoadBalancer runs the recipe in docs/guides/monitoring.md with HAProxy. It also returns the application of each node.
+func startLoadBalancer(t *testing.T) (*recipeCluster, []*httptest.Server) {
+	t.Helper()
 	haproxy := testenv.RequireProgram(t, "haproxy")
 	block := func(language string, replace ...string) string {
 		return strings.NewReplacer(replace...).Replace(docpage.Block(t, "guides/monitoring.md", "Load balancer checks", language))
@@ -50,22 +53,65 @@ func TestLoadBalancerAvoidsNodeWhoseApplicationIsDown(t *testing.T) {
 	file := filepath.Join(c.Dir, "haproxy.cfg")
 	harness.WriteFile(t, file, block("haproxy", addresses...))
 	c.runProxy(exec.Command(haproxy, "-db", "-f", file))
+	c.awaitServedBy("n1", "n2", "n3")
+	return c, apps
+}
 
-	awaitServedBy := func(want ...string) {
-		t.Helper()
-		harness.WaitUntil(t, fmt.Sprint("all responses come from ", want), func() bool {
-			var got []string
-			for range 12 {
-				got = append(got, postFrom(t, "127.0.0.1", "http://"+c.front).Header.Get("Node"))
-			}
-			slices.Sort(got)
-			return slices.Equal(slices.Compact(got), want)
-		})
+// awaitServedBy waits until the load balancer uses exactly the named nodes.
+func (c *recipeCluster) awaitServedBy(want ...string) {
+	c.T.Helper()
+	harness.WaitUntil(c.T, fmt.Sprint("all responses come from ", want), func() bool {
+		var got []string
+		for range 12 {
+			got = append(got, postFrom(c.T, "127.0.0.1", "http://"+c.front).Header.Get("Node"))
+		}
+		slices.Sort(got)
+		return slices.Equal(slices.Compact(got), want)
+	})
+}
+
+func TestLoadBalancerLosesNoRequestInRollingRestart(t *testing.T) {
+	t.Parallel()
+	c, _ := startLoadBalancer(t)
+
+	ctx, cancel := context.WithCancel(t.Context())
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer cancel()
+
+	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	send := func() {
+		resp, err := client.Post("http://"+c.front, "text/plain", strings.NewReader("x"))
+		if err != nil {
+			t.Errorf("a request failed: %v", err)
+			return
+		}
+		resp.Body.Close()
+		if resp.StatusCode != http.StatusOK {
+			t.Errorf("a request got status %d", resp.StatusCode)
+		}
 	}
-	awaitServedBy("n1", "n2", "n3")
+	clients.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
+			clients.Go(send)
+		}
+	})
+
+	for _, p := range c.Nodes {
+		p.Stop()
+		time.Sleep(4 * time.Second) // longer than HAProxy retries one server
+		p.Start()
+		c.WaitHealthy()
+	}
+	c.awaitServedBy("n1", "n2", "n3")
+}
+
+func TestLoadBalancerAvoidsNodeWhoseApplicationIsDown(t *testing.T) {
+	t.Parallel()
+	c, apps := startLoadBalancer(t)
 
 	apps[0].Close()
-	awaitServedBy("n2", "n3")
+	c.awaitServedBy("n2", "n3")
 	for path, want := range map[string]int{"/": http.StatusBadGateway, "/ping": http.StatusOK} {
 		resp, err := http.Get(c.nodeURL(0, path))
 		if err != nil {
@@ -87,5 +133,5 @@ func TestLoadBalancerAvoidsNodeWhoseApplicationIsDown(t *testing.T) {
 	if out, code := c.Cohort("drain", "--data", c.Nodes[1].Data); code != 0 {
 		t.Fatalf("drain exited with %d: %s", code, out)
 	}
-	awaitServedBy("n3")
+	c.awaitServedBy("n3")
 }
