@@ -33,6 +33,7 @@ for tier in "$@"; do
 		[ -e /usr/lib/uwsgi/plugins/rbthreads_plugin.so ] || need="$need uwsgi-plugin-rbthreads"
 		want plackup libplack-perl
 		want rackup ruby-rack
+		ruby -e 'require "action_dispatch"; require "webrick"' 2>/dev/null || need="$need ruby-actionpack ruby-webrick"
 		/usr/bin/python3 -c 'import paste.deploy' 2>/dev/null || need="$need python3-pastedeploy"
 		want curl curl
 		want nginx nginx-light
@@ -46,6 +47,9 @@ for tier in "$@"; do
 		want mariadbd mariadb-server
 		[ -e /etc/php/8.2/mods-available/mysqli.ini ] || need="$need php-mysql"
 		[ -e /usr/share/wordpress/wp-content/themes/twentytwentyone ] || need="$need wordpress wordpress-theme-twentytwentyone"
+		[ -e /usr/share/mediawiki/index.php ] || need="$need mediawiki"
+		[ -e /etc/php/8.2/mods-available/pdo_sqlite.ini ] || need="$need php-sqlite3"
+		[ -e /etc/php/8.2/mods-available/gd.ini ] || need="$need php-gd"
 		want slapd slapd
 		want ldapwhoami ldap-utils
 		want freeradius freeradius

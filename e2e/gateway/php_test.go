@@ -24,8 +24,8 @@ const (
 	phpSocket     = "/run/php/php8.2-fpm.sock"
 )
 
-// Runs the PHP recipe against a real php-fpm.
-func TestPHPRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
+// Runs the WordPress recipe against a real php-fpm.
+func TestWordPressRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 	socket := startPHP(t)
 	c := harness.NewCluster(t, 1, "", nil)
 	root := filepath.Join(c.Dir, "www")
@@ -130,9 +130,61 @@ func startPHP(t *testing.T, settings ...string) string {
 	return socket
 }
 
-// phpRecipe returns the PHP recipe for a document root and a socket, without its listener.
+// phpRecipe returns the WordPress recipe for a document root and a socket, without its listener.
 func phpRecipe(t *testing.T, root, socket string) string {
 	t.Helper()
-	recipe := docpage.Block(t, proxyRecipesPage, "PHP", "ini")
+	recipe := docpage.Block(t, proxyRecipesPage, "WordPress", "ini")
 	return strings.NewReplacer(wordPressRoot, root, wordPressData, root, phpSocket, socket, "http-socket = :80\n", "").Replace(recipe)
+}
+
+// checkPHPBelowPath runs scripts that report the variables from which an application builds its links.
+func checkPHPBelowPath(p *proxyPair) {
+	const script = `<?php echo 'file:', $_SERVER['SCRIPT_NAME'], ' ', $_SERVER['PATH_INFO'] ?? '', ' ', $_SERVER['REQUEST_URI'];`
+	for _, name := range []string{"foo/index", "foo/api", "foo/config", "foo/assets/evil", "index", "other/index"} {
+		p.write("www/"+name+".php", script)
+	}
+	for _, name := range []string{"foo/assets/a.css", "foo/.env", "foo/private.js", "other/a.css"} {
+		p.write("www/"+name, "file:"+name)
+	}
+
+	p.replace(phpSocket, startPHP(p.t))
+	p.startCohort()
+
+	const index = "200 file:/foo/index.php  "
+	served := map[string]string{
+		"/foo/":                 index + "/foo/",
+		"/foo/a%252Fb%2B?x=%26": index + "/foo/a%252Fb%2B?x=%26",
+		"/foo/index.php/a":      "200 file:/foo/index.php /a /foo/index.php/a",
+		"/foo/api.php/v1?x":     "200 file:/foo/api.php /v1 /foo/api.php/v1?x",
+		"/foo/assets/a.css?v=1": "200 file:foo/assets/a.css",
+		"/foo/assets/b.css":     "404",
+		"/foo?x":                "301 http://example.org/foo/?x",
+		"/index.php":            "200 8000 /index.php",
+		"/other/a.css":          "200 8000 /other/a.css",
+	}
+	p.expectFromCohort(proxyRequest{}, served)
+
+	private := allSpellings("/foo/config.php", "/foo/assets/evil.php", "/foo/.env", "/foo/private.js", "/other/index.php", "/other/a.css")
+	checkPrivate := func(header string) {
+		for _, target := range private {
+			got := p.send(p.cohort, proxyRequest{target: target, header: header}).summary
+			if strings.Contains(got, "file:") && !strings.HasPrefix(got, index) {
+				p.t.Errorf("%s: got %q", target, got)
+			}
+		}
+	}
+	checkPrivate("")
+
+	// A login changes the form of the path that all rules test.
+	p.firstLines = p.inlineCode("(https.md), and add") + "\n"
+	p.startCohort()
+	p.expectFromCohort(proxyRequest{header: aliceLogin}, served)
+	checkPrivate(aliceLogin)
+
+	p.expectFromCohort(proxyRequest{}, map[string]string{"/foo/": "401", "/a": "200 8000 /a"})
+	for _, target := range allSpellings("/foo/api.php", "/foo/assets/a.css") {
+		if got := p.send(p.cohort, proxyRequest{target: target}).summary; strings.Contains(got, "file:") {
+			p.t.Errorf("%s avoids the login: got %q", target, got)
+		}
+	}
 }

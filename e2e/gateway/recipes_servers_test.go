@@ -34,6 +34,7 @@ type proxyPair struct {
 	t             *testing.T
 	section       string
 	firstLines    string   // lines of other recipes, which precede those of this one
+	lastLines     string   // lines that follow those of this recipe
 	dir           string   // replaces /etc/cohort and /srv
 	replacements  []string // old, new pairs for both configurations
 	nginxHTTP     string   // further directives of the http block
@@ -138,7 +139,7 @@ func (p *proxyPair) startCohort() {
 	t := p.t
 	p.cohort = proxyAddrs{testenv.FreeAddr(t), testenv.FreeAddr(t)}
 	ini := docpage.Block(t, proxyRecipesPage, p.section, "ini")
-	ini = strings.Replace(ini, "[cohort]\n", "[cohort]\n"+p.firstLines, 1)
+	ini = strings.Replace(ini, "[cohort]\n", "[cohort]\n"+p.firstLines, 1) + p.lastLines
 	ini = strings.NewReplacer(p.replacements...).Replace(ini)
 	ini = strings.NewReplacer("= :80\n", "= "+p.cohort.plain+"\n", "= :443,", "= "+p.cohort.secure+",").Replace(ini)
 	c := harness.NewCluster(t, 1, ini, nil)

@@ -24,17 +24,20 @@ const (
 
 	// encodedTarget changes if a proxy decodes it, or encodes it again.
 	encodedTarget = "/a%2Fb%20%3F%23%25%C3%A9?x=1&y=%26+%0d%0a"
+	aliceLogin    = "Authorization: Basic YWxpY2U6c2VjcmV0\r\n"
 	nginxProxyAll = "location / { proxy_pass http://127.0.0.1:8000; }"
 )
 
-// proxyRecipes has the comparison for each section of the page.
+// proxyRecipes has the test for each section of the page. Most compare the recipe with nginx.
 var proxyRecipes = map[string]func(*proxyPair){
 	"An application per host name":              compareHostNames,
 	"An application below a path":               compareRemovedPrefix,
 	"Replicas of several services":              compareReplicas,
 	"A fixed path sent to another":              compareFixedPath,
 	"A single-page application beside /api":     compareSinglePage,
-	"PHP":                                       compareWordPress,
+	"PHP":                                       checkMediaWiki,
+	"PHP below a path":                          checkPHPBelowPath,
+	"WordPress":                                 compareWordPress,
 	"Nextcloud":                                 compareNextcloud,
 	"Cache headers for assets":                  compareDjango,
 	"Redirects to HTTPS and away from www":      compareRedirects,
@@ -131,7 +134,7 @@ func compareRemovedPrefix(p *proxyPair) {
 	} {
 		p.same(proxyRequest{secure: true, target: target, header: "Remote-User: alice\r\n"}, want)
 	}
-	p.same(proxyRequest{secure: true, target: "/foo/admin?x", header: "Authorization: Basic YWxpY2U6c2VjcmV0\r\n"}, "200 8001 /admin?x")
+	p.same(proxyRequest{secure: true, target: "/foo/admin?x", header: aliceLogin}, "200 8001 /admin?x")
 	p.same(proxyRequest{secure: true, target: "/foo/admin", header: "Authorization: Basic YWxpY2U6eA==\r\n"}, "401")
 
 	// cohort is stricter with paths that servers interpret in different ways.
@@ -142,7 +145,8 @@ func compareRemovedPrefix(p *proxyPair) {
 	p.expect(proxyRequest{secure: true, target: "/foo;x/admin"}, "401", "200 8000 /foo;x/admin")
 
 	comparePrefixedRedirects(p)
-	checkKeptSlashes(p)
+	checkKeptEscapes(p)
+	checkLoginForWholeApplication(p)
 
 	p.replacements = append([]string{"proxy:127.0.0.1:8000", "return:404"}, p.replacements...)
 	p.startCohort()
@@ -168,31 +172,74 @@ func comparePrefixedRedirects(p *proxyPair) {
 	p.same(proxyRequest{secure: true, target: "/?to=/login"}, "302 "+site+"/login")
 }
 
-// checkKeptSlashes adds the option that the page gives for %2F. The login must still cover every spelling of its path.
-func checkKeptSlashes(p *proxyPair) {
-	option := regexp.MustCompile("To keep `%2F`[^`]*`([^`]*)`").FindStringSubmatch(docpage.Read(p.t, "docs/"+proxyRecipesPage))
-	if option == nil {
-		p.t.Fatal("the page does not say how to keep %2F")
+// inlineCode returns the code span that follows the given words on the page of recipes.
+func (p *proxyPair) inlineCode(words string) string {
+	p.t.Helper()
+	page := strings.ReplaceAll(docpage.Read(p.t, "docs/"+proxyRecipesPage), "\n", " ")
+	match := regexp.MustCompile(regexp.QuoteMeta(words) + " `([^`]*)`").FindStringSubmatch(page)
+	if match == nil {
+		p.t.Fatalf("the page has no code after %q", words)
 	}
-	p.replace("[cohort]\n", "[cohort]\n"+option[1]+"\n")
-	p.startCohort()
+	return match[1]
+}
 
-	for target, want := range map[string]string{
-		"/foo" + encodedTarget:    "200 8001 " + encodedTarget,
-		encodedTarget:             "200 8000 " + encodedTarget,
-		"/foo/%2561dmin":          "200 8001 /%2561dmin",
-		"/foo/admin%2Fx":          "401",
-		"/foo%2Fadmin":            "401",
-		"/foo/%2Fadmin":           "401",
-		"/foo/%2f%2F%61dmin":      "401",
-		"/foo/%252Fadmin":         "401",
-		"/%2Ffoo/admin":           "401",
-		"/foo/x%2F..%2Fadmin":     "400",
-		"/foo/x%252F..%252Fadmin": "400",
-		"/foo/;x%2Fadmin":         "400",
-	} {
-		if got := p.send(p.cohort, proxyRequest{secure: true, target: target}).summary; got != want {
-			p.t.Errorf("%s with %s: got %q, want %q", target, option[1], got, want)
+// expectFromCohort checks the summary of cohort's response to r with each target.
+func (p *proxyPair) expectFromCohort(r proxyRequest, summaries map[string]string) {
+	p.t.Helper()
+	for target, want := range summaries {
+		r.target = target
+		if got := p.send(p.cohort, r).summary; got != want {
+			p.t.Errorf("%s: got %q, want %q", target, got, want)
+		}
+	}
+}
+
+// checkKeptEscapes adds the line that the page gives for Gitea. The login must still cover every spelling of its path.
+func checkKeptEscapes(p *proxyPair) {
+	p.lastLines = p.inlineCode("as Gitea needs, add") + "\n"
+	p.startCohort()
+	p.lastLines = ""
+
+	p.expectFromCohort(proxyRequest{secure: true}, map[string]string{
+		"/foo" + encodedTarget:  "200 8001 " + encodedTarget,
+		"/foo/a%252Fb":          "200 8001 /a%252Fb",
+		"/foo/c%2B%2B+d":        "200 8001 /c%2B%2B+d",
+		"/foo/%2f%40%3B%3D%7E?": "200 8001 /%2f%40%3B%3D%7E?",
+		"/foo/%2561dmin":        "200 8001 /%2561dmin",
+		encodedTarget:           "200 8000 " + encodedTarget,
+		"/foo/?to=/login":       "302 https://example.org/foo/login",
+		"/foo/admin%2Fx":        "401",
+		"/foo%2Fadmin":          "401",
+		"/foo/%2f%2F%61dmin":    "401",
+		"/%2Ffoo/admin":         "401",
+		"/foo/;x/admin":         "401",
+		"/foo/x%2F..%2Fadmin":   "400",
+		"/foo/;x%2Fadmin":       "400",
+	})
+	p.expectFromCohort(proxyRequest{secure: true, header: aliceLogin}, map[string]string{"/foo/admin/%2B": "200 8001 /admin/%2B"})
+
+	admin := regexp.MustCompile(`(?i)^200 8001 [/\\]+admin`)
+	for _, target := range allSpellings("/foo/admin") {
+		got := p.send(p.cohort, proxyRequest{secure: true, target: target}).summary
+		decoded, err := url.PathUnescape(got)
+		if err != nil || admin.MatchString(decoded) {
+			p.t.Errorf("%s avoids the login: got %q, %v", target, got, err)
+		}
+	}
+}
+
+// checkLoginForWholeApplication changes the pattern of the login as the page says.
+func checkLoginForWholeApplication(p *proxyPair) {
+	original := p.replacements
+	p.replacements = append([]string{"(?i)^/admin", p.inlineCode("change its pattern to")}, original...)
+	p.startCohort()
+	p.replacements = original
+
+	p.expectFromCohort(proxyRequest{secure: true}, map[string]string{"/foo/": "401", "/foo/a": "401", "/a": "200 8000 /a"})
+	p.expectFromCohort(proxyRequest{secure: true, header: aliceLogin}, map[string]string{"/foo/a": "200 8001 /a"})
+	for _, target := range allSpellings("/foo/a") {
+		if got := p.send(p.cohort, proxyRequest{secure: true, target: target}).summary; strings.HasPrefix(got, "200 8001") {
+			p.t.Errorf("%s avoids the login: got %q", target, got)
 		}
 	}
 }

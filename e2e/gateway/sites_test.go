@@ -37,7 +37,7 @@ var wordPressLogin = loginForm{"/wp-login.php", func(b *siteBrowser, target, pas
 	return b.post(target, url.Values{"log": {"admin"}, "pwd": {password}})
 }}
 
-// compareWordPress installs and uses Debian's WordPress behind the recipes for PHP, assets and logins.
+// compareWordPress installs and uses Debian's WordPress behind the recipes for WordPress, assets and logins.
 func compareWordPress(p *proxyPair) {
 	t := p.t
 	startWordPress(p)
