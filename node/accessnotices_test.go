@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -44,6 +45,7 @@ func TestCheckReportsRewritesAndProxyMistakes(t *testing.T) {
 		"LOGIN", "basicauth:R,joe:welcome", "LIMIT", "limit:web\nlimit = name=web,rate=10/s", "STATIC", "check-static = "+t.TempDir())
 	const bypass = `"/foo/admin" can reach "/admin"`
 	const hidden = "rewrites the path first"
+	const spelling = "a client can avoid the basicauth: rule"
 	numbered := func(format string, count int) (rules string) {
 		for i := range count {
 			rules += fmt.Sprintf(format, i) + "\n"
@@ -62,13 +64,13 @@ func TestCheckReportsRewritesAndProxyMistakes(t *testing.T) {
 		{"route = ^/foo/(.*) rewrite-last:/$1 & route-host = ^a return:403", "use rewrite: here"},
 		{"route = ^/foo/(.*) rewrite-last:/$1 & route-run = LOGIN", "skip the basicauth: rule"},
 		{"route = ^/foo/(.*) seturi:/$1 & ADMIN", bypass},
-		{"STRIP & route-uri = ^/admin LOGIN", "instead of the URI"},
+		{"STRIP & route-uri = ^/admin LOGIN", "instead of the URI & " + spelling},
 		{"ADMIN & route = ^/old$ rewrite:/admin/a?b", `"/old" can reach "/admin/a"`},
 		{"ADMIN & route = ^/go$ rewrite:/${qs[to]}", `"/go" can reach "/admin"`},
 		{`ADMIN & route = ^/(\w+)/(.*\.php)$ rewrite:/$2`, `can reach "/admin/x.php"`},
 		{"route = ^/app/admin LOGIN & route-run = rewrite:/app${PATH_INFO}", `"/admin" can reach "/app/admin"`},
 		{"route = ^/foo/ goto:a & ADMIN & route-label = a & STRIP", bypass},
-		{"route = ^/admin goto:a & STRIP & route-run = last: & route-label = a & route-run = LOGIN", bypass},
+		{"route = ^/admin goto:a & STRIP & route-run = last: & route-label = a & route-run = LOGIN", bypass + " & " + spelling},
 
 		{"route-if-not = regexp:${PATH_INFO};^/(foo|public)/ return:404 & STRIP", "can reach"},
 		{"route-if-not = startswith:${PATH_INFO};/foo/ return:404 & route = ^/foo/$ rewrite:/admin", "can reach"},
@@ -139,7 +141,11 @@ func TestCheckReportsRewritesAndProxyMistakes(t *testing.T) {
 		if err != nil {
 			got = append(got, err.Error())
 		}
-		if len(got) != min(len(want), 1) || !strings.Contains(strings.Join(got, ""), want) {
+		var wanted []string // a part of each notice
+		if want != "" {
+			wanted = strings.Split(want, " & ")
+		}
+		if !slices.EqualFunc(got, wanted, strings.Contains) {
 			t.Errorf("%s: Check = %q, want %q", rules, got, want)
 		}
 	}

@@ -20,16 +20,17 @@ func TestCheckReportsLimitsAndLoginsThatRequestsAvoid(t *testing.T) {
 
 	t.Chdir(t.TempDir())
 	for text, want := range map[string]string{
-		"[cohort]\n" + upstream + limit:                                                              skipped + "the limit: rule at a.ini:3",
-		"[cohort]\n" + upstream + login:                                                              skipped + "the jwt: rule at a.ini:3",
-		"[cohort]\nroute = ^/dav/ uwsgi:,35,0\n" + limit:                                             skipped,
-		"[cohort]\nroute-run = http:127.0.0.1:1\n" + limit:                                           "never runs",
-		"[uwsgi]\n" + upstream + limit:                                                               "",
-		"[cohort]\n" + limit + upstream:                                                              "",
-		"[cohort]\n" + upstream + "route = ^/v1/ limit:web\n":                                        "",
-		"[cohort]\nroute = ^/v2/ limit:web\n" + upstream + limit:                                     "",
-		"[cohort]\nroute = ^/health last:\n" + limit:                                                 "",
-		"[cohort]\nroute = ^/a goto:a\n" + upstream + "route-run = last:\nroute-label = a\n" + limit: "",
+		"[cohort]\n" + upstream + limit:                                                                          skipped + "the limit: rule at a.ini:3",
+		"[cohort]\n" + upstream + login:                                                                          skipped + "the jwt: rule at a.ini:3",
+		"[cohort]\nroute = ^/dav/ uwsgi:,35,0\n" + limit:                                                         skipped,
+		"[cohort]\nroute-run = http:127.0.0.1:1\n" + limit:                                                       "never runs",
+		"[uwsgi]\n" + upstream + limit:                                                                           "",
+		"[cohort]\n" + limit + upstream:                                                                          "",
+		"[cohort]\n" + upstream + "route = ^/v1/ limit:web\n":                                                    "",
+		"[cohort]\nroute = ^/v2/ limit:web\n" + upstream + limit:                                                 "",
+		"[cohort]\nroute = ^/health last:\n" + limit:                                                             "",
+		"[cohort]\nroute = ^/a goto:a\n" + upstream + "route-run = last:\nroute-label = a\n" + limit:             "a.ini:2: route: a client can avoid the limit: rule at a.ini:6",
+		"[cohort]\nroute-remote-addr = ^10 goto:a\n" + upstream + "route-run = last:\nroute-label = a\n" + limit: "",
 
 		"[cohort]\n" + byToken + login + "route-run = limit:token\n": "key=${jwt[sub]}",
 		"[cohort]\n" + byToken + "route-run = limit:token\n" + login: "key=${jwt[sub]}",

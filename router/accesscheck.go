@@ -64,6 +64,11 @@ type ruleRole struct {
 	servesCache  bool
 	endsFlow     bool // no request continues from this rule to the next one
 
+	guards   bool
+	readVars []string
+	setVars  []string
+	prefix   string // the result of pathPrefix
+
 	terminal      bool
 	targets       []int
 	testsHost     bool
@@ -78,6 +83,9 @@ type ruleRole struct {
 	scratch   pcre.Scratch   // for pattern
 }
 
+// isLogin reports whether the rule's action authenticates clients.
+func (r ruleRole) isLogin() bool { return r.access == accessLogin || r.access == accessLoginNext }
+
 // orderNotices returns a notice for each unconditional limit or authentication rule that a dispatching rule precedes.
 func orderNotices(rules []ruleRole) (notices []string) {
 	for i, role := range rules {
@@ -91,10 +99,9 @@ func orderNotices(rules []ruleRole) (notices []string) {
 				break // a separate branch, which only a jump reaches
 			}
 
-			login := later.access == accessLogin || later.access == accessLoginNext
 			limit := later.limits && !later.endsFlow // an unreachable limit has its own notice
 			repeats := func(earlier ruleRole) bool { return earlier.Action == later.Action && earlier.covers(role.Rule) }
-			if (login || limit) && later.matchesAll() && !slices.ContainsFunc(rules[:i], repeats) {
+			if (later.isLogin() || limit) && later.matchesAll() && !slices.ContainsFunc(rules[:i], repeats) {
 				const format = "%s: %s: requests that this rule passes on skip the %s: rule at %s; " +
 					"move that rule before this one, or give it a condition"
 				name, _, _ := strings.Cut(later.Action, ":")
@@ -136,8 +143,7 @@ func accessNotices(rules []ruleRole, servesOriginal bool) (notices []string) {
 		}
 
 		decides := func(later ruleRole) bool {
-			login := later.access == accessLogin || later.access == accessLoginNext
-			return (login && later.covers(role.Rule)) || later.Subject == "remote-user" || strings.Contains(later.Test, "${REMOTE_USER}")
+			return (later.isLogin() && later.covers(role.Rule)) || later.Subject == "remote-user" || strings.Contains(later.Test, "${REMOTE_USER}")
 		}
 		if role.access == accessLoginNext && !slices.ContainsFunc(rules[i+1:], decides) {
 			notices = append(notices, prefix+

@@ -25,6 +25,8 @@ type ruleChain struct {
 type compiledRule struct {
 	run   Action
 	where string
+
+	onlyExempts bool // see the function of that name
 }
 
 // run evaluates the rules in order. Capture groups last for one rule. If an action of another chain triggered this one,

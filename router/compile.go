@@ -105,9 +105,11 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 			Rule: rule, access: s.access, rewritesPath: s.rewritesPath, rewritesURI: s.rewritesURI,
 			dispatches: s.dispatches, limits: s.limits, endsFlow: s.UnreachableAfter() != "",
 			terminal: s.terminal, targets: s.targets, testsHost: s.testsHost, restrictsHost: s.restrictsHost,
+			guards: s.guards, readVars: s.readVars, setVars: s.setVars,
 			streamsBody: s.streamsBody, continues: s.continues, servesCache: s.servesCache,
 			testsPath: s.testsPath, testsURI: s.testsURI, pattern: rule.pathPattern(), newPath: s.newPath, scratch: scratch,
 		})
+		roles[i].prefix = roles[i].pathPrefix()
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), redact.Error(err)))
 		}
@@ -117,7 +119,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 		}
 
 		rt.varUsage.record(s, rule.Where+": "+rule.option())
-		c.rules = append(c.rules, compiledRule{run, rule.Where})
+		c.rules = append(c.rules, compiledRule{run: run, where: rule.Where})
 		if s.published != nil {
 			c.published = append(c.published, publishedValue{i, s.passes, s.published})
 		}
@@ -138,8 +140,10 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 		rt.notices = append(rt.notices, hostNotices(roles)...)
 		rt.notices = append(rt.notices, bufferingNotices(roles)...)
 		rt.notices = append(rt.notices, prefixNotices(roles, cfg)...)
-		if cfg.ServesScripts {
-			rt.notices = append(rt.notices, exemptionNotices(roles)...)
+		rt.notices = append(rt.notices, skipNotices(roles, cfg.ServesScripts)...)
+
+		for i := range roles {
+			c.rules[i].onlyExempts = onlyExempts(roles, i)
 		}
 	}
 	return errs
@@ -159,6 +163,7 @@ type RuleScope struct {
 	continues       bool     // the action can return Continue
 	terminal        bool     // the action never continues with the next rule
 	dispatches      bool     // the action passes the request to an application, upstream or share
+	guards          bool     // the action is a login, a limit or the status 401, 403 or 404, whatever the test
 	limits          bool     // the action applies a rate limit
 	streamsBody     bool     // the action is donotbuffer:
 	servesCache     bool     // the action responds from a cache
@@ -226,6 +231,7 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 
 	want := rule.Kind != KindIfNot
 	test = s.guardQuery(test, want)
+	s.guards = s.access != accessNone
 	s.restrictsHost = s.access != accessNone && s.testsHost && want // a negated test already applies to unknown spellings
 	if s.access == accessNotFound {
 		s.access = accessNone
@@ -242,6 +248,9 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 	}
 	if s.access != accessNone && s.testsPath {
 		test = inEitherPathForm(test, want)
+	}
+	if rule.jumps() && s.decidesAccessByPath() {
+		test = s.exemptInBothPathForms(test, want)
 	}
 	if s.restrictsHost {
 		test = inEitherHostForm(test)

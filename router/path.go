@@ -2,6 +2,7 @@ package router
 
 import (
 	"net/http"
+	"slices"
 	"strings"
 )
 
@@ -77,6 +78,35 @@ func inEitherPathForm(test Condition, want bool) Condition {
 		defer func() { r.otherPathForm = false }()
 		return test(r)
 	}
+}
+
+// exemptInBothPathForms wraps the test of a jump. If [onlyExempts] holds for the rule, the test yields want only if it does so
+// for both forms of the path: /;ann/public/key is /public/key to Tomcat, but not to Express.
+func (s *RuleScope) exemptInBothPathForms(test Condition, want bool) Condition {
+	chain := s.chain
+	index := s.index
+	inBothForms := inEitherPathForm(test, !want)
+	return func(r *Request) (bool, error) {
+		if chain.rules[index].onlyExempts { // known only after the later rules are compiled
+			return inBothForms(r)
+		}
+		return test(r)
+	}
+}
+
+// onlyExempts reports whether rules[i] jumps over an access rule, and a request cannot avoid another one by not jumping. It
+// could if a skipped rule diverts or changes it, or if a skipped login satisfies a later one.
+func onlyExempts(rules []ruleRole, i int) bool {
+	end := len(rules)
+	if targets := rules[i].targets; len(targets) > 0 {
+		end = targets[0]
+	}
+	skipped, later := rules[i+1:end], rules[end:]
+
+	guards := func(r ruleRole) bool { return r.guards }
+	diverts := func(r ruleRole) bool { return !r.guards && (r.terminal || r.rewritesPath || len(r.setVars) > 0) }
+	mayAvoidGuard := slices.ContainsFunc(skipped, diverts) && slices.ContainsFunc(later, guards)
+	return slices.ContainsFunc(skipped, guards) && !mayAvoidGuard && !slices.ContainsFunc(later, ruleRole.isLogin)
 }
 
 // hasOtherPathForm reports whether the canonical form of the path may differ from the path as it was sent.

@@ -233,6 +233,7 @@ type trace struct {
 	destinations []string // upstream addresses or files; "" is the handler
 
 	reachesHandler bool
+	served         bool // a rule or the handler may respond with content
 }
 
 // A matcher reports whether a rule's action may run for the requests that are traced, and whether it must.
@@ -263,6 +264,7 @@ func follow(rules []ruleRole, start int, matches matcher, stops func(r *ruleRole
 		}
 
 		t.runs[i] = true
+		t.served = t.served || r.serves()
 		for _, target := range r.targets {
 			reached[target] = true
 		}
@@ -277,6 +279,7 @@ func follow(rules []ruleRole, start int, matches matcher, stops func(r *ruleRole
 
 	t.reachesHandler = reached[len(rules)]
 	if t.reachesHandler {
+		t.served = true
 		t.destinations = append(t.destinations, "")
 	}
 	return t

@@ -136,6 +136,7 @@ func (r *Request) reset() {
 	runes := r.runes
 	clear(vars)
 	clear(logVars)
+	clear(r.values)
 	if cap(scratch) > keep {
 		scratch = nil
 	}
@@ -149,6 +150,7 @@ func (r *Request) reset() {
 		ObserverSlot:  r.ObserverSlot,
 		vars:          vars[:0],
 		logVars:       logVars[:0],
+		values:        r.values[:0],
 		missed:        r.missed[:0],
 		scratch:       scratch[:0],
 		runes:         runes[:0],
@@ -409,6 +411,17 @@ func (r *Request) Value(key any) any {
 		}
 	}
 	return nil
+}
+
+// Values iterates over all values that were stored under key with SetValue, in that order.
+func (r *Request) Values(key any) iter.Seq[any] {
+	return func(yield func(any) bool) {
+		for _, v := range r.values {
+			if v.key == key && !yield(v.value) {
+				return
+			}
+		}
+	}
 }
 
 type keyValue struct{ key, value any }

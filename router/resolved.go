@@ -1,14 +1,13 @@
 package router
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 )
 
 // A handler can resolve a path to a resource that has another path: /a/ to /a/index.html, or /a.php/x to /a.php. The
 // router therefore records the access rules that did not apply to a request, and tests them again with that other path.
-// Their actions have not run, so no action runs twice.
+// Their actions have not run, so no rule runs twice.
 
 // A missedRule is a rule of the route chain that tested the path and did not apply.
 type missedRule struct {
@@ -33,6 +32,9 @@ func (r Rule) jumps() bool {
 
 // HasMissedRules reports whether [Request.Admits] has any rule to test. Otherwise a handler need not resolve the path for it.
 func (r *Request) HasMissedRules() bool { return len(r.missed) > 0 }
+
+// TestsAgain reports whether [Request.Admits] is running the current rule. Another rule may already have run the same action.
+func (r *Request) TestsAgain() bool { return r.testsAgain }
 
 // AdmitsIndex is [Request.Admits] for the index file of the directory with the path dir.
 func (r *Request) AdmitsIndex(dir, index string) bool {
@@ -128,58 +130,4 @@ func (r *Request) earlierVar(n int, name, base string) string {
 		}
 	}
 	return base
-}
-
-// exemptionNotices returns a notice for each last: rule that a client can match by appending a PATH_INFO to the path of
-// a script, and so skip a later login.
-func exemptionNotices(rules []ruleRole) (notices []string) {
-	for i := range rules {
-		last := &rules[i]
-		if !last.continues || last.rewritesPath || last.pattern == nil {
-			continue
-		}
-
-		for j := i + 1; j < len(rules); j++ {
-			login := &rules[j]
-			isLogin := login.access == accessLogin || login.access == accessLoginNext
-			repeats := func(earlier ruleRole) bool { return earlier.Action == login.Action && earlier.covers(login.Rule) }
-			if !isLogin || slices.ContainsFunc(rules[:i], repeats) {
-				continue
-			}
-
-			if path, found := exemptedScript(last, login); found {
-				const format = "%s: %s: a request such as %q runs a script without the login at %s, because this rule matches the text " +
-					"after the script's name; start the pattern with a directory that has no scripts, or move this rule below the login"
-				notices = append(notices, fmt.Sprintf(format, last.Where, last.option(), path, login.Where))
-				break
-			}
-		}
-	}
-	return notices
-}
-
-// exemptedScript returns a path that last matches, and that runs a script whose own path reaches login.
-func exemptedScript(last, login *ruleRole) (path string, found bool) {
-	for _, script := range login.examples(nil) {
-		if strings.HasSuffix(script, "/") {
-			script += "index"
-		}
-		if !strings.Contains(script, ".") {
-			script += ".php"
-		}
-
-		if protected, _ := login.matches(sample{script, script}); !protected || last.mustMatch(script) {
-			continue
-		}
-
-		for _, suffix := range last.examples(nil) {
-			if strings.HasPrefix(suffix, "/.") {
-				suffix = "/x" + suffix[1:]
-			}
-			if last.mustMatch(script + suffix) {
-				return script + suffix, true
-			}
-		}
-	}
-	return "", false
 }

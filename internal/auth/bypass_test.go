@@ -105,7 +105,8 @@ func TestPathParametersCannotBypassAuth(t *testing.T) {
 	for target, want := range map[string]string{
 		"/a;v=1/b":           "200 /a;v=1/b a;v=1/b",
 		"/;jsessionid=1":     "200 /;jsessionid=1 ;jsessionid=1",
-		"/a/x.css;v=1":       "200 /a/x.css;v=1 ",
+		"/a/x.css;v=1":       "200 /a/x.css;v=1 a/x.css;v=1", // only one form is exempt
+		"/a;v=1/x.css":       "200 /a;v=1/x.css ",
 		"/staff;x":           "200 /staff;x staff;x", // same as /staff
 		"/staff/a;v=1":       "401 Unauthorized",
 		"/staff;x/x":         "401 Unauthorized",

@@ -125,7 +125,7 @@ func (p *Policy) Action(args string, s *router.RuleScope) (router.Action, error)
 
 	var all []templates
 	for _, lim := range limits {
-		lim.routed = true
+		lim.rules++
 		all = append(all, p.limiter.compileTemplates(lim, s))
 	}
 
@@ -144,6 +144,10 @@ func (p *Policy) Action(args string, s *router.RuleScope) (router.Action, error)
 		for i := range all {
 			charges = all[i].appendCharge(charges, r)
 		}
+		if r.TestsAgain() {
+			charges = slices.DeleteFunc(charges, func(c charge) bool { return wasDebited(r, c) })
+		}
+
 		var terms ratelimit.Terms
 		if mayWait {
 			terms.BeginWait = r.BeginWait
@@ -172,6 +176,12 @@ func (p *Policy) Action(args string, s *router.RuleScope) (router.Action, error)
 			return d.refuse(r, h.retryAfter)
 		}
 
+		for i := range d.charges {
+			if c := &d.charges[i]; c.limit.rules > 1 { // a rule runs at most once, so only another one can repeat the charge
+				r.SetValue(c.limit, c)
+			}
+		}
+
 		if d.needsFinish() {
 			admitted := d // a copy, so that only these requests move a Decision to the heap
 			outcome := r.Outcome()
@@ -187,6 +197,17 @@ func (p *Policy) Action(args string, s *router.RuleScope) (router.Action, error)
 		}
 		return router.Next
 	}, nil
+}
+
+// wasDebited reports whether a rule has debited an equal charge for r. With another cost or plan, the limit might refuse c.
+func wasDebited(r *router.Request, c charge) bool {
+	for value := range r.Values(c.limit) {
+		earlier := value.(*charge)
+		if earlier.id == c.id && earlier.cost == c.cost && slices.Equal(earlier.plan, c.plan) {
+			return true
+		}
+	}
+	return false
 }
 
 func respond(r *router.Request, status int, body string) router.Verdict {
@@ -255,7 +276,7 @@ func (p *Policy) CompileForwarded(registry router.Registry, login ...router.Rule
 	}
 
 	for _, notice := range p.forwarded.Notices() {
-		if slices.ContainsFunc(p.limits, func(lim *limit) bool { return !lim.routed && strings.HasPrefix(notice, lim.Where+": ") }) {
+		if slices.ContainsFunc(p.limits, func(lim *limit) bool { return lim.rules == 0 && strings.HasPrefix(notice, lim.Where+": ") }) {
 			notices = append(notices, strings.Replace(notice, ": route-run: ", ": limit: ", 1))
 		}
 	}

@@ -111,7 +111,7 @@ type limit struct {
 	*limitStats
 	policy *Policy
 	plans  ratelimit.Plans
-	routed bool // a routing rule uses the limit
+	rules  int // the number of routing rules that use the limit
 }
 
 // limitStats is shared by the limits of the same name in consecutive policies.

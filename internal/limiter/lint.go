@@ -118,7 +118,7 @@ func (d *Definition) isPlaceholder() bool { return len(d.Rates) == 0 }
 // if the node has neither a network API nor an app socket.
 func (p *Policy) UnusedNotices() (notices []string) {
 	for _, lim := range p.limits {
-		if !lim.routed && !lim.isPlaceholder() {
+		if lim.rules == 0 && !lim.isPlaceholder() {
 			notices = append(notices, fmt.Sprintf("%s: limit: no rule uses limit %s and api is not set, so it limits no HTTP requests; "+
 				"add route-run = limit:%[2]s", lim.Where, lim.Name))
 		}

@@ -211,11 +211,49 @@ func TestExemptionBySuffixAboveLoginGetsNoticeWhereScriptsAreServed(t *testing.T
 	} {
 		t.Run("", func(t *testing.T) {
 			notices := strings.Join(newResolvingSite(t, lines).current.Load().notices, "\n")
-			if got := strings.Contains(notices, "runs a script without"); got != want {
+			if got := strings.Contains(notices, "a client can avoid"); got != want {
 				t.Errorf("notices = %q, with\n%s", notices, lines)
 			}
 		})
 	}
+}
+
+func TestExemptionAppliesOnlyIfBothFormsOfPathMatch(t *testing.T) {
+	const login = "route-run = basicauth:r,ann:pw\n"
+	const served = "ran /index.php"
+	const app = "route-label = open\nroute-run = setdocroot:ROOT\nhttp-to = fcgi:FPM\nroute-run = setpathinfo:/index.php"
+
+	for _, exemption := range []string{
+		"route = ^/public/ goto:open\n",
+		"route-if = startswith:${PATH_INFO};/public/ goto:open\n",
+		"route-if-not = regexp:${PATH_INFO};^/(?!public/) goto:open\n",
+	} {
+		wantOutcomes(t, exemption+login+"route-run = addheader:A: b\n"+app+"\nroute-host = ^other$ return:403", map[string]string{
+			"/;ann/public/key": "401", `/public\key`: "401", "/public/key": served, "/public/key;v=1": served, "//public/key": served,
+		})
+	}
+
+	wantOutcomes(t, "route = ^/public/ last:\n"+login, map[string]string{"/;ann/public/key": "401", "/public/key": "404"})
+	wantOutcomes(t, "route-if = isfile:ROOT${PATH_INFO} last:\n"+login, map[string]string{"/;ann/dump.sql": "401", "/dump.sql": "404"})
+	wantOutcomes(t, "route = \\.css$ last:\nroute = ^/admin/ return:403\nroute-run = return:200", map[string]string{
+		"/admin/a;.css": "403", "/admin/a.css": "404",
+	})
+	wantOutcomes(t, "route = ^/login$ last:\n"+login, map[string]string{"/login;jsessionid=1": "401", "/login": "404"})
+	wantOutcomes(t, "route = ^/login(;[^/]*)?$ last:\n"+login, map[string]string{"/login;jsessionid=1": "404", "/login": "404"})
+}
+
+func TestJumpThatDoesMoreThanExemptTestsOneFormOfPath(t *testing.T) {
+	// Without the jump, ann's login would satisfy the second one.
+	wantOutcomes(t, "route = ^/admin/ goto:a\nroute-run = basicauth:r,ann:pw\nroute-label = a\nroute-run = basicauth:r,bob:pw", map[string]string{
+		"ann@/admin;x/": "401", "bob@/admin;x/": "404",
+	})
+
+	// Without the jump, the request would not reach the deny rule.
+	wantOutcomes(t, "route = ^/admin/ goto:a\nroute = ^/b basicauth:r,ann:pw\nroute-run = last:\nroute-label = a\nroute-run = return:403",
+		map[string]string{"/admin;x/": "403"})
+
+	// The jump skips no access rule.
+	wantOutcomes(t, "route = ^/b basicauth:r,ann:pw\nroute = ^/a$ last:\nroute-run = return:200", map[string]string{"/a;x": "404"})
 }
 
 // By default, php-fpm also runs archives, and finds them in a file name that has a PATH_INFO.
