@@ -238,6 +238,7 @@ func TestExemptionAppliesOnlyIfBothFormsOfPathMatch(t *testing.T) {
 	wantOutcomes(t, "route = \\.css$ last:\nroute = ^/admin/ return:403\nroute-run = return:200", map[string]string{
 		"/admin/a;.css": "403", "/admin/a.css": "404",
 	})
+	wantOutcomes(t, "route = ^/public/ last:\n"+login+"route-run = proxy:127.0.0.1:1", map[string]string{"/;ann/public/key": "401"})
 	wantOutcomes(t, "route = ^/login$ last:\n"+login, map[string]string{"/login;jsessionid=1": "401", "/login": "404"})
 	wantOutcomes(t, "route = ^/login(;[^/]*)?$ last:\n"+login, map[string]string{"/login;jsessionid=1": "404", "/login": "404"})
 }
@@ -251,6 +252,19 @@ func TestJumpThatDoesMoreThanExemptTestsOneFormOfPath(t *testing.T) {
 	// Without the jump, the request would not reach the deny rule.
 	wantOutcomes(t, "route = ^/admin/ goto:a\nroute = ^/b basicauth:r,ann:pw\nroute-run = last:\nroute-label = a\nroute-run = return:403",
 		map[string]string{"/admin;x/": "403"})
+
+	// A refusal need not have the status of a deny rule.
+	for refusal, status := range map[string]string{"return:410": "410", "break:405": "405", "redirect:/sso": "302 /sso"} {
+		wantOutcomes(t, "route = ^/admin/ goto:a\nroute-run = basicauth:r,ann:pw\nroute = ^/a last:\nroute-label = a\nroute-run = "+refusal,
+			map[string]string{"ann@/admin;x/": status})
+	}
+
+	// The jump selects another destination, which may have its own login.
+	const branches = "route = ^/b basicauth:r,ann:pw\nroute-run = proxy:127.0.0.1:1\nroute-label = a"
+	wantOutcomes(t, "route = ^/app$ goto:a\n"+branches, map[string]string{"/app;jsessionid=1": "404"})
+	wantOutcomes(t, "route = ^/admin/ goto:a\nroute = ^/b basicauth:r,ann:pw\nroute-run = last:\nroute-label = a\nroute-run = static:ROOT/doc/index.html",
+		map[string]string{"/admin;x/": "doc"})
+	wantOutcomes(t, "route = ^/admin/ last:\n"+branches, map[string]string{"/admin;x/": "404"})
 
 	// The jump skips no access rule.
 	wantOutcomes(t, "route = ^/b basicauth:r,ann:pw\nroute = ^/a$ last:\nroute-run = return:200", map[string]string{"/a;x": "404"})
