@@ -1,6 +1,10 @@
 package router
 
-import "strings"
+import (
+	"crypto/sha256"
+	"fmt"
+	"strings"
+)
 
 // ForwardedVars holds the request variables and modifiers that a front-end web server sends with a request, for example
 // over the uwsgi protocol.
@@ -33,18 +37,22 @@ func (r *Request) applyForwardedVars(forwarded *ForwardedVars) {
 
 	r.adoptForwardedTarget()
 	if r.changes.hasPath || r.changes.hasQuery {
-		r.SetValue(internalRedirectKey{}, "\n"+r.changes.path+"\n"+r.changes.query) // rules may replace r.changes
+		r.SetValue(internalRedirectKey{}, fmt.Sprintf("%q%q", r.changes.path, r.changes.query)) // rules may replace r.changes
 	}
 }
 
-// internalRedirectKey is the key of the request value that [Request.InternalRedirect] returns.
+// internalRedirectKey is the key of the request value that holds the new path and query.
 type internalRedirectKey struct{}
 
 // InternalRedirect returns text that identifies the target to which a reverse proxy has redirected REQUEST_URI, or "" if
-// there was no redirect. The text starts with a line break, which no request target contains.
+// there was no redirect. The text starts with a line break, which no request target contains. The rest is a hash, because
+// the new target often repeats the URI, and a cache limits the length of a key.
 func (r *Request) InternalRedirect() string {
-	text, _ := r.Value(internalRedirectKey{}).(string)
-	return text
+	target, redirected := r.Value(internalRedirectKey{}).(string)
+	if !redirected {
+		return ""
+	}
+	return fmt.Sprintf("\n%x", sha256.Sum256([]byte(target)))
 }
 
 // FollowsInternalRedirect reports whether only the new target of an internal redirect, or the status, selects what t names
@@ -58,6 +66,7 @@ func (s *RuleScope) FollowsInternalRedirect(t Template) bool {
 		case segment.source == "PATH_INFO":
 			follows = true
 		case segment.literal != "", segment.source == "QUERY_STRING", segment.source == "HTTP_HOST":
+		case strings.HasPrefix(segment.source, "qs["), strings.HasPrefix(segment.source, "cookie["):
 		case segment.group > 0 && testsPath:
 		default:
 			return false

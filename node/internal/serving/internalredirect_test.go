@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -67,6 +68,26 @@ func TestInternalRedirectHasItsOwnCacheItem(t *testing.T) {
 				wantForwarded(t, addr, "/home", "/home", "a=1", "/home?a=1 3")
 				wantForwarded(t, addr, "/home", "/index", "", "/index 4")
 			}
+		})
+	}
+}
+
+// try_files $uri /index?q=$uri&$args repeats the URI in the query.
+func TestInternalRedirectOfLongURIIsCached(t *testing.T) {
+	addr := listenWithPageCache(t, rulesForOriginalURI["manual"])
+	uri := "/" + strings.Repeat("a", 1500)
+	for range 2 {
+		wantForwarded(t, addr, uri, "/index", "q="+uri, "/index?q="+uri+" 1")
+	}
+}
+
+func TestInternalRedirectKeepsUnlistedParametersOutOfKey(t *testing.T) {
+	for _, key := range []string{"${PATH_INFO}${qs[q]}", "${PATH_INFO}${qs[q]}${cookie[lang]}"} {
+		t.Run("", func(t *testing.T) {
+			addr := listenWithPageCache(t, cacheRules(key))
+			wantForwarded(t, addr, "/a?utm=1", "/index", "q=a&utm=1", "/index?q=a&utm=1 1")
+			wantForwarded(t, addr, "/a?utm=2", "/index", "q=a&utm=2", "/index?q=a&utm=1 1")
+			wantForwarded(t, addr, "/a?q=a", "/index", "q=b", "/index?q=b 2")
 		})
 	}
 }
