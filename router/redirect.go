@@ -17,8 +17,9 @@ func redirect(status int, body string) ActionBuilder {
 
 		url := s.parseMaskedTemplate(args)
 		groupsArePath := s.rule.readsTarget()
+		groupsAreClientText := s.rule.readsClientText()
 		return func(r *Request) Verdict {
-			to, err := url.expandLocation(r, groupsArePath)
+			to, err := url.expandLocation(r, groupsAreClientText)
 			if err != nil {
 				return r.Fail(&StatusError{Status: http.StatusBadRequest, Err: err})
 			}
@@ -42,23 +43,35 @@ func (r Rule) readsTarget() bool {
 	return strings.Contains(r.Test, "PATH_INFO") || strings.Contains(r.Test, "REQUEST_URI")
 }
 
+// readsClientText reports whether the rule tests text that the client chooses, other than the Host.
+func (r Rule) readsClientText() bool {
+	if r.Kind == KindMatch {
+		return r.Subject != "host"
+	}
+
+	test := strings.ReplaceAll(r.Test, "HTTP_HOST", "")
+	isTested := func(name string) bool { return strings.Contains(test, name) }
+	return r.readsTarget() || slices.ContainsFunc([]string{"QUERY_STRING", "qs[", "cookie[", "HTTP_"}, isTested)
+}
+
 // isTargetText reports whether the segment is the request's path or target, or a part of it.
 func (s *templateSegment) isTargetText(groupsArePath bool) bool {
 	return s.isURLPath() || (s.group > 0 && groupsArePath)
 }
 
 // isClientText reports whether the segment comes from the target, a cookie or a header other than Host.
-func (s *templateSegment) isClientText(groupsArePath bool) bool {
+func (s *templateSegment) isClientText(groupsAreClientText bool) bool {
 	isPair := strings.HasPrefix(s.source, "qs[") || strings.HasPrefix(s.source, "cookie[")
 	isHeader := strings.HasPrefix(s.source, "HTTP_") && !isHostVar(s.source)
-	return s.isTargetText(groupsArePath) || isPair || isHeader
+	isGroup := s.group > 0 && groupsAreClientText
+	return s.isURLPath() || s.source == "QUERY_STRING" || isPair || isHeader || isGroup
 }
 
 // expandLocation is like expandURL, but client text can be part of the host only where the rule makes room for it. See
 // [beginsPath]. It returns an error if such text would end the host early, or turn the text before it into a user name.
-func (t Template) expandLocation(r *Request, groupsArePath bool) (string, error) {
+func (t Template) expandLocation(r *Request, groupsAreClientText bool) (string, error) {
 	for i := 1; i < len(t.segments); i++ {
-		if !t.segments[i].isClientText(groupsArePath) {
+		if !t.segments[i].isClientText(groupsAreClientText) {
 			continue
 		}
 

@@ -194,6 +194,33 @@ func TestFinalDotOfHostEndsHostOfRedirect(t *testing.T) {
 	}
 }
 
+func TestQueryAndHeadersCannotContinueHostOfRedirect(t *testing.T) {
+	const text = "next=.evil.test"
+	for rule, want := range map[string]string{
+		"route-qs = ^next=(.*) redirect:https://a.test$1":                        "https://a.test/.evil.test",
+		"route-referer = ^next=(.*) redirect:https://a.test$1":                   "https://a.test/.evil.test",
+		"route-if = regexp:${QUERY_STRING};^next=(.*) redirect:https://a.test$1": "https://a.test/.evil.test",
+		"route-if = regexp:${qs[next]};(.*) redirect:https://a.test$1":           "https://a.test/.evil.test",
+		"route-if = regexp:${HTTP_REFERER};^next=(.*) redirect:https://a.test$1": "https://a.test/.evil.test",
+		"route-run = redirect:https://a.test${QUERY_STRING}":                     "https://a.test/next=.evil.test",
+
+		// The rule can still make room for the text, and groups of the Host still form a host.
+		`route-qs = ^next=\.(\w+) redirect:https://$1.a.test/`:                   "https://evil.a.test/",
+		`route-host = ^(\w+)(\..*) redirect:https://$1$2/`:                       "https://example.com/",
+		`route-if = regexp:${HTTP_HOST};^(\w+)(\..*) redirect:https://new-$1$2/`: "https://new-example.com/",
+	} {
+		t.Run("", func(t *testing.T) {
+			r := httptest.NewRequest(http.MethodGet, "/?"+text, nil)
+			r.Header.Set("Referer", text)
+			w := httptest.NewRecorder()
+			newResolvingSite(t, rule).ServeHTTP(w, r)
+			if got := w.Header().Get("Location"); got != want {
+				t.Errorf("%s: status %d, Location %q, want %q", rule, w.Code, got, want)
+			}
+		})
+	}
+}
+
 func TestClientTextCannotEndHostOfRedirect(t *testing.T) {
 	wantOutcomes(t, `route = ^/dot(.*) redirect:https://a.test.$1
 route-uri = ^/u/(.*) redirect:https://$1.a.test/
