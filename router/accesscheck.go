@@ -52,35 +52,45 @@ func (s *RuleScope) DeclareLimit() {
 // refuses reports whether a client gains from spelling a path so that the rule does not match.
 func (k accessKind) refuses() bool { return k == accessDeny || k == accessLimit }
 
-// ruleRole is a rule together with what its builder declared about the action.
+// ruleFacts is what the builders of a rule declare about its action and its test. They record the facts in the
+// [RuleScope], and the checks that compare rules read them from a ruleRole. Both types embed ruleFacts, so a new fact
+// needs only a field here.
+type ruleFacts struct {
+	// Facts about the action.
+	access       accessKind
+	guards       bool     // the action is a login, a limit or the status 401, 403 or 404, whatever the test
+	limits       bool     // the action applies a rate limit
+	dispatches   bool     // the action passes the request to an application, upstream or share
+	servesCache  bool     // the action responds from a cache
+	streamsBody  bool     // the action is donotbuffer:
+	continues    bool     // the action can return Continue
+	terminal     bool     // the action never continues with the next rule
+	targets      []int    // the rules that the action can jump to
+	rewritesPath bool     // the action changes PATH_INFO
+	rewritesURI  bool     // the action changes REQUEST_URI
+	newPath      Template // what the action assigns to PATH_INFO or REQUEST_URI
+	setVars      []string // the variables that the action sets
+
+	// Facts about the test.
+	testsPath     bool // the test compares PATH_INFO with a pattern or text
+	testsURI      bool // the test compares REQUEST_URI with a pattern or text
+	testsHost     bool // the test reads the Host
+	restrictsHost bool // the rule is an access rule that also tests the canonical Host
+
+	readVars []string // the variables that the test or the action reads, and that requests do not supply
+}
+
+// ruleRole is a compiled rule as the checks that compare rules see it: its text, the facts that its builders declared,
+// and what the compiler derives from them.
 type ruleRole struct {
 	Rule
-	access       accessKind
-	rewritesPath bool
-	rewritesURI  bool
-	dispatches   bool
-	limits       bool
-	streamsBody  bool
-	servesCache  bool
-	endsFlow     bool // no request continues from this rule to the next one
+	ruleFacts
 
-	guards   bool
-	readVars []string
-	setVars  []string
-	prefix   string // the result of pathPrefix
-
-	terminal      bool
-	targets       []int
-	testsHost     bool
-	restrictsHost bool
-
-	continues bool
-	testsPath bool
-	testsURI  bool
-	pattern   *pcre.Regexp   // see Rule.pathPattern
-	newPath   Template       // what the action assigns to PATH_INFO or REQUEST_URI
-	inverse   *regexp.Regexp // of newPath; nil until it is needed
-	scratch   pcre.Scratch   // for pattern
+	endsFlow bool           // no request continues from this rule to the next one
+	prefix   string         // the result of pathPrefix
+	pattern  *pcre.Regexp   // see Rule.pathPattern
+	inverse  *regexp.Regexp // of newPath; nil until it is needed
+	scratch  pcre.Scratch   // for pattern
 }
 
 // isLogin reports whether the rule's action authenticates clients.

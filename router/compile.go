@@ -102,12 +102,11 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 		}
 
 		roles = append(roles, ruleRole{
-			Rule: rule, access: s.access, rewritesPath: s.rewritesPath, rewritesURI: s.rewritesURI,
-			dispatches: s.dispatches, limits: s.limits, endsFlow: s.UnreachableAfter() != "",
-			terminal: s.terminal, targets: s.targets, testsHost: s.testsHost, restrictsHost: s.restrictsHost,
-			guards: s.guards, readVars: s.readVars, setVars: s.setVars,
-			streamsBody: s.streamsBody, continues: s.continues, servesCache: s.servesCache,
-			testsPath: s.testsPath, testsURI: s.testsURI, pattern: rule.pathPattern(), newPath: s.newPath, scratch: scratch,
+			Rule:      rule,
+			ruleFacts: s.ruleFacts,
+			endsFlow:  s.UnreachableAfter() != "",
+			pattern:   rule.pathPattern(),
+			scratch:   scratch,
 		})
 		roles[i].prefix = roles[i].pathPrefix()
 		if err != nil {
@@ -155,36 +154,20 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 type RuleScope struct {
 	Name string // name of the action or condition being built, as written in the rule
 
+	ruleFacts
+
 	registry        *Registry
 	chain           *ruleChain
 	chainName       string
 	rule            Rule
-	newPath         Template // the path or the request target that the action builds
-	continues       bool     // the action can return Continue
-	terminal        bool     // the action never continues with the next rule
-	dispatches      bool     // the action passes the request to an application, upstream or share
-	guards          bool     // the action is a login, a limit or the status 401, 403 or 404, whatever the test
-	limits          bool     // the action applies a rate limit
-	streamsBody     bool     // the action is donotbuffer:
-	servesCache     bool     // the action responds from a cache
-	access          accessKind
-	rewritesPath    bool // the action changes PATH_INFO
-	rewritesURI     bool // the action changes REQUEST_URI
-	testsPath       bool // the test compares PATH_INFO with a pattern or text
-	testsURI        bool // likewise for REQUEST_URI
-	testsHost       bool // the test reads the Host
-	restrictsHost   bool // the rule is an access rule that also tests the canonical Host
 	index           int
 	count           int
-	groups          bool  // a template of the rule uses $0 to $9
-	maskGroups      bool  // the action needs the decodedMask of the capture groups
-	targets         []int // rules that the action can jump to
+	groups          bool // a template of the rule uses $0 to $9
+	maskGroups      bool // the action needs the decodedMask of the capture groups
 	notices         []string
 	closers         []func()
 	secretFiles     []string
 	errs            []error
-	readVars        []string // variables that the rule reads and that requests do not supply
-	setVars         []string
 	earlierVars     []string // the setVars of the rules that were compiled before
 	published       any
 	passes          func(*Request) bool // evaluates the rule's test
