@@ -30,10 +30,11 @@ func (p *legionParser) options() []option {
 	return append([]option{
 		{
 			name: "legion",
-			help: "NAME VALOR [CIPHER:SECRET]: join a legion (an election group). " +
-				"The member with the highest valor (priority) becomes its lord (leader); a member with valor 0 only votes. " +
-				"Without a secret, the key is derived from the cluster secret. With NAME IP:PORT VALOR CIPHER:SECRET [IV], " +
-				"the node also takes part in uWSGI's election on that UDP address (see docs/reference/uwsgi-legion.md)",
+			help: "NAME VALOR [CIPHER:SECRET]: join a legion (an election group). The member with the highest valor (priority) becomes " +
+				"its lord (leader); a member with valor 0 only votes. CIPHER:SECRET, such as bf-cbc:SECRET, gives the legion a secret of " +
+				"its own; without it, the legion's key is derived from the cluster secret. To share a legion with uWSGI servers, use the " +
+				"second form, NAME IP:PORT VALOR CIPHER:SECRET [IV], with their cipher, secret and initialization vector. The node then " +
+				"also uses uWSGI's legion protocol on that UDP address (see docs/reference/uwsgi-legion.md)",
 			group:    groupLegions,
 			kind:     kindList,
 			priority: true,
@@ -41,8 +42,9 @@ func (p *legionParser) options() []option {
 			set:      p.setLegion,
 		},
 		{
-			name:     "legion-mcast",
-			help:     "NAME IP:PORT VALOR CIPHER:SECRET [IV]: legion and legion-node with the same multicast address",
+			name: "legion-mcast",
+			help: "NAME IP:PORT VALOR CIPHER:SECRET [IV]: join a legion that uses uWSGI's protocol over multicast. This is short " +
+				"for a legion line and a legion-node line that both have the multicast address IP:PORT",
 			group:    groupLegions,
 			kind:     kindList,
 			priority: true,
@@ -50,15 +52,17 @@ func (p *legionParser) options() []option {
 			set:      p.setLegionMcast,
 		},
 		{
-			name:  "legion-node",
-			help:  "NAME IP:PORT: send the announcements of a legion that has an address to this member or multicast group",
+			name: "legion-node",
+			help: "NAME IP:PORT: for a legion that uses uWSGI's protocol, the address of another member or of a multicast group. This " +
+				"node sends its announcements (heartbeats) there",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.setLegionNode,
 		},
 		{
-			name:  "legion-old-secret",
-			help:  "NAME SECRET: a second accepted secret, for rotating the legion secret (see docs/guides/changing-configuration.md)",
+			name: "legion-old-secret",
+			help: "NAME SECRET: a second secret that this node accepts from other members. Set it while you rotate the legion's own " +
+				"secret. A CIPHER: prefix, as in the legion option, is optional (see docs/reference/upgrade-reference.md)",
 			group: groupLegions,
 			kind:  kindList,
 			mask:  maskAfterFirstWord,
@@ -68,25 +72,28 @@ func (p *legionParser) options() []option {
 			name:        "legion-quorum",
 			help:        "NAME VOTES: number of votes needed to elect a lord; lower it if only some nodes are members of the legion",
 			group:       groupLegions,
-			defaultText: "majority of cluster-expect, or of the voters if nodes were removed",
+			defaultText: "a majority of cluster-expect; after nodes were removed from the cluster, a majority of the remaining voters",
 			kind:        kindList,
 			set:         p.setQuorum,
 		},
 		{
 			name: "legion-check",
-			help: "NAME [interval=2s,timeout=2s,fall=3,rise=2,start=30s,required=no,role=no] CHECK: test this machine with " +
-				"tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND. A member whose check fails ranks last in elections, and a lord hands over. " +
-				"With required=yes, a member is lord only while the check passes, even if that leaves no lord. " +
-				"role=yes also means that exactly one member should pass, and disables preemption. " +
-				"A lord with the role does not hand over for a failing daemon, or for a check that is not required. " +
-				"The check runs on every member, so it must not test the legion's own daemon; use health= of legion-attach-daemon2 for that",
+			help: "NAME [interval=2s,timeout=2s,fall=3,rise=2,start=30s,required=no,role=no] CHECK: test whether this machine is fit " +
+				"to be lord. CHECK is tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND. The check becomes unhealthy after fall= " +
+				"failures in a row, and healthy after rise= successes. start= is the time for which a lord's early failures are ignored. " +
+				"An unhealthy member ranks last in elections, and an unhealthy lord hands the legion over to a healthy member. With " +
+				"required=yes, a member is lord only while its check passes, even if that leaves no lord. Use role=yes for a check that " +
+				"exactly one member should pass, such as a test for a database's primary; it implies required=yes and legion-preempt = " +
+				"no. The check runs on every member, so it must not test the legion's own daemon; use health= of legion-attach-daemon2 " +
+				"for that (see docs/reference/daemons-reference.md)",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.setLegionCheck,
 		},
 		{
-			name:  "legion-scroll",
-			help:  "NAME TEXT: text that this node publishes to the other members",
+			name: "legion-scroll",
+			help: "NAME TEXT: any text that this node publishes to the other members of the legion. `cohort legion --json` shows the " +
+				"text of each member",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.setScroll,
@@ -115,17 +122,18 @@ func (p *legionParser) options() []option {
 		},
 		{
 			name: "legion-unlord",
-			help: "NAME cmd:COMMAND: run the command when this node stops being lord, to undo the local effects of legion-lord. " +
-				"It is retried until the lease and its cleanup time end, so it must be safe to repeat. " +
-				"After a crash it runs at the next start, when another node may already be lord",
+			help: "NAME cmd:COMMAND: run the command when this node stops being lord, to undo the local effects of legion-lord. A " +
+				"command that fails is retried, so it must be safe to repeat. By default, the retries end when the lord's lease and the " +
+				"cleanup= time of legion-timing have run out. If the machine crashes, the command runs when the node next starts, and " +
+				"another node may be lord by then",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.addHook(hookUnlord),
 		},
 		{
 			name: "legion-setup",
-			help: "NAME cmd:COMMAND: run the command when the node starts. As with all legion hooks, " +
-				"processes that it starts are killed when it exits; use attach-daemon for long-running processes",
+			help: "NAME cmd:COMMAND: run the command when the node starts. When the command exits, any processes that it has left " +
+				"running are killed; use attach-daemon for a long-running program",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.addHook(hookSetup),
@@ -138,29 +146,33 @@ func (p *legionParser) options() []option {
 			set:   p.addHook(hookDeath),
 		},
 		{
-			name:  "legion-join",
-			help:  "NAME cmd:COMMAND: run the command when the legion first reaches its quorum",
+			name: "legion-join",
+			help: "NAME cmd:COMMAND: run the command on this node when it first sees that the legion has a quorum, once after each " +
+				"start of the node",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.addHook(hookJoin),
 		},
 		{
-			name:  "legion-node-joined",
-			help:  "NAME cmd:COMMAND: run the command when a member joins",
+			name: "legion-node-joined",
+			help: "NAME cmd:COMMAND: run the command on this node when another member joins the legion. $COHORT_MEMBER_NAME is the " +
+				"name of that member",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.addHook(hookNodeJoined),
 		},
 		{
-			name:  "legion-node-left",
-			help:  "NAME cmd:COMMAND: run the command when a member leaves",
+			name: "legion-node-left",
+			help: "NAME cmd:COMMAND: run the command on this node when another member leaves the legion. $COHORT_MEMBER_NAME is the " +
+				"name of that member",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.addHook(hookNodeLeft),
 		},
 		{
-			name:        "legion-hook-timeout",
-			help:        "[NAME] TIME: timeout for each legion hook",
+			name: "legion-hook-timeout",
+			help: "[NAME] TIME: how long the command of a legion hook, such as legion-lord or legion-unlord, may run before it " +
+				"is stopped and counts as failed. Without NAME, the value applies to all legions",
 			group:       groupLegions,
 			defaultText: "30s",
 			kind:        kindList,
@@ -168,33 +180,37 @@ func (p *legionParser) options() []option {
 		},
 		{
 			name: "legion-on-stop-failure",
-			help: "[NAME] block|continue: whether a lord whose legion-unlord hook fails keeps the lease, " +
-				"so that there is no next lord until a retry succeeds or `cohort legion clear` is run. A shutdown, " +
-				"crash or partition of that node ends the block",
+			help: "[NAME] block|continue: what happens when a legion-unlord hook fails. With continue, another node becomes lord once " +
+				"the lease has run out, even if no retry has succeeded. With block, this node keeps the lease, so there is no new lord " +
+				"until a retry succeeds or you run `cohort legion clear`. Even with block, another node becomes lord if this node shuts " +
+				"down, crashes or is cut off. Without NAME, the value applies to all legions",
 			group:       groupLegions,
 			defaultText: "continue",
 			kind:        kindList,
 			set:         p.setOnStopFailure,
 		},
 		{
-			name:        "legion-death-on-lord-error",
-			help:        "[NAME] TIME: how long a node is excluded from election after its legion-lord hook fails",
+			name: "legion-death-on-lord-error",
+			help: "[NAME] TIME: how long a node is excluded from election after its legion-lord hook fails. The time doubles " +
+				"with each further failure, up to 64 times TIME. Without NAME, the value applies to all legions",
 			group:       groupLegions,
 			defaultText: "3s",
 			kind:        kindList,
 			set:         p.setLegionDuration(lordErrorBackoff, true),
 		},
 		{
-			name:        "legion-preempt-delay",
-			help:        "[NAME] TIME: how long a member with higher valor must be healthy before it replaces the lord",
+			name: "legion-preempt-delay",
+			help: "[NAME] TIME: how long a member with higher valor must be healthy before it replaces the lord. The delay " +
+				"grows for a member that fails repeatedly. Without NAME, the value applies to all legions",
 			group:       groupLegions,
 			defaultText: "10s",
 			kind:        kindList,
 			set:         p.setLegionDuration(preemptDelay, true),
 		},
 		{
-			name:        "legion-preempt",
-			help:        "[NAME] yes|no: whether a member with higher valor replaces a healthy lord",
+			name: "legion-preempt",
+			help: "[NAME] yes|no: whether a member with higher valor replaces a healthy lord. Without NAME, the value applies " +
+				"to all legions",
 			group:       groupLegions,
 			defaultText: "yes",
 			kind:        kindList,
@@ -202,16 +218,19 @@ func (p *legionParser) options() []option {
 		},
 		{
 			name: "legion-failover",
-			help: "[NAME] yes|no: whether a lord hands over to a healthy member when its daemon is in a crash loop or fails its " +
-				"health check",
+			help: "[NAME] yes|no: whether the lord hands the legion over to a healthy member when one of the legion's daemons fails " +
+				"its health check or is in a crash loop (three failed runs in a row). With no, the daemon is only restarted. Without " +
+				"NAME, the value applies to all legions",
 			group:       groupLegions,
 			defaultText: "yes",
 			kind:        kindList,
 			set:         p.setFailover,
 		},
 		{
-			name:        "legion-announce",
-			help:        "[NAME] TIME: interval between a member's announcements (heartbeats)",
+			name: "legion-announce",
+			help: "[NAME] TIME: the interval between a member's announcements (heartbeats). A member's vote stops counting when " +
+				"it has been silent for three intervals. uWSGI's protocol uses legion-freq instead. Without NAME, the value applies to " +
+				"all legions",
 			group:       groupLegions,
 			defaultText: "1s",
 			kind:        kindList,
@@ -220,9 +239,11 @@ func (p *legionParser) options() []option {
 		{
 			name: "legion-timing",
 			help: "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s," +
-				"cleanup=0s,offer=500ms,rho=0.01: timing of the lord's lease; every key is optional. cleanup is extra time for the " +
-				"legion-unlord hooks of a lord that has lost its lease, by which the next lord may be delayed. " +
-				"Keys other than lease, stop-grace and cleanup can change in any release",
+				"cleanup=0s,offer=500ms,rho=0.01: the timing of the lease, which is the lord's time-limited right to run the legion's " +
+				"programs. Give only the settings that you change. lease= is how long a lease lasts without renewal, and so about how " +
+				"long it takes to replace a failed machine. stop-grace= is the time between SIGTERM and SIGKILL in a planned stop. " +
+				"cleanup= gives the legion-unlord hooks extra time after a lord has lost its lease, and can delay the next lord by that " +
+				"time. The other settings are for experts (see docs/internals/lease.md), and can change in any release of cohort",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.setTiming,
@@ -348,6 +369,15 @@ func (p *legionParser) setLegionOldSecret(e entry) error {
 	if err != nil {
 		return err
 	}
+
+	// In a rotation, the value is often copied from the legion option, where the cipher precedes the secret.
+	if cipher, secret, found := strings.Cut(value, ":"); found && checkCipher(cipher) == nil {
+		value = secret
+	}
+	if value == "" {
+		return errors.New("missing secret after the cipher")
+	}
+
 	l.OldSecret = value
 	return nil
 }
@@ -437,8 +467,13 @@ func (p *legionParser) setLegionDuration(field func(*legion.Config) *time.Durati
 
 func (p *legionParser) setPreempt(e entry) error {
 	name, value := cutOptionalName(e.value)
+	on, err := parseStrictBool(value)
+	if err != nil {
+		return err
+	}
+
 	p.seen["legion-preempt "+name] = e.position
-	return p.eachLegion(e, name, func(l *legion.Config) { l.NoPreempt = !parseBool(value) })
+	return p.eachLegion(e, name, func(l *legion.Config) { l.NoPreempt = !on })
 }
 
 func (p *legionParser) setFailover(e entry) error {

@@ -105,6 +105,7 @@ func TestIncompleteSecretIsAnError(t *testing.T) {
 		"cluster-secret = $(EMPTY)":                                       "missing value",
 		"legion = web 1 bf-cbc:$(EMPTY)":                                  "legion: ",
 		"legion-old-secret = web $(EMPTY)\nlegion = web 1 bf-cbc:current": "legion-old-secret: ",
+		"legion-old-secret = web bf:$(EMPTY)\nlegion = web 1 bf:current":  "legion-old-secret: ",
 		"route-run = basicauth:$(UNSET),joe:pw":                           "",
 		"attach-daemon = sh -c 'app --password $(pwgen)'":                 "",
 		"log-format = %(token) %(uri)":                                    "",
