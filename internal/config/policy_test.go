@@ -32,6 +32,8 @@ func TestEveryOptionIsSwappedOrInBaseDigest(t *testing.T) {
 	testenv.WriteSelfSigned(t, "a")
 	const common = "limit = name=a,rate=1/s\nhttps = :443\nacme = a.example.org\n"
 	running := loadForReload(t, common)
+
+	// A valid value of each policy option that does not accept the fallback below.
 	samples := map[string]string{
 		"limit": "name=b,rate=1/s", "limit-plan": "a name=pro,rate=2/s", "trusted-proxies": "10.0.0.0/8",
 		"static-map": "/a=dir", "static-map2": "/a=dir", "fileserve-mode": "nginx",
@@ -60,7 +62,14 @@ func TestEveryOptionIsSwappedOrInBaseDigest(t *testing.T) {
 			if strings.HasPrefix(o.name, "static-") {
 				fallback = "x 60"
 			}
-			loaded := loadForReload(t, common+o.name+" = "+cmp.Or(samples[o.name], fallback))
+			line := o.name + " = " + cmp.Or(samples[o.name], fallback)
+			writeReloadFile(t, "node.ini", "[cohort]\n"+common+line+"\n")
+			loaded, err := Load("node.ini", nil, os.LookupEnv)
+			if err != nil {
+				t.Errorf("%q is invalid; add a valid value for %s to the samples map of this test: %v", line, o.name, err)
+				continue
+			}
+
 			if got := running.BaseDigest().Difference(loaded.BaseDigest()); got != "" {
 				t.Errorf("%s changes %s", o.name, got)
 			}
@@ -71,7 +80,8 @@ func TestEveryOptionIsSwappedOrInBaseDigest(t *testing.T) {
 			swapped.FileContents = loaded.FileContents
 			swapped.Notices = loaded.Notices
 			if !reflect.DeepEqual(swapped, loaded) {
-				t.Errorf("%s: a swap and a start result in different configurations", o.name)
+				t.Errorf("%s: a swap and a start result in different configurations; "+
+					"copy the field that the option sets in Config.WithPolicy (policy.go)", o.name)
 			}
 		}
 	}
