@@ -11,6 +11,33 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
+// This file carries operations (ops) from any node to the raft leader, and their results back. It is the third step on
+// the path from a request to a replicated counter. An op is a byte string that only the state machine interprets, such
+// as the increment that the previous file, internal/gateway/actions/cache/actions.go, submits through Group.Do.
+//
+// Only the leader can append to the log, and each entry costs a network round trip and a disk sync on a quorum. One
+// entry for each request would be far too slow. So each node has one batch in flight, while the next one fills:
+//
+//  1. The caller's goroutine, in do, adds its op to a batch in the queue (queue.go) and waits.
+//  2. The batcher's goroutine, in run, takes that batch. pack encodes it as a chunk: the ops, preceded by this node's
+//     client ID and the sequence number of the first op.
+//  3. A follower sends the chunk to the leader, in forwardToLeader. The RPC travels over internal/cluster to handle on
+//     the leader, which adds it to the leader's queue.
+//  4. The leader, in executeAsLeader, takes its own chunk and the forwarded ones. Group.appendEntry (entry.go) joins
+//     them into one log entry, adds a timestamp, passes it to raft, and waits.
+//  5. Once a quorum has stored the entry, raft passes it to the next file, fsm.go, on every replica. The leader's
+//     replica returns one result for each op, and appendEntry divides the results among the chunks.
+//  6. A follower receives its results in the reply to its RPC, so its own replica may not have applied the entry yet.
+//     complete wakes the callers, and each takes the result at the position of its op.
+//
+// If the reply is lost or the leader changes, the batcher cannot know whether the chunk was committed. It sends the
+// same chunk again, with the same sequence numbers, and fsm.go applies each number only once. The retries end when no
+// caller is waiting any more, or after maxRetryAge. A caller that gives up before its op was packed withdraws the op.
+// A caller that gives up after its op was packed receives ErrOutcomeUnknown, because the op may still be applied.
+//
+// Linearizable reads use a second batcher. Its leader appends nothing, but confirms that it is still the leader and
+// reads its own state (read.go).
+
 const (
 	minBackoff       = 5 * time.Millisecond // backoff between retries of a batch
 	maxBackoff       = 200 * time.Millisecond
@@ -23,26 +50,27 @@ const (
 type batcher struct {
 	g    *Group
 	q    *batchQueue
-	kind uint8 // frame kind for forwarding
+	kind uint8 // type of the RPC that forwards a chunk; it selects the group and the batcher on the leader
 
-	client string // client ID that scopes the sequence numbers; empty for reads, whose numbers are ignored
-	seq    *sequencer
+	client string     // identifies this start of the node; empty for reads, which need no deduplication
+	seq    *sequencer // assigns the sequence numbers
 	// execute processes a batch on the leader: the local chunk own, which may be nil, and the chunks forwarded by other
 	// nodes.
 	execute func(ctx context.Context, v *leaderView, own []byte, frames []*forwardedChunk) ([]op.Result, error)
-	// tickDue returns the time until execute must be called even without ops: 0 means never, a negative value now.
+	// tickDue returns the time until execute must be called even without ops: 0 means never, a negative value now. Such
+	// a call is a tick. It appends an empty entry, whose timestamp lets items expire while the group is idle.
 	tickDue func() time.Duration
 	paused  atomic.Bool // a leadership transfer is in progress; start no new batch
 
-	policy gatherPolicy
+	policy gatherPolicy  // decides whether to wait for more ops before a batch; see groupcommit.go
 	plan   gatherPlan    // applies to the next batch
 	waited time.Duration // how long gather delayed the current batch
 
-	inFlight   *batch // the batch in flight, or nil
-	chunk      []byte // encoding of inFlight, once packed: a flag byte, then the chunk
-	first      uint64 // first sequence number of inFlight, once packed
-	count      int    // number of ops in chunk
-	results    []op.Result
+	inFlight   *batch        // the batch in flight, or nil
+	chunk      []byte        // encoding of inFlight, once packed: a flag byte, then the chunk
+	first      uint64        // first sequence number of inFlight, once packed
+	count      int           // number of ops in chunk
+	results    []op.Result   // received so far; see acceptResults
 	packedAt   time.Duration // boot clock at packing; like the state machine's clock, it advances while this machine is suspended
 	leaderHint string        // leader named in the last statusNotLeader reply
 	backoff    time.Duration
@@ -61,7 +89,8 @@ func (bt *batcher) do(ctx context.Context, o []byte) (op.Result, error) {
 	return r, err
 }
 
-// doResumable implements Group.DoResumable.
+// doResumable queues an op and waits for its result. If ctx is done first, it withdraws the op if it can. If the op has
+// already been sent, it also returns a function with which the caller can continue the wait; see Group.DoResumable.
 func (bt *batcher) doResumable(ctx context.Context, o []byte) (op.Result, op.Resume, error) {
 	if len(o) > op.MaxOp {
 		return op.Result{Code: op.TooBig}, nil, nil
@@ -123,6 +152,8 @@ func (g *Group) wrapWaitError(err error, sent bool) error {
 }
 
 // run executes or forwards batches, depending on which node is the leader, until ctx is canceled or the replica halts.
+// A replica halts at a log entry that it cannot parse. Each iteration makes one attempt, and a batch stays in flight
+// until complete is called, so a retry goes to whichever node is the leader by then.
 func (bt *batcher) run(ctx context.Context) {
 	defer bt.stop()
 	for ctx.Err() == nil && bt.g.Halted() == nil {
@@ -143,6 +174,8 @@ func (bt *batcher) run(ctx context.Context) {
 			bt.q.rejectForwarded(forwardReply{status: statusNotLeader, leader: v.leader})
 		}
 
+		// A new leader is not leading until it has applied the entries of earlier terms. Until then, and while no
+		// leader is known, the batch waits.
 		switch {
 		case v.leading && bt.paused.Load():
 			bt.wait(ctx, v, minBackoff)
@@ -156,8 +189,10 @@ func (bt *batcher) run(ctx context.Context) {
 	}
 }
 
-// planGather plans the wait after a batch that began at start and included the given chunks of followers. It must be
-// called before the local callers are woken. Reads never wait, because they need no disk sync.
+// planGather decides how long the next batch waits for more ops. Callers often submit their next op as soon as they
+// have a result, and a short wait lets them share one disk sync again. The batch that has just finished began at start,
+// and included the given chunks of followers. planGather must be called before the local callers are woken, so that it
+// counts only the ops that arrived meanwhile. Reads never wait, because they need no disk sync.
 func (bt *batcher) planGather(start time.Time, forwarded []*forwardedChunk, leading bool) {
 	if bt.client == "" {
 		return
@@ -194,6 +229,7 @@ func (bt *batcher) gather() {
 	}
 }
 
+// stop fails the batch in flight and all queued ops.
 func (bt *batcher) stop() {
 	if bt.inFlight != nil {
 		bt.complete(nil, fmt.Errorf("%w: %w", ErrOutcomeUnknown, ErrClosed))
@@ -201,6 +237,7 @@ func (bt *batcher) stop() {
 	bt.q.close(ErrClosed)
 }
 
+// isAbandoned reports whether all callers of the batch in flight have stopped waiting.
 func (bt *batcher) isAbandoned() bool {
 	select {
 	case <-bt.inFlight.abandoned:
@@ -210,7 +247,8 @@ func (bt *batcher) isAbandoned() bool {
 	}
 }
 
-// retryExpired reports whether the batch in flight was packed too long ago to be retried safely.
+// retryExpired reports whether the batch in flight was packed too long ago to be retried safely. The replicas forget an
+// idle client's sequence numbers after sessionIdleTimeout, and would then apply its ops a second time.
 func (bt *batcher) retryExpired() bool {
 	return bt.chunk != nil && bt.g.o.Clock.Now().Boot-bt.packedAt > maxRetryAge
 }
@@ -242,7 +280,9 @@ func (bt *batcher) wait(ctx context.Context, v *leaderView, d time.Duration) {
 	}
 }
 
-// pack encodes the batch in flight. It does so only once, because a retry must carry the same sequence numbers.
+// pack encodes the batch in flight. It does so only once, because a retry must carry the same sequence numbers. It
+// omits the ops that were withdrawn, so the count may be 0. The header also states the oldest op whose result this node
+// still awaits, which lets the replicas forget the earlier results.
 func (bt *batcher) pack() {
 	if bt.chunk != nil {
 		return
@@ -367,8 +407,9 @@ func (bt *batcher) forwardToLeader(ctx context.Context, v *leaderView) {
 	}
 }
 
-// acceptResults records the results of the first ops of the chunk. If the reply was truncated, it repacks the remaining
-// ops for the next attempt.
+// acceptResults records the results of the first ops of the chunk, and completes the batch if that is all of them. The
+// leader truncates a reply that would be too large. acceptResults then repacks the remaining ops, with their original
+// sequence numbers, for the next attempt.
 func (bt *batcher) acceptResults(results []op.Result) {
 	bt.results = append(bt.results, results...)
 	if len(results) == bt.count {
@@ -409,8 +450,9 @@ func cancelOn(ctx context.Context, cancel context.CancelFunc, a, b <-chan struct
 	}
 }
 
-// handle serves a chunk forwarded by another node. A chunk with flagRelay comes from a node that cannot reach the
-// leader; a follower relays it, for one hop only.
+// handle serves a chunk forwarded by another node. On the leader it queues the chunk for run, and waits for the
+// results. A follower replies with the ID of the leader, unless the chunk has flagRelay. Such a chunk comes from a node
+// that may be unable to reach the leader (see Group.DoVia), and the follower relays it, for one hop only.
 func (bt *batcher) handle(ctx context.Context, payload []byte) ([]byte, error) {
 	if len(payload) == 0 || payload[0] > flagRelay {
 		return []byte{statusMalformed}, nil

@@ -14,6 +14,35 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
+// This file connects raft to a StateMachine, and makes sure that a retried operation (op) takes effect only once. It is
+// the fourth step on the path from a request to a replicated counter.
+//
+// raft calls fsm.Apply on every replica for each committed entry. The previous file, batcher.go, has put a timestamp
+// and several chunks into the entry. A chunk is a batch of ops from one client, with consecutive sequence numbers. A
+// client here is one start of a node, and not the sender of an HTTP request.
+//
+// The timestamp is the only time that a state machine sees, so an item expires at the same position in the log on every
+// replica. The leader takes it from its own elapsed time, continuing from the last timestamp of its predecessor.
+//
+// A client that receives no reply sends its chunk again, so the log may contain the same increment twice. The fsm
+// therefore keeps a session for each client (session.go), with the results of its recent ops. applyOnce looks up each
+// sequence number there. If it finds a result, it returns that and applies nothing. Each chunk also states the oldest
+// op that its client still awaits. The session drops the results below that number and refuses such ops, so it stays
+// small, and a delayed copy of an old chunk has no effect.
+//
+// The sessions are derived from the log alone and are part of each snapshot, so every replica skips the same ops, and a
+// new leader recognizes the retry of an op that its predecessor committed. A session is forgotten after an idle hour,
+// long after the batcher has stopped retrying, or earlier if a new client arrives and it is the least recently used of
+// maxSessions (1024).
+//
+// That eviction is the limit of "only once": a retry that arrives after it finds no session, and is applied again. This
+// happens only if 1024 other clients, which are nodes or restarts of nodes, write between an op and its retry.
+//
+// A new op goes to StateMachine.Apply. A group consists of several state machines, and the first byte of the op selects
+// one (sections.go). An increment reaches cache.StateMachine.Apply, which decodes it and calls math in the next file,
+// cache/store.go. The commands of a lease reach lord/fsm.go in the same way. Every replica computes the results, but
+// only the leader uses them: raft returns them to Group.appendEntry, which passes them back to the batchers.
+
 // StateMachine is a deterministic state machine that a Group replicates. Its state must depend only on the ops and
 // timestamps that were applied.
 type StateMachine interface {
@@ -38,16 +67,18 @@ type fsm struct {
 	mu         sync.RWMutex
 	state      StateMachine
 	sessions   sessionTable
-	at         time.Duration
-	level      uint8  // format level of the last applied entry
-	cluster    string // cluster ID, once committed
-	restoreErr error  // why the snapshot could not be restored in the background; the state is unusable then
-	// replayed is the last entry that Group.replayLocked has applied ahead of raft. It is 0 once raft has caught up.
+	at         time.Duration // the state machine's clock: the highest timestamp applied
+	level      uint8         // format level (the version of the replicated formats) of the last applied entry
+	cluster    string        // cluster ID, once committed
+	restoreErr error         // why the snapshot could not be restored in the background; the state is unusable then
+	// replayed is the index of the last entry that was applied ahead of raft. After a reload, Group.replayLocked
+	// applies the local log at once, because raft would do so only when it has a leader. Apply skips those entries when
+	// raft delivers them, and resets replayed to 0 at the last.
 	replayed uint64
 
-	halt    haltState
-	timed   atomic.Bool
-	digests digestLog
+	halt    haltState   // set at data that this binary cannot parse; nothing is applied from then on
+	timed   atomic.Bool // the latest result of state.Timed
+	digests digestLog   // hashes of the state, which replicas compare to detect a divergence
 
 	appliedMu sync.Mutex
 	appliedCh chan struct{} // closed after the next entry is applied; nil if there are no waiters
@@ -79,7 +110,8 @@ func (r *applyResult) chunk(i int) []op.Result {
 	return r.results[from:r.ends[i]]
 }
 
-// Apply implements raft.FSM. raft calls it for each committed entry, in order.
+// Apply implements raft.FSM. raft calls it for each committed entry, in order. It returns an *applyResult, or nil if
+// the replica is unusable.
 func (f *fsm) Apply(l *raft.Log) any {
 	defer f.notify()
 	f.mu.Lock()
@@ -103,11 +135,13 @@ func (f *fsm) Apply(l *raft.Log) any {
 // as applied. raft would otherwise refuse every snapshot until the next write.
 func (f *fsm) StoreConfiguration(uint64, raft.Configuration) {}
 
-// unusableLocked returns why the state is not that of the log that raft has passed to Apply, or nil. It requires f.mu.
+// unusableLocked returns an error if the state does not reflect the entries that raft has passed to Apply, because the
+// replica has halted or its snapshot could not be restored. It requires f.mu.
 func (f *fsm) unusableLocked() error { return cmp.Or(f.halt.err(), f.restoreErr) }
 
-// applyLocked applies one entry. If the entry has a higher format level or malformed framing, it applies none of it, halts
-// the replica and returns the cause. It requires f.mu.
+// applyLocked applies one entry. If the entry is malformed, or has a higher format level than this binary knows, it
+// applies none of it, halts the replica and returns the cause. Skipping the entry would make this replica differ from
+// the others. It requires f.mu.
 func (f *fsm) applyLocked(l *raft.Log) (*applyResult, error) {
 	e, err := op.ParseEntry(l.Data)
 	if err != nil {
@@ -130,6 +164,8 @@ func (f *fsm) applyLocked(l *raft.Log) (*applyResult, error) {
 	return out, nil
 }
 
+// applyChunk applies the ops of one chunk, and appends their results to out. A chunk without a client ID has no
+// session, and contains proposals of the cluster's ID instead of ops.
 func (f *fsm) applyChunk(out *applyResult, index uint64, c op.Chunk) {
 	if out.results == nil {
 		out.results = make([]op.Result, 0, c.Count)
@@ -151,7 +187,12 @@ func (f *fsm) applyChunk(out *applyResult, index uint64, c op.Chunk) {
 	s.trim() // this chunk may be the client's last
 }
 
-// applyOnce applies an op, or returns the cached result if the op is a retry.
+// applyOnce applies the op with the sequence number seq, or returns the cached result if the op is a retry. An op below
+// the session's oldest number is refused as stale: it may have been applied, and its result has been dropped.
+//
+// Normally no caller waits for such an op, because each chunk states the oldest op that is awaited. A caller can still
+// be waiting if its client has advanced by more than dedupWindow ops meanwhile. A retry is also stale if its result was
+// too large to cache. In both cases the caller receives ErrOutcomeUnknown instead of op.Stale.
 func (f *fsm) applyOnce(s *clientSession, index, seq uint64, o []byte) op.Result {
 	if seq == 0 {
 		return op.Result{Code: op.Invalid}
@@ -164,7 +205,7 @@ func (f *fsm) applyOnce(s *clientSession, index, seq uint64, o []byte) op.Result
 	}
 
 	r := op.Result{Num: int64(index)}
-	if len(o) == 0 { // see Group.RequestDigest
+	if len(o) == 0 { // an empty op makes every replica hash its state; see Group.RequestDigest
 		f.digests.requested = true
 	} else {
 		r = f.state.Apply(index, f.at, o)
@@ -224,6 +265,7 @@ func (f *fsm) clusterID() string {
 	return f.cluster
 }
 
+// applied returns a channel that is closed after the next entry is applied or a snapshot is restored.
 func (f *fsm) applied() <-chan struct{} {
 	f.appliedMu.Lock()
 	defer f.appliedMu.Unlock()
@@ -265,6 +307,7 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	return f.capture(), nil
 }
 
+// capture returns a snapshot of the current state. If the state is unusable, writing that snapshot fails.
 func (f *fsm) capture() *fsmSnapshot {
 	f.mu.Lock() // StateMachine.Read must not run concurrently with StateMachine.Snapshot
 	defer f.mu.Unlock()

@@ -10,6 +10,32 @@ import (
 	"github.com/cohortd/cohort/legion/lease"
 )
 
+// This file performs the I/O of the lease holder. It is the sixth step on the path from an announcement to a running
+// daemon.
+//
+// The holder (lease/holder.go) only decides, so that a simulation can run it. When a call to it requires I/O, it
+// returns a list of actions, and executeActions carries them out in the goroutine of the event loop (run.go). That
+// goroutine must not block, so an action that waits starts a goroutine. The goroutine posts its result to the loop,
+// which passes it to one of the holder's On methods, and executes any actions that this returns. A new epoch goes as
+// follows:
+//
+//  1. DoRenew: sendRenewal commits a renewal in the control group, and passes the reply to OnRenewalReply.
+//  2. DoBecomeLord and DoStart follow the first renewal that is confirmed in time. startWorkload starts the workload,
+//     which is the lord's hooks and daemons, under a guardian: a separate process that kills them before the lease
+//     expires, even if this one has died or is paused.
+//  3. DoExtend follows each later confirmation, and moves the guardian's deadline.
+//  4. DoStop, DoAbort or DoKill ends the workload. watchWorkload reports when all its processes have been reaped.
+//  5. DoRelease: sendRelease commits the release, after which the next lord need not wait for the lease to expire.
+//
+// On its way to the guardian, a start passes through three other files. newWorkload (startqueue.go) waits for a turn,
+// because many guardians that start at once would delay the node's renewals. Deps.Starter, which is implemented in
+// node/internal/processes/guardians.go, adds the daemons and floating IP addresses that are configured for the legion.
+// daemons.Start (daemons/start.go) executes the cohort binary again as the guardian, records it in a state file for the
+// cleanup after a crash, and sends it its assignment over a Unix socket. The lease.Workload that comes back is the
+// node's end of that socket: Extend, Stop and Abort send a message, whereas Kill sends SIGKILL from this process.
+//
+// The next file, daemons/internal/guardian/phases.go, runs in the guardian.
+
 const releaseTimeout = time.Second // timeout of one attempt to commit a Release
 
 // executeActions performs the actions that the lease holder returned. It first publishes the current lease, so that
@@ -66,6 +92,8 @@ func (l *Legion) logRenewalGap() {
 	}
 }
 
+// withWorkload calls do if the workload has started. An action that is dropped during the start is not lost:
+// Holder.OnWorkloadStarted returns what the new workload has to catch up on.
 func (l *Legion) withWorkload(do func(lease.Workload)) {
 	if l.run.workload != nil {
 		do(l.run.workload)
@@ -78,6 +106,8 @@ func (l *Legion) becomeLord(epoch uint64) {
 	l.log.Info("this node is lord", "epoch", epoch)
 }
 
+// startLordContext creates the context of Legion.Lordship, under which code in this process acts as lord. loseLordship
+// cancels it.
 func (l *Legion) startLordContext(epoch uint64) {
 	ctx, cancel := context.WithCancel(l.run.workCtx)
 	l.lordCtx.Store(&lordContext{ctx: ctx, cancel: cancel, epoch: epoch, since: time.Now()})
@@ -93,6 +123,10 @@ func (l *Legion) loseLordship(epoch uint64, reason string) {
 
 // sendRenewal proposes a lease renewal in the background and passes the reply to the holder. The renewed lease counts
 // from the time at which the holder decided to send it, which is before the actual send.
+//
+// The first attempt goes to the raft leader, and every second one through another voter, so that a partition between
+// only this node and the leader does not cost the lease. After an error the holder receives nothing, and retries on its
+// timer.
 func (l *Legion) sendRenewal(a lease.Action, timing lord.LeaseTiming) {
 	r := &l.run
 	cmd := lord.Renew(l.deps.ID, a.Incarnation, lord.Renewal{Legion: l.cfg.Name, Epoch: a.Epoch, Seq: a.Seq})
@@ -100,7 +134,8 @@ func (l *Legion) sendRenewal(a lease.Action, timing lord.LeaseTiming) {
 	l.stats.renewals.Add(1)
 
 	r.wg.Go(func() {
-		// A confirmation that arrives after this timeout would already be past its soft deadline.
+		// The node stops being lord timing.Soft before its lease expires. A confirmation that arrives after this
+		// timeout would extend that soft deadline only to a time in the past.
 		ctx, cancel := context.WithTimeout(r.workCtx, timing.Lease-timing.Soft)
 		defer cancel()
 		res, err := l.deps.Control.Do(ctx, cmd, via)
@@ -118,6 +153,10 @@ func (l *Legion) sendRenewal(a lease.Action, timing lord.LeaseTiming) {
 	})
 }
 
+// sendRelease makes one attempt, in the background, to commit the release of a lease. The holder repeats the action
+// until it receives OnReleased. A refusal counts as success, because it means that the epoch has already ended. The
+// holder may also release a lease of an earlier incarnation of this node; it sees the result of that in the replicated
+// state.
 func (l *Legion) sendRelease(a lease.Action) {
 	r := &l.run
 	cmd := lord.WithCause(lord.Release(l.cfg.Name, a.Epoch, a.Incarnation, a.Reason), string(l.releaseCause(a)))
@@ -142,6 +181,10 @@ func (l *Legion) sendRelease(a lease.Action) {
 }
 
 // startWorkload starts the hooks and daemons of an epoch in the background and watches them until they have exited.
+//
+// The guardian receives a release ticket in advance: an authenticated message that releases the lease of this epoch. If
+// this process dies, the guardian stops the workload and sends the ticket to the raft voters, so that the next lord can
+// start without waiting for the lease to expire.
 func (l *Legion) startWorkload(a lease.Action, timing lord.LeaseTiming) {
 	r := &l.run
 	ticket, err := NewTicket(l.cfg.Name, l.deps.ID, l.deps.Incarnation, a.Epoch).Seal(l.deps.TicketKey)
@@ -173,7 +216,9 @@ func (l *Legion) startWorkload(a lease.Action, timing lord.LeaseTiming) {
 	})
 }
 
-// watchWorkload notifies the holder when the workload begins to stop, and again when all its processes are reaped.
+// watchWorkload notifies the holder when the workload begins to stop, and again when all its processes are reaped. The
+// second report goes through reportWorkloadDown, which in a planned stop first waits for code in this process that
+// still acts as lord.
 func (l *Legion) watchWorkload(epoch uint64, w lease.Workload) {
 	r := &l.run
 	select {

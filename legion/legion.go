@@ -1,17 +1,24 @@
-// Package legion implements lease-based leader election. A legion is a named group of nodes, and its lord is the member
-// that holds the lease and runs the legion's singleton daemons.
+// Package legion implements lease-based leader election. A legion is a named group of nodes, its members. Its lord is
+// the one member that runs the legion's singleton daemons. The terms come from uWSGI; the lord is unrelated to the raft
+// leader.
 //
-// Members gossip encrypted announcements that carry their valor (election priority) and their vote. Announcements only
-// select a candidate. The lord is decided by a lease committed in the raft control group: the granter, on the raft
-// leader, grants and expires the lease, and the holder renews it. The holder stops its daemons before the lease can be
-// granted to another node. Each grant has a higher epoch, which serves as a fencing token. docs/internals/lease.md states the
-// safety guarantee and the rules that are cited here as R1, R2 and so on.
+// Choosing a lord takes two steps. First, each member gossips an announcement: an encrypted message with its valor (its
+// priority in the election) and its vote. That selects a candidate, but members that see different announcements may
+// select different ones. Second, the candidate is granted a lease, which is the right to be lord for a few seconds. The
+// lease is committed in the control group, the raft group that stores all leases, so only one node can hold it.
 //
-// Decisions are separate from I/O. elect, granter and holder depend only on their arguments, including the current
-// time, so a deterministic simulation can run the same code under clock drift, pauses, network partitions and crashes.
+// The granter, which normally acts on the raft leader, proposes to grant the lease, and to expire it when it is no
+// longer renewed. The holder, on the elected node, renews the lease, and stops the daemons before it can be granted to
+// another node. Each grant begins an epoch. Its number is higher than all earlier ones, and serves as a fencing token.
+// docs/internals/lease.md states the safety guarantee and the rules that are cited here as R1, R2 and so on.
+//
+// Decisions are separate from I/O. elect, the granter and [lease.Holder] depend only on their arguments, including the
+// current time, so a deterministic simulation can run the same code under clock drift, pauses, network partitions and
+// crashes.
 //
 // A [Legion] is one node's membership in one legion. [Legion.Run] owns all goroutines and is the only user of the
-// granter and the holder. All other methods are safe for concurrent use.
+// granter and the holder. All other methods are safe for concurrent use. Start reading at run.go, which has the event
+// loop.
 //
 // This package is part of cohort's implementation and carries no compatibility promise.
 package legion
@@ -43,7 +50,7 @@ type ControlGroup interface {
 	Leading() bool
 	// Leader returns the ID of the raft leader, or "" if this node knows none.
 	Leader() string
-	// Applied returns a channel that is closed when the next log entry is applied.
+	// Applied returns a channel that is closed when the next log entry that can affect a legion is applied.
 	Applied() <-chan struct{}
 }
 

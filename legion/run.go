@@ -10,6 +10,51 @@ import (
 	"github.com/cohortd/cohort/legion/lease"
 )
 
+// This file is the event loop that each member of a legion runs. It is the first step on the path from an announcement
+// to a running daemon.
+//
+// A legion is a named group of nodes, its members. Some daemons must run on exactly one of them, the lord, and never on
+// two, even if the network is partitioned or the node's process is paused. (lease/holder.go states the assumptions of
+// this guarantee, which exclude a frozen VM.) Gossip can find a good candidate, but cannot make the nodes agree. So the
+// members vote by gossip, and the winner then needs a lease that is committed through raft:
+//
+//  1. Each member gossips an announcement, by default once per second and whenever its state changes. It is an
+//     encrypted message with the member's valor (its priority; higher is better), its health and its vote.
+//  2. Each member ranks all members by their announcements, and votes for the best (elect.go).
+//  3. When that candidate has enough votes, the granter proposes to grant it the lease (granter.go).
+//  4. The control group, which is the raft group that stores leases, commits the grant (cachefsm/lord/fsm.go). Each
+//     grant begins an epoch, whose number is higher than all earlier ones.
+//  5. The holder on the elected node sees the grant in its replica, and starts to renew the lease (lease/holder.go).
+//  6. Once a renewal is confirmed, the node is lord. It starts a guardian, which is a watchdog process (actions.go).
+//  7. The guardian runs the workload, which is the lord's hooks and daemons, and kills it before the lease can expire
+//     (daemons/internal/guardian/phases.go).
+//
+// The loop has two main inputs. Announcements arrive from the gossip layer, internal/cluster, at Legion.Merge, which
+// authenticates them and keeps the latest of each member (members.go). The lease comes from this node's replica of the
+// control group, through Deps.State. A change of either wakes the loop, and so does a timer.
+//
+// Each iteration, reconcile, reads both inputs again and passes them to the granter and the holder, which only decide.
+// The loop carries out their decisions: it sends announcements, raft commands and instructions for the guardian. It
+// never waits for raft or for a process, because it must notice in time that the lease is running out. Such work runs
+// in another goroutine, which hands its result back with Legion.post. The granter and the holder thus need no locks.
+//
+// Other terms in this file:
+//
+//   - An incarnation is one start of a node. A lease belongs to an incarnation, so a restarted node cannot continue the
+//     lease of its previous run. The sweep is the cleanup, at startup, of the processes that earlier incarnations left.
+//   - A handover moves the lease to another node in an orderly way. A drain is a request that a node hand over its
+//     leases and accept no new ones. A handoff is different: during an in-place upgrade, the node passes its lease and
+//     its running workload to its own new binary.
+//   - Lord hooks are commands that run before the daemons start. Unlord hooks undo them after the daemons have exited.
+//   - A hold-down is a period in which a member ranks last, because its daemons or health checks failed while it was
+//     lord. The standing is the replicated record of the hold-downs and of an operator's choice of lord (standing.go).
+//   - A gate is optional. It is an election among uWSGI servers that this node must win as well, and it is closed while
+//     the node has not won (gate.go). uWSGI is the application server on whose legions cohort's are modeled.
+//   - A scroll is a text that a member publishes to the other members. It has no effect on the election.
+//   - R1, R2 and so on are the rules of the lease protocol, which docs/internals/lease.md lists.
+//
+// The next file is elect.go, which reconcile reaches through granter.observe.
+
 const (
 	reconcileInterval = 100 * time.Millisecond // maximum time between two reconcile calls
 	drainTimeout      = 2 * time.Second        // a draining lord stops after this long, even without a Handover
@@ -25,7 +70,8 @@ var errWorkloadStuck = errors.New("legion: a process did not exit after SIGKILL;
 // workload, releases the lease, announces that the node is leaving and waits for its goroutines. It returns an error if
 // the workload does not exit. After PrepareHandoff it leaves the workload and the lease to the new binary instead.
 //
-// The caller must first sweep the processes left by earlier incarnations (R30), or set Deps.Sweeping.
+// A node must not become lord while daemons of its previous run are alive (R30). The caller must therefore finish the
+// sweep first, or set Deps.Sweeping, which keeps the node from being elected until the sweep has finished.
 func (l *Legion) Run(ctx context.Context, ready func()) error {
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
@@ -76,6 +122,9 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	return err
 }
 
+// loop calls reconcile whenever an input changes or a timer is due. It continues after ctx is canceled, because the
+// lease must be renewed while the workload stops. It returns when the shutdown is complete or has timed out, or when
+// the lease can be passed to the new binary of an upgrade.
 func (l *Legion) loop(ctx context.Context) error {
 	timer := time.NewTimer(reconcileInterval)
 	defer timer.Stop()
@@ -124,8 +173,10 @@ func (l *Legion) loop(ctx context.Context) error {
 	}
 }
 
-// shutdownComplete reports whether Run may return: this node holds no lease and, if it is the raft leader, it has
-// granted the lease to a successor. Both waits are limited by lease.ReleaseWait.
+// shutdownComplete reports whether Run may return. This node must hold no lease. If it is the legion's proposer, which
+// is what Control.Leading reports, it also stays to grant the lease to a successor, which would otherwise have to wait
+// for another proposer. The wait for the commit of the Release and the wait for that grant are each limited by
+// lease.ReleaseWait.
 func (l *Legion) shutdownComplete(now clock.Reading) bool {
 	h := l.run.holder
 	if h.Busy() {
@@ -136,7 +187,7 @@ func (l *Legion) shutdownComplete(now clock.Reading) bool {
 		r.releasedAt = now
 	}
 	v := l.View()
-	successor, _ := v.Member(v.successor) // its gate cannot open before this node has left
+	successor, _ := v.Member(v.successor) // a closed gate cannot open before this node has left, so do not wait for it
 	nothingToGrant := v.successor == "" || successor.GateClosed || v.Phase != lord.Vacant
 	return !l.deps.Control.Leading() || nothingToGrant || now.MaxSince(l.run.releasedAt) > lease.ReleaseWait
 }
@@ -158,10 +209,14 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	l.mu.Unlock()
 	s := l.deps.State(l.cfg.Name)
 
-	// Read the clock after the state. The process may be paused between any two lines, and a renewal must not be timed
-	// from before it was applied (R6).
+	// Read the clock after the state. The granter counts the time to expiry from when it first sees a renewal (R6). If
+	// the process were paused between an earlier clock reading and the read of the state, it would date the renewal too
+	// early, and could expire a lease that is still valid.
 	now = l.deps.Clock.Now()
 	l.watchRenewals(now)
+
+	// Apply this node's own reasons to give up the lease, and the results that other goroutines have posted. The gate
+	// and the health checks come before the results, because a confirmed renewal among those may start the workload.
 	l.applyGate(now)
 	l.enforceRequiredChecks(now, s.Maintenance.Paused)
 	for _, event := range events {
@@ -169,6 +224,7 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	}
 	l.giveUpIfStuck(now, s)
 
+	// Run the election, and announce the resulting vote.
 	members, intent := l.membersAndIntent(now, s)
 	intent.Block = l.cfg.blocks() && !r.shuttingDown
 	intent.UnlordFailed = l.pollUnlord()
@@ -177,10 +233,14 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	r.granter.leaderless = l.deps.Control.Leader() == ""
 	r.granter.observe(now, s, members, l.deps.ID)
 	due := l.announceIfDue(now, s, members)
+
+	// Act on this node's own lease: accept, renew or release it, and start or stop the workload.
 	l.executeActions(r.holder.Step(now, s, intent))
 	if left := l.reportWorkloadDown(now); left > 0 {
 		due = min(due, left)
 	}
+
+	// Propose the raft commands that are due, and publish the new state to the rest of the node.
 	l.reportCandidacy(s, members)
 	l.propose(now, s)
 	l.updateStanding(now, s, members)
@@ -189,7 +249,9 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	return now, min(r.holder.NextWakeup(now, reconcileInterval), due)
 }
 
-// quorum returns the number of votes that a lord needs now.
+// quorum returns the number of votes that a lord needs now. It is a setting of the legion, and not raft's quorum. A
+// default value is lowered if the cluster has fewer voters than expected, so that a cluster that has shrunk can still
+// elect a lord.
 func (l *Legion) quorum() int {
 	if l.cfg.QuorumIsDefault && l.deps.MaxDefaultQuorum != nil {
 		if limit := l.deps.MaxDefaultQuorum(); limit > 0 {
@@ -199,8 +261,9 @@ func (l *Legion) quorum() int {
 	return l.cfg.Quorum
 }
 
-// membersAndIntent returns the current members, including this node, and whether this node wants to decline or give up
-// the lease.
+// membersAndIntent returns the input of the election, and that of the holder. The first is the list of members: the
+// other nodes as their latest announcements describe them, and this node as it is now. The second says whether this
+// node wants to decline an offer of the lease, or to give up a lease that it holds.
 func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, lease.Intent) {
 	peers := l.deps.Peers.LiveMembers()
 	var epoch uint64
@@ -215,6 +278,7 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 		l.steppedDown = false
 	}
 
+	// A drain may include a wait, during which the lord lets its cron jobs finish; see SetDrainWait.
 	finishesJobs := l.draining && !l.run.shuttingDown && epoch != 0 && l.drainWait.activeAt(now)
 	if finishesJobs {
 		l.drainingSince = now // drainTimeout counts from the end of the wait
@@ -232,7 +296,8 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 		Vote: l.run.granter.best, Epoch: s.Epoch, Scroll: l.cfg.Scroll, Alive: true, Fresh: true, LastSeen: now,
 	}
 
-	// While a job runs, the lord remains a candidate. It would otherwise lose the votes that it needs to stay.
+	// While a draining lord waits for a running cron job, it does not announce the drain, and so remains eligible. If
+	// no other member is eligible, there would otherwise be no candidate with enough votes, and that forces a handover.
 	self.FinishesJobs = finishesJobs
 	if finishesJobs && l.deps.JobsRunning != nil && l.deps.JobsRunning(epoch) {
 		self.Draining = false
@@ -289,13 +354,14 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 }
 
 // announcementChanged reports whether a differs from the last announcement sent. It ignores the remaining lease time
-// and the view hash, which change often.
+// and the view hash (a digest of this node's member list), which change often.
 func (l *Legion) announcementChanged(a announcement) bool {
 	b := l.run.lastAnnouncement
 	return a.valor != b.valor || a.flags != b.flags || a.vote != b.vote || a.epoch != b.epoch || a.scrollDigest != b.scrollDigest ||
 		a.health != b.health || a.gateClosed != b.gateClosed
 }
 
+// announce seals a, which means to encrypt and authenticate it, and passes it to the gossip layer.
 func (l *Legion) announce(now clock.Reading, a announcement) {
 	l.mu.Lock()
 	sealed, err := l.sealer.seal(a.encode())
@@ -330,6 +396,10 @@ func (l *Legion) announceLeaving(now clock.Reading) {
 func (l *Legion) HasLeft() bool { return l.left.Load() }
 
 // propose submits the next lease command that this node is responsible for. At most one proposal is in flight.
+//
+// Control.Leading is true on the legion's proposer, which is normally the raft leader; see View.ShouldPropose. It
+// proposes whatever the granter decides. A legion without enough votes may have no proposer. Its lease must still
+// expire, so proposesExpiry selects a node that proposes only that.
 func (l *Legion) propose(now clock.Reading, s lord.State) {
 	r := &l.run
 	backingOff := r.proposalFailed && now.MaxSince(r.proposalFailedAt) < proposeRetry
@@ -337,7 +407,8 @@ func (l *Legion) propose(now clock.Reading, s lord.State) {
 		return
 	}
 
-	// s may be stale. Each command names the epoch or vacancy that it was decided for, and is refused in any other.
+	// The local replica may lag, so s may be stale. That is safe: each command names the epoch or the vacancy that it
+	// was decided for, and the state machine refuses it in any other.
 	var p proposal
 	var ok bool
 	switch {

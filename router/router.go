@@ -14,6 +14,28 @@
 // concurrently and starts no goroutines. Where uWSGI would close the connection without a response, a Router responds
 // with an error status.
 //
+// # The path of a request
+//
+// Rules let an operator decide in the configuration what happens to a request. For example, this rule counts the
+// requests of each client address in a cache that all nodes share:
+//
+//	route = ^/login cacheinc:key=${REMOTE_ADDR},name=logins,expires=60
+//
+// Its test is a regular expression for the path. Its action has the name cacheinc, and arguments in which ${...} stands
+// for a variable of the request. When the configuration is loaded, New looks the name up in a [Registry], and combines
+// the test and the action into one function (compile.go).
+//
+// In a node, a request arrives from the HTTP server in internal/gateway. node/internal/serving passes it to the current
+// Router, which a reload may replace. [Router.ServeHTTP] wraps it in a [Request], normalizes its headers, and rejects
+// it if it is malformed. It then calls the functions of the route chain in order (chain.go). A rule whose test fails is
+// skipped. Otherwise its action runs, and returns a [Verdict]: [Next] runs the next rule, [Continue] skips the
+// remaining rules, and [Break] also skips the handler. The handler is what serves the request if no rule has done so,
+// such as a static file server or an application. The final-route chain and the access log come last.
+//
+// Actions run in the goroutine of the request, and may block it. The router knows nothing about caches or raft: other
+// packages add such actions to the Registry. router.go is the first step on the path from a request to a replicated
+// counter, and the next is internal/gateway/actions/cache/actions.go, which implements cacheinc.
+//
 // # Extending the router
 //
 // A [Registry] maps the names used in rules to their implementations. Start with [Builtins] and add entries with
@@ -48,19 +70,19 @@ type Router struct {
 	accessLog            io.Writer // destination of access log lines; if nil, they go to log
 	metrics              *Metrics
 	errorPages           []ErrorPage
-	harakiri             time.Duration
-	serverNameFromHost   bool // take SERVER_NAME from the Host header
-	keepSlashes          bool // leave %2f encoded in PATH_INFO
-	canonicalPaths       bool // see RuleScope.RequireCanonicalPaths
-	hasDenyRule          bool // a rule of the route chain is of kind accessDeny or accessLimit
-	exportCert           bool // provide the client certificate as HTTPS_CC
+	harakiri             time.Duration // timeout of a request, under its name in uWSGI
+	serverNameFromHost   bool          // take SERVER_NAME from the Host header
+	keepSlashes          bool          // leave %2f encoded in PATH_INFO
+	canonicalPaths       bool          // see RuleScope.RequireCanonicalPaths
+	hasDenyRule          bool          // a rule of the route chain denies or limits requests; see invalidPath
+	exportCert           bool          // provide the client certificate as HTTPS_CC
 	vars                 [][2]string
 	proxies              forwarded.Proxies
 	varUsage             varUsage
-	internalCookies      bool     // see RuleScope.ReserveInternalCookies
-	strippedHeaders      []string // headers removed from every request
-	handler              func(*Request)
-	modifier1, modifier2 uint8
+	internalCookies      bool           // see RuleScope.ReserveInternalCookies
+	strippedHeaders      []string       // headers removed from every request
+	handler              func(*Request) // serves the requests that the route chain does not end
+	modifier1, modifier2 uint8          // initial values of Request.Modifier1 and Request.Modifier2
 	host                 string
 	log                  *slog.Logger
 	notices              []string
@@ -78,7 +100,7 @@ type Router struct {
 	*counters
 }
 
-// counters is shared by a Router and its successors.
+// counters holds the statistics of a Router. One that replaces it in a reload shares them; see Config.Predecessor.
 type counters struct {
 	served      atomic.Uint64
 	failures    atomic.Uint64
@@ -106,7 +128,7 @@ func (rt *Router) Close() {
 // OnClose registers a function for [Router.Close] to call.
 func (s *RuleScope) OnClose(release func()) { s.closers = append(s.closers, release) }
 
-// Stats holds the counters of a Router and its predecessors.
+// Stats holds the counters of a Router, including those of the routers that it has replaced.
 type Stats struct {
 	Requests  uint64 // requests that received a complete response
 	Failures  uint64 // errors in rules, filters and handlers
@@ -159,6 +181,9 @@ func (rt *Router) runProtected(r *Request, stage func(*Request)) (complete bool)
 	return complete
 }
 
+// handle produces the response. It rejects a malformed request. For any other, it runs rt.request, which is the route
+// chain, and then calls the handler unless a rule returned Break. r.Source records for the statistics which of them
+// responded.
 func (rt *Router) handle(r *Request) {
 	switch {
 	case r.malformed || rt.invalidTarget(r.HTTP):
@@ -209,6 +234,8 @@ func (rt *Router) recoverPanic(r *Request, complete *bool) {
 		return
 	}
 
+	// A variable cannot return an error, so it fails its request with this panic. That is not a bug, and gets no
+	// backtrace.
 	if refusal, ok := p.(varRefusal); ok {
 		*complete = r.failAfterRefusal(refusal.err)
 		return
@@ -285,6 +312,7 @@ func (r *Request) ruleAttr() slog.Attr {
 	return slog.String("rule", r.where)
 }
 
+// logRequest writes the access log entry of r. If no access log takes the request, it is logged at the debug level.
 func (rt *Router) logRequest(r *Request) {
 	ctx := r.Context()
 	switch {

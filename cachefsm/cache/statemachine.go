@@ -1,8 +1,13 @@
-// Package cache is the deterministic state machine behind cohort's caches. It stores byte values and 64-bit integers
-// with optional expiry.
+// Package cache is the deterministic state machine behind cohort's caches. A cache is a named key-value store of
+// bounded size. It stores byte values and 64-bit integers, which serve as counters, with optional expiry.
 //
-// The result of an op depends only on the earlier ops and their timestamps. Two state machines that apply the same log
-// return the same results, even at different times, after a restart, or from a snapshot.
+// An operation (op) is a byte string that a function such as [Math] or [Set] encodes. Package cachefsm commits it
+// through raft and passes it to [StateMachine.Apply] on every replica, which decodes it and runs it on the cache that
+// it names. store.go describes one cache.
+//
+// The result of an op depends only on the earlier ops and on the timestamps that the raft leader gave their log
+// entries. Two state machines that apply the same log return the same results, even at different times, after a
+// restart, or from a snapshot.
 //
 // Apply and Advance require exclusive access. Reads may run concurrently with each other, and the function returned by
 // Snapshot may run concurrently with everything.

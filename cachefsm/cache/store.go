@@ -9,6 +9,29 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
+// This file stores the items of one cache. It is the last step on the path from a request to a replicated counter: math
+// changes the counter.
+//
+// The previous file, cachefsm/fsm.go, passes each committed operation (op) to StateMachine.Apply in statemachine.go,
+// which decodes it, finds the cache by its name, and calls a method here. That happens on every replica, one op at a
+// time and in the order of the log. An increment is therefore atomic without a lock in this file, and all replicas
+// compute the same value. The leader's op.Result returns through fsm.go and batcher.go to the action that is waiting
+// for it, in internal/gateway/actions/cache/actions.go.
+//
+// A cache may have millions of items, and no op may stall the log. An item is therefore known by an ID, which links
+// four structures:
+//
+//   - slab holds the items, in pages that are copied on write, so that a snapshot need not copy them (slab.go). The ID
+//     is an item's position there, and 0 means no item.
+//   - index maps a key to its ID (index.go).
+//   - expiries groups the items by the time at which they expire (expiry.go).
+//   - recency orders the items by their last use, if the cache evicts items when it is full (lru.go).
+//
+// Time comes from the timestamps of the log entries, never from a local clock, and is counted in ticks of 100 ms.
+// Expiry has two steps, because many items may expire at once. When its tick is reached, an item is expired: find no
+// longer returns it, and it no longer counts against the bounds of the cache. It is reaped, which frees its memory,
+// later and in portions. IDs and the progress of reaping may differ between replicas, so no result may depend on them.
+
 // cacheStore holds the items of one named cache.
 type cacheStore struct {
 	spec     Spec
@@ -19,7 +42,7 @@ type cacheStore struct {
 	live     int    // number of unexpired items
 	size     int64  // total bytes of their keys and values
 	now      int64  // current time, in ticks
-	writes   uint64 // number of values ever written; it never decreases, so no two values have the same unique
+	writes   uint64 // number of values ever written; see mutableValue
 }
 
 func newCacheStore(spec Spec, hint int) *cacheStore {
@@ -28,7 +51,8 @@ func newCacheStore(spec Spec, hint int) *cacheStore {
 	return store
 }
 
-// expired reports whether an item has expired, whether or not it has been reaped.
+// expired reports whether an item has expired, whether or not it has been reaped. The lowest bit of expiryAndType is
+// the type, so a value above 1 means that the item has an expiry.
 func (c *cacheStore) expired(it *cacheItem) bool { return it.expiryAndType > 1 && it.tick() <= c.now }
 
 // ttl returns the item's remaining lifetime at the given time, or 0 if it does not expire.
@@ -48,7 +72,9 @@ func (c *cacheStore) find(key []byte) uint32 {
 	return id
 }
 
-// mutableValue returns an item whose value is about to be written, and gives it a new unique.
+// mutableValue returns an item whose value is about to be written, and gives it a new unique. That is memcached's name
+// for the version number that its compare-and-swap checks. c.writes never decreases, so no two values have the same
+// one.
 func (c *cacheStore) mutableValue(id uint32) *cacheItem {
 	it := c.slab.mutable(id)
 	c.writes++
@@ -56,8 +82,12 @@ func (c *cacheStore) mutableValue(id uint32) *cacheItem {
 	return it
 }
 
-// write stores an item if the bounds of the cache allow it. id is the result of find for the key, whose length the caller
-// has checked. A rejected write changes nothing.
+// write stores an item if the bounds of the cache allow it, if necessary by evicting others from a cache with PurgeLRU.
+// id is the result of find for the key, whose length the caller has checked. A rejected write changes nothing.
+//
+// For a number, bytes is false, text is the key and num is the value. For a byte value, text is the key followed by the
+// value, and num has the length of the key in its low 32 bits and memcached's flags in its high 32 bits (see
+// packKeyLenAndFlags). expiry is a tick, or 0 for never.
 func (c *cacheStore) write(id uint32, key []byte, text string, num int64, bytes bool, expiry int64) op.Code {
 	size := itemSize(text, bytes)
 	if id == 0 {
@@ -137,6 +167,8 @@ func (c *cacheStore) drop(id uint32) {
 	c.slab.release(id)
 }
 
+// clear removes all items, and returns the number of unexpired ones. It keeps the count of writes, so that no unique is
+// reused.
 func (c *cacheStore) clear() (n int) {
 	n = c.live
 	fresh := newCacheStore(c.spec, 0)
@@ -165,6 +197,7 @@ func (c *cacheStore) advance(now int64, budget int) int {
 	return budget
 }
 
+// timed reports whether an item is waiting to expire or to be reaped, so that the clock must keep advancing.
 func (c *cacheStore) timed() bool { return len(c.expiries.buckets) > 0 }
 
 func (c *cacheStore) validKey(key []byte) bool { return len(key) > 0 && len(key) <= c.spec.KeySize }
@@ -177,6 +210,8 @@ func packKeyValue(key, value []byte) string {
 	return b.String()
 }
 
+// set stores a byte value. Unless overwrite is set, it fails if the key exists. Here and below, at is the timestamp of
+// the log entry, and expires is the time to live from then, or 0 for no expiry.
 func (c *cacheStore) set(at time.Duration, key, value []byte, expires time.Duration, overwrite bool) op.Result {
 	if !c.validKey(key) {
 		return op.Result{Code: op.TooLong}
@@ -194,6 +229,7 @@ func (c *cacheStore) set(at time.Duration, key, value []byte, expires time.Durat
 	return op.Result{Code: c.write(id, key, packKeyValue(key, value), int64(len(key)), true, expiry)}
 }
 
+// setNum stores a number, replacing any existing item and its expiry.
 func (c *cacheStore) setNum(at time.Duration, key []byte, n int64, expires time.Duration) op.Result {
 	if !c.validKey(key) {
 		return op.Result{Code: op.TooLong}
@@ -205,6 +241,10 @@ func (c *cacheStore) setNum(at time.Duration, key []byte, n int64, expires time.
 	return op.Result{IsNum: true, Num: n}
 }
 
+// math applies an arithmetic operation to a counter, and returns the new value. A counter that is missing or has
+// expired starts from the cache's MathInitial, which is 0 by default. Only then does expires apply: later operations
+// keep the expiry, so the counter covers a fixed window. math fails if the item is a byte value, or if a new counter
+// does not fit.
 func (c *cacheStore) math(at time.Duration, key []byte, kind MathOp, amount int64, expires time.Duration) op.Result {
 	if !c.validKey(key) {
 		return op.Result{Code: op.TooLong}
@@ -246,6 +286,8 @@ func compute(kind MathOp, n, amount int64) int64 {
 	return n / amount
 }
 
+// get returns an item without changing anything, not even its recency, because a read runs on only one replica. A
+// number is also returned as decimal text. withUnique appends the item's unique to the bytes.
 func (c *cacheStore) get(at time.Duration, key []byte, withUnique bool) op.Result {
 	id := c.find(key)
 	if id == 0 {

@@ -8,18 +8,53 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
+// This file applies the committed commands that change a lease. It is the fourth step on the path from an announcement
+// to a running daemon, and the place where the cluster agrees on at most one holder for each legion.
+//
+// The commands come from the granter (legion/granter.go), which grants the lease and takes it away, and from the holder
+// (legion/lease/holder.go), which renews and releases it. They are encoded in command.go, travel through the raft log
+// of the control group, and reach Apply on every replica from cachefsm/fsm.go. They move a lease between five phases:
+//
+//	command   sender    from                  to
+//	Grant     granter   Vacant                Offered, in a new epoch
+//	Renew     holder    Offered               Held; Held and Releasing stay as they are
+//	Handover  granter   Held                  Releasing: the holder must stop, and may renew meanwhile
+//	Revoke    granter   Releasing             Revoked: renewals are refused, so the lease runs out
+//	Release   holder    all but Vacant        Vacant: the holder's daemons have exited
+//	Expire    granter   all but Vacant        Vacant: the holder's time has run out
+//
+// There are three other transitions. A Grant to External, a uWSGI server that never renews, goes straight to Held.
+// After a restore or a disaster recovery, beginEra moves every lease to Revoked, unless it is vacant or held by
+// External. An operator's stop moves Offered to Vacant, and Held to Releasing (maintenance.go).
+//
+// An epoch is the period of one grant, and the increasing number that identifies it. A grant names the holder by its
+// node ID and its incarnation, which identifies one start of that node.
+//
+// Two lords cannot overlap, because only a vacant lease is granted, and a lease that has been renewed becomes vacant in
+// only two ways. A Release states that the holder's processes are gone. An Expire states that the granter has waited
+// for longer than the lease after the last renewal, by which time the holder has killed them.
+//
+// A sender decides from its own replica, which may lag, and its command may be delayed. So each command names the state
+// that it was decided for: a vacancy, an epoch or a renewal. If the state has changed since, the command is refused.
+// That is why a deposed raft leader or a second granter can do no harm, and why this file needs no clock.
+//
+// Apply returns its result to the sender, but no message notifies the elected node. Apply closes the channel of
+// LegionsChanged, which wakes the event loops on this node (legion/run.go). They receive that same channel from
+// Control.Applied (see legionControl in node/wiring.go). Each reads the new State, and passes it to the next file,
+// legion/lease/holder.go.
+
 // StateMachine is the replicated state machine that holds the leases of all legions. Create it with New.
 type StateMachine struct {
-	mu        sync.RWMutex     // Apply locks it only to write, since it is the only writer
-	legions   map[string]State // by name
-	jobs      map[jobKey]Job
+	mu        sync.RWMutex        // Apply locks it only to write, since it is the only writer
+	legions   map[string]State    // by name
+	jobs      map[jobKey]Job      // cron jobs and their runs
 	locks     map[string]Lock     // by name
 	lockExits map[string]LockExit // by name
 	waiters   int                 // in all locks
-	lockEra   uint64              // latest era whose wait for earlier locks has ended
+	lockEra   uint64              // latest era in which the locks of earlier eras are known to have expired
 	maxEpoch  uint64              // no epoch granted so far is higher; a new era raises it
-	era       uint64
-	eraIndex  uint64
+	era       uint64              // number of restores and disaster recoveries; see beginEra
+	eraIndex  uint64              // log index at which the era began
 	observer  func(before, after State, cause string)
 	changed   chan struct{} // see LegionsChanged; nil if no caller waits
 	lockLost  func(Lock)
@@ -75,7 +110,8 @@ func (sm *StateMachine) notifyLegions() {
 }
 
 // Observe makes Apply call f when an existing grant changes: when it is renewed, handed over, revoked, released or
-// expired, and for SetMaintenance. cause is that of WithCause, or "". Observe must be called before Apply.
+// expired, and for SetMaintenance. The event history uses it. cause is the text that WithCause added to the command, or
+// "". Observe must be called before Apply.
 func (sm *StateMachine) Observe(f func(before, after State, cause string)) { sm.observer = f }
 
 func (sm *StateMachine) put(s State, cause string) {
@@ -87,7 +123,9 @@ func (sm *StateMachine) put(s State, cause string) {
 	sm.mu.Unlock()
 }
 
-// Apply applies one committed command. It ignores the entry's timestamp.
+// Apply applies one committed command. index is that of its log entry, whose timestamp is ignored. Besides the commands
+// of a lease, it dispatches those for locks, cron jobs, the standing (the replicated input of elections) and
+// maintenance (an operator's stop or pause of a legion), which are implemented in other files.
 func (sm *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Result {
 	d := newDecoder(cmd)
 	if d.Byte() != version {
@@ -108,7 +146,7 @@ func (sm *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Resu
 		return sm.beginEra(index, d)
 	case kindAddRun, kindFinishRun, kindSetSchedule, kindDisableJob:
 		return sm.applyJob(kind, index, d)
-	case kindPreempt:
+	case kindPreempt: // a Handover that must not interrupt a cron job
 		if peek := *d; sm.JobsRunning(sm.get(peek.text()).Epoch) {
 			return op.Result{Code: op.Refused}
 		}
@@ -173,6 +211,9 @@ func (sm *StateMachine) Read(cmd []byte) op.Result {
 	return op.Result{Bytes: appendState([]byte{version}, sm.State(legion))}
 }
 
+// grant offers a vacant lease to one incarnation of a node, and returns the new epoch. The node is not lord yet: it
+// accepts the offer by renewing the lease. The command carries the durations of the lease, so that the holder and every
+// granter use the same ones, whatever their own configuration says.
 func (sm *StateMachine) grant(index uint64, d *decoder) op.Result {
 	legion := d.text()
 	node := d.text()
@@ -184,11 +225,12 @@ func (sm *StateMachine) grant(index uint64, d *decoder) op.Result {
 	}
 
 	s := sm.get(legion)
-	// Only a vacant lease is granted. The index refuses a delayed grant that was decided for an earlier vacancy.
+	// Only a vacant lease is granted. A vacancy is identified by the log index at which it began, so a delayed grant
+	// that was decided for an earlier vacancy is refused.
 	if s.Phase != Vacant || s.VacancyIndex != vacancyIndex {
 		return op.Result{Code: op.Refused}
 	}
-	if s.Maintenance.Stopped { // R42
+	if s.Maintenance.Stopped { // an operator has stopped the legion (R42)
 		return op.Result{Code: op.Refused}
 	}
 	if _, ok := sm.legions[legion]; !ok && len(sm.legions) >= maxLegions {
@@ -201,7 +243,7 @@ func (sm *StateMachine) grant(index uint64, d *decoder) op.Result {
 	s.Successor = ""
 	s.Timing = timing
 	s.LastFailure = ""
-	if node == External {
+	if node == External { // a uWSGI server outside the cluster, which never renews
 		s.Phase = Held
 	}
 
@@ -216,11 +258,17 @@ func (sm *StateMachine) grant(index uint64, d *decoder) op.Result {
 	return op.Result{Num: int64(s.Epoch)}
 }
 
-// nextEpoch returns the epoch of a grant at the given log index (R1).
+// nextEpoch returns the epoch of a grant at the given log index. It is greater than every earlier epoch of any legion
+// or lock, so it can serve as a fencing token (R1).
+//
+// The epoch is normally a number with the log index in its low eraShift bits and the era in its high bits. Log indexes
+// may repeat after a restore, but the era increases. If that number is not above maxEpoch, the epoch is maxEpoch+1.
 func (sm *StateMachine) nextEpoch(index uint64) uint64 {
 	return max(sm.era<<eraShift|index&(1<<eraShift-1), sm.maxEpoch+1)
 }
 
+// renew applies a list of renewals from one incarnation of a node. The result has one code for each in Bytes, and its
+// own code is op.OK if any of them succeeded.
 func renew(t leaseTable, index uint64, d *decoder) op.Result {
 	node := d.text()
 	incarnation := d.Uvarint()
@@ -244,6 +292,8 @@ func renew(t leaseTable, index uint64, d *decoder) op.Result {
 	return out
 }
 
+// renewOne records a renewal. It stores no deadline: it only moves RenewIndex, and each granter restarts its timer when
+// it sees that change. The first renewal accepts the offer.
 func renewOne(t leaseTable, index uint64, node string, incarnation uint64, one Renewal) op.Code {
 	s := t.get(one.Legion)
 	// A revoked lease is never extended, so it expires even if its holder keeps renewing.
@@ -261,7 +311,7 @@ func renewOne(t leaseTable, index uint64, node string, incarnation uint64, one R
 
 	s.RenewIndex = index
 	s.RenewSeq = one.Seq
-	if one.Seq >= clearSuspensionSeq {
+	if one.Seq >= clearSuspensionSeq { // the node has been lord for a while, so forget its failed lord hooks
 		s.Suspended = withoutMark(s.Suspended, node)
 	}
 
@@ -269,6 +319,8 @@ func renewOne(t leaseTable, index uint64, node string, incarnation uint64, one R
 	return op.OK
 }
 
+// handover requests that the holder stop its daemons and release the lease. Recording the successor does not reserve
+// the lease for it.
 func handover(t leaseTable, d *decoder) op.Result {
 	legion := d.text()
 	epoch := d.Uvarint()
@@ -289,6 +341,7 @@ func handover(t leaseTable, d *decoder) op.Result {
 	return op.Result{}
 }
 
+// revoke ends the renewals of a holder that has not completed a handover in time.
 func revoke(t leaseTable, d *decoder) op.Result {
 	legion := d.text()
 	epoch := d.Uvarint()
@@ -307,6 +360,9 @@ func revoke(t leaseTable, d *decoder) op.Result {
 	return op.Result{}
 }
 
+// release makes a lease vacant at once, because the processes of its epoch have exited. It comes from the holder or, if
+// that has died, from its guardian or the node's next incarnation. The reason affects the next election: Dead excludes
+// that incarnation, and Failed suspends the node for a time that grows with its number of failed lord hooks.
 func release(t leaseTable, index uint64, d *decoder) op.Result {
 	legion := d.text()
 	epoch := d.Uvarint()
@@ -318,7 +374,8 @@ func release(t leaseTable, index uint64, d *decoder) op.Result {
 	}
 
 	s := t.get(legion)
-	// A release proves only that the workload of this epoch and incarnation has stopped.
+	// A release proves only that the daemons of this epoch and incarnation have stopped, so it must not end a later
+	// epoch.
 	if s.Phase == Vacant || s.Epoch != epoch || s.Incarnation != incarnation {
 		return op.Result{Code: op.Refused}
 	}
@@ -332,6 +389,7 @@ func release(t leaseTable, index uint64, d *decoder) op.Result {
 	case Planned:
 		s.Suspended = withoutMark(s.Suspended, s.Holder)
 	}
+	// An unlord hook undoes a lord hook when the epoch ends. If one had failed in this epoch, resolve that failure.
 	if reason != Failed && s.Standing.Unlord[s.Holder].Epoch == epoch { // a retry succeeded, possibly after the node died
 		s.Standing.Unlord = withMark(s.Standing.Unlord, s.Holder, UnlordResult{Epoch: epoch})
 	}
@@ -344,6 +402,8 @@ func release(t leaseTable, index uint64, d *decoder) op.Result {
 	return op.Result{}
 }
 
+// expire makes a lease vacant because the granter has waited long enough for its next renewal. If the lease was never
+// renewed, the offer counts as missed.
 func expire(t leaseTable, index uint64, d *decoder) op.Result {
 	legion := d.text()
 	epoch := d.Uvarint()
@@ -370,6 +430,9 @@ func expire(t leaseTable, index uint64, d *decoder) op.Result {
 	return op.Result{}
 }
 
+// beginEra starts a new era. It is committed after the cluster was restored from a backup or recovered from the loss of
+// its quorum. Both can lose committed entries, so the state may not know the latest lord or the highest epoch. beginEra
+// therefore raises maxEpoch above any epoch that may have been lost, and revokes all leases.
 func (sm *StateMachine) beginEra(index uint64, d *decoder) op.Result {
 	seconds := d.Uvarint()
 	backupAge := d.Uvarint()
@@ -383,7 +446,9 @@ func (sm *StateMachine) beginEra(index uint64, d *decoder) op.Result {
 	sm.eraIndex = index
 	sm.maxEpoch = epochBound(sm.maxEpoch, seconds, backupAge)
 
-	// The lost entries may have renewed any lease, so each must expire from now on (R28). The map order has no effect.
+	// The lost entries may have renewed any lease, so the wait for its expiry must restart now (R28). A new RenewIndex
+	// has that effect, and a new VacancyIndex refuses the grants that were decided earlier. The map order has no
+	// effect.
 	for name, s := range sm.legions {
 		if s.Phase == Vacant {
 			s.VacancyIndex = index

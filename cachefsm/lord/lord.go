@@ -1,13 +1,20 @@
-// Package lord implements the replicated state machine that records which node holds the lease of each legion.
+// Package lord implements the replicated state machine that records which node holds the lease of each legion. A legion
+// is a named group of nodes. Its lease is the right, for a limited time, to be its lord: the one node that runs the
+// legion's singleton daemons. Package legion decides which commands to propose, and this package applies them on every
+// replica of the control group, the raft group that stores leases. fsm.go describes the life cycle of a lease.
 //
 // Every command has a precondition. A command that is late, duplicated or from a deposed leader fails it, changes
-// nothing and returns op.Refused. The state machine reads no clock. The granter detects expiry on its own clock,
-// counting from when it saw the last renewal applied. Its Expire command names that renewal, so a newer renewal takes
-// precedence. docs/internals/lease.md defines the rules that are cited here as R1, R2 and so on.
+// nothing and returns op.Refused. The state machine reads no clock. Expiry is detected by the granter, the part of
+// package legion that proposes grants. It counts on its own clock, from when it saw the last renewal applied. Its
+// Expire command names that renewal, so a newer renewal takes precedence. docs/internals/lease.md defines the rules
+// that are cited here as R1, R2 and so on.
 //
-// The state machine also records the runs of cron jobs that must start at most once in the cluster; see [AddRun].
-// Hold-downs and the result of a step-down are stored beside the leases; see [Standing].
-// The locks of `cohort lock` are leases in a table of their own; see [Lock].
+// Three other kinds of state are stored beside the leases:
+//
+//   - The runs of cron jobs that must start at most once in the cluster; see [AddRun].
+//   - What an election must remember across restarts: which members rank last for a while because they failed as lord
+//     (hold-downs), and which member an operator has chosen; see [Standing].
+//   - The locks of `cohort lock`, which are leases with a queue of waiters; see [Lock].
 //
 // One goroutine applies commands. Other goroutines may read the state concurrently.
 package lord

@@ -1,8 +1,52 @@
-// Package lease implements both sides of one lease. A [Holder] accepts, renews and releases it, and stops its [Workload]
-// before it can expire. A [Timer] decides when the cluster may take it away. Legions and locks share this code.
-// docs/internals/lease.md states the safety guarantee and the rules that are cited here as R1, R2 and so on.
+// Package lease implements both sides of one lease: the right, for a limited time, to run processes that must not run
+// on two nodes at once. A [Holder] accepts, renews and releases the lease, and stops its [Workload], which is those
+// processes, before the lease can expire. A [Timer] decides when the cluster may take the lease away. Legions and locks
+// share this code. In a legion, the node that holds the lease is called the lord, and its workload consists of the lord
+// hooks (commands that run first), the daemons, and the unlord hooks (commands that undo the lord hooks).
 //
-// The package does no I/O and reads no clock, so a deterministic simulation can run it.
+// The package does no I/O and reads no clock, so a deterministic simulation can run it. docs/internals/lease.md states
+// the safety guarantee and the rules that are cited here as R1, R2 and so on.
+//
+// # From a grant to a running workload
+//
+// holder.go is the fifth step on the path from an announcement to a running daemon. Its input is the replicated state
+// of the lease (cachefsm/lord/fsm.go), which the event loop in legion/run.go passes to [Holder.Step]. Its output is a
+// list of [Action] values. The next file, legion/actions.go, performs them, and reports the results to the On methods.
+// The holder passes through its phases once in each epoch, which is the period of one grant:
+//
+//  1. Idle: Step finds that the lease is offered to this incarnation (this start of the node).
+//  2. Accepting: the holder sends renewals (renew.go). It starts nothing yet, because the replica may lag and the offer
+//     may have expired long ago. Only a confirmed renewal proves that the lease is valid, and until when.
+//  3. Lord: [Holder.OnRenewalReply] has received a confirmation with enough time left, and has requested the start of
+//     the workload. That runs under a guardian, a separate process that knows the deadline. Each later confirmation
+//     extends the deadline.
+//  4. Stopping: the holder stops the workload, waits until all its processes are reaped, and releases the lease. In a
+//     graceful stop, such as a handover to another node, it keeps renewing, so the daemons may take longer to exit than
+//     the lease lasts. In an abort, such as after the loss of the lease, it stops renewing, and they are killed soon.
+//
+// # Why two workloads never overlap
+//
+// A lease counts from the moment at which the holder sent the last renewal that was confirmed. With the default
+// [lord.LeaseTiming], this is what happens if no further confirmation arrives:
+//
+//	3.5 s   soft deadline (Lease - Soft)   the node stops being lord, and the daemons receive their stop signal
+//	4 s     kill time (Lease - Kill)       the guardian and this node both send SIGKILL
+//	5 s     expiry (Lease)                 the processes are gone
+//	5.1 s   ExpiryWait                     the earliest time at which the granter may expire the lease
+//
+// Every member of a legion runs a granter (legion/granter.go), and one of them, the proposer, proposes the expiry. Each
+// granter counts with a Timer from the moment at which it saw that renewal applied. That cannot be earlier than the
+// moment at which it was sent, and ExpiryWait includes a margin for the drift of both clocks. The holder has thus
+// killed its workload before another node is granted the lease. This needs neither synchronized clocks nor any message
+// from the holder.
+//
+// The guarantee assumes that the holder's clock keeps running, that the node or the guardian gets to run shortly after
+// the kill time, and that SIGKILL takes effect promptly. If both processes are paused, a kernel timer is the fallback.
+// It kills the guardian, and with it the daemons in a PID namespace, but other processes may survive. A frozen VM is
+// not covered: its daemons can run beside the next lord's when it resumes, briefly if its clock kept running, and
+// otherwise for up to the rest of the lease. Only a resource that rejects older epochs is safe then.
+//
+// Unlord hooks may be given a cleanup time beyond the kill time. It is zero by default, and is added to ExpiryWait.
 //
 // This package is part of cohort's implementation and carries no compatibility promise.
 package lease
@@ -30,7 +74,8 @@ const (
 	releaseRetry = 200 * time.Millisecond
 )
 
-// ReleaseWait is how long a process that wants to exit waits for its Release to commit. The lease then has to expire.
+// ReleaseWait is how long a process that wants to exit waits for its Release to commit. If that wait times out, the
+// process exits anyway, and the lease is left to expire.
 const ReleaseWait = 2 * time.Second
 
 // Details of a DoLoseLordship action that callers distinguish.
@@ -48,8 +93,8 @@ const (
 	DoStart                              // start the workload; uses epoch and leaseStart
 	DoExtend                             // extend the workload's deadline to count from leaseStart
 	DoStop                               // stop the workload gracefully
-	DoAbort                              // stop the workload with the short crash grace period
-	DoKill                               // SIGKILL the workload from the main process (R13)
+	DoAbort                              // stop the workload with the short grace period LeaseTiming.Grace
+	DoKill                               // SIGKILL the workload from this process, in case the guardian hangs (R13)
 	DoRelease                            // propose a Release; uses epoch, incarnation and reason
 	DoBecomeLord                         // this node became lord of epoch
 	DoLoseLordship                       // this node is no longer lord of epoch; detail gives the cause
@@ -63,7 +108,7 @@ type Action struct {
 	Epoch       uint64
 	Incarnation uint64
 	Seq         uint64
-	Attempt     int // 0 for the first attempt of a renewal round
+	Attempt     int // 0 for a regular renewal, then 1, 2 and so on for its retries
 	LeaseStart  clock.Reading
 	Reason      lord.Reason
 	Detail      string
@@ -82,24 +127,25 @@ type Holder struct {
 	epoch                 uint64
 	timing                lord.LeaseTiming
 
+	// A round is one regular renewal and its retries. Each attempt has its own sequence number and send time.
 	renewing   bool
 	seq        uint64           // sequence number of the last renewal sent
 	pending    []pendingRenewal // renewals without a reply
 	roundSeq   uint64           // first sequence number of the current round
-	roundAt    clock.Reading
+	roundAt    clock.Reading    // when that round began
 	attempt    int
 	sentAt     clock.Reading
 	confirmed  uint64        // highest confirmed sequence number
-	leaseStart clock.Reading // t_s, the send time of that renewal; the lease expires at t_s + L
+	leaseStart clock.Reading // when that renewal was sent; the lease expires timing.Lease later
 
 	workload       workloadPhase
-	graceful       bool // the stop is graceful, so renewals continue
-	killed         bool // DoKill was issued for the current leaseStart
-	block          bool // the latest Intent.Block
-	abandoned      bool // DoAbandon was issued
-	reason         lord.Reason
-	undone         bool // all processes were reaped and the lord hooks were undone
-	releaseSent    bool // a Release was sent at least once
+	graceful       bool        // the stop is graceful, so renewals continue
+	killed         bool        // DoKill was issued for the current leaseStart
+	block          bool        // the latest Intent.Block
+	abandoned      bool        // DoAbandon was issued
+	reason         lord.Reason // why the epoch ends; sent in the Release
+	undone         bool        // all processes were reaped and the lord hooks were undone
+	releaseSent    bool        // a Release was sent at least once
 	firstReleaseAt clock.Reading
 	lastReleaseAt  clock.Reading
 
@@ -133,7 +179,8 @@ func (h *Holder) Timing() lord.LeaseTiming { return h.timing }
 // Renewing reports whether the holder still renews the lease of Epoch.
 func (h *Holder) Renewing() bool { return h.renewing }
 
-// InPlannedStop reports whether the holder is giving up a lease voluntarily, and still renews it (R15).
+// InPlannedStop reports whether the holder is giving up a lease voluntarily, and still renews it so that the workload
+// has time to exit (R15).
 func (h *Holder) InPlannedStop() bool {
 	return h.phase == Stopping && h.reason == lord.Planned && h.renewing
 }
@@ -159,8 +206,11 @@ func (h *Holder) Step(now clock.Reading, s lord.State, intent Intent) []Action {
 	return h.release(now, out)
 }
 
-// CheckDeadlines aborts the workload at the soft deadline and kills it at the kill time. Every event handler that
-// returns actions calls it first, so that a reply arriving after the soft deadline cannot restore lordship (R11).
+// CheckDeadlines aborts the workload at the soft deadline and kills it at the kill time. It appends the actions to out.
+//
+// Passing the soft deadline ends the epoch for good (R11), because the guardian may already be stopping the daemons.
+// Every event handler that returns actions therefore calls CheckDeadlines first, so that a late confirmation cannot
+// make the node lord again.
 func (h *Holder) CheckDeadlines(now clock.Reading, out []Action) []Action {
 	if h.confirmed == 0 || h.phase == Idle {
 		return out
@@ -205,8 +255,13 @@ func (h *Holder) followState(now clock.Reading, s lord.State, intent Intent, out
 	return out
 }
 
-// followUnlord decides how long a failed unlord hook is retried (R16). The guardian retries until the lease and the
-// cleanup time end, so the holder only has to stop renewing, or to continue.
+// followUnlord decides how long a failed unlord hook is retried (R16). The guardian retries it until the kill time plus
+// the cleanup time, and each renewal postpones that. By default the holder therefore stops renewing, so that the lease
+// expires and another node can take over. With Intent.Block it keeps renewing, which keeps every other node from
+// becoming lord, until the hook succeeds or an operator clears the failure in the replicated state.
+//
+// Clearing a failure keeps the Epoch of its record and empties the Failure. A record that has this epoch and nothing
+// else therefore means that the failure was cleared. Before a failure is reported, there is no record of this epoch.
 func (h *Holder) followUnlord(s lord.State, intent Intent, out []Action) []Action {
 	h.block = intent.Block
 	switch cleared := s.Standing.Unlord[h.node] == (lord.UnlordResult{Epoch: h.epoch}); {
@@ -227,8 +282,10 @@ func (h *Holder) handleOffer(now clock.Reading, s lord.State, intent Intent, out
 		return out
 	}
 	if s.Incarnation != h.incarnation {
-		// The sweep proves only that earlier incarnations on this machine have stopped.
-		// The upper 32 bits count the node's starts (R30, R31).
+		// The lease belongs to another start of this node, and must never be renewed (R30). Releasing it saves the wait
+		// for its expiry (R31), but is safe only if its processes are gone. The sweep, which kills leftover processes
+		// at startup, proves that only for earlier incarnations on this machine. The upper 32 bits of an incarnation
+		// count the node's starts.
 		due := h.staleEpoch != s.Epoch || now.MaxSince(h.staleReleaseAt) >= releaseRetry
 		ranHereEarlier := s.Incarnation>>32 < h.incarnation>>32 && s.Incarnation>>32 >= h.FirstLocalIncarnation
 		if h.swept && ranHereEarlier && due {
@@ -242,7 +299,8 @@ func (h *Holder) handleOffer(now clock.Reading, s lord.State, intent Intent, out
 		return out
 	}
 
-	// An offer may be arbitrarily old, so nothing starts before a renewal is confirmed (R7).
+	// Begin the new epoch with a clean state. The offer may be arbitrarily old, so nothing starts before a renewal is
+	// confirmed (R7).
 	*h = Holder{
 		legion:                h.legion,
 		node:                  h.node,
@@ -281,8 +339,8 @@ func (h *Holder) StopGracefully(reason lord.Reason, detail string, out []Action)
 	return out
 }
 
-// abort stops renewing and stops the workload immediately. Its processes are killed after crash-grace, and no later
-// than the kill time D - K.
+// abort stops renewing and stops the workload immediately. Its processes are killed after LeaseTiming.Grace, and no
+// later than the kill time.
 func (h *Holder) abort(reason lord.Reason, detail string, out []Action) []Action {
 	if h.phase == Lord {
 		out = append(out, Action{Kind: DoLoseLordship, Epoch: h.epoch, Detail: detail})
@@ -361,8 +419,8 @@ func (h *Holder) OnWorkloadStarted(now clock.Reading, epoch uint64, ok bool) []A
 	return out
 }
 
-// OnWorkloadStopping handles the report that the guardian has begun to exit. Whatever the cause, this node gives up the
-// epoch permanently (R20).
+// OnWorkloadStopping handles the report that the guardian has begun to shut down. A guardian cannot resume, so this
+// node gives up the epoch permanently, whatever the cause (R20).
 func (h *Holder) OnWorkloadStopping(now clock.Reading, epoch uint64) []Action {
 	out := h.CheckDeadlines(now, nil)
 	if epoch != h.epoch || h.workload == noWorkload || h.phase == Stopping {
@@ -392,7 +450,8 @@ func (h *Holder) OnWorkloadDown(now clock.Reading, epoch uint64, o WorkloadOutco
 	h.renewing = false
 	h.undone = o.Undone
 	if !o.Undone {
-		// The effects of the lord hook may remain, so an early release is unsafe. Let the lease expire (R16).
+		// An unlord hook has not succeeded, so the effects of the lord hooks may remain, and an early release is
+		// unsafe. Let the lease expire (R16). If a lord hook failed too, the epoch stays open; see AwaitingExpiry.
 		h.graceful = false
 		if !o.HookFailed {
 			h.closeEpoch()
@@ -411,7 +470,8 @@ func (h *Holder) AwaitingExpiry() bool {
 
 // release requests a Release once the workload is down, and repeats it until it is committed.
 func (h *Holder) release(now clock.Reading, out []Action) []Action {
-	// A successor may start at once. All processes must be reaped, and the hooks undone or their time over (R16).
+	// A successor may start as soon as the Release commits. So all processes must be reaped, and either the unlord
+	// hooks have succeeded or the lease and the cleanup time are over (R16).
 	inCleanupTime := h.AwaitingExpiry() && now.MinSince(h.leaseStart) < h.timing.Lease+h.timing.Cleanup
 	if h.phase != Stopping || h.workload != noWorkload || inCleanupTime {
 		return out
@@ -446,7 +506,7 @@ func (h *Holder) ReleasePendingFor(now clock.Reading) time.Duration {
 	return now.MaxSince(h.firstReleaseAt)
 }
 
-// NextWakeup returns the time until step must be called again if no event occurs, at most maxWait.
+// NextWakeup returns the time until Step must be called again if no event occurs, at most maxWait.
 func (h *Holder) NextWakeup(now clock.Reading, maxWait time.Duration) time.Duration {
 	wait := maxWait
 	sooner := func(d time.Duration) { wait = min(wait, max(d, 0)) }

@@ -1,13 +1,17 @@
-// Package guardian implements the guardian: the watchdog process that runs the daemons, hooks and jobs of one epoch and
-// kills them before the lease expires. Package daemons starts it and describes the guarantees.
+// Package guardian implements the guardian: the watchdog process that runs a node's programs, and stops them when the
+// node dies. If they run under a lease, it also kills them before the lease expires, even if the node is paused. A
+// guardian with a lease serves one epoch, which is the period of one grant of that lease. Its programs are daemons,
+// one-off jobs, and the hooks that run before and after them. Package daemons starts the guardian and describes the
+// guarantees.
 //
-// The package's init function takes over any process whose argv[0] names one of three roles: the guardian, the exec
-// helper that becomes a program, or the init process of the daemons' PID namespace.
+// The guardian is the node's own binary, executed again. The package's init function takes over any process whose
+// argv[0] names one of three roles: the guardian, the exec helper that becomes a program, or the init process of the
+// daemons' PID namespace.
 //
-// The guardian is a poll loop on the main thread. Other goroutines set floating IPs, make the calls that a program can block
-// (see fdtable.go), and kill the programs at the deadline even if the loop is blocked (see enforcer).
-// It communicates with the node over a Unix socket, using package protocol, and treats EOF on that socket as the death
-// of the node.
+// The guardian is a poll loop on the main thread; phases.go describes what it does. Other goroutines set floating IPs,
+// make the calls that a program can block (see fdtable.go), and kill the programs at the deadline even if the loop is
+// blocked (see enforcer). The guardian communicates with the node over a Unix socket, using package protocol, and
+// treats EOF on that socket as the death of the node.
 package guardian
 
 import (

@@ -12,6 +12,30 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
+// This file turns routing rules into cache operations. It is the second step on the path from a request to a replicated
+// counter. An example of such a rule is:
+//
+//	route = ^/login cacheinc:key=${REMOTE_ADDR},name=logins,expires=60,var=COUNT
+//
+// Each action has two stages. Its builder runs once, when the router compiles the rule. It parses the arguments, so
+// that an error in them is reported when the configuration is loaded, and returns a closure. The previous file,
+// router/router.go, runs that closure for each request that matches the rule. Registry in cache.go maps the names of
+// the actions to their builders, and a cacheAccessor (accessor.go) holds the arguments that all of them share: the
+// cache, the key, the timeout and what to do if the cache is unavailable.
+//
+// For cacheinc:, the closure that math returns expands the variables in the key, and calls Backend.Math. In a node, the
+// Backend is Service in internal/cache/cachesvc. That encodes the call as an op, a short byte string
+// (cachefsm/cache/ops.go), and passes it to Group.Do of the raft group that replicates the caches. Do is the entry to
+// the next file, cachefsm/batcher.go. A cache with scope=node skips raft, and applies the op to a state machine in
+// local memory.
+//
+// The op says "add 1", not "store 6". The addition happens when the op is applied, in the order of the raft log, so
+// requests on different nodes cannot lose an increment, and each receives its own new value.
+//
+// The request waits for that result, by default for at most two seconds. If the cache is unavailable, as without a raft
+// quorum, errorVerdict fails the request with status 503, or lets it continue if the rule has unavailable=open. After a
+// timeout the increment may still be applied.
+
 // get reads the item with the rule's key.
 func (a *cacheAccessor) get(r *router.Request) (Item, error) { return a.lookup(r, a.key.Expand(r)) }
 
@@ -35,7 +59,8 @@ func (i Item) text() string {
 	return string(i.Bytes)
 }
 
-// serve builds cache: and cache-continue:, which respond with a cached item.
+// serve builds cache: and cache-continue:, which respond with a cached item. then is the verdict after a hit: cache:
+// ends the routing, whereas cache-continue: runs the next rule. After a miss, both run the next rule.
 func (b *actionBuilders) serve(then router.Verdict) router.ActionBuilder {
 	return func(args string, s *router.RuleScope) (router.Action, error) {
 		a, keys, err := b.newAccessor(args, s, "content_type", "content_encoding", "mime", "no_offload", "nocl", "no_cl", "no_content_length")
@@ -56,6 +81,8 @@ func (b *actionBuilders) serve(then router.Verdict) router.ActionBuilder {
 		reply.mime = keys["mime"] != ""
 		reply.noLength = keys["nocl"]+keys["no_cl"]+keys["no_content_length"] != ""
 		reply.private = !s.InUWSGISection() && isPerUser(keys["key"])
+		// A cachestore: rule compares the content type of a response with the one that this rule would send
+		// (sharing.go).
 		b.replies[a.cache] = append(b.replies[a.cache], reply)
 
 		s.DeclareCachedResponse()
@@ -70,6 +97,7 @@ func (b *actionBuilders) serve(then router.Verdict) router.ActionBuilder {
 				return router.Next
 			}
 
+			// name is the key as the rule spells it. key differs from it only after an internal redirect; see pageKey.
 			name, key := page.expand(r)
 			item, err := a.lookup(r, key)
 			if err != nil || !item.Found {
@@ -191,8 +219,10 @@ func (b *actionBuilders) set(args string, s *router.RuleScope) (router.Action, e
 	}, nil
 }
 
-// math builds cacheinc:, cachedec:, cachemul: and cachediv:. var=NAME receives the new value, so that a rate limiter
-// can increment and test a counter atomically.
+// math builds cacheinc:, cachedec:, cachemul: and cachediv:. amount is the operand if the rule has no value=. expires=
+// applies only when the counter is created, so a counter covers a fixed window from its first request. var=NAME
+// receives the new value, so that a later rule can test it. A separate read could already include the increments of
+// other requests.
 func (b *actionBuilders) math(op Operation, amount int64) router.ActionBuilder {
 	return func(args string, s *router.RuleScope) (router.Action, error) {
 		a, keys, err := b.newAccessor(args, s, "value", "expires", "var")

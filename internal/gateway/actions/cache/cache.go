@@ -1,5 +1,11 @@
-// Package cache provides the routing actions that read and write cohort's caches, like uWSGI's router_cache plugin. Its
-// arithmetic actions are the building blocks of rate limiters.
+// Package cache provides the routing actions that read and write cohort's caches, like uWSGI's router_cache plugin. A
+// cache is a named key-value store that is replicated to every node through raft, unless it is configured as local to
+// one node. An action is the part of a routing rule that runs when the rule matches a request; see package router. The
+// arithmetic actions, such as cacheinc:, keep counters, from which rules can build a simple rate limiter. cohort's own
+// rate limits are separate, in internal/limiter.
+//
+// [Registry] returns the actions for the router. They reach the caches only through [Backend], so this package knows
+// nothing about raft. actions.go describes the path of a request.
 //
 // Where uWSGI closes the connection on a cache error, these actions respond with a status: 500 for a permanent error,
 // such as arithmetic on text, and 503 with Retry-After for a temporary one. With unavailable=open on the cache or the
