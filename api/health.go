@@ -17,7 +17,7 @@ const (
 type Health struct {
 	State HealthState `json:"state"`
 	// FailureTolerance is the number of further nodes, whichever they are, that can fail before a Raft group or a
-	// legion loses its quorum.
+	// legion loses its quorum, or a legion its last candidate.
 	FailureTolerance int            `json:"failure_tolerance"`
 	Problems         []Problem      `json:"problems"`            // most severe first
 	Incidents        []Incident     `json:"incidents,omitempty"` // the same problems, grouped by their cause

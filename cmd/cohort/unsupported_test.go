@@ -23,27 +23,28 @@ func TestCheckAndConvertNameAlternativeOfUnsupportedFeature(t *testing.T) {
 		{
 			"%s = 127.0.0.1:2626",
 			"http-subscription-server fastrouter-subscription-server http-resubscribe fastrouter-resubscribe subscribe-to subscribe st subscribe2",
-			2, "uses subscriptions, which are not supported. List the upstreams on the router instead: http-to = uwsgi:HOST:PORT",
+			2, "uses subscriptions (upstreams that register themselves), which are not supported. " +
+				"List the upstreams on the node that proxies to them: http-to = uwsgi:HOST:PORT",
 		},
 		{
 			"%s = 1",
 			`subscriptions-sign-check subscriptions-sign-check-tolerance subscription-tolerance http-subscription-tolerance
 			http-subscription-fallback-key fastrouter-subscription-fallback-key subscribe-freq subscribe-with-modifier1`,
-			0, "has no effect: subscriptions are not supported; list the upstreams with http-to",
+			0, "has no effect: subscriptions (upstreams that register themselves) are not supported; list the upstreams with http-to",
 		},
 		{"%s = 127.0.0.1:3031", "fastcgi-socket scgi-socket", 2, "listens for FastCGI or SCGI, which is not supported. " + listenerAdvice},
 		{"protocol = %s", "fastcgi scgi", 2, "is not supported for listeners. " + listenerAdvice},
 		{"socket-protocol = %s", "fastcgi scgi", 2, "is not supported for listeners. " + listenerAdvice},
 		{
 			"%s = 9", "fastcgi-modifier1 fastcgi-modifier2 scgi-modifier1 scgi-modifier2",
-			0, "has no effect: there are no FastCGI or SCGI listeners; for http-socket, use http-socket-modifier1",
+			0, "has no effect: there are no FastCGI or SCGI listeners; to select the request handler of an HTTP listener, use http-socket-modifier1",
 		},
 		{
 			"%s = 1",
 			`stats-push stats-pusher-default-freq stats-pushers-default-freq carbon carbon-freq carbon-timeout carbon-root carbon-id
 			carbon-hostname-dots carbon-idle-avg carbon-no-workers carbon-use-metrics carbon-name-resolve carbon-resolve-names
 			carbon-max-retry carbon-retry-delay`,
-			0, "has no effect: metrics are not pushed; scrape the Prometheus metrics of http-metrics",
+			0, "has no effect: metrics are not pushed; set http-metrics = HOST:PORT, and let Prometheus scrape that address",
 		},
 		{"route-run = %s:addr=127.0.0.1:11211,key=k", "memcached memcached-continue memcachedstore memcached-store", 2, cacheAdvice},
 		{"route-run = %s:addr=127.0.0.1:6379,key=k", "redis redis-continue redisstore redis-store", 2, cacheAdvice},

@@ -19,9 +19,10 @@ func (c *cli) upgradeCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "upgrade", Short: "Replace a running node's binary in place", Args: exactArgs(0),
 		Long: `Replaces the binary of a running node in place and reloads the configuration.
-The node keeps its PID and lordships, daemons keep running, and new connections
-wait instead of being refused. The new binary is first checked for compatibility
-and validates the configuration. If either check fails, nothing is changed.
+The node keeps its PID and lordships, and daemons keep running. New connections
+wait instead of being refused, except on the stats and http-metrics addresses.
+The new binary is first checked for compatibility and validates the
+configuration. If either check fails, nothing is changed.
 
 The node keeps serving while the requests in flight finish, for up to
 reload-mercy. New connections then wait while later requests finish, for up to

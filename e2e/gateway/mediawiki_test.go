@@ -221,7 +221,7 @@ func startMediaWiki(p *proxyPair) {
 
 	generated, err := os.ReadFile(settings)
 	p.must(err)
-	harness.WriteFile(t, settings, string(generated)+p.inlineCode("- Set")+p.inlineCode(`"";`+"` and")+`
+	harness.WriteFile(t, settings, string(generated)+p.inlineCode("and change it to")+p.inlineCode("Also add")+`
 		$wgResourceBasePath = $wgScriptPath;
 		$wgLogos = ['1x' => "$wgResourceBasePath/resources/assets/change-your-logo.svg"];
 		$wgFavicon = $wgLogos['1x'];

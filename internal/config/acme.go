@@ -31,8 +31,9 @@ func (p *acmeParser) options() []option {
 	rows := []option{
 		{
 			name: "acme",
-			help: "NAME[,NAME...]: obtain and renew a certificate for each name, once for the whole cluster. " +
-				"This accepts the authority's terms of service (docs/guides/https.md)",
+			help: "NAME[,NAME...]: obtain and renew a certificate for each host name, once for the whole cluster. By setting this " +
+				"option, you accept the terms of service of the certificate authority, which is Let's Encrypt unless acme-ca is set (see " +
+				"docs/guides/https.md)",
 			kind:   kindList,
 			policy: true,
 			set: func(e entry) error {
@@ -40,14 +41,19 @@ func (p *acmeParser) options() []option {
 				return nil
 			},
 		},
-		{name: "acme-email", help: "ADDRESS: the contact of the account at the authority", set: setting(func(text string) error {
+		{name: "acme-email", help: "ADDRESS: your contact address for the ACME certificate authority", set: setting(func(text string) error {
 			if a, err := mail.ParseAddress(text); err != nil || a.Address != text {
 				return fmt.Errorf("%q is not an email address", text)
 			}
 			c.Email = text
 			return nil
 		})},
-		{name: "acme-ca", help: "URL: the directory of the ACME authority", defaultText: "Let's Encrypt", set: setting(c.SetCA)},
+		{
+			name:        "acme-ca",
+			help:        "URL: the directory URL of the ACME certificate authority that issues the certificates of the acme option",
+			defaultText: "Let's Encrypt",
+			set:         setting(c.SetCA),
+		},
 		{
 			name:        "acme-ca-root",
 			help:        "FILE: the PEM certificates to trust for connections to acme-ca",

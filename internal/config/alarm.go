@@ -41,9 +41,11 @@ func (p *alarmParser) options() []option {
 			set:      p.setAlarm,
 		},
 		{
-			name:        "alarm-on",
-			help:        "NAME EVENT,...: events that raise the alarm: " + strings.Join(alarm.Kinds(), ", ") + "; or errors, all, none",
-			defaultText: "errors for airbrake and sentry",
+			name: "alarm-on",
+			help: "NAME EVENT,...: the events that raise the alarm NAME: " + strings.Join(alarm.Kinds(), ", ") +
+				". EVENT can also be \"all\", \"none\", or \"errors\" for the events from panic to health-problem in this list. " +
+				"docs/guides/alarms.md describes each event",
+			defaultText: "\"errors\" for an airbrake: or sentry: alarm, and \"none\" for the others",
 			kind:        kindList,
 			set:         p.setAlarmOn,
 		},
@@ -64,22 +66,24 @@ func (p *alarmParser) options() []option {
 		{
 			name:    "not-log-alarm",
 			aliases: []string{"not-alarm-log"},
-			help:    "NAME,... REGEXP: exclude matching lines from later log-alarm options for these alarms",
-			kind:    kindList,
-			set:     p.logAlarm(true),
+			help: "NAME,... REGEXP: do not raise these alarms for log lines that match. This affects only the log-alarm options " +
+				"below this one in the configuration",
+			kind: kindList,
+			set:  p.logAlarm(true),
 		},
 		{
 			name:    "alarm-backlog",
 			aliases: []string{"backlog-alarm", "alarm-lq", "lq-alarm", "alarm-listen-queue", "listen-queue-alarm"},
-			help:    "NAME: raise the alarm when the listen queue is full and new clients are rejected",
+			help:    "NAME: raise the alarm when the listen queue of a listener is full, so that new connections are rejected",
 			kind:    kindList,
 			set:     p.addEventKind(alarm.Backlog),
 		},
 		{
 			name:    "alarm-metric",
 			aliases: []string{"metric-alarm", "metric-threshold"},
-			help: "key=METRIC,value=N,alarm=NAME[,rate=TIME][,reset=N][,msg=TEXT]: raise an alarm when a metric reaches N, " +
-				"and again every TIME while it stays at or above N",
+			help: "key=METRIC,value=N,alarm=NAME[,rate=TIME][,reset=N][,msg=TEXT]: raise an alarm when the metric reaches value=. With " +
+				"rate=, raise it again at that interval while the metric stays at or above value=. reset= sets the metric to the given " +
+				"number whenever it has reached value=",
 			kind: kindList,
 			set:  p.setThreshold,
 		},
@@ -90,8 +94,9 @@ func (p *alarmParser) options() []option {
 			set:  p.setAlarmFD,
 		},
 		{
-			name:        "alarm-freq",
-			help:        "TIME: how long repeats of an event are suppressed. Their count is then sent, and the interval doubles each time",
+			name: "alarm-freq",
+			help: "TIME: how long an alarm suppresses the repeats of an event. After TIME, the alarm sends one message with the " +
+				"number of repeats. While the event keeps repeating, the interval doubles after each such message, up to one hour",
 			defaultText: "3s",
 			set:         setPositiveDuration(&a.Freq),
 		},
@@ -101,7 +106,13 @@ func (p *alarmParser) options() []option {
 			defaultText: "8K",
 			set:         setSize(&a.MaxMessageBytes, maxAlarmSize),
 		},
-		{name: "alarm-cheap", help: "accepted; alarms do not use a dedicated thread", kind: kindBool, noOp: true, set: ignore},
+		{
+			name: "alarm-cheap",
+			help: "a uWSGI option that is not needed; alarms do not use a dedicated thread",
+			kind: kindBool,
+			noOp: true,
+			set:  ignore,
+		},
 		{
 			name:        "backtrace-depth",
 			help:        "N: number of stack trace lines that the log and alarms show for a panic; 0 shows only the message",

@@ -49,9 +49,10 @@ func (p *apiParser) options() []option {
 		},
 		{
 			name: "api-token",
-			help: "SCOPE:TOKEN: a bearer token for the api address. The scope is read (status and metrics), " +
-				"use (also limit checks and cache arithmetic), limits (also the commands of `cohort limit`) " +
-				"or admin (everything except upgrades). `cohort secret` generates a token",
+			help: "SCOPE:TOKEN: a bearer token for the address in the api option. `cohort secret` generates a token. SCOPE is one of " +
+				"four words, and each includes those before it. \"read\" permits status and metrics. \"use\" adds limit checks, and " +
+				"arithmetic on cache items such as increments. \"limits\" adds the commands of `cohort limit`. \"admin\" adds everything " +
+				"else, but no token can acquire a lock, upgrade a node or reload another node",
 			group: groupNode,
 			kind:  kindList,
 			slot:  "api-token",
@@ -68,25 +69,26 @@ func (p *apiParser) options() []option {
 		},
 		{
 			name: "app-socket",
-			help: "PATH: a second Unix socket, for applications and containers. It permits locks and what the scope use permits, " +
-				"and has mode 0660 and the group cohort-apps. Give it its own directory, which containers can mount",
+			help: "PATH: a Unix socket through which applications and containers use the node, without access to its admin socket. It " +
+				"permits locks, limit checks and arithmetic on cache items. The socket has mode 0660, and the group cohort-apps if that " +
+				"exists. Give it its own directory, which containers can mount",
 			group: groupNode,
 			set:   p.setAppSocket,
 		},
 		{
 			name: "lock-required",
-			help: "NAME: a lock of `cohort lock` that must always have a running holder; otherwise the health is degraded. " +
-				"For services, not crontab jobs",
+			help: "NAME: report the cluster as degraded, for example in `cohort status`, while no `cohort lock` process runs its " +
+				"command under the lock NAME. Use it for services, but not for crontab jobs",
 			group: groupNode,
 			kind:  kindList,
 			set:   p.addRequiredLock,
 		},
 		{
 			name: "lock-max-lease",
-			help: "TIME: the longest `cohort lock --lease`, at most 10m; use the same value on all nodes. " +
-				"After a recovery or restore, no lock is granted for this long",
+			help: "TIME: the longest lease that `cohort lock --lease` may request, at most 10m. Use the same value on all nodes. After " +
+				"`cohort recover` or `cohort restore`, no lock is granted for this long",
 			group:       groupNode,
-			defaultText: "the default lease, normally 5s",
+			defaultText: "5s, or ten times control-timeout if that is longer",
 			set:         setPositiveDuration(&p.config.API.MaxLockLease),
 		},
 	}

@@ -47,14 +47,16 @@ func (p *appServerParser) options() []option {
 		{
 			name:    "module",
 			aliases: []string{"wsgi"},
-			help:    "MODULE[:CALLABLE]: run this Python WSGI application under an installed server, and proxy requests to it",
-			set:     p.setModule,
+			help: "MODULE[:CALLABLE]: run this Python WSGI application, and proxy requests to it. It runs under uwsgi or gunicorn, " +
+				"one of which you must install; see wsgi-server",
+			set: p.setModule,
 		},
 		{
 			name:    "wsgi-file",
 			aliases: []string{"file"},
-			help:    "FILE: like module, but load the application from this file. With both, the file is loaded if the module fails",
-			set:     p.setFile,
+			help: "FILE: like module, but load the application from this file. If the module option is also set, the file is loaded " +
+				"only if loading the module fails",
+			set: p.setFile,
 		},
 		{name: "paste", help: "config:FILE: like module, but load the application with PasteDeploy", set: p.setPaste},
 		{
@@ -87,8 +89,8 @@ func (p *appServerParser) serverOptions() []option {
 		},
 		{
 			name: "wsgi-server",
-			help: "auto|gunicorn|uwsgi: the server that runs Python applications. " +
-				"auto prefers a uwsgi that can load the application's Python",
+			help: "auto|gunicorn|uwsgi: the server that runs Python applications. auto uses uwsgi if it is installed and supports the " +
+				"Python version of the application's virtualenv, and otherwise gunicorn",
 			defaultText: "auto",
 			set:         p.setServer,
 		},
@@ -135,9 +137,10 @@ func (p *appServerParser) serverOptions() []option {
 		{
 			name:    "lazy-apps",
 			aliases: []string{"lazy"},
-			help:    "load the application in each worker process, not once before the fork",
-			kind:    kindBool,
-			set:     setBool(&a.Lazy),
+			help: "load the application separately in each worker process. By default, the server loads it once and then forks the " +
+				"workers",
+			kind: kindBool,
+			set:  setBool(&a.Lazy),
 		},
 		{
 			name: "need-app",
@@ -147,8 +150,9 @@ func (p *appServerParser) serverOptions() []option {
 			set:  setBool(&a.Required),
 		},
 		{
-			name:        "max-requests",
-			help:        "N: replace a worker process of the application after this many requests",
+			name: "max-requests",
+			help: "N: replace a worker process of the application after this many requests. uwsgi also waits until the worker is " +
+				"as old as its option min-worker-lifetime",
 			defaultText: "no limit",
 			set:         setInt(&a.MaxRequests, 0, 1<<31-1),
 		},
@@ -160,7 +164,7 @@ func (p *appServerParser) serverOptions() []option {
 		{
 			name:        "worker-reload-mercy",
 			help:        "TIME: how long the application may take to finish its requests when it is restarted or stopped",
-			defaultText: "60s",
+			defaultText: "reload-mercy if that is set, otherwise 60s",
 			set:         setPositiveDuration(&a.Mercy),
 		},
 	}

@@ -109,7 +109,7 @@ func TestPythonOptionsReportProblems(t *testing.T) {
 		"module = a\nroute = ^/x setapp:b":             "a.ini:3: setapp: does not select or load",
 		"module = a\nroute-run = setfile:b.py":         "a.ini:3: setfile: does not select or load",
 		"module = a\nignore-script-name = true":        "a.ini:3: ignore-script-name only affects",
-		"module = a\nworker-exec = x":                  `a.ini:3: option "worker-exec" has no effect: the node has no worker processes, and it is not passed`,
+		"module = a\nworker-exec = x":                  `a.ini:3: option "worker-exec" has no effect: a node has no uWSGI workers to tune, and does not pass`,
 		"module = a\nmount = /=b.py":                   "a.ini:3: mount has no effect: a.ini:2 already defines",
 		"module = a b":                                 "a.ini:2: module: expected MODULE[:CALLABLE]",
 		"module = a\ncallable = 1":                     `a.ini:3: callable: "1" is not a Python name`,
@@ -256,7 +256,7 @@ func TestNoticesDescribeEffectOnPythonApplication(t *testing.T) {
 		{lines: "module = m\n" + cache + ",scope=node", notice: "old values"},
 		{lines: "module = m\n[cohort]\n" + cache, notice: "old values"},
 		{lines: cache, notice: "old values"},
-		{lines: "module = m\nharakiri-graceful-timeout = 5", notice: "ends its Python worker", want: true},
+		{lines: "module = m\nharakiri-graceful-timeout = 5", notice: "its Python worker exits by itself", want: true},
 	} {
 		c, err := loadAppServer(t, tt.lines)
 		if err != nil {

@@ -29,7 +29,11 @@ func (p *cacheParser) options() []option {
 		{
 			name: "cache2",
 			help: "name=NAME,items=N[,maxbytes=64M][,blocksize=64K][,keysize=2048][,scope=cluster|node][,unavailable=closed|open]" +
-				"[,math_initial=N][,purge_lru=1]: define a cache; the first one is the default",
+				"[,math_initial=N][,purge_lru=1]: define a key-value cache for rules and applications. The first cache is used wherever " +
+				"no cache is named. items=, maxbytes=, blocksize= and keysize= limit the number of items, their total size, one value " +
+				"and one key. scope=node keeps the cache on this node instead of replicating it. While the cluster is unavailable, a " +
+				"rule that needs the cache responds with 503, or with unavailable=open continues. math_initial= is the starting value of " +
+				"a new counter. purge_lru=1 makes a full cache evict its least recently used item (see docs/reference/cache.md)",
 			group:    groupCaches,
 			kind:     kindList,
 			priority: true,
@@ -37,16 +41,17 @@ func (p *cacheParser) options() []option {
 		},
 		{
 			name: "cache-sync",
-			help: "HOST:PORT[,NAME]: import the cache NAME once from a running uWSGI server; without NAME, " +
-				"import its first cache into the first local cache",
+			help: "HOST:PORT[,NAME]: at startup, copy the cache NAME from a running uWSGI server. The import runs once per cluster, " +
+				"not at every start. Without NAME, uWSGI's first cache is copied into cohort's first cache",
 			group: groupCaches,
 			kind:  kindList,
 			set:   p.setCacheSync,
 		},
 		{
 			name: "memcached-socket",
-			help: "HOST:PORT|PATH[,cache=NAME][,allow=CIDR;CIDR]: serve a replicated cache over the memcached text protocol. " +
-				"It has no authentication, so an address other than loopback or a Unix socket requires allow",
+			help: "HOST:PORT|PATH[,cache=NAME][,allow=CIDR;CIDR]: serve a replicated cache over the memcached text protocol. The " +
+				"protocol has no authentication, so list the permitted networks in allow=. That setting is optional only for a loopback " +
+				"address or a Unix socket",
 			group: groupCaches,
 			kind:  kindAddressList,
 			set:   p.setMemcached,
@@ -74,8 +79,8 @@ func (p *cacheParser) options() []option {
 		},
 		{
 			name: "check-cache",
-			help: "after routing, serve GET requests from the cache item whose key is the request URI. " +
-				"The value is a cache name, or yes for the first cache",
+			help: "after the route rules have run, serve a GET request from the cache if an item has the request URI as its key. " +
+				"Instead of yes, which selects the first cache, the value can be the name of a cache",
 			group:       groupCaches,
 			kind:        kindBool,
 			acceptsText: true,

@@ -17,39 +17,41 @@ func (p *clusterParser) options() []option {
 	c := p.config
 	return []option{
 		{
-			name:  "cluster",
-			help:  "IP:PORT: TCP and UDP address for all traffic between nodes; without it, the node forms a single-node cluster",
+			name: "cluster",
+			help: "IP:PORT: the address on which this node listens for other nodes, over both TCP and UDP. :PORT listens on all " +
+				"interfaces. Without this option, the node forms a single-node cluster",
 			group: groupCluster,
 			set:   setAddress(&c.Cluster.Bind, true),
 		},
 		{
 			name:        "cluster-advertise",
-			help:        "IP:PORT: address at which other nodes reach this node",
+			help:        "IP:PORT: the address at which other nodes reach this node, for example behind NAT",
 			group:       groupCluster,
-			defaultText: "the value of cluster",
+			defaultText: "the address in the cluster option; if that is :PORT, the node detects its own IP address",
 			set:         setAddress(&c.Cluster.Advertise, false),
 		},
 		{
 			name: "cluster-join",
-			help: "HOST:PORT,...: addresses of other nodes to contact; every node can use the same list. " +
-				"List each node once. Requires cluster",
+			help: "HOST:PORT,...: the addresses that this node contacts to find the cluster. The list may include the node itself, so " +
+				"every node can use the same list. List each node once, and omit gateway nodes. Requires the cluster option",
 			group: groupCluster,
 			kind:  kindAddressList,
 			set:   p.setJoin,
 		},
 		{
 			name: "cluster-expect",
-			help: "N: total number of nodes, without clients. A new cluster bootstraps when this many have found each other, " +
-				"and a legion needs a majority of them by default. " +
-				"A node does not bootstrap if cluster-join has at least twice this many addresses. " +
-				"With 1, it does not bootstrap while it fails to join another node in cluster-join",
+			help: "N: the total number of nodes, not counting gateway nodes. A new cluster forms when N nodes have found each other. " +
+				"By default, a legion needs the votes of a majority of N to elect a lord. Two safeguards prevent a second cluster. A " +
+				"node does not form a cluster if cluster-join lists at least twice N addresses; `cohort check` then prints a notice. " +
+				"With N = 1, a node forms a cluster only after it has reached the other nodes in cluster-join",
 			group: groupCluster,
 			set:   setInt(&c.Cluster.Expect, 1, 1000),
 		},
 		{
 			name: "cluster-secret",
-			help: "TEXT: shared secret that authenticates nodes, at least 32 characters; " +
-				"required unless the cluster address is loopback, where the user's nodes share a generated one. `cohort secret` generates one",
+			help: "TEXT: the shared secret that authenticates the nodes, at least 32 characters long. `cohort secret` generates one. A " +
+				"node with the cluster option requires it, unless the node uses only loopback addresses. Such nodes share an " +
+				"automatically generated secret if they run as the same Unix user",
 			group: groupCluster,
 			slot:  "secret",
 			mask:  maskAll,
@@ -63,8 +65,9 @@ func (p *clusterParser) options() []option {
 			set:   p.setSecretFile(&c.Cluster.Secret),
 		},
 		{
-			name:  "cluster-old-secret",
-			help:  "TEXT: a second accepted secret, for rotating the cluster secret (see docs/guides/changing-configuration.md)",
+			name: "cluster-old-secret",
+			help: "TEXT: a second secret that this node accepts from other nodes, but does not send with. Set it while you rotate the " +
+				"cluster secret (see docs/guides/changing-configuration.md)",
 			group: groupCluster,
 			slot:  "old-secret",
 			mask:  maskAll,
@@ -78,37 +81,43 @@ func (p *clusterParser) options() []option {
 			set:   p.setSecretFile(&c.Cluster.OldSecret),
 		},
 		{
-			name:        "cluster-name",
-			help:        "NAME: name of the cluster; it is an input to key derivation",
+			name: "cluster-name",
+			help: "NAME: the name of the cluster. It must be the same on all nodes, because their keys are derived from it and " +
+				"from the cluster secret. Nodes with different names reject each other",
 			group:       groupCluster,
 			defaultText: "cohort",
 			set:         setName(&c.Cluster.Name),
 		},
 		{
-			name:        "cluster-role",
-			help:        "voter|client: a client stores the Raft logs like a voter, but does not vote",
+			name: "cluster-role",
+			help: "voter|client: client makes this node a gateway node, which has a copy of the cluster's state but does not " +
+				"count toward the quorum",
 			group:       groupCluster,
 			defaultText: "voter",
 			set:         p.setRole,
 		},
 		{
 			name: "cluster-reap",
-			help: "TIME: how long an unreachable node remains a voter; `cohort forget` removes it immediately. " +
-				"A client that is down is removed after 5 minutes, or after this time if it is shorter",
+			help: "TIME: how long a voter may be unreachable before the cluster removes it, at least 1m. A voter is not removed if " +
+				"fewer than three would remain. `cohort forget` removes a voter without waiting. A gateway node that is down is " +
+				"removed after 5 minutes, or after TIME if that is shorter",
 			group:       groupCluster,
 			defaultText: "24h",
 			set:         setPositiveDuration(&c.Raft.ReapAfter),
 		},
 		{
-			name:        "control-timeout",
-			help:        "TIME: heartbeat, election and leader lease timeout of the Raft group that elects lords",
+			name: "control-timeout",
+			help: "TIME: the Raft timeout of the control group, which replicates the leases of legions and locks. This one " +
+				"value is Raft's heartbeat, election and leader lease timeout. A longer timeout tolerates longer pauses, but replaces a " +
+				"failed Raft leader later, and can require a longer lease in legion-timing",
 			group:       groupCluster,
 			defaultText: "500ms",
 			set:         setPositiveDuration(&c.Raft.ControlTimeout),
 		},
 		{
-			name:        "cache-timeout",
-			help:        "TIME: heartbeat, election and leader lease timeout of the Raft group that replicates caches",
+			name: "cache-timeout",
+			help: "TIME: like control-timeout, for the Raft group that replicates caches, counters and rate limits. It is " +
+				"unrelated to the expiry of cache items",
 			group:       groupCluster,
 			defaultText: "1s",
 			set:         setPositiveDuration(&c.Raft.CacheTimeout),

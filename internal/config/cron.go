@@ -24,8 +24,9 @@ func (p *cronParser) options() []option {
 	return []option{
 		{
 			name: "cron",
-			help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: run a command on every node on a schedule. " +
-				"-1 means any value and -N means every N; crontab syntax such as 0 3 * * mon-fri, @daily and @every 90s also works",
+			help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: run a command on a schedule, on every node that has this option. The five " +
+				"fields accept crontab syntax, such as `0 3 * * mon-fri`, and can be replaced with @daily or @every 90s. As in uWSGI, -1 " +
+				"in a field matches any value, and -N matches the multiples of N",
 			group: groupDaemons,
 			kind:  kindList,
 			set:   p.setCron(false, false),
@@ -56,15 +57,18 @@ func (p *cronParser) options() []option {
 		},
 		{
 			name: "cron2",
-			help: "KEY=VALUE,... COMMAND: like cron, with optional keys: minute, hour, day, month, week, every, tz, legion, unique, " +
-				"harakiri, name, jitter, missed=skip|run-once, and uid, gid, chdir and env as in attach-daemon2",
+			help: "KEY=VALUE,... COMMAND: like cron, with named settings, which are all optional. The schedule is minute=, hour=, " +
+				"day=, month= and week= (the weekday), or an interval in every=. tz= is its time zone, and jitter= the maximum random " +
+				"delay. legion= runs the job only on that legion's lord. unique=1 prevents overlapping runs, and harakiri= is a timeout. " +
+				"missed=run-once makes up for the latest missed run, whereas the default, missed=skip, does not. name= names the job. " +
+				"uid=, gid=, chdir= and env= are as in attach-daemon2",
 			group: groupDaemons,
 			kind:  kindList,
 			set:   p.setCron2,
 		},
 		{
 			name:  "cron-harakiri",
-			help:  "TIME: timeout for cron jobs that do not set their own harakiri",
+			help:  "TIME: the timeout after which a cron job is stopped, unless the job has its own harakiri= setting in cron2",
 			group: groupDaemons,
 			set:   setPositiveDuration(&p.defaultTimeout),
 		},

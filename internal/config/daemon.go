@@ -34,7 +34,7 @@ func (p *daemonParser) options() []option {
 	return append([]option{
 		{
 			name:  "attach-daemon",
-			help:  "COMMAND: run a program on every node and restart it when it exits",
+			help:  "COMMAND: run a program as a daemon on every node that has this option, and restart it when it exits",
 			group: groupDaemons,
 			kind:  kindList,
 			set:   p.setDaemon,
@@ -47,8 +47,9 @@ func (p *daemonParser) options() []option {
 			set:   p.legionDaemon(false),
 		},
 		{
-			name:  "smart-attach-daemon",
-			help:  "PIDFILE[,TRIES] COMMAND: like attach-daemon, for a program that daemonizes itself and writes PIDFILE",
+			name: "smart-attach-daemon",
+			help: "PIDFILE[,TRIES] COMMAND: like attach-daemon, for a program that moves itself to the background and writes PIDFILE " +
+				"(a smart daemon). TRIES is the number of seconds to wait for PIDFILE, 10 by default",
 			group: groupDaemons,
 			kind:  kindList,
 			set:   p.setSmartDaemon,
@@ -62,12 +63,12 @@ func (p *daemonParser) options() []option {
 		},
 		{
 			name: "app",
-			help: "name=NAME,cmd=COMMAND[,proto=http|uwsgi|fastcgi|scgi][,mount=/PREFIX][,ready=/PATH][,instances=N][,touch=FILE]: " +
-				"run an application as a daemon and proxy the requests under PREFIX to it. " +
-				"It must listen on the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. With ready, " +
-				"it receives requests only after a request for PATH succeeds. instances sets the number of processes; " +
-				"they are restarted one at a time when FILE is touched or this option changes. " +
-				"module=MODULE or wsgi-file=FILE in place of cmd runs a Python application, like the options with those names",
+			help: "name=NAME,cmd=COMMAND[,proto=http|uwsgi|fastcgi|scgi][,mount=/PREFIX][,ready=/PATH][,instances=N][,touch=FILE]: run " +
+				"an application as a daemon, and proxy the requests under PREFIX to it. The application must listen on a Unix socket " +
+				"that cohort chooses. cohort replaces %(sock) in COMMAND with its path, and also sets $COHORT_SOCKET. With ready=, a " +
+				"process receives requests only after a request for PATH has succeeded. instances= is the number of processes. They are " +
+				"restarted one at a time when FILE is touched, or when a reload changes the app line. To run a Python application, write " +
+				"module=MODULE or wsgi-file=FILE instead of cmd=; these work like the options module and wsgi-file",
 			group:    groupDaemons,
 			kind:     kindList,
 			template: true,
@@ -75,10 +76,10 @@ func (p *daemonParser) options() []option {
 		},
 		{
 			name: "mule",
-			help: "name=NAME,cmd=COMMAND[,instances=N][,queue=100]: " +
-				"run a background worker that receives the messages of the mule:NAME action. Each message goes to one process, " +
-				"which reads it by connecting to the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. " +
-				"queue is the maximum number of waiting messages",
+			help: "name=NAME,cmd=COMMAND[,instances=N][,queue=100]: run a background worker (a mule), to which routing rules send " +
+				"messages with the action mule:NAME. Each message goes to one of the worker's processes, which reads it by connecting to " +
+				"a Unix socket. cohort replaces %(sock) in COMMAND with the path of that socket, and also sets $COHORT_SOCKET. queue= is " +
+				"the maximum number of waiting messages",
 			group:    groupDaemons,
 			kind:     kindList,
 			template: true,
@@ -93,29 +94,31 @@ func (p *daemonParser) options() []option {
 		},
 		{
 			name: daemonsUID,
-			help: "USER: run applications, mules and CGI scripts as this user, and daemons and cron jobs unless they have uid=. " +
-				"Hooks, legion-check, and touch and alarm commands keep the node's user. Requires CAP_SETUID, CAP_SETGID and CAP_KILL",
+			help: "USER: run daemons, cron jobs, applications, mules and CGI scripts as this user. A daemon or cron job can name " +
+				"another user with uid=. Hooks, legion-check, alarm commands and file triggers such as touch-exec keep the node's user. " +
+				"Requires CAP_SETUID, CAP_SETGID and CAP_KILL",
 			group:       groupDaemons,
 			defaultText: "the node's user",
 			set:         p.setDaemonUser,
 		},
 		{
 			name: "daemons-stop-grace",
-			help: "TIME: time between SIGTERM and SIGKILL for daemons and one-shot commands. If it is not set, " +
-				"a legion's daemons get the stop-grace of legion-timing, and otherwise reload-mercy, if these are set. " +
-				"If both this option and stop-grace are set, the shorter one applies to the daemons. " +
-				"A legion's cron jobs get its stop-grace, which defaults to this option if that is longer than 10s",
+			help: "TIME: the time between SIGTERM and SIGKILL when cohort stops a daemon, a cron job, or a command such as that of " +
+				"touch-exec. A legion has a similar setting, stop-grace= in legion-timing. If you set only one of the two, it applies to " +
+				"the legion's daemons; if you set both, the shorter one does. A daemon to which neither applies gets reload-mercy, if " +
+				"that is set. A legion's cron jobs always get stop-grace=, which defaults to the longer of 10s and this option. The " +
+				"server of a Python, Perl or Ruby application gets worker-reload-mercy instead",
 			group:       groupDaemons,
 			defaultText: "3s",
 			set:         setPositiveDuration(&p.stopGrace),
 		},
 		{
 			name: pidNamespace,
-			help: "auto|off|on: run daemons in a PID namespace, " +
-				"so that the kernel kills them and their background processes when their guardian exits; requires CAP_SYS_ADMIN. " +
-				"PIDs differ inside the namespace, so a pidfile written by a daemon is not valid outside it. " +
-				"auto applies to legion daemons, except in legions that have a smart daemon. on applies to all daemons, " +
-				"and startup fails if namespaces are unavailable. Hooks always run outside the namespace",
+			help: "auto|off|on: run daemons in a PID namespace, so that the kernel kills them and their background processes if their " +
+				"guardian (cohort's watchdog process) exits. This requires CAP_SYS_ADMIN. With \"auto\", only the daemons of legions get a " +
+				"namespace, and they run without one if it is unavailable or if a daemon of that legion has a pidfile. With \"on\", all " +
+				"daemons get one, and startup fails if namespaces are unavailable or if a daemon has a pidfile. PIDs differ inside " +
+				"the namespace, so a pidfile that a daemon writes is not valid outside it. Hooks always run outside the namespace",
 			group:       groupDaemons,
 			defaultText: "auto",
 			set:         p.setIsolation,

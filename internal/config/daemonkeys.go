@@ -24,12 +24,14 @@ func (p *daemonParser) extendedOptions() []option {
 		{
 			name: "attach-daemon2",
 			help: "cmd=COMMAND[,name=NAME][,legion=NAME][,uid=USER][,gid=GROUP][,chdir=DIRECTORY][,env=NAME=VALUE;...]" +
-				"[,stopsignal=TERM][,touch=FILE;...][,control=yes][,pidfile=FILE[,freq=N][,daemonize=yes]]" +
-				"[,health=CHECK[,health-interval=2s][,health-timeout=2s][,health-fall=3][,health-rise=2][,health-start=30s]]: like " +
-				"attach-daemon, with more settings. health is tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND; a daemon that " +
-				"fails it is restarted, or its lord hands over. touch restarts the daemon when a file is touched. control shuts the " +
-				"node down when the daemon exits. pidfile means that the program daemonizes itself and writes FILE; with daemonize, " +
-				"it stays in the foreground and the node writes FILE",
+				"[,stopsignal=TERM][,touch=FILE;...][,control=yes][,pidfile=FILE[,freq=N][,daemonize=yes]][,health=CHECK" +
+				"[,health-interval=2s][,health-timeout=2s][,health-fall=3][,health-rise=2][,health-start=30s]]: like attach-daemon, with " +
+				"more settings. touch= restarts the daemon when one of the listed files is touched. control=yes shuts the node down when " +
+				"the daemon exits. pidfile= is for a program that moves itself to the background and writes FILE within freq= seconds. " +
+				"Add daemonize=yes if the program stays in the foreground instead; the node then writes FILE. health= is tcp:HOST:PORT, " +
+				"http://HOST:PORT/PATH or cmd:COMMAND, and the health- settings work like those of legion-check. A daemon that fails its " +
+				"check is restarted. However, if a legion's daemon was healthy before and a healthy member exists, the legion moves to " +
+				"that member (see docs/reference/daemons-reference.md)",
 			set: p.setKeyedDaemon,
 		},
 		{
@@ -39,8 +41,9 @@ func (p *daemonParser) extendedOptions() []option {
 		},
 		{
 			name: "smart-attach-daemon2",
-			help: "PIDFILE[,TRIES] COMMAND: like attach-daemon, for a foreground program whose PIDFILE the node writes",
-			set:  func(e entry) error { return p.addForegroundDaemon(e, "", e.value) },
+			help: "PIDFILE[,TRIES] COMMAND: like attach-daemon, but the node also writes the program's PID to PIDFILE. The program " +
+				"must stay in the foreground. TRIES is ignored",
+			set: func(e entry) error { return p.addForegroundDaemon(e, "", e.value) },
 		},
 		{
 			name: "legion-smart-attach-daemon2",

@@ -31,7 +31,7 @@ func (d disposition) String() string {
 func (ld *loader) classify(key string) (disposition, error) {
 	if o, isOption := ld.options[key]; isOption && o.noOp && !ld.input.Referenced[key] {
 		_, what, _ := o.splitHelp()
-		return dispositionNoOp, fmt.Errorf("option %q is not needed: %s", key, strings.TrimPrefix(what, "accepted; "))
+		return dispositionNoOp, fmt.Errorf("option %q is not needed: %s", key, strings.TrimPrefix(what, "a uWSGI option that is not needed; "))
 	} else if isOption {
 		return dispositionSupported, nil
 	}

@@ -11,7 +11,13 @@ import (
 func (p *gatewayParser) cgiOptions() []option {
 	g := &p.config.Gateway
 	return []option{
-		{name: "cgi", help: "[/MOUNT=]DIRECTORY|SCRIPT: experimental CGI scripts for requests with modifier1 9", kind: kindList, set: p.setCGI},
+		{
+			name: "cgi",
+			help: "[/MOUNT=]DIRECTORY|SCRIPT: run these CGI scripts for the requests that select the CGI handler. Select it with " +
+				"http-socket-modifier1 = 9, or in a rule with setmodifier1:9. Experimental",
+			kind: kindList,
+			set:  p.setCGI,
+		},
 		{
 			name:    "cgi-helper",
 			aliases: []string{"cgi-map-helper"},
@@ -29,7 +35,8 @@ func (p *gatewayParser) cgiOptions() []option {
 		},
 		{
 			name: "cgi-from-docroot",
-			help: "look for CGI scripts in the request's DOCUMENT_ROOT instead of the cgi directories",
+			help: "look for CGI scripts in the request variable DOCUMENT_ROOT instead of the directories of the cgi option. A reverse " +
+				"proxy or the action setdocroot: sets that variable",
 			kind: kindBool,
 			set:  setBool(&g.CGI.Docroot),
 		},

@@ -35,8 +35,8 @@ func (p *gatewayParser) listenerOptions() []option {
 		{
 			name:    "socket",
 			aliases: []string{"uwsgi-socket"},
-			help: "HOST:PORT|PATH: serve the uwsgi protocol to a reverse proxy, such as nginx with uwsgi_pass. " +
-				"Peers are trusted to report client details, so restrict who can connect",
+			help: "HOST:PORT|PATH: serve the uwsgi protocol to a reverse proxy, such as nginx with uwsgi_pass. cohort trusts the " +
+				"variables that the proxy sends, such as the HTTP client's address, so allow only the proxy to connect",
 			kind: kindAddressList,
 			slot: "listen",
 			set:  func(e entry) error { return p.listenProtocol(p.protocol)(e) },
@@ -57,9 +57,10 @@ func (p *gatewayParser) listenerOptions() []option {
 			set:  p.listenProtocol(gateway.ProtocolUWSGI),
 		},
 		{
-			name:     "shared-socket",
-			aliases:  []string{"undeferred-shared-socket"},
-			help:     "HOST:PORT|PATH: define an address that a listener refers to by its position, as in http = =0",
+			name:    "shared-socket",
+			aliases: []string{"undeferred-shared-socket"},
+			help: "HOST:PORT|PATH: define a numbered address, as uWSGI files do to bind a port early. A listener refers to the " +
+				"first shared-socket as =0 and to the second as =1, as in http = =0",
 			kind:     kindList,
 			priority: true,
 			set:      p.addSharedSocket,
@@ -84,15 +85,21 @@ func (p *gatewayParser) listenerOptions() []option {
 			set:      setBool(&p.abstract),
 		},
 		{
-			name:        "chmod-socket",
-			aliases:     []string{"chmod"},
-			help:        "permissions of Unix sockets, such as 660; yes means 666",
+			name:    "chmod-socket",
+			aliases: []string{"chmod"},
+			help: "the permissions of the Unix sockets of options such as socket, http-socket, stats and memcached-socket. The " +
+				"value is an octal mode such as 660, or yes for 666. It does not apply to app-socket",
 			kind:        kindBool,
 			acceptsText: true,
 			defaultText: "set by the umask",
 			set:         p.setSocketMode,
 		},
-		{name: "chown-socket", help: "USER[:GROUP]: owner of Unix sockets", defaultText: "the user that runs the node", set: p.setSocketOwner},
+		{
+			name:        "chown-socket",
+			help:        "USER[:GROUP]: the owner of the Unix sockets to which chmod-socket applies",
+			defaultText: "the user that runs the node",
+			set:         p.setSocketOwner,
+		},
 	}
 }
 

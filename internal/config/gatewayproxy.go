@@ -16,9 +16,9 @@ func (p *gatewayParser) proxyOptions() []option {
 		{
 			name:    "http-to",
 			aliases: []string{"fastrouter-to"},
-			help: "[KIND:]ADDRESS: proxy requests that nothing else handles to this upstream; " +
-				"several upstreams are used round-robin. KIND is http, https, h2c, uwsgi, fcgi or scgi. " +
-				"The default is http, or uwsgi in a [uwsgi] section",
+			help: "[KIND:]ADDRESS: proxy requests to this upstream server, unless a rule, a static file or a mount handles them. " +
+				"Several upstreams are used round-robin. KIND is http, https, h2c, uwsgi, fcgi or scgi. If KIND is omitted, it is http " +
+				"for a line in a [cohort] section, and uwsgi for a line in a [uwsgi] section or for fastrouter-to",
 			kind:   kindList,
 			policy: true,
 			set:    p.setHTTPTo,
@@ -41,7 +41,7 @@ func (p *gatewayParser) proxyOptions() []option {
 			name:        "http-timeout",
 			aliases:     []string{"fastrouter-timeout"},
 			help:        "TIME: how long an upstream may stall while sending or receiving, after which the response is 504",
-			defaultText: "60s",
+			defaultText: "60s; on a node with a Python, Perl or Ruby application, harakiri if that is longer",
 			set:         setPositiveDuration(&g.UpstreamTimeout),
 		},
 		{
@@ -53,16 +53,20 @@ func (p *gatewayParser) proxyOptions() []option {
 		},
 		{
 			name: "http-reuse",
-			help: "safe|always: which requests reuse connections to HTTP/1 upstreams. safe is GET and OPTIONS without a body; " +
-				"always adds those with a body of up to 64 KiB, and has risks (docs/reference/gateway.md)",
+			help: "safe|always: which requests reuse idle connections to HTTP/1 upstreams. With \"safe\", only GET and OPTIONS requests " +
+				"without a body do. With \"always\", so do all other methods except HEAD, with a body of up to 64 KiB. That is faster, but " +
+				"a request can get 502 when the upstream restarts, and an upstream that leaves a body unread can take it for another " +
+				"request (see docs/reference/gateway.md)",
 			defaultText: "safe",
 			set:         setChoice(&g.AlwaysReuse, "safe", "always"),
 		},
 		{
 			name: "mount",
-			help: "/PREFIX=KIND:ADDRESS: route the paths under PREFIX to an http, https, h2c, uwsgi, fcgi or scgi upstream, " +
-				"to static:DIRECTORY or to cgi:DIRECTORY. go:NAME is a handler registered by the Go program that embeds the node. " +
-				"FILE.py or MODULE:CALLABLE is a Python application. An HTTP upstream receives the path with PREFIX",
+			help: "/PREFIX=KIND:ADDRESS: send the requests under PREFIX to the target after the equals sign. The target is an " +
+				"upstream, where KIND is http, https, h2c, uwsgi, fcgi or scgi. It can also be static:DIRECTORY, cgi:DIRECTORY, or a " +
+				"Python application as FILE.py or MODULE:CALLABLE. If you embed cohort in a Go program, go:NAME is a handler that the " +
+				"program has registered. An HTTP upstream receives the whole path, including PREFIX. For other protocols, PREFIX moves " +
+				"from PATH_INFO to SCRIPT_NAME",
 			kind:     kindList,
 			policyIf: mountsAddress,
 			set:      p.setMount,
@@ -76,14 +80,15 @@ func (p *gatewayParser) proxyOptions() []option {
 		{name: "no-default-app", help: "disable the default mount, overriding default-app", kind: kindBool, set: setBool(&g.NoDefaultApp)},
 		{
 			name: "ignore-script-name",
-			help: "do not select a mount by a SCRIPT_NAME that a rule or reverse proxy has set",
+			help: "always select the mount by the request's path. By default, if a rule or a reverse proxy has set SCRIPT_NAME, the " +
+				"mount with that prefix is selected",
 			kind: kindBool,
 			set:  setBool(&g.IgnoreScriptName),
 		},
 		{
 			name: "manage-script-name",
-			help: "accepted; a mount moves its prefix from PATH_INFO to SCRIPT_NAME without it. " +
-				"An HTTP upstream always receives the path with the prefix",
+			help: "a uWSGI option that is not needed; a mount always moves its prefix from PATH_INFO to SCRIPT_NAME, except that an " +
+				"HTTP upstream receives the path with the prefix",
 			kind: kindBool,
 			noOp: true,
 			set:  ignore,

@@ -14,11 +14,14 @@ func (p *gatewayParser) requestOptions() []option {
 	return []option{
 		{
 			name: "trusted-proxies",
-			help: "CIDR[,CIDR...]: take REMOTE_ADDR from X-Forwarded-For if the peer is one of these reverse proxies, " +
-				"and replace the forwarding headers of all other peers. unix trusts peers on Unix sockets, and none trusts no peer",
+			help: "CIDR[,CIDR...]: the reverse proxies or load balancers in front of this node. On a connection from one of them, the " +
+				"HTTP client's address (REMOTE_ADDR) is taken from X-Forwarded-For. On any other connection, cohort replaces or removes " +
+				"forwarding headers such as X-Forwarded-For, so that they cannot be forged. The word \"unix\" trusts connections on Unix " +
+				"sockets, and \"none\" trusts no connection. If the configuration has a [uwsgi] section and this option is not set, no " +
+				"proxy is trusted, but forwarding headers reach upstreams unchanged",
 			kind:        kindList,
 			policy:      true,
-			defaultText: "none, unless a [uwsgi] section is loaded",
+			defaultText: "none",
 			set:         p.setTrustedProxies,
 		},
 		{
@@ -29,8 +32,9 @@ func (p *gatewayParser) requestOptions() []option {
 			set:  setBool(&g.ProxyProtocol),
 		},
 		{
-			name:     "http-enable-proxy-protocol",
-			help:     "like enable-proxy-protocol, but only for http, https, https2 and http-to-https, the listeners of uWSGI's HTTP router",
+			name: "http-enable-proxy-protocol",
+			help: "like enable-proxy-protocol, but only for the listeners of the options http, https, https2 and http-to-https. It " +
+				"does not apply to http-socket",
 			kind:     kindBool,
 			priority: true,
 			set:      setBool(&p.routerProxyProtocol),
@@ -43,33 +47,35 @@ func (p *gatewayParser) requestOptions() []option {
 		},
 		{
 			name:        "socket-timeout",
-			help:        "TIME: how long a client may stall while sending or receiving a body",
+			help:        "TIME: how long an HTTP client may stall while sending or receiving a body",
 			defaultText: "60s",
 			set:         setPositiveDuration(&g.SocketTimeout),
 		},
 		{
-			name:        "harakiri",
-			help:        "TIME: timeout for a whole request, after which the response is 504; the harakiri: action overrides it per request",
+			name: "harakiri",
+			help: "TIME: the timeout for a whole request, after which the response is 504, or 408 if the HTTP client is still " +
+				"sending. The harakiri: action overrides it per request",
 			defaultText: "none",
 			set:         setDuration(&p.config.Router.Harakiri),
 		},
 		{
-			name:        "buffer-size",
-			help:        "SIZE: maximum size of the request headers; larger requests get 431, or 414 if the request line alone is too long",
+			name: "buffer-size",
+			help: "SIZE: the limit on the size of the request headers. An HTTP/1 request that exceeds it by more than 4K gets 431, " +
+				"or 414 if the request line alone is too long",
 			defaultText: "64K",
 			set:         p.setMaxHeaderSize,
 		},
 		{
 			name:        "http-buffer-size",
 			aliases:     []string{"fastrouter-buffer-size"},
-			help:        "SIZE: same as buffer-size; if both are set, the larger applies",
+			help:        "SIZE: another way to set buffer-size. If buffer-size is also set, the larger value applies",
 			defaultText: "64K",
 			set:         p.setMaxHeaderSize,
 		},
 		{
 			name:        "max-vars",
-			help:        "N: maximum number of request headers; requests with more get 431",
-			defaultText: "500 lines in HTTP/1",
+			help:        "N: maximum number of request headers, not counting Host; requests with more get 431",
+			defaultText: "500 header lines in HTTP/1, and no limit on their number in HTTP/2",
 			set:         setInt(&g.MaxVars, 1, maxVars),
 		},
 		{
@@ -79,29 +85,35 @@ func (p *gatewayParser) requestOptions() []option {
 			set:         setSizeLimit(&g.LimitPost, maxBodySize),
 		},
 		{
-			name:        "transformation-buffer",
-			help:        "SIZE: maximum size of a response body that a transformation buffers in full",
+			name: "transformation-buffer",
+			help: "SIZE: the maximum size of a response body that the actions fixcl:, forcecl: and template: hold in memory. A " +
+				"larger body is sent without Content-Length or, with template:, gets status 500",
 			defaultText: "16M",
 			set:         setSize(&g.MaxTransformBytes, maxHeaderSize<<10),
 		},
 
 		{
-			name:        "http-socket-modifier1",
-			aliases:     []string{"http-modifier1", "https-socket-modifier1"},
-			help:        "N: default request handler if no rule selects one: 0 for mounts and http-to, 9 for CGI, 35 for WebDAV shares",
+			name:    "http-socket-modifier1",
+			aliases: []string{"http-modifier1", "https-socket-modifier1"},
+			help: "N: the handler for requests that no rule or static file has served. uWSGI calls its number modifier1. 0 " +
+				"selects the mount and http-to options, 9 selects CGI, and 35 selects WebDAV. The action setmodifier1: overrides it per " +
+				"request",
 			defaultText: "0",
 			set:         setModifier(&g.Modifier1),
 		},
 		{
-			name:        "http-socket-modifier2",
-			aliases:     []string{"http-modifier2", "https-socket-modifier2"},
-			help:        "N: default modifier2, passed along with modifier1",
+			name:    "http-socket-modifier2",
+			aliases: []string{"http-modifier2", "https-socket-modifier2"},
+			help: "N: the default of modifier2, a second number that the uwsgi protocol carries beside modifier1. It selects no " +
+				"handler in cohort, and appears as %(modifier2) in log-format",
 			defaultText: "0",
 			set:         setModifier(&g.Modifier2),
 		},
 		{
-			name:        "allowed-modifiers",
-			help:        "N,N,...: modifier1 values to serve; others get 501. Peers of the socket option choose the modifier themselves",
+			name: "allowed-modifiers",
+			help: "N,N,...: the handlers that requests may select, as modifier1 numbers (see http-socket-modifier1). Other " +
+				"requests get 501. Use it to restrict a reverse proxy that connects to the socket option, because that proxy chooses the " +
+				"modifier of each request",
 			defaultText: "all",
 			set:         p.setAllowedModifiers,
 		},
@@ -120,9 +132,9 @@ func (p *gatewayParser) requestOptions() []option {
 		},
 		{
 			name: "reload-mercy",
-			help: "TIME: how long in-flight requests may continue during a shutdown, reload or upgrade. If set, " +
-				"it is also the default of daemons-stop-grace for daemons",
-			defaultText: "10s",
+			help: "TIME: how long in-flight requests may continue during a shutdown, reload or upgrade. If you set this option, it is " +
+				"also the time that daemons get to stop, unless daemons-stop-grace or a legion's stop-grace= is set",
+			defaultText: "10s; at the shutdown of a node with a Python, Perl or Ruby application, worker-reload-mercy",
 			set:         setPositiveDuration(&g.StopGrace),
 		},
 	}

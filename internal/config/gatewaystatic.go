@@ -15,7 +15,7 @@ func (p *gatewayParser) staticOptions() []option {
 	rows := []option{
 		{
 			name: "static-map",
-			help: "/PREFIX=DIRECTORY: serve the paths under PREFIX from this directory",
+			help: "/PREFIX=DIRECTORY: serve GET and HEAD requests for the paths under PREFIX from this directory",
 			kind: kindList,
 			set:  p.setStaticMap(false),
 		},
@@ -28,13 +28,14 @@ func (p *gatewayParser) staticOptions() []option {
 		{
 			name:    "check-static",
 			aliases: []string{"static-check"},
-			help:    "DIRECTORY: serve any request whose path is a file in this directory",
+			help:    "DIRECTORY: serve a GET or HEAD request from this directory if its path names a file there",
 			kind:    kindList,
 			set:     appendString(&config.CheckDirs),
 		},
 		{
 			name: "check-static-docroot",
-			help: "like check-static, with DOCUMENT_ROOT as the directory",
+			help: "like check-static, but the directory is the request variable DOCUMENT_ROOT, which a reverse proxy or the action " +
+				"setdocroot: sets",
 			kind: kindBool,
 			set:  setBool(&config.Docroot),
 		},
@@ -85,7 +86,7 @@ func (p *gatewayParser) staticOptions() []option {
 		},
 		{
 			name: "static-gzip",
-			help: "REGEX: like static-gzip-all, for files whose path matches",
+			help: "REGEX: like static-gzip-all, for files whose path on disk matches",
 			kind: kindList,
 			set:  appendString(&config.Precompressed.Regexes),
 		},
@@ -115,7 +116,7 @@ func (p *gatewayParser) staticOptions() []option {
 func (p *gatewayParser) expiresOptions() []option {
 	var rows []option
 	for _, o := range []struct{ name, help string }{
-		{"static-expires", "REGEX SECONDS: set Expires to SECONDS from now for files whose path matches"},
+		{"static-expires", "REGEX SECONDS: set the Expires header to SECONDS from now, for static files whose path on disk matches"},
 		{"static-expires-uri", "REGEX SECONDS: like static-expires, but match REQUEST_URI"},
 		{"static-expires-path-info", "REGEX SECONDS: like static-expires, but match PATH_INFO"},
 		{"static-expires-type", "TYPE=SECONDS: like static-expires, but match the content type"},

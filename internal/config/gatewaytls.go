@@ -16,8 +16,8 @@ func (p *gatewayParser) tlsOptions() []option {
 			name:    "https",
 			aliases: []string{"https-socket"},
 			help: "HOST:PORT[,CERT,KEY[,CIPHERS[,[!]CLIENTCA]]]: serve HTTPS on this address, with HTTP/2 if the client supports it. " +
-				"CERT and KEY are PEM files and are reloaded when they change; with acme they may be omitted or empty. " +
-				"CLIENTCA holds the CAs for client certificates; ! makes a client certificate mandatory",
+				"CERT and KEY are PEM files and are reloaded when they change. If the acme option provides the certificates, omit these " +
+				"two fields or leave them empty. CLIENTCA holds the CAs for client certificates; ! makes a client certificate mandatory",
 			kind: kindAddressList,
 			slot: "listen",
 			set:  p.setHTTPS,
@@ -30,8 +30,9 @@ func (p *gatewayParser) tlsOptions() []option {
 			set:  p.setHTTPS2,
 		},
 		{
-			name:   "sni",
-			help:   "NAME CERT,KEY[,CIPHERS[,[!]CLIENTCA]]: use this certificate on all HTTPS listeners for clients that request NAME or *.NAME",
+			name: "sni",
+			help: "NAME CERT,KEY[,CIPHERS[,[!]CLIENTCA]]: use this certificate, on all HTTPS listeners, when an HTTP client requests " +
+				"the server name NAME. NAME can be a wildcard such as `*.example.com`",
 			kind:   kindList,
 			policy: true,
 			set:    p.setSNI(false),
@@ -45,14 +46,14 @@ func (p *gatewayParser) tlsOptions() []option {
 		},
 		{
 			name: "sni-dir",
-			help: "DIRECTORY: for other server names, load the certificate NAME.crt, " +
-				"the key NAME.key and the optional client CAs NAME.ca from this directory",
+			help: "DIRECTORY: a directory of certificates for the server names that no sni or sni-regexp line matches. For the name " +
+				"NAME, cohort loads the certificate NAME.crt, the key NAME.key and the optional client CAs NAME.ca",
 			set: p.setSNIDir,
 		},
 		{name: "sni-dir-ciphers", help: "CIPHERS: cipher suites for the certificates in sni-dir", set: setString(&g.SNIDir.Ciphers)},
 		{
 			name: "http-to-https",
-			help: "HOST:PORT[,HTTPSPORT]: listen on this address and redirect all requests to HTTPS",
+			help: "HOST:PORT[,HTTPSPORT]: listen for plain HTTP on this address, and redirect requests to HTTPS with status 301",
 			kind: kindAddressList,
 			slot: "listen",
 			set:  p.setToHTTPS,

@@ -50,8 +50,11 @@ const lineWidth = 120
 
 // Markdown writes the option reference (docs/reference/options.md) to w: one table per group.
 func Markdown(w io.Writer) {
-	fmt.Fprint(w, "If an option is repeated, the last value wins. If it is marked †, all values apply. ‡ means the same, except that\n"+
-		"values on the command line replace those of the file.\n")
+	fmt.Fprint(w, "Names in one row are synonyms. If an option is repeated, the last value wins, unless its row has one of these marks:\n\n"+
+		"- † The option can be given several times, and each line applies. An option that sets one value of a legion, such as\n"+
+		"  `legion-quorum`, keeps the last value for each legion.\n"+
+		"- ‡ The option can be given several times, but values on the command line replace all values from files. The\n"+
+		"  gateway's listeners count as one option, so `--http-socket` also replaces the `https` and `socket` lines of a file.\n")
 
 	options := newLoader(nil).optionTable
 	for _, group := range Groups() {
@@ -68,7 +71,8 @@ func Markdown(w io.Writer) {
 		}
 
 		if len(variants) > 0 {
-			fmt.Fprint(w, "\nThese work like the `route-` option with the same suffix, in their own [chain](routing.md#rule-chains):")
+			fmt.Fprint(w, "\nEach of the following options works like the `route-` option with the same suffix, but at another\n"+
+				"[stage of the request](routing.md#rule-chains). For example, `final-route-host` is a `final-route` that matches the host:")
 			writeMarkdownNames(w, variants)
 		}
 	}
@@ -105,17 +109,17 @@ func UnimplementedMarkdown(w io.Writer) {
 		class           uwsgiClass
 		heading, prefix string
 	}{
-		{classNoOp, "Accepted but not needed", ""},
-		{classPassed, "Passed to uwsgi if it runs the application", "otherwise, "},
-		{classIgnored, "Ignored with a notice", ""},
-		{classUnsupported, "Rejected with an error", "each "},
+		{classNoOp, "Accepted but not needed", "not needed, because "},
+		{classPassed, "Passed to uwsgi if it runs the application", "if uwsgi does not run the application, "},
+		{classIgnored, "Ignored with a notice", "no effect; "},
+		{classUnsupported, "Rejected with an error", "each option below "},
 	} {
 		fmt.Fprintf(w, "\n## %s\n", section.heading)
 		for _, g := range uwsgiGroups {
 			if g.class != section.class {
 				continue
 			}
-			reason := section.prefix + cmp.Or(g.reason, "the application behaves the same")
+			reason := section.prefix + cmp.Or(g.reason, "these options have no effect, except for optimize under gunicorn")
 			fmt.Fprintf(w, "\n**%s:** %s.", capitalize(g.title), reason)
 			writeMarkdownNames(w, slices.Sorted(strings.FieldsSeq(g.names)))
 		}

@@ -24,10 +24,17 @@ func (p *hookParser) options() []option {
 	plan := &p.config.Hooks
 	plan.ExitTimeout = defaultExitTimeout
 	rows := []option{
-		{name: "skip-atexit", help: "do not run the shutdown hooks", group: groupDaemons, kind: kindBool, set: setBool(&plan.SkipExit)},
 		{
-			name:  "hook-touch",
-			help:  "FILE HANDLER:ARGS: run a hook when the file is touched",
+			name:  "skip-atexit",
+			help:  "do not run exec-as-user-atexit and hook-as-user-atexit at shutdown",
+			group: groupDaemons,
+			kind:  kindBool,
+			set:   setBool(&plan.SkipExit),
+		},
+		{
+			name: "hook-touch",
+			help: "FILE HANDLER:ARGS: run a hook when the file is touched. A hook is a built-in action, such as write:FILE TEXT or a " +
+				"request to a URL; docs/reference/daemons-reference.md lists the handlers",
 			group: groupDaemons,
 			kind:  kindList,
 			set:   p.setTouchHook,
@@ -56,11 +63,11 @@ func (p *hookParser) options() []option {
 		name, when string
 		steps      *[]hooks.Step
 	}{
-		{"asap", "at startup, before anything else", &plan.Asap},
+		{"asap", "in the first phase of startup, before chdir and env apply", &plan.Asap},
 		{"as-root", "at startup, before dropping root privileges (skipped if the node is not started as root)", &plan.AsRoot},
 		{"as-user", "at startup, after dropping privileges", &plan.AsUser},
 		{"pre-app", "at startup, before any daemon starts", &plan.PreApp},
-		{"post-app", "at startup, after the non-legion daemons have started and before clients are accepted", &plan.PostApp},
+		{"post-app", "at startup, after the non-legion daemons have started and before the gateway accepts requests", &plan.PostApp},
 		{"as-user-atexit", "at shutdown, after the last request has completed and all daemons have exited", &plan.Exit},
 	} {
 		rows = append(rows,
@@ -73,7 +80,7 @@ func (p *hookParser) options() []option {
 			},
 			option{
 				name:  "hook-" + point.name,
-				help:  "HANDLER:ARGS: run a hook " + point.when + "; see docs/guides/commands.md",
+				help:  "HANDLER:ARGS: run a hook (a built-in action) " + point.when + "; see docs/guides/commands.md",
 				group: groupDaemons,
 				kind:  kindList,
 				set:   p.setPhaseHook(point.steps),
@@ -87,7 +94,8 @@ func (p *hookParser) options() []option {
 			"hook-accepting-once", "hook-accepting1", "hook-accepting1-once", "hook-master-start", "hook-post-fork",
 			"hook-as-gateway",
 		},
-		help:  "HANDLER:ARGS: run a hook when the node starts accepting clients",
+		help: "HANDLER:ARGS: run a hook (a built-in action) when the gateway starts accepting requests. If uwsgi runs an application, " +
+			"most hook-post-fork hooks run in each of its workers instead",
 		group: groupDaemons,
 		kind:  kindList,
 		set:   p.setPhaseHook(&plan.Serving),

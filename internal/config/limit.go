@@ -23,17 +23,18 @@ func (p *limitParser) options() []option {
 	return []option{
 		{
 			name: "forward-auth-jwt",
-			help: "jwks=FILE_OR_URL,iss=ISSUER,aud=AUDIENCE: require a valid bearer token in every forward-auth request, as the jwt: " +
-				"action does, so that limits can use ${jwt[CLAIM]}",
+			help: "jwks=FILE_OR_URL,iss=ISSUER,aud=AUDIENCE: require a valid JWT bearer token in every forward-auth request, so that " +
+				"limits can use ${jwt[CLAIM]}. With such a request, a reverse proxy checks a limit at /v1/forward-auth/NAME of the admin " +
+				"API. The settings are those of the jwt: action (see docs/reference/api.md)",
 			group:  groupLimits,
 			policy: true,
 			set:    p.setForwardAuthJWT,
 		},
 		{
 			name: "limit",
-			help: "name=NAME,rate=N/PERIOD[,KEY=VALUE...]: define a cluster-wide rate limit for the limit: action. Further keys: " +
-				"concurrency, key, cost, plan, wait, block, settle, refund-on, exempt, ipv6-prefix, max-keys, tz, unavailable, headers, " +
-				"mode and allowance (docs/reference/rate-limiting.md)",
+			help: "name=NAME,rate=N/PERIOD[,KEY=VALUE...]: define a cluster-wide rate limit, which a rule applies with the action " +
+				"limit:NAME. The other settings are concurrency, key, cost, plan, wait, block, settle, refund-on, exempt, ipv6-prefix, " +
+				"max-keys, tz, unavailable, headers, mode and allowance (see docs/reference/rate-limiting.md)",
 			group:  groupLimits,
 			kind:   kindList,
 			policy: true,
@@ -41,8 +42,9 @@ func (p *limitParser) options() []option {
 		},
 		{
 			name: "limit-plan",
-			help: "LIMIT name=NAME,rate=N/PERIOD[,concurrency=N]: define other rates, with the same periods, " +
-				"for the keys that `cohort limit assign` or plan= puts on this plan",
+			help: "LIMIT name=NAME,rate=N/PERIOD[,concurrency=N]: define a plan, which gives some keys (such as paying customers) " +
+				"other rates than those of the limit LIMIT. Its rates must have the same periods as the limit's. A key gets its plan " +
+				"from `cohort limit assign`, or from the plan= setting of the limit",
 			group:  groupLimits,
 			kind:   kindList,
 			policy: true,

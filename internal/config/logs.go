@@ -80,9 +80,8 @@ func (p *logParser) options() []option {
 		},
 		{
 			name: "logger",
-			help: "[NAME ]file:FILE|syslog[:IDENT[,FACILITY]]|rsyslog:HOST[:PORT][,IDENT]|socket:HOST:PORT|stdio: " +
-				"send the log to this destination instead of the default one. " +
-				"A logger with a NAME receives only the lines that log-route sends to it",
+			help: "[NAME ]file:FILE|syslog[:IDENT[,FACILITY]]|rsyslog:HOST[:PORT][,IDENT]|socket:HOST:PORT|stdio: send the log to this " +
+				"destination instead of stderr or the logto file. A logger with a NAME receives only the lines that log-route sends to it",
 			kind:     kindList,
 			priority: true,
 			set:      addLogger(&l.Main),
@@ -90,7 +89,7 @@ func (p *logParser) options() []option {
 		{
 			name:     "req-logger",
 			aliases:  []string{"logger-req"},
-			help:     "KIND[:ARGS]: like logger, for the request log",
+			help:     "KIND[:ARGS]: like logger, for the request log. log-prefix, log-drain and log-filter then do not apply to that log",
 			kind:     kindList,
 			priority: true,
 			set:      addLogger(&l.Requests),
@@ -112,9 +111,10 @@ func (p *logParser) options() []option {
 		{name: "log-req-route", help: "NAME REGEXP: like log-route, for the request log", kind: kindList, set: p.addRoute(&l.Requests)},
 		{
 			name: "log-encoder",
-			help: "json|format|prefix|suffix|nl|gzip|compress[:NAME] ARGS: transform each log line for all loggers, " +
-				"or only for the named one. The json and format templates can use ${msg}, ${msgnl}, ${unix}, ${millis}, " +
-				"${micros} and ${strftime:FORMAT}",
+			help: "json|format|prefix|suffix|nl|gzip|compress[:NAME] ARGS: transform each log line, for all loggers or only for the " +
+				"logger NAME. prefix and suffix add ARGS to the line, and nl adds a newline. gzip and compress (zlib) compress it. " +
+				"format replaces the line with the template ARGS, and json does the same with the message escaped for JSON. A template " +
+				"can use ${msg}, ${msgnl}, ${unix}, ${millis}, ${micros} and ${strftime:FORMAT}",
 			kind: kindList,
 			set:  p.addEncoder(&l.Main),
 		},
@@ -141,8 +141,8 @@ func (p *logParser) options() []option {
 		},
 		{
 			name:        "log-backupname",
-			help:        "FILE: name to which log-maxsize rotates the logto file; an existing file is overwritten",
-			defaultText: "NAME.SECONDS",
+			help:        "FILE: the name that the logto file gets when log-maxsize rotates it. An existing file is overwritten",
+			defaultText: "the log file's name, a dot and the Unix time",
 			set:         setString(&l.Files.Backup),
 		},
 		{
@@ -163,7 +163,13 @@ func (p *logParser) options() []option {
 			kind: kindList,
 			set:  appendString(&l.TouchRotate),
 		},
-		{name: "log-reopen", help: "accepted; a reload always reopens the logs", kind: kindBool, noOp: true, set: ignore},
+		{
+			name: "log-reopen",
+			help: "a uWSGI option that is not needed; a reload always reopens the logs",
+			kind: kindBool,
+			noOp: true,
+			set:  ignore,
+		},
 	}
 
 	for i := range rows {

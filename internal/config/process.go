@@ -21,17 +21,25 @@ type processParser struct {
 func (p *processParser) options() []option {
 	c := p.config
 	return append([]option{
-		{name: "node", help: "NAME: name of this node", group: groupNode, defaultText: "host name", set: setName(&c.Node)},
 		{
-			name:        "data",
-			help:        "DIR: directory for persistent state",
+			name:        "node",
+			help:        "NAME: name of this node",
 			group:       groupNode,
-			defaultText: "./cohort-data/NODE if it exists, else $COHORT_DATA",
+			defaultText: "host name; with a legion that uses uWSGI's protocol and no cluster option, the configuration file's name is appended",
+			set:         setName(&c.Node),
+		},
+		{
+			name: "data",
+			help: "DIR: the directory for persistent state. If this option is not set, $COHORT_DATA names the directory, unless " +
+				"./cohort-data/NODE already exists",
+			group:       groupNode,
+			defaultText: "./cohort-data/NODE, where NODE is the node's name",
 			set:         setString(&c.Data),
 		},
 		{
-			name:     "strict",
-			help:     "yes makes unknown option names an error even in [uwsgi]; no makes them a notice everywhere",
+			name: "strict",
+			help: "yes makes every unknown option name an error, and no makes it only a notice (a warning). If this option is not " +
+				"set, an unknown name is an error in a [cohort] section, and usually a notice in a [uwsgi] section",
 			group:    groupNode,
 			kind:     kindBool,
 			priority: true,
@@ -40,14 +48,28 @@ func (p *processParser) options() []option {
 		{
 			name:    "plugin",
 			aliases: []string{"plugins", "need-plugin", "need-plugins"},
-			help:    "NAME,...: accepted; all cohort features are built in",
+			help:    "NAME,...: a uWSGI option that is not needed; all cohort features are built in",
 			group:   groupNode,
 			kind:    kindList,
 			noOp:    true,
 			set:     setPlugins,
 		},
-		{name: "master", help: "accepted; a node is always its own master process", group: groupNode, kind: kindBool, noOp: true, set: ignore},
-		{name: "die-on-term", help: "accepted; SIGTERM always stops a node", group: groupNode, kind: kindBool, noOp: true, set: ignore},
+		{
+			name:  "master",
+			help:  "a uWSGI option that is not needed; a node is always its own master process",
+			group: groupNode,
+			kind:  kindBool,
+			noOp:  true,
+			set:   ignore,
+		},
+		{
+			name:  "die-on-term",
+			help:  "a uWSGI option that is not needed; SIGTERM always stops a node",
+			group: groupNode,
+			kind:  kindBool,
+			noOp:  true,
+			set:   ignore,
+		},
 	}, p.processOptions()...)
 }
 
@@ -76,19 +98,21 @@ func (p *processParser) processOptions() []option {
 		{
 			name:    "uid",
 			aliases: []string{"immediate-uid"},
-			help: "USER: switch to this user at startup, after binding all addresses; requires root. " +
-				"The user's groups apply unless gid is set",
+			help: "USER: switch to this user at startup; requires root. The gateway's listeners are opened first, so they can use " +
+				"ports below 1024; other addresses, such as that of http-metrics, are opened afterwards. The node gets the user's groups. " +
+				"The gid option replaces only the primary group",
 			group: groupNode,
 			set:   p.setUser,
 		},
 		{name: "gid", aliases: []string{"immediate-gid"}, help: "GROUP: switch to this group at startup", group: groupNode, set: p.setGroup},
 		{name: "add-gid", help: "GROUP: add this supplementary group when switching to uid", group: groupNode, kind: kindList, set: p.addGroup},
-		{name: "umask", help: "MODE: umask for all files that the node creates, such as 027", group: groupNode, set: p.setUmask},
+		{name: "umask", help: "MODE: the umask of the node and its programs, such as 027", group: groupNode, set: p.setUmask},
 		{
 			name:    "chdir",
 			aliases: []string{"force-cwd"},
-			help: "DIRECTORY: working directory of the node, its daemons and its hooks. " +
-				"Certificate paths and data stay relative to the directory in which the node was started",
+			help: "DIRECTORY: the working directory of the node, its daemons and its hooks. Relative paths of included files, " +
+				"certificates, cluster-secret-file, api-token-file and the data option still start from the directory in which the node " +
+				"was started",
 			group: groupNode,
 			set:   p.setDir,
 		},
@@ -108,15 +132,16 @@ func (p *processParser) processOptions() []option {
 		},
 		{
 			name: "master-fifo",
-			help: "FILE: experimental FIFO that accepts one-letter commands, such as r (reload), q (stop) and s (status); " +
-				"see docs/reference/process.md. If there are several, writing a digit selects the active one",
+			help: "FILE: create a named pipe that accepts one-letter commands, such as r (reload), q (stop) and s (status). If the " +
+				"option is repeated, the node reads one pipe at a time, starting with the first; write a digit to that pipe to switch to " +
+				"another. Experimental (see docs/reference/process.md)",
 			group: groupNode,
 			kind:  kindList,
 			set:   p.addFIFO,
 		},
 		{
 			name:  "vacuum",
-			help:  "accepted; a node always removes its sockets and pidfiles",
+			help:  "a uWSGI option that is not needed; a node removes its pidfiles and sockets at exit if it can, except app-socket",
 			group: groupNode,
 			kind:  kindBool,
 			noOp:  true,
@@ -132,8 +157,9 @@ func (p *processParser) processOptions() []option {
 		{
 			name:    "touch-reload",
 			aliases: []string{"touch-workers-reload", "touch-chain-reload", "fs-reload", "fs-brutal-reload"},
-			help: "FILE: when this file is touched, reload the configuration and restart the applications, mules and daemons. " +
-				"Smart daemons that belong to no legion keep running",
+			help: "FILE: when this file is touched, reload the configuration and restart the programs that the node runs: its " +
+				"applications, mules (background workers) and daemons. A daemon that has a pidfile and belongs to no legion, as with " +
+				"smart-attach-daemon, keeps running",
 			group: groupNode,
 			kind:  kindList,
 			set:   appendString(&proc.TouchReload),

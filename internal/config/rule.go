@@ -31,25 +31,28 @@ func (p *ruleParser) options() []option {
 	var rows []option
 	for _, t := range []struct{ name, when string }{
 		{"route", "after the request is read"},
-		{"error-route", "when the response status is known"},
-		{"response-route", "before the response headers are sent"},
+		{"error-route", "each time a response status is set (any status, including 200)"},
+		{"response-route", "once, just before the response headers are sent"},
 		{"final-route", "after the response is sent"},
 	} {
 		add := func(suffix, help string, set func(entry) error) {
 			rows = append(rows, option{name: t.name + suffix, help: help, group: groupRules, kind: kindList, policy: true, set: set})
 		}
-		add("", fmt.Sprintf("REGEX ACTION:ARGS: run the action %s, if the path matches", t.when), p.matchRule(t.name, ""))
+		add("", fmt.Sprintf("REGEX ACTION:ARGS: a routing rule. If the request's path matches REGEX, run the action %s. "+
+			"docs/reference/routing.md lists the actions and conditions", t.when), p.matchRule(t.name, ""))
 		for _, s := range routeSubjects {
 			add("-"+s.name, fmt.Sprintf("REGEX ACTION:ARGS: like %s, but match the %s", t.name, s.help), p.matchRule(t.name, s.name))
 		}
 
-		add("-if", "CONDITION:ARGS ACTION:ARGS: like "+t.name+", if the condition is true", p.conditionRule(t.name, router.KindIf))
-		add("-if-not", "CONDITION:ARGS ACTION:ARGS: like "+t.name+", if the condition is false", p.conditionRule(t.name, router.KindIfNot))
+		add("-if", "CONDITION:ARGS ACTION:ARGS: like "+t.name+", but run the action if the condition is true, for any path",
+			p.conditionRule(t.name, router.KindIf))
+		add("-if-not", "CONDITION:ARGS ACTION:ARGS: like "+t.name+", but run the action if the condition is false, for any path",
+			p.conditionRule(t.name, router.KindIfNot))
 		if t.name != "route" {
-			add("-status", "NNN ACTION:ARGS: like "+t.name+", if the response status is NNN", p.statusRule(t.name))
+			add("-status", "NNN ACTION:ARGS: like "+t.name+", but run the action if the response status is NNN", p.statusRule(t.name))
 		}
-		add("-run", "ACTION:ARGS: like "+t.name+", unconditionally", p.runRule(t.name))
-		add("-label", "NAME: define a target for goto:NAME in the "+t.name+" chain", p.labelRule(t.name))
+		add("-run", "ACTION:ARGS: like "+t.name+", but run the action for every request", p.runRule(t.name))
+		add("-label", "NAME: mark a place among the "+t.name+" rules, to which the action goto:NAME jumps", p.labelRule(t.name))
 	}
 	return append(rows, p.responseOptions()...)
 }
@@ -60,8 +63,9 @@ func (p *ruleParser) responseOptions() []option {
 	c := p.config
 	return []option{
 		{
-			name:   "add-header",
-			help:   "NAME:VALUE: add this header to every response, after all other headers",
+			name: "add-header",
+			help: "NAME:VALUE: add this header to responses. It is not added to the redirects of http-to-https, or if a request is " +
+				"rejected before the rules run, as with limit-post",
 			group:  groupRules,
 			kind:   kindList,
 			policy: true,
@@ -70,11 +74,12 @@ func (p *ruleParser) responseOptions() []option {
 		{
 			name:    "rem-header",
 			aliases: []string{"del-header"},
-			help:    "NAME: remove this header from every response, unless addheader: or add-header sets it",
-			group:   groupRules,
-			kind:    kindList,
-			policy:  true,
-			set:     p.headerOption(router.DropHeader),
+			help: "NAME: remove this header from responses, unless addheader: or add-header sets it. The HTTP server still adds " +
+				"its own headers, such as Date and Content-Length",
+			group:  groupRules,
+			kind:   kindList,
+			policy: true,
+			set:    p.headerOption(router.DropHeader),
 		},
 		{
 			name:    "collect-header",
@@ -98,10 +103,11 @@ func (p *ruleParser) responseOptions() []option {
 			aliases: []string{"logformat"},
 			help: "TEXT: format of request log lines, with variables such as %(method), %(uri), %(status), %(addr) and %(msecs); " +
 				"%(NAME) is the value set by logvar:NAME=VALUE",
-			group:       groupRules,
-			defaultText: "attributes; uWSGI's format in [uwsgi]",
-			template:    true,
-			set:         p.setLogFormat,
+			group: groupRules,
+			defaultText: "a log record with the client address, method, host, path, status, bytes and duration; uWSGI's format if the " +
+				"configuration has a [uwsgi] section",
+			template: true,
+			set:      p.setLogFormat,
 		},
 		{
 			name:  "disable-logging",
@@ -144,32 +150,37 @@ func (p *ruleParser) responseOptions() []option {
 			set:   setSize(&c.Router.LogFilter.MinBodyBytes, maxBodySize),
 		},
 		{
-			name:  "log-x-forwarded-for",
-			help:  "log the address in X-Forwarded-For; clients can forge it unless a reverse proxy sets it",
+			name: "log-x-forwarded-for",
+			help: "log X-Forwarded-For as the HTTP client's address. This is for a configuration that has a [uwsgi] section and no " +
+				"trusted-proxies, and an HTTP client can then forge the address. In other configurations, trusted-proxies decides " +
+				"whether the header counts",
 			group: groupRules,
 			kind:  kindBool,
 			set:   setBool(&c.Router.LogFilter.UseForwardedFor),
 		},
 		{
 			name: "http-path-info-no-decode-slashes",
-			help: "leave %2f undecoded in PATH_INFO, for applications that distinguish it from a slash; " +
-				"where authentication is configured, rule conditions still see a slash",
+			help: "leave %2f undecoded in PATH_INFO, for applications that distinguish it from a slash. If any rule in the " +
+				"configuration authenticates requests, as basicauth: and jwt: do, rules still treat %2f as a slash when they test the " +
+				"path",
 			group: groupRules,
 			kind:  kindBool,
 			set:   setBool(&c.Router.KeepEncodedSlashes),
 		},
 		{
 			name: "auth-throttle",
-			help: "ip=N/SECONDS,user=N/SECONDS,pair=N/SECONDS,ban=SECONDS,scope=cluster|node, or off: " +
-				"limits on failed logins per client address, per user, and per pair of user and address; see docs/reference/auth-reference.md",
+			help: "ip=N/SECONDS,user=N/SECONDS,pair=N/SECONDS,ban=SECONDS,scope=cluster|node, or off: limit the failed logins to " +
+				"password actions such as basicauth: and ldapauth:. ip= counts failures per client address, user= per user name, and " +
+				"pair= per combination of the two. Beyond a limit, logins get 429. ban= is how long an address or a pair stays blocked " +
+				"after it has reached its limit (see docs/reference/auth-reference.md)",
 			group:       groupRules,
 			defaultText: auth.DefaultThrottle,
 			set:         p.setThrottle,
 		},
 		{
 			name: "error-page-403",
-			help: "FILE: HTML page for 403 responses that cohort generates itself, not a rule or an upstream; " +
-				"the first FILE that exists is used",
+			help: "FILE: an HTML page for the 403 responses that cohort generates itself. It does not replace a response from an " +
+				"upstream or from a rule, such as return:403. If the option is repeated, the first FILE that exists is used",
 			group:  groupRules,
 			kind:   kindList,
 			policy: true,

@@ -44,15 +44,16 @@ func (p *touchParser) options() []option {
 		},
 		{
 			name:        "touch-exec-on",
-			help:        "create,modify,remove: file events that trigger the command",
+			help:        "create,modify,remove: the file events that trigger the commands of touch-exec and legion-touch-exec",
 			group:       groupDaemons,
 			defaultText: "create,modify",
 			set:         p.setTouchOn,
 		},
 		{
 			name: "touch-exec-overlap",
-			help: "queue|skip|parallel: what to do if the previous command is still running: run once more afterwards, " +
-				"skip the event, or run in parallel",
+			help: "queue|skip|parallel: what happens if a file of touch-exec or legion-touch-exec changes while its command is still " +
+				"running. \"queue\" runs the command once more afterwards, \"skip\" ignores the change, and \"parallel\" starts another copy " +
+				"at once",
 			group:       groupDaemons,
 			defaultText: "queue",
 			set:         p.setTouchOverlap,

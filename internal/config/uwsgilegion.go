@@ -25,29 +25,31 @@ func (p *legionParser) udpOptions() []option {
 	u := &p.udp
 	return []option{
 		{
-			name:        "legion-freq",
-			help:        "SECONDS: interval between the announcements of a legion that has an address; it must be the same on all members",
+			name: "legion-freq",
+			help: "SECONDS: for legions that use uWSGI's protocol, the interval between announcements (heartbeats). It must be " +
+				"the same on all members",
 			group:       groupLegions,
 			defaultText: "3",
 			set:         setInt(&u.freq, 0, maxUDPSeconds),
 		},
 		{
 			name:        "legion-tolerance",
-			help:        "SECONDS: a legion that has an address drops a member that is silent for longer",
+			help:        "SECONDS: for legions that use uWSGI's protocol, how long a member may be silent before it is dropped",
 			group:       groupLegions,
 			defaultText: "15",
 			set:         setInt(&u.tolerance, 0, maxUDPSeconds),
 		},
 		{
-			name:        "legion-skew-tolerance",
-			help:        "SECONDS: a legion that has an address ignores announcements whose clock differs by more",
+			name: "legion-skew-tolerance",
+			help: "SECONDS: for legions that use uWSGI's protocol, how far a member's clock may differ from this node's before " +
+				"its announcements are ignored",
 			group:       groupLegions,
 			defaultText: "60",
 			set:         setInt(&u.skewTolerance, 0, maxUDPSeconds),
 		},
 		{
 			name:        "multicast-ttl",
-			help:        "HOPS: time to live of the announcements that a legion sends to a multicast address",
+			help:        "HOPS: for legions that use uWSGI's protocol, the time to live of announcements to a multicast address",
 			group:       groupLegions,
 			defaultText: "1",
 			set:         setInt(&u.multicastTTL, 0, 255),

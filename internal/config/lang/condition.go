@@ -37,7 +37,7 @@ var conditions = []condition{
 	{name: "dir", aliases: []string{"directory"}, help: "PATH: PATH is a directory", test: pathTest(isDir)},
 	{
 		name: "plugin",
-		help: "NAME: the features of the uWSGI plugin NAME are built in",
+		help: "NAME: NAME is a uWSGI plugin that cohort lists as known, such as http or cgi (but not python or php)",
 		test: func(pp *preprocessor, value string) (bool, *string, error) {
 			return pp.vocabulary.HasPlugin(value), &value, nil
 		},
@@ -56,7 +56,7 @@ var conditions = []condition{
 	}},
 	{
 		name: "reload",
-		help: "a running node is reloading its configuration, rather than starting",
+		help: "the file is being read for a reload",
 		test: func(pp *preprocessor, _ string) (bool, *string, error) {
 			return pp.reloading, nil, nil
 		},

@@ -63,12 +63,15 @@ func (pp *preprocessor) directiveTable() []directive {
 		row("yaml", "FILE[:SECTION]: include a YAML file (experimental)", pp.includeDirective(syntax.YAML), "yml"),
 		row("json", "FILE[:SECTION]: include a JSON file (experimental)", pp.includeDirective(syntax.JSON), "js"),
 		row("xml", "FILE[:ID]: include an XML file (experimental)", pp.includeDirective(syntax.XML), "xmlconfig"),
-		row("inherit", "FILE[:SECTION]: include a file after all other files; its name may contain %(), $() and @()", pp.inheritDirective),
-		row("declare-option", "NAME=OPTION=VALUE[;OPTION=VALUE...]: define a macro option that expands to other options, "+
-			"with $1 for the first word of its value; they are applied before all other options", pp.declareMacro),
+		row("inherit", "FILE[:SECTION]: include a file after all other files. Unlike with include, FILE may contain "+
+			"%(PLACEHOLDER), $(VARIABLE) and @(FILE) references", pp.inheritDirective),
+		row("declare-option", "NAME=OPTION=VALUE[;OPTION=VALUE...]: define a new option NAME that expands to the listed options. "+
+			"In each VALUE, $1 and $2 stand for the first and second word of the value that NAME is given. "+
+			"The generated options are placed before all other options", pp.declareMacro),
 		row("declare-option2",
-			"NAME=OPTION=VALUE[;OPTION=VALUE...]: like declare-option, but the generated options stay in place", pp.declareMacro),
-		row("for", "WORD WORD...: repeat the following lines for each word, which is available as %(_)", pp.loopDirective(splitWords)),
+			"NAME=OPTION=VALUE[;OPTION=VALUE...]: like declare-option, but the generated options "+
+				"take the position of the line that uses NAME", pp.declareMacro),
+		row("for", "WORD WORD...: repeat each line before endfor once per word; %(_) is the current word", pp.loopDirective(splitWords)),
 		row("for-glob", "PATTERN: like for, over the paths that match PATTERN", pp.loopDirective(globItems)),
 		row("for-readline", "FILE: like for, over the lines of FILE", pp.loopDirective(pp.fileLines)),
 		row("for-times", "N: like for, over the numbers 1 to N", pp.loopDirective(countItems)),
@@ -89,6 +92,6 @@ func (pp *preprocessor) directiveTable() []directive {
 	}
 
 	return append(rows,
-		row("else", "apply the following lines if the condition of the open if is false", pp.strayElse),
-		row("endif", "end an if block; end closes either kind of block", pp.strayEnd, "end-if", "end"))
+		row("else", "in an if- block, start the lines that apply if its condition is false", pp.strayElse),
+		row("endif", "end an if- block. The name \"end\" can also close a for loop", pp.strayEnd, "end-if", "end"))
 }

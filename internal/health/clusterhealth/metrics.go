@@ -16,7 +16,8 @@ func collectMetrics(m host.Metrics, h api.Health) {
 			"Whether the cluster is in this state, as seen by this node.", host.Bool(string(h.State) == state), "state", state)
 	}
 
-	m.Gauge("cohort_health_failure_tolerance", "Number of further nodes that can fail before a quorum is lost.", float64(h.FailureTolerance))
+	m.Gauge("cohort_health_failure_tolerance",
+		"Number of further nodes that can fail before a quorum, or the last candidate of a legion, is lost.", float64(h.FailureTolerance))
 	counts := map[[2]string]int{}
 	for _, p := range h.Problems {
 		counts[[2]string{p.Kind, p.Node}]++

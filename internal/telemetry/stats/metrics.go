@@ -183,7 +183,8 @@ func (e metricEmitter) daemons(all []Daemon) {
 	for _, k := range order {
 		s := sums[k]
 		labels := []string{"daemon", k.name, "legion", k.legion}
-		e.Gauge("cohort_daemon_up", "Whether the daemon is running on this node.", host.Bool(s.Running), labels...)
+		e.Gauge("cohort_daemon_up",
+			"Whether the daemon is running on this node. Only the lord has the series of a legion's daemon.", host.Bool(s.Running), labels...)
 		e.Gauge("cohort_daemon_ready",
 			"Whether the daemon is running and, for an application, receiving requests.", host.Bool(s.Ready), labels...)
 		if s.Monitored {
