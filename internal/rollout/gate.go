@@ -215,7 +215,7 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 		case unfit && hasFailed(was) && slices.Contains(n.changes.Legions, l.Name): // each wrong fix would exclude one more member
 			stop("a required legion-check of legion %s still fails on its former lord %s\n"+
 				"if that is expected, use --settle 0; for a check that only one member should pass, set role=yes", l.Name, s.Node)
-		case m.RoleCheck == api.CheckFailed && (m.LastLord || (old.IsLord && was.RoleCheck != api.CheckFailed)):
+		case lostRole(m), old.IsLord && m.RoleCheck == api.CheckFailed && was.RoleCheck != api.CheckFailed:
 			stop("the role check of legion %s fails on %s, which was its lord; see its log\n"+
 				"if that is expected, because another member has the role, use --settle 0", l.Name, s.Node)
 		case duplicatesRole(l, m):

@@ -59,6 +59,12 @@ func failsRequiredCheck(m api.LegionMember) bool {
 	return m.RequiredCheck == api.CheckFailed && !m.Arbiter
 }
 
+// lostRole reports whether the role check fails on m, and no other member has replaced it as lord. m may still be lord,
+// because it steps down only shortly after the check has failed.
+func lostRole(m api.LegionMember) bool {
+	return m.RoleCheck == api.CheckFailed && (m.Lord || m.LastLord)
+}
+
 // duplicatesRole reports whether m is a candidate that passes the role check although the lord of l does too.
 func duplicatesRole(l api.Legion, m api.LegionMember) bool {
 	isCandidate := m.Node != l.Lord && !m.Arbiter && !m.Draining
@@ -116,8 +122,7 @@ func (r *rollout) failsGate(ctx context.Context, s api.Status) bool {
 
 	for _, l := range s.Legions {
 		m := legionMember(l, s.Node)
-		lostRole := m.LastLord && m.RoleCheck == api.CheckFailed
-		if slices.Contains(watched.Legions, l.Name) && (lostRole || duplicatesRole(l, m)) {
+		if slices.Contains(watched.Legions, l.Name) && (lostRole(m) || duplicatesRole(l, m)) {
 			return true
 		}
 	}

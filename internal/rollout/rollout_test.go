@@ -295,6 +295,34 @@ func TestSettleGateWaitsForVerdictOfRequiredCheck(t *testing.T) {
 	}
 }
 
+// A lord steps down shortly after its role check has failed. A rollout that is repeated before that must not skip it.
+func TestRepeatedRolloutStopsAtLordOrLastLordWithoutRole(t *testing.T) {
+	for _, tt := range []struct {
+		name     string
+		lord     string
+		member   api.LegionMember
+		wantStop bool
+	}{
+		{"lord", "n1", api.LegionMember{Lord: true}, true},
+		{"last lord", "", api.LegionMember{LastLord: true}, true},
+		{"replica", "n2", api.LegionMember{}, false},
+	} {
+		tt.member.Node = "n1"
+		tt.member.RoleCheck = api.CheckFailed
+		l := api.Legion{Name: "db", Lord: tt.lord, IsLord: tt.member.Lord, Members: []api.LegionMember{tt.member}}
+		s := api.Status{Node: "n1", Legions: []api.Legion{l}, Upgrade: &api.UpgradeStatus{}}
+		r := rollout{gate: settleGate{watched: api.Changes{Legions: []string{"db"}}}}
+
+		if first := r.failsGate(t.Context(), s); first != tt.wantStop {
+			t.Errorf("%s: goes first: %t, want %t", tt.name, first, tt.wantStop)
+		}
+		_, faults := changedNode{before: s}.inspect(s, r.gate.watched)
+		if stops := len(faults) > 0 && faults[0].final; stops != tt.wantStop {
+			t.Errorf("%s: faults = %v, want a stop: %t", tt.name, faults, tt.wantStop)
+		}
+	}
+}
+
 func TestSettleGateWaitsForDaemonThatHasNoGuardianYet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var node slowCheck // its status lists no daemon
