@@ -184,10 +184,12 @@ func (f *masterFIFO) dispatch(ctx context.Context, letter byte, to signalQueue) 
 	}
 }
 
-// remove deletes all configured FIFOs, whether or not this process created them.
+// remove deletes the configured FIFOs, whether or not this process created them. It keeps one that a group may write,
+// because the next start would create it again without that right.
 func (f *masterFIFO) remove() {
 	for _, path := range f.paths {
-		if info, err := os.Lstat(path); err == nil && info.Mode().Type() == fs.ModeNamedPipe {
+		info, err := os.Lstat(path)
+		if err == nil && info.Mode().Type() == fs.ModeNamedPipe && info.Mode().Perm()&0o020 == 0 {
 			safepath.Remove(path) // without permission, the FIFO stays and the next start reuses it
 		}
 	}

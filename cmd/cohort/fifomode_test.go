@@ -45,3 +45,26 @@ func TestFIFOThatEveryoneMayWriteIsRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestShutdownKeepsFIFOThatGroupMayWrite(t *testing.T) {
+	for mode, wantKept := range map[fs.FileMode]bool{0o600: false, 0o660: true, 0o620: true} {
+		path := filepath.Join(t.TempDir(), "pipe")
+		if err := unix.Mkfifo(path, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Chmod(path, mode); err != nil {
+			t.Fatal(err)
+		}
+
+		f, err := openFIFO([]string{path}, false, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		f.file.Close()
+		f.remove()
+
+		if _, err := os.Stat(path); (err == nil) != wantKept {
+			t.Errorf("mode %#o: Stat returns %v, want the pipe to be kept: %t", mode, err, wantKept)
+		}
+	}
+}
