@@ -32,7 +32,8 @@ cohort check cohort.ini
 cohort run cohort.ini --node n2
 ` + "```" + `
 
-- ` + "`cohort check`" + ` and ` + "`cohort run`" + ` report all configuration errors at once, each with its file and line.
+- ` + "`cohort check`" + ` validates the file, and ` + "`cohort run`" + ` starts a node with it.
+  Both report all configuration errors at once, each with its file and line.
 - An [unknown option](configuration.md#unknown-options) is an error.
 - cohort shares many options with the application server uWSGI. [Another page](uwsgi-options.md) lists the uWSGI options that
   cohort does not implement.
@@ -80,7 +81,8 @@ Notices appear in the node's log and in the output of ` + "`cohort check`" + `.
 
 cohort runs Perl and Ruby applications under uwsgi.
 It runs a Python application under uwsgi or gunicorn, as the option ` + "`wsgi-server`" + ` selects.
-Under gunicorn, only ` + "`gevent` and `optimize`" + ` of the passed options take effect.
+Of the options that cohort would [pass to uwsgi](#passed-to-uwsgi-if-it-runs-the-application),
+only ` + "`gevent` and `optimize`" + ` take effect under gunicorn.
 `
 
 func optionsCommand(c *cli) *cobra.Command {

@@ -33,8 +33,8 @@ func (p *alarmParser) options() []option {
 	rows := []option{
 		{
 			name: "alarm",
-			help: "NAME ACTION:ARGS: define an alarm and its notification channel: log, cmd:COMMAND, https://URL, curl:URL, " +
-				"smtp://HOST;mail_to=ADDRESS, airbrake:URL;apikey=KEY, sentry:DSN",
+			help: "NAME ACTION:ARGS: define an alarm. ACTION:ARGS is its notification channel, one of: log, cmd:COMMAND, https://URL " +
+				"(posts JSON), curl:URL (posts text), smtp://HOST;mail_to=ADDRESS, airbrake:URL;apikey=KEY, sentry:DSN",
 			kind:     kindList,
 			priority: true,
 			mask:     maskAlarm,
@@ -52,7 +52,7 @@ func (p *alarmParser) options() []option {
 		{
 			name:    "alarm-panic",
 			aliases: []string{"alarm-segfault", "segfault-alarm"},
-			help:    "NAME: raise the alarm when a request fails because of a panic in cohort",
+			help:    "NAME: raise the alarm when a request fails because of a panic (an internal error) in cohort",
 			kind:    kindList,
 			set:     p.addEventKind(alarm.Panic),
 		},
@@ -81,9 +81,10 @@ func (p *alarmParser) options() []option {
 		{
 			name:    "alarm-metric",
 			aliases: []string{"metric-alarm", "metric-threshold"},
-			help: "key=METRIC,value=N,alarm=NAME[,rate=TIME][,reset=N][,msg=TEXT]: raise an alarm when the metric reaches value=. With " +
-				"rate=, raise it again at that interval while the metric stays at or above value=. reset= sets the metric to the given " +
-				"number whenever it has reached value=",
+			help: "key=METRIC,value=N,alarm=NAME[,rate=TIME][,reset=N][,msg=TEXT]: raise an alarm when METRIC reaches value=. METRIC " +
+				"is defined by the metric option, or is a built-in statistic such as core.total_rss. With rate=, raise it again at " +
+				"that interval while the metric stays at or above value=. reset= sets the metric to the given number whenever it has " +
+				"reached value=",
 			kind: kindList,
 			set:  p.setThreshold,
 		},

@@ -47,8 +47,8 @@ func (p *appServerParser) options() []option {
 		{
 			name:    "module",
 			aliases: []string{"wsgi"},
-			help: "MODULE[:CALLABLE]: run this Python WSGI application, and proxy requests to it. It runs under uwsgi or gunicorn, " +
-				"one of which you must install; see wsgi-server",
+			help: "MODULE[:CALLABLE]: run this Python WSGI application, and proxy requests to it. It runs under the application server " +
+				"uwsgi or gunicorn, one of which you must install; see wsgi-server",
 			set: p.setModule,
 		},
 		{

@@ -32,8 +32,9 @@ func (p *cacheParser) options() []option {
 				"[,math_initial=N][,purge_lru=1]: define a key-value cache for rules and applications. The first cache is used wherever " +
 				"no cache is named. items=, maxbytes=, blocksize= and keysize= limit the number of items, their total size, one value " +
 				"and one key. scope=node keeps the cache on this node instead of replicating it. While the cluster is unavailable, a " +
-				"rule that needs the cache responds with 503, or with unavailable=open continues. math_initial= is the starting value of " +
-				"a new counter. purge_lru=1 makes a full cache evict its least recently used item (see docs/reference/cache.md)",
+				"rule that needs the cache responds with 503, or with unavailable=open continues. math_initial= is the value from " +
+				"which arithmetic, such as an increment, starts if the item does not exist. purge_lru=1 makes a full cache evict its " +
+				"least recently used item (see docs/reference/cache.md)",
 			group:    groupCaches,
 			kind:     kindList,
 			priority: true,
@@ -41,8 +42,9 @@ func (p *cacheParser) options() []option {
 		},
 		{
 			name: "cache-sync",
-			help: "HOST:PORT[,NAME]: at startup, copy the cache NAME from a running uWSGI server. The import runs once per cluster, " +
-				"not at every start. Without NAME, uWSGI's first cache is copied into cohort's first cache",
+			help: "HOST:PORT[,NAME]: at startup, copy the cache NAME from a running instance of the application server uWSGI. The " +
+				"import runs once per cluster, not at every start. Without NAME, uWSGI's first cache is copied into cohort's first " +
+				"cache",
 			group: groupCaches,
 			kind:  kindList,
 			set:   p.setCacheSync,

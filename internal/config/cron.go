@@ -60,8 +60,9 @@ func (p *cronParser) options() []option {
 			help: "KEY=VALUE,... COMMAND: like cron, with named settings, which are all optional. The schedule is minute=, hour=, " +
 				"day=, month= and week= (the weekday), or an interval in every=. tz= is its time zone, and jitter= the maximum random " +
 				"delay. legion= runs the job only on that legion's lord. unique=1 prevents overlapping runs, and harakiri= is a timeout. " +
-				"missed=run-once makes up for the latest missed run, whereas the default, missed=skip, does not. name= names the job. " +
-				"uid=, gid=, chdir= and env= are as in attach-daemon2",
+				"A run is missed if it cannot start on time, for example because the node is down. missed=run-once makes up for the " +
+				"latest missed run, whereas the default, missed=skip, does not. name= names the job. uid=, gid=, chdir= and env= are " +
+				"as in attach-daemon2",
 			group: groupDaemons,
 			kind:  kindList,
 			set:   p.setCron2,

@@ -65,10 +65,11 @@ func (p *daemonParser) options() []option {
 			name: "app",
 			help: "name=NAME,cmd=COMMAND[,proto=http|uwsgi|fastcgi|scgi][,mount=/PREFIX][,ready=/PATH][,instances=N][,touch=FILE]: run " +
 				"an application as a daemon, and proxy the requests under PREFIX to it. The application must listen on a Unix socket " +
-				"that cohort chooses. cohort replaces %(sock) in COMMAND with its path, and also sets $COHORT_SOCKET. With ready=, a " +
-				"process receives requests only after a request for PATH has succeeded. instances= is the number of processes. They are " +
-				"restarted one at a time when FILE is touched, or when a reload changes the app line. To run a Python application, write " +
-				"module=MODULE or wsgi-file=FILE instead of cmd=; these work like the options module and wsgi-file",
+				"that cohort chooses. cohort replaces %(sock) in COMMAND with its path, and also sets $COHORT_SOCKET. proto= is the " +
+				"protocol that the application speaks on that socket. With ready=, a process receives requests only after a request " +
+				"for PATH has succeeded. instances= is the number of processes. They are restarted one at a time when FILE is touched, " +
+				"or when a reload changes the app line. To run a Python application, write module=MODULE or wsgi-file=FILE instead of " +
+				"cmd=; these work like the options module and wsgi-file",
 			group:    groupDaemons,
 			kind:     kindList,
 			template: true,
@@ -104,10 +105,10 @@ func (p *daemonParser) options() []option {
 		{
 			name: "daemons-stop-grace",
 			help: "TIME: the time between SIGTERM and SIGKILL when cohort stops a daemon, a cron job, or a command such as that of " +
-				"touch-exec. A legion has a similar setting, stop-grace= in legion-timing. If you set only one of the two, it applies to " +
-				"the legion's daemons; if you set both, the shorter one does. A daemon to which neither applies gets reload-mercy, if " +
-				"that is set. A legion's cron jobs always get stop-grace=, which defaults to the longer of 10s and this option. The " +
-				"server of a Python, Perl or Ruby application gets worker-reload-mercy instead",
+				"touch-exec. There are four special cases. (1) A legion's daemons get this option or stop-grace= of legion-timing, " +
+				"whichever is set; if both are set, they get the shorter time. (2) If neither is set for a daemon, it gets " +
+				"reload-mercy, if that is set. (3) A legion's cron jobs always get stop-grace=. Its default is 10s, or " +
+				"daemons-stop-grace if that is longer. (4) The server of a Python, Perl or Ruby application gets worker-reload-mercy",
 			group:       groupDaemons,
 			defaultText: "3s",
 			set:         setPositiveDuration(&p.stopGrace),
@@ -115,10 +116,11 @@ func (p *daemonParser) options() []option {
 		{
 			name: pidNamespace,
 			help: "auto|off|on: run daemons in a PID namespace, so that the kernel kills them and their background processes if their " +
-				"guardian (cohort's watchdog process) exits. This requires CAP_SYS_ADMIN. With \"auto\", only the daemons of legions get a " +
-				"namespace, and they run without one if it is unavailable or if a daemon of that legion has a pidfile. With \"on\", all " +
-				"daemons get one, and startup fails if namespaces are unavailable or if a daemon has a pidfile. PIDs differ inside " +
-				"the namespace, so a pidfile that a daemon writes is not valid outside it. Hooks always run outside the namespace",
+				"guardian (cohort's watchdog process) exits. This requires CAP_SYS_ADMIN. With \"auto\", only the daemons of legions " +
+				"get a namespace. They run without one in two cases: namespaces are unavailable, or one of the legion's daemons has a " +
+				"pidfile. With \"on\", all daemons get one, and startup fails if namespaces are unavailable or if a daemon has a " +
+				"pidfile. PIDs differ inside the namespace, so a pidfile that a daemon writes is not valid outside it. Hooks always " +
+				"run outside the namespace",
 			group:       groupDaemons,
 			defaultText: "auto",
 			set:         p.setIsolation,

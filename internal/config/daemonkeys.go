@@ -30,8 +30,8 @@ func (p *daemonParser) extendedOptions() []option {
 				"the daemon exits. pidfile= is for a program that moves itself to the background and writes FILE within freq= seconds. " +
 				"Add daemonize=yes if the program stays in the foreground instead; the node then writes FILE. health= is tcp:HOST:PORT, " +
 				"http://HOST:PORT/PATH or cmd:COMMAND, and the health- settings work like those of legion-check. A daemon that fails its " +
-				"check is restarted. However, if a legion's daemon was healthy before and a healthy member exists, the legion moves to " +
-				"that member (see docs/reference/daemons-reference.md)",
+				"check is restarted. However, if a legion's daemon had already become healthy and then fails, the legion moves to a " +
+				"healthy member instead, if there is one (see docs/reference/daemons-reference.md)",
 			set: p.setKeyedDaemon,
 		},
 		{

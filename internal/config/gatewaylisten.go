@@ -59,8 +59,9 @@ func (p *gatewayParser) listenerOptions() []option {
 		{
 			name:    "shared-socket",
 			aliases: []string{"undeferred-shared-socket"},
-			help: "HOST:PORT|PATH: define a numbered address, as uWSGI files do to bind a port early. A listener refers to the " +
-				"first shared-socket as =0 and to the second as =1, as in http = =0",
+			help: "HOST:PORT|PATH: define a numbered address. Files written for the application server uWSGI use this to bind a port " +
+				"before the server drops its privileges. A listener refers to the first shared-socket as =0 and to the second as =1, " +
+				"as in http = =0",
 			kind:     kindList,
 			priority: true,
 			set:      p.addSharedSocket,

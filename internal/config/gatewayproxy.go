@@ -41,7 +41,7 @@ func (p *gatewayParser) proxyOptions() []option {
 			name:        "http-timeout",
 			aliases:     []string{"fastrouter-timeout"},
 			help:        "TIME: how long an upstream may stall while sending or receiving, after which the response is 504",
-			defaultText: "60s; on a node with a Python, Perl or Ruby application, harakiri if that is longer",
+			defaultText: "60s, but a node with a Python, Perl or Ruby application uses the longer of 60s and the option harakiri",
 			set:         setPositiveDuration(&g.UpstreamTimeout),
 		},
 		{
@@ -54,9 +54,9 @@ func (p *gatewayParser) proxyOptions() []option {
 		{
 			name: "http-reuse",
 			help: "safe|always: which requests reuse idle connections to HTTP/1 upstreams. With \"safe\", only GET and OPTIONS requests " +
-				"without a body do. With \"always\", so do all other methods except HEAD, with a body of up to 64 KiB. That is faster, but " +
-				"a request can get 502 when the upstream restarts, and an upstream that leaves a body unread can take it for another " +
-				"request (see docs/reference/gateway.md)",
+				"without a body do. With \"always\", any request does, unless it is a HEAD request or its body exceeds 64 KiB. That is " +
+				"faster, but has two risks. A request can get 502 when the upstream restarts. An upstream that leaves a body unread " +
+				"can mistake that body for the next request (see docs/reference/gateway.md)",
 			defaultText: "safe",
 			set:         setChoice(&g.AlwaysReuse, "safe", "always"),
 		},

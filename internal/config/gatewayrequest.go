@@ -17,8 +17,8 @@ func (p *gatewayParser) requestOptions() []option {
 			help: "CIDR[,CIDR...]: the reverse proxies or load balancers in front of this node. On a connection from one of them, the " +
 				"HTTP client's address (REMOTE_ADDR) is taken from X-Forwarded-For. On any other connection, cohort replaces or removes " +
 				"forwarding headers such as X-Forwarded-For, so that they cannot be forged. The word \"unix\" trusts connections on Unix " +
-				"sockets, and \"none\" trusts no connection. If the configuration has a [uwsgi] section and this option is not set, no " +
-				"proxy is trusted, but forwarding headers reach upstreams unchanged",
+				"sockets, and \"none\" trusts no connection. Files written for the application server uWSGI have a [uwsgi] section. " +
+				"With such a section and without this option, no proxy is trusted, but forwarding headers reach upstreams unchanged",
 			kind:        kindList,
 			policy:      true,
 			defaultText: "none",
@@ -54,7 +54,7 @@ func (p *gatewayParser) requestOptions() []option {
 		{
 			name: "harakiri",
 			help: "TIME: the timeout for a whole request, after which the response is 504, or 408 if the HTTP client is still " +
-				"sending. The harakiri: action overrides it per request",
+				"sending. A routing rule with the action harakiri: overrides it per request",
 			defaultText: "none",
 			set:         setDuration(&p.config.Router.Harakiri),
 		},
@@ -86,8 +86,9 @@ func (p *gatewayParser) requestOptions() []option {
 		},
 		{
 			name: "transformation-buffer",
-			help: "SIZE: the maximum size of a response body that the actions fixcl:, forcecl: and template: hold in memory. A " +
-				"larger body is sent without Content-Length or, with template:, gets status 500",
+			help: "SIZE: the maximum size of a response body that a routing rule holds in memory, to set Content-Length (the actions " +
+				"fixcl: and forcecl:) or to substitute variables (template:). A larger body is sent without Content-Length or, with " +
+				"template:, gets status 500",
 			defaultText: "16M",
 			set:         setSize(&g.MaxTransformBytes, maxHeaderSize<<10),
 		},
@@ -95,9 +96,9 @@ func (p *gatewayParser) requestOptions() []option {
 		{
 			name:    "http-socket-modifier1",
 			aliases: []string{"http-modifier1", "https-socket-modifier1"},
-			help: "N: the handler for requests that no rule or static file has served. uWSGI calls its number modifier1. 0 " +
-				"selects the mount and http-to options, 9 selects CGI, and 35 selects WebDAV. The action setmodifier1: overrides it per " +
-				"request",
+			help: "N: the handler for requests that no rule or static file has served. N is the handler's number, which the " +
+				"application server uWSGI calls modifier1. 0 selects the mount and http-to options, 9 selects CGI, and 35 selects " +
+				"WebDAV. The action setmodifier1: overrides it per request",
 			defaultText: "0",
 			set:         setModifier(&g.Modifier1),
 		},
@@ -120,7 +121,8 @@ func (p *gatewayParser) requestOptions() []option {
 		{name: "remap-modifier", help: "N:M,...: treat requests with modifier1 N as if they had M", set: p.setRemap},
 		{
 			name: "http-var",
-			help: "NAME=TEXT: set a variable on every HTTP request, for rules, scripts and upstreams",
+			help: "NAME=TEXT: set a request variable on every HTTP request, for rules, scripts and upstreams. Request variables are " +
+				"CGI-style values such as PATH_INFO, which a rule reads as ${NAME} (see docs/reference/routing.md)",
 			kind: kindList,
 			set:  p.setHTTPVar,
 		},
@@ -132,10 +134,11 @@ func (p *gatewayParser) requestOptions() []option {
 		},
 		{
 			name: "reload-mercy",
-			help: "TIME: how long in-flight requests may continue during a shutdown, reload or upgrade. If you set this option, it is " +
-				"also the time that daemons get to stop, unless daemons-stop-grace or a legion's stop-grace= is set",
-			defaultText: "10s; at the shutdown of a node with a Python, Perl or Ruby application, worker-reload-mercy",
-			set:         setPositiveDuration(&g.StopGrace),
+			help: "TIME: how long in-flight requests may continue during a shutdown, reload or upgrade. An explicit value is also the " +
+				"time that daemons get to stop, but daemons-stop-grace and a legion's stop-grace= take precedence",
+			defaultText: "10s, but a node with a Python, Perl or Ruby application uses the value of worker-reload-mercy when it shuts " +
+				"down",
+			set: setPositiveDuration(&g.StopGrace),
 		},
 	}
 }

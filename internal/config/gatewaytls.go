@@ -17,7 +17,8 @@ func (p *gatewayParser) tlsOptions() []option {
 			aliases: []string{"https-socket"},
 			help: "HOST:PORT[,CERT,KEY[,CIPHERS[,[!]CLIENTCA]]]: serve HTTPS on this address, with HTTP/2 if the client supports it. " +
 				"CERT and KEY are PEM files and are reloaded when they change. If the acme option provides the certificates, omit these " +
-				"two fields or leave them empty. CLIENTCA holds the CAs for client certificates; ! makes a client certificate mandatory",
+				"two fields or leave them empty. CIPHERS lists the OpenSSL names of TLS 1.2 cipher suites, separated by colons. " +
+				"CLIENTCA holds the CAs for client certificates; ! makes a client certificate mandatory",
 			kind: kindAddressList,
 			slot: "listen",
 			set:  p.setHTTPS,
@@ -60,7 +61,8 @@ func (p *gatewayParser) tlsOptions() []option {
 		},
 		{
 			name: "https-export-cert",
-			help: "pass the client certificate to rules, scripts and upstreams as HTTPS_CC",
+			help: "pass the client certificate to rules, CGI scripts and upstreams in the request variable HTTPS_CC (see " +
+				"docs/reference/gateway.md)",
 			kind: kindBool,
 			set:  setBool(&p.config.Router.ExportCert),
 		},

@@ -53,8 +53,9 @@ func Markdown(w io.Writer) {
 	fmt.Fprint(w, "Names in one row are synonyms. If an option is repeated, the last value wins, unless its row has one of these marks:\n\n"+
 		"- † The option can be given several times, and each line applies. An option that sets one value of a legion, such as\n"+
 		"  `legion-quorum`, keeps the last value for each legion.\n"+
-		"- ‡ The option can be given several times, but values on the command line replace all values from files. The\n"+
-		"  gateway's listeners count as one option, so `--http-socket` also replaces the `https` and `socket` lines of a file.\n")
+		"- ‡ The option can be given several times, but values on the command line replace all values from files. The listeners\n"+
+		"  of a node's [HTTP server](#gateway) count as one option. `--http-socket` therefore also replaces a file's other\n"+
+		"  listeners, such as the options `https` and `socket`.\n")
 
 	options := newLoader(nil).optionTable
 	for _, group := range Groups() {
@@ -114,7 +115,10 @@ func UnimplementedMarkdown(w io.Writer) {
 		{classIgnored, "Ignored with a notice", "no effect; "},
 		{classUnsupported, "Rejected with an error", "each option below "},
 	} {
-		fmt.Fprintf(w, "\n## %s\n", section.heading)
+		fmt.Fprintf(w, "\n## %s\n\n"+
+			"The names below are uWSGI options that you may find in a migrated configuration. A node is not uWSGI, but it can start\n"+
+			"uwsgi or gunicorn to [run your application](../guides/applications.md). For Python, `wsgi-server` selects which.\n",
+			section.heading)
 		for _, g := range uwsgiGroups {
 			if g.class != section.class {
 				continue

@@ -33,8 +33,8 @@ func (p *hookParser) options() []option {
 		},
 		{
 			name: "hook-touch",
-			help: "FILE HANDLER:ARGS: run a hook when the file is touched. A hook is a built-in action, such as write:FILE TEXT or a " +
-				"request to a URL; docs/reference/daemons-reference.md lists the handlers",
+			help: "FILE HANDLER:ARGS: run a hook when the file is touched. HANDLER selects what the hook does, which can be a built-in " +
+				"action such as write:FILE TEXT or a request to a URL; docs/reference/daemons-reference.md lists the handlers",
 			group: groupDaemons,
 			kind:  kindList,
 			set:   p.setTouchHook,
@@ -67,7 +67,7 @@ func (p *hookParser) options() []option {
 		{"as-root", "at startup, before dropping root privileges (skipped if the node is not started as root)", &plan.AsRoot},
 		{"as-user", "at startup, after dropping privileges", &plan.AsUser},
 		{"pre-app", "at startup, before any daemon starts", &plan.PreApp},
-		{"post-app", "at startup, after the non-legion daemons have started and before the gateway accepts requests", &plan.PostApp},
+		{"post-app", "at startup, after the non-legion daemons have started and before the node accepts HTTP requests", &plan.PostApp},
 		{"as-user-atexit", "at shutdown, after the last request has completed and all daemons have exited", &plan.Exit},
 	} {
 		rows = append(rows,
@@ -94,8 +94,9 @@ func (p *hookParser) options() []option {
 			"hook-accepting-once", "hook-accepting1", "hook-accepting1-once", "hook-master-start", "hook-post-fork",
 			"hook-as-gateway",
 		},
-		help: "HANDLER:ARGS: run a hook (a built-in action) when the gateway starts accepting requests. If uwsgi runs an application, " +
-			"most hook-post-fork hooks run in each of its workers instead",
+		help: "HANDLER:ARGS: run a hook (a built-in action) when the node starts accepting HTTP requests. If the application server " +
+			"uwsgi runs an application, a hook-post-fork that runs a command, prints or changes a file runs in each worker process of " +
+			"uwsgi instead",
 		group: groupDaemons,
 		kind:  kindList,
 		set:   p.setPhaseHook(&plan.Serving),

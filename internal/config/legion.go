@@ -32,9 +32,10 @@ func (p *legionParser) options() []option {
 			name: "legion",
 			help: "NAME VALOR [CIPHER:SECRET]: join a legion (an election group). The member with the highest valor (priority) becomes " +
 				"its lord (leader); a member with valor 0 only votes. CIPHER:SECRET, such as bf-cbc:SECRET, gives the legion a secret of " +
-				"its own; without it, the legion's key is derived from the cluster secret. To share a legion with uWSGI servers, use the " +
-				"second form, NAME IP:PORT VALOR CIPHER:SECRET [IV], with their cipher, secret and initialization vector. The node then " +
-				"also uses uWSGI's legion protocol on that UDP address (see docs/reference/uwsgi-legion.md)",
+				"its own; without it, the key that encrypts the legion's messages is derived from the cluster secret. To share a " +
+				"legion with instances of the application server uWSGI, write the value as NAME IP:PORT VALOR CIPHER:SECRET [IV], with " +
+				"their cipher, secret and initialization vector. The node then also uses uWSGI's legion protocol on that UDP address " +
+				"(see docs/reference/uwsgi-legion.md)",
 			group:    groupLegions,
 			kind:     kindList,
 			priority: true,
@@ -43,8 +44,9 @@ func (p *legionParser) options() []option {
 		},
 		{
 			name: "legion-mcast",
-			help: "NAME IP:PORT VALOR CIPHER:SECRET [IV]: join a legion that uses uWSGI's protocol over multicast. This is short " +
-				"for a legion line and a legion-node line that both have the multicast address IP:PORT",
+			help: "NAME IP:PORT VALOR CIPHER:SECRET [IV]: join a legion that is shared with instances of the application server uWSGI, " +
+				"over multicast (see docs/reference/uwsgi-legion.md). This is short for a legion line and a legion-node line that both " +
+				"have the multicast address IP:PORT",
 			group:    groupLegions,
 			kind:     kindList,
 			priority: true,
@@ -80,12 +82,12 @@ func (p *legionParser) options() []option {
 			name: "legion-check",
 			help: "NAME [interval=2s,timeout=2s,fall=3,rise=2,start=30s,required=no,role=no] CHECK: test whether this machine is fit " +
 				"to be lord. CHECK is tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND. The check becomes unhealthy after fall= " +
-				"failures in a row, and healthy after rise= successes. start= is the time for which a lord's early failures are ignored. " +
-				"An unhealthy member ranks last in elections, and an unhealthy lord hands the legion over to a healthy member. With " +
-				"required=yes, a member is lord only while its check passes, even if that leaves no lord. Use role=yes for a check that " +
-				"exactly one member should pass, such as a test for a database's primary; it implies required=yes and legion-preempt = " +
-				"no. The check runs on every member, so it must not test the legion's own daemon; use health= of legion-attach-daemon2 " +
-				"for that (see docs/reference/daemons-reference.md)",
+				"failures in a row, and healthy after rise= successes. After the node starts, a lord ignores failures of the check for " +
+				"the time in start=, or until the first success. An unhealthy member ranks last in elections, and an unhealthy lord " +
+				"hands the legion over to a healthy member. With required=yes, a member is lord only while its check passes, even if " +
+				"that leaves no lord. Use role=yes for a check that exactly one member should pass, such as a test for a database's " +
+				"primary; it implies required=yes and legion-preempt = no. The check runs on every member, so it must not test the " +
+				"legion's own daemon; use health= of legion-attach-daemon2 for that (see docs/reference/daemons-reference.md)",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.setLegionCheck,
@@ -123,9 +125,9 @@ func (p *legionParser) options() []option {
 		{
 			name: "legion-unlord",
 			help: "NAME cmd:COMMAND: run the command when this node stops being lord, to undo the local effects of legion-lord. A " +
-				"command that fails is retried, so it must be safe to repeat. By default, the retries end when the lord's lease and the " +
-				"cleanup= time of legion-timing have run out. If the machine crashes, the command runs when the node next starts, and " +
-				"another node may be lord by then",
+				"command that fails is retried, so it must be safe to repeat. By default, the retries continue until the lease that " +
+				"this node held as lord expires, and then for the cleanup= time of legion-timing. If the machine crashes, the command " +
+				"runs when the node next starts, and another node may be lord by then",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.addHook(hookUnlord),
@@ -182,8 +184,8 @@ func (p *legionParser) options() []option {
 			name: "legion-on-stop-failure",
 			help: "[NAME] block|continue: what happens when a legion-unlord hook fails. With continue, another node becomes lord once " +
 				"the lease has run out, even if no retry has succeeded. With block, this node keeps the lease, so there is no new lord " +
-				"until a retry succeeds or you run `cohort legion clear`. Even with block, another node becomes lord if this node shuts " +
-				"down, crashes or is cut off. Without NAME, the value applies to all legions",
+				"until a retry succeeds or you end the block with `cohort legion clear`. Even with block, another node becomes lord if " +
+				"this node shuts down, crashes or is cut off. Without NAME, the value applies to all legions",
 			group:       groupLegions,
 			defaultText: "continue",
 			kind:        kindList,

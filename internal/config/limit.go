@@ -23,9 +23,10 @@ func (p *limitParser) options() []option {
 	return []option{
 		{
 			name: "forward-auth-jwt",
-			help: "jwks=FILE_OR_URL,iss=ISSUER,aud=AUDIENCE: require a valid JWT bearer token in every forward-auth request, so that " +
-				"limits can use ${jwt[CLAIM]}. With such a request, a reverse proxy checks a limit at /v1/forward-auth/NAME of the admin " +
-				"API. The settings are those of the jwt: action (see docs/reference/api.md)",
+			help: "jwks=FILE_OR_URL,iss=ISSUER,aud=AUDIENCE: require a valid JWT bearer token whenever a reverse proxy checks a limit " +
+				"at /v1/forward-auth/NAME of the admin API (a forward-auth request). Limits can then use a claim of the token, as " +
+				"${jwt[CLAIM]}. The settings are those of jwt:, the action that verifies tokens in routing rules (see " +
+				"docs/reference/api.md)",
 			group:  groupLimits,
 			policy: true,
 			set:    p.setForwardAuthJWT,

@@ -22,16 +22,17 @@ func (p *processParser) options() []option {
 	c := p.config
 	return append([]option{
 		{
-			name:        "node",
-			help:        "NAME: name of this node",
-			group:       groupNode,
-			defaultText: "host name; with a legion that uses uWSGI's protocol and no cluster option, the configuration file's name is appended",
-			set:         setName(&c.Node),
+			name:  "node",
+			help:  "NAME: name of this node",
+			group: groupNode,
+			defaultText: "host name; if a legion is shared with the application server uWSGI and there is no cluster option, the " +
+				"configuration file's name is appended",
+			set: setName(&c.Node),
 		},
 		{
 			name: "data",
-			help: "DIR: the directory for persistent state. If this option is not set, $COHORT_DATA names the directory, unless " +
-				"./cohort-data/NODE already exists",
+			help: "DIR: the directory for persistent state. Without this option, the node uses the default directory if that already " +
+				"exists, then $COHORT_DATA if that is set, and otherwise creates the default directory",
 			group:       groupNode,
 			defaultText: "./cohort-data/NODE, where NODE is the node's name",
 			set:         setString(&c.Data),
@@ -39,7 +40,8 @@ func (p *processParser) options() []option {
 		{
 			name: "strict",
 			help: "yes makes every unknown option name an error, and no makes it only a notice (a warning). If this option is not " +
-				"set, an unknown name is an error in a [cohort] section, and usually a notice in a [uwsgi] section",
+				"set, an unknown name is an error in a [cohort] section, and a notice in a [uwsgi] section, which files written for " +
+				"the application server uWSGI have. Most misspelled options are errors there too",
 			group:    groupNode,
 			kind:     kindBool,
 			priority: true,
@@ -98,9 +100,9 @@ func (p *processParser) processOptions() []option {
 		{
 			name:    "uid",
 			aliases: []string{"immediate-uid"},
-			help: "USER: switch to this user at startup; requires root. The gateway's listeners are opened first, so they can use " +
-				"ports below 1024; other addresses, such as that of http-metrics, are opened afterwards. The node gets the user's groups. " +
-				"The gid option replaces only the primary group",
+			help: "USER: switch to this user at startup; requires root. The listeners of the node's HTTP server are opened first, so " +
+				"they can use ports below 1024; other addresses, such as that of http-metrics, are opened afterwards. The node gets " +
+				"the user's groups. The gid option replaces only the primary group",
 			group: groupNode,
 			set:   p.setUser,
 		},

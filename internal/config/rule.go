@@ -31,7 +31,8 @@ func (p *ruleParser) options() []option {
 	var rows []option
 	for _, t := range []struct{ name, when string }{
 		{"route", "after the request is read"},
-		{"error-route", "each time a response status is set (any status, including 200)"},
+		{"error-route", "each time a response status is set (any status, including 200). Unlike response-route, it runs again if the " +
+			"status is replaced"},
 		{"response-route", "once, just before the response headers are sent"},
 		{"final-route", "after the response is sent"},
 	} {
@@ -74,8 +75,8 @@ func (p *ruleParser) responseOptions() []option {
 		{
 			name:    "rem-header",
 			aliases: []string{"del-header"},
-			help: "NAME: remove this header from responses, unless addheader: or add-header sets it. The HTTP server still adds " +
-				"its own headers, such as Date and Content-Length",
+			help: "NAME: remove this header from responses, unless the option add-header or a rule with the action addheader: sets it. " +
+				"The HTTP server still adds its own headers, such as Date and Content-Length",
 			group:  groupRules,
 			kind:   kindList,
 			policy: true,
@@ -84,11 +85,12 @@ func (p *ruleParser) responseOptions() []option {
 		{
 			name:    "collect-header",
 			aliases: []string{"response-header-collect"},
-			help:    "HEADER VARIABLE: copy this response header to a variable before the response-route rules run",
-			group:   groupRules,
-			kind:    kindList,
-			policy:  true,
-			set:     p.headerOption(router.CollectHeader),
+			help: "HEADER VARIABLE: copy this response header to a request variable before the response-route rules run. Those " +
+				"rules can read it as ${VARIABLE}",
+			group:  groupRules,
+			kind:   kindList,
+			policy: true,
+			set:    p.headerOption(router.CollectHeader),
 		},
 		{
 			name:   "pull-header",
@@ -102,10 +104,10 @@ func (p *ruleParser) responseOptions() []option {
 			name:    "log-format",
 			aliases: []string{"logformat"},
 			help: "TEXT: format of request log lines, with variables such as %(method), %(uri), %(status), %(addr) and %(msecs); " +
-				"%(NAME) is the value set by logvar:NAME=VALUE",
+				"%(NAME) is the value that a routing rule has set with the action logvar:NAME=VALUE",
 			group: groupRules,
-			defaultText: "a log record with the client address, method, host, path, status, bytes and duration; uWSGI's format if the " +
-				"configuration has a [uwsgi] section",
+			defaultText: "a log record with the client address, method, host, path, status, bytes and duration; a file that was " +
+				"written for the application server uWSGI, with a [uwsgi] section, keeps that server's format",
 			template: true,
 			set:      p.setLogFormat,
 		},
@@ -204,8 +206,8 @@ func (p *ruleParser) responseOptions() []option {
 		},
 		{
 			name: "metric",
-			help: "name=NAME[,initial_value=N][,scope=cluster]: define a metric for metricinc: " +
-				"and related actions and for ${metric[NAME]}; with scope=cluster, all nodes share its value",
+			help: "name=NAME[,initial_value=N][,scope=cluster]: define a metric of your own. Routing rules change it with actions such " +
+				"as metricinc: (add) and metricset:, and read it as ${metric[NAME]}. With scope=cluster, all nodes share its value",
 			group: groupRules,
 			kind:  kindList,
 			set:   p.setMetric,

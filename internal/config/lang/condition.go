@@ -37,7 +37,8 @@ var conditions = []condition{
 	{name: "dir", aliases: []string{"directory"}, help: "PATH: PATH is a directory", test: pathTest(isDir)},
 	{
 		name: "plugin",
-		help: "NAME: NAME is a uWSGI plugin that cohort lists as known, such as http or cgi (but not python or php)",
+		help: "NAME: NAME is in cohort's built-in list of plugins of the application server uWSGI, such as http or cgi (but not python " +
+			"or php)",
 		test: func(pp *preprocessor, value string) (bool, *string, error) {
 			return pp.vocabulary.HasPlugin(value), &value, nil
 		},

@@ -56,15 +56,16 @@ func (pp *preprocessor) directiveTable() []directive {
 	}
 	rows := []directive{
 		row("set", "NAME=VALUE: same as the line NAME = VALUE", pp.setDirective),
-		row("set-placeholder", "NAME=VALUE: define %(NAME) without setting an option", pp.setDirective, "set-ph"),
+		row("set-placeholder", "NAME=VALUE: define a placeholder without setting an option. In the values of other options, %(NAME) "+
+			"then stands for VALUE", pp.setDirective, "set-ph"),
 		row("include", "FILE[:SECTION]: include a file here; its extension selects INI, or the experimental YAML, JSON or XML",
 			pp.includeDirective(syntax.Auto)),
 		row("ini", "[FILE]:SECTION or FILE: include an INI file, or another section of this file", pp.includeDirective(syntax.INI)),
 		row("yaml", "FILE[:SECTION]: include a YAML file (experimental)", pp.includeDirective(syntax.YAML), "yml"),
 		row("json", "FILE[:SECTION]: include a JSON file (experimental)", pp.includeDirective(syntax.JSON), "js"),
 		row("xml", "FILE[:ID]: include an XML file (experimental)", pp.includeDirective(syntax.XML), "xmlconfig"),
-		row("inherit", "FILE[:SECTION]: include a file after all other files. Unlike with include, FILE may contain "+
-			"%(PLACEHOLDER), $(VARIABLE) and @(FILE) references", pp.inheritDirective),
+		row("inherit", "FILE[:SECTION]: include a file after all other files. Unlike with include, FILE may refer to "+
+			"a placeholder as %(NAME), to an environment variable as $(NAME), and to a file's content as @(PATH)", pp.inheritDirective),
 		row("declare-option", "NAME=OPTION=VALUE[;OPTION=VALUE...]: define a new option NAME that expands to the listed options. "+
 			"In each VALUE, $1 and $2 stand for the first and second word of the value that NAME is given. "+
 			"The generated options are placed before all other options", pp.declareMacro),
