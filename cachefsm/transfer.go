@@ -66,6 +66,22 @@ func (g *Group) transfer(ctx context.Context, id, reason string) error {
 	}
 }
 
+// electionRoundTrips is the number of round trips that a successor needs to win an election: up to three to connect to
+// the other voters, one for their votes, and one as a margin.
+const electionRoundTrips = 5
+
+// CanElectQuickly reports whether the voter id responds fast enough to win an election before its election timeout. If it
+// does not, a transfer to it leaves the group without a leader for several timeouts. The call takes one round trip, and
+// at most one election timeout.
+func (g *Group) CanElectQuickly(ctx context.Context, id string) bool {
+	ctx, cancel := context.WithTimeout(ctx, g.o.Timeout)
+	defer cancel()
+
+	start := time.Now()
+	_, err := g.queryTerm(ctx, id)
+	return err == nil && time.Since(start) <= g.o.Timeout/electionRoundTrips
+}
+
 // waitForTransferTarget waits until the voter id, or any other voter if id is "", has the whole log. It returns that
 // voter's ID.
 func (g *Group) waitForTransferTarget(ctx context.Context, id string) (string, error) {

@@ -184,3 +184,23 @@ func TestLeadershipMoveForReloadIsNotInHistory(t *testing.T) {
 		}
 	})
 }
+
+// Over a slow link, the successor's first election times out, and the delay can cost the lord its lease.
+func TestControlLeadershipLeavesLordOnlyOverFastLink(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		_, _, n3 := w.startLedByFirst()
+		w.makeLeader("control", n3)
+
+		w.net.Delay(100*time.Millisecond, 0)
+		w.wantStableLord(time.Minute, n3)
+		if moves := n3.eventsOf("leader-moved"); slices.ContainsFunc(moves, func(e api.Event) bool { return e.Node == n3.name }) {
+			w.t.Errorf("the lord has transferred a leadership over the slow link: %+v", moves)
+		}
+
+		w.net.Delay(20*time.Millisecond, 0)
+		w.wantStableLord(20*time.Second, n3)
+		if w.leader("control") == n3 {
+			w.t.Error("the lord still leads the control group after the link has recovered")
+		}
+	})
+}

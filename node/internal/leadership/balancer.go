@@ -138,6 +138,11 @@ func (b *Balancer) balance(ctx context.Context, g Group, all []Group) {
 		}
 
 		attempted = time.Now()
+
+		// A move away from a lord only speeds up a later failover, so it must not endanger the current lease.
+		if best.reason == reasonLord && !g.CanElectQuickly(ctx, best.to) {
+			continue
+		}
 		if err := g.TransferTo(ctx, best.to, best.reason); err != nil {
 			b.log.Debug("failed to transfer raft leadership", "group", g.Name, "to", b.host.Name(best.to), "err", err)
 		}
