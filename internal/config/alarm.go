@@ -103,7 +103,7 @@ func (p *alarmParser) options() []option {
 		},
 		{
 			name:        "alarm-msg-size",
-			help:        "SIZE: truncate longer alarm messages",
+			help:        "SIZE: truncate alarm messages that are longer than SIZE",
 			defaultText: "8K",
 			set:         setSize(&a.MaxMessageBytes, maxAlarmSize),
 		},

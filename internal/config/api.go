@@ -43,7 +43,7 @@ func (p *apiParser) options() []option {
 		{
 			name: "api",
 			help: "HOST:PORT[,CERT,KEY]: serve the admin API on this TCP address, with TLS if a certificate and key are given; " +
-				"requires a token",
+				"requires a token from api-token or api-token-file",
 			group: groupNode,
 			set:   p.setListen,
 		},

@@ -89,7 +89,8 @@ func (p *appServerParser) serverOptions() []option {
 		},
 		{
 			name: "wsgi-server",
-			help: "auto|gunicorn|uwsgi: the server that runs Python applications. auto uses uwsgi if it is installed and supports the " +
+			help: "auto|gunicorn|uwsgi: the server that runs Python applications. " +
+				"The value auto selects uwsgi if it is installed and supports the " +
 				"Python version of the application's virtualenv, and otherwise gunicorn",
 			defaultText: "auto",
 			set:         p.setServer,
@@ -110,7 +111,7 @@ func (p *appServerParser) serverOptions() []option {
 		{
 			name:    "import",
 			aliases: []string{"pyimport", "py-import", "python-import"},
-			help:    "MODULE|FILE: import this before the Python application",
+			help:    "MODULE|FILE: import this Python module or file before the Python application",
 			kind:    kindList,
 			set:     appendString(&a.Imports),
 		},

@@ -82,7 +82,7 @@ func (p *cacheParser) options() []option {
 		{
 			name: "check-cache",
 			help: "after the route rules have run, serve a GET request from the cache if an item has the request URI as its key. " +
-				"Instead of yes, which selects the first cache, the value can be the name of a cache",
+				"The value yes selects the first cache. To use another cache, give its name as the value",
 			group:       groupCaches,
 			kind:        kindBool,
 			acceptsText: true,

@@ -91,7 +91,7 @@ func (p *clusterParser) options() []option {
 		},
 		{
 			name: "cluster-role",
-			help: "voter|client: client makes this node a gateway node, which has a copy of the cluster's state but does not " +
+			help: "voter|client: the value client makes this node a gateway node, which has a copy of the cluster's state but does not " +
 				"count toward the quorum",
 			group:       groupCluster,
 			defaultText: "voter",

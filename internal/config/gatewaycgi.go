@@ -21,7 +21,7 @@ func (p *gatewayParser) cgiOptions() []option {
 		{
 			name:    "cgi-helper",
 			aliases: []string{"cgi-map-helper"},
-			help:    "EXTENSION=COMMAND: interpreter for scripts with this extension",
+			help:    "EXTENSION=COMMAND: the interpreter for CGI scripts with this extension",
 			kind:    kindList,
 			set:     p.setCGIHelper,
 		},

@@ -44,7 +44,7 @@ func (p *gatewayParser) listenerOptions() []option {
 		{
 			name:        "protocol",
 			aliases:     []string{"socket-protocol"},
-			help:        "uwsgi|http: protocol of the socket option",
+			help:        "uwsgi|http: the protocol that the listeners of the socket option serve",
 			defaultText: "uwsgi",
 			priority:    true,
 			set:         p.setProtocol,
@@ -80,7 +80,7 @@ func (p *gatewayParser) listenerOptions() []option {
 		},
 		{
 			name:     "abstract-socket",
-			help:     "create Unix sockets in the abstract namespace (@PATH) instead of the file system",
+			help:     "create Unix sockets in Linux's abstract namespace (@PATH), where a socket has a name but no file",
 			kind:     kindBool,
 			priority: true,
 			set:      setBool(&p.abstract),
@@ -89,7 +89,7 @@ func (p *gatewayParser) listenerOptions() []option {
 			name:    "chmod-socket",
 			aliases: []string{"chmod"},
 			help: "the permissions of the Unix sockets of options such as socket, http-socket, stats and memcached-socket. The " +
-				"value is an octal mode such as 660, or yes for 666. It does not apply to app-socket",
+				"value is an octal mode such as 660, or the word yes, which means 666. It does not apply to app-socket",
 			kind:        kindBool,
 			acceptsText: true,
 			defaultText: "set by the umask",

@@ -77,7 +77,7 @@ func (p *gatewayParser) proxyOptions() []option {
 			help: "/PREFIX|N: the mount that handles requests that match no mount, by prefix or by zero-based index",
 			set:  p.setDefaultApp,
 		},
-		{name: "no-default-app", help: "disable the default mount, overriding default-app", kind: kindBool, set: setBool(&g.NoDefaultApp)},
+		{name: "no-default-app", help: "use no default mount for requests that match no mount, even if default-app is set", kind: kindBool, set: setBool(&g.NoDefaultApp)},
 		{
 			name: "ignore-script-name",
 			help: "always select the mount by the request's path. By default, if a rule or a reverse proxy has set SCRIPT_NAME, the " +

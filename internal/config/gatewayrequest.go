@@ -118,7 +118,7 @@ func (p *gatewayParser) requestOptions() []option {
 			defaultText: "all",
 			set:         p.setAllowedModifiers,
 		},
-		{name: "remap-modifier", help: "N:M,...: treat requests with modifier1 N as if they had M", set: p.setRemap},
+		{name: "remap-modifier", help: "N:M,...: send requests for handler number N to handler M (see http-socket-modifier1)", set: p.setRemap},
 		{
 			name: "http-var",
 			help: "NAME=TEXT: set a request variable on every HTTP request, for rules, scripts and upstreams. Request variables are " +

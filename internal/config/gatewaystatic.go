@@ -67,7 +67,7 @@ func (p *gatewayParser) staticOptions() []option {
 		},
 		{
 			name:        "honour-range",
-			help:        "serve range requests; no always sends the whole file",
+			help:        "serve requests for a part of a file (the Range header). With honour-range = no, the whole file is always sent",
 			kind:        kindBool,
 			defaultText: "yes",
 			set:         p.setHonourRange,
@@ -75,8 +75,9 @@ func (p *gatewayParser) staticOptions() []option {
 		{
 			name:    "fileserve-mode",
 			aliases: []string{"file-serve-mode"},
-			help:    "x-sendfile|nginx: delegate sending files to the reverse proxy, with X-Sendfile or X-Accel-Redirect",
-			set:     p.setFileServeMode,
+			help: "x-sendfile|nginx: let the reverse proxy in front of this node send files. cohort names the file in a response " +
+				"header, which is X-Sendfile with the value x-sendfile, and X-Accel-Redirect with the value nginx",
+			set: p.setFileServeMode,
 		},
 		{
 			name: "static-gzip-all",
@@ -117,8 +118,8 @@ func (p *gatewayParser) expiresOptions() []option {
 	var rows []option
 	for _, o := range []struct{ name, help string }{
 		{"static-expires", "REGEX SECONDS: set the Expires header to SECONDS from now, for static files whose path on disk matches"},
-		{"static-expires-uri", "REGEX SECONDS: like static-expires, but match REQUEST_URI"},
-		{"static-expires-path-info", "REGEX SECONDS: like static-expires, but match PATH_INFO"},
+		{"static-expires-uri", "REGEX SECONDS: like static-expires, but match the request's path and query string (REQUEST_URI)"},
+		{"static-expires-path-info", "REGEX SECONDS: like static-expires, but match the request's path (PATH_INFO)"},
 		{"static-expires-type", "TYPE=SECONDS: like static-expires, but match the content type"},
 	} {
 		rows = append(rows,

@@ -25,7 +25,7 @@ func (p *gatewayParser) tlsOptions() []option {
 		},
 		{
 			name: "https2",
-			help: "addr=HOST:PORT,cert=CERT,key=KEY[,ciphers=CIPHERS][,clientca=[!]CLIENTCA]: like https, with named keys",
+			help: "addr=HOST:PORT,cert=CERT,key=KEY[,ciphers=CIPHERS][,clientca=[!]CLIENTCA]: like https, with named settings",
 			kind: kindAddressList,
 			slot: "listen",
 			set:  p.setHTTPS2,

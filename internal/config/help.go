@@ -51,8 +51,8 @@ const lineWidth = 120
 // Markdown writes the option reference (docs/reference/options.md) to w: one table per group.
 func Markdown(w io.Writer) {
 	fmt.Fprint(w, "Names in one row are synonyms. If an option is repeated, the last value wins, unless its row has one of these marks:\n\n"+
-		"- † The option can be given several times, and each line applies. An option that sets one value of a legion, such as\n"+
-		"  `legion-quorum`, keeps the last value for each legion.\n"+
+		"- † The option can be given several times, and each line applies. The exception is a setting of which a legion has\n"+
+		"  only one, such as `legion-quorum`: if several lines set it for the same legion, the last one wins.\n"+
 		"- ‡ The option can be given several times, but values on the command line replace all values from files. The listeners\n"+
 		"  of a node's [HTTP server](#gateway) count as one option. `--http-socket` therefore also replaces a file's other\n"+
 		"  listeners, such as the options `https` and `socket`.\n")

@@ -45,7 +45,7 @@ func (p *hookParser) options() []option {
 				"wait-for-fs-timeout", "wait-for-socket-timeout", "wait-for-iface-timeout", "wait-for-interface-timeout",
 				"wait-iface-timeout", "wait-interface-timeout",
 			},
-			help:        "TIME: timeout for the wait-for options; startup fails when it expires",
+			help:        "TIME: how long options such as wait-for-file and wait-for-socket may delay startup; startup fails when it expires",
 			group:       groupDaemons,
 			defaultText: "60s",
 			set:         setPositiveDuration(&plan.WaitTimeout),

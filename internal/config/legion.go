@@ -182,9 +182,11 @@ func (p *legionParser) options() []option {
 		},
 		{
 			name: "legion-on-stop-failure",
-			help: "[NAME] block|continue: what happens when a legion-unlord hook fails. With continue, another node becomes lord once " +
-				"the lease has run out, even if no retry has succeeded. With block, this node keeps the lease, so there is no new lord " +
-				"until a retry succeeds or you end the block with `cohort legion clear`. Even with block, another node becomes lord if " +
+			help: "[NAME] block|continue: what happens when a legion-unlord hook fails. With the value continue, " +
+				"another node becomes lord once " +
+				"the lease has run out, even if no retry has succeeded. With the value block, " +
+				"this node keeps the lease, so there is no new lord " +
+				"until a retry succeeds or you end the block with `cohort legion clear`. Even with that value, another node becomes lord if " +
 				"this node shuts down, crashes or is cut off. Without NAME, the value applies to all legions",
 			group:       groupLegions,
 			defaultText: "continue",
@@ -221,7 +223,8 @@ func (p *legionParser) options() []option {
 		{
 			name: "legion-failover",
 			help: "[NAME] yes|no: whether the lord hands the legion over to a healthy member when one of the legion's daemons fails " +
-				"its health check or is in a crash loop (three failed runs in a row). With no, the daemon is only restarted. Without " +
+				"its health check or is in a crash loop (three failed runs in a row). With the value no, " +
+				"the daemon is only restarted. Without " +
 				"NAME, the value applies to all legions",
 			group:       groupLegions,
 			defaultText: "yes",

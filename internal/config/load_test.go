@@ -282,7 +282,7 @@ func ExampleHelp() {
 	// Output:
 	// cluster:
 	//   --cluster-role voter|client
-	//       client makes this node a gateway node, which has a copy of the cluster's state but does not count toward the quorum (default voter)
+	//       the value client makes this node a gateway node, which has a copy of the cluster's state but does not count toward the quorum (default voter)
 }
 
 // A reload uses the file contents that were validated, even if the file has changed since.

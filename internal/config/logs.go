@@ -131,7 +131,7 @@ func (p *logParser) options() []option {
 			set:  p.addEncoder(&l.Requests),
 		},
 		{name: "log-drain", help: "REGEXP: discard matching log lines", kind: kindList, set: addPattern(&l.Main.Drop)},
-		{name: "log-filter", help: "REGEXP: keep only matching log lines", kind: kindList, set: addPattern(&l.Main.Only)},
+		{name: "log-filter", help: "REGEXP: keep only the log lines that match REGEXP", kind: kindList, set: addPattern(&l.Main.Only)},
 		{name: "log-json", help: "write each log line as a JSON object", kind: kindBool, set: setBool(&p.config.LogJSON)},
 		{name: "log-debug", help: "enable debug logging", kind: kindBool, set: setBool(&p.config.LogDebug)},
 		{

@@ -39,7 +39,8 @@ func (p *processParser) options() []option {
 		},
 		{
 			name: "strict",
-			help: "yes makes every unknown option name an error, and no makes it only a notice (a warning). If this option is not " +
+			help: "with strict = yes, every unknown option name is an error. With strict = no, it is only a notice (a warning). " +
+				"If this option is not " +
 				"set, an unknown name is an error in a [cohort] section, and a notice in a [uwsgi] section, which files written for " +
 				"the application server uWSGI have. Most misspelled options are errors there too",
 			group:    groupNode,
@@ -107,7 +108,7 @@ func (p *processParser) processOptions() []option {
 			set:   p.setUser,
 		},
 		{name: "gid", aliases: []string{"immediate-gid"}, help: "GROUP: switch to this group at startup", group: groupNode, set: p.setGroup},
-		{name: "add-gid", help: "GROUP: add this supplementary group when switching to uid", group: groupNode, kind: kindList, set: p.addGroup},
+		{name: "add-gid", help: "GROUP: add this supplementary group when switching to the user in the uid option", group: groupNode, kind: kindList, set: p.addGroup},
 		{name: "umask", help: "MODE: the umask of the node and its programs, such as 027", group: groupNode, set: p.setUmask},
 		{
 			name:    "chdir",

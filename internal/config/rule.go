@@ -18,11 +18,11 @@ type ruleParser struct {
 // routeSubjects lists the request attributes, other than PATH_INFO, that a rule's regular expression can match.
 var routeSubjects = []struct{ name, help string }{
 	{"host", "Host header, including its port"},
-	{"uri", "REQUEST_URI"},
+	{"uri", "path and query string (REQUEST_URI)"},
 	{"qs", "query string"},
 	{"remote-addr", "client address"},
 	{"user-agent", "User-Agent header"},
-	{"remote-user", "REMOTE_USER"},
+	{"remote-user", "name of the logged-in user (REMOTE_USER)"},
 	{"referer", "Referer header"},
 }
 
@@ -120,34 +120,34 @@ func (p *ruleParser) responseOptions() []option {
 		},
 		{
 			name:  "log-4xx",
-			help:  "log requests with a 4xx status despite disable-logging",
+			help:  "log requests with a 4xx status, even if disable-logging has turned the request log off",
 			group: groupRules,
 			kind:  kindBool,
 			set:   setBool(&c.Router.LogFilter.Status4xx),
 		},
 		{
 			name:  "log-5xx",
-			help:  "log requests with a 5xx status despite disable-logging",
+			help:  "log requests with a 5xx status, even if disable-logging has turned the request log off",
 			group: groupRules,
 			kind:  kindBool,
 			set:   setBool(&c.Router.LogFilter.Status5xx),
 		},
 		{
 			name:  "log-slow",
-			help:  "MILLISECONDS: log requests that take at least this long despite disable-logging",
+			help:  "MILLISECONDS: log requests that take at least this long, even if disable-logging has turned the request log off",
 			group: groupRules,
 			set:   p.setLogSlow,
 		},
 		{
 			name:  "log-zero",
-			help:  "log requests with an empty response body despite disable-logging",
+			help:  "log requests with an empty response body, even if disable-logging has turned the request log off",
 			group: groupRules,
 			kind:  kindBool,
 			set:   setBool(&c.Router.LogFilter.EmptyBody),
 		},
 		{
 			name:  "log-big",
-			help:  "SIZE: log requests with a response of at least this size despite disable-logging",
+			help:  "SIZE: log requests with a response of at least this size, even if disable-logging has turned the request log off",
 			group: groupRules,
 			set:   setSize(&c.Router.LogFilter.MinBodyBytes, maxBodySize),
 		},

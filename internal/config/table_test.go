@@ -80,7 +80,7 @@ func TestHelpAndMarkdownListAllOptions(t *testing.T) {
 	}
 
 	for _, want := range []string{
-		"| `cluster-role` | `voter\\|client` | client makes this node a gateway node, which has a copy of the cluster's state but does not count toward the quorum. Default: voter |",
+		"| `cluster-role` | `voter\\|client` | the value client makes this node a gateway node, which has a copy of the cluster's state but does not count toward the quorum. Default: voter |",
 		"| `cluster-join`‡ |", "| `error-route-status`† |", "| `log-json` | boolean |",
 	} {
 		if !strings.Contains(markdown.String(), want) {

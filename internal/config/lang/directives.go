@@ -68,10 +68,11 @@ func (pp *preprocessor) directiveTable() []directive {
 			"a placeholder as %(NAME), to an environment variable as $(NAME), and to a file's content as @(PATH)", pp.inheritDirective),
 		row("declare-option", "NAME=OPTION=VALUE[;OPTION=VALUE...]: define a new option NAME that expands to the listed options. "+
 			"In each VALUE, $1 and $2 stand for the first and second word of the value that NAME is given. "+
-			"The generated options are placed before all other options", pp.declareMacro),
+			"The listed options are inserted before all other options", pp.declareMacro),
 		row("declare-option2",
-			"NAME=OPTION=VALUE[;OPTION=VALUE...]: like declare-option, but the generated options "+
-				"take the position of the line that uses NAME", pp.declareMacro),
+			"NAME=OPTION=VALUE[;OPTION=VALUE...]: like declare-option, define a new option NAME that expands to the listed options. "+
+				"They are inserted at the line that uses NAME, whereas declare-option puts them before all other options. "+
+				"The position matters for routing rules, which run in order", pp.declareMacro),
 		row("for", "WORD WORD...: repeat each line before endfor once per word; %(_) is the current word", pp.loopDirective(splitWords)),
 		row("for-glob", "PATTERN: like for, over the paths that match PATTERN", pp.loopDirective(globItems)),
 		row("for-readline", "FILE: like for, over the lines of FILE", pp.loopDirective(pp.fileLines)),
