@@ -4,6 +4,9 @@
 // activity in one of their directories. It also scans once per second, which covers new directories and file systems
 // without inotify. Only the scanned metadata decides whether a command runs, so a change during a command is not lost
 // and no change runs a command twice.
+//
+// Writing a file takes several steps, such as truncating it and filling it again, and a scan can occur between them.
+// A change therefore counts only when a later scan finds it too, and the metadata of that later scan is recorded.
 package touch
 
 import (
@@ -21,7 +24,7 @@ import (
 
 const (
 	pollInterval    = time.Second            // interval between scans without a notification
-	debounceDelay   = 100 * time.Millisecond // delay from the first notification to the scan; changes in between count as one event
+	debounceDelay   = 100 * time.Millisecond // delay from a notification to the scan, and from a file's first change to its event
 	maxParallelRuns = 16                     // max concurrent runs of one command with Parallel
 	fsTimeout       = time.Second            // how long startup and shutdown wait for an unresponsive file system
 )
@@ -93,14 +96,16 @@ type fileState struct {
 	File
 	known bool  // false until the first scan; done is valid only if true
 	done  Stamp // the file when its command last started or an event was skipped
-	seen  Stamp // the file at the last scan
+	seen  Stamp // the file at the end of its last debounce delay
 	runs  int
+
+	changedAt time.Time // start of the first scan that found the file different from seen; zero if they are equal
 }
 
 // scanResult is the result of one scan of all files.
 type scanResult struct {
-	files     []Stamp // in the order of Watcher.files
-	debounced bool    // the scan followed the debounce delay, so commands may start
+	files   []Stamp // in the order of Watcher.files
+	started time.Time
 }
 
 // New returns a Watcher and performs its first scan. run must run a command and return when it has exited. After an
@@ -120,10 +125,10 @@ func newWatcher(
 
 	for _, f := range cfg.Files {
 		was, ok := known[f.key()]
-		w.files = append(w.files, &fileState{File: f, known: ok, done: was})
+		w.files = append(w.files, &fileState{File: f, known: ok, done: was, seen: was})
 	}
 
-	w.startScan(&dirNotifier{}, false)
+	w.startScan(&dirNotifier{})
 	select {
 	case s := <-w.scans:
 		w.recordScan(s)
@@ -198,14 +203,14 @@ func (w *Watcher) watch(ctx context.Context, notifier *dirNotifier) error {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	var debounced <-chan time.Time // nil unless a notification is pending
-	w.startScan(notifier, false)
+	w.startScan(notifier)
 
 	for w.notify(); ; {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
-			if w.startScan(notifier, false) {
+			if w.startScan(notifier) {
 				continue
 			}
 			w.scanTicks++
@@ -218,23 +223,21 @@ func (w *Watcher) watch(ctx context.Context, notifier *dirNotifier) error {
 			}
 		case <-debounced:
 			debounced = nil
-			if !w.startScan(notifier, true) { // the scan in progress may have missed the change, so retry
+			if !w.startScan(notifier) { // the scan in progress may have missed the change, so retry
 				debounced = time.After(debounceDelay)
 			}
 		case s := <-w.scans:
-			pending := w.recordScan(s)
-			if s.debounced {
-				w.startCommands(ctx)
-			} else if pending {
+			if changing := w.recordScan(s); changing {
 				w.notify()
 			}
+			w.startCommands(ctx)
 		}
 	}
 }
 
 // startScan starts a scan of all files in a new goroutine. It returns false if a scan is already in progress. The scan
 // holds no lock and is never waited for indefinitely, because it can block forever on an unreachable network mount.
-func (w *Watcher) startScan(notifier *dirNotifier, debounced bool) bool {
+func (w *Watcher) startScan(notifier *dirNotifier) bool {
 	if w.scanning {
 		return false
 	}
@@ -242,7 +245,7 @@ func (w *Watcher) startScan(notifier *dirNotifier, debounced bool) bool {
 	w.scanning = true
 	go func() {
 		notifier.addWatches()
-		s := scanResult{debounced: debounced}
+		s := scanResult{started: time.Now()}
 		for _, file := range w.files {
 			s.files = append(s.files, w.stamp(file.Path))
 		}
@@ -251,21 +254,31 @@ func (w *Watcher) startScan(notifier *dirNotifier, debounced bool) bool {
 	return true
 }
 
-// recordScan stores the result of a scan and reports whether any event is pending.
-func (w *Watcher) recordScan(s scanResult) (pending bool) {
+// recordScan stores the result of a scan and reports whether any file is still within its debounce delay.
+// Each file has its own delay, because a notification may concern any file in the directory, such as a busy log.
+func (w *Watcher) recordScan(s scanResult) (changing bool) {
 	w.scanning = false
 	w.scanTicks = 0
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for i, file := range w.files {
-		file.seen = s.files[i]
-		if !file.known {
+		current := s.files[i]
+		switch {
+		case !file.known:
 			file.known = true
-			file.done = file.seen
+			file.done = current
+			file.seen = current
+		case current == file.seen:
+			file.changedAt = time.Time{}
+		case file.changedAt.IsZero():
+			file.changedAt = s.started
+		case s.started.Sub(file.changedAt) >= debounceDelay:
+			file.seen = current
+			file.changedAt = time.Time{}
 		}
-		pending = pending || file.seen != file.done
+		changing = changing || !file.changedAt.IsZero()
 	}
-	return pending
+	return changing
 }
 
 // startCommands starts the commands of all changed files.

@@ -60,6 +60,7 @@ func (f *watcherFixture) watch(cfg Config, known map[string]Stamp, names ...stri
 		defer f.closeNotifier(&dirNotifier{})
 		f.Watcher.watch(ctx, &dirNotifier{}) // always nil
 	}()
+	synctest.Wait() // for the first scan, so that it does not race with the test's first change
 
 	f.stop = func() {
 		cancel()
@@ -186,7 +187,7 @@ func TestPollingDetectsEachChangeOnce(t *testing.T) {
 	}
 }
 
-// After a notification, the commands of all changed files start within 100 ms.
+// After a notification, the commands of all changed files start together, within 200 ms.
 func TestNotificationStartsCommandsAfterDebounce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newWatcherFixture(t)
@@ -199,10 +200,65 @@ func TestNotificationStartsCommandsAfterDebounce(t *testing.T) {
 		f.notify()
 		time.Sleep(50 * time.Millisecond)
 		f.notify() // does not extend the debounce delay
-		time.Sleep(100 * time.Millisecond)
+		time.Sleep(200 * time.Millisecond)
 		synctest.Wait()
 		slices.Sort(f.ran) // the commands run concurrently
-		f.want("two files", "create a 300ms", "create b 300ms")
+		f.want("two files", "create a 400ms", "create b 400ms")
+		f.stop()
+	})
+}
+
+// A file that is written in two steps runs its command once, after the second step, whenever the steps occur between
+// the notifications that a busy log in the same directory causes.
+func TestWriteInBusyDirectoryRunsCommandOnce(t *testing.T) {
+	const step = 10 * time.Millisecond
+	for name, firstStep := range map[string]func(path string) error{
+		"truncated": func(path string) error { return os.Truncate(path, 0) },
+		"removed":   os.Remove,
+	} {
+		for offset := time.Duration(0); offset < 2*debounceDelay; offset += step {
+			t.Run(fmt.Sprint(name, "/", offset), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					f := newWatcherFixture(t)
+					writeLog := func(d time.Duration) {
+						for range d / step {
+							f.notify()
+							time.Sleep(step)
+						}
+					}
+
+					f.must(os.WriteFile(f.path("a"), []byte("old"), 0o600))
+					f.watch(Config{On: Created | Modified | Removed}, nil, "a")
+					writeLog(pollInterval - debounceDelay + offset)
+					f.must(firstStep(f.path("a")))
+					writeLog(debounceDelay - step)
+					f.want("between the steps")
+
+					f.write("a")
+					writeLog(2 * pollInterval)
+					f.stop()
+					if len(f.ran) != 1 || !strings.HasPrefix(f.ran[0], "modify a") {
+						t.Errorf("ran %q, want one command for a modification", f.ran)
+					}
+				})
+			})
+		}
+	}
+}
+
+// The debounce delay does not start again with each change, so a file that never stops changing still runs its command.
+func TestConstantlyChangingFileRunsCommand(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newWatcherFixture(t)
+		f.runTime = time.Hour
+		f.watch(Config{}, nil, "a")
+		for range 30 {
+			f.write("a")
+			f.notify()
+			time.Sleep(30 * time.Millisecond)
+		}
+
+		f.want("while it changes", "create a 200ms")
 		f.stop()
 	})
 }
@@ -287,12 +343,12 @@ func TestUpgradeNeitherLosesNorRepeatsTouches(t *testing.T) {
 		f.watch(Config{}, nil, "done", "between", "late", "still")
 		f.write("done")
 		time.Sleep(1500 * time.Millisecond)
-		f.want("before", "create done 100ms")
+		f.want("before", "create done 200ms")
 
 		f.fail(daemons.ErrUpgrading) // the upgrading node starts no more commands
 		f.write("late")
 		time.Sleep(10 * time.Second)
-		f.want("during the upgrade", "create done 100ms", "create late 2.1s")
+		f.want("during the upgrade", "create done 200ms", "create late 2.1s")
 		f.stop()
 		known := f.Stamps()
 		f.write("between")
@@ -413,7 +469,7 @@ func TestNonLordSkipsEvent(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		f.fail(nil)
 		time.Sleep(5 * time.Second)
-		f.want("all the time", "create a 100ms")
+		f.want("all the time", "create a 200ms")
 		f.stop()
 	})
 }
