@@ -68,8 +68,9 @@ func (m *OverloadManager) congested(now int64) bool {
 	if next := s.nextProbe.Load(); now > next && s.nextProbe.CompareAndSwap(next, now+int64(probeInterval)) {
 		s.probeStarted.CompareAndSwap(0, now)
 		signal(s.wake)
-		m.requestCheck()
+		signal(m.activity)
 	}
+	m.pauseIfHeapIsFull(now)
 
 	if started := s.probeStarted.Load(); started != 0 && now-started > int64(congestedWait) {
 		s.congestedUntil.Store(now + int64(congestedFor))
@@ -130,8 +131,7 @@ func (m *OverloadManager) grantTurns(n int) (granted int) {
 		b := budgets[m.turns.nextServer%len(budgets)]
 		m.turns.nextServer++
 
-		paused := b.role == RoleGateway && m.isPaused()
-		if paused || !b.grantTurn() {
+		if b.isPaused() || !b.grantTurn() {
 			skipped++
 			continue
 		}
@@ -142,6 +142,9 @@ func (m *OverloadManager) grantTurns(n int) (granted int) {
 	m.turns.granted.Add(uint64(granted))
 	return granted
 }
+
+// isPaused reports whether the connections of b must wait until the manager has measured the memory.
+func (b *MemoryBudget) isPaused() bool { return b.role == RoleGateway && b.manager.isPaused() }
 
 func (b *MemoryBudget) grantTurn() bool {
 	b.mu.Lock()
@@ -214,7 +217,7 @@ func (a *Account) awaitTurn(interrupt <-chan struct{}) (waited time.Duration, ok
 	if !b.manager.congested(now) {
 		return 0, true
 	}
-	if now < a.turnEnds.Load() && a.turnOperations.Add(1) < turnOperations {
+	if !b.isPaused() && now < a.turnEnds.Load() && a.turnOperations.Add(1) < turnOperations {
 		return 0, true
 	}
 
@@ -229,6 +232,14 @@ func (a *Account) awaitTurn(interrupt <-chan struct{}) (waited time.Duration, ok
 
 	select {
 	case <-w.granted:
+		// Turns are granted in batches, and an earlier turn of this batch may have filled the heap.
+		resumed := s.now()
+		b.manager.pauseIfHeapIsFull(resumed)
+		if b.isPaused() {
+			waited, ok = a.awaitTurn(interrupt)
+			return time.Duration(resumed-now) + waited, ok
+		}
+
 		a.turnOperations.Store(0)
 		a.turnEnds.Store(s.now() + int64(turnLength))
 		return time.Duration(s.now() - now), true
