@@ -32,6 +32,10 @@ type flood struct {
 
 const floodDuration = 12 * time.Second
 
+// floodSendBuffer is the send buffer of the test's own sockets in a flood. The default grows to 4 MiB, so a thousand sockets
+// would exhaust the TCP memory of the host, and the kernel would drop the segments of the visitor too.
+const floodSendBuffer = 64 << 10
+
 // run floods addr from the given number of source addresses until ctx is done. It returns the number of connections.
 func (f flood) run(ctx context.Context, addr string, sources int) int64 {
 	var attempts, connections atomic.Int64
@@ -60,6 +64,7 @@ func (f flood) connect(ctx context.Context, addr string, source int) bool {
 		return false
 	}
 	socket.(*net.TCPConn).SetLinger(0) // connections in TIME_WAIT would use up the ports
+	socket.(*net.TCPConn).SetWriteBuffer(floodSendBuffer)
 	defer socket.Close()
 	defer context.AfterFunc(ctx, func() { socket.Close() })()
 

@@ -12,6 +12,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -56,7 +57,7 @@ func startFloodCluster(t *testing.T, program, service string) *floodCluster {
 	g := newLoadTestGateway(t, loadTestSetup{memory: floodedNodeMemory}) // its certificate has an RSA key
 	c := &floodCluster{cgroups: []cgroup.Group{g.cgroup, cgroup.New(t, floodedNodeMemory), cgroup.New(t, floodedNodeMemory)}}
 
-	_, appPort, _ := net.SplitHostPort(g.app.addr)
+	appPort := startForwardedApp(t, g.app)
 	c.Cluster = harness.NewCluster(t, 3, "", nil)
 	cores := allowedCores(t)
 	for i, p := range c.Nodes {
@@ -95,6 +96,25 @@ func startFloodCluster(t *testing.T, program, service string) *floodCluster {
 	}
 	c.awaitDaemonOn(c.Nodes[0])
 	return c
+}
+
+// startForwardedApp serves app for legion-forward, and returns the port. Each client of a flood gets its own connection to
+// this server, so these connections have small send buffers.
+func startForwardedApp(t *testing.T, app http.Handler) (port string) {
+	server := httptest.NewUnstartedServer(app)
+	server.Config.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
+		conn.(*net.TCPConn).SetWriteBuffer(floodSendBuffer)
+		return ctx
+	}
+	server.Start()
+
+	t.Cleanup(func() {
+		server.CloseClientConnections() // a handler may be blocked in a write to a node that has exited
+		server.Close()
+	})
+
+	_, port, _ = net.SplitHostPort(server.Listener.Addr().String())
+	return port
 }
 
 // allowedCores returns the numbers of the CPUs on which the test may run.
