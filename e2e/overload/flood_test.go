@@ -181,7 +181,9 @@ func (c *floodCluster) withstand(f flood, sources int, targets []int, during fun
 	}
 
 	first := targets[0]
-	overloads := httpcheck.ScrapeTotals(c.T, c.listeners[first]["http-metrics"])
+	metrics := c.listeners[first]["http-metrics"]
+	harness.WaitUntil(c.T, "the scrapes of a flood have ended", func() bool { return httpStatus("http://"+metrics+"/metrics") == http.StatusOK })
+	overloads := httpcheck.ScrapeTotals(c.T, metrics)
 	maps.DeleteFunc(overloads, func(name string, n float64) bool { return n == 0 || !strings.Contains(name, "overload") })
 	c.T.Logf("the peak resident memory is %d MiB; %v", peakResidentMiB(c.T, c.Nodes[first].Cmd.Process.Pid), overloads)
 }
