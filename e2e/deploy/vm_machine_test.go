@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -352,6 +353,8 @@ type vmScenario struct {
 	node   *api.Client     // of vm
 	plain  []*harness.Node // n2 and n3
 	cursor string          // of the machine's journal at the start
+
+	ownDaemon bool // the machine has a daemon that the plain nodes lack
 }
 
 // vmSetup describes a vmScenario.
@@ -381,6 +384,7 @@ func (m *virtualMachine) start(t *testing.T, setup vmSetup) *vmScenario {
 	t.Helper()
 	m.setClock(t, 0)
 	s := &vmScenario{virtualMachine: m, t: t, node: m.client("/var/lib/cohort")}
+	s.ownDaemon = strings.Contains(setup.vmINI, "legion-attach-daemon")
 	s.cursor = m.run(t, "journalctl -q -n 0 --show-cursor | sed 's/^-- cursor: //'")
 	t.Cleanup(func() { s.reset(setup) })
 
@@ -474,11 +478,14 @@ func (s *vmScenario) awaitStatus(node *api.Client, what string, ok func(api.Stat
 // peer returns a client of n2.
 func (s *vmScenario) peer() *api.Client { return api.NewClient(s.plain[0].Data) }
 
+// awaitHealthy waits until one node may fail, and the cluster has no problem that the case has not configured. The daemons
+// of vmINI exist only on the machine, so a case that lasts long enough always gets config-differs.
 func (s *vmScenario) awaitHealthy() {
 	s.t.Helper()
+	unexpected := func(p api.Problem) bool { return p.Kind != "config-differs" || !s.ownDaemon }
 	for _, node := range []*api.Client{s.peer(), s.node} {
 		s.awaitStatus(node, "the cluster is healthy", func(status api.Status) bool {
-			return status.Health.State == api.Healthy && status.Health.FailureTolerance == 1
+			return status.Health.FailureTolerance == 1 && !slices.ContainsFunc(status.Health.Problems, unexpected)
 		})
 	}
 }
