@@ -406,6 +406,7 @@ func TestCompactReturnsAtItsDeadline(t *testing.T) {
 			o.faults = func(b *store.Backends) { b.Snapshots = slowWriteSnapshotStore{b.Snapshots, make(chan struct{}, 10)} }
 		})
 		c.do("n1", cache.Update("c", "k", make([]byte, testLogBudget*3/4), 0))
+		synctest.Wait() // the write can return before raft advances its applied index, up to which Compact counts
 
 		if err := c.nodes["n1"].g.Compact(c.ctx(100 * time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("Compact = %v, want a timeout", err)
