@@ -87,6 +87,31 @@ func TestUpgradeKeepsLordship(t *testing.T) { // R29
 	}
 }
 
+// Run reports that it is ready before it publishes the first view, so a request can ask for the lord in between.
+func TestHolderIsKnownBeforeFirstViewAfterUpgrade(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, _, b, c := newThreeNodes(t)
+		w.wantLord(c, 3*time.Second)
+		time.Sleep(3 * time.Second)
+		wantEpoch := c.fsm.State("blue").Epoch
+
+		for _, n := range []*testNode{b, c} {
+			n.upgrade(100*time.Millisecond, func(d *Deps) {
+				resumed, err := New(n.cfg, *d) // never runs, and so publishes no view
+				if err != nil {
+					t.Fatal(err)
+				}
+
+				id, epoch, ok := resumed.Holder()
+				if id != c.id || epoch != wantEpoch || !ok {
+					t.Errorf("Holder on %s = %q, %d, %t; want %q, %d, true", d.Name, id, epoch, ok, c.id, wantEpoch)
+				}
+			})
+			time.Sleep(time.Second)
+		}
+	})
+}
+
 // If an upgrade outlasts the lease, the guardian stops the workload at its deadline and another node becomes lord. The
 // upgraded node can be elected again later.
 func TestSlowUpgradeLosesLordship(t *testing.T) { // R10, R20

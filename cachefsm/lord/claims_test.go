@@ -108,6 +108,38 @@ func TestClaimRunSucceedsOncePerTime(t *testing.T) {
 	}
 }
 
+// A lord whose replica lags takes the job for a new one. If it could set the schedule again, the times that were due
+// since the first command would get no record.
+func TestSetScheduleNeedsCurrentJobAndEpoch(t *testing.T) {
+	const scheduleIndex, claimIndex = 3, 4
+	for name, tt := range map[string]struct {
+		epoch, index uint64
+		want         op.Code
+		wantSince    time.Time
+	}{
+		"replica is current":      {1, claimIndex, op.OK, minute(9)},
+		"replica lacks the job":   {1, 0, op.Refused, minute(1)},
+		"replica lacks the claim": {1, scheduleIndex, op.Refused, minute(1)},
+		"other epoch":             {2, claimIndex, op.Refused, minute(1)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fsm := newHeldFSM()
+			fsm.Apply(scheduleIndex, 0, SetSchedule("blue", "backup", 1, 0, 1, minute(1)))
+			fsm.Apply(claimIndex, 0, claimAfter(1, 2))
+
+			result := fsm.Apply(claimIndex+1, 0, SetSchedule("blue", "backup", tt.epoch, tt.index, 1, minute(9)))
+			if result.Code != tt.want {
+				t.Errorf("code = %v, want %v", result.Code, tt.want)
+			}
+
+			job := fsm.Job("blue", "backup")
+			if !job.Since().Equal(tt.wantSince) {
+				t.Errorf("the schedule applies since %v, want %v", job.Since(), tt.wantSince)
+			}
+		})
+	}
+}
+
 // The records of a lord whose clock is years ahead do not block the job once the clock is correct again.
 func TestFutureRecordsDoNotBlockJob(t *testing.T) {
 	fsm := newHeldFSM()

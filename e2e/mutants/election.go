@@ -141,9 +141,9 @@ func electionMutants() []mutant {
 			nodeTest("TestMovedCronJobDoesNotRepeatItsLastRun"),
 		},
 		{
-			"a reload forgets the lord until the replica has caught up",
+			"a reload forgets the lord until the first view",
 			one("legion/handoff.go", "if behind {", "if behind && false {"),
-			nodeTest("TestLordVariableAndEndpointFollowLord"),
+			legionTest("TestHolderIsKnownBeforeFirstViewAfterUpgrade"),
 		},
 		{
 			"the record of a recovered check stays",

@@ -189,7 +189,7 @@ func leaseFSMMutants() []mutant {
 		{
 			"R12: a replica that lags starts the schedule of a job again",
 			one("cachefsm/lord/claims.go", "isCurrent := d.Uvarint() == j.Index", "isCurrent := d.Uvarint() <= j.Index"),
-			nodeTest("TestUpgradeOfLordLeavesNoCronTimeWithoutOutcome"),
+			lordTest("TestSetScheduleNeedsCurrentJobAndEpoch"),
 		},
 		{
 			"R12: a preemption commits after a job has started",

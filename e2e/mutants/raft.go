@@ -431,7 +431,7 @@ func raftMutants() []mutant {
 
 // minorityWrites is code that makes a node without a leader apply writes to its local state machine.
 const minorityWrites = "	if bt.client != \"\" && bt.g.Leader() == \"\" && bt.g.isMember() {\n		bt.g.fsm.mu.Lock()\n		defer bt.g.fsm.mu.Unlock()\n" +
-	"		return bt.g.fsm.state.Apply(bt.g.raft.AppliedIndex(), bt.g.fsm.at, o), nil\n	}\n"
+	"		return bt.g.fsm.state.Apply(bt.g.raft.AppliedIndex(), bt.g.fsm.at, o), nil, nil\n	}\n"
 
 // clusterMutants returns the mutants of peer authentication, node identity and membership.
 func clusterMutants() []mutant {
