@@ -328,6 +328,9 @@ func TestVoterVotesForUnknownCandidate(t *testing.T) {
 		r.kill("n3")
 		peers.set(Peer{ID: "n3", Name: "of n3"})
 		for _, id := range []string{"n4", "n5"} {
+			// The link must take some time. raft sends a promotion just before it starts to count the new voter, and ignores
+			// an acknowledgment that arrives in between. Without n3, the promotion would then wait for the next write.
+			r.w.setBandwidth(id, 1_000_000)
 			r.start(id)
 			peers.set(Peer{ID: id, Name: "of " + id, Alive: true})
 		}

@@ -168,7 +168,10 @@ func TestReelectedLeaderBehindMTUBlackHoleIsReplaced(t *testing.T) {
 		if err := old.g.timeoutNow(old.id); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "the leader is elected again", func() bool { return old.g.Leader() == old.id && old.g.raft.CurrentTerm() > term })
+		eventually(t, "the leader is elected again", func() bool {
+			view := old.g.view.Load() // waitLeader reads the view, which follows raft's term a moment later
+			return view.leader == old.id && view.term > term
+		})
 		if r.waitLeader() == old {
 			t.Errorf("%s still leads", old.id)
 		}
