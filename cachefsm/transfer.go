@@ -103,11 +103,23 @@ func (g *Group) waitForTransferTarget(ctx context.Context, id string) (string, e
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	ready := probe.Gather(ctx, &g.rpcs, candidates, 1, func(id string) bool { return g.waitForLog(ctx, id, minBackoff, g.raft.LastIndex) })
+	ready := probe.Gather(ctx, &g.rpcs, candidates, 1, func(id string) bool { return g.waitForLog(ctx, id, minBackoff, g.successorIndex) })
 	if ready == nil {
 		return "", fmt.Errorf("no voter caught up with the leader's log: %w", ctx.Err())
 	}
 	return ready[0], nil
+}
+
+// successorIndex returns the index up to which the next leader needs the log.
+//
+// It includes an entry that this node is still writing, which raft neither counts nor sends until StoreLogs returns. If
+// that entry reached the other voters during the election, they would refuse their votes to a successor without it. A
+// write that has taken an election timeout is left out, so that a hung disk cannot prevent the transfer.
+func (g *Group) successorIndex() uint64 {
+	if g.Disk().SyncAge >= g.o.Timeout {
+		return g.raft.LastIndex()
+	}
+	return max(g.raft.LastIndex(), g.disk.LastSubmittedIndex())
 }
 
 // waitForLog polls a voter until it has the log up to index(). It returns false if ctx is done first.

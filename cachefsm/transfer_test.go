@@ -1,12 +1,15 @@
 package cachefsm
 
 import (
+	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/cachefsm/internal/store"
 )
 
 func TestTransferTo(t *testing.T) {
@@ -108,5 +111,84 @@ func TestTransferUnderLoad(t *testing.T) {
 		if c.unknown > 0 || c.refused > 0 {
 			t.Errorf("%d unknown, %d rejected; want none", c.unknown, c.refused)
 		}
+	})
+}
+
+// Without OverlapWrites, the leader sends an entry only after its own write. A successor that is nominated during that write
+// lacks the entry, and the voters that receive it refuse their votes.
+func TestTransferDuringLeaderWriteNeedsOneElection(t *testing.T) {
+	const latency = 20 * time.Millisecond
+	for _, overlap := range []bool{false, true} {
+		t.Run(fmt.Sprintf("OverlapWrites=%v", overlap), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := startCluster(t, 3, func(o *Options) {
+					o.OverlapWrites = overlap
+					o.faults = func(b *store.Backends) {
+						disk := slowDisk{LogStore: b.LogStore, StableStore: b.StableStore, latency: latency}
+						b.LogStore = disk
+						b.StableStore = disk
+					}
+				})
+				r.w.setLatency(200 * time.Microsecond)
+
+				for delay := time.Millisecond; delay < 2*latency; delay += 4 * time.Millisecond {
+					time.Sleep(time.Second)
+					leader := r.waitLeader()
+					target := r.follower()
+					term, _ := leader.g.Leading()
+
+					var writing sync.WaitGroup
+					writing.Go(func() { r.do(leader.id, inc("k")) })
+					time.Sleep(delay)
+					err := leader.g.TransferTo(r.ctx(time.Minute), target.id, "test")
+					writing.Wait()
+
+					next := r.waitLeader()
+					nextTerm, _ := next.g.Leading()
+					if err != nil || next != target || nextTerm != term+1 {
+						t.Errorf("%v after the write began: error %v, %s leads in term %d; want %s in term %d",
+							delay, err, next.id, nextTerm, target.id, term+1)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestTransferWaitsOneTimeoutForHungWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var hung atomic.Bool
+		resume := make(chan struct{})
+		r := startCluster(t, 3, func(o *Options) {
+			o.OverlapWrites = false
+			id := o.ID
+			o.BeforeWrite = func() error {
+				if id == "n1" && hung.Load() {
+					<-resume
+				}
+				return nil
+			}
+		})
+		r.transfer("n1")
+		leader := r.nodes["n1"].g
+
+		hung.Store(true)
+		var writing sync.WaitGroup
+		writing.Go(func() { r.do("n3", inc("k")) })
+		synctest.Wait()
+
+		// The leader's main loop is blocked, so it does not notice the election, and TransferTo times out.
+		start := time.Now()
+		writing.Go(func() { _ = leader.TransferTo(r.ctx(time.Minute), "n2", "test") })
+		eventually(t, "n2 leads", func() bool {
+			_, leads := r.nodes["n2"].g.Leading()
+			return leads
+		})
+		if took := time.Since(start); took > leader.o.Timeout+100*time.Millisecond {
+			t.Errorf("the transfer took %v, want at most the timeout of %v", took, leader.o.Timeout)
+		}
+
+		close(resume)
+		writing.Wait()
 	})
 }

@@ -332,6 +332,16 @@ func raftMutants() []mutant {
 			cacheTest("TestTransferUnderLoad"),
 		},
 		{
+			"a successor is nominated without the entry that the leader is writing",
+			one("cachefsm/transfer.go", "if g.Disk().SyncAge >= g.o.Timeout {", "if true {"),
+			cacheTest("TestTransferDuringLeaderWriteNeedsOneElection"),
+		},
+		{
+			"a hung write prevents a leadership transfer",
+			one("cachefsm/transfer.go", "if g.Disk().SyncAge >= g.o.Timeout {", "if false {"),
+			cacheTest("TestTransferWaitsOneTimeoutForHungWrite"),
+		},
+		{
 			"two nodes bootstrap a cluster at once",
 			one("cachefsm/bootstrap.go", "if len(voters) < expect || voters[0] != self.ID {", "if len(voters) < expect {"),
 			cacheTest("TestShouldBootstrap"),

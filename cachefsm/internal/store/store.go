@@ -50,6 +50,7 @@ type Store struct {
 	CommitNeedsFollower func() bool
 
 	pending        atomic.Pointer[pendingWrite]
+	lastSubmitted  atomic.Uint64
 	o              Options
 	sizes          entrySizes
 	latestSnapshot atomic.Pointer[raft.SnapshotMeta]
@@ -142,6 +143,7 @@ const appendAction = "append to raft log"
 func (st *Store) StoreLogs(ls []*raft.Log) error {
 	for _, l := range ls {
 		st.sizes.record(l.Index, len(l.Data))
+		st.lastSubmitted.Store(l.Index)
 	}
 
 	if st.mayReturnEarly(ls) {
@@ -149,6 +151,10 @@ func (st *Store) StoreLogs(ls []*raft.Log) error {
 	}
 	return st.write(appendAction, func() error { return st.LogStore.StoreLogs(ls) })
 }
+
+// LastSubmittedIndex returns the index of the entry that was passed to StoreLogs most recently, or 0. Its write may still be
+// in progress.
+func (st *Store) LastSubmittedIndex() uint64 { return st.lastSubmitted.Load() }
 
 // write runs a store operation that blocks raft's main loop.
 func (st *Store) write(action string, write func() error) error {
