@@ -2,7 +2,7 @@
 # binary into your own.
 ARG SCHEDULER_IMAGE=debian:bookworm-slim
 
-FROM golang:1.26-bookworm AS build
+FROM golang:1.27-bookworm AS build
 # Empty by default. Set them if your network requires it: docker build --build-arg GOPROXY=... .
 ARG GOPROXY
 ARG GONOSUMDB

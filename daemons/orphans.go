@@ -133,7 +133,7 @@ func pidsWithPidfd() (map[int]bool, error) {
 func init() { primePidfdCheck() }
 
 // primePidfdCheck triggers package os's one-time test for pidfd support while all signals are blocked. That test
-// (syscall.doCheckClonePidfd in Go 1.26) clones a child that shares this process's memory and, unlike other children,
+// (syscall.doCheckClonePidfd in Go 1.27) clones a child that shares this process's memory and, unlike other children,
 // its signal handlers. A signal sent to the whole process group or service at that moment, such as Ctrl-C, would crash
 // both.
 func primePidfdCheck() {

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Pulls the two base images of the Dockerfile. If no registry is reachable, it builds them locally:
-# debian:bookworm-slim with debootstrap, and golang:1.26-bookworm from that image and the installed Go
+# debian:bookworm-slim with debootstrap, and golang:1.27-bookworm from that image and the installed Go
 # toolchain. This takes about a minute. Existing images are kept.
 set -euo pipefail
-debian=debian:bookworm-slim golang=golang:1.26-bookworm
+debian=debian:bookworm-slim golang=golang:1.27-bookworm
 command -v docker >/dev/null || { echo "docker is not installed" >&2; [ -z "${CI:-}" ] && exit 0; exit 1; }
 have() { docker image inspect "$1" >/dev/null 2>&1; }
 pull() { have "$1" || timeout 120 docker pull -q "$1" >/dev/null 2>&1; }

@@ -2,8 +2,7 @@ package legion
 
 import (
 	"fmt"
-
-	"github.com/google/uuid"
+	"uuid"
 )
 
 // nodeUUID is a node ID in the binary form used in announcements. The zero value means no node.

@@ -1,6 +1,6 @@
 # The minimal image: the static binary, licenses, CA certificates, /tmp and one user. It has no shell, so it can run no daemons or hooks.
 # "make image" prepares the build context. No step runs a program, so any host can build it for any architecture.
-FROM golang:1.26-bookworm AS certificates
+FROM golang:1.27-bookworm AS certificates
 
 FROM scratch
 COPY --from=certificates /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/

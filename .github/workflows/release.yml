@@ -27,7 +27,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
           cache: false # a release is built from source only
       - run: make vulncheck
@@ -38,7 +38,7 @@ jobs:
             name=dist/cohort_${GITHUB_REF_NAME#v}_image_$arch
             make image VERSION="$GITHUB_REF_NAME" IMAGE="cohort:${GITHUB_REF_NAME#v}" ARCH="$arch"
             docker save --output "$name.tar" "cohort:${GITHUB_REF_NAME#v}"
-            go run github.com/anchore/syft/cmd/syft@v1.42.0 scan "docker-archive:$name.tar" --output "spdx-json=$name.spdx.json"
+            go run github.com/anchore/syft/cmd/syft@v1.58.0 scan "docker-archive:$name.tar" --output "spdx-json=$name.spdx.json"
             gzip -9n "$name.tar"
             docker tag "cohort:${GITHUB_REF_NAME#v}" "cohort:$arch"
           done

@@ -16,8 +16,8 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"uuid"
 
-	"github.com/google/uuid"
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/cachefsm/damage"
@@ -468,7 +468,7 @@ func (i *Identity) write() error {
 }
 
 // newUUID returns a random version 4 UUID (RFC 9562).
-func newUUID() string { return uuid.NewString() }
+func newUUID() string { return uuid.NewV4().String() }
 
 // isUUID reports whether s is a UUID in canonical form: 36 characters, lower case.
 func isUUID(s string) bool {

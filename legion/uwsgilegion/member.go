@@ -12,8 +12,7 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"github.com/cohortd/cohort/internal/sys/clock"
 )
@@ -80,7 +79,7 @@ func Open(cfg Config, deps Deps, resume *State) (*Member, error) {
 		return nil, fmt.Errorf("legion %s: %w", cfg.Legion, err)
 	}
 
-	m.election = newElection(cfg, uuid.NewString(), os.Getpid(), m.now())
+	m.election = newElection(cfg, uuid.NewV4().String(), os.Getpid(), m.now())
 	if resume != nil {
 		m.election.State = resume.clone()
 		m.election.Valor = cfg.Valor

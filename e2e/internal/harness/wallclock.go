@@ -67,7 +67,7 @@ var offsetClockBinary = sync.OnceValues(func() (path string, err error) {
 		return "", err
 	}
 	if strings.Count(string(text), originalNowSource) != 1 {
-		return "", fmt.Errorf("cannot patch %s: time.Now differs from Go 1.26", source)
+		return "", fmt.Errorf("cannot patch %s: time.Now differs from Go 1.27", source)
 	}
 	replace := map[string]string{source: filepath.Join(dir, "time.go"), filepath.Join(filepath.Dir(source), "step.go"): filepath.Join(dir, "step.go")}
 	overlay, err := json.Marshal(map[string]any{"Replace": replace})

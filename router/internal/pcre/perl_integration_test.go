@@ -38,7 +38,7 @@ func perl(t *testing.T, pairs [][2]string) [][]int {
 	var all [][]int
 	for lines := bufio.NewScanner(bytes.NewReader(out)); lines.Scan(); {
 		var at []int
-		for _, word := range strings.Fields(lines.Text()) {
+		for word := range strings.FieldsSeq(lines.Text()) {
 			n := 0
 			fmt.Sscan(word, &n)
 			at = append(at, n)
