@@ -3,6 +3,7 @@ package gateway
 import (
 	"bytes"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"sync"
@@ -149,9 +150,13 @@ type responseWriter struct {
 }
 
 // WriteHeader sends the response headers. It adds "Connection: close" if the connection is known not to be reused.
+// A client that waits for 100 Continue gets that before a successful response, because its body may still be read.
 func (w *responseWriter) WriteHeader(status int) {
 	if status < http.StatusOK && w.conn.uwsgi.enabled {
 		return // a reverse proxy would treat a 1xx response as the final one
+	}
+	if status/100 == 2 && w.conn.rewriter.coalesceLeft == 0 { // nothing is read after ExpectFullBody
+		w.conn.body.Continue()
 	}
 	if status >= http.StatusOK && (w.conn.lastRequest || w.conn.bodyPending() || w.conn.shuttingDown.Load()) {
 		w.Header()["Connection"] = httpmsg.ConnectionClose
@@ -164,6 +169,15 @@ func (w *responseWriter) WriteHeader(status int) {
 	}
 	w.finite.noteResponse(status, w.Header())
 	w.ResponseWriter.WriteHeader(status)
+}
+
+// sendContinue sends 100 Continue, without the headers that are already set for the final response.
+func (w *responseWriter) sendContinue() {
+	header := w.Header()
+	final := maps.Clone(header)
+	clear(header)
+	w.WriteHeader(http.StatusContinue)
+	maps.Copy(header, final)
 }
 
 // SetPhrase sets the reason phrase of this response. Line breaks are removed from it.

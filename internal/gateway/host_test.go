@@ -1,15 +1,10 @@
 package gateway
 
 import (
-	"go/build"
 	"net/http"
-	"slices"
 	"strings"
 	"testing"
 )
-
-// usesStandardHTTP2 reports whether http2.ConfigureServer defers to net/http, which rejects other malformed requests.
-var usesStandardHTTP2 = slices.Contains(build.Default.ReleaseTags, "go1.27")
 
 // validHosts maps Host headers to the host that they name.
 var validHosts = map[string]string{
@@ -47,13 +42,35 @@ func TestHostIsValidatedOnEveryListener(t *testing.T) {
 			expect(protocol, host, "400")
 		}
 	}
+}
 
-	// A Host header cannot replace the :authority that was checked. The request is malformed (RFC 9113, section 8.3.1).
-	want := "reset"
-	if usesStandardHTTP2 {
-		want = "200"
+// A Host field cannot replace the :authority that was checked. The request is malformed (RFC 9113, section 8.3.1).
+func TestHTTP2HostFieldMustRepeatAuthority(t *testing.T) {
+	send := startEntries(t, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if r.Host != "a" || r.Header["Host"] != nil {
+			t.Errorf("the handler received the host %q and the Host fields %q", r.Host, r.Header["Host"])
+		}
+	}))["HTTP/2"]
+
+	for _, tt := range []struct {
+		authority string
+		header    []string
+		want      string
+	}{
+		{"a", []string{"Host", "a"}, "200"},
+		{"", []string{"Host", "a"}, "200"},
+		{"a", []string{"Host", "admin.test"}, "400"},
+		{"a", []string{"Host", "a:8443"}, "400"},
+		{"a", []string{"Host", ""}, "400"},
+		{"a", []string{"Host", "a", "Host", "a"}, "400"},
+		{"a", []string{"Host", "a", "Host", "admin.test"}, "400"},
+		{"", []string{"Host", "a", "Host", "admin.test"}, "400"},
+		{"", []string{"Host", "", "Host", "admin.test"}, "400"},
+	} {
+		if got := send(entryRequest{"GET", "/", tt.authority, tt.header}); got != tt.want {
+			t.Errorf(":authority %q with %q got %s, want %s", tt.authority, tt.header, got, tt.want)
+		}
 	}
-	expect("HTTP/2", "a", want, "X-Sent", "a", "Host", "admin.test")
 }
 
 func TestInvalidHostIsNotRedirectedToHTTPS(t *testing.T) {

@@ -272,15 +272,8 @@ func TestHTTP2ContentLengthWithoutBodyIsRejected(t *testing.T) {
 	h := dialRawH2(t, a, addr, "")
 	h.send(frame(frameHeaders, endStream|endHeaders, 1, postHeaders+"\x00\x0econtent-length\x03100"))
 
-	if usesStandardHTTP2 { // net/http rejects the request itself
-		if _, code, _ := h.next(frameReset); string(code) != uint32Field(1) {
-			t.Errorf("RST_STREAM = %x, want PROTOCOL_ERROR", code)
-		}
-		return
-	}
-
-	if _, payload, ok := h.next(frameData); !ok || !strings.Contains(string(payload), "Bad Request") {
-		t.Errorf("response = %q, want Bad Request", payload)
+	if _, code, _ := h.next(frameReset); string(code) != uint32Field(1) {
+		t.Errorf("RST_STREAM = %x, want PROTOCOL_ERROR", code)
 	}
 }
 

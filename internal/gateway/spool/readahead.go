@@ -79,6 +79,8 @@ type pendingRead struct {
 
 // readAhead buffers the start of the body, and reports whether it reached EOF.
 func (b *Body) readAhead(s *Spool) (whole bool, err error) {
+	b.Continue()
+
 	a := b.ahead
 	timeout := time.NewTimer(s.ReadAheadTimeout)
 	defer timeout.Stop()
