@@ -68,7 +68,7 @@ Usage:
   {{.UseLine}}
 
 Flags:
-{{.LocalNonPersistentFlags.FlagUsagesWrapped 80}}`)
+{{.LocalNonPersistentFlags | flagUsages 80}}`)
 	return cmd
 }
 

@@ -126,7 +126,7 @@ under /usr/share/doc/cohort.`,
 
 	root.SetUsageTemplate(strings.NewReplacer(
 		"{{if .Runnable}}", "{{if and .Runnable (not .HasAvailableSubCommands)}}",
-		"Flags.FlagUsages ", "Flags.FlagUsagesWrapped 80 ",
+		"Flags.FlagUsages ", "Flags | flagUsages 80 ",
 	).Replace(root.UsageTemplate()))
 
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)

@@ -75,7 +75,7 @@ func writeManPage(w io.Writer, root *cobra.Command) {
 	fmt.Fprint(w, ".SH SYNOPSIS\n.B cohort\n.I command\n.RI [ flags ]\n.SH DESCRIPTION\n")
 	writeManText(w, root.Long)
 	fmt.Fprint(w, ".SH OPTIONS\n")
-	writeManText(w, root.PersistentFlags().FlagUsagesWrapped(manWidth))
+	writeManText(w, flagUsages(manWidth, root.PersistentFlags()))
 
 	for _, group := range root.Groups() {
 		fmt.Fprintf(w, ".SH COMMANDS: %s\n", strings.ToUpper(strings.TrimSuffix(group.Title, ":")))
@@ -102,7 +102,7 @@ func writeManCommand(w io.Writer, cmd *cobra.Command) {
 	}
 
 	writeManText(w, cmd.Long)
-	writeManText(w, cmd.LocalFlags().FlagUsagesWrapped(manWidth))
+	writeManText(w, flagUsages(manWidth, cmd.LocalFlags()))
 	if cmd.Example != "" {
 		writeManText(w, "Examples:\n"+cmd.Example)
 	}
