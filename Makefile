@@ -11,7 +11,7 @@ SELECTED = GO='$(GO)' bash '$(CURDIR)/e2e/selected.sh'
 SHELL    = bash
 .SHELLFLAGS = -o pipefail -c
 
-.PHONY: build dist image run lint lint-workflows cross-api vulncheck test test-race-core test-race-engines test-race test-integration test-integration-others test-simulation test-arm64 test-upgrade test-all e2e compose-test test-vm mutants bench fuzz tools site soak clean
+.PHONY: build dist image run lint lint-workflows cross-api vulncheck test test-root test-race-engines test-race test-integration test-integration-others test-simulation test-arm64 test-upgrade test-all e2e compose-test test-vm mutants bench fuzz tools site soak clean
 
 ifneq ($(shell uname -s),Linux)
 ifneq ($(filter build run test,$(or $(MAKECMDGOALS),build)),)
@@ -55,46 +55,36 @@ cross-api: ## builds the Go client for macOS and Windows; the quick tier only ty
 	GOOS=windows GOARCH=amd64 $(GO) build ./api
 
 vulncheck: ## known vulnerabilities in the code that the binary calls; needs the internet
-	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./cmd/cohort
+	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./cmd/cohort
 
 # The linker and the tests are short-lived, so they collect garbage less often. One more package than there are
 # processors runs at a time, because some tests wait.
 test: ## the quick tier: needs only Go
 	GOGC=400 $(GO) test -p $$(($$(nproc) + 1)) ./...
 
-# Packages that use virtual time run on one processor under the race detector: Go 1.26 occasionally crashes when two
-# processors run the timers of one synctest bubble (golang/go#78156). Packages with real deadlines run one at a time.
+# The packages whose quick tier depends on privileges: a test reads the user ID, or skips with "requires CAP_...".
+ROOT_TESTS = $$($(GO) list -f '{{range .TestGoFiles}}{{$$.Dir}}/{{.}}{{"\n"}}{{end}}{{range .XTestGoFiles}}{{$$.Dir}}/{{.}}{{"\n"}}{{end}}' ./... | \
+	xargs -d '\n' grep -lE 'Gete?uid\(\)|requires CAP_' | xargs -d '\n' dirname | sort -u)
+
+test-root: ## the part of the quick tier that needs root
+	@test "$$(id -u)" = 0 || { echo "run make test-root as root"; exit 1; }
+	GOGC=400 $(GO) test $(ROOT_TESTS)
+
 ENGINES  = ./legion ./cachefsm/... ./internal/cluster ./daemons/... ./node/internal/serving
-VIRTUAL  = ./node $$(grep -rl testing/synctest --include=*_test.go . | xargs dirname | sort -u)
+# These packages have real deadlines, so they run one at a time.
 REALTIME = ./daemons/... ./cmd/cohort
 # $(call except,A,B) lists the packages of A that are not in B.
 except   = $$($(GO) list $(1) | grep -vxF "$$($(GO) list $(2))")
 # A fixed seed keeps property tests repeatable; `make e2e` explores new inputs.
 RACE     = GORACE=atexit_sleep_ms=0 RAPID_SEED=1 $(GO) test -json -timeout 90m -race -shuffle=on
 
-# The slowest tests of ./node, which test-race-core leaves to test-race.
-RACE_SLOW = TestAllFeaturesUnderRandomFaults TestBurstOfExactlyTheLimitIsAdmittedWhileAllNodesAreBusy \
-	TestClientThatStaysBrokenRaisesAlarm TestClientsWithinTheirLimitsAreNeverRefused TestDAVLocksSurviveLeaderFailures \
-	TestEvenClientsAreNotBlockedByFaults TestLeadershipLeavesSlowDiskAtMostOncePerMinute TestLordStaysWhenCheckFailsOnAllNodes \
-	TestLordSurvivesPartialPartitions TestMovedCronJobDoesNotRepeatItsLastRun TestNodeJoinsWhenItsAddressAppearsLate \
-	TestOneWayIsolationCausesFailover TestPeerFaultIsNamedOnBothSidesAndClears TestScalingOfClientsRaisesNoAlarm \
-	TestQuotaIgnoresWrongClockOfGatewayWhileVoterIsReplaced TestRequiredLockWithoutRunningHolderDegradesHealth
-
-# Each part uses one processor, so `make -j` runs them side by side.
-test-race-core: test-race-engines test-race-node-A-F test-race-node-G-Q test-race-node-R-Z ## the quick tier of the core packages under the race detector
-
-test-race-engines:
-	$(RACE) -cpu 1 $(ENGINES) $(SLOWEST)
-
-# The shard of ./node whose test names start with the letters in the target's name.
-test-race-node-%:
-	$(RACE) -cpu 1 -skip "^Test[^$*]|^($$(echo $(RACE_SLOW) | tr ' ' '|'))$$" ./node $(SLOWEST)
+test-race-engines: ## the quick tier of the engines under the race detector
+	$(RACE) $(ENGINES) $(SLOWEST)
 
 test-race: tools ## every package under the race detector
 	status=0; \
-	$(RACE) -cpu 1 -tags integration,simulation $(call except,$(VIRTUAL),$(REALTIME) $(SERVERS)) $(SLOWEST) || status=1; \
-	$(RACE) -cpu 1 $(SERVERS) $(SLOWEST) || status=1; \
-	$(RACE) -tags integration $(call except,./...,$(VIRTUAL) $(REALTIME) $(SERVERS)) $(SLOWEST) || status=1; \
+	$(RACE) -tags integration,simulation $(call except,./...,$(REALTIME) $(SERVERS)) $(SLOWEST) || status=1; \
+	$(RACE) $(SERVERS) $(SLOWEST) || status=1; \
 	$(RACE) -p 1 -tags integration $(REALTIME) $(SLOWEST) || status=1; \
 	exit $$status
 

@@ -21,7 +21,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
       - run: umask 077 && make test
 
@@ -33,9 +33,9 @@ jobs:
       fail-fast: false
       matrix:
         targets:
-          - test
+          - test-root
           - lint lint-workflows
-          - -j2 --output-sync test-race-core
+          - test-race-engines
           - compose-test COMPOSE_TEST=TestComposeLimitAndFailover
           - dist cross-api
     steps:
@@ -44,7 +44,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
           cache: false # root has its own caches
       - name: Provide the docker-compose command
