@@ -227,7 +227,7 @@ func TestCloseSettlesUnlessSettled(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c, nodes := startFakeNodes(t, tt.host)
-				r, err := c.Reserve(t.Context(), "l", LimitReserveRequest{LimitCheckRequest: LimitCheckRequest{Cost: new(int64(40))}})
+				r, err := c.Reserve(t.Context(), "l", LimitReserveRequest{Cost: new(int64(40))})
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -109,9 +110,7 @@ func newChaosCluster(t *testing.T, seed uint64) *chaosCluster {
 		o.faults = func(disk *store.Backends) { disk.LogStore, disk.StableStore, disk.Snapshots = d, d, d.snapshots }
 	})
 
-	for id, m := range f.nodes {
-		f.up[id] = m
-	}
+	maps.Copy(f.up, f.nodes)
 	f.w.setLatency(f.randomDuration(time.Millisecond, 15*time.Millisecond)) // add latency, so that many messages are always in flight
 	return f
 }

@@ -256,11 +256,11 @@ func recordEvents(r *recorder) {
 // recordCaches uses more keys than two caches have room for. One of them evicts. Halfway, both get a bound in bytes.
 func recordCaches(r *recorder) {
 	r.do(cache.Define(cache.Spec{Name: "fixed", Items: 6, BlockSize: 32}))
-	r.do(cache.Define(cache.Spec{Name: "lru", Items: 6, Policy: cache.Policy{PurgeLRU: true, MathInitial: 5}}))
+	r.do(cache.Define(cache.Spec{Name: "lru", Items: 6, PurgeLRU: true, MathInitial: 5}))
 	for i := range 1000 {
 		if i == 500 {
 			r.do(cache.Define(cache.Spec{Name: "fixed", Items: 6, MaxBytes: 30, BlockSize: 32}))
-			r.do(cache.Define(cache.Spec{Name: "lru", Items: 6, MaxBytes: 30, Policy: cache.Policy{PurgeLRU: true}}))
+			r.do(cache.Define(cache.Spec{Name: "lru", Items: 6, MaxBytes: 30, PurgeLRU: true}))
 		}
 
 		r.pause(time.Second)
@@ -288,7 +288,7 @@ func recordCaches(r *recorder) {
 		))
 	}
 
-	r.do(cache.Define(cache.Spec{Name: "lru", Items: 2, Policy: cache.Policy{PurgeLRU: true}}))
+	r.do(cache.Define(cache.Spec{Name: "lru", Items: 2, PurgeLRU: true}))
 	r.do(cache.Clear("fixed"))
 	r.pass(2 * time.Hour)
 }

@@ -92,7 +92,7 @@ func (r *simRelay) reconcile() {
 	r.queue.Respond(now, table, r.draining(), func(id string) string { return id })
 	r.polls = slices.DeleteFunc(r.polls, func(p *simPoll) bool {
 		if s.now >= p.until && p.waiter.Reply == p.replies {
-			p.waiter.Finish(now, lock.AcquireReply{AcquireLockResponse: api.AcquireLockResponse{Status: api.LockWaiting}}, false)
+			p.waiter.Finish(now, lock.AcquireReply{Status: api.LockWaiting}, false)
 		}
 		if len(p.replies) > 0 {
 			p.respond((<-p.replies).AcquireLockResponse)

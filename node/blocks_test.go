@@ -86,7 +86,7 @@ func TestAutomaticBlocksApplyOnlyWhileTheLimitHasBlock(t *testing.T) {
 		all := w.startReady(3, withDisk)
 		b := all[0]
 		b.wantStatuses("/api/k", "200 429")
-		w.wantNoError(b.running().limiter.Block(w.t.Context(), "api", api.LimitBlockRequest{LimitKey: api.LimitKey{Key: "manual"}}))
+		w.wantNoError(b.running().limiter.Block(w.t.Context(), "api", api.LimitBlockRequest{Key: "manual"}))
 		time.Sleep(61 * time.Second)
 
 		// Neither a wait nor a lost quorum ends the block, although they start none.
@@ -172,7 +172,7 @@ func TestOperatorChangesSurviveARestartWithoutQuorum(t *testing.T) {
 		l := all[1].running().limiter
 		w.wantNoError(l.Block(w.t.Context(), "api", api.LimitBlockRequest{LimitKey: customerKey}))
 		time.Sleep(6 * time.Second) // the next change just misses a snapshot
-		w.wantNoError(l.Set(w.t.Context(), "api", api.LimitSetRequest{LimitKey: api.LimitKey{Key: "other"}, Rates: []string{"7/h"}}))
+		w.wantNoError(l.Set(w.t.Context(), "api", api.LimitSetRequest{Key: "other", Rates: []string{"7/h"}}))
 		time.Sleep(30 * time.Second)
 
 		for _, b := range all {

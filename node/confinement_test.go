@@ -55,8 +55,8 @@ func checkConfined(t *testing.T, site http.Handler, public, refused string, head
 }
 
 func TestActionsStayInFixedDirectory(t *testing.T) {
-	actions := strings.Split("static:,static-next:,file:filename=,sendfile:filename=,fastfile-next:filename=,cgi:,cgihelper:/bin/sh ", ",")
-	for _, action := range actions {
+	actions := strings.SplitSeq("static:,static-next:,file:filename=,sendfile:filename=,fastfile-next:filename=,cgi:,cgihelper:/bin/sh ", ",")
+	for action := range actions {
 		t.Run(action, func(t *testing.T) {
 			site, dir := newConfinedSite(t, strings.ReplaceAll(`static-safe = DIR/safe
 cgi-safe = DIR/safe

@@ -28,11 +28,11 @@ func callLimitAPI(verb string) limitCaller {
 
 // callCheck and callReserve make the calls of the Go library.
 func callCheck(ctx context.Context, n *Node, limits, key string) {
-	n.Limiter().Check(ctx, limits, api.LimitCheckRequest{LimitKey: api.LimitKey{Key: key}})
+	n.Limiter().Check(ctx, limits, api.LimitCheckRequest{Key: key})
 }
 
 func callReserve(ctx context.Context, n *Node, limits, key string) {
-	n.Limiter().Reserve(ctx, limits, api.LimitReserveRequest{LimitCheckRequest: api.LimitCheckRequest{LimitKey: api.LimitKey{Key: key}}})
+	n.Limiter().Reserve(ctx, limits, api.LimitReserveRequest{Key: key})
 }
 
 var abandonedLimits = []string{
@@ -99,7 +99,7 @@ func (c abandonedCall) run(b *simMachine, key string, pause time.Duration) {
 	w := b.w
 	n := b.running()
 	if c.limits == "assigned" {
-		w.wantNoError(n.limiter.Assign(context.Background(), c.limits, []api.LimitAssignment{{LimitKey: api.LimitKey{Key: key}, Plan: "pro"}}, false))
+		w.wantNoError(n.limiter.Assign(context.Background(), c.limits, []api.LimitAssignment{{Key: key, Plan: "pro"}}, false))
 	}
 	var earlier api.LimitDecision
 	if c.behind {

@@ -53,7 +53,7 @@ func TestHandlersDoNotServeDataOrSecrets(t *testing.T) {
 			if status, body := fetchFile(t, site, "/f/www/public"); status == http.StatusNotFound || strings.Contains(body, "PRIVATE") {
 				t.Errorf("GET of a public file = %d %q", status, body)
 			}
-			for _, name := range strings.Fields(`node.ini conf/more.ini tokens word hard radius ldap auth/users later certs/a.key env/PASSWORD
+			for name := range strings.FieldsSeq(`node.ini conf/more.ini tokens word hard radius ldap auth/users later certs/a.key env/PASSWORD
 				cohort-data/n1/raft/log cohort-data/n2/id www/data/raft/log www/link`) {
 				if status, _ := fetchFile(t, site, "/f/"+name); status != http.StatusNotFound {
 					t.Errorf("GET %s = %d, want 404", name, status)

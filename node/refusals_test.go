@@ -95,7 +95,7 @@ func TestOnlySlightlyEarlyRequestsAreHeld(t *testing.T) {
 
 		debit := func(path string, cost int64, pause time.Duration) {
 			limit, key, _ := strings.Cut(path[1:], "/")
-			d, err := b.running().limiter.Check(w.t.Context(), limit, api.LimitCheckRequest{LimitKey: api.LimitKey{Key: key}, Cost: &cost})
+			d, err := b.running().limiter.Check(w.t.Context(), limit, api.LimitCheckRequest{Key: key, Cost: &cost})
 			if err != nil || !d.Allowed {
 				w.t.Errorf("debit %s: %+v, %v", path, d, err)
 			}
@@ -237,7 +237,7 @@ func TestRetryAfterIsShortIfOnlyAFailureCausesTheRefusal(t *testing.T) {
 		leader := w.leader("cache")
 		lost := w.others(leader)[0]
 		debit := func(cost int64) api.LimitDecision {
-			d, _ := leader.running().limiter.Check(w.t.Context(), "quota", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "k"}, Cost: &cost})
+			d, _ := leader.running().limiter.Check(w.t.Context(), "quota", api.LimitCheckRequest{Key: "k", Cost: &cost})
 			return d
 		}
 
@@ -321,7 +321,7 @@ func runObedientClients(w *simCluster, seed uint64) {
 		"name=burst,rate=10/s,rate=50000/day",
 		"name=busy,rate=640/5s")
 
-	if err := all[0].running().limiter.Assign(w.t.Context(), "plans", []api.LimitAssignment{{LimitKey: api.LimitKey{Key: "pro"}, Plan: "pro"}}, false); err != nil {
+	if err := all[0].running().limiter.Assign(w.t.Context(), "plans", []api.LimitAssignment{{Key: "pro", Plan: "pro"}}, false); err != nil {
 		w.t.Fatal(err)
 	}
 

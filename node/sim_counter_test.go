@@ -139,8 +139,7 @@ func (h *counterHistory) check(w *simCluster, final int64) {
 	w.t.Helper()
 	slices.SortFunc(h.acks, func(a, b incrementAck) int { return int(a.value - b.value) })
 	var next time.Time // earliest response with a higher value
-	for i := len(h.acks) - 1; i >= 0; i-- {
-		now := h.acks[i]
+	for i, now := range slices.Backward(h.acks) {
 		if i > 0 && h.acks[i-1].value == now.value {
 			w.t.Errorf("%s and %s both received %d", h.acks[i-1].by, now.by, now.value)
 		}

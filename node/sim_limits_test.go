@@ -91,7 +91,7 @@ func withLimits(definitions ...string) func(*config.Config) {
 func (m *simMachine) wantStatuses(path, statuses string) {
 	m.w.t.Helper()
 	var got []string
-	for range strings.Fields(statuses) {
+	for range strings.FieldsSeq(statuses) {
 		got = append(got, fmt.Sprint(m.get(path)))
 	}
 	if strings.Join(got, " ") != statuses {
@@ -161,7 +161,7 @@ func (m *simMachine) wantResponse(path string, status int) http.Header {
 
 func (m *simMachine) reserveCosts(limits, key string, costs map[string]int64, allowed bool) api.LimitDecision {
 	m.w.t.Helper()
-	check := api.LimitCheckRequest{LimitKey: api.LimitKey{Key: key}, Costs: costs}
+	check := api.LimitCheckRequest{Key: key, Costs: costs}
 	d, err := m.running().limiter.Reserve(context.Background(), limits, api.LimitReserveRequest{LimitCheckRequest: check})
 	if err != nil || d.Allowed != allowed {
 		m.w.t.Errorf("at %v: reserve %s on %s: %+v, %v; want allowed %t", m.w.now(), limits, m.name, d, err, allowed)

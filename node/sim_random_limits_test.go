@@ -253,7 +253,7 @@ func (w *slotWorkload) check() {
 	w.eventually(15*time.Second, "all slots are free", func() bool { return w.machines()[0].showKey("slots", "k").InFlight == 0 })
 
 	for range w.n + 1 { // the last request waits until the first reservation expires
-		check := api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "k"}, Wait: new(recoveryTime)}
+		check := api.LimitCheckRequest{Key: "k", Wait: new(recoveryTime)}
 		l := oneOf(w.rng, w.machines()...).running().limiter
 		if d, err := l.Reserve(w.t.Context(), "slots", api.LimitReserveRequest{LimitCheckRequest: check, TTL: time.Second}); !d.Allowed {
 			w.t.Errorf("at %v: a waiter for a slot was not served: %+v, %v", w.now(), d, err)
@@ -286,7 +286,7 @@ func (w *quotaWorkload) grant(n *Node, key string, amount int) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	g := admission{w.now(), forever, amount}
-	if n.limiter.Grant(ctx, "billed", api.LimitGrantRequest{LimitKey: api.LimitKey{Key: key}, Amount: int64(amount)}) == nil {
+	if n.limiter.Grant(ctx, "billed", api.LimitGrantRequest{Key: key, Amount: int64(amount)}) == nil {
 		g.replied = w.now()
 	}
 	w.grants[key] = append(w.grants[key], g)

@@ -55,7 +55,7 @@ func (w *reservationWorkload) start() {
 // reserve sends a check or a reservation, which may wait and may be abandoned.
 func (w *reservationWorkload) reserve(rng *rand.Rand, l *limiter.Limiter, k limitedKey, wait time.Duration) {
 	cost := int64(1 + rng.IntN(2)*rng.IntN(w.n/2))
-	req := api.LimitCheckRequest{LimitKey: api.LimitKey{Key: k.key}, Cost: &cost, Wait: &wait}
+	req := api.LimitCheckRequest{Key: k.key, Cost: &cost, Wait: &wait}
 	ctx, cancel := context.WithTimeout(context.Background(), oneOf(rng, hangTime, hangTime, w.period/2))
 	defer cancel()
 
@@ -128,7 +128,7 @@ func (w *reservationWorkload) check() {
 	w.checkWindow(planKey, w.n, w.period)
 
 	for _, b := range w.machines()[:3] { // the third request has to wait
-		req := api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "fresh"}, Cost: new(int64(w.n / 2)), Wait: new(recoveryTime)}
+		req := api.LimitCheckRequest{Key: "fresh", Cost: new(int64(w.n / 2)), Wait: new(recoveryTime)}
 		if d, err := b.running().limiter.Check(w.t.Context(), "plans", req); !d.Allowed {
 			w.t.Errorf("at %v: a waiter on %s was not served: %+v, %v", w.now(), b.name, d, err)
 		}

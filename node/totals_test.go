@@ -34,8 +34,8 @@ func (m *simMachine) allCounts() map[string]float64 {
 	for line := range strings.Lines(response.Body.String()) {
 		name, _, _ := strings.Cut(strings.Fields(line)[0], "{")
 		if strings.HasPrefix(name, "cohort_") && (strings.HasSuffix(name, "_total") || strings.HasSuffix(name, "_bucket") || strings.HasSuffix(name, "_count")) {
-			i := strings.LastIndex(line, " ")
-			counts[line[:i]], _ = strconv.ParseFloat(strings.TrimSpace(line[i:]), 64)
+			series, value, _ := strings.CutLast(line, " ")
+			counts[series], _ = strconv.ParseFloat(strings.TrimSpace(value), 64)
 		}
 	}
 	return counts
@@ -52,7 +52,7 @@ func TestReloadNeitherResetsNorRepeatsCounts(t *testing.T) {
 		b := w.startReady(3, withDisk, func(b *simMachine) { b.cfg.Alarm.Alarms = []alarm.Spec{ops} })[2]
 		n := b.running()
 		b.running().Handler().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
-		if _, err := n.limiter.Check(w.t.Context(), "api", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "k"}}); err != nil {
+		if _, err := n.limiter.Check(w.t.Context(), "api", api.LimitCheckRequest{Key: "k"}); err != nil {
 			w.t.Fatal(err)
 		}
 		if err := n.alarms.Raise("ops", report.Event{Kind: "api", Text: "test"}); err != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 func boundedSpec(maxBytes int64, lru bool) Spec {
-	return Spec{Name: "c", Items: 9, MaxBytes: maxBytes, BlockSize: 8, KeySize: 4, Policy: Policy{PurgeLRU: lru}}
+	return Spec{Name: "c", Items: 9, MaxBytes: maxBytes, BlockSize: 8, KeySize: 4, PurgeLRU: lru}
 }
 
 // Each case starts with 15 bytes. From oldest to newest, a and b are text of 3 bytes each, and n is a number.

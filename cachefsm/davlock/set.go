@@ -140,11 +140,11 @@ func decrement(counts map[string]int, key string) {
 func selfAndAncestors(path string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for yield(path) {
-			slash := strings.LastIndexByte(path, '/')
-			if slash < 0 {
+			parent, _, found := strings.CutLast(path, "/")
+			if !found {
 				return
 			}
-			path = path[:slash]
+			path = parent
 		}
 	}
 }

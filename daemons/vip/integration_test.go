@@ -23,7 +23,7 @@ func TestKernelExpiresAddressWithinMargin(t *testing.T) {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		testenv.SkipOrFail(t, "create a network namespace (requires CAP_SYS_ADMIN): "+err.Error())
 	}
-	link := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "peer"}
+	link := &netlink.Veth{Name: "eth0", PeerName: "peer"}
 	if err := netlink.LinkAdd(link); err != nil {
 		t.Fatal(err)
 	}

@@ -53,7 +53,7 @@ type namespace struct {
 }
 
 func newNamespace(t *testing.T) *namespace {
-	n := &namespace{t: t, calls: make(chan func()), link: &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "peer"}}
+	n := &namespace{t: t, calls: make(chan func()), link: &netlink.Veth{Name: "eth0", PeerName: "peer"}}
 	t.Cleanup(func() { close(n.calls) })
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the thread and its namespace end with the test
@@ -67,7 +67,7 @@ func newNamespace(t *testing.T) *namespace {
 	}
 	n.must(func() error { return netlink.LinkAdd(n.link) })
 	n.must(func() error { return netlink.LinkSetUp(n.link) })
-	n.must(func() error { return netlink.LinkSetUp(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "peer"}}) })
+	n.must(func() error { return netlink.LinkSetUp(&netlink.Veth{Name: "peer"}) })
 	n.disablePromotion() // a new namespace inherits the defaults of the host
 	return n
 }

@@ -101,7 +101,7 @@ func readTutorial(t *testing.T) (steps []tutorialStep) {
 
 	places := map[string][]string{"every machine": tutorialNodes, "node1": {"node1"}, "node3": {"node3"}, "your workstation": {"workstation"}}
 	block := regexp.MustCompile("(?s)```sh\n# On ([^\n]*)\n(.*?)\n```\n(?:```text\n(.*?)\n```\n)?")
-	for _, section := range strings.Split(string(page), "\n## ") {
+	for section := range strings.SplitSeq(string(page), "\n## ") {
 		title, _, _ := strings.Cut(section, "\n")
 		if strings.Contains(block.ReplaceAllString(section, ""), "```") {
 			t.Fatalf("%s: a code block is neither a command with its machine nor the output of one", title)

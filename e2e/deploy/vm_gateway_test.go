@@ -252,7 +252,7 @@ func (s *gatewayScenario) wantWorkingGateway(after string) {
 		})
 	})
 	s.await("the cluster decides for the gateway after "+after, func() bool {
-		decision, err := s.gateway.CheckLimit(s.t.Context(), "web", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "probe"}})
+		decision, err := s.gateway.CheckLimit(s.t.Context(), "web", api.LimitCheckRequest{Key: "probe"})
 		return err == nil && !decision.Fallback
 	})
 

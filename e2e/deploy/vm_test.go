@@ -333,7 +333,7 @@ func (m *virtualMachine) testQuotas(t *testing.T) {
 		t.Helper()
 		for range requests {
 			var err error
-			last, err = node.CheckLimit(t.Context(), limit, api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "customer"}})
+			last, err = node.CheckLimit(t.Context(), limit, api.LimitCheckRequest{Key: "customer"})
 			if err != nil || last.Fallback {
 				t.Fatalf("the cluster did not decide: %+v, %v", last, err)
 			}

@@ -108,7 +108,7 @@ func TestMemberHookExitsWithKilledNode(t *testing.T) {
 	harness.WaitUntil(t, "the hook runs", func() bool {
 		text, err := os.ReadFile(filepath.Join(f.Dir, "hook-n3"))
 		pids = nil
-		for _, word := range strings.Fields(string(text)) {
+		for word := range strings.FieldsSeq(string(text)) {
 			pid, _ := strconv.Atoi(word)
 			pids = append(pids, pid)
 		}
@@ -133,7 +133,7 @@ func (f *faultCluster) unlordRuns() map[uint64]int {
 	}
 
 	out := map[uint64]int{}
-	for _, line := range strings.Fields(string(text)) {
+	for line := range strings.FieldsSeq(string(text)) {
 		epoch, err := strconv.ParseUint(line, 10, 64)
 		if err != nil {
 			f.T.Fatal(err)

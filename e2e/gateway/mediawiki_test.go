@@ -236,7 +236,7 @@ func startMediaWiki(p *proxyPair) {
 	p.write("settings-path.php", "<?php define('MW_CONFIG_FILE', '"+settings+"');")
 
 	options := []string{"display_errors=0", "zend_extension=opcache", "auto_prepend_file=" + p.dir + "/settings-path.php"}
-	for _, name := range strings.Fields("ctype dom fileinfo gd iconv intl mbstring pdo pdo_sqlite xml xmlreader") {
+	for name := range strings.FieldsSeq("ctype dom fileinfo gd iconv intl mbstring pdo pdo_sqlite xml xmlreader") {
 		options = append(options, "extension="+name)
 	}
 	p.replace(mediaWikiRoot, root)

@@ -190,8 +190,7 @@ func (w *counterWorkload) check(total int, final int64) {
 
 	slices.SortFunc(all, func(a, b ackedIncrement) int { return int(a.value - b.value) })
 	var first time.Time // earliest response with a greater value
-	for i := len(all) - 1; i >= 0; i-- {
-		now := all[i]
+	for i, now := range slices.Backward(all) {
 		if i > 0 && all[i-1].value == now.value {
 			t.Errorf("%s and %s both returned %d", all[i-1].node, now.node, now.value)
 		}

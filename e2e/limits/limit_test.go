@@ -69,7 +69,7 @@ func startUWSGI(t *testing.T, ini string) string {
 	dir := t.TempDir()
 	var lines []string
 
-	for _, line := range strings.Split(ini, "\n") {
+	for line := range strings.SplitSeq(ini, "\n") {
 		if key, _, _ := strings.Cut(strings.TrimSpace(line), " "); strings.HasPrefix(key, "route") || strings.HasPrefix(key, "cache2") {
 			lines = append(lines, line)
 		}

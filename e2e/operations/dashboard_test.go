@@ -673,7 +673,7 @@ func sendLimitChecks(ctx context.Context, nodes ...*api.Client) (stop func()) {
 				rate := client.rate * (1 + 0.45*math.Sin(time.Since(start).Seconds()/6+float64(i)/2))
 				time.Sleep(time.Duration((0.5 + rand.Float64()) / rate * float64(time.Second)))
 				wg.Go(func() { // fails while a node is down
-					_, _ = nodes[rand.N(len(nodes))].CheckLimit(ctx, client.limit, api.LimitCheckRequest{LimitKey: api.LimitKey{Key: client.key}})
+					_, _ = nodes[rand.N(len(nodes))].CheckLimit(ctx, client.limit, api.LimitCheckRequest{Key: client.key})
 				})
 			}
 		})

@@ -102,7 +102,7 @@ func childProcesses(p *harness.Node) map[int]string {
 	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", p.Cmd.Process.Pid)) // the pattern is valid
 	for _, list := range lists {
 		b, _ := os.ReadFile(list)
-		for _, word := range strings.Fields(string(b)) {
+		for word := range strings.FieldsSeq(string(b)) {
 			pid, _ := strconv.Atoi(word)
 			line, _ := os.ReadFile("/proc/" + word + "/cmdline")
 			stat, _ := os.ReadFile("/proc/" + word + "/stat")

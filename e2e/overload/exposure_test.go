@@ -48,7 +48,7 @@ func TestIdleConnectionsDoNotExhaustDescriptors(t *testing.T) {
 	tlsServer.Close()
 	cert, key := harness.WriteKeyPair(t, tlsServer.TLS.Certificates[0])
 	addr := map[string]string{}
-	for _, name := range strings.Fields("http https uwsgi stats metrics api memcached forward") {
+	for name := range strings.FieldsSeq("http https uwsgi stats metrics api memcached forward") {
 		addr[name] = testenv.FreeAddr(t)
 	}
 

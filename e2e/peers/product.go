@@ -34,7 +34,7 @@ func version(program string, args ...string) func() (string, error) {
 		if err != nil {
 			return "", err
 		}
-		for _, word := range strings.Fields(string(out)) {
+		for word := range strings.FieldsSeq(string(out)) {
 			if strings.ContainsAny(strings.TrimPrefix(word, "v")[:1], "0123456789") {
 				return word, nil
 			}

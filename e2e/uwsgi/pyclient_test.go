@@ -126,7 +126,7 @@ func TestPythonModuleCountsExactlyAcrossReloads(t *testing.T) {
 
 	var rounds int64
 	for _, output := range outputs {
-		for _, field := range strings.Fields(output.String()) {
+		for field := range strings.FieldsSeq(output.String()) {
 			k, err := strconv.ParseInt(field, 10, 64)
 			if err != nil || k == 0 {
 				t.Fatalf("a client failed:\n%s", &output)
@@ -303,7 +303,7 @@ route-run = return:200
 		"Python limit":   python("limit"),
 		"Python reserve": python("reserve"),
 		"Go CheckLimit": repeat(func(limit, key string, _ int) map[string]string {
-			d, err := client.CheckLimit(t.Context(), limit, api.LimitCheckRequest{LimitKey: api.LimitKey{Key: key}})
+			d, err := client.CheckLimit(t.Context(), limit, api.LimitCheckRequest{Key: key})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -189,7 +189,7 @@ uid = 1`
 
 func TestAsyncModeOfZeroIsOff(t *testing.T) {
 	for _, server := range []string{"uwsgi", "gunicorn"} {
-		for _, mode := range strings.Fields("async asyncio gevent greenlet stackless tornado ugreen") {
+		for mode := range strings.FieldsSeq("async asyncio gevent greenlet stackless tornado ugreen") {
 			c, err := loadAppServer(t, "module = a\nwsgi-server = "+server+"\n"+mode+" = 10\n"+mode+" = 0\nmin-worker-lifetime = 0")
 			if err != nil {
 				t.Fatal(err)

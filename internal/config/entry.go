@@ -35,7 +35,7 @@ func newEntry(e lang.Entry) entry {
 func entriesOf(doc syntax.Document) []entry {
 	entries := make([]entry, len(doc.Entries))
 	for i, e := range doc.Entries {
-		entries[i] = entry{position: position{Line: e.Line}, section: e.Section, key: e.Key, value: e.Value, comment: e.Comment}
+		entries[i] = entry{Line: e.Line, section: e.Section, key: e.Key, value: e.Value, comment: e.Comment}
 	}
 	return entries
 }

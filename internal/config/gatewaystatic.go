@@ -181,19 +181,19 @@ func (p *gatewayParser) setExpires(of string, mtime bool) func(entry) error {
 			separator = "="
 		}
 
-		at := strings.LastIndex(e.value, separator)
-		if at < 0 {
+		subject, number, found := strings.CutLast(e.value, separator)
+		if !found {
 			return fmt.Errorf("%q must end with %q and a number of seconds", e.value, separator)
 		}
 
-		seconds, err := parseIntInRange(e.value[at+1:], 0, 1<<31-1)
+		seconds, err := parseIntInRange(number, 0, 1<<31-1)
 		if err != nil {
 			return err
 		}
 
 		x := static.Expires{
 			Option:  of,
-			Pattern: strings.TrimRight(e.value[:at], " \t"),
+			Pattern: strings.TrimRight(subject, " \t"),
 			Seconds: seconds,
 			Mtime:   mtime,
 			Where:   e.position.String(),

@@ -100,7 +100,7 @@ func TestStreamedBodyIsFullDuplexInEveryProtocol(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := startAccounted(t, cfg, false, append([]string{"route-run = " + tt.rule}, rules...)...)
-			for _, path := range strings.Fields("/http /proxy /h2c /uwsgi /scgi /fcgi /cgi /managed /retried") {
+			for path := range strings.FieldsSeq("/http /proxy /h2c /uwsgi /scgi /fcgi /cgi /managed /retried") {
 				for _, length := range []int{100, 200_000} {
 					wantFullDuplex(t, s.plain, path, tt.header, length)
 					receive(t, s.outcomes, "the request has ended")

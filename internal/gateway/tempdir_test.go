@@ -36,8 +36,7 @@ func TestTempDirNoticeFollowsDirectory(t *testing.T) {
 			if err := step.change(); err != nil {
 				t.Fatal(err)
 			}
-			time.Sleep(tempDirCheckInterval)
-			synctest.Wait()
+			synctest.Sleep(tempDirCheckInterval)
 
 			if got := h.Status().Notices; len(got) != step.notices || len(h.Problems()) > 0 {
 				t.Errorf("TMPDIR is %s: notices %v, problems %v; want %d and none", step.state, got, h.Problems(), step.notices)

@@ -152,8 +152,7 @@ func (f *fixture) exitAfter(uptime time.Duration, how string) {
 // want waits and then checks the state that the legion sees, and the counts of failed runs and restarts.
 func (f *fixture) want(after time.Duration, state State, failedRuns, restarts int) {
 	f.t.Helper()
-	time.Sleep(after)
-	synctest.Wait()
+	synctest.Sleep(after)
 	var restarted int
 	f.with(func() { restarted = len(f.restarts) })
 	l, d := f.monitor.Legion("l", 1), f.monitor.Daemon("d", 1)
@@ -365,8 +364,7 @@ func TestStartPeriodOfMachineCheckProtectsOnlyALord(t *testing.T) {
 // wantEvents checks the kinds of the events since the last call. An exclamation mark follows those that raise an alarm.
 func (f *fixture) wantEvents(want string) {
 	f.t.Helper()
-	time.Sleep(pollInterval)
-	synctest.Wait()
+	synctest.Sleep(pollInterval)
 	var got []string
 
 	f.with(func() {

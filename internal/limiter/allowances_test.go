@@ -50,8 +50,7 @@ func TestLimitsWithoutAllowanceSubmitNoReports(t *testing.T) {
 					f.run(f.Limiter)
 				}
 				f.becomeBusy([]string{"/a/200", "/a,b/200"}[len(f.Policy().limits)-1])
-				time.Sleep(time.Minute)
-				synctest.Wait()
+				synctest.Sleep(time.Minute)
 				ops[running] = len(f.ops)
 				if got := f.List()[0].AllowedFromMemory; (got > 0) != (eligible && running == 1) {
 					t.Errorf("%s: %d admissions from memory", definitions, got)
@@ -92,8 +91,7 @@ func TestHeadersCountDownAcrossAdmissionsFromMemory(t *testing.T) {
 			if got, want := resp.Header().Get("RateLimit"), fmt.Sprintf(`"a";r=%d;t=60`, left); got != want || resp.Code != http.StatusOK {
 				t.Fatalf("status %d with RateLimit %s, want %s", resp.Code, got, want)
 			}
-			time.Sleep(500 * time.Microsecond)
-			synctest.Wait()
+			synctest.Sleep(500 * time.Microsecond)
 		}
 
 		f.want("429", "/a/200", alice)
@@ -119,7 +117,7 @@ func TestSaturatingClientGetsMostOfItsRateWithAllowances(t *testing.T) {
 			admitted := 0
 			for range seconds * burstsPerSecond {
 				for i := range 2 * rate / burstsPerSecond {
-					if d, err := all[i%nodes].Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: alice}}); err != nil {
+					if d, err := all[i%nodes].Check(t.Context(), "a", api.LimitCheckRequest{Key: alice}); err != nil {
 						t.Fatal(err)
 					} else if d.Allowed {
 						admitted++

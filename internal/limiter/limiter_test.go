@@ -148,7 +148,7 @@ func (f *fixture) get(path, client string, header ...string) *httptest.ResponseR
 func (f *fixture) want(statuses, path, client string, header ...string) {
 	f.t.Helper()
 	var got []string
-	for range strings.Fields(statuses) {
+	for range strings.FieldsSeq(statuses) {
 		got = append(got, fmt.Sprint(f.get(path, client, header...).Code))
 	}
 	if strings.Join(got, " ") != statuses {
@@ -246,7 +246,7 @@ func TestBlockOfAnExemptAddressIsAnError(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m,exempt=10.0.0.0/8;2001:db8::", func(t *testing.T, f *fixture) {
 		// The key of an IPv6 address is its /64, which also has clients that are not exempt.
 		for key, want := range map[string]error{"10.1.1.1": ErrInvalid, "192.0.2.1": nil, "2001:db8::": nil, "name": nil} {
-			err := f.Block(t.Context(), "a", api.LimitBlockRequest{LimitKey: api.LimitKey{Key: key}})
+			err := f.Block(t.Context(), "a", api.LimitBlockRequest{Key: key})
 			if !errors.Is(err, want) {
 				t.Errorf("block of %s: %v, want %v", key, err, want)
 			}
@@ -290,7 +290,7 @@ func TestConcurrencySlotIsHeldUntilTheRequestEnds(t *testing.T) {
 			panic("a failing handler frees its slot too")
 		}
 		f.want("500 200 200", "/a/200", alice)
-		if _, err := f.Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: alice}}); !errors.Is(err, ErrInvalid) {
+		if _, err := f.Check(t.Context(), "a", api.LimitCheckRequest{Key: alice}); !errors.Is(err, ErrInvalid) {
 			t.Errorf("Check of a concurrency limit: %v, want ErrInvalid", err)
 		}
 	})
@@ -361,7 +361,7 @@ func TestClientDisconnectIsNotCountedAsAnError(t *testing.T) {
 		f.stalled.Store(true)
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
-		if _, err := f.Check(ctx, "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: alice}}); !errors.Is(err, context.Canceled) || f.List()[0].Errors != 0 {
+		if _, err := f.Check(ctx, "a", api.LimitCheckRequest{Key: alice}); !errors.Is(err, context.Canceled) || f.List()[0].Errors != 0 {
 			t.Errorf("got %v and %d errors, want context.Canceled and none", err, f.List()[0].Errors)
 		}
 	})
@@ -446,7 +446,7 @@ func TestOverrideAppliesToOneKeyAndToTheLocalFallback(t *testing.T) {
 		must(f.Unset(ctx, "a", key))
 		f.want("429", "/a/200", "2001:db8::7")
 
-		must(f.Set(ctx, "a", api.LimitSetRequest{LimitKey: api.LimitKey{Key: alice}, Rates: []string{"7/m"}}))
+		must(f.Set(ctx, "a", api.LimitSetRequest{Key: alice, Rates: []string{"7/m"}}))
 		f.loseQuorum()
 		f.want("200 200 200 429", "/a/200", alice)
 		for want, err := range map[error]error{
@@ -463,7 +463,7 @@ func TestOverrideAppliesToOneKeyAndToTheLocalFallback(t *testing.T) {
 
 func TestOverrideFollowsLaterChangesToTheRestOfTheLimit(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m,rate=5/day,concurrency=2", func(t *testing.T, f *fixture) {
-		if err := f.Set(t.Context(), "a", api.LimitSetRequest{LimitKey: api.LimitKey{Key: alice}, Rates: []string{"9/m"}}); err != nil {
+		if err := f.Set(t.Context(), "a", api.LimitSetRequest{Key: alice, Rates: []string{"9/m"}}); err != nil {
 			t.Fatal(err)
 		}
 		f.Policy().limits[0].Definition = mustParse(t, "name=a,rate=2/m,rate=6/day,concurrency=20")
@@ -471,7 +471,7 @@ func TestOverrideFollowsLaterChangesToTheRestOfTheLimit(t *testing.T) {
 		if err != nil || got.Concurrency != 20 || len(got.Rates) != 2 || got.Rates[0].Rate != "9/m" || got.Rates[1].Rate != "6/day" {
 			t.Errorf("Show: %+v, %v; want 9/m, 6/day and a concurrency of 20", got, err)
 		}
-		if err := f.Set(t.Context(), "a", api.LimitSetRequest{LimitKey: api.LimitKey{Key: alice}, Rates: strings.Fields("1/1s 1/2s 1/3s 1/4s 1/5s 1/6s")}); !errors.Is(err, ErrInvalid) {
+		if err := f.Set(t.Context(), "a", api.LimitSetRequest{Key: alice, Rates: strings.Fields("1/1s 1/2s 1/3s 1/4s 1/5s 1/6s")}); !errors.Is(err, ErrInvalid) {
 			t.Errorf("an override that results in 9 rates: %v, want ErrInvalid", err)
 		}
 	})
@@ -492,7 +492,7 @@ func TestLocalShareIsCappedByTheKnownRemainder(t *testing.T) {
 
 func TestLocalCountOfKeyWithOverrideIsNotEvicted(t *testing.T) {
 	runFixture(t, "name=a,rate=3/h,max-keys=2", func(t *testing.T, f *fixture) {
-		if err := f.Set(t.Context(), "a", api.LimitSetRequest{LimitKey: api.LimitKey{Key: alice}, Rates: []string{"9/h"}}); err != nil {
+		if err := f.Set(t.Context(), "a", api.LimitSetRequest{Key: alice, Rates: []string{"9/h"}}); err != nil {
 			t.Fatal(err)
 		}
 		f.loseQuorum()
@@ -508,7 +508,7 @@ func TestTopKeepsMostRefusedKeyFor24HoursDuringFlood(t *testing.T) {
 	runFixture(t, "name=a,rate=1/h,mode=shadow", func(t *testing.T, f *fixture) {
 		refuse := func(client string, times int) {
 			for range 1 + times {
-				if _, err := f.Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: client}}); err != nil {
+				if _, err := f.Check(t.Context(), "a", api.LimitCheckRequest{Key: client}); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -679,7 +679,7 @@ func TestEncodingsOfAKeyShareOneBudget(t *testing.T) {
 
 func TestCheckAndForwardAuthRejectRefunds(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m,refund-on=2xx", func(t *testing.T, f *fixture) {
-		_, checkErr := f.Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "k"}})
+		_, checkErr := f.Check(t.Context(), "a", api.LimitCheckRequest{Key: "k"})
 		_, forwardErr := f.Policy().CheckForwarded(t.Context(), "a", request("/", alice))
 		if !errors.Is(checkErr, ErrInvalid) || !errors.Is(forwardErr, ErrInvalid) {
 			t.Errorf("got %v and %v, want ErrInvalid", checkErr, forwardErr)

@@ -25,12 +25,12 @@ func TestAssignmentWinsOverThePlanOfTheRequest(t *testing.T) {
 		f.want("200 429", "/a/200", alice, "K", "k1")
 		f.want("429", "/a/200", alice, "K", "k1", "P", "unknown")
 		f.want("200 429", "/a/200", alice, "K", "k1", "P", "two")
-		if err := f.Assign(t.Context(), "a", []api.LimitAssignment{{LimitKey: api.LimitKey{Key: "k2"}, Plan: "two"}}, false); err != nil {
+		if err := f.Assign(t.Context(), "a", []api.LimitAssignment{{Key: "k2", Plan: "two"}}, false); err != nil {
 			t.Fatal(err)
 		}
 		f.want("200 200 429", "/a/200", alice, "K", "k2", "P", "three")
 		f.want("400", "/a/200", alice, "K", "k3", "P", "three", "Connection", "P")
-		if d, err := f.Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "k1"}, Plan: "three"}); err != nil || !d.Allowed {
+		if d, err := f.Check(t.Context(), "a", api.LimitCheckRequest{Key: "k1", Plan: "three"}); err != nil || !d.Allowed {
 			t.Errorf("plan of a check: %+v, %v", d, err)
 		}
 	})
@@ -97,7 +97,7 @@ func TestWaitersLeaveHalfOfTheConnectionsFree(t *testing.T) {
 
 		var wg sync.WaitGroup
 		for range 4 {
-			wg.Go(func() { f.Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: alice}}) })
+			wg.Go(func() { f.Check(t.Context(), "a", api.LimitCheckRequest{Key: alice}) })
 		}
 		wg.Wait()
 		if s := f.List()[0]; s.Waited != 2 || s.Refused != 2 {
@@ -111,7 +111,7 @@ func TestStopReturnsBookingsAndLetsThemReplicate(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		var running, waiting sync.WaitGroup
 		running.Go(func() { f.Run(ctx, func() {}) })
-		req := api.LimitCheckRequest{LimitKey: api.LimitKey{Key: alice}}
+		req := api.LimitCheckRequest{Key: alice}
 		f.want("200", "/a/200", alice)
 
 		waiting.Go(func() {
@@ -139,7 +139,7 @@ func TestRequestsWaitAndReserveUnderTheLocalFallback(t *testing.T) {
 	runFixture(t, "name=a,rate=30/s,wait=5s", func(t *testing.T, f *fixture) {
 		f.loseQuorum()
 		time.Sleep(fallbackAfter)
-		req := api.LimitReserveRequest{LimitCheckRequest: api.LimitCheckRequest{LimitKey: api.LimitKey{Key: alice}, Cost: new(int64(10))}}
+		req := api.LimitReserveRequest{Key: alice, Cost: new(int64(10))}
 		for _, waited := range []time.Duration{0, time.Second} {
 			d, err := f.Reserve(t.Context(), "a", req)
 			if err != nil || !d.Allowed || !d.Fallback || d.Waited != waited {
@@ -161,7 +161,7 @@ func TestCheckHasOneKeyPerLimitAndDebitsAllOrNone(t *testing.T) {
 		for i, tt := range []struct{ user, org, refusedBy string }{
 			{"u1", "o1", ""}, {"u1", "o1", ""}, {"u1", "o1", "user"}, {"u2", "o1", ""}, {"u2", "o1", "org"}, {"u2", "o2", ""},
 		} {
-			d, err := f.Check(t.Context(), "user,org", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: tt.user}, Keys: map[string]string{"org": tt.org}})
+			d, err := f.Check(t.Context(), "user,org", api.LimitCheckRequest{Key: tt.user, Keys: map[string]string{"org": tt.org}})
 			if err != nil || d.Limit != tt.refusedBy {
 				t.Errorf("request %d: %+v, %v", i, d, err)
 			}
@@ -173,7 +173,7 @@ func TestCheckHasOneKeyPerLimitAndDebitsAllOrNone(t *testing.T) {
 			{LimitKey: key, Keys: map[string]string{"team": "t"}},
 			{LimitKey: key, Plan: "pro"},
 			{LimitKey: key, Wait: new(time.Hour)},
-			{LimitKey: api.LimitKey{ID: strings.Repeat("a", 32)}},
+			{ID: strings.Repeat("a", 32)},
 		} {
 			if _, err := f.Check(t.Context(), "user,org", req); errorKind(err) != api.BadRequest {
 				t.Errorf("%+v: %v", req, err)
@@ -191,7 +191,7 @@ func TestReservationIsNeverAdmittedFromMemory(t *testing.T) {
 		}
 
 		for _, client := range []string{alice, bob} {
-			d, err := f.Reserve(t.Context(), "a", api.LimitReserveRequest{LimitCheckRequest: api.LimitCheckRequest{LimitKey: api.LimitKey{Key: client}}})
+			d, err := f.Reserve(t.Context(), "a", api.LimitReserveRequest{Key: client})
 			if _, settleErr := f.Settle(t.Context(), d.ID, api.SettleRequest{Cost: new(int64(7000))}); err != nil || settleErr != nil {
 				t.Fatal(err, settleErr)
 			}

@@ -104,7 +104,7 @@ func TestHeaderThatUpstreamWouldNotReceiveIsRejected(t *testing.T) {
 
 func TestOverrideAppliesToEverySpellingOfAuthorization(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m,key=${HTTP_AUTHORIZATION}", func(t *testing.T, f *fixture) {
-		if err := f.Set(t.Context(), "a", api.LimitSetRequest{LimitKey: api.LimitKey{Key: "ApiKey k"}, Rates: []string{"2/m"}}); err != nil {
+		if err := f.Set(t.Context(), "a", api.LimitSetRequest{Key: "ApiKey k", Rates: []string{"2/m"}}); err != nil {
 			t.Fatal(err)
 		}
 		f.want("200 200 429", "/a/200", alice, "Authorization", "APIKEY  k")

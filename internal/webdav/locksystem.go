@@ -127,8 +127,7 @@ func (s lockSystem) Create(_ time.Time, d webdav.LockDetails) (token string, err
 	defer release()
 
 	_, err = s.locks.Create(context.Background(), l)
-	var conflict *lock.ConflictError
-	if errors.As(err, &conflict) {
+	if _, ok := errors.AsType[*lock.ConflictError](err); ok {
 		return "", webdav.ErrLocked
 	}
 	return l.Token, err

@@ -90,8 +90,7 @@ func (s *holdScript) note(call string) { s.with(func() { s.last[call] = time.Sin
 
 // at advances the time to d, and then changes the script.
 func (s *holdScript) at(d time.Duration, change func()) {
-	time.Sleep(time.Until(s.begin.Add(d)))
-	synctest.Wait()
+	synctest.Sleep(time.Until(s.begin.Add(d)))
 	s.with(change)
 }
 

@@ -36,7 +36,7 @@ func Example(t *testing.T, name string, replace ...string) string {
 	}
 
 	var lines []string
-	for _, line := range strings.Split(strings.NewReplacer(replace...).Replace(b), "\n") {
+	for line := range strings.SplitSeq(strings.NewReplacer(replace...).Replace(b), "\n") {
 		if !strings.HasPrefix(strings.TrimSpace(line), "http-socket") {
 			lines = append(lines, line)
 		}

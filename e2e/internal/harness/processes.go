@@ -48,7 +48,7 @@ func (c *Cluster) Processes() []Process {
 		}
 
 		m := Process{PID: pid, Command: strings.ReplaceAll(strings.TrimRight(string(line), "\x00"), "\x00", " ")}
-		for _, kv := range strings.Split(string(env), "\x00") {
+		for kv := range strings.SplitSeq(string(env), "\x00") {
 			if v, ok := strings.CutPrefix(kv, "COHORT_EPOCH="); ok {
 				m.epoch = v
 			}

@@ -196,8 +196,7 @@ func TestURLIsRefreshed(t *testing.T) {
 		serve := func(keys string, d time.Duration, notices int) {
 			t.Helper()
 			server.keys.Store(keys)
-			time.Sleep(d)
-			synctest.Wait()
+			synctest.Sleep(d)
 			if got := h.Status().Notices; len(got) != notices {
 				t.Fatalf("notices %v, want %d", got, notices)
 			}

@@ -122,7 +122,7 @@ func (b *Backend) parseWeak(opts map[string]string) error {
 	if !ok {
 		return nil
 	}
-	for _, name := range strings.Split(text, "|") {
+	for name := range strings.SplitSeq(text, "|") {
 		if !slices.Contains([]string{"rc4", "des3"}, name) {
 			return fmt.Errorf("weak=%s: must be rc4, des3 or rc4|des3; single DES is not supported", text)
 		}

@@ -100,7 +100,7 @@ func FuzzCacheRequest(f *testing.F) {
 
 func TestImportedNumberDoesNotGainMathInitial(t *testing.T) {
 	group := cachefsm.NewLocalStore(cache.New(), clock.System{})
-	if r, err := group.Do(t.Context(), cache.Define(cache.Spec{Name: "c", Items: 10, Policy: cache.Policy{MathInitial: 100}})); err != nil || r.Code != op.OK {
+	if r, err := group.Do(t.Context(), cache.Define(cache.Spec{Name: "c", Items: 10, MathInitial: 100})); err != nil || r.Code != op.OK {
 		t.Fatal(r, err)
 	}
 	if err := storeItems(t.Context(), group, "c", []uwsgi.Item{{Key: "k", Number: true, Value: binary.LittleEndian.AppendUint64(nil, 107)}}); err != nil {

@@ -28,8 +28,7 @@ func Truncate(path string) string {
 
 // ReadError wraps a file error and removes its path, because the caller's message already names the file.
 func ReadError(err error) error {
-	var pathErr *fs.PathError
-	if errors.As(err, &pathErr) {
+	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 		return fmt.Errorf("cannot be read: %w", pathErr.Err)
 	}
 	return fmt.Errorf("cannot be read: %w", err)

@@ -29,7 +29,7 @@ func (pp *preprocessor) parseArgs(args []string) (list []commandLineArg) {
 		name, dashes := strings.CutPrefix(word, "--")
 		switch {
 		case !dashes && isFileName(word):
-			list = append(list, commandLineArg{Entry: Entry{Position: at}, file: word})
+			list = append(list, commandLineArg{Position: at, file: word})
 			continue
 		case !dashes || name == "":
 			pp.fail(at, pp.strayArgumentError(word, after))
@@ -47,7 +47,7 @@ func (pp *preprocessor) parseArgs(args []string) (list []commandLineArg) {
 		}
 
 		previous = key
-		list = append(list, commandLineArg{Entry: Entry{Position: at, Key: key, Value: value}})
+		list = append(list, commandLineArg{Position: at, Key: key, Value: value})
 	}
 
 	for _, a := range list {

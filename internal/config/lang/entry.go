@@ -47,7 +47,7 @@ type Entry struct {
 func entriesOf(doc syntax.Document) []Entry {
 	entries := make([]Entry, len(doc.Entries))
 	for i, e := range doc.Entries {
-		entries[i] = Entry{Position: Position{Line: e.Line}, Section: e.Section, Key: e.Key, Value: e.Value}
+		entries[i] = Entry{Line: e.Line, Section: e.Section, Key: e.Key, Value: e.Value}
 	}
 	return entries
 }

@@ -34,7 +34,7 @@ func (pp *preprocessor) processEnvironment(environ []string) {
 		}
 
 		pp.processEntry(s, Entry{
-			Position:    Position{File: "$" + name},
+			File:        "$" + name,
 			Key:         key,
 			Value:       value,
 			Placeholder: pp.option(key).CommonPlaceholder,

@@ -70,11 +70,11 @@ func splitSection(path string) (file, section string) {
 	if _, err := os.Stat(path); err == nil {
 		return path, ""
 	}
-	i := strings.LastIndexByte(path, ':')
-	if i < 0 || strings.ContainsRune(path[i:], '/') {
+	before, after, found := strings.CutLast(path, ":")
+	if !found || strings.Contains(after, "/") {
 		return path, ""
 	}
-	return path[:i], path[i+1:]
+	return before, after
 }
 
 // include reads and preprocesses the file name, included from parent by the directive at. For a file named on the

@@ -108,8 +108,7 @@ func (d *Document) clampLines(lines int) {
 
 // yamlError splits an error from the YAML library into its line number and its message.
 func yamlError(err error) (line int, cause error) {
-	var loadErr *yaml.LoadError
-	if errors.As(err, &loadErr) {
+	if loadErr, ok := errors.AsType[*yaml.LoadError](err); ok {
 		return loadErr.Mark.Line, fmt.Errorf("invalid YAML: %s", loadErr.Message)
 	}
 	return 0, fmt.Errorf("invalid YAML: %w", err)

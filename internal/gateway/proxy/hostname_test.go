@@ -141,7 +141,7 @@ func TestNameIsBalancedOverItsAddresses(t *testing.T) {
 		s := startNamedSite(t, scheme+"://example.com:"+port, "127.0.0.2 127.0.0.3 127.0.0.9")
 
 		got := map[string]int{}
-		for _, method := range strings.Fields("GET GET GET GET POST POST") {
+		for method := range strings.FieldsSeq("GET GET GET GET POST POST") {
 			w := httptest.NewRecorder()
 			r := httptest.NewRequest(method, "/", nil)
 			r.Host = "site.test"
@@ -173,8 +173,7 @@ func TestNameFollowsItsRecords(t *testing.T) {
 			{errNoSuchHost, ""},
 		} {
 			s.set(step.answer)
-			time.Sleep(5 * time.Second)
-			synctest.Wait()
+			synctest.Sleep(5 * time.Second)
 
 			if got := s.addresses(); got != step.want {
 				t.Errorf("after the answer %v: addresses %q, want %q", step.answer, got, step.want)

@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"errors"
 	"io"
+	"maps"
 	"net/http"
 
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
@@ -37,9 +38,7 @@ func Response(r *router.Request, status int, phrase string, header http.Header, 
 
 	r.StartResponse(status, phrase)
 	out := r.Header()
-	for name, lines := range header {
-		out[name] = lines
-	}
+	maps.Copy(out, header)
 
 	if r.HTTP.Method == http.MethodHead || status == http.StatusNoContent || status == http.StatusNotModified {
 		return nil

@@ -26,8 +26,8 @@ func (f *fileResponse) compressible() bool {
 func compressibleType(contentType string) bool {
 	name, _, _ := strings.Cut(contentType, ";")
 	kind, subtype, _ := strings.Cut(name, "/")
-	if i := strings.LastIndexByte(subtype, '+'); i >= 0 {
-		subtype = subtype[i+1:] // the syntax, as in image/svg+xml
+	if _, syntax, found := strings.CutLast(subtype, "+"); found { // as in image/svg+xml
+		subtype = syntax
 	}
 
 	switch strings.TrimPrefix(subtype, "x-") {

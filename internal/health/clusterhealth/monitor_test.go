@@ -69,8 +69,7 @@ func TestMonitorKeepsNoStateOfDepartedClients(t *testing.T) {
 			_, _ = m.receiveReport(t.Context(), fmt.Sprint("client", i), Report{})
 			time.Sleep(100 * time.Millisecond)
 		}
-		time.Sleep(2 * silentAfter)
-		synctest.Wait()
+		synctest.Sleep(2 * silentAfter)
 
 		if len(m.peers) > 0 || len(m.clocks.peers) > 0 {
 			t.Errorf("%d reports and %d clocks remain", len(m.peers), len(m.clocks.peers))

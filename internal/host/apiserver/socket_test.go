@@ -52,8 +52,7 @@ func serveIn(t *testing.T, dir string, n *fakeNode) (stop func() error) {
 }
 
 func kindOf(err error) api.ErrorKind {
-	var e *api.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*api.Error](err); ok {
 		return e.Kind
 	}
 	return ""

@@ -200,8 +200,7 @@ func TestNotificationStartsCommandsAfterDebounce(t *testing.T) {
 		f.notify()
 		time.Sleep(50 * time.Millisecond)
 		f.notify() // does not extend the debounce delay
-		time.Sleep(200 * time.Millisecond)
-		synctest.Wait()
+		synctest.Sleep(200 * time.Millisecond)
 		slices.Sort(f.ran) // the commands run concurrently
 		f.want("two files", "create a 400ms", "create b 400ms")
 		f.stop()
@@ -356,8 +355,7 @@ func TestUpgradeNeitherLosesNorRepeatsTouches(t *testing.T) {
 		next := newWatcherFixture(t)
 		next.dir = f.dir
 		next.watch(Config{}, known, "done", "between", "late", "still", "new")
-		time.Sleep(10 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(10 * time.Second)
 		slices.Sort(next.ran)
 		next.want("afterwards", "create between 100ms", "create late 100ms")
 		next.stop()

@@ -186,13 +186,11 @@ func TestShutdownFlushesQueuedEvents(t *testing.T) {
 				synctest.Wait()
 				w.stop()
 				if tt.takes > 0 {
-					time.Sleep(tt.takes - time.Millisecond)
-					synctest.Wait()
+					synctest.Sleep(tt.takes - time.Millisecond)
 					if s := w.stats(); s != (Stats{Raised: 1}) {
 						t.Errorf("before %v Stats = %+v", tt.takes, s)
 					}
-					time.Sleep(time.Millisecond)
-					synctest.Wait()
+					synctest.Sleep(time.Millisecond)
 				}
 				if s := w.stats(); s != tt.want {
 					t.Errorf("Stats = %+v, want %+v\n%s", s, tt.want, &w.logs)

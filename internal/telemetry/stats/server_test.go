@@ -139,8 +139,7 @@ func TestIdleClientsDoNotBlockServer(t *testing.T) {
 				}
 
 				silent := l.dial()
-				time.Sleep(connTimeout + time.Millisecond)
-				synctest.Wait()
+				synctest.Sleep(connTimeout + time.Millisecond)
 				silent.SetReadDeadline(time.Now())
 				if _, err := io.Copy(io.Discard, silent); err != nil {
 					t.Errorf("an idle client is still connected after %v: %v", time.Since(start), err)

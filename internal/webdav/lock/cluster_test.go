@@ -171,8 +171,7 @@ func TestRegrantedLeaseSurvivesRevocation(t *testing.T) {
 		log.mu.Lock()
 		log.beforeApply = func() { hold(); again = true }
 		log.mu.Unlock()
-		time.Sleep(revokeAfter + time.Second)
-		synctest.Wait()
+		synctest.Sleep(revokeAfter + time.Second)
 
 		if !again {
 			t.Fatal("fencing token was not advanced for the expired lease")

@@ -91,15 +91,7 @@ func (e Event) backtrace() []Frame {
 	if len(e.Stack) > 0 {
 		return e.Stack
 	}
-	file, line, _ := cutLast(e.Location, ":")
+	file, line, _ := strings.CutLast(e.Location, ":")
 	n, _ := strconv.Atoi(line) // 0 if the line is unknown
 	return []Frame{{Function: e.Kind, File: cmp.Or(file, "cohort"), Line: n}}
-}
-
-func cutLast(s, sep string) (before, after string, found bool) {
-	i := strings.LastIndex(s, sep)
-	if i < 0 {
-		return s, "", false
-	}
-	return s[:i], s[i+len(sep):], true
 }

@@ -64,7 +64,7 @@ func NewSentry(dsn, env string) (*Tracker, error) {
 	}
 
 	key := u.User.Username()
-	prefix, project, _ := cutLast(strings.TrimSuffix(u.Path, "/"), "/")
+	prefix, project, _ := strings.CutLast(strings.TrimSuffix(u.Path, "/"), "/")
 	if key == "" || project == "" {
 		return nil, errDSN
 	}
