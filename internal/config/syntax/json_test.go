@@ -25,3 +25,19 @@ func TestJSONErrorNamesLineOfMistake(t *testing.T) {
 		}
 	}
 }
+
+func TestJSONErrorExplainsCommonMistakes(t *testing.T) {
+	for options, want := range map[string]string{
+		`a: 1`:         "double quotes",
+		`'a': 1`:       "double quotes",
+		`"a": b`:       "double quotes",
+		`"a": 1,`:      "final commas",
+		`"a": [1, ]`:   "final commas",
+		"// comment\n": "comments",
+	} {
+		errs := parseJSON(`{"cohort": {` + options + `}}`).Errors
+		if len(errs) != 1 || !strings.Contains(errs[0].Err.Error(), want) {
+			t.Errorf("%q: errors %+v, want one that mentions %s", options, errs, want)
+		}
+	}
+}
