@@ -3,7 +3,6 @@ package gateway
 import (
 	"bytes"
 	"io"
-	"maps"
 	"net"
 	"net/http"
 	"sync"
@@ -147,6 +146,7 @@ type responseWriter struct {
 	finite finiteRequest
 
 	mayEndAtClose bool // the response can have a body, but no chunks
+	hasExpect     bool // the request has a body and "Expect: 100-continue"
 }
 
 // WriteHeader sends the response headers. It adds "Connection: close" if the connection is known not to be reused.
@@ -169,15 +169,10 @@ func (w *responseWriter) WriteHeader(status int) {
 	}
 	w.finite.noteResponse(status, w.Header())
 	w.ResponseWriter.WriteHeader(status)
-}
 
-// sendContinue sends 100 Continue, without the headers that are already set for the final response.
-func (w *responseWriter) sendContinue() {
-	header := w.Header()
-	final := maps.Clone(header)
-	clear(header)
-	w.WriteHeader(http.StatusContinue)
-	maps.Copy(header, final)
+	if status >= http.StatusOK && w.hasExpect {
+		forgetExpectation(w.ResponseWriter)
+	}
 }
 
 // SetPhrase sets the reason phrase of this response. Line breaks are removed from it.

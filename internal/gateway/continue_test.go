@@ -131,6 +131,42 @@ func TestStreamedUploadSurvivesResponseBeforeFirstRead(t *testing.T) {
 	}
 }
 
+// The applications respond while the gateway waits for more of the body, and the client waits for that response.
+func TestResponseStartsWhileContinuedUploadPauses(t *testing.T) {
+	const pause = 100 * time.Millisecond // lets the gateway begin its next read
+	scripts := gatewaytest.WriteScripts(t, map[string]string{"refuse.sh": "#!/bin/sh\nhead -c 4 >/dev/null\nsleep 0.1\nprintf 'Status: 409\\n\\nno'\n"})
+	upstream := schemeUpstream(t, "http", func(w http.ResponseWriter, r *http.Request) {
+		io.CopyN(io.Discard, r.Body, 4)
+		time.Sleep(pause)
+		respondThenCount(w, r)
+	})
+	site, _ := newSite(t, Config{}, "route-run = donotbuffer:", "route = ^/cgi cgi:"+filepath.Join(scripts, "refuse.sh"), "route-run = proxy:"+upstream)
+	_, addr := start(t, loopbackConfig(), site)
+
+	for _, tt := range []struct {
+		path, framing, part string
+		status              int
+	}{
+		{"/cgi", "Content-Length: 100", "part", http.StatusConflict},
+		{"/proxy", "Content-Length: 100", "part", http.StatusOK},
+		{"/proxy", "Transfer-Encoding: chunked", "4\r\npart\r\n", http.StatusOK},
+	} {
+		t.Run(tt.path[1:]+" with "+tt.framing, func(t *testing.T) {
+			c := dialAndSend(t, addr, "POST "+tt.path+" HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\n"+tt.framing+"\r\n\r\n")
+			if got := statusOn(c); got != http.StatusContinue {
+				t.Fatalf("the first status is %d, want 100", got)
+			}
+
+			io.WriteString(c, tt.part)
+			final, err := http.ReadResponse(bufio.NewReader(c), nil)
+			must(t, err)
+			if final.StatusCode != tt.status || !final.Close {
+				t.Errorf("status %d and close %t, want %d as the last response", final.StatusCode, final.Close, tt.status)
+			}
+		})
+	}
+}
+
 func TestRefusedUploadGetsNoContinue(t *testing.T) {
 	cfg := loopbackConfig()
 	cfg.LimitPost = 1000
