@@ -147,6 +147,16 @@ func (n *testNetwork) get(id string) *testHost {
 	return n.hosts[id]
 }
 
+// groupOf returns the group of a node, or nil if the node has not opened it yet.
+func (n *testNetwork) groupOf(id string) *Group {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if h := n.hosts[id]; h != nil {
+		return h.group
+	}
+	return nil
+}
+
 var errNoHost = fmt.Errorf("no such host: %w", syscall.ECONNREFUSED)
 
 // Call implements RPCClient.
@@ -154,8 +164,8 @@ func (h *testHost) Call(ctx context.Context, to string, kind uint8, payload []by
 	if !h.w.waitForFramePath(h.id, to, ctx.Done()) {
 		return nil, ctx.Err()
 	}
-	far := h.w.get(to)
-	if far == nil || far.group == nil {
+	far := h.w.groupOf(to)
+	if far == nil {
 		return nil, errNoHost
 	}
 
@@ -167,8 +177,8 @@ func (h *testHost) Call(ctx context.Context, to string, kind uint8, payload []by
 	}
 
 	handle := map[uint8]func(context.Context, string, []byte) ([]byte, error){
-		kinds.Apply: far.group.HandleApply, kinds.Read: far.group.HandleRead, kinds.Term: far.group.HandleTerm,
-		kinds.Forget: far.group.HandleForget,
+		kinds.Apply: far.HandleApply, kinds.Read: far.HandleRead, kinds.Term: far.HandleTerm,
+		kinds.Forget: far.HandleForget,
 	}[kind]
 
 	b, err := handle(ctx, h.id, slices.Clone(payload))
