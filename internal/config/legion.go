@@ -3,13 +3,11 @@ package config
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/cohortd/cohort/internal/config/syntax"
-	"github.com/cohortd/cohort/internal/jobs/cron"
 	"github.com/cohortd/cohort/internal/telemetry/alarm"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/legion/uwsgigate"
@@ -598,44 +596,6 @@ func (p *legionParser) finish(stopGrace time.Duration) {
 			p.notice(at, "legion %q has a quorum of %d but cluster-expect is %d; no lord can be elected until more nodes join",
 				l.Name, l.Quorum, expect)
 		}
-	}
-}
-
-// shareStopGrace makes one setting enough for a slow stop. The legion's stop-grace is the default for its daemons and,
-// if it is not set, follows daemons-stop-grace or the daemon that needs longest. That holds without a daemon too: the
-// legion's jobs and hooks stop within its stop-grace. It adds a notice if two settings disagree.
-func (p *legionParser) shareStopGrace(l *legion.Config, daemonsStopGrace time.Duration) {
-	var explicit time.Duration
-	if _, set := p.seen["stop-grace "+l.Name]; set {
-		explicit = l.Timing.StopGrace
-	}
-
-	extendTo := func(grace time.Duration) {
-		l.Timing.StopGrace = min(max(l.Timing.WithDefaults().StopGrace, grace), time.Hour)
-	}
-	if explicit == 0 {
-		extendTo(daemonsStopGrace)
-	}
-
-	for i := range p.config.Daemons {
-		switch d := &p.config.Daemons[i]; {
-		case d.Legion != l.Name:
-		case explicit == 0:
-			extendTo(d.StopGrace)
-		case daemonsStopGrace == 0:
-			d.StopGrace = explicit
-		case daemonsStopGrace != explicit:
-			p.notice(p.seen["daemons-stop-grace"], "daemons-stop-grace: daemons of legion %q get %gs to stop, "+
-				"the shorter of this option (%gs) and the legion's stop-grace (%gs); one of the two is enough",
-				l.Name, min(explicit, daemonsStopGrace).Seconds(), daemonsStopGrace.Seconds(), explicit.Seconds())
-			return
-		}
-	}
-
-	hasJobs := slices.ContainsFunc(p.config.Crons, func(j cron.Job) bool { return j.Legion == l.Name })
-	if hasJobs && explicit > 0 && explicit < daemonsStopGrace {
-		p.notice(p.seen["daemons-stop-grace"], "daemons-stop-grace: jobs of legion %q get %gs to stop, "+
-			"which is the legion's stop-grace, and not the %gs of this option", l.Name, explicit.Seconds(), daemonsStopGrace.Seconds())
 	}
 }
 
