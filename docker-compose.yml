@@ -31,7 +31,7 @@ x-node: &node
   image: cohort-demo # built only by the "secret" service, because concurrent builds of one image conflict
   pull_policy: never
   restart: unless-stopped
-  stop_grace_period: 30s
+  stop_grace_period: 90s # requests get 10 s, then legions 30 s, then the other daemons 30 s
   depends_on:
     secret:
       condition: service_completed_successfully

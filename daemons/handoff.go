@@ -311,13 +311,26 @@ func (g *Guardian) MatchesSpec(c Spec) bool {
 	if c.Inherited == "" {
 		c.Inherited = g.spec.Inherited
 	}
+
+	// The fingerprint does not show that an explicit ShortStopGrace has replaced the default.
+	for i := range min(len(c.Daemons), len(g.spec.Daemons)) {
+		if g.spec.Daemons[i].StopGrace == AutoStopGrace && c.Daemons[i].StopGrace != AutoStopGrace {
+			return false
+		}
+	}
+
 	return normalizeSpec(&c) == nil && bytes.Equal(Fingerprint(g.spec), Fingerprint(c))
 }
 
 // Fingerprint encodes the daemons, hooks, floating IPs and inherited settings of c, with their defaults. It defines
 // "changed": a reload replaces a guardian only if its fingerprint differs. The result may contain secrets.
+//
+// AutoStopGrace is encoded as ShortStopGrace, the default of the first release, so that an upgrade restarts no daemon.
 func Fingerprint(c Spec) []byte {
-	applyDefaults(&c)
+	applyDefaults(&c) // copies the daemons
+	for i, d := range c.Daemons {
+		c.Daemons[i].StopGrace = d.UrgentGrace()
+	}
 
 	o := protocol.Assignment{
 		Spec: Spec{Daemons: c.Daemons, LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout, VIPs: c.VIPs},

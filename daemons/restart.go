@@ -25,6 +25,17 @@ func (g *Guardian) Restart(name string) error {
 	return nil
 }
 
+// MarkUrgent gives the current run of the named daemon only its [Daemon.UrgentGrace] in a following Restart or Stop. It does
+// nothing if the guardian has no such daemon.
+func (g *Guardian) MarkUrgent(name string) {
+	for i, d := range g.spec.Daemons {
+		// The guardians of the first release do not know this message. None of their daemons has AutoStopGrace.
+		if d.Name == name && d.StopGrace == AutoStopGrace {
+			g.send(protocol.Message{Kind: protocol.KindUrgent, DaemonIndex: i})
+		}
+	}
+}
+
 // Restart restarts the named daemon without waiting for it. It replaces the guardian if the daemon is required,
 // because a restart under the same guardian would count as its exit.
 func (s *Supervisor) Restart(name string) error {

@@ -112,9 +112,9 @@ func identifyStray(ctx context.Context, d Daemon) (proc.Process, proc.Identity) 
 func stopStray(ctx context.Context, d Daemon, p proc.Process) {
 	var family proc.Family
 	family.Add(p)
-	p.Signal(cmp.Or(d.StopSignal, unix.SIGTERM)) // the process may have exited
-	p.Signal(unix.SIGCONT)                       // the process may have exited
-	ctx, cancel := context.WithTimeout(ctx, d.StopGrace)
+	p.Signal(cmp.Or(d.StopSignal, unix.SIGTERM))             // the process may have exited
+	p.Signal(unix.SIGCONT)                                   // the process may have exited
+	ctx, cancel := context.WithTimeout(ctx, d.UrgentGrace()) // the copy runs beside that of the lord
 	defer cancel()
 
 	for family.Signal(0) > 0 {

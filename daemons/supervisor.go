@@ -299,7 +299,7 @@ func (s *Supervisor) checkRequired(i int, g *Guardian) {
 func (s *Supervisor) specFor(d Daemon) Spec {
 	return Spec{
 		Node: s.node, Incarnation: s.incarnation, Daemons: []Daemon{d}, Forever: true, StateDir: s.stateDir,
-		Timing: Timing{Grace: nodeDeathGrace, StopGrace: d.StopGrace}, Inherited: s.inherited(d),
+		Timing: Timing{Grace: nodeDeathGrace, StopGrace: d.PlannedGrace()}, Inherited: s.inherited(d),
 	}
 }
 
@@ -326,7 +326,7 @@ func (s *Supervisor) stop(i int) {
 	g := s.guardians[i]
 	s.mu.Unlock()
 	if g != nil {
-		g.Stop(s.daemons[i].StopGrace)
+		g.Stop(s.daemons[i].PlannedGrace())
 	}
 }
 

@@ -29,6 +29,13 @@ type (
 	JobResult = protocol.JobResult
 )
 
+// The default grace periods of a configured daemon.
+const (
+	AutoStopGrace    = protocol.AutoStopGrace
+	PlannedStopGrace = protocol.PlannedStopGrace
+	ShortStopGrace   = protocol.ShortStopGrace
+)
+
 // Values of Isolation.
 const (
 	IsolateAuto = protocol.IsolateAuto

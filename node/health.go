@@ -3,8 +3,10 @@ package node
 import (
 	"slices"
 
+	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/legion"
 )
 
 // openHealth connects the health monitor to the daemons and the legions.
@@ -22,7 +24,7 @@ func (n *Node) openHealth() {
 	}
 
 	n.health = health.NewMonitor(watched, slices.Concat(n.cfg.ResolvedChecks(), n.cfg.LinkChecks()), previous, health.Deps{
-		Probe: probe, Daemons: n.processes.Daemons, Restart: n.processes.RestartInEpoch,
+		Probe: probe, Daemons: n.processes.Daemons, Restart: n.processes.RestartUnhealthy,
 		WorkDir:       n.deps.Process.WorkDir(),
 		Serving:       n.daemonServing,
 		WouldFailOver: func(name string) bool { return n.legion(name).View().WouldFailOver() },
@@ -30,4 +32,13 @@ func (n *Node) openHealth() {
 		Publish:       n.host.Publish,
 		Log:           n.log.With("component", "health"),
 	})
+}
+
+// isDaemonFailing reports whether a legion's daemon is unhealthy, or a legion-check of its legion fails on this node.
+func (n *Node) isDaemonFailing(d daemons.Status) bool {
+	machine := n.health.Legion(d.Legion, d.Epoch)
+	if machine.CheckFailing || machine.Role.Verdict == legion.Failed {
+		return true
+	}
+	return n.health.Daemon(d.Name, d.Epoch).State == health.Unhealthy
 }

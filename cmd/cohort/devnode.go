@@ -17,8 +17,9 @@ import (
 	"github.com/cohortd/cohort/daemons"
 )
 
-// devStopTimeout is how long a node may take to stop before it is killed.
-const devStopTimeout = 20 * time.Second
+// devStopTimeout is how long a node may take to stop before it is killed. It covers the default grace periods of its requests,
+// its legions and its local daemons, which stop in that order.
+const devStopTimeout = 90 * time.Second
 
 // devNode is one node process of "cohort dev".
 type devNode struct {

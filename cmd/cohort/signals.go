@@ -18,8 +18,8 @@ import (
 	"github.com/cohortd/cohort/node"
 )
 
-// signalDrainTimeout limits how long a drain started by SIGTSTP waits for the handover. The node stays drained after
-// the timeout.
+// signalDrainTimeout limits how long a drain started by SIGTSTP waits for the handover, in addition to the time that the
+// programs may take to stop. The node stays drained after the timeout.
 const signalDrainTimeout = 30 * time.Second
 
 // nodeShutdownSignals returns the signals that shut a node down gracefully. SIGQUIT is left to the Go runtime, which
@@ -108,7 +108,7 @@ func handleControlSignal(ctx context.Context, s os.Signal, n *node.Node, log *no
 	case syscall.SIGTSTP:
 		drain := !n.Status().Draining
 		log.Info("toggling drain on signal", "draining", drain)
-		ctx, cancel := context.WithTimeout(ctx, signalDrainTimeout)
+		ctx, cancel := context.WithTimeout(ctx, signalDrainTimeout+n.LongestStop())
 		defer cancel()
 		if err := n.Drain(ctx, drain); err != nil {
 			log.Warn("drain did not complete", "err", err)

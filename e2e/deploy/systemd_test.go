@@ -64,6 +64,7 @@ func (s *systemdScenario) wantEmpty(m *systemdMachine) {
 func (c *systemdCluster) testPackagedUnit(t *testing.T) {
 	// The lord hook leaves a process outside the PID namespace. The other daemon has a guardian of its own.
 	const legion = `legion = jobs 100
+daemons-stop-grace = 3s
 legion-attach-daemon = jobs /usr/local/bin/stubborn
 legion-lord = jobs cmd:beatd BOARD middle +child
 attach-daemon = sleep 1000
@@ -169,6 +170,7 @@ attach-daemon = sleep 1000
 // BusyBox cat holds the lock of its output pipe while it waits for a quiet socket.
 func (c *systemdCluster) testDaemonInSplice(t *testing.T) {
 	const legion = `legion = jobs 100
+daemons-stop-grace = 3s
 legion-attach-daemon = jobs /usr/local/bin/stubborn
 legion-attach-daemon = jobs /usr/local/bin/quiet
 `

@@ -236,7 +236,8 @@ func (s *stopRun) stopAndCheck(tt stopCase) time.Duration {
 			want[1] = "forwarded"
 		}
 		if i := slices.Index(got, signal); name == "timeout" && i >= 0 {
-			got[i] = "forwarded" // timeout forwards within the group that receives the stop signal
+			got = slices.Delete(got, i, i+1) // timeout forwards within its group, which cohort signals at once or before SIGKILL
+			got = slices.Insert(got, 1, "forwarded")
 		}
 		if strings.Contains(name, "timeout") {
 			got = slices.Compact(got) // it signals both its child and its process group

@@ -7,7 +7,7 @@ services:
     restart: always
     # The node needs the host's name and address, and limits need the real addresses of clients.
     network_mode: host
-    stop_grace_period: 30s
+    stop_grace_period: 90s # requests get 10 s, then legions 30 s, then the other daemons 30 s
     volumes:
       # Mount the directory. A container does not see a mounted file change when an editor replaces it.
       - ./config:/etc/cohort:ro

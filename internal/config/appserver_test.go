@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/gateway/wsgi"
 )
 
@@ -83,7 +84,7 @@ attach-daemon = sleep 1`)
 	if !server.Required {
 		t.Error("need-app did not make the server a required daemon")
 	}
-	if server.StopGrace <= time.Minute || c.Gateway.StopGrace != time.Minute || c.Gateway.UpstreamTimeout != 2*time.Minute || c.Daemons[0].StopGrace != defaultStopGrace {
+	if server.StopGrace <= time.Minute || c.Gateway.StopGrace != time.Minute || c.Gateway.UpstreamTimeout != 2*time.Minute || c.Daemons[0].StopGrace != daemons.AutoStopGrace {
 		t.Errorf("stop grace: server %v, gateway %v, other daemon %v; http-timeout %v", server.StopGrace, c.Gateway.StopGrace, c.Daemons[0].StopGrace, c.Gateway.UpstreamTimeout)
 	}
 

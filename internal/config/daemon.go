@@ -107,11 +107,12 @@ func (p *daemonParser) options() []option {
 			help: "TIME: the time between SIGTERM and SIGKILL when cohort stops a daemon, a cron job, or a command such as that of " +
 				"touch-exec. There are four special cases. (1) A legion's daemons get this option or stop-grace= of legion-timing, " +
 				"whichever is set; if both are set, they get the shorter time. (2) If neither is set for a daemon, it gets " +
-				"reload-mercy, if that is set. (3) A legion's cron jobs always get stop-grace=. Its default is 10s, or " +
-				"daemons-stop-grace if that is longer. (4) The server of a Python, Perl or Ruby application gets worker-reload-mercy",
-			group:       groupDaemons,
-			defaultText: "3s",
-			set:         setPositiveDuration(&p.stopGrace),
+				"reload-mercy, if that is set. (3) A legion's cron jobs always get stop-grace=. Its default is 30s, or " +
+				"daemons-stop-grace if that is set, but at least 10s. (4) The server of a Python, Perl or Ruby application gets worker-reload-mercy",
+			group: groupDaemons,
+			defaultText: "30s for a daemon, but 3s after a failed health check, in a legion that uses uWSGI's protocol, and for jobs and " +
+				"commands outside legions",
+			set: setPositiveDuration(&p.stopGrace),
 		},
 		{
 			name: pidNamespace,
@@ -127,9 +128,6 @@ func (p *daemonParser) options() []option {
 		},
 	}, p.extendedOptions()...)
 }
-
-// defaultStopGrace is the default time between SIGTERM and SIGKILL for a daemon. It matches uWSGI's core/daemons.c.
-const defaultStopGrace = 3 * time.Second
 
 const pidNamespace = "daemon-pid-namespace"
 
@@ -195,7 +193,7 @@ func (p *daemonParser) addDaemon(e entry, legion, command string) error {
 		Command:    command,
 		Legion:     legion,
 		StopSignal: syscall.SIGTERM,
-		StopGrace:  defaultStopGrace,
+		StopGrace:  daemons.AutoStopGrace,
 		Where:      e.position.String(),
 	})
 	return nil
@@ -330,7 +328,7 @@ func (c *Config) LongestStop() time.Duration {
 	var longestDaemon time.Duration
 	for _, d := range c.Daemons {
 		if d.Legion == "" {
-			longestDaemon = max(longestDaemon, d.StopGrace)
+			longestDaemon = max(longestDaemon, d.PlannedGrace())
 		}
 	}
 	sum := cmp.Or(c.Gateway.StopGrace, gateway.DefaultStopGrace) + c.StopGrace + longestDaemon +
@@ -342,14 +340,10 @@ func (c *Config) LongestStop() time.Duration {
 }
 
 func (p *daemonParser) finishDaemons() {
-	p.config.StopGrace = cmp.Or(p.stopGrace, defaultStopGrace)
+	p.config.StopGrace = cmp.Or(p.stopGrace, daemons.ShortStopGrace)
 	for i := range p.config.Daemons {
 		d := &p.config.Daemons[i]
-		if d.StopGrace == defaultStopGrace { // a Python server has its own default
-			d.StopGrace = cmp.Or(p.reloadMercy(), d.StopGrace)
-		}
-
-		d.StopGrace = cmp.Or(p.stopGrace, d.StopGrace)
+		d.StopGrace = cmp.Or(p.stopGrace, p.reloadMercy(), d.StopGrace)
 		p.noteSmartDaemon(*d)
 		p.noteExternalSupervisor(p.definedAt[d.Where], d.Legion, "daemon "+d.Name, d.Command)
 		p.noteLogin(p.definedAt[d.Where], "daemon "+d.Name, d.Command)

@@ -154,7 +154,7 @@ func FuzzLoad(f *testing.F) {
 		}
 
 		for _, d := range c.Daemons {
-			if d.Name == "" || d.Command == "" || d.StopGrace <= 0 || d.Freq < 0 {
+			if d.Name == "" || d.Command == "" || d.PlannedGrace() <= 0 || d.Freq < 0 {
 				t.Fatalf("daemon %+v", d)
 			}
 		}

@@ -241,7 +241,7 @@ func (p *legionParser) options() []option {
 		},
 		{
 			name: "legion-timing",
-			help: "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s," +
+			help: "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=30s," +
 				"cleanup=0s,offer=500ms,rho=0.01: the timing of the lease, which is the lord's time-limited right to run the legion's " +
 				"programs. Give only the settings that you change. lease= is how long a lease lasts without renewal, and so about how " +
 				"long it takes to replace a failed machine. stop-grace= is the time between SIGTERM and SIGKILL in a planned stop. " +

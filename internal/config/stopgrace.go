@@ -1,9 +1,11 @@
 package config
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
+	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/jobs/cron"
 	"github.com/cohortd/cohort/legion"
 )
@@ -20,15 +22,25 @@ func (p *legionParser) shareStopGrace(l *legion.Config, daemonsStopGrace time.Du
 	extendTo := func(grace time.Duration) {
 		l.Timing.StopGrace = min(max(l.Timing.WithDefaults().StopGrace, grace), time.Hour)
 	}
-	if explicit == 0 {
+
+	// A uWSGI member takes over without waiting for the old lord, so a slow stop would run beside its daemons.
+	usesUWSGI := p.config.findUDP(l.Name) != nil
+	switch {
+	case explicit != 0:
+	case usesUWSGI:
 		extendTo(daemonsStopGrace)
+	default:
+		extendTo(cmp.Or(daemonsStopGrace, daemons.PlannedStopGrace))
 	}
 
 	for i := range p.config.Daemons {
 		switch d := &p.config.Daemons[i]; {
 		case d.Legion != l.Name:
-		case explicit == 0:
+		case explicit == 0 && usesUWSGI:
+			d.StopGrace = d.UrgentGrace()
 			extendTo(d.StopGrace)
+		case explicit == 0:
+			extendTo(d.PlannedGrace())
 		case daemonsStopGrace == 0:
 			d.StopGrace = explicit
 		case daemonsStopGrace != explicit:

@@ -67,6 +67,10 @@ func (g *guardianProcess) handleMessage(m *protocol.Message) {
 		if m.DaemonIndex >= 0 && m.DaemonIndex < len(g.daemons) {
 			g.daemons[m.DaemonIndex].restartRequested = true // left to step, because spawn also reads messages
 		}
+	case protocol.KindUrgent:
+		if m.DaemonIndex >= 0 && m.DaemonIndex < len(g.daemons) {
+			g.daemons[m.DaemonIndex].urgent = true
+		}
 	case protocol.KindStopOnExit:
 		g.stopOnExit = true
 	case protocol.KindSignal:

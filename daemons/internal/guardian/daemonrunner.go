@@ -47,6 +47,7 @@ type daemonRunner struct {
 	changed   bool
 
 	restartRequested bool
+	urgent           bool // see protocol.KindUrgent
 	stopping         gracefulStop
 }
 
@@ -117,6 +118,8 @@ func (r *daemonRunner) beginRestart(g *guardianProcess, now clock.Reading) {
 
 // start spawns the daemon. If processes of the previous start are still alive, it kills them and tries again later.
 func (r *daemonRunner) start(g *guardianProcess, now clock.Reading) {
+	r.urgent = false
+
 	switch ready, err := g.ensureNamespace(); {
 	case err != nil:
 		r.backOff(g, now, err.Error())
@@ -343,7 +346,12 @@ func (r *daemonRunner) stop(g *guardianProcess) {
 		g.closeBarrier(r.child)
 	}
 
-	r.stopping.begin(g, r.tag(), r.firstProcess(), r.spec.StopSignal, r.spec.StopGrace)
+	grace := r.spec.PlannedGrace()
+	if r.urgent {
+		grace = r.spec.UrgentGrace()
+	}
+
+	r.stopping.begin(g, r.tag(), r.firstProcess(), r.spec.StopSignal, grace)
 	if r.state == protocol.Starting || r.state == protocol.Running {
 		r.setState(protocol.Stopping)
 	}

@@ -1,6 +1,7 @@
 package guardian
 
 import (
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -12,16 +13,24 @@ import (
 // maxStopPollInterval is the longest delay before a stop notices that a process has exited or has become an orphan.
 const maxStopPollInterval = 100 * time.Millisecond
 
+// lastChance is how long before SIGKILL the rest of a process group receives SIGTERM, in case its master has not stopped it.
+const lastChance = 3 * time.Second
+
 // gracefulStop is the stop of one program: a daemon, a job, a lord hook or the foreground program.
 //
 // The first process of a program is often a shell or another wrapper, which exits as soon as it is signaled, while the
 // process that does the work needs time to clean up. Many programs also skip their cleanup if they receive a second
-// signal. Every stop therefore has the same steps:
+// signal. The workers of a master, such as those of Celery, abort their tasks on a SIGTERM that the master would have
+// withheld. Every stop therefore has the same steps:
 //
-//  1. The stop signal goes once to the process group of the first process, or to that process alone.
+//  1. SIGTERM goes once to the first process, and through shells to their children; see [proc.Masters]. Any other stop
+//     signal goes to the whole process group, and so does SIGTERM if the grace period is at most lastChance. The
+//     foreground program, and a process that a pidfile names, are signaled alone.
 //  2. After the first process has exited, each process whose parent has exited receives one SIGTERM, unless it has had a
 //     signal. A process whose parent is alive receives none, because the parent may forward its own.
-//  3. The program has stopped when all its processes have exited. Those that remain after the grace period are killed.
+//  3. lastChance before SIGKILL, the processes that were in the group at step 1 receive SIGTERM, unless they have had a
+//     signal. Those that the cleanup has started since receive none.
+//  4. The program has stopped when all its processes have exited. Those that remain after the grace period are killed.
 //
 // The lease does not depend on these steps: stepStopping and the enforcer kill all descendants at their own times.
 //
@@ -31,6 +40,8 @@ type gracefulStop struct {
 	begunAt  time.Duration // this and killAt are CLOCK_BOOTTIME readings
 	killAt   time.Duration
 	signaled map[int]bool // the PIDs of the processes that have had a signal
+	group    int          // the process group of the first process
+	members  []int        // of that group at step 1; nil unless step 3 is pending
 
 	begun    bool
 	polling  bool // the first process has exited, and no event announces the exit of the others
@@ -75,6 +86,12 @@ func (s *gracefulStop) begin(g *guardianProcess, tag string, first firstProcess,
 		return
 	}
 
+	hasTime := s.killTime(g)-s.begunAt > lastChance
+	if first.signalAlone == nil && sig == unix.SIGTERM && hasTime {
+		s.beginWithMasters(g, first)
+		return
+	}
+
 	hasRecipient := first.running
 	if first.signalAlone == nil {
 		// The kernel may reuse the ID of an empty group, so a group without its leader is signaled only if it has a member.
@@ -87,16 +104,66 @@ func (s *gracefulStop) begin(g *guardianProcess, tag string, first firstProcess,
 	}
 }
 
+// beginWithMasters sends SIGTERM to the masters behind the first process, and spares the rest of its group.
+func (s *gracefulStop) beginWithMasters(g *guardianProcess, first firstProcess) {
+	s.group = first.pid
+	s.members = g.groupMembers(s.group)
+	if !first.running {
+		return // the members are orphans or their descendants, and step signals them
+	}
+
+	masters, wrappers := proc.Masters(first.pid)
+	isSpared := func(pid int) bool { return !slices.Contains(masters, pid) }
+	if len(wrappers) == 0 && !slices.ContainsFunc(s.members, isSpared) {
+		// A signal to the group also reaches a command that a shell is starting at this moment.
+		s.recordGroup(g, s.group, unix.SIGTERM)
+		first.signal(unix.SIGTERM)
+	} else {
+		s.terminateMasters(g, masters, wrappers)
+	}
+	first.signal(unix.SIGCONT) // a master may wait for a paused worker
+}
+
+// terminateMasters sends SIGTERM to a result of [proc.Masters]. The wrappers get no signal later either.
+func (s *gracefulStop) terminateMasters(g *guardianProcess, masters, wrappers []int) {
+	if len(wrappers) > 0 {
+		// su removes the tags and starts a session, so only a scan before it exits can attribute its command to the program.
+		g.stoppingProcesses(s.tag, g.clock.Now())
+	}
+	for _, pid := range wrappers {
+		s.markSignaled(pid)
+	}
+	s.terminate(masters)
+}
+
+// terminate sends SIGTERM to each of the processes that has had no signal. The caller must just have found them, so that
+// their PIDs are not reused. Unlike signalEach, it reads no file that a process can block.
+func (s *gracefulStop) terminate(pids []int) {
+	for _, pid := range pids {
+		if !s.signaled[pid] {
+			s.record(pid, unix.SIGTERM)
+			unix.Kill(pid, unix.SIGTERM) // the process may have exited
+			unix.Kill(pid, unix.SIGCONT) // the process may have exited
+		}
+	}
+}
+
+// groupMembers returns the PIDs of the guardian's descendants that are in a process group.
+func (g *guardianProcess) groupMembers(group int) (members []int) {
+	for _, reaper := range g.reapers() {
+		members = append(members, proc.GroupMembers(reaper, group)...)
+	}
+	return members
+}
+
 // recordGroup records that the members of a process group have had sig, and reports whether the group has a member. It is
 // called before the signal is sent, because a handler may start new processes, or ignore further signals while it cleans up.
 func (s *gracefulStop) recordGroup(g *guardianProcess, group int, sig unix.Signal) (hasMember bool) {
-	for _, reaper := range g.reapers() {
-		for _, pid := range proc.GroupMembers(reaper, group) {
-			hasMember = true
-			s.record(pid, sig)
-		}
+	members := g.groupMembers(group)
+	for _, pid := range members {
+		s.record(pid, sig)
 	}
-	return hasMember
+	return len(members) > 0
 }
 
 // record records that a process has had sig, unless it ignores sig. A shell starts "helper &" with SIGINT and SIGQUIT
@@ -129,6 +196,12 @@ func (s *gracefulStop) step(g *guardianProcess, now clock.Reading, first firstPr
 		return
 	}
 
+	if s.members != nil && now.Boot >= s.killTime(g)-lastChance {
+		isNew := func(pid int) bool { return !slices.Contains(s.members, pid) }
+		s.terminate(slices.DeleteFunc(g.groupMembers(s.group), isNew))
+		s.members = nil
+	}
+
 	s.polling = !first.running
 	overdue := now.Boot >= s.killTime(g)
 	if first.running && !overdue {
@@ -146,22 +219,30 @@ func (s *gracefulStop) step(g *guardianProcess, now clock.Reading, first firstPr
 		s.killed = true
 		g.kill(processes)
 	default:
-		s.terminateOrphans(processes)
+		s.terminateOrphans(g, processes)
 	}
 }
 
 // terminateOrphans sends SIGTERM to each of a program's processes whose parent has exited, unless it has had a signal.
-func (s *gracefulStop) terminateOrphans(processes []proc.Process) {
+// An orphan that step 1 has spared is treated like the first process, because it may be a shell behind another wrapper.
+func (s *gracefulStop) terminateOrphans(g *guardianProcess, processes []proc.Process) {
 	isAlive := map[int]bool{}
 	for _, p := range processes {
 		isAlive[p.PID] = true
 	}
 
 	for _, p := range processes {
-		if !isAlive[p.PPID] && !s.signaled[p.PID] {
-			s.signalEach([]proc.Process{p}, unix.SIGTERM)
-			s.markSignaled(p.PID) // even if it ignores SIGTERM
+		if isAlive[p.PPID] || s.signaled[p.PID] {
+			continue
 		}
+
+		if slices.Contains(s.members, p.PID) {
+			masters, wrappers := proc.Masters(p.PID)
+			s.terminateMasters(g, masters, wrappers)
+		} else {
+			s.signalEach([]proc.Process{p}, unix.SIGTERM)
+		}
+		s.markSignaled(p.PID) // even if it ignores SIGTERM
 	}
 }
 
@@ -180,6 +261,9 @@ func (s *gracefulStop) nextWakeup(g *guardianProcess, now clock.Reading) time.Du
 	}
 
 	next := s.killTime(g) - now.Boot
+	if s.members != nil {
+		next -= lastChance
+	}
 	if s.polling {
 		elapsed := now.Boot - s.begunAt
 		next = min(next, elapsed/20, maxStopPollInterval)

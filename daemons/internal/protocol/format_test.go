@@ -1,6 +1,7 @@
 package protocol
 
 import (
+	"encoding/hex"
 	"testing"
 
 	"github.com/cohortd/cohort/internal/testenv"
@@ -8,13 +9,20 @@ import (
 
 func TestEveryFrameKindMatchesGolden(t *testing.T) {
 	var samples []Message
+	var added []string // the kinds since the first release, whose sample must not change
 	for kind := range 256 {
 		m := testenv.Sample[Message]()
 		m.Kind = Kind(kind)
-		if _, err := AppendFrame(nil, &m); err == nil {
+		frame, err := AppendFrame(nil, &m)
+		switch {
+		case err != nil:
+		case m.Kind <= KindStopOnExit:
 			samples = append(samples, m)
+		default:
+			added = append(added, hex.EncodeToString(frame))
 		}
 	}
+	testenv.GoldenText(t, "added-frames", added...)
 
 	encode := func(m Message) []byte {
 		b, _ := AppendFrame(nil, &m) // checked above

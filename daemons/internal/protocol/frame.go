@@ -55,6 +55,7 @@ const (
 	KindJobBackground                   // guardian to node: the names of a job's background work; none once it has ended
 	KindStuck                           // guardian to node: the names of the processes that survive SIGKILL; none once they have exited
 	KindStopOnExit                      // node to guardian: shut down when a daemon exits, instead of restarting it
+	KindUrgent                          // the current run of one daemon gets Daemon.UrgentGrace when it is stopped
 )
 
 // errMalformedFrame means that the bytes received are not a valid message.
@@ -73,7 +74,7 @@ type Message struct {
 	Text        string          // KindLine, KindLog; for KindJobExited, why the job did not complete
 	Warn        bool            // KindLog
 	Count       uint64          // KindDropped
-	DaemonIndex int             // KindState, KindRestart, KindKilled: index in Spec.Daemons
+	DaemonIndex int             // KindState, KindRestart, KindKilled, KindUrgent: index in Spec.Daemons
 	Report      DaemonReport    // KindState
 	Reason      deadline.Reason // KindShuttingDown
 	Result      GuardianResult  // KindDown
@@ -173,7 +174,7 @@ func (m *Message) Transcode(c *Codec) {
 		c.Uint64(&m.JobID)
 	case KindUnlord:
 		c.Texts((*[]string)(&m.Unlord))
-	case KindRestart:
+	case KindRestart, KindUrgent:
 		c.Int(&m.DaemonIndex)
 	case KindSignal:
 		c.signal(&m.Signal)

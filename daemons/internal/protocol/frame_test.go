@@ -60,6 +60,7 @@ func sampleMessages() []Message {
 		{Kind: KindProgramExited, ProgramResult: ProgramResult{Started: true, Status: 7 << 8, Error: "a", Shutdown: deadline.Expired, Remaining: "b", Killed: true}},
 		{Kind: KindSignalAllOnStop},
 		{Kind: KindStopOnExit},
+		{Kind: KindUrgent, DaemonIndex: 2},
 	}
 }
 

@@ -58,6 +58,16 @@ const (
 	DefaultFreq        = 10
 )
 
+// AutoStopGrace is the Daemon.StopGrace of a daemon whose configuration sets none. The daemon gets PlannedStopGrace to
+// finish its work, but only ShortStopGrace after a failed health check, because it may be hung and its replacement waits.
+const AutoStopGrace time.Duration = -1
+
+// The grace periods between which AutoStopGrace chooses.
+const (
+	PlannedStopGrace = 30 * time.Second
+	ShortStopGrace   = 3 * time.Second // as in uWSGI's core/daemons.c
+)
+
 // Daemon describes an external program that a guardian keeps running.
 type Daemon struct {
 	Name       string         // labels its output in the log; defaults to the command
@@ -67,13 +77,29 @@ type Daemon struct {
 	Pidfile    string         // if set, the program daemonizes itself and writes its PID here (uWSGI's smart daemon)
 	Freq       int            // seconds to wait for Pidfile before the start counts as failed; default 10
 	StopSignal syscall.Signal // default SIGTERM
-	StopGrace  time.Duration  // time from StopSignal to SIGKILL; default 10s
+	StopGrace  time.Duration  // time from StopSignal to SIGKILL, or AutoStopGrace; default 10s
 	Isolate    Isolation
 	ProcAttr   ProcAttr
 	Touch      []string // files whose change restarts the daemon; only without Legion
 	Required   bool     // the node shuts down if the daemon exits; only without Legion
 	Group      string   // interchangeable daemons share a group and are restarted one at a time
 	Where      string   // file:line in the configuration, for messages
+}
+
+// PlannedGrace returns the time from the stop signal to SIGKILL in a planned stop of d.
+func (d Daemon) PlannedGrace() time.Duration {
+	if d.StopGrace == AutoStopGrace {
+		return PlannedStopGrace
+	}
+	return d.StopGrace
+}
+
+// UrgentGrace is like PlannedGrace, for a stop that ends a fault.
+func (d Daemon) UrgentGrace() time.Duration {
+	if d.StopGrace == AutoStopGrace {
+		return ShortStopGrace
+	}
+	return d.StopGrace
 }
 
 // Isolation selects whether daemons run in their own PID namespace. It does not apply to hooks, which often signal

@@ -167,8 +167,8 @@ func isExecutable(file string) bool {
 	return err == nil && info.Mode().IsRegular() && info.Mode()&0o111 != 0
 }
 
-// StopSignal returns the signal that makes the server finish its requests and exit. The guardian sends it to the whole
-// process group.
+// StopSignal returns the signal that makes the server finish its requests and exit. The guardian sends any signal but
+// SIGTERM to the whole process group.
 func (s Server) StopSignal() syscall.Signal {
 	if s.Kind == UWSGI {
 		return uwsgiStopSignal

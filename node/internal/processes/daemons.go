@@ -66,13 +66,17 @@ func (m *Manager) Restart(name string, drain bool) error {
 	return m.supervisor.Restart(name)
 }
 
-// RestartInEpoch restarts a daemon, unless its epoch has ended.
-func (m *Manager) RestartInEpoch(d daemons.Status) error {
+// RestartUnhealthy restarts a daemon that has failed its health check, unless its epoch has ended.
+func (m *Manager) RestartUnhealthy(d daemons.Status) error {
 	if d.Legion == "" {
+		for _, g := range m.supervisor.Guardians() {
+			g.MarkUrgent(d.Name)
+		}
 		return m.supervisor.Restart(d.Name)
 	}
 	for _, g := range m.guardians.all() {
 		if g.Legion() == d.Legion && g.Epoch() == d.Epoch {
+			g.MarkUrgent(d.Name)
 			return g.Restart(d.Name)
 		}
 	}

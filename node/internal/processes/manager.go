@@ -33,6 +33,7 @@ type Deps struct {
 	Output         daemons.OutputFunc
 	OnKill         daemons.KillFunc
 	OnRequiredExit func(daemons.Status)
+	IsFailing      func(daemons.Status) bool                                      // whether a legion's daemon is unhealthy, or a check of that legion fails on this node
 	WrapRestart    func(ctx context.Context, d daemons.Daemon, stop func()) error // see daemons.Supervisor.SetRestartWrapper
 }
 
