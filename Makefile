@@ -122,13 +122,15 @@ test-arm64: ## the arm64 binary under QEMU 10: a cluster, a limit, a lock and a 
 	COHORT_TEST_BINARY="$$dir/cohort" $(SELECTED) 'TestSmokeLimitAndLordFailover TestLockServesWaitersInOrderOfArrival' \
 		-count=1 -p 1 -v -tags integration -exec "bash '$(CURDIR)/e2e/arm64.sh'" ./e2e ./e2e/failover
 
+UPGRADE_TESTS = TestUpgradeFromRevisionAndBackRestartsNothing TestEssentialsOfRevisionUpgradesAndKeepsItsFiles \
+	TestDaemonWithoutUserSurvivesRollingRestartAndIsReported
 # With CI set, a missing gunicorn fails the test instead of skipping it.
-test-upgrade: ## upgrades a live cluster from the Git revision FROM to the working tree and back; needs gunicorn
+test-upgrade: ## upgrades a live cluster from the Git revision FROM to the working tree and back; needs gunicorn and root
 	@test -n '$(FROM)' || { echo "usage: make test-upgrade FROM=REVISION"; exit 1; }
 	dir=$$(mktemp -d) && trap 'rm -r "$$dir"' EXIT && \
 	git archive '$(FROM)' | tar -x -C "$$dir" && \
 	$(MAKE) -C "$$dir" build VERSION='$(FROM)' && \
-	CI=1 COHORT_TEST_PREVIOUS="$$dir/cohort" $(SELECTED) TestUpgradeFromRevisionAndBackRestartsNothing \
+	CI=1 COHORT_TEST_PREVIOUS="$$dir/cohort" $(SELECTED) '$(UPGRADE_TESTS)' \
 		-count=1 -v -tags integration ./e2e/operations
 
 PARTS = lint test test-race test-integration test-simulation mutants compose-test

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Applies cohort.tmpfiles, and prints the next step. It never starts or restarts a node:
-# upgrading several machines at once would lose the quorum.
+# Applies cohort.tmpfiles, and prints configuration errors and the next step.
+# It never starts or restarts a node: upgrading several machines at once would lose the quorum.
 set -e
 case $1 in
 configure | [1-9]*) ;; # dpkg passes an action, and rpm the number of installed versions
@@ -12,6 +12,20 @@ if [ -d /run/systemd/system ]; then
 	systemd-tmpfiles --create cohort.conf || true
 	systemctl daemon-reload || true
 fi
+
+# check prints the errors of a configuration. Its arguments are those of the unit's ExecStart.
+check() {
+	[ -e "$1" ] || return 0
+	status=0
+	errors=$(cd / && timeout 30 /usr/bin/cohort check "$@" 2>&1 >/dev/null) || status=$?
+	if [ "$status" = 2 ]; then
+		echo "This version of cohort refuses to upgrade or reload a node with $1:"
+		printf '%s\n' "$errors" | sed 's/^/  /'
+	fi
+}
+check /etc/cohort/cohort.ini --data /var/lib/cohort
+check /etc/cohort/gateway.ini /usr/lib/cohort/gateway-defaults.ini --cluster-role client --data /var/lib/cohort-gateway
+
 if [ -S /var/lib/cohort/cohort.sock ] || [ -S /var/lib/cohort-gateway/cohort.sock ]; then
 	echo "A running cohort node keeps its previous version. To switch in place,"
 	echo "install the package on every machine, and then run this on one of them:"

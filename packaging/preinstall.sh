@@ -11,3 +11,8 @@ getent passwd cohort-gateway >/dev/null ||
 # The members of this group may use the app socket.
 getent group cohort-apps >/dev/null || groupadd --system cohort-apps
 usermod --append --groups cohort-apps cohort || true # fails for a user that is not in /etc/passwd
+# The user of daemons-uid, which can read neither the configuration nor the secrets.
+getent group cohort-app >/dev/null || groupadd --system cohort-app
+getent passwd cohort-app >/dev/null ||
+	useradd --system --gid cohort-app --groups cohort-apps --home-dir /var/lib/cohort-app --no-create-home --shell /usr/sbin/nologin \
+		--comment "programs of cohort" cohort-app

@@ -71,8 +71,9 @@ what the node would do. --verbose adds how each limit behaves during failures.
 The default file is that of the service, ` + voterService.configFile + `. On a
 machine with a gateway and no voter, it is ` + gatewayService.configFile + `.
 
-Exits with code 0 if the node would start, and 2 otherwise. For JSON output, put
---json before or after the file.`,
+Run by root, it checks for a node that runs as the owner of the data directory.
+Exits with code 0 if a new node would start, and 2 otherwise. For JSON output,
+put --json before or after the file.`,
 		DisableFlagParsing: true,
 		ValidArgsFunction:  completeConfigFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -125,12 +126,15 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 
 	notices, upstreams, err := node.Check(cfg)
 	err = errors.Join(err, cluster.CheckFormat(cfg.Data)) // this also refuses an in-place upgrade
+	user := procsetup.ExpectedUser(cfg)
 	if isProbe {
+		user = procsetup.CurrentUser()
 		r.ConfigFiles = cfg.FileContents
 		r.Swap = upgrade.NewSwapProbe(cfg)
 		r.Singletons = upgrade.Singletons(cfg)
 		err = errors.Join(err, procsetup.CheckReload(cfg))
 	}
+	err = errors.Join(err, errors.Join(procsetup.Unsafe(cfg, user)...))
 
 	r.Notices = append(append(r.Notices, notices...), cfg.MissingPrograms(os.Environ())...)
 	r.Notices = append(r.Notices, procsetup.RefusedUpstreamNotices(cfg, file, upstreams)...)

@@ -54,7 +54,7 @@ func (d *devCluster) nodeArgs(n *devNode) []string {
 	// While the node is lord, lord.pid holds its PID. The hooks use only shell built-ins, and are the same on all nodes.
 	pidFile := filepath.Join(d.dir, n.name+".pid")
 	lordFile := daemons.ShellQuote(filepath.Join(d.dir, "lord.pid"))
-	args = append(args, "--pidfile", pidFile, "--legion-unlord", "dev cmd:: >"+lordFile,
+	args = append(args, "--pidfile", pidFile, "--legion-unlord", "dev cmd:: >"+lordFile, "--legion-on-stop-failure", "dev continue",
 		"--legion-lord", fmt.Sprintf("dev cmd:read pid <%s/$COHORT_NODE.pid; echo $pid >%s", daemons.ShellQuote(d.dir), lordFile))
 	args = append(args, d.daemonArgs(n)...)
 	if d.debug {

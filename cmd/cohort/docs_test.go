@@ -100,19 +100,19 @@ func TestReadmeQuickStartLoads(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(c.Notices) > 0 || c.Cluster.Expect != 3 || len(c.Legions) != 1 || len(c.Gateway.Listen) != 1 {
+	if len(c.Notices)+len(c.Unsafe) > 0 || c.Cluster.Expect != 3 || len(c.Legions) != 1 || len(c.Gateway.Listen) != 1 {
 		t.Errorf("Load = %+v, want three nodes, one legion, one listener and no notices", c)
 	}
 }
 
-// withOwnUser replaces the value of daemons-uid, a user that the reader creates, with the user of the test.
+// withOwnUser replaces the value of daemons-uid, a user that the package creates, with the user of the test.
 func withOwnUser(t *testing.T, ini []byte) []byte {
 	t.Helper()
-	line := []byte("\ndaemons-uid = app\n")
-	if !bytes.Contains(ini, line) {
+	line := regexp.MustCompile(`(?m)^;?daemons-uid = cohort-app$`) // a comment, on a machine without the package
+	if !line.Match(ini) {
 		t.Fatalf("the configuration lacks %q", line)
 	}
-	return bytes.ReplaceAll(ini, line, fmt.Appendf(nil, "\ndaemons-uid = %d\n", os.Geteuid()))
+	return line.ReplaceAll(ini, fmt.Appendf(nil, "daemons-uid = %d", os.Geteuid()))
 }
 
 // Each option and command in the tables of docs/essentials.md exists.

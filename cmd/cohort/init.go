@@ -23,6 +23,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/sys/atomicfile"
+	"github.com/cohortd/cohort/node/procsetup"
 )
 
 const (
@@ -53,6 +54,7 @@ type initValues struct {
 	API       string
 	AppSocket string
 	Data      string // "" for the default
+	AppUser   string // for daemons-uid; "" if the node could not use it
 
 	Gateway     bool // whether each machine also runs a gateway node
 	GatewayPort int
@@ -95,8 +97,9 @@ rate limits of both nodes (limits.ini).
 
 If root runs it and the user cohort exists, that user can read all files but
 gateway.ini, and the group cohort-gateway can read secret, gateway.ini and
-limits.ini. Other users can read at most limits.ini. If one of the files exists
-or cannot be written, it writes none.`,
+limits.ini. Other users can read at most limits.ini. Programs run as the user
+cohort-app, if that exists too. If one of the files exists or cannot be written,
+the command writes none.`,
 		Example: `  sudo cohort init --nodes 10.0.0.1,10.0.0.2,10.0.0.3
   sudo cohort init --nodes 10.0.0.1,10.0.0.2,10.0.0.3 --gateway
   sudo cohort init --nodes web1:7500,web2:7500,web3:7500
@@ -264,6 +267,11 @@ func initCluster(ctx context.Context, dir string, hosts []string, port int, gate
 		values.AppSocket = serviceAppSocket
 		values.GatewayData = gatewayDataDir
 		values.HTTPPort = 80 // the unit has the capability to bind it
+	}
+
+	// Any user but root would start the node without the capabilities to switch users.
+	if _, err := user.Lookup(procsetup.AppUser); err == nil && os.Geteuid() == 0 {
+		values.AppUser = procsetup.AppUser
 	}
 
 	uid, gid := serviceOwner()

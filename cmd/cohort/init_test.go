@@ -96,8 +96,8 @@ func TestInitWritesValidConfiguration(t *testing.T) {
 
 	for file, legions := range map[string]int{initConfigFile: 0, "examples.ini": 1} {
 		c, err := config.Load(filepath.Join(moved, file), nil, os.LookupEnv)
-		if err != nil || len(c.Notices) > 0 {
-			t.Fatalf("%s: Load = %v, notices %q", file, err, c.Notices)
+		if err != nil || len(c.Notices)+len(c.Unsafe) > 0 {
+			t.Fatalf("%s: Load = %v, notices %q, unsafe %q", file, err, c.Notices, c.Unsafe)
 		}
 		if want := filepath.Join(moved, "run/app.sock"); c.API.AppSocket != want {
 			t.Errorf("%s: app socket %q, want %s", file, c.API.AppSocket, want)

@@ -221,17 +221,3 @@ func newLogger(w io.Writer, cfg *config.Config) *slog.Logger {
 	requests, daemon := cfg.VerbatimLogs()
 	return slog.New(verbatimHandler{Handler: slog.NewTextHandler(records, opts), w: escapingWriter{w}, requests: requests, daemon: daemon})
 }
-
-func secretCommand(c *cli) *cobra.Command {
-	return &cobra.Command{
-		Use: "secret", Short: "Generate a cluster secret", Args: exactArgs(0),
-		Long: `Prints a cluster secret of 256 random bits. Store the same secret on every node,
-in a file that only cohort's user can read, and set cluster-secret-file = FILE.
-
-  (umask 077; cohort secret > FILE)`,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			secret := cluster.NewSecret()
-			return c.show(cmd, map[string]string{"secret": secret}, func(w io.Writer) { fmt.Fprintln(w, secret) })
-		},
-	}
-}

@@ -1,8 +1,9 @@
 // Package external recognizes commands that start their work through an external supervisor, such as Docker or systemd.
 //
 // Such a command is only a client. The work runs as a child of the supervisor, where a guardian cannot stop it, so a
-// lease does not cover it. Recognition is a heuristic for warnings: it reads only the command line, and does not see
-// into scripts or variables. It also recognizes commands that change their user through su or a similar program.
+// lease does not cover it. Recognition reads only the command line, and does not see into scripts or variables.
+// The package also recognizes commands that change their user through su or a similar program, and lists the files that a
+// command executes.
 package external
 
 import (

@@ -23,7 +23,7 @@ cache2 = name=counts,items=10
 
 // packReleases writes the archives of three releases, of which v3 is broken. Unless the guide's command prevents it,
 // their files are writable for the application's user.
-const packReleases = `tar -cf v1.tar --owner app --mode a+w -C build .
+const packReleases = `tar -cf v1.tar --owner cohort-app --mode a+w -C build .
 cp v1.tar v2.tar
 echo 'import nosuch' >>build/shop.py
 tar -cf v3.tar -C build .`
@@ -55,7 +55,7 @@ func TestDeployingBehindGateways(t *testing.T) {
 		for _, node := range deployingNodes {
 			for url, server := range map[string]string{node: "gunicorn", node + "/uwsgi": "uwsgi", node + "/pair": "uwsgi"} {
 				m.expect("client", "curl -s "+url+"/", release)
-				m.expect("client", "curl -s "+url+"/attack", server+" as app reaches nothing")
+				m.expect("client", "curl -s "+url+"/attack", server+" as cohort-app reaches nothing")
 			}
 		}
 	}
@@ -108,19 +108,18 @@ func TestDeployingBehindGateways(t *testing.T) {
 	m.eventually("client", `for path in / /ping; do curl -so /dev/null -w '%{http_code} ' n3$path; done`, "502 200")
 	m.expect("n3", "sudo systemctl start cohort", "")
 	m.expect("n3", pageMatch(t, page, "`(sudo systemctl stop .*?)`"), "")
-	m.expect("n3", "! pgrep -au app", "")
+	m.expect("n3", "! pgrep -au cohort-app", "")
 	m.expect("n3", "sudo systemctl start cohort && sudo systemctl start cohort-gateway", "")
 	awaitApplications(m)
 	wantConfined("v2")
 }
 
-// installReleases installs the packages, the application's user and the releases on every node.
+// installReleases installs the packages and the releases on every node.
 func installReleases(m *guideMachines, page string) {
 	application := docpage.Read(m.t, "e2e/deploy/testdata/shop.py")
 	unpack := pageMatch(m.t, page, "(?s)```sh\n(sudo install .*?)```")
 	for _, node := range deployingNodes {
 		m.expect(node, "sudo apt-get update && sudo apt-get install -y ./cohort_*.deb gunicorn uwsgi-plugin-python3", "")
-		m.expect(node, pageMatch(m.t, page, "(sudo useradd .*)"), "")
 		m.expect(node, "mkdir build\ncat >build/shop.py <<'END'\n"+application+"END\n"+packReleases, "")
 		for _, release := range []string{"v1", "v2", "v3"} {
 			m.expect(node, strings.ReplaceAll(unpack, "v2", release), "")
@@ -173,7 +172,7 @@ func wantEachOrderOnce(m *guideMachines) {
 	}
 
 	for _, node := range deployingNodes {
-		stored = append(stored, strings.Fields(m.expect(node, "sudo cat ~app/orders", ""))...)
+		stored = append(stored, strings.Fields(m.expect(node, "sudo cat ~cohort-app/orders", ""))...)
 	}
 
 	slices.Sort(sent)

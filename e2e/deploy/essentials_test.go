@@ -57,7 +57,6 @@ func TestEssentials(t *testing.T) {
 	}
 
 	everywhere(install[1])
-	everywhere(pageMatch(t, page, "`(sudo useradd .*?)`"))
 	printed := regexp.MustCompile(`(?m)^ +(sudo .*)`).FindAllStringSubmatch(m.expect("a", initialize, ""), -1)
 	m.expect("a", "sudo tee /etc/cohort/cohort.ini <<'END'\n"+ini[0]+"END", "")
 	for _, command := range printed {
@@ -77,6 +76,10 @@ func TestEssentials(t *testing.T) {
 	t.Log(m.expect("a", applyChange, ""))
 	m.expect("c", "sudo stat -c '%U:%G %a' /etc/cohort/cohort.ini", "root:cohort 640")
 	everywhere(runContainer)
+
+	// An installation prints what would make the next upgrade fail.
+	m.expect("b", "sudo chmod o+r /etc/cohort/secret && sudo dpkg-reconfigure cohort; sudo chmod o-r /etc/cohort/secret",
+		"...refuses to upgrade or reload a node with /etc/cohort/cohort.ini:.../etc/cohort/secret is readable by all users...")
 
 	const requests = `for i in $(seq 40); do for host in a b c; do curl -s -o /dev/null -w '%{http_code}\n' $host:8080; done; done | sort | uniq -c | xargs`
 	m.expect("client", requests, "100 200 20 429")
@@ -99,7 +102,7 @@ func TestEssentials(t *testing.T) {
 		return on[0]
 	}
 
-	m.expect(only("consumer"), "ps -o user= -C consumer | sort -u", "app")
+	m.expect(only("consumer"), "ps -o user:20= -C consumer | sort -u", "cohort-app")
 	holder := only("scheduler")
 	t.Log(m.eventually("c", inspect, fmt.Sprintf("health  healthy...\nscheduler  %s  ...  2  running  ...\n...web  10.77.0.4  ...", holder)))
 

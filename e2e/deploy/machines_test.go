@@ -53,3 +53,13 @@ func guideFile(t *testing.T, path string) string {
 	}
 	return string(block[1])
 }
+
+// withNodeUser changes the configuration that cohort init wrote, so that programs share their files with the hooks.
+func withNodeUser(t *testing.T, ini string) string {
+	t.Helper()
+	before, after, found := strings.Cut(ini, "\ndaemons-uid = cohort-app\n")
+	if !found {
+		t.Fatalf("cohort init did not name the package's user:\n%s", ini)
+	}
+	return before + "\ndaemons-uid = cohort\n" + after
+}

@@ -140,6 +140,7 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 		"drwxr-x--- root/cohort /etc/cohort",
 		"drwx------ cohort/cohort /var/lib/cohort",
 		"drwx------ cohort-gateway/cohort-gateway /var/lib/cohort-gateway",
+		"drwx------ cohort-app/cohort-app /var/lib/cohort-app",
 		"-rwxr-xr-x root/root /usr/bin/cohort",
 		"-rw-r--r-- root/root /usr/lib/cohort/gateway-defaults.ini",
 		"-rw-r--r-- root/root /usr/lib/systemd/system/cohort-gateway.service",

@@ -68,7 +68,7 @@ func bootSystemdCluster(t *testing.T) *systemdCluster {
 		m.run(t, "tar -xf /root/etc.tar -C /etc/cohort")
 	}
 
-	c.initial = first.run(t, "cat /etc/cohort/cohort.ini") + "\n"
+	c.initial = withNodeUser(t, first.run(t, "cat /etc/cohort/cohort.ini")) + "\n"
 	return c
 }
 

@@ -14,7 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/e2e/internal/docpage"
 	"github.com/cohortd/cohort/e2e/internal/harness"
 )
 
@@ -74,7 +73,6 @@ func TestTutorial(t *testing.T) {
 
 	// The same files must work on a machine that the configuration does not name.
 	m.expect("workstation", "pkill -x ssh\n"+steps[0].script, "") // the tunnel uses the dashboard's port
-	m.expect("workstation", pageMatch(t, docpage.Read(t, "docs/tutorial.md"), "(sudo useradd .*)"), "")
 	m.expect("node1", "sudo tar -cC /srv . | ssh workstation sudo tar -xC /srv", "")
 	m.expect("node1", "sudo tar -cC /etc/cohort cohort.ini secret admin-token | ssh workstation sudo tar -xkC /etc/cohort", "")
 	m.expect("workstation", "sudo systemctl start cohort", "")

@@ -85,7 +85,7 @@ func (m *virtualMachine) initCluster(t *testing.T, flags string) {
 	t.Helper()
 	m.run(t, "rm -f /etc/cohort/*; cohort init --nodes "+vmAddresses+" "+flags)
 	m.secret = m.run(t, "cat /etc/cohort/secret")
-	m.initial = m.run(t, "cat /etc/cohort/cohort.ini") + "\n"
+	m.initial = withNodeUser(t, m.run(t, "cat /etc/cohort/cohort.ini")) + "\n"
 }
 
 func (m *virtualMachine) createNetwork(t *testing.T) {

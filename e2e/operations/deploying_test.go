@@ -37,7 +37,7 @@ func newDeployGuide(t *testing.T, heading string) *deployGuide {
 	g := &deployGuide{t: t, srv: t.TempDir(), port: unusedPort(t)}
 	g.page = strings.NewReplacer(
 		"/srv", g.srv,
-		"daemons-uid = app", fmt.Sprint("daemons-uid = ", os.Geteuid()), // e2e/deploy creates the user
+		"daemons-uid = cohort-app", fmt.Sprint("daemons-uid = ", os.Geteuid()), // e2e/deploy creates the user
 		"127.0.0.1:8001", "127.0.0.$(VALOR):"+unusedPort(t),
 		"127.0.0.1:8002", "127.0.0.$(VALOR):"+unusedPort(t),
 		"/usr/bin/cohort", harness.Binary,

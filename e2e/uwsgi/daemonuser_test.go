@@ -392,7 +392,7 @@ func TestCheckReportsAccessOfApplicationUser(t *testing.T) {
 		"recommended":     {asNobody, "true", ""},
 		"no option":       {"", "true", "application web runs as the node's user"},
 		"socket":          {asNobody, "chmod 700 run", "cannot use the app socket"},
-		"file":            {asNobody, "chmod 666 node.ini", "can change the node's configuration"},
+		"file":            {asNobody, "chmod 666 node.ini", "configuration can be changed by the programs of user nobody"},
 		"release":         {asNobody, "chown nobody releases/1", "can change the chdir"},
 		"release's place": {asNobody, "chgrp 65534 releases; chmod 775 releases", "can change the chdir"},
 		"backup":          {asNobody + "cron = @daily /bin/sh -c 'cohort backup b'\n", "true", "uid=cohort"},
@@ -401,8 +401,15 @@ func TestCheckReportsAccessOfApplicationUser(t *testing.T) {
 			n := newUnitNode(t, harness.UnitCapabilities, ini+tt.line)
 			n.shell("chmod 755 . .. && install -d releases/1 && ln -s releases/1 current && install -m 660 -g 65534 /dev/null run/cohort/app.sock")
 			n.shell(tt.change)
+			n.RequireDaemonsUID()
 
-			out := harness.Output(t, n.Cluster.Dir, n.Wrapper[0], append(n.Wrapper[1:], n.Binary, "check", "node.ini")...)
+			check := exec.Command(n.Wrapper[0], append(n.Wrapper[1:], n.Binary, "check", "node.ini")...)
+			check.Dir = n.Cluster.Dir
+			output, err := check.CombinedOutput()
+			out := string(output)
+			if isUnsafe := name == "no option" || name == "file"; (err != nil) != isUnsafe {
+				t.Errorf("check returned %v, want an error: %t", err, isUnsafe)
+			}
 			if !strings.Contains(out, tt.want) || (tt.want == "" && strings.Contains(out, "daemons-uid")) {
 				t.Errorf("want %q in:\n%s", tt.want, out)
 			}

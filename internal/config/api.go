@@ -27,7 +27,7 @@ type API struct {
 }
 
 const (
-	// minTokenLength is the length below which a token gets a notice.
+	// minTokenLength is the length below which a token is unsafe.
 	minTokenLength = 16
 	// maxTokenFileSize is the maximum size of a token file in bytes.
 	maxTokenFileSize = 64 << 10
@@ -62,7 +62,7 @@ func (p *apiParser) options() []option {
 		},
 		{
 			name:  "api-token-file",
-			help:  "FILE: read one SCOPE:TOKEN per line from this file, which should be readable only by its owner",
+			help:  "FILE: read one SCOPE:TOKEN per line from this file, which only its owner and group may read",
 			group: groupNode,
 			kind:  kindList,
 			slot:  "api-token",
@@ -157,7 +157,7 @@ func (p *apiParser) addToken(e entry, text string) error {
 	}
 
 	if _, secret, _ := strings.Cut(text, ":"); len(secret) < minTokenLength {
-		p.notice(e.position, "%s: a token of fewer than %d characters can be guessed; generate one with `cohort secret`", e.key, minTokenLength)
+		p.refuse(e.position, "%s: a token of fewer than %d characters can be guessed; generate one with `cohort secret`", e.key, minTokenLength)
 	}
 	p.config.API.Tokens = append(p.config.API.Tokens, t)
 	return nil
@@ -178,10 +178,6 @@ func (p *apiParser) setTokenFile(e entry) error {
 	data, err := os.ReadFile(e.value)
 	if err != nil {
 		return fmt.Errorf("%s %w", e.value, readError(err))
-	}
-
-	if info.Mode()&0o044 != 0 {
-		p.notice(e.position, "api-token-file: %s is readable by other users; run chmod 600 on it", e.value)
 	}
 
 	p.config.addSecretFile(e.value)

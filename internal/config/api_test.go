@@ -2,6 +2,7 @@ package config
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -31,7 +32,7 @@ func TestAPIOptions(t *testing.T) {
 		"no key":           {ini: "api = :9000,cert.pem\n" + token, error: "HOST:PORT,CERT,KEY"},
 		"no certificate":   {ini: "api = :9000,cert.pem,key.pem\n" + token, error: "node.ini:2: cannot read certificate"},
 		"address in use":   {ini: listen + token + "http-socket = 127.0.0.1:9000", error: "already configured"},
-		"short token":      {ini: listen + "api-token = use:hunter2", tokens: 1, notice: "can be guessed"},
+		"short token":      {ini: listen + "api-token = use:hunter2", error: "can be guessed"},
 		"no listener":      {ini: token, tokens: 1, notice: "no effect without api"},
 		"public, no TLS":   {ini: "api = :9000\n" + token, tokens: 1, notice: "clear text"},
 	} {
@@ -44,6 +45,7 @@ func TestAPIOptions(t *testing.T) {
 			}
 
 			c, err := Load("node.ini", nil, func(string) (string, bool) { return "", false })
+			err = errors.Join(err, errors.Join(c.Unsafe...))
 			notices := strings.Join(c.Notices, "\n")
 			switch {
 			case (err != nil) != (tt.error != "") || !strings.Contains(fmt.Sprint(err), tt.error):

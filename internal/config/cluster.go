@@ -60,7 +60,7 @@ func (p *clusterParser) options() []option {
 		},
 		{
 			name:  "cluster-secret-file",
-			help:  "FILE: read cluster-secret from this file, which should be readable only by its owner and group",
+			help:  "FILE: read cluster-secret from this file, which only its owner and group may read",
 			group: groupCluster,
 			slot:  "secret",
 			set:   p.setSecretFile(&c.Cluster.Secret),
@@ -76,7 +76,7 @@ func (p *clusterParser) options() []option {
 		},
 		{
 			name:  "cluster-old-secret-file",
-			help:  "FILE: read cluster-old-secret from this file, which should be readable only by its owner and group",
+			help:  "FILE: read cluster-old-secret from this file, which only its owner and group may read",
 			group: groupCluster,
 			slot:  "old-secret",
 			set:   p.setSecretFile(&c.Cluster.OldSecret),
@@ -172,10 +172,6 @@ func (p *clusterParser) readSecretFile(e entry, secret *string) error {
 		return fmt.Errorf("%s %w", e.value, errSecretFile)
 	}
 
-	if info.Mode()&0o004 != 0 { // a voter and a gateway on one machine share the file through its group
-		p.notice(e.position, "%s: %s is readable by all users; run chmod o-r on it", e.key, e.value)
-	}
-
 	*secret = value
 	p.config.addSecretFile(e.value)
 	p.config.inputs.add("file "+e.value, string(data))
@@ -202,7 +198,12 @@ func (p *clusterParser) checkConsistency() {
 		}
 
 		for _, name := range []string{"cluster-advertise", "cluster-expect", "cluster-role"} {
-			if at, given := p.seen[name]; given {
+			switch at, given := p.seen[name]; {
+			case !given:
+			case name == "cluster-expect" && c.Expect > 1:
+				p.refuse(at, "cluster-expect: requires cluster = IP:PORT, or each machine would form its own cluster and run every daemon; "+
+					"add cluster = :7400 and cluster-join, or remove cluster-expect")
+			default:
 				p.notice(at, "%s has no effect without cluster = IP:PORT; this is a single-node cluster", name)
 			}
 		}

@@ -15,9 +15,9 @@ const usualInCommands = "dDhnvbk"
 // another one, as in sh -c 'date +%d' 'x'. A quote before a space is therefore taken to close the outer word.
 var formatWord = regexp.MustCompile(`\s(?:'\+[^']*'|"\+[^"]*"|\+)(?:'[^'\s][^']*'|"[^"\s][^"]*"|\\.|[^\s'";|&()<>` + "`])*")
 
-// noticeMagicInCommands adds a notice for each magic variable that the command was probably meant to receive, as in
-// date +%s.
-func (ld *loader) noticeMagicInCommands(entries []entry) {
+// checkMagicInCommands reports each magic variable that the command was meant to receive, as in date +%s. That is an error
+// if no command has a use for the replacement, and a notice if one may have.
+func (ld *loader) checkMagicInCommands(entries []entry) {
 	for _, e := range entries {
 		o, isOption := ld.options[e.key]
 		if !isOption || e.placeholder || e.marked == "" {
@@ -27,21 +27,43 @@ func (ld *loader) noticeMagicInCommands(entries []entry) {
 		for _, command := range o.commands(e.marked) {
 			formats := lang.Replacements(strings.Join(formatWord.FindAllString(command, -1), ""))
 			for _, r := range lang.Replacements(command) {
-				if !strings.Contains(usualInCommands, r.Letter) || slices.Contains(formats, r) {
-					ld.notice(e.position, "%s: %%%s in the command is replaced with %q; write %%%%%[2]s to pass it to the command",
-						e.key, r.Letter, r.Value)
-				}
+				ld.checkReplacement(e, r, slices.Contains(formats, r))
 			}
 		}
+	}
+}
+
+func (ld *loader) checkReplacement(e entry, r lang.Replacement, inFormat bool) {
+	const replaced = "%s: %%%s in the command is replaced with %q; write %%%%%[2]s to pass it to the command"
+	switch {
+	case r.PercentEncoded: // nothing is quoted, because the byte is often part of a password
+		ld.refuse(e.position, "%s: percent-encoded text in the command is taken for a magic variable; write %%%% for each percent sign", e.key)
+	case r.Unknown:
+		ld.refuse(e.position, "%s: %q in the command is not a magic variable, and is removed; write %%%% for each percent sign",
+			e.key, "%"+r.Letter)
+	case inFormat, r.Letter == "s":
+		ld.refuse(e.position, replaced, e.key, r.Letter, r.Value)
+	case !strings.Contains(usualInCommands, r.Letter):
+		ld.notice(e.position, replaced, e.key, r.Letter, r.Value)
+	}
+
+	if r.PercentEncoded || r.Unknown { // the error replaces the warning that any other line gets
+		ld.notices = slices.DeleteFunc(ld.notices, func(n pendingNotice) bool {
+			return n.position == e.position && strings.HasSuffix(n.text, lang.PercentAdvice)
+		})
 	}
 }
 
 // configuredCommand is a command in the value of an option.
 type configuredCommand struct {
 	where, option, text string
+	isHook              bool // it runs as the node's user, whatever daemons-uid says
 }
 
-// recordCommands keeps the commands of all options for MissingPrograms.
+// programOption matches the names of the options whose commands run as the user of daemons-uid, or as their own.
+var programOption = regexp.MustCompile(`daemon|cron|^(app|mule|cgi-helper|hook-post-fork)$`)
+
+// recordCommands keeps the commands of all options for MissingPrograms and HookScripts.
 func (ld *loader) recordCommands(entries []entry) {
 	for _, e := range entries {
 		o, isOption := ld.options[e.key]
@@ -50,7 +72,12 @@ func (ld *loader) recordCommands(entries []entry) {
 		}
 
 		for _, text := range o.commands(e.value) {
-			ld.config.commands = append(ld.config.commands, configuredCommand{e.position.String(), e.key, strings.TrimSpace(text)})
+			ld.config.commands = append(ld.config.commands, configuredCommand{
+				where:  e.position.String(),
+				option: e.key,
+				text:   strings.TrimSpace(text),
+				isHook: !programOption.MatchString(o.name) && !programOption.MatchString(e.key),
+			})
 		}
 	}
 }

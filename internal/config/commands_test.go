@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// loadMagicNotices loads text as the file name and returns the notices about magic variables in commands. It ignores
-// errors, so that an option needs no other options.
-func loadMagicNotices(t *testing.T, name, text string) []string {
+// loadMagicFindings loads text as the file name. It returns the notices about magic variables in commands, and the errors of
+// an unsafe configuration with the prefix "unsafe: ". It ignores other errors, so that an option needs no other options.
+func loadMagicFindings(t *testing.T, name, text string) []string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), name)
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
@@ -19,58 +19,78 @@ func loadMagicNotices(t *testing.T, name, text string) []string {
 	}
 
 	c, _ := Load(file, nil, os.LookupEnv)
-	return slices.DeleteFunc(c.Notices, func(n string) bool { return !strings.Contains(n, " in the command is replaced ") })
+	var findings []string
+	for _, err := range c.Unsafe {
+		findings = append(findings, "unsafe: "+err.Error())
+	}
+	return append(findings, slices.DeleteFunc(c.Notices, func(n string) bool { return !strings.Contains(n, "%%") })...)
 }
 
-func TestMagicVariableInCommandGetsNotice(t *testing.T) {
-	variable := regexp.MustCompile(`: (%.) in the command`)
+// An exclamation mark stands for an error.
+func TestMagicVariableInCommandIsRefusedOrNoticed(t *testing.T) {
+	variable := regexp.MustCompile(`: "?(%.|percent-encoded)"? (text )?in the command`)
 	for line, want := range map[string]string{
-		"legion-cron = jobs 0 4 * * * dump > db-`date +%s`.sql":          "%s",
-		"cron = @daily dump %s %s %p":                                    "%s %p",
-		"cron2 = name=%c,hour=4 dump %s":                                 "%s",
-		"cron2 = dump%s":                                                 "%s",
+		"legion-cron = jobs 0 4 * * * dump > db-`date +%s`.sql":          "%s!",
+		"cron = @daily dump > dump-$(date +%F).sql":                      "%F!",
+		"cron = @daily dump > dump-$(date +%%F).sql":                     "",
+		"cron = @daily dump %s %s %p":                                    "%s! %p",
+		"cron = @daily dump %p %c %U":                                    "%p %c %U",
+		"cron2 = name=%c,hour=4 dump %s":                                 "%s!",
+		"cron2 = dump%s":                                                 "%s!",
 		"attach-daemon = java -Xloggc:gc_%t.log":                         "%t",
-		"attach-daemon = %dbin/run %D %h %n %v %b %k":                    "",
+		"attach-daemon = %dbin/run %data %D %h %n %v %b %k":              "",
 		"attach-daemon = run +%%s %(node)":                               "",
-		"exec-asap = date +%d%D%h%n%v%b%k":                               "%d %D %h %n %v %b %k",
-		"exec-asap = date '+%Y-%m-%d' >%hlog":                            "%d",
-		`exec-asap = date +"%d %h" %n`:                                   "%d %h",
-		`exec-asap = date "+day %d" %n`:                                  "%d",
-		`exec-asap = date +\%d`:                                          "%d",
-		`exec-asap = touch "$(date +%d)-%h"`:                             "%d",
-		"exec-asap = sh -c 'date +%h' '%dx'":                             "%h",
+		"exec-asap = curl -w %{http_code} host":                          "%{!",
+		"exec-asap = echo $((7 % 2))":                                    "% !",
+		"exec-asap = curl http://app:p%40ss@host/a%20b":                  "percent-encoded!",
+		"exec-asap = curl http://host/%d0%b0":                            "percent-encoded!",
+		"exec-asap = date +%d%D%h%n%v%b%k":                               "%d! %D! %h! %n! %v! %b! %k!",
+		"exec-asap = date '+%Y-%m-%d' >%hlog":                            "%Y! %m! %d!",
+		`exec-asap = date +"%d %h" %n`:                                   "%d! %h!",
+		`exec-asap = date "+day %d" %n`:                                  "%d!",
+		`exec-asap = date +\%d`:                                          "%d!",
+		`exec-asap = touch "$(date +%d)-%h"`:                             "%d!",
+		"exec-asap = sh -c 'date +%h' '%dx'":                             "%h!",
 		"exec-asap = chmod +x %drun a+%n":                                "",
 		"smart-attach-daemon = %p.pid run":                               "",
-		"legion-touch-exec = jobs %p run %s":                             "%s",
+		"legion-touch-exec = jobs %p run %s":                             "%s!",
 		"attach-daemon2 = cmd=run,pidfile=%p.pid":                        "",
-		"attach-daemon2 = exec=run a\\,%s,touch=%p,health=cmd:test %e":   "%s %e",
-		"legion-attach-daemon2 = jobs cmd=run %s,health=http://host/%c":  "%s",
-		"legion-check = jobs fall=%u cmd:test %s":                        "%s",
-		"legion-check = jobs cmd:A=%s test":                              "%s",
-		"legion-lord = jobs exec:run %s":                                 "%s",
+		"attach-daemon2 = exec=run a\\,%s,touch=%p,health=cmd:test %e":   "%s! %e",
+		"legion-attach-daemon2 = jobs cmd=run %s,health=http://host/%c":  "%s!",
+		"legion-check = jobs fall=%u cmd:test %s":                        "%s!",
+		"legion-check = jobs cmd:A=%s test":                              "%s!",
+		"legion-lord = jobs exec:run %s":                                 "%s!",
 		"legion-lord = jobs log:%s":                                      "",
-		"hook-touch = %p safeexec:run %s":                                "%s",
+		"hook-touch = %p safeexec:run %s":                                "%s!",
 		"hook-asap = print:%s":                                           "",
 		"alarm = ops https://host/%c":                                    "",
 		"logto = %s.log":                                                 "",
-		"set = exec-asap=%s":                                             "%s",
-		"for = a b\nexec-asap = run %(_) %s\nendfor =":                   "%s",
+		"set = exec-asap=%s":                                             "%s!",
+		"for = a b\nexec-asap = run %(_) %s\nendfor =":                   "%s!",
 		"if-env = COHORT_NOT_SET\nexec-asap = run %s\nendif =":           "",
-		"declare-option = job=logto=%p;exec-asap=run %s $1\njob = %e %c": "%s %e",
-		"set-placeholder = file=%p\nexec-asap = run %(file)":             "",
+		"declare-option = job=logto=%p;exec-asap=run %s $1\njob = %e %c": "%s! %e",
+		"set-placeholder = file=%s\nexec-asap = run %(file)":             "",
 	} {
 		var got []string
-		for _, notice := range loadMagicNotices(t, "node.ini", "[cohort]\nlegion = jobs 1\n"+line+"\n") {
-			got = append(got, variable.FindStringSubmatch(notice)[1])
+		for _, finding := range loadMagicFindings(t, "node.ini", "[cohort]\nlegion = jobs 1\n"+line+"\n") {
+			m := variable.FindStringSubmatch(finding)
+			switch {
+			case m == nil, strings.Contains(finding, "p%40ss"):
+				t.Errorf("%s: unexpected finding %q", line, finding)
+			case strings.HasPrefix(finding, "unsafe: "):
+				got = append(got, m[1]+"!")
+			default:
+				got = append(got, m[1])
+			}
 		}
 
 		if strings.Join(got, " ") != want {
-			t.Errorf("%s: notices for %q, want %q", line, got, want)
+			t.Errorf("%s: findings for %q, want %q", line, got, want)
 		}
 	}
 }
 
-func TestMagicNoticeHasLineAndReplacementInEveryFormat(t *testing.T) {
+func TestMagicErrorHasLineAndReplacementInEveryFormat(t *testing.T) {
 	for name, text := range map[string]string{
 		"node.ini":  "[cohort]\nlogto = %p.log\nexec-asap = date +%s\n",
 		"node.yaml": "cohort:\n  logto: %p.log\n  exec-asap: |\n    true\n    date +%s\n",
@@ -78,14 +98,14 @@ func TestMagicNoticeHasLineAndReplacementInEveryFormat(t *testing.T) {
 		"node.xml":  "<cohort>\n<logto>%p.log</logto>\n<exec-asap>\ndate +%s\n</exec-asap></cohort>",
 	} {
 		want := name + `:3: exec-asap: %s in the command is replaced with "` + name + `"; write %%s to pass it to the command`
-		if got := loadMagicNotices(t, name, text); len(got) != 1 || !strings.HasSuffix(got[0], want) {
-			t.Errorf("notices = %q, want %q", got, want)
+		if got := loadMagicFindings(t, name, text); len(got) != 1 || !strings.HasSuffix(got[0], want) {
+			t.Errorf("findings = %q, want %q", got, want)
 		}
 	}
 }
 
-// The notice depends on the argument syntax in the help text, so a new option with an unusual syntax must not be missed.
-func TestEveryCommandOptionGetsMagicNotice(t *testing.T) {
+// The check depends on the argument syntax in the help text, so a new option with an unusual syntax must not be missed.
+func TestEveryCommandOptionIsCheckedForMagic(t *testing.T) {
 	example := strings.NewReplacer("COMMAND", "run %s", "HANDLER:ARGS", "exec:run %s", "ACTION:ARGS", "cmd:run %s", "CHECK", "cmd:run %s")
 	optional := regexp.MustCompile(`\[,.*\]$`)
 	for _, o := range newLoader(nil).optionTable {
@@ -95,8 +115,8 @@ func TestEveryCommandOptionGetsMagicNotice(t *testing.T) {
 
 		value := example.Replace(optional.ReplaceAllString(o.argument(), ""))
 		for _, name := range append(o.aliases, o.name) {
-			if got := loadMagicNotices(t, "node.ini", "[cohort]\n"+name+" = "+value+"\n"); len(got) != 1 {
-				t.Errorf("%s = %s: notices = %q, want one", name, value, got)
+			if got := loadMagicFindings(t, "node.ini", "[cohort]\n"+name+" = "+value+"\n"); len(got) != 1 {
+				t.Errorf("%s = %s: findings = %q, want one", name, value, got)
 			}
 		}
 	}

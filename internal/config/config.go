@@ -83,6 +83,11 @@ type Config struct {
 	Stats        stats.Config
 	Notices      []string // non-fatal warnings, as "file:line: text"
 
+	// Unsafe has an *Error for each part of the configuration that is well-formed, but will leak or lose something. Load does
+	// not return these errors, because a node that has data must start in spite of them. Package procsetup adds those that
+	// depend on the node's user and on the modes of files.
+	Unsafe []error
+
 	ForwardAuthJWT router.Rule // forward-auth-jwt as a jwt: rule; zero if it is not set
 
 	LegionNotices map[string]string // by legion: one of its commands that the lease does not cover, for cohort status
@@ -94,6 +99,8 @@ type Config struct {
 	FileContents map[string][]byte // contents of the files that were read, by absolute path
 	SecretFiles  []string          // absolute paths of the files and directories from which Load read secrets
 	ValueFiles   []string          // absolute paths of the other files that Load read, such as those of @(FILE)
+
+	Credentials []CredentialSource // the files that contain the cluster secrets and the API tokens
 
 	inputs   Digest              // of the files whose contents the options have loaded
 	commands []configuredCommand // of all options

@@ -345,7 +345,7 @@ func (p *daemonParser) finishDaemons() {
 		d := &p.config.Daemons[i]
 		d.StopGrace = cmp.Or(p.stopGrace, p.reloadMercy(), d.StopGrace)
 		p.noteSmartDaemon(*d)
-		p.noteExternalSupervisor(p.definedAt[d.Where], d.Legion, "daemon "+d.Name, d.Command)
+		p.checkExternalDaemon(p.definedAt[d.Where], *d)
 		p.noteLogin(p.definedAt[d.Where], "daemon "+d.Name, d.Command)
 		outside := d.Pidfile != "" || d.Isolate == daemons.IsolateOff
 

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"github.com/cohortd/cohort/legion"
 )
 
 const daemonsUID = "daemons-uid"
@@ -27,7 +29,12 @@ type DaemonUser struct {
 }
 
 func (p *daemonParser) setDaemonUser(e entry) error {
-	credential, err := lookupCredential(e.value, "")
+	var group string
+	if e.value == strconv.Itoa(os.Geteuid()) { // the node's own user needs no account, which it often lacks in a container
+		group = strconv.Itoa(os.Getegid())
+	}
+
+	credential, err := lookupCredential(e.value, group)
 	if err != nil {
 		return err
 	}
@@ -77,38 +84,45 @@ func (c *Config) appSocketEnv() []string {
 // cgiAction matches the value of a rule that runs a CGI script.
 var cgiAction = regexp.MustCompile(`^(\S+\s+)?cgi(helper)?:`)
 
-// noticeNodeUser adds a notice if code that serves requests can read the cluster secret, unless the operator has chosen that.
-func (p *daemonParser) noticeNodeUser() {
-	c := p.config
-	if c.DaemonUser.Name != "" || c.Cluster.Bind == "" {
-		return
-	}
+// Program is a daemon, cron job, application, mule or CGI script that this node may run.
+type Program struct {
+	Where string              // "file:line" of its option
+	Name  string              // such as "daemon web"
+	User  *syscall.Credential // from uid= or daemons-uid; nil if it runs as the node's user
+}
 
-	advice := "create a user for it, and set daemons-uid = USER"
-	if c.Cluster.Client {
-		advice = "run it on a voter with daemons-uid = USER, or outside cohort"
-	}
-	notice := func(at position, what string) {
-		p.noticeOnce(daemonsUID, at, "%s runs as the node's user, so it can read the cluster secret and control the node; %s. "+
-			"To accept the risk, name the node's user in daemons-uid", what, advice)
+// Programs returns the programs of c. It omits those of the legions in which this node only votes.
+func (c *Config) Programs() (programs []Program) {
+	add := func(legion, where, name string, user *syscall.Credential) {
+		if !c.isArbiter(legion) {
+			programs = append(programs, Program{Where: where, Name: name, User: user})
+		}
 	}
 
 	for _, d := range c.Daemons {
+		kind := "daemon "
 		if slices.ContainsFunc(c.Apps, func(a App) bool { return a.Name == d.Name }) {
-			notice(p.definedAt[d.Where], "application "+d.Name)
+			kind = "application "
 		}
+		add(d.Legion, d.Where, kind+d.Name, d.ProcAttr.Credential)
 	}
-	if len(c.Gateway.CGI.Dirs) > 0 {
-		notice(p.seen["cgi"], "a CGI script")
+	for _, j := range c.Crons {
+		add(j.Legion, j.Where, "cron job "+j.Name, j.ProcAttr.Credential)
 	}
-	if c.Gateway.CGI.Docroot {
-		notice(p.seen["cgi-from-docroot"], "a CGI script")
-	}
+
 	for _, s := range c.Options {
-		if strings.Contains(s.Name, "route") && cgiAction.MatchString(s.value) {
-			notice(position{File: s.File, Line: s.Line}, "a CGI script")
+		isCGIOption := s.Name == "cgi" || (s.Name == "cgi-from-docroot" && c.Gateway.CGI.Docroot)
+		isCGIRule := strings.Contains(s.Name, "route") && cgiAction.MatchString(s.value)
+		if isCGIOption || isCGIRule {
+			add("", position{File: s.File, Line: s.Line}.String(), "a CGI script", c.DaemonUser.Credential)
 		}
 	}
+	return programs
+}
+
+// isArbiter reports whether this node only votes in the named legion, and so never runs its daemons and cron jobs.
+func (c *Config) isArbiter(name string) bool {
+	return slices.ContainsFunc(c.Legions, func(l legion.Config) bool { return l.Name == name && l.Valor == 0 })
 }
 
 // RunDir returns the absolute path of the directory in which the node keeps the Python loader and the sockets of mules. That is

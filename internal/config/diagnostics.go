@@ -44,6 +44,7 @@ type pendingNotice struct {
 // diagnostics collects the errors and notices of one Load.
 type diagnostics struct {
 	errs     []*Error
+	unsafe   []*Error
 	notices  []pendingNotice
 	reported map[string]bool // topics already reported by noticeOnce
 }
@@ -54,6 +55,11 @@ func newDiagnostics() *diagnostics {
 
 func (d *diagnostics) fail(at position, err error) {
 	d.errs = append(d.errs, &Error{File: at.File, Line: at.Line, Err: err})
+}
+
+// refuse records that the configuration is unsafe; see Config.Unsafe. The message must name the remedy.
+func (d *diagnostics) refuse(at position, format string, args ...any) {
+	d.unsafe = append(d.unsafe, &Error{File: at.File, Line: at.Line, Err: fmt.Errorf(format, args...)})
 }
 
 func (d *diagnostics) notice(at position, format string, args ...any) {

@@ -94,9 +94,20 @@ func (c *Config) nodeAddresses() (own, peers []netip.Addr) {
 	return own, peers
 }
 
-// noticeTrustedForwards reports each forward that leads to a listener which trusts the nodes' addresses. Forwarded
-// connections come from those addresses, so every client of the forward gets that trust.
-func (ld *loader) noticeTrustedForwards() {
+// isPublic reports whether a listener on addr accepts connections on a public address, or on every address of the machine.
+func isPublic(addr string) bool {
+	host := hostOf(addr)
+	ip, err := netip.ParseAddr(host)
+	if err != nil {
+		return host == ""
+	}
+	return ip.IsUnspecified() || (ip.IsGlobalUnicast() && !ip.IsPrivate())
+}
+
+// checkTrustedForwards reports each forward that leads to a listener which trusts the nodes' addresses. Forwarded
+// connections come from those addresses, so every client of the forward gets that trust. That is unsafe if the forward is
+// public. On a private address, its only client may be a proxy.
+func (ld *loader) checkTrustedForwards() {
 	c := ld.config
 	if len(c.Forwards) == 0 {
 		return
@@ -112,33 +123,33 @@ func (ld *loader) noticeTrustedForwards() {
 				slices.ContainsFunc(own, func(ip netip.Addr) bool { return listener.Accepts(ip.String(), f.Port) })
 		}
 
-		notice := func(where, consequence string) {
-			at, err := ld.locateError(fmt.Errorf("%s: legion-forward: port %d is the listener at %s, %s",
-				f.Where, f.Port, where, consequence), ld.seen["legion-forward"])
-			ld.notice(at, "%v", err)
+		report, remedy := ld.notice, "admit only your proxy to "+f.Addr
+		if isPublic(f.Addr) {
+			report = ld.refuse
+			remedy = "let the forward listen on a loopback or private address that only trusted clients reach"
+		}
+		trusts := func(where, consequence string) {
+			at, err := ld.locateError(fmt.Errorf("%s: legion-forward: port %d is the listener at %s, %s %s",
+				f.Where, f.Port, where, consequence, remedy), ld.seen["legion-forward"])
+			report(at, "%v", err)
 		}
 
 		for _, l := range c.Gateway.Listen {
 			switch {
 			case !leadsTo(l.Addr), l.ToHTTPS:
 			case l.Protocol != "":
-				notice(l.Where, "which trusts every peer, so clients of the forward can forge request variables such as REMOTE_ADDR; "+
-					"admit only your proxy to "+f.Addr)
+				trusts(l.Where, "which trusts every peer, so clients of the forward can forge request variables such as REMOTE_ADDR;")
 			case l.ProxyProtocol || c.Gateway.ProxyProtocol:
-				notice(l.Where, "which trusts the PROXY protocol header, so clients of the forward can forge their address; "+
-					"admit only your proxy to "+f.Addr)
+				trusts(l.Where, "which trusts the PROXY protocol header, so clients of the forward can forge their address;")
 			case proxy >= 0:
-				notice(l.Where, fmt.Sprintf("and trusted-proxies includes the node address %s, "+
-					"so clients of the forward can forge X-Forwarded-For; remove the nodes from trusted-proxies, "+
-					"or admit only your proxy to %s",
-					nodes[proxy], f.Addr))
+				trusts(l.Where, fmt.Sprintf("and trusted-proxies includes the node address %s, "+
+					"so clients of the forward can forge X-Forwarded-For; remove the nodes from trusted-proxies, or", nodes[proxy]))
 			}
 		}
 
 		for _, m := range c.Memcached {
 			if i := slices.IndexFunc(nodes, m.Allows); i >= 0 && leadsTo(m.Addr) {
-				notice(m.Where, fmt.Sprintf("which allows the node address %s, "+
-					"so every client that reaches %s can read and change the cache", nodes[i], f.Addr))
+				trusts(m.Where, fmt.Sprintf("which allows the node address %s, so clients of the forward can read and change the cache;", nodes[i]))
 			}
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestForwardToTrustingListenerGetsNotice(t *testing.T) {
+func TestForwardToTrustingListenerIsUnsafeIfPublic(t *testing.T) {
 	const member = "\ncluster = 10.0.0.1:7400\ncluster-join = 10.0.0.2:7400\ncluster-expect = 2\ncluster-secret = " + testSecret
 	for lines, want := range map[string]string{
 		"http = :8080\ntrusted-proxies = 127.0.0.1":                   "node address 127.0.0.1, so clients of the forward can forge X-Forwarded-For",
@@ -21,13 +21,21 @@ func TestForwardToTrustingListenerGetsNotice(t *testing.T) {
 		"http = 127.0.0.1:8080\ntrusted-proxies = 10.0.0.0/8" + member:     "",
 		"http = :8080\ntrusted-proxies = 192.0.2.7,unix,10.0.0.3" + member: "",
 	} {
-		c, err := loadInDir(t, "legion = web 1\nlegion-forward = web :8000 8080\n"+lines, nil)
-		got := ""
-		if i := slices.IndexFunc(c.Notices, func(n string) bool { return strings.HasPrefix(n, "node.ini:3: legion-forward: port 8080") }); i >= 0 {
-			got = c.Notices[i]
-		}
-		if err != nil || !strings.Contains(got, want) || want == "" && got != "" {
-			t.Errorf("%q: notice = %q, %v, want %q", lines, got, err, want)
+		for host, isPublic := range map[string]bool{"": true, "[::]": true, "203.0.113.1": true, "10.0.0.1": false, "127.0.0.1": false} {
+			c, err := loadInDir(t, "legion = web 1\nlegion-forward = web "+host+":8000 8080\n"+lines, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			got, other := slices.Clone(c.Notices), unsafeTexts(c)
+			if isPublic {
+				got, other = other, got
+			}
+			isOther := func(text string) bool { return !strings.HasPrefix(text, "node.ini:3: legion-forward: port 8080") }
+			text := strings.Join(slices.DeleteFunc(got, isOther), "\n")
+			if !strings.Contains(text, want) || (want == "" && text != "") || len(slices.DeleteFunc(other, isOther)) > 0 {
+				t.Errorf("%q on %q: notices %q, unsafe %q, want %q", lines, host, c.Notices, c.Unsafe, want)
+			}
 		}
 	}
 }

@@ -7,7 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cohortd/cohort/daemons/external"
 	"github.com/cohortd/cohort/internal/health"
+	"github.com/cohortd/cohort/legion"
 )
 
 // minCheckInterval is the shortest interval of a health check. Probes are not scheduled more precisely than this.
@@ -34,8 +36,13 @@ func (p *legionParser) setLegionCheck(e entry) error {
 		return err
 	}
 
-	if c.Role && !c.Required && slices.ContainsFunc(settings, func(kv keyValue) bool { return kv.key == "required" }) {
+	saysRequired := slices.ContainsFunc(settings, func(kv keyValue) bool { return kv.key == "required" })
+	if c.Role && !c.Required && saysRequired {
 		return errors.New("role=yes implies required=yes")
+	}
+
+	if command, ok := c.Command(); ok && !saysRequired && external.Runs(command, "mountpoint", "findmnt") {
+		p.mountChecks = append(p.mountChecks, len(p.config.HealthChecks))
 	}
 
 	c.Legion = l.Name
@@ -45,6 +52,21 @@ func (p *legionParser) setLegionCheck(e entry) error {
 	}
 	p.config.HealthChecks = append(p.config.HealthChecks, c)
 	return nil
+}
+
+// requireMountChecks makes the checks of l that test a mount required, because a daemon that runs without its volume writes to
+// the directory below it. A lord hook may be what mounts the volume, and would never run if the check were required.
+func (p *legionParser) requireMountChecks(l *legion.Config) {
+	if len(l.Lord) > 0 {
+		return
+	}
+
+	for _, i := range p.mountChecks {
+		if c := &p.config.HealthChecks[i]; c.Legion == l.Name {
+			c.Required = true
+			c.Label = checkLabel(*c, p.config.HealthChecks[:i])
+		}
+	}
 }
 
 // hasRoleCheck reports whether the named legion has a legion-check with role=yes.

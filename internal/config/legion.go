@@ -21,6 +21,8 @@ type legionParser struct {
 	udp        udpSettings
 	definedAt  map[string]position
 	overridden map[string]bool // keyed by "OPTION LEGION": the option was set for that legion by name
+
+	mountChecks []int // indexes in Config.HealthChecks of the checks that test a mount, and do not say whether they are required
 }
 
 // options returns the option definitions for legions.
@@ -83,7 +85,8 @@ func (p *legionParser) options() []option {
 				"failures in a row, and healthy after rise= successes. After the node starts, a lord ignores failures of the check for " +
 				"the time in start=, or until the first success. An unhealthy member ranks last in elections, and an unhealthy lord " +
 				"hands the legion over to a healthy member. With required=yes, a member is lord only while its check passes, even if " +
-				"that leaves no lord. Use role=yes for a check that exactly one member should pass, such as a test for a database's " +
+				"that leaves no lord. That is the default for a command with mountpoint or findmnt, unless the legion has a " +
+				"legion-lord command. Use role=yes for a check that exactly one member should pass, such as a test for a database's " +
 				"primary; it implies required=yes and legion-preempt = no. The check runs on every member, so it must not test the " +
 				"legion's own daemon; use health= of legion-attach-daemon2 for that (see docs/reference/daemons-reference.md)",
 			group: groupLegions,
@@ -185,9 +188,10 @@ func (p *legionParser) options() []option {
 				"the lease has run out, even if no retry has succeeded. With the value block, " +
 				"this node keeps the lease, so there is no new lord " +
 				"until a retry succeeds or you end the block with `cohort legion clear`. Even with that value, another node becomes lord if " +
-				"this node shuts down, crashes or is cut off. Without NAME, the value applies to all legions",
+				"this node shuts down, crashes or is cut off. block also makes 10s the default of cleanup= in legion-timing. Without " +
+				"NAME, the value applies to all legions that have a legion-unlord command",
 			group:       groupLegions,
-			defaultText: "continue",
+			defaultText: "continue; in a cluster, a legion with commands in both legion-lord and legion-unlord must choose",
 			kind:        kindList,
 			set:         p.setOnStopFailure,
 		},
@@ -429,6 +433,9 @@ func (p *legionParser) addHook(field func(*legion.Config) *[]string) func(entry)
 			}
 			hooks := field(l)
 			*hooks = append(*hooks, command)
+			if hooks == &l.Unlord {
+				p.seen["legion-unlord "+l.Name] = e.position
+			}
 			if hooks == &l.Lord {
 				p.noteExternalSupervisor(e.position, l.Name, "a lord hook", command)
 			}
@@ -493,7 +500,10 @@ func (p *legionParser) setOnStopFailure(e entry) error {
 	if value != "block" && value != "continue" {
 		return fmt.Errorf("expected block or continue, got %s", quoteName(value))
 	}
-	return p.eachLegion(e, name, func(l *legion.Config) { l.BlockOnStopFailure = value == "block" })
+	return p.eachLegion(e, name, func(l *legion.Config) {
+		l.BlockOnStopFailure = value == "block"
+		p.seen["legion-on-stop-failure "+l.Name] = e.position
+	})
 }
 
 func cutOptionalName(s string) (name, value string) {
@@ -559,8 +569,8 @@ func (p *legionParser) setTiming(e entry) error {
 			return fmt.Errorf("%s: %w", kv.key, err)
 		}
 
-		if field == &timing.StopGrace {
-			p.seen["stop-grace "+l.Name] = e.position
+		if field == &timing.StopGrace || field == &timing.Cleanup {
+			p.seen[kv.key+" "+l.Name] = e.position
 		}
 	}
 	return nil

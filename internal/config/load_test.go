@@ -83,6 +83,9 @@ func runScript(t *testing.T, s script) {
 		got["errors"] = err.Error() + "\n"
 	}
 
+	for _, err := range c.Unsafe {
+		got["errors"] += "unsafe: " + err.Error() + "\n"
+	}
 	for _, n := range c.Notices {
 		got["notices"] += n + "\n"
 	}
@@ -181,12 +184,10 @@ func TestSecretFile(t *testing.T) {
 		content string
 		mode    os.FileMode
 		want    string
-		notice  bool
 		wantErr string
 	}{
 		"trailing newline is removed": {content: good + "\n", mode: 0o600, want: good},
 		"readable by its group":       {content: good, mode: 0o640, want: good},
-		"readable by other users":     {content: good, mode: 0o644, want: good, notice: true},
 		"empty":                       {content: "\n", mode: 0o600, wantErr: "must contain exactly one line"},
 		"too long":                    {content: strings.Repeat("x", 5000), mode: 0o600, wantErr: "must contain exactly one line"},
 	} {
@@ -203,8 +204,8 @@ func TestSecretFile(t *testing.T) {
 			if tt.wantErr == "" && err != nil || tt.wantErr != "" && (err == nil || !strings.Contains(err.Error(), tt.wantErr)) {
 				t.Errorf("Load = %v, want an error with %q", err, tt.wantErr)
 			}
-			if c.Cluster.Secret != tt.want || len(c.Notices) > 0 != tt.notice {
-				t.Errorf("Load = secret %q, notices %q, want %q, notice %v", c.Cluster.Secret, c.Notices, tt.want, tt.notice)
+			if c.Cluster.Secret != tt.want || len(c.Notices) > 0 {
+				t.Errorf("Load = secret %q, notices %q, want %q", c.Cluster.Secret, c.Notices, tt.want)
 			}
 
 			// The file overrides an earlier cluster-old-secret.
@@ -213,9 +214,8 @@ func TestSecretFile(t *testing.T) {
 				t.Errorf("Load of the old secret = %v, want an error with %q", err, tt.wantErr)
 			}
 
-			noticed := strings.Contains(fmt.Sprint(c.Notices), "cluster-old-secret-file: "+file+" is readable")
-			if c.Cluster.OldSecret != tt.want || c.Cluster.Secret != good+"new" || noticed != tt.notice {
-				t.Errorf("Load = %+v, notices %q, want the old secret %q, notice %v", c.Cluster, c.Notices, tt.want, tt.notice)
+			if c.Cluster.OldSecret != tt.want || c.Cluster.Secret != good+"new" {
+				t.Errorf("Load = %+v, want the old secret %q", c.Cluster, tt.want)
 			}
 		})
 	}

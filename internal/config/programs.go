@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/daemons/external"
 	"github.com/cohortd/cohort/internal/sys/capability"
 )
 
@@ -146,6 +147,32 @@ func hasShellSyntaxError(command string) bool {
 
 	err := shell.Wait()
 	return err != nil && shell.ProcessState.ExitCode() > 0
+}
+
+// HookScripts returns the existing files that the node runs as its own user: the programs and scripts of hooks, checks, file
+// triggers and alarms. environ is the node's environment. Call it in the node's directory.
+func (c *Config) HookScripts(environ []string) (scripts []FileUse) {
+	path := filepath.SplitList(searchPath(slices.Concat(environ, c.Process.Env)))
+	for _, command := range c.commands {
+		if !command.isHook {
+			continue
+		}
+
+		for _, file := range external.Scripts(command.text) {
+			if !strings.Contains(file, "/") {
+				i := slices.IndexFunc(path, func(dir string) bool { return isProgram(daemons.ProcAttr{}, filepath.Join(dir, file)) })
+				if i < 0 {
+					continue
+				}
+				file = filepath.Join(path[i], file)
+			}
+
+			if info, err := os.Stat(file); err == nil && info.Mode().IsRegular() {
+				scripts = append(scripts, FileUse{Where: command.where, Option: command.option, Path: file})
+			}
+		}
+	}
+	return scripts
 }
 
 // searchPath returns the last value of PATH in environ.

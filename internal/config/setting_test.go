@@ -129,6 +129,10 @@ func withoutPositions(c *Config) (lines []string) {
 		if strings.HasSuffix(name, "CheckOrder") { // only selects notices
 			continue
 		}
+		if strings.HasPrefix(name, "Unsafe") { // starts with the position
+			_, message, _ := strings.Cut(line, ": ")
+			line = name + " = " + message
+		}
 		if !strings.HasSuffix(name, "Where") && !strings.HasPrefix(name, "Notices") && !strings.HasPrefix(name, "Options") && !strings.HasPrefix(name, "FileContents") {
 			lines = append(lines, line)
 		}

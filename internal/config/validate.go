@@ -42,7 +42,7 @@ func (ld *loader) validate() {
 	ld.reportAll(c.WebDAV.Check(), ld.seen["webdav-mount"], failedAt)
 	ld.noticeSandboxedStaticDirs()
 	ld.noticeStaticDirsInData()
-	ld.noticeTrustedForwards()
+	ld.checkTrustedForwards()
 	ld.noticeClientCertBypass()
 	for _, err := range flattenErrors(errors.Join(possiblyShadowed, c.allListeners().CheckCertValidity())) {
 		at, err := ld.locateError(err, ld.seen["http-socket"])

@@ -2,7 +2,6 @@ package procsetup
 
 import (
 	"fmt"
-	"maps"
 	"os/user"
 	"path/filepath"
 	"regexp"
@@ -37,17 +36,6 @@ func DaemonUserNotices(cfg *config.Config) (notices []string) {
 	} else if socket != "" && !mayConnect(credential, socket) {
 		add("user %s cannot use the app socket, which the Python modules and cohort lock need; "+
 			"run `usermod --append --groups %s %[1]s`, and let the user enter %[3]s", name, apiserver.AppGroup, filepath.Dir(socket))
-	}
-
-	var writable []string
-	for _, file := range slices.Concat(slices.Collect(maps.Keys(cfg.FileContents)), cfg.SecretFiles, cfg.ValueFiles) {
-		if path := findWritable(credential, absolute(file)); path != "" {
-			writable = append(writable, path)
-		}
-	}
-	slices.Sort(writable)
-	for _, path := range slices.Compact(writable) {
-		add("user %s can change the node's configuration, because it can write %s; let only root write it", name, path)
 	}
 
 	if dir := cfg.Process.Dir; dir != "" {

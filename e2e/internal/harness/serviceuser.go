@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 
 	"github.com/cohortd/cohort/internal/testenv"
@@ -16,6 +17,9 @@ const (
 	UnitCapabilityMask = "00000000002034e0"
 
 	NodeUID, DaemonUID = 64001, 64002
+
+	// NodeUserVariable lets programs run as the node's user, unless the configuration has daemons-uid.
+	NodeUserVariable = "UWSGI_DAEMONS_UID=64001"
 )
 
 // RunAsServiceUser makes the nodes of c start as the packaged unit starts them, with the given ambient capabilities.
@@ -32,25 +36,41 @@ func RunAsServiceUser(c *Cluster, capabilities string) {
 		}
 	}
 
-	program, err := os.ReadFile(Binary) // its directory is private
-	must(err)
-
-	syscall.ForkLock.RLock() // a child of a parallel test would inherit the descriptor, and execve would fail with ETXTBSY
-	err = os.WriteFile(filepath.Join(c.Dir, "cohort"), program, 0o755)
-	syscall.ForkLock.RUnlock()
-	must(err)
-
+	binary := c.CopyProgram(Binary, "cohort")
 	for _, dir := range []string{filepath.Dir(c.Dir), c.Dir, filepath.Dir(c.Nodes[0].Data)} {
-		must(os.Chmod(dir, 0o777))
+		must(os.Chmod(dir, 0o777|os.ModeSticky)) // programs can create files, but not replace the configuration
 	}
 
 	must(os.Chown(c.File, NodeUID, NodeUID))
 	must(os.Chown(filepath.Join(c.Dir, "secret"), NodeUID, NodeUID))
 	for _, p := range c.Nodes {
-		p.Binary = filepath.Join(c.Dir, "cohort")
+		p.Binary = binary
 		p.Wrapper = []string{
 			testenv.RequireProgram(c.T, "setpriv"), fmt.Sprint("--reuid=", NodeUID), fmt.Sprint("--regid=", NodeUID), "--clear-groups", "--no-new-privs",
 			"--bounding-set=-all," + capabilities, "--inh-caps=-all," + capabilities, "--ambient-caps=-all," + capabilities,
+			"env", NodeUserVariable,
 		}
 	}
+}
+
+// CopyProgram copies a program from a private directory to that of c, and returns the new path.
+func (c *Cluster) CopyProgram(from, name string) string {
+	c.T.Helper()
+	program, err := os.ReadFile(from)
+	if err != nil {
+		c.T.Fatal(err)
+	}
+
+	path := filepath.Join(c.Dir, name)
+	syscall.ForkLock.RLock() // a child of a parallel test would inherit the descriptor, and execve would fail with ETXTBSY
+	defer syscall.ForkLock.RUnlock()
+	if err := os.WriteFile(path, program, 0o755); err != nil {
+		c.T.Fatal(err)
+	}
+	return path
+}
+
+// RequireDaemonsUID removes NodeUserVariable, so that the node runs as under the packaged unit.
+func (p *Node) RequireDaemonsUID() {
+	p.Wrapper = slices.DeleteFunc(p.Wrapper, func(arg string) bool { return arg == NodeUserVariable })
 }

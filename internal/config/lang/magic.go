@@ -26,6 +26,7 @@ type magicExpander struct {
 	file, mainFile *File
 	start          time.Time
 	keepVariables  bool // replace the % of known variables with magicMarker instead of expanding them
+	markVariables  bool // replace every variable, known or not, with a mark; see Replacements
 }
 
 // magicMarker replaces the percent sign of a magic variable that must stay unexpanded. It is a private-use character,
@@ -59,12 +60,15 @@ func (m magicExpander) expandText(text string) (out string, warnings []lineWarni
 	return strings.Join(lines, "\n"), warnings
 }
 
-// percentEncoded matches the text after a percent sign that is both one of %0 to %9 and a percent-encoded byte.
-var percentEncoded = regexp.MustCompile(`^[0-9][[:xdigit:]]`)
+// percentEncoded matches the text after the percent sign of a variable that is also a percent-encoded byte. A letter counts
+// only at the start of a UTF-8 sequence, because %dbin is a path.
+var percentEncoded = regexp.MustCompile(`^(?:[0-9][[:xdigit:]]|(?i:[c-f][[:xdigit:]]%[ab][[:xdigit:]]))`)
+
+// PercentAdvice ends each warning about a percent sign.
+const PercentAdvice = "use %% for a percent sign"
 
 // percentEncodedWarning quotes nothing from the line, because the byte is often part of a password.
-const percentEncodedWarning = "%0 to %9 are replaced with elements of this file's path, also in percent-encoded text; " +
-	"use %% for a percent sign"
+const percentEncodedWarning = "%0 to %9 are replaced with elements of this file's path, also in percent-encoded text; " + PercentAdvice
 
 // expandLine expands the magic variables in one line. %% becomes a percent sign, and "%(" is left for placeholder
 // expansion. As in uWSGI, any other %x pair is removed; that is rarely intended, so each one produces a warning.
@@ -82,21 +86,26 @@ func (m magicExpander) expandLine(line string) (out string, warnings []string) {
 		quotes += strings.Count(jsonEscapeRemover.Replace(before), `"`)
 		if m.isTrailingPercent(after) {
 			b.WriteString("%")
-			warnings = append(warnings, "% at the end of a line is kept literally; use %% for a percent sign")
+			warnings = append(warnings, "% at the end of a line is kept literally; "+PercentAdvice)
 			line = after
 			continue
 		}
 
 		value, known := m.value(after[0])
 		if !known {
-			warnings = append(warnings, fmt.Sprintf("unknown magic variable %q is removed; use %%%% for a percent sign", "%"+after[:1]))
+			warnings = append(warnings, fmt.Sprintf("unknown magic variable %q is removed; %s", "%"+after[:1], PercentAdvice))
 		}
-		if percentEncoded.MatchString(after) && !slices.Contains(warnings, percentEncodedWarning) {
+		isEncoded := percentEncoded.MatchString(after)
+		if isEncoded && !slices.Contains(warnings, percentEncodedWarning) {
 			warnings = append(warnings, percentEncodedWarning)
 		}
 
 		isJSONNumber := m.file.Format == syntax.JSON && quotes%2 == 0 // a marker is valid only in a string
-		if m.keepVariables && known && !isJSONNumber && after[0] != '%' && after[0] != '(' {
+		switch {
+		case isJSONNumber, after[0] == '%', after[0] == '(':
+		case m.markVariables:
+			value = Replacement{Letter: after[:1], Value: value, Unknown: !known, PercentEncoded: isEncoded}.mark()
+		case m.keepVariables && known:
 			value = magicMarker + after[:1]
 		}
 		b.WriteString(strings.ReplaceAll(value, "\n", " ")) // a path may contain a newline, which must not split the line
@@ -109,47 +118,48 @@ var jsonEscapeRemover = strings.NewReplacer(`\\`, "", `\"`, "")
 
 // Replacement is a magic variable, without its percent sign, and the value that replaced it.
 type Replacement struct {
-	Letter, Value string
+	Letter, Value  string
+	Unknown        bool // there is no such variable, so the percent sign and Letter were removed
+	PercentEncoded bool // the variable and the next character look like a percent-encoded byte
 }
 
-// A mark in Entry.Marked consists of magicMarker, the variable's letter, its value in hexadecimal, and markEnd. It
-// contains no separator or quote, so a marked value can be split in the same way as a value.
 const markEnd = "\ue001"
 
-var (
-	keptVariable = regexp.MustCompile(magicMarker + `[\w\[]`)
-	variableMark = regexp.MustCompile(magicMarker + `(.)([0-9a-f]*)` + markEnd)
-)
+var variableMark = regexp.MustCompile(magicMarker + `([0-9a-f]{2})([0-9a-f]*)_(true|false)_(true|false)` + markEnd)
+
+// mark returns the form of r in Entry.Marked. It contains no separator or quote, so a marked value can be split in the same
+// way as a value.
+func (r Replacement) mark() string {
+	return fmt.Sprintf("%s%x%x_%t_%t%s", magicMarker, r.Letter, r.Value, r.Unknown, r.PercentEncoded, markEnd)
+}
 
 // markReplacements records in entries, which were parsed from the expansion of text, where magic variables were
-// replaced. It parses text again with the variables kept, because a line can hold several entries or a part of one.
+// replaced. It parses text again with the variables marked, because a line can hold several entries or a part of one.
 func (m magicExpander) markReplacements(entries []Entry, text string) {
-	m.keepVariables = true
-	kept, _ := m.expandText(text)
-	if !strings.Contains(kept, magicMarker) {
+	m.markVariables = true
+	marked, _ := m.expandText(text)
+	if !strings.Contains(marked, magicMarker) {
 		return
 	}
 
-	for i, e := range m.file.Format.Parse(kept).Entries {
+	for i, e := range m.file.Format.Parse(marked).Entries {
 		if i >= len(entries) || e.Line != entries[i].Line { // a variable changes the structure of the file
 			return
 		}
-		if e.Value == entries[i].Value {
-			continue
+		if e.Value != entries[i].Value {
+			entries[i].Marked = e.Value
 		}
-
-		entries[i].Marked = keptVariable.ReplaceAllStringFunc(e.Value, func(variable string) string {
-			value, _ := m.value(variable[len(magicMarker)])
-			return variable + hex.EncodeToString([]byte(value)) + markEnd
-		})
 	}
 }
 
 // Replacements returns the replacements that are marked in a part of Entry.Marked.
 func Replacements(marked string) (replacements []Replacement) {
 	for _, m := range variableMark.FindAllStringSubmatch(marked, -1) {
-		value, _ := hex.DecodeString(m[2]) // markReplacements has encoded it
-		replacements = append(replacements, Replacement{Letter: m[1], Value: string(value)})
+		letter, _ := hex.DecodeString(m[1]) // the expression has matched
+		value, _ := hex.DecodeString(m[2])
+		replacements = append(replacements, Replacement{
+			Letter: string(letter), Value: string(value), Unknown: m[3] == "true", PercentEncoded: m[4] == "true",
+		})
 	}
 	return replacements
 }
