@@ -223,7 +223,7 @@ func (l *Legion) watchWorkload(epoch uint64, w lease.Workload) {
 	r := &l.run
 	select {
 	case <-w.Ended():
-		l.post(func(now clock.Reading) { l.executeActions(r.holder.OnWorkloadStopping(now, epoch)) })
+		l.post(func(now clock.Reading) { l.reportWorkloadStopping(now, epoch, w) })
 	case <-w.Down():
 	case <-r.abandoned:
 		return
@@ -236,6 +236,10 @@ func (l *Legion) watchWorkload(epoch uint64, w lease.Workload) {
 			r.workload = nil
 			outcome := w.Outcome()
 			r.hookFailure = l.cfg.describeFailure(outcome)
+			if l.inCrashLoop(w) {
+				outcome.HookFailed = true
+				r.hookFailure = crashLoopFailure
+			}
 			r.outcome = &outcome
 			l.reportWorkloadDown(now)
 		})

@@ -182,6 +182,7 @@ type loopState struct {
 	lostCause         history.Cause
 	obstacles         obstacleLog
 	hookFailure       string // why the last workload failed to start, or ""
+	crashedEpochs     int    // consecutive; see inCrashLoop
 	stuck             string // see stuckReason
 	sweeping          bool   // see Deps.Sweeping
 	updatingStanding  bool

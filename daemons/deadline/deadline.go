@@ -94,7 +94,7 @@ func TimerInterval(left time.Duration, nearEnd bool) time.Duration {
 	return max(step, left*3/4)
 }
 
-// Reason is the cause of a guardian's shutdown. The values are part of the wire format.
+// Reason is the cause of a guardian's shutdown. The values are part of the wire format. A node accepts one that it does not know.
 type Reason uint8
 
 const (
@@ -105,9 +105,12 @@ const (
 	HookFailed                      // a lord hook failed
 	ProtocolError                   // the node sent a malformed message
 	GuardianLost                    // the guardian died; set only by the node's handle
+	Orphans                         // a daemon crashed and left untagged processes; the guardian stops as for Stop
 )
 
-var reasonNames = [...]string{"", "stop", "abort", "deadline", "node died", "lord hook failed", "protocol error", "guardian lost"}
+var reasonNames = [...]string{
+	"", "stop", "abort", "deadline", "node died", "lord hook failed", "protocol error", "guardian lost", "orphans",
+}
 
 func (r Reason) String() string {
 	if int(r) < len(reasonNames) {

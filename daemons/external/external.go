@@ -1,9 +1,8 @@
 // Package external recognizes commands that start their work through an external supervisor, such as Docker or systemd.
 //
 // Such a command is only a client. The work runs as a child of the supervisor, where a guardian cannot stop it, so a
-// lease does not cover it. Recognition reads only the command line, and does not see into scripts or variables.
-// The package also recognizes commands that change their user through su or a similar program, and lists the files that a
-// command executes.
+// lease does not cover it. Recognition reads only the command line, and does not see into scripts or variables. The
+// package also lists the files that a command executes.
 package external
 
 import (
@@ -30,9 +29,6 @@ var (
 	// verbGroups are subcommands that are followed by another subcommand.
 	verbGroups = []string{"container", "compose", "pod", "kube", "service", "stack"}
 
-	// logins run a command as another user, in a new login session.
-	logins = []string{"su", "sudo", "runuser", "doas"}
-
 	// shells run the argument of -c as a shell command.
 	shells = []string{"sh", "ash", "bash", "dash", "zsh", "su", "runuser", "flock"}
 	// wrappers are programs and shell keywords that run the rest of their arguments. operandWrappers take one operand first.
@@ -46,12 +42,6 @@ func Find(command string) string { return find(command, startsWork) }
 
 // FindArgs is like [Find] for a program and its arguments.
 func FindArgs(argv []string) string { return findArgs(argv, startsWork) }
-
-// FindLogin returns the name of the program, such as "su", through which a shell command changes its user, or "". Such a
-// program resets the environment and the resource limits, by which a guardian recognizes the processes of a command.
-func FindLogin(command string) string {
-	return find(command, func(program string, _ []string) bool { return slices.Contains(logins, program) })
-}
 
 // find returns the name of the first program in a shell command that matches.
 func find(command string, matches func(program string, args []string) bool) string {

@@ -51,19 +51,6 @@ func TestFindArgsDoesNotInterpretShellSyntax(t *testing.T) {
 	}
 }
 
-func TestFindLoginRecognizesOnlyPrograms(t *testing.T) {
-	for command, want := range map[string]string{
-		"su - app -c nginx": "su", "cd /srv && exec /usr/bin/sudo -u app worker": "sudo", "nice -n 5 runuser -l app -c worker": "runuser",
-		"flock /run/job -c 'doas -u app worker'": "doas",
-
-		"echo su": "", "worker --with sudo": "", "setpriv --reuid=app worker": "", "sudoku": "",
-	} {
-		if got := FindLogin(command); got != want {
-			t.Errorf("FindLogin(%q) = %q, want %q", command, got, want)
-		}
-	}
-}
-
 func FuzzFind(f *testing.F) {
 	for _, all := range commands {
 		f.Add(strings.Join(all, "; "))

@@ -11,6 +11,9 @@ var (
 	// interpreter matches the programs whose first operand is a script.
 	interpreter = regexp.MustCompile(`^(?:\.|source|(?:a|ba|da|k|z)?sh|(?:python|perl|ruby|php|node|lua)[\d.]*)$`)
 
+	// identityChangers run a command as another user, or in another root directory.
+	identityChangers = []string{"su", "sudo", "runuser", "doas", "gosu", "chroot"}
+
 	// codeOptions are the options with which an interpreter takes no script.
 	codeOptions = []string{"-c", "-e", "-m", "-r"}
 )
@@ -69,7 +72,7 @@ func skipWrappers(argv []string) []string {
 		name := path.Base(word)
 		isNumber := strings.IndexAny(word, "0123456789") == 0
 		switch {
-		case slices.Contains(logins, name), name == "gosu", name == "chroot":
+		case slices.Contains(identityChangers, name):
 			return nil
 		case name == "flock": // its first operand is the lock file
 			i += 1 + slices.IndexFunc(argv[i+1:], func(arg string) bool { return strings.Contains(arg, "/") })

@@ -95,7 +95,7 @@ func (c *systemdCluster) testUsers(t *testing.T) {
 	t.Run("owner is uncertain", func(t *testing.T) {
 		c.start(t, legion+startDatabase+"daemon-pid-namespace = off\nlegion-attach-daemon = jobs su - app -c server\n", root)
 		m, pid := c.awaitProcess(t, database, "")
-		replace(t, "kill -KILL MASTER")
+		replace(t, "sleep 2; kill -KILL MASTER") // the worker is then an earlier orphan too
 		if !m.isRunning(pid) {
 			t.Error("the hook's database was killed")
 		}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cohortd/cohort/e2e/internal/harness"
 	"github.com/cohortd/cohort/internal/testenv"
@@ -29,7 +30,11 @@ func startWithLogin(t *testing.T, ini string) *harness.Cluster {
 	}
 	testenv.RequireProgram(t, "su")
 
-	c := harness.NewCluster(t, 1, "[cohort]\nlegion = l 100\ndaemons-stop-grace = 500ms\n"+ini, nil)
+	if !strings.Contains(ini, "daemons-stop-grace") {
+		ini = "daemons-stop-grace = 500ms\n" + ini
+	}
+
+	c := harness.NewCluster(t, 1, "[cohort]\nlegion = l 100\n"+ini, nil)
 	harness.WriteFile(t, filepath.Join(c.Dir, "login"), loginScript)
 	harness.Output(t, c.Dir, "chmod", "755", "login", ".", "..")
 	c.StartAll()
@@ -139,6 +144,9 @@ func TestUntaggedDescendantsAreKilledAfterStop(t *testing.T) {
 	}
 }
 
+// orphanAge is the time after which an orphan no longer counts as one that the exit of a daemon has left.
+const orphanAge = 1500 * time.Millisecond
+
 func TestUntaggedOrphanOfUnknownProgramIsOnlyLogged(t *testing.T) {
 	t.Parallel()
 	for name, ini := range map[string]string{
@@ -153,6 +161,7 @@ func TestUntaggedOrphanOfUnknownProgramIsOnlyLogged(t *testing.T) {
 			pid := awaitSleeping(c, database, 0)
 			current := awaitSleeping(c, master, 0)
 			for range 2 {
+				time.Sleep(orphanAge)
 				signalPID(t, current, syscall.SIGKILL)
 				current = awaitSleeping(c, master, current)
 			}
@@ -167,4 +176,94 @@ func TestUntaggedOrphanOfUnknownProgramIsOnlyLogged(t *testing.T) {
 			}
 		})
 	}
+}
+
+// withDatabase gives a legion a second program, so that the owner of an orphan is not certain.
+const withDatabase = "daemon-pid-namespace = off\nlegion-lord = l cmd:" + startDatabase + "\n"
+
+// signalSu sends sig to the su that has started a process.
+func signalSu(c *harness.Cluster, pid int, sig syscall.Signal) {
+	c.T.Helper()
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	if err != nil {
+		c.T.Fatal(err)
+	}
+
+	var parent int
+	if _, err := fmt.Sscan(harness.ProcStatusField(status, "PPid"), &parent); err != nil {
+		c.T.Fatal(err)
+	}
+	signalPID(c.T, parent, sig)
+}
+
+func TestUntaggedWorkerNeverRunsBesideSuccessor(t *testing.T) {
+	t.Parallel()
+	const (
+		server = `./login "sleep 902 & exec sleep 901"`
+		other  = "daemon-pid-namespace = on\nlegion-attach-daemon2 = l name=other,cmd=sleep 1000\n"
+	)
+	killSu := func(c *harness.Cluster, pid int) { signalSu(c, pid, syscall.SIGKILL) }
+	terminateSu := func(c *harness.Cluster, pid int) { signalSu(c, pid, syscall.SIGTERM) }
+	killMaster := func(c *harness.Cluster, pid int) { signalPID(c.T, pid, syscall.SIGKILL) }
+	restart := func(c *harness.Cluster, _ int) { c.Nodes[0].StartAdmin("daemons restart web") }
+
+	for name, tt := range map[string]struct {
+		ini, command string
+		fault        func(c *harness.Cluster, master int)
+		endsEpoch    bool
+	}{
+		"su is killed":                 {withDatabase, server, killSu, true},
+		"su is killed behind a shell":  {withDatabase, server + "; exit 1", killSu, true},
+		"su is killed in a namespace":  {other, server, killSu, true},
+		"master is killed":             {withDatabase, server, killMaster, true},
+		"su outlives master":           {withDatabase, server, terminateSu, false},
+		"restart":                      {withDatabase, server, restart, false},
+		"tagged daemon beside orphans": {withDatabase, "sleep 902 & exec sleep 901", killMaster, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := startWithLogin(t, tt.ini+"legion-attach-daemon2 = l name=web,cmd="+tt.command+"\n")
+			oldMaster := awaitSleeping(c, master, 0)
+			oldWorker := awaitSleeping(c, worker, 0)
+			epoch := c.Epoch(c.Nodes[0])
+			time.Sleep(orphanAge)
+
+			tt.fault(c, oldMaster)
+			awaitSleeping(c, master, oldMaster)
+
+			if slices.Contains(sleeping(c, worker), oldWorker) || slices.Contains(sleeping(c, master), oldMaster) {
+				t.Error("an old process runs beside the new master")
+			}
+			if ended := c.Epoch(c.Nodes[0]) != epoch; ended != tt.endsEpoch {
+				t.Errorf("the epoch has ended: %t", ended)
+			}
+			if tt.ini == withDatabase {
+				harness.WaitUntil(t, "one database runs", func() bool { return len(sleeping(c, database)) == 1 })
+			}
+		})
+	}
+}
+
+func TestOtherDaemonFinishesItsWorkWhenOrphansEndEpoch(t *testing.T) {
+	t.Parallel()
+	c := startWithLogin(t, `daemons-stop-grace = 20s
+legion-attach-daemon2 = l name=other,cmd=trap 'sleep 2; echo yes >finished; exit' TERM; sleep 903 & wait
+legion-attach-daemon = l ./login "exec sleep 901"
+`)
+	old := awaitSleeping(c, master, 0)
+	awaitSleeping(c, database, 0)
+
+	signalSu(c, old, syscall.SIGKILL)
+	awaitSleeping(c, master, old)
+
+	if c.FileText("finished") == "" {
+		t.Error("the other daemon was killed")
+	}
+}
+
+func TestCrashLoopWithOrphansSuspendsNode(t *testing.T) {
+	t.Parallel()
+	c := startWithLogin(t, withDatabase+`legion-attach-daemon = l ./login "sleep 902 & exit 1"`+"\n")
+
+	c.Nodes[0].WaitAdminOutput("events", "crash loop and leaves orphans")
 }

@@ -22,6 +22,7 @@ var directStarts = map[string]string{
 	"internal/sys/headroom/start.go:Launch":                    "implements capability.Launch",
 	"internal/sys/capability/capability.go:Launch":             "always uses the launcher of capability.Start",
 	"internal/sys/capability/capability.go:startConfined":      "implements capability.Start",
+	"internal/sys/session/session.go:Prepare":                  "implements capability.Start",
 	"daemons/start.go:fork":                                    "starts a guardian",
 	"daemons/internal/guardian/namespace.go:ProbePIDNamespace": "tests the privileges of a guardian",
 	"daemons/internal/guardian/visibility.go:ProbeVisibility":  "tests what /proc shows of a guardian",

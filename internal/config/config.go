@@ -91,7 +91,6 @@ type Config struct {
 	ForwardAuthJWT router.Rule // forward-auth-jwt as a jwt: rule; zero if it is not set
 
 	LegionNotices map[string]string // by legion: one of its commands that the lease does not cover, for cohort status
-	LoginNotices  []string          // the daemons and cron jobs that run su or a similar program, for cohort status
 
 	CacheSync []cachesvc.ImportSource // uWSGI caches to import
 

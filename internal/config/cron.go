@@ -230,7 +230,6 @@ func (p *cronParser) addCron(e entry, job cron.Job) error {
 
 	*jobs = append(*jobs, job)
 	p.noteExternalSupervisor(e.position, job.Legion, "cron job "+job.Name, job.Command)
-	p.noteLogin(e.position, "cron job "+job.Name, job.Command)
 	return job.Check()
 }
 

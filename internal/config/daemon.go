@@ -346,7 +346,6 @@ func (p *daemonParser) finishDaemons() {
 		d.StopGrace = cmp.Or(p.stopGrace, p.reloadMercy(), d.StopGrace)
 		p.noteSmartDaemon(*d)
 		p.checkExternalDaemon(p.definedAt[d.Where], *d)
-		p.noteLogin(p.definedAt[d.Where], "daemon "+d.Name, d.Command)
 		outside := d.Pidfile != "" || d.Isolate == daemons.IsolateOff
 
 		switch {

@@ -34,16 +34,3 @@ func (p *parserState) noteExternalSupervisor(at position, legion, what, command 
 	}
 	p.config.LegionNotices[legion] = text
 }
-
-// noteLogin adds a notice if command changes its user through su or a similar program. what names the command, such as
-// "daemon web".
-func (p *parserState) noteLogin(at position, what, command string) {
-	program := external.FindLogin(command)
-	if program == "" {
-		return
-	}
-	text := what + " changes its user through " + program + ", which can remove the tags by which cohort finds its processes, " +
-		"so old processes can keep running beside new ones. Set uid=USER in attach-daemon2, legion-attach-daemon2 or cron2 instead"
-	p.notice(at, "%s", text)
-	p.config.LoginNotices = append(p.config.LoginNotices, text)
-}

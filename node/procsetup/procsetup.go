@@ -24,6 +24,7 @@ import (
 	"github.com/cohortd/cohort/internal/jobs/hooks"
 	"github.com/cohortd/cohort/internal/sys/atomicfile"
 	"github.com/cohortd/cohort/internal/sys/capability"
+	"github.com/cohortd/cohort/internal/sys/startuser"
 )
 
 // State records what Apply changed, so that Restore can undo it before an upgrade, and holds the sockets that Apply
@@ -67,7 +68,8 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 		makePathsAbsolute(cfg)
 	}
 
-	s.env = map[string]*string{}
+	os.Unsetenv(startuser.Env) // never fails; only the probe and the next binary receive it, through Environ and Restore
+	s.env = map[string]*string{startuser.Env: new(startuser.EnvValue())}
 	if err := s.changeEnv(p.SecretEnv); err != nil { // before the first program starts
 		return s, err
 	}
@@ -391,8 +393,8 @@ func resolveOwner(o gateway.Owner) (gateway.Owner, []int, error) {
 }
 
 // Restore resets the working directory, environment and umask to their values before Apply; privileges cannot be
-// regained. Call it before an upgrade, because the new binary interprets the same arguments, possibly with a different
-// configuration.
+// regained, so it sets [startuser.Env] instead. Call it before an upgrade, because the new binary interprets the same
+// arguments, possibly with a different configuration.
 func (s State) Restore() {
 	os.Chdir(s.dir) // upgrade.Binary.Check has already run in this directory
 	for name, old := range s.env {

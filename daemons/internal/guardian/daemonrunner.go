@@ -38,6 +38,8 @@ type daemonRunner struct {
 	isolated bool          // the last child was started in a PID namespace
 	dir      string        // in which the last child started; empty for an adopted copy
 
+	orphans []proc.Process // untagged processes that became orphans at the last exit; see orphans.go
+
 	startedAt time.Duration // time of the last start; this and the following are CLOCK_BOOTTIME readings
 	until     time.Duration // earliest next start, or the deadline for the pidfile to appear
 	nextPoll  time.Duration // when to read the pidfile, or to refresh external, again
@@ -130,6 +132,9 @@ func (r *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 
 	if r.starts > 0 && g.killTagged(r.tag()) > 0 {
 		r.until = now.Boot + killRetryInterval
+		return
+	}
+	if !r.checkOrphans(g, now) {
 		return
 	}
 	if r.starts > 0 {
@@ -304,6 +309,7 @@ func (r *daemonRunner) onDaemonExit(g *guardianProcess, now clock.Reading, exitR
 		g.sendLog(r.spec.Name, "daemon handed over to new process "+strconv.Itoa(r.pid), false)
 	default:
 		r.backOff(g, now, exitReason)
+		r.noteOrphans(g, now)
 	}
 }
 

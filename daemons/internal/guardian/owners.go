@@ -24,6 +24,8 @@ type owners struct {
 	several    bool                      // a program with another tag was started too
 	remembered map[string][]proc.Process // by tag: the processes that the last scan of a program found
 	logged     []proc.Process            // the orphans that logUntagged has reported
+	sessions   map[int]orphanSession     // by ID, as of polledAt; see orphans.go
+	polledAt   time.Duration             // on CLOCK_BOOTTIME
 }
 
 // add records the start of a program.
@@ -246,8 +248,34 @@ func (g *guardianProcess) isKnownOwner(tag string, p proc.Process) bool {
 	isOnlyDaemon := len(g.daemons) == 1 && g.daemons[0].tag() == tag
 	isOnlyInNamespace := isOnlyDaemon && p.PPID == g.namespace.initPID
 
-	isKnown := isOnlyProgram || isOnlyInNamespace || containsProcess(g.owners.remembered[tag], p)
+	wasSeen := containsProcess(g.owners.remembered[tag], p) || g.owners.sessions[p.Session].tag == tag
+
+	isKnown := isOnlyProgram || isOnlyInNamespace || wasSeen
 	return isKnown && p.Signal(0) != unix.EPERM
+}
+
+// untaggedOrphans returns the live orphans that belong to no known program.
+func (g *guardianProcess) untaggedOrphans(now clock.Reading) []proc.Process {
+	var tags []string
+	for _, runner := range g.daemons {
+		tags = append(tags, runner.tag())
+	}
+	for _, job := range g.jobs {
+		tags = append(tags, job.tag())
+	}
+
+	var untagged []proc.Process
+	for _, p := range g.recentProcesses(now) {
+		isOrphan := slices.Contains(g.reapers(), p.PPID) && !p.IsZombie()
+		isOwner := func(tag string) bool { return slices.Contains(g.sessionsOf(tag), p.Session) || g.isKnownOwner(tag, p) }
+		if !isOrphan || slices.ContainsFunc(tags, isOwner) || p.HasTag(g.assignment.Token, "", nil) {
+			continue
+		}
+		if proc.IsAlive(p.PID, p.StartTime) { // a process that has exited since the scan has no tag either
+			untagged = append(untagged, p)
+		}
+	}
+	return untagged
 }
 
 // logUntagged logs, once each, the orphans that belong to no known program. source is the daemon or job that has just
@@ -257,27 +285,10 @@ func (g *guardianProcess) logUntagged(source string) {
 		return
 	}
 
-	var tags []string
-	for _, runner := range g.daemons {
-		tags = append(tags, runner.tag())
-	}
-	for _, job := range g.jobs {
-		tags = append(tags, job.tag())
-	}
+	untagged := g.untaggedOrphans(g.clock.Now())
+	added := slices.DeleteFunc(slices.Clone(untagged), func(p proc.Process) bool { return containsProcess(g.owners.logged, p) })
+	g.owners.logged = untagged
 
-	var untagged, added []proc.Process
-	for _, p := range g.programProcesses() {
-		isOrphan := slices.Contains(g.reapers(), p.PPID) && !p.IsZombie()
-		isOwner := func(tag string) bool { return slices.Contains(g.sessionsOf(tag), p.Session) || g.isKnownOwner(tag, p) }
-		switch {
-		case containsProcess(g.owners.logged, p):
-			untagged = append(untagged, p)
-		case isOrphan && !slices.ContainsFunc(tags, isOwner) && !p.HasTag(g.assignment.Token, "", nil):
-			added = append(added, p)
-		}
-	}
-
-	g.owners.logged = append(untagged, added...)
 	if names := proc.Names(added); len(names) > 0 {
 		g.sendLog(source, "not stopping processes whose program is unknown: "+strings.Join(names, ", ")+
 			"; if this program has left them, start it with uid= instead of su or sudo, and without LimitRTTIME", true)

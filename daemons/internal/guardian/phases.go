@@ -82,9 +82,7 @@ func (g *guardianProcess) step(now clock.Reading) {
 	case phaseLordHooks:
 		g.stepLordHooks(now)
 	case phaseRunning:
-		for _, runner := range g.daemons {
-			runner.step(g, now)
-		}
+		g.stepDaemons(now)
 	case phaseStopping:
 		g.stepStopping(now)
 	case phaseUnlordHooks:
@@ -186,7 +184,18 @@ func (g *guardianProcess) stepLordHooks(now clock.Reading) {
 	case done && g.phase == phaseLordHooks:
 		g.phase = phaseRunning
 		g.program.step(g, now)
-		for _, runner := range g.daemons {
+		g.stepDaemons(now)
+	}
+}
+
+// stepDaemons advances the daemons, until one of them begins the shutdown.
+func (g *guardianProcess) stepDaemons(now clock.Reading) {
+	if g.untilOrphanPoll(now) <= 0 {
+		g.pollOrphans(now)
+	}
+
+	for _, runner := range g.daemons {
+		if g.phase == phaseRunning {
 			runner.step(g, now)
 		}
 	}
@@ -352,6 +361,7 @@ func (g *guardianProcess) nextWakeup(now clock.Reading) time.Duration {
 		for _, runner := range g.daemons {
 			next = min(next, runner.nextWakeup(g, now))
 		}
+		next = min(next, g.untilOrphanPoll(now))
 	case phaseStopping:
 		next = max(g.killAt-now.Boot, killRetryInterval)
 		for _, stop := range append(g.programStops(), &g.leftovers) {

@@ -6,7 +6,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"os"
-	"os/user"
 	"path/filepath"
 	"regexp"
 	"runtime"
@@ -18,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/config/syntax"
+	"github.com/cohortd/cohort/internal/sys/startuser"
 )
 
 // magicExpander expands uWSGI's magic variables, such as %d and %h. They describe the current file, the main file or
@@ -260,17 +260,13 @@ func (m magicExpander) systemVariable(letter byte) (value string, known bool) {
 	case 'T':
 		value = strconv.FormatInt(m.start.UnixMicro(), 10)
 	case 'u':
-		value = strconv.Itoa(os.Getuid())
+		value = startuser.UID()
 	case 'g':
-		value = strconv.Itoa(os.Getgid())
+		value = startuser.GID()
 	case 'U':
-		if u, err := user.Current(); err == nil {
-			value = u.Username
-		}
+		value = startuser.User()
 	case 'G':
-		if g, err := user.LookupGroupId(strconv.Itoa(os.Getgid())); err == nil {
-			value = g.Name
-		}
+		value = startuser.Group()
 	default:
 		return "", false
 	}

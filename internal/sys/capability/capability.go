@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/internal/sys/headroom"
+	"github.com/cohortd/cohort/internal/sys/session"
 )
 
 // granted is the ambient set with which this process started. It is empty for root.
@@ -99,7 +100,8 @@ func ConfineThread() error {
 	return os.NewSyscallError("capset", unix.Capset(header(), &s[0]))
 }
 
-// Start is like cmd.Start, but the program inherits no capabilities, and no protection from the OOM killer.
+// Start is like cmd.Start, but the program inherits no capabilities, and no protection from the OOM killer. It runs in
+// a new session, all of which is killed if the context of cmd is canceled; see [session.Kill].
 func Start(cmd *exec.Cmd) error { return startConfined(cmd, headroom.Start) }
 
 // Launch is like Start, for a program or directory on a file system that may stop responding. It always uses the launcher
@@ -107,6 +109,8 @@ func Start(cmd *exec.Cmd) error { return startConfined(cmd, headroom.Start) }
 func Launch(cmd *exec.Cmd) error { return startConfined(cmd, headroom.Launch) }
 
 func startConfined(cmd *exec.Cmd, start func(*exec.Cmd) error) error {
+	session.Prepare(cmd)
+
 	if os.Geteuid() == 0 { // the launcher confines a program of another user
 		return start(cmd)
 	}

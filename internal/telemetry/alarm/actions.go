@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"strings"
-	"syscall"
 	"time"
 	"unicode"
 
@@ -140,8 +139,8 @@ func singleLine(text string) string {
 	}, text)
 }
 
-// runShell runs a command in its own process group and returns the start of its output. On timeout it kills the whole
-// group. The command runs in dir if it can enter it, and otherwise in the node's directory.
+// runShell runs a command in its own session and returns the start of its output. On timeout it kills the whole
+// session. The command runs in dir if it can enter it, and otherwise in the node's directory.
 func runShell(ctx context.Context, dir, command, input string, env ...string) (output string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
@@ -154,8 +153,6 @@ func runShell(ctx context.Context, dir, command, input string, env ...string) (o
 	cmd.Stdin = strings.NewReader(input)
 	cmd.Stdout = &out
 	cmd.Stderr = &out
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = time.Second
 	if err = capability.Start(cmd); err == nil {
 		err = cmd.Wait()
