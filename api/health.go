@@ -123,6 +123,8 @@ type LegionHealth struct {
 	// legion's work through another supervisor, such as Docker. It states the reason and the consequence. It
 	// is not a problem, and does not affect Health.State.
 	Notice string `json:"notice,omitempty"`
+	// Addresses lists the floating addresses that the lord holds, such as "10.0.0.100/24".
+	Addresses []string `json:"addresses,omitempty"`
 
 	Stopped bool `json:"stopped,omitempty"` // an operator has stopped it, so no lord is elected
 	Paused  bool `json:"paused,omitempty"`  // an operator has suspended preemption and the effects of health checks

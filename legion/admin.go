@@ -55,10 +55,22 @@ func (a Admin) Register(h *host.Host) {
 		s.Legions = []api.Legion{}
 		for _, l := range a.Legions {
 			if !s.StopRequested || !l.HasLeft() {
-				s.Legions = append(s.Legions, a.Status(l))
+				status := a.Status(l)
+				status.Addresses = addressesOf(s.Health, l.Name())
+				s.Legions = append(s.Legions, status)
 			}
 		}
 	})
+}
+
+// addressesOf returns the floating addresses of a legion. The configuration of an arbiter need not have them.
+func addressesOf(h api.Health, legion string) []string {
+	for _, l := range h.Legions {
+		if l.Name == legion {
+			return l.Addresses
+		}
+	}
+	return nil
 }
 
 // member returns the named legion, or nil if this node is not a member of it.
@@ -223,6 +235,11 @@ func (a Admin) Status(l *Legion) api.Legion {
 			vote = a.Host.Name(m.Vote)
 		}
 
+		awaitsMove := ""
+		if m.AwaitsMove {
+			awaitsMove = m.Health.Reason
+		}
+
 		out.Members = append(out.Members, api.LegionMember{
 			Node:          a.Host.Name(m.ID),
 			Lord:          out.Lord != "" && m.ID == v.Lord,
@@ -236,6 +253,7 @@ func (a Admin) Status(l *Legion) api.Legion {
 			RequiredCheck: verdictNames[m.Health.Required],
 			RoleCheck:     roleName(m.Health),
 			Stuck:         m.Stuck,
+			AwaitsMove:    awaitsMove,
 			HeldDown:      m.HeldDown,
 			WasHeldDown:   m.WasHeldDown,
 			Preferred:     m.Preferred,
@@ -306,7 +324,7 @@ func (a Admin) Lord(l *Legion, v *View) (id string, epoch uint64, reason string)
 		if v.lastFailure != "" {
 			reason = fmt.Sprintf("on %s, %s; %s", a.Host.Name(v.lastHolder), v.lastFailure, reason)
 		}
-	case awaitsCheck && awaited.Health.Role != Passed:
+	case awaitsCheck && awaited.Health.Role != Passed && !awaited.AwaitsMove:
 		reason = fmt.Sprintf("no available member has the role: on %s, %s", a.Host.Name(awaited.ID), awaited.Health.Reason)
 	case awaitsCheck:
 		reason = fmt.Sprintf("no member is eligible: on %s, %s", a.Host.Name(awaited.ID), awaited.Health.Reason)

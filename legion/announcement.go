@@ -25,6 +25,8 @@ const (
 	flagFallback                                   // see Member.Fallback
 	flagFinishesJobs                               // see Member.FinishesJobs
 	flagStuck                                      // see Member.Stuck
+	flagAwaitsMove                                 // see Member.AwaitsMove; sent with flagStuck, which earlier versions obey
+	flagChecksMoves                                // see Member.ChecksMoves
 )
 
 // announcement is the gossip message in which a node reports its valor, state and vote to the other members of a
@@ -42,10 +44,12 @@ type announcement struct {
 	scroll        []byte   // present only up to maxInlineScroll bytes
 	health        Health   // its reason follows the scroll
 	gateClosed    bool
+	stopTimes     StopTimes // follow the reason; zero if absent, as in the first release
 }
 
 const (
 	announceSize      = 4 + 1 + 16 + 8 + 4 + 8 + 4 + 4 + 16 + 4
+	stopTimesSize     = 4 + 4
 	maxInlineScroll   = 512      // bytes; longer scrolls are fetched from their node
 	maxScroll         = 64 << 10 // bytes; a longer scroll is a configuration error
 	maxValor          = 1<<32 - 1
@@ -64,7 +68,7 @@ func hashScroll(scroll string) (d [16]byte) {
 }
 
 func (a announcement) encode() []byte {
-	b := make([]byte, 0, announceSize+len(a.scroll))
+	b := make([]byte, 0, announceSize+len(a.scroll)+maxHealthReason+stopTimesSize)
 	b = binary.BigEndian.AppendUint32(b, a.valor)
 	b = append(b, byte(a.flags))
 	b = append(b, a.vote[:]...)
@@ -83,7 +87,23 @@ func (a announcement) encode() []byte {
 	if a.scrollLen <= maxInlineScroll {
 		b = append(b, a.scroll...)
 	}
-	return append(b, reason...)
+	b = append(b, reason...)
+	if a.stopTimes == (StopTimes{}) {
+		return b
+	}
+
+	b = appendStopTime(b, a.stopTimes.StopGrace)
+	return appendStopTime(b, a.stopTimes.Cleanup)
+}
+
+// appendStopTime encodes d in milliseconds, rounded up.
+func appendStopTime(b []byte, d time.Duration) []byte {
+	return binary.BigEndian.AppendUint32(b, uint32((d+time.Millisecond-1)/time.Millisecond))
+}
+
+// decodeStopTime limits the result to what a grant may contain.
+func decodeStopTime(b []byte) time.Duration {
+	return min(time.Duration(binary.BigEndian.Uint32(b))*time.Millisecond, maxStopTime)
 }
 
 func boolByte(v bool) byte {
@@ -133,6 +153,11 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	}
 
 	a.health.Reason = strings.ToValidUTF8(string(rest[:reasonLen]), "")
+	rest = rest[reasonLen:]
+
+	if len(rest) >= stopTimesSize {
+		a.stopTimes = StopTimes{StopGrace: decodeStopTime(rest), Cleanup: decodeStopTime(rest[4:])}
+	}
 	return a, true
 }
 

@@ -1,8 +1,13 @@
 package legion
 
 import (
+	"bytes"
+	"encoding/hex"
 	"errors"
 	"fmt"
+	"os"
+	"reflect"
+	"strings"
 	"testing"
 	"time"
 
@@ -24,6 +29,7 @@ func TestAnnouncementMatchesGolden(t *testing.T) {
 	sample.health.Required = Failed
 	sample.health.Role = Undecided
 	sample.health.Daemons = DaemonsFailed
+	sample.stopTimes = StopTimes{StopGrace: 30 * time.Second, Cleanup: 10 * time.Second}
 
 	decode := func(b []byte) (announcement, error) {
 		a, ok := decodeAnnouncement(b)
@@ -32,7 +38,24 @@ func TestAnnouncementMatchesGolden(t *testing.T) {
 		}
 		return a, nil
 	}
-	testenv.GoldenBinary(t, "announcement", announcement.encode, decode, sample)
+	testenv.GoldenBinary(t, "announcement-stop-times", announcement.encode, decode, sample)
+
+	// The first release has no stop times, and ignores the bytes after its last field.
+	text, err := os.ReadFile("testdata/announcement.golden.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	line, _, _ := strings.Cut(string(text), "\n")
+	released, err := hex.DecodeString(line)
+	if err != nil || !bytes.HasPrefix(sample.encode(), released) {
+		t.Errorf("%x does not start with the released sample %x: %v", sample.encode(), released, err)
+	}
+
+	sample.stopTimes = StopTimes{}
+	sample.health.Recovering = false // it is not encoded
+	if got, err := decode(released); err != nil || !reflect.DeepEqual(got, sample) {
+		t.Errorf("the released sample decodes to %+v, %v; want %+v", got, err, sample)
+	}
 }
 
 func TestReleaseTicketMatchesGolden(t *testing.T) {

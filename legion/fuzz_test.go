@@ -36,7 +36,7 @@ func FuzzAnnouncement(f *testing.F) {
 		one.scroll, two.scroll = nil, nil
 		if !ok || len(a.scroll) > maxInlineScroll || one.valor != two.valor || one.flags != two.flags || one.vote != two.vote || one.epoch != two.epoch ||
 			one.leaseLeft != two.leaseLeft || one.viewHash != two.viewHash || one.scrollDigest != two.scrollDigest || one.scrollLen != two.scrollLen ||
-			one.health != two.health {
+			one.health != two.health || one.stopTimes != two.stopTimes {
 			t.Fatalf("%+v became %+v", a, again)
 		}
 	})

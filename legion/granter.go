@@ -50,7 +50,7 @@ type grantPolicy struct {
 	noPreempt        bool
 	announceInterval time.Duration
 	baseSuspension   time.Duration           // how long a node is ineligible after its first failed lord hook
-	timing           lord.LeaseTiming        // used for the next grant
+	timing           lord.LeaseTiming        // of the next grant, unless its candidate announces longer StopTimes
 	jobsRunning      func(epoch uint64) bool // may be nil
 }
 
@@ -283,9 +283,10 @@ func expiry(t *lease.Timer, now clock.Reading, s lord.State) (proposal, bool) {
 //
 // An era is the period between two restores or disaster recoveries of the cluster. Those can lose log entries, and with
 // them the record of a lord that is still running. Nothing is granted in a new era until such a lease must have
-// expired.
+// expired. Any member may be that lord.
 func (g *granter) grant(now clock.Reading, s lord.State) (proposal, bool) {
-	if g.grantsSuspended || g.candidate == "" || !g.candidateStable(now, s) || g.timer.InEraWait(now, s, g.timing) {
+	longest := timingFor(g.timing, g.members...)
+	if g.grantsSuspended || g.candidate == "" || !g.candidateStable(now, s) || g.timer.InEraWait(now, s, longest) {
 		return proposal{}, false
 	}
 
@@ -295,7 +296,7 @@ func (g *granter) grant(now clock.Reading, s lord.State) (proposal, bool) {
 	}
 
 	return proposal{
-		cmd:    lord.Grant(s.Legion, m.ID, m.Incarnation, s.VacancyIndex, g.timing),
+		cmd:    lord.Grant(s.Legion, m.ID, m.Incarnation, s.VacancyIndex, timingFor(g.timing, m)),
 		kind:   "grant",
 		node:   m.ID,
 		reason: "best candidate",
@@ -390,6 +391,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	onlyStepDownMoves := s.Maintenance.Paused || holder.Health.HasRoleCheck
 	switch {
 	case !follows, !better: // the lord stays unless a better member exists
+	case best.ChecksMoves: // it may turn out to be no candidate
 	case onlyStepDownMoves && s.Preferred() != best.ID:
 	case holder.Health.CheckFailing:
 		g.checkWait = checkWait.continued(s.Epoch, now)

@@ -328,3 +328,60 @@ func TestMissedOfferExcludesNodeTemporarily(t *testing.T) {
 		}
 	}
 }
+
+func TestGrantTakesLongerStopTimesOfCandidateAndGranter(t *testing.T) {
+	granterTimes := StopTimes{StopGrace: 10 * time.Second, Cleanup: 5 * time.Second}
+	for name, tt := range map[string]struct{ announced, want StopTimes }{
+		"not announced": {StopTimes{}, granterTimes},
+		"stop-grace":    {StopTimes{StopGrace: time.Minute}, StopTimes{StopGrace: time.Minute, Cleanup: 5 * time.Second}},
+		"cleanup":       {StopTimes{StopGrace: time.Second, Cleanup: time.Hour}, StopTimes{StopGrace: 10 * time.Second, Cleanup: time.Hour}},
+	} {
+		members := []Member{liveMember("a", 0), liveMember("b", 20), liveMember("c", 30)}
+		members[1].StopTimes = StopTimes{StopGrace: time.Hour, Cleanup: time.Hour} // not the candidate
+		members[2].StopTimes = tt.announced
+
+		policy := testPolicy()
+		policy.timing.StopGrace = granterTimes.StopGrace
+		policy.timing.Cleanup = granterTimes.Cleanup
+		g := newGranter(policy)
+		vacant := lord.State{Legion: "blue", VacancyIndex: 3}
+		g.observe(readingAt(0), vacant, members, "a")
+		got, _ := g.decide(readingAt(time.Second), vacant)
+
+		want := policy.timing
+		want.StopGrace = tt.want.StopGrace
+		want.Cleanup = tt.want.Cleanup
+		if diff := cmp.Diff(lord.Grant("blue", "c", 1<<32, 3, want), got.cmd); diff != "" {
+			t.Errorf("%s: grant (-want +got):\n%s", name, diff)
+		}
+	}
+}
+
+func TestMemberThatChecksMovesDoesNotPreempt(t *testing.T) {
+	for _, checks := range []bool{false, true} {
+		members := []Member{liveMember("b", 20), liveMember("c", 30)}
+		members[1].ChecksMoves = checks
+		policy := testPolicy()
+		policy.preemptDelay = 0
+		g := newGranter(policy)
+
+		g.observe(readingAt(0), heldBy("b", lord.Held), members, "b")
+		if _, due := g.decide(readingAt(0), heldBy("b", lord.Held)); due == checks {
+			t.Errorf("ChecksMoves = %v: handover is due = %v", checks, due)
+		}
+	}
+}
+
+func TestGrantAfterRecoveryWaitsForCleanupOfAnyMember(t *testing.T) {
+	members := []Member{liveMember("a", 0), liveMember("b", 20), liveMember("c", 30)}
+	members[1].StopTimes.Cleanup = time.Minute
+	recovered := lord.State{Legion: "blue", EraIndex: 3, VacancyIndex: 3}
+	g := newGranter(testPolicy())
+	g.observe(readingAt(0), recovered, members, "a")
+
+	for wait, want := range map[time.Duration]bool{time.Minute: false, 70 * time.Second: true} {
+		if _, due := g.decide(readingAt(wait), recovered); due != want {
+			t.Errorf("after %v: grant is due = %v, want %v", wait, due, want)
+		}
+	}
+}

@@ -111,6 +111,8 @@ type Deps struct {
 	MaxDefaultQuorum func() int
 	// GrantsSuspended reports whether this node must not propose a grant. It may be nil.
 	GrantsSuspended func() bool
+	// CheckMoves is polled in each iteration of the event loop. It must not block, and may be nil.
+	CheckMoves func(now clock.Reading) MoveCheck
 	// CommittedState reads the legion's lease from the raft leader. Changes up to that state are not logged as new. If
 	// it is nil, all changes are.
 	CommittedState func(ctx context.Context) (lord.State, error)

@@ -123,10 +123,10 @@ func (a Admin) hasGate(ctx context.Context, name string) bool {
 	return slices.ContainsFunc(hasGateMethod.CallAll(ctx, a.Host, a.Host.LiveMembers(), name), func(r host.Reply[bool]) bool { return r.Value })
 }
 
-// nextTiming returns the timing of the legion's next grant, as far as this node knows it.
+// nextTiming returns the longest timing that the legion's next grant can have, as far as this node knows it.
 func (o Operator) nextTiming() lord.LeaseTiming {
 	if o.Member == nil {
 		return lord.Defaults()
 	}
-	return o.Member.cfg.Timing
+	return timingFor(o.Member.cfg.Timing, o.Member.View().Members...)
 }

@@ -20,9 +20,10 @@ type Member struct {
 	HeldDown    bool // it recently failed as lord, so it is elected only if no healthy member is eligible
 	WasHeldDown bool // has a hold-down on record, so it does not preempt
 	Preferred   bool // chosen as lord by a step-down, or restarting as lord after a reload
-	GateClosed  bool // it may not become lord yet, because it has not won the external election
+	GateClosed  bool // it may not become lord yet, because it has not won the external election, or still checks moves
 	Lord        bool // reports that it is lord
 	Health      Health
+	StopTimes   StopTimes
 	Vote        string
 	Epoch       uint64 // latest epoch known to the member
 	ViewHash    uint64 // digest of the member's own member list
@@ -35,6 +36,8 @@ type Member struct {
 	Fallback     bool // it is held down, but its check passes again and it may replace a lord whose check fails
 	FinishesJobs bool // its drain must not interrupt a cron job
 	Stuck        bool // a guardian does not start, or a process does not end; Health.Reason says which
+	AwaitsMove   bool // a node still has one of its singletons in another legion; Health.Reason says which
+	ChecksMoves  bool // it does not know yet whether it awaits a move; see MoveCheck.Pending
 }
 
 // Arbiter reports whether the member has valor 0, which means that it votes but never becomes lord.
@@ -182,14 +185,17 @@ func (a *latestAnnouncement) peerMember(p host.Member) Member {
 }
 
 func (a announcement) toMember(id string, incarnation uint64) Member {
+	awaitsMove := a.flags&flagAwaitsMove != 0
 	return Member{
 		ID: id, Incarnation: incarnation, Valor: int64(a.valor),
 		Draining: a.flags&flagDraining != 0, Suspended: a.flags&flagSuspended != 0,
 		SteppedDown: a.flags&flagSteppedDown != 0,
 		HeldDown:    a.flags&flagHeldDown != 0, WasHeldDown: a.flags&flagWasHeldDown != 0, Preferred: a.flags&flagPreferred != 0,
 		CheckOnly: a.flags&flagCheckOnly != 0, Fallback: a.flags&flagFallback != 0, FinishesJobs: a.flags&flagFinishesJobs != 0,
-		Lord: a.flags&flagLord != 0, Health: a.health, GateClosed: a.gateClosed, Stuck: a.flags&flagStuck != 0,
-		Vote: a.vote.String(), Epoch: a.epoch, ViewHash: be64(a.viewHash), Scroll: string(a.scroll),
+		Lord: a.flags&flagLord != 0, Health: a.health, GateClosed: a.gateClosed,
+		Stuck: a.flags&flagStuck != 0 && !awaitsMove, AwaitsMove: awaitsMove, ChecksMoves: a.flags&flagChecksMoves != 0,
+		StopTimes: a.stopTimes,
+		Vote:      a.vote.String(), Epoch: a.epoch, ViewHash: be64(a.viewHash), Scroll: string(a.scroll),
 	}
 }
 

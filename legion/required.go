@@ -25,10 +25,12 @@ const (
 	detailRoleCheck     = "the role check no longer passes"
 )
 
-// Unfit reports whether the member is ineligible because of a required check or a role check, or because it is stuck. A lord
-// remains a candidate until it steps down. It would otherwise lose the votes that it needs while a check is undecided or the
-// legion is paused.
-func (m Member) Unfit() bool { return (m.Health.verdict() != Passed || m.Stuck) && !m.Lord }
+// Unfit reports whether the member is ineligible because of a required check or a role check, or because it is stuck or
+// awaits a move. A lord remains a candidate until it steps down. It would otherwise lose the votes that it needs while a check
+// is undecided or the legion is paused.
+func (m Member) Unfit() bool {
+	return (m.Health.verdict() != Passed || m.Stuck || m.AwaitsMove) && !m.Lord
+}
 
 // enforceRequiredChecks gives up an offer or a lease that this node's required checks do not allow. The granter cannot
 // ensure that, because announcements may be stale or lost. It runs before the queued events, because the reply to a

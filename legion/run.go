@@ -271,6 +271,11 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 		epoch = h.Epoch()
 	}
 
+	var moves MoveCheck
+	if l.deps.CheckMoves != nil {
+		moves = l.deps.CheckMoves(now)
+	}
+
 	health := l.health(epoch)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -286,7 +291,7 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 
 	draining := l.draining || l.run.shuttingDown
 	intent := lease.Intent{
-		Decline: draining || l.run.handingOff || health.verdict() != Passed || l.run.stuck != "",
+		Decline: draining || l.run.handingOff || health.verdict() != Passed || l.run.stuck != "" || !moves.passed(),
 		Quit:    l.run.shuttingDown || (l.draining && now.MaxSince(l.drainingSince) >= drainTimeout),
 	}
 
@@ -294,6 +299,7 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 		ID: l.deps.ID, Name: l.deps.Name, Incarnation: l.deps.Incarnation, Valor: l.valor, Draining: draining, SteppedDown: l.steppedDown,
 		Suspended: l.run.granter.excluded.suspended[l.deps.ID], Lord: l.run.holder.Phase() == lease.Lord,
 		Vote: l.run.granter.best, Epoch: s.Epoch, Scroll: l.cfg.Scroll, Alive: true, Fresh: true, LastSeen: now,
+		StopTimes: StopTimes{StopGrace: l.cfg.Timing.StopGrace, Cleanup: l.cfg.Timing.Cleanup},
 	}
 
 	// While a draining lord waits for a running cron job, it does not announce the drain, and so remains eligible. If
@@ -310,6 +316,7 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 	}
 
 	self.GateClosed = l.gateClosed()
+	moves.applyTo(&self)
 	l.run.standing.observe(now, s, &self)
 	members := append(l.memberSet.members(now, l.cfg.AnnounceInterval, peers), self)
 	sortMembers(members)
@@ -324,12 +331,14 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 	a := announcement{
 		valor: uint32(self.Valor), epoch: s.Epoch, viewHash: viewHash(members), scrollVersion: 1,
 		scrollLen: uint32(len(self.Scroll)), scrollDigest: hashScroll(self.Scroll), health: self.Health, gateClosed: self.GateClosed,
+		stopTimes: self.StopTimes,
 	}
 
 	for f, on := range map[announcementFlags]bool{
 		flagDraining: self.Draining, flagSuspended: self.Suspended, flagSteppedDown: self.SteppedDown, flagLord: self.Lord,
 		flagHeldDown: self.HeldDown, flagWasHeldDown: self.WasHeldDown, flagPreferred: self.Preferred,
-		flagCheckOnly: self.CheckOnly, flagFallback: self.Fallback, flagFinishesJobs: self.FinishesJobs, flagStuck: self.Stuck,
+		flagCheckOnly: self.CheckOnly, flagFallback: self.Fallback, flagFinishesJobs: self.FinishesJobs,
+		flagStuck: self.Stuck || self.AwaitsMove, flagAwaitsMove: self.AwaitsMove, flagChecksMoves: self.ChecksMoves,
 	} {
 		if on {
 			a.flags |= f

@@ -253,3 +253,11 @@ func BenchmarkOpen(b *testing.B) {
 		}
 	}
 }
+
+func TestAnnouncedStopTimesAreNeverShorterOrInvalid(t *testing.T) {
+	sent := announcement{stopTimes: StopTimes{StopGrace: 1500 * time.Microsecond, Cleanup: 2 * time.Hour}}
+	want := StopTimes{StopGrace: 2 * time.Millisecond, Cleanup: time.Hour}
+	if got, ok := decodeAnnouncement(sent.encode()); !ok || got.stopTimes != want {
+		t.Errorf("stop times = %+v, %v; want %+v", got.stopTimes, ok, want)
+	}
+}

@@ -86,6 +86,7 @@ func (n *Node) programStage() (list componentList) {
 
 	list.add(true, "lock holders", n.lockService.StopHoldersOnShutdown)
 	list.add(n.cluster != nil && len(n.legions) > 0, "legion secret check", n.legionSecrets.Run)
+	list.add(n.cluster != nil, "move check", n.moves.Run)
 	list.add(n.cluster != nil, "configuration check", n.configs.Run)
 	list.add(n.processes.Changes().Removed > 0, "removed legions", n.processes.StopRemovedLegions)
 	list.add(true, "voter addresses", n.processes.WatchVoters)

@@ -238,6 +238,10 @@ func printLegionHealth(w io.Writer, s api.Status) {
 	}
 
 	for _, l := range s.Health.Legions {
+		for _, address := range l.Addresses {
+			fmt.Fprintf(w, "address  %s of legion %s is on %s\n", address, l.Name, cmp.Or(l.Lord, "no node"))
+		}
+
 		printMaintenance(w, "notice   ", l.Name, l.Stopped, l.Paused)
 		if l.Notice != "" {
 			printWrapped(w, "notice   ", l.Notice)

@@ -308,3 +308,25 @@ func TestLegionOutputExplainsWhyMembersDoNotTakeOver(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusShowsFloatingAddressAndAwaitedMove(t *testing.T) {
+	addresses := []string{"192.0.2.100/24"}
+	members := []api.LegionMember{{Node: "n2", Valor: 1, AwaitsMove: "daemon job is still in legion old on n1"}}
+	s := api.Status{
+		Legions: []api.Legion{{Name: "web", Lord: "n1", Addresses: addresses, Members: members}},
+		Health:  api.Health{Legions: []api.LegionHealth{{Name: "web", Lord: "n1", Addresses: addresses}}},
+	}
+
+	var out strings.Builder
+	printStatus(&out, s, false)
+	for _, want := range []string{
+		"address  192.0.2.100/24 of legion web is on n1\n",
+		"floating address: 192.0.2.100/24\n",
+		"notice: n2 cannot become lord yet: daemon job is still in legion old on n1\n",
+		"\tawaits a move\n",
+	} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("the status lacks %q:\n%s", want, &out)
+		}
+	}
+}

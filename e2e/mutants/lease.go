@@ -359,7 +359,7 @@ func granterMutants() []mutant {
 		},
 		{
 			"R28: a lease is granted immediately after a restore",
-			one(grantFile, "|| g.timer.InEraWait(now, s, g.timing) {", "{"),
+			one(grantFile, "g.timer.InEraWait(now, s, longest)", "false && g.timer.InEraWait(now, s, longest)"),
 			legionTest("TestNewEraDelaysGrantByExpiryWait"),
 		},
 		{

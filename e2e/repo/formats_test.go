@@ -28,6 +28,7 @@ var stateSamples = map[string]string{
 	"foreign_clusters": "node/testdata/state-foreign-clusters",
 	"health":           "internal/health/testdata/snapshot",
 	"jwks":             "internal/auth/jwt/testdata/state",
+	"legion_moves":     "legion/moves/testdata/state-legion-moves",
 	"limiter":          "internal/limiter/testdata/handoff-stream",
 	"lock-activity":    "legion/lock/testdata/state-lock-activity",
 	"lock-drain-wait":  "legion/lock/testdata/state-lock-drain-wait",

@@ -27,6 +27,7 @@ func TestComparedOmitsWhatIdentifiesNode(t *testing.T) {
 			"legion-attach-daemon": {"web /bin/app -v", "witness db"}, "legion-cron": {"web 0 3 -1 -1 -1 backup"}, "legion-vip": {"web 10.0.0.100/24 eth0"},
 		},
 		Shared: map[string][]string{},
+		Timing: map[string][]string{"legion-timing web": nil, "legion-timing witness": nil},
 	}
 
 	if got := c.Compared(); !reflect.DeepEqual(got, want) {

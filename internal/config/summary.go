@@ -40,6 +40,10 @@ func (c *Config) Summary(verbose bool) []string {
 		lines = append(lines, fmt.Sprintf("legion %s: %s, quorum %d", l.Name, role, max(l.Quorum, 1)))
 	}
 
+	for _, v := range c.VIPs {
+		lines = append(lines, fmt.Sprintf("floating address %s on the lord of %s, interface %s", v.Address.Prefix, v.Legion, v.Address.Interface))
+	}
+
 	for _, d := range c.Daemons {
 		where := "on every node"
 		if d.Legion != "" {

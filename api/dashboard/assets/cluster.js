@@ -53,7 +53,8 @@ export class Cluster {
       const own = this.status.legions.find((l) => l.name === legion.name);
       if (!own || own.epoch < legion.epoch) return legion;
       const { lord, epoch, reason, unhealthy, postponed, warning } = own;
-      return { ...legion, lord, epoch, reason, unhealthy, postponed, warning };
+      const moves = own.members.filter((m) => m.awaits_move).map((m) => `${m.node} cannot become lord yet: ${m.awaits_move}`);
+      return { ...legion, lord, epoch, reason, unhealthy, postponed, warning, moves };
     });
   }
 

@@ -61,9 +61,10 @@ function card(cluster, legion) {
             `epoch ${legion.epoch}`),
           legion.stopped && badge("idle", "Stopped"),
           legion.paused && badge("warn", "Paused")),
+        legion.addresses?.map((address) => h("p.muted", { "data-address": address }, "Floating address ", h("code", null, address))),
         legion.stopped && hint("No lord is elected, and its daemons and jobs do not run, until it is started."),
         legion.paused && hint("Health checks restart and move nothing, and no member preempts the lord, until it is resumed."),
-        [!legion.stopped && legion.reason, legion.unhealthy, legion.postponed, legion.warning]
+        [!legion.stopped && legion.reason, legion.unhealthy, legion.postponed, legion.warning, ...(legion.moves ?? [])]
           .map((text) => Boolean(text) && notice(prose(text))),
         events.length > 0 && timeline(cluster, legion, events.slice(-chartedChanges))),
       h("div.pane", null, h("h4", null, "Changes of lord"), changes(cluster, events, change))));

@@ -197,7 +197,7 @@ func TestAssessDescribesLegionOfOtherNodesAndRequiredNodes(t *testing.T) {
 	eachLegion(nodes[1:], func(l *Legion) { l.Members = l.Members[1:] })
 	nodes[2].report.Groups[0].Followers[0] = Follower{ID: "id1", Lag: 40, Stalled: time.Minute}
 	h := assess(nodes, "")
-	if got, want := fmt.Sprint(h.Legions), "[{web n3 7 [n2 n3] [n2 n3] 2 0 [{app running  0}]  false false}]"; got != want {
+	if got, want := fmt.Sprint(h.Legions), "[{web n3 7 [n2 n3] [n2 n3] 2 0 [{app running  0}]  [] false false}]"; got != want {
 		t.Errorf("legions = %s, want %s", got, want)
 	}
 	if n := h.Nodes[0]; n.State != api.NodeFaulty || len(n.RequiredFor) > 0 || *n.Groups[0].Lag != 40 || *n.Groups[0].SyncLatency != time.Millisecond {
@@ -223,7 +223,7 @@ func TestAssessFindsNoProblemInStoppedLegion(t *testing.T) {
 }
 
 func TestReportFormatMatchesGolden(t *testing.T) {
-	testenv.GoldenJSON(t, "report", Report{
+	testenv.GoldenJSON(t, "report-addresses", Report{
 		Version: "v1.0.0", Sent: Timestamp{Wall: 12, Boot: 13, Calendar: 14}, StarvedDelay: 11, Reaches: []string{"id2"}, Departing: true,
 		ServingFor: 17,
 		Groups: []Group{{
@@ -232,13 +232,14 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 		}},
 		Legions: []Legion{{
 			CanBeLord: true, HasRoleCheck: true, RolePassedFor: 18, Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Blocked: true, Suspended: true, Ended: true,
-			Unhealthy: "unhealthy", Notice: "notice", AwaitsCheck: true,
+			Unhealthy: "unhealthy", Notice: "notice", AwaitsCheck: true, Addresses: []string{"192.0.2.100/24"},
 			Members:     []LegionMember{{ID: "id2", Ineligible: true, HeldDown: true, WasHeldDown: true, CheckError: "error"}},
 			Maintenance: lord.Maintenance{Stopped: true, Paused: true, Seq: 10},
 		}},
 		Daemons:  []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running", Health: "healthy", Restarts: 9, Fault: DaemonCrashLoop, Failure: "failure", NotIsolated: "reason"}},
 		Problems: []host.Problem{{Kind: DiskSlow, Node: "n1", Subject: "subject", Cause: "cause", Remedy: "remedy"}},
 	})
+	testenv.GoldenExtends(t, "report-addresses", "report")
 }
 
 func TestLegionToleratesNoMoreFailuresThanRaftGroups(t *testing.T) {

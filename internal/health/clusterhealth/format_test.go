@@ -7,5 +7,6 @@ import (
 )
 
 func TestPeerRPCsMatchGolden(t *testing.T) {
-	testenv.GoldenRPC(t, reportMethod.Name, reportMethod.Call)
+	testenv.GoldenRPC(t, reportMethod.Name+"-addresses", reportMethod.Call)
+	testenv.GoldenExtends(t, "rpc-health.report-addresses", "rpc-"+reportMethod.Name)
 }

@@ -56,6 +56,25 @@ func (a *assessment) maintenance(name string) (m lord.Maintenance) {
 	return m
 }
 
+// addresses returns the sorted floating addresses of a legion's candidates. The last reports of nodes that are down count only
+// if no candidate is up, because their configuration may be outdated.
+func (a *assessment) addresses(name string) []string {
+	byAlive := map[bool][]string{}
+	anyAlive := false
+	for _, o := range a.nodes {
+		for _, l := range cmp.Or(o.report, &Report{}).Legions {
+			if l.Name == name && l.CanBeLord {
+				byAlive[o.Alive] = append(byAlive[o.Alive], l.Addresses...)
+				anyAlive = anyAlive || o.Alive
+			}
+		}
+	}
+
+	addresses := byAlive[anyAlive]
+	slices.Sort(addresses)
+	return slices.Compact(addresses)
+}
+
 // authority ranks the views of one epoch. This node's own view is the most recent, unless its replica is cut off.
 func (a *assessment) authority(v legionView) int {
 	switch {
@@ -79,6 +98,7 @@ func (a *assessment) checkLegion(name string) (out api.LegionHealth, tolerance i
 		Members: []string{},
 		Daemons: []api.DaemonHealth{},
 	}
+	out.Addresses = a.addresses(name)
 
 	views := a.views(name, currentFor)
 	if len(views) == 0 {

@@ -83,6 +83,7 @@ type Legion struct {
 	Notice       string         `json:"notice,omitempty"`       // names a command in this member's configuration that the lease does not cover
 	CanBeLord    bool           `json:"can_be_lord,omitempty"`  // the reporting node has a valor above 0
 	Members      []LegionMember `json:"members"`                // those that take part in elections now; see omitOtherClients
+	Addresses    []string       `json:"addresses,omitempty"`    // the floating addresses in this member's configuration
 
 	HasRoleCheck  bool          `json:"has_role_check,omitempty"`     // the reporting node has a legion-check with role=yes
 	RolePassedFor time.Duration `json:"role_passed_for_ns,omitempty"` // how long that check has passed; 0 if it does not

@@ -19,6 +19,7 @@ type Config struct {
 	Legions map[string][]string // what the node would run as lord, such as "daemon app", by legion; none for an arbiter
 	Options map[string][]string // the values of each option, in order; compared among the nodes of a role
 	Shared  map[string][]string // settings such as "limit api"; compared among the nodes that have them, in either role
+	Timing  map[string][]string // "legion-timing NAME" of each legion, without the settings that its candidates announce
 	Client  bool                // the node's role
 }
 
@@ -27,11 +28,18 @@ type summary struct {
 	Legions map[string][]string `json:"legions"`
 	Options map[string][]byte   `json:"options"` // nil if the node did not reply
 	Shared  map[string][]byte   `json:"shared"`
+	Timing  map[string][]byte   `json:"timing,omitempty"`
 	Client  bool                `json:"client"`
 }
 
 func (c Config) summarize(key string) summary {
-	return summary{Legions: c.Legions, Options: hashValues(key, c.Options), Shared: hashValues(key, c.Shared), Client: c.Client}
+	return summary{
+		Legions: c.Legions,
+		Options: hashValues(key, c.Options),
+		Shared:  hashValues(key, c.Shared),
+		Timing:  hashValues(key, c.Timing),
+		Client:  c.Client,
+	}
 }
 
 func hashValues(key string, byName map[string][]string) map[string][]byte {
@@ -103,9 +111,11 @@ func optionNotices(nodes map[string]summary) (notices []api.Notice) {
 	}
 
 	differing := divisions{}
-	differing.add(voters, true)
-	differing.add(clients, true)
-	differing.add(shared, false)
+	exempt := func(node, option string) bool { return nodes[node].exemptFrom(option) }
+	differing.add(voters, true, exempt)
+	differing.add(clients, true, exempt)
+	differing.add(shared, false, exempt)
+	differing.add(witnessTiming(nodes), false, func(string, string) bool { return false })
 
 	for _, division := range slices.Sorted(maps.Keys(differing)) {
 		names := differing[division]
@@ -122,8 +132,8 @@ func optionNotices(nodes map[string]summary) (notices []api.Notice) {
 type divisions map[string][]string
 
 // add compares sums, which is indexed by node and option. If unsetDiffers is false, it compares each option only among the
-// nodes that have it.
-func (d divisions) add(sums map[string]map[string][]byte, unsetDiffers bool) {
+// nodes that have it. It skips the options from which a node is exempt.
+func (d divisions) add(sums map[string]map[string][]byte, unsetDiffers bool, exempt func(node, option string) bool) {
 	names := map[string][]byte{}
 	for _, options := range sums {
 		maps.Copy(names, options)
@@ -133,7 +143,7 @@ func (d divisions) add(sums map[string]map[string][]byte, unsetDiffers bool) {
 	for name := range names {
 		agreeing := map[string][]string{} // node names, by HMAC
 		for _, node := range order {
-			if sum, set := sums[node][name]; set || unsetDiffers {
+			if sum, set := sums[node][name]; (set || unsetDiffers) && !exempt(node, name) {
 				agreeing[string(sum)] = append(agreeing[string(sum)], node)
 			}
 		}

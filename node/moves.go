@@ -1,0 +1,31 @@
+package node
+
+import (
+	"github.com/cohortd/cohort/legion/moves"
+	"github.com/cohortd/cohort/node/upgrade"
+)
+
+// newMoveChecker returns the check of moves between legions for a restart. It recognizes the same singletons as the check of a
+// reload.
+func (n *Node) newMoveChecker() *moves.Checker {
+	legions := map[string]moves.Config{}
+	for _, l := range n.cfg.Legions {
+		legions[l.Name] = moves.Config{Candidate: l.Valor > 0, Singletons: map[string]string{}}
+	}
+	for _, s := range upgrade.Singletons(n.cfg) {
+		if l, isMember := legions[s.Legion]; isMember {
+			l.Singletons[s.Key] = s.Label
+		}
+	}
+
+	return moves.NewChecker(legions, moves.Deps{
+		Host:           n.host,
+		Incarnation:    n.id.Incarnation(),
+		Resumed:        !n.isColdStart(),
+		Member:         func(name string) moves.Member { return n.legion(name) },
+		Leader:         n.control.Leader,
+		State:          n.leases.State,
+		CommittedState: n.committedLease,
+		Log:            n.log,
+	})
+}
