@@ -194,12 +194,19 @@ func (c *Client) Drain(ctx context.Context, on bool, o DrainOptions) (DrainRespo
 
 // DrainOptions modifies a drain.
 type DrainOptions struct {
-	Force bool          // drain even if stopping the node would lose a quorum
-	Wait  time.Duration // how long the node's lock holders and legion cron jobs may finish before they are stopped; at most MaxDrainWait
+	Force bool // drain even if stopping the node would lose a quorum
+
+	// Wait is how long the node's lock holders and legion cron jobs may finish before they are stopped. If it is 0, lock
+	// holders are stopped at once, and the cron jobs that are running when the drain begins have DrainJobWait.
+	Wait time.Duration
 }
 
-// MaxDrainWait is the maximum of DrainOptions.Wait.
-const MaxDrainWait = 7 * 24 * time.Hour
+// Durations for DrainOptions.Wait.
+const (
+	NoDrainWait  = time.Nanosecond    // stops cron jobs at once
+	DrainJobWait = time.Hour          // for running cron jobs, if Wait is 0
+	MaxDrainWait = 7 * 24 * time.Hour // the maximum
+)
 
 // StepDown hands a legion over to the node to, given by name or ID, or to the next best member if to is "". It waits
 // for the handover. The new lord stays until it fails, or until the next StepDown or ClearLegion.

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"maps"
@@ -163,6 +164,111 @@ func TestDrainWaitsForCronJob(t *testing.T) {
 			w.t.Fatal(err)
 		}
 		w.wantAPIError("canceled drain", <-done, api.Conflict)
+	})
+}
+
+// job1 overlaps itself, so there is no moment without a running job.
+func TestDefaultDrainWaitsOnlyForJobsThatWereRunning(t *testing.T) {
+	for name, drain := range map[string]func(all []*simMachine) error{
+		"local":   func(all []*simMachine) error { return all[2].callAPI("POST /v1/drain", new(any)) },
+		"relayed": func(all []*simMachine) error { return all[0].callAPI("POST /v1/members/n3/drain", new(any)) },
+		"interrupted": func(all []*simMachine) error {
+			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			defer cancel()
+			_ = all[2].running().Drain(ctx, true) // the drain continues
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				const duration = api.HandoverTimeout + 30*time.Second
+				w.withJobs(rarely, "@every 20s y").duration = duration
+				all := w.startReady(3)
+				all[0].postJob("run")
+				done := make(chan error, 1)
+				go func() { done <- drain(all) }()
+
+				w.wantStableLord(duration-time.Second, all[2])
+				if n := all[2].running().Status().Crons[1].Running; n < 4 {
+					w.t.Errorf("%d runs of the other job are in progress, want at least 4", n)
+				}
+				if _, leads := all[2].running().control.Leading(); leads {
+					w.t.Error("the draining node leads the control group")
+				}
+
+				w.wantLord(3*time.Second, all[1])
+				w.wantNoError(<-done)
+				all[0].wantOutcomes("succeeded n3")
+			})
+		})
+	}
+}
+
+func TestDefaultDrainIsCanceledOrReplaced(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.withJobs(rarely).duration = 10 * time.Second
+		all := w.startReady(3)
+		done := make(chan error, 2)
+		drain := func(b *simMachine, query string) {
+			go func() { done <- b.callAPI("POST /v1/drain"+query, new(any)) }()
+		}
+
+		// After a cancellation, neither the job nor the legion stops.
+		all[0].postJob("run")
+		drain(all[2], "")
+		w.wantStableLord(3*time.Second, all[2])
+		w.wantNoError(all[2].callAPI("POST /v1/drain?off=1", new(any)))
+		w.wantAPIError("canceled drain", <-done, api.Conflict)
+		w.wantStableLord(9*time.Second, all[2])
+
+		// An explicit wait also covers a job that starts later.
+		all[0].postJob("run")
+		drain(all[2], "")
+		w.wantStableLord(5*time.Second, all[2])
+		drain(all[2], "?wait=5m")
+		all[0].postJob("run")
+		w.wantStableLord(9*time.Second, all[2])
+		w.wantLord(3*time.Second, all[1])
+		w.wantNoError(errors.Join(<-done, <-done))
+
+		// An explicit 0 stops the job.
+		time.Sleep(time.Second)
+		all[0].postJob("run")
+		drain(all[1], "")
+		w.wantStableLord(3*time.Second, all[1])
+		w.wantNoError(all[0].callAPI("POST /v1/members/n2/drain?wait=0", new(any)))
+		w.wantLord(time.Second, all[0])
+		w.wantNoError(<-done)
+		all[0].wantOutcomes("succeeded n3", "succeeded n3", "succeeded n3", "interrupted n2")
+	})
+}
+
+// The first failover reaches a node with the edit, and the second a node without it.
+func TestEditedCronJobRunsOnceAcrossFailovers(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		e := w.withJobs("* * * * * x")
+		withJobs := w.rules
+		w.rules = func(c *config.Config) {
+			withJobs(c)
+			c.Crons[0].Named = false
+			if c.Node == "n2" {
+				c.Crons[0].Command = "x --edited"
+			}
+		}
+
+		all := w.startReady(3)
+		awaitRun := func() { time.Sleep(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute + 2*time.Second))) }
+		for _, next := range []*simMachine{all[1], all[2]} {
+			w.wantNoError(next.running().legionAdmin().StepDown(w.t.Context(), "blue", next.name))
+			awaitRun()
+		}
+
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		repeated := slices.ContainsFunc(slices.Collect(maps.Values(e.runs)), func(runs []string) bool { return len(runs) > 1 })
+		if repeated || len(e.runs) != 3 {
+			w.t.Errorf("want one run for each of three times, got %v", e.runs)
+		}
 	})
 }
 

@@ -4,17 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/legion"
 )
 
 // LongestStop returns how long a shutdown may take if every program uses all the time that it is allowed. A drain takes no
-// longer. It may be called at any time.
+// longer, apart from its wait. It may be called at any time.
 func (n *Node) LongestStop() time.Duration {
 	d := n.cfg.LongestStop()
 	if n.opened.Load() {
@@ -42,14 +44,18 @@ func (n *Node) restoreDrain() error {
 	return err
 }
 
+// forRunningJobs is the default wait of a drain: none for lock holders, and api.DrainJobWait for the cron jobs that are
+// running when it begins.
+const forRunningJobs time.Duration = -1
+
 // applyDrain turns draining on or off. The change takes effect even if it cannot be saved, because a node with a
 // failing disk is one that an operator needs to drain.
-// Lock holders and the cron jobs of legions may finish for the duration wait.
+// Lock holders and the cron jobs of legions may finish for the duration wait, which may also be forRunningJobs.
 func (n *Node) applyDrain(on bool, wait time.Duration) error {
 	n.drainMu.Lock()
 	defer n.drainMu.Unlock()
 	if on {
-		n.lockService.PrepareDrain(wait)
+		n.lockService.PrepareDrain(max(wait, 0))
 	}
 
 	switch was := n.draining.Load(); {
@@ -61,7 +67,12 @@ func (n *Node) applyDrain(on bool, wait time.Duration) error {
 
 	n.setDraining(on)
 	for _, l := range n.legions {
-		l.SetDrainWait(wait)
+		n.crons.CancelDrain(l.Name())
+		if on && wait == forRunningJobs {
+			n.letRunningJobsFinish(l)
+		} else {
+			l.SetDrainWait(wait)
+		}
 		l.Drain(on)
 	}
 
@@ -73,6 +84,16 @@ func (n *Node) applyDrain(on bool, wait time.Duration) error {
 		return fmt.Errorf("the change is in effect, but will not survive a restart: %w", err)
 	}
 	return nil
+}
+
+// letRunningJobsFinish delays the handover of l until its running cron jobs have finished. Only the legion's wait survives
+// a reload, which then lasts until no job is running.
+func (n *Node) letRunningJobsFinish(l *legion.Legion) {
+	l.SetDrainWait(api.DrainJobWait)
+	jobs := n.crons.Drain(l.Name(), func() { l.SetDrainWait(0) })
+	if len(jobs) > 0 {
+		n.log.Info("drain waits for cron jobs", "legion", l.Name(), "jobs", jobs, "max_wait", api.DrainJobWait)
+	}
 }
 
 // checkAndDrain is like Drain. Unless o.Force is set, it refuses if the cluster is degraded and stopping this node would
@@ -88,7 +109,15 @@ func (n *Node) checkAndDrain(ctx context.Context, on bool, o api.DrainOptions) (
 		}
 	}
 
-	err := n.drain(ctx, on, o.Wait)
+	wait := o.Wait
+	switch wait {
+	case 0:
+		wait = forRunningJobs
+	case api.NoDrainWait:
+		wait = 0
+	}
+
+	err := n.drain(ctx, on, wait)
 	if on {
 		result.Stopped, result.Holds = n.lockService.DrainResult()
 	}
@@ -96,13 +125,23 @@ func (n *Node) checkAndDrain(ctx context.Context, on bool, o api.DrainOptions) (
 }
 
 // Drain turns draining on or off. Turning it on hands over every lordship and lock, and then the leadership of both
-// raft groups. Drain returns when the handover is complete or ctx is done.
-func (n *Node) Drain(ctx context.Context, on bool) error { return n.drain(ctx, on, 0) }
+// raft groups. A legion first lets its running cron jobs finish, for up to an hour. Drain returns when the handover is
+// complete or ctx is done.
+func (n *Node) Drain(ctx context.Context, on bool) error { return n.drain(ctx, on, forRunningJobs) }
 
 func (n *Node) drain(ctx context.Context, on bool, wait time.Duration) error {
 	saveErr := n.applyDrain(on, wait)
 	if !on {
 		return saveErr
+	}
+
+	if wait == forRunningJobs {
+		n.awaitRunningJobs(ctx)
+
+		// The deadline of a request allows for the jobs, but a handover that is stuck must not take that long to fail.
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, max(api.HandoverTimeout, n.LongestStop()+handoverMargin))
+		defer cancel()
 	}
 
 	for _, l := range n.legions {
@@ -121,8 +160,27 @@ func (n *Node) drain(ctx context.Context, on bool, wait time.Duration) error {
 	return saveErr
 }
 
-// drainPollInterval is how often a waiting drain checks whether it was canceled.
-const drainPollInterval = 100 * time.Millisecond
+const (
+	// drainPollInterval is how often a waiting drain checks whether it was canceled.
+	drainPollInterval = 100 * time.Millisecond
+	// handoverMargin is the time for the work before and after programs stop, such as an election.
+	handoverMargin = 15 * time.Second
+)
+
+// awaitRunningJobs waits until no legion is delayed by letRunningJobsFinish, or until ctx is done.
+func (n *Node) awaitRunningJobs(ctx context.Context) {
+	isDelayed := func(l *legion.Legion) bool { return l.IsLord() && n.crons.DelaysDrain(l.Name()) }
+	if !slices.ContainsFunc(n.legions, isDelayed) {
+		return
+	}
+
+	n.transferLeadership(ctx) // the caller may not wait until the end
+	for slices.ContainsFunc(n.legions, isDelayed) {
+		if !clock.Sleep(ctx, drainPollInterval) {
+			return
+		}
+	}
+}
 
 // awaitHandover waits until this node is not lord of l. It fails if the drain is canceled first.
 func (n *Node) awaitHandover(ctx context.Context, l *legion.Legion) error {

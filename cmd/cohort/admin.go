@@ -214,9 +214,11 @@ Raft groups. The node stays ineligible until "cohort drain --off", even if it
 restarts. The command returns when other nodes have taken over, so the node can
 then be stopped safely.
 
-Programs under "cohort lock" on this node are stopped and named. With --wait,
-they may first finish for that long, while the node gets no new lock. A
-legion then also stays while one of its cron jobs runs.
+A legion first waits up to an hour for its cron jobs that are running when the
+drain begins. Programs under "cohort lock" on this node are stopped and named.
+With --wait, lock holders and all cron jobs of legions may finish for that long
+instead, while the node gets no new lock. --wait 0 stops them at once.
+Interrupting the command does not cancel the drain.
 
 The drain is refused if the cluster is degraded and stopping this node would
 lose the quorum of a Raft group or a legion.
@@ -232,9 +234,14 @@ whole cluster. The command then prints a warning, and still drains the node.`,
 				return usageError{errors.New("--wait cannot be combined with --off")}
 			}
 
+			if cmd.Flags().Changed("wait") && options.Wait == 0 {
+				options.Wait = api.NoDrainWait
+			}
+
 			if !off {
-				announceHolders(cmd, node)
-				announceCronJobs(cmd, node, options.Wait)
+				hasHolders := announceHolders(cmd, node)
+				s, _ := node.Status(cmd.Context()) // the drain reports its own errors
+				options.Wait = announceCronJobs(cmd.ErrOrStderr(), s, options.Wait, hasHolders)
 			}
 			result, err := node.Drain(cmd.Context(), !off, options)
 
@@ -265,18 +272,30 @@ whole cluster. The command then prints a warning, and still drains the node.`,
 	return cmd
 }
 
-// announceCronJobs names the running cron jobs of legions, which a drain stops after the time wait.
-func announceCronJobs(cmd *cobra.Command, node *api.Client, wait time.Duration) {
-	status, _ := node.Status(cmd.Context()) // the drain reports its own errors
-	for _, j := range status.Crons {
-		switch {
-		case j.Legion == "" || j.Running == 0:
-		case wait > 0:
-			cmd.PrintErrf("waiting for cron job %s of legion %s; it is stopped if it still runs after %v\n", j.Name, j.Legion, wait)
-		default:
-			cmd.PrintErrf("warning: the drain stops the running cron job %s of legion %s; --wait lets jobs finish\n", j.Name, j.Legion)
+// announceCronJobs names the running cron jobs of legions, and says what a drain with the given wait does to them. It
+// returns the wait to request.
+//
+// The node applies the default wait, and a node that has not been upgraded yet may have none. The wait is then requested
+// explicitly, unless that would also delay the stop of lock holders.
+func announceCronJobs(stderr io.Writer, s api.Status, wait time.Duration, hasHolders bool) time.Duration {
+	running := slices.DeleteFunc(slices.Clone(s.Crons), func(j api.CronJob) bool { return j.Legion == "" || j.Running == 0 })
+	if len(running) > 0 && wait == 0 && s.Version != versionText() {
+		if hasHolders {
+			fmt.Fprintf(stderr, "warning: the node runs version %s, which may stop its running cron jobs; --wait lets them finish\n", s.Version)
+			return wait
 		}
+		wait = api.DrainJobWait
 	}
+
+	for _, j := range running {
+		if wait == api.NoDrainWait {
+			fmt.Fprintf(stderr, "stopping cron job %s of legion %s\n", j.Name, j.Legion)
+			continue
+		}
+		fmt.Fprintf(stderr, "waiting for cron job %s of legion %s; it is stopped if it still runs after %v, or by `cohort drain --wait 0`\n",
+			j.Name, j.Legion, cmp.Or(wait, api.DrainJobWait))
+	}
+	return wait
 }
 
 // drainWarnings returns a warning for each legion in which no other member can be lord. It takes the drain flags from the

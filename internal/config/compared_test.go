@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cohortd/cohort/internal/health/configdiff"
 )
@@ -28,6 +29,7 @@ func TestComparedOmitsWhatIdentifiesNode(t *testing.T) {
 		},
 		Shared: map[string][]string{},
 		Timing: map[string][]string{"legion-timing web": nil, "legion-timing witness": nil},
+		Zones:  map[string]*time.Location{"web": time.Local},
 	}
 
 	if got := c.Compared(); !reflect.DeepEqual(got, want) {

@@ -244,3 +244,14 @@ func (p *cronParser) finish() {
 		}
 	}
 }
+
+// cronZones returns configdiff.Config.Zones, given its Legions.
+func (c *Config) cronZones(candidateOf map[string][]string) map[string]*time.Location {
+	zones := map[string]*time.Location{}
+	for _, j := range c.Crons {
+		if _, isCandidate := candidateOf[j.Legion]; isCandidate && j.UsesMachineZone() {
+			zones[j.Legion] = j.Zone
+		}
+	}
+	return zones
+}

@@ -100,7 +100,7 @@ function drain(cluster, node, legions, locks) {
   const stopped = cluster.legions.filter((l) => isLastCandidate(cluster, node, l)).map((l) => l.name);
   const moved = legions.filter((name) => !stopped.includes(name));
   let handover = "";
-  if (moved.length > 0) handover = `${node.name} stops the daemons of ${list(moved)}, and another member takes over if one can. `;
+  if (moved.length > 0) handover = `After its running cron jobs, ${node.name} stops the daemons of ${list(moved)}, and another member takes over if one can. `;
   else if (stopped.length === 0 && locks.length === 0) handover = `${node.name} is not lord of any legion, so no daemon moves. `;
   for (const lock of locks) {
     handover += `The holder of lock ${lock.name} stops, and ${lock.no_standby ? "no standby can take" : "a standby takes"} over. `;

@@ -1,6 +1,6 @@
 // Package configdiff compares the running configurations of the live nodes. Candidates of a legion that would run
-// different things as lord are a health problem. Any other difference may be intended, and is a notice. Voters are
-// compared with voters and clients with clients, except in the settings that must agree across the cluster.
+// different things as lord or at different times are a health problem. Any other difference may be intended, and is a
+// notice. Voters are compared with voters and clients with clients, except in the settings that must agree across the cluster.
 //
 // Option values can contain secrets. Nodes exchange only their HMACs, over the cluster connection and with a new key
 // for each comparison. Neither is stored, logged or returned by the API.
@@ -33,11 +33,13 @@ type request struct {
 // Checker compares this node's configuration with those of the other nodes. It is safe for concurrent use.
 type Checker struct {
 	host        *host.Host
+	local       func() Config
 	lastRollout func() time.Time
 
 	mu          sync.Mutex
 	legions     map[string]map[string][]string // the latest summary.Legions of each live node, by ID
-	differences map[string]difference          // by legion
+	zones       map[string]map[string]string   // the latest result of fetchZones
+	differences map[string]difference          // by legion and kind
 	notices     []api.Notice
 }
 
@@ -50,10 +52,13 @@ type difference struct {
 // NewChecker returns a Checker for a node whose current configuration local returns, and adds what it offers to h.
 // lastRollout returns when a rollout was last announced.
 func NewChecker(h *host.Host, local func() Config, lastRollout func() time.Time) *Checker {
-	c := &Checker{host: h, lastRollout: lastRollout}
+	c := &Checker{host: h, local: local, lastRollout: lastRollout}
 	h.AddProblems(c.Problems)
 	summaryMethod.Register(h, func(_ context.Context, _ string, r request) (summary, error) {
 		return local().summarize(r.Key), nil
+	})
+	zonesMethod.Register(h, func(context.Context, string, host.None) (map[string]string, error) {
+		return local().zoneRules(time.Now()), nil
 	})
 	h.AddStatus(func(s *api.Status) {
 		c.mu.Lock()
@@ -78,8 +83,13 @@ func (c *Checker) Run(ctx context.Context, ready func()) error {
 
 // Compare requests the summaries of the live nodes, updates the differences, and returns the notices about options.
 func (c *Checker) Compare(ctx context.Context) []api.Notice {
+	var zones map[string]map[string]string
+	var wg sync.WaitGroup
+	wg.Go(func() { zones = c.fetchZones(ctx) }) // concurrently, so that a silent node costs one timeout
 	req := request{Key: rand.Text()}
 	replies := summaryMethod.CallAll(ctx, c.host, c.host.LiveMembers(), req)
+	wg.Wait()
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	nodes := map[string]summary{}
@@ -93,14 +103,15 @@ func (c *Checker) Compare(ctx context.Context) []api.Notice {
 	}
 
 	differences := map[string]difference{}
-	for _, p := range legionProblems(nodes) {
-		d := c.differences[p.Subject]
+	for _, p := range slices.Concat(legionProblems(nodes), zoneProblems(zones)) {
+		key := p.Subject + " " + string(p.Kind)
+		d := c.differences[key]
 		if d.Problem != p {
 			d.Problem = p
 			d.since = time.Now()
 		}
 		d.raised = d.raised || min(time.Since(d.since), time.Since(c.lastRollout())) >= grace
-		differences[p.Subject] = d
+		differences[key] = d
 	}
 
 	c.legions = legions
@@ -109,12 +120,12 @@ func (c *Checker) Compare(ctx context.Context) []api.Notice {
 	return c.notices
 }
 
-// Problems returns a problem for each legion whose candidates differ. It does not block.
+// Problems returns the problems of the legions whose candidates differ. It does not block.
 func (c *Checker) Problems() (problems []host.Problem) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, legion := range slices.Sorted(maps.Keys(c.differences)) {
-		if d := c.differences[legion]; d.raised {
+	for _, key := range slices.Sorted(maps.Keys(c.differences)) {
+		if d := c.differences[key]; d.raised {
 			problems = append(problems, d.Problem)
 		}
 	}

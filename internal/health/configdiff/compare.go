@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
@@ -21,6 +22,9 @@ type Config struct {
 	Shared  map[string][]string // settings such as "limit api"; compared among the nodes that have them, in either role
 	Timing  map[string][]string // "legion-timing NAME" of each legion, without the settings that its candidates announce
 	Client  bool                // the node's role
+
+	// Zones has the machine's time zone for each legion in Legions that has a cron job whose schedule depends on it.
+	Zones map[string]*time.Location
 }
 
 // summary is a Config with an HMAC in place of the values of each option and setting.

@@ -182,7 +182,7 @@ func (r *Runner) report(j *jobState, run lord.Run) {
 	switch {
 	case run.Outcome == lord.RunSucceeded:
 		j.Succeeded++
-	case run.Error == reasonDisabled || run.Error == reasonStopped: // an alert on missed runs must not fire
+	case run.Error == reasonDisabled, run.Error == reasonStopped, run.Error == reasonEdited: // an alert on missed runs must not fire
 	case run.Outcome.IsMissed():
 		j.Missed++
 	default:
@@ -244,7 +244,9 @@ func (r *Runner) updateLocal(j *jobState, change func()) {
 	r.save(j)
 }
 
-func (r *Runner) historyPath(j *jobState) string { return filepath.Join(r.deps.Dir, j.Key()+".json") }
+const historySuffix = ".json"
+
+func (r *Runner) historyPath(key string) string { return filepath.Join(r.deps.Dir, key+historySuffix) }
 
 // save writes a job's history to disk. If that fails, jobs still run and Run retries the write. The caller must not
 // hold r.mu, because the disk may be slow.
@@ -262,7 +264,7 @@ func (r *Runner) save(j *jobState) {
 		err = os.MkdirAll(r.deps.Dir, 0o700)
 	}
 	if err == nil {
-		err = atomicfile.Write(r.historyPath(j), b)
+		err = atomicfile.Write(r.historyPath(j.Key()), b)
 	}
 
 	if failedBefore := j.saveFailed.Swap(err != nil); err != nil && !failedBefore {
@@ -285,12 +287,9 @@ func (r *Runner) load(j *jobState) {
 		return
 	}
 
-	var saved historyFile
-	b, err := os.ReadFile(r.historyPath(j))
-	if err == nil {
-		err = json.Unmarshal(b, &saved)
-	}
+	saved, err := r.readHistory(j.Key())
 	if err != nil {
+		j.unsaved = true
 		if !errors.Is(err, fs.ErrNotExist) {
 			r.deps.Log.Warn("failed to load cron job history", "job", j.Name, "err", err)
 		}
@@ -299,4 +298,12 @@ func (r *Runner) load(j *jobState) {
 
 	j.last = saved.Last
 	j.local = saved.Job
+}
+
+func (r *Runner) readHistory(key string) (saved historyFile, err error) {
+	b, err := os.ReadFile(r.historyPath(key))
+	if err == nil {
+		err = json.Unmarshal(b, &saved)
+	}
+	return saved, err
 }

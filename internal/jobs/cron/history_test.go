@@ -51,18 +51,16 @@ func TestHistoryIsSyncedBeforeJobStarts(t *testing.T) {
 	b := newFixture(t)
 	job := b.job("* * * * * often")
 	file := job.Key() + ".json"
+	r := New([]Job{job}, b.deps())
 	events := testenv.WatchDir(t, b.dir)
 
-	run := func(context.Context, RunRequest) RunResult {
+	r.deps.Run = func(context.Context, RunRequest) RunResult {
 		if got := events(); !slices.Equal(got, []string{"open " + file + ".new", "name " + file, "open "}) {
 			t.Errorf("before the run: %q", got)
 		}
 		return RunResult{}
 	}
 
-	d := b.deps()
-	d.Run = run
-	r := New([]Job{job}, d)
 	r.runCtx = t.Context()
 	r.startScheduled(r.jobs[0], b.claimOfThisMinute(), time.Time{})
 	if r.jobs[0].Succeeded != 1 {

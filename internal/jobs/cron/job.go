@@ -64,6 +64,9 @@ func (j Job) Key() string {
 	return hex.EncodeToString(sum[:8])
 }
 
+// UsesMachineZone reports whether the times at which the job is due depend on the machine's time zone.
+func (j Job) UsesMachineZone() bool { return j.Schedule.every == 0 && j.Zone == time.Local }
+
 // scheduleID identifies the times at which the job is due.
 func (j Job) scheduleID() uint64 {
 	h := fnv.New64a()

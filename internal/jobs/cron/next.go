@@ -8,9 +8,9 @@ const searchHorizon = 41 * 366 * 24 * time.Hour
 
 // Next returns the first scheduled time after t, or the zero time if there is none.
 //
-// At a daylight saving transition, a schedule that restricts the hour follows local time. Times in the skipped interval
-// result in one run when the clock has jumped forward, and a time that occurs twice runs once. A schedule that matches
-// every hour follows elapsed time.
+// At a daylight saving transition, a schedule with fixed times of day follows local time. Times in the skipped interval
+// result in one run when the clock has jumped forward, and a time that occurs twice runs once. A schedule follows elapsed
+// time instead if it matches every hour, or if its minute field starts with * or is uWSGI's -N.
 func (s Schedule) Next(t time.Time, zone *time.Location) time.Time {
 	return s.firstBetween(t, t.Add(searchHorizon), zone)
 }
@@ -53,7 +53,7 @@ func (s Schedule) firstBetween(after, until time.Time, zone *time.Location) time
 			end = until.Add(1) // until is inclusive
 		}
 
-		if !begin.IsZero() && s.restrictsHours() {
+		if !begin.IsZero() && s.fixedTimes {
 			before := offsetAt(begin.Add(-1), zone)
 			if from.Sub(begin) < time.Minute && !s.firstMatch(wallClock(begin, before), wallClock(begin, offset)).IsZero() {
 				return from.In(zone)
@@ -80,8 +80,6 @@ func offsetAt(t time.Time, zone *time.Location) time.Duration {
 
 // wallClock returns the local time at the given UTC offset, represented in UTC so that every day has 24 hours.
 func wallClock(t time.Time, offset time.Duration) time.Time { return t.UTC().Add(offset) }
-
-func (s Schedule) restrictsHours() bool { return s.fields[hour] != 1<<24-1 }
 
 // firstMatch returns the first minute in [from, to) that matches the schedule, or the zero time if there is none. Its
 // arguments come from wallClock, so there are no daylight saving transitions.

@@ -28,7 +28,7 @@ func TestNextAcrossDSTTransitions(t *testing.T) {
 		want             []string
 	}{
 		"skipped time runs after the jump":   {"30 2 * * *", "Europe/Berlin", "2026-03-28 12:00", []string{"29 03:00 CEST", "30 02:30 CEST"}},
-		"several skipped times run once":     {"*/10 2 * * *", "Europe/Berlin", "2026-03-28 12:00", []string{"29 03:00 CEST", "30 02:00 CEST"}},
+		"several skipped times run once":     {"0-50/10 2 * * *", "Europe/Berlin", "2026-03-28 12:00", []string{"29 03:00 CEST", "30 02:00 CEST"}},
 		"skipped time merges with next hour": {"0 2,3 * * *", "Europe/Berlin", "2026-03-28 12:00", []string{"29 03:00 CEST", "30 02:00 CEST"}},
 		"repeated time runs once":            {"30 2 * * *", "Europe/Berlin", "2026-10-24 12:00", []string{"25 02:30 CEST", "26 02:30 CET"}},
 		"same in uWSGI notation":             {"30 2 -1 -1 -1", "Europe/Berlin", "2026-10-24 12:00", []string{"25 02:30 CEST", "26 02:30 CET"}},
@@ -60,6 +60,33 @@ func TestNextAcrossDSTTransitions(t *testing.T) {
 	}
 }
 
+// A minute field that starts with * runs in both copies of a repeated hour, and does not make up for a skipped hour.
+func TestWildcardMinuteFollowsElapsedTime(t *testing.T) {
+	berlin := location(t, "Europe/Berlin")
+	for line, want := range map[string]struct{ spring, autumn int }{
+		"* 0-22 * * *":    {22 * 60, 24 * 60},
+		"*/10 2 * * *":    {0, 12},
+		"*/30,5 2 * * *":  {0, 6},
+		"-1 2 -1 -1 -1":   {0, 120},
+		"-15 -2 -1 -1 -1": {11 * 4, 13 * 4},
+		"0-59 2 * * *":    {1, 60},
+		"0 */2 * * *":     {12, 12},
+	} {
+		s := parseLine(t, line)
+		runsOn := func(month time.Month, day int) (n int) {
+			midnight := time.Date(2026, month, day, 0, 0, 0, 0, berlin)
+			for at := s.Next(midnight.Add(-1), berlin); at.Day() == day; at = s.Next(at, berlin) {
+				n++
+			}
+			return n
+		}
+
+		if spring, autumn := runsOn(time.March, 29), runsOn(time.October, 25); spring != want.spring || autumn != want.autumn {
+			t.Errorf("%s runs %d times in spring and %d times in autumn, want %+v", line, spring, autumn, want)
+		}
+	}
+}
+
 // drawField generates the text of a random schedule field and an independent predicate for the values that it matches.
 func drawField(r *rapid.T, f fieldSpec) (text string, matches func(int) bool) {
 	number := func(label string, lowest int) int { return rapid.IntRange(lowest, f.max).Draw(r, f.name+label) }
@@ -88,7 +115,7 @@ func drawField(r *rapid.T, f fieldSpec) (text string, matches func(int) bool) {
 
 // scanMinutes is a reference implementation that finds all scheduled times in a range of days by testing every minute
 // and tracking which local times have already occurred.
-func scanMinutes(matches [5]func(int) bool, either bool, from time.Time, days int) (all []time.Time) {
+func scanMinutes(matches [5]func(int) bool, either, wildcardMinute bool, from time.Time, days int) (all []time.Time) {
 	wallTime := func(t time.Time) time.Time {
 		return time.Date(t.Year(), t.Month(), t.Day(), t.Hour(), t.Minute(), 0, 0, time.UTC)
 	}
@@ -106,7 +133,7 @@ func scanMinutes(matches [5]func(int) bool, either bool, from time.Time, days in
 	for at := from.Add(-24 * time.Hour).Add(time.Minute); !at.After(from.Add(time.Duration(days) * 24 * time.Hour)); at = at.Add(time.Minute) {
 		now := wallTime(at)
 		starts := due(now)
-		if namesHours {
+		if namesHours && !wildcardMinute {
 			starts = starts && !seen[now]
 			for skipped := last.Add(time.Minute); skipped.Before(now); skipped = skipped.Add(time.Minute) {
 				starts = starts || due(skipped)
@@ -143,9 +170,10 @@ func TestNextMatchesMinuteByMinuteScan(t *testing.T) {
 		}
 
 		either := !strings.ContainsAny(texts[day][:1], "*-") && !strings.ContainsAny(texts[dayOfWeek][:1], "*-")
+		wildcardMinute := strings.ContainsAny(texts[minute][:1], "*-")
 		const days = 3
 		at, end := from, from.Add(days*24*time.Hour)
-		for _, want := range scanMinutes(matches, either, from, days) {
+		for _, want := range scanMinutes(matches, either, wildcardMinute, from, days) {
 			next := s.Next(at, zone)
 			if !next.Equal(want) {
 				r.Fatalf("%q in %s after %v: Next = %v, want %v", texts, zone, at, next, want)

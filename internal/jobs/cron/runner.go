@@ -84,10 +84,16 @@ type Runner struct {
 	wake chan struct{} // capacity 1; signaled when a record has been written
 	work sync.WaitGroup
 
+	// These fields do not change after New.
+	created     time.Time
+	configured  map[jobID]bool
+	removedRuns []lord.Run // of the jobs without a legion that are no longer configured
+
 	mu      sync.Mutex
 	runCtx  context.Context // the context of Run; nil until Run is called
 	stopped bool            // no new runs may start
 	jobs    []*jobState
+	drains  map[string]*drain // by legion
 }
 
 // jobState is a Job with its scheduling state and history. Runner.mu guards all fields except saveMu and saveFailed.
@@ -95,7 +101,8 @@ type jobState struct {
 	saveMu     sync.Mutex  // held while the history is written; acquired before Runner.mu
 	saveFailed atomic.Bool // the last write of the history failed
 	Job
-	last       time.Time // without a legion: latest scheduled time that was started or skipped, or since when a CatchUp job exists
+	last       time.Time // without a legion: latest scheduled time that was started or skipped, or since when the job exists
+	unsaved    bool      // without a legion: the job had no history on disk when this binary started
 	since      time.Time // replaces last if that is unknown; this node ignores earlier times
 	local      lord.Job  // without a legion: the history
 	next       time.Time // cached result of Schedule.Next(after)
@@ -108,6 +115,9 @@ type jobState struct {
 	abandoned  time.Time  // since when a run without an outcome has had no owner
 	active     []lord.Run // runs that this binary has claimed and not yet finished
 	RunCounts
+
+	formerClaim     lord.Run // a former lord's claim for an earlier version of the job; see skipEdited
+	formerClaimSeen time.Time
 }
 
 // RunCounts counts the results of a job's runs since this binary started.
@@ -121,11 +131,16 @@ const maxRuns = 20
 
 // New returns a Runner for jobs and loads their history from deps.Dir.
 func New(jobs []Job, deps Deps) *Runner {
-	r := &Runner{deps: deps, wake: make(chan struct{}, 1)}
+	r := &Runner{deps: deps, wake: make(chan struct{}, 1), created: time.Now(), configured: map[jobID]bool{}, drains: map[string]*drain{}}
 	for _, j := range jobs {
 		one := &jobState{Job: j}
 		r.load(one)
 		r.jobs = append(r.jobs, one)
+		r.configured[jobID{j.Legion, j.Key()}] = true
+	}
+
+	if deps.Dir != "" {
+		r.removedRuns = r.loadRemoved()
 	}
 	return r
 }
@@ -157,6 +172,7 @@ func (r *Runner) Run(ctx context.Context, ready func()) error {
 func (r *Runner) poll(now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.releaseDrains()
 	for _, j := range r.jobs {
 		if !r.stopped && !j.busy {
 			r.step(j, now)
@@ -172,7 +188,7 @@ func (r *Runner) step(j *jobState, now time.Time) {
 			j.local = state
 			r.work.Go(func() { r.save(j) })
 		}
-		if j.CatchUp && j.last.IsZero() { // after a restart, this shows whether the job's first time was missed
+		if (j.CatchUp || j.Jitter > 0) && j.last.IsZero() { // after a restart, this shows that the job existed at its first time
 			j.last = j.lastScheduled(now)
 			r.work.Go(func() { r.save(j) })
 		}
@@ -275,6 +291,11 @@ func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch u
 		return
 	}
 
+	if former, ok := r.runBeforeEdit(j, state, last, now); ok {
+		r.skipEdited(j, former, last, epoch, now)
+		return
+	}
+
 	at, late := j.due(last, now, r.deps.Node)
 	if at.IsZero() {
 		return
@@ -331,6 +352,8 @@ func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch u
 			run.Error = "the node was not running"
 		}
 	case running > 0 && j.Unique: // checked again when the current run finishes
+		return
+	case r.handsOver(j.Legion): // the run would be stopped at once, so it is left to the next lord
 		return
 	default:
 		run.Scheduled = at

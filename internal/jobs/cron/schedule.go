@@ -15,6 +15,7 @@ type Schedule struct {
 	every        time.Duration // interval of an @every schedule, whose fields are empty
 	fields       [5]valueSet   // minute, hour, day, month, weekday
 	dayOrWeekday bool          // a date matches if either its day of month or its weekday does
+	fixedTimes   bool          // it names times of day, and so follows local time when the clocks change
 }
 
 // Indexes of the five schedule fields.
@@ -28,6 +29,8 @@ const (
 
 // valueSet is a bit set of the values that a schedule field matches.
 type valueSet uint64
+
+const everyHour valueSet = 1<<24 - 1
 
 func (s valueSet) has(n int) bool { return s>>n&1 == 1 }
 
@@ -142,6 +145,7 @@ func Parse(texts [5]string) (Schedule, error) {
 
 	restricted := func(text string) bool { return !strings.ContainsAny(text[:1], "*-") }
 	s.dayOrWeekday = restricted(texts[day]) && restricted(texts[dayOfWeek]) // as in uWSGI and crontab
+	s.fixedTimes = restricted(texts[minute]) && s.fields[hour] != everyHour
 	if s.Next(time.Date(2001, 1, 1, 0, 0, 0, 0, time.UTC), time.UTC).IsZero() {
 		return Schedule{}, fmt.Errorf("%s: the schedule never matches a valid date", s.text)
 	}

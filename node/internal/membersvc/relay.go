@@ -30,7 +30,7 @@ type ReloadRequest struct {
 type drainRequest struct {
 	On    bool          `json:"on"`
 	Force bool          `json:"force"`
-	Wait  time.Duration `json:"wait_ns"`
+	Wait  time.Duration `json:"wait_ns"` // see api.DrainOptions
 }
 
 func (s *Service) registerPeerMethods(h *host.Host) {

@@ -91,11 +91,11 @@ func DrainHandler(drain func(r *host.Request, on bool, o api.DrainOptions) (api.
 	}
 }
 
-// DrainTime returns the host.Route.StopTime of a drain request, which adds its parameter wait to stopTime.
+// DrainTime returns the host.Route.StopTime of a drain request, which adds the longest wait to stopTime.
 func DrainTime(stopTime func(*host.Request) time.Duration) func(*host.Request) time.Duration {
 	return func(r *host.Request) time.Duration {
 		wait, _ := parseDrainWait(r) // the handler reports the error
-		return wait + stopTime(r)
+		return cmp.Or(wait, api.DrainJobWait) + stopTime(r)
 	}
 }
 
@@ -113,8 +113,14 @@ func ParseLameDuck(r *host.Request) (time.Duration, error) {
 	return parseDuration(r, "lame_duck", api.MaxLameDuck)
 }
 
+// parseDrainWait returns the parameter wait as an api.DrainOptions.Wait, which is 0 only if the parameter is absent.
 func parseDrainWait(r *host.Request) (time.Duration, error) {
-	return parseDuration(r, "wait", api.MaxDrainWait)
+	if r.Query("wait") == "" {
+		return 0, nil
+	}
+
+	wait, err := parseDuration(r, "wait", api.MaxDrainWait)
+	return max(wait, api.NoDrainWait), err
 }
 
 func parseDuration(r *host.Request, name string, limit time.Duration) (time.Duration, error) {
