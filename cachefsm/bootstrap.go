@@ -52,9 +52,13 @@ func ShouldBootstrap(self BootstrapCandidate, all []BootstrapCandidate, expect i
 		return nil, false
 	}
 
-	n := min(len(voters), maxVoters)
-	if n == maxVoters-1 {
-		n-- // avoid six voters; see promoteCaughtUp
+	n := VotersFor(len(voters))
+	for ExpectTooLow(expect, n) {
+		n = VotersFor(n - 1)
 	}
 	return voters[:n], true
 }
+
+// ExpectTooLow reports whether expect nodes are at most half of the given number of voters. They could then lose their data
+// and bootstrap a second cluster, while the other voters keep their quorum. A node with an expect of 0 never bootstraps.
+func ExpectTooLow(expect, voters int) bool { return expect > 0 && 2*expect <= min(voters, MaxVoters) }

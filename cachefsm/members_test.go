@@ -3,6 +3,7 @@ package cachefsm
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -166,7 +167,7 @@ func TestNextChangeIsSafe(t *testing.T) {
 
 			servers = applyChange(servers, c)
 			v, alive := countVoters(servers)
-			if alive < v/2+1 || v > maxVoters || v == 0 {
+			if alive < v/2+1 || v > MaxVoters || v == 0 {
 				t.Fatalf("after %v %s (%s): %d of %d voters alive", c.Kind, c.ID, c.Reason, alive, v)
 			}
 		}
@@ -197,6 +198,12 @@ func TestShouldBootstrap(t *testing.T) {
 		return BootstrapCandidate{ID: id, Expect: 3, NoState: true, MemberDigest: sees}
 	}
 	change := func(c BootstrapCandidate, f func(*BootstrapCandidate)) BootstrapCandidate { f(&c); return c }
+	expecting := func(expect int, ids string) (all []BootstrapCandidate) {
+		for id := range strings.FieldsSeq(ids) {
+			all = append(all, change(fresh(id), func(c *BootstrapCandidate) { c.Expect = expect }))
+		}
+		return all
+	}
 	a, b, c := fresh("a"), fresh("b"), fresh("c")
 	client := BootstrapCandidate{ID: "0", NoState: true, Client: true}
 
@@ -221,7 +228,9 @@ func TestShouldBootstrap(t *testing.T) {
 		"nothing is expected":           {a, []BootstrapCandidate{a, b, c}, 0, nil},
 		"duplicates count once":         {a, []BootstrapCandidate{a, a, b}, 3, nil},
 		"five of six vote":              {a, []BootstrapCandidate{a, b, c, fresh("d"), fresh("e"), fresh("f")}, 3, []string{"a", "b", "c", "d", "e"}},
-		"at most seven vote":            {a, []BootstrapCandidate{a, b, c, fresh("d"), fresh("e"), fresh("f"), fresh("g"), fresh("h")}, 3, []string{"a", "b", "c", "d", "e", "f", "g"}},
+		"at most seven vote":            {expecting(4, "a")[0], expecting(4, "a b c d e f g h"), 4, []string{"a", "b", "c", "d", "e", "f", "g"}},
+		"three are a majority of five":  {a, expecting(3, "a b c d e f g h"), 3, []string{"a", "b", "c", "d", "e"}},
+		"one is a majority of one":      {expecting(1, "a")[0], expecting(1, "a b c"), 1, []string{"a"}},
 	} {
 		got, ok := ShouldBootstrap(tt.self, tt.all, tt.expect)
 		if !cmp.Equal(got, tt.want) || ok != (tt.want != nil) {

@@ -142,7 +142,7 @@ func TestSingleNodeBootstrapWaitsForJoinAddress(t *testing.T) {
 				w.resolveTo("10.0.0.1", "10.0.0.2", "10.0.0.3")
 				last.start()
 				w.wantLord(20*time.Second, last)
-				w.wantCluster(last, w.all()...)
+				w.wantSoleVoter(w.all()...)
 			})
 		})
 	}

@@ -1,7 +1,11 @@
 package node
 
 import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -62,15 +66,15 @@ func TestClientWithLeaderReportsRecoveredVoterAtJoinAddress(t *testing.T) {
 
 func TestRecoveredClientStopsVotingWhenVotersJoin(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		voters := w.startReady(3, withDisk)
+		voters := w.startReady(3, withDisk, defaultQuorum)
 		b := w.startGateways(1, withDisk)[0]
 		w.mustInc(b, "n")
 		time.Sleep(time.Second)
 		inParallel(w.all(), (*simMachine).kill)
 		w.recoverFrom(b)
 
-		voters[0].startEmpty() // all three together could form a cluster of their own
-		time.Sleep(5 * time.Second)
+		voters[0].startEmpty()
+		w.wantLord(20*time.Second, voters[0]) // the recovery has lifted the wait for a majority on this node too
 		voters[1].startEmpty()
 		voters[2].startEmpty()
 
@@ -87,4 +91,59 @@ func TestRecoveredClientStopsVotingWhenVotersJoin(t *testing.T) {
 		b.stop()
 		w.wantNonvoters(time.Second, voters[0], 0)
 	})
+}
+
+var clientRecoverySeeds = flag.Int("clientrecovery.seeds", 12, "number of runs of TestEmptyVotersJoinRecoveredClient")
+
+func TestEmptyVotersJoinRecoveredClient(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(*clientRecoverySeeds) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			runSim(t, func(w *simCluster) { w.runEmptyVotersBesideRecoveredClient(seed) })
+		})
+	}
+}
+
+func (c *simCluster) runEmptyVotersBesideRecoveredClient(seed uint64) {
+	rng := rand.New(rand.NewPCG(seed, 0))
+	c.net.Seed(seed)
+	size := []int{3, 3, 1}[seed%3]
+	c.legion.Quorum = size/2 + 1
+	voters := c.addCluster(size, "blue")
+	c.wantLord(20*time.Second, voters[len(voters)-1])
+
+	listed := addressesOf(voters)
+	switch seed % 4 {
+	case 1: // a silent address delays each join round
+		listed = append(listed, "10.0.0.99")
+	case 2: // the client cannot reach the founder directly
+		listed = listed[len(listed)-1:]
+	}
+	client := c.startGateways(1, withDisk, joins(listed...))[0]
+	c.mustInc(client, "n")
+	time.Sleep(time.Second)
+	inParallel(c.all(), (*simMachine).kill)
+
+	c.net.Delay(200*time.Microsecond, time.Duration(1+rng.IntN(20_000))*time.Microsecond)
+	c.recoverFrom(client)
+	time.Sleep(time.Duration(rng.IntN(8000)) * time.Millisecond)
+	for _, b := range voters {
+		time.Sleep(time.Duration(rng.IntN(1<<rng.IntN(12))) * time.Millisecond)
+		b.startEmpty()
+	}
+
+	c.eventually(20*time.Second, "all nodes have a cluster", func() bool {
+		return !slices.ContainsFunc(voters, func(b *simMachine) bool { return b.running().id.Cluster() == "" })
+	})
+	for _, b := range voters {
+		if b.running().id.Cluster() != client.running().id.Cluster() {
+			c.t.Fatalf("%s has formed a new cluster\n%s", b.name, c.state())
+		}
+	}
+	c.eventually(20*time.Second, "only the new nodes vote", func() bool {
+		return c.voters(c.all()...) == len(voters) && client.nonvoters() == 1
+	})
+	if got := c.count(voters[0], "n"); got != 1 {
+		c.t.Errorf("the counter holds %d, want 1", got)
+	}
 }

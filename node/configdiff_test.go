@@ -43,8 +43,7 @@ func TestFewerVotersThanExpectedIsNotice(t *testing.T) {
 			b.start()
 			w.awaitHealthy(1)
 		}
-		w.awaitNotices(api.Notice{Kind: "too-few-voters", Message: "cluster-expect is 4, but the number of voters is 3; add the missing nodes, or lower it on all nodes; " +
-			"if they are running, they may be separate clusters that run the same singletons: check that the cluster port is open between them"})
+		w.awaitNotices(api.Notice{Kind: "too-few-voters", Message: "cluster-expect is 4, but the number of voters is 3; add the missing nodes, or lower it on all nodes"})
 		w.add(4).start()
 		w.awaitNotices()
 	})
@@ -52,12 +51,12 @@ func TestFewerVotersThanExpectedIsNotice(t *testing.T) {
 
 func TestExpectOfAtMostHalfOfVotersIsNotice(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		w.expect = 1
 		for i := 1; i <= 3; i++ {
+			w.expect = i
 			w.add(i, withDisk, joins("10.0.0.1")).start()
 			w.eventually(20*time.Second, "the new node votes", func() bool { return w.voters(w.all()...) == i })
 			for _, b := range w.all() {
-				if got := b.noticeOf("expect-too-low"); (got != "") != (i > 1) {
+				if got := b.noticeOf("expect-too-low"); (got != "") != (i > 1 && b.name == "n1") {
 					w.t.Errorf("%s with %d voters: notice = %q", b.name, i, got)
 				}
 			}

@@ -357,6 +357,7 @@ func TestRestoreWaitsForLockThatBackupLacks(t *testing.T) {
 		}
 		w.machine(3).kill()
 		old.kill()
+		restored.cfg.Cluster.Expect = 1
 		restored.start()
 
 		w.eventually(time.Second, "the restored node leads", func() bool { return w.leader("control") == restored })

@@ -7,6 +7,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // voterStatus describes the control group to the cluster port, which compares it with other clusters.
@@ -23,7 +24,19 @@ func (n *Node) foreignCallerNotices() []api.Notice {
 	return clusterhealth.ForeignCallerNotices(n.cluster.ForeignCallers())
 }
 
-func (n *Node) yields() bool { return n.cluster != nil && n.cluster.Yields() }
+// yields reports whether this node leaves the singletons to another cluster, which it has found or cannot rule out.
+func (n *Node) yields() bool {
+	return n.cluster != nil && (n.cluster.Yields() || n.bootstrap.AwaitsMajority())
+}
+
+// majorityProblems reports that the cluster awaits a majority. Only a voter does, because a node that joins may not know
+// the current voters yet.
+func (n *Node) majorityProblems() []host.Problem {
+	if !n.bootstrap.AwaitsMajority() || !n.voterStatus().IsVoter {
+		return nil
+	}
+	return []host.Problem{clusterhealth.MajorityProblem(n.bootstrap.RequiredVoters())}
+}
 
 // yieldReason returns why this node must assume that another cluster runs its singletons, or "".
 func (n *Node) yieldReason() string {
@@ -47,7 +60,13 @@ func (n *Node) suspensionReason() string {
 	if n.control.UnresolvedRollback() != nil {
 		return "no lease is granted after a disk rollback; see the problem rollback-unresolved"
 	}
-	return n.yieldReason()
+	if reason := n.yieldReason(); reason != "" {
+		return reason
+	}
+	if n.bootstrap.AwaitsMajority() { // members must still be added, so this is no part of yieldReason
+		return "no lease is granted until a majority of cluster-expect has joined; see the problem awaiting-majority"
+	}
+	return ""
 }
 
 func (n *Node) grantsSuspended() bool { return n.suspensionReason() != "" }
@@ -65,8 +84,7 @@ func (n *Node) checkSuccession(legions []string) error {
 	}
 	for _, l := range n.legions {
 		if l.IsLord() && slices.Contains(legions, l.Name()) {
-			return fmt.Errorf("legion %s would have no lord, because no lease is granted beside another cluster; "+
-				"resolve the problem foreign-cluster first", l.Name())
+			return fmt.Errorf("legion %s would have no lord, because %s", l.Name(), n.suspensionReason())
 		}
 	}
 	return nil

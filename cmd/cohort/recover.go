@@ -22,7 +22,7 @@ import (
 // gatewayStep follows a recovery or a restore. It is easy to miss, because the gateway nodes of the old cluster stay ready.
 const gatewayStep = "Stop each gateway node of the old cluster, empty its data directory and start it again.\n" +
 	"Until then, it admits requests in addition to the new cluster's limits.\n" +
-	"If this node is a gateway, keep its data, and let one voter join it before you start the others."
+	"If this node is a gateway, keep its data."
 
 func (c *cli) backupCommand() *cobra.Command {
 	var stale bool
@@ -170,9 +170,10 @@ directory must be empty or not exist. Start this node first, and then the other
 nodes with empty data directories, so that they join it. Use - as FILE for
 standard input.
 
-Stop all voters of the old cluster before you start this node. Otherwise both
-clusters can run the same daemons and hold the same floating addresses. To
-rehearse a restore, use a separate configuration (see docs/guides/backup.md).
+The new cluster elects no lord and grants no lock until a majority of
+cluster-expect has joined it. Stop all voters of the old cluster before that.
+Otherwise both clusters can run the same daemons and hold the same floating
+addresses. To rehearse a restore, see docs/guides/backup.md.
 
 Nodes of the old and the new cluster reject each other. New epochs are higher
 than all earlier ones, and no lord is elected until all earlier leases have
@@ -208,6 +209,7 @@ that option before a restore. A cron run since the backup can be repeated.`,
 				fmt.Fprintln(w, "For a rehearsal, follow docs/guides/backup.md instead of these steps.")
 				fmt.Fprintln(w, "Stop all voters of the old cluster first, or both clusters can run the same daemons.")
 				fmt.Fprintln(w, "Start this node next, and then the others with empty data directories.")
+				fmt.Fprintln(w, "No lord is elected until a majority of cluster-expect has joined.")
 				fmt.Fprintln(w, gatewayStep)
 			})
 		},

@@ -42,7 +42,7 @@ legion-vip = l 10.78.0.100/24 eth0
 	daemons := c.Daemons()
 	holders := l.holders(address)
 
-	// The spare is not in c.nodes, so it gets the cluster-join and cluster-expect of production.
+	// The spare is not in c.nodes, so it gets the cluster-join of production.
 	spareHost := l.client
 	spare := &harness.Node{
 		Name:      "spare",
@@ -50,6 +50,7 @@ legion-vip = l 10.78.0.100/24 eth0
 		Gossip:    spareHost.Addr.String() + ":7400",
 		Namespace: spareHost,
 		Cluster:   c,
+		Args:      []string{"--cluster-expect", "1"}, // so that only yielding keeps it from granting
 	}
 
 	c.ExpectCommand(0, "bytes from node", "backup", "backup.tar", "--data", productionLord.Data)
@@ -108,7 +109,7 @@ legion-vip = l 10.78.0.100/24 eth0
 func TestYieldingLordRefusesReloadThatEndsItsEpoch(t *testing.T) {
 	t.Parallel()
 	const ini = "[cohort]\nlegion = l 100\nlegion-attach-daemon = l sleep 1000\n"
-	c := harness.NewCluster(t, 2, ini, nil)
+	c := harness.NewCluster(t, 2, ini, func(int) []string { return []string{"--cluster-expect", "1"} }) // so that no node awaits a majority
 	both := c.Nodes
 	for _, p := range both { // each runs alone once
 		c.Nodes = []*harness.Node{p}

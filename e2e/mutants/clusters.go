@@ -59,6 +59,26 @@ func yieldingMutants() []mutant {
 			one("node/internal/bootstrap/bootstrap.go", " || b.awaitsJoin()", ""),
 			nodeTest("TestSingleNodeBootstrapWaitsForJoinAddress"),
 		},
+		{
+			"majority: a cluster grants before it has had one",
+			one("node/yield.go", "if n.bootstrap.AwaitsMajority() {", "if false {"),
+			nodeTest("TestMachinesThatRanAloneGrantNothingBehindFirewall"),
+		},
+		{
+			"majority: a restored directory is trusted",
+			one("node/backup/recovery.go", "err = bootstrap.RequireMajority(dir)", ""),
+			nodeTest("TestRestoredSpareGrantsNothingBehindFirewall"),
+		},
+		{
+			"bootstrap: a node with a low cluster-expect votes",
+			one("cachefsm/members.go", "!s.Preferred && ExpectTooLow(", "false && ExpectTooLow("),
+			nodeTest("TestNodeWithLowExpectVotesOnlyAfterItIsRaised"),
+		},
+		{
+			"bootstrap: empty voters do not wait for a recovered client",
+			one("node/internal/bootstrap/bootstrap.go", ">= cluster.BootstrapDelay", ">= 0"),
+			nodeTest("TestEmptyVotersJoinRecoveredClient"),
+		},
 	}
 }
 

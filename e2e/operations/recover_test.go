@@ -40,21 +40,26 @@ func startRecoveryCluster(t *testing.T) *harness.Cluster {
 
 // checkRebuildFrom starts the only node that has data, and then the others with empty data directories. It checks that
 // no lease is granted before the lease wait has passed, that the epoch increases, and that the counter is intact.
-func checkRebuildFrom(c *harness.Cluster, first *harness.Node, epoch uint64, others ...*harness.Node) {
+// The first lord needs the given number of the others.
+func checkRebuildFrom(c *harness.Cluster, first *harness.Node, epoch uint64, needed int, others ...*harness.Node) {
 	c.T.Helper()
 	started := time.Now()
 	first.Start()
-	c.WaitLord()
-	if took, least := time.Since(started), lord.Defaults().ExpiryWait(); took < least {
-		c.T.Errorf("%s became lord %v after it started, want at least %v", first.Name, took, least)
+	join := func(nodes []*harness.Node) {
+		for _, p := range nodes {
+			if err := os.RemoveAll(p.Data); err != nil {
+				c.T.Fatal(err)
+			}
+			p.Start()
+		}
 	}
 
-	for _, p := range others {
-		if err := os.RemoveAll(p.Data); err != nil {
-			c.T.Fatal(err)
-		}
-		p.Start()
+	join(others[:needed])
+	c.WaitLord()
+	if took, least := time.Since(started), lord.Defaults().ExpiryWait(); took < least {
+		c.T.Errorf("a lord was elected %v after %s started, want at least %v", took, first.Name, least)
 	}
+	join(others[needed:])
 
 	c.WaitReady()
 	harness.WaitUntil(c.T, "three voters", func() bool {
@@ -83,7 +88,7 @@ func TestRecoverAfterQuorumLoss(t *testing.T) {
 	n3.Kill()
 	c.ExpectCommand(0, "voters n1 n2 n3", "recover", "--data", n3.Data)
 	c.ExpectCommand(0, "voters n3\n", "recover", "--data", n3.Data, "--yes")
-	checkRebuildFrom(c, n3, epoch, n1, n2)
+	checkRebuildFrom(c, n3, epoch, 0, n1, n2)
 	stop()
 }
 
@@ -151,7 +156,7 @@ func TestRestoreFromBackup(t *testing.T) {
 	harness.WriteFile(t, file+".bad", string(bad[:len(bad)/3]))
 	c.ExpectCommand(1, "cohort: ", "restore", file+".bad", "--data", n2.Data)
 	c.ExpectCommand(0, "restored from the backup of node n2", "restore", file, "--data", n2.Data)
-	checkRebuildFrom(c, n2, epoch, n1, n3)
+	checkRebuildFrom(c, n2, epoch, 1, n1, n3)
 }
 
 // TestRecoverAsRootKeepsFileOwner checks that when root recovers the data directory of another user, all files still

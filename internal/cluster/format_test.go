@@ -37,7 +37,9 @@ func TestMetadataMatchesGolden(t *testing.T) {
 		_, m, err := parseMeta(b)
 		return m, err
 	}
-	testenv.GoldenBinary(t, "meta", encode, decode, testenv.Sample[Meta]())
+	released := testenv.Sample[Meta]()
+	released.PeakVoters = 0
+	testenv.GoldenBinary(t, "meta", encode, decode, released, Meta{PeakVoters: 5})
 }
 
 // The sealed packet also covers the derivation of its key from the secret.

@@ -118,7 +118,7 @@ func TestCrashedIncarnationDoesNotReplaceOneThatLeft(t *testing.T) {
 func TestMeta(t *testing.T) {
 	full := Meta{
 		Client: true, Draining: true, NoState: true, Protocol: 200, Expect: maxExpect, ClusterID: strings.Repeat("c", maxClusterIDLen),
-		HTTP: strings.Repeat("h", maxHTTPAddrLen), MemberDigest: strings.Repeat("s", maxMemberDigestLen),
+		HTTP: strings.Repeat("h", maxHTTPAddrLen), MemberDigest: strings.Repeat("s", maxMemberDigestLen), PeakVoters: maxPeakVoters,
 	}
 
 	for _, m := range []Meta{{}, {NoState: true, Expect: 3}, {ClusterID: "blue"}, full} {

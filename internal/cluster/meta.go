@@ -14,6 +14,7 @@ type Meta struct {
 	NoState      bool   // the node has no raft state yet
 	Protocol     uint8  // protocol version; Open replaces 0 with the constant Protocol
 	Expect       int    // number of nodes required to bootstrap
+	PeakVoters   int    // largest number of voters that the node's cluster has had; at most 7, and 0 if unknown
 	ClusterID    string // "" until the node belongs to a cluster
 	MemberDigest string // digest of the members that the node sees, before bootstrap
 	HTTP         string // address of the node's gateway, for display
@@ -39,6 +40,12 @@ const (
 	metaLeaving
 )
 
+// Meta.PeakVoters occupies the next three bits of the flags.
+const (
+	peakVotersShift = 4
+	maxPeakVoters   = 1<<3 - 1
+)
+
 // appendMeta encodes the node's name and metadata for gossip.
 func appendMeta(dst []byte, name string, m Meta) ([]byte, error) {
 	if len(name) > maxNameLen || len(m.ClusterID) > maxClusterIDLen || len(m.HTTP) > maxHTTPAddrLen ||
@@ -47,7 +54,7 @@ func appendMeta(dst []byte, name string, m Meta) ([]byte, error) {
 			len(name), len(m.ClusterID), len(m.HTTP), len(m.MemberDigest))
 	}
 
-	var flags byte
+	flags := byte(min(m.PeakVoters, maxPeakVoters) << peakVotersShift)
 	for bit, set := range map[byte]bool{metaClient: m.Client, metaDraining: m.Draining, metaNoState: m.NoState, metaLeaving: m.Leaving} {
 		if set {
 			flags |= bit
@@ -79,6 +86,7 @@ func parseMeta(b []byte) (name string, m Meta, err error) {
 		Leaving:  flags&metaLeaving != 0,
 		Protocol: b[2],
 	}
+	m.PeakVoters = int(flags>>peakVotersShift) & maxPeakVoters
 
 	b = b[3:]
 	expect, k := binary.Uvarint(b)

@@ -26,11 +26,13 @@ type Member struct {
 	Self           bool
 	Control, Cache Suffrage
 	Client         bool // it is configured never to vote
+	Spare          bool // it is a nonvoter of the control group that could vote, but is not about to
 
 	// The remaining fields come from gossip. They are zero for a node that has been down since this node started.
 	Alive       bool
 	Addr        string // of the cluster port; empty for a standalone node
 	Incarnation uint64
+	Expect      int // its cluster-expect
 	Draining    bool
 	Leaving     bool // it is leaving the cluster: permanently, or because it is a client that stops
 }
@@ -45,14 +47,16 @@ func (m Member) Role() string {
 		return "voter"
 	case m.Client:
 		return "client"
+	case m.Spare:
+		return "non-voter"
 	}
 	return "joining"
 }
 
-// CompareMembers orders members for display: the voters, the nodes that are joining, and then the clients, each by name
-// in natural order.
+// CompareMembers orders members for display: the voters, the nodes that are joining, the non-voters and then the clients,
+// each by name in natural order.
 func CompareMembers(a, b Member) int {
-	rank := func(m Member) int { return slices.Index([]string{"voter", "joining", "client"}, m.Role()) }
+	rank := func(m Member) int { return slices.Index([]string{"voter", "joining", "non-voter", "client"}, m.Role()) }
 	return cmp.Or(cmp.Compare(rank(a), rank(b)), natural.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
 }
 
@@ -113,7 +117,7 @@ func (h *Host) Members() []Member {
 	for _, m := range h.Gossiped() {
 		all = append(all, Member{
 			ID: m.ID, Name: m.Name, Self: m.ID == h.ID(), Alive: m.Alive, Addr: m.Addr, Incarnation: m.Incarnation,
-			Client: m.Meta.Client, Draining: m.Meta.Draining, Leaving: m.Meta.Leaving,
+			Client: m.Meta.Client, Draining: m.Meta.Draining, Leaving: m.Meta.Leaving, Expect: m.Meta.Expect,
 		})
 	}
 
@@ -139,6 +143,7 @@ func (h *Host) Members() []Member {
 		}
 	}
 
+	markSpares(all)
 	slices.SortFunc(all, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 	return slices.DeleteFunc(all, func(m Member) bool { return !m.Alive && m.Control == Absent && m.Cache == Absent })
 }

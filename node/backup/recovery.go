@@ -150,8 +150,8 @@ func Inspect(dir string) (s DataDirInfo, err error) {
 // voters is permanently lost. at is the current wall-clock time.
 //
 // The new cluster has a new ID, so it and the nodes of the old cluster reject each other, and old log entries cannot
-// come back. No legion gets a lord until all earlier leases must have expired. If Recover is interrupted, it must be
-// run again before the node can start.
+// come back. No legion gets a lord until all earlier leases must have expired, but the node does not wait for a majority
+// of cluster-expect. If Recover is interrupted, it must be run again before the node can start.
 //
 // Recover refuses a directory that is marked as requiring a rebuild, or whose node has not joined both raft groups.
 func Recover(dir string, at time.Time) (DataDirInfo, error) { return recoverDir(dir, at, false) }
@@ -206,6 +206,9 @@ func recoverDir(dir string, at time.Time, force bool) (result DataDirInfo, err e
 	if err := d.id.ReplaceClusterID(id); err != nil {
 		return result, err
 	}
+	if err := bootstrap.WaiveMajority(dir); err != nil {
+		return result, err
+	}
 	if err := os.Remove(filepath.Join(dir, cachefsm.RebuildMarker)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return result, err
 	}
@@ -250,7 +253,7 @@ type RestoreResult struct {
 // Restore creates the data directory of the first node of a new cluster from a backup. dir must be missing, empty, or
 // left by an interrupted Restore. at is the current wall-clock time; it must not be more than an hour before the time
 // of the backup. On failure, Restore removes the files that it created. It refuses a backup of a higher format level
-// before it writes anything.
+// before it writes anything. The new cluster grants nothing until it has a majority of cluster-expect.
 func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, err error) {
 	archive := tar.NewReader(backup)
 	result.Backup, err = readManifest(archive)
@@ -295,6 +298,9 @@ func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, 
 			at.Format(time.DateTime), result.Backup.At.Format(time.DateTime))
 	}
 	if err == nil {
+		err = bootstrap.RequireMajority(dir)
+	}
+	if err == nil {
 		err = id.SetClusterID(result.Cluster)
 	}
 	if err == nil {
@@ -310,7 +316,7 @@ func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, 
 // removeRestoredFiles removes the files of a failed restore, so that no node can start from partial state.
 func removeRestoredFiles(dir string) error {
 	var errs []error
-	for _, name := range []string{"identity", "lock", "control", "cache", interruptedMarker} {
+	for _, name := range []string{"identity", "lock", "control", "cache", bootstrap.PeakVotersFile, interruptedMarker} {
 		errs = append(errs, os.RemoveAll(filepath.Join(dir, name)))
 	}
 	return errors.Join(errs...)

@@ -98,6 +98,7 @@ func assess(nodes []observed, waiting string) api.Health {
 		h.Nodes = append(h.Nodes, a.describe(o))
 	}
 
+	a.deferToMajority()
 	a.deferToForeignCluster()
 	a.deferToQuorum()
 	slices.SortStableFunc(a.problems, func(x, y api.Problem) int {

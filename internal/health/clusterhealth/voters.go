@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/host"
 )
 
@@ -15,6 +14,35 @@ var (
 	NodeJoining  = host.DefineProblem("node-joining", host.Degrades)
 	VotersDiffer = host.DefineProblem("voters-differ", host.Degrades)
 )
+
+// VoteRefused means that a node does not become a voter, because its cluster-expect is too low.
+var VoteRefused = host.DefineProblem("vote-refused", host.Degrades)
+
+// AwaitingMajority means that no lease or lock is granted, because the cluster has never had a majority of cluster-expect.
+var AwaitingMajority = host.DefineClusterProblem("awaiting-majority", host.Degrades)
+
+// MajorityProblem returns the AwaitingMajority of a cluster that needs the given number of voters.
+func MajorityProblem(required int) host.Problem {
+	return host.Problem{
+		Kind: AwaitingMajority,
+		Cause: fmt.Sprintf("this cluster has never had a majority of cluster-expect, so another one may be running the same singletons; "+
+			"it grants no lease or lock until the number of its voters reaches %d", required),
+		Remedy: "start the other voters with empty data directories, and open the cluster port between the machines; " +
+			"if no other cluster runs and the machines are not available, lower cluster-expect and reload",
+	}
+}
+
+// deferToMajority replaces the remedy of the problem that AwaitingMajority causes.
+func (a *assessment) deferToMajority() {
+	if !slices.ContainsFunc(a.problems, func(p api.Problem) bool { return host.ProblemKind(p.Kind) == AwaitingMajority }) {
+		return
+	}
+	for i, p := range a.problems {
+		if host.ProblemKind(p.Kind) == NoLord {
+			a.problems[i].Remedy = "resolve awaiting-majority first"
+		}
+	}
+}
 
 // DuplicateName means that several running nodes have one name.
 var DuplicateName = host.DefineProblem("duplicate-name", host.Degrades)
@@ -53,24 +81,33 @@ func (a *assessment) checkVoters() {
 		return
 	}
 
+	var members []host.Member
+	for _, o := range a.nodes {
+		members = append(members, o.Member)
+	}
+
 	for _, o := range a.nodes {
 		var in, notIn []string
-		joining := false
+		promotion := host.NotNeeded
 		for _, g := range a.self.report.Groups {
 			switch {
 			case slices.Contains(g.Voters, o.ID):
 				in = append(in, g.Name)
-			case len(g.Voters) > 0:
+			case len(g.Voters) > 0 || o.Self: // a node knows no voters of a group that has not added it
 				notIn = append(notIn, g.Name)
-				joining = joining || (o.mayVote() && a.hasVacancy(g))
-			case o.Self: // the group has not added this node, which therefore knows none of its voters
-				notIn = append(notIn, g.Name)
-				joining = joining || o.mayVote()
+				promotion = max(promotion, o.Promotion(members, g.Voters))
 			}
 		}
 
 		switch {
-		case joining:
+		case promotion == host.Refused:
+			a.add(a.self, host.Problem{
+				Kind: VoteRefused, Node: o.Name,
+				Cause: fmt.Sprintf("%s does not become a voter, because its cluster-expect of %d would be at most half of the voters; "+
+					"that many nodes could lose their data and bootstrap a second cluster", o.Name, o.Expect),
+				Remedy: fmt.Sprintf("set cluster-expect to the number of nodes on %s and on the others, and run `cohort reload --all`", o.Name),
+			})
+		case promotion == host.Due:
 			a.add(a.self, host.Problem{
 				Kind: NodeJoining, Node: o.Name, Cause: fmt.Sprintf("%s is joining and is not yet a voter of %s", o.Name, groupNames(notIn)),
 				Remedy: fmt.Sprintf("wait until it has caught up, and do not stop a voter until then; if this lasts, "+
@@ -87,25 +124,6 @@ func (a *assessment) checkVoters() {
 			})
 		}
 	}
-}
-
-// mayVote reports whether a leader would make o a voter of a group that has a vacancy.
-func (o observed) mayVote() bool { return o.Alive && !o.Client && !o.Leaving }
-
-// hasVacancy reports whether the leader of g will promote another node once that node has caught up.
-func (a *assessment) hasVacancy(g Group) bool {
-	staying, candidates := len(g.Voters), 0
-	for _, o := range a.nodes {
-		switch votes := slices.Contains(g.Voters, o.ID); {
-		case !votes && o.mayVote():
-			candidates++
-		case votes && !o.Alive && slices.ContainsFunc(a.nodes, func(successor observed) bool {
-			return successor.Alive && successor.Name == o.Name && !slices.Contains(g.Voters, successor.ID)
-		}):
-			staying--
-		}
-	}
-	return cachefsm.VotersFor(staying+candidates) > staying
 }
 
 func groupNames(names []string) string {

@@ -23,6 +23,8 @@ func TestAssessReportsUnfinishedMembershipChanges(t *testing.T) {
 		{"in one group", 3, func(n []observed) { demote(n, "id2", 1) }, "degraded 0, node-joining n2"},
 		{"a client", 3, func(n []observed) { demote(n, "id2", 0, 1); n[1].Client = true }, "healthy 0"},
 		{"a leaving node", 3, func(n []observed) { demote(n, "id2", 0); n[1].Leaving = true }, "healthy 0"},
+		{"a low cluster-expect", 2, func(n []observed) { demote(n, "id2", 0, 1); n[1].Expect = 1 }, "degraded 0, vote-refused n2"},
+		{"no vacancy for it", 8, func(n []observed) { demote(n, "id2", 0, 1); n[1].Expect = 1 }, "healthy 3"},
 		{"a sixth node", 6, func(n []observed) { demote(n, "id2", 0, 1) }, "healthy 2"},
 		{"a seventh node", 7, func(n []observed) { demote(n, "id2", 0, 1) }, "degraded 2, node-joining n2"},
 		{"an eighth node", 8, func(n []observed) { demote(n, "id2", 0, 1) }, "healthy 3"},

@@ -24,7 +24,7 @@ func TestWaitReasonExplainsMissingCluster(t *testing.T) {
 			[]cluster.Member{n1, n2, of("web", cluster.Meta{Client: true})},
 			"waiting for 3 nodes (cluster-expect); found: n1 n2",
 		},
-		"enough": {cluster.Config{Expect: 3}, []cluster.Member{n1, n2, n3}, "the nodes are choosing which one bootstraps the cluster"},
+		"enough": {cluster.Config{Expect: 3}, []cluster.Member{n1, n2, n3}, "the nodes are about to bootstrap the cluster"},
 		"expect differs": {
 			cluster.Config{Expect: 3},
 			[]cluster.Member{n1, of("n2", cluster.Meta{Expect: 2})},

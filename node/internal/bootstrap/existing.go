@@ -25,7 +25,13 @@ const seenFile = "seen-cluster"
 
 // Load reads what an earlier run has learned about an existing cluster. Call it before the node contacts its peers.
 func (b *Bootstrapper) Load() error {
-	if b.Memory || b.Identity.ClusterID != "" {
+	if b.Memory {
+		return nil
+	}
+	if err := b.loadPeakVoters(); err != nil {
+		return err
+	}
+	if b.Identity.ClusterID != "" {
 		return nil
 	}
 

@@ -24,6 +24,22 @@ func TestVotersFileMatchesGolden(t *testing.T) {
 	}
 }
 
+func TestPeakVotersFileMatchesGolden(t *testing.T) {
+	b := &Bootstrapper{Dir: t.TempDir(), Identity: &cluster.Identity{ClusterID: "cluster-a"}}
+	if err := writePeakVoters(b.Dir, 3); err != nil {
+		t.Fatal(err)
+	}
+	data, err := os.ReadFile(filepath.Join(b.Dir, PeakVotersFile))
+	if err != nil {
+		t.Fatal(err)
+	}
+	testenv.GoldenText(t, "peak-voters", fmt.Sprintf("%s %q", PeakVotersFile, data))
+
+	if err := b.Load(); err != nil || b.peakVoters.Load() != 3 {
+		t.Errorf("Load = %v with %d voters, want nil and 3", err, b.peakVoters.Load())
+	}
+}
+
 func TestSeenFileMatchesGolden(t *testing.T) {
 	b := &Bootstrapper{Dir: t.TempDir()}
 	var lines []string
