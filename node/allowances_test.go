@@ -7,7 +7,7 @@ import (
 )
 
 func TestBurstOfExactlyTheLimitIsAdmittedWhileAllNodesAreBusy(t *testing.T) {
-	for rate, n := range map[string]int{"1000/m": 1000, "100/day": 100} {
+	for rate, n := range map[string]int{"1000/m": 1000, "100/day,allowance=on": 100} {
 		t.Run(rate, func(t *testing.T) {
 			runSim(t, func(w *simCluster) {
 				w.rules = withLimits("name=a,rate=" + rate)

@@ -12,7 +12,7 @@ import (
 
 func TestGrantRaisesTheQuotaAndUsageShowsTheRealUse(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		all := startDelayed(w, "name=api,rate=50/day,rate=1/month,unavailable=closed+name=pro,rate=50/day,rate=2/month", "name=plain,rate=1/m")
+		all := startDelayed(w, "name=api,rate=50/day,rate=1/month+name=pro,rate=50/day,rate=2/month", "name=plain,rate=1/m")
 		ctx, l := w.t.Context(), all[0].running().limiter
 		w.wantNoError(l.Assign(ctx, "api", []api.LimitAssignment{{LimitKey: customerKey, Plan: "pro", Label: "Acme"}}, false))
 		w.wantNoError(l.Grant(ctx, "api", api.LimitGrantRequest{LimitKey: customerKey, Amount: 5}))
@@ -59,9 +59,10 @@ func TestGrantRaisesTheQuotaAndUsageShowsTheRealUse(t *testing.T) {
 
 func TestUsageSaysWhyCountsCanBeTooLow(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		const quota = ",rate=5/day,unavailable=closed"
+		const quota = ",rate=5/day"
 		b := startDelayed(w, "name=evicted,max-keys=1"+quota, "name=reset"+quota, "name=shadow,mode=shadow"+quota,
-			"name=allowance,rate=5000/day,unavailable=closed", "name=unavailable,rate=5/day", "name=selected,plan=${PLAN}"+quota+"+name=k,rate=9/day")[0]
+			"name=allowance,rate=5000/day,allowance=on", "name=unavailable,unavailable=local"+quota,
+			"name=selected,plan=${PLAN}"+quota+"+name=k,rate=9/day")[0]
 		for _, path := range []string{"/evicted/a", "/evicted/b", "/reset/k", "/selected/k"} {
 			b.wantResponse(path, 200)
 		}
@@ -115,7 +116,7 @@ func TestRefusalBlocksTheKeyOnAllNodesWithoutFurtherWrites(t *testing.T) {
 func TestOnlyAnExceededRateStartsABlock(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := startDelayed(w, "name=slot,rate=9/h,concurrency=1,block=1h", "name=cost,rate=9/h,block=1h", "name=wait,rate=1/h,block=1h",
-			"name=held,rate=640/m,block=1h", "name=share,rate=3/m,block=1h")
+			"name=held,rate=640/m,block=1h", "name=share,rate=3/m,block=1h,unavailable=local")
 		b := all[0]
 		b.reserveCosts("slot", "k", nil, true)
 		b.wantResponse("/slot/k", 429)
@@ -150,7 +151,7 @@ func TestOnlyAnExceededRateStartsABlock(t *testing.T) {
 
 func TestGrantDoesNotChangeWhatIsHeldBack(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		all := startDelayed(w, "name=api,rate=40960/month")
+		all := startDelayed(w, "name=api,rate=40960/month,allowance=on")
 		w.wantNoError(all[0].running().limiter.Grant(w.t.Context(), "api", api.LimitGrantRequest{LimitKey: customerKey, Amount: 409600}))
 		for range 60 {
 			all[2].wantResponse("/api/k", 200)

@@ -20,7 +20,7 @@ import (
 
 func TestClientsDivideRateWithoutQuorum(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		w.rules = withLimits("name=api,rate=100/h,allowance=off")
+		w.rules = withLimits("name=api,rate=100/h,allowance=off,unavailable=local")
 		voters := w.startReady(3)
 		gateways := w.startGateways(5)
 		if got := burst(gateways, "/api/exact", 200, 10, time.Millisecond); got != 100 {
@@ -59,7 +59,7 @@ func TestClientsDoNotRaiseTheBoundOnAllowances(t *testing.T) {
 
 func TestClientThatIsNoMemberHasNoShareAndIsNotReady(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		w.rules = withLimits("name=api,rate=100/h")
+		w.rules = withLimits("name=api,rate=100/h,unavailable=local")
 		voters := w.startReady(3, withDisk)
 		gateways := w.startGateways(2, withDisk)
 		left, killed := gateways[0], gateways[1]
@@ -106,7 +106,7 @@ func TestClientThatIsNoMemberHasNoShareAndIsNotReady(t *testing.T) {
 // raft does not send a member its own removal if an earlier append to it is still in flight, as it is with a slow disk.
 func TestClientThatMissedItsRemovalHasNoShareUntilItRejoins(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		w.rules = withLimits("name=api,rate=100/h")
+		w.rules = withLimits("name=api,rate=100/h,unavailable=local")
 		voters := w.startReady(3, withDisk)
 		client := w.startGateways(1, withDisk)[0]
 		startWithoutVoters := func() {
@@ -210,7 +210,7 @@ func TestClientsLeaveWhenTheyStopAndRejoinWhenTheyStart(t *testing.T) {
 
 func TestStoppingClientsReturnAllowancesWhileLeaderPauses(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		w.rules = withLimits("name=api,rate=100/month")
+		w.rules = withLimits("name=api,rate=100/month,allowance=on")
 		voters := w.startReady(3)
 		gateways := slices.Concat(w.startGateways(2, withDisk), w.startGateways(1))
 		w.makeBusy(gateways...)

@@ -79,7 +79,7 @@ func withTrueDate(b *simMachine) { b.stepWall(trueDate) }
 // startWithQuotas starts voters with correct clocks, and uses up the quotas of the key k.
 func (c *simCluster) startWithQuotas(voters int) []*simMachine {
 	c.t.Helper()
-	c.rules = withLimits("name=day,rate=2/day", "name=month,rate=2/month", "name=busy,rate=640/day")
+	c.rules = withLimits("name=day,rate=2/day,unavailable=local", "name=month,rate=2/month", "name=busy,rate=640/day,allowance=on")
 	all := c.startReady(voters, withTrueDate, withDisk)
 	all[0].wantStatuses("/day/k", "200 200 429")
 	all[0].wantStatuses("/month/k", "200 200 429")

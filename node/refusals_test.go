@@ -83,7 +83,7 @@ func TestConfirmationsAreBoundedAndWriteNothing(t *testing.T) {
 
 func TestOnlySlightlyEarlyRequestsAreHeld(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		b := startDelayed(w, "name=held,rate=10/s", "name=off,rate=10/s,allowance=off", "name=quota,rate=10/s,rate=64/day")[0]
+		b := startDelayed(w, "name=held,rate=10/s", "name=off,rate=10/s,allowance=off", "name=quota,rate=10/s,rate=64/day,allowance=on")[0]
 		wantImmediateRefusal := func(path string) {
 			w.t.Helper()
 			start := time.Now()
@@ -233,7 +233,7 @@ func TestEachLimitOfAReservationHasItsOwnCost(t *testing.T) {
 
 func TestRetryAfterIsShortIfOnlyAFailureCausesTheRefusal(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		startDelayed(w, "name=quota,rate=100000/month", "name=small,rate=3/month")
+		startDelayed(w, "name=quota,rate=100000/month,allowance=on", "name=small,rate=3/month,unavailable=local")
 		leader := w.leader("cache")
 		lost := w.others(leader)[0]
 		debit := func(cost int64) api.LimitDecision {
@@ -317,8 +317,8 @@ func runObedientClients(w *simCluster, seed uint64) {
 		"name=paced,rate=5/s,wait=20s",
 		"name=paced2,rate=7/s,wait=20s",
 		"name=plans,rate=10/2s+name=pro,rate=40/2s,concurrency=1",
-		"name=paid,rate=10/s,rate=70/day,plan=${QUERY_STRING}+name=pro,rate=40/s,rate=5000/day",
-		"name=burst,rate=10/s,rate=50000/day",
+		"name=paid,rate=10/s,rate=70/day,allowance=on,plan=${QUERY_STRING}+name=pro,rate=40/s,rate=5000/day",
+		"name=burst,rate=10/s,rate=50000/day,allowance=on",
 		"name=busy,rate=640/5s")
 
 	if err := all[0].running().limiter.Assign(w.t.Context(), "plans", []api.LimitAssignment{{Key: "pro", Plan: "pro"}}, false); err != nil {

@@ -41,7 +41,7 @@ api-token = limits:limits-secret
 api-token = use:use-secret
 api-token = read:read-secret
 trusted-proxies = 10.9.0.0/16
-limit = name=api,rate=10/30s
+limit = name=api,rate=10/30s,unavailable=local
 limit = name=plan,key=${HTTP_X_API_KEY} ${REQUEST_METHOD} ${PATH_INFO},rate=1/h
 limit-plan = api name=pro,rate=100/30s
 limit = name=strict,rate=10/s,rate=1000/month,unavailable=closed

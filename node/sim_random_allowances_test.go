@@ -26,7 +26,7 @@ func addAllowances(s *faultSchedule) workload {
 	n := oneOf(s.rng, 10, 10+s.rng.IntN(54), 64+s.rng.IntN(700), 64+s.rng.IntN(700)) // an allowance of 1 to 11
 	w.limits = map[string]limiter.Definition{
 		"window": s.addLimit(fmt.Sprintf("name=window,rate=%d/%v,cost=$2", n, w.period)),
-		"quota":  s.addLimit(fmt.Sprintf("name=quota,rate=%d/day,cost=$2", 1000+s.rng.IntN(20_000))), // 1 to 5
+		"quota":  s.addLimit(fmt.Sprintf("name=quota,rate=%d/day,cost=$2,allowance=on", 1000+s.rng.IntN(20_000))), // 1 to 5
 	}
 	s.addLimitRule("window,quota")
 	return w

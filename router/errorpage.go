@@ -30,14 +30,19 @@ func (p ErrorPage) noticeIfMissing(rt *Router) {
 }
 
 // writeErrorPage writes the body of an error response: the first readable ErrorPage for the status, or else the reason
-// phrase.
-func (r *Request) writeErrorPage(status int) {
+// phrase and detail, which may be empty.
+func (r *Request) writeErrorPage(status int, detail string) {
 	for _, p := range r.router.errorPages {
 		if p.Status == min(status, http.StatusInternalServerError) && r.writePageFile(p) {
 			return
 		}
 	}
-	r.writePlainText(ReasonPhrase(status))
+
+	text := ReasonPhrase(status)
+	if detail != "" {
+		text += ": " + detail
+	}
+	r.writePlainText(text)
 }
 
 // writePageFile writes the page as the body, and reports whether it could.

@@ -24,7 +24,9 @@ func TestErrorPages(t *testing.T) {
 		return func(r *Request) Verdict { return r.Fail(errors.New("no")) }, nil
 	}
 	registry.Actions["down"] = func(args string, _ *RuleScope) (Action, error) {
-		return func(r *Request) Verdict { return r.Fail(&StatusError{Status: 503, Err: errors.New("no")}) }, nil
+		return func(r *Request) Verdict {
+			return r.Fail(&StatusError{Status: 503, Detail: "replaced", Err: errors.New("no")})
+		}, nil
 	}
 
 	rt, err := New(parseRules(t, "route = ^/break break:", "route = ^/fail fail:", "route = ^/down down:", "route = ^/return return:404"), cfg, registry, discardLogger)

@@ -52,6 +52,9 @@ func Dispatching(build ActionBuilder) ActionBuilder {
 // UnreachableAfter returns the position of an earlier rule that keeps every request from reaching this one, or "".
 func (s *RuleScope) UnreachableAfter() string { return s.chain.reach.endedAt }
 
+// IsUnconditional reports whether requests can reach the rule, and its action runs for all of those.
+func (s *RuleScope) IsUnconditional() bool { return s.rule.matchesAll() && s.UnreachableAfter() == "" }
+
 // DeclareContinue records that the action can return [Continue]. See [Router.HandlerUnreachableAfter].
 func (s *RuleScope) DeclareContinue() {
 	s.continues = true

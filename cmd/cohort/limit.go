@@ -316,6 +316,8 @@ func printLimits(w io.Writer, s api.Status, verbose bool) {
 		switch {
 		case l.NoShare:
 			fmt.Fprintf(w, "limit %s: responding with 503: this client has not joined the cluster, and has no share\n", l.Name)
+		case l.Fallback && l.Unavailable == "closed" && l.Mode == "enforce":
+			fmt.Fprintf(w, "limit %s: responding with 503: this node has no quorum; with unavailable=local, it would admit its share\n", l.Name)
 		case l.Fallback:
 			fmt.Fprintf(w, "limit %s: applying unavailable=%s: this node has no quorum\n", l.Name, l.Unavailable)
 		}

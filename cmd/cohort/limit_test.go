@@ -13,11 +13,13 @@ func TestStatusReportsLimitProblems(t *testing.T) {
 	var out strings.Builder
 	printStatus(&out, api.Status{Limits: []api.Limit{
 		{Name: "healthy"},
+		{Name: "web", Unavailable: "closed", Mode: "enforce", Fallback: true},
 		{Name: "api", Unavailable: "local", Fallback: true, Differs: []string{"n2", "n3"}, Evictions: 7, MaxKeys: 1000},
 		{Name: "paid", Waiting: 3, UnknownPlans: map[string]int{"gold": 2, "beta": 1}},
 	}}, false)
 
 	const want = `
+limit web: responding with 503: this node has no quorum; with unavailable=local, it would admit its share
 limit api: applying unavailable=local: this node has no quorum
 limit api: defined differently on n2, n3
 limit api: 7 keys evicted from a full table; a higher max-keys (now 1000) needs more memory on every node

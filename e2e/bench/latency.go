@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,10 +15,10 @@ import (
 	"github.com/cohortd/cohort/e2e/benchreport"
 )
 
-// essentialsRules applies the rates of docs/essentials.md, followed by further options.
+// essentialsRules applies the rates of docs/essentials.md, followed by options, or else by allowance=on.
 func essentialsRules(options string) []string {
 	return []string{
-		"limit = name=bench,key=${HTTP_X_KEY},rate=10/s,rate=50000/day,unavailable=closed" + options,
+		"limit = name=bench,key=${HTTP_X_KEY},rate=10/s,rate=50000/day" + cmp.Or(options, ",allowance=on"),
 		"route-run = limit:bench",
 		"route-run = return:200",
 	}

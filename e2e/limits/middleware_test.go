@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/e2e/internal/docpage"
 	"github.com/cohortd/cohort/e2e/internal/harness"
 	"github.com/cohortd/cohort/e2e/internal/httpcheck"
@@ -232,6 +233,32 @@ func TestMiddlewaresOfTheGuide(t *testing.T) {
 			n.Signal(syscall.SIGCONT)
 			n.Stop()
 			expect("after the node has stopped", http.StatusOK, http.StatusServiceUnavailable, 0)
+		})
+	}
+}
+
+func TestMiddlewaresOfTheGuideRefuseWithoutQuorum(t *testing.T) {
+	for _, section := range []string{"Flask", "Django", "Go", "Node"} {
+		t.Run(section, func(t *testing.T) {
+			c := harness.NewPythonCluster(t, 2, "[cohort]\nlimit = name=api,rate=100/h\n", nil)
+			n := c.Nodes[0]
+			socket := filepath.Join(c.Dir, "app.sock")
+			n.Args = []string{"--app-socket", socket}
+			command := middlewareCommand(n, section, socket)
+			c.StartAll()
+			c.WaitReady()
+
+			c.Nodes[1].Kill()
+			harness.WaitUntil(t, "the node has no quorum", func() bool {
+				limits, err := api.NewClient(n.Data).Limits(t.Context())
+				return err == nil && limits[0].Fallback
+			})
+
+			for _, mode := range []string{"open", "closed"} {
+				if err := startMiddlewareApp(t, command, mode).expect(http.StatusServiceUnavailable, 0); err != nil {
+					t.Errorf("failing %s: %v", mode, err)
+				}
+			}
 		})
 	}
 }

@@ -270,7 +270,7 @@ func buildNext(t *testing.T, file, current, next string) string {
 func TestRollingUpgradeToNextProtocolLosesNothing(t *testing.T) {
 	const quota = 1_000_000
 	next := buildNextProtocol(t)
-	ini := strings.Replace(upgradeIni, "route = ", fmt.Sprintf("limit = name=all,rate=%d/month,key=k\nroute-run = limit:all\nroute = ", quota), 1)
+	ini := strings.Replace(upgradeIni, "route = ", fmt.Sprintf("limit = name=all,rate=%d/month,key=k,allowance=on\nroute-run = limit:all\nroute = ", quota), 1)
 	c := startUpgradeClusterWith(t, 3, ini)
 	spans := c.WatchEpochOverlap()
 	lord := c.Nodes[0]

@@ -12,7 +12,7 @@ func loadLimits(args ...string) (*Config, error) {
 
 func TestLimitSummaryUsesExpectedClusterSize(t *testing.T) {
 	c, err := loadLimits("--cluster=127.0.0.1:7400", "--cluster-secret=0123456789abcdef0123456789abcdef", "--cluster-expect=6", "--cluster-join=127.0.0.1:7401",
-		"--limit=name=api,key=${HTTP_X_API_KEY},rate=10/30s,exempt=10.0.0.0/8;::1")
+		"--limit=name=api,key=${HTTP_X_API_KEY},rate=10/30s,unavailable=local,exempt=10.0.0.0/8;::1")
 	if err != nil {
 		t.Fatal(err)
 	}

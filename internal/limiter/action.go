@@ -138,6 +138,10 @@ func (p *Policy) Action(args string, s *router.RuleScope) (router.Action, error)
 		s.Noticef("limit:%s never runs, because no request gets past the rule at %s; move it before that rule", args, where)
 	}
 
+	if i := slices.IndexFunc(limits, (*limit).needsQuorum); i >= 0 && s.IsUnconditional() {
+		p.gatingLimit = cmp.Or(p.gatingLimit, limits[i].Name)
+	}
+
 	mayWait := slices.ContainsFunc(limits, func(lim *limit) bool { return lim.Wait > 0 })
 	return func(r *router.Request) router.Verdict {
 		charges := make([]charge, 0, len(all))
@@ -159,7 +163,7 @@ func (p *Policy) Action(args string, s *router.RuleScope) (router.Action, error)
 		case err != nil && errors.Is(r.Context().Err(), context.Canceled):
 			return respond(r, statusClientClosed, "")
 		case err != nil:
-			return r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: err})
+			return r.Fail(unavailableError(err))
 		}
 
 		h := d.headers()
@@ -197,6 +201,15 @@ func (p *Policy) Action(args string, s *router.RuleScope) (router.Action, error)
 		}
 		return router.Next
 	}, nil
+}
+
+// unavailableError returns the 503 for a request that could not be decided.
+func unavailableError(err error) error {
+	status := &router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: err}
+	if errors.Is(err, errNoQuorum) {
+		status.Detail = "the rate limiter has no quorum"
+	}
+	return status
 }
 
 // wasDebited reports whether a rule has debited an equal charge for r. With another cost or plan, the limit might refuse c.

@@ -30,9 +30,9 @@ type UnavailablePolicy string
 
 // The values of unavailable=.
 const (
+	Closed UnavailablePolicy = "closed" // respond with 503; the default, because the others can exceed the limit
 	Local  UnavailablePolicy = "local"  // count this node's share of each rate in memory
 	Open   UnavailablePolicy = "open"   // admit without counting
-	Closed UnavailablePolicy = "closed" // respond with 503
 )
 
 // Definition is one parsed limit option. Use ParseDefinition to create one.
@@ -55,8 +55,11 @@ type Definition struct {
 	Unavailable UnavailablePolicy
 	Headers     string // both, draft, legacy or none
 	Shadow      bool
-	allowance   string // on, off, or empty if it was not given
 	Where       string // "file:line" of the option, for error messages
+
+	// These settings are empty if they were not given.
+	givenUnavailable UnavailablePolicy
+	givenAllowance   string // on or off
 }
 
 var definitionKeys = []string{
@@ -74,7 +77,7 @@ var nginxParameters = map[string]string{
 
 // ParseDefinition parses the value of a limit option, such as "name=api,rate=10/30s".
 func ParseDefinition(text string) (Definition, error) {
-	d := Definition{Cost: 1, IPv6Prefix: DefaultIPv6Prefix, MaxKeys: DefaultMaxKeys, Zone: time.UTC, Unavailable: Local, Headers: "both"}
+	d := Definition{Cost: 1, IPv6Prefix: DefaultIPv6Prefix, MaxKeys: DefaultMaxKeys, Zone: time.UTC, Unavailable: Closed, Headers: "both"}
 	if err := d.parse(text, definitionKeys); err != nil {
 		return d, err
 	}
@@ -187,6 +190,7 @@ func (d *Definition) set(key, value string) (err error) {
 		d.Zone, err = time.LoadLocation(value)
 	case "unavailable":
 		d.Unavailable = UnavailablePolicy(value)
+		d.givenUnavailable = d.Unavailable
 		err = oneOf(value, "local", "open", "closed")
 	case "headers":
 		d.Headers = value
@@ -195,7 +199,7 @@ func (d *Definition) set(key, value string) (err error) {
 		d.Shadow = value == "shadow"
 		err = oneOf(value, "enforce", "shadow")
 	case "allowance":
-		d.allowance = value
+		d.givenAllowance = value
 		err = oneOf(value, "on", "off")
 	}
 	return err
@@ -396,6 +400,17 @@ func splitRates(rates []ratelimit.Rate) (formatted []string, concurrency int64) 
 	return formatted, concurrency
 }
 
+// defaultAllowance returns the default of allowance=. It is off with a day or month quota, because the allowance of a
+// crashed node would be held back from every key until the period ends, and its last admissions would never be billed.
+//
+// Only the limit's own rates matter. A plan has the same periods, and a key whose override adds one gets no allowance.
+func (d *Definition) defaultAllowance() string {
+	if slices.ContainsFunc(d.Rates, func(r ratelimit.Rate) bool { return r.Kind.IsQuota() }) {
+		return "off"
+	}
+	return "on"
+}
+
 // Allowance returns the cost per key that one busy node may admit from memory. An admission from memory cannot be
 // refunded, so a limit with refund-on= or settle= has none. Neither does one whose requests can select a stricter plan,
 // or whose constant cost would not fit.
@@ -403,15 +418,20 @@ func (d *Definition) Allowance() int64 {
 	size := ratelimit.AllowanceSize(d.Rates)
 	costIsFinal := len(d.RefundOn) == 0 && d.Settle == ""
 	plansFit := d.PlanFrom == "" || !slices.ContainsFunc(d.Plans, d.isStricter)
-	eligible := d.allowance != "off" && costIsFinal && plansFit
+	enabled := cmp.Or(d.givenAllowance, d.defaultAllowance()) == "on"
+	eligible := enabled && costIsFinal && plansFit
 	if eligible && size >= d.Cost {
 		return size
 	}
 	return 0
 }
 
-// String returns the option value in canonical form, without defaults. Nodes compare definitions in this form.
-func (d Definition) String() string {
+// String returns the option value in canonical form, without defaults.
+func (d Definition) String() string { return d.format(Closed, d.defaultAllowance()) }
+
+// format returns the option value in canonical form. It includes unavailable= and allowance= only if they were given with
+// other values than those of the arguments.
+func (d *Definition) format(omittedUnavailable UnavailablePolicy, omittedAllowance string) string {
 	var rates, exempt []string
 	for _, r := range d.Rates {
 		if r.Kind == ratelimit.Concurrency {
@@ -445,12 +465,15 @@ func (d Definition) String() string {
 	add("ipv6-prefix", d.IPv6Prefix, DefaultIPv6Prefix)
 	add("max-keys", d.MaxKeys, DefaultMaxKeys)
 	add("tz", d.Zone.String(), "UTC")
-	add("unavailable", d.Unavailable, Local)
+	add("unavailable", cmp.Or(d.givenUnavailable, omittedUnavailable), omittedUnavailable)
 	add("headers", d.Headers, "both")
 	add("mode", d.mode(), "enforce")
-	add("allowance", cmp.Or(d.allowance, "on"), "on")
+	add("allowance", cmp.Or(d.givenAllowance, omittedAllowance), omittedAllowance)
 	return strings.Join(items, ",")
 }
+
+// needsQuorum reports whether the limit admits no request on a node without a quorum.
+func (d *Definition) needsQuorum() bool { return d.Unavailable == Closed && !d.Shadow }
 
 func (d *Definition) mode() string {
 	if d.Shadow {

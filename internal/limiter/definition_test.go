@@ -19,6 +19,10 @@ var canonicalForms = map[string]string{
 	"rate=5/90s, name=a, rate=1/500ms, rate=9/1440m":           "name=a,rate=1/500ms,rate=5/90s,rate=9/24h",
 	"name=a,rate=1/m,key=${REMOTE_ADDR},mode=enforce,tz=UTC":   "name=a,rate=1/m",
 	"name=a,rate=100/m,allowance=on":                           "name=a,rate=100/m",
+	"name=a,rate=100/m,unavailable=closed":                     "name=a,rate=100/m",
+	"name=a,rate=100/m,unavailable=local":                      "name=a,rate=100/m,unavailable=local",
+	"name=a,rate=100/day,allowance=off":                        "name=a,rate=100/day",
+	"name=a,rate=100/day,allowance=on":                         "name=a,rate=100/day,allowance=on",
 	"allowance=off,name=a,rate=100/m":                          "name=a,rate=100/m,allowance=off",
 	`name=a,rate=3/month,concurrency=2,key=${A}\,$1,cost=${C}`: `name=a,concurrency=2,rate=3/month,key=${A}\,$1,cost=${C}`,
 	"name=a,rate=9/day,cost=2,refund-on=404;2xx,exempt=::ffff:10.1.2.3/104;::1,ipv6-prefix=48,max-keys=7,unavailable=open,headers=none,mode=shadow": "" +
@@ -68,12 +72,12 @@ func TestSummaryStatesWorstCase(t *testing.T) {
 		nodes   int
 		want    string
 	}{
-		{"", 3, "limit a: 10/30s per client address; worst case during a partition (unavailable=local): 22/30s with 3 nodes, plus 4/30s for each restart of a node; with clients, at most twice the rate plus 1 per member"},
-		{"concurrency=1", 10, "20/30s and 11 in flight with 10 nodes, plus 1/30s and 1 in flight for each restart of a node; with clients, at most twice the rate plus 1 per member"},
-		{"", 0, "twice that, plus 1 per member for rounding, plus that divided by the number of members for each restart of a node"},
+		{"unavailable=local", 3, "limit a: 10/30s per client address; worst case during a partition (unavailable=local): 22/30s with 3 nodes, plus 4/30s for each restart of a node; with clients, at most twice the rate plus 1 per member"},
+		{"unavailable=local,concurrency=1", 10, "20/30s and 11 in flight with 10 nodes, plus 1/30s and 1 in flight for each restart of a node; with clients, at most twice the rate plus 1 per member"},
+		{"unavailable=local", 0, "twice that, plus 1 per member for rounding, plus that divided by the number of members for each restart of a node"},
 		{"", 1, "cannot be partitioned"},
 		{"unavailable=open", 3, "unlimited"},
-		{"unavailable=closed", 3, "503 from nodes without a quorum"},
+		{"", 3, "(unavailable=closed): the same, and 503 from nodes without a quorum"},
 		{"mode=shadow", 3, "never refuses"},
 	} {
 		if got := mustParse(t, "name=a,rate=10/30s,"+c.options).Summary(c.nodes); !strings.HasSuffix(got, c.want) {
@@ -86,16 +90,17 @@ func TestAllowanceSummaryStatesWhatALostNodeCosts(t *testing.T) {
 	for options, want := range map[string]string{
 		"rate=1000/m": "limit a: allowance 15; after a busy node is lost, keys get 985/m for one period (at least 875/m after repeated losses), " +
 			"and up to 15 per key may stay uncounted; allowance=off prevents both",
-		"rate=1000000/month":        "allowance 244; after a busy node is lost, keys get 999756/month for one period (at least 875000/month ",
-		"rate=640/s,rate=10000/h":   "allowance 2; after a busy node is lost, keys get 638/s and 9998/h for one period (at least 560/s and 8750/h ",
-		"rate=64/m":                 "keys get 63/m for one period (at least 55/m ", // more voters than an eighth of N
-		"rate=63/m":                 "",
-		"rate=1000/500ms":           "",
-		"rate=1000/m,allowance=off": "",
-		"rate=1000/m,refund-on=5xx": "",
-		"rate=1000/m,concurrency=9": "",
-		"rate=1000/m,cost=20":       "",
-		"rate=1000/m,mode=shadow":   "",
+		"rate=1000000/month":              "",
+		"rate=1000000/month,allowance=on": "allowance 244; after a busy node is lost, keys get 999756/month for one period (at least 875000/month ",
+		"rate=640/s,rate=10000/h":         "allowance 2; after a busy node is lost, keys get 638/s and 9998/h for one period (at least 560/s and 8750/h ",
+		"rate=64/m":                       "keys get 63/m for one period (at least 55/m ", // more voters than an eighth of N
+		"rate=63/m":                       "",
+		"rate=1000/500ms":                 "",
+		"rate=1000/m,allowance=off":       "",
+		"rate=1000/m,refund-on=5xx":       "",
+		"rate=1000/m,concurrency=9":       "",
+		"rate=1000/m,cost=20":             "",
+		"rate=1000/m,mode=shadow":         "",
 	} {
 		if got := mustParse(t, "name=a,"+options).AllowanceSummary(9); !strings.Contains(got, want) || want == "" && got != "" {
 			t.Errorf("%s: got %q, want %q", options, got, want)
@@ -117,7 +122,7 @@ func FuzzParseDefinition(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		if d, err := ParseDefinition(text); err == nil {
-			if again := mustParse(t, d.String()); again.String() != d.String() {
+			if again := mustParse(t, d.String()); again.String() != d.String() || again.Unavailable != d.Unavailable || again.Allowance() != d.Allowance() {
 				t.Errorf("%q parses to %q", d, again)
 			}
 		}

@@ -17,7 +17,7 @@ func TestHandoffHeaderMatchesGolden(t *testing.T) {
 }
 
 func TestResumeKeepsUnexpiredLocalCountsOfNodeWithoutClusterSalt(t *testing.T) {
-	const definition = "name=a,rate=3/m"
+	const definition = "name=a,rate=3/m,unavailable=local"
 	runFixture(t, definition, func(t *testing.T, f *fixture) {
 		f.loseQuorum()
 		f.want("200", "/a/200", bob)

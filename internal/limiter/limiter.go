@@ -228,16 +228,17 @@ func every(ctx context.Context, interval time.Duration, f func()) {
 // newMonitor returns a function that logs when the fallback starts or ends, changes of what is held back, and the
 // first eviction from each limit.
 func (l *Limiter) newMonitor() func() {
-	inFallback := false
+	var logged *Policy // the policy whose fallback was logged; nil while the node has a quorum
 	return func() {
-		limits := l.Policy().limits
-		switch now := l.lostQuorum(); {
-		case now && !inFallback && len(limits) > 0:
-			l.log.Warn("no quorum; limits are applying their unavailable= policy")
-			inFallback = true
-		case !now && inFallback:
+		p := l.Policy()
+		limits := p.limits
+		switch lost := l.lostQuorum(); {
+		case lost && logged != p && len(limits) > 0:
+			l.logFallback(limits)
+			logged = p
+		case !lost && logged != nil:
 			l.log.Info("quorum is back; limits are counted cluster-wide again")
-			inFallback = false
+			logged = nil
 		}
 
 		for _, lim := range limits {
@@ -261,7 +262,37 @@ func (l *Limiter) newMonitor() func() {
 	}
 }
 
+// logFallback logs what the limits do without a quorum.
+func (l *Limiter) logFallback(limits []*limit) {
+	var closed, others []string
+	for _, lim := range limits {
+		if lim.needsQuorum() {
+			closed = append(closed, lim.Name)
+		} else {
+			others = append(others, lim.Name)
+		}
+	}
+
+	if len(closed) > 0 {
+		l.log.Warn("no quorum; limits are responding with 503; with unavailable=local, each node admits its share of the rate instead",
+			"limits", strings.Join(closed, ","))
+	}
+	if len(others) > 0 {
+		l.log.Warn("no quorum; limits are applying their unavailable= policy", "limits", strings.Join(others, ","))
+	}
+}
+
 func (l *Limiter) lostQuorum() bool { return l.cluster.Quorum.WithoutQuorum() >= fallbackAfter }
+
+// NotReadyReason returns why load balancers should avoid this node, or "". A limit in a rule with a condition is no
+// reason, because the node still serves the other requests, and the quorum may be lost on every node.
+func (l *Limiter) NotReadyReason() string {
+	name := l.Policy().gatingLimit
+	if name == "" || !l.lostQuorum() {
+		return ""
+	}
+	return "the node has no quorum, so limit " + name + " responds with 503"
+}
 
 // UsesLocalShare reports whether this node has lost the quorum, and has a share for unavailable=local.
 func (l *Limiter) UsesLocalShare() bool { return l.lostQuorum() && l.cluster.Quorum.Shares() > 0 }

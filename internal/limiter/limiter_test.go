@@ -409,7 +409,7 @@ func TestUnknownLimitInRuleSuggestsNearestName(t *testing.T) {
 }
 
 func TestWaitingRequestFallsBackThreeSecondsAfterQuorumLoss(t *testing.T) {
-	runFixture(t, "name=a,rate=4/m,cost=${HTTP_COST} name=b,rate=1/m,unavailable=open", func(t *testing.T, f *fixture) {
+	runFixture(t, "name=a,rate=4/m,cost=${HTTP_COST},unavailable=local name=b,rate=1/m,unavailable=open", func(t *testing.T, f *fixture) {
 		f.stalled.Store(true) // before the cluster has a salt
 		time.AfterFunc(time.Second, f.loseQuorum)
 		start := time.Now()
@@ -422,7 +422,7 @@ func TestWaitingRequestFallsBackThreeSecondsAfterQuorumLoss(t *testing.T) {
 }
 
 func TestOverrideAppliesToOneKeyAndToTheLocalFallback(t *testing.T) {
-	runFixture(t, "name=a,rate=1/m", func(t *testing.T, f *fixture) {
+	runFixture(t, "name=a,rate=1/m,unavailable=local", func(t *testing.T, f *fixture) {
 		must := func(err error) {
 			t.Helper()
 			if err != nil {
@@ -478,7 +478,7 @@ func TestOverrideFollowsLaterChangesToTheRestOfTheLimit(t *testing.T) {
 }
 
 func TestLocalShareIsCappedByTheKnownRemainder(t *testing.T) {
-	runFixture(t, "name=a,rate=9/m,cost=${HTTP_COST}", func(t *testing.T, f *fixture) {
+	runFixture(t, "name=a,rate=9/m,cost=${HTTP_COST},unavailable=local", func(t *testing.T, f *fixture) {
 		f.want("200", "/a/200", alice, "Cost", "7")
 		f.loseQuorum()
 		f.want("200", "/a/200", alice, "Cost", "1")
@@ -491,7 +491,7 @@ func TestLocalShareIsCappedByTheKnownRemainder(t *testing.T) {
 }
 
 func TestLocalCountOfKeyWithOverrideIsNotEvicted(t *testing.T) {
-	runFixture(t, "name=a,rate=3/h,max-keys=2", func(t *testing.T, f *fixture) {
+	runFixture(t, "name=a,rate=3/h,max-keys=2,unavailable=local", func(t *testing.T, f *fixture) {
 		if err := f.Set(t.Context(), "a", api.LimitSetRequest{Key: alice, Rates: []string{"9/h"}}); err != nil {
 			t.Fatal(err)
 		}
@@ -593,10 +593,11 @@ func TestPeerWireFormatIsStable(t *testing.T) {
 		peer := connect(caller.Limiter, f.Limiter)[1]
 		peer.Record = true
 
+		const effective = `,"effective":{"a":"name=a,rate=1/m"}` // an addition that the first release ignores
 		for want, call := range map[string]func(){
-			`{"version":1,"method":"limiter.definitions","body":{}} {"body":{"limits":{"a":"name=a,rate=1/m"},"in_rollout":false}}`:        func() { caller.compareDefinitions(t.Context()) },
-			`{"version":1,"method":"limiter.top","body":"a"} {"body":[{"limit":"a","key":"192.0.2.1","id":"ID","allowed":1,"refused":2}]}`: func() { _, _ = caller.Top(t.Context(), "a", 1) },
-			`{"version":1,"method":"limiter.counts","body":{}} {"body":[{"name":"a","allowed":1,"refused":2}]}`:                            func() { caller.Counts(t.Context()) },
+			`{"version":1,"method":"limiter.definitions","body":{}} {"body":{"limits":{"a":"name=a,rate=1/m"},"in_rollout":false` + effective + `}}`: func() { caller.compareDefinitions(t.Context()) },
+			`{"version":1,"method":"limiter.top","body":"a"} {"body":[{"limit":"a","key":"192.0.2.1","id":"ID","allowed":1,"refused":2}]}`:           func() { _, _ = caller.Top(t.Context(), "a", 1) },
+			`{"version":1,"method":"limiter.counts","body":{}} {"body":[{"name":"a","allowed":1,"refused":2}]}`:                                      func() { caller.Counts(t.Context()) },
 		} {
 			call()
 			if got, want := peer.Request+" "+peer.Response, strings.Replace(want, "ID", fmt.Sprintf("%x", id.hash(&salt)), 1); got != want {

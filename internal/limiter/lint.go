@@ -60,7 +60,7 @@ func (d *Definition) Notices() (notices []string) {
 		notices = append(notices, fmt.Sprintf("plan= has no effect without plans; add limit-plan = %s name=NAME,rate=N/PERIOD", d.Name))
 	}
 
-	if d.allowance == "on" && d.Allowance() == 0 {
+	if d.givenAllowance == "on" && d.Allowance() == 0 {
 		notices = append(notices, "allowance=on has no effect, because of a small rate, cost=, concurrency=, a stricter plan, "+
 			"settle= or refund-on=; see Allowances in docs/reference/rate-limiting.md")
 	}

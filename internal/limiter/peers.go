@@ -18,8 +18,20 @@ const (
 
 // definitionsReply describes the limits of one node.
 type definitionsReply struct {
-	Limits    map[string]string `json:"limits"` // the canonical form of each limit, by name
+	Limits    map[string]string `json:"limits"` // the result of WithPlans for each limit, by name
 	InRollout bool              `json:"in_rollout"`
+
+	// Effective is like Limits, with the results of effective. The first release does not send it.
+	Effective map[string]string `json:"effective"`
+}
+
+// comparedTexts returns d and the replying node's limit of that name, in the most exact form that both nodes have. theirs is
+// empty if that node does not define the limit.
+func (r definitionsReply) comparedTexts(d *Definition) (ours, theirs string) {
+	if r.Effective != nil {
+		return d.effective(), r.Effective[d.Name]
+	}
+	return d.WithPlans(), r.Limits[d.Name]
 }
 
 var (
@@ -35,10 +47,11 @@ func (l *Limiter) registerPeerMethods(h *host.Host, totals func() []api.Limit) {
 	l.host = h
 	historyMethod.Register(h, l.localHistory)
 	definitionsMethod.Register(h, func(context.Context, string, host.None) (definitionsReply, error) {
-		reply := definitionsReply{Limits: map[string]string{}}
+		reply := definitionsReply{Limits: map[string]string{}, Effective: map[string]string{}}
 		reply.InRollout = l.cluster.InRollout != nil && l.cluster.InRollout()
 		for _, lim := range l.Policy().limits {
 			reply.Limits[lim.Name] = lim.WithPlans()
+			reply.Effective[lim.Name] = lim.effective()
 		}
 		return reply, nil
 	})
@@ -175,7 +188,6 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 	}
 
 	for _, lim := range limits {
-		ours := lim.WithPlans()
 		before := lim.differingNodes()
 		var differs []string
 		for _, r := range replies {
@@ -188,7 +200,7 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 				continue
 			}
 
-			if theirs, ok := r.Value.Limits[lim.Name]; ok && theirs != ours {
+			if ours, theirs := r.Value.comparedTexts(&lim.Definition); theirs != "" && theirs != ours {
 				differs = append(differs, p.Name)
 				if !inRollout && !slices.Contains(lim.loggedDiffers, p.Name) {
 					lim.loggedDiffers = append(lim.loggedDiffers, p.Name)
@@ -208,9 +220,15 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 	}
 }
 
-// WithPlans returns the form in which nodes compare a limit.
-func (d *Definition) WithPlans() string {
-	return strings.Join(append([]string{d.String()}, slices.Sorted(slices.Values(d.PlanSummary()))...), "; ")
+// WithPlans returns the form in which nodes of all releases compare a limit. It must never change for a given option,
+// so it omits unavailable=local and allowance=on, the defaults of the first release. It is not meant to be parsed.
+func (d *Definition) WithPlans() string { return d.appendPlans(d.format(Local, "on")) }
+
+// effective is like WithPlans, but differs between two limits exactly if their settings do, with the defaults applied.
+func (d *Definition) effective() string { return d.appendPlans(d.String()) }
+
+func (d *Definition) appendPlans(text string) string {
+	return strings.Join(append([]string{text}, slices.Sorted(slices.Values(d.PlanSummary()))...), "; ")
 }
 
 func (lim *limit) differingNodes() []string {

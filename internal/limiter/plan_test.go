@@ -136,7 +136,7 @@ func TestStopReturnsBookingsAndLetsThemReplicate(t *testing.T) {
 }
 
 func TestRequestsWaitAndReserveUnderTheLocalFallback(t *testing.T) {
-	runFixture(t, "name=a,rate=30/s,wait=5s", func(t *testing.T, f *fixture) {
+	runFixture(t, "name=a,rate=30/s,wait=5s,unavailable=local", func(t *testing.T, f *fixture) {
 		f.loseQuorum()
 		time.Sleep(fallbackAfter)
 		req := api.LimitReserveRequest{Key: alice, Cost: new(int64(10))}
@@ -241,7 +241,7 @@ func TestRequestPlansKeepAllowanceUnlessOneIsStricter(t *testing.T) {
 		"rate=9000000/month,rate=999/m":                 0,
 		"rate=9000000/month,rate=10000/m,concurrency=9": 0,
 	} {
-		d := mustParse(t, "name=a,rate=1000/m,rate=1000000/month,plan=${HTTP_P}")
+		d := mustParse(t, "name=a,rate=1000/m,rate=1000000/month,allowance=on,plan=${HTTP_P}")
 		if err := d.AddPlan("name=pro," + plan); err != nil {
 			t.Fatal(err)
 		}

@@ -21,6 +21,7 @@ type Policy struct {
 	forwardedLogin bool                  // that router verifies tokens
 	ruleValues     map[*limit]string     // for a limit that uses one, a value that is always empty in that router
 	proxies        forwarded.Proxies     // may name the client of a forward-auth request
+	gatingLimit    string                // a limit that needs a quorum and is in an unconditional rule, or ""
 	replaced       atomic.Bool           // a later policy has been activated
 }
 

@@ -34,8 +34,8 @@ func (m *Monitor) Joining() bool { return m.joining.Load() }
 
 // RunJoin watches the node join both raft groups. It calls ready at once, and returns when ctx is done.
 //
-// A member that restarts without a quorum counts as joined too. It has a share of each rate, and is as useful as the
-// other members, which stay ready.
+// A member that restarts without a quorum counts as joined too. It is as useful as the other members, so its readiness
+// depends on its limits, as theirs does.
 func (m *Monitor) RunJoin(ctx context.Context, ready func()) error {
 	ready()
 	for m.Joining() && clock.Sleep(ctx, joinPoll) {

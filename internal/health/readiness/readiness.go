@@ -1,7 +1,7 @@
 // Package readiness detects the faults for which a node should receive no traffic although the other nodes can serve it:
 // a hung disk, a replica that does not replicate while its raft group works, and a client that has not joined yet.
 //
-// A node that is cut off cannot tell its own fault from a lost quorum, and must stay ready in the second case. The leader
+// A node that is cut off cannot tell its own fault from a lost quorum, which is no fault of the node. The leader
 // can tell them apart. While it replicates to a majority, it sends a notice every second to each follower that makes no
 // progress. The notice is a small UDP packet, so it arrives although TCP is blocked or large packets are lost.
 //
