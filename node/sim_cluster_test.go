@@ -256,7 +256,7 @@ func (c *simCluster) leader(group string) (leads *simMachine) {
 }
 
 // voters returns the number of voters that all given nodes see in both groups. It returns -1 if the numbers differ or a
-// node lacks the test cache.
+// node lacks the test cache or the cluster ID.
 func (c *simCluster) voters(all ...*simMachine) int {
 	count := -1
 	for _, b := range all {
@@ -265,6 +265,9 @@ func (c *simCluster) voters(all ...*simMachine) int {
 		r, err := b.running().cache.Read(context.Background(), cache.Get("c", ""), false)
 		if err != nil || r.Code == op.NoCache || // nodes create the cache as soon as they can write
 			len(control) != len(data) || count >= 0 && len(control) != count {
+			return -1
+		}
+		if b.running().id.Cluster() == "" {
 			return -1
 		}
 		count = len(control)

@@ -7,7 +7,8 @@ import (
 )
 
 func TestPeerRPCsMatchGolden(t *testing.T) {
-	testenv.GoldenRPC(t, statusMethod.Name, statusMethod.Call)
+	testenv.GoldenRPC(t, statusMethod.Name+"-addresses", statusMethod.Call)
+	testenv.GoldenExtends(t, "rpc-members.status-addresses", "rpc-"+statusMethod.Name)
 	testenv.GoldenRPC(t, reloadMethod.Name, reloadMethod.Call)
 	testenv.GoldenRPC(t, drainMethod.Name, drainMethod.Call)
 }
