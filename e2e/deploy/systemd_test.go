@@ -67,6 +67,7 @@ func (c *systemdCluster) testPackagedUnit(t *testing.T) {
 daemons-stop-grace = 3s
 legion-attach-daemon = jobs /usr/local/bin/stubborn
 legion-lord = jobs cmd:beatd BOARD middle +child
+legion-on-stop-failure = continue
 attach-daemon = sleep 1000
 `
 
@@ -252,6 +253,7 @@ func (c *systemdCluster) testHooks(t *testing.T) {
 	const mounting = `legion = jobs 100
 legion-lord = jobs cmd:mount -t tmpfs volume /mnt
 legion-unlord = jobs cmd:! mountpoint -q /mnt || umount /mnt
+legion-on-stop-failure = continue
 legion-attach-daemon = jobs beatd BOARD plain
 `
 

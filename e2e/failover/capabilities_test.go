@@ -217,7 +217,7 @@ func TestNodeAsPID1HasIsolationNoticeOnlyForOtherSupervisors(t *testing.T) {
 	t.Parallel()
 	const ini = "[cohort]\nlegion = own 100\nlegion = other 100\n" +
 		"legion-attach-daemon2 = own name=single,cmd=sleep 90013\n" +
-		"legion-attach-daemon2 = other name=client,cmd=sleep 90014 && docker run image\n"
+		"legion-attach-daemon2 = other name=client,cmd=sleep 90014 && docker run image\nlegion-unlord = other cmd:true\n"
 	c := harness.NewCluster(t, 1, ini, nil)
 	harness.RunAsServiceUser(c, "+net_bind_service")
 	p := c.Nodes[0]

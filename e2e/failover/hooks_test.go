@@ -29,7 +29,7 @@ func TestLordKilledDuringHook(t *testing.T) {
 		enter func(f *faultCluster, epoch uint64) // returns when the hook is running
 	}{
 		"lord": {clusterSetup{
-			ini:  "legion-lord = l cmd:BEATD no-term\nlegion-unlord = l cmd:echo $COHORT_EPOCH >> undone\n",
+			ini:  "legion-lord = l cmd:BEATD no-term\nlegion-unlord = l cmd:echo $COHORT_EPOCH >> undone\nlegion-on-stop-failure = continue\n",
 			want: map[string]int{"no-term": 1},
 		}, func(*faultCluster, uint64) {}},
 		"unlord": {clusterSetup{

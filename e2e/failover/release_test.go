@@ -20,6 +20,7 @@ chdir = srv/current
 legion = l 100
 legion-lord = l cmd:./run lord
 legion-unlord = l cmd:./run unlord
+legion-on-stop-failure = continue
 legion-attach-daemon2 = l name=worker,health=cmd:./run check,health-interval=200ms,health-timeout=20s,cmd=./run daemon sleep 1000
 cron2 = name=local,every=8000h ./run local
 cron2 = name=single,legion=l,every=8000h ./run single

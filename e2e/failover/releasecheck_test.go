@@ -122,6 +122,7 @@ legion = l 100
 legion-timing = l cleanup=5s
 legion-lord = l cmd:mount --bind srv/old srv/new
 legion-unlord = l cmd:umount srv/new && srv/old/run unlord
+legion-on-stop-failure = continue
 legion-attach-daemon2 = l chdir=srv/new,cmd=./run daemon sleep 1000,health=cmd:./run check,`+probeTiming+"\n")
 	harness.RunAsServiceUser(r.Cluster, harness.UnitCapabilities) // skips the test without root
 	r.node.Wrapper = []string{"unshare", "--mount"}

@@ -105,7 +105,7 @@ func TestShutdownStopsLocalDaemonsAfterProgramsThatNeedThem(t *testing.T) {
 	for name, ini := range map[string]string{
 		"job":         "cron2 = every=1s,unique=1 " + worker,
 		"singleton":   legion + "legion-attach-daemon = l " + worker,
-		"unlord hook": legion + "legion-lord = l cmd:touch started\nlegion-unlord = l cmd:" + finish,
+		"unlord hook": legion + "legion-on-stop-failure = continue\nlegion-lord = l cmd:touch started\nlegion-unlord = l cmd:" + finish,
 		"lock holder": "",
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -91,6 +91,7 @@ func TestLordWithHungAccessLogIsReplaced(t *testing.T) {
 func testHungLaunch(t *testing.T, kind volume.Kind, options func(dir string) []string) {
 	c := newStuckCluster(t, 3, kind, `legion-lord = db cmd:RECORD lord
 legion-unlord = db cmd:RECORD unlord
+legion-on-stop-failure = continue
 legion-attach-daemon = db RECORD daemon; exec sleep 3600
 `)
 	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]

@@ -16,7 +16,7 @@ import (
 )
 
 const clientsConfig = `[cohort]
-api-token = admin:admin-secret
+api-token = admin:admin-secret-0123456789
 limit = name=api,rate=20/s
 `
 
@@ -49,7 +49,7 @@ func TestDashboardWithThirtyNodesInBrowser(t *testing.T) {
 	c.Nodes = all
 
 	b := headless.Start(t)
-	b.Page.MustNavigate("http://" + addr + "/#token=admin-secret")
+	b.Page.MustNavigate("http://" + addr + "/#token=admin-secret-0123456789")
 	b.Await(`[data-clients="27"]`, "27 clients")
 	killed := []*harness.Node{all[4], all[11], all[28]}
 	for _, p := range killed {

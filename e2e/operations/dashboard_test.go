@@ -33,8 +33,8 @@ import (
 var screenshotDir = flag.String("screenshots", "", "save screenshots of the dashboard in this `directory`, and update docs/dashboard.png")
 
 const dashboardConfig = `[cohort]
-api-token = admin:admin-secret
-api-token = read:read-secret
+api-token = admin:admin-secret-0123456789
+api-token = read:read-secret-0123456789
 limit = name=api,rate=20/s
 limit = name=plan,key=${HTTP_X_API_KEY},rate=600/m
 legion-attach-daemon2 = jobs cmd=exec ./scheduler,name=scheduler
@@ -278,7 +278,7 @@ func TestDashboardInBrowser(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		req.Header.Set("Authorization", "Bearer read-secret")
+		req.Header.Set("Authorization", "Bearer read-secret-0123456789")
 		resp, err := http.DefaultClient.Do(req)
 		if err != nil {
 			t.Fatal(err)
@@ -296,7 +296,7 @@ func TestDashboardInBrowser(t *testing.T) {
 	wantNoErrors("with a read token")
 
 	t.Log("log in from the URL")
-	b.Page.MustNavigate("about:blank").MustNavigate("http://" + addr + "/#token=admin-secret")
+	b.Page.MustNavigate("about:blank").MustNavigate("http://" + addr + "/#token=admin-secret-0123456789")
 	b.Await("#scope[data-scope=admin]", "")
 	if url := b.Page.MustEval(`() => location.href`).Str(); strings.Contains(url, "secret") {
 		t.Errorf("the address bar still shows the token: %s", url)
@@ -305,16 +305,16 @@ func TestDashboardInBrowser(t *testing.T) {
 
 	t.Log("the page loads while a node is down")
 	n3.Kill()
-	b.Page.MustNavigate("about:blank").MustNavigate("http://" + addr + "/#token=admin-secret")
+	b.Page.MustNavigate("about:blank").MustNavigate("http://" + addr + "/#token=admin-secret-0123456789")
 	b.Await("#limits", "No response from n3, whose requests are not included.")
 	n3.Start()
 	b.Await("#limits", "No response from n3, whose earlier requests are not included.")
 
 	t.Log("a token with its scope gets a hint")
-	b.Page.MustNavigate("about:blank").MustNavigate("http://" + addr + "/#token=admin:admin-secret")
+	b.Page.MustNavigate("about:blank").MustNavigate("http://" + addr + "/#token=admin:admin-secret-0123456789")
 	b.Await("#login-error", "Leave out the prefix “admin:”")
 	saveScreenshots(b, "login")
-	b.Await("#token", "").MustInput("read:read-secret")
+	b.Await("#token", "").MustInput("read:read-secret-0123456789")
 	b.Click("#login-submit")
 	b.Await("#login-error", "Leave out the prefix “read:”")
 
@@ -325,8 +325,8 @@ func TestDashboardInBrowser(t *testing.T) {
 	})
 }
 
-const onCallConfig = `api-token = admin:admin-secret
-api-token = read:read-secret
+const onCallConfig = `api-token = admin:admin-secret-0123456789
+api-token = read:read-secret-0123456789
 legion = jobs 100
 legion-attach-daemon2 = jobs cmd=exec sleep 3600,name=scheduler
 limit = name=api,key=${HTTP_X_API_KEY},rate=100/h
@@ -554,7 +554,7 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 func TestDashboardRequiredLockInBrowser(t *testing.T) {
 	b := headless.Start(t)
 	addr := testenv.FreeAddr(t)
-	const config = "[cohort]\napi-token = admin:admin-secret\nlock-required = scheduler\nlimit = name=api,rate=20/s\n"
+	const config = "[cohort]\napi-token = admin:admin-secret-0123456789\nlock-required = scheduler\nlimit = name=api,rate=20/s\n"
 	c := harness.NewCluster(t, 3, config, func(int) []string { return []string{"--legion", "jobs 100"} })
 	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
 	n3.Args = append(n3.Args, "--api", addr)
@@ -585,7 +585,7 @@ func TestDashboardRequiredLockInBrowser(t *testing.T) {
 	const card = "#legions [data-lock=scheduler] "
 
 	t.Log("a holder and a standby")
-	b.Page.MustNavigate("http://" + addr + "/#token=admin-secret")
+	b.Page.MustNavigate("http://" + addr + "/#token=admin-secret-0123456789")
 	b.Await(card+".badge", "No holder")
 	contend(n1)
 	b.Await(card+".lord-name", "n1")

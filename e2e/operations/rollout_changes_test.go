@@ -66,7 +66,7 @@ func TestReloadRefusesMoveFromRunningLegion(t *testing.T) {
 func TestReloadRefusesMoveUntilLegionIsVacant(t *testing.T) {
 	t.Parallel()
 	const ini = "[cohort]\nlegion = web $(VALOR)\nlegion-timing = web lease=30s\nlegion-lord = web cmd:echo lord >>hooks\n" +
-		"legion-unlord = web cmd:echo stopping >>hooks; while [ -e hold ]; do sleep 0.05; done\n"
+		"legion-unlord = web cmd:echo stopping >>hooks; while [ -e hold ]; do sleep 0.05; done\nlegion-on-stop-failure = continue\n"
 	c := harness.StartWithOwnFiles(t, ini, nil)
 	harness.WaitUntil(t, "n3 is lord", func() bool { return c.Lord() == c.Nodes[2] })
 	awaitFile(c, "hooks", "lord")
