@@ -48,8 +48,9 @@ func TestLockLostIsRecordedOnceIfHolderReleasesBeforeExpiry(t *testing.T) {
 			runSim(t, func(w *simCluster) {
 				users, leader, a, b := startLocks(w, withDisk)
 				holder := users.hold(a, "holder", lock.Options{MinHold: hold})
-				a.kill()
-				time.Sleep(3600 * time.Millisecond)
+				killed := time.Now()
+				a.kill() // in a new cluster, this can take seconds
+				time.Sleep(3600*time.Millisecond - time.Since(killed))
 				restarted := time.Now()
 				a.start()
 
