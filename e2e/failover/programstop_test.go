@@ -303,7 +303,7 @@ func (s *stopRun) lockOnTerminal(name string) {
 func (s *stopRun) shutDown() { s.node.Stop() }
 
 func (s *stopRun) handOver() {
-	if drain := s.node.StartAdmin("drain --force"); drain.Code() != 0 {
+	if drain := s.node.StartAdmin("drain --force --wait 0"); drain.Code() != 0 {
 		s.T.Errorf("drain: %s%s", &drain.Out, &drain.ErrOut)
 	}
 }
