@@ -18,7 +18,7 @@ and set cluster-secret-file = FILE. If the output is a file, the command removes
 the permissions of all users but its owner and its group.`,
 		Example: "  cohort secret > FILE",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := hideFromOthers(cmd.OutOrStdout()); err != nil {
+			if err := hideFromOthers(os.Stdout); err != nil {
 				fmt.Fprintln(cmd.ErrOrStderr(), "warning: other users can access the file:", err)
 			}
 
@@ -28,13 +28,8 @@ the permissions of all users but its owner and its group.`,
 	}
 }
 
-// hideFromOthers removes the permissions of other users from out, if it is a regular file.
-func hideFromOthers(out io.Writer) error {
-	file, isFile := out.(*os.File)
-	if !isFile {
-		return nil
-	}
-
+// hideFromOthers removes the permissions of other users from file, if it is a regular file.
+func hideFromOthers(file *os.File) error {
 	info, err := file.Stat()
 	if err != nil || !info.Mode().IsRegular() || info.Mode()&0o007 == 0 {
 		return err
