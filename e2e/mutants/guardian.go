@@ -179,7 +179,7 @@ func jobUserMutants() []mutant {
 		},
 		{
 			"program user: the node starts without CAP_KILL",
-			one("internal/sys/capability/user.go", " && Has(unix.CAP_KILL)", ""),
+			one("internal/sys/capability/user.go", " | bit(unix.CAP_KILL)", ""),
 			e2eTest("failover", "TestProgramOfOtherUserNeedsCapKill"),
 		},
 	}

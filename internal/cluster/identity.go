@@ -357,6 +357,13 @@ func CheckNotInUse(dir string) error {
 	return nil
 }
 
+// LockHolder returns the PID of the node that runs in dir, if there is one.
+func LockHolder(dir string) (pid int, ok bool) {
+	text, _ := os.ReadFile(filepath.Join(dir, lockFile)) // without the file, no node runs
+	pid, err := strconv.Atoi(string(bytes.TrimSpace(text)))
+	return pid, err == nil && CheckNotInUse(dir) != nil
+}
+
 // CheckFormat returns an error if this version cannot read the data directory dir. It modifies nothing. A missing or
 // damaged identity file is left for OpenIdentity to report.
 func CheckFormat(dir string) error {

@@ -69,7 +69,7 @@ func TestMagicVariableInCommandIsRefusedOrNoticed(t *testing.T) {
 		"for = a b\nexec-asap = run %(_) %s\nendfor =":                   "%s!",
 		"if-env = COHORT_NOT_SET\nexec-asap = run %s\nendif =":           "",
 		"declare-option = job=logto=%p;exec-asap=run %s $1\njob = %e %c": "%s! %e",
-		"set-placeholder = file=%s\nexec-asap = run %(file)":             "",
+		"set-placeholder = ini-name=%s\nexec-asap = run %(ini-name)":     "",
 	} {
 		var got []string
 		for _, finding := range loadMagicFindings(t, "node.ini", "[cohort]\nlegion = jobs 1\n"+line+"\n") {

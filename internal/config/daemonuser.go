@@ -30,8 +30,8 @@ type DaemonUser struct {
 
 func (p *daemonParser) setDaemonUser(e entry) error {
 	var group string
-	if e.value == strconv.Itoa(os.Geteuid()) { // the node's own user needs no account, which it often lacks in a container
-		group = strconv.Itoa(os.Getegid())
+	if _, err := lookupAccount(e.value); err != nil && isNumericID(e.value) { // in a container, even the node's user may have no account
+		group = e.value
 	}
 
 	credential, err := lookupCredential(e.value, group)

@@ -35,6 +35,13 @@ func TestNamingNodeUserChangesNoProgram(t *testing.T) {
 	}
 }
 
+func TestDaemonsUIDWithoutAccountHasGroupOfSameID(t *testing.T) {
+	c, err := loadChecks("--daemons-uid=64123")
+	if user := c.DaemonUser.Credential; err != nil || user == nil || user.Uid != 64123 || user.Gid != 64123 {
+		t.Errorf("Load = %+v, %v, want user and group 64123", user, err)
+	}
+}
+
 func TestInvalidDaemonsUIDIsRejected(t *testing.T) {
 	for args, want := range map[string]string{
 		"--daemons-uid=":                             "missing value",

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/sys/capability"
 )
@@ -31,14 +32,15 @@ func CurrentUser() NodeUser {
 }
 
 // ExpectedUser returns the user for which this process checks cfg. That is its own user, except that root checks for the owner
-// of the data directory, with the capabilities of the packaged unit.
+// of the data directory. That owner has the capabilities of the running node, or else those of the packaged unit.
 func ExpectedUser(cfg *config.Config) NodeUser {
-	node := CurrentUser()
 	var data unix.Stat_t
-	if node.UID == 0 && unix.Stat(cfg.Data, &data) == nil {
-		return NodeUser{UID: data.Uid, CanSwitch: true}
+	if os.Geteuid() != 0 || unix.Stat(cfg.Data, &data) != nil {
+		return CurrentUser()
 	}
-	return node
+
+	pid, isRunning := cluster.LockHolder(cfg.Data)
+	return NodeUser{UID: data.Uid, CanSwitch: !isRunning || capability.ProcessCanSwitchUser(pid)}
 }
 
 // Unsafe returns cfg.Unsafe, and the errors that make cfg unsafe for a node with the given user on this machine. It judges files
@@ -110,10 +112,11 @@ func checkWriters(cfg *config.Config, node NodeUser) (errs []error) {
 		return nil
 	}
 
+	files := fileCache{}
 	reported := map[string]bool{}
 	check := func(subject, file string) {
 		for _, writer := range writers {
-			path := findWritable(writer, file)
+			path := files.findWritable(writer, file)
 			if path != "" && !reported[path] && !isContainerMount(path) {
 				reported[path] = true
 				errs = append(errs, fmt.Errorf("%s can be changed by the programs of user %s, which can write %s; let only root write it",

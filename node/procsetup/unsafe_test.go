@@ -8,10 +8,12 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 )
 
@@ -90,6 +92,29 @@ func TestRootChecksForOwnerOfDataDirectory(t *testing.T) {
 	}
 	if got := ExpectedUser(cfg); got != packagedUser {
 		t.Errorf("ExpectedUser = %+v, want %+v", got, packagedUser)
+	}
+
+	// A node without capabilities runs in the directory.
+	node := exec.Command("sleep", "1000")
+	node.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: packagedUser.UID, Gid: packagedUser.UID}}
+	node.Dir = "/"
+	if err := node.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer node.Wait()
+	defer node.Process.Kill()
+
+	id, err := cluster.OpenIdentity(cfg.Data)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer id.Close()
+	if err := os.WriteFile(id.Lock().Name(), fmt.Appendln(nil, node.Process.Pid), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	if got, want := ExpectedUser(cfg), (NodeUser{UID: packagedUser.UID}); got != want {
+		t.Errorf("beside a running node, ExpectedUser = %+v, want %+v", got, want)
 	}
 }
 

@@ -39,7 +39,7 @@ func DaemonUserNotices(cfg *config.Config) (notices []string) {
 	}
 
 	if dir := cfg.Process.Dir; dir != "" {
-		if path := findWritable(credential, absolute(dir)); path != "" {
+		if path := (fileCache{}).findWritable(credential, absolute(dir)); path != "" {
 			add("user %s can change the chdir from which hooks run as the node, because it can write %s; let only root write it", name, path)
 		}
 	}
@@ -79,20 +79,39 @@ func mayConnect(c *syscall.Credential, path string) bool {
 	return inheritsGroup && isInGroup(c, file.Gid)
 }
 
+// fileCache remembers files by path, so that many users and scripts need few system calls.
+type fileCache map[string]*cachedFile
+
+type cachedFile struct {
+	stat, lstat       unix.Stat_t
+	statErr, lstatErr error
+	target            string // the path without symbolic links, or "" if it cannot be resolved
+}
+
+func (fc fileCache) lookup(path string) *cachedFile {
+	if fc[path] == nil {
+		file := new(cachedFile)
+		file.statErr = unix.Stat(path, &file.stat)
+		file.lstatErr = unix.Lstat(path, &file.lstat)
+		file.target, _ = filepath.EvalSymlinks(path)
+		fc[path] = file
+	}
+	return fc[path]
+}
+
 // findWritable returns the absolute path if c can write that file, or else a directory through which c can replace it, or "".
-func findWritable(c *syscall.Credential, path string) string {
+func (fc fileCache) findWritable(c *syscall.Credential, path string) string {
 	protectedBySticky := false // the previous component exists, and belongs to another user
 	for ; ; path = filepath.Dir(path) {
-		var file unix.Stat_t
-		err := unix.Stat(path, &file)
-		isProtected := protectedBySticky && file.Mode&unix.S_ISVTX != 0
-		isDevice := file.Mode&unix.S_IFMT == unix.S_IFCHR // such as /dev/null
-		if err == nil && (file.Uid == c.Uid || (permits(c, file, unix.W_OK) && !isProtected && !isDevice)) {
+		file := fc.lookup(path)
+		isProtected := protectedBySticky && file.stat.Mode&unix.S_ISVTX != 0
+		isDevice := file.stat.Mode&unix.S_IFMT == unix.S_IFCHR // such as /dev/null
+		if file.statErr == nil && (file.stat.Uid == c.Uid || (permits(c, file.stat, unix.W_OK) && !isProtected && !isDevice)) {
 			return path
 		}
 
-		if target, err := filepath.EvalSymlinks(path); err == nil && target != path && !isProtected {
-			if found := findWritable(c, target); found != "" {
+		if file.target != "" && file.target != path && !isProtected {
+			if found := fc.findWritable(c, file.target); found != "" {
 				return found
 			}
 		}
@@ -100,7 +119,7 @@ func findWritable(c *syscall.Credential, path string) string {
 		if path == "/" {
 			return ""
 		}
-		protectedBySticky = unix.Lstat(path, &file) == nil && file.Uid != c.Uid
+		protectedBySticky = file.lstatErr == nil && file.lstat.Uid != c.Uid
 	}
 }
 

@@ -10,7 +10,18 @@ import (
 )
 
 // CanSwitchUser reports whether this process can start and stop the programs of other users.
-func CanSwitchUser() bool { return Has(unix.CAP_SETUID) && Has(unix.CAP_SETGID) && Has(unix.CAP_KILL) }
+func CanSwitchUser() bool { return ProcessCanSwitchUser(0) }
+
+// ProcessCanSwitchUser is like CanSwitchUser for the process pid. A pid of 0 is the caller.
+func ProcessCanSwitchUser(pid int) bool {
+	var s threadSets
+	if err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3, Pid: int32(pid)}, &s[0]); err != nil {
+		return false
+	}
+
+	needed := bit(unix.CAP_SETUID) | bit(unix.CAP_SETGID) | bit(unix.CAP_KILL)
+	return s[0].Effective&needed == needed
+}
 
 // AsUser calls f on a thread that accesses files as user; see setfsuid(2). f can then use that user's private files without
 // CAP_DAC_OVERRIDE, and a symbolic link leads only where the user may go. If user is nil, AsUser only calls f.
