@@ -7,8 +7,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
-	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/lifecycle"
 	"github.com/cohortd/cohort/node/procsetup"
@@ -17,14 +17,15 @@ import (
 var unsafeConfiguration = host.DefineProblem("unsafe-configuration", host.Advisory)
 
 // admitConfig refuses an unsafe configuration at a first start. A node that has data starts anyway, because otherwise a chown
-// or an automatic update would stop every voter. admitConfig then leaves all such errors in cfg.Unsafe.
-func admitConfig(cfg *config.Config, deps Deps) error {
+// or an automatic update would stop every voter. admitConfig then adds the results of procsetup to Config.Unsafe.
+func (n *Node) admitConfig() error {
+	cfg, deps := n.cfg, n.deps
 	if deps.Handoff != nil { // the previous binary has run the check
 		return nil
 	}
 
 	if deps.ID == nil && !hasIdentity(cfg.Data) {
-		return errors.Join(procsetup.Unsafe(cfg, procsetup.CurrentUser())...)
+		return errors.Join(slices.Concat(procsetup.Unsafe(cfg, procsetup.CurrentUser()), n.serving.Unsafe())...)
 	}
 
 	// A hook's script may be on a hung volume, which must not delay the start for long.
@@ -36,7 +37,7 @@ func admitConfig(cfg *config.Config, deps Deps) error {
 		cfg.Unsafe = <-found
 	}
 
-	for _, err := range cfg.Unsafe {
+	for _, err := range n.unsafeErrors() {
 		deps.Log.Error("unsafe configuration; starting anyway, because the node has data", "node", cfg.Node, "err", err)
 	}
 	return nil
@@ -48,9 +49,13 @@ func hasIdentity(dir string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
+func (n *Node) unsafeErrors() []error {
+	return slices.Concat(n.serving.Config().Unsafe, n.serving.Unsafe())
+}
+
 // unsafeProblems reports the unsafe configuration with which the node has started, until a reload replaces it.
 func (n *Node) unsafeProblems() []host.Problem {
-	errs := n.serving.Config().Unsafe
+	errs := n.unsafeErrors()
 	if len(errs) == 0 {
 		return nil
 	}

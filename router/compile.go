@@ -117,6 +117,10 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 			rt.notices = append(rt.notices, rule.Where+": "+rule.option()+": "+redact.Text(notice))
 		}
 
+		for _, text := range s.unsafe {
+			rt.unsafe = append(rt.unsafe, errors.New(rule.Where+": "+rule.option()+": "+redact.Text(text)))
+		}
+
 		rt.varUsage.record(s, rule.Where+": "+rule.option())
 		c.rules = append(c.rules, compiledRule{run: run, where: rule.Where})
 		if s.published != nil {
@@ -165,6 +169,7 @@ type RuleScope struct {
 	groups          bool // a template of the rule uses $0 to $9
 	maskGroups      bool // the action needs the decodedMask of the capture groups
 	notices         []string
+	unsafe          []string
 	closers         []func()
 	secretFiles     []string
 	errs            []error
@@ -182,6 +187,12 @@ type RuleScope struct {
 // Noticef records a warning about the rule, which still compiles. See [Router.Notices].
 func (s *RuleScope) Noticef(format string, args ...any) {
 	s.notices = append(s.notices, fmt.Sprintf(format, args...))
+}
+
+// Unsafef records that the rule will leak or lose something, although it compiles. The message must name the remedy. See
+// [Router.Unsafe].
+func (s *RuleScope) Unsafef(format string, args ...any) {
+	s.unsafe = append(s.unsafe, fmt.Sprintf(format, args...))
 }
 
 // AddError records a configuration error for the rule, which makes compilation fail. It is intended for a [VarBuilder],

@@ -86,6 +86,7 @@ type Router struct {
 	host                 string
 	log                  *slog.Logger
 	notices              []string
+	unsafe               []error
 	secretFiles          []string
 	observer             Observer                         // may be nil
 	onError              func(*Request, RequestError)     // may be nil
@@ -117,6 +118,10 @@ type counters struct {
 // Notices returns the warnings produced while compiling, such as arguments that have no effect. Each starts with its
 // file:line.
 func (rt *Router) Notices() []string { return rt.notices }
+
+// Unsafe returns an error for each rule that compiles, but will leak or lose something. Each starts with its file:line. The
+// Router still works, so that a node that has data can restart with it.
+func (rt *Router) Unsafe() []error { return rt.unsafe }
 
 // Close releases what the rules hold, such as idle connections. No request may be in flight.
 func (rt *Router) Close() {
