@@ -44,10 +44,11 @@ func runDAVSteps(t *testing.T, files map[string]string, lines string, steps []da
 	return dir
 }
 
+// Without (?-i), the rule would itself deny the paths with a final slash.
 func TestDAVFileNameWithFinalSlashOpensNoFile(t *testing.T) {
 	const patch = `<propertyupdate xmlns="DAV:"><set><prop><p xmlns="urn:x">v</p></prop></set></propertyupdate>`
 	files := map[string]string{"dump.sql": "secret", "a": "a", "d/b": "b", "dangling.sql": "-> none"}
-	dir := runDAVSteps(t, files, "webdav-mount = /dav=DIR\nroute = \\.sql$ return:403", []davStep{
+	dir := runDAVSteps(t, files, "webdav-mount = /dav=DIR\nroute = (?-i)\\.sql$ return:403", []davStep{
 		{403, "GET /dav/dump.sql"},
 		{404, "GET /dav/dump.sql/"},
 		{404, "OPTIONS /dav/dump.sql/"},

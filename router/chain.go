@@ -17,8 +17,10 @@ type ruleChain struct {
 	labels    map[string]int
 	published []publishedValue // in rule order
 	reach     reachability
+	twins     twinPatterns
 
 	lastAccessRule int // index of the last login, deny or limit rule; 0 if there is none
+	lastGuard      int // the same, but also counts a 404 whose test is not about the path
 }
 
 // compiledRule is a rule whose test and action are combined into one function.
@@ -27,6 +29,7 @@ type compiledRule struct {
 	where string
 
 	onlyExempts bool // see the function of that name
+	retest      retest
 }
 
 // run evaluates the rules in order. Capture groups last for one rule. If an action of another chain triggered this one,
@@ -37,9 +40,12 @@ func (c *ruleChain) run(r *Request) Verdict {
 	}
 	outer := r.match
 	where := r.where
+	loose := r.loose
+	r.loose = false
 	verdict := c.walk(r)
 	r.match = outer
 	r.where = where
+	r.loose = loose
 	return verdict
 }
 
@@ -58,6 +64,7 @@ func (c *ruleChain) walk(r *Request) Verdict {
 		rule := &c.rules[i]
 		r.match = regexpMatch{}
 		r.where = rule.where
+		r.readWithheld = false
 		r.scratch = r.scratch[:0]
 		switch v := rule.run(r); v {
 		case Next:

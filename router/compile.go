@@ -89,6 +89,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 		chainRules = append(chainRules, rule)
 	}
 
+	c.twins = findTwins(chainRules)
 	var roles []ruleRole
 	scratch := pcre.NewScratch()
 	for i, rule := range chainRules {
@@ -122,7 +123,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 		}
 
 		rt.varUsage.record(s, rule.Where+": "+rule.option())
-		c.rules = append(c.rules, compiledRule{run: run, where: rule.Where})
+		c.rules = append(c.rules, compiledRule{run: run, where: rule.Where, retest: s.retest})
 		if s.published != nil {
 			c.published = append(c.published, publishedValue{i, s.passes, s.published})
 		}
@@ -140,7 +141,6 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 		rt.notices = append(rt.notices, rewriteNotices(roles)...)
 		rt.notices = append(rt.notices, orderNotices(roles)...)
 		rt.notices = append(rt.notices, cacheNotices(roles)...)
-		rt.notices = append(rt.notices, hostNotices(roles)...)
 		rt.notices = append(rt.notices, bufferingNotices(roles)...)
 		rt.notices = append(rt.notices, prefixNotices(roles, cfg)...)
 		rt.notices = append(rt.notices, skipNotices(roles, cfg.ServesScripts)...)
@@ -176,6 +176,7 @@ type RuleScope struct {
 	earlierVars     []string // the setVars of the rules that were compiled before
 	published       any
 	passes          func(*Request) bool // evaluates the rule's test
+	retest          retest
 	strippedHeaders []string
 	canonicalPaths  bool
 	internalCookies bool
@@ -227,7 +228,8 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 	test = s.guardQuery(test, want)
 	s.guards = s.access != accessNone
 	s.restrictsHost = s.access != accessNone && s.testsHost && want // a negated test already applies to unknown spellings
-	if s.access == accessNotFound {
+	notFound := s.access == accessNotFound
+	if notFound {
 		s.access = accessNone
 		if (s.testsPath || s.testsURI) && !rule.matchesAll() {
 			s.access = accessDeny
@@ -237,42 +239,39 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 	if s.access == accessLimit && !s.testsPath && !s.testsURI {
 		s.access = accessNone
 	}
-	if s.access == accessLogin || s.access == accessLoginNext {
-		act = s.trackLogin(act, test, want)
+	if s.access != accessNone || s.limits {
+		s.chain.lastAccessRule = s.index
 	}
+	if s.guards {
+		s.chain.lastGuard = s.index
+	}
+
+	act = s.trackWithheld(act)
+	c := &testedAction{want: want, act: act, looseAct: act, index: s.index, beforeHandler: s.BeforeHandler()}
+	if s.access == accessLogin || s.access == accessLoginNext {
+		c.act = s.trackLogin(act, test, want)
+	}
+
 	if s.access != accessNone && s.testsPath {
 		test = inEitherPathForm(test, want)
 	}
 	if rule.jumps() && s.decidesAccessByPath() {
-		test = s.exemptInBothPathForms(test, want)
+		test = s.jumpInBothPathForms(test, want)
 	}
+	c.looseTest = s.looseTest(test, notFound)
 	if s.restrictsHost {
 		test = inEitherHostForm(test)
 	}
-	if s.access != accessNone || s.limits {
-		s.chain.lastAccessRule = s.index
-	}
+	c.test = test
 
-	s.passes = passesTest(test, want)
+	s.passes = c.passes
 	if test == nil {
-		return act, nil
+		return c.act, nil
 	}
 
-	index := s.index
-	recordsMiss := s.decidesAccessByPath()
-	return func(r *Request) Verdict {
-		is, err := test(r)
-		if err != nil {
-			return r.Fail(err)
-		}
-		if is != want {
-			if recordsMiss && !r.testsAgain {
-				r.missed = append(r.missed, missedRule{index, len(r.vars), r.login})
-			}
-			return Next
-		}
-		return act(r)
-	}, nil
+	s.retest = s.planRetest(c.applies)
+	c.retest = s.retest.scope
+	return c.run, nil
 }
 
 func (s *RuleScope) buildTest(rule Rule) (Condition, error) {
@@ -373,7 +372,7 @@ func (s *RuleScope) buildMatch(rule Rule) (Condition, error) {
 		switch {
 		case !ok:
 			return false, nil
-		case path && (strings.Contains(text, "//") || (r.matchesCanonicalPath() && strings.ContainsAny(text, `;\%`))):
+		case path && r.needsNormalizing(text):
 			is, err = r.matchPath(regexp, text, groups)
 		case host:
 			is, err = r.matchRegexp(regexp, r.hostForMatching(text), groups)
@@ -412,6 +411,12 @@ func statusCondition(rule Rule) (Condition, error) {
 		return nil, fmt.Errorf("%q is not a valid HTTP status", rule.Test)
 	}
 	return func(r *Request) (bool, error) { return r.Status() == want, nil }, nil
+}
+
+// serves reports whether the action ends routing with content, rather than with only a status or a redirect.
+func (r ruleRole) serves() bool {
+	startsWith := func(prefix string) bool { return strings.HasPrefix(r.Action, prefix) }
+	return r.terminal && !slices.ContainsFunc([]string{"goto:", "return:", "break", "redirect", "health:"}, startsWith)
 }
 
 func firstWord(text string) string {

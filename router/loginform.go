@@ -34,6 +34,11 @@ func (m loginMatch) satisfies(later loginMatch) bool {
 	return sameTest || sameAction
 }
 
+// TestKey returns a comparable value that is equal for rules with the same test.
+func (s *RuleScope) TestKey() any {
+	return Rule{Kind: s.rule.Kind, Subject: s.rule.Subject, Test: s.rule.Test}
+}
+
 // trackLogin wraps the action of a login rule. It discards the user of an earlier login that does not satisfy the rule, so
 // that the action authenticates the request itself. test sees one form of the path at a time.
 func (s *RuleScope) trackLogin(act Action, test Condition, want bool) Action {

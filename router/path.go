@@ -1,6 +1,7 @@
 package router
 
 import (
+	"errors"
 	"net/http"
 	"regexp"
 	"slices"
@@ -39,25 +40,21 @@ func (rt *Router) normalizePath(path string) string {
 }
 
 // pathForMatching returns the form of PATH_INFO that rule tests see. Most upstreams treat //a as /a, so a rule that
-// denies /a must match both. In the canonical form, /a;v=1 also becomes /a, and /a\b and /a%2fb become /a/b.
+// denies /a must match both.
 func (r *Request) pathForMatching(path string) string {
-	rt := r.router
-	if !r.matchesCanonicalPath() {
-		return MergeSlashes(path)
+	switch {
+	case r.pathIsSpelled:
+		return path
+	case r.matchesCanonicalPath():
+		return r.formsOf(path).canonical
 	}
+	return r.formsOf(path).merged
+}
 
-	if rt.keepSlashes {
-		path = strings.NewReplacer("%2f", "/", "%2F", "/").Replace(path)
-	}
-
-	if strings.ContainsAny(path, `;\`) {
-		parts := strings.Split(strings.ReplaceAll(path, `\`, "/"), "/")
-		for i, part := range parts {
-			parts[i], _, _ = strings.Cut(part, ";")
-		}
-		path = strings.Join(parts, "/")
-	}
-	return rt.normalizePath(MergeSlashes(path))
+// needsNormalizing reports whether the running test may see another form of path than path itself.
+func (r *Request) needsNormalizing(path string) bool {
+	forms := r.formsOf(path)
+	return forms.merged != path || (forms.hasOther && r.matchesCanonicalPath())
 }
 
 // matchesCanonicalPath reports whether the running test sees the canonical form of the path.
@@ -75,15 +72,23 @@ func inEitherPathForm(test Condition, want bool) Condition {
 		if !r.hasOtherPathForm() {
 			return is, nil
 		}
-		r.otherPathForm = true
-		defer func() { r.otherPathForm = false }()
-		return test(r)
+		return r.testOtherPathForm(test)
 	}
 }
 
-// exemptInBothPathForms wraps the test of a jump. If [onlyExempts] holds for the rule, the test yields want only if it does so
-// for both forms of the path: /;ann/public/key is /public/key to Tomcat, but not to Express.
-func (s *RuleScope) exemptInBothPathForms(test Condition, want bool) Condition {
+// testOtherPathForm evaluates test with the form of the path that tests normally do not see.
+func (r *Request) testOtherPathForm(test Condition) (bool, error) {
+	r.otherPathForm = true
+	defer func() { r.otherPathForm = false }()
+	return test(r)
+}
+
+var errPathFormsDiffer = errors.New("the path is ambiguous because of its parameters or backslashes")
+
+// jumpInBothPathForms wraps the test of a jump: /;ann/public/key is /public/key to Tomcat, but not to Express. If [onlyExempts]
+// holds for the rule, the test yields want only if it does so for both forms of the path. Any other jump above an access rule or a
+// 404 may lead to that rule or past it, so neither result is safe: the request gets 400 if the forms disagree.
+func (s *RuleScope) jumpInBothPathForms(test Condition, want bool) Condition {
 	chain := s.chain
 	index := s.index
 	inBothForms := inEitherPathForm(test, !want)
@@ -91,7 +96,20 @@ func (s *RuleScope) exemptInBothPathForms(test Condition, want bool) Condition {
 		if chain.rules[index].onlyExempts { // known only after the later rules are compiled
 			return inBothForms(r)
 		}
-		return test(r)
+		if chain.lastGuard <= index || !r.hasOtherPathForm() {
+			return test(r)
+		}
+
+		other, err := r.testOtherPathForm(test)
+		if err != nil {
+			return false, err
+		}
+
+		is, err := test(r) // last, because it sets the capture groups
+		if err == nil && is != other {
+			return false, &StatusError{Status: http.StatusBadRequest, Err: errPathFormsDiffer}
+		}
+		return is, err
 	}
 }
 
@@ -121,10 +139,7 @@ func onlyExempts(rules []ruleRole, i int) bool {
 }
 
 // hasOtherPathForm reports whether the canonical form of the path may differ from the path as it was sent.
-func (r *Request) hasOtherPathForm() bool {
-	path, _ := r.Var("PATH_INFO")
-	return strings.ContainsAny(path, `;\%`)
-}
+func (r *Request) hasOtherPathForm() bool { return r.formsOf(r.currentPath()).hasOther }
 
 // MergeSlashes replaces each run of slashes in path with a single slash.
 func MergeSlashes(path string) string {

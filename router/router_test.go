@@ -71,7 +71,7 @@ func TestRuleTestsMergeRepeatedSlashes(t *testing.T) {
 		"route-if = regexp:${PATH_INFO};^/a/(.*) send:$1,":   "b,///a//b",
 		"route = ^/a/(.*) send:$1,":                          "b,///a//b",
 		"route = a/(.*) send:$1,":                            "/b,///a//b",
-		"route-uri = ^/a/b return:403":                       "///a//b",
+		"route-uri = ^/a/b return:410":                       "///a//b",
 	} {
 		rt, err := Compile(parseRules(t, rule, "route-run = send:${PATH_INFO}", "route-run = break:"), Builtins(), discardLogger)
 		if err != nil {

@@ -231,7 +231,7 @@ func checkKeptEscapes(p *proxyPair) {
 // checkLoginForWholeApplication changes the pattern of the login as the page says.
 func checkLoginForWholeApplication(p *proxyPair) {
 	original := p.replacements
-	p.replacements = append([]string{"(?i)^/admin", p.inlineCode("change its pattern to")}, original...)
+	p.replacements = append([]string{"^/admin", p.inlineCode("change its pattern to")}, original...)
 	p.startCohort()
 	p.replacements = original
 

@@ -28,6 +28,7 @@ type authAction struct {
 	args       string // the rule's arguments
 	opts       BackendOptions
 	next       bool
+	test       any // see router.RuleScope.TestKey
 	laterRules func(*router.Request) iter.Seq[any]
 
 	stack    *Stack
@@ -64,8 +65,8 @@ type restOfChain struct {
 }
 
 func (aa *authAction) run(r *router.Request) router.Verdict {
-	if user, _ := r.Var("REMOTE_USER"); user != "" {
-		return router.Next // an earlier rule has authenticated the request
+	if aa.isSatisfied(r) {
+		return router.Next
 	}
 
 	header, err := authorizationHeader(r)
@@ -96,14 +97,16 @@ func (aa *authAction) run(r *router.Request) router.Verdict {
 	if _, err := netip.ParseAddrPort(r.HTTP.RemoteAddr); err == nil {
 		c.Conn = r.HTTP.RemoteAddr
 	}
-	return aa.applyResult(r, c, aa.login(r, c))
+	return aa.applyResult(r, c, aa.loginOnce(r, c, header))
 }
 
 // applyResult allows the request, writes an error response, or defers to the next rule, according to res.
 func (aa *authAction) applyResult(r *router.Request, c Credentials, res Result) router.Verdict {
 	switch {
 	case res.Outcome == Accept:
-		aa.setCookie(r, c, res)
+		if !r.MatchesLoosely() {
+			aa.setCookie(r, c, res)
+		}
 		return aa.allow(r, res)
 	case res.Outcome == Continue:
 		return respondUnauthorized(r, []string{res.WWWAuthenticate})
@@ -484,8 +487,15 @@ func (aa *authAction) logLogin(r *router.Request, c Credentials, res Result, too
 	r.Logger().LogAttrs(ctx, level, "login", attrs...)
 }
 
-// allow passes the request to the next rule with REMOTE_USER and the related variables set.
+// allow passes the request to the next rule with REMOTE_USER and the related variables set, unless the rule matches loosely.
 func (aa *authAction) allow(r *router.Request, res Result) router.Verdict {
+	if res.WWWAuthenticate != "" {
+		r.AddHeader("WWW-Authenticate", res.WWWAuthenticate)
+	}
+	if r.MatchesLoosely() {
+		return aa.allowLoosely(r, res)
+	}
+
 	r.AddVar("REMOTE_USER", res.User)
 	r.AddVar("AUTH_TYPE", aa.Scheme())
 	for name, value := range res.Vars {
@@ -495,10 +505,8 @@ func (aa *authAction) allow(r *router.Request, res Result) router.Verdict {
 	if len(res.Groups) > 0 {
 		r.AddVar("REMOTE_GROUPS", strings.Join(res.Groups, ","))
 	}
-	if res.WWWAuthenticate != "" {
-		r.AddHeader("WWW-Authenticate", res.WWWAuthenticate)
-	}
 	if aa.opts.StripHeader {
+		r.SetValue(strippedKey{}, r.HTTP.Header.Get("Authorization"))
 		delete(r.HTTP.Header, "Authorization")
 	}
 	return router.Next

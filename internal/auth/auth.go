@@ -39,6 +39,7 @@ type Credentials struct {
 	Remote         string // client address, as in REMOTE_ADDR
 	Conn           string // peer ADDRESS:PORT, which identifies the connection; "" on Unix sockets
 	Secure         bool   // the request arrived over TLS or from the local host
+	Recorded       bool   // an earlier rule has recorded Token for this request, so it is no replay; see Result.Recorded
 
 	begun bool // an earlier backend of the chain has checked them, so the throttle must let the chain finish
 }
@@ -53,6 +54,7 @@ type Result struct {
 	Reason          string            // explanation for the log only; must not contain a password
 	UserExists      bool              // with Reject: the user exists and the password is wrong
 	Until           time.Time         // an Accept is not cached past this time; zero means the action's TTL applies
+	Recorded        bool              // with Accept: the token has passed the whole check for replays
 
 	source     resultSource     // set by the credential cache
 	throttle   throttleDecision // set if Outcome is throttled

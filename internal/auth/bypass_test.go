@@ -170,8 +170,8 @@ func TestCacheIsKeyedByClientAddress(t *testing.T) {
 	})
 }
 
-func TestRuleIgnoresCaseOnlyWithFlag(t *testing.T) {
-	for pattern, want := range map[string]int{"^/admin": 404, "(?i)^/admin": 401} {
+func TestRuleIgnoresCaseUnlessFlagIsCleared(t *testing.T) {
+	for pattern, want := range map[string]int{"^/admin": 401, "(?i)^/admin": 401, "(?-i)^/admin": 404} {
 		rule := router.Rule{Chain: "route", Kind: router.KindMatch, Test: pattern, Action: "basicauth:R,u:p", Where: "app.ini:1"}
 		s, err := router.Compile([]router.Rule{rule}, router.Builtins().With(Basic(New(Config{}))), discardLogger)
 		if err != nil {

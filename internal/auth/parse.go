@@ -23,6 +23,9 @@ func authorizationHeader(r *router.Request) (string, error) {
 		return "", fmt.Errorf("request has %d Authorization headers", n)
 	}
 	header, _ := r.Var("HTTP_AUTHORIZATION")
+	if header == "" && r.MatchesLoosely() {
+		header, _ = r.Value(strippedKey{}).(string)
+	}
 	if len(header) > maxHeaderBytes {
 		return "", errors.New("the Authorization header is too long")
 	}

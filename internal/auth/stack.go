@@ -116,6 +116,7 @@ func (s *Stack) Action(build BackendFactory, next bool) router.ActionBuilder {
 		action.next = next
 		action.laterRules = scope.PublishedAfter()
 		action.args = args
+		action.test = scope.TestKey()
 		scope.Publish(action)
 		scope.DeclareAuthentication(next)
 		scope.StripHeaders(router.IdentityHeaders...)

@@ -86,6 +86,7 @@ func (t *templates) appendCharge(charges []charge, r *router.Request) []charge {
 	for _, part := range t.key {
 		c.ambiguity = cmp.Or(c.ambiguity, part.Check(r))
 	}
+	c.ambiguity = cmp.Or(c.ambiguity, r.CheckWithheld())
 	return append(charges, c)
 }
 
@@ -148,9 +149,7 @@ func (p *Policy) Action(args string, s *router.RuleScope) (router.Action, error)
 		for i := range all {
 			charges = all[i].appendCharge(charges, r)
 		}
-		if r.TestsAgain() {
-			charges = slices.DeleteFunc(charges, func(c charge) bool { return wasDebited(r, c) })
-		}
+		charges = slices.DeleteFunc(charges, func(c charge) bool { return isPaid(r, c) })
 
 		var terms ratelimit.Terms
 		if mayWait {
@@ -181,8 +180,9 @@ func (p *Policy) Action(args string, s *router.RuleScope) (router.Action, error)
 		}
 
 		for i := range d.charges {
-			if c := &d.charges[i]; c.limit.rules > 1 { // a rule runs at most once, so only another one can repeat the charge
-				r.SetValue(c.limit, c)
+			// Only another rule can repeat the charge, or the same rule after a loose match.
+			if c := &d.charges[i]; c.limit.rules > 1 || r.MatchesLoosely() {
+				r.SetValue(c.limit, &debit{charge: c, inAdvance: r.MatchesLoosely()})
 			}
 		}
 
@@ -212,11 +212,25 @@ func unavailableError(err error) error {
 	return status
 }
 
-// wasDebited reports whether a rule has debited an equal charge for r. With another cost or plan, the limit might refuse c.
-func wasDebited(r *router.Request, c charge) bool {
+// debit is a charge that a rule has debited for a request.
+type debit struct {
+	*charge
+	inAdvance bool // the rule matched only loosely, so the debit stands for that of the next exact match
+}
+
+// isPaid reports whether an earlier debit for r covers c. With another cost or plan, the limit might refuse c. Each rule that
+// matches the requested path exactly needs a debit of its own, and uses up one that was made in advance.
+func isPaid(r *router.Request, c charge) bool {
+	needsOwn := !r.TestsAgain() && !r.MatchesLoosely()
 	for value := range r.Values(c.limit) {
-		earlier := value.(*charge)
-		if earlier.id == c.id && earlier.cost == c.cost && slices.Equal(earlier.plan, c.plan) {
+		earlier := value.(*debit)
+		equal := earlier.id == c.id && earlier.cost == c.cost && slices.Equal(earlier.plan, c.plan)
+		switch {
+		case !equal || c.ambiguity != nil:
+		case !needsOwn:
+			return true
+		case earlier.inAdvance:
+			earlier.inAdvance = false
 			return true
 		}
 	}

@@ -145,7 +145,12 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 			http.Error(r, "Unauthorized", http.StatusUnauthorized)
 			return router.Break
 		}
-		r.SetValue(claimsKey{}, claims)
+
+		if r.MatchesLoosely() {
+			r.Withhold(claimsVariable)
+		} else {
+			r.SetValue(claimsKey{}, claims)
+		}
 		return router.Next
 	}, nil
 }
@@ -230,7 +235,11 @@ func claimVar(name string, scope *router.RuleScope) router.VarFunc {
 			"forward-auth-jwt", name)
 	}
 	return func(r *router.Request) (text string) {
-		all, _ := r.Value(claimsKey{}).(map[string]json.RawMessage)
+		all, ok := r.Value(claimsKey{}).(map[string]json.RawMessage)
+		if !ok {
+			r.NoteMissing(claimsVariable)
+		}
+
 		raw := findClaim(all, name)
 		if len(raw) == 0 || raw[0] == '[' || raw[0] == '{' || json.Unmarshal(raw, &text) == nil {
 			return text

@@ -1,6 +1,6 @@
 // Package radius verifies passwords against RADIUS servers. It implements the radius: and radius-next: actions.
 //
-//	route = (?i)^/staff radius:realm=Staff,server=10.0.0.1:1812|10.0.0.2:1812,secret_file=/etc/cohort/radius.secret
+//	route = ^/staff radius:realm=Staff,server=10.0.0.1:1812|10.0.0.2:1812,secret_file=/etc/cohort/radius.secret
 //
 // A Backend opens up to 16 sockets per server, which all logins share. Each socket carries up to 256 outstanding
 // requests, and further logins queue. At most 64 outstanding requests may have been sent in the last 50 ms, which paces

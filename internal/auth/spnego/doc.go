@@ -1,6 +1,6 @@
 // Package spnego authenticates HTTP clients with Kerberos tickets. It implements the spnego: and spnego-next: actions.
 //
-//	route = (?i)^/staff spnego:HTTP@www.example.org,keytab=/etc/cohort/http.keytab
+//	route = ^/staff spnego:HTTP@www.example.org,keytab=/etc/cohort/http.keytab
 //
 // A client that receives a 401 with "WWW-Authenticate: Negotiate" obtains a ticket from its KDC and retries with a
 // token (RFC 4559). The token is a Kerberos AP-REQ (RFC 4121, section 4.1), usually wrapped in SPNEGO (RFC 4178). The

@@ -117,8 +117,12 @@ func (b *Backend) authenticateToken(ctx context.Context, c auth.Credentials, tok
 		return auth.Result{Outcome: auth.Forbidden, Reason: "client is in another realm: " + s.String()}
 	}
 
-	if res, ok := b.checkReplay(ctx, req, s); !ok {
-		return res
+	replay := auth.Result{Recorded: true}
+	if !c.Recorded {
+		var ok bool
+		if replay, ok = b.checkReplay(ctx, req, s); !ok {
+			return replay
+		}
 	}
 
 	return auth.Result{
@@ -127,6 +131,7 @@ func (b *Backend) authenticateToken(ctx context.Context, c auth.Credentials, tok
 		Groups:          s.groups,
 		WWWAuthenticate: negotiateHeader(response),
 		Until:           s.expires,
+		Recorded:        replay.Recorded,
 	}
 }
 
@@ -156,7 +161,7 @@ func (b *Backend) verifyToken(
 }
 
 // checkReplay records the authenticator in the local and cluster-wide replay caches. If it is a replay or cannot be
-// recorded, checkReplay returns the failure Result and false.
+// recorded, checkReplay returns the failure Result and false. Otherwise it sets only Result.Recorded.
 func (b *Backend) checkReplay(ctx context.Context, req apReq, c *securityContext) (auth.Result, bool) {
 	principal := c.String()
 	if b.usage.count(principal) >= b.principalQuota {
@@ -184,7 +189,7 @@ func (b *Backend) checkReplay(ctx context.Context, req apReq, c *securityContext
 	case !first:
 		return auth.Result{Reason: "replayed Kerberos token: " + principal}, false
 	}
-	return auth.Result{}, true
+	return auth.Result{Recorded: true}, true
 }
 
 func negotiateHeader(token []byte) string {

@@ -220,7 +220,7 @@ func (srv *Server) tryFile(r *router.Request, mount, rest string, location fileL
 	case strings.Contains(urlPath, "//"):
 		file.close()
 		redirectToCleanPath(r, urlPath)
-	case index != "" && !r.AdmitsIndex(mount+rest, index):
+	case !r.AdmitsStaticFile(mount+rest, index):
 		file.close()
 	default:
 		srv.serveFile(r, file)

@@ -132,7 +132,7 @@ func TestSkippedExtensionAppliesToFileThatWasFound(t *testing.T) {
 }
 
 func TestFileNameWithFinalSlashOpensNoFile(t *testing.T) {
-	const deny = "route = \\.(sql|sh)$ return:403\n"
+	const deny = "route = (?-i)\\.(sql|sh)$ return:403\n" // without the flag, the rule ignores the slash
 	for handler, p := range staticHandlers {
 		wantOutcomes(t, deny+handler, map[string]string{p + "/dump.sql/": "404", p + "/link.sql/": "404", p + "/dump.sql%2f": "404"})
 	}
@@ -243,28 +243,28 @@ func TestExemptionAppliesOnlyIfBothFormsOfPathMatch(t *testing.T) {
 	wantOutcomes(t, "route = ^/login(;[^/]*)?$ last:\n"+login, map[string]string{"/login;jsessionid=1": "404", "/login": "404"})
 }
 
-func TestJumpThatDoesMoreThanExemptTestsOneFormOfPath(t *testing.T) {
+func TestJumpThatDoesMoreThanExemptRefusesAmbiguousPath(t *testing.T) {
 	// Without the jump, ann's login would satisfy the second one.
 	wantOutcomes(t, "route = ^/admin/ goto:a\nroute-run = basicauth:r,ann:pw\nroute-label = a\nroute-run = basicauth:r,bob:pw", map[string]string{
-		"ann@/admin;x/": "401", "bob@/admin;x/": "404",
+		"ann@/admin;x/": "400", "bob@/admin;x/": "400", "ann@/admin/;x": "401", "bob@/admin/;x": "404",
 	})
 
 	// Without the jump, the request would not reach the deny rule.
 	wantOutcomes(t, "route = ^/admin/ goto:a\nroute = ^/b basicauth:r,ann:pw\nroute-run = last:\nroute-label = a\nroute-run = return:403",
-		map[string]string{"/admin;x/": "403"})
+		map[string]string{"/admin;x/": "400", "/admin/;x": "403"})
 
 	// A refusal need not have the status of a deny rule.
 	for refusal, status := range map[string]string{"return:410": "410", "break:405": "405", "redirect:/sso": "302 /sso"} {
 		wantOutcomes(t, "route = ^/admin/ goto:a\nroute-run = basicauth:r,ann:pw\nroute = ^/a last:\nroute-label = a\nroute-run = "+refusal,
-			map[string]string{"ann@/admin;x/": status})
+			map[string]string{"ann@/admin;x/": "400", "ann@/admin/;x": status})
 	}
 
 	// The jump selects another destination, which may have its own login.
 	const branches = "route = ^/b basicauth:r,ann:pw\nroute-run = proxy:127.0.0.1:1\nroute-label = a"
-	wantOutcomes(t, "route = ^/app$ goto:a\n"+branches, map[string]string{"/app;jsessionid=1": "404"})
+	wantOutcomes(t, "route = ^/app$ goto:a\n"+branches, map[string]string{"/app;jsessionid=1": "400"})
 	wantOutcomes(t, "route = ^/admin/ goto:a\nroute = ^/b basicauth:r,ann:pw\nroute-run = last:\nroute-label = a\nroute-run = static:ROOT/doc/index.html",
-		map[string]string{"/admin;x/": "doc"})
-	wantOutcomes(t, "route = ^/admin/ last:\n"+branches, map[string]string{"/admin;x/": "404"})
+		map[string]string{"/admin;x/": "400", "/admin/;x": "doc"})
+	wantOutcomes(t, "route = ^/admin/ last:\n"+branches, map[string]string{"/admin;x/": "400", "/admin/;x": "404"})
 
 	// The jump skips no access rule.
 	wantOutcomes(t, "route = ^/b basicauth:r,ann:pw\nroute = ^/a$ last:\nroute-run = return:200", map[string]string{"/a;x": "404"})

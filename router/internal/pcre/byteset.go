@@ -1,5 +1,7 @@
 package pcre
 
+import "slices"
+
 // byteSet is a set of bytes.
 type byteSet [256]bool
 
@@ -52,6 +54,19 @@ func (s *byteSet) single() (c byte, one bool) {
 	}
 	return c, one
 }
+
+// singleIgnoringCase is like single, but takes the two cases of a letter for its lower case.
+func (s *byteSet) singleIgnoringCase() (c byte, one bool) {
+	rest := *s
+	for c := byte('a'); c <= 'z'; c++ {
+		rest[c-0x20] = rest[c-0x20] && !rest[c]
+	}
+	return rest.single()
+}
+
+func (s *byteSet) hasCapital() bool { return slices.Contains(s['A':'Z'+1], true) }
+
+func isCapital(c byte) bool { return c >= 'A' && c <= 'Z' }
 
 func (s byteSet) has(c byte) bool { return s[c] }
 

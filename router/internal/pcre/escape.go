@@ -31,7 +31,7 @@ func (p *patternParser) class(fold bool) (*syntaxNode, error) {
 			if not {
 				set = set.inverted()
 			}
-			return &syntaxNode{kind: kindSet, set: set}, nil
+			return &syntaxNode{kind: kindSet, set: set, keepsCase: not || set.hasCapital()}, nil
 		}
 
 		more, from, single, err := p.classMember()
@@ -39,6 +39,7 @@ func (p *patternParser) class(fold bool) (*syntaxNode, error) {
 			return nil, err
 		}
 
+		p.hasCapital = p.hasCapital || (single && isCapital(from))
 		if !single || !p.rangeFollows() {
 			set = set.union(more)
 			continue

@@ -11,8 +11,9 @@ import (
 // agree with PCRE and with each other where their dialects differ: the meaning of $, . and \w, and case folding. As in
 // uWSGI, patterns match bytes rather than Unicode characters.
 type pattern struct {
-	root   *syntaxNode
-	groups int
+	root       *syntaxNode
+	groups     int
+	hasCapital bool // a capital letter is a literal, or a member of a class
 }
 
 // syntaxNode is a node of a pattern's syntax tree.
@@ -26,6 +27,8 @@ type syntaxNode struct {
 	negated  bool // for kindLookahead and kindLookbehind: negative assertion
 	fold     bool // for kindBackref: ignore case
 	n        int  // for kindBackref: group number
+
+	keepsCase bool // for kindSet: the set is about case, like [A-Z] and [^a-z], or is in (?-i:...)
 }
 
 type nodeKind int
@@ -61,6 +64,8 @@ type patternParser struct {
 	names    map[string]int
 	backrefs []backReference
 	quoted   bool // between \Q and \E
+
+	hasCapital bool // see pattern
 }
 
 type backReference struct {
@@ -69,7 +74,10 @@ type backReference struct {
 }
 
 // patternFlags holds the inline flags (?imsx).
-type patternFlags struct{ fold, lines, dotall, extended bool }
+type patternFlags struct {
+	fold, lines, dotall, extended bool
+	keepsCase                     bool // the pattern has cleared the flag i
+}
 
 func parsePattern(src string) (*pattern, error) {
 	p := &patternParser{src: src, names: map[string]int{}}
@@ -90,7 +98,7 @@ func parsePattern(src string) (*pattern, error) {
 			return nil, errors.New("backreference to a group that does not exist")
 		}
 	}
-	return &pattern{root: root, groups: p.groups}, nil
+	return &pattern{root: root, groups: p.groups, hasCapital: p.hasCapital}, nil
 }
 
 // alternation parses alternatives up to the end of the enclosing group. Inline flags stay in effect until then.
@@ -134,6 +142,7 @@ func (p *patternParser) sequence(flags *patternFlags) (*syntaxNode, error) {
 		if item == nil { // a comment, white space under (?x), or inline flags
 			continue
 		}
+		item.keepsCase = item.keepsCase || flags.keepsCase
 		if item, err = p.repeat(item, *flags); err != nil {
 			return nil, err
 		}
@@ -204,6 +213,7 @@ func pick[T any](first bool, a, b T) T {
 func (p *patternParser) literal(fold bool) *syntaxNode {
 	c := p.src[p.pos]
 	p.pos++
+	p.hasCapital = p.hasCapital || isCapital(c)
 	return byteNode(c, fold)
 }
 
@@ -406,6 +416,7 @@ func (p *patternParser) flags(flags *patternFlags) (*syntaxNode, error) {
 			set = false
 		case 'i':
 			changed.fold = set
+			changed.keepsCase = !set
 		case 'm':
 			changed.lines = set
 		case 's':

@@ -1,0 +1,271 @@
+package router
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/cohortd/cohort/router/internal/pcre"
+)
+
+// Applications serve one resource under several spellings. Express and ASP.NET ignore the case of a path, many frameworks ignore
+// its final slash, and most run their code for GET to answer HEAD. An access rule whose test fails therefore gets a second, loose
+// test.
+//
+// The router cannot know whether the application reads the request in that way. A loose match thus only adds a refusal or a
+// debit. It must not change where the request goes, who its user is, or which other rules apply. That is why jumps and
+// exemptions have no loose test, and why logins and limits ask [Request.MatchesLoosely].
+
+// MatchesLoosely reports whether the running access rule applies only to another spelling of the request, such as its path in
+// lower case. A login must then check the credentials, but change nothing; see [Request.Withhold].
+func (r *Request) MatchesLoosely() bool { return r.loose }
+
+// runLoosely runs the action of a rule that matches only loosely.
+func (r *Request) runLoosely(act Action) Verdict {
+	r.loose = true
+	defer func() { r.loose = false }()
+	return act(r)
+}
+
+// looseTest returns a Condition that is true if an access rule applies loosely, or nil if it never does. test is the rule's test
+// for one form of the Host. notFound says that the rule responds with 404.
+func (s *RuleScope) looseTest(test Condition, notFound bool) Condition {
+	if !s.guards || !s.BeforeHandler() || test == nil || s.rule.matchesAll() {
+		return nil
+	}
+
+	loose := s.loosePathTest(notFound)
+	if s.rule.Kind == KindIfNot { // it already applies to unknown hosts and methods
+		return loose
+	}
+
+	if s.restrictsHost {
+		withPort := inHostFormWithPort(either(test, loose))
+		test = inEitherHostForm(test)
+		if loose != nil {
+			loose = inEitherHostForm(loose)
+		}
+		loose = either(loose, withPort)
+	}
+
+	// A test that names HEAD has decided about it.
+	if strings.Contains(s.rule.Test, "REQUEST_METHOD") && !strings.Contains(upperText(s.rule.Test), "HEAD") {
+		loose = either(loose, withHeadAsGet(either(test, loose)))
+	}
+	return loose
+}
+
+// either returns a Condition that is true if a or b is. One of them may be nil.
+func either(a, b Condition) Condition {
+	switch {
+	case a == nil:
+		return b
+	case b == nil:
+		return a
+	}
+
+	return func(r *Request) (bool, error) {
+		if is, err := a(r); is || err != nil {
+			return is, err
+		}
+		return b(r)
+	}
+}
+
+// withHeadAsGet returns a Condition that is true for a HEAD request if test is true for GET.
+func withHeadAsGet(test Condition) Condition {
+	return func(r *Request) (is bool, err error) {
+		if method, _ := r.Var("REQUEST_METHOD"); method == "HEAD" {
+			r.withVar("REQUEST_METHOD", "GET", func() { is, err = test(r) })
+		}
+		return is, err
+	}
+}
+
+// withVar calls f while a variable has another value.
+func (r *Request) withVar(name, value string, f func()) {
+	i := len(r.vars)
+	r.AddVar(name, value)
+	defer func() { r.vars = slices.Delete(r.vars, i, i+1) }()
+	f()
+}
+
+// A comparison is a test that compares text from the path or the URI with a constant.
+type comparison struct {
+	subject string // a template
+	pattern string
+}
+
+// comparison returns the rule's test as a comparison, if it is one.
+func (r Rule) comparison() (_ comparison, ok bool) {
+	if r.Kind == KindMatch {
+		return comparison{"${" + subjects[r.Subject] + "}", r.Test}, r.Subject == "" || r.Subject == "uri"
+	}
+
+	name, args, _ := strings.Cut(r.Test, ":")
+	subject, operand, _ := strings.Cut(args, ";")
+	form := conditionPatterns[name]
+	if form == "^TEXT$" && !strings.Contains(subject, "${") {
+		subject, operand = operand, subject
+	}
+
+	readsPath := readsVar(subject, "PATH_INFO") || readsVar(subject, "REQUEST_URI")
+	switch {
+	case !readsPath || operand == "" || strings.Contains(operand, "${"):
+		return comparison{}, false
+	case name == "regexp" || name == "re":
+		return comparison{subject, operand}, true
+	}
+	return comparison{subject, strings.Replace(form, "TEXT", regexp.QuoteMeta(operand), 1)}, form != ""
+}
+
+// readsVar reports whether a template has the variable, by itself or as the argument of a function.
+func readsVar(template, name string) bool {
+	return strings.Contains(template, "${"+name+"}") || strings.Contains(template, "["+name+"]}")
+}
+
+// twinPatterns groups the patterns of a chain that differ only in case or a final slash. Their author knows that the application
+// distinguishes the paths, so a rule leaves those of its twins alone.
+type twinPatterns map[string][]string
+
+func findTwins(rules []Rule) twinPatterns {
+	twins := twinPatterns{}
+	for _, rule := range rules {
+		c, ok := rule.comparison()
+		if key := twinKey(c.pattern); ok && !slices.Contains(twins[key], c.pattern) {
+			twins[key] = append(twins[key], c.pattern)
+		}
+	}
+	return twins
+}
+
+func twinKey(pattern string) string { return lowerText(withoutFinalSlash(pattern)) }
+
+func withoutFinalSlash(pattern string) string { return strings.ReplaceAll(pattern, "/$", "$") }
+
+// loosePath is the loose form of a comparison.
+type loosePath struct {
+	pattern    *pcre.Loose
+	twins      []*pcre.Loose // those that differ in case
+	variable   string        // PATH_INFO or REQUEST_URI
+	subject    *Template     // nil if the subject is only that variable
+	negated    bool
+	skipsPlain bool // the exact test decides about a plain PATH_INFO, which most requests have
+	groups     bool
+}
+
+// loosePathTest returns a Condition that is true if the rule applies to another spelling of the path, or nil.
+func (s *RuleScope) loosePathTest(notFound bool) Condition {
+	c, ok := s.rule.comparison()
+	if !ok {
+		return nil
+	}
+
+	t := &loosePath{variable: "PATH_INFO", negated: s.rule.Kind == KindIfNot, groups: s.groups}
+	if !readsVar(c.subject, t.variable) {
+		t.variable = "REQUEST_URI"
+
+		// An exception for /a%20b would not match the decoded path.
+		exemptsEncodedText := strings.Contains(c.pattern, "!") && strings.Contains(c.pattern, "%")
+		if t.negated || exemptsEncodedText {
+			return nil
+		}
+	}
+
+	if c.subject != "${"+t.variable+"}" {
+		scope := *s // the exact test has already produced the notices
+		t.subject = new(scope.ParseTemplate(c.subject))
+	}
+
+	ignored := pcre.Looseness{
+		Case:      true,
+		Slash:     true,
+		OnlyNames: notFound,
+		Query:     t.variable == "REQUEST_URI" || strings.Contains(c.subject, "?"),
+		Negated:   t.negated,
+	}
+	for _, source := range s.chain.twins[twinKey(c.pattern)] {
+		if withoutFinalSlash(source) == withoutFinalSlash(c.pattern) {
+			ignored.Slash = ignored.Slash && source == c.pattern
+		} else if twin, err := pcre.CompileLoose(source, pcre.Looseness{Slash: true, Query: ignored.Query}); err == nil {
+			t.twins = append(t.twins, twin)
+		}
+	}
+
+	pattern, err := pcre.CompileLoose(c.pattern, ignored)
+	if err != nil {
+		return nil // the exact test has the same error
+	}
+	t.pattern = pattern
+	t.skipsPlain = t.variable == "PATH_INFO" && !pattern.MayDiffer(pcre.PathTraits{})
+	return s.guardQuery(t.applies, true)
+}
+
+func (t *loosePath) applies(r *Request) (bool, error) {
+	if t.skipsPlain && r.formsOf(r.currentPath()).plain {
+		return false, nil
+	}
+
+	var spellings []spelling
+	if t.variable == "PATH_INFO" {
+		spellings = r.pathSpellings()
+	} else {
+		spellings = r.uriSpellings()
+	}
+
+	for i := range spellings {
+		if s := &spellings[i]; s.untested || t.pattern.MayDiffer(s.PathTraits) {
+			if is, err := t.appliesTo(r, s); is || err != nil {
+				return is, err
+			}
+		}
+	}
+	return false, nil
+}
+
+func (t *loosePath) appliesTo(r *Request, s *spelling) (bool, error) {
+	if t.subject != nil {
+		s = new(t.expand(r, s.text))
+	}
+
+	input := t.pattern.Input(s.text, s.lower)
+	if !t.pattern.MayStartBefore(input, s.pathLength) {
+		return t.negated, nil
+	}
+
+	is, err := r.matchRegexp(t.pattern.Regexp, input, false)
+	if err != nil || is == t.negated {
+		return false, err
+	}
+	if t.negated {
+		return true, nil
+	}
+
+	for _, twin := range t.twins {
+		if is, err := r.matchRegexp(twin.Regexp, twin.Input(s.text, s.lower), false); is || err != nil {
+			return false, err
+		}
+	}
+
+	if !t.groups && s.pathLength == len(s.text) {
+		return true, nil
+	}
+
+	is, err = r.matchRegexp(t.pattern.Regexp, input, true)
+	if !is {
+		return false, err
+	}
+	r.match.subject = t.pattern.GroupSource(s.text, s.lower, r.match.at)
+	startsInQuery := r.match.at[0] >= s.pathLength // only the exact test decides about the query
+	return !startsInQuery, nil
+}
+
+// expand returns the subject for one spelling of its variable.
+func (t *loosePath) expand(r *Request, value string) spelling {
+	r.pathIsSpelled = true
+	defer func() { r.pathIsSpelled = false }()
+
+	var text string
+	r.withVar(t.variable, value, func() { text = t.subject.Expand(r) })
+	return spelling{text: text, lower: lowerText(text), pathLength: len(text)}
+}
